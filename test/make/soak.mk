@@ -16,7 +16,8 @@ SOAK_KILLS_PULSAR   := $(addprefix soak-kills-pulsar-,1 2 3 4)
 SOAK_RACE_SUITES := soak-race-rabbitmq soak-race-pulsar soak-race-brokers soak-race-security
 
 SOAK_PARTS := soak-sim soak-builtin soak-chaos soak-cluster soak-saturation soak-skew soak-scale soak-contracts \
-	soak-rabbitmq soak-rabbitmq-3 soak-rabbitmq-cluster soak-artemis soak-pulsar soak-power soak-damage $(SOAK_FAULTS) \
+	soak-rabbitmq soak-rabbitmq-3 soak-rabbitmq-cluster soak-rabbitmq-hardened soak-artemis soak-pulsar \
+	soak-power soak-damage $(SOAK_FAULTS) \
 	soak-kills-builtin $(SOAK_KILLS_RABBITMQ) $(SOAK_KILLS_ARTEMIS) $(SOAK_KILLS_PULSAR) \
 	soak-race soak-race-chaos soak-race-programs $(SOAK_RACE_SUITES) soak-release soak-pipelines
 
@@ -70,8 +71,11 @@ soak-contracts:
 	$(SOAKTEST) ./test/alerts ./test/protocol ./test/http
 
 soak-rabbitmq:
-	$(SOAKTEST) ./test/rabbitmq ./services/router/broker/brokertest/live
+	$(SOAKTEST) ./test/rabbitmq ./services/router/broker/brokertest/live -skip ^TestHardened
 	$(SOAKTEST) ./test/chaos -run RabbitMQ
+
+soak-rabbitmq-hardened:
+	$(SOAKTEST) ./test/rabbitmq -run ^TestHardened
 
 soak-rabbitmq-3:
 	@WAYBILL_RABBITMQ=3 $(MAKE) test-rabbitmq

@@ -33,7 +33,13 @@ func conformanceTarget(t *testing.T, delay string, capabilities driver.Capabilit
 	t.Helper()
 	server := live.SharedRabbitMQ(t)
 	address := server.VirtualHost(t)
-	m := conformance.Start(t, conformance.Options{Config: conformance.Adapter(rabbitmq.Name, map[string]any{"amqp_url": address, "delay": delay})})
+	return conformanceTargetOn(t, server, address, map[string]any{"amqp_url": address, "delay": delay}, capabilities)
+}
+
+// conformanceTargetOn starts a mesh with the adapter's options. The test itself reaches the same virtual host at address.
+func conformanceTargetOn(t *testing.T, server *live.RabbitMQ, address string, options map[string]any, capabilities driver.Capabilities) brokertest.Target {
+	t.Helper()
+	m := conformance.Start(t, conformance.Options{Config: conformance.Adapter(rabbitmq.Name, options)})
 	target := m.Target(rabbitmq.Name, capabilities)
 	target.Disconnect = func(t *testing.T) { server.CloseConnections(t, address) }
 	target.Put = func(t *testing.T, queue string, headers map[string]any, body []byte) {

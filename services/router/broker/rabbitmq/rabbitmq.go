@@ -30,6 +30,7 @@ type Broker struct {
 	topology *topology
 	locks    *deadLetterLocks
 	browser  *browser
+	access   *accessChecker
 }
 
 var _ driver.Driver = (*Broker)(nil)
@@ -71,6 +72,7 @@ func New(c driver.Config) (driver.Driver, error) {
 	b.locks = &deadLetterLocks{Base: &b.Base, layout: b.layout, links: b.links, prober: b.prober}
 	b.browser = &browser{Base: &b.Base, layout: b.layout, links: b.links, prober: b.prober, topology: b.topology, locks: b.locks}
 	b.browser.moves = newWriter(b.links.out, b.prober)
+	b.access = &accessChecker{Base: &b.Base, layout: b.layout, links: b.links}
 	b.DeadLetters.Open = b.browser.openDeadLetters
 	return b, nil
 }
@@ -113,7 +115,8 @@ func (b *Broker) Health() driver.Health {
 	return driver.Health{PublishErr: b.Unavailable(), QueryErr: b.links.control.unreachable(), Warnings: b.Warnings()}
 }
 
-// Open connects to the broker and keeps the connections open until Close.
+// Open connects to the broker and keeps the connections open until Close. It returns FORBIDDEN if the user lacks a
+// permission that every queue needs.
 func (b *Broker) Open(ctx context.Context) error {
 	conn, err := b.links.dial(ctx, b.links.out.role)
 	if e, is := errors.AsType[*amqp.Error](err); is && e.Code == amqp.AccessRefused {
@@ -139,6 +142,9 @@ func (b *Broker) Open(ctx context.Context) error {
 	b.Running.Go(func() { b.links.inspection.Run(b.Ctx) })
 	for _, l := range b.links.probeLinks {
 		b.Running.Go(func() { l.Run(b.Ctx) })
+	}
+	if err := b.access.start(ctx); err != nil {
+		return err
 	}
 	return b.Endpoints.Verify(ctx, driverutil.Verifier{New: New, Same: b.SameBroker, Requirement: "all addresses in amqp_url must be nodes of one cluster"})
 }
