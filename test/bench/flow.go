@@ -32,6 +32,7 @@ type flow struct {
 	filter    string // observer filter; empty for none
 	// publishBlocking, if set, makes publishFor call it from smallWindow goroutines.
 	publishBlocking func(ctx context.Context, payload []byte) error
+	minMessages     int64 // publishBlocking is called until the flow has this many messages
 	sent            int
 	epoch           time.Time // origin of the timestamps in payloads
 
@@ -126,7 +127,7 @@ func (f *flow) publishConcurrently(ctx context.Context, end time.Time) error {
 	var callers errgroup.Group
 	for range smallWindow {
 		callers.Go(func() (err error) {
-			for err == nil && time.Now().Before(end) && sent.Load() <= maxMessages-smallWindow {
+			for err == nil && (time.Now().Before(end) || sent.Load() < f.minMessages) && sent.Load() <= maxMessages-smallWindow {
 				err = f.publishBlocking(ctx, f.payload(int(sent.Add(1)-1)))
 			}
 			return err

@@ -51,11 +51,18 @@ func pipeline(executions uint64) func(ctx context.Context, m *measurement) ([]fl
 			stages := newRawPipeline(ctx, b, m.system.name == rawAsync)
 			defer func() { err = errors.Join(err, stages.close()) }()
 			ctx, p.client = stages.running, stages
+		case directClient:
+			stages := newDirectPipeline(ctx, m.system, b)
+			defer func() { err = errors.Join(err, stages.close(context.WithoutCancel(ctx))) }()
+			ctx, p.client = stages.running, stages
 		default:
 			return nil, fmt.Errorf("%T cannot run a pipeline", b)
 		}
 		f := newFlow(p, 1, pipelinePayload)
 		f.publishBlocking = p.publishBlocking
+		if m.system.baseline != nil { // a remote broker creates queues slowly, so the warm-up must reach every execution
+			f.minMessages = int64(executions)
+		}
 		rate, err := throughput(ctx, m, f, pipelineStages, 1)
 		if mesh, ok := m.broker.(*meshBroker); ok && err == nil {
 			err = mesh.checkRouterLoad(ctx)

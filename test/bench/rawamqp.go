@@ -65,7 +65,7 @@ func (b *amqpBroker) fail(err error) {
 func (b *amqpBroker) readConfirms() {
 	for c := range b.confirms {
 		if !c.Ack {
-			b.fail(errors.New("RabbitMQ rejected a message"))
+			b.fail(errRejected)
 		}
 		b.pending.Release(1)
 	}
@@ -83,30 +83,41 @@ func (b *amqpBroker) work(_ context.Context, w work) error {
 	}
 	b.queues = w.queues
 	for queue := range w.queues {
-		if err := b.consume(w, route(queue)); err != nil {
+		deliveries, err := b.consume(route(queue), max(16, min(maxInFlight/w.queues, maxPrefetch)))
+		if err != nil {
 			return err
 		}
+		b.wg.Go(func() { b.handleAll(w, deliveries) })
 	}
 	return nil
 }
 
-func (b *amqpBroker) consume(w work, queue string) error {
+func (b *amqpBroker) subscribe(_ context.Context, queue int, deliver func(directDelivery)) error {
+	deliveries, err := b.consume(route(queue), rawStagePending)
+	if err != nil {
+		return err
+	}
+	b.queues = queue + 1
+	b.wg.Go(func() {
+		for d := range deliveries {
+			deliver(directDelivery{d.Body, func() error { return d.Ack(false) }})
+		}
+	})
+	return nil
+}
+
+func (b *amqpBroker) consume(queue string, prefetch int) (<-chan amqp.Delivery, error) {
 	ch, err := b.worker.Channel()
 	if err != nil {
-		return err
+		return nil, err
 	}
 	if _, err := ch.QueueDeclare(queue, true, false, false, false, amqp.Table{amqp.QueueTypeArg: amqp.QueueTypeQuorum}); err != nil {
-		return err
+		return nil, err
 	}
-	if err := ch.Qos(max(16, min(maxInFlight/w.queues, maxPrefetch)), 0, false); err != nil {
-		return err
+	if err := ch.Qos(prefetch, 0, false); err != nil {
+		return nil, err
 	}
-	deliveries, err := ch.Consume(queue, "", false, false, false, false, nil)
-	if err != nil {
-		return err
-	}
-	b.wg.Go(func() { b.handleAll(w, deliveries) })
-	return nil
+	return ch.Consume(queue, "", false, false, false, false, nil)
 }
 
 // ackDelay is how long the client collects handled messages for one acknowledgment.
@@ -144,10 +155,29 @@ func (b *amqpBroker) handleAll(w work, deliveries <-chan amqp.Delivery) {
 const maxPrefetch = 2000
 
 func (b *amqpBroker) publish(ctx context.Context, queue int, payload []byte) error {
-	if err := b.pending.Acquire(ctx, 1); err != nil {
+	_, err := b.send(ctx, queue, payload)
+	return err
+}
+
+func (b *amqpBroker) publishConfirmed(ctx context.Context, queue int, payload []byte) error {
+	confirmation, err := b.send(ctx, queue, payload)
+	if err != nil {
 		return err
 	}
-	return b.publishing.PublishWithContext(ctx, "", route(queue), true, false, amqp.Publishing{DeliveryMode: amqp.Persistent, Body: payload})
+	stored, err := confirmation.WaitContext(ctx)
+	if err == nil && !stored {
+		return errRejected
+	}
+	return err
+}
+
+var errRejected = errors.New("RabbitMQ rejected a message")
+
+func (b *amqpBroker) send(ctx context.Context, queue int, payload []byte) (*amqp.DeferredConfirmation, error) {
+	if err := b.pending.Acquire(ctx, 1); err != nil {
+		return nil, err
+	}
+	return b.publishing.PublishWithDeferredConfirmWithContext(ctx, "", route(queue), true, false, amqp.Publishing{DeliveryMode: amqp.Persistent, Body: payload})
 }
 
 func (b *amqpBroker) flush(ctx context.Context) error {

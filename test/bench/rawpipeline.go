@@ -13,15 +13,44 @@ import (
 // rawPipeline has one work-queue stream and one consumer per stage. Unlike the mesh, it neither isolates
 // executions nor serves them fairly, and a crash between a publish and its acknowledgment duplicates the item.
 type rawPipeline struct {
+	handlerGroup
+
 	broker *rawBroker
 	// async makes handlers return before their publish is confirmed. The confirmation acknowledges the item.
 	async       bool
 	connections []*nats.Conn
 	consumers   []jetstream.Consumer
+}
 
-	running  context.Context // ends at the first failure or at close
+// handlerGroup owns the goroutines of a pipeline's handlers.
+type handlerGroup struct {
+	running  context.Context // ends at the first failure or at wait
 	stop     context.CancelCauseFunc
 	handlers sync.WaitGroup
+}
+
+// wait stops the handlers and returns their first failure.
+func (g *handlerGroup) wait() error {
+	g.stop(nil)
+	g.handlers.Wait()
+	if err := context.Cause(g.running); !errors.Is(err, context.Canceled) {
+		return err
+	}
+	return nil
+}
+
+// startHandlers starts the handlers of one stage. It returns a function that passes a delivery to an idle one.
+func startHandlers[T any](g *handlerGroup, handle func(T) error) func(T) {
+	deliveries := make(chan T)
+	for range pipelineHandlers {
+		g.handlers.Go(func() { g.stop(receiveEach(g.running, deliveries, handle)) })
+	}
+	return func(delivery T) {
+		select {
+		case deliveries <- delivery:
+		case <-g.running.Done():
+		}
+	}
 }
 
 // rawStagePending is JetStream's default limit on the unacknowledged messages of a consumer.
@@ -51,7 +80,7 @@ func (p *rawPipeline) startStage(ctx context.Context, stage int, handle func(pay
 		return err
 	}
 	p.consumers = append(p.consumers, consumer)
-	deliveries, unconfirmed := make(chan jetstream.Msg), make(chan move, rawStagePending)
+	unconfirmed := make(chan move, rawStagePending)
 	p.handlers.Go(func() { p.stop(receiveEach(p.running, unconfirmed, p.acknowledge)) })
 	forward := func(msg jetstream.Msg) error {
 		handle(msg.Data())
@@ -60,15 +89,7 @@ func (p *rawPipeline) startStage(ctx context.Context, stage int, handle func(pay
 		}
 		return p.publish(js, next+strings.TrimPrefix(msg.Subject(), name), msg, unconfirmed)
 	}
-	for range pipelineHandlers {
-		p.handlers.Go(func() { p.stop(receiveEach(p.running, deliveries, forward)) })
-	}
-	_, err = consumer.Consume(func(msg jetstream.Msg) { // ends with the connection
-		select {
-		case deliveries <- msg:
-		case <-p.running.Done():
-		}
-	})
+	_, err = consumer.Consume(startHandlers(&p.handlerGroup, forward)) // ends with the connection
 	return err
 }
 
@@ -130,13 +151,9 @@ func (p *rawPipeline) remaining(ctx context.Context) (unsettled, dead int64, err
 
 // close stops the handlers and returns their first failure.
 func (p *rawPipeline) close() error {
-	p.stop(nil)
-	p.handlers.Wait()
+	err := p.wait()
 	for _, nc := range p.connections {
 		nc.Close()
 	}
-	if err := context.Cause(p.running); !errors.Is(err, context.Canceled) {
-		return err
-	}
-	return nil
+	return err
 }

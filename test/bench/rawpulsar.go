@@ -47,6 +47,8 @@ type pulsarBroker struct {
 	failure   atomic.Pointer[error] // first asynchronous error
 	stop      context.CancelFunc
 	wg        sync.WaitGroup
+
+	createProducer sync.Once // for publishConfirmed
 }
 
 func connectPulsar(p *live.Pulsar) func(ctx context.Context, url string) (broker, error) {
@@ -75,26 +77,47 @@ func (b *pulsarBroker) work(ctx context.Context, w work) error {
 	}
 	ctx, b.stop = context.WithCancel(ctx)
 	for queue := range w.queues {
-		if err := b.use(ctx, w, "persistent://"+b.at.Tenant+"/"+b.at.Namespace+"/"+route(queue)); err != nil {
+		err := b.consume(ctx, queue, func(consumer pulsar.Consumer, m pulsar.Message) {
+			b.inFlight.Add(1)
+			w.handle(m.Payload())
+			b.fail(consumer.Ack(m))
+			b.inFlight.Add(-1)
+		})
+		if err != nil {
 			return err
 		}
+		producer, err := b.newProducer(queue)
+		if err != nil {
+			return err
+		}
+		b.producers = append(b.producers, producer)
 	}
 	return nil
 }
 
-func (b *pulsarBroker) use(ctx context.Context, w work, topic string) error {
+func (b *pulsarBroker) topic(queue int) string {
+	return "persistent://" + b.at.Tenant + "/" + b.at.Namespace + "/" + route(queue)
+}
+
+func (b *pulsarBroker) newProducer(queue int) (pulsar.Producer, error) {
+	return b.client.CreateProducer(pulsar.ProducerOptions{Topic: b.topic(queue), DisableBatching: true, MaxPendingMessages: window})
+}
+
+func (b *pulsarBroker) subscribe(ctx context.Context, queue int, deliver func(directDelivery)) error {
+	ctx, b.stop = context.WithCancel(ctx)
+	return b.consume(ctx, queue, func(consumer pulsar.Consumer, m pulsar.Message) {
+		deliver(directDelivery{m.Payload(), func() error { return consumer.Ack(m) }})
+	})
+}
+
+func (b *pulsarBroker) consume(ctx context.Context, queue int, handle func(pulsar.Consumer, pulsar.Message)) error {
 	consumer, err := b.client.Subscribe(pulsar.ConsumerOptions{
-		Topic: topic, SubscriptionName: "raw", Type: pulsar.Shared, SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest,
+		Topic: b.topic(queue), SubscriptionName: "raw", Type: pulsar.Shared, SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest,
 	})
 	if err != nil {
 		return err
 	}
 	b.consumers = append(b.consumers, consumer)
-	producer, err := b.client.CreateProducer(pulsar.ProducerOptions{Topic: topic, DisableBatching: true, MaxPendingMessages: window})
-	if err != nil {
-		return err
-	}
-	b.producers = append(b.producers, producer)
 	b.wg.Go(func() {
 		for {
 			m, err := consumer.Receive(ctx)
@@ -105,13 +128,25 @@ func (b *pulsarBroker) use(ctx context.Context, w work, topic string) error {
 				b.fail(err)
 				return
 			}
-			b.inFlight.Add(1)
-			w.handle(m.Payload())
-			b.fail(consumer.Ack(m))
-			b.inFlight.Add(-1)
+			handle(consumer, m)
 		}
 	})
 	return nil
+}
+
+// publishConfirmed creates the producer at its first call. A client of a pipeline publishes to only one queue.
+func (b *pulsarBroker) publishConfirmed(ctx context.Context, queue int, payload []byte) error {
+	b.createProducer.Do(func() {
+		producer, err := b.newProducer(queue)
+		if b.fail(err); err == nil {
+			b.producers = append(b.producers, producer)
+		}
+	})
+	if failure := b.failure.Load(); failure != nil {
+		return *failure
+	}
+	_, err := b.producers[0].Send(ctx, &pulsar.ProducerMessage{Payload: payload})
+	return err
 }
 
 func (b *pulsarBroker) publish(ctx context.Context, queue int, payload []byte) error {

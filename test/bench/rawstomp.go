@@ -23,6 +23,8 @@ type stompBroker struct {
 	subscriptions []*stomp.Subscription
 	depth         func() (int64, error) // number of messages in all of the broker's queues
 	pending       *semaphore.Weighted
+	receipts      atomic.Int64          // the last receipt id of publishConfirmed
+	awaited       sync.Map              // the channel that a receipt closes, by its id
 	inFlight      atomic.Int64          // received but not yet acknowledged
 	failure       atomic.Pointer[error] // first asynchronous error
 	wg            sync.WaitGroup
@@ -34,7 +36,7 @@ func connectSTOMP(held func() (int64, error)) func(ctx context.Context, url stri
 	return func(ctx context.Context, at string) (broker, error) {
 		b := &stompBroker{depth: held, pending: semaphore.NewWeighted(window)}
 		var err error
-		if b.producer, err = dialProducer(ctx, at, func() { b.pending.Release(1) }, b.fail); err == nil {
+		if b.producer, err = dialProducer(ctx, at, b.confirm, b.fail); err == nil {
 			b.worker, err = dialSTOMP(at)
 		}
 		if err != nil {
@@ -69,7 +71,13 @@ func (b *stompBroker) work(_ context.Context, w work) error {
 		return errors.New("topics and failures are not measured on raw Artemis")
 	}
 	for queue := range w.queues {
-		if err := b.consume(w, "/queue/"+route(queue)); err != nil {
+		err := b.consume(queue, maxInFlight/w.queues, func(m *stomp.Message) {
+			b.inFlight.Add(1)
+			w.handle(m.Body)
+			b.fail(b.worker.Ack(m))
+			b.inFlight.Add(-1)
+		})
+		if err != nil {
 			return err
 		}
 	}
@@ -80,8 +88,14 @@ func (b *stompBroker) work(_ context.Context, w work) error {
 // its prefetch limit in bytes.
 const credit = 2048
 
-func (b *stompBroker) consume(w work, queue string) error {
-	sub, err := b.worker.Subscribe(queue, stomp.AckClientIndividual, stomp.SubscribeOpt.Header("consumer-window-size", strconv.Itoa(maxInFlight/w.queues*credit)))
+func (b *stompBroker) subscribe(_ context.Context, queue int, deliver func(directDelivery)) error {
+	return b.consume(queue, rawStagePending, func(m *stomp.Message) {
+		deliver(directDelivery{m.Body, func() error { return b.worker.Ack(m) }})
+	})
+}
+
+func (b *stompBroker) consume(queue, prefetch int, handle func(*stomp.Message)) error {
+	sub, err := b.worker.Subscribe("/queue/"+route(queue), stomp.AckClientIndividual, stomp.SubscribeOpt.Header("consumer-window-size", strconv.Itoa(prefetch*credit)))
 	if err != nil {
 		return err
 	}
@@ -92,10 +106,7 @@ func (b *stompBroker) consume(w work, queue string) error {
 				b.fail(m.Err)
 				return
 			}
-			b.inFlight.Add(1)
-			w.handle(m.Body)
-			b.fail(b.worker.Ack(m))
-			b.inFlight.Add(-1)
+			handle(m)
 		}
 	})
 	return nil
@@ -105,8 +116,31 @@ func (b *stompBroker) publish(ctx context.Context, queue int, payload []byte) er
 	if err := b.pending.Acquire(ctx, 1); err != nil {
 		return err
 	}
-	b.producer.send("/queue/"+route(queue), payload)
+	b.producer.send("/queue/"+route(queue), windowReceipt, payload)
 	return nil
+}
+
+// windowReceipt is the receipt id of the publishes that hold a slot of the window.
+const windowReceipt = "sent"
+
+func (b *stompBroker) publishConfirmed(ctx context.Context, queue int, payload []byte) error {
+	receipt, confirmed := strconv.FormatInt(b.receipts.Add(1), 10), make(chan struct{})
+	b.awaited.Store(receipt, confirmed)
+	b.producer.send("/queue/"+route(queue), receipt, payload)
+	select {
+	case <-confirmed:
+		return nil
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
+
+func (b *stompBroker) confirm(receipt string) {
+	if receipt == windowReceipt {
+		b.pending.Release(1)
+	} else if confirmed, ok := b.awaited.LoadAndDelete(receipt); ok {
+		close(confirmed.(chan struct{}))
+	}
 }
 
 func (b *stompBroker) flush(ctx context.Context) error {

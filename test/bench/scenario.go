@@ -201,7 +201,7 @@ var steadySystems = []string{meshAlways, meshCluster}
 var brokerSystems = []string{rawRabbit, meshRabbit, rawArtemis, meshArtemis, rawPulsar, meshPulsar}
 
 // brokerScenarios lists the scenarios that run on remote brokers.
-var brokerScenarios = []string{"jobs", "jobs-1k", "queues-10", "latency"}
+var brokerScenarios = []string{pipelineScenario, "pipeline-1", "jobs", "jobs-1k", "queues-10", "latency"}
 
 // meshSystems lists the single-node mesh with and without an fsync per commit.
 var meshSystems = []string{mesh2m, meshAlways}

@@ -24,7 +24,7 @@ type stompProducer struct {
 
 // dialProducer connects to the broker. It calls confirmed for each receipt and failed when the
 // connection ends, including after close.
-func dialProducer(ctx context.Context, at string, confirmed func(), failed func(error)) (*stompProducer, error) {
+func dialProducer(ctx context.Context, at string, confirmed func(receipt string), failed func(error)) (*stompProducer, error) {
 	u, err := url.Parse(at)
 	if err != nil {
 		return nil, err
@@ -41,8 +41,8 @@ func dialProducer(ctx context.Context, at string, confirmed func(), failed func(
 	return p, nil
 }
 
-func (p *stompProducer) send(destination string, payload []byte) {
-	f := frame.New(frame.SEND, frame.Destination, destination, "persistent", "true", frame.Receipt, "sent", frame.ContentLength, strconv.Itoa(len(payload)))
+func (p *stompProducer) send(destination, receipt string, payload []byte) {
+	f := frame.New(frame.SEND, frame.Destination, destination, "persistent", "true", frame.Receipt, receipt, frame.ContentLength, strconv.Itoa(len(payload)))
 	f.Body = payload
 	p.frames <- f
 }
@@ -63,14 +63,14 @@ func (p *stompProducer) write() error {
 	return nil
 }
 
-func (p *stompProducer) read(confirmed func()) error {
+func (p *stompProducer) read(confirmed func(receipt string)) error {
 	for in := frame.NewReaderSize(p.nc, stompBuffer); ; {
 		switch f, err := in.Read(); {
 		case err != nil:
 			return err
 		case f == nil: // heartbeat
 		case f.Command == frame.RECEIPT:
-			confirmed()
+			confirmed(f.Header.Get(frame.ReceiptId))
 		case f.Command == frame.ERROR:
 			return fmt.Errorf("broker error: %s", f.Header.Get(frame.Message))
 		}

@@ -27,6 +27,11 @@ type cell struct{ scenario, system, row string }
 // on returns the cell of a scenario that has one row.
 func on(scenario, system string) cell { return cell{scenario, system, ""} }
 
+// brokerPipeline returns the target that compares a pipeline through the mesh with one on the broker's own client.
+func brokerPipeline(title, scenario, mesh, direct string) target {
+	return target{workload: "pipeline-broker", title: title + ": ratio to a raw client", of: on(scenario, mesh), per: on(scenario, direct), goal: goal{atLeast: 0.9}}
+}
+
 // withoutFsync is the title of a line that repeats the target above it with a mesh that does not wait for
 // the disk. No change to the scheduling of fsyncs can gain more.
 const withoutFsync = "bound: the same without fsync"
@@ -73,6 +78,12 @@ var targets = []target{
 	{workload: "executions", title: "one-message execution: server CPU in ordinary messages", of: executionCell(executionCPURow), per: executionCell(messageCPURow), below: 5},
 	{workload: "executions", title: "heap per finished execution", of: executionCell(executionHeapRow), below: 1024, unit: " B"},
 	{workload: "executions", title: "idle CPU: ratio to a mesh with 10 executions", of: executionCell(idleManyRow), per: executionCell(idleFewRow), below: 1.5},
+	brokerPipeline("pipeline on RabbitMQ, 100 executions", pipelineScenario, meshRabbit, rawRabbit),
+	brokerPipeline("pipeline on RabbitMQ, one execution", "pipeline-1", meshRabbit, rawRabbit),
+	brokerPipeline("pipeline on Artemis, 100 executions", pipelineScenario, meshArtemis, rawArtemis),
+	brokerPipeline("pipeline on Artemis, one execution", "pipeline-1", meshArtemis, rawArtemis),
+	brokerPipeline("pipeline on Pulsar, 100 executions", pipelineScenario, meshPulsar, rawPulsar),
+	brokerPipeline("pipeline on Pulsar, one execution", "pipeline-1", meshPulsar, rawPulsar),
 	{workload: "broker", title: "one queue on RabbitMQ: ratio to a raw client", of: on("jobs", meshRabbit), per: on("jobs", rawRabbit), atLeast: 0.9},
 	{workload: "broker", title: "one queue on Artemis: ratio to a raw client", of: on("jobs", meshArtemis), per: on("jobs", rawArtemis), atLeast: 0.9},
 	{workload: "broker", title: "one queue on Pulsar: ratio to a raw client", of: on("jobs", meshPulsar), per: on("jobs", rawPulsar), atLeast: 0.75},

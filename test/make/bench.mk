@@ -9,7 +9,7 @@ DEAD_LETTERS ?= $(if $(filter --quick,$(BENCH)),100000,1000000)
 # The number of messages in each measurement of `make bench-sdks`.
 SDK_MESSAGES ?= $(if $(filter --quick,$(BENCH)),20000,100000)
 
-.PHONY: bin/bench-peers bench bench-peers bench-incident bench-results bench-recovery bench-sdks
+.PHONY: bin/bench-peers bench bench-brokers bench-peers bench-incident bench-results bench-recovery bench-sdks
 
 # With these flags, `make bench` runs only bin/bench.
 BENCH_ALONE = $(filter --help -h --workloads% --only% --peers%,$(BENCH))
@@ -18,6 +18,7 @@ bench: ## Measure throughput, latency and recovery (BROKER=rabbitmq|artemis|puls
 	@$(GO) build -ldflags '$(LDFLAGS)' -o bin/bench ./test/bench
 	@$(if $(BROKER),,$(MAKE) -s bin/bench-peers)
 	@bin/bench $(if $(BROKER),--broker=$(BROKER)) $(BENCH)
+	@$(if $(BROKER)$(BENCH_ALONE),,$(MAKE) bench-brokers BENCH='$(filter --quick,$(BENCH))' >&2)
 	@$(if $(BROKER)$(BENCH_ALONE),,$(MAKE) bench-incident >&2)
 	@$(if $(BROKER)$(BENCH_ALONE),,$(MAKE) bench-results >&2)
 	@$(if $(BROKER)$(BENCH_ALONE),,$(MAKE) bench-sdks >&2)
@@ -25,6 +26,9 @@ bench: ## Measure throughput, latency and recovery (BROKER=rabbitmq|artemis|puls
 
 bin/bench-peers:
 	@cd $(PEERS) && GOWORK=off $(GO) build -o '$(CURDIR)/$@' .
+
+bench-brokers: ## Compare only the pipeline on RabbitMQ, Artemis and Pulsar with each broker's own client
+	@for broker in rabbitmq artemis pulsar; do $(MAKE) bench BROKER=$$broker BENCH='--workloads=pipeline-broker $(BENCH)' || exit; done
 
 bench-peers: ## Compare with Asynq on Redis and River on PostgreSQL (needs both servers)
 	@$(MAKE) bench BENCH='--peers=bin/bench-peers --only=publish-64 $(if $(filter --quick,$(BENCH)),,--for=5s) $(BENCH)'
