@@ -174,9 +174,13 @@ func (f *flow) awaitHandled(ctx context.Context, times int) error {
 // dead letters.
 func awaitRemaining(ctx context.Context, b broker, unsettled, dead int) error {
 	var u, d int64
-	err := poll(ctx, serverPollInterval, func() (is bool, err error) {
-		u, d, err = b.remaining(ctx)
-		return u == int64(unsettled) && d == int64(dead), err
+	err := poll(ctx, serverPollInterval, func() (bool, error) {
+		nowUnsettled, nowDead, err := b.remaining(ctx)
+		if err != nil {
+			return false, err // the error below reports the last known counts
+		}
+		u, d = nowUnsettled, nowDead
+		return u == int64(unsettled) && d == int64(dead), nil
 	})
 	if err != nil {
 		return fmt.Errorf("%d unsettled and %d dead, want %d and %d: %w", u, d, unsettled, dead, err)

@@ -277,6 +277,9 @@ func (b *meshBroker) stats(ctx context.Context) ([]wire.Stats, error) {
 		if err != nil {
 			return nil, err
 		}
+		if msg.Header.Get(protocol.HeaderServiceErrorCode) != "" {
+			return nil, fmt.Errorf("a service failed to report its statistics: %s", msg.Data)
+		}
 		var s wire.Stats
 		if err := json.Unmarshal(msg.Data, &s); err != nil {
 			return nil, err
