@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"iter"
 	"slices"
 	"strings"
 
@@ -81,32 +82,69 @@ type listItem struct {
 
 var listRPC = shardhost.Request[*delayQueue, listRequest, listReply]{Verb: "list", Handle: handleList}
 
+// handleList finds the first matching messages and reads their details from the log.
 func handleList(ctx context.Context, shard *shardhost.Shard[*delayQueue], q listRequest) (listReply, error) {
 	q.Limit = min(max(q.Limit, 1), maxLimit)
-	return shardhost.Await(ctx, shard, func(s *delayQueue, respond func(listReply)) { s.list(q, respond) })
+	for {
+		scan := &listScan{listRequest: q}
+		if err := scan.run(ctx, shard); err != nil {
+			return listReply{}, err
+		}
+		reply, err := shardhost.Await(ctx, shard, scan.read)
+		if err != nil || len(reply.Messages) > 0 || !reply.More { // otherwise all selected messages have left the shard
+			return reply, err
+		}
+	}
 }
 
-// list finds the first matching messages and reads their details from the log. It sorts only the
-// returned page, because the shard may hold very many messages.
-func (s *delayQueue) list(q listRequest, respond func(listReply)) {
-	var reply listReply
-	first := make([]*ledger.Entry, 0, q.Limit+1)
-	visit := func(e *ledger.Entry) {
-		if !shardhost.MatchesScope(e.Queue.Name, q.Queue, q.Topic, q.Execution) {
-			return
+// listScan selects the messages of one page. It sorts only that page, because the shard may hold very many messages.
+type listScan struct {
+	listRequest
+	first []positionedEntry // the first Limit+1 matches so far
+	total int64
+}
+
+// positionedEntry is an entry with its position at the time of the scan. A release changes the entry's due time.
+type positionedEntry struct {
+	at    cursor
+	entry *ledger.Entry
+}
+
+// run examines the shard's entries in short steps, so that a large backlog does not delay releases.
+func (sc *listScan) run(ctx context.Context, shard *shardhost.Shard[*delayQueue]) error {
+	batches, err := shardhost.Query(ctx, shard, func(s *delayQueue) iter.Seq[[]*ledger.Entry] { return s.ledger.Batches() })
+	if err != nil {
+		return err
+	}
+	next, stop := iter.Pull(batches)
+	defer stop()
+	for more := true; more && err == nil; err = cmp.Or(err, ctx.Err()) {
+		// Query must not return before its function, which uses next.
+		more, err = shardhost.Query(context.WithoutCancel(ctx), shard, func(*delayQueue) bool { return shardhost.ScanStep(next, sc.collect) })
+	}
+	return err
+}
+
+func (sc *listScan) collect(batch []*ledger.Entry) {
+	for _, e := range batch {
+		if e.IsLeaving() || !shardhost.MatchesScope(e.Queue.Name, sc.Queue, sc.Topic, sc.Execution) {
+			continue
 		}
-		reply.Total++
-		if cursorOf(e).compare(q.After) > 0 && (q.Function == "" || q.Function == e.Function()) {
-			first = shardhost.InsertBounded(first, e, q.Limit+1, func(a, b *ledger.Entry) int { return cursorOf(a).compare(cursorOf(b)) })
+		sc.total++
+		if cursorOf(e).compare(sc.After) > 0 && (sc.Function == "" || sc.Function == e.Function()) {
+			sc.first = shardhost.InsertBounded(sc.first, positionedEntry{cursorOf(e), e}, sc.Limit+1, func(a, b positionedEntry) int { return a.at.compare(b.at) })
 		}
 	}
-	for _, row := range []dueHeap{s.soon, s.later} {
-		for _, e := range row {
-			visit(e)
+}
+
+// read loads and describes the selected messages that are still in the shard.
+func (sc *listScan) read(s *delayQueue, respond func(listReply)) {
+	reply := listReply{Total: sc.total, More: len(sc.first) > sc.Limit}
+	var first []*ledger.Entry
+	for _, one := range sc.first[:min(len(sc.first), sc.Limit)] {
+		if !one.entry.IsLeaving() {
+			first = append(first, one.entry)
 		}
-	}
-	if len(first) > q.Limit {
-		first, reply.More = first[:q.Limit], true
 	}
 	first, reply.More = limitReadSize(first, reply.More)
 	items := make([]listItem, len(first))
@@ -119,10 +157,6 @@ func (s *delayQueue) list(q listRequest, respond func(listReply)) {
 		}
 	}, func() {
 		items = slices.DeleteFunc(items, func(item listItem) bool { return item.Message.MessageID == "" })
-		if len(items) == 0 && reply.More {
-			s.list(q, respond) // all selected messages left the shard during the read
-			return
-		}
 		reply.Messages = shardhost.TrimToPage(items)
 		reply.More = reply.More || len(reply.Messages) < len(items)
 		respond(reply)

@@ -98,6 +98,9 @@ func (l *Ledger) Decide(e *Entry, dest string, meta message.Meta, tag any) bool 
 	return true
 }
 
+// IsLeaving reports whether e was passed to Settle or Decide, even if that is not committed yet.
+func (e *Entry) IsLeaving() bool { return !e.isMutable() }
+
 func (e *Entry) isMutable() bool {
 	return !e.Decided && !e.flags.has(flagRemoving) && !e.flags.has(flagRemoved)
 }

@@ -62,9 +62,6 @@ type readyEntry struct {
 	entry *broker.Entry
 }
 
-// scanStepEntries is the number of entries after which a scan lets the shard's goroutine do other work.
-const scanStepEntries = 8192
-
 // peek is the state of one request. Until pending is 0, only the shard's goroutine may use it.
 type peek struct {
 	PeekStep
@@ -141,16 +138,8 @@ func (pk *Peeker) existingQueue(previous *queue.Queue, name string) *queue.Queue
 // scanStep examines the next batches of the ledger's entries, and reports whether there are more.
 func (pk *Peeker) scanStep(p *peek, q *queue.Queue, next func() ([]*ledger.Entry, bool)) bool {
 	stored := pk.Ledger.Queue(q.Name)
-	for n := 0; stored != nil && stored.Live > 0 && p.After.Offset == 0; {
-		if n >= scanStepEntries {
-			return true
-		}
-		batch, ok := next()
-		if !ok {
-			break
-		}
-		pk.collect(p, q, batch)
-		n += len(batch)
+	if stored != nil && stored.Live > 0 && p.After.Offset == 0 && shardhost.ScanStep(next, func(batch []*ledger.Entry) { pk.collect(p, q, batch) }) {
+		return true
 	}
 	for _, r := range pk.Stores.Remotes {
 		pk.collect(p, q, r.EntriesOf(q.Name))
