@@ -956,7 +956,7 @@ components:
       description: >-
         The outcome of a delivery, or one of the signals hold, ready and overdue. Any other value, including
         worker_lost, counts as incomplete.
-      examples: [acknowledged, failed, rejected, cancelled, declined, timeout, revoked, pending, delivered, expired, hold, ready, overdue]
+      examples: [acknowledged, failed, snoozed, rejected, cancelled, declined, timeout, revoked, pending, delivered, expired, hold, ready, overdue]
 
     DeliveryHeaders:
       description: Headers that the mesh adds to the producer's headers.
@@ -987,7 +987,7 @@ components:
       type: object
       properties:
         Waybill-Outcome: {$ref: "#/components/schemas/Outcome"}
-        Waybill-Retry-After-Ms: {type: string, pattern: "^[0-9]+$", description: "Minimum delay before the next attempt. Applies only to `failed`."}
+        Waybill-Retry-After-Ms: {type: string, pattern: "^[0-9]+$", description: "With `failed`, the minimum delay before the next attempt. With `snoozed`, the delay."}
         Waybill-Follow-Ups: {type: string, minLength: 1, description: "Marks an acknowledgment whose body is a follow-up frame."}
         Waybill-Error: {type: string, description: "The error text on one line. The body takes precedence."}
         Nats-Service-Error: {type: string}

@@ -107,7 +107,7 @@ const (
 	CountWorkerLost        = "worker_lost"
 	CountMissed            = "missed" // topic messages not stored for an offline observer whose retention had expired
 	CountRefused           = "refused"
-	CountRequeued          = "requeued"           // deliveries returned by a worker that was shutting down
+	CountRequeued          = "requeued"           // deliveries that were snoozed, or returned by a worker that was shutting down
 	CountHandoversReceived = "handovers_received" // messages transferred in from another service
 	CountHandoversSent     = "handovers_sent"     // messages committed for transfer to another service
 	CountWrittenOff        = "written_off"        // messages lost from a corrupt log or a remote broker, and accepted by an operator

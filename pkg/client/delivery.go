@@ -17,6 +17,7 @@ import (
 //
 //   - nil acknowledges the message, and stores the follow-ups from Delivery.Emit.
 //   - Reject(err) dead-letters the message immediately.
+//   - Snooze(d) delivers the message again after d, without consuming an attempt.
 //   - Any other error, or a panic, fails the attempt. The message is retried with backoff until its
 //     attempts are exhausted, and is then dead-lettered with the error's text, the errors
 //     that it wraps, and the stack trace of a panic.
@@ -47,6 +48,7 @@ type Delivery struct {
 	header       nats.Header
 	unsampled    bool // the router marked the message as not sampled for tracing
 	traced       bool // the traceparent header names the router's span for this delivery
+	canSnooze    bool // the mesh supports protocol.Snoozed
 	record       *deliveryRecord
 	arrivedAt    time.Time // when it joined the line
 	startedAt    time.Time // when its handler started
@@ -79,6 +81,7 @@ func newDelivery(w *Worker, f *frame.Delivery, j *deliveryRecord) *Delivery {
 		header:     f.Headers,
 		unsampled:  f.Unsampled,
 		traced:     f.Traced,
+		canSnooze:  f.CanSnooze,
 		record:     j,
 		limit:      time.Duration(f.TimeoutMs) * time.Millisecond,
 		emitted:    followUpBuffer{payloadLimit: f.PayloadLimit},
@@ -201,6 +204,8 @@ func outcomeOf(ctx context.Context, err error) settlement {
 		return requeued(errorText(err.Error()))
 	case isReject(err):
 		return settlement{outcome: protocol.Rejected, text: withStack(err.Error(), err)}
+	case isSnooze(err):
+		return snoozed(err)
 	case errors.Is(cause, errShutdown) && (errors.Is(err, context.Canceled) || errors.Is(err, errShutdown)):
 		return requeued(errorText(err.Error()))
 	case errors.Is(cause, context.DeadlineExceeded) && errors.Is(err, context.DeadlineExceeded):

@@ -219,6 +219,9 @@ func (w *Worker) run(d *Delivery) {
 	}()
 	err := callRecovering(func() error { return w.handler(&d.handlerCtx, d) })
 	end = outcomeOf(ctx, err)
+	if end.outcome == protocol.Snoozed && !d.canSnooze {
+		end = w.snoozeLocally(ctx, d, end)
+	}
 	if end.outcome != protocol.Acknowledged {
 		w.logFailure(ctx, d, end)
 	}

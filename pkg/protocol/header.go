@@ -33,7 +33,7 @@ const (
 	HeaderError = "Waybill-Error"
 
 	// HeaderRetryAfter is the minimum retry delay, in milliseconds, in a reply whose Outcome is
-	// Failed. It is capped at the largest of MaxBackoffCap, backoff_ms and backoff_max_ms.
+	// Failed, and the delay in one whose Outcome is Snoozed.
 	HeaderRetryAfter = "Waybill-Retry-After-Ms"
 
 	// HeaderDedup deduplicates a publish within its queue or topic for

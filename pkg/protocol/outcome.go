@@ -9,6 +9,7 @@ const (
 	Failed       Outcome = "failed"       // retry after a delay, or dead-letter if no attempts remain
 	Rejected     Outcome = "rejected"     // the message can never succeed; dead-letter it immediately
 	Cancelled    Outcome = "cancelled"    // requeue without consuming an attempt, as on shutdown
+	Snoozed      Outcome = "snoozed"      // deliver again after HeaderRetryAfter, without consuming an attempt
 	Revoked      Outcome = "revoked"      // the worker found the delivery no longer assigned to it; the message is unaffected
 	Declined     Outcome = "declined"     // the handler was not started; requeue as if the message had not been delivered
 	Timeout      Outcome = "timeout"      // the handler exceeded its timeout; a router can also determine this

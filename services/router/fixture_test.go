@@ -201,7 +201,7 @@ func (s *sink) Committed(c *ledger.Commit) {
 	defer s.f.mu.Unlock()
 	for _, e := range c.Entries {
 		s.f.received[s.service] = append(s.f.received[s.service], message.Meta{
-			Queue: e.Queue.Name, Attempt: e.Attempt, Generation: e.Generation, WorkerLost: e.Failures().WorkerLost, Incomplete: e.Failures().Incomplete, Due: e.Due,
+			Queue: e.Queue.Name, Attempt: e.Attempt, Generation: e.Generation, WorkerLost: uint32(e.Failures().WorkerLost), Incomplete: uint32(e.Failures().Incomplete), Due: e.Due,
 		})
 	}
 }

@@ -500,6 +500,12 @@ func (r *commandRunner) act(ctx context.Context, i *instruction, e *event) error
 		return client.Reject(errors.New("never"))
 	case i.Do == "retry_after" && e.Attempt == 1:
 		return client.RetryAfter(errNoLuck, milliseconds(i.DelayMs).duration())
+	case i.Do == "snooze":
+		select {
+		case <-r.released(i.Name):
+		default:
+			return client.Snooze(milliseconds(i.DelayMs).duration())
+		}
 	case i.Do == "late" && e.Attempt == 1:
 		<-r.released(i.Name)
 	case i.Do == "sleep" || i.Do == "compute":

@@ -52,6 +52,7 @@ func TestWorker_ReportsOutcomes(t *testing.T) {
 		d.checkStarts("broken", 3)
 
 		checkRetryAfter(t, m, c, d, l)
+		checkSnooze(t, m, c, d, l)
 		checkLateOutcome(t, m, c, d, l)
 	})
 }
@@ -66,6 +67,19 @@ func checkRetryAfter(t *testing.T, m *harness.Mesh, c *client.Client, d *driver,
 	d.awaitEnd("prompt", 2)
 	harness.Await(t, "one delayed message", func() bool { return m.Queue(l.name, "jobs").Delayed == 1 })
 	d.checkStarts("postponed", 1)
+}
+
+// checkSnooze checks that a snoozed message waits in the mesh, and that it keeps its only attempt.
+func checkSnooze(t *testing.T, m *harness.Mesh, c *client.Client, d *driver, l *language) {
+	t.Helper()
+	d.work(l.name, "polls", object{"max_retries": 1})
+	publish(t, c, client.Queue(l.name, "polls"), instruction{Do: "snooze", Name: "sleepy", DelayMs: 7_200_000})
+	harness.Await(t, "one delayed message", func() bool { return m.Queue(l.name, "polls").Delayed == 1 })
+	publish(t, c, client.Queue(l.name, "polls"), instruction{Do: "snooze", Name: "polling", DelayMs: 100})
+	harness.Await(t, "several snoozes", func() bool { return m.Queue(l.name, "polls").Counters["requeued"] > 2 })
+	d.release("polling")
+	d.awaitEnd("polling", 1)
+	d.checkStarts("sleepy", 1)
 }
 
 // checkLateOutcome checks that an outcome sent after the handler's timeout is ignored and only

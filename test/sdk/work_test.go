@@ -32,6 +32,7 @@ func TestHandler_ReturnValueDeterminesOutcome(t *testing.T) {
 		"reject0": func(context.Context) error { return client.Reject(nil) },
 		"panic":   func(context.Context) error { panic("boom") },
 		"after":   func(context.Context) error { return client.RetryAfter(errors.New("busy"), 1500*time.Microsecond) },
+		"snooze":  func(context.Context) error { return client.Snooze(time.Millisecond) }, // The fake mesh cannot snooze.
 		"exit":    func(context.Context) error { runtime.Goexit(); return nil },
 		"late":    func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() },
 		"cancel":  func(context.Context) error { return context.Canceled }, // The handler returns this error although its context is not canceled.
@@ -48,6 +49,7 @@ func TestHandler_ReturnValueDeterminesOutcome(t *testing.T) {
 		"panic":   {protocol.Failed, "panic: boom" + protocol.StackSeparator + "goroutine"},
 		"exit":    {protocol.Failed, "Goexit"},
 		"after":   {protocol.Failed, "busy"},
+		"snooze":  {protocol.Cancelled, "snoozed for 1ms"},
 		"late":    {protocol.Timeout, "timeout_ms"},
 		"cancel":  {protocol.Failed, "context canceled"},
 	} {

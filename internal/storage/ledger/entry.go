@@ -1,6 +1,8 @@
 package ledger
 
 import (
+	"math"
+
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -53,8 +55,9 @@ type entryExtension struct {
 // Failures holds the fields of message.Meta that describe unsuccessful deliveries and stay in memory.
 type Failures struct {
 	FirstFailure int64
-	WorkerLost   uint32
-	Incomplete   uint32
+	WorkerLost   uint16 // this and Incomplete are limited to wire.MaxRedeliveries
+	Incomplete   uint16
+	Snoozes      uint32
 }
 
 // noExtension provides the values of an entry without an extension. It is never modified.
@@ -96,7 +99,7 @@ func (e *Entry) Failures() Failures { return e.readExtension().failures }
 // SetFailures copies the fields of Failures from m. It is exported for entries that belong to no
 // ledger, such as those of remote brokers.
 func (e *Entry) SetFailures(m *message.Meta) {
-	if f := (Failures{m.FirstFailure, m.WorkerLost, m.Incomplete}); f != e.Failures() {
+	if f := (Failures{m.FirstFailure, uint16(min(m.WorkerLost, math.MaxUint16)), uint16(min(m.Incomplete, math.MaxUint16)), m.Snoozes}); f != e.Failures() {
 		e.editExtension(func(x *entryExtension) { x.failures = f })
 	}
 }

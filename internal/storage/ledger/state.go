@@ -604,7 +604,7 @@ func (s *state) metaOf(e *Entry) message.Meta {
 	failures := e.Failures()
 	return message.Meta{
 		Queue: e.Queue.Name, Generation: e.Generation, Attempt: e.Attempt,
-		WorkerLost: failures.WorkerLost, Incomplete: failures.Incomplete, FirstFailure: failures.FirstFailure,
+		WorkerLost: uint32(failures.WorkerLost), Incomplete: uint32(failures.Incomplete), Snoozes: failures.Snoozes, FirstFailure: failures.FirstFailure,
 		Due: e.Due, Group: e.ownGroup(), Spans: s.traced[e.Key].spans, History: s.histories[e.Key], Extra: s.extras[e.Key],
 	}
 }

@@ -33,6 +33,7 @@ type Meta struct {
 	Attempt      uint32 // 1-based number of the next delivery
 	WorkerLost   uint32 // number of deliveries during which the worker disconnected
 	Incomplete   uint32 // number of deliveries that ended without a final outcome
+	Snoozes      uint32 // number of deliveries that a handler snoozed; it may wrap around
 	Due          int64  // earliest delivery in Unix nanoseconds; 0 means immediately
 	FirstFailure int64  // Unix nanoseconds; 0 if the message never failed
 	LastFailure  int64

@@ -22,6 +22,7 @@ const (
 	StandardCron   Feature = "standard-cron"
 	SkipIfPending  Feature = "skip-if-pending"
 	Results        Feature = "results"
+	Snooze         Feature = "snooze"
 )
 
 // features lists every feature that needs a level above Oldest. Declare a Feature constant for each row.
@@ -33,4 +34,5 @@ var features = []Requirement{
 	{StandardCron, 5, "Cron expressions with L, the weekday 7, or a step such as */2 in one of two day fields"},
 	{SkipIfPending, 5, "Schedules that skip a tick while the previous run is pending"},
 	{Results, 5, "Message status and results"},
+	{Snooze, 5, "Handlers can snooze a message"},
 }

@@ -178,7 +178,7 @@ type CompletedDelivery struct {
 	Token   string           `json:"token"`
 	Outcome protocol.Outcome `json:"outcome"`
 	Error   string           `json:"error,omitempty"`
-	// RetryAfterMs is the minimum retry delay that the handler requested after a failure.
+	// RetryAfterMs is the minimum retry delay that the handler requested after a failure, or the delay of a snooze.
 	RetryAfterMs int64 `json:"retry_after_ms,omitempty"`
 	// FollowUps marks an acknowledgment that had follow-ups or a result. The router never applies it without them, and
 	// sends a ResendRequest if it needs them.

@@ -24,6 +24,7 @@ type Delivery struct {
 	Unsampled    bool // the message has no traceparent and must not be sampled
 	FIFO         bool // the queue is FIFO, whether or not this subscriber requested it
 	KeepsResult  bool // the queue keeps results, so the acknowledgment should include the handler's output
+	CanSnooze    bool // the mesh supports the outcome protocol.Snoozed
 	// Execution is set only for a subscription to all executions.
 	Execution string
 	// PayloadLimit is the maximum payload size of a follow-up in bytes. Zero means protocol.DefaultMaxPayload.
@@ -43,6 +44,9 @@ const flagPayloadLimit = 32
 
 // flagKeepsResult is the bit of Delivery.KeepsResult.
 const flagKeepsResult = 16
+
+// flagCanSnooze is the bit of Delivery.CanSnooze.
+const flagCanSnooze = 64
 
 // BeginDeliveries appends the header of a delivery frame to b. All deliveries in the frame belong
 // to one shard, which the frame's reply subject names. The epoch is that of the shard's owner.
@@ -92,6 +96,9 @@ func AppendDelivery(b []byte, d *Delivery) []byte {
 	}
 	if d.PayloadLimit != 0 && d.PayloadLimit != protocol.DefaultMaxPayload {
 		flags |= flagPayloadLimit
+	}
+	if d.CanSnooze {
+		flags |= flagCanSnooze
 	}
 	if flags != 0 {
 		w.number(flags)
@@ -175,6 +182,7 @@ func (d *Delivery) read(r *reader) error {
 		flags := r.number()
 		d.Unsampled, d.FIFO, d.Traced = flags&flagUnsampled != 0, flags&flagFIFO != 0, flags&flagTraced != 0
 		d.KeepsResult = flags&flagKeepsResult != 0
+		d.CanSnooze = flags&flagCanSnooze != 0
 		if flags&flagExecution != 0 {
 			d.Execution = string(r.bytes())
 		}

@@ -126,7 +126,7 @@ type Outcome struct {
 	// Text is the error text. A stack after protocol.StackSeparator is encoded in the place of FollowUps, where a
 	// router that does not store stacks ignores it.
 	Text string
-	// RetryAfterMs is the minimum retry delay that the worker requests after a failure.
+	// RetryAfterMs is the minimum retry delay that the worker requests after a failure, or the delay of a snooze.
 	RetryAfterMs int64
 	// FollowUps is a frame of follow-ups, or empty. Only an acknowledgment has them. After decoding, it aliases the
 	// outcome frame.

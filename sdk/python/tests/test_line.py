@@ -6,7 +6,7 @@ import unittest
 from types import SimpleNamespace
 from unittest import mock
 
-from waybill import Delivery
+from waybill import Delivery, Snooze
 from waybill._concurrency import Mailbox
 from waybill._consumer import Consumer, Runtime
 from waybill._executor import BoundHandler
@@ -49,6 +49,19 @@ class LineTest(unittest.IsolatedAsyncioTestCase):
             await asyncio.sleep(0)
         self.assertEqual("".join(self.frames).strip(), sent)
         self.frames.clear()
+
+    async def test_snooze_waits_in_the_worker_if_the_mesh_cannot_snooze(self):
+        self.subscribe(2)
+        self.deliver("ab")
+        with self.assertLogs("waybill", "WARNING"):
+            for token, delay in ("a", 1), ("b", 60):
+                run = self.runs[token]
+                run.begin()
+                run.end(None, Snooze(delay))
+                run.on_finished(run)
+        await self.expect("", after=0.9)
+        await self.expect("cancelled:a", after=0.2)
+        await self.expect("cancelled:b", after=0.5)  # half of the timeout
 
     async def test_surplus_is_declined_and_routers_take_turns(self):
         self.subscribe(1)

@@ -1,3 +1,4 @@
+import { setTimeout as sleep } from "node:timers/promises";
 import type { Connection } from "./connection.js";
 import {
   acknowledgmentOf,
@@ -160,9 +161,12 @@ export class Consumer {
     // The consumer owns this promise: drain waits until finish has been called.
     Promise.resolve(result).then(
       (output) => finish(this.#acknowledge(attempt, output, emitted?.end())),
-      (error: unknown) => {
+      async (error: unknown) => {
         emitted?.end();
-        const settlement = settlementOf(error, attempt);
+        let settlement = settlementOf(error, attempt);
+        if (settlement.outcome === "snoozed" && !attempt.wire.canSnooze) {
+          settlement = await this.#snoozeLocally(attempt, settlement);
+        }
         finish(settlement);
         this.#logFailure(attempt, settlement, error);
       },
@@ -180,6 +184,17 @@ export class Consumer {
       log.warn("failed to encode the result; not keeping it", { ...this.#logFields(attempt), error: errorText(error) });
     }
     return followUps ? { ...settlement, followUps } : settlement;
+  }
+
+  /** Replaces a snooze that the mesh would count as an incomplete delivery, and finally dead-letter. */
+  async #snoozeLocally(attempt: Attempt, { text, retryAfterMs = 0 }: Settlement): Promise<Settlement> {
+    this.runtime.connection.log.warn(
+      "the mesh cannot snooze until its upgrade is finalized; keeping the message in this worker, and then requeuing it",
+      this.#logFields(attempt),
+    );
+    const delayMs = Math.max(Math.min(retryAfterMs, (attempt.deadline - performance.now()) / 2, maxTimerMs), 0);
+    await sleep(delayMs, undefined, { signal: attempt.signal }).catch(() => {}); // an abort only ends the wait
+    return { outcome: "cancelled", text };
   }
 
   #newFollowUps({ wire }: Attempt): FollowUps | undefined {

@@ -1,4 +1,4 @@
-import { errorText, HandlerAbortError, RejectError, RetryAfterError, WaybillError } from "./errors.js";
+import { errorText, HandlerAbortError, RejectError, RetryAfterError, SnoozeError, WaybillError } from "./errors.js";
 import { failureText } from "./failure.js";
 import type { FollowUps } from "./follow-ups.js";
 import type { Settlement, WireDelivery } from "./frames.js";
@@ -67,6 +67,7 @@ export interface Delivery {
  * Processes one delivery. Returning acknowledges the message. Throwing a {@link RejectError} dead-letters it. Throwing
  * anything else fails the attempt, so that the message is retried with backoff until its attempts are exhausted.
  * Throwing the signal's abort error during a shutdown requeues the message without consuming an attempt.
+ * Throwing a {@link SnoozeError} postpones it, also without consuming one.
  *
  * If the queue keeps results, the return value is the result: a string as UTF-8, a Uint8Array as it is, and any other
  * value as JSON. The message succeeds even if the value exceeds 256 KiB or cannot be encoded.
@@ -224,13 +225,14 @@ export function acknowledgmentOf(output: unknown, keepsResult: boolean, room: nu
 
 /** Converts the error that a handler threw to its delivery's result. */
 export function settlementOf(error: unknown, abort: LazyAbort): Settlement {
-  const text = error instanceof RequeueError ? errorText(error) : failureText(error);
+  const text = error instanceof RequeueError || error instanceof SnoozeError ? errorText(error) : failureText(error);
   if (abort.reason?.kind === "cancelled") return revoked;
   if (error instanceof RequeueError) return { outcome: "cancelled", text };
   if (error instanceof RejectError) return { outcome: "rejected", text };
   if (abort.caused(error)) {
     return abort.reason?.kind === "shutdown" ? shuttingDown : { outcome: "failed", text: errorText(abort.reason) };
   }
-  if (!(error instanceof RetryAfterError)) return { outcome: "failed", text };
-  return { outcome: "failed", text, retryAfterMs: Math.min(Math.ceil(error.delayMs), maxScheduleMs) };
+  if (!(error instanceof RetryAfterError || error instanceof SnoozeError)) return { outcome: "failed", text };
+  const outcome = error instanceof SnoozeError ? "snoozed" : "failed";
+  return { outcome, text, retryAfterMs: Math.min(Math.ceil(error.delayMs), maxScheduleMs) };
 }

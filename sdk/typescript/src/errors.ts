@@ -62,6 +62,24 @@ export class RetryAfterError extends Error {
   }
 }
 
+/**
+ * Throw a SnoozeError from a handler to deliver the message again after `delayMs` milliseconds, without consuming an
+ * attempt. The mesh uses at least 100 ms and at most one year. The message keeps its position in a FIFO group. If the
+ * mesh is too old to snooze, the worker logs a warning, keeps the message for the delay or half of its remaining
+ * timeout, whichever is shorter, and then requeues it.
+ */
+export class SnoozeError extends Error {
+  override name = "SnoozeError";
+
+  /** @throws INVALID_ARGS if `delayMs` is negative or not finite. */
+  constructor(readonly delayMs: number) {
+    super(`snoozed for ${delayMs}ms`);
+    if (!Number.isFinite(delayMs) || delayMs < 0) {
+      throw invalidArgs(`invalid snooze delay ${quote(delayMs)}: use 0 or more milliseconds`);
+    }
+  }
+}
+
 /** The `reason` of a handler's aborted signal. */
 export class HandlerAbortError extends Error {
   override name = "AbortError";
@@ -116,7 +134,7 @@ export const maxErrorBytes = 8 << 10;
 export function errorText(error: unknown): string {
   let text: string;
   try {
-    const isPlain = error instanceof Error && /^(Waybill|Reject|RetryAfter|Abort)?Error$/.test(error.name);
+    const isPlain = error instanceof Error && /^(Waybill|Reject|RetryAfter|Snooze|Abort)?Error$/.test(error.name);
     text = isPlain && error.message ? String(error.message) : describe(error);
   } catch {
     text = "the thrown value cannot be converted to text";

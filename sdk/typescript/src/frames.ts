@@ -3,7 +3,7 @@
 import { splitStack } from "./failure.js";
 
 const version = 1;
-const flags = { unsampled: 1, fifo: 2, traced: 4, execution: 8, keepsResult: 16, payloadLimit: 32 };
+const flags = { unsampled: 1, fifo: 2, traced: 4, execution: 8, keepsResult: 16, payloadLimit: 32, canSnooze: 64 };
 const noHeaders = Object.freeze({});
 
 export interface WireDelivery {
@@ -23,15 +23,19 @@ export interface WireDelivery {
   /** The traceparent header names the router's span for this delivery. */
   readonly isTraced: boolean;
   readonly keepsResult?: boolean;
+  /** The mesh supports the outcome `snoozed`. */
+  readonly canSnooze?: boolean;
   /** Set only for a subscription to all executions. */
   readonly execution?: string | undefined;
   /** The maximum payload size of a follow-up in bytes, unless it is the default. */
   readonly payloadLimit?: number | undefined;
 }
 
+type Outcome = "acknowledged" | "failed" | "snoozed" | "rejected" | "cancelled" | "revoked" | "declined" | "timeout";
+
 /** The result of a delivery. The outcome `cancelled` requeues the message without consuming an attempt. */
 export interface Settlement {
-  readonly outcome: "acknowledged" | "failed" | "rejected" | "cancelled" | "revoked" | "declined" | "timeout" | Signal;
+  readonly outcome: Outcome | Signal;
   readonly text: string;
   readonly retryAfterMs?: number;
   /** The follow-up frame of an acknowledgment, which must never be sent without it. Each character is one byte. */
@@ -120,6 +124,7 @@ class Reader {
       isFifo: (bits & flags.fifo) !== 0,
       isTraced: (bits & flags.traced) !== 0,
       keepsResult: (bits & flags.keepsResult) !== 0,
+      canSnooze: (bits & flags.canSnooze) !== 0,
       execution: bits & flags.execution ? this.text() : undefined,
       payloadLimit: bits & flags.payloadLimit ? this.number() : undefined,
     };

@@ -1,7 +1,14 @@
 export { authFromEnv, type AuthOptions } from "./auth.js";
 export { BatchError, type Client, connect } from "./client.js";
 export type { Delivery, ExecutionHandler, Handler } from "./delivery.js";
-export { type ErrorCode, HandlerAbortError, RejectError, RetryAfterError, WaybillError } from "./errors.js";
+export {
+  type ErrorCode,
+  HandlerAbortError,
+  RejectError,
+  RetryAfterError,
+  SnoozeError,
+  WaybillError,
+} from "./errors.js";
 export type { ExecutionCounts, ExecutionState, ExecutionStatus, RouteStatus } from "./execution.js";
 export type { FunctionContext, FunctionHandler, ServedFunction } from "./functions.js";
 export { type MessageHandle, type MessageState, type MessageStatus, ResultError } from "./handle.js";

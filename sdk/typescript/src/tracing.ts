@@ -131,7 +131,7 @@ export function endFailed(span: Span | undefined, error: unknown): void {
 export function endProcess(span: Span | undefined, { outcome, text }: Settlement): void {
   if (!span) return;
   span.setAttribute("waybill.outcome", outcome);
-  if (outcome !== "acknowledged" && outcome !== "cancelled") setError(span, outcome, splitStack(text).error);
+  if (!["acknowledged", "cancelled", "snoozed"].includes(outcome)) setError(span, outcome, splitStack(text).error);
   span.end();
 }
 

@@ -5,7 +5,7 @@ import { setImmediate, setTimeout } from "node:timers/promises";
 import { deferred, Tasks } from "../src/async.js";
 import { Consumer } from "../src/consumer.js";
 import { acknowledged, type Delivery, type Handler, shuttingDown } from "../src/delivery.js";
-import { RejectError, RetryAfterError } from "../src/errors.js";
+import { RejectError, RetryAfterError, SnoozeError } from "../src/errors.js";
 import type { WireDelivery } from "../src/frames.js";
 import { Revalidator } from "../src/revalidator.js";
 import { Scheduler } from "../src/scheduler.js";
@@ -74,6 +74,20 @@ test("what a handler throws decides the outcome", async () => {
     value: { outcome: "failed", error: '{"status":7}' },
     long: { outcome: "failed", error: `x${"ä".repeat(4095)}` },
   });
+});
+
+test("a snooze waits in the worker if the mesh cannot snooze", async () => {
+  const { consumer, tracker, deliver, outcomes } = setUp(() => {
+    throw new SnoozeError(3600_000);
+  }, 2);
+  consumer.receive(tracker.begin("s0", { ...wire("new"), canSnooze: true })!);
+  deliver("old");
+  await setImmediate();
+  assert.deepEqual(JSON.parse(JSON.stringify(outcomes())), {
+    new: { outcome: "snoozed", error: "snoozed for 3600000ms", retry_after_ms: 3600_000 },
+  });
+  await consumer.drain(undefined);
+  assert.equal(outcomes()["old"]?.outcome, "cancelled");
 });
 
 test("a shutdown requeues queued deliveries and handlers that throw the abort error", async () => {

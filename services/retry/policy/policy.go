@@ -47,6 +47,8 @@ func decide(item wire.DecideItem) wire.Decision {
 		return deadLetter(decision, protocol.ReasonRejected)
 	case protocol.Cancelled:
 		return decision
+	case protocol.Snoozed:
+		return redeliverAfter(decision, item, max(minPause, milliseconds(min(max(item.RetryAfterMs, 0), protocol.MaxDurationMs))))
 	case protocol.WorkerLost:
 		return workerLost(decision)
 	default:
@@ -66,12 +68,17 @@ func consumeAttempt(d wire.Decision, item wire.DecideItem, reason protocol.Reaso
 	if int64(d.Attempt) >= int64(budget) || d.Attempt == math.MaxUint32 {
 		return deadLetter(d, reason)
 	}
-	d.Action = wire.ActionRetryAt
+	d = redeliverAfter(d, item, delayOf(d.Attempt, item))
+	d.Attempt++
+	return d
+}
+
+// redeliverAfter delays the message, in its position if its queue is FIFO.
+func redeliverAfter(d wire.Decision, item wire.DecideItem, delay time.Duration) wire.Decision {
+	d.Action, d.Due = wire.ActionRetryAt, addSaturating(item.At, delay)
 	if item.FIFO {
 		d.Action = wire.ActionHold
 	}
-	d.Due = addSaturating(item.At, delayOf(d.Attempt, item))
-	d.Attempt++
 	return d
 }
 

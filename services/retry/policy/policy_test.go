@@ -130,6 +130,18 @@ func TestDecide_FallsBackToSupportedAction(t *testing.T) {
 	}
 }
 
+func TestDecide_SnoozeConsumesNothing(t *testing.T) {
+	supported := actionSet(t, wire.ActionReturn, wire.ActionRetryAt, wire.ActionHold, wire.ActionDeadLetter)
+	for ms, delay := range map[int64]time.Duration{-1: 100 * time.Millisecond, 250: 250 * time.Millisecond, 7_200_000: 2 * time.Hour, 1 << 62: 365 * 24 * time.Hour} {
+		for fifo, action := range map[bool]wire.RetryAction{false: wire.ActionRetryAt, true: wire.ActionHold} {
+			item := wire.DecideItem{Outcome: protocol.Snoozed, At: at, Attempt: 3, MaxRetries: 3, Incomplete: 19, BackoffMs: 9000, FIFO: fifo, RetryAfterMs: ms}
+			if got, want := policy.Decide(item, supported), (wire.Decision{Action: action, Due: at + int64(delay), Attempt: 3, Incomplete: 19}); got != want {
+				t.Errorf("%+v: got %+v, want %+v", item, got, want)
+			}
+		}
+	}
+}
+
 func TestDecide_HonorsRetryAfter(t *testing.T) {
 	for _, test := range []struct {
 		name             string

@@ -248,6 +248,8 @@ async def obey(ref, argument):
             raise waybill.Reject("never")
         case "retry_after" if attempt == 1:
             raise waybill.RetryAfter(instruction["delay_ms"] / 1000, "no luck")
+        case "snooze" if not released(name).is_set():
+            raise waybill.Snooze(instruction["delay_ms"] / 1000)
         case "hold" | "compute_hold":
             try:
                 await wait_for_release(name, argument)

@@ -76,6 +76,9 @@ async function obey(
     case "retry_after":
       if (attempt === 1) throw new waybill.RetryAfterError("no luck", instruction.delay_ms);
       break;
+    case "snooze":
+      if (!releaseOf(name).signal.aborted) throw new waybill.SnoozeError(instruction.delay_ms);
+      break;
     case "compute_hold":
     case "hold":
       await Promise.race([aborted(releaseOf(name).signal), aborted(signal)]);

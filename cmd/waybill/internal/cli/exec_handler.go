@@ -21,6 +21,8 @@ import (
 const (
 	// exitRejected is EX_DATAERR from sysexits.h. It marks the input as permanently invalid.
 	exitRejected = 65
+	// exitSnoozed is EX_TEMPFAIL. It snoozes the message if the last line on stderr is "snooze DURATION".
+	exitSnoozed = 75
 	// killDelay is the time between SIGTERM and SIGKILL for a canceled command.
 	killDelay = 2 * time.Second
 )
@@ -78,14 +80,36 @@ func (e *commandError) Error() string { return e.stderr }
 // Unwrap returns the exit status.
 func (e *commandError) Unwrap() error { return e.cause }
 
+// snoozedError is the error of a command that requested a snooze.
+type snoozedError struct{ error }
+
+func (e snoozedError) Unwrap() error { return e.error }
+
+// snoozeIfRequested converts the error of a command that exited with exitSnoozed. Its text is the command's stderr.
+func snoozeIfRequested(err error) error {
+	stderr := strings.TrimSpace(err.Error())
+	text, isRequested := strings.CutPrefix(stderr[strings.LastIndexByte(stderr, '\n')+1:], "snooze ")
+	if !isRequested {
+		return err
+	}
+	delay, invalid := time.ParseDuration(text)
+	if invalid != nil || delay < 0 {
+		return fmt.Errorf("invalid snooze duration %.64q: use a form such as 30s or 2h", text)
+	}
+	return snoozedError{client.Snooze(delay)}
+}
+
 // describeOutcome names the outcome of a delivery whose command returned err.
 func describeOutcome(err error) string {
 	_, isRejected := errors.AsType[rejectedError](err)
+	_, isSnoozed := errors.AsType[snoozedError](err)
 	switch {
 	case err == nil:
 		return "acknowledged"
 	case isRejected:
 		return "rejected"
+	case isSnoozed:
+		return "snoozed"
 	case errors.Is(err, context.DeadlineExceeded):
 		return "timed out"
 	case errors.Is(err, context.Canceled):
@@ -121,6 +145,8 @@ func exitError(ctx context.Context, err error, stderr *tailBuffer) error {
 		return fmt.Errorf("%w: %w", context.Cause(ctx), ctx.Err())
 	case exited && failure.ExitCode() == exitRejected:
 		return client.Reject(rejectedError{stderr.errorOr(failure)})
+	case exited && failure.ExitCode() == exitSnoozed:
+		return snoozeIfRequested(stderr.errorOr(failure))
 	case exited:
 		return stderr.errorOr(failure)
 	default:

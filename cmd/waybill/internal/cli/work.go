@@ -21,7 +21,7 @@ import (
 
 // handlerFlags are the flags shared by the commands that consume messages.
 type handlerFlags struct {
-	Exec         shellCommand  `help:"Run this command with sh -c for each message, with the payload on stdin and headers in WAYBILL_HEADER_… variables. The login variables, such as NATS_NKEY, are not passed on. Exit code 0 acknowledges, 65 rejects, and any other code fails the attempt with stderr as the error. Each outcome is reported on stderr. By default messages are printed and acknowledged." placeholder:"COMMAND"`
+	Exec         shellCommand  `help:"Run this command with sh -c for each message, with the payload on stdin and headers in WAYBILL_HEADER_… variables. The login variables, such as NATS_NKEY, are not passed on. Exit code 0 acknowledges, 65 rejects, 75 after a last stderr line such as 'snooze 30s' snoozes, and any other code fails the attempt with stderr as the error. Each outcome is reported on stderr. By default messages are printed and acknowledged." placeholder:"COMMAND"`
 	Concurrency  *int          `help:"Maximum number of messages handled concurrently; 0 pauses. Default 10, or the broker's configured default." placeholder:"N"`
 	Name         string        `help:"Worker and subscription name in listings. Default host/waybill for the worker, and the route or topic for the subscription." placeholder:"NAME"`
 	Count        int64         `help:"Exit after this many messages. Default: run until Ctrl-C." placeholder:"N"`

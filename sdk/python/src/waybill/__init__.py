@@ -7,7 +7,7 @@ and `async def` handlers. All durations are seconds.
 from ._auth import Auth
 from ._client import Client, Scoped, Worker, connect
 from ._delivery import Call, CancelReason, Delivery, FunctionHandler, Handler
-from ._errors import BatchError, Cancelled, Code, Reject, RetryAfter, WaybillError
+from ._errors import BatchError, Cancelled, Code, Reject, RetryAfter, Snooze, WaybillError
 from ._execution import ExecutionCounts, ExecutionState, ExecutionStatus, RouteStatus
 from ._handle import (
     Handle, MessageCancelled, MessageDead, MessageState, MessageStatus, ResultError, ResultNotKept, ResultTimeout,
@@ -53,6 +53,7 @@ __all__ = [
     "RetryAfter",
     "RouteStatus",
     "Scoped",
+    "Snooze",
     "SyncClient",
     "SyncScoped",
     "SyncWorker",

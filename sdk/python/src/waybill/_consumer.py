@@ -15,13 +15,13 @@ from . import _tracing
 from ._concurrency import Flag, log
 from ._connection import Connection
 from ._delivery import Call, Delivery
-from ._errors import Cancelled, Code, Reject, RetryAfter, WaybillError, milliseconds
+from ._errors import Cancelled, Code, Reject, RetryAfter, Snooze, WaybillError, milliseconds
 from ._failure import failure_text
 from ._executor import BoundHandler, Executor, Run
 from ._follow_ups import FollowUps, acknowledgment_limit
 from ._frames import (
-    ACKNOWLEDGED, DECLINED, FLAG_EXECUTION, FLAG_FIFO, FLAG_KEEPS_RESULTS, FLAG_TRACED, FLAG_UNSAMPLED, REVOKED,
-    TIMEOUT, Item, Outcome,
+    ACKNOWLEDGED, DECLINED, FLAG_CAN_SNOOZE, FLAG_EXECUTION, FLAG_FIFO, FLAG_KEEPS_RESULTS, FLAG_TRACED, FLAG_UNSAMPLED,
+    REVOKED, TIMEOUT, Item, Outcome,
 )  # fmt: skip
 from ._limiter import Limiter
 from ._line import Line
@@ -73,6 +73,8 @@ class Consumer:
         self._execution: str = spec.get("execution", "")
         self._origin = spec.get("route", ""), spec.get("topic", "")
         self.calls_function = "target" in spec
+        self.snoozing: dict[Attempt, asyncio.TimerHandle] = {}
+        """The attempts that wait in this worker, because the mesh cannot snooze."""
 
     def receive(self, shard: Shard, item: Item, now: float) -> None:
         """Run a delivery that is not a duplicate."""
@@ -92,6 +94,8 @@ class Consumer:
     async def drain(self, timeout: float) -> int:
         """Finish or hand back all deliveries. Returns the number of handlers that ignored their cancellation."""
         self.limiter.close()
+        for attempt in list(self.snoozing):
+            attempt.end_snooze()
         for shard in self.runtime.tracker.shards.values():
             for attempt in [a for a in shard.running.values() if a.consumer is self and a.is_parked]:
                 self.runtime.tracker.discard(attempt)
@@ -209,6 +213,8 @@ class Attempt(Run):
         reason = self.argument._reason
         if reason in ("revoked", "cancelled"):
             return REVOKED
+        if isinstance(error, Snooze):
+            return Outcome("snoozed", str(error), milliseconds("snooze delay", error.delay, minimum=0))
         if reason and isinstance(error, (asyncio.CancelledError, Cancelled)):
             if reason == "shutdown":
                 return _SHUTTING_DOWN
@@ -229,6 +235,8 @@ class Attempt(Run):
             runtime.tracker.discard(self)
         elif reason == "cancelled":
             runtime.tracker.settle(self, REVOKED)
+        elif self._outcome.name == "snoozed" and not self._flags & FLAG_CAN_SNOOZE and self.ended_at < self.deadline:
+            self._snooze_locally()
         elif self.has_begun:
             runtime.tracker.settle(self, TIMEOUT if self.ended_at >= self.deadline else self._outcome)
         elif self.consumer.limiter.is_closed or self.is_assigned(monotonic()):
@@ -236,6 +244,25 @@ class Attempt(Run):
         else:
             self.is_parked = True
             runtime.needs_revalidation.set()
+
+    def _snooze_locally(self) -> None:
+        """Replace a snooze that the mesh would count as an incomplete delivery, and finally dead-letter."""
+        log.warning(
+            "the mesh cannot snooze until its upgrade is finalized; keeping the message in this worker, and then "
+            "requeuing it: queue=%s message_id=%s",
+            self.consumer.source,
+            self.delivery.id,
+        )
+        if self.consumer.limiter.is_closed:
+            self.hand_back()
+            return
+        delay = min(self._outcome.retry_after_ms / 1000, (self.deadline - monotonic()) / 2)
+        self.consumer.snoozing[self] = asyncio.get_running_loop().call_later(delay, self.end_snooze)
+
+    def end_snooze(self) -> None:
+        """Requeue a message that this worker has kept."""
+        self.consumer.snoozing.pop(self).cancel()
+        self.hand_back()
 
     def abandon(self) -> None:
         # Requeuing a message of a FIFO queue would let it run twice concurrently.

@@ -106,6 +106,23 @@ class RetryAfter(Exception):
         return self.message
 
 
+class Snooze(Exception):
+    """Raised by a handler to deliver its message again after `delay` seconds, without consuming an attempt.
+
+    The mesh uses at least 0.1 s and at most one year. The message keeps its position in a FIFO group. If the mesh is
+    too old to snooze, the worker logs a warning, keeps the message for the delay or half of its remaining timeout,
+    whichever is shorter, and then requeues it.
+    """
+
+    def __init__(self, delay: float) -> None:
+        super().__init__(delay)
+        milliseconds("snooze delay", delay, minimum=0)
+        self.delay = delay
+
+    def __str__(self) -> str:
+        return f"snoozed for {self.delay:g}s"
+
+
 class Cancelled(BaseException):
     """Raised by `raise_if_cancelled` to end a `def` handler that was cancelled.
 

@@ -14,6 +14,7 @@ FLAG_TRACED = 4
 FLAG_EXECUTION = 8
 FLAG_KEEPS_RESULTS = 16
 FLAG_PAYLOAD_LIMIT = 32
+FLAG_CAN_SNOOZE = 64
 
 
 class Outcome(NamedTuple):
@@ -113,7 +114,7 @@ def _decode_items(data: bytes, at: int) -> list[Item]:
             raise IndexError
         flags = data[at] if at < end else 0  # the known flags are in the first byte
         delivery = Delivery(body, message_id, attempt, max_retries, generation, group, priority, headers)
-        if flags >= FLAG_EXECUTION and _decode_optional_fields(data, at, delivery) > end:
+        if flags & (FLAG_EXECUTION | FLAG_PAYLOAD_LIMIT) and _decode_optional_fields(data, at, delivery) > end:
             raise IndexError
         items.append((subscription, token, timeout_ms, flags, delivery))
         at = end

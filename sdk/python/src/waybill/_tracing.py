@@ -159,7 +159,7 @@ def end_request(span: Span, result: object) -> None:
 
 def end_process(span: Span, outcome: Outcome) -> None:
     span.set_attribute("waybill.outcome", outcome.name)
-    if outcome.name not in ("acknowledged", "cancelled"):
+    if outcome.name not in ("acknowledged", "cancelled", "snoozed"):
         _fail(span, outcome.name, without_stack(outcome.error))
     span.end()
 

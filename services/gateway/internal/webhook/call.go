@@ -96,7 +96,7 @@ func (c *caller) call(ctx context.Context, d *record, m message) error {
 	if m.Delivery.KeepsResult() && outcomeOf(resp.StatusCode) == protocol.Acknowledged {
 		return c.readResult(ctx, d.Name, resp, m.Delivery)
 	}
-	c.onCall(d.Name, outcomeOf(resp.StatusCode))
+	c.onCall(d.Name, outcomeOfResponse(resp))
 	// Read beyond the excerpt, so that a token that crosses its end is still recognized and masked.
 	excerpt, _ := io.ReadAll(io.LimitReader(resp.Body, maxExcerptBytes+maxURL))
 	_, _ = io.CopyN(io.Discard, resp.Body, maxDrainBytes)
@@ -204,15 +204,29 @@ func outcomeOf(status int) protocol.Outcome {
 	}
 }
 
+// outcomeOfResponse is like outcomeOf, but a 429 or 5xx response can request a snooze with protocol.HeaderOutcome.
+func outcomeOfResponse(resp *http.Response) protocol.Outcome {
+	outcome := outcomeOf(resp.StatusCode)
+	if outcome == protocol.Failed && resp.StatusCode >= 400 && resp.Header.Get(protocol.HeaderOutcome) == string(protocol.Snoozed) {
+		return protocol.Snoozed
+	}
+	return outcome
+}
+
 // handlerResult converts a response to a client.Handler result. The Retry-After header of a 429 or
 // 5xx response delays the next attempt.
 func handlerResult(name string, resp *http.Response, excerpt []byte, now time.Time) error {
 	err := fmt.Errorf("webhook %s returned %s%s", name, resp.Status, formatExcerpt(excerpt))
-	switch outcomeOf(resp.StatusCode) {
+	switch outcomeOfResponse(resp) {
 	case protocol.Acknowledged:
 		return nil
 	case protocol.Rejected:
 		return client.Reject(err)
+	case protocol.Snoozed:
+		if after := retryAfter(resp.Header.Get("Retry-After"), now); after > 0 {
+			return client.Snooze(after)
+		}
+		return client.Snooze(time.Second)
 	default:
 		if after := retryAfter(resp.Header.Get("Retry-After"), now); after > 0 && resp.StatusCode >= 400 {
 			return client.RetryAfter(err, after)

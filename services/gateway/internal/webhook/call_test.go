@@ -23,6 +23,15 @@ import (
 	"github.com/waybill-mq/waybill/services/gateway/internal/egress"
 )
 
+func TestHandlerResult_SnoozesOnRequest(t *testing.T) {
+	for after, want := range map[string]time.Duration{"7": 7 * time.Second, "": time.Second} {
+		resp := &http.Response{StatusCode: http.StatusTooManyRequests, Header: http.Header{"Retry-After": {after}, "Waybill-Outcome": {"snoozed"}}}
+		if got := handlerResult("hook", resp, nil, time.Now()); !errors.Is(got, client.Snooze(want)) {
+			t.Errorf("Retry-After %q: got %v, want a snooze of %v", after, got, want)
+		}
+	}
+}
+
 func TestHandlerResult_MapsStatusAndRetryAfter(t *testing.T) {
 	failure := errors.New("webhook w returned status: body")
 	// The results are compared by structure, because the SDK does not export their types or delays.

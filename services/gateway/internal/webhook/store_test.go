@@ -129,7 +129,7 @@ func TestStore_RefusesInvalidDefinitions(t *testing.T) {
 		"unknown jitter":     func(q *wire.WebhookSetRequest) { q.BackoffJitter = "wild" },
 		"cap below backoff":  func(q *wire.WebhookSetRequest) { q.BackoffMs, q.BackoffMaxMs = 2, 1 },
 		"invalid rate":       func(q *wire.WebhookSetRequest) { q.RateLimit = "fast" },
-		"unordered groups":   func(q *wire.WebhookSetRequest) { q.GroupRateLimit = "1/1s" },
+		"excessive burst":    func(q *wire.WebhookSetRequest) { q.GroupRateLimit = "1/1s,burst=2" },
 		"short secret":       func(q *wire.WebhookSetRequest) { q.Secret = "whsec_AAAA" },
 		"missing file":       func(q *wire.WebhookSetRequest) { q.Secret = "{file:absent}" },
 		"no secret":          func(q *wire.WebhookSetRequest) { q.Secret = "" },

@@ -19,6 +19,7 @@ var pubSubCases = []testCase{
 	{"TopicDedup", (*suite).pubSubDedup},
 	{"TopicMissed", (*suite).topicMissed},
 	{"TopicSingleAttempt", (*suite).topicSingleAttempt},
+	{"Snooze_Listener", (*suite).snoozeOfListener},
 	{"TopicNoDLQ", (*suite).topicNoDLQ},
 	{"Control_PauseRefused", (*suite).controlsRefusePause},
 	{"TopicFiltered", (*suite).topicFiltered},

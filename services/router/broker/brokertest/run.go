@@ -66,6 +66,8 @@ var parallelCases = []testCase{
 	{"RetryLimit", (*suite).retryLimit},
 	{"Backoff", (*suite).backoff},
 	{"RetryAfter", (*suite).retryAfter},
+	{"Snooze", (*suite).snoozeKeepsAttempt},
+	{"Snooze_Listener", (*suite).snoozeOfListener},
 	{"Rejected", (*suite).rejected},
 	{"Incomplete", (*suite).incomplete},
 	{"ReservedOutcomes", (*suite).reservedOutcomes},

@@ -20,6 +20,7 @@ const (
 	HeaderChecksum     = "Waybill-Checksum"
 	HeaderWorkerLost   = "Waybill-Worker-Lost"
 	HeaderIncomplete   = "Waybill-Incomplete"
+	HeaderSnoozes      = "Waybill-Snoozes"
 	HeaderDue          = "Waybill-Due"
 	HeaderFirstFailure = "Waybill-First-Failure"
 	HeaderLastFailure  = "Waybill-Last-Failure"
@@ -40,7 +41,7 @@ var jobHeaders = map[string]bool{protocol.HeaderFunction: true, protocol.HeaderN
 var meshHeaders = map[string]bool{
 	protocol.HeaderAttempt: true, protocol.HeaderGeneration: true, protocol.HeaderGroup: true, HeaderChecksum: true,
 	HeaderPublished: true, HeaderWorkerLost: true, HeaderIncomplete: true, HeaderDue: true, HeaderFirstFailure: true, HeaderLastFailure: true, HeaderReason: true,
-	HeaderError: true, HeaderSource: true, HeaderSpans: true, HeaderHistory: true, HeaderQueue: true, HeaderCopy: true, HeaderSegment: true,
+	HeaderError: true, HeaderSource: true, HeaderSpans: true, HeaderHistory: true, HeaderQueue: true, HeaderCopy: true, HeaderSegment: true, HeaderSnoozes: true,
 }
 
 // IsMeshHeader reports whether only Waybill sets the named header.

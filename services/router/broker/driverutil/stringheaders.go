@@ -52,7 +52,7 @@ func (t *StringHeaders) AddMeshHeaders(w *driver.Outgoing) {
 		value uint32
 	}{
 		{protocol.HeaderGeneration, meta.Generation}, {HeaderWorkerLost, meta.WorkerLost}, {HeaderIncomplete, meta.Incomplete},
-		{HeaderCopy, w.Copy}, {protocol.HeaderPriority, uint32(m.Priority)},
+		{HeaderSnoozes, meta.Snoozes}, {HeaderCopy, w.Copy}, {protocol.HeaderPriority, uint32(m.Priority)},
 	} {
 		if n.value != 0 {
 			t.Put(n.name, strconv.FormatUint(uint64(n.value), 10))
@@ -112,7 +112,7 @@ func DecodeHeaders(d *driver.Delivery, all map[string]string) bool {
 	d.Copy, d.Segment = ParseCount(all[HeaderCopy]), ParseSegment(all[HeaderSegment])
 	meta.Attempt = max(1, ParseCount(all[protocol.HeaderAttempt]))
 	meta.Generation = ParseCount(all[protocol.HeaderGeneration])
-	meta.WorkerLost, meta.Incomplete = ParseCount(all[HeaderWorkerLost]), ParseCount(all[HeaderIncomplete])
+	meta.WorkerLost, meta.Incomplete, meta.Snoozes = ParseCount(all[HeaderWorkerLost]), ParseCount(all[HeaderIncomplete]), ParseCount(all[HeaderSnoozes])
 	meta.Due, meta.FirstFailure, meta.LastFailure = ParseTime(all[HeaderDue]), ParseTime(all[HeaderFirstFailure]), ParseTime(all[HeaderLastFailure])
 	meta.Reason = protocol.Reason(all[HeaderReason])
 	meta.Error, meta.Source, meta.Spans = all[HeaderError], all[HeaderSource], all[HeaderSpans]

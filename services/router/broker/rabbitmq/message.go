@@ -73,6 +73,7 @@ func encodeMessage(m *message.Message, meta *message.Meta) (amqp.Publishing, err
 		n    int64
 	}{
 		{protocol.HeaderGeneration, int64(meta.Generation)}, {driverutil.HeaderWorkerLost, int64(meta.WorkerLost)}, {driverutil.HeaderIncomplete, int64(meta.Incomplete)},
+		{driverutil.HeaderSnoozes, int64(meta.Snoozes)},
 		{driverutil.HeaderDue, meta.Due}, {driverutil.HeaderFirstFailure, meta.FirstFailure}, {driverutil.HeaderLastFailure, meta.LastFailure},
 	} {
 		if x.n != 0 {
@@ -214,6 +215,7 @@ func readMeta(h amqp.Table, meta *message.Meta) {
 	meta.Generation = headerCount(h[protocol.HeaderGeneration])
 	meta.WorkerLost, meta.Incomplete = headerCount(h[driverutil.HeaderWorkerLost]), headerCount(h[driverutil.HeaderIncomplete])
 	meta.Due, _ = headerInt(h[driverutil.HeaderDue])
+	meta.Snoozes = headerCount(h[driverutil.HeaderSnoozes])
 	meta.FirstFailure, _ = headerInt(h[driverutil.HeaderFirstFailure])
 	meta.LastFailure, _ = headerInt(h[driverutil.HeaderLastFailure])
 	meta.Reason = protocol.Reason(headerString(h[driverutil.HeaderReason]))

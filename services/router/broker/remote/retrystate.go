@@ -36,6 +36,7 @@ type retryState struct {
 	Attempt      uint32 `json:"attempt"`
 	WorkerLost   uint32 `json:"worker_lost,omitempty"`
 	Incomplete   uint32 `json:"incomplete,omitempty"`
+	Snoozes      uint32 `json:"snoozes,omitempty"`
 	Due          int64  `json:"due,omitempty"` // Unix nanoseconds, as are the next two fields
 	FirstFailure int64  `json:"first_failure,omitempty"`
 	LastFailure  int64  `json:"last_failure,omitempty"`
@@ -47,7 +48,7 @@ type retryState struct {
 
 func newRetryState(meta *message.Meta) retryState {
 	return retryState{
-		meta.Generation, meta.Attempt, meta.WorkerLost, meta.Incomplete, meta.Due, meta.FirstFailure, meta.LastFailure,
+		meta.Generation, meta.Attempt, meta.WorkerLost, meta.Incomplete, meta.Snoozes, meta.Due, meta.FirstFailure, meta.LastFailure,
 		meta.Error, meta.Source, meta.Spans, meta.History,
 	}
 }
@@ -100,11 +101,11 @@ func (s *retryStates) loadRetryState(v *liveMessage) {
 		s.log.Warn("failed to decode retry state", "message_id", v.message.ID, "error", err)
 		return
 	}
-	if k.Generation != v.meta.Generation || k.Attempt < v.meta.Attempt {
+	if k.Generation != v.meta.Generation || k.Attempt < v.meta.Attempt || k.Snoozes < v.meta.Snoozes {
 		return
 	}
 	m := &v.meta
-	m.Attempt, m.WorkerLost, m.Incomplete, m.Due = k.Attempt, k.WorkerLost, k.Incomplete, k.Due
+	m.Attempt, m.WorkerLost, m.Incomplete, m.Snoozes, m.Due = k.Attempt, k.WorkerLost, k.Incomplete, k.Snoozes, k.Due
 	m.FirstFailure, m.LastFailure, m.Error, m.Source, m.Spans, m.History = k.FirstFailure, k.LastFailure, k.Error, k.Source, k.Spans, k.History
 }
 

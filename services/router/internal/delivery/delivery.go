@@ -107,7 +107,7 @@ func (d *Delivery) DecideItem() wire.DecideItem {
 	p := d.policy().AdjustedForBroker(d.Queue)
 	item := wire.DecideItem{
 		Outcome: d.Outcome, At: d.endedAt, Attempt: d.Entry.Attempt,
-		WorkerLost: d.Entry.Failures().WorkerLost, Incomplete: d.Entry.Failures().Incomplete,
+		WorkerLost: uint32(d.Entry.Failures().WorkerLost), Incomplete: uint32(d.Entry.Failures().Incomplete),
 		MaxRetries: p.MaxRetries, BackoffMs: p.BackoffMs, BackoffType: p.BackoffType, BackoffMaxMs: p.BackoffMaxMs,
 		FIFO: d.Queue.IsFIFO(), RetryAfterMs: d.retryAfterMs,
 	}
@@ -139,10 +139,12 @@ func (d *Delivery) HistoryEvent(v wire.Decision) message.Event {
 	return e
 }
 
-// RecordFailure stores the time, error and subscription of the failed delivery in meta.
+// RecordFailure stores the time, error and subscription of the failed or snoozed delivery in meta.
 func (d *Delivery) RecordFailure(meta *message.Meta) {
 	meta.LastFailure = d.endedAt
-	if meta.FirstFailure == 0 {
+	if d.Outcome == protocol.Snoozed {
+		meta.Snoozes++
+	} else if meta.FirstFailure == 0 {
 		meta.FirstFailure = d.endedAt
 	}
 	meta.Error = d.errorText

@@ -6,6 +6,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/x/frame"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/token"
@@ -32,6 +33,7 @@ type openFrame struct {
 	number     uint64
 	buf        []byte
 	deliveries []*Delivery
+	canSnooze  bool
 }
 
 // addToFrame appends d to its worker's frame.
@@ -52,6 +54,7 @@ func (sn *Sender) addToFrame(d *Delivery, m *broker.Message) {
 		item.PayloadLimit = min(sn.PayloadLimit, sn.BuiltinPayloadLimit)
 	}
 	fr := sn.frameFor(c.FrameSubject, item.Size())
+	item.CanSnooze = fr.canSnooze
 	fr.buf = frame.AppendDelivery(fr.buf, &item)
 	fr.deliveries = append(fr.deliveries, d)
 	d.frame = fr.number
@@ -68,7 +71,7 @@ func (sn *Sender) frameFor(subject string, size int) *openFrame {
 	}
 	fr = sn.frames.free.Get()
 	sn.frames.lastNumber++
-	fr.subject, fr.number = subject, sn.frames.lastNumber
+	fr.subject, fr.number, fr.canSnooze = subject, sn.frames.lastNumber, sn.Gate.Require(format.Snooze) == nil
 	fr.buf = frame.BeginDeliveries(fr.buf[:0], sn.Ledger.WorkerEpoch())
 	sn.frames.open[subject] = fr
 	sn.frames.pending = append(sn.frames.pending, fr)

@@ -109,7 +109,7 @@ func (tr *Tracker) HoldUntilRecorded(e *broker.Entry) {
 func tokenFor(e *broker.Entry, worker uint32) token.Token {
 	return token.Token{
 		Key: e.Key, Message: token.MessageHash(e), Generation: e.Generation, Attempt: e.Attempt, Worker: worker,
-		Redelivery: uint16(e.Failures().WorkerLost + e.Failures().Incomplete), // both are limited to wire.MaxRedeliveries
+		Redelivery: e.Failures().WorkerLost + e.Failures().Incomplete + uint16(e.Failures().Snoozes), // wraps around only after hours
 	}
 }
 

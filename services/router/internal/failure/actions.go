@@ -6,6 +6,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
@@ -49,7 +50,11 @@ func (ac *Actions) Apply(d *delivery.Delivery, v wire.Decision) {
 	if q.IsFIFO() && v.Action == wire.ActionRetryAt {
 		v.Action = wire.ActionHold // a FIFO retry must keep its position, even if the retry service ignores ordering
 	}
-	v.Action = ac.supportedAction(e, v.Action)
+	if outcome == protocol.Snoozed && (q.IsEphemeral() || q.Kind == scope.KindListener) {
+		v.Action = wire.ActionHold // the message waits in the shard, so that it ends with its subscriber
+	} else {
+		v.Action = ac.supportedAction(e, v.Action)
+	}
 	var done bool
 	switch v.Action {
 	case wire.ActionSettle:
@@ -58,10 +63,10 @@ func (ac *Actions) Apply(d *delivery.Delivery, v wire.Decision) {
 		done = true
 	case wire.ActionHold:
 		ac.recordFailure(d, &meta)
-		done = ac.Mover.countIf(ac.Stores.Of(e).Return(e, meta), e, ledger.Retried)
+		done = ac.countRetry(ac.Stores.Of(e).Return(e, meta), e, outcome)
 	case wire.ActionRetryAt:
 		ac.recordFailure(d, &meta)
-		done = ac.Mover.countIf(ac.Mover.delay(e, meta), e, ledger.Retried)
+		done = ac.countRetry(ac.Mover.delay(e, meta), e, outcome)
 	case wire.ActionDeadLetter:
 		ac.recordFailure(d, &meta)
 		meta.Reason, meta.Due = v.Reason, 0
@@ -141,6 +146,12 @@ func (ac *Actions) AbortHandover(e *broker.Entry) {
 	ac.Blocks.abortHandover(e)
 }
 
+// countRetry counts a retry of e if its store has accepted the write, unless e was snoozed. It returns staged.
+func (ac *Actions) countRetry(staged bool, e *broker.Entry, outcome protocol.Outcome) bool {
+	ac.Mover.countIf(staged && outcome != protocol.Snoozed, e, ledger.Retried)
+	return staged
+}
+
 // countOutcome counts an unacknowledged delivery and its outcome.
 func (ac *Actions) countOutcome(e *broker.Entry, outcome protocol.Outcome) {
 	ac.Queues.CountWith(e, ledger.Delivered)
@@ -149,6 +160,8 @@ func (ac *Actions) countOutcome(e *broker.Entry, outcome protocol.Outcome) {
 		ac.Queues.CountWith(e, ledger.Failed)
 	case protocol.Rejected:
 		ac.Queues.CountWith(e, ledger.Rejected)
+	case protocol.Snoozed:
+		ac.Queues.CountWith(e, ledger.Requeued)
 	case protocol.WorkerLost:
 		ac.Queues.CountWith(e, ledger.WorkerLost)
 	default:

@@ -71,6 +71,9 @@ func transferDedupKey(r *stores.Remote, e *broker.Entry) ledger.DedupKey {
 	if id, _ := r.Store.CopyID(e); id.Copy >= broker.MinImportCopy { // a move can return a transferred attempt to a broker
 		text += " " + strconv.FormatUint(uint64(id.Copy), 10)
 	}
+	if n := e.Failures().Snoozes; n > 0 { // a snooze repeats an attempt
+		text += " snooze " + strconv.FormatUint(uint64(n), 10)
+	}
 	return ledger.NewDedupKey(e.Queue.Name, text)
 }
 

@@ -80,11 +80,11 @@ func (sh *shard) wireDelivery() {
 	sh.sender = delivery.Sender{
 		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Tracer: sh.env.Tracer, Ledger: sh.ledger,
 		OutcomePrefix: sh.handle.outcomePrefix, Stores: &sh.stores, Queues: &sh.queues, Tracker: &sh.tracker,
-		Quarantine: &sh.quarantine, SendMsg: sh.env.Conn.PublishMsg,
+		Quarantine: &sh.quarantine, Gate: sh.env.Gate, SendMsg: sh.env.Conn.PublishMsg,
 		PayloadLimit: uint32(sh.env.PayloadLimit), BuiltinPayloadLimit: uint32(sh.ledger.MaxPayload()),
 	}
 	sh.outcomes = delivery.Outcomes{
-		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger,
+		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Gate: sh.env.Gate,
 		OutcomePrefix: sh.handle.outcomePrefix, Superseded: sh.env.Superseded, Stores: &sh.stores, Queues: &sh.queues,
 		Backlog: &sh.backlog, Consumers: &sh.consumers, Tracker: &sh.tracker, UpdateDemand: sh.demand.Update, Emit: sh.emitter.Emit,
 		StoreResult: sh.results.Succeeded, EnsureDefined: sh.jobs.EnsureDefined,

@@ -18,8 +18,8 @@ type Token struct {
 	// Message is the MessageHash. A log that has lost its end assigns the same keys to other messages.
 	Message             uint64
 	Generation, Attempt uint32
-	// Redelivery counts the lost workers and incomplete outcomes of the message. Without it, a worker would
-	// treat a redelivery as a duplicate of one that it has finished.
+	// Redelivery counts the lost workers, incomplete outcomes and snoozes of the message. Without it, a worker
+	// would treat a redelivery as a duplicate of one that it has finished.
 	Redelivery uint16
 	// Worker is the WorkerHash. It distinguishes the deliveries of a message that was requeued, which the
 	// log does not record.
