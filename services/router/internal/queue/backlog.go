@@ -94,7 +94,7 @@ func (bl *Backlog) prefetchBodies(q *Queue) {
 	}
 	var batch []*broker.Entry
 	limit, budget := q.prefetchLimit(), min(maxPrefetchBatchBytes, maxPrefetchedBytes-bl.prefetchedBytes)
-	if q.hasGroupLimits() { // the bodies of a group that reaches its limit can stay in memory for long
+	if q.Limiter.limitsGroups() { // the bodies of a group that reaches its limit can stay in memory for long
 		budget = min(budget, maxPrefetchedBytes/2-bl.prefetchedBytes)
 	}
 	scanned := 0

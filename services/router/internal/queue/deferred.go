@@ -27,7 +27,7 @@ func (matches matchSet) isEmpty() bool { return slices.Max(matches) == 0 }
 
 // prefersReady reports whether the first ready entry precedes e, a deferred entry that a consumer could receive. In a
 // queue with groups they alternate, or the deferred backlog of one group would hide the others.
-func (q *Queue) prefersReady(e *broker.Entry) bool {
+func prefersReady(q *Queue, e *broker.Entry) bool {
 	first := q.ready.Peek()
 	return q.readyHasTurn && first != nil && !hasHigherPriority(e, first, &q.ready)
 }

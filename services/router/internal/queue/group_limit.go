@@ -106,7 +106,7 @@ func (gl *groupLimiter) update(g *groupUsage) {
 	now, wakeAt := tb.Clock.Now, g.paidUntil-gl.pace.lead
 	if isHeld := now < wakeAt || gl.concurrency > 0 && int(g.running) >= gl.concurrency; isHeld != g.isHeld {
 		g.isHeld = isHeld
-		if gl.owner.setGroupHeld(g.id, isHeld) && !isHeld {
+		if gl.setHeld(g.id, isHeld) && !isHeld {
 			g.keepUntil = now + gl.pace.slack
 			tb.MarkDispatchable(gl.owner)
 		}
@@ -124,8 +124,9 @@ func (gl *groupLimiter) update(g *groupUsage) {
 	}
 }
 
-// setGroupHeld holds or releases the ready and deferred entries of a group, and reports whether it has any.
-func (q *Queue) setGroupHeld(id uint64, isHeld bool) bool {
+// setHeld holds or releases the ready and deferred entries of a group, and reports whether it has any.
+func (gl *groupLimiter) setHeld(id uint64, isHeld bool) bool {
+	q := gl.owner
 	if g := q.groups[id]; g != nil && g.next != nil {
 		id = g.next.Group // differs in a serial queue
 	}
@@ -146,7 +147,11 @@ func (q *Queue) setGroupHeld(id uint64, isHeld bool) bool {
 }
 
 // heldCount returns the number of entries that wait for a limit of their group. It omits jobs without a worker.
-func (q *Queue) heldCount() int {
+func (l *Limiter) heldCount() int {
+	if !l.limitsGroups() {
+		return 0
+	}
+	q := l.owner
 	n := q.ready.Held()
 	for _, list := range q.filtering.Get().deferred {
 		n += list.Held()
@@ -162,18 +167,19 @@ func (q *Queue) heldCount() int {
 	return n
 }
 
-// hasGroupLimits reports whether the queue enforces group_concurrency or group_rate_limit.
-func (q *Queue) hasGroupLimits() bool { return q.Limiter != nil && q.Limiter.groups.isLimited() }
+// limitsGroups reports whether l enforces group_concurrency or group_rate_limit.
+func (l *Limiter) limitsGroups() bool { return l != nil && l.groups.isLimited() }
 
 // BeginDelivery counts a delivery of e as in flight.
-func (q *Queue) BeginDelivery(e *broker.Entry) { q.addInFlight(e, 1) }
+func (q *Queue) BeginDelivery(e *broker.Entry) {
+	if q.inFlight++; q.Limiter != nil {
+		q.Limiter.groups.addRunning(e, 1)
+	}
+}
 
 // EndDelivery reverses BeginDelivery.
-func (q *Queue) EndDelivery(e *broker.Entry) { q.addInFlight(e, -1) }
-
-func (q *Queue) addInFlight(e *broker.Entry, n int32) {
-	q.inFlight += n
-	if q.Limiter != nil {
-		q.Limiter.groups.addRunning(e, n)
+func (q *Queue) EndDelivery(e *broker.Entry) {
+	if q.inFlight--; q.Limiter != nil {
+		q.Limiter.groups.addRunning(e, -1)
 	}
 }

@@ -50,7 +50,7 @@ func (f *tenantShard) newEntry(name string) *broker.Entry {
 	return e
 }
 
-// start adds messages, and returns the names of those that are then delivered.
+// start adds messages, and returns the names of the messages that are then delivered.
 func (f *tenantShard) start(names string) string {
 	for name := range strings.FieldsSeq(names) {
 		e := f.newEntry(name)

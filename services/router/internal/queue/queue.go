@@ -70,7 +70,7 @@ type Queue struct {
 	// inheritsFIFO is set if the queue has moved away from a broker whose queues are FIFO by
 	// default, and that broker still has some of its messages.
 	inheritsFIFO bool
-	// readyHasTurn is set if a deferred entry was delivered last, in a queue with groups; see Queue.prefersReady.
+	// readyHasTurn is set if a deferred entry was delivered last, in a queue with groups; see prefersReady.
 	readyHasTurn bool
 	// prefetchesGroups is set once the demand on a remote broker reflects that the queue has groups.
 	prefetchesGroups bool

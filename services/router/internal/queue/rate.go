@@ -81,7 +81,7 @@ func (tb *Table) updateLimiter(q *Queue) {
 	if q.Limiter.Limits() != l.Limits() {
 		tb.replaceLimiter(q, l)
 	}
-	if q.Limiter != nil && q.Limiter.groups.isLimited() {
+	if q.Limiter.limitsGroups() {
 		q.ready.SetHolds(q.Limiter.groups.holds)
 	} else {
 		q.ready.SetHolds(nil)
@@ -130,7 +130,7 @@ func (l *Limiter) IsThrottled() bool {
 
 // HasThrottledMessages reports whether a limit currently holds back the queue or the messages of one of its groups.
 func (l *Limiter) HasThrottledMessages() bool {
-	return l != nil && (l.IsThrottled() || l.owner.heldCount() > 0)
+	return l != nil && (l.IsThrottled() || l.heldCount() > 0)
 }
 
 // throttle is like IsThrottled, and also schedules the queue's next dispatch.

@@ -80,7 +80,7 @@ func (sel *Selector) deliverFiltered(q *Queue) bool {
 		return sel.takeReadyFiltered(q)
 	}
 	e := s.Peek()
-	if q.prefersReady(e) && sel.takeReadyFiltered(q) {
+	if prefersReady(q, e) && sel.takeReadyFiltered(q) {
 		q.readyHasTurn = false
 		return true
 	}
@@ -179,7 +179,7 @@ func (sel *Selector) deliverJob(q *Queue) bool {
 	if fq == nil || hasHigherPriority(q.ready.Peek(), fq.Peek(), &q.ready) {
 		return sel.takeReadyJob(q)
 	}
-	if q.prefersReady(fq.Peek()) && sel.takeReadyJob(q) {
+	if prefersReady(q, fq.Peek()) && sel.takeReadyJob(q) {
 		q.readyHasTurn = false
 		return true
 	}

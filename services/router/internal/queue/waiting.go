@@ -64,7 +64,7 @@ type Waiting struct {
 // Waiting classifies the queue's ready messages. Its cost is proportional to the number of FIFO groups,
 // functions and filters. isOverdue reports whether an entry's handler may still run after its timeout.
 func (q *Queue) Waiting(isOverdue func(*broker.Entry) bool) Waiting {
-	w := Waiting{Busy: len(q.table.suspects[q]) + int(q.awaitingKey) + q.heldCount(), Unreadable: int(q.unreadable)}
+	w := Waiting{Busy: len(q.table.suspects[q]) + int(q.awaitingKey) + q.Limiter.heldCount(), Unreadable: int(q.unreadable)}
 	add := func(n int, hasIdleConsumer bool) {
 		if hasIdleConsumer {
 			w.Deliverable += n

@@ -6,31 +6,31 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
-// maxKeptLanes is the number of groups beyond which a level releases its map once it is empty.
-const maxKeptLanes = 64
+// maxKeptLists is the number of groups beyond which a level releases its map once it is empty.
+const maxKeptLists = 64
 
-// lane holds the entries of one message group and one priority.
-type lane struct {
+// groupList holds the entries of one message group and one priority.
+type groupList struct {
 	List
-	prev, next *lane // links in the level's ring; nil while the lane is empty or held
+	prev, next *groupList // links in the level's ring; nil while the list is empty or held
 }
 
-func (ln *lane) isHeld() bool { return ln.next == nil }
+func (gl *groupList) isHeld() bool { return gl.next == nil }
 
-// level holds the entries of one priority. Its lanes form a ring and take turns, one entry at a time.
+// level holds the entries of one priority. Its lists form a ring and take turns, one entry at a time.
 type level struct {
 	priority  uint8
-	hasGrown  bool // byGroup has exceeded maxKeptLanes
+	hasGrown  bool // byGroup has exceeded maxKeptLists
 	size      int
-	ungrouped lane
-	byGroup   map[uint64]*lane // non-empty lanes
-	first     *lane            // the lane whose turn is next
-	served    *lane            // the lane that had the latest turn, if it is still in the ring
-	restored  *lane            // the last of the lanes that restoreTurn has put at the start of the ring, or nil
+	ungrouped groupList
+	byGroup   map[uint64]*groupList // non-empty lists
+	first     *groupList            // the list whose turn is next
+	served    *groupList            // the list that had the latest turn, if it is still in the ring
+	restored  *groupList            // the last of the lists that restoreTurn has put at the start of the ring, or nil
 }
 
-// lane returns the lane of a group, or nil if it has no entries.
-func (lv *level) lane(group uint64) *lane {
+// listOf returns the list of a group, or nil if it has no entries.
+func (lv *level) listOf(group uint64) *groupList {
 	if group != 0 {
 		return lv.byGroup[group]
 	}
@@ -40,119 +40,119 @@ func (lv *level) lane(group uint64) *lane {
 	return &lv.ungrouped
 }
 
-// lanes yields the non-empty lanes, including the held ones, in no particular order.
-func (lv *level) lanes(yield func(*lane) bool) {
+// lists yields the non-empty lists, including the held ones, in no particular order.
+func (lv *level) lists(yield func(*groupList) bool) {
 	if lv.ungrouped.size > 0 && !yield(&lv.ungrouped) {
 		return
 	}
-	for _, ln := range lv.byGroup {
-		if !yield(ln) {
+	for _, gl := range lv.byGroup {
+		if !yield(gl) {
 			return
 		}
 	}
 }
 
-// push inserts e and returns its lane. A new lane joins the ring unless isHeld is set.
-func (lv *level) push(e *broker.Entry, isHeld bool) *lane {
-	ln := lv.lane(e.Group)
-	if ln == nil {
-		ln = lv.addLane(e.Group)
+// push inserts e and returns its list. A new list joins the ring unless isHeld is set.
+func (lv *level) push(e *broker.Entry, isHeld bool) *groupList {
+	gl := lv.listOf(e.Group)
+	if gl == nil {
+		gl = lv.addList(e.Group)
 		if !isHeld {
-			lv.link(ln)
+			lv.link(gl)
 		}
 	}
-	ln.Push(e)
+	gl.Push(e)
 	lv.size++
-	return ln
+	return gl
 }
 
-func (lv *level) addLane(group uint64) *lane {
+func (lv *level) addList(group uint64) *groupList {
 	if group == 0 {
 		return &lv.ungrouped
 	}
 	if lv.byGroup == nil {
-		lv.byGroup = make(map[uint64]*lane)
+		lv.byGroup = make(map[uint64]*groupList)
 	}
-	ln := new(lane)
-	lv.byGroup[group] = ln
-	lv.hasGrown = lv.hasGrown || len(lv.byGroup) > maxKeptLanes
-	return ln
+	gl := new(groupList)
+	lv.byGroup[group] = gl
+	lv.hasGrown = lv.hasGrown || len(lv.byGroup) > maxKeptLists
+	return gl
 }
 
-// link adds ln to the end of the ring, but ahead of the lane that has just had its turn.
-func (lv *level) link(ln *lane) {
+// link adds gl to the end of the ring, but ahead of the list that has just had its turn.
+func (lv *level) link(gl *groupList) {
 	if lv.first == nil {
-		lv.first, ln.prev, ln.next = ln, ln, ln
+		lv.first, gl.prev, gl.next = gl, gl, gl
 		return
 	}
 	next := lv.first
 	if lv.served != nil {
 		next = lv.served
 	}
-	ln.linkBefore(next)
+	gl.linkBefore(next)
 	if lv.first == lv.served {
-		lv.first = ln
+		lv.first = gl
 	}
 }
 
-func (ln *lane) linkBefore(next *lane) {
-	ln.prev, ln.next = next.prev, next
-	next.prev.next, next.prev = ln, ln
+func (gl *groupList) linkBefore(next *groupList) {
+	gl.prev, gl.next = next.prev, next
+	next.prev.next, next.prev = gl, gl
 }
 
-// restoreTurn moves ln, which is in the ring, to its start, but behind the lanes that were moved there earlier.
-func (lv *level) restoreTurn(ln *lane) {
-	if ln.next == ln || lv.restored == ln {
+// restoreTurn moves gl, which is in the ring, to its start, but behind the lists that were moved there earlier.
+func (lv *level) restoreTurn(gl *groupList) {
+	if gl.next == gl || lv.restored == gl {
 		return
 	}
-	lv.unlink(ln)
+	lv.unlink(gl)
 	if lv.restored != nil {
-		ln.linkBefore(lv.restored.next)
+		gl.linkBefore(lv.restored.next)
 	} else {
-		ln.linkBefore(lv.first)
-		lv.first = ln
+		gl.linkBefore(lv.first)
+		lv.first = gl
 	}
-	lv.restored = ln
+	lv.restored = gl
 }
 
-// unlink removes ln from the ring.
-func (lv *level) unlink(ln *lane) {
+// unlink removes gl from the ring.
+func (lv *level) unlink(gl *groupList) {
 	switch {
-	case ln.next == ln:
+	case gl.next == gl:
 		lv.first = nil
-	case lv.first == ln:
-		lv.first = ln.next
+	case lv.first == gl:
+		lv.first = gl.next
 	}
-	if lv.served == ln {
+	if lv.served == gl {
 		lv.served = nil
 	}
-	if lv.restored == ln {
+	if lv.restored == gl {
 		lv.restored = nil
 	}
-	ln.prev.next, ln.next.prev = ln.next, ln.prev
-	ln.prev, ln.next = nil, nil
+	gl.prev.next, gl.next.prev = gl.next, gl.prev
+	gl.prev, gl.next = nil, nil
 }
 
-// pop removes and returns the first entry of the lane whose turn it is. The ring must not be empty.
+// pop removes and returns the first entry of the list whose turn it is. The ring must not be empty.
 func (lv *level) pop() *broker.Entry {
-	ln := lv.first
-	e := ln.Pop()
-	lv.first, lv.served = ln.next, ln
-	if lv.restored == ln {
+	gl := lv.first
+	e := gl.Pop()
+	lv.first, lv.served = gl.next, gl
+	if lv.restored == gl {
 		lv.restored = nil
 	}
-	lv.onRemoved(ln, e.Group)
+	lv.onRemoved(gl, e.Group)
 	return e
 }
 
-// onRemoved records that an entry has left ln, the lane of the given group.
-func (lv *level) onRemoved(ln *lane, group uint64) {
+// onRemoved records that an entry has left gl, the list of the given group.
+func (lv *level) onRemoved(gl *groupList, group uint64) {
 	lv.size--
-	if ln.size > 0 {
+	if gl.size > 0 {
 		return
 	}
-	if !ln.isHeld() {
-		lv.unlink(ln)
+	if !gl.isHeld() {
+		lv.unlink(gl)
 	}
 	delete(lv.byGroup, group)
 	if lv.hasGrown && len(lv.byGroup) == 0 {
@@ -160,7 +160,7 @@ func (lv *level) onRemoved(ln *lane, group uint64) {
 	}
 }
 
-// scan calls f for the entries of the lanes in the ring, in the approximate order of their turns. It stops and
+// scan calls f for the entries of the lists in the ring, in the approximate order of their turns. It stops and
 // returns false when f does.
 func (lv *level) scan(f func(*broker.Entry) bool) bool {
 	if lv.first == nil {
@@ -169,22 +169,22 @@ func (lv *level) scan(f func(*broker.Entry) bool) bool {
 	if lv.first.next == lv.first {
 		return lv.first.Scan(f)
 	}
-	var longer []*lane
-	for ln, isFirst := lv.first, true; isFirst || ln != lv.first; ln, isFirst = ln.next, false {
-		if !f(ln.Peek()) {
+	var longer []*groupList
+	for gl, isFirst := lv.first, true; isFirst || gl != lv.first; gl, isFirst = gl.next, false {
+		if !f(gl.Peek()) {
 			return false
 		}
-		if ln.size > 1 {
-			longer = append(longer, ln)
+		if gl.size > 1 {
+			longer = append(longer, gl)
 		}
 	}
 	for i := 0; len(longer) > 0; i++ {
-		for _, ln := range longer {
-			if e := ln.at(i); e != nil && e != ln.Peek() && !f(e) {
+		for _, gl := range longer {
+			if e := gl.at(i); e != nil && e != gl.Peek() && !f(e) {
 				return false
 			}
 		}
-		longer = slices.DeleteFunc(longer, func(ln *lane) bool { return i+1 >= ln.positions() })
+		longer = slices.DeleteFunc(longer, func(gl *groupList) bool { return i+1 >= gl.positions() })
 	}
 	return true
 }

@@ -20,7 +20,7 @@ type PriorityQueue struct {
 // sorted is the state of a PriorityQueue that has priorities or groups.
 type sorted struct {
 	levels    []*level // highest first; the last has priority 0, and only that one can be empty
-	held      int      // entries in held lanes
+	held      int      // entries in held lists
 	hasGroups bool
 	holds     func(*broker.Entry) bool // see SetHolds
 }
@@ -34,7 +34,7 @@ func NewPriorityQueue(maxPriority uint8) PriorityQueue {
 // sort moves the entries of pq.plain into a level, unless that has been done.
 func (pq *PriorityQueue) sort() *sorted {
 	if pq.sorted == nil {
-		lv := &level{size: pq.size, ungrouped: lane{List: pq.plain}}
+		lv := &level{size: pq.size, ungrouped: groupList{List: pq.plain}}
 		if lv.size > 0 {
 			lv.link(&lv.ungrouped)
 		}
@@ -81,8 +81,8 @@ func (pq *PriorityQueue) RestoreTurn(e *broker.Entry) {
 		return
 	}
 	if i, found := pq.findLevel(e); found {
-		if ln := pq.sorted.levels[i].lane(e.Group); ln != nil && !ln.isHeld() {
-			pq.sorted.levels[i].restoreTurn(ln)
+		if gl := pq.sorted.levels[i].listOf(e.Group); gl != nil && !gl.isHeld() {
+			pq.sorted.levels[i].restoreTurn(gl)
 		}
 	}
 }
@@ -133,14 +133,14 @@ func (pq *PriorityQueue) Remove(e *broker.Entry) bool {
 	if !found {
 		return false
 	}
-	ln := s.levels[i].lane(e.Group)
-	if ln == nil || !ln.Remove(e) {
+	gl := s.levels[i].listOf(e.Group)
+	if gl == nil || !gl.Remove(e) {
 		return false
 	}
-	if ln.isHeld() {
+	if gl.isHeld() {
 		s.held--
 	}
-	s.levels[i].onRemoved(ln, e.Group)
+	s.levels[i].onRemoved(gl, e.Group)
 	pq.onRemoved(i)
 	return true
 }
@@ -169,16 +169,16 @@ func (pq *PriorityQueue) SetHeld(group uint64, isHeld bool) (hasEntries bool) {
 	}
 	s := pq.sort()
 	for _, lv := range s.levels {
-		ln := lv.lane(group)
-		hasEntries = hasEntries || ln != nil
+		gl := lv.listOf(group)
+		hasEntries = hasEntries || gl != nil
 		switch {
-		case ln == nil, ln.isHeld() == isHeld:
+		case gl == nil, gl.isHeld() == isHeld:
 		case isHeld:
-			lv.unlink(ln)
-			s.held += ln.size
+			lv.unlink(gl)
+			s.held += gl.size
 		default:
-			lv.link(ln)
-			s.held -= ln.size
+			lv.link(gl)
+			s.held -= gl.size
 		}
 	}
 	return hasEntries
@@ -190,8 +190,8 @@ func (pq *PriorityQueue) lists(yield func(*List) bool) {
 		return
 	}
 	for _, lv := range pq.levels() {
-		for ln := range lv.lanes {
-			if !yield(&ln.List) {
+		for gl := range lv.lists {
+			if !yield(&gl.List) {
 				return
 			}
 		}
