@@ -332,7 +332,7 @@ func run(t *testing.T, target Target, together, alone []testCase) {
 var delayCases = []string{
 	"Failed", "RetryLimit", "Backoff", "Redrive", "Headers", "Counters", "Largest", "ShortDelayOvertakesLong", "FreshFlowPastFailing", "FIFOKeepsPlace",
 	"ObserverRetries", "FiltersRetry", "InitialDelay", "DelayedOrder", "JobRetryLimit", "DelayedAdmin", "Capabilities", "ExecutionClosed", "ExecutionCancelled",
-	"Disconnect", "RetryLimitOverRestart", "ExternalMessages", "ExternalIdentical", "ExternalLargeDelayed", "BackoffTypes", "BackoffOptions",
+	"Disconnect", "RetryLimitOverRestart", "ExternalMessages", "ExternalIdentical", "ExternalLargeDelayed", "BackoffTypes", "BackoffOptions", "Snooze",
 }
 
 // RunDelayCases runs only the cases that involve delayed messages. Use it to test another delay
