@@ -112,6 +112,25 @@ class LineTest(unittest.IsolatedAsyncioTestCase):
         self.handle("a")
         await self.expect("timeout:a")
 
+    async def test_overdue_handler_keeps_its_slot(self):
+        self.subscribe(1)
+        self.deliver("a")
+        self.runs["a"].begin()
+        await self.expect("overdue:a", after=3.1)
+        self.deliver("b")
+        await self.expect("hold:b declined:b", after=0.2)
+        self.handle("a")
+        await self.expect("timeout:a ready:b")
+
+    async def test_any_error_after_cancellation_at_shutdown_requeues(self):
+        self.subscribe(1)
+        self.deliver("a")
+        (run := self.runs["a"]).begin()
+        run.argument._cancel("shutdown")
+        run.end(None, ConnectionError("request aborted"))
+        run.on_finished(run)
+        await self.expect("cancelled:a")
+
     async def test_end_of_handler_decides_timeout(self):
         self.subscribe(1)
         self.deliver("a")

@@ -1,9 +1,12 @@
 """Tests of the Python SDK's kinds of handlers and clients. They need a mesh at WAYBILL_NATS."""
 
 import asyncio
+import contextlib
 import functools
 import os
 import queue
+import socket
+import sys
 import threading
 import time
 import unittest
@@ -99,6 +102,46 @@ class SyncClientTest(unittest.TestCase):
         self.assertEqual(waybill_threads(), [])
         with self.assertRaisesRegex(waybill.WaybillError, "UNAVAILABLE: the client is closed"):
             client.publish(waybill.Queue("sync", "in"), "too late")
+
+    def test_returned_failure_counts_as_raised(self):
+        outcomes = [
+            (waybill.Reject("bad"), "dead", 1),
+            (waybill.Outcome.REJECTED, "dead", 1),
+            (ValueError("bad"), "dead", 2),
+            (waybill.Outcome.FAILED, "dead", 2),
+            (waybill.Outcome.ACKNOWLEDGED, "succeeded", 1),
+            ("FAILED", "succeeded", 1),
+        ]
+
+        async def returns_async(delivery):
+            return outcomes[delivery.json()][0]
+
+        with waybill.connect_sync(URL) as client, self.assertLogs("waybill", "WARNING"):
+            for route, handler in ("def", lambda delivery: outcomes[delivery.json()][0]), ("async", returns_async):
+                client.work("returns", route, handler, max_retries=2, backoff=0.01, result_ttl=60)
+                for index, (value, *want) in enumerate(outcomes):
+                    handle = client.publish(waybill.Queue("returns", route), str(index)).handle
+                    with contextlib.suppress(waybill.MessageDead):
+                        handle.result(TIMEOUT)
+                    self.assertEqual([(status := handle.status()).state, status.attempt], want, (route, value))
+
+    def test_worker_continues_after_exit_in_async_handler(self):
+        async def exit_once(delivery):
+            return sys.exit(1) if delivery.attempt == 1 else "done"
+
+        with waybill.connect_sync(URL) as client, self.assertLogs("waybill", "WARNING"):
+            client.work("exit", "jobs", exit_once, backoff=0.01, result_ttl=60)
+            self.assertEqual(client.publish(waybill.Queue("exit", "jobs"), "x").handle.result(TIMEOUT), b"done")
+
+    def test_white_space_in_reply_subject_keeps_connection(self):
+        calls, (host, _, port) = queue.Queue(), URL.rpartition("/")[2].partition(":")
+        with waybill.connect_sync(URL) as client, socket.create_connection((host, int(port))) as raw:
+            client.handle("raw", "f", lambda call: calls.put(call.data))
+            raw.sendall(b'CONNECT {"verbose":false}\r\n')
+            with self.assertNoLogs("waybill"):
+                for space in b"\r", b"\f", b"\v":
+                    raw.sendall(b"PUB wb.v1.fn.raw.f _CALL.a.x%by 1\r\n%b\r\n" % (space, space))
+                    self.assertEqual(calls.get(timeout=TIMEOUT), space)
 
     def test_worker_of_closed_event_loop_stops(self):
         async def subscribe(client):

@@ -7,7 +7,7 @@ and `async def` handlers. All durations are seconds.
 from ._auth import Auth
 from ._client import Client, Scoped, Worker, connect
 from ._delivery import Call, CancelReason, Delivery, FunctionHandler, Handler
-from ._errors import BatchError, Cancelled, Code, Reject, RetryAfter, Snooze, WaybillError
+from ._errors import BatchError, Cancelled, Code, Outcome, Reject, RetryAfter, Snooze, WaybillError
 from ._execution import ExecutionCounts, ExecutionState, ExecutionStatus, RouteStatus
 from ._handle import (
     Handle, MessageCancelled, MessageDead, MessageState, MessageStatus, ResultError, ResultNotKept, ResultTimeout,
@@ -42,6 +42,7 @@ __all__ = [
     "MessageState",
     "MessageStatus",
     "ObserveOptions",
+    "Outcome",
     "PublishOptions",
     "Queue",
     "QueueOptions",

@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 import math
-import signal
 import threading
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from typing_extensions import Self, Unpack
 
-from . import _execution, _follow_ups, _function, _handle, _names, _options, _tracing
+from . import _execution, _follow_ups, _function, _names, _options, _signals, _tracing
 from ._concurrency import log
 from ._consumer import Consumer
-from ._core import Core, Waiter
+from ._core import Connector, Core, Waiter
 from ._delivery import FunctionHandler, Handler
 from ._errors import BatchError, WaybillError, check_seconds, invalid, milliseconds
 from ._execution import ExecutionStatus
@@ -39,13 +38,13 @@ async def connect(url: str = DEFAULT_URL, **options: Unpack[ConnectOptions]) -> 
 
 
 async def open_client(url: str, options: ConnectOptions, waiter: Waiter) -> Client:
-    core = Core(url, options)
+    connector = Connector(lambda: (url, options))
     try:
-        await waiter.result(core.opened)
+        await connector.open(waiter)
     except BaseException:
-        core.begin_close()
+        connector.begin_close()
         raise
-    return Client(core, waiter)
+    return Client(connector, waiter)
 
 
 class Client:
@@ -53,18 +52,23 @@ class Client:
 
     The client reconnects indefinitely, unless its credentials are revoked or expire. An `async def` handler runs on
     the event loop that subscribed it, and a `def` handler runs on a thread. All errors are `WaybillError`.
+
+    A forked child opens its own connection when it first uses the client. Subscriptions stay with the parent.
     """
 
-    def __init__(self, core: Core, waiter: Waiter) -> None:
-        self._core = core
+    def __init__(self, connector: Connector, waiter: Waiter) -> None:
+        self._connector = connector
         self._waiter = waiter
+
+    def _open(self) -> Awaitable[Core]:
+        return self._connector.open(self._waiter)
 
     @property
     def sync(self) -> SyncClient:
         """The same connection with blocking methods, for `def` handlers and other threads."""
         from ._sync import SyncClient  # that module imports this one
 
-        return SyncClient(self._core)
+        return SyncClient(self._connector)
 
     async def __aenter__(self) -> Self:
         return self
@@ -112,25 +116,26 @@ class Client:
     async def _publish(self, items: list[Outgoing], timeout: float | None) -> None:
         if timeout is not None:
             check_seconds("timeout", timeout)
+        core = await self._connector.open(self._waiter)
         for item in items:
-            item.span = self._core.tracing.start_publish(item)
+            item.span = core.tracing.start_publish(item)
             _follow_ups.link_to_parent(item)
         batch, interruption = Batch(items, timeout), None
         try:
-            await self._waiter.publish(self._core, batch)
+            await self._waiter.publish(core, batch)
         except BaseException as error:
             batch.abandoned, interruption = True, error
             raise
         finally:
             for item in items:
                 if isinstance(item.result, Receipt):
-                    item.result._origin = self._core, item.message.to
+                    item.result._origin = self._connector, item.message.to
                 if item.span:
                     _tracing.end_request(item.span, item.result or interruption)
 
     def message(self, handle: str) -> Handle[bytes]:
         """Return the `Handle` with this `id`, which may come from another process. Raises INVALID_ARGS if malformed."""
-        return _handle.bind(handle, self._core)
+        return Handle(handle, self._connector, bytes)
 
     async def enqueue(
         self,
@@ -145,7 +150,8 @@ class Client:
 
         In addition to the errors of `publish`, it raises NOT_FOUND if the named queue is not defined.
         """
-        return await self.publish(Job(queue, self._core.namespace, function), data, timeout=timeout, **options)
+        core = await self._open()
+        return await self.publish(Job(queue, core.namespace, function), data, timeout=timeout, **options)
 
     async def define(self, queue: str, *, reset: Collection[str] = (), **options: Unpack[QueueOptions]) -> bool:
         """Set options of a queue, restore the defaults of those in `reset`, and report whether any has changed.
@@ -158,9 +164,9 @@ class Client:
         if not isinstance(queue, str) or not {"/", ":"} & set(queue):  # the registry validates the other forms
             _names.QUEUE.check(queue)
         request = {"queue": queue, "options": _options.option_patch(options, reset)}
-        connection, action = self._core.connection, f"define the queue {queue}"
+        core, action = await self._open(), f"define the queue {queue}"
         reply = await self._waiter.result(
-            self._core.submit(lambda: connection.request("registry.define", request, action))
+            core.submit(lambda: core.connection.request("registry.define", request, action))
         )
         for warning in reply.get("warnings") or ():
             log.warning("registry warning: queue=%s warning=%s", queue, warning)
@@ -214,7 +220,7 @@ class Client:
         While the function is not served, messages stay in the queue and consume no attempts.
         """
         key = _names.NAMESPACE.check(namespace), _names.FUNCTION.check(function)
-        session, target = self._core.session, {"namespace": namespace, "id": function}
+        session, target = (await self._open()).session, {"namespace": namespace, "id": function}
         return await self._subscribe_topic("observe", topic, lambda: session.find_function(key), options, target=target)
 
     async def handle(self, namespace: str, function: str, handler: FunctionHandler, *, concurrency: int = 10) -> Worker:
@@ -223,14 +229,15 @@ class Client:
         For a job, the handler's exceptions have the same effect as in `work`. A caller receives a `WaybillError` with
         its code, and any other exception as FUNCTION_FAILED. Raises CONFLICT if this client already serves it.
         """
+        core = await self._open()
         served = _function.Function(
-            self._core.runtime,
+            core.runtime,
             _names.NAMESPACE.check(namespace),
             _names.FUNCTION.check(function),
             BoundHandler(handler, self._waiter.mailbox()),
             _options.integer("concurrency", concurrency, 1, _options.MAX_CONCURRENCY),
         )
-        return await self._add(served)
+        return await self._add(core, served)
 
     async def call(self, namespace: str, function: str, data: bytes | str, *, timeout: float = 10) -> bytes:
         """Call a function and return its output. The call is not retried.
@@ -239,13 +246,13 @@ class Client:
         it fails. After TIMEOUT, the function may have run.
         """
         method = f"{_names.NAMESPACE.check(namespace)}/{_names.FUNCTION.check(function)}"
-        body, connection = payload(data), self._core.connection
+        body, core = payload(data), await self._open()
         check_seconds("timeout", timeout)
-        span, headers = self._core.tracing.start_call(method)
+        span, headers = core.tracing.start_call(method)
         failure = None
         try:
             return await self._waiter.result(
-                self._core.submit(lambda: _function.call(connection, namespace, function, body, headers, timeout))
+                core.submit(lambda: _function.call(core.connection, namespace, function, body, headers, timeout))
             )
         except BaseException as error:
             failure = error
@@ -276,13 +283,11 @@ class Client:
 
     async def cancel_execution(self, execution: str) -> ExecutionStatus:
         """End an execution and discard its messages and dead letters. Raises CONFLICT if it has succeeded."""
-        return await self._request_execution("cancel", execution, {"actor": self._core.name})
+        return await self._request_execution("cancel", execution, {"actor": (await self._open()).name})
 
     async def _request_execution(self, verb: str, execution: str, body: object) -> ExecutionStatus:
-        execution, connection = _names.EXECUTION.check(execution), self._core.connection
-        return await self._waiter.result(
-            self._core.submit(lambda: _execution.request(connection, verb, execution, body))
-        )
+        execution, core = _names.EXECUTION.check(execution), await self._open()
+        return await self._waiter.result(core.submit(lambda: _execution.request(core.connection, verb, execution, body)))
 
     async def wait_execution(self, execution: str, *, timeout: float | None = None) -> ExecutionStatus:
         """Wait until an execution has ended or, if it is open, is idle. Check `state`: a failure does not raise.
@@ -291,9 +296,9 @@ class Client:
         After `timeout` seconds (default: no limit), it raises TIMEOUT with those warnings. It raises the errors of
         `execution_status`, but outlasts any outage.
         """
-        execution, connection = _names.EXECUTION.check(execution), self._core.connection
+        execution, core = _names.EXECUTION.check(execution), await self._open()
         limit = math.inf if timeout is None else milliseconds("timeout", timeout) / 1000
-        return await self._waiter.result(self._core.submit(lambda: _execution.wait(connection, execution, limit)))
+        return await self._waiter.result(core.submit(lambda: _execution.wait(core.connection, execution, limit)))
 
     def scoped(self, execution: str) -> Scoped:
         """Return a view of this client that is confined to the queues of one execution. Raises INVALID_NAME."""
@@ -306,18 +311,13 @@ class Client:
         """
         if threading.current_thread() is not threading.main_thread():
             raise invalid("run handles signals, so it must be called on the main thread: use wait_closed")
-        previous = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)}
-
-        def restore() -> None:
-            for number, handler in previous.items():
-                signal.signal(number, signal.SIG_DFL if handler is None else handler)
+        core = await self._open()
 
         def shut_down(*_: object) -> None:
             restore()
-            self._core.begin_close()
+            core.begin_close()
 
-        for number in previous:
-            signal.signal(number, shut_down)
+        restore = _signals.install(shut_down)
         try:
             await self.wait_closed()
         finally:
@@ -326,9 +326,9 @@ class Client:
 
     async def wait_closed(self) -> None:
         """Wait until the client is closed. Raises FORBIDDEN if it closed itself because its key is no longer valid."""
-        self._core.check_process()
-        await self._waiter.result(self._core.closed)
-        if failure := self._core.failure:
+        core = await self._open()
+        await self._waiter.result(core.closed)
+        if failure := core.failure:
             raise WaybillError(failure.code, failure.message)
 
     async def close(self) -> None:
@@ -338,10 +338,10 @@ class Client:
         them, requeues their messages without consuming an attempt, and waits for pending publishes. Raises TIMEOUT if
         a handler is still running 5 s after its cancellation.
         """
-        self._core.check_process()
-        self._core.begin_close()
-        unfinished = await self._waiter.result(self._core.closed)
-        self._core.join()
+        if not (core := self._connector.begin_close()):
+            return
+        unfinished = await self._waiter.result(core.closed)
+        core.join()
         if unfinished:
             raise WaybillError(unfinished.code, unfinished.message)
 
@@ -364,18 +364,20 @@ class Client:
     async def _subscribe(
         self, spec: dict[str, Any], source: str, find_handler: Callable[[], BoundHandler | None]
     ) -> Worker:
-        return await self._add(Consumer(self._core.runtime, spec, source, find_handler))
+        core = await self._open()
+        return await self._add(core, Consumer(core.runtime, spec, source, find_handler))
 
-    async def _add(self, consumer: Consumer) -> Worker:
-        await self._waiter.result(self._core.submit(lambda: self._core.session.add(consumer)))
-        return Worker(self, consumer)
+    async def _add(self, core: Core, consumer: Consumer) -> Worker:
+        await self._waiter.result(core.submit(lambda: core.session.add(consumer)))
+        return Worker(core, self._waiter, consumer)
 
 
 class Worker:
     """A running subscription or function."""
 
-    def __init__(self, client: Client, consumer: Consumer) -> None:
-        self._client = client
+    def __init__(self, core: Core, waiter: Waiter, consumer: Consumer) -> None:
+        self._core = core
+        self._waiter = waiter
         self._consumer = consumer
         self.id = consumer.id
         """The subscription id, as `waybill worker subscriptions` shows it."""
@@ -383,9 +385,9 @@ class Worker:
 
     async def stop(self) -> None:
         """Stop gracefully, as `Client.close` does. An observer's id is released, and its queue remains."""
-        core = self._client._core
+        core = self._core
         if not core.closed.done():
-            await self._client._waiter.result(core.submit(lambda: core.session.stop(self._consumer)))
+            await self._waiter.result(core.submit(lambda: core.session.stop(self._consumer)))
 
 
 class Scoped:

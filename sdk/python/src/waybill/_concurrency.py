@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
+import os
+import selectors
+import sys
 import threading
 from collections import deque
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
 from typing import Any, TypeVar
 
 T = TypeVar("T")
@@ -152,21 +156,67 @@ class Mailbox:
                 log.exception("internal callback failed")
 
 
+class _Selector(selectors.SelectSelector if sys.platform == "win32" else selectors.PollSelector):  # type: ignore[misc]
+    """A selector that a forked child cannot disturb. With epoll, the child would share the parent's registrations."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._pid = os.getpid()
+
+    def select(self, timeout: float | None = None) -> Any:
+        events = super().select(timeout)
+        if os.getpid() != self._pid:  # a green thread survives a fork, and must not read the parent's connection
+            threading.Event().wait()
+        return events
+
+
+@contextlib.contextmanager
+def _hide_from_other_greenlets() -> Iterator[None]:
+    """Make the running event loop private to the current thread, if gevent has made that thread a greenlet.
+
+    asyncio records the running loop per system thread. Django would refuse all queries of the other greenlets.
+    """
+    greenlet = sys.modules.get("greenlet")
+    if greenlet is None or (own := greenlet.getcurrent()).parent is None:
+        yield
+        return
+    loop = None
+
+    def on_switch(event: str, greenlets: tuple[object, object]) -> None:
+        nonlocal loop
+        if greenlets[0] is own:
+            loop = asyncio._get_running_loop()
+            asyncio._set_running_loop(None)
+        if previous:
+            previous(event, greenlets)
+        if greenlets[1] is own:
+            asyncio._set_running_loop(loop)
+
+    previous = greenlet.settrace(on_switch)
+    try:
+        yield
+    finally:
+        if greenlet.gettrace() is on_switch:
+            greenlet.settrace(previous)
+
+
 class LoopThread:
     """An event loop on a thread of its own."""
 
-    def __init__(self, name: str) -> None:
-        self.loop = asyncio.new_event_loop()
+    def __init__(self, name: str, *, is_internal: bool = False) -> None:
+        self.loop = asyncio.SelectorEventLoop(_Selector()) if is_internal else asyncio.new_event_loop()
         self.mailbox = Mailbox(self.loop)
         self._stopping = Flag()
         self._thread = threading.Thread(target=self._main, name=name, daemon=True)
         self._thread.start()
 
     def _main(self) -> None:
-        try:
-            self.loop.run_until_complete(self._serve())
-        finally:
-            self.loop.close()
+        with contextlib.closing(self.loop), _hide_from_other_greenlets():
+            serving = self.loop.create_task(self._serve())
+            while not serving.done():
+                # asyncio passes these on from any task, but on this thread they would end only the loop.
+                with contextlib.suppress(SystemExit, KeyboardInterrupt):
+                    self.loop.run_until_complete(serving)
 
     async def _serve(self) -> None:
         await self._stopping.wait()

@@ -215,9 +215,9 @@ class Attempt(Run):
             return REVOKED
         if isinstance(error, Snooze):
             return Outcome("snoozed", str(error), milliseconds("snooze delay", error.delay, minimum=0))
+        if reason == "shutdown" and not isinstance(error, Reject):  # libraries wrap a cancellation in their own errors
+            return _SHUTTING_DOWN
         if reason and isinstance(error, (asyncio.CancelledError, Cancelled)):
-            if reason == "shutdown":
-                return _SHUTTING_DOWN
             return Outcome("failed", f"delivery timed out after {self.timeout:g} s (set by the option timeout)")
         log.warning(
             "handler failed: queue=%s message_id=%s attempt=%d",

@@ -55,11 +55,13 @@ class Core:
         self.opened: concurrent.futures.Future[None] = _uncancellable_future()
         self.closed: concurrent.futures.Future[WaybillError | None] = _uncancellable_future()
         """The result describes handlers that did not end."""
+        self.is_open = False
+        """Whether the first connection has succeeded."""
         self._closing = Flag()
-        self._pid = os.getpid()
+        self.pid = os.getpid()
         self._lock = threading.Lock()
         self._is_stopped = False
-        self._io = LoopThread("waybill-io")
+        self._io = LoopThread("waybill-io", is_internal=True)
         executor = Executor(self._io.mailbox)
         self.runtime = Runtime(self.connection, executor, Tracker(self.connection), self.tracing, drain_timeout)
         self.session = Session(self.runtime, name, self.namespace, liveness_ms)
@@ -70,6 +72,7 @@ class Core:
         try:
             await self.connection.open()
             self.publisher = Publisher(self.connection, self._publisher_name)
+            self.is_open = True
             self.opened.set_result(None)
             await self._closing.wait()
             unfinished = await self.session.close()
@@ -100,8 +103,8 @@ class Core:
         self._io.join(_JOIN_TIMEOUT)
 
     def check_process(self) -> None:
-        if os.getpid() != self._pid:
-            raise invalid("the client was created before this process was forked: connect in the child process")
+        if os.getpid() != self.pid:
+            raise invalid("the worker was started before this process was forked: stop it in the parent process")
 
     def post(self, callback: Callable[[T], object], argument: T) -> None:
         """Run a callback on the I/O thread, or raise if the client is closed."""
@@ -131,6 +134,42 @@ class Core:
 
         self.post(spawn, None)
         return future
+
+
+class Connector:
+    """Provides a connected core in each process. It connects at the first use, and again in a forked child."""
+
+    def __init__(self, settings: Callable[[], tuple[str, _options.ConnectOptions]]) -> None:
+        self._settings = settings
+        self._cores: dict[int, Core] = {}  # those of ancestors stay referenced, so that no finalizer touches them
+        self._locks: dict[int, threading.Lock] = {}  # a child cannot use a lock that was held during the fork
+        self._is_closed = False
+
+    async def open(self, waiter: Waiter) -> Core:
+        """Return the core of this process. After an error of `connect`, the next call connects again."""
+        pid = os.getpid()
+        core = self._cores.get(pid)
+        if core and core.is_open:
+            return core
+        with self._locks.setdefault(pid, threading.Lock()):
+            core = self._cores.get(pid)
+            if core is None or core.opened.done() and not core.is_open:
+                if self._is_closed:
+                    raise closed()
+                core = self._cores[pid] = Core(*self._settings())
+        await waiter.result(core.opened)
+        return core
+
+    def detach(self) -> Core | None:
+        """Remove and return the core of this process, so that the next use connects again."""
+        return self._cores.pop(os.getpid(), None)
+
+    def begin_close(self) -> Core | None:
+        """Refuse to connect, and start the shutdown of this process's core, which it returns."""
+        self._is_closed = True
+        if core := self._cores.get(os.getpid()):
+            core.begin_close()
+        return core
 
 
 def _uncancellable_future() -> concurrent.futures.Future[Any]:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from typing_extensions import Unpack
 
-from ._errors import Cancelled, Code, WaybillError, invalid
+from ._errors import Cancelled, Code, Outcome, WaybillError, invalid
 
 if TYPE_CHECKING:
     from ._follow_ups import FollowUps
@@ -175,5 +175,7 @@ Handler = Callable[[Delivery], object]
 """A `def` or `async def` function that processes a delivery. If the queue keeps results, it returns the result as
 `bytes` or `str`, or None."""
 
-FunctionHandler = Callable[[Call], bytes | str | None | Awaitable[bytes | str | None]]
+_Output = bytes | str | None | Outcome | Exception
+
+FunctionHandler = Callable[[Call], _Output | Awaitable[_Output]]
 """A `def` or `async def` function that returns the output of a call or the result of a job."""

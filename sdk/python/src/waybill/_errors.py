@@ -123,6 +123,30 @@ class Snooze(Exception):
         return f"snoozed for {self.delay:g}s"
 
 
+class Outcome(enum.Enum):
+    """A value that a handler can return to select what happens to its message. A returned exception counts as raised."""
+
+    ACKNOWLEDGED = "acknowledged"
+    """Removes the message, like any other return value."""
+    FAILED = "failed"
+    """Retries the message after the backoff, or dead-letters it after its last attempt."""
+    REJECTED = "rejected"
+    """Dead-letters the message immediately."""
+
+
+def check_returned(value: object) -> object:
+    """Return a handler's result, or raise the failure that the handler has returned."""
+    if isinstance(value, BaseException) or isinstance(value, type) and issubclass(value, BaseException):
+        raise value
+    if not isinstance(value, Outcome):
+        return value
+    if value is Outcome.FAILED:
+        raise RetryAfter(0, "the handler returned FAILED")
+    if value is Outcome.REJECTED:
+        raise Reject("the handler returned REJECTED")
+    return None
+
+
 class Cancelled(BaseException):
     """Raised by `raise_if_cancelled` to end a `def` handler that was cancelled.
 

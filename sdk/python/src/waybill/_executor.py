@@ -16,7 +16,7 @@ from typing import Any
 
 from ._concurrency import LoopThread, Mailbox, log
 from ._delivery import CancelReason, Input
-from ._errors import invalid
+from ._errors import check_returned, invalid
 from ._tracing import handler_context
 
 _JOIN_TIMEOUT = 1
@@ -172,6 +172,8 @@ class Executor:
                 if run.begin():
                     try:
                         result = await run.handler.function(run.argument)
+                        if result is not None:
+                            result = check_returned(result)
                     except BaseException as error:
                         run.end(None, error)
                         if isinstance(error, (KeyboardInterrupt, SystemExit, GeneratorExit)):
@@ -209,6 +211,8 @@ class Executor:
                 result, raised = asyncio.run_coroutine_threadsafe(_await(run, result), loop).result()
                 if raised is not None:
                     raise raised
+            if result is not None:
+                result = check_returned(result)
         except BaseException as error:
             run.end(None, error)
         else:

@@ -14,7 +14,7 @@ from typing import Any, Generic, Literal, TypeVar
 
 from ._concurrency import run_inline
 from ._connection import Connection
-from ._core import BlockingWaiter, Core, Waiter
+from ._core import BlockingWaiter, Connector, Core, Waiter
 from ._errors import Code, WaybillError, check_seconds, invalid, is_transient
 from ._execution import parse_time
 
@@ -91,16 +91,14 @@ class Handle(Generic[T_co]):
     finished and its result is not kept (see the queue option `result_ttl`).
     """
 
-    def __init__(
-        self, id: str, connect: Callable[[Waiter], Coroutine[Any, Any, Core]], decode: Callable[[bytes], T_co]
-    ) -> None:
+    def __init__(self, id: str, connector: Connector, decode: Callable[[bytes], T_co]) -> None:
         if not isinstance(id, str) or not _HANDLE.fullmatch(id):
             raise invalid(
                 f"invalid handle {id!r:.80}: use the id of a publish's handle, which is job.QUEUE.MESSAGE_ID or "
                 "queue.EXECUTION.ROUTE.MESSAGE_ID"
             )
         self.id = id
-        self._connect = connect
+        self._connector = connector
         self._decode = decode
 
     def __str__(self) -> str:
@@ -153,17 +151,8 @@ class Handle(Generic[T_co]):
         return self._decode(_output(await self._run(waiter, lambda core: _wait(core.connection, self.id, limit))))
 
     async def _run(self, waiter: Waiter, start: Callable[[Core], Coroutine[Any, Any, T]]) -> T:
-        core = await self._connect(waiter)
+        core = await self._connector.open(waiter)
         return await waiter.result(core.submit(lambda: start(core)))
-
-
-def bind(id: str, core: Core) -> Handle[bytes]:
-    """Return a handle that uses an existing client."""
-
-    async def connect(_: Waiter) -> Core:
-        return core
-
-    return Handle(id, connect, bytes)
 
 
 async def _request(

@@ -20,7 +20,7 @@ R = TypeVar("R", bound=Run)
 class Limiter(Generic[R]):
     """Starts runs in order, at most `limit` at a time.
 
-    A run that has timed out releases its slot, so that handlers that ignore cancellation do not block the others.
+    A run that has timed out keeps its slot until it ends, so that handlers that ignore cancellation do not accumulate.
     """
 
     def __init__(self, executor: Executor, limit: int, source: str) -> None:
@@ -30,7 +30,7 @@ class Limiter(Generic[R]):
         self._source = source
         self._queue: deque[R] = deque()
         self._active: dict[R, float] = {}  # with the time of the warning, and then of the timeout
-        self._overdue: set[R] = set()
+        self._overdue: set[R] = set()  # a subset of _active
         self._idle = Flag()
         self._timer: asyncio.TimerHandle | None = None
         self._timer_due = float("inf")
@@ -41,6 +41,8 @@ class Limiter(Generic[R]):
         elif len(self._active) < self._limit:
             self._start(run)
         else:
+            while self._queue and self._queue[0].deadline <= monotonic():  # calls behind hung handlers
+                self._queue.popleft().report()
             self._queue.append(run)
 
     def close(self) -> None:
@@ -52,21 +54,21 @@ class Limiter(Generic[R]):
     async def drain(self, timeout: float) -> int:
         """Close, wait for the running handlers, and cancel them after the timeout. Returns how many did not end."""
         self.close()
-        if (self._active or self._overdue) and not await self._idle.wait(timeout):
-            for run in [*self._active, *self._overdue]:
+        if self._active and not await self._idle.wait(timeout):
+            for run in list(self._active):
                 if not run.argument._reason:
                     self._executor.cancel(run, "shutdown")
             await self._idle.wait(_CANCEL_GRACE)
         if self._timer:
             self._timer.cancel()
-        stuck = [*self._active, *self._overdue]
+        stuck = list(self._active)
         for run in stuck:
             run.abandon()
         return len(stuck)
 
     def finish_orphans(self) -> None:
         """Finish the runs on a closed event loop, which will never report their end."""
-        for run in [*self._active, *self._overdue]:
+        for run in list(self._active):
             if run.handler.is_orphaned:
                 self._finish(run)
 
@@ -78,11 +80,11 @@ class Limiter(Generic[R]):
         self._executor.start(run)
 
     def _finish(self, run: R) -> None:
-        if self._active.pop(run, None) is None:
-            self._overdue.discard(run)
+        self._active.pop(run, None)
+        self._overdue.discard(run)
         if self._queue:
             self._start_queued()
-        if self.is_closed and not self._active and not self._overdue:
+        if self.is_closed and not self._active:
             self._idle.set()
         run.report()
 
@@ -113,12 +115,11 @@ class Limiter(Generic[R]):
                 )
             else:
                 self._time_out(run)
-        self._start_queued()
         if (due := min(self._active.values(), default=float("inf"))) < self._timer_due:
             self._schedule(due)
 
     def _time_out(self, run: R) -> None:
-        del self._active[run]
+        self._active[run] = float("inf")
         self._overdue.add(run)
         if not run.argument._reason:
             self._executor.cancel(run, "timeout")

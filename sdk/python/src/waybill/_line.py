@@ -86,7 +86,7 @@ class Line(Limiter["Attempt"]):
             if run.was_blocked:
                 run.was_blocked, self._limit = False, 1
                 self._hold(run)
-        elif run in self._active:
+        elif run not in self._overdue:
             duration = run.ended_at - run.began_at
             if duration < _MAX_WAIT:
                 self._limit = self._concurrency
@@ -102,7 +102,6 @@ class Line(Limiter["Attempt"]):
     def _time_out(self, run: Attempt) -> None:
         self._signal_overdue(run)
         super()._time_out(run)
-        self._release_holds()
 
     def _signal_overdue(self, run: Attempt) -> None:
         if run.argument._reason != "revoked":  # another worker may hold the same token
@@ -160,7 +159,7 @@ class Line(Limiter["Attempt"]):
 
     def _check_event_loop(self, stale: list[Attempt], now: float) -> None:
         # Only this line's handlers lower the limit. Otherwise other code that keeps the loop busy could starve it.
-        if any(run.occupies_event_loop() for run in (*self._active, *self._overdue)):
+        if any(run.occupies_event_loop() for run in self._active):
             self._limit = 1
         else:
             self._limit = self._concurrency

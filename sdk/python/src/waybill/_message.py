@@ -14,7 +14,7 @@ from ._errors import Code, WaybillError, invalid, milliseconds
 from ._options import check_known, integer
 
 if TYPE_CHECKING:
-    from ._core import Core
+    from ._core import Connector
     from ._handle import Handle
 
 _MAX_HEADER_BYTES = 64 << 10
@@ -114,18 +114,18 @@ class _ReceiptFields(NamedTuple):
 class Receipt(_ReceiptFields):
     """The confirmation that a published message is stored."""
 
-    _origin: tuple[Core, Destination] | None = None  # not a field, because callers may unpack the tuple
+    _origin: tuple[Connector, Destination] | None = None  # not a field, because callers may unpack the tuple
 
     @property
     def handle(self) -> Handle[bytes]:
         """The means to follow or cancel the message. Raises UNSUPPORTED for a topic message."""
-        from ._handle import bind  # that module imports this one
+        from ._handle import Handle  # that module imports this one
 
         if self._origin is None:
             raise invalid("a copied receipt has no client: pass receipt.handle.id to Client.message instead")
         if not (id := handle_of(self._origin[1], self.message_id)):
             raise WaybillError(Code.UNSUPPORTED, "a topic message has one state per subscriber, and so no handle")
-        return bind(id, self._origin[0])
+        return Handle(id, self._origin[0], bytes)
 
     def __getstate__(self) -> None:
         return None  # a client cannot be pickled

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ipaddress
+import json
 import re
 import ssl
 from collections.abc import Callable
@@ -12,6 +13,7 @@ from typing import Any
 from urllib.parse import SplitResult, urlsplit
 
 import nats.aio.client
+import nats.errors
 from nats.aio.msg import Msg
 from nats.aio.subscription import Subscription
 from nats.protocol.command import pub_cmd
@@ -21,7 +23,7 @@ from ._errors import Code, WaybillError, invalid
 
 _DIAL_TIMEOUT = 5
 _FOREVER = 10**9
-_DENIAL = re.compile(rb'-ERR \'Permissions Violation for \w+ to "([^"]+)"')
+_DENIAL = re.compile(r'\'Permissions Violation for \w+ to "([^"]+)"')
 
 Receiver = Callable[[Msg], None]
 
@@ -57,6 +59,49 @@ class LoginRefused(WaybillError):
     """NATS has refused the credentials."""
 
 
+class Parser:
+    """Splits the server's output into operations.
+
+    The library's parser takes a carriage return or form feed in a subject for a separator, and drops the connection.
+    Any user who may call a function can put one into a reply subject.
+    """
+
+    def __init__(self, link: Link) -> None:
+        self._link = link
+        self._buffer = bytearray()
+
+    def reset(self) -> None:
+        self._buffer.clear()
+
+    async def parse(self, data: bytes = b"") -> None:
+        link, buffer = self._link, self._buffer
+        buffer += data
+        while (end := buffer.find(b"\r\n")) >= 0:
+            line, start = bytes(buffer[:end]), end + 2
+            verb, _, rest = line.partition(b" ")
+            if verb in (b"MSG", b"HMSG"):
+                fields = [field for field in rest.replace(b"\r", b"?").split(b" ") if field]
+                stop = start + int(fields.pop())
+                if len(buffer) < stop + 2:
+                    return
+                split = start + (int(fields.pop()) if verb == b"HMSG" else 0)
+                headers, body = bytes(buffer[start:split]), bytes(buffer[split:stop])
+                del buffer[: stop + 2]
+                await link._process_msg(int(fields[1]), fields[0], b"".join(fields[2:]), body, headers)
+                continue
+            del buffer[:start]
+            if verb == b"PING":
+                await link._process_ping()
+            elif verb == b"PONG":
+                await link._process_pong()
+            elif verb == b"INFO":
+                await link._process_info(json.loads(rest))
+            elif verb == b"-ERR":
+                await link._process_err(rest.decode(errors="replace"))
+            elif verb != b"+OK":
+                raise nats.errors.ProtocolError
+
+
 class Link(nats.aio.client.Client):
     """A connection to one NATS server. It never reconnects, and its writes never suspend.
 
@@ -66,6 +111,7 @@ class Link(nats.aio.client.Client):
 
     def __init__(self, address: str, on_denied: Callable[[str], None]) -> None:
         super().__init__()
+        self._ps = Parser(self)  # type: ignore[assignment]
         self.address = address
         self.announced: list[str] = []
         """The addresses of the cluster's nodes that the server currently reaches."""
@@ -196,9 +242,8 @@ class Link(nats.aio.client.Client):
             info["tls_required"] = True
 
     async def _process_err(self, err_msg: str) -> None:
-        # err_msg is in lower case, but subjects are case-sensitive. The parser's buffer starts with the original.
-        if denial := _DENIAL.match(self._ps.buf):
-            self._on_denied(denial[1].decode(errors="replace"))
+        if denial := _DENIAL.match(err_msg):
+            self._on_denied(denial[1])
         else:
             log.warning("NATS connection error: error=%s", err_msg)
             self.lost.set()

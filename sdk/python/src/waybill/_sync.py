@@ -10,7 +10,7 @@ from typing_extensions import Self, Unpack
 
 from ._client import DEFAULT_URL, Client, Scoped, Worker, open_client
 from ._concurrency import run_inline
-from ._core import BlockingWaiter, Core, Waiter
+from ._core import BlockingWaiter, Connector, Waiter
 from ._handle import Handle
 from ._options import ConnectOptions
 
@@ -73,13 +73,13 @@ class SyncClient:
     Its `async def` handlers run on an event loop that the client owns.
     """
 
-    def __init__(self, core: Core) -> None:
-        self._wrapped = Client(core, BlockingWaiter())
+    def __init__(self, connector: Connector) -> None:
+        self._wrapped = Client(connector, BlockingWaiter())
 
     @property
     def aio(self) -> Client:
         """The same connection with awaitable methods, for `async def` handlers."""
-        return Client(self._wrapped._core, Waiter())
+        return Client(self._wrapped._connector, Waiter())
 
     def __enter__(self) -> Self:
         return self
