@@ -23,7 +23,8 @@ import (
 //     that it wraps, and the stack trace of a panic.
 //
 // ctx is canceled when the delivery times out and when the worker shuts down. If the handler
-// returns ctx's error during shutdown, the message is requeued without consuming an attempt.
+// fails after its cancellation at shutdown, the message is requeued without consuming an attempt. A handler
+// counts against Concurrency until it returns, even after its timeout.
 //
 // ctx is also canceled when the delivery is revoked, for example because it was reassigned while
 // this process was paused. The handler's result is then ignored. The same applies when a producer or operator
@@ -45,17 +46,17 @@ type Delivery struct {
 	Priority   uint8
 	Data       []byte
 
-	header       nats.Header
-	unsampled    bool // the router marked the message as not sampled for tracing
-	traced       bool // the traceparent header names the router's span for this delivery
-	canSnooze    bool // the mesh supports protocol.Snoozed
-	record       *deliveryRecord
-	arrivedAt    time.Time // when it joined the line
-	startedAt    time.Time // when its handler started
-	deadline     time.Time // zero if there is no timeout
-	limit        time.Duration
-	slotReleased bool       // it no longer counts against the concurrency limit; accessed only by the line
-	watch        watchEntry // state for enforcing the timeout; accessed only by the watchdog
+	header     nats.Header
+	unsampled  bool // the router marked the message as not sampled for tracing
+	traced     bool // the traceparent header names the router's span for this delivery
+	canSnooze  bool // the mesh supports protocol.Snoozed
+	record     *deliveryRecord
+	arrivedAt  time.Time // when it joined the line
+	startedAt  time.Time // when its handler started
+	deadline   time.Time // zero if there is no timeout
+	limit      time.Duration
+	isReported bool       // its handler has ended, or its timeout was signaled; accessed only by the line
+	watch      watchEntry // state for enforcing the timeout; accessed only by the watchdog
 
 	assignment assignment
 
@@ -206,7 +207,7 @@ func outcomeOf(ctx context.Context, err error) settlement {
 		return settlement{outcome: protocol.Rejected, text: withStack(err.Error(), err)}
 	case isSnooze(err):
 		return snoozed(err)
-	case errors.Is(cause, errShutdown) && (errors.Is(err, context.Canceled) || errors.Is(err, errShutdown)):
+	case errors.Is(cause, errShutdown): // some libraries do not wrap the context's error
 		return requeued(errorText(err.Error()))
 	case errors.Is(cause, context.DeadlineExceeded) && errors.Is(err, context.DeadlineExceeded):
 		return settlement{outcome: protocol.Failed, text: withStack(err.Error()+": "+cause.Error(), err)}

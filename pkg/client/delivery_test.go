@@ -26,6 +26,7 @@ func TestOutcomeOf_MapsHandlerErrors(t *testing.T) {
 		"reject nil":            {Reject(nil), false, settlement{outcome: protocol.Rejected, text: "rejected"}},
 		"wrapped reject":        {fmt.Errorf("parse: %w", Reject(failure)), false, settlement{outcome: protocol.Rejected, text: "parse: bad input" + protocol.StackSeparator + "*fmt.wrapError: parse\ncaused by *errors.errorString: bad input"}},
 		"reject at shutdown":    {Reject(failure), true, settlement{outcome: protocol.Rejected, text: "bad input"}},
+		"error at shutdown":     {failure, true, settlement{outcome: protocol.Cancelled, text: "bad input"}},
 		"cancelled":             {context.Canceled, false, settlement{outcome: protocol.Failed, text: "context canceled"}},
 		"cancelled at shutdown": {context.Canceled, true, settlement{outcome: protocol.Cancelled, text: "context canceled"}},
 	} {

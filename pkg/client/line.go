@@ -71,27 +71,35 @@ func (l *line) submit(d *Delivery) {
 // freeSlots returns the slots that no running or waiting delivery needs. It is negative if there is a surplus.
 func (l *line) freeSlots() int { return l.limiter.limit - l.limiter.busy - l.limiter.queue.size() }
 
-// finish frees the slot of a delivery whose handler has returned or timed out. It must precede the outcome, which
-// makes the router send a replacement. Only the first call for a delivery has an effect.
+// expire reports that a delivery has timed out. Its handler keeps the slot, so that hung handlers do not accumulate.
+func (l *line) expire(d *Delivery) {
+	l.limiter.mu.Lock()
+	defer l.limiter.mu.Unlock()
+	if !d.isReported {
+		d.isReported = true
+		l.out.signal(d.record, protocol.SignalOverdue)
+	}
+}
+
+// finish frees the slot of a delivery whose handler has returned. It must precede the outcome, which makes the router
+// send a replacement.
 func (l *line) finish(d *Delivery, now time.Time) {
 	l.limiter.mu.Lock()
 	defer l.limiter.mu.Unlock()
-	if d.slotReleased {
-		return
-	}
-	d.slotReleased, l.movedAt = true, now
+	l.movedAt = now
 	l.limiter.busy--
 	atLeast := 0
 	switch {
+	case d.isReported:
 	case d.isOverdue(now):
 		l.out.signal(d.record, protocol.SignalOverdue)
-		l.limiter.wake() // the handler may keep its goroutine
 	case l.holds.size() == 0:
 	case now.Sub(d.startedAt) >= slowHandler:
 		l.hold(d, now) // the slot passes to the router that has waited longest
 	default:
 		atLeast = 1 // fast handlers use up the holds, because their surplus starts in time
 	}
+	d.isReported = true
 	l.releaseHolds(atLeast, now)
 }
 

@@ -53,7 +53,13 @@ func (f *lineFixture) submit(names ...string) {
 	}
 }
 
-func (f *lineFixture) finish(name string) { f.line.finish(f.deliveries[name], time.Now()) }
+// finish ends a handler. The limiter's goroutine would then take the next delivery.
+func (f *lineFixture) finish(name string) {
+	f.line.finish(f.deliveries[name], time.Now())
+	f.line.limiter.mu.Lock()
+	defer f.line.limiter.mu.Unlock()
+	f.line.limiter.wake()
+}
 
 // want advances the time and checks the events since the previous call.
 func (f *lineFixture) want(after time.Duration, want string) {
@@ -114,13 +120,15 @@ func TestLine_ForgetsExpiredHolds(t *testing.T) {
 	})
 }
 
-func TestLine_OverdueHandlerReleasesSlotOnce(t *testing.T) {
+func TestLine_OverdueHandlerKeepsSlotUntilItEnds(t *testing.T) {
 	withLine(t, func(f *lineFixture) {
 		f.want(time.Minute, "")
+		f.line.expire(f.deliveries["a"])
+		f.submit("b")
+		f.want(0, "overdue a, hold b, declined b")
 		f.finish("a")
-		f.finish("a")
-		f.submit("b", "c")
-		f.want(0, "overdue a, start b")
+		f.submit("c")
+		f.want(0, "ready b, start c")
 	})
 }
 

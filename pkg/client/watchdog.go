@@ -7,7 +7,7 @@ import (
 )
 
 // watchdog tracks the deadlines of a worker's running handlers with a single timer. It logs a
-// warning when a handler has used 80% of its timeout, and releases the handler's concurrency slot
+// warning when a handler has used 80% of its timeout, and reports the delivery as overdue
 // when the timeout expires.
 type watchdog struct {
 	w *Worker
@@ -83,11 +83,11 @@ func (o *watchdog) schedule(at time.Time) {
 	o.timer = resetTimer(o.timer, time.Until(at), o.onTimer)
 }
 
-// onTimer logs a warning or releases the slot for each due delivery.
+// onTimer logs a warning or signals the timeout for each due delivery.
 func (o *watchdog) onTimer() {
 	for _, one := range o.due(time.Now()) {
 		if one.warned {
-			o.w.line.finish(one.d, time.Now())
+			o.w.line.expire(one.d)
 			continue
 		}
 		o.w.deliveryLogger(one.ctx, one.d).WarnContext(one.ctx, "handler has used 80% of its timeout; raise the subscription's timeout_ms (client.Timeout) if it needs longer",

@@ -86,7 +86,7 @@ func checkSnooze(t *testing.T, m *harness.Mesh, c *client.Client, d *driver, l *
 // increments the "superseded" counter. The second attempt must meet the same timeout on a busy machine.
 func checkLateOutcome(t *testing.T, m *harness.Mesh, c *client.Client, d *driver, l *language) {
 	t.Helper()
-	d.work(l.name, "hasty", with(quickRetries, object{"timeout_ms": 5000, "concurrency": 1}))
+	d.work(l.name, "hasty", with(quickRetries, object{"timeout_ms": 5000, "concurrency": 2}))
 	publish(t, c, client.Queue(l.name, "hasty"), instruction{Do: "late", Name: "slow"})
 	d.awaitEnd("slow", 2)
 	d.release("slow")

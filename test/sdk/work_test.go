@@ -80,7 +80,7 @@ func TestDelivery_HasNoSettleMethods(t *testing.T) {
 	for method := range reflect.TypeFor[*client.Delivery]().Methods() {
 		methods = append(methods, method.Name)
 	}
-	if want := []string{"Emit", "ExpiresAt", "Header", "Headers", "Publish"}; !slices.Equal(methods, want) {
+	if want := []string{"Emit", "ExpiresAt", "Header", "Headers", "KeepsResult", "Publish", "SetProgress", "SetResult"}; !slices.Equal(methods, want) {
 		t.Errorf("a delivery has the methods %v, want %v", methods, want)
 	}
 }
@@ -163,10 +163,7 @@ func TestConcurrency_ReachesButNeverExceedsLimit(t *testing.T) {
 	}
 }
 
-// TestConcurrency_TimedOutHandlerFreesSlot checks that a handler that ignores its deadline does not
-// block the next delivery. After the timeout, the router no longer counts that handler against the
-// worker's concurrency limit.
-func TestConcurrency_TimedOutHandlerFreesSlot(t *testing.T) {
+func TestConcurrency_TimedOutHandlerKeepsSlot(t *testing.T) {
 	s := startFakeMesh(t)
 	outcomes := s.outcomes("shard")
 	begun, release := make(chan struct{}, 1), make(chan struct{})
@@ -181,9 +178,11 @@ func TestConcurrency_TimedOutHandlerFreesSlot(t *testing.T) {
 	receive(t, begun)
 	wantOutcome(t, receive(t, outcomes), "a", protocol.SignalOverdue)
 	s.deliver(w, delivery{shard: "shard", token: "b", timeout: testTimeout})
-	wantOutcome(t, receive(t, outcomes), "b", protocol.Acknowledged)
+	wantOutcome(t, receive(t, outcomes), "b", protocol.Declined)
 	close(release)
 	wantOutcome(t, receive(t, outcomes), "a", protocol.Timeout)
+	s.deliver(w, delivery{shard: "shard", token: "b", timeout: testTimeout})
+	wantOutcome(t, receive(t, outcomes), "b", protocol.Acknowledged)
 }
 
 func TestDelivery_DeclinedRunsOnRedelivery(t *testing.T) {
@@ -492,7 +491,7 @@ func TestDrainTimeout_CancelsAndRequeuesHandlers(t *testing.T) {
 		_, token, _ := clientwire.SplitOutcome(m.Subject)
 		got[token] = outcome(m)
 	}
-	want := map[string]protocol.Outcome{"heeds": protocol.Cancelled, "finishes": protocol.Acknowledged, "fails": protocol.Failed, "ignores": protocol.Cancelled}
+	want := map[string]protocol.Outcome{"heeds": protocol.Cancelled, "finishes": protocol.Acknowledged, "fails": protocol.Cancelled, "ignores": protocol.Cancelled}
 	if fmt.Sprint(got) != fmt.Sprint(want) {
 		t.Fatalf("outcomes %v, want %v", got, want)
 	}

@@ -3,6 +3,7 @@
 package skew_test
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -31,13 +32,27 @@ func sdkDirs(t *testing.T) (old, next string) {
 	return filepath.Join(exported, "sdk"), next
 }
 
+// retrySlotOverlay returns a build overlay that gives the baseline's timeout scenario a second concurrency slot. Unlike
+// in 0.2.0, a handler keeps its slot after its timeout, so the retry needs another.
+func retrySlotOverlay(t *testing.T, source string) string {
+	t.Helper()
+	original, dir := filepath.Join(source, "test", "polyglot", "worker_test.go"), t.TempDir()
+	code, err := os.ReadFile(original)
+	must(t, err)
+	patched, overlay := filepath.Join(dir, "worker_test.go"), filepath.Join(dir, "overlay.json")
+	must(t, os.WriteFile(patched, []byte(strings.Replace(string(code), `5000, "concurrency": 1}`, `5000, "concurrency": 2}`, 1)), 0o600))
+	must(t, os.WriteFile(overlay, fmt.Appendf(nil, `{"Replace": {%q: %q}}`, original, patched), 0o600))
+	return overlay
+}
+
 // The scenarios and their driver programs are always the baseline's. They therefore use no newer feature,
 // and also show that a program written for the old SDKs works with the new ones.
 func TestSDKs_WorkWithOtherVersion(t *testing.T) {
 	old, next := sdkDirs(t)
 	source := filepath.Dir(old)
+	overlay := retrySlotOverlay(t, source)
 	check := func(t *testing.T, sdks string, mesh *harness.Build) {
-		cmd := exec.CommandContext(t.Context(), "go", "test", "-count=1", "-vet=off", "-v", "-tags=integration,uncached", "./test/polyglot",
+		cmd := exec.CommandContext(t.Context(), "go", "test", "-count=1", "-vet=off", "-v", "-tags=integration,uncached", "-overlay="+overlay, "./test/polyglot",
 			"-run=^("+strings.Join(sdkScenarios, "|")+")$/^(python|typescript)$")
 		cmd.Dir = source
 		cmd.Env = append(cmd.Environ(), "GOWORK="+filepath.Join(source, "go.work"), harness.SDKsVariable+"="+sdks, harness.ProgramVariable+"="+mesh.Binary(t))
