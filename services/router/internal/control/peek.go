@@ -288,6 +288,9 @@ func describe(stored *driver.StoredMessage) wire.ReadyMessage {
 // replyOverhead exceeds the size in bytes of an encoded page without its messages.
 const replyOverhead = 8 << 10
 
+// listedOverhead exceeds the bytes that a wire.ListedMessage adds to a ready message, apart from the queue's name.
+const listedOverhead = 32
+
 // trimToReply drops the messages that do not fit into a reply of maxBytes. If even the first one is too
 // large, it truncates that message's payload.
 func trimToReply(page *wire.PeekPage, maxBytes int) error {
@@ -298,7 +301,7 @@ func trimToReply(page *wire.PeekPage, maxBytes int) error {
 		if err != nil {
 			return err
 		}
-		if remaining -= len(encoded) + 1; remaining >= 0 {
+		if remaining -= len(encoded) + len(page.Queue) + listedOverhead; remaining >= 0 {
 			continue
 		}
 		if i == 0 { // base64 uses more than one byte for each payload byte
