@@ -19,7 +19,8 @@ const insert =
 /**
  * Inserts a message into the table `waybill_outbox`. `waybill relay` publishes it if the transaction commits. No
  * connection to the mesh is needed. The message continues the current trace, and its `delayMs` and `ttlMs` count from
- * the insert. Resolves with the message's handle, which is empty for a topic and if `dedupId` is set.
+ * the insert. Resolves with the message's handle, which is empty for a topic, with `dedupId`, and with `uniqueKey`
+ * unless it replaces.
  *
  * The driver's errors pass through. Errors that only the mesh can detect are later stored in the row.
  *
@@ -48,7 +49,8 @@ export async function publishTx(
   const payload = Buffer.from(encodePayload(data));
   if (functionId && payload.length > 0) checkJson(payload);
   await tx.query(insert, [to.name, namespace, functionId, payload, group, dedupId, JSON.stringify(headers)]);
-  return dedupId.endsWith(messageId) ? handleOf(to, messageId) : "";
+  const mayBeDropped = !dedupId.endsWith(messageId) || (options.uniqueKey && !options.replace);
+  return mayBeDropped ? "" : handleOf(to, messageId);
 }
 
 /** Returns a UUID of version 7. */

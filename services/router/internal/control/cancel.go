@@ -46,7 +46,10 @@ type CancelResult struct {
 	// Queue is the queue of one of the canceled copies.
 	Queue string `json:"queue,omitempty"`
 	// Moving is set if a copy is changing its state or place, and the step must be repeated.
-	Moving    bool        `json:"moving,omitempty"`
+	Moving bool `json:"moving,omitempty"`
+	// Joining is set if a canceled copy was waiting to be written to a remote broker. An earlier, unconfirmed write
+	// may have left another copy there.
+	Joining   bool        `json:"joining,omitempty"`
 	Unchecked []Unchecked `json:"unchecked,omitempty"`
 }
 
@@ -61,6 +64,7 @@ func (r *CancelResult) count() int64 { return r.Ready + r.Delayed + r.Running }
 func (r *CancelResult) add(o *CancelResult) {
 	r.Ready, r.Delayed, r.Running = r.Ready+o.Ready, r.Delayed+o.Delayed, r.Running+o.Running
 	r.Queue, r.Moving, r.Unchecked = cmp.Or(r.Queue, o.Queue), r.Moving || o.Moving, append(r.Unchecked, o.Unchecked...)
+	r.Joining = r.Joining || o.Joining
 }
 
 // CancelLedger is the part of ledger.Ledger that a Canceler uses.
@@ -163,7 +167,7 @@ func (c *Canceler) cancelEntry(e *broker.Entry, actor string, result *CancelResu
 	default:
 		result.Ready++
 	}
-	result.Queue = q.Name
+	result.Queue, result.Joining = q.Name, result.Joining || state == queue.StateJoining
 	if stores.IsRemote(e) {
 		c.storeHistory(q.Name, &stored, actor)
 	} else {

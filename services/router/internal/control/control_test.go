@@ -100,3 +100,35 @@ func TestCancel_WaitsForHandoverFromRetryService(t *testing.T) {
 		t.Errorf("got %+v and %v, want one ready copy", got, err)
 	}
 }
+
+func TestCancel_FollowsDueMessageIntoItsBroker(t *testing.T) {
+	for name, first := range map[string]CancelResult{
+		"written during the search": {},
+		"written unconfirmed":       {Ready: 1, Queue: "/queue/e/r", Joining: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			nc := meshtest.Connect(t, meshtest.Server(t))
+			var steps atomic.Int64
+			var isOnBroker atomic.Bool
+			isOnBroker.Store(first.Joining)
+			meshtest.Respond(t, nc, wire.OpDelayedCancel.Subject, func(wire.DelayedOpRequest) (wire.DelayedOpReply, error) {
+				isOnBroker.Store(true)
+				return wire.DelayedOpReply{}, nil
+			})
+			meshtest.Respond(t, nc, wire.SubjectRouterShard+"*."+VerbCancel, func(step CancelStep) (CancelResult, error) {
+				switch {
+				case steps.Add(1) == 1:
+					return first, nil
+				case step.Brokers && isOnBroker.Swap(false):
+					return CancelResult{Ready: 1, Queue: "/queue/e/r"}, nil
+				}
+				return CancelResult{}, nil
+			})
+			c := &Coordinator{Conn: nc, ShardCount: func() int { return 1 }}
+			got, err := c.cancelEverywhere(meshtest.Context(t), CancelStep{ID: protocol.MessageID{1}})
+			if err != nil || got.Ready != first.Ready+1 {
+				t.Errorf("got %+v and %v, want the copy inside the broker to be canceled", got, err)
+			}
+		})
+	}
+}

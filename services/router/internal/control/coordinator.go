@@ -178,12 +178,13 @@ func (c *Coordinator) Cancel(ctx context.Context, r wire.CancelRequest) (wire.Ca
 // the shards again, because a delayed message may have become due meanwhile. It stops early once it has
 // canceled the only copy of the message.
 func (c *Coordinator) cancelEverywhere(ctx context.Context, step CancelStep) (sum CancelResult, err error) {
+	inBrokers := func(step CancelStep) error {
+		step.Brokers, sum.Unchecked = true, nil
+		return c.cancelInShards(ctx, step, &sum)
+	}
 	for _, search := range []func(step CancelStep) error{
 		func(step CancelStep) error { return c.cancelInShards(ctx, step, &sum) },
-		func(step CancelStep) error {
-			step.Brokers = true
-			return c.cancelInShards(ctx, step, &sum)
-		},
+		inBrokers,
 		func(step CancelStep) error { return c.cancelDelayedOrDue(ctx, step, &sum) },
 	} {
 		if err := search(step); err != nil {
@@ -196,7 +197,10 @@ func (c *Coordinator) cancelEverywhere(ctx context.Context, step CancelStep) (su
 		}
 		step.Topic = topic
 	}
-	return sum, nil
+	if sum.count() == 0 || sum.Joining { // a message that has become due moves on to its remote FIFO queue
+		err = inBrokers(step)
+	}
+	return sum, err
 }
 
 // cancelInShards sends step to the shards and adds the results to sum. It repeats the step while a copy

@@ -227,7 +227,7 @@ func (pk *Peeker) appendFromBroker(ctx context.Context, rq *remoteQueue, passed 
 	}
 	n := wire.MaxPeekLimit // every step reads from the head of the queue, with the payloads
 	if p.Function == "" {
-		n = min(n, max(p.After.Offset-passed, 0)+wanted)
+		n = min(n, min(max(p.After.Offset, passed)-passed, n)+wanted)
 	}
 	var found []driver.StoredMessage
 	_, err = pk.whileIdle(ctx, rq, false, func() (_ int64, err error) {

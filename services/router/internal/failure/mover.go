@@ -58,7 +58,11 @@ func (mv *Mover) keep(e *broker.Entry, meta broker.Meta) bool {
 	meta.Error = "too large to be dead-lettered as " + string(meta.Reason) + ": " + meta.Error
 	meta.Reason, meta.Due, meta.History = "", broker.DueKept, mv.Stores.Of(e).Meta(e).History
 	meta.Attempt++ // a worker would repeat its outcome for the same attempt, without running the handler
-	return stores.IsRemote(e) && mv.Stores.Of(e).Return(e, meta)
+	if !stores.IsRemote(e) || !mv.Stores.Of(e).Return(e, meta) {
+		return false
+	}
+	mv.Queues.Of(e).MarkOutstanding(e)
+	return true
 }
 
 // RejectNonJob dead-letters a message in a job queue that names no function to run. Such a message

@@ -258,6 +258,8 @@ func (l *lookup) describe(e *broker.Entry, done func(protocol.MessageStatus)) {
 		return
 	case e.Due > now.Wall:
 		s = shardhost.StatusOf(protocol.MessageDelayed, e, new(l.Stores.Of(e).Meta(e)))
+	case isLeaving(e) && !stores.IsRemote(e) && l.Stores.IsOnRemote(l.Queue): // possibly on its way to the broker
+		s.State = protocol.MessagePending
 	case isLeaving(e): // it has finished, but that is not committed
 		s.State = protocol.MessageRunning
 	case queue.StateOf(e) == queue.StateRecovering:

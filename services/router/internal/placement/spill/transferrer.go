@@ -55,10 +55,10 @@ type batch struct {
 var errDedupFull = protocol.Errorf(protocol.CodeLimitExceeded, "the shard has too many recent deduplication ids; they expire after %v", protocol.DedupWindow)
 
 // IsMovable reports whether a remote entry can be transferred. It cannot while its outcome is being
-// recorded, or while it waits for its initial delay.
+// recorded, while it waits for its initial delay, or if it was kept because it is too large for the ledger.
 func IsMovable(e *broker.Entry) bool {
 	state := queue.StateOf(e)
-	return state == queue.StateReady || state == queue.StatePaused && !queue.IsScheduled(e) ||
+	return state == queue.StateReady || state == queue.StatePaused && !queue.IsScheduled(e) && e.Due != broker.DueKept ||
 		state == queue.StateInFlight && !delivery.IsRecording(e)
 }
 

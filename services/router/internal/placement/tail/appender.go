@@ -74,7 +74,7 @@ func (a *Appender) Mark(meta *broker.Meta) {
 	if len(a.Stores.Remotes) == 0 || meta.FirstFailure != 0 || meta.Segment() != 0 {
 		return
 	}
-	if q := a.Queues.Lookup(meta.Queue); q == nil || a.isRemoteFIFO(q) {
+	if a.isRemoteFIFO(a.Queues.GetOrTemporary(meta.Queue)) {
 		meta.SetSegment(uint64(broker.TailSegment))
 	}
 }
@@ -286,7 +286,7 @@ func (b *batch) finish(e *broker.Entry, err error) {
 	case b.Stores.Entry(e.Key) != e:
 	case err == nil:
 		b.list.isFailing = false
-		b.Backlog.Settle(e, q, ledger.Moved)
+		b.Stores.Builtin.Settle(e, ledger.Moved) // e is not in its group, which may be waiting for a dead letter
 		b.Queues.CountWith(e, ledger.HandoversSent)
 		b.Queues.CountWith(e, ledger.HandoversReceived)
 	case code == protocol.CodePayloadTooLarge, code == protocol.CodeLimitExceeded:

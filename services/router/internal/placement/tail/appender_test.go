@@ -101,7 +101,7 @@ func TestAppender_WritesOneMessagePerGroupUntilItIsCommitted(t *testing.T) {
 	shardtest.Equal(t, "ledger operations before the confirmation", f.Builtin.Ops(), "")
 	first[0].Done(protocol.Errorf(protocol.CodeUnavailable, "full"))
 	first[1].Done(nil)
-	shardtest.Equal(t, "ledger operations", f.Builtin.Ops(), "sync moved b1")
+	shardtest.Equal(t, "ledger operations", f.Builtin.Ops(), "moved b1")
 	f.Ledger.Commit()
 	repeated := f.wantWrites("a1")[0]
 	shardtest.Equal(t, "copy number of the repeated write", repeated.Copy, first[0].Copy)
