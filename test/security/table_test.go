@@ -32,9 +32,9 @@ func (a audience) has(user string) bool { return user == "service" || slices.Con
 // endpoints maps an audience to the patterns of the subjects that the mesh subscribes to. The
 // audience may publish to its own form of such a subject. Users may not subscribe to it in any form.
 var endpoints = map[audience][]string{
-	producers:             append([]string{"wb.v1.router.shards"}, destinations...),
+	producers:             append([]string{"wb.v1.router.shards", "wb.v1.message.cancel"}, destinations...),
 	unrestrictedProducers: {"wb.v1.fn.default.engine::queue::enqueue", "wb.v1.fn.*.iii::durable::publish"},
-	everyone:              {executionStatus},
+	everyone:              {executionStatus, "wb.v1.message.status"},
 	workers: {
 		"wb.v1.registry.register", "wb.v1.registry.deregister", "wb.v1.keepalive.*", "wb.v1.revalidate.*",
 		"wb.v1.registry.define", "wb.v1.fn.*.queue::define",
@@ -83,7 +83,7 @@ var endpoints = map[audience][]string{
 		"wb.v1.router.shard.*.sync-worker", "wb.v1.router.shard.*.configure",
 		"wb.v1.router.shard.*.pause", "wb.v1.router.shard.*.resume", "wb.v1.router.shard.*.peek", "wb.v1.router.shard.*.running", "wb.v1.router.shard.*.purge", "wb.v1.router.shard.*.cancel",
 		"wb.v1.router.shard.*.define", "wb.v1.router.shard.*.validate", "wb.v1.router.shard.*.delete-queue",
-		"wb.v1.router.shard.*.set-options",
+		"wb.v1.router.shard.*.set-options", "wb.v1.router.shard.*.status", "wb.v1.retry.shard.*.find", "wb.v1.dlq.shard.*.find",
 		"wb.v1.router.shard.*.dlq-search", "wb.v1.router.shard.*.dlq-causes", "wb.v1.router.shard.*.dlq-apply",
 		"wb.v1.router.shard.*.delayed-list", "wb.v1.router.shard.*.delayed-op",
 		"wb.v1.router.shard.*.paused-list", "wb.v1.router.shard.*.paused-op",
