@@ -25,6 +25,7 @@ func TestExecutionPrefix_ConfinesUser(t *testing.T) { //nolint:tparallel // the 
 	a.Executions, b.Executions = []string{"a-*"}, []string{"b-*"}
 	m.alice, m.bob = m.AddUser(t, "alice", wire.RoleWorker, a), m.AddUser(t, "bob", wire.RoleWorker, b)
 	t.Run("Requests", m.attackWithExecutionRequests)
+	t.Run("Handles", m.attackWithHandles)
 	t.Run("AllExecutions", m.attackWithAllExecutions)
 	t.Run("Completions", m.attackWithCompletions)
 	t.Run("Parent", m.attackWithParent)
@@ -56,6 +57,17 @@ func (m *tenants) attackWithExecutionRequests(t *testing.T) {
 		}
 	}
 	connect(t, m.Mesh, m.bob).wantCode(t, clientwire.SubjectExecutionStatus+"b-requests", nil, "{}", protocol.CodeNotFound)
+}
+
+func (m *tenants) attackWithHandles(t *testing.T) {
+	ctx, alice := meshtest.Context(t), connect(t, m.Mesh, m.alice)
+	for name, owner := range map[string]secured.User{"a": m.alice, "b": m.bob} {
+		published, err := connectSDK(t, m.Mesh, owner).Publish(ctx, client.Queue(name+"-handles", "r"), nil)
+		check(t, err)
+		for _, subject := range []string{clientwire.SubjectMessageStatus, clientwire.SubjectMessageCancel} {
+			alice.wantCode(t, subject, nats.Header{wire.HeaderUser: {"bob"}}, fmt.Sprintf(`{"handle":%q}`, published.Handle), ownAndForeign[name])
+		}
+	}
 }
 
 func (m *tenants) attackWithAllExecutions(t *testing.T) {
