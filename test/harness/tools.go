@@ -18,14 +18,36 @@ import (
 // created.
 func Python(t testing.TB, packages ...string) string {
 	t.Helper()
+	return virtualEnvironment(t, "python3", packages)
+}
+
+// Python312 is like Python, but uses Python 3.12 or later. If PATH has none, micromamba or else uv installs it.
+func Python312(t testing.TB, packages ...string) string {
+	t.Helper()
+	for _, name := range []string{"python3", "python3.12", "python3.13", "python3.14"} {
+		if exec.Command(name, "-c", "import ensurepip, sys, venv; sys.exit(sys.version_info < (3, 12))").Run() == nil {
+			return virtualEnvironment(t, name, packages)
+		}
+	}
+	dir := installed(t, "interpreter", []string{"python=3.12"}, func(dir string) error {
+		if _, err := exec.LookPath("micromamba"); err != nil {
+			return runAll(exec.Command("uv", "venv", "--python", "3.12", dir))
+		}
+		return runAll(exec.Command("micromamba", "create", "--yes", "--quiet", "--prefix", dir, "--channel", "conda-forge", "python=3.12"))
+	})
+	return virtualEnvironment(t, filepath.Join(dir, "bin", "python3.12"), packages)
+}
+
+func virtualEnvironment(t testing.TB, interpreter string, packages []string) string {
+	t.Helper()
 	dir := installed(t, "python", packages, func(dir string) error {
-		if exec.Command("python3", "-c", "import ensurepip, venv").Run() != nil {
+		if exec.Command(interpreter, "-c", "import ensurepip, venv").Run() != nil {
 			if err := aptInstall("python3", "python3-venv"); err != nil {
 				return err
 			}
 		}
 		return runAll(
-			exec.Command("python3", "-m", "venv", dir),
+			exec.Command(interpreter, "-m", "venv", dir),
 			exec.Command(filepath.Join(dir, "bin", "python"), slices.Concat([]string{"-m", "pip", "install", "--quiet", "--disable-pip-version-check"}, packages)...),
 		)
 	})

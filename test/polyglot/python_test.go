@@ -42,28 +42,29 @@ func runToEnd(t *testing.T, cmd *exec.Cmd) {
 	}
 }
 
-// pythonQuickStart returns the README's installation commands, program and start command.
-func pythonQuickStart(t *testing.T) (install, program, start string) {
+// pythonQuickStart returns the README's program, and the commands that install it, start its worker and run it.
+func pythonQuickStart(t *testing.T) (program string, commands [3]string) {
 	t.Helper()
 	readme, err := os.ReadFile("../../sdk/python/README.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	blocks := regexp.MustCompile("(?s)```(?:sh|python)\n(.*?)```").FindAllStringSubmatch(string(readme), -1)
-	if len(blocks) != 3 {
-		t.Fatalf("got %d code blocks in the README, want 3", len(blocks))
+	if len(blocks) != 4 {
+		t.Fatalf("got %d code blocks in the README, want 4", len(blocks))
 	}
-	return blocks[0][1], blocks[1][1], blocks[2][1]
+	return blocks[1][1], [3]string{blocks[0][1], blocks[2][1], blocks[3][1]}
 }
 
 func TestPython_PassesStrictTypeCheck(t *testing.T) {
 	t.Parallel()
-	_, program, _ := pythonQuickStart(t)
+	program, _ := pythonQuickStart(t)
 	quickStart := filepath.Join(t.TempDir(), "quickstart.py")
 	if err := os.WriteFile(quickStart, []byte(program), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	cmd := harness.PythonSDK(t, "-m", "mypy", "--config-file", "pyproject.toml", "src/waybill", "tests/typing_cases.py", quickStart)
+	cmd := harness.PythonSDK(t, "-m", "mypy", "--config-file", "pyproject.toml", "src/waybill", "tests/typing_cases.py", quickStart,
+		"--exclude", "django|pytest") // TestPython_WorksInRealApplications has those libraries
 	cmd.Dir = "../../sdk/python"
 	cmd.Env = append(cmd.Env, "PYTHONPATH=")
 	runToEnd(t, cmd)
@@ -157,7 +158,8 @@ func pythonWheels(t *testing.T) string {
 
 func TestPython_QuickStartRunsInNewEnvironment(t *testing.T) {
 	t.Parallel()
-	install, program, start := pythonQuickStart(t)
+	program, commands := pythonQuickStart(t)
+	install, start, enqueue := commands[0], commands[1], commands[2]
 	clone, err := filepath.Abs("../..")
 	if err != nil {
 		t.Fatal(err)
@@ -177,17 +179,14 @@ func TestPython_QuickStartRunsInNewEnvironment(t *testing.T) {
 	m := harness.Start(t)
 	cmd := shell("exec " + start)
 	cmd.Env = append(cmd.Env, "WAYBILL_NATS="+m.URL)
-	p := harness.Program(t, "quickstart", cmd)
-	for _, line := range []string{
-		`made a thumbnail of a\.png on attempt 1 of 3`, `made a thumbnail of b\.png on attempt 2 of 3`, `new upload: a\.png`,
-		`(?s)published gallery spring of ann.*published gallery summer of ann`, `"published": "now"`,
-	} {
-		p.AwaitOutput(regexp.MustCompile(line))
+	p := harness.Program(t, "worker", cmd)
+	cmd = shell("exec " + enqueue)
+	cmd.Env = append(cmd.Env, "WAYBILL_NATS="+m.URL)
+	producer := harness.Program(t, "quickstart", cmd)
+	producer.AwaitOutput(regexp.MustCompile(`(?s)64px-a\.png.*dead-lettered \(rejected\): not a picture`))
+	if code := producer.Exit(harness.Timeout); code != 0 {
+		t.Errorf("got exit code %d from the producer, want 0", code)
 	}
-	harness.Await(t, "a dead letter", func() bool { return m.Queue("run-1", "thumbnails").Dead == 1 })
-	// The event loop runs this handler only after the program has installed its signal handlers.
-	harness.Publish(t, m.Connect(), client.Topic("uploads"), "c.png")
-	p.AwaitOutput(regexp.MustCompile(`new upload: c\.png`))
 	p.Terminate()
 	if code := p.Exit(harness.Timeout); code != 0 {
 		t.Errorf("got exit code %d, want 0", code)

@@ -3,6 +3,7 @@
 from typing_extensions import assert_type
 
 import waybill
+import waybill.testing
 
 
 def blocking_methods_keep_their_signatures(client: waybill.SyncClient) -> None:
@@ -10,6 +11,24 @@ def blocking_methods_keep_their_signatures(client: waybill.SyncClient) -> None:
     assert_type(client.scoped("E").subscribe("r", "s", print, max_retries=2), waybill.SyncWorker)
     client.publish(waybill.Topic("t"), b"", priority="high")  # type: ignore[arg-type]
     client.listen("t", print, max_retries=2)  # type: ignore[call-arg]
+
+
+async def jobs_and_stages_keep_their_signatures(app: waybill.App) -> None:
+    @app.job(queue="q", max_retries=2)
+    def add(a: int, b: int = 1) -> int:
+        return a + b
+
+    @app.stage("r")
+    async def fetch(url: str) -> bytes:
+        return b""
+
+    assert_type(add(1), int)
+    assert_type(await fetch("u"), bytes)
+    assert_type(add.using(delay=1).enqueue(1, b=2).result(), int)
+    assert_type(await fetch.enqueue_async("E", url="u"), waybill.Handle[bytes])
+    assert_type(waybill.testing.call(fetch, "u").result, bytes)
+    add.enqueue("1")  # type: ignore[arg-type]
+    fetch.emit(uri="u")  # type: ignore[call-arg]
 
 
 async def options_and_handlers_are_typed(client: waybill.Client) -> None:

@@ -1,11 +1,13 @@
 """Publish and consume Waybill messages, jobs and function calls.
 
-Use `connect` in an asyncio program and `connect_sync` in a program without an event loop. Both clients accept `def`
-and `async def` handlers. All durations are seconds.
+Declare typed jobs and stages on an `App`, and run them with `waybill-worker`. `connect` and `connect_sync` return the
+client on which an `App` is built. All durations are seconds.
 """
 
+from ._app import App, Invocation, JobHandler, Middleware, StageHandler, current_delivery
 from ._auth import Auth
 from ._client import Client, Scoped, Worker, connect
+from ._codec import Codec, JSONCodec
 from ._delivery import Call, CancelReason, Delivery, FunctionHandler, Handler
 from ._errors import BatchError, Cancelled, Code, Outcome, Reject, RetryAfter, Snooze, WaybillError
 from ._execution import ExecutionCounts, ExecutionState, ExecutionStatus, RouteStatus
@@ -13,11 +15,12 @@ from ._handle import (
     Handle, MessageCancelled, MessageDead, MessageState, MessageStatus, ResultError, ResultNotKept, ResultTimeout,
 )  # fmt: skip
 from ._message import Destination, Job, Message, PublishOptions, Queue, Receipt, Topic
-from ._options import ConnectOptions, ListenOptions, ObserveOptions, QueueOptions, WorkOptions
+from ._options import ConnectOptions, HandlerOptions, ListenOptions, ObserveOptions, QueueOptions, WorkOptions
 from ._sync import SyncClient, SyncScoped, SyncWorker, connect_sync
 from ._transaction import publish_tx, publish_tx_async
 
 __all__ = [
+    "App",
     "Auth",
     "BatchError",
     "Call",
@@ -25,6 +28,7 @@ __all__ = [
     "Cancelled",
     "Client",
     "Code",
+    "Codec",
     "ConnectOptions",
     "Delivery",
     "Destination",
@@ -34,13 +38,18 @@ __all__ = [
     "FunctionHandler",
     "Handle",
     "Handler",
+    "HandlerOptions",
+    "Invocation",
+    "JSONCodec",
     "Job",
+    "JobHandler",
     "ListenOptions",
     "Message",
     "MessageCancelled",
     "MessageDead",
     "MessageState",
     "MessageStatus",
+    "Middleware",
     "ObserveOptions",
     "Outcome",
     "PublishOptions",
@@ -55,6 +64,7 @@ __all__ = [
     "RouteStatus",
     "Scoped",
     "Snooze",
+    "StageHandler",
     "SyncClient",
     "SyncScoped",
     "SyncWorker",
@@ -64,6 +74,7 @@ __all__ = [
     "Worker",
     "connect",
     "connect_sync",
+    "current_delivery",
     "publish_tx",
     "publish_tx_async",
 ]

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from typing_extensions import Self, Unpack
 
-from . import _execution, _follow_ups, _function, _names, _options, _signals, _tracing
+from . import _execution, _follow_ups, _function, _names, _options, _tracing
 from ._concurrency import log
 from ._consumer import Consumer
 from ._core import Connector, Core, Waiter
@@ -286,8 +286,8 @@ class Client:
         return await self._request_execution("cancel", execution, {"actor": (await self._open()).name})
 
     async def _request_execution(self, verb: str, execution: str, body: object) -> ExecutionStatus:
-        execution, core = _names.EXECUTION.check(execution), await self._open()
-        return await self._waiter.result(core.submit(lambda: _execution.request(core.connection, verb, execution, body)))
+        id, core = _names.EXECUTION.check(execution), await self._open()
+        return await self._waiter.result(core.submit(lambda: _execution.request(core.connection, verb, id, body)))
 
     async def wait_execution(self, execution: str, *, timeout: float | None = None) -> ExecutionStatus:
         """Wait until an execution has ended or, if it is open, is idle. Check `state`: a failure does not raise.
@@ -311,17 +311,8 @@ class Client:
         """
         if threading.current_thread() is not threading.main_thread():
             raise invalid("run handles signals, so it must be called on the main thread: use wait_closed")
-        core = await self._open()
-
-        def shut_down(*_: object) -> None:
-            restore()
-            core.begin_close()
-
-        restore = _signals.install(shut_down)
-        try:
+        with (await self._open()).closing_on_signal():
             await self.wait_closed()
-        finally:
-            restore()
         await self.close()
 
     async def wait_closed(self) -> None:

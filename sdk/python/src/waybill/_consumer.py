@@ -7,7 +7,7 @@ import math
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from time import monotonic
-from typing import Any
+from typing import Any, NamedTuple
 
 from opentelemetry.trace import Span
 
@@ -15,9 +15,9 @@ from . import _tracing
 from ._concurrency import Flag, log
 from ._connection import Connection
 from ._delivery import Call, Delivery
-from ._errors import Cancelled, Code, Reject, RetryAfter, Snooze, WaybillError, milliseconds
-from ._failure import failure_text
+from ._errors import Cancelled, Code, WaybillError
 from ._executor import BoundHandler, Executor, Run
+from ._failure import Failure
 from ._follow_ups import FollowUps, acknowledgment_limit
 from ._frames import (
     ACKNOWLEDGED, DECLINED, FLAG_CAN_SNOOZE, FLAG_EXECUTION, FLAG_FIFO, FLAG_KEEPS_RESULTS, FLAG_TRACED, FLAG_UNSAMPLED,
@@ -33,6 +33,12 @@ _MAX_RESULT_BYTES = 256 << 10
 _PROGRESS_INTERVAL = 0.1
 _SHUTTING_DOWN = Outcome("cancelled", "the worker is shutting down")
 _INTERNAL_FAILURE = Outcome("failed", "the handler ended without a result")
+
+
+class Unencodable(NamedTuple):
+    """Takes the place of the result of a handler that has succeeded, if a codec has refused that result."""
+
+    reason: str
 
 
 @dataclass
@@ -184,7 +190,8 @@ class Attempt(Run):
             if not is_kept:
                 return acknowledgment
             source, id = self.consumer.source, self.delivery.id
-            log.error("the handler's result is not kept: queue=%s message_id=%s error=%s", source, id, error)
+            reason = result.reason if isinstance(result, Unencodable) else error
+            log.error("the handler's result is not kept: queue=%s message_id=%s error=%s", source, id, reason)
             return acknowledgment._replace(result_size=1)  # without a size, the status would show an empty result
         room = acknowledgment_limit(self.consumer.runtime.connection.max_payload) - len(acknowledgment.follow_ups)
         fits = is_kept and len(data) <= min(room, _MAX_RESULT_BYTES)
@@ -213,21 +220,13 @@ class Attempt(Run):
         reason = self.argument._reason
         if reason in ("revoked", "cancelled"):
             return REVOKED
-        if isinstance(error, Snooze):
-            return Outcome("snoozed", str(error), milliseconds("snooze delay", error.delay, minimum=0))
-        if reason == "shutdown" and not isinstance(error, Reject):  # libraries wrap a cancellation in their own errors
+        failure = error if isinstance(error, Failure) else Failure.of(error)
+        if reason == "shutdown" and failure.outcome == "failed":  # libraries wrap a cancellation in their own errors
             return _SHUTTING_DOWN
         if reason and isinstance(error, (asyncio.CancelledError, Cancelled)):
             return Outcome("failed", f"delivery timed out after {self.timeout:g} s (set by the option timeout)")
-        log.warning(
-            "handler failed: queue=%s message_id=%s attempt=%d",
-            self.consumer.source,
-            self.delivery.id,
-            self.delivery.attempt,
-            exc_info=error,
-        )
-        delay = milliseconds("retry delay", error.delay, minimum=0) if isinstance(error, RetryAfter) else 0
-        return Outcome("rejected" if isinstance(error, Reject) else "failed", failure_text(error), delay)
+        Failure.log(error, self.consumer.source, self.delivery)
+        return Outcome(failure.outcome, failure.text, failure.retry_after_ms)
 
     def report(self) -> None:
         runtime, reason = self.consumer.runtime, self.argument._reason

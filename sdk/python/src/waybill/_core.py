@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import concurrent.futures
+import contextlib
 import functools
 import os
 import socket
 import sys
 import threading
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from typing import Any, TypeVar
 
-from . import _names, _options
+from . import _names, _options, _signals
 from ._auth import Auth, Login
 from ._concurrency import Flag, LoopThread, Mailbox, cancel, log, wake
 from ._connection import Connection
@@ -98,6 +99,24 @@ class Core:
     def begin_close(self) -> None:
         """Start a graceful shutdown. It takes no lock, so a signal handler can call it."""
         self._io.mailbox.post(Flag.set, self._closing)
+
+    @property
+    def is_closing(self) -> bool:
+        return self._closing.is_set
+
+    @contextlib.contextmanager
+    def closing_on_signal(self) -> Iterator[None]:
+        """Make the first SIGINT or SIGTERM start a graceful shutdown. Use it on the main thread."""
+
+        def shut_down(*_: object) -> None:
+            restore()
+            self.begin_close()
+
+        restore = _signals.install(shut_down)
+        try:
+            yield
+        finally:
+            restore()
 
     def join(self) -> None:
         self._io.join(_JOIN_TIMEOUT)

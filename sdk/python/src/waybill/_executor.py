@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import dataclasses
 import inspect
 import math
 import operator
@@ -12,6 +13,8 @@ import sys
 import threading
 from collections import deque
 from collections.abc import Awaitable, Callable
+from contextlib import AbstractContextManager
+from time import monotonic
 from typing import Any
 
 from ._concurrency import LoopThread, Mailbox, log
@@ -20,6 +23,19 @@ from ._errors import check_returned, invalid
 from ._tracing import handler_context
 
 _JOIN_TIMEOUT = 1
+_GATE_TIMEOUT = 1.2  # a line declines a delivery that has not begun after 1 s
+
+
+@dataclasses.dataclass(frozen=True)
+class Gated:
+    """A `def` handler that needs a resource which it shares with others. The wait for it is not part of the timeout."""
+
+    function: Callable[[Any], Any]
+    gate: Callable[[float], AbstractContextManager[bool]]
+    """Holds the resource, and yields whether it has become available within the given seconds."""
+
+    def __call__(self, argument: Any) -> Any:
+        return self.function(argument)
 
 
 class BoundHandler:
@@ -191,7 +207,8 @@ class Executor:
     def _serve(self) -> None:
         while run := self._queue.get():
             try:
-                run.context.copy().run(self._run_sync, run)
+                is_gated = isinstance(run.handler.function, Gated)
+                run.context.copy().run(self._run_gated if is_gated else self._run_sync, run)
             except Exception:
                 log.exception("failed to run a handler")
             self.io.post(self._finish_threaded, run)
@@ -200,6 +217,14 @@ class Executor:
     def _finish_threaded(self, run: Run) -> None:
         self._threaded_runs -= 1
         run.on_finished(run)
+
+    def _run_gated(self, run: Run) -> None:
+        assert isinstance(gated := run.handler.function, Gated)
+        # Only a direct call has a deadline before it begins.
+        patience = _GATE_TIMEOUT if run.deadline == math.inf else max(0, run.deadline - monotonic())
+        with gated.gate(min(patience, threading.TIMEOUT_MAX)) as is_available:
+            if is_available:
+                self._run_sync(run)
 
     def _run_sync(self, run: Run) -> None:
         if not run.begin():

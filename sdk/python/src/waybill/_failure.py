@@ -4,12 +4,40 @@ from __future__ import annotations
 
 import traceback
 
-from ._errors import MAX_ERROR_BYTES, Reject, RetryAfter, error_text
+from ._concurrency import log
+from ._delivery import Delivery
+from ._errors import MAX_ERROR_BYTES, Reject, RetryAfter, Snooze, error_text, milliseconds
 
 STACK_SEPARATOR = "\n\n--- stack ---\n"
 _MAX_STACK_BYTES = 4096
 _MAX_CAUSES = 8
 _GAP = b"\n[...]\n"
+
+
+class Failure(Exception):
+    """The outcome of a handler's exception. A handler process logs the exception, and passes this to its worker."""
+
+    def __init__(self, outcome: str, text: str, retry_after_ms: int = 0) -> None:
+        super().__init__(outcome, text, retry_after_ms)
+        self.outcome = outcome
+        self.text = text
+        self.retry_after_ms = retry_after_ms
+
+    def __str__(self) -> str:
+        return without_stack(self.text)
+
+    @classmethod
+    def of(cls, error: BaseException) -> Failure:
+        if isinstance(error, Snooze):
+            return cls("snoozed", str(error), milliseconds("snooze delay", error.delay, minimum=0))
+        delay = milliseconds("retry delay", error.delay, minimum=0) if isinstance(error, RetryAfter) else 0
+        return cls("rejected" if isinstance(error, Reject) else "failed", failure_text(error), delay)
+
+    @staticmethod
+    def log(error: BaseException, source: str, delivery: Delivery) -> None:
+        if not isinstance(error, (Failure, Snooze)):
+            text = "handler failed: queue=%s message_id=%s attempt=%d"
+            log.warning(text, source, delivery.id, delivery.attempt, exc_info=error)
 
 
 def failure_text(error: BaseException) -> str:

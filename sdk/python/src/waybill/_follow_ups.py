@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextvars
+import copy
 import threading
 
 from . import _tracing
@@ -34,7 +35,24 @@ class FollowUps:
         self._limit = acknowledgment_limit(max_payload)
         self._size = 0
         self._items: list[bytes] | None = []  # None once the handler has ended
+        self.enter()
+
+    def __getstate__(self) -> tuple[None, dict[str, object]]:
+        return None, {name: getattr(self, name) for name in self.__slots__ if name != "_entered"}
+
+    def enter(self) -> None:
+        """Make this the buffer of the current context. A copy in a handler process must do so itself."""
         self._entered = _CURRENT.set(self)
+
+    def take(self) -> FollowUps | None:
+        """Refuse further follow-ups, and return a copy with the accepted ones, or None if there are none."""
+        with _LOCK:
+            taken, self._items = copy.copy(self) if self._items else None, None
+        return taken
+
+    def adopt(self, taken: FollowUps) -> None:
+        """Replace the follow-ups with those from a handler process."""
+        self._items = taken._items
 
     def add(self, route: str, data: bytes | str, options: PublishOptions, payload_limit: int) -> None:
         message = Message(Queue(self._execution, route), data, **options)

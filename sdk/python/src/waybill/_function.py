@@ -17,6 +17,7 @@ from ._consumer import Consumer, Runtime
 from ._delivery import Call
 from ._errors import Cancelled, Code, Reject, WaybillError, decode_reply, encode_error, error_in, error_text
 from ._executor import BoundHandler, Run
+from ._failure import Failure
 from ._limiter import Limiter
 from ._message import payload
 
@@ -105,6 +106,8 @@ class _CallRun(Run):
             if self.argument._reason == "timeout":
                 return WaybillError(Code.TIMEOUT, "the function timed out")
             return WaybillError(Code.FUNCTION_FAILED, "the function was cancelled because its worker is shutting down")
+        if isinstance(error, Failure):
+            return WaybillError(Code.UNAVAILABLE if error.outcome == "cancelled" else Code.FUNCTION_FAILED, str(error))
         if not isinstance(error, Reject):
             log.warning("function failed: function=%s", self._function.source, exc_info=error)
         return WaybillError(Code.FUNCTION_FAILED, error_text(error))

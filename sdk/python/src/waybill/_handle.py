@@ -139,11 +139,11 @@ class Handle(Generic[T_co]):
         return await self._cancel(Waiter())
 
     async def _status(self, waiter: Waiter) -> MessageStatus:
-        return await self._run(waiter, lambda core: _request(core.connection, "status", self.id, {}))
+        return await self._run(waiter, lambda core: request(core.connection, "status", self.id, {}))
 
     async def _cancel(self, waiter: Waiter) -> MessageStatus:
         return await self._run(
-            waiter, lambda core: _request(core.connection, "cancel", self.id, {"actor": core.name}, None, _CANCEL_HOLD)
+            waiter, lambda core: request(core.connection, "cancel", self.id, {"actor": core.name}, None, _CANCEL_HOLD)
         )
 
     async def _result(self, waiter: Waiter, timeout: float | None) -> T_co:
@@ -155,7 +155,7 @@ class Handle(Generic[T_co]):
         return await waiter.result(core.submit(lambda: start(core)))
 
 
-async def _request(
+async def request(
     connection: Connection, verb: str, id: str, body: dict[str, object], timeout: float | None = None, hold: float = 0
 ) -> MessageStatus:
     action = f"{'read the status of' if verb == 'status' else verb} message {id}"
@@ -174,7 +174,7 @@ async def _wait(connection: Connection, id: str, timeout: float) -> MessageStatu
         hold = max(0.001, min(_HOLD, remaining))
         limit = min(connection.default_timeout, remaining + _REPLY_MARGIN)
         try:
-            status = await _request(connection, "status", id, {"wait_ms": math.ceil(hold * 1000)}, limit, hold)
+            status = await request(connection, "status", id, {"wait_ms": math.ceil(hold * 1000)}, limit, hold)
             if status.finished:
                 return status
             outage = ""

@@ -35,6 +35,11 @@ class Limiter(Generic[R]):
         self._timer: asyncio.TimerHandle | None = None
         self._timer_due = float("inf")
 
+    @property
+    def is_hung(self) -> bool:
+        """Whether every slot belongs to a handler that has outlasted its timeout by more than the grace period."""
+        return 0 < self._limit <= sum(run.deadline + _CANCEL_GRACE < monotonic() for run in self._overdue)
+
     def submit(self, run: R) -> None:
         if self.is_closed:
             run.report()

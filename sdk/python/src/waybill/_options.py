@@ -117,6 +117,13 @@ class WorkOptions(_SubscriptionOptions, QueueOptions, total=False):
     """The options of `work`."""
 
 
+class HandlerOptions(QueueOptions, total=False):
+    """The options of `App.job` and `App.stage`."""
+
+    concurrency: int
+    """The most runs of this handler at once in one worker. The default is the worker's `--concurrency`."""
+
+
 class ObserveOptions(WorkOptions, ListenOptions, total=False):
     """The options of `observe`."""
 

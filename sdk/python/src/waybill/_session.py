@@ -54,6 +54,20 @@ class Session:
         function = self._functions.get(key)
         return function.handler if function and not function.limiter.is_closed else None
 
+    def hung_source(self) -> str:
+        """Return a queue or function that can start no handler because all of its handlers hang, or an empty string."""
+        return next((consumer.source for consumer in self._consumers if consumer.limiter.is_hung), "")
+
+    def unready_reason(self) -> str:
+        """Return why the worker receives no deliveries, or an empty string."""
+        if self._is_closed:
+            return "shutting down"
+        if not self._connection.is_connected:
+            return "not connected to the mesh"
+        if self._renew.is_set or self._registering.locked():
+            return "not registered"
+        return next((str(consumer.refusal) for consumer in self._consumers if consumer.refusal), "")
+
     async def add(self, consumer: Consumer) -> None:
         """Register a consumer. A failure does not affect the others."""
         if isinstance(consumer, Function) and (previous := self._functions.get(consumer.key)) and previous.stopping:

@@ -88,7 +88,7 @@ class Tracing:
         self, delivery: Delivery, destination: tuple[str, Attributes], parent_is_delivery: bool
     ) -> Span | None:
         """Make the delivery's trace current and start the handler's span. Call it in the handler's own context."""
-        parent = _extract(delivery.headers)
+        parent = extract(delivery.headers)
         if not (tracer := self._tracer_below(parent)):
             return None
         name = destination[0]
@@ -116,7 +116,7 @@ class Tracing:
 
     def start_serve(self, method: str, headers: Mapping[str, str]) -> Span | None:
         """Make the call's trace current and start the handler's span. Call it in the handler's own context."""
-        if span := self._start_rpc(_extract(headers), method, SpanKind.SERVER):
+        if span := self._start_rpc(extract(headers), method, SpanKind.SERVER):
             context.attach(trace.set_span_in_context(span))
         return span
 
@@ -140,7 +140,8 @@ def _inject(span: Span | None) -> dict[str, str]:
     return headers
 
 
-def _extract(headers: Mapping[str, str]) -> trace.SpanContext:
+def extract(headers: Mapping[str, str]) -> trace.SpanContext:
+    """Make the trace in the headers current, and return its span."""
     if "traceparent" not in headers:
         return trace.INVALID_SPAN_CONTEXT
     extracted = _BAGGAGE.extract(headers, _TRACE_CONTEXT.extract(headers, Context()))

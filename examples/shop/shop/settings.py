@@ -1,0 +1,18 @@
+import os
+
+SECRET_KEY = os.environ.get("SECRET_KEY", "only for this example")
+ALLOWED_HOSTS = ["localhost", "127.0.0.1"]
+INSTALLED_APPS = ["shop"]
+ROOT_URLCONF = "shop.urls"
+
+# PGHOST, PGPORT, PGUSER and PGPASSWORD select the server.
+DATABASES = {
+    "default": {
+        "ENGINE": "django.db.backends.postgresql",
+        "NAME": os.environ.get("PGDATABASE", "shop"),
+        "CONN_MAX_AGE": 600,
+    }
+}
+
+# With the outbox, a task is enqueued if and only if its transaction commits.
+TASKS = {"default": {"BACKEND": "waybill.django.Backend", "OPTIONS": {"outbox": "default"}}}

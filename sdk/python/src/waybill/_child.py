@@ -1,0 +1,151 @@
+"""A handler process of the worker command. It runs one handler at a time, and has no subscription of its own."""
+
+from __future__ import annotations
+
+import asyncio
+import atexit
+import contextlib
+import contextvars
+import importlib
+import logging
+import os
+import signal
+import sys
+import threading
+from collections.abc import Callable, Coroutine
+from multiprocessing.connection import Connection
+from typing import Any, NamedTuple
+
+from . import _signals, _tracing
+from ._app import App
+from ._consumer import Unencodable
+from ._delivery import CancelReason, Delivery
+from ._errors import invalid
+from ._failure import Failure
+from ._follow_ups import FollowUps
+
+_EXIT_TIMEOUT = 5
+
+
+class Request(NamedTuple):
+    """A run that the worker passes to a handler process."""
+
+    number: int
+    key: str
+    delivery: Delivery
+    trace: dict[str, str]
+    follow_ups: FollowUps | None
+
+
+class Reply(NamedTuple):
+    """The end of a run."""
+
+    result: bytes | Unencodable | Failure
+    follow_ups: FollowUps | None
+    peak_bytes: int
+
+
+def load(target: str) -> App:
+    """Import `MODULE:NAME`, and check the annotations of its handlers. Logs go to stderr unless it configures them."""
+    module, _, name = target.partition(":")
+    app = getattr(importlib.import_module(module), name or "app", None)
+    if not isinstance(app, App):
+        raise invalid(f"{name or 'app'!r} in the module {module} is not a waybill.App: pass MODULE:NAME")
+    for handler in app._handlers.values():
+        handler._annotations()
+    logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(name)s[%(process)d] %(message)s")
+    return app
+
+
+class _Child:
+    """The state of this process. The pool library passes the runs, and `control` carries all other messages."""
+
+    app: App
+
+    def __init__(self, control: Connection, started: Any) -> None:
+        self._control = control
+        self._sending = threading.Lock()
+        self._started = started
+        self._request: Request | None = None
+        self._cancelled: tuple[int, CancelReason] | None = None
+        self._task: asyncio.Task[Any] | None = None
+        self._loop: asyncio.AbstractEventLoop | None = None
+
+    def watch(self) -> None:
+        """Apply cancellations. Exit on request, or when the worker has died."""
+        try:
+            while cancellation := self._control.recv():
+                self._cancelled = cancellation
+                self._apply_cancellation()
+            threading.Timer(_EXIT_TIMEOUT, os.killpg, (0, signal.SIGKILL)).start()
+            atexit._run_exitfuncs()  # for example to export spans
+            sys.stdout.flush()
+        finally:
+            os.killpg(0, signal.SIGKILL)
+
+    def _apply_cancellation(self) -> None:
+        request, cancelled = self._request, self._cancelled
+        if request and cancelled and cancelled[0] == request.number:
+            request.delivery._cancel(cancelled[1])
+            if task := self._task:
+                task.get_loop().call_soon_threadsafe(task.cancel)
+
+    def _send_progress(self, value: str) -> None:
+        with self._sending:
+            self._control.send((self._started.value, value))
+
+    def run(self, request: Request) -> Reply:
+        self._started.value, self._request = request.number, request
+        self._apply_cancellation()
+        handler, delivery, follow_ups = self.app._handlers[request.key], request.delivery, request.follow_ups
+        delivery._on_progress, delivery._follow_ups = self._send_progress, follow_ups
+        if follow_ups:
+            follow_ups.enter()
+        _tracing.extract(request.trace)
+        result: bytes | Unencodable | Failure
+        try:
+            result = self._await(handler._run_async, delivery) if handler._is_async else handler._run(delivery)
+        except BaseException as error:
+            result = Failure.of(error)
+            if not delivery.cancel_reason:
+                Failure.log(error, handler.name, delivery)
+        self._request = self._task = delivery._on_progress = None
+        with contextlib.suppress(OSError, ValueError):
+            sys.stdout.flush()  # the process may be killed later
+        return Reply(result, follow_ups and follow_ups.take(), _peak_bytes())
+
+    def _await(self, run: Callable[[Delivery], Coroutine[Any, Any, Any]], delivery: Delivery) -> Any:
+        # One loop serves all runs, because the application's connection pools belong to a loop.
+        self._loop = self._loop or asyncio.new_event_loop()
+        self._task = task = self._loop.create_task(run(delivery))
+        self._apply_cancellation()
+        return self._loop.run_until_complete(task)
+
+
+def _peak_bytes() -> int:
+    import resource  # not available on Windows
+
+    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
+
+
+_child: _Child
+
+
+def initialize(control: Connection, started: Any) -> None:
+    global _child
+    os.setpgid(0, 0)  # a kill then includes the handler's subprocesses
+    os.set_inheritable(control.fileno(), False)
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    _signals.install(lambda *_: None)  # a service manager signals every process, but the worker decides when to stop
+    _child = _Child(control, started)
+    threading.Thread(target=_child.watch, name="waybill-control", daemon=True).start()
+
+
+def prepare(target: str) -> int:
+    _child.app = load(target)
+    return os.getpid()
+
+
+def run(request: Request) -> Reply:
+    return contextvars.copy_context().run(_child.run, request)

@@ -1,0 +1,228 @@
+"""The handler processes of the worker command. See docs/decisions/0058-python-worker-processes.md."""
+
+from __future__ import annotations
+
+import concurrent.futures
+import contextlib
+import copy
+import multiprocessing
+import os
+import queue
+import signal
+import threading
+from collections.abc import Iterator
+from concurrent.futures import Future
+from typing import Any, NamedTuple
+
+import pebble
+
+from . import _child, _tracing
+from ._concurrency import log
+from ._delivery import Call, Delivery
+from ._errors import Cancelled
+from ._failure import Failure
+
+_MIN_BACKOFF, _MAX_BACKOFF = 1, 30
+_REAP_TIMEOUT = 2  # for the pool library to notice that a process has exited
+_EXIT_TIMEOUT = 6  # a process gives its exit handlers 5 s
+
+
+class Limits(NamedTuple):
+    """When a handler process is killed or replaced. A maximum of 0 means no limit."""
+
+    kill_after: float
+    max_runs: int
+    max_bytes: int
+
+
+class Process:
+    """One handler process. It has a pool of its own, because a dying process can leave a pool's channel locked."""
+
+    def __init__(self, target: str, limits: Limits) -> None:
+        self.is_usable = True
+        self._limits = limits
+        self._runs = 0
+        self._pid = 0
+        self._delivery: Delivery | None = None
+        self._sending = threading.Lock()
+        context = multiprocessing.get_context("spawn")  # the worker has threads, so it must not fork
+        self._started = context.RawValue("q", 0)  # the number of the latest run that the process has started
+        self._control, theirs = context.Pipe()
+        self._pool: Any = pebble.ProcessPool(1, 0, _child.initialize, (theirs, self._started), context)
+        with theirs:  # once it is closed, the pool cannot start a replacement, which would lack the application
+            self._future: Future[Any] = self._pool.schedule(_child.prepare, (target,))
+
+    def wait_ready(self) -> None:
+        """Wait until the application is loaded. Raises the error that has prevented it."""
+        self._pid = self._future.result()
+
+    def run(self, key: str, argument: Delivery | Call) -> object:
+        """Run a handler in the process, and return or raise what it does."""
+        delivery = argument if isinstance(argument, Delivery) else argument.job or Delivery(argument.data)
+        sent = copy.copy(delivery)
+        sent._on_progress = sent._follow_ups = sent._event = None
+        self._runs += 1
+        self._delivery, wake = delivery, threading.Event()
+        argument._event = wake  # a cancellation sets it too
+        request = _child.Request(self._runs, key, sent, _tracing.propagate({}), delivery._follow_ups)
+        try:
+            with self._sending:
+                self._future = future = self._pool.schedule(_child.run, (request,))
+            future.add_done_callback(lambda _: wake.set())
+            if not argument._reason:
+                wake.wait()
+            if argument._reason and not future.done():
+                self._send((self._runs, argument._reason))
+                if not concurrent.futures.wait([future], self._limits.kill_after).done:
+                    log.warning("killing a handler: handler=%s reason=%s message_id=%s", key, argument._reason, sent.id)
+                    self._kill()
+            reply: _child.Reply = future.result()
+        except Exception as error:
+            self._kill()
+            if argument._reason:
+                raise Cancelled(argument._reason) from None
+            if self._started.value != self._runs:
+                raise Failure("cancelled", "the handler's process exited before the handler started") from None
+            failure = Failure("failed", f"the handler's process exited with code {getattr(error, 'exitcode', 0)}")
+            log.warning("handler failed: handler=%s message_id=%s error=%s", key, sent.id, failure)
+            raise failure from None
+        finally:
+            self._delivery = None
+        if 0 < self._limits.max_runs <= self._runs or 0 < self._limits.max_bytes < reply.peak_bytes:
+            log.info("replacing a handler process: runs=%d peak_bytes=%d", self._runs, reply.peak_bytes)
+            self.retire()
+        if isinstance(reply.result, Failure):
+            raise reply.result
+        if delivery._follow_ups and reply.follow_ups:
+            delivery._follow_ups.adopt(reply.follow_ups)
+        return reply.result
+
+    def retire(self) -> None:
+        """Make the process exit."""
+        self.is_usable = False
+        self._send(None)
+
+    def relay_progress(self) -> None:
+        """Pass on progress reports until the process has exited."""
+        with contextlib.suppress(EOFError, OSError):
+            while True:
+                number, value = self._control.recv()
+                if (delivery := self._delivery) and number == self._runs and (report := delivery._on_progress):
+                    report(value)
+
+    def discard(self) -> None:
+        """End the process and its subprocesses, and release the pool."""
+        self._kill()
+        self._pid = 0
+        with self._sending:
+            self._control.close()  # ends a process that has not reported its id
+            self._pool.close()
+        concurrent.futures.wait([self._future], _REAP_TIMEOUT)
+        self._pool.stop()
+        self._pool.join()
+        with contextlib.suppress(concurrent.futures.InvalidStateError):
+            self._future.set_exception(EOFError())
+
+    def _send(self, message: object) -> None:
+        with self._sending, contextlib.suppress(OSError):
+            self._control.send(message)
+
+    def _kill(self) -> None:
+        self.is_usable = False
+        if pid := self._pid:
+            with contextlib.suppress(OSError):
+                os.killpg(pid, signal.SIGKILL)
+
+
+class Pool:
+    """Keeps a number of handler processes ready. A run gets one before its timeout starts."""
+
+    def __init__(self, target: str, size: int, limits: Limits) -> None:
+        self._target = target
+        self._limits = limits
+        self._idle: queue.SimpleQueue[Process] = queue.SimpleQueue()
+        self._reserved = threading.local()
+        self._processes: set[Process] = set()
+        self._closing = threading.Event()
+        self._first_starts: list[Future[None]] = [Future() for _ in range(size)]
+        self._failing: set[Future[None]] = set()
+        self._threads = [
+            threading.Thread(target=self._keep, args=(started,), name="waybill-process", daemon=True)
+            for started in self._first_starts
+        ]
+
+    @property
+    def is_broken(self) -> bool:
+        """Whether no process can load the application any longer."""
+        return len(self._failing) == len(self._threads)
+
+    def start(self) -> None:
+        """Start all processes, and wait until they have loaded the application. Raises the error of any failure."""
+        for thread in self._threads:
+            thread.start()
+        for started in self._first_starts:
+            started.result()
+
+    def close(self) -> None:
+        self._closing.set()
+        for process in list(self._processes):
+            process.retire()
+        for thread in self._threads:
+            thread.join(_EXIT_TIMEOUT)
+        for process in list(self._processes):
+            process._kill()
+
+    @contextlib.contextmanager
+    def reserve(self, timeout: float) -> Iterator[bool]:
+        """Reserve an idle process for the calling thread, and yield whether one became idle in time."""
+        try:
+            while not (process := self._idle.get(timeout=timeout)).is_usable:
+                pass
+        except queue.Empty:
+            yield False
+            return
+        self._reserved.process = process
+        try:
+            yield True
+        finally:
+            if process.is_usable:
+                self._idle.put(process)
+
+    def run(self, key: str, argument: Delivery | Call) -> object:
+        """Run a handler in the calling thread's reserved process."""
+        process: Process = self._reserved.process
+        return process.run(key, argument)
+
+    def _keep(self, started: Future[None]) -> None:
+        """Start a process, and replace it whenever it exits."""
+        backoff = _MIN_BACKOFF
+        while not self._closing.is_set():
+            try:
+                with self._launch() as process:
+                    if not started.done():
+                        started.set_result(None)
+                    self._failing.discard(started)
+                    self._idle.put(process)
+                    process.relay_progress()
+                backoff = _MIN_BACKOFF
+            except BaseException as error:  # the application may call sys.exit during its import
+                if not started.done():
+                    started.set_exception(error)
+                    return
+                if not self._closing.is_set():
+                    log.error("failed to start a handler process; retrying", exc_info=error)
+                self._failing.add(started)
+                self._closing.wait(backoff)
+                backoff = min(2 * backoff, _MAX_BACKOFF)
+
+    @contextlib.contextmanager
+    def _launch(self) -> Iterator[Process]:
+        self._processes.add(process := Process(self._target, self._limits))
+        try:
+            if self._closing.is_set():
+                process.retire()
+            process.wait_ready()
+            yield process
+        finally:
+            process.discard()
+            self._processes.discard(process)

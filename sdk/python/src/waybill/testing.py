@@ -1,0 +1,144 @@
+"""Tools for testing an application: a temporary mesh, and a way to call a handler without one."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dataclasses
+import json
+import os
+import re
+import shutil
+import subprocess
+import tempfile
+import time
+from pathlib import Path
+from typing import Any, Generic, ParamSpec, TypeVar
+
+from typing_extensions import Self, Unpack
+
+from . import _app
+from ._app import App, Declared, StageHandler
+from ._consumer import Unencodable
+from ._delivery import Delivery
+from ._errors import Code, WaybillError, invalid
+from ._message import Message, PublishOptions, Queue
+from ._options import DEFAULT_CONCURRENCY
+from ._sync import connect_sync
+from ._worker import subscribe
+
+__all__ = ["Mesh", "Run", "call", "call_async"]
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+_START_TIMEOUT = 120
+_POLL_INTERVAL = 0.02
+
+
+class Mesh:
+    """A real, empty mesh for the duration of a `with` block. The pytest fixture `waybill_mesh` provides one.
+
+    Meanwhile, every `App` of this process uses it, and WAYBILL_NATS names it for child processes. It runs the program
+    that WAYBILL_PROGRAM names, or else `waybill` from PATH, and raises UNAVAILABLE if that fails.
+    """
+
+    url: str
+    """The NATS URL."""
+    http_url: str
+    """The URL of the console and the HTTP API."""
+
+    def __enter__(self) -> Self:
+        if not (program := shutil.which(os.environ.get("WAYBILL_PROGRAM") or "waybill")):
+            raise WaybillError(Code.UNAVAILABLE, "waybill was not found: add it to PATH or set WAYBILL_PROGRAM")
+        with contextlib.ExitStack() as stack:
+            directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="waybill-")))
+            flags = [f"--data={directory / 'data'}", "--listen=127.0.0.1:0", "--http=127.0.0.1:0", "--sync=2m"]
+            environment = {k: v for k, v in os.environ.items() if not k.startswith(("WAYBILL_", "NATS_"))}
+            with open(log := directory / "log", "wb") as output:
+                process = subprocess.Popen([program, "up", *flags], stdout=output, stderr=output, env=environment)
+            stack.callback(process.wait)
+            stack.callback(process.kill)
+            deadline = time.monotonic() + _START_TIMEOUT
+            while not (urls := re.search(r"NATS (nats://\S+), HTTP (http://\S+),", text := log.read_text("utf-8"))):
+                if process.poll() is not None or time.monotonic() > deadline:
+                    raise WaybillError(Code.UNAVAILABLE, f"failed to start a temporary mesh: {text}")
+                time.sleep(_POLL_INTERVAL)
+            self.url, self.http_url = urls[1], urls[2]
+            stack.callback(self._leave, os.environ.get("WAYBILL_NATS"))
+            os.environ["WAYBILL_NATS"] = self.url
+            _app.TEST_URLS.append(self.url)
+            _disconnect_apps()
+            self._stack = stack.pop_all()
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self._stack.close()
+
+    def serve(self, app: App) -> None:
+        """Run the handlers of an application in this process until the mesh ends, so that mocks apply to them."""
+        client = self._stack.enter_context(connect_sync(self.url, namespace=app._namespace, drain_timeout=1))
+        subscribe(app, client, DEFAULT_CONCURRENCY)
+
+    def _leave(self, previous: str | None) -> None:
+        _app.TEST_URLS.remove(self.url)
+        os.environ.pop("WAYBILL_NATS", None)
+        if previous is not None:
+            os.environ["WAYBILL_NATS"] = previous
+        _disconnect_apps()
+
+
+def _disconnect_apps() -> None:
+    for app in list(_app.APPS):
+        app._defined.clear()
+        if core := app._connector.detach():
+            core.begin_close()
+            core.closed.result()
+
+
+@dataclasses.dataclass
+class Run(Generic[R]):
+    """What a handler has done."""
+
+    result: R
+    emitted: list[tuple[str, Any]]
+    """The route and the decoded arguments of each follow-up. They are bytes if the route is not a stage of the app."""
+    progress: list[Any]
+
+
+class _RecordingDelivery(Delivery):
+    def __init__(self, handler: Declared[..., Any, Any], data: bytes) -> None:
+        super().__init__(data)
+        self.run: Run[Any] = Run(None, [], [])
+        self._handler = handler
+        self._on_progress = lambda value: self.run.progress.append(json.loads(value))
+        if isinstance(handler, StageHandler):
+            self.execution, self.route = "test", handler.name
+
+    def emit(self, route: str, data: bytes | str, **options: Unpack[PublishOptions]) -> None:
+        if not self.route:
+            return super().emit(route, data, **options)
+        app, body = self._handler._app, Message(Queue(self.execution, route), data, **options).data
+        stage = app._handlers.get(f"stage {route}")
+        self.run.emitted.append((route, app._codec.decode(body, stage._annotations()[0]) if stage else body))
+
+    def finish(self, output: bytes | Unencodable) -> Run[Any]:
+        if isinstance(output, Unencodable):
+            raise invalid(f"the result of the {self._handler._key} cannot be encoded: {output.reason}")
+        self.run.result = self._handler._decode_result(output)
+        return self.run
+
+
+def call(handler: Declared[P, Any, R], /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
+    """Run a job or stage once without a mesh, through its codec and middleware. Its exception passes through.
+
+    A stage runs in the execution `test`. An `async def` handler gets a new event loop.
+    """
+    delivery = _RecordingDelivery(handler, handler._encode(args, kwargs))
+    return delivery.finish(asyncio.run(handler._run_async(delivery)) if handler._is_async else handler._run(delivery))
+
+
+async def call_async(handler: Declared[P, Any, R], /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
+    """Like `call`, but an `async def` handler runs on the current event loop."""
+    delivery = _RecordingDelivery(handler, handler._encode(args, kwargs))
+    return delivery.finish(await handler._run_async(delivery) if handler._is_async else handler._run(delivery))

@@ -1,0 +1,72 @@
+"""The application of the worker tests."""
+
+import asyncio
+import ctypes
+import os
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+from opentelemetry import trace
+
+import waybill
+
+app = waybill.App()
+once = {"result_ttl": 600, "max_retries": 1}
+leaked = []
+
+if Path(os.environ.get("BROKEN_IF", "/nonexistent")).exists():
+    raise ImportError("broken on purpose")
+
+
+@app.job(**once)
+def pid(leak_mib: int = 0) -> int:
+    leaked.append(b"x" * (leak_mib << 20))
+    return os.getpid()
+
+
+@app.job(queue="hasty", timeout=3, **once)
+def compute(seconds: float) -> None:
+    ctypes.PyDLL(None).usleep(int(seconds * 1e6))  # keeps the GIL
+
+
+@app.job()
+def block(seconds: int, runs: Path) -> None:
+    with runs.open("a") as file:
+        file.write("run\n")
+    ctypes.PyDLL(None).sleep(seconds)
+
+
+@app.job(queue="hasty")
+def hang(child: Path) -> None:
+    child.write_text(str(subprocess.Popen(["sleep", "600"]).pid))
+    time.sleep(600)
+
+
+@app.job()
+def crash(code: int, hard: bool) -> None:
+    (os._exit if hard else sys.exit)(code)
+
+
+@app.job()
+def fail(kind: str) -> object:
+    outcomes = {"error": ValueError("no luck"), "reject": waybill.Outcome.REJECTED, "snooze": waybill.Snooze(600)}
+    return outcomes.get(kind, object())
+
+
+@app.job()
+async def hold(release: Path) -> int:
+    waybill.current_delivery().set_progress(os.getpid())
+    while not release.exists():
+        await asyncio.sleep(0.02)
+    return waybill.current_delivery().attempt
+
+
+@app.stage("relay", **once)
+def relay(hops: int) -> str:
+    if hops == 2:
+        relay.emit(1)
+    elif hops:
+        relay.enqueue(waybill.current_delivery().execution, 0)  # allowed although the execution is closed
+    return f"{trace.get_current_span().get_span_context().trace_id:032x}"

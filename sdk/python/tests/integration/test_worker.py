@@ -1,0 +1,143 @@
+"""The worker command."""
+
+import os
+import signal
+import subprocess
+import sys
+
+import jobs
+import pytest
+from conftest import TIMEOUT, fetch, until
+
+import waybill
+
+
+def is_running(pid):
+    state = subprocess.run(["ps", "-o", "stat=", "-p", str(pid)], capture_output=True, text=True).stdout
+    return state.strip()[:1] not in ("", "Z")
+
+
+def death(handle):
+    with pytest.raises(waybill.MessageDead) as caught:
+        handle.result(TIMEOUT)
+    return caught.value.status
+
+
+def test_handler_that_holds_gil_runs_once(worker, tmp_path):
+    worker("jobs", "--concurrency=1"), worker("jobs", "--concurrency=1")
+    jobs.block.enqueue(22, tmp_path / "runs").result(TIMEOUT)
+    assert (tmp_path / "runs").read_text() == "run\n"
+
+
+def test_wait_for_process_or_gil_is_not_part_of_timeout(worker, tmp_path):
+    worker("jobs", "--concurrency=2")
+    holders = [jobs.block.enqueue(4, tmp_path / "runs") for _ in range(2)]
+    until(lambda: (tmp_path / "runs").exists() and (tmp_path / "runs").read_text().count("run") == 2)
+    for handle in holders + [jobs.compute.enqueue(1.6) for _ in range(4)]:
+        handle.result(TIMEOUT)
+
+
+def test_hung_handler_is_killed_with_its_subprocess_and_alone(worker, tmp_path):
+    worker("jobs", "--concurrency=2", "--kill-after=0")
+    bystander = jobs.hold.enqueue(tmp_path / "release")
+    until(lambda: bystander.status().progress)
+    hung, queued = jobs.hang.enqueue(tmp_path / "child"), [jobs.compute.enqueue(0) for _ in range(3)]
+    assert death(hung).reason == "timeout"
+    until(lambda: not is_running((tmp_path / "child").read_text()))
+    assert [handle.result(TIMEOUT) for handle in queued] == [None] * 3
+    (tmp_path / "release").touch()
+    assert bystander.result(TIMEOUT) == 1
+
+
+def test_failure_affects_only_its_own_message(worker):
+    worker("jobs", "--concurrency=1")
+    assert "exited with code 3" in death(jobs.crash.enqueue(3, hard=True)).error
+    assert "exited with code 0" in death(jobs.crash.enqueue(0, hard=True)).error
+    assert death(jobs.crash.enqueue(1, hard=False)).error == "SystemExit: 1"
+    failed = death(jobs.fail.enqueue("error"))
+    assert (failed.reason, failed.error, "Traceback" in failed.stack) == ("failed", "ValueError: no luck", True)
+    assert death(jobs.fail.enqueue("reject")).reason == "rejected"
+    snoozed = jobs.fail.enqueue("snooze")
+    until(lambda: snoozed.status().state == "delayed")
+    pytest.raises(waybill.ResultNotKept, jobs.fail.enqueue("object").result, TIMEOUT)
+    assert jobs.app.client.call("default", "compute", '{"seconds": 0}', timeout=TIMEOUT) == b"null"
+    for _ in range(3):  # as if the kernel had run out of memory
+        os.kill(jobs.pid.enqueue().result(TIMEOUT), signal.SIGKILL)
+
+
+def test_processes_are_recycled(worker):
+    worker("jobs", "--concurrency=1", "--max-runs=3", "--max-memory=300")
+    pids = [jobs.pid.enqueue(leak_mib).result(TIMEOUT) for leak_mib in (0, 0, 0, 300, 0)]
+    assert [pids.index(pid) for pid in pids] == [0, 0, 0, 3, 4]
+
+
+def test_cancellation_reaches_handler_without_kill(worker, tmp_path):
+    worker("jobs", "--concurrency=1", "--kill-after=4")
+    handle = jobs.hold.enqueue(tmp_path / "never")
+    pid = until(lambda: handle.status().progress)
+    handle.cancel()
+    assert jobs.pid.enqueue().result(TIMEOUT) == pid
+
+
+def test_stage_emits_publishes_and_keeps_trace(worker):
+    first = jobs.relay.using(headers={"traceparent": f"00-{'a' * 32}-{'b' * 16}-01"}).enqueue("run", 2)
+    jobs.app.client.close_execution("run")
+    worker("jobs", "--concurrency=1")
+    status = jobs.app.client.wait_execution("run", timeout=TIMEOUT)
+    assert (status.state, status.acknowledged, first.result(TIMEOUT)) == ("succeeded", 3, "a" * 32)
+
+
+@pytest.mark.parametrize("flags", [(), ("--in-process",)])
+def test_shutdown_finishes_one_handler_and_requeues_other(worker, tmp_path, flags):
+    first = worker("jobs", "--concurrency=2", "--drain-timeout=5", "--health=127.0.0.1:0", *flags)
+    health = "http://127.0.0.1:" + first.expect(r"port=(\d+)")[1]
+    quick, slow = jobs.hold.enqueue(tmp_path / "quick"), jobs.hold.enqueue(tmp_path / "slow")
+    pids = [until(lambda: handle.status().progress) for handle in (quick, slow)]
+    assert fetch(health + "/readyz") == (200, "ok\n")
+    for pid in {first.pid, *pids}:  # as systemd does
+        os.kill(pid, signal.SIGTERM)
+    until(lambda: fetch(health + "/readyz") == (503, "shutting down\n"))
+    assert fetch(health + "/healthz")[0] == 200
+    (tmp_path / "quick").touch()
+    assert (quick.result(TIMEOUT), first.wait(TIMEOUT), any(map(is_running, pids))) == (1, 0, False)
+    (tmp_path / "slow").touch()
+    worker("jobs", "--concurrency=1")
+    assert slow.result(TIMEOUT) == 1
+
+
+def test_handler_process_dies_with_worker(worker, tmp_path):
+    program, handle = worker("jobs", "--concurrency=1"), jobs.hold.enqueue(tmp_path / "never")
+    pid = until(lambda: handle.status().progress)
+    program.kill()
+    until(lambda: not is_running(pid))
+
+
+def test_health_reports_application_that_no_longer_loads(worker, tmp_path):
+    program = worker("jobs", "--concurrency=1", "--max-runs=1", "--health=127.0.0.1:0", BROKEN_IF=str(tmp_path / "x"))
+    (tmp_path / "x").touch()
+    jobs.pid.enqueue().result(TIMEOUT)
+    waiting = jobs.pid.enqueue()
+    until(lambda: fetch("http://127.0.0.1:" + program.expect(r"port=(\d+)")[1] + "/healthz")[0] == 503)
+    (tmp_path / "x").unlink()
+    waiting.result(TIMEOUT)
+
+
+def test_health_reports_hung_threads(worker, tmp_path):
+    program = worker("jobs", "--in-process", "--concurrency=1", "--health=127.0.0.1:0")
+    jobs.hang.enqueue(tmp_path / "child")
+    health = "http://127.0.0.1:" + program.expect(r"port=(\d+)")[1]
+    until(lambda: "after their timeout" in fetch(health + "/healthz")[1])
+
+
+@pytest.mark.parametrize(
+    ("arguments", "error", "code"),
+    [
+        (["jobs:once"], "is not a waybill.App", 1),
+        (["jobs", "--in-process", "--max-runs=1"], "omit --in-process", 2),
+        (["jobs", "--concurrency=1", "--drain-timeout=-1"], "invalid drain_timeout", 1),
+    ],
+)
+def test_invalid_command_is_refused(start, arguments, error, code):
+    program = start(sys.executable, "-m", "waybill", "worker", *arguments)
+    program.expect(error)
+    assert program.wait(TIMEOUT) == code
