@@ -36,6 +36,11 @@ bench-peers: ## Compare with Asynq on Redis and River on PostgreSQL (needs both 
 bench-incident: ## Measure only the dead-letter tools, on Linux (DEAD_LETTERS=1000000)
 	@$(GOTEST) -tags integration -bench Incident -benchtime 1x ./test/bench/incident -dead-letters $(DEAD_LETTERS)
 
+.PHONY: bench-celery
+bench-peers: bench-celery
+bench-celery: ## Compare only the Python worker command with Celery on Redis
+	@$(GOTEST) -tags integration -bench Celery ./test/bench/celery -benchtime $(if $(filter --quick,$(BENCH)),1x -messages 1000,3x)
+
 bench-results: ## Measure only the cost of keeping and looking up results
 	@$(GOTEST) -tags integration -bench Results -benchtime 1x ./test/bench/results -results $(if $(filter --quick,$(BENCH)),100000,1000000)
 

@@ -1,0 +1,70 @@
+//go:build integration
+
+// Package celery_test compares the Python worker command with Celery on Redis. Run it with `make bench-celery`. A missed
+// target is reported but does not fail the run, because the rates depend on the machine.
+package celery_test
+
+import (
+	"bytes"
+	"flag"
+	"fmt"
+	"slices"
+	"strconv"
+	"testing"
+
+	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
+	"github.com/waybill-mq/waybill/test/harness"
+)
+
+var messages = flag.Int("messages", 10_000, "number of handler runs in each measurement")
+
+const targetRatio = 3
+
+func TestMain(m *testing.M) { harness.Main(m) }
+
+// BenchmarkCelery runs one round per iteration. Each round measures both systems, whose servers fsync every write.
+func BenchmarkCelery(b *testing.B) {
+	for _, w := range []struct {
+		name   string
+		stages int
+	}{{"jobs", 1}, {"pipeline", 3}} {
+		b.Run(w.name, func(b *testing.B) {
+			var ours, theirs, ratios []float64
+			for b.Loop() {
+				m := harness.Start(b, "--sync", "always")
+				waybill := measure(b, "waybill", w.name, *messages/w.stages, "WAYBILL_NATS="+m.URL)
+				m.Kill()
+				redis := live.StartRedis(b, "appendonly yes", "appendfsync always")
+				celery := measure(b, "celery", w.name, *messages/w.stages, "REDIS_URL="+redis.URL())
+				ours, theirs, ratios = append(ours, waybill), append(theirs, celery), append(ratios, waybill/celery)
+			}
+			b.ReportMetric(0, "ns/op")
+			b.ReportMetric(median(ours), "waybill/s")
+			b.ReportMetric(median(theirs), "celery/s")
+			b.ReportMetric(median(ratios), "ratio")
+			if median(ratios) < targetRatio {
+				b.Logf("target missed: %.2f times Celery's rate, want at least %d", median(ratios), targetRatio)
+			}
+		})
+	}
+}
+
+// measure returns the items per second with which a system's worker finishes a backlog.
+func measure(b *testing.B, system, workload string, items int, server string) (rate float64) {
+	var log bytes.Buffer
+	cmd := harness.PythonSDKWith(b, []string{"celery[redis]==5.7.0"}, "testdata/driver.py", system, workload, strconv.Itoa(items))
+	cmd.Env, cmd.Stderr = append(cmd.Env, server, "BENCH_DIR="+b.TempDir()), &log
+	out, err := cmd.Output()
+	if err == nil {
+		_, err = fmt.Sscan(string(out), &rate)
+	}
+	if err != nil {
+		b.Fatalf("failed to measure %s on %s: %v\n%s", workload, system, err, &log)
+	}
+	return rate
+}
+
+func median(values []float64) float64 {
+	sorted := slices.Sorted(slices.Values(values))
+	return (sorted[(len(sorted)-1)/2] + sorted[len(sorted)/2]) / 2
+}
