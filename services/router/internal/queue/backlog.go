@@ -64,7 +64,7 @@ func (bl *Backlog) refillPrefetch(q *Queue, e *broker.Entry) {
 	if prefetchedBody(e) != nil {
 		bl.releasePrefetched(q, e)
 		if int(q.prefetched) < q.prefetchLimit()/4 && q.loading == 0 {
-			bl.prefetchBodies(q)
+			bl.prefetchBodies(q, false)
 		}
 	}
 }
@@ -78,13 +78,13 @@ func (bl *Backlog) cachedMessage(q *Queue, e *broker.Entry) *broker.Message {
 	if m := bl.Stores.Of(e).Message(e); m != nil {
 		return m
 	}
-	bl.prefetchBodies(q)
+	bl.prefetchBodies(q, q.ready.HasGroups() && e == q.ready.Peek())
 	return nil
 }
 
 // prefetchBodies starts loading the bodies of upcoming entries, skipping those that are already in
-// memory.
-func (bl *Backlog) prefetchBodies(q *Queue) {
+// memory. The deferred entries come first, unless the ready ones have their turn; see prefersReady.
+func (bl *Backlog) prefetchBodies(q *Queue, isReadyFirst bool) {
 	if bl.loadingBytes >= maxLoadingBytes {
 		if !q.awaitsLoad {
 			q.awaitsLoad = true
@@ -98,7 +98,7 @@ func (bl *Backlog) prefetchBodies(q *Queue) {
 		budget = min(budget, maxPrefetchedBytes/2-bl.prefetchedBytes)
 	}
 	scanned := 0
-	q.scanUpcoming(func(e *broker.Entry) bool {
+	add := func(e *broker.Entry) bool {
 		scanned++
 		if StateOf(e) != StateReady || bl.Stores.Of(e).Message(e) != nil {
 			return scanned < maxPrefetchScan
@@ -112,7 +112,10 @@ func (bl *Backlog) prefetchBodies(q *Queue) {
 		bl.loadingBytes += int(e.Size)
 		batch = append(batch, e)
 		return len(batch) < limit
-	})
+	}
+	if !isReadyFirst || q.ready.Scan(add) {
+		q.scanUpcoming(add)
+	}
 	if len(batch) == 0 {
 		return
 	}

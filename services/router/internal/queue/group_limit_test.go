@@ -119,6 +119,25 @@ func TestGroups_PassDeferredJobs(t *testing.T) {
 	}
 }
 
+func TestGroups_BodyIsLoadedAheadOfDeferredBacklog(t *testing.T) {
+	f := newTenantShard(t, scope.JobsQueue("jobs"))
+	f.Jobs.ApplyDefinition("jobs", &protocol.QueueOptions{QueueConcurrency: 1})
+	f.start(strings.Repeat("af ", 5000)) // more than one load examines
+	f.serve("f", 0)
+	f.start("")
+	e := f.newEntry("bf")
+	body := f.Builtin.Messages[e]
+	delete(f.Builtin.Messages, e)
+	f.Queues.Of(e).Add(e)
+	f.finish(1)
+	if got := queue.StateOf(e); got != queue.StateLoading {
+		t.Fatalf("got state %d, want the body of the other group's job to be loading", got)
+	}
+	f.Builtin.Messages[e] = body
+	f.Backlog.OnLoaded(e, body, nil)
+	shardtest.Equal(t, "next delivery", f.finish(1), "bf")
+}
+
 func TestGroups_DeferredFunctionsTakeTurns(t *testing.T) {
 	f := newTenantShard(t, scope.JobsQueue("jobs"))
 	f.Jobs.ApplyDefinition("jobs", &protocol.QueueOptions{QueueConcurrency: 1})
