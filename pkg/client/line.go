@@ -31,6 +31,9 @@ type line struct {
 	limiter *limiter[*Delivery]
 	out     outcomeSender
 
+	usesMeshDefault bool // only the router knows the concurrency
+	overdue         int  // running handlers whose timeout was signaled
+
 	holds    queue[hold]
 	expected int       // released holds for which no delivery has arrived yet
 	movedAt  time.Time // when a slot was last free
@@ -75,10 +78,14 @@ func (l *line) freeSlots() int { return l.limiter.limit - l.limiter.busy - l.lim
 func (l *line) expire(d *Delivery) {
 	l.limiter.mu.Lock()
 	defer l.limiter.mu.Unlock()
-	if !d.isReported {
-		d.isReported = true
-		l.out.signal(d.record, protocol.SignalOverdue)
+	if d.isReported {
+		return
 	}
+	if l.overdue++; l.overdue == 1 && l.usesMeshDefault { // the router no longer counts this handler
+		l.limiter.limit = max(protocol.DefaultConcurrency, l.limiter.busy)
+	}
+	d.isReported = true
+	l.out.signal(d.record, protocol.SignalOverdue)
 }
 
 // finish frees the slot of a delivery whose handler has returned. It must precede the outcome, which makes the router
@@ -91,6 +98,9 @@ func (l *line) finish(d *Delivery, now time.Time) {
 	atLeast := 0
 	switch {
 	case d.isReported:
+		if l.overdue--; l.overdue == 0 && l.usesMeshDefault {
+			l.limiter.limit = protocol.MaxConcurrency
+		}
 	case d.isOverdue(now):
 		l.out.signal(d.record, protocol.SignalOverdue)
 	case l.holds.size() == 0:

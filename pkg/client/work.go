@@ -77,7 +77,7 @@ func (c *Client) newWorker(spec clientwire.SubscriptionSpec, h Handler) *Worker 
 	if spec.Concurrency != nil {
 		limit = *spec.Concurrency
 	}
-	w.line = line{limiter: newLimiter(&c.pool, limit, w.run), out: c.session}
+	w.line = line{limiter: newLimiter(&c.pool, limit, w.run), out: c.session, usesMeshDefault: spec.Concurrency == nil}
 	return w
 }
 

@@ -122,6 +122,19 @@ class LineTest(unittest.IsolatedAsyncioTestCase):
         self.handle("a")
         await self.expect("timeout:a ready:b")
 
+    async def test_overdue_handlers_count_against_default_concurrency(self):
+        self.subscribe(None)
+        self.deliver("0123456789")
+        for run in self.runs.values():
+            run.begin()
+        await self.expect(" ".join(f"overdue:{token}" for token in self.runs), after=3.1)
+        self.deliver("a")
+        await self.expect("hold:a declined:a")
+        for token in "0123456789":
+            self.handle(token)
+        self.deliver("abcdefghijk")  # the broker's default may be higher
+        self.assertEqual(len(self.runs), 21)
+
     async def test_any_error_after_cancellation_at_shutdown_requeues(self):
         self.subscribe(1)
         self.deliver("a")

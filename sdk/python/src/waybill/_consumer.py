@@ -26,7 +26,6 @@ from ._frames import (
 from ._limiter import Limiter
 from ._line import Line
 from ._message import payload
-from ._options import MAX_CONCURRENCY
 from ._tracker import OUTCOME_PREFIX, Shard, Tracker
 
 _MAX_RESULT_BYTES = 256 << 10
@@ -69,7 +68,7 @@ class Consumer:
         self.id = ""
         self.refusal: WaybillError | None = None
         self.stopping: asyncio.Task[WaybillError | None] | None = None
-        self.limiter = Line(runtime.executor, runtime.tracker, spec.get("concurrency", MAX_CONCURRENCY), source)
+        self.limiter = Line(runtime.executor, runtime.tracker, spec.get("concurrency"), source)
         self.limiters: list[Limiter[Any]] = [self.limiter]
         self.destination = _tracing.describe(source)
         if group := spec.get("group"):

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from ._executor import Executor
 from ._frames import HOLD, OVERDUE, READY
 from ._limiter import Limiter
+from ._options import DEFAULT_CONCURRENCY, MAX_CONCURRENCY
 from ._tracker import Shard, Tracker
 
 if TYPE_CHECKING:
@@ -30,7 +31,9 @@ class Line(Limiter["Attempt"]):
     event loop, the limit is 1, so that other workers receive the remaining messages.
     """
 
-    def __init__(self, executor: Executor, tracker: Tracker, limit: int, source: str) -> None:
+    def __init__(self, executor: Executor, tracker: Tracker, limit: int | None, source: str) -> None:
+        self._is_mesh_default = limit is None
+        limit = MAX_CONCURRENCY if limit is None else limit
         super().__init__(executor, limit, source)
         self._tracker = tracker
         self._concurrency = limit
@@ -96,10 +99,14 @@ class Line(Limiter["Attempt"]):
                 self._hold(run)  # the slot passes to the router that has waited longest
             else:
                 at_least = 1  # fast handlers use up the holds, because their surplus starts in time
+        elif self._is_mesh_default and len(self._overdue) == 1:
+            self._limit = self._concurrency = MAX_CONCURRENCY
         super()._finish(run)
         self._release_holds(at_least)
 
     def _time_out(self, run: Attempt) -> None:
+        if self._is_mesh_default and not self._overdue:  # only the router knows the limit, and it ignores overdue runs
+            self._limit = self._concurrency = max(DEFAULT_CONCURRENCY, len(self._active))
         self._signal_overdue(run)
         super()._time_out(run)
 
