@@ -4,7 +4,9 @@ import { basename } from "node:path";
 import { headers as newHeaders } from "@nats-io/transport-node";
 import { deferred, limitOf } from "./async.js";
 import { keyFileUser } from "./auth.js";
+import { encodeWith, nativeCodec } from "./codec.js";
 import { Connection, localUser } from "./connection.js";
+import type { Executor } from "./consumer.js";
 import { type ExecutionHandler, type Handler, RequeueError } from "./delivery.js";
 import { Dialer } from "./dialer.js";
 import { errorText, invalidArgs, quote, WaybillError } from "./errors.js";
@@ -19,7 +21,7 @@ import {
 } from "./functions.js";
 import { checkHandle, MessageHandle } from "./handle.js";
 import { defaultLogger } from "./logger.js";
-import { type Destination, destinationRule, encodeHeaders, encodeJson, encodePayload, job } from "./message.js";
+import { type Destination, destinationRule, encodeHeaders, encodePayload, job } from "./message.js";
 import type { Message, MessageOptions, Payload, Receipt } from "./message.js";
 import { checkName, parseBareRoute, parseRoute, parseTopic } from "./names.js";
 import {
@@ -44,6 +46,7 @@ import { type Producer, Publisher } from "./publisher.js";
 import { isDenied, requestService } from "./request.js";
 import { ScopedClient } from "./scoped.js";
 import { Session } from "./session.js";
+import { brand } from "./shared.js";
 import { endFailed, inject, isUnsampled, Tracing } from "./tracing.js";
 import { checkOptions } from "./validate.js";
 import { Subscription, type SubscriptionSpec, type Worker } from "./worker.js";
@@ -55,6 +58,10 @@ const noOptions = Object.freeze({});
 
 /** The error of a `publishMany` in which a message failed. Its code is that of the first failure. */
 export class BatchError extends WaybillError {
+  static {
+    brand(this, "BatchError");
+  }
+
   constructor(
     first: WaybillError,
     /** One result for each message, in the order of the messages. */
@@ -76,6 +83,22 @@ export async function connect(
   address: string | readonly string[] = "nats://127.0.0.1:4222",
   options: ConnectOptions = {},
 ): Promise<Client> {
+  return (await open(address, options)).client;
+}
+
+/** @internal A client with the parts that an app needs. */
+export interface Link {
+  readonly client: Client;
+  readonly connection: Connection;
+  readonly name: string;
+}
+
+/** @internal Like connect. If executor is set, it runs the handlers of all deliveries. */
+export async function open(
+  address: string | readonly string[],
+  options: ConnectOptions,
+  executor?: Executor,
+): Promise<Link> {
   checkOptions("connect", options, rules.connect);
   const { auth = {}, signal } = options;
   const name = options.name ?? `${hostname()}/${basename(process.argv[1] ?? "node")}`;
@@ -94,7 +117,7 @@ export async function connect(
       throw new WaybillError("FORBIDDEN", `the credentials may not act as user ${user}: ${remedy}`);
     }
     connection.unsubscribe(inbox);
-    return new Client(connection, name, options);
+    return { client: new Client(connection, name, options, executor), connection, name };
   } catch (error) {
     await connection.close();
     throw error;
@@ -120,7 +143,7 @@ export class Client {
   #closing: Promise<void> | undefined;
 
   /** @internal */
-  constructor(connection: Connection, name: string, options: ConnectOptions) {
+  constructor(connection: Connection, name: string, options: ConnectOptions, executor: Executor | undefined) {
     this.#connection = connection;
     this.#name = name;
     this.#namespace = options.namespace ?? "default";
@@ -128,11 +151,9 @@ export class Client {
     const getConnection = () => connection;
     this.#newHandle = (id) => new MessageHandle(id, getConnection, name, (result) => result);
     this.#publisher = new Publisher(connection, options.maxPending ?? 4096, options.name, this.#newHandle);
-    this.#session = new Session(connection, this.#tracing, options.drainTimeoutMs ?? 25_000, {
-      name,
-      namespace: this.#namespace,
-      liveness_timeout_ms: options.livenessTimeoutMs,
-    });
+    const { codec = nativeCodec, drainTimeoutMs = 25_000 } = options;
+    const identity = { name, namespace: this.#namespace, liveness_timeout_ms: options.livenessTimeoutMs };
+    this.#session = new Session(connection, this.#tracing, drainTimeoutMs, codec, identity, executor);
     connection.on("ended", () => {
       // The credentials are no longer valid. No outcome can be sent, so the handlers are aborted at once.
       this.#closing ??= this.#close(AbortSignal.abort()).catch((error: unknown) => {
@@ -190,7 +211,7 @@ export class Client {
   async enqueue(queue: string, functionId: string, input: unknown, options: EnqueueOptions = {}): Promise<Receipt> {
     checkOptions("enqueue", options, rules.enqueue);
     const to = job(queue, options.namespace ?? this.#namespace, functionId);
-    return this.#publish(to, encodeJson("the job's input", input), options, options);
+    return this.#publish(to, encodeWith(this.#session.codec, "the job's input", input), options, options);
   }
 
   /**
@@ -388,13 +409,7 @@ export class Client {
   ): Promise<O> {
     checkOptions("call", options, rules.request);
     const limit = limitOf(options.timeoutMs ?? callTimeoutMs, options.signal);
-    return (await callFunction(
-      this.#connection,
-      this.#tracing,
-      functionName(namespace, functionId),
-      input,
-      limit,
-    )) as O;
+    return (await callFunction(this.#session, functionName(namespace, functionId), input, limit)) as O;
   }
 
   /**

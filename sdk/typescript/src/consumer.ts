@@ -1,23 +1,12 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import type { Connection } from "./connection.js";
-import {
-  acknowledgmentOf,
-  declined,
-  type Handler,
-  type Origin,
-  ReceivedDelivery,
-  resultOmitted,
-  revoked,
-  settlementOf,
-  shuttingDown,
-  timedOut,
-} from "./delivery.js";
-import { errorText, WaybillError } from "./errors.js";
+import { declined, type Origin, revoked, shuttingDown, timedOut } from "./delivery.js";
+import { WaybillError } from "./errors.js";
 import { splitStack } from "./failure.js";
-import { FollowUps, maxAttachedBytes } from "./follow-ups.js";
 import type { Settlement } from "./frames.js";
+import { type Control, type Invocation, invoke, type Target } from "./invoke.js";
 import { Running } from "./limiter.js";
-import { Line } from "./line.js";
+import { Line, type LineOwner } from "./line.js";
 import { queuePrefix } from "./names.js";
 import { Progress } from "./progress.js";
 import { revalidateIntervalMs, type Revalidator } from "./revalidator.js";
@@ -28,6 +17,16 @@ import { maxTimerMs } from "./validate.js";
 
 const warningShare = 0.8; // of the timeout
 
+/** Runs all handlers of a client in place of its consumers, under one concurrency limit. */
+export interface Executor {
+  readonly concurrency: number;
+  /**
+   * Runs a handler. The promise is never rejected. If the handler cannot start at once, run calls suspendTimeout, and
+   * calls its result when the handler starts.
+   */
+  run(invocation: Invocation, control: Control, suspendTimeout: () => () => void): Promise<Settlement>;
+}
+
 /** The parts of a client that all of its consumers share. */
 export interface Runtime {
   readonly connection: Connection;
@@ -36,6 +35,7 @@ export interface Runtime {
   readonly scheduler: Scheduler;
   readonly tracing: Tracing;
   readonly drainTimeoutMs: number;
+  readonly shared?: { readonly executor: Executor; readonly line: Line } | undefined;
 }
 
 export interface ConsumerOptions {
@@ -45,8 +45,6 @@ export interface ConsumerOptions {
   /** If it is unset, only the router limits the concurrency. */
   concurrency: number | undefined;
   isFifo: boolean;
-  /** Whether a returned string is a JSON value, as the output of a function is, rather than the result itself. */
-  returnsJson?: boolean;
 }
 
 /** Runs a handler for the deliveries of one subscription, or for the jobs of one function. */
@@ -54,19 +52,20 @@ export class Consumer {
   isDraining = false;
   #isFifo: boolean;
   readonly #line: Line;
+  readonly #owner: LineOwner = {
+    admit: (attempt) => this.#admit(attempt),
+    run: (attempt, now) => this.#run(attempt, now),
+    decline: (attempt) => this.#requeue(attempt),
+  };
   readonly #running = new Running<Attempt>();
 
   constructor(
     private readonly runtime: Runtime,
     private readonly options: ConsumerOptions,
-    private readonly handler: Handler,
+    private readonly target: Target,
   ) {
     this.#isFifo = options.isFifo;
-    this.#line = new Line(options.concurrency ?? Infinity, runtime.tracker, runtime.scheduler, {
-      admit: (attempt) => this.#admit(attempt),
-      run: (attempt, now) => this.#run(attempt, now),
-      decline: (attempt) => this.#requeue(attempt),
-    });
+    this.#line = runtime.shared?.line ?? new Line(options.concurrency ?? Infinity, runtime.tracker, runtime.scheduler);
   }
 
   receive(attempt: Attempt): void {
@@ -103,7 +102,7 @@ export class Consumer {
 
   #submit(attempt: Attempt): void {
     if (this.isDraining) return this.#requeue(attempt);
-    this.#line.submit(attempt);
+    this.#line.submit(attempt, this.#owner);
   }
 
   #requeue(attempt: Attempt): void {
@@ -128,62 +127,42 @@ export class Consumer {
   }
 
   #run(attempt: Attempt, now: number): void {
-    const { handler, options, runtime } = this;
-    const { execution } = attempt.wire;
-    const source = execution ? `${queuePrefix}${execution}/${options.origin.route}` : options.source;
-    const { ctx, span } = runtime.tracing.startProcess(source, options.origin, attempt.wire);
-    const emitted = this.#newFollowUps(attempt);
+    const { connection, shared, tracing, tracker } = this.runtime;
+    const { origin, source } = this.options;
+    const { wire } = attempt;
+    const name = wire.execution ? `${queuePrefix}${wire.execution}/${origin.route}` : source;
+    const { ctx, span } = tracing.startProcess(name, origin, wire);
     let progress: Progress | undefined;
-    const report = (json: string) => (progress ??= new Progress(runtime.connection, attempt)).report(json);
-    const delivery = new ReceivedDelivery(options.origin, attempt.wire, attempt, emitted, report);
-    attempt.start(now);
+    const reportProgress = (json: string) => (progress ??= new Progress(connection, attempt)).report(json);
+    const control = { abort: attempt, reportProgress };
+    const invocation = { source, origin, wire, maxPayload: connection.maxPayload };
     this.#running.add(attempt);
     attempt.checkAt = now + revalidateIntervalMs;
-    this.#watch(attempt, now, false);
-    const finish = (settlement: Settlement) => {
+    this.#start(attempt, now);
+    const ended = withContext(ctx, () =>
+      shared
+        ? shared.executor.run(invocation, control, () => this.#suspendTimeout(attempt))
+        : invoke(this.target, invocation, control, connection.log),
+    );
+    // The consumer owns this promise: drain waits until the attempt has finished.
+    void ended.then(async (settlement) => {
+      if (settlement.outcome === "snoozed" && !wire.canSnooze) settlement = await this.#snoozeLocally(attempt, settlement);
       const endedAt = performance.now();
-      if (!attempt.isOverdue) this.#line.finish(attempt, endedAt);
+      this.#line.finish(attempt, endedAt);
       clearTimeout(attempt.timer);
       attempt.isRunning = false;
-      const isLate = endedAt >= attempt.deadline && settlement !== revoked;
-      if (attempt.isRevoked) runtime.tracker.discard(attempt);
-      else runtime.tracker.settle(attempt, isLate ? timedOut : settlement);
+      const isLate = endedAt >= attempt.deadline && settlement.outcome !== "revoked";
+      if (attempt.isRevoked) tracker.discard(attempt);
+      else tracker.settle(attempt, isLate ? timedOut : settlement);
       endProcess(span, settlement);
       this.#running.finish(attempt);
-    };
-    let result: unknown;
-    try {
-      const run = () => withContext(ctx, () => handler(delivery));
-      result = emitted ? emitted.run(run) : run();
-    } catch (error) {
-      result = Promise.reject(error);
-    }
-    // The consumer owns this promise: drain waits until finish has been called.
-    Promise.resolve(result).then(
-      (output) => finish(this.#acknowledge(attempt, output, emitted?.end())),
-      async (error: unknown) => {
-        emitted?.end();
-        let settlement = settlementOf(error, attempt);
-        if (settlement.outcome === "snoozed" && !attempt.wire.canSnooze) {
-          settlement = await this.#snoozeLocally(attempt, settlement);
-        }
-        finish(settlement);
-        this.#logFailure(attempt, settlement, error);
-      },
-    );
+      if (settlement.outcome !== "acknowledged") this.#logFailure(attempt, settlement);
+    });
   }
 
-  #acknowledge(attempt: Attempt, output: unknown, followUps = ""): Settlement {
-    const { log, maxPayload } = this.runtime.connection;
-    const room = maxAttachedBytes(maxPayload) - followUps.length;
-    let settlement = resultOmitted;
-    try {
-      settlement = acknowledgmentOf(output, attempt.wire.keepsResult === true, room, this.options.returnsJson === true);
-    } catch (error) {
-      // The handler has succeeded, so it must not run again.
-      log.warn("failed to encode the result; not keeping it", { ...this.#logFields(attempt), error: errorText(error) });
-    }
-    return followUps ? { ...settlement, followUps } : settlement;
+  #start(attempt: Attempt, now: number): void {
+    attempt.start(now);
+    this.#watch(attempt, now, false);
   }
 
   /** Replaces a snooze that the mesh would count as an incomplete delivery, and finally dead-letter. */
@@ -197,10 +176,10 @@ export class Consumer {
     return { outcome: "cancelled", text };
   }
 
-  #newFollowUps({ wire }: Attempt): FollowUps | undefined {
-    const { route, execution = wire.execution } = this.options.origin;
-    const { maxPayload } = this.runtime.connection;
-    return route && execution ? new FollowUps(execution, wire.token, maxPayload, wire.payloadLimit) : undefined;
+  #suspendTimeout(attempt: Attempt): () => void {
+    clearTimeout(attempt.timer);
+    attempt.deadline = Infinity;
+    return () => this.#start(attempt, performance.now());
   }
 
   /** Logs a warning when a handler has used most of its timeout, and aborts the handler when the timeout expires. */
@@ -219,20 +198,19 @@ export class Consumer {
         );
         return this.#watch(attempt, later, true);
       }
-      attempt.isOverdue = true;
+      this.#line.expire(attempt);
       attempt.abort("timeout", `delivery timed out after ${timeoutMs} ms (set by timeoutMs)`);
-      this.#line.finish(attempt, later);
     };
     attempt.timer = setTimeout(onTimer, Math.min(Math.max(Math.ceil(dueAt - now), 1), maxTimerMs));
   }
 
-  #logFailure(attempt: Attempt, { outcome, text }: Settlement, error: unknown): void {
+  #logFailure(attempt: Attempt, { outcome, text }: Settlement): void {
     const { log } = this.runtime.connection;
     const fields = { ...this.#logFields(attempt), outcome };
     if (outcome === "failed") log.warn("handler failed", { ...fields, ...splitStack(text) });
     // The cause of a rejection can quote the payload, as that of Delivery.json does.
     else if (outcome === "rejected") log.warn("handler failed", { ...fields, error: splitStack(text).error });
-    else log.debug("delivery not acknowledged", { ...fields, error });
+    else log.debug("delivery not acknowledged", { ...fields, error: splitStack(text).error });
   }
 
   #logFields({ wire }: Attempt) {

@@ -2,7 +2,7 @@ import { errorText, HandlerAbortError, RejectError, RetryAfterError, SnoozeError
 import { failureText } from "./failure.js";
 import type { FollowUps } from "./follow-ups.js";
 import type { Settlement, WireDelivery } from "./frames.js";
-import { encodeJson, type MessageOptions, type Payload } from "./message.js";
+import type { MessageOptions, Payload } from "./message.js";
 import { encodeProgress } from "./progress.js";
 import { maxScheduleMs } from "./validate.js";
 
@@ -66,8 +66,9 @@ export interface Delivery {
 /**
  * Processes one delivery. Returning acknowledges the message. Throwing a {@link RejectError} dead-letters it. Throwing
  * anything else fails the attempt, so that the message is retried with backoff until its attempts are exhausted.
- * Throwing the signal's abort error during a shutdown requeues the message without consuming an attempt.
  * Throwing a {@link SnoozeError} postpones it, also without consuming one.
+ * Returning an error counts as throwing it, and an `Outcome` has the effect that it names. Once a shutdown has aborted
+ * the signal, any other failure requeues the message without consuming an attempt.
  *
  * If the queue keeps results, the return value is the result: a string as UTF-8, a Uint8Array as it is, and any other
  * value as JSON. The message succeeds even if the value exceeds 256 KiB or cannot be encoded.
@@ -98,14 +99,6 @@ export class LazyAbort {
   abort(kind: HandlerAbortError["kind"], message: string): void {
     this.reason ??= new HandlerAbortError(kind, message);
     this.#controller?.abort(this.reason);
-  }
-
-  /** Reports whether a handler threw error because of the signal. Node's own functions wrap the reason. */
-  caused(error: unknown): boolean {
-    for (let depth = 0; this.reason && error instanceof Error && depth < 16; depth++, error = error.cause) {
-      if (error.name === "AbortError") return true;
-    }
-    return false;
   }
 }
 
@@ -202,36 +195,14 @@ export const declined: Settlement = { outcome: "declined", text: "" };
 export const timedOut: Settlement = { outcome: "timeout", text: "" };
 export const shuttingDown: Settlement = { outcome: "cancelled", text: "the worker is shutting down" };
 
-const maxResultBytes = 256 << 10;
-
-/** Acknowledges a delivery whose handler had an output that is not sent, and whose size is unknown. */
-export const resultOmitted: Settlement = { ...acknowledged, resultSize: 1 };
-
-/**
- * Returns the acknowledgment for a handler's return value. It has only the size of a result that exceeds room bytes.
- *
- * @throws INVALID_ARGS if the value cannot be encoded.
- */
-export function acknowledgmentOf(output: unknown, keepsResult: boolean, room: number, isJson: boolean): Settlement {
-  if (output === undefined) return acknowledged;
-  const isPayload = output instanceof Uint8Array || (typeof output === "string" && !isJson);
-  // The queue may start to keep results while the handler runs. The size then shows that an output is missing.
-  if (!keepsResult && !isPayload) return resultOmitted;
-  const data = isPayload ? (output as Payload) : encodeJson("the handler's result", output);
-  const resultSize = Buffer.byteLength(data);
-  if (!keepsResult || resultSize > Math.min(room, maxResultBytes)) return { ...acknowledged, resultSize };
-  return { ...acknowledged, resultSize, result: Buffer.from(data).toString("latin1") };
-}
-
 /** Converts the error that a handler threw to its delivery's result. */
 export function settlementOf(error: unknown, abort: LazyAbort): Settlement {
   const text = error instanceof RequeueError || error instanceof SnoozeError ? errorText(error) : failureText(error);
   if (abort.reason?.kind === "cancelled") return revoked;
   if (error instanceof RequeueError) return { outcome: "cancelled", text };
   if (error instanceof RejectError) return { outcome: "rejected", text };
-  if (abort.caused(error)) {
-    return abort.reason?.kind === "shutdown" ? shuttingDown : { outcome: "failed", text: errorText(abort.reason) };
-  }
+  // Libraries report an abort with their own errors, so the error cannot show whether the shutdown caused it.
+  if (abort.reason?.kind === "shutdown" && !(error instanceof SnoozeError)) return shuttingDown;
   if (!(error instanceof RetryAfterError || error instanceof SnoozeError)) return { outcome: "failed", text };
   const outcome = error instanceof SnoozeError ? "snoozed" : "failed";
   return { outcome, text, retryAfterMs: Math.min(Math.ceil(error.delayMs), maxScheduleMs) };

@@ -4,6 +4,7 @@ import { connect, errors, type NatsConnection, type NodeConnectionOptions } from
 import { limitOf, within } from "./async.js";
 import { type AuthOptions, hasExpiredJwt, keyFileUser, loginMethods, loginOptions, tlsOptions } from "./auth.js";
 import { errorText, invalidArgs, WaybillError } from "./errors.js";
+import { guardSubjects } from "./subject-guard.js";
 
 const loginTimeoutMs = 5000;
 
@@ -72,6 +73,7 @@ export class Dialer {
       signal?.throwIfAborted();
       throw await this.#explain(address, options, error);
     }
+    guardSubjects(nc);
     this.#requiresTls ||= nc.info?.tls_required ?? false;
     if (signal?.aborted) await nc.close();
     signal?.throwIfAborted();

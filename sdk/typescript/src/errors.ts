@@ -1,3 +1,5 @@
+import { brand } from "./shared.js";
+
 const httpStatus = {
   CONFLICT: 409,
   EXECUTION_CLOSED: 410,
@@ -26,6 +28,10 @@ export type ErrorCode = keyof typeof httpStatus;
 
 /** The error of a failed operation. Its message is `<code>: <detail>`. */
 export class WaybillError extends Error {
+  static {
+    brand(this, "WaybillError");
+  }
+
   override name = "WaybillError";
 
   constructor(
@@ -39,6 +45,10 @@ export class WaybillError extends Error {
 
 /** Throw a RejectError from a handler to dead-letter the message immediately with the error's message. */
 export class RejectError extends Error {
+  static {
+    brand(this, "RejectError");
+  }
+
   override name = "RejectError";
 }
 
@@ -47,6 +57,10 @@ export class RejectError extends Error {
  * whichever is longer. The mesh caps the delay at one hour, or at the backoff if that is longer.
  */
 export class RetryAfterError extends Error {
+  static {
+    brand(this, "RetryAfterError");
+  }
+
   override name = "RetryAfterError";
 
   /** @throws INVALID_ARGS if `delayMs` is negative or not finite. */
@@ -69,6 +83,10 @@ export class RetryAfterError extends Error {
  * timeout, whichever is shorter, and then requeues it.
  */
 export class SnoozeError extends Error {
+  static {
+    brand(this, "SnoozeError");
+  }
+
   override name = "SnoozeError";
 
   /** @throws INVALID_ARGS if `delayMs` is negative or not finite. */
@@ -82,6 +100,10 @@ export class SnoozeError extends Error {
 
 /** The `reason` of a handler's aborted signal. */
 export class HandlerAbortError extends Error {
+  static {
+    brand(this, "HandlerAbortError");
+  }
+
   override name = "AbortError";
 
   constructor(

@@ -1,11 +1,11 @@
 // See "Follow-ups" in docs/reference/protocol.md.
 
-import { AsyncLocalStorage } from "node:async_hooks";
 import { invalidArgs, WaybillError } from "./errors.js";
 import { appendFollowUp } from "./frames.js";
 import { encodePayload, headerRecord, messageRules, queue } from "./message.js";
 import type { Destination, MessageOptions, Payload } from "./message.js";
 import { queuePrefix } from "./names.js";
+import { sharedStorage } from "./shared.js";
 import { checkOptions } from "./validate.js";
 
 const defaultPayloadLimit = 1 << 20;
@@ -18,7 +18,7 @@ export function maxAttachedBytes(maxPayload: number): number {
   return Math.floor(Math.min(maxPayload, maxCommitBytes) / 16) * 15;
 }
 
-const current = new AsyncLocalStorage<FollowUps>();
+const current = sharedStorage<Pick<FollowUps, "tokenFor">>("parent");
 
 /** Buffers the messages that one attempt emits, and links its immediate publishes to its delivery. */
 export class FollowUps {
@@ -39,9 +39,11 @@ export class FollowUps {
 
   /** Returns the token of the calling handler's delivery, if it is running and to is a route of its execution. */
   static parentFor(to: Destination): string | undefined {
-    const parent = current.getStore();
-    if (!parent || parent.#hasEnded) return undefined;
-    return to.name.startsWith(`${queuePrefix}${parent.execution}/`) ? parent.token : undefined;
+    return current.getStore()?.tokenFor(to);
+  }
+
+  tokenFor(to: Destination): string | undefined {
+    return !this.#hasEnded && to.name.startsWith(`${queuePrefix}${this.execution}/`) ? this.token : undefined;
   }
 
   /** Calls the handler with this attempt as the parent of its publishes. */

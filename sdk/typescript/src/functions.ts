@@ -1,16 +1,17 @@
 import { randomBytes } from "node:crypto";
 import { headers as newHeaders, type Msg } from "@nats-io/transport-node";
 import { completes, type Limit, limitOf } from "./async.js";
-import type { Connection, Route } from "./connection.js";
+import { type Codec, encodeWith, nativeCodec } from "./codec.js";
+import type { Route } from "./connection.js";
 import { Consumer } from "./consumer.js";
 import { type Delivery, LazyAbort, shuttingDown } from "./delivery.js";
-import { errorBody, errorText, invalidArgs, replyError, WaybillError } from "./errors.js";
+import { errorBody, errorText, invalidArgs, RejectError, replyError, WaybillError } from "./errors.js";
+import { resultOf } from "./invoke.js";
 import { Limiter } from "./limiter.js";
-import { encodeJson } from "./message.js";
 import { type HandleOptions, rules, type StopOptions } from "./options.js";
 import { exchange, hasSafeReply, isDenied, isNoResponders } from "./request.js";
 import { bestEffortMs, type Member, type Session } from "./session.js";
-import { endFailed, inject, type Tracing, withContext } from "./tracing.js";
+import { endFailed, inject, withContext } from "./tracing.js";
 import * as is from "./validate.js";
 
 /** Describes one run of a {@link FunctionHandler}. */
@@ -25,6 +26,7 @@ export interface FunctionContext {
  * Handles a function's calls and jobs. The input and output are JSON values, and the input is not checked against I.
  * For a call, a thrown WaybillError keeps its code, and any other error is reported as FUNCTION_FAILED. For a job,
  * the output is the result, as JSON unless it is a Uint8Array, and a thrown error has the same effect as in a Handler.
+ * Returning an error counts as throwing it.
  */
 export type FunctionHandler<I = unknown, O = unknown> = (input: I, context: FunctionContext) => O | Promise<O>;
 
@@ -70,13 +72,12 @@ function isBuiltin({ namespace, id }: FunctionName): boolean {
 
 /** Calls a function and returns its decoded output. */
 export async function callFunction(
-  connection: Connection,
-  tracing: Tracing,
+  { connection, tracing, codec }: Session,
   name: FunctionName,
   input: unknown,
   limit: Limit,
 ): Promise<unknown> {
-  const data = encodeJson("the function's input", input);
+  const data = encodeWith(codec, "the function's input", input);
   const { ctx, span } = tracing.startCall(`${name.namespace}/${name.id}`);
   const headers = newHeaders();
   headers.set("Waybill-Timeout-Ms", String(Math.max(Math.round(limit.deadline - performance.now()), 1)));
@@ -91,7 +92,7 @@ export async function callFunction(
     headers,
   };
   try {
-    const output = decodeOutput(await exchange(connection, request, limit), what);
+    const output = decodeOutput(await exchange(connection, request, limit), codec, what);
     span?.end();
     return output;
   } catch (error) {
@@ -100,20 +101,20 @@ export async function callFunction(
   }
 }
 
-function decodeOutput(msg: Msg, what: string): unknown {
+function decodeOutput(msg: Msg, codec: Codec, what: string): unknown {
   if (isNoResponders(msg)) throw new WaybillError("FUNCTION_NOT_FOUND", `no worker serves ${what}: start its worker`);
-  const output = parseJson(msg);
   const failure = msg.headers?.get("Nats-Service-Error");
   if (failure || msg.headers?.get("Nats-Service-Error-Code"))
-    throw replyError(output) ?? new WaybillError("FUNCTION_FAILED", failure ?? "");
+    throw replyError(decodeBody(msg, nativeCodec)) ?? new WaybillError("FUNCTION_FAILED", failure ?? "");
+  const output = decodeBody(msg, codec);
   if (output === undefined) throw new WaybillError("FUNCTION_FAILED", `the output of ${what} is not JSON`);
   return output;
 }
 
-/** Returns null for an empty body, and undefined for one that is not JSON. */
-function parseJson(msg: Msg): unknown {
+/** Returns null for an empty body, and undefined for one that cannot be decoded. */
+function decodeBody(msg: Msg, codec: Codec): unknown {
   try {
-    return msg.data.length === 0 ? null : msg.json();
+    return msg.data.length === 0 ? null : codec.decode(msg.data);
   } catch {
     return undefined;
   }
@@ -171,15 +172,21 @@ export class FunctionServer implements ServedFunction, Member {
   ) {
     this.key = `${name.namespace}.${name.id}`;
     // A job may come from a FIFO queue, so it must never run twice concurrently.
-    const options = { source: name.id, origin: {}, concurrency, isFifo: true, returnsJson: true };
-    this.consumer = new Consumer(session, options, (job) => this.runJob(job));
+    const options = { source: name.id, origin: {}, concurrency, isFifo: true };
+    this.consumer = new Consumer(session, options, { handler: (job) => this.runJob(job), codec: session.codec });
     this.#calls = new Limiter(concurrency, (call) => this.#startCall(call));
     this.#route = session.connection.subscribe(`wb.v1.fn.${this.key}`, (msg) => this.#receive(msg), "fn");
   }
 
   runJob(job: Delivery): unknown {
     const { handler } = this;
-    return handler(job.data.length === 0 ? null : job.json(), new JobContext(job));
+    let input: unknown;
+    try {
+      input = job.data.length === 0 ? null : this.session.codec.decode(job.data);
+    } catch (cause) {
+      throw new RejectError("the payload is not JSON", { cause });
+    }
+    return handler(input, new JobContext(job));
   }
 
   declaration(): object {
@@ -254,13 +261,13 @@ export class FunctionServer implements ServedFunction, Member {
     const headers = Object.fromEntries([...(msg.headers ?? [])].map(([header, [value = ""]]) => [header, value]));
     const { ctx, span } = session.tracing.startCall(`${name.namespace}/${name.id}`, headers);
     try {
-      const input = parseJson(msg);
+      const input = decodeBody(msg, session.codec);
       if (input === undefined) throw invalidArgs(`the input of function ${name.id} is not JSON`);
-      const output = await withContext(ctx, () => handler(input, { signal: call.signal, job: undefined }));
-      if (msg.reply) session.connection.publish(msg.reply, encodeJson("the function's output", output));
+      const output = resultOf(await withContext(ctx, () => handler(input, { signal: call.signal, job: undefined })));
+      if (msg.reply) session.connection.publish(msg.reply, encodeWith(session.codec, "the function's output", output));
       span?.end();
     } catch (thrown) {
-      const isTimeout = call.caused(thrown) && call.reason?.kind === "timeout";
+      const isTimeout = call.reason?.kind === "timeout";
       const error =
         thrown instanceof WaybillError
           ? thrown

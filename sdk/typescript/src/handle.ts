@@ -5,6 +5,7 @@ import type { Connection } from "./connection.js";
 import { invalidArgs, isTransient, quote, WaybillError } from "./errors.js";
 import { type RequestOptions, rules } from "./options.js";
 import { requestService } from "./request.js";
+import { brand } from "./shared.js";
 import { checkOptions } from "./validate.js";
 
 const requestTimeoutMs = 25_000;
@@ -55,6 +56,10 @@ type WireStatus = Pick<MessageStatus, "handle" | "queue" | "state" | "finished" 
  * cancelled or expired one, PAYLOAD_TOO_LARGE if the result was not kept, and TIMEOUT if the message has not finished.
  */
 export class ResultError extends WaybillError {
+  static {
+    brand(this, "ResultError");
+  }
+
   constructor(
     code: "FUNCTION_FAILED" | "CONFLICT" | "PAYLOAD_TOO_LARGE" | "TIMEOUT",
     detail: string,

@@ -1,5 +1,6 @@
 export { authFromEnv, type AuthOptions } from "./auth.js";
 export { BatchError, type Client, connect } from "./client.js";
+export { type Codec, jsonCodec } from "./codec.js";
 export type { Delivery, ExecutionHandler, Handler } from "./delivery.js";
 export {
   type ErrorCode,
@@ -12,6 +13,7 @@ export {
 export type { ExecutionCounts, ExecutionState, ExecutionStatus, RouteStatus } from "./execution.js";
 export type { FunctionContext, FunctionHandler, ServedFunction } from "./functions.js";
 export { type MessageHandle, type MessageState, type MessageStatus, ResultError } from "./handle.js";
+export { Outcome } from "./invoke.js";
 export type { Logger } from "./logger.js";
 export { job, queue, topic } from "./message.js";
 export type { Destination, Message, MessageOptions, Payload, Receipt } from "./message.js";

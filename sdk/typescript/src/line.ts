@@ -17,9 +17,9 @@ export interface LineOwner {
 }
 
 /**
- * Enforces the concurrency of a subscription, which each router fills separately. It declines the deliveries that
- * cannot start soon. Each leaves a hold, which keeps one slot occupied at its router. Holds are released in order as
- * handlers end, so the routers take turns.
+ * Enforces the concurrency of a subscription or of a whole worker, which each router fills separately. It declines the
+ * deliveries that cannot start soon. Each leaves a hold, which keeps one slot occupied at its router. Holds are
+ * released in order as handlers end, so the routers take turns.
  */
 export class Line implements Startable {
   /** Whether the latest handler blocked the event loop. The line then accepts one delivery at a time. */
@@ -37,11 +37,11 @@ export class Line implements Startable {
     private readonly limit: number,
     private readonly tracker: Tracker,
     private readonly scheduler: Scheduler,
-    private readonly owner: LineOwner,
   ) {}
 
   /** Starts a delivery when a slot is free, or declines it. */
-  submit(attempt: Attempt): void {
+  submit(attempt: Attempt, owner: LineOwner): void {
+    attempt.owner = owner;
     const now = (attempt.arrivedAt = performance.now());
     if (this.#expected > 0) this.#expected--;
     const hasSlot = this.#freeSlots() > 0;
@@ -53,9 +53,9 @@ export class Line implements Startable {
 
   beginTurn(): void {
     const attempt = this.#busy < this.limit && this.#waiting.shift();
-    if (!attempt || !this.owner.admit(attempt)) return;
+    if (!attempt || !attempt.owner.admit(attempt)) return;
     this.#busy++;
-    this.owner.run(attempt, (this.#turnStartedAt = performance.now()));
+    attempt.owner.run(attempt, (this.#turnStartedAt = performance.now()));
   }
 
   endTurn(now: number): void {
@@ -63,7 +63,14 @@ export class Line implements Startable {
     this.#advance(now);
   }
 
-  /** Frees the slot of a handler that has returned or timed out. It must precede the outcome. */
+  /** Reports that a handler has timed out. It keeps its slot until it ends, so that hung handlers cannot accumulate. */
+  expire(attempt: Attempt): void {
+    // Another worker may hold the token of a revoked delivery.
+    if (!attempt.isOverdue && !attempt.isRevoked) this.tracker.signal(attempt.shard, attempt.wire.token, "overdue");
+    attempt.isOverdue = true;
+  }
+
+  /** Frees the slot of a handler that has ended. It must precede the outcome. */
   finish(attempt: Attempt, now: number): void {
     this.#detectBlocking(now);
     this.#busy--;
@@ -72,7 +79,7 @@ export class Line implements Startable {
     if (attempt.isRevoked) {
       // Another worker may hold the same token, so no signal is sent.
     } else if (now >= attempt.deadline) {
-      this.tracker.signal(attempt.shard, attempt.wire.token, "overdue");
+      this.expire(attempt);
     } else if (this.#holds.size > 0 && now - attempt.startedAt >= slowHandlerMs) {
       this.#hold(attempt, now); // the slot passes to the router that has waited longest
     } else {
@@ -83,7 +90,7 @@ export class Line implements Startable {
 
   /** Declines the waiting deliveries. The routers let the holds expire. */
   close(): void {
-    for (let next = this.#waiting.shift(); next; next = this.#waiting.shift()) this.owner.decline(next);
+    for (let next = this.#waiting.shift(); next; next = this.#waiting.shift()) next.owner.decline(next);
     this.#holds = new Queue();
     clearTimeout(this.#waitTimer);
     clearTimeout(this.#refillTimer);
@@ -121,9 +128,9 @@ export class Line implements Startable {
   }
 
   #decline(attempt: Attempt, now: number): void {
-    if (!this.owner.admit(attempt)) return;
+    if (!attempt.owner.admit(attempt)) return;
     this.#hold(attempt, now);
-    this.owner.decline(attempt);
+    attempt.owner.decline(attempt);
   }
 
   #hold({ shard, wire: { token } }: Attempt, since: number): void {

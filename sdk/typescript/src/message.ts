@@ -1,12 +1,17 @@
 import { headers as newHeaders, type MsgHdrs } from "@nats-io/transport-node";
-import { errorText, invalidArgs, quote, WaybillError } from "./errors.js";
+import { invalidArgs, quote, WaybillError } from "./errors.js";
 import type { MessageHandle } from "./handle.js";
 import { checkName, parseRoute, parseTopic, queuePrefix, topicPrefix } from "./names.js";
+import { brand } from "./shared.js";
 import { activeContext, inject } from "./tracing.js";
 import * as is from "./validate.js";
 
 /** Identifies where a message is published. Create one with {@link queue}, {@link topic} or {@link job}. */
 export class Destination {
+  static {
+    brand(this, "Destination");
+  }
+
   /** The full name: `/queue/<execution>/<route>`, `/topic/<topic>` or `/jobs/<queue>`. */
   readonly name: string;
   /** @internal The end of the publish subject. */
@@ -148,17 +153,6 @@ export function encodePayload(data: Payload): Uint8Array {
   if (data instanceof Uint8Array) return data;
   if (typeof data === "string") return Buffer.from(data);
   throw invalidArgs(`invalid payload ${quote(data)}: pass a string or Uint8Array, such as JSON.stringify(value)`);
-}
-
-/** Encodes the input or output of a function. Undefined becomes null. */
-export function encodeJson(what: string, value: unknown): string {
-  try {
-    const json = JSON.stringify(value ?? null) as string | undefined;
-    if (json === undefined) throw new Error(`it is a ${typeof value}`);
-    return json;
-  } catch (cause) {
-    throw invalidArgs(`${what} cannot be encoded as JSON: ${errorText(cause)}`, { cause });
-  }
 }
 
 /** Returns the headers of a message whose options have passed messageRules, or undefined if it needs none. */

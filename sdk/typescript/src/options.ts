@@ -1,5 +1,6 @@
 import type { TracerProvider } from "@opentelemetry/api";
 import { type AuthOptions, checkAuth } from "./auth.js";
+import type { Codec } from "./codec.js";
 import { invalidArgs, quote, WaybillError } from "./errors.js";
 import type { Logger } from "./logger.js";
 import { destinationRule, type Message, type MessageOptions, messageRules } from "./message.js";
@@ -54,6 +55,11 @@ export interface ConnectOptions extends AbortOptions {
   livenessTimeoutMs?: number | undefined;
   /** Limits the publishes that await their acknowledgement. Further ones wait in memory. The default is 4,096. */
   maxPending?: number | undefined;
+  /**
+   * Converts the inputs and outputs of functions to and from JSON. The default is JavaScript's JSON, which rounds large
+   * integers. `jsonCodec` does not.
+   */
+  codec?: Codec | undefined;
   /** By default, warnings and errors go to standard error. */
   logger?: Logger | undefined;
   /** Creates the client's spans. The default is OpenTelemetry's global provider. */
@@ -240,6 +246,7 @@ export const rules = {
     drainTimeoutMs: is.integer(0, is.maxTimerMs),
     livenessTimeoutMs: is.integer(15_000, is.maxScheduleMs),
     maxPending: is.integer(1, 1 << 20),
+    codec: is.withMethods("encode", "decode"),
     logger: is.withMethods("debug", "info", "warn", "error"),
     tracerProvider: is.withMethods("getTracer"),
   } satisfies is.Rules<ConnectOptions>,

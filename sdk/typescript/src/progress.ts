@@ -1,6 +1,6 @@
+import { encodeWith, nativeCodec } from "./codec.js";
 import type { Connection } from "./connection.js";
 import { WaybillError } from "./errors.js";
-import { encodeJson } from "./message.js";
 import type { Attempt } from "./tracker.js";
 
 const maxProgressBytes = 4 << 10;
@@ -8,9 +8,9 @@ const intervalMs = 100;
 
 /** Returns a progress value as JSON, or throws INVALID_ARGS or PAYLOAD_TOO_LARGE. */
 export function encodeProgress(value: unknown): string {
-  const json = encodeJson("the progress", value);
-  const size = Buffer.byteLength(json);
-  if (size <= maxProgressBytes) return json;
+  const json = encodeWith(nativeCodec, "the progress", value);
+  const size = json.length;
+  if (size <= maxProgressBytes) return Buffer.from(json).toString();
   const detail = `the progress of ${size} bytes exceeds the limit of ${maxProgressBytes}: report a summary`;
   throw new WaybillError("PAYLOAD_TOO_LARGE", detail);
 }

@@ -8,7 +8,7 @@ const retryDelayMs = 250;
 
 export interface Request {
   subject: string;
-  data: string;
+  data: string | Uint8Array;
   /** Describes the request in a FORBIDDEN error, such as "register as a worker". */
   action: string;
   headers?: MsgHdrs;

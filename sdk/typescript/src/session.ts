@@ -1,10 +1,12 @@
 import { randomBytes } from "node:crypto";
 import { headers as newHeaders, type Msg } from "@nats-io/transport-node";
 import { completes, type Limit, limitOf, sleep, Tasks, within } from "./async.js";
+import type { Codec } from "./codec.js";
 import type { Connection, Route } from "./connection.js";
-import type { Consumer, Runtime } from "./consumer.js";
+import type { Consumer, Executor, Runtime } from "./consumer.js";
 import { clientClosed, errorText, isTransient, WaybillError, wireError } from "./errors.js";
 import { decodeDeliveries } from "./frames.js";
+import { Line } from "./line.js";
 import { hasSafeReply, isDenied, isNoResponders, requestService } from "./request.js";
 import { Revalidator } from "./revalidator.js";
 import { Scheduler } from "./scheduler.js";
@@ -51,6 +53,7 @@ export class Session implements Runtime {
   readonly tracker: Tracker;
   readonly revalidator: Revalidator;
   readonly scheduler: Scheduler;
+  readonly shared: Runtime["shared"];
   readonly members = new Set<Member>();
   readonly #id = randomBytes(11).toString("hex");
   readonly #unregistered = new Set<Member>(); // members whose first registration is pending
@@ -76,7 +79,9 @@ export class Session implements Runtime {
     readonly connection: Connection,
     readonly tracing: Tracing,
     readonly drainTimeoutMs: number,
+    readonly codec: Codec,
     private readonly identity: Identity,
+    executor: Executor | undefined,
   ) {
     this.#inbox = connection.newInbox();
     this.#tasks = new Tasks((error) => connection.log.error("worker task failed", { error: errorText(error) }));
@@ -90,6 +95,7 @@ export class Session implements Runtime {
     });
     this.revalidator = new Revalidator(connection, this.tracker, this.#id, this.#tasks);
     this.scheduler = new Scheduler(() => this.tracker.flush(), this.#tasks);
+    this.shared = executor && { executor, line: new Line(executor.concurrency, this.tracker, this.scheduler) };
     connection.on("connected", () => this.#onReconnect());
     connection.on("renewed", () => this.revalidator.checkDue());
   }

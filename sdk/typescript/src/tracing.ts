@@ -1,7 +1,6 @@
 // Spans follow the OpenTelemetry messaging and RPC conventions, as in the Go package pkg/x/tracing. Trace context always
 // travels in the W3C headers, because the mesh reads them, whichever propagator the application has installed.
 
-import { AsyncLocalStorage } from "node:async_hooks";
 import { unescape } from "node:querystring";
 import {
   type Attributes,
@@ -26,6 +25,7 @@ import { errorText, WaybillError } from "./errors.js";
 import { splitStack } from "./failure.js";
 import type { Settlement, WireDelivery } from "./frames.js";
 import { queuePrefix } from "./names.js";
+import { sharedStorage } from "./shared.js";
 
 type Headers = Readonly<Record<string, string>>;
 
@@ -39,7 +39,7 @@ const placeholder: SpanContext = {
 const unsampledContext = trace.setSpanContext(ROOT_CONTEXT, placeholder);
 
 // Holds a handler's context if the application has registered no context manager.
-const fallback = new AsyncLocalStorage<Context>();
+const fallback = sharedStorage<Context>("context");
 
 /**
  * Returns the current OpenTelemetry context. Unlike `context.active()`, it works in a handler without a context

@@ -1,6 +1,7 @@
 import { LazyAbort, revoked } from "./delivery.js";
 import { splitStack } from "./failure.js";
 import { OutcomeFrame, type Settlement, type Signal, type WireDelivery } from "./frames.js";
+import type { LineOwner } from "./line.js";
 
 const retentionMs = 60_000;
 const maxGenerationBytes = 8 << 20;
@@ -20,6 +21,8 @@ export class Attempt extends LazyAbort {
   isOverdue = false;
   isRevoked = false;
   timer: NodeJS.Timeout | undefined;
+  /** Set when the delivery enters a line. */
+  owner!: LineOwner;
 
   constructor(
     readonly key: string,

@@ -78,7 +78,7 @@ export class Subscription implements Worker, Member {
     this.consumer = new Consumer(
       session,
       { source, origin: spec, concurrency: spec.concurrency, isFifo: spec.type === "fifo" },
-      handler,
+      { handler },
     );
     this.#removeListener = session.connection.on("disconnected", () => (this.#registration ??= deferred()));
   }

@@ -7,6 +7,7 @@ import { Consumer } from "../src/consumer.js";
 import { acknowledged, type Delivery, type Handler, shuttingDown } from "../src/delivery.js";
 import { RejectError, RetryAfterError, SnoozeError } from "../src/errors.js";
 import type { WireDelivery } from "../src/frames.js";
+import { Outcome } from "../src/invoke.js";
 import { Revalidator } from "../src/revalidator.js";
 import { Scheduler } from "../src/scheduler.js";
 import { Tracing } from "../src/tracing.js";
@@ -43,7 +44,7 @@ function setUp(handler: Handler, concurrency = 1) {
   const scheduler = new Scheduler(() => tracker.flush(), new Tasks(assert.ifError));
   const runtime = { connection, tracker, revalidator, scheduler, tracing: new Tracing(), drainTimeoutMs: 0 };
   const origin = { execution: "E", route: "q" };
-  const consumer = new Consumer(runtime, { source: "q", origin, concurrency, isFifo: false }, handler);
+  const consumer = new Consumer(runtime, { source: "q", origin, concurrency, isFifo: false }, { handler });
   const deliver = (token: string, timeoutMs = 0, keepsResult = false) =>
     consumer.receive(tracker.begin("s0", { ...wire(token, timeoutMs), keepsResult })!);
   const outcomes = () =>
@@ -90,28 +91,32 @@ test("a snooze waits in the worker if the mesh cannot snooze", async () => {
   assert.equal(outcomes()["old"]?.outcome, "cancelled");
 });
 
-test("a shutdown requeues queued deliveries and handlers that throw the abort error", async () => {
-  const { consumer, deliver, outcomes } = setUp(async ({ id, signal }) => {
-    if (id === "aborted") await setTimeout(3600_000, undefined, { signal });
-    await once(signal, "abort");
-    throw new Error("unrelated");
-  }, 2);
-  for (const token of ["aborted", "failing", "queued"]) deliver(token);
+test("a returned error or outcome decides the outcome, and a string does not", async () => {
+  const returned: Record<string, unknown> = { ...Outcome, error: new Error("a"), reject: new RejectError("b") };
+  const { deliver, outcomes } = setUp(async ({ id }) => returned[id] ?? "FAILED");
+  const tokens = [...Object.keys(returned), "string"];
+  for (const token of tokens) deliver(token);
   await setImmediate();
-  await consumer.drain(undefined);
-  const { aborted, failing, queued } = outcomes();
-  assert.deepEqual([aborted?.outcome, failing?.outcome, queued?.outcome], ["cancelled", "failed", "declined"]);
+  assert.deepEqual(
+    tokens.map((token) => outcomes()[token]?.outcome),
+    ["acknowledged", "failed", "rejected", "failed", "rejected", "acknowledged"],
+  );
 });
 
-test("a handler that ignores its timeout frees its slot", async () => {
-  const next = deferred();
-  const { tracker, deliver } = setUp(({ id }) => (id === "stuck" ? new Promise(() => {}) : next.resolve()));
-  deliver("stuck", 1);
-  deliver("next");
+test("a shutdown requeues queued deliveries, and aborted handlers whatever they throw", async () => {
+  const { consumer, deliver, outcomes } = setUp(async ({ id, signal }) => {
+    if (id === "node") await setTimeout(3600_000, undefined, { signal });
+    await once(signal, "abort");
+    if (id === "library") throw Object.assign(new Error("canceled"), { name: "CanceledError" });
+  }, 3);
+  const tokens = ["node", "library", "done", "queued"];
+  for (const token of tokens) deliver(token);
   await setImmediate();
-  now += 1;
-  await next.promise;
-  assert.equal(tracker.held.get("s0.stuck")?.reason?.kind, "timeout");
+  await consumer.drain(undefined);
+  assert.deepEqual(
+    tokens.map((token) => outcomes()[token]?.outcome),
+    ["cancelled", "cancelled", "acknowledged", "declined"],
+  );
 });
 
 test("after a pause, only the deliveries that the router confirms start", async () => {
@@ -289,6 +294,19 @@ test("a late handler is reported as overdue once, and then as timed out", async 
   await expect("timeout:a");
   deliver("b", 50);
   await expect("overdue:b timeout:b");
+});
+
+test("a handler that ignores its timeout keeps its slot until it ends", async (t) => {
+  const end = deferred();
+  const { deliver, expect } = setUpFlow(t, ({ id }) => id === "a" && end.promise, 1);
+  deliver("a", 500);
+  await expect("");
+  await expect("", 400);
+  await expect("overdue:a", 100);
+  deliver("b");
+  await expect("hold:b declined:b");
+  end.resolve();
+  await expect("ready:b timeout:a");
 });
 
 test("a delivery that may have been reassigned is not declined", async (t) => {

@@ -1,0 +1,59 @@
+import { randomUUID } from "node:crypto";
+import { errorText, invalidArgs } from "./errors.js";
+import { encodePayload, type Payload } from "./message.js";
+
+/** Converts inputs and results. The mesh accepts only JSON as the input of a job, but any bytes for a stage. */
+export interface Codec {
+  encode(value: unknown): Payload;
+  decode(data: Uint8Array): unknown;
+}
+
+const stringOrNumber = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
+const marker = randomUUID(); // starts the strings that stand for a bigint
+
+function textOf(data: Uint8Array): string {
+  return Buffer.from(data.buffer, data.byteOffset, data.length).toString();
+}
+
+/** JSON as JavaScript implements it, which rounds large integers. */
+export const nativeCodec: Codec = {
+  encode(value) {
+    const json = JSON.stringify(value ?? null) as string | undefined;
+    if (json === undefined) throw new Error(`it is a ${typeof value}`);
+    return json;
+  },
+  decode: (data) => JSON.parse(textOf(data)),
+};
+
+/** JSON without rounding: an integer beyond `Number.MAX_SAFE_INTEGER` is decoded as a bigint, and a bigint as digits. */
+export const jsonCodec: Codec = {
+  encode(value) {
+    try {
+      return nativeCodec.encode(value);
+    } catch {
+      // A replacer is much slower, so it is used only for a value that may contain a bigint.
+      const json = JSON.stringify(value, (_, v: unknown) => (typeof v === "bigint" ? `${marker}${v}` : v));
+      return json?.replace(new RegExp(`"${marker}(-?\\d+)"`, "g"), "$1") ?? nativeCodec.encode(value);
+    }
+  },
+  decode(data) {
+    const text = textOf(data);
+    const value: unknown = JSON.parse(text);
+    if (!/\d{16}/.test(text)) return value;
+    const isUnsafe = (token: string) => /^-?\d+$/.test(token) && !Number.isSafeInteger(Number(token));
+    const marked = text.replace(stringOrNumber, (token) => (isUnsafe(token) ? `"${marker}${token}"` : token));
+    if (marked.length === text.length) return value;
+    const isMarked = (v: unknown): v is string => typeof v === "string" && v.startsWith(marker);
+    return JSON.parse(marked, (_, v: unknown) => (isMarked(v) ? BigInt(v.slice(marker.length)) : v));
+  },
+};
+
+/** Encodes a value, or throws INVALID_ARGS with `what` as its description. */
+export function encodeWith(codec: Codec, what: string, value: unknown): Uint8Array {
+  try {
+    return encodePayload(codec.encode(value));
+  } catch (cause) {
+    const format = codec === nativeCodec || codec === jsonCodec ? "as JSON" : "by the codec";
+    throw invalidArgs(`${what} cannot be encoded ${format}: ${errorText(cause)}`, { cause });
+  }
+}

@@ -1,0 +1,101 @@
+// Calls a handler, in this process or in one of a worker's pool, and converts its end to a settlement.
+
+import { types } from "node:util";
+import { type Codec, encodeWith, nativeCodec } from "./codec.js";
+import { acknowledged, type Handler, type LazyAbort, type Origin, ReceivedDelivery, settlementOf } from "./delivery.js";
+import { errorText, RejectError } from "./errors.js";
+import { FollowUps, maxAttachedBytes } from "./follow-ups.js";
+import type { Settlement, WireDelivery } from "./frames.js";
+import type { Logger } from "./logger.js";
+
+const ACKNOWLEDGED: unique symbol = Symbol.for("waybill.ACKNOWLEDGED");
+const FAILED: unique symbol = Symbol.for("waybill.FAILED");
+const REJECTED: unique symbol = Symbol.for("waybill.REJECTED");
+
+/**
+ * The outcomes that a handler can return instead of a result. `FAILED` retries the message, and `REJECTED` dead-letters
+ * it. To store a reason, throw or return an error instead.
+ */
+export const Outcome = { ACKNOWLEDGED, FAILED, REJECTED } as const;
+export type Outcome = (typeof Outcome)[keyof typeof Outcome];
+
+/** Returns the result in a handler's return value, or throws the failure that the value represents. */
+export function resultOf(output: unknown): unknown {
+  if (output === undefined || output === ACKNOWLEDGED) return undefined;
+  if (output === FAILED) throw new Error("the handler returned FAILED");
+  if (output === REJECTED) throw new RejectError("the handler returned REJECTED");
+  if (output instanceof Error || types.isNativeError(output)) throw output;
+  return output;
+}
+
+/** Describes one run of a handler. */
+export interface Invocation {
+  /** The queue, topic or function. */
+  readonly source: string;
+  readonly origin: Origin;
+  readonly wire: WireDelivery;
+  readonly maxPayload: number;
+}
+
+/** Links a running handler to the consumer that holds its delivery. */
+export interface Control {
+  readonly abort: LazyAbort;
+  reportProgress(json: string): void;
+}
+
+export interface Target {
+  readonly handler: Handler;
+  /** Encodes any result except a Uint8Array. Without a codec, a string is the result itself, and the rest is JSON. */
+  readonly codec?: Codec | undefined;
+}
+
+const maxResultBytes = 256 << 10;
+
+// The size shows that an output is missing, even if the queue has started to keep results while the handler ran.
+const resultOmitted: Settlement = { ...acknowledged, resultSize: 1 };
+
+/** Runs a handler. The promise is never rejected. */
+export function invoke(target: Target, invocation: Invocation, control: Control, log: Logger): Promise<Settlement> {
+  const { origin, wire, maxPayload } = invocation;
+  const { route, execution = wire.execution } = origin;
+  const emitted = route && execution ? new FollowUps(execution, wire.token, maxPayload, wire.payloadLimit) : undefined;
+  const delivery = new ReceivedDelivery(origin, wire, control.abort, emitted, control.reportProgress);
+  const { handler, codec } = target;
+  const fail = (error: unknown) => {
+    emitted?.end();
+    return settlementOf(error, control.abort);
+  };
+  const succeed = (output: unknown) => {
+    try {
+      output = resultOf(output);
+    } catch (error) {
+      return fail(error);
+    }
+    const followUps = emitted?.end() ?? "";
+    let settlement = resultOmitted;
+    try {
+      settlement = acknowledgmentOf(output, codec, wire, maxAttachedBytes(maxPayload) - followUps.length);
+    } catch (error) {
+      // The handler has succeeded, so it must not run again.
+      const fields = { queue: invocation.source, message_id: wire.id, error: errorText(error) };
+      log.warn("failed to encode the result; not keeping it", fields);
+    }
+    return followUps ? { ...settlement, followUps } : settlement;
+  };
+  try {
+    return Promise.resolve(emitted ? emitted.run(() => handler(delivery)) : handler(delivery)).then(succeed, fail);
+  } catch (error) {
+    return Promise.resolve(fail(error));
+  }
+}
+
+/** Returns an acknowledgment with a result, or with only its size if it exceeds room bytes or would not be kept. */
+function acknowledgmentOf(output: unknown, codec: Codec | undefined, wire: WireDelivery, room: number): Settlement {
+  if (output === undefined) return acknowledged;
+  const isPayload = output instanceof Uint8Array || (typeof output === "string" && !codec);
+  if (!wire.keepsResult && !isPayload) return resultOmitted;
+  const data = isPayload ? (output as string | Uint8Array) : encodeWith(codec ?? nativeCodec, "the result", output);
+  const resultSize = Buffer.byteLength(data);
+  if (!wire.keepsResult || resultSize > Math.min(room, maxResultBytes)) return { ...acknowledged, resultSize };
+  return { ...acknowledged, resultSize, result: Buffer.from(data).toString("latin1") };
+}
