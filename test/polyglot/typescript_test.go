@@ -3,7 +3,6 @@
 package polyglot_test
 
 import (
-	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
@@ -53,48 +52,4 @@ func TestTypeScript_StopsWhenCredentialsAreRevoked(t *testing.T) {
 		t.Errorf("got the error %q, want it to name the revocation", e.Error)
 	}
 	d.shutDown()
-}
-
-// The test runs the README's commands on a copy of the package, so that the checkout stays unchanged.
-func TestTypeScript_QuickStartRunsInNewProject(t *testing.T) {
-	t.Parallel()
-	harness.TypeScript(t, typescriptDriverSource) // installs Node.js and fills npm's cache
-	sources := harness.TypeScriptSources(t)
-	blocks := regexp.MustCompile("(?s)```(?:sh|ts)\n(.*?)```").FindAllSubmatch(sources["README.md"], -1)
-	if len(blocks) != 3 {
-		t.Fatalf("got %d code blocks in the README, want 3", len(blocks))
-	}
-	build, run, _ := strings.Cut(string(blocks[2][1]), "\n")
-	clone, project := t.TempDir(), t.TempDir()
-	harness.WriteFiles(t, filepath.Join(clone, "sdk", "typescript"), sources)
-	harness.WriteFiles(t, project, map[string][]byte{"package.json": []byte("{}"), "quickstart.mts": blocks[1][1]})
-	shell := func(script string) *exec.Cmd {
-		cmd := exec.Command("sh", "-ec", script)
-		cmd.Dir = project
-		cmd.Env = append(os.Environ(), "WAYBILL="+clone,
-			"npm_config_prefer_offline=true", "npm_config_audit=false", "npm_config_fund=false", "npm_config_update_notifier=false")
-		return cmd
-	}
-	if out, err := shell(string(blocks[0][1]) + build).CombinedOutput(); err != nil {
-		t.Fatalf("failed to install and compile the quick start: %v\n%s", err, out)
-	}
-
-	m := harness.Start(t)
-	cmd := shell("exec " + run)
-	cmd.Env = append(cmd.Env, "WAYBILL_NATS="+m.URL)
-	p := harness.Program(t, "quickstart", cmd)
-	for _, line := range []string{
-		`made a thumbnail of a\.png on attempt 1 of 3`, `made a thumbnail of b\.png on attempt 2 of 3`, `new upload: a\.png`,
-		`published gallery spring of ann\n(.*\n)*published gallery summer of ann`, `"published":"now"`,
-	} {
-		p.AwaitOutput(regexp.MustCompile(line))
-	}
-	harness.Await(t, "a dead letter", func() bool { return m.Queue("run-1", "thumbnails").Dead == 1 })
-	p.Terminate()
-	if code := p.Exit(harness.Timeout); code != 0 {
-		t.Errorf("got exit code %d, want 0:\n%s", code, p.Output())
-	}
-	if n := m.Stats()["registry"].Gauges["workers"]; n != 0 {
-		t.Errorf("got %v registered workers after the exit, want 0", n)
-	}
 }

@@ -92,7 +92,7 @@ export function hasExpiredJwt(auth: AuthOptions): boolean {
   return Number(expires) * 1000 < Date.now();
 }
 
-/** Reads the login files and returns the corresponding NATS options. */
+/** @internal Reads the login files and returns the corresponding NATS options. */
 export function loginOptions(auth: AuthOptions): NodeConnectionOptions {
   if (auth.user) return { user: auth.user, pass: read(auth, "passwordFile") };
   if (auth.tokenFile) return { token: read(auth, "tokenFile") };
@@ -111,7 +111,7 @@ export function loginOptions(auth: AuthOptions): NodeConnectionOptions {
   }
 }
 
-/** Reads the TLS files and returns the corresponding NATS options, or undefined if auth does not require TLS. */
+/** @internal Reads the TLS files and returns their NATS options, or undefined if auth does not require TLS. */
 export function tlsOptions(auth: AuthOptions): NodeConnectionOptions["tls"] {
   if (!auth.caFile && !auth.certFile && !auth.tlsFirst) return undefined;
   return {

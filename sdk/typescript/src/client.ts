@@ -148,8 +148,8 @@ export class Client {
     this.#name = name;
     this.#namespace = options.namespace ?? "default";
     this.#tracing = new Tracing(options.tracerProvider);
-    const getConnection = () => connection;
-    this.#newHandle = (id) => new MessageHandle(id, getConnection, name, (result) => result);
+    const link = () => ({ client: this, connection, name });
+    this.#newHandle = (id) => new MessageHandle(id, link, (result) => result);
     this.#publisher = new Publisher(connection, options.maxPending ?? 4096, options.name, this.#newHandle);
     const { codec = nativeCodec, drainTimeoutMs = 25_000 } = options;
     const identity = { name, namespace: this.#namespace, liveness_timeout_ms: options.livenessTimeoutMs };

@@ -25,7 +25,7 @@ export const nativeCodec: Codec = {
   decode: (data) => JSON.parse(textOf(data)),
 };
 
-/** JSON without rounding: an integer beyond `Number.MAX_SAFE_INTEGER` is decoded as a bigint, and a bigint as digits. */
+/** JSON without rounding: an integer beyond `Number.MAX_SAFE_INTEGER` corresponds to a bigint. */
 export const jsonCodec: Codec = {
   encode(value) {
     try {

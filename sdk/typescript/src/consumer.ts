@@ -146,7 +146,8 @@ export class Consumer {
     );
     // The consumer owns this promise: drain waits until the attempt has finished.
     void ended.then(async (settlement) => {
-      if (settlement.outcome === "snoozed" && !wire.canSnooze) settlement = await this.#snoozeLocally(attempt, settlement);
+      if (settlement.outcome === "snoozed" && !wire.canSnooze)
+        settlement = await this.#snoozeLocally(attempt, settlement);
       const endedAt = performance.now();
       this.#line.finish(attempt, endedAt);
       clearTimeout(attempt.timer);

@@ -118,14 +118,14 @@ export class ReceivedDelivery implements Delivery {
   readonly #wireHeaders: Readonly<Record<string, string>>;
   #headers: Readonly<Record<string, string>> | undefined;
   readonly #abort: LazyAbort;
-  readonly #followUps: FollowUps | undefined;
+  readonly #followUps: Pick<FollowUps, "add"> | undefined;
   readonly #reportProgress: (json: string) => void;
 
   constructor(
     origin: Origin,
     wire: WireDelivery,
     abort: LazyAbort,
-    followUps: FollowUps | undefined,
+    followUps: Pick<FollowUps, "add"> | undefined,
     reportProgress: (json: string) => void,
   ) {
     this.id = wire.id;

@@ -116,7 +116,7 @@ export function encodeCompletion(execution: string, { onSuccess, onEnd }: CloseE
   throw invalidArgs(`invalid completion destination ${to.name}: use a route of ${execution}, or a job`);
 }
 
-/** Sends a request about an execution, and repeats it during an outage. */
+/** @internal Sends a request about an execution, and repeats it during an outage. */
 export async function requestExecution(
   connection: Connection,
   verb: "status" | "close" | "cancel",
@@ -130,7 +130,7 @@ export async function requestExecution(
   return decodeStatus(await requestService(connection, `execution.${verb}.${execution}`, body, action, limit, policy));
 }
 
-/** Renews a long status request until the execution has finished. The deadline may be Infinity. */
+/** @internal Renews a long status request until the execution has finished. The deadline may be Infinity. */
 export async function awaitFinished(connection: Connection, execution: string, limit: Limit): Promise<ExecutionStatus> {
   const { deadline, signal } = limit;
   const remainingMs = () => Math.max(Math.ceil(deadline - performance.now()), 0);

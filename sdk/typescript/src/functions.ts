@@ -70,7 +70,7 @@ function isBuiltin({ namespace, id }: FunctionName): boolean {
   return builtinEverywhere.has(id) || (namespace === "default" && builtinInDefault.has(id));
 }
 
-/** Calls a function and returns its decoded output. */
+/** @internal Calls a function and returns its decoded output. */
 export async function callFunction(
   { connection, tracing, codec }: Session,
   name: FunctionName,
@@ -131,7 +131,7 @@ class IncomingCall extends LazyAbort {
   }
 }
 
-/** Serves the calls and jobs of one function. */
+/** @internal Serves the calls and jobs of one function. */
 export class FunctionServer implements ServedFunction, Member {
   readonly kind = "functions";
   readonly key: string;

@@ -1,7 +1,7 @@
 // See "Status and results" in docs/reference/protocol.md.
 
 import { limitOf, sleep } from "./async.js";
-import type { Connection } from "./connection.js";
+import type { Link } from "./client.js";
 import { invalidArgs, isTransient, quote, WaybillError } from "./errors.js";
 import { type RequestOptions, rules } from "./options.js";
 import { requestService } from "./request.js";
@@ -76,20 +76,15 @@ export class ResultError extends WaybillError {
  * with INVALID_ARGS for a topic message.
  */
 export class MessageHandle<R = Uint8Array> {
-  readonly #connection: () => Connection | Promise<Connection>;
-  readonly #actor: string;
+  /** The handle as a string, such as `job.reports.01a22903-…`. It is empty for a topic message. */
+  readonly id: string;
+  readonly #link: () => Link | Promise<Link>;
   readonly #decode: (result: Uint8Array) => R;
 
   /** @internal */
-  constructor(
-    /** The handle as a string, such as `job.reports.01a22903-…`. It is empty for a topic message. */
-    readonly id: string,
-    connection: () => Connection | Promise<Connection>,
-    actor: string,
-    decode: (result: Uint8Array) => R,
-  ) {
-    this.#connection = connection;
-    this.#actor = actor;
+  constructor(id: string, link: () => Link | Promise<Link>, decode: (result: Uint8Array) => R) {
+    this.id = id;
+    this.#link = link;
     this.#decode = decode;
   }
 
@@ -107,7 +102,7 @@ export class MessageHandle<R = Uint8Array> {
    */
   async cancel(options: RequestOptions = {}): Promise<MessageStatus> {
     checkOptions("cancel", options, rules.request);
-    return this.#request("cancel", { actor: this.#actor }, options);
+    return this.#request("cancel", { actor: (await this.#link()).name }, options);
   }
 
   /**
@@ -120,7 +115,7 @@ export class MessageHandle<R = Uint8Array> {
     checkOptions("wait", options, rules.request);
     const { deadline, signal } = limitOf(options.timeoutMs ?? Infinity, options.signal);
     const remainingMs = () => Math.max(Math.ceil(deadline - performance.now()), 0);
-    const connection = await this.#connection();
+    const { connection } = await this.#link();
     let latest: MessageStatus | undefined;
     for (;;) {
       let cause: string;
@@ -178,8 +173,10 @@ export class MessageHandle<R = Uint8Array> {
     const action = `${verb === "status" ? "read the status of" : verb} message ${handle}`;
     const policy = { repeats: true, holdMs: verb === "cancel" ? maxHoldMs : (body.wait_ms ?? 0) };
     const limit = limitOf(timeoutMs, signal);
-    const connection = await this.#connection();
-    return decodeStatus(await requestService(connection, `message.${verb}`, { handle, ...body }, action, limit, policy));
+    const { connection } = await this.#link();
+    return decodeStatus(
+      await requestService(connection, `message.${verb}`, { handle, ...body }, action, limit, policy),
+    );
   }
 }
 

@@ -1,6 +1,18 @@
+export { type App, type AppOptions, createApp } from "./app.js";
 export { authFromEnv, type AuthOptions } from "./auth.js";
 export { BatchError, type Client, connect } from "./client.js";
 export { type Codec, jsonCodec } from "./codec.js";
+export type {
+  Job,
+  JobContext,
+  JobOptions,
+  Middleware,
+  Schema,
+  Stage,
+  StageContext,
+  StageOptions,
+} from "./declaration.js";
+export type { Declaration, ResultOf } from "./declaration.js";
 export type { Delivery, ExecutionHandler, Handler } from "./delivery.js";
 export {
   type ErrorCode,

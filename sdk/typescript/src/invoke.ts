@@ -45,8 +45,10 @@ export interface Control {
 
 export interface Target {
   readonly handler: Handler;
-  /** Encodes any result except a Uint8Array. Without a codec, a string is the result itself, and the rest is JSON. */
+  /** Encodes the result. Without a codec, a string is the result itself, and other values are JSON. */
   readonly codec?: Codec | undefined;
+  /** Whether the codec also applies to a Uint8Array, which is otherwise the result itself. */
+  readonly encodesBytes?: boolean;
 }
 
 const maxResultBytes = 256 << 10;
@@ -60,7 +62,7 @@ export function invoke(target: Target, invocation: Invocation, control: Control,
   const { route, execution = wire.execution } = origin;
   const emitted = route && execution ? new FollowUps(execution, wire.token, maxPayload, wire.payloadLimit) : undefined;
   const delivery = new ReceivedDelivery(origin, wire, control.abort, emitted, control.reportProgress);
-  const { handler, codec } = target;
+  const { handler } = target;
   const fail = (error: unknown) => {
     emitted?.end();
     return settlementOf(error, control.abort);
@@ -74,7 +76,7 @@ export function invoke(target: Target, invocation: Invocation, control: Control,
     const followUps = emitted?.end() ?? "";
     let settlement = resultOmitted;
     try {
-      settlement = acknowledgmentOf(output, codec, wire, maxAttachedBytes(maxPayload) - followUps.length);
+      settlement = acknowledgmentOf(output, target, wire, maxAttachedBytes(maxPayload) - followUps.length);
     } catch (error) {
       // The handler has succeeded, so it must not run again.
       const fields = { queue: invocation.source, message_id: wire.id, error: errorText(error) };
@@ -90,9 +92,10 @@ export function invoke(target: Target, invocation: Invocation, control: Control,
 }
 
 /** Returns an acknowledgment with a result, or with only its size if it exceeds room bytes or would not be kept. */
-function acknowledgmentOf(output: unknown, codec: Codec | undefined, wire: WireDelivery, room: number): Settlement {
+function acknowledgmentOf(output: unknown, target: Target, wire: WireDelivery, room: number): Settlement {
+  const { codec, encodesBytes } = target;
   if (output === undefined) return acknowledged;
-  const isPayload = output instanceof Uint8Array || (typeof output === "string" && !codec);
+  const isPayload = typeof output === "string" ? !codec : output instanceof Uint8Array && !encodesBytes;
   if (!wire.keepsResult && !isPayload) return resultOmitted;
   const data = isPayload ? (output as string | Uint8Array) : encodeWith(codec ?? nativeCodec, "the result", output);
   const resultSize = Buffer.byteLength(data);

@@ -155,7 +155,7 @@ export function encodePayload(data: Payload): Uint8Array {
   throw invalidArgs(`invalid payload ${quote(data)}: pass a string or Uint8Array, such as JSON.stringify(value)`);
 }
 
-/** Returns the headers of a message whose options have passed messageRules, or undefined if it needs none. */
+/** @internal Returns the headers of a message whose options have passed messageRules, or undefined if it needs none. */
 export function encodeHeaders(to: Destination, options: MessageOptions): MsgHdrs | undefined {
   const { dedupId, delayMs, deliverAt, group, priority, jobReceipt } = options;
   if (delayMs && deliverAt) throw invalidArgs("both delayMs and deliverAt are set: use only one");

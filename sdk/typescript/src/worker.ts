@@ -40,6 +40,7 @@ export interface SubscriptionSpec extends Origin {
   readonly target?: { namespace: string; id: string } | undefined;
 }
 
+/** @internal */
 export class Subscription implements Worker, Member {
   readonly kind = "subscriptions";
   readonly key: string;

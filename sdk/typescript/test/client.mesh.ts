@@ -1,15 +1,27 @@
-// These tests need a mesh at WAYBILL_NATS. test/polyglot provides it.
+// These tests need the program `waybill`. test/polyglot provides it.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
+import { createConnection } from "node:net";
 import { after, test } from "node:test";
 import { deferred } from "../src/async.js";
-import { connect, type MessageHandle, queue, RejectError, ResultError, topic } from "../src/index.js";
+import {
+  connect,
+  jsonCodec,
+  type MessageHandle,
+  Outcome,
+  queue,
+  RejectError,
+  ResultError,
+  topic,
+} from "../src/index.js";
+import { startMesh } from "../src/testing.js";
 
 const logger = { debug() {}, info() {}, warn() {}, error() {} };
-const worker = await connect(process.env["WAYBILL_NATS"], { logger });
-const producer = await connect(process.env["WAYBILL_NATS"], { logger });
-after(() => Promise.all([worker.close(), producer.close()]));
+const mesh = await startMesh();
+const worker = await connect(mesh.url, { logger });
+const producer = await connect(mesh.url, { logger });
+after(() => Promise.all([worker.close(), producer.close()]).finally(mesh.stop));
 await producer.define("kept", { resultTtlMs: 60_000, resultMaxBytes: 1 << 20 });
 
 const textOf = async (handle: MessageHandle) => Buffer.from(await handle.result()).toString();
@@ -65,4 +77,27 @@ test("a message without a result is refused", async () => {
   await assert.rejects((await producer.enqueue("default", "none", {})).handle.result(), { code: "UNSUPPORTED" });
   await assert.rejects((await producer.publish(topic("t"), "")).handle.status(), { code: "INVALID_ARGS" });
   assert.throws(() => producer.message("job.kept"), { code: "INVALID_ARGS" });
+});
+
+test("a call fails if its handler returns a failure, and uses the client's codec", async (t) => {
+  await worker.handle("default", "returns", (input) => (input ? new Error("bad") : Outcome.FAILED));
+  await assert.rejects(producer.call("default", "returns", true), /FUNCTION_FAILED: bad/);
+  await assert.rejects(producer.call("default", "returns", false), /FUNCTION_FAILED/);
+  const exact = await connect(mesh.url, { codec: jsonCodec });
+  t.after(() => exact.close());
+  await exact.handle("default", "next", (input: bigint) => input + 1n);
+  assert.equal(await exact.call("default", "next", 2n ** 53n), 9007199254740993n);
+});
+
+test("a carriage return in a reply subject does not disturb the connection", async (t) => {
+  const warnings: string[] = [];
+  const client = await connect(mesh.url, { logger: { ...logger, warn: (message) => warnings.push(message) } });
+  const raw = createConnection(Number(new URL(mesh.url).port), "127.0.0.1");
+  t.after(() => (raw.destroy(), client.close()));
+  const called = deferred<unknown>();
+  await client.handle("default", "raw", (input) => called.resolve(input));
+  raw.write('CONNECT {"verbose":false}\r\nPUB wb.v1.fn.default.raw _CALL.a.x\ry 1\r\n7\r\n');
+  assert.equal(await called.promise, 7);
+  await producer.call("default", "raw", 8);
+  assert.deepEqual(warnings, []);
 });

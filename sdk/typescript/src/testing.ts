@@ -1,0 +1,160 @@
+// The entry point @waybill-mq/client/testing.
+
+import { type ChildProcess, spawn } from "node:child_process";
+import { randomUUID } from "node:crypto";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { App } from "./app.js";
+import { limitOf, within } from "./async.js";
+import type { Client } from "./client.js";
+import type { Declaration } from "./declaration.js";
+import { LazyAbort, ReceivedDelivery } from "./delivery.js";
+import { errorText, WaybillError } from "./errors.js";
+import type { MessageOptions } from "./message.js";
+import { parseBareRoute } from "./names.js";
+import * as is from "./validate.js";
+
+const startTimeoutMs = 60_000;
+
+export interface MeshOptions {
+  /** An app that uses the mesh until it stops. */
+  app?: App | undefined;
+  /** Whether the app's handlers run in this process, ten at once. The default is true. */
+  work?: boolean | undefined;
+  /** The path of the `waybill` program. The default is `WAYBILL_PROGRAM`, or else a search of `PATH`. */
+  program?: string | undefined;
+}
+
+/** A temporary mesh on free loopback ports. */
+export interface TestMesh {
+  /** The address for `connect` or `WAYBILL_NATS`. */
+  readonly url: string;
+  /** The address of the HTTP API and the console. */
+  readonly httpUrl: string;
+  /** Aborts the app's handlers, disconnects it, ends the mesh and deletes its data. It is idempotent. */
+  readonly stop: () => Promise<void>;
+}
+
+/**
+ * Starts a real mesh with empty data, as in `after((await startMesh({ app })).stop)`.
+ *
+ * @throws UNAVAILABLE if the program is missing, fails, or is not ready within a minute.
+ */
+export async function startMesh(options: MeshOptions = {}): Promise<TestMesh> {
+  const appRule = is.rule("the result of createApp()", (v) => v instanceof App);
+  is.checkOptions("startMesh", options, { app: appRule, work: is.flag, program: is.text });
+  const { app, work = true, program = process.env.WAYBILL_PROGRAM || "waybill" } = options;
+  if (app?.testUrl) throw new WaybillError("CONFLICT", "the app already uses a test mesh: stop that one first");
+  const data = mkdtempSync(join(tmpdir(), "waybill-"));
+  const env = Object.fromEntries(Object.entries(process.env).filter(([name]) => !/^(NATS|WAYBILL)_/.test(name)));
+  const args = ["up", "--json", "--data", data, "--sync", "2m", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"];
+  const child = spawn(program, args, { env });
+  const exited = new Promise((resolve) => child.on("close", resolve));
+  const remove = () => (child.kill("SIGKILL"), rmSync(data, { recursive: true, force: true, maxRetries: 5 }));
+  process.on("exit", remove);
+  let worker: Client | undefined;
+  let stopped: Promise<void> | undefined;
+  const end = async () => {
+    try {
+      await worker?.close({ signal: AbortSignal.abort() });
+    } finally {
+      await app?.close();
+      if (app) app.testUrl = undefined;
+      child.kill("SIGKILL");
+      await exited;
+      process.off("exit", remove);
+      remove();
+    }
+  };
+  const stop = () => (stopped ??= end());
+  try {
+    const { nats, http } = await addressesOf(child, program);
+    await app?.close();
+    if (app) app.testUrl = nats;
+    if (app && work) await app.serve((worker = (await app.open(app.localExecutor(10))).client), 10);
+    return { url: nats, httpUrl: http, stop };
+  } catch (error) {
+    await stop();
+    throw error;
+  }
+}
+
+function addressesOf(child: ChildProcess, program: string): Promise<{ nats: string; http: string }> {
+  let [output, log] = ["", ""];
+  const failure = (cause: string) => new WaybillError("UNAVAILABLE", `failed to start ${program} up: ${cause}`);
+  const addresses = new Promise<string>((resolve, reject) => {
+    child.stdout?.on("data", (chunk) => (output += chunk).trimEnd().endsWith("}") && resolve(output));
+    child.stderr?.on("data", (chunk) => (log = (log + chunk).slice(-4096)));
+    child.on("error", (error) => reject(failure(`${errorText(error)} (put it in PATH, or set WAYBILL_PROGRAM)`)));
+    child.on("close", () => reject(failure(log)));
+  });
+  return within(addresses, limitOf(startTimeoutMs), () => failure(`timed out: ${log}`)).then(JSON.parse);
+}
+
+export interface RunOptions {
+  /** The number of the attempt. The default is 1. */
+  attempt?: number | undefined;
+  /** The execution of a stage. The default is `test`. */
+  execution?: string | undefined;
+  headers?: Readonly<Record<string, string>> | undefined;
+  /** Aborts the handler's signal, as a cancellation would. */
+  signal?: AbortSignal | undefined;
+}
+
+/** The effects of a handler that has succeeded. */
+export interface Run<R> {
+  readonly result: R;
+  /** The follow-ups in order. `input` is undefined for a route that the app does not declare. */
+  readonly emitted: readonly { route: string; input: unknown; options: MessageOptions }[];
+  /** Every reported value, without throttling. */
+  readonly progress: readonly unknown[];
+}
+
+/**
+ * Runs a job or stage once without a mesh, with its codec, schema and middleware. It rejects with the handler's error,
+ * or with a RejectError for an invalid input. A handler's own calls of `enqueue` still need a mesh.
+ */
+export async function runHandler<I, R>(
+  declaration: Declaration<I, R>,
+  input: I,
+  options: RunOptions = {},
+): Promise<Run<R>> {
+  const rules = { attempt: is.integer(1, 1e6), execution: is.name("execution"), headers: is.record, signal: is.signal };
+  is.checkOptions("runHandler", options, rules);
+  const { attempt = 1, execution = "test", headers = {}, signal } = options;
+  const { codec, host, name, queue } = declaration.spec;
+  const isStage = queue.startsWith("*/");
+  const emitted: Run<R>["emitted"][number][] = [];
+  const progress: unknown[] = [];
+  const wire = {
+    ...{
+      subscription: "",
+      token: "",
+      id: randomUUID(),
+      group: "",
+      headers,
+      data: Buffer.from(declaration.encode(input)),
+    },
+    ...{ attempt, generation: 0, maxRetries: host.queueOptions(queue).maxRetries ?? 3, timeoutMs: 0, priority: 0 },
+    ...{ isUnsampled: false, isFifo: false, isTraced: false, keepsResult: true },
+  };
+  const add = (to: string, data: string | Uint8Array, messageOptions: MessageOptions) => {
+    const route = parseBareRoute(to);
+    emitted.push({ route, input: host.stageCodec(route)?.decode(Buffer.from(data)), options: messageOptions });
+  };
+  const abort = new LazyAbort();
+  const cancel = () => abort.abort("cancelled", "the message was cancelled");
+  const origin = isStage ? { execution, route: name } : {};
+  const report = (json: string) => progress.push(JSON.parse(json));
+  if (signal?.aborted) cancel();
+  signal?.addEventListener("abort", cancel);
+  try {
+    const delivery = new ReceivedDelivery(origin, wire, abort, isStage ? { add } : undefined, report);
+    const output = await declaration.target.handler(delivery);
+    const result = output === undefined ? undefined : codec.decode(Buffer.from(codec.encode(output)));
+    return { result: result as R, emitted, progress };
+  } finally {
+    signal?.removeEventListener("abort", cancel);
+  }
+}

@@ -1,0 +1,46 @@
+// The app of worker.mesh.ts.
+
+import { writeSync } from "node:fs";
+import { setTimeout } from "node:timers/promises";
+import { trace } from "@opentelemetry/api";
+import { z } from "zod";
+import { activeContext, createApp } from "../src/index.js";
+
+export const app = createApp();
+
+const block = (ms: number) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
+const leaked: Buffer[] = [];
+const options = { resultTtlMs: 600_000, maxRetries: 1 };
+
+// A replacement process takes longer to start than the job `hasty` may run.
+if (process.send) block(Number(process.env["LOAD_MS"] ?? 0));
+
+const schema = z.object({ action: z.string(), ms: z.number().default(0) });
+export const act = app.job("act", { queue: "act", schema, ...options }, async ({ action, ms }, context) => {
+  const { signal, setProgress } = context;
+  writeSync(1, `started ${action}\n`);
+  setProgress(action);
+  if (action === "exit") process.exit(0);
+  if (action === "leak") leaked.push(Buffer.alloc(400 << 20, 1));
+  if (action === "float") void Promise.reject(new Error("floating"));
+  if (action === "leave") process.once("message", () => void setTimeout(50).then(leftover));
+  if (action === "block") block(ms);
+  await setTimeout(action === "block" ? 0 : ms, undefined, { signal }).catch(() =>
+    Promise.reject(new Error("canceled")),
+  );
+  return { pid: process.pid, traceId: trace.getSpanContext(activeContext())?.traceId };
+});
+
+function leftover(): never {
+  throw new Error("left over");
+}
+
+export const hasty = app.job("hasty", { queue: "hasty", timeoutMs: 2000, ...options }, ({ ms }: { ms: number }) => {
+  writeSync(1, `started hasty ${process.pid}\n`);
+  block(ms);
+});
+
+export const square = app.stage("square", options, ({ n }: { n: number }) => n * n);
+export const split = app.stage("split", {}, ({ count }: { count: number }, { emit }) => {
+  for (let n = 0; n < count; n++) emit(square, { n });
+});

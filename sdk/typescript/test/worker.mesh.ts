@@ -1,0 +1,131 @@
+// These tests run waybill-worker, and need the program `waybill`. test/polyglot provides it.
+
+import assert from "node:assert/strict";
+import { spawn, spawnSync } from "node:child_process";
+import { once } from "node:events";
+import { test, type TestContext } from "node:test";
+import { fileURLToPath } from "node:url";
+import { startMesh } from "../src/testing.js";
+import { act, app, hasty, split, square } from "./worker-app.js";
+
+const [command, module] = ["../src/worker-command.js", "worker-app.js"].map((path) =>
+  fileURLToPath(new URL(path, import.meta.url)),
+) as [string, string];
+
+async function setUp(t: TestContext) {
+  const mesh = await startMesh({ app, work: false });
+  t.after(mesh.stop);
+  return async (flags: string, env = {}) => {
+    const options = { detached: true, env: { ...process.env, ...env, WAYBILL_NATS: mesh.url } };
+    const child = spawn(process.execPath, [command, module, ...flags.split(" ")], options);
+    const exited = once(child, "close");
+    let output = "";
+    for (const stream of [child.stdout, child.stderr]) {
+      stream.on("data", (chunk) => ((output += chunk), child.emit("output")));
+    }
+    // A terminal and a service manager signal the whole process group.
+    const signal = (name: string) => process.kill(-(child.pid as number), name);
+    t.after(() => child.exitCode === null && signal("SIGKILL"));
+    const printed = async (pattern: RegExp) => {
+      const ended = exited.then(() => assert.match(output, pattern));
+      ended.catch(() => {});
+      while (!pattern.test(output)) await Promise.race([once(child, "output"), ended]);
+      return pattern.exec(output)?.[1] as string;
+    };
+    await printed(/ready to run/);
+    return { signal, printed, exited, output: () => output };
+  };
+}
+
+const run = async (action: string, ms = 0) => (await act.enqueue({ action, ms })).result();
+
+for (const isolation of ["process", "none"]) {
+  test(`jobs that were enqueued before any worker, and a pipeline, run with the isolation ${isolation}`, async (t) => {
+    const startWorker = await setUp(t);
+    const traceId = "1".repeat(32);
+    const early = await act.enqueue(
+      { action: "ok" },
+      { headers: { traceparent: `00-${traceId}-${"2".repeat(16)}-01` } },
+    );
+    const client = await app.client();
+    const invalid = (await client.enqueue("act", "act", { action: 7 })).handle;
+    await split.enqueue("E", { count: 20 });
+    await client.closeExecution("E", { onSuccess: square.message("E", { n: 0 }) });
+    await startWorker(`--concurrency 2 --isolation ${isolation}`);
+    assert.equal((await act.handle(early.id).result()).traceId, traceId);
+    await assert.rejects(invalid.result(), /rejected\): invalid input for act: action: /);
+    const { state, acknowledged } = await client.waitExecution("E");
+    assert.deepEqual({ state, acknowledged }, { state: "succeeded", acknowledged: 22 });
+    assert.equal(await (await square.enqueue("F", { n: 3 })).result(), 9);
+    await assert.rejects(client.call("default", "act", {}), { code: "UNSUPPORTED" });
+  });
+}
+
+test("a handler that blocks for 20 s runs once, and its worker stays ready", async (t) => {
+  const startWorker = await setUp(t);
+  const first = await startWorker("--concurrency 1 --health 127.0.0.1:0");
+  const handle = await act.enqueue({ action: "block", ms: 20_000 });
+  await first.printed(/started block/);
+  const second = await startWorker("--concurrency 1");
+  assert.equal((await fetch(`http://127.0.0.1:${await first.printed(/port (\d+)/)}/readyz`)).status, 200);
+  assert.equal((await handle.status()).progress, "block");
+  await handle.result();
+  assert.equal((first.output() + second.output()).match(/started/g)?.length, 1);
+});
+
+test("a handler is killed after its timeout, and no other message loses an attempt", async (t) => {
+  const worker = await (await setUp(t))("--concurrency 1", { LOAD_MS: "2500" });
+  const hung = await hasty.enqueue({ ms: 600_000 });
+  const pid = Number(await worker.printed(/started hasty (\d+)/));
+  const others = [await hasty.enqueue({ ms: 0 }), await act.enqueue({ action: "ok" })];
+  await assert.rejects(hung.result(), /dead-lettered \(timeout\)/);
+  for (const other of others) await other.result();
+  assert.throws(() => process.kill(pid, 0), { code: "ESRCH" });
+});
+
+test("a crash, a leak or a stray error replaces only the process, and fails only its cause", async (t) => {
+  const worker = await (await setUp(t))("--concurrency 1 --max-memory 350 --max-tasks 3");
+  await assert.rejects(run("exit"), /process has exited/);
+  await assert.rejects(run("float", 600_000), /floating/);
+  const pids = [];
+  for (const action of ["leak", "leave", "wait", "ok", "ok", "ok", "ok"]) {
+    pids.push((await run(action, action === "wait" ? 500 : 0)).pid);
+  }
+  assert.deepEqual(
+    pids.map((pid, _, all) => all.indexOf(pid)),
+    [0, 1, 1, 3, 3, 3, 6],
+  );
+  await worker.printed(/uncaught exception outside a handler.*left over/);
+});
+
+test("a shutdown waits for handlers, and a second signal requeues them without an attempt", async (t) => {
+  const worker = await (await setUp(t))("--concurrency 3 --health 127.0.0.1:0");
+  const enqueue = (action: string, ms: number) => act.enqueue({ action, ms });
+  const aborted = [await enqueue("long", 600_000), await enqueue("block", 600_000)];
+  const short = await enqueue("short", 2000);
+  await worker.printed(/(started[^]*){3}/);
+  worker.signal("SIGTERM");
+  await worker.printed(/shutting down/);
+  const check = async (path: string) =>
+    (await fetch(`http://127.0.0.1:${await worker.printed(/port (\d+)/)}${path}`)).status;
+  assert.deepEqual([await check("/healthz"), await check("/readyz")], [200, 503]);
+  await short.result();
+  worker.signal("SIGINT");
+  assert.deepEqual(await worker.exited, [0, null], worker.output());
+  for (const handle of aborted) {
+    const { state, attempt } = await handle.status();
+    assert.deepEqual({ state, attempt }, { state: "ready", attempt: 1 });
+  }
+});
+
+test("invalid flags and modules are refused", () => {
+  for (const [args, code, message] of [
+    [[module, "--concurrency", "x"], 2, /invalid --concurrency "x"/],
+    [[module, "--isolation", "none", "--max-tasks", "1"], 2, /needs --isolation process/],
+    [[fileURLToPath(new URL("fake.js", import.meta.url))], 1, /exports no app/],
+  ] as const) {
+    const { status, stderr } = spawnSync(process.execPath, [command, ...args], { encoding: "utf8" });
+    assert.match(stderr, message);
+    assert.equal(status, code);
+  }
+});
