@@ -145,7 +145,10 @@ class App:
         if TEST_URLS:
             return TEST_URLS[-1], {"namespace": self._namespace}
         url = self._url or os.environ.get("WAYBILL_NATS") or os.environ.get("NATS_URL") or DEFAULT_URL
-        return url, {**self._options, "auth": self._options.get("auth") or Auth.from_env()}
+        options: ConnectOptions = {**self._options, "auth": self._options.get("auth") or Auth.from_env()}
+        if user := os.environ.get("WAYBILL_USER"):
+            options.setdefault("user", user)
+        return url, options
 
     async def _define(self, client: Client, queue: str) -> WaybillError | None:
         """Store the declared options of a queue. Returns FORBIDDEN or CONFLICT, and raises any other error."""

@@ -39,7 +39,8 @@ def subscribe(app: App, client: SyncClient, concurrency: int, pool: Pool | None 
         if refusal := run_inline(app._define(client._wrapped, queue)):
             if refusal.code is not Code.FORBIDDEN:
                 raise refusal
-            log.warning("failed to define a queue; using its stored options: queue=%s error=%s", queue, refusal)
+            if "/" not in queue:  # a stage's subscription sets its options too
+                log.warning("failed to define a queue; using its stored options: queue=%s error=%s", queue, refusal)
     for key, handler in app._handlers.items():
         limit = handler._concurrency or concurrency
         if pool:
