@@ -85,7 +85,7 @@ async function run(loaded: App, { invocation, data, trace }: Task): Promise<Sett
   current = undefined;
   const reason =
     uncaught ??
-    (++count === options.maxTasks ? "--max-tasks" : undefined) ??
+    (++count === options.maxRuns ? "--max-runs" : undefined) ??
     (options.maxMemory && process.memoryUsage.rss() > options.maxMemory ? "--max-memory" : undefined);
   return reason ? retire({ last, reason }) : last;
 }

@@ -20,7 +20,7 @@ export interface PoolOptions {
   /** A process is replaced after a handler leaves its resident memory above this many bytes. */
   readonly maxMemory?: number | undefined;
   /** A process is replaced after this many handlers. */
-  readonly maxTasks?: number | undefined;
+  readonly maxRuns?: number | undefined;
 }
 
 /** An invocation as JSON. Its payload is in data, as Base64. */

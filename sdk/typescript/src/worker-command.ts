@@ -21,7 +21,7 @@ shutdown, and a second signal aborts the running handlers.
   --isolation MODE     process (default) runs each handler in a process of a pool, and kills it after its timeout.
                        none runs all handlers on the connection's event loop, which they must not block.
   --max-memory MIB     Replace a process whose resident memory exceeds this size after a handler.
-  --max-tasks N        Replace a process after N handlers.
+  --max-runs N         Replace a process after N handlers.
   --only NAME,...      Run only these jobs and stages.
   --health HOST:PORT   Serve /healthz and /readyz on this address. Default: no server.
 `;
@@ -34,7 +34,7 @@ function parseFlags() {
   const { values, positionals } = parseArgs({
     allowPositionals: true,
     options: {
-      ...{ concurrency: text, isolation: text, "max-memory": text, "max-tasks": text, health: text },
+      ...{ concurrency: text, isolation: text, "max-memory": text, "max-runs": text, health: text },
       only: { ...text, multiple: true },
       help: { type: "boolean", short: "h" },
     },
@@ -45,7 +45,7 @@ function parseFlags() {
   const { isolation = "process", health } = values;
   is.oneOf("process", "none")(isolation, "--isolation");
   const isIsolated = isolation === "process";
-  const integer = (flag: "concurrency" | "max-memory" | "max-tasks", max: number) => {
+  const integer = (flag: "concurrency" | "max-memory" | "max-runs", max: number) => {
     const value = values[flag];
     if (value === undefined) return undefined;
     is.integer(1, max)(/^\d+$/.test(value) ? Number(value) : value, `--${flag}`);
@@ -63,7 +63,7 @@ function parseFlags() {
       path: resolve(module),
       concurrency: integer("concurrency", isIsolated ? 1024 : 65_536) ?? (isIsolated ? availableParallelism() : 10),
       maxMemory: maxMemoryMiB && maxMemoryMiB * 2 ** 20,
-      maxTasks: integer("max-tasks", 2 ** 31),
+      maxRuns: integer("max-runs", 2 ** 31),
     },
   };
 }

@@ -84,7 +84,7 @@ test("a handler is killed after its timeout, and no other message loses an attem
 });
 
 test("a crash, a leak or a stray error replaces only the process, and fails only its cause", async (t) => {
-  const worker = await (await setUp(t))("--concurrency 1 --max-memory 350 --max-tasks 3");
+  const worker = await (await setUp(t))("--concurrency 1 --max-memory 350 --max-runs 3");
   await assert.rejects(run("exit"), /process has exited/);
   await assert.rejects(run("float", 600_000), /floating/);
   const pids = [];
@@ -121,7 +121,7 @@ test("a shutdown waits for handlers, and a second signal requeues them without a
 test("invalid flags and modules are refused", () => {
   for (const [args, code, message] of [
     [[module, "--concurrency", "x"], 2, /invalid --concurrency "x"/],
-    [[module, "--isolation", "none", "--max-tasks", "1"], 2, /needs --isolation process/],
+    [[module, "--isolation", "none", "--max-runs", "1"], 2, /needs --isolation process/],
     [[fileURLToPath(new URL("fake.js", import.meta.url))], 1, /exports no app/],
   ] as const) {
     const { status, stderr } = spawnSync(process.execPath, [command, ...args], { encoding: "utf8" });

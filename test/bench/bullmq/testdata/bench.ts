@@ -40,9 +40,9 @@ async function isDone(items: number): Promise<boolean> {
     return Object.values(pending).every((count) => count === 0);
   }
   const { queues } = (await (await fetch(`${http}/api/v1/queues`)).json()) as {
-    queues: { counters: Record<string, number> }[];
+    queues: { counters?: Record<string, number> }[];
   };
-  return queues.reduce((sum, { counters }) => sum + (counters["acknowledged"] ?? 0), 0) === items * stages;
+  return queues.reduce((sum, { counters }) => sum + (counters?.["acknowledged"] ?? 0), 0) === items * stages;
 }
 
 async function produce(items: number, earlier: number): Promise<number> {
