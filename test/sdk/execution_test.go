@@ -2,6 +2,7 @@ package sdk_test
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"reflect"
@@ -49,7 +50,7 @@ func TestEmit_DroppedOnFailureAndRefusedAfterReturn(t *testing.T) {
 	outcomes, seen := s.outcomeMessages("shard"), make(chan *client.Delivery, 1)
 	w := s.work(s.connect(), func(_ context.Context, d *client.Delivery) error {
 		seen <- d
-		return errors.Join(d.Emit("next", nil), errors.New("no disk"))
+		return cmp.Or(d.Emit("next", nil), errors.New("no disk"))
 	})
 	s.deliver(w, delivery{shard: "shard", token: "a"})
 	if got := framedOutcomes(t, outcomes, 1)["a"]; got.Text != "no disk" || len(got.FollowUps) > 0 {

@@ -36,7 +36,7 @@ func TestPublish_ReturnsReceipt(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if want := (client.Receipt{Stream: "WAYBILL_builtin", Seq: 7, MessageID: "id", Broker: "builtin", Durability: "fsync", Listeners: 2, Duplicate: true}); *got != want {
+	if want := (client.Receipt{Stream: "WAYBILL_builtin", Seq: 7, MessageID: "id", Broker: "builtin", Durability: "fsync", Listeners: 2, Duplicate: true, Handle: "queue.run.step.id"}); *got != want {
 		t.Errorf("receipt %+v, want %+v", *got, want)
 	}
 	m := receive(t, requests)

@@ -139,3 +139,21 @@ func TestResult_ReportsEachCause(t *testing.T) {
 }
 
 func replace(m *client.Message) { m.Replace = true }
+
+// The jobs keep moving between the router and the retry service.
+func TestResult_CancelsSnoozingJobs(t *testing.T) {
+	simulate(t, testseed.Seed(t), builtinBroker, func(w *world) {
+		c := w.connect(w.newHost("client"))
+		_, err := c.Define(w.Context(), jobQueue, keepResults)
+		w.must(err)
+		_, err = c.Handle(w.Context(), protocol.DefaultNamespace, "f", func(context.Context, []byte) ([]byte, error) { return nil, client.Snooze(0) })
+		w.must(err)
+		for age := time.Duration(0); age < 250*time.Millisecond; age += 2 * time.Millisecond {
+			handle := harness.Publish(w, c, client.Job(jobQueue, protocol.DefaultNamespace, "f"), "1").Handle
+			time.Sleep(age)
+			if s, err := c.CancelMessage(w.Context(), handle); s.State != protocol.MessageCancelled {
+				w.Errorf("after %v: got %q and %v, want a cancelled job", age, s.State, err)
+			}
+		}
+	})
+}

@@ -193,7 +193,7 @@ var details = map[string]string{
 	"config check":            "Does not need a running mesh.",
 	"config diff":             "Exits with 1 if there are differences.",
 	"message status":          "A finished message is found only while its queue keeps the result; see --result-ttl of queue define.",
-	"message wait":            "The queue must keep results; see --result-ttl of queue define. Exits with 0 if the message has succeeded, 10 if it was dead-lettered, 11 if it was cancelled, and 5 after --max-wait.",
+	"message wait":            "The queue must keep results; see --result-ttl of queue define. Exits with 0 if the message has succeeded, 10 if it was dead-lettered, 11 if it was cancelled, 5 after --max-wait, 3 if its output was not kept, and 6 if it is unknown.",
 	"message cancel":          "The message is counted as discarded, and is neither retried nor dead-lettered. A message that was published to a topic is cancelled for every subscriber. To delete a dead letter, use dlq discard; to end a bulk redrive, use task cancel. To reach a message inside a remote broker, pause its queue first; see waybill broker capabilities.",
 	"queue pause":             "Workers stay connected, and running handlers finish. The pause survives restarts. Pausing an execution also pauses the routes that it uses later. Pausing a topic does not affect later subscribers.",
 	"queue peek":              "Messages are shown in delivery order. This consumes no attempt and changes no counter. To read the messages inside a remote broker, pause the queue first; see waybill broker capabilities.",

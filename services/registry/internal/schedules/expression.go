@@ -57,8 +57,11 @@ func parseExpression(text string, isStandard bool) (*expression, error) {
 		texts[n-3] = cmp.Or(texts[n-3], ",") // an empty list
 	}
 	parsed, err := cron.NewParser(cron.SecondOptional | cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.Dow | cron.Descriptor).Parse(strings.Join(texts, " "))
-	if err != nil {
-		return nil, err
+	switch {
+	case err != nil && strings.Contains(err.Error(), "strconv."): // the library does not wrap the error
+		return nil, errors.New("a field has an unsupported value: use numbers, names, *, ranges, lists and steps, or L for the last day")
+	case err != nil:
+		return nil, errors.New(strings.Replace(err.Error(), "maximum (6)", "maximum (7)", 1))
 	}
 	f, ok := parsed.(*cron.SpecSchedule)
 	if !ok {

@@ -187,3 +187,18 @@ func (s *suite) resultOverRestart() {
 	d.endWith(protocol.Acknowledged, "during")
 	equal(s, "results", string(s.awaitMessage(before).Result)+" "+string(s.awaitMessage(during).Result), "before during")
 }
+
+// resultPerNamespace checks that a guessed deduplication ID does not reveal the handle of another namespace's job.
+func (s *suite) resultPerNamespace() {
+	s.define(keepResults)
+	headers, ids := jobHeader("f"), make(map[string]bool)
+	headers.Set(protocol.HeaderDedup, "order-7")
+	for _, namespace := range []string{"a", "b", "a", protocol.DefaultNamespace} {
+		ack, refused := s.tryPublish(clientwire.PublishJobSubject(namespace, s.execution), []byte(`1`), headers)
+		if refused != nil {
+			s.Fatal(refused)
+		}
+		ids[ack.MessageID] = true
+	}
+	equal(s, "distinct jobs", len(ids), 3)
+}

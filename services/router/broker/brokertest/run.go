@@ -243,6 +243,7 @@ var parallelCases = []testCase{
 	{"Result_AfterRedrive", (*suite).resultAfterRedrive},
 	{"Result_Cancellation", (*suite).resultOfCancellation},
 	{"Result_ChosenID", (*suite).resultOfChosenID},
+	{"Result_PerNamespace", (*suite).resultPerNamespace},
 	{"Result_NotKept", (*suite).resultNotKept},
 	{"Wait_HoldsReply", (*suite).waitHoldsReply},
 	{"AllExecutions_Served", (*suite).allExecutionsServed},

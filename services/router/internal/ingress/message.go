@@ -60,6 +60,10 @@ func (p *request) buildMessage(m *nats.Msg, maxPayload PayloadLimit) error {
 	if err != nil {
 		return err
 	}
+	// The receipt of a duplicate reveals the first message's handle, so namespaces must not share deduplication IDs.
+	if namespace := p.Message.Headers[protocol.HeaderNamespace]; len(namespace) > 0 && p.Dedup != "" {
+		p.Dedup = "\n" + namespace[0] + "\n" + p.Dedup
+	}
 	p.Message.ID, p.Message.Body, p.Message.PublishedAt = id, m.Data, now.UnixNano()
 	p.Message.Publisher = clientwire.PublisherOf(m.Reply)
 	return nil

@@ -21,8 +21,14 @@ import (
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
-// replyTimeout limits a request to another router, in addition to the time for which it may wait.
-const replyTimeout = 10 * time.Second
+const (
+	// replyTimeout limits a request to another router, in addition to the time for which it may wait.
+	replyTimeout = 10 * time.Second
+
+	// A cancellation is repeated until the message has finished.
+	cancelInterval = 20 * time.Millisecond
+	cancelTimeout  = 3 * time.Second
+)
 
 // API serves the clients' requests on one router, and passes each to the shard that owns its message.
 type API struct {
@@ -56,11 +62,16 @@ func (a *API) cancel(ctx context.Context, q clientwire.MessageCancelRequest) (pr
 		return protocol.MessageStatus{}, err
 	}
 	s, err := a.send(ctx, request) // avoids the search for a message that has finished
-	if err == nil && !s.Finished {
+	for deadline := time.Now().Add(cancelTimeout); err == nil && !s.Finished; {
 		_, refusal := a.Cancel(ctx, wire.CancelRequest{MessageID: request.MessageID.String(), Queue: request.Queue, Actor: q.Actor})
-		request.Cancelled = refusal == nil
-		if s, err = a.send(ctx, request); refusal != nil && !s.Finished {
-			return protocol.MessageStatus{}, refusal
+		request.Cancelled = request.Cancelled || refusal == nil
+		// The search can miss a message that is moving between services, but its status cannot.
+		switch s, err = a.send(ctx, request); {
+		case s.Finished:
+		case !request.Cancelled && (err != nil || s.State == protocol.MessageUnknown || protocol.CodeOf(refusal) != protocol.CodeNotFound):
+			err = refusal
+		case err == nil && (time.Now().After(deadline) || !mesh.Sleep(ctx, cancelInterval)):
+			err = protocol.Errorf(protocol.CodeUnavailable, "message %s is still %s: cancel it again", s.MessageID, s.State)
 		}
 	}
 	if err == nil && s.State != protocol.MessageCancelled && s.Finished {
@@ -69,7 +80,8 @@ func (a *API) cancel(ctx context.Context, q clientwire.MessageCancelRequest) (pr
 	return s, err
 }
 
-// parse validates a handle. A user that may use its queue needs no other permission, because message IDs are unguessable.
+// parse validates a handle. A user that may use its queue needs no other permission, because message IDs are unguessable,
+// and no receipt reveals one from another namespace.
 func (a *API) parse(ctx context.Context, handle string) (Request, error) {
 	name, id, err := scope.ParseHandle(handle)
 	if err != nil {

@@ -253,16 +253,14 @@ func (l *lookup) describe(e *broker.Entry, done func(protocol.MessageStatus)) {
 		if d.Consumer != nil {
 			s.StartedAt = shardhost.TimeOf(now.Wall - (now.Now - d.Started))
 		}
+	case queue.StateOf(e) == queue.StateSettled && !e.Decided: // its removal is not committed
+		s.State = protocol.MessagePending
 	case e.Due > now.Wall && !stores.IsRemote(e):
 		l.Reader.LoadMeta(l.Ledger, e, func(meta *message.Meta) { done(shardhost.StatusOf(protocol.MessageDelayed, e, meta)) })
 		return
 	case e.Due > now.Wall:
 		s = shardhost.StatusOf(protocol.MessageDelayed, e, new(l.Stores.Of(e).Meta(e)))
-	case isLeaving(e) && !stores.IsRemote(e) && l.Stores.IsOnRemote(l.Queue): // possibly on its way to the broker
-		s.State = protocol.MessagePending
-	case isLeaving(e): // it has finished, but that is not committed
-		s.State = protocol.MessageRunning
-	case queue.StateOf(e) == queue.StateRecovering:
+	case isLeaving(e), queue.StateOf(e) == queue.StateRecovering:
 		s.State = protocol.MessagePending
 	}
 	if isLeaving(e) {

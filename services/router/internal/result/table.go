@@ -87,7 +87,8 @@ func (t *Table) Succeeded(a delivery.Ack) {
 	}
 	meta.Error = fmt.Sprintf("its result exceeds the limit of %d bytes: store it elsewhere and return a reference", protocol.MaxResultBytes)
 	if size <= protocol.MaxResultBytes {
-		meta.Error = fmt.Sprintf("its result of %d bytes was not kept: it did not fit into the acknowledgment, or result_ttl_ms was set after the attempt started", size)
+		meta.Error = "its result was not sent: the worker could not encode it (see the worker's log), it did not fit into the " +
+			"acknowledgment, or result_ttl_ms was set after the attempt started"
 	}
 	t.Queues.EntryLogger(a.Entry).Warn("result was not kept", "error", meta.Error)
 	t.stage(a.Entry.ID, nil, &meta)
