@@ -9,7 +9,7 @@ type Empty struct{}
 // Its text form has 36 characters.
 type MessageID = uuid.UUID
 
-// DedupMessageID, followed by a UUIDv7, is a deduplication ID that also makes that UUID the ID of the message. The
+// DedupMessageID is the prefix of a deduplication ID whose rest, a UUIDv7, becomes the ID of the message. The
 // producer then knows the message's handle before the publish. Never use one UUID for two different messages.
 const DedupMessageID = "waybill-id:"
 

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strconv"
 	"testing"
 	"time"
 
@@ -34,11 +35,11 @@ func TestRestore_ReshardsUnderSurvivingClient(t *testing.T) {
 			d.SetResult(d.Data)
 			return nil
 		}, client.ResultTTL(time.Hour))
-		handles = append(handles, harness.Publish(t, c, client.Queue(fmt.Sprint("run-", i), "echo"), fmt.Sprint(i)).Handle)
+		handles = append(handles, harness.Publish(t, c, client.Queue(fmt.Sprint("run-", i), "echo"), strconv.Itoa(i)).Handle)
 	}
 	wantResults := func() {
 		for i, handle := range handles {
-			if got, err := c.WaitResult(t.Context(), handle); string(got) != fmt.Sprint(i) || err != nil {
+			if got, err := c.WaitResult(t.Context(), handle); string(got) != strconv.Itoa(i) || err != nil {
 				t.Errorf("got the result %q, %v, want %d", got, err, i)
 			}
 		}

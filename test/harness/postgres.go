@@ -14,7 +14,7 @@ import (
 )
 
 // PostgresPassword is the password of the superuser postgres.
-const PostgresPassword = "S3cret-of-postgres" //nolint:gosec // the server is temporary
+const PostgresPassword = "S3cret-of-postgres"
 
 // Postgres is a PostgreSQL server on a loopback port.
 type Postgres struct {

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -166,7 +167,7 @@ func TestFullQueue_KeepsItsRowsAndDelaysNoOther(t *testing.T) {
 	in := s.work("r")
 	names := make([]string, 600) // more than one batch
 	for i := range names {
-		names[i] = fmt.Sprint(i)
+		names[i] = strconv.Itoa(i)
 	}
 	s.insert("/queue/e/full", names...)
 	s.startRelay().AwaitOutput(regexp.MustCompile("QUOTA_EXCEEDED"))
@@ -192,7 +193,8 @@ func TestRelay_IsWokenByCommitOrByPolling(t *testing.T) {
 		t.Logf("from insert to handler: %v", time.Since(start))
 		s.exec(`SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE query LIKE 'LISTEN%'`)
 	}
-	if relay.Terminate(); relay.Exit(harness.Timeout) != 0 || strings.Contains(relay.Output(), harness.PostgresPassword) {
+	relay.Terminate()
+	if relay.Exit(harness.Timeout) != 0 || strings.Contains(relay.Output(), harness.PostgresPassword) {
 		t.Errorf("got the output %q, want exit code 0 and no password", relay.Output())
 	}
 	s.exec(`DROP TRIGGER waybill_outbox_notify ON waybill_outbox`)

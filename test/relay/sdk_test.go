@@ -30,9 +30,9 @@ const (
 
 type publishFunc func(ctx context.Context, to client.Destination, data []byte, opts ...client.PublishOption) (string, error)
 
-func bind[R any](exec func(context.Context, string, ...any) (R, error)) publishFunc {
+func bind[R any](execute func(context.Context, string, ...any) (R, error)) publishFunc {
 	return func(ctx context.Context, to client.Destination, data []byte, opts ...client.PublishOption) (string, error) {
-		return client.PublishTx(ctx, exec, to, data, opts...)
+		return client.PublishTx(ctx, execute, to, data, opts...)
 	}
 }
 

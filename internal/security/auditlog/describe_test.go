@@ -40,10 +40,11 @@ var samples = map[string]struct {
 	wire.OpQueueRemove.Subject: {
 		wire.QueueRemoveRequest{Queue: "q", Purge: true}, wire.QueueRemoveReply{Removed: true, Discarded: 4}, "queue=q purge=true", "removed=true discarded=4",
 	},
-	wire.OpQueuePause.Subject:  {wire.QueuePauseRequest{Topic: "t"}, wire.QueuePauseReply{Queues: 2, Changed: 1}, "topic=t", "queues=2 changed=1"},
-	wire.OpQueueResume.Subject: {wire.QueuePauseRequest{Queue: "q"}, wire.QueuePauseReply{Queues: 1}, "queue=q", "queues=1 changed=0"},
-	wire.OpQueuePurge.Subject:  {wire.QueuePurgeRequest{Execution: "e", Delayed: true}, wire.QueuePurgeReply{Queues: 1, Delayed: 2}, "execution=e delayed=true", "queues=1 ready=0 delayed=2"},
-	wire.OpCancel.Subject:      {wire.CancelRequest{MessageID: "m"}, wire.CancelReply{Running: 1}, "message=m", "running=1"},
+	wire.OpQueuePause.Subject:    {wire.QueuePauseRequest{Topic: "t"}, wire.QueuePauseReply{Queues: 2, Changed: 1}, "topic=t", "queues=2 changed=1"},
+	wire.OpQueueResume.Subject:   {wire.QueuePauseRequest{Queue: "q"}, wire.QueuePauseReply{Queues: 1}, "queue=q", "queues=1 changed=0"},
+	wire.OpQueuePurge.Subject:    {wire.QueuePurgeRequest{Execution: "e", Delayed: true}, wire.QueuePurgeReply{Queues: 1, Delayed: 2}, "execution=e delayed=true", "queues=1 ready=0 delayed=2"},
+	wire.OpCancel.Subject:        {wire.CancelRequest{MessageID: "m"}, wire.CancelReply{Running: 1}, "message=m", "running=1"},
+	wire.OpMessageCancel.Subject: {clientwire.MessageCancelRequest{Handle: "h"}, protocol.MessageStatus{Result: []byte(secret)}, "message=h", ""},
 	wire.OpTaskRedrive.Subject: {
 		wire.TaskStartRequest{Selector: wire.DLQSelector{Cause: "c", Since: time.Unix(0, 0), Search: secret, Filter: secretJSON}, Limit: 5, Rate: 0.5},
 		wire.Task{ID: "t", State: wire.TaskRunning, Total: 5},

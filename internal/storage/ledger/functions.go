@@ -64,7 +64,8 @@ func (t *functionTable) acquire(name string) uint16 {
 
 func (t *functionTable) release(n uint16) {
 	slot := &t.slots[n-1]
-	if slot.entries--; slot.entries == 0 {
+	slot.entries--
+	if slot.entries == 0 {
 		delete(t.numbers, slot.name)
 		slot.name, t.free = "", append(t.free, n)
 	}

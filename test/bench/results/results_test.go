@@ -5,10 +5,12 @@
 package results_test
 
 import (
+	"bytes"
 	"context"
 	"flag"
 	"fmt"
 	"math/rand/v2"
+	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -87,7 +89,7 @@ func (m *jobMesh) run(b *testing.B, n int) {
 func (m *jobMesh) lookUp(b *testing.B) time.Duration {
 	began := time.Now()
 	s, err := m.client.MessageStatus(b.Context(), m.handles[rand.IntN(len(m.handles))])
-	if err != nil || string(s.Result) != string(output) {
+	if err != nil || !bytes.Equal(s.Result, output) {
 		b.Fatalf("got %+v, %v, want a result", s, err)
 	}
 	return time.Since(began)
@@ -126,5 +128,5 @@ func BenchmarkResults(b *testing.B) {
 }
 
 func report(row string, ratio float64, target, details string) {
-	fmt.Printf("%-40s %.2f (target: %s; %s)\n", row, ratio, target, details)
+	fmt.Fprintf(os.Stdout, "%-40s %.2f (target: %s; %s)\n", row, ratio, target, details)
 }

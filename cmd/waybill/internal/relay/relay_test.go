@@ -170,7 +170,8 @@ func TestRelay_TakesNoLockWhileDisconnected(t *testing.T) {
 	inBubble(t, func(t *testing.T, f *fake) {
 		f.add("/topic/t", "1")
 		f.isCutOff = true
-		if f.run(t, time.Minute); f.claims > 0 {
+		f.run(t, time.Minute)
+		if f.claims > 0 {
 			t.Errorf("got %d transactions, want none", f.claims)
 		}
 	})

@@ -42,7 +42,7 @@ func (r *row) message(destination string) (m client.Message, err error) {
 			headers[name] = []string{value}
 		}
 	}
-	if err = cmp.Or(err, protocol.CheckHeaders(headers)); err != nil {
+	if err := cmp.Or(err, protocol.CheckHeaders(headers)); err != nil {
 		return m, err
 	}
 	// Absolute times keep an outage from extending a delay or a TTL.

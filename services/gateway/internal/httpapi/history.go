@@ -19,7 +19,7 @@ type historyInput struct {
 
 func (s *queueAPI) registerHistory(api huma.API) {
 	addOperation(api, viewer, huma.Operation{
-		OperationID: "show-message-history", Method: http.MethodGet, Path: "/messages/{id}", Tags: []string{"queues"},
+		OperationID: "show-message-history", Method: http.MethodGet, Path: "/messages/{id}", Tags: []string{queuesTag},
 		Summary: "Show a message's history in every queue that it reached",
 		Description: "This reads the logs of all services, so it takes longer as they grow. " +
 			"A message's history keeps its last 32 failed attempts, redrives and releases.",

@@ -56,7 +56,7 @@ func (s *queueAPI) registerJobs(api huma.API) {
 		Summary: "Create or update a named queue", Description: "The response is sent once the definition is stored and in effect. An omitted field keeps its value; null resets it.",
 	}, s.defineJobQueue)
 	addCall(api, s.nc, wire.OpDefine, huma.Operation{
-		OperationID: "define-queue", Method: http.MethodPut, Path: "/queues/options", Tags: []string{"queues"},
+		OperationID: "define-queue", Method: http.MethodPut, Path: "/queues/options", Tags: []string{queuesTag},
 		Summary: "Set the options of any queue", Description: "An omitted option keeps its value; null resets it. Any queue but a named one requires the role operator.",
 	}, func(in *optionsInput) protocol.DefineRequest { // the registry checks the user's restrictions
 		return protocol.DefineRequest{Queue: in.Queue, Options: in.Body}

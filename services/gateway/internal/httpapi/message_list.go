@@ -38,7 +38,7 @@ type QueueLatency struct {
 }
 
 func (s *queueAPI) registerMessageList(api huma.API) {
-	tags := []string{"queues"}
+	tags := []string{queuesTag}
 	addOperation(api, viewer, huma.Operation{
 		OperationID: "list-messages", Method: http.MethodGet, Path: "/messages", Tags: tags,
 		Summary:     "List the ready, running, delayed or dead messages",

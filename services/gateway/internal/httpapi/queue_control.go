@@ -51,7 +51,7 @@ func (in *cancelInput) Resolve(ctx huma.Context) []error {
 }
 
 func (s *queueAPI) registerQueueControls(api huma.API) {
-	tags := []string{"queues"}
+	tags := []string{queuesTag}
 	const selection = "Set exactly one of queue, topic and execution. If no queue matches, the response is NOT_FOUND."
 	addOperation(api, operator, huma.Operation{
 		OperationID: "pause-queues", Method: http.MethodPost, Path: "/queues/pause", Tags: tags,

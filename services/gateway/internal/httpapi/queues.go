@@ -11,6 +11,9 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
+// queuesTag groups the operations on queues and messages in the OpenAPI document.
+const queuesTag = "queues"
+
 // Page holds the pagination parameters of a list ordered by name.
 type Page struct {
 	After string `query:"after" maxLength:"600" doc:"The last name of the previous page. Omit it for the first page."`
@@ -26,7 +29,7 @@ type queuesInput struct {
 
 func (s *queueAPI) registerQueues(api huma.API) {
 	addOperation(api, viewer, huma.Operation{
-		OperationID: "list-queues", Method: http.MethodGet, Path: "/queues", Tags: []string{"queues"},
+		OperationID: "list-queues", Method: http.MethodGet, Path: "/queues", Tags: []string{queuesTag},
 		Summary: "List queues with their message counts, ordered by name",
 	}, s.listQueues)
 	s.registerMessageList(api)

@@ -38,11 +38,13 @@ const (
 
 // Management attributes of a queue.
 const (
-	messageCount     = "messageCount"
-	scheduledCount   = "scheduledCount"
-	deliveringCount  = "deliveringCount"
-	consumerCount    = "consumerCount"
-	addressAttribute = "address"
+	messageCount       = "messageCount"
+	scheduledCount     = "scheduledCount"
+	deliveringCount    = "deliveringCount"
+	consumerCount      = "consumerCount"
+	addressAttribute   = "address"
+	exclusiveAttribute = "exclusive"
+	nameAttribute      = "name"
 )
 
 func onQueue(name string) string  { return "queue." + name }

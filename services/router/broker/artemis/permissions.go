@@ -43,7 +43,7 @@ func missingPermission(r request, reply response) string {
 		return ""
 	}
 	verb := "get"
-	if slices.Contains([]string{"persistenceEnabled", "journalSyncNonTransactional", "exclusive", "paging"}, r.attribute) {
+	if slices.Contains([]string{"persistenceEnabled", "journalSyncNonTransactional", exclusiveAttribute, "paging"}, r.attribute) {
 		verb = "is"
 	}
 	return "view on mops." + r.resource + "." + verb + strings.ToUpper(r.attribute[:1]) + r.attribute[1:]
@@ -71,11 +71,11 @@ func (b *Broker) checkReplies(all []request, replies []response) error {
 func (b *Broker) checkPermissions(ctx context.Context, conn *connection) error {
 	name := b.management.replyQueue
 	divert := name + ".divert"
-	update, err := json.Marshal(map[string]any{"name": name, "exclusive": false})
+	update, err := json.Marshal(map[string]any{nameAttribute: name, exclusiveAttribute: false})
 	if err != nil {
 		return err
 	}
-	create, err := json.Marshal(map[string]any{"name": divert, "routing-name": divert, addressAttribute: name, "forwarding-address": name, "filter-string": matchNothing})
+	create, err := json.Marshal(map[string]any{nameAttribute: divert, "routing-name": divert, addressAttribute: name, "forwarding-address": name, "filter-string": matchNothing})
 	if err != nil {
 		return err
 	}
@@ -87,7 +87,7 @@ func (b *Broker) checkPermissions(ctx context.Context, conn *connection) error {
 		{resource: onBroker, operation: "createAddress", arguments: []any{name, anycast}},
 	}
 	for _, attribute := range []string{
-		addressAttribute, "exclusive", messageCount, scheduledCount, deliveringCount, consumerCount,
+		addressAttribute, exclusiveAttribute, messageCount, scheduledCount, deliveringCount, consumerCount,
 		"messagesAdded", "messagesAcknowledged", "messagesExpired", "messagesKilled",
 	} {
 		first = append(first, request{resource: onQueue(name), attribute: attribute})

@@ -41,7 +41,8 @@ func TestScreen_KeepsOrderAcrossFailedListing(t *testing.T) {
 		x.deliver(frame.New(frame.MESSAGE, frame.ContentLength, "0", frame.MessageId, "c,4"))
 
 		failure := errors.New("no listing")
-		if x.release(3, nil, failure); !slices.Equal(sink.got, want[0]) || !errors.Is(x.screenErr(), failure) {
+		x.release(3, nil, failure)
+		if !slices.Equal(sink.got, want[0]) || !errors.Is(x.screenErr(), failure) {
 			t.Errorf("FIFO %v, after a failure: got %v and the error %v, want %v", fifo, sink.got, x.screenErr(), want[0])
 		}
 		x.release(len(x.screen.waiting), map[string]string{"2": typeText, "3": typeMap, "4": typeBytes}, nil)

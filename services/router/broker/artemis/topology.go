@@ -94,13 +94,13 @@ func (q queueConfig) MarshalText() ([]byte, error) { return json.Marshal(map[str
 // restarts.
 func durableQueue(name string, exclusive bool) queueConfig {
 	q := temporaryQueue(name, anycast)
-	q["durable"], q["auto-delete"], q["exclusive"] = true, false, exclusive
+	q["durable"], q["auto-delete"], q[exclusiveAttribute] = true, false, exclusive
 	return q
 }
 
 func temporaryQueue(name, routing string) queueConfig {
 	return queueConfig{
-		"name": name, addressAttribute: name, "routing-type": routing, "durable": false, "auto-delete": true, "max-consumers": -1, "ring-size": -1,
+		nameAttribute: name, addressAttribute: name, "routing-type": routing, "durable": false, "auto-delete": true, "max-consumers": -1, "ring-size": -1,
 		"last-value": false, "non-destructive": false, "purge-on-no-consumers": false, "consumers-before-dispatch": 0, "group-buckets": -1,
 		"auto-create-address": true,
 	}
@@ -158,7 +158,7 @@ func (s *queueHandle) create(ctx context.Context, name string, exclusive bool) e
 	replies, err := s.b.call(ctx,
 		request{resource: onBroker, operation: opCreateQueue, arguments: []any{durableQueue(name, exclusive), true}},
 		request{resource: onQueue(name), attribute: addressAttribute},
-		request{resource: onQueue(name), attribute: "exclusive"},
+		request{resource: onQueue(name), attribute: exclusiveAttribute},
 		settingsOf(name),
 	)
 	if err == nil {
@@ -185,7 +185,7 @@ func (s *queueHandle) create(ctx context.Context, name string, exclusive bool) e
 // makeExclusive restricts a queue to one consumer at a time. It is needed for a queue created
 // before it was known to be FIFO.
 func (s *queueHandle) makeExclusive(ctx context.Context, name string) error {
-	changed, err := json.Marshal(map[string]any{"name": name, "exclusive": true})
+	changed, err := json.Marshal(map[string]any{nameAttribute: name, exclusiveAttribute: true})
 	if err != nil {
 		return err
 	}
@@ -208,7 +208,7 @@ func (s *queueHandle) bind(ctx context.Context, topic string) error {
 	}
 	defer s.b.binding.Lock(address)() // keep concurrent binds from recreating each other's resources
 	divert, err := json.Marshal(map[string]any{
-		"name": s.divert(), "routing-name": s.divert(), addressAttribute: address, "forwarding-address": s.address, "exclusive": false, "routing-type": anycast,
+		nameAttribute: s.divert(), "routing-name": s.divert(), addressAttribute: address, "forwarding-address": s.address, exclusiveAttribute: false, "routing-type": anycast,
 	})
 	if err != nil {
 		return err

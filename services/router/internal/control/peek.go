@@ -114,7 +114,7 @@ func (pk *Peeker) scan(ctx context.Context, p *peek) error {
 				more = pk.scanStep(p, q, next)
 			}
 		})
-		if err = cmp.Or(err, ctx.Err()); err != nil {
+		if err := cmp.Or(err, ctx.Err()); err != nil {
 			return err
 		}
 		if q == nil {

@@ -64,7 +64,7 @@ func TestPriorityQueue_RequeuedEntriesKeepTheirTurns(t *testing.T) {
 }
 
 func TestPriorityQueue_HoldsGroupsAndLosesNothing(t *testing.T) {
-	random, pq := rand.New(rand.NewPCG(uint64(testseed.Seed(t)), 0)), ready.NewPriorityQueue(2)
+	random, pq := rand.New(rand.NewPCG(testseed.Seed(t), 0)), ready.NewPriorityQueue(2)
 	var held [4]bool
 	var all []*broker.Entry // in key order
 	isHeld := func(e *broker.Entry) bool { return held[e.Group] }

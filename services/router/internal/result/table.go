@@ -135,7 +135,8 @@ func (t *Table) stage(id protocol.MessageID, output []byte, meta *message.Meta) 
 	if t.Ledger.StoreResult(&message.Message{ID: id, PublishedAt: t.Clock.Wall, Body: output}, meta) != nil {
 		return false
 	}
-	if t.uncommitted++; len(t.watches[id]) > 0 {
+	t.uncommitted++
+	if len(t.watches[id]) > 0 {
 		t.Ledger.Flush()
 	}
 	return true
