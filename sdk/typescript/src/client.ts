@@ -39,6 +39,7 @@ import {
   type RequestOptions,
   type StopOptions,
   type WorkOptions,
+  defaultConcurrency,
   rules,
   subscriptionSpec,
 } from "./options.js";
@@ -50,8 +51,6 @@ import { brand } from "./shared.js";
 import { endFailed, inject, isUnsampled, Tracing } from "./tracing.js";
 import { checkOptions } from "./validate.js";
 import { Subscription, type SubscriptionSpec, type Worker } from "./worker.js";
-
-const defaultConcurrency = 10;
 
 const callTimeoutMs = 10_000;
 const noOptions = Object.freeze({});

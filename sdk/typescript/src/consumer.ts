@@ -42,7 +42,7 @@ export interface ConsumerOptions {
   /** The queue, topic or function, for logs, errors and spans. */
   source: string;
   origin: Origin & Subscriber;
-  /** If it is unset, only the router limits the concurrency. */
+  /** If it is unset, the router applies its default. */
   concurrency: number | undefined;
   isFifo: boolean;
 }
@@ -65,7 +65,7 @@ export class Consumer {
     private readonly target: Target,
   ) {
     this.#isFifo = options.isFifo;
-    this.#line = runtime.shared?.line ?? new Line(options.concurrency ?? Infinity, runtime.tracker, runtime.scheduler);
+    this.#line = runtime.shared?.line ?? new Line(options.concurrency, runtime.tracker, runtime.scheduler);
   }
 
   receive(attempt: Attempt): void {

@@ -1,4 +1,5 @@
 import { Queue } from "./async.js";
+import { defaultConcurrency } from "./options.js";
 import type { Scheduler, Startable } from "./scheduler.js";
 import type { Attempt, Tracker } from "./tracker.js";
 
@@ -26,6 +27,8 @@ export class Line implements Startable {
   isBlocking = false;
   readonly #waiting = new Queue<Attempt>();
   #holds = new Queue<{ shard: string; token: string; since: number }>();
+  readonly #overdue = new Set<Attempt>(); // running handlers that have timed out, if the concurrency is unset
+  #limit: number;
   #busy = 0;
   #expected = 0; // released holds for which no delivery has arrived yet
   #movedAt = 0; // when a slot was last free
@@ -33,11 +36,14 @@ export class Line implements Startable {
   #waitTimer: NodeJS.Timeout | undefined;
   #refillTimer: NodeJS.Timeout | undefined;
 
+  /** If concurrency is unset, the routers apply their default, and the line limits only while a handler is overdue. */
   constructor(
-    private readonly limit: number,
+    private readonly concurrency: number | undefined,
     private readonly tracker: Tracker,
     private readonly scheduler: Scheduler,
-  ) {}
+  ) {
+    this.#limit = concurrency ?? Infinity;
+  }
 
   /** Starts a delivery when a slot is free, or declines it. */
   submit(attempt: Attempt, owner: LineOwner): void {
@@ -52,7 +58,7 @@ export class Line implements Startable {
   }
 
   beginTurn(): void {
-    const attempt = this.#busy < this.limit && this.#waiting.shift();
+    const attempt = this.#busy < this.#limit && this.#waiting.shift();
     if (!attempt || !attempt.owner.admit(attempt)) return;
     this.#busy++;
     attempt.owner.run(attempt, (this.#turnStartedAt = performance.now()));
@@ -65,21 +71,23 @@ export class Line implements Startable {
 
   /** Reports that a handler has timed out. It keeps its slot until it ends, so that hung handlers cannot accumulate. */
   expire(attempt: Attempt): void {
-    // Another worker may hold the token of a revoked delivery.
-    if (!attempt.isOverdue && !attempt.isRevoked) this.tracker.signal(attempt.shard, attempt.wire.token, "overdue");
-    attempt.isOverdue = true;
+    // The router no longer counts an overdue handler toward its default limit.
+    if (this.concurrency === undefined && this.#overdue.add(attempt).size === 1)
+      this.#limit = Math.max(defaultConcurrency, this.#busy);
+    this.#signalOverdue(attempt);
   }
 
   /** Frees the slot of a handler that has ended. It must precede the outcome. */
   finish(attempt: Attempt, now: number): void {
     this.#detectBlocking(now);
     this.#busy--;
+    if (this.#overdue.delete(attempt) && this.#overdue.size === 0) this.#limit = Infinity;
     this.#movedAt = now;
     let atLeast = 0;
     if (attempt.isRevoked) {
       // Another worker may hold the same token, so no signal is sent.
     } else if (now >= attempt.deadline) {
-      this.expire(attempt);
+      this.#signalOverdue(attempt);
     } else if (this.#holds.size > 0 && now - attempt.startedAt >= slowHandlerMs) {
       this.#hold(attempt, now); // the slot passes to the router that has waited longest
     } else {
@@ -98,7 +106,13 @@ export class Line implements Startable {
 
   /** Returns the slots that no running or waiting delivery needs. It is negative if there is a surplus. */
   #freeSlots(): number {
-    return Math.min(this.limit - this.#busy, this.isBlocking ? 1 : Infinity) - this.#waiting.size;
+    return Math.min(this.#limit - this.#busy, this.isBlocking ? 1 : Infinity) - this.#waiting.size;
+  }
+
+  #signalOverdue(attempt: Attempt): void {
+    // Another worker may hold the token of a revoked delivery.
+    if (!attempt.isOverdue && !attempt.isRevoked) this.tracker.signal(attempt.shard, attempt.wire.token, "overdue");
+    attempt.isOverdue = true;
   }
 
   #detectBlocking(now: number): void {
@@ -113,7 +127,7 @@ export class Line implements Startable {
     this.#releaseHolds(now, atLeast);
     const oldest = this.#waiting.peek();
     if (!oldest) return;
-    if (this.#busy < this.limit) this.scheduler.add(this);
+    if (this.#busy < this.#limit) this.scheduler.add(this);
     if (this.#freeSlots() >= 0) return;
     this.#waitTimer ??= setTimeout(() => this.#declineSurplus(), Math.max(oldest.arrivedAt + maxWaitMs - now, 1));
   }

@@ -187,6 +187,8 @@ export interface HandleOptions {
   signal?: AbortSignal | undefined;
 }
 
+/** @internal */
+export const defaultConcurrency = 10;
 const maxConcurrency = 65_536;
 const maxRetentionMs = 365 * 24 * 3600_000;
 

@@ -33,7 +33,8 @@ function wire(token: string, timeoutMs = 0): WireDelivery {
   };
 }
 
-function setUp(handler: Handler, concurrency = 1) {
+function setUp(handler: Handler, limit: number | "unset" = 1) {
+  const concurrency = limit === "unset" ? undefined : limit;
   const fake = new FakeConnection();
   const lease = { isFresh: true };
   fake.lease.covers = () => lease.isFresh;
@@ -223,7 +224,7 @@ test("progress is throttled, includes the latest value, and ends with the handle
 });
 
 /** Like setUp, with fake timers. The tokens must be single letters. */
-function setUpFlow(t: TestContext, handler: Handler, concurrency: number) {
+function setUpFlow(t: TestContext, handler: Handler, concurrency: number | "unset") {
   t.mock.timers.enable({ apis: ["setTimeout"] });
   const parts = setUp(handler, concurrency);
   const takeSent = () => {
@@ -307,6 +308,25 @@ test("a handler that ignores its timeout keeps its slot until it ends", async (t
   await expect("hold:b declined:b");
   end.resolve();
   await expect("ready:b timeout:a");
+});
+
+test("overdue handlers count against the default concurrency", async (t) => {
+  const end = deferred();
+  const started: string[] = [];
+  const handler: Handler = ({ id }) => (started.push(id), id === "a" ? end.promise : new Promise(() => {}));
+  const { deliver, expect } = setUpFlow(t, handler, "unset");
+  deliver("a", 500);
+  await expect("");
+  await expect("", 400);
+  await expect("overdue:a", 100);
+  for (const token of "123456789b") deliver(token);
+  await expect("");
+  await expect("hold:b declined:b", 100);
+  end.resolve();
+  await expect("ready:b timeout:a");
+  for (const token of "bc") deliver(token); // the broker's default may be higher
+  await expect("");
+  assert.equal(started.join(""), "a123456789bc");
 });
 
 test("a delivery that may have been reassigned is not declined", async (t) => {
