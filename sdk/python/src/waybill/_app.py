@@ -224,6 +224,13 @@ class Declared(Generic[P, C, R]):
             self._resolved.append(_codec.annotations_of(self._function, self._signature))
         return self._resolved[0]
 
+    def _prepare(self) -> None:
+        """Resolve the annotations and build their validators, which would otherwise use the first run's timeout."""
+        for annotation in self._annotations():
+            if isinstance(codec := self._app._codec, JSONCodec):
+                with contextlib.suppress(Exception):  # each run reports a type that the codec does not support
+                    codec._adapter(annotation)
+
     def _encode(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> bytes:
         codec, annotation = self._app._codec, self._annotations()[0]
         try:

@@ -46,13 +46,13 @@ class Reply(NamedTuple):
 
 
 def load(target: str) -> App:
-    """Import `MODULE:NAME`, and check the annotations of its handlers. Logs go to stderr unless it configures them."""
+    """Import `MODULE:NAME`, and prepare its handlers. Logs go to stderr unless it configures them."""
     module, _, name = target.partition(":")
     app = getattr(importlib.import_module(module), name or "app", None)
     if not isinstance(app, App):
         raise invalid(f"{name or 'app'!r} in the module {module} is not a waybill.App: pass MODULE:NAME")
     for handler in app._handlers.values():
-        handler._annotations()
+        handler._prepare()
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(name)s[%(process)d] %(message)s")
     return app
 
