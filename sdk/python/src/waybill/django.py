@@ -9,6 +9,7 @@ import base64
 import contextlib
 import hashlib
 import importlib
+import inspect
 import re
 import traceback
 import uuid
@@ -34,7 +35,7 @@ from . import _handle
 from ._app import App, Invocation, JobHandler, current_delivery
 from ._concurrency import run_inline
 from ._core import BlockingWaiter
-from ._errors import Code, Snooze, WaybillError, check_returned, invalid
+from ._errors import Code, Reject, Snooze, WaybillError, check_returned, invalid
 from ._handle import MessageStatus
 from ._message import Job, PublishOptions
 from ._options import ConnectOptions, check_known
@@ -232,6 +233,7 @@ class Backend(BaseTaskBackend):
         task_started.send(type(self), task_result=result)
         context: list[Any] = [TaskContext(task_result=result)] if task.takes_context else []
         try:
+            _check_arguments(task, [*context, *result.args], result.kwargs)
             value = check_returned(task.call(*context, *result.args, **result.kwargs))
         except Snooze:
             raise
@@ -245,6 +247,14 @@ class Backend(BaseTaskBackend):
         object.__setattr__(result, "_return_value", value)
         finish(TaskResultStatus.SUCCESSFUL)
         return value
+
+
+def _check_arguments(task: Task[..., Any], args: list[Any], kwargs: dict[str, Any]) -> None:
+    """Raise `Reject` if the arguments do not fit the task's parameters, because a retry would fail too."""
+    try:
+        inspect.signature(task.func, follow_wrapped=False).bind(*args, **kwargs)  # a decorator can add arguments
+    except TypeError as error:
+        raise Reject(f"invalid arguments for the task {task.module_path}: {error}") from None
 
 
 def _digest(task: Task[..., Any]) -> str:

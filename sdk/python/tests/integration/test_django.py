@@ -88,3 +88,10 @@ def test_deferral_and_priority(waybill_mesh):
 @pytest.mark.parametrize("options", [{"outbx": "default"}, {"queue_options": {"other": {}}}])
 def test_invalid_options_are_refused(options):
     pytest.raises(ImproperlyConfigured, waybill.django.Backend, "other", {"OPTIONS": options})
+
+
+def test_invalid_arguments_are_not_retried(waybill_mesh):
+    waybill_mesh.serve(waybill.django.app)
+    result = finished(add.enqueue(1))
+    assert (result.status, result.attempts) == ("FAILED", 1)
+    assert "missing a required argument: 'b'" in result.errors[0].traceback
