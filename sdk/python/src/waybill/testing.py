@@ -39,8 +39,9 @@ _POLL_INTERVAL = 0.02
 class Mesh:
     """A real, empty mesh for the duration of a `with` block. The pytest fixture `waybill_mesh` provides one.
 
-    Meanwhile, every `App` of this process uses it, and WAYBILL_NATS names it for child processes. It runs the program
-    that WAYBILL_PROGRAM names, or else `waybill` from PATH, and raises UNAVAILABLE if that fails.
+    Meanwhile, every `App` of this process uses it, and WAYBILL_NATS names it for child processes. The variables with
+    another mesh's credentials are unset. It runs the program that WAYBILL_PROGRAM names, or else `waybill` from PATH,
+    and raises UNAVAILABLE if that fails.
     """
 
     url: str
@@ -65,7 +66,8 @@ class Mesh:
                     raise WaybillError(Code.UNAVAILABLE, f"failed to start a temporary mesh: {text}")
                 time.sleep(_POLL_INTERVAL)
             self.url, self.http_url = urls[1], urls[2]
-            stack.callback(self._leave, os.environ.get("WAYBILL_NATS"))
+            names = [k for k in os.environ if k.startswith("NATS_") or k in ("WAYBILL_NATS", "WAYBILL_USER")]
+            stack.callback(self._leave, {name: os.environ.pop(name) for name in names})
             os.environ["WAYBILL_NATS"] = self.url
             _app.TEST_URLS.append(self.url)
             _disconnect_apps()
@@ -80,11 +82,10 @@ class Mesh:
         client = self._stack.enter_context(connect_sync(self.url, namespace=app._namespace, drain_timeout=1))
         subscribe(app, client, DEFAULT_CONCURRENCY)
 
-    def _leave(self, previous: str | None) -> None:
+    def _leave(self, previous: dict[str, str]) -> None:
         _app.TEST_URLS.remove(self.url)
         os.environ.pop("WAYBILL_NATS", None)
-        if previous is not None:
-            os.environ["WAYBILL_NATS"] = previous
+        os.environ.update(previous)
         _disconnect_apps()
 
 

@@ -4,6 +4,9 @@ import asyncio
 import contextlib
 import dataclasses
 import json
+import os
+import subprocess
+import sys
 from datetime import datetime, timezone
 from unittest import mock
 
@@ -133,3 +136,10 @@ def test_codec_is_replaceable():
 
     echo = waybill.App(codec=Reversed()).stage("echo")(lambda x: x)
     assert (echo.message("E", 12).data, testing.call(echo, 12).result) == (b'}21:"x"{', 12)
+
+
+def test_mesh_hides_credentials_from_child_processes(monkeypatch):
+    monkeypatch.setenv("NATS_NKEY", "another-mesh.nk")
+    with testing.Mesh():
+        subprocess.run([sys.executable, "-c", "import waybill; waybill.App().client.define('child')"], check=True)
+    assert os.environ["NATS_NKEY"] == "another-mesh.nk"
