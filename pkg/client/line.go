@@ -81,7 +81,8 @@ func (l *line) expire(d *Delivery) {
 	if d.isReported {
 		return
 	}
-	if l.overdue++; l.overdue == 1 && l.usesMeshDefault { // the router no longer counts this handler
+	l.overdue++
+	if l.overdue == 1 && l.usesMeshDefault { // the router no longer counts this handler
 		l.limiter.limit = max(protocol.DefaultConcurrency, l.limiter.busy)
 	}
 	d.isReported = true
@@ -98,7 +99,8 @@ func (l *line) finish(d *Delivery, now time.Time) {
 	atLeast := 0
 	switch {
 	case d.isReported:
-		if l.overdue--; l.overdue == 0 && l.usesMeshDefault {
+		l.overdue--
+		if l.overdue == 0 && l.usesMeshDefault {
 			l.limiter.limit = protocol.MaxConcurrency
 		}
 	case d.isOverdue(now):

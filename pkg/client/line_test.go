@@ -137,7 +137,7 @@ func TestLine_OverdueHandlersCountAgainstDefaultConcurrency(t *testing.T) {
 		f.line.usesMeshDefault, f.line.limiter.limit = true, protocol.MaxConcurrency
 		f.line.expire(f.deliveries["a"])
 		f.want(0, "overdue a")
-		for _, name := range strings.Split("123456789", "") {
+		for name := range strings.SplitSeq("123456789", "") {
 			f.submit(name)
 			f.want(0, "start "+name)
 		}

@@ -138,7 +138,8 @@ func (b *pulsarBroker) consume(ctx context.Context, queue int, handle func(pulsa
 func (b *pulsarBroker) publishConfirmed(ctx context.Context, queue int, payload []byte) error {
 	b.createProducer.Do(func() {
 		producer, err := b.newProducer(queue)
-		if b.fail(err); err == nil {
+		b.fail(err)
+		if err == nil {
 			b.producers = append(b.producers, producer)
 		}
 	})

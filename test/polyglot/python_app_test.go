@@ -20,7 +20,7 @@ var pythonHosts = []string{
 }
 
 // The tests see only the package that was installed from its wheel, with its command and its pytest plugin.
-func TestPython_WorksInRealApplications(t *testing.T) {
+func TestPython_WorksInRealApplications(t *testing.T) { //nolint:tparallel // each subtest starts many processes
 	t.Parallel()
 	python, dir := harness.Python312(t, slices.Concat(harness.PythonSDKDependencies, pythonHosts)...), t.TempDir()
 	site, cache := filepath.Join(dir, "site"), filepath.Join(filepath.Dir(python), "..", "cache")

@@ -61,9 +61,6 @@ func keys(o *Options, dir string) []config.Key {
 	usersFile := path("users_file", "JSON file with the initial users, as written by waybill init. Setting it requires every client to log in. "+
 		"An entry applies once, at the first start with its key: it adds the user or replaces the user's credentials.", &o.UsersFile)
 	usersFile.Required = true // an empty auth section would not enable authentication
-	limit := func(name, doc string, target *int64) config.Key {
-		return config.Key{Name: name, Kind: config.Number, Default: int64(0), Max: math.MaxInt64, Doc: doc + "; with 0 only the memory and storage quotas apply.", Set: into(target)}
-	}
 	return []config.Key{
 		data,
 		{Name: "listen", Default: DefaultListen, Check: addressValidator("listen"), Doc: "NATS listen address. A host other than loopback requires tls and auth, or --insecure.", Set: into(&o.Listen)},
@@ -130,12 +127,19 @@ func keys(o *Options, dir string) []config.Key {
 			Name: "max_payload", Kind: config.Number, Default: int64(protocol.DefaultMaxPayload), Min: 1, Max: math.MaxInt32, Doc: "Maximum payload size in bytes.",
 			Set: typedSetter(func(value int64) error { o.MaxPayload = int(value); return nil }),
 		},
-		{Name: "limits", Kind: config.Section, Doc: "Quotas on stored messages.", Keys: []config.Key{
-			limit("queue_messages", "Maximum number of messages per queue", &o.Limits.QueueMessages),
-			limit("queue_bytes", "Maximum number of bytes per queue", &o.Limits.QueueBytes),
-			limit("total_messages", "Maximum number of ready, delayed and dead messages in the mesh", &o.Limits.TotalMessages),
-			limit("total_bytes", "Maximum number of bytes in the mesh", &o.Limits.TotalBytes),
-		}},
+		{Name: "limits", Kind: config.Section, Doc: "Quotas on stored messages.", Keys: limitKeys(o)},
+	}
+}
+
+func limitKeys(o *Options) []config.Key {
+	limit := func(name, doc string, target *int64) config.Key {
+		return config.Key{Name: name, Kind: config.Number, Default: int64(0), Max: math.MaxInt64, Doc: doc + "; with 0 only the memory and storage quotas apply.", Set: into(target)}
+	}
+	return []config.Key{
+		limit("queue_messages", "Maximum number of messages per queue", &o.Limits.QueueMessages),
+		limit("queue_bytes", "Maximum number of bytes per queue", &o.Limits.QueueBytes),
+		limit("total_messages", "Maximum number of ready, delayed and dead messages in the mesh", &o.Limits.TotalMessages),
+		limit("total_bytes", "Maximum number of bytes in the mesh", &o.Limits.TotalBytes),
 	}
 }
 

@@ -18,6 +18,13 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
+// The permissions of a RabbitMQ user.
+const (
+	configurePermission = "configure"
+	writePermission     = "write"
+	readPermission      = "read"
+)
+
 const (
 	accessTimeout         = 5 * time.Second // of one list of probes
 	accessRecheckInterval = time.Minute
@@ -107,18 +114,18 @@ func (b *Broker) CheckAccess(ctx context.Context, queue string) error {
 func (c *accessChecker) sharedProbes() []accessProbe {
 	dlx := c.layout.deadExchange()
 	return append([]accessProbe{
-		{"configure", dlx, func(ch *amqp.Channel) error {
+		{configurePermission, dlx, func(ch *amqp.Channel) error {
 			return ch.ExchangeDeclare(dlx, amqp.ExchangeDirect, true, false, false, false, nil)
 		}},
-		{"write", defaultExchange, func(ch *amqp.Channel) error {
+		{writePermission, defaultExchange, func(ch *amqp.Channel) error {
 			err := unbindProbe(defaultExchange, dlx)(ch)
 			if isCode(err, amqp.AccessRefused) && strings.Contains(err.Error(), "'"+dlx+"'") {
 				return nil // the next probe reports the refusal of the source
 			}
 			return err
 		}},
-		{"read", dlx, unbindProbe(defaultExchange, dlx)},
-		{"write", dlx, unbindProbe(dlx, dlx)},
+		{readPermission, dlx, unbindProbe(defaultExchange, dlx)},
+		{writePermission, dlx, unbindProbe(dlx, dlx)},
 	}, absentQueueProbes(c.layout.lockQueue(names{dead: nuid.Next()}), c.layout.o.Prefix+".reading.HASH")...)
 }
 
@@ -134,16 +141,16 @@ func (c *accessChecker) queueProbes(n scope.Name, configure func(ch *amqp.Channe
 	dead, _ := c.layout.names.Format(n.DeadLetters())
 	dlx := c.layout.deadExchange()
 	probes := append(absentQueueProbes(absent, queue+" or its .retry queues"),
-		accessProbe{"write", dead, func(ch *amqp.Channel) error { return ch.QueueUnbind(dead, probeKey, dlx, nil) }})
+		accessProbe{writePermission, dead, func(ch *amqp.Channel) error { return ch.QueueUnbind(dead, probeKey, dlx, nil) }})
 	own, members, err := c.layout.exchanges(n.Topic)
 	if err != nil { // the queue has no topic
 		return probes
 	}
 	for _, name := range []string{own, members} {
 		probes = append(probes,
-			accessProbe{"configure", name, func(ch *amqp.Channel) error { return configure(ch, name) }},
-			accessProbe{"write", name, unbindProbe(name, dlx)},
-			accessProbe{"read", name, unbindProbe(dlx, name)})
+			accessProbe{configurePermission, name, func(ch *amqp.Channel) error { return configure(ch, name) }},
+			accessProbe{writePermission, name, unbindProbe(name, dlx)},
+			accessProbe{readPermission, name, unbindProbe(dlx, name)})
 	}
 	return probes
 }
@@ -151,11 +158,11 @@ func (c *accessChecker) queueProbes(n scope.Name, configure func(ch *amqp.Channe
 // absentQueueProbes covers configure and read on a queue that must not exist. object names the queue in errors.
 func absentQueueProbes(queue, object string) []accessProbe {
 	return []accessProbe{
-		{"configure", object, func(ch *amqp.Channel) error {
+		{configurePermission, object, func(ch *amqp.Channel) error {
 			_, err := ch.QueueDelete(queue, false, false, false)
 			return err
 		}},
-		{"read", object, func(ch *amqp.Channel) error {
+		{readPermission, object, func(ch *amqp.Channel) error {
 			_, err := ch.QueuePurge(queue, false)
 			return err
 		}},
@@ -196,7 +203,7 @@ func (c *accessChecker) run(ctx context.Context, probes []accessProbe) error {
 // denial returns the error for a refused probe, with the pattern that grants all that Waybill needs.
 func (c *accessChecker) denial(p accessProbe) error {
 	pattern := "queue:|topic:|" + regexp.QuoteMeta(c.layout.o.Prefix+".")
-	if p.permission == "write" {
+	if p.permission == writePermission {
 		pattern += "|" + regexp.QuoteMeta(defaultExchange) + "$"
 	}
 	return c.Errorf(protocol.CodeForbidden, "denies the user %s on %s; grant %s on ^(%s) with rabbitmqctl set_permissions", p.permission, p.object, p.permission, pattern)

@@ -172,14 +172,16 @@ func (l *Limiter) limitsGroups() bool { return l != nil && l.groups.isLimited() 
 
 // BeginDelivery counts a delivery of e as in flight.
 func (q *Queue) BeginDelivery(e *broker.Entry) {
-	if q.inFlight++; q.Limiter != nil {
+	q.inFlight++
+	if q.Limiter != nil {
 		q.Limiter.groups.addRunning(e, 1)
 	}
 }
 
 // EndDelivery reverses BeginDelivery.
 func (q *Queue) EndDelivery(e *broker.Entry) {
-	if q.inFlight--; q.Limiter != nil {
+	q.inFlight--
+	if q.Limiter != nil {
 		q.Limiter.groups.addRunning(e, -1)
 	}
 }
