@@ -14,6 +14,7 @@ import (
 
 const (
 	tenantWaitRow = "longest wait of another tenant"
+	tenantRateRow = "throughput meanwhile"
 	groupedRow    = "drained with groups"
 	ungroupedRow  = "drained without groups"
 
@@ -25,7 +26,7 @@ const (
 	otherTenantShare = 100
 )
 
-var fairnessRows = []row{{tenantWaitRow, "jobs"}, {groupedRow, "/s"}, {ungroupedRow, "/s"}}
+var fairnessRows = []row{{tenantWaitRow, "jobs"}, {tenantRateRow, "%"}, {groupedRow, "/s"}, {ungroupedRow, "/s"}}
 
 // fairness measures how long a tenant waits behind the backlog of another, in job durations. It also measures how
 // fast empty handlers drain such a backlog, with and without groups.
@@ -37,13 +38,16 @@ func fairness(ctx context.Context, m *measurement, mesh *meshBroker) ([]float64,
 	}
 	mesh.workers = append(mesh.workers, worker)
 	// The first queue also warms the mesh up.
-	if values[0], err = (&tenantQueue{mesh: mesh, worker: worker, name: "waiting", field: "tenant"}).wait(ctx, &m.settings); err != nil {
+	if values[0], values[1], err = (&tenantQueue{mesh: mesh, worker: worker, name: "waiting", field: "tenant"}).wait(ctx, &m.settings); err != nil {
 		return nil, err
 	}
-	for i, field := range []string{"tenant", ""} {
-		if values[1+i], err = (&tenantQueue{mesh: mesh, worker: worker, name: fmt.Sprint("drained", i), field: field}).drain(ctx, m); err != nil {
+	order := []int{0, 1, 1, 0, 1, 0, 0, 1} // a drain takes a second, and inherits the cleanup of the previous one
+	for i, kind := range order {
+		rate, err := (&tenantQueue{mesh: mesh, worker: worker, name: fmt.Sprint("drained", i), field: []string{"tenant", ""}[kind]}).drain(ctx, m)
+		if err != nil {
 			return nil, err
 		}
+		values[2+kind] += rate * 2 / float64(len(order))
 	}
 	return values, nil
 }
@@ -88,10 +92,11 @@ func (q *tenantQueue) awaitHandled(ctx context.Context, n int) error {
 	return poll(ctx, pollInterval, func() (bool, error) { return q.handled.Load() >= int64(n), nil })
 }
 
-// wait returns the longest time from the publish of a second tenant's job to its start, in job durations.
-func (q *tenantQueue) wait(ctx context.Context, s *settings) (longest float64, err error) {
+// wait returns the longest time from the publish of a second tenant's job to its start, in job durations. It also
+// returns the throughput meanwhile, as a percentage of that of handlers that never wait for a job.
+func (q *tenantQueue) wait(ctx context.Context, s *settings) (longest, throughput float64, err error) {
 	if err := q.fill(ctx, s.TenantBacklog, 0); err != nil {
-		return 0, err
+		return 0, 0, err
 	}
 	measuring, stop := context.WithCancel(ctx)
 	defer stop()
@@ -103,25 +108,27 @@ func (q *tenantQueue) wait(ctx context.Context, s *settings) (longest float64, e
 		_ = sleep(measuring, s.ShortestJob) // the rest of the backlog is drained at once
 	})
 	if err != nil {
-		return 0, err
+		return 0, 0, err
 	}
+	began := time.Now()
 	for range tenantProbes {
 		if err := sleep(ctx, s.ShortestJob*4/3); err != nil {
-			return 0, err
+			return 0, 0, err
 		}
 		published := time.Now()
 		if _, err := q.mesh.producer.Enqueue(ctx, q.name, q.name, tenantJob("idle")); err != nil {
-			return 0, err
+			return 0, 0, err
 		}
 		select {
 		case at := <-started:
 			longest = max(longest, float64(at.Sub(published))/float64(s.ShortestJob))
 		case <-ctx.Done():
-			return 0, context.Cause(ctx)
+			return 0, 0, context.Cause(ctx)
 		}
 	}
+	throughput = 100 * float64(q.handled.Load()) * float64(s.ShortestJob) / float64(tenantWorkers*time.Since(began))
 	stop()
-	return longest, q.awaitHandled(ctx, s.TenantBacklog+tenantProbes)
+	return longest, throughput, q.awaitHandled(ctx, s.TenantBacklog+tenantProbes)
 }
 
 // drain returns the jobs per second at which a stored backlog is handled.

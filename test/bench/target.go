@@ -50,6 +50,7 @@ var targets = []target{
 	{workload: "node-stop", title: "stall on a planned node stop with a backlog", of: cell{"node-stop", meshCluster, stallRow}, unit: " s", goal: goal{below: 2}},
 	{workload: "busy", title: "busy share of 12 workers on three routers", of: on("busy", meshCluster), atLeast: 90, unit: "%", goal: goal{atLeast: 98}},
 	{workload: "fairness", title: "wait behind another tenant's backlog, in job durations", of: cell{"fairness", meshAlways, tenantWaitRow}, below: 2},
+	{workload: "fairness", title: "throughput meanwhile, of the workers' capacity", of: cell{"fairness", meshAlways, tenantRateRow}, atLeast: 95, unit: "%"},
 	{workload: "fairness", title: "draining a backlog with groups: ratio to none", of: cell{"fairness", meshAlways, groupedRow}, per: cell{"fairness", meshAlways, ungroupedRow}, atLeast: 0.95},
 	{workload: "publish-64", title: "64 goroutines calling Publish: ratio to raw JetStream with 64 in flight", of: on("publish-64", meshAlways), per: on("publish-64", raw), atLeast: 1},
 	{workload: "publish-64", title: withoutFsync, of: on("publish-64", mesh2m), per: on("publish-64", raw)},

@@ -29,6 +29,7 @@ const (
 	concurrency = 1024
 	turns       = 10
 	lookups     = 2000
+	resultRoom  = 350 // bytes per result, which is enough for the first half of the run
 )
 
 var (
@@ -55,7 +56,7 @@ func check(b *testing.B, err error) {
 }
 
 func start(b *testing.B, opts ...client.QueueOption) *jobMesh {
-	mesh := harness.Start(b)
+	mesh := harness.Start(b, "--shards", "1") // the default; a shard has only its share of the quotas
 	m := &jobMesh{client: mesh.Connect()}
 	_, err := m.client.Define(b.Context(), "jobs", append(opts, client.QueueConcurrency(concurrency))...)
 	check(b, err)
@@ -98,7 +99,7 @@ func (m *jobMesh) lookUp(b *testing.B) time.Duration {
 // BenchmarkResults alternates between its meshes, so that the machine's load affects all alike.
 func BenchmarkResults(b *testing.B) {
 	keep := client.ResultTTL(time.Hour)
-	plain, many, few := start(b), start(b, keep), start(b, keep)
+	plain, many, few := start(b), start(b, keep, client.ResultMaxBytes(int64(*manyResults)*resultRoom)), start(b, keep)
 	few.run(b, fewResults)
 	for range turns {
 		plain.run(b, *manyResults/turns)

@@ -54,6 +54,8 @@ var errAccessUnknown = errors.New("the permissions could not be checked")
 // start returns FORBIDDEN if the user lacks a permission that every queue needs. Patterns may exclude executions, topics
 // or named queues on purpose, so those cause warnings. The check is repeated until it finds every permission.
 func (c *accessChecker) start(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, accessTimeout) // a slow broker must not delay a configuration change
+	defer cancel()
 	complete, err := c.check(ctx)
 	if protocol.CodeOf(err) == protocol.CodeForbidden {
 		return err

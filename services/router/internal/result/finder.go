@@ -253,7 +253,7 @@ func (l *lookup) describe(e *broker.Entry, done func(protocol.MessageStatus)) {
 		if d.Consumer != nil {
 			s.StartedAt = shardhost.TimeOf(now.Wall - (now.Now - d.Started))
 		}
-	case queue.StateOf(e) == queue.StateSettled && !e.Decided: // its removal is not committed
+	case e.Unique && queue.StateOf(e) == queue.StateSettled: // its replacement is not committed
 		s.State = protocol.MessagePending
 	case e.Due > now.Wall && !stores.IsRemote(e):
 		l.Reader.LoadMeta(l.Ledger, e, func(meta *message.Meta) { done(shardhost.StatusOf(protocol.MessageDelayed, e, meta)) })
