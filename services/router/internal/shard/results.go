@@ -42,8 +42,8 @@ func (sh *shard) findElsewhere(ctx context.Context, inDLQ bool, q shardhost.Find
 	if inDLQ {
 		target = dlq
 	}
-	if target == "" { // a service that has never started holds no message
-		return protocol.MessageStatus{}, nil
+	if target == "" { // also just after the router has started
+		return protocol.MessageStatus{}, protocol.Errorf(protocol.CodeUnavailable, "the router has not found the retry and dlq services yet: check them with `waybill mesh stats`")
 	}
 	return mesh.Query[protocol.MessageStatus](ctx, sh.env.Conn, wire.OwnerSubject(target, shardhost.VerbFind), q)
 }
