@@ -64,7 +64,9 @@ func (a *API) cancel(ctx context.Context, q clientwire.MessageCancelRequest) (pr
 	s, err := a.send(ctx, request) // avoids the search for a message that has finished
 	for deadline := time.Now().Add(cancelTimeout); err == nil && !s.Finished; {
 		_, refusal := a.Cancel(ctx, wire.CancelRequest{MessageID: request.MessageID.String(), Queue: request.Queue, Actor: q.Actor})
-		request.Cancelled = request.Cancelled || refusal == nil
+		if refusal == nil { // the result is stored once the shard has completed the message's handover
+			request.Cancelled, deadline = true, time.Now().Add(cancelTimeout)
+		}
 		// The search can miss a message that is moving between services, but its status cannot.
 		switch s, err = a.send(ctx, request); {
 		case s.Finished:
