@@ -162,6 +162,13 @@ func (d *Delivery) sendProgressLocked() {
 	})
 }
 
+// markResultLost reports a size without a result. The status then has a ResultError instead of an empty result.
+func (r *handlerReport) markResultLost() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.result, r.resultSize = nil, 1
+}
+
 // seal ends the reports. If end is an acknowledgment, seal adds the result, or only its size if that exceeds room bytes.
 func (r *handlerReport) seal(end *settlement, room func() int) {
 	r.mu.Lock()

@@ -3,8 +3,10 @@ package typed
 import (
 	"context"
 	"encoding/json"
+	"fmt"
 
 	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/internal/joboutput"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -13,7 +15,7 @@ import (
 type Function[In, Out any] string
 
 // Handle serves the function's calls and jobs with h. client.JobFromContext returns the delivery
-// of a job.
+// of a job. If its queue keeps results, a job's result is the output as JSON.
 func (f Function[In, Out]) Handle(ctx context.Context, c *client.Client, h func(context.Context, In) (Out, error), opts ...client.HandleOption) (*client.Function, error) {
 	if h == nil {
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "the handler is nil")
@@ -24,10 +26,14 @@ func (f Function[In, Out]) Handle(ctx context.Context, c *client.Client, h func(
 			return nil, err
 		}
 		output, err := h(ctx, input)
-		if err != nil || client.JobFromContext(ctx) != nil { // a job's output is discarded
+		job := client.JobFromContext(ctx)
+		if err != nil || job != nil && !job.KeepsResult() {
 			return nil, err
 		}
 		if data, err = json.Marshal(output); err != nil {
+			if job != nil {
+				return nil, fmt.Errorf("%w: %w", joboutput.ErrUnencodable, err)
+			}
 			return nil, protocol.Errorf(protocol.CodeFunctionFailed, "cannot encode the output %T as JSON: %v", output, err)
 		}
 		return data, nil

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"go.uber.org/goleak"
 
@@ -92,6 +93,22 @@ func TestTyped_RefusesMalformedValues(t *testing.T) {
 	} {
 		if tc.got != tc.want {
 			t.Errorf("%s: got %q, want %q", name, tc.got, tc.want)
+		}
+	}
+}
+
+func TestTyped_JobKeepsResult(t *testing.T) {
+	t.Parallel()
+	const invert typed.Function[float64, float64] = "invert"
+	c, ctx, ok := waybilltest.Start(t).Connect(), t.Context(), succeeds(t)
+	ok(c.Define(ctx, "math", client.ResultTTL(time.Hour)))
+	ok(invert.Handle(ctx, c, func(_ context.Context, x float64) (float64, error) { return 1 / x, nil }))
+	for input, want := range map[float64]string{4: "0.25", 0: ""} { // JSON has no infinity
+		receipt, err := invert.Enqueue(ctx, c, "math", input)
+		ok(receipt, err)
+		got, err := c.WaitMessage(ctx, receipt.Handle)
+		if err != nil || got.State != "succeeded" || string(got.Result) != want || (got.ResultError != "") != (want == "") {
+			t.Errorf("input %v: got %+v, %v; want success with the result %q, or else a ResultError", input, got, err, want)
 		}
 	}
 }
