@@ -11,6 +11,7 @@ import { defaultLogger, type Logger } from "./logger.js";
 import { checkName, parseBareRoute, queuePrefix } from "./names.js";
 import { type ConnectOptions, encodeQueueOptions, type QueueOptions, rules } from "./options.js";
 import { brand } from "./shared.js";
+import { flushSpans } from "./tracing.js";
 import * as is from "./validate.js";
 
 /** The options of {@link createApp}. `namespace` is also that of the app's jobs. */
@@ -148,6 +149,12 @@ export class App {
     this.#link = undefined;
     this.#defined.clear();
     await (await link?.catch(() => undefined))?.client.close();
+  }
+
+  /** @internal Closes the app and exports its spans, because the worker command then ends the process. */
+  async prepareExit(): Promise<void> {
+    await this.close();
+    await flushSpans(this.#options.tracerProvider);
   }
 
   /** @internal */

@@ -66,7 +66,7 @@ export default async function execute({ command }: { command: Command }): Promis
   if (!app) throw loadError;
   if (command === "close") {
     isExiting = true;
-    await app.close();
+    await app.prepareExit();
   }
   return undefined;
 }

@@ -56,6 +56,19 @@ export function withContext<T>(ctx: Context, run: () => T): T {
   return context.with(ctx, () => (activeContext() === ctx ? run() : fallback.run(ctx, run)));
 }
 
+const flushTimeoutMs = 3000;
+
+/** Exports the spans that an OpenTelemetry SDK has buffered. It gives up after 3 s, and never rejects. */
+export async function flushSpans(provider: TracerProvider = trace.getTracerProvider()): Promise<void> {
+  type Provider = { getDelegate?(): Provider; forceFlush?(): Promise<void> };
+  const sdk = (provider as Provider).getDelegate?.() ?? (provider as Provider); // the global provider is a proxy
+  await new Promise<unknown>((resolve) => {
+    const timer = setTimeout(resolve, flushTimeoutMs);
+    const done = () => resolve(clearTimeout(timer));
+    Promise.resolve(sdk.forceFlush?.()).then(done, done);
+  });
+}
+
 /** A context to continue in, and the span that was started in it if that span is recorded. */
 export interface Traced {
   readonly ctx: Context;

@@ -105,7 +105,7 @@ async function work({ isIsolated, only, health, pool: options }: Flags): Promise
   } catch (error) {
     if (error !== stopping.signal.reason) throw error;
   } finally {
-    await Promise.all([pool?.close(), app.close()]);
+    await Promise.all([pool?.close(), app.prepareExit()]);
   }
 }
 
