@@ -15,15 +15,13 @@ if os.environ.get("OTEL_EXPORTER_OTLP_ENDPOINT"):
     provider.add_span_processor(BatchSpanProcessor(OTLPSpanExporter()))
     trace.set_tracer_provider(provider)
 
-with waybill.connect_sync(os.environ.get("WAYBILL_NATS", "nats://127.0.0.1:4222")) as client:
+app = waybill.App()
 
-    def charge(delivery: waybill.Delivery) -> None:
-        order = delivery.json()
-        if delivery.attempt == 1:
-            raise ConnectionError("the payment provider is unreachable")  # retried after the backoff
-        print(f"charged order {order['id']} on attempt {delivery.attempt}", flush=True)
-        delivery.emit("ship", delivery.data)  # stored only if this attempt succeeds
 
-    client.work("shop", "charge", charge, max_retries=3, backoff=0.5)
-    print("waiting for orders", flush=True)
-    client.run()  # until Ctrl-C or SIGTERM
+@app.stage("charge", max_retries=3, backoff=0.5)
+def charge(id: int, quantity: int, country: str) -> None:
+    delivery = waybill.current_delivery()
+    if delivery.attempt == 1:
+        raise ConnectionError("the payment provider is unreachable")  # retried after the backoff
+    print(f"charged order {id} on attempt {delivery.attempt}")
+    delivery.emit("ship", delivery.data)  # by name, because this application does not declare that stage

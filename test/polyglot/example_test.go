@@ -90,11 +90,14 @@ func (e *example) run(t *testing.T, broker string, meshArgs ...string) {
 		return cmd
 	}
 	validator := harness.Program(t, "validator", withEnv(exec.Command(e.validator)))
-	billing := harness.Program(t, "billing", withEnv(harness.PythonSDK(t, exampleDir+"charge.py")))
-	shipping := harness.Program(t, "shipping", withEnv(exec.Command("node", e.shipping, "DE", "FR")))
-	for _, p := range []*harness.Process{validator, billing, shipping} {
-		p.AwaitOutput(regexp.MustCompile("waiting for orders"))
+	python := harness.PythonSDK(t, "-m", "waybill", "worker", "charge:app")
+	python.Dir = exampleDir
+	billing := harness.Program(t, "billing", withEnv(python))
+	shipTo := func(countries string) *harness.Process {
+		worker := filepath.Join(filepath.Dir(e.shipping), "..", "src", "worker-command.js")
+		return harness.Program(t, "shipping", withEnv(exec.Command("node", worker, e.shipping), "COUNTRIES="+countries))
 	}
+	shipping := shipTo("DE,FR")
 
 	curl := e.quote(t, `curl -d '(.*)' http://127\.0\.0\.1:8000(\S+)`)
 	postOrder(t, m.HTTP+curl[1], curl[0], broker)
@@ -104,8 +107,7 @@ func (e *example) run(t *testing.T, broker string, meshArgs ...string) {
 	m.AwaitDead("shop", "ship", 1)
 	stopProgram(t, shipping)
 
-	shipping = harness.Program(t, "shipping", withEnv(exec.Command("node", e.shipping, "DE", "FR", "NZ")))
-	shipping.AwaitOutput(regexp.MustCompile("waiting for orders"))
+	shipping = shipTo("DE,FR,NZ")
 	runToEnd(t, withEnv(exec.Command("sh", "-ec", e.quote(t, `(?m)^(TRACEPARENT=.*)`)[0]), "ID="+id))
 	shipping.AwaitOutput(regexp.MustCompile("shipped order 7 to NZ"))
 
