@@ -349,6 +349,8 @@ linters:
       - path: (^|/)examples/|(^|/)pkg/(client|typed)/example(_auth)?_test\.go$ # examples use log.Fatal for brevity and need no cleanup
         linters: [depguard, gocritic]
         text: import 'log'|exitAfterDefer
+      - path: (^|/)examples/tutorial/ # these programs read the files that their user names
+        linters: [errcheck, gosec]
 
 formatters:
   enable:

@@ -1,0 +1,13 @@
+import waybill
+
+app = waybill.App()
+
+
+@app.job(queue="texts", result_ttl=3600)
+def count_words(text: str) -> int:
+    return len(text.split())
+
+
+if __name__ == "__main__":
+    handle = count_words.enqueue("to be or not to be")
+    print(handle.result(timeout=60), "words")

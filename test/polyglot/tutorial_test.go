@@ -1,0 +1,98 @@
+//go:build integration
+
+package polyglot_test
+
+import (
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/testkit/doctest"
+	"github.com/waybill-mq/waybill/test/harness"
+)
+
+// commandTimeout allows for a command that installs packages or compiles the Go SDK.
+const commandTimeout = 10 * time.Minute
+
+// The test saves each page's files and types its commands into one shell. It omits only make build, and the mesh
+// listens on free ports.
+func TestTutorial_WorksAsWritten(t *testing.T) {
+	t.Parallel()
+	for _, name := range []string{"go", "python", "typescript"} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			sh := startTerminal(t)
+			for _, block := range doctest.Blocks(string(readFiles(t, "../../docs/tutorial", name+".md")[name+".md"])) {
+				switch {
+				case block.File != "":
+					sh.run(doctest.Step{Command: fmt.Sprintf("mkdir -p %s\ncat >%s <<'EOF'\n%sEOF", filepath.Dir(block.File), block.File, block.Text)})
+				case block.Language == "sh":
+					for line := range strings.Lines(strings.TrimPrefix(block.Text, "make build\n")) {
+						sh.run(doctest.Step{Command: line})
+					}
+				}
+				for _, step := range block.Steps() {
+					if output := sh.run(step); strings.HasPrefix(step.Command, "waybill up") {
+						sh.run(doctest.Step{Command: "export WAYBILL_NATS=" + regexp.MustCompile(`nats://[\d.:]+`).FindString(output)})
+					}
+				}
+			}
+			sh.run(doctest.Step{Command: "wait"}) // the page has stopped every process
+		})
+	}
+}
+
+// terminal is a shell in a stand-in for a built clone.
+type terminal struct {
+	t     *testing.T
+	shell *harness.Process
+	input io.Writer
+}
+
+func startTerminal(t *testing.T) *terminal {
+	t.Helper()
+	root, err := filepath.Abs("../..")
+	if err != nil {
+		t.Fatal(err)
+	}
+	clone := newNodeProject(t, ".", nil)
+	if err := os.Mkdir(filepath.Join(clone.dir, "bin"), 0o750); err != nil {
+		t.Fatal(err)
+	}
+	links := map[string]string{"bin/waybill": harness.Binary(t), "pkg": root + "/pkg", "sdk/python": root + "/sdk/python"}
+	for name, target := range links {
+		if err := os.Symlink(target, filepath.Join(clone.dir, name)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	cmd := clone.shell("exec bash", "WAYBILL_LISTEN=127.0.0.1:0", "WAYBILL_HTTP=127.0.0.1:0",
+		"PIP_NO_INDEX=1", "PIP_FIND_LINKS="+pythonWheels(t), "PIP_COMPILE=0")
+	input, err := cmd.StdinPipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return &terminal{t: t, shell: harness.Program(t, "bash", cmd), input: input}
+}
+
+var exitStatus = regexp.MustCompile(`(?m)^exit status (\d+)\n`)
+
+// run requires a command to succeed and to print the documented output, which it returns.
+func (sh *terminal) run(step doctest.Step) string {
+	sh.t.Helper()
+	start := len(sh.shell.Output())
+	output := func() string { return sh.shell.Output()[start:] }
+	fmt.Fprintf(sh.input, "{ %s\n} </dev/null; printf '\\nexit status %%d\\n' $?\n", step.Command)
+	harness.AwaitWithin(sh.t, commandTimeout, "the end of "+step.Command, func() bool { return exitStatus.MatchString(output()) })
+	if strings.HasSuffix(step.Command, "&") {
+		harness.Await(sh.t, "the output of "+step.Command, func() bool { return step.Matches(output()) })
+	}
+	if got := output(); exitStatus.FindStringSubmatch(got)[1] != "0" || !step.Matches(got) {
+		sh.t.Fatalf("%s: got\n%s\nwant exit status 0 and\n%s", step.Command, got, step.Output)
+	}
+	return output()
+}
