@@ -73,7 +73,7 @@ var (
 	OpConfig          = query[ConfigRequest, StoredConfig](clientwire.Prefix+"registry.config", RoleViewer)
 	OpConfigEdit      = change[ConfigEdit, ConfigEditReply](clientwire.Prefix+"registry.config.change", RoleAdmin, "config.change")
 	OpConfigHistory   = query[ConfigHistoryRequest, ConfigHistory](clientwire.Prefix+"registry.config.history", RoleViewer)
-	OpDefine          = change[protocol.DefineRequest, protocol.DefineReply](clientwire.SubjectDefine, RoleWorker, "queue.define")
+	OpDefine          = change[protocol.DefineRequest, protocol.DefineReply](clientwire.SubjectDefine, RoleProducer, "queue.define")
 	OpDefinitions     = query[DefinitionsRequest, DefinitionsPage](clientwire.Prefix+"registry.definitions", RoleViewer)
 	OpDeregister      = command[clientwire.DeregisterRequest, protocol.Empty](clientwire.SubjectDeregister, RoleWorker)
 	OpForgetOptions   = command[ForgetOptionsRequest, protocol.Empty](clientwire.Prefix+"registry.options.forget", RoleService)

@@ -28,7 +28,7 @@ VALUES ($1, NULLIF($2, ''), NULLIF($3, ''), $4, NULLIF($5, ''), $6, $7::text::js
 //
 // An invalid name, option or job input returns the same error as Publish and leaves the transaction unchanged.
 // Headers, the group and the deduplication id must also be valid UTF-8. An error of exec is wrapped. Errors
-// that only the mesh can detect, such as an undefined queue, are later stored in the row.
+// that only the mesh can detect, such as a closed execution, are later stored in the row.
 func PublishTx[R any](
 	ctx context.Context, exec func(context.Context, string, ...any) (R, error), to Destination, data []byte, opts ...PublishOption,
 ) (handle string, err error) {

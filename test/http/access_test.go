@@ -147,8 +147,8 @@ var operationAccess = map[string]string{
 	"show-execution-status": "any", "close-execution": "producer", "cancel-execution": "producer",
 	"show-message-status": "any", "cancel-by-handle": "producer",
 
-	"define-job-queue": "worker",
-	"define-queue":     "worker",
+	"define-job-queue": "producer",
+	"define-queue":     "producer",
 
 	"list-queues": "viewer", "list-job-queues": "viewer", "show-job-queue": "viewer", "list-executions": "viewer",
 	"list-dead-letters": "viewer", "show-dead-letter": "viewer", "list-delayed": "viewer", "show-message-history": "viewer",
@@ -235,6 +235,8 @@ func TestRestrictions_ApplyToEveryName(t *testing.T) {
 	mustSucceed(t, err)
 	g.expect("worker-a", "PUT "+api+"/job-queues/a", `{}`, http.StatusOK, "")
 	g.expect("worker-a", "PUT "+api+"/job-queues/b", `{}`, http.StatusForbidden, "named queue")
+	g.expect("producer", "PUT "+api+"/job-queues/a", `{"max_retries": 1}`, http.StatusForbidden, "only create")
+	g.expect("producer", "PUT "+api+"/queues/options?queue=a", `{"max_retries": 1}`, http.StatusForbidden, "only create")
 	for _, c := range []struct {
 		path, body string
 		want       int

@@ -4,13 +4,44 @@ package polyglot_test
 
 import (
 	"context"
+	"os/exec"
+	"path/filepath"
 	"testing"
 
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/test/harness"
 	"github.com/waybill-mq/waybill/test/harness/secured"
 )
+
+// The options are those that a worker could not add to a queue that already holds a job.
+func TestApp_ProducerEnqueuesBeforeAnyWorker(t *testing.T) {
+	t.Parallel()
+	m := secured.Start(t)
+	producer := m.AddUser(t, "web", wire.RoleProducer, wire.Restrictions{}).Auth
+	sdk := filepath.Join(filepath.Dir(harness.TypeScript(t, typescriptDriverSource)), "..", "src", "index.js")
+	for queue, cmd := range map[string]*exec.Cmd{
+		"python": harness.PythonSDK(t, "-c", `import waybill
+waybill.App().job(name="f", queue="python", group_field="id", max_priority=5)(lambda id: None).enqueue(1)`),
+		"typescript": exec.Command("node", "--input-type=module", "-e", `const app = (await import(process.argv[1])).createApp();
+await app.job("f", { queue: "typescript", groupField: "id", maxPriority: 5 }, () => {}).enqueue({ id: 1 });
+await app.close();`, sdk),
+	} {
+		cmd.Env = append(cmd.Environ(), "WAYBILL_NATS="+m.NATS(), "NATS_NKEY="+producer.NKey, "NATS_CA="+producer.CA)
+		runToEnd(t, cmd)
+		c, err := client.Connect(t.Context(), m.NATS(), client.Auth(m.Admin.Auth))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if changed, err := c.Define(t.Context(), queue, client.GroupField("id"), client.MaxPriority(5)); changed || err != nil {
+			t.Errorf("%s: got changed %t and %v, want a queue with the declared options", queue, changed, err)
+		}
+		if err := c.Close(t.Context()); err != nil {
+			t.Error(err)
+		}
+	}
+}
 
 func TestWorker_ActsAsRestrictedUser(t *testing.T) {
 	t.Parallel()

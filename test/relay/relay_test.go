@@ -136,6 +136,7 @@ func guideSQL(t *testing.T, prefix string) string {
 func TestRefusedRow_BlocksOnlyItsGroupUntilFixedOrDeleted(t *testing.T) {
 	s := newSite(t)
 	in := s.work("r")
+	s.run("queue", "define", "mail", "--group-field", "tenant")
 	s.exec(`INSERT INTO waybill_outbox (destination, function, payload) VALUES ('/jobs/mail', 'send', '{}')`)
 	s.insert("/queue/e/r", "1@a", "2@a", "3@b", "4", "5@a", "6", "7@b", "8@c", "9@c")
 	s.insert("/queue/e/invalid name", "x")
@@ -147,10 +148,10 @@ func TestRefusedRow_BlocksOnlyItsGroupUntilFixedOrDeleted(t *testing.T) {
 	in.want(t, "1@a", "3@b", "6", "7@b")
 	s.insert("/queue/e/r", "10@a", "11")
 	in.want(t, "11")
-	s.awaitRows("{} NOT_FOUND", "2@a INVALID_ARGS", "4 INVALID_ARGS", "5@a", "8@c RESERVED_HEADER", "9@c", "x INVALID_NAME", "10@a")
+	s.awaitRows("{} INVALID_ARGS", "2@a INVALID_ARGS", "4 INVALID_ARGS", "5@a", "8@c RESERVED_HEADER", "9@c", "x INVALID_NAME", "10@a")
 	s.exec(guideSQL(t, "SELECT id"))
 
-	s.run("queue", "define", "mail")
+	s.run("queue", "define", "mail", "--type", "concurrent")
 	s.exec(guideSQL(t, "UPDATE waybill_outbox SET error"))
 	s.exec(`UPDATE waybill_outbox SET headers = '{}', error = NULL WHERE payload = '2@a'`)
 	in.want(t, "2@a", "5@a", "10@a")
@@ -159,6 +160,18 @@ func TestRefusedRow_BlocksOnlyItsGroupUntilFixedOrDeleted(t *testing.T) {
 	s.awaitRows()
 	if got := s.mesh.QueueNamed("/jobs/mail").Ready; got != 1 {
 		t.Errorf("got %d jobs, want the retried one", got)
+	}
+}
+
+func TestUndefinedQueue_KeepsItsRowsUntilItIsDefined(t *testing.T) {
+	s := newSite(t)
+	s.exec(`INSERT INTO waybill_outbox (destination, function, payload) VALUES ('/jobs/mail', 'send', '1'), ('/jobs/mail', 'send', '2')`)
+	s.startRelay().AwaitOutput(regexp.MustCompile("retrying.*NOT_FOUND"))
+	s.awaitRows("1", "2")
+	s.run("queue", "define", "mail", "--max-priority", "5")
+	s.awaitRows()
+	if got := s.mesh.QueueNamed("/jobs/mail").Ready; got != 2 {
+		t.Errorf("got %d jobs, want 2", got)
 	}
 }
 

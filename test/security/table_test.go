@@ -32,12 +32,12 @@ func (a audience) has(user string) bool { return user == "service" || slices.Con
 // endpoints maps an audience to the patterns of the subjects that the mesh subscribes to. The
 // audience may publish to its own form of such a subject. Users may not subscribe to it in any form.
 var endpoints = map[audience][]string{
-	producers:             append([]string{"wb.v1.router.shards", "wb.v1.message.cancel"}, destinations...),
+	producers:             append([]string{"wb.v1.router.shards", "wb.v1.message.cancel", "wb.v1.registry.define"}, destinations...),
 	unrestrictedProducers: {"wb.v1.fn.default.engine::queue::enqueue", "wb.v1.fn.*.iii::durable::publish"},
 	everyone:              {executionStatus, "wb.v1.message.status"},
 	workers: {
 		"wb.v1.registry.register", "wb.v1.registry.deregister", "wb.v1.keepalive.*", "wb.v1.revalidate.*",
-		"wb.v1.registry.define", "wb.v1.fn.*.queue::define",
+		"wb.v1.fn.*.queue::define",
 	},
 	viewers: {
 		"wb.v1.stats", "wb.v1.ready", "wb.v1.storage", "wb.v1.cluster.status", "wb.v1.upgrade.status",

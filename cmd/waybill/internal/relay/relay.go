@@ -8,6 +8,7 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
+	"strings"
 	"sync"
 	"time"
 
@@ -15,6 +16,7 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/logthrottle"
 )
 
@@ -146,30 +148,35 @@ func (r *Relay) retire(destination string) bool {
 // drain publishes the rows of a destination until none is left or ctx ends. publishing aborts a running publish.
 func (r *Relay) drain(ctx, publishing context.Context, destination string) {
 	var backoff time.Duration // 0 unless the last batch failed
+	limit := maxBatchRows
+	if strings.HasPrefix(destination, scope.JobsPrefix) {
+		limit = 1 // if a worker defined the queue during a batch, the later rows would overtake the earlier ones
+	}
 	for sleep(ctx, backoff) {
-		result, err := r.forward(ctx, publishing, destination, backoff > 0)
+		result, err := r.forward(ctx, publishing, destination, limit, backoff > 0)
 		switch {
 		case err != nil:
+			limit = 1 // a retry is likely to fail again
 			if backoff = min(max(2*backoff, minBackoff), maxBackoff); ctx.Err() == nil {
 				r.log.Warn("failed to publish rows; retrying", "destination", destination, "error", err)
 			}
 		case len(result.published)+len(result.refused) == 0 && r.retire(destination):
 			return
+		case len(result.published) > 0:
+			backoff, limit = 0, maxBatchRows
 		default:
 			backoff = 0
 		}
 	}
 }
 
-// forward publishes one batch in one transaction. A retry reads only one row, because it is likely to fail again.
-func (r *Relay) forward(ctx, publishing context.Context, destination string, isRetry bool) (result outcome, err error) {
-	limit := maxBatchRows
+// forward publishes up to limit rows in one transaction.
+func (r *Relay) forward(ctx, publishing context.Context, destination string, limit int, isRetry bool) (result outcome, err error) {
 	if isRetry {
 		if err := r.retries.Acquire(ctx, 1); err != nil {
 			return result, err
 		}
 		defer r.retries.Release(1)
-		limit = 1
 	}
 	if err := r.claims.Acquire(ctx, 1); err != nil {
 		return result, err

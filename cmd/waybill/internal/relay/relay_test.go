@@ -93,7 +93,7 @@ func (f *fake) PublishMany(ctx context.Context, messages []client.Message) (resu
 			}
 			if err == nil {
 				f.stored = append(f.stored, string(m.Data))
-			} else if !isRefusal(err) {
+			} else if !isRefusal(err) && protocol.CodeOf(err) != protocol.CodeNotFound {
 				failure = protocol.Errorf(protocol.CodeUnavailable, "an earlier message failed")
 			}
 			results = append(results, client.Result{Err: err})
@@ -154,6 +154,18 @@ func TestRelay_RetriesTemporaryFailuresInOrder(t *testing.T) {
 			f.want(t, "1@a 2@b 3@a 4", 0)
 		})
 	}
+}
+
+func TestRelay_JobsWaitInOrderForTheirQueue(t *testing.T) {
+	inBubble(t, func(t *testing.T, f *fake) {
+		f.add("/jobs/mail", "1", "2", "3")
+		f.errors["1"] = protocol.Errorf(protocol.CodeNotFound, "not defined") // as if it were defined just afterward
+		f.run(t, time.Minute)
+		f.want(t, "", 0)
+		clear(f.errors)
+		f.run(t, time.Second)
+		f.want(t, "1 2 3", 0)
+	})
 }
 
 func TestRelay_RevokedCredentialsRefuseNoRow(t *testing.T) {

@@ -68,11 +68,12 @@ func (r *row) destination(name string) (client.Destination, error) {
 	return client.Queue(execution, route), err
 }
 
-// isRefusal reports whether a publish has failed in a way that repeating it cannot fix.
+// isRefusal reports whether a publish has failed in a way that repeating it cannot fix. NOT_FOUND is temporary, because
+// the first worker of a named queue defines it.
 func isRefusal(err error) bool {
 	switch protocol.CodeOf(err) {
 	case protocol.CodeInvalidArgs, protocol.CodeInvalidName, protocol.CodeReservedHeader, protocol.CodePayloadTooLarge,
-		protocol.CodeExecutionClosed, protocol.CodeForbidden, protocol.CodeNotFound, protocol.CodeUnsupported:
+		protocol.CodeExecutionClosed, protocol.CodeForbidden, protocol.CodeUnsupported:
 		return true
 	case protocol.CodeLimitExceeded: // the code covers a broker's limits on headers, but also temporary limits
 		return strings.Contains(err.Error(), "header")

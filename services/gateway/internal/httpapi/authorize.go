@@ -19,7 +19,6 @@ import (
 // Roles that operations require.
 const (
 	producer = wire.RoleProducer
-	worker   = wire.RoleWorker
 	viewer   = wire.RoleViewer
 	operator = wire.RoleOperator
 	// perFunction means that the role depends on the function named in the operation's path.

@@ -51,13 +51,13 @@ func (s *queueAPI) registerJobs(api huma.API) {
 		OperationID: "show-job-queue", Method: http.MethodGet, Path: base + "/{queue}", Tags: tags,
 		Summary: "Show the definition and message counts of a named queue",
 	}, s.showJobQueue)
-	addOperation(api, worker, huma.Operation{
+	addOperation(api, wire.OpDefine.Role, huma.Operation{
 		OperationID: "define-job-queue", Method: http.MethodPut, Path: base + "/{queue}", Tags: tags,
-		Summary: "Create or update a named queue", Description: "The response is sent once the definition is stored and in effect. An omitted field keeps its value; null resets it.",
+		Summary: "Create or update a named queue", Description: "The response is sent once the definition is stored and in effect. An omitted field keeps its value; null resets it. Changing an existing queue requires the role worker.",
 	}, s.defineJobQueue)
 	addCall(api, s.nc, wire.OpDefine, huma.Operation{
 		OperationID: "define-queue", Method: http.MethodPut, Path: "/queues/options", Tags: []string{queuesTag},
-		Summary: "Set the options of any queue", Description: "An omitted option keeps its value; null resets it. Any queue but a named one requires the role operator.",
+		Summary: "Set the options of any queue", Description: "An omitted option keeps its value; null resets it. Changing a named queue requires the role worker, and any other queue the role operator.",
 	}, func(in *optionsInput) protocol.DefineRequest { // the registry checks the user's restrictions
 		return protocol.DefineRequest{Queue: in.Queue, Options: in.Body}
 	})

@@ -18,15 +18,15 @@ import (
 
 // Define creates or updates a named queue. It returns once the definition is stored and the queue's
 // router shard has applied it. The later of two concurrent changes to a queue gets CONFLICT. It
-// returns FORBIDDEN if the restrictions of the requesting user do not permit the queue, and
-// LIMIT_EXCEEDED if that user has created too many queues.
+// returns FORBIDDEN if the restrictions of the requesting user do not permit the queue or if a producer
+// would change an existing queue, and LIMIT_EXCEEDED if that user has created too many queues.
 func (m *Manager) Define(ctx context.Context, q protocol.DefineRequest) (protocol.DefineReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, defineTimeout)
 	defer cancel()
 	if err := checkQueueName(q.Queue); err != nil {
 		return protocol.DefineReply{}, err
 	}
-	user, err := m.o.Users.Sender(ctx, wire.RoleWorker)
+	user, err := m.o.Users.Sender(ctx, wire.RoleProducer)
 	if err != nil {
 		return protocol.DefineReply{}, err
 	}
@@ -34,7 +34,12 @@ func (m *Manager) Define(ctx context.Context, q protocol.DefineRequest) (protoco
 		return protocol.DefineReply{}, err
 	}
 	edit, err := m.editConfig(ctx, configEdit{by: cmp.Or(mesh.UserOf(ctx), "define"), creator: user, change: func(now *State) (config.Document, error) {
-		return patchDefinition(now, q)
+		set, err := patchDefinition(now, q)
+		if err == nil && !access.Includes(user.Role, wire.RoleWorker) && now.Definition(q.Queue) != nil && len(config.Diff(now.doc.set, set)) > 0 {
+			return nil, protocol.Errorf(protocol.CodeForbidden,
+				"queue %s exists with other options, and user %s has the role %s, which may only create a queue: change them as a worker", q.Queue, user.Name, user.Role)
+		}
+		return set, err
 	}})
 	if err != nil {
 		return protocol.DefineReply{}, err
