@@ -85,7 +85,7 @@ func (p *session) onCancelSignal(msg *nats.Msg) {
 		return
 	}
 	if w, j := p.tracker.findOrRevoke(clientwire.SubjectOutcome+signal.Shard+"."+signal.Token, signal.Shard); w != nil {
-		p.c.log.Info("cancelling the handler of a cancelled message", "message_id", signal.MessageID, "queue", w.source(), "actor", signal.Actor)
+		p.c.log.Info("cancelling the handler of a cancelled message", "message_id", signal.MessageID, w.sourceKey(), w.source(), "actor", signal.Actor)
 		w.parents.cancel(j, fmt.Errorf("%w by %s", ErrMessageCancelled, signal.Actor))
 	}
 }

@@ -104,7 +104,7 @@ func (w *Worker) logFailure(ctx context.Context, d *Delivery, end settlement) {
 		return
 	}
 	text, stack, hasStack := strings.Cut(end.text, protocol.StackSeparator)
-	attributes := append(deliveryAttributes(ctx, d), "queue", w.source(), "outcome", end.outcome, "error", text)
+	attributes := append(deliveryAttributes(ctx, d), w.sourceKey(), w.source(), "outcome", end.outcome, "error", text)
 	if hasStack {
 		attributes = append(attributes, "stack", stack)
 	}

@@ -91,7 +91,7 @@ func (o *watchdog) onTimer() {
 			continue
 		}
 		o.w.deliveryLogger(one.ctx, one.d).WarnContext(one.ctx, "handler has used 80% of its timeout; raise the subscription's timeout_ms (client.Timeout) if it needs longer",
-			"queue", o.w.source(), "timeout", one.d.limit)
+			o.w.sourceKey(), o.w.source(), "timeout", one.d.limit)
 	}
 }
 

@@ -287,6 +287,14 @@ func (w *Worker) source() string {
 	return scope.ScopedName(w.spec.Execution, w.spec.Route)
 }
 
+// sourceKey returns the log key for source.
+func (w *Worker) sourceKey() string {
+	if w.function != "" {
+		return "function"
+	}
+	return "queue"
+}
+
 // reject records that the registry rejected the subscription.
 func (w *Worker) reject(reason error) {
 	w.mu.Lock()
