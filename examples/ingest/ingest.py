@@ -34,10 +34,9 @@ def merge(output: Path) -> None:
 if __name__ == "__main__":
     run, source, output = f"ingest-{uuid.uuid4().hex}", Path(sys.argv[1]).resolve(), Path(sys.argv[2]).resolve()
     scan.enqueue(run, source, output)
-    status = app.client.close_execution(run, on_success=merge.message(run, output))
-    while not status.finished:
+    app.client.close_execution(run, on_success=merge.message(run, output))
+    while not (status := app.client.execution_status(run)).finished:
         print(f"{status.acknowledged} of {status.published} steps done", flush=True)
         time.sleep(0.5)
-        status = app.client.execution_status(run)
     print(f"{run} {status.state} with {status.dead} dead letters")
     sys.exit(status.state != "succeeded")

@@ -28,7 +28,7 @@ class LineTest(unittest.IsolatedAsyncioTestCase):
         executor = SimpleNamespace(start=lambda run: self.runs.update({run.token.decode(): run}), cancel=mock.Mock())
         self.tracker, handler = Tracker(self.connection), BoundHandler(asyncio.sleep, None)
         runtime = Runtime(self.connection, executor, self.tracker, None, 0)
-        self.consumer = Consumer(runtime, {"concurrency": concurrency}, "/queue/E/q", lambda: handler)
+        self.consumer = Consumer(runtime, {"kind": "work", "concurrency": concurrency}, "/queue/E/q", lambda: handler)
 
     def deliver(self, tokens):
         for token in map(str.encode, tokens):
@@ -62,6 +62,19 @@ class LineTest(unittest.IsolatedAsyncioTestCase):
         await self.expect("", after=0.9)
         await self.expect("cancelled:a", after=0.2)
         await self.expect("cancelled:b", after=0.5)  # half of the timeout
+
+    async def test_timeout_counts_only_time_in_handler_process(self):
+        self.subscribe(2)
+        self.deliver("ab")
+        seconds = {"a": 0.1, "b": 0}
+        for token, run in self.runs.items():
+            run.begin()
+            run.argument._process = SimpleNamespace(handler_seconds=lambda token=token: seconds[token])
+        await self.expect("", after=60)  # the worker has stalled
+        self.handle("a")
+        await self.expect("acknowledged:a")
+        seconds["b"] = 3
+        await self.expect("overdue:b", after=3)
 
     async def test_surplus_is_declined_and_routers_take_turns(self):
         self.subscribe(1)

@@ -74,7 +74,8 @@ class App:
     """The jobs and stages of an application. Producers enqueue through it, and `waybill-worker` runs its handlers.
 
     It connects at its first use in each process, so create it at import time. `url` defaults to the variable
-    WAYBILL_NATS or else to nats://127.0.0.1:4222, and `auth` defaults to `Auth.from_env()`.
+    WAYBILL_NATS or else to nats://127.0.0.1:4222, and `auth` defaults to `Auth.from_env()`. `user` defaults to
+    WAYBILL_USER. `codec` converts arguments and results, and defaults to `JSONCodec()`. WebSocket is not supported.
     """
 
     def __init__(
@@ -85,6 +86,7 @@ class App:
         self._options = options
         self._namespace = _names.NAMESPACE.check(options.get("namespace", "default"))
         self._codec = codec or JSONCodec()
+        self._has_default_codec = type(self._codec) is JSONCodec
         self._handlers: dict[str, Declared[..., Any, Any]] = {}
         self._middleware: list[Middleware] = []
         self._queues: dict[str, dict[str, Any]] = {}  # the declared options, by the name that `define` takes
@@ -98,6 +100,10 @@ class App:
         self, *, queue: str = "default", name: str | None = None, **options: Unpack[HandlerOptions]
     ) -> _JobDecorator:
         """Declare a function as a job of a named queue. `name` is its function id, by default the function's name.
+
+        The arguments travel as one object with their names, so other languages can enqueue the job. If they do not
+        match the annotations, the job is dead-lettered without a retry. The function's return value is the result, and
+        the job succeeds even if that cannot be encoded. It fails as a handler of `Client.work` does.
 
         Raises INVALID_ARGS if the name is taken, or another job has set a different value for a queue option.
         """
@@ -120,7 +126,8 @@ class App:
     def use(self, middleware: M) -> M:
         """Enclose every run of a handler in a context manager, such as one from `contextlib.contextmanager`.
 
-        The first middleware is the outermost. It sees the handler's exception, and can replace or suppress it.
+        The first middleware is the outermost. It sees the handler's exception, and can replace or suppress it. It can
+        also change the arguments and the result through its `Invocation`.
         """
         self._middleware.append(middleware)
         return middleware
@@ -176,7 +183,7 @@ class App:
                 if error.code is not Code.NOT_FOUND:  # otherwise the queue was removed
                     raise
         refusal = await self._define(client, queue)
-        if refusal and refusal.code is not Code.FORBIDDEN:  # a producer usually may not define queues
+        if refusal and refusal.code is not Code.FORBIDDEN:  # the role producer may not change a queue
             log.warning("failed to define a queue; using its stored options: queue=%s error=%s", queue, refusal)
         self._defined.add(queue)
         return (await client.publish(to, data, **options)).handle.id
@@ -197,6 +204,7 @@ class Declared(Generic[P, C, R]):
         self._signature = _codec.named_signature(function)
         self._resolved: list[tuple[Any, Any]] = []  # shared with the copies that `using` makes
         self._key = f"{self._kind} {name}"
+        self._label = f"queue=/queue/{queue}" if "/" in queue else f"function={name}"  # for logs
         self._queue = queue
         self._queue_options: dict[str, Any] = dict(options)
         self._concurrency: int | None = self._queue_options.pop("concurrency", None)
@@ -240,18 +248,23 @@ class Declared(Generic[P, C, R]):
             raise invalid(f"invalid arguments for the {self._key}; nothing was sent: {error}") from error
         return data
 
+    def _decode(self, data: bytes) -> Any:
+        # A completion message can have no data.
+        return self._app._codec.decode(data or b"{}" if self._app._has_default_codec else data, self._annotations()[0])
+
     def _decode_result(self, data: bytes) -> Any:
+        data = data or b"null" if self._app._has_default_codec else data
         try:
-            return self._app._codec.decode(data or b"null", self._annotations()[1])
+            return self._app._codec.decode(data, self._annotations()[1])
         except Exception as error:
             raise invalid(f"the {self._key} has succeeded, but its result cannot be decoded: {error}") from error
 
     @contextlib.contextmanager
     def _invoke(self, argument: Delivery | Call) -> Iterator[Invocation]:
         delivery = argument if isinstance(argument, Delivery) else argument.job or Delivery(argument.data)
-        annotation = self._annotations()[0]
+        self._annotations()  # an annotation that cannot be resolved is not the message's fault
         try:
-            arguments = {**self._app._codec.decode(delivery.data or b"{}", annotation)}
+            arguments = {**self._decode(delivery.data)}
         except Exception as error:
             raise Reject(f"invalid arguments for the {self._key}: {error}") from None
         invocation, entered = Invocation(self.name, arguments, delivery), _DELIVERY.set(delivery)
@@ -295,7 +308,10 @@ class JobHandler(Declared[P, C, R]):
     _kind = "job"
 
     def enqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
-        """Store a job, and return its handle. Raises INVALID_ARGS for bad arguments, and the errors of `publish`."""
+        """Store a job, and return its handle. Raises INVALID_ARGS for bad arguments, and the errors of `publish`.
+
+        The first call in a process creates the queue with the declared options, if no worker has done so.
+        """
         return run_inline(self._enqueue(BlockingWaiter(), self._encode(args, kwargs)))
 
     async def enqueue_async(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
@@ -318,6 +334,19 @@ class JobHandler(Declared[P, C, R]):
 
     def _to(self) -> Job:
         return Job(self._queue, self._app._namespace, self.name)
+
+    def _encode(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> bytes:
+        data = super()._encode(args, kwargs)
+        if self._app._has_default_codec or (payload := _codec.to_job_payload(data)) is data:
+            return data
+        if fields := self._app._queues[self._queue].keys() & {"group_field", "priority_field"}:
+            raise invalid(f"{min(fields)} needs a codec that returns a JSON object; nothing was sent")
+        return payload
+
+    def _decode(self, data: bytes) -> Any:
+        if data in (b"", b"null"):  # the mesh stores null for a schedule without data
+            return super()._decode(self._app._codec.encode({}, self._annotations()[0]))
+        return super()._decode(data if self._app._has_default_codec else _codec.from_job_payload(data))
 
     async def _enqueue(self, waiter: Waiter, data: bytes) -> Handle[R]:
         return self.handle(await self._app._publish(waiter, self._queue, self._to(), data, self._publish_options))

@@ -9,15 +9,17 @@ import contextvars
 import importlib
 import logging
 import os
+import pickle
 import signal
 import sys
 import threading
 from collections.abc import Callable, Coroutine
 from multiprocessing.connection import Connection
+from time import monotonic
 from typing import Any, NamedTuple
 
 from . import _signals, _tracing
-from ._app import App
+from ._app import App, Declared
 from ._consumer import Unencodable
 from ._delivery import CancelReason, Delivery
 from ._errors import invalid
@@ -26,12 +28,15 @@ from ._follow_ups import FollowUps
 
 _EXIT_TIMEOUT = 5
 
+NUMBER, STARTED_AT, ENDED_AT = range(3)
+"""The indexes of the shared array that describes the latest run. `monotonic` is the same in all processes."""
+
 
 class Request(NamedTuple):
     """A run that the worker passes to a handler process."""
 
     number: int
-    key: str
+    label: str
     delivery: Delivery
     trace: dict[str, str]
     follow_ups: FollowUps | None
@@ -58,14 +63,15 @@ def load(target: str) -> App:
 
 
 class _Child:
-    """The state of this process. The pool library passes the runs, and `control` carries all other messages."""
+    """The state of this process. `runs` carries requests and replies, and `control` all other messages."""
 
-    app: App
+    handlers: dict[str, Declared[..., Any, Any]]  # by label
 
-    def __init__(self, control: Connection, started: Any) -> None:
+    def __init__(self, runs: Connection, control: Connection, latest: Any) -> None:
+        self._runs = runs
         self._control = control
         self._sending = threading.Lock()
-        self._started = started
+        self._latest = latest
         self._request: Request | None = None
         self._cancelled: tuple[int, CancelReason] | None = None
         self._task: asyncio.Task[Any] | None = None
@@ -92,12 +98,19 @@ class _Child:
 
     def _send_progress(self, value: str) -> None:
         with self._sending:
-            self._control.send((self._started.value, value))
+            self._control.send((self._latest[NUMBER], value))
 
-    def run(self, request: Request) -> Reply:
-        self._started.value, self._request = request.number, request
+    def serve(self) -> None:
+        """Run handlers until the process is killed."""
+        while True:
+            reply = contextvars.copy_context().run(self._run, pickle.loads(self._runs.recv_bytes()))
+            self._runs.send_bytes(pickle.dumps(reply))
+
+    def _run(self, request: Request) -> Reply:
+        latest, self._request = self._latest, request
+        latest[STARTED_AT], latest[ENDED_AT], latest[NUMBER] = monotonic(), 0, request.number  # the number is last
         self._apply_cancellation()
-        handler, delivery, follow_ups = self.app._handlers[request.key], request.delivery, request.follow_ups
+        handler, delivery, follow_ups = self.handlers[request.label], request.delivery, request.follow_ups
         delivery._on_progress, delivery._follow_ups = self._send_progress, follow_ups
         if follow_ups:
             follow_ups.enter()
@@ -108,10 +121,11 @@ class _Child:
         except BaseException as error:
             result = Failure.of(error)
             if not delivery.cancel_reason:
-                Failure.log(error, handler.name, delivery)
+                Failure.log(error, handler._label, delivery)
         self._request = self._task = delivery._on_progress = None
         with contextlib.suppress(OSError, ValueError):
             sys.stdout.flush()  # the process may be killed later
+        latest[ENDED_AT] = monotonic()
         return Reply(result, follow_ups and follow_ups.take(), _peak_bytes())
 
     def _await(self, run: Callable[[Delivery], Coroutine[Any, Any, Any]], delivery: Delivery) -> Any:
@@ -131,21 +145,23 @@ def _peak_bytes() -> int:
 _child: _Child
 
 
-def initialize(control: Connection, started: Any) -> None:
+def initialize(runs: Connection, control: Connection, latest: Any) -> None:
     global _child
     os.setpgid(0, 0)  # a kill then includes the handler's subprocesses
-    os.set_inheritable(control.fileno(), False)
+    for pipe in runs, control:
+        os.set_inheritable(pipe.fileno(), False)
+    os.register_at_fork(after_in_child=runs.close)  # the worker detects a crash by the end of this pipe
     signal.signal(signal.SIGINT, signal.default_int_handler)
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
     _signals.install(lambda *_: None)  # a service manager signals every process, but the worker decides when to stop
-    _child = _Child(control, started)
+    _child = _Child(runs, control, latest)
     threading.Thread(target=_child.watch, name="waybill-control", daemon=True).start()
 
 
 def prepare(target: str) -> int:
-    _child.app = load(target)
+    _child.handlers = {handler._label: handler for handler in load(target)._handlers.values()}
     return os.getpid()
 
 
-def run(request: Request) -> Reply:
-    return contextvars.copy_context().run(_child.run, request)
+def serve() -> None:
+    _child.serve()

@@ -176,7 +176,9 @@ class Client:
         """Consume a route of an execution together with its other workers. Returns once the worker is registered.
 
         The handler acknowledges its message by returning. It raises `Reject` to dead-letter the message, and
-        `Snooze` to postpone it, or `RetryAfter` or any other exception to fail the attempt.
+        `Snooze` to postpone it, or `RetryAfter` or any other exception to fail the attempt. A returned
+        exception counts as raised. Keep per-delivery state in context variables, because deliveries can share a task.
+        To publish to a closed execution from another thread, copy the context, as `asyncio.to_thread` does.
 
         Raises UNAVAILABLE or TIMEOUT if the registry cannot be reached, FORBIDDEN if the client's user may not
         consume the route, and CONFLICT if another worker has requested a different ordering.

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import base64
 import inspect
+import json
 import typing
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Protocol
@@ -19,7 +21,10 @@ _MAX_FAULTS = 5
 
 
 class Codec(Protocol):
-    """Converts arguments and results to and from bytes. The mesh requires the arguments of a job to be JSON.
+    """Converts arguments and results to and from bytes in any format.
+
+    The mesh stores a job as JSON, so arguments that are not encoded as a JSON object travel as a base64 string. The
+    queue options `group_field` and `priority_field` then do not work: pass `group` and `priority` to `using` instead.
 
     `annotation` is the handler's return annotation, or a `TypedDict` of its parameters. Both methods raise any
     exception if the value does not fit.
@@ -64,6 +69,21 @@ class JSONCodec:
                 adapter = TypeAdapter(annotation)
             self._adapters[id(annotation)] = annotation, adapter
         return self._adapters[id(annotation)][1]
+
+
+def to_job_payload(data: bytes) -> bytes:
+    """Return a codec's output unchanged if it is a JSON object, and otherwise as a JSON string in base64."""
+    try:
+        if isinstance(json.loads(data.decode(), parse_int=str, parse_constant=int), dict):  # int refuses NaN
+            return data
+    except (ValueError, RecursionError):
+        pass
+    return b'"%b"' % base64.b64encode(data)
+
+
+def from_job_payload(data: bytes) -> bytes:
+    """Reverse `to_job_payload`. Raises ValueError for a string that is not base64."""
+    return base64.b64decode(json.loads(data), validate=True) if data.startswith(b'"') else data
 
 
 def named_signature(function: Callable[..., object]) -> inspect.Signature:

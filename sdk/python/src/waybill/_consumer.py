@@ -28,7 +28,7 @@ from ._line import Line
 from ._message import payload
 from ._tracker import OUTCOME_PREFIX, Shard, Tracker
 
-_MAX_RESULT_BYTES = 256 << 10
+MAX_RESULT_BYTES = 256 << 10
 _PROGRESS_INTERVAL = 0.1
 _SHUTTING_DOWN = Outcome("cancelled", "the worker is shutting down")
 _INTERNAL_FAILURE = Outcome("failed", "the handler ended without a result")
@@ -63,12 +63,14 @@ class Consumer:
         self.runtime = runtime
         self.spec = spec
         self.source = source
-        """The queue, topic or function, for logs and errors."""
+        """The queue, topic or function, for errors."""
+        self.label = f"{'queue' if 'kind' in spec else 'function'}={source}"
+        """The source as a log attribute."""
         self.find_handler = find_handler
         self.id = ""
         self.refusal: WaybillError | None = None
         self.stopping: asyncio.Task[WaybillError | None] | None = None
-        self.limiter = Line(runtime.executor, runtime.tracker, spec.get("concurrency"), source)
+        self.limiter = Line(runtime.executor, runtime.tracker, spec.get("concurrency"), self.label)
         self.limiters: list[Limiter[Any]] = [self.limiter]
         self.destination = _tracing.describe(source)
         if group := spec.get("group"):
@@ -167,7 +169,8 @@ class Attempt(Run):
         return True
 
     def end(self, result: object, error: BaseException | None) -> None:
-        self.ended_at = monotonic()
+        self.ended_at = now = monotonic()
+        self.adjust_deadline(now)
         self.delivery._on_progress = None
         follow_ups = self.delivery._follow_ups
         acknowledgment = follow_ups.end() if follow_ups else ACKNOWLEDGED
@@ -177,6 +180,10 @@ class Attempt(Run):
             self._outcome = acknowledgment if result is None else self._with_result(acknowledgment, result)
         if self._span:
             _tracing.end_process(self._span, self._outcome)
+
+    def adjust_deadline(self, now: float) -> None:
+        if (process := self.argument._process) and self.timeout and self.argument._reason != "timeout":
+            self.deadline = now + self.timeout - process.handler_seconds()
 
     def _with_result(self, acknowledgment: Outcome, result: object) -> Outcome:
         """Add the handler's output to an acknowledgment. The handler has succeeded, so no output may fail it."""
@@ -188,12 +195,12 @@ class Attempt(Run):
         except WaybillError as error:
             if not is_kept:
                 return acknowledgment
-            source, id = self.consumer.source, self.delivery.id
+            label, id = self.consumer.label, self.delivery.id
             reason = result.reason if isinstance(result, Unencodable) else error
-            log.error("the handler's result is not kept: queue=%s message_id=%s error=%s", source, id, reason)
+            log.error("the handler's result is not kept: %s message_id=%s error=%s", label, id, reason)
             return acknowledgment._replace(result_size=1)  # without a size, the status would show an empty result
         room = acknowledgment_limit(self.consumer.runtime.connection.max_payload) - len(acknowledgment.follow_ups)
-        fits = is_kept and len(data) <= min(room, _MAX_RESULT_BYTES)
+        fits = is_kept and len(data) <= min(room, MAX_RESULT_BYTES)
         return acknowledgment._replace(result=data if fits else b"", result_size=len(data))
 
     def _set_progress(self, value: str) -> None:
@@ -224,7 +231,7 @@ class Attempt(Run):
             return _SHUTTING_DOWN
         if reason and isinstance(error, (asyncio.CancelledError, Cancelled)):
             return Outcome("failed", f"delivery timed out after {self.timeout:g} s (set by the option timeout)")
-        Failure.log(error, self.consumer.source, self.delivery)
+        Failure.log(error, self.consumer.label, self.delivery)
         return Outcome(failure.outcome, failure.text, failure.retry_after_ms)
 
     def report(self) -> None:
@@ -247,8 +254,8 @@ class Attempt(Run):
         """Replace a snooze that the mesh would count as an incomplete delivery, and finally dead-letter."""
         log.warning(
             "the mesh cannot snooze until its upgrade is finalized; keeping the message in this worker, and then "
-            "requeuing it: queue=%s message_id=%s",
-            self.consumer.source,
+            "requeuing it: %s message_id=%s",
+            self.consumer.label,
             self.delivery.id,
         )
         if self.consumer.limiter.is_closed:

@@ -16,6 +16,7 @@ from ._errors import Cancelled, Code, Outcome, WaybillError, invalid
 if TYPE_CHECKING:
     from ._follow_ups import FollowUps
     from ._message import PublishOptions
+    from ._pool import Process
 
 CancelReason = Literal["timeout", "shutdown", "revoked", "cancelled"]
 """Why a handler was cancelled: its timeout expired, the drain timeout expired, its delivery was reassigned, or an
@@ -28,12 +29,13 @@ _MAX_PROGRESS_BYTES = 4096
 class Input:
     """The payload and the cancellation state that `Delivery` and `Call` have in common."""
 
-    __slots__ = ("data", "_reason", "_event")
+    __slots__ = ("data", "_reason", "_event", "_process")
 
     data: bytes
     """The payload."""
     _reason: CancelReason | None
     _event: threading.Event | None
+    _process: Process | None  # runs the handler, under the worker command
 
     def json(self) -> Any:
         """Decode the payload as JSON. Raises ValueError if it is malformed."""
@@ -59,6 +61,8 @@ class Input:
         self._reason = reason
         if self._event:
             self._event.set()
+        if self._process:
+            self._process.cancel()
 
 
 class Delivery(Input):
@@ -81,7 +85,7 @@ class Delivery(Input):
         headers: Mapping[str, str] | None = None,
     ) -> None:
         self.data = data
-        self._reason = self._event = None
+        self._reason = self._event = self._process = None
         self._id = raw_id
         self.attempt = attempt
         """The attempt number. It starts at 1, and a redrive resets it."""
@@ -161,7 +165,7 @@ class Call(Input):
 
     def __init__(self, data: bytes, job: Delivery | None = None) -> None:
         self.data = data
-        self._reason = self._event = None
+        self._reason = self._event = self._process = None
         self.job = job
         """The delivery of the job or observed message, or None for a direct call."""
 

@@ -87,6 +87,9 @@ class Run:
         task = self.task
         return self.has_begun and task is not None and asyncio.current_task(task.get_loop()) is task
 
+    def adjust_deadline(self, now: float) -> None:
+        """Exclude the time that was not spent in the handler, if that runs in another process."""
+
     def begin(self) -> bool:
         """Set `has_begun` and prepare the handler's context, or return False if the handler must not start."""
         raise NotImplementedError

@@ -34,10 +34,10 @@ class Failure(Exception):
         return cls("rejected" if isinstance(error, Reject) else "failed", failure_text(error), delay)
 
     @staticmethod
-    def log(error: BaseException, source: str, delivery: Delivery) -> None:
+    def log(error: BaseException, label: str, delivery: Delivery) -> None:
         if not isinstance(error, (Failure, Snooze)):
-            text = "handler failed: queue=%s message_id=%s attempt=%d"
-            log.warning(text, source, delivery.id, delivery.attempt, exc_info=error)
+            text = "handler failed: %s message_id=%s attempt=%d"
+            log.warning(text, label, delivery.id, delivery.attempt, exc_info=error)
 
 
 def failure_text(error: BaseException) -> str:

@@ -50,7 +50,7 @@ class Function(Consumer):
         self.calls_function = True
         self.key = namespace, id
         self.handler = handler
-        self.calls: Limiter[Run] = Limiter(runtime.executor, concurrency, id)
+        self.calls: Limiter[Run] = Limiter(runtime.executor, concurrency, self.label)
         self.limiters.append(self.calls)
         self._subject = f"wb.v1.fn.{namespace}.{id}"
 

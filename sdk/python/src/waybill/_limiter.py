@@ -23,11 +23,11 @@ class Limiter(Generic[R]):
     A run that has timed out keeps its slot until it ends, so that handlers that ignore cancellation do not accumulate.
     """
 
-    def __init__(self, executor: Executor, limit: int, source: str) -> None:
+    def __init__(self, executor: Executor, limit: int, label: str) -> None:
         self.is_closed = False
         self._executor = executor
         self._limit = limit
-        self._source = source
+        self._label = label
         self._queue: deque[R] = deque()
         self._active: dict[R, float] = {}  # with the time of the warning, and then of the timeout
         self._overdue: set[R] = set()  # a subset of _active
@@ -107,6 +107,8 @@ class Limiter(Generic[R]):
         """Warn about and time out the runs that are due. One timer serves all runs."""
         now, self._timer_due = monotonic(), float("inf")
         for run in [run for run, due in self._active.items() if due <= now]:
+            if not run.ended_at:
+                run.adjust_deadline(now)
             if run.ended_at:  # its result is on the way to this thread
                 self._active[run] = float("inf")
             elif now < (due := _warning_time(run, now)):
@@ -114,8 +116,8 @@ class Limiter(Generic[R]):
             elif now < run.deadline:
                 self._active[run] = run.deadline
                 log.warning(
-                    "handler has used 80%% of its timeout; raise the timeout if it needs longer: queue=%s timeout=%gs",
-                    self._source,
+                    "handler has used 80%% of its timeout; raise the timeout if it needs longer: %s timeout=%gs",
+                    self._label,
                     run.timeout,
                 )
             else:

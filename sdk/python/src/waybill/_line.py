@@ -31,10 +31,10 @@ class Line(Limiter["Attempt"]):
     event loop, the limit is 1, so that other workers receive the remaining messages.
     """
 
-    def __init__(self, executor: Executor, tracker: Tracker, limit: int | None, source: str) -> None:
+    def __init__(self, executor: Executor, tracker: Tracker, limit: int | None, label: str) -> None:
         self._is_mesh_default = limit is None
         limit = MAX_CONCURRENCY if limit is None else limit
-        super().__init__(executor, limit, source)
+        super().__init__(executor, limit, label)
         self._tracker = tracker
         self._concurrency = limit
         self._holds: deque[tuple[Shard, bytes, float]] = deque()

@@ -7,11 +7,13 @@ import contextlib
 import copy
 import multiprocessing
 import os
+import pickle
 import queue
 import signal
 import threading
 from collections.abc import Iterator
 from concurrent.futures import Future
+from time import monotonic
 from typing import Any, NamedTuple
 
 import pebble
@@ -23,6 +25,7 @@ from ._errors import Cancelled
 from ._failure import Failure
 
 _MIN_BACKOFF, _MAX_BACKOFF = 1, 30
+_START_TIMEOUT = 10  # after which a process that has not started its handler uses up the timeout
 _REAP_TIMEOUT = 2  # for the pool library to notice that a process has exited
 _EXIT_TIMEOUT = 6  # a process gives its exit handlers 5 s
 
@@ -43,51 +46,44 @@ class Process:
         self._limits = limits
         self._runs = 0
         self._pid = 0
+        self._sent_at = 0.0
         self._delivery: Delivery | None = None
+        self._argument: Delivery | Call = Call(b"")
+        self._killer: threading.Timer | None = None
+        self._lock = threading.Lock()  # orders a cancellation and a kill with the end of their run
         self._sending = threading.Lock()
         context = multiprocessing.get_context("spawn")  # the worker has threads, so it must not fork
-        self._started = context.RawValue("q", 0)  # the number of the latest run that the process has started
-        self._control, theirs = context.Pipe()
-        self._pool: Any = pebble.ProcessPool(1, 0, _child.initialize, (theirs, self._started), context)
-        with theirs:  # once it is closed, the pool cannot start a replacement, which would lack the application
+        self._latest = context.RawArray("d", 3)
+        (self._pipe, runs), (self._control, control) = context.Pipe(), context.Pipe()
+        self._pool: Any = pebble.ProcessPool(1, 0, _child.initialize, (runs, control, self._latest), context)
+        with runs, control:  # once they are closed, the pool cannot start a replacement without the application
             self._future: Future[Any] = self._pool.schedule(_child.prepare, (target,))
 
     def wait_ready(self) -> None:
         """Wait until the application is loaded. Raises the error that has prevented it."""
         self._pid = self._future.result()
+        self._future = self._pool.schedule(_child.serve)
 
-    def run(self, key: str, argument: Delivery | Call) -> object:
+    def run(self, label: str, argument: Delivery | Call) -> object:
         """Run a handler in the process, and return or raise what it does."""
         delivery = argument if isinstance(argument, Delivery) else argument.job or Delivery(argument.data)
         sent = copy.copy(delivery)
         sent._on_progress = sent._follow_ups = sent._event = None
         self._runs += 1
-        self._delivery, wake = delivery, threading.Event()
-        argument._event = wake  # a cancellation sets it too
-        request = _child.Request(self._runs, key, sent, _tracing.propagate({}), delivery._follow_ups)
+        self._sent_at, self._delivery, self._argument, argument._process = monotonic(), delivery, argument, self
+        request = _child.Request(self._runs, label, sent, _tracing.propagate({}), delivery._follow_ups)
+        if argument._reason:
+            self.cancel()
         try:
-            with self._sending:
-                self._future = future = self._pool.schedule(_child.run, (request,))
-            future.add_done_callback(lambda _: wake.set())
-            if not argument._reason:
-                wake.wait()
-            if argument._reason and not future.done():
-                self._send((self._runs, argument._reason))
-                if not concurrent.futures.wait([future], self._limits.kill_after).done:
-                    log.warning("killing a handler: handler=%s reason=%s message_id=%s", key, argument._reason, sent.id)
-                    self._kill()
-            reply: _child.Reply = future.result()
-        except Exception as error:
-            self._kill()
-            if argument._reason:
-                raise Cancelled(argument._reason) from None
-            if self._started.value != self._runs:
-                raise Failure("cancelled", "the handler's process exited before the handler started") from None
-            failure = Failure("failed", f"the handler's process exited with code {getattr(error, 'exitcode', 0)}")
-            log.warning("handler failed: handler=%s message_id=%s error=%s", key, sent.id, failure)
-            raise failure from None
+            self._pipe.send_bytes(pickle.dumps(request))
+            reply: _child.Reply = pickle.loads(self._pipe.recv_bytes())
+        except (EOFError, OSError):
+            raise self._explain_exit(label, argument, sent.id) from None
         finally:
-            self._delivery = None
+            with self._lock:
+                if self._killer:
+                    self._killer.cancel()
+                self._delivery = self._killer = None
         if 0 < self._limits.max_runs <= self._runs or 0 < self._limits.max_bytes < reply.peak_bytes:
             log.info("replacing a handler process: runs=%d peak_bytes=%d", self._runs, reply.peak_bytes)
             self.retire()
@@ -96,6 +92,39 @@ class Process:
         if delivery._follow_ups and reply.follow_ups:
             delivery._follow_ups.adopt(reply.follow_ups)
         return reply.result
+
+    def handler_seconds(self) -> float:
+        """Return how long the latest handler has run, by the process's own record."""
+        if self._latest[_child.NUMBER] != self._runs:
+            return max(0, monotonic() - self._sent_at - _START_TIMEOUT)
+        seconds: float = (self._latest[_child.ENDED_AT] or monotonic()) - self._latest[_child.STARTED_AT]
+        return seconds
+
+    def cancel(self) -> None:
+        """Pass on the cancellation of the running handler, and kill it unless it ends in time."""
+        with self._lock:
+            if self._delivery and (reason := self._argument._reason) and not self._killer:
+                self._send((self._runs, reason))
+                self._killer = threading.Timer(self._limits.kill_after, self._kill_run, (self._delivery, reason))
+                self._killer.start()
+
+    def _kill_run(self, delivery: Delivery, reason: str) -> None:
+        with self._lock:
+            if self._delivery is delivery:
+                log.warning("killing a handler: message_id=%s reason=%s", delivery.id, reason)
+                self._kill()
+
+    def _explain_exit(self, label: str, argument: Delivery | Call, id: str) -> BaseException:
+        self._kill()
+        if argument._reason:
+            return Cancelled(argument._reason)
+        if self._latest[_child.NUMBER] != self._runs:
+            return Failure("cancelled", "the handler's process exited before the handler started")
+        self._latest[_child.ENDED_AT] = monotonic()  # the wait for the exit code is not part of the timeout
+        code = getattr(self._future.exception(), "exitcode", 0)
+        failure = Failure("failed", f"the handler's process exited with code {code}")
+        log.warning("handler failed: %s message_id=%s error=%s", label, id, failure)
+        return failure
 
     def retire(self) -> None:
         """Make the process exit."""
@@ -188,10 +217,10 @@ class Pool:
             if process.is_usable:
                 self._idle.put(process)
 
-    def run(self, key: str, argument: Delivery | Call) -> object:
+    def run(self, label: str, argument: Delivery | Call) -> object:
         """Run a handler in the calling thread's reserved process."""
         process: Process = self._reserved.process
-        return process.run(key, argument)
+        return process.run(label, argument)
 
     def _keep(self, started: Future[None]) -> None:
         """Start a process, and replace it whenever it exits."""

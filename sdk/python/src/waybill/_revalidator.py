@@ -52,7 +52,7 @@ async def _revalidate(runtime: Runtime, worker_id: str, shard: Shard, attempts: 
             continue
         token = attempt.token.decode()
         if token in revoked:
-            log.info("delivery was revoked: queue=%s message_id=%s", attempt.consumer.source, attempt.delivery.id)
+            log.info("delivery was revoked: %s message_id=%s", attempt.consumer.label, attempt.delivery.id)
             stop(attempt, "revoked")
         elif token in valid:
             attempt.term, attempt.checked_at, attempt.valid_until = term, sent_at, sent_at + CONTACT_SECONDS

@@ -23,6 +23,8 @@ from ._tracker import OUTCOME_PREFIX
 _BEST_EFFORT_TIMEOUT = 5  # for requests at shutdown; the registry detects a departed worker without them
 _MIN_BACKOFF, _MAX_BACKOFF = 0.25, 10
 _BLOCKED_LOOP_SECONDS = 5
+_STALL_SECONDS = 10  # after which NATS can disconnect a process
+_MAX_LIVENESS_MS = 600_000  # the mesh's default limit
 
 
 class Session:
@@ -34,6 +36,7 @@ class Session:
         self._id = secrets.token_hex(11)
         self._identity = {"worker_id": self._id, "name": name, "namespace": namespace, "sdk": "python"}
         self._liveness_ms = liveness_ms
+        self._learned_liveness_ms = 0
         self._consumers: dict[Consumer, str] = {}  # with their refs
         self._by_id: dict[bytes, Consumer] = {}
         self._functions: dict[tuple[str, str], Function] = {}
@@ -168,7 +171,7 @@ class Session:
         request = {
             **self._identity,
             "revision": self._revision,
-            "liveness_timeout_ms": self._liveness_ms,
+            "liveness_timeout_ms": self._liveness_ms or self._learned_liveness_ms,
             "frames": True,
             "jobs": True,
             "enforces_timeouts": True,
@@ -226,6 +229,8 @@ class Session:
                 backoff = _MIN_BACKOFF
             except WaybillError as error:
                 log.warning("registration failed; retrying: error=%s", error)
+                if error.code is Code.INVALID_ARGS:  # the mesh may have a lower limit
+                    self._learned_liveness_ms = 0
                 self._renew.set()
                 await asyncio.sleep(backoff)
                 backoff = min(2 * backoff, _MAX_BACKOFF)
@@ -270,7 +275,9 @@ class Session:
     async def _watch_event_loops(self) -> None:
         """Warn about a blocked event loop, and stop the consumers of a closed one, whose handlers cannot run."""
         while True:
+            slept_at = monotonic()
             await asyncio.sleep(1)
+            self._check_stall(monotonic() - slept_at)
             mailboxes = set()
             for consumer in list(self._consumers):
                 for limiter in consumer.limiters if consumer.stopping else ():
@@ -279,7 +286,7 @@ class Session:
                     if not handler.is_orphaned:
                         mailboxes.add(handler.mailbox)
                     elif not consumer.stopping:
-                        log.error("the handler's event loop is closed; stopping: queue=%s", consumer.source)
+                        log.error("the handler's event loop is closed; stopping: %s", consumer.label)
                         self._begin_stop(consumer)
             self._loop_checks = {mailbox: self._loop_checks.get(mailbox, 0) + 1 for mailbox in mailboxes}
             for mailbox, unanswered in self._loop_checks.items():
@@ -287,6 +294,20 @@ class Session:
                     mailbox.post(self._answer_loop_check, mailbox)
                 elif unanswered == _BLOCKED_LOOP_SECONDS + 1:
                     log.warning("the event loop is blocked; move blocking code from `async def` to a `def` handler")
+
+    def _check_stall(self, seconds: float) -> None:
+        """Raise an unset liveness timeout after a stall, or a handler that holds the GIL would never finish."""
+        if seconds < max(_STALL_SECONDS, (self._liveness_ms or self._learned_liveness_ms) / 1000 - _STALL_SECONDS):
+            return
+        if not self._liveness_ms:
+            self._learned_liveness_ms = min(int(1000 * (2 * seconds + _STALL_SECONDS)), _MAX_LIVENESS_MS)
+            self._renew.set()
+        log.error(
+            "the process was blocked, so its messages may run twice; run handlers that hold the GIL with "
+            "waybill-worker, or set a longer liveness_timeout: blocked=%.0fs liveness_timeout=%.0fs",
+            seconds,
+            (self._liveness_ms or self._learned_liveness_ms) / 1000,
+        )
 
     def _answer_loop_check(self, mailbox: Mailbox) -> None:
         """Report from the application's event loop that it is running."""

@@ -11,7 +11,7 @@ import os
 import socket
 import sys
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 from ._app import App
@@ -31,8 +31,13 @@ _DEFAULT_KILL_AFTER = 2
 _MAX_KILL_AFTER = 4  # a client waits 5 s for a cancelled handler
 
 
-def subscribe(app: App, client: SyncClient, concurrency: int, pool: Pool | None = None) -> None:
+def subscribe(
+    app: App, client: SyncClient, concurrency: int, pool: Pool | None = None, only: Collection[str] = ()
+) -> None:
     """Define the queues of an application and serve its handlers, in this process unless there is a pool."""
+    handlers = [handler for handler in app._handlers.values() if not only or handler.name in only]
+    if unknown := set(only) - {handler.name for handler in handlers}:
+        raise invalid(f"the application has no job or stage {min(unknown)!r}")
     if not app._handlers:
         raise invalid("the application has no handlers: import the modules that declare its jobs and stages")
     for queue in app._queues:
@@ -41,10 +46,11 @@ def subscribe(app: App, client: SyncClient, concurrency: int, pool: Pool | None 
                 raise refusal
             if "/" not in queue:  # a stage's subscription sets its options too
                 log.warning("failed to define a queue; using its stored options: queue=%s error=%s", queue, refusal)
-    for key, handler in app._handlers.items():
+    for handler in handlers:
         limit = handler._concurrency or concurrency
         if pool:
-            handler._subscribe(client, Gated(functools.partial(pool.run, key), pool.reserve), min(limit, concurrency))
+            gated = Gated(functools.partial(pool.run, handler._label), pool.reserve)
+            handler._subscribe(client, gated, min(limit, concurrency))
         else:
             handler._subscribe(client, handler._run_async if handler._is_async else handler._run, limit)
 
@@ -139,6 +145,8 @@ def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     add("--max-runs", type=count, metavar="N", help="Replace a handler process after this many runs.")
     add("--max-memory", type=count, metavar="MIB", help="Replace a handler process whose memory exceeds this size.")
     add("--drain-timeout", type=float, metavar="SECONDS", help="Wait this long for handlers at shutdown. Default 25.")
+    add("--only", type=lambda names: names.split(","), action="extend", default=[], metavar="NAME,...",
+        help="Run only these jobs and stages.")
     add("--health", type=_address, metavar="HOST:PORT", help="Serve /healthz and /readyz; port 0 picks a free port.")
     flags = parser.parse_args(arguments)
     if flags.in_process and (flags.kill_after, flags.max_runs, flags.max_memory) != (None, None, None):
@@ -169,13 +177,14 @@ def _run(flags: argparse.Namespace) -> None:
         core = run_inline(client._wrapped._connector.open(client._wrapped._waiter))
         with core.closing_on_signal():  # a handler can start before the last one is subscribed
             try:
-                subscribe(app, client, concurrency, health.pool)
+                subscribe(app, client, concurrency, health.pool, flags.only)
             except WaybillError:
                 if not core.is_closing:
                     raise
             else:
                 health.core = core
-                log.info("worker is ready: handlers=%d concurrency=%d", len(app._handlers), concurrency)
+                count = len(set(flags.only) or app._handlers)
+                log.info("worker is ready: handlers=%d concurrency=%d", count, concurrency)
             client.wait_closed()
 
 

@@ -10,6 +10,7 @@ import contextlib
 import hashlib
 import importlib
 import inspect
+import json
 import re
 import traceback
 import uuid
@@ -31,9 +32,9 @@ from django.utils.json import normalize_json
 from django.utils.module_loading import autodiscover_modules
 from django.utils.timezone import make_aware, make_naive, now
 
-from . import _handle
 from ._app import App, Invocation, JobHandler, current_delivery
 from ._concurrency import run_inline
+from ._consumer import MAX_RESULT_BYTES
 from ._core import BlockingWaiter
 from ._errors import Code, Reject, Snooze, WaybillError, check_returned, invalid
 from ._handle import MessageStatus
@@ -88,7 +89,18 @@ class _Result(TaskResult):  # type: ignore[type-arg]  # generic only in the stub
 
 
 class Backend(BaseTaskBackend):
-    """Stores each task as a job whose function id is the task's module path."""
+    """Stores each task as a job whose function id is the task's module path.
+
+    `OPTIONS` takes `url`, the `waybill.ConnectOptions` and these keys. Anything else raises `ImproperlyConfigured`.
+
+    - `queue_options`: the `waybill.QueueOptions` of each queue. `result_ttl` defaults to one day. Task priorities need
+      `max_priority` 200, which the queue `default` cannot have.
+    - `outbox`: the alias of a PostgreSQL database. `enqueue` then inserts the task in the current transaction. The
+      site needs `INSERT` and `SELECT` on the table `waybill_outbox`.
+    - `imports`: modules that declare tasks, besides each app's `tasks` module and those that the URLconf imports.
+
+    `QUEUES` must list every queue. A name has at most 31 characters, because it is a part of each result's id.
+    """
 
     supports_defer = supports_async_task = supports_get_result = supports_priority = True
 
@@ -142,24 +154,47 @@ class Backend(BaseTaskBackend):
         return result
 
     def get_result(self, result_id: str) -> TaskResult[Any, Any]:
+        """Return the current state of a task. Raises `TaskResultDoesNotExist` after `result_ttl`.
+
+        The mesh does not return payloads to producers. `args` and `kwargs` are therefore None unless the task is still
+        in the outbox, or has succeeded and they fit into its result of 256 KiB. `errors` has only the last attempt's
+        error, and `started_at` is set only while it runs. `return_value` raises ValueError if it was not kept.
+        """
         parts = _RESULT_ID.fullmatch(str(result_id))
         if parts and parts[2] not in _tasks:
             self._discover()
         if not parts or parts[2] not in _tasks or parts[3] not in self.queues:
             raise TaskResultDoesNotExist(result_id)
         message_id = uuid.UUID(bytes=base64.urlsafe_b64decode(parts[1] + "=="))
-        handle = self._app.client.message(f"job.{parts[3]}.{message_id}")
-        # Only a request that waits tolerates a task that the relay has not published yet.
-        body: dict[str, object] = {"wait_ms": 1} if self.options.get("outbox") else {}
+        task, handle = self._moved(_tasks[parts[2]], parts[3]), f"job.{parts[3]}.{message_id}"
+        status = self._status(handle)
+        if not status and (database := self.options.get("outbox")):
+            if result := self._from_outbox(database, task, str(message_id)):
+                return result
+            status = self._status(handle)  # the relay may have moved it meanwhile
+        if not status:
+            raise TaskResultDoesNotExist(result_id)
+        return self._from_status(task, status)
+
+    def _status(self, handle: str) -> MessageStatus | None:
         try:
-            status = run_inline(
-                handle._run(BlockingWaiter(), lambda core: _handle.request(core.connection, "status", handle.id, body))
-            )
+            return self._app.client.message(handle).status()
         except WaybillError as error:
             if error.code is Code.NOT_FOUND:
-                raise TaskResultDoesNotExist(result_id) from error
+                return None
             raise
-        return self._from_status(self._moved(_tasks[parts[2]], parts[3]), status)
+
+    def _from_outbox(self, database: str, task: Task[..., Any], message_id: str) -> _Result | None:
+        with db.connections[database].cursor() as cursor:
+            query = "SELECT payload, error FROM waybill_outbox WHERE destination = %s AND dedup_id = %s"
+            cursor.execute(query, (f"/jobs/{task.queue_name}", f"waybill-id:{message_id}"))
+            if not (row := cursor.fetchone()):
+                return None
+        call, state = json.loads(bytes(row[0])), TaskResultStatus.FAILED if row[1] else TaskResultStatus.READY
+        result = self._result(task, message_id, state, args=call["args"], kwargs=call["kwargs"])
+        if row[1]:
+            result.errors.append(TaskError(exception_class_path="waybill.WaybillError", traceback=row[1]))
+        return result
 
     def _moved(self, task: Task[..., Any], queue: str) -> Task[..., Any]:
         """Return a task as it was enqueued. The priority of a task in another queue than its own is not known."""
@@ -170,8 +205,10 @@ class Backend(BaseTaskBackend):
     def _from_status(self, task: Task[..., Any], status: MessageStatus) -> TaskResult[Any, Any]:
         state = _STATUSES.get(status.state, TaskResultStatus.READY)
         has_run = status.state in ("running", "succeeded", "dead")
+        output = json.loads(status.result or b"{}")
         result = self._result(
             task, status.message_id, state, status.attempt if has_run else status.attempt - 1,
+            args=output.get("args"), kwargs=output.get("kwargs"),
             started_at=_local(status.started_at), last_attempted_at=_local(status.started_at),
             finished_at=_local(status.finished_at),
         )  # fmt: skip
@@ -184,15 +221,15 @@ class Backend(BaseTaskBackend):
             result.errors.append(TaskError(exception_class_path=path, traceback=status.stack or status.error))
         if status.result_error:
             object.__setattr__(result, "_return_value", ValueError(f"Task succeeded, but {status.result_error}"))
-        elif status.result:
-            object.__setattr__(result, "_return_value", self._app._codec.decode(status.result, Any))
+        else:
+            object.__setattr__(result, "_return_value", output.get("return_value"))
         return result
 
     def _result(
         self, task: Task[..., Any], message_id: str, status: TaskResultStatus, attempts: int = 0, **known: Any
     ) -> _Result:
         raw = uuid.UUID(message_id).bytes
-        fields = {"args": [], "kwargs": {}, "started_at": None, "last_attempted_at": None, "finished_at": None, **known}
+        fields: dict[str, Any] = {"started_at": None, "last_attempted_at": None, "finished_at": None, **known}
         milliseconds = int.from_bytes(raw[:6], "big")  # a message id starts with its time
         return _Result(
             task=task,
@@ -246,7 +283,11 @@ class Backend(BaseTaskBackend):
             value = normalize_json(value)
         object.__setattr__(result, "_return_value", value)
         finish(TaskResultStatus.SUCCESSFUL)
-        return value
+        output = {"return_value": value, "args": args, "kwargs": kwargs}
+        with contextlib.suppress(TypeError, ValueError):
+            if len(self._app._codec.encode(output, Any)) <= MAX_RESULT_BYTES:
+                return output
+        return {"return_value": value}
 
 
 def _check_arguments(task: Task[..., Any], args: list[Any], kwargs: dict[str, Any]) -> None:

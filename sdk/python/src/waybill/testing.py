@@ -121,7 +121,7 @@ class _RecordingDelivery(Delivery):
             return super().emit(route, data, **options)
         app, body = self._handler._app, Message(Queue(self.execution, route), data, **options).data
         stage = app._handlers.get(f"stage {route}")
-        self.run.emitted.append((route, app._codec.decode(body, stage._annotations()[0]) if stage else body))
+        self.run.emitted.append((route, stage._decode(body) if stage else body))
 
     def finish(self, output: bytes | Unencodable) -> Run[Any]:
         if isinstance(output, Unencodable):

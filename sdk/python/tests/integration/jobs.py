@@ -3,6 +3,7 @@
 import asyncio
 import ctypes
 import os
+import signal
 import subprocess
 import sys
 import time
@@ -29,6 +30,11 @@ def pid(leak_mib: int = 0) -> int:
 @app.job(queue="hasty", timeout=3, **once)
 def compute(seconds: float) -> None:
     ctypes.PyDLL(None).usleep(int(seconds * 1e6))  # keeps the GIL
+
+
+@app.job(queue="hasty")
+def pause_worker() -> None:
+    os.kill(os.getppid(), signal.SIGSTOP)
 
 
 @app.job()

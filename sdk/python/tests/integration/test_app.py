@@ -1,10 +1,12 @@
 """The application layer, and the tools for testing an application."""
 
 import asyncio
+import base64
 import contextlib
 import dataclasses
 import json
 import os
+import pickle
 import subprocess
 import sys
 from datetime import datetime, timezone
@@ -126,16 +128,33 @@ def test_middleware_encloses_handler_in_order(app):
     pytest.raises(waybill.Reject, testing.call, invert, 0).match("inner")
 
 
-def test_codec_is_replaceable():
-    class Reversed(waybill.JSONCodec):
+class Pickle:
+    def encode(self, value, annotation):
+        return pickle.dumps(value)
+
+    def decode(self, data, annotation):
+        return pickle.loads(data)
+
+
+def test_binary_codec_applies_to_jobs_and_stages(waybill_mesh):
+    app, value = waybill.App(codec=Pickle()), {1j, b"\xff"}
+    job, stage = app.job(name="echo", result_ttl=60)(lambda x=0: x), app.stage("echo", result_ttl=60)(lambda x: x)
+    grouped = app.job(name="grouped", queue="grouped", group_field="x")(lambda x: x)
+    assert pickle.loads(base64.b64decode(json.loads(job.message(value).data))) == {"x": value}
+    assert pickle.loads(stage.message("E", value).data) == {"x": value}
+    pytest.raises(waybill.WaybillError, grouped.enqueue, 1).match("group_field needs a codec")
+    waybill_mesh.serve(app)
+    assert [job.enqueue(value).result(TIMEOUT), stage.enqueue("E", value).result(TIMEOUT)] == [value] * 2
+    assert job.handle(app.client.enqueue("default", "echo", "").handle.id).result(TIMEOUT) == 0
+
+
+def test_json_object_of_another_codec_stays_readable():
+    class Indented(waybill.JSONCodec):
         def encode(self, value, annotation):
-            return super().encode(value, annotation)[::-1]
+            return json.dumps(value, indent=0).encode()
 
-        def decode(self, data, annotation):
-            return super().decode(data[::-1], annotation)
-
-    echo = waybill.App(codec=Reversed()).stage("echo")(lambda x: x)
-    assert (echo.message("E", 12).data, testing.call(echo, 12).result) == (b'}21:"x"{', 12)
+    echo = waybill.App(codec=Indented()).job(name="echo", group_field="x")(lambda x: x)
+    assert (echo.message(12).data, testing.call(echo, 12).result) == (b'{\n"x": 12\n}', 12)
 
 
 def test_mesh_hides_credentials_from_child_processes(monkeypatch):

@@ -59,8 +59,12 @@ def test_results(waybill_mesh):
         signal.connect(record)
     result = add.enqueue(1, b=2)
     assert (add.get_result(result.id).status, result.attempts, len(result.id) < 64) == ("READY", 0, True)
+    assert add.get_result(result.id).args is None
     waybill_mesh.serve(waybill.django.app)
     assert (finished(result).return_value, seen) == (3, ["READY", "RUNNING", "SUCCESSFUL"])
+    assert (add.get_result(result.id).args, add.get_result(result.id).kwargs) == ([1], {"b": 2})
+    text = "x" * (200 << 10)
+    assert finished(add.enqueue(text, "")).return_value == text  # the arguments do not fit too
     assert timedelta(0) <= result.finished_at - result.enqueued_at < timedelta(minutes=5)
     retried = finished(flaky.enqueue(1))
     assert (retried.return_value, retried.attempts) == ([2, retried.id], 2)

@@ -13,7 +13,7 @@ INGEST, SHOP = EXAMPLES / "ingest", EXAMPLES / "shop"
 
 def test_ingestion_has_at_most_30_lines_of_queue_code():
     lines = (INGEST / "ingest.py").read_text().splitlines()
-    assert sum(1 for line in lines[1:] if line.strip()) <= 30
+    assert sum(1 for line in lines if line.strip()) <= 30
 
 
 def test_ingestion_indexes_files_and_stops_at_dead_letter(worker, start, tmp_path):
@@ -41,7 +41,6 @@ def test_shop_uses_outbox_and_survives_dropped_sessions(worker, start):
         gunicorn = "gunicorn django.core.wsgi:get_wsgi_application() -b127.0.0.1:0 -t180 --no-control-socket"
         server = start(sys.executable, "-m", *gunicorn.split(), **site)
         url = server.expect(r"http://127\.0\.0\.1:[1-9]\d+")[0]
-        handlers = worker("waybill.django:app", "--concurrency=2", PGAPPNAME="worker", **site)
 
         def order():
             return url + json.loads(fetch(url + "/orders", b"item=tea&quantity=2")[1])["invoice"]
@@ -56,6 +55,7 @@ def test_shop_uses_outbox_and_survives_dropped_sessions(worker, start):
         assert start(sys.executable, "manage.py", "shell", "-c", script, **site).wait(TIMEOUT) == 0
         assert database.execute("SELECT count(*) FROM waybill_outbox").fetchone() == (1,)
         start(program, "relay", "--database", f"postgres:///{os.environ['PGDATABASE']}")
+        handlers = worker("waybill.django:app", "--concurrency=2", PGAPPNAME="worker", **site)
         assert invoice(first).endswith(": 2 x tea")
 
         for _ in range(2):

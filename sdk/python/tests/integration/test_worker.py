@@ -4,6 +4,7 @@ import os
 import signal
 import subprocess
 import sys
+import time
 
 import jobs
 import pytest
@@ -37,6 +38,14 @@ def test_wait_for_process_or_gil_is_not_part_of_timeout(worker, tmp_path):
         handle.result(TIMEOUT)
 
 
+def test_stall_of_worker_is_not_part_of_timeout(worker, tmp_path):
+    program, handle = worker("jobs", "--concurrency=1"), jobs.pause_worker.enqueue()
+    until(lambda: "T" in subprocess.check_output(["ps", "-o", "stat=", "-p", str(program.pid)], text=True))
+    time.sleep(3.2)  # longer than the timeout
+    program.send_signal(signal.SIGCONT)
+    handle.result(TIMEOUT)
+
+
 def test_hung_handler_is_killed_with_its_subprocess_and_alone(worker, tmp_path):
     worker("jobs", "--concurrency=2", "--kill-after=0")
     bystander = jobs.hold.enqueue(tmp_path / "release")
@@ -50,12 +59,13 @@ def test_hung_handler_is_killed_with_its_subprocess_and_alone(worker, tmp_path):
 
 
 def test_failure_affects_only_its_own_message(worker):
-    worker("jobs", "--concurrency=1")
+    program = worker("jobs", "--concurrency=1")
     assert "exited with code 3" in death(jobs.crash.enqueue(3, hard=True)).error
     assert "exited with code 0" in death(jobs.crash.enqueue(0, hard=True)).error
     assert death(jobs.crash.enqueue(1, hard=False)).error == "SystemExit: 1"
     failed = death(jobs.fail.enqueue("error"))
     assert (failed.reason, failed.error, "Traceback" in failed.stack) == ("failed", "ValueError: no luck", True)
+    program.expect("handler failed: function=fail ")
     assert death(jobs.fail.enqueue("reject")).reason == "rejected"
     snoozed = jobs.fail.enqueue("snooze")
     until(lambda: snoozed.status().state == "delayed")
@@ -133,6 +143,7 @@ def test_health_reports_hung_threads(worker, tmp_path):
     ("arguments", "error", "code"),
     [
         (["jobs:once"], "is not a waybill.App", 1),
+        (["jobs", "--in-process", "--only=pid,typo"], "no job or stage 'typo'", 1),
         (["jobs", "--in-process", "--max-runs=1"], "omit --in-process", 2),
         (["jobs", "--concurrency=1", "--drain-timeout=-1"], "invalid drain_timeout", 1),
     ],
