@@ -36,6 +36,32 @@ func TestLivenessTimeout_BlockingHandlerRunsOnce(t *testing.T) {
 	})
 }
 
+// Without the adjustment, the message would be redelivered until it is dead-lettered.
+func TestLivenessTimeout_IsRaisedAfterBlock(t *testing.T) {
+	t.Parallel()
+	m := harness.Start(t)
+	for _, l := range []language{{"python", pythonDriver}, {"typescript", typescriptDriver}} {
+		t.Run(l.name, func(t *testing.T) {
+			t.Parallel()
+			m := m.For(t)
+			d := l.start(t, m.URL, nil)
+			d.work(l.name, "jobs", object{"timeout_ms": 120_000})
+			publish(t, m.Connect(), client.Queue(l.name, "jobs"), instruction{Do: "compute_hold", Name: "long", DelayMs: 20_000})
+			d.AwaitOutput(regexp.MustCompile("the process was blocked.*waybill-worker"))
+			starts := 0
+			d.await("the second run", func(e event) bool {
+				if e.Event == "start" {
+					starts++
+				}
+				return starts == 2
+			})
+			d.release("long")
+			awaitCounters(t, m, l.name, "jobs", map[string]uint64{"acknowledged": 1, "failed": 0, "worker_lost": 1})
+			d.checkStarts("long", 2)
+		})
+	}
+}
+
 func TestLivenessTimeout_OutOfRangeIsRefused(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)

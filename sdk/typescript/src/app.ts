@@ -4,7 +4,7 @@ import { type Codec, jsonCodec } from "./codec.js";
 import type { Executor } from "./consumer.js";
 import { type Declaration, type Host, Job, type JobContext, type JobOptions, type Middleware } from "./declaration.js";
 import { type ResultOf, type Schema, type Spec, Stage, type StageContext, type StageOptions } from "./declaration.js";
-import { invalidArgs, quote, WaybillError } from "./errors.js";
+import { errorText, invalidArgs, quote, WaybillError } from "./errors.js";
 import type { Settlement } from "./frames.js";
 import { type Control, type Invocation, invoke } from "./invoke.js";
 import { defaultLogger, type Logger } from "./logger.js";
@@ -20,7 +20,7 @@ export interface AppOptions extends Omit<ConnectOptions, "signal" | "auth" | "co
   url?: string | readonly string[] | undefined;
   /** The login and TLS options. The default is `authFromEnv()`. */
   auth?: ConnectOptions["auth"];
-  /** Converts inputs and results. The default is `jsonCodec`. */
+  /** Converts the inputs and results of jobs and stages. The default is `jsonCodec`. */
   codec?: Codec | undefined;
 }
 
@@ -35,6 +35,8 @@ const stageRules = {
   schema: is.rule("a Standard Schema", (v) => typeof (v as Schema | null)?.["~standard"]?.validate === "function"),
 };
 const jobRules = { ...stageRules, queue: is.name("queue") };
+
+const defineAttempts = 5; // processes that start together define the same queue, and the registry refuses all but one
 
 type Handler = Spec["handler"];
 
@@ -174,13 +176,13 @@ export class App {
   }
 
   /** @internal Opens a worker's connection. Handlers publish through another, which stays open during a shutdown. */
-  open(executor?: Executor, signal?: AbortSignal): Promise<Link> {
+  open(executor?: Executor, signal?: AbortSignal, drainTimeoutMs = this.#options.drainTimeoutMs): Promise<Link> {
     const { env } = process;
-    const { url, codec = jsonCodec, ...options } = this.#options;
-    if (this.testUrl) return open(this.testUrl, { ...options, codec, auth: {}, user: undefined }, executor);
+    const { url, ...options } = { ...this.#options, codec: jsonCodec, drainTimeoutMs };
+    if (this.testUrl) return open(this.testUrl, { ...options, auth: {}, user: undefined }, executor);
     const address = url ?? (env.WAYBILL_NATS || env.NATS_URL || "nats://127.0.0.1:4222");
     const login = { auth: options.auth ?? authFromEnv(), user: options.user ?? (env.WAYBILL_USER || undefined) };
-    return open(address, { ...options, ...login, codec, signal }, executor);
+    return open(address, { ...options, ...login, signal }, executor);
   }
 
   /** @internal Subscribes a client whose executor runs the handlers. Without names, it serves all declarations. */
@@ -242,16 +244,20 @@ export class App {
     return defined;
   }
 
-  async #define(client: Client, queue: string, isProducer: boolean): Promise<void> {
+  async #define(client: Client, queue: string, isProducer: boolean, attempt = 1): Promise<void> {
     const options = this.#queues.get(queue) ?? {};
     const hasOptions = Object.keys(options).length > 0;
     if (!hasOptions && (queue === "default" || queue.startsWith("*/"))) return;
     try {
       await client.define(queue, options);
     } catch (error) {
-      // The role producer cannot define a queue, and relies on its workers or an operator.
-      const isForbidden = error instanceof WaybillError && error.code === "FORBIDDEN";
-      if (!isForbidden || (hasOptions && !isProducer)) throw error;
+      const code = error instanceof WaybillError ? error.code : undefined;
+      if (code === "CONFLICT" && attempt < defineAttempts) return this.#define(client, queue, isProducer, attempt + 1);
+      if (code === "CONFLICT" && isProducer) {
+        return this.log.warn("failed to define a queue; using its stored options", { queue, error: errorText(error) });
+      }
+      // The role producer can create a queue, but only a worker or an operator can change it.
+      if (code !== "FORBIDDEN" || (hasOptions && !isProducer)) throw error;
     }
   }
 }

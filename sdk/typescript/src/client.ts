@@ -161,6 +161,11 @@ export class Client {
     });
   }
 
+  /** @internal Whether hung handlers occupy all slots of the client's executor. */
+  get isHung(): boolean {
+    return this.#session.shared?.line.isHung ?? false;
+  }
+
   /**
    * Publishes a message and resolves when it is stored. Concurrent publishes to one destination are stored in the order
    * of the calls. While the mesh is unavailable, the message is sent again until the timeout, without being stored

@@ -1,8 +1,13 @@
+import { isUtf8 } from "node:buffer";
 import { randomUUID } from "node:crypto";
 import { errorText, invalidArgs } from "./errors.js";
 import { encodePayload, type Payload } from "./message.js";
 
-/** Converts inputs and results. The mesh accepts only JSON as the input of a job, but any bytes for a stage. */
+/**
+ * Converts inputs and results. An app's codec can use any format. The mesh stores a job as JSON, so an input that is
+ * not encoded as a JSON object travels as a Base64 string. The queue options `groupField` and `priorityField` then do
+ * not work: pass `group` and `priority` to `enqueue` instead. The codec of `connect` must return JSON.
+ */
 export interface Codec {
   encode(value: unknown): Payload;
   decode(data: Uint8Array): unknown;
@@ -47,6 +52,25 @@ export const jsonCodec: Codec = {
     return JSON.parse(marked, (_, v: unknown) => (isMarked(v) ? BigInt(v.slice(marker.length)) : v));
   },
 };
+
+/** Returns a codec's output unchanged if it is a JSON object, and otherwise as a JSON string in Base64. */
+export function toJobPayload(data: Uint8Array): Uint8Array {
+  try {
+    if (isUtf8(data) && isObject(nativeCodec.decode(data))) return data;
+  } catch {
+    // It is not JSON.
+  }
+  return Buffer.from(`"${Buffer.from(data).toString("base64")}"`);
+}
+
+/** Reverses toJobPayload. */
+export function fromJobPayload(data: Uint8Array): Uint8Array {
+  return data[0] === 0x22 ? Buffer.from(nativeCodec.decode(data) as string, "base64") : data;
+}
+
+export function isObject(value: unknown): boolean {
+  return typeof value === "object" && value !== null && !Array.isArray(value);
+}
 
 /** Encodes a value, or throws INVALID_ARGS with `what` as its description. */
 export function encodeWith(codec: Codec, what: string, value: unknown): Uint8Array {

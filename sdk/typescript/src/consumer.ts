@@ -1,6 +1,6 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import type { Connection } from "./connection.js";
-import { declined, type Origin, revoked, shuttingDown, timedOut } from "./delivery.js";
+import { declined, type Origin, revoked, shuttingDown, sourceField, timedOut } from "./delivery.js";
 import { WaybillError } from "./errors.js";
 import { splitStack } from "./failure.js";
 import type { Settlement } from "./frames.js";
@@ -21,8 +21,8 @@ const warningShare = 0.8; // of the timeout
 export interface Executor {
   readonly concurrency: number;
   /**
-   * Runs a handler. The promise is never rejected. If the handler cannot start at once, run calls suspendTimeout, and
-   * calls its result when the handler starts.
+   * Runs a handler. The promise is never rejected. suspendTimeout stops the timeout while no handler is running, and
+   * its result starts the timeout anew.
    */
   run(invocation: Invocation, control: Control, suspendTimeout: () => () => void): Promise<Settlement>;
 }
@@ -199,6 +199,12 @@ export class Consumer {
         );
         return this.#watch(attempt, later, true);
       }
+      // After a stall of this process, the outcome from an executor's process can be waiting to be read.
+      if (this.runtime.shared) setImmediate(expire);
+      else expire();
+    };
+    const expire = () => {
+      if (!attempt.isRunning || attempt.deadline === Infinity) return;
       this.#line.expire(attempt);
       attempt.abort("timeout", `delivery timed out after ${timeoutMs} ms (set by timeoutMs)`);
     };
@@ -215,6 +221,6 @@ export class Consumer {
   }
 
   #logFields({ wire }: Attempt) {
-    return { queue: this.options.source, message_id: wire.id, attempt: wire.attempt };
+    return { ...sourceField(this.options.source, this.options.origin), message_id: wire.id, attempt: wire.attempt };
   }
 }

@@ -1,7 +1,7 @@
 // The jobs and stages that an app declares.
 
 import type { Link } from "./client.js";
-import { type Codec, encodeWith, jsonCodec } from "./codec.js";
+import { type Codec, encodeWith, fromJobPayload, isObject, jsonCodec, toJobPayload } from "./codec.js";
 import type { Delivery } from "./delivery.js";
 import { errorText, invalidArgs, quote, RejectError, WaybillError } from "./errors.js";
 import { checkHandle, MessageHandle } from "./handle.js";
@@ -9,6 +9,8 @@ import { type Outcome, resultOf, type Target } from "./invoke.js";
 import { type Destination, job, type Message, type MessageOptions, queue } from "./message.js";
 import { type PublishOptions, type QueueOptions, rules } from "./options.js";
 import { checkOptions } from "./validate.js";
+
+const nullPayload = Buffer.from("null");
 
 /** A validator that implements Standard Schema, such as one of Zod, Valibot or ArkType. */
 export interface Schema<Input = unknown, Output = Input> {
@@ -123,6 +125,13 @@ export abstract class Declaration<I, R> {
     return encodeWith(this.spec.codec, `the input of ${this.name}`, input);
   }
 
+  /** @internal Reverses encode. */
+  decode(data: Uint8Array): unknown {
+    const { codec } = this.spec;
+    // A completion message can have no data.
+    return data.length === 0 && codec === jsonCodec ? {} : (codec.decode(data) ?? {});
+  }
+
   /** @internal */
   async publish(to: Destination, input: I, options: PublishOptions): Promise<MessageHandle<R>> {
     const { host, queue: queueName, schema } = this.spec;
@@ -149,13 +158,12 @@ export abstract class Declaration<I, R> {
   }
 
   async #decode(data: Uint8Array): Promise<unknown> {
-    const { codec, schema } = this.spec;
+    const { schema } = this.spec;
     const invalid = (fault: string, cause?: unknown) =>
       new RejectError(`invalid input for ${this.name}: ${fault}`, { cause });
     let input: unknown;
     try {
-      // A schedule or a completion message can have no data.
-      input = data.length === 0 && codec === jsonCodec ? {} : (codec.decode(data) ?? {});
+      input = this.decode(data);
     } catch (cause) {
       throw invalid("it cannot be decoded", cause);
     }
@@ -193,7 +201,8 @@ export abstract class Declaration<I, R> {
 /** A job of an app. Create one with `App.job`. */
 export class Job<I, R> extends Declaration<I, R> {
   /**
-   * Stores a job and resolves with its handle. The first call connects and, if the user may, defines the queue.
+   * Stores a job and resolves with its handle. The first call connects, and creates the queue with the declared options
+   * if no worker has done so.
    *
    * @throws INVALID_ARGS if the input is invalid, and the errors of `connect`, `Client.define` and `Client.enqueue`.
    */
@@ -204,6 +213,23 @@ export class Job<I, R> extends Declaration<I, R> {
   /** Returns a job for `closeExecution`, `publishMany` or `publishTx`. Only the worker applies the schema. */
   message(input: I): Message {
     return { to: this.#destination(), data: this.encode(input) };
+  }
+
+  override encode(input: I): Uint8Array {
+    const { codec, host, queue: queueName } = this.spec;
+    const data = super.encode(input);
+    const payload = codec === jsonCodec ? data : toJobPayload(data);
+    const { groupField, priorityField } = host.queueOptions(queueName);
+    if (payload === data || !(groupField || priorityField)) return payload;
+    const option = groupField ? "groupField" : "priorityField";
+    throw invalidArgs(`${option} needs a codec that returns a JSON object; nothing was stored`);
+  }
+
+  /** @internal */
+  override decode(data: Uint8Array): unknown {
+    if (this.spec.codec === jsonCodec) return super.decode(data);
+    // The mesh stores null for a schedule without data.
+    return Buffer.compare(data, nullPayload) === 0 ? {} : super.decode(fromJobPayload(data));
   }
 
   #destination(): Destination {
@@ -226,10 +252,6 @@ export class Stage<I, R> extends Declaration<I, R> {
   message(execution: string, input: I): Message {
     return { to: queue(execution, this.name), data: this.encode(input) };
   }
-}
-
-function isObject(value: unknown): boolean {
-  return typeof value === "object" && value !== null && !Array.isArray(value);
 }
 
 function describe({ message, path = [] }: Issue): string {

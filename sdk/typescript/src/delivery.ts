@@ -85,9 +85,16 @@ export interface Origin {
   readonly topic?: string | undefined;
 }
 
+/** Returns the log attribute for a queue, a topic or a function. */
+export function sourceField(source: string, { route, topic }: Origin): { queue: string } | { function: string } {
+  return route || topic ? { queue: source } : { function: source };
+}
+
 /** An abort signal that is created on first use, because that costs more than the rest of a delivery. */
 export class LazyAbort {
   reason: HandlerAbortError | undefined;
+  /** Called at the first abort. It is cheaper than a listener of the signal. */
+  onAbort: ((reason: HandlerAbortError) => void) | undefined;
   #controller: AbortController | undefined;
 
   get signal(): AbortSignal {
@@ -97,7 +104,9 @@ export class LazyAbort {
   }
 
   abort(kind: HandlerAbortError["kind"], message: string): void {
-    this.reason ??= new HandlerAbortError(kind, message);
+    if (this.reason) return;
+    this.reason = new HandlerAbortError(kind, message);
+    this.onAbort?.(this.reason);
     this.#controller?.abort(this.reason);
   }
 }

@@ -2,7 +2,8 @@
 
 import { types } from "node:util";
 import { type Codec, encodeWith, nativeCodec } from "./codec.js";
-import { acknowledged, type Handler, type LazyAbort, type Origin, ReceivedDelivery, settlementOf } from "./delivery.js";
+import { acknowledged, ReceivedDelivery, settlementOf, sourceField } from "./delivery.js";
+import type { Handler, LazyAbort, Origin } from "./delivery.js";
 import { errorText, RejectError } from "./errors.js";
 import { FollowUps, maxAttachedBytes } from "./follow-ups.js";
 import type { Settlement, WireDelivery } from "./frames.js";
@@ -79,7 +80,7 @@ export function invoke(target: Target, invocation: Invocation, control: Control,
       settlement = acknowledgmentOf(output, target, wire, maxAttachedBytes(maxPayload) - followUps.length);
     } catch (error) {
       // The handler has succeeded, so it must not run again.
-      const fields = { queue: invocation.source, message_id: wire.id, error: errorText(error) };
+      const fields = { ...sourceField(invocation.source, origin), message_id: wire.id, error: errorText(error) };
       log.warn("failed to encode the result; not keeping it", fields);
     }
     return followUps ? { ...settlement, followUps } : settlement;

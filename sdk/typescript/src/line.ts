@@ -6,6 +6,7 @@ import type { Attempt, Tracker } from "./tracker.js";
 const maxWaitMs = 100; // after which a delivery that cannot start is declined
 const slowHandlerMs = maxWaitMs / 4; // from which the surplus of several routers cannot start within maxWaitMs
 const refillWaitMs = 20; // for a router to use a released hold
+const hungMs = 5000; // after its timeout
 const holdTimeoutMs = 5000; // after which a router releases a hold itself
 
 /** The consumer whose deliveries wait in a line. */
@@ -27,7 +28,7 @@ export class Line implements Startable {
   isBlocking = false;
   readonly #waiting = new Queue<Attempt>();
   #holds = new Queue<{ shard: string; token: string; since: number }>();
-  readonly #overdue = new Set<Attempt>(); // running handlers that have timed out, if the concurrency is unset
+  readonly #overdue = new Set<Attempt>(); // running handlers that have timed out
   #limit: number;
   #busy = 0;
   #expected = 0; // released holds for which no delivery has arrived yet
@@ -43,6 +44,11 @@ export class Line implements Startable {
     private readonly scheduler: Scheduler,
   ) {
     this.#limit = concurrency ?? Infinity;
+  }
+
+  /** Whether every slot belongs to a handler that has long outlasted its timeout. */
+  get isHung(): boolean {
+    return [...this.#overdue].filter(({ deadline }) => deadline + hungMs < performance.now()).length >= this.#limit;
   }
 
   /** Starts a delivery when a slot is free, or declines it. */
@@ -72,7 +78,7 @@ export class Line implements Startable {
   /** Reports that a handler has timed out. It keeps its slot until it ends, so that hung handlers cannot accumulate. */
   expire(attempt: Attempt): void {
     // The router no longer counts an overdue handler toward its default limit.
-    if (this.concurrency === undefined && this.#overdue.add(attempt).size === 1)
+    if (this.#overdue.add(attempt).size === 1 && this.concurrency === undefined)
       this.#limit = Math.max(defaultConcurrency, this.#busy);
     this.#signalOverdue(attempt);
   }
@@ -81,7 +87,7 @@ export class Line implements Startable {
   finish(attempt: Attempt, now: number): void {
     this.#detectBlocking(now);
     this.#busy--;
-    if (this.#overdue.delete(attempt) && this.#overdue.size === 0) this.#limit = Infinity;
+    if (this.#overdue.delete(attempt) && this.#overdue.size === 0) this.#limit = this.concurrency ?? Infinity;
     this.#movedAt = now;
     let atLeast = 0;
     if (attempt.isRevoked) {

@@ -1,22 +1,28 @@
 // Runs a worker's handlers in child processes. pool-child.ts is the other side.
 
-import { setMaxListeners } from "node:events";
 import { Tinypool } from "tinypool";
-import { deferred } from "./async.js";
+import { completes, deferred, sleep } from "./async.js";
 import type { Executor } from "./consumer.js";
 import { declined, settlementOf } from "./delivery.js";
 import { errorText, type HandlerAbortError } from "./errors.js";
 import type { Settlement } from "./frames.js";
 import type { Control, Invocation } from "./invoke.js";
 import type { Logger } from "./logger.js";
+import { killProcesses, subprocessesOf } from "./subprocesses.js";
 import { activeContext, inject } from "./tracing.js";
 
-const killGraceMs = 1000; // for a handler to react to its aborted signal
+const maxWaitMs = 1000; // for an idle process, after which a delivery is declined
+const shortTimeoutMs = 60_000; // below which the timeout waits for a message that the handler has started
+const startTimeoutMs = 10_000; // after which a process that has not started its handler uses up the timeout
+const exitTimeoutMs = 5000;
+const [minBackoffMs, maxBackoffMs] = [1000, 30_000];
 
 export interface PoolOptions {
   /** The absolute path of the app's module. */
   readonly path: string;
   readonly concurrency: number;
+  /** How long a handler may ignore its aborted signal. */
+  readonly killAfterMs: number;
   /** A process is replaced after a handler leaves its resident memory above this many bytes. */
   readonly maxMemory?: number | undefined;
   /** A process is replaced after this many handlers. */
@@ -25,139 +31,205 @@ export interface PoolOptions {
 
 /** An invocation as JSON. Its payload is in data, as Base64. */
 export interface Task {
+  readonly waybill: "run";
   readonly invocation: Invocation;
   readonly data: string;
   readonly trace: Readonly<Record<string, string>> | undefined;
+  readonly reportsStart: boolean;
 }
 
-/** `load` returns when a process has loaded the app, and `close` prepares it to exit. */
-export type Command = Task | "load" | "close";
+/** The field waybill distinguishes these messages from the app's own. */
+export type ParentMessage =
+  Task | ({ waybill: "abort" } & Pick<HandlerAbortError, "kind" | "message">) | { waybill: "close" };
 
-export interface AbortMessage {
-  readonly abort: Pick<HandlerAbortError, "kind" | "message">;
+export type ChildMessage =
+  | { waybill: "ready" | "started" }
+  | { waybill: "progress"; json: string }
+  | { waybill: "ended"; settlement: Settlement; durationMs: number; retireReason: string | undefined };
+
+type SuspendTimeout = Parameters<Executor["run"]>[2];
+
+/** One handler process. Tinypool starts, watches and ends it, and its channel carries the runs. */
+class HandlerProcess {
+  isUsable = false;
+  /** Resolves when the app is loaded. */
+  readonly ready = deferred();
+  /** Resolves when the process has exited, with the cause unless it has retired. */
+  readonly ended: Promise<unknown>;
+  readonly #pool: Tinypool;
+  #send: (message: ParentMessage) => void = () => {};
+  #onMessage: ((message: ChildMessage | { waybill: "exited" }) => void) | undefined; // of the current run
+
+  constructor(
+    private readonly options: PoolOptions,
+    private readonly log: Logger,
+  ) {
+    const pool = (this.#pool = new Tinypool({
+      runtime: "child_process",
+      filename: new URL("pool-child.js", import.meta.url).href,
+      minThreads: 0, // prevents an automatic replacement
+      maxThreads: 1,
+      env: process.env as Record<string, string>,
+      useAtomics: false,
+    }));
+    const channel = {
+      onMessage: (send: (message: ParentMessage) => void) => (this.#send = send),
+      postMessage: (message: ChildMessage | null) => {
+        if (message?.waybill === "ready") ((this.isUsable = true), this.ready.resolve());
+        else if (message?.waybill) this.#onMessage?.(message);
+      },
+    };
+    const ending = new Promise((resolve) => {
+      pool.on("error", resolve).run(options, { channel }).then(resolve, resolve);
+    });
+    this.ended = ending.then(async (cause) => {
+      this.isUsable = false;
+      killProcesses(pool.threads.flatMap(({ threadId }) => subprocessesOf(threadId)));
+      await pool.destroy();
+      this.#onMessage?.({ waybill: "exited" });
+      return cause;
+    });
+  }
+
+  /** Runs a handler, and calls done once it has ended or its process has exited. */
+  run(invocation: Invocation, control: Control, suspendTimeout: SuspendTimeout, done: (end: Settlement) => void): void {
+    const { abort } = control;
+    const { id, timeoutMs } = invocation.wire;
+    const reportsStart = timeoutMs > 0 && timeoutMs < shortTimeoutMs;
+    let startTimeout = reportsStart ? suspendTimeout() : undefined;
+    const onStart = () => (clearTimeout(startTimer), startTimeout?.(), (startTimeout = undefined));
+    const startTimer = startTimeout && setTimeout(onStart, startTimeoutMs);
+    let killTimer: NodeJS.Timeout | undefined;
+    abort.onAbort = ({ kind, message }) => {
+      this.#send({ waybill: "abort", kind, message });
+      killTimer = setTimeout(() => {
+        this.log.warn("killing a handler", { message_id: id, reason: kind });
+        this.kill();
+      }, this.options.killAfterMs);
+    };
+    this.#onMessage = (message) => {
+      if (message.waybill === "started") return void onStart();
+      if (message.waybill === "progress") return control.reportProgress(message.json);
+      clearTimeout(startTimer);
+      clearTimeout(killTimer);
+      this.#onMessage = abort.onAbort = undefined;
+      if (message.waybill !== "ended") {
+        const error = abort.reason ?? new Error("the handler's process has exited");
+        return done(startTimeout && !abort.reason ? declined : settlementOf(error, abort));
+      }
+      // This process may have been slow to read the message, for example while it started another process.
+      if (message.durationMs < timeoutMs && !abort.reason) suspendTimeout();
+      if (message.retireReason) {
+        this.log.info("replacing a handler process", { reason: message.retireReason });
+        void this.retire();
+      }
+      done(message.settlement);
+    };
+    this.#send(taskOf(invocation, reportsStart));
+  }
+
+  /** Lets an idle process finish its publishes and exit, and kills any other. */
+  async retire(): Promise<void> {
+    const isIdle = this.isUsable && !this.#onMessage;
+    this.isUsable = false;
+    if (isIdle) this.#send({ waybill: "close" });
+    if (!isIdle || !(await completes(this.ended, exitTimeoutMs))) this.kill();
+  }
+
+  kill(): void {
+    this.isUsable = false;
+    killProcesses(this.#pool.threads.flatMap(({ threadId }) => [threadId, ...subprocessesOf(threadId)]));
+  }
 }
-
-/** A process that must be replaced sends `last` instead of returning, so that the pool gives it no further task. */
-export type ChildMessage = { progress: string } | { last: Settlement; reason: string } | { loadError: string };
 
 /** Runs one handler per process, so that blocking, crashing or being killed affects no other message. */
 export class ProcessPool implements Executor {
   readonly concurrency: number;
-  readonly #pool: Tinypool;
-  readonly #failed = deferred<Error>();
-  #isClosing = false;
+  readonly #processes = new Set<HandlerProcess>();
+  readonly #idle: HandlerProcess[] = [];
+  readonly #waiting = new Set<(idle: HandlerProcess) => void>();
+  readonly #closing = new AbortController();
+  readonly #started: Promise<unknown>;
+  readonly #keepers: Promise<void>[] = [];
+  #failing = 0;
 
   constructor(
-    options: PoolOptions,
+    private readonly options: PoolOptions,
     private readonly log: Logger,
   ) {
     this.concurrency = options.concurrency;
-    this.#pool = new Tinypool({
-      runtime: "child_process",
-      filename: new URL("pool-child.js", import.meta.url).href,
-      minThreads: options.concurrency,
-      maxThreads: options.concurrency,
-      env: process.env as Record<string, string>,
-      argv: [JSON.stringify(options)],
-      useAtomics: false,
-    });
-    this.#pool.on("error", (error: unknown) => {
-      if (this.#isClosing) return;
-      log.warn("an idle handler process has exited; replacing it", { error: errorText(error) });
-      // After a process has died during its start, the pool replaces processes only for a new task.
-      this.#pool.run({ command: "load" }).catch(() => {});
-    });
+    const start = () => new Promise<void>((resolve, reject) => this.#keepers.push(this.#keep(resolve, reject)));
+    this.#started = Promise.all(Array.from({ length: this.concurrency }, start));
+  }
+
+  /** Whether no process can load the app any longer. */
+  get isBroken(): boolean {
+    return this.#failing === this.concurrency;
   }
 
   /** Resolves when every process has loaded the app, and rejects if one cannot. */
   async ready(): Promise<void> {
-    await this.#broadcast("load");
+    await this.#started;
   }
 
-  /** Resolves if a replacement process cannot load the app. The worker should then exit. */
-  failed(): Promise<Error> {
-    return this.#failed.promise;
-  }
-
-  run(invocation: Invocation, control: Control, suspendTimeout: () => () => void): Promise<Settlement> {
-    const { abort } = control;
-    const { promise, resolve } = deferred<Settlement>();
-    const kill = new AbortController();
-    let send: ((message: AbortMessage) => void) | undefined; // set once a process has the task
-    let startTimeout: (() => void) | undefined;
-    let killTimer: NodeJS.Timeout | undefined;
-    const fail = (error: unknown) => resolve(settlementOf(error, abort));
-    const channel = {
-      onMessage: (sender: (message: AbortMessage) => void) => ((send = sender), startTimeout?.()),
-      postMessage: (message: ChildMessage | null) => {
-        if (message && !kill.signal.aborted) this.#receive(message, control, resolve, kill);
-      },
-      // A killed handler has ended only when its process has exited.
-      onClose: () => kill.signal.aborted && fail(abort.reason),
-    };
-    const onAbort = () => {
-      const { kind, message } = abort.reason as HandlerAbortError;
-      if (!send) return (kill.abort(), fail(abort.reason));
-      send({ abort: { kind, message } });
-      killTimer = setTimeout(() => {
-        this.log.warn("killing a handler that ignores its signal", { message_id: invocation.wire.id, reason: kind });
-        kill.abort();
-      }, killGraceMs);
-    };
-    abort.signal.addEventListener("abort", onAbort);
-    this.#pool
-      .run({ command: taskOf(invocation) }, { signal: kill.signal, channel })
-      .then(resolve, (cause: unknown) => {
-        if (kill.signal.aborted) return;
-        // If a handler returns while it is being killed, the pool can assign a task to the dying process.
-        if (errorText(cause) === "Terminating worker thread") resolve(declined);
-        else fail(new Error("the handler's process has exited", { cause }));
-      });
-    if (!send) startTimeout = suspendTimeout(); // a replacement process is still loading the app
-    return promise.finally(() => {
-      clearTimeout(killTimer);
-      abort.signal.removeEventListener("abort", onAbort);
+  run(invocation: Invocation, control: Control, suspendTimeout: SuspendTimeout): Promise<Settlement> {
+    return new Promise((resolve) => {
+      const runIn = (child: HandlerProcess) =>
+        child.run(invocation, control, suspendTimeout, (end) => (resolve(end), this.#release(child)));
+      for (let child = this.#idle.pop(); child; child = this.#idle.pop()) if (child.isUsable) return runIn(child);
+      const startTimeout = suspendTimeout(); // a replacement process is still loading the app
+      const leave = () => (clearTimeout(timer), this.#waiting.delete(take), (control.abort.onAbort = undefined));
+      const take = (child: HandlerProcess) => (leave(), startTimeout(), runIn(child));
+      const timer = setTimeout(() => (leave(), resolve(declined)), maxWaitMs);
+      control.abort.onAbort = (reason) => (leave(), resolve(settlementOf(reason, control.abort)));
+      this.#waiting.add(take);
     });
   }
 
   /** Lets the idle processes finish their publishes, and ends all processes. */
   async close(): Promise<void> {
-    this.#isClosing = true;
-    await this.#broadcast("close", AbortSignal.timeout(5000)).catch(() => {});
-    await this.#pool.destroy();
+    this.#closing.abort();
+    await Promise.all([...[...this.#processes].map((child) => child.retire()), ...this.#keepers]);
   }
 
-  #receive(message: ChildMessage, control: Control, resolve: (end: Settlement) => void, kill: AbortController): void {
-    // The app's own calls of process.send arrive here too.
-    if (typeof message !== "object") return;
-    if ("progress" in message) return control.reportProgress(message.progress);
-    if ("last" in message) {
-      this.log.info("replacing a handler process", { reason: message.reason });
-      resolve(message.last);
-    } else if ("loadError" in message) {
-      this.#failed.resolve(new Error(`failed to load the app in a new process: ${message.loadError}`));
-      resolve({ outcome: "cancelled", text: "the worker cannot load its app" });
-    } else {
-      return;
+  #release(child: HandlerProcess): void {
+    if (!child.isUsable) return;
+    const [take] = this.#waiting;
+    if (take) take(child);
+    else this.#idle.push(child);
+  }
+
+  /** Starts a process, and replaces it whenever it exits. It calls one of its arguments after the first start. */
+  async #keep(onReady: () => void, onFailure: (error: unknown) => void): Promise<void> {
+    const { signal } = this.#closing;
+    for (let backoffMs = 0; !signal.aborted;) {
+      const child = new HandlerProcess(this.options, this.log);
+      this.#processes.add(child);
+      const isReady = await Promise.race([child.ready.promise.then(() => true), child.ended.then(() => false)]);
+      if (isReady) {
+        if (backoffMs > 0) this.#failing--;
+        backoffMs = 0;
+        onReady();
+        this.#release(child);
+      }
+      const cause = await child.ended;
+      this.#processes.delete(child);
+      if (isReady || signal.aborted) continue;
+      onFailure(cause);
+      this.log.error("failed to start a handler process; retrying", { error: errorText(cause) });
+      if (backoffMs === 0) this.#failing++;
+      await sleep((backoffMs = Math.min(2 * backoffMs || minBackoffMs, maxBackoffMs)), signal);
     }
-    kill.abort();
-  }
-
-  /** Sends a command to each process. The pool passes concurrent tasks to different idle processes. */
-  #broadcast(command: Command, signal?: AbortSignal): Promise<unknown> {
-    if (signal) setMaxListeners(0, signal);
-    return Promise.all(
-      Array.from({ length: this.concurrency }, () => this.#pool.run({ command }, { signal: signal ?? null })),
-    );
   }
 }
 
-function taskOf({ source, origin, wire, maxPayload }: Invocation): Task {
+function taskOf({ source, origin, wire, maxPayload }: Invocation, reportsStart: boolean): Task {
   const invocation = {
     source,
     origin: { route: origin.route },
     wire: { ...wire, data: undefined as never },
     maxPayload,
   };
-  return { invocation, data: wire.data.toString("base64"), trace: inject(activeContext()) };
+  const [data, trace] = [wire.data.toString("base64"), inject(activeContext())];
+  return { waybill: "run", invocation, data, trace, reportsStart };
 }

@@ -17,6 +17,8 @@ import { Tracker } from "./tracker.js";
 export const bestEffortMs = 2000;
 const minRegisterBackoffMs = 250;
 const maxRegisterBackoffMs = 10_000;
+const stallMs = 10_000; // after which NATS can disconnect a blocked process
+const maxLivenessMs = 600_000; // the mesh's default limit
 const registerAction = "register as a worker";
 
 /** A subscription or function in the session's registration. */
@@ -74,6 +76,8 @@ export class Session implements Runtime {
   #isClosing = false;
   #keepaliveMs = 1000;
   #keepaliveTimer: NodeJS.Timeout | undefined;
+  #stallTimer: NodeJS.Timeout | undefined;
+  #learnedLivenessMs: number | undefined;
 
   constructor(
     readonly connection: Connection,
@@ -161,6 +165,7 @@ export class Session implements Runtime {
     if (this.#revision > 0) await this.update();
     const results = await Promise.allSettled(members.map((member) => member.drain(signal)));
     this.#stopping.abort();
+    clearInterval(this.#stallTimer);
     if (this.#revision > 0) await this.#deregister();
     clearTimeout(this.#keepaliveTimer);
     for (const result of results) if (result.status === "rejected") throw result.reason;
@@ -185,7 +190,26 @@ export class Session implements Runtime {
     });
     serve("warn", (msg) => this.#warn(msg.string()));
     serve("cancel", (msg) => this.#onCancelSignal(msg));
+    let checkedAt = performance.now();
+    this.#stallTimer = setInterval(() => {
+      this.#checkStall(performance.now() - checkedAt);
+      checkedAt = performance.now();
+    }, 1000).unref();
     return (this.#probes = serve("probe", (msg) => msg.respond()));
+  }
+
+  /** Raises an unset liveness timeout after a stall, or a handler that blocks the event loop would never finish. */
+  #checkStall(blockedMs: number): void {
+    const configured = this.identity.liveness_timeout_ms;
+    if (blockedMs < Math.max(stallMs, (configured ?? this.#learnedLivenessMs ?? 0) - stallMs)) return;
+    if (!configured) {
+      this.#learnedLivenessMs = Math.min(Math.round(2 * blockedMs + stallMs), maxLivenessMs);
+      this.#renew();
+    }
+    this.connection.log.error(
+      "the process was blocked, so its messages may run twice; run handlers that block with waybill-worker, or set a longer livenessTimeoutMs",
+      { blocked_ms: Math.round(blockedMs), liveness_timeout_ms: configured ?? this.#learnedLivenessMs },
+    );
   }
 
   #warn(warning: string): void {
@@ -226,6 +250,7 @@ export class Session implements Runtime {
     const request = {
       worker_id: this.#id,
       ...this.identity,
+      liveness_timeout_ms: this.identity.liveness_timeout_ms ?? this.#learnedLivenessMs,
       sdk: "typescript",
       revision: ++this.#revision,
       outcomes: ["acknowledged", "failed", "rejected", "cancelled", "declined", "timeout"],
@@ -302,6 +327,8 @@ export class Session implements Runtime {
       } catch (error) {
         if (!isWanted()) break;
         this.#needsRenewal = true;
+        // The mesh may have a lower limit.
+        if (error instanceof WaybillError && error.code === "INVALID_ARGS") this.#learnedLivenessMs = undefined;
         connection.log.warn("registration failed; retrying", { error: errorText(error), wait_ms: waitMs });
         await sleep(waitMs, signal);
         waitMs = Math.min(2 * waitMs, maxRegisterBackoffMs);

@@ -7,6 +7,7 @@ import type { AddressInfo } from "node:net";
 import { availableParallelism } from "node:os";
 import { resolve } from "node:path";
 import { parseArgs } from "node:util";
+import type { Link } from "./client.js";
 import { errorText, invalidArgs, quote, WaybillError } from "./errors.js";
 import { loadApp } from "./load.js";
 import { ProcessPool } from "./pool.js";
@@ -17,13 +18,15 @@ const usage = `Usage: waybill-worker [flags] MODULE
 Run the jobs and stages of the app that MODULE exports, as app or as its default. SIGINT or SIGTERM starts a graceful
 shutdown, and a second signal aborts the running handlers.
 
-  --concurrency N      Run at most N handlers at once. Default: the number of CPUs, or 10 with --isolation none.
-  --isolation MODE     process (default) runs each handler in a process of a pool, and kills it after its timeout.
-                       none runs all handlers on the connection's event loop, which they must not block.
-  --max-memory MIB     Replace a process whose resident memory exceeds this size after a handler.
-  --max-runs N         Replace a process after N handlers.
-  --only NAME,...      Run only these jobs and stages.
-  --health HOST:PORT   Serve /healthz and /readyz on this address. Default: no server.
+  --concurrency N           Run at most N handlers at once. Default: one per CPU, or 10 with --in-process.
+  --in-process              Run handlers on the event loop of this process. They must not block, and cannot be killed.
+  --kill-after SECONDS      Kill a handler and its subprocesses this long after its timeout or cancellation. Default 2,
+                            at most 4.
+  --max-runs N              Replace a handler process after this many runs.
+  --max-memory MIB          Replace a handler process whose memory exceeds this size.
+  --drain-timeout SECONDS   Wait this long for handlers at shutdown. Default 25.
+  --only NAME,...           Run only these jobs and stages.
+  --health HOST:PORT        Serve /healthz and /readyz; port 0 picks a free port.
 `;
 
 type Flags = NonNullable<ReturnType<typeof parseFlags>>;
@@ -34,7 +37,9 @@ function parseFlags() {
   const { values, positionals } = parseArgs({
     allowPositionals: true,
     options: {
-      ...{ concurrency: text, isolation: text, "max-memory": text, "max-runs": text, health: text },
+      ...{ concurrency: text, "max-memory": text, "max-runs": text, "kill-after": text },
+      ...{ "drain-timeout": text, health: text },
+      "in-process": { type: "boolean" },
       only: { ...text, multiple: true },
       help: { type: "boolean", short: "h" },
     },
@@ -42,60 +47,79 @@ function parseFlags() {
   if (values.help) return undefined;
   const [module] = positionals;
   if (!module || positionals.length > 1) throw invalidArgs("pass one module, as in: waybill-worker ./app.js");
-  const { isolation = "process", health } = values;
-  is.oneOf("process", "none")(isolation, "--isolation");
-  const isIsolated = isolation === "process";
+  const { "in-process": isInProcess = false, health } = values;
+  if (isInProcess && (values["kill-after"] ?? values["max-runs"] ?? values["max-memory"]) !== undefined) {
+    throw invalidArgs("--kill-after, --max-runs and --max-memory need handler processes: omit --in-process");
+  }
   const integer = (flag: "concurrency" | "max-memory" | "max-runs", max: number) => {
     const value = values[flag];
     if (value === undefined) return undefined;
     is.integer(1, max)(/^\d+$/.test(value) ? Number(value) : value, `--${flag}`);
-    if (flag !== "concurrency" && !isIsolated) throw invalidArgs(`--${flag} needs --isolation process`);
     return Number(value);
+  };
+  const milliseconds = (flag: "kill-after" | "drain-timeout", maxSeconds: number) => {
+    const value = values[flag];
+    if (value === undefined) return undefined;
+    if (/^\d+(\.\d+)?$/.test(value) && Number(value) <= maxSeconds) return Math.round(1000 * Number(value));
+    throw invalidArgs(`invalid --${flag} ${quote(value)}: use seconds from 0 to ${maxSeconds}`);
   };
   const address = /^\[?(.*?)\]?:(\d{1,5})$/.exec(health ?? "");
   if (health !== undefined && !address) throw invalidArgs(`invalid --health ${quote(health)}: use HOST:PORT or :PORT`);
   const maxMemoryMiB = integer("max-memory", 1 << 30);
   return {
-    isIsolated,
+    isInProcess,
+    drainTimeoutMs: milliseconds("drain-timeout", Math.floor(is.maxTimerMs / 1000)),
     only: values.only?.flatMap((list) => list.split(",")),
     health: address && { host: address[1] || undefined, port: Number(address[2]) },
     pool: {
       path: resolve(module),
-      concurrency: integer("concurrency", isIsolated ? 1024 : 65_536) ?? (isIsolated ? availableParallelism() : 10),
+      concurrency: integer("concurrency", isInProcess ? 65_536 : 1024) ?? (isInProcess ? 10 : availableParallelism()),
+      killAfterMs: milliseconds("kill-after", 4) ?? 2000, // a client waits 5 s for an aborted handler
       maxMemory: maxMemoryMiB && maxMemoryMiB * 2 ** 20,
       maxRuns: integer("max-runs", 2 ** 31),
     },
   };
 }
 
-async function serveHealth(address: NonNullable<Flags["health"]>, isReady: () => boolean): Promise<void> {
+/** faultOf returns why the worker is not ready or else not alive, or an empty string. */
+async function serveHealth(address: NonNullable<Flags["health"]>, faultOf: (ready: boolean) => string): Promise<void> {
   const server = createServer((request, response) => {
     const path = request.url?.split("?")[0];
-    const status = path === "/healthz" ? 200 : path !== "/readyz" ? 404 : isReady() ? 200 : 503;
-    response.writeHead(status).end(`${response.statusMessage}\n`);
+    if (path !== "/healthz" && path !== "/readyz") return void response.writeHead(404).end();
+    const fault = faultOf(path === "/readyz");
+    response.writeHead(fault ? 503 : 200, { "Content-Type": "text/plain" }).end(`${fault || "ok"}\n`);
   });
   await once(server.listen(address), "listening");
   console.error(`waybill-worker: serving health checks on port ${(server.address() as AddressInfo).port}`);
 }
 
-async function work({ isIsolated, only, health, pool: options }: Flags): Promise<void> {
+async function work({ isInProcess, drainTimeoutMs, only, health, pool: options }: Flags): Promise<void> {
   const [stopping, aborting] = [new AbortController(), new AbortController()];
   const stopped = once(stopping.signal, "abort").then(() => undefined);
-  let isReady = () => false;
-  if (health) await serveHealth(health, () => isReady() && !stopping.signal.aborted);
+  let pool: ProcessPool | undefined;
+  let serving: Link | undefined;
+  const faultOf = (ready: boolean) => {
+    if (pool?.isBroken) return "no handler process can load the application";
+    if (serving?.client.isHung) return "all handlers are still running after their timeout";
+    if (!ready) return "";
+    if (stopping.signal.aborted) return "shutting down";
+    return !serving ? "starting" : serving.connection.isOnline ? "" : "not connected to the mesh";
+  };
+  if (health) await serveHealth(health, faultOf);
   const app = await loadApp(options.path);
   for (const signal of ["SIGINT", "SIGTERM"]) {
     process.on(signal, () => (stopping.signal.aborted ? aborting : stopping).abort());
   }
-  const pool = isIsolated ? new ProcessPool(options, app.log) : undefined;
+  if (!isInProcess) pool = new ProcessPool(options, app.log);
   try {
     await Promise.race([pool?.ready(), stopped]);
-    const { client, connection } = await app.open(pool ?? app.localExecutor(options.concurrency), stopping.signal);
+    const link = await app.open(pool ?? app.localExecutor(options.concurrency), stopping.signal, drainTimeoutMs);
+    const { client } = link;
     try {
       await app.serve(client, options.concurrency, only);
-      isReady = () => connection.isOnline;
+      serving = link;
       console.error(`waybill-worker: ready to run ${options.concurrency} handlers at once`);
-      const failure = await Promise.race([stopped, client.closed(), ...(pool ? [pool.failed()] : [])]);
+      const failure = await Promise.race([stopped, client.closed()]);
       if (failure) throw failure;
     } finally {
       stopping.abort();

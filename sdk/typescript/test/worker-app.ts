@@ -1,6 +1,7 @@
 // The app of worker.mesh.ts.
 
-import { writeSync } from "node:fs";
+import { spawn } from "node:child_process";
+import { existsSync, writeSync } from "node:fs";
 import { setTimeout } from "node:timers/promises";
 import { trace } from "@opentelemetry/api";
 import { z } from "zod";
@@ -14,12 +15,14 @@ const options = { resultTtlMs: 600_000, maxRetries: 1 };
 
 // A replacement process takes longer to start than the job `hasty` may run.
 if (process.send) block(Number(process.env["LOAD_MS"] ?? 0));
+if (existsSync(process.env["BROKEN_IF"] ?? "")) throw new Error("broken on purpose");
 
 const schema = z.object({ action: z.string(), ms: z.number().default(0) });
 export const act = app.job("act", { queue: "act", schema, ...options }, async ({ action, ms }, context) => {
   const { signal, setProgress } = context;
   writeSync(1, `started ${action}\n`);
   setProgress(action);
+  if (action === "exit") startSubprocess();
   if (action === "exit") process.exit(0);
   if (action === "leak") leaked.push(Buffer.alloc(400 << 20, 1));
   if (action === "float") void Promise.reject(new Error("floating"));
@@ -31,14 +34,26 @@ export const act = app.job("act", { queue: "act", schema, ...options }, async ({
   return { pid: process.pid, traceId: trace.getSpanContext(activeContext())?.traceId };
 });
 
+function startSubprocess(): void {
+  writeSync(1, `subprocess ${spawn("sleep", ["600"], { stdio: "ignore" }).pid}\n`);
+}
+
 function leftover(): never {
   throw new Error("left over");
 }
 
 export const hasty = app.job("hasty", { queue: "hasty", timeoutMs: 2000, ...options }, ({ ms }: { ms: number }) => {
   writeSync(1, `started hasty ${process.pid}\n`);
+  if (ms > 0) startSubprocess();
   block(ms);
 });
+
+export const pauseWorker = app.job("pause", { queue: "hasty" }, async () => {
+  await setTimeout(100); // lets the worker start the timeout
+  process.kill(process.ppid, "SIGSTOP");
+});
+
+export const hang = app.job("hang", { queue: "hasty" }, () => new Promise(() => {}));
 
 export const square = app.stage("square", options, ({ n }: { n: number }) => n * n);
 export const split = app.stage("split", {}, ({ count }: { count: number }, { emit }) => {

@@ -3,10 +3,16 @@
 import assert from "node:assert/strict";
 import { spawn, spawnSync } from "node:child_process";
 import { once } from "node:events";
+import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
 import { test, type TestContext } from "node:test";
+import { setTimeout } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
+import { deserialize, serialize } from "node:v8";
+import { createApp } from "../src/index.js";
 import { startMesh } from "../src/testing.js";
-import { act, app, hasty, split, square } from "./worker-app.js";
+import { act, app, hang, hasty, pauseWorker, split, square } from "./worker-app.js";
 
 const [command, module] = ["../src/worker-command.js", "worker-app.js"].map((path) =>
   fileURLToPath(new URL(path, import.meta.url)),
@@ -33,14 +39,24 @@ async function setUp(t: TestContext) {
       return pattern.exec(output)?.[1] as string;
     };
     await printed(/ready to run/);
-    return { signal, printed, exited, output: () => output };
+    const check = async (path: string) =>
+      (await fetch(`http://127.0.0.1:${await printed(/port (\d+)/)}${path}`)).status;
+    return { pid: String(child.pid), check, signal, printed, exited, output: () => output };
   };
 }
 
+async function until(condition: () => boolean | Promise<boolean>): Promise<void> {
+  for (const deadline = Date.now() + 120_000; !(await condition()); await setTimeout(50)) {
+    assert.ok(Date.now() < deadline, "timed out");
+  }
+}
+
+const stateOf = (pid: string) => spawnSync("ps", ["-o", "stat=", "-p", pid], { encoding: "utf8" }).stdout.trim();
+const untilEnded = (pid: string) => until(() => /^(Z|$)/.test(stateOf(pid)));
 const run = async (action: string, ms = 0) => (await act.enqueue({ action, ms })).result();
 
-for (const isolation of ["process", "none"]) {
-  test(`jobs that were enqueued before any worker, and a pipeline, run with the isolation ${isolation}`, async (t) => {
+for (const flags of ["--concurrency 2", "--in-process"]) {
+  test(`jobs that were enqueued before any worker, and a pipeline, run with ${flags}`, async (t) => {
     const startWorker = await setUp(t);
     const traceId = "1".repeat(32);
     const early = await act.enqueue(
@@ -51,7 +67,7 @@ for (const isolation of ["process", "none"]) {
     const invalid = (await client.enqueue("act", "act", { action: 7 })).handle;
     await split.enqueue("E", { count: 20 });
     await client.closeExecution("E", { onSuccess: square.message("E", { n: 0 }) });
-    await startWorker(`--concurrency 2 --isolation ${isolation}`);
+    await startWorker(flags);
     assert.equal((await act.handle(early.id).result()).traceId, traceId);
     await assert.rejects(invalid.result(), /rejected\): invalid input for act: action: /);
     const { state, acknowledged } = await client.waitExecution("E");
@@ -67,25 +83,66 @@ test("a handler that blocks for 20 s runs once, and its worker stays ready", asy
   const handle = await act.enqueue({ action: "block", ms: 20_000 });
   await first.printed(/started block/);
   const second = await startWorker("--concurrency 1");
-  assert.equal((await fetch(`http://127.0.0.1:${await first.printed(/port (\d+)/)}/readyz`)).status, 200);
+  assert.equal(await first.check("/readyz"), 200);
   assert.equal((await handle.status()).progress, "block");
   await handle.result();
   assert.equal((first.output() + second.output()).match(/started/g)?.length, 1);
 });
 
 test("a handler is killed after its timeout, and no other message loses an attempt", async (t) => {
-  const worker = await (await setUp(t))("--concurrency 1", { LOAD_MS: "2500" });
+  const worker = await (await setUp(t))("--concurrency 1 --kill-after 0.1", { LOAD_MS: "2500" });
   const hung = await hasty.enqueue({ ms: 600_000 });
   const pid = Number(await worker.printed(/started hasty (\d+)/));
   const others = [await hasty.enqueue({ ms: 0 }), await act.enqueue({ action: "ok" })];
   await assert.rejects(hung.result(), /dead-lettered \(timeout\)/);
   for (const other of others) await other.result();
   assert.throws(() => process.kill(pid, 0), { code: "ESRCH" });
+  await untilEnded(await worker.printed(/subprocess (\d+)/));
+  await worker.printed(/handler failed.*function\W+hasty/);
+});
+
+test("a stall of the worker's own process is not part of a timeout", async (t) => {
+  const worker = await (await setUp(t))("--concurrency 1");
+  const handle = await pauseWorker.enqueue({});
+  await until(() => stateOf(worker.pid).startsWith("T"));
+  await setTimeout(2200); // longer than the timeout
+  worker.signal("SIGCONT");
+  await handle.result();
+});
+
+test("the health check reports an app that no longer loads, and the worker recovers", async (t) => {
+  const directory = mkdtempSync(join(tmpdir(), "waybill-"));
+  t.after(() => rmSync(directory, { recursive: true }));
+  const BROKEN_IF = join(directory, "broken");
+  const worker = await (await setUp(t))("--concurrency 1 --max-runs 1 --health 127.0.0.1:0", { BROKEN_IF });
+  writeFileSync(BROKEN_IF, "");
+  await run("ok");
+  const waiting = await hasty.enqueue({ ms: 0 });
+  await until(async () => (await worker.check("/healthz")) === 503);
+  rmSync(BROKEN_IF);
+  await waiting.result();
+  assert.equal(await worker.check("/healthz"), 200);
+});
+
+test("the health check reports hung handlers in the worker's process", async (t) => {
+  const worker = await (await setUp(t))("--in-process --concurrency 1 --health 127.0.0.1:0");
+  await hang.enqueue({});
+  await until(async () => (await worker.check("/healthz")) === 503);
+});
+
+test("a handler is requeued after the drain timeout", async (t) => {
+  const worker = await (await setUp(t))("--concurrency 1 --drain-timeout 0");
+  const handle = await act.enqueue({ action: "long", ms: 20_000 });
+  await worker.printed(/started long/);
+  worker.signal("SIGTERM");
+  assert.deepEqual(await worker.exited, [0, null], worker.output());
+  assert.equal((await handle.status()).state, "ready");
 });
 
 test("a crash, a leak or a stray error replaces only the process, and fails only its cause", async (t) => {
   const worker = await (await setUp(t))("--concurrency 1 --max-memory 350 --max-runs 3");
   await assert.rejects(run("exit"), /process has exited/);
+  await untilEnded(await worker.printed(/subprocess (\d+)/));
   await assert.rejects(run("float", 600_000), /floating/);
   const pids = [];
   for (const action of ["leak", "leave", "wait", "ok", "ok", "ok", "ok"]) {
@@ -106,9 +163,7 @@ test("a shutdown waits for handlers, and a second signal requeues them without a
   await worker.printed(/(started[^]*){3}/);
   worker.signal("SIGTERM");
   await worker.printed(/shutting down/);
-  const check = async (path: string) =>
-    (await fetch(`http://127.0.0.1:${await worker.printed(/port (\d+)/)}${path}`)).status;
-  assert.deepEqual([await check("/healthz"), await check("/readyz")], [200, 503]);
+  assert.deepEqual([await worker.check("/healthz"), await worker.check("/readyz")], [200, 503]);
   await short.result();
   worker.signal("SIGINT");
   assert.deepEqual(await worker.exited, [0, null], worker.output());
@@ -118,10 +173,24 @@ test("a shutdown waits for handlers, and a second signal requeues them without a
   }
 });
 
+test("a binary codec applies to jobs", async (t) => {
+  const own = createApp({ codec: { encode: serialize, decode: deserialize } });
+  const echo = own.job("echo", { queue: "echo", resultTtlMs: 60_000 }, (input: { set?: Set<bigint> }) => input);
+  const grouped = own.job("grouped", { queue: "grouped", groupField: "x" }, (_: { x: number }) => {});
+  t.after((await startMesh({ app: own })).stop);
+  const input = { set: new Set([1n]) };
+  assert.deepEqual(deserialize(Buffer.from(JSON.parse(String(echo.encode(input))), "base64")), input);
+  assert.deepEqual(await (await echo.enqueue(input)).result(), input);
+  const { handle } = await (await own.client()).enqueue("echo", "echo", null);
+  assert.deepEqual(await echo.handle(handle.id).result(), {});
+  await assert.rejects(grouped.enqueue({ x: 1 }), /groupField needs a codec/);
+});
+
 test("invalid flags and modules are refused", () => {
   for (const [args, code, message] of [
     [[module, "--concurrency", "x"], 2, /invalid --concurrency "x"/],
-    [[module, "--isolation", "none", "--max-runs", "1"], 2, /needs --isolation process/],
+    [[module, "--in-process", "--max-runs", "1"], 2, /omit --in-process/],
+    [[module, "--kill-after", "5"], 2, /seconds from 0 to 4/],
     [[fileURLToPath(new URL("fake.js", import.meta.url))], 1, /exports no app/],
   ] as const) {
     const { status, stderr } = spawnSync(process.execPath, [command, ...args], { encoding: "utf8" });

@@ -29,7 +29,7 @@ func TestMain(m *testing.M) { harness.Main(m) }
 // scenario is the value of the variable SCENARIO for testdata/bench.ts.
 type scenario struct {
 	Workload    string `json:"workload"`  // "jobs" or "pipeline"
-	Isolation   string `json:"isolation"` // as the flag of waybill-worker
+	Isolation   string `json:"isolation"` // "process" or "none"
 	Concurrency int    `json:"concurrency"`
 	Messages    int    `json:"messages"`
 	Redis       string `json:"redis,omitempty"` // selects BullMQ
@@ -68,7 +68,10 @@ func measureWaybill(b *testing.B, program string, s scenario) float64 {
 	defer m.Process().Kill()
 	s.HTTP = m.HTTP
 	command := filepath.Join(filepath.Dir(program), "..", "src", "worker-command.js")
-	worker := []string{command, program, "--isolation", s.Isolation, "--concurrency", strconv.Itoa(s.Concurrency)}
+	worker := []string{command, program, "--concurrency", strconv.Itoa(s.Concurrency)}
+	if s.Isolation == "none" {
+		worker = append(worker, "--in-process")
+	}
 	return measure(b, program, s, worker, "WAYBILL_NATS="+m.URL)
 }
 
