@@ -54,6 +54,8 @@ func (b *Broker) updateUnavailableSince() {
 type circuitBreaker struct {
 	lastSuccess atomic.Int64 // Unix nanoseconds
 	openUntil   atomic.Int64 // queries fail until this time, in Unix nanoseconds
+	// responsive is the queue of the latest successful depth query. It is nil while probe queries it.
+	responsive atomic.Pointer[string]
 
 	mu       sync.Mutex
 	closed   bool
@@ -94,8 +96,9 @@ func (b *Broker) Depth(ctx context.Context, queue string, delays []int64) (drive
 	}
 	results, began := make(chan result, 1), time.Now()
 	started := b.breaker.start(func() {
-		depth, err := b.Remote.Depth(ctx, queue, delays)
-		b.breaker.record(err)
+		probe := time.AfterFunc(breakerMinWait/2, func() { b.breaker.start(func() { b.probe(ctx, began) }) })
+		depth, err := b.queryDepth(ctx, queue, delays)
+		probe.Stop()
 		results <- result{depth, err}
 	})
 	if !started {
@@ -109,6 +112,25 @@ func (b *Broker) Depth(ctx context.Context, queue string, delays []int64) (drive
 	case <-ctx.Done():
 	}
 	return driver.Depth{}, b.recordTimeout(ctx, began)
+}
+
+func (b *Broker) queryDepth(ctx context.Context, queue string, delays []int64) (driver.Depth, error) {
+	depth, err := b.Remote.Depth(ctx, queue, delays)
+	if b.breaker.record(err); err == nil {
+		b.breaker.responsive.Store(&queue)
+	}
+	return depth, err
+}
+
+// probe queries a queue that has responded before, unless a query has succeeded since began. Its success shows that only
+// one queue is slow, which must not open the breaker.
+func (b *Broker) probe(ctx context.Context, began time.Time) {
+	if b.breaker.lastSuccess.Load() >= began.UnixNano() {
+		return
+	}
+	if queue := b.breaker.responsive.Swap(nil); queue != nil {
+		_, _ = b.queryDepth(ctx, *queue, nil) // the breaker has recorded the result
+	}
 }
 
 // recordTimeout returns the error for a query whose context has ended. After a timeout, it opens

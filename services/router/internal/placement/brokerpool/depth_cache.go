@@ -3,6 +3,8 @@ package brokerpool
 import (
 	"cmp"
 	"context"
+	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -63,33 +65,44 @@ type DepthTarget struct {
 	CountConsumers bool
 }
 
-// Refresh polls each target once and replaces all samples. After a broker fails to respond, its
-// remaining queues are skipped and keep their previous samples.
+// Refresh polls the targets and replaces all samples. The queues whose previous poll failed come last and share one
+// QueryTimeout, so that they cannot delay the others for longer. The least recently polled one is first.
 func (c *DepthCache) Refresh(ctx context.Context, now clock.Clock, targets []DepthTarget) {
-	var (
-		mu       sync.Mutex
-		failed   sync.Map // broker ids
-		previous = c.all()
-		samples  = make(map[queueKey]DepthSample)
-	)
+	previous, samples := c.all(), make(map[queueKey]DepthSample, len(targets))
+	var healthy, failed []DepthTarget
+	for _, q := range targets {
+		if samples[q.key()] = previous[q.key()]; previous[q.key()].Err == nil {
+			healthy = append(healthy, q)
+		} else {
+			failed = append(failed, q)
+		}
+	}
+	c.pollAll(ctx, now, samples, healthy, clock.Never)
+	if len(failed) > 0 {
+		slices.SortFunc(failed, func(a, b DepthTarget) int { return cmp.Compare(previous[a.key()].PolledAt, previous[b.key()].PolledAt) })
+		c.pollAll(ctx, now, maps.Clone(samples), failed, now.Now()+int64(QueryTimeout))
+	}
+}
+
+func (q *DepthTarget) key() queueKey { return queueKey{q.ID, q.QueueName} }
+
+// pollAll updates the samples of targets and then stores samples in the cache. It starts no query from deadline on.
+func (c *DepthCache) pollAll(ctx context.Context, now clock.Clock, samples map[queueKey]DepthSample, targets []DepthTarget, deadline int64) {
+	var mu sync.Mutex
 	err := QueryEach(targets, func(q DepthTarget) error {
-		key := queueKey{q.ID, q.QueueName}
-		sample := previous[key]
-		sample.Fresh = false
-		if _, skip := failed.Load(q.ID); !skip {
-			if sample = q.poll(ctx, now, sample); sample.Err != nil {
-				failed.Store(q.ID, true)
-			}
+		sample := c.Get(q.ID, q.QueueName)
+		if now.Now() < deadline {
+			sample = q.poll(ctx, now, sample)
 		}
 		if q.Paused {
 			sample.StalledSince = 0
 		}
 		mu.Lock()
 		defer mu.Unlock()
-		samples[key] = sample
-		return nil
+		samples[q.key()] = sample
+		return ctx.Err()
 	})
-	if err == nil && ctx.Err() == nil {
+	if err == nil {
 		c.samples.Store(&samples)
 	}
 }
@@ -99,7 +112,7 @@ func (q *DepthTarget) poll(ctx context.Context, now clock.Clock, previous DepthS
 	began := now.Now()
 	depth, err := q.DepthWithTimeout(ctx)
 	if err != nil {
-		previous.PolledAt, previous.Err = began, err
+		previous.Fresh, previous.PolledAt, previous.Err = false, began, err
 		return previous
 	}
 	sample := previous.advance(depth, q.Settled, now.Now())
