@@ -72,12 +72,12 @@ func TestForeign_JMS(t *testing.T) { //nolint:tparallel // the subtests share on
 	port := porttest.Port(t)
 	server := live.StartArtemis(t, acceptor("jms", port, "protocols=CORE,AMQP")...)
 	p := newFixture(t, server, server.URL())
-	queues, deliveries := []string{"jms/dead.dlq=map", "jms/amqp-binary=amqp-binary", "jms/nan=nan"}, make(map[string]<-chan harness.ManualDelivery)
+	queues, deliveries := []string{"jms/dead.dlq=map", "jms/amqp-list=amqp-list"}, make(map[string]<-chan harness.ManualDelivery)
 	for _, c := range jmsCases {
 		queues = append(queues, "jms/"+c.kind+"="+c.kind)
 		deliveries[c.kind], _ = p.work("jms", c.kind, client.Concurrency(1))
 	}
-	for _, kind := range []string{"dead", "amqp-binary", "nan"} {
+	for _, kind := range []string{"dead", "amqp-list"} {
 		p.publish(client.Queue("jms", kind), "own")
 	}
 	hashes := p.putFromJMS(port, queues)
@@ -114,6 +114,7 @@ func TestForeign_JMS(t *testing.T) { //nolint:tparallel // the subtests share on
 		t.Errorf("got %+v, want the map message in the dead-letter queue named", out)
 	}
 
+	p.checkSkippedMessages(port)
 	p.checkStoppedQueues()
 
 	// The remedy in the warning works.
@@ -127,13 +128,42 @@ func TestForeign_JMS(t *testing.T) { //nolint:tparallel // the subtests share on
 	})
 }
 
-// checkStoppedQueues checks that the messages that stop their own queue are reported, and do not interrupt another queue.
+// checkSkippedMessages checks that later messages pass a message that breaks a subscription, which is reported until
+// it is removed.
+func (p *fixture) checkSkippedMessages(port int) {
+	cases := []struct {
+		route, kind, reason string
+		options             []client.WorkOption
+	}{
+		{"nan", "nan", "have a NaN or infinite value in the property ratio", nil},
+		{"nan-fifo", "nan", "have a NaN or infinite value in the property ratio", []client.WorkOption{client.FIFO()}},
+		{"binary", "amqp-binary", "are AMQP stream messages", nil},
+	}
+	var queues []string
+	for _, c := range cases {
+		p.publish(client.Queue("jms", c.route), "own")
+		queues = append(queues, "jms/"+c.route+"="+c.kind)
+	}
+	p.putFromJMS(port, queues)
+	for _, c := range cases {
+		queue := "jms/" + c.route
+		p.handle("jms", c.route, func(context.Context, *client.Delivery) error { return nil }, c.options...)
+		harness.Await(p, "only one message to remain in "+queue, func() bool { return p.server.Depth(p, queue) == 1 })
+	}
+	for _, c := range cases {
+		p.mesh.AwaitBrokerWarning("artemis", "queue jms/"+c.route+" has messages that "+c.reason)
+	}
+	p.server.Purge(p, "jms/nan")
+	harness.Await(p, "the warning to end", func() bool {
+		return !strings.Contains(strings.Join(p.mesh.Brokers()["artemis"].Warnings, "\n"), "jms/nan ")
+	})
+}
+
+// checkStoppedQueues checks that a message that stops its own queue is reported, and does not interrupt another queue.
 func (p *fixture) checkStoppedQueues() {
 	succeed := func(context.Context, *client.Delivery) error { return nil }
-	p.handle("jms", "nan", succeed)
-	p.handle("jms", "amqp-binary", succeed)
-	p.mesh.AwaitBrokerWarning("artemis", "queue jms/nan are not delivered")
-	p.mesh.AwaitBrokerWarning("artemis", "closes every consumer of queue jms/amqp-binary")
+	p.handle("jms", "amqp-list", succeed)
+	p.mesh.AwaitBrokerWarning("artemis", "closes every consumer of queue jms/amqp-list")
 
 	deliveries, _ := p.work("jms", "healthy")
 	p.publish(client.Queue("jms", "healthy"), "x")
@@ -146,7 +176,6 @@ func (p *fixture) checkStoppedQueues() {
 	if n := p.mesh.Queue("jms", "healthy").Counters[wire.CountDelivered]; n != 1 {
 		p.Errorf("got %d deliveries in the other queue, want 1", n)
 	}
-	harness.Await(p, "only the two JMS messages to remain", func() bool { return p.server.Depth(p, "jms/nan") == 2 })
 }
 
 func checkJMSHeaders(t *testing.T, d *client.Delivery) {

@@ -74,10 +74,21 @@ public class Producer {
         m.writeBytes(new byte[] {1});
         producer.send(m);
       }
+      case "list" -> { // like "binary", but no selector can recognize it
+        ObjectMessage m = session.createObjectMessage();
+        m.setBooleanProperty("JMS_AMQP_TYPED_ENCODING", true);
+        m.setObject(new java.util.ArrayList<>(java.util.List.of(new org.apache.qpid.proton.amqp.Binary(new byte[] {1}))));
+        producer.send(m);
+      }
       case "nan" -> { // this one makes the broker's listing fail
         TextMessage m = session.createTextMessage("nan");
         m.setDoubleProperty("ratio", Double.NaN);
         producer.send(m);
+        for (Object value : new Object[] {1.5, -2f, 3, "NaN", true}) { // these must pass the resulting selector
+          TextMessage other = session.createTextMessage("finite");
+          other.setObjectProperty("ratio", value);
+          producer.send(other);
+        }
       }
       case "strings" -> { // the broker fails to decode this one
         StreamMessage m = session.createStreamMessage();

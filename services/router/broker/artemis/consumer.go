@@ -20,6 +20,7 @@ type consumer struct {
 	sink      driver.Sink
 	unsettled []*heldDelivery // deliveries left over from the previous session
 	isolated  bool            // see runIsolated
+	skipped   skipRules       // for the next session
 }
 
 // Err returns the reason that the shard has no inbound connection or that the latest session ended, or
@@ -71,6 +72,9 @@ func (c *consumer) consume(ctx context.Context, conn *connection, spec driver.Qu
 	x.close()
 	x.background.Wait()
 	c.isolated = c.isolated || x.endedConnection()
+	if isClosed(conn.ended(), c.handle.address) {
+		c.skipped = c.skipped.with(skipAMQPStreams)
+	}
 	c.unsettled = x.unsettled(err != nil)
 	c.sink.Lost(x)
 	return err

@@ -3,6 +3,7 @@
 package artemis
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -21,6 +22,9 @@ type screen struct {
 	isBusy  bool            // screenArrivals has messages, so new ones must wait behind them
 	kept    map[string]bool // numbers of the messages that the session leaves unacknowledged
 	first   error           // describes the first kept message
+	size    int64           // bytes of the kept messages that arrived as frames
+	full    error           // reports that the kept messages use up the session's window
+	skipped error           // see checkSkipped
 	failure error           // the reason that the last listing failed
 	unseen  map[string]bool // numbers of the listed messages that had no frame at the last audit
 	audited time.Time
@@ -56,9 +60,9 @@ func (s *screen) keep(queue, number, reason string) {
 // err returns the reason that the screen withholds messages indefinitely, or nil.
 func (s *screen) err() error {
 	if s.failure == nil && len(s.kept) > 0 {
-		return s.first
+		return cmp.Or(s.full, s.first)
 	}
-	return s.failure
+	return cmp.Or(s.failure, s.skipped)
 }
 
 const (
@@ -98,7 +102,8 @@ func (x *session) screenArrivals(ctx context.Context) {
 				return
 			}
 			if err != nil {
-				rest, err = maxListingRest, fmt.Errorf("external messages in queue %s are not delivered, because their body types cannot be read: %w", x.c.handle.address, err)
+				rest, err = maxListingRest, fmt.Errorf("external messages in queue %s are not delivered, because their body types cannot be read: %w; "+
+					"if that persists, check the management permissions, or pause the queue and remove its oldest external messages", x.c.handle.address, err)
 			}
 			next = time.Now().Add(rest)
 			x.release(n, types, err)
@@ -134,9 +139,10 @@ func (x *session) release(n int, types map[string]string, err error) {
 			continue
 		}
 		x.screen.keep(x.c.handle.address, number, a.reason)
-		if !x.fifo && len(x.screen.kept) <= maxKept {
-			x.credit = max(0, x.credit-2*a.held.size) // twice, because the size is an estimate
-		}
+		x.extendWindow(a.held.size)
+	}
+	if rules := x.skipped.with(nonFiniteRules(left)...); len(rules) > len(x.skipped) && len(x.renew) == 0 {
+		x.renew <- rules
 	}
 	x.screen.waiting, x.screen.failure = slices.Concat(left, x.screen.waiting[n:]), err
 	if now := x.screen.err(); !errors.Is(now, before) {
@@ -144,6 +150,18 @@ func (x *session) release(n int, types map[string]string, err error) {
 	}
 	x.adjust()
 	x.dispatchAndUnlock(x.takeBatchLocked())
+}
+
+// extendWindow makes up for a kept message of the given size, or reports that it cannot. x.mu must be held.
+func (x *session) extendWindow(size int64) {
+	s := &x.screen
+	s.size += 2 * size // twice, because the size is an estimate
+	switch {
+	case !x.fifo && len(s.kept) <= maxKept:
+		x.credit = max(0, x.credit-2*size)
+	case s.full == nil && (!x.fifo || s.size >= fifoWindowBytes):
+		s.full = fmt.Errorf("queue %s has so many undeliverable messages that they can stop all later ones: %w", x.c.handle.address, s.first)
+	}
 }
 
 // audit finds the messages that the broker has assigned to the session but could not convert to a frame. These are the

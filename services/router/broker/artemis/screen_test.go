@@ -6,6 +6,8 @@ import (
 	"errors"
 	"log/slog"
 	"slices"
+	"strconv"
+	"strings"
 	"testing"
 
 	"github.com/go-stomp/stomp/v3/frame"
@@ -49,5 +51,49 @@ func TestScreen_KeepsOrderAcrossFailedListing(t *testing.T) {
 		if warning := unreadableError("q", "3", reasonMap).Error(); !slices.Equal(sink.got, want[1]) || !slices.Equal(b.Warnings(), []string{warning}) {
 			t.Errorf("FIFO %v: got %v and the warnings %q, want %v and %q", fifo, sink.got, b.Warnings(), want[1], warning)
 		}
+	}
+}
+
+// newScreenedSession returns a session that has received n external text messages with the given headers.
+func newScreenedSession(fifo bool, n, size int, headers ...string) (x *session, types map[string]string) {
+	b, types := &Broker{}, make(map[string]string)
+	b.Log = slog.New(slog.DiscardHandler)
+	x = newSession(&consumer{shard: &shardConn{b: b}, handle: &queueHandle{address: "q"}, sink: &recordingSink{}}, nil, fifo)
+	x.window, x.credit = 10, 1<<30
+	for i := range n {
+		f := frame.New(frame.MESSAGE, append([]string{frame.MessageId, "c," + strconv.Itoa(i)}, headers...)...)
+		f.Body, types[strconv.Itoa(i)] = make([]byte, size), typeMap
+		x.deliver(f)
+	}
+	return x, types
+}
+
+func TestScreen_ReportsThatKeptMessagesStopTheQueue(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		fifo    bool
+		n, size int
+		want    bool
+	}{{false, maxKept, 1, false}, {false, maxKept + 1, 1, true}, {true, maxKept + 1, 1, false}, {true, 1, fifoWindowBytes, true}} {
+		x, types := newScreenedSession(c.fifo, c.n, c.size)
+		x.release(c.n, types, nil)
+		got := strings.Join(x.c.shard.b.Warnings(), "\n")
+		if strings.Contains(got, "can stop all later ones") != c.want || !strings.Contains(got, unreadableError("q", "0", reasonMap).Error()) {
+			t.Errorf("%+v: got the warning %q", c, got)
+		}
+	}
+}
+
+func TestScreen_SkipsNonFinitePropertyAfterFailedListing(t *testing.T) {
+	t.Parallel()
+	x, _ := newScreenedSession(false, 2, 1, "ratio", "NaN")
+	x.release(2, nil, errors.New("no listing"))
+	const condition = `("ratio" > 1.7976931348623157E+308 OR "ratio" < -1.7976931348623157E+308)`
+	const want = "(" + condition + " IS NULL OR NOT " + condition + ")"
+	if len(x.renew) != 1 {
+		t.Fatal("got no new rules, want one")
+	}
+	if got := (<-x.renew).selector(); got != want {
+		t.Errorf("got the selector %s, want %s", got, want)
 	}
 }

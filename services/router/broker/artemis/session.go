@@ -34,6 +34,9 @@ type session struct {
 	fifo bool
 	idle chan struct{} // closed when the prefetch window is zero and no message is in flight
 
+	skipped skipRules      // constant
+	renew   chan skipRules // receives the rules for the next session, which ends this one
+
 	background sync.WaitGroup // done once the broker has requeued the unsettled messages
 
 	mu            sync.Mutex
@@ -69,7 +72,7 @@ var (
 func newSession(c *consumer, conn *connection, fifo bool) *session {
 	return &session{
 		c: c, conn: conn, fifo: fifo, idle: make(chan struct{}), deliveries: make(map[string]*heldDelivery), wake: make(chan struct{}, 1),
-		screen: screen{wake: make(chan struct{}, 1)},
+		screen: screen{wake: make(chan struct{}, 1)}, skipped: c.skipped, renew: make(chan skipRules, 1),
 	}
 }
 
@@ -88,6 +91,8 @@ func (x *session) run(ctx context.Context) error {
 			return x.conn.ended()
 		case <-x.idle:
 			return nil
+		case x.c.skipped = <-x.renew:
+			return errNewSkipRule
 		case <-x.wake:
 			driverutil.Sleep(ctx, requeueDelay)
 			x.SetPrefetch(x.c.Window())
@@ -203,8 +208,12 @@ func (x *session) subscribe(bytes int64) {
 	x.subs = append(x.subs, id)
 	x.credit += bytes
 	x.conn.setHandler(id, x.deliver)
-	x.conn.send(frame.New(frame.SUBSCRIBE, frame.Id, id, frame.Destination, x.c.handle.queue, "subscription-type", anycast,
-		frame.Ack, "client-individual", "consumer-window-size", strconv.FormatInt(bytes, 10), headerTimestamp, time.Now().UTC().Format(driverutil.TimeLayout)), nil)
+	f := frame.New(frame.SUBSCRIBE, frame.Id, id, frame.Destination, x.c.handle.queue, "subscription-type", anycast,
+		frame.Ack, "client-individual", "consumer-window-size", strconv.FormatInt(bytes, 10), headerTimestamp, time.Now().UTC().Format(driverutil.TimeLayout))
+	if len(x.skipped) > 0 {
+		f.Header.Add("selector", x.skipped.selector())
+	}
+	x.conn.send(f, nil)
 }
 
 // closeLocked unsubscribes, which requeues the unsettled messages. x.mu must be held.

@@ -35,6 +35,11 @@ func (b *Broker) reportStranded(ctx context.Context, queues []string, samples ma
 		delivered, consumers, total := n[3*i], n[3*i+1], n[3*i+2]
 		x, before := b.sessions.Get(q), samples[q]
 		delete(samples, q)
+		if x != nil {
+			if err := x.checkSkipped(ctx); err != nil {
+				b.Log.Warn("failed to count skipped messages", "queue", q, "error", err)
+			}
+		}
 		now, isOrphaned := sampleOf(x, delivered, consumers)
 		if isOrphaned && x != nil {
 			if err := x.audit(ctx, now == before); err != nil {
