@@ -130,7 +130,8 @@ func TestForeign_UnreadableMessageDoesNotBlockFIFOObserver(t *testing.T) {
 	awaitWarning(t, p.mesh, "pulsar", p.topic(own)+" is chunked", true)
 }
 
-// Publishes to a topic wait for each attempt to unbind a queue from it, so an attempt that cannot succeed must be short.
+// An unbound queue receives no later messages, although its subscription must stay. Publishes to the topic wait for the
+// first attempt, so it must be short.
 func TestForeign_UnbindKeepsUnreadableMessages(t *testing.T) {
 	t.Parallel()
 	server := live.SharedPulsar(t)
@@ -170,10 +171,15 @@ func TestForeign_UnbindKeepsUnreadableMessages(t *testing.T) {
 		t.Errorf("got the warnings %q, want the subscription named", got)
 	}
 
-	p.runProducer("topic:orders", "plain", 1, 10) // skipping must not remove this one
+	p.runProducer("topic:orders", "plain", 2, 10)
+	harness.Await(t, "the later messages to be skipped", func() bool {
+		return q.Unbind(t.Context(), "orders") != nil && p.backlog("topic:orders", "@audit") == 3
+	})
+
+	p.runProducer("topic:orders", "plain", 1, 10)
 	p.skip("topic:orders", "@audit", 3)
-	if err := q.Unbind(t.Context(), "orders"); err != nil || len(d.Health().Warnings) > 0 || p.backlog("group:orders@audit", "waybill") != 6 {
-		t.Errorf("after skipping: got %v, the warnings %q and %d moved messages, want 6", err, d.Health().Warnings, p.backlog("group:orders@audit", "waybill"))
+	if err := q.Unbind(t.Context(), "orders"); err != nil || len(d.Health().Warnings) > 0 || p.backlog("group:orders@audit", "waybill") != 5 {
+		t.Errorf("after skipping: got %v, the warnings %q and %d moved messages, want 5", err, d.Health().Warnings, p.backlog("group:orders@audit", "waybill"))
 	}
 }
 

@@ -4,6 +4,7 @@ package pulsar
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -16,6 +17,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/apache/pulsar-client-go/pulsar"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
@@ -208,6 +211,18 @@ var (
 	earliest = position{-1, -1, -1}
 	latest   = position{1<<63 - 1, 1<<63 - 1, -1}
 )
+
+// precedes reports whether the message with the given ID was stored after p.
+func (p position) precedes(id pulsar.MessageID) bool {
+	return cmp.Or(cmp.Compare(p.LedgerID, id.LedgerID()), cmp.Compare(p.EntryID, id.EntryID())) < 0
+}
+
+// lastPosition returns the position of a topic's newest message, or latest if the broker reports none.
+func (a *adminClient) lastPosition(ctx context.Context, topic string) (position, error) {
+	last := latest
+	err := a.do(ctx, http.MethodGet, topicPath(topic)+"/lastMessageId", nil, &last)
+	return last, ignore(errNotFound, err)
+}
 
 // subscribe creates a subscription if it does not exist.
 func (a *adminClient) subscribe(ctx context.Context, topic, subscription string, from position) error {

@@ -248,42 +248,39 @@ func (b *Broker) writeAll(ctx context.Context, topic string, all []*pulsar.Produ
 	return driverutil.AwaitConfirms(ctx, len(all), results)
 }
 
-// move transfers a subscription's backlog unchanged to another topic.
-func (b *Broker) move(ctx context.Context, from source, to string) error {
+// move transfers a subscription's backlog up to the position last unchanged to another topic. It leaves unreadable
+// messages in place, and then returns an error after it has moved the others and skipped the later ones.
+func (b *Broker) move(ctx context.Context, from source, to string, last position) error {
 	for {
 		stats, err := b.admin.count(ctx, from.topic, from.subscription)
 		if err != nil || stats.Backlog == 0 {
 			return err
 		}
-		if err := b.moveBatch(ctx, from, to, stats.Backlog); err != nil {
+		m := &backlogMove{backlogReader: backlogReader{b: b, from: from, remaining: stats.Backlog, isMove: true}, to: to, end: last}
+		if err := m.run(ctx); err != nil || m.hasPassedEnd {
 			return err
 		}
 	}
 }
 
-// moveBatch transfers n messages. It leaves unreadable ones in place, and returns an error after it has moved the others.
-func (b *Broker) moveBatch(ctx context.Context, from source, to string, n int64) error {
-	r := &backlogReader{b: b, from: from, remaining: n, isMove: true}
+// backlogMove is one pass of a move.
+type backlogMove struct {
+	backlogReader
+	to           string
+	end          position
+	hasPassedEnd bool
+}
+
+func (r *backlogMove) run(ctx context.Context) error {
 	defer r.Close(ctx) //nolint:errcheck // always nil
 	var failure error
-	for isLast := false; !isLast; {
+	for failure == nil && r.remaining > 0 {
 		var all []*pulsar.ProducerMessage
 		var ids []pulsar.MessageID
-		for len(all) < driverutil.AdminBatchSize {
-			m, err := r.receive(ctx)
-			if failure, isLast = err, m == nil; isLast {
-				break
-			}
-			if err := checkReadable(m); err != nil {
-				r.keep(err)
-				continue
-			}
-			all, ids = append(all, copyMessage(m)), append(ids, m.ID())
-		}
-		if len(all) == 0 {
+		if all, ids, failure = r.readBatch(ctx); len(ids) == 0 {
 			break
 		}
-		if err := b.writeAll(ctx, to, all); err != nil {
+		if err := r.b.writeAll(ctx, r.to, all); err != nil {
 			return err
 		}
 		if err := r.acknowledge(ids); err != nil {
@@ -291,10 +288,30 @@ func (b *Broker) moveBatch(ctx context.Context, from source, to string, n int64)
 		}
 	}
 	if err := r.unreadable.Load(); err != nil {
-		b.SetWarnings(b.Log, unreadableSource(from.String()), fmt.Sprintf("subscription %s cannot be deleted: %v", from.subscription, *err))
+		r.b.SetWarnings(r.b.Log, unreadableSource(r.from.String()), fmt.Sprintf("subscription %s cannot be deleted: %v", r.from.subscription, *err))
 		return *err
 	}
 	return failure
+}
+
+// readBatch returns the next messages to write, and the IDs to acknowledge afterwards. Both are valid after an error.
+func (r *backlogMove) readBatch(ctx context.Context) (all []*pulsar.ProducerMessage, ids []pulsar.MessageID, _ error) {
+	for len(ids) < driverutil.AdminBatchSize {
+		m, err := r.receive(ctx)
+		if m == nil {
+			return all, ids, err
+		}
+		r.hasPassedEnd = r.end.precedes(m.ID())
+		switch err := checkReadable(m); {
+		case err == nil && r.hasPassedEnd:
+			ids = append(ids, m.ID())
+		case err == nil:
+			all, ids = append(all, copyMessage(m)), append(ids, m.ID())
+		case !r.hasPassedEnd:
+			r.keep(err)
+		}
+	}
+	return all, ids, nil
 }
 
 func copyMessage(m pulsar.Message) *pulsar.ProducerMessage {

@@ -5,6 +5,7 @@ package pulsar
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
@@ -23,6 +24,9 @@ type queueHandle struct {
 	topic    string // the queue's own topic
 	dead     string // the dead-letter topic
 	from     source // for the queue of a topic subscriber, its subscription on the shared topic
+	// unboundAt is the last message of the shared topic that the queue must receive. It is nil unless an unbind is
+	// incomplete.
+	unboundAt atomic.Pointer[position]
 }
 
 // source identifies a subscription on a topic.
@@ -72,6 +76,7 @@ func (s *queueHandle) Declare(ctx context.Context, _ driver.QueueSpec, topic str
 	if err := s.b.declare(ctx, s.own(), earliest); err != nil || topic == "" || !s.from.isSet() {
 		return err
 	}
+	s.unboundAt.Store(nil)
 	return s.b.declare(ctx, s.from, latest)
 }
 
@@ -120,18 +125,34 @@ func (b *Broker) createSubscription(ctx context.Context, at source, from positio
 }
 
 // Unbind moves the unhandled messages of the queue's subscription on the shared topic to the
-// queue's own topic, and then deletes that subscription.
+// queue's own topic, and then deletes that subscription. Unreadable messages cannot be moved, so with them the
+// subscription stays and Unbind fails. Repeated calls then skip the messages that were published after the first one.
 func (s *queueHandle) Unbind(ctx context.Context, _ string) error {
 	if !s.from.isSet() {
 		return nil
 	}
 	defer s.b.receiving.Lock(s.topic)() // wait until the subscription has no consumer
-	err := s.b.move(ctx, s.from, s.topic)
+	last, err := s.lastBound(ctx)
+	if err == nil {
+		err = s.b.move(ctx, s.from, s.topic, last)
+	}
 	if err == nil {
 		s.b.SetWarnings(s.b.Log, unreadableSource(s.from.String()))
 		err = s.b.admin.unsubscribe(ctx, s.from.topic, s.from.subscription)
 	}
 	return s.b.Wrap("failed to drain and delete subscription "+s.from.subscription+" of "+s.from.topic, err)
+}
+
+// lastBound returns unboundAt, and sets it to the topic's newest message on the first call.
+func (s *queueHandle) lastBound(ctx context.Context) (position, error) {
+	if last := s.unboundAt.Load(); last != nil {
+		return *last, nil
+	}
+	last, err := s.b.admin.lastPosition(ctx, s.from.topic)
+	if err == nil {
+		s.unboundAt.Store(&last)
+	}
+	return last, err
 }
 
 // Remove deletes the queue's own topic, its dead-letter topic and its subscription on the shared

@@ -272,7 +272,7 @@ type fakeQueue struct {
 	topic      string
 	verified   int
 	deduped    int
-	removeTime time.Duration // the duration of Remove
+	removeTime time.Duration // the duration of Unbind and Remove
 	err        error         // the result of Verify, Unbind and Remove
 
 	delay    int64   // the result of HoldingDelay
@@ -308,7 +308,8 @@ func (q *fakeQueue) Verify(context.Context, string) (bool, error) {
 	return q.exists, q.err
 }
 
-func (q *fakeQueue) Unbind(context.Context, string) error {
+func (q *fakeQueue) Unbind(ctx context.Context, _ string) error {
+	driverutil.Sleep(ctx, q.removeTime)
 	if q.err == nil {
 		q.topic = ""
 	}

@@ -331,8 +331,8 @@ func (s *topology) bind(p *queueState, done func()) {
 	})
 }
 
-// Unbind unsubscribes the queue from a topic. New publishes to the topic wait for the attempt to
-// finish.
+// Unbind unsubscribes the queue from a topic. New publishes to the topic wait for the first attempt to
+// finish. They do not wait for later ones, because a queue that keeps failing would stall the topic.
 func (s *topology) Unbind(queue, topic string) {
 	p := s.queues[queue]
 	if p == nil {
@@ -350,10 +350,15 @@ func (s *topology) unbind(p *queueState, topic string) {
 		s.unbinding[topic] = pending
 	}
 	pending.queues++
+	s.tryUnbind(p, topic, func() { s.finishUnbind(topic, pending) })
+}
+
+// tryUnbind makes one attempt and calls done. It schedules another attempt after a failure.
+func (s *topology) tryUnbind(p *queueState, topic string, done func()) {
 	s.setup.Do(p.queue, func(ctx context.Context) {
 		err := p.handle.Unbind(ctx, topic)
 		s.post(func() {
-			s.finishUnbind(topic, pending)
+			done()
 			switch {
 			case s.queues[p.queue] != p || p.staleTopic != topic: // the queue was deleted or bound again
 			case err == nil:
@@ -371,7 +376,7 @@ const unbindRetryDelay = 5 * time.Second
 
 func (s *topology) retryUnbind(p *queueState, topic string) {
 	if s.queues[p.queue] == p && p.staleTopic == topic {
-		s.unbind(p, topic)
+		s.tryUnbind(p, topic, func() {})
 	}
 }
 

@@ -27,6 +27,23 @@ func TestUnbind_HoldsPublishesAndResumesAfterFailover(t *testing.T) {
 	})
 }
 
+func TestUnbind_RetryDoesNotHoldPublishes(t *testing.T) {
+	run(t, func(f *fixture) {
+		q := f.addQueue("q")
+		f.addQueue("other")
+		q.err, q.removeTime = driver.ErrUnconfirmed, time.Second
+		f.Unbind("q", "t")
+		f.advance(q.removeTime)
+		f.advance(unbindRetryDelay)
+		f.publish("1", "other")
+		f.advance(0)
+		f.wantWritten("1")
+		q.err = nil
+		f.advance(q.removeTime)
+		want(f, "topic after the retry", q.topic, "")
+	}, func(info *driver.Info) { info.SetupConcurrency = 2 })
+}
+
 func TestDeleteQueue_RetriesAndResumesAfterFailover(t *testing.T) {
 	run(t, func(f *fixture) {
 		q := f.addQueue("q")
