@@ -195,17 +195,17 @@ func (p *fixture) externalJobs() {
 	}
 }
 
-// A message above the NATS payload limit is dead-lettered and shown with its size, headers and
-// truncated payload. The test is not parallel, because it is slow under the race detector.
-func TestDLQ_TruncatesOversizedDeadLetter(t *testing.T) {
+// A message above the NATS payload limit is dead-lettered whole. `dlq show` cannot return all of it, so it prints the
+// size, the headers and the start of the payload. The test is not parallel, because it is slow under the race detector.
+func TestDLQ_StoresOversizedMessageWholeAndShowsItsStart(t *testing.T) {
 	const size = 9 << 20
 	server := live.SharedRabbitMQ(t)
 	at := server.VirtualHost(t)
 	m := startMesh(t, at)
 	p := &fixture{T: t, mesh: m, server: server, amqp: at, client: m.Connect()}
 	p.work("large", "r")
-	id := uuid.NewString()
-	p.put("queue:large:r", amqp.Publishing{MessageId: id, Headers: amqp.Table{"x-tenant": "acme"}, Body: bytes.Repeat([]byte("0123456789abcdef"), size/16)})
+	id, body := uuid.NewString(), bytes.Repeat([]byte("0123456789abcdef"), size/16)
+	p.put("queue:large:r", amqp.Publishing{MessageId: id, Headers: amqp.Table{"x-tenant": "acme"}, Body: body})
 	p.awaitDepth("queue:large:r.dlq", 1)
 	var letter protocol.DeadLetter
 	var r harness.CommandResult
@@ -219,6 +219,14 @@ func TestDLQ_TruncatesOversizedDeadLetter(t *testing.T) {
 	if letter.SizeBytes != size || !letter.Truncated || len(letter.Payload) < size/2 || letter.Headers["x-tenant"][0] != "acme" || letter.Headers["X-Amqp-Message-Id"][0] != id {
 		p.Errorf("%d bytes of %d are shown, truncated %v, with the headers %v", len(letter.Payload), letter.SizeBytes, letter.Truncated, letter.Headers)
 	}
+	ch := p.channel()
+	harness.Await(t, "the router to release the dead letter", func() bool {
+		stored, ok, err := ch.Get("queue:large:r.dlq", false)
+		if err != nil || ok && !bytes.Equal(stored.Body, body) {
+			p.Fatalf("got a dead letter of %d bytes and the error %v, want the %d bytes that were sent", len(stored.Body), err, size)
+		}
+		return ok
+	})
 }
 
 // This test has its own mesh, because other tests delete messages on the broker and

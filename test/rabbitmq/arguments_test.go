@@ -17,8 +17,8 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// holdingQueue checks the queue in which failed messages wait for their retry. When idle, it must
-// expire only after more than twice its message TTL. No queue may have a delivery limit.
+// holdingQueue checks the queue in which failed messages wait for their retry. It must not
+// expire, because RabbitMQ counts an outage as idle time. No queue may have a delivery limit.
 func (p *fixture) holdingQueue() {
 	const execution, prefix = "holding", "queue:holding:r"
 	p.publish(execution, "r", "x")
@@ -41,9 +41,8 @@ func (p *fixture) holdingQueue() {
 		}
 		if q.Name == holding {
 			ttl, _ := q.Arguments["x-message-ttl"].(float64)
-			expires, _ := q.Arguments["x-expires"].(float64)
-			if ttl != float64(time.Hour.Milliseconds()) || expires < 2*ttl+float64((2*time.Hour).Milliseconds()) { // the expiry is renewed once per hour
-				p.Errorf("got message TTL %v ms in %s, which expires after only %v ms", ttl, q.Name, expires)
+			if expires := q.Arguments["x-expires"]; ttl != float64(time.Hour.Milliseconds()) || expires != nil {
+				p.Errorf("got the message TTL %v ms and the expiry %v in %s, want one hour and none", ttl, expires, q.Name)
 			}
 		}
 	}

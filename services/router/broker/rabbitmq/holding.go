@@ -10,6 +10,7 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 // Limits of holding queues, in milliseconds. A holding queue delays messages until its TTL expires
@@ -17,9 +18,8 @@ import (
 // through a holding queue several times.
 const (
 	maxTTL = int64(20 * 24 * 3600 * 1000)
-	// expiryMargin is how much longer than its messages an unused holding queue lives. The margin
-	// is generous because RabbitMQ deletes an expired queue with its contents, still confirms
-	// writes in flight to it, and counts its own downtime toward the expiry.
+	// expiryMargin is the part of x-expires that exceeds twice the delay in the holding queues of version 0.2.0. New
+	// queues never expire, because RabbitMQ counts its own downtime as unused and deletes a queue with its messages.
 	expiryMargin = int64(24 * 3600 * 1000)
 )
 
@@ -53,7 +53,7 @@ func (l *layout) holdingName(n names, ms int64) (string, error) {
 
 func (l *layout) holdingArgs(n names, ms int64) amqp.Table {
 	args := amqp.Table{
-		argumentType: typeQuorum, argumentTTL: ms, argumentExpires: 2*ms + expiryMargin,
+		argumentType: typeQuorum, argumentTTL: ms,
 		argumentDLX: "", argumentDLKey: n.queue,
 		argumentOverflow: "reject-publish", "x-dead-letter-strategy": "at-least-once",
 	}
@@ -61,11 +61,16 @@ func (l *layout) holdingArgs(n names, ms int64) amqp.Table {
 	return args
 }
 
-// declareHolding ensures that a holding queue exists and outlives its messages. It returns a
+// declareHolding ensures that a holding queue exists. It returns a
 // ConflictError for an existing queue with different arguments, because that queue's TTL and
 // dead-letter target are unknown.
 func (t *topology) declareHolding(ctx context.Context, n names, queue string, ms int64) error {
-	err := t.declareQueue(ctx, queue, t.layout.holdingArgs(n, ms))
+	args := t.layout.holdingArgs(n, ms)
+	err := t.declareQueue(ctx, queue, args)
+	if errors.Is(err, driver.ErrHoldingConflict) { // an earlier version may have created it; this renews its expiry
+		args[argumentExpires] = 2*ms + expiryMargin
+		err = t.declareQueue(ctx, queue, args)
+	}
 	if c, ok := errors.AsType[*ConflictError](err); ok {
 		t.reportConflict(c)
 	}
