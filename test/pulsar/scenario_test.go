@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -30,6 +31,7 @@ func TestPulsar_Scenarios(t *testing.T) {
 	for name, test := range map[string]func(*fixture){
 		"MessageLifecycle": (*fixture).messageLifecycle, "ExternalMessages": (*fixture).externalMessages, "Topic": (*fixture).topics, "OfflineObserver": (*fixture).offlineObserver,
 		"ManyDeadLetters": (*fixture).manyDeadLetters, "FIFO": (*fixture).fifo, "PurgedExecution": (*fixture).purgedExecution, "Partitioned": (*fixture).partitioned, "Large": (*fixture).largeMessages,
+		"LargeFIFO": (*fixture).largeFIFO,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -399,5 +401,45 @@ func (p *fixture) largeMessages() {
 	harness.Await(p, "the warning to end", func() bool { return !isReported() })
 	if n := p.backlog("queue:large:tasks", "waybill"); n != 0 {
 		p.Errorf("got a backlog of %d, want 0", n)
+	}
+}
+
+// largeFIFO checks that a message that is too large for a dead letter affects its FIFO group as a dead letter does, and
+// that other groups pass a blocked backlog that exceeds the prefetch window.
+func (p *fixture) largeFIFO() {
+	const size = 5<<20 - 200
+	for policy, backlog := range map[protocol.OnDeadLetter]int{protocol.DeadLetterContinue: 2, protocol.DeadLetterBlock: 600} {
+		route := string(policy)
+		taken, _ := p.work("kept", route, client.FIFO(), client.OnDeadLetter(policy), client.MaxRetries(1), client.Concurrency(2))
+		producer, err := p.externalClient().CreateProducer(pulsar.ProducerOptions{Topic: p.topic("queue:kept:" + route), SendTimeout: -1, DisableBatching: true})
+		if err != nil {
+			p.Fatal(err)
+		}
+		if _, err := producer.Send(p.Context(), &pulsar.ProducerMessage{Payload: make([]byte, size)}); err != nil {
+			p.Fatal(err)
+		}
+		producer.Close()
+		harness.Receive(p, "the large message", taken).End <- errFails
+		want := func(payload string) {
+			d := harness.Receive(p, "a message of "+route, taken)
+			if string(d.Data) != payload {
+				p.Fatalf("%s: got %.20q, want %.20q", route, d.Data, payload)
+			}
+			d.End <- nil
+		}
+		for i := range backlog {
+			p.publish(client.Queue("kept", route), strconv.Itoa(i))
+		}
+		if policy == protocol.DeadLetterBlock {
+			p.publish(client.Queue("kept", route), "other", client.MessageGroup("other"))
+			want("other")
+			if got := p.mesh.Run("message", "delayed", "release", "kept/"+route); got.Code != 0 {
+				p.Fatalf("message delayed release: %+v", got)
+			}
+			want(string(make([]byte, size)))
+		}
+		for i := range backlog {
+			want(strconv.Itoa(i))
+		}
 	}
 }

@@ -165,9 +165,13 @@ func AppendMeta(b []byte, num protowire.Number, m *Meta) []byte {
 // for the few entries that have it.
 const fieldSegment = 15
 
-// SetSegment records the migration segment into which a move puts a message. m must not have one yet.
+// SetSegment records the position of a message in a FIFO queue that spans several stores. It replaces an earlier value.
 func (m *Meta) SetSegment(id uint64) {
-	m.Extra = pbwire.AppendFixed(bytes.Clone(m.Extra), fieldSegment, id)
+	var earlier []byte
+	if before := m.Segment(); before != 0 {
+		earlier = pbwire.AppendFixed(nil, fieldSegment, before)
+	}
+	m.Extra = pbwire.AppendFixed(bytes.Replace(m.Extra, earlier, nil, 1), fieldSegment, id) // Replace returns a copy
 }
 
 // Segment returns the value that was passed to SetSegment, or 0.

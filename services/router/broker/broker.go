@@ -67,7 +67,8 @@ type Publish struct {
 }
 
 // TailSegment is the Publish.Segment and Meta.Segment of a message in the ledger that has no position in its remote
-// FIFO queue yet. The tags of migration segments include RemoteKey, so they never equal it.
+// FIFO queue yet. When the message joins its group, that time in Unix nanoseconds replaces the value. The tags of
+// migration segments include RemoteKey, so they never equal either.
 const TailSegment ledger.Key = 1
 
 // IsDeduplicated reports whether p has a deduplication ID or a publish slot.

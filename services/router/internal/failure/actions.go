@@ -139,6 +139,16 @@ func (ac *Actions) deadLetterWithPolicy(q *queue.Queue, e *broker.Entry, meta br
 	return ac.Mover.DeadLetter(e, meta)
 }
 
+// PauseKept delays a remote entry with broker.DueKept. The entry stands for a dead letter, so it holds up its FIFO
+// group only if the queue's policy blocks the group.
+func (ac *Actions) PauseKept(q *queue.Queue, e *broker.Entry) {
+	if q.IsFIFO() && q.Policy.OnDeadLetter == protocol.DeadLetterBlock {
+		ac.Blocks.add(q, e) // a redelivered external message can have a new id
+	}
+	ac.Backlog.Pause(e)
+	q.MarkFinished(e)
+}
+
 // AbortHandover records that the transfer of e out of the shard may never complete. If e blocks its
 // FIFO group, the group resumes unless a later poll finds e among the dead letters.
 func (ac *Actions) AbortHandover(e *broker.Entry) {

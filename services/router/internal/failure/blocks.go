@@ -100,19 +100,28 @@ func groupKeyOf(e *broker.Entry) groupKey {
 	return groupKey{e.Queue.Name, e.Group}
 }
 
-func (n groupKey) metadataKey() string {
-	return fmt.Sprintf("%s%016x%s", blockKeyPrefix, n.group, n.queue)
+func (n groupKey) metadataKey() string { return n.withPrefix(blockKeyPrefix) }
+
+// withPrefix returns a ledger metadata key for the group.
+func (n groupKey) withPrefix(prefix string) string {
+	return fmt.Sprintf("%s%016x%s", prefix, n.group, n.queue)
+}
+
+// parseGroupKey parses the part of a metadata key that follows its prefix.
+func parseGroupKey(text string) (key groupKey, ok bool) {
+	if len(text) < 16 {
+		return key, false
+	}
+	group, err := strconv.ParseUint(text[:16], 16, 64)
+	return groupKey{text[16:], group}, err == nil
 }
 
 // Restore loads the blocks from the ledger's metadata. It must run before entries are replayed.
 func (b *Blocks) Restore() {
 	b.byGroup = make(map[groupKey]*groupBlock)
 	for rest, value := range stores.WithPrefix(b.Ledger, blockKeyPrefix) {
-		if len(rest) < 16 || len(value) != len(protocol.MessageID{}) {
-			continue
-		}
-		if group, err := strconv.ParseUint(rest[:16], 16, 64); err == nil {
-			b.byGroup[groupKey{rest[16:], group}] = &groupBlock{deadLetterID: protocol.MessageID(value)}
+		if key, ok := parseGroupKey(rest); ok && len(value) == len(protocol.MessageID{}) {
+			b.byGroup[key] = &groupBlock{deadLetterID: protocol.MessageID(value)}
 		}
 	}
 }

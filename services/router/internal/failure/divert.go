@@ -4,6 +4,8 @@ import (
 	"encoding/binary"
 	"fmt"
 	"log/slog"
+	"maps"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -22,7 +24,10 @@ import (
 // finish the diversion after a crash.
 const divertKeyPrefix = "divert/" // followed by the group id and the queue name
 
-// maxDivertedGroups is the size at which Diversions.until is cleared.
+// divertedKeyPrefix prefixes the ledger metadata keys of Diversions.until. The group id and the queue name follow it.
+const divertedKeyPrefix = "diverted/"
+
+// maxDivertedGroups is the size at which Diversions.until drops its older half.
 const maxDivertedGroups = 1 << 14
 
 // Diversions dead-letters the successors of a dead letter in its FIFO group
@@ -52,7 +57,7 @@ func (d diversion) encode() []byte {
 }
 
 func divertKey(q *queue.Queue, group uint64) string {
-	return fmt.Sprintf("%s%016x%s", divertKeyPrefix, group, q.Name)
+	return groupKey{q.Name, group}.withPrefix(divertKeyPrefix)
 }
 
 // divert dead-letters e with meta, followed by its successors in its group. It reports whether e
@@ -86,19 +91,59 @@ func (dv *Diversions) divertArrivals(q *queue.Queue, e *broker.Entry) {
 	if !stores.IsRemote(e) && !dv.Stores.IsOnRemote(q.Name) {
 		return
 	}
-	if dv.until == nil || len(dv.until) >= maxDivertedGroups {
-		dv.until = make(map[groupKey]int64)
+	if len(dv.until) >= maxDivertedGroups {
+		median := slices.Sorted(maps.Values(dv.until))[len(dv.until)/2]
+		dv.forget(func(_ groupKey, at int64) bool { return at <= median })
 	}
-	dv.until[groupKey{q.Name, q.GroupID(e)}] = dv.Clock.Wall
+	key := groupKey{q.Name, q.GroupID(e)}
+	dv.until[key] = dv.Clock.Wall
+	if err := dv.Ledger.PutMetadata(key.withPrefix(divertedKeyPrefix), strconv.AppendInt(nil, dv.Clock.Wall, 10), nil); err != nil {
+		dv.Log.Error("failed to persist that a FIFO group is diverted", "queue", q.Name, "error", err)
+	}
+}
+
+// Restore loads the times of the diversions on remote brokers. It must run before any other method.
+func (dv *Diversions) Restore() {
+	dv.until = make(map[groupKey]int64)
+	for rest, value := range stores.WithPrefix(dv.Ledger, divertedKeyPrefix) {
+		key, ok := parseGroupKey(rest)
+		if at, err := strconv.ParseInt(string(value), 10, 64); ok && err == nil {
+			dv.until[key] = at
+		}
+	}
+}
+
+// Forget drops the diversions of a deleted queue.
+func (dv *Diversions) Forget(queueName string) {
+	dv.forget(func(key groupKey, _ int64) bool { return key.queue == queueName })
+}
+
+func (dv *Diversions) forget(match func(key groupKey, at int64) bool) {
+	for key, at := range dv.until {
+		if match(key, at) {
+			delete(dv.until, key)
+			dv.clear(key.withPrefix(divertedKeyPrefix))
+		}
+	}
 }
 
 // ShouldDivert reports whether a remote entry joined its group before the group was diverted, and so
 // must be dead-lettered.
 func (dv *Diversions) ShouldDivert(q *queue.Queue, e *broker.Entry, m *broker.Message) bool {
-	if len(dv.until) == 0 || !stores.IsRemote(e) || !q.IsFIFO() || e.Generation > 0 {
+	return stores.IsRemote(e) && dv.Covers(q, e, max(m.PublishedAt, e.Due))
+}
+
+// Covers reports whether a diversion applies to e, which joined its group at joinedAt in Unix nanoseconds.
+func (dv *Diversions) Covers(q *queue.Queue, e *broker.Entry, joinedAt int64) bool {
+	if len(dv.until) == 0 || !q.IsFIFO() || e.Generation > 0 {
 		return false
 	}
-	return max(m.PublishedAt, e.Due) <= dv.until[groupKey{q.Name, q.GroupID(e)}]
+	return joinedAt <= dv.until[groupKey{q.Name, q.GroupID(e)}]
+}
+
+// DivertArrival dead-letters e, to which an earlier diversion applies.
+func (dv *Diversions) DivertArrival(e *broker.Entry) {
+	dv.DeadLetterSuccessors([]*broker.Entry{e}, "an earlier message in the same group was dead-lettered")
 }
 
 // DeadLetterSuccessors dead-letters entries because an earlier message of their group was

@@ -59,6 +59,7 @@ func newFixture(t *testing.T) *fixture {
 	f.Queues.ApplyBlocks, f.Queues.UnblockGroups = f.blocks.ApplyToQueue, f.blocks.RemoveAll
 	f.tracker.Open([16]byte{})
 	f.blocks.Restore()
+	f.diversions.Restore()
 	return f
 }
 
@@ -232,6 +233,41 @@ func TestDiversions_DeadLetterSuccessorsOfTheSameGroup(t *testing.T) {
 	shardtest.Equal(t, "store", f.Builtin.Ops(), "dead-letter dead, dead-letter next")
 	shardtest.Equal(t, "reason", f.Builtin.Metas[next].Reason, protocol.ReasonDiverted)
 	shardtest.Equal(t, "deliveries", f.Deliveries(), "other>w")
+}
+
+func TestDiversions_ApplyToRemoteBacklogAfterFailover(t *testing.T) {
+	f, b := newFixture(t), shardtest.NewBroker("b")
+	f.UseBroker(b)
+	w, first := f.Subscribe("w", shardtest.FIFO("q", protocol.DeadLetterDivert)), f.NewEntry(b.Store, "q", 1, "dead")
+	q, earlier := f.Queues.Of(first), f.NewEntry(b.Store, "q", 1, "earlier")
+	q.Add(first)
+	f.fail(w)
+	f.decide(t, wire.ActionDeadLetter)
+	f.Advance(time.Second)
+	later := f.NewEntry(b.Store, "q", 1, "later")
+	f.diversions.Restore()
+	shardtest.Equal(t, "earlier message diverted", f.diversions.ShouldDivert(q, earlier, b.Store.Message(earlier)), true)
+	shardtest.Equal(t, "later message diverted", f.diversions.ShouldDivert(q, later, b.Store.Message(later)), false)
+	f.diversions.Forget("q")
+	f.diversions.Restore()
+	shardtest.Equal(t, "records of a deleted queue", len(f.diversions.until), 0)
+}
+
+func TestActions_KeptMessageFollowsDeadLetterPolicy(t *testing.T) {
+	for policy, want := range map[protocol.OnDeadLetter]string{protocol.DeadLetterContinue: "next>w", protocol.DeadLetterBlock: ""} {
+		f, b := newFixture(t), shardtest.NewBroker("b")
+		f.UseBroker(b)
+		f.Subscribe("w", shardtest.FIFO("q", policy))
+		kept, next := f.NewEntry(b.Store, "q", 1, "kept"), f.NewEntry(b.Store, "q", 1, "next")
+		q := f.Queues.Of(kept)
+		kept.Due = broker.DueKept
+		q.MarkOutstanding(kept)
+		q.Add(next)
+		f.actions.PauseKept(q, kept)
+		shardtest.Equal(t, "deliveries with "+string(policy), f.Deliveries(), want)
+		blocked := f.Jobs.BlockedEntries(q, []*broker.Entry{kept, next}, func(e *broker.Entry) bool { return e != kept })
+		shardtest.Equal(t, "the successor can be spilled with "+string(policy), len(blocked) == 1, want == "")
+	}
 }
 
 func TestDiversions_ResumeOnlyIfFirstMessageWasDeadLettered(t *testing.T) {

@@ -29,6 +29,9 @@ func (jr *JobRouter) BlockedEntries(q *Queue, received []*broker.Entry, movable 
 	}
 	groups := make(map[uint64]bool) // whether the group's next entry belongs to the result
 	for _, e := range received {
+		if e.Due == broker.DueKept { // it has no position in its group
+			continue
+		}
 		include := movable(e)
 		if g := q.groups[q.GroupID(e)]; g != nil {
 			open, seen := groups[g.id]

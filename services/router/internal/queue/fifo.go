@@ -138,6 +138,9 @@ func (q *Queue) advanceGroup(g *fifoGroup) {
 	if !g.isIdle() {
 		return
 	}
+	if q.table.OnGroupAdvanced != nil {
+		q.table.OnGroupAdvanced(q, g.id)
+	}
 	if e := g.popNext(); e != nil {
 		g.next = e
 		q.ready.Push(e)
@@ -147,6 +150,15 @@ func (q *Queue) advanceGroup(g *fifoGroup) {
 	if g.isEmpty() {
 		delete(q.groups, g.id)
 	}
+}
+
+// NextOfGroup returns the entry that a FIFO group delivers next, or nil if the group is busy, blocked or empty.
+func (q *Queue) NextOfGroup(group uint64) (next *broker.Entry, isEmpty bool) {
+	g := q.groups[group]
+	if g == nil || g.isBlocked() {
+		return nil, g == nil
+	}
+	return g.next, g.isEmpty()
 }
 
 // Block stops a group from delivering anything except the dead letter with the given id, once an

@@ -57,6 +57,8 @@ type Table struct {
 	// MustPark reports whether e must wait because q is migrating and a previous broker still has
 	// earlier messages.
 	MustPark func(q *Queue, e *broker.Entry) bool
+	// OnGroupAdvanced, unless nil, is called when a FIFO group of q selects its next entry.
+	OnGroupAdvanced func(q *Queue, group uint64)
 	// ApplyBlocks marks the FIFO groups of q that are blocked by a dead letter.
 	ApplyBlocks func(q *Queue)
 	// Outstanding returns the messages of q that are delayed, in flight or awaiting a retry

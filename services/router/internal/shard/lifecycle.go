@@ -29,6 +29,7 @@ func (sh *shard) Opened(led *ledger.Ledger) {
 	sh.migrator.AttachBrokers()
 	sh.segments.Restore()
 	sh.blocks.Restore()
+	sh.diversions.Restore()
 	sh.controls.Pauses.Restore()
 	configured := sh.queues.RestoreOptions()
 	sh.bindings.Restore()

@@ -186,7 +186,10 @@ func (sh *shard) Arrived(e *broker.Entry, m *broker.Message) {
 		sh.mover.RejectNonJob(e)
 		return
 	case sh.diversions.ShouldDivert(q, e, m):
-		sh.diversions.DeadLetterSuccessors([]*broker.Entry{e}, "an earlier message in the same group was dead-lettered")
+		sh.diversions.DivertArrival(e)
+		return
+	case e.Due == broker.DueKept && stores.IsRemote(e):
+		sh.actions.PauseKept(q, e)
 		return
 	case e.Due > sh.clock.Wall, sh.mover.WouldOvertake(e):
 		sh.mover.DeferUntilDue(e)
@@ -229,6 +232,17 @@ func (sh *shard) onAdopted(e *broker.Entry) {
 	case sh.bindings.IsDefunct(q) && !sh.IsInFlight(e):
 		sh.backlog.Unlink(e)
 		sh.orphans.Add(e, q)
+	case queue.StateOf(e) == queue.StateReady:
+		sh.appender.Take(q, e)
+	}
+}
+
+// insert adds a ledger entry to its remote FIFO queue, because the earlier messages of its group have finished.
+func (sh *shard) insert(q *queue.Queue, e *broker.Entry, joinedAt int64) {
+	if sh.diversions.Covers(q, e, joinedAt) {
+		sh.diversions.DivertArrival(e)
+	} else {
+		sh.Returned(e)
 	}
 }
 
@@ -255,7 +269,7 @@ func (sh *shard) dispatch() bool {
 		if q == nil {
 			return false
 		}
-		if q.Deciding() < sh.decider.QueueLimit() && !sh.emitter.Blocks(q) && sh.selector.DeliverNext(q) {
+		if q.Deciding() < sh.decider.QueueLimit() && !sh.emitter.Blocks(q) && !sh.appender.Blocks(q) && sh.selector.DeliverNext(q) {
 			sh.queues.MarkDispatchable(q)
 		}
 		if sh.sender.IsStalled() {
@@ -310,6 +324,9 @@ func (sh *shard) Returned(e *broker.Entry) {
 		return
 	case sh.bindings.IsDefunct(q):
 		sh.orphans.Add(e, q)
+		return
+	case e.Due == broker.DueKept && stores.IsRemote(e):
+		sh.actions.PauseKept(q, e)
 		return
 	case e.Due > sh.clock.Wall:
 		sh.backlog.Pause(e)
@@ -367,6 +384,7 @@ func (sh *shard) MarkLeaving(e *broker.Entry) {
 // Incoming accepts every message that the retry and DLQ services transfer to the shard. Quotas
 // apply only to new publishes.
 func (sh *shard) Incoming(m *message.Message, meta *message.Meta) error {
+	sh.setTime(time.Now())
 	sh.queues.RestoreGroup(m, meta)
 	sh.appender.Mark(meta)
 	return nil

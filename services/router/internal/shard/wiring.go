@@ -51,7 +51,7 @@ func (sh *shard) wireQueues() {
 		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Settings: sh.env.Settings.Current,
 		OnCreated: sh.onQueueCreated, UnblockGroups: sh.blocks.RemoveAll, OnPolicyChanged: sh.segments.Refresh,
 		MustPark: sh.segments.MustPark, ApplyBlocks: sh.blocks.ApplyToQueue, Outstanding: sh.outstandingEntries, Running: sh.tracker.EntriesInFlight,
-		Warn: sh.warn, Latencies: sh.env.Latencies, Routes: queue.Routes{UpdateDemand: sh.demand.Update, Post: sh.Post},
+		OnGroupAdvanced: sh.appender.OnGroupAdvanced, Warn: sh.warn, Latencies: sh.env.Latencies, Routes: queue.Routes{UpdateDemand: sh.demand.Update, Post: sh.Post},
 	}
 	sh.backlog = queue.Backlog{
 		Clock: &sh.clock, OnSettling: sh.onSettling, Tracer: sh.env.Tracer, Stores: &sh.stores, Queues: &sh.queues,
@@ -177,7 +177,11 @@ func (sh *shard) wirePlacement() {
 	sh.appender = tail.Appender{
 		Clock: &sh.clock, Ledger: sh.ledger, Reader: &sh.reader, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog,
 		Segments: &sh.segments, HoldsLease: sh.holdsLease, IsBlocker: sh.blocks.IsBlocker, Release: sh.Returned,
-		Reschedule: sh.mover.DeferUntilDue, BeginAdminOp: sh.accounts.BeginAdminOp,
+		Reschedule: sh.mover.DeferUntilDue, BeginAdminOp: sh.accounts.BeginAdminOp, Transfer: sh.spiller.SpillToTail,
+		Inserter: tail.Inserter{
+			Clock: &sh.clock, Stores: &sh.stores, Insert: sh.insert,
+			HasPendingShortfall: sh.accounts.HasPendingShortfall, ExpectedOnBrokers: sh.accounts.ExpectedOnBrokers,
+		},
 		IsClosed: func(q *queue.Queue) bool { return sh.executions.IsPurged(q.Name) || sh.bindings.IsDefunct(q) },
 	}
 	sh.demand = migrate.Demand{Stores: &sh.stores, Segments: &sh.segments}
@@ -269,7 +273,7 @@ func (sh *shard) ledgerCounts() shardhost.Counts { return shardhost.LedgerCounts
 func (sh *shard) outstandingEntries(q *queue.Queue) []*broker.Entry {
 	all := append(sh.keys.Awaiting(q), sh.emitter.Entries(q)...)
 	for _, e := range slices.Concat(sh.backlog.PausedEntries(), sh.pausedAdmin.Uncommitted()) {
-		if sh.queues.Of(e) == q && !queue.IsScheduled(e) {
+		if sh.queues.Of(e) == q && !queue.IsScheduled(e) && e.Due != broker.DueKept {
 			all = append(all, e)
 		}
 	}

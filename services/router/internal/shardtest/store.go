@@ -211,6 +211,8 @@ type Broker struct {
 	Config driver.Info
 	// Held is the depth of every queue.
 	Held driver.Depth
+	// Others is the value that OtherConsumers returns.
+	Others int64
 	// State is the value that Health returns.
 	State driver.Health
 
@@ -235,6 +237,9 @@ func (b *Broker) Info() driver.Info { return b.Config }
 
 // Depth returns b.Held.
 func (b *Broker) Depth(context.Context, string, []int64) (driver.Depth, error) { return b.Held, nil }
+
+// OtherConsumers returns b.Others.
+func (b *Broker) OtherConsumers(context.Context, string) (int64, error) { return b.Others, nil }
 
 // Health returns b.State.
 func (b *Broker) Health() driver.Health { return b.State }

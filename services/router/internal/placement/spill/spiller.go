@@ -172,6 +172,18 @@ func (s *Spiller) check(r *stores.Remote, q *queue.Queue, received []*broker.Ent
 	}
 }
 
+// SpillToTail starts the transfer of ready entries of q with broker.TailSegment. q must have no hold.
+func (s *Spiller) SpillToTail(q *queue.Queue, entries []*broker.Entry) {
+	_, size := firstBatch(entries)
+	err := s.admit(q, int64(len(entries)), size)
+	if err == nil {
+		_, err = s.Transferrer.Start(q, entries, broker.TailSegment)
+	}
+	if err != nil {
+		s.Log.Warn("failed to move redriven messages into the mesh; they may precede earlier messages of their FIFO groups", "queue", q.Name, "error", err)
+	}
+}
+
 var errInMemory = protocol.Errorf(protocol.CodeUnsupported, "the mesh stores messages only in memory, so a restart would lose them: unblock the messages")
 
 // admit returns an error if the ledger must not take over n messages of q with size bytes in total.

@@ -70,7 +70,8 @@ func IsMovable(e *broker.Entry) bool {
 // be stored stays on its broker, with the rest of its FIFO group. If n is positive, q has queue.HoldTransfer
 // until the transfer is complete.
 //
-// The ledger entries are tagged with the migration segment, unless it is 0.
+// The ledger entries are tagged with the migration segment, unless it is 0. With broker.TailSegment, they are tagged
+// with the time at which they became ready, and need not include earlier entries.
 func (tr *Transferrer) Start(q *queue.Queue, entries []*broker.Entry, segment ledger.Key) (n int, err error) {
 	if tr.Ledger.IsDedupNearlyFull() {
 		return 0, errDedupFull
@@ -106,7 +107,11 @@ func (tr *Transferrer) stage(b *batch, e *broker.Entry) (staged bool, err error)
 	if e.Group != message.GroupHash(m.Group) { // taken from a payload field
 		meta.Group = e.Group
 	}
-	meta.SetSegment(uint64(b.segment))
+	if b.segment == broker.TailSegment {
+		meta.SetSegment(uint64(tr.Stores.ReadySince(e, m)))
+	} else {
+		meta.SetSegment(uint64(b.segment))
+	}
 	key, own := dedupKey(r, e)
 	repeated := tr.Ledger.IsDuplicate(key)
 	if repeated && queue.StateOf(e) == queue.StateInFlight {

@@ -1,6 +1,6 @@
 // Package tail writes messages that return from the retry and DLQ services to the end of their FIFO queue on a remote
 // broker. Ledger entries are delivered before remote ones, so these messages would otherwise overtake the broker's
-// backlog (docs/decisions/0051-joining-a-remote-fifo-queue.md).
+// backlog (docs/decisions/0051-joining-a-remote-fifo-queue.md). An Inserter places a message that cannot be written.
 package tail
 
 import (
@@ -44,6 +44,7 @@ type Appender struct {
 	Queues   *queue.Table
 	Backlog  *queue.Backlog
 	Segments *migrate.Segments
+	Inserter Inserter
 	// HoldsLease reports whether this router holds the shard's lease.
 	HoldsLease func() bool
 	// IsClosed reports whether the messages of q are being discarded, because it was purged or has lost its subscriber.
@@ -54,6 +55,8 @@ type Appender struct {
 	Release func(e *broker.Entry)
 	// Reschedule passes a due entry through the retry service, from which it returns with a new key.
 	Reschedule func(e *broker.Entry)
+	// Transfer starts moving remote entries of q into the ledger with broker.TailSegment, if the ledger can take them.
+	Transfer func(q *queue.Queue, entries []*broker.Entry)
 	// BeginAdminOp stops comparing a queue's counters with its brokers until end is called.
 	BeginAdminOp func(queueName string) (end func(uncertain bool))
 
@@ -63,20 +66,34 @@ type Appender struct {
 // waitList holds the waiting entries of one queue.
 type waitList struct {
 	waiting   []*broker.Entry // in key order; may include entries that were discarded meanwhile
+	held      heldEntries     // the entries that cannot be written
+	redriven  []*broker.Entry // remote entries that have bypassed the queue's backlog; see hasNoTail
 	batch     *batch          // nil unless messages are being written
 	nextCheck int64
 	isFailing bool // a failure was logged, and no write has succeeded since
 }
 
-// Mark sets broker.TailSegment in the metadata of a message that the retry or DLQ service is transferring to the
-// shard, if the message may have to be appended. The mark distinguishes it from spilled messages after a restart.
+// Mark records the current time in the metadata of a message that the retry or DLQ service is transferring to the
+// shard, if the message may have to be appended; see broker.TailSegment. The mark distinguishes it from spilled
+// messages after a restart.
 func (a *Appender) Mark(meta *broker.Meta) {
-	if len(a.Stores.Remotes) == 0 || meta.FirstFailure != 0 || meta.Segment() != 0 {
+	if len(a.Stores.Remotes) == 0 || meta.FirstFailure != 0 {
 		return
 	}
 	if a.isRemoteFIFO(a.Queues.GetOrTemporary(meta.Queue)) {
-		meta.SetSegment(uint64(broker.TailSegment))
+		meta.SetSegment(uint64(a.Clock.Wall))
 	}
+}
+
+func isMarked(meta *broker.Meta) bool {
+	tag := ledger.Key(meta.Segment())
+	return tag != 0 && tag&broker.RemoteKey == 0
+}
+
+// hasNoTail reports whether a message that is written to q would bypass the backlog of its topic.
+func hasNoTail(q *queue.Queue) bool {
+	r := q.Remote()
+	return q.Topic != "" && r != nil && r.Info().SeparateTopicStorage
 }
 
 func (a *Appender) isRemoteFIFO(q *queue.Queue) bool {
@@ -88,16 +105,42 @@ func (a *Appender) mustAppend(q *queue.Queue, e *broker.Entry) bool {
 		return false
 	}
 	meta := a.Stores.Builtin.Meta(e)
-	return meta.Segment() == uint64(broker.TailSegment)
+	return isMarked(&meta)
 }
 
 // Join adds a due entry to q, either directly or by way of the queue's broker.
 func (a *Appender) Join(q *queue.Queue, e *broker.Entry) {
 	if a.mustAppend(q, e) {
 		a.hold(q, e)
-	} else {
-		q.Add(e)
+		return
 	}
+	q.Add(e)
+	if e.Generation > 0 && stores.IsRemote(e) && q.IsFIFO() && hasNoTail(q) && queue.IsScheduled(e) && !a.IsBlocker(e) {
+		l := a.listOf(q)
+		l.redriven = append(l.redriven, e)
+	}
+}
+
+// Take takes over e, which is ready or recovering in q, if it has no position yet.
+func (a *Appender) Take(q *queue.Queue, e *broker.Entry) {
+	if a.mustAppend(q, e) {
+		a.Backlog.Unlink(e)
+		q.MarkFinished(e)
+		a.hold(q, e)
+	}
+}
+
+// OnGroupAdvanced records that a FIFO group of q may have a new first entry.
+func (a *Appender) OnGroupAdvanced(q *queue.Queue, group uint64) {
+	if l := a.lists[q]; l != nil && l.held.groups[group] != nil {
+		l.held.changed[group] = true
+	}
+}
+
+// Blocks reports whether q must not deliver, because a message that is being read may have to precede its next one.
+func (a *Appender) Blocks(q *queue.Queue) bool {
+	l := a.lists[q]
+	return l != nil && l.batch != nil && l.batch.isReading
 }
 
 // TakeRecovered takes over the replayed entries of q that the shard's previous owner had not appended.
@@ -106,32 +149,31 @@ func (a *Appender) TakeRecovered(q *queue.Queue) {
 		return
 	}
 	for _, e := range slices.Collect(q.RecoveringEntries()) {
-		if a.mustAppend(q, e) {
-			a.Backlog.Unlink(e)
-			q.MarkFinished(e)
-			a.hold(q, e)
-		}
+		a.Take(q, e)
 	}
 }
 
-func (a *Appender) hold(q *queue.Queue, e *broker.Entry) {
+func (a *Appender) listOf(q *queue.Queue) *waitList {
 	if a.lists == nil {
 		a.lists = make(map[*queue.Queue]*waitList)
 	}
-	l := a.lists[q]
-	if l == nil {
-		l = &waitList{}
-		a.lists[q] = l
+	if a.lists[q] == nil {
+		a.lists[q] = &waitList{}
 	}
-	queue.SetState(e, queue.StateJoining)
-	i, found := slices.BinarySearchFunc(l.waiting, e, func(x, y *broker.Entry) int { return cmp.Compare(x.Key, y.Key) })
-	if !found {
-		l.waiting = slices.Insert(l.waiting, i, e)
-	}
+	return a.lists[q]
 }
 
-func (a *Appender) isWaiting(e *broker.Entry) bool {
-	return queue.StateOf(e) == queue.StateJoining && a.Stores.Entry(e.Key) == e
+func (a *Appender) hold(q *queue.Queue, e *broker.Entry) {
+	l := a.listOf(q)
+	queue.SetState(e, queue.StateJoining)
+	if l.held.regroup(q); hasNoTail(q) || l.held.groups[groupOf(q, e)] != nil {
+		l.held.add(q, e)
+		return
+	}
+	if len(l.waiting) == 0 && l.batch == nil {
+		l.nextCheck = 0
+	}
+	l.waiting = withEntry(l.waiting, e)
 }
 
 // NextDeadline returns when Tick must run next.
@@ -146,28 +188,54 @@ func (a *Appender) NextDeadline() int64 {
 // Tick starts the next batch of each queue, and releases the entries that no longer need to be appended.
 func (a *Appender) Tick() {
 	for q, l := range a.lists {
+		a.transferRedriven(q, l)
+		if a.mayInsert(q, l) {
+			a.Inserter.insertChanged(q, &l.held)
+		}
 		if a.Clock.Now < l.nextCheck {
 			continue
 		}
 		l.nextCheck = a.Clock.Now + pollInterval
+		if r := q.Remote(); a.mayInsert(q, l) {
+			a.Inserter.poll(q, &l.held, r, func() bool { return a.mayInsert(q, l) && q.Remote() == r })
+		}
 		switch {
 		case l.batch != nil:
 			l.batch.failIfDetached()
-		case len(l.waiting) == 0:
+		case len(l.waiting)+len(l.held.groups)+len(l.redriven) == 0:
 			delete(a.lists, q)
 		case !a.isRemoteFIFO(q) || a.IsClosed(q) || q.HasEnded():
 			delete(a.lists, q)
-			a.releaseAll(q, l.waiting)
-		case a.Queues.WorkersLoaded && !q.IsRecovering() && a.target(q) != nil:
+			a.releaseAll(q, append(l.held.all(), l.waiting...))
+		case len(l.waiting) > 0 && a.Queues.WorkersLoaded && !q.IsRecovering() && a.target(q) != nil:
 			a.start(q, l)
 		}
+	}
+}
+
+// mayInsert reports whether l has held entries, and q's order depends only on its current broker and the ledger.
+func (a *Appender) mayInsert(q *queue.Queue, l *waitList) bool {
+	return len(l.held.groups) > 0 && a.lists[q] == l && q.IsFIFO() && q.Remote() != nil && !q.IsHeld() && !a.IsClosed(q) &&
+		!a.Segments.HasPending(q)
+}
+
+// transferRedriven moves the redriven entries into the ledger, from where they return through Take.
+func (a *Appender) transferRedriven(q *queue.Queue, l *waitList) {
+	if len(l.redriven) == 0 || q.IsHeld() {
+		return
+	}
+	entries := slices.DeleteFunc(l.redriven, func(e *broker.Entry) bool {
+		return queue.StateOf(e) != queue.StateReady || a.Stores.Entry(e.Key) != e
+	})
+	if l.redriven = nil; len(entries) > 0 && !a.Segments.HasPending(q) {
+		a.Transfer(q, entries)
 	}
 }
 
 func (a *Appender) releaseAll(q *queue.Queue, entries []*broker.Entry) {
 	for _, e := range entries {
 		switch {
-		case !a.isWaiting(e):
+		case !isWaiting(a.Stores, e):
 		case a.Segments.HasPending(q) && !a.IsClosed(q): // q has migrated to builtin, and e's key precedes the new segment
 			a.Reschedule(e)
 		default:
@@ -194,12 +262,8 @@ func (a *Appender) start(q *queue.Queue, l *waitList) {
 	var chosen, rest []*broker.Entry
 	groups, size, n := make(map[uint64]bool), 0, min(len(l.waiting), maxScanned)
 	for _, e := range l.waiting[:n] {
-		var group uint64
-		if q.IsFIFO() {
-			group = q.GroupID(e)
-		}
-		switch {
-		case !a.isWaiting(e):
+		switch group := groupOf(q, e); {
+		case !isWaiting(a.Stores, e):
 		case groups[group] || size >= maxBatchBytes:
 			rest = append(rest, e)
 		default:
@@ -231,6 +295,7 @@ func (b *batch) run(entries []*broker.Entry) {
 		b.write(e, m, meta)
 	}, func() {
 		b.isReading = false
+		b.Queues.MarkDispatchable(b.queue)
 		b.endIfComplete()
 	})
 }
@@ -241,14 +306,14 @@ func (b *batch) write(e *broker.Entry, m *broker.Message, meta broker.Meta) {
 	case b.Stores.Entry(e.Key) != e:
 		return
 	case m == nil, len(m.Original) > 0: // the queue reports an unreadable message, and no broker can store an edit's original
-		b.Release(e)
+		b.keep(e)
 		return
 	case r == nil:
 		b.hold(q, e)
 		b.delay = max(b.delay, pollInterval)
 		return
 	}
-	meta.Due = b.Stores.ReadySince(e, m) // a diversion applies only to the messages that had joined their group
+	meta.Due = max(b.Stores.ReadySince(e, m), int64(meta.Segment())) // a diversion applies only to the messages that had joined their group
 	b.open[e], b.stagedAt[e] = r, b.Stores.LastKey()
 	q.AddStaged(1, 0)
 	r.PendingPublishes++
@@ -259,6 +324,20 @@ func (b *batch) write(e *broker.Entry, m *broker.Message, meta broker.Meta) {
 	if err != nil {
 		b.finish(e, err)
 	}
+}
+
+// keep passes e, which cannot be written, to the Inserter. The waiting entries of its group follow it.
+func (b *batch) keep(e *broker.Entry) {
+	q, l := b.queue, b.list
+	queue.SetState(e, queue.StateJoining)
+	l.held.add(q, e)
+	l.waiting = slices.DeleteFunc(l.waiting, func(other *broker.Entry) bool {
+		follows := groupOf(q, other) == groupOf(q, e)
+		if follows {
+			l.held.add(q, other)
+		}
+		return follows
+	})
 }
 
 var errDetached = protocol.Errorf(protocol.CodeUnavailable, "the connection to the broker was replaced")
@@ -290,8 +369,7 @@ func (b *batch) finish(e *broker.Entry, err error) {
 		b.Queues.CountWith(e, ledger.HandoversSent)
 		b.Queues.CountWith(e, ledger.HandoversReceived)
 	case code == protocol.CodePayloadTooLarge, code == protocol.CodeLimitExceeded:
-		b.Queues.EntryLogger(e).Warn("message exceeds the broker's limits; delivering it from the mesh, ahead of its FIFO group", "error", err)
-		b.Release(e)
+		b.keep(e)
 	default:
 		if !b.list.isFailing {
 			b.Queues.EntryLogger(e).Warn("failed to write a due message to its FIFO queue on the broker; retrying", "error", err)

@@ -22,8 +22,12 @@ type fixture struct {
 	*shardtest.Fixture
 	appender Appender
 	segments migrate.Segments
+	remote   *shardtest.Broker
 	imports  []broker.Import // since the last call of wantWrites
 	t        *testing.T
+
+	hasShortfall bool
+	expected     int64
 }
 
 type fakeLedger struct {
@@ -45,6 +49,7 @@ func newFixture(t *testing.T) *fixture {
 		f.imports = append(f.imports, i)
 		return nil
 	}
+	f.remote = remote
 	f.UseBroker(remote)
 	f.Queues.MarkWorkersLoaded()
 	f.segments = migrate.Segments{Log: f.Log, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, OnCommitted: func() {}}
@@ -58,7 +63,12 @@ func newFixture(t *testing.T) *fixture {
 			queue.SetState(e, queue.StateReady)
 			f.Queues.Of(e).Add(e)
 		},
+		Inserter: Inserter{
+			Clock: &f.Clock, Stores: &f.Stores, Insert: func(_ *queue.Queue, e *broker.Entry, _ int64) { f.appender.Release(e) },
+			HasPendingShortfall: func(string) bool { return f.hasShortfall }, ExpectedOnBrokers: func(string) int64 { return f.expected },
+		},
 	}
+	f.Queues.OnGroupAdvanced = f.appender.OnGroupAdvanced
 	return f
 }
 
@@ -160,11 +170,92 @@ func TestAppender_RepeatsWriteToReplacedConnection(t *testing.T) {
 	f.wantWrites("a")
 }
 
-func TestAppender_ReleasesMessagesThatTheBrokerCannotHold(t *testing.T) {
+// receive lets a moment pass, and then adds a message from the broker to the queue.
+func (f *fixture) receive(group uint64, body string) *broker.Entry {
+	f.Advance(time.Millisecond)
+	e := f.NewEntry(f.remote.Store, name, group, body)
+	f.appender.Join(f.Queues.Of(e), e)
+	return e
+}
+
+// joinEdited adds a message that cannot be written to the broker.
+func (f *fixture) joinEdited(group uint64) *broker.Entry {
+	f.Advance(time.Millisecond)
+	e := f.join(group, "edited")
+	f.Builtin.Messages[e].Original = []byte("original")
+	f.wantWrites("")
+	f.Ledger.Commit()
+	return e
+}
+
+// wantDeliveries polls the broker and checks the next deliveries.
+func (f *fixture) wantDeliveries(what, want string) {
+	f.t.Helper()
+	f.wantWrites("")
+	f.RunPosted()
+	shardtest.Equal(f.t, "deliveries "+what, f.Deliveries(), want)
+}
+
+func TestInserter_DeliversBetweenEarlierAndLaterMessages(t *testing.T) {
 	f := newFixture(t)
 	f.Subscribe("w", shardtest.FIFO(name, ""))
-	f.Builtin.Messages[f.join(1, "edited")].Original = []byte("original")
-	f.join(2, "large")
+	q, earlier := f.Queues.Lookup(name), f.receive(1, "earlier")
+	f.Advance(time.Millisecond)
+	large, small := f.join(1, "large"), f.join(1, "small")
 	f.wantWrites("large")[0].Done(protocol.Errorf(protocol.CodePayloadTooLarge, "too large"))
-	shardtest.Equal(t, "deliveries", f.Deliveries(), "edited>w large>w")
+	f.Ledger.Commit()
+	f.receive(1, "later")
+	f.wantDeliveries("at first", "earlier>w")
+	for i, e := range []*broker.Entry{earlier, large, small} {
+		q.MarkFinished(e)
+		f.appender.Tick() // no poll is due
+		shardtest.Equal(t, "next delivery", f.Deliveries(), []string{"large>w", "small>w", "later>w"}[i])
+	}
+}
+
+func TestInserter_WaitsForRetryOfEarlierMessage(t *testing.T) {
+	f := newFixture(t)
+	f.Subscribe("w", shardtest.FIFO(name, ""))
+	earlier := f.receive(1, "earlier")
+	f.joinEdited(1)
+	earlier.Due = f.Clock.Wall
+	earlier.SetFailures(&broker.Meta{Attempt: 2, FirstFailure: 1, LastFailure: 1})
+	earlier.Attempt = 2
+	f.Queues.Of(earlier).Remove(earlier)
+	f.Queues.Of(earlier).Add(earlier)
+	f.wantDeliveries("after the backoff", "earlier>w")
+}
+
+func TestInserter_WaitsForMessagesInsideTheBroker(t *testing.T) {
+	for cause, c := range map[string]struct{ hide, reveal func(f *fixture) }{
+		"ready":     {func(f *fixture) { f.remote.Held.Ready = 1 }, func(f *fixture) { f.remote.Held.Ready = 0 }},
+		"unacked":   {func(f *fixture) { f.remote.Held.Unacked = 1 }, func(f *fixture) { f.remote.Held.Unacked = 0 }},
+		"uncounted": {func(f *fixture) { f.hasShortfall = true }, func(f *fixture) { f.hasShortfall = false }},
+		"consumer":  {func(f *fixture) { f.remote.Others = 1 }, func(f *fixture) { f.remote.Others = 0 }},
+		"busy":      {func(f *fixture) { f.remote.Held.Ready = 1 }, func(f *fixture) { f.Queues.Lookup(name).Block(2, protocol.MessageID{99}); f.receive(2, "later") }},
+		"unreadable": {
+			func(f *fixture) {
+				f.remote.Held.Ready, f.remote.Store.Traffic.ConsumeErr, f.expected = 2, errDetached, 1
+			},
+			func(f *fixture) { f.remote.Held.Ready, f.expected = 1, 0 },
+		},
+	} {
+		t.Run(cause, func(t *testing.T) {
+			f := newFixture(t)
+			f.Subscribe("w", shardtest.FIFO(name, ""))
+			c.hide(f)
+			f.joinEdited(1)
+			f.wantDeliveries("while the broker may have an earlier message", "")
+			c.reveal(f)
+			f.wantDeliveries("afterwards", "edited>w")
+		})
+	}
+}
+
+func TestInserter_ReleasesMessagesOnceQueueIsNotFIFO(t *testing.T) {
+	f := newFixture(t)
+	f.remote.Held.Ready = 1
+	f.joinEdited(1)
+	f.Subscribe("w", wire.Subscription{Queue: name})
+	f.wantDeliveries("of a concurrent queue", "edited>w")
 }
