@@ -11,6 +11,8 @@ import logging
 import os
 import pickle
 import signal
+import socket
+import struct
 import sys
 import threading
 from collections.abc import Callable, Coroutine
@@ -28,6 +30,9 @@ from ._follow_ups import FollowUps
 
 _EXIT_TIMEOUT = 5
 
+LENGTH = struct.Struct("!Q")
+"""Precedes each reply."""
+
 NUMBER, STARTED_AT, ENDED_AT = range(3)
 """The indexes of the shared array that describes the latest run. `monotonic` is the same in all processes."""
 
@@ -39,7 +44,6 @@ class Request(NamedTuple):
     label: str
     delivery: Delivery
     trace: dict[str, str]
-    follow_ups: FollowUps | None
 
 
 class Reply(NamedTuple):
@@ -67,7 +71,7 @@ class _Child:
 
     handlers: dict[str, Declared[..., Any, Any]]  # by label
 
-    def __init__(self, runs: Connection, control: Connection, latest: Any) -> None:
+    def __init__(self, runs: socket.socket, control: Connection, latest: Any) -> None:
         self._runs = runs
         self._control = control
         self._sending = threading.Lock()
@@ -102,17 +106,18 @@ class _Child:
 
     def serve(self) -> None:
         """Run handlers until the process is killed."""
-        while True:
-            reply = contextvars.copy_context().run(self._run, pickle.loads(self._runs.recv_bytes()))
-            self._runs.send_bytes(pickle.dumps(reply))
+        with self._runs.makefile("rb") as requests:
+            while True:
+                reply = pickle.dumps(contextvars.copy_context().run(self._run, pickle.load(requests)))
+                self._runs.sendall(LENGTH.pack(len(reply)) + reply)
 
     def _run(self, request: Request) -> Reply:
         latest, self._request = self._latest, request
         latest[STARTED_AT], latest[ENDED_AT], latest[NUMBER] = monotonic(), 0, request.number  # the number is last
         self._apply_cancellation()
-        handler, delivery, follow_ups = self.handlers[request.label], request.delivery, request.follow_ups
-        delivery._on_progress, delivery._follow_ups = self._send_progress, follow_ups
-        if follow_ups:
+        handler, delivery = self.handlers[request.label], request.delivery
+        delivery._on_progress = self._send_progress
+        if follow_ups := delivery._follow_ups:
             follow_ups.enter()
         _tracing.extract(request.trace)
         result: bytes | Unencodable | Failure
@@ -145,12 +150,14 @@ def _peak_bytes() -> int:
 _child: _Child
 
 
-def initialize(runs: Connection, control: Connection, latest: Any) -> None:
+def initialize(runs: socket.socket, control: Connection, latest: Any) -> None:
     global _child
     os.setpgid(0, 0)  # a kill then includes the handler's subprocesses
     for pipe in runs, control:
         os.set_inheritable(pipe.fileno(), False)
-    os.register_at_fork(after_in_child=runs.close)  # the worker detects a crash by the end of this pipe
+    runs.setblocking(True)
+    # The worker detects a crash by the end of this socket, so a forked child must not keep it open.
+    os.register_at_fork(after_in_child=lambda: os.close(runs.detach()) if runs.fileno() >= 0 else None)
     signal.signal(signal.SIGINT, signal.default_int_handler)
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
     _signals.install(lambda *_: None)  # a service manager signals every process, but the worker decides when to stop

@@ -13,8 +13,6 @@ import sys
 import threading
 from collections import deque
 from collections.abc import Awaitable, Callable
-from contextlib import AbstractContextManager
-from time import monotonic
 from typing import Any
 
 from ._concurrency import LoopThread, Mailbox, log
@@ -23,19 +21,16 @@ from ._errors import check_returned, invalid
 from ._tracing import handler_context
 
 _JOIN_TIMEOUT = 1
-_GATE_TIMEOUT = 1.2  # a line declines a delivery that has not begun after 1 s
 
 
 @dataclasses.dataclass(frozen=True)
-class Gated:
-    """A `def` handler that needs a resource which it shares with others. The wait for it is not part of the timeout."""
+class Remote:
+    """A handler that another process runs. It receives each `Run` on the I/O thread, and must not block."""
 
-    function: Callable[[Any], Any]
-    gate: Callable[[float], AbstractContextManager[bool]]
-    """Holds the resource, and yields whether it has become available within the given seconds."""
+    start: Callable[[Run], None]
 
-    def __call__(self, argument: Any) -> Any:
-        return self.function(argument)
+    def __call__(self, run: Run) -> None:
+        self.start(run)
 
 
 class BoundHandler:
@@ -63,7 +58,7 @@ class BoundHandler:
 
 
 class Run:
-    """One execution of a handler. `begin` and `end` are called on the handler's thread, the rest on the I/O thread."""
+    """One execution of a handler. Only `begin` and `end` may be called on another thread than the I/O thread."""
 
     __slots__ = ("handler", "argument", "context", "timeout", "deadline", "on_finished", "task", "has_begun", "ended_at")
 
@@ -122,6 +117,9 @@ class Executor:
     def start(self, run: Run) -> None:
         if run.handler.is_async:
             (run.handler.mailbox or self._mailbox(run)).post_deferred(self._join_burst, run)
+            return
+        if isinstance(run.handler.function, Remote):
+            run.handler.function(run)
             return
         self._threaded_runs += 1
         self._queue.put(run)
@@ -210,8 +208,7 @@ class Executor:
     def _serve(self) -> None:
         while run := self._queue.get():
             try:
-                is_gated = isinstance(run.handler.function, Gated)
-                run.context.copy().run(self._run_gated if is_gated else self._run_sync, run)
+                run.context.copy().run(self._run_sync, run)
             except Exception:
                 log.exception("failed to run a handler")
             self.io.post(self._finish_threaded, run)
@@ -220,14 +217,6 @@ class Executor:
     def _finish_threaded(self, run: Run) -> None:
         self._threaded_runs -= 1
         run.on_finished(run)
-
-    def _run_gated(self, run: Run) -> None:
-        assert isinstance(gated := run.handler.function, Gated)
-        # Only a direct call has a deadline before it begins.
-        patience = _GATE_TIMEOUT if run.deadline == math.inf else max(0, run.deadline - monotonic())
-        with gated.gate(min(patience, threading.TIMEOUT_MAX)) as is_available:
-            if is_available:
-                self._run_sync(run)
 
     def _run_sync(self, run: Run) -> None:
         if not run.begin():

@@ -19,7 +19,7 @@ from ._child import load
 from ._concurrency import log, run_inline
 from ._core import Core
 from ._errors import Code, WaybillError, invalid
-from ._executor import Gated
+from ._executor import Remote
 from ._options import DEFAULT_CONCURRENCY
 from ._sync import SyncClient, connect_sync
 
@@ -49,8 +49,7 @@ def subscribe(
     for handler in handlers:
         limit = handler._concurrency or concurrency
         if pool:
-            gated = Gated(functools.partial(pool.run, handler._label), pool.reserve)
-            handler._subscribe(client, gated, min(limit, concurrency))
+            handler._subscribe(client, Remote(functools.partial(pool.submit, handler._label)), min(limit, concurrency))
         else:
             handler._subscribe(client, handler._run_async if handler._is_async else handler._run, limit)
 
@@ -171,10 +170,11 @@ def _run(flags: argparse.Namespace) -> None:
             kill_after = _DEFAULT_KILL_AFTER if flags.kill_after is None else flags.kill_after
             limits = Limits(kill_after, flags.max_runs or 0, (flags.max_memory or 0) << 20)
             health.pool = stack.enter_context(contextlib.closing(Pool(flags.app, concurrency, limits)))
-            health.pool.start()
         # Handlers publish through the application's own client, which must outlast this one.
         client = stack.enter_context(connect_sync(url, **options))
         core = run_inline(client._wrapped._connector.open(client._wrapped._waiter))
+        if health.pool:
+            health.pool.start(core.runtime.executor.io)
         with core.closing_on_signal():  # a handler can start before the last one is subscribed
             try:
                 subscribe(app, client, concurrency, health.pool, flags.only)

@@ -51,6 +51,11 @@ def hang(child: Path) -> None:
 
 
 @app.job()
+def measure(text: str) -> str:
+    return f"{len(text)} {text[:200_000]}"
+
+
+@app.job()
 def crash(code: int, hard: bool) -> None:
     (os._exit if hard else sys.exit)(code)
 

@@ -75,6 +75,12 @@ def test_failure_affects_only_its_own_message(worker):
         os.kill(jobs.pid.enqueue().result(TIMEOUT), signal.SIGKILL)
 
 
+def test_large_argument_and_result_cross_processes(worker):
+    worker("jobs", "--concurrency=1")
+    for _ in range(2):
+        assert jobs.measure.enqueue("x" * 1_000_000).result(TIMEOUT) == "1000000 " + "x" * 200_000
+
+
 def test_processes_are_recycled(worker):
     worker("jobs", "--concurrency=1", "--max-runs=3", "--max-memory=300")
     pids = [jobs.pid.enqueue(leak_mib).result(TIMEOUT) for leak_mib in (0, 0, 0, 300, 0)]
