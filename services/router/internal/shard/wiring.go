@@ -201,7 +201,8 @@ func (sh *shard) wireStalls() {
 	observer := &stall.Observer{
 		Clock: &sh.clock, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog, Depth: sh.env.Depths.Get,
 		ExpectedOnBrokers: sh.accounts.ExpectedOnBrokers, AwaitedBroker: sh.segments.AwaitedBroker,
-		IsOverdue: delivery.IsOverdue, SpillErr: sh.spiller.Err, FollowUpErr: sh.emitter.Err, Storage: sh.storageState,
+		HeldCount: sh.appender.HeldCount, IsOverdue: delivery.IsOverdue,
+		SpillErr: sh.spiller.Err, FollowUpErr: sh.emitter.Err, Storage: sh.storageState,
 	}
 	sh.stalls = stall.Detector{Clock: &sh.clock, Log: sh.env.Log, Threshold: sh.env.StallThreshold, Symptoms: observer.Symptoms}
 }

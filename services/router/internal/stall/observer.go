@@ -28,6 +28,8 @@ type Observer struct {
 	AwaitedBroker func(q *queue.Queue) string
 	// IsOverdue reports whether an entry's delivery has timed out while its handler may still be running.
 	IsOverdue func(e *broker.Entry) bool
+	// HeldCount returns the number of a queue's ready messages that wait outside their FIFO group for its earlier ones.
+	HeldCount func(q *queue.Queue) int64
 	// SpillErr returns the reason that blocked messages cannot leave a queue's full prefetch window, or nil.
 	SpillErr func(q *queue.Queue) error
 	// FollowUpErr returns the reason that the follow-ups of a queue's handlers are refused, or nil.
@@ -108,7 +110,7 @@ func (c *check) observe(q *queue.Queue, lastCheck int64) (Symptom, bool) {
 	var byDesign int64
 	if ready := q.ReadyCount(); ready > 0 {
 		byDesign = int64(e.waiting.Busy) + c.delayedCount(q)
-		e.local = ready - byDesign
+		e.local = ready - byDesign - c.HeldCount(q)
 	}
 	seenAt, found := c.addRemotes(&e, byDesign > 0 || q.IsFIFO() && q.InFlight() > e.waiting.Overdue)
 	if e.local > 0 {

@@ -29,6 +29,7 @@ type fixture struct {
 	broker   *shardtest.Broker
 	sample   brokerpool.DepthSample
 	expected int64
+	held     int64
 	awaited  string
 	overdue  *broker.Entry
 	storage  Storage
@@ -44,6 +45,7 @@ func newFixture(t *testing.T) *fixture {
 		ExpectedOnBrokers: func(string) int64 { return f.expected },
 		AwaitedBroker:     func(*queue.Queue) string { return f.awaited },
 		IsOverdue:         func(e *broker.Entry) bool { return e == f.overdue },
+		HeldCount:         func(*queue.Queue) int64 { return f.held },
 		FollowUpErr:       func(*queue.Queue) error { return nil },
 		SpillErr:          func(*queue.Queue) error { return f.spillErr },
 		Storage:           func() Storage { return f.storage },
@@ -263,4 +265,15 @@ func TestCauses_HaveRunbookSections(t *testing.T) {
 			t.Errorf("stalled-queues.md has no section for %s", cause)
 		}
 	}
+}
+
+func TestObserver_IgnoresMessageThatWaitsOutsideItsGroup(t *testing.T) {
+	f := newFixture(t)
+	f.fifo()
+	f.Deliveries()
+	f.Advance(time.Minute)
+	f.NewEntry(f.Builtin, "q", 1, "edited")
+	shardtest.Equal(t, "stalled while the message is unaccounted for", f.cause() != "", true)
+	f.held = 1
+	shardtest.Equal(t, "cause", f.cause(), "")
 }

@@ -137,6 +137,23 @@ func (a *Appender) OnGroupAdvanced(q *queue.Queue, group uint64) {
 	}
 }
 
+// HeldCount returns the number of q's entries that wait for earlier messages that the shard has already received.
+func (a *Appender) HeldCount(q *queue.Queue) (n int64) {
+	l := a.lists[q]
+	if l == nil {
+		return 0
+	}
+	for id, entries := range l.held.groups {
+		_, isEmpty := q.NextOfGroup(id)
+		for _, e := range entries {
+			if !isEmpty && isWaiting(a.Stores, e) {
+				n++
+			}
+		}
+	}
+	return n
+}
+
 // Blocks reports whether q must not deliver, because a message that is being read may have to precede its next one.
 func (a *Appender) Blocks(q *queue.Queue) bool {
 	l := a.lists[q]

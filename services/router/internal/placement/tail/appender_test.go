@@ -206,6 +206,7 @@ func TestInserter_DeliversBetweenEarlierAndLaterMessages(t *testing.T) {
 	f.Ledger.Commit()
 	f.receive(1, "later")
 	f.wantDeliveries("at first", "earlier>w")
+	shardtest.Equal(t, "held entries", f.appender.HeldCount(q), 2)
 	for i, e := range []*broker.Entry{earlier, large, small} {
 		q.MarkFinished(e)
 		f.appender.Tick() // no poll is due
