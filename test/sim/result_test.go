@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -148,11 +150,17 @@ func TestResult_CancelsSnoozingJobs(t *testing.T) {
 		w.must(err)
 		_, err = c.Handle(w.Context(), protocol.DefaultNamespace, "f", func(context.Context, []byte) ([]byte, error) { return nil, client.Snooze(0) })
 		w.must(err)
+		operator := w.connectAdmin(w.newHost("operator"))
 		for age := time.Duration(0); age < 250*time.Millisecond; age += 2 * time.Millisecond {
 			handle := harness.Publish(w, c, client.Job(jobQueue, protocol.DefaultNamespace, "f"), "1").Handle
 			time.Sleep(age)
 			if s, err := c.CancelMessage(w.Context(), handle); s.State != protocol.MessageCancelled {
 				w.Errorf("after %v: got %q and %v, want a cancelled job", age, s.State, err)
+			}
+			id := harness.Publish(w, c, client.Job(jobQueue, protocol.DefaultNamespace, "f"), "1").MessageID
+			time.Sleep(age)
+			if r, err := mesh.Call(w.Context(), operator, wire.OpCancel, wire.CancelRequest{MessageID: id}); r.Ready+r.Delayed+r.Running != 1 {
+				w.Errorf("after %v: got %+v and %v, want one job cancelled by its ID", age, r, err)
 			}
 		}
 	})

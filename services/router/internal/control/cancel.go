@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -51,6 +52,8 @@ type CancelResult struct {
 	// may have left another copy there.
 	Joining   bool        `json:"joining,omitempty"`
 	Unchecked []Unchecked `json:"unchecked,omitempty"`
+	// Version differs from that of the shard's previous reply if the message may have passed through the shard meanwhile.
+	Version uint64 `json:"version,omitempty"`
 }
 
 // Unchecked is a queue inside a remote broker that could not be searched.
@@ -80,6 +83,9 @@ const (
 	maxHistories     = 256 // per shard; older ones are deleted
 )
 
+// maxVersions limits the messages whose CancelResult.Version a shard remembers. Forgetting one only repeats its search.
+const maxVersions = 4096
+
 // Canceler deletes single messages of a shard, and notifies the workers that are handling them.
 type Canceler struct {
 	*Shard
@@ -90,6 +96,22 @@ type Canceler struct {
 	Send func(subject, reply string, body any) error
 	// OnRemoved is called for a message that was canceled inside a remote broker.
 	OnRemoved func(queueName string, id protocol.MessageID)
+
+	versions map[protocol.MessageID]uint64
+}
+
+// OnArrived must be called when a message joins the shard.
+func (c *Canceler) OnArrived(id protocol.MessageID) { delete(c.versions, id) }
+
+// version returns a random number that changes whenever the message joins the shard.
+func (c *Canceler) version(id protocol.MessageID) uint64 {
+	if c.versions[id] == 0 {
+		if c.versions == nil || len(c.versions) == maxVersions {
+			c.versions = make(map[protocol.MessageID]uint64)
+		}
+		c.versions[id] = rand.Uint64()
+	}
+	return c.versions[id]
 }
 
 // Cancel cancels the shard's copies of a message and returns once that is committed.
@@ -101,7 +123,7 @@ func (c *Canceler) Cancel(ctx context.Context, step CancelStep) (CancelResult, e
 		}
 	}
 	var entries []*broker.Entry
-	err := c.Exec(ctx, func() { entries = c.find(&step) })
+	err := c.Exec(ctx, func() { entries, result.Version = c.find(&step), c.version(step.ID) })
 	if err != nil || len(entries) == 0 {
 		return result, err
 	}

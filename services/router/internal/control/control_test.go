@@ -132,3 +132,19 @@ func TestCancel_FollowsDueMessageIntoItsBroker(t *testing.T) {
 		})
 	}
 }
+
+func TestCancel_RepeatsSearchThatMessageHasOvertaken(t *testing.T) {
+	nc := meshtest.Connect(t, meshtest.Server(t))
+	var requests atomic.Uint64 // the message is in the shard during the first request to the retry service
+	meshtest.Respond(t, nc, wire.OpDelayedCancel.Subject, func(wire.DelayedOpRequest) (wire.DelayedOpReply, error) {
+		return wire.DelayedOpReply{Count: int64(requests.Add(1) - 1)}, nil
+	})
+	meshtest.Respond(t, nc, wire.SubjectRouterShard+"*."+VerbCancel, func(CancelStep) (CancelResult, error) {
+		return CancelResult{Version: 1 + min(requests.Load(), 1)}, nil
+	})
+	c := &Coordinator{Conn: nc, ShardCount: func() int { return 1 }}
+	got, err := c.cancelEverywhere(meshtest.Context(t), CancelStep{ID: protocol.MessageID{1}})
+	if err != nil || got.Delayed != 1 {
+		t.Errorf("got %+v and %v, want one delayed copy", got, err)
+	}
+}

@@ -67,7 +67,7 @@ func (a *API) cancel(ctx context.Context, q clientwire.MessageCancelRequest) (pr
 		if refusal == nil { // the result is stored once the shard has completed the message's handover
 			request.Cancelled, deadline = true, time.Now().Add(cancelTimeout)
 		}
-		// The search can miss a message that is moving between services, but its status cannot.
+		// The search does not cover a dead letter that is being redriven, but the status does.
 		switch s, err = a.send(ctx, request); {
 		case s.Finished:
 		case !request.Cancelled && (err != nil || s.State == protocol.MessageUnknown || protocol.CodeOf(refusal) != protocol.CodeNotFound):

@@ -173,6 +173,7 @@ func (sh *shard) Arrived(e *broker.Entry, m *broker.Message) {
 	sh.executions.Start(q.Name)
 	sh.executions.UnmarkDeadLetter(q.Name, e.ID)
 	sh.results.Resumed(q.Name, e.ID, math.MaxUint32)
+	sh.controls.Canceler.OnArrived(e.ID)
 	sh.expirer.Track(e, m)
 	sh.blocks.SetLocation(e, true, false)
 	switch {
