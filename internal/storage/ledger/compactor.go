@@ -31,6 +31,9 @@ const (
 	// idleSkips is the number of sweeps that are skipped after one has found the stream unchanged and
 	// small enough. It limits the requests of an idle mesh, and applies only with ample storage.
 	idleSkips = 2
+	// firstStepDivisor selects the oldest part of a stream with much live data, which is rewritten before half of the stream
+	// is. That suffices if entries leave in the order of their arrival, as results do.
+	firstStepDivisor = 16
 	// sweepsPerSlack limits the triggered sweeps during the writing of as many bytes as the slack.
 	sweepsPerSlack = 8
 	// minSlack and minSweepInterval are the lower bounds that apply when NATS has very little
@@ -40,8 +43,8 @@ const (
 )
 
 // Compactor limits the size of a stream of ledgers. When the stream exceeds twice its live size
-// plus its share of Slack, or holds too many small frames, the Compactor makes the local ledgers rewrite the
-// older half. It truncates the stream at the lowest low watermark of all its ledgers, where a low
+// plus its share of Slack, or holds too many small frames, the Compactor makes the local ledgers rewrite its
+// oldest part. It truncates the stream at the lowest low watermark of all its ledgers, where a low
 // watermark is the oldest sequence that a ledger still needs. Each process runs one Compactor per
 // stream. Concurrent Compactors are safe because low watermarks only increase.
 type Compactor struct {
@@ -144,6 +147,7 @@ func (j *Compactor) Sweep(ctx context.Context) error {
 		j.behind = false // transfers must not be throttled while the stream cannot shrink
 		return nil
 	}
+	wasBehind := j.behind
 	j.idle, j.behind = false, false
 	if j.Size != nil {
 		frames, bytes, err := j.Size(ctx)
@@ -181,7 +185,11 @@ func (j *Compactor) Sweep(ctx context.Context) error {
 	// The target stays until every ledger has reached it. Otherwise one stalled ledger
 	// would make the others rewrite their data repeatedly without freeing any space.
 	if s.First >= j.target || j.target > s.Last+1 {
-		j.target = s.First + (s.Last-s.First)/2 + 1
+		divisor := uint64(2)
+		if !wasBehind && live > j.share(j.slack()) {
+			divisor = firstStepDivisor
+		}
+		j.target = s.First + (s.Last-s.First)/divisor + 1
 	}
 	for _, l := range j.LocalLedgers() {
 		l.Compact(j.target)

@@ -293,3 +293,34 @@ func TestCompactor_TruncatesDuringBurst(t *testing.T) {
 	}
 	t.Error("the stream was not truncated while 30 MB became obsolete")
 }
+
+// targets records the compaction targets of a ledger that never compacts.
+type targets []uint64
+
+func (s *targets) Compact(target uint64) { *s = append(*s, target) }
+
+func TestCompactor_SparesLiveDataBehindObsoletePrefix(t *testing.T) {
+	nc := jslogtest.Connect(t, jslogtest.RunServer(t, t.TempDir()).ClientURL())
+	jslogtest.MakeStream(t, nc)
+	l := openLedger(t, nc, "test-00")
+	l.publish(1, "stuck")
+	const frames, obsolete = 64, 40
+	for i := range frames {
+		l.do(func(l *ledger.Ledger) {
+			if err := l.Accept(newMessage(string(make([]byte, 10_000))), []message.Meta{{Queue: fmt.Sprint(i < obsolete)}}, nil, nil); err != nil {
+				t.Error(err)
+			}
+			for e := range l.Entries() {
+				if e.Queue.Name == "true" {
+					l.Settle(e, ledger.Acknowledged, nil)
+				}
+			}
+		})
+		l.until(t, "the publish", func() bool { return l.commits(ledger.KindAccept) == i+2 })
+	}
+	var got targets
+	j := &ledger.Compactor{Conn: nc, Stream: jslogtest.StreamName, Slack: 1 << 10, LocalLedgers: func() []ledger.Compactable { return []ledger.Compactable{&got} }}
+	if err := j.Sweep(t.Context()); err != nil || len(got) != 1 || got[0] > frames/8 {
+		t.Errorf("got the targets %v and %v, want one below %d", got, err, frames/8)
+	}
+}

@@ -3,29 +3,37 @@ package ledger
 import (
 	"slices"
 
+	"github.com/cespare/xxhash/v2"
+
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // idIndex maps a queue and a message ID to the entries of that message. It is nil until the first lookup, because it
 // slows down every publish and adds about 50 bytes to each entry.
+//
+// It holds keys and not pointers, because the garbage collector is very slow to follow millions of pointers in hash order.
 type idIndex struct {
-	first      map[queuedID]*Entry
-	duplicates map[queuedID][]*Entry // the other entries, if a message was stored more than once
+	first      map[queuedID]Key
+	duplicates map[queuedID][]Key // the other entries, if a message was stored more than once
 }
 
 type queuedID struct {
-	queue *Queue
+	queue uint64 // hash of the name
 	id    protocol.MessageID
+}
+
+func newQueuedID(q *Queue, id protocol.MessageID) queuedID {
+	return queuedID{xxhash.Sum64String(q.Name), id}
 }
 
 func (x *idIndex) add(e *Entry) {
 	if x == nil {
 		return
 	}
-	if k := (queuedID{e.Queue, e.ID}); x.first[k] == nil {
-		x.first[k] = e
+	if k := newQueuedID(e.Queue, e.ID); x.first[k] == 0 {
+		x.first[k] = e.Key
 	} else {
-		x.duplicates[k] = append(x.duplicates[k], e)
+		x.duplicates[k] = append(x.duplicates[k], e.Key)
 	}
 }
 
@@ -33,16 +41,16 @@ func (x *idIndex) remove(e *Entry) {
 	if x == nil {
 		return
 	}
-	k := queuedID{e.Queue, e.ID}
+	k := newQueuedID(e.Queue, e.ID)
 	others := x.duplicates[k]
 	if len(others) == 0 {
 		delete(x.first, k)
 		return
 	}
-	if x.first[k] == e {
+	if x.first[k] == e.Key {
 		x.first[k], others = others[0], others[1:]
 	} else {
-		others = slices.DeleteFunc(others, func(other *Entry) bool { return other == e })
+		others = slices.DeleteFunc(others, func(other Key) bool { return other == e.Key })
 	}
 	if x.duplicates[k] = others; len(others) == 0 {
 		delete(x.duplicates, k)
@@ -50,19 +58,22 @@ func (x *idIndex) remove(e *Entry) {
 }
 
 // Find returns the live entries of a message in a queue, oldest first. The first call indexes all entries.
-func (l *Ledger) Find(queue string, id protocol.MessageID) []*Entry {
-	k := queuedID{l.queues[queue], id}
-	if k.queue == nil || k.queue.Live == 0 {
+func (l *Ledger) Find(queue string, id protocol.MessageID) (found []*Entry) {
+	q := l.queues[queue]
+	if q == nil || q.Live == 0 {
 		return nil
 	}
 	if l.byID == nil {
-		l.byID = &idIndex{make(map[queuedID]*Entry, l.messages), map[queuedID][]*Entry{}}
+		l.byID = &idIndex{make(map[queuedID]Key, l.messages), map[queuedID][]Key{}}
 		for e := range l.entries.inOrder() {
 			l.byID.add(e)
 		}
 	}
-	if e := l.byID.first[k]; e != nil {
-		return append([]*Entry{e}, l.byID.duplicates[k]...)
+	k := newQueuedID(q, id)
+	for _, key := range append([]Key{l.byID.first[k]}, l.byID.duplicates[k]...) {
+		if e := l.entries.get(key); e != nil && e.Queue == q {
+			found = append(found, e)
+		}
 	}
-	return nil
+	return found
 }

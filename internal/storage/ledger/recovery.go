@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"log/slog"
 	"math"
+	"slices"
 	"time"
 
 	"github.com/nats-io/nuid"
@@ -234,6 +235,9 @@ func (t *recovery) applyFrame(s jslog.Frame) error {
 
 // decodeRecords appends a frame's records to list.
 func decodeRecords(list []record, records []byte, intern message.Interner) ([]record, error) {
+	count := 0
+	_ = eachRecord(records, func(uint32, []byte) error { count++; return nil }) // the second pass returns the error
+	list = slices.Grow(list, count)
 	err := eachRecord(records, func(_ uint32, raw []byte) error {
 		r, err := decodeRecord(raw, intern)
 		list = append(list, r)

@@ -48,6 +48,9 @@ func (l *Ledger) DeleteResult(e *Entry) {
 // Results iterates over the results in key order.
 func (l *Ledger) Results() iter.Seq[*Entry] { return l.results.entries.inOrder() }
 
+// Result returns the result with key k, or nil.
+func (l *Ledger) Result(k Key) *Entry { return l.results.entries.get(k) }
+
 // IsResult reports whether e is a result and not a message.
 func (e *Entry) IsResult() bool { return e.flags.has(flagResult) }
 

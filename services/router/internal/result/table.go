@@ -20,7 +20,6 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
-	"github.com/waybill-mq/waybill/services/router/internal/ready"
 )
 
 const (
@@ -37,6 +36,7 @@ const (
 // Ledger is the part of ledger.Ledger that a Table uses.
 type Ledger interface {
 	StoreResult(m *message.Message, meta *message.Meta) error
+	Result(k ledger.Key) *ledger.Entry
 	DeleteResult(e *ledger.Entry)
 	Flush()
 }
@@ -61,8 +61,9 @@ type Table struct {
 
 // queueResults holds the results of one queue.
 type queueResults struct {
-	byID     map[protocol.MessageID]*ledger.Entry
-	byExpiry ready.Heap // also holds deleted results until they are first
+	// byID holds no pointers, because the garbage collector is very slow to follow millions of them in hash order.
+	byID     map[protocol.MessageID]ledger.Key
+	byExpiry expiryQueue // also holds deleted results until they are first
 	bytes    int64
 }
 
@@ -163,17 +164,17 @@ func (t *Table) Committed(c *ledger.Commit) {
 func (t *Table) add(e *ledger.Entry) *queueResults {
 	r := t.byQueue[e.Queue.Name]
 	if r == nil {
-		r = &queueResults{byID: make(map[protocol.MessageID]*ledger.Entry), byExpiry: ready.NewDueHeap()}
+		r = &queueResults{byID: make(map[protocol.MessageID]ledger.Key), byExpiry: newExpiryQueue()}
 		t.byQueue[e.Queue.Name] = r
 	}
-	if old := r.byID[e.ID]; old != nil && old.FinalState() == ledger.Acknowledged {
+	if old := t.lookUp(r, e.ID); old != nil && old.FinalState() == ledger.Acknowledged {
 		t.Ledger.DeleteResult(e)
 		return r
 	} else if old != nil {
 		t.delete(r, old)
 	}
-	r.byID[e.ID] = e
-	r.byExpiry.Add(e)
+	r.byID[e.ID] = e.Key
+	r.byExpiry.add(e)
 	t.count(r, e, 1)
 	t.planSweep(e.Due)
 	if t.exceedsQuota() {
@@ -185,10 +186,9 @@ func (t *Table) add(e *ledger.Entry) *queueResults {
 // Resumed must be called when a message joins the shard or has been redriven. It deletes a result, other than a success,
 // of the given or an earlier generation.
 func (t *Table) Resumed(name string, id protocol.MessageID, generation uint32) {
-	if r := t.byQueue[name]; r != nil {
-		if e := r.byID[id]; e != nil && e.FinalState() != ledger.Acknowledged && e.Generation <= generation {
-			t.delete(r, e)
-		}
+	r := t.byQueue[name]
+	if e := t.lookUp(r, id); e != nil && e.FinalState() != ledger.Acknowledged && e.Generation <= generation {
+		t.delete(r, e)
 	}
 	t.notify(id)
 }
@@ -196,15 +196,22 @@ func (t *Table) Resumed(name string, id protocol.MessageID, generation uint32) {
 // find returns the unexpired result of a message, or nil.
 func (t *Table) find(name string, id protocol.MessageID) *ledger.Entry {
 	r := t.byQueue[name]
-	if r == nil || r.byID[id] == nil {
-		return nil
-	}
-	e := r.byID[id]
-	if e.Due <= t.Clock.Wall {
+	e := t.lookUp(r, id)
+	if e != nil && e.Due <= t.Clock.Wall {
 		t.evict(r, e)
 		return nil
 	}
 	return e
+}
+
+// lookUp returns the result of a message in r, which may be nil.
+func (t *Table) lookUp(r *queueResults, id protocol.MessageID) *ledger.Entry {
+	if r != nil {
+		if key, ok := r.byID[id]; ok {
+			return t.Ledger.Result(key)
+		}
+	}
+	return nil
 }
 
 func (t *Table) count(r *queueResults, e *ledger.Entry, sign int64) {
@@ -226,9 +233,7 @@ func (t *Table) evict(r *queueResults, e *ledger.Entry) {
 
 // deleteFirst evicts the result that expires first.
 func (t *Table) deleteFirst(r *queueResults) {
-	e := r.byExpiry.First()
-	r.byExpiry.RemoveFirst()
-	if r.byID[e.ID] == e {
+	if e := r.byExpiry.pop(); r.byID[e.ID] == e.Key {
 		t.evict(r, e)
 	}
 }
@@ -253,13 +258,13 @@ func (t *Table) Tick() {
 	t.evictExcess()
 	left := maxPerSweep
 	for name, r := range t.byQueue {
-		for ; left > 0 && len(r.byID) > 0 && r.byExpiry.First().Due <= t.Clock.Wall; left-- {
+		for ; left > 0 && len(r.byID) > 0 && r.byExpiry.first().Due <= t.Clock.Wall; left-- {
 			t.deleteFirst(r)
 		}
 		if len(r.byID) == 0 {
 			delete(t.byQueue, name)
 		} else {
-			t.planSweep(r.byExpiry.First().Due)
+			t.planSweep(r.byExpiry.first().Due)
 		}
 	}
 	if left == 0 {
@@ -274,7 +279,7 @@ func (t *Table) evictExcess() {
 	}
 	all := slices.DeleteFunc(slices.Collect(maps.Values(t.byQueue)), func(r *queueResults) bool { return r.bytes == 0 })
 	slices.SortFunc(all, func(a, b *queueResults) int {
-		return cmp.Or(cmp.Compare(b.bytes, a.bytes), cmp.Compare(a.byExpiry.First().Due, b.byExpiry.First().Due))
+		return cmp.Or(cmp.Compare(b.bytes, a.bytes), cmp.Compare(a.byExpiry.first().Due, b.byExpiry.first().Due))
 	})
 	for limit := all[0].bytes; t.exceedsQuota(); {
 		limit = limit / 16 * 15

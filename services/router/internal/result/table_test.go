@@ -49,6 +49,10 @@ func (f *fixture) DeleteResult(e *ledger.Entry) {
 	f.stored = slices.DeleteFunc(f.stored, func(other *ledger.Entry) bool { return other == e })
 }
 
+func (f *fixture) Result(k ledger.Key) *ledger.Entry {
+	return f.stored[slices.IndexFunc(f.stored, func(e *ledger.Entry) bool { return e.Key == k })]
+}
+
 func (*fixture) Flush() {}
 
 func (f *fixture) commit() {
