@@ -1,6 +1,7 @@
 // The app for waybill-worker and the processor for BullMQ. As a program, it is BullMQ's worker (`work`) or the producer
 // of either system (`produce`), which prints the jobs or pipeline items per second.
 
+import { realpathSync } from "node:fs";
 import { setTimeout } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { createApp } from "@waybill-mq/client";
@@ -61,12 +62,13 @@ async function produce(items: number, earlier: number): Promise<number> {
 }
 
 const file = fileURLToPath(import.meta.url);
-if (process.argv[1] === file && process.argv[2] === "work") {
+const isMain = realpathSync(process.argv[1] as string) === file;
+if (isMain && process.argv[2] === "work") {
   const worker = new Worker("bench", isolation === "process" ? file : processor, { connection, concurrency });
   process.once("SIGTERM", () => worker.close().finally(() => process.exit()));
   await worker.waitUntilReady();
   console.log("ready to run");
-} else if (process.argv[1] === file) {
+} else if (isMain) {
   const items = Math.ceil(messages / stages);
   const warmUp = Math.ceil(items / 5);
   await produce(warmUp, 0);
