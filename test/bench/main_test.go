@@ -180,17 +180,3 @@ func TestChoose_SelectsByName(t *testing.T) {
 		t.Error("unknown name was accepted")
 	}
 }
-
-func TestReplaceResults_UpdatesMarkedSection(t *testing.T) {
-	page := "# Page\n\n" + resultsBegin + "old\n" + resultsEnd + "\nafter\n"
-	for _, report := range []string{"new\n", "newer\n"} {
-		got, err := replaceResults(page, report)
-		if want := "# Page\n\n" + resultsBegin + "\n" + report + "\n" + resultsEnd + "\nafter\n"; err != nil || got != want {
-			t.Fatalf("%q, %v, want %q", got, err, want)
-		}
-		page = got
-	}
-	if _, err := replaceResults("# Page\n"+resultsEnd, ""); err == nil {
-		t.Error("page without result markers was accepted")
-	}
-}

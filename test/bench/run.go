@@ -25,7 +25,6 @@ type runCommand struct {
 	Data      string        `default:"${tmp}"                                                       help:"Directory for server data; its disk affects the results." type:"existingdir"`
 	Profile   string        `help:"Directory for CPU and allocation profiles of clients and servers." placeholder:"DIR"`
 	JSON      bool          `help:"Print every value as JSON instead of the tables."`
-	Into      string        `help:"Also write the tables to this Markdown file, replacing the text between <!-- results --> and <!-- /results -->." placeholder:"FILE" type:"existingfile"`
 	Chart     string        `help:"Also write an SVG chart of the throughput scenarios to this file." placeholder:"FILE"`
 
 	baseline *baseline // the broker selected by --broker, or nil
@@ -74,7 +73,7 @@ func (c *runCommand) Run(ctx context.Context) error {
 	if err := c.measureAll(ctx, r); err != nil {
 		return err
 	}
-	return errors.Join(c.print(os.Stdout, r), c.updateFile(r), c.writeChart(r))
+	return errors.Join(c.print(os.Stdout, r), c.writeChart(r))
 }
 
 // selectSystems returns the systems to measure. It starts the broker that --broker selects.
@@ -108,44 +107,12 @@ func (c *runCommand) needsAsynq(chosen []scenario) bool {
 		slices.ContainsFunc(chosen, func(sc scenario) bool { return slices.Contains(sc.systems, asynqAlways) })
 }
 
-// updateFile writes the report to the --into file, if one was given.
-func (c *runCommand) updateFile(r *report) error {
-	if c.Into == "" {
-		return nil
-	}
-	old, err := os.ReadFile(c.Into)
-	if err != nil {
-		return err
-	}
-	page, err := replaceResults(string(old), r.String())
-	if err != nil {
-		return fmt.Errorf("%s: %w", c.Into, err)
-	}
-	return os.WriteFile(c.Into, []byte(page), 0o644)
-}
-
 // writeChart writes the chart to the --chart file, if one was given.
 func (c *runCommand) writeChart(r *report) error {
 	if c.Chart == "" {
 		return nil
 	}
 	return os.WriteFile(c.Chart, []byte(r.chart()), 0o644)
-}
-
-// Markers that enclose the report in a Markdown page.
-const (
-	resultsBegin = "<!-- results -->\n"
-	resultsEnd   = "<!-- /results -->\n"
-)
-
-// replaceResults returns page with the text between the markers replaced by report.
-func replaceResults(page, report string) (string, error) {
-	before, rest, begins := strings.Cut(page, resultsBegin)
-	_, after, ends := strings.Cut(rest, resultsEnd)
-	if !begins || !ends {
-		return "", fmt.Errorf("missing marker lines %q and %q", strings.TrimSpace(resultsBegin), strings.TrimSpace(resultsEnd))
-	}
-	return before + resultsBegin + "\n" + report + "\n" + resultsEnd + after, nil
 }
 
 // warmUpJIT runs each system against a JVM broker so that JIT compilation finishes before the
