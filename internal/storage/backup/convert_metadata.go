@@ -44,7 +44,7 @@ func (c *converter) moveRouterMetadata(key string, value []byte, queues map[stri
 	case "options", "paused", "bind", "missing", "cancelled", "retry-state", "dead-letter":
 	case "execution":
 		queue = scope.ScopedName(rest, "")
-	case "block":
+	case "block", "diverted":
 		queue = rest[min(groupDigits, len(rest)):]
 	case "queue":
 		if n := ledger.TotalIn(&q.Counters) - ledger.TotalOut(&q.Counters) - q.Owned; n > 0 {

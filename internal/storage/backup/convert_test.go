@@ -96,7 +96,10 @@ func TestConvert_MetadataFollowsItsQueue(t *testing.T) {
 	wantRoundTrip(t, craftBackup(t, format.Newest, func(c *converter) {
 		const queue = "/queue/run/parse"
 		shard := c.ledgers.Target(routerService, queue)
-		for _, prefix := range []string{"options/", "paused/", "missing/", "cancelled/id\n", "queue/broker\n", "retry-state/broker\nid\n", "block/0123456789abcdef"} {
+		for _, prefix := range []string{
+			"options/", "paused/", "missing/", "cancelled/id\n", "queue/broker\n", "retry-state/broker\nid\n",
+			"block/0123456789abcdef", "diverted/0123456789abcdef",
+		} {
 			c.ledgers.PutMetadata(shard, prefix+queue, []byte("{}"))
 		}
 		c.ledgers.PutMetadata(shard, "paused//queue/run/", []byte("{}"))

@@ -23,6 +23,7 @@ const (
 	SkipIfPending  Feature = "skip-if-pending"
 	Results        Feature = "results"
 	Snooze         Feature = "snooze"
+	Diversions     Feature = "diversions"
 )
 
 // features lists every feature that needs a level above Oldest. Declare a Feature constant for each row.
@@ -35,4 +36,5 @@ var features = []Requirement{
 	{SkipIfPending, 5, "Schedules that skip a tick while the previous run is pending"},
 	{Results, 5, "Message status and results"},
 	{Snooze, 5, "Handlers can snooze a message"},
+	{Diversions, 5, "on_dead_letter: divert continues after a failover on remote brokers"},
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
@@ -40,6 +41,7 @@ type Diversions struct {
 	Queues  *queue.Table
 	Backlog *queue.Backlog
 	Mover   *Mover
+	Gate    *format.Gate
 	// TargetsKnown reports whether the shards of the retry and DLQ services are known.
 	TargetsKnown func() bool
 
@@ -97,6 +99,9 @@ func (dv *Diversions) divertArrivals(q *queue.Queue, e *broker.Entry) {
 	}
 	key := groupKey{q.Name, q.GroupID(e)}
 	dv.until[key] = dv.Clock.Wall
+	if dv.Gate.Require(format.Diversions) != nil {
+		return
+	}
 	if err := dv.Ledger.PutMetadata(key.withPrefix(divertedKeyPrefix), strconv.AppendInt(nil, dv.Clock.Wall, 10), nil); err != nil {
 		dv.Log.Error("failed to persist that a FIFO group is diverted", "queue", q.Name, "error", err)
 	}

@@ -135,7 +135,7 @@ func (sh *shard) wireFailure() {
 	}
 	sh.diversions = failure.Diversions{
 		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues,
-		Backlog: &sh.backlog, Mover: &sh.mover, TargetsKnown: sh.env.HandoverTargets.Known,
+		Backlog: &sh.backlog, Mover: &sh.mover, Gate: sh.env.Gate, TargetsKnown: sh.env.HandoverTargets.Known,
 	}
 	sh.pausedAdmin = failure.PausedAdmin{
 		Clock: &sh.clock, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog,
