@@ -8,6 +8,7 @@ import (
 	"maps"
 	"math"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -91,6 +92,12 @@ func mergeMap(old, changes map[string]any) map[string]any {
 		out[key] = mergeValue(out[key], value)
 	}
 	return out
+}
+
+// HasRemoteBroker reports whether d configures a broker other than the builtin one.
+func (d Document) HasRemoteBroker() bool {
+	brokers, _ := d["brokers"].(map[string]any)
+	return len(brokers) > 0 || IsRemote(wire.Adapter{Name: adapterKey().selectedChoice(d["adapter"])})
 }
 
 // selectedChoice returns the variant, such as an adapter type, that the name field of value

@@ -186,8 +186,9 @@ func (s *Service) connect(ctx context.Context) error {
 		return err
 	}
 	s.lifecycle.Add("ledger connection", func(context.Context) error { return closeConn(s.ledgerConn) })
-	limit := min(s.opts.MaxPayload, int(s.conn.MaxPayload())-protocol.MaxHeaderBytes-2*protocol.MaxErrorText)
-	s.maxPayload = ingress.PayloadLimit{Any: limit, Builtin: ledger.MaxPayloadSize(s.conn.MaxPayload())}
+	remote, builtin := LargestPayloads(s.conn.MaxPayload())
+	limit := min(s.opts.MaxPayload, remote)
+	s.maxPayload = ingress.PayloadLimit{Any: limit, Builtin: builtin}
 	if limit < 1 {
 		return protocol.Errorf(protocol.CodeUnsupported, "the NATS max_payload of %d bytes is too small: raise it, to 8 MiB if possible", s.conn.MaxPayload())
 	}
@@ -198,6 +199,12 @@ func (s *Service) connect(ctx context.Context) error {
 		s.log.Warn("builtin queues have a lower payload limit than max_payload; route larger messages to a remote broker", "bytes", s.maxPayload.Builtin, "configured", limit)
 	}
 	return nil
+}
+
+// LargestPayloads returns the sizes in bytes to which a router lowers Options.MaxPayload, with a warning, for remote
+// brokers and for the builtin broker. natsPayload is the max_payload of the NATS server.
+func LargestPayloads(natsPayload int64) (remote, builtin int) {
+	return int(natsPayload) - protocol.MaxHeaderBytes - 2*protocol.MaxErrorText, ledger.MaxPayloadSize(natsPayload)
 }
 
 // join advertises this router's version and follows the mesh's format level.

@@ -124,7 +124,8 @@ func keys(o *Options, dir string) []config.Key {
 			Set: typedSetter(func(value string) (err error) { o.StallThreshold, err = time.ParseDuration(value); return err }),
 		},
 		{
-			Name: "max_payload", Kind: config.Number, Default: int64(protocol.DefaultMaxPayload), Min: 1, Max: math.MaxInt32, Doc: "Maximum payload size in bytes.",
+			Name: "max_payload", Kind: config.Number, Default: int64(protocol.DefaultMaxPayload), Min: 1, Max: math.MaxInt32,
+			Doc: "Maximum payload size in bytes. The builtin broker accepts at most 1.7 MiB, and remote brokers 7.9 MiB. A larger value fails config check, and is lowered with a warning at startup.",
 			Set: typedSetter(func(value int64) error { o.MaxPayload = int(value); return nil }),
 		},
 		{Name: "limits", Kind: config.Section, Doc: "Quotas on stored messages.", Keys: limitKeys(o)},

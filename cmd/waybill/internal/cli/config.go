@@ -16,8 +16,10 @@ import (
 
 	"github.com/waybill-mq/waybill/cmd/waybill/up"
 	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/internal/nats/natsserver"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router"
 )
 
 type configCmd struct {
@@ -104,17 +106,34 @@ func (c *configCheckCmd) read(a *app) (*config.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	keys := up.Keys(new(up.Options))
-	part, parseErr := config.ParsePartial(name, text, keys)
-	if parseErr != nil || c.Partial {
-		return part, parseErr
-	}
-	file, err := config.Parse(name, text, keys)
+	var o up.Options
+	file, err := config.ParsePartial(name, text, up.Keys(&o))
 	if err != nil {
-		err = protocol.Errorf(protocol.CodeInvalidArgs, "%s\n  next: for a partial configuration, validate only the format with --partial, or the merged result with %s",
-			protocol.AsError(err).Message, a.command("config diff "+c.File))
+		return nil, err
 	}
-	return file, err
+	if !c.Partial {
+		if file, err = config.Parse(name, text, up.Keys(&o)); err != nil {
+			return nil, protocol.Errorf(protocol.CodeInvalidArgs, "%s\n  next: for a partial configuration, validate only the format with --partial, or the merged result with %s",
+				protocol.AsError(err).Message, a.command("config diff "+c.File))
+		}
+	}
+	return file, c.checkMaxPayload(name, o.MaxPayload, file)
+}
+
+// checkMaxPayload refuses a limit that waybill up would lower on every broker of the file. If only the builtin broker
+// would lower it, checkMaxPayload adds a warning to file.
+func (c *configCheckCmd) checkMaxPayload(name string, limit int, file *config.File) error {
+	remote, builtin := router.LargestPayloads(natsserver.DefaultMaxPayload)
+	const refusal = "%s, key max_payload: %d would be lowered to %d, the limit of %s: set at most that value, and %s"
+	switch {
+	case limit > builtin && !c.Partial && !file.Document.HasRemoteBroker():
+		return protocol.Errorf(protocol.CodeInvalidArgs, refusal, name, limit, builtin, "the builtin broker", "publish larger data by reference or configure a remote broker")
+	case limit > remote:
+		return protocol.Errorf(protocol.CodeInvalidArgs, refusal, name, limit, remote, "remote brokers", "publish larger data by reference")
+	case limit > builtin:
+		file.Warnings = append(file.Warnings, fmt.Sprintf("%s, key max_payload: queues on the builtin broker accept only %d bytes", name, builtin))
+	}
+	return nil
 }
 
 // configChecked is the JSON output of config check.
