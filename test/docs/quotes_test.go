@@ -16,7 +16,7 @@ func TestTutorials_ShowTestedCode(t *testing.T) {
 		sources.WriteString(collapseSpace(readFile(t, file)))
 	}
 	files := 0
-	for _, page := range findFiles(t, "docs/tutorial", ".md") {
+	for _, page := range append(findFiles(t, "docs/tutorial", ".md"), "README.md") {
 		for _, block := range doctest.Blocks(readFile(t, page)) {
 			switch {
 			case block.Link != "":

@@ -3,11 +3,13 @@
 package polyglot_test
 
 import (
+	"bytes"
 	"fmt"
 	"io"
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -23,28 +25,42 @@ const commandTimeout = 10 * time.Minute
 // listens on free ports.
 func TestTutorial_WorksAsWritten(t *testing.T) {
 	t.Parallel()
-	for _, name := range []string{"go", "python", "typescript"} {
+	pages := readFiles(t, "../../docs/tutorial", "go.md", "python.md", "typescript.md")
+	// The README's earlier commands run the demo and the tests.
+	_, pages["README.md"], _ = bytes.Cut(readFiles(t, "../..", "README.md")["README.md"], []byte("\n## A complete pipeline\n"))
+	for name, page := range pages {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
+			steps := stepsOf(string(page))
+			if len(steps) < 5 {
+				t.Fatalf("got %d commands, want at least 5", len(steps))
+			}
 			sh := startTerminal(t)
-			for _, block := range doctest.Blocks(string(readFiles(t, "../../docs/tutorial", name+".md")[name+".md"])) {
-				switch {
-				case block.File != "":
-					sh.run(doctest.Step{Command: fmt.Sprintf("mkdir -p %s\ncat >%s <<'EOF'\n%sEOF", filepath.Dir(block.File), block.File, block.Text)})
-				case block.Language == "sh":
-					for line := range strings.Lines(strings.TrimPrefix(block.Text, "make build\n")) {
-						sh.run(doctest.Step{Command: line})
-					}
-				}
-				for _, step := range block.Steps() {
-					if output := sh.run(step); strings.HasPrefix(step.Command, "waybill up") {
-						sh.run(doctest.Step{Command: "export WAYBILL_NATS=" + regexp.MustCompile(`nats://[\d.:]+`).FindString(output)})
-					}
+			for _, step := range steps {
+				if output := sh.run(step); strings.HasPrefix(step.Command, "waybill up") {
+					sh.run(doctest.Step{Command: "export WAYBILL_NATS=" + regexp.MustCompile(`nats://[\d.:]+`).FindString(output)})
 				}
 			}
 			sh.run(doctest.Step{Command: "wait"}) // the page has stopped every process
 		})
 	}
+}
+
+// stepsOf returns the commands of a page, including one that saves each of its files.
+func stepsOf(page string) (steps []doctest.Step) {
+	for _, block := range doctest.Blocks(page) {
+		switch {
+		case block.File != "":
+			steps = append(steps, doctest.Step{Command: fmt.Sprintf("mkdir -p %s\ncat >%s <<'EOF'\n%sEOF", filepath.Dir(block.File), block.File, block.Text)})
+		case block.Language == "sh":
+			for line := range strings.Lines(block.Text) {
+				steps = append(steps, doctest.Step{Command: strings.TrimSpace(line)})
+			}
+		default:
+			steps = append(steps, block.Steps()...)
+		}
+	}
+	return slices.DeleteFunc(steps, func(s doctest.Step) bool { return s.Command == "make build" })
 }
 
 // terminal is a shell in a stand-in for a built clone.
