@@ -108,10 +108,11 @@ tidy: ## Update go.mod, go.sum and go.work.sum after a change of dependencies
 tidy-check:
 	@for module in $(MODULES) $(PEERS); do (cd $$module && GOWORK=off $(GO) mod tidy -diff) || { echo "$$module is not tidy (run make tidy)"; exit 1; }; done
 
-clean: ## Remove bin/ and dist/
-	rm -rf bin dist
+clean: ## Remove bin/, dist/ and site/
+	rm -rf bin dist site
 
 include test/make/gate.mk
 include test/make/test-all.mk
 include test/make/soak.mk
 include test/make/bench.mk
+include test/make/docs.mk

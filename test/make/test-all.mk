@@ -11,12 +11,12 @@ SEARCH ?= 2m
 
 TEST_ALL_PARTS := test lint test-other test-race test-sim test-chaos test-cluster test-storage test-skew test-scale \
 	test-rabbitmq test-artemis test-pulsar test-redis test-brokers test-stocknats test-security \
-	test-languages test-relay test-console test-contracts test-deploy test-release
+	test-languages test-relay test-console test-contracts test-deploy test-release test-docs
 
 # Parts of test-all or soak name these packages and run all of their tests. test-other runs every other package.
 NAMED_PACKAGES := ./services/router/broker/brokertest/live $(addprefix ./test/,alerts artemis brokers chaos cluster \
 	conformance console deploy http polyglot protocol pulsar rabbitmq rabbitmq/cluster redis relay release scale \
-	security skew stocknats storage)
+	security site skew stocknats storage)
 ALL_PACKAGES   = $(patsubst github.com/waybill-mq/waybill/%,./%,$(shell $(GO) list -e -tags integration $(PATTERNS)))
 OTHER_PACKAGES = $(filter-out $(NAMED_PACKAGES),$(ALL_PACKAGES))
 # The tests of these packages start hundreds of programs, so test-race leaves them to soak-race-programs.
@@ -36,7 +36,7 @@ list-test-all:
 # These suites are several times slower under the race detector. test-race and the soak-race parts race-check them.
 test-other test-rabbitmq test-pulsar test-brokers test-security: RACE =
 # The code under test runs in a browser or in other programs, so the race detector would find nothing.
-test-console test-release test-skew test-storage: RACE =
+test-console test-docs test-release test-skew test-storage: RACE =
 
 test-other:
 	$(SUITETEST) $(OTHER_PACKAGES)
@@ -99,6 +99,9 @@ test-relay:
 
 test-console:
 	$(SUITETEST) ./test/console
+
+test-docs:
+	$(SUITETEST) ./test/site
 
 test-contracts:
 	$(SUITETEST) ./test/alerts ./test/protocol ./test/http
