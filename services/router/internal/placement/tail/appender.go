@@ -68,6 +68,7 @@ type waitList struct {
 	waiting   []*broker.Entry // in key order; may include entries that were discarded meanwhile
 	held      heldEntries     // the entries that cannot be written
 	redriven  []*broker.Entry // remote entries that have bypassed the queue's backlog; see hasNoTail
+	replayed  []*broker.Entry // nil until recoveringGroups has searched the queue
 	batch     *batch          // nil unless messages are being written
 	nextCheck int64
 	isFailing bool // a failure was logged, and no write has succeeded since
@@ -224,7 +225,7 @@ func (a *Appender) Tick() {
 		case !a.isRemoteFIFO(q) || a.IsClosed(q) || q.HasEnded():
 			delete(a.lists, q)
 			a.releaseAll(q, append(l.held.all(), l.waiting...))
-		case len(l.waiting) > 0 && a.Queues.WorkersLoaded && !q.IsRecovering() && a.target(q) != nil:
+		case len(l.waiting) > 0 && a.Queues.WorkersLoaded && a.target(q) != nil:
 			a.start(q, l)
 		}
 	}
@@ -273,11 +274,32 @@ func (a *Appender) target(q *queue.Queue) *stores.Remote {
 	return q.Remote()
 }
 
+// recoveringGroups returns the groups with a replayed entry that has no position yet. A worker may be running that entry,
+// so neither it nor its successors can be written until the queue has recovered. Other groups must not wait, because
+// new publishes would overtake their due messages.
+func (a *Appender) recoveringGroups(q *queue.Queue, l *waitList) map[uint64]bool {
+	if l.replayed == nil && q.IsRecovering() {
+		l.replayed = []*broker.Entry{}
+		for e := range q.RecoveringEntries() {
+			if a.mustAppend(q, e) {
+				l.replayed = append(l.replayed, e)
+			}
+		}
+	}
+	groups := make(map[uint64]bool)
+	for _, e := range l.replayed {
+		if queue.StateOf(e) == queue.StateRecovering && a.Stores.Entry(e.Key) == e {
+			groups[groupOf(q, e)] = true
+		}
+	}
+	return groups
+}
+
 // start reads and then writes the first waiting message of each group. A broker can refuse one message and store the
 // next, so a group never has two unconfirmed messages. A queue of unknown type may be serial, and counts as one group.
 func (a *Appender) start(q *queue.Queue, l *waitList) {
 	var chosen, rest []*broker.Entry
-	groups, size, n := make(map[uint64]bool), 0, min(len(l.waiting), maxScanned)
+	groups, size, n := a.recoveringGroups(q, l), 0, min(len(l.waiting), maxScanned)
 	for _, e := range l.waiting[:n] {
 		switch group := groupOf(q, e); {
 		case !isWaiting(a.Stores, e):
@@ -290,6 +312,9 @@ func (a *Appender) start(q *queue.Queue, l *waitList) {
 	}
 	l.waiting = l.waiting[n-len(rest):]
 	copy(l.waiting, rest)
+	if len(chosen) == 0 {
+		return
+	}
 	l.batch = &batch{Appender: a, queue: q, list: l, open: make(map[*broker.Entry]*stores.Remote), endAdminOp: a.BeginAdminOp(q.Name)}
 	l.batch.run(chosen)
 }

@@ -150,6 +150,24 @@ func TestAppender_TakesOnlyMarkedEntriesAfterRestart(t *testing.T) {
 	shardtest.Equal(t, "state of an entry without the mark", queue.StateOf(spilled), queue.StateRecovering)
 }
 
+func TestAppender_RecoveryDelaysOnlyGroupsWithMarkedEntries(t *testing.T) {
+	f := newFixture(t)
+	f.Subscribe("w", shardtest.FIFO(name, ""))
+	q := f.Queues.Lookup(name)
+	q.HoldForRecovery(f.marked(1, "replayed"))
+	q.HoldForRecovery(f.NewEntry(f.Builtin, name, 2, "spilled"))
+	f.join(1, "a")
+	f.join(2, "b")
+	f.join(3, "c")
+	for _, write := range f.wantWrites("b c") {
+		write.Done(nil)
+	}
+	f.Ledger.Commit()
+	f.wantWrites("")
+	f.appender.TakeRecovered(q)
+	f.wantWrites("replayed")
+}
+
 func TestAppender_SkipsDiscardedEntries(t *testing.T) {
 	f := newFixture(t)
 	e := f.join(0, "purged")
