@@ -100,7 +100,8 @@ func (s *suite) awaitSubscriberJoined(queue string, n int64) {
 	})
 }
 
-// redriveJoinsSubscriberEnd checks that a redriven dead letter joins the end of a FIFO subscriber's backlog.
+// redriveJoinsSubscriberEnd checks that a redriven dead letter joins the end of a FIFO subscriber's backlog, and stays
+// ahead of a scheduled message that joins later.
 func (s *suite) redriveJoinsSubscriberEnd() {
 	topic, spec, queue := s.fifoObserver()
 	w := s.worker(spec)
@@ -113,7 +114,9 @@ func (s *suite) redriveJoinsSubscriberEnd() {
 	equal(s, "redriven", s.deadLetterOp(wire.OpDLQRedrive.Subject, wire.DLQOpRequest{MessageID: id}), 1)
 	s.awaitReady(queue, 3)
 	s.publishTopic(topic, []byte("C"))
+	s.publishTopic(topic, []byte("S"), protocol.HeaderDelayMs, "200")
+	s.awaitReady(queue, 5)
 	w.register(spec)
-	w.expectInOrder("A", "B", "redriven", "C")
+	w.expectInOrder("A", "B", "redriven", "C", "S")
 	s.wantCounted(s.settled(queue, 0), 0)
 }

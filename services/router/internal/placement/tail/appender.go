@@ -184,8 +184,8 @@ func (a *Appender) listOf(q *queue.Queue) *waitList {
 func (a *Appender) hold(q *queue.Queue, e *broker.Entry) {
 	l := a.listOf(q)
 	queue.SetState(e, queue.StateJoining)
-	if l.held.regroup(q); hasNoTail(q) || l.held.groups[groupOf(q, e)] != nil {
-		l.held.add(q, e)
+	if a.Inserter.regroup(q, &l.held); hasNoTail(q) || l.held.groups[groupOf(q, e)] != nil {
+		a.Inserter.add(q, &l.held, e)
 		return
 	}
 	if len(l.waiting) == 0 && l.batch == nil {
@@ -372,11 +372,11 @@ func (b *batch) write(e *broker.Entry, m *broker.Message, meta broker.Meta) {
 func (b *batch) keep(e *broker.Entry) {
 	q, l := b.queue, b.list
 	queue.SetState(e, queue.StateJoining)
-	l.held.add(q, e)
+	b.Inserter.add(q, &l.held, e)
 	l.waiting = slices.DeleteFunc(l.waiting, func(other *broker.Entry) bool {
 		follows := groupOf(q, other) == groupOf(q, e)
 		if follows {
-			l.held.add(q, other)
+			b.Inserter.add(q, &l.held, other)
 		}
 		return follows
 	})

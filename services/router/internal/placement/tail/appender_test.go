@@ -278,3 +278,33 @@ func TestInserter_ReleasesMessagesOnceQueueIsNotFIFO(t *testing.T) {
 	f.Subscribe("w", wire.Subscription{Queue: name})
 	f.wantDeliveries("of a concurrent queue", "edited>w")
 }
+
+// A subscriber's redriven dead letter reaches the ledger only when a consumer starts, so its key is too high.
+func TestInserter_OrdersRedrivenMessageByItsTime(t *testing.T) {
+	const observer = "orders::observer:a"
+	f := newFixture(t)
+	f.remote.Config.SeparateTopicStorage = true
+	f.UseBroker(f.remote)
+	f.Subscribe("w", shardtest.FIFO(observer, ""))
+	q := f.Queues.Lookup(observer)
+	add := func(store *shardtest.Store, body string) *broker.Entry {
+		f.Advance(time.Millisecond)
+		e, meta := f.NewEntry(store, observer, 0, body), broker.Meta{Queue: observer}
+		f.appender.Mark(&meta)
+		store.Metas[e] = meta
+		return e
+	}
+	redrivenAt := f.Clock.Wall
+	scheduled, later, redriven := add(f.Builtin, "scheduled"), add(f.remote.Store, "later"), add(f.Builtin, "redriven")
+	meta := broker.Meta{Queue: observer}
+	meta.SetSegment(uint64(redrivenAt))
+	f.Builtin.Metas[redriven], redriven.Generation = meta, 1
+	for _, e := range []*broker.Entry{scheduled, redriven, later} {
+		f.appender.Join(q, e)
+	}
+	for _, e := range []*broker.Entry{redriven, scheduled, later} {
+		f.appender.Tick()
+		shardtest.Equal(t, "next delivery", f.Deliveries(), string(f.Stores.Of(e).Message(e).Body)+">w")
+		q.MarkFinished(e)
+	}
+}

@@ -32,7 +32,7 @@ type Inserter struct {
 
 // heldEntries holds the entries of one queue that wait for the earlier messages of their groups.
 type heldEntries struct {
-	groups     map[uint64][]*broker.Entry // in key order; may include entries that were discarded meanwhile
+	groups     map[uint64][]*broker.Entry // in the order of joining; may include entries that were discarded meanwhile
 	isGrouped  bool                       // the value of hasGroups with which groups was built
 	changed    map[uint64]bool            // the groups whose first entry may have changed
 	isQuerying bool
@@ -64,21 +64,31 @@ func isWaiting(ss *stores.Set, e *broker.Entry) bool {
 }
 
 // regroup sorts the entries into new groups if the type of q has changed.
-func (h *heldEntries) regroup(q *queue.Queue) {
+func (in *Inserter) regroup(q *queue.Queue, h *heldEntries) {
 	if h.groups != nil && h.isGrouped == hasGroups(q) {
 		return
 	}
 	all := h.all()
 	h.groups, h.changed, h.isGrouped = make(map[uint64][]*broker.Entry), make(map[uint64]bool), hasGroups(q)
 	for _, e := range all {
-		h.add(q, e)
+		in.add(q, h, e)
 	}
 }
 
-func (h *heldEntries) add(q *queue.Queue, e *broker.Entry) {
-	h.regroup(q)
+// add holds e. Keys give the order of joining, except for a dead letter that was redriven to a queue without a tail. It
+// gets its key only when the router receives it, which can be long after the redrive.
+func (in *Inserter) add(q *queue.Queue, h *heldEntries, e *broker.Entry) {
+	in.regroup(q, h)
 	id := groupOf(q, e)
-	h.groups[id], h.changed[id] = withEntry(h.groups[id], e), true
+	entries := withEntry(h.groups[id], e)
+	h.groups[id], h.changed[id] = entries, true
+	if e.Generation == 0 || !hasNoTail(q) {
+		return
+	}
+	at := in.joinedAt(e)
+	for i := slices.Index(entries, e); i > 0 && (!isWaiting(in.Stores, entries[i-1]) || in.joinedAt(entries[i-1]) > at); i-- {
+		entries[i-1], entries[i] = e, entries[i-1]
+	}
 }
 
 // all returns the entries in key order.
@@ -109,16 +119,19 @@ func (in *Inserter) joinedAt(e *broker.Entry) int64 {
 // timeOrderedID is the version of a UUID that holds its publish time.
 const timeOrderedID = 7
 
-// insertBefore inserts the entries of a group that joined it before limit.
+// insertBefore inserts the entries of a group that joined it before limit. A group delivers its entries in key order,
+// so an entry with a lower key than its predecessor waits until that one has finished.
 func (in *Inserter) insertBefore(q *queue.Queue, h *heldEntries, id uint64, limit int64) {
+	var previous *broker.Entry
 	entries := h.groups[id]
 	for ; len(entries) > 0; entries = entries[1:] {
 		if e := entries[0]; isWaiting(in.Stores, e) {
 			at := in.joinedAt(e)
-			if at >= limit {
+			if at >= limit || previous != nil && e.Key < previous.Key && queue.StateOf(previous) == queue.StateReady {
 				break
 			}
 			in.Insert(q, e, at)
+			previous = e
 		}
 	}
 	if h.groups[id] = entries; len(entries) == 0 {
@@ -128,7 +141,7 @@ func (in *Inserter) insertBefore(q *queue.Queue, h *heldEntries, id uint64, limi
 
 // insertChanged inserts the entries whose group is about to deliver a later message. It must run before each dispatch.
 func (in *Inserter) insertChanged(q *queue.Queue, h *heldEntries) {
-	h.regroup(q)
+	in.regroup(q, h)
 	for id := range h.changed {
 		if next, _ := q.NextOfGroup(id); next != nil {
 			in.insertBefore(q, h, id, in.joinedAt(next))
