@@ -7,6 +7,7 @@ import { origin, run } from '../../console/testdata/browser.mjs';
 async function inspect(page, name, target) {
   for (const [variant, width, height] of [['phone', 390, 844], ['desktop', 1440, 900]]) {
     await page.setViewportSize({ width, height });
+    await page.waitForFunction(() => document.getAnimations().every((a) => a.playState !== 'running')); // the theme animates a resize
     await target?.evaluate((element) => element.scrollIntoView({ block: 'center' }));
     const directory = process.env.WAYBILL_SCREENSHOTS;
     if (directory) await page.screenshot({ path: `${directory}/site-${name}-${variant}.png`, animations: 'disabled' });
