@@ -79,9 +79,9 @@ func (p *gatewayProbe) check(gateway string) {
 		"/api/v1/dead-letters": "total", "/api/v1/delayed": "total", "/metrics": "waybill_",
 	} {
 		var r reply
-		harness.Await(p.t, path+" is available", func() bool { // unlike a publish, a listing can fail while a shard moves
+		harness.Await(p.t, path+" is available", func() bool { // unlike a publish, a listing can fail or be partial while a shard moves
 			r = p.request(http.MethodGet, gateway+path, "")
-			return r.status != http.StatusServiceUnavailable && r.status != http.StatusGatewayTimeout
+			return r.status != http.StatusServiceUnavailable && r.status != http.StatusGatewayTimeout && !strings.Contains(r.body, "service did not respond")
 		})
 		p.expect(r, want)
 	}
