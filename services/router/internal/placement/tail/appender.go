@@ -161,14 +161,38 @@ func (a *Appender) Blocks(q *queue.Queue) bool {
 	return l != nil && l.batch != nil && l.batch.isReading
 }
 
-// TakeRecovered takes over the replayed entries of q that the shard's previous owner had not appended.
+// TakeRecovered passes the replayed entries of q that the shard's previous owner had not appended to the Inserter. They
+// must not be written, because the broker may already hold later messages of their groups.
 func (a *Appender) TakeRecovered(q *queue.Queue) {
 	if !a.isRemoteFIFO(q) {
 		return
 	}
+	var taken []*broker.Entry
 	for _, e := range slices.Collect(q.RecoveringEntries()) {
-		a.Take(q, e)
+		if a.mustAppend(q, e) {
+			a.Backlog.Unlink(e)
+			q.MarkFinished(e)
+			taken = append(taken, e)
+		}
 	}
+	if len(taken) > 0 {
+		a.keep(q, a.listOf(q), taken...)
+	}
+}
+
+// keep passes entries that cannot be written to the Inserter. The waiting entries of their groups follow them.
+func (a *Appender) keep(q *queue.Queue, l *waitList, entries ...*broker.Entry) {
+	for _, e := range entries {
+		queue.SetState(e, queue.StateJoining)
+		a.Inserter.add(q, &l.held, e)
+	}
+	l.waiting = slices.DeleteFunc(l.waiting, func(other *broker.Entry) bool {
+		follows := l.held.groups[groupOf(q, other)] != nil
+		if follows {
+			a.Inserter.add(q, &l.held, other)
+		}
+		return follows
+	})
 }
 
 func (a *Appender) listOf(q *queue.Queue) *waitList {
@@ -275,7 +299,7 @@ func (a *Appender) target(q *queue.Queue) *stores.Remote {
 }
 
 // recoveringGroups returns the groups with a replayed entry that has no position yet. A worker may be running that entry,
-// so neither it nor its successors can be written until the queue has recovered. Other groups must not wait, because
+// so its successors must wait until the queue has recovered. Other groups must not wait, because
 // new publishes would overtake their due messages.
 func (a *Appender) recoveringGroups(q *queue.Queue, l *waitList) map[uint64]bool {
 	if l.replayed == nil && q.IsRecovering() {
@@ -348,7 +372,7 @@ func (b *batch) write(e *broker.Entry, m *broker.Message, meta broker.Meta) {
 	case b.Stores.Entry(e.Key) != e:
 		return
 	case m == nil, len(m.Original) > 0: // the queue reports an unreadable message, and no broker can store an edit's original
-		b.keep(e)
+		b.keep(q, b.list, e)
 		return
 	case r == nil:
 		b.hold(q, e)
@@ -366,20 +390,6 @@ func (b *batch) write(e *broker.Entry, m *broker.Message, meta broker.Meta) {
 	if err != nil {
 		b.finish(e, err)
 	}
-}
-
-// keep passes e, which cannot be written, to the Inserter. The waiting entries of its group follow it.
-func (b *batch) keep(e *broker.Entry) {
-	q, l := b.queue, b.list
-	queue.SetState(e, queue.StateJoining)
-	b.Inserter.add(q, &l.held, e)
-	l.waiting = slices.DeleteFunc(l.waiting, func(other *broker.Entry) bool {
-		follows := groupOf(q, other) == groupOf(q, e)
-		if follows {
-			b.Inserter.add(q, &l.held, other)
-		}
-		return follows
-	})
 }
 
 var errDetached = protocol.Errorf(protocol.CodeUnavailable, "the connection to the broker was replaced")
@@ -411,7 +421,7 @@ func (b *batch) finish(e *broker.Entry, err error) {
 		b.Queues.CountWith(e, ledger.HandoversSent)
 		b.Queues.CountWith(e, ledger.HandoversReceived)
 	case code == protocol.CodePayloadTooLarge, code == protocol.CodeLimitExceeded:
-		b.keep(e)
+		b.keep(q, b.list, e)
 	default:
 		if !b.list.isFailing {
 			b.Queues.EntryLogger(e).Warn("failed to write a due message to its FIFO queue on the broker; retrying", "error", err)

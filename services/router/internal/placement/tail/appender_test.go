@@ -142,7 +142,8 @@ func TestAppender_TakesOnlyMarkedEntriesAfterRestart(t *testing.T) {
 	f.join(1, "new")
 	f.wantWrites("")
 	f.appender.TakeRecovered(q)
-	f.wantWrites("replayed")
+	f.wantWrites("")
+	shardtest.Equal(t, "entries that are placed by time", len(f.appender.lists[q].held.all()), 2)
 
 	spilled := f.NewEntry(f.Builtin, name, 2, "spilled")
 	q.HoldForRecovery(spilled)
@@ -164,8 +165,6 @@ func TestAppender_RecoveryDelaysOnlyGroupsWithMarkedEntries(t *testing.T) {
 	}
 	f.Ledger.Commit()
 	f.wantWrites("")
-	f.appender.TakeRecovered(q)
-	f.wantWrites("replayed")
 }
 
 func TestAppender_SkipsDiscardedEntries(t *testing.T) {
@@ -307,4 +306,16 @@ func TestInserter_OrdersRedrivenMessageByItsTime(t *testing.T) {
 		shardtest.Equal(t, "next delivery", f.Deliveries(), string(f.Stores.Of(e).Message(e).Body)+">w")
 		q.MarkFinished(e)
 	}
+}
+
+func TestInserter_PlacesReplayedMessageBeforeLaterOnes(t *testing.T) {
+	f := newFixture(t)
+	e := f.marked(1, "replayed")
+	q := f.Queues.Of(e)
+	q.HoldForRecovery(e)
+	f.Subscribe("w", shardtest.FIFO(name, ""))
+	f.receive(1, "later")
+	f.appender.TakeRecovered(q)
+	q.FinishRecovery()
+	f.wantDeliveries("after the recovery", "replayed>w")
 }
