@@ -307,7 +307,7 @@ func TestCompactor_SparesLiveDataBehindObsoletePrefix(t *testing.T) {
 	const frames, obsolete = 64, 40
 	for i := range frames {
 		l.do(func(l *ledger.Ledger) {
-			if err := l.Accept(newMessage(string(make([]byte, 10_000))), []message.Meta{{Queue: fmt.Sprint(i < obsolete)}}, nil, nil); err != nil {
+			if err := l.Accept(newMessage(string(make([]byte, 10_000))), []message.Meta{{Queue: strconv.FormatBool(i < obsolete)}}, nil, nil); err != nil {
 				t.Error(err)
 			}
 			for e := range l.Entries() {

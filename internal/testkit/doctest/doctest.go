@@ -12,7 +12,7 @@ var MessageID = regexp.MustCompile(`[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}`)
 var (
 	// variableText matches output that differs between runs: ids, ports and durations.
 	variableText = regexp.MustCompile(MessageID.String() + `|(127\.0\.0\.1|mq\.example\.com):\d+|\b[\d.m]+(µs|ms|s)\b`)
-	fencedBlock  = regexp.MustCompile("(?ms)(?:\\[`([^`]+)`\\]\\(([^)]+)\\):\n\n)?^```(\\w*)\n(.*?)^```")
+	fencedBlock  = regexp.MustCompile("(?ms)(?:\\[`([^`]+)`\\]\\(([^)]+)\\):\n\n)?^```(\\w*)\n(.*?)^```") //nolint:gocritic // with the flag m, ^ matches at each line
 )
 
 // Block is a fenced code block.

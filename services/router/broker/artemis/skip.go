@@ -34,7 +34,7 @@ func nonFiniteRules(all []arrival) (rules []skipRule) {
 		for i := range a.frame.Header.Len() {
 			name, value := a.frame.Header.GetAt(i)
 			if (value == "NaN" || value == "Infinity" || value == "-Infinity") && !strings.ContainsAny(name, "\"\r\n") {
-				condition := fmt.Sprintf(`"%s" > %G OR "%[1]s" < -%[2]G`, name, math.MaxFloat64)
+				condition := fmt.Sprintf(`"%s" > %G OR "%[1]s" < -%[2]G`, name, math.MaxFloat64) //nolint:gocritic // a selector has no backslash escapes
 				rules = append(rules, skipRule{condition, "have a NaN or infinite value in the property " + name})
 			}
 		}

@@ -109,7 +109,7 @@ func (c *Canceler) version(id protocol.MessageID) uint64 {
 		if c.versions == nil || len(c.versions) == maxVersions {
 			c.versions = make(map[protocol.MessageID]uint64)
 		}
-		c.versions[id] = rand.Uint64()
+		c.versions[id] = rand.Uint64() //nolint:gosec // not a secret
 	}
 	return c.versions[id]
 }

@@ -116,7 +116,8 @@ func (b *Broker) Depth(ctx context.Context, queue string, delays []int64) (drive
 
 func (b *Broker) queryDepth(ctx context.Context, queue string, delays []int64) (driver.Depth, error) {
 	depth, err := b.Remote.Depth(ctx, queue, delays)
-	if b.breaker.record(err); err == nil {
+	b.breaker.record(err)
+	if err == nil {
 		b.breaker.responsive.Store(&queue)
 	}
 	return depth, err

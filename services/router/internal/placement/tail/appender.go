@@ -208,7 +208,8 @@ func (a *Appender) listOf(q *queue.Queue) *waitList {
 func (a *Appender) hold(q *queue.Queue, e *broker.Entry) {
 	l := a.listOf(q)
 	queue.SetState(e, queue.StateJoining)
-	if a.Inserter.regroup(q, &l.held); hasNoTail(q) || l.held.groups[groupOf(q, e)] != nil {
+	a.Inserter.regroup(q, &l.held)
+	if hasNoTail(q) || l.held.groups[groupOf(q, e)] != nil {
 		a.Inserter.add(q, &l.held, e)
 		return
 	}

@@ -245,6 +245,7 @@ func TestInserter_WaitsForRetryOfEarlierMessage(t *testing.T) {
 }
 
 func TestInserter_WaitsForMessagesInsideTheBroker(t *testing.T) {
+	t.Parallel()
 	for cause, c := range map[string]struct{ hide, reveal func(f *fixture) }{
 		"ready":     {func(f *fixture) { f.remote.Held.Ready = 1 }, func(f *fixture) { f.remote.Held.Ready = 0 }},
 		"unacked":   {func(f *fixture) { f.remote.Held.Unacked = 1 }, func(f *fixture) { f.remote.Held.Unacked = 0 }},
