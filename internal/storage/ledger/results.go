@@ -23,17 +23,18 @@ type results struct {
 }
 
 // StoreResult stages a result, for which meta.FinalState must be set. The commit may be deferred like that of Settle,
-// and includes a settlement that directly follows. Owner.Committed reports the result with KindAccept.
+// and includes a settlement that directly follows. Owner.Committed reports the result with KindAccept. The caller
+// may reuse m at once, and must then ignore Commit.Message.
 //
 // StoreResult returns UNSUPPORTED if the mesh's format level is too low, and PAYLOAD_TOO_LARGE if m does not fit into a
 // commit. Nothing is staged on error.
-func (l *Ledger) StoreResult(m *message.Message, meta *message.Meta) error {
+func (l *Ledger) StoreResult(m *message.Message, meta message.Meta) error {
 	if err := l.gate.Require(format.Results); err != nil {
 		return err
 	}
 	wasLazy := l.stage.isLazy
 	l.stage.isLazy = true
-	err := l.stage.accept(m, []message.Meta{*meta}, nil, nil, nil) // its size estimate leaves room for the settlement
+	err := l.stage.accept(m, []message.Meta{meta}, nil, nil, nil) // its size estimate leaves room for the settlement
 	l.stage.isLazy = wasLazy
 	return err
 }

@@ -20,7 +20,7 @@ func TestResults_SurviveCompactionAndAreNotMessages(t *testing.T) {
 	l := openLedger(t, nc, "test-00", withGate)
 	entries := l.publish(3, "q")
 	l.do(func(led *ledger.Ledger) {
-		meta := &message.Meta{Queue: "q", FinalState: uint8(ledger.Acknowledged), Due: 7}
+		meta := message.Meta{Queue: "q", FinalState: uint8(ledger.Acknowledged), Due: 7}
 		if err := led.StoreResult(&message.Message{}, meta); protocol.CodeOf(err) != protocol.CodeUnsupported {
 			t.Errorf("before finalizing: got %v, want UNSUPPORTED", err)
 		}

@@ -35,7 +35,7 @@ const (
 
 // Ledger is the part of ledger.Ledger that a Table uses.
 type Ledger interface {
-	StoreResult(m *message.Message, meta *message.Meta) error
+	StoreResult(m *message.Message, meta message.Meta) error
 	Result(k ledger.Key) *ledger.Entry
 	DeleteResult(e *ledger.Entry)
 	Flush()
@@ -57,6 +57,7 @@ type Table struct {
 	lastSweep   int64
 	horizons    horizons
 	watches     map[protocol.MessageID][]chan struct{}
+	scratch     message.Message // saves an allocation per result
 }
 
 // queueResults holds the results of one queue.
@@ -65,6 +66,7 @@ type queueResults struct {
 	byID     map[protocol.MessageID]ledger.Key
 	byExpiry expiryQueue // also holds deleted results until they are first
 	bytes    int64
+	failures int64 // results other than successes
 }
 
 // Open prepares the table for use, and indexes the results that the ledger holds.
@@ -133,7 +135,8 @@ func (t *Table) finish(id protocol.MessageID, q *queue.Queue, meta message.Meta)
 
 // stage reports whether the ledger has accepted the result.
 func (t *Table) stage(id protocol.MessageID, output []byte, meta *message.Meta) bool {
-	if t.Ledger.StoreResult(&message.Message{ID: id, PublishedAt: t.Clock.Wall, Body: output}, meta) != nil {
+	t.scratch = message.Message{ID: id, PublishedAt: t.Clock.Wall, Body: output}
+	if t.Ledger.StoreResult(&t.scratch, *meta) != nil {
 		return false
 	}
 	t.uncommitted++
@@ -186,9 +189,10 @@ func (t *Table) add(e *ledger.Entry) *queueResults {
 // Resumed must be called when a message joins the shard or has been redriven. It deletes a result, other than a success,
 // of the given or an earlier generation.
 func (t *Table) Resumed(name string, id protocol.MessageID, generation uint32) {
-	r := t.byQueue[name]
-	if e := t.lookUp(r, id); e != nil && e.FinalState() != ledger.Acknowledged && e.Generation <= generation {
-		t.delete(r, e)
+	if r := t.byQueue[name]; r != nil && r.failures > 0 { // most publishes avoid the lookup
+		if e := t.lookUp(r, id); e != nil && e.FinalState() != ledger.Acknowledged && e.Generation <= generation {
+			t.delete(r, e)
+		}
 	}
 	t.notify(id)
 }
@@ -216,6 +220,9 @@ func (t *Table) lookUp(r *queueResults, id protocol.MessageID) *ledger.Entry {
 
 func (t *Table) count(r *queueResults, e *ledger.Entry, sign int64) {
 	r.bytes += sign * e.ResultSize()
+	if e.FinalState() != ledger.Acknowledged {
+		r.failures += sign
+	}
 	t.usage = t.usage.Add(wire.Usage{Memory: sign * protocol.ResultOverhead, Storage: sign * e.ResultSize()})
 }
 

@@ -37,7 +37,7 @@ func (f *fixture) open() {
 	f.table.Open(slices.Values(slices.Clone(f.stored)))
 }
 
-func (f *fixture) StoreResult(m *message.Message, meta *message.Meta) error {
+func (f *fixture) StoreResult(m *message.Message, meta message.Meta) error {
 	f.last++
 	f.staged = append(f.staged, &ledger.Entry{
 		Key: f.last, ID: m.ID, Queue: &ledger.Queue{Name: meta.Queue}, Due: meta.Due, Size: uint32(len(m.Body) + len(meta.Queue)), OwnerTag: meta.FinalState,
