@@ -122,9 +122,11 @@ func TestTotalQuota_CountsDelayedAndDeadMessages(t *testing.T) {
 	m := startWith(t, "limits: {total_messages: 4}")
 	c := m.Connect()
 	h := newManualHandler()
+	for range 4 { // before any fails, because two services count a message while it moves between them
+		publish(t, c, "e", "r", []byte("x"))
+	}
 	work(t, c, "e", "r", h.run, client.Backoff(time.Hour))
 	for _, end := range []error{errOnPurpose, errOnPurpose, client.Reject(errOnPurpose), client.Reject(errOnPurpose)} {
-		publish(t, c, "e", "r", []byte("x"))
 		h.next(t)
 		h.results <- end
 	}
