@@ -34,11 +34,12 @@ func TestUnbind_RetryDoesNotHoldPublishes(t *testing.T) {
 		q.err, q.removeTime = driver.ErrUnconfirmed, time.Second
 		f.Unbind("q", "t")
 		f.advance(q.removeTime)
+		q.err = nil
 		f.advance(unbindRetryDelay)
 		f.publish("1", "other")
 		f.advance(0)
 		f.wantWritten("1")
-		q.err = nil
+		want(f, "topic during the retry", q.topic, "t")
 		f.advance(q.removeTime)
 		want(f, "topic after the retry", q.topic, "")
 	}, func(info *driver.Info) { info.SetupConcurrency = 2 })
