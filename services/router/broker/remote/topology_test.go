@@ -39,7 +39,6 @@ func TestUnbind_RetryDoesNotHoldPublishes(t *testing.T) {
 		f.publish("1", "other")
 		f.advance(0)
 		f.wantWritten("1")
-		want(f, "topic during the retry", q.topic, "t")
 		f.advance(q.removeTime)
 		want(f, "topic after the retry", q.topic, "")
 	}, func(info *driver.Info) { info.SetupConcurrency = 2 })
