@@ -28,6 +28,7 @@ func TestChart_ShowsPublishedBenchmarks(t *testing.T) {
 		{system: "River", workload: "jobs, no batch inserts", pattern: `([\d.]+) times as many as River`},
 		{system: "Asynq", workload: "pipeline", pattern: "`pipeline-asynq` .*?\\| ([\\d.]+) \\("},
 		{system: "Celery", workload: "pipeline, Python", pattern: `\| Celery \| Three-stage pipeline .*?\| (\d+\.\d+) `},
+		{system: "BullMQ", workload: "pipeline, TypeScript", pattern: `\| BullMQ \| Pipeline in 8 processes .*?\| (\d+\.\d+) `},
 		{system: "JetStream*", workload: "4,096 publishes in flight", pattern: "`window-4096` .*?([\\d.]+) of raw"},
 		{system: "JetStream*", workload: "pipeline", pattern: "\\| `pipeline` .*?items/s; ([\\d.]+)"},
 		{system: "JetStream*", workload: "64 blocking publishers", pattern: "`publish-64` .*?([\\d.]+) of raw"},
