@@ -28,6 +28,8 @@ GOTEST    = $(GO) test -count=1 -vet=off -timeout $(TIMEOUT) $(TESTFLAGS)
 
 # REQUIRE_TESTS makes `go test` fail if its -run pattern names a test that does not exist.
 REQUIRE_TESTS := -exec '"$(CURDIR)/test/make/require-tests.sh"'
+# CACHE_LINK reuses a test binary instead of linking it again.
+CACHE_LINK := -toolexec '"$(CURDIR)/test/make/cache-link.sh"'
 # docs/development/simulation.md describes the simulation.
 SIMTEST = GOGC=400 $(GO) test -count=1 -vet=off -tags sim -ldflags=-checklinkname=0 -cpu 1 ./test/sim $(TESTFLAGS)
 # Tests use a fixed seed by default. SEED_ENV gives a command the caller's WAYBILL_SEED, or else a fresh one.
@@ -67,11 +69,11 @@ run-cluster: ## Run the demo on three local nodes and kill one of them halfway
 	@bin/waybill demo --cluster $(ARGS)
 
 # The slowest packages start first. Many tests wait for timers, so more packages run at once than there are cores.
-# GOGC and cache-link.sh save CPU time. test/harness/cache_inputs.go explains the tag.
+# GOGC saves CPU time. test/harness/cache_inputs.go explains the tag.
 test: SLOWEST := ./test/conformance ./cmd/waybill/internal/cli ./services/router ./test/sdk ./services/registry ./test/security
 test: ## Run the tests that need only Go (under 150 s once compiled)
 	@start=$$(date +%s); result=PASS; \
-	GOGC=400 $(GOTEST) -tags uncached -toolexec '"$(CURDIR)/test/make/cache-link.sh"' -p 6 $(SLOWEST) $(PATTERNS) || result=FAIL; \
+	GOGC=400 $(GOTEST) -tags uncached $(CACHE_LINK) -p 6 $(SLOWEST) $(PATTERNS) || result=FAIL; \
 	printf '\n%s: make test took %d s (every module, builtin conformance, SDK, CLI, kill -9)\n' $$result $$(($$(date +%s) - start)); \
 	printf 'Not run: %s\nRun one with `make NAME`, or all with `make test-all`. `make soak` has the long fault runs.\n' '$(filter-out test,$(TEST_ALL_PARTS))'; \
 	[ $$result = PASS ]

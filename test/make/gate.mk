@@ -1,11 +1,12 @@
 # The gate: the stages that .ci/run runs after `make test`. They use fixed seeds. The whole gate must take less than
 # 25 minutes on two cores.
 
-GATE_STAGES := lint gate-race gate-sim gate-rabbitmq gate-artemis gate-pulsar gate-redis \
+GATE_STAGES := lint gate-sim gate-race gate-rabbitmq gate-artemis gate-pulsar gate-redis \
 	gate-cluster gate-upgrade gate-sdks gate-console
 
 # -short selects the core conformance cases and limits a fault test to one fault.
-GATETEST = $(GOTEST) $(REQUIRE_TESTS) -tags integration,uncached -short
+GATETEST = $(GOTEST) $(REQUIRE_TESTS) -tags integration,uncached -short $(CACHE_LINK)
+RACE_PACKAGES := ./pkg/... ./internal/... $(SERVICES:%=./%/...)
 
 .PHONY: gate list-gate $(GATE_STAGES)
 
@@ -15,11 +16,12 @@ gate: ## Run the stages of CI (under 25 minutes once compiled)
 list-gate:
 	@echo $(GATE_STAGES)
 
-gate-race:
-	GOGC=400 $(GOTEST) -tags uncached -race -p 2 -skip '^TestSimulation$$' ./pkg/... ./internal/... $(SERVICES:%=./%/...)
-
+# The simulation uses one core and does not depend on timing, so the other core compiles the packages of gate-race.
 gate-sim:
-	$(SIMTEST) -short -skip TestSearch
+	GOGC=400 $(GO) build -tags uncached -race $(RACE_PACKAGES) & $(SIMTEST) -short -skip TestSearch; status=$$?; wait; exit $$status
+
+gate-race:
+	GOGC=400 $(GOTEST) -tags uncached -race -p 2 -skip '^TestSimulation$$' $(RACE_PACKAGES)
 
 # Separate commands keep a broker's tests from running in parallel.
 gate-rabbitmq:
