@@ -138,21 +138,32 @@ func weaker(a, b string) string {
 	return a
 }
 
-// recordDurability updates p.durability after p.currentStore has confirmed the publish. A topic
-// publish is stored once per subscriber queue, and its receipt reports the weakest durability among
-// them.
+// recordDurability updates p.durability after p.currentStore has confirmed the publish. The receipt reports the weakest
+// store that can come to hold the message. Spilling, retries and dead letters move a message from a remote broker into
+// the ledger, and a scheduled message can move to its queue's broker when it is due.
 func (rc *Receipts) recordDurability(p *Publication) {
 	r := rc.Stores.RemoteOfStore(p.currentStore)
 	switch {
-	case p.currentStore == rc.Stores.Builtin:
-		p.durability = weaker(p.durability, rc.BuiltinDurability(""))
-	case r == nil: // the broker was detached meanwhile, so nothing can be promised
+	case p.currentStore == rc.Stores.Builtin && (p.Due == 0 || p.receiptOnly):
+		rc.limitDurability(p, nil, "")
+	case p.currentStore != rc.Stores.Builtin && r == nil: // the broker was detached meanwhile, so nothing can be promised
 		p.durability = protocol.DurabilityNone
 	case p.Route.Topic == "":
-		p.durability = r.Durability(p.Route.Queue)
+		if r == nil {
+			r = rc.Stores.RemoteOfStore(rc.Stores.ForQueue(p.Route.Queue, ""))
+		}
+		rc.limitDurability(p, r, p.Route.Queue)
 	default:
 		for _, q := range p.targets {
-			p.durability = weaker(p.durability, r.Durability(q.Name))
+			rc.limitDurability(p, cmp.Or(r, q.Remote()), q.Name)
 		}
+	}
+}
+
+// limitDurability lowers p.durability to that of the ledger and, unless r is nil, to that of a queue on r.
+func (rc *Receipts) limitDurability(p *Publication, r *stores.Remote, queueName string) {
+	p.durability = weaker(p.durability, rc.BuiltinDurability(""))
+	if r != nil {
+		p.durability = weaker(p.durability, r.Durability(queueName))
 	}
 }

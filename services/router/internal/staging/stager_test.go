@@ -131,6 +131,33 @@ func TestStager_StoresTopicRemoteFirstAndReportsWeakestCopy(t *testing.T) {
 	f.wantReply(t, `"broker":"b"`, `"durability":"`+protocol.DurabilityInterval, `"listeners":2`)
 }
 
+// The broker's durability is interval.
+func TestReceipts_ReportWeakerOfBrokerAndMesh(t *testing.T) {
+	const fsync, interval, memory = protocol.DurabilityFsync, protocol.DurabilityInterval, protocol.DurabilityMemory
+	for name, c := range map[string]struct {
+		to         publish.Route
+		due        int64
+		mesh, want string
+	}{
+		"queue":             {publish.Route{Queue: "/queue/e/r"}, 0, memory, memory},
+		"topic":             {publish.Route{Topic: "t"}, 0, memory, memory},
+		"stronger mesh":     {publish.Route{Queue: "/queue/e/r"}, 0, fsync, interval},
+		"scheduled":         {publish.Route{Queue: "/queue/e/r"}, 1, fsync, interval},
+		"scheduled (topic)": {publish.Route{Topic: "t"}, 1, fsync, interval},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f, b := newFixture(t, limits.Limits{}), shardtest.NewBroker("b")
+			f.UseBroker(b)
+			f.stager.Receipts.BuiltinDurability = func(string) string { return c.mesh }
+			f.Subscribe("observer", wire.Subscription{Queue: shardtest.Observer})
+			p := &Publication{Request: publish.Request{Route: &c.to, Reply: "reply", Due: c.due}}
+			f.stager.Submit(p)
+			f.stager.OnStored(p, broker.Receipt{})
+			f.wantReply(t, `"durability":"`+c.want)
+		})
+	}
+}
+
 func TestStager_DoesNotStoreFilteredTopicMessage(t *testing.T) {
 	f := newFixture(t, limits.Limits{})
 	sub := wire.Subscription{Queue: shardtest.Observer}
