@@ -71,13 +71,10 @@ func (st *Stager) AwaitsMigration(f *FollowUps) bool {
 // would have in the ledger, or reports that p goes to a remote broker.
 func (st *Stager) CheckFollowUp(p *Publication) (size int, isRemote bool, err error) {
 	q := st.Queues.GetOrCreate(p.Route.Queue)
-	if err := checkPublishSupport(q.Remote(), p); err != nil {
+	if err := cmp.Or(checkPublishSupport(q.Remote(), p), checkKeyOrder(p, q)); err != nil {
 		return 0, false, err
 	}
 	out := st.prepare(p, q)
-	if p.Unique != nil && q.IsFIFO() && q.Policy.DelayMs.Value > 0 {
-		return 0, false, errUniqueDelayedFIFO
-	}
 	if isRemote = p.currentStore != st.Stores.Builtin; isRemote && st.LeaseState() != lease.Held {
 		return 0, false, publish.ErrNoLease
 	}

@@ -5,11 +5,21 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
 )
 
 var errUniqueTopic = protocol.Errorf(protocol.CodeInvalidArgs, "topics do not support unique keys; the message was not stored: omit the key, or publish to a queue or enqueue a job")
 
-var errUniqueDelayedFIFO = protocol.Errorf(protocol.CodeUnsupported, "a FIFO queue with delay_ms does not support unique keys; the message was not stored: omit the key, or reset the option")
+var errUniqueDelayedFIFO = protocol.Errorf(protocol.CodeUnsupported, "a FIFO queue does not support unique keys on delayed messages; the message was not stored: omit the key, or remove the delay of the publish and the queue's delay_ms")
+
+// checkKeyOrder returns UNSUPPORTED if p has a unique key and would be delayed in a FIFO queue. Such a message waits in
+// the shard and keeps its position, so it would overtake messages that are due before it.
+func checkKeyOrder(p *Publication, q *queue.Queue) error {
+	if p.Unique != nil && q.IsFIFO() && (p.Due > 0 || q.Policy.DelayMs.Value > 0) {
+		return errUniqueDelayedFIFO
+	}
+	return nil
+}
 
 // keptPublish is a publish that is not stored because a pending message holds its unique key.
 type keptPublish struct {
@@ -24,8 +34,8 @@ func (st *Stager) checkKey(p *Publication) (kept bool, err error) {
 		p.Unique = nil // the store replies with the receipt of the original
 		return false, nil
 	}
-	if q := st.Queues.GetOrCreate(p.Route.Queue); q.IsFIFO() && q.Policy.DelayMs.Value > 0 { // it would wait in the shard, and overtake those in the retry service
-		return false, errUniqueDelayedFIFO
+	if err := checkKeyOrder(p, st.Queues.GetOrCreate(p.Route.Queue)); err != nil {
+		return false, err
 	}
 	if p.Unique.Holder, p.Unique.IsHeld = st.Keys.Holder(p.Route.Queue, p.Unique.Key); !p.Unique.IsHeld || p.Unique.Replace {
 		return false, nil
