@@ -142,6 +142,9 @@ func (s *Service) applyToExisting(ctx context.Context, q wire.DLQApplyRequest, d
 		return err
 	}
 	q.FailedBefore = time.Now()
+	if err := s.checkOrder(ctx, q.Action, q.Selector); err != nil {
+		return err
+	}
 	return s.applyAll(ctx, q, done)
 }
 

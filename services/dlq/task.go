@@ -34,6 +34,9 @@ func (k deadLetterTasks) starter(kind string) func(context.Context, wire.TaskSta
 		if r.Cursor, err = k.firstCursor(ctx, q.Selector); err == nil {
 			r.Task.Total, err = k.count(ctx, q.Selector)
 		}
+		if err == nil {
+			err = k.s.checkOrder(ctx, kind, q.Selector)
+		}
 		if err != nil {
 			return wire.Task{}, err
 		}
@@ -101,7 +104,8 @@ func (k deadLetterTasks) Step(ctx context.Context, t *wire.Task, cursor string, 
 		reply, err = wire.DLQApplyReply{}, shardhost.BrokersUnavailableError(reply.UnavailableBrokers)
 	}
 	tracing.EndAdmin(span, reply.Count, err)
-	return task.Result{Count: reply.Count, Refused: reply.Refused, Next: reply.Next, Exact: protocol.CodeOf(err) == protocol.CodeUnavailable}, err
+	isRefused := protocol.CodeOf(err) == protocol.CodeUnavailable || protocol.CodeOf(err) == protocol.CodeQuotaExceeded
+	return task.Result{Count: reply.Count, Refused: reply.Refused, Next: reply.Next, Exact: isRefused}, err
 }
 
 // Check counts the dead letters that t has redriven and that have failed again.

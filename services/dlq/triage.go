@@ -2,6 +2,7 @@ package dlq
 
 import (
 	"context"
+	"maps"
 
 	"github.com/waybill-mq/waybill/internal/ops/triage"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
@@ -12,10 +13,39 @@ import (
 // sources returns every store that may hold dead letters that match selector.
 func (s *Service) sources(selector wire.DLQSelector) triage.Sources {
 	sources := s.routerSources(selector)
+	maps.Copy(sources, s.shardSources())
+	return sources
+}
+
+// shardSources returns the DLQ shards.
+func (s *Service) shardSources() triage.Sources {
+	sources := triage.Sources{}
 	for _, name := range s.host.Names() {
 		sources[name] = shardSource{s.host, name}
 	}
 	return sources
+}
+
+// checkOrder returns CONFLICT if applying action to the selected dead letters would reorder a FIFO group.
+func (s *Service) checkOrder(ctx context.Context, action string, selector wire.DLQSelector) error {
+	if action != redrive || len(selector.MessageIDs) == 1 {
+		return nil
+	}
+	for name, router := range s.routerSources(selector) {
+		for q, more := (wire.DLQSearchRequest{Selector: selector}), true; more; more = q.After != "" {
+			page, _, err := shardhost.ScanRouterShard[triage.FIFOQueuePage](ctx, s.host.Conn, name, shardhost.VerbDLQFIFOQueues, false, q)
+			if err != nil {
+				return err
+			}
+			for _, queue := range page.Queues {
+				if err := queue.CheckOrder(ctx, selector, s.shardSources(), triage.Sources{name: router}); err != nil {
+					return err
+				}
+			}
+			q.After = page.Next
+		}
+	}
+	return nil
 }
 
 // searchDeadLetters returns one page of the dead letters that match a selector.

@@ -73,6 +73,7 @@ func (o *ownedShard) serve(index int) error {
 	shardhost.ServeVerb(e, shardhost.VerbDLQSearch, triage.Search)
 	shardhost.ServeVerb(e, shardhost.VerbDLQCauses, triage.Causes)
 	shardhost.ServeVerb(e, shardhost.VerbDLQApply, triage.Apply)
+	shardhost.ServeVerb(e, shardhost.VerbDLQFIFOQueues, triage.FIFOQueues)
 	shardhost.ServeVerb(e, wire.VerbDelayedList, remote.ListDelayed)
 	shardhost.ServeVerb(e, wire.VerbDelayedOp, remote.ApplyDelayedOp)
 	shardhost.ServeVerb(e, wire.VerbBrokerHistory, remote.History)

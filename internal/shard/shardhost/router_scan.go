@@ -22,6 +22,9 @@ const (
 	VerbDLQSearch = "dlq-search"
 	VerbDLQCauses = "dlq-causes"
 	VerbDLQApply  = "dlq-apply"
+	// VerbDLQFIFOQueues lists the selected queues whose redrive must keep an order:
+	// wire.DLQSearchRequest → triage.FIFOQueuePage.
+	VerbDLQFIFOQueues = "dlq-fifo-queues"
 )
 
 // DLQScanTimeout limits a request with one of these verbs.

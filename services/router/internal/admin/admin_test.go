@@ -36,7 +36,7 @@ type fakeRemote struct {
 func (*fakeRemote) Open(context.Context) error                              { return nil }
 func (*fakeRemote) SameBroker(context.Context, driver.Driver) (bool, error) { return false, nil }
 func (*fakeRemote) Info() driver.Info {
-	return driver.Info{Capabilities: driver.Capabilities{DeadLetters: true, DelayedAdmin: true}}
+	return driver.Info{Capabilities: driver.Capabilities{DeadLetters: true, DelayedAdmin: true}, SeparateTopicStorage: true}
 }
 
 func (r *fakeRemote) Health() driver.Health {
@@ -112,17 +112,19 @@ type fakeShard struct {
 	ops          []adminOp
 	unreconciled int
 	abandonErr   error
+	admitErr     error
 }
 
 func (s *fakeShard) MarkReleased(context.Context, string, string, []driver.StoredMessage) error {
 	return s.err
 }
-func (s *fakeShard) Abandon(context.Context, string) error              { return s.abandonErr }
-func (*fakeShard) Redriven(string, map[protocol.MessageID]uint32, bool) {}
-func (*fakeShard) RecheckBlocks(string, bool, ...protocol.MessageID)    {}
-func (*fakeShard) Name() string                                         { return "router-00" }
-func (s *fakeShard) Totals(context.Context) (shardhost.Totals, error)   { return s.totals, s.err }
-func (s *fakeShard) PendingOps(context.Context, string) (int64, error)  { return 1, s.err }
+func (s *fakeShard) Abandon(context.Context, string) error                   { return s.abandonErr }
+func (s *fakeShard) AdmitImport(context.Context, string, int64, int64) error { return s.admitErr }
+func (*fakeShard) Redriven(string, map[protocol.MessageID]uint32, bool)      {}
+func (*fakeShard) RecheckBlocks(string, bool, ...protocol.MessageID)         {}
+func (*fakeShard) Name() string                                              { return "router-00" }
+func (s *fakeShard) Totals(context.Context) (shardhost.Totals, error)        { return s.totals, s.err }
+func (s *fakeShard) PendingOps(context.Context, string) (int64, error)       { return 1, s.err }
 func (s *fakeShard) BrokerWithoutDLQ(context.Context, string, string) (*brokerpool.Broker, error) {
 	return nil, s.err
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
@@ -157,15 +158,14 @@ func (a *Messages) removeDeadLetters(ctx context.Context, rq *brokerpool.Queue, 
 	}
 	var removed []protocol.MessageID
 	redriven := make(map[protocol.MessageID]uint32)
-	// The queue's execution must not succeed after a discard, even if the router crashes during it.
-	var abandonErr error
-	decide, abandon := v.Decide, sync.OnceFunc(func() { abandonErr = a.Shard.Abandon(ctx, rq.QueueName) })
+	var refusal error
+	decide, prepare := v.Decide, sync.OnceFunc(func() { refusal = a.prepareRemoval(ctx, rq, action) })
 	v.Decide = func(m *driver.StoredMessage) driver.Action {
 		action := decide(m)
-		if action == driver.Discard {
-			abandon()
+		if action == driver.Discard || action == driver.Redrive {
+			prepare()
 		}
-		if abandonErr != nil {
+		if refusal != nil {
 			return driver.Stop
 		}
 		if action == driver.Redrive {
@@ -188,9 +188,21 @@ func (a *Messages) removeDeadLetters(ctx context.Context, rq *brokerpool.Queue, 
 	}
 	end(counter, result.Changed, err != nil && action == driver.Discard)
 	if err == nil {
-		err = abandonErr
+		err = refusal
 	}
 	return result, err
+}
+
+// prepareRemoval runs before a visit redrives or discards its first dead letter.
+func (a *Messages) prepareRemoval(ctx context.Context, rq *brokerpool.Queue, action driver.Action) error {
+	switch {
+	case action == driver.Discard: // the queue's execution must not succeed afterwards, even if the router crashes
+		return a.Shard.Abandon(ctx, rq.QueueName)
+	case rq.FIFO != nil && rq.Info().SeparateTopicStorage && scope.SubscribedTopic(rq.QueueName) != "":
+		return a.Shard.AdmitImport(ctx, rq.QueueName, 1, 0) // the messages will wait for their turn in the ledger
+	default:
+		return nil
+	}
 }
 
 // traceDecisions wraps decide, so that it records a span below request for each traced dead letter that

@@ -31,6 +31,8 @@ type MessageShard interface {
 	MarkReleased(ctx context.Context, brokerID, actor string, all []driver.StoredMessage) error
 	// Abandon durably records that a dead letter of the queue is about to be discarded.
 	Abandon(ctx context.Context, queue string) error
+	// AdmitImport returns an error if the mesh has no room for n messages of the queue with size bytes in total.
+	AdmitImport(ctx context.Context, queue string, n, size int64) error
 	// Redriven reports the IDs and generations of redriven dead letters. If isPartial is set, some may still be dead.
 	Redriven(queue string, generations map[protocol.MessageID]uint32, isPartial bool)
 	// RecheckBlocks reports the removal of dead letters that may block FIFO groups. hasLeftBrokers is false for a redrive.

@@ -170,6 +170,25 @@ func (t *Triage) Causes(ctx context.Context, q wire.DLQCausesRequest) (wire.DLQC
 	return reply, err
 }
 
+// FIFOQueues returns the next selected FIFO queues that have dead letters. It skips unavailable brokers, which Apply reports.
+func (t *Triage) FIFOQueues(ctx context.Context, q wire.DLQSearchRequest) (page triage.FIFOQueuePage, err error) {
+	ctx, cancel := context.WithTimeout(ctx, scanTimeout)
+	defer cancel()
+	s, err := t.newScan(ctx, q.Selector, q.After)
+	if err != nil {
+		return page, err
+	}
+	s.queues = slices.DeleteFunc(s.queues, func(rq brokerpool.Queue) bool { return rq.FIFO == nil })
+	page.Next, err = s.eachQueue(func(rq *brokerpool.Queue, _ driver.Position) (driver.VisitResult, error) {
+		depth, err := rq.DepthWithTimeout(ctx)
+		if depth.Dead > 0 {
+			page.Queues = append(page.Queues, *rq.FIFO)
+		}
+		return driver.VisitResult{}, err
+	})
+	return page, err
+}
+
 // Apply redrives or discards the next matching dead letters of one queue. If it reports an unavailable
 // broker, it changed none. After TIMEOUT, it may have changed up to q.Limit.
 func (t *Triage) Apply(ctx context.Context, q wire.DLQApplyRequest) (reply wire.DLQApplyReply, err error) {

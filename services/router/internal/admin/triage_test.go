@@ -91,6 +91,29 @@ func TestApply_DiscardsNothingUnlessAbandonIsStored(t *testing.T) {
 	}
 }
 
+func TestApply_RefusesRedriveThatNeedsRoomInFullMesh(t *testing.T) {
+	const subscriber = "t::observer:o"
+	for name, c := range map[string]struct {
+		queue string
+		fifo  *triage.FIFOQueue
+		code  protocol.Code
+		count int64
+	}{
+		"FIFO subscriber":       {subscriber, &triage.FIFOQueue{}, protocol.CodeQuotaExceeded, 0},
+		"concurrent subscriber": {subscriber, nil, "", 1},
+		"FIFO queue":            {"a", &triage.FIFOQueue{}, "", 1},
+	} {
+		f, source := newTriage(t)
+		f.shard.admitErr = protocol.Errorf(protocol.CodeQuotaExceeded, "full")
+		f.shard.queues[0].QueueName, f.shard.queues[0].FIFO = c.queue, c.fifo
+		f.up.dead = map[string][]driver.StoredMessage{c.queue: {stored(1, 1)}}
+		got, err := source.Apply(t.Context(), wire.DLQApplyRequest{Action: triage.Redrive, Limit: 10})
+		if protocol.CodeOf(err) != c.code || got.Count != c.count {
+			t.Errorf("%s: got %+v and %v, want the count %d and the code %q", name, got, err, c.count, c.code)
+		}
+	}
+}
+
 func TestTriage_RejectsInvalidCursor(t *testing.T) {
 	_, source := newTriage(t)
 	if _, err := source.Causes(t.Context(), wire.DLQCausesRequest{After: "1 2"}); protocol.CodeOf(err) != protocol.CodeInvalidArgs {

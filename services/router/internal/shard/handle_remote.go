@@ -3,6 +3,7 @@ package shard
 import (
 	"context"
 
+	"github.com/waybill-mq/waybill/internal/ops/triage"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
@@ -16,6 +17,9 @@ func (sh *shard) snapshotRemoteQueues(match func(queue string) bool) []brokerpoo
 		rq := &all[i]
 		q := sh.queues.Lookup(rq.QueueName)
 		rq.Consumed = q != nil && (q.Demand().Window > 0 || q.IsPaused() && rq.Live > 0)
+		if q != nil && q.Policy.FIFO {
+			rq.FIFO = &triage.FIFOQueue{Name: q.Name, IsSerial: q.Policy.Serial.Value, GroupField: q.Policy.GroupField}
+		}
 	}
 	return all
 }

@@ -7,6 +7,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/waybill-mq/waybill/internal/ops/triage"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
@@ -25,6 +26,8 @@ type Queue struct {
 	InTransit int64 // delayed messages that the broker may be moving back into the queue
 	// Consumed is set if the shard is consuming from the queue.
 	Consumed bool
+	// FIFO is nil unless the queue is known to be FIFO.
+	FIFO *triage.FIFOQueue
 }
 
 // AdjustedDepth returns the queue's depth. It counts messages in transit between the broker's

@@ -35,7 +35,8 @@ type adoption struct {
 // fakeLedger holds adopted messages until fixture.commit. It refuses the body "huge".
 type fakeLedger struct {
 	*shardtest.Ledger
-	staged []adoption
+	staged            []adoption
+	isDedupNearlyFull bool
 }
 
 func (l *fakeLedger) Adopt(m *message.Message, meta message.Meta, key *ledger.DedupKey, tag any) error {
@@ -47,7 +48,7 @@ func (l *fakeLedger) Adopt(m *message.Message, meta message.Meta, key *ledger.De
 	return l.Ledger.Adopt(m, meta, key, tag)
 }
 
-func (*fakeLedger) IsDedupNearlyFull() bool { return false }
+func (l *fakeLedger) IsDedupNearlyFull() bool { return l.isDedupNearlyFull }
 
 // fixture is a shard whose queues are on a remote broker that has a backlog.
 type fixture struct {
@@ -261,6 +262,25 @@ func (f *fixture) backOff(e *broker.Entry) {
 	e.SetFailures(&broker.Meta{FirstFailure: f.Clock.Wall})
 	f.Queues.Of(e).MarkOutstanding(e)
 	f.Backlog.Pause(e)
+}
+
+func TestSpillToTail_IgnoresLimitsOfSpilling(t *testing.T) {
+	for name, setUp := range map[string]func(*fixture){
+		"in-memory mesh": func(f *fixture) {
+			f.spiller.BuiltinDurability = func(string) string { return protocol.DurabilityMemory }
+		},
+		"half a quota": func(f *fixture) {
+			f.spiller.Admit = func(*queue.Queue, int64, int64) error { return errors.New("full") }
+		},
+		"many ids": func(f *fixture) { f.ledger.isDedupNearlyFull = true },
+	} {
+		f := newFixture(t)
+		setUp(f)
+		f.Subscribe("w", shardtest.FIFO("q", ""))
+		e := f.receive("q", 1, "redriven")
+		f.spiller.SpillToTail(f.Queues.Of(e), []*broker.Entry{e})
+		shardtest.Equal(t, name, len(f.ledger.staged), 1)
+	}
 }
 
 func TestSpiller_LeavesAdvancingGroupOnBroker(t *testing.T) {

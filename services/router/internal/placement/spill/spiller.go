@@ -172,14 +172,10 @@ func (s *Spiller) check(r *stores.Remote, q *queue.Queue, received []*broker.Ent
 	}
 }
 
-// SpillToTail starts the transfer of ready entries of q with broker.TailSegment. q must have no hold.
+// SpillToTail starts the transfer of ready entries of q with broker.TailSegment. q must have no hold. The limits of
+// spilling do not apply, because the entries would otherwise overtake their groups.
 func (s *Spiller) SpillToTail(q *queue.Queue, entries []*broker.Entry) {
-	_, size := firstBatch(entries)
-	err := s.admit(q, int64(len(entries)), size)
-	if err == nil {
-		_, err = s.Transferrer.Start(q, entries, broker.TailSegment)
-	}
-	if err != nil {
+	if _, err := s.Transferrer.Start(q, entries, broker.TailSegment); err != nil {
 		s.Log.Warn("failed to move redriven messages into the mesh; they may precede earlier messages of their FIFO groups", "queue", q.Name, "error", err)
 	}
 }

@@ -73,7 +73,7 @@ func IsMovable(e *broker.Entry) bool {
 // The ledger entries are tagged with the migration segment, unless it is 0. With broker.TailSegment, they are tagged
 // with the time at which they became ready, and need not include earlier entries.
 func (tr *Transferrer) Start(q *queue.Queue, entries []*broker.Entry, segment ledger.Key) (n int, err error) {
-	if tr.Ledger.IsDedupNearlyFull() {
+	if segment != broker.TailSegment && tr.Ledger.IsDedupNearlyFull() {
 		return 0, errDedupFull
 	}
 	b := &batch{queue: q, segment: segment}
