@@ -1,8 +1,12 @@
 package brokertest
 
 import (
+	"strings"
+	"time"
+
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
@@ -57,6 +61,64 @@ func (s *suite) editPositionOverRestart() {
 	s.Restart(s.T)
 	s.worker(s.fifo("r")).expectInOrder("A", "B", "edited", "C")
 	s.awaitEmpty("r", 0)
+}
+
+// scheduledBehindEditOverRestart checks that a restart does not move a due message that had to wait behind an edited
+// dead letter.
+func (s *suite) scheduledBehindEditOverRestart() {
+	spec := s.fifo("r")
+	w := s.worker(spec)
+	id := s.rejectOne(w, 1, []byte("broken"))
+	w.stopConsuming(spec)
+	queue := scope.ScopedName(s.execution, "r")
+	s.publish("r", []byte("A"))
+	s.editDeadLetter(wire.DLQEditRequest{MessageID: id, Payload: []byte("edited"), Redrive: true})
+	s.awaitReady(queue, 2)
+	s.publish("r", []byte("S"), protocol.HeaderDelayMs, "200")
+	s.awaitReady(queue, 3)
+	s.publish("r", []byte("D"))
+	w.register(spec)
+	w.expectInOrder("A")
+	d := w.next()
+	equal(s, "payload", string(d.Data), "edited")
+	w.stopConsuming(spec)
+	d.end(protocol.Acknowledged)
+	s.await("r", "two acknowledgments", func(q wire.QueueInfo) bool { return q.Counters[wire.CountAcknowledged] == 2 })
+	w.deregister()
+	s.Restart(s.T)
+	s.worker(spec).expectInOrder("S", "D")
+	s.awaitEmpty("r", 0)
+}
+
+// redriveKeepsOrderOrIsRefused checks that a bulk redrive does not reorder a FIFO group whose dead letters are partly
+// in the mesh and partly on a remote broker, and that the remedy in its refusal works.
+func (s *suite) redriveKeepsOrderOrIsRefused() {
+	w := s.worker(s.fifo("r"))
+	s.rejectOne(w, 1, []byte("A"))
+	s.editDeadLetter(wire.DLQEditRequest{MessageID: s.rejectOne(w, 2, []byte("broken")), Payload: []byte("B")})
+	w.deregister()
+	all := wire.TaskStartRequest{Selector: wire.DLQSelector{Execution: s.execution}}
+	if s.Broker == "builtin" {
+		s.awaitTask(mustRequest[wire.Task](s, wire.OpTaskRedrive.Subject, all))
+		s.worker(s.fifo("r")).expectInOrder("A", "B")
+		return
+	}
+	_, err := request[wire.DLQOpReply](s, wire.OpDLQRedrive.Subject, wire.DLQOpRequest{Execution: s.execution})
+	equal(s, "code", protocol.CodeOf(err), protocol.CodeConflict)
+	if _, err = request[wire.Task](s, wire.OpTaskRedrive.Subject, all); protocol.CodeOf(err) != protocol.CodeConflict {
+		s.Fatalf("task: got %v, want %s", err, protocol.CodeConflict)
+	}
+	_, rest, _ := strings.Cut(err.Error(), "--until ")
+	until, _, _ := strings.Cut(rest, " ")
+	first := all
+	if first.Selector.Until, err = time.Parse(time.RFC3339, until); err != nil {
+		s.Fatal(err)
+	}
+	w = s.worker(s.fifo("r"))
+	equal(s, "redriven first", s.awaitTask(mustRequest[wire.Task](s, wire.OpTaskRedrive.Subject, first)).Done, 1)
+	w.expectInOrder("A")
+	equal(s, "redriven next", s.awaitTask(mustRequest[wire.Task](s, wire.OpTaskRedrive.Subject, all)).Done, 1)
+	w.expectInOrder("B")
 }
 
 // fifoObserver returns a new topic, the subscription of a serial observer of it, and the observer's queue.

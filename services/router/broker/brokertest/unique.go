@@ -215,6 +215,21 @@ func (s *suite) uniqueScope() {
 	}
 }
 
+// uniqueScheduledFIFO checks that a FIFO queue refuses a scheduled message with a key, which could not join the end of
+// its group.
+func (s *suite) uniqueScheduledFIFO() {
+	if !s.Capabilities.UniqueKeys {
+		return
+	}
+	w := s.worker(s.fifo("r"))
+	header := pairs([]string{protocol.HeaderUniqueKey, "k", protocol.HeaderDelayMs, anHour})
+	if _, refused := s.tryPublish(clientwire.PublishQueueSubject(s.execution, "r"), nil, header); refused == nil || refused.Code != protocol.CodeUnsupported {
+		s.Fatalf("got %v, want %s", refused, protocol.CodeUnsupported)
+	}
+	s.takeKey("without a delay")
+	w.expectInOrder("without a delay")
+}
+
 // uniqueOverRestart checks that a restart keeps the keys of delayed messages and of a running message's
 // successor.
 func (s *suite) uniqueOverRestart() {
