@@ -123,7 +123,7 @@ func verifyPart(ctx context.Context, nc *nats.Conn, q wire.VerifyRequest, nodes,
 	var intact []digestReply
 	var failures []string
 	for seen := map[wire.NodeFault]int{}; ; mesh.Sleep(ctx, compareInterval) {
-		intact, failures = gatherDigests(ctx, nc, q, nodes)
+		intact, failures = intactDigests(ctx, needed, func() []digestReply { return gatherDigests(ctx, nc, q, nodes) })
 		if c = compare(q.Store, intact); c.Fault == nil || seen[*c.Fault] == compareAttempts-1 {
 			break
 		}
@@ -170,21 +170,36 @@ func (a *Agent) CompareOwn(ctx context.Context) {
 	}
 }
 
-// gatherDigests returns the digests of the complete and undamaged replicas, and the errors of the nodes.
-func gatherDigests(ctx context.Context, nc *nats.Conn, q wire.VerifyRequest, nodes int) (intact []digestReply, problems []string) {
+// gatherDigests returns the replies of the nodes to q, ordered by node.
+func gatherDigests(ctx context.Context, nc *nats.Conn, q wire.VerifyRequest, nodes int) []digestReply {
 	ctx, cancel := context.WithTimeout(ctx, digestTimeout)
 	defer cancel()
 	replies, _, _ := mesh.Gather(ctx, nc, subjectDigest, q, mesh.AtLeast[digestReply](nodes, digestTimeout)) // the caller counts the replies
 	slices.SortFunc(replies, func(a, b digestReply) int { return cmp.Compare(a.Node, b.Node) })
-	for _, r := range replies {
-		switch {
-		case r.Error != "":
-			problems = append(problems, fmt.Sprintf("node %s: %s", r.Node, r.Error))
-		case r.Replica.IsComplete:
-			intact = append(intact, r)
+	return replies
+}
+
+// intactDigests returns the digests of the complete and undamaged replicas, and the errors of the nodes. A replica has
+// no leader for a moment whenever the balancer moves one, so it counts as incomplete only after compareAttempts calls
+// of gather.
+func intactDigests(ctx context.Context, needed int, gather func() []digestReply) (intact []digestReply, problems []string) {
+	for attempt := 1; ; attempt++ {
+		intact = nil
+		isWaiting := false
+		for _, r := range gather() {
+			switch {
+			case r.Error != "":
+				problems = append(problems, fmt.Sprintf("node %s: %s", r.Node, r.Error))
+			case r.Replica.IsComplete:
+				intact = append(intact, r)
+			case r.Replica.Want > 0: // otherwise the node has no replica
+				isWaiting = true
+			}
+		}
+		if !isWaiting || len(intact) >= needed || len(problems) > 0 || attempt == compareAttempts || !mesh.Sleep(ctx, compareInterval) {
+			return intact, problems
 		}
 	}
-	return intact, problems
 }
 
 // progress returns the position that follows the given digests of q.

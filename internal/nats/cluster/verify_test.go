@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"testing"
+	"testing/synctest"
 
 	"github.com/waybill-mq/waybill/internal/wire"
 )
@@ -41,6 +42,31 @@ func TestCompare_DecidesOnlyAgainstMinorityWithoutExtraMessages(t *testing.T) {
 		if got.Fault == nil || got.IsDecided != c.isDecided || got.IsDecided && got.Nodes[0] != "n2" {
 			t.Errorf("%v against %v: got %+v, want a decision against n2: %v", c.minority, c.majority, got, c.isDecided)
 		}
+	}
+}
+
+func TestIntactDigests_WaitsOnlyForChangeOfLeader(t *testing.T) {
+	complete, leaderless := digestReply{Replica: Replica{Want: 3, IsComplete: true}}, digestReply{Replica: Replica{Want: 3}}
+	for name, test := range map[string]struct {
+		third                 []digestReply // the third node's successive replies
+		wantIntact, wantCalls int
+	}{
+		"complete":         {[]digestReply{complete}, 3, 1},
+		"change of leader": {[]digestReply{leaderless, complete}, 3, 2},
+		"still copying":    {[]digestReply{leaderless}, 2, compareAttempts},
+		"no replica":       {[]digestReply{{}, complete}, 2, 1},
+		"damaged":          {[]digestReply{{Error: "damaged"}, complete}, 2, 1},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			calls := 0
+			intact, _ := intactDigests(t.Context(), 3, func() []digestReply {
+				calls++
+				return []digestReply{complete, complete, test.third[min(calls, len(test.third))-1]}
+			})
+			if len(intact) != test.wantIntact || calls != test.wantCalls {
+				t.Errorf("%s: got %d intact replicas after %d calls, want %d after %d", name, len(intact), calls, test.wantIntact, test.wantCalls)
+			}
+		})
 	}
 }
 
