@@ -35,6 +35,17 @@ func TestRecorder_SumsExecutionsIntoBuckets(t *testing.T) {
 	}
 }
 
+func TestRecorder_IgnoresDiagnosticQueuesAndTopics(t *testing.T) {
+	r := NewRecorder()
+	const run = "waybill-diagnosis-6b36479b-7K3B5FRCTM-0"
+	for _, name := range []string{"/queue/" + run + "/parse", "/topic/" + run + ".3", run + ".3::observer:probe"} {
+		r.Route(name).Publish.Observe(0, 0, "")
+	}
+	if got := r.Report().Routes; len(got) != 0 {
+		t.Errorf("got the routes %v, want none", got)
+	}
+}
+
 func TestRecorder_LimitsRoutes(t *testing.T) {
 	r := NewRecorder()
 	for i := range wire.MaxStatsRoutes + 2 {

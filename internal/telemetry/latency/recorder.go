@@ -4,6 +4,7 @@ package latency
 
 import (
 	"maps"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -219,7 +220,7 @@ func (r *Recorder) Route(name string) *Route {
 
 func (r *Recorder) stateOf(name string) *routeState {
 	if r.functions != nil { // otherwise name is a function
-		if scope.IsDiagnostic(name) {
+		if scope.IsDiagnostic(strings.TrimPrefix(name, scope.TopicPrefix)) {
 			return &r.ignored
 		}
 		name = scope.Template(name)
