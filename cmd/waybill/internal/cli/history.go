@@ -2,6 +2,7 @@ package cli
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -56,7 +57,11 @@ type historyLine struct {
 }
 
 func historyLines(l *admin.QueueHistory) []historyLine {
-	published := "published" + byActor(l.Publisher) + ", " + byteSize(int64(l.SizeBytes))
+	published := "published" + byActor(l.Publisher)
+	// After an edit, SizeBytes is not the size that was published.
+	if !slices.ContainsFunc(l.Events, func(e wire.HistoryEvent) bool { return e.Kind == wire.EventEdited }) {
+		published += ", " + byteSize(int64(l.SizeBytes))
+	}
 	if l.Group != "" {
 		published += ", group " + l.Group
 	}
