@@ -6,6 +6,7 @@ import (
 	"maps"
 	"math"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -138,13 +139,16 @@ func (p *page) table(rows [][]string, header ...string) {
 // escape protects plain text from being rendered as Markdown.
 var escape = strings.NewReplacer("*", `\*`, "<", `\<`).Replace
 
+// guidePath matches the path of a guide in help text, which the page turns into a link.
+var guidePath = regexp.MustCompile(`docs/(how-to/[a-z-]+\.md)`)
+
 func quote(value any) string { return fmt.Sprintf("`%v`", value) }
 
 // command adds a section for a command and one for each of its subcommands.
 func (p *page) command(level int, c *kong.Node) {
 	path := pathOf(c)
 	p.heading(level, "waybill "+path)
-	p.text(escape(c.Help + " " + details[path]))
+	p.text(guidePath.ReplaceAllString(escape(c.Help+" "+details[path]), "[$0](../$1)"))
 	if c.Leaf() {
 		p.code("text", "waybill "+c.Summary())
 	}
