@@ -3,8 +3,10 @@ package mesh
 import (
 	"context"
 	"errors"
+	"sync"
 	"time"
 
+	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 )
 
@@ -14,9 +16,10 @@ const (
 )
 
 // Watcher reports the entries of a KV bucket and changes to them. It restarts its watch
-// periodically and reads all keys again, which repairs any missed update. Callbacks run on Run's
-// goroutine. All except OnEntry may be nil.
+// periodically and after a reconnect, and reads all keys again, which repairs any missed update. Callbacks
+// run on Run's goroutine. All except OnEntry may be nil.
 type Watcher struct {
+	Conn *nats.Conn // the connection of KV
 	KV   jetstream.KeyValue
 	Keys string // a subject pattern
 	// OnStart is called at the start of each watch. OnEntry is called with each key's latest entry,
@@ -43,26 +46,35 @@ func (f *Watcher) Run(ctx context.Context) {
 	}
 }
 
-// watchOnce runs one watch until the next resync is due.
+// watchOnce runs one watch until the next resync or reconnect.
 func (f *Watcher) watchOnce(ctx context.Context) error {
 	if f.OnStart != nil {
 		f.OnStart()
 	}
+	// A NATS restart deletes the watch's consumer, and nats.go takes up to 20 s to replace it.
+	reconnected := f.Conn.StatusChanged(nats.CONNECTED)
 	// Canceling ends the watch in the background. Its Stop method would wait 5 s for the deletion of
 	// the consumer if that consumer's node is offline.
-	watching, cancel := context.WithCancel(ctx)
-	defer cancel()
+	watching, cancel := context.WithTimeout(ctx, resyncInterval)
+	var listener sync.WaitGroup
+	listener.Go(func() { <-reconnected; cancel() })
+	defer listener.Wait()
+	defer f.Conn.RemoveStatusListener(reconnected) // closes the channel
+	if err := f.report(ctx, watching); watching.Err() == nil {
+		return err
+	}
+	return nil
+}
+
+// report starts a watch, and passes its entries to the callbacks until watching ends.
+func (f *Watcher) report(ctx, watching context.Context) error {
 	w, err := f.KV.Watch(watching, f.Keys)
 	if err != nil {
 		return err
 	}
-	end := time.NewTimer(resyncInterval)
-	defer end.Stop()
 	for first := true; ; {
 		select {
-		case <-ctx.Done():
-			return nil
-		case <-end.C:
+		case <-watching.Done():
 			return nil
 		case entry, open := <-w.Updates():
 			switch {

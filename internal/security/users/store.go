@@ -267,7 +267,7 @@ func (s *Store) Watch(ctx context.Context, changed func(), onError func(error)) 
 
 // watch is like Watch, but first passes the name of each existing or changed user to found.
 func (s *Store) watch(ctx context.Context, found func(name string), changed func(), onError func(error)) {
-	w := mesh.Watcher{KV: s.bucket.KV, Keys: userKey + "*", OnSynced: changed, OnError: onError}
+	w := mesh.Watcher{Conn: s.nc, KV: s.bucket.KV, Keys: userKey + "*", OnSynced: changed, OnError: onError}
 	w.OnEntry = func(_ context.Context, entry jetstream.KeyValueEntry, initial bool) {
 		if entry.Operation() == jetstream.KeyValuePut {
 			found(strings.TrimPrefix(entry.Key(), userKey))

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
@@ -23,6 +24,7 @@ const resubscribeInterval = 5 * time.Second
 // Dispatcher watches the webhook bucket and runs a subscription for each webhook. Every gateway
 // does the same, so gateways share a webhook's messages like any other workers.
 type Dispatcher struct {
+	nc     *nats.Conn
 	bucket bucket
 	caller *caller
 	// subscribe starts the deliveries of a webhook and returns the function that ends them.
@@ -45,7 +47,7 @@ type subscription struct {
 func NewDispatcher(store *Store, c *client.Client, onCall func(webhook string, result protocol.Outcome)) *Dispatcher {
 	caller := &caller{secrets: store.secrets, httpClient: newHTTPClient(store.targets), onCall: onCall}
 	return &Dispatcher{
-		bucket: store.bucket, caller: caller, log: store.log, running: map[string]*subscription{},
+		nc: store.nc, bucket: store.bucket, caller: caller, log: store.log, running: map[string]*subscription{},
 		subscribe: func(ctx context.Context, sub *subscription) (func(context.Context) error, error) {
 			w, err := sub.subscribe(ctx, c, caller)
 			if err != nil {
@@ -69,7 +71,7 @@ func (d *Dispatcher) Run(ctx context.Context) {
 	var missing map[string]*subscription
 	warned := false
 	f := mesh.Watcher{
-		KV: d.bucket.KV, Keys: jetstream.AllKeys,
+		Conn: d.nc, KV: d.bucket.KV, Keys: jetstream.AllKeys,
 		OnStart: func() { missing = maps.Clone(d.running) },
 		OnEntry: func(ctx context.Context, entry jetstream.KeyValueEntry, _ bool) {
 			delete(missing, entry.Key())

@@ -127,7 +127,7 @@ func (b *Bucket) PurgeThrough(ctx context.Context, key string, last uint64) erro
 
 // Watch runs w on the bucket until ctx ends.
 func (b *Bucket) Watch(ctx context.Context, w mesh.Watcher) {
-	w.KV = b.KV
+	w.Conn, w.KV = b.js.Conn(), b.KV
 	w.Run(ctx)
 }
 
