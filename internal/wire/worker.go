@@ -20,6 +20,8 @@ type Worker struct {
 	Since         time.Time                   `json:"since"`
 	Subscriptions []Subscription              `json:"subscriptions,omitempty"`
 	Functions     []clientwire.ServedFunction `json:"functions,omitempty"`
+	// WithdrewJobs reports that the worker has stopped accepting the jobs of a function, and may still be running some.
+	WithdrewJobs bool `json:"withdrew_jobs,omitempty"`
 	// LivenessTimeoutMs is the value in the worker's clientwire.RegisterRequest, or 0 if it set none.
 	LivenessTimeoutMs int64 `json:"liveness_timeout_ms,omitempty"`
 	// Restrictions are those of the worker's user. Routers send the worker jobs only from the named

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
@@ -193,5 +194,72 @@ func TestExecutionWait_SurvivesMeshKill(t *testing.T) {
 		next, _ := harness.WorkManually(f, f.producer, "e", "next")
 		harness.Receive(f, "the second stage", next).End <- nil
 		f.must(harness.Receive(f, "the end of the wait", finished))
+	})
+}
+
+func TestLongHandler_SurvivesRouterRestartWithoutRegistry(t *testing.T) {
+	checkLongHandler(t, func(f *fixture) {
+		f.each("router", (*instance).crash)
+		if f.net.awaitWrite([]string{"wb.v1.registry.workers"}, 0, time.Minute, f.instance("router-a").start) == nil {
+			f.Fatal("the router did not request the workers")
+		}
+		f.each("registry", (*instance).crash)
+		time.Sleep(2 * longestFault)
+		f.each("registry", (*instance).start)
+	})
+}
+
+func TestJob_SurvivesMeshRestartWhileWorkerDrains(t *testing.T) {
+	for name, drain := range map[string]func(*client.Client, *client.Function, context.Context) error{
+		"close": func(c *client.Client, _ *client.Function, ctx context.Context) error { return c.Close(ctx) },
+		"stop":  func(_ *client.Client, f *client.Function, ctx context.Context) error { return f.Stop(ctx) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			withQueue(t, func(f *fixture) {
+				started, finish := make(chan struct{}, 2), make(chan struct{})
+				serve := func(c *client.Client) *client.Function {
+					function, err := c.Handle(f.Context(), protocol.DefaultNamespace, "render", func(context.Context, []byte) ([]byte, error) {
+						started <- struct{}{}
+						<-finish
+						return nil, nil
+					})
+					f.must(err)
+					return function
+				}
+				_, err := f.producer.Define(f.Context(), "render", client.Timeout(time.Hour))
+				f.must(err)
+				_, err = f.producer.Enqueue(f.Context(), "render", "render", []byte("{}"))
+				f.must(err)
+				draining := f.connect(f.newHost("draining"), client.DrainTimeout(time.Hour))
+				function := serve(draining)
+				<-started
+				serve(f.connect(f.newHost("idle")))
+				drained := make(chan error)
+				go func() { drained <- drain(draining, function, f.Context()) }()
+				time.Sleep(time.Second)
+				f.crashAndRestart()
+				time.Sleep(longestFault)
+				close(finish)
+				f.must(<-drained)
+				if len(started) > 0 {
+					f.Error("the job ran twice")
+				}
+			})
+		})
+	}
+}
+
+func TestRegistry_ListsWorkersSoonAfterNATSRestart(t *testing.T) {
+	withQueue(t, func(f *fixture) {
+		f.nats.stop()
+		f.nats.start()
+		time.Sleep(2 * time.Second)
+		f.work()
+		ctx, cancel := context.WithTimeout(f.Context(), time.Second)
+		defer cancel()
+		for range 4 { // either registry may reply
+			_, err := mesh.Call(ctx, f.admin, wire.OpWorkers, wire.WorkersRequest{})
+			f.must(err)
+		}
 	})
 }

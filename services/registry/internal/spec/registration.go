@@ -33,6 +33,7 @@ func BuildWorker(h *clientwire.RegisterRequest, before *wire.Worker, now time.Ti
 		ID: h.WorkerID, Name: clientwire.QualifyWorker(user, h.Name), Namespace: cmp.Or(h.Namespace, protocol.DefaultNamespace), User: user,
 		SDK: h.SDK, Revision: h.Revision, Since: now, Functions: servedFunctions(h), EnforcesTimeouts: h.EnforcesTimeouts,
 	}
+	w.WithdrewJobs = withdrewJobs(before, w.Functions)
 	if h.Frames {
 		w.Frames = deliverSubject(h, wire.DeliverFrames)
 	}
@@ -299,3 +300,16 @@ func RegisterReply(w *wire.Worker, keepalive time.Duration, warnings []string) c
 
 // Namespace returns a worker's namespace, or the default namespace if it has none.
 func Namespace(w *wire.Worker) string { return cmp.Or(w.Namespace, protocol.DefaultNamespace) }
+
+// withdrewJobs reports whether a worker has ever stopped accepting the jobs of a function. For a new worker, before is nil.
+func withdrewJobs(before *wire.Worker, now []clientwire.ServedFunction) bool {
+	if before == nil {
+		return false
+	}
+	accepted := make(map[clientwire.FunctionSpec]bool, len(now))
+	for _, f := range now {
+		accepted[f.FunctionSpec] = f.Deliver != ""
+	}
+	isWithdrawn := func(f clientwire.ServedFunction) bool { return f.Deliver != "" && !accepted[f.FunctionSpec] }
+	return before.WithdrewJobs || slices.ContainsFunc(before.Functions, isWithdrawn)
+}

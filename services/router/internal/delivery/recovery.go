@@ -57,7 +57,8 @@ func (rec *Recovery) Tick() {
 	if len(rec.pending) == 0 {
 		return
 	}
-	if rec.IsConnected != nil && !rec.IsConnected() { // no worker can report, and each needs time to reconnect
+	// A worker's time to report starts only once this router can ask it.
+	if !rec.Queues.WorkersLoaded || rec.IsConnected != nil && !rec.IsConnected() {
 		rec.waitingSince = rec.Clock.Now
 	}
 	kept := rec.pending[:0]
@@ -116,7 +117,7 @@ func (rec *Recovery) mayRunJobOf(q *queue.Queue, w *workers.Worker) bool {
 		return true
 	}
 	for f := range scan.functions {
-		if rec.Jobs.Serves(w, f) {
+		if rec.Jobs.MayRun(w, f) {
 			return true
 		}
 	}

@@ -83,7 +83,7 @@ func (jr *JobRouter) SyncWorker(current workers.JobWorker) {
 		}
 	}
 	jr.jobWorkers[w] = current
-	if len(current.Functions) == 0 {
+	if !current.MayRunJobs() {
 		delete(jr.jobWorkers, w)
 	}
 	for i := range current.Functions {
@@ -209,9 +209,9 @@ func (jr *JobRouter) functionQueueFor(q *Queue, f clientwire.FunctionSpec) *func
 	return fq
 }
 
-// Serves reports whether w receives the jobs that call f.
-func (jr *JobRouter) Serves(w *workers.Worker, f clientwire.FunctionSpec) bool {
-	return jr.workersByFunction[jr.Namespace.Key(f)][w] != nil
+// MayRun reports whether w may be running a job that calls f.
+func (jr *JobRouter) MayRun(w *workers.Worker, f clientwire.FunctionSpec) bool {
+	return jr.jobWorkers[w].WithdrewJobs || jr.workersByFunction[jr.Namespace.Key(f)][w] != nil
 }
 
 // WorkersOf returns the workers that may be running a message of q. For a named queue these are all

@@ -46,6 +46,7 @@ func (f *fixture) tickAfter(d time.Duration) {
 func (f *fixture) receiveRecovered(queue string) *nats.Msg {
 	f.t.Helper()
 	deliveries := f.subscribe(queue)
+	f.WorkersLoaded()
 	f.tickAfter(clientwire.KeepaliveTimeout)
 	return f.receive(deliveries)
 }

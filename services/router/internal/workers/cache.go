@@ -193,7 +193,7 @@ func (c *Cache) applyLocked(w wire.Worker) {
 	if w.Removed {
 		delete(c.workers, w.ID)
 		c.presence.markDeregistered(r.worker)
-		w.Subscriptions, w.Functions = nil, nil
+		w.Subscriptions, w.Functions, w.WithdrewJobs = nil, nil, false
 	}
 	r.worker.TimeoutGrace.Store(timeoutGrace(&w))
 	previous, previousJobs, previousRoutes := r.byShard, r.jobWorker(), r.routes
@@ -210,15 +210,16 @@ func (c *Cache) applyLocked(w wire.Worker) {
 func (r *registration) jobWorker() JobWorker {
 	return JobWorker{
 		Worker: r.worker, Namespace: cmp.Or(r.record.Namespace, protocol.DefaultNamespace), FrameSubject: r.record.Frames, Functions: r.jobs,
-		Restrictions: r.record.Restrictions,
+		Restrictions: r.record.Restrictions, WithdrewJobs: r.record.WithdrewJobs,
 	}
 }
 
 // sendJobFunctions sends a shard the worker's job functions if they differ from previous.
 func sendJobFunctions(shard Shard, r *registration, previous *JobWorker) {
 	now := r.jobWorker()
-	unchanged := previous != nil && previous.FrameSubject == now.FrameSubject && slices.Equal(previous.Functions, now.Functions) && previous.SameQueues(&now)
-	if unchanged || previous == nil && len(now.Functions) == 0 {
+	unchanged := previous != nil && previous.FrameSubject == now.FrameSubject && slices.Equal(previous.Functions, now.Functions) &&
+		previous.SameQueues(&now) && previous.WithdrewJobs == now.WithdrewJobs
+	if unchanged || previous == nil && !now.MayRunJobs() {
 		return
 	}
 	shard.SyncJobWorker(now)

@@ -54,7 +54,11 @@ type JobWorker struct {
 	FrameSubject string
 	Functions    []clientwire.ServedFunction
 	Restrictions wire.Restrictions // of the worker's user
+	WithdrewJobs bool              // see wire.Worker
 }
+
+// MayRunJobs reports whether the worker accepts jobs or may still be running some.
+func (w *JobWorker) MayRunJobs() bool { return len(w.Functions) > 0 || w.WithdrewJobs }
 
 // Permits reports whether the worker may receive the jobs of a named queue.
 func (w *JobWorker) Permits(queue string) bool {
