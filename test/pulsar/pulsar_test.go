@@ -20,12 +20,11 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// The Pulsar client leaks a goroutine when a consumer is closed while it reconnects,
-// and another when a subscribe request times out. The timer of a chunked message outlives its consumer.
+// The Pulsar client leaks a goroutine when a consumer is closed while it reconnects.
+// The timer of a chunked message outlives its consumer.
 func TestMain(m *testing.M) {
 	harness.Main(m,
 		goleak.IgnoreAnyFunction("github.com/apache/pulsar-client-go/pulsar.(*partitionConsumer).grabConn.func1"),
-		goleak.IgnoreAnyFunction("github.com/apache/pulsar-client-go/pulsar.(*dlqRouter).run"),
 		goleak.IgnoreAnyFunction("github.com/apache/pulsar-client-go/pulsar.(*chunkedMsgCtxMap).discardChunkIfExpire"),
 	)
 }

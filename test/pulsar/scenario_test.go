@@ -31,7 +31,7 @@ func TestPulsar_Scenarios(t *testing.T) {
 	for name, test := range map[string]func(*fixture){
 		"MessageLifecycle": (*fixture).messageLifecycle, "ExternalMessages": (*fixture).externalMessages, "Topic": (*fixture).topics, "OfflineObserver": (*fixture).offlineObserver,
 		"ManyDeadLetters": (*fixture).manyDeadLetters, "FIFO": (*fixture).fifo, "PurgedExecution": (*fixture).purgedExecution, "Partitioned": (*fixture).partitioned, "Large": (*fixture).largeMessages,
-		"LargeFIFO": (*fixture).largeFIFO,
+		"LargeFIFO": (*fixture).largeFIFO, "RedeliveriesOfOtherConsumer": (*fixture).redeliveriesOfOtherConsumer,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -442,4 +442,39 @@ func (p *fixture) largeFIFO() {
 			want(strconv.Itoa(i))
 		}
 	}
+}
+
+// redeliveriesOfOtherConsumer checks that the broker's redelivery count does not dead-letter a message.
+func (p *fixture) redeliveriesOfOtherConsumer() {
+	const topic, redeliveries = "queue:other:tasks", 1000
+	id := p.publish(client.Queue("other", "tasks"), "healthy").MessageID
+	other, err := p.externalClient().Subscribe(pulsar.ConsumerOptions{
+		Topic: p.topic(topic), SubscriptionName: "waybill", Type: pulsar.Shared, NackRedeliveryDelay: time.Millisecond,
+	})
+	if err != nil {
+		p.Fatal(err)
+	}
+	defer other.Close()
+	m := harness.Receive(p, "the message", other.Chan())
+	for ; m.RedeliveryCount() < redeliveries; m = harness.Receive(p, "a redelivery", other.Chan()) {
+		other.Nack(m)
+	}
+	deliveries, _ := p.work("other", "tasks")
+	other.Nack(m)
+	harness.Await(p, "the delivery", func() bool { // the broker chooses either consumer
+		select {
+		case m := <-other.Chan():
+			other.Nack(m)
+		default:
+		}
+		return len(deliveries) > 0 || p.backlog(topic+"-dlq", "waybill") > 0
+	})
+	if len(deliveries) == 0 {
+		p.Fatal("got a dead letter, want a delivery")
+	}
+	d := <-deliveries
+	if d.End <- nil; d.ID != id || d.Attempt != 1 {
+		p.Errorf("got attempt %d of %s, want attempt 1 of %s", d.Attempt, d.ID, id)
+	}
+	p.awaitSettled("other", "tasks", 0)
 }

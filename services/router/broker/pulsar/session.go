@@ -24,14 +24,8 @@ var (
 	errClosed       = errors.New("the consumer was closed")
 )
 
-const (
-	// maxPrefetch limits the messages buffered in the client.
-	maxPrefetch = 256
-	// clientMaxDeliveries is the redelivery count at which the Pulsar client itself dead-letters a
-	// message. Waybill normally dead-letters messages, so this applies only to those that another
-	// consumer keeps rejecting.
-	clientMaxDeliveries = 1000
-)
+// maxPrefetch limits the messages buffered in the client.
+const maxPrefetch = 256
 
 // session is the lifetime of a queue's consumers. It ends when one of their connections is lost or
 // the broker redelivers an unsettled message. All its deliveries are then lost.
@@ -180,7 +174,6 @@ func (x *session) options(at source, fifo bool) pulsar.ConsumerOptions {
 			x.finish(errLost)
 			return newReconnectBackoff()
 		},
-		DLQ: &pulsar.DLQPolicy{MaxDeliveries: clientMaxDeliveries, DeadLetterTopic: x.c.handle.dead, InitialSubscriptionName: subscription},
 	}
 	if fifo {
 		o.Type = pulsar.KeyShared
