@@ -14,6 +14,7 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -48,6 +49,27 @@ func (p *fixture) holdingQueue() {
 	}
 	if seen < 2 {
 		p.Errorf("%d queues", seen)
+	}
+}
+
+// expiringHoldingQueue checks that retries avoid a holding queue of version 0.2.0, which expires with its messages.
+func (p *fixture) expiringHoldingQueue() {
+	const queue, delay = "queue:expiring:r", int64(3_600_000)
+	args := amqp.Table{
+		"x-queue-type": "quorum", "x-message-ttl": delay, "x-expires": 26 * delay, "x-overflow": "reject-publish",
+		"x-dead-letter-exchange": "", "x-dead-letter-routing-key": queue, "x-dead-letter-strategy": "at-least-once",
+	}
+	if live.RabbitMQMajor() == "4" {
+		args["x-delivery-limit"] = int64(-1)
+	}
+	if _, err := p.channel().QueueDeclare(queue+".retry.3600000", true, false, false, false, args); err != nil {
+		p.Fatal(err)
+	}
+	deliveries := p.work("expiring", "r", client.Backoff(time.Hour), client.MaxRetries(2))
+	for n := 1; n <= 2; n++ {
+		p.publish("expiring", "r", "x")
+		harness.Receive(p, "a delivery", deliveries).End <- errFails
+		p.awaitDepth(queue+".retry.3600001", n)
 	}
 }
 

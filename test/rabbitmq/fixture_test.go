@@ -34,7 +34,7 @@ func TestRabbit_Scenarios(t *testing.T) {
 	for name, test := range map[string]func(*fixture){
 		"HoldingQueueOutlivesItsMessages": (*fixture).holdingQueue, "InvalidNames": (*fixture).invalidNames,
 		"MissingDeadLetters": (*fixture).missingDeadLetters, "OperatorPolicy": (*fixture).operatorPolicy, "QueueDeleted": (*fixture).queueDeleted, "LossyQueues": (*fixture).lossyQueues,
-		"HoldingQueueDeleted": (*fixture).holdingQueueDeleted, "ExternalHoldingQueue": (*fixture).externalHoldingQueue, "Delays": (*fixture).delays, "DelaysWithPriorities": (*fixture).delaysWithPriorities, "LongestDelay": (*fixture).longestDelay,
+		"ExpiringHoldingQueue": (*fixture).expiringHoldingQueue, "HoldingQueueDeleted": (*fixture).holdingQueueDeleted, "ExternalHoldingQueue": (*fixture).externalHoldingQueue, "Delays": (*fixture).delays, "DelaysWithPriorities": (*fixture).delaysWithPriorities, "LongestDelay": (*fixture).longestDelay,
 		"CopiedHeaders": (*fixture).copiedHeaders, "IdenticalDeadLetters": (*fixture).identicalDeadLetters, "ExternalMessageKeepsAttempts": (*fixture).externalMessageKeepsAttempts,
 		"DuplicateDeadLetters": (*fixture).duplicateDeadLetters, "DeadLetterOrder": (*fixture).deadLetterOrder, "DeadLetterPagination": (*fixture).deadLetterPagination,
 		"PikaMessages": (*fixture).pikaMessages, "Orphans": (*fixture).orphans, "History": (*fixture).history, "TopicStats": (*fixture).topicStats, "ExternalJobs": (*fixture).externalJobs, "PrefetchResize": (*fixture).prefetchResize,

@@ -42,7 +42,7 @@ func TestDeliveryLimit_QueuesOfVersion3KeepDeadLetters(t *testing.T) {
 	for name, args := range map[string]amqp.Table{
 		dead:    {},
 		queue:   {"x-dead-letter-exchange": "iii.dlx", "x-dead-letter-routing-key": dead},
-		holding: {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": queue, "x-message-ttl": int64(10), "x-expires": 20 + (24 * time.Hour).Milliseconds()},
+		holding: {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": queue, "x-message-ttl": int64(10)},
 	} {
 		if args["x-queue-type"] = "quorum"; name != dead {
 			args["x-overflow"], args["x-dead-letter-strategy"] = "reject-publish", "at-least-once"

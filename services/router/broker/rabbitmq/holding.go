@@ -10,18 +10,12 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/waybill-mq/waybill/internal/storage/message"
-	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
-// Limits of holding queues, in milliseconds. A holding queue delays messages until its TTL expires
+// maxTTL is the longest delay of a holding queue, in milliseconds. A holding queue delays messages until its TTL expires
 // and then dead-letters them back to their main queue. A message with a delay above maxTTL passes
 // through a holding queue several times.
-const (
-	maxTTL = int64(20 * 24 * 3600 * 1000)
-	// expiryMargin is the part of x-expires that exceeds twice the delay in the holding queues of version 0.2.0. New
-	// queues never expire, because RabbitMQ counts its own downtime as unused and deletes a queue with its messages.
-	expiryMargin = int64(24 * 3600 * 1000)
-)
+const maxTTL = int64(20 * 24 * 3600 * 1000)
 
 // holdingDelay returns a message's delay in milliseconds, rounded up. After a failure it is the
 // full backoff, counted from now. For a message published with a due time, the remaining delay
@@ -63,14 +57,10 @@ func (l *layout) holdingArgs(n names, ms int64) amqp.Table {
 
 // declareHolding ensures that a holding queue exists. It returns a
 // ConflictError for an existing queue with different arguments, because that queue's TTL and
-// dead-letter target are unknown.
+// dead-letter target are unknown. That includes the queues of version 0.2.0, which have x-expires. RabbitMQ counts its
+// own downtime as unused, and deletes such a queue with its messages.
 func (t *topology) declareHolding(ctx context.Context, n names, queue string, ms int64) error {
-	args := t.layout.holdingArgs(n, ms)
-	err := t.declareQueue(ctx, queue, args)
-	if errors.Is(err, driver.ErrHoldingConflict) { // an earlier version may have created it; this renews its expiry
-		args[argumentExpires] = 2*ms + expiryMargin
-		err = t.declareQueue(ctx, queue, args)
-	}
+	err := t.declareQueue(ctx, queue, t.layout.holdingArgs(n, ms))
 	if c, ok := errors.AsType[*ConflictError](err); ok {
 		t.reportConflict(c)
 	}
@@ -79,4 +69,15 @@ func (t *topology) declareHolding(ctx context.Context, n names, queue string, ms
 	}
 	_, err = t.prober.probeDepth(ctx, queue)
 	return t.Wrap("failed to inspect queue "+queue, err)
+}
+
+// usableDelay returns the first delay from ms on whose holding queue has had no conflict.
+func (t *topology) usableDelay(n names, ms int64) int64 {
+	for ; ms > 0; ms++ {
+		name, _ := t.layout.holdingName(n, ms) // declareHolding is not reached with an invalid name, so it has no conflict
+		if _, hasConflict := t.conflicts.Load(name); !hasConflict {
+			break
+		}
+	}
+	return ms
 }

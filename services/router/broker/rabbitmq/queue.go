@@ -90,11 +90,10 @@ func (s *queueHandle) Remove(ctx context.Context, delays []int64) error {
 // HoldingDelay returns the delay, in milliseconds, of the holding queue in which the message must
 // wait, or 0 if it needs none.
 func (s *queueHandle) HoldingDelay(meta *message.Meta, now time.Time) int64 {
-	return holdingDelay(meta, now)
+	return s.b.topology.usableDelay(s.names, holdingDelay(meta, now))
 }
 
-// DeclareHolding creates the holding queue for a delay of ms milliseconds, or resets its expiry
-// timer if it exists.
+// DeclareHolding creates the holding queue for a delay of ms milliseconds, unless it exists.
 func (s *queueHandle) DeclareHolding(ctx context.Context, ms int64) error {
 	queue, err := s.b.layout.holdingName(s.names, ms)
 	if err != nil {
