@@ -107,6 +107,10 @@ func (s *shardConn) Consume(ctx context.Context, at driver.Queue, sink driver.Si
 	c := &consumeLoop{ConsumeLoop: driverutil.NewConsumeLoop(ctx, s.b.Log, at.Name()), b: s.b, sink: sink}
 	c.handle, _ = at.(*queueHandle)
 	c.LogError, c.Idle = c.logChannelClose, func() bool { return !c.requeuePending }
-	s.b.Running.Go(func() { c.Run(c.runSession) })
+	s.b.prober.consumers.Store(at.Name(), c)
+	s.b.Running.Go(func() {
+		defer s.b.prober.consumers.CompareAndDelete(at.Name(), c)
+		c.Run(c.runSession)
+	})
 	return c
 }

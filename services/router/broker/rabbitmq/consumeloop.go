@@ -47,6 +47,11 @@ func (c *consumeLoop) SetPrefetch(window int, spec, wanted driver.QueueSpec) {
 	c.ConsumeLoop.SetPrefetch(window, spec, wanted)
 }
 
+// hasUnguardedOrder reports whether FIFO workers consume a queue that has no single active consumer.
+func (c *consumeLoop) hasUnguardedOrder() bool {
+	return c.Window() > 0 && c.wanted.Load().FIFO && !c.b.topology.traitsOf(c.handle.ledger).singleConsumer
+}
+
 // Buffered returns the number of requeued messages that the consumer holds until it can return them
 // in order.
 func (c *consumeLoop) Buffered() int { return int(c.buffered.Load()) }

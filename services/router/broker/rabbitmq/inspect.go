@@ -5,6 +5,7 @@ package rabbitmq
 import (
 	"context"
 	"errors"
+	"sync"
 	"time"
 
 	amqp "github.com/rabbitmq/amqp091-go"
@@ -20,6 +21,7 @@ type prober struct {
 	newQueues  *newQueues             // owned by topology
 	declaring  *driverutil.KeyedMutex // owned by topology
 	nackProbes singleflight.Group     // by queue name; see probeBacklog
+	consumers  sync.Map               // *consumeLoop by the queue's name on the broker
 }
 
 // probePoolSize is the number of queues that can be probed concurrently.
@@ -29,8 +31,8 @@ const probePoolSize = 4
 // declaration reports a leaderless or slow queue as empty. A FIFO queue responds with
 // RESOURCE_LOCKED instead of a count.
 //
-// The probe also resets the expiry timer of an unused queue. Neither redeclaring a quorum queue nor
-// publishing to it does that.
+// A FIFO queue without a single active consumer would deliver the successors of the message that the probe holds.
+// While it has a worker, probeDepth therefore accepts a passive declaration that is not slow.
 //
 // RabbitMQ closes the connection if the queue is being created or deleted, so each probe uses its
 // own. On a shared connection, a message that another probe had just taken would be requeued late
@@ -55,6 +57,14 @@ const (
 )
 
 func (p *prober) probeDepthOnce(ctx context.Context, queue string) (int64, error) {
+	value, _ := p.consumers.Load(queue)
+	if c, ok := value.(*consumeLoop); ok && c.hasUnguardedOrder() {
+		q, _, slow, err := p.timedPassive(ctx, queue)
+		if err == nil && slow {
+			err = errBusy
+		}
+		return int64(q.Messages), err
+	}
 	var d *managementClient
 	select {
 	case d = <-p.links.probes:
@@ -64,7 +74,10 @@ func (p *prober) probeDepthOnce(ctx context.Context, queue string) (int64, error
 	reply := make(chan probeResult, 1)
 	p.Running.Go(func() { // takes over a minute if the queue has no leader
 		var r probeResult
-		r.err = d.do(p.Ctx, func(ch *amqp.Channel) error { return r.run(p.Ctx, ch, queue) })
+		r.err = d.do(p.Ctx, func(ch *amqp.Channel) error { return r.count(ch, queue) })
+		if r.err == nil && r.n > 0 {
+			r.err = d.do(p.Ctx, func(ch *amqp.Channel) error { return r.awaitRequeued(p.Ctx, ch, queue) })
+		}
 		p.links.probes <- d
 		reply <- r
 	})
@@ -81,17 +94,18 @@ type probeResult struct {
 	err error
 }
 
-// run takes one message and requeues it. It then waits until the broker counts the message again,
-// so that the next probe does not miss it.
-func (r *probeResult) run(ctx context.Context, ch *amqp.Channel, queue string) error {
+// count takes one message and requeues it by closing ch. A quorum queue would put a rejected message behind all others.
+func (r *probeResult) count(ch *amqp.Channel, queue string) error {
 	d, exists, err := ch.Get(queue, false)
 	if err != nil || !exists {
 		return err
 	}
 	r.n = int64(d.MessageCount) + 1
-	if err := d.Nack(false, true); err != nil {
-		return err
-	}
+	return ch.Close()
+}
+
+// awaitRequeued waits until the broker counts the requeued message again, so that the next probe does not miss it.
+func (r *probeResult) awaitRequeued(ctx context.Context, ch *amqp.Channel, queue string) error {
 	for range maxRequeuePolls {
 		q, err := ch.QueueDeclarePassive(queue, true, false, false, false, nil)
 		if err != nil || int64(q.Messages) >= r.n || !driverutil.Sleep(ctx, requeuePollInterval) {

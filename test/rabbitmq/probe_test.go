@@ -1,0 +1,130 @@
+//go:build integration
+
+package rabbitmq_test
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"net/url"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	amqp "github.com/rabbitmq/amqp091-go"
+
+	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/broker/rabbitmq"
+	"github.com/waybill-mq/waybill/test/harness"
+)
+
+// The starts of the AMQP methods basic.get and basic.consume for the queue of probedQueue.
+const (
+	getMethod     = "\x00\x3c\x00\x46\x00\x00\x09queue:e:r"
+	consumeMethod = "\x00\x3c\x00\x14\x00\x00\x09queue:e:r"
+)
+
+// probedQueue is an empty queue without a single active consumer. Its driver has just connected, and therefore
+// verifies a depth of zero.
+type probedQueue struct {
+	*fixture
+	driver driver.Driver
+	conn   driver.Conn
+	handle driver.Queue
+}
+
+// newProbedQueue returns a queue whose driver calls a hook before it sends that hook's method.
+func newProbedQueue(t *testing.T, p *fixture, hooks map[string]func()) *probedQueue {
+	t.Helper()
+	at, err := url.Parse(p.amqp)
+	if err != nil {
+		t.Fatal(err)
+	}
+	at.Host = harness.NewTap(t, at.Host, func() func(harness.Direction, []byte) {
+		return func(_ harness.Direction, data []byte) {
+			for method, hook := range hooks {
+				if bytes.Contains(data, []byte(method)) {
+					hook()
+				}
+			}
+		}
+	}).Address()
+	q := &probedQueue{fixture: p}
+	if q.driver, err = rabbitmq.New(driver.Config{ID: rabbitmq.Name, Options: fmt.Appendf(nil, `{"amqp_url":%q,"prefix":"iii"}`, at)}); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { q.driver.Close(context.WithoutCancel(t.Context())) })
+	if err := q.driver.Open(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	q.conn = q.driver.Connect(t.Context())
+	if q.handle, err = q.conn.Queue("/queue/e/r"); err != nil {
+		t.Fatal(err)
+	}
+	harness.Await(t, "the declaration", func() bool { return q.handle.Declare(t.Context(), driver.QueueSpec{Known: true}, "") == nil })
+	return q
+}
+
+// queryUntil queries the depth of the queue at least once, and until done returns true.
+func (q *probedQueue) queryUntil(what string, done func() bool) {
+	q.Helper()
+	harness.Await(q, what, func() bool {
+		_, err := q.driver.Depth(q.Context(), "/queue/e/r", nil)
+		return err == nil && done()
+	})
+}
+
+func TestDepth_ProbeKeepsOrderOfConcurrentPublishes(t *testing.T) {
+	t.Parallel()
+	const count = 3
+	p := &fixture{T: t, amqp: live.SharedRabbitMQ(t).VirtualHost(t)}
+	ch := p.channel()
+	if err := ch.Confirm(false); err != nil {
+		t.Fatal(err)
+	}
+	var hasPublished atomic.Bool
+	q := newProbedQueue(t, p, map[string]func(){getMethod: sync.OnceFunc(func() {
+		for i := range count {
+			confirm, err := ch.PublishWithDeferredConfirm("", "queue:e:r", true, false, amqp.Publishing{Body: []byte(strconv.Itoa(i))})
+			if err != nil || !confirm.Wait() {
+				t.Errorf("message %d was not confirmed: %v", i, err)
+			}
+		}
+		hasPublished.Store(true)
+	})})
+	q.queryUntil("a probe", hasPublished.Load)
+	p.awaitDepth("queue:e:r", count)
+	for i := range count {
+		if d, _, err := ch.Get("queue:e:r", true); err != nil || string(d.Body) != strconv.Itoa(i) {
+			t.Errorf("got message %q and %v, want message %d", d.Body, err, i)
+		}
+	}
+}
+
+type idleSink struct{}
+
+func (idleSink) Arrived(driver.Session, []driver.Delivery) {}
+func (idleSink) Lost(driver.Session)                       {}
+
+// The consumer would receive the successors of the message that a probe has taken.
+func TestDepth_DoesNotProbeQueueOfFIFOConsumer(t *testing.T) {
+	t.Parallel()
+	var probes atomic.Int64
+	starting := make(chan struct{}, 1)
+	q := newProbedQueue(t, &fixture{T: t, amqp: live.SharedRabbitMQ(t).VirtualHost(t)}, map[string]func(){
+		getMethod: func() { probes.Add(1) },
+		consumeMethod: sync.OnceFunc(func() {
+			starting <- struct{}{}
+			<-t.Context().Done()
+		}),
+	})
+	q.queryUntil("a probe of the idle queue", func() bool { return probes.Swap(0) > 0 })
+	q.conn.Consume(t.Context(), q.handle, idleSink{}).SetPrefetch(1, driver.QueueSpec{Known: true}, driver.QueueSpec{FIFO: true})
+	harness.Receive(t, "the consumer to start", starting)
+	q.queryUntil("the depth", func() bool { return true })
+	if n := probes.Load(); n != 0 {
+		t.Errorf("got %d probes, want none", n)
+	}
+}
