@@ -8,6 +8,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/security/access"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -63,6 +64,9 @@ func requestError(subject string, err error) error {
 			undelivered: true,
 		}
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, nats.ErrTimeout):
+		if rule, _ := access.RuleFor(subject); rule.Action != "" { // the audit log records the requests that change something
+			return protocol.Errorf(protocol.CodeTimeout, "request on %s timed out, and its outcome is unknown: check the result before you repeat it", subject)
+		}
 		return protocol.Errorf(protocol.CodeTimeout, "request on %s timed out", subject)
 	case errors.Is(err, nats.ErrMaxPayload):
 		return protocol.Errorf(protocol.CodePayloadTooLarge, "request on %s exceeds the NATS max_payload; reduce its size or raise max_payload", subject)

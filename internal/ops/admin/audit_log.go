@@ -7,7 +7,6 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/wire"
 )
 
@@ -17,7 +16,7 @@ func AuditLogEntries(ctx context.Context, nc *nats.Conn, q wire.AuditLogRequest)
 	all, limit := wire.AuditLogPage{Entries: []wire.AuditLogEntry{}}, cmp.Or(q.Limit, math.MaxInt)
 	for {
 		q.Limit = min(limit-len(all.Entries), wire.MaxAuditLogPage)
-		page, err := mesh.Call(ctx, nc, wire.OpAuditLog, q)
+		page, err := requestPage(ctx, nc, wire.OpAuditLog, q)
 		if err != nil {
 			return wire.AuditLogPage{}, err
 		}

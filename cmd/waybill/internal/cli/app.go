@@ -110,6 +110,14 @@ func longRequest[Q, R any](a *app, send func(context.Context, *nats.Conn, Q) (R,
 	return requestWithin(a, longTimeout, send, q)
 }
 
+// changeTimeout returns the timeout of a request that changes either named messages or any number of them.
+func changeTimeout(hasMessageIDs bool) time.Duration {
+	if hasMessageIDs {
+		return requestTimeout
+	}
+	return longTimeout
+}
+
 // requestWithin is like request with the given timeout.
 func requestWithin[Q, R any](a *app, timeout time.Duration, send func(context.Context, *nats.Conn, Q) (R, error), q Q) (R, error) {
 	return withAdmin(a, timeout, func(ctx context.Context, nc *nats.Conn) (R, error) { return send(ctx, nc, q) })

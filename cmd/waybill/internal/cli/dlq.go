@@ -308,7 +308,7 @@ func (c *selection) apply(a *app, kind messageKind, subject, done string) error 
 	c.Actor = actorName()
 	var reply wire.DLQOpReply
 	err := a.withProgress(done, c.counter(a, kind), func() (err error) {
-		reply, err = longRequest(a, admin.Selection(*c).Apply, subject)
+		reply, err = requestWithin(a, changeTimeout(c.MessageID != ""), admin.Selection(*c).Apply, subject)
 		return err
 	})
 	if err == nil && reply.Count == 0 {

@@ -161,7 +161,7 @@ func (action *dlqAction) count(a *app, q wire.TaskStartRequest) (int64, error) {
 }
 
 func (action *dlqAction) start(a *app, q wire.TaskStartRequest) (wire.Task, error) {
-	return withAdmin(a, longTimeout, func(ctx context.Context, nc *nats.Conn) (wire.Task, error) {
+	return withAdmin(a, changeTimeout(len(q.Selector.MessageIDs) > 0), func(ctx context.Context, nc *nats.Conn) (wire.Task, error) {
 		return admin.StartTask(ctx, nc, action.kind, q)
 	})
 }

@@ -6,7 +6,6 @@ import (
 	"os"
 	"strings"
 
-	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -27,7 +26,7 @@ func (c *dlqEditCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	edited, err := longRequest(a, mesh.Sender(wire.OpDLQEdit), q)
+	edited, err := call(a, wire.OpDLQEdit, q)
 	if err != nil {
 		return err
 	}

@@ -8,7 +8,6 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -106,7 +105,7 @@ func (c *cancelCmd) cancelByHandle(a *app) error {
 	if c.Queue != "" {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "--queue applies only to a message id, because a handle names its queue: omit it")
 	}
-	s, err := longRequest(a, mesh.Sender(wire.OpMessageCancel), clientwire.MessageCancelRequest{Handle: c.ID, Actor: actorName()})
+	s, err := call(a, wire.OpMessageCancel, clientwire.MessageCancelRequest{Handle: c.ID, Actor: actorName()})
 	if err != nil {
 		return err
 	}

@@ -9,7 +9,6 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -206,7 +205,7 @@ func (c *cancelCmd) Run(a *app) error {
 		return err
 	}
 	q := wire.CancelRequest{MessageID: c.ID, Queue: queue, Actor: actorName()}
-	reply, err := longRequest(a, mesh.Sender(wire.OpCancel), q)
+	reply, err := call(a, wire.OpCancel, q)
 	if err != nil {
 		return err
 	}
