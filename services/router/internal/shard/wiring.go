@@ -180,7 +180,7 @@ func (sh *shard) wirePlacement() {
 		Reschedule: sh.mover.DeferUntilDue, BeginAdminOp: sh.accounts.BeginAdminOp, Transfer: sh.spiller.SpillToTail,
 		Inserter: tail.Inserter{
 			Clock: &sh.clock, Stores: &sh.stores, Insert: sh.insert,
-			HasPendingShortfall: sh.accounts.HasPendingShortfall, ExpectedOnBrokers: sh.accounts.ExpectedOnBrokers,
+			CheckShortfall: sh.accounts.CheckShortfall, ExpectedOnBrokers: sh.accounts.ExpectedOnBrokers,
 		},
 		IsClosed: func(q *queue.Queue) bool { return sh.executions.IsPurged(q.Name) || sh.bindings.IsDefunct(q) },
 	}

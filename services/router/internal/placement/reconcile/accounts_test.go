@@ -34,8 +34,12 @@ func TestAccounts_ReportShortfallUnlessAdminOpRuns(t *testing.T) {
 	b.Held.Ready = 3
 	end := as.BeginAdminOp("q")
 	shardtest.Equal(t, "shortfall during an admin operation", as.HasPendingShortfall("q"), false)
+	_, isExact := as.CheckShortfall("q")
+	shardtest.Equal(t, "exact during an admin operation", isExact, false)
 	end(false)
 	shardtest.Equal(t, "shortfall afterwards", as.HasPendingShortfall("q"), true)
+	_, isExact = as.CheckShortfall("q")
+	shardtest.Equal(t, "exact afterwards", isExact, true)
 }
 
 func TestAccounts_KeepEmptyQueueWhileMessagesAreExpected(t *testing.T) {

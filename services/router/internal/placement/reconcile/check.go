@@ -160,10 +160,20 @@ func (c *queueCheck) isDrained(id string) bool {
 // counters expect, and the difference may still turn up. It also returns true if the check fails.
 // It blocks, and must not be called on the shard's goroutine.
 func (as *Accounts) HasPendingShortfall(queue string) bool {
+	isPending, _ := as.CheckShortfall(queue)
+	return isPending
+}
+
+// CheckShortfall is like HasPendingShortfall. isExact is false if the check could have missed a shortfall, because
+// messages moved, an admin operation ran or a broker did not reply.
+func (as *Accounts) CheckShortfall(queue string) (isPending, isExact bool) {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*brokerpool.QueryTimeout)
 	defer cancel()
 	checks, err := as.checkQueues(ctx, func(name string) bool { return name == queue })
-	return err != nil || len(checks) > 0 && checks[0].report.Pending > 0
+	if err != nil || len(checks) == 0 {
+		return err != nil, err == nil
+	}
+	return checks[0].report.Pending > 0, checks[0].exempt || !checks[0].report.Approximate
 }
 
 // CheckDrained adds to info the queues whose message counters indicate that the broker still holds

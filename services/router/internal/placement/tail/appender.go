@@ -116,6 +116,9 @@ func (a *Appender) Join(q *queue.Queue, e *broker.Entry) {
 		return
 	}
 	q.Add(e)
+	if l := a.lists[q]; l != nil && e.Generation == 0 && stores.IsRemote(e) {
+		l.held.arrivedUntil = max(l.held.arrivedUntil, a.Inserter.joinedAt(e))
+	}
 	if e.Generation > 0 && stores.IsRemote(e) && q.IsFIFO() && hasNoTail(q) && queue.IsScheduled(e) && !a.IsBlocker(e) {
 		l := a.listOf(q)
 		l.redriven = append(l.redriven, e)

@@ -27,6 +27,7 @@ type fixture struct {
 	t        *testing.T
 
 	hasShortfall bool
+	isInexact    bool
 	expected     int64
 }
 
@@ -65,7 +66,8 @@ func newFixture(t *testing.T) *fixture {
 		},
 		Inserter: Inserter{
 			Clock: &f.Clock, Stores: &f.Stores, Insert: func(_ *queue.Queue, e *broker.Entry, _ int64) { f.appender.Release(e) },
-			HasPendingShortfall: func(string) bool { return f.hasShortfall }, ExpectedOnBrokers: func(string) int64 { return f.expected },
+			CheckShortfall:    func(string) (bool, bool) { return f.hasShortfall, !f.isInexact },
+			ExpectedOnBrokers: func(string) int64 { return f.expected },
 		},
 	}
 	f.Queues.OnGroupAdvanced = f.appender.OnGroupAdvanced
@@ -250,6 +252,7 @@ func TestInserter_WaitsForMessagesInsideTheBroker(t *testing.T) {
 		"ready":     {func(f *fixture) { f.remote.Held.Ready = 1 }, func(f *fixture) { f.remote.Held.Ready = 0 }},
 		"unacked":   {func(f *fixture) { f.remote.Held.Unacked = 1 }, func(f *fixture) { f.remote.Held.Unacked = 0 }},
 		"uncounted": {func(f *fixture) { f.hasShortfall = true }, func(f *fixture) { f.hasShortfall = false }},
+		"inexact":   {func(f *fixture) { f.isInexact = true }, func(f *fixture) { f.isInexact = false }},
 		"consumer":  {func(f *fixture) { f.remote.Others = 1 }, func(f *fixture) { f.remote.Others = 0 }},
 		"busy":      {func(f *fixture) { f.remote.Held.Ready = 1 }, func(f *fixture) { f.Queues.Lookup(name).Block(2, protocol.MessageID{99}); f.receive(2, "later") }},
 		"unreadable": {
@@ -269,6 +272,23 @@ func TestInserter_WaitsForMessagesInsideTheBroker(t *testing.T) {
 			f.wantDeliveries("afterwards", "edited>w")
 		})
 	}
+}
+
+// While messages move, the counters cannot show that an earlier one is still on the wire.
+func TestInserter_BusyQueueWaitsForLaterArrival(t *testing.T) {
+	f := newFixture(t)
+	f.Subscribe("w", shardtest.FIFO(name, ""))
+	f.isInexact = true
+	q, earlier := f.Queues.Lookup(name), f.NewEntry(f.remote.Store, name, 1, "earlier")
+	f.joinEdited(1)
+	f.appender.Join(q, earlier)
+	f.wantDeliveries("at first", "earlier>w")
+	q.MarkFinished(earlier)
+	f.wantDeliveries("after an earlier message", "")
+	later := f.receive(2, "later")
+	shardtest.Equal(t, "next delivery", f.Deliveries(), "later>w")
+	queue.SetState(later, queue.StateInFlight)
+	f.wantDeliveries("after a later message", "edited>w")
 }
 
 func TestInserter_ReleasesMessagesOnceQueueIsNotFIFO(t *testing.T) {

@@ -21,9 +21,9 @@ import (
 type Inserter struct {
 	Clock  *clock.Tick
 	Stores *stores.Set
-	// HasPendingShortfall reports whether the counters of a queue expect messages that its broker does not count yet.
-	// It blocks.
-	HasPendingShortfall func(queueName string) bool
+	// CheckShortfall reports whether the counters of a queue expect messages that its broker does not count yet, and
+	// whether that result is exact. It blocks.
+	CheckShortfall func(queueName string) (isPending, isExact bool)
 	// ExpectedOnBrokers returns the number of messages and dead letters that the counters of a queue expect on brokers.
 	ExpectedOnBrokers func(queueName string) int64
 	// Insert adds e to q ahead of the remote entries of its group. joinedAt is in Unix nanoseconds.
@@ -36,6 +36,8 @@ type heldEntries struct {
 	isGrouped  bool                       // the value of hasGroups with which groups was built
 	changed    map[uint64]bool            // the groups whose first entry may have changed
 	isQuerying bool
+	// arrivedUntil is the latest time at which a message that the broker has since delivered joined the queue.
+	arrivedUntil int64
 }
 
 // hasGroups reports whether the order of q applies per message group. A queue of unknown type may be serial.
@@ -168,14 +170,16 @@ func (in *Inserter) poll(q *queue.Queue, h *heldEntries, r *stores.Remote, isCur
 	h.isQuerying = true
 	began, delays, wasGrouped := in.Clock.Wall, r.Store.Delays(q.Name), h.isGrouped
 	in.Stores.Spawn(func() {
-		depth, isComplete, err := in.query(r, q.Name, delays)
+		depth, isComplete, isExact, err := in.query(r, q.Name, delays)
 		in.Stores.Post(func() {
 			if h.isQuerying = false; err != nil || !isCurrent() || hasGroups(q) != wasGrouped {
 				return
 			}
 			limit := in.receivedUntil(q, r)
-			if in.isDrained(q, r, depth, isComplete) {
+			if in.isDrained(q, r, depth, isComplete && isExact) {
 				limit = max(limit, began+1)
+			} else if in.isDrained(q, r, depth, isComplete) { // messages after the latest arrival may be on the wire
+				limit = max(limit, min(h.arrivedUntil, began+1))
 			}
 			for _, id := range empty {
 				if _, isEmpty := q.NextOfGroup(id); isEmpty {
@@ -189,15 +193,18 @@ func (in *Inserter) poll(q *queue.Queue, h *heldEntries, r *stores.Remote, isCur
 var errOtherConsumer = protocol.Errorf(protocol.CodeUnavailable, "another consumer may hold messages of the queue")
 
 // query returns the depth of a queue. isComplete reports that the broker has no ready message, and that the counters
-// expect none.
-func (in *Inserter) query(r *stores.Remote, name string, delays []int64) (depth driver.Depth, isComplete bool, err error) {
+// appear to expect none. isExact is the result of CheckShortfall.
+func (in *Inserter) query(r *stores.Remote, name string, delays []int64) (depth driver.Depth, isComplete, isExact bool, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), brokerpool.QueryTimeout)
 	defer cancel()
 	if n, err := r.OtherConsumers(ctx, name); err != nil || n > 0 {
-		return depth, false, cmp.Or[error](err, errOtherConsumer)
+		return depth, false, false, cmp.Or[error](err, errOtherConsumer)
 	}
-	depth, err = r.Depth(ctx, name, delays)
-	return depth, err == nil && depth.Ready == 0 && !in.HasPendingShortfall(name), err
+	if depth, err = r.Depth(ctx, name, delays); err != nil || depth.Ready > 0 {
+		return depth, false, false, err
+	}
+	isPending, isExact := in.CheckShortfall(name)
+	return depth, !isPending, isExact, nil
 }
 
 // isDrained reports whether the shard has received all deliverable messages of q. The broker also counts
