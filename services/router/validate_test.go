@@ -96,6 +96,7 @@ func (s *minimalStore) Bind(_, _ string, done func())                  { done() 
 func (s *minimalStore) Unbind(_, _ string)                             {}
 func (s *minimalStore) Activity(string) broker.Activity                { return broker.Activity{} }
 func (s *minimalStore) ClearTransit(string)                            {}
+func (s *minimalStore) SetSpillError(string, error)                    {}
 func (s *minimalStore) DeleteQueue(queue string)                       { delete(s.queues, queue) }
 func (s *minimalStore) DeadLetter(*broker.Entry, broker.Meta) bool     { return false }
 

@@ -306,6 +306,9 @@ type RemoteStore interface { //nolint:interfacebloat // the shard needs all of t
 	Activity(queue string) Activity
 	// ClearTransit stops expecting delayed messages to return to the queue.
 	ClearTransit(queue string)
+	// SetSpillError adds a warning to the broker's health that blocked messages cannot leave the queue's prefetch
+	// window because of err. A nil err removes the warning, and so does Close.
+	SetSpillError(queue string, err error)
 	// MaxPriority returns the maximum priority the queue was declared with, or 0 if it has no
 	// priorities. declared is false if the queue's options have not been chosen yet.
 	MaxPriority(queue string) (limit uint8, declared bool)

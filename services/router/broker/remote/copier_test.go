@@ -211,6 +211,16 @@ func TestCopy_WidensWindowWhileOverdue(t *testing.T) {
 	})
 }
 
+func TestSpillError_IsReportedUntilFailover(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.addQueue("q")
+		f.SetSpillError("q", driver.ErrRejected)
+		want(f, "warnings", len(f.broker.Health().Warnings), 1)
+		f.failOver()
+		want(f, "warnings after the failover", len(f.broker.Health().Warnings), 0)
+	})
+}
+
 func TestKeptMessage_IsReportedUntilSettled(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.addQueue("q")

@@ -221,6 +221,9 @@ func (s *pubSubStore) Activity(string) broker.Activity { return broker.Activity{
 // ClearTransit does nothing: the broker has no delayed messages.
 func (s *pubSubStore) ClearTransit(string) {}
 
+// SetSpillError does nothing: the broker has no prefetch window.
+func (s *pubSubStore) SetSpillError(string, error) {}
+
 // InTransit returns 0, because the broker has no delayed messages.
 func (s *pubSubStore) InTransit(string) int { return 0 }
 

@@ -159,6 +159,7 @@ func newQueueStore(env *shardEnv) *queueStore {
 func (s *queueStore) Close() {
 	s.stop()
 	for _, p := range s.queues {
+		s.SetSpillError(p.queue, nil)
 		if len(p.stuck.kept) > 0 { // the shard's next owner reports these messages
 			p.stuck.kept = nil
 			s.topology.warnAboutKept(p)

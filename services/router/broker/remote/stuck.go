@@ -2,6 +2,7 @@ package remote
 
 import (
 	"fmt"
+	"log/slog"
 	"slices"
 	"time"
 
@@ -96,8 +97,17 @@ const maxKeptWarnings = 10
 func (s *shardEnv) warnAboutKept(p *queueState) {
 	texts := make([]string, 0, len(p.stuck.kept))
 	for v := range p.stuck.kept {
-		texts = append(texts, fmt.Sprintf("message %s of %s is too large for a dead letter and stays in its queue; release or cancel it with `waybill message delayed`", v.entry.ID, p.queue))
+		texts = append(texts, fmt.Sprintf("message %s of %s is too large for a dead letter and stays in its queue, which stops if it is serial; release or cancel it with `waybill message delayed`", v.entry.ID, p.queue))
 	}
 	slices.Sort(texts)
 	s.owner.warnings.SetWarnings(s.log, "kept "+p.queue, texts[:min(len(texts), maxKeptWarnings)]...)
+}
+
+// SetSpillError sets or removes the warning that blocked messages fill the queue's prefetch window.
+func (s *topology) SetSpillError(queue string, err error) {
+	var texts []string
+	if err != nil {
+		texts = append(texts, fmt.Sprintf("blocked messages of %s hold up later ones and cannot be moved into the mesh (%v); unblock or cancel that message", queue, err))
+	}
+	s.owner.warnings.SetWarnings(slog.New(slog.DiscardHandler), "spill "+queue, texts...) // the shard logs the failure
 }

@@ -29,6 +29,7 @@ type Store struct {
 	Published []broker.Publish
 	Binds     []func()        // the callbacks of Bind
 	Traffic   broker.Activity // the activity of every queue
+	SpillErr  error           // the last argument of SetSpillError
 	// OnImport implements Import.
 	OnImport func(i broker.Import) error
 
@@ -195,6 +196,9 @@ func (*Store) InTransit(string) int { return 0 }
 
 // ClearTransit does nothing.
 func (*Store) ClearTransit(string) {}
+
+// SetSpillError sets s.SpillErr.
+func (s *Store) SetSpillError(_ string, err error) { s.SpillErr = err }
 
 // Activity returns s.Traffic.
 func (s *Store) Activity(string) broker.Activity { return s.Traffic }

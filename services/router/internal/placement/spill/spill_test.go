@@ -292,6 +292,41 @@ func TestSpiller_LeavesAdvancingGroupOnBroker(t *testing.T) {
 	}
 }
 
+// The oversized message exceeds a batch, and precedes the other blocked messages.
+func TestSpiller_MovesMessagesBehindOversizedOne(t *testing.T) {
+	const jobs = 200
+	f := newFixture(t)
+	name := f.serve("f")
+	f.receive(name, 0, "huge").Size = maxBatchBytes
+	f.receiveMany(jobs, name, "g")
+	shardtest.Equal(t, "transferred jobs", f.run(1), jobs)
+
+	f = newFixture(t)
+	f.Subscribe("w", shardtest.FIFO("q", ""))
+	f.receive("q", 1, "huge").Size = maxBatchBytes
+	f.receive("q", 1, "successor")
+	f.receive("q", 2, "other")
+	f.run(3)
+	f.commit()
+	shardtest.Equal(t, "transferred FIFO messages", f.broker.Store.Ops(), "transferred other")
+}
+
+func TestSpiller_ReportsOversizedMessageWhileItFillsWindow(t *testing.T) {
+	f := newFixture(t)
+	f.Subscribe("w", shardtest.FIFO("q", ""))
+	f.receive("q", 1, "huge")
+	f.fill("q", 1)
+	f.run(3)
+	for range 2 * spillPeriod / checkInterval {
+		shardtest.Equal(t, "reported error", protocol.CodeOf(f.broker.Store.SpillErr), protocol.CodePayloadTooLarge)
+		f.Advance(time.Second)
+		f.spiller.Tick()
+	}
+	f.finish("huge")
+	f.run(1)
+	shardtest.Equal(t, "reported error once the group advances", f.broker.Store.SpillErr, nil)
+}
+
 func TestSpiller_StopsWithoutRemoteEntries(t *testing.T) {
 	f := newFixture(t)
 	f.fillFIFO()

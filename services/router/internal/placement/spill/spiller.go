@@ -52,6 +52,13 @@ type Spiller struct {
 	querying      map[*queue.Queue]bool  // queues whose depth is being queried
 	spillingUntil map[*queue.Queue]int64 // end of the spillPeriod
 	failed        map[*queue.Queue]error // by the latest check
+	oversized     map[oversizedKey]error // the failures that an oversized message has caused
+}
+
+// oversizedKey identifies a queue on one broker.
+type oversizedKey struct {
+	remote *stores.Remote
+	queue  string
 }
 
 // OnArrived schedules a check, because a remote broker has delivered a message of q.
@@ -88,7 +95,9 @@ func (s *Spiller) Tick() {
 	if s.querying == nil {
 		s.querying, s.spillingUntil = make(map[*queue.Queue]bool), make(map[*queue.Queue]int64)
 	}
-	s.nextCheck, s.failed = 0, make(map[*queue.Queue]error)
+	previous := s.oversized
+	s.nextCheck, s.failed, s.oversized = 0, make(map[*queue.Queue]error), make(map[oversizedKey]error)
+	defer s.reportOversized(previous)
 	for q := range s.spillingUntil {
 		if q.Hold() == queue.HoldTransfer {
 			s.checkWithin(batchInterval)
@@ -104,6 +113,17 @@ func (s *Spiller) Tick() {
 		}
 		for q, received := range s.starvedQueues(r) {
 			s.check(r, q, received)
+		}
+	}
+}
+
+// reportOversized updates the brokers' warnings. previous is the value of s.oversized before the latest check.
+func (s *Spiller) reportOversized(previous map[oversizedKey]error) {
+	for _, keys := range []map[oversizedKey]error{previous, s.oversized} {
+		for key := range keys {
+			if slices.Contains(s.Stores.Remotes, key.remote) { // a closed store has cleared its warnings
+				key.remote.Store.SetSpillError(key.queue, s.oversized[key])
+			}
 		}
 	}
 }
@@ -157,19 +177,42 @@ func (s *Spiller) check(r *stores.Remote, q *queue.Queue, received []*broker.Ent
 	switch {
 	case err != nil:
 	case s.IsSpilling(q):
-		n, err = s.Transferrer.Start(q, batch, 0)
+		n, err = s.transfer(q, blocked)
 	default:
 		s.spillIfBacklog(r, q)
 	}
 	if n > 0 {
 		s.spillingUntil[q] = s.Clock.Now + spillPeriod
 		s.checkWithin(batchInterval)
+	} else if isTooLarge(err) {
+		s.spillingUntil[q] = s.Clock.Now + spillPeriod // keeps the warning from lapsing
+		s.oversized[oversizedKey{r, q.Name}] = err
 	}
 	s.failed[q] = err
 	if err != nil && s.Clock.Now >= s.nextWarning {
 		s.nextWarning = s.Clock.Now + warnInterval
 		s.Log.Warn("failed to move blocked messages into the mesh; later messages of the queue wait behind them", "queue", q.Name, "broker", r.Name(), "error", err)
 	}
+}
+
+func isTooLarge(err error) bool { return protocol.CodeOf(err) == protocol.CodePayloadTooLarge }
+
+// transfer starts the first batch of blocked entries in which oversized messages do not hold back every entry.
+func (s *Spiller) transfer(q *queue.Queue, blocked []*broker.Entry) (n int, err error) {
+	batch, _ := firstBatch(blocked)
+	n, err = s.Transferrer.Start(q, batch, 0)
+	if n > 0 || !isTooLarge(err) {
+		return n, err
+	}
+	failedGroups := make(map[uint64]bool)
+	for _, e := range batch {
+		failedGroups[q.GroupID(e)] = q.IsFIFO()
+	}
+	rest := slices.DeleteFunc(blocked[len(batch):], func(e *broker.Entry) bool { return failedGroups[q.GroupID(e)] })
+	if _, size := firstBatch(rest); len(rest) > 0 && s.admit(q, int64(min(len(rest), maxBatchMessages)), size) == nil {
+		n, _ = s.transfer(q, rest) // the first oversized message is the one to report
+	}
+	return n, err
 }
 
 // SpillToTail starts the transfer of ready entries of q with broker.TailSegment. q must have no hold. The limits of
