@@ -161,7 +161,7 @@ type BrokerDelayedOpRequest struct {
 type BrokerHistory struct {
 	Histories []History `json:"histories"`
 	// UncheckedQueues holds the broker-side names of queues whose messages were not searched
-	// because they are being consumed.
+	// because they are being consumed, or because the broker cannot list the delayed ones.
 	UncheckedQueues []string `json:"unchecked_queues,omitempty"`
 	// UnavailableBrokers lists the brokers that could not be queried, each with the reason.
 	UnavailableBrokers []string `json:"unavailable_brokers,omitempty"`

@@ -31,7 +31,7 @@ type MessageHistory struct {
 	// history may be incomplete.
 	Unchecked []string `json:"unchecked"`
 	// UncheckedQueues lists the remote queues that could not be searched completely because they
-	// are being consumed.
+	// are being consumed, or because the broker cannot list their delayed messages.
 	UncheckedQueues []string `json:"unchecked_queues,omitempty"`
 	// UnavailableBrokers lists the brokers that could not be searched, with the reason.
 	UnavailableBrokers []string `json:"unavailable_brokers,omitempty"`
@@ -141,7 +141,7 @@ func (s *MessageHistory) notFoundError(id uuid.UUID, since time.Time) error {
 		return protocol.Errorf(protocol.CodeUnavailable, "message %s was not found in Waybill's own storage, and some brokers are unavailable: %s", id, strings.Join(s.UnavailableBrokers, "; "))
 	}
 	if len(s.UncheckedQueues) > 0 {
-		return protocol.Errorf(protocol.CodeNotFound, "message %s not found in any log or broker: it has been settled, or is currently being consumed from %s", id, strings.Join(s.UncheckedQueues, ", "))
+		return protocol.Errorf(protocol.CodeNotFound, "message %s not found in any log or broker: it has been settled, or is in a queue that cannot be searched now: %s", id, strings.Join(s.UncheckedQueues, ", "))
 	}
 	return unknownMessage(id, since)
 }

@@ -63,7 +63,9 @@ func listDelayed(a *app, sources []admin.Source, limit int) (wire.DelayedPage, e
 func (c *delayedLsCmd) report(a *app, page *wire.DelayedPage) {
 	defer printUnavailableBrokers(a, page.UnavailableBrokers)
 	if len(page.Messages) == 0 {
-		if len(page.UnavailableBrokers) == 0 {
+		if page.Total > 0 {
+			a.printf("%s inside remote brokers cannot be listed; see %s", plural(page.Total, "delayed message", "delayed messages"), a.command("broker capabilities"))
+		} else if len(page.UnavailableBrokers) == 0 {
 			a.printf("no delayed messages")
 		}
 		return

@@ -113,7 +113,7 @@ func storedMessages(all []listedMessage) []driver.StoredMessage {
 	return messages
 }
 
-// BrowseDelayed returns the messages that the broker has scheduled. It returns none if the queue
+// BrowseDelayed returns the messages that the broker has scheduled. It returns LIMIT_EXCEEDED if the queue
 // has too many to list.
 func (b *Broker) BrowseDelayed(ctx context.Context, queue string, _ []int64, n int, id protocol.MessageID) ([]driver.StoredMessage, error) {
 	s, err := b.queueHandle(queue)
@@ -121,9 +121,6 @@ func (b *Broker) BrowseDelayed(ctx context.Context, queue string, _ []int64, n i
 		return nil, err
 	}
 	all, err := b.listScheduled(ctx, s, queue, id)
-	if protocol.CodeOf(err) == protocol.CodeLimitExceeded {
-		err = nil
-	}
 	return storedMessages(all[:min(n, len(all))]), err
 }
 

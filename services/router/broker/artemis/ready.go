@@ -29,6 +29,9 @@ func (b *Broker) RemoveReady(ctx context.Context, queue string, id protocol.Mess
 		return nil, err
 	}
 	n, err := replies[0].number()
+	if err == nil && n == 0 && id.Version() == driver.ExternalIDVersion { // only Waybill's own copy has the ID in a header
+		return nil, protocol.Errorf(protocol.CodeUnsupported, "an external message has no id on the broker; remove it with the Artemis console")
+	}
 	if len(listed) == 0 {
 		m := &message.Message{ID: id, PublishedAt: time.Unix(id.Time().UnixTime()).UnixNano()}
 		listed = []driver.StoredMessage{{Message: m, BrokerQueue: s.address}}

@@ -13,9 +13,12 @@ type ReadyAdmin interface {
 	// BrowseReady returns the first n ready messages in delivery order; see Capabilities.Peek.
 	BrowseReady(ctx context.Context, queue string, n int) ([]StoredMessage, error)
 	// RemoveReady deletes the ready message with the given ID and returns the deleted copies, which need
-	// no body; see Capabilities.Cancel.
+	// no body; see Capabilities.Cancel. It returns UNSUPPORTED if it cannot search for that ID.
 	RemoveReady(ctx context.Context, queue string, id protocol.MessageID) ([]StoredMessage, error)
 }
+
+// ExternalIDVersion is the UUID version of the IDs that drivers derive for the messages of other programs.
+const ExternalIDVersion = 8
 
 // ReadyAccess states when an operator can reach the ready messages inside a broker.
 type ReadyAccess uint8

@@ -28,6 +28,7 @@ type fakeRemote struct {
 
 	down          bool
 	opErr         error // returned by operations after they have been applied
+	browseErr     error // returned by BrowseDelayed
 	perVisit      int   // if not 0, the number of dead letters after which a visit has spent its budget
 	ready         int64
 	dead, delayed map[string][]driver.StoredMessage
@@ -87,6 +88,9 @@ func (r *fakeRemote) VisitDeadLetters(_ context.Context, queue string, v driver.
 }
 
 func (r *fakeRemote) BrowseDelayed(_ context.Context, queue string, _ []int64, n int, id protocol.MessageID) ([]driver.StoredMessage, error) {
+	if r.browseErr != nil {
+		return nil, r.browseErr
+	}
 	return browse(r.delayed[queue], n, id)
 }
 
@@ -291,6 +295,21 @@ func TestHistory_ReportsQueuesThatCannotBeSearched(t *testing.T) {
 		got, err := f.History(t.Context(), wire.HistoryRequest{MessageID: idOf(number)})
 		if err != nil || len(got.Histories) != 1 || got.Histories[0].State != want || len(got.UncheckedQueues) != 2 || len(got.UnavailableBrokers) != 1 {
 			t.Errorf("got %+v and %v, want one %s message, two unchecked queues and one unavailable broker", got, err, want)
+		}
+	}
+}
+
+func TestDelayed_UnlistableMessagesAreCountedAndReported(t *testing.T) {
+	for _, cause := range []error{errors.ErrUnsupported, protocol.Errorf(protocol.CodeLimitExceeded, "too many")} {
+		f := newFixture(t)
+		f.up.browseErr = cause
+		history, err := f.History(t.Context(), wire.HistoryRequest{MessageID: idOf(4)})
+		if err != nil || len(history.UncheckedQueues) == 0 || len(history.UnavailableBrokers) != 1 {
+			t.Errorf("%v: got %+v and %v, want an unchecked queue and one unavailable broker", cause, history, err)
+		}
+		page, err := f.ListDelayed(t.Context(), wire.DelayedListRequest{Limit: 1})
+		if err != nil || page.Total == 0 || len(page.UnavailableBrokers) != 1 {
+			t.Errorf("%v: got %+v and %v, want a total and one unavailable broker", cause, page, err)
 		}
 	}
 }

@@ -107,7 +107,7 @@ func (w *DeadLetterWrites) Transfer(ctx context.Context, q wire.DeadLetterRef) (
 			switch stored, storeErr = w.Shard.StoreDeadLetter(ctx, m); {
 			case stored:
 				sent++
-			case storeErr != nil, id.Version() == externalIDVersion: // identical external messages share an ID but are not duplicates
+			case storeErr != nil, id.Version() == driver.ExternalIDVersion: // identical external messages share an ID but are not duplicates
 				return driver.Stop
 			}
 			return driver.Discard
@@ -121,9 +121,6 @@ func (w *DeadLetterWrites) Transfer(ctx context.Context, q wire.DeadLetterRef) (
 	})
 	return reply, cmp.Or(storeErr, err)
 }
-
-// externalIDVersion is the UUID version of the IDs that drivers derive for the messages of other programs.
-const externalIDVersion = 8
 
 // Expire discards the dead letters on remote brokers that exceed the retention limits.
 func (w *DeadLetterWrites) Expire(ctx context.Context, q shardhost.DLQExpireRequest) (reply shardhost.DLQExpireReply, err error) {

@@ -52,13 +52,18 @@ func appendDelayed(ctx context.Context, rq *brokerpool.Queue, limit int, page *w
 		return err
 	}
 	found, err := rq.BrowseDelayed(ctx, rq.QueueName, rq.Delays, limit, protocol.MessageID{})
-	if errors.Is(err, errors.ErrUnsupported) {
+	if isUnlistable(err) {
 		return nil
 	}
 	for i := range found {
 		page.Messages = append(page.Messages, shardhost.DescribeDelayed(found[i].Message, &found[i].Meta, found[i].SizeBytes()))
 	}
 	return err
+}
+
+// isUnlistable reports whether err means that a working broker cannot list the delayed messages of a queue.
+func isUnlistable(err error) bool {
+	return errors.Is(err, errors.ErrUnsupported) || protocol.CodeOf(err) == protocol.CodeLimitExceeded
 }
 
 // ApplyDelayedOp releases or cancels delayed messages on remote brokers.
@@ -141,7 +146,9 @@ func (a *Messages) findOnBroker(ctx context.Context, rq *brokerpool.Queue, id pr
 	}
 	if depth.Delayed > 0 {
 		found, err := rq.BrowseDelayed(ctx, rq.QueueName, rq.Delays, 1, id)
-		if err := add(wire.StateDelayed, found, err); err != nil && !errors.Is(err, errors.ErrUnsupported) {
+		if isUnlistable(err) {
+			reply.UncheckedQueues = append(reply.UncheckedQueues, rq.QueueName+" on "+rq.Name())
+		} else if err := add(wire.StateDelayed, found, err); err != nil {
 			return err
 		}
 	}

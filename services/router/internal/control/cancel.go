@@ -232,6 +232,13 @@ func (c *Canceler) cancelOnBroker(ctx context.Context, rq *remoteQueue, step *Ca
 	unchecked := func(state, reason string) {
 		result.Unchecked = append(result.Unchecked, Unchecked{rq.QueueName, fmt.Sprintf("cannot search the %s messages of %s inside broker %s: %s", state, rq.QueueName, rq.Name(), reason)})
 	}
+	reportRefusal := func(state string, err error) error {
+		if code := protocol.CodeOf(err); code != protocol.CodeLimitExceeded && code != protocol.CodeUnsupported {
+			return err
+		}
+		unchecked(state, protocol.AsError(err).Message)
+		return nil
+	}
 	var found []driver.StoredMessage
 	var delayed, ready int64
 	if depth.Delayed > 0 {
@@ -242,6 +249,7 @@ func (c *Canceler) cancelOnBroker(ctx context.Context, rq *remoteQueue, step *Ca
 			delayed, err = rq.ApplyDelayedOp(ctx, rq.QueueName, rq.Delays, driver.AdminOp{ID: step.ID, Actor: step.Actor})
 			end(ledger.Discarded, delayed, err != nil)
 		}
+		err = reportRefusal(wire.StateDelayed, err)
 	}
 	if err == nil && delayed == 0 && depth.Ready > 0 {
 		if reason := obstacle(rq, depth.Ready, rq.Capabilities().Cancel != driver.ReadyNever); reason != "" {
@@ -250,7 +258,7 @@ func (c *Canceler) cancelOnBroker(ctx context.Context, rq *remoteQueue, step *Ca
 		}
 		ready, err = c.whileIdle(ctx, rq, true, func() (_ int64, err error) {
 			found, err = rq.RemoveReady(ctx, rq.QueueName, step.ID)
-			return int64(len(found)), err
+			return int64(len(found)), reportRefusal(wire.StateReady, err)
 		})
 	}
 	if delayed+ready == 0 {

@@ -30,7 +30,9 @@ function delayedCard(after, signal) {
       table({
         rows: page.messages,
         key: (m) => `${m.queue} ${m.message_id}`,
-        empty: emptyState('No delayed messages', 'Retries and scheduled messages wait here until they are due.', 'clock'),
+        empty: page.unlisted > 0
+          ? emptyState('No messages can be listed', `Remote brokers hold ${plural(page.unlisted, 'delayed message')} that they cannot list.`, 'clock')
+          : emptyState('No delayed messages', 'Retries and scheduled messages wait here until they are due.', 'clock'),
         columns: [
           { name: 'Message', cell: (m) => messageLink(m.message_id) },
           { name: 'Queue', cell: (m) => queueLink(m.queue) },
