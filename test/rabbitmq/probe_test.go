@@ -112,17 +112,24 @@ func (idleSink) Lost(driver.Session)                       {}
 func TestDepth_DoesNotProbeQueueOfFIFOConsumer(t *testing.T) {
 	t.Parallel()
 	var probes atomic.Int64
-	starting := make(chan struct{}, 1)
+	starting, accept := make(chan struct{}, 1), make(chan struct{})
 	q := newProbedQueue(t, &fixture{T: t, amqp: live.SharedRabbitMQ(t).VirtualHost(t)}, map[string]func(){
 		getMethod: func() { probes.Add(1) },
 		consumeMethod: sync.OnceFunc(func() {
 			starting <- struct{}{}
-			<-t.Context().Done()
+			select {
+			case <-accept:
+			case <-t.Context().Done():
+			}
 		}),
 	})
 	q.queryUntil("a probe of the idle queue", func() bool { return probes.Swap(0) > 0 })
 	q.conn.Consume(t.Context(), q.handle, idleSink{}).SetPrefetch(1, driver.QueueSpec{Known: true}, driver.QueueSpec{FIFO: true})
 	harness.Receive(t, "the consumer to start", starting)
+	if depth, err := q.driver.Depth(t.Context(), "/queue/e/r", nil); err == nil {
+		t.Errorf("got the depth %+v before the queue has shown that it has a leader, want an error", depth)
+	}
+	close(accept)
 	q.queryUntil("the depth", func() bool { return true })
 	if n := probes.Load(); n != 0 {
 		t.Errorf("got %d probes, want none", n)

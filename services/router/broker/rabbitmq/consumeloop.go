@@ -28,6 +28,7 @@ type consumeLoop struct {
 	wanted         atomic.Pointer[driver.QueueSpec] // what the queue's subscribers request
 	buffered       atomic.Int64                     // length of session.requeueBuffer
 	connecting     atomic.Bool                      // the session waits for a connection
+	hasLeader      atomic.Bool                      // the queue has accepted a consumer of this session
 	requeuePending bool                             // a closed channel requeued messages that the broker may not count yet
 	otherConsumers int                              // the number of consecutive attempts to consume that found another consumer
 }
@@ -134,6 +135,7 @@ func (c *consumeLoop) runSession(ctx context.Context) error {
 	}
 	x := newSession(c, ch, fifo)
 	err = x.run(ctx)
+	c.hasLeader.Store(false)
 	x.expired = isConsumerTimeout(err)
 	x.close()
 	c.requeuePending = c.requeuePending || x.unsettled() > 0 || x.rejected

@@ -32,7 +32,8 @@ const probePoolSize = 4
 // RESOURCE_LOCKED instead of a count.
 //
 // A FIFO queue without a single active consumer would deliver the successors of the message that the probe holds.
-// While it has a worker, probeDepth therefore accepts a passive declaration that is not slow.
+// While it has a worker, probeDepth therefore uses a passive declaration, and trusts an empty reply only from a
+// queue that has accepted the consumer.
 //
 // RabbitMQ closes the connection if the queue is being created or deleted, so each probe uses its
 // own. On a shared connection, a message that another probe had just taken would be requeued late
@@ -59,8 +60,9 @@ const (
 func (p *prober) probeDepthOnce(ctx context.Context, queue string) (int64, error) {
 	value, _ := p.consumers.Load(queue)
 	if c, ok := value.(*consumeLoop); ok && c.hasUnguardedOrder() {
-		q, _, slow, err := p.timedPassive(ctx, queue)
-		if err == nil && slow {
+		hasLeader := c.hasLeader.Load()
+		q, exists, slow, err := p.timedPassive(ctx, queue)
+		if err == nil && (slow || exists && q.Messages+q.Consumers == 0 && !hasLeader) {
 			err = errBusy
 		}
 		return int64(q.Messages), err

@@ -283,6 +283,7 @@ func (x *session) startConsumer(prefetch int) error {
 	t.deliveries = from
 	x.consumers = append(x.consumers, t)
 	x.c.requeuePending = false
+	x.c.hasLeader.Store(true)
 	x.forwarders.Go(func() { x.forward(t) })
 	return nil
 }
