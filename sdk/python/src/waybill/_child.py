@@ -15,7 +15,7 @@ import socket
 import struct
 import sys
 import threading
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Collection, Coroutine
 from multiprocessing.connection import Connection
 from time import monotonic
 from typing import Any, NamedTuple
@@ -150,9 +150,22 @@ def _peak_bytes() -> int:
 _child: _Child
 
 
-def initialize(runs: socket.socket, control: Connection, latest: Any) -> None:
+def _die_with_worker(lifeline: Connection) -> None:
+    """Make Linux kill this process group when the worker's end of a pipe closes. Unlike `watch`, it needs no GIL."""
+    if sys.platform == "linux":
+        import fcntl
+
+        pipe = os.dup(lifeline.fileno())  # stays open for the life of the process
+        fcntl.fcntl(pipe, fcntl.F_SETOWN, -os.getpid())
+        fcntl.fcntl(pipe, fcntl.F_SETSIG, signal.SIGKILL)
+        fcntl.fcntl(pipe, fcntl.F_SETFL, os.O_ASYNC)
+    lifeline.close()
+
+
+def initialize(runs: socket.socket, control: Connection, lifeline: Connection, latest: Any) -> None:
     global _child
     os.setpgid(0, 0)  # a kill then includes the handler's subprocesses
+    _die_with_worker(lifeline)
     for pipe in runs, control:
         os.set_inheritable(pipe.fileno(), False)
     runs.setblocking(True)
@@ -165,8 +178,11 @@ def initialize(runs: socket.socket, control: Connection, latest: Any) -> None:
     threading.Thread(target=_child.watch, name="waybill-control", daemon=True).start()
 
 
-def prepare(target: str) -> int:
+def prepare(target: str, labels: Collection[str]) -> int:
+    """Load the application, and return the process id. `labels` names the handlers that the worker serves."""
     _child.handlers = {handler._label: handler for handler in load(target)._handlers.values()}
+    if missing := set(labels) - _child.handlers.keys():
+        raise ImportError(f"the application no longer declares {min(missing)}: restart the worker")
     return os.getpid()
 
 

@@ -14,7 +14,7 @@ import signal
 import socket
 import threading
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from concurrent.futures import Future
 from time import monotonic
 from typing import Any, NamedTuple
@@ -32,6 +32,7 @@ _MIN_BACKOFF, _MAX_BACKOFF = 1, 30
 _READ_BYTES = 64 << 10
 _WAIT_TIMEOUT = 1.2  # for an idle process; a line declines a delivery that has not begun after 1 s
 _START_TIMEOUT = 10  # after which a process that has not started its handler uses up the timeout
+_MIN_LOAD_TIMEOUT = 30  # for a replacement process to load the application
 _REAP_TIMEOUT = 2  # for the pool library to notice that a process has exited
 _EXIT_TIMEOUT = 6  # a process gives its exit handlers 5 s
 
@@ -42,6 +43,13 @@ class Limits(NamedTuple):
     kill_after: float
     max_runs: int
     max_bytes: int
+
+
+class Target(NamedTuple):
+    """The application as `MODULE:NAME`, and the labels of the handlers that the worker serves."""
+
+    name: str
+    labels: Collection[str]
 
 
 class _Current(NamedTuple):
@@ -59,7 +67,7 @@ class Process:
     A thread of the `Pool` starts and discards it. The I/O thread passes its runs, which saves two thread switches each.
     """
 
-    def __init__(self, target: str, limits: Limits, io: Mailbox, on_idle: Callable[[Process], None]) -> None:
+    def __init__(self, target: Target, limits: Limits, io: Mailbox, on_idle: Callable[[Process], None]) -> None:
         self.is_usable = True
         self._limits = limits
         self._io = io
@@ -75,12 +83,15 @@ class Process:
         self._latest = context.RawArray("d", 3)
         (self._socket, runs), (self._control, control) = socket.socketpair(), context.Pipe()
         self._socket.setblocking(False)
-        self._pool: Any = pebble.ProcessPool(1, 0, _child.initialize, (runs, control, self._latest), context)
-        with runs, control:  # once they are closed, the pool cannot start a replacement without the application
-            self._future: Future[Any] = self._pool.schedule(_child.prepare, (target,))
+        lifeline, self._lifeline = context.Pipe(duplex=False)
+        self._pool: Any = pebble.ProcessPool(1, 0, _child.initialize, (runs, control, lifeline, self._latest), context)
+        with runs, control, lifeline:  # once they are closed, the pool cannot start a replacement by itself
+            self._future: Future[Any] = self._pool.schedule(_child.prepare, target)
 
-    def wait_ready(self) -> None:
+    def wait_ready(self, timeout: float | None) -> None:
         """Wait until the application is loaded, and then report the process as idle. Raises the error of a failure."""
+        if not concurrent.futures.wait([self._future], timeout).done:
+            raise TimeoutError(f"the application has not loaded within {timeout:.0f} s")
         self._pid = self._future.result()
         self._future = self._pool.schedule(_child.serve)
         self._io.post(Process._attach, self)
@@ -208,6 +219,7 @@ class Process:
         self._pid = 0
         with self._sending:
             self._control.close()  # ends a process that has not reported its id
+            self._lifeline.close()
             self._pool.close()
         concurrent.futures.wait([self._future], _REAP_TIMEOUT)
         self._pool.stop()
@@ -229,7 +241,7 @@ class Process:
 class Pool:
     """Keeps a number of handler processes ready. A run gets one before its timeout starts."""
 
-    def __init__(self, target: str, size: int, limits: Limits) -> None:
+    def __init__(self, target: Target, size: int, limits: Limits) -> None:
         self._target = target
         self._limits = limits
         self._idle: deque[Process] = deque()
@@ -299,9 +311,12 @@ class Pool:
     def _keep(self, started: Future[None]) -> None:
         """Start a process, and replace it whenever it exits."""
         backoff = _MIN_BACKOFF
+        load_timeout: float | None = None
         while not self._closing.is_set():
+            launched_at = monotonic()
             try:
-                with self._launch() as process:
+                with self._launch(load_timeout) as process:
+                    load_timeout = max(_MIN_LOAD_TIMEOUT, 4 * (monotonic() - launched_at))
                     if not started.done():
                         started.set_result(None)
                     self._failing.discard(started)
@@ -314,16 +329,17 @@ class Pool:
                 if not self._closing.is_set():
                     log.error("failed to start a handler process; retrying", exc_info=error)
                 self._failing.add(started)
+                load_timeout = max(load_timeout or 0, 2 * (monotonic() - launched_at))  # it may have become slower
                 self._closing.wait(backoff)
                 backoff = min(2 * backoff, _MAX_BACKOFF)
 
     @contextlib.contextmanager
-    def _launch(self) -> Iterator[Process]:
+    def _launch(self, load_timeout: float | None) -> Iterator[Process]:
         self._processes.add(process := Process(self._target, self._limits, self._io, self._offer))
         try:
             if self._closing.is_set():
                 process.retire()
-            process.wait_ready()
+            process.wait_ready(load_timeout)
             yield process
         finally:
             process.discard()

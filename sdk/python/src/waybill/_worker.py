@@ -14,7 +14,7 @@ import threading
 from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
-from ._app import App
+from ._app import App, Declared
 from ._child import load
 from ._concurrency import log, run_inline
 from ._core import Core
@@ -31,15 +31,21 @@ _DEFAULT_KILL_AFTER = 2
 _MAX_KILL_AFTER = 4  # a client waits 5 s for a cancelled handler
 
 
+def _select(app: App, only: Collection[str]) -> list[Declared[..., Any, Any]]:
+    """Return the handlers with these names, or all of them if there are no names."""
+    handlers = [handler for handler in app._handlers.values() if not only or handler.name in only]
+    if unknown := set(only) - {handler.name for handler in handlers}:
+        raise invalid(f"the application has no job or stage {min(unknown)!r}")
+    if not handlers:
+        raise invalid("the application has no handlers: import the modules that declare its jobs and stages")
+    return handlers
+
+
 def subscribe(
     app: App, client: SyncClient, concurrency: int, pool: Pool | None = None, only: Collection[str] = ()
 ) -> None:
     """Define the queues of an application and serve its handlers, in this process unless there is a pool."""
-    handlers = [handler for handler in app._handlers.values() if not only or handler.name in only]
-    if unknown := set(only) - {handler.name for handler in handlers}:
-        raise invalid(f"the application has no job or stage {min(unknown)!r}")
-    if not app._handlers:
-        raise invalid("the application has no handlers: import the modules that declare its jobs and stages")
+    handlers = _select(app, only)
     for queue in app._queues:
         if refusal := run_inline(app._define(client._wrapped, queue)):
             if refusal.code is not Code.FORBIDDEN:
@@ -165,11 +171,12 @@ def _run(flags: argparse.Namespace) -> None:
         if flags.health:
             stack.enter_context(health.serve(flags.health))
         if not flags.in_process:
-            from ._pool import Limits, Pool  # imports the pool library
+            from ._pool import Limits, Pool, Target  # imports the pool library
 
             kill_after = _DEFAULT_KILL_AFTER if flags.kill_after is None else flags.kill_after
             limits = Limits(kill_after, flags.max_runs or 0, (flags.max_memory or 0) << 20)
-            health.pool = stack.enter_context(contextlib.closing(Pool(flags.app, concurrency, limits)))
+            target = Target(flags.app, [handler._label for handler in _select(app, flags.only)])
+            health.pool = stack.enter_context(contextlib.closing(Pool(target, concurrency, limits)))
         # Handlers publish through the application's own client, which must outlast this one.
         client = stack.enter_context(connect_sync(url, **options))
         core = run_inline(client._wrapped._connector.open(client._wrapped._waiter))

@@ -2,6 +2,7 @@
 
 import asyncio
 import ctypes
+import importlib
 import os
 import signal
 import subprocess
@@ -17,11 +18,17 @@ app = waybill.App()
 once = {"result_ttl": 600, "max_retries": 1}
 leaked = []
 
-if Path(os.environ.get("BROKEN_IF", "/nonexistent")).exists():
+is_broken = Path(os.environ.get("BROKEN_IF", "/nonexistent")).exists()
+fault = os.environ.get("FAULT")
+if fault == "hangs":
+    importlib.import_module("waybill._pool")._MIN_LOAD_TIMEOUT = 1
+if is_broken and fault == "hangs":
+    time.sleep(600)
+if is_broken and fault == "raises":
     raise ImportError("broken on purpose")
 
 
-@app.job(**once)
+@app.job(name="renamed" if is_broken else "pid", **once)
 def pid(leak_mib: int = 0) -> int:
     leaked.append(b"x" * (leak_mib << 20))
     return os.getpid()
@@ -48,6 +55,12 @@ def block(seconds: int, runs: Path) -> None:
 def hang(child: Path) -> None:
     child.write_text(str(subprocess.Popen(["sleep", "600"]).pid))
     time.sleep(600)
+
+
+@app.job()
+def hang_with_gil(pids: Path) -> None:
+    pids.write_text(f"{os.getpid()} {subprocess.Popen(['sleep', '600']).pid}")
+    ctypes.PyDLL(None).sleep(600)
 
 
 @app.job()

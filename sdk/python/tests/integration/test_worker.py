@@ -128,12 +128,27 @@ def test_handler_process_dies_with_worker(worker, tmp_path):
     until(lambda: not is_running(pid))
 
 
-def test_health_reports_application_that_no_longer_loads(worker, tmp_path):
-    program = worker("jobs", "--concurrency=1", "--max-runs=1", "--health=127.0.0.1:0", BROKEN_IF=str(tmp_path / "x"))
+@pytest.mark.skipif(sys.platform != "linux", reason="other systems need the GIL to end the process")
+def test_handler_that_holds_gil_dies_with_worker(worker, tmp_path):
+    program, file = worker("jobs", "--concurrency=1"), tmp_path / "pids"
+    jobs.hang_with_gil.enqueue(file)
+    pids = until(lambda: file.exists() and file.read_text().split())
+    program.kill()
+    until(lambda: not any(map(is_running, pids)))
+
+
+@pytest.mark.parametrize(
+    ("fault", "error"),
+    [("raises", "broken on purpose"), ("hangs", "has not loaded within"), ("renames", "no longer declares")],
+)
+def test_health_reports_application_that_no_longer_loads(worker, tmp_path, fault, error):
+    flags = "--concurrency=1", "--max-runs=1", "--health=127.0.0.1:0"
+    program = worker("jobs", *flags, BROKEN_IF=str(tmp_path / "x"), FAULT=fault)
     (tmp_path / "x").touch()
     jobs.pid.enqueue().result(TIMEOUT)
     waiting = jobs.pid.enqueue()
     until(lambda: fetch("http://127.0.0.1:" + program.expect(r"port=(\d+)")[1] + "/healthz")[0] == 503)
+    program.expect(error)
     (tmp_path / "x").unlink()
     waiting.result(TIMEOUT)
 
