@@ -164,15 +164,15 @@ export class App {
     return this.#options.logger ?? defaultLogger;
   }
 
-  /** @internal Runs a handler in this process. It is undefined if the app lacks the declaration. */
-  run(invocation: Invocation, control: Control): Promise<Settlement> | undefined {
-    const declaration = this.declarations.get(invocation.source);
-    return declaration && invoke(declaration.target, invocation, control, this.log);
+  /** @internal Runs a handler in this process. The app must declare the invocation's source. */
+  run(invocation: Invocation, control: Control): Promise<Settlement> {
+    const { target } = this.declarations.get(invocation.source) as Declaration<never, unknown>;
+    return invoke(target, invocation, control, this.log);
   }
 
   /** @internal Returns an executor that runs the handlers on this event loop. */
   localExecutor(concurrency: number): Executor {
-    return { concurrency, run: (invocation, control) => this.run(invocation, control) as Promise<Settlement> };
+    return { concurrency, run: (invocation, control) => this.run(invocation, control) };
   }
 
   /** @internal Opens a worker's connection. Handlers publish through another, which stays open during a shutdown. */

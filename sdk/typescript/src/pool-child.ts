@@ -1,6 +1,7 @@
 // A process of a ProcessPool. It runs one handler at a time.
 
 import { AsyncLocalStorage } from "node:async_hooks";
+import { Worker } from "node:worker_threads";
 import type { App } from "./app.js";
 import { deferred } from "./async.js";
 import { LazyAbort, settlementOf } from "./delivery.js";
@@ -8,7 +9,7 @@ import { failureText, splitStack } from "./failure.js";
 import type { Settlement } from "./frames.js";
 import { loadApp } from "./load.js";
 import type { ChildMessage, ParentMessage, PoolOptions, Task } from "./pool.js";
-import { killProcesses, subprocessesOf } from "./subprocesses.js";
+import { killSubprocesses, markVariable } from "./subprocesses.js";
 import { extract, withContext } from "./tracing.js";
 
 interface Run {
@@ -17,6 +18,7 @@ interface Run {
 }
 
 const origins = new AsyncLocalStorage<Run>(); // the run that started the current callback
+const mark = process.env[markVariable];
 let current: Run | undefined;
 let count = 0;
 let uncaught: string | undefined;
@@ -29,7 +31,10 @@ process.on("SIGTERM", () => {
   if (isExiting && process.listenerCount("SIGTERM") === 1) process.exit();
 });
 process.on("disconnect", () => process.exit(1));
-process.on("exit", () => isExiting || killProcesses(subprocessesOf(process.pid)));
+process.on("exit", () => isExiting || killSubprocesses(process.pid, mark, false));
+// The empty options keep the app's preloaded modules out of the thread.
+const watchdogOptions = { workerData: { parent: process.ppid, mark }, execArgv: [], env: {} };
+new Worker(new URL("pool-watchdog.js", import.meta.url), watchdogOptions).unref();
 
 function send(message: ChildMessage): void {
   process.send?.(message);
@@ -38,6 +43,8 @@ function send(message: ChildMessage): void {
 /** Loads the app, and runs its handlers until the parent closes this process. */
 export default async function serve(options: PoolOptions): Promise<void> {
   const app = await loadApp(options.path);
+  const missing = options.sources.find((source) => !app.declarations.has(source));
+  if (missing) throw new Error(`the app no longer declares ${missing}: restart the worker`);
   const closed = deferred();
   // An error that an earlier handler has left behind must not fail the present one.
   process.on("uncaughtException", (error) => {
@@ -56,16 +63,16 @@ export default async function serve(options: PoolOptions): Promise<void> {
   isExiting = true;
 }
 
-function run(app: App, { maxRuns, maxMemory }: PoolOptions, { invocation, data, trace, reportsStart }: Task): void {
+function run(app: App, { maxRuns, maxMemory }: PoolOptions, { invocation, data, trace }: Task): void {
   const wire = { ...invocation.wire, data: Buffer.from(data, "base64") };
-  if (reportsStart) send({ waybill: "started" });
+  send({ waybill: "started" });
   const startedAt = performance.now();
-  const end = (settlement: Settlement, reason = uncaught) => {
+  const end = (settlement: Settlement) => {
     if (current !== self) return;
     current = undefined;
     const durationMs = performance.now() - startedAt;
     const retireReason =
-      reason ??
+      uncaught ??
       (++count === maxRuns ? "--max-runs" : undefined) ??
       (maxMemory && process.memoryUsage.rss() > maxMemory ? "--max-memory" : undefined);
     send({ waybill: "ended", settlement, durationMs, retireReason });
@@ -75,7 +82,5 @@ function run(app: App, { maxRuns, maxMemory }: PoolOptions, { invocation, data, 
   const ended = origins.run(self, () =>
     withContext(extract(trace ?? {}), () => app.run({ ...invocation, wire }, { abort: self.abort, reportProgress })),
   );
-  const missing = `the app no longer declares ${invocation.source}: restart the worker`;
-  if (ended) void ended.then(end);
-  else end({ outcome: "cancelled", text: missing }, missing);
+  void ended.then(end);
 }

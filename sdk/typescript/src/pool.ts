@@ -1,5 +1,6 @@
 // Runs a worker's handlers in child processes. pool-child.ts is the other side.
 
+import { randomUUID } from "node:crypto";
 import { Tinypool } from "tinypool";
 import { completes, deferred, sleep } from "./async.js";
 import type { Executor } from "./consumer.js";
@@ -8,11 +9,11 @@ import { errorText, type HandlerAbortError } from "./errors.js";
 import type { Settlement } from "./frames.js";
 import type { Control, Invocation } from "./invoke.js";
 import type { Logger } from "./logger.js";
-import { killProcesses, subprocessesOf } from "./subprocesses.js";
+import { killSubprocesses, markVariable } from "./subprocesses.js";
 import { activeContext, inject } from "./tracing.js";
+import { maxTimerMs } from "./validate.js";
 
 const maxWaitMs = 1000; // for an idle process, after which a delivery is declined
-const shortTimeoutMs = 60_000; // below which the timeout waits for a message that the handler has started
 const startTimeoutMs = 10_000; // after which a process that has not started its handler uses up the timeout
 const exitTimeoutMs = 5000;
 const [minBackoffMs, maxBackoffMs] = [1000, 30_000];
@@ -20,6 +21,10 @@ const [minBackoffMs, maxBackoffMs] = [1000, 30_000];
 export interface PoolOptions {
   /** The absolute path of the app's module. */
   readonly path: string;
+  /** The sources that the worker serves. A process whose app lacks one has failed to load. */
+  readonly sources: readonly string[];
+  /** A replacement process may take this long to load the app, or four times as long as its predecessor. */
+  readonly minLoadTimeoutMs: number;
   readonly concurrency: number;
   /** How long a handler may ignore its aborted signal. */
   readonly killAfterMs: number;
@@ -35,7 +40,6 @@ export interface Task {
   readonly invocation: Invocation;
   readonly data: string;
   readonly trace: Readonly<Record<string, string>> | undefined;
-  readonly reportsStart: boolean;
 }
 
 /** The field waybill distinguishes these messages from the app's own. */
@@ -56,7 +60,8 @@ class HandlerProcess {
   readonly ready = deferred();
   /** Resolves when the process has exited, with the cause unless it has retired. */
   readonly ended: Promise<unknown>;
-  readonly #pool: Tinypool;
+  readonly #pid: number;
+  readonly #mark = randomUUID();
   #send: (message: ParentMessage) => void = () => {};
   #onMessage: ((message: ChildMessage | { waybill: "exited" }) => void) | undefined; // of the current run
 
@@ -64,14 +69,14 @@ class HandlerProcess {
     private readonly options: PoolOptions,
     private readonly log: Logger,
   ) {
-    const pool = (this.#pool = new Tinypool({
+    const pool = new Tinypool({
       runtime: "child_process",
       filename: new URL("pool-child.js", import.meta.url).href,
       minThreads: 0, // prevents an automatic replacement
       maxThreads: 1,
-      env: process.env as Record<string, string>,
+      env: { ...process.env, [markVariable]: this.#mark },
       useAtomics: false,
-    }));
+    });
     const channel = {
       onMessage: (send: (message: ParentMessage) => void) => (this.#send = send),
       postMessage: (message: ChildMessage | null) => {
@@ -82,9 +87,10 @@ class HandlerProcess {
     const ending = new Promise((resolve) => {
       pool.on("error", resolve).run(options, { channel }).then(resolve, resolve);
     });
+    this.#pid = pool.threads[0]?.threadId ?? NaN;
     this.ended = ending.then(async (cause) => {
       this.isUsable = false;
-      killProcesses(pool.threads.flatMap(({ threadId }) => subprocessesOf(threadId)));
+      killSubprocesses(this.#pid, this.#mark, false);
       await pool.destroy();
       this.#onMessage?.({ waybill: "exited" });
       return cause;
@@ -95,10 +101,10 @@ class HandlerProcess {
   run(invocation: Invocation, control: Control, suspendTimeout: SuspendTimeout, done: (end: Settlement) => void): void {
     const { abort } = control;
     const { id, timeoutMs } = invocation.wire;
-    const reportsStart = timeoutMs > 0 && timeoutMs < shortTimeoutMs;
-    let startTimeout = reportsStart ? suspendTimeout() : undefined;
+    // The process may have died while it was idle, which is not this message's fault.
+    let startTimeout: (() => void) | undefined = suspendTimeout();
     const onStart = () => (clearTimeout(startTimer), startTimeout?.(), (startTimeout = undefined));
-    const startTimer = startTimeout && setTimeout(onStart, startTimeoutMs);
+    const startTimer = setTimeout(onStart, startTimeoutMs);
     let killTimer: NodeJS.Timeout | undefined;
     abort.onAbort = ({ kind, message }) => {
       this.#send({ waybill: "abort", kind, message });
@@ -125,7 +131,7 @@ class HandlerProcess {
       }
       done(message.settlement);
     };
-    this.#send(taskOf(invocation, reportsStart));
+    this.#send(taskOf(invocation));
   }
 
   /** Lets an idle process finish its publishes and exit, and kills any other. */
@@ -138,7 +144,7 @@ class HandlerProcess {
 
   kill(): void {
     this.isUsable = false;
-    killProcesses(this.#pool.threads.flatMap(({ threadId }) => [threadId, ...subprocessesOf(threadId)]));
+    killSubprocesses(this.#pid, this.#mark, true);
   }
 }
 
@@ -202,10 +208,21 @@ export class ProcessPool implements Executor {
   /** Starts a process, and replaces it whenever it exits. It calls one of its arguments after the first start. */
   async #keep(onReady: () => void, onFailure: (error: unknown) => void): Promise<void> {
     const { signal } = this.#closing;
-    for (let backoffMs = 0; !signal.aborted;) {
+    for (let backoffMs = 0, loadTimeoutMs = maxTimerMs; !signal.aborted;) {
+      const launchedAt = performance.now();
       const child = new HandlerProcess(this.options, this.log);
       this.#processes.add(child);
+      let timeout: string | undefined;
+      const timer = setTimeout(() => {
+        timeout = `the app has not loaded within ${Math.round(loadTimeoutMs / 1000)} s`;
+        child.kill();
+      }, loadTimeoutMs);
       const isReady = await Promise.race([child.ready.promise.then(() => true), child.ended.then(() => false)]);
+      clearTimeout(timer);
+      const loadMs = performance.now() - launchedAt;
+      // The limit grows after a timeout, because the app may have become slower.
+      if (isReady) loadTimeoutMs = Math.max(this.options.minLoadTimeoutMs, 4 * loadMs);
+      else loadTimeoutMs = Math.max(loadTimeoutMs, 2 * loadMs);
       if (isReady) {
         if (backoffMs > 0) this.#failing--;
         backoffMs = 0;
@@ -216,14 +233,19 @@ export class ProcessPool implements Executor {
       this.#processes.delete(child);
       if (isReady || signal.aborted) continue;
       onFailure(cause);
-      this.log.error("failed to start a handler process; retrying", { error: errorText(cause) });
+      this.log.error("failed to start a handler process; retrying", { error: timeout ?? loadErrorText(cause) });
       if (backoffMs === 0) this.#failing++;
       await sleep((backoffMs = Math.min(2 * backoffMs || minBackoffMs, maxBackoffMs)), signal);
     }
   }
 }
 
-function taskOf({ source, origin, wire, maxPayload }: Invocation, reportsStart: boolean): Task {
+/** Tinypool passes an error of the process as a plain object. */
+function loadErrorText(cause: unknown): string {
+  return errorText((cause as Partial<Error> | null | undefined)?.stack ?? cause);
+}
+
+function taskOf({ source, origin, wire, maxPayload }: Invocation): Task {
   const invocation = {
     source,
     origin: { route: origin.route },
@@ -231,5 +253,5 @@ function taskOf({ source, origin, wire, maxPayload }: Invocation, reportsStart: 
     maxPayload,
   };
   const [data, trace] = [wire.data.toString("base64"), inject(activeContext())];
-  return { waybill: "run", invocation, data, trace, reportsStart };
+  return { waybill: "run", invocation, data, trace };
 }

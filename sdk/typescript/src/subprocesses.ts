@@ -1,17 +1,24 @@
-// Tinypool cannot start a process group, so the subprocesses of a handler are found by their parents.
+// Tinypool cannot start a process group, so the subprocesses of a handler are found by their parents and, on
+// Linux, by a variable that they inherit.
 
 import { execFileSync } from "node:child_process";
 import { readdirSync, readFileSync } from "node:fs";
 
-/** Returns the ids of all descendants of a process. On Windows it returns none, because they end with their parent. */
-export function subprocessesOf(root: number): number[] {
+/** The variable that has a unique value in each handler process. It identifies a subprocess whose parent has exited. */
+export const markVariable = "WAYBILL_HANDLER_PROCESS";
+
+/** Kills the descendants of a handler process, and optionally the process. On Windows, they end with their parent. */
+export function killSubprocesses(root: number, mark: string | undefined, includesRoot: boolean): void {
   const processes = listProcesses();
   const found = new Set([root]);
+  for (const [id] of mark ? processes : []) {
+    const environment = ignoreFailure(() => readFileSync(`/proc/${id}/environ`));
+    if (id && environment?.includes(`${markVariable}=${mark}`)) found.add(id);
+  }
   for (const pid of found) for (const [id, parent] of processes) if (id && parent === pid) found.add(id);
-  return [...found].slice(1);
-}
-
-export function killProcesses(ids: readonly number[]): void {
+  found.delete(root);
+  // The root ends first, so that its handler cannot react, unless it is the process that sends the signals.
+  const ids = !includesRoot ? found : root === process.pid ? [...found, root] : [root, ...found];
   for (const id of ids) ignoreFailure(() => process.kill(id, "SIGKILL"));
 }
 

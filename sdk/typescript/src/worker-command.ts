@@ -110,7 +110,8 @@ async function work({ isInProcess, drainTimeoutMs, only, health, pool: options }
   for (const signal of ["SIGINT", "SIGTERM"]) {
     process.on(signal, () => (stopping.signal.aborted ? aborting : stopping).abort());
   }
-  if (!isInProcess) pool = new ProcessPool(options, app.log);
+  const sources = [...app.declarations].flatMap(([source, { name }]) => (!only || only.includes(name) ? [source] : []));
+  if (!isInProcess) pool = new ProcessPool({ ...options, sources, minLoadTimeoutMs: 30_000 }, app.log);
   try {
     await Promise.race([pool?.ready(), stopped]);
     const link = await app.open(pool ?? app.localExecutor(options.concurrency), stopping.signal, drainTimeoutMs);

@@ -15,14 +15,18 @@ const options = { resultTtlMs: 600_000, maxRetries: 1 };
 
 // A replacement process takes longer to start than the job `hasty` may run.
 if (process.send) block(Number(process.env["LOAD_MS"] ?? 0));
-if (existsSync(process.env["BROKEN_IF"] ?? "")) throw new Error("broken on purpose");
+const fault = existsSync(process.env["BROKEN_IF"] ?? "") && process.env["FAULT"];
+if (fault === "throws") throw new Error("broken on purpose");
+if (fault === "hangs") block(600_000);
 
 const schema = z.object({ action: z.string(), ms: z.number().default(0) });
 export const act = app.job("act", { queue: "act", schema, ...options }, async ({ action, ms }, context) => {
   const { signal, setProgress } = context;
   writeSync(1, `started ${action}\n`);
   setProgress(action);
-  if (action === "exit") startSubprocess();
+  if (action === "exit" || action === "die" || action === "stick") startSubprocess();
+  if (action === "die") process.kill(process.pid, "SIGKILL");
+  if (action === "stick") block(600_000);
   if (action === "exit") process.exit(0);
   if (action === "leak") leaked.push(Buffer.alloc(400 << 20, 1));
   if (action === "float") void Promise.reject(new Error("floating"));
@@ -53,7 +57,7 @@ export const pauseWorker = app.job("pause", { queue: "hasty" }, async () => {
   process.kill(process.ppid, "SIGSTOP");
 });
 
-export const hang = app.job("hang", { queue: "hasty" }, () => new Promise(() => {}));
+export const hang = app.job(fault === "renames" ? "renamed" : "hang", { queue: "hasty" }, () => new Promise(() => {}));
 
 export const square = app.stage("square", options, ({ n }: { n: number }) => n * n);
 export const split = app.stage("split", {}, ({ count }: { count: number }, { emit }) => {

@@ -11,6 +11,8 @@ import { setTimeout } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { deserialize, serialize } from "node:v8";
 import { createApp } from "../src/index.js";
+import { defaultLogger } from "../src/logger.js";
+import { ProcessPool } from "../src/pool.js";
 import { startMesh } from "../src/testing.js";
 import { act, app, hang, hasty, pauseWorker, split, square } from "./worker-app.js";
 
@@ -31,7 +33,7 @@ async function setUp(t: TestContext) {
     }
     // A terminal and a service manager signal the whole process group.
     const signal = (name: string) => process.kill(-(child.pid as number), name);
-    t.after(() => child.exitCode === null && signal("SIGKILL"));
+    t.after(() => child.exitCode === null && child.signalCode === null && signal("SIGKILL"));
     const printed = async (pattern: RegExp) => {
       const ended = exited.then(() => assert.match(output, pattern));
       ended.catch(() => {});
@@ -110,18 +112,72 @@ test("a stall of the worker's own process is not part of a timeout", async (t) =
   await handle.result();
 });
 
-test("the health check reports an app that no longer loads, and the worker recovers", async (t) => {
+function brokenIf(t: TestContext): string {
   const directory = mkdtempSync(join(tmpdir(), "waybill-"));
   t.after(() => rmSync(directory, { recursive: true }));
-  const BROKEN_IF = join(directory, "broken");
-  const worker = await (await setUp(t))("--concurrency 1 --max-runs 1 --health 127.0.0.1:0", { BROKEN_IF });
+  return join(directory, "broken");
+}
+
+for (const [FAULT, error] of [
+  ["throws", /"Error: broken on purpose/],
+  ["renames", /no longer declares hang/],
+] as const) {
+  test(`the health check reports an app that ${FAULT} in a new process, and the worker recovers`, async (t) => {
+    const env = { BROKEN_IF: brokenIf(t), FAULT };
+    const worker = await (await setUp(t))("--concurrency 1 --max-runs 1 --health 127.0.0.1:0", env);
+    writeFileSync(env.BROKEN_IF, "");
+    await run("ok");
+    const waiting = await hasty.enqueue({ ms: 0 });
+    await until(async () => (await worker.check("/healthz")) === 503);
+    await worker.printed(error);
+    rmSync(env.BROKEN_IF);
+    await waiting.result();
+    assert.equal(await worker.check("/healthz"), 200);
+  });
+}
+
+test("a pool is broken while its app hangs in a new process, and recovers", async (t) => {
+  const BROKEN_IF = brokenIf(t);
+  Object.assign(process.env, { BROKEN_IF, FAULT: "hangs" });
+  const error = t.mock.fn();
+  const options = { path: module, sources: [], concurrency: 1, killAfterMs: 0, minLoadTimeoutMs: 0 };
+  const pool = new ProcessPool(options, { ...defaultLogger, error });
+  t.after(() => pool.close());
+  await pool.ready();
   writeFileSync(BROKEN_IF, "");
-  await run("ok");
-  const waiting = await hasty.enqueue({ ms: 0 });
-  await until(async () => (await worker.check("/healthz")) === 503);
+  const [pid] = spawnSync("pgrep", ["-P", `${process.pid}`, "-f", "tinypool"], { encoding: "utf8" }).stdout.split("\n");
+  process.kill(parseInt(pid as string), "SIGKILL");
+  await until(() => pool.isBroken);
+  assert.match(JSON.stringify(error.mock.calls[0]?.arguments), /has not loaded within/);
   rmSync(BROKEN_IF);
-  await waiting.result();
-  assert.equal(await worker.check("/healthz"), 200);
+  await until(() => !pool.isBroken);
+});
+
+test("a blocked handler and its subprocess end when the worker is killed", async (t) => {
+  const worker = await (await setUp(t))("--concurrency 1");
+  const { pid } = await run("ok");
+  await act.enqueue({ action: "stick" });
+  const subprocess = await worker.printed(/subprocess (\d+)/);
+  process.kill(Number(worker.pid), "SIGKILL");
+  await untilEnded(String(pid));
+  await untilEnded(subprocess);
+});
+
+const linuxOnly = { skip: process.platform !== "linux" && "it needs /proc" };
+test("a subprocess ends when its handler's process is killed", linuxOnly, async (t) => {
+  const worker = await (await setUp(t))("--concurrency 1");
+  await assert.rejects(run("die"), /process has exited/);
+  await untilEnded(await worker.printed(/subprocess (\d+)/));
+});
+
+test("a process that dies before its handler starts consumes no attempt", async (t) => {
+  await (await setUp(t))("--concurrency 1");
+  const { pid } = await run("ok");
+  process.kill(pid, "SIGSTOP");
+  const handle = await act.enqueue({ action: "ok" });
+  await until(async () => (await handle.status()).state === "running");
+  process.kill(pid, "SIGKILL");
+  await handle.result();
 });
 
 test("the health check reports hung handlers in the worker's process", async (t) => {
