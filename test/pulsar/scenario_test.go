@@ -473,7 +473,8 @@ func (p *fixture) redeliveriesOfOtherConsumer() {
 		p.Fatal("got a dead letter, want a delivery")
 	}
 	d := <-deliveries
-	if d.End <- nil; d.ID != id || d.Attempt != 1 {
+	d.End <- nil
+	if d.ID != id || d.Attempt != 1 {
 		p.Errorf("got attempt %d of %s, want attempt 1 of %s", d.Attempt, d.ID, id)
 	}
 	p.awaitSettled("other", "tasks", 0)
