@@ -102,3 +102,28 @@ func TestFollowUps_WaitIfBrokerRefusesOneOfThem(t *testing.T) {
 		}
 	})
 }
+
+// The broker sends the last message before it learns that the pause has requeued the one before.
+func TestFIFO_KeepsOrderIfResumedDuringRequeue(t *testing.T) {
+	withRemoteQueue(t, func(f *fixture) {
+		const stall = 3 * time.Second
+		k := f.work(client.FIFO())
+		running, requeued := k.next(f.publish(), 1), f.publish()
+		time.Sleep(time.Second)
+		f.each("router", func(i *instance) { i.current.Load().link.Stall(stall) })
+		last := make(chan string)
+		go func() { last <- f.publish() }()
+		time.Sleep(100 * time.Millisecond)
+		idle := f.work(client.FIFO(), client.Concurrency(100)) // the larger window makes the driver request messages
+		time.Sleep(100 * time.Millisecond)
+		_, err := admin.PauseQueues(f.Context(), f.admin, wire.QueuePauseRequest{Queue: fixtureQueue})
+		f.must(err)
+		f.must(idle.client.Close(f.Context()))
+		_, err = admin.ResumeQueues(f.Context(), f.admin, wire.QueuePauseRequest{Queue: fixtureQueue})
+		f.must(err)
+		time.Sleep(stall)
+		running <- nil
+		k.next(requeued, 1) <- nil
+		k.next(<-last, 1) <- nil
+	})
+}

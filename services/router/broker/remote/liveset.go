@@ -179,7 +179,7 @@ func (s *liveSet) Requeue(e *broker.Entry) {
 		return
 	}
 	s.untrackRequeued(v)
-	v.session.Requeue(v.tag)
+	s.requeue(v.queue, v.session, v.tag)
 }
 
 // returnTag is notified when the retry state that Return wrote is committed to the ledger. The

@@ -80,6 +80,24 @@ func (s *receiver) Pause(queue string, done func(quiet bool)) {
 	})
 }
 
+// requeue returns a delivery to its queue. A stopped FIFO queue cannot resume until its consumer is idle, because the
+// deliveries that are on the wire would overtake this one.
+func (s *shardEnv) requeue(p *queueState, session driver.Session, tag string) {
+	session.Requeue(tag)
+	consumer := p.consumer
+	if consumer == nil || !p.demand.FIFO || p.demand.Window > 0 || p.isStopping {
+		return
+	}
+	p.isStopping = true
+	s.owner.running.Go(func() {
+		consumer.WaitIdle(s.ctx)
+		s.post(func() {
+			p.isStopping = false
+			p.applyPrefetch()
+		})
+	})
+}
+
 // sink receives the deliveries of one queue.
 type sink struct {
 	s *receiver
@@ -96,8 +114,8 @@ func (k sink) Arrived(session driver.Session, batch []driver.Delivery) {
 		k.p.arrivals += len(batch)
 		k.p.lastArrival = time.Now()
 		for i := range batch {
-			if k.p.demand.Window == 0 { // the message was already on the wire when consumption stopped
-				session.Requeue(batch[i].Tag)
+			if k.p.demand.Window == 0 || k.p.isStopping { // the message was already on the wire when consumption stopped
+				k.s.requeue(k.p, session, batch[i].Tag)
 				continue
 			}
 			k.s.arrive(k.p, session, &batch[i])

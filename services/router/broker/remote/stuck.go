@@ -35,6 +35,9 @@ type stuckMessages struct {
 // change can reorder messages.
 func (p *queueState) applyPrefetch() {
 	d := p.demand
+	if p.isStopping {
+		d.Window = 0
+	}
 	if d.Window > 0 && !d.FIFO {
 		d.Window += min(p.stuck.overdue+len(p.stuck.kept), maxExtraPrefetch)
 	}

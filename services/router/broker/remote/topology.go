@@ -49,6 +49,7 @@ type queueState struct {
 	consumer     driver.Consumer
 	consumerSpec driver.QueueSpec // the specification at the latest change of demand
 	arrivals     int              // deliveries received by this shard owner
+	isStopping   bool             // the window stays closed until the consumer is idle; see requeue
 	// followsRemoval means that the broker may still be deleting an earlier queue of the same name.
 	followsRemoval bool
 	// deleted means that DeleteQueue was called, and the shard has counted the remaining messages as discarded.

@@ -132,6 +132,7 @@ func (c conn) Write(w *driver.Outgoing) {
 
 func (c conn) Consume(ctx context.Context, q driver.Queue, sink driver.Sink) driver.Consumer {
 	loop := driverutil.NewConsumeLoop(ctx, c.d.Log, q.Name())
+	loop.Idle = func() bool { return true }
 	c.d.Running.Go(func() {
 		loop.Run(func(ctx context.Context) error {
 			spec, topic := loop.Config()
@@ -204,6 +205,8 @@ func (x *session) run(ctx context.Context, loop *driverutil.ConsumeLoop, sink dr
 		select {
 		case <-x.changed:
 		case <-loop.Changed():
+		case reply := <-loop.IdleChecks():
+			reply <- true
 		case <-time.After(wait):
 		case <-x.connection.lost:
 		case <-ctx.Done():
