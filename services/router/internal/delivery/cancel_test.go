@@ -40,3 +40,15 @@ func TestCancel_FIFOGroupWaitsForHandler(t *testing.T) {
 		}
 	}
 }
+
+func TestCancel_HandlerMayOutlastItsQueue(t *testing.T) {
+	f := newFixture(t, shardtest.FIFO("q", ""))
+	e := f.Enqueue("q", 1, "only")
+	q, sent := f.Queues.Of(e), f.dispatch()[0]
+	f.tracker.Cancel(e)
+	q.MarkFinished(e) // the settlement is committed
+	f.Queues.Remove(q)
+
+	f.reply(&sent, protocol.Failed)
+	shardtest.Equal(t, "unsettled", f.tracker.UnsettledCount()+f.worker.InFlight.Load(), 0)
+}

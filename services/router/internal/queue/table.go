@@ -195,6 +195,7 @@ func (tb *Table) Remove(q *Queue) {
 		q.Limiter = nil
 		tb.removeRateTimers(q)
 	}
+	clear(q.groups) // a group may still wait for the handler of a canceled message
 	q.table = nil
 	delete(tb.byName, q.Name)
 	delete(tb.namedQueues, q.Name)
