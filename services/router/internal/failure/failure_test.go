@@ -302,6 +302,18 @@ func TestMover_HoldsScheduledEntryUntilRetryServiceIsKnown(t *testing.T) {
 	shardtest.Equal(t, "paused entries", len(f.Backlog.PausedEntries()), 0)
 }
 
+func TestMover_ScheduledEntryIsNotReadyDuringCommit(t *testing.T) {
+	f := newFixture(t)
+	e := f.NewEntry(f.Builtin, "q", 0, "m")
+	q := f.Queues.Of(e)
+	q.Stored.Live = 1
+	f.mover.DeferUntilDue(e)
+	shardtest.Equal(t, "ready", q.ReadyCount(), 0)
+	shardtest.Equal(t, "scheduling before the commit", q.Scheduling, 1)
+	f.mover.OnHandoverStarted(e)
+	shardtest.Equal(t, "scheduling after the commit", q.Scheduling, 0)
+}
+
 func TestMover_RecognizesRedeliveryAfterRefusedCopy(t *testing.T) {
 	f, b := newFixture(t), shardtest.NewBroker("b")
 	b.Config.Capabilities.Delay = driver.DelayExact

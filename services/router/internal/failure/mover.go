@@ -31,7 +31,8 @@ type Mover struct {
 	// OnDeadLettered, unless nil, is called once a store has accepted a dead letter.
 	OnDeadLettered func(e *broker.Entry, meta *broker.Meta)
 
-	handedOver bool // the entries that waited for the retry service were handed over
+	handedOver bool                   // the entries that waited for the retry service were handed over
+	scheduling map[*broker.Entry]bool // the entries that their queues count in Scheduling
 }
 
 // DeadLetter moves e to its broker's DLQ, or to the DLQ service if the broker cannot store the dead
@@ -139,7 +140,22 @@ func (mv *Mover) handOverScheduled(e *broker.Entry) bool {
 		return false
 	}
 	queue.SetState(e, queue.StateSettled)
+	if !stores.IsRemote(e) {
+		if mv.scheduling == nil {
+			mv.scheduling = make(map[*broker.Entry]bool)
+		}
+		mv.scheduling[e] = true
+		mv.Queues.Of(e).Scheduling++
+	}
 	return true
+}
+
+// OnHandoverStarted records that the handover of e is committed.
+func (mv *Mover) OnHandoverStarted(e *broker.Entry) {
+	if mv.scheduling[e] {
+		delete(mv.scheduling, e)
+		mv.Queues.Of(e).Scheduling--
+	}
 }
 
 // Tick hands over the locally paused scheduled entries once the retry service's shards are known.

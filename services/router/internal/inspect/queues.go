@@ -123,7 +123,7 @@ func (in *Inspector) describeQueue(at *ledger.Queue) wire.QueueInfo {
 // info describes the queue for listings.
 func (in *Inspector) info(q *queue.Queue) wire.QueueInfo {
 	i := wire.QueueInfo{
-		Queue: q.Name, InFlight: int64(q.InFlight()), Delayed: int64(q.Delayed), InHandover: q.InHandover(), Consumers: q.ConsumerCount(),
+		Queue: q.Name, InFlight: int64(q.InFlight()), Delayed: int64(q.Delayed + q.Scheduling), InHandover: q.InHandover(), Consumers: q.ConsumerCount(),
 		RateLimits: q.Limiter.Limits(),
 	}
 	if q.Jobs != nil {

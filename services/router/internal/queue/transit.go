@@ -6,6 +6,8 @@ type transit struct {
 	inHandover          int64
 	inFlight, deciding  int32
 	handovers           uint32
+	// Scheduling counts the scheduled entries whose handover to the retry service is being committed.
+	Scheduling int32
 }
 
 // Staged returns the number of publishes that are being committed.
@@ -48,5 +50,5 @@ func (t *transit) ResumeHandover() { t.inHandover++ }
 func (t *transit) EndHandover() { t.inHandover-- }
 
 func (t *transit) hasMessagesInTransit() bool {
-	return t.inFlight+t.deciding != 0 || t.staged != 0 || t.inHandover != 0
+	return t.inFlight+t.deciding+t.Scheduling != 0 || t.staged != 0 || t.inHandover != 0
 }

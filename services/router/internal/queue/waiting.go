@@ -7,11 +7,11 @@ import (
 )
 
 // ReadyCount returns the number of q's messages that the shard holds and that are neither in flight nor
-// in a handover, nor counted in q.Delayed.
+// in a handover, nor counted in q.Delayed or q.Scheduling.
 func (q *Queue) ReadyCount() int64 {
 	n := int64(q.RemoteEntryCount() - q.InFlight())
 	if q.Stored != nil {
-		n += q.Stored.Live - q.inHandover - int64(q.Delayed)
+		n += q.Stored.Live - q.inHandover - int64(q.Delayed+q.Scheduling)
 	}
 	return max(0, n)
 }

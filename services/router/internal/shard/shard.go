@@ -343,6 +343,7 @@ func (sh *shard) HandoverStarted(e *broker.Entry) {
 	sh.tracker.Free(e)
 	sh.tracker.ForgetRequeues(e)
 	q.BeginHandover()
+	sh.mover.OnHandoverStarted(e)
 	sh.blocks.SetLocation(e, false, true)
 	q.MarkFinished(e)
 	sh.queues.MarkDispatchable(q)
