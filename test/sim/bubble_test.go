@@ -30,6 +30,11 @@ var (
 //go:linkname readSlots github.com/waybill-mq/waybill/internal/storage/jslog.readSlots
 var readSlots chan struct{}
 
+// lastIDTime keeps the times in new message ids from going back. Each bubble resets it, or its ids would be ahead of its clock.
+//
+//go:linkname lastIDTime github.com/google/uuid.lastV7time
+var lastIDTime int64
+
 // startWatchdog prints all goroutines and ends the process unless the timer is stopped within ten minutes. These
 // are simulated minutes if the caller is in a bubble.
 func startWatchdog(what string) *time.Timer {
@@ -47,7 +52,7 @@ func inBubble(t *testing.T, f func(*testing.T)) {
 	runtime.GC()
 	defer startWatchdog(t.Name()).Stop()
 	synctest.Test(t, func(t *testing.T) {
-		readSlots = make(chan struct{}, cap(readSlots))
+		readSlots, lastIDTime = make(chan struct{}, cap(readSlots)), 0
 		t.Cleanup(func() { time.Sleep(5 * time.Minute) }) // lets pending timers fire before time stops
 		f(t)
 	})
