@@ -222,6 +222,7 @@ func (s *suite) uniqueScheduledFIFO() {
 		return
 	}
 	w := s.worker(s.fifo("r"))
+	s.await("r", "the consumer", func(q wire.QueueInfo) bool { return q.Consumers == 1 })
 	header := pairs([]string{protocol.HeaderUniqueKey, "k", protocol.HeaderDelayMs, anHour})
 	if _, refused := s.tryPublish(clientwire.PublishQueueSubject(s.execution, "r"), nil, header); refused == nil || refused.Code != protocol.CodeUnsupported {
 		s.Fatalf("got %v, want %s", refused, protocol.CodeUnsupported)
