@@ -91,8 +91,12 @@ func (s *suite) listDelayed() {
 		s.define(`{"max_retries":2,"backoff_ms":600000}`)
 	}
 	w, ids := s.jobWorker("f", "g"), s.enqueueAlternating()
-	for range ids {
-		w.next().endWith(protocol.Failed, "refused"+protocol.StackSeparator+"at connect")
+	first := make([]delivery, len(ids))
+	for i := range first { // all are received before any fails, because a retry can precede a first attempt
+		first[i] = w.next()
+	}
+	for _, d := range first {
+		d.endWith(protocol.Failed, "refused"+protocol.StackSeparator+"at connect")
 	}
 	if s.hasFixedDelay() { // the broker hides its retries, and soon delivers them again
 		s.eventually("the list to report the hidden retries", func() bool {
