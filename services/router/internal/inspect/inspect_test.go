@@ -41,6 +41,16 @@ func TestListQueues_OmitsUnusedQueues(t *testing.T) {
 	}
 }
 
+// An operator can release a message that is listed as delayed. No service can release one before its handover ends.
+func TestListQueues_ReportsUncommittedHandoverAsInHandover(t *testing.T) {
+	f := shardtest.New(t)
+	q := f.Queues.Of(f.NewEntry(f.Builtin, "q", 0, "m"))
+	q.Stored.Live, q.Scheduling = 1, 1
+	if info := newInspector(f).info(q); info.Ready != 0 || info.Delayed != 0 || info.InHandover != 1 {
+		t.Errorf("got %+v, want only a message in handover", info)
+	}
+}
+
 func TestDescribeQueue_ReportsRouteOptionsWithoutQueueState(t *testing.T) {
 	f := shardtest.New(t)
 	if err := f.Ledger.PutMetadata("route-options/r", []byte(`{"type": "fifo", "rate_limit": "2/1s"}`), nil); err != nil {

@@ -123,8 +123,8 @@ func (in *Inspector) describeQueue(at *ledger.Queue) wire.QueueInfo {
 // info describes the queue for listings.
 func (in *Inspector) info(q *queue.Queue) wire.QueueInfo {
 	i := wire.QueueInfo{
-		Queue: q.Name, InFlight: int64(q.InFlight()), Delayed: int64(q.Delayed + q.Scheduling), InHandover: q.InHandover(), Consumers: q.ConsumerCount(),
-		RateLimits: q.Limiter.Limits(),
+		Queue: q.Name, InFlight: int64(q.InFlight()), Delayed: int64(q.Delayed), Consumers: q.ConsumerCount(),
+		InHandover: q.InHandover() + int64(q.Scheduling), RateLimits: q.Limiter.Limits(),
 	}
 	if q.Jobs != nil {
 		i.Named, i.Unserved = q.Jobs.Name, q.Jobs.Unserved()

@@ -50,7 +50,7 @@ func (in *Inspector) depths() shardhost.Depths {
 		if q.Stored == nil && !in.isListed(q) && !in.Stores.IsOnRemote(name) {
 			continue // an unused queue, such as the default job queue, must not take up a route label
 		}
-		d := wire.RouteDepth{Ready: q.ReadyCount(), InFlight: int64(q.InFlight()), Delayed: int64(q.Delayed + q.Scheduling), Consumers: int64(q.ConsumerCount())}
+		d := wire.RouteDepth{Ready: q.ReadyCount(), InFlight: int64(q.InFlight()), Delayed: int64(q.Delayed), Consumers: int64(q.ConsumerCount())}
 		if q.IsPaused() {
 			d.PausedQueues, d.PausedReady = 1, d.Ready
 		} else {
