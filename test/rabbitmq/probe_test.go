@@ -76,9 +76,16 @@ func (q *probedQueue) queryUntil(what string, done func() bool) {
 	})
 }
 
-func TestDepth_ProbeKeepsOrderOfConcurrentPublishes(t *testing.T) {
+// The messages arrive after the driver has read a depth of zero. A consumer may have requeued some of them.
+func TestDepth_ProbeKeepsOrder(t *testing.T) {
 	t.Parallel()
-	const count = 3
+	for _, requeued := range []int{0, 2, 4} {
+		t.Run(fmt.Sprintf("%d requeued", requeued), func(t *testing.T) { probeKeepsOrder(t, 4, requeued) })
+	}
+}
+
+func probeKeepsOrder(t *testing.T, count, requeued int) {
+	t.Helper()
 	p := &fixture{T: t, amqp: live.SharedRabbitMQ(t).VirtualHost(t)}
 	ch := p.channel()
 	if err := ch.Confirm(false); err != nil {
@@ -92,6 +99,14 @@ func TestDepth_ProbeKeepsOrderOfConcurrentPublishes(t *testing.T) {
 				t.Errorf("message %d was not confirmed: %v", i, err)
 			}
 		}
+		consumer := p.channel()
+		for range requeued {
+			if _, ok, err := consumer.Get("queue:e:r", false); !ok {
+				t.Errorf("got no message to requeue: %v", err)
+			}
+		}
+		consumer.Close()
+		p.awaitDepth("queue:e:r", count)
 		hasPublished.Store(true)
 	})})
 	q.queryUntil("a probe", hasPublished.Load)

@@ -96,13 +96,19 @@ type probeResult struct {
 	err error
 }
 
-// count takes one message and requeues it by closing ch. A quorum queue would put a rejected message behind all others.
+// count takes a message and requeues it by closing ch. A quorum queue would put a rejected message behind all others.
+// It puts a requeued one behind those that were requeued earlier, so count takes all of these too.
 func (r *probeResult) count(ch *amqp.Channel, queue string) error {
 	d, exists, err := ch.Get(queue, false)
 	if err != nil || !exists {
 		return err
 	}
 	r.n = int64(d.MessageCount) + 1
+	for left := d.MessageCount; left > 0 && exists && d.Redelivered; left-- {
+		if d, exists, err = ch.Get(queue, false); err != nil {
+			return err
+		}
+	}
 	return ch.Close()
 }
 

@@ -81,6 +81,9 @@ func (q *Queue) RefreshDefaults() bool {
 // broker, and the messages on that broker have been consumed.
 func (q *Queue) DropInheritedFIFO() {
 	if q.Policy.FIFO && q.Options.Type == "" && !q.Defaults().FIFO && q.RefreshDefaults() {
+		if !q.Policy.FIFO {
+			q.table.Log.Warn("queue is no longer FIFO because its new broker has no queue_mode fifo; set the type fifo to keep its order", "queue", q.Name)
+		}
 		q.table.MarkDispatchable(q)
 	}
 }
