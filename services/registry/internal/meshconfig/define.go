@@ -206,7 +206,7 @@ func (m *Manager) checkEmpty(ctx context.Context, queue, remedy string) error {
 		return shardhost.BrokersUnavailableError(delayed.UnavailableBrokers)
 	}
 	if n := has.Jobs + delayed.Total; n > 0 {
-		return protocol.Errorf(protocol.CodeConflict, "queue %s holds %d jobs: %s", queue, n, remedy)
+		return protocol.Errorf(protocol.CodeConflict, "queue %s still holds jobs (%d): %s", queue, n, remedy)
 	}
 	return nil
 }

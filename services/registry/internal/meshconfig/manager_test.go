@@ -137,9 +137,9 @@ func TestNamedQueue_WithJobsNeedsPurge(t *testing.T) {
 	serveShard(t, env, 2, 3)
 	m := newManager(t, env, Options{Startup: Startup{Seed: document(t, `{"queue_configs":{"mail":{}}}`)}})
 	_, err := m.Define(t.Context(), protocol.DefineRequest{Queue: "mail", Config: json.RawMessage(`{"type":"fifo","message_group_field":"user"}`)})
-	registrytest.WantError(t, err, protocol.CodeConflict, "holds 5 jobs")
+	registrytest.WantError(t, err, protocol.CodeConflict, "still holds jobs (5)")
 	_, err = m.RemoveQueue(t.Context(), wire.QueueRemoveRequest{Queue: "mail"})
-	registrytest.WantError(t, err, protocol.CodeConflict, "holds 5 jobs")
+	registrytest.WantError(t, err, protocol.CodeConflict, "still holds jobs (5)")
 	reply, err := m.RemoveQueue(t.Context(), wire.QueueRemoveRequest{Queue: "mail", Purge: true})
 	registrytest.NoError(t, err)
 	if !reply.Removed || reply.Discarded != 5 || m.Current().Definition("mail") != nil {
