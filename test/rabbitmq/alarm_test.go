@@ -32,11 +32,15 @@ func TestSoakAlarm_RefusesOnlyPublishes(t *testing.T) {
 		return q.Dead == 1 && q.Delayed == 1 && q.InFlight == 0
 	})
 
-	// get_alarms returns after the connections have been notified.
+	// get_alarms returns after the broker has applied the alarm to its connections.
 	if out := p.server.Control(t, "eval", "rabbit_disk_monitor:set_disk_free_limit(1 bsl 60), rabbit_alarm:get_alarms()."); !strings.Contains(out, "disk") {
 		t.Fatalf("got alarms %s, want a disk alarm", out)
 	}
 	deadLetters := wire.DLQOpRequest{Queue: "/queue/alarm/failing"}
+	// RabbitMQ reports the alarm only after a write, and may store that write later.
+	if _, err := p.mesh.Redrive(deadLetters); protocol.CodeOf(err) != protocol.CodeTimeout || !strings.Contains(err.Error(), "low on disk") {
+		t.Fatalf("first redrive: got %v, want TIMEOUT with the alarm", err)
+	}
 	_, redriveErr := p.mesh.Redrive(deadLetters)
 	for what, err := range map[string]error{"redrive": redriveErr, "publish": harness.TryPublish(t, p.client, client.Queue("alarm", "ready"), "x")} {
 		if protocol.CodeOf(err) != protocol.CodeUnavailable || !strings.Contains(err.Error(), "low on disk") {
