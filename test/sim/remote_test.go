@@ -81,6 +81,30 @@ func TestExecution_FailsIfRemoteDeadLetterVanishes(t *testing.T) {
 	}
 }
 
+// A shard restores an execution and its queues in any order, so the test uses many executions.
+func TestExecutionCancel_FinishesDeletionAfterOutageAndCrash(t *testing.T) {
+	withRemoteQueue(t, func(f *fixture) {
+		executions := strings.Split("abcdefghijklmnopqrstuvwxyz", "")
+		for _, id := range executions {
+			harness.Publish(f, f.producer, client.Queue(id, "r"), "x")
+		}
+		f.each("router", func(i *instance) { i.current.Load().link.Cut(time.Hour, latency) })
+		for _, id := range executions {
+			got, err := f.producer.CancelExecution(f.Context(), id)
+			if err != nil || !got.DeletionPending {
+				f.Fatalf("got %+v (error %v), want a pending deletion", got, err)
+			}
+		}
+		f.crashAndRestart()
+		time.Sleep(time.Minute)
+		for _, id := range executions {
+			if got, err := f.producer.ExecutionStatus(f.Context(), id); err != nil || got.DeletionPending {
+				f.Errorf("got %+v (error %v), want no pending deletion", got, err)
+			}
+		}
+	})
+}
+
 func TestFollowUps_WaitIfBrokerRefusesOneOfThem(t *testing.T) {
 	withRemoteQueue(t, func(f *fixture) {
 		f.broker.SetMaxBody(len("small"))

@@ -169,10 +169,13 @@ func (t *Table) Track(queueName string) {
 	if i, found := slices.BinarySearch(r.queues, queueName); !found {
 		r.queues = slices.Insert(r.queues, i, queueName)
 	}
-	if q := t.Queues.Lookup(queueName); q != nil && r.isSealed() {
-		t.Shard.SetEnded(q, true)
-		t.touch(r)
+	if !r.isSealed() {
+		return
 	}
+	if q := t.Queues.Lookup(queueName); q != nil {
+		t.Shard.SetEnded(q, true)
+	}
+	t.touch(r)
 }
 
 // Untrack removes a queue from its execution, unless it still has state.
