@@ -44,6 +44,34 @@ func TestPartitionedWorker_MessageIsRedelivered(t *testing.T) {
 	})
 }
 
+// The second delivery still runs after the first worker's acknowledgment, so it counts toward the limit.
+func TestLateAcknowledgment_DoesNotExceedLimit(t *testing.T) {
+	for name, limit := range map[string]client.QueueOption{"fifo": client.FIFO(), "queue": client.QueueConcurrency(1), "group": client.GroupConcurrency(1)} {
+		t.Run(name, func(t *testing.T) {
+			withQueue(t, func(f *fixture) {
+				publish := func() string {
+					return harness.Publish(f, f.producer, client.Queue("e", "r"), "x", client.MessageGroup("g")).MessageID
+				}
+				first, id := f.work(limit), publish()
+				late := first.next(id, 1)
+				first.cut(forever)
+				second := f.work(limit, client.Concurrency(2))
+				result, successor := second.next(id, 1), publish()
+				late <- nil
+				first.heal()
+				time.Sleep(time.Minute)
+				first.wantNone()
+				second.wantNone()
+				first.cut(forever)
+				time.Sleep(time.Minute)
+				result <- nil
+				second.next(successor, 1) <- nil
+				f.wantTotals(totals{acknowledged: 2, workerLost: 1})
+			})
+		})
+	}
+}
+
 // counter returns the sum of a counter over all instances.
 func (f *fixture) counter(name string) (sum uint64) {
 	all, _, err := admin.Stats(f.Context(), f.admin)

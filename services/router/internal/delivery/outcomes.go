@@ -167,10 +167,12 @@ func (oc *Outcomes) applySignal(t token.Token, value protocol.Outcome) bool {
 }
 
 // acceptsLateAck reports whether the acknowledgment of an earlier delivery, such as that of a lost worker, settles
-// e. It does not if that could start a successor in e's FIFO group or with e's unique key while e runs again.
+// e. It does not while e runs again and holds back another message, through its FIFO group, its unique key or a
+// concurrency limit.
 func (oc *Outcomes) acceptsLateAck(e *broker.Entry) bool {
-	state := queue.StateOf(e)
-	return state != queue.StateRecovering && (state != queue.StateInFlight || !e.Unique && !oc.Queues.Of(e).IsFIFO())
+	state, q := queue.StateOf(e), oc.Queues.Of(e)
+	holdsBack := e.Unique || q.IsFIFO() || q.LimitsConcurrency()
+	return state != queue.StateRecovering && (state != queue.StateInFlight || !holdsBack)
 }
 
 // applyAfterTransfer applies a result once its message is in the ledger. It is a separate function so

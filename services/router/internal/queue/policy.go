@@ -166,6 +166,11 @@ func (q *Queue) TimeoutMs(p Policy) int64 {
 // KeepsResults reports whether the queue has the option result_ttl_ms.
 func (q *Queue) KeepsResults() bool { return q.Policy.ResultTTLMs > 0 }
 
+// LimitsConcurrency reports whether the option queue_concurrency or group_concurrency is set.
+func (q *Queue) LimitsConcurrency() bool {
+	return q.Policy.QueueConcurrency > 0 || q.Policy.GroupConcurrency > 0
+}
+
 // atConcurrencyLimit reports whether the option queue_concurrency prevents another delivery.
 func (q *Queue) atConcurrencyLimit() bool {
 	return q.Policy.QueueConcurrency > 0 && q.InFlight() >= q.Policy.QueueConcurrency
