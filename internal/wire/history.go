@@ -54,7 +54,7 @@ type History struct {
 	LastFailure  time.Time       `json:"last_failure,omitzero"`
 	Reason       protocol.Reason `json:"reason,omitempty"`
 	Error        string          `json:"error,omitempty"`
-	Stack        string          `json:"stack,omitempty"`        // of Error; see protocol.StackSeparator
+	Stack        string          `json:"stack,omitempty"`        // of Error; see clientwire.StackSeparator
 	Subscription string          `json:"subscription,omitempty"` // subscription of the last failed delivery
 
 	AcceptedAt time.Time `json:"accepted_at,omitzero"` // arrival in this ledger; zero if before the start of the log

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 func TestOutcomeOf_MapsHandlerErrors(t *testing.T) {
@@ -24,7 +25,7 @@ func TestOutcomeOf_MapsHandlerErrors(t *testing.T) {
 		"retry after":           {RetryAfter(failure, time.Minute), false, settlement{outcome: protocol.Failed, text: "bad input", after: time.Minute}},
 		"reject":                {Reject(failure), false, settlement{outcome: protocol.Rejected, text: "bad input"}},
 		"reject nil":            {Reject(nil), false, settlement{outcome: protocol.Rejected, text: "rejected"}},
-		"wrapped reject":        {fmt.Errorf("parse: %w", Reject(failure)), false, settlement{outcome: protocol.Rejected, text: "parse: bad input" + protocol.StackSeparator + "*fmt.wrapError: parse\ncaused by *errors.errorString: bad input"}},
+		"wrapped reject":        {fmt.Errorf("parse: %w", Reject(failure)), false, settlement{outcome: protocol.Rejected, text: "parse: bad input" + clientwire.StackSeparator + "*fmt.wrapError: parse\ncaused by *errors.errorString: bad input"}},
 		"reject at shutdown":    {Reject(failure), true, settlement{outcome: protocol.Rejected, text: "bad input"}},
 		"error at shutdown":     {failure, true, settlement{outcome: protocol.Cancelled, text: "bad input"}},
 		"cancelled":             {context.Canceled, false, settlement{outcome: protocol.Failed, text: "context canceled"}},

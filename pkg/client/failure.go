@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // Limits of the stack that is stored with an error.
@@ -40,9 +41,9 @@ func callRecovering(f func() error) (err error) {
 // withStack returns the error text to report: text, followed by as much of the stack of err as fits.
 func withStack(text string, err error) string {
 	text = errorText(text)
-	room := min(maxStackBytes, protocol.MaxErrorText-len(text)-len(protocol.StackSeparator))
+	room := min(maxStackBytes, protocol.MaxErrorText-len(text)-len(clientwire.StackSeparator))
 	if stack := stackOf(err); stack != "" && room > 0 {
-		return text + protocol.StackSeparator + truncate(stack, room)
+		return text + clientwire.StackSeparator + truncate(stack, room)
 	}
 	return text
 }
@@ -103,7 +104,7 @@ func (w *Worker) logFailure(ctx context.Context, d *Delivery, end settlement) {
 		}
 		return
 	}
-	text, stack, hasStack := strings.Cut(end.text, protocol.StackSeparator)
+	text, stack, hasStack := strings.Cut(end.text, clientwire.StackSeparator)
 	attributes := append(deliveryAttributes(ctx, d), w.sourceKey(), w.source(), "outcome", end.outcome, "error", text)
 	if hasStack {
 		attributes = append(attributes, "stack", stack)

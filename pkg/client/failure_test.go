@@ -9,6 +9,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 func TestOutcomeOf_AddsCausesAndPanicStack(t *testing.T) {
@@ -25,7 +26,7 @@ func TestOutcomeOf_AddsCausesAndPanicStack(t *testing.T) {
 		{errors.Join(errors.New("first"), cause), "first\nopen a: file does not exist", "\n  caused by *fs.PathError: open a"},
 		{callRecovering(func() error { panic("no card") }), "panic: no card", "failure_test.go"},
 	} {
-		text, stack, _ := strings.Cut(withStack(c.err.Error(), c.err), protocol.StackSeparator)
+		text, stack, _ := strings.Cut(withStack(c.err.Error(), c.err), clientwire.StackSeparator)
 		if text != c.text || !strings.Contains(stack, c.stack) || (stack == "") != (c.stack == "") {
 			t.Errorf("got %q with the stack %q, want %q with %q", text, stack, c.text, c.stack)
 		}

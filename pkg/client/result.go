@@ -21,7 +21,7 @@ type MessageStatus = protocol.MessageStatus
 // resolution and minimum are one millisecond. By default, a queue keeps no results. Observers cannot have this option.
 func ResultTTL(d time.Duration) QueueOption { return option("result_ttl_ms", d.Milliseconds()) }
 
-// ResultMaxBytes limits the total size of the queue's kept results, counting protocol.ResultOverhead for each. Those
+// ResultMaxBytes limits the total size of the queue's kept results, counting 200 extra bytes for each. Those
 // that expire first are evicted. The minimum is 1 MiB, and the default is 256 MiB. It requires ResultTTL.
 func ResultMaxBytes(n int64) QueueOption { return option("result_max_bytes", n) }
 
@@ -116,26 +116,26 @@ func (d *Delivery) KeepsResult() bool { return d.report.keepsResult }
 // SetResult sets the result of the delivery, which is stored with its acknowledgment if the queue has a ResultTTL. The
 // result of a job is the output of its function. SetResult copies data, and has no effect after the handler has returned.
 //
-// A result above protocol.MaxResultBytes is not stored. The message still succeeds, and its status has a ResultError.
+// A result above 256 KiB is not stored. The message still succeeds, and its status has a ResultError.
 func (d *Delivery) SetResult(data []byte) {
 	r := &d.report
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.result, r.resultSize = nil, len(data); r.keepsResult && len(data) <= protocol.MaxResultBytes {
+	if r.result, r.resultSize = nil, len(data); r.keepsResult && len(data) <= clientwire.MaxResultBytes {
 		r.result = bytes.Clone(data)
 	}
 }
 
 // SetProgress makes the JSON encoding of v the MessageStatus.Progress of the running attempt. It does not wait for the
 // mesh, and sends at most ten values a second, including the latest. It returns INVALID_ARGS if v has no JSON encoding,
-// and PAYLOAD_TOO_LARGE above protocol.MaxProgressBytes. It has no effect after the handler has returned.
+// and PAYLOAD_TOO_LARGE above 4 KiB. It has no effect after the handler has returned.
 func (d *Delivery) SetProgress(v any) error {
 	value, err := json.Marshal(v)
 	if err != nil {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid progress: %v", err)
 	}
-	if len(value) > protocol.MaxProgressBytes {
-		return protocol.Errorf(protocol.CodePayloadTooLarge, "the progress of %d bytes exceeds the limit of %d: report a summary", len(value), protocol.MaxProgressBytes)
+	if len(value) > clientwire.MaxProgressBytes {
+		return protocol.Errorf(protocol.CodePayloadTooLarge, "the progress of %d bytes exceeds the limit of %d: report a summary", len(value), clientwire.MaxProgressBytes)
 	}
 	r := &d.report
 	r.mu.Lock()

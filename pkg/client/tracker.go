@@ -5,7 +5,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
@@ -224,7 +223,7 @@ func (m *deliveryTracker) inFlightReport(shard string, limit int) clientwire.InF
 	for i := len(finished) - 1; i >= 0 && limit > 0; i-- {
 		j := finished[i]
 		token := j.key[len(prefix):]
-		text, _, _ := strings.Cut(j.text, protocol.StackSeparator) // stacks would displace other outcomes
+		text, _, _ := strings.Cut(j.text, clientwire.StackSeparator) // stacks would displace other outcomes
 		c.Completed = append(c.Completed, clientwire.CompletedDelivery{
 			Token: token, Outcome: j.outcome, Error: text, RetryAfterMs: j.afterMs(), FollowUps: len(j.followUps)+j.resultSize > 0,
 		})

@@ -55,7 +55,7 @@ func PublishTx[R any](
 	}
 	if dedupID == "" {
 		id := uuid.Must(uuid.NewV7()).String() // crypto/rand does not fail
-		handle, dedupID = scope.Handle(to.shardKey, id), protocol.DedupMessageID+id
+		handle, dedupID = scope.Handle(to.shardKey, id), clientwire.DedupMessageID+id
 	}
 	if m.UniqueKey != "" && !m.Replace {
 		handle = ""

@@ -2,10 +2,6 @@ package protocol
 
 import "time"
 
-// StackSeparator divides the error text that a worker reports into the error and its stack. The stack is free-form
-// text, such as a traceback and a chain of causes. Both together are limited to MaxErrorText.
-const StackSeparator = "\n\n--- stack ---\n"
-
 // DeadLetter is a dead-lettered message and the cause of its failure. Failure times come from the
 // clock of the router that observed the failure.
 type DeadLetter struct {

@@ -62,7 +62,7 @@ type QueueOptions struct { //nolint:recvcheck // a value type, of which only Set
 
 	// ResultTTLMs is how long the result or error of a finished message is kept. By default, none is kept.
 	ResultTTLMs int64 `json:"result_ttl_ms,omitempty"`
-	// ResultMaxBytes limits the total size of the kept results. The default is DefaultResultMaxBytes.
+	// ResultMaxBytes limits the total size of the kept results. The default is 256 MiB, and the minimum 1 MiB.
 	ResultMaxBytes int64 `json:"result_max_bytes,omitempty"`
 
 	// Retention is how long an offline observer's queue keeps receiving its topic. The default is the mesh's
@@ -91,7 +91,7 @@ func (o *QueueOptions) fields() []optionField {
 		numberField("backoff_max_ms", &o.BackoffMaxMs, 1, MaxDurationMs),
 		enumField("backoff_jitter", &o.BackoffJitter, JitterNone, JitterEqual, JitterFull),
 		numberField("result_ttl_ms", &o.ResultTTLMs, 1, MaxDurationMs),
-		numberField("result_max_bytes", &o.ResultMaxBytes, MinResultMaxBytes, 1<<50),
+		numberField("result_max_bytes", &o.ResultMaxBytes, minResultMaxBytes, 1<<50),
 		{"retention", &o.Retention, `a duration from 0s to 8760h, or "forever"`, func() bool { return o.Retention.isValid() }},
 	}
 }

@@ -9,10 +9,6 @@ type Empty struct{}
 // Its text form has 36 characters.
 type MessageID = uuid.UUID
 
-// DedupMessageID is the prefix of a deduplication ID whose rest, a UUIDv7, becomes the ID of the message. The
-// producer then knows the message's handle before the publish. Never use one UUID for two different messages.
-const DedupMessageID = "waybill-id:"
-
 // PublishAck is the reply to a committed publish. It is a superset of a JetStream PubAck, so
 // JetStream client libraries can publish to the mesh.
 type PublishAck struct {

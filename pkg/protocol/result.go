@@ -5,19 +5,8 @@ import (
 	"time"
 )
 
-// Limits of results and progress, in bytes.
-const (
-	// MaxResultBytes limits one result. A larger result is reported in MessageStatus.ResultError.
-	MaxResultBytes = 256 << 10
-	// DefaultResultMaxBytes is the default of QueueOptions.ResultMaxBytes.
-	DefaultResultMaxBytes = 256 << 20
-	// MinResultMaxBytes is the lowest QueueOptions.ResultMaxBytes. It holds at least one result of any size.
-	MinResultMaxBytes = 1 << 20
-	// ResultOverhead counts toward QueueOptions.ResultMaxBytes for each finished message.
-	ResultOverhead = 200
-	// MaxProgressBytes limits the JSON encoding of a handler's progress.
-	MaxProgressBytes = 4 << 10
-)
+// minResultMaxBytes is the lowest QueueOptions.ResultMaxBytes. It holds at least one result of any size.
+const minResultMaxBytes = 1 << 20
 
 // MessageState is the state of a message in a MessageStatus. Clients must accept unknown values.
 type MessageState string

@@ -18,6 +18,7 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -127,7 +128,7 @@ func TestSDKs_PublishOnlyOnCommit(t *testing.T) {
 			if want := "job.default." + job.ID; handle != want {
 				t.Errorf("got the handle %q, want %q", handle, want)
 			}
-			id := protocol.DedupMessageID + job.ID
+			id := clientwire.DedupMessageID + job.ID
 			checkMessages(t, driver, job, harness.Receive(t, "the message", queue), harness.Receive(t, "the event", events))
 			for to, id := range map[client.Destination]string{client.Job("default", "shop", "mail::send"): id, client.Topic("orders.created"): driver} {
 				if receipt, err := c.Publish(t.Context(), to, nil, client.DedupID(id)); err != nil || !receipt.Duplicate {

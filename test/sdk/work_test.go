@@ -46,7 +46,7 @@ func TestHandler_ReturnValueDeterminesOutcome(t *testing.T) {
 		"error":   {protocol.Failed, "no disk"},
 		"reject":  {protocol.Rejected, "parse: no Go"},
 		"reject0": {protocol.Rejected, "rejected"},
-		"panic":   {protocol.Failed, "panic: boom" + protocol.StackSeparator + "goroutine"},
+		"panic":   {protocol.Failed, "panic: boom" + clientwire.StackSeparator + "goroutine"},
 		"exit":    {protocol.Failed, "Goexit"},
 		"after":   {protocol.Failed, "busy"},
 		"snooze":  {protocol.Cancelled, "snoozed for 1ms"},

@@ -13,6 +13,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // Limits of a wire.DLQCausesReply. Together they keep a typical reply well below 1 MiB.
@@ -59,7 +60,7 @@ func causeOfPattern(reason protocol.Reason, pattern, function string) CauseID {
 // can import the result.
 func JoinStack(l *protocol.DeadLetter) {
 	if l.Stack != "" {
-		l.Error += protocol.StackSeparator + l.Stack
+		l.Error += clientwire.StackSeparator + l.Stack
 	}
 	l.Stack, l.Function = "", ""
 }

@@ -6,11 +6,12 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 func TestCauseOf_UsesFunctionAndIgnoresStackOfMarkedError(t *testing.T) {
 	const reason, plain = protocol.ReasonRejected, "HTTP 503 for order 17"
-	stack := plain + protocol.StackSeparator + "at send"
+	stack := plain + clientwire.StackSeparator + "at send"
 	long := func(id string) string {
 		return message.MarkError("order " + id + strings.Repeat(" is not in the list", protocol.MaxErrorText))
 	}
@@ -31,7 +32,7 @@ func TestCauseOf_UsesFunctionAndIgnoresStackOfMarkedError(t *testing.T) {
 }
 
 func TestStoredError_RestoresExportedError(t *testing.T) {
-	stack := "HTTP 503" + protocol.StackSeparator + "at send"
+	stack := "HTTP 503" + clientwire.StackSeparator + "at send"
 	for _, stored := range []string{"HTTP 503", stack, message.MarkError("HTTP 503"), message.MarkError(stack)} {
 		l := protocol.DeadLetter{Reason: protocol.ReasonFailed, Function: "f", Cause: CauseOf(protocol.ReasonFailed, stored, "f").String()}
 		l.Error, l.Stack = message.SplitError(stored)

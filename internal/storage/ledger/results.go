@@ -5,7 +5,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire/format"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // A result is an entry that records how a message has finished. It is logged, loaded, compacted and resharded like any
@@ -13,7 +13,7 @@ import (
 // separate from the one that holds the messages of the same name.
 
 // memoryPerResult estimates the bytes of memory per result, including the owner's index.
-const memoryPerResult = protocol.ResultOverhead
+const memoryPerResult = clientwire.ResultOverhead
 
 // results holds the results of a ledger.
 type results struct {
@@ -60,7 +60,7 @@ func (e *Entry) FinalState() Counter { return Counter(e.OwnerTag) }
 
 // ResultSize returns the bytes that a result counts toward its queue's limit.
 func (e *Entry) ResultSize() int64 {
-	return int64(e.Size) + int64(e.detailSize) - int64(len(e.Queue.Name)) + protocol.ResultOverhead
+	return int64(e.Size) + int64(e.detailSize) - int64(len(e.Queue.Name)) + clientwire.ResultOverhead
 }
 
 func (s *state) addResult(e *Entry, meta *message.Meta) {

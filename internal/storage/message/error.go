@@ -4,6 +4,7 @@ import (
 	"strings"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // errorMark ends an error text whose cause depends on the message's function and not on the stack. An error without it
@@ -13,7 +14,7 @@ const errorMark = "\n--- end ---"
 
 // SplitError returns the error and the stack in the value of a Meta.Error.
 func SplitError(text string) (summary, stack string) {
-	summary, stack, _ = strings.Cut(strings.TrimSuffix(text, errorMark), protocol.StackSeparator)
+	summary, stack, _ = strings.Cut(strings.TrimSuffix(text, errorMark), clientwire.StackSeparator)
 	return summary, stack
 }
 

@@ -28,6 +28,26 @@ const OutcomeProgress = "progress"
 // Progress reports the progress of a running delivery. It has no reply.
 type Progress struct {
 	Token string `json:"token"` // the last token of the delivery's reply subject
-	// Value is any JSON value of at most protocol.MaxProgressBytes bytes. A larger one is ignored.
+	// Value is any JSON value of at most MaxProgressBytes bytes. A larger one is ignored.
 	Value json.RawMessage `json:"value"`
 }
+
+// DedupMessageID is the prefix of a deduplication ID whose rest, a UUIDv7, becomes the ID of the message. The
+// producer then knows the message's handle before the publish. Never use one UUID for two different messages.
+const DedupMessageID = "waybill-id:"
+
+// StackSeparator divides the error text that a worker reports into the error and its stack. The stack is free-form
+// text, such as a traceback and a chain of causes. Both together are limited to protocol.MaxErrorText.
+const StackSeparator = "\n\n--- stack ---\n"
+
+// Limits of results and progress, in bytes.
+const (
+	// MaxResultBytes limits one result. A larger result is reported in protocol.MessageStatus.ResultError.
+	MaxResultBytes = 256 << 10
+	// DefaultResultMaxBytes is the default of protocol.QueueOptions.ResultMaxBytes.
+	DefaultResultMaxBytes = 256 << 20
+	// ResultOverhead counts toward protocol.QueueOptions.ResultMaxBytes for each finished message.
+	ResultOverhead = 200
+	// MaxProgressBytes limits the JSON encoding of a handler's progress.
+	MaxProgressBytes = 4 << 10
+)

@@ -16,6 +16,7 @@ import (
 	"strings"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 const version = 1
@@ -123,7 +124,7 @@ func begin(b []byte) (*reader, error) {
 type Outcome struct {
 	Token   string // last token of the delivery's reply subject
 	Outcome protocol.Outcome
-	// Text is the error text. A stack after protocol.StackSeparator is encoded in the place of FollowUps, where a
+	// Text is the error text. A stack after clientwire.StackSeparator is encoded in the place of FollowUps, where a
 	// router that does not store stacks ignores it.
 	Text string
 	// RetryAfterMs is the minimum retry delay that the worker requests after a failure, or the delay of a snooze.
@@ -141,7 +142,7 @@ type Outcome struct {
 func AppendOutcome(b []byte, o *Outcome) []byte {
 	w := resume(b)
 	start := w.beginItem()
-	text, stack, _ := strings.Cut(o.Text, protocol.StackSeparator)
+	text, stack, _ := strings.Cut(o.Text, clientwire.StackSeparator)
 	w.text(o.Token)
 	if o.Outcome != protocol.Acknowledged {
 		w.text(string(o.Outcome))
@@ -180,7 +181,7 @@ func (r *reader) outcome() Outcome {
 		o.FollowUps = r.bytes()
 	}
 	if o.Outcome != protocol.Acknowledged && len(o.FollowUps) > 0 {
-		o.Text, o.FollowUps = o.Text+protocol.StackSeparator+string(o.FollowUps), nil
+		o.Text, o.FollowUps = o.Text+clientwire.StackSeparator+string(o.FollowUps), nil
 	}
 	return o
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/pkg/x/frame"
 )
 
@@ -171,7 +172,7 @@ func TestDeliveries_TruncatedFrame(t *testing.T) {
 
 // A router of version 0.2.0 stores the error text, and ignores the last field unless the outcome is an acknowledgment.
 func TestOutcome_EncodesStackAfterErrorText(t *testing.T) {
-	want := frame.Outcome{Token: "t", Outcome: protocol.Failed, Text: "bad" + protocol.StackSeparator + "at f"}
+	want := frame.Outcome{Token: "t", Outcome: protocol.Failed, Text: "bad" + clientwire.StackSeparator + "at f"}
 	b := frame.AppendOutcome(nil, &want)
 	if suffix := "\x06failed\x03bad\x00\x04at f"; !strings.HasSuffix(string(b), suffix) {
 		t.Errorf("got %q, want it to end with %q", b, suffix)

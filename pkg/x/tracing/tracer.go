@@ -12,6 +12,7 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // Tracer creates spans for messages. A nil Tracer means that tracing is disabled. Methods that
@@ -273,6 +274,6 @@ const maxStatus = 256
 
 func fail(span trace.Span, kind, text string) {
 	span.SetAttributes(semconv.ErrorTypeKey.String(kind))
-	text, _, _ = strings.Cut(text, protocol.StackSeparator)
+	text, _, _ = strings.Cut(text, clientwire.StackSeparator)
 	span.SetStatus(codes.Error, text[:min(len(text), maxStatus)])
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
 )
 
@@ -41,7 +42,7 @@ type execHandler struct {
 // handle runs the command for d and reports the outcome on stderr.
 func (c *execHandler) handle(ctx context.Context, d *client.Delivery) error {
 	began := time.Now()
-	result := &tailBuffer{limit: protocol.MaxResultBytes + 1} // a result of this size is reported as oversized
+	result := &tailBuffer{limit: clientwire.MaxResultBytes + 1} // a result of this size is reported as oversized
 	var stdout io.Writer = &lockedWriter{mu: &c.mu, w: c.stdout}
 	if d.KeepsResult() {
 		stdout = io.MultiWriter(result, stdout)

@@ -10,6 +10,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
@@ -96,7 +97,7 @@ func (s *suite) listDelayed() {
 		first[i] = w.next()
 	}
 	for _, d := range first {
-		d.endWith(protocol.Failed, "refused"+protocol.StackSeparator+"at connect")
+		d.endWith(protocol.Failed, "refused"+clientwire.StackSeparator+"at connect")
 	}
 	if s.hasFixedDelay() { // the broker hides its retries, and soon delivers them again
 		s.eventually("the list to report the hidden retries", func() bool {
@@ -114,7 +115,7 @@ func (s *suite) deadLettersKeepStackAndFunction() {
 	s.define(`{"max_retries":2,"backoff_ms":10}`)
 	w, ids := s.jobWorker("f", "g"), s.enqueueAlternating()
 	for i := range 2 * len(ids) {
-		w.next().endWith(protocol.Failed, "refused"+protocol.StackSeparator+"at connect\nat "+strings.Repeat("z", i+1))
+		w.next().endWith(protocol.Failed, "refused"+clientwire.StackSeparator+"at connect\nat "+strings.Repeat("z", i+1))
 	}
 	s.expectListed(wire.StateDead, ids)
 	l := mustRequest[protocol.DeadLetter](s, wire.OpDLQShow.Subject, wire.DLQShowRequest{MessageID: ids[1]})

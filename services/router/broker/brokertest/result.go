@@ -82,7 +82,7 @@ func (s *suite) resultOfJob() {
 func (s *suite) resultOversized() {
 	s.define(keepResults)
 	w := s.jobWorker("f")
-	for size, kept := range map[int]int{protocol.MaxResultBytes: protocol.MaxResultBytes, protocol.MaxResultBytes + 1: 0} {
+	for size, kept := range map[int]int{clientwire.MaxResultBytes: clientwire.MaxResultBytes, clientwire.MaxResultBytes + 1: 0} {
 		handle := s.jobHandle(s.enqueue("f", `1`).MessageID)
 		w.next().endWith(protocol.Acknowledged, strings.Repeat("x", size))
 		status := s.awaitMessage(handle)
@@ -157,7 +157,7 @@ func (s *suite) resultOfChosenID() {
 	_, err := request[protocol.MessageStatus](s, clientwire.SubjectMessageStatus, clientwire.MessageStatusRequest{Handle: s.jobHandle(id), WaitMs: 1})
 	equal(s, "wait before the publish", err, nil)
 	for dedup, want := range map[string]string{id: id, uuid.NewString(): "", "x": ""} {
-		headers.Set(protocol.HeaderDedup, protocol.DedupMessageID+dedup)
+		headers.Set(protocol.HeaderDedup, clientwire.DedupMessageID+dedup)
 		ack, refused := s.tryPublish(clientwire.PublishJobSubject(s.execution, s.execution), []byte(`1`), headers)
 		if ack.MessageID != want || want == "" && refused.Code != protocol.CodeInvalidArgs {
 			s.Errorf("publishing with the ID %s: got %+v, %v; want the ID %q", dedup, ack, refused, want)

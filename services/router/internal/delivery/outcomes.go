@@ -91,7 +91,7 @@ func (oc *Outcomes) applyFrame(b []byte) {
 // applyProgress records the progress of a running delivery. It ignores an invalid or stale report.
 func (oc *Outcomes) applyProgress(data []byte) {
 	var p clientwire.Progress
-	if len(data) > 2*protocol.MaxProgressBytes || json.Unmarshal(data, &p) != nil || len(p.Value) > protocol.MaxProgressBytes {
+	if len(data) > 2*clientwire.MaxProgressBytes || json.Unmarshal(data, &p) != nil || len(p.Value) > clientwire.MaxProgressBytes {
 		return
 	}
 	if t, ok := oc.Tracker.signer.Verify(p.Token); ok && !t.IsFrame() {

@@ -71,13 +71,13 @@ func (p *request) buildMessage(m *nats.Msg, maxPayload PayloadLimit) error {
 
 // newMessageID returns the ID that a deduplication ID contains, or else a new one.
 func newMessageID(dedup string) (protocol.MessageID, error) {
-	text, isChosen := strings.CutPrefix(dedup, protocol.DedupMessageID)
+	text, isChosen := strings.CutPrefix(dedup, clientwire.DedupMessageID)
 	if !isChosen {
 		return uuid.NewV7()
 	}
 	id, err := uuid.Parse(text)
 	if err != nil || id.Version() != 7 || time.Until(time.Unix(id.Time().UnixTime())) > time.Hour {
-		return id, protocol.Errorf(protocol.CodeInvalidArgs, "invalid deduplication id %.100q: %s must be followed by a UUID of version 7 whose time is not in the future", dedup, protocol.DedupMessageID)
+		return id, protocol.Errorf(protocol.CodeInvalidArgs, "invalid deduplication id %.100q: %s must be followed by a UUID of version 7 whose time is not in the future", dedup, clientwire.DedupMessageID)
 	}
 	return id, nil
 }

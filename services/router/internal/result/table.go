@@ -16,6 +16,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
@@ -85,11 +86,11 @@ func (t *Table) Succeeded(a delivery.Ack) {
 		meta.Source = a.Worker.Name
 	}
 	size := max(a.ResultSize, len(a.Result))
-	if size == len(a.Result) && size <= protocol.MaxResultBytes && t.stage(a.Entry.ID, a.Result, &meta) {
+	if size == len(a.Result) && size <= clientwire.MaxResultBytes && t.stage(a.Entry.ID, a.Result, &meta) {
 		return
 	}
-	meta.Error = fmt.Sprintf("its result exceeds the limit of %d bytes: store it elsewhere and return a reference", protocol.MaxResultBytes)
-	if size <= protocol.MaxResultBytes {
+	meta.Error = fmt.Sprintf("its result exceeds the limit of %d bytes: store it elsewhere and return a reference", clientwire.MaxResultBytes)
+	if size <= clientwire.MaxResultBytes {
 		meta.Error = "its result was not sent: the worker could not encode it (see the worker's log), it did not fit into the " +
 			"acknowledgment, or result_ttl_ms was set after the attempt started"
 	}
@@ -156,7 +157,7 @@ func (t *Table) Committed(c *ledger.Commit) {
 	r := t.add(e)
 	t.notify(e.ID)
 	if q := t.Queues.Lookup(e.Queue.Name); q != nil && q.KeepsResults() {
-		for limit := cmp.Or(q.Policy.ResultMaxBytes, protocol.DefaultResultMaxBytes); r.bytes > limit; {
+		for limit := cmp.Or(q.Policy.ResultMaxBytes, clientwire.DefaultResultMaxBytes); r.bytes > limit; {
 			t.deleteFirst(r)
 		}
 	}
@@ -223,7 +224,7 @@ func (t *Table) count(r *queueResults, e *ledger.Entry, sign int64) {
 	if e.FinalState() != ledger.Acknowledged {
 		r.failures += sign
 	}
-	t.usage = t.usage.Add(wire.Usage{Memory: sign * protocol.ResultOverhead, Storage: sign * e.ResultSize()})
+	t.usage = t.usage.Add(wire.Usage{Memory: sign * clientwire.ResultOverhead, Storage: sign * e.ResultSize()})
 }
 
 func (t *Table) delete(r *queueResults, e *ledger.Entry) {

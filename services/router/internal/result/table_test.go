@@ -10,6 +10,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
@@ -105,7 +106,7 @@ func TestTable_DeletesExpiredResultsWithoutLookups(t *testing.T) {
 
 func TestTable_ByteLimitEvictsOldestResults(t *testing.T) {
 	f := newFixture(t)
-	q := f.define("r", time.Hour, 3*(1000+protocol.ResultOverhead))
+	q := f.define("r", time.Hour, 3*(1000+clientwire.ResultOverhead))
 	f.Advance(time.Duration(clockSkew))
 	waiting := f.newID()
 	var ids []protocol.MessageID
@@ -121,7 +122,7 @@ func TestTable_ByteLimitEvictsOldestResults(t *testing.T) {
 
 func TestTable_QuotaShrinksLargestQueue(t *testing.T) {
 	f := newFixture(t)
-	f.quota.Memory = 20 * protocol.ResultOverhead * quotaDivisor
+	f.quota.Memory = 20 * clientwire.ResultOverhead * quotaDivisor
 	small, large := f.define("small", time.Hour, 0), f.define("large", time.Hour, 0)
 	oldest := f.succeed(small, f.newID(), 0)
 	for range 50 {
