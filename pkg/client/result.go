@@ -52,7 +52,7 @@ func (c *Client) requestMessage(ctx context.Context, handle string, q statusRequ
 
 // WaitMessage returns when the message with the given Receipt.Handle has finished. A dead or cancelled message is not an
 // error: check the State. WaitMessage outlasts outages. If the deadline of ctx passes, it returns the latest status and
-// TIMEOUT. It returns UNSUPPORTED if the queue keeps no results, and the other errors of MessageStatus.
+// TIMEOUT. It returns INVALID_ARGS if the queue keeps no results, and the other errors of MessageStatus.
 func (c *Client) WaitMessage(ctx context.Context, handle string) (MessageStatus, error) {
 	var latest MessageStatus
 	cause := "there was no reply"

@@ -20,7 +20,7 @@ func TestHandles_FollowAndCancelJobs(t *testing.T) {
 	}
 	read[protocol.DefineReply](t, send(t, m.HTTP, "PUT", sums, document{}), http.StatusOK)
 	job, unserved := enqueue("add"), enqueue("other")
-	wantProblem(t, call(t, m.HTTP, "GET", job+"?wait_ms=100", ""), protocol.CodeUnsupported.Status(), protocol.CodeUnsupported)
+	wantProblem(t, call(t, m.HTTP, "GET", job+"?wait_ms=100", ""), http.StatusBadRequest, protocol.CodeInvalidArgs)
 	read[protocol.DefineReply](t, send(t, m.HTTP, "PUT", sums, document{"result_ttl_ms": 60000}), http.StatusOK)
 
 	release := make(chan struct{})

@@ -12,7 +12,7 @@ const (
 // MessageStatusRequest requests the status of a message.
 type MessageStatusRequest struct {
 	Handle string `json:"handle"` // see scope.Handle
-	// WaitMs is as in ExecutionStatusRequest. If it is not 0, the reply is UNSUPPORTED unless the queue keeps results.
+	// WaitMs is as in ExecutionStatusRequest. If it is not 0, the reply is INVALID_ARGS unless the queue keeps results.
 	WaitMs int64 `json:"wait_ms,omitempty"`
 }
 

@@ -109,7 +109,7 @@ export class MessageHandle<R = Uint8Array> {
    * Resolves when the message has finished. Check `state`: a dead or cancelled message does not reject. It outlasts
    * outages, and has no default timeout.
    *
-   * @throws a {@link ResultError} with the code TIMEOUT, and UNSUPPORTED if the queue keeps no results.
+   * @throws a {@link ResultError} with the code TIMEOUT, and INVALID_ARGS if the queue keeps no results.
    */
   async wait(options: RequestOptions = {}): Promise<MessageStatus> {
     checkOptions("wait", options, rules.request);

@@ -74,7 +74,7 @@ test("a running job shows its progress, outlasts a wait, and can be cancelled", 
 });
 
 test("a message without a result is refused", async () => {
-  await assert.rejects((await producer.enqueue("default", "none", {})).handle.result(), { code: "UNSUPPORTED" });
+  await assert.rejects((await producer.enqueue("default", "none", {})).handle.result(), { code: "INVALID_ARGS" });
   await assert.rejects((await producer.publish(topic("t"), "")).handle.status(), { code: "INVALID_ARGS" });
   assert.throws(() => producer.message("job.kept"), { code: "INVALID_ARGS" });
 });

@@ -119,7 +119,7 @@ class Handle(Generic[T_co]):
         """Wait until the message has finished, and return its handler's output. It outlasts outages.
 
         Raises `MessageDead`, `MessageCancelled` or `ResultNotKept` if there is no output, `ResultTimeout` after
-        `timeout` seconds (default: no limit), and UNSUPPORTED if the queue keeps no results.
+        `timeout` seconds (default: no limit), and INVALID_ARGS if the queue keeps no results.
         """
         return run_inline(self._result(BlockingWaiter(), timeout))
 

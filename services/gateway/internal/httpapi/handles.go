@@ -48,7 +48,7 @@ func (s handleAPI) register(api huma.API) {
 	addOperation(api, anyRole, huma.Operation{
 		OperationID: "show-message-status", Method: http.MethodGet, Path: "/handles/{handle}", Tags: tags,
 		Summary:     "Show a message's state, progress and result, or wait until it has finished",
-		Description: "A finished message returns NOT_FOUND unless its queue has kept the result. Waiting returns UNSUPPORTED without the option result_ttl_ms.",
+		Description: "A finished message returns NOT_FOUND unless its queue has kept the result. Waiting returns INVALID_ARGS without the option result_ttl_ms.",
 	}, s.show)
 	addOperation(api, producer, huma.Operation{
 		OperationID: "cancel-by-handle", Method: http.MethodPost, Path: "/handles/{handle}/cancel", Tags: tags,

@@ -138,7 +138,7 @@ func (s *suite) resultNotKept() {
 	handle := s.jobHandle(s.enqueue("f", `1`).MessageID)
 	s.wantState(handle, protocol.MessageReady)
 	_, err := request[protocol.MessageStatus](s, clientwire.SubjectMessageStatus, clientwire.MessageStatusRequest{Handle: handle, WaitMs: 1})
-	equal(s, "wait", protocol.CodeOf(err), protocol.CodeUnsupported)
+	equal(s, "wait", protocol.CodeOf(err), protocol.CodeInvalidArgs)
 	s.jobWorker("f").next().endWith(protocol.Acknowledged, "ignored")
 	s.awaitDone(0)
 	status, err := request[protocol.MessageStatus](s, clientwire.SubjectMessageStatus, clientwire.MessageStatusRequest{Handle: handle})

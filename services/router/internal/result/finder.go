@@ -196,7 +196,7 @@ func (l *lookup) inspect(done func(protocol.MessageStatus, error)) {
 	case result != nil && (e == nil || isLeaving(e)):
 		l.load(result, done)
 	case l.WaitMs > 0 && discardsResults(l.Table.Queues.Lookup(l.Queue)):
-		done(protocol.MessageStatus{}, protocol.Errorf(protocol.CodeUnsupported,
+		done(protocol.MessageStatus{}, protocol.Errorf(protocol.CodeInvalidArgs,
 			"cannot wait for message %s, because queue %s keeps no results: set its option result_ttl_ms (`waybill queue define --result-ttl`)", l.MessageID, l.Queue))
 	case e == nil:
 		done(protocol.MessageStatus{}, nil)
