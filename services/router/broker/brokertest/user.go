@@ -41,7 +41,7 @@ var unrestrictedCases = []string{
 	// These call the built-in enqueue function, which restricted users may not call.
 	"JobRuns", "JobRefused", "JobNamespaces",
 	// These make up further names.
-	"Isolation", "ExecutionSimilarIDs", "Completion_NamedQueue",
+	"Isolation", "ExecutionSimilarIDs", "Completion_NamedQueue", "Result_PerNamespace",
 }
 
 // logIn creates and connects the users of the named case.
@@ -84,6 +84,8 @@ func (s *suite) newUser(role wire.Role, restrictions wire.Restrictions) user {
 func (s *suite) userFor(subject string) user {
 	rule, _ := access.RuleFor(subject)
 	switch {
+	case subject == clientwire.SubjectDefine: // a producer may create a queue, but not change it
+		return s.consumer
 	case access.Includes(wire.RoleProducer, rule.Role):
 		return s.producer
 	case access.Includes(wire.RoleWorker, rule.Role):
