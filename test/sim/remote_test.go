@@ -105,6 +105,30 @@ func TestExecutionCancel_FinishesDeletionAfterOutageAndCrash(t *testing.T) {
 	})
 }
 
+// A release rewrites a message and removes the original. The router drops one of the two if it receives both.
+func TestRelease_KeepsMessageThatBecomesDue(t *testing.T) {
+	withRemoteQueue(t, func(f *fixture) {
+		const count = 80 // they become due faster than the release rewrites them
+		k, due := f.work(client.Concurrency(2*count)), time.Now().Add(10*time.Second)
+		for i := range count {
+			k.next(f.publish(), 1) <- client.RetryAfter(errScripted, time.Until(due)+time.Duration(i)*latency/8)
+		}
+		time.Sleep(time.Until(due))
+		_, err := admin.ReleaseDelayed(f.Context(), f.admin, admin.Selection{Sources: []admin.Source{{Queue: fixtureQueue}}})
+		f.must(err)
+		for range count {
+			harness.Receive(f, "a delivery", k.deliveries)
+		}
+		time.Sleep(time.Second)
+		k.cut(forever)
+		f.crashAndRestart()
+		time.Sleep(time.Minute)
+		if q := f.awaitQueue("the queue", func(wire.QueueInfo) bool { return true }); q.Ready != count {
+			f.Errorf("got %d ready messages, want %d", q.Ready, count)
+		}
+	})
+}
+
 func TestFollowUps_WaitIfBrokerRefusesOneOfThem(t *testing.T) {
 	withRemoteQueue(t, func(f *fixture) {
 		f.broker.SetMaxBody(len("small"))

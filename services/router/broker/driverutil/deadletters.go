@@ -68,6 +68,9 @@ const AdminBatchSize = 256
 
 // ApplyOp releases or discards the delayed messages that r reads, and returns the number affected. A
 // released message is settled only after the broker confirms its new copy.
+//
+// The broker must withhold from consumers each message that r has read, even if it becomes due. A router that received
+// the original would drop the copy as a duplicate, and the removal of the original would then lose the message.
 func ApplyOp(ctx context.Context, r Reader, op driver.AdminOp) (int64, error) {
 	var changes changeBatch
 	for {

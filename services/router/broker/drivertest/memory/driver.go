@@ -55,7 +55,11 @@ func (d *memoryDriver) unavailable() error {
 
 // call runs f on the broker. After an error, f may still run, so the caller must not read its results.
 func (d *memoryDriver) call(ctx context.Context, name string, f func(*queue)) error {
-	return d.Wrap("failed to access queue "+name, d.link.connection().call(ctx, func() { f(d.link.broker.queue(name)) }))
+	return d.callOn(ctx, d.link.connection(), name, f)
+}
+
+func (d *memoryDriver) callOn(ctx context.Context, c *connection, name string, f func(*queue)) error {
+	return d.Wrap("failed to access queue "+name, c.call(ctx, func() { f(c.broker.queue(name)) }))
 }
 
 // query returns the result of running f on the broker.
@@ -243,25 +247,30 @@ func (x *session) Settle(tag string, done func(confirmed bool)) {
 type reader struct {
 	handle
 
-	match  func(*record) bool
-	seen   map[string]bool // the tags that are or were in unread; nil before the first request
-	unread []driver.Delivery
+	connection *connection // a reader ends with its connection
+	match      func(*record) bool
+	seen       map[string]bool // the tags that are or were in unread; nil before the first request
+	unread     []driver.Delivery
 }
 
 func (d *memoryDriver) read(name string, match func(*record) bool) *reader {
-	return &reader{handle: handle{d: d, name: name}, match: match}
+	return &reader{handle: handle{d: d, name: name}, connection: d.link.connection(), match: match}
+}
+
+func (r *reader) call(ctx context.Context, f func(*queue)) error {
+	return r.d.callOn(ctx, r.connection, r.name, f)
 }
 
 func (r *reader) Close(context.Context) error { return nil }
 
 func (r *reader) Unread(ctx context.Context) (int64, error) {
-	records, err := query(ctx, r.d, r.name, func(q *queue) (matches []record) {
+	var records []record
+	err := r.call(ctx, func(q *queue) {
 		for _, m := range q.records {
 			if r.match(m) {
-				matches = append(matches, *m)
+				records = append(records, *m)
 			}
 		}
-		return matches
 	})
 	if err != nil {
 		return 0, err
@@ -289,7 +298,7 @@ func (r *reader) Write(ctx context.Context, all []*driver.Outgoing) error {
 	for _, w := range all {
 		m, err := encode(w)
 		if err == nil {
-			err = r.d.call(ctx, r.name, func(q *queue) { q.add(m) })
+			err = r.call(ctx, func(q *queue) { q.add(m) })
 		}
 		if err != nil {
 			return err
@@ -301,7 +310,7 @@ func (r *reader) Write(ctx context.Context, all []*driver.Outgoing) error {
 func (r *reader) Settle(ctx context.Context, all []*driver.Delivery) error {
 	for _, d := range all {
 		tag := d.Tag
-		if err := r.d.call(ctx, r.name, func(q *queue) { q.remove(tag) }); err != nil {
+		if err := r.call(ctx, func(q *queue) { q.remove(tag) }); err != nil {
 			return err
 		}
 	}
@@ -310,7 +319,7 @@ func (r *reader) Settle(ctx context.Context, all []*driver.Delivery) error {
 
 func (d *memoryDriver) Depth(ctx context.Context, name string, _ []int64) (driver.Depth, error) {
 	return query(ctx, d, name, func(q *queue) driver.Depth {
-		now, unacked := time.Now(), q.count(func(m *record) bool { return m.owner != nil })
+		now, unacked := time.Now(), q.count(func(m *record) bool { return m.owner != nil && !m.isDelayed() })
 		return driver.Depth{
 			Ready:   q.count(func(m *record) bool { return m.isReady() && !m.countAt.After(now) }),
 			Delayed: q.count(func(m *record) bool { return m.isDelayed() && !m.countAt.After(now) }),
@@ -334,8 +343,20 @@ func (d *memoryDriver) BrowseDelayed(ctx context.Context, name string, _ []int64
 	return driverutil.Browse(ctx, d.read(name, (*record).isDelayed), name, name, n, id)
 }
 
+// ApplyDelayedOp holds the messages that it reads, so that no consumer receives one that becomes due meanwhile.
 func (d *memoryDriver) ApplyDelayedOp(ctx context.Context, name string, _ []int64, op driver.AdminOp) (int64, error) {
-	return driverutil.ApplyOp(ctx, d.read(name, (*record).isDelayed), op)
+	holder := new(subscription)
+	r := d.read(name, func(m *record) bool {
+		if m.isDelayed() && m.owner == nil {
+			m.owner = holder
+		}
+		return m.owner == holder
+	})
+	holder.connection = r.connection
+	defer r.connection.send(func() {
+		r.connection.broker.queue(name).requeue(func(m *record) bool { return m.owner == holder })
+	}, func(error) {})
+	return driverutil.ApplyOp(ctx, r, op)
 }
 
 func (d *memoryDriver) FindReady(ctx context.Context, name string, id protocol.MessageID) ([]driver.StoredMessage, error) {
