@@ -80,7 +80,10 @@ func (q *probedQueue) queryUntil(what string, done func() bool) {
 func TestDepth_ProbeKeepsOrder(t *testing.T) {
 	t.Parallel()
 	for _, requeued := range []int{0, 2, 4} {
-		t.Run(fmt.Sprintf("%d requeued", requeued), func(t *testing.T) { probeKeepsOrder(t, 4, requeued) })
+		t.Run(fmt.Sprintf("%d requeued", requeued), func(t *testing.T) {
+			t.Parallel()
+			probeKeepsOrder(t, 4, requeued)
+		})
 	}
 }
 

@@ -171,7 +171,7 @@ func (oc *Outcomes) applySignal(t token.Token, value protocol.Outcome) bool {
 // concurrency limit.
 func (oc *Outcomes) acceptsLateAck(e *broker.Entry) bool {
 	state, q := queue.StateOf(e), oc.Queues.Of(e)
-	holdsBack := e.Unique || q.IsFIFO() || q.LimitsConcurrency()
+	holdsBack := e.Unique || q.IsFIFO() || q.Policy.LimitsConcurrency()
 	return state != queue.StateRecovering && (state != queue.StateInFlight || !holdsBack)
 }
 

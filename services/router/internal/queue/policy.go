@@ -37,6 +37,9 @@ func ResolvePolicy(o protocol.QueueOptions, d driver.Defaults) Policy {
 	return Policy{QueueOptions: o, FIFO: o.Type == protocol.TypeFIFO}
 }
 
+// LimitsConcurrency reports whether the option queue_concurrency or group_concurrency is set.
+func (p Policy) LimitsConcurrency() bool { return p.QueueConcurrency > 0 || p.GroupConcurrency > 0 }
+
 // AdjustedForBroker returns p with the broker's retry delay if q's broker supports only a fixed
 // delay.
 func (p Policy) AdjustedForBroker(q *Queue) Policy {
@@ -165,11 +168,6 @@ func (q *Queue) TimeoutMs(p Policy) int64 {
 
 // KeepsResults reports whether the queue has the option result_ttl_ms.
 func (q *Queue) KeepsResults() bool { return q.Policy.ResultTTLMs > 0 }
-
-// LimitsConcurrency reports whether the option queue_concurrency or group_concurrency is set.
-func (q *Queue) LimitsConcurrency() bool {
-	return q.Policy.QueueConcurrency > 0 || q.Policy.GroupConcurrency > 0
-}
 
 // atConcurrencyLimit reports whether the option queue_concurrency prevents another delivery.
 func (q *Queue) atConcurrencyLimit() bool {

@@ -42,7 +42,7 @@ func (sel *Selector) DeliverNext(q *Queue) bool {
 		return false
 	}
 	// After a failover, the deliveries of the previous owner may already use the queue's whole concurrency, or a group's.
-	if q.atConcurrencyLimit() || q.LimitsConcurrency() && q.IsRecovering() {
+	if q.atConcurrencyLimit() || q.Policy.LimitsConcurrency() && q.IsRecovering() {
 		return false
 	}
 	if q.ready.HasGroups() && !q.prefetchesGroups && !q.IsFIFO() {
