@@ -2,6 +2,8 @@ package migrate
 
 import (
 	"fmt"
+	"log/slog"
+	"strings"
 	"testing"
 	"time"
 
@@ -78,6 +80,8 @@ func TestMigration_KeepsDefaultFIFOUntilBacklogDrains(t *testing.T) {
 	from := shardtest.NewBroker("from")
 	from.Config.Defaults.FIFO, from.Held.Ready = true, 1
 	f := newFixture(t, from)
+	var log strings.Builder
+	f.Queues.Log = slog.New(slog.NewTextHandler(&log, nil))
 	f.Subscribe("w", wire.Subscription{Queue: "q"})
 	f.migrator.ApplyPlacement(f.Placement(builtin.Name, from))
 	f.tick(time.Second)
@@ -87,6 +91,7 @@ func TestMigration_KeepsDefaultFIFOUntilBacklogDrains(t *testing.T) {
 	f.tick(time.Second)
 	shardtest.Equal(t, "FIFO default after draining", q.Defaults().FIFO, false)
 	shardtest.Equal(t, "FIFO after draining", q.Policy.FIFO, false)
+	shardtest.Equal(t, "warnings", strings.Count(log.String(), "no longer FIFO"), 1)
 }
 
 func TestMigration_WaitsForPublishesToPreviousBroker(t *testing.T) {
