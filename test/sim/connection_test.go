@@ -63,7 +63,7 @@ func TestLateAcknowledgment_DoesNotExceedLimit(t *testing.T) {
 				first.wantNone()
 				second.wantNone()
 				first.cut(forever)
-				time.Sleep(time.Minute)
+				f.awaitQueue("the removal of the first worker", func(q wire.QueueInfo) bool { return q.Consumers == 1 })
 				result <- nil
 				second.next(successor, 1) <- nil
 				f.wantTotals(totals{acknowledged: 2, workerLost: 1})
