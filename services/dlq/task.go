@@ -104,7 +104,8 @@ func (k deadLetterTasks) Step(ctx context.Context, t *wire.Task, cursor string, 
 		reply, err = wire.DLQApplyReply{}, shardhost.BrokersUnavailableError(reply.UnavailableBrokers)
 	}
 	tracing.EndAdmin(span, reply.Count, err)
-	isRefused := protocol.CodeOf(err) == protocol.CodeUnavailable || protocol.CodeOf(err) == protocol.CodeQuotaExceeded
+	code := protocol.CodeOf(err)
+	isRefused := code == protocol.CodeUnavailable || code == protocol.CodeQuotaExceeded || code == protocol.CodePayloadTooLarge
 	return task.Result{Count: reply.Count, Refused: reply.Refused, Next: reply.Next, Exact: isRefused}, err
 }
 

@@ -117,6 +117,11 @@ type fakeShard struct {
 	unreconciled int
 	abandonErr   error
 	admitErr     error
+	blocker      protocol.MessageID
+}
+
+func (s *fakeShard) IsBlocker(_ context.Context, _ string, id protocol.MessageID) (bool, error) {
+	return id == s.blocker, s.err
 }
 
 func (s *fakeShard) MarkReleased(context.Context, string, string, []driver.StoredMessage) error {

@@ -13,6 +13,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/ops/triage"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -165,6 +166,9 @@ func (a *Messages) removeDeadLetters(ctx context.Context, rq *brokerpool.Queue, 
 		if action == driver.Discard || action == driver.Redrive {
 			prepare()
 		}
+		if action == driver.Redrive && refusal == nil && redrivesThroughLedger(rq) {
+			refusal = a.checkFitsLedger(ctx, rq.QueueName, m.Message)
+		}
 		if refusal != nil {
 			return driver.Stop
 		}
@@ -187,7 +191,7 @@ func (a *Messages) removeDeadLetters(ctx context.Context, rq *brokerpool.Queue, 
 		a.Shard.Redriven(rq.QueueName, redriven, result.Changed < int64(len(redriven)))
 	}
 	end(counter, result.Changed, err != nil && action == driver.Discard)
-	if err == nil {
+	if err == nil && result.Changed == 0 { // otherwise an error would hide the count, so the next batch reports it
 		err = refusal
 	}
 	return result, err
@@ -198,11 +202,29 @@ func (a *Messages) prepareRemoval(ctx context.Context, rq *brokerpool.Queue, act
 	switch {
 	case action == driver.Discard: // the queue's execution must not succeed afterwards, even if the router crashes
 		return a.Shard.Abandon(ctx, rq.QueueName)
-	case rq.FIFO != nil && rq.Info().SeparateTopicStorage && scope.SubscribedTopic(rq.QueueName) != "":
-		return a.Shard.AdmitImport(ctx, rq.QueueName, 1, 0) // the messages will wait for their turn in the ledger
+	case redrivesThroughLedger(rq):
+		return a.Shard.AdmitImport(ctx, rq.QueueName, 1, 0)
 	default:
 		return nil
 	}
+}
+
+// redrivesThroughLedger reports whether the redriven dead letters of rq wait for their turn in the ledger, because the
+// broker would deliver them ahead of the topic's backlog.
+func redrivesThroughLedger(rq *brokerpool.Queue) bool {
+	return rq.FIFO != nil && rq.Info().SeparateTopicStorage && scope.SubscribedTopic(rq.QueueName) != ""
+}
+
+// checkFitsLedger returns PAYLOAD_TOO_LARGE if m would have to wait in the ledger and is too large for it.
+func (a *Messages) checkFitsLedger(ctx context.Context, queue string, m *message.Message) error {
+	limit := ledger.MaxPayloadSize(a.MaxPayload())
+	if len(m.Body) <= limit {
+		return nil
+	}
+	if isFirst, err := a.Shard.IsBlocker(ctx, queue, m.ID); isFirst || err != nil {
+		return err
+	}
+	return protocol.Errorf(protocol.CodePayloadTooLarge, "the redrive stopped at dead letter %s of %s, which would overtake its FIFO group because it exceeds %d bytes: publish its payload again and discard it", m.ID, queue, limit)
 }
 
 // traceDecisions wraps decide, so that it records a span below request for each traced dead letter that

@@ -33,6 +33,8 @@ type MessageShard interface {
 	Abandon(ctx context.Context, queue string) error
 	// AdmitImport returns an error if the mesh has no room for n messages of the queue with size bytes in total.
 	AdmitImport(ctx context.Context, queue string, n, size int64) error
+	// IsBlocker reports whether the dead letter id blocks a FIFO group of the queue.
+	IsBlocker(ctx context.Context, queue string, id protocol.MessageID) (bool, error)
 	// Redriven reports the IDs and generations of redriven dead letters. If isPartial is set, some may still be dead.
 	Redriven(queue string, generations map[protocol.MessageID]uint32, isPartial bool)
 	// RecheckBlocks reports the removal of dead letters that may block FIFO groups. hasLeftBrokers is false for a redrive.

@@ -114,6 +114,37 @@ func TestApply_RefusesRedriveThatNeedsRoomInFullMesh(t *testing.T) {
 	}
 }
 
+func TestApply_StopsRedriveAtMessageTooLargeToWaitInMesh(t *testing.T) {
+	const subscriber = "t::observer:o"
+	large := stored(2, 2)
+	large.Message.Body = make([]byte, 1<<20)
+	for name, c := range map[string]struct {
+		queue    string
+		blocker  protocol.MessageID
+		code     protocol.Code
+		redriven int64
+	}{
+		"FIFO subscriber": {queue: subscriber, code: protocol.CodePayloadTooLarge, redriven: 1},
+		"blocked group":   {queue: subscriber, blocker: large.Message.ID, redriven: 3},
+		"FIFO queue":      {queue: "a", redriven: 3},
+	} {
+		f, source := newTriage(t)
+		f.shard.queues[0].QueueName, f.shard.queues[0].FIFO, f.shard.blocker = c.queue, &triage.FIFOQueue{}, c.blocker
+		f.up.dead = map[string][]driver.StoredMessage{c.queue: {stored(1, 1), large, stored(3, 3)}}
+		q := wire.DLQApplyRequest{Action: triage.Redrive, Limit: 10}
+		first, err := source.Apply(t.Context(), q)
+		if err != nil || first.Count != c.redriven {
+			t.Fatalf("%s: got %+v and %v, want %d redriven", name, first, err, c.redriven)
+		}
+		if q.After = first.Next; q.After != "" {
+			_, err = source.Apply(t.Context(), q)
+		}
+		if protocol.CodeOf(err) != c.code {
+			t.Errorf("%s: got %v from the next batch, want the code %q", name, err, c.code)
+		}
+	}
+}
+
 func TestTriage_RejectsInvalidCursor(t *testing.T) {
 	_, source := newTriage(t)
 	if _, err := source.Causes(t.Context(), wire.DLQCausesRequest{After: "1 2"}); protocol.CodeOf(err) != protocol.CodeInvalidArgs {

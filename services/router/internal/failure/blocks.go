@@ -172,6 +172,16 @@ func (b *Blocks) Recheck(queueName string, hasLeftBrokers bool, ids ...protocol.
 	}
 }
 
+// Has reports whether the dead letter id blocks a group of the queue.
+func (b *Blocks) Has(queueName string, id protocol.MessageID) bool {
+	for name, block := range b.byGroup {
+		if name.queue == queueName && block.deadLetterID == id {
+			return true
+		}
+	}
+	return false
+}
+
 // HasAny reports whether a dead letter blocks a group of the queue.
 func (b *Blocks) HasAny(queueName string) bool {
 	for name := range b.byGroup {

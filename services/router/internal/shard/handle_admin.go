@@ -124,6 +124,11 @@ func (o *Handle) RecheckBlocks(queue string, hasLeftBrokers bool, ids ...protoco
 	o.send(funcEvent(func(sh *shard) { sh.blocks.Recheck(queue, hasLeftBrokers, ids...) }))
 }
 
+// IsBlocker reports whether the dead letter id blocks a FIFO group of the queue.
+func (o *Handle) IsBlocker(ctx context.Context, queue string, id protocol.MessageID) (bool, error) {
+	return queryShard(ctx, o, func(sh *shard) bool { return sh.blocks.Has(queue, id) })
+}
+
 // ListQueues describes the queues that match r. It does not query remote brokers.
 func (o *Handle) ListQueues(ctx context.Context, r wire.QueuesRequest) ([]wire.QueueInfo, error) {
 	return queryShard(ctx, o, func(sh *shard) []wire.QueueInfo { return sh.inspector.ListQueues(r) })
