@@ -253,6 +253,10 @@ export class App {
     } catch (error) {
       const code = error instanceof WaybillError ? error.code : undefined;
       if (code === "CONFLICT" && attempt < defineAttempts) return this.#define(client, queue, isProducer, attempt + 1);
+      if (code === "TIMEOUT" && isProducer) {
+        const reason = `the mesh did not confirm the definition of the queue ${queue} (check \`waybill cluster status\`)`;
+        throw new WaybillError("UNAVAILABLE", `the message was not stored, because ${reason}`, { cause: error });
+      }
       if (code === "CONFLICT" && isProducer) {
         return this.log.warn("failed to define a queue; using its stored options", { queue, error: errorText(error) });
       }

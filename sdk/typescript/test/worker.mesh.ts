@@ -10,7 +10,7 @@ import { test, type TestContext } from "node:test";
 import { setTimeout } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { deserialize, serialize } from "node:v8";
-import { createApp } from "../src/index.js";
+import { createApp, WaybillError } from "../src/index.js";
 import { defaultLogger } from "../src/logger.js";
 import { ProcessPool } from "../src/pool.js";
 import { startMesh } from "../src/testing.js";
@@ -242,12 +242,22 @@ test("a binary codec applies to jobs", async (t) => {
   await assert.rejects(grouped.enqueue({ x: 1 }), /groupField needs a codec/);
 });
 
+test("a timeout of the queue's definition reports the job as not stored", async (t) => {
+  const own = createApp();
+  const ship = own.job("ship", { queue: "orders" }, () => {});
+  t.after((await startMesh({ app: own, work: false })).stop);
+  t.mock.method(await own.client(), "define", () => Promise.reject(new WaybillError("TIMEOUT", "no reply")));
+  await assert.rejects(ship.enqueue(null), /UNAVAILABLE: the message was not stored/);
+});
+
 test("invalid flags and modules are refused", () => {
   for (const [args, code, message] of [
     [[module, "--concurrency", "x"], 2, /invalid --concurrency "x"/],
     [[module, "--in-process", "--max-runs", "1"], 2, /omit --in-process/],
     [[module, "--kill-after", "5"], 2, /seconds from 0 to 4/],
     [[fileURLToPath(new URL("fake.js", import.meta.url))], 1, /exports no app/],
+    [["missing.js"], 1, /does not exist/],
+    [[fileURLToPath(new URL("../../README.md", import.meta.url))], 1, /compile the module to JavaScript/],
   ] as const) {
     const { status, stderr } = spawnSync(process.execPath, [command, ...args], { encoding: "utf8" });
     assert.match(stderr, message);

@@ -182,7 +182,13 @@ class App:
             except WaybillError as error:
                 if error.code is not Code.NOT_FOUND:  # otherwise the queue was removed
                     raise
-        refusal = await self._define(client, queue)
+        try:
+            refusal = await self._define(client, queue)
+        except WaybillError as error:
+            if error.code is not Code.TIMEOUT:
+                raise
+            reason = f"the mesh did not confirm the definition of the queue {queue} (check `waybill cluster status`)"
+            raise WaybillError(Code.UNAVAILABLE, f"the message was not stored, because {reason}") from error
         if refusal and refusal.code is not Code.FORBIDDEN:  # the role producer may not change a queue
             log.warning("failed to define a queue; using its stored options: queue=%s error=%s", queue, refusal)
         self._defined.add(queue)

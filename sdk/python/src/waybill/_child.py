@@ -57,7 +57,12 @@ class Reply(NamedTuple):
 def load(target: str) -> App:
     """Import `MODULE:NAME`, and prepare its handlers. Logs go to stderr unless it configures them."""
     module, _, name = target.partition(":")
-    app = getattr(importlib.import_module(module), name or "app", None)
+    try:
+        app = getattr(importlib.import_module(module), name or "app", None)
+    except ModuleNotFoundError as error:
+        if not f"{module}.".startswith(f"{error.name}."):  # the application's own import has failed
+            raise
+        raise invalid(f"no module named {module!r}: pass MODULE:NAME without .py, in the module's directory") from None
     if not isinstance(app, App):
         raise invalid(f"{name or 'app'!r} in the module {module} is not a waybill.App: pass MODULE:NAME")
     for handler in app._handlers.values():

@@ -34,6 +34,16 @@ def app():
     return waybill.App("nats://127.0.0.1:1")  # a temporary mesh replaces the address
 
 
+def test_timeout_of_queue_definition_reports_job_as_not_stored(app):
+    @app.job(queue="orders")
+    def ship() -> None: ...
+
+    timeout = waybill.WaybillError(waybill.Code.TIMEOUT, "no reply")
+    with mock.patch.object(waybill.Client, "define", side_effect=timeout):
+        with pytest.raises(waybill.WaybillError, match="UNAVAILABLE: the message was not stored"):
+            ship.enqueue()
+
+
 def test_job_is_enqueued_before_any_worker_and_keeps_types(app, waybill_mesh):
     @app.job(queue="orders", result_ttl=60)
     async def repeat(order: Order, times: int = 2) -> list[Order]:

@@ -164,6 +164,8 @@ def test_health_reports_hung_threads(worker, tmp_path):
     ("arguments", "error", "code"),
     [
         (["jobs:once"], "is not a waybill.App", 1),
+        (["missing.jobs:app"], "INVALID_ARGS: no module named 'missing.jobs'", 1),
+        (["jobs.py"], "without .py", 1),
         (["jobs", "--in-process", "--only=pid,typo"], "no job or stage 'typo'", 1),
         (["jobs", "--in-process", "--max-runs=1"], "omit --in-process", 2),
         (["jobs", "--concurrency=1", "--drain-timeout=-1"], "invalid drain_timeout", 1),
