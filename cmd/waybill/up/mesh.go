@@ -2,7 +2,6 @@
 package up
 
 import (
-	"cmp"
 	"context"
 	"crypto/x509"
 	"errors"
@@ -100,7 +99,7 @@ func newMesh(o Options) *Mesh {
 }
 
 func (m *Mesh) start(ctx context.Context) error {
-	if err := cmp.Or(layout.CheckReplicas(m.o.Replicas), layout.CheckShards(m.o.Shards)); err != nil {
+	if err := m.o.Check(); err != nil {
 		return err
 	}
 	// The gateway starts last, so its own check would fail only after the store has been recovered.
@@ -109,9 +108,6 @@ func (m *Mesh) start(ctx context.Context) error {
 		return err
 	}
 	if err := bind.Check("HTTP", host, m.RequiresLogin() && m.o.CertFile != "", m.o.Insecure, nil); err != nil {
-		return err
-	}
-	if err := m.o.checkClusterStorage(); err != nil {
 		return err
 	}
 	defer m.probes.close()

@@ -46,8 +46,12 @@ func (o Options) natsOptions() (natsserver.Options, error) {
 	return n, err
 }
 
+func (o Options) clusterAddresses() *natsserver.Cluster {
+	return &natsserver.Cluster{Listen: o.ClusterListen, Peers: o.Peers, Advertise: o.ClusterAdvertise, ClientAdvertise: o.Advertise}
+}
+
 func (o Options) clusterOptions() (c *natsserver.Cluster, err error) {
-	c = &natsserver.Cluster{Listen: o.ClusterListen, Peers: o.Peers, Advertise: o.ClusterAdvertise, ClientAdvertise: o.Advertise}
+	c = o.clusterAddresses()
 	if o.ClusterCertFile != "" || o.ClusterKeyFile != "" || o.ClusterCAFile != "" {
 		c.TLS, err = certs.LoadNode(o.ClusterCertFile, o.ClusterKeyFile, o.ClusterCAFile, o.Logger)
 	}

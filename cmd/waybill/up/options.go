@@ -10,6 +10,8 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/daemon"
+	"github.com/waybill-mq/waybill/internal/nats/natsserver"
+	"github.com/waybill-mq/waybill/internal/storage/layout"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/gateway"
 	"github.com/waybill-mq/waybill/services/router"
@@ -122,6 +124,13 @@ func (o Options) withDefaults() Options {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
 	return o
+}
+
+// Check returns INVALID_ARGS if Start would refuse a setting of o, whatever the settings that o omits. It reads no file.
+func (o Options) Check() error {
+	_, routerErr := router.New(router.Options{Shards: o.Shards, StallThreshold: o.StallThreshold})
+	_, gatewayErr := gateway.New(gateway.Options{AllowedHosts: o.AllowedHosts, TraceURL: o.TraceURL, WebhookAllow: o.WebhookAllow, WebhookDeny: o.WebhookDeny})
+	return cmp.Or(layout.CheckReplicas(o.Replicas), routerErr, gatewayErr, natsserver.CheckNode(o.Name, o.clusterAddresses()), o.checkClusterStorage())
 }
 
 // IsClustered reports whether o has a setting that applies only to a cluster node.

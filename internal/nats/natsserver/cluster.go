@@ -60,24 +60,18 @@ var nodeName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_-]{0,62}$`)
 // validate returns INVALID_ARGS if the name or the cluster settings are invalid or incomplete, and
 // FORBIDDEN if the cluster listener is insecure.
 func (o Options) validate() error {
-	if o.Name != "" && !nodeName.MatchString(o.Name) {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid --name %.80q: must be 1 to 63 letters, digits, hyphens or underscores, starting with a letter or digit", o.Name)
-	}
 	c := o.Cluster
 	if c == nil {
-		return nil
+		return CheckNode(o.Name, &Cluster{})
 	}
 	if o.Name == "" || c.Listen == "" || len(c.Peers) == 0 {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "incomplete cluster settings: a cluster node needs --name, --cluster-listen and --peers; "+
 			"for a single node, omit --cluster-listen, --peers, --cluster-advertise and --advertise")
 	}
-	host, port := splitAddress(c.Listen)
-	if port == 0 {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid --cluster-listen %q: must be <host>:<port> with a fixed port, such as 0.0.0.0:6222", c.Listen)
-	}
-	if err := cmp.Or(checkDialable("--cluster-advertise", c.Advertise), checkDialable("--advertise", c.ClientAdvertise), c.checkPeers()); err != nil {
+	if err := CheckNode(o.Name, c); err != nil {
 		return err
 	}
+	host, _ := splitAddress(c.Listen)
 	switch {
 	case c.TLS != nil, o.Users == nil && bind.IsLoopback(host):
 		return nil
@@ -88,6 +82,17 @@ func (o Options) validate() error {
 		return protocol.Errorf(protocol.CodeForbidden, "the cluster listener on %s needs mutual TLS, because anyone who can connect to it gets full access: "+
 			"set cluster_tls in the configuration file (`waybill init` writes it), or accept the risk with --insecure", c.Listen)
 	}
+}
+
+// CheckNode returns INVALID_ARGS if the name of a node or an address in c is invalid. It ignores empty settings.
+func CheckNode(name string, c *Cluster) error {
+	if name != "" && !nodeName.MatchString(name) {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid --name %.80q: must be 1 to 63 letters, digits, hyphens or underscores, starting with a letter or digit", name)
+	}
+	if _, port := splitAddress(c.Listen); c.Listen != "" && port == 0 {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid --cluster-listen %q: must be <host>:<port> with a fixed port, such as 0.0.0.0:6222", c.Listen)
+	}
+	return cmp.Or(checkDialable("--cluster-advertise", c.Advertise), checkDialable("--advertise", c.ClientAdvertise), c.checkPeers())
 }
 
 func (c *Cluster) checkPeers() error {
@@ -103,7 +108,7 @@ func (c *Cluster) checkPeers() error {
 			others++
 		}
 	}
-	if others+1 < MinClusterSize {
+	if len(c.Peers) > 0 && others+1 < MinClusterSize {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid --peers %q: a cluster of fewer than three nodes cannot tolerate a failure; list three or five nodes, or run a single node without cluster settings",
 			strings.Join(c.Peers, ","))
 	}

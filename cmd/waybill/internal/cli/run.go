@@ -123,7 +123,7 @@ func Run(ctx context.Context, args []string, version string, stdin io.Reader, st
 	kongplete.Complete(parser) // exits if the shell requested completions
 	command, err := parser.Parse(rewriteHelpArgs(args))
 	if err != nil {
-		_, _ = fmt.Fprintf(redact.Writer(stderr), "waybill: %v\n  next: waybill help, or waybill help COMMAND\n", err)
+		_, _ = fmt.Fprintf(redact.Writer(stderr), "waybill: %s: %v\n  next: waybill help, or waybill help COMMAND\n", protocol.CodeInvalidArgs, err)
 		return ExitUsage
 	}
 	ctx, abort := context.WithCancelCause(ctx)
