@@ -247,7 +247,7 @@ test("a timeout of the queue's definition reports the job as not stored", async 
   const ship = own.job("ship", { queue: "orders" }, () => {});
   t.after((await startMesh({ app: own, work: false })).stop);
   t.mock.method(await own.client(), "define", () => Promise.reject(new WaybillError("TIMEOUT", "no reply")));
-  await assert.rejects(ship.enqueue(null), /UNAVAILABLE: the message was not stored/);
+  await assert.rejects(ship.enqueue({}), /UNAVAILABLE: the message was not stored/);
 });
 
 test("invalid flags and modules are refused", () => {
