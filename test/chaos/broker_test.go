@@ -47,12 +47,12 @@ func finishOnRabbitMQ(l *load, amqpURL string) {
 		for place, want := range map[string]int{name: 0, name + ".dlq": len(letters)} {
 			if want > harness.MaxListedDeadLetters {
 				harness.Await(l.t, "the audit's search to release the dead letters", func() bool {
-					at, err := ch.QueueDeclarePassive(place, true, false, false, false, nil)
-					return err != nil || at.Messages >= want
+					got, err := harness.RabbitMQDepth(l.t, ch, place)
+					return err != nil || got >= want
 				})
 			}
-			if at, err := ch.QueueDeclarePassive(place, true, false, false, false, nil); err != nil || at.Messages != want {
-				l.t.Errorf("%s holds %d messages, want %d (%v)", place, at.Messages, want, err)
+			if got, err := harness.RabbitMQDepth(l.t, ch, place); err != nil || got != want {
+				l.t.Errorf("%s holds %d messages, want %d (%v)", place, got, want, err)
 			}
 		}
 	}

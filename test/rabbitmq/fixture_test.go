@@ -95,15 +95,14 @@ func (p *fixture) put(queue string, message amqp.Publishing) {
 // depth returns the number of ready messages in a queue, or -1 if the queue does not exist.
 func (p *fixture) depth(queue string) int {
 	p.Helper()
-	ch := p.channel()
-	q, err := ch.QueueDeclarePassive(queue, true, false, false, false, nil)
+	n, err := harness.RabbitMQDepth(p, p.channel(), queue)
 	if e, is := errors.AsType[*amqp.Error](err); is && e.Code == amqp.NotFound {
 		return -1
 	}
 	if err != nil {
 		p.Fatal(err)
 	}
-	return q.Messages
+	return n
 }
 
 // awaitDepth waits until a queue has n ready messages. It reuses one connection and opens a channel
@@ -119,8 +118,8 @@ func (p *fixture) awaitDepth(queue string, n int) {
 			return false
 		}
 		defer ch.Close()
-		q, err := ch.QueueDeclarePassive(queue, true, false, false, false, nil)
-		return err == nil && q.Messages == n
+		got, err := harness.RabbitMQDepth(p, ch, queue)
+		return err == nil && got == n
 	})
 }
 

@@ -55,11 +55,11 @@ func externalChannel(t *testing.T, address string) *amqp.Channel {
 
 func depth(t *testing.T, ch *amqp.Channel, queue string) int {
 	t.Helper()
-	q, err := ch.QueueDeclarePassive(queue, true, false, false, false, nil)
+	n, err := harness.RabbitMQDepth(t, ch, queue)
 	if err != nil {
 		t.Fatalf("%s: %v", queue, err)
 	}
-	return q.Messages
+	return n
 }
 
 func TestTopology_MessageLocationAtEachStage(t *testing.T) {
