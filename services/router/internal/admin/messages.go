@@ -19,6 +19,8 @@ import (
 // MessageShard is the shard whose remote messages are inspected. Methods that take a context return
 // publish.ErrShardMoving if the shard has closed.
 type MessageShard interface {
+	RemovalShard
+
 	Name() string
 	// RemoteQueues returns snapshots of the matching queues on remote brokers.
 	RemoteQueues(ctx context.Context, match func(queue string) bool) ([]brokerpool.Queue, error)
@@ -29,6 +31,14 @@ type MessageShard interface {
 	Histories(ctx context.Context, id protocol.MessageID) ([]wire.History, error)
 	// MarkReleased durably records that delayed messages on a broker are due now.
 	MarkReleased(ctx context.Context, brokerID, actor string, all []driver.StoredMessage) error
+	// BeginAdminOp stops comparing a queue's counters with its stored messages until end is called,
+	// because an operator is changing the queue. end adds n to counter. uncertain means that the
+	// broker may have removed more than n messages.
+	BeginAdminOp(queue string) (end func(counter ledger.Counter, n int64, uncertain bool))
+}
+
+// RemovalShard is the part of a MessageShard that admits and records the removal of dead letters.
+type RemovalShard interface {
 	// Abandon durably records that a dead letter of the queue is about to be discarded.
 	Abandon(ctx context.Context, queue string) error
 	// AdmitImport returns an error if the mesh has no room for n messages of the queue with size bytes in total.
@@ -39,10 +49,6 @@ type MessageShard interface {
 	Redriven(queue string, generations map[protocol.MessageID]uint32, isPartial bool)
 	// RecheckBlocks reports the removal of dead letters that may block FIFO groups. hasLeftBrokers is false for a redrive.
 	RecheckBlocks(queue string, hasLeftBrokers bool, ids ...protocol.MessageID)
-	// BeginAdminOp stops comparing a queue's counters with its stored messages until end is called,
-	// because an operator is changing the queue. end adds n to counter. uncertain means that the
-	// broker may have removed more than n messages.
-	BeginAdminOp(queue string) (end func(counter ledger.Counter, n int64, uncertain bool))
 }
 
 // Messages lists and changes the dead letters and delayed messages that one shard has on remote
