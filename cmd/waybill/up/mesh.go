@@ -99,7 +99,10 @@ func newMesh(o Options) *Mesh {
 }
 
 func (m *Mesh) start(ctx context.Context) error {
-	if err := m.o.Check(); err != nil {
+	if err := m.o.check(); err != nil {
+		return err
+	}
+	if err := m.o.Seed.Merge(m.o.Change).CheckStorage(m.o.IsClustered()); err != nil {
 		return err
 	}
 	// The gateway starts last, so its own check would fail only after the store has been recovered.

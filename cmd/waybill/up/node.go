@@ -10,23 +10,12 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/security/certs"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // probeTimeout limits the time for reading a request to the startupProbes.
 const probeTimeout = 10 * time.Second
-
-// checkClusterStorage returns INVALID_ARGS if a cluster node is configured for in-memory storage. An
-// in-memory replica also forgets its Raft log and votes, so restarting nodes could lose acknowledged
-// writes and reset a stream while other nodes' services still use it.
-func (o Options) checkClusterStorage() error {
-	if o.IsClustered() && config.BuiltinOf(config.Check(o.Seed.Merge(o.Change)).Config.Adapter).InMemory() {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "store_method %s is not supported in a cluster: remove it, and set --sync to an interval such as 2m for faster writes", config.StoreMemory)
-	}
-	return nil
-}
 
 // Durability describes the guarantee for acknowledged publishes that are stored in NATS files.
 func (o Options) Durability() string {

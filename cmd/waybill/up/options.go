@@ -126,11 +126,11 @@ func (o Options) withDefaults() Options {
 	return o
 }
 
-// Check returns INVALID_ARGS if Start would refuse a setting of o, whatever the settings that o omits. It reads no file.
-func (o Options) Check() error {
+// check returns INVALID_ARGS if a process setting of o is invalid, whatever the settings that o omits. It reads no file.
+func (o Options) check() error {
 	_, routerErr := router.New(router.Options{Shards: o.Shards, StallThreshold: o.StallThreshold})
 	_, gatewayErr := gateway.New(gateway.Options{AllowedHosts: o.AllowedHosts, TraceURL: o.TraceURL, WebhookAllow: o.WebhookAllow, WebhookDeny: o.WebhookDeny})
-	return cmp.Or(layout.CheckReplicas(o.Replicas), routerErr, gatewayErr, natsserver.CheckNode(o.Name, o.clusterAddresses()), o.checkClusterStorage())
+	return cmp.Or(layout.CheckReplicas(o.Replicas), routerErr, gatewayErr, natsserver.CheckNode(o.Name, o.clusterAddresses()))
 }
 
 // IsClustered reports whether o has a setting that applies only to a cluster node.

@@ -87,29 +87,29 @@ func (o Options) validate() error {
 // CheckNode returns INVALID_ARGS if the name of a node or an address in c is invalid. It ignores empty settings.
 func CheckNode(name string, c *Cluster) error {
 	if name != "" && !nodeName.MatchString(name) {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid --name %.80q: must be 1 to 63 letters, digits, hyphens or underscores, starting with a letter or digit", name)
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid node name %.80q: must be 1 to 63 letters, digits, hyphens or underscores, starting with a letter or digit", name)
 	}
 	if _, port := splitAddress(c.Listen); c.Listen != "" && port == 0 {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid --cluster-listen %q: must be <host>:<port> with a fixed port, such as 0.0.0.0:6222", c.Listen)
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid cluster listen address %q: must be <host>:<port> with a fixed port, such as 0.0.0.0:6222", c.Listen)
 	}
-	return cmp.Or(checkDialable("--cluster-advertise", c.Advertise), checkDialable("--advertise", c.ClientAdvertise), c.checkPeers())
+	return cmp.Or(checkDialable("cluster advertise", c.Advertise), checkDialable("advertise", c.ClientAdvertise), c.checkPeers())
 }
 
 func (c *Cluster) checkPeers() error {
 	others := 0
 	for i, peer := range c.Peers {
-		if err := checkDialable("--peers entry", cmp.Or(peer, " ")); err != nil {
+		if err := checkDialable("peer", cmp.Or(peer, " ")); err != nil {
 			return err
 		}
 		if slices.Contains(c.Peers[:i], peer) {
-			return protocol.Errorf(protocol.CodeInvalidArgs, "invalid --peers: %s is listed twice; list each node once", peer)
+			return protocol.Errorf(protocol.CodeInvalidArgs, "invalid peers: %s is listed twice; list each node once", peer)
 		}
 		if !c.isOwnAddress(peer) {
 			others++
 		}
 	}
 	if len(c.Peers) > 0 && others+1 < MinClusterSize {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid --peers %q: a cluster of fewer than three nodes cannot tolerate a failure; list three or five nodes, or run a single node without cluster settings",
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid peers %q: a cluster of fewer than three nodes cannot tolerate a failure; list three or five nodes, or run a single node without cluster settings",
 			strings.Join(c.Peers, ","))
 	}
 	return nil
@@ -141,7 +141,7 @@ func splitAddress(address string) (host string, port int) {
 func checkDialable(setting, address string) error {
 	host, port := splitAddress(address)
 	if address != "" && (port == 0 || address[0] == ':' || net.ParseIP(host).IsUnspecified()) {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid %s %q: must be the <host>:<port> of one node, without a scheme, a wildcard host or port 0", setting, address)
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid %s address %q: must be the <host>:<port> of one node, without a scheme, a wildcard host or port 0", setting, address)
 	}
 	return nil
 }

@@ -59,14 +59,14 @@ func TestCluster_RejectsInvalidSettings(t *testing.T) {
 		"needs --name":                func(o *natsserver.Options) { o.Name = "" },
 		"incomplete":                  func(o *natsserver.Options) { o.Cluster.Listen = "" },
 		"and --peers":                 func(o *natsserver.Options) { o.Cluster.Peers = nil },
-		"invalid --name":              func(o *natsserver.Options) { o.Name = "a.b" },
+		"invalid node name":              func(o *natsserver.Options) { o.Name = "a.b" },
 		"fixed port":                  func(o *natsserver.Options) { o.Cluster.Listen = "127.0.0.1:0" },
-		"invalid --peers entry":       func(o *natsserver.Options) { o.Cluster.Peers[0] = "nats://a:6222" },
+		"invalid peer address":       func(o *natsserver.Options) { o.Cluster.Peers[0] = "nats://a:6222" },
 		"listed twice":                func(o *natsserver.Options) { o.Cluster.Peers[0] = o.Cluster.Peers[1] },
 		"fewer than three":            func(o *natsserver.Options) { o.Cluster.Peers = o.Cluster.Peers[:1] },
 		"list three or five":          func(o *natsserver.Options) { o.Cluster.Peers[0] = o.Cluster.Listen },
-		"invalid --advertise":         func(o *natsserver.Options) { o.Cluster.ClientAdvertise = "0.0.0.0:4222" },
-		"invalid --cluster-advertise": func(o *natsserver.Options) { o.Cluster.Advertise = "host" },
+		"invalid advertise address":         func(o *natsserver.Options) { o.Cluster.ClientAdvertise = "0.0.0.0:4222" },
+		"invalid cluster advertise address": func(o *natsserver.Options) { o.Cluster.Advertise = "host" },
 	} {
 		o := nodeOptions(t.TempDir())
 		change(&o)

@@ -41,16 +41,17 @@ func TestConfigCheck_RefusesMaxPayloadThatStartupLowers(t *testing.T) {
 func TestConfigCheck_RefusesProcessSettingsThatStartupRefuses(t *testing.T) {
 	t.Parallel()
 	for file, want := range map[string]string{
-		`stall_threshold: 1ms`:         "invalid stall threshold",
+		`stall_threshold: 1ms`:         "key stall_threshold: invalid stall threshold",
 		`webhook_allow: [10.0.0.0/99]`: "10.0.0.0/99",
 		`webhook_deny: ["a b"]`:        `"a b"`,
 		`allowed_hosts: [a/b]`:         "invalid allowed host",
 		`trace_url: junk`:              "invalid trace URL",
-		`name: a b`:                    "invalid --name",
-		`cluster_listen: localhost`:    "invalid --cluster-listen",
-		`advertise: "0.0.0.0:4222"`:    "invalid --advertise",
+		`name: a b`:                    "line 1, key name: invalid node name",
+		`cluster_listen: localhost`:    "key cluster_listen: invalid cluster listen address",
+		`advertise: "0.0.0.0:4222"`:    "key advertise: invalid advertise address",
 		`peers: ["a:6222"]`:            "fewer than three nodes",
 		`{cluster_listen: "localhost:6222", adapter: {name: builtin, config: {store_method: in_memory}}}`: "not supported in a cluster",
+		`{cluster_advertise: "a:6222", peers: ["a:6222", "b:6222"]}`:                                      "fewer than three nodes",
 		`peers: ["a:6222", "b:6222"]`: "is valid", // flags can supply the node's own settings
 	} {
 		var output strings.Builder
