@@ -4,6 +4,7 @@ package sim
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"testing"
 	"time"
@@ -62,10 +63,14 @@ type totals struct{ acknowledged, failed, workerLost, dead uint64 }
 // wantTotals waits until the queue has drained and checks its counters.
 func (f *fixture) wantTotals(want totals) {
 	f.Helper()
-	isIdle := func(q wire.QueueInfo) bool { return !isBusy(q) }
-	f.awaitQueue("the queue to drain", isIdle)
-	time.Sleep(time.Second) // the services are counted at different times, so one listing can miss a handover
-	q := f.awaitQueue("the queue to stay empty", isIdle)
+	// The services are counted at different times, so one listing can miss a message that is being handed over. The
+	// next listing then shows the message, or its outcome in the counters.
+	var previous *wire.QueueInfo
+	q := f.awaitQueue("the queue to drain", func(q wire.QueueInfo) bool {
+		isStable := previous != nil && !isBusy(*previous) && previous.Dead == q.Dead && maps.Equal(previous.Counters, q.Counters)
+		previous = &q
+		return isStable && !isBusy(q)
+	})
 	got := totals{q.Counters[wire.CountAcknowledged], q.Counters[wire.CountFailed], q.Counters[wire.CountWorkerLost], uint64(q.Dead)}
 	if got != want {
 		f.Errorf("got %+v, want %+v", got, want)
