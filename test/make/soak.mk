@@ -83,11 +83,9 @@ soak-rabbitmq-3:
 soak-rabbitmq-cluster:
 	$(SOAKTEST) ./test/rabbitmq/cluster
 
-soak-artemis:
-	$(SOAKTEST) ./test/artemis
-
-soak-pulsar:
-	$(SOAKTEST) ./test/pulsar
+# The soak-kills parts run the skipped test.
+soak-artemis soak-pulsar: soak-%:
+	$(SOAKTEST) ./test/$* -skip TestBrokerKill
 
 soak-kills-builtin:
 	WAYBILL_KILLS=200 $(SOAKTEST) ./test/chaos -run TestMeshKill_NoLossOrDuplicates
