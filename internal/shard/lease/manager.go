@@ -11,6 +11,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -99,6 +100,7 @@ type Manager struct {
 	term      jswait.Term        // of the lease bucket
 	elections *nats.Subscription // ends term; nil before Start
 	all       []string           // names of all ledgers of the service
+	total     atomic.Int64       // len(all), for readiness requests during Start
 
 	cancel  context.CancelFunc
 	tasks   sync.WaitGroup // the heartbeat goroutine and streamSet.run
@@ -180,9 +182,8 @@ func (m *Manager) prepare(ctx context.Context) error {
 	if m.streams, err = openStreams(ctx, js, m.o); err != nil {
 		return err
 	}
-	for i := range m.streams.shards {
-		m.all = append(m.all, shardmap.Name(m.o.Service, i))
-	}
+	m.all = shardmap.Names(m.o.Service, m.streams.shards)
+	m.total.Store(int64(len(m.all)))
 	m.kv, err = layout.OpenBucket(ctx, js, shardmap.LeaseBucket, m.o.Logger)
 	return err
 }
@@ -348,8 +349,8 @@ func (m *Manager) Throttle(name string) *ledger.Throttle { return &m.streams.of(
 // SweepTrigger returns the ledger.Options.SweepTrigger of a ledger.
 func (m *Manager) SweepTrigger(name string) *ledger.SweepTrigger { return m.streams.of(name).trigger }
 
-// Total returns the number of the service's ledgers, or 0 before Start.
-func (m *Manager) Total() int { return len(m.all) }
+// Total returns the number of the service's ledgers, or 0 until Start has opened the streams.
+func (m *Manager) Total() int { return int(m.total.Load()) }
 
 // Holds reports whether this instance certainly still holds the lease on a ledger: it was renewed
 // less than Lease ago on the monotonic clock and has not been released. Owners check it before side

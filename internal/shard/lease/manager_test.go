@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -332,6 +333,27 @@ func TestManager_ReopensFailedLedger(t *testing.T) {
 	for i, err := range []error{errors.New("disk"), ledger.ErrStale} {
 		f.fail("router-03", err)
 		f.until("the ledger is reopened", func() bool { ok, _ := m.Ready(); return ok && f.timesOpened("router-03") == i+2 })
+	}
+}
+
+// A service replies to readiness requests while its manager starts.
+func TestManager_ReportsCoverageDuringStart(t *testing.T) {
+	m := newFakes(t).newManager(connectLeaseServer(t, startLeaseServer(t, t.TempDir())), "a")
+	started := make(chan error, 1)
+	go func() { started <- m.Start(testContext(t)) }()
+	totals := map[int]bool{}
+	for len(started) == 0 {
+		m.Ready()
+		totals[m.Coverage().Total] = true
+		runtime.Gosched()
+	}
+	if err := errors.Join(<-started, m.Stop(testContext(t))); err != nil {
+		t.Fatal(err)
+	}
+	for total := range totals {
+		if total != 0 && total != m.Total() {
+			t.Errorf("got a total of %d ledgers, want 0 or %d", total, m.Total())
+		}
 	}
 }
 
