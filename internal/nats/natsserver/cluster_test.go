@@ -56,15 +56,15 @@ func checkRefused(t *testing.T, o natsserver.Options, code protocol.Code, text s
 
 func TestCluster_RejectsInvalidSettings(t *testing.T) {
 	for want, change := range map[string]func(*natsserver.Options){
-		"needs --name":                func(o *natsserver.Options) { o.Name = "" },
-		"incomplete":                  func(o *natsserver.Options) { o.Cluster.Listen = "" },
-		"and --peers":                 func(o *natsserver.Options) { o.Cluster.Peers = nil },
-		"invalid node name":              func(o *natsserver.Options) { o.Name = "a.b" },
-		"fixed port":                  func(o *natsserver.Options) { o.Cluster.Listen = "127.0.0.1:0" },
-		"invalid peer address":       func(o *natsserver.Options) { o.Cluster.Peers[0] = "nats://a:6222" },
-		"listed twice":                func(o *natsserver.Options) { o.Cluster.Peers[0] = o.Cluster.Peers[1] },
-		"fewer than three":            func(o *natsserver.Options) { o.Cluster.Peers = o.Cluster.Peers[:1] },
-		"list three or five":          func(o *natsserver.Options) { o.Cluster.Peers[0] = o.Cluster.Listen },
+		"needs --name":                      func(o *natsserver.Options) { o.Name = "" },
+		"incomplete":                        func(o *natsserver.Options) { o.Cluster.Listen = "" },
+		"and --peers":                       func(o *natsserver.Options) { o.Cluster.Peers = nil },
+		"invalid node name":                 func(o *natsserver.Options) { o.Name = "a.b" },
+		"fixed port":                        func(o *natsserver.Options) { o.Cluster.Listen = "127.0.0.1:0" },
+		"invalid peer address":              func(o *natsserver.Options) { o.Cluster.Peers[0] = "nats://a:6222" },
+		"listed twice":                      func(o *natsserver.Options) { o.Cluster.Peers[0] = o.Cluster.Peers[1] },
+		"fewer than three":                  func(o *natsserver.Options) { o.Cluster.Peers = o.Cluster.Peers[:1] },
+		"list three or five":                func(o *natsserver.Options) { o.Cluster.Peers[0] = o.Cluster.Listen },
 		"invalid advertise address":         func(o *natsserver.Options) { o.Cluster.ClientAdvertise = "0.0.0.0:4222" },
 		"invalid cluster advertise address": func(o *natsserver.Options) { o.Cluster.Advertise = "host" },
 	} {
