@@ -210,6 +210,8 @@ func (l *testLedger) publish(n int, queue string) []*ledger.Entry {
 		}
 	})
 	l.until(l.t, "publishes", func() bool { return l.commits(ledger.KindAccept) == before+n })
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	var entries []*ledger.Entry
 	for _, c := range l.committed {
 		if c.Kind == ledger.KindAccept {
