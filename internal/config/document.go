@@ -100,11 +100,11 @@ func (d Document) HasRemoteBroker() bool {
 	return len(brokers) > 0 || IsRemote(wire.Adapter{Name: adapterKey().selectedChoice(d["adapter"])})
 }
 
-// CheckStorage returns INVALID_ARGS if d keeps messages in memory on a cluster node. An in-memory replica also
-// forgets its Raft log and votes, so restarting nodes could lose acknowledged writes and reset a stream while other
-// nodes' services still use it.
-func (d Document) CheckStorage(isClustered bool) error {
-	if isClustered && BuiltinOf(Check(d).Config.Adapter).InMemory() {
+// CheckClusterStorage returns INVALID_ARGS if d keeps messages in memory, which a cluster node must not do. An
+// in-memory replica also forgets its Raft log and votes, so restarting nodes could lose acknowledged writes and reset
+// a stream while other nodes' services still use it.
+func (d Document) CheckClusterStorage() error {
+	if BuiltinOf(Check(d).Config.Adapter).InMemory() {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "store_method %s is not supported in a cluster: remove it, and set sync to an interval such as 2m for faster writes", StoreMemory)
 	}
 	return nil

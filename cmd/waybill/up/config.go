@@ -61,7 +61,7 @@ func keys(o *Options, dir string) []config.Key {
 	usersFile := path("users_file", "JSON file with the initial users, as written by waybill init. Setting it requires every client to log in. "+
 		"An entry applies once, at the first start with its key: it adds the user or replaces the user's credentials.", &o.UsersFile)
 	usersFile.Required = true // an empty auth section would not enable authentication
-	return []config.Key{
+	return checked(o, []config.Key{
 		data,
 		{Name: "listen", Default: DefaultListen, Check: addressValidator("listen"), Doc: "NATS listen address. A host other than loopback requires tls and auth, or --insecure.", Set: into(&o.Listen)},
 		{Name: "http", Default: DefaultHTTP, Check: addressValidator("http"), Doc: "HTTP listen address. A host other than loopback requires tls and auth, or --insecure.", Set: into(&o.HTTP)},
@@ -74,20 +74,20 @@ func keys(o *Options, dir string) []config.Key {
 			path("key_file", "PEM file with the certificate's private key.", &o.KeyFile),
 		}},
 		{Name: "auth", Kind: config.Section, Doc: "Authentication for NATS and HTTP.", Keys: []config.Key{usersFile}},
-		{Name: "name", Doc: "Name of this node. A cluster node needs a unique name and keeps it as long as its data directory.", Set: checked(o, into(&o.Name))},
-		{Name: "cluster_listen", Doc: "Address on which this cluster node accepts other nodes. A host other than loopback requires cluster_tls or --insecure.", Set: checked(o, into(&o.ClusterListen))},
-		{Name: "peers", Kind: config.Texts, Doc: "Cluster addresses of all three or five nodes. This node's own address is optional.", Set: checked(o, into(&o.Peers))},
-		{Name: "cluster_advertise", Doc: "Cluster address that other nodes dial, if it differs from cluster_listen.", Set: checked(o, into(&o.ClusterAdvertise))},
-		{Name: "advertise", Doc: "NATS address of this cluster node that is announced to clients for failover. Default: listen, or none if its host is a wildcard.", Set: checked(o, into(&o.Advertise))},
+		{Name: "name", Doc: "Name of this node. A cluster node needs a unique name and keeps it as long as its data directory.", Set: into(&o.Name)},
+		{Name: "cluster_listen", Doc: "Address on which this cluster node accepts other nodes. A host other than loopback requires cluster_tls or --insecure.", Set: into(&o.ClusterListen)},
+		{Name: "peers", Kind: config.Texts, Doc: "Cluster addresses of all three or five nodes. This node's own address is optional.", Set: into(&o.Peers)},
+		{Name: "cluster_advertise", Doc: "Cluster address that other nodes dial, if it differs from cluster_listen.", Set: into(&o.ClusterAdvertise)},
+		{Name: "advertise", Doc: "NATS address of this cluster node that is announced to clients for failover. Default: listen, or none if its host is a wildcard.", Set: into(&o.Advertise)},
 		{Name: "cluster_tls", Kind: config.Section, Doc: "Mutual TLS between cluster nodes; not used by a single node. New connections use the current certificate and key.", Keys: []config.Key{
 			path("cert_file", "PEM file with a certificate for the DNS name "+certs.NodeName+", for both server and client authentication.", &o.ClusterCertFile),
 			path("key_file", "PEM file with the certificate's private key.", &o.ClusterKeyFile),
 			path("ca_file", "PEM file with the only CAs that may issue node certificates. It is read at startup.", &o.ClusterCAFile),
 		}},
-		{Name: "allowed_hosts", Kind: config.Texts, Doc: "Hosts that HTTP requests may name in their Host header, besides loopback hosts; * allows all.", Set: checked(o, into(&o.AllowedHosts))},
-		{Name: "trace_url", Doc: "URL of a trace in your tracing UI, for links in the console; {trace_id} and {span_id} are replaced.", Set: checked(o, into(&o.TraceURL))},
-		{Name: "webhook_allow", Kind: config.Texts, Doc: "The only targets that webhooks may call: CIDR ranges, IP addresses, host names or *.suffix.", Set: checked(o, into(&o.WebhookAllow))},
-		{Name: "webhook_deny", Kind: config.Texts, Doc: "Targets that webhooks may not call, even if webhook_allow lists them.", Set: checked(o, into(&o.WebhookDeny))},
+		{Name: "allowed_hosts", Kind: config.Texts, Doc: "Hosts that HTTP requests may name in their Host header, besides loopback hosts; * allows all.", Set: into(&o.AllowedHosts)},
+		{Name: "trace_url", Doc: "URL of a trace in your tracing UI, for links in the console; {trace_id} and {span_id} are replaced.", Set: into(&o.TraceURL)},
+		{Name: "webhook_allow", Kind: config.Texts, Doc: "The only targets that webhooks may call: CIDR ranges, IP addresses, host names or *.suffix.", Set: into(&o.WebhookAllow)},
+		{Name: "webhook_deny", Kind: config.Texts, Doc: "Targets that webhooks may not call, even if webhook_allow lists them.", Set: into(&o.WebhookDeny)},
 		path("webhook_secrets", "Directory of webhook secret files; none by default.", &o.WebhookSecrets),
 		path("broker_secrets", "Directory of the files that broker URLs refer to as {file:NAME}; none by default.", &o.BrokerSecrets),
 		{
@@ -98,7 +98,7 @@ func keys(o *Options, dir string) []config.Key {
 		{
 			Name: "replicas", Kind: config.Number, Default: int64(0), Max: layout.MaxReplicas,
 			Doc: "Number of nodes that store a copy of the data, fixed when the mesh is created. 0 selects the stored value, initially 3 in a cluster and 1 otherwise.",
-			Set: checked(o, typedSetter(func(value int64) error { o.Replicas = int(value); return nil })),
+			Set: typedSetter(func(value int64) error { o.Replicas = int(value); return nil }),
 		},
 		{
 			Name: "shards", Kind: config.Number, Default: int64(0), Max: layout.MaxShards,
@@ -121,7 +121,7 @@ func keys(o *Options, dir string) []config.Key {
 		{
 			Name: "stall_threshold", Default: router.DefaultStallThreshold.String(), Check: validateDuration,
 			Doc: "Time for which a queue with ready messages and idle workers must deliver nothing before it is reported as stalled; at least 1s.",
-			Set: checked(o, typedSetter(func(value string) (err error) { o.StallThreshold, err = time.ParseDuration(value); return err })),
+			Set: typedSetter(func(value string) (err error) { o.StallThreshold, err = time.ParseDuration(value); return err }),
 		},
 		{
 			Name: "max_payload", Kind: config.Number, Default: int64(protocol.DefaultMaxPayload), Min: 1, Max: math.MaxInt32,
@@ -129,7 +129,7 @@ func keys(o *Options, dir string) []config.Key {
 			Set: typedSetter(func(value int64) error { o.MaxPayload = int(value); return nil }),
 		},
 		{Name: "limits", Kind: config.Section, Doc: "Quotas on stored messages.", Keys: limitKeys(o)},
-	}
+	})
 }
 
 func limitKeys(o *Options) []config.Key {
@@ -149,16 +149,24 @@ func into[T any](target *T) func(any) error {
 	return typedSetter(func(value T) error { *target = value; return nil })
 }
 
-// checked returns a setter that calls set, and leaves o unchanged if Start would refuse the result.
-func checked(o *Options, set func(any) error) func(any) error {
-	return func(value any) error {
-		previous := *o
-		err := cmp.Or(set(value), o.check())
-		if err != nil {
-			*o = previous
+// checked wraps the setters of keys and of their nested keys, so that a value that Start would refuse is an error of
+// its key and leaves o unchanged. It returns keys.
+func checked(o *Options, keys []config.Key) []config.Key {
+	for i, key := range keys {
+		if key.Set == nil {
+			checked(o, key.Keys)
+			continue
 		}
-		return err
+		keys[i].Set = func(value any) error {
+			previous := *o
+			err := cmp.Or(key.Set(value), o.check())
+			if err != nil {
+				*o = previous
+			}
+			return err
+		}
 	}
+	return keys
 }
 
 func typedSetter[T any](take func(T) error) func(any) error {

@@ -102,8 +102,10 @@ func (m *Mesh) start(ctx context.Context) error {
 	if err := m.o.check(); err != nil {
 		return err
 	}
-	if err := m.o.Seed.Merge(m.o.Change).CheckStorage(m.o.IsClustered()); err != nil {
-		return err
+	if m.o.IsClustered() {
+		if err := m.o.Seed.Merge(m.o.Change).CheckClusterStorage(); err != nil {
+			return err
+		}
 	}
 	// The gateway starts last, so its own check would fail only after the store has been recovered.
 	host, _, err := SplitAddress("http", m.o.HTTP)

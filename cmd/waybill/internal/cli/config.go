@@ -117,8 +117,10 @@ func (c *configCheckCmd) read(a *app) (*config.File, error) {
 				protocol.AsError(err).Message, a.command("config diff "+c.File))
 		}
 	}
-	if err := file.Document.CheckStorage(o.IsClustered()); err != nil {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "%s: %s", name, protocol.AsError(err).Message)
+	if o.IsClustered() {
+		if err := file.Document.CheckClusterStorage(); err != nil {
+			return nil, protocol.Errorf(protocol.CodeInvalidArgs, "%s: %s", name, protocol.AsError(err).Message)
+		}
 	}
 	return file, c.checkMaxPayload(name, o.MaxPayload, file)
 }
