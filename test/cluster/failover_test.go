@@ -51,7 +51,7 @@ func checkFailureIsHidden(t *testing.T, nodes *harness.Nodes, fail func(*harness
 	var listings sync.WaitGroup
 	defer listings.Wait()
 	for name, list := range map[string]func() error{
-		"queues":  func() error { _, err := admin.AllQueues(ctx, nc, ""); return err },
+		"queues":  func() error { _, err := admin.AllQueues(ctx, nc, nil); return err },
 		"workers": func() error { _, err := mesh.Call(ctx, nc, wire.OpWorkers, wire.WorkersRequest{}); return err },
 	} {
 		listings.Go(func() {

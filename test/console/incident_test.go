@@ -155,7 +155,7 @@ func awaitDeadLetters(t *testing.T, url string, want int) {
 	must(t, err)
 	defer nc.Close()
 	harness.Await(t, fmt.Sprint(want, " dead letters"), func() bool {
-		page, err := admin.AllQueues(t.Context(), nc, "")
+		page, err := admin.AllQueues(t.Context(), nc, nil)
 		var dead, moving int64
 		for _, q := range page.Queues {
 			dead, moving = dead+q.Dead, moving+q.InHandover

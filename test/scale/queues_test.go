@@ -5,6 +5,7 @@ package scale_test
 import (
 	"context"
 	"strconv"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -101,6 +102,10 @@ func TestManyQueues_UseLittleMemoryAndRestartQuickly(t *testing.T) {
 	load := m.Stats()["router"]
 	if left := load.Gauges["messages_ready"] + load.Gauges["messages_in_flight"]; left != float64(e.queues()-e.active*e.worked+behind) {
 		t.Errorf("after the restart the mesh holds %v messages (%v), want %d", left, load.Gauges, e.queues()-e.active*e.worked+behind)
+	}
+	listing := m.Run("queue", "ls", "run-20")
+	if n := strings.Count(listing.Stdout, "/queue/"); listing.Code != 0 || n != e.routes {
+		t.Errorf("queue ls of one execution: got %d queues, want %d: %s", n, e.routes, listing.Stderr)
 	}
 	later := func(number int) bool { return number/e.routes == e.executions-1 } // queues that had no worker before the restart
 	e.work(t, m, b, later)

@@ -223,7 +223,7 @@ func poll(check func() error) error {
 
 // queues returns all queues, or an error if their counts are incomplete.
 func (w *world) queues() ([]wire.QueueInfo, error) {
-	page, err := admin.AllQueues(meshtest.Context(w), w.admin, "")
+	page, err := admin.AllQueues(meshtest.Context(w), w.admin, nil)
 	if err != nil {
 		return nil, err
 	}

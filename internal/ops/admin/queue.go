@@ -3,6 +3,7 @@ package admin
 import (
 	"cmp"
 	"context"
+	"slices"
 
 	"github.com/nats-io/nats.go"
 
@@ -41,10 +42,22 @@ func queuesOf(p wire.QueuesPage) part[wire.QueueInfo] {
 	return part[wire.QueueInfo]{p.Queues, p.More}
 }
 
-// AllQueues returns all queues as a single page. A non-empty execution selects only the queues of
-// that execution.
-func AllQueues(ctx context.Context, nc *nats.Conn, execution string) (QueuePage, error) {
-	return allPages(ctx, nc, wire.QueuesRequest{Execution: execution}, nil)
+// AllQueues returns the queues of sources, which must not overlap, as a single page. Without sources, it returns
+// every queue.
+func AllQueues(ctx context.Context, nc *nats.Conn, sources []Source) (QueuePage, error) {
+	if len(sources) == 0 {
+		sources = []Source{{}}
+	}
+	all := QueuePage{Queues: []wire.QueueInfo{}}
+	for _, s := range sources {
+		page, err := allPages(ctx, nc, wire.QueuesRequest{Queue: s.Queue, Topic: s.Topic, Execution: s.Execution}, nil)
+		if err != nil {
+			return all, err
+		}
+		all.Queues, all.Missing = append(all.Queues, page.Queues...), appendUnique(all.Missing, page.Missing)
+	}
+	slices.SortFunc(all.Queues, func(a, b wire.QueueInfo) int { return cmp.Compare(a.Queue, b.Queue) })
+	return all, nil
 }
 
 // SubscriberQueues returns the queues of all topic subscribers. It returns UNAVAILABLE if any shard is

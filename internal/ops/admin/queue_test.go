@@ -83,7 +83,7 @@ func TestAllQueues_SumServicesAcrossPages(t *testing.T) {
 	if len(first.Queues) != 2 || !first.More {
 		t.Errorf("first page: got %+v, want it to end where the truncated reply ends", first)
 	}
-	all, err := AllQueues(ctx, c, "")
+	all, err := AllQueues(ctx, c, nil)
 	noError(t, err)
 	equal(t, "queues", all, QueuePage{Queues: []info{
 		{Queue: "a", Ready: 1, Dead: 6}, {Queue: "b", Ready: 2}, {Queue: "c", InFlight: 4},

@@ -25,9 +25,9 @@ func LedgerCounts(l *ledger.Ledger) Counts {
 		if scope.IsDiagnostic(q.Name) {
 			continue
 		}
-		addTo(&c.All, &q.Counters)
+		addTo(&c.All, q.Counters.All())
 		if q.Name != "" {
-			addTo(c.route(scope.Template(q.Name)), &q.Counters)
+			addTo(c.route(scope.Template(q.Name)), q.Counters.All())
 		}
 	}
 	return c

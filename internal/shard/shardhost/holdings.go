@@ -56,7 +56,7 @@ func changeHoldings(l *ledger.Ledger, q wire.HoldingsRequest, purge func()) erro
 func holdingsOf[O Owner[O]](owner O, execution string) wire.HoldingsReply {
 	reply := wire.HoldingsReply{Routes: map[string]wire.Holding{}}
 	for _, at := range owner.Ledger().QueuesOf(execution) {
-		returning, c := owner.InHandover(at), &at.Counters
+		returning, c := owner.InHandover(at), at.Counters.All()
 		reply.Routes[scope.Template(at.Name)] = wire.Holding{
 			Stored: at.Live - returning, Returning: returning,
 			Imported: int64(c[ledger.Published]), Discarded: int64(c[ledger.Discarded]), Lost: int64(c[ledger.WrittenOff]),

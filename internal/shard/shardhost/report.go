@@ -33,18 +33,60 @@ func queryAll[R any, O Owner[O]](ctx context.Context, shards []*Shard[O], f func
 	return replies, covered, nil
 }
 
-// heldQueues returns the queues that have messages or nonzero counters in the shards whose leases this
-// instance holds, and the names of those shards.
-func (h *Host[O]) heldQueues(ctx context.Context, q wire.QueuesRequest) ([]wire.QueueInfo, []string, error) {
-	found, covered, err := queryAll(ctx, lease.FilterHeld(ctx, h.leases, h.Owned.All()), func(owner O) []wire.QueueInfo { return queuesOf(owner, q, h.o.Fill) })
-	return slices.Concat(found...), covered, err
-}
-
+// listQueues returns a page of the queues that have messages or nonzero counters in the shards whose leases this
+// instance holds.
 func (h *Host[O]) listQueues(ctx context.Context, q wire.QueuesRequest) (wire.QueuesPage, error) {
-	found, covered, err := h.heldQueues(ctx, q)
-	page := PageOfQueues(found, q.Limit)
+	found, covered, err := queryAll(ctx, lease.FilterHeld(ctx, h.leases, h.Owned.All()), func(owner O) []wire.QueueInfo {
+		return queuesOf(owner, ShardRequest(q), h.o.Fill)
+	})
+	page := PageOfQueues(slices.Concat(found...), q.Limit)
 	page.Instance, page.Shards, page.Total = h.o.Instance, covered, h.Total()
 	return page, err
+}
+
+// ShardRequest returns the request that each shard answers for the page q. Its limit includes one queue beyond the
+// page, which shows whether another page follows.
+func ShardRequest(q wire.QueuesRequest) wire.QueuesRequest {
+	q.Limit = pageSize(q.Limit) + 1
+	return q
+}
+
+func pageSize(limit int) int { return cmp.Or(max(limit, 0), defaultQueues) }
+
+// QueueSelection selects the queues of a shard for a listing. It holds at most twice the request's limit, so that a
+// page costs little in a shard with very many queues.
+type QueueSelection struct {
+	// Request selects the queues. If its limit is not positive, all of them are selected.
+	Request wire.QueuesRequest
+
+	names []string
+	last  string // Request.Limit queues up to this name have been added; empty until then
+}
+
+// Wants reports whether the queue matches the request and can still be among the first. It does not apply the
+// request's Paused and Stalled.
+func (s *QueueSelection) Wants(queue string) bool {
+	if s.Request.Queue != "" {
+		return queue == s.Request.Queue
+	}
+	return (s.last == "" || queue < s.last) && matchesRequest(queue, &s.Request)
+}
+
+// Add adds a queue for which Wants has returned true.
+func (s *QueueSelection) Add(queue string) {
+	s.names = append(s.names, queue)
+	if limit := s.Request.Limit; limit > 0 && len(s.names)/2 >= limit {
+		s.last = s.Names()[limit-1]
+	}
+}
+
+// Names returns the first Request.Limit of the added queues, in name order.
+func (s *QueueSelection) Names() []string {
+	slices.Sort(s.names)
+	if limit := s.Request.Limit; limit > 0 && len(s.names) > limit {
+		s.names = s.names[:limit]
+	}
+	return s.names
 }
 
 // PageOfQueues sorts and merges the queues of an instance's shards, and returns the first limit of them.
@@ -55,7 +97,7 @@ func PageOfQueues(infos []wire.QueueInfo, limit int) (page wire.QueuesPage) {
 			page.Queues[n-1].Add(&info)
 			continue
 		}
-		if page.More = len(page.Queues) == cmp.Or(max(limit, 0), defaultQueues); page.More {
+		if page.More = len(page.Queues) == pageSize(limit); page.More {
 			break
 		}
 		info.Execution, info.Route, _ = scope.ParseScoped(info.Queue)
@@ -66,33 +108,32 @@ func PageOfQueues(infos []wire.QueueInfo, limit int) (page wire.QueuesPage) {
 }
 
 func queuesOf[O Owner[O]](owner O, req wire.QueuesRequest, fill func(info *wire.QueueInfo, idle int64)) []wire.QueueInfo {
-	if req.Queue != "" {
-		q := owner.Ledger().Queue(req.Queue)
-		if q == nil {
-			return nil
+	selection := QueueSelection{Request: req}
+	add := func(q *ledger.Queue) {
+		if q != nil && selection.Wants(q.Name) && (q.Live > 0 || ledger.PublicCounters(q.Counters.All()) != nil) {
+			selection.Add(q.Name)
 		}
-		return appendInfo(nil, owner, q, fill)
 	}
-	var infos []wire.QueueInfo
-	for q := range owner.Ledger().Queues() {
-		if MatchesRequest(q.Name, &req) {
-			infos = appendInfo(infos, owner, q, fill)
+	if req.Queue != "" {
+		add(owner.Ledger().Queue(req.Queue))
+	} else {
+		for q := range owner.Ledger().Queues() {
+			add(q)
 		}
+	}
+	names := selection.Names()
+	infos := make([]wire.QueueInfo, 0, len(names))
+	for _, name := range names {
+		q := owner.Ledger().Queue(name)
+		info := wire.QueueInfo{Queue: name, InHandover: owner.InHandover(q), Bytes: q.Bytes, Counters: ledger.PublicCounters(q.Counters.All())}
+		fill(&info, q.Live-info.InHandover)
+		infos = append(infos, info)
 	}
 	return infos
 }
 
-func appendInfo[O Owner[O]](infos []wire.QueueInfo, owner O, q *ledger.Queue, fill func(info *wire.QueueInfo, idle int64)) []wire.QueueInfo {
-	info := wire.QueueInfo{Queue: q.Name, InHandover: owner.InHandover(q), Bytes: q.Bytes, Counters: ledger.PublicCounters(&q.Counters)}
-	if q.Live == 0 && info.Counters == nil {
-		return infos
-	}
-	fill(&info, q.Live-info.InHandover)
-	return append(infos, info)
-}
-
-// MatchesRequest reports whether a queue listing request selects the queue.
-func MatchesRequest(queue string, q *wire.QueuesRequest) bool {
+// matchesRequest reports whether a queue listing request selects the queue.
+func matchesRequest(queue string, q *wire.QueuesRequest) bool {
 	if queue <= q.After || !InExecution(queue, q.Execution) {
 		return false
 	}

@@ -66,7 +66,7 @@ func TestBatchTracker_RepliesOnceAfterLastCommit(t *testing.T) {
 	}
 }
 
-func TestMatchesRequest_SelectsQueues(t *testing.T) {
+func TestQueueSelection_AppliesFilters(t *testing.T) {
 	all := []string{"/queue/e1/a", "/queue/e10/a", "t::@g", "u::@g"}
 	for _, c := range []struct {
 		q    wire.QueuesRequest
@@ -78,7 +78,7 @@ func TestMatchesRequest_SelectsQueues(t *testing.T) {
 		{wire.QueuesRequest{Subscribers: true}, all[2:]},
 		{wire.QueuesRequest{Topic: "u"}, all[3:]},
 	} {
-		got := slices.DeleteFunc(slices.Clone(all), func(queue string) bool { return !shardhost.MatchesRequest(queue, &c.q) })
+		got := slices.DeleteFunc(slices.Clone(all), func(queue string) bool { return !(&shardhost.QueueSelection{Request: c.q}).Wants(queue) })
 		wantEqual(t, fmt.Sprintf("%+v", c.q), got, c.want)
 	}
 }
@@ -115,5 +115,37 @@ func TestNewAuditReply_ReportsBrokenEquations(t *testing.T) {
 			got = append(got, gap.Equation)
 		}
 		wantEqual(t, name, strings.Join(got, "; "), c.want)
+	}
+}
+
+func TestQueueSelection_PagesCoverEveryQueue(t *testing.T) {
+	const queues, limit = 1000, 8
+	name := func(i int) string { return fmt.Sprintf("/queue/run/%04d", i) }
+	var listed int
+	for r, more := (wire.QueuesRequest{Limit: limit}), true; more; r.After = name(listed - 1) {
+		selection := shardhost.QueueSelection{Request: shardhost.ShardRequest(r)}
+		for i := range queues {
+			if shuffled := name(i * 387 % queues); selection.Wants(shuffled) {
+				selection.Add(shuffled)
+			}
+		}
+		var infos []wire.QueueInfo
+		for _, queue := range selection.Names() {
+			infos = append(infos, wire.QueueInfo{Queue: queue})
+		}
+		if len(infos) > limit+1 {
+			t.Fatalf("got %d queues for a page of %d", len(infos), limit)
+		}
+		page := shardhost.PageOfQueues(infos, limit)
+		for _, q := range page.Queues {
+			if q.Queue != name(listed) {
+				t.Fatalf("got %s, want %s", q.Queue, name(listed))
+			}
+			listed++
+		}
+		more = page.More
+	}
+	if listed != queues {
+		t.Errorf("got %d queues, want %d", listed, queues)
 	}
 }

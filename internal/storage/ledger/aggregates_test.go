@@ -34,7 +34,7 @@ func TestDeleteQueue_SurvivesCompactionInSameFrame(t *testing.T) {
 	deleteUsedQueue(l, "r")
 	l.compaction.round = round{ready: true, frames: []*frame{l.frame}}
 	applyHead(l)
-	if got := l.Queue("/queue//r").Counters[Published]; got != 2 || len(l.queues) != 1 {
+	if got := l.Queue("/queue//r").Counters.Get(Published); got != 2 || len(l.queues) != 1 {
 		t.Errorf("got %d queues and an aggregate of %d publishes, want only an aggregate of 2", len(l.queues), got)
 	}
 }
@@ -53,7 +53,7 @@ func TestAggregates_MergeIdleRoutesBeyondLimit(t *testing.T) {
 		}
 		published := 0
 		for q := range l.CounterQueues() {
-			published += int(q.Counters[Published])
+			published += int(q.Counters.Get(Published))
 		}
 		if len(l.queues) != want || published != routes+3 {
 			t.Errorf("got %d queues with %d publishes, want %d with %d", len(l.queues), published, want, routes+3)

@@ -44,7 +44,7 @@ func (l *Ledger) Audit() Audit {
 	all := l.countEntries()
 	for name, q := range l.queues {
 		h := all[q]
-		a.Queues = append(a.Queues, QueueAudit{Name: name, Counters: q.Counters, Owned: h.owned, InHandover: h.inHandover})
+		a.Queues = append(a.Queues, QueueAudit{Name: name, Counters: *q.Counters.All(), Owned: h.owned, InHandover: h.inHandover})
 	}
 	outstanding := map[string][]uint64{}
 	for e := range l.entries.all() {
@@ -106,10 +106,11 @@ func TotalOut(c *[NumCounters]uint64) int64 {
 func (l *Ledger) writeOff() {
 	holdings := l.countEntries()
 	for name, q := range l.queues {
-		switch gap := TotalIn(&q.Counters) - TotalOut(&q.Counters) - holdings[q].owned; {
+		c := q.Counters.All()
+		switch gap := TotalIn(c) - TotalOut(c) - holdings[q].owned; {
 		case gap > 0:
 			l.Count(name, WrittenOff, uint64(gap))
-		case gap < 0 && q.Counters[HandoversReceived] > 0 && q.Counters[Published] == 0:
+		case gap < 0 && c[HandoversReceived] > 0 && c[Published] == 0:
 			l.Count(name, HandoversReceived, uint64(-gap))
 		case gap < 0:
 			l.Count(name, Published, uint64(-gap))

@@ -73,10 +73,10 @@ func TestCompactor_TruncatesPastLongLivedMessages(t *testing.T) {
 		for e := range l.Entries() {
 			l.Load(e)
 		}
-		if c := l.Queue("q").Counters[ledger.Published]; c != 1200 {
+		if c := l.Queue("q").Counters.Get(ledger.Published); c != 1200 {
 			t.Errorf("published %d, want 1200", c)
 		}
-		if c := l.Queue("stuck").Counters[ledger.Failed]; c != 1 {
+		if c := l.Queue("stuck").Counters.Get(ledger.Failed); c != 1 {
 			t.Errorf("failed %d, want 1", c)
 		}
 	})

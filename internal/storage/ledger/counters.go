@@ -42,6 +42,48 @@ const (
 	NumCounters
 )
 
+// numCommonCounters is the number of counters that a queue needs while all of its messages succeed.
+const numCommonCounters = Acknowledged + 1
+
+// QueueCounters holds the counters of a queue. A shard can have hundreds of thousands of queues, and most use only
+// the common counters, so the others are allocated on first use. It must not be copied.
+type QueueCounters struct {
+	common [numCommonCounters]uint64
+	rare   *[NumCounters - numCommonCounters]uint64
+}
+
+// Get returns the value of c.
+func (qc *QueueCounters) Get(c Counter) uint64 { return qc.All()[c] }
+
+// All returns a copy of every counter.
+func (qc *QueueCounters) All() *[NumCounters]uint64 {
+	var all [NumCounters]uint64
+	copy(all[:], qc.common[:])
+	if qc.rare != nil {
+		copy(all[numCommonCounters:], qc.rare[:])
+	}
+	return &all
+}
+
+// Add adds n to c in memory. An owner of a ledger calls Ledger.Count instead, which also stores the change.
+func (qc *QueueCounters) Add(c Counter, n uint64) {
+	switch {
+	case c < numCommonCounters:
+		qc.common[c] += n
+	case n > 0:
+		if qc.rare == nil {
+			qc.rare = new([NumCounters - numCommonCounters]uint64)
+		}
+		qc.rare[c-numCommonCounters] += n
+	}
+}
+
+func (qc *QueueCounters) addAll(increments *counters) {
+	for c, n := range increments {
+		qc.Add(Counter(c), n)
+	}
+}
+
 // String returns the counter's wire name.
 func (c Counter) String() string {
 	if c < NumCounters {

@@ -16,7 +16,7 @@ type Queue struct {
 	Name       string
 	Live       int64 // number of entries, including those being transferred
 	Bytes      int64
-	Counters   [NumCounters]uint64
+	Counters   QueueCounters
 	OwnerState any // for use by the ledger's Owner
 
 	functions *functionTable // nil until the first job

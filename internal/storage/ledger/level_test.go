@@ -96,7 +96,7 @@ func TestReplace_SurvivesRestart(t *testing.T) {
 	}
 	l.stop()
 	openLedger(t, nc, "test-00").do(func(led *ledger.Ledger) {
-		if q := led.Queue("q"); q.Live != 1 || q.Bytes != int64(edited.Size()) || q.Counters[ledger.Published] != 1 {
+		if q := led.Queue("q"); q.Live != 1 || q.Bytes != int64(edited.Size()) || q.Counters.Get(ledger.Published) != 1 {
 			t.Errorf("got %+v, want one published message of %d bytes", q, edited.Size())
 		}
 	})

@@ -228,7 +228,7 @@ func (m *model) compare(rt *rapid.T) {
 		}
 	}
 	for name, want := range m.ref.counters {
-		if q := m.l.Queue(name); *want != (counters{}) && (q == nil || counters(q.Counters) != *want) {
+		if q := m.l.Queue(name); *want != (counters{}) && (q == nil || counters(*q.Counters.All()) != *want) {
 			rt.Fatalf("queue %s: got %v, want counters %v", name, q, *want)
 		}
 	}

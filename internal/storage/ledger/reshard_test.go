@@ -102,7 +102,7 @@ func TestResharder_RoundTripKeepsState(t *testing.T) {
 	describe := func(s *state) map[string]string {
 		all := map[string]string{"bytes": strconv.FormatInt(s.bytes, 10)} // a shared body counts once
 		for e := range s.entries.inOrder() {
-			all[e.Queue.Name] += fmt.Sprintln(e.ID, e.Unique, s.metaOf(e), e.Queue.Counters, s.dedup.seen[dedupName{e.ID[0]}].id, uint64(e.Key) <= s.last, s.epoch)
+			all[e.Queue.Name] += fmt.Sprintln(e.ID, e.Unique, s.metaOf(e), *e.Queue.Counters.All(), s.dedup.seen[dedupName{e.ID[0]}].id, uint64(e.Key) <= s.last, s.epoch)
 		}
 		return all
 	}

@@ -57,7 +57,7 @@ func TestResults_SurviveCompactionAndAreNotMessages(t *testing.T) {
 		if len(all) != 1 || all[0].ID != entries[1].ID || all[0].FinalState() != ledger.Acknowledged || all[0].Due != 7 || all[0].Size != 6 {
 			t.Errorf("got the results %+v, want only that of the second message", all)
 		}
-		if q := led.Queue("q"); q.Live != 1 || q.Counters[ledger.Published] != 3 || q.Counters[ledger.Discarded] != 0 || led.Find("q", entries[2].ID) == nil {
+		if q := led.Queue("q"); q.Live != 1 || q.Counters.Get(ledger.Published) != 3 || q.Counters.Get(ledger.Discarded) != 0 || led.Find("q", entries[2].ID) == nil {
 			t.Errorf("got %+v, want one of three published messages", q)
 		}
 	})

@@ -44,7 +44,7 @@ func TestOpen_RestoresUnsettledEntries(t *testing.T) {
 		if n != 3 {
 			t.Errorf("%d entries, want 3", n)
 		}
-		if p := led.Queue("q").Counters[ledger.Published]; p != 10 {
+		if p := led.Queue("q").Counters.Get(ledger.Published); p != 10 {
 			t.Errorf("published %d, want 10", p)
 		}
 	})

@@ -327,8 +327,8 @@ func TestAdopt_IsIdempotent(t *testing.T) {
 	}
 	adopt()
 	q := a.l.Queue("/q")
-	if n, _ := a.l.Live(); n != 1 || q.Counters[HandoversReceived] != 1 || q.Counters[Published] != 0 {
-		t.Errorf("got %d messages, %d received and %d published, want 1, 1, 0", n, q.Counters[HandoversReceived], q.Counters[Published])
+	if n, _ := a.l.Live(); n != 1 || q.Counters.Get(HandoversReceived) != 1 || q.Counters.Get(Published) != 0 {
+		t.Errorf("got %d messages, %d received and %d published, want 1, 1, 0", n, q.Counters.Get(HandoversReceived), q.Counters.Get(Published))
 	}
 	if audit := a.l.Audit(); len(audit.Receiving) != 0 {
 		t.Errorf("got receiver windows %+v, want none", audit.Receiving)

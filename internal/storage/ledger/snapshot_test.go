@@ -21,8 +21,8 @@ func snapshot(s *state) string {
 	}
 	for _, name := range slices.Sorted(maps.Keys(s.queues)) {
 		q := s.queues[name]
-		if q.Live != 0 || q.Bytes != 0 || q.Counters != [NumCounters]uint64{} {
-			fmt.Fprintf(&b, "queue %s %d %d %v\n", name, q.Live, q.Bytes, q.Counters)
+		if q.Live != 0 || q.Bytes != 0 || *q.Counters.All() != [NumCounters]uint64{} {
+			fmt.Fprintf(&b, "queue %s %d %d %v\n", name, q.Live, q.Bytes, *q.Counters.All())
 		}
 	}
 	for _, key := range slices.Sorted(maps.Keys(s.metadata)) {

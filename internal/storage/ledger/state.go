@@ -153,7 +153,8 @@ func (s *state) applyTable(r *record) {
 		s.pinTable(&w.at, w)
 	case kindCounters:
 		q := s.queue(r.name)
-		q.Counters = *r.counts
+		q.Counters = QueueCounters{}
+		q.Counters.addAll(r.counts)
 		s.pinQueue(q)
 	case kindDedup:
 		for _, e := range r.dedupEntries {
@@ -176,9 +177,9 @@ func (s *state) accept(r *record) {
 			continue
 		}
 		if r.origin == nil {
-			e.Queue.Counters[Published]++
+			e.Queue.Counters.Add(Published, 1)
 		} else {
-			e.Queue.Counters[HandoversReceived]++
+			e.Queue.Counters.Add(HandoversReceived, 1)
 			if e.Due == 0 && (e.Generation > 0 || !r.origin.isAdopted()) { // adoption does not reset a message's age
 				s.returned[e.Key] = s.time
 			}
@@ -309,7 +310,7 @@ func (s *state) applyUpdate(r *record) {
 func (s *state) decide(r *record) {
 	s.recordHandover(r.dest, r.number)
 	q := s.queue(r.meta.Queue)
-	q.Counters[HandoversSent]++
+	q.Counters.Add(HandoversSent, 1)
 	s.pinCounters(q)
 	if e := s.entries.get(r.key); e != nil {
 		s.setMeta(e, r.meta)
@@ -413,9 +414,7 @@ func (s *state) putMetadata(r *record) {
 
 func (s *state) count(name string, add *counters) {
 	q := s.queue(name)
-	for i, n := range add {
-		q.Counters[i] += n
-	}
+	q.Counters.addAll(add)
 	s.pinCounters(q)
 }
 

@@ -83,8 +83,7 @@ func (n *metadataEntry) record() record {
 func (q *Queue) pinned() *frame { return q.countersAt }
 
 func (q *Queue) record() record {
-	c := counters(q.Counters)
-	return record{kind: kindCounters, name: q.Name, counts: &c}
+	return record{kind: kindCounters, name: q.Name, counts: (*counters)(q.Counters.All())}
 }
 
 // Secret is a random value created with a ledger's first commit. Services use it to make the tokens

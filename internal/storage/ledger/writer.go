@@ -143,8 +143,7 @@ func (l *Ledger) writeHead(space int) *headWriter {
 		case scope.IsDiagnostic(name):
 			w.add(record{kind: kindDeleteQueue, name: name}) // a diagnostic test created the queue, so its counters are not added to the totals
 		default:
-			counts := counters(q.Counters)
-			w.add(record{kind: kindDeleteQueue, name: name, dest: aggregateOf(name), counts: &counts})
+			w.add(record{kind: kindDeleteQueue, name: name, dest: aggregateOf(name), counts: (*counters)(q.Counters.All())})
 		}
 	}
 	return w

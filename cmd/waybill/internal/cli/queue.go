@@ -39,17 +39,14 @@ func (c *queueLsCmd) list(a *app) error {
 	if err != nil {
 		return err
 	}
-	page, err := queues(a, c.Execution)
+	page, err := request(a, admin.AllQueues, sources)
 	if err != nil {
 		return err
 	}
 	queues := page.Queues
-	if c.Queue != "" {
-		queues = slices.DeleteFunc(queues, func(q wire.QueueInfo) bool { return !isSelected(q.Queue, sources) })
-		if len(queues) == 0 {
-			if err := checkExists(a, sources); err != nil {
-				return err
-			}
+	if c.Queue != "" && len(queues) == 0 {
+		if err := checkExists(a, sources); err != nil {
+			return err
 		}
 	}
 	defer printMissing(a, page.Missing)
@@ -106,14 +103,6 @@ func describeStall(s *wire.QueueStall) string {
 	return fmt.Sprintf("%s for %s: %s", s.Cause, approximateDuration(time.Since(s.Since)), printable(s.Detail))
 }
 
-// isSelected reports whether one of the sources includes queue.
-func isSelected(queue string, sources []admin.Source) bool {
-	execution, _, _ := scope.ParseScoped(queue)
-	return slices.ContainsFunc(sources, func(s admin.Source) bool {
-		return s.Queue == queue || s == admin.Source{Execution: execution, Topic: scope.SubscribedTopic(queue)}
-	})
-}
-
 // counts returns the table cells for a queue's message counts. They are unknown if the queue's
 // broker could not be queried.
 func counts(q *wire.QueueInfo) (ready, delayed, dead any) {
@@ -164,11 +153,6 @@ func describeOrder(q *wire.QueueInfo) string {
 		text += fmt.Sprintf(", %v blocked", count(q.BlockedGroups))
 	}
 	return text
-}
-
-// queues returns the queue list merged from all services.
-func queues(a *app, execution string) (admin.QueuePage, error) {
-	return request(a, admin.AllQueues, execution)
 }
 
 type subscriptionLsCmd struct {

@@ -166,7 +166,7 @@ func (a *app) nextStep(path string, err error) string {
 		return there("mesh stats", "shows how many functions are served")
 	case protocol.CodeTimeout:
 		if strings.HasSuffix(path, " ls") {
-			return "list a single queue or lower --limit; " + there("mesh stats", "shows which services are running")
+			return "list less at a time (see waybill help " + path + "); " + there("mesh stats", "shows which services are running")
 		}
 		return there("mesh stats", "shows which services are running")
 	default:

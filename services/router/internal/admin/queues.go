@@ -39,7 +39,9 @@ func appearsEmpty(q wire.QueueInfo) bool {
 
 func (r *Reports) collectQueues(ctx context.Context, q wire.QueuesRequest) (wire.QueuesPage, error) {
 	s := &survey{r.HeldShards(ctx)}
-	found, err := collect(s, func(shard ReportShard) ([]wire.QueueInfo, error) { return shard.ListQueues(ctx, q) })
+	found, err := collect(s, func(shard ReportShard) ([]wire.QueueInfo, error) {
+		return shard.ListQueues(ctx, shardhost.ShardRequest(q))
+	})
 	if err != nil {
 		return wire.QueuesPage{}, err
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"strconv"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -18,6 +19,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
 	"github.com/waybill-mq/waybill/services/router/internal/token"
@@ -297,10 +299,10 @@ func TestAuditor_RequeuesDeliveriesLostWithConnectionEarly(t *testing.T) {
 
 func TestRecovery_RedeliversOnlyWhatNoWorkerRuns(t *testing.T) {
 	f := newFixture(t, wire.Subscription{Concurrency: 5})
-	running, idle := f.NewEntry(f.Builtin, "q", 0, "running"), f.NewEntry(f.Builtin, "q", 0, "idle")
-	f.Queues.Of(running).HoldForRecovery(running)
-	f.Queues.Of(idle).HoldForRecovery(idle)
 	rec := Recovery{Clock: &f.Clock, Queues: &f.Queues, Jobs: &f.Jobs, Auditor: &f.auditor}
+	running, idle := f.NewEntry(f.Builtin, "q", 0, "running"), f.NewEntry(f.Builtin, "q", 0, "idle")
+	rec.Hold(f.Queues.Of(running), running)
+	rec.Hold(f.Queues.Of(idle), idle)
 	f.Queues.MarkWorkersLoaded()
 	rec.Begin()
 	rec.Tick()
@@ -311,6 +313,37 @@ func TestRecovery_RedeliversOnlyWhatNoWorkerRuns(t *testing.T) {
 	rec.Tick()
 	shardtest.Equal(t, "deliveries after the report", f.Deliveries(), "idle>w")
 	shardtest.Equal(t, "resumed deliveries", f.tracker.InFlightCount(), 1)
+}
+
+func TestRecovery_PollsLargeShardInBatches(t *testing.T) {
+	f := newFixture(t, wire.Subscription{})
+	var released int
+	rec := Recovery{Clock: &f.Clock, Queues: &f.Queues, Jobs: &f.Jobs, Auditor: &f.auditor, OnFinishing: func(*queue.Queue) { released++ }}
+	const batches = 3
+	for i := range batches * pollBatch {
+		e := f.NewEntry(f.Builtin, "idle-"+strconv.Itoa(i), 0, "m")
+		rec.Hold(f.Queues.Of(e), e)
+	}
+	served := f.NewEntry(f.Builtin, "q", 0, "served")
+	rec.Hold(f.Queues.Of(served), served)
+	f.Queues.MarkWorkersLoaded()
+	rec.Begin()
+	runPass := func() (ticks int) {
+		for ticks == 0 || rec.NextDeadline() == f.Clock.Now {
+			rec.Tick()
+			ticks++
+		}
+		return ticks
+	}
+	shardtest.Equal(t, "ticks of the first pass", runPass(), batches+1)
+	shardtest.Equal(t, "ticks after an unrelated event", runPass(), 1)
+	rec.HandleReport("w", f.Clock.Now, reportOf(t))
+	runPass()
+	shardtest.Equal(t, "deliveries after the report", f.Deliveries(), "served>w")
+	f.Advance(time.Duration(workers.Timeout))
+	shardtest.Equal(t, "ticks of the last pass", runPass(), batches)
+	shardtest.Equal(t, "released queues", released, batches*pollBatch+1)
+	shardtest.Equal(t, "deadline", rec.NextDeadline(), clock.Never)
 }
 
 func TestQuarantine_DeliversOneSuspectPerWorker(t *testing.T) {
@@ -332,9 +365,9 @@ func TestQuarantine_DeliversOneSuspectPerWorker(t *testing.T) {
 // running a recovered message.
 func TestRecovery_WaitsUntilShardKnowsAllWorkers(t *testing.T) {
 	f := newFixture(t, wire.Subscription{})
-	e := f.NewEntry(f.Builtin, "q", 0, "m")
-	f.Queues.Of(e).HoldForRecovery(e)
 	rec := Recovery{Clock: &f.Clock, Queues: &f.Queues, Jobs: &f.Jobs, Auditor: &f.auditor}
+	e := f.NewEntry(f.Builtin, "q", 0, "m")
+	rec.Hold(f.Queues.Of(e), e)
 	rec.Begin()
 	rec.HandleReport("w", f.Clock.Now, reportOf(t))
 	rec.Tick()
@@ -367,6 +400,7 @@ func TestQuarantine_ReservationOutlastsFailover(t *testing.T) {
 
 func TestQuarantine_CountsRecoveredSuspect(t *testing.T) {
 	f := newFixture(t, wire.Subscription{Concurrency: 5})
+	rec := Recovery{Clock: &f.Clock, Queues: &f.Queues, Jobs: &f.Jobs, Auditor: &f.auditor}
 	var announced []string
 	f.quarantine.Instance, f.quarantine.Send = "a", func(_ string, data []byte) error {
 		announced = append(announced, string(data))
@@ -375,10 +409,9 @@ func TestQuarantine_CountsRecoveredSuspect(t *testing.T) {
 	running, waiting := f.NewEntry(f.Builtin, "q", 0, "running"), f.NewEntry(f.Builtin, "q", 0, "waiting")
 	for _, e := range []*broker.Entry{running, waiting} {
 		e.SetFailures(&broker.Meta{WorkerLost: wire.SuspectThreshold})
-		f.Queues.Of(e).HoldForRecovery(e)
+		rec.Hold(f.Queues.Of(e), e)
 	}
 	f.Queues.MarkWorkersLoaded()
-	rec := Recovery{Clock: &f.Clock, Queues: &f.Queues, Jobs: &f.Jobs, Auditor: &f.auditor}
 	rec.Begin()
 	rec.HandleReport("w", f.Clock.Now, reportOf(t, f.tokenOf(running)))
 	rec.Tick()
@@ -501,10 +534,10 @@ func TestEstimateRemoteAge_UsesDeliveriesDuringBacklog(t *testing.T) {
 
 func TestRecovery_IgnoresReportForEarlierOwnership(t *testing.T) {
 	f := newFixture(t, wire.Subscription{})
-	e := f.NewEntry(f.Builtin, "q", 0, "running")
-	f.Queues.Of(e).HoldForRecovery(e)
-	f.Queues.MarkWorkersLoaded()
 	rec := Recovery{Clock: &f.Clock, Queues: &f.Queues, Jobs: &f.Jobs, Auditor: &f.auditor}
+	e := f.NewEntry(f.Builtin, "q", 0, "running")
+	rec.Hold(f.Queues.Of(e), e)
+	f.Queues.MarkWorkersLoaded()
 	rec.Begin()
 	for deliveries, requested := range []int64{f.Clock.Now - 1, f.Clock.Now} {
 		rec.HandleReport("w", requested, reportOf(t))
@@ -515,11 +548,11 @@ func TestRecovery_IgnoresReportForEarlierOwnership(t *testing.T) {
 
 func TestRecovery_RestartsDeadlineAfterOutage(t *testing.T) {
 	f := newFixture(t, wire.Subscription{})
-	e := f.NewEntry(f.Builtin, "q", 0, "m")
-	f.Queues.Of(e).HoldForRecovery(e)
-	f.Queues.MarkWorkersLoaded()
 	connected := false
 	rec := Recovery{Clock: &f.Clock, Queues: &f.Queues, Jobs: &f.Jobs, Auditor: &f.auditor, IsConnected: func() bool { return connected }}
+	e := f.NewEntry(f.Builtin, "q", 0, "m")
+	rec.Hold(f.Queues.Of(e), e)
+	f.Queues.MarkWorkersLoaded()
 	rec.Begin()
 	for _, want := range []string{"", "", "m>w"} {
 		f.Advance(clientwire.KeepaliveTimeout - time.Second)

@@ -15,6 +15,10 @@ import (
 
 const inFlightRetryInterval = 500 * time.Millisecond
 
+// pollBatch is the number of queues that one Tick polls. A shard ticks after every event, so polling all queues of
+// a large shard would slow down each publish until the recovery ends.
+const pollBatch = 1024
+
 // Recovery prevents duplicate deliveries after a failover. Dispatches are not persisted, so a
 // shard's new owner does not know which messages are in flight. It asks each worker for a report of
 // its running deliveries and holds back the messages replayed from the log until the reports
@@ -33,38 +37,42 @@ type Recovery struct {
 	OnFinishing func(q *queue.Queue)
 
 	began        int64
-	waitingSince int64 // start of the period in which workers could report
-	pending      []*queue.Queue
+	waitingSince int64          // start of the period in which workers could report
+	pending      []*queue.Queue // the queues that wait for the next pass
+	unpolled     []*queue.Queue // the rest of the current pass
+	nextPass     int64          // the earliest start of the next pass, if it needs several batches
 	reported     map[*workers.Worker]bool
 	retryAt      map[*workers.Worker]int64 // when to repeat the request
 	scans        map[*queue.Queue]*jobScan
 }
 
-// Begin starts the recovery of the queues that hold replayed entries.
+// Hold holds back e, an entry of q that was replayed from the log. It must be called before Begin.
+func (rec *Recovery) Hold(q *queue.Queue, e *broker.Entry) {
+	if !q.IsRecovering() {
+		rec.pending = append(rec.pending, q)
+	}
+	q.HoldForRecovery(e)
+}
+
+// Begin starts the recovery of the entries that were passed to Hold.
 func (rec *Recovery) Begin() {
 	rec.began, rec.waitingSince = rec.Clock.Now, rec.Clock.Now
 	rec.reported, rec.retryAt = make(map[*workers.Worker]bool), make(map[*workers.Worker]int64)
 	rec.scans = make(map[*queue.Queue]*jobScan)
-	for _, q := range rec.Queues.All() {
-		if q.IsRecovering() {
-			rec.pending = append(rec.pending, q)
-		}
-	}
 }
 
 // Tick requests the missing reports and releases each queue whose workers have all reported.
 func (rec *Recovery) Tick() {
-	if len(rec.pending) == 0 {
+	if !rec.isActive() {
 		return
 	}
 	// A worker's time to report starts only once this router can ask it.
 	if !rec.Queues.WorkersLoaded || rec.IsConnected != nil && !rec.IsConnected() {
 		rec.waitingSince = rec.Clock.Now
 	}
-	kept := rec.pending[:0]
-	for _, q := range rec.pending {
+	for _, q := range rec.nextBatch() {
 		if !rec.pollWorkers(q) {
-			kept = append(kept, q)
+			rec.pending = append(rec.pending, q)
 			continue
 		}
 		if rec.OnFinishing != nil {
@@ -72,10 +80,23 @@ func (rec *Recovery) Tick() {
 		}
 		q.FinishRecovery()
 	}
-	rec.pending = kept
-	if len(kept) == 0 {
-		rec.pending, rec.reported, rec.retryAt, rec.scans = nil, nil, nil, nil
+	if !rec.isActive() {
+		rec.pending, rec.unpolled, rec.reported, rec.retryAt, rec.scans = nil, nil, nil, nil, nil
 	}
+}
+
+func (rec *Recovery) isActive() bool { return len(rec.pending)+len(rec.unpolled) > 0 }
+
+// nextBatch removes and returns the queues to poll in this tick. A pass that needs several batches waits until the
+// workers are loaded, and is repeated only after a report or at the end of an inFlightRetryInterval.
+func (rec *Recovery) nextBatch() []*queue.Queue {
+	if len(rec.unpolled) == 0 && (len(rec.pending) <= pollBatch || rec.Queues.WorkersLoaded && rec.Clock.Now >= rec.nextPass) {
+		rec.unpolled, rec.pending = rec.pending, rec.pending[:0]
+		rec.nextPass = rec.nextRetry()
+	}
+	batch := rec.unpolled[:min(pollBatch, len(rec.unpolled))]
+	rec.unpolled = rec.unpolled[len(batch):]
+	return batch
 }
 
 // pollWorkers reports whether every worker of q has sent its in-flight report or exceeded its liveness timeout, and
@@ -160,15 +181,23 @@ func (rec *Recovery) HandleReport(id string, requested int64, m *nats.Msg) {
 	if requested < rec.began {
 		return // this router requested it when it last owned the shard, and may have sent more deliveries since
 	}
-	if w := rec.Auditor.applyReport(id, requested, m); w != nil && len(rec.pending) > 0 {
-		rec.reported[w] = true
+	if w := rec.Auditor.applyReport(id, requested, m); w != nil && rec.isActive() {
+		rec.reported[w], rec.nextPass = true, rec.Clock.Now
 	}
 }
 
 // NextDeadline returns when Tick must run next.
 func (rec *Recovery) NextDeadline() int64 {
-	if len(rec.pending) == 0 {
+	switch {
+	case !rec.isActive():
 		return clock.Never
+	case len(rec.unpolled) > 0:
+		return rec.Clock.Now
 	}
+	return rec.nextRetry()
+}
+
+// nextRetry returns the end of the current inFlightRetryInterval.
+func (rec *Recovery) nextRetry() int64 {
 	return rec.Clock.Now + int64(inFlightRetryInterval) - (rec.Clock.Now-rec.waitingSince)%int64(inFlightRetryInterval)
 }

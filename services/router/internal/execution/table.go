@@ -98,7 +98,7 @@ func (t *Table) Open() {
 	t.checks.ctx, t.checks.cancel = context.WithCancel(context.Background()) //nolint:fatcontext // a table is opened once
 	for at := range t.Ledger.Queues() {
 		t.Track(at.Name)
-		if r := t.of(at.Name); r != nil && (at.Live > 0 || r.State == "" && ledger.TotalIn(&at.Counters) > 0) {
+		if r := t.of(at.Name); r != nil && (at.Live > 0 || r.State == "" && ledger.TotalIn(at.Counters.All()) > 0) {
 			t.Start(at.Name) // a crash can separate a message from the change of the record
 		}
 	}

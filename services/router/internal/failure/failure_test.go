@@ -320,7 +320,7 @@ func TestMover_RecognizesRedeliveryAfterRefusedCopy(t *testing.T) {
 	f.UseBroker(b)
 	e, other := f.NewEntry(b.Store, "q", 0, "m"), f.NewEntry(b.Store, "q", 0, "other")
 	shardtest.Equal(t, "transferred", f.mover.TransferRefused(e, f.Stores.Of(e).Meta(e)), true)
-	f.NewEntry(f.Builtin, "q", 0, "m").Queue.Counters[ledger.HandoversReceived]++ // as the commit does
+	f.NewEntry(f.Builtin, "q", 0, "m").Queue.Counters.Add(ledger.HandoversReceived, 1) // as the commit does
 	shardtest.Equal(t, "redelivery is recognized", f.mover.SettleIfTransferred(e), true)
 	shardtest.Equal(t, "another message is recognized", f.mover.SettleIfTransferred(other), false)
 }

@@ -85,7 +85,7 @@ const largeMessageSize = 256 << 10
 // happens to any message whose copy a full broker refuses. It avoids hashing the messages of most queues.
 func (mv *Mover) hasReceivedHandovers(e *broker.Entry) bool {
 	stored := mv.Queues.Ledger.Queue(e.Queue.Name)
-	return stored != nil && stored.Counters[ledger.HandoversReceived] > 0
+	return stored != nil && stored.Counters.Get(ledger.HandoversReceived) > 0
 }
 
 // SettleIfTransferred settles e and returns true if the broker has redelivered a message that was

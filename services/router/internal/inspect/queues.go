@@ -3,7 +3,6 @@ package inspect
 
 import (
 	"iter"
-	"slices"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
@@ -46,29 +45,32 @@ type Inspector struct {
 	DescribePause func(info *wire.QueueInfo)
 }
 
-// ListQueues describes the shard's queues that match r.
+// ListQueues describes the shard's queues that match r, in name order. If r has no limit, it returns all of them.
 func (in *Inspector) ListQueues(r wire.QueuesRequest) []wire.QueueInfo {
-	return slices.DeleteFunc(in.listByName(r), func(q wire.QueueInfo) bool { return r.Paused && !q.Paused || r.Stalled && q.Stall == nil })
-}
-
-func (in *Inspector) listByName(r wire.QueuesRequest) []wire.QueueInfo {
 	var infos []wire.QueueInfo
-	add := func(name string) {
-		if r.Queue == "" && !shardhost.MatchesRequest(name, &r) {
-			return
-		}
+	for _, name := range in.selectQueues(r) {
 		if at := in.Ledger.Queue(name); at != nil {
 			infos = append(infos, in.describeQueue(at))
-		} else if q := in.Queues.Lookup(name); q != nil && (in.isListed(q) || in.Stores.IsOnRemote(name)) {
-			infos = append(infos, in.info(q))
+		} else {
+			infos = append(infos, in.info(in.Queues.Lookup(name)))
+		}
+	}
+	if r.Queue != "" && infos != nil {
+		infos[0] = in.withPolicy(infos[0])
+	}
+	return infos
+}
+
+func (in *Inspector) selectQueues(r wire.QueuesRequest) []string {
+	selection := shardhost.QueueSelection{Request: r}
+	add := func(name string) {
+		if selection.Wants(name) && in.hasRequestedState(name, &r) && in.exists(name) {
+			selection.Add(name)
 		}
 	}
 	switch {
 	case r.Queue != "":
 		add(r.Queue)
-		if infos != nil {
-			infos[0] = in.withPolicy(infos[0])
-		}
 	case r.Execution != "":
 		for _, name := range in.QueuesOf(r.Execution) {
 			add(name)
@@ -78,12 +80,28 @@ func (in *Inspector) listByName(r wire.QueuesRequest) []wire.QueueInfo {
 			add(at.Name)
 		}
 		for name := range in.Queues.Names() {
-			if in.Ledger.Queue(name) == nil {
+			if selection.Wants(name) && in.Ledger.Queue(name) == nil {
 				add(name)
 			}
 		}
 	}
-	return infos
+	return selection.Names()
+}
+
+// hasRequestedState applies r.Paused and r.Stalled. A paused queue does not count as stalled.
+func (in *Inspector) hasRequestedState(name string, r *wire.QueuesRequest) bool {
+	if r.Stalled && (in.Stalls.Stall(name) == nil || in.isPaused(name)) {
+		return false
+	}
+	return !r.Paused || in.isPaused(name)
+}
+
+func (in *Inspector) exists(name string) bool {
+	if in.Ledger.Queue(name) != nil {
+		return true
+	}
+	q := in.Queues.Lookup(name)
+	return q != nil && (in.isListed(q) || in.Stores.IsOnRemote(name))
 }
 
 // withPolicy returns info with the options that a new subscription would inherit.
@@ -136,7 +154,7 @@ func (in *Inspector) info(q *queue.Queue) wire.QueueInfo {
 	if in.Queues.Owns(q) && in.Stores.IsOnRemote(q.Name) {
 		i.Counters = ledger.PublicCounters(in.Queues.Counters(q.Name))
 	} else if q.Stored != nil {
-		i.Counters = ledger.PublicCounters(&q.Stored.Counters)
+		i.Counters = ledger.PublicCounters(q.Stored.Counters.All())
 	}
 	in.Bindings.Describe(q, &i)
 	if q.IsPaused() {

@@ -41,7 +41,7 @@ func (tb *Table) FlushCounts() {
 func (tb *Table) Counters(name string) *[ledger.NumCounters]uint64 {
 	sum := tb.Ledger.Uncommitted(name)
 	if at := tb.Ledger.Queue(name); at != nil {
-		for i, n := range at.Counters {
+		for i, n := range at.Counters.All() {
 			sum[i] += n
 		}
 	}

@@ -50,7 +50,7 @@ type delayedSize struct {
 func (d *DelayedSizes) Open(tb *Table, stored iter.Seq[*ledger.Queue], count CountDelayed) {
 	d.table, d.count, d.byQueue = tb, count, make(map[string]*delayedSize)
 	for at := range stored {
-		if at.Counters[ledger.HandoversSent] > 0 {
+		if at.Counters.Get(ledger.HandoversSent) > 0 {
 			d.byQueue[at.Name], d.loadingUntil = new(delayedSize), tb.Clock.Now+int64(maxDelayedLoadTime)
 		}
 	}

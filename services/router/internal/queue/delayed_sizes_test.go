@@ -14,7 +14,7 @@ import (
 
 func TestDelayedSizes_FollowHandoversAndPolls(t *testing.T) {
 	f, at := shardtest.New(t), &ledger.Queue{Name: "q"}
-	at.Counters[ledger.HandoversSent] = 5
+	at.Counters.Add(ledger.HandoversSent, 5)
 	d, held, failure := &f.Queues.Delayed, int64(5), context.DeadlineExceeded
 	d.Open(&f.Queues, slices.Values([]*ledger.Queue{at}), func(context.Context, wire.DelayedCountRequest) (wire.DelayedCountReply, error) {
 		return wire.DelayedCountReply{Queues: map[string]wire.DelayedCount{"q": {Messages: held, Bytes: 10 * held}}}, failure

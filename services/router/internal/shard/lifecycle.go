@@ -69,7 +69,7 @@ func (sh *shard) restoreEntry(e *broker.Entry) {
 	case e.Due > sh.clock.Wall:
 		sh.mover.DeferUntilDue(e)
 	default:
-		q.HoldForRecovery(e)
+		sh.recovery.Hold(q, e)
 	}
 }
 

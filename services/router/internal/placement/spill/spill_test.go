@@ -156,7 +156,7 @@ func (f *fixture) commit() (all []*broker.Entry) {
 		from := a.transfer.entry
 		e := f.NewEntry(f.Builtin, from.Queue.Name, a.meta.Group, string(a.message.Body))
 		e.ID, e.Due, f.Builtin.Messages[e] = from.ID, from.Due, a.message
-		e.Queue.Counters[ledger.HandoversReceived]++
+		e.Queue.Counters.Add(ledger.HandoversReceived, 1)
 		f.transferrer.Committed(a.transfer, &ledger.Commit{Entries: []*broker.Entry{e}})
 		all = append(all, e)
 	}

@@ -147,7 +147,7 @@ func (tr *Transferrer) Committed(t *Transfer, c *ledger.Commit) {
 // SettleIfTransferred settles a newly received entry of q and returns true if its message was already
 // transferred.
 func (tr *Transferrer) SettleIfTransferred(q *queue.Queue, e *broker.Entry) bool {
-	if q.Hold() != queue.HoldTransfer && (q.Stored == nil || q.Stored.Counters[ledger.HandoversReceived] == 0) {
+	if q.Hold() != queue.HoldTransfer && (q.Stored == nil || q.Stored.Counters.Get(ledger.HandoversReceived) == 0) {
 		return false // avoids hashing the messages of most queues
 	}
 	r := tr.Stores.RemoteOf(e)
