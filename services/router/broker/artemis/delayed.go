@@ -121,7 +121,9 @@ func (b *Broker) BrowseDelayed(ctx context.Context, queue string, _ []int64, n i
 		return nil, err
 	}
 	all, err := b.listScheduled(ctx, s, queue, id)
-	return storedMessages(all[:min(n, len(all))]), err
+	messages := storedMessages(all)
+	slices.SortFunc(messages, driverutil.CompareDue)
+	return messages[:min(n, len(messages))], err
 }
 
 // FindReady searches the queue for the message with the given ID, using the management API. The

@@ -23,7 +23,8 @@ type Admin interface {
 	OtherConsumers(ctx context.Context, queue string) (int64, error)
 	// VisitDeadLetters passes the queue's current dead letters to v.Decide and applies its actions.
 	VisitDeadLetters(ctx context.Context, queue string, v Visit) (VisitResult, error)
-	// BrowseDelayed returns at most n of a queue's delayed messages for each of the delays. If id is
+	// BrowseDelayed returns at most n of a queue's delayed messages for each of the delays: the first
+	// by due time and then by ID, because a listing continues after the last message of a page. If id is
 	// nonzero, it returns only that message. It returns LIMIT_EXCEEDED if the queue has too many to search.
 	BrowseDelayed(ctx context.Context, queue string, delays []int64, n int, id protocol.MessageID) ([]StoredMessage, error)
 	// ApplyDelayedOp releases or discards delayed messages and returns the number affected.

@@ -13,6 +13,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 func (s *suite) properties() {
@@ -206,6 +207,29 @@ func (s *suite) wantStored(q *queue, got []driver.StoredMessage, want ...*driver
 		if m := got[i]; m.Message.ID != w.Message.ID || m.Meta.Attempt != w.Meta.Attempt || m.Meta.Queue != q.name || m.BrokerQueue == "" {
 			s.Errorf("got message %s at attempt %d of queue %q in %q, want %s at attempt %d of queue %q", m.Message.ID, m.Meta.Attempt, m.Meta.Queue, m.BrokerQueue, w.Message.ID, w.Meta.Attempt, q.name)
 		}
+	}
+}
+
+// delayedOrder writes messages with one due time in descending ID order. A short listing must be a prefix of a long one.
+func (s *suite) delayedOrder() {
+	q := s.newQueue()
+	first := q.failed(driver.KindRetry, "delayed", time.Hour)
+	const total = 3
+	for i := range byte(total) {
+		w, m := *first, *first.Message
+		m.ID[len(m.ID)-1], w.Message = total-i, &m
+		s.write(&w)
+	}
+	q.wantDepth(0, total, 0)
+	all, err := s.driver.BrowseDelayed(s.ctx, q.name, q.delays, total, protocol.MessageID{})
+	s.must("BrowseDelayed", err)
+	if len(all) != total || !slices.IsSortedFunc(all, driverutil.CompareDue) {
+		s.Fatalf("got %d messages, want %d in the order of due time and ID", len(all), total)
+	}
+	page, err := s.driver.BrowseDelayed(s.ctx, q.name, q.delays, 1, protocol.MessageID{})
+	s.must("BrowseDelayed", err)
+	if len(page) != 1 || driverutil.CompareDue(page[0], all[0]) != 0 {
+		s.Errorf("got a page of %d messages, want only the first of the full listing", len(page))
 	}
 }
 

@@ -69,6 +69,7 @@ func Run(t *testing.T, o Options) {
 			{"Retry", delays, (*suite).retry},
 			{"DelayedDepth", delays, (*suite).delayedDepth},
 			{"DelayedAdmin", delays && caps.DelayedAdmin, (*suite).delayedAdmin},
+			{"DelayedOrder", delays && caps.DelayedAdmin, (*suite).delayedOrder},
 			{"DeadLetters", caps.DeadLetters, (*suite).deadLetters},
 			{"DeadLetterPages", caps.DeadLetters, (*suite).deadLetterPages},
 			{"DeadLetterCount", caps.DeadLetters, (*suite).deadLetterCount},

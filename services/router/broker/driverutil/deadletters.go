@@ -1,6 +1,8 @@
 package driverutil
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"time"
 
@@ -61,6 +63,11 @@ func Browse(ctx context.Context, r Reader, queue, brokerQueue string, limit int,
 		}
 	}
 	return found, nil
+}
+
+// CompareDue orders delayed messages by due time and then by ID, as BrowseDelayed must.
+func CompareDue(a, b driver.StoredMessage) int {
+	return cmp.Or(cmp.Compare(a.Meta.Due, b.Meta.Due), bytes.Compare(a.Message.ID[:], b.Message.ID[:]))
 }
 
 // AdminBatchSize is the number of messages that an admin operation processes at a time.

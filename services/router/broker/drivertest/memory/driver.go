@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"maps"
+	"math"
 	"net"
 	"slices"
 	"sync/atomic"
@@ -340,7 +341,9 @@ func (d *memoryDriver) OtherConsumers(ctx context.Context, name string) (int64, 
 }
 
 func (d *memoryDriver) BrowseDelayed(ctx context.Context, name string, _ []int64, n int, id protocol.MessageID) ([]driver.StoredMessage, error) {
-	return driverutil.Browse(ctx, d.read(name, (*record).isDelayed), name, name, n, id)
+	all, err := driverutil.Browse(ctx, d.read(name, (*record).isDelayed), name, name, math.MaxInt, id)
+	slices.SortFunc(all, driverutil.CompareDue)
+	return all[:min(n, len(all))], err
 }
 
 // ApplyDelayedOp holds the messages that it reads, so that no consumer receives one that becomes due meanwhile.
