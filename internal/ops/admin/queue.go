@@ -45,11 +45,8 @@ func queuesOf(p wire.QueuesPage) part[wire.QueueInfo] {
 // AllQueues returns the queues of sources, which must not overlap, as a single page. Without sources, it returns
 // every queue.
 func AllQueues(ctx context.Context, nc *nats.Conn, sources []Source) (QueuePage, error) {
-	if len(sources) == 0 {
-		sources = []Source{{}}
-	}
 	all := QueuePage{Queues: []wire.QueueInfo{}}
-	for _, s := range sources {
+	for _, s := range orAll(sources) {
 		page, err := allPages(ctx, nc, wire.QueuesRequest{Queue: s.Queue, Topic: s.Topic, Execution: s.Execution}, nil)
 		if err != nil {
 			return all, err

@@ -4,7 +4,6 @@ package artemis
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -37,7 +36,7 @@ type listedMessage struct {
 	message driver.StoredMessage
 }
 
-// parseListing decodes a management listing, sorted by due time. It skips messages written by
+// parseListing decodes a management listing, sorted by due time and ID. It skips messages written by
 // programs other than Waybill, because the listing has too little data to identify them.
 func parseListing(queue, address, text string) ([]listedMessage, error) {
 	var listing []map[string]any
@@ -65,7 +64,7 @@ func parseListing(queue, address, text string) ([]listedMessage, error) {
 			message: driver.StoredMessage{Message: own.Message, Meta: own.Meta, Size: size, BrokerQueue: address},
 		})
 	}
-	slices.SortStableFunc(all, func(a, b listedMessage) int { return cmp.Compare(a.message.Meta.Due, b.message.Meta.Due) })
+	slices.SortFunc(all, func(a, b listedMessage) int { return driverutil.CompareDue(a.message, b.message) })
 	return all, nil
 }
 
@@ -121,9 +120,7 @@ func (b *Broker) BrowseDelayed(ctx context.Context, queue string, _ []int64, n i
 		return nil, err
 	}
 	all, err := b.listScheduled(ctx, s, queue, id)
-	messages := storedMessages(all)
-	slices.SortFunc(messages, driverutil.CompareDue)
-	return messages[:min(n, len(messages))], err
+	return storedMessages(all[:min(n, len(all))]), err
 }
 
 // FindReady searches the queue for the message with the given ID, using the management API. The
