@@ -4,6 +4,7 @@ package sim
 
 import (
 	"context"
+	"maps"
 	"strconv"
 	"sync"
 	"testing"
@@ -96,6 +97,42 @@ func TestStalledConnection_WorkerExpires(t *testing.T) {
 		first.heal()
 		f.wantTotals(totals{acknowledged: 1, workerLost: 1})
 	})
+}
+
+// The instance receives no keepalives, but its connection stays open and its writes still arrive.
+func TestStalledService_KeepsHealthyWorker(t *testing.T) {
+	for _, service := range []string{"registry", "router"} {
+		t.Run(service, func(t *testing.T) {
+			withQueue(t, func(f *fixture) {
+				k := f.work(client.Timeout(time.Hour))
+				result := k.next(f.publish(), 1)
+				f.work()
+				before := f.workerRevisions()
+				f.each(service, func(i *instance) {
+					for range 4 { // the stalls start at different times between the client's pings
+						i.current.Load().host.stall(inbound, longestFault)
+						time.Sleep(longestFault + 7*time.Second)
+					}
+				})
+				if after := f.workerRevisions(); !maps.Equal(after, before) {
+					f.Errorf("got the worker revisions %v, want %v", after, before)
+				}
+				result <- nil
+				f.wantTotals(totals{acknowledged: 1})
+			})
+		})
+	}
+}
+
+// workerRevisions returns the revision of each worker's record, which changes if the worker expires and registers again.
+func (f *fixture) workerRevisions() map[string]uint64 {
+	workers, err := admin.AllWorkers(f.Context(), f.admin, wire.WorkersRequest{})
+	f.must(err)
+	revisions := map[string]uint64{}
+	for _, w := range workers {
+		revisions[w.ID] = w.KVRevision
+	}
+	return revisions
 }
 
 func TestLostOutcome_IsResent(t *testing.T) {

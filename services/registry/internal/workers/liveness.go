@@ -83,8 +83,8 @@ func (d *Directory) expire(ctx context.Context) {
 			return
 		case <-tick.C:
 		}
+		d.presence.checkConnection(ctx, d.nc)
 		now := time.Now()
-		d.presence.checkConnection(d.nc, now)
 		overdue := slices.DeleteFunc(d.cache.all(), func(doc *workerDoc) bool { return !d.isExpired(doc, now) })
 		d.probeOverdue(ctx, overdue)
 		for _, doc := range overdue {

@@ -1,6 +1,7 @@
 package workers
 
 import (
+	"context"
 	"sync"
 	"time"
 
@@ -53,14 +54,18 @@ func (p *presence) remove(id string) {
 	delete(p.lastSeen, id)
 }
 
-// checkConnection restarts all timeouts if NATS is or was disconnected, or if this process stalled.
-// After a stall, keepalives may still be waiting to be read.
-func (p *presence) checkConnection(nc *nats.Conn, now time.Time) {
-	reconnects := nc.Stats().Reconnects
+// checkConnection restarts all timeouts if NATS does not respond, the connection was replaced, or this process stalled.
+// It makes a round trip, because a connection that has stopped delivering keepalives can stay open for longer than the
+// timeout. After a stall, keepalives may still be waiting to be read.
+func (p *presence) checkConnection(ctx context.Context, nc *nats.Conn) {
+	ctx, cancel := context.WithTimeout(ctx, p.interval())
+	defer cancel()
+	responds := nc.IsConnected() && nc.FlushWithContext(ctx) == nil
+	reconnects, now := nc.Stats().Reconnects, time.Now()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	stalled := now.Sub(p.lastCheck) > p.interval()
-	if reconnects != p.reconnects || !nc.IsConnected() || stalled {
+	if reconnects != p.reconnects || !responds || stalled {
 		p.reconnects, p.listeningSince = reconnects, now
 	}
 	p.lastCheck = now
