@@ -142,7 +142,7 @@ func (b BrokerStats) Add(o BrokerStats) BrokerStats {
 // responders if the mesh has no remote broker.
 const (
 	// VerbDelayedList lists messages that await a retry on remote brokers: DelayedListRequest →
-	// DelayedPage. The reply is a single page with at most Limit messages per queue.
+	// BrokerDelayedPage. The reply is a single page with at most Limit messages per queue.
 	VerbDelayedList = "delayed-list"
 	// VerbDelayedOp releases or cancels delayed messages: BrokerDelayedOpRequest →
 	// DelayedOpReply.
@@ -150,6 +150,25 @@ const (
 	// VerbBrokerHistory searches remote brokers for a message: HistoryRequest → BrokerHistory.
 	VerbBrokerHistory = "broker-history"
 )
+
+// BrokerDelayedPage lists a shard's first delayed messages on remote brokers, by Position and then by ID.
+type BrokerDelayedPage struct {
+	Messages []BrokerDelayedMessage `json:"messages"`
+	Total    int64                  `json:"total"` // includes the messages that are not listed
+	// UnavailableBrokers lists the brokers that could not be queried, each with the reason.
+	UnavailableBrokers []string `json:"unavailable_brokers,omitempty"`
+}
+
+// BrokerDelayedMessage describes a delayed message on a remote broker.
+type BrokerDelayedMessage struct {
+	DelayedMessage
+
+	// LagNs is the time after Due for which the message stays behind earlier messages of its broker queue.
+	LagNs int64 `json:"lag_ns,omitempty"`
+}
+
+// Position returns the time in Unix nanoseconds by which the message is ordered in a list.
+func (m *BrokerDelayedMessage) Position() int64 { return m.Due.UnixNano() + m.LagNs }
 
 // BrokerDelayedOpRequest releases or cancels delayed messages on remote brokers.
 type BrokerDelayedOpRequest struct {

@@ -23,7 +23,7 @@ func (s *Service) listRemote(ctx context.Context, q listRequest, page *wire.Dela
 	if isFirstPage && q.Function == "" {
 		request.Limit = min(q.Limit+1, maxLimit) // the extra message makes merge return a cursor
 	}
-	replies, missing, err := shardhost.QueryRouterShards[wire.DelayedPage](ctx, s.host.Conn, &s.host.Routers, q.Queue, wire.VerbDelayedList, request)
+	replies, missing, err := shardhost.QueryRouterShards[wire.BrokerDelayedPage](ctx, s.host.Conn, &s.host.Routers, q.Queue, wire.VerbDelayedList, request)
 	if err != nil {
 		return nil, err
 	}
@@ -36,9 +36,9 @@ func (s *Service) listRemote(ctx context.Context, q listRequest, page *wire.Dela
 			if err != nil {
 				return nil, err
 			}
-			at := cursor{max(m.Due.UnixNano(), 1), id}
+			at := cursor{max(m.Position(), 1), id}
 			if at.compare(q.After) > 0 && (q.Function == "" || q.Function == m.Function) {
-				rows[i].Messages = append(rows[i].Messages, listItem{at, m})
+				rows[i].Messages = append(rows[i].Messages, listItem{at, m.DelayedMessage})
 			}
 		}
 	}

@@ -175,7 +175,7 @@ func TestCapabilities_UnsupportedFeaturesAreRefused(t *testing.T) {
 	if err != nil || page.Total != 0 {
 		t.Errorf("listing all dead letters: got %+v, %v, want an empty page", page, err)
 	}
-	waiting, err := mesh.Request[wire.DelayedPage](f.timeoutContext(), f.nc, shard+wire.VerbDelayedList, wire.DelayedListRequest{Limit: 1})
+	waiting, err := mesh.Request[wire.BrokerDelayedPage](f.timeoutContext(), f.nc, shard+wire.VerbDelayedList, wire.DelayedListRequest{Limit: 1})
 	if err != nil || waiting.Total != 1 || len(waiting.Messages) != 0 {
 		t.Errorf("listing delayed messages: got %+v, %v, want a total of 1 and no messages", waiting, err)
 	}

@@ -37,6 +37,7 @@ var documents = []any{
 	wire.Settings{}, wire.ObserverSettings{}, clientwire.RegisteredSubscription{}, wire.Stats{}, wire.LedgerAudit{}, wire.HistoryRequest{}, wire.HistoryReply{}, wire.FilteredSubscription{}, wire.History{}, wire.HistoryEvent{}, wire.EntryRequest{}, wire.EntryState{}, wire.AuditGap{}, wire.AuditRoute{}, wire.AuditHandovers{}, wire.AuditSpan{}, wire.Subscription{}, wire.SubscriptionInfo{},
 	clientwire.SubscriptionSpec{}, wire.RateLimits{}, protocol.QueueOptions{}, wire.SubscriptionsPage{}, wire.SubscriptionsRequest{}, wire.Worker{},
 	wire.DelayedOpReply{}, wire.DelayedOpRequest{}, wire.DelayedListRequest{}, wire.DelayedMessage{}, wire.DelayedPage{},
+	wire.BrokerDelayedPage{}, wire.BrokerDelayedMessage{},
 	wire.QueuePauseRequest{}, wire.QueuePauseReply{}, wire.QueuePurgeRequest{}, wire.QueuePurgeReply{},
 	wire.MessagesRequest{}, wire.MessagesPage{}, wire.ListedMessage{}, wire.WorkerLoad{},
 	wire.PeekRequest{}, wire.PeekPage{}, wire.ReadyMessage{}, wire.CancelRequest{}, wire.CancelReply{}, clientwire.CancelSignal{},

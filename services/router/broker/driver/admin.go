@@ -24,7 +24,7 @@ type Admin interface {
 	// VisitDeadLetters passes the queue's current dead letters to v.Decide and applies its actions.
 	VisitDeadLetters(ctx context.Context, queue string, v Visit) (VisitResult, error)
 	// BrowseDelayed returns at most n of a queue's delayed messages for each of the delays: the first
-	// by due time and then by ID, because a listing continues after the last message of a page. If id is
+	// by Meta.Due + Lag and then by ID, because a listing continues after the last message of a page. If id is
 	// nonzero, it returns only that message. It returns LIMIT_EXCEEDED if the queue has too many to search.
 	BrowseDelayed(ctx context.Context, queue string, delays []int64, n int, id protocol.MessageID) ([]StoredMessage, error)
 	// ApplyDelayedOp releases or discards delayed messages and returns the number affected.
@@ -53,6 +53,9 @@ type StoredMessage struct {
 	BrokerQueue string // the name on the broker of the queue that holds the message
 	// Size is the body size in bytes when Message does not include the body.
 	Size int
+	// Lag is the time in nanoseconds after Meta.Due for which a delayed message stays behind earlier
+	// messages of its broker queue. It is set only by BrowseDelayed.
+	Lag int64
 	// Position is the Page.After that continues after a dead letter that is kept. It is set only in
 	// a Visit with a Page.
 	Position Position

@@ -226,6 +226,11 @@ func (s *suite) delayedOrder() {
 	if len(all) != total || !slices.IsSortedFunc(all, driverutil.CompareDue) {
 		s.Fatalf("got %d messages, want %d in the order of due time and ID", len(all), total)
 	}
+	for i := range all {
+		if all[i].Meta.Due != first.Meta.Due {
+			s.Errorf("message %d: got the due time %d, want %d", i, all[i].Meta.Due, first.Meta.Due)
+		}
+	}
 	page, err := s.driver.BrowseDelayed(s.ctx, q.name, q.delays, 1, protocol.MessageID{})
 	s.must("BrowseDelayed", err)
 	if len(page) != 1 || driverutil.CompareDue(page[0], all[0]) != 0 {

@@ -65,9 +65,16 @@ func Browse(ctx context.Context, r Reader, queue, brokerQueue string, limit int,
 	return found, nil
 }
 
-// CompareDue orders delayed messages by due time and then by ID, as BrowseDelayed must.
+// CompareDue orders delayed messages by due time, including their lag, and then by ID, as BrowseDelayed must.
 func CompareDue(a, b driver.StoredMessage) int {
-	return cmp.Or(cmp.Compare(a.Meta.Due, b.Meta.Due), bytes.Compare(a.Message.ID[:], b.Message.ID[:]))
+	return cmp.Or(cmp.Compare(a.Meta.Due+a.Lag, b.Meta.Due+b.Lag), bytes.Compare(a.Message.ID[:], b.Message.ID[:]))
+}
+
+// SetLags sets the Lag of delayed messages that a broker releases in the given order, so that CompareDue keeps that order.
+func SetLags(all []driver.StoredMessage) {
+	for i := 1; i < len(all); i++ {
+		all[i].Lag = max(0, all[i-1].Meta.Due+all[i-1].Lag+1-all[i].Meta.Due)
+	}
 }
 
 // AdminBatchSize is the number of messages that an admin operation processes at a time.

@@ -16,10 +16,7 @@ import (
 func (b *Broker) BrowseDelayed(ctx context.Context, queue string, delays []int64, n int, id protocol.MessageID) (all []driver.StoredMessage, err error) {
 	err = b.layout.eachHolding(queue, delays, func(at names, holding string) error {
 		found, err := b.browser.browse(ctx, holding, at, n, id)
-		for i := 1; i < len(found); i++ {
-			// A message expires only at the head of its queue, so it is due after its predecessor.
-			found[i].Meta.Due = max(found[i].Meta.Due, found[i-1].Meta.Due+1)
-		}
+		driverutil.SetLags(found) // a message expires only at the head of its queue
 		all = append(all, found...)
 		return err
 	})

@@ -31,21 +31,21 @@ func storesNoMessages(rq brokerpool.Queue) bool { return rq.Capabilities().Topic
 
 // ListDelayed returns a page of the delayed messages on remote brokers. A broker that cannot
 // list them contributes only to the total.
-func (a *Messages) ListDelayed(ctx context.Context, q wire.DelayedListRequest) (wire.DelayedPage, error) {
-	page := wire.DelayedPage{Messages: []wire.DelayedMessage{}}
+func (a *Messages) ListDelayed(ctx context.Context, q wire.DelayedListRequest) (wire.BrokerDelayedPage, error) {
+	page := wire.BrokerDelayedPage{Messages: []wire.BrokerDelayedMessage{}}
 	unavailable, err := a.visitStoring(ctx, q.Queue, q.Topic, q.Execution, func(rq *brokerpool.Queue) error { return appendDelayed(ctx, rq, q.Limit, &page) })
 	if err != nil {
 		return page, err
 	}
 	page.UnavailableBrokers = unavailable
-	slices.SortFunc(page.Messages, func(a, b wire.DelayedMessage) int {
-		return cmp.Or(a.Due.Compare(b.Due), cmp.Compare(a.MessageID, b.MessageID))
+	slices.SortFunc(page.Messages, func(a, b wire.BrokerDelayedMessage) int {
+		return cmp.Or(cmp.Compare(a.Position(), b.Position()), cmp.Compare(a.MessageID, b.MessageID))
 	})
 	page.Messages = shardhost.TrimToPage(page.Messages[:min(len(page.Messages), max(q.Limit, 0))])
 	return page, nil
 }
 
-func appendDelayed(ctx context.Context, rq *brokerpool.Queue, limit int, page *wire.DelayedPage) error {
+func appendDelayed(ctx context.Context, rq *brokerpool.Queue, limit int, page *wire.BrokerDelayedPage) error {
 	depth, err := rq.Depth(ctx, rq.QueueName, rq.Delays)
 	page.Total += depth.Delayed
 	if err != nil || depth.Delayed == 0 || limit <= 0 {
@@ -56,7 +56,8 @@ func appendDelayed(ctx context.Context, rq *brokerpool.Queue, limit int, page *w
 		return nil
 	}
 	for i := range found {
-		page.Messages = append(page.Messages, shardhost.DescribeDelayed(found[i].Message, &found[i].Meta, found[i].SizeBytes()))
+		m := shardhost.DescribeDelayed(found[i].Message, &found[i].Meta, found[i].SizeBytes())
+		page.Messages = append(page.Messages, wire.BrokerDelayedMessage{DelayedMessage: m, LagNs: found[i].Lag})
 	}
 	return err
 }

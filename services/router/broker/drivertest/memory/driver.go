@@ -342,7 +342,8 @@ func (d *memoryDriver) OtherConsumers(ctx context.Context, name string) (int64, 
 
 func (d *memoryDriver) BrowseDelayed(ctx context.Context, name string, _ []int64, n int, id protocol.MessageID) ([]driver.StoredMessage, error) {
 	all, err := driverutil.Browse(ctx, d.read(name, (*record).isDelayed), name, name, math.MaxInt, id)
-	slices.SortFunc(all, driverutil.CompareDue)
+	slices.SortStableFunc(all, func(a, b driver.StoredMessage) int { return cmp.Compare(a.Meta.Due, b.Meta.Due) })
+	driverutil.SetLags(all) // messages with one due time stay in the order of their writes
 	return all[:min(n, len(all))], err
 }
 
