@@ -45,9 +45,12 @@ func TestPartitionedWorker_MessageIsRedelivered(t *testing.T) {
 	})
 }
 
+// limitsOfOne holds the options that let only one message of a group run at a time.
+var limitsOfOne = map[string]client.QueueOption{"fifo": client.FIFO(), "queue": client.QueueConcurrency(1), "group": client.GroupConcurrency(1)}
+
 // The second delivery still runs after the first worker's acknowledgment, so it counts toward the limit.
 func TestLateAcknowledgment_DoesNotExceedLimit(t *testing.T) {
-	for name, limit := range map[string]client.QueueOption{"fifo": client.FIFO(), "queue": client.QueueConcurrency(1), "group": client.GroupConcurrency(1)} {
+	for name, limit := range limitsOfOne {
 		t.Run(name, func(t *testing.T) {
 			withQueue(t, func(f *fixture) {
 				publish := func() string {
@@ -70,6 +73,57 @@ func TestLateAcknowledgment_DoesNotExceedLimit(t *testing.T) {
 				f.wantTotals(totals{acknowledged: 2, workerLost: 1})
 			})
 		})
+	}
+}
+
+// The first worker misses a failover, so its delivery is repeated without a record in the log. After the next failover,
+// both workers report the message, and the report of the first arrives earlier.
+func TestCompetingReports_DoNotExceedLimit(t *testing.T) {
+	check := func(t *testing.T, limit client.QueueOption, state string) {
+		withQueue(t, func(f *fixture) {
+			publish := func() string {
+				return harness.Publish(f, f.producer, client.Queue("e", "r"), "x", client.MessageGroup("g")).MessageID
+			}
+			first, id := f.work(limit), publish()
+			late, second := harness.Receive(f, "the first delivery", first.deliveries), f.work(limit, client.Concurrency(2))
+			if state == "emitted" {
+				f.must(late.Emit("next", nil))
+			}
+			f.each("router", (*instance).stop)
+			first.stall(outbound, forever)
+			f.start()
+			result, successor := second.next(id, 1), publish()
+			f.each("router", (*instance).stop)
+			if state != "running" {
+				late.End <- nil
+			}
+			first.heal()
+			time.Sleep(5 * time.Second) // the first worker reconnects and registers
+			second.stall(outbound, 400*time.Millisecond)
+			f.instance("router-a").start()
+			time.Sleep(500 * time.Millisecond)
+			if state == "running" {
+				late.End <- nil
+			}
+			time.Sleep(100 * time.Millisecond)
+			first.wantNone()
+			second.wantNone()
+			result <- nil
+			select {
+			case d := <-first.deliveries:
+				d.End <- nil
+			case d := <-second.deliveries:
+				d.End <- nil
+			case <-time.After(time.Minute):
+				f.Fatalf("got no delivery, want %s", successor)
+			}
+			f.wantTotals(totals{acknowledged: 2})
+		})
+	}
+	for name, limit := range limitsOfOne {
+		for _, state := range []string{"running", "completed", "emitted"} { // of the first delivery at the second failover
+			t.Run(name+"/"+state, func(t *testing.T) { check(t, limit, state) })
+		}
 	}
 }
 

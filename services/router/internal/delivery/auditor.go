@@ -182,7 +182,6 @@ func (au *Auditor) applyReport(id string, requested int64, m *nats.Msg) *workers
 	}
 	reported := make(map[token.Token]bool, len(inFlight.Running)+len(inFlight.Completed))
 	if missed := au.applyCompleted(w, inFlight.Completed, reported); len(missed) > 0 {
-		inFlight.Running = append(inFlight.Running, missed...)
 		// The next report repeats the request if it is lost.
 		_ = au.Send(clientwire.WorkerSubject(w.ID, clientwire.VerbResend), "", clientwire.ResendRequest{Shard: au.ShardName, Tokens: missed})
 	}
@@ -190,6 +189,7 @@ func (au *Auditor) applyReport(id string, requested int64, m *nats.Msg) *workers
 		if t, ok := au.Tracker.signer.Verify(text); ok {
 			reported[t] = true
 			au.resumeDelivery(w, t)
+			au.trackRival(w, t)
 		}
 	}
 	au.requeueUnreported(w, requested, reported)
@@ -211,6 +211,7 @@ func (au *Auditor) applyCompleted(w *workers.Worker, completed []clientwire.Comp
 		case !au.awaitsOutcome(t):
 		case f.FollowUps:
 			missed = append(missed, f.Token)
+			au.awaitResend(w, t)
 		default:
 			au.Outcomes.applyResult(t, deliveryResult{outcome: sanitizeOutcome(f.Outcome), errorText: truncateErrorText(f.Error), retryAfterMs: f.RetryAfterMs, worker: w})
 		}
@@ -218,11 +219,21 @@ func (au *Auditor) applyCompleted(w *workers.Worker, completed []clientwire.Comp
 	return missed
 }
 
+// awaitResend treats a delivery as running until w has sent its acknowledgment again.
+func (au *Auditor) awaitResend(w *workers.Worker, t token.Token) {
+	resume := func() { au.resumeDelivery(w, t) }
+	if e := au.Stores.Entry(t.Key); au.Outcomes.mayBeContested(e) {
+		au.Outcomes.claims.add(au.Queues.Of(e), claim{t, au.Clock.Now, resume})
+		return
+	}
+	resume()
+}
+
 // awaitsOutcome reports whether the delivery that t identifies has no outcome yet. Workers report
 // the same completed delivery repeatedly.
 func (au *Auditor) awaitsOutcome(t token.Token) bool {
 	e := au.Stores.Entry(t.Key)
-	if e == nil || e.Decided || queue.StateOf(e) == queue.StateSettled || !isCurrent(t, e) {
+	if e == nil || e.Decided || queue.StateOf(e) == queue.StateSettled || !isCurrent(t, e) || au.Outcomes.claims.contains(t) {
 		return false
 	}
 	d, inFlight := DeliveryOf(e)
@@ -242,6 +253,22 @@ func (au *Auditor) resumeDelivery(w *workers.Worker, t token.Token) {
 	q := au.Queues.Of(e)
 	q.RemoveRecovering(e)
 	au.Tracker.start(e, q, au.Consumers.ConsumerOf(w, q)).token = t
+}
+
+// trackRival records that w runs an attempt that another worker is running too; see claimTable. Revalidation stops w's
+// handler. Until then, the handler occupies its FIFO group and counts toward the concurrency limits.
+func (au *Auditor) trackRival(w *workers.Worker, t token.Token) {
+	e := au.Stores.Entry(t.Key)
+	if e == nil || !au.Outcomes.holdsBack(e) {
+		return
+	}
+	d, inFlight := DeliveryOf(e)
+	if !inFlight || d.Consumer == nil || d.Consumer.Worker == w || !isSameAttempt(t, e) || au.Tracker.findCanceled(t) != nil {
+		return
+	}
+	rival := au.Tracker.addPlaceholder(e, au.Consumers.ConsumerOf(w, d.Queue), t, au.Clock.Now)
+	rival.isRival = true
+	d.Queue.BeginDelivery(rival.Entry)
 }
 
 // requeueUnreported requeues the deliveries to w that are missing from its report.

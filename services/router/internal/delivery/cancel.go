@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/token"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
@@ -26,21 +27,35 @@ func (tr *Tracker) Cancel(e *broker.Entry) (w *workers.Worker, deliveryToken str
 	}
 	t, q, c := d.token, d.Queue, d.Consumer
 	if q.IsFIFO() {
-		placeholder := &broker.Entry{Key: e.Key, ID: e.ID, Queue: e.Queue, Group: e.Group}
-		q.MarkOutstanding(placeholder)
-		c.Worker.InFlight.Add(1)
-		tr.overdue = append(tr.overdue, &Delivery{Entry: placeholder, Queue: q, Consumer: c, Started: d.Started, stage: stageOverdue, token: t, canceled: true})
-		tr.nextOverduePoll = tr.Clock.Now
+		tr.addPlaceholder(e, c, t, d.Started)
 	}
 	return c.Worker, string(tr.signer.Append(nil, t)), tr.Discard(e)
 }
 
-// finishCanceled advances the FIFO group that waits for the canceled delivery t, if there is one.
-func (tr *Tracker) finishCanceled(t token.Token) {
+// addPlaceholder tracks a handler of e whose outcome will have no effect. The FIFO group of e waits until it has stopped.
+func (tr *Tracker) addPlaceholder(e *broker.Entry, c *queue.Consumer, t token.Token, started int64) *Delivery {
+	placeholder := &broker.Entry{Key: e.Key, ID: e.ID, Queue: e.Queue, Group: e.Group}
+	d := &Delivery{Entry: placeholder, Queue: tr.Queues.Of(e), Consumer: c, Started: started, stage: stageOverdue, token: t, canceled: true}
+	d.Queue.MarkOutstanding(placeholder)
+	c.Worker.InFlight.Add(1)
+	tr.overdue = append(tr.overdue, d)
+	tr.nextOverduePoll = tr.Clock.Now
+	return d
+}
+
+// findCanceled returns the placeholder for the delivery t, or nil.
+func (tr *Tracker) findCanceled(t token.Token) *Delivery {
 	for _, d := range tr.overdue {
 		if d.canceled && d.token == t {
-			tr.finishOverdue(d)
-			return
+			return d
 		}
+	}
+	return nil
+}
+
+// finishCanceled advances the FIFO group that waits for the canceled delivery t, if there is one.
+func (tr *Tracker) finishCanceled(t token.Token) {
+	if d := tr.findCanceled(t); d != nil {
+		tr.finishOverdue(d)
 	}
 }

@@ -50,8 +50,9 @@ type Delivery struct {
 	duration     int64 // nanoseconds; after a failover, measured from the worker's report
 	retryAfterMs int64 // minimum retry delay that the worker requested
 
-	// canceled is set on the placeholder for a canceled FIFO delivery; see Tracker.Cancel.
+	// canceled is set on the placeholder for a handler that is being stopped; see Tracker.addPlaceholder.
 	canceled bool
+	isRival  bool // the placeholder counts as in flight; see Auditor.trackRival
 
 	span trace.Span // nil if the message is not traced
 

@@ -315,6 +315,21 @@ func TestRecovery_RedeliversOnlyWhatNoWorkerRuns(t *testing.T) {
 	shardtest.Equal(t, "resumed deliveries", f.tracker.InFlightCount(), 1)
 }
 
+func TestRecovery_SilentWorkerDelaysOutcomeBriefly(t *testing.T) {
+	f := newFixture(t, shardtest.FIFO("q", ""))
+	rec := Recovery{Clock: &f.Clock, Queues: &f.Queues, Jobs: &f.Jobs, Auditor: &f.auditor}
+	e := f.NewEntry(f.Builtin, "q", 1, "m")
+	rec.Hold(f.Queues.Of(e), e)
+	f.Queues.MarkWorkersLoaded()
+	rec.Begin()
+	f.reply(&nats.Msg{Reply: string(f.tracker.signer.Append(nil, tokenFor(e, token.WorkerHash("other"))))}, protocol.Acknowledged)
+	for _, want := range []string{"", "sync acknowledged m"} {
+		f.Advance(time.Duration(maxClaimDelay / 2))
+		rec.Tick()
+		shardtest.Equal(t, "store", f.Builtin.Ops(), want)
+	}
+}
+
 func TestRecovery_PollsLargeShardInBatches(t *testing.T) {
 	f := newFixture(t, wire.Subscription{})
 	var released int

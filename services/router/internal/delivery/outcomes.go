@@ -45,6 +45,7 @@ type Outcomes struct {
 	// EnsureDefined is queue.JobRouter.EnsureDefined.
 	EnsureDefined func(q *queue.Queue) error
 
+	claims          claimTable
 	malformedFrames uint64
 }
 
@@ -128,6 +129,8 @@ func (oc *Outcomes) applyResult(t token.Token, result deliveryResult) {
 	switch {
 	case result.outcome == protocol.Revoked:
 		oc.countSuperseded(e)
+	case !result.wasDelayed && !result.outcome.Requeues() && oc.mayBeContested(e):
+		oc.delayResult(e, t, result)
 	case inFlight && d.stage == stageOverdue && t == d.token:
 		oc.countSuperseded(e)
 		oc.Tracker.finishOverdue(d)
@@ -167,12 +170,28 @@ func (oc *Outcomes) applySignal(t token.Token, value protocol.Outcome) bool {
 }
 
 // acceptsLateAck reports whether the acknowledgment of an earlier delivery, such as that of a lost worker, settles
-// e. It does not while e runs again and holds back another message, through its FIFO group, its unique key or a
-// concurrency limit.
+// e. It does not while e runs again and holds back another message.
 func (oc *Outcomes) acceptsLateAck(e *broker.Entry) bool {
-	state, q := queue.StateOf(e), oc.Queues.Of(e)
-	holdsBack := e.Unique || q.IsFIFO() || q.Policy.LimitsConcurrency()
-	return state != queue.StateRecovering && (state != queue.StateInFlight || !holdsBack)
+	state := queue.StateOf(e)
+	return state != queue.StateRecovering && (state != queue.StateInFlight || !oc.holdsBack(e))
+}
+
+// holdsBack reports whether a delivery of e can hold back another message, through its FIFO group, its unique key or a
+// concurrency limit.
+func (oc *Outcomes) holdsBack(e *broker.Entry) bool {
+	q := oc.Queues.Of(e)
+	return e.Unique || q.IsFIFO() || q.Policy.LimitsConcurrency()
+}
+
+// mayBeContested reports whether an outcome for e must wait for the reports of other workers; see claimTable.
+func (oc *Outcomes) mayBeContested(e *broker.Entry) bool {
+	return queue.StateOf(e) == queue.StateRecovering && oc.holdsBack(e)
+}
+
+// delayResult adds a result to the claims. It is a separate function for the same reason as applyAfterTransfer.
+func (oc *Outcomes) delayResult(e *broker.Entry, t token.Token, result deliveryResult) {
+	result.wasDelayed = true
+	oc.claims.add(oc.Queues.Of(e), claim{t, oc.Clock.Now, func() { oc.applyResult(t, result) }})
 }
 
 // applyAfterTransfer applies a result once its message is in the ledger. It is a separate function so

@@ -71,10 +71,15 @@ func (rec *Recovery) Tick() {
 		rec.waitingSince = rec.Clock.Now
 	}
 	for _, q := range rec.nextBatch() {
+		claims := &rec.Auditor.Outcomes.claims
 		if !rec.pollWorkers(q) {
+			if until := rec.Clock.Now - maxClaimDelay; until >= rec.waitingSince {
+				claims.applyUntil(q, until)
+			}
 			rec.pending = append(rec.pending, q)
 			continue
 		}
+		claims.applyUntil(q, rec.Clock.Now)
 		if rec.OnFinishing != nil {
 			rec.OnFinishing(q)
 		}

@@ -22,6 +22,7 @@ type deliveryResult struct {
 	output       []byte // see frame.Outcome.Result
 	outputSize   int
 	worker       *workers.Worker // the reporting worker; nil if unknown
+	wasDelayed   bool            // the result has waited in the claimTable
 }
 
 // parseOutcome parses a worker's reply. A reply without an outcome or error header is an

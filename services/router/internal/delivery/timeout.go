@@ -84,6 +84,10 @@ func (tr *Tracker) markOverdue(d *Delivery) {
 func (tr *Tracker) finishOverdue(d *Delivery) {
 	tr.overdue = slices.DeleteFunc(tr.overdue, func(x *Delivery) bool { return x == d })
 	d.Consumer.Worker.InFlight.Add(-1)
+	if d.isRival {
+		d.Queue.EndDelivery(d.Entry)
+		tr.Queues.MarkDispatchable(d.Queue)
+	}
 	if d.canceled {
 		d.Queue.MarkFinished(d.Entry)
 		return

@@ -119,6 +119,11 @@ func isCurrent(t token.Token, e *broker.Entry) bool {
 	if d, inFlight := DeliveryOf(e); inFlight {
 		return t == d.token
 	}
+	return isSameAttempt(t, e)
+}
+
+// isSameAttempt reports whether t identifies a delivery of e in its logged state, to any worker.
+func isSameAttempt(t token.Token, e *broker.Entry) bool {
 	t.Requeues = 0
 	return t == tokenFor(e, t.Worker)
 }
@@ -352,7 +357,7 @@ func (tr *Tracker) Deliveries() []*Delivery {
 // EntriesInFlight returns the messages that count toward q.InFlight.
 func (tr *Tracker) EntriesInFlight(q *queue.Queue) (all []*broker.Entry) {
 	for _, d := range tr.Deliveries() {
-		if d.Queue == q && !d.canceled {
+		if d.Queue == q && (!d.canceled || d.isRival) {
 			all = append(all, d.Entry)
 		}
 	}
