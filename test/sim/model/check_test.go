@@ -80,6 +80,19 @@ func TestCheck_ReportsViolationsUnlessAnEventPermitsThem(t *testing.T) {
 	})
 }
 
+func TestCheck_StatusDependsOnRunsWithItsID(t *testing.T) {
+	f := newFixture()
+	f.Remote = true
+	f.add(event(MeshFault, "", 12))
+	copied := addRun(f.second, 50, 1, protocol.Acknowledged)
+	f.second.Observations = []Observation{{Interval: seconds(60, 60), State: protocol.MessageDead, IsLast: true}}
+	f.wantRules(t, LostResult)
+	copied.MessageID = "3"
+	f.wantRules(t)
+	f.second.Observations[0].State = protocol.MessageSucceeded
+	f.wantRules(t, FalseStatus)
+}
+
 func TestCheck_ReportsViolationsOfExecutions(t *testing.T) {
 	const succeeded, failed, cancelled = protocol.ExecutionSucceeded, protocol.ExecutionFailed, protocol.ExecutionCancelled
 	checkCases(t, []violationCase{

@@ -88,6 +88,9 @@ func (m *Message) String() string {
 	fmt.Fprintf(&text, "%s in %s, published %v as %s%s", m.Payload, m.Queue, m.Publish, m.ID, m.Code)
 	for _, r := range m.Runs {
 		fmt.Fprintf(&text, "\n\t%v %s: generation %d, attempt %d %s", r.Interval, r.Worker, r.Generation, r.Attempt, r.Outcome)
+		if m.ID != "" && r.MessageID != m.ID {
+			fmt.Fprintf(&text, " as %s", r.MessageID)
+		}
 	}
 	for _, o := range m.Observations {
 		fmt.Fprintf(&text, "\n\t%v status %q %s", o.Interval, o.State, o.Result)

@@ -22,10 +22,16 @@ type Observation struct {
 	IsLast bool
 }
 
+// hasOwnRun reports whether a run with the ID of m matches. A repeated publish can store a second copy with another ID
+// (see isStoredTwice), and that copy has its own status.
+func hasOwnRun(m *Message, match func(*Run) bool) bool {
+	return firstRun(m, func(r *Run) bool { return r.MessageID == m.ID && match(r) }) != nil
+}
+
 func (h *History) hasFalseStatus(m *Message) bool {
 	return slices.ContainsFunc(m.Observations, func(o Observation) bool {
 		hasEndedBy := func(match func(*Run) bool) bool {
-			return firstRun(m, func(r *Run) bool { return match(r) && !r.End.After(o.End) }) != nil
+			return hasOwnRun(m, func(r *Run) bool { return match(r) && !r.End.After(o.End) })
 		}
 		switch o.State {
 		case protocol.MessageSucceeded:
@@ -51,6 +57,6 @@ func (h *History) hasLostResult(m *Message) bool {
 			return true
 		}
 		isDead := len(m.DeadLetters) > 0 && o.State != protocol.MessageDead && !h.mayBeCopied(Since(m.Publish.Start))
-		return o.IsLast && (isDead || firstRun(m, isAcknowledged) != nil) && !h.mayBeRemoved(m, Since(m.Publish.Start))
+		return o.IsLast && (isDead || hasOwnRun(m, isAcknowledged)) && !h.mayBeRemoved(m, Since(m.Publish.Start))
 	})
 }
