@@ -321,6 +321,8 @@ type Activity struct {
 	Arrivals  int64 // deliveries received by this shard owner
 	Prefetch  int64 // maximum number of deliveries on the wire
 	Receiving bool  // a delivery arrived recently
+	// LastWrite is when this shard owner last stored a message or a retry copy in the queue.
+	LastWrite time.Time
 	// Unconfirmed reports a publish with an unknown result within the deduplication window.
 	Unconfirmed bool
 	// Transit is how long delayed messages that are due may be absent from Depth, or 0.

@@ -20,6 +20,7 @@ func (s *topology) Activity(queue string) broker.Activity {
 	a := broker.Activity{
 		Arrivals: int64(p.arrivals), Prefetch: int64(p.demand.Window),
 		Receiving:     time.Since(p.lastArrival) < receivingFor,
+		LastWrite:     p.lastWrite,
 		Unconfirmed:   time.Since(p.lastUnconfirmed) < protocol.DedupWindow,
 		Transit:       s.owner.inTransit.transit(queue, p.inheritedDelays),
 		PendingCopies: len(p.stuck.copies), CopyErr: p.copyErr,

@@ -224,6 +224,7 @@ func (s *copier) finishCopy(c *pendingCopy) {
 	v := c.original
 	switch {
 	case c.out.Kind == driver.KindRetry:
+		v.queue.lastWrite = time.Now()
 		s.trackInTransit(v, time.Duration(c.out.Delay)*time.Millisecond)
 	case c.out.Failures > 0 || v.redelivered:
 		s.scheduleDLQDedup(v.queue)

@@ -196,6 +196,12 @@ func (s *publisher) onWriteResult(x *pendingPublish, err error) {
 	}
 	x.writing = false
 	s.recordWrite(&x.out, err)
+	if err == nil {
+		now := time.Now()
+		for _, q := range x.queues {
+			q.lastWrite = now
+		}
+	}
 	switch {
 	case err == nil && x.done != nil:
 		x.done(nil)

@@ -59,6 +59,7 @@ type queueState struct {
 	copyErr error // the result of the latest write of a retry or dead letter
 
 	lastArrival     time.Time
+	lastWrite       time.Time // see broker.Activity.LastWrite
 	lastUnconfirmed time.Time // of the last publish with an unknown result
 	inheritedDelays bool      // a previous shard owner may have left delayed messages
 

@@ -252,6 +252,9 @@ func (as *Accounts) state(queueName string) queueSnapshot {
 		activity := r.Store.Activity(queueName)
 		s.Arrivals, s.Prefetch, s.Transit = s.Arrivals+activity.Arrivals, s.Prefetch+activity.Prefetch, max(s.Transit, activity.Transit)
 		s.Receiving, s.Unconfirmed = s.Receiving || activity.Receiving, s.Unconfirmed || activity.Unconfirmed
+		if activity.LastWrite.After(s.LastWrite) {
+			s.LastWrite = activity.LastWrite
+		}
 		s.inFlight += int64(r.Store.LiveCount(queueName))
 		s.publishing = s.publishing || r.PendingPublishes > 0 && q != nil && q.Staged() > 0
 	}

@@ -2,12 +2,14 @@ package reconcile
 
 import (
 	"context"
+	"fmt"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/services/router/balance"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
 )
@@ -51,6 +53,26 @@ func TestAccounts_KeepEmptyQueueWhileMessagesAreExpected(t *testing.T) {
 	as.CleanUpRemoteQueue("q")
 	f.RunPosted()
 	shardtest.Equal(t, "queue exists once all are settled", b.Store.HasQueue("q"), false)
+}
+
+// After a crash, the counters can omit a message that the broker's depth omits too.
+func TestAccounts_DistrustLowCountersAfterRecentWrite(t *testing.T) {
+	for _, c := range []struct {
+		hasCrashed  bool
+		sinceWrite  time.Duration
+		wantIsEmpty bool
+	}{{true, time.Second, false}, {true, balance.Window, true}, {false, time.Second, true}} {
+		as, f, b := newAccounts(t)
+		f.Ledger.Count("q", ledger.Acknowledged, 5)
+		if c.hasCrashed {
+			as.accountFor("q").recoveredAt = time.Now().Add(-time.Hour)
+		}
+		b.Store.Traffic.LastWrite = time.Now().Add(-c.sinceWrite)
+		shardtest.Equal(t, fmt.Sprintf("%+v: count is reliable", c), as.Expect("q").Unreliable == "", c.wantIsEmpty)
+		as.CleanUpRemoteQueue("q")
+		f.RunPosted()
+		shardtest.Equal(t, fmt.Sprintf("%+v: queue is deleted", c), !b.Store.HasQueue("q"), c.wantIsEmpty)
+	}
 }
 
 func TestAccounts_KeepEmptyQueueWhilePublishIsUnconfirmed(t *testing.T) {

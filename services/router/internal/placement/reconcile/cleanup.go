@@ -35,7 +35,10 @@ func (as *Accounts) removeIfEmpty(r *stores.Remote, name string) {
 		if q := as.Queues.Lookup(name); q != nil && q.Staged() > 0 {
 			return // no count includes a publish that the broker has not confirmed yet
 		}
-		if err == nil && depth.Ready+depth.Delayed+depth.Dead == 0 && r.Store.LiveCount(name)+r.Store.InTransit(name) == 0 && as.Outstanding(name) == 0 {
+		if err != nil || depth.Ready+depth.Delayed+depth.Dead != 0 || r.Store.LiveCount(name)+r.Store.InTransit(name) != 0 {
+			return
+		}
+		if expected := as.Expect(name); expected.Messages == 0 && expected.Unreliable == "" {
 			r.Store.DeleteQueue(name)
 			if !as.Stores.IsOnRemote(name) {
 				as.close(name, "empty queue deleted")

@@ -26,14 +26,17 @@ func (as *Accounts) Expect(queueName string) Expectation {
 	a := s.account
 	e.Missing = a.Missing
 	window := max(balance.Window, as.Stores.RequeueTimeout(queueName))
+	mayBeLow := !a.recoveredAt.IsZero() || s.Unconfirmed || s.expected < 0
 	switch {
 	case a.adminOps > 0:
 		e.Unreliable = "an operator's request is changing its messages"
 	case time.Since(a.recoveredAt) < window:
 		// The crash may have lost the count of a message that the broker still assigns to the old connection.
 		e.Unreliable = "its shard failed over less than " + window.String() + " ago"
-	case s.Receiving && (!a.recoveredAt.IsZero() || s.Unconfirmed || s.expected < 0):
+	case mayBeLow && s.Receiving:
 		e.Unreliable = "its counters may be too low and its broker has just sent a message"
+	case mayBeLow && time.Since(s.LastWrite) < balance.Window:
+		e.Unreliable = "its counters may be too low and its broker may not count its latest message yet"
 	}
 	return e
 }
