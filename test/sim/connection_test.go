@@ -4,6 +4,7 @@ package sim
 
 import (
 	"context"
+	"fmt"
 	"maps"
 	"strconv"
 	"sync"
@@ -98,7 +99,12 @@ func TestCompetingReports_DoNotExceedLimit(t *testing.T) {
 				late.End <- nil
 			}
 			first.heal()
-			time.Sleep(5 * time.Second) // the first worker reconnects and registers
+			f.await("the first worker to register again", func() error {
+				if n := len(f.workerRevisions()); n != 2 {
+					return fmt.Errorf("got %d workers", n)
+				}
+				return nil
+			})
 			second.stall(outbound, 400*time.Millisecond)
 			f.instance("router-a").start()
 			time.Sleep(500 * time.Millisecond)

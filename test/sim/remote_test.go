@@ -13,6 +13,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/testseed"
+	"github.com/waybill-mq/waybill/services/router/balance"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/broker/drivertest/memory"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -76,6 +77,47 @@ func TestExecution_FailsIfRemoteDeadLetterVanishes(t *testing.T) {
 				if got, want := f.wantOutcome(c.want).Abandoned, c.deleted > 0; got != want {
 					f.Errorf("got Abandoned %v, want %v", got, want)
 				}
+			})
+		})
+	}
+}
+
+// The crash loses the count of the only message, and the broker then omits its rewritten copy from the depth.
+func TestExecution_KeepsRewrittenMessageThatNoCountIncludes(t *testing.T) {
+	const lag = 5 * time.Second
+	all := admin.Selection{Sources: []admin.Source{{Queue: fixtureQueue}}}
+	for name, c := range map[string]struct {
+		result  error
+		rewrite func(f *fixture) error
+	}{
+		"release": {client.RetryAfter(errScripted, time.Hour), func(f *fixture) error {
+			_, err := admin.ReleaseDelayed(f.Context(), f.admin, all)
+			return err
+		}},
+		"redrive": {client.Reject(errScripted), func(f *fixture) error {
+			_, err := admin.Redrive(f.Context(), f.admin, all)
+			return err
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withRemoteQueue(t, func(f *fixture) {
+				k, id := f.work(), f.publish()
+				f.crashAndRestart()
+				k.next(id, 1) <- c.result
+				f.awaitQueue("the copy", func(q wire.QueueInfo) bool { return q.Delayed+q.Dead == 1 })
+				f.must(k.client.Close(f.Context()))
+				_, err := f.producer.CloseExecution(f.Context(), "e")
+				f.must(err)
+				time.Sleep(2 * balance.Window)
+				f.broker.SetCountLag(lag)
+				f.must(c.rewrite(f))
+				for end := time.Now().Add(2 * lag); time.Now().Before(end); time.Sleep(time.Second) {
+					if got, err := f.producer.ExecutionStatus(f.Context(), "e"); err != nil || got.State == protocol.ExecutionSucceeded {
+						f.Fatalf("got %+v (error %v), want no success yet", got, err)
+					}
+				}
+				harness.Receive(f, "the copy", f.work().deliveries).End <- nil
+				f.wantOutcome(protocol.ExecutionSucceeded)
 			})
 		})
 	}

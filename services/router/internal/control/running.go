@@ -60,7 +60,7 @@ func (rn *Running) list(r *wire.MessagesRequest, after RunningCursor) (page wire
 	var first []*delivery.Delivery
 	load := workerLoads{}
 	for _, d := range rn.Tracker.Deliveries() {
-		if d.IsCanceled() || !shardhost.MatchesScope(d.Queue.Name, r.Queue, r.Topic, r.Execution) {
+		if d.IsPlaceholder() || !shardhost.MatchesScope(d.Queue.Name, r.Queue, r.Topic, r.Execution) {
 			continue
 		}
 		function := rn.Stores.FunctionOf(d.Entry)

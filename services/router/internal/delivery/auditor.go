@@ -206,7 +206,7 @@ func (au *Auditor) applyCompleted(w *workers.Worker, completed []clientwire.Comp
 			continue
 		}
 		reported[t] = true
-		au.Tracker.finishCanceled(t)
+		au.Tracker.finishPlaceholder(t)
 		switch {
 		case !au.awaitsOutcome(t):
 		case f.FollowUps:
@@ -263,7 +263,7 @@ func (au *Auditor) trackRival(w *workers.Worker, t token.Token) {
 		return
 	}
 	d, inFlight := DeliveryOf(e)
-	if !inFlight || d.Consumer == nil || d.Consumer.Worker == w || !isSameAttempt(t, e) || au.Tracker.findCanceled(t) != nil {
+	if !inFlight || d.Consumer == nil || d.Consumer.Worker == w || !isSameAttempt(t, e) || au.Tracker.findPlaceholder(t) != nil {
 		return
 	}
 	rival := au.Tracker.addPlaceholder(e, au.Consumers.ConsumerOf(w, d.Queue), t, au.Clock.Now)

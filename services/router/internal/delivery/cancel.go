@@ -35,7 +35,7 @@ func (tr *Tracker) Cancel(e *broker.Entry) (w *workers.Worker, deliveryToken str
 // addPlaceholder tracks a handler of e whose outcome will have no effect. The FIFO group of e waits until it has stopped.
 func (tr *Tracker) addPlaceholder(e *broker.Entry, c *queue.Consumer, t token.Token, started int64) *Delivery {
 	placeholder := &broker.Entry{Key: e.Key, ID: e.ID, Queue: e.Queue, Group: e.Group}
-	d := &Delivery{Entry: placeholder, Queue: tr.Queues.Of(e), Consumer: c, Started: started, stage: stageOverdue, token: t, canceled: true}
+	d := &Delivery{Entry: placeholder, Queue: tr.Queues.Of(e), Consumer: c, Started: started, stage: stageOverdue, token: t, isPlaceholder: true}
 	d.Queue.MarkOutstanding(placeholder)
 	c.Worker.InFlight.Add(1)
 	tr.overdue = append(tr.overdue, d)
@@ -43,19 +43,19 @@ func (tr *Tracker) addPlaceholder(e *broker.Entry, c *queue.Consumer, t token.To
 	return d
 }
 
-// findCanceled returns the placeholder for the delivery t, or nil.
-func (tr *Tracker) findCanceled(t token.Token) *Delivery {
+// findPlaceholder returns the placeholder for the delivery t, or nil.
+func (tr *Tracker) findPlaceholder(t token.Token) *Delivery {
 	for _, d := range tr.overdue {
-		if d.canceled && d.token == t {
+		if d.isPlaceholder && d.token == t {
 			return d
 		}
 	}
 	return nil
 }
 
-// finishCanceled advances the FIFO group that waits for the canceled delivery t, if there is one.
-func (tr *Tracker) finishCanceled(t token.Token) {
-	if d := tr.findCanceled(t); d != nil {
+// finishPlaceholder releases the messages that wait for the placeholder of the delivery t, if there is one.
+func (tr *Tracker) finishPlaceholder(t token.Token) {
+	if d := tr.findPlaceholder(t); d != nil {
 		tr.finishOverdue(d)
 	}
 }

@@ -50,9 +50,8 @@ type Delivery struct {
 	duration     int64 // nanoseconds; after a failover, measured from the worker's report
 	retryAfterMs int64 // minimum retry delay that the worker requested
 
-	// canceled is set on the placeholder for a handler that is being stopped; see Tracker.addPlaceholder.
-	canceled bool
-	isRival  bool // the placeholder counts as in flight; see Auditor.trackRival
+	isPlaceholder bool // see Tracker.addPlaceholder
+	isRival       bool // the placeholder counts as in flight; see Auditor.trackRival
 
 	span trace.Span // nil if the message is not traced
 
@@ -190,8 +189,8 @@ func (d *Delivery) StartedAt() int64 { return d.startedAt }
 // IsAdopted reports whether a previous owner of the shard sent the delivery.
 func (d *Delivery) IsAdopted() bool { return d.handlerTime == nil }
 
-// IsCanceled reports whether d only holds back its FIFO group, because its message was canceled.
-func (d *Delivery) IsCanceled() bool { return d.canceled }
+// IsPlaceholder reports whether d stands for a handler that is being stopped and whose outcome will have no effect.
+func (d *Delivery) IsPlaceholder() bool { return d.isPlaceholder }
 
 // unlink removes d from its deadline list.
 func (d *Delivery) unlink() {

@@ -117,7 +117,7 @@ func (oc *Outcomes) applyResult(t token.Token, result deliveryResult) {
 	}
 	e := oc.Stores.Entry(t.Key)
 	if e == nil || e.Decided || e.Generation != t.Generation || e.Attempt != t.Attempt || token.MessageHash(e) != t.Message {
-		oc.Tracker.finishCanceled(t)
+		oc.Tracker.finishPlaceholder(t)
 		oc.countSuperseded(e)
 		return
 	}

@@ -80,7 +80,7 @@ func (tr *Tracker) markOverdue(d *Delivery) {
 }
 
 // finishOverdue records that d's handler has stopped, and reports the timeout to the retry service
-// unless the message was canceled.
+// unless d is a placeholder.
 func (tr *Tracker) finishOverdue(d *Delivery) {
 	tr.overdue = slices.DeleteFunc(tr.overdue, func(x *Delivery) bool { return x == d })
 	d.Consumer.Worker.InFlight.Add(-1)
@@ -88,7 +88,7 @@ func (tr *Tracker) finishOverdue(d *Delivery) {
 		d.Queue.EndDelivery(d.Entry)
 		tr.Queues.MarkDispatchable(d.Queue)
 	}
-	if d.canceled {
+	if d.isPlaceholder {
 		d.Queue.MarkFinished(d.Entry)
 		return
 	}

@@ -357,7 +357,7 @@ func (tr *Tracker) Deliveries() []*Delivery {
 // EntriesInFlight returns the messages that count toward q.InFlight.
 func (tr *Tracker) EntriesInFlight(q *queue.Queue) (all []*broker.Entry) {
 	for _, d := range tr.Deliveries() {
-		if d.Queue == q && (!d.canceled || d.isRival) {
+		if d.Queue == q && (!d.isPlaceholder || d.isRival) {
 			all = append(all, d.Entry)
 		}
 	}

@@ -65,6 +65,8 @@ type account struct {
 	// adminOps is the number of running admin operations, which remove messages from the
 	// broker before they are counted.
 	adminOps int
+	// lastAdminOp is when the last admin operation ended. A release, a redrive or a move writes messages to the broker.
+	lastAdminOp time.Time
 	// version changes whenever the samples in progress become invalid.
 	version int
 	// sampleRequested requests a background sample.
@@ -247,7 +249,7 @@ func (as *Accounts) state(queueName string) queueSnapshot {
 	a := as.accountFor(queueName)
 	c, q := as.Queues.Counters(queueName), as.Queues.Lookup(queueName)
 	s := queueSnapshot{account: a, version: a.version, in: ledger.TotalIn(c) - int64(c[ledger.HandoversSent]), expected: as.ExpectedOnBrokers(queueName)}
-	s.Transit = as.Stores.RequeueTimeout(queueName)
+	s.Transit, s.LastWrite = as.Stores.RequeueTimeout(queueName), a.lastAdminOp
 	for _, r := range as.Stores.Remotes {
 		activity := r.Store.Activity(queueName)
 		s.Arrivals, s.Prefetch, s.Transit = s.Arrivals+activity.Arrivals, s.Prefetch+activity.Prefetch, max(s.Transit, activity.Transit)
@@ -322,6 +324,7 @@ func (as *Accounts) BeginAdminOp(name string) (end func(uncertain bool)) {
 	a.adminOps++
 	return func(uncertain bool) {
 		a.adminOps--
+		a.lastAdminOp = time.Now()
 		a.version++
 		if uncertain {
 			a.MarkUncertain()
