@@ -209,6 +209,47 @@ func TestLongHandler_SurvivesRouterRestartWithoutRegistry(t *testing.T) {
 	})
 }
 
+// A restarted router can read the workers long before the definitions of the named queues.
+func TestJob_KeepsItsOptionsWhileDefinitionsAreUnread(t *testing.T) {
+	const unread, backoff = 20 * time.Second, 2 * time.Minute
+	for name, runsOn := range map[string]time.Duration{"fails before": 0, "fails after": 2 * unread} {
+		t.Run(name, func(t *testing.T) {
+			withQueue(t, func(f *fixture) {
+				_, err := f.producer.Define(f.Context(), jobQueue, client.Serial(), client.Backoff(backoff))
+				f.must(err)
+				started, results := make(chan string, 3), make(chan error)
+				_, err = f.producer.Handle(f.Context(), protocol.DefaultNamespace, "f", func(_ context.Context, input []byte) ([]byte, error) {
+					started <- string(input)
+					return nil, <-results
+				})
+				f.must(err)
+				for _, input := range []string{"1", "2"} {
+					harness.Publish(f, f.producer, client.Job(jobQueue, protocol.DefaultNamespace, "f"), input)
+				}
+				harness.Receive(f, "the first job", started)
+				f.each("router", (*instance).stop)
+				sink := f.connectAdmin(f.newHost("sink")) // it takes almost all requests from the registries
+				for range 1000 {
+					_, err := sink.QueueSubscribeSync(wire.OpDefinitions.Subject, mesh.QueueGroup)
+					f.must(err)
+				}
+				f.must(sink.Flush())
+				f.each("router", (*instance).start)
+				time.AfterFunc(unread, sink.Close)
+				time.Sleep(runsOn)
+				results <- errScripted
+				failed := time.Now()
+				for _, want := range []string{"1", "2"} {
+					if got := harness.Receive(f, "a job", started); got != want || time.Since(failed) < backoff {
+						f.Errorf("got job %s after %v, want %s after %v", got, time.Since(failed), want, backoff)
+					}
+					results <- nil
+				}
+			})
+		})
+	}
+}
+
 func TestJob_SurvivesMeshRestartWhileWorkerDrains(t *testing.T) {
 	for name, drain := range map[string]func(*client.Client, *client.Function, context.Context) error{
 		"close": func(c *client.Client, _ *client.Function, ctx context.Context) error { return c.Close(ctx) },

@@ -45,10 +45,9 @@ func (oc *Outcomes) acceptAck(e *broker.Entry, w *workers.Worker) Ack {
 
 // acknowledge settles e with its follow-ups and result. On a remote broker, they must be committed first.
 func (oc *Outcomes) acknowledge(e *broker.Entry, result deliveryResult) {
-	err := oc.awaitOptions(oc.Queues.Of(e))
 	a := oc.acceptAck(e, result.worker)
 	a.Result, a.ResultSize = result.output, result.outputSize
-	if err == nil && len(result.followUps) == 0 && (!a.Queue.KeepsResults() || !stores.IsRemote(e)) {
+	if len(result.followUps) == 0 && (!a.Queue.KeepsResults() || !stores.IsRemote(e)) {
 		a.Settle()
 		return
 	}
@@ -65,20 +64,6 @@ func (oc *Outcomes) acknowledge(e *broker.Entry, result deliveryResult) {
 // only call Discard.
 func (a *Ack) IsValid() bool {
 	return IsRecording(a.Entry) && a.outcomes.Stores.Entry(a.Entry.Key) == a.Entry
-}
-
-// AwaitOptions returns UNAVAILABLE while it is unknown whether the queue keeps results. A router that has just
-// started can receive an acknowledgment before the definitions of the named queues.
-func (a *Ack) AwaitOptions() error { return a.outcomes.awaitOptions(a.Queue) }
-
-func (oc *Outcomes) awaitOptions(q *queue.Queue) error {
-	if q.Jobs == nil || q.Jobs.Definition != nil {
-		return nil
-	}
-	if err := oc.EnsureDefined(q); protocol.CodeOf(err) == protocol.CodeUnavailable {
-		return err
-	}
-	return nil
 }
 
 // StoreResult stages the result if the queue keeps results, unless that was already done.

@@ -389,6 +389,9 @@ func TestRecovery_WaitsUntilShardKnowsAllWorkers(t *testing.T) {
 	shardtest.Equal(t, "deliveries while workers are missing", f.Deliveries(), "")
 	f.Queues.MarkWorkersLoaded()
 	rec.Tick()
+	shardtest.Equal(t, "deliveries before the report is repeated", f.Deliveries(), "")
+	rec.HandleReport("w", f.Clock.Now, reportOf(t))
+	rec.Tick()
 	shardtest.Equal(t, "deliveries once all workers are known", f.Deliveries(), "m>w")
 }
 

@@ -42,8 +42,6 @@ type Outcomes struct {
 	Emit func(a Ack, followUps []byte)
 	// StoreResult stages the result of an acknowledgment.
 	StoreResult func(a Ack)
-	// EnsureDefined is queue.JobRouter.EnsureDefined.
-	EnsureDefined func(q *queue.Queue) error
 
 	claims          claimTable
 	malformedFrames uint64
@@ -170,10 +168,15 @@ func (oc *Outcomes) applySignal(t token.Token, value protocol.Outcome) bool {
 }
 
 // acceptsLateAck reports whether the acknowledgment of an earlier delivery, such as that of a lost worker, settles
-// e. It does not while e runs again and holds back another message.
+// e. It does not while e runs again and holds back another message, or while it is unknown whether to keep a result.
 func (oc *Outcomes) acceptsLateAck(e *broker.Entry) bool {
 	state := queue.StateOf(e)
-	return state != queue.StateRecovering && (state != queue.StateInFlight || !oc.holdsBack(e))
+	return state != queue.StateRecovering && oc.hasOptions(e) && (state != queue.StateInFlight || !oc.holdsBack(e))
+}
+
+// hasOptions reports whether the options of e's queue are known. Only those of a named queue are not in the ledger.
+func (oc *Outcomes) hasOptions(e *broker.Entry) bool {
+	return oc.Queues.WorkersLoaded || oc.Queues.Of(e).Jobs == nil
 }
 
 // holdsBack reports whether a delivery of e can hold back another message, through its FIFO group, its unique key or a
@@ -185,7 +188,7 @@ func (oc *Outcomes) holdsBack(e *broker.Entry) bool {
 
 // mayBeContested reports whether an outcome for e must wait for the reports of other workers; see claimTable.
 func (oc *Outcomes) mayBeContested(e *broker.Entry) bool {
-	return queue.StateOf(e) == queue.StateRecovering && oc.holdsBack(e)
+	return queue.StateOf(e) == queue.StateRecovering && (!oc.hasOptions(e) || oc.holdsBack(e))
 }
 
 // delayResult adds a result to the claims. It is a separate function for the same reason as applyAfterTransfer.

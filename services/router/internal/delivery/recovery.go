@@ -92,10 +92,10 @@ func (rec *Recovery) Tick() {
 
 func (rec *Recovery) isActive() bool { return len(rec.pending)+len(rec.unpolled) > 0 }
 
-// nextBatch removes and returns the queues to poll in this tick. A pass that needs several batches waits until the
-// workers are loaded, and is repeated only after a report or at the end of an inFlightRetryInterval.
+// nextBatch removes and returns the queues to poll in this tick. The first pass waits until the workers are loaded.
+// A pass that needs several batches is repeated only after a report or at the end of an inFlightRetryInterval.
 func (rec *Recovery) nextBatch() []*queue.Queue {
-	if len(rec.unpolled) == 0 && (len(rec.pending) <= pollBatch || rec.Queues.WorkersLoaded && rec.Clock.Now >= rec.nextPass) {
+	if len(rec.unpolled) == 0 && rec.Queues.WorkersLoaded && (len(rec.pending) <= pollBatch || rec.Clock.Now >= rec.nextPass) {
 		rec.unpolled, rec.pending = rec.pending, rec.pending[:0]
 		rec.nextPass = rec.nextRetry()
 	}
@@ -113,7 +113,7 @@ func (rec *Recovery) pollWorkers(q *queue.Queue) bool {
 	}
 	polled := rec.Jobs.WorkersOf(q)
 	waited := rec.Clock.Now - rec.waitingSince
-	all := len(polled) > 0 && rec.Queues.WorkersLoaded || waited >= workers.Timeout
+	all := len(polled) > 0 || waited >= workers.Timeout
 	for _, w := range polled {
 		if rec.reported[w] || waited >= w.LivenessTimeout() || waited >= workers.Timeout && !rec.mayRunJobOf(q, w) {
 			continue
@@ -185,6 +185,9 @@ func (rec *Recovery) readNextBatch(scan *jobScan) {
 func (rec *Recovery) HandleReport(id string, requested int64, m *nats.Msg) {
 	if requested < rec.began {
 		return // this router requested it when it last owned the shard, and may have sent more deliveries since
+	}
+	if !rec.Queues.WorkersLoaded {
+		return // a resumed job would keep the default options instead of those of its queue
 	}
 	if w := rec.Auditor.applyReport(id, requested, m); w != nil && rec.isActive() {
 		rec.reported[w], rec.nextPass = true, rec.Clock.Now

@@ -58,7 +58,7 @@ type Decider struct {
 	// Request sends body as JSON without waiting for the reply. detail is passed back with the
 	// reply to identify the request.
 	Request func(subject, detail string, body any) error
-	// WorkersKnown reports whether the workers have been read from the registry.
+	// WorkersKnown reports whether the shard knows the workers and the definitions of its named queues.
 	WorkersKnown func() bool
 	// TargetsKnown reports whether the shards of the retry and DLQ services are known.
 	TargetsKnown func() bool
@@ -86,7 +86,7 @@ type decideBatch struct {
 func (dc *Decider) Add(d *delivery.Delivery) { dc.queued = append(dc.queued, d) }
 
 // Tick retries timed-out requests and sends the queued deliveries. It waits until the workers are
-// loaded, because their subscriptions define the retry policies.
+// loaded, because their subscriptions and the definitions hold the retry policies.
 func (dc *Decider) Tick() {
 	for i := range slices.Backward(dc.requests) {
 		if dc.Clock.Now >= dc.requests[i].deadline {

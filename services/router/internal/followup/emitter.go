@@ -191,9 +191,6 @@ func isInvalid(err error) bool {
 
 // store writes b's follow-ups to remote brokers or, if none remains for them, to the ledger.
 func (em *Emitter) store(b *batch) (isDone bool, err error) {
-	if err := b.AwaitOptions(); err != nil {
-		return false, err
-	}
 	if !b.hasStarted && b.Count > 0 {
 		if err := cmp.Or(em.Executions.CheckOpen(b.Queue.Name, b.Queue.Name), em.Stager.AdmitFollowUps(&b.FollowUps)); err != nil {
 			return false, err

@@ -76,7 +76,7 @@ type Table struct {
 
 	// Draining is set when the router is shutting down. No queue is then published to or consumed.
 	Draining bool
-	// WorkersLoaded is set once the shard knows all registered workers.
+	// WorkersLoaded is set once the shard knows all registered workers and the definitions of its named queues.
 	WorkersLoaded bool
 
 	byName        map[string]*Queue

@@ -87,7 +87,7 @@ func (sh *shard) wireDelivery() {
 		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Gate: sh.env.Gate,
 		OutcomePrefix: sh.handle.outcomePrefix, Superseded: sh.env.Superseded, Stores: &sh.stores, Queues: &sh.queues,
 		Backlog: &sh.backlog, Consumers: &sh.consumers, Tracker: &sh.tracker, UpdateDemand: sh.demand.Update, Emit: sh.emitter.Emit,
-		StoreResult: sh.results.Succeeded, EnsureDefined: sh.jobs.EnsureDefined,
+		StoreResult: sh.results.Succeeded,
 	}
 	sh.auditor = delivery.Auditor{
 		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores,
@@ -117,7 +117,7 @@ func (sh *shard) wireDelivery() {
 func (sh *shard) wireFailure() {
 	sh.decider = failure.Decider{
 		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Request: sh.requester(replyKindActions),
-		WorkersKnown: sh.env.Workers.Loaded, TargetsKnown: sh.env.HandoverTargets.Known,
+		WorkersKnown: func() bool { return sh.queues.WorkersLoaded }, TargetsKnown: sh.env.HandoverTargets.Known,
 		ApplyDecision: sh.actions.Apply,
 	}
 	sh.actions = failure.Actions{

@@ -32,7 +32,7 @@ type Shard interface {
 	SyncJobWorker(w JobWorker)
 	// SyncRouteWorker replaces a worker's subscriptions to all executions.
 	SyncRouteWorker(w RouteWorker)
-	// WorkersLoaded reports that the shard has received all registered workers.
+	// WorkersLoaded reports that the shard has received all registered workers and all definitions.
 	WorkersLoaded()
 	// WorkerLost reports that w was lost while it had deliveries in flight.
 	WorkerLost(w *Worker)
@@ -133,7 +133,7 @@ func (v *View) Run(ctx context.Context) {
 	reconnects := v.opts.Conn.StatusChanged(nats.CONNECTED)
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
-	tasks.Go(func() { v.Workers.refresher.run(ctx, v.opts.Log.With("cache", "workers"), v.Workers.refresh) })
+	tasks.Go(func() { v.Workers.refresher.run(ctx, v.opts.Log.With("cache", "workers"), v.refreshWorkers) })
 	tasks.Go(func() {
 		v.Definitions.refresher.run(ctx, v.opts.Log.With("cache", "definitions"), v.Definitions.refresh)
 	})
@@ -151,6 +151,17 @@ func (v *View) Run(ctx context.Context) {
 			return
 		}
 	}
+}
+
+// refreshWorkers loads the definitions before the workers. A shard whose workers are loaded therefore knows the options
+// of all its queues.
+func (v *View) refreshWorkers(ctx context.Context) error {
+	if !v.Definitions.Loaded() {
+		if err := v.Definitions.refresh(ctx); err != nil {
+			return err
+		}
+	}
+	return v.Workers.refresh(ctx)
 }
 
 // refresher schedules the refreshes of a cache.
