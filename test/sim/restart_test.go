@@ -209,6 +209,42 @@ func TestLongHandler_SurvivesRouterRestartWithoutRegistry(t *testing.T) {
 	})
 }
 
+// dropRequests joins the queue group of subject for the time d, so that almost no request reaches a service.
+func (w *world) dropRequests(subject string, d time.Duration) {
+	sink := w.connectAdmin(w.newHost("sink"))
+	for range 1000 {
+		_, err := sink.QueueSubscribeSync(subject, mesh.QueueGroup)
+		w.must(err)
+	}
+	w.must(sink.Flush())
+	time.AfterFunc(d, sink.Close)
+}
+
+// A router misses the registration of the busy worker, and takes over before it has read the workers again.
+func TestLongHandler_SurvivesFailoverToRouterThatMissedItsWorker(t *testing.T) {
+	for _, c := range []struct {
+		disconnected, stopped string
+		offline               time.Duration
+	}{{"router-a", "router-b", time.Second}, {"router-b", "router-a", time.Second}, {"router-a", "router-b", longestFault}} {
+		t.Run(c.disconnected+"/"+c.offline.String(), func(t *testing.T) {
+			withQueue(t, func(f *fixture) {
+				known := f.work()
+				first := known.next(f.publish(), 1)
+				f.dropRequests(wire.OpWorkers.Subject, c.offline+longestFault)
+				f.instance(c.disconnected).current.Load().host.cut(c.offline)
+				second := f.work().next(f.publish(), 1)
+				first <- nil
+				time.Sleep(c.offline + 5*time.Second)
+				f.instance(c.stopped).stop()
+				time.Sleep(2 * longestFault)
+				known.wantNone()
+				second <- nil
+				f.wantTotals(totals{acknowledged: 2})
+			})
+		})
+	}
+}
+
 // A restarted router can read the workers long before the definitions of the named queues.
 func TestJob_KeepsItsOptionsWhileDefinitionsAreUnread(t *testing.T) {
 	const unread, backoff = 20 * time.Second, 2 * time.Minute
@@ -228,14 +264,8 @@ func TestJob_KeepsItsOptionsWhileDefinitionsAreUnread(t *testing.T) {
 				}
 				harness.Receive(f, "the first job", started)
 				f.each("router", (*instance).stop)
-				sink := f.connectAdmin(f.newHost("sink")) // it takes almost all requests from the registries
-				for range 1000 {
-					_, err := sink.QueueSubscribeSync(wire.OpDefinitions.Subject, mesh.QueueGroup)
-					f.must(err)
-				}
-				f.must(sink.Flush())
+				f.dropRequests(wire.OpDefinitions.Subject, unread)
 				f.each("router", (*instance).start)
-				time.AfterFunc(unread, sink.Close)
 				time.Sleep(runsOn)
 				results <- errScripted
 				failed := time.Now()

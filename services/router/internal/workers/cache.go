@@ -7,7 +7,6 @@ import (
 	"maps"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -25,17 +24,22 @@ import (
 // Cache is this router's copy of the registry's worker records. Each change event carries a
 // whole record, and the higher revision wins. Events can be lost, so the cache also reads all
 // records at startup, after a reconnect and every refreshInterval.
+//
+// A shard's new owner must ask every worker for its running deliveries. If the cache may have missed a worker, a newly
+// attached shard is therefore told that the workers are loaded only after the next refresh.
 type Cache struct {
 	opts      *Options
 	settings  *Settings
 	presence  *Presence
-	loaded    atomic.Bool // a full refresh has completed
 	refresher refresher
 
 	mu          sync.Mutex
 	workers     map[string]*registration
 	shards      map[int]Shard // by index; the shards that receive updates
+	waiting     map[int]Shard // those that have not been told that the workers are loaded
 	tombstones  map[string]workerTombstone
+	gaps        uint64 // the number of times that the cache may have missed events
+	isComplete  bool   // a refresh that started after the last gap has completed
 	changeSeq   uint64 // counts changes, so that a refresh can detect records newer than its start
 	refreshedAt int64  // start of the last completed refresh (clock.Clock); 0 if there was none
 }
@@ -64,7 +68,7 @@ type workerTombstone struct {
 func (c *Cache) refresh(ctx context.Context) error {
 	now := c.opts.Clock.Now()
 	c.mu.Lock()
-	startSeq := c.changeSeq
+	startSeq, startGaps := c.changeSeq, c.gaps
 	c.mu.Unlock()
 	listed := make(map[string]bool)
 	after := ""
@@ -83,12 +87,10 @@ func (c *Cache) refresh(ctx context.Context) error {
 	}
 	c.removeUnlisted(listed, startSeq)
 	c.mu.Lock()
-	c.refreshedAt = now
+	defer c.mu.Unlock()
+	c.refreshedAt, c.isComplete = now, c.gaps == startGaps
 	maps.DeleteFunc(c.tombstones, func(_ string, e workerTombstone) bool { return time.Since(e.createdAt) > workerTombstoneTTL })
-	c.mu.Unlock()
-	if !c.loaded.Swap(true) {
-		c.notifyLoaded()
-	}
+	c.notifyWaitingLocked()
 	return nil
 }
 
@@ -113,13 +115,28 @@ func (c *Cache) removeUnlisted(listed map[string]bool, startSeq uint64) {
 	}
 }
 
-// notifyLoaded notifies the shards that the first refresh has completed.
-func (c *Cache) notifyLoaded() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for _, shard := range c.shards {
+// notifyWaitingLocked tells the waiting shards that the workers are loaded, if the cache is complete.
+func (c *Cache) notifyWaitingLocked() {
+	if !c.isComplete {
+		return
+	}
+	for _, shard := range c.waiting {
 		shard.WorkersLoaded()
 	}
+	clear(c.waiting)
+}
+
+// recordGap records that the cache may have missed events, and triggers a refresh.
+func (c *Cache) recordGap() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.recordGapLocked()
+}
+
+func (c *Cache) recordGapLocked() {
+	c.gaps++
+	c.isComplete = false
+	c.refresher.trigger()
 }
 
 // handleWorkerChanged applies a worker event from the registry.
@@ -253,15 +270,16 @@ func sendSubscriptions(index int, shard Shard, r *registration, previous map[int
 func (c *Cache) attach(index int, shard Shard) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.shards[index] = shard
+	if len(c.shards) == 0 {
+		c.recordGapLocked() // the router may have been partitioned together with its NATS server, without a reconnect
+	}
+	c.shards[index], c.waiting[index] = shard, shard
 	for _, r := range c.workers {
 		sendSubscriptions(index, shard, r, nil)
 		sendJobFunctions(shard, r, nil)
 		sendRoutes(shard, r, nil)
 	}
-	if c.loaded.Load() {
-		shard.WorkersLoaded()
-	}
+	c.notifyWaitingLocked()
 }
 
 // Worker returns the worker with the given id, or nil.
@@ -285,8 +303,12 @@ func (c *Cache) All() []*Worker {
 	return ws
 }
 
-// Loaded reports whether a full refresh has completed.
-func (c *Cache) Loaded() bool { return c.loaded.Load() }
+// Loaded reports whether a refresh has completed and no shard waits for another.
+func (c *Cache) Loaded() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.refreshedAt > 0 && len(c.waiting) == 0
+}
 
 // Sync applies a record that the registry sent directly to a shard. It returns false if that shard
 // is not attached. Otherwise the shard has been sent the record when Sync returns.
@@ -306,6 +328,7 @@ func (c *Cache) detach(index int, shard Shard) {
 	defer c.mu.Unlock()
 	if c.shards[index] == shard {
 		delete(c.shards, index)
+		delete(c.waiting, index)
 	}
 }
 

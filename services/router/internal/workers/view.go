@@ -83,7 +83,8 @@ func NewView(o Options) *View {
 	})
 	v.Workers = &Cache{
 		opts: &o, settings: v.Settings, refresher: newRefresher(),
-		workers: make(map[string]*registration), shards: make(map[int]Shard), tombstones: make(map[string]workerTombstone),
+		workers: make(map[string]*registration), tombstones: make(map[string]workerTombstone),
+		shards: make(map[int]Shard), waiting: make(map[int]Shard),
 	}
 	v.Presence = &Presence{
 		opts: &o, cache: v.Workers,
@@ -145,7 +146,7 @@ func (v *View) Run(ctx context.Context) {
 			for _, w := range v.Workers.All() {
 				v.Presence.reportReconnect(w)
 			}
-			v.Workers.refresher.trigger()
+			v.Workers.recordGap()
 			v.Definitions.refresher.trigger()
 		case <-ctx.Done():
 			return

@@ -173,10 +173,37 @@ func TestWorkerCache_RefreshReadsAllPages(t *testing.T) {
 	}
 }
 
+func TestWorkerCache_NewShardWaitsForRefreshAfterGap(t *testing.T) {
+	conn := connect(t)
+	v, first := newTestView(conn)
+	serve(t, conn, wire.OpWorkers.Subject, func(wire.WorkersRequest) wire.WorkersPage { return wire.WorkersPage{} })
+	refresh := func() {
+		if err := v.Workers.refresh(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+	}
+	refresh()
+	first.expect(t, "loaded")
+	second := new(fakeShard)
+	v.Attach(1, second)
+	second.expect(t, "loaded")
+	for _, gap := range []func(){v.Workers.recordGap, func() { v.Detach(0, first) }} {
+		v.Detach(1, second)
+		gap()
+		v.Attach(1, second)
+		second.expect(t)
+		if v.Workers.Loaded() {
+			t.Error("got a loaded cache while a shard waits")
+		}
+		refresh()
+		second.expect(t, "loaded")
+	}
+	first.expect(t)
+}
+
 func TestDefinitions_AreUnavailableUntilLoaded(t *testing.T) {
 	conn := connect(t)
 	v, shard := newTestView(conn)
-	v.Workers.loaded.Store(true)
 	expect := func(name string, want protocol.Code) {
 		t.Helper()
 		if _, err := v.Definitions.Get(name); (err == nil) != (want == "") || err != nil && protocol.CodeOf(err) != want {
