@@ -101,8 +101,9 @@ func TestExecution_KeepsRewrittenMessageThatNoCountIncludes(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			withRemoteQueue(t, func(f *fixture) {
-				k, id := f.work(), f.publish()
+				id := f.publish()
 				f.crashAndRestart()
+				k := f.work()
 				k.next(id, 1) <- c.result
 				f.awaitQueue("the copy", func(q wire.QueueInfo) bool { return q.Delayed+q.Dead == 1 })
 				f.must(k.client.Close(f.Context()))
