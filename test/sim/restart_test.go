@@ -220,6 +220,16 @@ func (w *world) dropRequests(subject string, d time.Duration) {
 	time.AfterFunc(d, sink.Close)
 }
 
+// awaitRequest waits until the host sends a request on the subject, which it can do only while it is connected.
+func (w *world) awaitRequest(from *host, subject string) {
+	deadline := time.Now().Add(2 * longestFault)
+	for w.net.awaitWrite([]string{subject}, 0, time.Until(deadline), func() {}) != from {
+		if !time.Now().Before(deadline) {
+			w.Fatalf("%s sent no request on %s", from.name, subject)
+		}
+	}
+}
+
 // A router misses the registration of the busy worker, and takes over before it has read the workers again.
 func TestLongHandler_SurvivesFailoverToRouterThatMissedItsWorker(t *testing.T) {
 	for _, c := range []struct {
@@ -231,10 +241,11 @@ func TestLongHandler_SurvivesFailoverToRouterThatMissedItsWorker(t *testing.T) {
 				known := f.work()
 				first := known.next(f.publish(), 1)
 				f.dropRequests(wire.OpWorkers.Subject, c.offline+longestFault)
-				f.instance(c.disconnected).current.Load().host.cut(c.offline)
+				router := f.instance(c.disconnected).current.Load().host
+				router.cut(c.offline)
 				second := f.work().next(f.publish(), 1)
 				first <- nil
-				time.Sleep(c.offline + 5*time.Second)
+				f.awaitRequest(router, wire.OpWorkers.Subject)
 				f.instance(c.stopped).stop()
 				time.Sleep(2 * longestFault)
 				known.wantNone()

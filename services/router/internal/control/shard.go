@@ -80,7 +80,7 @@ func (s *Shard) isReady(e *broker.Entry) bool {
 
 // mayBeRunning reports whether a worker may be running messages of q that a previous owner of the shard has sent.
 func (s *Shard) mayBeRunning(q *queue.Queue) bool {
-	return q.IsRecovering() && (!s.Queues.WorkersLoaded || len(s.Jobs.WorkersOf(q)) > 0)
+	return q.IsRecovering() && (!s.Queues.RegistryLoaded || len(s.Jobs.WorkersOf(q)) > 0)
 }
 
 // remoteQueue is a snapshot of a queue on a remote broker.

@@ -303,7 +303,7 @@ func TestRecovery_RedeliversOnlyWhatNoWorkerRuns(t *testing.T) {
 	running, idle := f.NewEntry(f.Builtin, "q", 0, "running"), f.NewEntry(f.Builtin, "q", 0, "idle")
 	rec.Hold(f.Queues.Of(running), running)
 	rec.Hold(f.Queues.Of(idle), idle)
-	f.Queues.MarkWorkersLoaded()
+	f.Queues.MarkRegistryLoaded()
 	rec.Begin()
 	rec.Tick()
 	rec.Tick()
@@ -320,7 +320,7 @@ func TestRecovery_SilentWorkerDelaysOutcomeBriefly(t *testing.T) {
 	rec := Recovery{Clock: &f.Clock, Queues: &f.Queues, Jobs: &f.Jobs, Auditor: &f.auditor}
 	e := f.NewEntry(f.Builtin, "q", 1, "m")
 	rec.Hold(f.Queues.Of(e), e)
-	f.Queues.MarkWorkersLoaded()
+	f.Queues.MarkRegistryLoaded()
 	rec.Begin()
 	f.reply(&nats.Msg{Reply: string(f.tracker.signer.Append(nil, tokenFor(e, token.WorkerHash("other"))))}, protocol.Acknowledged)
 	for _, want := range []string{"", "sync acknowledged m"} {
@@ -341,7 +341,7 @@ func TestRecovery_PollsLargeShardInBatches(t *testing.T) {
 	}
 	served := f.NewEntry(f.Builtin, "q", 0, "served")
 	rec.Hold(f.Queues.Of(served), served)
-	f.Queues.MarkWorkersLoaded()
+	f.Queues.MarkRegistryLoaded()
 	rec.Begin()
 	runPass := func() (ticks int) {
 		for ticks == 0 || rec.NextDeadline() == f.Clock.Now {
@@ -387,7 +387,7 @@ func TestRecovery_WaitsUntilShardKnowsAllWorkers(t *testing.T) {
 	rec.HandleReport("w", f.Clock.Now, reportOf(t))
 	rec.Tick()
 	shardtest.Equal(t, "deliveries while workers are missing", f.Deliveries(), "")
-	f.Queues.MarkWorkersLoaded()
+	f.Queues.MarkRegistryLoaded()
 	rec.Tick()
 	shardtest.Equal(t, "deliveries before the report is repeated", f.Deliveries(), "")
 	rec.HandleReport("w", f.Clock.Now, reportOf(t))
@@ -429,7 +429,7 @@ func TestQuarantine_CountsRecoveredSuspect(t *testing.T) {
 		e.SetFailures(&broker.Meta{WorkerLost: wire.SuspectThreshold})
 		rec.Hold(f.Queues.Of(e), e)
 	}
-	f.Queues.MarkWorkersLoaded()
+	f.Queues.MarkRegistryLoaded()
 	rec.Begin()
 	rec.HandleReport("w", f.Clock.Now, reportOf(t, f.tokenOf(running)))
 	rec.Tick()
@@ -555,7 +555,7 @@ func TestRecovery_IgnoresReportForEarlierOwnership(t *testing.T) {
 	rec := Recovery{Clock: &f.Clock, Queues: &f.Queues, Jobs: &f.Jobs, Auditor: &f.auditor}
 	e := f.NewEntry(f.Builtin, "q", 0, "running")
 	rec.Hold(f.Queues.Of(e), e)
-	f.Queues.MarkWorkersLoaded()
+	f.Queues.MarkRegistryLoaded()
 	rec.Begin()
 	for deliveries, requested := range []int64{f.Clock.Now - 1, f.Clock.Now} {
 		rec.HandleReport("w", requested, reportOf(t))
@@ -570,7 +570,7 @@ func TestRecovery_RestartsDeadlineAfterOutage(t *testing.T) {
 	rec := Recovery{Clock: &f.Clock, Queues: &f.Queues, Jobs: &f.Jobs, Auditor: &f.auditor, IsConnected: func() bool { return connected }}
 	e := f.NewEntry(f.Builtin, "q", 0, "m")
 	rec.Hold(f.Queues.Of(e), e)
-	f.Queues.MarkWorkersLoaded()
+	f.Queues.MarkRegistryLoaded()
 	rec.Begin()
 	for _, want := range []string{"", "", "m>w"} {
 		f.Advance(clientwire.KeepaliveTimeout - time.Second)

@@ -167,16 +167,18 @@ func (oc *Outcomes) applySignal(t token.Token, value protocol.Outcome) bool {
 	return true
 }
 
-// acceptsLateAck reports whether the acknowledgment of an earlier delivery, such as that of a lost worker, settles
-// e. It does not while e runs again and holds back another message, or while it is unknown whether to keep a result.
+// acceptsLateAck reports whether an acknowledgment from an earlier delivery of e, such as a lost worker's, may settle e.
+// It returns false while e is recovering, while a newer delivery can hold back other messages, and until the queue's
+// options are known, because they decide whether the result is stored.
 func (oc *Outcomes) acceptsLateAck(e *broker.Entry) bool {
 	state := queue.StateOf(e)
 	return state != queue.StateRecovering && oc.hasOptions(e) && (state != queue.StateInFlight || !oc.holdsBack(e))
 }
 
-// hasOptions reports whether the options of e's queue are known. Only those of a named queue are not in the ledger.
+// hasOptions reports whether the shard knows the options of e's queue. The options of a route's queue come from the
+// ledger and are always known. The options of a named queue come from the registry.
 func (oc *Outcomes) hasOptions(e *broker.Entry) bool {
-	return oc.Queues.WorkersLoaded || oc.Queues.Of(e).Jobs == nil
+	return oc.Queues.RegistryLoaded || oc.Queues.Of(e).Jobs == nil
 }
 
 // holdsBack reports whether a delivery of e can hold back another message, through its FIFO group, its unique key or a

@@ -67,7 +67,7 @@ func (rec *Recovery) Tick() {
 		return
 	}
 	// A worker's time to report starts only once this router can ask it.
-	if !rec.Queues.WorkersLoaded || rec.IsConnected != nil && !rec.IsConnected() {
+	if !rec.Queues.RegistryLoaded || rec.IsConnected != nil && !rec.IsConnected() {
 		rec.waitingSince = rec.Clock.Now
 	}
 	for _, q := range rec.nextBatch() {
@@ -95,7 +95,7 @@ func (rec *Recovery) isActive() bool { return len(rec.pending)+len(rec.unpolled)
 // nextBatch removes and returns the queues to poll in this tick. The first pass waits until the workers are loaded.
 // A pass that needs several batches is repeated only after a report or at the end of an inFlightRetryInterval.
 func (rec *Recovery) nextBatch() []*queue.Queue {
-	if len(rec.unpolled) == 0 && rec.Queues.WorkersLoaded && (len(rec.pending) <= pollBatch || rec.Clock.Now >= rec.nextPass) {
+	if len(rec.unpolled) == 0 && rec.Queues.RegistryLoaded && (len(rec.pending) <= pollBatch || rec.Clock.Now >= rec.nextPass) {
 		rec.unpolled, rec.pending = rec.pending, rec.pending[:0]
 		rec.nextPass = rec.nextRetry()
 	}
@@ -186,7 +186,7 @@ func (rec *Recovery) HandleReport(id string, requested int64, m *nats.Msg) {
 	if requested < rec.began {
 		return // this router requested it when it last owned the shard, and may have sent more deliveries since
 	}
-	if !rec.Queues.WorkersLoaded {
+	if !rec.Queues.RegistryLoaded {
 		return // a resumed job would keep the default options instead of those of its queue
 	}
 	if w := rec.Auditor.applyReport(id, requested, m); w != nil && rec.isActive() {

@@ -29,7 +29,7 @@ type Revalidator struct {
 // Revalidate reports which of a worker's deliveries are still assigned to it.
 func (rv *Revalidator) Revalidate(r clientwire.RevalidateRequest) clientwire.RevalidateReply {
 	var reply clientwire.RevalidateReply
-	if !rv.HoldsLease() || !rv.Queues.WorkersLoaded {
+	if !rv.HoldsLease() || !rv.Queues.RegistryLoaded {
 		return reply // the shard's state may be stale or incomplete
 	}
 	w := rv.WorkerByID(r.WorkerID)

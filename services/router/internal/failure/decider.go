@@ -18,6 +18,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
@@ -55,11 +56,10 @@ type Decider struct {
 	ShardName string
 	Clock     *clock.Tick
 	Log       *slog.Logger
+	Queues    *queue.Table
 	// Request sends body as JSON without waiting for the reply. detail is passed back with the
 	// reply to identify the request.
 	Request func(subject, detail string, body any) error
-	// WorkersKnown reports whether the shard knows the workers and the definitions of its named queues.
-	WorkersKnown func() bool
 	// TargetsKnown reports whether the shards of the retry and DLQ services are known.
 	TargetsKnown func() bool
 	// ApplyDecision applies the retry service's decision to a delivery. It is recorded asynchronously.
@@ -85,15 +85,15 @@ type decideBatch struct {
 // Add queues a failed delivery for a decision.
 func (dc *Decider) Add(d *delivery.Delivery) { dc.queued = append(dc.queued, d) }
 
-// Tick retries timed-out requests and sends the queued deliveries. It waits until the workers are
-// loaded, because their subscriptions and the definitions hold the retry policies.
+// Tick retries timed-out requests and sends the queued deliveries. It waits until the registry is
+// loaded, because the subscriptions and the definitions hold the retry policies.
 func (dc *Decider) Tick() {
 	for i := range slices.Backward(dc.requests) {
 		if dc.Clock.Now >= dc.requests[i].deadline {
 			dc.retryBatch(i, "request timed out")
 		}
 	}
-	if dc.Clock.Now < dc.retryAt || !dc.WorkersKnown() || !dc.TargetsKnown() {
+	if dc.Clock.Now < dc.retryAt || !dc.Queues.RegistryLoaded || !dc.TargetsKnown() {
 		return
 	}
 	for len(dc.queued) > 0 && len(dc.requests) < dc.requestLimit() {

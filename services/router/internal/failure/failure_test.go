@@ -40,13 +40,14 @@ type fixture struct {
 func newFixture(t *testing.T) *fixture {
 	t.Helper()
 	f := &fixture{Fixture: shardtest.New(t), targetsKnown: true}
+	f.Queues.MarkRegistryLoaded()
 	known := func() bool { return f.targetsKnown }
 	request := func(_, _ string, body any) error {
 		f.requests = append(f.requests, body)
 		return nil
 	}
 	f.tracker = delivery.Tracker{Clock: &f.Clock, Queues: &f.Queues, Backlog: &f.Backlog, Consumers: &f.Consumers, OnFailed: f.decider.Add}
-	f.decider = Decider{Clock: &f.Clock, Log: f.Log, Request: request, WorkersKnown: known, TargetsKnown: known, ApplyDecision: f.actions.Apply}
+	f.decider = Decider{Clock: &f.Clock, Log: f.Log, Queues: &f.Queues, Request: request, TargetsKnown: known, ApplyDecision: f.actions.Apply}
 	f.mover = Mover{Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Backlog: &f.Backlog, TargetsKnown: known}
 	f.blocks = Blocks{
 		Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Request: request,

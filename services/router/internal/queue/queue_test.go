@@ -99,7 +99,7 @@ func TestSelector_DefersForBusyFilterAndSettlesUnmatched(t *testing.T) {
 		f.Enqueue("q", 0, body)
 	}
 	shardtest.Equal(t, "before the workers are loaded", f.Deliveries()+f.Builtin.Ops(), `{"k":1}>w1`)
-	f.Queues.MarkWorkersLoaded()
+	f.Queues.MarkRegistryLoaded()
 	shardtest.Equal(t, "afterwards", f.Deliveries(), `{"k":2}>w2`)
 	shardtest.Equal(t, "settled", f.Builtin.Ops(), `filtered {"k":3}`)
 	q := f.Queues.Lookup("q")

@@ -39,7 +39,7 @@ func (rs *Routes) adoptOptions(route string, o wire.StoredOptions) {
 // them once per routeSweepInterval.
 func (rs *Routes) ExpireOptions() {
 	now := rs.table.Clock
-	if len(rs.options) == 0 || now.Now < rs.nextSweep || !rs.table.WorkersLoaded {
+	if len(rs.options) == 0 || now.Now < rs.nextSweep || !rs.table.RegistryLoaded {
 		return
 	}
 	rs.nextSweep = now.Now + int64(routeSweepInterval)

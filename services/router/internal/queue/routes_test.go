@@ -168,7 +168,7 @@ func TestRoutes_OptionsOfUnusedRouteExpire(t *testing.T) {
 	t.Parallel()
 	const day, name = 24 * time.Hour, "/queue/e/r"
 	s, w := newRouteShard(t), allExecutions(1, wire.StoredOptions{QueueOptions: protocol.QueueOptions{MaxRetries: 5}, UpdatedAt: time.Unix(1, 0)})
-	s.Queues.MarkWorkersLoaded()
+	s.Queues.MarkRegistryLoaded()
 	hasOptionsAfter := func(d time.Duration) bool {
 		s.Advance(time.Hour)
 		s.Queues.Routes.ExpireOptions()
@@ -180,7 +180,7 @@ func TestRoutes_OptionsOfUnusedRouteExpire(t *testing.T) {
 		next := newRouteShard(t)
 		next.Clock, next.Queues.Ledger = s.Clock, s.Queues.Ledger
 		next.Queues.RestoreOptions()
-		next.Queues.MarkWorkersLoaded()
+		next.Queues.MarkRegistryLoaded()
 		s = next
 	}
 	s.Queues.Routes.SyncWorker(w)

@@ -113,7 +113,7 @@ func (sel *Selector) takeReadyFiltered(q *Queue) bool {
 // head of the queue instead, because the shard does not know all workers yet.
 func (sel *Selector) deliverToMatching(q *Queue, e *broker.Entry, m *broker.Message, matches matchSet) bool {
 	c := q.pickMatchingConsumer(sel.Clock.Now, matches.has)
-	if matches.isEmpty() && !sel.Queues.WorkersLoaded {
+	if matches.isEmpty() && !sel.Queues.RegistryLoaded {
 		return false
 	}
 	sel.Backlog.popReady(q, e)

@@ -76,8 +76,8 @@ type Table struct {
 
 	// Draining is set when the router is shutting down. No queue is then published to or consumed.
 	Draining bool
-	// WorkersLoaded is set once the shard knows all registered workers and the definitions of its named queues.
-	WorkersLoaded bool
+	// RegistryLoaded is set once the shard knows all registered workers and the definitions of its named queues.
+	RegistryLoaded bool
 
 	byName        map[string]*Queue
 	namedQueues   map[string]*Queue          // the subset of byName that holds jobs
@@ -233,10 +233,10 @@ func (tb *Table) NextInRound() *Queue {
 // HasRound reports whether any queue is waiting to be dispatched.
 func (tb *Table) HasRound() bool { return tb.roundFirst != nil }
 
-// MarkWorkersLoaded records that the shard knows all registered workers. Only then may it drop
-// messages that match no filter, because an unknown consumer might match them.
-func (tb *Table) MarkWorkersLoaded() {
-	tb.WorkersLoaded = true
+// MarkRegistryLoaded sets RegistryLoaded. Only then may the shard drop messages that match no
+// filter, because an unknown consumer might match them.
+func (tb *Table) MarkRegistryLoaded() {
+	tb.RegistryLoaded = true
 	for _, q := range tb.byName {
 		if len(q.filtering.Get().filters) > 0 {
 			tb.MarkDispatchable(q)

@@ -46,7 +46,7 @@ func (f *fixture) tickAfter(d time.Duration) {
 func (f *fixture) receiveRecovered(queue string) *nats.Msg {
 	f.t.Helper()
 	deliveries := f.subscribe(queue)
-	f.WorkersLoaded()
+	f.RegistryLoaded()
 	f.tickAfter(clientwire.KeepaliveTimeout)
 	return f.receive(deliveries)
 }

@@ -268,9 +268,9 @@ func (o *Handle) SyncRouteWorker(w workers.RouteWorker) {
 	o.send(funcEvent(func(sh *shard) { sh.queues.Routes.SyncWorker(w) }))
 }
 
-// WorkersLoaded records that all registered workers have been passed to the shard.
-func (o *Handle) WorkersLoaded() {
-	o.send(funcEvent(func(sh *shard) { sh.queues.MarkWorkersLoaded() }))
+// RegistryLoaded records that all registered workers and all definitions have been passed to the shard.
+func (o *Handle) RegistryLoaded() {
+	o.send(funcEvent(func(sh *shard) { sh.queues.MarkRegistryLoaded() }))
 }
 
 // WorkerReconnected makes the shard look for deliveries to w that were lost with a connection.

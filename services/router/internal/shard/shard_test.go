@@ -97,7 +97,7 @@ func TestShard_RecoversStoredEntryAfterReopen(t *testing.T) {
 
 	deliveries := f.subscribe(orders)
 	// The worker sends no in-flight report, so the entry is held back until recovery times out.
-	f.WorkersLoaded()
+	f.RegistryLoaded()
 	f.run(func(sh *shard) { sh.Tick(time.Now().Add(clientwire.KeepaliveTimeout)) })
 	wantDelivery(t, f.receive(deliveries), id, "order")
 }

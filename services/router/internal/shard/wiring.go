@@ -116,9 +116,8 @@ func (sh *shard) wireDelivery() {
 
 func (sh *shard) wireFailure() {
 	sh.decider = failure.Decider{
-		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Request: sh.requester(replyKindActions),
-		WorkersKnown: func() bool { return sh.queues.WorkersLoaded }, TargetsKnown: sh.env.HandoverTargets.Known,
-		ApplyDecision: sh.actions.Apply,
+		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Queues: &sh.queues, Request: sh.requester(replyKindActions),
+		TargetsKnown: sh.env.HandoverTargets.Known, ApplyDecision: sh.actions.Apply,
 	}
 	sh.actions = failure.Actions{
 		Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog, Tracker: &sh.tracker, Mover: &sh.mover,

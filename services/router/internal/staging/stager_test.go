@@ -163,7 +163,7 @@ func TestStager_DoesNotStoreFilteredTopicMessage(t *testing.T) {
 	sub := wire.Subscription{Queue: shardtest.Observer}
 	sub.Filters = []byte(`{"input.k":{"$eq":2}}`)
 	f.Subscribe("w", sub)
-	f.Queues.MarkWorkersLoaded()
+	f.Queues.MarkRegistryLoaded()
 	f.submit(publish.Route{Topic: "t"}, "")
 	f.wantReply(t, `"durability":"none"`, `"listeners":1`)
 	shardtest.Equal(t, "filtered", f.Count(sub.Queue, ledger.Filtered), 1)

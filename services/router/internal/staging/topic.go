@@ -58,7 +58,7 @@ func (st *Stager) resolveCopies(t *topic.Topic, p *Publication) []broker.Copy {
 	d := st.document.Input(p.Message.Body)
 	st.copies = st.copies[:0]
 	for i, q := range t.Queues {
-		if p.Due == 0 && st.Queues.WorkersLoaded && !q.IsRemote() && !q.MatchesAnyFilter(d) {
+		if p.Due == 0 && st.Queues.RegistryLoaded && !q.IsRemote() && !q.MatchesAnyFilter(d) {
 			if p.filtered == nil {
 				p.targets = slices.Clone(t.Queues[:i])
 			}

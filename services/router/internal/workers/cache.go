@@ -121,7 +121,7 @@ func (c *Cache) notifyWaitingLocked() {
 		return
 	}
 	for _, shard := range c.waiting {
-		shard.WorkersLoaded()
+		shard.RegistryLoaded()
 	}
 	clear(c.waiting)
 }

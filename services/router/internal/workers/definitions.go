@@ -21,11 +21,11 @@ import (
 type Definitions struct {
 	opts      *Options
 	refresher refresher
+	loaded    chan struct{} // closed when the first refresh has completed
 
 	mu       sync.Mutex
 	queues   map[string]definition // by queue name
 	shards   map[int]Shard         // by index; the shards that receive updates
-	loaded   bool                  // a full refresh has completed
 	revision uint64                // highest configuration revision known to exist
 }
 
@@ -48,7 +48,7 @@ func (d *Definitions) Get(name string) (*protocol.QueueOptions, error) {
 	if config := d.queues[name].config; config != nil {
 		return config, nil
 	}
-	if !d.loaded {
+	if !d.Loaded() {
 		return nil, errDefinitionsNotLoaded
 	}
 	return nil, queueNotDefinedError(name)
@@ -113,7 +113,9 @@ func (d *Definitions) applyAll(all *wire.DefinitionsPage) error {
 			d.applyLocked(name, definition{revision: all.Revision})
 		}
 	}
-	d.loaded = true
+	if !d.Loaded() {
+		close(d.loaded)
+	}
 	if all.Revision < d.revision {
 		return errDefinitionsChanged
 	}
@@ -138,9 +140,12 @@ func (d *Definitions) applyLocked(name string, def definition) {
 
 // Loaded reports whether a full refresh has completed.
 func (d *Definitions) Loaded() bool {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return d.loaded
+	select {
+	case <-d.loaded:
+		return true
+	default:
+		return false
+	}
 }
 
 // Apply stores a definition that the registry sent directly. A nil definition removes the queue.

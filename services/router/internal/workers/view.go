@@ -32,8 +32,8 @@ type Shard interface {
 	SyncJobWorker(w JobWorker)
 	// SyncRouteWorker replaces a worker's subscriptions to all executions.
 	SyncRouteWorker(w RouteWorker)
-	// WorkersLoaded reports that the shard has received all registered workers and all definitions.
-	WorkersLoaded()
+	// RegistryLoaded reports that the shard has received all registered workers and all definitions.
+	RegistryLoaded()
 	// WorkerLost reports that w was lost while it had deliveries in flight.
 	WorkerLost(w *Worker)
 	// WorkerReconnected reports that w, or this router, has reconnected while w had deliveries in flight.
@@ -91,7 +91,10 @@ func NewView(o Options) *View {
 		misses: make(map[*Worker]int), probed: make(map[string]*Worker), deregistered: make(map[*Worker]int64),
 	}
 	v.Workers.presence = v.Presence
-	v.Definitions = &Definitions{opts: &o, refresher: newRefresher(), queues: make(map[string]definition), shards: make(map[int]Shard)}
+	v.Definitions = &Definitions{
+		opts: &o, refresher: newRefresher(), loaded: make(chan struct{}),
+		queues: make(map[string]definition), shards: make(map[int]Shard),
+	}
 	return v
 }
 
@@ -154,15 +157,15 @@ func (v *View) Run(ctx context.Context) {
 	}
 }
 
-// refreshWorkers loads the definitions before the workers. A shard whose workers are loaded therefore knows the options
-// of all its queues.
+// refreshWorkers waits for the first load of the definitions and then reads the workers. The worker cache calls
+// Shard.RegistryLoaded, which also promises the definitions.
 func (v *View) refreshWorkers(ctx context.Context) error {
-	if !v.Definitions.Loaded() {
-		if err := v.Definitions.refresh(ctx); err != nil {
-			return err
-		}
+	select {
+	case <-v.Definitions.loaded:
+		return v.Workers.refresh(ctx)
+	case <-ctx.Done():
+		return ctx.Err()
 	}
-	return v.Workers.refresh(ctx)
 }
 
 // refresher schedules the refreshes of a cache.

@@ -40,7 +40,7 @@ func (s *fakeShard) SyncJobWorker(w JobWorker) {
 func (s *fakeShard) SyncRouteWorker(w RouteWorker) {
 	s.addf("%s has %d routes", w.Worker.ID, len(w.Subscriptions))
 }
-func (s *fakeShard) WorkersLoaded()              { s.addf("loaded") }
+func (s *fakeShard) RegistryLoaded()             { s.addf("loaded") }
 func (s *fakeShard) WorkerLost(w *Worker)        { s.addf("%s lost", w.ID) }
 func (s *fakeShard) WorkerReconnected(w *Worker) { s.addf("%s reconnected", w.ID) }
 func (s *fakeShard) SettingsChanged()            { s.addf("settings") }

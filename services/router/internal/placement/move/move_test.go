@@ -74,7 +74,7 @@ func newFixture(t *testing.T, sub wire.Subscription) *fixture {
 	}
 	f.to.Store.OnImport = f.confirm
 	f.Subscribe("w", sub)
-	f.Queues.MarkWorkersLoaded()
+	f.Queues.MarkRegistryLoaded()
 	return f
 }
 
@@ -259,11 +259,11 @@ func TestStep_WaitsUntilWorkersAreLoaded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t, wire.Subscription{Queue: "/queue/e/other"})
 		f.enqueue("a", "b")
-		f.to.Store.Declared[name], f.to.Held.Ready, f.Queues.WorkersLoaded = true, 1, false
+		f.to.Store.Declared[name], f.to.Held.Ready, f.Queues.RegistryLoaded = true, 1, false
 		_, err := f.step(t, 100)
 		shardtest.Equal(t, "code", protocol.CodeOf(err), protocol.CodeUnavailable)
 		f.Subscribe("late", wire.Subscription{Queue: name})
-		f.Queues.MarkWorkersLoaded()
+		f.Queues.MarkRegistryLoaded()
 		f.wantStep(t, 100, 2, 0, true)
 	})
 }

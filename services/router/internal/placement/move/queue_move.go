@@ -91,7 +91,7 @@ func (m *queueMove) begin() (sources []string, err error) {
 	if err := m.checkReachable(m.name); err != nil {
 		return nil, err
 	}
-	if !m.Queues.WorkersLoaded { // the queue would be treated as FIFO, and its backlog kept in the mesh
+	if !m.Queues.RegistryLoaded { // the queue would be treated as FIFO, and its backlog kept in the mesh
 		return nil, protocol.Errorf(protocol.CodeUnavailable, "the router has not loaded the workers from the registry yet")
 	}
 	q := m.Queues.GetOrCreate(m.name)

@@ -70,7 +70,7 @@ func newFixture(t *testing.T) *fixture {
 	t.Helper()
 	f := &fixture{Fixture: shardtest.New(t), broker: shardtest.NewBroker("b"), replies: map[string]string{}}
 	f.UseBroker(f.broker)
-	f.broker.Held.Ready, f.ledger.Ledger, f.Queues.WorkersLoaded = 1, f.Ledger, true
+	f.broker.Held.Ready, f.ledger.Ledger, f.Queues.RegistryLoaded = 1, f.Ledger, true
 	quarantine := &delivery.Quarantine{Clock: &f.Clock, Queues: &f.Queues}
 	f.tracker = delivery.Tracker{Clock: &f.Clock, Queues: &f.Queues, Backlog: &f.Backlog, Consumers: &f.Consumers, Quarantine: quarantine}
 	f.sender = delivery.Sender{

@@ -253,7 +253,7 @@ func (a *Appender) Tick() {
 		case !a.isRemoteFIFO(q) || a.IsClosed(q) || q.HasEnded():
 			delete(a.lists, q)
 			a.releaseAll(q, append(l.held.all(), l.waiting...))
-		case len(l.waiting) > 0 && a.Queues.WorkersLoaded && a.target(q) != nil:
+		case len(l.waiting) > 0 && a.Queues.RegistryLoaded && a.target(q) != nil:
 			a.start(q, l)
 		}
 	}

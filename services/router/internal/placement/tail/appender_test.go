@@ -52,7 +52,7 @@ func newFixture(t *testing.T) *fixture {
 	}
 	f.remote = remote
 	f.UseBroker(remote)
-	f.Queues.MarkWorkersLoaded()
+	f.Queues.MarkRegistryLoaded()
 	f.segments = migrate.Segments{Log: f.Log, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, OnCommitted: func() {}}
 	f.segments.Restore()
 	f.appender = Appender{
