@@ -158,7 +158,7 @@ func (v *View) Run(ctx context.Context) {
 }
 
 // refreshWorkers waits for the first load of the definitions and then reads the workers. The worker cache calls
-// Shard.RegistryLoaded, which also promises the definitions.
+// Shard.RegistryLoaded, which requires the definitions to be loaded.
 func (v *View) refreshWorkers(ctx context.Context) error {
 	select {
 	case <-v.Definitions.loaded:
