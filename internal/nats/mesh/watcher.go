@@ -13,6 +13,8 @@ import (
 const (
 	resyncInterval  = time.Minute // how often all keys are read again
 	watchRetryDelay = time.Second // delay before restarting a failed watch
+	// watchStartTimeout limits the wait for a watch's consumer. A cluster drops the request during an election.
+	watchStartTimeout = 5 * time.Second
 )
 
 // Watcher reports the entries of a KV bucket and changes to them. It restarts its watch
@@ -68,7 +70,13 @@ func (f *Watcher) watchOnce(ctx context.Context) error {
 
 // report starts a watch, and passes its entries to the callbacks until watching ends.
 func (f *Watcher) report(ctx, watching context.Context) error {
+	watching, cancel := context.WithCancel(watching)
+	defer cancel()
+	timeout := time.AfterFunc(watchStartTimeout, cancel)
 	w, err := f.KV.Watch(watching, f.Keys)
+	if !timeout.Stop() {
+		return nil // Run starts another watch
+	}
 	if err != nil {
 		return err
 	}

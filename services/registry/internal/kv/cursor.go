@@ -2,6 +2,7 @@ package kv
 
 import (
 	"context"
+	"errors"
 	"math"
 	"sync"
 	"time"
@@ -17,6 +18,9 @@ const (
 	catchUpTimeout = 5 * time.Second
 	// catchUpRecheck is the interval at which CatchUp checks whether the record it waits for was purged.
 	catchUpRecheck = 50 * time.Millisecond
+	// stallTimeout is how long CatchUp waits for a silent watch before it restarts the watch. A watch's
+	// consumer is lost with the node that hosts it, and nats.go takes up to 20 s to replace it.
+	stallTimeout = 2 * time.Second
 )
 
 // Cursor tracks how far a watch has applied the records that match a key pattern. It lets a cache
@@ -29,6 +33,8 @@ type Cursor struct {
 	mu       sync.Mutex
 	applied  uint64        // the highest revision that the watch has applied
 	advanced chan struct{} // closed and replaced when applied grows; nil until Watch is called
+	activeAt time.Time     // when the watch last applied a record or was restarted
+	restart  func()
 }
 
 // NewCursor returns a cursor for the keys that match a subject pattern.
@@ -41,16 +47,33 @@ func (c *Cursor) Watch(ctx context.Context, w mesh.Watcher) {
 	c.mu.Unlock()
 	apply := w.OnEntry
 	w.Keys = c.pattern
-	w.OnEntry = func(ctx context.Context, entry jetstream.KeyValueEntry, first bool) {
-		apply(ctx, entry, first)
+	w.OnEntry = func(_ context.Context, entry jetstream.KeyValueEntry, first bool) {
+		apply(ctx, entry, first) // a restart does not interrupt it
 		c.advance(entry.Revision())
 	}
-	c.bucket.Watch(ctx, w)
+	for ctx.Err() == nil {
+		watching, restart := context.WithCancel(ctx)
+		c.mu.Lock()
+		c.activeAt, c.restart = time.Now(), restart
+		c.mu.Unlock()
+		c.bucket.Watch(watching, w)
+		restart()
+	}
+}
+
+// restartIfStalled restarts a watch that has been both behind and silent for stallTimeout.
+func (c *Cursor) restartIfStalled(behindSince time.Time) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if min(time.Since(behindSince), time.Since(c.activeAt)) >= stallTimeout {
+		c.restart()
+	}
 }
 
 func (c *Cursor) advance(revision uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	c.activeAt = time.Now()
 	if revision > c.applied {
 		close(c.advanced)
 		c.applied, c.advanced = revision, make(chan struct{})
@@ -87,7 +110,7 @@ func (c *Cursor) awaitNewest(ctx context.Context) error {
 	if _, advanced := c.position(); advanced == nil {
 		return nil // there is no watch
 	}
-	for target := uint64(math.MaxUint64); ; {
+	for target, start := uint64(math.MaxUint64), time.Now(); ; {
 		// Only the stream's leader is sure to have applied every confirmed write.
 		last, err := jslog.NewestOf(ctx, c.bucket.js.Conn(), "KV_"+BucketName, subjectPrefix+c.pattern)
 		if err != nil {
@@ -98,6 +121,10 @@ func (c *Cursor) awaitNewest(ctx context.Context) error {
 		if c.await(ctx, target) {
 			return nil
 		}
+		if ctx.Err() != nil {
+			return errors.New("it has not received the latest changes")
+		}
+		c.restartIfStalled(start)
 	}
 }
 

@@ -44,6 +44,21 @@ func TestCursor_CatchUpWaitsForSlowWatch(t *testing.T) {
 	registrytest.Equal(t, "applied revision", applied.Load(), want)
 }
 
+func TestCursor_CatchUpRestartsWatchThatLostItsConsumer(t *testing.T) {
+	env := registrytest.New(t)
+	var applied atomic.Uint64
+	cursor := watch(t, env.Bucket, func(_ context.Context, revision uint64) { applied.Store(revision) })
+	js, err := jetstream.New(env.Conn)
+	registrytest.NoError(t, err)
+	stream, err := js.Stream(t.Context(), "KV_"+kv.BucketName)
+	registrytest.NoError(t, err)
+	registrytest.NoError(t, stream.DeleteConsumer(t.Context(), <-stream.ConsumerNames(t.Context()).Name()))
+	want := put(t, env.Bucket, "k.a", "one", 0)
+	_, err = cursor.CatchUp(t.Context())
+	registrytest.NoError(t, err)
+	registrytest.Equal(t, "applied revision", applied.Load(), want)
+}
+
 func TestCursor_CatchUpReturnsIfWatchIsStuck(t *testing.T) {
 	b := registrytest.New(t).Bucket
 	cursor := watch(t, b, func(ctx context.Context, _ uint64) { <-ctx.Done() })
