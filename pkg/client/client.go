@@ -124,7 +124,7 @@ func (c *Client) Namespace() string { return c.namespace }
 // open connects to NATS and starts the client's own publisher. On failure it leaves nothing open.
 func (c *Client) open(ctx context.Context, address string, o *options) (err error) {
 	if c.nc, err = nats.Connect(address, c.natsOptions(ctx, o)...); err != nil {
-		if explained := o.auth.Explain(ctx, address, err); explained != nil {
+		if explained := o.auth.ExplainWith(ctx, address, o.nats, err); explained != nil {
 			return explained
 		}
 		return protocol.Errorf(protocol.CodeUnavailable, "failed to connect to the mesh at %s (%v): check the address or start a mesh with `waybill up`", c.address, redact.Error(err, address))

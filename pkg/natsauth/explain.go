@@ -1,6 +1,7 @@
 package natsauth
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -33,10 +34,16 @@ const (
 // INVALID_ARGS if the options do not fit the server. It is LIMIT_EXCEEDED if the user has too many
 // connections. To find the cause, Explain may open up to three short connections, which end with ctx.
 func (o Options) Explain(ctx context.Context, url string, connectErr error) error {
+	return o.ExplainWith(ctx, url, nil, connectErr)
+}
+
+// ExplainWith is like Explain for a connection with additional options. login holds the connection's
+// options, including those from NATS. The short connections use its dialer, but not its handlers.
+func (o Options) ExplainWith(ctx context.Context, url string, login []nats.Option, connectErr error) error {
 	if connectErr == nil || protocol.CodeOf(connectErr) == protocol.CodeInvalidArgs {
 		return connectErr
 	}
-	f := failure{Options: o, url: url, server: "NATS at " + redact.URL(url), err: connectErr}
+	f := failure{Options: o, url: url, server: "NATS at " + redact.URL(url), err: connectErr, login: login}
 	if err := f.explainLogin(ctx); err != nil {
 		return err
 	}
@@ -49,7 +56,7 @@ func (o Options) Explain(ctx context.Context, url string, connectErr error) erro
 // CheckWithdrawn returns FORBIDDEN with the cause if NATS refused a reconnect with the error refusal
 // because the credentials were revoked or have expired. It returns nil for any other refusal, which
 // may be transient. login holds the connection's options, including those from NATS, because the
-// key file may have been replaced since. CheckWithdrawn opens connections as Explain does.
+// key file may have been replaced since. CheckWithdrawn opens connections as ExplainWith does.
 func (o Options) CheckWithdrawn(ctx context.Context, url string, login []nats.Option, refusal error) error {
 	f := failure{Options: o, url: url, server: "NATS at " + redact.URL(url), err: refusal, login: login}
 	switch {
@@ -220,7 +227,10 @@ func (f *failure) probe(ctx context.Context, timeout time.Duration, extra ...nat
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	opts = append(opts, nats.Name("waybill-login-probe"), nats.NoReconnect(), nats.Timeout(timeout), nats.SkipHostLookup(),
-		nats.SetCustomDialer(contextDialer{ctx}), nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}))
+		nats.RetryOnFailedConnect(false), withoutHandlers, func(o *nats.Options) error {
+			o.CustomDialer = contextDialer{ctx, o.CustomDialer, cmp.Or(o.Dialer, new(net.Dialer))}
+			return nil
+		})
 	nc, err := nats.Connect(f.url, append(opts, extra...)...)
 	if err == nil {
 		nc.Close()
@@ -228,12 +238,33 @@ func (f *failure) probe(ctx context.Context, timeout time.Duration, extra ...nat
 	return err
 }
 
+// withoutHandlers keeps a probe from reporting its events as those of the caller's connection.
+func withoutHandlers(o *nats.Options) error {
+	o.ConnectedCB, o.DisconnectedErrCB, o.ClosedCB, o.DiscoveredServersCB, o.LameDuckModeHandler = nil, nil, nil, nil, nil
+	o.AsyncErrorCB = func(*nats.Conn, *nats.Subscription, error) {} // the default prints the error
+	return nats.NoCallbacksAfterClientClose()(o)
+}
+
 // contextDialer opens connections that are closed when its context ends.
-type contextDialer struct{ ctx context.Context }
+type contextDialer struct {
+	ctx      context.Context
+	custom   nats.CustomDialer // may be nil
+	standard *net.Dialer
+}
+
+// SkipTLSHandshake reports whether the custom dialer performs the TLS handshake itself.
+func (d contextDialer) SkipTLSHandshake() bool {
+	custom, ok := d.custom.(interface{ SkipTLSHandshake() bool })
+	return ok && custom.SkipTLSHandshake()
+}
 
 // Dial implements nats.CustomDialer.
-func (d contextDialer) Dial(network, address string) (net.Conn, error) {
-	conn, err := new(net.Dialer).DialContext(d.ctx, network, address)
+func (d contextDialer) Dial(network, address string) (conn net.Conn, err error) {
+	if d.custom != nil {
+		conn, err = d.custom.Dial(network, address)
+	} else {
+		conn, err = d.standard.DialContext(d.ctx, network, address)
+	}
 	if err == nil {
 		context.AfterFunc(d.ctx, func() { _ = conn.Close() })
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"log/slog"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"time"
 
@@ -61,12 +62,15 @@ const (
 // invalid Auth options or a login or TLS failure; see natsauth.Options.Explain for those errors.
 func Connect(ctx context.Context, o ConnectOptions) (*nats.Conn, error) {
 	o.URL = cmp.Or(o.URL, nats.DefaultURL)
-	opts, err := o.Auth.NATS()
+	login, err := o.Auth.NATS()
 	if err != nil {
 		return nil, err
 	}
+	if o.InProcess != nil {
+		login = append(login, nats.InProcessServer(o.InProcess))
+	}
 	node := new(nodewatch.Watcher)
-	opts = append(opts, o.options(node)...)
+	opts := slices.Concat(login, o.options(node))
 	retrying, cancel := context.WithTimeout(ctx, cmp.Or(o.Timeout, defaultConnectTimeout))
 	defer cancel()
 	for attempt := 1; ; attempt++ {
@@ -75,7 +79,7 @@ func Connect(ctx context.Context, o ConnectOptions) (*nats.Conn, error) {
 			node.Attach(nc)
 			return nc, nil
 		}
-		if explained := o.Auth.Explain(ctx, o.URL, err); explained != nil {
+		if explained := o.Auth.ExplainWith(ctx, o.URL, slices.Concat(login, o.Options), err); explained != nil {
 			return nil, explained
 		}
 		if !Sleep(retrying, reconnectDelay(attempt)) {
@@ -111,9 +115,6 @@ func (o ConnectOptions) options(node *nodewatch.Watcher) []nats.Option {
 		nats.CustomReconnectDelay(reconnectDelay),
 		nats.PingInterval(protocol.ClientPingInterval),
 		nats.MaxPingsOutstanding(protocol.ClientMaxPingsOutstanding),
-	}
-	if o.InProcess != nil {
-		opts = append(opts, nats.InProcessServer(o.InProcess))
 	}
 	if o.NoBuffer {
 		opts = append(opts, nats.ReconnectBufSize(-1))

@@ -126,6 +126,27 @@ func TestConnect_ExplainsLoginAndTLSFailures(t *testing.T) {
 	})
 }
 
+// proxyDialer connects to its own address, whichever address it is given.
+type proxyDialer string
+
+func (d proxyDialer) Dial(network, _ string) (net.Conn, error) { return net.Dial(network, string(d)) }
+
+func TestConnect_ExplainsFailureThroughCustomDialer(t *testing.T) {
+	pair, err := nkeys.CreateUser()
+	noLoginError(t, err)
+	seed, err := pair.Seed()
+	noLoginError(t, err)
+	proxy := proxyDialer(fmt.Sprintf("127.0.0.1:%d", startStock(t, acceptsToken(natsauth.StatusRevoked))))
+	_, err = mesh.Connect(meshtest.Context(t), mesh.ConnectOptions{
+		URL:     "nats://127.0.0.1:1",
+		Auth:    natsauth.Options{NKey: certstest.WriteFile(t, natsauth.FormatKey("alice", seed))},
+		Options: []nats.Option{nats.Timeout(meshtest.Timeout), nats.SetCustomDialer(proxy)},
+	})
+	if got := fmt.Sprint(err); !strings.Contains(got, "were revoked") {
+		t.Errorf("got %v, want the cause that only the proxied server knows", err)
+	}
+}
+
 func TestConnect_RereadsPasswordAtReconnect(t *testing.T) {
 	passwords := make(chan string, 1)
 	port := startStock(t, &server.Options{CustomClientAuthentication: authenticator(func(o *server.ClientOpts) bool {
