@@ -158,6 +158,9 @@ func (w *Worker) deliveryLogger(ctx context.Context, d *Delivery) *slog.Logger {
 
 func deliveryAttributes(ctx context.Context, d *Delivery) []any {
 	all := []any{"message_id", d.ID, "attempt", d.Attempt}
+	if d.Execution != "" {
+		all = append(all, "execution", d.Execution)
+	}
 	if sc := trace.SpanContextFromContext(ctx); sc.IsValid() && !tracing.IsUnsampled(ctx) {
 		all = append(all, "trace_id", sc.TraceID().String(), "span_id", sc.SpanID().String())
 	}

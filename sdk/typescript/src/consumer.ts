@@ -221,6 +221,9 @@ export class Consumer {
   }
 
   #logFields({ wire }: Attempt) {
-    return { ...sourceField(this.options.source, this.options.origin), message_id: wire.id, attempt: wire.attempt };
+    const { source, origin } = this.options;
+    const execution = wire.execution ?? origin.execution;
+    const fields = { ...sourceField(source, origin), message_id: wire.id, attempt: wire.attempt };
+    return execution ? { ...fields, execution } : fields;
   }
 }

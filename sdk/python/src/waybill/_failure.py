@@ -36,8 +36,9 @@ class Failure(Exception):
     @staticmethod
     def log(error: BaseException, label: str, delivery: Delivery) -> None:
         if not isinstance(error, (Failure, Snooze)):
-            text = "handler failed: %s message_id=%s attempt=%d"
-            log.warning(text, label, delivery.id, delivery.attempt, exc_info=error)
+            text = "handler failed: %s message_id=%s attempt=%d%s"
+            execution = f" execution={delivery.execution}" if delivery.execution else ""
+            log.warning(text, label, delivery.id, delivery.attempt, execution, exc_info=error)
 
 
 def failure_text(error: BaseException) -> str:
