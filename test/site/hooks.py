@@ -67,6 +67,8 @@ def on_page_markdown(markdown, page, **_):
 
 def on_page_content(html, page, files, **_):
     """Load Mermaid on pages with a diagram. The theme would otherwise request it from a CDN."""
+    if page.file.src_uri.startswith("api/"):
+        return f'<div class="api">{html}</div>'  # for site.css
     if 'class="mermaid"' not in html:
         return html
     return f'{html}<script src="{files.get_file_from_path("assets/mermaid.js").url_relative_to(page.file)}"></script>'

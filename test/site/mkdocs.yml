@@ -35,10 +35,10 @@ plugins:
           paths: [../../sdk/python/src]
           options:
             annotations_path: source
+            extensions: [attributes.py]
             filters: ["!^_"]
             inherited_members: true
             merge_init_into_class: true
-            show_attribute_values: false
             show_bases: false
             show_if_no_docstring: true
             show_root_toc_entry: false

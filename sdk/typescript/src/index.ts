@@ -1,3 +1,12 @@
+/**
+ * Publishes and consumes Waybill messages, jobs and function calls.
+ *
+ * Declare typed jobs and stages on the {@link App} that {@link createApp} returns, and run them with `waybill-worker`.
+ * {@link connect} returns the {@link Client} on which an application is built.
+ *
+ * @module
+ */
+
 export { type App, type AppOptions, createApp } from "./app.js";
 export { authFromEnv, type AuthOptions } from "./auth.js";
 export { BatchError, type Client, connect } from "./client.js";

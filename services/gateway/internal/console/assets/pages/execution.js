@@ -70,7 +70,7 @@ const executionNotices = (e) => [
   e.abandoned && e.state !== 'cancelled' && notice('bad', 'This execution can no longer succeed', 'A dead letter was discarded or has expired, messages were purged, or the loss of a message was accepted.'),
   e.warnings && notice('warn', 'This execution needs attention', e.warnings),
   e.state === 'open' && e.finished && notice('info', 'This execution is idle', 'It has no pending messages. It gets an outcome once it is closed.'),
-  e.completion_pending && notice('info', 'A completion message is waiting for the other messages'),
+  e.completion_pending && notice('info', 'The completion message is not published yet'),
   e.deletion_pending && notice('info', 'The messages are still being deleted'),
 ];
 
