@@ -4,10 +4,13 @@ package sim
 
 import (
 	"context"
+	"encoding/json"
 	"strings"
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/ops/admin"
@@ -343,5 +346,40 @@ func TestRegistry_ListsWorkersSoonAfterNATSRestart(t *testing.T) {
 			_, err := mesh.Call(ctx, f.admin, wire.OpWorkers, wire.WorkersRequest{})
 			f.must(err)
 		}
+	})
+}
+
+// A stalled retry service can reply after the router has lost the shard and opened it again.
+func TestRouter_IgnoresDecisionRequestedBeforeShardReopened(t *testing.T) {
+	withQueue(t, func(f *fixture) {
+		_, err := f.producer.Work(f.Context(), "e", "r", func(_ context.Context, d *client.Delivery) error {
+			if d.Attempt == 1 {
+				return errScripted
+			}
+			return nil
+		})
+		f.must(err)
+		f.each("retry", (*instance).stop)
+		stale, err := json.Marshal(wire.DecideReply{Items: []wire.Decision{{Action: wire.ActionDeadLetter, Attempt: 1, Reason: protocol.ReasonRejected}}})
+		f.must(err)
+		var first string
+		requests, err := f.admin.Subscribe(wire.OpDecide.Subject, func(m *nats.Msg) {
+			if first == "" {
+				first = m.Reply
+			} else if err := f.admin.Publish(first, stale); err != nil {
+				f.Error(err)
+			}
+		})
+		f.must(err)
+		f.must(f.admin.Flush())
+		f.publish()
+		time.Sleep(100 * time.Millisecond)
+		for _, router := range []string{"router-a", "router-b"} {
+			f.each(router, func(i *instance) { i.current.Load().host.cut(longestFault) })
+			time.Sleep(2 * longestFault)
+		}
+		f.must(requests.Unsubscribe())
+		f.each("retry", (*instance).start)
+		f.wantTotals(totals{acknowledged: 1, failed: 1})
 	})
 }

@@ -5,10 +5,12 @@ import (
 	"encoding/json"
 	"slices"
 	"strconv"
+	"strings"
 	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nuid"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/security/access"
@@ -58,6 +60,7 @@ type Handle struct {
 	name          string
 	index         int
 	outcomePrefix string // starts the reply subject of each delivery
+	replyPrefix   string // is unique to this Handle; see HandleReply
 	opensDraining bool
 	env           *Env
 	shard         *shard
@@ -73,7 +76,7 @@ type Handle struct {
 func NewHandle(env *Env, name string, index int, draining bool) *Handle {
 	o := &Handle{
 		name: name, index: index, outcomePrefix: clientwire.SubjectOutcome + name + ".", opensDraining: draining,
-		env: env, opened: make(chan struct{}),
+		replyPrefix: nuid.Next() + "-", env: env, opened: make(chan struct{}),
 	}
 	o.shard = &shard{env: env, handle: o}
 	return o
@@ -370,16 +373,19 @@ func (o *Handle) exec(ctx context.Context, f func()) error {
 }
 
 // Kinds of asynchronous request. All replies, including "no responders", arrive on one
-// subscription. Their subjects have the form <inbox>.<kind>.<shard>.<detail>.
+// subscription. Their subjects have the form <inbox>.<kind>.<shard>.<detail>, where
+// the detail is the handle's replyPrefix and a request id.
 const (
-	replyKindActions     = "actions"    // detail: request id
-	replyKindDeadLetters = "dlq-exists" // detail: request id
+	replyKindActions     = "actions"
+	replyKindDeadLetters = "dlq-exists"
 )
 
-// HandleReply passes a reply to the component of the shard that sent the request.
+// HandleReply passes a reply to the component of the shard that sent the request. It ignores the
+// replies to an earlier Handle of the shard, which used the same request ids.
 func (o *Handle) HandleReply(kind, detail string, m *nats.Msg) {
-	switch requestID, err := strconv.ParseUint(detail, 10, 64); {
-	case err != nil:
+	id, isOwn := strings.CutPrefix(detail, o.replyPrefix)
+	switch requestID, err := strconv.ParseUint(id, 10, 64); {
+	case !isOwn, err != nil:
 	case kind == replyKindActions:
 		o.send(funcEvent(func(sh *shard) { sh.decider.HandleReply(requestID, m) }))
 	case kind == replyKindDeadLetters:

@@ -254,7 +254,7 @@ func (sh *shard) warn(w *workers.Worker, text string) {
 // requester returns a function that publishes a request as JSON without waiting.
 // Handle.HandleReply receives any reply, with the given kind and the request's detail.
 func (sh *shard) requester(kind string) func(subject, detail string, body any) error {
-	prefix := sh.env.Inbox + "." + kind + "." + sh.handle.name + "."
+	prefix := sh.env.Inbox + "." + kind + "." + sh.handle.name + "." + sh.handle.replyPrefix
 	return func(subject, detail string, body any) error {
 		return sh.env.PublishJSON(subject, prefix+detail, body)
 	}
