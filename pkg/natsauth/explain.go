@@ -38,7 +38,8 @@ func (o Options) Explain(ctx context.Context, url string, connectErr error) erro
 }
 
 // ExplainWith is like Explain for a connection with additional options. login holds the connection's
-// options, including those from NATS. The short connections use its dialer, but not its handlers.
+// options, including those that [Options.NATS] returns. The short connections use its dialer, but not
+// its handlers.
 func (o Options) ExplainWith(ctx context.Context, url string, login []nats.Option, connectErr error) error {
 	if connectErr == nil || protocol.CodeOf(connectErr) == protocol.CodeInvalidArgs {
 		return connectErr
@@ -55,8 +56,8 @@ func (o Options) ExplainWith(ctx context.Context, url string, login []nats.Optio
 
 // CheckWithdrawn returns FORBIDDEN with the cause if NATS refused a reconnect with the error refusal
 // because the credentials were revoked or have expired. It returns nil for any other refusal, which
-// may be transient. login holds the connection's options, including those from NATS, because the
-// key file may have been replaced since. CheckWithdrawn opens connections as ExplainWith does.
+// may be transient. login holds the connection's options, including those that [Options.NATS] returned,
+// because the key file may have been replaced since. CheckWithdrawn opens connections as ExplainWith does.
 func (o Options) CheckWithdrawn(ctx context.Context, url string, login []nats.Option, refusal error) error {
 	f := failure{Options: o, url: url, server: "NATS at " + redact.URL(url), err: refusal, login: login}
 	switch {

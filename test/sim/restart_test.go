@@ -10,8 +10,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/nats-io/nats.go"
-
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -349,37 +347,67 @@ func TestRegistry_ListsWorkersSoonAfterNATSRestart(t *testing.T) {
 	})
 }
 
-// A stalled retry service can reply after the router has lost the shard and opened it again.
+// replyLate makes a router send a request on subject, lose its shard, and open the shard again. It then answers the
+// first request with reply, as a stalled service would. cause must make the router send the request and repeat it.
+func (f *fixture) replyLate(subject string, reply any, cause func()) {
+	f.Helper()
+	data, err := json.Marshal(reply)
+	f.must(err)
+	first, second := f.instance("router-a"), f.instance("router-b")
+	second.stop()
+	requests, err := f.admin.SubscribeSync(subject)
+	f.must(err)
+	f.must(f.admin.Flush())
+	// A reply subject ends with the request id, which restarts at 1 when a shard opens.
+	awaitFirstRequest := func() (replySubject string) {
+		ctx, cancel := context.WithTimeout(f.Context(), 2*longestFault)
+		defer cancel()
+		for !strings.HasSuffix(replySubject, "-1") {
+			m, err := requests.NextMsgWithContext(ctx)
+			f.must(err)
+			replySubject = m.Reply
+		}
+		return replySubject
+	}
+	cause()
+	staleSubject := awaitFirstRequest()
+	first.current.Load().host.cut(longestFault)
+	second.start()
+	awaitFirstRequest()
+	second.stop()
+	awaitFirstRequest()
+	f.must(f.admin.Publish(staleSubject, data))
+	f.must(requests.Unsubscribe())
+	second.start()
+}
+
 func TestRouter_IgnoresDecisionRequestedBeforeShardReopened(t *testing.T) {
 	withQueue(t, func(f *fixture) {
-		_, err := f.producer.Work(f.Context(), "e", "r", func(_ context.Context, d *client.Delivery) error {
-			if d.Attempt == 1 {
-				return errScripted
-			}
-			return nil
+		k, id := f.work(), f.publish()
+		stale := wire.DecideReply{Items: []wire.Decision{{Action: wire.ActionDeadLetter, Attempt: 1, Reason: protocol.ReasonRejected}}}
+		f.replyLate(wire.OpDecide.Subject, stale, func() {
+			f.each("retry", (*instance).stop)
+			k.next(id, 1) <- errScripted
 		})
-		f.must(err)
-		f.each("retry", (*instance).stop)
-		stale, err := json.Marshal(wire.DecideReply{Items: []wire.Decision{{Action: wire.ActionDeadLetter, Attempt: 1, Reason: protocol.ReasonRejected}}})
-		f.must(err)
-		var first string
-		requests, err := f.admin.Subscribe(wire.OpDecide.Subject, func(m *nats.Msg) {
-			if first == "" {
-				first = m.Reply
-			} else if err := f.admin.Publish(first, stale); err != nil {
-				f.Error(err)
-			}
-		})
-		f.must(err)
-		f.must(f.admin.Flush())
-		f.publish()
-		time.Sleep(100 * time.Millisecond)
-		for _, router := range []string{"router-a", "router-b"} {
-			f.each(router, func(i *instance) { i.current.Load().host.cut(longestFault) })
-			time.Sleep(2 * longestFault)
-		}
-		f.must(requests.Unsubscribe())
 		f.each("retry", (*instance).start)
-		f.wantTotals(totals{acknowledged: 1, failed: 1})
+		k.next(id, 2) <- nil
+	})
+}
+
+func TestRouter_IgnoresDeadLetterLookupRequestedBeforeShardReopened(t *testing.T) {
+	withQueue(t, func(f *fixture) {
+		k := f.work(client.FIFO(), client.OnDeadLetter(protocol.DeadLetterBlock))
+		first, second := f.publish(), f.publish()
+		f.replyLate(wire.DLQExistsSubject("*"), wire.DLQExistsReply{Exists: []bool{false}}, func() {
+			k.next(first, 1) <- client.Reject(errScripted)
+			f.awaitQueue("the dead letter", func(q wire.QueueInfo) bool { return q.Dead == 1 && q.InHandover == 0 })
+			f.each("dlq", (*instance).stop)
+		})
+		f.each("dlq", (*instance).start)
+		f.awaitReady()
+		k.wantNone()
+		_, err := admin.Discard(f.Context(), f.admin, admin.Selection{MessageID: first})
+		f.must(err)
+		k.next(second, 1) <- nil
 	})
 }

@@ -98,9 +98,9 @@ func TestLogs_NeverContainPayload(t *testing.T) {
 	if strings.Contains(logs, payload) {
 		t.Errorf("a payload is in the log:\n%s", logs)
 	}
-	about := regexp.MustCompile(`handler failed.* message_id=[0-9a-f-]{36} .*trace_id=` + trace + ` span_id=[0-9a-f]{16}`)
+	about := regexp.MustCompile(`handler failed.* message_id=[0-9a-f-]{36} .*execution=run trace_id=` + trace + ` span_id=[0-9a-f]{16}`)
 	if !about.MatchString(clientLog.String()) {
-		t.Errorf("no line about a failed delivery has its message and trace:\n%s", clientLog)
+		t.Errorf("no line about a failed delivery has its message, execution and trace:\n%s", clientLog)
 	}
 	for _, s := range c.All() {
 		if strings.Contains(s.Span.String(), payload) {

@@ -1,9 +1,10 @@
 """Tests of the error text of a failed delivery."""
 
 import unittest
+from types import SimpleNamespace
 
 import waybill
-from waybill._failure import failure_text, without_stack
+from waybill._failure import Failure, failure_text, without_stack
 
 
 def raised(error, cause=None, implicit=False):
@@ -48,3 +49,8 @@ class FailureTest(unittest.TestCase):
         first, second = ValueError("a1"), ValueError("b2")
         first.__cause__, second.__cause__ = second, first
         self.assertEqual(without_stack(failure_text(first)), "ValueError: a1: ValueError: b2")
+
+    def test_log_names_the_execution(self):
+        with self.assertLogs("waybill") as logs:
+            Failure.log(ValueError("no luck"), "route=step", SimpleNamespace(id="m", attempt=2, execution="run"))
+        self.assertIn("handler failed: route=step message_id=m attempt=2 execution=run", logs.output[0])

@@ -89,6 +89,15 @@ test("a call fails if its handler returns a failure, and uses the client's codec
   assert.equal(await exact.call("default", "next", 2n ** 53n), 9007199254740993n);
 });
 
+test("the log of a failed delivery names its execution", async (t) => {
+  const logged = deferred<Record<string, unknown> | undefined>();
+  const client = await connect(mesh.url, { logger: { ...logger, warn: (_, fields) => logged.resolve(fields) } });
+  t.after(() => client.close());
+  await client.work("logged", "step", () => Promise.reject(new RejectError("no such month")));
+  await producer.publish(queue("logged", "step"), "");
+  assert.equal((await logged.promise)?.execution, "logged");
+});
+
 test("a carriage return in a reply subject does not disturb the connection", async (t) => {
   const warnings: string[] = [];
   const client = await connect(mesh.url, { logger: { ...logger, warn: (message) => warnings.push(message) } });
