@@ -20,7 +20,7 @@ func TestRateLimit_Parse(t *testing.T) {
 			t.Errorf("%q: got %v, want nil", valid, err)
 		}
 	}
-	for _, invalid := range []protocol.RateLimit{"100", "0/1s", "-1/1s", "1000001/1s", "1/0s", "1/s", "1/500ms", "1/1.5s", "1/25h", "1/1d", "1/1s\n", "None", "9/1s,burst=1", "9/1s,burst=5", "9/1s,burst=", "none,burst=2"} {
+	for _, invalid := range []protocol.RateLimit{"100", "0/1s", "-1/1s", "1000001/1s", "1/0s", "1/s", "1/500ms", "1/1.5s", "1/25h", "1/1d", "1/1s\n", "None", "9/1s,burst=0", "9/1s,burst=1", "9/1s,burst=5", "9/1s,burst=", "none,burst=2"} {
 		if err := invalid.Validate(); protocol.CodeOf(err) != protocol.CodeInvalidArgs {
 			t.Errorf("%q: got %v, want INVALID_ARGS", invalid, err)
 		}
