@@ -16,7 +16,7 @@ var optionFeatures = []optionFeature{
 	{format.GroupLimits, func(o *protocol.QueueOptions) bool {
 		return o.GroupConcurrency > 0 || o.Type != protocol.TypeFIFO && o.GroupRateLimit.IsLimited()
 	}},
-	{format.RateBursts, func(o *protocol.QueueOptions) bool { return Burst(o.RateLimit) > 1 || Burst(o.GroupRateLimit) > 1 }},
+	{format.RateBursts, func(o *protocol.QueueOptions) bool { return o.RateLimit.Burst() > 1 || o.GroupRateLimit.Burst() > 1 }},
 	{format.Results, func(o *protocol.QueueOptions) bool { return o.ResultTTLMs+o.ResultMaxBytes != 0 }},
 }
 

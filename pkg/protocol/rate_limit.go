@@ -3,6 +3,7 @@ package protocol
 import (
 	"regexp"
 	"strconv"
+	"strings"
 	"time"
 )
 
@@ -36,9 +37,15 @@ func (r RateLimit) Parse() (count int, period time.Duration, ok bool) {
 	}
 	count, countErr := strconv.Atoi(parts[1])
 	period, periodErr := time.ParseDuration(parts[2])
-	burst, _ := strconv.Atoi(parts[3]) // 0 if there is none
-	isBurstValid := burst == 0 || burst > 1 && burst <= count/2
+	isBurstValid := parts[3] == "" || r.Burst() > 1 && r.Burst() <= count/2
 	return count, period, countErr == nil && periodErr == nil && count <= maxRateCount && period <= maxRatePeriod && isBurstValid
+}
+
+// Burst returns the number of deliveries that can start at once under a valid limit. It is 1 if r has no burst.
+func (r RateLimit) Burst() int {
+	_, text, _ := strings.Cut(string(r), ",burst=")
+	burst, _ := strconv.Atoi(text) // 0 if there is none
+	return max(burst, 1)
 }
 
 // IsLimited reports whether r is neither unset nor RateLimitNone.

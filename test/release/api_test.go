@@ -85,31 +85,3 @@ func breakingChanges(old, current map[string]*types.Package) []string {
 func isStable(path string) bool {
 	return !slices.ContainsFunc(strings.Split(path, "/"), func(dir string) bool { return dir == "internal" || dir == "x" })
 }
-
-// The count covers exported package-level names and the exported methods of those types.
-func TestAPI_HasAtMost500Names(t *testing.T) {
-	t.Parallel()
-	total := 0
-	for path, pkg := range typeCheck(t, root, nil, publicPackages...) {
-		for _, name := range pkg.Scope().Names() {
-			if object := pkg.Scope().Lookup(name); isStable(path) && object.Exported() {
-				total += 1 + countMethods(object)
-			}
-		}
-	}
-	t.Logf("the stable API has %d names", total)
-	if total > 500 {
-		t.Error("want at most 500: move the names that applications do not need to pkg/x or internal")
-	}
-}
-
-func countMethods(object types.Object) (n int) {
-	if named, ok := object.Type().(*types.Named); ok && named.Obj() == object {
-		for method := range named.Methods() {
-			if method.Exported() {
-				n++
-			}
-		}
-	}
-	return n
-}

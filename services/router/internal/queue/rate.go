@@ -24,7 +24,7 @@ func newPace(limit protocol.RateLimit) pace {
 	if !ok {
 		return pace{}
 	}
-	early := int64(wire.Burst(limit) - 1)
+	early := int64(limit.Burst() - 1)
 	n, slack := int64(count)-early, int64(period/100)
 	interval := (int64(period) + slack + n - 1) / n
 	return pace{limit: limit, interval: interval, lead: early * interval, slack: slack}
