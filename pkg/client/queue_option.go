@@ -201,3 +201,9 @@ func RetainForever() QueueOption { return option("retention", protocol.Retention
 // Reset makes Define restore the default of the option with the given JSON name, such as "queue_concurrency".
 // Subscriptions do not accept it.
 func Reset(name string) QueueOption { return option(name, nil) }
+
+// IncompatibleGrace sets how long a message waits for a worker that can decode it, before it is dead-lettered. The
+// period starts when the first worker hands it back. The resolution is one millisecond, and the default is one hour.
+func IncompatibleGrace(d time.Duration) QueueOption {
+	return option("incompatible_grace_ms", d.Milliseconds())
+}

@@ -59,6 +59,9 @@ type QueueOptions struct { //nolint:recvcheck // a value type, of which only Set
 	BackoffMaxMs int64 `json:"backoff_max_ms,omitempty"`
 	// BackoffJitter shortens each delay at random. The default is JitterNone.
 	BackoffJitter Jitter `json:"backoff_jitter,omitempty"`
+	// IncompatibleGraceMs is how long after its first outcome Incompatible a message waits for a worker that can decode
+	// it, before it is dead-lettered. The default is one hour.
+	IncompatibleGraceMs int64 `json:"incompatible_grace_ms,omitempty"`
 
 	// ResultTTLMs is how long the result or error of a finished message is kept. By default, none is kept.
 	ResultTTLMs int64 `json:"result_ttl_ms,omitempty"`
@@ -90,6 +93,7 @@ func (o *QueueOptions) fields() []optionField {
 		enumField("backoff_type", &o.BackoffType, BackoffExponential, BackoffLinear, BackoffFixed),
 		numberField("backoff_max_ms", &o.BackoffMaxMs, 1, MaxDurationMs),
 		enumField("backoff_jitter", &o.BackoffJitter, JitterNone, JitterEqual, JitterFull),
+		numberField("incompatible_grace_ms", &o.IncompatibleGraceMs, 1, MaxDurationMs),
 		numberField("result_ttl_ms", &o.ResultTTLMs, 1, MaxDurationMs),
 		numberField("result_max_bytes", &o.ResultMaxBytes, minResultMaxBytes, 1<<50),
 		{"retention", &o.Retention, `a duration from 0s to 8760h, or "forever"`, func() bool { return o.Retention.isValid() }},
@@ -115,6 +119,7 @@ func (o QueueOptions) Merge(other QueueOptions) QueueOptions {
 	o.BackoffType = cmp.Or(other.BackoffType, o.BackoffType)
 	o.BackoffMaxMs = cmp.Or(other.BackoffMaxMs, o.BackoffMaxMs)
 	o.BackoffJitter = cmp.Or(other.BackoffJitter, o.BackoffJitter)
+	o.IncompatibleGraceMs = cmp.Or(other.IncompatibleGraceMs, o.IncompatibleGraceMs)
 	o.ResultTTLMs = cmp.Or(other.ResultTTLMs, o.ResultTTLMs)
 	o.ResultMaxBytes = cmp.Or(other.ResultMaxBytes, o.ResultMaxBytes)
 	o.Retention = cmp.Or(other.Retention, o.Retention)

@@ -13,6 +13,7 @@ const (
 	Revoked      Outcome = "revoked"      // the worker found the delivery no longer assigned to it; the message is unaffected
 	Declined     Outcome = "declined"     // the handler was not started; requeue as if the message had not been delivered
 	Timeout      Outcome = "timeout"      // the handler exceeded its timeout; a router can also determine this
+	Incompatible Outcome = "incompatible" // this worker cannot decode the message; try others without consuming an attempt
 )
 
 // Signals are sent like outcomes, but are not the worker's final reply to a delivery.
@@ -44,6 +45,7 @@ const (
 	ReasonFailed       Reason = "failed"        // all attempts failed
 	ReasonTimeout      Reason = "timeout"       // the last attempt timed out
 	ReasonRejected     Reason = "rejected"      // a handler rejected the message
+	ReasonIncompatible Reason = "incompatible"  // no worker could decode the message within QueueOptions.IncompatibleGraceMs
 	ReasonWorkerLost   Reason = "worker_lost"   // its worker was lost MaxRedeliveries times
 	ReasonIncomplete   Reason = "incomplete"    // MaxRedeliveries deliveries ended without a final outcome
 	ReasonDiverted     Reason = "diverted"      // an earlier message in its group was dead-lettered; see DeadLetterDivert

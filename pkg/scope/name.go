@@ -29,6 +29,7 @@ var (
 	executionGrammar    = grammar{label: "execution id", max: MaxToken, reservedSuffixes: true}
 	tokenGrammar        = grammar{label: "id", max: MaxToken, reservedSuffixes: true}
 	namespaceGrammar    = grammar{label: "namespace", max: MaxToken, reservedSuffixes: true}
+	applicationGrammar  = grammar{label: "application name", max: MaxToken, reservedSuffixes: true}
 	routeGrammar        = grammar{label: "route", max: MaxName, dots: true}
 	queueGrammar        = grammar{label: "queue name", max: MaxName, dots: true}
 	topicGrammar        = grammar{label: "topic", max: MaxName, dots: true, colons: true}
@@ -47,6 +48,9 @@ func CheckToken(token string) error { return tokenGrammar.check(token) }
 
 // CheckNamespace returns INVALID_NAME unless namespace matches [A-Za-z0-9_-]{1,64}.
 func CheckNamespace(namespace string) error { return namespaceGrammar.check(namespace) }
+
+// CheckApplication returns INVALID_NAME unless name matches [A-Za-z0-9_-]{1,64}.
+func CheckApplication(name string) error { return applicationGrammar.check(name) }
 
 // CheckRoute returns INVALID_NAME unless route consists of dot-separated tokens of [A-Za-z0-9_-],
 // has at most MaxName bytes, and does not end in .dlq, -dlq or .retry.<number>. To accept prefixed

@@ -24,6 +24,7 @@ const (
 	Results        Feature = "results"
 	Snooze         Feature = "snooze"
 	Diversions     Feature = "diversions"
+	Applications   Feature = "applications"
 )
 
 // features lists every feature that needs a level above Oldest. Declare a Feature constant for each row.
@@ -37,4 +38,5 @@ var features = []Requirement{
 	{Results, 5, "Message status and results"},
 	{Snooze, 5, "Handlers can snooze a message"},
 	{Diversions, 5, "on_dead_letter: divert continues after a failover on remote brokers"},
+	{Applications, 5, "Applications declare their queues, and hand back the messages of other versions"},
 }

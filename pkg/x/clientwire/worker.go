@@ -32,6 +32,8 @@ type RegisterRequest struct {
 	// EnforcesTimeouts reports that the worker measures each timeout from the start of the handler, and sends
 	// protocol.SignalOverdue and protocol.Timeout. Otherwise routers measure it from the dispatch.
 	EnforcesTimeouts bool `json:"enforces_timeouts,omitempty"`
+	// Application is set by the worker of an application, whose subscriptions then have no queue options.
+	Application *Application `json:"application,omitempty"`
 }
 
 // HoldTimeout is how long protocol.SignalHold keeps a slot occupied if no protocol.SignalReady arrives.

@@ -1,0 +1,14 @@
+package clientwire
+
+import "github.com/waybill-mq/waybill/pkg/protocol"
+
+// Application is a worker's declaration of its application's queues. For each queue, the declaration of the live worker
+// that started last applies, and an operator's definition overrides it.
+type Application struct {
+	// Name and a dot start the name of each of the application's routes and named queues.
+	Name string `json:"name"`
+	// UptimeMs is the time since the worker started. It orders the workers without relying on their clocks.
+	UptimeMs int64 `json:"uptime_ms"`
+	// Queues maps */ROUTE, or the name of a named queue, to its complete options. An unset option has its default.
+	Queues map[string]protocol.QueueOptions `json:"queues,omitempty"`
+}
