@@ -24,15 +24,15 @@ func TypeScriptSources(t testing.TB) map[string][]byte {
 	t.Helper()
 	sdk := os.DirFS(sdkDir(t, "typescript"))
 	sources := map[string][]byte{}
-	for _, pattern := range []string{".npmrc", "LICENSE", "README.md", "package.json", "tsconfig.json", "src/*", "test/*"} {
-		names, err := fs.Glob(sdk, pattern)
-		if err != nil || len(names) == 0 {
-			t.Fatalf("failed to find sdk/typescript/%s: %v", pattern, err)
-		}
-		for _, name := range names {
-			if sources[name], err = fs.ReadFile(sdk, name); err != nil {
-				t.Fatal(err)
+	for _, root := range []string{".npmrc", "LICENSE", "README.md", "package.json", "tsconfig.json", "src", "test"} {
+		err := fs.WalkDir(sdk, root, func(name string, entry fs.DirEntry, err error) error {
+			if err == nil && !entry.IsDir() {
+				sources[name], err = fs.ReadFile(sdk, name)
 			}
+			return err
+		})
+		if err != nil {
+			t.Fatalf("failed to read sdk/typescript/%s: %v", root, err)
 		}
 	}
 	return sources

@@ -7,10 +7,10 @@
  * @module
  */
 
-export { type App, type AppOptions, createApp } from "./app.js";
-export { authFromEnv, type AuthOptions } from "./auth.js";
-export { BatchError, type Client, connect } from "./client.js";
-export { type Codec, jsonCodec } from "./codec.js";
+export { type App, type AppOptions, createApp } from "./application/app.js";
+export { authFromEnv, type AuthOptions } from "./wire/auth.js";
+export { BatchError, type Client, connect } from "./client/client.js";
+export { type Codec, jsonCodec } from "./wire/codec.js";
 export type {
   Job,
   JobContext,
@@ -20,9 +20,9 @@ export type {
   Stage,
   StageContext,
   StageOptions,
-} from "./declaration.js";
-export type { Declaration, ResultOf } from "./declaration.js";
-export type { Delivery, ExecutionHandler, Handler } from "./delivery.js";
+} from "./application/declaration.js";
+export type { Declaration, ResultOf } from "./application/declaration.js";
+export type { Delivery, ExecutionHandler, Handler } from "./client/delivery.js";
 export {
   type ErrorCode,
   HandlerAbortError,
@@ -30,14 +30,14 @@ export {
   RetryAfterError,
   SnoozeError,
   WaybillError,
-} from "./errors.js";
-export type { ExecutionCounts, ExecutionState, ExecutionStatus, RouteStatus } from "./execution.js";
-export type { FunctionContext, FunctionHandler, ServedFunction } from "./functions.js";
-export { type MessageHandle, type MessageState, type MessageStatus, ResultError } from "./handle.js";
-export { Outcome } from "./invoke.js";
-export type { Logger } from "./logger.js";
-export { job, queue, topic } from "./message.js";
-export type { Destination, Message, MessageOptions, Payload, Receipt } from "./message.js";
+} from "./wire/errors.js";
+export type { ExecutionCounts, ExecutionState, ExecutionStatus, RouteStatus } from "./client/execution.js";
+export type { FunctionContext, FunctionHandler, ServedFunction } from "./client/functions.js";
+export { type MessageHandle, type MessageState, type MessageStatus, ResultError } from "./client/handle.js";
+export { Outcome } from "./client/invoke.js";
+export type { Logger } from "./wire/logger.js";
+export { job, queue, topic } from "./wire/message.js";
+export type { Destination, Message, MessageOptions, Payload, Receipt } from "./wire/message.js";
 export type {
   AbortOptions,
   CloseExecutionOptions,
@@ -55,8 +55,8 @@ export type {
   StopOptions,
   SubscriptionOptions,
   WorkOptions,
-} from "./options.js";
-export type { ScopedClient } from "./scoped.js";
-export { activeContext, withContext } from "./tracing.js";
-export { publishTx, type Transaction } from "./transaction.js";
-export type { Worker } from "./worker.js";
+} from "./client/options.js";
+export type { ScopedClient } from "./client/scoped.js";
+export { activeContext, withContext } from "./wire/tracing.js";
+export { publishTx, type Transaction } from "./client/transaction.js";
+export type { Worker } from "./client/worker.js";

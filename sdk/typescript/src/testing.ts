@@ -5,15 +5,15 @@ import { randomUUID } from "node:crypto";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { App } from "./app.js";
-import { limitOf, within } from "./async.js";
-import type { Client } from "./client.js";
-import type { Declaration } from "./declaration.js";
-import { LazyAbort, ReceivedDelivery } from "./delivery.js";
-import { errorText, WaybillError } from "./errors.js";
-import type { MessageOptions } from "./message.js";
-import { parseBareRoute } from "./names.js";
-import * as is from "./validate.js";
+import { App } from "./application/app.js";
+import { limitOf, within } from "./wire/async.js";
+import type { Client } from "./client/client.js";
+import type { Declaration } from "./application/declaration.js";
+import { LazyAbort, ReceivedDelivery } from "./client/delivery.js";
+import { errorText, WaybillError } from "./wire/errors.js";
+import type { MessageOptions } from "./wire/message.js";
+import { parseBareRoute } from "./wire/names.js";
+import * as is from "./wire/validate.js";
 
 const startTimeoutMs = 60_000;
 

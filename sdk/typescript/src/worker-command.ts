@@ -7,11 +7,11 @@ import type { AddressInfo } from "node:net";
 import { availableParallelism } from "node:os";
 import { resolve } from "node:path";
 import { parseArgs } from "node:util";
-import type { Link } from "./client.js";
-import { errorText, invalidArgs, quote, WaybillError } from "./errors.js";
-import { loadApp } from "./load.js";
-import { ProcessPool } from "./pool.js";
-import * as is from "./validate.js";
+import type { Link } from "./client/client.js";
+import { errorText, invalidArgs, quote, WaybillError } from "./wire/errors.js";
+import { loadApp } from "./worker/load.js";
+import { ProcessPool } from "./worker/pool.js";
+import * as is from "./wire/validate.js";
 
 const usage = `Usage: waybill-worker [flags] MODULE
 

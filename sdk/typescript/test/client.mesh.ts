@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { createConnection } from "node:net";
 import { after, test } from "node:test";
-import { deferred } from "../src/async.js";
+import { deferred } from "../src/wire/async.js";
 import {
   connect,
   jsonCodec,

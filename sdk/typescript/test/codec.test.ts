@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { jsonCodec } from "../src/codec.js";
+import { jsonCodec } from "../src/wire/codec.js";
 
 test("jsonCodec keeps large integers exact, and changes nothing else", () => {
   const text = String.raw`{"id":9007199254740993,"n":[-9007199254740993,9007199254740991,0.12345678901234566,1e+21],"s":"\"9007199254740993"}`;

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { RejectError } from "../src/errors.js";
-import { failureText, splitStack } from "../src/failure.js";
+import { RejectError } from "../src/wire/errors.js";
+import { failureText, splitStack } from "../src/wire/failure.js";
 
 test("the summary names the causes, and the stack has each of them", () => {
   const refused = Object.assign(new Error("connect refused"), { code: "ECONNREFUSED" });

@@ -1,8 +1,8 @@
 import { EventEmitter } from "node:events";
 import { setImmediate } from "node:timers/promises";
-import type { Connection } from "../src/connection.js";
-import { WaybillError } from "../src/errors.js";
-import { Lease } from "../src/lease.js";
+import type { Connection } from "../src/wire/connection.js";
+import { WaybillError } from "../src/wire/errors.js";
+import { Lease } from "../src/wire/lease.js";
 
 export interface Sent {
   subject: string;

@@ -2,10 +2,10 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { authFromEnv, connect, queue, topic } from "../src/index.js";
-import { encodeHeaders, type MessageOptions } from "../src/message.js";
-import { checkName, type NameKind } from "../src/names.js";
-import { rules, subscriptionSpec } from "../src/options.js";
-import { checkOptions } from "../src/validate.js";
+import { encodeHeaders, type MessageOptions } from "../src/wire/message.js";
+import { checkName, type NameKind } from "../src/wire/names.js";
+import { rules, subscriptionSpec } from "../src/client/options.js";
+import { checkOptions } from "../src/wire/validate.js";
 
 // The tests run in the package's directory.
 const names = JSON.parse(readFileSync("../../pkg/scope/testdata/names.json", "utf8")) as {

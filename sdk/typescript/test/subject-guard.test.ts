@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { filterInput } from "../src/subject-guard.js";
+import { filterInput } from "../src/wire/subject-guard.js";
 
 test("carriage returns are replaced in subjects but not in payloads, however the input is split", () => {
   const stream = (cr: string) =>

@@ -1,11 +1,11 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { ROOT_CONTEXT } from "@opentelemetry/api";
-import { decodeDeliveries } from "../src/frames.js";
-import { Membership } from "../src/membership.js";
-import { shardOf } from "../src/shards.js";
-import { extract, inject } from "../src/tracing.js";
-import { xxhash64 } from "../src/xxhash.js";
+import { decodeDeliveries } from "../src/wire/frames.js";
+import { Membership } from "../src/wire/membership.js";
+import { shardOf } from "../src/wire/shards.js";
+import { extract, inject } from "../src/wire/tracing.js";
+import { xxhash64 } from "../src/wire/xxhash.js";
 
 test("xxhash64 matches the reference implementation", () => {
   assert.equal(xxhash64(""), 0xef46db3751d8e999n);

@@ -11,8 +11,8 @@ import { setTimeout } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { deserialize, serialize } from "node:v8";
 import { createApp, WaybillError } from "../src/index.js";
-import { defaultLogger } from "../src/logger.js";
-import { ProcessPool } from "../src/pool.js";
+import { defaultLogger } from "../src/wire/logger.js";
+import { ProcessPool } from "../src/worker/pool.js";
 import { startMesh } from "../src/testing.js";
 import { act, app, hang, hasty, pauseWorker, split, square } from "./worker-app.js";
 

@@ -1,5 +1,5 @@
 import { setImmediate } from "node:timers/promises";
-import type { Tasks } from "./async.js";
+import type { Tasks } from "../wire/async.js";
 
 const batchMs = 1; // handlers that take less in total share one write of their outcomes
 

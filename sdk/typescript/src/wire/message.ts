@@ -1,6 +1,6 @@
 import { headers as newHeaders, type MsgHdrs } from "@nats-io/transport-node";
 import { invalidArgs, quote, WaybillError } from "./errors.js";
-import type { MessageHandle } from "./handle.js";
+import type { MessageHandle } from "../client/handle.js";
 import { checkName, parseRoute, parseTopic, queuePrefix, topicPrefix } from "./names.js";
 import { brand } from "./shared.js";
 import { activeContext, inject } from "./tracing.js";

@@ -2,16 +2,16 @@
 
 import { randomUUID } from "node:crypto";
 import { Tinypool } from "tinypool";
-import { completes, deferred, sleep } from "./async.js";
-import type { Executor } from "./consumer.js";
-import { declined, settlementOf } from "./delivery.js";
-import { errorText, type HandlerAbortError } from "./errors.js";
-import type { Settlement } from "./frames.js";
-import type { Control, Invocation } from "./invoke.js";
-import type { Logger } from "./logger.js";
+import { completes, deferred, sleep } from "../wire/async.js";
+import type { Executor } from "../client/consumer.js";
+import { declined, settlementOf } from "../client/delivery.js";
+import { errorText, type HandlerAbortError } from "../wire/errors.js";
+import type { Settlement } from "../wire/frames.js";
+import type { Control, Invocation } from "../client/invoke.js";
+import type { Logger } from "../wire/logger.js";
 import { killSubprocesses, markVariable } from "./subprocesses.js";
-import { activeContext, inject } from "./tracing.js";
-import { maxTimerMs } from "./validate.js";
+import { activeContext, inject } from "../wire/tracing.js";
+import { maxTimerMs } from "../wire/validate.js";
 
 const maxWaitMs = 1000; // for an idle process, after which a delivery is declined
 const startTimeoutMs = 10_000; // after which a process that has not started its handler uses up the timeout

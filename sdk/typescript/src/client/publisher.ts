@@ -7,13 +7,13 @@
 
 import { randomBytes } from "node:crypto";
 import type { Msg, MsgHdrs } from "@nats-io/transport-node";
-import { completes, deferred, type Deferred, Queue } from "./async.js";
-import type { Connection } from "./connection.js";
-import { clientClosed, isTransient, WaybillError } from "./errors.js";
+import { completes, deferred, type Deferred, Queue } from "../wire/async.js";
+import type { Connection } from "../wire/connection.js";
+import { clientClosed, isTransient, WaybillError } from "../wire/errors.js";
 import type { MessageHandle } from "./handle.js";
-import { type Destination, handleOf, type Receipt } from "./message.js";
-import { decodeReply } from "./request.js";
-import { ShardInfo, shardOf } from "./shards.js";
+import { type Destination, handleOf, type Receipt } from "../wire/message.js";
+import { decodeReply } from "../wire/request.js";
+import { ShardInfo, shardOf } from "../wire/shards.js";
 
 const sweepIntervalMs = 100;
 const refusedRetryMs = 200;

@@ -1,8 +1,8 @@
-import { limitOf, type Tasks } from "./async.js";
-import type { Connection } from "./connection.js";
-import { errorText } from "./errors.js";
-import { leaseMs } from "./lease.js";
-import { decodeReply, exchange } from "./request.js";
+import { limitOf, type Tasks } from "../wire/async.js";
+import type { Connection } from "../wire/connection.js";
+import { errorText } from "../wire/errors.js";
+import { leaseMs } from "../wire/lease.js";
+import { decodeReply, exchange } from "../wire/request.js";
 import type { Attempt, Tracker } from "./tracker.js";
 
 export const revalidateIntervalMs = 5000;

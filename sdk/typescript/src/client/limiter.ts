@@ -1,4 +1,4 @@
-import { completes, deferred, type Deferred, Queue } from "./async.js";
+import { completes, deferred, type Deferred, Queue } from "../wire/async.js";
 
 const cancelGraceMs = 5000;
 

@@ -1,6 +1,6 @@
-import { encodeWith, nativeCodec } from "./codec.js";
-import type { Connection } from "./connection.js";
-import { WaybillError } from "./errors.js";
+import { encodeWith, nativeCodec } from "../wire/codec.js";
+import type { Connection } from "../wire/connection.js";
+import { WaybillError } from "../wire/errors.js";
 import type { Attempt } from "./tracker.js";
 
 const maxProgressBytes = 4 << 10;

@@ -2,16 +2,16 @@ import { randomUUID } from "node:crypto";
 import { hostname } from "node:os";
 import { basename } from "node:path";
 import { headers as newHeaders } from "@nats-io/transport-node";
-import { deferred, limitOf } from "./async.js";
-import { keyFileUser } from "./auth.js";
-import { encodeWith, nativeCodec } from "./codec.js";
-import { Connection, localUser } from "./connection.js";
+import { deferred, limitOf } from "../wire/async.js";
+import { keyFileUser } from "../wire/auth.js";
+import { encodeWith, nativeCodec } from "../wire/codec.js";
+import { Connection, localUser } from "../wire/connection.js";
 import type { Executor } from "./consumer.js";
 import { type ExecutionHandler, type Handler, RequeueError } from "./delivery.js";
-import { Dialer } from "./dialer.js";
-import { errorText, invalidArgs, quote, WaybillError } from "./errors.js";
+import { Dialer } from "../wire/dialer.js";
+import { errorText, invalidArgs, quote, WaybillError } from "../wire/errors.js";
 import { awaitFinished, encodeCompletion, type ExecutionStatus, requestExecution } from "./execution.js";
-import { FollowUps } from "./follow-ups.js";
+import { FollowUps } from "../wire/follow-ups.js";
 import {
   callFunction,
   type FunctionHandler,
@@ -20,10 +20,10 @@ import {
   type ServedFunction,
 } from "./functions.js";
 import { checkHandle, MessageHandle } from "./handle.js";
-import { defaultLogger } from "./logger.js";
-import { type Destination, destinationRule, encodeHeaders, encodePayload, job } from "./message.js";
-import type { Message, MessageOptions, Payload, Receipt } from "./message.js";
-import { checkName, parseBareRoute, parseRoute, parseTopic } from "./names.js";
+import { defaultLogger } from "../wire/logger.js";
+import { type Destination, destinationRule, encodeHeaders, encodePayload, job } from "../wire/message.js";
+import type { Message, MessageOptions, Payload, Receipt } from "../wire/message.js";
+import { checkName, parseBareRoute, parseRoute, parseTopic } from "../wire/names.js";
 import {
   type CloseExecutionOptions,
   type ConnectOptions,
@@ -44,12 +44,12 @@ import {
   subscriptionSpec,
 } from "./options.js";
 import { type Producer, Publisher } from "./publisher.js";
-import { isDenied, requestService } from "./request.js";
+import { isDenied, requestService } from "../wire/request.js";
 import { ScopedClient } from "./scoped.js";
 import { Session } from "./session.js";
-import { brand } from "./shared.js";
-import { endFailed, inject, isUnsampled, Tracing } from "./tracing.js";
-import { checkOptions } from "./validate.js";
+import { brand } from "../wire/shared.js";
+import { endFailed, inject, isUnsampled, Tracing } from "../wire/tracing.js";
+import { checkOptions } from "../wire/validate.js";
 import { Subscription, type SubscriptionSpec, type Worker } from "./worker.js";
 
 const callTimeoutMs = 10_000;

@@ -1,7 +1,7 @@
 import { existsSync } from "node:fs";
 import { pathToFileURL } from "node:url";
-import { App } from "./app.js";
-import { errorText, invalidArgs, quote } from "./errors.js";
+import { App } from "../application/app.js";
+import { errorText, invalidArgs, quote } from "../wire/errors.js";
 
 /** Imports an ES module or a CommonJS module, and returns the app that it exports as `app` or as its default. */
 export async function loadApp(path: string): Promise<App> {

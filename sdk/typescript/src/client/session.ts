@@ -1,16 +1,16 @@
 import { randomBytes } from "node:crypto";
 import { headers as newHeaders, type Msg } from "@nats-io/transport-node";
-import { completes, type Limit, limitOf, sleep, Tasks, within } from "./async.js";
-import type { Codec } from "./codec.js";
-import type { Connection, Route } from "./connection.js";
+import { completes, type Limit, limitOf, sleep, Tasks, within } from "../wire/async.js";
+import type { Codec } from "../wire/codec.js";
+import type { Connection, Route } from "../wire/connection.js";
 import type { Consumer, Executor, Runtime } from "./consumer.js";
-import { clientClosed, errorText, isTransient, WaybillError, wireError } from "./errors.js";
-import { decodeDeliveries } from "./frames.js";
+import { clientClosed, errorText, isTransient, WaybillError, wireError } from "../wire/errors.js";
+import { decodeDeliveries } from "../wire/frames.js";
 import { Line } from "./line.js";
-import { hasSafeReply, isDenied, isNoResponders, requestService } from "./request.js";
+import { hasSafeReply, isDenied, isNoResponders, requestService } from "../wire/request.js";
 import { Revalidator } from "./revalidator.js";
 import { Scheduler } from "./scheduler.js";
-import type { Tracing } from "./tracing.js";
+import type { Tracing } from "../wire/tracing.js";
 import { Tracker } from "./tracker.js";
 
 /** Limits the requests that may safely fail. The registry detects a departed worker without them. */

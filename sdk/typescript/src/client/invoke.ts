@@ -1,13 +1,13 @@
 // Calls a handler, in this process or in one of a worker's pool, and converts its end to a settlement.
 
 import { types } from "node:util";
-import { type Codec, encodeWith, nativeCodec } from "./codec.js";
+import { type Codec, encodeWith, nativeCodec } from "../wire/codec.js";
 import { acknowledged, ReceivedDelivery, settlementOf, sourceField } from "./delivery.js";
 import type { Handler, LazyAbort, Origin } from "./delivery.js";
-import { errorText, RejectError } from "./errors.js";
-import { FollowUps, maxAttachedBytes } from "./follow-ups.js";
-import type { Settlement, WireDelivery } from "./frames.js";
-import type { Logger } from "./logger.js";
+import { errorText, RejectError } from "../wire/errors.js";
+import { FollowUps, maxAttachedBytes } from "../wire/follow-ups.js";
+import type { Settlement, WireDelivery } from "../wire/frames.js";
+import type { Logger } from "../wire/logger.js";
 
 const ACKNOWLEDGED: unique symbol = Symbol.for("waybill.ACKNOWLEDGED");
 const FAILED: unique symbol = Symbol.for("waybill.FAILED");

@@ -1,10 +1,10 @@
 import type { TracerProvider } from "@opentelemetry/api";
-import { type AuthOptions, checkAuth } from "./auth.js";
-import type { Codec } from "./codec.js";
-import { invalidArgs, quote, WaybillError } from "./errors.js";
-import type { Logger } from "./logger.js";
-import { destinationRule, type Message, type MessageOptions, messageRules } from "./message.js";
-import * as is from "./validate.js";
+import { type AuthOptions, checkAuth } from "../wire/auth.js";
+import type { Codec } from "../wire/codec.js";
+import { invalidArgs, quote, WaybillError } from "../wire/errors.js";
+import type { Logger } from "../wire/logger.js";
+import { destinationRule, type Message, type MessageOptions, messageRules } from "../wire/message.js";
+import * as is from "../wire/validate.js";
 
 export interface AbortOptions {
   /** Stops the operation, which then rejects with the signal's reason. The operation may still have taken effect. */

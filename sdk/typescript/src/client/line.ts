@@ -1,4 +1,4 @@
-import { Queue } from "./async.js";
+import { Queue } from "../wire/async.js";
 import { defaultConcurrency } from "./options.js";
 import type { Scheduler, Startable } from "./scheduler.js";
 import type { Attempt, Tracker } from "./tracker.js";

@@ -1,10 +1,10 @@
-import { errorText, HandlerAbortError, RejectError, RetryAfterError, SnoozeError, WaybillError } from "./errors.js";
-import { failureText } from "./failure.js";
-import type { FollowUps } from "./follow-ups.js";
-import type { Settlement, WireDelivery } from "./frames.js";
-import type { MessageOptions, Payload } from "./message.js";
+import { errorText, HandlerAbortError, RejectError, RetryAfterError, SnoozeError, WaybillError } from "../wire/errors.js";
+import { failureText } from "../wire/failure.js";
+import type { FollowUps } from "../wire/follow-ups.js";
+import type { Settlement, WireDelivery } from "../wire/frames.js";
+import type { MessageOptions, Payload } from "../wire/message.js";
 import { encodeProgress } from "./progress.js";
-import { maxScheduleMs } from "./validate.js";
+import { maxScheduleMs } from "../wire/validate.js";
 
 /** One attempt to process a message. */
 export interface Delivery {
