@@ -8,36 +8,24 @@
  */
 
 export { type App, type AppOptions, createApp } from "./application/app.js";
-export { authFromEnv, type AuthOptions } from "./wire/auth.js";
-export { BatchError, type Client, connect } from "./client/client.js";
-export { type Codec, jsonCodec } from "./wire/codec.js";
 export type {
+  Declaration,
   Job,
   JobContext,
   JobOptions,
   Middleware,
+  ResultOf,
   Schema,
   Stage,
   StageContext,
   StageOptions,
 } from "./application/declaration.js";
-export type { Declaration, ResultOf } from "./application/declaration.js";
+export { BatchError, type Client, connect } from "./client/client.js";
 export type { Delivery, ExecutionHandler, Handler } from "./client/delivery.js";
-export {
-  type ErrorCode,
-  HandlerAbortError,
-  RejectError,
-  RetryAfterError,
-  SnoozeError,
-  WaybillError,
-} from "./wire/errors.js";
 export type { ExecutionCounts, ExecutionState, ExecutionStatus, RouteStatus } from "./client/execution.js";
 export type { FunctionContext, FunctionHandler, ServedFunction } from "./client/functions.js";
 export { type MessageHandle, type MessageState, type MessageStatus, ResultError } from "./client/handle.js";
 export { Outcome } from "./client/invoke.js";
-export type { Logger } from "./wire/logger.js";
-export { job, queue, topic } from "./wire/message.js";
-export type { Destination, Message, MessageOptions, Payload, Receipt } from "./wire/message.js";
 export type {
   AbortOptions,
   CloseExecutionOptions,
@@ -57,6 +45,19 @@ export type {
   WorkOptions,
 } from "./client/options.js";
 export type { ScopedClient } from "./client/scoped.js";
-export { activeContext, withContext } from "./wire/tracing.js";
 export { publishTx, type Transaction } from "./client/transaction.js";
 export type { Worker } from "./client/worker.js";
+export { type AuthOptions, authFromEnv } from "./wire/auth.js";
+export { type Codec, jsonCodec } from "./wire/codec.js";
+export {
+  type ErrorCode,
+  HandlerAbortError,
+  RejectError,
+  RetryAfterError,
+  SnoozeError,
+  WaybillError,
+} from "./wire/errors.js";
+export type { Logger } from "./wire/logger.js";
+export type { Destination, Message, MessageOptions, Payload, Receipt } from "./wire/message.js";
+export { job, queue, topic } from "./wire/message.js";
+export { activeContext, withContext } from "./wire/tracing.js";

@@ -9,9 +9,9 @@ import { resolve } from "node:path";
 import { parseArgs } from "node:util";
 import type { Link } from "./client/client.js";
 import { errorText, invalidArgs, quote, WaybillError } from "./wire/errors.js";
+import * as is from "./wire/validate.js";
 import { loadApp } from "./worker/load.js";
 import { ProcessPool } from "./worker/pool.js";
-import * as is from "./wire/validate.js";
 
 const usage = `Usage: waybill-worker [flags] MODULE
 

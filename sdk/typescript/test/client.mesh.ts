@@ -4,7 +4,6 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { createConnection } from "node:net";
 import { after, test } from "node:test";
-import { deferred } from "../src/wire/async.js";
 import {
   connect,
   jsonCodec,
@@ -16,6 +15,7 @@ import {
   topic,
 } from "../src/index.js";
 import { startMesh } from "../src/testing.js";
+import { deferred } from "../src/wire/async.js";
 
 const logger = { debug() {}, info() {}, warn() {}, error() {} };
 const mesh = await startMesh();

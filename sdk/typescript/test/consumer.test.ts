@@ -1,17 +1,17 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { mock, test, type TestContext } from "node:test";
+import { mock, type TestContext, test } from "node:test";
 import { setImmediate, setTimeout } from "node:timers/promises";
-import { deferred, Tasks } from "../src/wire/async.js";
 import { Consumer } from "../src/client/consumer.js";
 import { acknowledged, type Delivery, type Handler, shuttingDown } from "../src/client/delivery.js";
-import { RejectError, RetryAfterError, SnoozeError } from "../src/wire/errors.js";
-import type { WireDelivery } from "../src/wire/frames.js";
 import { Outcome } from "../src/client/invoke.js";
 import { Revalidator } from "../src/client/revalidator.js";
 import { Scheduler } from "../src/client/scheduler.js";
-import { Tracing } from "../src/wire/tracing.js";
 import { Tracker } from "../src/client/tracker.js";
+import { deferred, Tasks } from "../src/wire/async.js";
+import { RejectError, RetryAfterError, SnoozeError } from "../src/wire/errors.js";
+import type { WireDelivery } from "../src/wire/frames.js";
+import { Tracing } from "../src/wire/tracing.js";
 import { FakeConnection } from "./fake.js";
 
 let now = 0;

@@ -23,6 +23,9 @@ test("the text is bounded for any chain", () => {
     let error = new Error("ä".repeat(size));
     for (let i = 0; i < 100; i++) error = new Error(`${i} ${"ä".repeat(size)}`, { cause: error });
     const text = failureText(error);
-    assert.ok(Buffer.byteLength(text) <= 8192 && Buffer.byteLength(splitStack(text).stack ?? "") <= 4096, `size ${size}`);
+    assert.ok(
+      Buffer.byteLength(text) <= 8192 && Buffer.byteLength(splitStack(text).stack ?? "") <= 4096,
+      `size ${size}`,
+    );
   }
 });

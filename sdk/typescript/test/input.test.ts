@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
+import { rules, subscriptionSpec } from "../src/client/options.js";
 import { authFromEnv, connect, queue, topic } from "../src/index.js";
 import { encodeHeaders, type MessageOptions } from "../src/wire/message.js";
 import { checkName, type NameKind } from "../src/wire/names.js";
-import { rules, subscriptionSpec } from "../src/client/options.js";
 import { checkOptions } from "../src/wire/validate.js";
 
 // The tests run in the package's directory.
@@ -49,17 +49,14 @@ test("unknown, misplaced and invalid options are rejected", () => {
 test("only the options that are set reach the wire", () => {
   const wire = (options: object) => JSON.parse(JSON.stringify(subscriptionSpec(options)));
   assert.deepEqual(wire({}), {});
-  assert.deepEqual(
-    wire({ concurrency: 0, serial: true, delayMs: 0, timeoutMs: 1500, retentionMs: 0 }),
-    {
-      concurrency: 0,
-      type: "fifo",
-      serial: true,
-      delay_ms: 0,
-      timeout_ms: 1500,
-      retention: "0ms",
-    },
-  );
+  assert.deepEqual(wire({ concurrency: 0, serial: true, delayMs: 0, timeoutMs: 1500, retentionMs: 0 }), {
+    concurrency: 0,
+    type: "fifo",
+    serial: true,
+    delay_ms: 0,
+    timeout_ms: 1500,
+    retention: "0ms",
+  });
 });
 
 test("headers that NATS would alter or act on are rejected", () => {

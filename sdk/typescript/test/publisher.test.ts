@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
-import { test, type TestContext } from "node:test";
-import { queue } from "../src/wire/message.js";
+import { type TestContext, test } from "node:test";
 import { encodePublisher, type Producer, Publisher } from "../src/client/publisher.js";
+import { queue } from "../src/wire/message.js";
 import { FakeConnection, type Sent } from "./fake.js";
 
 const stored = { message_id: "m" };

@@ -6,14 +6,14 @@ import { once } from "node:events";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { test, type TestContext } from "node:test";
+import { type TestContext, test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { deserialize, serialize } from "node:v8";
 import { createApp, WaybillError } from "../src/index.js";
+import { startMesh } from "../src/testing.js";
 import { defaultLogger } from "../src/wire/logger.js";
 import { ProcessPool } from "../src/worker/pool.js";
-import { startMesh } from "../src/testing.js";
 import { act, app, hang, hasty, pauseWorker, split, square } from "./worker-app.js";
 
 const [command, module] = ["../src/worker-command.js", "worker-app.js"].map((path) =>

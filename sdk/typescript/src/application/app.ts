@@ -1,18 +1,30 @@
-import { authFromEnv } from "../wire/auth.js";
 import { type Client, type Link, open } from "../client/client.js";
-import { type Codec, jsonCodec } from "../wire/codec.js";
 import type { Executor } from "../client/consumer.js";
-import { type Declaration, type Host, Job, type JobContext, type JobOptions, type Middleware } from "./declaration.js";
-import { type ResultOf, type Schema, type Spec, Stage, type StageContext, type StageOptions } from "./declaration.js";
+import { type Control, type Invocation, invoke } from "../client/invoke.js";
+import { type ConnectOptions, encodeQueueOptions, type QueueOptions, rules } from "../client/options.js";
+import { authFromEnv } from "../wire/auth.js";
+import { type Codec, jsonCodec } from "../wire/codec.js";
 import { errorText, invalidArgs, quote, WaybillError } from "../wire/errors.js";
 import type { Settlement } from "../wire/frames.js";
-import { type Control, type Invocation, invoke } from "../client/invoke.js";
 import { defaultLogger, type Logger } from "../wire/logger.js";
 import { checkName, parseBareRoute, queuePrefix } from "../wire/names.js";
-import { type ConnectOptions, encodeQueueOptions, type QueueOptions, rules } from "../client/options.js";
 import { brand } from "../wire/shared.js";
 import { flushSpans } from "../wire/tracing.js";
 import * as is from "../wire/validate.js";
+import {
+  type Declaration,
+  type Host,
+  Job,
+  type JobContext,
+  type JobOptions,
+  type Middleware,
+  type ResultOf,
+  type Schema,
+  type Spec,
+  Stage,
+  type StageContext,
+  type StageOptions,
+} from "./declaration.js";
 
 /** The options of {@link createApp}. `namespace` is also that of the app's jobs. */
 export interface AppOptions extends Omit<ConnectOptions, "signal" | "auth" | "codec"> {

@@ -1,13 +1,13 @@
 // The jobs and stages that an app declares.
 
 import type { Link } from "../client/client.js";
-import { type Codec, encodeWith, fromJobPayload, isObject, jsonCodec, toJobPayload } from "../wire/codec.js";
 import type { Delivery } from "../client/delivery.js";
-import { errorText, invalidArgs, quote, RejectError, WaybillError } from "../wire/errors.js";
 import { checkHandle, MessageHandle } from "../client/handle.js";
 import { type Outcome, resultOf, type Target } from "../client/invoke.js";
-import { type Destination, job, type Message, type MessageOptions, queue } from "../wire/message.js";
 import { type PublishOptions, type QueueOptions, rules } from "../client/options.js";
+import { type Codec, encodeWith, fromJobPayload, isObject, jsonCodec, toJobPayload } from "../wire/codec.js";
+import { errorText, invalidArgs, quote, RejectError, WaybillError } from "../wire/errors.js";
+import { type Destination, job, type Message, type MessageOptions, queue } from "../wire/message.js";
 import { checkOptions } from "../wire/validate.js";
 
 const nullPayload = Buffer.from("null");

@@ -6,12 +6,20 @@ import { deferred, limitOf } from "../wire/async.js";
 import { keyFileUser } from "../wire/auth.js";
 import { encodeWith, nativeCodec } from "../wire/codec.js";
 import { Connection, localUser } from "../wire/connection.js";
-import type { Executor } from "./consumer.js";
-import { type ExecutionHandler, type Handler, RequeueError } from "./delivery.js";
 import { Dialer } from "../wire/dialer.js";
 import { errorText, invalidArgs, quote, WaybillError } from "../wire/errors.js";
-import { awaitFinished, encodeCompletion, type ExecutionStatus, requestExecution } from "./execution.js";
 import { FollowUps } from "../wire/follow-ups.js";
+import { defaultLogger } from "../wire/logger.js";
+import type { Message, MessageOptions, Payload, Receipt } from "../wire/message.js";
+import { type Destination, destinationRule, encodeHeaders, encodePayload, job } from "../wire/message.js";
+import { checkName, parseBareRoute, parseRoute, parseTopic } from "../wire/names.js";
+import { isDenied, requestService } from "../wire/request.js";
+import { brand } from "../wire/shared.js";
+import { endFailed, inject, isUnsampled, Tracing } from "../wire/tracing.js";
+import { checkOptions } from "../wire/validate.js";
+import type { Executor } from "./consumer.js";
+import { type ExecutionHandler, type Handler, RequeueError } from "./delivery.js";
+import { awaitFinished, type ExecutionStatus, encodeCompletion, requestExecution } from "./execution.js";
 import {
   callFunction,
   type FunctionHandler,
@@ -20,16 +28,13 @@ import {
   type ServedFunction,
 } from "./functions.js";
 import { checkHandle, MessageHandle } from "./handle.js";
-import { defaultLogger } from "../wire/logger.js";
-import { type Destination, destinationRule, encodeHeaders, encodePayload, job } from "../wire/message.js";
-import type { Message, MessageOptions, Payload, Receipt } from "../wire/message.js";
-import { checkName, parseBareRoute, parseRoute, parseTopic } from "../wire/names.js";
 import {
   type CloseExecutionOptions,
   type ConnectOptions,
   type DefineOptions,
-  encodeQueueOptions,
+  defaultConcurrency,
   type EnqueueOptions,
+  encodeQueueOptions,
   type HandleOptions,
   type ListenOptions,
   type ObserveFunctionOptions,
@@ -37,19 +42,14 @@ import {
   type PublishOptions,
   type QueueOptions,
   type RequestOptions,
-  type StopOptions,
-  type WorkOptions,
-  defaultConcurrency,
   rules,
+  type StopOptions,
   subscriptionSpec,
+  type WorkOptions,
 } from "./options.js";
 import { type Producer, Publisher } from "./publisher.js";
-import { isDenied, requestService } from "../wire/request.js";
 import { ScopedClient } from "./scoped.js";
 import { Session } from "./session.js";
-import { brand } from "../wire/shared.js";
-import { endFailed, inject, isUnsampled, Tracing } from "../wire/tracing.js";
-import { checkOptions } from "../wire/validate.js";
 import { Subscription, type SubscriptionSpec, type Worker } from "./worker.js";
 
 const callTimeoutMs = 10_000;

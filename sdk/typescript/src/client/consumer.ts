@@ -1,19 +1,19 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import type { Connection } from "../wire/connection.js";
-import { declined, type Origin, revoked, shuttingDown, sourceField, timedOut } from "./delivery.js";
 import { WaybillError } from "../wire/errors.js";
 import { splitStack } from "../wire/failure.js";
 import type { Settlement } from "../wire/frames.js";
+import { queuePrefix } from "../wire/names.js";
+import { endProcess, type Subscriber, type Tracing, withContext } from "../wire/tracing.js";
+import { maxTimerMs } from "../wire/validate.js";
+import { declined, type Origin, revoked, shuttingDown, sourceField, timedOut } from "./delivery.js";
 import { type Control, type Invocation, invoke, type Target } from "./invoke.js";
 import { Running } from "./limiter.js";
 import { Line, type LineOwner } from "./line.js";
-import { queuePrefix } from "../wire/names.js";
 import { Progress } from "./progress.js";
-import { revalidateIntervalMs, type Revalidator } from "./revalidator.js";
+import { type Revalidator, revalidateIntervalMs } from "./revalidator.js";
 import type { Scheduler } from "./scheduler.js";
-import { endProcess, type Subscriber, type Tracing, withContext } from "../wire/tracing.js";
 import type { Attempt, Tracker } from "./tracker.js";
-import { maxTimerMs } from "../wire/validate.js";
 
 const warningShare = 0.8; // of the timeout
 

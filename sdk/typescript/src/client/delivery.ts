@@ -1,10 +1,17 @@
-import { errorText, HandlerAbortError, RejectError, RetryAfterError, SnoozeError, WaybillError } from "../wire/errors.js";
+import {
+  errorText,
+  HandlerAbortError,
+  RejectError,
+  RetryAfterError,
+  SnoozeError,
+  WaybillError,
+} from "../wire/errors.js";
 import { failureText } from "../wire/failure.js";
 import type { FollowUps } from "../wire/follow-ups.js";
 import type { Settlement, WireDelivery } from "../wire/frames.js";
 import type { MessageOptions, Payload } from "../wire/message.js";
-import { encodeProgress } from "./progress.js";
 import { maxScheduleMs } from "../wire/validate.js";
+import { encodeProgress } from "./progress.js";
 
 /** One attempt to process a message. */
 export interface Delivery {

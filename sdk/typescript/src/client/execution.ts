@@ -2,9 +2,9 @@ import { type Limit, limitOf, sleep } from "../wire/async.js";
 import type { Connection } from "../wire/connection.js";
 import { invalidArgs, isTransient, WaybillError } from "../wire/errors.js";
 import { destinationRule, encodePayload, headerRecord } from "../wire/message.js";
-import { type CloseExecutionOptions, type RequestOptions, rules } from "./options.js";
 import { requestService } from "../wire/request.js";
 import { checkOptions } from "../wire/validate.js";
+import { type CloseExecutionOptions, type RequestOptions, rules } from "./options.js";
 
 const requestTimeoutMs = 25_000;
 const maxHoldMs = 5000; // how long a router holds back a status; a lost request is noticed only after that

@@ -1,18 +1,18 @@
 import { randomBytes } from "node:crypto";
-import { headers as newHeaders, type Msg } from "@nats-io/transport-node";
+import { type Msg, headers as newHeaders } from "@nats-io/transport-node";
 import { completes, type Limit, limitOf } from "../wire/async.js";
 import { type Codec, encodeWith, nativeCodec } from "../wire/codec.js";
 import type { Route } from "../wire/connection.js";
+import { errorBody, errorText, invalidArgs, RejectError, replyError, WaybillError } from "../wire/errors.js";
+import { exchange, hasSafeReply, isDenied, isNoResponders } from "../wire/request.js";
+import { endFailed, inject, withContext } from "../wire/tracing.js";
+import * as is from "../wire/validate.js";
 import { Consumer } from "./consumer.js";
 import { type Delivery, LazyAbort, shuttingDown } from "./delivery.js";
-import { errorBody, errorText, invalidArgs, RejectError, replyError, WaybillError } from "../wire/errors.js";
 import { resultOf } from "./invoke.js";
 import { Limiter } from "./limiter.js";
 import { type HandleOptions, rules, type StopOptions } from "./options.js";
-import { exchange, hasSafeReply, isDenied, isNoResponders } from "../wire/request.js";
 import { bestEffortMs, type Member, type Session } from "./session.js";
-import { endFailed, inject, withContext } from "../wire/tracing.js";
-import * as is from "../wire/validate.js";
 
 /** Describes one run of a {@link FunctionHandler}. */
 export interface FunctionContext {

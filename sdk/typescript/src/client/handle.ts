@@ -1,12 +1,12 @@
 // See "Status and results" in docs/reference/protocol.md.
 
 import { limitOf, sleep } from "../wire/async.js";
-import type { Link } from "./client.js";
 import { invalidArgs, isTransient, quote, WaybillError } from "../wire/errors.js";
-import { type RequestOptions, rules } from "./options.js";
 import { requestService } from "../wire/request.js";
 import { brand } from "../wire/shared.js";
 import { checkOptions } from "../wire/validate.js";
+import type { Link } from "./client.js";
+import { type RequestOptions, rules } from "./options.js";
 
 const requestTimeoutMs = 25_000;
 const maxHoldMs = 5000; // how long a router holds back a status; a lost request is noticed only after that

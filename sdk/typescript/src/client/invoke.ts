@@ -2,12 +2,12 @@
 
 import { types } from "node:util";
 import { type Codec, encodeWith, nativeCodec } from "../wire/codec.js";
-import { acknowledged, ReceivedDelivery, settlementOf, sourceField } from "./delivery.js";
-import type { Handler, LazyAbort, Origin } from "./delivery.js";
 import { errorText, RejectError } from "../wire/errors.js";
 import { FollowUps, maxAttachedBytes } from "../wire/follow-ups.js";
 import type { Settlement, WireDelivery } from "../wire/frames.js";
 import type { Logger } from "../wire/logger.js";
+import type { Handler, LazyAbort, Origin } from "./delivery.js";
+import { acknowledged, ReceivedDelivery, settlementOf, sourceField } from "./delivery.js";
 
 const ACKNOWLEDGED: unique symbol = Symbol.for("waybill.ACKNOWLEDGED");
 const FAILED: unique symbol = Symbol.for("waybill.FAILED");

@@ -1,4 +1,4 @@
-import { completes, deferred, type Deferred, Queue } from "../wire/async.js";
+import { completes, type Deferred, deferred, Queue } from "../wire/async.js";
 
 const cancelGraceMs = 5000;
 

@@ -7,13 +7,13 @@
 
 import { randomBytes } from "node:crypto";
 import type { Msg, MsgHdrs } from "@nats-io/transport-node";
-import { completes, deferred, type Deferred, Queue } from "../wire/async.js";
+import { completes, type Deferred, deferred, Queue } from "../wire/async.js";
 import type { Connection } from "../wire/connection.js";
 import { clientClosed, isTransient, WaybillError } from "../wire/errors.js";
-import type { MessageHandle } from "./handle.js";
 import { type Destination, handleOf, type Receipt } from "../wire/message.js";
 import { decodeReply } from "../wire/request.js";
 import { ShardInfo, shardOf } from "../wire/shards.js";
+import type { MessageHandle } from "./handle.js";
 
 const sweepIntervalMs = 100;
 const refusedRetryMs = 200;
@@ -108,8 +108,7 @@ class Call {
   canSend(now: number): boolean {
     const { to, hasDedupId, signal } = this.message;
     if (signal?.aborted || this.producer.failed?.has(to.name)) return false;
-    if (this.unknownAttempts > 0)
-      return (hasDedupId || this.usesSlot) && now - this.uncertainSince < retryWindowMs;
+    if (this.unknownAttempts > 0) return (hasDedupId || this.usesSlot) && now - this.uncertainSince < retryWindowMs;
     // A remote broker can refuse a message and store a later one. A batch must not reorder them unnoticed.
     return !this.producer.failed || (this.pipeline?.lastStoredId ?? 0) < this.id;
   }

@@ -1,9 +1,9 @@
-import type { Client } from "./client.js";
-import type { Handler } from "./delivery.js";
 import { type Payload, queue, type Receipt, topic } from "../wire/message.js";
 import { checkName, hasPrefix, topicPrefix } from "../wire/names.js";
-import { type ObserveOptions, type PublishOptions, rules } from "./options.js";
 import * as is from "../wire/validate.js";
+import type { Client } from "./client.js";
+import type { Handler } from "./delivery.js";
+import { type ObserveOptions, type PublishOptions, rules } from "./options.js";
 import type { Worker } from "./worker.js";
 
 /**

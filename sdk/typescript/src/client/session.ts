@@ -1,16 +1,16 @@
 import { randomBytes } from "node:crypto";
-import { headers as newHeaders, type Msg } from "@nats-io/transport-node";
+import { type Msg, headers as newHeaders } from "@nats-io/transport-node";
 import { completes, type Limit, limitOf, sleep, Tasks, within } from "../wire/async.js";
 import type { Codec } from "../wire/codec.js";
 import type { Connection, Route } from "../wire/connection.js";
-import type { Consumer, Executor, Runtime } from "./consumer.js";
 import { clientClosed, errorText, isTransient, WaybillError, wireError } from "../wire/errors.js";
 import { decodeDeliveries } from "../wire/frames.js";
-import { Line } from "./line.js";
 import { hasSafeReply, isDenied, isNoResponders, requestService } from "../wire/request.js";
+import type { Tracing } from "../wire/tracing.js";
+import type { Consumer, Executor, Runtime } from "./consumer.js";
+import { Line } from "./line.js";
 import { Revalidator } from "./revalidator.js";
 import { Scheduler } from "./scheduler.js";
-import type { Tracing } from "../wire/tracing.js";
 import { Tracker } from "./tracker.js";
 
 /** Limits the requests that may safely fail. The registry detects a departed worker without them. */
@@ -319,7 +319,7 @@ export class Session implements Runtime {
     const { connection } = this;
     const { signal } = this.#stopping;
     const isWanted = () => !signal.aborted && connection.isOnline; // a reconnect starts a new renewal
-    for (let waitMs = minRegisterBackoffMs; this.#needsRenewal && isWanted();) {
+    for (let waitMs = minRegisterBackoffMs; this.#needsRenewal && isWanted(); ) {
       this.#needsRenewal = false;
       const limit = limitOf(connection.defaultTimeoutMs);
       try {

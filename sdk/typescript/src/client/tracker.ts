@@ -1,6 +1,6 @@
-import { LazyAbort, revoked } from "./delivery.js";
 import { splitStack } from "../wire/failure.js";
 import { OutcomeFrame, type Settlement, type Signal, type WireDelivery } from "../wire/frames.js";
+import { LazyAbort, revoked } from "./delivery.js";
 import type { LineOwner } from "./line.js";
 
 const retentionMs = 60_000;

@@ -2,8 +2,8 @@
 
 import { randomUUID } from "node:crypto";
 import { invalidArgs } from "../wire/errors.js";
-import { destinationRule, encodePayload, handleOf, headerRecord, messageRules } from "../wire/message.js";
 import type { Destination, MessageOptions, Payload } from "../wire/message.js";
+import { destinationRule, encodePayload, handleOf, headerRecord, messageRules } from "../wire/message.js";
 import { checkOptions, withMethods } from "../wire/validate.js";
 
 /** The connection of an open PostgreSQL transaction, such as a client of `pg`. A pool is outside the transaction. */

@@ -1,11 +1,11 @@
-import { deferred, type Deferred, limitOf, within } from "../wire/async.js";
-import { Consumer } from "./consumer.js";
-import type { Handler, Origin } from "./delivery.js";
+import { type Deferred, deferred, limitOf, within } from "../wire/async.js";
 import { WaybillError } from "../wire/errors.js";
 import { queuePrefix, topicPrefix } from "../wire/names.js";
+import * as is from "../wire/validate.js";
+import { Consumer } from "./consumer.js";
+import type { Handler, Origin } from "./delivery.js";
 import { type AbortOptions, rules, type StopOptions } from "./options.js";
 import type { Member, Session } from "./session.js";
-import * as is from "../wire/validate.js";
 
 /** A subscription to a route or topic. */
 export interface Worker {

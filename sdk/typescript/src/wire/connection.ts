@@ -195,7 +195,7 @@ export class Connection {
   }
 
   async #run(first: NatsConnection): Promise<void> {
-    for (let nc: NatsConnection | undefined = first; nc;) {
+    for (let nc: NatsConnection | undefined = first; nc; ) {
       const cause = await this.#serve(nc);
       if (this.endError) return;
       this.log.warn("connection to the mesh lost; reconnecting", { server: this.#address, error: cause });
@@ -314,7 +314,7 @@ export class Connection {
     const { signal } = this.#ending;
     this.#membership.leave();
     let hasWarned = false;
-    for (let delayMs = randomInt(100); ;) {
+    for (let delayMs = randomInt(100); ; ) {
       await sleep(delayMs, signal);
       if (signal.aborted) return undefined;
       try {

@@ -19,7 +19,8 @@ export function failureText(error: unknown): string {
     if (error instanceof Error && room > 0) {
       // Each error gets an equal share, so that a long stack does not displace the root cause.
       const share = Math.floor(room / chain.length) - 1;
-      text += separator + chain.map((link, i) => truncate(`${i ? "caused by " : ""}${stackOf(link)}`, share)).join("\n");
+      text +=
+        separator + chain.map((link, i) => truncate(`${i ? "caused by " : ""}${stackOf(link)}`, share)).join("\n");
     }
   } catch {
     // A getter of the thrown value has thrown. The text so far still describes the failure.

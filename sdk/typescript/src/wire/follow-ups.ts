@@ -2,8 +2,8 @@
 
 import { invalidArgs, WaybillError } from "./errors.js";
 import { appendFollowUp } from "./frames.js";
-import { encodePayload, headerRecord, messageRules, queue } from "./message.js";
 import type { Destination, MessageOptions, Payload } from "./message.js";
+import { encodePayload, headerRecord, messageRules, queue } from "./message.js";
 import { queuePrefix } from "./names.js";
 import { sharedStorage } from "./shared.js";
 import { checkOptions } from "./validate.js";

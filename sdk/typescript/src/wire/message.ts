@@ -1,6 +1,6 @@
-import { headers as newHeaders, type MsgHdrs } from "@nats-io/transport-node";
-import { invalidArgs, quote, WaybillError } from "./errors.js";
+import { type MsgHdrs, headers as newHeaders } from "@nats-io/transport-node";
 import type { MessageHandle } from "../client/handle.js";
+import { invalidArgs, quote, WaybillError } from "./errors.js";
 import { checkName, parseRoute, parseTopic, queuePrefix, topicPrefix } from "./names.js";
 import { brand } from "./shared.js";
 import { activeContext, inject } from "./tracing.js";

@@ -16,10 +16,10 @@ import {
   type SpanContext,
   SpanKind,
   SpanStatusCode,
-  trace,
   TraceFlags,
   type Tracer,
   type TracerProvider,
+  trace,
 } from "@opentelemetry/api";
 import { errorText, WaybillError } from "./errors.js";
 import { splitStack } from "./failure.js";

@@ -3,14 +3,14 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 import { Worker } from "node:worker_threads";
 import type { App } from "../application/app.js";
-import { deferred } from "../wire/async.js";
 import { LazyAbort, settlementOf } from "../client/delivery.js";
+import { deferred } from "../wire/async.js";
 import { failureText, splitStack } from "../wire/failure.js";
 import type { Settlement } from "../wire/frames.js";
+import { extract, withContext } from "../wire/tracing.js";
 import { loadApp } from "./load.js";
 import type { ChildMessage, ParentMessage, PoolOptions, Task } from "./pool.js";
 import { killSubprocesses, markVariable } from "./subprocesses.js";
-import { extract, withContext } from "../wire/tracing.js";
 
 interface Run {
   readonly abort: LazyAbort;

@@ -2,16 +2,16 @@
 
 import { randomUUID } from "node:crypto";
 import { Tinypool } from "tinypool";
-import { completes, deferred, sleep } from "../wire/async.js";
 import type { Executor } from "../client/consumer.js";
 import { declined, settlementOf } from "../client/delivery.js";
+import type { Control, Invocation } from "../client/invoke.js";
+import { completes, deferred, sleep } from "../wire/async.js";
 import { errorText, type HandlerAbortError } from "../wire/errors.js";
 import type { Settlement } from "../wire/frames.js";
-import type { Control, Invocation } from "../client/invoke.js";
 import type { Logger } from "../wire/logger.js";
-import { killSubprocesses, markVariable } from "./subprocesses.js";
 import { activeContext, inject } from "../wire/tracing.js";
 import { maxTimerMs } from "../wire/validate.js";
+import { killSubprocesses, markVariable } from "./subprocesses.js";
 
 const maxWaitMs = 1000; // for an idle process, after which a delivery is declined
 const startTimeoutMs = 10_000; // after which a process that has not started its handler uses up the timeout
@@ -80,7 +80,7 @@ class HandlerProcess {
     const channel = {
       onMessage: (send: (message: ParentMessage) => void) => (this.#send = send),
       postMessage: (message: ChildMessage | null) => {
-        if (message?.waybill === "ready") ((this.isUsable = true), this.ready.resolve());
+        if (message?.waybill === "ready") (this.isUsable = true), this.ready.resolve();
         else if (message?.waybill) this.#onMessage?.(message);
       },
     };
@@ -208,7 +208,7 @@ export class ProcessPool implements Executor {
   /** Starts a process, and replaces it whenever it exits. It calls one of its arguments after the first start. */
   async #keep(onReady: () => void, onFailure: (error: unknown) => void): Promise<void> {
     const { signal } = this.#closing;
-    for (let backoffMs = 0, loadTimeoutMs = maxTimerMs; !signal.aborted;) {
+    for (let backoffMs = 0, loadTimeoutMs = maxTimerMs; !signal.aborted; ) {
       const launchedAt = performance.now();
       const child = new HandlerProcess(this.options, this.log);
       this.#processes.add(child);
