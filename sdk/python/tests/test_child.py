@@ -7,7 +7,7 @@ import pydantic
 
 import waybill
 import waybill.testing
-from waybill._child import load
+from waybill._worker._child import load
 
 
 class LoadTest(unittest.TestCase):

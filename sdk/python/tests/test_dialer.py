@@ -4,9 +4,9 @@ import unittest
 from unittest import mock
 
 import waybill
-from waybill._auth import Login
-from waybill._dialer import Dialer
-from waybill._nats import Link, parse_urls
+from waybill._wire._auth import Login
+from waybill._wire._dialer import Dialer
+from waybill._wire._nats import Link, parse_urls
 
 
 class DialerTest(unittest.IsolatedAsyncioTestCase):

@@ -4,7 +4,7 @@ import unittest
 from types import SimpleNamespace
 
 import waybill
-from waybill._failure import Failure, failure_text, without_stack
+from waybill._wire._failure import Failure, failure_text, without_stack
 
 
 def raised(error, cause=None, implicit=False):

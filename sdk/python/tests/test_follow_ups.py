@@ -5,10 +5,10 @@ import unittest
 from types import SimpleNamespace
 
 from waybill import Delivery, Message, Queue, Topic, WaybillError
-from waybill._follow_ups import FollowUps, link_to_parent
-from waybill._frames import Outcome
-from waybill._publisher import Outgoing
-from waybill._tracker import Tracker
+from waybill._client._follow_ups import FollowUps, link_to_parent
+from waybill._wire._frames import Outcome
+from waybill._client._publisher import Outgoing
+from waybill._client._tracker import Tracker
 
 
 class FollowUpsTest(unittest.TestCase):

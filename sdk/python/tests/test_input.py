@@ -6,8 +6,9 @@ from datetime import datetime
 from pathlib import Path
 
 import waybill
-from waybill import _names, _options
-from waybill._executor import BoundHandler
+from waybill._wire import _names
+from waybill._wire import _options
+from waybill._client._executor import BoundHandler
 
 NAMES = json.loads((Path(__file__).parents[3] / "pkg/scope/testdata/names.json").read_text())
 QUEUE = waybill.Queue("E", "r")

@@ -7,7 +7,7 @@ from time import monotonic
 
 import waybill
 from waybill import Code, WaybillError
-from waybill._publisher import Batch, Outgoing, Pipeline, PublishSlots
+from waybill._client._publisher import Batch, Outgoing, Pipeline, PublishSlots
 
 STORED = waybill.Receipt("id", False, 0, "builtin", "fsync")
 

@@ -4,20 +4,20 @@ Declare typed jobs and stages on an `App`, and run them with `waybill-worker`. `
 client on which an `App` is built. All durations are seconds.
 """
 
-from ._app import App, Invocation, JobHandler, Middleware, StageHandler, current_delivery
-from ._auth import Auth
-from ._client import Client, Scoped, Worker, connect
-from ._codec import Codec, JSONCodec
-from ._delivery import Call, CancelReason, Delivery, FunctionHandler, Handler
-from ._errors import BatchError, Cancelled, Code, Outcome, Reject, RetryAfter, Snooze, WaybillError
-from ._execution import ExecutionCounts, ExecutionState, ExecutionStatus, RouteStatus
-from ._handle import (
+from waybill._application._app import App, Invocation, JobHandler, Middleware, StageHandler, current_delivery
+from waybill._wire._auth import Auth
+from waybill._client._client import Client, Scoped, Worker, connect
+from waybill._application._codec import Codec, JSONCodec
+from waybill._wire._delivery import Call, CancelReason, Delivery, FunctionHandler, Handler
+from waybill._wire._errors import BatchError, Cancelled, Code, Outcome, Reject, RetryAfter, Snooze, WaybillError
+from waybill._client._execution import ExecutionCounts, ExecutionState, ExecutionStatus, RouteStatus
+from waybill._client._handle import (
     Handle, MessageCancelled, MessageDead, MessageState, MessageStatus, ResultError, ResultNotKept, ResultTimeout,
 )  # fmt: skip
-from ._message import Destination, Job, Message, PublishOptions, Queue, Receipt, Topic
-from ._options import ConnectOptions, HandlerOptions, ListenOptions, ObserveOptions, QueueOptions, WorkOptions
-from ._sync import SyncClient, SyncScoped, SyncWorker, connect_sync
-from ._transaction import publish_tx, publish_tx_async
+from waybill._wire._message import Destination, Job, Message, PublishOptions, Queue, Receipt, Topic
+from waybill._wire._options import ConnectOptions, HandlerOptions, ListenOptions, ObserveOptions, QueueOptions, WorkOptions
+from waybill._client._sync import SyncClient, SyncScoped, SyncWorker, connect_sync
+from waybill._client._transaction import publish_tx, publish_tx_async
 
 __all__ = [
     "App",

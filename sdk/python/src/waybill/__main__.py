@@ -2,7 +2,7 @@
 
 import sys
 
-from ._worker import main
+from waybill._worker._command import main
 
 if __name__ == "__main__":
     if sys.argv[1:2] != ["worker"]:

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from .testing import Mesh
+from waybill.testing import Mesh
 
 
 @pytest.fixture

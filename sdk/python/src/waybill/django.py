@@ -32,15 +32,15 @@ from django.utils.json import normalize_json
 from django.utils.module_loading import autodiscover_modules
 from django.utils.timezone import make_aware, make_naive, now
 
-from ._app import App, Invocation, JobHandler, current_delivery
-from ._concurrency import run_inline
-from ._consumer import MAX_RESULT_BYTES
-from ._core import BlockingWaiter
-from ._errors import Code, Reject, Snooze, WaybillError, check_returned, invalid
-from ._handle import MessageStatus
-from ._message import Job, PublishOptions
-from ._options import ConnectOptions, check_known
-from ._transaction import publish_tx
+from waybill._application._app import App, Invocation, JobHandler, current_delivery
+from waybill._wire._concurrency import run_inline
+from waybill._client._consumer import MAX_RESULT_BYTES
+from waybill._client._core import BlockingWaiter
+from waybill._wire._errors import Code, Reject, Snooze, WaybillError, check_returned, invalid
+from waybill._client._handle import MessageStatus
+from waybill._wire._message import Job, PublishOptions
+from waybill._wire._options import ConnectOptions, check_known
+from waybill._client._transaction import publish_tx
 
 __all__ = ["Backend", "close_connections", "get_app"]
 

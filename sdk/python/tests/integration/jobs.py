@@ -21,7 +21,7 @@ leaked = []
 is_broken = Path(os.environ.get("BROKEN_IF", "/nonexistent")).exists()
 fault = os.environ.get("FAULT")
 if fault == "hangs":
-    importlib.import_module("waybill._pool")._MIN_LOAD_TIMEOUT = 1
+    importlib.import_module("waybill._worker._pool")._MIN_LOAD_TIMEOUT = 1
 if is_broken and fault == "hangs":
     time.sleep(600)
 if is_broken and fault == "raises":

@@ -1,0 +1,1 @@
+"""The application layer: typed jobs and stages. It builds on `_client`."""

@@ -1,0 +1,410 @@
+"""The application layer: typed jobs and stages that are declared once. See docs/how-to/python-sdk.md."""
+
+from __future__ import annotations
+
+import contextlib
+import contextvars
+import copy
+import dataclasses
+import functools
+import inspect
+import os
+import weakref
+from collections.abc import Callable, Coroutine, Iterator, Mapping
+from typing import Any, Generic, ParamSpec, Protocol, TypeVar, overload
+
+from typing_extensions import Self, Unpack
+
+from waybill._application import _codec
+from waybill._wire import _names
+from waybill._wire import _options
+from waybill._wire._auth import Auth
+from waybill._client._client import DEFAULT_URL, Client
+from waybill._application._codec import Codec, JSONCodec
+from waybill._wire._concurrency import log, run_inline
+from waybill._client._consumer import Unencodable
+from waybill._client._core import BlockingWaiter, Connector, Waiter
+from waybill._wire._delivery import Call, Delivery
+from waybill._wire._errors import Code, Reject, WaybillError, check_returned, error_text, invalid
+from waybill._client._handle import Handle
+from waybill._wire._message import Destination, Job, Message, PublishOptions, Queue
+from waybill._wire._options import ConnectOptions, HandlerOptions
+from waybill._client._sync import SyncClient
+from waybill._client._transaction import Executor, publish_tx, publish_tx_async
+
+P = ParamSpec("P")
+C = TypeVar("C")  # what a call of the function returns, which may be a coroutine
+R = TypeVar("R")
+M = TypeVar("M", bound="Middleware")
+
+_DEFINE_ATTEMPTS = 5  # processes that start together define the same queue, and the registry refuses all but one
+_DELIVERY: contextvars.ContextVar[Delivery] = contextvars.ContextVar("waybill.delivery")
+
+APPS: weakref.WeakSet[App] = weakref.WeakSet()
+TEST_URLS: list[str] = []
+"""The temporary meshes that are running. The last one replaces the mesh of every application."""
+
+
+def current_delivery() -> Delivery:
+    """Return the delivery of the running job or stage, with its attempt number, progress and cancellation.
+
+    Raises UNSUPPORTED outside a handler of an `App`.
+    """
+    if (delivery := _DELIVERY.get(None)) is None:
+        raise WaybillError(Code.UNSUPPORTED, "no handler is running: in a test, call it with waybill.testing.call")
+    return delivery
+
+
+@dataclasses.dataclass
+class Invocation:
+    """One run of a handler, as middleware sees it."""
+
+    name: str
+    """The function id of a job, or the route of a stage."""
+    arguments: dict[str, Any]
+    """The decoded arguments. Middleware can change them."""
+    delivery: Delivery
+    result: Any = None
+    """The handler's return value, once it has returned. Middleware can replace it."""
+
+
+Middleware = Callable[[Invocation], contextlib.AbstractContextManager[object]]
+"""Returns a context manager that encloses one run of a `def` or `async def` handler. See `App.use`."""
+
+
+class App:
+    """The jobs and stages of an application. Producers enqueue through it, and `waybill-worker` runs its handlers.
+
+    It connects at its first use in each process, so create it at import time. `url` defaults to the variable
+    WAYBILL_NATS or else to nats://127.0.0.1:4222, and `auth` defaults to `Auth.from_env()`. `user` defaults to
+    WAYBILL_USER. `codec` converts arguments and results, and defaults to `JSONCodec()`. WebSocket is not supported.
+    """
+
+    def __init__(
+        self, url: str | None = None, *, codec: Codec | None = None, **options: Unpack[ConnectOptions]
+    ) -> None:
+        _options.check_known("an App", options, ConnectOptions.__optional_keys__)
+        self._url = url
+        self._options = options
+        self._namespace = _names.NAMESPACE.check(options.get("namespace", "default"))
+        self._codec = codec or JSONCodec()
+        self._has_default_codec = type(self._codec) is JSONCodec
+        self._handlers: dict[str, Declared[..., Any, Any]] = {}
+        self._middleware: list[Middleware] = []
+        self._queues: dict[str, dict[str, Any]] = {}  # the declared options, by the name that `define` takes
+        self._defined: set[str] = set()
+        self._connector = Connector(self._settings)
+        self.client = SyncClient(self._connector)
+        """The application's connection, for executions, topics and anything else. `client.aio` is awaitable."""
+        APPS.add(self)
+
+    def job(
+        self, *, queue: str = "default", name: str | None = None, **options: Unpack[HandlerOptions]
+    ) -> _JobDecorator:
+        """Declare a function as a job of a named queue. `name` is its function id, by default the function's name.
+
+        The arguments travel as one object with their names, so other languages can enqueue the job. If they do not
+        match the annotations, the job is dead-lettered without a retry. The function's return value is the result, and
+        the job succeeds even if that cannot be encoded. It fails as a handler of `Client.work` does.
+
+        Raises INVALID_ARGS if the name is taken, or another job has set a different value for a queue option.
+        """
+
+        def declare(function: Callable[..., Any]) -> Any:
+            id = _names.FUNCTION.check(name or function.__name__)
+            return self._add(JobHandler(self, function, id, _names.QUEUE.check(queue), options))
+
+        return declare
+
+    def stage(self, route: str, **options: Unpack[HandlerOptions]) -> _StageDecorator:
+        """Declare a function as the handler of a route in every execution. Errors are those of `job`."""
+        route = _names.bare_route(route)
+
+        def declare(function: Callable[..., Any]) -> Any:
+            return self._add(StageHandler(self, function, route, f"*/{route}", options))
+
+        return declare
+
+    def use(self, middleware: M) -> M:
+        """Enclose every run of a handler in a context manager, such as one from `contextlib.contextmanager`.
+
+        The first middleware is the outermost. It sees the handler's exception, and can replace or suppress it. It can
+        also change the arguments and the result through its `Invocation`.
+        """
+        self._middleware.append(middleware)
+        return middleware
+
+    def _add(self, handler: Declared[..., Any, Any]) -> Declared[..., Any, Any]:
+        if handler._key in self._handlers:
+            raise invalid(f"the {handler._key} is declared twice: give one of them another name")
+        self._declare_queue(handler._queue, handler._queue_options)
+        self._handlers[handler._key] = handler
+        return handler
+
+    def _declare_queue(self, queue: str, options: Mapping[str, object]) -> None:
+        known = self._queues.get(queue, {})
+        for option, value in options.items():
+            if known.get(option, value) != value:
+                raise invalid(f"the queue {queue} has both {option}={known[option]!r} and {value!r}: use one value")
+        _options.option_patch(merged := {**known, **options}, ())
+        self._queues[queue] = merged
+        self._defined.discard(queue)
+
+    def _settings(self) -> tuple[str, ConnectOptions]:
+        if TEST_URLS:
+            return TEST_URLS[-1], {"namespace": self._namespace}
+        url = self._url or os.environ.get("WAYBILL_NATS") or os.environ.get("NATS_URL") or DEFAULT_URL
+        options: ConnectOptions = {**self._options, "auth": self._options.get("auth") or Auth.from_env()}
+        if user := os.environ.get("WAYBILL_USER"):
+            options.setdefault("user", user)
+        return url, options
+
+    async def _define(self, client: Client, queue: str) -> WaybillError | None:
+        """Store the declared options of a queue. Returns FORBIDDEN or CONFLICT, and raises any other error."""
+        if not self._queues[queue] and (queue == "default" or "/" in queue):  # it exists without a definition
+            return None
+        for _ in range(_DEFINE_ATTEMPTS):
+            try:
+                await client.define(queue, **self._queues[queue])
+                return None
+            except WaybillError as error:
+                if error.code is Code.FORBIDDEN:
+                    return error
+                if error.code is not Code.CONFLICT:
+                    raise
+                conflict = error
+        return conflict
+
+    async def _publish(self, waiter: Waiter, queue: str, to: Destination, data: bytes, options: PublishOptions) -> str:
+        """Publish a message, after defining its queue once, because no worker may have done so. Returns its handle."""
+        client = Client(self._connector, waiter)
+        if queue in self._defined:
+            try:
+                return (await client.publish(to, data, **options)).handle.id
+            except WaybillError as error:
+                if error.code is not Code.NOT_FOUND:  # otherwise the queue was removed
+                    raise
+        try:
+            refusal = await self._define(client, queue)
+        except WaybillError as error:
+            if error.code is not Code.TIMEOUT:
+                raise
+            reason = f"the mesh did not confirm the definition of the queue {queue} (check `waybill cluster status`)"
+            raise WaybillError(Code.UNAVAILABLE, f"the message was not stored, because {reason}") from error
+        if refusal and refusal.code is not Code.FORBIDDEN:  # the role producer may not change a queue
+            log.warning("failed to define a queue; using its stored options: queue=%s error=%s", queue, refusal)
+        self._defined.add(queue)
+        return (await client.publish(to, data, **options)).handle.id
+
+
+class Declared(Generic[P, C, R]):
+    """What jobs and stages have in common."""
+
+    _kind: str
+
+    def __init__(self, app: App, function: Callable[P, C], name: str, queue: str, options: HandlerOptions) -> None:
+        _options.check_known(f"a {self._kind}", options, HandlerOptions.__optional_keys__ - {"retention"})
+        functools.update_wrapper(self, function, updated=())
+        self.name = name
+        """The function id of a job, or the route of a stage."""
+        self._app = app
+        self._function = function
+        self._signature = _codec.named_signature(function)
+        self._resolved: list[tuple[Any, Any]] = []  # shared with the copies that `using` makes
+        self._key = f"{self._kind} {name}"
+        self._label = f"queue=/queue/{queue}" if "/" in queue else f"function={name}"  # for logs
+        self._queue = queue
+        self._queue_options: dict[str, Any] = dict(options)
+        self._concurrency: int | None = self._queue_options.pop("concurrency", None)
+        if self._concurrency is not None:
+            _options.integer("concurrency", self._concurrency, 1, _options.MAX_CONCURRENCY)
+        self._publish_options: PublishOptions = {}
+        self._is_async = inspect.iscoroutinefunction(function)
+
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> C:
+        """Call the function directly, without the mesh, the codec or middleware."""
+        return self._function(*args, **kwargs)
+
+    def using(self, **options: Unpack[PublishOptions]) -> Self:
+        """Return a copy whose messages have these options, such as `delay` or `unique_key`."""
+        other = copy.copy(self)
+        other._publish_options = {**self._publish_options, **options}
+        return other
+
+    def handle(self, id: str) -> Handle[R]:
+        """Return the `Handle` with this `id`, which may come from another process. Raises INVALID_ARGS if malformed."""
+        return Handle(id, self._app._connector, self._decode_result)
+
+    def _annotations(self) -> tuple[Any, Any]:
+        if not self._resolved:  # an annotation can name a class that is defined after the function
+            self._resolved.append(_codec.annotations_of(self._function, self._signature))
+        return self._resolved[0]
+
+    def _prepare(self) -> None:
+        """Resolve the annotations and build their validators, which would otherwise use the first run's timeout."""
+        for annotation in self._annotations():
+            if isinstance(codec := self._app._codec, JSONCodec):
+                with contextlib.suppress(Exception):  # each run reports a type that the codec does not support
+                    codec._adapter(annotation)
+
+    def _encode(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> bytes:
+        codec, annotation = self._app._codec, self._annotations()[0]
+        try:
+            data = codec.encode(self._signature.bind(*args, **kwargs).arguments, annotation)
+            codec.decode(data, annotation)
+        except Exception as error:
+            raise invalid(f"invalid arguments for the {self._key}; nothing was sent: {error}") from error
+        return data
+
+    def _decode(self, data: bytes) -> Any:
+        # A completion message can have no data.
+        return self._app._codec.decode(data or b"{}" if self._app._has_default_codec else data, self._annotations()[0])
+
+    def _decode_result(self, data: bytes) -> Any:
+        data = data or b"null" if self._app._has_default_codec else data
+        try:
+            return self._app._codec.decode(data, self._annotations()[1])
+        except Exception as error:
+            raise invalid(f"the {self._key} has succeeded, but its result cannot be decoded: {error}") from error
+
+    @contextlib.contextmanager
+    def _invoke(self, argument: Delivery | Call) -> Iterator[Invocation]:
+        delivery = argument if isinstance(argument, Delivery) else argument.job or Delivery(argument.data)
+        self._annotations()  # an annotation that cannot be resolved is not the message's fault
+        try:
+            arguments = {**self._decode(delivery.data)}
+        except Exception as error:
+            raise Reject(f"invalid arguments for the {self._key}: {error}") from None
+        invocation, entered = Invocation(self.name, arguments, delivery), _DELIVERY.set(delivery)
+        try:
+            with contextlib.ExitStack() as stack:
+                for middleware in self._app._middleware:
+                    stack.enter_context(middleware(invocation))
+                yield invocation
+        finally:
+            _DELIVERY.reset(entered)
+
+    def _run(self, argument: Delivery | Call) -> bytes | Unencodable:
+        function: Callable[..., object] = self._function
+        with self._invoke(argument) as invocation:
+            result = function(**invocation.arguments)
+            if inspect.iscoroutine(result):
+                result.close()
+                raise Reject(f"the {self._key} has returned a coroutine: declare it, or its decorator, with async def")
+            invocation.result = check_returned(result)
+        return self._encode_result(invocation.result)
+
+    async def _run_async(self, argument: Delivery | Call) -> bytes | Unencodable:
+        function: Callable[..., Any] = self._function
+        with self._invoke(argument) as invocation:
+            invocation.result = check_returned(await function(**invocation.arguments))
+        return self._encode_result(invocation.result)
+
+    def _encode_result(self, result: object) -> bytes | Unencodable:
+        try:
+            return self._app._codec.encode(result, self._annotations()[1])
+        except Exception as error:
+            return Unencodable(error_text(error))
+
+    def _subscribe(self, client: SyncClient, handler: Callable[[Any], Any], concurrency: int) -> None:
+        raise NotImplementedError
+
+
+class JobHandler(Declared[P, C, R]):
+    """A function that `App.job` has declared."""
+
+    _kind = "job"
+
+    def enqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
+        """Store a job, and return its handle. Raises INVALID_ARGS for bad arguments, and the errors of `publish`.
+
+        The first call in a process creates the queue with the declared options, if no worker has done so.
+        """
+        return run_inline(self._enqueue(BlockingWaiter(), self._encode(args, kwargs)))
+
+    async def enqueue_async(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
+        """The awaitable form of `enqueue`."""
+        return await self._enqueue(Waiter(), self._encode(args, kwargs))
+
+    def enqueue_tx(self, cursor: Executor, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R] | None:
+        """Insert a job with `publish_tx`, which returns no handle if it may be a duplicate. The queue must exist."""
+        id = publish_tx(cursor, self._to(), self._encode(args, kwargs), **self._publish_options)
+        return self.handle(id) if id else None
+
+    async def enqueue_tx_async(self, cursor: Executor, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R] | None:
+        """Like `enqueue_tx`, with `publish_tx_async`."""
+        id = await publish_tx_async(cursor, self._to(), self._encode(args, kwargs), **self._publish_options)
+        return self.handle(id) if id else None
+
+    def message(self, /, *args: P.args, **kwargs: P.kwargs) -> Message:
+        """Return a job for `publish_many` or `close_execution`. Those do not define the queue."""
+        return Message(self._to(), self._encode(args, kwargs), **self._publish_options)
+
+    def _to(self) -> Job:
+        return Job(self._queue, self._app._namespace, self.name)
+
+    def _encode(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> bytes:
+        data = super()._encode(args, kwargs)
+        if self._app._has_default_codec or (payload := _codec.to_job_payload(data)) is data:
+            return data
+        if fields := self._app._queues[self._queue].keys() & {"group_field", "priority_field"}:
+            raise invalid(f"{min(fields)} needs a codec that returns a JSON object; nothing was sent")
+        return payload
+
+    def _decode(self, data: bytes) -> Any:
+        if data in (b"", b"null"):  # the mesh stores null for a schedule without data
+            return super()._decode(self._app._codec.encode({}, self._annotations()[0]))
+        return super()._decode(data if self._app._has_default_codec else _codec.from_job_payload(data))
+
+    async def _enqueue(self, waiter: Waiter, data: bytes) -> Handle[R]:
+        return self.handle(await self._app._publish(waiter, self._queue, self._to(), data, self._publish_options))
+
+    def _subscribe(self, client: SyncClient, handler: Callable[[Any], Any], concurrency: int) -> None:
+        client.handle(self._app._namespace, self.name, handler, concurrency=concurrency)
+
+
+class StageHandler(Declared[P, C, R]):
+    """A function that `App.stage` has declared."""
+
+    _kind = "stage"
+
+    def emit(self, /, *args: P.args, **kwargs: P.kwargs) -> None:
+        """Send a message to this stage from a running stage, if and only if that succeeds. See `Delivery.emit`."""
+        current_delivery().emit(self.name, self._encode(args, kwargs), **self._publish_options)
+
+    def enqueue(self, execution: str, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
+        """Store a message for this stage of an execution, and return its handle. See `JobHandler.enqueue`."""
+        return run_inline(self._enqueue(BlockingWaiter(), execution, self._encode(args, kwargs)))
+
+    async def enqueue_async(self, execution: str, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
+        """The awaitable form of `enqueue`."""
+        return await self._enqueue(Waiter(), execution, self._encode(args, kwargs))
+
+    def message(self, execution: str, /, *args: P.args, **kwargs: P.kwargs) -> Message:
+        """Return a message for `publish_many` or `close_execution`."""
+        return Message(Queue(execution, self.name), self._encode(args, kwargs), **self._publish_options)
+
+    async def _enqueue(self, waiter: Waiter, execution: str, data: bytes) -> Handle[R]:
+        to = Queue(execution, self.name)
+        return self.handle(await self._app._publish(waiter, self._queue, to, data, self._publish_options))
+
+    def _subscribe(self, client: SyncClient, handler: Callable[[Any], Any], concurrency: int) -> None:
+        client.work_all(self.name, handler, concurrency=concurrency, **self._queue_options)
+
+
+class _JobDecorator(Protocol):
+    @overload
+    def __call__(
+        self, function: Callable[P, Coroutine[Any, Any, R]]
+    ) -> JobHandler[P, Coroutine[Any, Any, R], R]: ...
+    @overload
+    def __call__(self, function: Callable[P, R]) -> JobHandler[P, R, R]: ...
+
+
+class _StageDecorator(Protocol):
+    @overload
+    def __call__(
+        self, function: Callable[P, Coroutine[Any, Any, R]]
+    ) -> StageHandler[P, Coroutine[Any, Any, R], R]: ...
+    @overload
+    def __call__(self, function: Callable[P, R]) -> StageHandler[P, R, R]: ...

@@ -1,0 +1,1 @@
+"""The client: publishing, subscriptions and functions. It builds on `_wire`."""

@@ -1,0 +1,421 @@
+"""The client for asyncio programs. `SyncClient` runs the same methods without an event loop."""
+
+from __future__ import annotations
+
+import math
+import threading
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from typing import TYPE_CHECKING, Any
+
+from typing_extensions import Self, Unpack
+
+from waybill._client import _execution
+from waybill._client import _follow_ups
+from waybill._client import _function
+from waybill._wire import _names
+from waybill._wire import _options
+from waybill._client import _tracing
+from waybill._wire._concurrency import log
+from waybill._client._consumer import Consumer
+from waybill._client._core import Connector, Core, Waiter
+from waybill._wire._delivery import FunctionHandler, Handler
+from waybill._wire._errors import BatchError, WaybillError, check_seconds, invalid, milliseconds
+from waybill._client._execution import ExecutionStatus
+from waybill._client._executor import BoundHandler
+from waybill._client._handle import Handle
+from waybill._wire._message import Destination, Job, Message, PublishOptions, Queue, Receipt, Topic, payload
+from waybill._wire._options import ConnectOptions, ListenOptions, ObserveOptions, QueueOptions, WorkOptions
+from waybill._client._publisher import Batch, Outgoing
+
+if TYPE_CHECKING:
+    from waybill._client._sync import SyncClient
+
+DEFAULT_URL = "nats://127.0.0.1:4222"
+
+
+async def connect(url: str = DEFAULT_URL, **options: Unpack[ConnectOptions]) -> Client:
+    """Connect to a mesh. For a cluster, `url` can list several nodes, separated by commas.
+
+    Raises UNAVAILABLE if no node can be reached within 5 s each, FORBIDDEN if the credentials or the server's
+    certificate are refused, and INVALID_ARGS if an option is invalid.
+    """
+    return await open_client(url, options, Waiter())
+
+
+async def open_client(url: str, options: ConnectOptions, waiter: Waiter) -> Client:
+    connector = Connector(lambda: (url, options))
+    try:
+        await connector.open(waiter)
+    except BaseException:
+        connector.begin_close()
+        raise
+    return Client(connector, waiter)
+
+
+class Client:
+    """A connection to a mesh, created by `connect`. Use one per process, from any thread or event loop.
+
+    The client reconnects indefinitely, unless its credentials are revoked or expire. An `async def` handler runs on
+    the event loop that subscribed it, and a `def` handler runs on a thread. All errors are `WaybillError`.
+
+    A forked child opens its own connection when it first uses the client. Subscriptions stay with the parent.
+    """
+
+    def __init__(self, connector: Connector, waiter: Waiter) -> None:
+        self._connector = connector
+        self._waiter = waiter
+
+    def _open(self) -> Awaitable[Core]:
+        return self._connector.open(self._waiter)
+
+    @property
+    def sync(self) -> SyncClient:
+        """The same connection with blocking methods, for `def` handlers and other threads."""
+        from waybill._client._sync import SyncClient  # that module imports this one
+
+        return SyncClient(self._connector)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        await self.close()
+
+    async def publish(
+        self, to: Destination, data: bytes | str, *, timeout: float | None = None, **options: Unpack[PublishOptions]
+    ) -> Receipt:
+        """Publish one message, and return once it is stored.
+
+        While the mesh is unavailable or does not reply, the message is sent again for `timeout` seconds (default 10,
+        or 25 on a cluster). It is stored only once. UNAVAILABLE means that it was not stored. TIMEOUT, like a
+        cancellation, means that it may have been stored; publishing it again is safe if it has a `dedup_id`.
+        """
+        item = Outgoing(Message(to, data, **options))
+        await self._publish([item], timeout)
+        if isinstance(item.result, Receipt):
+            return item.result
+        assert item.result is not None
+        raise WaybillError(item.result.code, item.result.message)  # several items can share one error object
+
+    async def publish_many(self, messages: Iterable[Message], *, timeout: float | None = None) -> list[Receipt]:
+        """Publish messages in a pipeline, and return their receipts. Messages to one destination keep their order.
+
+        It retries like `publish`, until a destination has made no progress for `timeout` seconds. If a message fails,
+        it raises `BatchError` once all messages have a result. After UNAVAILABLE, TIMEOUT or QUOTA_EXCEEDED, later
+        messages to that destination fail too, so publishing the failed messages again keeps the order.
+        """
+        items = []
+        for message in messages:
+            if not isinstance(message, Message):
+                raise invalid(f"invalid message of type {type(message).__name__}: use waybill.Message")
+            items.append(Outgoing(message))
+        if items:
+            await self._publish(items, timeout)
+        receipts = [item.result for item in items if isinstance(item.result, Receipt)]
+        if len(receipts) == len(items):
+            return receipts
+        results = [item.result for item in items if item.result is not None]
+        first = next(result for result in results if isinstance(result, WaybillError))
+        raise BatchError(first.code, first.message, results)
+
+    async def _publish(self, items: list[Outgoing], timeout: float | None) -> None:
+        if timeout is not None:
+            check_seconds("timeout", timeout)
+        core = await self._connector.open(self._waiter)
+        for item in items:
+            item.span = core.tracing.start_publish(item)
+            _follow_ups.link_to_parent(item)
+        batch, interruption = Batch(items, timeout), None
+        try:
+            await self._waiter.publish(core, batch)
+        except BaseException as error:
+            batch.abandoned, interruption = True, error
+            raise
+        finally:
+            for item in items:
+                if isinstance(item.result, Receipt):
+                    item.result._origin = self._connector, item.message.to
+                if item.span:
+                    _tracing.end_request(item.span, item.result or interruption)
+
+    def message(self, handle: str) -> Handle[bytes]:
+        """Return the `Handle` with this `id`, which may come from another process. Raises INVALID_ARGS if malformed."""
+        return Handle(handle, self._connector, bytes)
+
+    async def enqueue(
+        self,
+        queue: str,
+        function: str,
+        data: bytes | str,
+        *,
+        timeout: float | None = None,
+        **options: Unpack[PublishOptions],
+    ) -> Receipt:
+        """Store a job for a function in the client's namespace. `data` is the function's JSON input.
+
+        In addition to the errors of `publish`, it raises NOT_FOUND if the named queue is not defined.
+        """
+        core = await self._open()
+        return await self.publish(Job(queue, core.namespace, function), data, timeout=timeout, **options)
+
+    async def define(self, queue: str, *, reset: Collection[str] = (), **options: Unpack[QueueOptions]) -> bool:
+        """Set options of a queue, restore the defaults of those in `reset`, and report whether any has changed.
+
+        `queue` is a named queue, which is created if necessary, `EXECUTION/ROUTE`, `*/ROUTE` for the route in all
+        executions, `TOPIC::observer:ID` or `TOPIC::@GROUP`.
+
+        Raises CONFLICT if a registered worker has set another ordering, or a named queue has another `max_priority`.
+        """
+        if not isinstance(queue, str) or not {"/", ":"} & set(queue):  # the registry validates the other forms
+            _names.QUEUE.check(queue)
+        request = {"queue": queue, "options": _options.option_patch(options, reset)}
+        core, action = await self._open(), f"define the queue {queue}"
+        reply = await self._waiter.result(
+            core.submit(lambda: core.connection.request("registry.define", request, action))
+        )
+        for warning in reply.get("warnings") or ():
+            log.warning("registry warning: queue=%s warning=%s", queue, warning)
+        return bool(reply.get("changed"))
+
+    async def work(self, execution: str, route: str, handler: Handler, **options: Unpack[WorkOptions]) -> Worker:
+        """Consume a route of an execution together with its other workers. Returns once the worker is registered.
+
+        The handler acknowledges its message by returning. It raises `Reject` to dead-letter the message, and
+        `Snooze` to postpone it, or `RetryAfter` or any other exception to fail the attempt. A returned
+        exception counts as raised. Keep per-delivery state in context variables, because deliveries can share a task.
+        To publish to a closed execution from another thread, copy the context, as `asyncio.to_thread` does.
+
+        Raises UNAVAILABLE or TIMEOUT if the registry cannot be reached, FORBIDDEN if the client's user may not
+        consume the route, and CONFLICT if another worker has requested a different ordering.
+        """
+        return await self._work(execution, route, handler, options)
+
+    async def _work(self, execution: str, route: str, handler: Handler, options: Mapping[str, object]) -> Worker:
+        route = _names.route(execution, route)
+        spec = _options.subscription_spec("work", options, execution=execution, route=route)
+        return await self._subscribe(spec, f"/queue/{execution}/{route}", self._bind(handler))
+
+    async def work_all(self, route: str, handler: Handler, **options: Unpack[WorkOptions]) -> Worker:
+        """Consume a route in every present and future execution that the client's user may use.
+
+        The executions take turns, and `concurrency` (default 10) applies to all of them together. Send messages to
+        the next stage with `Delivery.emit`. It raises the errors of `work`.
+        """
+        route = _names.bare_route(route)
+        spec = _options.subscription_spec("work", options, route=route)
+        spec["all_executions"] = True
+        spec.setdefault("concurrency", _options.DEFAULT_CONCURRENCY)  # each router applies the limit separately
+        return await self._subscribe(spec, f"/queue/*/{route}", self._bind(handler))
+
+    async def listen(self, topic: str, handler: Handler, **options: Unpack[ListenOptions]) -> Worker:
+        """Receive a topic's messages while connected, with one attempt each. Errors are those of `work`."""
+        return await self._subscribe_topic("listen", topic, self._bind(handler), options)
+
+    async def observe(self, topic: str, handler: Handler, **options: Unpack[ObserveOptions]) -> Worker:
+        """Receive a topic's messages through a durable queue, with retries.
+
+        In addition to the errors of `work`, it raises INVALID_FILTER, and OBSERVER_ID_CONFLICT if another worker
+        holds the observer id or held it recently.
+        """
+        return await self._subscribe_topic("observe", topic, self._bind(handler), options)
+
+    async def observe_function(
+        self, topic: str, namespace: str, function: str, **options: Unpack[ObserveOptions]
+    ) -> Worker:
+        """Like `observe`, but the handler is a function that this client serves with `handle`.
+
+        While the function is not served, messages stay in the queue and consume no attempts.
+        """
+        key = _names.NAMESPACE.check(namespace), _names.FUNCTION.check(function)
+        session, target = (await self._open()).session, {"namespace": namespace, "id": function}
+        return await self._subscribe_topic("observe", topic, lambda: session.find_function(key), options, target=target)
+
+    async def handle(self, namespace: str, function: str, handler: FunctionHandler, *, concurrency: int = 10) -> Worker:
+        """Serve a function's calls and jobs, up to `concurrency` of each at a time. Returns once it can be called.
+
+        For a job, the handler's exceptions have the same effect as in `work`. A caller receives a `WaybillError` with
+        its code, and any other exception as FUNCTION_FAILED. Raises CONFLICT if this client already serves it.
+        """
+        core = await self._open()
+        served = _function.Function(
+            core.runtime,
+            _names.NAMESPACE.check(namespace),
+            _names.FUNCTION.check(function),
+            BoundHandler(handler, self._waiter.mailbox()),
+            _options.integer("concurrency", concurrency, 1, _options.MAX_CONCURRENCY),
+        )
+        return await self._add(core, served)
+
+    async def call(self, namespace: str, function: str, data: bytes | str, *, timeout: float = 10) -> bytes:
+        """Call a function and return its output. The call is not retried.
+
+        Raises FUNCTION_NOT_FOUND if no worker serves the function, and FUNCTION_FAILED or the handler's own code if
+        it fails. After TIMEOUT, the function may have run.
+        """
+        method = f"{_names.NAMESPACE.check(namespace)}/{_names.FUNCTION.check(function)}"
+        body, core = payload(data), await self._open()
+        check_seconds("timeout", timeout)
+        span, headers = core.tracing.start_call(method)
+        failure = None
+        try:
+            return await self._waiter.result(
+                core.submit(lambda: _function.call(core.connection, namespace, function, body, headers, timeout))
+            )
+        except BaseException as error:
+            failure = error
+            raise
+        finally:
+            if span:
+                _tracing.end_request(span, failure)
+
+    async def execution_status(self, execution: str) -> ExecutionStatus:
+        """Return the current status of an execution.
+
+        Raises NOT_FOUND if the execution has never had a message and is not closed, or its summary has expired.
+        """
+        return await self._request_execution("status", execution, {})
+
+    async def close_execution(
+        self, execution: str, *, on_success: Message | None = None, on_end: Message | None = None
+    ) -> ExecutionStatus:
+        """Make an execution refuse publishes from outside its handlers, so that it ends after its remaining messages.
+
+        `on_success` is published once all other messages have succeeded. `on_end` is also published if the execution
+        fails and, if it is a job, if the execution is cancelled. Set at most one, to a route of the execution or a job.
+
+        The call is idempotent and does not wait. Raises CONFLICT if the execution was closed without that message.
+        """
+        body = _execution.close_request(_names.EXECUTION.check(execution), on_success, on_end)
+        return await self._request_execution("close", execution, body)
+
+    async def cancel_execution(self, execution: str) -> ExecutionStatus:
+        """End an execution and discard its messages and dead letters. Raises CONFLICT if it has succeeded."""
+        return await self._request_execution("cancel", execution, {"actor": (await self._open()).name})
+
+    async def _request_execution(self, verb: str, execution: str, body: object) -> ExecutionStatus:
+        id, core = _names.EXECUTION.check(execution), await self._open()
+        return await self._waiter.result(core.submit(lambda: _execution.request(core.connection, verb, id, body)))
+
+    async def wait_execution(self, execution: str, *, timeout: float | None = None) -> ExecutionStatus:
+        """Wait until an execution has ended or, if it is open, is idle. Check `state`: a failure does not raise.
+
+        If the execution cannot finish, for example because a queue is paused, it logs a warning and keeps waiting.
+        After `timeout` seconds (default: no limit), it raises TIMEOUT with those warnings. It raises the errors of
+        `execution_status`, but outlasts any outage.
+        """
+        execution, core = _names.EXECUTION.check(execution), await self._open()
+        limit = math.inf if timeout is None else milliseconds("timeout", timeout) / 1000
+        return await self._waiter.result(core.submit(lambda: _execution.wait(core.connection, execution, limit)))
+
+    def scoped(self, execution: str) -> Scoped:
+        """Return a view of this client that is confined to the queues of one execution. Raises INVALID_NAME."""
+        return Scoped(self, _names.EXECUTION.check(execution))
+
+    async def run(self) -> None:
+        """Wait for SIGINT or SIGTERM, and then close the client. A second signal has its usual effect.
+
+        It must be called on the main thread. Errors are those of `wait_closed` and `close`.
+        """
+        if threading.current_thread() is not threading.main_thread():
+            raise invalid("run handles signals, so it must be called on the main thread: use wait_closed")
+        with (await self._open()).closing_on_signal():
+            await self.wait_closed()
+        await self.close()
+
+    async def wait_closed(self) -> None:
+        """Wait until the client is closed. Raises FORBIDDEN if it closed itself because its key is no longer valid."""
+        core = await self._open()
+        await self._waiter.result(core.closed)
+        if failure := core.failure:
+            raise WaybillError(failure.code, failure.message)
+
+    async def close(self) -> None:
+        """Shut down gracefully. Later calls have the same result.
+
+        The client stops accepting deliveries and waits up to `drain_timeout` for running handlers. It then cancels
+        them, requeues their messages without consuming an attempt, and waits for pending publishes. Raises TIMEOUT if
+        a handler is still running 5 s after its cancellation.
+        """
+        if not (core := self._connector.begin_close()):
+            return
+        unfinished = await self._waiter.result(core.closed)
+        core.join()
+        if unfinished:
+            raise WaybillError(unfinished.code, unfinished.message)
+
+    def _bind(self, handler: Handler) -> Callable[[], BoundHandler]:
+        bound = BoundHandler(handler, self._waiter.mailbox())
+        return lambda: bound
+
+    async def _subscribe_topic(
+        self,
+        kind: str,
+        topic: str,
+        find_handler: Callable[[], BoundHandler | None],
+        options: Mapping[str, object],
+        **fields: object,
+    ) -> Worker:
+        topic = _names.topic(topic)
+        spec = _options.subscription_spec(kind, options, topic=topic, **fields)
+        return await self._subscribe(spec, _names.TOPIC_PREFIX + topic, find_handler)
+
+    async def _subscribe(
+        self, spec: dict[str, Any], source: str, find_handler: Callable[[], BoundHandler | None]
+    ) -> Worker:
+        core = await self._open()
+        return await self._add(core, Consumer(core.runtime, spec, source, find_handler))
+
+    async def _add(self, core: Core, consumer: Consumer) -> Worker:
+        await self._waiter.result(core.submit(lambda: core.session.add(consumer)))
+        return Worker(core, self._waiter, consumer)
+
+
+class Worker:
+    """A running subscription or function."""
+
+    def __init__(self, core: Core, waiter: Waiter, consumer: Consumer) -> None:
+        self._core = core
+        self._waiter = waiter
+        self._consumer = consumer
+        self.id = consumer.id
+        """The subscription id, as `waybill worker subscriptions` shows it."""
+        self.observer_id: str | None = consumer.spec.get("observer_id")
+
+    async def stop(self) -> None:
+        """Stop gracefully, as `Client.close` does. An observer's id is released, and its queue remains."""
+        core = self._core
+        if not core.closed.done():
+            await self._waiter.result(core.submit(lambda: core.session.stop(self._consumer)))
+
+
+class Scoped:
+    """A client that is confined to one execution, created by `Client.scoped`.
+
+    A name is a route of the execution, with or without the prefix `/queue/` or `/queue/<execution>/`, or
+    `/topic/<topic>`. Topics are shared by all executions. Another execution's queue raises INVALID_NAME.
+    """
+
+    def __init__(self, client: Client, execution: str) -> None:
+        self._client = client
+        self.execution = execution
+
+    async def publish(
+        self, name: str, data: bytes | str, *, timeout: float | None = None, **options: Unpack[PublishOptions]
+    ) -> Receipt:
+        """Publish to a route or topic. See `Client.publish`."""
+        to = Topic(name) if _names.is_topic(name) else Queue(self.execution, name)
+        return await self._client.publish(to, data, timeout=timeout, **options)
+
+    async def subscribe(
+        self, source: str, subscriber: str, handler: Handler, **options: Unpack[ObserveOptions]
+    ) -> Worker:
+        """Subscribe to a route or topic. The subscription is listed as `<subscriber>:<start of the execution id>`.
+
+        A topic subscription is an observer if it has `observer_id` or `consumer_group`, and otherwise a listener.
+        """
+        named = {"name": _names.SUBSCRIPTION.check(subscriber), **options}
+        if not _names.is_topic(source):
+            return await self._client._work(self.execution, source, handler, named)
+        kind = "observe" if "observer_id" in options or "consumer_group" in options else "listen"
+        bound = self._client._bind(handler)
+        return await self._client._subscribe_topic(kind, source, bound, {"execution": self.execution, **named})

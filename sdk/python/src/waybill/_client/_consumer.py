@@ -1,0 +1,282 @@
+"""Subscriptions and the attempts that they run."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from time import monotonic
+from typing import Any, NamedTuple
+
+from opentelemetry.trace import Span
+
+from waybill._client import _tracing
+from waybill._wire._concurrency import Flag, log
+from waybill._wire._connection import Connection
+from waybill._wire._delivery import Call, Delivery
+from waybill._wire._errors import Cancelled, Code, WaybillError
+from waybill._client._executor import BoundHandler, Executor, Run
+from waybill._wire._failure import Failure
+from waybill._client._follow_ups import FollowUps, acknowledgment_limit
+from waybill._wire._frames import (
+    ACKNOWLEDGED, DECLINED, FLAG_CAN_SNOOZE, FLAG_EXECUTION, FLAG_FIFO, FLAG_KEEPS_RESULTS, FLAG_TRACED, FLAG_UNSAMPLED,
+    REVOKED, TIMEOUT, Item, Outcome,
+)  # fmt: skip
+from waybill._client._limiter import Limiter
+from waybill._client._line import Line
+from waybill._wire._message import payload
+from waybill._client._tracker import OUTCOME_PREFIX, Shard, Tracker
+
+MAX_RESULT_BYTES = 256 << 10
+_PROGRESS_INTERVAL = 0.1
+_SHUTTING_DOWN = Outcome("cancelled", "the worker is shutting down")
+_INTERNAL_FAILURE = Outcome("failed", "the handler ended without a result")
+
+
+class Unencodable(NamedTuple):
+    """Takes the place of the result of a handler that has succeeded, if a codec has refused that result."""
+
+    reason: str
+
+
+@dataclass
+class Runtime:
+    """The parts of a client that its subscriptions and functions share."""
+
+    connection: Connection
+    executor: Executor
+    tracker: Tracker
+    tracing: _tracing.Tracing
+    drain_timeout: float
+    creates_spans: bool = False
+    """Updated once per frame, because the check is too slow for every delivery."""
+    needs_revalidation: Flag = field(default_factory=Flag)
+
+
+class Consumer:
+    """A subscription of the client. Its methods are called on the I/O thread."""
+
+    def __init__(
+        self, runtime: Runtime, spec: dict[str, Any], source: str, find_handler: Callable[[], BoundHandler | None]
+    ) -> None:
+        self.runtime = runtime
+        self.spec = spec
+        self.source = source
+        """The queue, topic or function, for errors."""
+        self.label = f"{'queue' if 'kind' in spec else 'function'}={source}"
+        """The source as a log attribute."""
+        self.find_handler = find_handler
+        self.id = ""
+        self.refusal: WaybillError | None = None
+        self.stopping: asyncio.Task[WaybillError | None] | None = None
+        self.limiter = Line(runtime.executor, runtime.tracker, spec.get("concurrency"), self.label)
+        self.limiters: list[Limiter[Any]] = [self.limiter]
+        self.destination = _tracing.describe(source)
+        if group := spec.get("group"):
+            self.destination[1]["messaging.consumer.group.name"] = group
+        elif observer_id := spec.get("observer_id"):
+            self.destination[1]["messaging.destination.subscription.name"] = observer_id
+        self._execution: str = spec.get("execution", "")
+        self._origin = spec.get("route", ""), spec.get("topic", "")
+        self.calls_function = "target" in spec
+        self.snoozing: dict[Attempt, asyncio.TimerHandle] = {}
+        """The attempts that wait in this worker, because the mesh cannot snooze."""
+
+    def receive(self, shard: Shard, item: Item, now: float) -> None:
+        """Run a delivery that is not a duplicate."""
+        _, token, _, _, delivery = item
+        if not (handler := self.find_handler()):
+            outcome = Outcome("cancelled", f"{Code.OBSERVER_NOT_ACTIVE}: the observer's function is not served")
+            self.runtime.tracker.answer(shard, token, outcome)
+            return
+        delivery.execution = delivery.execution or self._execution
+        delivery.route, delivery.topic = self._origin
+        attempt = shard.running[token] = Attempt(self, handler, shard, item, now)
+        self.limiter.submit(attempt)
+
+    def start(self) -> None:
+        """Prepare for the first registration."""
+
+    async def drain(self, timeout: float) -> int:
+        """Finish or hand back all deliveries. Returns the number of handlers that ignored their cancellation."""
+        self.limiter.close()
+        for attempt in list(self.snoozing):
+            attempt.end_snooze()
+        for shard in self.runtime.tracker.shards.values():
+            for attempt in [a for a in shard.running.values() if a.consumer is self and a.is_parked]:
+                self.runtime.tracker.discard(attempt)
+        return await self.limiter.drain(timeout)
+
+
+class Attempt(Run):
+    """The run of one delivery."""
+
+    __slots__ = (
+        "consumer", "shard", "token", "delivery", "term", "valid_until", "checked_at", "is_parked",
+        "arrived_at", "began_at", "was_blocked", "_flags", "_span", "_outcome", "_progress", "_is_throttled",
+    )  # fmt: skip
+
+    def __init__(self, consumer: Consumer, handler: BoundHandler, shard: Shard, item: Item, now: float) -> None:
+        _, self.token, timeout_ms, self._flags, delivery = item
+        context = handler.unsampled_context if self._flags & FLAG_UNSAMPLED else handler.context
+        argument = Call(delivery.data, delivery) if consumer.calls_function else delivery
+        Run.__init__(self, handler, argument, context, timeout_ms, math.inf)  # begin sets the deadline
+        self.arrived_at = self.began_at = now
+        self.was_blocked = False
+        """Whether the attempt did not begin because its predecessor blocked the event loop."""
+        self.consumer = consumer
+        self.shard = shard
+        self.delivery: Delivery = delivery
+        connection = consumer.runtime.connection
+        self.term = connection.term if now < connection.contact_until else -1
+        """The period of contact with NATS in which the delivery was last known to be assigned to this worker."""
+        self.valid_until = 0.0
+        """The time until which a revalidation permits the handler to start."""
+        self.checked_at = now
+        self.is_parked = False
+        """Whether the handler waits for a revalidation."""
+        self._span: Span | None = None
+        self._outcome = _INTERNAL_FAILURE
+        self._progress = ""
+        self._is_throttled = False
+
+    def is_assigned(self, now: float) -> bool:
+        """Report whether the delivery is certain not to have been reassigned."""
+        connection = self.consumer.runtime.connection
+        return now < connection.contact_until and self.term == connection.term or now < self.valid_until
+
+    def begin(self) -> bool:
+        # The check is made here because the process or the event loop can stall after the delivery has arrived.
+        now = monotonic()
+        if self.argument._reason or not self.is_assigned(now) or not self.consumer.limiter.claim(self, now):
+            return False
+        self.has_begun, self.began_at = True, now
+        if self.timeout:
+            self.deadline = now + self.timeout
+        consumer = self.consumer
+        self.delivery._on_progress = self._set_progress
+        if self.delivery.route:
+            max_payload = consumer.runtime.connection.max_payload
+            self.delivery._follow_ups = FollowUps(self.delivery.execution, self.token, max_payload)
+        may_start_trace = consumer.runtime.creates_spans and not self._flags & FLAG_UNSAMPLED
+        if may_start_trace or "traceparent" in self.delivery.headers:
+            traced = bool(self._flags & FLAG_TRACED)
+            destination = consumer.destination
+            if self._flags & FLAG_EXECUTION:
+                destination = _tracing.describe(f"/queue/{self.delivery.execution}/{self.delivery.route}")
+            self._span = consumer.runtime.tracing.start_process(self.delivery, destination, traced)
+        return True
+
+    def end(self, result: object, error: BaseException | None) -> None:
+        self.ended_at = now = monotonic()
+        self.adjust_deadline(now)
+        self.delivery._on_progress = None
+        follow_ups = self.delivery._follow_ups
+        acknowledgment = follow_ups.end() if follow_ups else ACKNOWLEDGED
+        if error is not None:
+            self._outcome = self._outcome_of(error)
+        else:
+            self._outcome = acknowledgment if result is None else self._with_result(acknowledgment, result)
+        if self._span:
+            _tracing.end_process(self._span, self._outcome)
+
+    def adjust_deadline(self, now: float) -> None:
+        if (process := self.argument._process) and self.timeout and self.argument._reason != "timeout":
+            self.deadline = now + self.timeout - process.handler_seconds()
+
+    def _with_result(self, acknowledgment: Outcome, result: object) -> Outcome:
+        """Add the handler's output to an acknowledgment. The handler has succeeded, so no output may fail it."""
+        is_kept = self._flags & FLAG_KEEPS_RESULTS
+        if not is_kept and not isinstance(result, (bytes, str)):
+            return acknowledgment
+        try:
+            data = payload(result)
+        except WaybillError as error:
+            if not is_kept:
+                return acknowledgment
+            label, id = self.consumer.label, self.delivery.id
+            reason = result.reason if isinstance(result, Unencodable) else error
+            log.error("the handler's result is not kept: %s message_id=%s error=%s", label, id, reason)
+            return acknowledgment._replace(result_size=1)  # without a size, the status would show an empty result
+        room = acknowledgment_limit(self.consumer.runtime.connection.max_payload) - len(acknowledgment.follow_ups)
+        fits = is_kept and len(data) <= min(room, MAX_RESULT_BYTES)
+        return acknowledgment._replace(result=data if fits else b"", result_size=len(data))
+
+    def _set_progress(self, value: str) -> None:
+        """Record a report on the handler's thread. Only one that ends a quiet period wakes the I/O thread."""
+        self._progress = value
+        if not self._is_throttled:
+            self._is_throttled = True
+            self.consumer.runtime.executor.io.post(self._send_progress, "")
+
+    def _send_progress(self, previous: str) -> None:
+        if self._progress is previous:
+            self._is_throttled = False
+            if self._progress is previous or self._is_throttled:  # the handler may have reported in between
+                return
+            self._is_throttled = True
+        if self.shard.running.get(self.token) is self:
+            value = self._progress
+            body = f'{{"token":"{self.token.decode()}","value":{value}}}'.encode()
+            self.consumer.runtime.connection.send(f"{OUTCOME_PREFIX}{self.shard.name}.progress", body)
+            asyncio.get_running_loop().call_later(_PROGRESS_INTERVAL, self._send_progress, value)
+
+    def _outcome_of(self, error: BaseException) -> Outcome:
+        reason = self.argument._reason
+        if reason in ("revoked", "cancelled"):
+            return REVOKED
+        failure = error if isinstance(error, Failure) else Failure.of(error)
+        if reason == "shutdown" and failure.outcome == "failed":  # libraries wrap a cancellation in their own errors
+            return _SHUTTING_DOWN
+        if reason and isinstance(error, (asyncio.CancelledError, Cancelled)):
+            return Outcome("failed", f"delivery timed out after {self.timeout:g} s (set by the option timeout)")
+        Failure.log(error, self.consumer.label, self.delivery)
+        return Outcome(failure.outcome, failure.text, failure.retry_after_ms)
+
+    def report(self) -> None:
+        runtime, reason = self.consumer.runtime, self.argument._reason
+        if reason == "revoked":
+            runtime.tracker.discard(self)
+        elif reason == "cancelled":
+            runtime.tracker.settle(self, REVOKED)
+        elif self._outcome.name == "snoozed" and not self._flags & FLAG_CAN_SNOOZE and self.ended_at < self.deadline:
+            self._snooze_locally()
+        elif self.has_begun:
+            runtime.tracker.settle(self, TIMEOUT if self.ended_at >= self.deadline else self._outcome)
+        elif self.consumer.limiter.is_closed or self.is_assigned(monotonic()):
+            self.hand_back()
+        else:
+            self.is_parked = True
+            runtime.needs_revalidation.set()
+
+    def _snooze_locally(self) -> None:
+        """Replace a snooze that the mesh would count as an incomplete delivery, and finally dead-letter."""
+        log.warning(
+            "the mesh cannot snooze until its upgrade is finalized; keeping the message in this worker, and then "
+            "requeuing it: %s message_id=%s",
+            self.consumer.label,
+            self.delivery.id,
+        )
+        if self.consumer.limiter.is_closed:
+            self.hand_back()
+            return
+        delay = min(self._outcome.retry_after_ms / 1000, (self.deadline - monotonic()) / 2)
+        self.consumer.snoozing[self] = asyncio.get_running_loop().call_later(delay, self.end_snooze)
+
+    def end_snooze(self) -> None:
+        """Requeue a message that this worker has kept."""
+        self.consumer.snoozing.pop(self).cancel()
+        self.hand_back()
+
+    def abandon(self) -> None:
+        # Requeuing a message of a FIFO queue would let it run twice concurrently.
+        if not self.has_begun or not self._flags & FLAG_FIFO:
+            self.hand_back()
+
+    def hand_back(self) -> None:
+        """Return the delivery to its queue without consuming an attempt."""
+        if self.is_assigned(monotonic()):
+            self.consumer.runtime.tracker.settle(self, _SHUTTING_DOWN if self.has_begun else DECLINED)
+        else:
+            self.consumer.runtime.tracker.discard(self)

@@ -1,0 +1,167 @@
+"""Serving and calling functions."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import secrets
+from time import monotonic
+
+from nats.aio.msg import Msg
+from opentelemetry.trace import Span
+
+from waybill._client import _tracing
+from waybill._wire._concurrency import log
+from waybill._wire._connection import Connection, is_no_responders
+from waybill._client._consumer import Consumer, Runtime
+from waybill._wire._delivery import Call
+from waybill._wire._errors import Cancelled, Code, Reject, WaybillError, decode_reply, encode_error, error_in, error_text
+from waybill._client._executor import BoundHandler, Run
+from waybill._wire._failure import Failure
+from waybill._client._limiter import Limiter
+from waybill._wire._message import payload
+
+_FLUSH_TIMEOUT = 2
+_MAX_REPLY_BYTES = 1024
+_CALL_REPLY = re.compile(r"_CALL\.[^.\s*>]+\.[^.\s*>]+")
+_TIMEOUT_MS = re.compile(r"[0-9]{1,15}")
+
+_BUILT_IN_EVERYWHERE = {
+    "engine::on-functions-changed", "engine::on-workers-changed", "iii::durable::publish",
+    "iii::queue::discard_message", "iii::queue::redrive", "iii::queue::redrive_message",
+    "queue::define", "queue::on-engine-change", "queue::on-message",
+}  # fmt: skip
+_BUILT_IN_BY_DEFAULT = {
+    "engine::functions::info", "engine::queue::dlq_messages", "engine::queue::dlq_topics", "engine::queue::enqueue",
+    "engine::queue::list_topics", "engine::queue::topic_stats", "engine::workers::list",
+}  # fmt: skip
+
+
+def is_safe_reply(subject: str) -> bool:
+    """Report whether replying cannot be abused to make this client publish to the mesh or to JetStream."""
+    return len(subject.encode()) <= _MAX_REPLY_BYTES and not subject.startswith(("wb.", "$"))
+
+
+class Function(Consumer):
+    """A function that the client serves. As a consumer, it runs the function's jobs."""
+
+    def __init__(self, runtime: Runtime, namespace: str, id: str, handler: BoundHandler, concurrency: int) -> None:
+        super().__init__(runtime, {"namespace": namespace, "id": id, "concurrency": concurrency}, id, lambda: handler)
+        self.calls_function = True
+        self.key = namespace, id
+        self.handler = handler
+        self.calls: Limiter[Run] = Limiter(runtime.executor, concurrency, self.label)
+        self.limiters.append(self.calls)
+        self._subject = f"wb.v1.fn.{namespace}.{id}"
+
+    def start(self) -> None:
+        self.runtime.connection.subscribe(self._subject, self._receive_call, queue="fn")
+
+    async def drain(self, timeout: float) -> int:
+        await self.runtime.connection.drain(self._subject, _FLUSH_TIMEOUT)
+        return sum(await asyncio.gather(super().drain(timeout), self.calls.drain(timeout)))
+
+    def _receive_call(self, message: Msg) -> None:
+        reply, is_secured = message.reply, self.runtime.connection.is_secured
+        if not is_safe_reply(reply) or reply and is_secured and not _CALL_REPLY.fullmatch(reply):
+            log.warning("ignoring a call with a forbidden reply subject: function=%s", self.source)
+        else:
+            self.calls.submit(_CallRun(self, message))
+
+
+class _CallRun(Run):
+    """The run of one direct call."""
+
+    __slots__ = ("_function", "_headers", "_reply", "_span", "_result")
+
+    def __init__(self, function: Function, message: Msg) -> None:
+        self._function = function
+        self._headers = message.headers or {}
+        self._reply = message.reply
+        self._span: Span | None = None
+        self._result: bytes | WaybillError = _shutting_down()
+        timeout = self._headers.get("Waybill-Timeout-Ms", "")
+        timeout_ms = int(timeout) if _TIMEOUT_MS.fullmatch(timeout) else 0
+        super().__init__(function.handler, Call(message.data), function.handler.context, timeout_ms, monotonic())
+
+    def begin(self) -> bool:
+        if self.argument._reason or monotonic() >= self.deadline:
+            return False
+        self.has_begun = True
+        self._span = self._function.runtime.tracing.start_serve("/".join(self._function.key), self._headers)
+        return True
+
+    def end(self, result: object, error: BaseException | None) -> None:
+        try:
+            self._result = self._error_of(error) if error is not None else b"" if result is None else payload(result)
+        except WaybillError as invalid_output:
+            self._result = WaybillError(Code.FUNCTION_FAILED, f"invalid output: {invalid_output.message}")
+        if self._span:
+            _tracing.end_request(self._span, self._result)
+
+    def _error_of(self, error: BaseException) -> WaybillError:
+        if isinstance(error, WaybillError):
+            return error
+        if self.argument._reason and isinstance(error, (asyncio.CancelledError, Cancelled)):
+            if self.argument._reason == "timeout":
+                return WaybillError(Code.TIMEOUT, "the function timed out")
+            return WaybillError(Code.FUNCTION_FAILED, "the function was cancelled because its worker is shutting down")
+        if isinstance(error, Failure):
+            return WaybillError(Code.UNAVAILABLE if error.outcome == "cancelled" else Code.FUNCTION_FAILED, str(error))
+        if not isinstance(error, Reject):
+            log.warning("function failed: function=%s", self._function.source, exc_info=error)
+        return WaybillError(Code.FUNCTION_FAILED, error_text(error))
+
+    def report(self) -> None:
+        reply, self._reply = self._reply, ""
+        if not reply or not self.has_begun and monotonic() >= self.deadline:
+            return
+        connection, result = self._function.runtime.connection, self._result
+        if isinstance(result, bytes):
+            try:
+                connection.send(reply, result)
+                return
+            except WaybillError as too_large:
+                result = too_large
+        body, headers = encode_error(result)
+        connection.send(reply, body, headers=headers)
+
+    def abandon(self) -> None:
+        if not self.has_begun:
+            self.report()
+
+
+def _shutting_down() -> WaybillError:
+    return WaybillError(Code.UNAVAILABLE, "the function's worker is shutting down: retry the call")
+
+
+async def call(
+    connection: Connection, namespace: str, function: str, data: bytes, headers: dict[str, str], timeout: float
+) -> bytes:
+    """Call a function once and return its output."""
+    deadline = monotonic() + timeout
+    if not await connection.wait_connected(deadline):
+        raise connection.not_connected()
+    is_built_in = function in _BUILT_IN_EVERYWHERE or namespace == "default" and function in _BUILT_IN_BY_DEFAULT
+    subject = f"{connection.prefix if is_built_in else 'wb.v1.'}fn.{namespace}.{function}"
+    what = f"function {function} in namespace {namespace}"
+    # Workers of a secured mesh cannot publish to inboxes. All of them can publish here, so it must be unguessable.
+    private = f"_CALL.{connection.user}.{secrets.token_hex(16)}" if connection.is_secured and not is_built_in else ""
+    with connection.exchange(subject, f"call {what}", private) as (exchange, reply):
+        if private:
+            connection.subscribe(private, exchange.resolve)
+        try:
+            headers["Waybill-Timeout-Ms"] = str(max(1, int((deadline - monotonic()) * 1000)))
+            if not connection.send(subject, data, reply, headers):
+                raise connection.not_connected()
+            message = await exchange.take(deadline - monotonic())
+        finally:
+            connection.unsubscribe(private)
+    if message is None:
+        raise WaybillError(Code.TIMEOUT, f"the call of {what} timed out after {timeout:g} s; the function may have run")
+    if is_no_responders(message):
+        raise WaybillError(Code.FUNCTION_NOT_FOUND, f"no worker serves {what}: start its worker")
+    if message.headers and message.headers.keys() & {"Nats-Service-Error", "Nats-Service-Error-Code"}:
+        summary = message.headers.get("Nats-Service-Error", "")
+        raise error_in(decode_reply(message.data)) or WaybillError(Code.FUNCTION_FAILED, summary)
+    return message.data

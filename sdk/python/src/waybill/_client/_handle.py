@@ -1,0 +1,200 @@
+"""The status, result and cancellation of a published message. See docs/how-to/results.md."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import dataclasses
+import math
+import re
+from collections.abc import Callable, Coroutine
+from datetime import datetime
+from time import monotonic
+from typing import Any, Generic, Literal, TypeVar
+
+from waybill._wire._concurrency import run_inline
+from waybill._wire._connection import Connection
+from waybill._client._core import BlockingWaiter, Connector, Core, Waiter
+from waybill._wire._errors import Code, WaybillError, check_seconds, invalid, is_transient
+from waybill._client._execution import parse_time
+
+T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
+
+_HANDLE = re.compile(r"(job|queue\.[\w-]+)(\.[\w-]+)+\.[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.ASCII | re.I)
+_HOLD = 5  # how long a router holds back a status; a request that a failover has lost is noticed only after that
+_REPLY_MARGIN = 1  # lets the status that is due at the deadline arrive
+_CANCEL_HOLD = 5
+_PAUSE = 0.05
+
+MessageState = Literal["ready", "delayed", "running", "pending", "unknown", "succeeded", "dead", "cancelled"]
+"""The state of a message. The last three are those of a finished message."""
+
+
+@dataclasses.dataclass(frozen=True)
+class MessageStatus:
+    """The state of a job or of a message to a route, with its result or error once it has finished."""
+
+    handle: str
+    message_id: str
+    queue: str
+    state: MessageState
+    finished: bool
+    attempt: int = 0
+    """The number of the running, next or last attempt, or 0 if it is unknown."""
+    due: datetime | None = None
+    """When a delayed message becomes ready."""
+    started_at: datetime | None = None
+    """When the running attempt started."""
+    progress: Any = None
+    """The running handler's latest value for `Delivery.set_progress`."""
+    finished_at: datetime | None = None
+    kept_until: datetime | None = None
+    result: bytes = b""
+    result_error: str = ""
+    """Why the output of a handler that succeeded was not kept."""
+    reason: str = ""
+    """The dead-letter reason, or `expired`."""
+    error: str = ""
+    """The error of the last attempt of a delayed or dead message."""
+    stack: str = ""
+
+
+class ResultError(WaybillError):
+    """A message has no result. `status` is its latest status, or None if the mesh has not replied."""
+
+    def __init__(self, code: Code, message: str, status: MessageStatus | None = None) -> None:
+        super().__init__(code, message)
+        self.status = status
+
+
+class MessageDead(ResultError):
+    """The message was dead-lettered. The code is FUNCTION_FAILED."""
+
+
+class MessageCancelled(ResultError):
+    """The message was cancelled, purged or replaced, or has expired. The code is CONFLICT."""
+
+
+class ResultNotKept(ResultError):
+    """The message has succeeded, but its result was too large or invalid. The code is PAYLOAD_TOO_LARGE."""
+
+
+class ResultTimeout(ResultError):
+    """The message has not finished within the timeout, and may still finish. The code is TIMEOUT."""
+
+
+class Handle(Generic[T_co]):
+    """A published job or message to a route. Another process can follow it with the string `id`.
+
+    The methods block, and each has an awaitable form that ends in `_async`. They raise NOT_FOUND if the message has
+    finished and its result is not kept (see the queue option `result_ttl`).
+    """
+
+    def __init__(self, id: str, connector: Connector, decode: Callable[[bytes], T_co]) -> None:
+        if not isinstance(id, str) or not _HANDLE.fullmatch(id):
+            raise invalid(
+                f"invalid handle {id!r:.80}: use the id of a publish's handle, which is job.QUEUE.MESSAGE_ID or "
+                "queue.EXECUTION.ROUTE.MESSAGE_ID"
+            )
+        self.id = id
+        self._connector = connector
+        self._decode = decode
+
+    def __str__(self) -> str:
+        return self.id
+
+    def __repr__(self) -> str:
+        return f"<Handle {self.id}>"
+
+    def status(self) -> MessageStatus:
+        """Return the current status."""
+        return run_inline(self._status(BlockingWaiter()))
+
+    async def status_async(self) -> MessageStatus:
+        """The awaitable form of `status`."""
+        return await self._status(Waiter())
+
+    def result(self, timeout: float | None = None) -> T_co:
+        """Wait until the message has finished, and return its handler's output. It outlasts outages.
+
+        Raises `MessageDead`, `MessageCancelled` or `ResultNotKept` if there is no output, `ResultTimeout` after
+        `timeout` seconds (default: no limit), and INVALID_ARGS if the queue keeps no results.
+        """
+        return run_inline(self._result(BlockingWaiter(), timeout))
+
+    async def result_async(self, timeout: float | None = None) -> T_co:
+        """The awaitable form of `result`."""
+        return await self._result(Waiter(), timeout)
+
+    def cancel(self) -> MessageStatus:
+        """Delete the message, and cancel its handler if it is running.
+
+        Raises CONFLICT if the message has succeeded or is dead, and UNSUPPORTED if its broker cannot remove it.
+        """
+        return run_inline(self._cancel(BlockingWaiter()))
+
+    async def cancel_async(self) -> MessageStatus:
+        """The awaitable form of `cancel`."""
+        return await self._cancel(Waiter())
+
+    async def _status(self, waiter: Waiter) -> MessageStatus:
+        return await self._run(waiter, lambda core: request(core.connection, "status", self.id, {}))
+
+    async def _cancel(self, waiter: Waiter) -> MessageStatus:
+        return await self._run(
+            waiter, lambda core: request(core.connection, "cancel", self.id, {"actor": core.name}, None, _CANCEL_HOLD)
+        )
+
+    async def _result(self, waiter: Waiter, timeout: float | None) -> T_co:
+        limit = math.inf if timeout is None else check_seconds("timeout", timeout, minimum=0)
+        return self._decode(_output(await self._run(waiter, lambda core: _wait(core.connection, self.id, limit))))
+
+    async def _run(self, waiter: Waiter, start: Callable[[Core], Coroutine[Any, Any, T]]) -> T:
+        core = await self._connector.open(waiter)
+        return await waiter.result(core.submit(lambda: start(core)))
+
+
+async def request(
+    connection: Connection, verb: str, id: str, body: dict[str, object], timeout: float | None = None, hold: float = 0
+) -> MessageStatus:
+    action = f"{'read the status of' if verb == 'status' else verb} message {id}"
+    reply = await connection.request(f"message.{verb}", {"handle": id, **body}, action, timeout, hold)
+    fields = {field.name: reply[field.name] for field in dataclasses.fields(MessageStatus) if field.name in reply}
+    for name in fields.keys() & {"due", "started_at", "finished_at", "kept_until"}:
+        fields[name] = parse_time(fields[name])
+    fields["result"] = base64.b64decode(fields.get("result", ""))
+    return MessageStatus(**fields)
+
+
+async def _wait(connection: Connection, id: str, timeout: float) -> MessageStatus:
+    """Renew a long status request until the message has finished. The timeout may be infinite."""
+    deadline, remaining, status = monotonic() + timeout, timeout, None
+    while True:
+        hold = max(0.001, min(_HOLD, remaining))
+        limit = min(connection.default_timeout, remaining + _REPLY_MARGIN)
+        try:
+            status = await request(connection, "status", id, {"wait_ms": math.ceil(hold * 1000)}, limit, hold)
+            if status.finished:
+                return status
+            outage = ""
+        except WaybillError as error:
+            if connection.failure or not is_transient(error):
+                raise
+            outage = f"; {error.message}"
+        await asyncio.sleep(min(_PAUSE, deadline - monotonic()))
+        if (remaining := deadline - monotonic()) <= 0:
+            text = f"message {id} has not finished: its last state was {status.state if status else 'unknown'}{outage}"
+            raise ResultTimeout(Code.TIMEOUT, text, status)
+
+
+def _output(status: MessageStatus) -> bytes:
+    name = f"message {status.message_id}"
+    if status.state == "dead":
+        raise MessageDead(Code.FUNCTION_FAILED, f"{name} was dead-lettered ({status.reason}): {status.error}", status)
+    if status.state == "cancelled":
+        cause = "expired before its first attempt" if status.reason == "expired" else "was cancelled"
+        raise MessageCancelled(Code.CONFLICT, f"{name} {cause}", status)
+    if status.result_error:
+        raise ResultNotKept(Code.PAYLOAD_TOO_LARGE, f"{name} succeeded, but {status.result_error}", status)
+    return status.result

@@ -1,0 +1,168 @@
+"""The running deliveries and recent outcomes of a worker. It runs on the I/O thread."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from time import monotonic
+from typing import TYPE_CHECKING, NamedTuple
+
+from waybill._wire._connection import Connection
+from waybill._wire._failure import without_stack
+from waybill._wire._frames import REVOKED, VERSION, Outcome, encode_outcome
+
+if TYPE_CHECKING:
+    from waybill._client._consumer import Attempt
+
+OUTCOME_PREFIX = "wb.v1.outcome."
+
+_RETENTION_SECONDS = 60
+_MAX_OUTCOMES = 65536
+_MAX_OUTCOME_BYTES = 16 << 20
+
+
+class Shard:
+    """What a worker knows about the deliveries of one shard, by token."""
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self.epoch = 0
+        self.running: dict[bytes, Attempt] = {}
+        self.finished: dict[bytes, Outcome] = {}
+        self.unsent: dict[bytes, Outcome] = {}
+        self.outbox: list[bytes] = []  # the unsent outcomes and signals, encoded and in order
+
+
+class Sent(NamedTuple):
+    """Outcomes that were sent together."""
+
+    at: float
+    shard: Shard
+    outcomes: dict[bytes, Outcome]
+    size: int
+
+
+class Tracker:
+    """Ensures that a duplicate delivery runs once, and that an outcome lost with a connection can be sent again."""
+
+    def __init__(self, connection: Connection) -> None:
+        self.shards: dict[str, Shard] = {}
+        self._connection = connection
+        self._history: deque[Sent] = deque()
+        self._history_count = self._history_size = 0
+        self._unsent: list[Shard] = []
+
+    def shard(self, name: str, epoch: int = 0) -> Shard:
+        """Return a shard, after recording the epoch if it is the highest so far."""
+        shard = self.shards.get(name) or self.shards.setdefault(name, Shard(name))
+        shard.epoch = max(shard.epoch, epoch)
+        return shard
+
+    def is_duplicate(self, shard: Shard, token: bytes) -> bool:
+        """Report whether a delivery must not run, and repeat its outcome if it has one."""
+        if token in shard.finished:
+            if shard.finished[token].name not in ("cancelled", "declined"):
+                self._send(shard, token, shard.finished[token])
+                return True
+            del shard.finished[token]
+        return token in shard.running
+
+    def settle(self, attempt: Attempt, outcome: Outcome) -> None:
+        """Record and send an outcome, unless the attempt has already ended."""
+        shard, token = attempt.shard, attempt.token
+        if shard.running.get(token) is attempt:
+            del shard.running[token]
+            shard.finished[token] = outcome
+            self._send(shard, token, outcome)
+
+    def discard(self, attempt: Attempt) -> None:
+        """Delete an attempt that another worker may hold by now. It runs again if it is delivered again."""
+        if attempt.shard.running.get(attempt.token) is attempt:
+            del attempt.shard.running[attempt.token]
+            self._send(attempt.shard, attempt.token, REVOKED)
+
+    def answer(self, shard: Shard, token: bytes, outcome: Outcome) -> None:
+        """Record and send the outcome of a delivery that is not running."""
+        shard.finished[token] = outcome
+        self._send(shard, token, outcome)
+
+    def expire(self) -> None:
+        """Delete old outcomes that NATS has received."""
+        limit = min(monotonic() - _RETENTION_SECONDS, self._connection.flushed_at)
+        while self._history and self._history[0].at < limit:
+            self._evict()
+
+    def resend(self) -> None:
+        """Send the outcomes again that may have been lost with the previous connection."""
+        for at, shard, outcomes, _ in self._history:
+            if at >= self._connection.flushed_at:
+                self._write(shard, {t: outcome for t, outcome in outcomes.items() if shard.finished.get(t) is outcome})
+
+    def resend_requested(self, shard: Shard, tokens: list[bytes]) -> None:
+        """Send the retained outcomes again whose follow-ups or results a router has requested."""
+        self._write(shard, {token: shard.finished[token] for token in tokens if token in shard.finished})
+
+    def report(self, shard: Shard) -> dict[str, object]:
+        """Return the in-flight report: all running deliveries, and the newest outcomes that fit."""
+        running = [token.decode() for token in shard.running]
+        space = self._connection.max_payload // 2 - sum(len(token) + 4 for token in running)
+        completed = []
+        for token, outcome in reversed(shard.finished.items()):
+            entry: dict[str, object] = {"token": token.decode(), "outcome": outcome.name}
+            if error := without_stack(outcome.error):  # stacks would displace other outcomes
+                entry["error"] = error
+            if outcome.retry_after_ms:
+                entry["retry_after_ms"] = outcome.retry_after_ms
+            if outcome.follow_ups or outcome.result_size:
+                entry["follow_ups"] = True
+            space -= len(token) + 3 * len(error.encode()) + 80  # allows for JSON escapes
+            if space < 0:
+                break
+            completed.append(entry)
+        return {"running": running, "completed": completed}
+
+    def flush(self) -> None:
+        """Send the pending outcomes, in one frame per shard if they fit."""
+        shards, self._unsent = self._unsent, []
+        for shard in shards:
+            outcomes, shard.unsent = shard.unsent, {}
+            items, shard.outbox = shard.outbox, []
+            size = self._write_items(shard, items)
+            if not outcomes:
+                continue
+            self._history.append(Sent(monotonic(), shard, outcomes, size))
+            self._history_count += len(outcomes)
+            self._history_size += size
+        while self._history_count > _MAX_OUTCOMES or self._history_size > _MAX_OUTCOME_BYTES:
+            self._evict()
+
+    def signal(self, shard: Shard, token: bytes, value: Outcome) -> None:
+        """Send a value once, in order with the outcomes."""
+        if not shard.outbox:
+            if not self._unsent:
+                asyncio.get_running_loop().call_soon(self.flush)
+            self._unsent.append(shard)
+        shard.outbox.append(encode_outcome(token, value))
+
+    def _send(self, shard: Shard, token: bytes, outcome: Outcome) -> None:
+        self.signal(shard, token, outcome)
+        shard.unsent[token] = outcome
+
+    def _write(self, shard: Shard, outcomes: dict[bytes, Outcome]) -> None:
+        self._write_items(shard, list(map(encode_outcome, outcomes, outcomes.values())))
+
+    def _write_items(self, shard: Shard, items: list[bytes]) -> int:
+        """Send encoded outcomes if there is a connection, and return their size."""
+        step = max(1, self._connection.max_payload // 2 // max(map(len, items), default=1))
+        for start in range(0, len(items), step):
+            frame = VERSION + b"".join(items[start : start + step])
+            self._connection.send(f"{OUTCOME_PREFIX}{shard.name}.frame", frame)
+        return sum(map(len, items))
+
+    def _evict(self) -> None:
+        _, shard, outcomes, size = self._history.popleft()
+        self._history_count -= len(outcomes)
+        self._history_size -= size
+        for token, outcome in outcomes.items():
+            if shard.finished.get(token) is outcome:
+                del shard.finished[token]

@@ -1,0 +1,89 @@
+"""Publishing in a PostgreSQL transaction. See docs/how-to/transactions.md."""
+
+from __future__ import annotations
+
+import inspect
+import json
+import time
+import uuid
+from typing import Any, Protocol
+
+from typing_extensions import Unpack
+
+from waybill._client import _tracing
+from waybill._wire._errors import invalid
+from waybill._wire._message import Destination, Message, PublishOptions, handle_of
+
+# The headers are passed as text, which drivers do not encode as JSON a second time.
+_INSERT = (
+    "INSERT INTO waybill_outbox (destination, namespace, function, payload, message_group, dedup_id, headers) "
+    "VALUES (%s, %s, %s, %s, %s, %s, %s::text::jsonb)"
+)
+_INSERT_NUMBERED = _INSERT % tuple(f"${number}" for number in range(1, 8))
+
+
+class Executor(Protocol):
+    """A cursor or connection of a database driver."""
+
+    def execute(self, query: Any, values: Any, /) -> object: ...
+
+
+def publish_tx(cursor: Executor, to: Destination, data: bytes | str, **options: Unpack[PublishOptions]) -> str:
+    """Insert a message into the table `waybill_outbox`. `waybill relay` publishes it if the transaction commits.
+
+    `cursor` is a DB-API cursor with `%s` placeholders, such as that of psycopg or Django. No connection to the mesh is
+    needed. The message continues the current trace, and its `delay` and `ttl` count from the insert. Returns the
+    message's handle, which is empty for a topic, with `dedup_id`, and with `unique_key` unless it replaces.
+
+    An invalid option or job input raises the same `WaybillError` as `Client.publish` and leaves the transaction
+    unchanged. The driver's exceptions pass through. Errors that only the mesh can detect are later stored in the row.
+    """
+    handle, values = _row(Message(to, data, **options))
+    result = cursor.execute(_INSERT, values)
+    if inspect.isawaitable(result):
+        if inspect.iscoroutine(result):
+            result.close()
+        raise invalid("the cursor is asynchronous, so the message was not inserted: await publish_tx_async instead")
+    return handle
+
+
+async def publish_tx_async(
+    cursor: Executor, to: Destination, data: bytes | str, **options: Unpack[PublishOptions]
+) -> str:
+    """Like `publish_tx`, for an asynchronous cursor or connection of psycopg, or a connection of asyncpg."""
+    handle, values = _row(Message(to, data, **options))
+    is_asyncpg = hasattr(cursor, "fetchval")
+    result = cursor.execute(*((_INSERT_NUMBERED, *values) if is_asyncpg else (_INSERT, values)))
+    if inspect.isawaitable(result):
+        await result
+    return handle
+
+
+def _row(message: Message) -> tuple[str, tuple[Any, ...]]:
+    """Return the handle of a message, and the values for `_INSERT`."""
+    headers = dict(_tracing.propagate(message._headers))
+    function, group = headers.pop("Waybill-Function", None), headers.pop("Waybill-Group", None)
+    handle, dedup_id = "", headers.pop("Nats-Msg-Id", None)
+    if not dedup_id:
+        message_id = _new_message_id()
+        handle, dedup_id = handle_of(message.to, message_id), "waybill-id:" + message_id
+    if "Waybill-Unique-Key" in headers and "Waybill-Unique-Replace" not in headers:
+        handle = ""  # the holder of the key may take the message's place
+    if function and message.data:
+        _check_json(message.data)
+    namespace = message.to._subject.split(".")[1] if function else None
+    return handle, (message.to.name, namespace, function, message.data, group, dedup_id, json.dumps(headers))
+
+
+def _new_message_id() -> str:
+    """Return a UUID of version 7."""
+    random = str(uuid.uuid4())
+    milliseconds = f"{time.time_ns() // 1_000_000:012x}"
+    return f"{milliseconds[:8]}-{milliseconds[8:]}-7{random[15:]}"
+
+
+def _check_json(data: bytes) -> None:
+    try:
+        json.loads(data.decode(), parse_int=str, parse_constant=int)  # int refuses NaN and Infinity
+    except ValueError:
+        raise invalid("the job data is not valid JSON: send one UTF-8 JSON value, such as null") from None

@@ -1,0 +1,1 @@
+"""The lowest layer: the values of the protocol, their encoding and the NATS connection."""

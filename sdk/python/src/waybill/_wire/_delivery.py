@@ -1,0 +1,185 @@
+"""The arguments of handlers."""
+
+from __future__ import annotations
+
+import json
+import threading
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from datetime import datetime, timezone
+from typing import TYPE_CHECKING, Any, Literal
+
+from typing_extensions import Unpack
+
+from waybill._wire._errors import Cancelled, Code, Outcome, WaybillError, invalid
+
+if TYPE_CHECKING:
+    from waybill._client._follow_ups import FollowUps
+    from waybill._wire._message import PublishOptions
+    from waybill._worker._pool import Process
+
+CancelReason = Literal["timeout", "shutdown", "revoked", "cancelled"]
+"""Why a handler was cancelled: its timeout expired, the drain timeout expired, its delivery was reassigned, or an
+operator cancelled its message."""
+
+_EVENT_LOCK = threading.Lock()
+_MAX_PROGRESS_BYTES = 4096
+
+
+class Input:
+    """The payload and the cancellation state that `Delivery` and `Call` have in common."""
+
+    __slots__ = ("data", "_reason", "_event", "_process")
+
+    data: bytes
+    """The payload."""
+    _reason: CancelReason | None
+    _event: threading.Event | None
+    _process: Process | None  # runs the handler, under the worker command
+
+    def json(self) -> Any:
+        """Decode the payload as JSON. Raises ValueError if it is malformed."""
+        return json.loads(self.data)
+
+    @property
+    def cancel_reason(self) -> CancelReason | None:
+        """Why the handler should stop, or None. An `async def` handler also receives `asyncio.CancelledError`."""
+        return self._reason
+
+    def raise_if_cancelled(self) -> None:
+        """Raise `Cancelled` if the handler should stop. A long-running `def` handler should call this regularly."""
+        if self._reason:
+            raise Cancelled(self._reason)
+
+    def wait_cancelled(self, timeout: float | None = None) -> bool:
+        """Block until the handler is cancelled or `timeout` seconds have passed, and report whether it is cancelled."""
+        with _EVENT_LOCK:
+            event = self._event = self._event or threading.Event()
+        return self._reason is not None or event.wait(timeout)
+
+    def _cancel(self, reason: CancelReason) -> None:
+        self._reason = reason
+        if self._event:
+            self._event.set()
+        if self._process:
+            self._process.cancel()
+
+
+class Delivery(Input):
+    """One attempt to process a message. To test a handler, pass it `Delivery(b"payload")`."""
+
+    __slots__ = (
+        "attempt", "max_retries", "generation", "group", "priority", "headers", "execution", "route", "topic", "_id",
+        "expires_at", "_follow_ups", "_payload_limit", "_on_progress",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        data: bytes,
+        raw_id: bytes = bytes(16),
+        attempt: int = 1,
+        max_retries: int = 3,
+        generation: int = 0,
+        group: str = "",
+        priority: int = 0,
+        headers: Mapping[str, str] | None = None,
+    ) -> None:
+        self.data = data
+        self._reason = self._event = self._process = None
+        self._id = raw_id
+        self.attempt = attempt
+        """The attempt number. It starts at 1, and a redrive resets it."""
+        self.max_retries = max_retries
+        """The number of failed attempts after which the message is dead-lettered."""
+        self.generation = generation
+        """The number of times the message was redriven."""
+        self.group = group
+        self.priority = priority
+        self.expires_at: datetime | None = None
+        """The time by which the first attempt had to start. Retries are delivered after that time too."""
+        if headers and "Waybill-Expires-At" in headers:
+            headers = dict(headers)  # a publish would refuse the header if the handler forwarded it
+            with suppress(ValueError, OverflowError, OSError):  # another program may have written it
+                self.expires_at = datetime.fromtimestamp(int(headers.pop("Waybill-Expires-At")) / 1000, timezone.utc)
+        self.headers = {} if headers is None else headers
+        """The message's headers. Names are case-sensitive."""
+        self.execution = ""
+        self.route = ""
+        self.topic = ""
+        """Set instead of `route` for a topic message."""
+        self._follow_ups: FollowUps | None = None
+        self._payload_limit = 1 << 20  # a frame omits the default
+        self._on_progress: Callable[[str], None] | None = None
+
+    def emit(self, route: str, data: bytes | str, **options: Unpack[PublishOptions]) -> None:
+        """Add a follow-up: a message to a route of this execution that is stored only if this attempt succeeds.
+
+        It buffers the message until the handler returns, and never blocks. Raises PAYLOAD_TOO_LARGE if the follow-ups
+        would exceed the limit for one handler, UNSUPPORTED for a job or topic message, and INVALID_ARGS after the
+        handler has ended. An error does not affect earlier follow-ups.
+        """
+        if self._follow_ups is None:
+            raise WaybillError(
+                Code.UNSUPPORTED, "the message is not from a route of an execution: publish instead of emitting"
+            )
+        self._follow_ups.add(route, data, options, self._payload_limit)
+
+    def set_progress(self, value: object) -> None:
+        """Make a JSON value the `progress` in the message's status. It never blocks, and any thread can call it.
+
+        At most ten values a second are sent, including the latest. Raises INVALID_ARGS if the value has no JSON
+        encoding, and PAYLOAD_TOO_LARGE above 4 KiB. It has no effect after the handler has ended.
+        """
+        try:
+            encoded = json.dumps(value, allow_nan=False, ensure_ascii=False, separators=(",", ":"))
+            size = len(encoded.encode())
+        except (TypeError, ValueError) as error:
+            raise invalid(f"invalid progress: {error}") from None
+        if size > _MAX_PROGRESS_BYTES:
+            raise WaybillError(
+                Code.PAYLOAD_TOO_LARGE,
+                f"the progress of {size} bytes exceeds the limit of {_MAX_PROGRESS_BYTES}: report a summary",
+            )
+        if report := self._on_progress:
+            report(encoded)
+
+    @property
+    def id(self) -> str:
+        """The message id. It stays the same across attempts and redrives."""
+        digits = self._id.hex()
+        return f"{digits[:8]}-{digits[8:12]}-{digits[12:16]}-{digits[16:20]}-{digits[20:]}"
+
+    @property
+    def receipt(self) -> str:
+        """The receipt that the publisher of a job has set, or an empty string."""
+        return self.headers.get("Waybill-Receipt", "")
+
+    def __repr__(self) -> str:
+        return f"<Delivery {self.id} attempt {self.attempt}>"
+
+
+class Call(Input):
+    """One invocation of a function. To test a handler, pass it `Call(b"input")`."""
+
+    __slots__ = ("job",)
+
+    def __init__(self, data: bytes, job: Delivery | None = None) -> None:
+        self.data = data
+        self._reason = self._event = self._process = None
+        self.job = job
+        """The delivery of the job or observed message, or None for a direct call."""
+
+    def _cancel(self, reason: CancelReason) -> None:
+        super()._cancel(reason)
+        if self.job:
+            self.job._cancel(reason)
+
+
+Handler = Callable[[Delivery], object]
+"""A `def` or `async def` function that processes a delivery. If the queue keeps results, it returns the result as
+`bytes` or `str`, or None."""
+
+_Output = bytes | str | None | Outcome | Exception
+
+FunctionHandler = Callable[[Call], _Output | Awaitable[_Output]]
+"""A `def` or `async def` function that returns the output of a call or the result of a job."""

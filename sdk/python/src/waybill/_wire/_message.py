@@ -1,0 +1,247 @@
+"""Destinations, messages to publish and their receipts."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from datetime import datetime, timezone
+from typing import TYPE_CHECKING, NamedTuple, TypedDict
+
+from typing_extensions import Unpack
+
+from waybill._wire import _names
+from waybill._wire._errors import Code, WaybillError, invalid, milliseconds
+from waybill._wire._options import check_known, integer
+
+if TYPE_CHECKING:
+    from waybill._client._core import Connector
+    from waybill._client._handle import Handle
+
+_MAX_HEADER_BYTES = 64 << 10
+_HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
+_HEADER_VALUE_FAULT = re.compile(r"[\r\n\0\ud800-\udfff]|\A\s|\s\Z")
+
+
+class Destination:
+    """Where a message is published: a `Queue`, a `Topic` or a `Job`. The constructors raise INVALID_NAME."""
+
+    __slots__ = ("name", "_subject", "_shard_key", "_function")
+
+    def __init__(self, name: str, subject: str, shard_key: str, function: str = "") -> None:
+        self.name = name
+        """The full name, such as `/queue/run-1/orders`."""
+        self._subject = subject
+        self._shard_key = shard_key
+        self._function = function
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.name}>"
+
+
+class Queue(Destination):
+    """A route (a queue name) within an execution (one run of a pipeline)."""
+
+    __slots__ = ()
+
+    def __init__(self, execution: str, route: str) -> None:
+        route = _names.route(execution, route)
+        super().__init__(f"/queue/{execution}/{route}", f"queue.{execution}.{route}", execution)
+
+
+class Topic(Destination):
+    """A topic. Each of its subscribers receives a copy of every message."""
+
+    __slots__ = ()
+
+    def __init__(self, name: str) -> None:
+        name = _names.topic(name)
+        super().__init__(f"/topic/{name}", f"topic.{name}", f"{name}::".partition("::")[0])
+
+
+class Job(Destination):
+    """The jobs of a function in a named queue. A job's payload is the function's JSON input."""
+
+    __slots__ = ()
+
+    def __init__(self, queue: str, namespace: str, function: str) -> None:
+        name = f"/jobs/{_names.QUEUE.check(queue)}"
+        subject = f"job.{_names.NAMESPACE.check(namespace)}.{queue}"
+        super().__init__(name, subject, name, _names.FUNCTION.check(function))
+
+
+class PublishOptions(TypedDict, total=False):
+    """The options of a published message. None has the same effect as omitting an option."""
+
+    headers: Mapping[str, str] | None
+    """Delivered unchanged. Names that the mesh or a broker interprets fail with RESERVED_HEADER."""
+    dedup_id: str | None
+    """A second publish with this id to the same destination within two minutes is not stored. At most 512 bytes."""
+    unique_key: str | None
+    """While a message with this key is ready, delayed or in flight, the publish is not stored. At most 256 bytes."""
+    replace: bool | None
+    """Store the message even if its `unique_key` is held, and discard the pending one. With `delay`, this debounces."""
+    delay: float | None
+    """Seconds by which delivery is delayed, up to ten years."""
+    deliver_at: datetime | None
+    """The earliest time of delivery, with a time zone. It cannot be combined with `delay`."""
+    ttl: float | None
+    """Discards the message unless its first attempt starts within this many seconds after it is due."""
+    expires_at: datetime | None
+    """Discards the message unless its first attempt starts by this time. It cannot be combined with `ttl`."""
+    group: str | None
+    """The message group. A FIFO queue delivers each group in order. At most 256 bytes."""
+    priority: int | None
+    """0 (the default) to 255. A queue with `max_priority` delivers higher values first."""
+    receipt: str | None
+    """An id that is delivered with a job. At most 256 bytes."""
+
+
+class _ReceiptFields(NamedTuple):
+    message_id: str
+    duplicate: bool
+    """Whether nothing was stored because of `dedup_id` or `unique_key`. `message_id` is then the earlier message's."""
+    listeners: int
+    """The number of the topic's subscribers, or of the queue's consumers."""
+    broker: str
+    durability: str
+    """The weakest stored copy: `fsync`, `replicated`, `interval`, `memory` or `none`."""
+    key_held: bool = False
+    """Whether nothing was stored because the pending message `message_id` holds the `unique_key`."""
+    replaced: str | None = None
+    """The id of the pending message that this one has replaced."""
+
+
+class Receipt(_ReceiptFields):
+    """The confirmation that a published message is stored."""
+
+    _origin: tuple[Connector, Destination] | None = None  # not a field, because callers may unpack the tuple
+
+    @property
+    def handle(self) -> Handle[bytes]:
+        """The means to follow or cancel the message. Raises UNSUPPORTED for a topic message."""
+        from waybill._client._handle import Handle  # that module imports this one
+
+        if self._origin is None:
+            raise invalid("a copied receipt has no client: pass receipt.handle.id to Client.message instead")
+        if not (id := handle_of(self._origin[1], self.message_id)):
+            raise WaybillError(Code.UNSUPPORTED, "a topic message has one state per subscriber, and so no handle")
+        return Handle(id, self._origin[0], bytes)
+
+    def __getstate__(self) -> None:
+        return None  # a client cannot be pickled
+
+
+def handle_of(to: Destination, message_id: str) -> str:
+    """Return the handle of a message, or an empty string for a topic."""
+    _, kind, *names = to.name.split("/")
+    return "" if kind == "topic" else ".".join(("job" if kind == "jobs" else kind, *names, message_id))
+
+
+class Message:
+    """A message for `publish_many` or `close_execution`. Text is encoded as UTF-8. Raises if an option is invalid."""
+
+    __slots__ = ("to", "data", "_headers")
+
+    def __init__(self, to: Destination, data: bytes | str, **options: Unpack[PublishOptions]) -> None:
+        if not isinstance(to, Destination):
+            raise invalid(f"invalid destination {to!r:.80}: use waybill.Queue, waybill.Topic or waybill.Job")
+        self.to = to
+        self.data = payload(data)
+        self._headers = _encode_options(to, options) if options else {}
+        if to._function:
+            self._headers["Waybill-Function"] = to._function
+
+
+def payload(data: object) -> bytes:
+    """Convert a payload to bytes."""
+    if isinstance(data, bytes):
+        return data
+    if isinstance(data, (bytearray, memoryview)):
+        return bytes(data)
+    if not isinstance(data, str):
+        raise invalid(f"invalid payload of type {type(data).__name__}: use bytes or str, for example from json.dumps")
+    try:
+        return data.encode()
+    except UnicodeEncodeError as error:
+        raise invalid(f"the payload cannot be encoded as UTF-8: {error}") from None
+
+
+def header_bytes(headers: Mapping[str, str]) -> int:
+    """Return the size of headers in a NATS message."""
+    return len("NATS/1.0\r\n\r\n") + sum(len(name) + len(value.encode()) + 4 for name, value in headers.items())
+
+
+def _encode_options(to: Destination, options: PublishOptions) -> dict[str, str]:
+    check_known("a publish", options, PublishOptions.__optional_keys__)
+    headers = _check_headers(given) if (given := options.get("headers")) is not None else {}
+    if (dedup_id := options.get("dedup_id")) is not None:
+        headers["Nats-Msg-Id"] = _identifier("dedup_id", dedup_id, 512)
+    if (unique_key := options.get("unique_key")) is not None:
+        headers["Waybill-Unique-Key"] = _identifier("unique_key", unique_key, 256)
+    if (replace := options.get("replace")) is not None and replace is not False:
+        if replace is not True or unique_key is None:
+            raise invalid(f"invalid replace {replace!r:.80}: must be True or False, and needs a unique_key")
+        headers["Waybill-Unique-Replace"] = "true"
+    if (group := options.get("group")) is not None:
+        headers["Waybill-Group"] = _identifier("group", group, 256)
+    if (priority := options.get("priority")) is not None:
+        headers["Waybill-Priority"] = str(integer("priority", priority, 0, 255))
+    if (receipt := options.get("receipt")) is not None:
+        if not to._function:
+            raise invalid("receipt is only valid for jobs: publish to a waybill.Job")
+        headers["Waybill-Receipt"] = _identifier("receipt", receipt, 256)
+    delay, deliver_at = options.get("delay"), options.get("deliver_at")
+    if delay is not None and deliver_at is not None:
+        raise invalid("both delay and deliver_at are set: use only one")
+    if delay is not None and (delay_ms := milliseconds("delay", delay, minimum=0)):
+        headers["Waybill-Delay-Ms"] = str(delay_ms)
+    if deliver_at is not None:
+        headers["Waybill-Deliver-At"] = _timestamp("deliver_at", deliver_at)
+    ttl, expires_at = options.get("ttl"), options.get("expires_at")
+    if ttl is not None and expires_at is not None:
+        raise invalid("both ttl and expires_at are set: use only one")
+    if ttl is not None:
+        headers["Waybill-Ttl-Ms"] = str(milliseconds("ttl", ttl))
+    if expires_at is not None:
+        headers["Waybill-Expires-At"] = _timestamp("expires_at", expires_at)
+    return headers
+
+
+def _timestamp(option: str, value: object) -> str:
+    if not isinstance(value, datetime) or value.utcoffset() is None:
+        raise invalid(f"invalid {option} {value!r}: must be a datetime with a time zone")
+    return value.astimezone(timezone.utc).isoformat()
+
+
+def _check_headers(headers: object) -> dict[str, str]:
+    """Validate the application's headers. The mesh also rejects the names that a broker would interpret."""
+    if not isinstance(headers, Mapping):
+        raise invalid(f"invalid headers of type {type(headers).__name__}: use a dict of strings")
+    for name, value in headers.items():
+        if not isinstance(name, str) or not _HEADER_NAME.fullmatch(name):
+            raise invalid(f"header name {name!r:.80} is malformed: use only letters, digits and !#$%&'*+-.^_`|~")
+        if name.lower().startswith(("nats-", "waybill-")):
+            raise WaybillError(
+                Code.RESERVED_HEADER, f"header {name!r:.80} is reserved: rename it, or use the corresponding option"
+            )
+        _check_value(f"header {name!r:.80}", value)
+    if (size := header_bytes(headers)) > _MAX_HEADER_BYTES:
+        raise WaybillError(Code.LIMIT_EXCEEDED, f"headers of {size} bytes exceed the limit of {_MAX_HEADER_BYTES}")
+    return dict(headers)
+
+
+def _check_value(what: str, value: object) -> str:
+    if not isinstance(value, str):
+        raise invalid(f"invalid {what} of type {type(value).__name__}: must be a string")
+    if _HEADER_VALUE_FAULT.search(value):
+        raise invalid(f"{what} has CR, LF, NUL, a surrogate, or leading or trailing white space: encode it")
+    return value
+
+
+def _identifier(option: str, value: object, limit: int) -> str:
+    text = _check_value(option, value)
+    if not text:
+        raise invalid(f"{option} is empty: omit it")
+    if (size := len(text.encode())) > limit:
+        raise WaybillError(Code.LIMIT_EXCEEDED, f"{option} is {size} bytes long, more than {limit}: use a hash of it")
+    return text

@@ -1,0 +1,1 @@
+"""The worker command and its handler processes. It builds on `_application`."""

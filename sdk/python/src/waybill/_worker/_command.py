@@ -1,0 +1,211 @@
+"""The worker command, `waybill-worker MODULE:NAME` or `python -m waybill worker MODULE:NAME`."""
+
+from __future__ import annotations
+
+import argparse
+import concurrent.futures
+import contextlib
+import functools
+import http.server
+import os
+import socket
+import sys
+import threading
+from collections.abc import Callable, Collection, Iterator, Sequence
+from typing import TYPE_CHECKING, Any
+
+from waybill._application._app import App, Declared
+from waybill._worker._child import load
+from waybill._wire._concurrency import log, run_inline
+from waybill._client._core import Core
+from waybill._wire._errors import Code, WaybillError, invalid
+from waybill._client._executor import Remote
+from waybill._wire._options import DEFAULT_CONCURRENCY
+from waybill._client._sync import SyncClient, connect_sync
+
+if TYPE_CHECKING:
+    from waybill._worker._pool import Pool
+
+_HEALTH_TIMEOUT = 5
+_DEFAULT_KILL_AFTER = 2
+_MAX_KILL_AFTER = 4  # a client waits 5 s for a cancelled handler
+
+
+def _select(app: App, only: Collection[str]) -> list[Declared[..., Any, Any]]:
+    """Return the handlers with these names, or all of them if there are no names."""
+    handlers = [handler for handler in app._handlers.values() if not only or handler.name in only]
+    if unknown := set(only) - {handler.name for handler in handlers}:
+        raise invalid(f"the application has no job or stage {min(unknown)!r}")
+    if not handlers:
+        raise invalid("the application has no handlers: import the modules that declare its jobs and stages")
+    return handlers
+
+
+def subscribe(
+    app: App, client: SyncClient, concurrency: int, pool: Pool | None = None, only: Collection[str] = ()
+) -> None:
+    """Define the queues of an application and serve its handlers, in this process unless there is a pool."""
+    handlers = _select(app, only)
+    for queue in app._queues:
+        if refusal := run_inline(app._define(client._wrapped, queue)):
+            if refusal.code is not Code.FORBIDDEN:
+                raise refusal
+            if "/" not in queue:  # a stage's subscription sets its options too
+                log.warning("failed to define a queue; using its stored options: queue=%s error=%s", queue, refusal)
+    for handler in handlers:
+        limit = handler._concurrency or concurrency
+        if pool:
+            handler._subscribe(client, Remote(functools.partial(pool.submit, handler._label)), min(limit, concurrency))
+        else:
+            handler._subscribe(client, handler._run_async if handler._is_async else handler._run, limit)
+
+
+class _Health:
+    """The state that /healthz and /readyz report."""
+
+    def __init__(self) -> None:
+        self.core: Core | None = None  # set once all handlers are subscribed
+        self.pool: Pool | None = None
+
+    def fault(self, path: str) -> str:
+        """Return why the worker is not alive or not ready, or an empty string."""
+        if self.pool and self.pool.is_broken:
+            return "no handler process can load the application"
+        if (core := self.core) is None:
+            return "starting" if path == "/readyz" else ""
+
+        async def inspect() -> str:
+            if source := core.session.hung_source():
+                return f"all handlers of {source} are still running after their timeout"
+            return core.session.unready_reason() if path == "/readyz" else ""
+
+        try:
+            return core.submit(inspect).result(_HEALTH_TIMEOUT)
+        except WaybillError:
+            return "shutting down" if path == "/readyz" else ""
+        except concurrent.futures.TimeoutError:
+            return "the connection's thread does not respond"
+
+    @contextlib.contextmanager
+    def serve(self, address: tuple[str, int]) -> Iterator[None]:
+        health = self
+
+        class Handler(http.server.BaseHTTPRequestHandler):
+            timeout = _HEALTH_TIMEOUT
+
+            def do_GET(self) -> None:
+                if self.path not in ("/healthz", "/readyz"):
+                    return self.send_error(404)
+                fault = health.fault(self.path)
+                self.send_response(503 if fault else 200)
+                self.send_header("Content-Type", "text/plain; charset=utf-8")
+                self.end_headers()
+                self.wfile.write(f"{fault or 'ok'}\n".encode())
+
+            def log_message(self, format: str, *args: Any) -> None:
+                pass
+
+        class Server(http.server.ThreadingHTTPServer):
+            address_family = socket.AF_INET6 if ":" in address[0] else socket.AF_INET
+
+        try:
+            server = Server(address, Handler)
+        except OSError as error:
+            raise invalid(f"failed to listen for health checks: {error}") from None
+        with server:
+            log.info("serving health checks: port=%d", server.server_port)
+            threading.Thread(target=server.serve_forever, name="waybill-health", daemon=True).start()
+            try:
+                yield
+            finally:
+                server.shutdown()
+
+
+def _number(convert: Callable[[str], float], minimum: float, maximum: float) -> Callable[[str], float]:
+    def number(text: str) -> float:
+        if not minimum <= (value := convert(text)) <= maximum:
+            raise argparse.ArgumentTypeError(f"{text} is not from {minimum} to {maximum}")
+        return value
+
+    return number
+
+
+def _address(text: str) -> tuple[str, int]:
+    host, colon, port = text.rpartition(":")
+    if not colon or not port.isdecimal() or int(port) > 65535:
+        raise argparse.ArgumentTypeError(f"{text!r} is not HOST:PORT")
+    return host.strip("[]"), int(port)
+
+
+def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="waybill-worker", description="Run the jobs and stages of a waybill.App.")
+    add, count = parser.add_argument, _number(int, 1, 10**9)
+    add("app", metavar="MODULE:NAME", help="The application. NAME defaults to app.")
+    add("--concurrency", type=_number(int, 1, 65536), metavar="N",
+        help="Number of handler processes; default one per CPU. With --in-process, runs per handler; default 10.")
+    add("--in-process", action="store_true",
+        help="Run handlers on threads and one event loop of this process. They cannot be killed, and share the GIL.")
+    add("--kill-after", type=_number(float, 0, _MAX_KILL_AFTER), metavar="SECONDS",
+        help="Kill a handler this long after its timeout or cancellation. Default 2, at most 4.")
+    add("--max-runs", type=count, metavar="N", help="Replace a handler process after this many runs.")
+    add("--max-memory", type=count, metavar="MIB", help="Replace a handler process whose memory exceeds this size.")
+    add("--drain-timeout", type=float, metavar="SECONDS", help="Wait this long for handlers at shutdown. Default 25.")
+    add("--only", type=lambda names: names.split(","), action="extend", default=[], metavar="NAME,...",
+        help="Run only these jobs and stages.")
+    add("--health", type=_address, metavar="HOST:PORT", help="Serve /healthz and /readyz; port 0 picks a free port.")
+    flags = parser.parse_args(arguments)
+    if flags.in_process and (flags.kill_after, flags.max_runs, flags.max_memory) != (None, None, None):
+        parser.error("--kill-after, --max-runs and --max-memory need handler processes: omit --in-process")
+    if not flags.in_process and os.name != "posix":
+        parser.error("handler processes need a POSIX system: pass --in-process")
+    return flags
+
+
+def _run(flags: argparse.Namespace) -> None:
+    app, health = load(flags.app), _Health()
+    url, options = app._settings()
+    if flags.drain_timeout is not None:
+        options["drain_timeout"] = flags.drain_timeout
+    concurrency = flags.concurrency or (DEFAULT_CONCURRENCY if flags.in_process else _cpu_count())
+    with contextlib.ExitStack() as stack:
+        if flags.health:
+            stack.enter_context(health.serve(flags.health))
+        if not flags.in_process:
+            from waybill._worker._pool import Limits, Pool, Target  # imports the pool library
+
+            kill_after = _DEFAULT_KILL_AFTER if flags.kill_after is None else flags.kill_after
+            limits = Limits(kill_after, flags.max_runs or 0, (flags.max_memory or 0) << 20)
+            target = Target(flags.app, [handler._label for handler in _select(app, flags.only)])
+            health.pool = stack.enter_context(contextlib.closing(Pool(target, concurrency, limits)))
+        # Handlers publish through the application's own client, which must outlast this one.
+        client = stack.enter_context(connect_sync(url, **options))
+        core = run_inline(client._wrapped._connector.open(client._wrapped._waiter))
+        if health.pool:
+            health.pool.start(core.runtime.executor.io)
+        with core.closing_on_signal():  # a handler can start before the last one is subscribed
+            try:
+                subscribe(app, client, concurrency, health.pool, flags.only)
+            except WaybillError:
+                if not core.is_closing:
+                    raise
+            else:
+                health.core = core
+                count = len(set(flags.only) or app._handlers)
+                log.info("worker is ready: handlers=%d concurrency=%d", count, concurrency)
+            client.wait_closed()
+
+
+def _cpu_count() -> int:
+    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Run a worker until SIGINT or SIGTERM. Returns the exit code."""
+    flags = _parse(arguments)
+    sys.path.insert(0, os.getcwd())
+    try:
+        _run(flags)
+    except WaybillError as error:
+        print(f"waybill-worker: {error}", file=sys.stderr)
+        return 1
+    return 0

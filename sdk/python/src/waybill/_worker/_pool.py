@@ -1,0 +1,347 @@
+"""The handler processes of the worker command. See docs/decisions/0058-python-worker-processes.md."""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+import contextlib
+import contextvars
+import math
+import multiprocessing
+import os
+import pickle
+import signal
+import socket
+import threading
+from collections import deque
+from collections.abc import Callable, Collection, Iterator
+from concurrent.futures import Future
+from time import monotonic
+from typing import Any, NamedTuple
+
+import pebble
+
+from waybill._worker import _child
+from waybill._client import _tracing
+from waybill._wire._concurrency import Mailbox, log
+from waybill._wire._delivery import Call, Delivery
+from waybill._wire._errors import Cancelled
+from waybill._client._executor import Run
+from waybill._wire._failure import Failure
+
+_MIN_BACKOFF, _MAX_BACKOFF = 1, 30
+_READ_BYTES = 64 << 10
+_WAIT_TIMEOUT = 1.2  # for an idle process; a line declines a delivery that has not begun after 1 s
+_START_TIMEOUT = 10  # after which a process that has not started its handler uses up the timeout
+_MIN_LOAD_TIMEOUT = 30  # for a replacement process to load the application
+_REAP_TIMEOUT = 2  # for the pool library to notice that a process has exited
+_EXIT_TIMEOUT = 6  # a process gives its exit handlers 5 s
+
+
+class Limits(NamedTuple):
+    """When a handler process is killed or replaced. A maximum of 0 means no limit."""
+
+    kill_after: float
+    max_runs: int
+    max_bytes: int
+
+
+class Target(NamedTuple):
+    """The application as `MODULE:NAME`, and the labels of the handlers that the worker serves."""
+
+    name: str
+    labels: Collection[str]
+
+
+class _Current(NamedTuple):
+    """The run that a process has received."""
+
+    run: Run
+    context: contextvars.Context
+    label: str
+    delivery: Delivery
+
+
+class Process:
+    """One handler process. It has a pool of its own, because a dying process can leave a pool's channel locked.
+
+    A thread of the `Pool` starts and discards it. The I/O thread passes its runs, which saves two thread switches each.
+    """
+
+    def __init__(self, target: Target, limits: Limits, io: Mailbox, on_idle: Callable[[Process], None]) -> None:
+        self.is_usable = True
+        self._limits = limits
+        self._io = io
+        self._on_idle = on_idle
+        self._runs = 0
+        self._pid = 0
+        self._sent_at = 0.0
+        self._current: _Current | None = None
+        self._killer: asyncio.TimerHandle | None = None
+        self._received = bytearray()
+        self._sending = threading.Lock()
+        context = multiprocessing.get_context("spawn")  # the worker has threads, so it must not fork
+        self._latest = context.RawArray("d", 3)
+        (self._socket, runs), (self._control, control) = socket.socketpair(), context.Pipe()
+        self._socket.setblocking(False)
+        lifeline, self._lifeline = context.Pipe(duplex=False)
+        self._pool: Any = pebble.ProcessPool(1, 0, _child.initialize, (runs, control, lifeline, self._latest), context)
+        with runs, control, lifeline:  # once they are closed, the pool cannot start a replacement by itself
+            self._future: Future[Any] = self._pool.schedule(_child.prepare, target)
+
+    def wait_ready(self, timeout: float | None) -> None:
+        """Wait until the application is loaded, and then report the process as idle. Raises the error of a failure."""
+        if not concurrent.futures.wait([self._future], timeout).done:
+            raise TimeoutError(f"the application has not loaded within {timeout:.0f} s")
+        self._pid = self._future.result()
+        self._future = self._pool.schedule(_child.serve)
+        self._io.post(Process._attach, self)
+
+    def _attach(self) -> None:
+        self._io.loop.add_reader(self._socket.fileno(), self._read)
+        self._on_idle(self)
+
+    def begin(self, label: str, run: Run) -> bool:
+        """Pass a run to the process, or return False if it must not start."""
+        context, argument = run.context.copy(), run.argument
+        if not context.run(run.begin):
+            return False
+        delivery = (argument.job or Delivery(argument.data)) if isinstance(argument, Call) else argument
+        assert isinstance(delivery, Delivery)
+        self._runs += 1
+        report, delivery._on_progress = delivery._on_progress, None  # it cannot be pickled
+        request = pickle.dumps(_child.Request(self._runs, label, delivery, context.run(_tracing.propagate, {})))
+        delivery._on_progress = report
+        self._sent_at, self._current, argument._process = monotonic(), _Current(run, context, label, delivery), self
+        self._write(memoryview(request))
+        return True
+
+    def handler_seconds(self) -> float:
+        """Return how long the latest handler has run, by the process's own record."""
+        if self._latest[_child.NUMBER] != self._runs:
+            return max(0, monotonic() - self._sent_at - _START_TIMEOUT)
+        seconds: float = (self._latest[_child.ENDED_AT] or monotonic()) - self._latest[_child.STARTED_AT]
+        return seconds
+
+    def cancel(self) -> None:
+        """Pass on the cancellation of the running handler, and kill it unless it ends in time."""
+        if self._current and (reason := self._current.run.argument._reason) and not self._killer:
+            self._send((self._runs, reason))
+            id = self._current.delivery.id
+            self._killer = self._io.loop.call_later(self._limits.kill_after, self._kill_handler, id, reason)
+
+    def _kill_handler(self, id: str, reason: str) -> None:
+        log.warning("killing a handler: message_id=%s reason=%s", id, reason)
+        self._kill()
+
+    def _write(self, data: memoryview, is_rest: bool = False) -> None:
+        if is_rest:
+            self._io.loop.remove_writer(self._socket.fileno())
+        try:
+            data = data[self._socket.send(data) :]
+        except BlockingIOError:
+            pass
+        except OSError:  # _read detects the exit
+            return
+        if data:
+            self._io.loop.add_writer(self._socket.fileno(), self._write, data, True)
+
+    def _read(self) -> None:
+        try:
+            data = self._socket.recv(_READ_BYTES)
+        except BlockingIOError:
+            return
+        except OSError:
+            data = b""
+        if not data:
+            return self._detach()
+        received, start = self._received, _child.LENGTH.size
+        received += data
+        if len(received) < start or len(received) < start + _child.LENGTH.unpack_from(received)[0]:
+            return
+        reply: _child.Reply = pickle.loads(received[start:])
+        received.clear()
+        if 0 < self._limits.max_runs <= self._runs or 0 < self._limits.max_bytes < reply.peak_bytes:
+            log.info("replacing a handler process: runs=%d peak_bytes=%d", self._runs, reply.peak_bytes)
+            self.retire()
+        if reply.follow_ups and self._current and (follow_ups := self._current.delivery._follow_ups):
+            follow_ups.adopt(reply.follow_ups)
+        self._end(reply.result)
+
+    def _detach(self) -> None:
+        """Stop using a process that has exited, and end its run."""
+        self._kill()
+        self._io.loop.remove_reader(self._socket.fileno())
+        self._io.loop.remove_writer(self._socket.fileno())
+        self._socket.close()
+        if not (current := self._current):
+            return
+        if reason := current.run.argument._reason:
+            self._end(Cancelled(reason))
+        elif self._latest[_child.NUMBER] != self._runs:
+            self._end(Failure("cancelled", "the handler's process exited before the handler started"))
+        else:
+            self._latest[_child.ENDED_AT] = monotonic()  # the wait for the exit code is not part of the timeout
+            self._future.add_done_callback(lambda _: self._io.post(self._report_crash, current))
+
+    def _report_crash(self, current: _Current) -> None:
+        code = getattr(self._future.exception(), "exitcode", 0)
+        failure = Failure("failed", f"the handler's process exited with code {code}")
+        log.warning("handler failed: %s message_id=%s error=%s", current.label, current.delivery.id, failure)
+        self._end(failure)
+
+    def _end(self, result: object) -> None:
+        assert self._current
+        run, context = self._current[:2]
+        if self._killer:
+            self._killer.cancel()
+        self._current = self._killer = None
+        context.run(run.end, *((None, result) if isinstance(result, BaseException) else (result, None)))
+        run.argument._process = None
+        self._on_idle(self)
+        run.on_finished(run)
+
+    def retire(self) -> None:
+        """Make the process exit."""
+        self.is_usable = False
+        self._send(None)
+
+    def relay_progress(self) -> None:
+        """Pass on progress reports until the process has exited."""
+        with contextlib.suppress(EOFError, OSError):
+            while True:
+                number, value = self._control.recv()
+                if (current := self._current) and number == self._runs and (report := current.delivery._on_progress):
+                    report(value)
+
+    def discard(self) -> None:
+        """End the process and its subprocesses, and release the pool."""
+        self._kill()
+        self._pid = 0
+        with self._sending:
+            self._control.close()  # ends a process that has not reported its id
+            self._lifeline.close()
+            self._pool.close()
+        concurrent.futures.wait([self._future], _REAP_TIMEOUT)
+        self._pool.stop()
+        self._pool.join()
+        with contextlib.suppress(concurrent.futures.InvalidStateError):
+            self._future.set_exception(EOFError())
+
+    def _send(self, message: object) -> None:
+        with self._sending, contextlib.suppress(OSError):
+            self._control.send(message)
+
+    def _kill(self) -> None:
+        self.is_usable = False
+        if pid := self._pid:
+            with contextlib.suppress(OSError):
+                os.killpg(pid, signal.SIGKILL)
+
+
+class Pool:
+    """Keeps a number of handler processes ready. A run gets one before its timeout starts."""
+
+    def __init__(self, target: Target, size: int, limits: Limits) -> None:
+        self._target = target
+        self._limits = limits
+        self._idle: deque[Process] = deque()
+        self._waiting: dict[Run, tuple[str, asyncio.TimerHandle]] = {}
+        self._processes: set[Process] = set()
+        self._closing = threading.Event()
+        self._first_starts: list[Future[None]] = [Future() for _ in range(size)]
+        self._failing: set[Future[None]] = set()
+        self._threads = [
+            threading.Thread(target=self._keep, args=(started,), name="waybill-process", daemon=True)
+            for started in self._first_starts
+        ]
+
+    @property
+    def is_broken(self) -> bool:
+        """Whether no process can load the application any longer."""
+        return len(self._failing) == len(self._threads)
+
+    def start(self, io: Mailbox) -> None:
+        """Start all processes, and wait until they have loaded the application. Raises the error of any failure."""
+        self._io = io
+        for thread in self._threads:
+            thread.start()
+        for started in self._first_starts:
+            started.result()
+
+    def close(self) -> None:
+        self._closing.set()
+        for process in list(self._processes):
+            process.retire()
+        for thread in self._threads:
+            if thread.ident:  # otherwise the worker has failed before the start
+                thread.join(_EXIT_TIMEOUT)
+        for process in list(self._processes):
+            process._kill()
+
+    def submit(self, label: str, run: Run) -> None:
+        """Run a handler once a process is idle. Call it on the I/O thread."""
+        while self._idle and not self._idle[0].is_usable:
+            self._idle.popleft()
+        loop = self._io.loop
+        if not self._idle:
+            # Only a direct call has a deadline before it begins.
+            patience = _WAIT_TIMEOUT if run.deadline == math.inf else run.deadline - monotonic()
+            self._waiting[run] = label, loop.call_later(patience, self._give_up, run)
+        elif self._idle[0].begin(label, run):
+            self._idle.popleft()
+        else:
+            loop.call_soon(run.on_finished, run)
+
+    def _give_up(self, run: Run) -> None:
+        del self._waiting[run]
+        run.on_finished(run)
+
+    def _offer(self, process: Process) -> None:
+        """Pass the oldest waiting run to an idle process."""
+        if not process.is_usable:
+            return
+        while self._waiting:
+            label, timer = self._waiting.pop(run := next(iter(self._waiting)))
+            timer.cancel()
+            if process.begin(label, run):
+                return
+            self._io.loop.call_soon(run.on_finished, run)
+        self._idle.append(process)
+
+    def _keep(self, started: Future[None]) -> None:
+        """Start a process, and replace it whenever it exits."""
+        backoff = _MIN_BACKOFF
+        load_timeout: float | None = None
+        while not self._closing.is_set():
+            launched_at = monotonic()
+            try:
+                with self._launch(load_timeout) as process:
+                    load_timeout = max(_MIN_LOAD_TIMEOUT, 4 * (monotonic() - launched_at))
+                    if not started.done():
+                        started.set_result(None)
+                    self._failing.discard(started)
+                    process.relay_progress()
+                backoff = _MIN_BACKOFF
+            except BaseException as error:  # the application may call sys.exit during its import
+                if not started.done():
+                    started.set_exception(error)
+                    return
+                if not self._closing.is_set():
+                    log.error("failed to start a handler process; retrying", exc_info=error)
+                self._failing.add(started)
+                load_timeout = max(load_timeout or 0, 2 * (monotonic() - launched_at))  # it may have become slower
+                self._closing.wait(backoff)
+                backoff = min(2 * backoff, _MAX_BACKOFF)
+
+    @contextlib.contextmanager
+    def _launch(self, load_timeout: float | None) -> Iterator[Process]:
+        self._processes.add(process := Process(self._target, self._limits, self._io, self._offer))
+        try:
+            if self._closing.is_set():
+                process.retire()
+            process.wait_ready(load_timeout)
+            yield process
+        finally:
+            process.discard()
+            self._processes.discard(process)
