@@ -6,8 +6,8 @@ import sys
 import unittest
 
 from waybill import Delivery
-from waybill._wire._concurrency import Mailbox
 from waybill._client._executor import BoundHandler, Executor, Run
+from waybill._wire._concurrency import Mailbox
 
 VARIABLE = contextvars.ContextVar("variable")
 

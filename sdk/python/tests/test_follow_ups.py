@@ -6,9 +6,9 @@ from types import SimpleNamespace
 
 from waybill import Delivery, Message, Queue, Topic, WaybillError
 from waybill._client._follow_ups import FollowUps, link_to_parent
-from waybill._wire._frames import Outcome
 from waybill._client._publisher import Outgoing
 from waybill._client._tracker import Tracker
+from waybill._wire._frames import Outcome
 
 
 class FollowUpsTest(unittest.TestCase):
@@ -56,4 +56,6 @@ class TrackerTest(unittest.IsolatedAsyncioTestCase):
         tracker.flush()
         tracker.resend_requested(shard, [b"t"])
         self.assertEqual(sent, [b"\x01\x13\x01t\x0cacknowledged\x0242\x02"] * 2)
-        self.assertEqual(tracker.report(shard)["completed"], [{"token": "t", "outcome": "acknowledged", "follow_ups": True}])
+        self.assertEqual(
+            tracker.report(shard)["completed"], [{"token": "t", "outcome": "acknowledged", "follow_ups": True}]
+        )

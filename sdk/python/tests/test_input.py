@@ -6,9 +6,8 @@ from datetime import datetime
 from pathlib import Path
 
 import waybill
-from waybill._wire import _names
-from waybill._wire import _options
 from waybill._client._executor import BoundHandler
+from waybill._wire import _names, _options
 
 NAMES = json.loads((Path(__file__).parents[3] / "pkg/scope/testdata/names.json").read_text())
 QUEUE = waybill.Queue("E", "r")
@@ -60,7 +59,9 @@ class InputTest(unittest.TestCase):
                 "filters": {"input.a": {"$eq": 1}},
             },
         )
-        self.assertEqual(_options.subscription_spec("work", {"type": "concurrent"}), {"kind": "work", "type": "concurrent"})
+        self.assertEqual(
+            _options.subscription_spec("work", {"type": "concurrent"}), {"kind": "work", "type": "concurrent"}
+        )
         patch = _options.option_patch({"group_field": "id"}, ["delay"])
         self.assertEqual(patch, {"group_field": "id", "type": "fifo", "delay_ms": None})
 

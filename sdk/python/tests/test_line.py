@@ -7,10 +7,10 @@ from types import SimpleNamespace
 from unittest import mock
 
 from waybill import Delivery, Snooze
-from waybill._wire._concurrency import Mailbox
 from waybill._client._consumer import Consumer, Runtime
 from waybill._client._executor import BoundHandler
 from waybill._client._tracker import Tracker
+from waybill._wire._concurrency import Mailbox
 
 
 class LineTest(unittest.IsolatedAsyncioTestCase):
@@ -18,7 +18,9 @@ class LineTest(unittest.IsolatedAsyncioTestCase):
         self.now, self.frames, self.runs = 1000.0, [], {}
         patches = [mock.patch(f"waybill.{m}.monotonic", lambda: self.now) for m in ("_consumer", "_limiter", "_line")]
         patches.append(mock.patch.object(asyncio.get_running_loop(), "time", lambda: self.now))
-        patches.append(mock.patch("waybill._client._tracker.encode_outcome", lambda t, o: b"%b:%b " % (o.name.encode(), t)))
+        patches.append(
+            mock.patch("waybill._client._tracker.encode_outcome", lambda t, o: b"%b:%b " % (o.name.encode(), t))
+        )
         for patch in patches:
             patch.start()
             self.addCleanup(patch.stop)

@@ -4,10 +4,10 @@ import asyncio
 import unittest
 
 import waybill
-from waybill._wire import _frames
-from waybill._wire._membership import Membership
 from waybill._client._publisher import publisher_token
 from waybill._client._shards import xxh64
+from waybill._wire import _frames
+from waybill._wire._membership import Membership
 
 
 class FrameTest(unittest.TestCase):

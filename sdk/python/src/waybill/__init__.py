@@ -5,19 +5,33 @@ client on which an `App` is built. All durations are seconds.
 """
 
 from waybill._application._app import App, Invocation, JobHandler, Middleware, StageHandler, current_delivery
-from waybill._wire._auth import Auth
-from waybill._client._client import Client, Scoped, Worker, connect
 from waybill._application._codec import Codec, JSONCodec
-from waybill._wire._delivery import Call, CancelReason, Delivery, FunctionHandler, Handler
-from waybill._wire._errors import BatchError, Cancelled, Code, Outcome, Reject, RetryAfter, Snooze, WaybillError
+from waybill._client._client import Client, Scoped, Worker, connect
 from waybill._client._execution import ExecutionCounts, ExecutionState, ExecutionStatus, RouteStatus
 from waybill._client._handle import (
-    Handle, MessageCancelled, MessageDead, MessageState, MessageStatus, ResultError, ResultNotKept, ResultTimeout,
-)  # fmt: skip
-from waybill._wire._message import Destination, Job, Message, PublishOptions, Queue, Receipt, Topic
-from waybill._wire._options import ConnectOptions, HandlerOptions, ListenOptions, ObserveOptions, QueueOptions, WorkOptions
+    Handle,
+    MessageCancelled,
+    MessageDead,
+    MessageState,
+    MessageStatus,
+    ResultError,
+    ResultNotKept,
+    ResultTimeout,
+)
 from waybill._client._sync import SyncClient, SyncScoped, SyncWorker, connect_sync
 from waybill._client._transaction import publish_tx, publish_tx_async
+from waybill._wire._auth import Auth
+from waybill._wire._delivery import Call, CancelReason, Delivery, FunctionHandler, Handler
+from waybill._wire._errors import BatchError, Cancelled, Code, Outcome, Reject, RetryAfter, Snooze, WaybillError
+from waybill._wire._message import Destination, Job, Message, PublishOptions, Queue, Receipt, Topic
+from waybill._wire._options import (
+    ConnectOptions,
+    HandlerOptions,
+    ListenOptions,
+    ObserveOptions,
+    QueueOptions,
+    WorkOptions,
+)
 
 __all__ = [
     "App",

@@ -33,14 +33,14 @@ from django.utils.module_loading import autodiscover_modules
 from django.utils.timezone import make_aware, make_naive, now
 
 from waybill._application._app import App, Invocation, JobHandler, current_delivery
-from waybill._wire._concurrency import run_inline
 from waybill._client._consumer import MAX_RESULT_BYTES
 from waybill._client._core import BlockingWaiter
-from waybill._wire._errors import Code, Reject, Snooze, WaybillError, check_returned, invalid
 from waybill._client._handle import MessageStatus
+from waybill._client._transaction import publish_tx
+from waybill._wire._concurrency import run_inline
+from waybill._wire._errors import Code, Reject, Snooze, WaybillError, check_returned, invalid
 from waybill._wire._message import Job, PublishOptions
 from waybill._wire._options import ConnectOptions, check_known
-from waybill._client._transaction import publish_tx
 
 __all__ = ["Backend", "close_connections", "get_app"]
 
@@ -207,11 +207,16 @@ class Backend(BaseTaskBackend):
         has_run = status.state in ("running", "succeeded", "dead")
         output = json.loads(status.result or b"{}")
         result = self._result(
-            task, status.message_id, state, status.attempt if has_run else status.attempt - 1,
-            args=output.get("args"), kwargs=output.get("kwargs"),
-            started_at=_local(status.started_at), last_attempted_at=_local(status.started_at),
+            task,
+            status.message_id,
+            state,
+            status.attempt if has_run else status.attempt - 1,
+            args=output.get("args"),
+            kwargs=output.get("kwargs"),
+            started_at=_local(status.started_at),
+            last_attempted_at=_local(status.started_at),
             finished_at=_local(status.finished_at),
-        )  # fmt: skip
+        )
         if status.state == "cancelled":
             result.errors.append(TaskError(exception_class_path="waybill.MessageCancelled", traceback=status.reason))
         elif status.error or status.state == "dead":
@@ -258,9 +263,15 @@ class Backend(BaseTaskBackend):
     def _run(self, task: Task[..., Any], args: list[Any], kwargs: dict[str, Any]) -> Any:
         delivery, started = current_delivery(), now()
         result = self._result(
-            task, delivery.id, TaskResultStatus.RUNNING, delivery.attempt,
-            args=args, kwargs=kwargs, started_at=started, last_attempted_at=started,
-        )  # fmt: skip
+            task,
+            delivery.id,
+            TaskResultStatus.RUNNING,
+            delivery.attempt,
+            args=args,
+            kwargs=kwargs,
+            started_at=started,
+            last_attempted_at=started,
+        )
 
         def finish(status: TaskResultStatus) -> None:
             object.__setattr__(result, "status", status)

@@ -16,21 +16,20 @@ from typing import Any, Generic, ParamSpec, Protocol, TypeVar, overload
 from typing_extensions import Self, Unpack
 
 from waybill._application import _codec
-from waybill._wire import _names
-from waybill._wire import _options
-from waybill._wire._auth import Auth
-from waybill._client._client import DEFAULT_URL, Client
 from waybill._application._codec import Codec, JSONCodec
-from waybill._wire._concurrency import log, run_inline
+from waybill._client._client import DEFAULT_URL, Client
 from waybill._client._consumer import Unencodable
 from waybill._client._core import BlockingWaiter, Connector, Waiter
-from waybill._wire._delivery import Call, Delivery
-from waybill._wire._errors import Code, Reject, WaybillError, check_returned, error_text, invalid
 from waybill._client._handle import Handle
-from waybill._wire._message import Destination, Job, Message, PublishOptions, Queue
-from waybill._wire._options import ConnectOptions, HandlerOptions
 from waybill._client._sync import SyncClient
 from waybill._client._transaction import Executor, publish_tx, publish_tx_async
+from waybill._wire import _names, _options
+from waybill._wire._auth import Auth
+from waybill._wire._concurrency import log, run_inline
+from waybill._wire._delivery import Call, Delivery
+from waybill._wire._errors import Code, Reject, WaybillError, check_returned, error_text, invalid
+from waybill._wire._message import Destination, Job, Message, PublishOptions, Queue
+from waybill._wire._options import ConnectOptions, HandlerOptions
 
 P = ParamSpec("P")
 C = TypeVar("C")  # what a call of the function returns, which may be a coroutine
@@ -394,17 +393,13 @@ class StageHandler(Declared[P, C, R]):
 
 class _JobDecorator(Protocol):
     @overload
-    def __call__(
-        self, function: Callable[P, Coroutine[Any, Any, R]]
-    ) -> JobHandler[P, Coroutine[Any, Any, R], R]: ...
+    def __call__(self, function: Callable[P, Coroutine[Any, Any, R]]) -> JobHandler[P, Coroutine[Any, Any, R], R]: ...
     @overload
     def __call__(self, function: Callable[P, R]) -> JobHandler[P, R, R]: ...
 
 
 class _StageDecorator(Protocol):
     @overload
-    def __call__(
-        self, function: Callable[P, Coroutine[Any, Any, R]]
-    ) -> StageHandler[P, Coroutine[Any, Any, R], R]: ...
+    def __call__(self, function: Callable[P, Coroutine[Any, Any, R]]) -> StageHandler[P, Coroutine[Any, Any, R], R]: ...
     @overload
     def __call__(self, function: Callable[P, R]) -> StageHandler[P, R, R]: ...

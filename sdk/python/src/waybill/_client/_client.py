@@ -9,23 +9,19 @@ from typing import TYPE_CHECKING, Any
 
 from typing_extensions import Self, Unpack
 
-from waybill._client import _execution
-from waybill._client import _follow_ups
-from waybill._client import _function
-from waybill._wire import _names
-from waybill._wire import _options
-from waybill._client import _tracing
-from waybill._wire._concurrency import log
+from waybill._client import _execution, _follow_ups, _function, _tracing
 from waybill._client._consumer import Consumer
 from waybill._client._core import Connector, Core, Waiter
-from waybill._wire._delivery import FunctionHandler, Handler
-from waybill._wire._errors import BatchError, WaybillError, check_seconds, invalid, milliseconds
 from waybill._client._execution import ExecutionStatus
 from waybill._client._executor import BoundHandler
 from waybill._client._handle import Handle
+from waybill._client._publisher import Batch, Outgoing
+from waybill._wire import _names, _options
+from waybill._wire._concurrency import log
+from waybill._wire._delivery import FunctionHandler, Handler
+from waybill._wire._errors import BatchError, WaybillError, check_seconds, invalid, milliseconds
 from waybill._wire._message import Destination, Job, Message, PublishOptions, Queue, Receipt, Topic, payload
 from waybill._wire._options import ConnectOptions, ListenOptions, ObserveOptions, QueueOptions, WorkOptions
-from waybill._client._publisher import Batch, Outgoing
 
 if TYPE_CHECKING:
     from waybill._client._sync import SyncClient

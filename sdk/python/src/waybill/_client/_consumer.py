@@ -12,21 +12,31 @@ from typing import Any, NamedTuple
 from opentelemetry.trace import Span
 
 from waybill._client import _tracing
+from waybill._client._executor import BoundHandler, Executor, Run
+from waybill._client._follow_ups import FollowUps, acknowledgment_limit
+from waybill._client._limiter import Limiter
+from waybill._client._line import Line
+from waybill._client._tracker import OUTCOME_PREFIX, Shard, Tracker
 from waybill._wire._concurrency import Flag, log
 from waybill._wire._connection import Connection
 from waybill._wire._delivery import Call, Delivery
 from waybill._wire._errors import Cancelled, Code, WaybillError
-from waybill._client._executor import BoundHandler, Executor, Run
 from waybill._wire._failure import Failure
-from waybill._client._follow_ups import FollowUps, acknowledgment_limit
 from waybill._wire._frames import (
-    ACKNOWLEDGED, DECLINED, FLAG_CAN_SNOOZE, FLAG_EXECUTION, FLAG_FIFO, FLAG_KEEPS_RESULTS, FLAG_TRACED, FLAG_UNSAMPLED,
-    REVOKED, TIMEOUT, Item, Outcome,
-)  # fmt: skip
-from waybill._client._limiter import Limiter
-from waybill._client._line import Line
+    ACKNOWLEDGED,
+    DECLINED,
+    FLAG_CAN_SNOOZE,
+    FLAG_EXECUTION,
+    FLAG_FIFO,
+    FLAG_KEEPS_RESULTS,
+    FLAG_TRACED,
+    FLAG_UNSAMPLED,
+    REVOKED,
+    TIMEOUT,
+    Item,
+    Outcome,
+)
 from waybill._wire._message import payload
-from waybill._client._tracker import OUTCOME_PREFIX, Shard, Tracker
 
 MAX_RESULT_BYTES = 256 << 10
 _PROGRESS_INTERVAL = 0.1
@@ -113,9 +123,23 @@ class Attempt(Run):
     """The run of one delivery."""
 
     __slots__ = (
-        "consumer", "shard", "token", "delivery", "term", "valid_until", "checked_at", "is_parked",
-        "arrived_at", "began_at", "was_blocked", "_flags", "_span", "_outcome", "_progress", "_is_throttled",
-    )  # fmt: skip
+        "consumer",
+        "shard",
+        "token",
+        "delivery",
+        "term",
+        "valid_until",
+        "checked_at",
+        "is_parked",
+        "arrived_at",
+        "began_at",
+        "was_blocked",
+        "_flags",
+        "_span",
+        "_outcome",
+        "_progress",
+        "_is_throttled",
+    )
 
     def __init__(self, consumer: Consumer, handler: BoundHandler, shard: Shard, item: Item, now: float) -> None:
         _, self.token, timeout_ms, self._flags, delivery = item

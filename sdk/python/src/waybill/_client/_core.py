@@ -13,21 +13,20 @@ import threading
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from typing import Any, TypeVar
 
-from waybill._wire import _names
-from waybill._wire import _options
 from waybill._client import _signals
-from waybill._wire._auth import Auth, Login
-from waybill._wire._concurrency import Flag, LoopThread, Mailbox, cancel, log, wake
-from waybill._wire._connection import Connection
 from waybill._client._consumer import Runtime
-from waybill._wire._dialer import Dialer
-from waybill._wire._errors import WaybillError, closed, invalid, milliseconds
 from waybill._client._executor import Executor
-from waybill._wire._nats import parse_urls
 from waybill._client._publisher import Batch, Publisher
 from waybill._client._session import Session
 from waybill._client._tracing import Tracing
 from waybill._client._tracker import Tracker
+from waybill._wire import _names, _options
+from waybill._wire._auth import Auth, Login
+from waybill._wire._concurrency import Flag, LoopThread, Mailbox, cancel, log, wake
+from waybill._wire._connection import Connection
+from waybill._wire._dialer import Dialer
+from waybill._wire._errors import WaybillError, closed, invalid, milliseconds
+from waybill._wire._nats import parse_urls
 
 T = TypeVar("T")
 

@@ -12,11 +12,11 @@ from datetime import datetime
 from time import monotonic
 from typing import Any, Literal
 
+from waybill._client._tracing import propagate
 from waybill._wire._concurrency import log
 from waybill._wire._connection import Connection
 from waybill._wire._errors import Code, WaybillError, invalid, is_transient
 from waybill._wire._message import Message
-from waybill._client._tracing import propagate
 
 _REQUEST_TIMEOUT = 25
 _HOLD = 5  # how long a router holds back a status; a request that a failover has lost is noticed only after that

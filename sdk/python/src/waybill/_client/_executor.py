@@ -15,10 +15,10 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+from waybill._client._tracing import handler_context
 from waybill._wire._concurrency import LoopThread, Mailbox, log
 from waybill._wire._delivery import CancelReason, Input
 from waybill._wire._errors import check_returned, invalid
-from waybill._client._tracing import handler_context
 
 _JOIN_TIMEOUT = 1
 
@@ -60,7 +60,17 @@ class BoundHandler:
 class Run:
     """One execution of a handler. Only `begin` and `end` may be called on another thread than the I/O thread."""
 
-    __slots__ = ("handler", "argument", "context", "timeout", "deadline", "on_finished", "task", "has_begun", "ended_at")
+    __slots__ = (
+        "handler",
+        "argument",
+        "context",
+        "timeout",
+        "deadline",
+        "on_finished",
+        "task",
+        "has_begun",
+        "ended_at",
+    )
 
     on_finished: Callable[[Any], None]
 

@@ -7,10 +7,10 @@ import copy
 import threading
 
 from waybill._client import _tracing
+from waybill._client._publisher import Outgoing
 from waybill._wire._errors import Code, WaybillError, invalid
 from waybill._wire._frames import ACKNOWLEDGED, VERSION, Outcome, encode_follow_up
 from waybill._wire._message import Message, PublishOptions, Queue
-from waybill._client._publisher import Outgoing
 
 _MAX_COMMIT_BYTES = 4 << 20
 _MESSAGE_OVERHEAD, _HEADER_OVERHEAD = 128, 16

@@ -11,14 +11,23 @@ from nats.aio.msg import Msg
 from opentelemetry.trace import Span
 
 from waybill._client import _tracing
+from waybill._client._consumer import Consumer, Runtime
+from waybill._client._executor import BoundHandler, Run
+from waybill._client._limiter import Limiter
 from waybill._wire._concurrency import log
 from waybill._wire._connection import Connection, is_no_responders
-from waybill._client._consumer import Consumer, Runtime
 from waybill._wire._delivery import Call
-from waybill._wire._errors import Cancelled, Code, Reject, WaybillError, decode_reply, encode_error, error_in, error_text
-from waybill._client._executor import BoundHandler, Run
+from waybill._wire._errors import (
+    Cancelled,
+    Code,
+    Reject,
+    WaybillError,
+    decode_reply,
+    encode_error,
+    error_in,
+    error_text,
+)
 from waybill._wire._failure import Failure
-from waybill._client._limiter import Limiter
 from waybill._wire._message import payload
 
 _FLUSH_TIMEOUT = 2
@@ -27,14 +36,25 @@ _CALL_REPLY = re.compile(r"_CALL\.[^.\s*>]+\.[^.\s*>]+")
 _TIMEOUT_MS = re.compile(r"[0-9]{1,15}")
 
 _BUILT_IN_EVERYWHERE = {
-    "engine::on-functions-changed", "engine::on-workers-changed", "iii::durable::publish",
-    "iii::queue::discard_message", "iii::queue::redrive", "iii::queue::redrive_message",
-    "queue::define", "queue::on-engine-change", "queue::on-message",
-}  # fmt: skip
+    "engine::on-functions-changed",
+    "engine::on-workers-changed",
+    "iii::durable::publish",
+    "iii::queue::discard_message",
+    "iii::queue::redrive",
+    "iii::queue::redrive_message",
+    "queue::define",
+    "queue::on-engine-change",
+    "queue::on-message",
+}
 _BUILT_IN_BY_DEFAULT = {
-    "engine::functions::info", "engine::queue::dlq_messages", "engine::queue::dlq_topics", "engine::queue::enqueue",
-    "engine::queue::list_topics", "engine::queue::topic_stats", "engine::workers::list",
-}  # fmt: skip
+    "engine::functions::info",
+    "engine::queue::dlq_messages",
+    "engine::queue::dlq_topics",
+    "engine::queue::enqueue",
+    "engine::queue::list_topics",
+    "engine::queue::topic_stats",
+    "engine::workers::list",
+}
 
 
 def is_safe_reply(subject: str) -> bool:

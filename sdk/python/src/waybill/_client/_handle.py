@@ -12,11 +12,11 @@ from datetime import datetime
 from time import monotonic
 from typing import Any, Generic, Literal, TypeVar
 
+from waybill._client._core import BlockingWaiter, Connector, Core, Waiter
+from waybill._client._execution import parse_time
 from waybill._wire._concurrency import run_inline
 from waybill._wire._connection import Connection
-from waybill._client._core import BlockingWaiter, Connector, Core, Waiter
 from waybill._wire._errors import Code, WaybillError, check_seconds, invalid, is_transient
-from waybill._client._execution import parse_time
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)

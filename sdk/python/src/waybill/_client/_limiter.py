@@ -7,8 +7,8 @@ from collections import deque
 from time import monotonic
 from typing import Generic, TypeVar
 
-from waybill._wire._concurrency import Flag, log
 from waybill._client._executor import Executor, Run
+from waybill._wire._concurrency import Flag, log
 
 _CANCEL_GRACE = 5
 _WARNING_SHARE = 0.8

@@ -8,10 +8,10 @@ from time import monotonic
 from typing import TYPE_CHECKING
 
 from waybill._client._executor import Executor
-from waybill._wire._frames import HOLD, OVERDUE, READY
 from waybill._client._limiter import Limiter
-from waybill._wire._options import DEFAULT_CONCURRENCY, MAX_CONCURRENCY
 from waybill._client._tracker import Shard, Tracker
+from waybill._wire._frames import HOLD, OVERDUE, READY
+from waybill._wire._options import DEFAULT_CONCURRENCY, MAX_CONCURRENCY
 
 if TYPE_CHECKING:
     from waybill._client._consumer import Attempt

@@ -12,11 +12,11 @@ from urllib.parse import quote
 from nats.aio.msg import Msg
 from opentelemetry.trace import Span
 
+from waybill._client._shards import Shards
 from waybill._wire._concurrency import Flag, Tasks
 from waybill._wire._connection import Connection, is_no_responders
 from waybill._wire._errors import Code, WaybillError, closed, decode_reply, error_in, is_transient
 from waybill._wire._message import Message, Receipt
-from waybill._client._shards import Shards
 
 _CHECK_INTERVAL = 0.05
 _RESEND_INTERVAL = 1.0
@@ -30,9 +30,21 @@ class Outgoing:
     """A message on its way to the mesh."""
 
     __slots__ = (
-        "message", "headers", "unsampled", "span", "result",
-        "id", "index", "subject", "reply", "unknown", "unknown_since", "deduplicated", "refusal", "slot",
-    )  # fmt: skip
+        "message",
+        "headers",
+        "unsampled",
+        "span",
+        "result",
+        "id",
+        "index",
+        "subject",
+        "reply",
+        "unknown",
+        "unknown_since",
+        "deduplicated",
+        "refusal",
+        "slot",
+    )
 
     def __init__(self, message: Message) -> None:
         self.message = message
@@ -176,9 +188,23 @@ class Pipeline:
     """
 
     __slots__ = (
-        "resend_at", "_publisher", "_batch", "_items", "_producer", "_window", "_head", "_next", "_sequence",
-        "_previous", "_last_stored", "_progress_at", "_backoff", "_is_stalled", "_is_broken", "_requests_dedup",
-    )  # fmt: skip
+        "resend_at",
+        "_publisher",
+        "_batch",
+        "_items",
+        "_producer",
+        "_window",
+        "_head",
+        "_next",
+        "_sequence",
+        "_previous",
+        "_last_stored",
+        "_progress_at",
+        "_backoff",
+        "_is_stalled",
+        "_is_broken",
+        "_requests_dedup",
+    )
 
     def __init__(self, publisher: Publisher, batch: Batch, items: list[Outgoing], now: float) -> None:
         self._publisher = publisher

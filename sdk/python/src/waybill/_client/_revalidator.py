@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 from time import monotonic
 
+from waybill._client._consumer import Attempt, Runtime
+from waybill._client._tracker import Shard
 from waybill._wire._concurrency import log
 from waybill._wire._connection import CONTACT_SECONDS
-from waybill._client._consumer import Attempt, Runtime
 from waybill._wire._delivery import CancelReason
 from waybill._wire._errors import WaybillError
-from waybill._client._tracker import Shard
 
 _RUNNING_INTERVAL = 5
 _RETRY_INTERVAL = 1

@@ -11,15 +11,15 @@ from typing import Any
 
 from nats.aio.msg import Msg
 
-from waybill._wire import _frames
 from waybill._client import _revalidator
-from waybill._wire._concurrency import Flag, Mailbox, Tasks, log
-from waybill._wire._connection import is_no_responders
 from waybill._client._consumer import Consumer, Runtime
-from waybill._wire._errors import Code, WaybillError, closed, decode_reply
 from waybill._client._executor import BoundHandler
 from waybill._client._function import Function, is_safe_reply
 from waybill._client._tracker import OUTCOME_PREFIX
+from waybill._wire import _frames
+from waybill._wire._concurrency import Flag, Mailbox, Tasks, log
+from waybill._wire._connection import is_no_responders
+from waybill._wire._errors import Code, WaybillError, closed, decode_reply
 
 _BEST_EFFORT_TIMEOUT = 5  # for requests at shutdown; the registry detects a departed worker without them
 _MIN_BACKOFF, _MAX_BACKOFF = 0.25, 10

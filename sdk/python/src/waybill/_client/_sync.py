@@ -9,9 +9,9 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 from typing_extensions import Self, Unpack
 
 from waybill._client._client import DEFAULT_URL, Client, Scoped, Worker, open_client
-from waybill._wire._concurrency import run_inline
 from waybill._client._core import BlockingWaiter, Connector, Waiter
 from waybill._client._handle import Handle
+from waybill._wire._concurrency import run_inline
 from waybill._wire._options import ConnectOptions
 
 P = ParamSpec("P")

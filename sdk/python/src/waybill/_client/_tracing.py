@@ -11,12 +11,12 @@ from opentelemetry.context import Context
 from opentelemetry.trace import Span, SpanKind
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
+from waybill._client._publisher import Outgoing
 from waybill._wire._delivery import Delivery
 from waybill._wire._errors import WaybillError
 from waybill._wire._failure import without_stack
 from waybill._wire._frames import Outcome
 from waybill._wire._message import Receipt
-from waybill._client._publisher import Outgoing
 
 Attributes = dict[str, str | int]
 

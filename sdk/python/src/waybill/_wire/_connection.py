@@ -214,7 +214,8 @@ class Connection:
                     reply = decode_reply(message.data)
                     if is_no_responders(message):
                         error = WaybillError(
-                            Code.UNAVAILABLE, f"failed to {action}: no service is available (check `waybill mesh stats`)"
+                            Code.UNAVAILABLE,
+                            f"failed to {action}: no service is available (check `waybill mesh stats`)",
                         )
                     elif not isinstance(reply, dict):
                         raise WaybillError(Code.INTERNAL, f"failed to {action}: the reply is not a JSON object")

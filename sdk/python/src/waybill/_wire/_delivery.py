@@ -69,9 +69,21 @@ class Delivery(Input):
     """One attempt to process a message. To test a handler, pass it `Delivery(b"payload")`."""
 
     __slots__ = (
-        "attempt", "max_retries", "generation", "group", "priority", "headers", "execution", "route", "topic", "_id",
-        "expires_at", "_follow_ups", "_payload_limit", "_on_progress",
-    )  # fmt: skip
+        "attempt",
+        "max_retries",
+        "generation",
+        "group",
+        "priority",
+        "headers",
+        "execution",
+        "route",
+        "topic",
+        "_id",
+        "expires_at",
+        "_follow_ups",
+        "_payload_limit",
+        "_on_progress",
+    )
 
     def __init__(
         self,

@@ -20,14 +20,13 @@ from multiprocessing.connection import Connection
 from time import monotonic
 from typing import Any, NamedTuple
 
-from waybill._client import _signals
-from waybill._client import _tracing
 from waybill._application._app import App, Declared
+from waybill._client import _signals, _tracing
 from waybill._client._consumer import Unencodable
+from waybill._client._follow_ups import FollowUps
 from waybill._wire._delivery import CancelReason, Delivery
 from waybill._wire._errors import invalid
 from waybill._wire._failure import Failure
-from waybill._client._follow_ups import FollowUps
 
 _EXIT_TIMEOUT = 5
 

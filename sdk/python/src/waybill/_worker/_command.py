@@ -15,13 +15,13 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 from waybill._application._app import App, Declared
-from waybill._worker._child import load
-from waybill._wire._concurrency import log, run_inline
 from waybill._client._core import Core
-from waybill._wire._errors import Code, WaybillError, invalid
 from waybill._client._executor import Remote
-from waybill._wire._options import DEFAULT_CONCURRENCY
 from waybill._client._sync import SyncClient, connect_sync
+from waybill._wire._concurrency import log, run_inline
+from waybill._wire._errors import Code, WaybillError, invalid
+from waybill._wire._options import DEFAULT_CONCURRENCY
+from waybill._worker._child import load
 
 if TYPE_CHECKING:
     from waybill._worker._pool import Pool
@@ -141,17 +141,34 @@ def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="waybill-worker", description="Run the jobs and stages of a waybill.App.")
     add, count = parser.add_argument, _number(int, 1, 10**9)
     add("app", metavar="MODULE:NAME", help="The application. NAME defaults to app.")
-    add("--concurrency", type=_number(int, 1, 65536), metavar="N",
-        help="Number of handler processes; default one per CPU. With --in-process, runs per handler; default 10.")
-    add("--in-process", action="store_true",
-        help="Run handlers on threads and one event loop of this process. They cannot be killed, and share the GIL.")
-    add("--kill-after", type=_number(float, 0, _MAX_KILL_AFTER), metavar="SECONDS",
-        help="Kill a handler this long after its timeout or cancellation. Default 2, at most 4.")
+    add(
+        "--concurrency",
+        type=_number(int, 1, 65536),
+        metavar="N",
+        help="Number of handler processes; default one per CPU. With --in-process, runs per handler; default 10.",
+    )
+    add(
+        "--in-process",
+        action="store_true",
+        help="Run handlers on threads and one event loop of this process. They cannot be killed, and share the GIL.",
+    )
+    add(
+        "--kill-after",
+        type=_number(float, 0, _MAX_KILL_AFTER),
+        metavar="SECONDS",
+        help="Kill a handler this long after its timeout or cancellation. Default 2, at most 4.",
+    )
     add("--max-runs", type=count, metavar="N", help="Replace a handler process after this many runs.")
     add("--max-memory", type=count, metavar="MIB", help="Replace a handler process whose memory exceeds this size.")
     add("--drain-timeout", type=float, metavar="SECONDS", help="Wait this long for handlers at shutdown. Default 25.")
-    add("--only", type=lambda names: names.split(","), action="extend", default=[], metavar="NAME,...",
-        help="Run only these jobs and stages.")
+    add(
+        "--only",
+        type=lambda names: names.split(","),
+        action="extend",
+        default=[],
+        metavar="NAME,...",
+        help="Run only these jobs and stages.",
+    )
     add("--health", type=_address, metavar="HOST:PORT", help="Serve /healthz and /readyz; port 0 picks a free port.")
     flags = parser.parse_args(arguments)
     if flags.in_process and (flags.kill_after, flags.max_runs, flags.max_memory) != (None, None, None):

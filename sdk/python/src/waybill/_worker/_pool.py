@@ -21,13 +21,13 @@ from typing import Any, NamedTuple
 
 import pebble
 
-from waybill._worker import _child
 from waybill._client import _tracing
+from waybill._client._executor import Run
 from waybill._wire._concurrency import Mailbox, log
 from waybill._wire._delivery import Call, Delivery
 from waybill._wire._errors import Cancelled
-from waybill._client._executor import Run
 from waybill._wire._failure import Failure
+from waybill._worker import _child
 
 _MIN_BACKOFF, _MAX_BACKOFF = 1, 30
 _READ_BYTES = 64 << 10
