@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats.go"
+
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/telemetry/latency"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -107,5 +109,21 @@ func TestOverdue_FailsAtOnceUnlessFIFO(t *testing.T) {
 		shardtest.Equal(t, "failures while it runs", len(f.failed), want)
 		f.reply(&sent, protocol.Timeout)
 		shardtest.Equal(t, "failures", fmt.Sprint(f.failed), "[timeout]")
+	}
+}
+
+func TestTimeout_KeepsReportedStack(t *testing.T) {
+	const stack = clientwire.StackSeparator + "at sleep"
+	for _, sub := range []wire.Subscription{shardtest.FIFO("q", ""), {}} {
+		for _, first := range []protocol.Outcome{protocol.SignalOverdue, protocol.Timeout} {
+			f := newFixture(t, sub)
+			e := f.Enqueue("q", 1, "m")
+			sent := f.dispatch()[0]
+			d, _ := DeliveryOf(e)
+			header := nats.Header{protocol.HeaderOutcome: {string(first)}}
+			f.outcomes.Handle(&nats.Msg{Subject: sent.Reply, Header: header, Data: []byte("too slow" + stack)})
+			f.reply(&sent, protocol.Timeout)
+			shardtest.Equal(t, "error", d.errorText, "TIMEOUT: no reply within 1m0s"+stack)
+		}
 	}
 }

@@ -107,7 +107,7 @@ func (oc *Outcomes) applyResult(t token.Token, result deliveryResult) {
 	if t.IsFrame() {
 		return // its key is a frame number, which may equal the key of another worker's message
 	}
-	if oc.applySignal(t, result.outcome) {
+	if oc.applySignal(t, result.outcome, result.errorText) {
 		return
 	}
 	if result.outcome == protocol.Snoozed && oc.Gate.Require(format.Snooze) != nil {
@@ -149,7 +149,7 @@ func (oc *Outcomes) applyResult(t token.Token, result deliveryResult) {
 }
 
 // applySignal applies value if it is a signal, and reports whether it is one. A stale signal has no effect.
-func (oc *Outcomes) applySignal(t token.Token, value protocol.Outcome) bool {
+func (oc *Outcomes) applySignal(t token.Token, value protocol.Outcome, errorText string) bool {
 	switch value {
 	case protocol.SignalReady:
 		oc.Tracker.holds.release(t)
@@ -159,7 +159,7 @@ func (oc *Outcomes) applySignal(t token.Token, value protocol.Outcome) bool {
 		}
 	case protocol.SignalOverdue:
 		for _, d := range oc.runningDeliveries(t) {
-			oc.Tracker.timeOut(d)
+			oc.Tracker.timeOut(d, errorText)
 		}
 	default:
 		return false
@@ -257,7 +257,7 @@ func (oc *Outcomes) requeue(d *Delivery, outcome protocol.Outcome) {
 
 func (oc *Outcomes) fail(d *Delivery, result deliveryResult) {
 	if result.outcome == protocol.Timeout {
-		result = deliveryResult{outcome: protocol.Timeout, errorText: timeoutErrorText(d.timeout)}
+		result = deliveryResult{outcome: protocol.Timeout, errorText: timeoutErrorText(d.timeout, result.errorText)}
 	}
 	d.retryAfterMs = result.retryAfterMs
 	oc.Tracker.fail(d, result.outcome, result.errorText)

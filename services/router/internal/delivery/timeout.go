@@ -5,7 +5,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
@@ -20,7 +22,7 @@ func (tr *Tracker) Expire() {
 	for _, list := range tr.deadlines {
 		for d := list.first; d != nil && d.Started+list.timeout <= tr.Clock.Now; d = list.first {
 			if tr.Clock.Now >= d.graceUntil {
-				tr.timeOut(d)
+				tr.timeOut(d, "")
 				continue
 			}
 			// The worker measures the timeout and still revalidates d, so d may have waited behind blocking handlers.
@@ -31,23 +33,29 @@ func (tr *Tracker) Expire() {
 	}
 }
 
-// timeOut fails a delivery whose handler may still be running.
-func (tr *Tracker) timeOut(d *Delivery) {
+// timeOut fails a delivery whose handler may still be running. reported is the worker's error text, if any.
+func (tr *Tracker) timeOut(d *Delivery, reported string) {
+	d.errorText = timeoutErrorText(d.timeout, reported)
 	d.Consumer.Waste(d.Entry)
 	if d.Queue.IsFIFO() {
 		tr.markOverdue(d)
 		return
 	}
 	tr.releaseCapacity(d)
-	tr.fail(d, protocol.Timeout, timeoutErrorText(d.timeout))
+	tr.fail(d, protocol.Timeout, d.errorText)
 }
 
 // timeoutErrorText describes a timeout of limit nanoseconds. The limit is 0 if a previous owner sent the delivery.
-func timeoutErrorText(limit int64) string {
-	if limit == 0 {
-		return "TIMEOUT: the handler exceeded its timeout"
+// It keeps only the stack of the text that the worker has reported, so that timeouts have one cause in every SDK.
+func timeoutErrorText(limit int64, reported string) string {
+	text := "TIMEOUT: the handler exceeded its timeout"
+	if limit > 0 {
+		text = fmt.Sprintf("TIMEOUT: no reply within %v", time.Duration(limit))
 	}
-	return fmt.Sprintf("TIMEOUT: no reply within %v", time.Duration(limit))
+	if _, stack := message.SplitError(reported); stack != "" {
+		return truncateErrorText(text + clientwire.StackSeparator + stack)
+	}
+	return text
 }
 
 // NextDeadline returns when the next delivery or hold times out.
@@ -70,7 +78,6 @@ func (tr *Tracker) PlanWakeup(at int64) { tr.stallDetector.plannedWakeup = at }
 // replies, the worker no longer reports the delivery, or the worker is lost. The result is always a
 // timeout.
 func (tr *Tracker) markOverdue(d *Delivery) {
-	d.errorText = timeoutErrorText(d.timeout)
 	d.stage = stageOverdue
 	tr.cancelDeadline(d)
 	d.Consumer.Release(d.Entry)
