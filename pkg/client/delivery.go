@@ -18,6 +18,7 @@ import (
 //   - nil acknowledges the message, and stores the follow-ups from Delivery.Emit.
 //   - Reject(err) dead-letters the message immediately.
 //   - Snooze(d) delivers the message again after d, without consuming an attempt.
+//   - Incompatible(err) hands the message back for another worker, without consuming an attempt.
 //   - Any other error, or a panic, fails the attempt. The message is retried with backoff until its
 //     attempts are exhausted, and is then dead-lettered with the error's text, the errors
 //     that it wraps, and the stack trace of a panic.
@@ -49,7 +50,7 @@ type Delivery struct {
 	header     nats.Header
 	unsampled  bool // the router marked the message as not sampled for tracing
 	traced     bool // the traceparent header names the router's span for this delivery
-	canSnooze  bool // the mesh supports protocol.Snoozed
+	canSnooze  bool // the mesh supports protocol.Snoozed and protocol.Incompatible
 	record     *deliveryRecord
 	arrivedAt  time.Time // when it joined the line
 	startedAt  time.Time // when its handler started
@@ -207,6 +208,8 @@ func outcomeOf(ctx context.Context, err error) settlement {
 		return settlement{outcome: protocol.Rejected, text: withStack(err.Error(), err)}
 	case isSnooze(err):
 		return snoozed(err)
+	case isIncompatible(err):
+		return settlement{outcome: protocol.Incompatible, text: errorText(err.Error())}
 	case errors.Is(cause, errShutdown): // some libraries do not wrap the context's error
 		return requeued(errorText(err.Error()))
 	case errors.Is(cause, context.DeadlineExceeded) && errors.Is(err, context.DeadlineExceeded):

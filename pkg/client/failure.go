@@ -98,6 +98,11 @@ func truncate(s string, n int) string {
 
 // logFailure logs a failed attempt or a rejection as a warning, and any other unacknowledged delivery for debugging.
 func (w *Worker) logFailure(ctx context.Context, d *Delivery, end settlement) {
+	if end.outcome == protocol.Incompatible {
+		w.c.failureLog.WarnContext(ctx, "cannot decode message; handing it back for another worker",
+			append(deliveryAttributes(ctx, d), w.sourceKey(), w.source(), "error", end.text)...)
+		return
+	}
 	if end.outcome != protocol.Failed && end.outcome != protocol.Rejected {
 		if w.c.log.Enabled(ctx, slog.LevelDebug) {
 			w.deliveryLogger(ctx, d).DebugContext(ctx, "delivery not acknowledged", "outcome", end.outcome)

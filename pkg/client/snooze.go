@@ -31,8 +31,12 @@ func snoozed(err error) settlement {
 	return settlement{outcome: protocol.Snoozed, text: errorText(err.Error()), after: e.delay}
 }
 
-// snoozeLocally replaces a snooze that the mesh would count as an incomplete delivery, and finally dead-letter.
+// snoozeLocally replaces an outcome that the mesh would count as an incomplete delivery, and finally dead-letter.
 func (w *Worker) snoozeLocally(ctx context.Context, d *Delivery, end settlement) settlement {
+	if end.outcome == protocol.Incompatible {
+		w.logFailure(ctx, d, end)
+		end.after = incompatibleHold
+	}
 	w.deliveryLogger(ctx, d).WarnContext(ctx, "the mesh cannot snooze until its upgrade is finalized; keeping the message in this worker, and then requeuing it")
 	if !d.deadline.IsZero() {
 		end.after = min(end.after, time.Until(d.deadline)/2)

@@ -219,7 +219,7 @@ func (w *Worker) run(d *Delivery) {
 	}()
 	err := callRecovering(func() error { return w.handler(&d.handlerCtx, d) })
 	end = outcomeOf(ctx, err)
-	if end.outcome == protocol.Snoozed && !d.canSnooze {
+	if (end.outcome == protocol.Snoozed || end.outcome == protocol.Incompatible) && !d.canSnooze {
 		end = w.snoozeLocally(ctx, d, end)
 	}
 	if end.outcome != protocol.Acknowledged {

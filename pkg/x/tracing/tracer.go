@@ -174,11 +174,11 @@ func (t *Tracer) Deliver(headers map[string][]string, spans string, at *Destinat
 }
 
 // EndDelivery ends the span of an attempt or handler with its outcome and error text. All outcomes
-// except protocol.Acknowledged, protocol.Cancelled and protocol.Snoozed set the error status.
+// except protocol.Acknowledged, protocol.Cancelled, protocol.Snoozed and protocol.Incompatible set the error status.
 func EndDelivery(span trace.Span, outcome protocol.Outcome, text string) {
 	span.SetAttributes(keyOutcome.String(string(outcome)))
 	switch outcome {
-	case protocol.Acknowledged, protocol.Cancelled, protocol.Snoozed:
+	case protocol.Acknowledged, protocol.Cancelled, protocol.Snoozed, protocol.Incompatible:
 	case protocol.Timeout:
 		fail(span, string(protocol.CodeTimeout), text)
 	default:
