@@ -12,7 +12,7 @@ from waybill._worker._child import load
 
 class LoadTest(unittest.TestCase):
     def load(self, function):
-        app = waybill.App()
+        app = waybill.App("test")
         handler = app.job()(function)
         sys.modules["loaded"] = types.SimpleNamespace(app=app)
         self.addCleanup(sys.modules.pop, "loaded")

@@ -16,7 +16,9 @@ from waybill._wire._concurrency import Mailbox
 class LineTest(unittest.IsolatedAsyncioTestCase):
     def subscribe(self, concurrency):
         self.now, self.frames, self.runs = 1000.0, [], {}
-        patches = [mock.patch(f"waybill.{m}.monotonic", lambda: self.now) for m in ("_consumer", "_limiter", "_line")]
+        patches = [
+            mock.patch(f"waybill._client.{m}.monotonic", lambda: self.now) for m in ("_consumer", "_limiter", "_line")
+        ]
         patches.append(mock.patch.object(asyncio.get_running_loop(), "time", lambda: self.now))
         patches.append(
             mock.patch("waybill._client._tracker.encode_outcome", lambda t, o: b"%b:%b " % (o.name.encode(), t))

@@ -91,7 +91,6 @@ class Mesh:
 
 def _disconnect_apps() -> None:
     for app in list(_app.APPS):
-        app._defined.clear()
         if core := app._connector.detach():
             core.begin_close()
             core.closed.result()
@@ -103,7 +102,7 @@ class Run(Generic[R]):
 
     result: R
     emitted: list[tuple[str, Any]]
-    """The route and the decoded arguments of each follow-up. They are bytes if the route is not a stage of the app."""
+    """The stage's name and the decoded arguments of each follow-up, or the route and the bytes if it is not a stage."""
     progress: list[Any]
 
 
@@ -114,14 +113,14 @@ class _RecordingDelivery(Delivery):
         self._handler = handler
         self._on_progress = lambda value: self.run.progress.append(json.loads(value))
         if isinstance(handler, StageHandler):
-            self.execution, self.route = "test", handler.name
+            self.execution, self.route = "test", handler._full_name
 
     def emit(self, route: str, data: bytes | str, **options: Unpack[PublishOptions]) -> None:
         if not self.route:
             return super().emit(route, data, **options)
         app, body = self._handler._app, Message(Queue(self.execution, route), data, **options).data
-        stage = app._handlers.get(f"stage {route}")
-        self.run.emitted.append((route, stage._decode(body) if stage else body))
+        stage = next((h for h in (app._handlers | app._external).values() if h._queue == f"*/{route}"), None)
+        self.run.emitted.append((stage.name, stage._decode(body)) if stage else (route, body))
 
     def finish(self, output: bytes | Unencodable) -> Run[Any]:
         if isinstance(output, Unencodable):

@@ -10,13 +10,14 @@ import functools
 import inspect
 import os
 import weakref
-from collections.abc import Callable, Coroutine, Iterator, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from typing import Any, Generic, ParamSpec, Protocol, TypeVar, overload
 
 from typing_extensions import Self, Unpack
 
 from waybill._application import _codec
 from waybill._application._codec import Codec, JSONCodec
+from waybill._application._queues import Queues
 from waybill._client._client import DEFAULT_URL, Client
 from waybill._client._consumer import Unencodable
 from waybill._client._core import BlockingWaiter, Connector, Waiter
@@ -25,18 +26,17 @@ from waybill._client._sync import SyncClient
 from waybill._client._transaction import Executor, publish_tx, publish_tx_async
 from waybill._wire import _names, _options
 from waybill._wire._auth import Auth
-from waybill._wire._concurrency import log, run_inline
+from waybill._wire._concurrency import run_inline
 from waybill._wire._delivery import Call, Delivery
-from waybill._wire._errors import Code, Reject, WaybillError, check_returned, error_text, invalid
+from waybill._wire._errors import Code, Incompatible, Reject, WaybillError, check_returned, error_text, invalid
 from waybill._wire._message import Destination, Job, Message, PublishOptions, Queue
-from waybill._wire._options import ConnectOptions, HandlerOptions
+from waybill._wire._options import AppOptions, ConnectOptions, HandlerOptions
 
 P = ParamSpec("P")
 C = TypeVar("C")  # what a call of the function returns, which may be a coroutine
 R = TypeVar("R")
 M = TypeVar("M", bound="Middleware")
 
-_DEFINE_ATTEMPTS = 5  # processes that start together define the same queue, and the registry refuses all but one
 _DELIVERY: contextvars.ContextVar[Delivery] = contextvars.ContextVar("waybill.delivery")
 
 APPS: weakref.WeakSet[App] = weakref.WeakSet()
@@ -59,7 +59,7 @@ class Invocation:
     """One run of a handler, as middleware sees it."""
 
     name: str
-    """The function id of a job, or the route of a stage."""
+    """The name of the job or stage, without the application's name."""
     arguments: dict[str, Any]
     """The decoded arguments. Middleware can change them."""
     delivery: Delivery
@@ -74,53 +74,84 @@ Middleware = Callable[[Invocation], contextlib.AbstractContextManager[object]]
 class App:
     """The jobs and stages of an application. Producers enqueue through it, and `waybill-worker` runs its handlers.
 
+    `name` has 1 to 64 letters, digits, `_` or `-`. It prefixes the names in the mesh: the stage `parse` of `App("shop")`
+    is the route `shop.parse`. Programs with the same name are one application, whatever their language.
+
     It connects at its first use in each process, so create it at import time. `url` defaults to the variable
     WAYBILL_NATS or else to nats://127.0.0.1:4222, and `auth` defaults to `Auth.from_env()`. `user` defaults to
-    WAYBILL_USER. `codec` converts arguments and results, and defaults to `JSONCodec()`. WebSocket is not supported.
+    WAYBILL_USER. `codec` converts arguments and results, and defaults to `JSONCodec()`. `worker_name` is the `name` of
+    `ConnectOptions`, whose other options apply too. WebSocket is not supported.
     """
 
     def __init__(
-        self, url: str | None = None, *, codec: Codec | None = None, **options: Unpack[ConnectOptions]
+        self,
+        name: str,
+        *,
+        url: str | None = None,
+        codec: Codec | None = None,
+        worker_name: str | None = None,
+        **options: Unpack[AppOptions],
     ) -> None:
-        _options.check_known("an App", options, ConnectOptions.__optional_keys__)
+        _options.check_known("an App", options, AppOptions.__optional_keys__)
+        self.name = _names.APPLICATION.check(name)
+        """The application's name."""
         self._url = url
-        self._options = options
+        self._options: ConnectOptions = {**options}
+        if worker_name is not None:
+            self._options["name"] = worker_name
         self._namespace = _names.NAMESPACE.check(options.get("namespace", "default"))
         self._codec = codec or JSONCodec()
         self._has_default_codec = type(self._codec) is JSONCodec
         self._handlers: dict[str, Declared[..., Any, Any]] = {}
         self._middleware: list[Middleware] = []
-        self._queues: dict[str, dict[str, Any]] = {}  # the declared options, by the name that `define` takes
-        self._defined: set[str] = set()
+        self._external: dict[str, Declared[..., Any, Any]] = {}
+        self._queues = Queues(name)
         self._connector = Connector(self._settings)
         self.client = SyncClient(self._connector)
         """The application's connection, for executions, topics and anything else. `client.aio` is awaitable."""
         APPS.add(self)
 
     def job(
-        self, *, queue: str = "default", name: str | None = None, **options: Unpack[HandlerOptions]
+        self,
+        *,
+        queue: str = "default",
+        name: str | None = None,
+        external: bool = False,
+        **options: Unpack[HandlerOptions],
     ) -> _JobDecorator:
-        """Declare a function as a job of a named queue. `name` is its function id, by default the function's name.
+        """Declare a function as the job `APP.NAME` of the queue `APP.QUEUE`. `name` defaults to the function's name.
 
-        The arguments travel as one object with their names, so other languages can enqueue the job. If they do not
-        match the annotations, the job is dead-lettered without a retry. The function's return value is the result, and
-        the job succeeds even if that cannot be encoded. It fails as a handler of `Client.work` does.
+        The arguments travel as one object with their names, so other languages can enqueue the job. A worker whose
+        annotations do not match them hands the job back without consuming an attempt, until `incompatible_grace` ends.
+        The function's return value is the result. If that cannot be encoded, the job succeeds and `Handle.result`
+        raises. The job fails as a handler of `Client.work` does.
+
+        With `external`, another program of the application handles the job and declares its options. The function then
+        provides only the signature.
 
         Raises INVALID_ARGS if the name is taken, or another job has set a different value for a queue option.
         """
+        queue = self._qualify(queue, _names.QUEUE)
 
         def declare(function: Callable[..., Any]) -> Any:
-            id = _names.FUNCTION.check(name or function.__name__)
-            return self._add(JobHandler(self, function, id, _names.QUEUE.check(queue), options))
+            return self._add(JobHandler(self, function, name or function.__name__, queue, options), external, options)
 
         return declare
 
-    def stage(self, route: str, **options: Unpack[HandlerOptions]) -> _StageDecorator:
-        """Declare a function as the handler of a route in every execution. Errors are those of `job`."""
-        route = _names.bare_route(route)
+    def stage(
+        self, name: str | None = None, *, external: bool = False, **options: Unpack[HandlerOptions]
+    ) -> _StageDecorator:
+        """Declare a function as the handler of the route `APP.NAME` in every execution.
+
+        `name` defaults to the function's name. The other parameters and the errors are those of `job`.
+        """
+        if callable(name):
+            raise invalid("the decorator has no parentheses: write @app.stage()")
 
         def declare(function: Callable[..., Any]) -> Any:
-            return self._add(StageHandler(self, function, route, f"*/{route}", options))
+            stage = name or function.__name__
+            queue = f"*/{self._qualify(stage, _names.ROUTE)}"
+            return self._add(StageHandler(self, function, stage, queue, options), external, options)
 
         return declare
 
@@ -133,21 +164,29 @@ class App:
         self._middleware.append(middleware)
         return middleware
 
-    def _add(self, handler: Declared[..., Any, Any]) -> Declared[..., Any, Any]:
-        if handler._key in self._handlers:
+    def _qualify(self, name: str, grammar: _names.Grammar = _names.FUNCTION) -> str:
+        """Return the name that a job, stage or queue of this application has in the mesh."""
+        return grammar.check(f"{self.name}.{grammar.check(name)}")
+
+    def _add(
+        self, handler: Declared[..., Any, Any], is_external: bool, options: Mapping[str, object]
+    ) -> Declared[..., Any, Any]:
+        if handler._key in self._handlers or handler._key in self._external:
             raise invalid(f"the {handler._key} is declared twice: give one of them another name")
-        self._declare_queue(handler._queue, handler._queue_options)
-        self._handlers[handler._key] = handler
+        if not is_external:
+            self._queues.declare(handler._queue, handler._queue_options)
+            self._handlers[handler._key] = handler
+        elif options:
+            raise invalid(f"the {handler._key} is external: set {min(options)} in the program that handles it")
+        else:
+            self._external[handler._key] = handler
         return handler
 
-    def _declare_queue(self, queue: str, options: Mapping[str, object]) -> None:
-        known = self._queues.get(queue, {})
-        for option, value in options.items():
-            if known.get(option, value) != value:
-                raise invalid(f"the queue {queue} has both {option}={known[option]!r} and {value!r}: use one value")
-        _options.option_patch(merged := {**known, **options}, ())
-        self._queues[queue] = merged
-        self._defined.discard(queue)
+    def _declare_worker(self, client: SyncClient, served: Iterable[Declared[..., Any, Any]]) -> None:
+        """Make a client a worker of this application. Call it before the first subscription."""
+        unserved = {handler._queue for handler in self._handlers.values()} - {handler._queue for handler in served}
+        core = run_inline(client._wrapped._connector.open(BlockingWaiter()))
+        core.session.application = self._queues.for_worker(unserved)
 
     def _settings(self) -> tuple[str, ConnectOptions]:
         if TEST_URLS:
@@ -158,42 +197,11 @@ class App:
             options.setdefault("user", user)
         return url, options
 
-    async def _define(self, client: Client, queue: str) -> WaybillError | None:
-        """Store the declared options of a queue. Returns FORBIDDEN or CONFLICT, and raises any other error."""
-        if not self._queues[queue] and (queue == "default" or "/" in queue):  # it exists without a definition
-            return None
-        for _ in range(_DEFINE_ATTEMPTS):
-            try:
-                await client.define(queue, **self._queues[queue])
-                return None
-            except WaybillError as error:
-                if error.code is Code.FORBIDDEN:
-                    return error
-                if error.code is not Code.CONFLICT:
-                    raise
-                conflict = error
-        return conflict
-
-    async def _publish(self, waiter: Waiter, queue: str, to: Destination, data: bytes, options: PublishOptions) -> str:
-        """Publish a message, after defining its queue once, because no worker may have done so. Returns its handle."""
-        client = Client(self._connector, waiter)
-        if queue in self._defined:
-            try:
-                return (await client.publish(to, data, **options)).handle.id
-            except WaybillError as error:
-                if error.code is not Code.NOT_FOUND:  # otherwise the queue was removed
-                    raise
-        try:
-            refusal = await self._define(client, queue)
-        except WaybillError as error:
-            if error.code is not Code.TIMEOUT:
-                raise
-            reason = f"the mesh did not confirm the definition of the queue {queue} (check `waybill cluster status`)"
-            raise WaybillError(Code.UNAVAILABLE, f"the message was not stored, because {reason}") from error
-        if refusal and refusal.code is not Code.FORBIDDEN:  # the role producer may not change a queue
-            log.warning("failed to define a queue; using its stored options: queue=%s error=%s", queue, refusal)
-        self._defined.add(queue)
-        return (await client.publish(to, data, **options)).handle.id
+    def _job_destination(self, queue: str, function: str) -> Job:
+        """Return a destination that creates its queue if necessary. Both names include the application's name."""
+        to = Job(queue, self._namespace, function)
+        to._declaration = self._queues.for_producer(queue)
+        return to
 
 
 class Declared(Generic[P, C, R]):
@@ -205,13 +213,14 @@ class Declared(Generic[P, C, R]):
         _options.check_known(f"a {self._kind}", options, HandlerOptions.__optional_keys__ - {"retention"})
         functools.update_wrapper(self, function, updated=())
         self.name = name
-        """The function id of a job, or the route of a stage."""
+        """The name of the job or stage, without the application's name."""
+        self._full_name = app._qualify(name)
         self._app = app
         self._function = function
         self._signature = _codec.named_signature(function)
         self._resolved: list[tuple[Any, Any]] = []  # shared with the copies that `using` makes
         self._key = f"{self._kind} {name}"
-        self._label = f"queue=/queue/{queue}" if "/" in queue else f"function={name}"  # for logs
+        self._label = f"queue=/queue/{queue}" if "/" in queue else f"function={self._full_name}"  # for logs
         self._queue = queue
         self._queue_options: dict[str, Any] = dict(options)
         self._concurrency: int | None = self._queue_options.pop("concurrency", None)
@@ -233,6 +242,10 @@ class Declared(Generic[P, C, R]):
     def handle(self, id: str) -> Handle[R]:
         """Return the `Handle` with this `id`, which may come from another process. Raises INVALID_ARGS if malformed."""
         return Handle(id, self._app._connector, self._decode_result)
+
+    async def _enqueue(self, waiter: Waiter, to: Destination, data: bytes) -> Handle[R]:
+        receipt = await Client(self._app._connector, waiter).publish(to, data, **self._publish_options)
+        return self.handle(receipt.handle.id)
 
     def _annotations(self) -> tuple[Any, Any]:
         if not self._resolved:  # an annotation can name a class that is defined after the function
@@ -272,8 +285,10 @@ class Declared(Generic[P, C, R]):
         self._annotations()  # an annotation that cannot be resolved is not the message's fault
         try:
             arguments = {**self._decode(delivery.data)}
+        except Reject as error:
+            raise Reject(f"malformed arguments for the {self._key}: {error}") from None
         except Exception as error:
-            raise Reject(f"invalid arguments for the {self._key}: {error}") from None
+            raise Incompatible(f"incompatible arguments for the {self._key}: {error}") from None
         invocation, entered = Invocation(self.name, arguments, delivery), _DELIVERY.set(delivery)
         try:
             with contextlib.ExitStack() as stack:
@@ -317,13 +332,13 @@ class JobHandler(Declared[P, C, R]):
     def enqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
         """Store a job, and return its handle. Raises INVALID_ARGS for bad arguments, and the errors of `publish`.
 
-        The first call in a process creates the queue with the declared options, if no worker has done so.
+        It creates a missing queue with the declared options, and never changes an existing one.
         """
-        return run_inline(self._enqueue(BlockingWaiter(), self._encode(args, kwargs)))
+        return run_inline(self._enqueue(BlockingWaiter(), self._to(), self._encode(args, kwargs)))
 
     async def enqueue_async(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
         """The awaitable form of `enqueue`."""
-        return await self._enqueue(Waiter(), self._encode(args, kwargs))
+        return await self._enqueue(Waiter(), self._to(), self._encode(args, kwargs))
 
     def enqueue_tx(self, cursor: Executor, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R] | None:
         """Insert a job with `publish_tx`, which returns no handle if it may be a duplicate. The queue must exist."""
@@ -336,17 +351,17 @@ class JobHandler(Declared[P, C, R]):
         return self.handle(id) if id else None
 
     def message(self, /, *args: P.args, **kwargs: P.kwargs) -> Message:
-        """Return a job for `publish_many` or `close_execution`. Those do not define the queue."""
+        """Return a job for `publish_many` or `close_execution`, which create the queue if necessary."""
         return Message(self._to(), self._encode(args, kwargs), **self._publish_options)
 
     def _to(self) -> Job:
-        return Job(self._queue, self._app._namespace, self.name)
+        return self._app._job_destination(self._queue, self._full_name)
 
     def _encode(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> bytes:
         data = super()._encode(args, kwargs)
         if self._app._has_default_codec or (payload := _codec.to_job_payload(data)) is data:
             return data
-        if fields := self._app._queues[self._queue].keys() & {"group_field", "priority_field"}:
+        if fields := self._app._queues.options.get(self._queue, {}).keys() & {"group_field", "priority_field"}:
             raise invalid(f"{min(fields)} needs a codec that returns a JSON object; nothing was sent")
         return payload
 
@@ -355,11 +370,8 @@ class JobHandler(Declared[P, C, R]):
             return super()._decode(self._app._codec.encode({}, self._annotations()[0]))
         return super()._decode(data if self._app._has_default_codec else _codec.from_job_payload(data))
 
-    async def _enqueue(self, waiter: Waiter, data: bytes) -> Handle[R]:
-        return self.handle(await self._app._publish(waiter, self._queue, self._to(), data, self._publish_options))
-
     def _subscribe(self, client: SyncClient, handler: Callable[[Any], Any], concurrency: int) -> None:
-        client.handle(self._app._namespace, self.name, handler, concurrency=concurrency)
+        client.handle(self._app._namespace, self._full_name, handler, concurrency=concurrency)
 
 
 class StageHandler(Declared[P, C, R]):
@@ -369,26 +381,27 @@ class StageHandler(Declared[P, C, R]):
 
     def emit(self, /, *args: P.args, **kwargs: P.kwargs) -> None:
         """Send a message to this stage from a running stage, if and only if that succeeds. See `Delivery.emit`."""
-        current_delivery().emit(self.name, self._encode(args, kwargs), **self._publish_options)
+        current_delivery().emit(self._full_name, self._encode(args, kwargs), **self._publish_options)
 
     def enqueue(self, execution: str, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
         """Store a message for this stage of an execution, and return its handle. See `JobHandler.enqueue`."""
-        return run_inline(self._enqueue(BlockingWaiter(), execution, self._encode(args, kwargs)))
+        return run_inline(self._enqueue(BlockingWaiter(), self._to(execution), self._encode(args, kwargs)))
 
     async def enqueue_async(self, execution: str, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
         """The awaitable form of `enqueue`."""
-        return await self._enqueue(Waiter(), execution, self._encode(args, kwargs))
+        return await self._enqueue(Waiter(), self._to(execution), self._encode(args, kwargs))
 
     def message(self, execution: str, /, *args: P.args, **kwargs: P.kwargs) -> Message:
         """Return a message for `publish_many` or `close_execution`."""
-        return Message(Queue(execution, self.name), self._encode(args, kwargs), **self._publish_options)
+        return Message(self._to(execution), self._encode(args, kwargs), **self._publish_options)
 
-    async def _enqueue(self, waiter: Waiter, execution: str, data: bytes) -> Handle[R]:
-        to = Queue(execution, self.name)
-        return self.handle(await self._app._publish(waiter, self._queue, to, data, self._publish_options))
+    def _to(self, execution: str) -> Queue:
+        to = Queue(execution, self._full_name)
+        to._declaration = self._app._queues.for_producer(self._queue)
+        return to
 
     def _subscribe(self, client: SyncClient, handler: Callable[[Any], Any], concurrency: int) -> None:
-        client.work_all(self.name, handler, concurrency=concurrency, **self._queue_options)
+        client.work_all(self._full_name, handler, concurrency=concurrency)
 
 
 class _JobDecorator(Protocol):

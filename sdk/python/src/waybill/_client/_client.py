@@ -19,7 +19,7 @@ from waybill._client._publisher import Batch, Outgoing
 from waybill._wire import _names, _options
 from waybill._wire._concurrency import log
 from waybill._wire._delivery import FunctionHandler, Handler
-from waybill._wire._errors import BatchError, WaybillError, check_seconds, invalid, milliseconds
+from waybill._wire._errors import BatchError, Code, WaybillError, check_seconds, invalid, milliseconds
 from waybill._wire._message import Destination, Job, Message, PublishOptions, Queue, Receipt, Topic, payload
 from waybill._wire._options import ConnectOptions, ListenOptions, ObserveOptions, QueueOptions, WorkOptions
 
@@ -46,6 +46,10 @@ async def open_client(url: str, options: ConnectOptions, waiter: Waiter) -> Clie
         connector.begin_close()
         raise
     return Client(connector, waiter)
+
+
+def _is_not_found(item: Outgoing) -> bool:
+    return isinstance(item.result, WaybillError) and item.result.code is Code.NOT_FOUND
 
 
 class Client:
@@ -87,7 +91,13 @@ class Client:
         cancellation, means that it may have been stored; publishing it again is safe if it has a `dedup_id`.
         """
         item = Outgoing(Message(to, data, **options))
+        if to._declaration and not to._function:  # a stage's queue would be created without its options
+            await self._declare(to)
         await self._publish([item], timeout)
+        if to._declaration and _is_not_found(item):
+            await self._declare(to)
+            item = Outgoing(Message(to, data, **options))
+            await self._publish([item], timeout)
         if isinstance(item.result, Receipt):
             return item.result
         assert item.result is not None
@@ -105,6 +115,9 @@ class Client:
             if not isinstance(message, Message):
                 raise invalid(f"invalid message of type {type(message).__name__}: use waybill.Message")
             items.append(Outgoing(message))
+        for item in items:
+            if item.message.to._declaration:  # publishing a part again after NOT_FOUND could change the order
+                await self._declare(item.message.to)
         if items:
             await self._publish(items, timeout)
         receipts = [item.result for item in items if isinstance(item.result, Receipt)]
@@ -113,6 +126,12 @@ class Client:
         results = [item.result for item in items if item.result is not None]
         first = next(result for result in results if isinstance(result, WaybillError))
         raise BatchError(first.code, first.message, results)
+
+    async def _declare(self, to: Destination, *, again: bool = False) -> None:
+        """Create the queue of an application's job or stage, by default only once."""
+        core, declaration = await self._open(), to._declaration
+        if declaration and (again or declaration.queue not in core.declarer.declared):
+            await self._waiter.result(core.submit(lambda: core.declarer.declare(declaration)))
 
     async def _publish(self, items: list[Outgoing], timeout: float | None) -> None:
         if timeout is not None:
@@ -131,6 +150,8 @@ class Client:
             for item in items:
                 if isinstance(item.result, Receipt):
                     item.result._origin = self._connector, item.message.to
+                elif item.message.to._declaration and _is_not_found(item):
+                    core.declarer.declared.discard(item.message.to._declaration.queue)
                 if item.span:
                     _tracing.end_request(item.span, item.result or interruption)
 
@@ -282,6 +303,8 @@ class Client:
         The call is idempotent and does not wait. Raises CONFLICT if the execution was closed without that message.
         """
         body = _execution.close_request(_names.EXECUTION.check(execution), on_success, on_end)
+        if completion := on_success or on_end:
+            await self._declare(completion.to, again=True)
         return await self._request_execution("close", execution, body)
 
     async def cancel_execution(self, execution: str) -> ExecutionStatus:

@@ -40,6 +40,7 @@ from waybill._wire._message import payload
 
 MAX_RESULT_BYTES = 256 << 10
 _PROGRESS_INTERVAL = 0.1
+_INCOMPATIBLE_LOG_INTERVAL = 60
 _SHUTTING_DOWN = Outcome("cancelled", "the worker is shutting down")
 _INTERNAL_FAILURE = Outcome("failed", "the handler ended without a result")
 
@@ -92,6 +93,7 @@ class Consumer:
         self.calls_function = "target" in spec
         self.snoozing: dict[Attempt, asyncio.TimerHandle] = {}
         """The attempts that wait in this worker, because the mesh cannot snooze."""
+        self._incompatible_logged_at = -math.inf
 
     def receive(self, shard: Shard, item: Item, now: float) -> None:
         """Run a delivery that is not a duplicate."""
@@ -104,6 +106,12 @@ class Consumer:
         delivery.route, delivery.topic = self._origin
         attempt = shard.running[token] = Attempt(self, handler, shard, item, now)
         self.limiter.submit(attempt)
+
+    def log_incompatible(self, delivery: Delivery, error: str) -> None:
+        """Log a message that is handed back, at most once a minute. Any thread can call it."""
+        if (now := monotonic()) - self._incompatible_logged_at >= _INCOMPATIBLE_LOG_INTERVAL:
+            self._incompatible_logged_at = now
+            log.warning("handing back incompatible messages: %s message_id=%s error=%s", self.label, delivery.id, error)
 
     def start(self) -> None:
         """Prepare for the first registration."""
@@ -255,6 +263,8 @@ class Attempt(Run):
             return _SHUTTING_DOWN
         if reason and isinstance(error, (asyncio.CancelledError, Cancelled)):
             return Outcome("failed", f"delivery timed out after {self.timeout:g} s (set by the option timeout)")
+        if failure.outcome == "incompatible":
+            self.consumer.log_incompatible(self.delivery, failure.text)
         Failure.log(error, self.consumer.label, self.delivery)
         return Outcome(failure.outcome, failure.text, failure.retry_after_ms)
 

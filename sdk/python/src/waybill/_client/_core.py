@@ -15,6 +15,7 @@ from typing import Any, TypeVar
 
 from waybill._client import _signals
 from waybill._client._consumer import Runtime
+from waybill._client._declarer import Declarer
 from waybill._client._executor import Executor
 from waybill._client._publisher import Batch, Publisher
 from waybill._client._session import Session
@@ -51,6 +52,7 @@ class Core:
         dialer = Dialer(urls, Login(options.get("auth", Auth()), options.get("user"), urls), name)
 
         self.connection = Connection(dialer, self._fail)
+        self.declarer = Declarer(self.connection)
         self.tracing = Tracing(options.get("tracer_provider"))
         self.failure: WaybillError | None = None
         """Why the client has closed itself."""

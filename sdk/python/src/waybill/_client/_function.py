@@ -20,6 +20,7 @@ from waybill._wire._delivery import Call
 from waybill._wire._errors import (
     Cancelled,
     Code,
+    Incompatible,
     Reject,
     WaybillError,
     decode_reply,
@@ -126,6 +127,8 @@ class _CallRun(Run):
             if self.argument._reason == "timeout":
                 return WaybillError(Code.TIMEOUT, "the function timed out")
             return WaybillError(Code.FUNCTION_FAILED, "the function was cancelled because its worker is shutting down")
+        if isinstance(error, Incompatible) or (isinstance(error, Failure) and error.outcome == "incompatible"):
+            return WaybillError(Code.INVALID_ARGS, str(error))
         if isinstance(error, Failure):
             return WaybillError(Code.UNAVAILABLE if error.outcome == "cancelled" else Code.FUNCTION_FAILED, str(error))
         if not isinstance(error, Reject):

@@ -36,6 +36,9 @@ class Session:
         self._connection = runtime.connection
         self._id = secrets.token_hex(11)
         self._identity = {"worker_id": self._id, "name": name, "namespace": namespace, "sdk": "python"}
+        self.application: dict[str, Any] | None = None
+        """The name and queues of the application that this worker serves. Set it before adding a consumer."""
+        self._started_at = monotonic()
         self._liveness_ms = liveness_ms
         self._learned_liveness_ms = 0
         self._consumers: dict[Consumer, str] = {}  # with their refs
@@ -169,7 +172,7 @@ class Session:
         self._revision += 1
         subscriptions = {ref: c for c, ref in self._consumers.items() if not isinstance(c, Function)}
         functions = {c.key: c for c in self._consumers if isinstance(c, Function) and not c.stopping}
-        request = {
+        request: dict[str, Any] = {
             **self._identity,
             "revision": self._revision,
             "liveness_timeout_ms": self._liveness_ms or self._learned_liveness_ms,
@@ -180,6 +183,9 @@ class Session:
             "subscriptions": [{**c.spec, "ref": ref, "draining": bool(c.stopping)} for ref, c in subscriptions.items()],
             "functions": [function.spec for function in functions.values()],
         }
+        if self.application:
+            request["application"] = {**self.application, "uptime_ms": int((monotonic() - self._started_at) * 1000)}
+            request["outcomes"].append("incompatible")
         reply = await self._connection.request("registry.register", request, "register as a worker")
         for entry in reply.get("subscriptions") or ():
             self._bind(subscriptions[entry["ref"]], entry["id"])

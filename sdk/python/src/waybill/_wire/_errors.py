@@ -90,6 +90,10 @@ class Reject(Exception):
     """Raised by a handler to dead-letter its message immediately, with this exception's text."""
 
 
+class Incompatible(Exception):
+    """Hands a message back without consuming an attempt, because this worker cannot decode its arguments."""
+
+
 class RetryAfter(Exception):
     """Raised by a handler to fail the attempt and delay the next one by at least `delay` seconds.
 
@@ -187,7 +191,7 @@ def error_text(error: BaseException) -> str:
         text = ""
     if not text:
         text = type(error).__name__
-    elif not isinstance(error, (Reject, RetryAfter, WaybillError)):
+    elif not isinstance(error, (Reject, RetryAfter, Incompatible, WaybillError)):
         text = f"{type(error).__name__}: {text}"
     return text.encode(errors="replace")[:MAX_ERROR_BYTES].decode(errors="ignore")
 

@@ -6,7 +6,7 @@ import traceback
 
 from waybill._wire._concurrency import log
 from waybill._wire._delivery import Delivery
-from waybill._wire._errors import MAX_ERROR_BYTES, Reject, RetryAfter, Snooze, error_text, milliseconds
+from waybill._wire._errors import MAX_ERROR_BYTES, Incompatible, Reject, RetryAfter, Snooze, error_text, milliseconds
 
 STACK_SEPARATOR = "\n\n--- stack ---\n"
 _MAX_STACK_BYTES = 4096
@@ -28,6 +28,8 @@ class Failure(Exception):
 
     @classmethod
     def of(cls, error: BaseException) -> Failure:
+        if isinstance(error, Incompatible):
+            return cls("incompatible", error_text(error))
         if isinstance(error, Snooze):
             return cls("snoozed", str(error), milliseconds("snooze delay", error.delay, minimum=0))
         delay = milliseconds("retry delay", error.delay, minimum=0) if isinstance(error, RetryAfter) else 0
@@ -35,7 +37,7 @@ class Failure(Exception):
 
     @staticmethod
     def log(error: BaseException, label: str, delivery: Delivery) -> None:
-        if not isinstance(error, (Failure, Snooze)):
+        if not isinstance(error, (Failure, Snooze, Incompatible)):
             text = "handler failed: %s message_id=%s attempt=%d%s"
             execution = f" execution={delivery.execution}" if delivery.execution else ""
             log.warning(text, label, delivery.id, delivery.attempt, execution, exc_info=error)

@@ -22,10 +22,18 @@ _HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 _HEADER_VALUE_FAULT = re.compile(r"[\r\n\0\ud800-\udfff]|\A\s|\s\Z")
 
 
+class Declaration(NamedTuple):
+    """The request with which a producer creates a queue of its application."""
+
+    application: str
+    queue: str
+    options: Mapping[str, object]
+
+
 class Destination:
     """Where a message is published: a `Queue`, a `Topic` or a `Job`. The constructors raise INVALID_NAME."""
 
-    __slots__ = ("name", "_subject", "_shard_key", "_function")
+    __slots__ = ("name", "_subject", "_shard_key", "_function", "_declaration")
 
     def __init__(self, name: str, subject: str, shard_key: str, function: str = "") -> None:
         self.name = name
@@ -33,6 +41,7 @@ class Destination:
         self._subject = subject
         self._shard_key = shard_key
         self._function = function
+        self._declaration: Declaration | None = None
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name}>"

@@ -51,6 +51,7 @@ class Grammar:
 
 EXECUTION = Grammar("execution id", 64, any_suffix=True)
 NAMESPACE = Grammar("namespace", 64, any_suffix=True)
+APPLICATION = Grammar("application name", 64, any_suffix=True)
 ROUTE = Grammar("route", 200, ".")
 QUEUE = Grammar("queue name", 200, ".")
 OBSERVER = Grammar("observer id", 200, ".:")

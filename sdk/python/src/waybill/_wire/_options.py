@@ -20,12 +20,9 @@ MAX_CONCURRENCY = 65536
 OnDeadLetter = Literal["continue", "block", "divert"]
 
 
-class ConnectOptions(TypedDict, total=False):
-    """The options of `connect` and `connect_sync`."""
+class AppOptions(TypedDict, total=False):
+    """The connection options that `App` and `connect` have in common."""
 
-    name: str
-    """The worker name. The default is `<host>/<program>`. A worker reclaims the observer ids of an earlier worker with
-    the same name and namespace, so set a stable name in a container. Message histories show it as the publisher."""
     namespace: str
     """Qualifies `name`, and is the namespace of the functions in `enqueue`. The default is `default`."""
     drain_timeout: float
@@ -41,6 +38,14 @@ class ConnectOptions(TypedDict, total=False):
     """The Waybill user to act as. The default is the user that the key file names."""
     tracer_provider: TracerProvider
     """The provider of the client's spans. The default is OpenTelemetry's global provider."""
+
+
+class ConnectOptions(AppOptions, total=False):
+    """The options of `connect` and `connect_sync`."""
+
+    name: str
+    """The worker name. The default is `<host>/<program>`. A worker reclaims the observer ids of an earlier worker with
+    the same name and namespace, so set a stable name in a container. Message histories show it as the publisher."""
 
 
 class _DeliveryOptions(TypedDict, total=False):
@@ -90,6 +95,9 @@ class QueueOptions(_DeliveryOptions, total=False):
     """The maximum retry delay in seconds, at least `backoff`. The default is 3,600, or `backoff` if that is longer."""
     backoff_jitter: Literal["none", "equal", "full"]
     """Shortens each delay at random: `equal` by up to a half, `full` by up to seven eighths. The default is `none`."""
+    incompatible_grace: float
+    """The seconds for which a message waits for a worker that can decode its arguments, from the first time that one
+    hands it back. It is then dead-lettered. The default is 3,600."""
     retention: float | Literal["forever"]
     """The seconds for which an observer's queue keeps receiving its topic without a subscriber. The default depends on
     the broker, and is 30 on builtin."""
@@ -119,7 +127,7 @@ class WorkOptions(_SubscriptionOptions, QueueOptions, total=False):
 
 
 class HandlerOptions(QueueOptions, total=False):
-    """The options of `App.job` and `App.stage`."""
+    """The options of `App.job` and `App.stage`. An omitted queue option has its default."""
 
     concurrency: int
     """The most runs of this handler at once in one worker. The default is the worker's `--concurrency`."""
@@ -219,7 +227,7 @@ def _encode(options: Mapping[str, object]) -> dict[str, Any]:
                 fields[option] = integer(option, value, 1 << 20, (1 << 53) - 1)
             case "max_priority":
                 fields[option] = integer(option, value, 1, 255)
-            case "backoff" | "backoff_max" | "timeout" | "result_ttl":
+            case "backoff" | "backoff_max" | "timeout" | "result_ttl" | "incompatible_grace":
                 fields[f"{option}_ms"] = milliseconds(option, value)
             case "on_dead_letter":
                 fields[option] = _choice(option, value, "continue", "block", "divert")
@@ -264,5 +272,5 @@ def subscription_spec(kind: str, options: Mapping[str, object], **source: object
 def option_patch(options: Mapping[str, object], reset: Collection[str]) -> dict[str, Any]:
     """Return the `options` of a request that defines a queue."""
     check_known("define", {**options, **dict.fromkeys(reset)}, QueueOptions.__optional_keys__)
-    durations = "backoff", "backoff_max", "timeout", "delay", "result_ttl"
+    durations = "backoff", "backoff_max", "timeout", "delay", "result_ttl", "incompatible_grace"
     return {f"{option}_ms" if option in durations else option: None for option in reset} | _encode(options)

@@ -19,7 +19,7 @@ from waybill._client._core import Core
 from waybill._client._executor import Remote
 from waybill._client._sync import SyncClient, connect_sync
 from waybill._wire._concurrency import log, run_inline
-from waybill._wire._errors import Code, WaybillError, invalid
+from waybill._wire._errors import WaybillError, invalid
 from waybill._wire._options import DEFAULT_CONCURRENCY
 from waybill._worker._child import load
 
@@ -44,14 +44,9 @@ def _select(app: App, only: Collection[str]) -> list[Declared[..., Any, Any]]:
 def subscribe(
     app: App, client: SyncClient, concurrency: int, pool: Pool | None = None, only: Collection[str] = ()
 ) -> None:
-    """Define the queues of an application and serve its handlers, in this process unless there is a pool."""
+    """Declare the queues of an application and serve its handlers, in this process unless there is a pool."""
     handlers = _select(app, only)
-    for queue in app._queues:
-        if refusal := run_inline(app._define(client._wrapped, queue)):
-            if refusal.code is not Code.FORBIDDEN:
-                raise refusal
-            if "/" not in queue:  # a stage's subscription sets its options too
-                log.warning("failed to define a queue; using its stored options: queue=%s error=%s", queue, refusal)
+    app._declare_worker(client, handlers)
     for handler in handlers:
         limit = handler._concurrency or concurrency
         if pool:
