@@ -36,6 +36,16 @@ func TestTypeScript_PassesUnitTests(t *testing.T) {
 	}
 }
 
+// biome.jsonc selects the SDK and the examples.
+func TestTypeScript_PassesFormatterAndLinter(t *testing.T) {
+	t.Parallel()
+	biome := exec.CommandContext(t.Context(), filepath.Join(harness.TypeScriptModules(t), "node_modules", ".bin", "biome"), "ci", "--error-on-warnings")
+	biome.Dir = "../.."
+	if out, err := biome.CombinedOutput(); err != nil {
+		t.Errorf("biome ci: %v; run `npm run format` in sdk/typescript\n%s", err, out)
+	}
+}
+
 func TestTypeScript_StopsWhenCredentialsAreRevoked(t *testing.T) {
 	t.Parallel()
 	m := secured.Start(t)

@@ -24,7 +24,13 @@ export { BatchError, type Client, connect } from "./client/client.js";
 export type { Delivery, ExecutionHandler, Handler } from "./client/delivery.js";
 export type { ExecutionCounts, ExecutionState, ExecutionStatus, RouteStatus } from "./client/execution.js";
 export type { FunctionContext, FunctionHandler, ServedFunction } from "./client/functions.js";
-export { type MessageHandle, type MessageState, type MessageStatus, ResultError } from "./client/handle.js";
+export {
+  type MessageHandle,
+  type MessageState,
+  type MessageStatus,
+  type Receipt,
+  ResultError,
+} from "./client/handle.js";
 export { Outcome } from "./client/invoke.js";
 export type {
   AbortOptions,
@@ -58,6 +64,6 @@ export {
   WaybillError,
 } from "./wire/errors.js";
 export type { Logger } from "./wire/logger.js";
-export type { Destination, Message, MessageOptions, Payload, Receipt } from "./wire/message.js";
+export type { Destination, Message, MessageOptions, Payload } from "./wire/message.js";
 export { job, queue, topic } from "./wire/message.js";
 export { activeContext, withContext } from "./wire/tracing.js";

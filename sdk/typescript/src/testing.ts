@@ -51,7 +51,10 @@ export async function startMesh(options: MeshOptions = {}): Promise<TestMesh> {
   const args = ["up", "--json", "--data", data, "--sync", "2m", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"];
   const child = spawn(program, args, { env });
   const exited = new Promise((resolve) => child.on("close", resolve));
-  const remove = () => (child.kill("SIGKILL"), rmSync(data, { recursive: true, force: true, maxRetries: 5 }));
+  const remove = () => {
+    child.kill("SIGKILL");
+    rmSync(data, { recursive: true, force: true, maxRetries: 5 });
+  };
   process.on("exit", remove);
   let worker: Client | undefined;
   let stopped: Promise<void> | undefined;
@@ -72,7 +75,10 @@ export async function startMesh(options: MeshOptions = {}): Promise<TestMesh> {
     const { nats, http } = await addressesOf(child, program);
     await app?.close();
     if (app) app.testUrl = nats;
-    if (app && work) await app.serve((worker = (await app.open(app.localExecutor(10))).client), 10);
+    if (app && work) {
+      worker = (await app.open(app.localExecutor(10))).client;
+      await app.serve(worker, 10);
+    }
     return { url: nats, httpUrl: http, stop };
   } catch (error) {
     await stop();
@@ -84,7 +90,10 @@ function addressesOf(child: ChildProcess, program: string): Promise<{ nats: stri
   let [output, log] = ["", ""];
   const failure = (cause: string) => new WaybillError("UNAVAILABLE", `failed to start ${program} up: ${cause}`);
   const addresses = new Promise<string>((resolve, reject) => {
-    child.stdout?.on("data", (chunk) => (output += chunk).trimEnd().endsWith("}") && resolve(output));
+    child.stdout?.on("data", (chunk) => {
+      output += chunk;
+      if (output.trimEnd().endsWith("}")) resolve(output);
+    });
     child.stderr?.on("data", (chunk) => (log = (log + chunk).slice(-4096)));
     child.on("error", (error) => reject(failure(`${errorText(error)} (put it in PATH, or set WAYBILL_PROGRAM)`)));
     child.on("close", () => reject(failure(log)));

@@ -13,7 +13,10 @@ test("a handler gets the schema's output, inside the middleware", async () => {
     return a < 0 ? Outcome.REJECTED : a + b;
   });
   for (const label of ["outer", "inner"]) {
-    app.use(({ name }, next) => (calls.push(`${label} ${name}`), next().finally(() => calls.push(`${label} end`))));
+    app.use(({ name }, next) => {
+      calls.push(`${label} ${name}`);
+      return next().finally(() => calls.push(`${label} end`));
+    });
   }
   assert.deepEqual(await runHandler(add, { a: 1 }, { attempt: 2 }), { result: 3, emitted: [], progress: [2] });
   assert.deepEqual(calls, ["outer add", "inner add", "inner end", "outer end"]);

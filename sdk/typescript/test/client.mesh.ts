@@ -6,6 +6,7 @@ import { createConnection } from "node:net";
 import { after, test } from "node:test";
 import {
   connect,
+  type Handler,
   jsonCodec,
   type MessageHandle,
   Outcome,
@@ -39,7 +40,11 @@ test("a function's output is its JSON result, also for a client that has only th
 test("a route handler's output is its result, and never causes a second run", async () => {
   const outputs: Record<string, unknown> = { text: "ä", large: Buffer.alloc((256 << 10) + 1), bigint: 1n };
   const runs: string[] = [];
-  await worker.work("E", "a.b", (d) => (runs.push(d.text()), outputs[d.text()]), { resultTtlMs: 60_000 });
+  const handler: Handler = (d) => {
+    runs.push(d.text());
+    return outputs[d.text()];
+  };
+  await worker.work("E", "a.b", handler, { resultTtlMs: 60_000 });
   const publish = async (data: string) => (await producer.publish(queue("E", "a.b"), data)).handle;
   assert.equal(await textOf(await publish("text")), "ä");
   assert.equal(await textOf(await publish("none")), "");
@@ -102,7 +107,8 @@ test("a carriage return in a reply subject does not disturb the connection", asy
   const warnings: string[] = [];
   const client = await connect(mesh.url, { logger: { ...logger, warn: (message) => warnings.push(message) } });
   const raw = createConnection(Number(new URL(mesh.url).port), "127.0.0.1");
-  t.after(() => (raw.destroy(), client.close()));
+  t.after(() => raw.destroy());
+  t.after(() => client.close());
   const called = deferred<unknown>();
   await client.handle("default", "raw", (input) => called.resolve(input));
   raw.write('CONNECT {"verbose":false}\r\nPUB wb.v1.fn.default.raw _CALL.a.x\ry 1\r\n7\r\n');

@@ -89,7 +89,7 @@ test("a snooze waits in the worker if the mesh cannot snooze", async () => {
     new: { outcome: "snoozed", error: "snoozed for 3600000ms", retry_after_ms: 3600_000 },
   });
   await consumer.drain(undefined);
-  assert.equal(outcomes()["old"]?.outcome, "cancelled");
+  assert.equal(outcomes().old?.outcome, "cancelled");
 });
 
 test("a returned error or outcome decides the outcome, and a string does not", async () => {
@@ -205,7 +205,10 @@ test("every copy of an acknowledgment has the result, or its size", async () => 
 test("progress is throttled, includes the latest value, and ends with the handler", async (t) => {
   t.mock.timers.enable({ apis: ["setTimeout"] });
   const [started, end] = [deferred<Delivery>(), deferred()];
-  const { fake, deliver } = setUp((delivery) => (started.resolve(delivery), end.promise));
+  const { fake, deliver } = setUp((delivery) => {
+    started.resolve(delivery);
+    return end.promise;
+  });
   const sentAfter = async (ms: number) => {
     now += ms;
     t.mock.timers.tick(ms);
@@ -286,7 +289,10 @@ test("a handler that blocks receives one delivery at a time", async (t) => {
 
 test("a late handler is reported as overdue once, and then as timed out", async (t) => {
   const end = deferred();
-  const { deliver, expect } = setUpFlow(t, ({ id }) => (id === "a" ? end.promise : (now += 50)), 1);
+  const advance = () => {
+    now += 50;
+  };
+  const { deliver, expect } = setUpFlow(t, ({ id }) => (id === "a" ? end.promise : advance()), 1);
   deliver("a", 50);
   await expect("");
   await expect("", 40);
@@ -313,7 +319,10 @@ test("a handler that ignores its timeout keeps its slot until it ends", async (t
 test("overdue handlers count against the default concurrency", async (t) => {
   const end = deferred();
   const started: string[] = [];
-  const handler: Handler = ({ id }) => (started.push(id), id === "a" ? end.promise : new Promise(() => {}));
+  const handler: Handler = ({ id }) => {
+    started.push(id);
+    return id === "a" ? end.promise : new Promise(() => {});
+  };
   const { deliver, expect } = setUpFlow(t, handler, "unset");
   deliver("a", 500);
   await expect("");

@@ -23,7 +23,10 @@ export class FakeConnection extends EventEmitter {
   readonly #routes = new Map<string, (msg: unknown) => void>();
 
   get connection(): Connection {
-    const on = (event: string, listener: () => void) => (this.on(event, listener), () => this.off(event, listener));
+    const on = (event: string, listener: () => void) => {
+      this.on(event, listener);
+      return () => this.off(event, listener);
+    };
     return new Proxy(this, {
       get: (target, key) => {
         const value: unknown = key === "on" ? on : Reflect.get(target, key);

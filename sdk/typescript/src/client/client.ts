@@ -10,7 +10,7 @@ import { Dialer } from "../wire/dialer.js";
 import { errorText, invalidArgs, quote, WaybillError } from "../wire/errors.js";
 import { FollowUps } from "../wire/follow-ups.js";
 import { defaultLogger } from "../wire/logger.js";
-import type { Message, MessageOptions, Payload, Receipt } from "../wire/message.js";
+import type { Message, MessageOptions, Payload } from "../wire/message.js";
 import { type Destination, destinationRule, encodeHeaders, encodePayload, job } from "../wire/message.js";
 import { checkName, parseBareRoute, parseRoute, parseTopic } from "../wire/names.js";
 import { isDenied, requestService } from "../wire/request.js";
@@ -27,6 +27,7 @@ import {
   FunctionServer,
   type ServedFunction,
 } from "./functions.js";
+import type { Receipt } from "./handle.js";
 import { checkHandle, MessageHandle } from "./handle.js";
 import {
   type CloseExecutionOptions,
@@ -147,7 +148,7 @@ export class Client {
     this.#name = name;
     this.#namespace = options.namespace ?? "default";
     this.#tracing = new Tracing(options.tracerProvider);
-    const link = () => ({ client: this, connection, name });
+    const link = () => ({ connection, name });
     this.#newHandle = (id) => new MessageHandle(id, link, (result) => result);
     this.#publisher = new Publisher(connection, options.maxPending ?? 4096, options.name, this.#newHandle);
     const { codec = nativeCodec, drainTimeoutMs = 25_000 } = options;
@@ -434,7 +435,8 @@ export class Client {
    */
   async close(options: StopOptions = {}): Promise<void> {
     checkOptions("close", options, rules.abort);
-    return (this.#closing ??= this.#close(options.signal));
+    this.#closing ??= this.#close(options.signal);
+    return this.#closing;
   }
 
   /**
@@ -471,9 +473,15 @@ export class Client {
     const traced = message.headers?.traceparent ? undefined : this.#tracing.startPublish(to.name, data.length);
     const unsampled = traced !== undefined && isUnsampled(traced.ctx);
     const carrier = traced && !unsampled ? inject(traced.ctx) : undefined;
-    if (carrier) for (const [name, value] of Object.entries(carrier)) (headers ??= newHeaders()).set(name, value);
+    if (carrier) {
+      headers ??= newHeaders();
+      for (const [name, value] of Object.entries(carrier)) headers.set(name, value);
+    }
     const parent = FollowUps.parentFor(to);
-    if (parent) (headers ??= newHeaders()).set("Waybill-Parent", parent);
+    if (parent) {
+      headers ??= newHeaders();
+      headers.set("Waybill-Parent", parent);
+    }
     const timeoutMs = request.timeoutMs ?? this.#connection.defaultTimeoutMs;
     const hasDedupId = message.dedupId !== undefined;
     const result = this.#publisher.publish(

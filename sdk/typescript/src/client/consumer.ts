@@ -9,11 +9,11 @@ import { maxTimerMs } from "../wire/validate.js";
 import { declined, type Origin, revoked, shuttingDown, sourceField, timedOut } from "./delivery.js";
 import { type Control, type Invocation, invoke, type Target } from "./invoke.js";
 import { Running } from "./limiter.js";
-import { Line, type LineOwner } from "./line.js";
+import { Line } from "./line.js";
 import { Progress } from "./progress.js";
 import { type Revalidator, revalidateIntervalMs } from "./revalidator.js";
 import type { Scheduler } from "./scheduler.js";
-import type { Attempt, Tracker } from "./tracker.js";
+import type { Attempt, LineOwner, Tracker } from "./tracker.js";
 
 const warningShare = 0.8; // of the timeout
 
@@ -101,8 +101,8 @@ export class Consumer {
   }
 
   #submit(attempt: Attempt): void {
-    if (this.isDraining) return this.#requeue(attempt);
-    this.#line.submit(attempt, this.#owner);
+    if (this.isDraining) this.#requeue(attempt);
+    else this.#line.submit(attempt, this.#owner);
   }
 
   #requeue(attempt: Attempt): void {
@@ -133,7 +133,10 @@ export class Consumer {
     const name = wire.execution ? `${queuePrefix}${wire.execution}/${origin.route}` : source;
     const { ctx, span } = tracing.startProcess(name, origin, wire);
     let progress: Progress | undefined;
-    const reportProgress = (json: string) => (progress ??= new Progress(connection, attempt)).report(json);
+    const reportProgress = (json: string) => {
+      progress ??= new Progress(connection, attempt);
+      progress.report(json);
+    };
     const control = { abort: attempt, reportProgress };
     const invocation = { source, origin, wire, maxPayload: connection.maxPayload };
     this.#running.add(attempt);

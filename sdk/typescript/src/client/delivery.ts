@@ -1,3 +1,4 @@
+import { encodeWith, nativeCodec } from "../wire/codec.js";
 import {
   errorText,
   HandlerAbortError,
@@ -11,7 +12,8 @@ import type { FollowUps } from "../wire/follow-ups.js";
 import type { Settlement, WireDelivery } from "../wire/frames.js";
 import type { MessageOptions, Payload } from "../wire/message.js";
 import { maxScheduleMs } from "../wire/validate.js";
-import { encodeProgress } from "./progress.js";
+
+const maxProgressBytes = 4 << 10;
 
 /** One attempt to process a message. */
 export interface Delivery {
@@ -168,9 +170,10 @@ export class ReceivedDelivery implements Delivery {
   }
 
   get headers(): Readonly<Record<string, string>> {
-    return (this.#headers ??= Object.fromEntries(
+    this.#headers ??= Object.fromEntries(
       Object.entries(this.#wireHeaders).filter(([name]) => !/^waybill-/i.test(name)),
-    ));
+    );
+    return this.#headers;
   }
 
   get signal(): AbortSignal {
@@ -200,6 +203,15 @@ export class ReceivedDelivery implements Delivery {
       throw new RejectError("the payload is not JSON", { cause });
     }
   }
+}
+
+/** Returns a progress value as JSON, or throws INVALID_ARGS or PAYLOAD_TOO_LARGE. */
+function encodeProgress(value: unknown): string {
+  const json = encodeWith(nativeCodec, "the progress", value);
+  const size = json.length;
+  if (size <= maxProgressBytes) return Buffer.from(json).toString();
+  const detail = `the progress of ${size} bytes exceeds the limit of ${maxProgressBytes}: report a summary`;
+  throw new WaybillError("PAYLOAD_TOO_LARGE", detail);
 }
 
 /** Requeues a delivery without consuming an attempt. */

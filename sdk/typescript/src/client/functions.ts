@@ -197,7 +197,8 @@ export class FunctionServer implements ServedFunction, Member {
 
   async stop(options: StopOptions = {}): Promise<void> {
     is.checkOptions("stop", options, rules.abort);
-    return (this.#stopped ??= this.#stop(options.signal));
+    this.#stopped ??= this.#stop(options.signal);
+    return this.#stopped;
   }
 
   async #stop(signal: AbortSignal | undefined): Promise<void> {
@@ -212,7 +213,8 @@ export class FunctionServer implements ServedFunction, Member {
   }
 
   drain(signal: AbortSignal | undefined): Promise<void> {
-    return (this.#drained ??= this.#drain(signal));
+    this.#drained ??= this.#drain(signal);
+    return this.#drained;
   }
 
   async #drain(signal: AbortSignal | undefined): Promise<void> {
@@ -286,6 +288,7 @@ export class FunctionServer implements ServedFunction, Member {
     try {
       const body = errorBody(new WaybillError(error.code, errorText(error.detail)));
       const headers = newHeaders();
+      // biome-ignore lint/suspicious/noControlCharactersInRegex: a header cannot contain them
       headers.set("Nats-Service-Error", body.message.replace(/[\0-\x1f].*/s, "").slice(0, 256));
       headers.set("Nats-Service-Error-Code", String(body.error.code));
       if (reply) connection.publish(reply, JSON.stringify(body), "", headers);

@@ -1,17 +1,45 @@
 // See "Status and results" in docs/reference/protocol.md.
 
 import { limitOf, sleep } from "../wire/async.js";
+import type { Connection } from "../wire/connection.js";
 import { invalidArgs, isTransient, quote, WaybillError } from "../wire/errors.js";
 import { requestService } from "../wire/request.js";
 import { brand } from "../wire/shared.js";
 import { checkOptions } from "../wire/validate.js";
-import type { Link } from "./client.js";
 import { type RequestOptions, rules } from "./options.js";
 
 const requestTimeoutMs = 25_000;
 const maxHoldMs = 5000; // how long a router holds back a status; a lost request is noticed only after that
 const replyMarginMs = 1000; // lets the status that is due at the deadline arrive
 const pauseMs = 50;
+
+/** @internal The connection and name of the client that a handle uses. */
+export interface Requester {
+  readonly connection: Connection;
+  readonly name: string;
+}
+
+/** Confirms that a message is stored. */
+export interface Receipt {
+  /** The message's id. For a duplicate, it is the id of the original. */
+  readonly messageId: string;
+  /** Reads the message's status, waits for its result and cancels it. */
+  readonly handle: MessageHandle;
+  /** Whether nothing new was stored, because the `dedupId` was already known or the `uniqueKey` is held. */
+  readonly duplicate: boolean;
+  /** Whether nothing was stored because the pending message `messageId` holds the `uniqueKey`. */
+  readonly keyHeld: boolean;
+  /** The id of the pending message that this one has replaced. */
+  readonly replaced: string | undefined;
+  /** The position in the queue's log. Several messages can share one. */
+  readonly seq: number;
+  /** The name of the broker that stores the message. */
+  readonly broker: string;
+  /** Describes the weakest stored copy; see docs/reference/protocol.md. */
+  readonly durability: "fsync" | "replicated" | "interval" | "memory" | "none";
+  /** The number of the queue's consumers or the topic's subscribers. */
+  readonly listeners: number;
+}
 
 /** The state of a message. docs/how-to/results.md describes each state. */
 export type MessageState = "ready" | "delayed" | "running" | "succeeded" | "dead" | "cancelled" | "pending" | "unknown";
@@ -78,11 +106,11 @@ export class ResultError extends WaybillError {
 export class MessageHandle<R = Uint8Array> {
   /** The handle as a string, such as `job.reports.01a22903-…`. It is empty for a topic message. */
   readonly id: string;
-  readonly #link: () => Link | Promise<Link>;
+  readonly #link: () => Requester | Promise<Requester>;
   readonly #decode: (result: Uint8Array) => R;
 
   /** @internal */
-  constructor(id: string, link: () => Link | Promise<Link>, decode: (result: Uint8Array) => R) {
+  constructor(id: string, link: () => Requester | Promise<Requester>, decode: (result: Uint8Array) => R) {
     this.id = id;
     this.#link = link;
     this.#decode = decode;

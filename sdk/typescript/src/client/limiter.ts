@@ -17,9 +17,10 @@ export class Running<T> extends Set<T> {
    */
   async drain(timeoutMs: number, signal: AbortSignal | undefined, abort: (item: T) => void): Promise<boolean> {
     if (this.size === 0) return true;
-    const { promise } = (this.#idle = deferred());
+    this.#idle = deferred();
+    const { promise } = this.#idle;
     if (await completes(promise, timeoutMs, signal)) return true;
-    this.forEach((item) => abort(item));
+    for (const item of this) abort(item);
     return completes(promise, cancelGraceMs);
   }
 }

@@ -1,22 +1,13 @@
 import { Queue } from "../wire/async.js";
 import { defaultConcurrency } from "./options.js";
 import type { Scheduler, Startable } from "./scheduler.js";
-import type { Attempt, Tracker } from "./tracker.js";
+import type { Attempt, LineOwner, Tracker } from "./tracker.js";
 
 const maxWaitMs = 100; // after which a delivery that cannot start is declined
 const slowHandlerMs = maxWaitMs / 4; // from which the surplus of several routers cannot start within maxWaitMs
 const refillWaitMs = 20; // for a router to use a released hold
 const hungMs = 5000; // after its timeout
 const holdTimeoutMs = 5000; // after which a router releases a hold itself
-
-/** The consumer whose deliveries wait in a line. */
-export interface LineOwner {
-  /** Reports whether a delivery may be started or declined. Otherwise the owner has taken it back. */
-  admit(attempt: Attempt): boolean;
-  /** Calls the handler. The owner must call Line.finish later. */
-  run(attempt: Attempt, now: number): void;
-  decline(attempt: Attempt): void;
-}
 
 /**
  * Enforces the concurrency of a subscription or of a whole worker, which each router fills separately. It declines the
@@ -54,7 +45,8 @@ export class Line implements Startable {
   /** Starts a delivery when a slot is free, or declines it. */
   submit(attempt: Attempt, owner: LineOwner): void {
     attempt.owner = owner;
-    const now = (attempt.arrivedAt = performance.now());
+    const now = performance.now();
+    attempt.arrivedAt = now;
     if (this.#expected > 0) this.#expected--;
     const hasSlot = this.#freeSlots() > 0;
     if (hasSlot) this.#movedAt = now;
@@ -64,10 +56,11 @@ export class Line implements Startable {
   }
 
   beginTurn(): void {
-    const attempt = this.#busy < this.#limit && this.#waiting.shift();
-    if (!attempt || !attempt.owner.admit(attempt)) return;
+    const attempt = this.#busy < this.#limit ? this.#waiting.shift() : undefined;
+    if (!attempt?.owner.admit(attempt)) return;
     this.#busy++;
-    attempt.owner.run(attempt, (this.#turnStartedAt = performance.now()));
+    this.#turnStartedAt = performance.now();
+    attempt.owner.run(attempt, this.#turnStartedAt);
   }
 
   endTurn(now: number): void {

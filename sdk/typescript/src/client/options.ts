@@ -291,8 +291,8 @@ export function encodeQueueOptions(o: QueueOptions, reset: readonly string[] = [
     const field = name === "retentionMs" ? "retention" : name.replace(/[A-Z]/g, "_$&").toLowerCase();
     fields[field] = o[name] ?? (reset.includes(name) ? null : undefined);
   }
-  if (o.retentionMs !== undefined) fields["retention"] = o.retentionMs === Infinity ? "forever" : `${o.retentionMs}ms`;
-  return { ...fields, type: impliesFifo ? "fifo" : (fields["type"] as string | undefined) };
+  if (o.retentionMs !== undefined) fields.retention = o.retentionMs === Infinity ? "forever" : `${o.retentionMs}ms`;
+  return { ...fields, type: impliesFifo ? "fifo" : (fields.type as string | undefined) };
 }
 
 // JSON.stringify would drop an undefined operand or turn a RegExp into {}, and the filter would then match more

@@ -1,19 +1,7 @@
-import { encodeWith, nativeCodec } from "../wire/codec.js";
 import type { Connection } from "../wire/connection.js";
-import { WaybillError } from "../wire/errors.js";
 import type { Attempt } from "./tracker.js";
 
-const maxProgressBytes = 4 << 10;
 const intervalMs = 100;
-
-/** Returns a progress value as JSON, or throws INVALID_ARGS or PAYLOAD_TOO_LARGE. */
-export function encodeProgress(value: unknown): string {
-  const json = encodeWith(nativeCodec, "the progress", value);
-  const size = json.length;
-  if (size <= maxProgressBytes) return Buffer.from(json).toString();
-  const detail = `the progress of ${size} bytes exceeds the limit of ${maxProgressBytes}: report a summary`;
-  throw new WaybillError("PAYLOAD_TOO_LARGE", detail);
-}
 
 /** Sends the progress of one running attempt, at most ten times a second and including the latest value. */
 export class Progress {

@@ -10,10 +10,10 @@ import type { Msg, MsgHdrs } from "@nats-io/transport-node";
 import { completes, type Deferred, deferred, Queue } from "../wire/async.js";
 import type { Connection } from "../wire/connection.js";
 import { clientClosed, isTransient, WaybillError } from "../wire/errors.js";
-import { type Destination, handleOf, type Receipt } from "../wire/message.js";
+import { type Destination, handleOf } from "../wire/message.js";
 import { decodeReply } from "../wire/request.js";
 import { ShardInfo, shardOf } from "../wire/shards.js";
-import type { MessageHandle } from "./handle.js";
+import type { MessageHandle, Receipt } from "./handle.js";
 
 const sweepIntervalMs = 100;
 const refusedRetryMs = 200;
@@ -200,7 +200,8 @@ export class Publisher {
       const { producer, message } = call;
       let pipeline = producer.pipelines.get(message.to.name);
       if (!pipeline) {
-        producer.pipelines.set(message.to.name, (pipeline = new Pipeline()));
+        pipeline = new Pipeline();
+        producer.pipelines.set(message.to.name, pipeline);
         this.#pipelines.add(pipeline);
       }
       this.#admitted++;
@@ -216,7 +217,8 @@ export class Publisher {
     const shards = this.#shards;
     if (!shards.isUsable(now) || !call.canSend(now)) {
       pipeline.isStalled = true;
-      return this.#refreshShards(now);
+      this.#refreshShards(now);
+      return;
     }
     const { to, data, headers, hasDedupId, isUnsampled } = call.message;
     if (pipeline.shardCount !== shards.count) {
@@ -229,7 +231,8 @@ export class Publisher {
     }
     const sequence = ++this.#lastSequence;
     const stamp = `${sequence}-${isProbe ? 0 : pipeline.lastSequence}-${shards.expiry(now)}`;
-    const slot = call.usesSlot ? (call.slot ??= this.#slots.acquire()).prefix : "";
+    if (call.usesSlot) call.slot ??= this.#slots.acquire();
+    const slot = call.usesSlot ? call.slot?.prefix : "";
     const reply = `${call.producer.id}.${stamp}.${slot}${call.id}${isUnsampled ? "~" : ""}`;
     call.subject = `${this.connection.prefix}shard.${pipeline.shard}.${to.path}`;
     try {
@@ -238,7 +241,8 @@ export class Publisher {
         return;
       }
     } catch (error) {
-      return this.#fail(call, error);
+      this.#fail(call, error);
+      return;
     }
     pipeline.lastSequence = sequence;
     call.reply = reply;
@@ -434,9 +438,9 @@ export class Publisher {
 
 /** Percent-encodes a publisher's name for a reply subject, in at most 96 bytes. */
 export function encodePublisher(name: string): string {
-  const escape = (char: string) => Buffer.from(char).toString("hex").toUpperCase().replace(/../g, "%$&");
+  const percentEncode = (char: string) => Buffer.from(char).toString("hex").toUpperCase().replace(/../g, "%$&");
   return name
-    .replace(/[^\w/:@+=-]/gu, escape)
+    .replace(/[^\w/:@+=-]/gu, percentEncode)
     .slice(0, 96)
     .replace(/%.?$/, "");
 }

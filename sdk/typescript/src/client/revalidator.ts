@@ -83,7 +83,10 @@ export class Revalidator {
   }
 
   #revoke(attempt: Attempt): void {
-    if (this.#deferred.delete(attempt)) return this.tracker.discard(attempt);
+    if (this.#deferred.delete(attempt)) {
+      this.tracker.discard(attempt);
+      return;
+    }
     if (!attempt.isRunning) return;
     const fields = { message_id: attempt.wire.id };
     this.connection.log.warn("aborting a handler whose delivery is no longer assigned to this worker", fields);

@@ -45,7 +45,8 @@ export class Scheduler {
         this.#ready.delete(source);
         source.beginTurn();
         await promisesSettled();
-        source.endTurn((now = performance.now()));
+        now = performance.now();
+        source.endTurn(now);
       }
     } finally {
       this.#isRunning = false;

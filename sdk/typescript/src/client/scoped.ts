@@ -1,10 +1,18 @@
-import { type Payload, queue, type Receipt, topic } from "../wire/message.js";
+import { type Destination, type Payload, queue, topic } from "../wire/message.js";
 import { checkName, hasPrefix, topicPrefix } from "../wire/names.js";
 import * as is from "../wire/validate.js";
-import type { Client } from "./client.js";
 import type { Handler } from "./delivery.js";
+import type { Receipt } from "./handle.js";
 import { type ObserveOptions, type PublishOptions, rules } from "./options.js";
 import type { Worker } from "./worker.js";
+
+/** The methods of Client to which a ScopedClient delegates. */
+interface Unscoped {
+  publish(to: Destination, data: Payload, options?: PublishOptions): Promise<Receipt>;
+  work(execution: string, route: string, handler: Handler, options: ObserveOptions): Promise<Worker>;
+  observe(topic: string, handler: Handler, options: ObserveOptions): Promise<Worker>;
+  listen(topic: string, handler: Handler, options: ObserveOptions): Promise<Worker>;
+}
 
 /**
  * A client that is confined to the queues of one execution (one run of a pipeline). Create one with `Client.scoped`.
@@ -12,10 +20,10 @@ import type { Worker } from "./worker.js";
  */
 export class ScopedClient {
   readonly execution: string;
-  readonly #client: Client;
+  readonly #client: Unscoped;
 
   /** @internal */
-  constructor(client: Client, execution: string) {
+  constructor(client: Unscoped, execution: string) {
     this.execution = checkName("execution", execution);
     this.#client = client;
   }

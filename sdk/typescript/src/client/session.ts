@@ -195,7 +195,8 @@ export class Session implements Runtime {
       this.#checkStall(performance.now() - checkedAt);
       checkedAt = performance.now();
     }, 1000).unref();
-    return (this.#probes = serve("probe", (msg) => msg.respond()));
+    this.#probes = serve("probe", (msg) => msg.respond());
+    return this.#probes;
   }
 
   /** Raises an unset liveness timeout after a stall, or a handler that blocks the event loop would never finish. */

@@ -1,12 +1,20 @@
 import { splitStack } from "../wire/failure.js";
 import { OutcomeFrame, type Settlement, type Signal, type WireDelivery } from "../wire/frames.js";
 import { LazyAbort, revoked } from "./delivery.js";
-import type { LineOwner } from "./line.js";
 
 const retentionMs = 60_000;
 const maxGenerationBytes = 8 << 20;
 const entryBytes = 256; // an estimate, without the error text, follow-ups and result
 const maxFrameBytes = 64 << 10;
+
+/** The consumer whose deliveries wait in a line. */
+export interface LineOwner {
+  /** Reports whether a delivery may be started or declined. Otherwise the owner has taken it back. */
+  admit(attempt: Attempt): boolean;
+  /** Calls the handler. The owner must call Line.finish later. */
+  run(attempt: Attempt, now: number): void;
+  decline(attempt: Attempt): void;
+}
 
 /** A delivery that this client holds, from its arrival to its outcome. */
 export class Attempt extends LazyAbort {
@@ -174,7 +182,10 @@ export class Tracker {
     const size = attachedBytes(settlement);
     if (size > 0 && size + (this.#outbox.get(shard)?.size ?? 0) > maxFrameBytes) this.flush();
     let frame = this.#outbox.get(shard);
-    if (!frame) this.#outbox.set(shard, (frame = new OutcomeFrame()));
+    if (!frame) {
+      frame = new OutcomeFrame();
+      this.#outbox.set(shard, frame);
+    }
     frame.add(token, settlement);
     if (frame.size >= maxFrameBytes) this.flush();
     else this.#flusher ??= setImmediate(() => this.flush());

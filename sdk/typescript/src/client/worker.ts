@@ -112,7 +112,8 @@ export class Subscription implements Worker, Member {
 
   async stop(options: StopOptions = {}): Promise<void> {
     is.checkOptions("stop", options, rules.abort);
-    return (this.#stopped ??= this.#stop(options.signal));
+    this.#stopped ??= this.#stop(options.signal);
+    return this.#stopped;
   }
 
   async #stop(signal: AbortSignal | undefined): Promise<void> {
@@ -131,6 +132,7 @@ export class Subscription implements Worker, Member {
   drain(signal: AbortSignal | undefined): Promise<void> {
     this.#removeListener();
     this.#registration?.resolve();
-    return (this.#drained ??= this.consumer.drain(signal));
+    this.#drained ??= this.consumer.drain(signal);
+    return this.#drained;
   }
 }

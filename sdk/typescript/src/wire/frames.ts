@@ -60,7 +60,8 @@ class Reader {
   /** Advances by length bytes and returns the previous offset. */
   skip(length: number): number {
     if (length > this.end - this.offset) throw new Error("the delivery frame is truncated");
-    return (this.offset += length) - length;
+    this.offset += length;
+    return this.offset - length;
   }
 
   number(): number {

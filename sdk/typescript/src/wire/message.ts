@@ -1,5 +1,4 @@
 import { type MsgHdrs, headers as newHeaders } from "@nats-io/transport-node";
-import type { MessageHandle } from "../client/handle.js";
 import { invalidArgs, quote, WaybillError } from "./errors.js";
 import { checkName, parseRoute, parseTopic, queuePrefix, topicPrefix } from "./names.js";
 import { brand } from "./shared.js";
@@ -102,28 +101,6 @@ export interface Message extends MessageOptions {
   data: Payload;
 }
 
-/** Confirms that a message is stored. */
-export interface Receipt {
-  /** The message's id. For a duplicate, it is the id of the original. */
-  readonly messageId: string;
-  /** Reads the message's status, waits for its result and cancels it. */
-  readonly handle: MessageHandle;
-  /** Whether nothing new was stored, because the `dedupId` was already known or the `uniqueKey` is held. */
-  readonly duplicate: boolean;
-  /** Whether nothing was stored because the pending message `messageId` holds the `uniqueKey`. */
-  readonly keyHeld: boolean;
-  /** The id of the pending message that this one has replaced. */
-  readonly replaced: string | undefined;
-  /** The position in the queue's log. Several messages can share one. */
-  readonly seq: number;
-  /** The name of the broker that stores the message. */
-  readonly broker: string;
-  /** Describes the weakest stored copy; see docs/reference/protocol.md. */
-  readonly durability: "fsync" | "replicated" | "interval" | "memory" | "none";
-  /** The number of the queue's consumers or the topic's subscribers. */
-  readonly listeners: number;
-}
-
 /** Returns the handle of a message as a string, which is empty for a topic. */
 export function handleOf(to: Destination, messageId: string): string {
   const { path } = to;
@@ -174,7 +151,10 @@ export function encodeHeaders(to: Destination, options: MessageOptions): MsgHdrs
   if (group && Buffer.byteLength(group) > 256)
     throw invalidArgs(`invalid group ${quote(group)}: must be 1 to 256 bytes`);
   let headers: MsgHdrs | undefined;
-  const set = (name: string, value: string) => (headers ??= newHeaders()).append(name, checkHeaderValue(name, value));
+  const set = (name: string, value: string) => {
+    headers ??= newHeaders();
+    headers.append(name, checkHeaderValue(name, value));
+  };
   if (options.headers) {
     let size = 0;
     for (const [name, value] of Object.entries(options.headers)) {

@@ -16,5 +16,7 @@ export function brand(type: abstract new (...args: never[]) => object, name: str
 /** Returns the storage that all copies use under this name. */
 export function sharedStorage<T>(name: string): AsyncLocalStorage<T> {
   const globals = globalThis as Record<symbol, AsyncLocalStorage<T> | undefined>;
-  return (globals[Symbol.for(`waybill.${name}`)] ??= new AsyncLocalStorage());
+  const key = Symbol.for(`waybill.${name}`);
+  globals[key] ??= new AsyncLocalStorage();
+  return globals[key];
 }

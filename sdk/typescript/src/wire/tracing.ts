@@ -1,7 +1,7 @@
 // Spans follow the OpenTelemetry messaging and RPC conventions, as in the Go package pkg/x/tracing. Trace context always
 // travels in the W3C headers, because the mesh reads them, whichever propagator the application has installed.
 
-import { unescape } from "node:querystring";
+import { unescape as percentDecode } from "node:querystring";
 import {
   type Attributes,
   type BaggageEntry,
@@ -219,7 +219,7 @@ export function extract({ traceparent, tracestate, baggage }: Headers): Context 
   const entries = baggage.split(",").flatMap((member): [string, BaggageEntry][] => {
     const [, key, value = "", properties] = /^([^=;]+)=([^;]*)(?:;(.+))?$/.exec(member) ?? [];
     const metadata = properties && { metadata: baggageEntryMetadataFromString(properties) };
-    return key ? [[unescape(key.trim()), { value: unescape(value.trim()), ...metadata }]] : [];
+    return key ? [[percentDecode(key.trim()), { value: percentDecode(value.trim()), ...metadata }]] : [];
   });
   return propagation.setBaggage(ctx, propagation.createBaggage(Object.fromEntries(entries)));
 }
