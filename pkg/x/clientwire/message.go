@@ -42,6 +42,8 @@ const StackSeparator = "\n\n--- stack ---\n"
 
 // Limits of results and progress, in bytes.
 const (
+	// MaxResultErrorBytes limits the reason that a worker sends instead of a result that it cannot encode.
+	MaxResultErrorBytes = 1 << 10
 	// MaxResultBytes limits one result. A larger result is reported in protocol.MessageStatus.ResultError.
 	MaxResultBytes = 256 << 10
 	// DefaultResultMaxBytes is the default of protocol.QueueOptions.ResultMaxBytes.

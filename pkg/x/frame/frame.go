@@ -133,7 +133,8 @@ type Outcome struct {
 	// outcome frame.
 	FollowUps []byte
 	// Result is the output of the handler, and ResultSize its length, which exceeds len(Result) if the output is
-	// omitted. Only an acknowledgment has them, in the place of Text and RetryAfterMs. Result aliases the frame.
+	// omitted. Result is then empty, or the reason why the output could not be encoded.
+	// Only an acknowledgment has them, in the place of Text and RetryAfterMs. Result aliases the frame.
 	Result     []byte
 	ResultSize int
 }

@@ -8,6 +8,7 @@ import (
 	"iter"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/cespare/xxhash/v2"
@@ -90,7 +91,9 @@ func (t *Table) Succeeded(a delivery.Ack) {
 		return
 	}
 	meta.Error = fmt.Sprintf("its result exceeds the limit of %d bytes: store it elsewhere and return a reference", clientwire.MaxResultBytes)
-	if size <= clientwire.MaxResultBytes {
+	if n := len(a.Result); n > 0 && n < size && n <= clientwire.MaxResultErrorBytes {
+		meta.Error = "its result could not be encoded: " + strings.ToValidUTF8(string(a.Result), "")
+	} else if size <= clientwire.MaxResultBytes {
 		meta.Error = "its result was not sent: the worker could not encode it (see the worker's log), it did not fit into the " +
 			"acknowledgment, or result_ttl_ms was set after the attempt started"
 	}

@@ -341,7 +341,10 @@ class JobHandler(Declared[P, C, R]):
         return await self._enqueue(Waiter(), self._to(), self._encode(args, kwargs))
 
     def enqueue_tx(self, cursor: Executor, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R] | None:
-        """Insert a job with `publish_tx`, which returns no handle if it may be a duplicate. The queue must exist."""
+        """Insert a job with `publish_tx`, which returns no handle if it may be a duplicate.
+
+        It needs no mesh. If the queue does not exist, the job stays in the outbox until its first worker starts.
+        """
         id = publish_tx(cursor, self._to(), self._encode(args, kwargs), **self._publish_options)
         return self.handle(id) if id else None
 

@@ -39,6 +39,7 @@ from waybill._wire._frames import (
 from waybill._wire._message import payload
 
 MAX_RESULT_BYTES = 256 << 10
+_MAX_RESULT_ERROR_BYTES = 1 << 10
 _PROGRESS_INTERVAL = 0.1
 _INCOMPATIBLE_LOG_INTERVAL = 60
 _SHUTTING_DOWN = Outcome("cancelled", "the worker is shutting down")
@@ -228,12 +229,15 @@ class Attempt(Run):
             if not is_kept:
                 return acknowledgment
             label, id = self.consumer.label, self.delivery.id
-            reason = result.reason if isinstance(result, Unencodable) else error
+            reason = result.reason if isinstance(result, Unencodable) else error.message
             log.error("the handler's result is not kept: %s message_id=%s error=%s", label, id, reason)
-            return acknowledgment._replace(result_size=1)  # without a size, the status would show an empty result
+            data = reason.encode(errors="replace")[:_MAX_RESULT_ERROR_BYTES]
+            size = len(data) + 1  # marks the data as the reason
+        else:
+            size = len(data)
         room = acknowledgment_limit(self.consumer.runtime.connection.max_payload) - len(acknowledgment.follow_ups)
         fits = is_kept and len(data) <= min(room, MAX_RESULT_BYTES)
-        return acknowledgment._replace(result=data if fits else b"", result_size=len(data))
+        return acknowledgment._replace(result=data if fits else b"", result_size=size)
 
     def _set_progress(self, value: str) -> None:
         """Record a report on the handler's thread. Only one that ends a quiet period wakes the I/O thread."""

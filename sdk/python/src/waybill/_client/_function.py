@@ -11,7 +11,7 @@ from nats.aio.msg import Msg
 from opentelemetry.trace import Span
 
 from waybill._client import _tracing
-from waybill._client._consumer import Consumer, Runtime
+from waybill._client._consumer import Consumer, Runtime, Unencodable
 from waybill._client._executor import BoundHandler, Run
 from waybill._client._limiter import Limiter
 from waybill._wire._concurrency import log
@@ -116,7 +116,8 @@ class _CallRun(Run):
         try:
             self._result = self._error_of(error) if error is not None else b"" if result is None else payload(result)
         except WaybillError as invalid_output:
-            self._result = WaybillError(Code.FUNCTION_FAILED, f"invalid output: {invalid_output.message}")
+            reason = result.reason if isinstance(result, Unencodable) else invalid_output.message
+            self._result = WaybillError(Code.FUNCTION_FAILED, f"invalid output: {reason}")
         if self._span:
             _tracing.end_request(self._span, self._result)
 
