@@ -10,16 +10,18 @@
 export { type App, type AppOptions, createApp } from "./application/app.js";
 export type {
   Declaration,
+  ExternalOptions,
+  InputOf,
   Job,
   JobContext,
   JobOptions,
   Middleware,
   ResultOf,
-  Schema,
   Stage,
   StageContext,
   StageOptions,
 } from "./application/declaration.js";
+export type { Schema } from "./application/schema.js";
 export { BatchError, type Client, connect } from "./client/client.js";
 export type { Delivery, ExecutionHandler, Handler } from "./client/delivery.js";
 export type { ExecutionCounts, ExecutionState, ExecutionStatus, RouteStatus } from "./client/execution.js";

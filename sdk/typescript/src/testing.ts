@@ -10,6 +10,7 @@ import type { Declaration } from "./application/declaration.js";
 import type { Client } from "./client/client.js";
 import { LazyAbort, ReceivedDelivery } from "./client/delivery.js";
 import { limitOf, within } from "./wire/async.js";
+import { encodeWith } from "./wire/codec.js";
 import { errorText, WaybillError } from "./wire/errors.js";
 import type { MessageOptions } from "./wire/message.js";
 import { parseBareRoute } from "./wire/names.js";
@@ -114,7 +115,7 @@ export interface RunOptions {
 /** The effects of a handler that has succeeded. */
 export interface Run<R> {
   readonly result: R;
-  /** The follow-ups in order. `input` is undefined for a route that the app does not declare. */
+  /** The follow-ups in order. `route` starts with the app's name. `input` is undefined for an undeclared route. */
   readonly emitted: readonly { route: string; input: unknown; options: MessageOptions }[];
   /** Every reported value, without throttling. */
   readonly progress: readonly unknown[];
@@ -122,7 +123,7 @@ export interface Run<R> {
 
 /**
  * Runs a job or stage once without a mesh, with its codec, schema and middleware. It rejects with the handler's error,
- * or with a RejectError for an invalid input. A handler's own calls of `enqueue` still need a mesh.
+ * or with INVALID_ARGS for an invalid input or result. A handler's own calls of `enqueue` still need a mesh.
  */
 export async function runHandler<I, R>(
   declaration: Declaration<I, R>,
@@ -132,8 +133,8 @@ export async function runHandler<I, R>(
   const rules = { attempt: is.integer(1, 1e6), execution: is.name("execution"), headers: is.record, signal: is.signal };
   is.checkOptions("runHandler", options, rules);
   const { attempt = 1, execution = "test", headers = {}, signal } = options;
-  const { codec, host, name, queue } = declaration.spec;
-  const isStage = queue.startsWith("*/");
+  const { fullName, host, queue, result: codec } = declaration.spec;
+  const isStage = queue.name.startsWith("*/");
   const emitted: Run<R>["emitted"][number][] = [];
   const progress: unknown[] = [];
   const wire = {
@@ -145,7 +146,7 @@ export async function runHandler<I, R>(
       headers,
       data: Buffer.from(declaration.encode(input)),
     },
-    ...{ attempt, generation: 0, maxRetries: host.queueOptions(queue).maxRetries ?? 3, timeoutMs: 0, priority: 0 },
+    ...{ attempt, generation: 0, maxRetries: queue.options.maxRetries ?? 3, timeoutMs: 0, priority: 0 },
     ...{ isUnsampled: false, isFifo: false, isTraced: false, keepsResult: true },
   };
   const add = (to: string, data: string | Uint8Array, messageOptions: MessageOptions) => {
@@ -154,14 +155,14 @@ export async function runHandler<I, R>(
   };
   const abort = new LazyAbort();
   const cancel = () => abort.abort("cancelled", "the message was cancelled");
-  const origin = isStage ? { execution, route: name } : {};
+  const origin = isStage ? { execution, route: fullName } : {};
   const report = (json: string) => progress.push(JSON.parse(json));
   if (signal?.aborted) cancel();
   signal?.addEventListener("abort", cancel);
   try {
     const delivery = new ReceivedDelivery(origin, wire, abort, isStage ? { add } : undefined, report);
     const output = await declaration.target.handler(delivery);
-    const result = output === undefined ? undefined : codec.decode(Buffer.from(codec.encode(output)));
+    const result = codec.decode(output === undefined ? new Uint8Array() : encodeWith(codec, "the result", output));
     return { result: result as R, emitted, progress };
   } finally {
     signal?.removeEventListener("abort", cancel);

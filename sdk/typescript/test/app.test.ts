@@ -5,7 +5,7 @@ import { createApp, type Job, Outcome, RejectError } from "../src/index.js";
 import { runHandler, startMesh } from "../src/testing.js";
 
 test("a handler gets the schema's output, inside the middleware", async () => {
-  const app = createApp();
+  const app = createApp("shop");
   const calls: string[] = [];
   const schema = z.object({ a: z.number(), b: z.number().default(2) });
   const add: Job<{ a: number }, number> = app.job("add", { schema }, async ({ a, b }, { setProgress, delivery }) => {
@@ -22,11 +22,11 @@ test("a handler gets the schema's output, inside the middleware", async () => {
   assert.deepEqual(calls, ["outer add", "inner add", "inner end", "outer end"]);
   await assert.rejects(runHandler(add, { a: -1 }), RejectError);
   // @ts-expect-error The schema determines the type of the input.
-  await assert.rejects(runHandler(add, { a: "1" }), { name: "RejectError", message: /invalid input for add: a: / });
+  await assert.rejects(runHandler(add, { a: "1" }), { code: "INVALID_ARGS", message: /add: a violates the schema/ });
 });
 
 test("a stage emits with the codec of the next stage", async () => {
-  const app = createApp();
+  const app = createApp("shop");
   const codec = { encode: (v: unknown) => String((v as { n: number }).n), decode: (d: Uint8Array) => ({ n: +d }) };
   const last = app.stage("last", { codec }, (_: { n: number }) => {});
   const first = app.stage("first", {}, ({ id }: { id: bigint }, { emit, execution }) => {
@@ -36,25 +36,33 @@ test("a stage emits with the codec of the next stage", async () => {
   assert.equal(Buffer.from(last.encode({ n: 7 })).toString(), "7");
   assert.deepEqual(await runHandler(first, { id: 9007199254740993n }), {
     result: 9007199254740993n,
-    emitted: [{ route: "last", input: { n: 7 }, options: { group: "test" } }],
+    emitted: [{ route: "shop.last", input: { n: 7 }, options: { group: "test" } }],
     progress: [],
   });
 });
 
 test("an invalid declaration, input or handle is refused without a connection", async () => {
-  const app = createApp({ url: "invalid://" });
+  const app = createApp("shop", { url: "invalid://" });
   const job = app.job("a", { queue: "q", maxRetries: 1, schema: z.object({ at: z.date() }) }, () => {});
   assert.throws(() => app.job("a", {}, () => {}), /already declared/);
-  assert.throws(() => app.job("b", { maxRetries: 1 }, () => {}), /set its queue/);
+  assert.throws(() => app.externalJob("a"), /already declared/);
+  assert.throws(() => app.externalJob("b", { maxRetries: 1 } as never), /no option "maxRetries"/);
+  assert.throws(() => app.stage("dlq", {}, () => {}), { code: "INVALID_NAME" });
+  for (const name of [undefined, {}, "", "a.b", "a".repeat(65)]) {
+    assert.throws(() => createApp(name as string), /INVALID_NAME: application name/);
+  }
   assert.throws(() => app.job("b", { queue: "q", maxRetries: 2 }, () => {}), /use separate queues/);
   assert.throws(() => app.stage("b", { queue: "q" } as never, () => {}), /no option "queue"/);
   await assert.rejects(job.enqueue([] as never), /object of named arguments/);
-  await assert.rejects(job.enqueue({ at: new Date() }), /INVALID_ARGS: invalid input for a: at: .*nothing was stored/);
+  await assert.rejects(job.enqueue({ at: new Date() }), /INVALID_ARGS: invalid input for a: at .*nothing was stored/);
   const id = "01a22903-0000-7000-8000-000000000000";
   const stage = app.stage("r.s", {}, () => {});
-  assert.deepEqual([job.handle(`job.q.${id}`).id, stage.handle(`queue.E.r.s.${id}`).id].map(Boolean), [true, true]);
+  assert.deepEqual([job.handle(`job.shop.q.${id}`).id, stage.handle(`queue.E.shop.r.s.${id}`).id].map(Boolean), [
+    true,
+    true,
+  ]);
   assert.throws(() => job.handle(`job.other.${id}`), /does not belong/);
-  assert.throws(() => stage.handle(`job.r.s.${id}`), /does not belong/);
+  assert.throws(() => stage.handle(`job.shop.r.s.${id}`), /does not belong/);
 });
 
 test("startMesh explains a missing program", async () => {

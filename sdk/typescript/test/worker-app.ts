@@ -7,7 +7,7 @@ import { trace } from "@opentelemetry/api";
 import { z } from "zod";
 import { activeContext, createApp } from "../src/index.js";
 
-export const app = createApp();
+export const app = createApp("test");
 
 const block = (ms: number) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
 const leaked: Buffer[] = [];

@@ -9,8 +9,6 @@ import { join } from "node:path";
 import { type TestContext, test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
-import { deserialize, serialize } from "node:v8";
-import { createApp, WaybillError } from "../src/index.js";
 import { startMesh } from "../src/testing.js";
 import { defaultLogger } from "../src/wire/logger.js";
 import { ProcessPool } from "../src/worker/pool.js";
@@ -66,16 +64,16 @@ for (const flags of ["--concurrency 2", "--in-process"]) {
       { headers: { traceparent: `00-${traceId}-${"2".repeat(16)}-01` } },
     );
     const client = await app.client();
-    const invalid = (await client.enqueue("act", "act", { action: 7 })).handle;
+    const invalid = (await client.enqueue("test.act", "test.act", [7])).handle;
     await split.enqueue("E", { count: 20 });
     await client.closeExecution("E", { onSuccess: square.message("E", { n: 0 }) });
     await startWorker(flags);
     assert.equal((await act.handle(early.id).result()).traceId, traceId);
-    await assert.rejects(invalid.result(), /rejected\): invalid input for act: action: /);
+    await assert.rejects(invalid.result(), /rejected\): the payload is not an object/);
     const { state, acknowledged } = await client.waitExecution("E");
     assert.deepEqual({ state, acknowledged }, { state: "succeeded", acknowledged: 22 });
     assert.equal(await (await square.enqueue("F", { n: 3 })).result(), 9);
-    await assert.rejects(client.call("default", "act", {}), { code: "UNSUPPORTED" });
+    await assert.rejects(client.call("default", "test.act", {}), { code: "UNSUPPORTED" });
   });
 }
 
@@ -100,7 +98,7 @@ test("a handler is killed after its timeout, and no other message loses an attem
   for (const other of others) await other.result();
   assert.throws(() => process.kill(pid, 0), { code: "ESRCH" });
   await untilEnded(await worker.printed(/subprocess (\d+)/));
-  await worker.printed(/handler failed.*function\W+hasty/);
+  await worker.printed(/handler failed.*function\W+test\.hasty/);
 });
 
 test("a stall of the worker's own process is not part of a timeout", async (t) => {
@@ -120,7 +118,7 @@ function brokenIf(t: TestContext): string {
 
 for (const [FAULT, error] of [
   ["throws", /"Error: broken on purpose/],
-  ["renames", /no longer declares hang/],
+  ["renames", /no longer declares test\.hang/],
 ] as const) {
   test(`the health check reports an app that ${FAULT} in a new process, and the worker recovers`, async (t) => {
     const env = { BROKEN_IF: brokenIf(t), FAULT };
@@ -227,27 +225,6 @@ test("a shutdown waits for handlers, and a second signal requeues them without a
     const { state, attempt } = await handle.status();
     assert.deepEqual({ state, attempt }, { state: "ready", attempt: 1 });
   }
-});
-
-test("a binary codec applies to jobs", async (t) => {
-  const own = createApp({ codec: { encode: serialize, decode: deserialize } });
-  const echo = own.job("echo", { queue: "echo", resultTtlMs: 60_000 }, (input: { set?: Set<bigint> }) => input);
-  const grouped = own.job("grouped", { queue: "grouped", groupField: "x" }, (_: { x: number }) => {});
-  t.after((await startMesh({ app: own })).stop);
-  const input = { set: new Set([1n]) };
-  assert.deepEqual(deserialize(Buffer.from(JSON.parse(String(echo.encode(input))), "base64")), input);
-  assert.deepEqual(await (await echo.enqueue(input)).result(), input);
-  const { handle } = await (await own.client()).enqueue("echo", "echo", null);
-  assert.deepEqual(await echo.handle(handle.id).result(), {});
-  await assert.rejects(grouped.enqueue({ x: 1 }), /groupField needs a codec/);
-});
-
-test("a timeout of the queue's definition reports the job as not stored", async (t) => {
-  const own = createApp();
-  const ship = own.job("ship", { queue: "orders" }, () => {});
-  t.after((await startMesh({ app: own, work: false })).stop);
-  t.mock.method(await own.client(), "define", () => Promise.reject(new WaybillError("TIMEOUT", "no reply")));
-  await assert.rejects(ship.enqueue({}), /UNAVAILABLE: the message was not stored/);
 });
 
 test("invalid flags and modules are refused", () => {

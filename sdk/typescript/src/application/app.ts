@@ -4,27 +4,30 @@ import { type Control, type Invocation, invoke } from "../client/invoke.js";
 import { type ConnectOptions, encodeQueueOptions, type QueueOptions, rules } from "../client/options.js";
 import { authFromEnv } from "../wire/auth.js";
 import { type Codec, jsonCodec } from "../wire/codec.js";
-import { errorText, invalidArgs, quote, WaybillError } from "../wire/errors.js";
+import { invalidArgs, quote, WaybillError } from "../wire/errors.js";
 import type { Settlement } from "../wire/frames.js";
 import { defaultLogger, type Logger } from "../wire/logger.js";
-import { checkName, parseBareRoute, queuePrefix } from "../wire/names.js";
+import { checkName, type NameKind, queuePrefix } from "../wire/names.js";
 import { brand } from "../wire/shared.js";
 import { flushSpans } from "../wire/tracing.js";
 import * as is from "../wire/validate.js";
 import {
   type Declaration,
+  type ExternalOptions,
   type Host,
+  type InputOf,
   Job,
   type JobContext,
   type JobOptions,
   type Middleware,
   type ResultOf,
-  type Schema,
   type Spec,
   Stage,
   type StageContext,
   type StageOptions,
 } from "./declaration.js";
+import { ExactCodec } from "./exact-codec.js";
+import type { Schema } from "./schema.js";
 
 /** The options of {@link createApp}. `namespace` is also that of the app's jobs. */
 export interface AppOptions extends Omit<ConnectOptions, "signal" | "auth" | "codec"> {
@@ -41,26 +44,27 @@ const appRules: is.Rules<AppOptions> = {
   ...connectRules,
   url: is.rule("an address or an array of addresses", (v) => typeof v === "string" || Array.isArray(v)),
 };
-const stageRules = {
-  ...rules.queue,
-  codec: rules.connect.codec,
-  schema: is.rule("a Standard Schema", (v) => typeof (v as Schema | null)?.["~standard"]?.validate === "function"),
-};
+const schemaRule = is.rule("a Standard Schema", (v) => typeof (v as Schema)?.["~standard"]?.validate === "function");
+const valueRules = { codec: rules.connect.codec, schema: schemaRule, resultSchema: schemaRule };
+const stageRules = { ...rules.queue, ...valueRules };
 const jobRules = { ...stageRules, queue: is.name("queue") };
 
-const defineAttempts = 5; // processes that start together define the same queue, and the registry refuses all but one
-
 type Handler = Spec["handler"];
+type AnyOptions = JobOptions & ExternalOptions<unknown, unknown, unknown>;
 
 /**
  * Creates an application, which declares jobs and stages for both its producers and `waybill-worker`. It connects on
  * first use.
  *
- * @throws INVALID_ARGS or INVALID_NAME for an invalid option.
+ * The name has 1 to 64 letters, digits, `_` or `-`. It prefixes all routes, functions and queues: the stage `parse` of
+ * the app `shop` is the route `shop.parse`. Programs with the same name, in any language, are one application.
+ *
+ * @throws INVALID_ARGS or INVALID_NAME for an invalid name or option.
  */
-export function createApp(options: AppOptions = {}): App {
+export function createApp(name: string, options: AppOptions = {}): App {
+  checkName("application", name);
   is.checkOptions("createApp", options, appRules);
-  return new App({ ...options });
+  return new App(name, { ...options });
 }
 
 /** The jobs, stages and middleware of a program. Create one with {@link createApp}. */
@@ -69,80 +73,101 @@ export class App {
     brand(this, "App");
   }
 
-  /** @internal By the source of their deliveries. */
+  /** The prefix of the app's routes, functions and queues. */
+  readonly name: string;
+  /** @internal The jobs and stages that have a handler, by the source of their deliveries. */
   readonly declarations = new Map<string, Declaration<never, unknown>>();
   /** @internal The address of a test's mesh, which replaces the configured address and credentials. */
   testUrl: string | undefined;
   readonly #options: AppOptions;
   readonly #host: Host;
   readonly #middleware: Middleware[] = [];
-  readonly #queues = new Map<string, QueueOptions>();
-  readonly #defined = new Map<string, Promise<void>>();
+  readonly #queues = new Map<string, Spec["queue"]>();
+  readonly #specs = new Map<string, Spec>(); // by source, including the external ones
   #link: Promise<Link> | undefined;
 
   /** @internal */
-  constructor(options: AppOptions) {
+  constructor(name: string, options: AppOptions) {
+    this.name = name;
     this.#options = options;
     this.#host = {
       namespace: options.namespace ?? "default",
       middleware: this.#middleware,
       link: () => this.#connect(),
-      queueOptions: (queue) => this.#queues.get(queue) ?? {},
-      stageCodec: (route) => this.declarations.get(`${queuePrefix}*/${route}`)?.spec.codec,
-      define: (queue, isMissing) => this.#defineOnce(queue, isMissing),
+      stageCodec: (route) => this.#specs.get(`${queuePrefix}*/${route}`)?.input,
     };
   }
 
   /**
    * Declares a job. The handler receives one object of named arguments, and returns the result or an `Outcome`. It
-   * fails as a `Handler` does. An input that violates the schema is dead-lettered without a retry.
+   * fails as a `Handler` does.
+   *
+   * A worker hands back an input that `schema` refuses or would change, so that another version can handle it. Without
+   * a schema, it cannot detect such an input. `resultSchema` validates the result, and restores its dates, bytes and
+   * bigints.
    *
    * @throws INVALID_ARGS or INVALID_NAME for an invalid option, a repeated name, or queue options that contradict
    * another job's.
    */
-  job<I, V, R>(
+  job<I, V, R, RS extends Schema | undefined = undefined>(
     name: string,
-    options: JobOptions & { schema: Schema<I, V> },
+    options: JobOptions & { schema: Schema<I, V>; resultSchema?: RS },
     handler: (input: V, context: JobContext) => R,
-  ): Job<I, ResultOf<R>>;
-  job<I extends object, R>(
+  ): Job<InputOf<I, V>, ResultOf<R, RS>>;
+  job<I extends object, R, RS extends Schema | undefined = undefined>(
     name: string,
-    options: JobOptions & { schema?: undefined },
+    options: JobOptions & { schema?: undefined; resultSchema?: RS },
     handler: (input: I, context: JobContext) => R,
-  ): Job<I, ResultOf<R>>;
-  job(name: string, options: JobOptions & { schema?: Schema | undefined }, handler: Handler): Job<unknown, unknown> {
+  ): Job<I, ResultOf<R, RS>>;
+  job(name: string, options: AnyOptions, handler: Handler): Job<unknown, unknown> {
     is.checkOptions("job", options, jobRules);
-    const { queue, ...rest } = options;
-    if (!queue && Object.entries(rest).some(([option, value]) => value !== undefined && option in rules.queue)) {
-      throw invalidArgs(`job ${quote(name)} has queue options, which apply to all jobs of a queue: set its queue too`);
-    }
-    return this.#declare(Job, checkName("function", name), name, queue ?? "default", rest, handler);
+    is.handler(handler, "handler");
+    return this.#register(new Job(this.#declare("function", name, options, handler)));
   }
 
   /**
    * Declares a stage of a pipeline, which serves a route in every execution. It is like a job, but can emit messages
    * to other stages.
    *
-   * @throws INVALID_ARGS or INVALID_NAME for an invalid option or a repeated route.
+   * @throws INVALID_ARGS or INVALID_NAME for an invalid option or a repeated name.
    */
-  stage<I, V, R>(
-    route: string,
-    options: StageOptions & { schema: Schema<I, V> },
+  stage<I, V, R, RS extends Schema | undefined = undefined>(
+    name: string,
+    options: StageOptions & { schema: Schema<I, V>; resultSchema?: RS },
     handler: (input: V, context: StageContext) => R,
-  ): Stage<I, ResultOf<R>>;
-  stage<I extends object, R>(
-    route: string,
-    options: StageOptions & { schema?: undefined },
+  ): Stage<InputOf<I, V>, ResultOf<R, RS>>;
+  stage<I extends object, R, RS extends Schema | undefined = undefined>(
+    name: string,
+    options: StageOptions & { schema?: undefined; resultSchema?: RS },
     handler: (input: I, context: StageContext) => R,
-  ): Stage<I, ResultOf<R>>;
-  stage(
-    route: string,
-    options: StageOptions & { schema?: Schema | undefined },
-    handler: Handler,
-  ): Stage<unknown, unknown> {
+  ): Stage<I, ResultOf<R, RS>>;
+  stage(name: string, options: AnyOptions, handler: Handler): Stage<unknown, unknown> {
     is.checkOptions("stage", options, stageRules);
-    route = parseBareRoute(route);
-    return this.#declare(Stage, route, `${queuePrefix}*/${route}`, `*/${route}`, options, handler);
+    is.handler(handler, "handler");
+    return this.#register(new Stage(this.#declare("route", name, options, handler)));
+  }
+
+  /**
+   * Returns a job that another program of this application handles. This program can enqueue it, but neither serves it
+   * nor declares its queue options.
+   *
+   * @throws INVALID_ARGS or INVALID_NAME for an invalid option or a repeated name.
+   */
+  externalJob<I = object, R = unknown, V = I>(
+    name: string,
+    options: ExternalOptions<I, V, R> & Pick<JobOptions, "queue"> = {},
+  ): Job<InputOf<I, V>, R> {
+    is.checkOptions("externalJob", options, { ...valueRules, queue: jobRules.queue });
+    return new Job(this.#declare("function", name, options, refuseExternal));
+  }
+
+  /** Like `externalJob`, for a stage. Handlers can also emit to it. */
+  externalStage<I = object, R = unknown, V = I>(
+    name: string,
+    options: ExternalOptions<I, V, R> = {},
+  ): Stage<InputOf<I, V>, R> {
+    is.checkOptions("externalStage", options, valueRules);
+    return new Stage(this.#declare("route", name, options, refuseExternal));
   }
 
   /** Adds middleware to all handlers, including those declared earlier. The first middleware is the outermost. */
@@ -161,7 +186,6 @@ export class App {
   async close(): Promise<void> {
     const link = this.#link;
     this.#link = undefined;
-    this.#defined.clear();
     await (await link?.catch(() => undefined))?.client.close();
   }
 
@@ -188,7 +212,7 @@ export class App {
   }
 
   /** @internal Opens a worker's connection. Handlers publish through another, which stays open during a shutdown. */
-  open(executor?: Executor, signal?: AbortSignal, drainTimeoutMs = this.#options.drainTimeoutMs): Promise<Link> {
+  async open(executor?: Executor, signal?: AbortSignal, drainTimeoutMs = this.#options.drainTimeoutMs): Promise<Link> {
     const { env } = process;
     const { url, ...options } = { ...this.#options, codec: jsonCodec, drainTimeoutMs };
     if (this.testUrl) return open(this.testUrl, { ...options, auth: {}, user: undefined }, executor);
@@ -203,77 +227,81 @@ export class App {
     const unknown = names?.find((name) => !served.some((declaration) => declaration.name === name));
     if (unknown !== undefined) throw invalidArgs(`the app has no job or stage ${quote(unknown)}`);
     if (served.length === 0) throw invalidArgs("the app has no job or stage: import the modules that declare them");
-    const jobQueues = new Set(served.filter((declaration) => declaration instanceof Job).map(({ spec }) => spec.queue));
-    await Promise.all([...jobQueues].map((queue) => this.#define(client, queue, false)));
+    const unchecked = served.filter(({ spec }) => !spec.input.schema).map(({ name }) => name);
+    if (unchecked.length > 0) {
+      this.log.warn("handlers without a schema cannot hand back the inputs of other versions", { handlers: unchecked });
+    }
+    const stages = [...this.declarations.values()].filter((declaration) => declaration instanceof Stage);
+    const queues = [...stages, ...served].map(({ spec }) => spec.queue);
+    client.declareApplication(this.name, queues);
     await Promise.all(
-      served.map(({ name, spec }) => {
-        const refuse = () => new WaybillError("UNSUPPORTED", `${name} is a job: enqueue it instead of calling it`);
-        if (jobQueues.has(spec.queue)) return client.handle(this.#host.namespace, name, refuse, { concurrency });
-        return client.workAll(name, refuse, { ...this.#queues.get(spec.queue), concurrency });
+      served.map((declaration) => {
+        const { fullName } = declaration.spec;
+        const refuse = () => new WaybillError("UNSUPPORTED", `${fullName} is a job: enqueue it instead of calling it`);
+        if (declaration instanceof Job) return client.handle(this.#host.namespace, fullName, refuse, { concurrency });
+        return client.workAll(fullName, refuse, { concurrency });
       }),
     );
   }
 
-  #declare<D extends Declaration<unknown, unknown>>(
-    type: new (spec: Spec) => D,
-    name: string,
-    source: string,
-    queue: string,
-    { codec = this.#options.codec ?? jsonCodec, schema, ...options }: StageOptions & { schema?: Schema | undefined },
-    handler: Handler,
-  ): D {
-    is.handler(handler, "handler");
-    if (this.declarations.has(source)) throw invalidArgs(`${quote(name)} is already declared: use another name`);
-    const merged: Record<string, unknown> = { ...this.#queues.get(queue) };
+  #declare(kind: "function" | "route", name: string, options: AnyOptions, handler: Handler): Spec {
+    const { codec = this.#options.codec ?? jsonCodec, schema, resultSchema, queue = "default", ...rest } = options;
+    const fullName = this.#qualify(kind, name);
+    const queueName = kind === "route" ? `*/${fullName}` : this.#qualify("queue", queue);
+    const source = kind === "route" ? queuePrefix + queueName : fullName;
+    if (this.#specs.has(source)) throw invalidArgs(`${quote(name)} is already declared: use another name`);
+    const spec = {
+      host: this.#host,
+      name,
+      fullName,
+      source,
+      queue: this.#declareQueue(queueName, name, rest),
+      input: new ExactCodec("input", codec, schema),
+      result: new ExactCodec("result", codec, resultSchema),
+      handler,
+    };
+    this.#specs.set(source, spec);
+    return spec;
+  }
+
+  #register<D extends Declaration<unknown, unknown>>(declaration: D): D {
+    this.declarations.set(declaration.spec.source, declaration);
+    return declaration;
+  }
+
+  #qualify(kind: NameKind, name: string): string {
+    return checkName(kind, `${this.name}.${checkName(kind, name)}`);
+  }
+
+  /** Adds the options of one job or stage to those of its queue. */
+  #declareQueue(name: string, declarer: string, options: QueueOptions): Spec["queue"] {
+    const queue = this.#queues.get(name) ?? { application: this.name, name, options: {} };
+    const merged: Record<string, unknown> = { ...queue.options };
     for (const [option, value] of Object.entries(options)) {
-      if (value === undefined || (merged[option] ??= value) === value) continue;
-      const other = `another job of the queue ${queue} has ${quote(merged[option])}`;
-      throw invalidArgs(`job ${quote(name)} has the ${option} ${quote(value)}, but ${other}: use separate queues`);
+      if (value === undefined) continue;
+      merged[option] ??= value;
+      if (merged[option] === value) continue;
+      const other = `another job of the queue ${name} has ${quote(merged[option])}`;
+      throw invalidArgs(`job ${quote(declarer)} has the ${option} ${quote(value)}, but ${other}: use separate queues`);
     }
     encodeQueueOptions(merged); // rejects a contradictory order
-    this.#queues.set(queue, merged);
-    this.#defined.delete(queue);
-    const declaration = new type({ host: this.#host, name, queue, codec, schema, handler });
-    this.declarations.set(source, declaration);
-    return declaration;
+    Object.assign(queue.options, merged);
+    this.#queues.set(name, queue);
+    return queue;
   }
 
   #connect(): Promise<Link> {
     if (this.#link) return this.#link;
-    const link = (this.#link = (async () => this.open())());
-    const forget = () => void (this.#link === link && (this.#link = undefined));
+    const link = this.open();
+    this.#link = link;
+    const forget = () => {
+      if (this.#link === link) this.#link = undefined;
+    };
     link.then(({ client }) => client.closed()).then(forget, forget);
     return link;
   }
+}
 
-  #defineOnce(queue: string, isMissing = false): Promise<void> {
-    let defined = isMissing ? undefined : this.#defined.get(queue);
-    if (!defined) {
-      defined = this.#connect().then(({ client }) => this.#define(client, queue, true));
-      defined.catch(() => this.#defined.delete(queue));
-      this.#defined.set(queue, defined);
-    }
-    return defined;
-  }
-
-  async #define(client: Client, queue: string, isProducer: boolean, attempt = 1): Promise<void> {
-    const options = this.#queues.get(queue) ?? {};
-    const hasOptions = Object.keys(options).length > 0;
-    if (!hasOptions && (queue === "default" || queue.startsWith("*/"))) return;
-    try {
-      await client.define(queue, options);
-    } catch (error) {
-      const code = error instanceof WaybillError ? error.code : undefined;
-      if (code === "CONFLICT" && attempt < defineAttempts) return this.#define(client, queue, isProducer, attempt + 1);
-      if (code === "TIMEOUT" && isProducer) {
-        const reason = `the mesh did not confirm the definition of the queue ${queue} (check \`waybill cluster status\`)`;
-        throw new WaybillError("UNAVAILABLE", `the message was not stored, because ${reason}`, { cause: error });
-      }
-      if (code === "CONFLICT" && isProducer) {
-        return this.log.warn("failed to define a queue; using its stored options", { queue, error: errorText(error) });
-      }
-      // The role producer can create a queue, but only a worker or an operator can change it.
-      if (code !== "FORBIDDEN" || (hasOptions && !isProducer)) throw error;
-    }
-  }
+function refuseExternal(_: unknown, { name }: JobContext): never {
+  throw invalidArgs(`${name} is external, so this program has no handler for it`);
 }

@@ -1,31 +1,26 @@
 // The jobs and stages that an app declares.
 
 import type { Link } from "../client/client.js";
-import type { Delivery } from "../client/delivery.js";
+import { type Delivery, IncompatibleError } from "../client/delivery.js";
 import { checkHandle, MessageHandle } from "../client/handle.js";
 import { type Outcome, resultOf, type Target } from "../client/invoke.js";
 import { type PublishOptions, type QueueOptions, rules } from "../client/options.js";
-import { type Codec, encodeWith, fromJobPayload, isObject, jsonCodec, toJobPayload } from "../wire/codec.js";
-import { errorText, invalidArgs, quote, RejectError, WaybillError } from "../wire/errors.js";
-import { type Destination, job, type Message, type MessageOptions, queue } from "../wire/message.js";
+import { type Codec, fromJobPayload, toJobPayload } from "../wire/codec.js";
+import { errorText, invalidArgs, quote } from "../wire/errors.js";
+import {
+  type DeclaredQueue,
+  type Destination,
+  job,
+  type Message,
+  type MessageOptions,
+  queue,
+} from "../wire/message.js";
 import { checkOptions } from "../wire/validate.js";
+import type { ExactCodec } from "./exact-codec.js";
+import type { Schema } from "./schema.js";
+import { ValueError } from "./values.js";
 
 const nullPayload = Buffer.from("null");
-
-/** A validator that implements Standard Schema, such as one of Zod, Valibot or ArkType. */
-export interface Schema<Input = unknown, Output = Input> {
-  readonly "~standard": {
-    readonly validate: (value: unknown) => Validation<Output> | Promise<Validation<Output>>;
-    readonly types?: { readonly input: Input; readonly output: Output } | undefined;
-  };
-}
-
-type Validation<T> = { readonly value: T; readonly issues?: undefined } | { readonly issues: readonly Issue[] };
-
-interface Issue {
-  readonly message: string;
-  readonly path?: readonly (PropertyKey | { readonly key: PropertyKey })[] | undefined;
-}
 
 /** The options of a stage. Its queue options apply to the route in every execution. */
 export interface StageOptions extends QueueOptions {
@@ -35,13 +30,21 @@ export interface StageOptions extends QueueOptions {
 
 /** The options of a job. Its queue options apply to all jobs of its queue. */
 export interface JobOptions extends StageOptions {
-  /** The named queue. The default is `default`, and any queue option requires an explicit name. */
+  /** The named queue, without the app's name. The default is `default`. */
   queue?: string | undefined;
+}
+
+/** The options of a job or stage that another program handles. They must match that program's. */
+export interface ExternalOptions<I, V, R> extends Pick<StageOptions, "codec"> {
+  /** Validates the input before it is sent. */
+  schema?: Schema<I, V> | undefined;
+  /** Validates the result, and restores its dates, bytes and bigints. */
+  resultSchema?: Schema<unknown, R> | undefined;
 }
 
 /** Describes one attempt of a job or stage. Its functions can be destructured. */
 export interface JobContext {
-  /** The name of the job, or the route of the stage. */
+  /** The name of the job or stage, without the app's name. */
   readonly name: string;
   /** The decoded and validated input. */
   readonly input: unknown;
@@ -56,7 +59,7 @@ export interface JobContext {
 /** Describes one attempt of a stage. */
 export interface StageContext extends JobContext {
   readonly execution: string;
-  /** Passes an input to a stage of this execution, if this attempt succeeds. See `Delivery.emit`. */
+  /** Passes an input to a stage, if this attempt succeeds. It throws as `encode` and `Delivery.emit` do. */
   readonly emit: <I>(stage: Stage<I, unknown>, input: NoInference<I>, options?: MessageOptions) => void;
 }
 
@@ -65,34 +68,38 @@ type NoInference<T> = [T][T extends unknown ? 0 : never];
 /** Wraps every handler of an app. It must return the result of `next`, or a replacement. */
 export type Middleware = (context: JobContext, next: () => Promise<unknown>) => unknown;
 
-/** The result of a handler that returns R. */
-export type ResultOf<R> = Exclude<Awaited<R>, Outcome | Error>;
+/** The input for a schema from I to V. Its fields can have the types that the handler receives, such as Date. */
+export type InputOf<I, V> = I | { [K in keyof I]: V[K & keyof V] };
+
+/** The result of a handler that returns R, and whose `resultSchema` has the type S. */
+export type ResultOf<R, S = undefined> =
+  S extends Schema<unknown, infer Output> ? Output : Exclude<Awaited<R>, Outcome | Error>;
 
 /** @internal The parts of an app that its declarations use. */
 export interface Host {
   readonly namespace: string;
   readonly middleware: readonly Middleware[];
   link(): Promise<Link>;
-  queueOptions(queue: string): QueueOptions;
-  stageCodec(route: string): Codec | undefined;
-  /** Defines a queue if this process has not done so yet, or if isMissing is set. */
-  define(queue: string, isMissing?: boolean): Promise<void>;
+  stageCodec(route: string): ExactCodec | undefined;
 }
 
 /** @internal */
 export interface Spec {
   readonly host: Host;
   readonly name: string;
-  /** The name of the queue for `Client.define`. */
-  readonly queue: string;
-  readonly codec: Codec;
-  readonly schema: Schema | undefined;
+  /** The function id or route, which starts with the app's name. */
+  readonly fullName: string;
+  /** The `source` of its invocations. */
+  readonly source: string;
+  readonly queue: DeclaredQueue & { readonly options: QueueOptions };
+  readonly input: ExactCodec;
+  readonly result: ExactCodec;
   readonly handler: (input: never, context: StageContext) => unknown;
 }
 
 /** A job or stage whose input has the type I, and whose result has the type R. */
 export abstract class Declaration<I, R> {
-  /** The name of the job, or the route of the stage. */
+  /** The name of the job or stage, without the app's name. */
   readonly name: string;
   /** @internal */
   readonly spec: Spec;
@@ -103,7 +110,7 @@ export abstract class Declaration<I, R> {
   constructor(spec: Spec) {
     this.name = spec.name;
     this.spec = spec;
-    this.target = { handler: (delivery) => this.#run(delivery), codec: spec.codec, encodesBytes: true };
+    this.target = { handler: (delivery) => this.#run(delivery), encodeResult: (value) => spec.result.encode(value) };
   }
 
   /**
@@ -113,70 +120,64 @@ export abstract class Declaration<I, R> {
    */
   handle(id: string): MessageHandle<R> {
     const owner = checkHandle(id).replace(/^job\.|\.[^.]*$/g, "");
-    if ((id.startsWith("job.") ? owner : owner.replace(/^queue\.[^.]*\./, "*/")) !== this.spec.queue) {
+    if ((id.startsWith("job.") ? owner : owner.replace(/^queue\.[^.]*\./, "*/")) !== this.spec.queue.name) {
       throw invalidArgs(`the handle ${quote(id)} does not belong to the queue of ${this.name}`);
     }
     return this.#newHandle(id);
   }
 
-  /** Encodes an input, or throws INVALID_ARGS. It does not apply the schema. */
+  /**
+   * Validates and encodes an input.
+   *
+   * @throws INVALID_ARGS, with the path of the field, if the handler would not receive an equal value.
+   */
   encode(input: I): Uint8Array {
-    if (!isObject(input)) throw invalidArgs(`invalid input for ${this.name}: pass an object of named arguments`);
-    return encodeWith(this.spec.codec, `the input of ${this.name}`, input);
+    try {
+      return this.spec.input.encode(input);
+    } catch (error) {
+      throw invalidArgs(`invalid input for ${this.name}: ${explain(error)}; nothing was stored`);
+    }
   }
 
   /** @internal Reverses encode. */
   decode(data: Uint8Array): unknown {
-    const { codec } = this.spec;
-    // A completion message can have no data.
-    return data.length === 0 && codec === jsonCodec ? {} : (codec.decode(data) ?? {});
+    return this.spec.input.decode(data);
   }
 
   /** @internal */
   async publish(to: Destination, input: I, options: PublishOptions): Promise<MessageHandle<R>> {
-    const { host, queue: queueName, schema } = this.spec;
     checkOptions("enqueue", options, rules.publish);
     const data = this.encode(input);
-    if (schema) {
-      // The schema sees what a worker would see, for example a string instead of a Date.
-      await this.#decode(data).catch((cause: unknown) => {
-        throw invalidArgs(`${errorText(cause)}; nothing was stored`, { cause });
-      });
-    }
-    const [{ client }] = await Promise.all([host.link(), host.define(queueName)]);
-    const receipt = await client.publish(to, data, options).catch(async (error: unknown) => {
-      if (!(error instanceof WaybillError) || error.code !== "NOT_FOUND") throw error;
-      await host.define(queueName, true);
-      return client.publish(to, data, options);
-    });
+    const { client } = await this.spec.host.link();
+    const receipt = await client.publish(to, data, options);
     return this.#newHandle(receipt.handle.id);
   }
 
   #newHandle(id: string): MessageHandle<R> {
-    const { host, codec } = this.spec;
-    return new MessageHandle(id, host.link, (result) => (result.length > 0 ? codec.decode(result) : undefined) as R);
+    return new MessageHandle(id, this.spec.host.link, (data) => this.#decodeResult(data));
   }
 
-  async #decode(data: Uint8Array): Promise<unknown> {
-    const { schema } = this.spec;
-    const invalid = (fault: string, cause?: unknown) =>
-      new RejectError(`invalid input for ${this.name}: ${fault}`, { cause });
-    let input: unknown;
+  #decodeResult(data: Uint8Array): R {
     try {
-      input = this.decode(data);
-    } catch (cause) {
-      throw invalid("it cannot be decoded", cause);
+      return this.spec.result.decode(data) as R;
+    } catch (error) {
+      throw invalidArgs(`${this.name} has succeeded, but this program cannot decode its result: ${explain(error)}`);
     }
-    if (!isObject(input)) throw invalid("it is not an object of named arguments");
-    if (!schema) return input;
-    const validation = await schema["~standard"].validate(input);
-    if (validation.issues) throw invalid(validation.issues.map(describe).join("; "));
-    return validation.value;
+  }
+
+  #decodeInput(data: Uint8Array): unknown {
+    try {
+      return this.decode(data);
+    } catch (error) {
+      throw error instanceof ValueError
+        ? new IncompatibleError(`invalid input for ${this.name}: ${error.message}`)
+        : error;
+    }
   }
 
   async #run(delivery: Delivery): Promise<unknown> {
     const { host, handler } = this.spec;
-    const input = await this.#decode(delivery.data);
+    const input = this.#decodeInput(delivery.data);
     const context: StageContext = {
       name: this.name,
       input,
@@ -186,7 +187,7 @@ export abstract class Declaration<I, R> {
         return delivery.signal;
       },
       setProgress: (value) => delivery.setProgress(value),
-      emit: (stage, next, options) => delivery.emit(stage.name, stage.encode(next), options),
+      emit: (stage, next, options) => delivery.emit(stage.spec.fullName, stage.encode(next), options),
     };
     const call = async (index: number): Promise<unknown> => {
       const middleware = host.middleware[index];
@@ -201,8 +202,8 @@ export abstract class Declaration<I, R> {
 /** A job of an app. Create one with `App.job`. */
 export class Job<I, R> extends Declaration<I, R> {
   /**
-   * Stores a job and resolves with its handle. The first call connects, and creates the queue with the declared options
-   * if no worker has done so.
+   * Stores a job and resolves with its handle. The first call connects. A missing queue is created with the declared
+   * options, and an existing one is never changed.
    *
    * @throws INVALID_ARGS if the input is invalid, and the errors of `connect`, `Client.define` and `Client.enqueue`.
    */
@@ -210,16 +211,15 @@ export class Job<I, R> extends Declaration<I, R> {
     return this.publish(this.#destination(), input, options);
   }
 
-  /** Returns a job for `closeExecution`, `publishMany` or `publishTx`. Only the worker applies the schema. */
+  /** Returns a job for `closeExecution`, `publishMany` or `publishTx`. It throws as `encode` does. */
   message(input: I): Message {
     return { to: this.#destination(), data: this.encode(input) };
   }
 
   override encode(input: I): Uint8Array {
-    const { codec, host, queue: queueName } = this.spec;
     const data = super.encode(input);
-    const payload = codec === jsonCodec ? data : toJobPayload(data);
-    const { groupField, priorityField } = host.queueOptions(queueName);
+    const payload = this.spec.input.isJson ? data : toJobPayload(data);
+    const { groupField, priorityField } = this.spec.queue.options;
     if (payload === data || !(groupField || priorityField)) return payload;
     const option = groupField ? "groupField" : "priorityField";
     throw invalidArgs(`${option} needs a codec that returns a JSON object; nothing was stored`);
@@ -227,13 +227,14 @@ export class Job<I, R> extends Declaration<I, R> {
 
   /** @internal */
   override decode(data: Uint8Array): unknown {
-    if (this.spec.codec === jsonCodec) return super.decode(data);
+    if (this.spec.input.isJson) return super.decode(data);
     // The mesh stores null for a schedule without data.
-    return Buffer.compare(data, nullPayload) === 0 ? {} : super.decode(fromJobPayload(data));
+    return super.decode(nullPayload.equals(data) ? new Uint8Array() : fromJobPayload(data));
   }
 
   #destination(): Destination {
-    return job(this.spec.queue, this.spec.host.namespace, this.name);
+    const { fullName, host, queue: declaredQueue } = this.spec;
+    return Object.assign(job(declaredQueue.name, host.namespace, fullName), { declaredQueue });
   }
 }
 
@@ -245,16 +246,22 @@ export class Stage<I, R> extends Declaration<I, R> {
    * @throws INVALID_ARGS if the input is invalid, and the errors of `connect`, `Client.define` and `Client.publish`.
    */
   async enqueue(execution: string, input: I, options: PublishOptions = {}): Promise<MessageHandle<R>> {
-    return this.publish(queue(execution, this.name), input, options);
+    return this.publish(this.#destination(execution), input, options);
   }
 
-  /** Returns a message for `closeExecution`, `publishMany` or `publishTx`. Only the worker applies the schema. */
+  /** Returns a message for `closeExecution`, `publishMany` or `publishTx`. It throws as `encode` does. */
   message(execution: string, input: I): Message {
-    return { to: queue(execution, this.name), data: this.encode(input) };
+    return { to: this.#destination(execution), data: this.encode(input) };
+  }
+
+  #destination(execution: string): Destination {
+    const to = queue(execution, this.spec.fullName);
+    if (Object.keys(this.spec.queue.options).length > 0) to.declaredQueue = this.spec.queue;
+    return to;
   }
 }
 
-function describe({ message, path = [] }: Issue): string {
-  const keys = path.map((part) => String(typeof part === "object" ? part.key : part));
-  return keys.length > 0 ? `${keys.join(".")}: ${message}` : message;
+/** Describes an error for the caller who has the value. The text can quote it. */
+function explain(error: unknown): string {
+  return error instanceof ValueError && error.hint ? `${error.message} (${error.hint})` : errorText(error);
 }

@@ -2,15 +2,15 @@ import { randomUUID } from "node:crypto";
 import { hostname } from "node:os";
 import { basename } from "node:path";
 import { headers as newHeaders } from "@nats-io/transport-node";
-import { deferred, limitOf } from "../wire/async.js";
+import { completes, deferred, type Limit, limitOf } from "../wire/async.js";
 import { keyFileUser } from "../wire/auth.js";
 import { encodeWith, nativeCodec } from "../wire/codec.js";
 import { Connection, localUser } from "../wire/connection.js";
 import { Dialer } from "../wire/dialer.js";
-import { errorText, invalidArgs, quote, WaybillError } from "../wire/errors.js";
+import { clientClosed, errorText, invalidArgs, quote, WaybillError } from "../wire/errors.js";
 import { FollowUps } from "../wire/follow-ups.js";
 import { defaultLogger } from "../wire/logger.js";
-import type { Message, MessageOptions, Payload } from "../wire/message.js";
+import type { DeclaredQueue, Message, MessageOptions, Payload } from "../wire/message.js";
 import { type Destination, destinationRule, encodeHeaders, encodePayload, job } from "../wire/message.js";
 import { checkName, parseBareRoute, parseRoute, parseTopic } from "../wire/names.js";
 import { isDenied, requestService } from "../wire/request.js";
@@ -18,6 +18,7 @@ import { brand } from "../wire/shared.js";
 import { endFailed, inject, isUnsampled, Tracing } from "../wire/tracing.js";
 import { checkOptions } from "../wire/validate.js";
 import type { Executor } from "./consumer.js";
+import { Declarer } from "./declarer.js";
 import { type ExecutionHandler, type Handler, RequeueError } from "./delivery.js";
 import { awaitFinished, type ExecutionStatus, encodeCompletion, requestExecution } from "./execution.js";
 import {
@@ -138,9 +139,11 @@ export class Client {
   readonly #tracing: Tracing;
   readonly #newHandle: (id: string) => MessageHandle;
   readonly #publisher: Publisher;
+  readonly #declarer: Declarer;
   readonly #session: Session;
   readonly #closed = deferred<WaybillError | undefined>();
   #closing: Promise<void> | undefined;
+  #isFlushing = false; // set once close waits for the pending publishes
 
   /** @internal */
   constructor(connection: Connection, name: string, options: ConnectOptions, executor: Executor | undefined) {
@@ -151,6 +154,7 @@ export class Client {
     const link = () => ({ connection, name });
     this.#newHandle = (id) => new MessageHandle(id, link, (result) => result);
     this.#publisher = new Publisher(connection, options.maxPending ?? 4096, options.name, this.#newHandle);
+    this.#declarer = new Declarer(connection);
     const { codec = nativeCodec, drainTimeoutMs = 25_000 } = options;
     const identity = { name, namespace: this.#namespace, liveness_timeout_ms: options.livenessTimeoutMs };
     this.#session = new Session(connection, this.#tracing, drainTimeoutMs, codec, identity, executor);
@@ -167,6 +171,13 @@ export class Client {
     return this.#session.shared?.line.isHung ?? false;
   }
 
+  /** @internal Makes this client a worker of an application. Call it before the first subscription. */
+  declareApplication(name: string, declared: readonly DeclaredQueue[]): void {
+    const queues = Object.fromEntries(declared.map((queue) => [queue.name, encodeQueueOptions(queue.options)]));
+    const startedAt = performance.now();
+    this.#session.application = () => ({ name, uptime_ms: Math.round(performance.now() - startedAt), queues });
+  }
+
   /**
    * Publishes a message and resolves when it is stored. Concurrent publishes to one destination are stored in the order
    * of the calls. While the mesh is unavailable, the message is sent again until the timeout, without being stored
@@ -179,7 +190,10 @@ export class Client {
     // An async function would add two promises to every publish.
     try {
       if (options !== noOptions) checkOptions("publish", options, rules.publish);
-      return this.#publish(to, data, options, options);
+      if (!to?.declaredQueue) return this.#publish(to, data, options, options);
+      if (this.#isFlushing) throw this.#connection.endError ?? clientClosed();
+      const send = (timeoutMs: number) => this.#publish(to, data, options, { timeoutMs, signal: options.signal });
+      return this.#declarer.publish(to.declaredQueue, this.#limitOf(options), send);
     } catch (error) {
       return Promise.reject(error);
     }
@@ -195,6 +209,9 @@ export class Client {
   async publishMany(messages: readonly Message[], options: RequestOptions = {}): Promise<Receipt[]> {
     checkOptions("publishMany", options, rules.request);
     if (!Array.isArray(messages)) throw invalidArgs(`invalid messages ${quote(messages)}: must be an array`);
+    const queues = new Set<DeclaredQueue>(messages.flatMap((message) => message?.to?.declaredQueue ?? []));
+    const limit = this.#limitOf(options);
+    for (const queue of queues) await this.#declarer.declare(queue, limit);
     const batch = this.#publisher.newBatch();
     const results = await Promise.allSettled(
       messages.map(async (message: Message) => {
@@ -204,6 +221,7 @@ export class Client {
     );
     return results.map((result) => {
       if (result.status === "fulfilled") return result.value;
+      for (const queue of queues) this.#declarer.forget(queue);
       throw result.reason instanceof WaybillError ? new BatchError(result.reason, results) : result.reason;
     });
   }
@@ -241,7 +259,7 @@ export class Client {
     if (!/[/:]/.test(queue)) checkName("queue", queue); // the registry validates the other forms
     const connection = this.#connection;
     const request = { queue, options: encodeQueueOptions(config, options.reset) };
-    const limit = limitOf(options.timeoutMs ?? connection.defaultTimeoutMs, options.signal);
+    const limit = this.#limitOf(options);
     const action = `define the queue ${queue}`;
     const reply = await requestService<{ changed: boolean; warnings?: string[] }>(
       connection,
@@ -273,6 +291,8 @@ export class Client {
   async closeExecution(execution: string, options: CloseExecutionOptions = {}): Promise<ExecutionStatus> {
     checkOptions("closeExecution", options, rules.closeExecution);
     const completion = encodeCompletion(checkName("execution", execution), options);
+    const queue = (options.onSuccess ?? options.onEnd)?.to.declaredQueue;
+    if (queue) await this.#declarer.declare(queue, this.#limitOf(options));
     return requestExecution(this.#connection, "close", execution, { completion }, options);
   }
 
@@ -452,12 +472,19 @@ export class Client {
     try {
       await this.#session.close(signal);
     } finally {
+      this.#isFlushing = true;
+      const idle = this.#declarer.idle();
+      if (idle) await completes(idle, Infinity, signal);
       await this.#publisher.close(signal);
       const failure = this.#connection.endError;
       await this.#connection.close();
       await Promise.all([this.#session.wait(), this.#publisher.wait()]);
       this.#closed.resolve(failure);
     }
+  }
+
+  #limitOf({ timeoutMs = this.#connection.defaultTimeoutMs, signal }: RequestOptions): Limit {
+    return limitOf(timeoutMs, signal);
   }
 
   #publish(

@@ -16,6 +16,7 @@ import type { Scheduler } from "./scheduler.js";
 import type { Attempt, LineOwner, Tracker } from "./tracker.js";
 
 const warningShare = 0.8; // of the timeout
+const handBackLogIntervalMs = 60_000;
 
 /** Runs all handlers of a client in place of its consumers, under one concurrency limit. */
 export interface Executor {
@@ -51,6 +52,7 @@ export interface ConsumerOptions {
 export class Consumer {
   isDraining = false;
   #isFifo: boolean;
+  #handBackLoggedAt = -Infinity;
   readonly #line: Line;
   readonly #owner: LineOwner = {
     admit: (attempt) => this.#admit(attempt),
@@ -220,7 +222,15 @@ export class Consumer {
     if (outcome === "failed") log.warn("handler failed", { ...fields, ...splitStack(text) });
     // The cause of a rejection can quote the payload, as that of Delivery.json does.
     else if (outcome === "rejected") log.warn("handler failed", { ...fields, error: splitStack(text).error });
+    else if (outcome === "incompatible") this.#logHandBack({ ...fields, error: text });
     else log.debug("delivery not acknowledged", { ...fields, error: splitStack(text).error });
+  }
+
+  #logHandBack(fields: Record<string, unknown>): void {
+    const now = performance.now();
+    if (now - this.#handBackLoggedAt < handBackLogIntervalMs) return;
+    this.#handBackLoggedAt = now;
+    this.runtime.connection.log.warn("handing back messages that this version cannot decode", fields);
   }
 
   #logFields({ wire }: Attempt) {

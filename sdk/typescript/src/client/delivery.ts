@@ -217,6 +217,9 @@ function encodeProgress(value: unknown): string {
 /** Requeues a delivery without consuming an attempt. */
 export class RequeueError extends Error {}
 
+/** Hands a delivery back for a worker of another version, without consuming an attempt. */
+export class IncompatibleError extends Error {}
+
 export const acknowledged: Settlement = { outcome: "acknowledged", text: "" };
 export const revoked: Settlement = { outcome: "revoked", text: "" };
 export const declined: Settlement = { outcome: "declined", text: "" };
@@ -228,6 +231,7 @@ export function settlementOf(error: unknown, abort: LazyAbort): Settlement {
   const text = error instanceof RequeueError || error instanceof SnoozeError ? errorText(error) : failureText(error);
   if (abort.reason?.kind === "cancelled") return revoked;
   if (error instanceof RequeueError) return { outcome: "cancelled", text };
+  if (error instanceof IncompatibleError) return { outcome: "incompatible", text: errorText(error) };
   if (error instanceof RejectError) return { outcome: "rejected", text };
   // Libraries report an abort with their own errors, so the error cannot show whether the shutdown caused it.
   if (abort.reason?.kind === "shutdown" && !(error instanceof SnoozeError)) return shuttingDown;

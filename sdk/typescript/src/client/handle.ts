@@ -167,7 +167,8 @@ export class MessageHandle<R = Uint8Array> {
   /**
    * Like `wait`, but resolves with the output of the handler.
    *
-   * @throws a {@link ResultError} if there is none, and the errors of `wait`.
+   * @throws a {@link ResultError} if there is none, and the errors of `wait`. The handle of a job or stage throws
+   * INVALID_ARGS for a result that it cannot decode exactly.
    */
   async result(options: RequestOptions = {}): Promise<R> {
     const status = await this.wait(options);

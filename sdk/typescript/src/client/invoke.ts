@@ -2,7 +2,7 @@
 
 import { types } from "node:util";
 import { type Codec, encodeWith, nativeCodec } from "../wire/codec.js";
-import { errorText, RejectError } from "../wire/errors.js";
+import { errorText, RejectError, truncate } from "../wire/errors.js";
 import { FollowUps, maxAttachedBytes } from "../wire/follow-ups.js";
 import type { Settlement, WireDelivery } from "../wire/frames.js";
 import type { Logger } from "../wire/logger.js";
@@ -48,11 +48,12 @@ export interface Target {
   readonly handler: Handler;
   /** Encodes the result. Without a codec, a string is the result itself, and other values are JSON. */
   readonly codec?: Codec | undefined;
-  /** Whether the codec also applies to a Uint8Array, which is otherwise the result itself. */
-  readonly encodesBytes?: boolean;
+  /** Replaces codec, also for a Uint8Array. The message of its error is stored in place of the result. */
+  readonly encodeResult?: (output: unknown) => Uint8Array;
 }
 
 const maxResultBytes = 256 << 10;
+const maxReasonBytes = 1 << 10;
 
 // The size shows that an output is missing, even if the queue has started to keep results while the handler ran.
 const resultOmitted: Settlement = { ...acknowledged, resultSize: 1 };
@@ -75,13 +76,15 @@ export function invoke(target: Target, invocation: Invocation, control: Control,
       return fail(error);
     }
     const followUps = emitted?.end() ?? "";
+    const room = maxAttachedBytes(maxPayload) - followUps.length;
     let settlement = resultOmitted;
     try {
-      settlement = acknowledgmentOf(output, target, wire, maxAttachedBytes(maxPayload) - followUps.length);
+      settlement = acknowledgmentOf(output, target, wire, room);
     } catch (error) {
       // The handler has succeeded, so it must not run again.
       const fields = { ...sourceField(invocation.source, origin), message_id: wire.id, error: errorText(error) };
       log.warn("failed to encode the result; not keeping it", fields);
+      if (target.encodeResult) settlement = unencodableResult(error, room);
     }
     return followUps ? { ...settlement, followUps } : settlement;
   };
@@ -92,13 +95,19 @@ export function invoke(target: Target, invocation: Invocation, control: Control,
   }
 }
 
+function unencodableResult(error: unknown, room: number): Settlement {
+  const reason = Buffer.from(truncate(errorText(error), Math.min(room, maxReasonBytes)));
+  return { ...acknowledged, result: reason.toString("latin1"), resultSize: reason.length + 1 };
+}
+
 /** Returns an acknowledgment with a result, or with only its size if it exceeds room bytes or would not be kept. */
 function acknowledgmentOf(output: unknown, target: Target, wire: WireDelivery, room: number): Settlement {
-  const { codec, encodesBytes } = target;
+  const { codec, encodeResult } = target;
   if (output === undefined) return acknowledged;
-  const isPayload = typeof output === "string" ? !codec : output instanceof Uint8Array && !encodesBytes;
+  const isPayload = !encodeResult && (typeof output === "string" ? !codec : output instanceof Uint8Array);
   if (!wire.keepsResult && !isPayload) return resultOmitted;
-  const data = isPayload ? (output as string | Uint8Array) : encodeWith(codec ?? nativeCodec, "the result", output);
+  const encode = encodeResult ?? ((value) => encodeWith(codec ?? nativeCodec, "the result", value));
+  const data = isPayload ? (output as string | Uint8Array) : encode(output);
   const resultSize = Buffer.byteLength(data);
   if (!wire.keepsResult || resultSize > Math.min(room, maxResultBytes)) return { ...acknowledged, resultSize };
   return { ...acknowledged, resultSize, result: Buffer.from(data).toString("latin1") };

@@ -79,7 +79,7 @@ export type OnDeadLetter = "continue" | "block" | "divert";
 
 /**
  * The options of any kind of queue, for `define`, `work` and `observe`. An omitted option keeps the value that the
- * queue has stored. See docs/reference/queue-options.md.
+ * queue has stored. In an app, it has its default instead. See docs/reference/queue-options.md.
  */
 export interface QueueOptions {
   /** `fifo` delivers each group's messages in order, one at a time. The default is `concurrent`. */
@@ -140,6 +140,11 @@ export interface QueueOptions {
   resultTtlMs?: number | undefined;
   /** Limits the total size of the kept results, from 1 MiB. It requires `resultTtlMs`. The default is 256 MiB. */
   resultMaxBytes?: number | undefined;
+  /**
+   * How long a message waits for a worker that can decode it before it is dead-lettered, in milliseconds since a worker
+   * first handed it back. The default is one hour.
+   */
+  incompatibleGraceMs?: number | undefined;
 }
 
 export interface DefineOptions extends RequestOptions {
@@ -220,6 +225,7 @@ const queue: is.Rules<QueueOptions> = {
   retentionMs: (value, option) => value === Infinity || is.integer(0, maxRetentionMs)(value, option),
   resultTtlMs: is.duration,
   resultMaxBytes: is.integer(1 << 20, 2 ** 50),
+  incompatibleGraceMs: is.duration,
 };
 const queueOptionNames = Object.keys(queue) as (keyof QueueOptions)[];
 const subscription = { name: is.text, concurrency: is.integer(0, maxConcurrency), ...delivery, ...abort };

@@ -57,6 +57,8 @@ export class Session implements Runtime {
   readonly scheduler: Scheduler;
   readonly shared: Runtime["shared"];
   readonly members = new Set<Member>();
+  /** Returns the declaration in each register request of an application's worker. */
+  application: (() => object) | undefined;
   readonly #id = randomBytes(11).toString("hex");
   readonly #unregistered = new Set<Member>(); // members whose first registration is pending
   readonly #withdrawn = new Set<Member>();
@@ -257,6 +259,7 @@ export class Session implements Runtime {
       outcomes: ["acknowledged", "failed", "rejected", "cancelled", "declined", "timeout"],
       frames: true,
       enforces_timeouts: true,
+      application: this.application?.(),
       jobs: !this.#isClosing,
       subscriptions: declarations("subscriptions"),
       functions: declarations("functions"),

@@ -7,6 +7,9 @@ import { encodePayload, type Payload } from "./message.js";
  * Converts inputs and results. An app's codec can use any format. The mesh stores a job as JSON, so an input that is
  * not encoded as a JSON object travels as a Base64 string. The queue options `groupField` and `priorityField` then do
  * not work: pass `group` and `priority` to `enqueue` instead. The codec of `connect` must return JSON.
+ *
+ * An app refuses a value that its codec does not decode to an equal one. If `decode` throws in a worker, the message
+ * is handed back for another version, unless the error is a `RejectError`.
  */
 export interface Codec {
   encode(value: unknown): Payload;

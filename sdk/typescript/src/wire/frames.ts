@@ -31,7 +31,16 @@ export interface WireDelivery {
   readonly payloadLimit?: number | undefined;
 }
 
-type Outcome = "acknowledged" | "failed" | "snoozed" | "rejected" | "cancelled" | "revoked" | "declined" | "timeout";
+type Outcome =
+  | "acknowledged"
+  | "failed"
+  | "snoozed"
+  | "rejected"
+  | "incompatible"
+  | "cancelled"
+  | "revoked"
+  | "declined"
+  | "timeout";
 
 /** The result of a delivery. The outcome `cancelled` requeues the message without consuming an attempt. */
 export interface Settlement {
@@ -40,7 +49,10 @@ export interface Settlement {
   readonly retryAfterMs?: number;
   /** The follow-up frame of an acknowledgment, which must never be sent without it. Each character is one byte. */
   readonly followUps?: string;
-  /** The handler's output, unless it is omitted. Each character is one byte. */
+  /**
+   * The handler's output, unless it is omitted. Each character is one byte. If it is shorter than resultSize, it is
+   * the reason why the output could not be encoded.
+   */
   readonly result?: string;
   /** The size of the handler's output in bytes, even if it is omitted. */
   readonly resultSize?: number;

@@ -5,6 +5,15 @@ import { brand } from "./shared.js";
 import { activeContext, inject } from "./tracing.js";
 import * as is from "./validate.js";
 
+/** @internal A queue of an application, which a producer declares if no worker has done so. */
+export interface DeclaredQueue {
+  readonly application: string;
+  /** The name in the form that `Client.define` takes. */
+  readonly name: string;
+  /** The validated QueueOptions. */
+  readonly options: object;
+}
+
 /** Identifies where a message is published. Create one with {@link queue}, {@link topic} or {@link job}. */
 export class Destination {
   static {
@@ -17,6 +26,8 @@ export class Destination {
   readonly path: string;
   /** @internal */
   readonly functionId: string | undefined;
+  /** @internal */
+  declare declaredQueue?: DeclaredQueue;
 
   /** @internal */
   constructor(name: string, path: string, functionId?: string) {

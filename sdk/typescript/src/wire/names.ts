@@ -19,6 +19,7 @@ const dotted = { maxLength: 200, invalid: /[^\w.-]/u, alphabet: "_, - and dots b
 const withColons = { maxLength: 200, invalid: /[^\w.:-]/u, alphabet: "_, -, : and dots between tokens" };
 
 const grammars = {
+  application: { label: "application name", ...token },
   execution: { label: "execution id", ...token },
   namespace: { label: "namespace", ...token },
   route: { label: "route", ...dotted },

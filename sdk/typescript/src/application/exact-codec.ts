@@ -1,0 +1,72 @@
+import { isUtf8 } from "node:buffer";
+import { type Codec, isObject, jsonCodec } from "../wire/codec.js";
+import { errorText, RejectError } from "../wire/errors.js";
+import { encodePayload } from "../wire/message.js";
+import { applySchema, type Schema } from "./schema.js";
+import { checkJson, checkPreserved, ValueError, writeJson } from "./values.js";
+
+/**
+ * Combines a codec and a schema, so that a value arrives equal to what was sent or is refused with a ValueError. A
+ * malformed payload causes a RejectError.
+ */
+export class ExactCodec implements Codec {
+  readonly isJson: boolean;
+
+  constructor(
+    private readonly kind: "input" | "result",
+    private readonly codec: Codec,
+    readonly schema: Schema | undefined,
+  ) {
+    this.isJson = codec === jsonCodec;
+  }
+
+  /** Encodes a value, and verifies that decode would return it. */
+  encode(value: unknown): Uint8Array {
+    const { schema } = this;
+    if (this.kind === "input" && !isObject(value)) throw new ValueError([], "is not an object of named arguments");
+    if (this.isJson && checkJson(value)) {
+      const json = JSON.stringify(value);
+      if (schema) checkPreserved(value, applySchema(schema, JSON.parse(json)), "schema");
+      return Buffer.from(json);
+    }
+    const data = this.isJson ? Buffer.from(writeJson(value)) : this.#encodeCustom(value);
+    checkPreserved(value, this.decode(data), schema ? "schema" : "codec");
+    return data;
+  }
+
+  /** Decodes and validates a payload. An empty one has no arguments, or no result. */
+  decode(data: Uint8Array): unknown {
+    const value = this.#parse(data);
+    if (this.isJson && value !== undefined) checkJson(value);
+    if (!this.schema) return value;
+    const output = applySchema(this.schema, this.#parse(data)); // a copy, because a schema can modify its argument
+    checkPreserved(value, output, "schema");
+    return output;
+  }
+
+  #encodeCustom(value: unknown): Uint8Array {
+    try {
+      return encodePayload(this.codec.encode(value));
+    } catch (error) {
+      throw new ValueError([], "cannot be encoded by the codec", errorText(error));
+    }
+  }
+
+  #parse(data: Uint8Array): unknown {
+    const value = data.length > 0 ? this.#decodeBytes(data) : undefined;
+    if (this.kind === "result") return value;
+    if (!isObject(value ?? {})) throw new RejectError("the payload is not an object of named arguments");
+    return value ?? {};
+  }
+
+  #decodeBytes(data: Uint8Array): unknown {
+    if (this.isJson && !isUtf8(data)) throw new RejectError("the payload is not JSON in UTF-8");
+    try {
+      return this.codec.decode(data);
+    } catch (error) {
+      if (this.isJson) throw new RejectError("the payload is not JSON");
+      if (error instanceof RejectError) throw error;
+      throw new ValueError([], "cannot be decoded by the codec", errorText(error));
+    }
+  }
+}

@@ -1,0 +1,171 @@
+// Converts values to the JSON forms that all SDKs share, and detects a value that has changed.
+
+import { isDeepStrictEqual, types } from "node:util";
+import { isObject } from "../wire/codec.js";
+import { truncate } from "../wire/errors.js";
+
+export type Path = PropertyKey[];
+type Fields = Record<string, unknown>;
+
+const maxDepth = 200;
+const maxPathBytes = 200;
+const rfc3339 = /^(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.\d{1,3}0*)?(?:Z|[+-]\d\d:\d\d)$/; // in whole milliseconds
+
+/** Explains why a value cannot be transferred exactly. Its message names the field, and never quotes a value. */
+export class ValueError extends Error {
+  constructor(
+    path: Path,
+    fault: string,
+    /** The explanation of a schema or codec, which can quote a value. */
+    readonly hint?: string,
+  ) {
+    const parts = path.map((key, i) => (typeof key === "number" ? `[${key}]` : `${i ? "." : ""}${String(key)}`));
+    super(`${truncate(parts.join(""), maxPathBytes) || "the value"} ${fault}`);
+  }
+}
+
+/**
+ * Throws a ValueError for a value without an exact JSON form. It reports whether the value is native, which means that
+ * JSON.stringify and JSON.parse preserve it. An undefined property counts as absent.
+ */
+export function checkJson(value: unknown, path: Path = []): boolean {
+  if (typeof value === "string") {
+    if (!value.isWellFormed()) throw new ValueError(path, "has a lone surrogate, which is not valid Unicode");
+    return true;
+  }
+  if (typeof value === "number") {
+    if (!Number.isFinite(value)) throw new ValueError(path, "is not a finite number");
+    return !Object.is(value, -0) && Math.abs(value) <= Number.MAX_SAFE_INTEGER;
+  }
+  if (value === null || typeof value === "boolean") return true;
+  if (isList(value) || isRecord(value)) return checkMembers(value, path);
+  if (typeof value === "bigint" || types.isUint8Array(value)) return false;
+  if (!types.isDate(value)) {
+    throw new ValueError(path, `has the type ${typeOf(value)}, which JSON lacks: convert it, or use another codec`);
+  }
+  const year = value.getUTCFullYear();
+  if (!(year >= 1 && year <= 9999)) throw new ValueError(path, "is not a valid Date in the years 1 to 9999");
+  return false;
+}
+
+function checkMembers(container: unknown[] | Fields, path: Path): boolean {
+  checkContainer(container, path);
+  const isArray = Array.isArray(container);
+  let isNative = !("toJSON" in container);
+  for (const key of isArray ? container.keys() : Object.keys(container)) {
+    const member = (container as Fields)[key];
+    if (member === undefined && !isArray) continue;
+    path.push(key);
+    checkJson(key, path);
+    if (!checkJson(member, path)) isNative = false;
+    path.pop();
+  }
+  return isNative;
+}
+
+/** Refuses the parts of an array or object that a walk over its indexes or keys would miss or never finish. */
+function checkContainer(container: object, path: Path): void {
+  if (path.length >= maxDepth) throw new ValueError(path, `is circular, or nested more than ${maxDepth} levels deep`);
+  if (Array.isArray(container) && Object.values(container).length > container.length) {
+    throw new ValueError(path, "is an array with named properties: copy it with [...array]");
+  }
+  for (const key of Object.getOwnPropertySymbols(container)) {
+    if (Object.prototype.propertyIsEnumerable.call(container, key)) throw new ValueError(path, "has a symbol as a key");
+  }
+}
+
+/** Encodes a value that has passed checkJson. JSON.stringify is faster for a native one. */
+export function writeJson(value: unknown): string {
+  if (typeof value === "bigint") return String(value);
+  // These two forms keep a receiver from reading the number as an integer.
+  if (Object.is(value, -0)) return "-0.0";
+  if (typeof value === "number" && Math.abs(value) > Number.MAX_SAFE_INTEGER) return value.toExponential();
+  if (types.isUint8Array(value)) return `"${base64Of(value)}"`;
+  if (isList(value)) return `[${value.map(writeJson).join(",")}]`;
+  if (!isRecord(value)) return JSON.stringify(value);
+  const fields = Object.entries(value).filter(([, member]) => member !== undefined);
+  return `{${fields.map(([key, member]) => `${JSON.stringify(key)}:${writeJson(member)}`).join(",")}}`;
+}
+
+/**
+ * Throws a ValueError unless a codec or schema has preserved a value. A schema may also add fields, and restore a Date,
+ * bytes or an integer from its JSON form.
+ */
+export function checkPreserved(before: unknown, after: unknown, agent: "codec" | "schema", path: Path = []): void {
+  if (Object.is(before, after)) return;
+  if (isList(before) && isList(after) && before.length === after.length) {
+    checkContainer(before, path);
+    for (let i = 0; i < before.length; i++) {
+      path.push(i);
+      checkPreserved(before[i], after[i], agent, path);
+      path.pop();
+    }
+  } else if (isRecord(before) && isObject(after)) {
+    checkFieldsPreserved(before, after as Fields, agent, path);
+  } else if (!isEqual(before, after) && !(agent === "schema" && isRestored(before, after))) {
+    throw new ValueError(path, describeChange(before, after, agent));
+  }
+}
+
+function checkFieldsPreserved(before: Fields, after: Fields, agent: "codec" | "schema", path: Path): void {
+  checkContainer(before, path);
+  for (const key of Object.keys(before)) {
+    if (before[key] === undefined) continue;
+    path.push(key);
+    if (!Object.hasOwn(after, key)) throw new ValueError(path, `is unknown to the ${agent}`);
+    checkPreserved(before[key], after[key], agent, path);
+    path.pop();
+  }
+  if (agent === "schema") return;
+  const added = Object.keys(after).find((key) => before[key] === undefined && after[key] !== undefined);
+  if (added !== undefined) throw new ValueError([...path, added], "would be added by the codec");
+}
+
+function isEqual(a: unknown, b: unknown): boolean {
+  return types.isUint8Array(a) && types.isUint8Array(b) ? Buffer.compare(a, b) === 0 : isDeepStrictEqual(a, b);
+}
+
+/** Reports whether value is exactly what a JSON value represents. */
+function isRestored(json: unknown, value: unknown): boolean {
+  if (isInteger(json) && isInteger(value)) return typeof json !== typeof value && BigInt(json) === BigInt(value);
+  if (typeof json !== "string") return false;
+  if (types.isUint8Array(value)) return base64Of(value) === json;
+  const localTime = rfc3339.exec(json)?.[1];
+  if (!localTime || !types.isDate(value) || Date.parse(json) !== value.getTime()) return false;
+  return new Date(`${localTime}Z`).toISOString().startsWith(localTime); // Date.parse turns February 30 into March
+}
+
+function describeChange(before: unknown, after: unknown, agent: string): string {
+  const [from, to] = [typeOf(before), typeOf(after)];
+  if (agent === "schema" && from === "string") {
+    if (types.isDate(after)) return "is not an RFC 3339 timestamp in whole milliseconds, which a Date requires";
+    if (types.isUint8Array(after)) return "is not the standard, padded Base64 form of the schema's bytes";
+  }
+  if (from === to) return `would be changed by the ${agent}`;
+  return `would change from ${from} to ${to}: declare a schema that preserves it`;
+}
+
+function isInteger(value: unknown): value is number | bigint {
+  return typeof value === "bigint" || Number.isInteger(value);
+}
+
+// isList and isRecord exclude subclasses, but accept the values of another realm, such as that of a Jest test.
+function isList(value: unknown): value is unknown[] {
+  return Array.isArray(value) && Array.isArray(Object.getPrototypeOf(value));
+}
+
+function isRecord(value: unknown): value is Fields {
+  if (!isObject(value)) return false;
+  const prototype = Object.getPrototypeOf(value);
+  if (prototype === Object.prototype || prototype === null) return true;
+  return Object.getPrototypeOf(prototype) === null && Object.keys(prototype).length === 0;
+}
+
+function typeOf(value: unknown): string {
+  if (value === null) return "null";
+  return (typeof value === "object" && Object.getPrototypeOf(value)?.constructor?.name) || typeof value;
+}
+
+function base64Of(bytes: Uint8Array): string {
+  return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length).toString("base64");
+}
