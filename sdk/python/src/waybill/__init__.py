@@ -6,7 +6,7 @@ client on which an `App` is built. All durations are seconds.
 
 from waybill._application._app import App, Invocation, JobHandler, Middleware, StageHandler, current_delivery
 from waybill._application._codec import Codec, JSONCodec
-from waybill._client._client import Client, Scoped, Worker, connect
+from waybill._client._client import Client, Scoped, SyncClient, SyncScoped, SyncWorker, Worker, connect, connect_sync
 from waybill._client._execution import ExecutionCounts, ExecutionState, ExecutionStatus, RouteStatus
 from waybill._client._handle import (
     Handle,
@@ -18,12 +18,12 @@ from waybill._client._handle import (
     ResultNotKept,
     ResultTimeout,
 )
-from waybill._client._sync import SyncClient, SyncScoped, SyncWorker, connect_sync
+from waybill._client._receipt import BatchError, Receipt
 from waybill._client._transaction import publish_tx, publish_tx_async
 from waybill._wire._auth import Auth
 from waybill._wire._delivery import Call, CancelReason, Delivery, FunctionHandler, Handler
-from waybill._wire._errors import BatchError, Cancelled, Code, Outcome, Reject, RetryAfter, Snooze, WaybillError
-from waybill._wire._message import Destination, Job, Message, PublishOptions, Queue, Receipt, Topic
+from waybill._wire._errors import Cancelled, Code, Outcome, Reject, RetryAfter, Snooze, WaybillError
+from waybill._wire._message import Destination, Job, Message, PublishOptions, Queue, Topic
 from waybill._wire._options import (
     ConnectOptions,
     HandlerOptions,

@@ -19,8 +19,8 @@ from typing_extensions import Self, Unpack
 
 from waybill._application import _app
 from waybill._application._app import App, Declared, StageHandler
+from waybill._client._client import connect_sync
 from waybill._client._consumer import Unencodable
-from waybill._client._sync import connect_sync
 from waybill._wire._delivery import Delivery
 from waybill._wire._errors import Code, WaybillError, invalid
 from waybill._wire._message import Message, PublishOptions, Queue

@@ -18,11 +18,10 @@ from typing_extensions import Self, Unpack
 from waybill._application import _codec
 from waybill._application._codec import Codec, JSONCodec
 from waybill._application._queues import Queues
-from waybill._client._client import DEFAULT_URL, Client
+from waybill._client._client import DEFAULT_URL, Client, SyncClient
 from waybill._client._consumer import Unencodable
 from waybill._client._core import BlockingWaiter, Connector, Waiter
 from waybill._client._handle import Handle
-from waybill._client._sync import SyncClient
 from waybill._client._transaction import Executor, publish_tx, publish_tx_async
 from waybill._wire import _names, _options
 from waybill._wire._auth import Auth
@@ -96,7 +95,7 @@ class App:
         self.name = _names.APPLICATION.check(name)
         """The application's name."""
         self._url = url
-        self._options: ConnectOptions = {**options}
+        self._options = ConnectOptions(**options)
         if worker_name is not None:
             self._options["name"] = worker_name
         self._namespace = _names.NAMESPACE.check(options.get("namespace", "default"))

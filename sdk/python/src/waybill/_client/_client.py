@@ -2,29 +2,31 @@
 
 from __future__ import annotations
 
+import functools
 import math
 import threading
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
-from typing import TYPE_CHECKING, Any
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Mapping
+from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from typing_extensions import Self, Unpack
 
 from waybill._client import _execution, _follow_ups, _function, _tracing
 from waybill._client._consumer import Consumer
-from waybill._client._core import Connector, Core, Waiter
+from waybill._client._core import BlockingWaiter, Connector, Core, Waiter
 from waybill._client._execution import ExecutionStatus
 from waybill._client._executor import BoundHandler
 from waybill._client._handle import Handle
 from waybill._client._publisher import Batch, Outgoing
+from waybill._client._receipt import BatchError, Receipt
 from waybill._wire import _names, _options
-from waybill._wire._concurrency import log
+from waybill._wire._concurrency import log, run_inline
 from waybill._wire._delivery import FunctionHandler, Handler
-from waybill._wire._errors import BatchError, Code, WaybillError, check_seconds, invalid, milliseconds
-from waybill._wire._message import Destination, Job, Message, PublishOptions, Queue, Receipt, Topic, payload
+from waybill._wire._errors import Code, WaybillError, check_seconds, invalid, milliseconds
+from waybill._wire._message import Destination, Job, Message, PublishOptions, Queue, Topic, payload
 from waybill._wire._options import ConnectOptions, ListenOptions, ObserveOptions, QueueOptions, WorkOptions
 
-if TYPE_CHECKING:
-    from waybill._client._sync import SyncClient
+P = ParamSpec("P")
+T = TypeVar("T")
 
 DEFAULT_URL = "nats://127.0.0.1:4222"
 
@@ -35,10 +37,10 @@ async def connect(url: str = DEFAULT_URL, **options: Unpack[ConnectOptions]) -> 
     Raises UNAVAILABLE if no node can be reached within 5 s each, FORBIDDEN if the credentials or the server's
     certificate are refused, and INVALID_ARGS if an option is invalid.
     """
-    return await open_client(url, options, Waiter())
+    return await _open_client(url, options, Waiter())
 
 
-async def open_client(url: str, options: ConnectOptions, waiter: Waiter) -> Client:
+async def _open_client(url: str, options: ConnectOptions, waiter: Waiter) -> Client:
     connector = Connector(lambda: (url, options))
     try:
         await connector.open(waiter)
@@ -71,8 +73,6 @@ class Client:
     @property
     def sync(self) -> SyncClient:
         """The same connection with blocking methods, for `def` handlers and other threads."""
-        from waybill._client._sync import SyncClient  # that module imports this one
-
         return SyncClient(self._connector)
 
     async def __aenter__(self) -> Self:
@@ -98,10 +98,9 @@ class Client:
             await self._declare(to)
             item = Outgoing(Message(to, data, **options))
             await self._publish([item], timeout)
-        if isinstance(item.result, Receipt):
-            return item.result
-        assert item.result is not None
-        raise WaybillError(item.result.code, item.result.message)  # several items can share one error object
+        if isinstance(result := self._result_of(item), Receipt):
+            return result
+        raise WaybillError(result.code, result.message)  # several items can share one error object
 
     async def publish_many(self, messages: Iterable[Message], *, timeout: float | None = None) -> list[Receipt]:
         """Publish messages in a pipeline, and return their receipts. Messages to one destination keep their order.
@@ -120,12 +119,20 @@ class Client:
                 await self._declare(item.message.to)
         if items:
             await self._publish(items, timeout)
-        receipts = [item.result for item in items if isinstance(item.result, Receipt)]
-        if len(receipts) == len(items):
+        results = [self._result_of(item) for item in items]
+        receipts = [result for result in results if isinstance(result, Receipt)]
+        if len(receipts) == len(results):
             return receipts
-        results = [item.result for item in items if item.result is not None]
         first = next(result for result in results if isinstance(result, WaybillError))
         raise BatchError(first.code, first.message, results)
+
+    def _result_of(self, item: Outgoing) -> Receipt | WaybillError:
+        assert item.result is not None
+        if isinstance(item.result, WaybillError):
+            return item.result
+        receipt = Receipt._make(item.result)
+        receipt._origin = self._connector, item.message.to
+        return receipt
 
     async def _declare(self, to: Destination, *, again: bool = False) -> None:
         """Create the queue of an application's job or stage, by default only once."""
@@ -148,9 +155,7 @@ class Client:
             raise
         finally:
             for item in items:
-                if isinstance(item.result, Receipt):
-                    item.result._origin = self._connector, item.message.to
-                elif item.message.to._declaration and _is_not_found(item):
+                if item.message.to._declaration and _is_not_found(item):
                     core.declarer.declared.discard(item.message.to._declaration.queue)
                 if item.span:
                     _tracing.end_request(item.span, item.result or interruption)
@@ -438,3 +443,100 @@ class Scoped:
         kind = "observe" if "observer_id" in options or "consumer_group" in options else "listen"
         bound = self._client._bind(handler)
         return await self._client._subscribe_topic(kind, source, bound, {"execution": self.execution, **named})
+
+
+def connect_sync(url: str = DEFAULT_URL, **options: Unpack[ConnectOptions]) -> SyncClient:
+    """Connect to a mesh without an event loop. The arguments and errors are those of `connect`."""
+    return run_inline(_open_client(url, options, BlockingWaiter())).sync
+
+
+def _blocking(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[Any, P], T]:
+    """Derive a blocking method, with the same signature and documentation, from one of the wrapped object."""
+
+    @functools.wraps(method)
+    def block(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return run_inline(method(self._wrapped, *args, **kwargs))
+
+    return block
+
+
+def _subscribing(
+    method: Callable[Concatenate[Any, P], Coroutine[Any, Any, Worker]],
+) -> Callable[Concatenate[Any, P], SyncWorker]:
+    """Like `_blocking`, for a method that returns a worker."""
+
+    @functools.wraps(method)
+    def block(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> SyncWorker:
+        return SyncWorker(run_inline(method(self._wrapped, *args, **kwargs)))
+
+    return block
+
+
+class SyncWorker:
+    """A `Worker` whose methods block."""
+
+    def __init__(self, worker: Worker) -> None:
+        self._wrapped = worker
+        self.id = worker.id
+        self.observer_id = worker.observer_id
+
+    stop = _blocking(Worker.stop)
+
+
+class SyncScoped:
+    """A `Scoped` client whose methods block."""
+
+    def __init__(self, scoped: Scoped) -> None:
+        self._wrapped = scoped
+        self.execution = scoped.execution
+
+    publish = _blocking(Scoped.publish)
+    subscribe = _subscribing(Scoped.subscribe)
+
+
+class SyncClient:
+    """A `Client` whose methods block, created by `connect_sync` or `Client.sync`. It is safe for use by many threads.
+
+    Its `async def` handlers run on an event loop that the client owns.
+    """
+
+    def __init__(self, connector: Connector) -> None:
+        self._wrapped = Client(connector, BlockingWaiter())
+
+    @property
+    def aio(self) -> Client:
+        """The same connection with awaitable methods, for `async def` handlers."""
+        return Client(self._wrapped._connector, Waiter())
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.close()
+
+    def scoped(self, execution: str) -> SyncScoped:
+        """Return a view of this client that is confined to the queues of one execution. Raises INVALID_NAME."""
+        return SyncScoped(self._wrapped.scoped(execution))
+
+    def message(self, handle: str) -> Handle[bytes]:
+        """Return the `Handle` with this `id`, which may come from another process. Raises INVALID_ARGS if malformed."""
+        return self._wrapped.message(handle)
+
+    publish = _blocking(Client.publish)
+    publish_many = _blocking(Client.publish_many)
+    enqueue = _blocking(Client.enqueue)
+    define = _blocking(Client.define)
+    call = _blocking(Client.call)
+    execution_status = _blocking(Client.execution_status)
+    close_execution = _blocking(Client.close_execution)
+    cancel_execution = _blocking(Client.cancel_execution)
+    wait_execution = _blocking(Client.wait_execution)
+    work = _subscribing(Client.work)
+    work_all = _subscribing(Client.work_all)
+    listen = _subscribing(Client.listen)
+    observe = _subscribing(Client.observe)
+    observe_function = _subscribing(Client.observe_function)
+    handle = _subscribing(Client.handle)
+    run = _blocking(Client.run)
+    wait_closed = _blocking(Client.wait_closed)
+    close = _blocking(Client.close)

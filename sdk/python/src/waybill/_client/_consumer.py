@@ -16,7 +16,7 @@ from waybill._client._executor import BoundHandler, Executor, Run
 from waybill._client._follow_ups import FollowUps, acknowledgment_limit
 from waybill._client._limiter import Limiter
 from waybill._client._line import Line
-from waybill._client._tracker import OUTCOME_PREFIX, Shard, Tracker
+from waybill._client._tracker import OUTCOME_PREFIX, DeliveryRun, Shard, Tracker
 from waybill._wire._concurrency import Flag, log
 from waybill._wire._connection import Connection
 from waybill._wire._delivery import Call, Delivery
@@ -58,7 +58,7 @@ class Runtime:
 
     connection: Connection
     executor: Executor
-    tracker: Tracker
+    tracker: Tracker[Attempt]
     tracing: _tracing.Tracing
     drain_timeout: float
     creates_spans: bool = False
@@ -96,7 +96,7 @@ class Consumer:
         """The attempts that wait in this worker, because the mesh cannot snooze."""
         self._incompatible_logged_at = -math.inf
 
-    def receive(self, shard: Shard, item: Item, now: float) -> None:
+    def receive(self, shard: Shard[Attempt], item: Item, now: float) -> None:
         """Run a delivery that is not a duplicate."""
         _, token, _, _, delivery = item
         if not (handler := self.find_handler()):
@@ -128,36 +128,33 @@ class Consumer:
         return await self.limiter.drain(timeout)
 
 
-class Attempt(Run):
+class Attempt(DeliveryRun):
     """The run of one delivery."""
 
     __slots__ = (
         "consumer",
-        "shard",
-        "token",
         "delivery",
         "term",
         "valid_until",
         "checked_at",
         "is_parked",
-        "arrived_at",
-        "began_at",
-        "was_blocked",
         "_flags",
+        "_follow_ups",
         "_span",
         "_outcome",
         "_progress",
         "_is_throttled",
     )
 
-    def __init__(self, consumer: Consumer, handler: BoundHandler, shard: Shard, item: Item, now: float) -> None:
+    def __init__(
+        self, consumer: Consumer, handler: BoundHandler, shard: Shard[Attempt], item: Item, now: float
+    ) -> None:
         _, self.token, timeout_ms, self._flags, delivery = item
         context = handler.unsampled_context if self._flags & FLAG_UNSAMPLED else handler.context
         argument = Call(delivery.data, delivery) if consumer.calls_function else delivery
         Run.__init__(self, handler, argument, context, timeout_ms, math.inf)  # begin sets the deadline
         self.arrived_at = self.began_at = now
         self.was_blocked = False
-        """Whether the attempt did not begin because its predecessor blocked the event loop."""
         self.consumer = consumer
         self.shard = shard
         self.delivery: Delivery = delivery
@@ -169,13 +166,13 @@ class Attempt(Run):
         self.checked_at = now
         self.is_parked = False
         """Whether the handler waits for a revalidation."""
+        self._follow_ups: FollowUps | None = None
         self._span: Span | None = None
         self._outcome = _INTERNAL_FAILURE
         self._progress = ""
         self._is_throttled = False
 
     def is_assigned(self, now: float) -> bool:
-        """Report whether the delivery is certain not to have been reassigned."""
         connection = self.consumer.runtime.connection
         return now < connection.contact_until and self.term == connection.term or now < self.valid_until
 
@@ -191,7 +188,7 @@ class Attempt(Run):
         self.delivery._on_progress = self._set_progress
         if self.delivery.route:
             max_payload = consumer.runtime.connection.max_payload
-            self.delivery._follow_ups = FollowUps(self.delivery.execution, self.token, max_payload)
+            self._follow_ups = self.delivery._follow_ups = FollowUps(self.delivery.execution, self.token, max_payload)
         may_start_trace = consumer.runtime.creates_spans and not self._flags & FLAG_UNSAMPLED
         if may_start_trace or "traceparent" in self.delivery.headers:
             traced = bool(self._flags & FLAG_TRACED)
@@ -205,8 +202,7 @@ class Attempt(Run):
         self.ended_at = now = monotonic()
         self.adjust_deadline(now)
         self.delivery._on_progress = None
-        follow_ups = self.delivery._follow_ups
-        acknowledgment = follow_ups.end() if follow_ups else ACKNOWLEDGED
+        acknowledgment = self._follow_ups.end() if self._follow_ups else ACKNOWLEDGED
         if error is not None:
             self._outcome = self._outcome_of(error)
         else:
@@ -313,7 +309,6 @@ class Attempt(Run):
             self.hand_back()
 
     def hand_back(self) -> None:
-        """Return the delivery to its queue without consuming an attempt."""
         if self.is_assigned(monotonic()):
             self.consumer.runtime.tracker.settle(self, _SHUTTING_DOWN if self.has_begun else DECLINED)
         else:

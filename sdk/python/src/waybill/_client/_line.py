@@ -5,16 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from time import monotonic
-from typing import TYPE_CHECKING
+from typing import Any
 
 from waybill._client._executor import Executor
 from waybill._client._limiter import Limiter
-from waybill._client._tracker import Shard, Tracker
+from waybill._client._tracker import DeliveryRun, Shard, Tracker
 from waybill._wire._frames import HOLD, OVERDUE, READY
 from waybill._wire._options import DEFAULT_CONCURRENCY, MAX_CONCURRENCY
-
-if TYPE_CHECKING:
-    from waybill._client._consumer import Attempt
 
 _MAX_WAIT = 0.1  # after which a delivery that cannot start is declined
 _MAX_LOOP_WAIT = 1  # replaces _MAX_WAIT while other code blocks the event loop
@@ -23,7 +20,7 @@ _REFILL_WAIT = 0.02  # for a router to use a released hold
 _HOLD_TIMEOUT = 5  # after which a router releases a hold itself
 
 
-class Line(Limiter["Attempt"]):
+class Line(Limiter[DeliveryRun]):
     """Enforces the concurrency of a subscription, which each router fills separately.
 
     It declines the deliveries that cannot start soon. Each leaves a hold, which keeps one slot occupied at its router.
@@ -31,23 +28,23 @@ class Line(Limiter["Attempt"]):
     event loop, the limit is 1, so that other workers receive the remaining messages.
     """
 
-    def __init__(self, executor: Executor, tracker: Tracker, limit: int | None, label: str) -> None:
+    def __init__(self, executor: Executor, tracker: Tracker[Any], limit: int | None, label: str) -> None:
         self._is_mesh_default = limit is None
         limit = MAX_CONCURRENCY if limit is None else limit
         super().__init__(executor, limit, label)
         self._tracker = tracker
         self._concurrency = limit
-        self._holds: deque[tuple[Shard, bytes, float]] = deque()
+        self._holds: deque[tuple[Shard[Any], bytes, float]] = deque()
         self._expected = 0  # released holds for which no delivery has arrived yet
         self._moved_at = 0.0  # when a slot was last taken
         # The attempts that have a slot but have not begun, with the time at which they got it. The thread that pops an
         # attempt decides whether it runs.
-        self._unclaimed: dict[Attempt, float] = {}
+        self._unclaimed: dict[DeliveryRun, float] = {}
         self._claimed_at = 0.0
         self._wait_timer: asyncio.TimerHandle | None = None
         self._refill_timer: asyncio.TimerHandle | None = None
 
-    def submit(self, run: Attempt) -> None:
+    def submit(self, run: DeliveryRun) -> None:
         now = run.arrived_at = monotonic()
         if self._expected:
             self._expected -= 1
@@ -58,7 +55,7 @@ class Line(Limiter["Attempt"]):
             self._arm_wait_timer()
         self._release_holds()
 
-    def claim(self, run: Attempt, now: float) -> bool:
+    def claim(self, run: DeliveryRun, now: float) -> bool:
         """Report on the handler's thread whether an attempt may begin."""
         since = self._unclaimed.pop(run, None)
         if since is None:
@@ -78,11 +75,11 @@ class Line(Limiter["Attempt"]):
             if timer:
                 timer.cancel()
 
-    def _start(self, run: Attempt) -> None:
+    def _start(self, run: DeliveryRun) -> None:
         self._unclaimed[run] = self._moved_at = monotonic()
         super()._start(run)
 
-    def _finish(self, run: Attempt) -> None:
+    def _finish(self, run: DeliveryRun) -> None:
         at_least = 0
         if not run.has_begun:
             self._unclaimed.pop(run, None)
@@ -104,21 +101,21 @@ class Line(Limiter["Attempt"]):
         super()._finish(run)
         self._release_holds(at_least)
 
-    def _time_out(self, run: Attempt) -> None:
+    def _time_out(self, run: DeliveryRun) -> None:
         if self._is_mesh_default and not self._overdue:  # only the router knows the limit, and it ignores overdue runs
             self._limit = self._concurrency = max(DEFAULT_CONCURRENCY, len(self._active))
         self._signal_overdue(run)
         super()._time_out(run)
 
-    def _signal_overdue(self, run: Attempt) -> None:
+    def _signal_overdue(self, run: DeliveryRun) -> None:
         if run.argument._reason != "revoked":  # another worker may hold the same token
             self._tracker.signal(run.shard, run.token, OVERDUE)
 
-    def _decline(self, run: Attempt) -> None:
+    def _decline(self, run: DeliveryRun) -> None:
         self._hold(run)
         run.report()
 
-    def _hold(self, run: Attempt) -> None:
+    def _hold(self, run: DeliveryRun) -> None:
         now = monotonic()
         if not self.is_closed and not run.argument._reason and run.is_assigned(now):
             self._tracker.signal(run.shard, run.token, HOLD)
@@ -164,7 +161,7 @@ class Line(Limiter["Attempt"]):
         if self._queue or self._unclaimed or self._active and self._limit < self._concurrency:
             self._arm_wait_timer()
 
-    def _check_event_loop(self, stale: list[Attempt], now: float) -> None:
+    def _check_event_loop(self, stale: list[DeliveryRun], now: float) -> None:
         # Only this line's handlers lower the limit. Otherwise other code that keeps the loop busy could starve it.
         if any(run.occupies_event_loop() for run in self._active):
             self._limit = 1

@@ -16,7 +16,7 @@ from waybill._client._shards import Shards
 from waybill._wire._concurrency import Flag, Tasks
 from waybill._wire._connection import Connection, is_no_responders
 from waybill._wire._errors import Code, WaybillError, closed, decode_reply, error_in, is_transient
-from waybill._wire._message import Message, Receipt
+from waybill._wire._message import Confirmation, Message
 
 _CHECK_INTERVAL = 0.05
 _RESEND_INTERVAL = 1.0
@@ -51,7 +51,7 @@ class Outgoing:
         self.headers = message._headers
         self.unsampled = False
         self.span: Span | None = None
-        self.result: Receipt | WaybillError | None = None
+        self.result: Confirmation | WaybillError | None = None
         self.id = ""
         self.index = 0
         self.subject = ""
@@ -98,7 +98,7 @@ class Batch:
         self.remaining = len(items)
         self.abandoned = False  # set by the caller's thread
 
-    def complete(self, item: Outgoing, result: Receipt | WaybillError) -> None:
+    def complete(self, item: Outgoing, result: Confirmation | WaybillError) -> None:
         item.result = result
         self.remaining -= 1
         if not self.remaining:
@@ -275,9 +275,9 @@ class Pipeline:
         item.unknown += 1
         return True
 
-    def receive(self, item: Outgoing, reply: str, result: Receipt | WaybillError) -> None:
+    def receive(self, item: Outgoing, reply: str, result: Confirmation | WaybillError) -> None:
         now = monotonic()
-        if isinstance(result, Receipt):
+        if isinstance(result, Confirmation):
             self._last_stored = max(self._last_stored, item.index)
             self.finish(item, result)
         else:
@@ -303,7 +303,7 @@ class Pipeline:
         if item.index == self._head:
             self.resend_at, self._backoff = now + self._backoff, min(2 * self._backoff, _MAX_BACKOFF)
 
-    def finish(self, item: Outgoing, result: Receipt | WaybillError) -> None:
+    def finish(self, item: Outgoing, result: Confirmation | WaybillError) -> None:
         """Record a result. An error is TIMEOUT exactly if the message may have been stored."""
         if item.unknown and isinstance(result, WaybillError):
             cause = f" ({result})" if item.refusal or not is_transient(result) else ""
@@ -359,14 +359,14 @@ def _by_destination(items: list[Outgoing]) -> Iterable[list[Outgoing]]:
     return groups.values()
 
 
-def _parse_receipt(message: Msg, item: Outgoing) -> Receipt | WaybillError:
+def _parse_receipt(message: Msg, item: Outgoing) -> Confirmation | WaybillError:
     if is_no_responders(message):
         return _no_router()
     reply = decode_reply(message.data)
     if isinstance(reply, dict) and "error" not in reply:
         key_held = reply.get("key_held", False)
         duplicate = key_held or (reply.get("duplicate", False) and "Nats-Msg-Id" in item.headers)
-        return Receipt(
+        return Confirmation(
             reply.get("message_id", ""),
             duplicate,
             reply.get("listeners", 0),

@@ -37,7 +37,7 @@ async def revalidate_forever(runtime: Runtime, worker_id: str) -> None:
         await asyncio.gather(*checks)
 
 
-async def _revalidate(runtime: Runtime, worker_id: str, shard: Shard, attempts: list[Attempt]) -> None:
+async def _revalidate(runtime: Runtime, worker_id: str, shard: Shard[Attempt], attempts: list[Attempt]) -> None:
     connection, sent_at = runtime.connection, monotonic()
     term = connection.term if sent_at < connection.contact_until else -1
     body = {"worker_id": worker_id, "tokens": [attempt.token.decode() for attempt in attempts]}

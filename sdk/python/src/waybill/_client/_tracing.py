@@ -16,7 +16,7 @@ from waybill._wire._delivery import Delivery
 from waybill._wire._errors import WaybillError
 from waybill._wire._failure import without_stack
 from waybill._wire._frames import Outcome
-from waybill._wire._message import Receipt
+from waybill._wire._message import Confirmation
 
 Attributes = dict[str, str | int]
 
@@ -151,7 +151,7 @@ def extract(headers: Mapping[str, str]) -> trace.SpanContext:
 
 def end_request(span: Span, result: object) -> None:
     """End the span of a publish or call with its receipt or exception."""
-    if isinstance(result, Receipt):
+    if isinstance(result, Confirmation):
         span.set_attribute("messaging.message.id", result.message_id)
     elif isinstance(result, BaseException):
         _fail(span, str(result.code) if isinstance(result, WaybillError) else type(result).__name__, str(result))

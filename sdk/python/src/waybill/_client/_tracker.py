@@ -5,14 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from time import monotonic
-from typing import TYPE_CHECKING, NamedTuple
+from typing import Any, Generic, NamedTuple, TypeVar
 
+from waybill._client._executor import Run
 from waybill._wire._connection import Connection
 from waybill._wire._failure import without_stack
 from waybill._wire._frames import REVOKED, VERSION, Outcome, encode_outcome
-
-if TYPE_CHECKING:
-    from waybill._client._consumer import Attempt
 
 OUTCOME_PREFIX = "wb.v1.outcome."
 
@@ -21,13 +19,37 @@ _MAX_OUTCOMES = 65536
 _MAX_OUTCOME_BYTES = 16 << 20
 
 
-class Shard:
+class DeliveryRun(Run):
+    """The part of an attempt that tracking and flow control use."""
+
+    __slots__ = ("arrived_at", "began_at", "shard", "token", "was_blocked")
+
+    shard: Shard[Any]
+    token: bytes
+    arrived_at: float
+    began_at: float
+    was_blocked: bool
+    """Whether the attempt did not begin because its predecessor blocked the event loop."""
+
+    def is_assigned(self, now: float) -> bool:
+        """Report whether the delivery is certain not to have been reassigned."""
+        raise NotImplementedError
+
+    def hand_back(self) -> None:
+        """Return the delivery to its queue without consuming an attempt."""
+        raise NotImplementedError
+
+
+R = TypeVar("R", bound=DeliveryRun)
+
+
+class Shard(Generic[R]):
     """What a worker knows about the deliveries of one shard, by token."""
 
     def __init__(self, name: str) -> None:
         self.name = name
         self.epoch = 0
-        self.running: dict[bytes, Attempt] = {}
+        self.running: dict[bytes, R] = {}
         self.finished: dict[bytes, Outcome] = {}
         self.unsent: dict[bytes, Outcome] = {}
         self.outbox: list[bytes] = []  # the unsent outcomes and signals, encoded and in order
@@ -37,28 +59,28 @@ class Sent(NamedTuple):
     """Outcomes that were sent together."""
 
     at: float
-    shard: Shard
+    shard: Shard[Any]
     outcomes: dict[bytes, Outcome]
     size: int
 
 
-class Tracker:
+class Tracker(Generic[R]):
     """Ensures that a duplicate delivery runs once, and that an outcome lost with a connection can be sent again."""
 
     def __init__(self, connection: Connection) -> None:
-        self.shards: dict[str, Shard] = {}
+        self.shards: dict[str, Shard[R]] = {}
         self._connection = connection
         self._history: deque[Sent] = deque()
         self._history_count = self._history_size = 0
-        self._unsent: list[Shard] = []
+        self._unsent: list[Shard[R]] = []
 
-    def shard(self, name: str, epoch: int = 0) -> Shard:
+    def shard(self, name: str, epoch: int = 0) -> Shard[R]:
         """Return a shard, after recording the epoch if it is the highest so far."""
         shard = self.shards.get(name) or self.shards.setdefault(name, Shard(name))
         shard.epoch = max(shard.epoch, epoch)
         return shard
 
-    def is_duplicate(self, shard: Shard, token: bytes) -> bool:
+    def is_duplicate(self, shard: Shard[R], token: bytes) -> bool:
         """Report whether a delivery must not run, and repeat its outcome if it has one."""
         if token in shard.finished:
             if shard.finished[token].name not in ("cancelled", "declined"):
@@ -67,7 +89,7 @@ class Tracker:
             del shard.finished[token]
         return token in shard.running
 
-    def settle(self, attempt: Attempt, outcome: Outcome) -> None:
+    def settle(self, attempt: R, outcome: Outcome) -> None:
         """Record and send an outcome, unless the attempt has already ended."""
         shard, token = attempt.shard, attempt.token
         if shard.running.get(token) is attempt:
@@ -75,13 +97,13 @@ class Tracker:
             shard.finished[token] = outcome
             self._send(shard, token, outcome)
 
-    def discard(self, attempt: Attempt) -> None:
+    def discard(self, attempt: R) -> None:
         """Delete an attempt that another worker may hold by now. It runs again if it is delivered again."""
         if attempt.shard.running.get(attempt.token) is attempt:
             del attempt.shard.running[attempt.token]
             self._send(attempt.shard, attempt.token, REVOKED)
 
-    def answer(self, shard: Shard, token: bytes, outcome: Outcome) -> None:
+    def answer(self, shard: Shard[R], token: bytes, outcome: Outcome) -> None:
         """Record and send the outcome of a delivery that is not running."""
         shard.finished[token] = outcome
         self._send(shard, token, outcome)
@@ -98,11 +120,11 @@ class Tracker:
             if at >= self._connection.flushed_at:
                 self._write(shard, {t: outcome for t, outcome in outcomes.items() if shard.finished.get(t) is outcome})
 
-    def resend_requested(self, shard: Shard, tokens: list[bytes]) -> None:
+    def resend_requested(self, shard: Shard[R], tokens: list[bytes]) -> None:
         """Send the retained outcomes again whose follow-ups or results a router has requested."""
         self._write(shard, {token: shard.finished[token] for token in tokens if token in shard.finished})
 
-    def report(self, shard: Shard) -> dict[str, object]:
+    def report(self, shard: Shard[R]) -> dict[str, object]:
         """Return the in-flight report: all running deliveries, and the newest outcomes that fit."""
         running = [token.decode() for token in shard.running]
         space = self._connection.max_payload // 2 - sum(len(token) + 4 for token in running)
@@ -136,7 +158,7 @@ class Tracker:
         while self._history_count > _MAX_OUTCOMES or self._history_size > _MAX_OUTCOME_BYTES:
             self._evict()
 
-    def signal(self, shard: Shard, token: bytes, value: Outcome) -> None:
+    def signal(self, shard: Shard[R], token: bytes, value: Outcome) -> None:
         """Send a value once, in order with the outcomes."""
         if not shard.outbox:
             if not self._unsent:
@@ -144,14 +166,14 @@ class Tracker:
             self._unsent.append(shard)
         shard.outbox.append(encode_outcome(token, value))
 
-    def _send(self, shard: Shard, token: bytes, outcome: Outcome) -> None:
+    def _send(self, shard: Shard[R], token: bytes, outcome: Outcome) -> None:
         self.signal(shard, token, outcome)
         shard.unsent[token] = outcome
 
-    def _write(self, shard: Shard, outcomes: dict[bytes, Outcome]) -> None:
+    def _write(self, shard: Shard[R], outcomes: dict[bytes, Outcome]) -> None:
         self._write_items(shard, list(map(encode_outcome, outcomes, outcomes.values())))
 
-    def _write_items(self, shard: Shard, items: list[bytes]) -> int:
+    def _write_items(self, shard: Shard[R], items: list[bytes]) -> int:
         """Send encoded outcomes if there is a connection, and return their size."""
         step = max(1, self._connection.max_payload // 2 // max(map(len, items), default=1))
         for start in range(0, len(items), step):

@@ -7,16 +7,12 @@ import threading
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from datetime import datetime, timezone
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any, Literal, Protocol
 
-from typing_extensions import Unpack
+from typing_extensions import Self, Unpack
 
 from waybill._wire._errors import Cancelled, Code, Outcome, WaybillError, invalid
-
-if TYPE_CHECKING:
-    from waybill._client._follow_ups import FollowUps
-    from waybill._wire._message import PublishOptions
-    from waybill._worker._pool import Process
+from waybill._wire._message import PublishOptions
 
 CancelReason = Literal["timeout", "shutdown", "revoked", "cancelled"]
 """Why a handler was cancelled: its timeout expired, the drain timeout expired, its delivery was reassigned, or an
@@ -24,6 +20,22 @@ operator cancelled its message."""
 
 _EVENT_LOCK = threading.Lock()
 _MAX_PROGRESS_BYTES = 4096
+
+
+class HandlerProcess(Protocol):
+    """The process in which the worker command runs a handler."""
+
+    def cancel(self) -> None: ...
+    def handler_seconds(self) -> float: ...
+
+
+class FollowUpBuffer(Protocol):
+    """Collects the follow-ups of one attempt. The client's `FollowUps` implements it."""
+
+    def add(self, route: str, data: bytes | str, options: PublishOptions, payload_limit: int) -> None: ...
+    def enter(self) -> None: ...
+    def take(self) -> Self | None: ...
+    def adopt(self, taken: Any) -> None: ...
 
 
 class Input:
@@ -35,7 +47,7 @@ class Input:
     """The payload."""
     _reason: CancelReason | None
     _event: threading.Event | None
-    _process: Process | None  # runs the handler, under the worker command
+    _process: HandlerProcess | None  # runs the handler, under the worker command
 
     def json(self) -> Any:
         """Decode the payload as JSON. Raises ValueError if it is malformed."""
@@ -119,7 +131,7 @@ class Delivery(Input):
         self.route = ""
         self.topic = ""
         """Set instead of `route` for a topic message."""
-        self._follow_ups: FollowUps | None = None
+        self._follow_ups: FollowUpBuffer | None = None
         self._payload_limit = 1 << 20  # a frame omits the default
         self._on_progress: Callable[[str], None] | None = None
 

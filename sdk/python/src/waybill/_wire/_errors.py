@@ -5,11 +5,6 @@ from __future__ import annotations
 import enum
 import json
 import math
-from collections.abc import Sequence
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from waybill._wire._message import Receipt
 
 MAX_ERROR_BYTES = 8192
 MAX_SECONDS = 10 * 365 * 24 * 3600
@@ -73,17 +68,6 @@ class WaybillError(Exception):
 
     def __str__(self) -> str:
         return f"{self.code}: {self.message}"
-
-
-class BatchError(WaybillError):
-    """At least one message of `publish_many` failed. The code and message are those of the first failure.
-
-    `results` has a receipt or an error for each message, in the order of the batch.
-    """
-
-    def __init__(self, code: Code, message: str, results: Sequence[Receipt | WaybillError] = ()) -> None:
-        super().__init__(code, message)
-        self.results = results
 
 
 class Reject(Exception):

@@ -1,21 +1,17 @@
-"""Destinations, messages to publish and their receipts."""
+"""Destinations, messages to publish and their confirmations."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Mapping
 from datetime import datetime, timezone
-from typing import TYPE_CHECKING, NamedTuple, TypedDict
+from typing import NamedTuple, TypedDict
 
 from typing_extensions import Unpack
 
 from waybill._wire import _names
 from waybill._wire._errors import Code, WaybillError, invalid, milliseconds
 from waybill._wire._options import check_known, integer
-
-if TYPE_CHECKING:
-    from waybill._client._core import Connector
-    from waybill._client._handle import Handle
 
 _MAX_HEADER_BYTES = 64 << 10
 _HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
@@ -105,7 +101,9 @@ class PublishOptions(TypedDict, total=False):
     """An id that is delivered with a job. At most 256 bytes."""
 
 
-class _ReceiptFields(NamedTuple):
+class Confirmation(NamedTuple):
+    """The mesh's reply to a publish."""
+
     message_id: str
     duplicate: bool
     """Whether nothing was stored because of `dedup_id` or `unique_key`. `message_id` is then the earlier message's."""
@@ -118,26 +116,6 @@ class _ReceiptFields(NamedTuple):
     """Whether nothing was stored because the pending message `message_id` holds the `unique_key`."""
     replaced: str | None = None
     """The id of the pending message that this one has replaced."""
-
-
-class Receipt(_ReceiptFields):
-    """The confirmation that a published message is stored."""
-
-    _origin: tuple[Connector, Destination] | None = None  # not a field, because callers may unpack the tuple
-
-    @property
-    def handle(self) -> Handle[bytes]:
-        """The means to follow or cancel the message. Raises UNSUPPORTED for a topic message."""
-        from waybill._client._handle import Handle  # that module imports this one
-
-        if self._origin is None:
-            raise invalid("a copied receipt has no client: pass receipt.handle.id to Client.message instead")
-        if not (id := handle_of(self._origin[1], self.message_id)):
-            raise WaybillError(Code.UNSUPPORTED, "a topic message has one state per subscriber, and so no handle")
-        return Handle(id, self._origin[0], bytes)
-
-    def __getstate__(self) -> None:
-        return None  # a client cannot be pickled
 
 
 def handle_of(to: Destination, message_id: str) -> str:

@@ -23,8 +23,7 @@ from typing import Any, NamedTuple
 from waybill._application._app import App, Declared
 from waybill._client import _signals, _tracing
 from waybill._client._consumer import Unencodable
-from waybill._client._follow_ups import FollowUps
-from waybill._wire._delivery import CancelReason, Delivery
+from waybill._wire._delivery import CancelReason, Delivery, FollowUpBuffer
 from waybill._wire._errors import invalid
 from waybill._wire._failure import Failure
 
@@ -50,7 +49,7 @@ class Reply(NamedTuple):
     """The end of a run."""
 
     result: bytes | Unencodable | Failure
-    follow_ups: FollowUps | None
+    follow_ups: FollowUpBuffer | None
     peak_bytes: int
 
 

@@ -15,9 +15,9 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 from waybill._application._app import App, Declared
+from waybill._client._client import SyncClient, connect_sync
 from waybill._client._core import Core
 from waybill._client._executor import Remote
-from waybill._client._sync import SyncClient, connect_sync
 from waybill._wire._concurrency import log, run_inline
 from waybill._wire._errors import WaybillError, invalid
 from waybill._wire._options import DEFAULT_CONCURRENCY
