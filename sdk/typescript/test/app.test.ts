@@ -68,3 +68,12 @@ test("an invalid declaration, input or handle is refused without a connection", 
 test("startMesh explains a missing program", async () => {
   await assert.rejects(startMesh({ program: "no-such-program" }), /UNAVAILABLE.*WAYBILL_PROGRAM/);
 });
+
+test("message and emit validate their input", async () => {
+  const app = createApp("shop");
+  const next = app.externalStage("next", { schema: z.object({ n: z.number() }) });
+  const input = { n: 1, extra: 2 };
+  const first = app.stage("first", {}, (_, { emit }) => emit(next, input));
+  assert.throws(() => next.message("E", input), /INVALID_ARGS.*extra is unknown/);
+  await assert.rejects(runHandler(first, {}), /INVALID_ARGS.*extra is unknown/);
+});

@@ -16,6 +16,7 @@ export class FakeConnection extends EventEmitter {
   readonly lease = new Lease();
   readonly log = { debug() {}, info() {}, warn() {}, error() {} };
   readonly maxPayload = 1024;
+  readonly defaultTimeoutMs = 10_000;
   shards = 16;
   isOnline = true;
   #sent: Sent[] = [];

@@ -1,0 +1,138 @@
+// These tests need the program `waybill`. test/polyglot provides it.
+
+import assert from "node:assert/strict";
+import { after, type TestContext, test } from "node:test";
+import { deserialize, serialize } from "node:v8";
+import { z } from "zod";
+import { type App, type AppOptions, createApp, type JobContext } from "../src/index.js";
+import { startMesh } from "../src/testing.js";
+import { deferred } from "../src/wire/async.js";
+
+const mesh = await startMesh();
+after(mesh.stop);
+
+const logger = { debug() {}, info() {}, warn() {}, error() {} };
+const kept = { resultTtlMs: 60_000 };
+const limit = { timeoutMs: 60_000 };
+const maxRetriesOf = (_: object, { delivery }: JobContext) => delivery.maxRetries;
+
+function newApp(t: TestContext, name: string, options: AppOptions = {}): App {
+  const app = createApp(name, { url: mesh.url, logger, ...options });
+  t.after(() => app.close());
+  return app;
+}
+
+async function startWorker(t: TestContext, app: App) {
+  const { client } = await app.open(app.localExecutor(10));
+  t.after(() => client.close());
+  await app.serve(client, 10);
+  return client;
+}
+
+test("an old worker hands a new parameter back without an attempt, and warns once", async (t) => {
+  const warned = deferred();
+  const warn = t.mock.fn((_message: string, _fields?: Record<string, unknown>) => warned.resolve());
+  const [old, current] = [newApp(t, "rolling", { logger: { ...logger, warn } }), newApp(t, "rolling")];
+  const options = { ...kept, maxRetries: 1 };
+  old.use(() => assert.fail("the middleware has run")).job("greet", { ...options, schema: z.object({}) }, () => {});
+  const schema = z.object({ locale: z.string().default("en") });
+  const greet = current.job("greet", { ...options, schema }, ({ locale }, { delivery }) => [locale, delivery.attempt]);
+  await startWorker(t, old);
+  const handles = await Promise.all(Array.from({ length: 100 }, () => greet.enqueue({ locale: "de" })));
+  await warned.promise;
+  await startWorker(t, current);
+  for (const handle of handles) assert.deepEqual(await handle.result(limit), ["de", 1]);
+  const errors = warn.mock.calls.map((call) => call.arguments[1]?.error);
+  assert.deepEqual(errors, ["invalid input for greet: locale is unknown to the schema"]);
+});
+
+test("a message that no worker decodes is dead-lettered after the grace period", async (t) => {
+  const app = newApp(t, "grace");
+  app.stage("parse", { ...kept, incompatibleGraceMs: 1, schema: z.object({ n: z.number() }) }, () => {});
+  await startWorker(t, app);
+  const handle = await newApp(t, "grace").externalStage("parse").enqueue("grace", {});
+  await assert.rejects(handle.result(limit), /\(incompatible\).*n is missing/);
+});
+
+test("a producer changes no option, and a worker removes one", async (t) => {
+  const version = (maxRetries?: number) => {
+    const app = newApp(t, "options");
+    const job = app.job("job", { ...kept, maxRetries }, maxRetriesOf);
+    return { app, job, stage: app.stage("stage", { ...kept, maxRetries }, maxRetriesOf) };
+  };
+  const { job, stage } = version(1);
+  for (const [declared, want] of [
+    [7, 7],
+    [undefined, 3],
+  ]) {
+    const worker = await startWorker(t, version(declared).app);
+    for (const handle of [await job.enqueue({}), await stage.enqueue(`options-${want}`, {})]) {
+      assert.equal(await handle.result(limit), want);
+    }
+    await worker.close();
+  }
+});
+
+test("applications do not take each other's messages", async (t) => {
+  const [own, other] = [newApp(t, "own"), newApp(t, "other")];
+  const extract = own.stage("extract", kept, () => "own");
+  other.stage("extract", kept, () => "other");
+  await Promise.all([startWorker(t, own), startWorker(t, other)]);
+  const handles = await Promise.all(Array.from({ length: 40 }, () => extract.enqueue("shared", {})));
+  for (const handle of handles) assert.equal(await handle.result(limit), "own");
+});
+
+test("a batch, a completion and an unawaited job create their queues", async (t) => {
+  const app = newApp(t, "early");
+  const ran = Object.entries({ batch: deferred(), completion: deferred(), unawaited: deferred() });
+  const [batch, completion, unawaited] = ran.map(([queue, run]) => app.job(queue, { queue }, () => run.resolve()));
+  const client = await app.client();
+  await client.publishMany([batch!.message({})]);
+  await client.closeExecution("early", { onSuccess: completion!.message({}) });
+  assert.equal((await client.waitExecution("early", limit)).state, "succeeded");
+  await Promise.all([unawaited!.enqueue({}), app.close()]);
+  await startWorker(t, app);
+  await Promise.all(ran.map(([, run]) => run.promise));
+});
+
+test("a result is restored by its schema, or fails with its field without a second run", async (t) => {
+  const app = newApp(t, "results");
+  const schema = z.object({ at: z.coerce.date(), data: z.base64().transform((text) => Buffer.from(text, "base64")) });
+  const echo = app.job("echo", { ...kept, schema, resultSchema: schema }, (input) => input);
+  const handler = t.mock.fn(() => ({ seen: new Set() }));
+  const lossy = app.job("lossy", {}, handler);
+  await startWorker(t, app);
+  const input = { at: new Date(), data: Buffer.from("test") };
+  const handle = await echo.enqueue(input);
+  const result: typeof input = await handle.result(limit);
+  assert.deepEqual(result, input);
+  const reader = newApp(t, "results").externalJob("echo", { resultSchema: schema.omit({ at: true }) });
+  await assert.rejects(reader.handle(handle.id).result(limit), /INVALID_ARGS.*at is unknown/);
+  await assert.rejects((await lossy.enqueue({})).result(limit), /succeeded, but .*seen has the type Set/);
+  assert.equal(handler.mock.callCount(), 1);
+});
+
+test("a worker names its handlers without a schema", async (t) => {
+  const warn = t.mock.fn();
+  const app = newApp(t, "unchecked", { logger: { ...logger, warn } });
+  app.job("a", {}, () => {});
+  app.stage("b", {}, () => {});
+  app.job("checked", { schema: z.object({}) }, () => {});
+  app.externalJob("external");
+  await startWorker(t, app);
+  const fields = warn.mock.calls.map((call) => call.arguments[1]);
+  assert.deepEqual(fields, [{ handlers: ["a", "b"] }]);
+});
+
+test("a binary codec applies to jobs", async (t) => {
+  const app = newApp(t, "binary", { codec: { encode: serialize, decode: deserialize } });
+  const echo = app.job("echo", kept, (input: { set?: Set<bigint> }) => input);
+  const grouped = app.job("grouped", { queue: "grouped", groupField: "x" }, (_: { x: number }) => {});
+  await startWorker(t, app);
+  const input = { set: new Set([1n]) };
+  assert.deepEqual(deserialize(Buffer.from(JSON.parse(String(echo.encode(input))), "base64")), input);
+  assert.deepEqual(await (await echo.enqueue(input)).result(limit), input);
+  const { handle } = await (await app.client()).enqueue("binary.default", "binary.echo", null);
+  assert.deepEqual(await echo.handle(handle.id).result(limit), {});
+  await assert.rejects(grouped.enqueue({ x: 1 }), /groupField needs a codec/);
+});
