@@ -3,14 +3,14 @@
 import { createApp } from "@waybill-mq/client";
 import { z } from "zod";
 
-export const app = createApp();
+export const app = createApp("reports");
 
 const schema = z.object({ text: z.string().min(1), top: z.number().int().min(1).max(100).default(3) });
 
 // The handler blocks its process for as long as it needs, which affects neither the connection nor other jobs.
 export const countWords = app.job(
-  "words::count",
-  { queue: "reports", schema, timeoutMs: 60_000, resultTtlMs: 3600_000 },
+  "count_words",
+  { schema, timeoutMs: 60_000, resultTtlMs: 3600_000 },
   ({ text, top }, { setProgress }) => {
     const counts = new Map();
     const paragraphs = text.toLowerCase().split("\n\n");

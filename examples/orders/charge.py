@@ -15,7 +15,12 @@ if os.environ.get("OTEL_EXPORTER_OTLP_ENDPOINT"):
     provider.add_span_processor(BatchSpanProcessor(OTLPSpanExporter()))
     trace.set_tracer_provider(provider)
 
-app = waybill.App()
+app = waybill.App("orders")
+
+
+@app.stage(external=True)
+def ship(id: int, quantity: int, country: str) -> None:
+    """Ship an order. The TypeScript worker has the handler."""
 
 
 @app.stage("charge", max_retries=3, backoff=0.5)
@@ -24,4 +29,4 @@ def charge(id: int, quantity: int, country: str) -> None:
     if delivery.attempt == 1:
         raise ConnectionError("the payment provider is unreachable")  # retried after the backoff
     print(f"charged order {id} on attempt {delivery.attempt}")
-    delivery.emit("ship", delivery.data)  # by name, because this application does not declare that stage
+    ship.emit(id, quantity, country)

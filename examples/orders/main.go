@@ -27,9 +27,10 @@ type order struct {
 	Country  string `json:"country"`
 }
 
+// The Python and TypeScript workers belong to the application "orders", whose name prefixes their routes.
 const (
-	validate typed.Route[order] = "validate"
-	charge   typed.Route[order] = "charge"
+	validate typed.Route[order] = "orders.validate"
+	charge   typed.Route[order] = "orders.charge"
 )
 
 func main() {

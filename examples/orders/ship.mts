@@ -4,6 +4,7 @@ import { OTLPTraceExporter } from "@opentelemetry/exporter-trace-otlp-proto";
 import { resourceFromAttributes } from "@opentelemetry/resources";
 import { BatchSpanProcessor, NodeTracerProvider } from "@opentelemetry/sdk-trace-node";
 import { createApp, RejectError } from "@waybill-mq/client";
+import { z } from "zod";
 
 if (process.env.OTEL_EXPORTER_OTLP_ENDPOINT) {
   new NodeTracerProvider({
@@ -14,9 +15,11 @@ if (process.env.OTEL_EXPORTER_OTLP_ENDPOINT) {
 
 const countries = process.env.COUNTRIES?.split(",") ?? [];
 
-export const app = createApp();
+export const app = createApp("orders");
 
-app.stage("ship", {}, ({ id, country }: { id: number; country: string }, { delivery }) => {
+const schema = z.object({ id: z.number(), quantity: z.number(), country: z.string() });
+
+app.stage("ship", { schema }, ({ id, country }, { delivery }) => {
   if (!countries.includes(country)) {
     console.log(`cannot ship order ${id}; dead-lettering message ${delivery.id}`);
     throw new RejectError(`no carrier delivers to ${country}`); // a retry would fail too

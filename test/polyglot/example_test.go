@@ -104,7 +104,7 @@ func (e *example) run(t *testing.T, broker string, meshArgs ...string) {
 	validator.AwaitOutput(regexp.MustCompile("order 7 is valid"))
 	billing.AwaitOutput(regexp.MustCompile("charged order 7 on attempt 2"))
 	id := shipping.AwaitOutput(regexp.MustCompile(`cannot ship order 7; dead-lettering message (\S+)\n`))[1]
-	m.AwaitDead("shop", "ship", 1)
+	m.AwaitDead("shop", "orders.ship", 1)
 	stopProgram(t, shipping)
 
 	shipping = shipTo("DE,FR,NZ")
@@ -123,7 +123,7 @@ func (e *example) run(t *testing.T, broker string, meshArgs ...string) {
 	}
 	checkConventions(t, spans)
 	trace := spans[0].Trace
-	redrive, attempts := collector.Spans(trace, "redrive /")[0], collector.Spans(trace, "deliver /queue/{execution}/ship")
+	redrive, attempts := collector.Spans(trace, "redrive /")[0], collector.Spans(trace, "deliver /queue/{execution}/orders.ship")
 	if got := attempts[1].Linked; !slices.Contains(got, attempts[0].ID) || !slices.Contains(got, redrive.ID) {
 		t.Errorf("got the links %v after the redrive, want the failed attempt %s and the redrive %s", got, attempts[0].ID, redrive.ID)
 	}

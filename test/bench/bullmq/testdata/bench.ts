@@ -18,8 +18,8 @@ const input = { data: "x".repeat(isPipeline ? 1024 : 128) };
 const producers = 64; // each awaits one enqueue at a time
 const timeoutMs = 600_000;
 
-export const app = createApp();
-const job = app.job("job", { queue: "bench", queueConcurrency: 65_536 }, (_: Input) => {});
+export const app = createApp("bench");
+const job = app.job("job", { queueConcurrency: 65_536 }, (_: Input) => {});
 const third = app.stage("third", {}, (_: Input) => {});
 const second = app.stage("second", {}, (item: Input, { emit }) => emit(third, item));
 const first = app.stage("first", {}, (item: Input, { emit }) => emit(second, item));

@@ -8,7 +8,7 @@ const { app, next, rejectOne } = createRequire(import.meta.url)(process.argv[2])
 
 assert.equal(await (await next.enqueue({ id: 2n ** 53n })).result(), 9007199254740993n);
 await assert.rejects(
-  (await next.enqueue({ id: -1n })).result(),
+  (await next.enqueue({ id: -(2n ** 53n) })).result(),
   (error) => error instanceof ResultError && error.status.reason === "rejected",
 );
 const client = await connect(process.env.WAYBILL_NATS);
