@@ -27,7 +27,7 @@ from waybill._wire import _names, _options
 from waybill._wire._auth import Auth
 from waybill._wire._concurrency import run_inline
 from waybill._wire._delivery import Call, Delivery
-from waybill._wire._errors import Code, Incompatible, Reject, WaybillError, check_returned, error_text, invalid
+from waybill._wire._errors import Code, Incompatible, Reject, WaybillError, check_returned, invalid
 from waybill._wire._message import Destination, Job, Message, PublishOptions, Queue
 from waybill._wire._options import AppOptions, ConnectOptions, HandlerOptions
 
@@ -256,20 +256,20 @@ class Declared(Generic[P, C, R]):
         for annotation in self._annotations():
             if isinstance(codec := self._app._codec, JSONCodec):
                 with contextlib.suppress(Exception):  # each run reports a type that the codec does not support
-                    codec._adapter(annotation)
+                    codec._converter(annotation)
 
     def _encode(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> bytes:
         codec, annotation = self._app._codec, self._annotations()[0]
         try:
-            data = codec.encode(self._signature.bind(*args, **kwargs).arguments, annotation)
-            codec.decode(data, annotation)
+            return _codec.encode_exactly(codec, self._signature.bind(*args, **kwargs).arguments, annotation)
         except Exception as error:
             raise invalid(f"invalid arguments for the {self._key}; nothing was sent: {error}") from error
-        return data
 
     def _decode(self, data: bytes) -> Any:
-        # A completion message can have no data.
-        return self._app._codec.decode(data or b"{}" if self._app._has_default_codec else data, self._annotations()[0])
+        codec, annotation = self._app._codec, self._annotations()[0]
+        if self._app._has_default_codec:
+            return _codec.decode_json_arguments(codec, data, annotation)
+        return codec.decode(data, annotation)
 
     def _decode_result(self, data: bytes) -> Any:
         data = data or b"null" if self._app._has_default_codec else data
@@ -315,9 +315,9 @@ class Declared(Generic[P, C, R]):
 
     def _encode_result(self, result: object) -> bytes | Unencodable:
         try:
-            return self._app._codec.encode(result, self._annotations()[1])
+            return _codec.encode_exactly(self._app._codec, result, self._annotations()[1])
         except Exception as error:
-            return Unencodable(error_text(error))
+            return Unencodable(str(error) or type(error).__name__)
 
     def _subscribe(self, client: SyncClient, handler: Callable[[Any], Any], concurrency: int) -> None:
         raise NotImplementedError

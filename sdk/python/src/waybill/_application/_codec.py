@@ -11,13 +11,11 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from typing_extensions import NotRequired, TypedDict
 
-from waybill._wire._errors import invalid
+from waybill._application._values import check_equal
+from waybill._wire._errors import Reject, invalid
 
 if TYPE_CHECKING:
-    from pydantic import ConfigDict, TypeAdapter
-
-_CONFIG: ConfigDict = {"extra": "forbid", "ser_json_bytes": "base64", "val_json_bytes": "base64"}
-_MAX_FAULTS = 5
+    from waybill._application._pydantic import Converter
 
 
 class Codec(Protocol):
@@ -27,58 +25,76 @@ class Codec(Protocol):
     queue options `group_field` and `priority_field` then do not work: pass `group` and `priority` to `using` instead.
 
     `annotation` is the handler's return annotation, or a `TypedDict` of its parameters. Both methods raise any
-    exception if the value does not fit.
+    exception if the value does not fit. A worker then hands the message back and logs the exception's text, unless it
+    is `Reject`, which dead-letters the message. The sender decodes its own output, and refuses a value that has changed.
     """
 
-    def encode(self, value: Any, annotation: Any) -> bytes: ...
+    def encode(self, value: Any, annotation: Any) -> bytes:
+        """Return the bytes of a value."""
 
-    def decode(self, data: bytes, annotation: Any) -> Any: ...
+    def decode(self, data: bytes, annotation: Any) -> Any:
+        """Return the value whose bytes `encode` has returned."""
 
 
 class JSONCodec:
     """The default codec. It supports the types of Pydantic, such as dataclasses, models, `datetime` and `UUID`.
 
-    Decoding is strict: it refuses unknown arguments, and does not convert `"1"` to a number. `bytes` are base64.
+    `bytes` are standard base64, and a `datetime` is RFC 3339: it keeps its UTC offset, but not the name of its zone.
+    Decoding refuses NaN, `"1"` for a number, digits that the type would lose, and unknown fields at any depth, except
+    in a model with `extra="allow"`. A value without an annotation must consist of JSON's own types.
     """
 
     def __init__(self) -> None:
-        self._adapters: dict[int, tuple[object, TypeAdapter[Any]]] = {}  # by identity; not all annotations have a hash
+        self._converters: dict[int, tuple[object, Converter]] = {}  # by identity; not all annotations have a hash
 
     def encode(self, value: Any, annotation: Any) -> bytes:
-        return self._adapter(annotation).dump_json(value, by_alias=True, round_trip=True, warnings=False)
+        """Return the JSON form of a value. Raises ValueError with the path of a field that has none."""
+        return self._converter(annotation).encode(value)
 
     def decode(self, data: bytes, annotation: Any) -> Any:
-        try:
-            return self._adapter(annotation).validate_json(data, strict=True)
-        except ValueError as error:
-            from pydantic import ValidationError
+        """Return the value in a JSON text. Raises ValueError with the paths of the fields that do not fit."""
+        return self._converter(annotation).decode(data)
 
-            if not isinstance(error, ValidationError):
-                raise
-            # Pydantic's own text quotes the payload, which must not appear in logs.
-            faults = [": ".join(filter(None, (".".join(map(str, e["loc"])), e["msg"]))) for e in error.errors()]
-            raise ValueError("; ".join(faults[:_MAX_FAULTS])) from None
+    def _converter(self, annotation: Any) -> Converter:
+        if id(annotation) not in self._converters:
+            from waybill._application._pydantic import Converter  # slow to import, and only applications need it
 
-    def _adapter(self, annotation: Any) -> TypeAdapter[Any]:
-        if id(annotation) not in self._adapters:
-            from pydantic import PydanticUserError, TypeAdapter  # slow to import, and only applications need it
+            self._converters[id(annotation)] = annotation, Converter(annotation)
+        return self._converters[id(annotation)][1]
 
-            try:
-                adapter: TypeAdapter[Any] = TypeAdapter(annotation, config=_CONFIG)
-            except PydanticUserError:  # the type has its own configuration
-                adapter = TypeAdapter(annotation)
-            self._adapters[id(annotation)] = annotation, adapter
-        return self._adapters[id(annotation)][1]
+
+def encode_exactly(codec: Codec, value: Any, annotation: Any) -> bytes:
+    """Encode a value. Raises the codec's error, or ValueError with a field's path, unless it would arrive equal."""
+    data = codec.encode(value, annotation)
+    check_equal(value, codec.decode(data, annotation))
+    return data
+
+
+def decode_json_arguments(codec: Codec, data: bytes, annotation: Any) -> Any:
+    """Decode arguments with the default codec. Raises `Reject` if no version of the handler could decode them."""
+    try:
+        return codec.decode(data, annotation)
+    except Exception:
+        if data.strip() in (b"", b"null"):  # a schedule or a completion message can have no data
+            return codec.decode(b"{}", annotation)
+        if (arguments := _parse_object(data)) is None:
+            raise Reject("the payload is not a JSON object") from None
+        codec.encode(arguments, Any)  # unlike the parser, it names the field of a string with invalid Unicode
+        raise
+
+
+def _parse_object(data: bytes) -> dict[str, Any] | None:
+    """Return a JSON object with its integers as strings, or None if the data is anything else."""
+    try:
+        value = json.loads(data.decode(), parse_int=str, parse_constant=int)  # int refuses NaN
+    except (ValueError, RecursionError):
+        return None
+    return value if isinstance(value, dict) else None
 
 
 def to_job_payload(data: bytes) -> bytes:
     """Return a codec's output unchanged if it is a JSON object, and otherwise as a JSON string in base64."""
-    try:
-        if isinstance(json.loads(data.decode(), parse_int=str, parse_constant=int), dict):  # int refuses NaN
-            return data
-    except (ValueError, RecursionError):
-        pass
-    return b'"%b"' % base64.b64encode(data)
+    return b'"%b"' % base64.b64encode(data) if _parse_object(data) is None else data
 
 
 def from_job_payload(data: bytes) -> bytes:
@@ -105,5 +121,4 @@ def annotations_of(function: Callable[..., object], signature: inspect.Signature
         for name, p in signature.parameters.items()
     }
     arguments = TypedDict("Arguments", fields)  # type: ignore[misc]
-    arguments.__pydantic_config__ = _CONFIG  # type: ignore[attr-defined]
     return arguments, hints.get("return", Any)

@@ -1,0 +1,393 @@
+"""An argument or result arrives equal, or is refused with its field's name. WAYBILL_SEED selects other values."""
+
+import collections
+import dataclasses
+import enum
+import ipaddress
+import json
+import math
+import os
+import pickle
+import unittest
+from collections.abc import Iterable, Mapping, Sequence
+from datetime import date, datetime, time, timedelta, timezone
+from decimal import Decimal
+from pathlib import Path
+from typing import Annotated, Any, Literal, NamedTuple
+from uuid import UUID
+from zoneinfo import ZoneInfo
+
+import hypothesis
+import pydantic
+from hypothesis import strategies as st
+from pydantic import AfterValidator, BaseModel, Field
+from typing_extensions import TypedDict
+
+import waybill
+from waybill import testing
+from waybill._wire._errors import Incompatible
+
+NOON = datetime(2030, 1, 2, 12, tzinfo=timezone.utc)
+
+
+class Scan(BaseModel):
+    data: bytes
+
+
+class SignedScan(Scan):
+    signature: str = "s"
+
+
+class HexScan(Scan, ser_json_bytes="hex", val_json_bytes="hex", extra="ignore", strict=True, defer_build=True):
+    pass
+
+
+class OpenScan(Scan, extra="allow"):
+    pass
+
+
+class SizedScan(Scan):
+    _size: int
+
+    def __init__(self, **fields):
+        super().__init__(**fields)
+        self._size = len(self.data)
+
+
+@dataclasses.dataclass
+class Page:
+    data: bytes
+
+
+@pydantic.dataclasses.dataclass
+class CheckedPage:
+    data: bytes
+
+
+class Sheet(TypedDict):
+    data: bytes
+
+
+class Pair(NamedTuple):
+    data: bytes
+    at: datetime
+
+
+@dataclasses.dataclass(frozen=True)
+class Note:
+    tag: Any = dataclasses.field(compare=False)
+
+
+@dataclasses.dataclass
+class Measured:
+    text: str
+    size: int = dataclasses.field(init=False)
+
+    def __post_init__(self):
+        self.size = len(self.text)
+
+
+class Account(BaseModel):
+    user_id: int = Field(0, alias="userId")
+    token: str = Field("", exclude=True)
+    _session: int = 0
+
+    @pydantic.computed_field
+    def label(self) -> str:
+        return str(self.user_id)
+
+
+class Tree(BaseModel):
+    stamp: tuple[datetime, UUID, bytes]
+    children: list["Tree"] = []
+
+    @pydantic.model_validator(mode="before")
+    @classmethod
+    def migrate(cls, fields):
+        return fields
+
+
+class Cat(Scan):
+    kind: Literal["cat"] = "cat"
+
+
+class Dog(Scan):
+    kind: Literal["dog"] = "dog"
+
+
+class Level(enum.IntEnum):
+    LOW = 1
+
+
+class Color(enum.Enum):
+    RED = "red"
+
+
+Pet = Annotated[Cat | Dog, Field(discriminator="kind")]
+
+
+def refuse(value):
+    raise ValueError(value)
+
+
+def crash(value):
+    raise KeyError(value)
+
+
+def declare_echo(annotation, **options):
+    """Return a stage that returns its argument `v`."""
+
+    def echo(v: annotation) -> annotation:
+        return v
+
+    return waybill.App("test", **options).stage()(echo)
+
+
+def receive(annotation, payload, **options):
+    return declare_echo(annotation, **options)._run(waybill.Delivery(payload.encode()))
+
+
+class SenderTest(unittest.TestCase):
+    def test_values_arrive_equal(self):
+        stamp = NOON, UUID(int=1), b"\xff"
+        for annotation, value in [
+            (bytes, b"test"),
+            (bytes, b"hello"),
+            (pydantic.Base64Bytes, b"\xfb\xff"),
+            (bytes | int | None, 1),
+            (bytes | str, "test"),
+            (float | int, 2**53 + 1),
+            (float | int, 1),
+            (Decimal | int, 1),
+            (datetime | date, NOON.date()),
+            (date | datetime, NOON.replace(hour=0)),
+            (Scan | SignedScan, SignedScan(data=b"\xff")),
+            (list[Pet], [Dog(data=b"\xff"), Cat(data=b"")]),
+            (Tree, Tree(stamp=stamp, children=[Tree(stamp=stamp)])),
+            (Account, Account(userId=1)),
+            (OpenScan, OpenScan(data=b"\xff", more=[1])),
+            (Measured, Measured("abc")),
+            (Pair, Pair(b"\xff", NOON)),
+            (pydantic.RootModel[list[bytes]], pydantic.RootModel[list[bytes]]([b"\xff"])),
+            (Sequence[bytes], [b"\xff"]),
+            (Iterable[bytes], [b"\xff"]),
+            (Mapping[int, bytes], {1: b"\xff"}),
+            (collections.deque[bytes], collections.deque([b"\xff"])),
+            (collections.Counter[str], collections.Counter("aab")),
+            (collections.OrderedDict[int, bytes], collections.OrderedDict({1: b"\xff"})),
+            (collections.defaultdict[str, list[bytes]], collections.defaultdict(list, a=[b"\xff"])),
+            (Path, Path("a/b")),
+            (ipaddress.IPv4Address, ipaddress.IPv4Address("127.0.0.1")),
+            (pydantic.HttpUrl, pydantic.HttpUrl("https://example.com/a")),
+            (pydantic.JsonValue, {"a": [1, 1.5, None]}),
+            (pydantic.AwareDatetime, NOON),
+            (ZoneInfo, ZoneInfo("UTC")),
+        ]:
+            with self.subTest(annotation=annotation, value=value):
+                result = testing.call(declare_echo(annotation), value).result
+                self.assertEqual((type(result), result), (type(value), value))
+
+    def test_wire_forms_are_those_of_the_other_languages(self):
+        classes = Scan, HexScan, SizedScan, Page, CheckedPage, Sheet
+        repeated_hour = datetime(2030, 10, 27, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Berlin"))
+        for annotation, value, form in [
+            *((cls, cls(data=b"\xfb\xff"), {"data": "+/8="}) for cls in classes),
+            (pydantic.Base64Bytes, b"\xfb\xff", "+/8="),
+            (datetime, NOON, "2030-01-02T12:00:00Z"),
+            (datetime, repeated_hour, "2030-10-27T02:30:00+01:00"),
+            (int, 2**64 - 1, 2**64 - 1),
+            (float, 1, 1),
+            (dict[str, int], collections.Counter("a"), {"a": 1}),
+        ]:
+            with self.subTest(annotation=annotation):
+                self.assertEqual(json.loads(declare_echo(annotation).message("E", value).data), {"v": form})
+        self.assertEqual(Scan.model_validate_json('{"data": "text", "more": 1}').data, b"text")
+
+    def test_value_that_would_change_is_refused_with_its_path(self):
+        logged_in, cycle = Account(), []
+        logged_in._session = 1
+        cycle.append(cycle)
+        for annotation, value, path in [
+            (pydantic.SecretStr, pydantic.SecretStr("s3cret"), "v"),
+            (pydantic.SecretBytes, pydantic.SecretBytes(b"s3cret"), "v"),
+            (dict, {"price": Decimal("1.5")}, "v.price"),
+            (Any, [{"at": NOON}], "v.0.at"),
+            (Any, {"a": b"s3cret"}, "v.a"),
+            (Any, {"a": (1, 2)}, "v.a"),
+            (Any, {"a": {1}}, "v.a"),
+            (Any, {1: "s3cret"}, "v.1"),
+            (Any, [1, 2, {"a": 1, "b": object()}, 3], "v.2.b"),
+            (Any, {"a": [math.nan]}, "v.a.0"),
+            (Any, cycle, "v[.0]+"),
+            (tuple[bytes, Any], (b"\xff", b"\xff"), "v.1"),
+            (list[str], ["a", "s3cret\ud800"], "v.1"),
+            (list[int], (1, 2), "v"),
+            (Iterable[int], iter([1]), "v"),
+            (float | None, math.inf, "v"),
+            (float, 2**53 + 1, "v"),
+            (str | bytes, b"s3cret", "v"),
+            (str | datetime, NOON, "v"),
+            (bytes, "test", "v"),
+            (datetime, NOON.replace(tzinfo=timezone(timedelta(seconds=61))), "v"),
+            (list[Scan], [SignedScan(data=b"")], "v.0"),
+            (Sheet, {"data": b"", "more": "s3cret"}, "v.more"),
+            (Account, Account(token="s3cret"), "v.token"),
+            (Account, logged_in, "v._session"),
+            (OpenScan, OpenScan(data=b"", more=math.inf), "v.more"),
+            (set[Note], {Note(NOON)}, "v.0.tag"),
+            (Annotated[int, AfterValidator(lambda n: n + 1)], 1, "v"),
+        ]:
+            with self.subTest(annotation=annotation, path=path):
+                with self.assertRaisesRegex(
+                    waybill.WaybillError, f"INVALID_ARGS.*nothing was sent: {path}: "
+                ) as caught:
+                    declare_echo(annotation).message("E", value)
+                self.assertNotIn("s3cret", str(caught.exception))
+
+    def test_result_that_would_change_is_refused_with_its_path(self):
+        job = waybill.App("test").job(name="f")(lambda: {"total": Decimal(1)})
+        self.assertRaisesRegex(waybill.WaybillError, "total: the Decimal would arrive as str", testing.call, job)
+
+
+class ReceiverTest(unittest.TestCase):
+    def test_value_that_would_change_is_handed_back_with_its_path(self):
+        classes = Scan, HexScan, SizedScan, Page, CheckedPage, Sheet
+        for annotation, text, path in [
+            *((list[cls], '[{"data": "", "new": "s3cret"}]', "v.0.new") for cls in classes),
+            (int, '1, "new": "s3cret"', "new"),
+            (Scan, "{}", "v.data"),
+            (Pet, '{"kind": "s3cret"}', "v"),
+            (int, '"1"', "v"),
+            (int, "1.5", "v"),
+            (bool, "1", "v"),
+            (Level, '"1"', "v"),
+            (float, "true", "v"),
+            (float, "9007199254740993", "v"),
+            (float, "9" * 400, "v"),
+            (float, "1e999", "v"),
+            (Any, "[1e999]", "v.0"),
+            (Decimal, "0.12345678901234567890123", "v"),
+            (bytes, '"s3cret"', "v"),
+            (bytes, '"-_8="', "v"),
+            (list[str], r'["s3cret\ud800"]', "v.0"),
+            (datetime, '"2030-01-02T12:00:00.123456789Z"', "v"),
+            (datetime, "1700000000", "v"),
+            (date, '"2030-01-02T00:00:00+01:00"', "v"),
+            (timedelta, '"PT0.0000001S"', "v"),
+            (set[int], "[1, 1]", "v"),
+            (dict[int, int], '{"1": 1, "01": 2}', "v"),
+            (ZoneInfo, '"s3cret"', "v"),
+            (Annotated[str, AfterValidator(refuse)], '"s3cret"', "v"),
+            (Annotated[str, AfterValidator(crash)], '"s3cret"', "v"),
+        ]:
+            with self.subTest(annotation=annotation, text=text):
+                with self.assertRaisesRegex(Incompatible, f"stage echo: {path}: ") as caught:
+                    receive(annotation, f'{{"v": {text}}}')
+                self.assertNotIn("s3cret", str(caught.exception))
+
+    def test_forms_of_other_languages_are_accepted(self):
+        for annotation, text, value in [
+            (float, "1", 1.0),
+            (float, "1152921504606847000", 2.0**60),
+            (datetime, '"2030-01-02T12:00:00.120000000+00:00"', "2030-01-02T12:00:00.120000Z"),
+        ]:
+            self.assertEqual(json.loads(receive(annotation, f'{{"v": {text}}}')), value)
+
+    def test_only_malformed_payload_is_rejected(self):
+        for payload in "{", "[1]", '"v"', '{"v": NaN}', '{"v": 1} 2':
+            self.assertRaisesRegex(waybill.Reject, "not a JSON object", receive, Any, payload)
+        for payload in "", "null", "{}":
+            self.assertRaisesRegex(Incompatible, "v: Field required", receive, Any, payload)
+
+
+class ModuleCodec:
+    def __init__(self, dumps, loads):
+        self.dumps, self.loads = dumps, loads
+
+    def encode(self, value, annotation):
+        return self.dumps(value)
+
+    def decode(self, data, annotation):
+        return self.loads(data)
+
+
+class CustomCodecTest(unittest.TestCase):
+    def test_lossy_codec_is_detected(self):
+        echo = declare_echo(Any, codec=ModuleCodec(lambda value: json.dumps(value).encode(), json.loads))
+        self.assertRaisesRegex(waybill.WaybillError, "v.0: the tuple would arrive as list", echo.message, "E", [(1,)])
+
+    def test_object_without_equality_is_compared_by_state(self):
+        codec = ModuleCodec(pickle.dumps, pickle.loads)
+        self.assertEqual(vars(testing.call(declare_echo(Any, codec=codec), codec).result), vars(codec))
+
+    def test_error_hands_back_unless_it_is_a_rejection(self):
+        def reject(_):
+            raise waybill.Reject
+
+        self.assertRaises(Incompatible, receive, Any, "{", codec=ModuleCodec(None, json.loads))
+        self.assertRaises(waybill.Reject, receive, Any, "{}", codec=ModuleCodec(None, reject))
+
+
+ZONES = st.none() | st.integers(-1439, 1439).map(lambda minutes: timezone(timedelta(minutes=minutes)))
+SCALARS = st.sampled_from(
+    [
+        (bytes, st.binary()),
+        (str, st.text()),
+        (int, st.integers()),
+        (bool, st.booleans()),
+        (float, st.floats(allow_nan=False, allow_infinity=False)),
+        (Decimal, st.decimals(allow_nan=False, allow_infinity=False)),
+        (datetime, st.datetimes(timezones=ZONES)),
+        (date, st.dates()),
+        (time, st.times(timezones=ZONES)),
+        (timedelta, st.timedeltas(timedelta(days=-(10**6)), timedelta(days=10**6))),
+        (UUID, st.uuids()),
+        (Level, st.sampled_from(Level)),
+        (Color, st.sampled_from(Color)),
+    ]
+)
+
+
+@st.composite
+def shapes(draw, depth=3):
+    """Return an annotation, and a strategy for its values."""
+    if depth == 0 or draw(st.integers(0, 3)) == 0:
+        return draw(SCALARS)
+    (item, items), (key, keys) = draw(shapes(depth - 1)), draw(SCALARS)
+    model, record = pydantic.create_model("Model", x=(item, ...)), dataclasses.make_dataclass("Record", [("x", item)])
+    choices = [
+        (model, st.builds(model.model_construct, x=items)),
+        (record, st.builds(record, x=items)),
+        (TypedDict("Entry", {"x": item}), st.fixed_dictionaries({"x": items})),
+        (list[item], st.lists(items, max_size=3)),
+        (tuple[key, item], st.tuples(keys, items)),
+        (dict[key, item], st.dictionaries(keys, items, max_size=3)),
+        (frozenset[key], st.frozensets(keys, max_size=3)),
+        (item | None, items | st.none()),
+    ]
+    return draw(st.sampled_from(choices))
+
+
+def generated(test):
+    settings = hypothesis.settings(
+        max_examples=100, database=None, deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow]
+    )
+    return hypothesis.seed(os.environ.get("WAYBILL_SEED") or "1")(settings(hypothesis.given(st.data())(test)))
+
+
+class GeneratedTest(unittest.TestCase):
+    @generated
+    def test_value_of_its_annotation_arrives_equal(self, data):
+        annotation, values = data.draw(shapes())
+        value = data.draw(values)
+        self.assertEqual(testing.call(declare_echo(annotation), value).result, value)
+
+    @generated
+    def test_any_value_arrives_equal_or_is_refused(self, data):
+        (own, values), (other, _) = data.draw(shapes()), data.draw(shapes())
+        annotation = data.draw(st.sampled_from([Any, other, other | own]))
+        value = data.draw(values | st.floats() | st.text(st.characters(categories=["Cs", "Ll"])))
+        try:
+            self.assertEqual(testing.call(declare_echo(annotation), value).result, value)
+        except waybill.WaybillError as error:
+            self.assertRegex(str(error), "nothing was sent: v[.:]")
