@@ -9,16 +9,16 @@ import documents
 
 import waybill
 
-app = waybill.App()
+app = waybill.App("ingest")
 
 
-@app.stage("scan")
+@app.stage()
 def scan(source: Path, output: Path) -> None:
     for file in sorted(source.rglob("*.txt")):
         parse.emit(file, output)  # a reference: the workers share a file system
 
 
-@app.stage("parse", max_retries=5, timeout=300)
+@app.stage(max_retries=5, timeout=300)
 def parse(file: Path, output: Path) -> None:
     try:
         documents.index_file(file, output)
@@ -26,7 +26,7 @@ def parse(file: Path, output: Path) -> None:
         raise waybill.Reject(f"{file} is not UTF-8") from error  # other errors are retried
 
 
-@app.stage("merge")
+@app.stage()
 def merge(output: Path) -> None:
     documents.merge_indexes(output)
 

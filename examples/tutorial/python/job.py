@@ -1,9 +1,9 @@
 import waybill
 
-app = waybill.App()
+app = waybill.App("texts")
 
 
-@app.job(queue="texts", result_ttl=3600)
+@app.job(result_ttl=3600)
 def count_words(text: str) -> int:
     return len(text.split())
 

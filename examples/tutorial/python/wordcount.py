@@ -3,22 +3,22 @@ from pathlib import Path
 
 import waybill
 
-app = waybill.App()
+app = waybill.App("wordcount")
 
 
-@app.stage("split")
+@app.stage()
 def split(files: list[Path], out: Path) -> None:
     out.mkdir(exist_ok=True)
     for file in files:
         count.emit(file, out)  # stored only if this handler succeeds
 
 
-@app.stage("count", max_retries=3, backoff=0.5)  # three failed attempts make a dead letter
+@app.stage(max_retries=3, backoff=0.5)  # three failed attempts make a dead letter
 def count(file: Path, out: Path) -> None:
     (out / f"{file.name}.count").write_text(str(len(file.read_text().split())))
 
 
-@app.stage("total")
+@app.stage()
 def total(out: Path) -> None:
     words = sum(int(part.read_text()) for part in out.glob("*.count"))
     (out / "total").write_text(f"{words} words\n")

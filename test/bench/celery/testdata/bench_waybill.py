@@ -4,11 +4,11 @@ from driver import STAGES, finish, start
 
 import waybill
 
-app = waybill.App()
+app = waybill.App("bench")
 WORKER = ["waybill", "worker", "bench_waybill:app"]
 
 
-@app.job(queue="bench", queue_concurrency=1000)
+@app.job(queue_concurrency=1000)
 def job(payload: str) -> None:
     start()
     finish()
