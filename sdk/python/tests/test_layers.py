@@ -39,3 +39,11 @@ class LayersTest(unittest.TestCase):
     def test_no_module_imports_a_higher_layer(self):
         upward = [(module, other) for module in GRAPH for other in GRAPH[module] if layer_of(other) > layer_of(module)]
         self.assertEqual(upward, [])
+
+    def test_one_module_uses_the_internals_of_a_library(self):
+        for library, owner in [
+            (("pydantic",), "waybill._application._pydantic"),
+            (("nats.protocol", "nats.aio.subscription"), "waybill._wire._nats"),
+        ]:
+            users = {module for module in MODULES for name in imports_of(module) if name.startswith(library)}
+            self.assertEqual(users, {owner})

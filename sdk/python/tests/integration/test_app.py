@@ -10,13 +10,16 @@ import pickle
 import subprocess
 import sys
 from datetime import datetime, timezone
+from decimal import Decimal
 from unittest import mock
 
 import pytest
-from conftest import TIMEOUT
+from conftest import TIMEOUT, until
 
 import waybill
 from waybill import testing
+from waybill._client._declarer import Declarer
+from waybill._wire._message import Declaration
 
 
 @dataclasses.dataclass
@@ -31,17 +34,86 @@ ORDER = Order(2**53 + 1, datetime(2030, 1, 1, tzinfo=timezone.utc), b"\xff")
 
 @pytest.fixture
 def app():
-    return waybill.App("nats://127.0.0.1:1")  # a temporary mesh replaces the address
+    return waybill.App("shop", url="nats://127.0.0.1:1")  # a temporary mesh replaces the address
 
 
-def test_timeout_of_queue_definition_reports_job_as_not_stored(app):
-    @app.job(queue="orders")
-    def ship() -> None: ...
+def run_cli(mesh, *arguments):
+    command = [os.environ["WAYBILL_PROGRAM"], *arguments, "--json", "--nats", mesh.url]
+    return json.loads(subprocess.check_output(command))
 
-    timeout = waybill.WaybillError(waybill.Code.TIMEOUT, "no reply")
-    with mock.patch.object(waybill.Client, "define", side_effect=timeout):
-        with pytest.raises(waybill.WaybillError, match="UNAVAILABLE: the message was not stored"):
-            ship.enqueue()
+
+def declared_options(mesh, queue):
+    options = run_cli(mesh, "queue", "options", queue)["options"]
+    return {name: option["value"] for name, option in options.items() if option["source"] != "default"}
+
+
+def declare_version(name="shop", **options):
+    """Return an application with a job and a stage, which have the options and return the application's name."""
+    app = waybill.App(name)
+    return app, app.job(name="f", **options)(lambda: name), app.stage("f", **options)(lambda: name)
+
+
+def test_timeout_of_declaration_reports_job_as_not_stored():
+    connection = mock.AsyncMock(**{"request.side_effect": waybill.WaybillError(waybill.Code.TIMEOUT, "no reply")})
+    with pytest.raises(waybill.WaybillError, match="UNAVAILABLE: the message was not stored"):
+        asyncio.run(Declarer(connection).declare(Declaration("shop", "shop.default", {})))
+
+
+def test_latest_worker_declares_options_and_producer_changes_none(waybill_mesh):
+    queues = "shop.default", "*/shop.f"
+    old, job, stage = declare_version(timeout=1, rate_limit="1/1s")
+    waybill_mesh.serve(old)
+    assert [declared_options(waybill_mesh, q) for q in queues] == [{"timeout_ms": 1000, "rate_limit": "1/1s"}] * 2
+    waybill_mesh.serve(declare_version(timeout=60)[0])
+    job.enqueue()
+    old.client.publish_many([job.message(), stage.message("E")])
+    assert [declared_options(waybill_mesh, q) for q in queues] == [{"timeout_ms": 60_000}] * 2
+
+
+def test_every_way_to_enqueue_creates_the_queue(waybill_mesh):
+    ways = {
+        "enqueue": lambda client, handler, *run: handler.enqueue(*run),
+        "batch": lambda client, handler, *run: client.publish_many([handler.message(*run)]),
+        "completion": lambda client, handler, *run: client.close_execution(*run or "J", on_end=handler.message(*run)),
+    }
+    for name, send in ways.items():
+        app, job, stage = declare_version(name, max_priority=5)
+        send(app.client, job)
+        send(app.client, stage, name)
+        for queue in f"{name}.default", f"*/{name}.f":
+            assert declared_options(waybill_mesh, queue) == {"max_priority": 5}
+
+
+def test_applications_keep_their_own_messages(waybill_mesh):
+    for name in "shop", "blog":
+        waybill_mesh.serve(declare_version(name, result_ttl=60)[0])
+    for name in "shop", "blog":
+        app, job, stage = declare_version(name, external=True)
+        app.stage("other")(lambda: None)
+        waybill_mesh.serve(app)  # it must not reset result_ttl
+        handles = [handle for _ in range(10) for handle in (job.enqueue(), stage.enqueue("E"))]
+        assert [handle.result(TIMEOUT) for handle in handles] == [name] * 20
+
+
+def test_old_worker_hands_back_new_parameter(waybill_mesh, caplog):
+    old, new, options = waybill.App("shop"), waybill.App("shop"), {"name": "f", "max_retries": 1, "result_ttl": 60}
+    middleware = old.use(mock.Mock())
+    old.job(**options)(lambda n: None)
+    job = new.job(**options)(lambda n, locale="en": f"{locale} {waybill.current_delivery().attempt}")
+    waybill_mesh.serve(old)
+    handles = [job.enqueue(n, locale="de") for n in range(100)]
+    until(lambda: "locale: Unknown field" in caplog.text)
+    waybill_mesh.serve(new)
+    assert [handle.result(TIMEOUT) for handle in handles] == ["de 1"] * 100
+    assert (caplog.text.count("handing back"), middleware.called) == (1, False)
+
+
+def test_inexact_result_fails_the_reader_but_not_the_job(app, waybill_mesh):
+    job = app.job(name="f", result_ttl=60)(lambda: {"total": Decimal(1)})
+    waybill_mesh.serve(app)
+    with pytest.raises(waybill.ResultNotKept, match="could not be encoded: total: the Decimal") as caught:
+        job.enqueue().result(TIMEOUT)
+    assert (caught.value.status.state, caught.value.status.attempt) == ("succeeded", 1)
 
 
 def test_job_is_enqueued_before_any_worker_and_keeps_types(app, waybill_mesh):
@@ -56,8 +128,8 @@ def test_job_is_enqueued_before_any_worker_and_keeps_types(app, waybill_mesh):
     assert later.status().state == "delayed"
 
 
-def test_wire_format_is_json_and_invalid_arguments_are_rejected(app, waybill_mesh):
-    @app.job(result_ttl=60)
+def test_wire_format_is_json_and_invalid_arguments_are_dead_lettered(app, waybill_mesh, caplog):
+    @app.job(result_ttl=60, incompatible_grace=0.2)
     def add(a: int, b: int) -> dict[str, int]:
         return {"sum": a + b}
 
@@ -65,11 +137,12 @@ def test_wire_format_is_json_and_invalid_arguments_are_rejected(app, waybill_mes
     for arguments in (1,), (1, "2"), (1, object()):
         pytest.raises(waybill.WaybillError, add.enqueue, *arguments).match("INVALID_ARGS.*nothing was sent")
     waybill_mesh.serve(app)
-    assert app.client.enqueue("default", "add", '{"a": 1, "b": 2}').handle.result(TIMEOUT) == b'{"sum":3}'
+    assert app.client.enqueue("shop.default", "shop.add", '{"a": 1, "b": 2}').handle.result(TIMEOUT) == b'{"sum":3}'
     for data in '{"a": 1}', '{"a": 1, "b": "secret"}', '{"a": 1, "b": 2, "c": 3}', "[1, 2]":
-        handle = app.client.enqueue("default", "add", data).handle
+        handle = app.client.enqueue("shop.default", "shop.add", data).handle
         status = pytest.raises(waybill.MessageDead, handle.result, TIMEOUT).value.status
-        assert (status.reason, status.attempt, "secret" in status.error + status.stack) == ("rejected", 1, False)
+        assert status.reason == ("rejected" if data == "[1, 2]" else "incompatible")
+        assert (status.attempt, "secret" in status.error + status.stack + caplog.text) == (1, False)
 
 
 def test_client_connects_again_after_failure(app):
@@ -82,8 +155,8 @@ def test_client_connects_again_after_failure(app):
 
 def test_job_is_inserted_in_transaction(app):
     job, cursor = app.job(name="add")(lambda a: None), mock.Mock()
-    assert job.enqueue_tx(cursor, 1).id.startswith("job.default.")
-    assert cursor.execute.call_args.args[1][:4] == ("/jobs/default", "default", "add", b'{"a":1}')
+    assert job.enqueue_tx(cursor, 1).id.startswith("job.shop.default.")
+    assert cursor.execute.call_args.args[1][:4] == ("/jobs/shop.default", "default", "shop.add", b'{"a":1}')
     assert asyncio.run(job.using(unique_key="k").enqueue_tx_async(cursor, 1)) is None
 
 
@@ -93,21 +166,24 @@ def test_contradictory_declarations_are_refused(app):
         ({"name": "a"}, lambda: None, "declared twice"),
         ({"name": "b", "max_retries": 3}, lambda: None, "use one value"),
         ({"name": "b", "retries": 3}, lambda: None, "not an option"),
+        ({"name": "b", "external": True, "timeout": 1}, lambda: None, "set timeout in the program that handles it"),
         ({"name": "b"}, lambda *args: None, "only named parameters"),
         ({"name": "b"}, lambda: (yield), "generator"),
     ]:
         pytest.raises(waybill.WaybillError, app.job(**options), function).match(error)
+    pytest.raises(waybill.WaybillError, waybill.App, "my.shop").match("INVALID_NAME")
+    pytest.raises(waybill.WaybillError, app.stage, print).match("no parentheses")
 
 
 def test_call_records_follow_ups_and_progress_without_mesh(app):
-    @app.stage("split")
+    @app.stage()
     async def split(orders: list[Order]) -> int:
         for order in orders:
             store.emit(order)
         waybill.current_delivery().set_progress({"done": 1})
         return len(orders)
 
-    @app.stage("store")
+    @app.stage()
     def store(order: Order) -> None:
         pass
 
@@ -147,7 +223,7 @@ class Pickle:
 
 
 def test_binary_codec_applies_to_jobs_and_stages(waybill_mesh):
-    app, value = waybill.App(codec=Pickle()), {1j, b"\xff"}
+    app, value = waybill.App("shop", codec=Pickle()), {1j, b"\xff"}
     job, stage = app.job(name="echo", result_ttl=60)(lambda x=0: x), app.stage("echo", result_ttl=60)(lambda x: x)
     grouped = app.job(name="grouped", queue="grouped", group_field="x")(lambda x: x)
     assert pickle.loads(base64.b64decode(json.loads(job.message(value).data))) == {"x": value}
@@ -155,7 +231,7 @@ def test_binary_codec_applies_to_jobs_and_stages(waybill_mesh):
     pytest.raises(waybill.WaybillError, grouped.enqueue, 1).match("group_field needs a codec")
     waybill_mesh.serve(app)
     assert [job.enqueue(value).result(TIMEOUT), stage.enqueue("E", value).result(TIMEOUT)] == [value] * 2
-    assert job.handle(app.client.enqueue("default", "echo", "").handle.id).result(TIMEOUT) == 0
+    assert job.handle(app.client.enqueue("shop.default", "shop.echo", "").handle.id).result(TIMEOUT) == 0
 
 
 def test_json_object_of_another_codec_stays_readable():
@@ -163,12 +239,12 @@ def test_json_object_of_another_codec_stays_readable():
         def encode(self, value, annotation):
             return json.dumps(value, indent=0).encode()
 
-    echo = waybill.App(codec=Indented()).job(name="echo", group_field="x")(lambda x: x)
+    echo = waybill.App("shop", codec=Indented()).job(name="echo", group_field="x")(lambda x: x)
     assert (echo.message(12).data, testing.call(echo, 12).result) == (b'{\n"x": 12\n}', 12)
 
 
 def test_mesh_hides_credentials_from_child_processes(monkeypatch):
     monkeypatch.setenv("NATS_NKEY", "another-mesh.nk")
     with testing.Mesh():
-        subprocess.run([sys.executable, "-c", "import waybill; waybill.App().client.define('child')"], check=True)
+        subprocess.run([sys.executable, "-c", "import waybill; waybill.App('shop').client.define('child')"], check=True)
     assert os.environ["NATS_NKEY"] == "another-mesh.nk"
