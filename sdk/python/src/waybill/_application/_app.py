@@ -73,7 +73,7 @@ Middleware = Callable[[Invocation], contextlib.AbstractContextManager[object]]
 class App:
     """The jobs and stages of an application. Producers enqueue through it, and `waybill-worker` runs its handlers.
 
-    `name` has 1 to 64 letters, digits, `_` or `-`. It prefixes the names in the mesh: the stage `parse` of `App("shop")`
+    `name` has 1 to 64 letters, digits, `_` or `-`. It prefixes names in the mesh: the stage `parse` of `App("shop")`
     is the route `shop.parse`. Programs with the same name are one application, whatever their language.
 
     It connects at its first use in each process, so create it at import time. `url` defaults to the variable
@@ -314,6 +314,8 @@ class Declared(Generic[P, C, R]):
         return self._encode_result(invocation.result)
 
     def _encode_result(self, result: object) -> bytes | Unencodable:
+        if result is None and self._app._has_default_codec and self._annotations()[1] in (type(None), Any):
+            return b"null"  # the common case needs no round trip
         try:
             return _codec.encode_exactly(self._app._codec, result, self._annotations()[1])
         except Exception as error:

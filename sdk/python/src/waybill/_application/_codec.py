@@ -26,7 +26,7 @@ class Codec(Protocol):
 
     `annotation` is the handler's return annotation, or a `TypedDict` of its parameters. Both methods raise any
     exception if the value does not fit. A worker then hands the message back and logs the exception's text, unless it
-    is `Reject`, which dead-letters the message. The sender decodes its own output, and refuses a value that has changed.
+    is `Reject`, which dead-letters the message. The sender decodes its own output, and refuses a changed value.
     """
 
     def encode(self, value: Any, annotation: Any) -> bytes:

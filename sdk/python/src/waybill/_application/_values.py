@@ -44,7 +44,7 @@ def parts_of(value: Any) -> Mapping[Any, Any] | None:
 
 def check_equal(sent: Any, received: Any) -> None:
     """Raise `FieldError` unless two values are equal, including the fields that their own `==` ignores."""
-    if sent is received or (_is_flat(sent) and sent == received):
+    if sent is received or _is_flat_and_equal(sent, received):
         return
     if isinstance(sent, (set, frozenset)) and sent == received:
         twins = {member: member for member in received}
@@ -72,12 +72,17 @@ def _check_parts(sent: Mapping[Any, Any], received: Mapping[Any, Any]) -> None:
         raise FieldError("decoding would add it", [next(key for key in received if key not in sent)])
 
 
-def _is_flat(value: Any) -> bool:
-    """Report whether `==` compares a value completely. This is the fast path."""
-    kind = type(value)
+def _is_flat_and_equal(sent: Any, received: Any) -> bool:
+    """Report whether a value consists only of scalars, and is equal to another. This is the fast path."""
+    kind = type(sent)
+    if kind in _SCALARS:
+        return bool(sent == received)
     if kind in (dict, list, tuple, set):
-        return _SCALARS.issuperset(map(type, value.values() if kind is dict else value))
-    return kind in _SCALARS
+        return _SCALARS.issuperset(map(type, sent.values() if kind is dict else sent)) and sent == received
+    is_record = hasattr(kind, "__dataclass_fields__") or hasattr(kind, "model_extra")
+    if is_record and kind is type(received) and (fields := getattr(sent, "__dict__", None)):
+        return _is_flat_and_equal(fields, vars(received)) and sent == received
+    return False
 
 
 def _container_of(value: object) -> type:
