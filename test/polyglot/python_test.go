@@ -70,6 +70,12 @@ func TestPython_PassesStrictTypeCheck(t *testing.T) {
 	runToEnd(t, cmd)
 }
 
+func TestPython_PassesFormatterAndLinter(t *testing.T) {
+	t.Parallel()
+	runToEnd(t, harness.PythonSDK(t, "-m", "ruff", "format", "--check", "../../sdk/python", "../../examples"))
+	runToEnd(t, harness.PythonSDK(t, "-m", "ruff", "check", "../../sdk/python", "../../examples"))
+}
+
 func TestPython_PassesUnitTests(t *testing.T) {
 	t.Parallel()
 	runToEnd(t, harness.PythonSDK(t, "-m", "unittest", "discover", "../../sdk/python/tests"))

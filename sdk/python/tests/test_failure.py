@@ -14,7 +14,7 @@ def raised(error, cause=None, implicit=False):
             raise cause or KeyError("suppressed")
         except Exception:
             if implicit:
-                raise error
+                raise error  # noqa: B904 - an implicit cause
             raise error from cause
     except Exception as caught:
         return caught

@@ -42,7 +42,7 @@ class InputTest(unittest.TestCase):
         self.assert_fails("INVALID_NAME", waybill.Queue, "PY.v2", "tasks")
 
     def test_observer_options_are_encoded(self):
-        options = dict(consumer_group="g", backoff=0.07, timeout=1.5, retention=90, serial=True, delay=0)
+        options = {"consumer_group": "g", "backoff": 0.07, "timeout": 1.5, "retention": 90, "serial": True, "delay": 0}
         options["filter"] = {"input.a": {"$eq": 1}}
         self.assertEqual(
             _options.subscription_spec("observe", options, topic="t"),
@@ -86,7 +86,7 @@ class InputTest(unittest.TestCase):
         self.assert_fails("INVALID_ARGS", waybill.Message, "/queue/E/r", b"")
         self.assert_fails("LIMIT_EXCEEDED", waybill.Message, QUEUE, b"", dedup_id="ü" * 257)
         self.assert_fails("RESERVED_HEADER", waybill.Message, QUEUE, b"", headers={"nats-msg-id": "a"})
-        for options in [{"deliver_at": datetime(2030, 1, 1)}, {"delay": -1}, {"group": " a"}, {"headers": {"a": 1}}]:
+        for options in [{"deliver_at": datetime(2030, 1, 1)}, {"delay": -1}, {"group": " a"}, {"headers": {"a": 1}}]:  # noqa: DTZ001 - invalid on purpose
             self.assert_fails("INVALID_ARGS", waybill.Message, QUEUE, b"", **options)
 
     def test_handlers_that_would_never_run_are_rejected(self):

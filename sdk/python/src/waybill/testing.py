@@ -56,7 +56,7 @@ class Mesh:
             directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="waybill-")))
             flags = [f"--data={directory / 'data'}", "--listen=127.0.0.1:0", "--http=127.0.0.1:0", "--sync=2m"]
             environment = {k: v for k, v in os.environ.items() if not k.startswith(("WAYBILL_", "NATS_"))}
-            with open(log := directory / "log", "wb") as output:
+            with (log := directory / "log").open("wb") as output:
                 process = subprocess.Popen([program, "up", *flags], stdout=output, stderr=output, env=environment)
             stack.callback(process.wait)
             stack.callback(process.kill)
@@ -117,7 +117,7 @@ class _RecordingDelivery(Delivery):
 
     def emit(self, route: str, data: bytes | str, **options: Unpack[PublishOptions]) -> None:
         if not self.route:
-            return super().emit(route, data, **options)
+            super().emit(route, data, **options)  # raises for a job
         app, body = self._handler._app, Message(Queue(self.execution, route), data, **options).data
         stage = next((h for h in (app._handlers | app._external).values() if h._queue == f"*/{route}"), None)
         self.run.emitted.append((stage.name, stage._decode(body)) if stage else (route, body))

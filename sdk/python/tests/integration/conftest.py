@@ -39,7 +39,7 @@ def fetch(url, data=None):
 class Program(subprocess.Popen):
     def __init__(self, command, log, cwd, env):
         self.log = log
-        with open(log, "wb") as output:
+        with log.open("wb") as output:
             super().__init__(command, stdout=output, stderr=output, cwd=cwd, env=os.environ | env, process_group=0)
 
     def expect(self, pattern):

@@ -132,18 +132,18 @@ class Attempt(DeliveryRun):
     """The run of one delivery."""
 
     __slots__ = (
-        "consumer",
-        "delivery",
-        "term",
-        "valid_until",
-        "checked_at",
-        "is_parked",
         "_flags",
         "_follow_ups",
-        "_span",
+        "_is_throttled",
         "_outcome",
         "_progress",
-        "_is_throttled",
+        "_span",
+        "checked_at",
+        "consumer",
+        "delivery",
+        "is_parked",
+        "term",
+        "valid_until",
     )
 
     def __init__(
@@ -174,7 +174,7 @@ class Attempt(DeliveryRun):
 
     def is_assigned(self, now: float) -> bool:
         connection = self.consumer.runtime.connection
-        return now < connection.contact_until and self.term == connection.term or now < self.valid_until
+        return (now < connection.contact_until and self.term == connection.term) or now < self.valid_until
 
     def begin(self) -> bool:
         # The check is made here because the process or the event loop can stall after the delivery has arrived.

@@ -11,6 +11,7 @@ import socket
 import sys
 import threading
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from pathlib import Path
 from typing import Any, TypeVar
 
 from waybill._client import _signals
@@ -42,7 +43,7 @@ class Core:
     def __init__(self, url: str, options: _options.ConnectOptions) -> None:
         _options.check_known("connect", options, _options.ConnectOptions.__optional_keys__)
         self._publisher_name = _options.text("name", options["name"]) if "name" in options else None
-        name = self._publisher_name or f"{socket.gethostname()}/{os.path.basename(sys.argv[0]) or 'python'}"
+        name = self._publisher_name or f"{socket.gethostname()}/{Path(sys.argv[0]).name or 'python'}"
         self.name = name
         self.namespace = _names.NAMESPACE.check(options.get("namespace", "default"))
         drain_timeout = milliseconds("drain_timeout", options.get("drain_timeout", 25), minimum=0) / 1000
@@ -175,7 +176,7 @@ class Connector:
             return core
         with self._locks.setdefault(pid, threading.Lock()):
             core = self._cores.get(pid)
-            if core is None or core.opened.done() and not core.is_open:
+            if core is None or (core.opened.done() and not core.is_open):
                 if self._is_closed:
                     raise closed()
                 core = self._cores[pid] = Core(*self._settings())

@@ -61,15 +61,15 @@ class Run:
     """One execution of a handler. Only `begin` and `end` may be called on another thread than the I/O thread."""
 
     __slots__ = (
-        "handler",
         "argument",
         "context",
-        "timeout",
         "deadline",
+        "ended_at",
+        "handler",
+        "has_begun",
         "on_finished",
         "task",
-        "has_begun",
-        "ended_at",
+        "timeout",
     )
 
     on_finished: Callable[[Any], None]

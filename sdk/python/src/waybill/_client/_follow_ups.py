@@ -27,7 +27,7 @@ def acknowledgment_limit(max_payload: int) -> int:
 class FollowUps:
     """Buffers the follow-ups of one attempt. Create and end it in the handler's own context."""
 
-    __slots__ = ("_execution", "_token", "_limit", "_size", "_items", "_entered")
+    __slots__ = ("_entered", "_execution", "_items", "_limit", "_size", "_token")
 
     def __init__(self, execution: str, token: bytes, max_payload: int) -> None:
         self._execution = execution

@@ -84,7 +84,7 @@ class Function(Consumer):
 
     def _receive_call(self, message: Msg) -> None:
         reply, is_secured = message.reply, self.runtime.connection.is_secured
-        if not is_safe_reply(reply) or reply and is_secured and not _CALL_REPLY.fullmatch(reply):
+        if not is_safe_reply(reply) or (reply and is_secured and not _CALL_REPLY.fullmatch(reply)):
             log.warning("ignoring a call with a forbidden reply subject: function=%s", self.source)
         else:
             self.calls.submit(_CallRun(self, message))
@@ -93,7 +93,7 @@ class Function(Consumer):
 class _CallRun(Run):
     """The run of one direct call."""
 
-    __slots__ = ("_function", "_headers", "_reply", "_span", "_result")
+    __slots__ = ("_function", "_headers", "_reply", "_result", "_span")
 
     def __init__(self, function: Function, message: Msg) -> None:
         self._function = function
@@ -138,7 +138,7 @@ class _CallRun(Run):
 
     def report(self) -> None:
         reply, self._reply = self._reply, ""
-        if not reply or not self.has_begun and monotonic() >= self.deadline:
+        if not reply or (not self.has_begun and monotonic() >= self.deadline):
             return
         connection, result = self._function.runtime.connection, self._result
         if isinstance(result, bytes):
@@ -166,7 +166,7 @@ async def call(
     deadline = monotonic() + timeout
     if not await connection.wait_connected(deadline):
         raise connection.not_connected()
-    is_built_in = function in _BUILT_IN_EVERYWHERE or namespace == "default" and function in _BUILT_IN_BY_DEFAULT
+    is_built_in = function in _BUILT_IN_EVERYWHERE or (namespace == "default" and function in _BUILT_IN_BY_DEFAULT)
     subject = f"{connection.prefix if is_built_in else 'wb.v1.'}fn.{namespace}.{function}"
     what = f"function {function} in namespace {namespace}"
     # Workers of a secured mesh cannot publish to inboxes. All of them can publish here, so it must be unguessable.

@@ -21,7 +21,9 @@ from waybill._wire._errors import Code, WaybillError, check_seconds, invalid, is
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 
-_HANDLE = re.compile(r"(job|queue\.[\w-]+)(\.[\w-]+)+\.[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.ASCII | re.I)
+_HANDLE = re.compile(
+    r"(job|queue\.[\w-]+)(\.[\w-]+)+\.[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.ASCII | re.IGNORECASE
+)
 _HOLD = 5  # how long a router holds back a status; a request that a failover has lost is noticed only after that
 _REPLY_MARGIN = 1  # lets the status that is due at the deadline arrive
 _CANCEL_HOLD = 5

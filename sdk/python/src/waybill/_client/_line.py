@@ -153,12 +153,12 @@ class Line(Limiter[DeliveryRun]):
         """Decline the attempts that have waited for _MAX_WAIT, for a slot or for a blocked event loop."""
         now, self._wait_timer = monotonic(), None
         stale = [run for run, since in self._unclaimed.copy().items() if now - since >= _MAX_WAIT]
-        if stale or self._active and self._limit < self._concurrency:
+        if stale or (self._active and self._limit < self._concurrency):
             self._check_event_loop(stale, now)
         while self._queue and now - self._queue[0].arrived_at >= _MAX_WAIT:
             self._decline(self._queue.popleft())
         self._release_holds()
-        if self._queue or self._unclaimed or self._active and self._limit < self._concurrency:
+        if self._queue or self._unclaimed or (self._active and self._limit < self._concurrency):
             self._arm_wait_timer()
 
     def _check_event_loop(self, stale: list[DeliveryRun], now: float) -> None:

@@ -30,20 +30,20 @@ class Outgoing:
     """A message on its way to the mesh."""
 
     __slots__ = (
-        "message",
+        "deduplicated",
         "headers",
-        "unsampled",
-        "span",
-        "result",
         "id",
         "index",
-        "subject",
+        "message",
+        "refusal",
         "reply",
+        "result",
+        "slot",
+        "span",
+        "subject",
         "unknown",
         "unknown_since",
-        "deduplicated",
-        "refusal",
-        "slot",
+        "unsampled",
     )
 
     def __init__(self, message: Message) -> None:
@@ -88,7 +88,7 @@ class PublishSlots:
 class Batch:
     """The messages of one publish call. `on_done` is called once all of them have a result."""
 
-    __slots__ = ("items", "timeout", "on_done", "remaining", "abandoned")
+    __slots__ = ("abandoned", "items", "on_done", "remaining", "timeout")
 
     on_done: Callable[[], object]
 
@@ -188,22 +188,22 @@ class Pipeline:
     """
 
     __slots__ = (
-        "resend_at",
-        "_publisher",
-        "_batch",
-        "_items",
-        "_producer",
-        "_window",
-        "_head",
-        "_next",
-        "_sequence",
-        "_previous",
-        "_last_stored",
-        "_progress_at",
         "_backoff",
-        "_is_stalled",
+        "_batch",
+        "_head",
         "_is_broken",
+        "_is_stalled",
+        "_items",
+        "_last_stored",
+        "_next",
+        "_previous",
+        "_producer",
+        "_progress_at",
+        "_publisher",
         "_requests_dedup",
+        "_sequence",
+        "_window",
+        "resend_at",
     )
 
     def __init__(self, publisher: Publisher, batch: Batch, items: list[Outgoing], now: float) -> None:
@@ -237,7 +237,7 @@ class Pipeline:
                 self._progress_at, self.resend_at, self._backoff = now, now + _RESEND_INTERVAL, _MIN_BACKOFF
                 if self._is_stalled:
                     self._is_stalled, self._next, self._previous = False, self._head, 0
-            elif not head.reply and (self._is_broken or not head.unknown and self._last_stored > head.index):
+            elif not head.reply and (self._is_broken or (not head.unknown and self._last_stored > head.index)):
                 self.finish(head, head.refusal or _not_sent())  # storing it now would break the order
             elif self._is_stalled or self._next >= len(items) or self._next >= self._head + self._window:
                 return
@@ -249,7 +249,7 @@ class Pipeline:
 
     def _send(self, item: Outgoing, now: float) -> bool:
         """Make an attempt, and report whether the pipeline can go on to the next item."""
-        if self._is_broken or item.unknown and not (item.deduplicated and now - item.unknown_since < _DEDUP_SECONDS):
+        if self._is_broken or (item.unknown and not (item.deduplicated and now - item.unknown_since < _DEDUP_SECONDS)):
             return False
         publisher = self._publisher
         if (subject := publisher.shards.subject(item.message.to, now)) is None:

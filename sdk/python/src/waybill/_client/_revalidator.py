@@ -29,11 +29,13 @@ async def revalidate_forever(runtime: Runtime, worker_id: str) -> None:
                 attempt
                 for attempt in shard.running.values()
                 if attempt.is_parked
-                or not attempt.argument._reason
-                and (attempt.term != term or now - attempt.checked_at >= _RUNNING_INTERVAL)
+                or (
+                    not attempt.argument._reason
+                    and (attempt.term != term or now - attempt.checked_at >= _RUNNING_INTERVAL)
+                )
             ]
-            for start in range(0, len(due), _MAX_TOKENS):
-                checks.append(_revalidate(runtime, worker_id, shard, due[start : start + _MAX_TOKENS]))
+            batches = (due[start : start + _MAX_TOKENS] for start in range(0, len(due), _MAX_TOKENS))
+            checks += [_revalidate(runtime, worker_id, shard, batch) for batch in batches]
         await asyncio.gather(*checks)
 
 

@@ -85,8 +85,8 @@ def xxh64(key: str) -> int:
     if at:
         states = [_P1 + _P2, _P2, 0, -_P1]
         for stripe in struct.iter_unpack("<4Q", data[:at]):
-            states = [_round(state, word) for state, word in zip(states, stripe)]
-        value = sum(_rotate(state, bits) for state, bits in zip(states, (1, 7, 12, 18)))
+            states = [_round(state, word) for state, word in zip(states, stripe, strict=False)]
+        value = sum(_rotate(state, bits) for state, bits in zip(states, (1, 7, 12, 18), strict=False))
         for state in states:
             value = (value ^ _round(0, state)) * _P1 + _P4
     value += len(data)

@@ -61,7 +61,7 @@ class Tracing:
         return self._tracer is not None
 
     def _tracer_below(self, parent: trace.SpanContext) -> trace.Tracer | None:
-        if parent.is_valid and not parent.trace_flags.sampled or not self.is_enabled():
+        if (parent.is_valid and not parent.trace_flags.sampled) or not self.is_enabled():
             return None
         return self._tracer
 

@@ -41,7 +41,7 @@ class FollowUpBuffer(Protocol):
 class Input:
     """The payload and the cancellation state that `Delivery` and `Call` have in common."""
 
-    __slots__ = ("data", "_reason", "_event", "_process")
+    __slots__ = ("_event", "_process", "_reason", "data")
 
     data: bytes
     """The payload."""
@@ -81,20 +81,20 @@ class Delivery(Input):
     """One attempt to process a message. To test a handler, pass it `Delivery(b"payload")`."""
 
     __slots__ = (
+        "_follow_ups",
+        "_id",
+        "_on_progress",
+        "_payload_limit",
         "attempt",
-        "max_retries",
+        "execution",
+        "expires_at",
         "generation",
         "group",
-        "priority",
         "headers",
-        "execution",
+        "max_retries",
+        "priority",
         "route",
         "topic",
-        "_id",
-        "expires_at",
-        "_follow_ups",
-        "_payload_limit",
-        "_on_progress",
     )
 
     def __init__(

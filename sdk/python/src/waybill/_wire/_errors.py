@@ -112,7 +112,7 @@ class Snooze(Exception):
 
 
 class Outcome(enum.Enum):
-    """A value that a handler can return to select what happens to its message. A returned exception counts as raised."""
+    """A value that a handler returns to select what happens to its message. A returned exception counts as raised."""
 
     ACKNOWLEDGED = "acknowledged"
     """Removes the message, like any other return value."""
@@ -124,7 +124,7 @@ class Outcome(enum.Enum):
 
 def check_returned(value: object) -> object:
     """Return a handler's result, or raise the failure that the handler has returned."""
-    if isinstance(value, BaseException) or isinstance(value, type) and issubclass(value, BaseException):
+    if isinstance(value, BaseException) or (isinstance(value, type) and issubclass(value, BaseException)):
         raise value
     if not isinstance(value, Outcome):
         return value

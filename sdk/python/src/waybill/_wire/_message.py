@@ -29,7 +29,7 @@ class Declaration(NamedTuple):
 class Destination:
     """Where a message is published: a `Queue`, a `Topic` or a `Job`. The constructors raise INVALID_NAME."""
 
-    __slots__ = ("name", "_subject", "_shard_key", "_function", "_declaration")
+    __slots__ = ("_declaration", "_function", "_shard_key", "_subject", "name")
 
     def __init__(self, name: str, subject: str, shard_key: str, function: str = "") -> None:
         self.name = name
@@ -127,7 +127,7 @@ def handle_of(to: Destination, message_id: str) -> str:
 class Message:
     """A message for `publish_many` or `close_execution`. Text is encoded as UTF-8. Raises if an option is invalid."""
 
-    __slots__ = ("to", "data", "_headers")
+    __slots__ = ("_headers", "data", "to")
 
     def __init__(self, to: Destination, data: bytes | str, **options: Unpack[PublishOptions]) -> None:
         if not isinstance(to, Destination):
@@ -177,6 +177,11 @@ def _encode_options(to: Destination, options: PublishOptions) -> dict[str, str]:
         if not to._function:
             raise invalid("receipt is only valid for jobs: publish to a waybill.Job")
         headers["Waybill-Receipt"] = _identifier("receipt", receipt, 256)
+    return headers | _encode_times(options)
+
+
+def _encode_times(options: PublishOptions) -> dict[str, str]:
+    headers = {}
     delay, deliver_at = options.get("delay"), options.get("deliver_at")
     if delay is not None and deliver_at is not None:
         raise invalid("both delay and deliver_at are set: use only one")

@@ -210,7 +210,7 @@ def _filter(value: object) -> object:
         raise WaybillError(Code.INVALID_FILTER, f"the filter cannot be encoded as JSON: {error}") from None
 
 
-def _encode(options: Mapping[str, object]) -> dict[str, Any]:
+def _encode(options: Mapping[str, object]) -> dict[str, Any]:  # noqa: C901, PLR0912 - one case per option
     """Convert options to wire fields."""
     fields: dict[str, Any] = {}
     for option, value in options.items():
