@@ -1,9 +1,9 @@
 """Tests of the error text of a failed delivery."""
 
 import unittest
-from types import SimpleNamespace
 
 import waybill
+from waybill import Delivery
 from waybill._wire._failure import Failure, failure_text, without_stack
 
 
@@ -51,6 +51,8 @@ class FailureTest(unittest.TestCase):
         self.assertEqual(without_stack(failure_text(first)), "ValueError: a1: ValueError: b2")
 
     def test_log_names_the_execution(self):
+        delivery = Delivery(b"", attempt=2)
+        delivery.execution = "run"
         with self.assertLogs("waybill") as logs:
-            Failure.log(ValueError("no luck"), "route=step", SimpleNamespace(id="m", attempt=2, execution="run"))
-        self.assertIn("handler failed: route=step message_id=m attempt=2 execution=run", logs.output[0])
+            Failure.log(ValueError("no luck"), "route=step", delivery)
+        self.assertIn(f"handler failed: route=step message_id={delivery.id} attempt=2 execution=run", logs.output[0])

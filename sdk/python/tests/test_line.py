@@ -74,11 +74,34 @@ class LineTest(unittest.IsolatedAsyncioTestCase):
         for token, run in self.runs.items():
             run.begin()
             run.argument._process = SimpleNamespace(handler_seconds=lambda token=token: seconds[token])
+            run.argument._process.capture_stack = lambda on_stack: on_stack("")
         await self.expect("", after=60)  # the worker has stalled
         self.handle("a")
         await self.expect("acknowledged:a")
         seconds["b"] = 3
         await self.expect("overdue:b", after=3)
+
+    async def test_failure_that_signal_may_have_caused_is_requeued_only_at_shutdown(self):
+        self.subscribe(4)
+        self.consumer.runtime.interruptions = SimpleNamespace(grace=lambda error, _: error.args[0])
+        self.deliver("abcd")
+        for run in self.runs.values():
+            run.begin()
+
+        def fail(token, grace):
+            with self.assertLogs("waybill", "WARNING"):
+                self.runs[token].end(None, ValueError(grace))
+            self.runs[token].on_finished(self.runs[token])
+
+        fail("a", 0.25)
+        fail("b", 4)
+        await self.expect("", after=0.2)
+        await self.expect("failed:a", after=0.1)
+        self.consumer.limiter.close()
+        fail("c", 1)
+        fail("d", 0)
+        await self.expect("cancelled:c failed:d")
+        await self.expect("cancelled:b", after=4)  # the wait is not part of the timeout
 
     async def test_surplus_is_declined_and_routers_take_turns(self):
         self.subscribe(1)

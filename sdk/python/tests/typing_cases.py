@@ -31,6 +31,30 @@ async def jobs_and_stages_keep_their_signatures(app: waybill.App) -> None:
     fetch.emit(uri="u")  # type: ignore[call-arg]
 
 
+async def producers_omit_the_result_of_a_hook(app: waybill.App) -> None:
+    def load() -> float:
+        return 1
+
+    async def connect() -> bytes:
+        return b""
+
+    @app.stage(setup=load, concurrency=1)
+    def embed(model: float, url: str) -> int:
+        return 1
+
+    @app.job(setup=connect)
+    async def query(connection: bytes, limit: int) -> str:
+        return ""
+
+    assert_type(embed(1.0, "u"), int)
+    assert_type(embed.using(delay=1).enqueue("E", url="u").result(), int)
+    assert_type(await query(b"", 1), str)
+    assert_type(query.enqueue(1).result(), str)
+    assert_type(waybill.testing.call(query, 1).result, str)
+    embed.emit(1.0)  # type: ignore[arg-type]
+    app.job(setup=load)(bytes.hex)  # type: ignore[arg-type]
+
+
 async def options_and_handlers_are_typed(client: waybill.Client) -> None:
     def returns_number(call: waybill.Call) -> int:
         return 1

@@ -17,17 +17,18 @@ from typing import Any, Generic, ParamSpec, TypeVar
 
 from typing_extensions import Self, Unpack
 
-from waybill._application import _app
+from waybill._application import _app, _setup
 from waybill._application._app import App, Declared, StageHandler
+from waybill._application._setup import override_setup
 from waybill._client._client import connect_sync
 from waybill._client._consumer import Unencodable
 from waybill._wire._delivery import Delivery
 from waybill._wire._errors import Code, WaybillError, invalid
 from waybill._wire._message import Message, PublishOptions, Queue
 from waybill._wire._options import DEFAULT_CONCURRENCY
-from waybill._worker._command import subscribe
+from waybill._worker import _groups, _logging
 
-__all__ = ["Mesh", "Run", "call", "call_async"]
+__all__ = ["Mesh", "Run", "call", "call_async", "override_setup"]
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -78,9 +79,13 @@ class Mesh:
         self._stack.close()
 
     def serve(self, app: App) -> None:
-        """Run the handlers of an application in this process until the mesh ends, so that mocks apply to them."""
+        """Run the handlers of an application in this process until the mesh ends, so that mocks apply to them.
+
+        It first runs their set-up hooks, and raises UNAVAILABLE if one fails.
+        """
+        _logging.add_fields()
         client = self._stack.enter_context(connect_sync(self.url, namespace=app._namespace, drain_timeout=1))
-        subscribe(app, client, DEFAULT_CONCURRENCY)
+        _groups.serve(app, client, [_groups.Local(_groups.select(app), DEFAULT_CONCURRENCY)])
 
     def _leave(self, previous: dict[str, str]) -> None:
         _app.TEST_URLS.remove(self.url)
@@ -114,6 +119,9 @@ class _RecordingDelivery(Delivery):
         self._on_progress = lambda value: self.run.progress.append(json.loads(value))
         if isinstance(handler, StageHandler):
             self.execution, self.route = "test", handler._full_name
+        else:
+            self._function = handler._full_name
+        _logging.add_fields()
 
     def emit(self, route: str, data: bytes | str, **options: Unpack[PublishOptions]) -> None:
         if not self.route:
@@ -132,13 +140,20 @@ class _RecordingDelivery(Delivery):
 def call(handler: Declared[P, Any, R], /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
     """Run a job or stage once without a mesh, through its codec and middleware. Its exception passes through.
 
-    A stage runs in the execution `test`. An `async def` handler gets a new event loop.
+    A stage runs in the execution `test`. An `async def` handler gets a new event loop. A `def` set-up hook runs once
+    per process, and an `async def` one again once its event loop has closed. `override_setup` replaces either.
     """
+    if handler._is_async:
+        return asyncio.run(call_async(handler, *args, **kwargs))
+    if pending := _setup.begin(handler._hook):
+        asyncio.run(pending)
     delivery = _RecordingDelivery(handler, handler._encode(args, kwargs))
-    return delivery.finish(asyncio.run(handler._run_async(delivery)) if handler._is_async else handler._run(delivery))
+    return delivery.finish(handler._run(delivery))
 
 
 async def call_async(handler: Declared[P, Any, R], /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
     """Like `call`, but an `async def` handler runs on the current event loop."""
+    if pending := _setup.begin(handler._hook):
+        await pending
     delivery = _RecordingDelivery(handler, handler._encode(args, kwargs))
     return delivery.finish(await handler._run_async(delivery) if handler._is_async else handler._run(delivery))

@@ -12,6 +12,8 @@ from pathlib import Path
 
 import pytest
 
+import waybill
+
 HERE = Path(__file__).parent
 EXAMPLES = HERE.parents[3] / "examples"
 TIMEOUT = 180
@@ -24,6 +26,13 @@ def until(condition):
         assert time.monotonic() < deadline, "timed out"
         time.sleep(0.05)
     return value
+
+
+def death(handle):
+    """Return the status of a message once it is dead-lettered."""
+    with pytest.raises(waybill.MessageDead) as caught:
+        handle.result(TIMEOUT)
+    return caught.value.status
 
 
 def fetch(url, data=None):

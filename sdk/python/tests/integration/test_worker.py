@@ -8,20 +8,14 @@ import time
 
 import jobs
 import pytest
-from conftest import TIMEOUT, fetch, until
+from conftest import TIMEOUT, death, fetch, until
 
 import waybill
 
 
 def is_running(pid):
-    state = subprocess.run(["ps", "-o", "stat=", "-p", str(pid)], capture_output=True, text=True).stdout
+    state = subprocess.run(["ps", "-o", "stat=", "-p", str(pid)], capture_output=True, text=True, check=False).stdout
     return state.strip()[:1] not in ("", "Z")
-
-
-def death(handle):
-    with pytest.raises(waybill.MessageDead) as caught:
-        handle.result(TIMEOUT)
-    return caught.value.status
 
 
 def test_handler_that_holds_gil_runs_once(worker, tmp_path):
@@ -108,7 +102,7 @@ def test_shutdown_finishes_one_handler_and_requeues_other(worker, tmp_path, flag
     first = worker("jobs", "--concurrency=2", "--drain-timeout=5", "--health=127.0.0.1:0", *flags)
     health = "http://127.0.0.1:" + first.expect(r"port=(\d+)")[1]
     quick, slow = jobs.hold.enqueue(tmp_path / "quick"), jobs.hold.enqueue(tmp_path / "slow")
-    pids = [until(lambda: handle.status().progress) for handle in (quick, slow)]
+    pids = [until(lambda handle=handle: handle.status().progress) for handle in (quick, slow)]
     assert fetch(health + "/readyz") == (200, "ok\n")
     for pid in {first.pid, *pids}:  # as systemd does
         os.kill(pid, signal.SIGTERM)

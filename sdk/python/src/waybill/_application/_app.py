@@ -11,11 +11,11 @@ import inspect
 import os
 import weakref
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
-from typing import Any, Generic, ParamSpec, Protocol, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, overload
 
 from typing_extensions import Self, Unpack
 
-from waybill._application import _codec
+from waybill._application import _codec, _setup
 from waybill._application._codec import Codec, JSONCodec
 from waybill._application._queues import Queues
 from waybill._client._client import DEFAULT_URL, Client, SyncClient
@@ -34,6 +34,7 @@ from waybill._wire._options import AppOptions, ConnectOptions, HandlerOptions
 P = ParamSpec("P")
 C = TypeVar("C")  # what a call of the function returns, which may be a coroutine
 R = TypeVar("R")
+S = TypeVar("S")  # the result of a set-up hook
 M = TypeVar("M", bound="Middleware")
 
 _DELIVERY: contextvars.ContextVar[Delivery] = contextvars.ContextVar("waybill.delivery")
@@ -110,20 +111,43 @@ class App:
         """The application's connection, for executions, topics and anything else. `client.aio` is awaitable."""
         APPS.add(self)
 
+    @overload
+    def job(
+        self, *, queue: str = ..., name: str | None = ..., external: bool = ..., **options: Unpack[HandlerOptions]
+    ) -> _JobDecorator: ...
+    @overload
+    def job(
+        self,
+        *,
+        queue: str = ...,
+        name: str | None = ...,
+        setup: Callable[[], Coroutine[Any, Any, S]],
+        **options: Unpack[HandlerOptions],
+    ) -> _JobSetupDecorator[S]: ...
+    @overload
+    def job(
+        self, *, queue: str = ..., name: str | None = ..., setup: Callable[[], S], **options: Unpack[HandlerOptions]
+    ) -> _JobSetupDecorator[S]: ...
     def job(
         self,
         *,
         queue: str = "default",
         name: str | None = None,
         external: bool = False,
+        setup: _setup.Hook | None = None,
         **options: Unpack[HandlerOptions],
-    ) -> _JobDecorator:
+    ) -> Any:
         """Declare a function as the job `APP.NAME` of the queue `APP.QUEUE`. `name` defaults to the function's name.
 
         The arguments travel as one object with their names, so other languages can enqueue the job. A worker whose
         annotations do not match them hands the job back without consuming an attempt, until `incompatible_grace` ends.
         The function's return value is the result. If that cannot be encoded, the job succeeds and `Handle.result`
         raises. The job fails as a handler of `Client.work` does.
+
+        `setup` is a `def` or `async def` function without parameters, such as one that loads a model. A worker runs it
+        once per process, outside any timeout, and passes its result as the handler's first argument, which producers
+        omit. The handlers that name one hook share their own processes: as many as the highest `concurrency` that one
+        of them sets, and at most `--concurrency`. If the hook fails at the start, the worker exits with status 1.
 
         With `external`, another program of the application handles the job and declares its options. The function then
         provides only the signature.
@@ -133,13 +157,31 @@ class App:
         queue = self._qualify(queue, _names.QUEUE)
 
         def declare(function: Callable[..., Any]) -> Any:
-            return self._add(JobHandler(self, function, name or function.__name__, queue, options), external, options)
+            job = name or function.__name__
+            return self._add(JobHandler(self, function, job, queue, options, setup), external, options)
 
         return declare
 
+    @overload
     def stage(
-        self, name: str | None = None, *, external: bool = False, **options: Unpack[HandlerOptions]
-    ) -> _StageDecorator:
+        self, name: str | None = ..., *, external: bool = ..., **options: Unpack[HandlerOptions]
+    ) -> _StageDecorator: ...
+    @overload
+    def stage(
+        self, name: str | None = ..., *, setup: Callable[[], Coroutine[Any, Any, S]], **options: Unpack[HandlerOptions]
+    ) -> _StageSetupDecorator[S]: ...
+    @overload
+    def stage(
+        self, name: str | None = ..., *, setup: Callable[[], S], **options: Unpack[HandlerOptions]
+    ) -> _StageSetupDecorator[S]: ...
+    def stage(
+        self,
+        name: str | None = None,
+        *,
+        external: bool = False,
+        setup: _setup.Hook | None = None,
+        **options: Unpack[HandlerOptions],
+    ) -> Any:
         """Declare a function as the handler of the route `APP.NAME` in every execution.
 
         `name` defaults to the function's name. The other parameters and the errors are those of `job`.
@@ -150,7 +192,7 @@ class App:
         def declare(function: Callable[..., Any]) -> Any:
             stage = name or function.__name__
             queue = f"*/{self._qualify(stage, _names.ROUTE)}"
-            return self._add(StageHandler(self, function, stage, queue, options), external, options)
+            return self._add(StageHandler(self, function, stage, queue, options, setup), external, options)
 
         return declare
 
@@ -175,6 +217,8 @@ class App:
         if not is_external:
             self._queues.declare(handler._queue, handler._queue_options)
             self._handlers[handler._key] = handler
+        elif handler._hook is not None:
+            raise invalid(f"the {handler._key} is external: omit setup and the parameter that receives its result")
         elif options:
             raise invalid(f"the {handler._key} is external: set {min(options)} in the program that handles it")
         else:
@@ -208,7 +252,15 @@ class Declared(Generic[P, C, R]):
 
     _kind: str
 
-    def __init__(self, app: App, function: Callable[P, C], name: str, queue: str, options: HandlerOptions) -> None:
+    def __init__(
+        self,
+        app: App,
+        function: Callable[P, C],
+        name: str,
+        queue: str,
+        options: HandlerOptions,
+        hook: _setup.Hook | None = None,
+    ) -> None:
         _options.check_known(f"a {self._kind}", options, HandlerOptions.__optional_keys__ - {"retention"})
         functools.update_wrapper(self, function, updated=())
         self.name = name
@@ -216,7 +268,8 @@ class Declared(Generic[P, C, R]):
         self._full_name = app._qualify(name)
         self._app = app
         self._function = function
-        self._signature = _codec.named_signature(function)
+        self._hook = hook
+        self._signature = _codec.named_signature(function, _setup.sent_signature(function, hook))
         self._resolved: list[tuple[Any, Any]] = []  # shared with the copies that `using` makes
         self._key = f"{self._kind} {name}"
         self._label = f"queue=/queue/{queue}" if "/" in queue else f"function={self._full_name}"  # for logs
@@ -229,7 +282,7 @@ class Declared(Generic[P, C, R]):
         self._is_async = inspect.iscoroutinefunction(function)
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> C:
-        """Call the function directly, without the mesh, the codec or middleware."""
+        """Call the function directly, without the mesh, the codec, middleware or the set-up hook."""
         return self._function(*args, **kwargs)
 
     def using(self, **options: Unpack[PublishOptions]) -> Self:
@@ -300,7 +353,7 @@ class Declared(Generic[P, C, R]):
     def _run(self, argument: Delivery | Call) -> bytes | Unencodable:
         function: Callable[..., object] = self._function
         with self._invoke(argument) as invocation:
-            result = function(**invocation.arguments)
+            result = function(*_setup.arguments(self._hook), **invocation.arguments)
             if inspect.iscoroutine(result):
                 result.close()
                 raise Reject(f"the {self._key} has returned a coroutine: declare it, or its decorator, with async def")
@@ -310,7 +363,7 @@ class Declared(Generic[P, C, R]):
     async def _run_async(self, argument: Delivery | Call) -> bytes | Unencodable:
         function: Callable[..., Any] = self._function
         with self._invoke(argument) as invocation:
-            invocation.result = check_returned(await function(**invocation.arguments))
+            invocation.result = check_returned(await function(*_setup.arguments(self._hook), **invocation.arguments))
         return self._encode_result(invocation.result)
 
     def _encode_result(self, result: object) -> bytes | Unencodable:
@@ -420,3 +473,33 @@ class _StageDecorator(Protocol):
     def __call__(self, function: Callable[P, Coroutine[Any, Any, R]]) -> StageHandler[P, Coroutine[Any, Any, R], R]: ...
     @overload
     def __call__(self, function: Callable[P, R]) -> StageHandler[P, R, R]: ...
+
+
+class _JobWithSetup(JobHandler[P, C, R], Generic[S, P, C, R]):
+    if TYPE_CHECKING:  # only a direct call takes the hook's result
+
+        def __call__(self, resource: S, /, *args: P.args, **kwargs: P.kwargs) -> C: ...  # type: ignore[override]
+
+
+class _JobSetupDecorator(Protocol[S]):
+    @overload
+    def __call__(
+        self, function: Callable[Concatenate[S, P], Coroutine[Any, Any, R]]
+    ) -> _JobWithSetup[S, P, Coroutine[Any, Any, R], R]: ...
+    @overload
+    def __call__(self, function: Callable[Concatenate[S, P], R]) -> _JobWithSetup[S, P, R, R]: ...
+
+
+class _StageWithSetup(StageHandler[P, C, R], Generic[S, P, C, R]):
+    if TYPE_CHECKING:  # only a direct call takes the hook's result
+
+        def __call__(self, resource: S, /, *args: P.args, **kwargs: P.kwargs) -> C: ...  # type: ignore[override]
+
+
+class _StageSetupDecorator(Protocol[S]):
+    @overload
+    def __call__(
+        self, function: Callable[Concatenate[S, P], Coroutine[Any, Any, R]]
+    ) -> _StageWithSetup[S, P, Coroutine[Any, Any, R], R]: ...
+    @overload
+    def __call__(self, function: Callable[Concatenate[S, P], R]) -> _StageWithSetup[S, P, R, R]: ...

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import inspect
 import json
+import types
 import typing
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Protocol
@@ -102,11 +103,10 @@ def from_job_payload(data: bytes) -> bytes:
     return base64.b64decode(json.loads(data), validate=True) if data.startswith(b'"') else data
 
 
-def named_signature(function: Callable[..., object]) -> inspect.Signature:
-    """Return the signature of a function. Raises INVALID_ARGS unless each argument can be passed by name."""
+def named_signature(function: Callable[..., object], signature: inspect.Signature) -> inspect.Signature:
+    """Return the `signature` of a function. Raises INVALID_ARGS unless each argument can be passed by name."""
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise invalid(f"the handler {function!r:.80} is a generator, whose body would never run: remove its yield")
-    signature = inspect.signature(function)
     for p in signature.parameters.values():
         if p.kind not in (p.POSITIONAL_OR_KEYWORD, p.KEYWORD_ONLY):
             raise invalid(f"the parameter {p} of {function!r:.80} cannot be sent: use only named parameters")
@@ -115,7 +115,15 @@ def named_signature(function: Callable[..., object]) -> inspect.Signature:
 
 def annotations_of(function: Callable[..., object], signature: inspect.Signature) -> tuple[Any, Any]:
     """Return a `TypedDict` of a function's parameters, and its return annotation."""
-    hints = typing.get_type_hints(function, include_extras=True)
+    # The parameter of a set-up hook is not in the signature. Its type may be imported only under TYPE_CHECKING.
+    declared = {name: p.annotation for name, p in signature.parameters.items()}
+    declared["return"] = signature.return_annotation
+    sent = types.SimpleNamespace(
+        __annotations__={name: hint for name, hint in declared.items() if hint is not signature.empty},
+        __type_params__=getattr(function, "__type_params__", ()),
+        __wrapped__=function,  # provides the global names
+    )
+    hints = typing.get_type_hints(sent, include_extras=True)
     fields = {
         name: hints.get(name, Any) if p.default is p.empty else NotRequired[hints.get(name, Any)]
         for name, p in signature.parameters.items()

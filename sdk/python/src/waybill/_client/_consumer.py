@@ -4,24 +4,27 @@ from __future__ import annotations
 
 import asyncio
 import math
+import threading
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from time import monotonic
 from typing import Any, NamedTuple
 
-from opentelemetry.trace import Span
+from opentelemetry.trace import INVALID_SPAN, Span
 
-from waybill._client import _tracing
+from waybill._client import _stacks, _tracing
 from waybill._client._executor import BoundHandler, Executor, Run
 from waybill._client._follow_ups import FollowUps, acknowledgment_limit
+from waybill._client._interruption import Detector
 from waybill._client._limiter import Limiter
 from waybill._client._line import Line
 from waybill._client._tracker import OUTCOME_PREFIX, DeliveryRun, Shard, Tracker
+from waybill._wire import _log_fields
 from waybill._wire._concurrency import Flag, log
 from waybill._wire._connection import Connection
 from waybill._wire._delivery import Call, Delivery
 from waybill._wire._errors import Cancelled, Code, WaybillError
-from waybill._wire._failure import Failure
+from waybill._wire._failure import Failure, with_stack
 from waybill._wire._frames import (
     ACKNOWLEDGED,
     DECLINED,
@@ -31,6 +34,7 @@ from waybill._wire._frames import (
     FLAG_KEEPS_RESULTS,
     FLAG_TRACED,
     FLAG_UNSAMPLED,
+    OVERDUE,
     REVOKED,
     TIMEOUT,
     Item,
@@ -64,6 +68,8 @@ class Runtime:
     creates_spans: bool = False
     """Updated once per frame, because the check is too slow for every delivery."""
     needs_revalidation: Flag = field(default_factory=Flag)
+    interruptions: Detector | None = None
+    """Set if the client shuts down on a signal."""
 
 
 class Consumer:
@@ -105,6 +111,7 @@ class Consumer:
             return
         delivery.execution = delivery.execution or self._execution
         delivery.route, delivery.topic = self._origin
+        delivery._function = self.spec.get("id", "")
         attempt = shard.running[token] = Attempt(self, handler, shard, item, now)
         self.limiter.submit(attempt)
 
@@ -112,7 +119,13 @@ class Consumer:
         """Log a message that is handed back, at most once a minute. Any thread can call it."""
         if (now := monotonic()) - self._incompatible_logged_at >= _INCOMPATIBLE_LOG_INTERVAL:
             self._incompatible_logged_at = now
-            log.warning("handing back incompatible messages: %s message_id=%s error=%s", self.label, delivery.id, error)
+            log.warning(
+                "handing back incompatible messages: %s message_id=%s error=%s",
+                self.label,
+                delivery.id,
+                error,
+                extra=_log_fields.of(delivery),
+            )
 
     def start(self) -> None:
         """Prepare for the first registration."""
@@ -135,9 +148,12 @@ class Attempt(DeliveryRun):
         "_flags",
         "_follow_ups",
         "_is_throttled",
+        "_may_be_interrupted",
         "_outcome",
         "_progress",
         "_span",
+        "_thread_id",
+        "_timeout_outcome",
         "checked_at",
         "consumer",
         "delivery",
@@ -169,6 +185,9 @@ class Attempt(DeliveryRun):
         self._follow_ups: FollowUps | None = None
         self._span: Span | None = None
         self._outcome = _INTERNAL_FAILURE
+        self._timeout_outcome = TIMEOUT
+        self._thread_id = 0
+        self._may_be_interrupted = False
         self._progress = ""
         self._is_throttled = False
 
@@ -184,6 +203,7 @@ class Attempt(DeliveryRun):
         self.has_begun, self.began_at = True, now
         if self.timeout:
             self.deadline = now + self.timeout
+            self._thread_id = threading.get_ident()
         consumer = self.consumer
         self.delivery._on_progress = self._set_progress
         if self.delivery.route:
@@ -214,6 +234,27 @@ class Attempt(DeliveryRun):
         if (process := self.argument._process) and self.timeout and self.argument._reason != "timeout":
             self.deadline = now + self.timeout - process.handler_seconds()
 
+    def log_fields(self) -> dict[str, str]:
+        return _log_fields.of(self.delivery, self._span or INVALID_SPAN)
+
+    def signal_overdue(self) -> None:
+        if self.ended_at:
+            self._send_overdue("")
+        elif process := self.argument._process:
+            process.capture_stack(self._send_overdue)
+        else:
+            stack = _stacks.capture(self._thread_id, self.task)
+            self._send_overdue("" if self.ended_at else stack)  # the thread may have begun another run
+
+    def _send_overdue(self, stack: str) -> None:
+        if self.argument._reason == "revoked":  # another worker may hold the same token
+            return
+        label, id, fields = self.consumer.label, self.delivery.id, self.log_fields()
+        log.warning("handler timed out: %s message_id=%s timeout=%gs", label, id, self.timeout, extra=fields)
+        text = with_stack("the handler timed out", stack)
+        self._timeout_outcome = TIMEOUT._replace(error=text)  # unlike a signal, an outcome is sent again if it is lost
+        self.consumer.runtime.tracker.signal(self.shard, self.token, OVERDUE._replace(error=text))
+
     def _with_result(self, acknowledgment: Outcome, result: object) -> Outcome:
         """Add the handler's output to an acknowledgment. The handler has succeeded, so no output may fail it."""
         is_kept = self._flags & FLAG_KEEPS_RESULTS
@@ -226,7 +267,13 @@ class Attempt(DeliveryRun):
                 return acknowledgment
             label, id = self.consumer.label, self.delivery.id
             reason = result.reason if isinstance(result, Unencodable) else error.message
-            log.error("the handler's result is not kept: %s message_id=%s error=%s", label, id, reason)
+            log.error(
+                "the handler's result is not kept: %s message_id=%s error=%s",
+                label,
+                id,
+                reason,
+                extra=self.log_fields(),
+            )
             data = reason.encode(errors="replace")[:_MAX_RESULT_ERROR_BYTES]
             size = len(data) + 1  # marks the data as the reason
         else:
@@ -266,6 +313,10 @@ class Attempt(DeliveryRun):
         if failure.outcome == "incompatible":
             self.consumer.log_incompatible(self.delivery, failure.text)
         Failure.log(error, self.consumer.label, self.delivery)
+        if failure.outcome in ("failed", "rejected") and (detector := self.consumer.runtime.interruptions):
+            # A handler process has its own detector.
+            self.signal_grace = failure.signal_grace if failure is error else detector.grace(error, self.began_at)
+            self._may_be_interrupted = self.signal_grace > 0
         return Outcome(failure.outcome, failure.text, failure.retry_after_ms)
 
     def report(self) -> None:
@@ -276,8 +327,12 @@ class Attempt(DeliveryRun):
             runtime.tracker.settle(self, REVOKED)
         elif self._outcome.name == "snoozed" and not self._flags & FLAG_CAN_SNOOZE and self.ended_at < self.deadline:
             self._snooze_locally()
+        elif self._may_be_interrupted and self.consumer.limiter.is_closed and self.ended_at < self.deadline:
+            text = "requeuing a message whose handler failed at shutdown: message_id=%s"
+            log.info(text, self.delivery.id, extra=self.log_fields())
+            self.hand_back()
         elif self.has_begun:
-            runtime.tracker.settle(self, TIMEOUT if self.ended_at >= self.deadline else self._outcome)
+            runtime.tracker.settle(self, self._timeout_outcome if self.ended_at >= self.deadline else self._outcome)
         elif self.consumer.limiter.is_closed or self.is_assigned(monotonic()):
             self.hand_back()
         else:
@@ -291,6 +346,7 @@ class Attempt(DeliveryRun):
             "requeuing it: %s message_id=%s",
             self.consumer.label,
             self.delivery.id,
+            extra=self.log_fields(),
         )
         if self.consumer.limiter.is_closed:
             self.hand_back()

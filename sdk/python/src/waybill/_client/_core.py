@@ -18,6 +18,7 @@ from waybill._client import _signals
 from waybill._client._consumer import Runtime
 from waybill._client._declarer import Declarer
 from waybill._client._executor import Executor
+from waybill._client._interruption import Detector
 from waybill._client._publisher import Batch, Publisher
 from waybill._client._session import Session
 from waybill._client._tracing import Tracing
@@ -116,6 +117,7 @@ class Core:
             restore()
             self.begin_close()
 
+        self.runtime.interruptions = Detector()
         restore = _signals.install(shut_down)
         try:
             yield

@@ -68,6 +68,7 @@ class Run:
         "handler",
         "has_begun",
         "on_finished",
+        "signal_grace",
         "task",
         "timeout",
     )
@@ -86,6 +87,8 @@ class Run:
         self.has_begun = False
         self.ended_at = 0.0
         """When the handler of a delivery ended, or 0."""
+        self.signal_grace = 0.0
+        """The seconds for which the report of a failure waits for a shutdown signal. See `_interruption`."""
 
     def occupies_event_loop(self) -> bool:
         """Report whether the handler's event loop is executing it at this moment."""
@@ -94,6 +97,10 @@ class Run:
 
     def adjust_deadline(self, now: float) -> None:
         """Exclude the time that was not spent in the handler, if that runs in another process."""
+
+    def log_fields(self) -> dict[str, str]:
+        """Return the attributes of a log record about this run."""
+        return {}
 
     def begin(self) -> bool:
         """Set `has_begun` and prepare the handler's context, or return False if the handler must not start."""
@@ -160,11 +167,15 @@ class Executor:
             self._own_loop.stop()
             self._own_loop.join(_JOIN_TIMEOUT)
 
+    def own_mailbox(self) -> Mailbox:
+        """Return the mailbox for the `async def` handlers of a blocking client. Any thread can call it."""
+        with self._own_loop_lock:
+            self._own_loop = self._own_loop or LoopThread("waybill-async-handlers")
+            return self._own_loop.mailbox
+
     def _mailbox(self, run: Run) -> Mailbox:
         if run.handler.mailbox is None:
-            with self._own_loop_lock:
-                self._own_loop = self._own_loop or LoopThread("waybill-async-handlers")
-                run.handler.mailbox = self._own_loop.mailbox
+            run.handler.mailbox = self.own_mailbox()
         return run.handler.mailbox
 
     def _join_burst(self, run: Run) -> None:

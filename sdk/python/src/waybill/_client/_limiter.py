@@ -119,6 +119,7 @@ class Limiter(Generic[R]):
                     "handler has used 80%% of its timeout; raise the timeout if it needs longer: %s timeout=%gs",
                     self._label,
                     run.timeout,
+                    extra=run.log_fields(),
                 )
             else:
                 self._time_out(run)

@@ -10,7 +10,7 @@ from typing import Any
 from waybill._client._executor import Executor
 from waybill._client._limiter import Limiter
 from waybill._client._tracker import DeliveryRun, Shard, Tracker
-from waybill._wire._frames import HOLD, OVERDUE, READY
+from waybill._wire._frames import HOLD, READY
 from waybill._wire._options import DEFAULT_CONCURRENCY, MAX_CONCURRENCY
 
 _MAX_WAIT = 0.1  # after which a delivery that cannot start is declined
@@ -80,6 +80,10 @@ class Line(Limiter[DeliveryRun]):
         super()._start(run)
 
     def _finish(self, run: DeliveryRun) -> None:
+        if run.signal_grace and not self.is_closed:
+            asyncio.get_running_loop().call_later(run.signal_grace, self._finish, run)
+            run.signal_grace = 0
+            return
         at_least = 0
         if not run.has_begun:
             self._unclaimed.pop(run, None)
@@ -91,7 +95,7 @@ class Line(Limiter[DeliveryRun]):
             if duration < _MAX_WAIT:
                 self._limit = self._concurrency
             if run.ended_at >= run.deadline:
-                self._signal_overdue(run)
+                run.signal_overdue()
             elif self._holds and duration >= _SLOW_HANDLER:
                 self._hold(run)  # the slot passes to the router that has waited longest
             else:
@@ -104,12 +108,8 @@ class Line(Limiter[DeliveryRun]):
     def _time_out(self, run: DeliveryRun) -> None:
         if self._is_mesh_default and not self._overdue:  # only the router knows the limit, and it ignores overdue runs
             self._limit = self._concurrency = max(DEFAULT_CONCURRENCY, len(self._active))
-        self._signal_overdue(run)
+        run.signal_overdue()
         super()._time_out(run)
-
-    def _signal_overdue(self, run: DeliveryRun) -> None:
-        if run.argument._reason != "revoked":  # another worker may hold the same token
-            self._tracker.signal(run.shard, run.token, OVERDUE)
 
     def _decline(self, run: DeliveryRun) -> None:
         self._hold(run)

@@ -54,7 +54,12 @@ async def _revalidate(runtime: Runtime, worker_id: str, shard: Shard[Attempt], a
             continue
         token = attempt.token.decode()
         if token in revoked:
-            log.info("delivery was revoked: %s message_id=%s", attempt.consumer.label, attempt.delivery.id)
+            log.info(
+                "delivery was revoked: %s message_id=%s",
+                attempt.consumer.label,
+                attempt.delivery.id,
+                extra=attempt.log_fields(),
+            )
             stop(attempt, "revoked")
         elif token in valid:
             attempt.term, attempt.checked_at, attempt.valid_until = term, sent_at, sent_at + CONTACT_SECONDS

@@ -356,7 +356,11 @@ class Session:
         signal, tracker = json.loads(message.data), self._runtime.tracker
         shard, token = tracker.shard(signal["shard"]), signal["token"].encode()
         if attempt := shard.running.get(token):
-            log.info("cancelling the handler of a cancelled message: message_id=%s", attempt.delivery.id)
+            log.info(
+                "cancelling the handler of a cancelled message: message_id=%s",
+                attempt.delivery.id,
+                extra=attempt.log_fields(),
+            )
             _revalidator.stop(attempt, "cancelled")
         elif token not in shard.finished:  # the signal has overtaken its delivery
             tracker.answer(shard, token, _frames.REVOKED)

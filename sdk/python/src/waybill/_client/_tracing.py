@@ -16,6 +16,7 @@ from waybill._wire._delivery import Delivery
 from waybill._wire._errors import WaybillError
 from waybill._wire._failure import without_stack
 from waybill._wire._frames import Outcome
+from waybill._wire._log_fields import UNSAMPLED_TRACE
 from waybill._wire._message import Confirmation
 
 Attributes = dict[str, str | int]
@@ -25,8 +26,7 @@ _BAGGAGE = W3CBaggagePropagator()
 _MAX_STATUS = 256
 
 # The placeholder parent of a message that has no trace and must not get one.
-_UNSAMPLED_TRACE = (1 << 128) - 1
-_UNSAMPLED = trace.NonRecordingSpan(trace.SpanContext(_UNSAMPLED_TRACE, (1 << 64) - 1, is_remote=True))
+_UNSAMPLED = trace.NonRecordingSpan(trace.SpanContext(UNSAMPLED_TRACE, (1 << 64) - 1, is_remote=True))
 
 
 def handler_context(*, unsampled: bool) -> contextvars.Context:
@@ -78,7 +78,7 @@ class Tracing:
             span = tracer.start_span(f"publish {name}", kind=SpanKind.PRODUCER, attributes=attributes)
         elif not parent.is_valid:
             return None
-        elif parent.trace_id == _UNSAMPLED_TRACE and not baggage.get_all():
+        elif parent.trace_id == UNSAMPLED_TRACE and not baggage.get_all():
             item.unsampled = True
             return None
         item.headers = {**_inject(span), **item.headers}

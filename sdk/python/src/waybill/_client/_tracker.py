@@ -35,6 +35,10 @@ class DeliveryRun(Run):
         """Report whether the delivery is certain not to have been reassigned."""
         raise NotImplementedError
 
+    def signal_overdue(self) -> None:
+        """Report the timeout, with the handler's stack. Call it before the handler is cancelled."""
+        raise NotImplementedError
+
     def hand_back(self) -> None:
         """Return the delivery to its queue without consuming an attempt."""
         raise NotImplementedError

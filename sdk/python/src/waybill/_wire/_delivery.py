@@ -26,6 +26,7 @@ class HandlerProcess(Protocol):
     """The process in which the worker command runs a handler."""
 
     def cancel(self) -> None: ...
+    def capture_stack(self, on_stack: Callable[[str], None]) -> None: ...
     def handler_seconds(self) -> float: ...
 
 
@@ -82,6 +83,7 @@ class Delivery(Input):
 
     __slots__ = (
         "_follow_ups",
+        "_function",
         "_id",
         "_on_progress",
         "_payload_limit",
@@ -111,6 +113,7 @@ class Delivery(Input):
         self.data = data
         self._reason = self._event = self._process = None
         self._id = raw_id
+        self._function = ""  # of a job, for logs
         self.attempt = attempt
         """The attempt number. It starts at 1, and a redrive resets it."""
         self.max_retries = max_retries

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import traceback
 
+from waybill._wire import _log_fields
 from waybill._wire._concurrency import log
 from waybill._wire._delivery import Delivery
 from waybill._wire._errors import MAX_ERROR_BYTES, Incompatible, Reject, RetryAfter, Snooze, error_text, milliseconds
@@ -22,6 +23,8 @@ class Failure(Exception):
         self.outcome = outcome
         self.text = text
         self.retry_after_ms = retry_after_ms
+        self.signal_grace = 0.0
+        """The seconds to wait for a shutdown signal that may have caused the failure."""
 
     def __str__(self) -> str:
         return without_stack(self.text)
@@ -40,21 +43,28 @@ class Failure(Exception):
         if not isinstance(error, (Failure, Snooze, Incompatible)):
             text = "handler failed: %s message_id=%s attempt=%d%s"
             execution = f" execution={delivery.execution}" if delivery.execution else ""
-            log.warning(text, label, delivery.id, delivery.attempt, execution, exc_info=error)
+            fields = _log_fields.of(delivery)
+            log.warning(text, label, delivery.id, delivery.attempt, execution, exc_info=error, extra=fields)
 
 
 def failure_text(error: BaseException) -> str:
     """Return the summary of an exception, followed by as much of its traceback as the mesh stores."""
     # The text of a Reject or RetryAfter is the handler's own choice.
     text = error_text(error) if isinstance(error, (Reject, RetryAfter)) else _summary(error)
+    try:
+        stack = "".join(traceback.format_exception(error))
+    except Exception:
+        stack = ""
+    return with_stack(text, stack)
+
+
+def with_stack(text: str, full_stack: str) -> str:
+    """Return a summary, followed by as much of a stack as the mesh stores."""
     head = text.encode()[:MAX_ERROR_BYTES]
     room = min(_MAX_STACK_BYTES, MAX_ERROR_BYTES - len(head) - len(STACK_SEPARATOR))
-    if room <= 2 * len(_GAP):
+    if not full_stack or room <= 2 * len(_GAP):
         return head.decode(errors="ignore")
-    try:
-        stack = "".join(traceback.format_exception(error)).rstrip().encode(errors="replace")
-    except Exception:
-        return text
+    stack = full_stack.rstrip().encode(errors="replace")
     if len(stack) > room:  # the root cause is at the start, and the handler's own exception at the end
         half = (room - len(_GAP)) // 2
         stack = stack[:half] + _GAP + stack[-half:]

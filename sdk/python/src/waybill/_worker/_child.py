@@ -6,8 +6,8 @@ import asyncio
 import atexit
 import contextlib
 import contextvars
+import faulthandler
 import importlib
-import logging
 import os
 import pickle
 import signal
@@ -15,25 +15,42 @@ import socket
 import struct
 import sys
 import threading
-from collections.abc import Callable, Collection, Coroutine
+from collections.abc import Collection, Coroutine
 from multiprocessing.connection import Connection
 from time import monotonic
 from typing import Any, NamedTuple
 
+from waybill._application import _setup
 from waybill._application._app import App, Declared
-from waybill._client import _signals, _tracing
+from waybill._client import _signals, _stacks, _tracing
 from waybill._client._consumer import Unencodable
+from waybill._client._interruption import Detector
 from waybill._wire._delivery import CancelReason, Delivery, FollowUpBuffer
 from waybill._wire._errors import invalid
 from waybill._wire._failure import Failure
+from waybill._worker import _logging, _stack_probe, _telemetry
 
 _EXIT_TIMEOUT = 5
 
 LENGTH = struct.Struct("!Q")
 """Precedes each reply."""
 
-NUMBER, STARTED_AT, ENDED_AT = range(3)
+NUMBER, STARTED_AT, ENDED_AT, PID = range(4)
 """The indexes of the shared array that describes the latest run. `monotonic` is the same in all processes."""
+
+SEND_STACK = "stack"
+"""The control message that requests the stack of the running handler."""
+
+
+class Target(NamedTuple):
+    """What a handler process loads."""
+
+    name: str
+    """The application as `MODULE:NAME`."""
+    labels: Collection[str]
+    """The handlers that the process runs."""
+    forwards_spans: bool
+    """Whether the worker exports the spans of its processes."""
 
 
 class Request(NamedTuple):
@@ -55,6 +72,7 @@ class Reply(NamedTuple):
 
 def load(target: str) -> App:
     """Import `MODULE:NAME`, and prepare its handlers. Logs go to stderr unless it configures them."""
+    _logging.add_fields()
     module, _, name = target.partition(":")
     try:
         app = getattr(importlib.import_module(module), name or "app", None)
@@ -66,31 +84,54 @@ def load(target: str) -> App:
         raise invalid(f"{name or 'app'!r} in the module {module} is not a waybill.App: pass MODULE:NAME")
     for handler in app._handlers.values():
         handler._prepare()
-    logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(name)s[%(process)d] %(message)s")
+    _logging.configure_default()
     return app
 
 
 class _Child:
-    """The state of this process. `runs` carries requests and replies, and `control` all other messages."""
+    """The state of this process. `runs` carries requests and replies, and `control` all other messages but stacks."""
 
-    handlers: dict[str, Declared[..., Any, Any]]  # by label
-
-    def __init__(self, runs: socket.socket, control: Connection, latest: Any) -> None:
+    def __init__(self, runs: socket.socket, control: Connection, stacks: socket.socket, latest: Any) -> None:
+        self.interruptions = Detector()
+        self._handlers: dict[str, Declared[..., Any, Any]] = {}  # by label
+        self._flusher: _telemetry.Flusher | None = None
         self._runs = runs
         self._control = control
-        self._sending = threading.Lock()
+        self._stacks = stacks
+        self._sending = threading.RLock()  # the garbage collector can end a span
+        self._thread_id = threading.get_ident()
         self._latest = latest
         self._request: Request | None = None
         self._cancelled: tuple[int, CancelReason] | None = None
         self._task: asyncio.Task[Any] | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
 
+    def prepare(self, target: Target) -> None:
+        app = load(target.name)
+        self._handlers = {handler._label: handler for handler in app._handlers.values()}
+        if missing := set(target.labels) - self._handlers.keys():
+            raise ImportError(f"the application no longer declares {min(missing)}: restart the worker")
+        for label in target.labels:
+            if (hook := self._handlers[label]._hook) is not None:
+                _setup.load(hook, self._await)
+        provider = _telemetry.provider_of(app)  # a hook may have installed it
+        if force_flush := getattr(provider, "force_flush", None):
+            self._flusher = _telemetry.Flusher(force_flush)
+        elif target.forwards_spans and not provider:
+            from waybill._worker import _spans  # needs the OpenTelemetry SDK
+
+            _spans.forward(self._send)
+
     def watch(self) -> None:
-        """Apply cancellations. Exit on request, or when the worker has died."""
+        """Send stacks and apply cancellations. Exit on request, or when the worker has died."""
         try:
-            while cancellation := self._control.recv():
-                self._cancelled = cancellation
-                self._apply_cancellation()
+            while message := self._control.recv():
+                if message == SEND_STACK:
+                    stack = _stacks.capture(self._thread_id, self._task) if self._request else ""
+                    self._stacks.sendall(stack.encode(errors="replace") + _stack_probe.END)
+                else:
+                    self._cancelled = message
+                    self._apply_cancellation()
             threading.Timer(_EXIT_TIMEOUT, os.killpg, (0, signal.SIGKILL)).start()
             atexit._run_exitfuncs()  # for example to export spans
             sys.stdout.flush()
@@ -105,8 +146,11 @@ class _Child:
                 task.get_loop().call_soon_threadsafe(task.cancel)
 
     def _send_progress(self, value: str) -> None:
+        self._send((self._latest[NUMBER], value))
+
+    def _send(self, message: object) -> None:
         with self._sending:
-            self._control.send((self._latest[NUMBER], value))
+            self._control.send(message)
 
     def serve(self) -> None:
         """Run handlers until the process is killed."""
@@ -114,21 +158,24 @@ class _Child:
             while True:
                 reply = pickle.dumps(contextvars.copy_context().run(self._run, pickle.load(requests)))
                 self._runs.sendall(LENGTH.pack(len(reply)) + reply)
+                if self._flusher:
+                    self._flusher.flush()
 
     def _run(self, request: Request) -> Reply:
         latest, self._request = self._latest, request
         latest[STARTED_AT], latest[ENDED_AT], latest[NUMBER] = monotonic(), 0, request.number  # the number is last
         self._apply_cancellation()
-        handler, delivery = self.handlers[request.label], request.delivery
+        handler, delivery = self._handlers[request.label], request.delivery
         delivery._on_progress = self._send_progress
         if follow_ups := delivery._follow_ups:
             follow_ups.enter()
         _tracing.extract(request.trace)
         result: bytes | Unencodable | Failure
         try:
-            result = self._await(handler._run_async, delivery) if handler._is_async else handler._run(delivery)
+            result = self._await(handler._run_async(delivery)) if handler._is_async else handler._run(delivery)
         except BaseException as error:
             result = Failure.of(error)
+            result.signal_grace = self.interruptions.grace(error, latest[STARTED_AT])
             if not delivery.cancel_reason:
                 Failure.log(error, handler._label, delivery)
         self._request = self._task = delivery._on_progress = None
@@ -137,10 +184,10 @@ class _Child:
         latest[ENDED_AT] = monotonic()
         return Reply(result, follow_ups and follow_ups.take(), _peak_bytes())
 
-    def _await(self, run: Callable[[Delivery], Coroutine[Any, Any, Any]], delivery: Delivery) -> Any:
-        # One loop serves all runs, because the application's connection pools belong to a loop.
+    def _await(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
+        # One loop serves the hook and all runs, because the application's connection pools belong to a loop.
         self._loop = self._loop or asyncio.new_event_loop()
-        self._task = task = self._loop.create_task(run(delivery))
+        self._task = task = self._loop.create_task(coroutine)
         self._apply_cancellation()
         return self._loop.run_until_complete(task)
 
@@ -166,28 +213,31 @@ def _die_with_worker(lifeline: Connection) -> None:
     lifeline.close()
 
 
-def initialize(runs: socket.socket, control: Connection, lifeline: Connection, latest: Any) -> None:
-    global _child
+def initialize(
+    runs: socket.socket, control: Connection, stacks: socket.socket, lifeline: Connection, latest: Any
+) -> None:
+    global _child  # noqa: PLW0603 - the pool library calls only module-level functions
     os.setpgid(0, 0)  # a kill then includes the handler's subprocesses
+    latest[PID] = os.getpid()
     _die_with_worker(lifeline)
-    for pipe in runs, control:
+    for pipe in runs, control, stacks:
         os.set_inheritable(pipe.fileno(), False)
     runs.setblocking(True)
+    stacks.setblocking(True)
+    faulthandler.register(_stack_probe.dump_signal(), stacks.fileno(), all_threads=False)
     # The worker detects a crash by the end of this socket, so a forked child must not keep it open.
     os.register_at_fork(after_in_child=lambda: os.close(runs.detach()) if runs.fileno() >= 0 else None)
     signal.signal(signal.SIGINT, signal.default_int_handler)
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
-    _signals.install(lambda *_: None)  # a service manager signals every process, but the worker decides when to stop
-    _child = _Child(runs, control, latest)
+    _child = _Child(runs, control, stacks, latest)
+    # A service manager signals every process, but the worker decides when to stop.
+    _signals.install(_child.interruptions.record_signal)
     threading.Thread(target=_child.watch, name="waybill-control", daemon=True).start()
 
 
-def prepare(target: str, labels: Collection[str]) -> int:
-    """Load the application, and return the process id. `labels` names the handlers that the worker serves."""
-    _child.handlers = {handler._label: handler for handler in load(target)._handlers.values()}
-    if missing := set(labels) - _child.handlers.keys():
-        raise ImportError(f"the application no longer declares {min(missing)}: restart the worker")
-    return os.getpid()
+def prepare(target: Target) -> None:
+    """Load the application, and run the set-up hook of the target's handlers."""
+    _child.prepare(target)
 
 
 def serve() -> None:

@@ -5,54 +5,26 @@ from __future__ import annotations
 import argparse
 import concurrent.futures
 import contextlib
-import functools
 import http.server
 import os
 import socket
 import sys
 import threading
-from collections.abc import Callable, Collection, Iterator, Sequence
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+from typing import Any
 
-from waybill._application._app import App, Declared
-from waybill._client._client import SyncClient, connect_sync
+from waybill._client._client import connect_sync
 from waybill._client._core import Core
-from waybill._client._executor import Remote
 from waybill._wire._concurrency import log, run_inline
 from waybill._wire._errors import WaybillError, invalid
 from waybill._wire._options import DEFAULT_CONCURRENCY
-from waybill._worker._child import load
-
-if TYPE_CHECKING:
-    from waybill._worker._pool import Pool
+from waybill._worker import _groups, _telemetry
+from waybill._worker._child import Target, load
 
 _HEALTH_TIMEOUT = 5
 _DEFAULT_KILL_AFTER = 2
 _MAX_KILL_AFTER = 4  # a client waits 5 s for a cancelled handler
-
-
-def _select(app: App, only: Collection[str]) -> list[Declared[..., Any, Any]]:
-    """Return the handlers with these names, or all of them if there are no names."""
-    handlers = [handler for handler in app._handlers.values() if not only or handler.name in only]
-    if unknown := set(only) - {handler.name for handler in handlers}:
-        raise invalid(f"the application has no job or stage {min(unknown)!r}")
-    if not handlers:
-        raise invalid("the application has no handlers: import the modules that declare its jobs and stages")
-    return handlers
-
-
-def subscribe(
-    app: App, client: SyncClient, concurrency: int, pool: Pool | None = None, only: Collection[str] = ()
-) -> None:
-    """Declare the queues of an application and serve its handlers, in this process unless there is a pool."""
-    handlers = _select(app, only)
-    app._declare_worker(client, handlers)
-    for handler in handlers:
-        limit = handler._concurrency or concurrency
-        if pool:
-            handler._subscribe(client, Remote(functools.partial(pool.submit, handler._label)), min(limit, concurrency))
-        else:
-            handler._subscribe(client, handler._run_async if handler._is_async else handler._run, limit)
 
 
 class _Health:
@@ -60,12 +32,13 @@ class _Health:
 
     def __init__(self) -> None:
         self.core: Core | None = None  # set once all handlers are subscribed
-        self.pool: Pool | None = None
+        self.groups: list[_groups.Group] = []
 
     def fault(self, path: str) -> str:
         """Return why the worker is not alive or not ready, or an empty string."""
-        if self.pool and self.pool.is_broken:
-            return "no handler process can load the application"
+        for group in self.groups:
+            if fault := group.fault(readiness=path == "/readyz"):
+                return fault
         if (core := self.core) is None:
             return "starting" if path == "/readyz" else ""
 
@@ -90,7 +63,8 @@ class _Health:
 
             def do_GET(self) -> None:
                 if self.path not in ("/healthz", "/readyz"):
-                    return self.send_error(404)
+                    self.send_error(404)
+                    return
                 fault = health.fault(self.path)
                 self.send_response(503 if fault else 200)
                 self.send_header("Content-Type", "text/plain; charset=utf-8")
@@ -140,7 +114,8 @@ def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
         "--concurrency",
         type=_number(int, 1, 65536),
         metavar="N",
-        help="Number of handler processes; default one per CPU. With --in-process, runs per handler; default 10.",
+        help="Number of handler processes, and the most for each set-up hook; default one per CPU. "
+        "With --in-process, runs per handler; default 10.",
     )
     add(
         "--in-process",
@@ -175,6 +150,7 @@ def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
 
 def _run(flags: argparse.Namespace) -> None:
     app, health = load(flags.app), _Health()
+    handlers = _groups.select(app, flags.only)
     url, options = app._settings()
     if flags.drain_timeout is not None:
         options["drain_timeout"] = flags.drain_timeout
@@ -182,28 +158,30 @@ def _run(flags: argparse.Namespace) -> None:
     with contextlib.ExitStack() as stack:
         if flags.health:
             stack.enter_context(health.serve(flags.health))
-        if not flags.in_process:
-            from waybill._worker._pool import Limits, Pool, Target  # imports the pool library
+        if flags.in_process:
+            health.groups = [_groups.Local(handlers, concurrency, lambda: _telemetry.export(app))]
+        else:
+            from waybill._worker._pool import Limits, Pool  # imports the pool library
 
             kill_after = _DEFAULT_KILL_AFTER if flags.kill_after is None else flags.kill_after
             limits = Limits(kill_after, flags.max_runs or 0, (flags.max_memory or 0) << 20)
-            target = Target(flags.app, [handler._label for handler in _select(app, flags.only)])
-            health.pool = stack.enter_context(contextlib.closing(Pool(target, concurrency, limits)))
+            on_span = _telemetry.export(app)
+            for members, size in _groups.partition(handlers, concurrency):
+                target = Target(flags.app, [handler._label for handler in members], on_span is not None)
+                pool = stack.enter_context(contextlib.closing(Pool(target, size, limits, on_span)))
+                health.groups.append(_groups.Pooled(members, size, pool))
         # Handlers publish through the application's own client, which must outlast this one.
         client = stack.enter_context(connect_sync(url, **options))
         core = run_inline(client._wrapped._connector.open(client._wrapped._waiter))
-        if health.pool:
-            health.pool.start(core.runtime.executor.io)
         with core.closing_on_signal():  # a handler can start before the last one is subscribed
             try:
-                subscribe(app, client, concurrency, health.pool, flags.only)
+                _groups.serve(app, client, health.groups)
             except WaybillError:
                 if not core.is_closing:
                     raise
             else:
                 health.core = core
-                count = len(set(flags.only) or app._handlers)
-                log.info("worker is ready: handlers=%d concurrency=%d", count, concurrency)
+                log.info("worker is ready: handlers=%d concurrency=%d", len(handlers), concurrency)
             client.wait_closed()
 
 
@@ -214,7 +192,7 @@ def _cpu_count() -> int:
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run a worker until SIGINT or SIGTERM. Returns the exit code."""
     flags = _parse(arguments)
-    sys.path.insert(0, os.getcwd())
+    sys.path.insert(0, str(Path.cwd()))
     try:
         _run(flags)
     except WaybillError as error:

@@ -14,7 +14,7 @@ import signal
 import socket
 import threading
 from collections import deque
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from time import monotonic
 from typing import Any, NamedTuple
@@ -23,17 +23,21 @@ import pebble
 
 from waybill._client import _tracing
 from waybill._client._executor import Run
+from waybill._client._interruption import grace_after_exit
 from waybill._wire._concurrency import Mailbox, log
 from waybill._wire._delivery import Call, Delivery
-from waybill._wire._errors import Cancelled
+from waybill._wire._errors import Cancelled, Code, WaybillError
 from waybill._wire._failure import Failure
 from waybill._worker import _child
+from waybill._worker._child import Target
+from waybill._worker._stack_probe import StackProbe
+from waybill._worker._telemetry import SpanSink
 
 _MIN_BACKOFF, _MAX_BACKOFF = 1, 30
 _READ_BYTES = 64 << 10
 _WAIT_TIMEOUT = 1.2  # for an idle process; a line declines a delivery that has not begun after 1 s
 _START_TIMEOUT = 10  # after which a process that has not started its handler uses up the timeout
-_MIN_LOAD_TIMEOUT = 30  # for a replacement process to load the application
+_MIN_LOAD_TIMEOUT = 30  # for a replacement process to load the application and run its set-up hook
 _REAP_TIMEOUT = 2  # for the pool library to notice that a process has exited
 _EXIT_TIMEOUT = 6  # a process gives its exit handlers 5 s
 
@@ -44,13 +48,6 @@ class Limits(NamedTuple):
     kill_after: float
     max_runs: int
     max_bytes: int
-
-
-class Target(NamedTuple):
-    """The application as `MODULE:NAME`, and the labels of the handlers that the worker serves."""
-
-    name: str
-    labels: Collection[str]
 
 
 class _Current(NamedTuple):
@@ -74,26 +71,33 @@ class Process:
         self._io = io
         self._on_idle = on_idle
         self._runs = 0
-        self._pid = 0
         self._sent_at = 0.0
         self._current: _Current | None = None
         self._killer: asyncio.TimerHandle | None = None
+        self._probe: StackProbe | None = None
         self._received = bytearray()
         self._sending = threading.Lock()
         context = multiprocessing.get_context("spawn")  # the worker has threads, so it must not fork
-        self._latest = context.RawArray("d", 3)
+        self._latest = context.RawArray("d", 4)
         (self._socket, runs), (self._control, control) = socket.socketpair(), context.Pipe()
         self._socket.setblocking(False)
+        self._stacks, stacks = socket.socketpair()
+        self._stacks.setblocking(False)
         lifeline, self._lifeline = context.Pipe(duplex=False)
-        self._pool: Any = pebble.ProcessPool(1, 0, _child.initialize, (runs, control, lifeline, self._latest), context)
-        with runs, control, lifeline:  # once they are closed, the pool cannot start a replacement by itself
-            self._future: Future[Any] = self._pool.schedule(_child.prepare, target)
+        channels = runs, control, stacks, lifeline, self._latest
+        self._pool: Any = pebble.ProcessPool(1, 0, _child.initialize, channels, context)
+        with runs, control, stacks, lifeline:  # once they are closed, the pool cannot start a replacement by itself
+            self._future: Future[Any] = self._pool.schedule(_child.prepare, [target])
 
     def wait_ready(self, timeout: float | None) -> None:
         """Wait until the application is loaded, and then report the process as idle. Raises the error of a failure."""
         if not concurrent.futures.wait([self._future], timeout).done:
             raise TimeoutError(f"the application has not loaded within {timeout:.0f} s")
-        self._pid = self._future.result()
+        try:
+            self._future.result()
+        except pebble.ProcessExpired as error:
+            text = f"a handler process exited with code {error.exitcode} in the application's import or set-up hook"
+            raise WaybillError(Code.UNAVAILABLE, text) from None
         self._future = self._pool.schedule(_child.serve)
         self._io.post(Process._attach, self)
 
@@ -123,15 +127,29 @@ class Process:
         seconds: float = (self._latest[_child.ENDED_AT] or monotonic()) - self._latest[_child.STARTED_AT]
         return seconds
 
-    def cancel(self) -> None:
-        """Pass on the cancellation of the running handler, and kill it unless it ends in time."""
-        if self._current and (reason := self._current.run.argument._reason) and not self._killer:
-            self._send((self._runs, reason))
-            id = self._current.delivery.id
-            self._killer = self._io.loop.call_later(self._limits.kill_after, self._kill_handler, id, reason)
+    def capture_stack(self, on_stack: Callable[[str], None]) -> None:
+        """Pass the running handler's stack to a callback, within a second and before the run ends."""
 
-    def _kill_handler(self, id: str, reason: str) -> None:
-        log.warning("killing a handler: message_id=%s reason=%s", id, reason)
+        def finish(stack: str) -> None:
+            self._probe = None
+            on_stack(stack)
+            self.cancel()
+
+        if self._socket.fileno() < 0:  # the process has exited
+            on_stack("")
+            return
+        self._probe = StackProbe(int(self._latest[_child.PID]), self._stacks, finish)
+        self._send(_child.SEND_STACK)
+
+    def cancel(self) -> None:
+        """Pass on the running handler's cancellation once its stack is known, and kill it unless it ends in time."""
+        if self._current and (reason := self._current.run.argument._reason) and not self._killer and not self._probe:
+            self._send((self._runs, reason))
+            self._killer = self._io.loop.call_later(self._limits.kill_after, self._kill_handler, self._current, reason)
+
+    def _kill_handler(self, current: _Current, reason: str) -> None:
+        fields = current.run.log_fields()
+        log.warning("killing a handler: message_id=%s reason=%s", current.delivery.id, reason, extra=fields)
         self._kill()
 
     def _write(self, data: memoryview, is_rest: bool = False) -> None:
@@ -150,15 +168,16 @@ class Process:
         try:
             data = self._socket.recv(_READ_BYTES)
         except BlockingIOError:
-            return
+            return None
         except OSError:
             data = b""
         if not data:
-            return self._detach()
+            self._detach()
+            return
         received, start = self._received, _child.LENGTH.size
         received += data
         if len(received) < start or len(received) < start + _child.LENGTH.unpack_from(received)[0]:
-            return
+            return None
         reply: _child.Reply = pickle.loads(received[start:])
         received.clear()
         if 0 < self._limits.max_runs <= self._runs or 0 < self._limits.max_bytes < reply.peak_bytes:
@@ -174,6 +193,9 @@ class Process:
         self._io.loop.remove_reader(self._socket.fileno())
         self._io.loop.remove_writer(self._socket.fileno())
         self._socket.close()
+        if self._probe:
+            self._probe.finish()
+        self._stacks.close()
         if not (current := self._current):
             return
         if reason := current.run.argument._reason:
@@ -187,12 +209,16 @@ class Process:
     def _report_crash(self, current: _Current) -> None:
         code = getattr(self._future.exception(), "exitcode", 0)
         failure = Failure("failed", f"the handler's process exited with code {code}")
-        log.warning("handler failed: %s message_id=%s error=%s", current.label, current.delivery.id, failure)
+        failure.signal_grace = grace_after_exit(code)
+        id, fields = current.delivery.id, current.run.log_fields()
+        log.warning("handler failed: %s message_id=%s error=%s", current.label, id, failure, extra=fields)
         self._end(failure)
 
     def _end(self, result: object) -> None:
         assert self._current
         run, context = self._current[:2]
+        if self._probe:
+            self._probe.finish()
         if self._killer:
             self._killer.cancel()
         self._current = self._killer = None
@@ -206,18 +232,21 @@ class Process:
         self.is_usable = False
         self._send(None)
 
-    def relay_progress(self) -> None:
-        """Pass on progress reports until the process has exited."""
+    def relay(self, on_span: SpanSink | None) -> None:
+        """Pass on progress reports and spans until the process has exited."""
         with contextlib.suppress(EOFError, OSError):
             while True:
-                number, value = self._control.recv()
-                if (current := self._current) and number == self._runs and (report := current.delivery._on_progress):
-                    report(value)
+                match self._control.recv():
+                    case bytes(span) if on_span:
+                        on_span(span)
+                    case (number, value) if (current := self._current) and number == self._runs:
+                        if report := current.delivery._on_progress:
+                            report(value)
 
     def discard(self) -> None:
         """End the process and its subprocesses, and release the pool."""
         self._kill()
-        self._pid = 0
+        self._latest[_child.PID] = 0
         with self._sending:
             self._control.close()  # ends a process that has not reported its id
             self._lifeline.close()
@@ -234,7 +263,7 @@ class Process:
 
     def _kill(self) -> None:
         self.is_usable = False
-        if pid := self._pid:
+        if pid := int(self._latest[_child.PID]):
             with contextlib.suppress(OSError):
                 os.killpg(pid, signal.SIGKILL)
 
@@ -242,7 +271,9 @@ class Process:
 class Pool:
     """Keeps a number of handler processes ready. A run gets one before its timeout starts."""
 
-    def __init__(self, target: Target, size: int, limits: Limits) -> None:
+    def __init__(self, target: Target, size: int, limits: Limits, on_span: SpanSink | None) -> None:
+        self._on_span = on_span
+        self._loaded: set[Process] = set()
         self._target = target
         self._limits = limits
         self._idle: deque[Process] = deque()
@@ -261,21 +292,26 @@ class Pool:
         """Whether no process can load the application any longer."""
         return len(self._failing) == len(self._threads)
 
-    def start(self, io: Mailbox) -> None:
-        """Start all processes, and wait until they have loaded the application. Raises the error of any failure."""
+    @property
+    def is_loading(self) -> bool:
+        """Whether no process is ready to run handlers."""
+        return not self._loaded
+
+    def start(self, io: Mailbox) -> list[Future[None]]:
+        """Start all processes. Each future completes when one is ready, or with the error of its failure."""
         self._io = io
         for thread in self._threads:
             thread.start()
-        for started in self._first_starts:
-            started.result()
+        return self._first_starts
 
     def close(self) -> None:
         self._closing.set()
         for process in list(self._processes):
             process.retire()
+        deadline = monotonic() + _EXIT_TIMEOUT
         for thread in self._threads:
             if thread.ident:  # otherwise the worker has failed before the start
-                thread.join(_EXIT_TIMEOUT)
+                thread.join(deadline - monotonic())
         for process in list(self._processes):
             process._kill()
 
@@ -321,7 +357,7 @@ class Pool:
                     if not started.done():
                         started.set_result(None)
                     self._failing.discard(started)
-                    process.relay_progress()
+                    process.relay(self._on_span)
                 backoff = _MIN_BACKOFF
             except BaseException as error:  # the application may call sys.exit during its import
                 if not started.done():
@@ -341,7 +377,9 @@ class Pool:
             if self._closing.is_set():
                 process.retire()
             process.wait_ready(load_timeout)
+            self._loaded.add(process)
             yield process
         finally:
+            self._loaded.discard(process)
             process.discard()
             self._processes.discard(process)

@@ -1,0 +1,134 @@
+"""Groups of handlers that share processes. A group subscribes only once its set-up hooks have run."""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+import functools
+import threading
+from collections.abc import Callable, Collection, Coroutine, Iterator, Sequence
+from concurrent.futures import Future
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Protocol
+
+from waybill._application import _setup
+from waybill._application._app import App, Declared
+from waybill._client._client import SyncClient
+from waybill._client._executor import Executor, Remote
+from waybill._wire._concurrency import run_inline
+from waybill._wire._errors import closed, invalid
+
+if TYPE_CHECKING:
+    from waybill._worker._pool import Pool
+
+    Handlers = list[Declared[..., Any, Any]]
+
+
+class Group(Protocol):
+    """Handlers that become ready together."""
+
+    handlers: Handlers
+
+    def start(self, executor: Executor) -> list[Future[None]]:
+        """Begin to load. The group is ready once all futures have succeeded."""
+
+    def subscribe(self, client: SyncClient) -> None:
+        """Begin to receive messages."""
+
+    def fault(self, *, readiness: bool) -> str:
+        """Return why the group is not alive or, with `readiness`, not ready. Otherwise return an empty string."""
+
+
+@dataclass
+class Local:
+    """Handlers in the worker's own process. All wait for every hook, which can block the event loop or hold the GIL."""
+
+    handlers: Handlers
+    concurrency: int
+    after_hooks: Callable[[], object] = lambda: None
+
+    def start(self, executor: Executor) -> list[Future[None]]:
+        loaded: Future[None] = Future()
+        # A hook cannot be cancelled, so a shutdown leaves its thread behind.
+        threading.Thread(target=self._load, args=(executor, loaded), name="waybill-setup", daemon=True).start()
+        return [loaded]
+
+    def _load(self, executor: Executor, loaded: Future[None]) -> None:
+        def run(coroutine: Coroutine[Any, Any, None]) -> None:
+            asyncio.run_coroutine_threadsafe(coroutine, executor.own_mailbox().loop).result()
+
+        try:
+            for handler in self.handlers:
+                if handler._hook is not None:
+                    _setup.load(handler._hook, run)
+            self.after_hooks()
+        except Exception as error:
+            loaded.set_exception(error)
+        else:
+            loaded.set_result(None)
+
+    def subscribe(self, client: SyncClient) -> None:
+        for handler in self.handlers:
+            run = handler._run_async if handler._is_async else handler._run
+            handler._subscribe(client, run, handler._concurrency or self.concurrency)
+
+    def fault(self, *, readiness: bool) -> str:
+        return ""
+
+
+@dataclass
+class Pooled:
+    """The handlers with one set-up hook, or those with none, and the processes that run only them."""
+
+    handlers: Handlers
+    size: int
+    pool: Pool
+
+    def start(self, executor: Executor) -> list[Future[None]]:
+        return self.pool.start(executor.io)
+
+    def subscribe(self, client: SyncClient) -> None:
+        for handler in self.handlers:
+            run = Remote(functools.partial(self.pool.submit, handler._label))
+            handler._subscribe(client, run, min(handler._concurrency or self.size, self.size))
+
+    def fault(self, *, readiness: bool) -> str:
+        if (hook := self.handlers[0]._hook) is None:
+            return "no handler process can load the application" if self.pool.is_broken else ""
+        if self.pool.is_broken:
+            return f"no handler process can run the set-up hook {_setup.name_of(hook)}"
+        return f"waiting for the set-up hook {_setup.name_of(hook)}" if readiness and self.pool.is_loading else ""
+
+
+def select(app: App, only: Collection[str] = ()) -> Handlers:
+    """Return the handlers with these names, or all of them if there are no names."""
+    handlers = [handler for handler in app._handlers.values() if not only or handler.name in only]
+    if unknown := set(only) - {handler.name for handler in handlers}:
+        raise invalid(f"the application has no job or stage {min(unknown)!r}")
+    if not handlers:
+        raise invalid("the application has no handlers: import the modules that declare its jobs and stages")
+    return handlers
+
+
+def partition(handlers: Handlers, concurrency: int) -> Iterator[tuple[Handlers, int]]:
+    """Yield the handlers of each hook, and those without one, with their number of processes."""
+    for hook in dict.fromkeys(handler._hook for handler in handlers):
+        members = [handler for handler in handlers if handler._hook == hook]
+        declared = max((handler._concurrency for handler in members if handler._concurrency), default=concurrency)
+        yield members, concurrency if hook is None else min(declared, concurrency)
+
+
+def serve(app: App, client: SyncClient, groups: Sequence[Group]) -> None:
+    """Subscribe each group as soon as it is ready. Raises if one fails to load, or if the client closes meanwhile."""
+    app._declare_worker(client, [handler for group in groups for handler in group.handlers])
+    core = run_inline(client._wrapped._connector.open(client._wrapped._waiter))
+    loading: dict[Future[Any], Group] = {}
+    for group in groups:
+        loading |= dict.fromkeys(group.start(core.runtime.executor), group)
+    while loading:
+        done = next(concurrent.futures.as_completed([*loading, core.closed]))
+        if core.is_closing:  # the signal may also have ended a process that was starting
+            raise closed()
+        done.result()
+        if (group := loading.pop(done)) not in loading.values():
+            group.subscribe(client)

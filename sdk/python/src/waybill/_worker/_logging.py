@@ -1,0 +1,41 @@
+"""Adds the fields of the running delivery to the records of the standard `logging` module."""
+
+from __future__ import annotations
+
+import functools
+import logging
+from typing import Any
+
+from waybill._application._app import _DELIVERY
+from waybill._wire import _log_fields
+
+_NO_DELIVERY = dict.fromkeys(_log_fields.NAMES, "")
+
+
+@functools.cache
+def add_fields() -> None:
+    """Give every later record of this process the fields, so that any format can name them. It is idempotent."""
+    # With a record factory, `extra={"job": ...}` would raise KeyError. A filter would miss later log handlers.
+    make_record = logging.Logger.makeRecord
+
+    def make_record_with_fields(*args: Any, **kwargs: Any) -> logging.LogRecord:
+        record, delivery = make_record(*args, **kwargs), _DELIVERY.get(None)
+        for name, value in (_log_fields.of(delivery) if delivery else _NO_DELIVERY).items():
+            vars(record).setdefault(name, value)
+        return record
+
+    logging.Logger.makeRecord = make_record_with_fields  # type: ignore[method-assign]
+
+
+class _Formatter(logging.Formatter):
+    def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802 - the base class names it
+        line = super().formatMessage(record)
+        fields = [f" {name}={value}" for name in _log_fields.NAMES if (value := getattr(record, name, ""))]
+        return line + "".join(field for field in fields if f"{field} " not in f"{line} ")
+
+
+def configure_default() -> None:
+    """Log to stderr with the fields, unless the application has configured logging."""
+    handler = logging.StreamHandler()
+    handler.setFormatter(_Formatter("%(asctime)s %(levelname)s %(name)s[%(process)d] %(message)s"))
+    logging.basicConfig(level=logging.INFO, handlers=[handler])

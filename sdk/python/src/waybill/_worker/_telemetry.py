@@ -1,0 +1,87 @@
+"""Tracing from the standard OTEL_ variables. This module works without the OpenTelemetry SDK."""
+
+from __future__ import annotations
+
+import concurrent.futures
+import importlib.metadata
+import os
+from collections.abc import Callable
+
+from opentelemetry import trace
+
+from waybill._application._app import App
+from waybill._wire._concurrency import log
+from waybill._wire._errors import error_text, invalid
+
+SpanSink = Callable[[bytes], None]
+"""Receives an encoded span of a handler process."""
+
+_OTLP_EXPORTERS = {"http/protobuf": "otlp_proto_http", "grpc": "otlp_proto_grpc"}
+_FLUSH_TIMEOUT = 1
+
+
+def provider_of(app: App) -> trace.TracerProvider | None:
+    """Return the tracer provider that the application has chosen or installed, if any."""
+    provider = app._options.get("tracer_provider") or trace.get_tracer_provider()
+    return None if isinstance(provider, trace.ProxyTracerProvider) else provider
+
+
+def export(app: App) -> SpanSink | None:
+    """Install a provider if the variables request traces and the application has none. Otherwise return None.
+
+    It logs the packages that are missing, and raises INVALID_ARGS for invalid settings.
+    """
+    if provider_of(app) or not (names := _exporter_names()):
+        return None
+    installed = importlib.metadata.entry_points(group="opentelemetry_traces_exporter")
+    # The console exporter is part of the SDK, so it also shows whether that is installed.
+    missing = [_package_of(name) for name in dict.fromkeys(["console", *names]) if name not in installed.names]
+    if missing:
+        log.warning("traces are not exported, because packages are missing: run `pip install %s`", " ".join(missing))
+        return None
+    try:
+        from waybill._worker import _spans
+
+        return _spans.export(app.name, [installed[name].load()() for name in names])
+    except Exception as error:
+        raise invalid(f"failed to set up tracing: {error_text(error)}: check the OTEL_ variables") from error
+
+
+def _exporter_names() -> list[str]:
+    if os.environ.get("OTEL_SDK_DISABLED", "").lower() == "true":
+        return []
+    setting = os.environ.get("OTEL_TRACES_EXPORTER") or ("otlp" if _otlp_setting("ENDPOINT") else "none")
+    names = setting.lower().replace(",", " ").split()
+    return [_otlp_exporter() if name == "otlp" else name for name in names if name != "none"]
+
+
+def _otlp_setting(name: str) -> str | None:
+    return os.environ.get(f"OTEL_EXPORTER_OTLP_TRACES_{name}") or os.environ.get(f"OTEL_EXPORTER_OTLP_{name}")
+
+
+def _otlp_exporter() -> str:
+    protocol = _otlp_setting("PROTOCOL") or "http/protobuf"
+    if protocol not in _OTLP_EXPORTERS:
+        raise invalid(f"unsupported OTLP protocol {protocol!r} in the OTEL_ variables: use http/protobuf or grpc")
+    return _OTLP_EXPORTERS[protocol]
+
+
+def _package_of(exporter: str) -> str:
+    return "opentelemetry-sdk" if exporter == "console" else f"opentelemetry-exporter-{exporter.replace('_', '-')}"
+
+
+class Flusher:
+    """Exports the spans in the application's own provider between runs, because the next handler may be killed."""
+
+    def __init__(self, force_flush: Callable[[], object]) -> None:
+        self._force_flush = force_flush
+        self._thread = concurrent.futures.ThreadPoolExecutor(1, "waybill-flush")  # the SDK ignores a flush's timeout
+        self._latest: concurrent.futures.Future[object] | None = None
+
+    def flush(self) -> None:
+        """Wait up to 1 s for an export. While an earlier one is unfinished, it does not wait for the collector."""
+        if self._latest is None or self._latest.done():
+            self._latest = self._thread.submit(self._force_flush)
+            concurrent.futures.wait([self._latest], _FLUSH_TIMEOUT)
+        elif self._latest.running():
+            self._latest = self._thread.submit(self._force_flush)
