@@ -1,0 +1,102 @@
+package exactjson
+
+import (
+	"cmp"
+	"errors"
+	"reflect"
+	"slices"
+	"strings"
+	"sync"
+)
+
+// field is a field of a struct, or of a struct that it embeds.
+type field struct {
+	name     string
+	index    []int
+	isHidden bool // unexported, or tagged "-"
+
+	omitsEmpty, omitsZero, isQuoted bool // the tag's options
+}
+
+var fieldCache sync.Map // maps a reflect.Type to its []field
+
+func fieldsOf(t reflect.Type) ([]field, error) {
+	cached, _ := fieldCache.Load(t)
+	if fields, ok := cached.([]field); ok {
+		return fields, nil
+	}
+	fields, err := appendFields(nil, t, nil)
+	if err == nil {
+		fieldCache.Store(t, fields)
+	}
+	return fields, err
+}
+
+func appendFields(fields []field, t reflect.Type, parent []int) (_ []field, err error) {
+	for declared := range t.Fields() {
+		tag := declared.Tag.Get("json")
+		parts := strings.Split(tag, ",")
+		name, options := parts[0], parts[1:]
+		f := field{
+			name:       cmp.Or(name, declared.Name),
+			index:      slices.Concat(parent, declared.Index),
+			omitsEmpty: slices.Contains(options, "omitempty"),
+			omitsZero:  slices.Contains(options, "omitzero"),
+			isQuoted:   slices.Contains(options, "string") && isScalar(declared.Type),
+		}
+		switch isInline := declared.Anonymous && name == ""; {
+		case isInline && declared.Type.Kind() == reflect.Struct:
+			if fields, err = appendFields(fields, declared.Type, f.index); err != nil {
+				return nil, err
+			}
+		case isInline && declared.Type.Kind() == reflect.Pointer:
+			return nil, inField(f.name, errors.New("an embedded pointer is ambiguous: embed the value, or name it in a json tag"))
+		case tag == "-" || !declared.IsExported():
+			fields = append(fields, field{name: declared.Name, index: f.index, isHidden: true})
+		case findField(fields, f.name) != nil:
+			return nil, inField(f.name, errors.New("two fields have this name: rename one in its json tag"))
+		default:
+			fields = append(fields, f)
+		}
+	}
+	return fields, nil
+}
+
+// findField returns the field with exactly this JSON name, or nil.
+func findField(fields []field, name string) *field {
+	for i := range fields {
+		if fields[i].name == name && !fields[i].isHidden {
+			return &fields[i]
+		}
+	}
+	return nil
+}
+
+// omits reports whether the field's tag leaves the value v out of the JSON object.
+func (f *field) omits(v reflect.Value) bool {
+	switch v.Kind() {
+	case reflect.Slice, reflect.Map:
+		return f.omitsEmpty && v.Len() == 0 || f.omitsZero && v.IsNil()
+	case reflect.Struct, reflect.Array:
+		return f.omitsZero && v.IsZero()
+	default:
+		return (f.omitsEmpty || f.omitsZero) && v.IsZero()
+	}
+}
+
+// isScalar reports whether the tag option "string" applies to t.
+func isScalar(t reflect.Type) bool {
+	if t.Kind() == reflect.Pointer {
+		t = t.Elem()
+	}
+	return !isCustom(t) && (t.Kind() <= reflect.Float64 || t.Kind() == reflect.String)
+}
+
+func isBytes(t reflect.Type) bool {
+	return t.Kind() == reflect.Slice && t.Elem().Kind() == reflect.Uint8 && !isCustom(t.Elem())
+}
+
+// isIntegerKey reports whether a map key is a number, which JSON needs in quotes.
+func isIntegerKey(key reflect.Value) bool {
+	return (key.CanInt() || key.CanUint()) && !isCustom(key.Type())
+}
