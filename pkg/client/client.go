@@ -58,7 +58,8 @@ type Client struct {
 	drainTimeout     time.Duration
 	liveness         time.Duration // 0 unless LivenessTimeout is set
 	middleware       []Middleware
-	online           *gate // open while connected
+	application      *application // nil unless the Application option is set
+	online           *gate        // open while connected
 	session          *session
 	shards           *shardCache
 	pool             workerPool // runs all handlers
@@ -96,13 +97,14 @@ func Connect(ctx context.Context, address string, opts ...Option) (*Client, erro
 	c := &Client{
 		user:    o.user,
 		address: redact.URL(address), name: o.name, inboxSuffix: o.inboxSuffix(), namespace: o.namespace, log: o.logger, drainTimeout: o.drainTimeout,
-		tracer:     tracing.New(o.tracing, library+"/client", libraryVersion()),
-		failureLog: logthrottle.New(o.logger),
-		middleware: o.middleware,
-		liveness:   o.liveness,
-		online:     newGate(),
-		publishers: make(map[*Publisher]struct{}),
-		closed:     make(chan struct{}),
+		tracer:      tracing.New(o.tracing, library+"/client", libraryVersion()),
+		failureLog:  logthrottle.New(o.logger),
+		middleware:  o.middleware,
+		application: o.application,
+		liveness:    o.liveness,
+		online:      newGate(),
+		publishers:  make(map[*Publisher]struct{}),
+		closed:      make(chan struct{}),
 	}
 	c.session = newSession(c)
 	c.shards = &shardCache{request: c.exchange, fetching: make(chan struct{}, 1)}
@@ -243,6 +245,9 @@ func (c *Client) Close(ctx context.Context) error {
 			return ctx.Err()
 		}
 	}
+	if c.application != nil {
+		close(c.application.stopping)
+	}
 	c.closeErr = errors.Join(c.session.close(ctx), c.closePublishers(ctx))
 	c.pool.close()
 	c.nc.Close()
@@ -312,18 +317,26 @@ func (c *Client) markDisconnected() {
 	}
 }
 
-// request sends msg to a service and returns the reply. It converts connection errors and error
+// request sends q as JSON to a service and returns the reply. It converts connection errors and error
 // replies to coded errors. action describes the request in a FORBIDDEN error. The request must be
 // idempotent, because on a cluster it is repeated until the failover is over.
-func (c *Client) request(ctx context.Context, action string, msg *nats.Msg) (*nats.Msg, error) {
+func (c *Client) request(ctx context.Context, action, subject string, q any) (*nats.Msg, error) {
 	ctx, cancel := c.withFailoverTimeout(ctx)
 	defer cancel()
-	if !c.clustered {
-		return c.requestOnce(ctx, action, msg)
+	send := func(ctx context.Context) (*nats.Msg, error) {
+		if err := c.waitConnected(ctx); err != nil {
+			return nil, err
+		}
+		body, err := json.Marshal(q) // at each send, because a registration has the worker's current uptime
+		if err != nil {
+			return nil, protocol.AsError(err)
+		}
+		return c.requestOnce(ctx, action, &nats.Msg{Subject: subject, Data: body})
 	}
-	reply, err := repeatRequest(ctx, repeatInterval, isTransient, func(ctx context.Context) (*nats.Msg, error) {
-		return c.requestOnce(ctx, action, &nats.Msg{Subject: msg.Subject, Data: msg.Data})
-	})
+	if !c.clustered {
+		return send(ctx)
+	}
+	reply, err := repeatRequest(ctx, repeatInterval, isTransient, send)
 	return reply, c.withOutageCause(err)
 }
 
@@ -429,11 +442,7 @@ func defaultName() string {
 // callRegistry sends q to the registry as JSON and decodes the reply. action names the operation in a
 // FORBIDDEN error.
 func (c *Client) callRegistry(ctx context.Context, action, subject string, q, reply any) error {
-	body, err := json.Marshal(q)
-	if err != nil {
-		return protocol.AsError(err)
-	}
-	msg, err := c.request(ctx, action, &nats.Msg{Subject: subject, Data: body})
+	msg, err := c.request(ctx, action, subject, q)
 	if err != nil {
 		return err
 	}

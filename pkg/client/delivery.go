@@ -62,6 +62,7 @@ type Delivery struct {
 	assignment assignment
 
 	handlerCtx deliveryContext // set when the handler starts
+	stack      *stackContext   // set when the handler of an application starts
 	emitted    followUpBuffer
 	report     handlerReport
 }

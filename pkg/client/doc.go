@@ -15,6 +15,7 @@
 // In this example, "run-7" is an execution (one run of a pipeline) and "parse" is a route (the
 // name of a queue within that execution).
 //
+// Package app builds applications with typed jobs and stages on this client.
 // Package typed adds payload types, Use adds middleware, and package waybilltest (in the module
 // github.com/waybill-mq/waybill/cmd/waybill) runs a mesh inside a test.
 //

@@ -39,10 +39,12 @@ func callRecovering(f func() error) (err error) {
 }
 
 // withStack returns the error text to report: text, followed by as much of the stack of err as fits.
-func withStack(text string, err error) string {
+func withStack(text string, err error) string { return joinStack(text, stackOf(err)) }
+
+func joinStack(text, stack string) string {
 	text = errorText(text)
 	room := min(maxStackBytes, protocol.MaxErrorText-len(text)-len(clientwire.StackSeparator))
-	if stack := stackOf(err); stack != "" && room > 0 {
+	if stack != "" && room > 0 {
 		return text + clientwire.StackSeparator + truncate(stack, room)
 	}
 	return text
@@ -100,7 +102,7 @@ func truncate(s string, n int) string {
 func (w *Worker) logFailure(ctx context.Context, d *Delivery, end settlement) {
 	if end.outcome == protocol.Incompatible {
 		w.c.failureLog.WarnContext(ctx, "cannot decode message; handing it back for another worker",
-			append(deliveryAttributes(ctx, d), w.sourceKey(), w.source(), "error", end.text)...)
+			append(d.LogFields(ctx), w.sourceKey(), w.source(), "error", end.text)...)
 		return
 	}
 	if end.outcome != protocol.Failed && end.outcome != protocol.Rejected {
@@ -110,7 +112,7 @@ func (w *Worker) logFailure(ctx context.Context, d *Delivery, end settlement) {
 		return
 	}
 	text, stack, hasStack := strings.Cut(end.text, clientwire.StackSeparator)
-	attributes := append(deliveryAttributes(ctx, d), w.sourceKey(), w.source(), "outcome", end.outcome, "error", text)
+	attributes := append(d.LogFields(ctx), w.sourceKey(), w.source(), "outcome", end.outcome, "error", text)
 	if hasStack {
 		attributes = append(attributes, "stack", stack)
 	}

@@ -3,11 +3,9 @@ package client
 import (
 	"cmp"
 	"context"
-	"errors"
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/pkg/internal/joboutput"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -77,11 +75,6 @@ func (f *Function) initJobWorker(concurrency int) {
 	}
 	f.jobs = f.c.newWorker(spec, func(ctx context.Context, d *Delivery) error {
 		output, err := f.handler(context.WithValue(ctx, jobKey{}, d), d.Data)
-		if errors.Is(err, joboutput.ErrUnencodable) {
-			f.c.log.Error("the handler's result is not kept", "function", f.spec.ID, "message_id", d.ID, "error", err)
-			d.report.markResultLost()
-			return nil
-		}
 		if output != nil {
 			d.SetResult(output)
 		}

@@ -20,6 +20,7 @@ const (
 type outcomeSender interface {
 	settle(j *deliveryRecord, end settlement)
 	signal(j *deliveryRecord, signal protocol.Outcome)
+	signalOverdue(j *deliveryRecord, text string)
 }
 
 // line enforces the concurrency of a subscription, which each router and each job queue fills separately. It
@@ -76,6 +77,7 @@ func (l *line) freeSlots() int { return l.limiter.limit - l.limiter.busy - l.lim
 
 // expire reports that a delivery has timed out. Its handler keeps the slot, so that hung handlers do not accumulate.
 func (l *line) expire(d *Delivery) {
+	text := d.timeoutText()
 	l.limiter.mu.Lock()
 	defer l.limiter.mu.Unlock()
 	if d.isReported {
@@ -86,7 +88,14 @@ func (l *line) expire(d *Delivery) {
 		l.limiter.limit = max(protocol.DefaultConcurrency, l.limiter.busy)
 	}
 	d.isReported = true
-	l.out.signal(d.record, protocol.SignalOverdue)
+	l.out.signalOverdue(d.record, text)
+}
+
+// isHung reports whether every slot has a handler that is still running after its timeout.
+func (l *line) isHung() bool {
+	l.limiter.mu.Lock()
+	defer l.limiter.mu.Unlock()
+	return l.overdue > 0 && l.overdue >= l.limiter.limit
 }
 
 // finish frees the slot of a delivery whose handler has returned. It must precede the outcome, which makes the router
@@ -104,7 +113,7 @@ func (l *line) finish(d *Delivery, now time.Time) {
 			l.limiter.limit = protocol.MaxConcurrency
 		}
 	case d.isOverdue(now):
-		l.out.signal(d.record, protocol.SignalOverdue)
+		l.out.signalOverdue(d.record, d.timeoutText())
 	case l.holds.size() == 0:
 	case now.Sub(d.startedAt) >= slowHandler:
 		l.hold(d, now) // the slot passes to the router that has waited longest

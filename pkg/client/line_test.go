@@ -40,6 +40,8 @@ func withLine(t *testing.T, scenario func(*lineFixture)) {
 
 func (f *lineFixture) settle(j *deliveryRecord, end settlement) { f.signal(j, end.outcome) }
 
+func (f *lineFixture) signalOverdue(j *deliveryRecord, _ string) { f.signal(j, protocol.SignalOverdue) }
+
 func (f *lineFixture) signal(j *deliveryRecord, signal protocol.Outcome) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -38,6 +38,7 @@ type options struct {
 	user         string
 	tracing      trace.TracerProvider
 	middleware   []Middleware
+	application  *application
 }
 
 type workOptions struct {

@@ -31,6 +31,11 @@ func (p *session) signal(j *deliveryRecord, signal protocol.Outcome) {
 	p.outbox.put(j.shard, &frame.Outcome{Token: lastToken(j.key), Outcome: signal})
 }
 
+// signalOverdue queues the signal that ends an attempt at its timeout. text can contain the handler's stack.
+func (p *session) signalOverdue(j *deliveryRecord, text string) {
+	p.outbox.put(j.shard, &frame.Outcome{Token: lastToken(j.key), Outcome: protocol.SignalOverdue, Text: text})
+}
+
 func (p *session) onInFlightRequest(msg *nats.Msg) {
 	var q clientwire.InFlightRequest
 	if err := json.Unmarshal(msg.Data, &q); err != nil {

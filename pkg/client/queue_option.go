@@ -78,17 +78,19 @@ func subscriptionOptions(kind protocol.Kind, opts []QueueOption) (o protocol.Que
 // Define returns INVALID_ARGS if an option is invalid, and UNSUPPORTED if the queue's broker lacks it. It returns
 // CONFLICT if a registered worker has set another ordering, or if a named queue has another MaxPriority.
 func (c *Client) Define(ctx context.Context, queue string, opts ...QueueOption) (changed bool, err error) {
-	values, err := encodeOptions(opts)
-	if err != nil {
+	return c.define(ctx, protocol.DefineRequest{Queue: queue}, opts)
+}
+
+func (c *Client) define(ctx context.Context, q protocol.DefineRequest, opts []QueueOption) (changed bool, err error) {
+	if q.Options, err = encodeOptions(opts); err != nil {
 		return false, err
 	}
-	q := protocol.DefineRequest{Queue: queue, Options: values}
 	var reply protocol.DefineReply
-	if err := c.callRegistry(ctx, fmt.Sprintf("define the queue %.200q", queue), clientwire.SubjectDefine, q, &reply); err != nil {
+	if err := c.callRegistry(ctx, fmt.Sprintf("define the queue %.200q", q.Queue), clientwire.SubjectDefine, q, &reply); err != nil {
 		return false, err
 	}
 	for _, warning := range reply.Warnings {
-		c.log.Warn("registry warning", "queue", queue, "warning", warning)
+		c.log.Warn("registry warning", "queue", q.Queue, "warning", warning)
 	}
 	return reply.Changed, nil
 }

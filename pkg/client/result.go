@@ -162,11 +162,23 @@ func (d *Delivery) sendProgressLocked() {
 	})
 }
 
-// markResultLost reports a size without a result. The status then has a ResultError instead of an empty result.
-func (r *handlerReport) markResultLost() {
+// maxResultErrorBytes limits the reason that a result could not be encoded.
+const maxResultErrorBytes = 1 << 10
+
+// SetResultError is like SetResult, but logs and reports that the result cannot be encoded. The message still succeeds,
+// and the ResultError of its status has up to 1 KiB of the text of err.
+func (d *Delivery) SetResultError(err error) {
+	if w := d.assignment.worker; w != nil {
+		w.c.failureLog.Error("the handler's result is not kept", append(d.LogFields(&d.handlerCtx), w.sourceKey(), w.source(), "error", err)...)
+	}
+	r := &d.report
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.result, r.resultSize = nil, 1
+	r.result = nil
+	if r.keepsResult {
+		r.result = []byte(truncate(err.Error(), maxResultErrorBytes))
+	}
+	r.resultSize = len(r.result) + 1 // the larger size marks the bytes as a reason
 }
 
 // seal ends the reports. If end is an acknowledgment, seal adds the result, or only its size if that exceeds room bytes.

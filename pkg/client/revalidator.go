@@ -184,7 +184,7 @@ func (r *revalidator) revoke(d *Delivery) {
 	case r.takeDeferred(d):
 		r.discard(d)
 	case a.cancel != nil && !a.ended.Swap(true):
-		r.p.c.log.Warn("canceling a handler whose delivery is no longer assigned to this worker", "message_id", d.ID, a.worker.sourceKey(), a.worker.source())
+		a.worker.deliveryLogger(&d.handlerCtx, d).Warn("canceling a handler whose delivery is no longer assigned to this worker", a.worker.sourceKey(), a.worker.source())
 		a.cancel()
 	}
 }

@@ -450,7 +450,7 @@ func (p *session) register(ctx context.Context, item any, others int) error {
 		return errClosed()
 	}
 	var registered clientwire.RegisterReply
-	if err := p.c.callRegistry(ctx, actionWork, clientwire.SubjectRegister, d.request, &registered); err != nil {
+	if err := p.c.callRegistry(ctx, actionWork, clientwire.SubjectRegister, d, &registered); err != nil {
 		return err
 	}
 	return p.apply(ctx, d, &registered)
@@ -461,8 +461,16 @@ type registration struct {
 	request clientwire.RegisterRequest
 	workers map[string]*Worker // by ref
 	// functions is keyed by namespace and id.
-	functions map[clientwire.FunctionSpec]*Function
-	all       []any
+	functions   map[clientwire.FunctionSpec]*Function
+	all         []any
+	application *application
+}
+
+// MarshalJSON encodes the request with the application's current uptime.
+func (r *registration) MarshalJSON() ([]byte, error) {
+	request := r.request
+	request.Application = r.application.declaration()
+	return json.Marshal(request)
 }
 
 // buildRegistration returns the next registration, or nil once deregistration has started. The
@@ -479,6 +487,7 @@ func (p *session) buildRegistration(item any, others int) *registration {
 		Outcomes:         []protocol.Outcome{protocol.Acknowledged, protocol.Failed, protocol.Rejected, protocol.Cancelled, protocol.Declined, protocol.Timeout},
 		EnforcesTimeouts: true,
 	}}
+	d.application = p.c.application
 	d.request.LivenessTimeoutMs = p.c.liveness.Milliseconds()
 	others = min(others, maxRegisterBatch-(len(p.workers)+len(p.functions)-len(p.unregistered))-1)
 	included := func(x any) bool {
@@ -544,6 +553,9 @@ func (p *session) apply(ctx context.Context, d *registration, r *clientwire.Regi
 			w.ready.open()
 		}
 	}
+	for _, f := range d.functions {
+		f.jobs.ready.open()
+	}
 	p.locked(func() {
 		for _, x := range d.all {
 			delete(p.unregistered, x)
@@ -603,6 +615,9 @@ func (p *session) onDisconnect() {
 	}
 	for _, w := range p.workers {
 		w.ready.shut()
+	}
+	for _, f := range p.functions {
+		f.jobs.ready.shut()
 	}
 }
 

@@ -153,13 +153,22 @@ func hasBaggage(ctx context.Context) bool { return baggage.FromContext(ctx).Len(
 
 // deliveryLogger returns a logger with the message and trace attributes of d.
 func (w *Worker) deliveryLogger(ctx context.Context, d *Delivery) *slog.Logger {
-	return w.c.log.With(deliveryAttributes(ctx, d)...)
+	return w.c.log.With(d.LogFields(ctx)...)
 }
 
-func deliveryAttributes(ctx context.Context, d *Delivery) []any {
+// LogFields returns the keys and values that identify the delivery in a log record, as slog.With takes them: message_id,
+// attempt and, where they apply, execution, an application's stage or job, and the trace_id and span_id of ctx.
+func (d *Delivery) LogFields(ctx context.Context) []any {
 	all := []any{"message_id", d.ID, "attempt", d.Attempt}
 	if d.Execution != "" {
 		all = append(all, "execution", d.Execution)
+	}
+	switch w := d.assignment.worker; {
+	case w == nil || w.c.application == nil:
+	case d.Function != "":
+		all = append(all, "job", d.Function)
+	case d.Route != "":
+		all = append(all, "stage", d.Route)
 	}
 	if sc := trace.SpanContextFromContext(ctx); sc.IsValid() && !tracing.IsUnsampled(ctx) {
 		all = append(all, "trace_id", sc.TraceID().String(), "span_id", sc.SpanID().String())

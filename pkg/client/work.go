@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync"
@@ -199,15 +200,22 @@ func (w *Worker) run(d *Delivery) {
 	ctx, cancel := d.withDeadline(ctx)
 	defer cancel()
 	d.assignment.cancel, d.handlerCtx = cancel, deliveryContext{ctx, d}
+	if a := w.c.application; a != nil {
+		d.stack = a.stacks.watch(ctx)
+		d.handlerCtx.Context = d.stack
+	}
 	w.watchdog.add(ctx, d)
 	defer w.watchdog.remove(d)
 	end := settlement{outcome: protocol.Failed, text: "the handler called runtime.Goexit"}
 	defer func() {
 		now := time.Now()
+		if d.stack != nil {
+			d.stack.finish(cancel, end.text)
+		}
 		endHandler(span, end)
 		w.line.finish(d, now)
 		if d.isOverdue(now) && end.outcome != protocol.Revoked {
-			end.outcome = protocol.Timeout
+			end.outcome, end.text = protocol.Timeout, cmp.Or(d.timeoutText(), end.text)
 		}
 		end.followUps = d.emitted.seal(end.outcome)
 		d.report.seal(&end, func() int { return frame.MaxFollowUpsSize(w.c.nc.MaxPayload()) - len(end.followUps) })
@@ -219,6 +227,9 @@ func (w *Worker) run(d *Delivery) {
 	}()
 	err := callRecovering(func() error { return w.handler(&d.handlerCtx, d) })
 	end = outcomeOf(ctx, err)
+	if w.c.application.isInterrupted(ctx, end) {
+		end = requeued(errorText(err.Error()))
+	}
 	if (end.outcome == protocol.Snoozed || end.outcome == protocol.Incompatible) && !d.canSnooze {
 		end = w.snoozeLocally(ctx, d, end)
 	}

@@ -3,10 +3,8 @@ package typed
 import (
 	"context"
 	"encoding/json"
-	"fmt"
 
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/internal/joboutput"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -32,7 +30,8 @@ func (f Function[In, Out]) Handle(ctx context.Context, c *client.Client, h func(
 		}
 		if data, err = json.Marshal(output); err != nil {
 			if job != nil {
-				return nil, fmt.Errorf("%w: %w", joboutput.ErrUnencodable, err)
+				job.SetResultError(err)
+				return nil, nil
 			}
 			return nil, protocol.Errorf(protocol.CodeFunctionFailed, "cannot encode the output %T as JSON: %v", output, err)
 		}
