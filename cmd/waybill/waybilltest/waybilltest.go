@@ -11,6 +11,7 @@
 package waybilltest
 
 import (
+	"cmp"
 	"context"
 	"io"
 	"log/slog"
@@ -24,7 +25,9 @@ import (
 	"github.com/waybill-mq/waybill/cmd/waybill/up"
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/pkg/app"
 	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -78,6 +81,30 @@ func (m *Mesh) Connect(opts ...client.Option) *client.Client {
 	}
 	cleanUp(m.t, "close the client", c.Close)
 	return c
+}
+
+// Serve points an application at the mesh, runs its worker until the test ends, and returns when the worker is ready.
+// Handlers that still run at the end are canceled immediately, unless opts include app.DrainTimeout. The application's
+// settings are then restored, so tests can share an application unless they run in parallel.
+func (m *Mesh) Serve(a *app.App, opts ...app.RunOption) {
+	m.t.Helper()
+	if err := a.Close(m.t.Context()); err != nil { // it may be connected to another mesh
+		m.t.Fatalf("waybilltest: failed to close the application: %v", err)
+	}
+	address, auth, logger := a.Address, a.Auth, a.Logger
+	m.t.Cleanup(func() { a.Address, a.Auth, a.Logger = address, auth, logger })
+	a.Address, a.Auth, a.Logger = m.NATS, cmp.Or(auth, &natsauth.Options{}), cmp.Or(logger, newLogger(m.t))
+	cleanUp(m.t, "close the application", a.Close)
+
+	ready, stopped := make(chan struct{}), make(chan error, 1)
+	defaults := []app.RunOption{app.DrainTimeout(0), app.WithoutSignals(), app.OnReady(func() { close(ready) })}
+	go func() { stopped <- a.Run(m.t.Context(), append(defaults, opts...)...) }()
+	select {
+	case <-ready:
+		cleanUp(m.t, "stop the worker", func(context.Context) error { return <-stopped })
+	case err := <-stopped:
+		m.t.Fatalf("waybilltest: failed to start the worker: %v", err)
+	}
 }
 
 // AwaitDeadLetters waits up to one minute until the mesh has at least n dead letters. It returns all

@@ -1,0 +1,129 @@
+package app
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"slices"
+	"sync/atomic"
+
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/natsauth"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+// App is an application: a named set of jobs and stages, and the options of their queues. Programs that use the same
+// name are one application, whatever their language. Create one with New.
+//
+// An App connects at its first use, so it can be a package variable. Its fields are optional, and must be set before
+// that. Its methods are safe for concurrent use.
+type App struct {
+	// Address has the mesh's NATS URLs, separated by commas. The default is the variable WAYBILL_NATS or NATS_URL, or
+	// else nats://127.0.0.1:4222.
+	Address string
+	// Auth has the credentials and TLS settings. By default, they come from natsauth.FromEnv and WAYBILL_USER.
+	Auth *natsauth.Options
+	// Namespace is the namespace of the jobs. The default is protocol.DefaultNamespace.
+	Namespace string
+	// Logger receives the records of the SDK and of the function Logger. The default is slog.Default().
+	Logger *slog.Logger
+	// Options are further options for the connections, such as client.LivenessTimeout.
+	Options []client.Option
+
+	name       string
+	catalog    catalog
+	connecting chan struct{} // holds a token while the producer connects
+	producer   atomic.Pointer[producer]
+}
+
+// New returns the application with this name, which has 1 to 64 letters, digits, _ or -. In the mesh, the name and a dot
+// start the names of its jobs, stages and queues.
+//
+// Declarations return no errors. If a name or option is invalid, Run and every call that creates a message return
+// INVALID_NAME or INVALID_ARGS.
+func New(name string) *App {
+	a := &App{name: name, connecting: make(chan struct{}, 1)}
+	a.catalog.report("the application", scope.CheckApplication(name))
+	return a
+}
+
+// Client returns the connection through which the application enqueues, for topics, batches and anything else. It
+// connects if necessary, with the errors of client.Connect. Call App.Close instead of closing it.
+func (a *App) Client(ctx context.Context) (*client.Client, error) {
+	p, err := a.openProducer(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return p.client, nil
+}
+
+// Close closes the connection through which the application enqueues. A later use connects again. Close does not stop
+// Run, which has its own connection. A program can exit without it, because Enqueue returns only after the commit.
+func (a *App) Close(ctx context.Context) error {
+	if p := a.producer.Swap(nil); p != nil {
+		return p.client.Close(ctx)
+	}
+	return nil
+}
+
+func (a *App) qualify(name string) string { return a.name + "." + name }
+
+func (a *App) namespace() string { return cmp.Or(a.Namespace, protocol.DefaultNamespace) }
+
+func (a *App) logger() *slog.Logger { return cmp.Or(a.Logger, slog.Default()) }
+
+func (a *App) openProducer(ctx context.Context) (*producer, error) {
+	if p := a.producer.Load(); p != nil {
+		return p, nil
+	}
+	select {
+	case a.connecting <- struct{}{}:
+		defer func() { <-a.connecting }()
+	case <-ctx.Done():
+		return nil, fmt.Errorf("%w: %w", protocol.Errorf(protocol.CodeUnavailable, "not connected to the mesh yet; nothing was sent"), ctx.Err())
+	}
+	if p := a.producer.Load(); p != nil {
+		return p, nil
+	}
+	c, err := a.connect(ctx)
+	if err != nil {
+		return nil, err
+	}
+	p := &producer{client: c}
+	a.producer.Store(p)
+	return p, nil
+}
+
+func (a *App) connect(ctx context.Context, extra ...client.Option) (*client.Client, error) {
+	opts, err := a.loginOptions()
+	if err != nil {
+		return nil, err
+	}
+	opts = append(opts, client.Namespace(a.namespace()), client.Logger(a.logger()))
+	address := cmp.Or(a.Address, os.Getenv("WAYBILL_NATS"), os.Getenv("NATS_URL"), "nats://127.0.0.1:4222")
+	c, err := client.Connect(ctx, address, slices.Concat(opts, a.Options, extra)...)
+	if err == nil && c.Namespace() != a.namespace() {
+		return nil, errors.Join(invalidf("client.Namespace does not apply to an application: set App.Namespace"), c.Close(ctx))
+	}
+	return c, err
+}
+
+func (a *App) loginOptions() ([]client.Option, error) {
+	if a.Auth != nil {
+		return []client.Option{client.Auth(*a.Auth)}, nil
+	}
+	auth, err := natsauth.FromEnv()
+	opts := []client.Option{client.Auth(auth)}
+	if user := os.Getenv("WAYBILL_USER"); user != "" {
+		opts = append(opts, client.User(user))
+	}
+	return opts, err
+}
+
+func invalidf(format string, args ...any) error {
+	return protocol.Errorf(protocol.CodeInvalidArgs, format, args...)
+}

@@ -1,0 +1,74 @@
+package app
+
+import (
+	"context"
+	"log/slog"
+	"slices"
+
+	"github.com/waybill-mq/waybill/pkg/client"
+)
+
+// run is the value of runKey in a handler's context.
+type run struct {
+	delivery *client.Delivery
+	logger   *slog.Logger
+}
+
+type runKey struct{}
+
+// Delivery returns the delivery of the handler whose context is ctx, with its execution, attempt number, headers and
+// SetProgress. It returns nil for any other context.
+func Delivery(ctx context.Context) *client.Delivery {
+	if r, ok := ctx.Value(runKey{}).(*run); ok {
+		return r.delivery
+	}
+	return nil
+}
+
+// Logger returns App.Logger with the fields of the handler whose context is ctx: stage or job, message_id, attempt and,
+// if there is one, execution and trace_id. It returns slog.Default() for any other context.
+func Logger(ctx context.Context) *slog.Logger {
+	if r, ok := ctx.Value(runKey{}).(*run); ok {
+		return r.logger.With(r.delivery.LogFields(ctx)...)
+	}
+	return slog.Default()
+}
+
+// LogHandler wraps h to add the fields of Logger to each record that is logged with a handler's context, as by
+// slog.InfoContext. That includes the records of libraries.
+func LogHandler(h slog.Handler) slog.Handler { return logHandler{Handler: h, root: h} }
+
+type logHandler struct {
+	slog.Handler
+
+	// Handler is the result of applying steps to root. The fields are added to root, so that they are in no group.
+	root  slog.Handler
+	steps []func(slog.Handler) slog.Handler
+}
+
+func (h logHandler) Handle(ctx context.Context, record slog.Record) error {
+	d := Delivery(ctx)
+	if d == nil {
+		return h.Handler.Handle(ctx, record)
+	}
+	next := slog.New(h.root).With(d.LogFields(ctx)...).Handler()
+	for _, step := range h.steps {
+		next = step(next)
+	}
+	return next.Handle(ctx, record)
+}
+
+func (h logHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
+	if len(attrs) > 1 && attrs[0].Key == "message_id" && attrs[1].Key == "attempt" { // Logger is adding the fields
+		return h.Handler.WithAttrs(attrs)
+	}
+	return h.with(func(next slog.Handler) slog.Handler { return next.WithAttrs(slices.Clone(attrs)) })
+}
+
+func (h logHandler) WithGroup(name string) slog.Handler {
+	return h.with(func(next slog.Handler) slog.Handler { return next.WithGroup(name) })
+}
+
+func (h logHandler) with(step func(slog.Handler) slog.Handler) slog.Handler {
+	return logHandler{Handler: step(h.Handler), root: h.root, steps: append(slices.Clip(h.steps), step)}
+}

@@ -1,0 +1,47 @@
+// Package app declares the typed jobs and pipeline stages of an application, enqueues them and runs their workers.
+//
+//	type Invoice struct {
+//		Order int `json:"order"`
+//	}
+//
+//	var (
+//		shop = app.New("shop")
+//		send = app.NewJob[Invoice](shop.Queue("mail", client.MaxRetries(5)), "send")
+//	)
+//
+// A producer needs only these declarations:
+//
+//	handle, err := send.Enqueue(ctx, Invoice{Order: 7})
+//
+// A worker adds the handlers:
+//
+//	send.Work(func(ctx context.Context, in Invoice) error { return mail(ctx, in.Order) })
+//	err := shop.Run(ctx)
+//
+// A handler's error settles its message as that of a [client.Handler] does. Errors of this package have a code, which
+// protocol.CodeOf returns.
+//
+// # Values
+//
+// Arguments are a struct or map, and travel as one JSON object with the tags and marshalers of encoding/json. An argument
+// or result arrives equal to what was sent, or is refused with the path of the field. A nil slice or map equals an empty
+// one, and a time keeps its instant and offset.
+//
+// The sender returns INVALID_ARGS for:
+//
+//   - an unexported field, or one tagged "-", that is not zero
+//   - an interface that holds anything but a bool, float64, string, []any or map[string]any
+//   - NaN, an infinity, or a string that is not UTF-8
+//   - a value that its own marshaling methods do not restore
+//
+// A worker hands a message back for another version, without consuming an attempt (see [client.Incompatible]), if it has:
+//
+//   - an unknown field at any depth; names are case-sensitive
+//   - a value of another type, or null for anything but a pointer or interface
+//   - a number, array or time that its field cannot hold exactly
+//
+// A payload that is not a JSON object is dead-lettered immediately.
+//
+// A missing field has its zero value. To require it, implement [Validator]. Tag a new field with omitzero, so that the
+// previous version can still handle the messages that do not use it.
+package app

@@ -1,0 +1,67 @@
+package app
+
+import (
+	"context"
+
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/internal/exactjson"
+)
+
+// NoResult is the result type of a Job or Stage.
+type NoResult struct{}
+
+// Handle follows one message, whose result has type R. A finished message can be followed only if its queue has a
+// client.ResultTTL.
+type Handle[R any] struct {
+	// ID identifies the message. Another process passes it to the method Handle of the same job or stage.
+	ID string
+	// Duplicate reports that Enqueue stored nothing because of a client.DedupID or client.UniqueKey. The handle then
+	// follows the earlier message.
+	Duplicate bool
+
+	target *target
+}
+
+// Result waits until the message has finished, and returns its result. It returns the errors of client.WaitResult, such
+// as FUNCTION_FAILED for a dead letter. If the worker could not encode the result or R cannot hold it, the error names
+// the field, and the handler does not run again.
+func (h *Handle[R]) Result(ctx context.Context) (result R, _ error) {
+	c, err := h.target.app.Client(ctx)
+	if err != nil {
+		return result, err
+	}
+	data, err := c.WaitResult(ctx, h.ID)
+	if err != nil || isNoResult[R]() {
+		return result, err
+	}
+	if len(data) == 0 {
+		data = []byte("null")
+	}
+	if result, err = exactjson.Unmarshal[R](data); err != nil {
+		return result, invalidf("%v has succeeded, but its result cannot be decoded: %v", h.target, err)
+	}
+	return result, nil
+}
+
+// Status returns the state and progress of the message without waiting. See [client.Client.MessageStatus].
+func (h *Handle[R]) Status(ctx context.Context) (client.MessageStatus, error) {
+	c, err := h.target.app.Client(ctx)
+	if err != nil {
+		return client.MessageStatus{}, err
+	}
+	return c.MessageStatus(ctx, h.ID)
+}
+
+// Cancel deletes the message, and cancels the context of its running handler. See [client.Client.CancelMessage].
+func (h *Handle[R]) Cancel(ctx context.Context) error {
+	c, err := h.target.app.Client(ctx)
+	if err == nil {
+		_, err = c.CancelMessage(ctx, h.ID)
+	}
+	return err
+}
+
+func isNoResult[R any]() bool {
+	_, ok := any((*R)(nil)).(*NoResult)
+	return ok
+}

@@ -1,0 +1,135 @@
+package app
+
+import (
+	"context"
+	"slices"
+
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/internal/exactjson"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// handler is the untyped form of the function that Work sets.
+type handler struct {
+	// call decodes the arguments and runs the middleware and the function. encodeResult is nil if there is no result.
+	call        func(ctx context.Context, d *client.Delivery) (encodeResult func() ([]byte, error), err error)
+	concurrency int
+	setups      []*func(context.Context) error // pointers identify the hooks that handlers share
+}
+
+// WorkOption configures the handler of a job or stage.
+type WorkOption func(*handler) error
+
+// Concurrency limits how many runs of the handler one worker has at once, from 1 to 65,536. The default is 10. A job
+// queue also limits all workers together to its client.QueueConcurrency, by default 10.
+func Concurrency(n int) WorkOption {
+	return func(h *handler) error {
+		if n < 1 || n > protocol.MaxConcurrency {
+			return invalidf("invalid concurrency %d: must be 1 to %d", n, protocol.MaxConcurrency)
+		}
+		h.concurrency = n
+		return nil
+	}
+}
+
+// Setup makes App.Run call f once before it receives any message, and so outside any timeout, for example to load a
+// model. f runs only in a worker that serves the handler. If several handlers share the option's value, f still runs
+// once. Its error ends Run. Its context is canceled if the worker is stopped during the set-up, and when Run returns.
+func Setup(f func(context.Context) error) WorkOption {
+	return func(h *handler) error {
+		if f == nil {
+			return invalidf("the set-up function is nil: omit Setup")
+		}
+		h.setups = append(h.setups, &f)
+		return nil
+	}
+}
+
+// Invocation is one run of a handler, as middleware sees it.
+type Invocation struct {
+	// Name is the full name of the job or stage, such as shop.send.
+	Name string
+	// Args has the decoded arguments.
+	Args any
+}
+
+// Middleware encloses each run of a handler. It calls next to run the handler, and its own error settles the message.
+// It runs within the handler's timeout, and not for a message whose arguments cannot be decoded.
+type Middleware func(ctx context.Context, call Invocation, next func(context.Context) error) error
+
+// Use adds middleware to all jobs and stages. The first that is added is the outermost. Use panics during Run.
+func (a *App) Use(m Middleware) {
+	if m == nil {
+		a.catalog.report("a middleware", invalidf("the function is nil"))
+	}
+	a.catalog.change(func() { a.catalog.middleware = append(a.catalog.middleware, m) })
+}
+
+func withNoResult[A any](f func(context.Context, A) error) func(context.Context, A) (NoResult, error) {
+	if f == nil {
+		return nil
+	}
+	return func(ctx context.Context, args A) (NoResult, error) { return NoResult{}, f(ctx, args) }
+}
+
+func setHandler[A, R any](t *target, f func(context.Context, A) (R, error), opts []WorkOption) {
+	catalog := &t.app.catalog
+	if f == nil {
+		catalog.report(t.String(), invalidf("the handler is nil"))
+	}
+	h := &handler{concurrency: protocol.DefaultConcurrency}
+	for _, opt := range opts {
+		catalog.report(t.String(), opt(h))
+	}
+	h.call = func(ctx context.Context, d *client.Delivery) (func() ([]byte, error), error) {
+		args, err := decodeArgs[A](t, d.Data)
+		if err != nil {
+			return nil, err
+		}
+		var result R
+		ctx = context.WithValue(ctx, runKey{}, &run{delivery: d, logger: t.app.logger()})
+		err = invoke(ctx, catalog.middleware, Invocation{Name: t.name, Args: args}, func(ctx context.Context) (err error) {
+			result, err = f(ctx, args)
+			return err
+		})
+		if err != nil || isNoResult[R]() {
+			return nil, err
+		}
+		return func() ([]byte, error) { return exactjson.Marshal(result) }, nil
+	}
+	catalog.change(func() { t.handler = h })
+}
+
+func invoke(ctx context.Context, middleware []Middleware, call Invocation, f func(context.Context) error) error {
+	for _, m := range slices.Backward(middleware) {
+		next := f
+		f = func(ctx context.Context) error { return m(ctx, call, next) }
+	}
+	return f(ctx)
+}
+
+// serveDelivery is a client.Handler. The message succeeds even if its result cannot be encoded.
+func (h *handler) serveDelivery(ctx context.Context, d *client.Delivery) error {
+	encodeResult, err := h.call(ctx, d)
+	if encodeResult == nil || !d.KeepsResult() {
+		return err
+	}
+	if data, err := encodeResult(); err != nil {
+		d.SetResultError(err)
+	} else {
+		d.SetResult(data)
+	}
+	return nil
+}
+
+// serveFunction is a client.FunctionHandler, which receives both jobs and direct calls.
+func (h *handler) serveFunction(ctx context.Context, data []byte) ([]byte, error) {
+	if d := client.JobFromContext(ctx); d != nil {
+		return nil, h.serveDelivery(ctx, d)
+	}
+	encodeResult, err := h.call(ctx, &client.Delivery{Attempt: 1, MaxRetries: 1, Data: data})
+	if encodeResult == nil {
+		return nil, err
+	}
+	return encodeResult()
+}

@@ -1,0 +1,84 @@
+package app
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+// Queue is a job queue of an application. Its jobs share its options.
+type Queue struct {
+	app  *App
+	name string
+}
+
+// Queue declares the job queue with this name, which is APPLICATION.NAME in the mesh. Python and TypeScript jobs are in
+// the queue "default" unless they name another. A further call with the name must have the same options or none.
+//
+// The options of the worker that started last apply, unless an operator has overridden them. An omitted option has its
+// default. A producer's options apply only if the queue does not exist yet.
+func (a *App) Queue(name string, opts ...client.QueueOption) *Queue {
+	q := &Queue{app: a, name: a.qualify(name)}
+	a.catalog.report("the queue "+q.name, cmp.Or(scope.CheckQueue(q.name), a.catalog.addQueue(q.name, opts)))
+	return q
+}
+
+// Job is a background call with arguments of type A. It has the methods of ResultJob, but its handler has no result.
+type Job[A any] struct{ *ResultJob[A, NoResult] }
+
+// NewJob declares a job in a queue. Its function id in the mesh is APPLICATION.NAME. A must be a struct or map.
+func NewJob[A any](q *Queue, name string) *Job[A] {
+	return &Job[A]{NewResultJob[A, NoResult](q, name)}
+}
+
+// Work sets the handler with which App.Run serves the job, and replaces any previous one. It panics during Run.
+func (j *Job[A]) Work(f func(context.Context, A) error, opts ...WorkOption) {
+	setHandler(j.target, withNoResult(f), opts)
+}
+
+// ResultJob is a background call with arguments of type A and a result of type R.
+type ResultJob[A, R any] struct{ target *target }
+
+// NewResultJob is like NewJob for a job with a result. The queue needs a client.ResultTTL to keep the result.
+func NewResultJob[A, R any](q *Queue, name string) *ResultJob[A, R] {
+	t := &target{app: q.app, kind: kindJob, name: q.app.qualify(name), queue: q.name}
+	declare[A](t, scope.CheckFunction(t.name))
+	return &ResultJob[A, R]{t}
+}
+
+// Work sets the handler with which App.Run serves the job, and replaces any previous one. It panics during Run.
+func (j *ResultJob[A, R]) Work(f func(context.Context, A) (R, error), opts ...WorkOption) {
+	setHandler(j.target, f, opts)
+}
+
+// Enqueue returns once the job is stored. It creates the queue if no worker has done so. It returns INVALID_ARGS if
+// args are invalid or would not arrive unchanged, and the errors of [client.Client.Publish].
+func (j *ResultJob[A, R]) Enqueue(ctx context.Context, args A, opts ...client.PublishOption) (*Handle[R], error) {
+	return enqueue[R](ctx, j.target, "", args, opts)
+}
+
+// EnqueueTx inserts the job in a database transaction, without connecting to the mesh. The handle's ID is empty if the
+// job may be dropped as a duplicate. See [client.PublishTx].
+func (j *ResultJob[A, R]) EnqueueTx(ctx context.Context, tx Transaction, args A, opts ...client.PublishOption) (*Handle[R], error) {
+	return enqueueTx[R](ctx, tx, j.target, "", args, opts)
+}
+
+// Message returns the job as a message for [client.Client.PublishMany], which does not create the queue.
+func (j *ResultJob[A, R]) Message(args A, opts ...client.PublishOption) (client.Message, error) {
+	return newMessage(j.target, "", args, opts)
+}
+
+// OnSuccess makes App.CloseExecution enqueue the job once the execution has succeeded. See [client.OnSuccess].
+func (j *ResultJob[A, R]) OnSuccess(args A, opts ...client.PublishOption) Completion {
+	return newCompletion(j.target, client.OnSuccess, args, opts)
+}
+
+// OnEnd is like OnSuccess, but also enqueues the job if the execution fails or is cancelled.
+func (j *ResultJob[A, R]) OnEnd(args A, opts ...client.PublishOption) Completion {
+	return newCompletion(j.target, client.OnEnd, args, opts)
+}
+
+// Handle returns the handle with this Handle.ID. Its methods return INVALID_ARGS if id is malformed.
+func (j *ResultJob[A, R]) Handle(id string) *Handle[R] { return &Handle[R]{ID: id, target: j.target} }

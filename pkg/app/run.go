@@ -1,0 +1,155 @@
+package app
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/signal"
+	"syscall"
+	"time"
+
+	"github.com/waybill-mq/waybill/pkg/client"
+)
+
+// RunOption configures App.Run.
+type RunOption func(*worker)
+
+// Only limits the worker to the jobs and stages with these names, which lack the application's prefix. Without names, it
+// serves all that have a handler.
+func Only(names ...string) RunOption {
+	return func(w *worker) {
+		for _, name := range names {
+			w.only = append(w.only, w.app.qualify(name))
+		}
+	}
+}
+
+// Health serves two probes over HTTP at an address such as ":8080". /healthz fails if the worker needs a restart (see
+// [client.Client.CheckLive]). /readyz also fails while the worker starts, drains or is disconnected. The worker logs the
+// address. The default is "", which serves nothing.
+func Health(address string) RunOption {
+	return func(w *worker) { w.healthAddress = address }
+}
+
+// DrainTimeout sets how long a stopping worker waits for its handlers before it cancels them. The default is 25 s.
+func DrainTimeout(d time.Duration) RunOption {
+	return func(w *worker) { w.options = append(w.options, client.DrainTimeout(d)) }
+}
+
+// OnReady makes Run call f once all handlers are set up and registered. f must not block.
+func OnReady(f func()) RunOption {
+	return func(w *worker) { w.onReady = append(w.onReady, f) }
+}
+
+// WithoutSignals leaves SIGINT and SIGTERM to the caller, which stops the worker by canceling its context.
+func WithoutSignals() RunOption {
+	return func(w *worker) { w.ignoresSignals = true }
+}
+
+// worker is the state of one call of Run.
+type worker struct {
+	app            *App
+	only           []string
+	healthAddress  string
+	options        []client.Option
+	onReady        []func()
+	ignoresSignals bool
+
+	plan   plan
+	health health
+}
+
+// Run declares the application's queues and serves its handlers, until ctx is done or the process receives SIGINT or
+// SIGTERM. It then drains: running handlers can finish until the DrainTimeout, and are canceled after it. The message of a
+// handler that fails meanwhile is requeued without consuming an attempt, because the signal may have killed its
+// subprocess. A second signal ends the process.
+//
+// Run returns nil after a complete drain, and TIMEOUT if a handler has ignored its cancellation. It fails immediately if
+// a declaration is invalid, a Setup fails or the mesh cannot be reached. Once ready, it outlasts outages, but returns
+// FORBIDDEN if its credentials are revoked or expire.
+func (a *App) Run(ctx context.Context, opts ...RunOption) (err error) {
+	w := &worker{app: a}
+	for _, opt := range opts {
+		opt(w)
+	}
+	if w.plan, err = a.catalog.acquire(w.only); err != nil {
+		return err
+	}
+	defer a.catalog.release()
+	if !w.ignoresSignals {
+		var stop context.CancelFunc
+		ctx, stop = signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
+		defer stop()
+		context.AfterFunc(ctx, stop) // restores the default effect of a second signal
+	}
+	if w.healthAddress != "" {
+		stop, err := w.health.listen(ctx, w.healthAddress, a.logger())
+		if err != nil {
+			return err
+		}
+		defer stop()
+	}
+	return w.run(ctx)
+}
+
+func (w *worker) run(ctx context.Context) error {
+	c, err := w.app.connect(ctx, append(w.options, client.Application(w.app.name, w.plan.queues))...)
+	if err != nil {
+		return err
+	}
+	// What a set-up hook ties to its context, such as a subprocess, must outlast the drain.
+	lifetime, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	defer cancel()
+	detach := context.AfterFunc(ctx, cancel)
+	err = w.setUp(lifetime)
+	if detach() && err == nil {
+		err = w.serve(ctx, c)
+	}
+	if ctx.Err() != nil {
+		err = nil // a stop during the start is not a failure
+	}
+	return errors.Join(err, c.Close(context.WithoutCancel(ctx)))
+}
+
+func (w *worker) setUp(ctx context.Context) error {
+	done := map[*func(context.Context) error]bool{}
+	for _, t := range w.plan.targets {
+		for _, setup := range t.handler.setups {
+			if done[setup] || ctx.Err() != nil {
+				continue
+			}
+			done[setup] = true
+			if err := (*setup)(ctx); err != nil {
+				return fmt.Errorf("failed to set up %v: %w", t, err)
+			}
+		}
+	}
+	return nil
+}
+
+// serve subscribes the handlers, and returns when the worker must stop.
+func (w *worker) serve(ctx context.Context, c *client.Client) (err error) {
+	for _, t := range w.plan.targets {
+		if limit := client.Concurrency(t.handler.concurrency); t.kind == kindJob {
+			_, err = c.Handle(ctx, c.Namespace(), t.name, t.handler.serveFunction, limit)
+		} else {
+			_, err = c.WorkAll(ctx, t.name, t.handler.serveDelivery, limit)
+		}
+		if err != nil {
+			return fmt.Errorf("failed to serve %v: %w", t, err)
+		}
+	}
+	w.health.client.Store(c)
+	w.app.logger().InfoContext(ctx, "worker is ready", "application", w.app.name, "handlers", len(w.plan.targets))
+	for _, f := range w.onReady {
+		f()
+	}
+	select {
+	case <-ctx.Done():
+		w.app.logger().InfoContext(ctx, "worker is draining", "application", w.app.name)
+		return nil
+	case <-c.Done():
+		return c.Err()
+	}
+}

@@ -1,0 +1,89 @@
+package app
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"reflect"
+
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/internal/exactjson"
+)
+
+const (
+	kindJob   = "job"
+	kindStage = "stage"
+)
+
+// Validator is implemented by arguments that have required fields or other rules. If Validate fails, the sender returns
+// INVALID_ARGS, and a worker hands the message back. The queue's status shows the error, so it should name the field but
+// not its value.
+type Validator interface {
+	Validate() error
+}
+
+// target is the untyped part of a job or stage.
+type target struct {
+	app     *App
+	kind    string
+	name    string   // the function id or route, which starts with the application's name
+	queue   string   // the name of a named queue, or */ROUTE
+	handler *handler // nil if another program handles the messages; guarded by the catalog
+}
+
+// declare adds t, whose arguments have type A, to its application. err is the result of checking its name and options.
+func declare[A any](t *target, err error) {
+	if args := reflect.TypeFor[A](); args.Kind() != reflect.Struct && args.Kind() != reflect.Map {
+		err = invalidf("its arguments have the type %v: use a struct, so that fields can be added", args)
+	}
+	t.app.catalog.report(t.String(), cmp.Or(err, t.app.catalog.addTarget(t)))
+}
+
+func (t *target) String() string { return "the " + t.kind + " " + t.name }
+
+// destination returns where the messages go. A job ignores the execution.
+func (t *target) destination(execution string) client.Destination {
+	if t.kind == kindJob {
+		return client.Job(t.queue, t.app.namespace(), t.name)
+	}
+	return client.Queue(execution, t.name)
+}
+
+func encodeArgs[A any](t *target, args A) ([]byte, error) {
+	if err := t.app.catalog.err(); err != nil {
+		return nil, err
+	}
+	data, err := exactjson.Marshal(args)
+	if err == nil && data[0] != '{' {
+		err = errors.New("their marshaling method does not return a JSON object")
+	}
+	if err = cmp.Or(err, validate(&args)); err != nil {
+		return nil, invalidf("invalid arguments for %v; nothing was sent: %v", t, err)
+	}
+	return data, nil
+}
+
+// decodeArgs returns an error that rejects a malformed payload, and hands back any other that does not fit A.
+func decodeArgs[A any](t *target, data []byte) (A, error) {
+	if data = bytes.TrimSpace(data); len(data) == 0 || string(data) == "null" {
+		data = []byte("{}") // a schedule or completion message without data
+	}
+	args, err := exactjson.Unmarshal[A](data)
+	if data[0] != '{' || errors.Is(err, exactjson.ErrMalformed) {
+		return args, client.Reject(invalidf("malformed arguments for %v: the payload is not a JSON object", t))
+	}
+	if err == nil {
+		err = validate(&args)
+	}
+	if err != nil {
+		return args, client.Incompatible(invalidf("cannot decode the arguments of %v: %v", t, err))
+	}
+	return args, nil
+}
+
+func validate(args any) error {
+	if v, ok := args.(Validator); ok {
+		return v.Validate()
+	}
+	return nil
+}
