@@ -27,7 +27,8 @@ type EnqueueReply struct {
 }
 
 // QueueRemoveRequest removes the definition of a named queue. It fails with CONFLICT if the queue
-// holds jobs, including delayed ones, unless Purge is set to discard them.
+// holds jobs, including delayed ones, unless Purge is set to discard them. Queue can also be a stage's key in
+// Declarations, which removes that declaration.
 type QueueRemoveRequest struct {
 	Queue string `json:"queue" audit:"queue"`
 	Purge bool   `json:"purge,omitempty" audit:"purge"`
@@ -57,6 +58,8 @@ type DefinitionsPage struct {
 	Revision uint64         `json:"revision"`
 	Queues   []DefinedQueue `json:"queues"`
 	More     bool           `json:"more,omitempty"`
+	// Stages holds the declarations of all stages. Only the first page of a listing without Effective has it.
+	Stages Declarations `json:"stages,omitempty"`
 }
 
 // DefinedQueue is a named queue and its definition.

@@ -81,6 +81,7 @@ var (
 	OpObserverRemove  = change[ObserverRemoveRequest, ObserverRemoveReply](clientwire.Prefix+"registry.observer.remove", RoleOperator, "observer.remove")
 	OpObservers       = query[ObserversRequest, ObserversPage](clientwire.Prefix+"registry.observers", RoleViewer)
 	OpPolicy          = query[PolicyRequest, protocol.QueueOptions](clientwire.Prefix+"registry.policy", RoleViewer)
+	OpQueueOptions    = query[OptionsRequest, OptionsReport](clientwire.Prefix+"registry.queue.options", RoleViewer)
 	OpQueueRemove     = change[QueueRemoveRequest, QueueRemoveReply](clientwire.Prefix+"registry.queue.remove", RoleOperator, "queue.remove")
 	OpRegister        = command[clientwire.RegisterRequest, clientwire.RegisterReply](clientwire.SubjectRegister, RoleWorker)
 	OpScheduleAdd     = change[ScheduleAddRequest, ScheduleAddReply](clientwire.Prefix+"registry.schedule.add", RoleOperator, "schedule.add")

@@ -22,6 +22,8 @@ type QueuesRequest struct {
 	Paused bool `json:"paused,omitempty"`
 	// Stalled lists only stalled queues.
 	Stalled bool `json:"stalled,omitempty"`
+	// Route selects the queues of this route in all executions.
+	Route string `json:"route,omitempty"`
 }
 
 // QueuesPage is one instance's reply to QueuesRequest.

@@ -73,7 +73,7 @@ func subscriptionOptions(kind protocol.Kind, opts []QueueOption) (o protocol.Que
 //   - EXECUTION/ROUTE, or */ROUTE for the route in all executions
 //   - TOPIC::observer:ID or TOPIC::@GROUP
 //
-// On a secured mesh, a producer may create a named queue and a worker may change it. The other forms require an operator.
+// On a secured mesh, a named queue requires the role worker. The other forms require an operator.
 //
 // Define returns INVALID_ARGS if an option is invalid, and UNSUPPORTED if the queue's broker lacks it. It returns
 // CONFLICT if a registered worker has set another ordering, or if a named queue has another MaxPriority.

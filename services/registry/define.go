@@ -14,6 +14,13 @@ import (
 // define sets the options of any kind of queue. Named queues belong to the configuration. The options of other queues
 // are stored with those that their subscribers have set.
 func (s *Service) define(ctx context.Context, q protocol.DefineRequest) (protocol.DefineReply, error) {
+	if q.Application != "" {
+		user, err := s.accounts.Store.Sender(ctx, wire.RoleProducer)
+		if err != nil {
+			return protocol.DefineReply{}, err
+		}
+		return s.declared.Define(ctx, q, user)
+	}
 	name, isNamed := strings.CutPrefix(q.Queue, scope.JobsPrefix)
 	if isNamed || q.Config != nil || !strings.ContainsAny(name, "/:") {
 		q.Queue = name

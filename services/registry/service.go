@@ -32,6 +32,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/registry/internal/accounts"
+	"github.com/waybill-mq/waybill/services/registry/internal/declarations"
 	"github.com/waybill-mq/waybill/services/registry/internal/fanout"
 	"github.com/waybill-mq/waybill/services/registry/internal/functions"
 	"github.com/waybill-mq/waybill/services/registry/internal/kv"
@@ -77,6 +78,7 @@ type Service struct {
 
 	config    *meshconfig.Manager
 	workers   *workers.Directory
+	declared  *declarations.Manager
 	functions *functions.Provider
 	auditLog  *auditlog.Log
 	accounts  *accounts.Manager
@@ -176,13 +178,17 @@ func (s *Service) createComponents(ctx context.Context, nc *nats.Conn) error {
 	s.cluster = cluster.NewInspector(js)
 	s.upgrades = upgrade.NewCoordinator(js, format.Newest, lease.Instances)
 	shards := fanout.New(js)
+	s.declared = declarations.New(shards, s.gate, s.log)
 	s.config = meshconfig.New(meshconfig.Options{
 		Conn: nc, Bucket: bucket, Shards: shards, Users: userStore, Logger: s.log, Startup: s.o.Config, Offline: s.o.Offline, Gate: s.gate,
 		Subscriptions: func(ctx context.Context) ([]wire.Subscription, error) { return s.workers.Subscriptions(ctx) }, // s.workers is set below
+		OnChange:      s.declared.Notify,
 	})
 	s.workers = workers.New(workers.Options{
 		Conn: nc, Bucket: bucket, Shards: shards, Config: s.config, Users: userStore, Logger: s.log, KeepaliveTimeout: s.o.KeepaliveTimeout, Gate: s.gate,
+		Applications: s.declared,
 	})
+	s.declared.Config, s.declared.Workers = s.config, s.workers
 	s.accounts = &accounts.Manager{Store: userStore, RemoveRevoked: s.workers.RemoveRevoked}
 	s.conn = nc
 	s.functions = functions.New(nc, s.config, s.workers.Workers, s.log)
@@ -211,6 +217,9 @@ func (s *Service) startBackground(ctx context.Context) error {
 	}
 	select {
 	case <-read:
+		if !s.o.Offline {
+			s.stop.Go("declarations", s.declared.Run)
+		}
 		return nil
 	case <-ctx.Done():
 		return protocol.Errorf(protocol.CodeUnavailable, "timed out reading the worker records: check that JetStream is available")
@@ -234,7 +243,8 @@ func (s *Service) serve(service *mesh.Service) error {
 		mesh.Handle(service, wire.OpConfigHistory, s.config.History),
 		mesh.Handle(service, wire.OpDefine, s.define),
 		mesh.Handle(service, wire.OpDefinitions, s.config.ListDefinitions),
-		mesh.Handle(service, wire.OpQueueRemove, s.config.RemoveQueue),
+		mesh.Handle(service, wire.OpQueueRemove, s.declared.Remove),
+		mesh.Handle(service, wire.OpQueueOptions, s.declared.Report),
 		mesh.Handle(service, wire.OpForgetOptions, s.workers.ForgetOptions),
 		mesh.Handle(service, wire.OpAuditLog, s.auditLog.List),
 		mesh.Handle(service, wire.OpClusterVerify, s.cluster.Verify),

@@ -235,8 +235,10 @@ func TestRestrictions_ApplyToEveryName(t *testing.T) {
 	mustSucceed(t, err)
 	g.expect("worker-a", "PUT "+api+"/job-queues/a", `{}`, http.StatusOK, "")
 	g.expect("worker-a", "PUT "+api+"/job-queues/b", `{}`, http.StatusForbidden, "named queue")
-	g.expect("producer", "PUT "+api+"/job-queues/a", `{"max_retries": 1}`, http.StatusForbidden, "only create")
-	g.expect("producer", "PUT "+api+"/queues/options?queue=a", `{"max_retries": 1}`, http.StatusForbidden, "only create")
+	g.expect("producer", "PUT "+api+"/job-queues/a", `{"max_retries": 1}`, http.StatusForbidden, "requires worker")
+	g.expect("producer", "PUT "+api+"/queues/options?queue=a", `{"max_retries": 1}`, http.StatusForbidden, "requires worker")
+	g.expect("producer", "PUT "+api+"/queues/options?queue=shop.a&application=shop", `{"max_retries": 1}`, http.StatusOK, `"changed":true`)
+	g.expect("viewer", "GET "+api+"/queues/options?queue=shop.a", "", http.StatusOK, `"max_retries":{"value":1,"source":"declaration"`)
 	for _, c := range []struct {
 		path, body string
 		want       int

@@ -63,6 +63,11 @@ func SubscriberQueues(ctx context.Context, nc *nats.Conn) ([]wire.QueueInfo, err
 	return completeQueues(ctx, nc, wire.QueuesRequest{Subscribers: true}, nil)
 }
 
+// RouteQueues returns the queues of a route in all executions. It returns UNAVAILABLE if any shard is missing.
+func RouteQueues(ctx context.Context, nc *nats.Conn, route string) ([]wire.QueueInfo, error) {
+	return completeQueues(ctx, nc, wire.QueuesRequest{Route: route}, nil)
+}
+
 // allPages returns all queues that match q. If wanted is not nil, it stops at the first queue for
 // which wanted returns false.
 func allPages(ctx context.Context, nc *nats.Conn, q wire.QueuesRequest, wanted func(*wire.QueueInfo) bool) (QueuePage, error) {

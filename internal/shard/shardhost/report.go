@@ -137,6 +137,9 @@ func matchesRequest(queue string, q *wire.QueuesRequest) bool {
 	if queue <= q.After || !InExecution(queue, q.Execution) {
 		return false
 	}
+	if q.Route != "" && (!strings.HasPrefix(queue, scope.QueuePrefix) || !strings.HasSuffix(queue, "/"+q.Route)) {
+		return false
+	}
 	if q.Topic == "" && !q.Subscribers {
 		return true
 	}

@@ -15,14 +15,16 @@ import (
 )
 
 type queueCmd struct {
-	Ls     queueLsCmd     `cmd:"" help:"List queues with their message counts."`
-	Define queueDefineCmd `cmd:"" help:"Set a queue's options, or create a named queue."`
-	Show   queueShowCmd   `cmd:"" help:"Show a queue's message counts and delivery options."`
-	Peek   queuePeekCmd   `cmd:"" help:"Show a queue's next messages without consuming them."`
-	Pause  queuePauseCmd  `cmd:"" help:"Stop delivering from queues until they are resumed."`
-	Resume queueResumeCmd `cmd:"" help:"Resume delivering from paused queues."`
-	Purge  queuePurgeCmd  `cmd:"" help:"Delete the ready messages of queues permanently."`
-	Rm     queueRmCmd     `cmd:"" help:"Remove an empty job queue."`
+	Ls      queueLsCmd      `cmd:"" help:"List queues with their message counts."`
+	Define  queueDefineCmd  `cmd:"" help:"Set a queue's options, or create a named queue."`
+	Show    queueShowCmd    `cmd:"" help:"Show a queue's message counts and delivery options."`
+	Options queueOptionsCmd `cmd:"" help:"Show each option of a queue with its value and source."`
+	Stages  queueStagesCmd  `cmd:"" help:"List the stages that applications have declared."`
+	Peek    queuePeekCmd    `cmd:"" help:"Show a queue's next messages without consuming them."`
+	Pause   queuePauseCmd   `cmd:"" help:"Stop delivering from queues until they are resumed."`
+	Resume  queueResumeCmd  `cmd:"" help:"Resume delivering from paused queues."`
+	Purge   queuePurgeCmd   `cmd:"" help:"Delete the ready messages of queues permanently."`
+	Rm      queueRmCmd      `cmd:"" help:"Remove an empty job queue, or a retired stage's declaration."`
 }
 
 type queueLsCmd struct {

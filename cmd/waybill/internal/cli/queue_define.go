@@ -14,7 +14,7 @@ import (
 type queueDefineCmd struct {
 	Queue   string      `arg:"" help:"NAME for a named queue, which is created if necessary; EXECUTION/ROUTE; '*/ROUTE' for a route in all executions; TOPIC::observer:ID; or TOPIC::@GROUP."`
 	File    string      `name:"options" help:"Queue options as a JSON object: a file name, inline JSON, or - for stdin. Other flags take precedence." placeholder:"FILE"`
-	Reset   []string    `help:"Restore the default of this option, such as queue-concurrency. Repeatable." placeholder:"OPTION"`
+	Reset   []string    `help:"Restore the declared value or the default of this option, such as queue-concurrency. Repeatable." placeholder:"OPTION"`
 	Options optionFlags `embed:"" group:"options"`
 }
 
@@ -115,13 +115,17 @@ func printQueueState(a *app, q *wire.QueueInfo) {
 }
 
 type queueRmCmd struct {
-	Queue string `arg:"" help:"Job queue to remove: NAME or /jobs/NAME."`
+	Queue string `arg:"" help:"Job queue to remove: NAME or /jobs/NAME. Or a stage as printed by queue stages."`
 	Purge bool   `help:"Discard the queue's jobs but keep its dead letters. Without this flag, removing a non-empty queue fails with CONFLICT."`
 
 	confirmFlag
 }
 
 func (c *queueRmCmd) Run(a *app) error {
+	key := wire.DeclarationKey(c.Queue)
+	if _, route, _ := strings.Cut(key, "/"); strings.Contains(route, ".") { // a stage has its application's prefix
+		return c.removeStage(a, key)
+	}
 	name, err := parseNamedQueue(c.Queue)
 	if err != nil {
 		return err

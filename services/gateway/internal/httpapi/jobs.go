@@ -27,9 +27,15 @@ type definitionInput struct {
 	Body map[string]json.RawMessage `doc:"The queue options (see docs/reference/queue-options.md). An omitted field keeps its value; null resets it to the default."`
 }
 
+// OptionsQueue is the query parameter that identifies any queue that has options.
+type OptionsQueue struct {
+	Queue string `query:"queue" required:"true" doc:"NAME, EXECUTION/ROUTE, */ROUTE for all executions, TOPIC::observer:ID or TOPIC::@GROUP."`
+}
+
 type optionsInput struct {
-	Queue string                     `query:"queue" required:"true" doc:"NAME, EXECUTION/ROUTE, */ROUTE for all executions, TOPIC::observer:ID or TOPIC::@GROUP."`
-	Body  map[string]json.RawMessage `doc:"The queue options (see docs/reference/queue-options.md)."`
+	OptionsQueue
+	Application string                     `query:"application" doc:"Store the options as this application's first declaration, and change no existing queue. The role producer suffices."`
+	Body        map[string]json.RawMessage `doc:"The queue options (see docs/reference/queue-options.md)."`
 }
 
 type removeQueueInput struct {
@@ -51,16 +57,20 @@ func (s *queueAPI) registerJobs(api huma.API) {
 		OperationID: "show-job-queue", Method: http.MethodGet, Path: base + "/{queue}", Tags: tags,
 		Summary: "Show the definition and message counts of a named queue",
 	}, s.showJobQueue)
-	addOperation(api, wire.OpDefine.Role, huma.Operation{
+	addOperation(api, wire.RoleWorker, huma.Operation{
 		OperationID: "define-job-queue", Method: http.MethodPut, Path: base + "/{queue}", Tags: tags,
-		Summary: "Create or update a named queue", Description: "The response is sent once the definition is stored and in effect. An omitted field keeps its value; null resets it. Changing an existing queue requires the role worker.",
+		Summary: "Create or update a named queue", Description: "The response is sent once the definition is stored and in effect. An omitted field keeps its value; null resets it.",
 	}, s.defineJobQueue)
 	addCall(api, s.nc, wire.OpDefine, huma.Operation{
 		OperationID: "define-queue", Method: http.MethodPut, Path: "/queues/options", Tags: []string{queuesTag},
-		Summary: "Set the options of any queue", Description: "An omitted option keeps its value; null resets it. Changing a named queue requires the role worker, and any other queue the role operator.",
+		Summary: "Set the options of any queue", Description: "An omitted option keeps its value; null resets it. Without application, a named queue requires the role worker, and any other queue the role operator.",
 	}, func(in *optionsInput) protocol.DefineRequest { // the registry checks the user's restrictions
-		return protocol.DefineRequest{Queue: in.Queue, Options: in.Body}
+		return protocol.DefineRequest{Queue: in.Queue, Options: in.Body, Application: in.Application}
 	})
+	addCall(api, s.nc, wire.OpQueueOptions, huma.Operation{
+		OperationID: "show-queue-options", Method: http.MethodGet, Path: "/queues/options", Tags: []string{queuesTag},
+		Summary: "Show each option of a queue with its value and source",
+	}, func(in *OptionsQueue) wire.OptionsRequest { return wire.OptionsRequest{Queue: in.Queue} })
 	addOperation(api, operator, huma.Operation{
 		OperationID: "remove-job-queue", Method: http.MethodDelete, Path: base + "/{queue}", Tags: tags,
 		Summary: "Remove a named queue and keep its dead letters",

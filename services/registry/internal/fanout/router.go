@@ -5,6 +5,7 @@ import (
 	"context"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -28,6 +29,12 @@ func (c *Client) Configure(ctx context.Context, settings wire.Settings) error {
 func (c *Client) SetOptions(ctx context.Context, q wire.SetOptionsRequest) error {
 	shards, err := c.shardsOf(ctx, q.Queue)
 	return cmp.Or(err, c.confirmAll(ctx, shards, wire.VerbSetOptions, func() any { return q }))
+}
+
+// AwaitDefinitions waits until every router shard applies the named queues and stages of a configuration revision.
+func (c *Client) AwaitDefinitions(ctx context.Context, revision uint64) error {
+	total, err := c.awaitShardCount(ctx)
+	return cmp.Or(err, c.confirmAll(ctx, shardmap.Names("router", total), wire.VerbAwaitDefinitions, func() any { return wire.ConfigChanged{Revision: revision} }))
 }
 
 func (c *Client) confirmAll(ctx context.Context, shards []string, verb string, request func() any) error {

@@ -31,7 +31,7 @@ func (p *Provider) listTopics(ctx context.Context, _ protocol.Empty) ([]wire.Top
 	if err != nil {
 		return nil, err
 	}
-	for name := range now.Config().QueueConfigs {
+	for name := range now.Queues() {
 		if !slices.ContainsFunc(topics, func(t wire.TopicSummary) bool { return t.Name == name }) {
 			topics = append(topics, wire.TopicSummary{Name: name, BrokerType: now.BrokerKind(scope.JobsQueue(name))})
 		}
@@ -54,7 +54,7 @@ func (p *Provider) topicStats(ctx context.Context, q wire.TargetRequest) (wire.T
 		return stats, err
 	}
 	if name, ok := scope.NamedQueue(sources[0].Queue); ok {
-		if d, defined := now.Config().QueueConfigs[name]; defined {
+		if d, defined := now.Queues()[name]; defined {
 			stats.Config = &d
 		}
 	}

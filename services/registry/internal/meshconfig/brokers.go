@@ -202,7 +202,7 @@ func (m *Manager) unsupportedWarnings(ctx context.Context, edit *editResult) []s
 		return nil
 	}
 	subs, listErr := m.o.Subscriptions(ctx)
-	for name, d := range edit.after.Config().QueueConfigs {
+	for name, d := range edit.after.queues {
 		subs = append(subs, subscriptionOf(name, &d.QueueOptions))
 	}
 	all, err := m.shards.EffectivePolicies(ctx, subs)

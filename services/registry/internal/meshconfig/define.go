@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"maps"
+	"slices"
 	"strings"
 
 	"github.com/waybill-mq/waybill/internal/config"
@@ -18,15 +19,18 @@ import (
 
 // Define creates or updates a named queue. It returns once the definition is stored and the queue's
 // router shard has applied it. The later of two concurrent changes to a queue gets CONFLICT. It
-// returns FORBIDDEN if the restrictions of the requesting user do not permit the queue or if a producer
-// would change an existing queue, and LIMIT_EXCEEDED if that user has created too many queues.
+// returns FORBIDDEN if the restrictions of the requesting user do not permit the queue, and
+// LIMIT_EXCEEDED if that user has created too many queues.
 func (m *Manager) Define(ctx context.Context, q protocol.DefineRequest) (protocol.DefineReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, defineTimeout)
 	defer cancel()
 	if err := checkQueueName(q.Queue); err != nil {
 		return protocol.DefineReply{}, err
 	}
-	user, err := m.o.Users.Sender(ctx, wire.RoleProducer)
+	if q.Application != "" {
+		return protocol.DefineReply{}, protocol.Errorf(protocol.CodeInvalidArgs, "a definition cannot have an application: send the request to %s", wire.OpDefine.Subject)
+	}
+	user, err := m.o.Users.Sender(ctx, wire.RoleWorker)
 	if err != nil {
 		return protocol.DefineReply{}, err
 	}
@@ -34,17 +38,12 @@ func (m *Manager) Define(ctx context.Context, q protocol.DefineRequest) (protoco
 		return protocol.DefineReply{}, err
 	}
 	edit, err := m.editConfig(ctx, configEdit{by: cmp.Or(mesh.UserOf(ctx), "define"), creator: user, change: func(now *State) (config.Document, error) {
-		set, err := patchDefinition(now, q)
-		if err == nil && !access.Includes(user.Role, wire.RoleWorker) && now.Definition(q.Queue) != nil && len(config.Diff(now.doc.set, set)) > 0 {
-			return nil, protocol.Errorf(protocol.CodeForbidden,
-				"queue %s exists with other options, and user %s has the role %s, which may only create a queue: change them as a worker", q.Queue, user.Name, user.Role)
-		}
-		return set, err
+		return patchDefinition(now, q)
 	}})
 	if err != nil {
 		return protocol.DefineReply{}, err
 	}
-	wanted := edit.after.Config().QueueConfigs[q.Queue]
+	wanted := edit.after.queues[q.Queue]
 	if len(edit.differences) == 0 { // the shard may not have applied an earlier identical definition yet
 		_, err = m.shards.Define(ctx, wire.ShardDefineRequest{Queue: q.Queue, Options: &wanted.QueueOptions, Revision: edit.after.doc.revision})
 	}
@@ -53,20 +52,20 @@ func (m *Manager) Define(ctx context.Context, q protocol.DefineRequest) (protoco
 	}, err
 }
 
-// recordCreators sets the creators of the queues that exist after the edit. Added queues belong to
+// recordCreators sets the creators of the queues and stages that exist after the edit. Added queues belong to
 // creator, unless it is nil or has no limits. It returns LIMIT_EXCEEDED if creator has too many.
 func (e *editResult) recordCreators(creator *wire.User) error {
 	isLimited := creator != nil && access.LimitOf(creator, wire.LimitQueues) > 0
-	creators, existing := map[string]string{}, e.before.Config().QueueConfigs
+	creators := map[string]string{}
 	e.after.doc.Creators = creators
 	var owned, added int
-	for queue := range e.after.Config().QueueConfigs {
+	for _, queue := range slices.AppendSeq(slices.Collect(maps.Keys(e.after.queues)), maps.Keys(e.after.stages)) {
 		if user := e.before.doc.Creators[queue]; user != "" {
 			creators[queue] = user
 			if isLimited && user == creator.Name {
 				owned++
 			}
-		} else if _, exists := existing[queue]; !exists && isLimited {
+		} else if isLimited && e.before.Definition(queue) == nil && !e.before.isDeclared(queue) {
 			creators[queue] = creator.Name
 			added++
 		}
@@ -84,14 +83,13 @@ func patchDefinition(now *State, q protocol.DefineRequest) (config.Document, err
 	if err != nil {
 		return nil, err
 	}
-	queues, _ := now.doc.set["queue_configs"].(map[string]any)
-	current, _ := queues[q.Queue].(map[string]any)
-	fields := config.Document{}.Merge(current).Merge(given)
+	fields := config.Document{}.Merge(now.definedFields(q.Queue)).Merge(given)
 	checked := config.Check(withDefinition(config.Document{}, q.Queue, fields))
 	if err := checked.Err(); err != nil {
 		return nil, err
 	}
-	if before, exists := now.Config().QueueConfigs[q.Queue]; exists && before == checked.Config.QueueConfigs[q.Queue] {
+	// A default value is not a change, unless it overrides a declaration.
+	if before, exists := now.Config().QueueConfigs[q.Queue]; exists && !now.isDeclared(q.Queue) && before == checked.Config.QueueConfigs[q.Queue] {
 		return now.doc.set, nil
 	}
 	return withDefinition(now.doc.set, q.Queue, fields), nil
@@ -108,7 +106,7 @@ func configFields(q protocol.DefineRequest) (config.Document, error) {
 		return nil, err
 	}
 	if requested.Type == protocol.TypeConcurrent {
-		patch["type"] = json.RawMessage("null") // the configuration's default
+		patch["type"] = json.RawMessage(`"` + protocol.TypeStandard + `"`) // the configuration's name for it
 	}
 	var given wire.OptionPatch
 	if len(q.Config) > 0 {
@@ -166,7 +164,7 @@ func checkChange(queue string, now, wanted *protocol.QueueOptions) error {
 	return protocol.Errorf(protocol.CodeConflict, "cannot change max_priority of queue %s from %d to %d: remove and redefine the queue, or define another", queue, now.MaxPriority, wanted.MaxPriority)
 }
 
-// RemoveQueue removes the definition of a named queue. The queue must be empty unless q.Purge is
+// RemoveQueue removes the definition and declaration of a named queue. The queue must be empty unless q.Purge is
 // set. Its dead letters are kept.
 func (m *Manager) RemoveQueue(ctx context.Context, q wire.QueueRemoveRequest) (wire.QueueRemoveReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, defineTimeout)
@@ -175,13 +173,13 @@ func (m *Manager) RemoveQueue(ctx context.Context, q wire.QueueRemoveRequest) (w
 	if err := checkQueueName(q.Queue); err != nil {
 		return reply, err
 	}
-	edit, err := m.editConfig(ctx, configEdit{by: cmp.Or(mesh.UserOf(ctx), "queue remove"), purge: q.Purge, change: func(now *State) (config.Document, error) {
+	edit, err := m.editConfig(ctx, configEdit{by: cmp.Or(mesh.UserOf(ctx), "queue remove"), purge: q.Purge, undeclare: q.Queue, change: func(now *State) (config.Document, error) {
 		return withDefinition(now.doc.set, q.Queue, nil), nil
 	}})
 	if err != nil {
 		return reply, err
 	}
-	reply.Removed, reply.Revision, reply.Discarded = len(edit.differences) > 0, edit.after.doc.revision, edit.discarded
+	reply.Removed, reply.Revision, reply.Discarded = edit.after != edit.before, edit.after.doc.revision, edit.discarded
 	return reply, nil
 }
 
@@ -192,8 +190,12 @@ func changesGrouping(now, wanted *protocol.QueueOptions) bool {
 		(now.Type != protocol.TypeFIFO || now.GroupField != wanted.GroupField || now.Serial != wanted.Serial)
 }
 
-// checkEmpty returns CONFLICT, with the given remedy, if a queue holds jobs.
-func (m *Manager) checkEmpty(ctx context.Context, queue, remedy string) error {
+// CheckEmpty returns CONFLICT, with the given remedy, if a named queue or a stage holds messages. queue has the form
+// of a key of wire.Declarations.
+func (m *Manager) CheckEmpty(ctx context.Context, queue, remedy string) error {
+	if wire.IsStage(queue) {
+		return m.checkStageEmpty(ctx, queue, remedy)
+	}
 	has, err := m.shards.Define(ctx, wire.ShardDefineRequest{Queue: queue, Check: true})
 	if err != nil {
 		return err

@@ -45,7 +45,7 @@ func (m *Manager) ListDefinitions(ctx context.Context, q wire.DefinitionsRequest
 	if err != nil {
 		return page, err
 	}
-	queues := now.Config().QueueConfigs
+	queues := now.queues
 	page.Revision = now.doc.revision
 	if q.Queue != "" {
 		if d, known := queues[q.Queue]; known {
@@ -61,6 +61,9 @@ func (m *Manager) ListDefinitions(ctx context.Context, q wire.DefinitionsRequest
 		page.More = to < len(names)
 	}
 	if !q.Effective {
+		if q.Queue == "" && q.After == "" {
+			page.Stages = now.stages
+		}
 		return page, nil
 	}
 	return page, m.addEffectiveToQueues(ctx, page.Queues)
@@ -87,16 +90,7 @@ func (m *Manager) configForPage(ctx context.Context, after string) (*State, erro
 	if after != "" {
 		return m.Current(), nil
 	}
-	doc, err := m.readNewest(ctx)
-	if err != nil {
-		return nil, err
-	}
-	if known := m.Current(); known.doc.revision == doc.revision {
-		return known, nil
-	}
-	now := newState(doc)
-	m.cache(now)
-	return now, nil
+	return m.Load(ctx)
 }
 
 // checkDefinitions rejects queue changes that the shards or brokers cannot apply.
@@ -108,7 +102,9 @@ func (m *Manager) checkDefinitions(ctx context.Context, edit *editResult, purge 
 	warnings := make([][]string, len(queues))
 	for i, queue := range queues {
 		now, wanted := edit.before.Definition(queue), edit.after.Definition(queue)
-		if refused = checkChange(queue, now, wanted); refused != nil {
+		fixed := checkChange(queue, now, wanted)
+		if fixed != nil && !edit.before.isDeclared(queue) {
+			refused = fixed
 			break
 		}
 		if wanted != nil && edit.after.HasRemoteBrokers() {
@@ -120,11 +116,15 @@ func (m *Manager) checkDefinitions(ctx context.Context, edit *editResult, purge 
 		switch {
 		case wanted == nil && !purge:
 			group.Go(func() error {
-				return m.checkEmpty(ctx, queue, "wait until they finish, or discard them (purge)")
+				return m.CheckEmpty(ctx, queue, "wait until they finish, or discard them (purge)")
+			})
+		case fixed != nil:
+			group.Go(func() error {
+				return m.CheckEmpty(ctx, queue, "wait until they finish before changing max_priority")
 			})
 		case changesGrouping(now, wanted):
 			group.Go(func() error {
-				return m.checkEmpty(ctx, queue, "their groups were assigned at enqueue time, so wait until they finish before changing type or message_group_field")
+				return m.CheckEmpty(ctx, queue, "their groups were assigned at enqueue time, so wait until they finish before changing type or message_group_field")
 			})
 		}
 	}
@@ -136,14 +136,13 @@ func (m *Manager) checkDefinitions(ctx context.Context, edit *editResult, purge 
 // changedQueues returns the sorted names of the queues that were added, changed or removed.
 func (e *editResult) changedQueues() []string {
 	var all []string
-	before, after := e.before.Config(), e.after.Config()
-	for queue := range before.QueueConfigs {
+	for queue := range e.before.queues {
 		if !sameDefinition(e.before.Definition(queue), e.after.Definition(queue)) {
 			all = append(all, queue)
 		}
 	}
-	for queue := range after.QueueConfigs {
-		if _, was := before.QueueConfigs[queue]; !was {
+	for queue := range e.after.queues {
+		if _, was := e.before.queues[queue]; !was {
 			all = append(all, queue)
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"strings"
 	"sync"
 	"time"
@@ -18,13 +19,14 @@ import (
 
 // configEdit is a request to change the configuration.
 type configEdit struct {
-	by       string
-	restores uint64   // revision that is being restored, if any
-	expect   *uint64  // required current revision; nil accepts any
-	dryRun   bool     // validate only
-	purge    bool     // discard the jobs of removed queues
-	abandon  []string // names of brokers that may be retired although they hold messages
-	retire   []string // ids of empty brokers to retire
+	by        string
+	restores  uint64   // revision that is being restored, if any
+	expect    *uint64  // required current revision; nil accepts any
+	dryRun    bool     // validate only
+	purge     bool     // discard the jobs of removed queues
+	abandon   []string // names of brokers that may be retired although they hold messages
+	retire    []string // ids of empty brokers to retire
+	undeclare string   // named queue whose declaration is removed
 	// creator, if set, is the user toward whose limit the added queues count.
 	creator *wire.User
 	// change returns the new document. It must not modify the document in now.
@@ -92,9 +94,14 @@ func (m *Manager) prepareEdit(ctx context.Context, e configEdit, first *State) (
 		}
 	}
 	edit.differences = config.Diff(doc.set, set)
-	edit.after = newState(&configDoc{Header: doc.Header, By: cmp.Or(e.by, "unknown"), At: time.Now().UTC(), Restores: e.restores, Seeded: true, set: set, revision: doc.revision})
+	declarations := maps.Clone(doc.Declarations)
+	delete(declarations, e.undeclare)
+	edit.after = newState(&configDoc{
+		Header: doc.Header, By: cmp.Or(e.by, "unknown"), At: time.Now().UTC(), Restores: e.restores, Seeded: true,
+		Declarations: declarations, set: set, revision: doc.revision,
+	})
 	edit.after.updatePlacement(edit.before, append(edit.before.idsOf(e.abandon), e.retire...))
-	if len(edit.differences) == 0 && !changesPlacement(edit.before, edit.after) {
+	if len(edit.differences) == 0 && !changesPlacement(edit.before, edit.after) && !edit.before.isDeclared(e.undeclare) {
 		edit.after = edit.before
 		return edit, nil
 	}
@@ -132,7 +139,7 @@ func (m *Manager) checkKeys(before, after *State) error {
 			return protocol.Errorf(e.Code, "cannot define queue %s: %s", name, e.Message)
 		}
 	}
-	return after.result.RequireFeatures(m.o.Gate, before.result)
+	return cmp.Or(after.result.RequireFeatures(m.o.Gate, before.result), after.checkDeclaredBrokers())
 }
 
 // checkOffline rejects edits that require other services to be running.

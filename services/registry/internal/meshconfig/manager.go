@@ -30,6 +30,8 @@ type Options struct {
 	// Subscriptions returns the subscriptions of all workers in a new slice. An edit that moves
 	// queues to another broker uses it to warn about requested features that the new broker lacks.
 	Subscriptions func(context.Context) ([]wire.Subscription, error)
+	// OnChange, unless nil, is called when the cached configuration changes. It must not block.
+	OnChange func()
 	// Offline indicates that no other service is running, so edits are stored without confirmation.
 	Offline bool
 	// Gate decides which keys the mesh's format level allows. If it is nil, the level is format.Oldest.
@@ -70,7 +72,12 @@ func (m *Manager) Load(ctx context.Context) (*State, error) {
 	if err != nil {
 		return nil, err
 	}
-	return newState(doc), nil
+	if known := m.Current(); known.doc.revision == doc.revision {
+		return known, nil
+	}
+	now := newState(doc)
+	m.cache(now)
+	return now, nil
 }
 
 // cache replaces the cached configuration if the given state has a higher revision.
@@ -79,6 +86,9 @@ func (m *Manager) cache(now *State) {
 	defer m.mu.Unlock()
 	if now.doc.revision > m.current.doc.revision {
 		m.current = now
+		if m.o.OnChange != nil {
+			m.o.OnChange()
+		}
 	}
 }
 

@@ -19,7 +19,7 @@ func (m *Manager) Get(ctx context.Context, q wire.ConfigRequest) (wire.StoredCon
 		return wire.StoredConfig{}, err
 	}
 	state := newState(doc)
-	stored := wire.StoredConfig{ConfigRevision: state.revision(), Config: *state.Config(), Set: doc.set.JSON(), Placement: state.placement()}
+	stored := wire.StoredConfig{ConfigRevision: state.metadata(), Config: *state.Config(), Set: doc.set.JSON(), Placement: state.placement()}
 	if mesh.UserOf(ctx) != "" {
 		config.RedactStored(&stored)
 	}
@@ -57,7 +57,10 @@ func (m *Manager) History(ctx context.Context, q wire.ConfigHistoryRequest) (wir
 	h := wire.ConfigHistory{Revisions: []wire.ConfigRevision{}}
 	all, err := m.readHistory(ctx)
 	for i := len(all) - 1; i >= 0 && (q.Limit <= 0 || len(h.Revisions) < q.Limit); i-- {
-		revision := newState(all[i]).revision()
+		if all[i].At.IsZero() || i > 0 && all[i].At.Equal(all[i-1].At) { // only declarations changed
+			continue
+		}
+		revision := newState(all[i]).metadata()
 		if i > 0 {
 			revision.Differences = redacted(config.Diff(all[i-1].set, all[i].set))
 		} else if len(all) < kv.MaxRevisions { // in a full history, the oldest revision's predecessor may have been dropped
@@ -81,7 +84,7 @@ func (m *Manager) Edit(ctx context.Context, q wire.ConfigEdit) (wire.ConfigEditR
 	if err != nil {
 		return wire.ConfigEditReply{}, err
 	}
-	reply := wire.ConfigEditReply{ConfigRevision: edit.after.revision(), Warnings: edit.after.result.WarningTexts()}
+	reply := wire.ConfigEditReply{ConfigRevision: edit.after.metadata(), Warnings: edit.after.result.WarningTexts()}
 	reply.Differences = redacted(edit.differences)
 	reply.Warnings = append(reply.Warnings, brokerWarnings(&edit)...)
 	if !q.Check {

@@ -80,7 +80,7 @@ func (m *Manager) applyStartupConfig(ctx context.Context) error {
 	}
 	m.cache(after)
 	m.broadcastConfig(after)
-	stored := wire.ConfigEditReply{ConfigRevision: after.revision()}
+	stored := wire.ConfigEditReply{ConfigRevision: after.metadata()}
 	stored.Differences = config.Diff(doc.set, now.set)
 	auditlog.Record(ctx, m.nc, m.log, &auditlog.Operation{Action: wire.OpConfigEdit.Action, SelfReported: now.By, Request: auditlog.StartupEdit{}, Reply: stored})
 	return nil

@@ -14,19 +14,22 @@ type State struct {
 	doc     *configDoc
 	result  *config.Result
 	brokers []wire.PlacedBroker // remote brokers
+	queues  map[string]wire.QueueDefinition
+	stages  wire.Declarations
 }
 
 func newState(doc *configDoc) *State {
 	c := &State{doc: doc, result: config.Check(doc.set)}
 	c.brokers = config.ResolveBrokers(c.Config(), doc.Brokers)
+	c.resolveQueues()
 	return c
 }
 
 // Config returns the effective configuration, including defaults.
 func (c *State) Config() *wire.Config { return &c.result.Config }
 
-// revision returns the revision's metadata.
-func (c *State) revision() wire.ConfigRevision {
+// metadata returns the revision's metadata.
+func (c *State) metadata() wire.ConfigRevision {
 	return wire.ConfigRevision{Revision: c.doc.revision, At: c.doc.At, Actor: c.doc.By, Restores: c.doc.Restores}
 }
 
@@ -60,9 +63,9 @@ func (c *State) BrokerKind(queue string) string {
 	return protocol.BrokerBuiltin
 }
 
-// Definition returns a named queue's definition, or nil if the queue is not defined.
+// Definition returns a named queue's effective options, or nil if the queue is neither defined nor declared.
 func (c *State) Definition(queue string) *protocol.QueueOptions {
-	if d, defined := c.Config().QueueConfigs[queue]; defined {
+	if d, defined := c.queues[queue]; defined {
 		return &d.QueueOptions
 	}
 	return nil

@@ -34,8 +34,10 @@ type configDoc struct {
 	// configured. PlacementRevision counts the changes to the mapping of queues to brokers.
 	Brokers           []wire.PlacedBroker `json:"placed_brokers,omitempty"`
 	PlacementRevision uint64              `json:"placement_revision,omitempty"`
-	// Creators maps each named queue that counts toward a user's wire.LimitQueues to that user.
+	// Creators maps each named queue or stage that counts toward a user's wire.LimitQueues to that user.
 	Creators map[string]string `json:"queue_creators,omitempty"`
+	// Declarations share this record with the definitions, so that one revision identifies a queue's effective options.
+	Declarations wire.Declarations `json:"declarations,omitempty"`
 
 	set      config.Document
 	revision uint64 // KV revision; 0 if the record does not exist

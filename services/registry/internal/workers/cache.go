@@ -20,6 +20,8 @@ type workerCache struct {
 	workers    map[string]*workerDoc
 	byQueue    map[string]map[string]*wire.Subscription // by queue and subscription id
 	tombstones map[string]workerTombstone
+
+	applications Applications // is notified of the changes to records that have an application
 }
 
 // workerTombstone marks a removed worker, so that a stale record or a late registration does not
@@ -52,6 +54,9 @@ func (c *workerCache) apply(doc *workerDoc) (changed bool) {
 		return true
 	}
 	c.workers[doc.ID] = doc
+	if doc.Application != nil {
+		c.applications.Notify()
+	}
 	for i := range doc.Subscriptions {
 		sub := &doc.Subscriptions[i]
 		if c.byQueue[sub.Queue] == nil {
@@ -109,6 +114,9 @@ func (c *workerCache) removeLocked(doc *workerDoc) {
 		return
 	}
 	delete(c.workers, doc.ID)
+	if doc.Application != nil {
+		c.applications.Notify()
+	}
 	for i := range doc.Subscriptions {
 		sub := &doc.Subscriptions[i]
 		delete(c.byQueue[sub.Queue], sub.ID)

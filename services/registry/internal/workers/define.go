@@ -64,6 +64,8 @@ func (d *Directory) tryDefine(ctx context.Context, queue string, patch wire.Opti
 	if scope.SubscribedTopic(queue) != "" && len(cache.subscribers(queue)) == 0 {
 		reply.Warnings = append(reply.Warnings, "the queue has no subscriber, and defining it does not subscribe it to its topic: run `waybill observe "+queue+"`")
 	}
+	defined, _ := patch.WithResets().Apply(doc.defined()) // patchOptions has validated the patch
+	doc.Definition = new(wire.NormalizeOptions(defined, kindOf(queue)))
 	if reply.Changed = doc.update(next, next != protocol.QueueOptions{}); reply.Changed {
 		if err := d.store.putPolicy(ctx, queue, doc, revision); err != nil {
 			return reply, err
@@ -76,10 +78,7 @@ func (d *Directory) tryDefine(ctx context.Context, queue string, patch wire.Opti
 // patchOptions returns the valid, normalized result of a patch. It validates the result together with the options that
 // the queue inherits from its route in all executions.
 func patchOptions(queue string, inherited, stored protocol.QueueOptions, patch wire.OptionPatch) (protocol.QueueOptions, error) {
-	kind := protocol.KindWork
-	if scope.SubscribedTopic(queue) != "" {
-		kind = protocol.KindObserve
-	}
+	kind := kindOf(queue)
 	if cmp.Or(stored.Type, inherited.Type) != protocol.TypeFIFO { // a subscriber that turns FIFO order off leaves this behind
 		stored.OnDeadLetter = ""
 	}
@@ -93,6 +92,22 @@ func patchOptions(queue string, inherited, stored protocol.QueueOptions, patch w
 	merged := inherited.Merge(next)
 	merged.Serial, merged.OnDeadLetter = next.Serial, next.OnDeadLetter
 	return wire.NormalizeOptions(next, kind), cmp.Or(err, merged.Validate(kind))
+}
+
+func kindOf(queue string) protocol.Kind {
+	if scope.SubscribedTopic(queue) != "" {
+		return protocol.KindObserve
+	}
+	return protocol.KindWork
+}
+
+// StoredOptions returns the options of a route or an observer's queue, and those that definitions have set.
+func (d *Directory) StoredOptions(ctx context.Context, queue string) (all wire.StoredOptions, defined protocol.QueueOptions, err error) {
+	doc, _, err := d.store.policy(ctx, queue)
+	for _, sub := range d.cache.subscribers(queue) { // a listener or a reopened execution has no record
+		doc.Options = doc.Options.Newer(sub.Stored)
+	}
+	return doc.Options, doc.defined(), err
 }
 
 // checkSubscribers returns CONFLICT if next contradicts the ordering of a worker that is registered or registering. It

@@ -38,6 +38,8 @@ type Options struct {
 	Config *meshconfig.Manager
 	Users  *users.Store
 	Logger *slog.Logger
+	// Applications applies the workers' declarations.
+	Applications Applications
 	// Gate decides which queue options the mesh's format level allows. If it is nil, the level is format.Oldest.
 	Gate *format.Gate
 	// KeepaliveTimeout is the time without keepalives after which a worker is removed.
@@ -53,6 +55,8 @@ type Directory struct {
 	users  *users.Store
 	gate   *format.Gate
 	log    *slog.Logger
+
+	applications Applications
 
 	cache     *workerCache
 	cursor    *kv.Cursor // position of the watch that fills the cache
@@ -77,6 +81,7 @@ func New(o Options) *Directory {
 		confirmed: confirmedRevisions{revisions: map[string]uint64{}},
 		feed:      &feed{nc: o.Conn, log: o.Logger, events: make(chan event, maxPendingEvents)},
 	}
+	d.applications, d.cache.applications = o.Applications, o.Applications
 	d.limits = &registrationLimits{cache: d.cache, pending: map[*clientwire.RegisterRequest]struct{}{}}
 	d.claims = &observerClaims{bucket: o.Bucket, inUse: d.subscriberQueuesInUse}
 	d.routes = &routeClaims{bucket: o.Bucket, byUser: map[string]*claimedRoutes{}}

@@ -1,6 +1,7 @@
 package workers
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -26,6 +27,7 @@ import (
 func (d *Directory) Register(ctx context.Context, h clientwire.RegisterRequest) (clientwire.RegisterReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, registerTimeout)
 	defer cancel()
+	received := time.Now().UTC()
 	user, err := d.users.Sender(ctx, wire.RoleWorker)
 	if err != nil {
 		return clientwire.RegisterReply{}, err
@@ -41,6 +43,18 @@ func (d *Directory) Register(ctx context.Context, h clientwire.RegisterRequest) 
 		return clientwire.RegisterReply{}, err
 	}
 	defer done()
+	var declarer *wire.Declarer
+	if h.Application != nil {
+		if declarer, err = d.applications.Parse(h.Application, clientwire.QualifyWorker(user.Name, cmp.Or(h.Name, "unnamed")), user); err != nil {
+			return clientwire.RegisterReply{}, err
+		}
+		declarer.StartedAt = received.Add(-time.Duration(h.Application.UptimeMs) * time.Millisecond)
+	}
+	return d.register(ctx, h, user, declarer)
+}
+
+// register stores and activates an admitted registration. declarer is nil unless the worker has an application.
+func (d *Directory) register(ctx context.Context, h clientwire.RegisterRequest, user *wire.User, declarer *wire.Declarer) (clientwire.RegisterReply, error) {
 	doc := d.cache.worker(h.WorkerID)
 	for {
 		if d.cache.isDeregistered(h.WorkerID, h.Revision) {
@@ -50,7 +64,13 @@ func (d *Directory) Register(ctx context.Context, h clientwire.RegisterRequest) 
 		if err != nil {
 			return clientwire.RegisterReply{}, err
 		}
-		err = d.store.put(ctx, next)
+		if declarer != nil {
+			next.Application = new(*declarer)
+			err = d.declare(ctx, user, doc, next)
+		}
+		if err == nil {
+			err = d.store.put(ctx, next)
+		}
 		if err == nil && d.cache.isDeregistered(h.WorkerID, h.Revision) {
 			_, err = d.removeWorker(ctx, next, h.Revision)
 			return clientwire.RegisterReply{}, errors.Join(staleRegistrationError(&h), err)
@@ -84,6 +104,9 @@ func (d *Directory) activate(ctx context.Context, before, now *workerDoc, refuse
 	d.ids.releaseIDs(ctx, before, now)
 	warnings := slices.Concat(d.cache.optionWarnings(&now.Worker), d.cache.overrideWarnings(&now.Worker),
 		now.brokerWarnings, spec.Warnings(&now.Worker))
+	if now.Application != nil {
+		warnings = append(warnings, d.applications.Warnings(ctx, now.Application)...)
+	}
 	r := spec.RegisterReply(&now.Worker, d.presence.interval(), warnings)
 	r.Refused = refused
 	return r, err
@@ -193,7 +216,11 @@ func (d *Directory) Deregister(ctx context.Context, b clientwire.DeregisterReque
 func (d *Directory) confirmRemoval(ctx context.Context, doc, end *workerDoc) {
 	ctx, cancel := context.WithTimeout(ctx, deregisterTimeout)
 	defer cancel()
-	if err := d.confirm(ctx, doc, end); err != nil {
+	err := d.confirm(ctx, doc, end)
+	if err == nil && doc != nil && doc.Application != nil {
+		err = d.applications.Apply(ctx, doc.Application.Application)
+	}
+	if err != nil {
 		d.log.Debug("failed to confirm worker removal", "worker", end.ID, "error", err)
 	}
 }

@@ -1,6 +1,7 @@
 package workers
 
 import (
+	"cmp"
 	"context"
 	"encoding/base64"
 	"strings"
@@ -36,6 +37,9 @@ type workerDoc struct {
 	// UserCreated is the creation time of the worker's user. It distinguishes that user from a later
 	// one with the same name.
 	UserCreated time.Time `json:"user_created,omitzero"`
+	// Application is the worker's declaration, if it has one. Declaring reports that it may not be in effect yet.
+	Application *wire.Declarer `json:"application,omitempty"`
+	Declaring   bool           `json:"declaring,omitempty"`
 
 	brokerWarnings []string // from validateWorker; not stored
 }
@@ -46,6 +50,16 @@ type policyDoc struct {
 	// Reservations are the ordering options, such as FIFO, that recent registrations requested.
 	// They block conflicting registrations until those workers' records are stored.
 	Reservations []orderingReservation `json:"reservations"`
+	// Definition holds the options that definitions have set. It only serves to report their source.
+	Definition *protocol.QueueOptions `json:"definition,omitempty"`
+}
+
+// defined returns the options that definitions have set. A record from release 0.2.0 does not distinguish them.
+func (d *policyDoc) defined() protocol.QueueOptions {
+	if !d.Options.Defined {
+		return protocol.QueueOptions{}
+	}
+	return *cmp.Or(d.Definition, &d.Options.QueueOptions)
 }
 
 // update replaces the options and reports whether they have changed.

@@ -84,7 +84,7 @@ func (s *suite) newUser(role wire.Role, restrictions wire.Restrictions) user {
 func (s *suite) userFor(subject string) user {
 	rule, _ := access.RuleFor(subject)
 	switch {
-	case subject == clientwire.SubjectDefine: // a producer may create a queue, but not change it
+	case subject == clientwire.SubjectDefine: // a producer may only declare the queue of an application
 		return s.consumer
 	case access.Includes(wire.RoleProducer, rule.Role):
 		return s.producer

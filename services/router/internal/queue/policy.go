@@ -199,6 +199,7 @@ func (tb *Table) persistOptions(q *Queue) {
 // RestoreOptions loads the persisted options and returns their queues. The caller applies the
 // options after it has replayed the queues' messages.
 func (tb *Table) RestoreOptions() []*Queue {
+	tb.Stages.restore()
 	tb.Routes.restoreOptions()
 	var restored []*Queue
 	for name, value := range stores.WithPrefix(tb.Ledger, optionsKeyPrefix) {

@@ -99,16 +99,18 @@ func (rs *Routes) restoreOptions() {
 }
 
 // WithRouteOptions returns the options of the named queue, given those that its own subscribers have set.
-// An option that they have left unset comes from the subscriptions to its route in all executions.
+// An option that they have left unset comes from its route in all executions, or else from its stage's declaration.
 func (tb *Table) WithRouteOptions(name string, own *wire.StoredOptions) *wire.StoredOptions {
-	if len(tb.Routes.options) == 0 {
-		return own
+	o := own
+	if len(tb.Routes.options) > 0 {
+		if stored, found := tb.Routes.options[RouteOf(name)]; found {
+			o = &wire.StoredOptions{QueueOptions: stored.Merge(own.QueueOptions), Defined: stored.Defined || own.Defined}
+		}
 	}
-	stored, found := tb.Routes.options[RouteOf(name)]
-	if !found {
-		return own
+	if declared := tb.Stages.find(name); declared != noOptions.QueueOptions {
+		o = &wire.StoredOptions{QueueOptions: wire.OverrideDeclared(declared, o.QueueOptions), Defined: true}
 	}
-	return &wire.StoredOptions{QueueOptions: stored.Merge(own.QueueOptions), Defined: stored.Defined || own.Defined}
+	return o
 }
 
 // OwnOptions returns the options that the subscribers of this queue alone have set. The caller must not
@@ -124,6 +126,8 @@ func (q *Queue) OwnOptions() *wire.StoredOptions {
 func (q *Queue) setOwnOptions(own *wire.StoredOptions) {
 	if q.Options = q.table.WithRouteOptions(q.Name, own); q.Options != own {
 		q.table.Routes.ownOptions[q] = own
+	} else {
+		delete(q.table.Routes.ownOptions, q)
 	}
 	for _, c := range q.Consumers {
 		c.applyDefaults()

@@ -119,7 +119,7 @@ func (rs *Routes) SyncWorker(w workers.RouteWorker) {
 
 // onCreated records a new queue for ServeNewQueues.
 func (rs *Routes) onCreated(q *Queue) {
-	if len(rs.byRoute)+len(rs.options) > 0 {
+	if len(rs.byRoute)+len(rs.options)+len(rs.table.Stages.byRoute) > 0 {
 		rs.created = append(rs.created, q)
 	}
 }
@@ -132,7 +132,7 @@ func (rs *Routes) ServeNewQueues() {
 		q := rs.created[0]
 		rs.created[0], rs.created = nil, rs.created[1:]
 		execution, route := splitRouteQueue(q.Name)
-		if _, hasOptions := rs.options[route]; !rs.table.Owns(q) || !hasOptions && rs.byRoute[route] == nil {
+		if _, hasOptions := rs.options[route]; !rs.table.Owns(q) || !hasOptions && rs.byRoute[route] == nil && rs.table.Stages.byRoute[route] == nil {
 			continue
 		}
 		// The order is random, so that the queues start with different workers.
@@ -188,9 +188,9 @@ func (rs *Routes) ConsumerCount(name string) (n int) {
 	return n
 }
 
-// Options returns the options that subscriptions to all executions have set for the named queue's route.
+// Options returns the options that the named queue inherits from its route in all executions.
 func (rs *Routes) Options(name string) protocol.QueueOptions {
-	return rs.options[RouteOf(name)].QueueOptions
+	return rs.table.WithRouteOptions(name, &noOptions).QueueOptions
 }
 
 // ServesAllExecutions reports whether c belongs to a subscription to all executions. Its deliveries must

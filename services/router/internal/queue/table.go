@@ -69,6 +69,8 @@ type Table struct {
 
 	// Routes holds the subscriptions to all executions.
 	Routes Routes
+	// Stages holds the options that applications have declared for routes.
+	Stages Stages
 	// Delayed tracks the messages in the retry service, if a queue limit is set.
 	Delayed DelayedSizes
 	// Rates holds the state of the rate limits under previous owners of the shard.
@@ -101,6 +103,7 @@ func (tb *Table) Open() {
 	tb.transfers = make(map[*Queue]*transfer)
 	tb.openedAt = tb.Clock.Now
 	tb.Routes.open(tb)
+	tb.Stages.open(tb)
 	tb.Rates.open(tb)
 }
 

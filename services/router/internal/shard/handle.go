@@ -292,6 +292,19 @@ func (o *Handle) ApplyDefinition(name string, d *protocol.QueueOptions) {
 	o.send(funcEvent(func(sh *shard) { sh.jobs.ApplyDefinition(name, d) }))
 }
 
+// ApplyStages replaces the declarations of all stages.
+func (o *Handle) ApplyStages(all wire.Declarations) {
+	o.send(funcEvent(func(sh *shard) { sh.queues.Stages.Replace(all) }))
+}
+
+// AwaitDefinitions returns once the shard has applied and committed the named queues and stages of a revision.
+func (o *Handle) AwaitDefinitions(ctx context.Context, q wire.ConfigChanged) (protocol.Empty, error) {
+	if err := o.env.Definitions.Await(ctx, o.index, q.Revision); err != nil {
+		return protocol.Empty{}, err
+	}
+	return protocol.Empty{}, o.commit(ctx, func() error { return nil })
+}
+
 // SettingsChanged applies the current mesh settings to future deliveries.
 func (o *Handle) SettingsChanged() {
 	o.send(funcEvent(func(sh *shard) { sh.consumers.ApplySettings() }))

@@ -3,6 +3,7 @@ package workers
 import (
 	"context"
 	"encoding/json"
+	"maps"
 	"slices"
 	"sync"
 
@@ -27,6 +28,9 @@ type Definitions struct {
 	queues   map[string]definition // by queue name
 	shards   map[int]Shard         // by index; the shards that receive updates
 	revision uint64                // highest configuration revision known to exist
+
+	sent      map[Shard]uint64 // the revision whose stages each shard has received
+	refreshed chan struct{}    // closed and replaced after each refresh
 }
 
 // definition is the cached definition of one named queue.
@@ -75,6 +79,9 @@ func (d *Definitions) handleConfigChanged(m *nats.Msg) {
 func (d *Definitions) refresh(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
+	d.mu.Lock()
+	attached := maps.Clone(d.shards)
+	d.mu.Unlock()
 	var all wire.DefinitionsPage
 	after := ""
 	for more := true; more; {
@@ -85,13 +92,55 @@ func (d *Definitions) refresh(ctx context.Context) error {
 		if after != "" && page.Revision != all.Revision {
 			return errDefinitionsChanged
 		}
-		all.Revision = page.Revision
+		if after == "" {
+			all.Revision, all.Stages = page.Revision, page.Stages
+		}
 		all.Queues = append(all.Queues, page.Queues...)
 		if more = page.More && len(page.Queues) > 0; more {
 			after = page.Queues[len(page.Queues)-1].Queue
 		}
 	}
-	return d.applyAll(&all)
+	err := d.applyAll(&all)
+	d.sendStages(attached, &all)
+	return err
+}
+
+// sendStages passes the stages to the shards that were attached when the read began. The ledger of a shard that was
+// attached later may hold newer ones from its previous owner.
+func (d *Definitions) sendStages(attached map[int]Shard, all *wire.DefinitionsPage) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for index, shard := range attached {
+		if revision, found := d.sent[shard]; d.shards[index] == shard && (!found || revision < all.Revision) {
+			d.sent[shard] = all.Revision
+			shard.ApplyStages(all.Stages)
+		}
+	}
+	close(d.refreshed)
+	d.refreshed = make(chan struct{})
+}
+
+// Await waits until the shard with the given index has received the named queues and stages of a configuration
+// revision, or of a later one. It returns UNAVAILABLE if that takes longer than one read may.
+func (d *Definitions) Await(ctx context.Context, index int, revision uint64) error {
+	ctx, cancel := context.WithTimeout(ctx, readTimeout)
+	defer cancel()
+	trigger := sync.OnceFunc(d.refresher.trigger)
+	for {
+		d.mu.Lock()
+		d.revision = max(d.revision, revision)
+		sent, refreshed := d.sent[d.shards[index]], d.refreshed
+		d.mu.Unlock()
+		if sent >= revision {
+			return nil
+		}
+		trigger()
+		select {
+		case <-refreshed:
+		case <-ctx.Done():
+			return protocol.Errorf(protocol.CodeUnavailable, "the router has not read configuration revision %d from the registry yet", revision)
+		}
+	}
 }
 
 // applyAll applies the result of a full read. It returns an error if a newer revision is known to
@@ -165,6 +214,7 @@ func (d *Definitions) attach(index int, shard Shard) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.shards[index] = shard
+	d.refresher.trigger() // for the stages
 	for name, def := range d.queues {
 		if def.config != nil && d.shardIndex(name) == index {
 			shard.ApplyDefinition(name, def.config)
@@ -175,6 +225,7 @@ func (d *Definitions) attach(index int, shard Shard) {
 func (d *Definitions) detach(index int, shard Shard) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	delete(d.sent, shard)
 	if d.shards[index] == shard {
 		delete(d.shards, index)
 	}

@@ -40,6 +40,8 @@ type Shard interface {
 	WorkerReconnected(w *Worker)
 	// ApplyDefinition replaces a job queue's definition. d is nil if the queue was removed.
 	ApplyDefinition(name string, d *protocol.QueueOptions)
+	// ApplyStages replaces the declarations of all stages. It must not modify them.
+	ApplyStages(all wire.Declarations)
 	// SettingsChanged reports that Settings.Current has changed.
 	SettingsChanged()
 }
@@ -94,6 +96,7 @@ func NewView(o Options) *View {
 	v.Definitions = &Definitions{
 		opts: &o, refresher: newRefresher(), loaded: make(chan struct{}),
 		queues: make(map[string]definition), shards: make(map[int]Shard),
+		sent: make(map[Shard]uint64), refreshed: make(chan struct{}),
 	}
 	return v
 }

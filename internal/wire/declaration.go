@@ -1,0 +1,134 @@
+package wire
+
+import (
+	"strings"
+	"time"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+// Declarer is what one worker declares for its application.
+type Declarer struct {
+	Application string `json:"application"`
+	Worker      string `json:"worker"` // the worker's name
+	// StartedAt is when the worker started, by the clock of the registry that it first registered with.
+	StartedAt time.Time `json:"started_at"`
+	// Queues has the same keys as Declarations.
+	Queues map[string]protocol.QueueOptions `json:"queues"`
+}
+
+// Declaration holds the options that an application has declared for a named queue or a stage.
+type Declaration struct {
+	Application string `json:"application"`
+	// Worker names the worker that first declared these options. It is empty if a producer did.
+	Worker string `json:"worker,omitempty"`
+	// Declared differs from Applied while stored messages prevent a change.
+	Declared  protocol.QueueOptions `json:"declared"`
+	Applied   protocol.QueueOptions `json:"applied"`
+	UpdatedAt time.Time             `json:"updated_at"`
+}
+
+// IsPending reports whether a part of the declaration waits for the queue to be empty.
+func (d Declaration) IsPending() bool { return d.Declared != d.Applied }
+
+// Declarations maps the name of a named queue, or EXECUTIONS/ROUTE for a stage, to its declaration. EXECUTIONS is a
+// pattern as in Restrictions.Executions: an execution id, a prefix followed by "*", or "*".
+type Declarations map[string]Declaration
+
+// IsStage reports whether a key of Declarations identifies a stage.
+func IsStage(key string) bool { return strings.Contains(key, "/") }
+
+// DeclarationKey converts the full name of a named queue or a route to the form of a key of Declarations.
+func DeclarationKey(queue string) string {
+	if name, isNamed := scope.NamedQueue(queue); isNamed {
+		return name
+	}
+	return strings.TrimPrefix(queue, scope.QueuePrefix)
+}
+
+// CoveringKeys returns the keys of Declarations that apply to all queues of key, the most specific first.
+func CoveringKeys(key string) []string {
+	executions, route, isStage := strings.Cut(key, "/")
+	prefix, isPrefix := strings.CutSuffix(executions, "*")
+	var keys []string
+	if !isPrefix {
+		keys = append(keys, key)
+	}
+	for n := len(prefix); isStage && n >= 0; n-- {
+		keys = append(keys, prefix[:n]+"*/"+route)
+	}
+	return keys
+}
+
+// Find returns the most specific declaration that applies to all queues of key.
+func (ds Declarations) Find(key string) (Declaration, bool) {
+	for _, covering := range CoveringKeys(key) {
+		if d, found := ds[covering]; found {
+			return d, true
+		}
+	}
+	return Declaration{}, false
+}
+
+// OverrideDeclared returns the declared options with those that overrides sets. If two options are invalid together,
+// the declared one is dropped or adjusted.
+func OverrideDeclared(declared, overrides protocol.QueueOptions) protocol.QueueOptions {
+	o := declared.Merge(overrides)
+	if o.Type != protocol.TypeFIFO {
+		o.OnDeadLetter = overrides.OnDeadLetter
+	}
+	if o.ResultTTLMs == 0 {
+		o.ResultMaxBytes = 0
+	}
+	switch {
+	case o.BackoffMaxMs == 0 || o.BackoffMaxMs >= o.BackoffMs:
+	case overrides.BackoffMaxMs == 0:
+		o.BackoffMaxMs = o.BackoffMs
+	default:
+		o.BackoffMs = o.BackoffMaxMs
+	}
+	return o
+}
+
+// VerbAwaitDefinitions waits until a router shard applies the named queues and stages of a configuration revision, or of
+// a later one: ConfigChanged → protocol.Empty.
+const VerbAwaitDefinitions = "await-definitions"
+
+// OptionSource is the layer that an option's value comes from.
+type OptionSource string
+
+// Option sources.
+const (
+	SourceDefinition  OptionSource = "definition"  // a define request, or the configuration
+	SourceSubscriber  OptionSource = "subscriber"  // a subscription of a plain client
+	SourceDeclaration OptionSource = "declaration" // an application
+	SourceDefault     OptionSource = "default"
+)
+
+// OptionsRequest reads the options of a queue with their sources.
+type OptionsRequest struct {
+	Queue string `json:"queue"` // as in a DefineRequest, or PREFIX*/ROUTE
+}
+
+// OptionsReport is the reply to OptionsRequest.
+type OptionsReport struct {
+	Queue string `json:"queue"` // full name
+	// Application is set if the queue has a declaration. Worker names the worker that it comes from, which may have
+	// stopped. It is empty if the declaration comes from a producer.
+	Application string `json:"application,omitempty"`
+	Worker      string `json:"worker,omitempty"`
+	// Options has every queue option, by its JSON name.
+	Options map[string]ReportedOption `json:"options"`
+	// Pending describes a declared change that stored messages prevent.
+	Pending string `json:"pending,omitempty"`
+}
+
+// ReportedOption is one option in an OptionsReport.
+type ReportedOption struct {
+	Value  any          `json:"value"` // the value in effect; nil if the option is off
+	Source OptionSource `json:"source"`
+	// Declared is the application's value, if it sets one. Pending reports that stored messages prevent the change to it.
+	Declared any  `json:"declared,omitempty"`
+	Pending  bool `json:"pending,omitempty"`
+}

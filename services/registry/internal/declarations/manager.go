@@ -1,0 +1,200 @@
+// Package declarations applies the queue options that applications declare.
+//
+// Worker records hold what each worker declares, and the configuration's record holds what applies. Every registry
+// compares the two when either changes, and stores the difference with a compare-and-swap. Routers read the result with
+// the definitions of the named queues, so no step depends on the registry that began it.
+package declarations
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"maps"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/internal/wire/format"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/registry/internal/fanout"
+	"github.com/waybill-mq/waybill/services/registry/internal/meshconfig"
+)
+
+const (
+	requestTimeout = 8 * time.Second
+	// checkTimeout limits the queries that must not fail a registration, such as whether a queue is empty.
+	checkTimeout        = 2 * time.Second
+	maxConcurrentChecks = 8
+	// retryInterval is the time between attempts to apply a pending or failed change.
+	retryInterval = 2 * time.Second
+)
+
+// Workers is the directory of the registered workers.
+type Workers interface {
+	// Declarers returns what the workers declare in a new slice, ordered by worker id. CachedDeclarers may lag behind.
+	Declarers(ctx context.Context) ([]*wire.Declarer, error)
+	CachedDeclarers() []*wire.Declarer
+	// StoredOptions returns the options of a route or an observer's queue, and those among them that a definition has set.
+	StoredOptions(ctx context.Context, queue string) (all wire.StoredOptions, defined protocol.QueueOptions, err error)
+}
+
+// Manager stores, applies and reports declarations. It is safe for concurrent use once its fields are set.
+type Manager struct {
+	Config  *meshconfig.Manager
+	Workers Workers
+
+	shards    *fanout.Client
+	gate      *format.Gate
+	log       *slog.Logger
+	changed   chan struct{}
+	confirmed atomic.Pointer[meshconfig.State] // a revision that all router shards have applied
+}
+
+// New returns a manager. The caller must set its fields, whose values notify it, and then call Run.
+func New(shards *fanout.Client, gate *format.Gate, log *slog.Logger) *Manager {
+	return &Manager{shards: shards, gate: gate, log: log, changed: make(chan struct{}, 1)}
+}
+
+// Notify reports that the cached workers or the cached configuration have changed.
+func (m *Manager) Notify() {
+	select {
+	case m.changed <- struct{}{}:
+	default:
+	}
+}
+
+// Run keeps the stored declarations up to date until ctx ends. It sends no request while they match the workers'.
+func (m *Manager) Run(ctx context.Context) {
+	var retry <-chan time.Time
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-m.changed:
+		case <-retry:
+		}
+		applications := map[string]bool{}
+		for _, d := range newElection(m.Workers.CachedDeclarers()).outstanding(m.Config.Current().Declarations()) {
+			applications[d.Application] = true
+		}
+		for name := range applications {
+			if _, err := m.reconcile(ctx, name); err != nil && ctx.Err() == nil {
+				m.log.Warn("failed to apply declared queue options; retrying", "application", name, "error", err)
+			}
+			retry = time.After(retryInterval)
+		}
+	}
+}
+
+// Apply stores what an application's registered workers declare, and returns once the routers apply it.
+func (m *Manager) Apply(ctx context.Context, application string) error {
+	now, err := m.reconcile(ctx, application)
+	if err != nil {
+		return err
+	}
+	return m.confirm(ctx, now, application)
+}
+
+// reconcile stores what an application's registered workers declare.
+func (m *Manager) reconcile(ctx context.Context, application string) (*meshconfig.State, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	return m.update(ctx, nil, func(now *meshconfig.State, next wire.Declarations) error {
+		// The workers are read after the configuration, so a write never replaces one that is based on newer workers.
+		workers, err := m.Workers.Declarers(ctx)
+		if err != nil {
+			return err
+		}
+		wanted := newElection(workers).outstanding(next)
+		maps.DeleteFunc(wanted, func(_ string, d wire.Declaration) bool { return d.Application != application })
+		m.applyPossible(ctx, now, wanted, next)
+		return nil
+	})
+}
+
+// update calls change with the newest configuration and a copy of its declarations, and stores the modified copy. It
+// repeats this until nothing changes, and returns the last configuration.
+func (m *Manager) update(ctx context.Context, creator *wire.User, change func(now *meshconfig.State, next wire.Declarations) error) (*meshconfig.State, error) {
+	for {
+		now, err := m.Config.Load(ctx)
+		if err != nil {
+			return nil, err
+		}
+		next := wire.Declarations{}
+		maps.Copy(next, now.Declarations())
+		if err := change(now, next); err != nil || maps.Equal(next, now.Declarations()) {
+			return now, err
+		}
+		for key, d := range next {
+			if d != now.Declarations()[key] {
+				d.UpdatedAt = time.Now().UTC()
+				next[key] = d
+			}
+		}
+		if err := m.Config.Declare(ctx, now, next, creator); err != nil && !errors.Is(err, kvdoc.ErrConflict) {
+			return nil, err
+		}
+	}
+}
+
+// applyPossible copies the wanted declarations to next, and applies the options that stored messages do not prevent. A
+// queue whose messages cannot be counted is treated as not empty.
+func (m *Manager) applyPossible(ctx context.Context, now *meshconfig.State, wanted, next wire.Declarations) {
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	defer cancel()
+	var mu sync.Mutex
+	var checks errgroup.Group
+	checks.SetLimit(maxConcurrentChecks)
+	for key, d := range wanted {
+		checks.Go(func() error {
+			d.Applied = applicable(now, key, d.Declared)
+			if d.IsPending() && m.Config.CheckEmpty(ctx, key, "") == nil {
+				d.Applied = d.Declared
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			next[key] = d
+			return nil
+		})
+	}
+	_ = checks.Wait() // no check returns an error
+}
+
+// applicable returns the part of a declaration that can apply even if its queue holds messages.
+func applicable(now *meshconfig.State, key string, declared protocol.QueueOptions) protocol.QueueOptions {
+	if !exists(now, key) {
+		return declared
+	}
+	current, _ := now.Declarations().Find(key)
+	return applicableWithBacklog(key, current.Applied, declared, func(o protocol.QueueOptions) protocol.QueueOptions { return now.Resolve(key, o) })
+}
+
+// exists reports whether key is a named queue that exists, or a stage to which a declaration applies.
+func exists(now *meshconfig.State, key string) bool {
+	_, isDeclared := now.Declarations().Find(key)
+	return isDeclared || now.Definition(key) != nil
+}
+
+// confirm waits until all router shards apply an application's declarations in now. It sends no request if they have
+// confirmed those before, so that further workers can register while a shard fails over.
+func (m *Manager) confirm(ctx context.Context, now *meshconfig.State, application string) error {
+	confirmed := m.confirmed.Load()
+	for key, d := range now.Declarations() {
+		if d.Application == application && (confirmed == nil || confirmed.Declarations()[key] != d) {
+			return m.awaitRouters(ctx, now)
+		}
+	}
+	return nil
+}
+
+func (m *Manager) awaitRouters(ctx context.Context, now *meshconfig.State) error {
+	err := m.shards.AwaitDefinitions(ctx, now.Revision())
+	if err == nil {
+		m.confirmed.Store(now)
+	}
+	return err
+}

@@ -1,0 +1,97 @@
+package declarations
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// election finds the worker whose declaration applies to a queue.
+type election struct {
+	workers []*wire.Declarer // in the order in which they started
+	newest  map[string]int   // by key, the index of the last worker that declares it
+}
+
+// newElection sorts workers. Their given order breaks ties, and must be the same on all registries.
+func newElection(workers []*wire.Declarer) election {
+	slices.SortStableFunc(workers, func(a, b *wire.Declarer) int { return a.StartedAt.Compare(b.StartedAt) })
+	e := election{workers: workers, newest: map[string]int{}}
+	for i, w := range workers {
+		for key := range w.Queues {
+			e.newest[key] = i
+		}
+	}
+	return e
+}
+
+// winner returns the declaration of the worker that started last among those that declare all queues of key.
+func (e election) winner(key string) (d wire.Declaration, found bool) {
+	last := -1
+	for _, covering := range wire.CoveringKeys(key) {
+		if i, isDeclared := e.newest[covering]; isDeclared && i > last {
+			w := e.workers[i]
+			d, last = wire.Declaration{Application: w.Application, Worker: w.Worker, Declared: w.Queues[covering]}, i
+		}
+	}
+	return d, last >= 0
+}
+
+// outstanding returns the declarations that should apply but are missing from stored or not fully applied. The caller
+// decides their field Applied.
+func (e election) outstanding(stored wire.Declarations) wire.Declarations {
+	all := wire.Declarations{}
+	for key, d := range stored {
+		if wanted, found := e.winner(key); found && (wanted.Declared != d.Declared || d.Worker == "") {
+			all[key] = wanted
+		} else if d.IsPending() {
+			all[key] = d
+		}
+	}
+	for key := range e.newest {
+		if _, found := stored[key]; !found {
+			all[key], _ = e.winner(key)
+		}
+	}
+	return all
+}
+
+// applicableWithBacklog returns the part of a change from applied to wanted that is safe while the queue holds messages.
+// resolve returns the effective options under a declaration.
+func applicableWithBacklog(key string, applied, wanted protocol.QueueOptions, resolve func(protocol.QueueOptions) protocol.QueueOptions) protocol.QueueOptions {
+	before, after := resolve(applied), resolve(wanted)
+	if regroups(before, after) {
+		if applied.Type != wanted.Type { // on_dead_letter requires FIFO order
+			wanted.OnDeadLetter = applied.OnDeadLetter
+		}
+		wanted.Type, wanted.GroupField, wanted.Serial = applied.Type, applied.GroupField, applied.Serial
+	}
+	if !wire.IsStage(key) && before.MaxPriority != after.MaxPriority {
+		wanted.MaxPriority = applied.MaxPriority
+	}
+	return wanted
+}
+
+// regroups reports whether a change turns FIFO order on or off, or forms the groups of a FIFO queue differently.
+func regroups(before, after protocol.QueueOptions) bool {
+	if before.Type != protocol.TypeFIFO && after.Type != protocol.TypeFIFO {
+		return false
+	}
+	return before.Type != after.Type || before.GroupField != after.GroupField || before.Serial.Value != after.Serial.Value
+}
+
+// describePending returns the warning about a pending declaration.
+func describePending(key string, d wire.Declaration) string {
+	ordering := func(o protocol.QueueOptions) string {
+		o.Type = cmp.Or(o.Type, protocol.TypeConcurrent)
+		return (&wire.Subscription{QueueOptions: o}).Ordering().Describe()
+	}
+	until := "the queue is empty"
+	if wire.IsStage(key) {
+		until = "the stage is empty in all executions"
+	}
+	return fmt.Sprintf("the change of %s from (%s) to (%s) is pending, because stored messages keep their groups and priorities: it applies once %s",
+		key, ordering(d.Applied), ordering(d.Declared), until)
+}

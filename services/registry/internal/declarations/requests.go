@@ -1,0 +1,156 @@
+package declarations
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/services/registry/internal/meshconfig"
+)
+
+// Admit adds those declarations of a registering worker that are missing. It changes nothing if they exceed the user's
+// limit (LIMIT_EXCEEDED) or if a broker does not support an option (UNSUPPORTED).
+func (m *Manager) Admit(ctx context.Context, w *wire.Declarer, user *wire.User) error {
+	if err := m.checkBrokers(ctx, w); err != nil {
+		return err
+	}
+	_, err := m.update(ctx, user, func(now *meshconfig.State, next wire.Declarations) error {
+		for key, o := range w.Queues {
+			if _, found := next[key]; found {
+				continue
+			}
+			if exists(now, key) { // Apply decides whether this worker changes the options
+				current, _ := now.Declarations().Find(key)
+				o = current.Applied
+			}
+			next[key] = wire.Declaration{Application: w.Application, Worker: w.Worker, Declared: o, Applied: o}
+		}
+		return nil
+	})
+	return err
+}
+
+// Define handles the request of an application's producer. It stores the options as the first declaration of a named
+// queue that does not exist or of a stage that has none, and otherwise changes nothing.
+func (m *Manager) Define(ctx context.Context, q protocol.DefineRequest, user *wire.User) (protocol.DefineReply, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	reply := protocol.DefineReply{Queue: q.Queue}
+	if q.Config != nil {
+		return reply, protocol.Errorf(protocol.CodeInvalidArgs, "the request has both application and config: use options")
+	}
+	options, err := wire.OptionPatch(q.Options).Apply(protocol.QueueOptions{})
+	if err != nil {
+		return reply, err
+	}
+	producer, err := m.Parse(&clientwire.Application{Name: q.Application, Queues: map[string]protocol.QueueOptions{wire.DeclarationKey(q.Queue): options}}, "", user)
+	if err != nil {
+		return reply, err
+	}
+	now, err := m.update(ctx, user, func(now *meshconfig.State, next wire.Declarations) error {
+		for key, o := range producer.Queues {
+			if !exists(now, key) {
+				next[key] = wire.Declaration{Application: q.Application, Declared: o, Applied: o}
+			}
+		}
+		if len(next) == len(now.Declarations()) {
+			return nil
+		}
+		reply.Changed = true
+		return m.checkBrokers(ctx, producer)
+	})
+	if err != nil {
+		return reply, err
+	}
+	reply.Revision = now.Revision()
+	return reply, m.confirm(ctx, now, q.Application)
+}
+
+// checkBrokers returns an error if the broker of a queue does not support its name or its declared options.
+func (m *Manager) checkBrokers(ctx context.Context, w *wire.Declarer) error {
+	now, err := m.Config.Load(ctx)
+	if err != nil || !now.HasRemoteBrokers() {
+		return err
+	}
+	var subs []wire.Subscription
+	for key, o := range w.Queues {
+		o.MaxPriority = 0 // a shard refuses it only because of a backlog, which merely postpones a declaration
+		subs = append(subs, subscriptionOf(key, o))
+	}
+	_, err = m.shards.Validate(ctx, subs)
+	return err
+}
+
+// subscriptionOf returns the form in which router shards check a declaration against their brokers.
+func subscriptionOf(key string, o protocol.QueueOptions) wire.Subscription {
+	if _, route, isStage := strings.Cut(key, "/"); isStage {
+		return wire.Subscription{Queue: scope.ScopedName(scope.AllExecutions, route), QueueOptions: o}
+	}
+	return wire.Subscription{Queue: scope.JobsQueue(key), QueueOptions: o}
+}
+
+// Warnings describes the pending changes of a worker's queues, and its options that have no effect.
+func (m *Manager) Warnings(ctx context.Context, w *wire.Declarer) (warnings []string) {
+	now := m.Config.Current()
+	var subs []wire.Subscription
+	for _, key := range slices.Sorted(maps.Keys(w.Queues)) {
+		d := now.Declarations()[key]
+		if d.IsPending() {
+			warnings = append(warnings, describePending(key, d))
+		}
+		for _, text := range wire.OptionWarnings(w.Queues[key]) {
+			warnings = append(warnings, key+": "+text)
+		}
+		if now.HasRemoteBrokers() && d.Applied != (protocol.QueueOptions{}) {
+			subs = append(subs, subscriptionOf(key, d.Applied))
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	defer cancel()
+	ignored, err := m.shards.Validate(ctx, subs)
+	if err != nil {
+		m.log.Debug("failed to check declared queue options against the brokers", "application", w.Application, "error", err)
+	}
+	return append(warnings, ignored...)
+}
+
+// Remove removes a named queue with its definition and declaration, or the declaration of a stage. It returns CONFLICT
+// if a registered worker declares the queue, or if it holds messages that the request does not purge.
+func (m *Manager) Remove(ctx context.Context, q wire.QueueRemoveRequest) (wire.QueueRemoveReply, error) {
+	reply := wire.QueueRemoveReply{Queue: q.Queue}
+	workers, err := m.Workers.Declarers(ctx)
+	if err != nil {
+		return reply, err
+	}
+	for _, w := range workers {
+		if _, isDeclared := w.Queues[q.Queue]; isDeclared {
+			return reply, protocol.Errorf(protocol.CodeConflict, "cannot remove %s: worker %q of application %s declares it; stop that worker first (a crashed worker counts until its keepalive expires)", q.Queue, w.Worker, w.Application)
+		}
+	}
+	if !wire.IsStage(q.Queue) {
+		return m.Config.RemoveQueue(ctx, q)
+	}
+	if q.Purge {
+		return reply, protocol.Errorf(protocol.CodeInvalidArgs, "cannot purge stage %.200q: omit purge, and first cancel the executions that have messages in it", q.Queue)
+	}
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	now, err := m.update(ctx, nil, func(_ *meshconfig.State, next wire.Declarations) error {
+		if _, found := next[q.Queue]; !found {
+			return nil
+		}
+		reply.Removed = true
+		delete(next, q.Queue)
+		return m.Config.CheckEmpty(ctx, q.Queue, "wait until they finish, or cancel the execution")
+	})
+	if err != nil {
+		return reply, err
+	}
+	reply.Revision = now.Revision()
+	return reply, m.awaitRouters(ctx, now)
+}
