@@ -21,7 +21,9 @@ export type {
   StageContext,
   StageOptions,
 } from "./application/declaration.js";
+export { type HandlerLogger, logFields } from "./application/handler-log.js";
 export type { Schema } from "./application/schema.js";
+export type { SetupHook, WorkerOptions } from "./application/setup.js";
 export { BatchError, type Client, connect } from "./client/client.js";
 export type { Delivery, ExecutionHandler, Handler } from "./client/delivery.js";
 export type { ExecutionCounts, ExecutionState, ExecutionStatus, RouteStatus } from "./client/execution.js";

@@ -7,14 +7,17 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { App } from "./application/app.js";
 import type { Declaration } from "./application/declaration.js";
+import { handlerScope } from "./application/handler-log.js";
 import type { Client } from "./client/client.js";
-import { LazyAbort, ReceivedDelivery } from "./client/delivery.js";
+import { deliveryFields, LazyAbort, ReceivedDelivery } from "./client/delivery.js";
 import { limitOf, within } from "./wire/async.js";
 import { encodeWith } from "./wire/codec.js";
 import { errorText, WaybillError } from "./wire/errors.js";
 import type { MessageOptions } from "./wire/message.js";
 import { parseBareRoute } from "./wire/names.js";
 import * as is from "./wire/validate.js";
+import { LocalExecutor } from "./worker/local-executor.js";
+import { handlersOf } from "./worker/placement.js";
 
 const startTimeoutMs = 60_000;
 
@@ -40,7 +43,8 @@ export interface TestMesh {
 /**
  * Starts a real mesh with empty data, as in `after((await startMesh({ app })).stop)`.
  *
- * @throws UNAVAILABLE if the program is missing, fails, or is not ready within a minute.
+ * @throws UNAVAILABLE if the program is missing, fails, or is not ready within a minute. It also rejects if a set-up
+ * hook fails.
  */
 export async function startMesh(options: MeshOptions = {}): Promise<TestMesh> {
   const appRule = is.rule("the result of createApp()", (v) => v instanceof App);
@@ -57,12 +61,14 @@ export async function startMesh(options: MeshOptions = {}): Promise<TestMesh> {
     rmSync(data, { recursive: true, force: true, maxRetries: 5 });
   };
   process.on("exit", remove);
+  let executor: LocalExecutor | undefined;
   let worker: Client | undefined;
   let stopped: Promise<void> | undefined;
   const end = async () => {
     try {
       await worker?.close({ signal: AbortSignal.abort() });
     } finally {
+      executor?.close();
       await app?.close();
       if (app) app.testUrl = undefined;
       child.kill("SIGKILL");
@@ -77,7 +83,9 @@ export async function startMesh(options: MeshOptions = {}): Promise<TestMesh> {
     await app?.close();
     if (app) app.testUrl = nats;
     if (app && work) {
-      worker = (await app.open(app.localExecutor(10))).client;
+      executor = new LocalExecutor(app, handlersOf(app), 10);
+      await executor.ready();
+      worker = (await app.open(executor)).client;
       await app.serve(worker, 10);
     }
     return { url: nats, httpUrl: http, stop };
@@ -123,7 +131,8 @@ export interface Run<R> {
 
 /**
  * Runs a job or stage once without a mesh, with its codec, schema and middleware. It rejects with the handler's error,
- * or with INVALID_ARGS for an invalid input or result. A handler's own calls of `enqueue` still need a mesh.
+ * or with INVALID_ARGS for an invalid input or result. A handler's own calls of `enqueue` still need a mesh. A set-up
+ * hook runs once per process, as in a worker.
  */
 export async function runHandler<I, R>(
   declaration: Declaration<I, R>,
@@ -157,14 +166,17 @@ export async function runHandler<I, R>(
   const cancel = () => abort.abort("cancelled", "the message was cancelled");
   const origin = isStage ? { execution, route: fullName } : {};
   const report = (json: string) => progress.push(JSON.parse(json));
+  const scope = { hasEnded: false, logFields: () => deliveryFields({ source: fullName, origin, wire }) };
   if (signal?.aborted) cancel();
   signal?.addEventListener("abort", cancel);
   try {
     const delivery = new ReceivedDelivery(origin, wire, abort, isStage ? { add } : undefined, report);
-    const output = await declaration.target.handler(delivery);
+    await declaration.setUp();
+    const output = await handlerScope.run(scope, () => declaration.target.handler(delivery));
     const result = codec.decode(output === undefined ? new Uint8Array() : encodeWith(codec, "the result", output));
     return { result: result as R, emitted, progress };
   } finally {
+    scope.hasEnded = true;
     signal?.removeEventListener("abort", cancel);
   }
 }

@@ -1,17 +1,25 @@
 #!/usr/bin/env node
+
 // The command waybill-worker.
 
 import { once } from "node:events";
+import { writeSync } from "node:fs";
 import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
 import { availableParallelism } from "node:os";
 import { resolve } from "node:path";
 import { parseArgs } from "node:util";
+import type { App } from "./application/app.js";
 import type { Link } from "./client/client.js";
 import { errorText, invalidArgs, quote, WaybillError } from "./wire/errors.js";
 import * as is from "./wire/validate.js";
 import { loadApp } from "./worker/load.js";
+import { LocalExecutor } from "./worker/local-executor.js";
+import { type Handlers, handlersOf } from "./worker/placement.js";
 import { ProcessPool } from "./worker/pool.js";
+import { SubprocessExits } from "./worker/shutdown.js";
+import { exportSpans } from "./worker/telemetry.js";
+import { startWatchdog } from "./worker/watchdog.js";
 
 const usage = `Usage: waybill-worker [flags] MODULE
 
@@ -93,14 +101,21 @@ async function serveHealth(address: NonNullable<Flags["health"]>, faultOf: (read
   console.error(`waybill-worker: serving health checks on port ${(server.address() as AddressInfo).port}`);
 }
 
+function newLocalExecutor(app: App, handlers: Handlers, concurrency: number, stopping: AbortSignal): LocalExecutor {
+  // The handler may never return, and its stack would then not reach the mesh.
+  const onBlocked = (fields: object) => writeSync(2, `waybill: handler timed out ${JSON.stringify(fields)}\n`);
+  const watchdog = { deadlines: startWatchdog(concurrency), onBlocked };
+  return new LocalExecutor(app, handlers, concurrency, { watchdog, exits: new SubprocessExits(), stopping });
+}
+
 async function work({ isInProcess, drainTimeoutMs, only, health, pool: options }: Flags): Promise<void> {
   const [stopping, aborting] = [new AbortController(), new AbortController()];
   const stopped = once(stopping.signal, "abort").then(() => undefined);
   let pool: ProcessPool | undefined;
   let serving: Link | undefined;
   const faultOf = (ready: boolean) => {
-    if (pool?.isBroken) return "no handler process can load the application";
-    if (serving?.client.isHung) return "all handlers are still running after their timeout";
+    if (pool?.isBroken) return "no handler process can load the application and run its set-up hooks";
+    if (serving?.client.isHung) return "handlers that have timed out occupy all slots of a job or stage";
     if (!ready) return "";
     if (stopping.signal.aborted) return "shutting down";
     return !serving ? "starting" : serving.connection.isOnline ? "" : "not connected to the mesh";
@@ -110,11 +125,16 @@ async function work({ isInProcess, drainTimeoutMs, only, health, pool: options }
   for (const signal of ["SIGINT", "SIGTERM"]) {
     process.on(signal, () => (stopping.signal.aborted ? aborting : stopping).abort());
   }
-  const sources = [...app.declarations].flatMap(([source, { name }]) => (!only || only.includes(name) ? [source] : []));
-  if (!isInProcess) pool = new ProcessPool({ ...options, sources, minLoadTimeoutMs: 30_000 }, app.log);
+  const handlers = handlersOf(app, only);
+  if (!isInProcess) {
+    const owner = { log: app.log, exportSpan: exportSpans(app, options.path) };
+    pool = new ProcessPool(handlers, { ...options, minLoadTimeoutMs: 30_000 }, owner, stopping.signal);
+  }
+  const executor = pool ?? newLocalExecutor(app, handlers, options.concurrency, stopping.signal);
   try {
-    await Promise.race([pool?.ready(), stopped]);
-    const link = await app.open(pool ?? app.localExecutor(options.concurrency), stopping.signal, drainTimeoutMs);
+    await Promise.race([executor.ready(), stopped]);
+    if (isInProcess) exportSpans(app, options.path); // after the set-up hooks, which may register a provider
+    const link = await app.open(executor, stopping.signal, drainTimeoutMs);
     const { client } = link;
     try {
       await app.serve(client, options.concurrency, only);
@@ -130,7 +150,7 @@ async function work({ isInProcess, drainTimeoutMs, only, health, pool: options }
   } catch (error) {
     if (error !== stopping.signal.reason) throw error;
   } finally {
-    await Promise.all([pool?.close(), app.prepareExit()]);
+    await Promise.all([executor.close(), app.prepareExit()]);
   }
 }
 

@@ -7,6 +7,8 @@ import { z } from "zod";
 import { type App, type AppOptions, createApp, type JobContext } from "../src/index.js";
 import { startMesh } from "../src/testing.js";
 import { deferred } from "../src/wire/async.js";
+import { LocalExecutor } from "../src/worker/local-executor.js";
+import { handlersOf } from "../src/worker/placement.js";
 
 const mesh = await startMesh();
 after(mesh.stop);
@@ -23,7 +25,7 @@ function newApp(t: TestContext, name: string, options: AppOptions = {}): App {
 }
 
 async function startWorker(t: TestContext, app: App) {
-  const { client } = await app.open(app.localExecutor(10));
+  const { client } = await app.open(new LocalExecutor(app, handlersOf(app), 10));
   t.after(() => client.close());
   await app.serve(client, 10);
   return client;

@@ -2,9 +2,12 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { mock, type TestContext, test } from "node:test";
 import { setImmediate, setTimeout } from "node:timers/promises";
+import { Capacity } from "../src/client/capacity.js";
+import type { Executor } from "../src/client/consumer.js";
 import { Consumer } from "../src/client/consumer.js";
 import { acknowledged, type Delivery, type Handler, shuttingDown } from "../src/client/delivery.js";
 import { Outcome } from "../src/client/invoke.js";
+import { SharedLines } from "../src/client/line-chain.js";
 import { Revalidator } from "../src/client/revalidator.js";
 import { Scheduler } from "../src/client/scheduler.js";
 import { Tracker } from "../src/client/tracker.js";
@@ -50,7 +53,7 @@ function setUp(handler: Handler, limit: number | "unset" = 1) {
     consumer.receive(tracker.begin("s0", { ...wire(token, timeoutMs), keepsResult })!);
   const outcomes = () =>
     Object.fromEntries(tracker.report("s0", 1e6).completed.map(({ token, ...rest }) => [token, rest]));
-  return { fake, lease, tracker, revalidator, consumer, deliver, outcomes, frames };
+  return { runtime, fake, lease, tracker, revalidator, consumer, deliver, outcomes, frames };
 }
 
 test("what a handler throws decides the outcome", async () => {
@@ -344,4 +347,38 @@ test("a delivery that may have been reassigned is not declined", async (t) => {
   await expect("");
   lease.isFresh = false;
   await expect("", 100);
+});
+
+test("a delivery occupies a shared slot only with a slot of its own limit, and returns that when declined", async () => {
+  const { runtime, tracker, outcomes } = setUp(() => {});
+  const [own, worker] = [new Capacity(1), new Capacity(2)];
+  const running = new Map<string, () => void>();
+  const executor: Executor = {
+    limitsOf: (source) => (source === "limited" ? [own, worker] : [worker]),
+    run: ({ wire }) => new Promise((resolve) => running.set(wire.id, () => resolve(acknowledged))),
+  };
+  const shared = { executor, lines: new SharedLines(tracker, runtime.scheduler) };
+  const deliver = async (source: string, token: string) => {
+    const options = { source, origin: {}, concurrency: 2, isFifo: false };
+    now += 1000; // a full line then declines immediately
+    new Consumer({ ...runtime, shared }, options, { handler() {} }).receive(tracker.begin("s0", wire(token))!);
+    await setImmediate();
+  };
+  const finish = async (token: string) => {
+    running.get(token)!();
+    await setImmediate();
+  };
+  await deliver("limited", "a");
+  await deliver("limited", "above its own limit");
+  await deliver("other", "b");
+  await finish("a");
+  await deliver("other", "c");
+  await deliver("limited", "above the shared limit");
+  await finish("b");
+  own.setAvailable(0);
+  await deliver("limited", "without a process");
+  own.setAvailable(1);
+  await deliver("limited", "d");
+  assert.deepEqual([...running.keys()], ["a", "b", "c", "d"]);
+  assert.equal(Object.values(outcomes()).filter(({ outcome }) => outcome === "declined").length, 3);
 });

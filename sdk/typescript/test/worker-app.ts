@@ -14,8 +14,8 @@ const leaked: Buffer[] = [];
 const options = { resultTtlMs: 600_000, maxRetries: 1 };
 
 // A replacement process takes longer to start than the job `hasty` may run.
-if (process.send) block(Number(process.env["LOAD_MS"] ?? 0));
-const fault = existsSync(process.env["BROKEN_IF"] ?? "") && process.env["FAULT"];
+if (process.send) block(Number(process.env.LOAD_MS ?? 0));
+const fault = existsSync(process.env.BROKEN_IF ?? "") && process.env.FAULT;
 if (fault === "throws") throw new Error("broken on purpose");
 if (fault === "hangs") block(600_000);
 

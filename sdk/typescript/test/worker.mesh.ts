@@ -1,56 +1,18 @@
 // These tests run waybill-worker, and need the program `waybill`. test/polyglot provides it.
 
 import assert from "node:assert/strict";
-import { spawn, spawnSync } from "node:child_process";
-import { once } from "node:events";
-import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
-import { tmpdir } from "node:os";
-import { join } from "node:path";
+import { spawnSync } from "node:child_process";
+import { rmSync, writeFileSync } from "node:fs";
 import { type TestContext, test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
-import { startMesh } from "../src/testing.js";
 import { defaultLogger } from "../src/wire/logger.js";
 import { ProcessPool } from "../src/worker/pool.js";
 import { act, app, hang, hasty, pauseWorker, split, square } from "./worker-app.js";
+import { command, temporaryPath, until, workerStarter } from "./worker-process.js";
 
-const [command, module] = ["../src/worker-command.js", "worker-app.js"].map((path) =>
-  fileURLToPath(new URL(path, import.meta.url)),
-) as [string, string];
-
-async function setUp(t: TestContext) {
-  const mesh = await startMesh({ app, work: false });
-  t.after(mesh.stop);
-  return async (flags: string, env = {}) => {
-    const options = { detached: true, env: { ...process.env, ...env, WAYBILL_NATS: mesh.url } };
-    const child = spawn(process.execPath, [command, module, ...flags.split(" ")], options);
-    const exited = once(child, "close");
-    let output = "";
-    for (const stream of [child.stdout, child.stderr]) {
-      stream.on("data", (chunk) => ((output += chunk), child.emit("output")));
-    }
-    // A terminal and a service manager signal the whole process group.
-    const signal = (name: string) => process.kill(-(child.pid as number), name);
-    t.after(() => child.exitCode === null && child.signalCode === null && signal("SIGKILL"));
-    const printed = async (pattern: RegExp) => {
-      const ended = exited.then(() => assert.match(output, pattern));
-      ended.catch(() => {});
-      while (!pattern.test(output)) await Promise.race([once(child, "output"), ended]);
-      return pattern.exec(output)?.[1] as string;
-    };
-    await printed(/ready to run/);
-    const check = async (path: string) =>
-      (await fetch(`http://127.0.0.1:${await printed(/port (\d+)/)}${path}`)).status;
-    return { pid: String(child.pid), check, signal, printed, exited, output: () => output };
-  };
-}
-
-async function until(condition: () => boolean | Promise<boolean>): Promise<void> {
-  for (const deadline = Date.now() + 120_000; !(await condition()); await setTimeout(50)) {
-    assert.ok(Date.now() < deadline, "timed out");
-  }
-}
-
+const module = fileURLToPath(new URL("worker-app.js", import.meta.url));
+const setUp = (t: TestContext) => workerStarter(t, app, module);
 const stateOf = (pid: string) => spawnSync("ps", ["-o", "stat=", "-p", pid], { encoding: "utf8" }).stdout.trim();
 const untilEnded = (pid: string) => until(() => /^(Z|$)/.test(stateOf(pid)));
 const run = async (action: string, ms = 0) => (await act.enqueue({ action, ms })).result();
@@ -110,18 +72,12 @@ test("a stall of the worker's own process is not part of a timeout", async (t) =
   await handle.result();
 });
 
-function brokenIf(t: TestContext): string {
-  const directory = mkdtempSync(join(tmpdir(), "waybill-"));
-  t.after(() => rmSync(directory, { recursive: true }));
-  return join(directory, "broken");
-}
-
 for (const [FAULT, error] of [
   ["throws", /"Error: broken on purpose/],
   ["renames", /no longer declares test\.hang/],
 ] as const) {
   test(`the health check reports an app that ${FAULT} in a new process, and the worker recovers`, async (t) => {
-    const env = { BROKEN_IF: brokenIf(t), FAULT };
+    const env = { BROKEN_IF: temporaryPath(t), FAULT };
     const worker = await (await setUp(t))("--concurrency 1 --max-runs 1 --health 127.0.0.1:0", env);
     writeFileSync(env.BROKEN_IF, "");
     await run("ok");
@@ -135,16 +91,21 @@ for (const [FAULT, error] of [
 }
 
 test("a pool is broken while its app hangs in a new process, and recovers", async (t) => {
-  const BROKEN_IF = brokenIf(t);
+  const BROKEN_IF = temporaryPath(t);
   Object.assign(process.env, { BROKEN_IF, FAULT: "hangs" });
   const error = t.mock.fn();
-  const options = { path: module, sources: [], concurrency: 1, killAfterMs: 0, minLoadTimeoutMs: 0 };
-  const pool = new ProcessPool(options, { ...defaultLogger, error });
+  const options = { path: module, concurrency: 1, killAfterMs: 0, minLoadTimeoutMs: 0 };
+  const pool = new ProcessPool(
+    new Map([[act.spec.source, {}]]),
+    options,
+    { log: { ...defaultLogger, error } },
+    t.signal,
+  );
   t.after(() => pool.close());
   await pool.ready();
   writeFileSync(BROKEN_IF, "");
   const [pid] = spawnSync("pgrep", ["-P", `${process.pid}`, "-f", "tinypool"], { encoding: "utf8" }).stdout.split("\n");
-  process.kill(parseInt(pid as string), "SIGKILL");
+  process.kill(parseInt(pid as string, 10), "SIGKILL");
   await until(() => pool.isBroken);
   assert.match(JSON.stringify(error.mock.calls[0]?.arguments), /has not loaded within/);
   rmSync(BROKEN_IF);
@@ -214,7 +175,7 @@ test("a shutdown waits for handlers, and a second signal requeues them without a
   const enqueue = (action: string, ms: number) => act.enqueue({ action, ms });
   const aborted = [await enqueue("long", 600_000), await enqueue("block", 600_000)];
   const short = await enqueue("short", 2000);
-  await worker.printed(/(started[^]*){3}/);
+  await worker.printed(/(started.*){3}/s);
   worker.signal("SIGTERM");
   await worker.printed(/shutting down/);
   assert.deepEqual([await worker.check("/healthz"), await worker.check("/readyz")], [200, 503]);

@@ -46,7 +46,7 @@ const appRules: is.Rules<AppOptions> = {
 };
 const schemaRule = is.rule("a Standard Schema", (v) => typeof (v as Schema)?.["~standard"]?.validate === "function");
 const valueRules = { codec: rules.connect.codec, schema: schemaRule, resultSchema: schemaRule };
-const stageRules = { ...rules.queue, ...valueRules };
+const stageRules = { ...rules.queue, ...valueRules, setup: is.handler, concurrency: is.integer(1, 65_536) };
 const jobRules = { ...stageRules, queue: is.name("queue") };
 
 type Handler = Spec["handler"];
@@ -93,6 +93,7 @@ export class App {
     this.#host = {
       namespace: options.namespace ?? "default",
       middleware: this.#middleware,
+      log: this.log,
       link: () => this.#connect(),
       stageCodec: (route) => this.#specs.get(`${queuePrefix}*/${route}`)?.input,
     };
@@ -109,15 +110,15 @@ export class App {
    * @throws INVALID_ARGS or INVALID_NAME for an invalid option, a repeated name, or queue options that contradict
    * another job's.
    */
-  job<I, V, R, RS extends Schema | undefined = undefined>(
+  job<I, V, R, RS extends Schema | undefined = undefined, S = undefined>(
     name: string,
-    options: JobOptions & { schema: Schema<I, V>; resultSchema?: RS },
-    handler: (input: V, context: JobContext) => R,
+    options: JobOptions<S> & { schema: Schema<I, V>; resultSchema?: RS },
+    handler: (input: V, context: JobContext<S>) => R,
   ): Job<InputOf<I, V>, ResultOf<R, RS>>;
-  job<I extends object, R, RS extends Schema | undefined = undefined>(
+  job<I extends object, R, RS extends Schema | undefined = undefined, S = undefined>(
     name: string,
-    options: JobOptions & { schema?: undefined; resultSchema?: RS },
-    handler: (input: I, context: JobContext) => R,
+    options: JobOptions<S> & { schema?: undefined; resultSchema?: RS },
+    handler: (input: I, context: JobContext<S>) => R,
   ): Job<I, ResultOf<R, RS>>;
   job(name: string, options: AnyOptions, handler: Handler): Job<unknown, unknown> {
     is.checkOptions("job", options, jobRules);
@@ -131,15 +132,15 @@ export class App {
    *
    * @throws INVALID_ARGS or INVALID_NAME for an invalid option or a repeated name.
    */
-  stage<I, V, R, RS extends Schema | undefined = undefined>(
+  stage<I, V, R, RS extends Schema | undefined = undefined, S = undefined>(
     name: string,
-    options: StageOptions & { schema: Schema<I, V>; resultSchema?: RS },
-    handler: (input: V, context: StageContext) => R,
+    options: StageOptions<S> & { schema: Schema<I, V>; resultSchema?: RS },
+    handler: (input: V, context: StageContext<S>) => R,
   ): Stage<InputOf<I, V>, ResultOf<R, RS>>;
-  stage<I extends object, R, RS extends Schema | undefined = undefined>(
+  stage<I extends object, R, RS extends Schema | undefined = undefined, S = undefined>(
     name: string,
-    options: StageOptions & { schema?: undefined; resultSchema?: RS },
-    handler: (input: I, context: StageContext) => R,
+    options: StageOptions<S> & { schema?: undefined; resultSchema?: RS },
+    handler: (input: I, context: StageContext<S>) => R,
   ): Stage<I, ResultOf<R, RS>>;
   stage(name: string, options: AnyOptions, handler: Handler): Stage<unknown, unknown> {
     is.checkOptions("stage", options, stageRules);
@@ -200,15 +201,15 @@ export class App {
     return this.#options.logger ?? defaultLogger;
   }
 
+  /** @internal */
+  get tracerProvider(): AppOptions["tracerProvider"] {
+    return this.#options.tracerProvider;
+  }
+
   /** @internal Runs a handler in this process. The app must declare the invocation's source. */
   run(invocation: Invocation, control: Control): Promise<Settlement> {
     const { target } = this.declarations.get(invocation.source) as Declaration<never, unknown>;
     return invoke(target, invocation, control, this.log);
-  }
-
-  /** @internal Returns an executor that runs the handlers on this event loop. */
-  localExecutor(concurrency: number): Executor {
-    return { concurrency, run: (invocation, control) => this.run(invocation, control) };
   }
 
   /** @internal Opens a worker's connection. Handlers publish through another, which stays open during a shutdown. */
@@ -221,12 +222,18 @@ export class App {
     return open(address, { ...options, ...login, signal }, executor);
   }
 
-  /** @internal Subscribes a client whose executor runs the handlers. Without names, it serves all declarations. */
-  async serve(client: Client, concurrency: number, names?: readonly string[]): Promise<void> {
+  /** @internal Returns the declarations with the given names, or all of them. */
+  select(names?: readonly string[]): Declaration<never, unknown>[] {
     const served = [...this.declarations.values()].filter(({ name }) => names?.includes(name) ?? true);
     const unknown = names?.find((name) => !served.some((declaration) => declaration.name === name));
     if (unknown !== undefined) throw invalidArgs(`the app has no job or stage ${quote(unknown)}`);
     if (served.length === 0) throw invalidArgs("the app has no job or stage: import the modules that declare them");
+    return served;
+  }
+
+  /** @internal Subscribes a client whose executor runs the handlers. Without names, it serves all declarations. */
+  async serve(client: Client, workerConcurrency: number, names?: readonly string[]): Promise<void> {
+    const served = this.select(names);
     const unchecked = served.filter(({ spec }) => !spec.input.schema).map(({ name }) => name);
     if (unchecked.length > 0) {
       this.log.warn("handlers without a schema cannot hand back the inputs of other versions", { handlers: unchecked });
@@ -237,6 +244,7 @@ export class App {
     await Promise.all(
       served.map((declaration) => {
         const { fullName } = declaration.spec;
+        const concurrency = Math.min(declaration.spec.concurrency ?? Infinity, workerConcurrency);
         const refuse = () => new WaybillError("UNSUPPORTED", `${fullName} is a job: enqueue it instead of calling it`);
         if (declaration instanceof Job) return client.handle(this.#host.namespace, fullName, refuse, { concurrency });
         return client.workAll(fullName, refuse, { concurrency });
@@ -246,6 +254,7 @@ export class App {
 
   #declare(kind: "function" | "route", name: string, options: AnyOptions, handler: Handler): Spec {
     const { codec = this.#options.codec ?? jsonCodec, schema, resultSchema, queue = "default", ...rest } = options;
+    const { setup, concurrency, ...queueOptions } = rest;
     const fullName = this.#qualify(kind, name);
     const queueName = kind === "route" ? `*/${fullName}` : this.#qualify("queue", queue);
     const source = kind === "route" ? queuePrefix + queueName : fullName;
@@ -255,10 +264,12 @@ export class App {
       name,
       fullName,
       source,
-      queue: this.#declareQueue(queueName, name, rest),
+      queue: this.#declareQueue(queueName, name, queueOptions),
       input: new ExactCodec("input", codec, schema),
       result: new ExactCodec("result", codec, resultSchema),
       handler,
+      setup,
+      concurrency,
     };
     this.#specs.set(source, spec);
     return spec;

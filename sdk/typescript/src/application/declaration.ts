@@ -7,6 +7,7 @@ import { type Outcome, resultOf, type Target } from "../client/invoke.js";
 import { type PublishOptions, type QueueOptions, rules } from "../client/options.js";
 import { type Codec, fromJobPayload, toJobPayload } from "../wire/codec.js";
 import { errorText, invalidArgs, quote } from "../wire/errors.js";
+import type { Logger } from "../wire/logger.js";
 import {
   type DeclaredQueue,
   type Destination,
@@ -17,19 +18,21 @@ import {
 } from "../wire/message.js";
 import { checkOptions } from "../wire/validate.js";
 import type { ExactCodec } from "./exact-codec.js";
+import { type HandlerLogger, handlerLogger } from "./handler-log.js";
 import type { Schema } from "./schema.js";
+import { setupValue, type WorkerOptions } from "./setup.js";
 import { ValueError } from "./values.js";
 
 const nullPayload = Buffer.from("null");
 
 /** The options of a stage. Its queue options apply to the route in every execution. */
-export interface StageOptions extends QueueOptions {
+export interface StageOptions<S = unknown> extends QueueOptions, WorkerOptions<S> {
   /** Replaces the app's codec. */
   codec?: Codec | undefined;
 }
 
 /** The options of a job. Its queue options apply to all jobs of its queue. */
-export interface JobOptions extends StageOptions {
+export interface JobOptions<S = unknown> extends StageOptions<S> {
   /** The named queue, without the app's name. The default is `default`. */
   queue?: string | undefined;
 }
@@ -43,11 +46,15 @@ export interface ExternalOptions<I, V, R> extends Pick<StageOptions, "codec"> {
 }
 
 /** Describes one attempt of a job or stage. Its functions can be destructured. */
-export interface JobContext {
+export interface JobContext<S = unknown> {
   /** The name of the job or stage, without the app's name. */
   readonly name: string;
   /** The decoded and validated input. */
   readonly input: unknown;
+  /** The awaited value of the option `setup`. */
+  readonly setup: S;
+  /** Writes to the app's `logger`, with the fields of `logFields`. The default logger omits the level debug. */
+  readonly log: HandlerLogger;
   /** Has the message's id, attempt and headers. */
   readonly delivery: Delivery;
   /** Aborts on timeout, shutdown, revocation or cancellation. Pass it to whatever the handler waits for. */
@@ -57,7 +64,7 @@ export interface JobContext {
 }
 
 /** Describes one attempt of a stage. */
-export interface StageContext extends JobContext {
+export interface StageContext<S = unknown> extends JobContext<S> {
   readonly execution: string;
   /** Passes an input to a stage, if this attempt succeeds. It throws as `encode` and `Delivery.emit` do. */
   readonly emit: <I>(stage: Stage<I, unknown>, input: NoInference<I>, options?: MessageOptions) => void;
@@ -79,12 +86,13 @@ export type ResultOf<R, S = undefined> =
 export interface Host {
   readonly namespace: string;
   readonly middleware: readonly Middleware[];
+  readonly log: Logger;
   link(): Promise<Link>;
   stageCodec(route: string): ExactCodec | undefined;
 }
 
 /** @internal */
-export interface Spec {
+export interface Spec extends WorkerOptions {
   readonly host: Host;
   readonly name: string;
   /** The function id or route, which starts with the app's name. */
@@ -153,6 +161,11 @@ export abstract class Declaration<I, R> {
     return this.#newHandle(receipt.handle.id);
   }
 
+  /** @internal Returns the value of the set-up hook, if there is one. Workers call it before they subscribe. */
+  setUp(): Promise<unknown> | undefined {
+    return this.spec.setup && setupValue(this.spec.setup);
+  }
+
   #newHandle(id: string): MessageHandle<R> {
     return new MessageHandle(id, this.spec.host.link, (data) => this.#decodeResult(data));
   }
@@ -181,6 +194,8 @@ export abstract class Declaration<I, R> {
     const context: StageContext = {
       name: this.name,
       input,
+      setup: this.spec.setup && (await this.setUp()),
+      log: handlerLogger(host.log),
       delivery,
       execution: delivery.execution as string,
       get signal() {

@@ -166,9 +166,9 @@ export class Client {
     });
   }
 
-  /** @internal Whether hung handlers occupy all slots of the client's executor. */
+  /** @internal Whether hung handlers occupy all slots of one of the executor's limits. */
   get isHung(): boolean {
-    return this.#session.shared?.line.isHung ?? false;
+    return this.#session.shared?.lines.isHung ?? false;
   }
 
   /** @internal Makes this client a worker of an application. Call it before the first subscription. */

@@ -1,15 +1,17 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import type { Connection } from "../wire/connection.js";
 import { WaybillError } from "../wire/errors.js";
-import { splitStack } from "../wire/failure.js";
+import { joinStack, splitStack } from "../wire/failure.js";
 import type { Settlement } from "../wire/frames.js";
 import { queuePrefix } from "../wire/names.js";
 import { endProcess, type Subscriber, type Tracing, withContext } from "../wire/tracing.js";
 import { maxTimerMs } from "../wire/validate.js";
-import { declined, type Origin, revoked, shuttingDown, sourceField, timedOut } from "./delivery.js";
+import type { Capacity } from "./capacity.js";
+import { declined, type Origin, revoked, shuttingDown, timedOut } from "./delivery.js";
 import { type Control, type Invocation, invoke, type Target } from "./invoke.js";
 import { Running } from "./limiter.js";
 import { Line } from "./line.js";
+import { chainLines, type SharedLines } from "./line-chain.js";
 import { Progress } from "./progress.js";
 import { type Revalidator, revalidateIntervalMs } from "./revalidator.js";
 import type { Scheduler } from "./scheduler.js";
@@ -18,9 +20,10 @@ import type { Attempt, LineOwner, Tracker } from "./tracker.js";
 const warningShare = 0.8; // of the timeout
 const handBackLogIntervalMs = 60_000;
 
-/** Runs all handlers of a client in place of its consumers, under one concurrency limit. */
+/** Runs all handlers of a client in place of its consumers. */
 export interface Executor {
-  readonly concurrency: number;
+  /** Returns the limits on the handler of a source, the most specific first. It is called once for each source. */
+  limitsOf(source: string): readonly Capacity[];
   /**
    * Runs a handler. The promise is never rejected. suspendTimeout stops the timeout while no handler is running, and
    * its result starts the timeout anew.
@@ -36,7 +39,7 @@ export interface Runtime {
   readonly scheduler: Scheduler;
   readonly tracing: Tracing;
   readonly drainTimeoutMs: number;
-  readonly shared?: { readonly executor: Executor; readonly line: Line } | undefined;
+  readonly shared?: { readonly executor: Executor; readonly lines: SharedLines } | undefined;
 }
 
 export interface ConsumerOptions {
@@ -53,7 +56,8 @@ export class Consumer {
   isDraining = false;
   #isFifo: boolean;
   #handBackLoggedAt = -Infinity;
-  readonly #line: Line;
+  readonly #lines: readonly Line[];
+  readonly #enter: (attempt: Attempt) => void;
   readonly #owner: LineOwner = {
     admit: (attempt) => this.#admit(attempt),
     run: (attempt, now) => this.#run(attempt, now),
@@ -67,13 +71,18 @@ export class Consumer {
     private readonly target: Target,
   ) {
     this.#isFifo = options.isFifo;
-    this.#line = runtime.shared?.line ?? new Line(options.concurrency, runtime.tracker, runtime.scheduler);
+    const { shared, tracker, scheduler } = runtime;
+    this.#lines = shared
+      ? shared.executor.limitsOf(options.source).map((capacity) => shared.lines.lineOf(capacity))
+      : [new Line(options.concurrency, tracker, scheduler)];
+    this.#enter = chainLines(this.#lines, this.#owner);
   }
 
   receive(attempt: Attempt): void {
     const { execution, isFifo } = attempt.wire;
     // The queues of different executions can differ, so one FIFO delivery makes such a subscription count as FIFO.
     this.#isFifo = (execution ? this.#isFifo : this.options.isFifo) || isFifo;
+    attempt.consumer = this.options;
     attempt.term = this.runtime.connection.lease.term;
     this.#submit(attempt);
   }
@@ -85,7 +94,7 @@ export class Consumer {
    */
   async drain(signal: AbortSignal | undefined): Promise<void> {
     this.isDraining = true;
-    this.#line.close();
+    for (const line of this.#lines) line.close();
     const running = this.#running;
     const abort = (attempt: Attempt) => attempt.abort("shutdown", shuttingDown.text);
     if (await running.drain(this.runtime.drainTimeoutMs, signal, abort)) return;
@@ -104,7 +113,7 @@ export class Consumer {
 
   #submit(attempt: Attempt): void {
     if (this.isDraining) this.#requeue(attempt);
-    else this.#line.submit(attempt, this.#owner);
+    else this.#enter(attempt);
   }
 
   #requeue(attempt: Attempt): void {
@@ -139,14 +148,18 @@ export class Consumer {
       progress ??= new Progress(connection, attempt);
       progress.report(json);
     };
-    const control = { abort: attempt, reportProgress };
+    const reportStack = (stack: string) => {
+      attempt.timeoutText = joinStack(timeoutSummary(attempt), stack);
+    };
+    const control = { abort: attempt, reportProgress, reportStack };
+    attempt.context = ctx;
     const invocation = { source, origin, wire, maxPayload: connection.maxPayload };
     this.#running.add(attempt);
     attempt.checkAt = now + revalidateIntervalMs;
-    this.#start(attempt, now);
+    this.#start(attempt, control, now);
     const ended = withContext(ctx, () =>
       shared
-        ? shared.executor.run(invocation, control, () => this.#suspendTimeout(attempt))
+        ? shared.executor.run(invocation, control, () => this.#suspendTimeout(attempt, control))
         : invoke(this.target, invocation, control, connection.log),
     );
     // The consumer owns this promise: drain waits until the attempt has finished.
@@ -154,55 +167,55 @@ export class Consumer {
       if (settlement.outcome === "snoozed" && !wire.canSnooze)
         settlement = await this.#snoozeLocally(attempt, settlement);
       const endedAt = performance.now();
-      this.#line.finish(attempt, endedAt);
+      for (const line of this.#lines) line.finish(attempt, endedAt);
       clearTimeout(attempt.timer);
       attempt.isRunning = false;
       const isLate = endedAt >= attempt.deadline && settlement.outcome !== "revoked";
       if (attempt.isRevoked) tracker.discard(attempt);
-      else tracker.settle(attempt, isLate ? timedOut : settlement);
+      else tracker.settle(attempt, isLate ? { ...timedOut, text: attempt.timeoutText } : settlement);
       endProcess(span, settlement);
       this.#running.finish(attempt);
       if (settlement.outcome !== "acknowledged") this.#logFailure(attempt, settlement);
     });
   }
 
-  #start(attempt: Attempt, now: number): void {
+  #start(attempt: Attempt, control: Control, now: number): void {
     attempt.start(now);
-    this.#watch(attempt, now, false);
+    this.#watch(attempt, control, now, false);
   }
 
   /** Replaces a snooze that the mesh would count as an incomplete delivery, and finally dead-letter. */
   async #snoozeLocally(attempt: Attempt, { text, retryAfterMs = 0 }: Settlement): Promise<Settlement> {
     this.runtime.connection.log.warn(
       "the mesh cannot snooze until its upgrade is finalized; keeping the message in this worker, and then requeuing it",
-      this.#logFields(attempt),
+      attempt.logFields(),
     );
     const delayMs = Math.max(Math.min(retryAfterMs, (attempt.deadline - performance.now()) / 2, maxTimerMs), 0);
     await sleep(delayMs, undefined, { signal: attempt.signal }).catch(() => {}); // an abort only ends the wait
     return { outcome: "cancelled", text };
   }
 
-  #suspendTimeout(attempt: Attempt): () => void {
+  #suspendTimeout(attempt: Attempt, control: Control): () => void {
     clearTimeout(attempt.timer);
     attempt.deadline = Infinity;
-    return () => this.#start(attempt, performance.now());
+    return () => this.#start(attempt, control, performance.now());
   }
 
   /** Logs a warning when a handler has used most of its timeout, and aborts the handler when the timeout expires. */
-  #watch(attempt: Attempt, now: number, hasWarned: boolean): void {
+  #watch(attempt: Attempt, control: Control, now: number, hasWarned: boolean): void {
     if (attempt.deadline === Infinity) return;
     const { timeoutMs } = attempt.wire;
     const dueAt = hasWarned ? attempt.deadline : attempt.deadline - (1 - warningShare) * timeoutMs;
     const onTimer = () => {
       const later = performance.now();
-      if (later < dueAt) return this.#watch(attempt, later, hasWarned);
+      if (later < dueAt) return this.#watch(attempt, control, later, hasWarned);
       if (!hasWarned) {
-        const fields = { ...this.#logFields(attempt), timeout_ms: timeoutMs };
+        const fields = { ...attempt.logFields(), timeout_ms: timeoutMs };
         this.runtime.connection.log.warn(
           "handler has used 80% of its timeout; raise timeoutMs if it needs longer",
           fields,
         );
-        return this.#watch(attempt, later, true);
+        return this.#watch(attempt, control, later, true);
       }
       // After a stall of this process, the outcome from an executor's process can be waiting to be read.
       if (this.runtime.shared) setImmediate(expire);
@@ -210,15 +223,32 @@ export class Consumer {
     };
     const expire = () => {
       if (!attempt.isRunning || attempt.deadline === Infinity) return;
-      this.#line.expire(attempt);
-      attempt.abort("timeout", `delivery timed out after ${timeoutMs} ms (set by timeoutMs)`);
+      this.#timeOut(attempt, control);
     };
     attempt.timer = setTimeout(onTimer, Math.min(Math.max(Math.ceil(dueAt - now), 1), maxTimerMs));
   }
 
+  /** The signal `overdue` ends the attempt, so it waits for the handler's stack if the executor can obtain one. */
+  #timeOut(attempt: Attempt, control: Control): void {
+    const abort = () => attempt.abort("timeout", timeoutSummary(attempt));
+    const expire = () => {
+      if (attempt.isRunning) for (const line of this.#lines) line.expire(attempt);
+    };
+    if (!control.onTimeout) {
+      expire();
+      abort();
+      return;
+    }
+    void control.onTimeout(abort).then(() => {
+      expire();
+      const { stack } = splitStack(attempt.timeoutText);
+      this.runtime.connection.log.warn("handler timed out", { ...attempt.logFields(), stack });
+    });
+  }
+
   #logFailure(attempt: Attempt, { outcome, text }: Settlement): void {
     const { log } = this.runtime.connection;
-    const fields = { ...this.#logFields(attempt), outcome };
+    const fields = { ...attempt.logFields(), outcome };
     if (outcome === "failed") log.warn("handler failed", { ...fields, ...splitStack(text) });
     // The cause of a rejection can quote the payload, as that of Delivery.json does.
     else if (outcome === "rejected") log.warn("handler failed", { ...fields, error: splitStack(text).error });
@@ -232,11 +262,8 @@ export class Consumer {
     this.#handBackLoggedAt = now;
     this.runtime.connection.log.warn("handing back messages that this version cannot decode", fields);
   }
+}
 
-  #logFields({ wire }: Attempt) {
-    const { source, origin } = this.options;
-    const execution = wire.execution ?? origin.execution;
-    const fields = { ...sourceField(source, origin), message_id: wire.id, attempt: wire.attempt };
-    return execution ? { ...fields, execution } : fields;
-  }
+function timeoutSummary({ wire }: Attempt): string {
+  return `delivery timed out after ${wire.timeoutMs} ms (set by timeoutMs)`;
 }

@@ -11,6 +11,7 @@ import { failureText } from "../wire/failure.js";
 import type { FollowUps } from "../wire/follow-ups.js";
 import type { Settlement, WireDelivery } from "../wire/frames.js";
 import type { MessageOptions, Payload } from "../wire/message.js";
+import { extract, traceIdOf } from "../wire/tracing.js";
 import { maxScheduleMs } from "../wire/validate.js";
 
 const maxProgressBytes = 4 << 10;
@@ -97,6 +98,22 @@ export interface Origin {
 /** Returns the log attribute for a queue, a topic or a function. */
 export function sourceField(source: string, { route, topic }: Origin): { queue: string } | { function: string } {
   return route || topic ? { queue: source } : { function: source };
+}
+
+/** Returns the log attributes that identify an attempt. The default context is that of the delivery's headers. */
+export function deliveryFields(
+  { source, origin, wire }: { source: string; origin: Origin; wire: WireDelivery },
+  context = extract(wire.headers),
+): Record<string, string | number> {
+  const execution = wire.execution ?? origin.execution;
+  const traceId = traceIdOf(context);
+  return {
+    ...(execution && { execution }),
+    ...(origin.route ? { stage: origin.route } : !origin.topic && { job: source }),
+    message_id: wire.id,
+    attempt: wire.attempt,
+    ...(traceId && { trace_id: traceId }),
+  };
 }
 
 /** An abort signal that is created on first use, because that costs more than the rest of a delivery. */

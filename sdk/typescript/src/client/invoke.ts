@@ -6,8 +6,9 @@ import { errorText, RejectError, truncate } from "../wire/errors.js";
 import { FollowUps, maxAttachedBytes } from "../wire/follow-ups.js";
 import type { Settlement, WireDelivery } from "../wire/frames.js";
 import type { Logger } from "../wire/logger.js";
+import { activeContext } from "../wire/tracing.js";
 import type { Handler, LazyAbort, Origin } from "./delivery.js";
-import { acknowledged, ReceivedDelivery, settlementOf, sourceField } from "./delivery.js";
+import { acknowledged, deliveryFields, ReceivedDelivery, settlementOf, sourceField } from "./delivery.js";
 
 const ACKNOWLEDGED: unique symbol = Symbol.for("waybill.ACKNOWLEDGED");
 const FAILED: unique symbol = Symbol.for("waybill.FAILED");
@@ -42,6 +43,10 @@ export interface Invocation {
 export interface Control {
   readonly abort: LazyAbort;
   reportProgress(json: string): void;
+  /** Records where the handler was when it timed out. */
+  reportStack(stack: string): void;
+  /** An executor can set it. It must call abort, and resolve once the stack is reported or cannot be obtained. */
+  onTimeout?: (abort: () => void) => Promise<void>;
 }
 
 export interface Target {
@@ -82,7 +87,11 @@ export function invoke(target: Target, invocation: Invocation, control: Control,
       settlement = acknowledgmentOf(output, target, wire, room);
     } catch (error) {
       // The handler has succeeded, so it must not run again.
-      const fields = { ...sourceField(invocation.source, origin), message_id: wire.id, error: errorText(error) };
+      const fields = {
+        ...sourceField(invocation.source, origin),
+        ...deliveryFields(invocation, activeContext()),
+        error: errorText(error),
+      };
       log.warn("failed to encode the result; not keeping it", fields);
       if (target.encodeResult) settlement = unencodableResult(error, room);
     }

@@ -21,6 +21,7 @@ export class Line implements Startable {
   #holds = new Queue<{ shard: string; token: string; since: number }>();
   readonly #overdue = new Set<Attempt>(); // running handlers that have timed out
   #limit: number;
+  #available = Infinity;
   #busy = 0;
   #expected = 0; // released holds for which no delivery has arrived yet
   #movedAt = 0; // when a slot was last free
@@ -56,7 +57,7 @@ export class Line implements Startable {
   }
 
   beginTurn(): void {
-    const attempt = this.#busy < this.#limit ? this.#waiting.shift() : undefined;
+    const attempt = this.#busy < this.#usableSlots() ? this.#waiting.shift() : undefined;
     if (!attempt?.owner.admit(attempt)) return;
     this.#busy++;
     this.#turnStartedAt = performance.now();
@@ -95,6 +96,18 @@ export class Line implements Startable {
     this.#advance(now, atLeast);
   }
 
+  /** Frees the slot of a delivery whose handler has not started. */
+  release(): void {
+    this.#busy--;
+    this.#advance(performance.now());
+  }
+
+  /** Limits the line to fewer slots than its concurrency, until the next call. */
+  setAvailable(slots: number): void {
+    this.#available = slots;
+    this.#advance(performance.now());
+  }
+
   /** Declines the waiting deliveries. The routers let the holds expire. */
   close(): void {
     for (let next = this.#waiting.shift(); next; next = this.#waiting.shift()) next.owner.decline(next);
@@ -103,14 +116,19 @@ export class Line implements Startable {
     clearTimeout(this.#refillTimer);
   }
 
+  #usableSlots(): number {
+    return Math.min(this.#limit, this.#available);
+  }
+
   /** Returns the slots that no running or waiting delivery needs. It is negative if there is a surplus. */
   #freeSlots(): number {
-    return Math.min(this.#limit - this.#busy, this.isBlocking ? 1 : Infinity) - this.#waiting.size;
+    return Math.min(this.#usableSlots() - this.#busy, this.isBlocking ? 1 : Infinity) - this.#waiting.size;
   }
 
   #signalOverdue(attempt: Attempt): void {
     // Another worker may hold the token of a revoked delivery.
-    if (!attempt.isOverdue && !attempt.isRevoked) this.tracker.signal(attempt.shard, attempt.wire.token, "overdue");
+    if (!attempt.isOverdue && !attempt.isRevoked)
+      this.tracker.signal(attempt.shard, attempt.wire.token, "overdue", attempt.timeoutText);
     attempt.isOverdue = true;
   }
 
@@ -126,7 +144,7 @@ export class Line implements Startable {
     this.#releaseHolds(now, atLeast);
     const oldest = this.#waiting.peek();
     if (!oldest) return;
-    if (this.#busy < this.#limit) this.scheduler.add(this);
+    if (this.#busy < this.#usableSlots()) this.scheduler.add(this);
     if (this.#freeSlots() >= 0) return;
     this.#waitTimer ??= setTimeout(() => this.#declineSurplus(), Math.max(oldest.arrivedAt + maxWaitMs - now, 1));
   }

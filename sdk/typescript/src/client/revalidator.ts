@@ -88,7 +88,7 @@ export class Revalidator {
       return;
     }
     if (!attempt.isRunning) return;
-    const fields = { message_id: attempt.wire.id };
+    const fields = attempt.logFields();
     this.connection.log.warn("aborting a handler whose delivery is no longer assigned to this worker", fields);
     attempt.isRevoked = true;
     attempt.abort("revoked", "the delivery is no longer assigned to this worker");

@@ -8,7 +8,7 @@ import { decodeDeliveries } from "../wire/frames.js";
 import { hasSafeReply, isDenied, isNoResponders, requestService } from "../wire/request.js";
 import type { Tracing } from "../wire/tracing.js";
 import type { Consumer, Executor, Runtime } from "./consumer.js";
-import { Line } from "./line.js";
+import { SharedLines } from "./line-chain.js";
 import { Revalidator } from "./revalidator.js";
 import { Scheduler } from "./scheduler.js";
 import { Tracker } from "./tracker.js";
@@ -101,7 +101,7 @@ export class Session implements Runtime {
     });
     this.revalidator = new Revalidator(connection, this.tracker, this.#id, this.#tasks);
     this.scheduler = new Scheduler(() => this.tracker.flush(), this.#tasks);
-    this.shared = executor && { executor, line: new Line(executor.concurrency, this.tracker, this.scheduler) };
+    this.shared = executor && { executor, lines: new SharedLines(this.tracker, this.scheduler) };
     connection.on("connected", () => this.#onReconnect());
     connection.on("renewed", () => this.revalidator.checkDue());
   }
@@ -411,7 +411,7 @@ export class Session implements Runtime {
     const { shard, token, actor } = msg.json<{ shard: string; token: string; actor?: string }>();
     const attempt = this.tracker.cancel(shard, token);
     if (!attempt) return;
-    this.connection.log.info("aborting the handler of a cancelled message", { message_id: attempt.wire.id, actor });
+    this.connection.log.info("aborting the handler of a cancelled message", { ...attempt.logFields(), actor });
     attempt.abort("cancelled", `the message was cancelled${actor ? ` by ${actor}` : ""}`);
   }
 }

@@ -1,6 +1,7 @@
+import type { Context } from "@opentelemetry/api";
 import { splitStack } from "../wire/failure.js";
 import { OutcomeFrame, type Settlement, type Signal, type WireDelivery } from "../wire/frames.js";
-import { LazyAbort, revoked } from "./delivery.js";
+import { deliveryFields, LazyAbort, type Origin, revoked, sourceField } from "./delivery.js";
 
 const retentionMs = 60_000;
 const maxGenerationBytes = 8 << 20;
@@ -29,6 +30,12 @@ export class Attempt extends LazyAbort {
   isOverdue = false;
   isRevoked = false;
   timer: NodeJS.Timeout | undefined;
+  /** The failure text with the stack of a handler that has timed out, if the stack is known. */
+  timeoutText = "";
+  /** The trace context of the handler, once it has started. */
+  context: Context | undefined;
+  /** Set when a consumer receives the delivery. */
+  consumer: { readonly source: string; readonly origin: Origin } | undefined;
   /** Set when the delivery enters a line. */
   owner!: LineOwner;
 
@@ -38,6 +45,12 @@ export class Attempt extends LazyAbort {
     readonly wire: WireDelivery,
   ) {
     super();
+  }
+
+  logFields(): Record<string, unknown> {
+    const { consumer, wire } = this;
+    if (!consumer) return { message_id: wire.id };
+    return { ...sourceField(consumer.source, consumer.origin), ...deliveryFields({ ...consumer, wire }, this.context) };
   }
 
   /** Records the start of the handler, from which the timeout runs. */
@@ -97,8 +110,8 @@ export class Tracker {
   }
 
   /** Sends a signal once, in order with the outcomes. */
-  signal(shard: string, token: string, signal: Signal): void {
-    this.#send(shard, token, { outcome: signal, text: "" });
+  signal(shard: string, token: string, signal: Signal, text = ""): void {
+    this.#send(shard, token, { outcome: signal, text });
   }
 
   /** Reports a reassigned delivery as revoked. It keeps no record, because the same token may arrive again. */

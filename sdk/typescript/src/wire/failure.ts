@@ -28,6 +28,11 @@ export function failureText(error: unknown): string {
   return truncate(text, maxErrorBytes);
 }
 
+/** Returns a failure text with a short summary and as much of the stack as the mesh stores. */
+export function joinStack(summary: string, stack: string): string {
+  return summary + separator + truncate(stack, maxStackBytes);
+}
+
 /** Returns the summary and the stack in a result of {@link failureText}. */
 export function splitStack(text: string): { error: string; stack?: string } {
   const at = text.indexOf(separator);

@@ -21,6 +21,7 @@ import {
   type TracerProvider,
   trace,
 } from "@opentelemetry/api";
+import { completes } from "./async.js";
 import { errorText, WaybillError } from "./errors.js";
 import { splitStack } from "./failure.js";
 import type { Settlement, WireDelivery } from "./frames.js";
@@ -58,15 +59,17 @@ export function withContext<T>(ctx: Context, run: () => T): T {
 
 const flushTimeoutMs = 3000;
 
-/** Exports the spans that an OpenTelemetry SDK has buffered. It gives up after 3 s, and never rejects. */
-export async function flushSpans(provider: TracerProvider = trace.getTracerProvider()): Promise<void> {
+/** Exports the spans that an OpenTelemetry SDK has buffered, and reports whether that succeeded within 3 s. */
+export function flushSpans(provider: TracerProvider = trace.getTracerProvider()): Promise<boolean> {
   type Provider = { getDelegate?(): Provider; forceFlush?(): Promise<void> };
   const sdk = (provider as Provider).getDelegate?.() ?? (provider as Provider); // the global provider is a proxy
-  await new Promise<unknown>((resolve) => {
-    const timer = setTimeout(resolve, flushTimeoutMs);
-    const done = () => resolve(clearTimeout(timer));
-    Promise.resolve(sdk.forceFlush?.()).then(done, done);
-  });
+  return completes(Promise.resolve(sdk.forceFlush?.()), flushTimeoutMs);
+}
+
+/** Returns the id of the trace that ctx belongs to, if it has one. */
+export function traceIdOf(ctx: Context): string | undefined {
+  const traceId = parentOf(ctx)?.traceId;
+  return traceId === placeholder.traceId ? undefined : traceId;
 }
 
 /** A context to continue in, and the span that was started in it if that span is recorded. */

@@ -1,27 +1,26 @@
 // A process of a ProcessPool. It runs one handler at a time.
 
-import { AsyncLocalStorage } from "node:async_hooks";
-import { Worker } from "node:worker_threads";
 import type { App } from "../application/app.js";
 import { LazyAbort, settlementOf } from "../client/delivery.js";
+import type { Control } from "../client/invoke.js";
 import { deferred } from "../wire/async.js";
+import type { HandlerAbortError } from "../wire/errors.js";
 import { failureText, splitStack } from "../wire/failure.js";
 import type { Settlement } from "../wire/frames.js";
-import { extract, withContext } from "../wire/tracing.js";
+import { extract, flushSpans, withContext } from "../wire/tracing.js";
+import type { ChildMessage, ParentMessage, ProcessOptions, Task } from "./handler-process.js";
 import { loadApp } from "./load.js";
-import type { ChildMessage, ParentMessage, PoolOptions, Task } from "./pool.js";
+import { runSetupHooks } from "./placement.js";
+import { currentRun, Runner } from "./runner.js";
+import { SubprocessExits } from "./shutdown.js";
 import { killSubprocesses, markVariable } from "./subprocesses.js";
+import { forwardSpans, hasProvider } from "./telemetry.js";
+import { startWatchdog } from "./watchdog.js";
 
-interface Run {
-  readonly abort: LazyAbort;
-  readonly end: (settlement: Settlement) => void;
-}
+const flushPauseMs = 60_000; // after a failed export, so that an outage of the collector does not delay every message
 
-const origins = new AsyncLocalStorage<Run>(); // the run that started the current callback
 const mark = process.env[markVariable];
-let current: Run | undefined;
-let count = 0;
-let uncaught: string | undefined;
+const deadlines = startWatchdog(1, { pid: process.ppid, mark });
 let isExiting = false;
 
 // A terminal or a service manager signals all processes of the worker, but only the parent decides when a handler ends.
@@ -32,55 +31,118 @@ process.on("SIGTERM", () => {
 });
 process.on("disconnect", () => process.exit(1));
 process.on("exit", () => isExiting || killSubprocesses(process.pid, mark, false));
-// The empty options keep the app's preloaded modules out of the thread.
-const watchdogOptions = { workerData: { parent: process.ppid, mark }, execArgv: [], env: {} };
-new Worker(new URL("pool-watchdog.js", import.meta.url), watchdogOptions).unref();
 
 function send(message: ChildMessage): void {
   process.send?.(message);
 }
 
-/** Loads the app, and runs its handlers until the parent closes this process. */
-export default async function serve(options: PoolOptions): Promise<void> {
-  const app = await loadApp(options.path);
-  const missing = options.sources.find((source) => !app.declarations.has(source));
-  if (missing) throw new Error(`the app no longer declares ${missing}: restart the worker`);
+/** Runs the tasks of the parent, and reports how they end. */
+class TaskServer {
+  readonly #runner: Runner;
+  readonly #exits = new SubprocessExits();
+  #current: Control | undefined;
+  #startedAt = 0;
+  #timeoutMs = 0;
+  #count = 0;
+  #hasUncaughtException = false;
+  #flushed: Promise<void> | undefined;
+  #nextFlushAt: number;
+
+  constructor(
+    private readonly app: App,
+    private readonly options: ProcessOptions,
+    buffersSpans: boolean,
+  ) {
+    this.#runner = new Runner(app, { deadlines, onBlocked: () => this.#freezeIfDueToBeKilled() });
+    this.#nextFlushAt = buffersSpans ? 0 : Infinity;
+  }
+
+  async run({ invocation, data, trace }: Task): Promise<void> {
+    const wire = { ...invocation.wire, data: Buffer.from(data, "base64") };
+    const control: Control = {
+      abort: new LazyAbort(),
+      reportProgress: (json) => this.#current === control && send({ waybill: "progress", json }),
+      reportStack: (stack) => this.#current === control && send({ waybill: "stack", stack }),
+    };
+    this.#current = control;
+    await this.#flushed; // this handler may get the process killed
+    this.#startedAt = performance.now();
+    this.#timeoutMs = wire.timeoutMs;
+    send({ waybill: "started" });
+    const ended = withContext(extract(trace ?? {}), () => this.#runner.runHandler({ ...invocation, wire }, control));
+    await this.#end(control, await ended);
+  }
+
+  abort(kind: HandlerAbortError["kind"], message: string): void {
+    const control = this.#current;
+    const abort = () => control?.abort.abort(kind, message);
+    if (kind === "timeout" && control?.onTimeout) void control.onTimeout(abort);
+    else abort();
+  }
+
+  onUncaughtException(error: unknown): void {
+    this.#hasUncaughtException = true;
+    const origin = currentRun();
+    // An error that an earlier handler has left behind must not fail the present one.
+    if (origin && origin.control === this.#current) {
+      void this.#end(origin.control, settlementOf(error, origin.control.abort));
+    } else {
+      const fields = { ...origin?.logFields(), ...splitStack(failureText(error)) };
+      this.app.log.error("uncaught exception outside a handler", fields);
+    }
+  }
+
+  async #end(control: Control, settlement: Settlement): Promise<void> {
+    if (this.#current !== control) return;
+    this.#current = undefined;
+    this.#count++;
+    const durationMs = performance.now() - this.#startedAt;
+    const followsExit = settlement.outcome === "failed" && (await this.#exits.hasRecentExit());
+    send({ waybill: "ended", settlement, durationMs, followsExit, retireReason: this.#retireReason() });
+    if (performance.now() >= this.#nextFlushAt) this.#flushed = this.#flush();
+  }
+
+  async #flush(): Promise<void> {
+    if (!(await flushSpans(this.app.tracerProvider))) this.#nextFlushAt = performance.now() + flushPauseMs;
+  }
+
+  #retireReason(): string | undefined {
+    const { maxRuns, maxMemory } = this.options;
+    if (this.#hasUncaughtException) return "an uncaught exception";
+    if (this.#count === maxRuns) return "--max-runs";
+    return maxMemory && process.memoryUsage.rss() > maxMemory ? "--max-memory" : undefined;
+  }
+
+  /** The parent kills a subprocess first to obtain the stack. The handler must not continue with its partial output. */
+  #freezeIfDueToBeKilled(): void {
+    if (performance.now() - this.#startedAt < this.#timeoutMs + this.options.killAfterMs) return;
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0);
+  }
+}
+
+/** Loads the app, and runs its handlers until the parent closes this process. It returns why it could not start. */
+export default async function serve(options: ProcessOptions): Promise<string | undefined> {
+  let app: App;
+  try {
+    app = await loadApp(options.path);
+    await runSetupHooks(app, options.sources);
+  } catch (error) {
+    isExiting = true;
+    return failureText(error);
+  }
+  const buffersSpans = hasProvider(app);
+  if (options.forwardsSpans && !buffersSpans) forwardSpans(options.path, (span) => send({ waybill: "span", span }));
+  const server = new TaskServer(app, options, buffersSpans);
   const closed = deferred();
-  // An error that an earlier handler has left behind must not fail the present one.
-  process.on("uncaughtException", (error) => {
-    uncaught = "an uncaught exception";
-    if (current && origins.getStore() === current) current.end(settlementOf(error, current.abort));
-    else app.log.error("uncaught exception outside a handler", splitStack(failureText(error)));
-  });
+  process.on("uncaughtException", (error) => server.onUncaughtException(error));
   process.on("message", (message: ParentMessage | null) => {
-    if (message?.waybill === "run") run(app, options, message);
-    else if (message?.waybill === "abort") current?.abort.abort(message.kind, message.message);
+    if (message?.waybill === "run") void server.run(message);
+    else if (message?.waybill === "abort") server.abort(message.kind, message.message);
     else if (message?.waybill === "close") closed.resolve();
   });
   send({ waybill: "ready" });
   await closed.promise;
   await app.prepareExit();
   isExiting = true;
-}
-
-function run(app: App, { maxRuns, maxMemory }: PoolOptions, { invocation, data, trace }: Task): void {
-  const wire = { ...invocation.wire, data: Buffer.from(data, "base64") };
-  send({ waybill: "started" });
-  const startedAt = performance.now();
-  const end = (settlement: Settlement) => {
-    if (current !== self) return;
-    current = undefined;
-    const durationMs = performance.now() - startedAt;
-    const retireReason =
-      uncaught ??
-      (++count === maxRuns ? "--max-runs" : undefined) ??
-      (maxMemory && process.memoryUsage.rss() > maxMemory ? "--max-memory" : undefined);
-    send({ waybill: "ended", settlement, durationMs, retireReason });
-  };
-  const self: Run = (current = { abort: new LazyAbort(), end });
-  const reportProgress = (json: string) => current === self && send({ waybill: "progress", json });
-  const ended = origins.run(self, () =>
-    withContext(extract(trace ?? {}), () => app.run({ ...invocation, wire }, { abort: self.abort, reportProgress })),
-  );
-  void ended.then(end);
+  return undefined;
 }

@@ -1,0 +1,39 @@
+import { defaultLogger, type Logger } from "../wire/logger.js";
+import { sharedStorage } from "../wire/shared.js";
+
+/** A logger that adds the {@link logFields} of one attempt to each record. */
+export type HandlerLogger = Record<keyof Logger, (message: string, fields?: Record<string, unknown>) => void>;
+
+/** @internal One run of a handler. */
+export interface HandlerScope {
+  readonly hasEnded: boolean;
+  logFields(): Record<string, string | number>;
+}
+
+/** @internal Holds the run that has started the current callback. */
+export const handlerScope = sharedStorage<HandlerScope>("handler");
+
+/**
+ * Returns a new object with the `message_id`, `attempt`, `job` or `stage` and `execution`, and any `trace_id` of the
+ * running job or stage. Elsewhere, the object is empty. The names of jobs and stages begin with the application's.
+ *
+ * ```ts
+ * pino({ mixin: logFields });
+ * winston.format((record) => Object.assign(record, logFields()))();
+ * ```
+ */
+export function logFields(): Record<string, string | number> {
+  const scope = handlerScope.getStore();
+  // A connection or timer that a handler has created keeps that handler's scope.
+  return scope && !scope.hasEnded ? scope.logFields() : {};
+}
+
+/** @internal Returns the logger for the running handler. */
+export function handlerLogger(log: Logger): HandlerLogger {
+  const scope = handlerScope.getStore();
+  const method = (level: keyof Logger) => (message: string, fields?: Record<string, unknown>) =>
+    log[level](message, { ...scope?.logFields(), ...fields });
+  // The default logger discards the level info, which suits only the SDK's own records.
+  const info = method(log === defaultLogger ? "warn" : "info");
+  return { debug: method("debug"), info, warn: method("warn"), error: method("error") };
+}

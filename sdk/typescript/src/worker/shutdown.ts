@@ -1,0 +1,39 @@
+// A terminal or a service manager signals every process of a worker, in no fixed order. A handler whose subprocess dies
+// of that signal fails through no fault of its message, possibly before the worker has received its own signal.
+
+import { setImmediate } from "node:timers/promises";
+import { shuttingDown } from "../client/delivery.js";
+import { sleep } from "../wire/async.js";
+import { splitStack } from "../wire/failure.js";
+import type { Settlement } from "../wire/frames.js";
+
+const signalWaitMs = 500;
+
+/** Notices when subprocesses of this process exit, so that only the failures which follow wait for a signal. */
+export class SubprocessExits {
+  #latestAt = -Infinity;
+
+  constructor() {
+    process.on("SIGCHLD", () => {
+      this.#latestAt = performance.now();
+    });
+  }
+
+  async hasRecentExit(): Promise<boolean> {
+    // After execSync, the signal is still pending. The event loop polls for it between two immediates.
+    await setImmediate();
+    await setImmediate();
+    return process.platform === "win32" || performance.now() - this.#latestAt < signalWaitMs;
+  }
+}
+
+/** Replaces a failure with a requeue if the worker is stopping, or begins to stop soon after a process has exited. */
+export async function requeueIfStopping(
+  failure: Settlement,
+  followsExit: boolean,
+  stopping: AbortSignal,
+): Promise<Settlement> {
+  if (followsExit) await sleep(signalWaitMs, stopping);
+  if (!stopping.aborted) return failure;
+  return { ...shuttingDown, text: splitStack(failure.text).error };
+}

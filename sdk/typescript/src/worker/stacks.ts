@@ -1,0 +1,63 @@
+// Reads the stacks of running handlers. This is the only module that depends on how V8 builds stack traces.
+
+const maxFrames = 50;
+const maxAwaits = 4096;
+const maxInspected = 256;
+const maxStacks = 3;
+
+/** Returns the frames below the latest call of top, innermost first. */
+export function framesBelow(top: () => unknown): string[] {
+  const { stackTraceLimit } = Error;
+  const error = new Error();
+  Error.stackTraceLimit = maxFrames;
+  Error.captureStackTrace(error, top);
+  Error.stackTraceLimit = stackTraceLimit;
+  return String(error.stack).split("\n").slice(1);
+}
+
+/**
+ * Resolves with the frames of the async functions that wait for a promise, which it leaves unchanged.
+ *
+ * V8 extends the stack of a promise callback by following the chain of promises that depend on that callback. A species
+ * constructor makes the given promise appear as the next link. V8 stops at a promise that has several waiters.
+ */
+function framesAwaiting(promise: Promise<unknown>): Promise<string[]> {
+  const ignore = () => {};
+  function Species(executor: (resolve: () => void, reject: () => void) => void) {
+    executor(ignore, ignore);
+    return promise;
+  }
+  const capture = (): string[] => framesBelow(capture);
+  const probe = Promise.resolve().then(capture);
+  Object.defineProperty(probe, "constructor", { value: { [Symbol.species]: Species } });
+  return new Promise((resolve) => void probe.then(resolve, () => resolve([])));
+}
+
+/** The promises for which one handler waits. Tracking them is much cheaper than capturing a stack at each await. */
+export class Awaits {
+  readonly #byContinuation = new Map<Promise<unknown>, Promise<unknown>>();
+
+  add(continuation: Promise<unknown>, awaited: Promise<unknown>): void {
+    // Promises that never settle would accumulate. The later awaits lead to the same outer frames.
+    if (this.#byContinuation.size === maxAwaits) this.#byContinuation.clear();
+    this.#byContinuation.set(continuation, awaited);
+  }
+
+  delete(continuation: Promise<unknown>): void {
+    this.#byContinuation.delete(continuation);
+  }
+
+  /**
+   * Resolves with up to three distinct stacks, because a handler can wait for several things. Those that reach the
+   * function named root come first, since the others may belong to background tasks.
+   */
+  async stacks(root: string): Promise<string[]> {
+    const awaited = [...this.#byContinuation.values()].slice(-maxInspected);
+    const frames = await Promise.all(awaited.map(framesAwaiting));
+    const stacks = [...new Set(frames.map((list) => list.join("\n")))];
+    return stacks
+      .filter((stack) => stack && !stacks.some((other) => other !== stack && other.endsWith(stack)))
+      .sort((a, b) => Number(b.includes(root)) - Number(a.includes(root)))
+      .slice(0, maxStacks);
+  }
+}

@@ -1,0 +1,141 @@
+// Exports a worker's spans as the standard OTEL_ variables configure. The OpenTelemetry SDK is an optional dependency.
+
+import { createRequire } from "node:module";
+import { createTraceState, type ProxyTracerProvider, type SpanContext, trace } from "@opentelemetry/api";
+import type * as Resources from "@opentelemetry/resources";
+import type * as Sdk from "@opentelemetry/sdk-trace-node";
+import type { App } from "../application/app.js";
+import { errorText, quote } from "../wire/errors.js";
+import type { Logger } from "../wire/logger.js";
+
+const sdkPackage = "@opentelemetry/sdk-trace-node";
+const resourcesPackage = "@opentelemetry/resources";
+const exporterPackages = new Map([
+  ["http/protobuf", "@opentelemetry/exporter-trace-otlp-proto"],
+  ["http/json", "@opentelemetry/exporter-trace-otlp-http"],
+  ["grpc", "@opentelemetry/exporter-trace-otlp-grpc"],
+]);
+
+type ContextData = Omit<SpanContext, "traceState"> & { traceState: string | undefined };
+
+/** An ended span as JSON, on its way from a handler process to the worker. */
+export type SpanData = ReturnType<typeof encodeSpan>;
+
+/** Reports whether the app has a tracer provider of its own. */
+export function hasProvider(app: App): boolean {
+  const global = trace.getTracerProvider() as ProxyTracerProvider;
+  return app.tracerProvider !== undefined || global.getDelegateTracer("waybill-worker") !== undefined;
+}
+
+/** Returns the package of the exporter that the variables select, if any. It throws for an unsupported value. */
+export function exporterPackageOf(env: NodeJS.ProcessEnv): string | undefined {
+  const hasEndpoint = env.OTEL_EXPORTER_OTLP_TRACES_ENDPOINT || env.OTEL_EXPORTER_OTLP_ENDPOINT;
+  const exporter = env.OTEL_TRACES_EXPORTER || (hasEndpoint ? "otlp" : "none");
+  if (exporter === "none" || env.OTEL_SDK_DISABLED?.toLowerCase() === "true") return undefined;
+  if (exporter !== "otlp") {
+    throw new Error(`unsupported OTEL_TRACES_EXPORTER ${quote(exporter)}: use otlp, or register a provider in the app`);
+  }
+  const protocol = env.OTEL_EXPORTER_OTLP_TRACES_PROTOCOL || env.OTEL_EXPORTER_OTLP_PROTOCOL || "http/protobuf";
+  const name = exporterPackages.get(protocol);
+  if (!name) throw new Error(`unsupported OTLP protocol ${quote(protocol)}: use http/protobuf, http/json or grpc`);
+  return name;
+}
+
+/**
+ * Registers a provider that exports spans, unless the app at appPath has one or no variable enables it. It logs why it
+ * cannot. It returns a function that exports the spans of handler processes, if it has registered the provider.
+ */
+export function exportSpans(app: App, appPath: string): ((span: SpanData) => void) | undefined {
+  try {
+    const exporterPackage = hasProvider(app) ? undefined : exporterPackageOf(process.env);
+    if (!exporterPackage) return undefined;
+    type Packages = [typeof Sdk, typeof Resources, { OTLPTraceExporter: new () => Sdk.SpanExporter }];
+    const [sdk, resources, otlp] = load(appPath, [sdkPackage, resourcesPackage, exporterPackage]) as Packages;
+    const resource = resources
+      .defaultResource()
+      .merge(resources.resourceFromAttributes({ "service.name": app.name }))
+      .merge(resources.detectResources({ detectors: [resources.envDetector] }));
+    const processor = new sdk.BatchSpanProcessor(withFailureLog(new otlp.OTLPTraceExporter(), app.log));
+    new sdk.NodeTracerProvider({ resource, spanProcessors: [processor] }).register();
+    return (span) => processor.onEnd(decodeSpan(span, resource));
+  } catch (error) {
+    app.log.warn("failed to set up tracing; not exporting spans", { error: errorText(error) });
+    return undefined;
+  }
+}
+
+/** Registers a provider that passes each span on as soon as it ends, so that killing this process loses none. */
+export function forwardSpans(appPath: string, send: (span: SpanData) => void): void {
+  const [sdk] = load(appPath, [sdkPackage]) as [typeof Sdk];
+  const processor: Sdk.SpanProcessor = {
+    onStart() {},
+    onEnd: (span) => send(encodeSpan(span)),
+    async forceFlush() {},
+    async shutdown() {},
+  };
+  new sdk.NodeTracerProvider({ spanProcessors: [processor] }).register();
+}
+
+/** Loads packages that are installed for the app or for this SDK. Its error names all that are missing. */
+function load(appPath: string, names: readonly string[]): unknown[] {
+  const require = createRequire(import.meta.url);
+  const paths = names.map((name) => resolve(createRequire(appPath), name) ?? resolve(require, name));
+  const missing = names.filter((_, i) => !paths[i]);
+  if (missing.length > 0) throw new Error(`packages are missing: run \`npm install ${missing.join(" ")}\``);
+  return paths.map((path) => require(path as string));
+}
+
+function resolve(require: NodeJS.Require, name: string): string | undefined {
+  try {
+    return require.resolve(name);
+  } catch {
+    return undefined;
+  }
+}
+
+/** Logs the first of consecutive failures, which OpenTelemetry discards by default. */
+function withFailureLog(exporter: Sdk.SpanExporter, log: Logger): Sdk.SpanExporter {
+  let isFailing = false;
+  return {
+    shutdown: () => exporter.shutdown(),
+    export: (spans, done) =>
+      exporter.export(spans, (result) => {
+        if (result.error && !isFailing) log.warn("failed to export spans", { error: errorText(result.error) });
+        isFailing = result.error !== undefined;
+        done(result);
+      }),
+  };
+}
+
+function encodeSpan(span: Sdk.ReadableSpan) {
+  const encode = (context: SpanContext): ContextData => ({ ...context, traceState: context.traceState?.serialize() });
+  return {
+    context: encode(span.spanContext()),
+    parent: span.parentSpanContext && encode(span.parentSpanContext),
+    links: span.links.map((link) => ({ ...link, context: encode(link.context) })),
+    name: span.name,
+    kind: span.kind,
+    startTime: span.startTime,
+    endTime: span.endTime,
+    duration: span.duration,
+    status: span.status,
+    attributes: span.attributes,
+    events: span.events,
+    instrumentationScope: span.instrumentationScope,
+    droppedAttributesCount: span.droppedAttributesCount,
+    droppedEventsCount: span.droppedEventsCount,
+    droppedLinksCount: span.droppedLinksCount,
+  };
+}
+
+function decodeSpan({ context, parent, links, ...fields }: SpanData, resource: Resources.Resource): Sdk.ReadableSpan {
+  const decode = (data: ContextData): SpanContext => ({ ...data, traceState: createTraceState(data.traceState) });
+  return {
+    ...fields,
+    ...(parent && { parentSpanContext: decode(parent) }),
+    spanContext: () => decode(context),
+    links: links.map((link) => ({ ...link, context: decode(link.context) })),
+    resource,
+    ended: true,
+  };
+}
