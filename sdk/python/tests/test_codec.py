@@ -13,7 +13,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from pathlib import Path
-from typing import Annotated, Any, Literal, NamedTuple
+from typing import Annotated, Any, Generic, Literal, NamedTuple, TypeVar
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -28,6 +28,11 @@ from waybill import testing
 from waybill._wire._errors import Incompatible
 
 NOON = datetime(2030, 1, 2, 12, tzinfo=timezone.utc)
+T = TypeVar("T")
+
+
+class Box(BaseModel, Generic[T]):
+    item: T
 
 
 class Scan(BaseModel):
@@ -197,6 +202,7 @@ class SenderTest(unittest.TestCase):
             (datetime, repeated_hour, "2030-10-27T02:30:00+01:00"),
             (int, 2**64 - 1, 2**64 - 1),
             (float, 1, 1),
+            (Box[int], Box(item=1), {"item": 1}),
             (dict[str, int], collections.Counter("a"), {"a": 1}),
         ]:
             with self.subTest(annotation=annotation):

@@ -25,6 +25,7 @@ from waybill._wire._delivery import Call, CancelReason, Delivery, FunctionHandle
 from waybill._wire._errors import Cancelled, Code, Outcome, Reject, RetryAfter, Snooze, WaybillError
 from waybill._wire._message import Destination, Job, Message, PublishOptions, Queue, Topic
 from waybill._wire._options import (
+    AppOptions,
     ConnectOptions,
     HandlerOptions,
     ListenOptions,
@@ -35,6 +36,7 @@ from waybill._wire._options import (
 
 __all__ = [
     "App",
+    "AppOptions",
     "Auth",
     "BatchError",
     "Call",

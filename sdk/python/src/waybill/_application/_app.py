@@ -11,7 +11,7 @@ import inspect
 import os
 import weakref
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, cast, overload
 
 from typing_extensions import Self, Unpack
 
@@ -96,7 +96,7 @@ class App:
         self.name = _names.APPLICATION.check(name)
         """The application's name."""
         self._url = url
-        self._options = ConnectOptions(**options)
+        self._options = cast(ConnectOptions, options)
         if worker_name is not None:
             self._options["name"] = worker_name
         self._namespace = _names.NAMESPACE.check(options.get("namespace", "default"))

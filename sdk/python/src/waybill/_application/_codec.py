@@ -42,7 +42,8 @@ class JSONCodec:
 
     `bytes` are standard base64, and a `datetime` is RFC 3339: it keeps its UTC offset, but not the name of its zone.
     Decoding refuses NaN, `"1"` for a number, digits that the type would lose, and unknown fields at any depth, except
-    in a model with `extra="allow"`. A value without an annotation must consist of JSON's own types.
+    in a model with `extra="allow"`. A value without an annotation must consist of JSON's own types. The
+    application's validators run in the receiver too, and can normalize what a sender without them has sent.
     """
 
     def __init__(self) -> None:

@@ -54,7 +54,7 @@ def check_equal(sent: Any, received: Any) -> None:
             raise _changed(sent, received)
         return
     # Subclasses such as Counter are equal to their built-in container. That of a model is not equal to its base.
-    if _container_of(sent) is not _container_of(received):
+    if _container_of(sent) is not _container_of(received) and sent != received:
         raise _changed(sent, received)
     _check_parts(parts, parts_of(received) or {})
 
@@ -101,7 +101,8 @@ def _is_same_leaf(sent: Any, received: Any) -> bool:
             return True
     if type(sent) is not type(received):
         return False
-    if type(sent).__eq__ is object.__eq__ and getattr(sent, "__dict__", None):
+    kind: Any = type(sent)
+    if kind.__eq__ is object.__eq__ and getattr(sent, "__dict__", None):
         _check_parts(vars(sent), vars(received))
         return True
     with contextlib.suppress(Exception):  # a custom codec can carry arrays, NaN and other values without an equality

@@ -179,7 +179,7 @@ class Connection:
 
     async def wait_connected(self, deadline: float) -> bool:
         """Wait for the connection, and report whether it exists before the deadline."""
-        while await self._settled.wait(deadline - monotonic()) and not self.failure and not self.is_connected:  # noqa: ASYNC110 - lasts only during a drain
+        while await self._settled.wait(deadline - monotonic()) and not self.failure and not self.is_connected:  # noqa: ASYNC110
             await asyncio.sleep(0.01)  # the link has failed, but is not detached yet
         if self.failure:
             raise WaybillError(self.failure.code, self.failure.message)
