@@ -17,6 +17,7 @@ import (
 type relayCmd struct {
 	Database        string        `env:"WAYBILL_RELAY_DATABASE" help:"URL of the PostgreSQL database that has the table waybill_outbox. Its password can be a reference, {file:NAME} or {env:WAYBILL_RELAY_SECRET_NAME}. Variables such as PGPASSWORD apply too." placeholder:"URL"`
 	DatabaseSecrets string        `env:"WAYBILL_RELAY_DATABASE_SECRETS" help:"Directory of the files that {file:NAME} refers to." placeholder:"DIR"`
+	Health          string        `help:"Serve /healthz and /readyz at this address; port 0 picks a free port." placeholder:"HOST:PORT"`
 	PollInterval    time.Duration `default:"1s" help:"Interval between searches for rows that the table's trigger has not announced. Default 1s."`
 	PrintSchema     bool          `help:"Print the SQL script that creates the table, and exit."`
 }
@@ -37,6 +38,14 @@ func (c *relayCmd) Run(a *app) error {
 	}
 	defer table.Close()
 	log := a.log(slog.LevelInfo)
+	health := &relay.Health{Table: table}
+	if c.Health != "" {
+		stopServing, err := health.Serve(a.ctx, c.Health, log)
+		if err != nil {
+			return err
+		}
+		defer stopServing()
+	}
 	cl, err := relay.Connect(a.ctx, table, a.client, log)
 	if errors.Is(err, context.Canceled) {
 		return nil
@@ -44,6 +53,7 @@ func (c *relayCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
+	health.MarkStarted(cl)
 	log.Info("relay started", "database", redact.URL(c.Database), "mesh", redact.URL(a.flags.NATS))
 	ctx, stop := context.WithCancel(a.ctx)
 	defer stop()

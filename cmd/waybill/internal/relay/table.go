@@ -75,6 +75,9 @@ func OpenTable(ctx context.Context, address string, secrets secretref.Resolver) 
 	if config.ConnConfig.RuntimeParams["application_name"] == "" {
 		config.ConnConfig.RuntimeParams["application_name"] = "waybill relay"
 	}
+	if config.ConnConfig.ValidateConnect == nil { // selects the writable one of several hosts
+		config.ConnConfig.ValidateConnect = pgconn.ValidateConnectTargetSessionAttrsReadWrite
+	}
 	config.BeforeConnect = func(_ context.Context, c *pgx.ConnConfig) error {
 		current, err := parseURL(address, secrets)
 		if err == nil {
@@ -123,11 +126,8 @@ func (t *Table) Check(ctx context.Context) error {
 	batch.Queue(deleteRows, "", []int64{})
 	batch.Queue(refuseRow, "", 0, "")
 	err := t.pool.SendBatch(ctx, batch).Close()
-	var state string
-	if e, ok := errors.AsType[*pgconn.PgError](err); ok {
-		state = e.Code
-	}
-	switch {
+	t.reconnectIfReadOnly(err)
+	switch state := sqlState(err); {
 	case err == nil:
 		return nil
 	case state == "42P01", state == "42703", state == "3D000": // an undefined table, column or database
@@ -136,6 +136,22 @@ func (t *Table) Check(ctx context.Context) error {
 		return protocol.Errorf(protocol.CodeForbidden, "cannot use the table waybill_outbox: %v; log in as a role that may SELECT, UPDATE and DELETE its rows", err)
 	default:
 		return protocol.Errorf(protocol.CodeUnavailable, "cannot use the database: %v", err)
+	}
+}
+
+// sqlState returns the SQLSTATE code in err, or "" if the server has not reported one.
+func sqlState(err error) string {
+	if e, ok := errors.AsType[*pgconn.PgError](err); ok {
+		return e.Code
+	}
+	return ""
+}
+
+// reconnectIfReadOnly closes the pooled connections if err reports a read-only session. Such a session can stay
+// read-only after the database accepts writes again, or after another server has become the primary.
+func (t *Table) reconnectIfReadOnly(err error) {
+	if sqlState(err) == "25006" {
+		t.pool.Reset()
 	}
 }
 
@@ -194,6 +210,7 @@ func (t *Table) claim(ctx context.Context, destination string, limit int, publis
 		return tx.SendBatch(ctx, batch).Close()
 	})
 	if err != nil {
+		t.reconnectIfReadOnly(err)
 		return fmt.Errorf("database: %w", err)
 	}
 	return nil
