@@ -810,6 +810,7 @@ components:
       properties:
         handle: {type: string, description: "job.<named queue>.<message id> or queue.<execution>.<route>.<message id>"}
         wait_ms: {type: integer, description: "Delays the reply until the message has finished, for at most 10000 ms."}
+        payload: {type: boolean, description: "Requests the payload."}
 
     MessageCancelRequest:
       type: object
@@ -831,6 +832,7 @@ components:
         due: {type: string, format: date-time}
         started_at: {type: string, format: date-time}
         progress: {description: "The running handler's latest report."}
+        payload: {type: string, description: "On request, the data of a waiting, running or dead message, in base64. At most 256 KiB."}
         finished_at: {type: string, format: date-time}
         kept_until: {type: string, format: date-time}
         result: {type: string, description: "The handler's output, in base64."}

@@ -29,15 +29,21 @@ func ResultMaxBytes(n int64) QueueOption { return option("result_max_bytes", n) 
 // the message's queue can use the handle. MessageStatus returns NOT_FOUND if the message has finished and its result is
 // not kept (see ResultTTL).
 func (c *Client) MessageStatus(ctx context.Context, handle string) (MessageStatus, error) {
-	return c.fetchMessage(ctx, handle, 0)
+	return c.fetchMessage(ctx, clientwire.MessageStatusRequest{Handle: handle})
 }
 
-func (c *Client) fetchMessage(ctx context.Context, handle string, wait time.Duration) (MessageStatus, error) {
+// MessageStatusWithPayload is like MessageStatus, and also returns the Payload of a message that is waiting, running or
+// dead.
+func (c *Client) MessageStatusWithPayload(ctx context.Context, handle string) (MessageStatus, error) {
+	return c.fetchMessage(ctx, clientwire.MessageStatusRequest{Handle: handle, Payload: true})
+}
+
+func (c *Client) fetchMessage(ctx context.Context, q clientwire.MessageStatusRequest) (MessageStatus, error) {
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
-	return c.requestMessage(ctx, handle, statusRequest{
-		action: "read the status of", subject: clientwire.SubjectMessageStatus, wait: wait, failsFast: !c.clustered,
-		body: clientwire.MessageStatusRequest{Handle: handle, WaitMs: wait.Milliseconds()},
+	return c.requestMessage(ctx, q.Handle, statusRequest{
+		action: "read the status of", subject: clientwire.SubjectMessageStatus, body: q,
+		wait: time.Duration(q.WaitMs) * time.Millisecond, failsFast: !c.clustered,
 	})
 }
 
@@ -58,7 +64,7 @@ func (c *Client) WaitMessage(ctx context.Context, handle string) (MessageStatus,
 	cause := "there was no reply"
 	for wait := time.Millisecond; ctx.Err() == nil; wait = maxWait { // the first reply provides a status for the timeout
 		next := time.Now().Add(min(wait, repeatDelay))
-		switch status, err := c.fetchMessage(ctx, handle, wait); {
+		switch status, err := c.fetchMessage(ctx, clientwire.MessageStatusRequest{Handle: handle, WaitMs: wait.Milliseconds()}); {
 		case err == nil && status.Finished:
 			return status, nil
 		case err == nil:

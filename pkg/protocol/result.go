@@ -44,10 +44,14 @@ type MessageStatus struct {
 	Attempt uint32 `json:"attempt,omitempty"`
 	// Due is when a delayed message becomes ready.
 	Due time.Time `json:"due,omitzero"`
-	// StartedAt and Progress describe the running attempt. Progress is the latest value from its handler. Neither
-	// is stored, so a failover resets them.
-	StartedAt time.Time       `json:"started_at,omitzero"`
-	Progress  json.RawMessage `json:"progress,omitempty"`
+	// StartedAt is the start of the running attempt, or of the last attempt of a delayed, dead or succeeded message. For an
+	// attempt that outlasts a failover, it is when the worker reported the attempt to the new router.
+	StartedAt time.Time `json:"started_at,omitzero"`
+	// Progress is the latest value from the running handler. It is not stored, so a failover resets it.
+	Progress json.RawMessage `json:"progress,omitempty"`
+	// Payload is the data of the message, if it was requested. It is base64 in JSON. It is nil if it exceeds 256 KiB,
+	// if the message is waiting inside a remote broker, and once the message has succeeded or was deleted.
+	Payload []byte `json:"payload,omitzero"`
 	// FinishedAt is when the message finished. KeptUntil is when its result expires, unless a byte limit evicts it first.
 	FinishedAt time.Time `json:"finished_at,omitzero"`
 	KeptUntil  time.Time `json:"kept_until,omitzero"`

@@ -6,6 +6,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // VerbFind reads the status of a message from a retry or dlq shard: FindRequest → protocol.MessageStatus. The reply
@@ -16,22 +17,19 @@ const VerbFind = "find"
 type FindRequest struct {
 	Queue     string             `json:"queue"`
 	MessageID protocol.MessageID `json:"message_id"`
+	Payload   bool               `json:"payload,omitempty"` // see clientwire.MessageStatusRequest
 }
 
 // LoadingOwner is an Owner that embeds a Reader.
 type LoadingOwner[O any] interface {
 	Owner[O]
-	LoadMeta(l Loader, e *ledger.Entry, done func(meta *message.Meta))
+	LoadOne(l Loader, e *ledger.Entry, done func(m *message.Message, meta *message.Meta))
 }
 
-// LoadMeta calls done with the complete Meta of e, or with nil if e was removed or is unreadable.
-func (r *Reader) LoadMeta(l Loader, e *ledger.Entry, done func(meta *message.Meta)) {
+// LoadOne calls done with the message and the complete Meta of e. m is nil if e was removed or is unreadable.
+func (r *Reader) LoadOne(l Loader, e *ledger.Entry, done func(m *message.Message, meta *message.Meta)) {
 	r.Load(l, []*ledger.Entry{e}, func(_ int, _ *ledger.Entry, m *message.Message, meta message.Meta, _ error) {
-		if m == nil {
-			done(nil)
-		} else {
-			done(&meta)
-		}
+		done(m, &meta)
 	}, func() {})
 }
 
@@ -45,26 +43,39 @@ func FindEndpoint[O LoadingOwner[O]](state protocol.MessageState) Endpoint[O] {
 				return
 			}
 			e := all[len(all)-1]
-			owner.LoadMeta(owner.Ledger(), e, func(meta *message.Meta) {
+			owner.LoadOne(owner.Ledger(), e, func(m *message.Message, meta *message.Meta) {
+				s := StatusOf(state, e, m, meta)
 				if e.Decided { // it is returning to its queue
-					reply(protocol.MessageStatus{State: protocol.MessageReady, Attempt: e.Attempt})
-				} else {
-					reply(StatusOf(state, e, meta))
+					s = protocol.MessageStatus{State: protocol.MessageReady, Attempt: e.Attempt}
 				}
+				if q.Payload {
+					s.Payload = StatusPayload(m)
+				}
+				reply(s)
 			})
 		})
 	}
 	return Request[O, FindRequest, protocol.MessageStatus]{Verb: VerbFind, Handle: find}
 }
 
-// StatusOf returns the status of a delayed or dead entry. meta may be nil.
-func StatusOf(state protocol.MessageState, e *ledger.Entry, meta *message.Meta) protocol.MessageStatus {
+// StatusOf returns the status of a delayed or dead entry. If m is nil, it ignores meta.
+func StatusOf(state protocol.MessageState, e *ledger.Entry, m *message.Message, meta *message.Meta) protocol.MessageStatus {
 	s := protocol.MessageStatus{State: state, Attempt: e.Attempt, Due: TimeOf(e.Due)}
-	if meta != nil {
-		s.Error, s.Stack = message.SplitError(meta.Error)
+	if m == nil {
+		return s
 	}
-	if meta != nil && state == protocol.MessageDead {
+	s.Error, s.Stack = message.SplitError(meta.Error)
+	s.StartedAt = TimeOf(message.LastStart(message.JoinHistories(m.History, meta.History)))
+	if state == protocol.MessageDead {
 		s.Reason, s.FinishedAt = meta.Reason, TimeOf(meta.LastFailure)
 	}
 	return s
+}
+
+// StatusPayload returns a copy of the body of m, or nil if m is nil or too large for a status.
+func StatusPayload(m *message.Message) []byte {
+	if m == nil || len(m.Body) > clientwire.MaxResultBytes {
+		return nil
+	}
+	return append([]byte{}, m.Body...)
 }

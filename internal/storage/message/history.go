@@ -1,6 +1,8 @@
 package message
 
 import (
+	"slices"
+
 	"github.com/waybill-mq/waybill/internal/storage/pbwire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -73,6 +75,17 @@ func LastEvent(m *Message, meta *Meta) (Event, bool) {
 	}
 	e, err := decodeEvent(last)
 	return e, err == nil
+}
+
+// LastStart returns when a handler last started according to an encoded history, in Unix nanoseconds, or 0.
+func LastStart(history []byte) int64 {
+	events, _ := decodeHistory(history)
+	for _, e := range slices.Backward(events) {
+		if e.Kind == EventAttempt && e.Outcome != protocol.Incompatible {
+			return e.At - e.Duration
+		}
+	}
+	return 0
 }
 
 // LastEventTime returns Event.At of the newest event of a message, or 0 if there is none. It does not

@@ -14,6 +14,8 @@ type MessageStatusRequest struct {
 	Handle string `json:"handle"` // see scope.Handle
 	// WaitMs is as in ExecutionStatusRequest. If it is not 0, the reply is INVALID_ARGS unless the queue keeps results.
 	WaitMs int64 `json:"wait_ms,omitempty"`
+	// Payload requests protocol.MessageStatus.Payload.
+	Payload bool `json:"payload,omitempty"`
 }
 
 // MessageCancelRequest cancels a message. The reply is CONFLICT if the message has succeeded or is dead.

@@ -57,10 +57,15 @@ export interface MessageStatus {
   readonly attempt: number;
   /** When a delayed message becomes ready. */
   readonly due: Date | undefined;
-  /** The start of the running attempt. A failover resets it. */
+  /** The start of the running attempt, or of the last attempt of a delayed, dead or succeeded message. */
   readonly startedAt: Date | undefined;
   /** The latest JSON value that the running handler has reported. A failover resets it. */
   readonly progress: unknown;
+  /**
+   * The data of the message, if it was requested. It is undefined if it exceeds 256 KiB, if the message is waiting
+   * inside a remote broker, and once the message has succeeded or was deleted.
+   */
+  readonly payload: Uint8Array | undefined;
   readonly finishedAt: Date | undefined;
   /** When the result expires, unless a byte limit evicts it first. */
   readonly keptUntil: Date | undefined;
@@ -77,7 +82,7 @@ export interface MessageStatus {
 
 type WireStatus = Pick<MessageStatus, "handle" | "queue" | "state" | "finished" | "progress"> &
   Partial<Record<"due" | "started_at" | "finished_at" | "kept_until" | "result" | "result_error", string>> &
-  Partial<Record<"reason" | "error" | "stack", string>> & { message_id: string; attempt?: number };
+  Partial<Record<"reason" | "error" | "stack" | "payload", string>> & { message_id: string; attempt?: number };
 
 /**
  * The error of a wait that ended without a result. Its code is FUNCTION_FAILED for a dead message, CONFLICT for a
@@ -116,10 +121,10 @@ export class MessageHandle<R = Uint8Array> {
     this.#decode = decode;
   }
 
-  /** Resolves with the current status. The default timeout is 25 s. */
-  async status(options: RequestOptions = {}): Promise<MessageStatus> {
-    checkOptions("status", options, rules.request);
-    return this.#request("status", {}, options);
+  /** Resolves with the current status, which has the `payload` if that option is true. The default timeout is 25 s. */
+  async status(options: RequestOptions & { payload?: boolean } = {}): Promise<MessageStatus> {
+    checkOptions("status", options, rules.status);
+    return this.#request("status", options.payload ? { payload: true } : {}, options);
   }
 
   /**
@@ -195,7 +200,7 @@ export class MessageHandle<R = Uint8Array> {
 
   async #request(
     verb: "status" | "cancel",
-    body: { wait_ms?: number; actor?: string },
+    body: { wait_ms?: number; actor?: string; payload?: boolean },
     { timeoutMs = requestTimeoutMs, signal }: RequestOptions,
   ): Promise<MessageStatus> {
     const handle = checkHandle(this.id);
@@ -227,6 +232,7 @@ function decodeStatus(wire: WireStatus): MessageStatus {
     startedAt: date(wire.started_at),
     finishedAt: date(wire.finished_at),
     keptUntil: date(wire.kept_until),
+    payload: wire.payload === undefined ? undefined : Buffer.from(wire.payload, "base64"),
     result: Buffer.from(wire.result ?? "", "base64"),
     resultError: wire.result_error,
   };

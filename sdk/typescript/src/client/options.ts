@@ -242,6 +242,7 @@ const observe: is.Rules<ObserveOptions> = {
 export const rules = {
   abort,
   request,
+  status: { ...request, payload: is.flag },
   publish,
   listen,
   observe,

@@ -40,7 +40,8 @@ func (h *MessageHandle) check(ctx context.Context) error {
 type handleStatusInput struct {
 	MessageHandle
 
-	WaitMs int64 `query:"wait_ms" minimum:"0" maximum:"25000" doc:"How long to wait for the message to finish. Repeat the request until finished is true."`
+	WaitMs  int64 `query:"wait_ms" minimum:"0" maximum:"25000" doc:"How long to wait for the message to finish. Repeat the request until finished is true."`
+	Payload bool  `query:"payload" doc:"Also return the payload of a message that is waiting, running or dead, unless it exceeds 256 KiB."`
 }
 
 func (s handleAPI) register(api huma.API) {
@@ -62,7 +63,7 @@ func (s handleAPI) show(ctx context.Context, in *handleStatusInput) (*response[a
 	}
 	// The first request of a wait has a wait_ms too, so that a queue without results refuses it.
 	status, err := longPoll(ctx, s.onShutdown, in.WaitMs, func(ctx context.Context, waitMs int64) (protocol.MessageStatus, bool, error) {
-		status, err := mesh.Call(ctx, s.nc, wire.OpMessageStatus, clientwire.MessageStatusRequest{Handle: in.Handle, WaitMs: max(waitMs, min(in.WaitMs, 1))})
+		status, err := mesh.Call(ctx, s.nc, wire.OpMessageStatus, clientwire.MessageStatusRequest{Handle: in.Handle, WaitMs: max(waitMs, min(in.WaitMs, 1)), Payload: in.Payload})
 		return status, status.Finished, err
 	})
 	return respond(admin.ReportOf(&status), err)

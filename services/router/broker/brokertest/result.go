@@ -66,16 +66,48 @@ func (s *suite) resultOfJob() {
 	}
 	w.sendReply(&nats.Msg{Subject: clientwire.SubjectOutcome + shard + "." + clientwire.OutcomeProgress, Data: progress})
 	s.eventually("the progress", func() bool { return string(s.messageStatus(handle).Progress) == `{"done":3}` })
-	equal(s, "state", s.messageStatus(handle).State, protocol.MessageRunning)
+	running := s.messageStatus(handle)
+	equal(s, "state", running.State, protocol.MessageRunning)
 	d.endWith(protocol.Acknowledged, "\x00result")
 	status := s.awaitMessage(handle)
 	equal(s, "state", status.State, protocol.MessageSucceeded)
 	equal(s, "result", string(status.Result), "\x00result")
+	equal(s, "start", status.StartedAt.UnixNano(), running.StartedAt.UnixNano())
 	equal(s, "retention", status.KeptUntil.Sub(status.FinishedAt), time.Hour)
 	_, err = s.cancelByHandle(handle)
 	equal(s, "cancellation", protocol.CodeOf(err), protocol.CodeConflict)
 	q := s.awaitDone(0)
 	equal(s, "published and acknowledged", [2]uint64{q.Counters[wire.CountPublished], q.Counters[wire.CountAcknowledged]}, [2]uint64{1, 1})
+}
+
+// resultDetails checks the payload and the start time of a job that is scheduled, running and dead.
+func (s *suite) resultDetails() {
+	s.define(keepResults)
+	check := func(id string, state protocol.MessageState, payload string, hasStarted bool) {
+		s.Helper()
+		q := clientwire.MessageStatusRequest{Handle: s.jobHandle(id), Payload: true}
+		got := registryRequest[protocol.MessageStatus](s, clientwire.SubjectMessageStatus, q)
+		equal(s, "state", got.State, state)
+		equal(s, "payload", string(got.Payload), payload)
+		equal(s, "has a start time", !got.StartedAt.IsZero(), hasStarted)
+		equal(s, "payload without a request", string(s.messageStatus(q.Handle).Payload), "")
+	}
+	headers := jobHeader("f")
+	headers.Set(protocol.HeaderDelayMs, "3600000")
+	scheduled, refused := s.tryPublish(clientwire.PublishJobSubject(s.execution, s.execution), []byte(`1`), headers)
+	if refused != nil {
+		s.Fatal(refused)
+	}
+	check(scheduled.MessageID, protocol.MessageDelayed, `1`, false)
+	w := s.jobWorker("f")
+	for payload, want := range map[string]string{`2`: `2`, `"` + strings.Repeat("x", clientwire.MaxResultBytes) + `"`: ""} {
+		id := s.enqueue("f", payload).MessageID
+		d := w.next()
+		check(id, protocol.MessageRunning, want, true)
+		d.endWith(protocol.Rejected, "no such customer")
+		s.awaitMessage(s.jobHandle(id))
+		check(id, protocol.MessageDead, want, true)
+	}
 }
 
 // resultOversized checks that an oversized result is reported, and that its job runs once.

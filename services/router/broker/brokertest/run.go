@@ -244,6 +244,7 @@ var parallelCases = []testCase{
 	{"Completion_AfterCancel", (*suite).completionAfterCancel},
 	{"Completion_Refused", (*suite).completionRefused},
 	{"Result_Job", (*suite).resultOfJob},
+	{"Result_Details", (*suite).resultDetails},
 	{"Result_Oversized", (*suite).resultOversized},
 	{"Result_AfterRedrive", (*suite).resultAfterRedrive},
 	{"Result_Cancellation", (*suite).resultOfCancellation},

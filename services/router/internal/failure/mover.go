@@ -28,8 +28,9 @@ type Mover struct {
 	Tracer *tracing.Tracer
 	// TargetsKnown reports whether the shards of the retry and DLQ services are known.
 	TargetsKnown func() bool
-	// OnDeadLettered, unless nil, is called once a store has accepted a dead letter.
-	OnDeadLettered func(e *broker.Entry, meta *broker.Meta)
+	// OnDeadLettered, unless nil, is called once a store has accepted a dead letter. remote is its message if it comes
+	// from a remote broker, and otherwise nil.
+	OnDeadLettered func(e *broker.Entry, remote *broker.Message, meta *broker.Meta)
 
 	handedOver bool                   // the entries that waited for the retry service were handed over
 	scheduling map[*broker.Entry]bool // the entries that their queues count in Scheduling
@@ -42,13 +43,17 @@ func (mv *Mover) DeadLetter(e *broker.Entry, meta broker.Meta) bool {
 	if meta.Reason != protocol.ReasonDiverted { // DeadLetterSuccessors records its own event
 		meta.AddEvent(message.Event{Kind: message.EventDeadLettered, At: mv.Clock.Wall, Generation: e.Generation, Attempt: e.Attempt, Reason: meta.Reason})
 	}
+	var remote *broker.Message
+	if stores.IsRemote(e) {
+		remote = mv.Stores.Of(e).Message(e)
+	}
 	isStaged := mv.Stores.Of(e).DeadLetter(e, meta)
 	if isStaged {
 		mv.traceRemoteDeadLetter(e, &meta)
 	}
 	isStaged = mv.countIf(isStaged || mv.transferToLedger(mv.Stores.RemoteOf(e), e, meta), e, ledger.DeadLettered)
 	if isStaged && mv.OnDeadLettered != nil {
-		mv.OnDeadLettered(e, &meta)
+		mv.OnDeadLettered(e, remote, &meta)
 	}
 	return isStaged || mv.keep(e, meta)
 }

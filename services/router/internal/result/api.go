@@ -52,7 +52,7 @@ func (a *API) status(ctx context.Context, q clientwire.MessageStatusRequest) (pr
 	if err := cmp.Or(err, wire.CheckWait(q.WaitMs)); err != nil {
 		return protocol.MessageStatus{}, err
 	}
-	request.WaitMs = q.WaitMs
+	request.WaitMs, request.Payload = q.WaitMs, q.Payload
 	return a.send(ctx, request)
 }
 

@@ -58,11 +58,14 @@ type lookup struct {
 	Request
 
 	changed chan struct{} // see Table.watch
+	// loaded is the last entry whose payload was read, and payload is the result of that read.
+	loaded  *broker.Entry
+	payload []byte
 }
 
 // Status serves a Request. It must not be called on the shard's goroutine.
 func (f *Finder) Status(ctx context.Context, q Request) (protocol.MessageStatus, error) {
-	l := &lookup{f, q, make(chan struct{}, 1)}
+	l := &lookup{Finder: f, Request: q, changed: make(chan struct{}, 1)}
 	defer f.Post(func() { f.Table.unwatch(q.MessageID, l.changed) })
 	s, err := l.resolve(ctx)
 	if err != nil || s.Finished || q.WaitMs == 0 {
@@ -94,6 +97,9 @@ func (l *lookup) resolve(ctx context.Context) (protocol.MessageStatus, error) {
 		if !isCertain {
 			continue
 		}
+		if s.Payload == nil && s.State != protocol.MessageSucceeded && s.State != protocol.MessageCancelled {
+			s.Payload = l.payload
+		}
 		s.MessageID, s.Queue = l.MessageID.String(), l.Queue
 		s.Handle = scope.Handle(l.Queue, s.MessageID)
 		s.Finished = s.State == protocol.MessageSucceeded || s.State == protocol.MessageDead || s.State == protocol.MessageCancelled
@@ -117,8 +123,13 @@ func (l *lookup) search(ctx context.Context) (_ protocol.MessageStatus, isCertai
 	case refusal != nil:
 		return local, false, refusal
 	case local.State == protocol.MessageDead: // a redrive is confirmed before the message reaches the shard
-		if s, err := l.FindElsewhere(ctx, true, l.FindRequest); err == nil && s.State == protocol.MessageReady {
+		switch s, err := l.FindElsewhere(ctx, true, l.FindRequest); {
+		case err != nil && l.Payload && l.payload == nil:
+			return s, false, err
+		case s.State == protocol.MessageReady:
 			return s, true, nil
+		default:
+			local.Payload = s.Payload
 		}
 	case local.State != "":
 		return local, true, nil
@@ -193,6 +204,11 @@ func (l *lookup) inspect(done func(protocol.MessageStatus, error)) {
 		}
 	}
 	switch {
+	case l.Payload && e != nil && e != l.loaded:
+		l.read(e, func(m *message.Message, _ *message.Meta) {
+			l.loaded, l.payload = e, shardhost.StatusPayload(m)
+			l.inspect(done) // the state may have changed during the read
+		})
 	case result != nil && (e == nil || isLeaving(e)):
 		l.load(result, done)
 	case l.WaitMs > 0 && discardsResults(l.Table.Queues.Lookup(l.Queue)):
@@ -214,6 +230,15 @@ func isLeaving(e *broker.Entry) bool {
 	return e.Decided || queue.StateOf(e) == queue.StateSettled || delivery.IsRecording(e)
 }
 
+// read calls done with the message and the Meta of an entry of the shard. m is nil if e was removed or is unreadable.
+func (l *lookup) read(e *broker.Entry, done func(m *message.Message, meta *message.Meta)) {
+	if store := l.Stores.Of(e); stores.IsRemote(e) {
+		done(store.Message(e), new(store.Meta(e)))
+	} else {
+		l.Reader.LoadOne(l.Ledger, e, done)
+	}
+}
+
 // load reads a result from the log.
 func (l *lookup) load(result *ledger.Entry, done func(protocol.MessageStatus, error)) {
 	l.Reader.Load(l.Ledger, []*ledger.Entry{result}, func(_ int, _ *ledger.Entry, m *message.Message, meta message.Meta, err error) {
@@ -223,6 +248,9 @@ func (l *lookup) load(result *ledger.Entry, done func(protocol.MessageStatus, er
 		case m == nil: // it was deleted during the read
 			l.inspect(done)
 		default:
+			if l.Payload && result.FinalState() == ledger.DeadLettered && len(m.Body) > 0 {
+				l.payload = shardhost.StatusPayload(m)
+			}
 			done(statusOf(m, &meta), nil)
 		}
 	}, func() {})
@@ -231,6 +259,7 @@ func (l *lookup) load(result *ledger.Entry, done func(protocol.MessageStatus, er
 func statusOf(m *message.Message, meta *message.Meta) protocol.MessageStatus {
 	s := protocol.MessageStatus{
 		State: protocol.MessageCancelled, Attempt: meta.Attempt, FinishedAt: shardhost.TimeOf(m.PublishedAt), KeptUntil: shardhost.TimeOf(meta.Due),
+		StartedAt: shardhost.TimeOf(message.LastStart(meta.History)),
 	}
 	switch ledger.Counter(meta.FinalState) { //nolint:exhaustive // any other cause is a cancellation
 	case ledger.Acknowledged:
@@ -251,15 +280,15 @@ func (l *lookup) describe(e *broker.Entry, done func(protocol.MessageStatus)) {
 	case isInFlight:
 		s.State, s.Progress = protocol.MessageRunning, d.Progress
 		if d.Consumer != nil {
-			s.StartedAt = shardhost.TimeOf(now.Wall - (now.Now - d.Started))
+			s.StartedAt = shardhost.TimeOf(d.StartedAt())
 		}
 	case e.Unique && queue.StateOf(e) == queue.StateSettled: // its replacement is not committed
 		s.State = protocol.MessagePending
-	case e.Due > now.Wall && !stores.IsRemote(e):
-		l.Reader.LoadMeta(l.Ledger, e, func(meta *message.Meta) { done(shardhost.StatusOf(protocol.MessageDelayed, e, meta)) })
-		return
 	case e.Due > now.Wall:
-		s = shardhost.StatusOf(protocol.MessageDelayed, e, new(l.Stores.Of(e).Meta(e)))
+		l.read(e, func(m *message.Message, meta *message.Meta) {
+			done(shardhost.StatusOf(protocol.MessageDelayed, e, m, meta))
+		})
+		return
 	case isLeaving(e), queue.StateOf(e) == queue.StateRecovering:
 		s.State = protocol.MessagePending
 	}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -83,6 +84,7 @@ func (t *Table) Open(stored iter.Seq[*ledger.Entry]) {
 // Succeeded stages the result of an acknowledgment, in a queue that keeps results.
 func (t *Table) Succeeded(a delivery.Ack) {
 	meta := t.metaOf(a.Entry, a.Queue, ledger.Acknowledged)
+	setStart(&meta, cmp.Or(startOf(a.Entry), t.Clock.Wall)) // a previous owner of the shard may have sent the delivery
 	if a.Worker != nil {
 		meta.Source = a.Worker.Name
 	}
@@ -104,22 +106,41 @@ func (t *Table) Succeeded(a delivery.Ack) {
 // Settling must be called before each settlement, with the counter that gives its cause.
 func (t *Table) Settling(e *broker.Entry, q *queue.Queue, cause ledger.Counter) {
 	if cause != ledger.Acknowledged || !q.KeepsResults() {
-		t.finish(e.ID, q, t.metaOf(e, q, cause))
+		t.finish(e.ID, q, nil, t.metaOf(e, q, cause))
 	}
 }
 
-// DeadLettered must be called when a message is dead-lettered with the given state.
-func (t *Table) DeadLettered(e *broker.Entry, dead *broker.Meta) {
+// DeadLettered must be called when a message is dead-lettered with the given state. If remote is not nil, the result
+// keeps its payload, because a remote broker cannot look up a dead letter.
+func (t *Table) DeadLettered(e *broker.Entry, remote *broker.Message, dead *broker.Meta) {
 	q := t.Queues.Of(e)
 	meta := t.metaOf(e, q, ledger.DeadLettered)
 	meta.Attempt, meta.Reason, meta.Error = dead.Attempt, dead.Reason, message.Truncate(dead.Error, protocol.MaxErrorText)
-	t.finish(e.ID, q, meta)
+	var payload []byte
+	if q.KeepsResults() {
+		payload = shardhost.StatusPayload(remote)
+		setStart(&meta, message.LastStart(dead.History))
+	}
+	t.finish(e.ID, q, payload, meta)
+}
+
+// startOf returns when the current delivery of e started, in Unix nanoseconds, or 0 if it has none.
+func startOf(e *broker.Entry) int64 {
+	if d, ok := delivery.DeliveryOf(e); ok && d.Consumer != nil {
+		return d.StartedAt()
+	}
+	return 0
+}
+
+// setStart stores the start of the last attempt in a result, for message.LastStart.
+func setStart(result *message.Meta, at int64) {
+	result.AddEvent(message.Event{Kind: message.EventAttempt, At: at})
 }
 
 // Cancelled records that a message was deleted inside a remote broker or the retry service.
 func (t *Table) Cancelled(name string, id protocol.MessageID) {
 	q := t.Queues.GetOrTemporary(name)
-	t.finish(id, q, t.metaOf(&broker.Entry{}, q, ledger.Discarded))
+	t.finish(id, q, nil, t.metaOf(&broker.Entry{}, q, ledger.Discarded))
 }
 
 func (t *Table) metaOf(e *broker.Entry, q *queue.Queue, state ledger.Counter) message.Meta {
@@ -129,9 +150,9 @@ func (t *Table) metaOf(e *broker.Entry, q *queue.Queue, state ledger.Counter) me
 	}
 }
 
-// finish stages a result without output, or records that the message has finished without a result.
-func (t *Table) finish(id protocol.MessageID, q *queue.Queue, meta message.Meta) {
-	if !q.KeepsResults() || !t.stage(id, nil, &meta) {
+// finish stages a result other than a success, or records that the message has finished without a result.
+func (t *Table) finish(id protocol.MessageID, q *queue.Queue, payload []byte, meta message.Meta) {
+	if !q.KeepsResults() || !t.stage(id, payload, &meta) {
 		t.horizons.raise(q.Name, publishTime(id))
 		t.notify(id)
 	}
