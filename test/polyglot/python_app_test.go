@@ -16,7 +16,7 @@ import (
 // pythonHosts are the frameworks, servers and tools of sdk/python/tests/integration.
 var pythonHosts = []string{
 	"django==6.1.4", "django-stubs==6.1.4", "psycopg[binary]==3.3.11", "gunicorn==27.0.1", "gevent==26.9.0", "uvicorn==0.58.0",
-	"pytest==9.2.0", "mypy==2.5.0", "flit_core==3.12.0", "watchfiles==1.3.0",
+	"httpx==0.29.0", "pytest-django==4.14.0", "pytest==9.2.0", "mypy==2.5.0", "flit_core==3.12.0", "watchfiles==1.3.0",
 	"opentelemetry-sdk==1.46.2", "opentelemetry-exporter-otlp-proto-http==1.46.1",
 }
 
@@ -45,9 +45,9 @@ func TestPython_WorksInRealApplications(t *testing.T) { //nolint:tparallel // ea
 		run(t, append(mypy, "tests/typing_cases.py", "../../examples/ingest")...)
 		run(t, append(mypy, "src/waybill")...)
 	})
-	for _, name := range []string{"app", "worker", "handlers", "hosts", "django", "examples"} {
+	for _, name := range []string{"app", "worker", "handlers", "hosts", "django", "shop", "examples"} {
 		t.Run(name, func(t *testing.T) {
-			run(t, "pytest", "-p", "no:cacheprovider", "--tb=short", "tests/integration/test_"+name+".py")
+			run(t, "pytest", "-p", "no:cacheprovider", "-p", "no:django", "--tb=short", "tests/integration/test_"+name+".py")
 		})
 	}
 }

@@ -14,5 +14,16 @@ DATABASES = {
     }
 }
 
-# With the outbox, a task is enqueued if and only if its transaction commits.
-TASKS = {"default": {"BACKEND": "waybill.django.Backend", "OPTIONS": {"outbox": "default"}}}
+TASKS = {
+    "default": {
+        "BACKEND": "waybill.django.Backend",
+        "OPTIONS": {
+            # A task is enqueued if and only if its transaction commits.
+            "outbox": "default",
+            # Tenants take turns, so the backlog of one does not delay the others.
+            "queue_options": {"default": {"type": "concurrent", "group_field": "tenant"}},
+        },
+    }
+}
+
+WAREHOUSE_URL = os.environ.get("WAREHOUSE_URL", "http://localhost:8000/warehouse")

@@ -73,6 +73,7 @@ test("a running job shows its progress, outlasts a wait, and can be cancelled", 
   await assert.rejects(handle.result({ timeoutMs: 100 }), /TIMEOUT.*state is running/);
   await assert.rejects(handle.result({ signal: AbortSignal.timeout(10) }), { name: "TimeoutError" });
   assert.deepEqual((await handle.status()).progress, { done: 1 });
+  assert.deepEqual((await handle.status({ payload: true })).payload, Buffer.from("{}"));
   await handle.cancel();
   await aborted.promise;
   await assert.rejects(handle.result(), hasEnded("CONFLICT", "cancelled"));

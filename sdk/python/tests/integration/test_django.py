@@ -1,25 +1,40 @@
 """The backend for `django.tasks`."""
 
+import asyncio
+import functools
+import json
 from datetime import timedelta
 
 import django
 import pytest
-from conftest import until
+from conftest import TIMEOUT, until
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
-from django.utils import timezone
-
-OPTIONS = {"queue_options": {"slow": {"max_priority": 200, "queue_concurrency": 1, "max_retries": 2, "backoff": 0.01}}}
-BACKEND = {"BACKEND": "waybill.django.Backend", "QUEUES": ["default", "slow"], "OPTIONS": OPTIONS}
-settings.configure(TASKS={"default": BACKEND})
-django.setup()
-
-from django.tasks import signals, task
+from django.db import transaction
+from django.tasks import default_task_backend, signals, task, task_backends
 from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist, TaskResultMismatch
+from django.test import override_settings
+from django.utils import timezone
 
 import waybill.django
 
-order = []
+QUEUE_OPTIONS = {
+    "slow": {"queue_concurrency": 1, "max_retries": 2, "backoff": 0.01, "incompatible_grace": 0.05},
+    "patient": {"backoff": 3600},
+    "fifo": {"group_field": "tenant"},
+    "narrow": {"max_priority": 9},
+}
+BACKEND = {"BACKEND": "waybill.django.Backend", "QUEUES": []}
+settings.configure(
+    DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}},
+    TASKS={
+        "default": BACKEND | {"OPTIONS": {"application": "site", "queue_options": QUEUE_OPTIONS}},
+        "outbox": BACKEND | {"OPTIONS": {"application": "other", "outbox": "default"}},
+    },
+)
+django.setup()
+
+order, loops = [], set()
 
 
 class Declined(Exception):
@@ -29,6 +44,7 @@ class Declined(Exception):
 @task
 async def add(a, b):
     order.append(a)
+    loops.add(asyncio.get_running_loop())
     return a + b
 
 
@@ -40,13 +56,54 @@ def flaky(context, failures):
 
 
 @task
-def oversized():
-    return "x" * (1 << 20)
+def unkept(kind):
+    return {"large": "x" * (1 << 20), "inexact": {"total": b"1"}}[kind]
+
+
+@task(priority=2)
+def hold(name):
+    waybill.current_delivery().set_progress({"holding": name})
+    order.append(waybill.current_delivery().wait_cancelled(TIMEOUT))
+
+
+@task(queue_name="fifo")
+@transaction.atomic
+def group(number, tenant="public"):
+    return waybill.current_delivery().group
+
+
+@task
+def variadic(a, /, b=0, *args, **kwargs):
+    return [a, b, list(args), kwargs]
+
+
+def with_session(function):
+    @functools.wraps(function)
+    def wrapper(*args, **kwargs):
+        return function("session", *args, **kwargs)
+
+    return wrapper
+
+
+@task
+@with_session
+def injected(session, tenant):
+    return [session, tenant]
+
+
+@pytest.fixture(autouse=True)
+def reset():
+    order.clear()
+    loops.clear()
+
+
+def fetched(result):
+    return result.task.get_result(result.id)
 
 
 def finished(result):
     until(lambda: result.refresh() or result.is_finished)
-    return result
+    return fetched(result)
 
 
 def test_results(waybill_mesh):
@@ -57,45 +114,142 @@ def test_results(waybill_mesh):
 
     for signal in signals.task_enqueued, signals.task_started, signals.task_finished:
         signal.connect(record)
-    result = add.enqueue(1, b=2)
-    assert (add.get_result(result.id).status, result.attempts, len(result.id) < 64) == ("READY", 0, True)
-    assert add.get_result(result.id).args is None
+    result = fetched(add.enqueue(1, b=2))
+    assert (result.status, result.attempts, result.started_at, len(result.id) < 64) == ("READY", 0, None, True)
+    assert (result.args, result.kwargs) == ([1], {"b": 2})
     waybill_mesh.serve(waybill.django.app)
-    assert (finished(result).return_value, seen) == (3, ["READY", "RUNNING", "SUCCESSFUL"])
-    assert (add.get_result(result.id).args, add.get_result(result.id).kwargs) == ([1], {"b": 2})
+    result = finished(result)
+    assert (result.return_value, result.args, result.kwargs) == (3, [1], {"b": 2})
+    assert seen == ["READY", "RUNNING", "SUCCESSFUL"]
+    assert result.enqueued_at <= result.started_at <= result.finished_at <= timezone.now()
     text = "x" * (200 << 10)
     assert finished(add.enqueue(text, "")).return_value == text  # the arguments do not fit too
-    assert timedelta(0) <= result.finished_at - result.enqueued_at < timedelta(minutes=5)
+    assert finished(add.using(queue_name="unlisted").enqueue(1, 1)).task.queue_name == "unlisted"
+    assert len(loops) == 1
+    pytest.raises(TaskResultMismatch, flaky.get_result, result.id)
+    for id in "nonsense", "A" * 22 + result.id[22:], result.id + "x", result.id + " *":
+        pytest.raises(TaskResultDoesNotExist, add.get_result, id)
+        pytest.raises(TaskResultDoesNotExist, default_task_backend.cancel, id)
+
+
+def test_failures(waybill_mesh):
+    waybill_mesh.serve(waybill.django.app)
     retried = finished(flaky.enqueue(1))
     assert (retried.return_value, retried.attempts) == ([2, retried.id], 2)
     failed = finished(flaky.enqueue(2))
-    assert (failed.status, failed.errors[0].exception_class) == ("FAILED", Declined)
-    large = finished(oversized.enqueue())
-    assert large.status == "SUCCESSFUL"
-    pytest.raises(ValueError, lambda: large.return_value).match("exceeds the limit")
-    pytest.raises(TaskResultMismatch, flaky.get_result, result.id)
-    for id in "nonsense", "A" * 22 + result.id[22:], result.id + "x":
-        pytest.raises(TaskResultDoesNotExist, add.get_result, id)
+    assert (failed.status, failed.errors[0].exception_class, failed.args) == ("FAILED", Declined, [2])
+    assert failed.enqueued_at <= failed.started_at <= failed.finished_at
+    waiting = flaky.using(queue_name="patient").enqueue(1)
+    until(lambda: fetched(waiting).errors)
+    waiting = fetched(waiting)
+    assert (waiting.status, waiting.args, waiting.started_at >= waiting.enqueued_at) == ("READY", [1], True)
+    for kind, error in ("large", "exceeds the limit"), ("inexact", "total"):
+        result = finished(unkept.enqueue(kind))
+        assert (result.status, result.attempts) == ("SUCCESSFUL", 1)
+        pytest.raises(ValueError, getattr, result, "return_value").match(error)
 
 
 def test_deferral_and_priority(waybill_mesh):
-    order.clear()
-    pytest.raises(InvalidTask, add.using, priority=1).match("max_priority")
+    pytest.raises(InvalidTask, group.using, priority=1).match("concurrent")
+    pytest.raises(InvalidTask, add.using(queue_name="narrow", priority=-4).using, priority=-5).match("max_priority")
     due = timezone.now() + timedelta(seconds=2)
     deferred = flaky.using(run_after=due).enqueue(0)
-    results = [add.using(queue_name="slow", priority=p).enqueue(p, 0) for p in (-100, 100, 0)]
+    results = [add.using(queue_name="slow", priority=p).enqueue(p, 0) for p in (-100, -1, 100, 0)]
     waybill_mesh.serve(waybill.django.app)
-    assert [finished(result).return_value for result in results] == [-100, 100, 0]
-    assert (order, finished(deferred).finished_at >= due) == ([100, 0, -100], True)
+    assert [finished(result).task.priority for result in results] == [-100, -1, 100, 0]
+    assert (order, finished(deferred).started_at >= due) == ([100, 0, -1, -100], True)
 
 
-@pytest.mark.parametrize("options", [{"outbx": "default"}, {"queue_options": {"other": {}}}])
+def test_progress_and_cancellation(waybill_mesh):
+    waiting, running = hold.enqueue("a"), hold.enqueue("b")
+    default_task_backend.cancel(waiting.id)
+    waybill_mesh.serve(waybill.django.app)
+    assert until(lambda: asyncio.run(default_task_backend.aget_progress(running.id))) == {"holding": "b"}
+    assert (fetched(running).status, fetched(running).args) == ("RUNNING", ["b"])
+    asyncio.run(default_task_backend.acancel(running.id))
+    assert until(lambda: order) == [True]
+    for result in map(fetched, (waiting, running)):
+        assert (result.status, result.errors[0].exception_class) == ("FAILED", waybill.MessageCancelled)
+
+
+def test_groups_and_signatures(waybill_mesh):
+    waybill_mesh.serve(waybill.django.app)
+    for result, expected in (
+        (group.enqueue(1, "a"), "a"),
+        (group.enqueue(1, tenant=7), "7"),
+        (group.enqueue(1), "public"),
+        (variadic.enqueue(1, 2, 2**64 - 1, c=None), [1, 2, [2**64 - 1], {"c": None}]),
+        (variadic.enqueue(1, a=2), [1, 0, [], {"a": 2}]),
+        (injected.enqueue("a"), ["session", "a"]),
+    ):
+        stored = finished(result)
+        assert (stored.return_value, stored.args, stored.kwargs) == (expected, result.args, result.kwargs)
+
+
+def test_worker_hands_back_arguments_of_other_versions(waybill_mesh):
+    app = waybill.django.app
+    waybill_mesh.serve(app)
+
+    def run(task, payload):
+        to = waybill.Job("site.slow", "default", f"site.{task.module_path}")
+        return json.loads(app.client.publish(to, json.dumps(payload)).handle.result(TIMEOUT))["return_value"]
+
+    assert run(add, {"a": "x", "b": "y"}) == run(add, {"a": "x", "b": "y", "*": {"positional": ["b", "a"]}}) == "xy"
+    for target, payload, name in (
+        (add, {"a": 1, "b": 2, "locale": "de"}, "locale"),
+        (add, {"a": 1, "renamed": 2, "*": {"positional": ["a", "renamed"]}}, "renamed"),
+        (add, {"a": 1}, "'b'"),
+        (group, {"number": 1, "locale": "de"}, "locale"),
+    ):
+        status = pytest.raises(waybill.MessageDead, run, target, payload).value.status
+        assert (status.reason, status.attempt, status.started_at) == ("incompatible", 1, None)
+        assert name in status.error
+    assert pytest.raises(waybill.MessageDead, run, add, [1, 2]).value.status.reason == "rejected"
+
+
+def test_outbox_follows_transactions_without_relay(waybill_mesh):
+    waybill_mesh.serve(waybill.django.get_app("outbox"))
+    enqueue = add.using(backend="outbox").enqueue
+    with transaction.atomic():
+        with transaction.atomic():
+            rolled_back = enqueue(1, 0)
+            transaction.set_rollback(True)
+        cancelled, committed = enqueue(2, 0), enqueue(3, 0)
+        task_backends["outbox"].cancel(cancelled.id)
+        assert (fetched(cancelled).status, fetched(committed).status) == ("FAILED", "READY")
+        pytest.raises(TaskResultDoesNotExist, rolled_back.refresh)
+    assert (finished(committed).return_value, finished(cancelled).status, order) == (3, "FAILED", [3])
+
+
+@pytest.mark.parametrize("value", [b"x", (1,), {1: 2}, [timezone.now()], float("nan"), "\ud800", object()], ids=ascii)
+def test_inexact_arguments_are_refused(value):
+    refusal = pytest.raises(TypeError, hold.enqueue, value)
+    assert (refusal.value.code, refusal.match("nothing was sent: name")) == (waybill.Code.INVALID_ARGS, True)
+
+
+def test_invalid_arguments_are_refused():
+    pytest.raises(TypeError, add.enqueue, 1).match("missing a required argument: 'b'")
+    pytest.raises(TypeError, group.enqueue, 1, {"id": 1}).match("tenant: a group must be")
+    pytest.raises(TypeError, injected.using(queue_name="fifo").enqueue, "a").match("by keyword")
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"outbx": "default"},
+        {"outbox": "missing"},
+        {"application": "a.b"},
+        {"queue_options": {"other": {}}},
+        {"queue_options": {"default": {"priority_field": "rank"}}},
+        {"queue_options": {"default": {"group_field": "tenant", "max_priority": 5}}},
+    ],
+)
 def test_invalid_options_are_refused(options):
-    pytest.raises(ImproperlyConfigured, waybill.django.Backend, "other", {"OPTIONS": options})
+    pytest.raises(ImproperlyConfigured, waybill.django.Backend, "other", {"OPTIONS": {"application": "a"} | options})
 
 
-def test_invalid_arguments_are_not_retried(waybill_mesh):
-    waybill_mesh.serve(waybill.django.app)
-    result = finished(add.enqueue(1))
-    assert (result.status, result.attempts) == ("FAILED", 1)
-    assert "missing a required argument: 'b'" in result.errors[0].traceback
+def test_application_is_named_after_project(monkeypatch):
+    with override_settings(TASKS={"default": BACKEND, "bulk": BACKEND}):
+        pytest.raises(ImproperlyConfigured, waybill.django.get_app).match("'application'")
+        monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "blog.settings.production")
+        assert [waybill.django.get_app(alias).name for alias in ("default", "bulk")] == ["blog", "blog-bulk"]

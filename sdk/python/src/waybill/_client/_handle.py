@@ -47,7 +47,7 @@ class MessageStatus:
     due: datetime | None = None
     """When a delayed message becomes ready."""
     started_at: datetime | None = None
-    """When the running attempt started."""
+    """The start of the running attempt, or of the last attempt of a delayed, dead or succeeded message."""
     progress: Any = None
     """The running handler's latest value for `Delivery.set_progress`."""
     finished_at: datetime | None = None
@@ -60,6 +60,9 @@ class MessageStatus:
     error: str = ""
     """The error of the last attempt of a delayed or dead message."""
     stack: str = ""
+    payload: bytes | None = None
+    """The data of the message, if it was requested. It is None if it exceeds 256 KiB, if the message is waiting inside
+    a remote broker, and once the message has succeeded or was deleted."""
 
 
 class ResultError(WaybillError):
@@ -109,13 +112,13 @@ class Handle(Generic[T_co]):
     def __repr__(self) -> str:
         return f"<Handle {self.id}>"
 
-    def status(self) -> MessageStatus:
-        """Return the current status."""
-        return run_inline(self._status(BlockingWaiter()))
+    def status(self, *, payload: bool = False) -> MessageStatus:
+        """Return the current status. With `payload`, it includes `MessageStatus.payload`."""
+        return run_inline(self._status(BlockingWaiter(), payload))
 
-    async def status_async(self) -> MessageStatus:
+    async def status_async(self, *, payload: bool = False) -> MessageStatus:
         """The awaitable form of `status`."""
-        return await self._status(Waiter())
+        return await self._status(Waiter(), payload)
 
     def result(self, timeout: float | None = None) -> T_co:
         """Wait until the message has finished, and return its handler's output. It outlasts outages.
@@ -140,8 +143,9 @@ class Handle(Generic[T_co]):
         """The awaitable form of `cancel`."""
         return await self._cancel(Waiter())
 
-    async def _status(self, waiter: Waiter) -> MessageStatus:
-        return await self._run(waiter, lambda core: request(core.connection, "status", self.id, {}))
+    async def _status(self, waiter: Waiter, payload: bool) -> MessageStatus:
+        body: dict[str, object] = {"payload": True} if payload else {}
+        return await self._run(waiter, lambda core: request(core.connection, "status", self.id, body))
 
     async def _cancel(self, waiter: Waiter) -> MessageStatus:
         return await self._run(
@@ -165,7 +169,8 @@ async def request(
     fields = {field.name: reply[field.name] for field in dataclasses.fields(MessageStatus) if field.name in reply}
     for name in fields.keys() & {"due", "started_at", "finished_at", "kept_until"}:
         fields[name] = parse_time(fields[name])
-    fields["result"] = base64.b64decode(fields.get("result", ""))
+    for name in fields.keys() & {"result", "payload"}:
+        fields[name] = base64.b64decode(fields[name])
     return MessageStatus(**fields)
 
 

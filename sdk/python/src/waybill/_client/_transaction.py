@@ -65,7 +65,7 @@ def _row(message: Message) -> tuple[str, tuple[Any, ...]]:
     function, group = headers.pop("Waybill-Function", None), headers.pop("Waybill-Group", None)
     handle, dedup_id = "", headers.pop("Nats-Msg-Id", None)
     if not dedup_id:
-        message_id = _new_message_id()
+        message_id = new_message_id()
         handle, dedup_id = handle_of(message.to, message_id), "waybill-id:" + message_id
     if "Waybill-Unique-Key" in headers and "Waybill-Unique-Replace" not in headers:
         handle = ""  # the holder of the key may take the message's place
@@ -75,7 +75,7 @@ def _row(message: Message) -> tuple[str, tuple[Any, ...]]:
     return handle, (message.to.name, namespace, function, message.data, group, dedup_id, json.dumps(headers))
 
 
-def _new_message_id() -> str:
+def new_message_id() -> str:
     """Return a UUID of version 7."""
     random = str(uuid.uuid4())
     milliseconds = f"{time.time_ns() // 1_000_000:012x}"

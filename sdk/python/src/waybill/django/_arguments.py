@@ -1,0 +1,116 @@
+"""The payload of a task.
+
+Like that of any job, it is an object of named arguments, so the mesh can read a `group_field` and a schedule can
+enqueue the task. The optional member `*` holds the details that restore Django's `args` and `kwargs`.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import inspect
+import itertools
+from collections.abc import Callable
+from typing import Any
+
+from django.tasks.base import Task
+
+_DETAILS = "*"
+
+
+@dataclasses.dataclass
+class Arguments:
+    """The arguments, queue and priority of one enqueued task."""
+
+    args: list[Any]
+    kwargs: dict[str, Any]
+    names: list[str] = dataclasses.field(default_factory=list)
+    """The names that the producer's version of the task has for the first `args`."""
+    defaults: dict[str, Any] = dataclasses.field(default_factory=dict)
+    """Default values that only the mesh reads."""
+    queue: str | None = None
+    priority: int | None = None
+
+    def named(self) -> dict[str, Any]:
+        """Return the values that have a name."""
+        return self.defaults | dict(zip(self.names, self.args, strict=False)) | self.kwargs
+
+    def to_payload(self) -> dict[str, Any]:
+        if _DETAILS in self.kwargs:
+            raise TypeError(f"the keyword {_DETAILS!r} is reserved")
+        details = {
+            "positional": self.names,
+            "unnamed": self.args[len(self.names) :],
+            "defaults": list(self.defaults),
+            "queue": self.queue,
+            "priority": self.priority,
+        }
+        return self.named() | {_DETAILS: {key: value for key, value in details.items() if value not in ([], None)}}
+
+    @classmethod
+    def from_payload(cls, payload: dict[str, Any]) -> Arguments:
+        kwargs = dict(payload)
+        details = kwargs.pop(_DETAILS, {})
+        names = details.get("positional", [])
+        args = [kwargs.pop(name) for name in names] + details.get("unnamed", [])
+        defaults = {name: kwargs.pop(name) for name in details.get("defaults", [])}
+        return cls(args, kwargs, names, defaults, details.get("queue"), details.get("priority"))
+
+
+class Signature:
+    """The parameters of a task, without its `context`. Methods raise TypeError for arguments that do not fit."""
+
+    def __init__(self, task: Task[..., Any]) -> None:
+        function = inspect.unwrap(task.func, stop=_has_own_parameters)
+        parameters = list(inspect.signature(function, follow_wrapped=False).parameters.values())
+        if task.takes_context and parameters[0].kind is not inspect.Parameter.VAR_POSITIONAL:
+            del parameters[0]
+        self._signature = inspect.Signature(parameters)
+        self._positional = [p.name for p in parameters if p.kind in (p.POSITIONAL_ONLY, p.POSITIONAL_OR_KEYWORD)]
+        self._is_decorated = function is not task.func
+
+    def accepts(self, name: str) -> bool:
+        """Report whether an argument can have this name."""
+        return any(p.name == name or p.kind is p.VAR_KEYWORD for p in self._signature.parameters.values())
+
+    def bind(self, args: list[Any], kwargs: dict[str, Any], group_field: str | None) -> Arguments:
+        """Name a producer's arguments, including the default value of the parameter `group_field`."""
+        arguments = Arguments(args, kwargs)
+        is_complete = self._check(arguments)
+        if is_complete:
+            arguments.names = list(itertools.takewhile(lambda name: name not in kwargs, self._positional[: len(args)]))
+        if not group_field:
+            return arguments
+        if group_field not in arguments.named() and (parameter := self._signature.parameters.get(group_field)):
+            if not is_complete:
+                raise TypeError(f"{group_field}: pass the group by keyword, because a decorator adds arguments")
+            arguments.defaults[group_field] = parameter.default
+        if isinstance(arguments.named().get(group_field), bool | list | dict):
+            raise TypeError(f"{group_field}: a group must be a string or a number")
+        return arguments
+
+    def match(self, arguments: Arguments) -> Arguments:
+        """Return the arguments for this version of the task, whose parameters may have another order."""
+        if arguments.names != self._positional[: len(arguments.names)]:
+            if len(arguments.args) > len(arguments.names):
+                raise TypeError(f"the first parameters are not {', '.join(arguments.names)}")
+            kwargs = dict(zip(arguments.names, arguments.args, strict=True)) | arguments.kwargs
+            arguments = dataclasses.replace(arguments, args=[], names=[], kwargs=kwargs)
+        self._check(arguments)
+        return arguments
+
+    def _check(self, arguments: Arguments) -> bool:
+        """Report whether the arguments are complete. Otherwise, the task has a decorator that may add the rest."""
+        self._signature.bind_partial(*arguments.args, **arguments.kwargs)
+        try:
+            self._signature.bind(*arguments.args, **arguments.kwargs)
+        except TypeError:
+            if arguments.names or not self._is_decorated:  # names show that the producer's decorator has added none
+                raise
+            return False
+        return True
+
+
+def _has_own_parameters(wrapper: Callable[..., object]) -> bool:
+    """Report whether a decorator's function takes more than `*args` and `**kwargs`."""
+    parameters = inspect.signature(wrapper, follow_wrapped=False).parameters.values()
+    return [p.kind for p in parameters] != [inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD]
