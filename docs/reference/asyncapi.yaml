@@ -619,6 +619,7 @@ components:
         backoff_type: {type: string, description: "How the retry delay grows: exponential, linear or fixed."}
         backoff_max_ms: {type: integer, minimum: 0, description: "The maximum retry delay. It must not be less than backoff_ms."}
         backoff_jitter: {type: string, description: "How the retry delay is shortened at random: none, equal or full."}
+        incompatible_grace_ms: {type: integer, minimum: 0, description: "How long a message waits for a worker that can decode it. The default is one hour."}
         result_ttl_ms: {type: integer, minimum: 0, description: "How long the result of a finished message is kept."}
         result_max_bytes: {type: integer, minimum: 0, description: "The maximum total size of the kept results."}
         timeout_ms: {type: integer, minimum: 0, default: 1800000, description: "Handler timeout; 0 selects the default, which is 30000 for observers."}
@@ -672,6 +673,7 @@ components:
         backoff_type: {type: string, description: "How the retry delay grows: exponential, linear or fixed."}
         backoff_max_ms: {type: integer, minimum: 0, description: "The maximum retry delay. It must not be less than backoff_ms."}
         backoff_jitter: {type: string, description: "How the retry delay is shortened at random: none, equal or full."}
+        incompatible_grace_ms: {type: integer, minimum: 0, description: "How long a message waits for a worker that can decode it. The default is one hour."}
         result_ttl_ms: {type: integer, minimum: 0, description: "How long the result of a finished message is kept."}
         result_max_bytes: {type: integer, minimum: 0, description: "The maximum total size of the kept results."}
         timeout_ms: {type: integer, minimum: 1, default: 1800000}
@@ -958,7 +960,7 @@ components:
       description: >-
         The outcome of a delivery, or one of the signals hold, ready and overdue. Any other value, including
         worker_lost, counts as incomplete.
-      examples: [acknowledged, failed, snoozed, rejected, cancelled, declined, timeout, revoked, pending, delivered, expired, hold, ready, overdue]
+      examples: [acknowledged, failed, snoozed, incompatible, rejected, cancelled, declined, timeout, revoked, pending, delivered, expired, hold, ready, overdue]
 
     DeliveryHeaders:
       description: Headers that the mesh adds to the producer's headers.

@@ -191,6 +191,7 @@ func queueKeys() []Key {
 		{Name: "on_dead_letter", Allowed: []string{string(protocol.DeadLetterContinue), string(protocol.DeadLetterBlock), string(protocol.DeadLetterDivert)}, Doc: "How a fifo message group proceeds after one of its jobs is dead-lettered."},
 		{Name: "rate_limit", Check: checkRateLimit, Doc: "Maximum number of jobs that start in any period, across the mesh, such as 100/1m or 1000/24h,burst=30. Retries count."},
 		{Name: "group_rate_limit", Check: checkRateLimit, Doc: "Like rate_limit, for each message group."},
+		{Name: "incompatible_grace_ms", Kind: Number, Max: maxMillis, Doc: "How long a job waits for a worker that can decode it before it is dead-lettered, in milliseconds. If unset or 0, one hour."},
 		{Name: "result_ttl_ms", Kind: Number, Max: maxMillis, Doc: "How long the result or error of a finished job is kept, in milliseconds. If unset or 0, none is kept."},
 		{Name: "result_max_bytes", Kind: Number, Max: 1 << 50, Doc: "Maximum total size of the kept results, in bytes. If unset or 0, it is 256 MiB."},
 		{Name: "poll_interval_ms", Kind: Number, Max: maxMillis, Doc: "Accepted for compatibility and ignored: Waybill does not poll."},

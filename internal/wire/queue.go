@@ -66,6 +66,8 @@ type QueueInfo struct {
 	PausedBy string    `json:"paused_by,omitempty"`
 	// Stall is set while the queue has ready messages and idle workers but delivers nothing.
 	Stall *QueueStall `json:"stall,omitempty"`
+	// Incompatible is set while messages wait for a worker that can decode them.
+	Incompatible *IncompatibleMessages `json:"incompatible,omitempty"`
 	// Retention is how long an observer's or group's queue keeps receiving its topic without a
 	// consumer. RetentionDefault reports that no subscriber has set it.
 	Retention        protocol.Retention `json:"retention,omitempty"`
@@ -109,7 +111,7 @@ const (
 	CountWorkerLost        = "worker_lost"
 	CountMissed            = "missed" // topic messages not stored for an offline observer whose retention had expired
 	CountRefused           = "refused"
-	CountRequeued          = "requeued"           // deliveries that were snoozed, or returned by a worker that was shutting down
+	CountRequeued          = "requeued"           // deliveries that were snoozed or incompatible, or returned by a worker that was shutting down
 	CountHandoversReceived = "handovers_received" // messages transferred in from another service
 	CountHandoversSent     = "handovers_sent"     // messages committed for transfer to another service
 	CountWrittenOff        = "written_off"        // messages lost from a corrupt log or a remote broker, and accepted by an operator
@@ -161,6 +163,8 @@ type RouteDepth struct {
 	// PausedQueues is the number of paused queues, and PausedReady the part of Ready that is in them.
 	PausedQueues int64 `json:"paused_queues,omitempty"`
 	PausedReady  int64 `json:"paused_ready,omitempty"`
+	// Incompatible is the number of messages that wait for a worker that can decode them.
+	Incompatible int64 `json:"incompatible,omitempty"`
 	// OldestReadyMs is the maximum over the queues that are not paused.
 	OldestReadyMs int64 `json:"oldest_ready_ms,omitempty"`
 }
@@ -170,6 +174,7 @@ func (d RouteDepth) Add(other RouteDepth) RouteDepth {
 	return RouteDepth{
 		Ready: d.Ready + other.Ready, InFlight: d.InFlight + other.InFlight, Delayed: d.Delayed + other.Delayed, Dead: d.Dead + other.Dead,
 		Consumers: d.Consumers + other.Consumers, PausedQueues: d.PausedQueues + other.PausedQueues, PausedReady: d.PausedReady + other.PausedReady,
+		Incompatible:  d.Incompatible + other.Incompatible,
 		OldestReadyMs: max(d.OldestReadyMs, other.OldestReadyMs),
 	}
 }
@@ -281,6 +286,7 @@ func (sum *QueueInfo) Add(q *QueueInfo) {
 		sum.Paused, sum.PausedAt, sum.PausedBy = true, q.PausedAt, q.PausedBy
 	}
 	sum.Stall = cmp.Or(sum.Stall, q.Stall)
+	sum.Incompatible = cmp.Or(sum.Incompatible, q.Incompatible)
 	sum.Type = cmp.Or(sum.Type, q.Type)
 	sum.RateLimits = cmp.Or(sum.RateLimits, q.RateLimits)
 	sum.Effective = cmp.Or(sum.Effective, q.Effective)

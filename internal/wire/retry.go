@@ -31,6 +31,8 @@ type DecideItem struct {
 	FIFO bool `json:"fifo,omitempty"`
 	// RetryAfterMs is the minimum delay that the worker requested (HeaderRetryAfter).
 	RetryAfterMs int64 `json:"retry_after_ms,omitempty"`
+	// GraceOver reports that every worker has refused an incompatible message, and that its grace period has ended.
+	GraceOver bool `json:"grace_over,omitempty"`
 }
 
 // DecideReply is the reply to DecideRequest.

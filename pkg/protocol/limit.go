@@ -8,6 +8,8 @@ const (
 	DefaultBackoffMs   = 1000    // base of the retry delay, milliseconds
 	DefaultConcurrency = 10      // concurrent deliveries per subscription
 	DefaultTimeoutMs   = 1800000 // a delivery's time limit on a queue: 30 minutes
+
+	DefaultIncompatibleGraceMs = 3600000 // a message's wait for a worker that can decode it: one hour
 	// DefaultObserverTimeoutMs and MaxObserverTimeoutMs are the default and maximum time limits of
 	// a delivery to an observer (a durable topic subscriber).
 	DefaultObserverTimeoutMs = 30000

@@ -59,7 +59,8 @@ type MessageStatus struct {
 	Result []byte `json:"result,omitempty"`
 	// ResultError explains why the output of a handler that succeeded was not kept.
 	ResultError string `json:"result_error,omitempty"`
-	// Reason is the dead-letter reason of a dead message, or ReasonExpired.
+	// Reason is the dead-letter reason of a dead message, or ReasonExpired. It is ReasonIncompatible for a ready message
+	// that waits for a worker that can decode it, and Error then describes the latest refusal.
 	Reason Reason `json:"reason,omitempty"`
 	// Error and Stack describe the last attempt of a delayed or dead message, as in a DeadLetter.
 	Error string `json:"error,omitempty"`

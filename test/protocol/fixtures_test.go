@@ -31,7 +31,7 @@ var documents = []any{
 	clientwire.RegisterRequest{}, clientwire.Keepalive{}, clientwire.KeepaliveReply{}, wire.Load{}, wire.DiskSpace{}, wire.Usage{}, wire.ShardLoad{}, protocol.PublishAck{},
 	wire.StorageRequest{}, wire.Storage{},
 	clientwire.ShardInfo{}, wire.PolicyRequest{},
-	wire.StoredOptions{}, wire.RouteDepth{}, wire.QueueStall{},
+	wire.StoredOptions{}, wire.RouteDepth{}, wire.QueueStall{}, wire.IncompatibleMessages{},
 	wire.QueueInfo{}, wire.QueuesPage{}, wire.QueuesRequest{}, wire.Ready{}, clientwire.RegisterReply{},
 	clientwire.RefusedSubscription{}, wire.ObserversRequest{}, wire.ObserversPage{}, wire.ObserverInfo{}, wire.ObserverOwner{}, wire.ObserverRemoveRequest{}, wire.ObserverRemoveReply{}, wire.DeleteQueueRequest{}, wire.DeleteQueueReply{},
 	wire.Settings{}, wire.ObserverSettings{}, clientwire.RegisteredSubscription{}, wire.Stats{}, wire.LedgerAudit{}, wire.HistoryRequest{}, wire.HistoryReply{}, wire.FilteredSubscription{}, wire.History{}, wire.HistoryEvent{}, wire.EntryRequest{}, wire.EntryState{}, wire.AuditGap{}, wire.AuditRoute{}, wire.AuditHandovers{}, wire.AuditSpan{}, wire.Subscription{}, wire.SubscriptionInfo{},

@@ -27,6 +27,7 @@ type worker struct {
 	abort     context.CancelFunc
 	retired   bool
 	client    *client.Client // set before its first subscription
+	refused   sync.Map       // see refuses
 }
 
 // deploy starts a worker. The worker is pending until it has subscribed to all queues.
@@ -107,6 +108,9 @@ func (k *worker) handle(ctx context.Context, queue string, d *client.Delivery) e
 	if err := k.alive.Err(); err != nil {
 		return err
 	}
+	if k.refuses(d) {
+		return errUnknownField
+	}
 	run := &model.Run{Interval: model.Since(time.Now()), Worker: k.host.name, MessageID: d.ID, Generation: d.Generation, Attempt: d.Attempt}
 	run.ExecutionOutcome = protocol.ExecutionState(d.Header(protocol.HeaderExecutionOutcome))
 	var message *model.Message
@@ -135,6 +139,16 @@ func (k *worker) handle(ctx context.Context, queue string, d *client.Delivery) e
 	}
 	k.l.locked(func() { run.End, run.Outcome = time.Now(), outcome })
 	return err
+}
+
+// refuses reports whether the worker hands d back as incompatible. It does so once for a fifth of the messages. The
+// model records no run, so it reports any effect of a refusal on attempts, order or results.
+func (k *worker) refuses(d *client.Delivery) bool {
+	if crc32.ChecksumIEEE(append([]byte(k.host.name), d.Data...))%5 != 0 {
+		return false
+	}
+	_, isRepeated := k.refused.LoadOrStore(d.ID, true)
+	return !isRepeated
 }
 
 // emit emits the follow-ups of a run to the next stage. All runs with the same outcome emit the same payloads.

@@ -29,11 +29,14 @@ func StalledQueues(ctx context.Context, nc *nats.Conn) (all []StalledQueue, err 
 	return all, cmp.Or(err, missing.Err())
 }
 
-// addRemedies adds the remedy to each stall, because routers omit it.
+// addRemedies adds the remedy to each stall and to incompatible messages, because routers omit it.
 func addRemedies(queues []wire.QueueInfo) {
 	for i := range queues {
 		if stall := queues[i].Stall; stall != nil {
 			stall.Remedy = stall.Cause.Remedy()
+		}
+		if incompatible := queues[i].Incompatible; incompatible != nil {
+			incompatible.Remedy = wire.IncompatibleRemedy
 		}
 	}
 }

@@ -26,7 +26,7 @@ const (
 	Refused
 	HandoversReceived  // accepted from another ledger; counted by the ledger
 	HandoversSent      // The ledger counts each message whose transfer to another ledger has started.
-	Requeued           // deliveries that were snoozed, or returned by a worker that shut down
+	Requeued           // deliveries that were snoozed or incompatible, or returned by a worker that shut down
 	WrittenOff         // messages lost from a corrupt log or an external broker, whose loss an operator accepted
 	Dropped            // messages with no consumer on a broker that stores nothing; also counted as Discarded
 	Missed             // These topic messages were not stored for a durable subscriber whose retention had expired.

@@ -30,6 +30,7 @@ type state struct {
 	results     results
 	extras      map[Key][]byte     // Meta.Extra of entries that have it
 	histories   map[Key][]byte     // Meta.History of undecided entries
+	refused     map[Key]int64      // Meta.IncompatibleSince of entries that have it
 	traced      map[Key]traceState // entries that have Meta.Spans
 	returned    map[Key]int64      // see Ledger.ReturnedAt
 	expiries    map[Key]int64      // see Ledger.Expiry
@@ -79,6 +80,7 @@ func newState() *state {
 		results:     results{entries: newEntryIndex(), queues: map[string]*Queue{}},
 		extras:      map[Key][]byte{},
 		histories:   map[Key][]byte{},
+		refused:     map[Key]int64{},
 		traced:      map[Key]traceState{},
 		returned:    map[Key]int64{},
 		expiries:    map[Key]int64{},
@@ -389,6 +391,7 @@ func (s *state) removeMessage(e *Entry) {
 	delete(s.extras, e.Key)
 	delete(s.returned, e.Key)
 	delete(s.expiries, e.Key)
+	delete(s.refused, e.Key)
 	delete(s.histories, e.Key)
 	s.untrace(e)
 	s.messages--
@@ -498,6 +501,11 @@ func (s *state) setMeta(e *Entry, m *message.Meta) {
 	}
 	s.unchargeKey(e)
 	setOptional(s.extras, e.Key, m.Extra)
+	if m.IncompatibleSince != 0 {
+		s.refused[e.Key] = m.IncompatibleSince
+	} else {
+		delete(s.refused, e.Key)
+	}
 	s.markUnique(e, m)
 	if !e.Decided {
 		setOptional(s.histories, e.Key, m.History)
@@ -605,5 +613,6 @@ func (s *state) metaOf(e *Entry) message.Meta {
 		Queue: e.Queue.Name, Generation: e.Generation, Attempt: e.Attempt,
 		WorkerLost: uint32(failures.WorkerLost), Incomplete: uint32(failures.Incomplete), Snoozes: failures.Snoozes, FirstFailure: failures.FirstFailure,
 		Due: e.Due, Group: e.ownGroup(), Spans: s.traced[e.Key].spans, History: s.histories[e.Key], Extra: s.extras[e.Key],
+		IncompatibleSince: s.refused[e.Key],
 	}
 }

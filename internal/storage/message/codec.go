@@ -155,6 +155,7 @@ func AppendMeta(b []byte, num protowire.Number, m *Meta) []byte {
 	b = pbwire.AppendString(b, 12, m.Spans)
 	b = pbwire.AppendString(b, 13, m.History)
 	b = pbwire.AppendFixed(b, 14, m.Group)
+	b = pbwire.AppendFixed(b, 28, uint64(m.IncompatibleSince))
 	b = pbwire.AppendUint(b, 29, uint64(m.Snoozes))
 	b = pbwire.AppendUint(b, 30, uint64(m.FinalState))
 	b = append(b, m.Extra...)
@@ -220,6 +221,8 @@ func DecodeMeta(b []byte, intern Interner) (m Meta, err error) {
 			m.History = bytes.Clone(f.Slice())
 		case 14:
 			m.Group = f.Uint()
+		case 28:
+			m.IncompatibleSince = int64(f.Uint())
 		case 29:
 			m.Snoozes = f.Uint32()
 		case 30:

@@ -33,7 +33,7 @@ type Meta struct {
 	Attempt      uint32 // 1-based number of the next delivery
 	WorkerLost   uint32 // number of deliveries during which the worker disconnected
 	Incomplete   uint32 // number of deliveries that ended without a final outcome
-	Snoozes      uint32 // number of deliveries that a handler snoozed; it may wrap around
+	Snoozes      uint32 // number of deliveries that were snoozed or began a grace period; it may wrap around
 	Due          int64  // earliest delivery in Unix nanoseconds; 0 means immediately
 	FirstFailure int64  // Unix nanoseconds; 0 if the message never failed
 	LastFailure  int64
@@ -47,6 +47,9 @@ type Meta struct {
 	// Group, if not 0, replaces GroupHash(Message.Group) as the message's FIFO ordering key in this
 	// queue. It is set when the message is stored and cannot change.
 	Group uint64
+	// IncompatibleSince is when a worker first refused the message with protocol.Incompatible, in Unix nanoseconds.
+	// Any other recorded outcome resets it to 0.
+	IncompatibleSince int64
 	// FinalState is 0 for a message. For the result of a finished message, it is the ledger.Counter that gives the
 	// cause, and Due is when the result expires.
 	FinalState uint8

@@ -49,6 +49,12 @@ func decide(item wire.DecideItem) wire.Decision {
 		return decision
 	case protocol.Snoozed:
 		return redeliverAfter(decision, item, max(minPause, milliseconds(min(max(item.RetryAfterMs, 0), protocol.MaxDurationMs))))
+	case protocol.Incompatible:
+		if item.GraceOver {
+			return deadLetter(decision, protocol.ReasonIncompatible)
+		}
+		decision.Action, decision.Due = wire.ActionHold, item.At // another worker may receive it at once
+		return decision
 	case protocol.WorkerLost:
 		return workerLost(decision)
 	default:

@@ -67,6 +67,7 @@ func (c *queueLsCmd) list(a *app) error {
 		a.printGrid(g, empty)
 		printPartialReasons(a, queues, func(q *wire.QueueInfo) string { return q.PartialReason })
 		printStalls(a, queues)
+		printIncompatible(a, queues)
 	})
 }
 
@@ -98,6 +99,24 @@ func printStalls(a *app, queues []wire.QueueInfo) {
 	for _, cause := range slices.Compact(causes) {
 		a.printf("remedy for %s: %s", cause, cause.Remedy())
 	}
+}
+
+// printIncompatible prints each queue that has messages that its workers cannot decode, followed by the remedy.
+func printIncompatible(a *app, queues []wire.QueueInfo) {
+	found := false
+	for i := range queues {
+		if s := queues[i].Incompatible; s != nil {
+			a.printf("incompatible: %s: %s", queues[i].Queue, describeIncompatible(s))
+			found = true
+		}
+	}
+	if found {
+		a.printf("remedy for incompatible messages: %s", wire.IncompatibleRemedy)
+	}
+}
+
+func describeIncompatible(s *wire.IncompatibleMessages) string {
+	return fmt.Sprintf("%d waiting, last refused by %s: %s", s.Count, printable(s.Worker), printable(s.Error))
 }
 
 // describeStall returns the cause, the duration and the description of a stall on one line.

@@ -104,6 +104,10 @@ func printQueueState(a *app, q *wire.QueueInfo) {
 	if q.Paused {
 		a.printField("paused", describePause(q))
 	}
+	if q.Incompatible != nil {
+		a.printField("incompatible", describeIncompatible(q.Incompatible))
+		a.printField("remedy", wire.IncompatibleRemedy)
+	}
 	if q.Stall != nil {
 		a.printField("stalled", describeStall(q.Stall))
 		a.printField("remedy", q.Stall.Remedy)

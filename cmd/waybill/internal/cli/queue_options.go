@@ -34,6 +34,7 @@ type optionFlags struct {
 	BackoffMax       *config.DurationMs `json:"backoff_max_ms,omitempty" placeholder:"TIME" help:"Maximum delay between attempts. Default: the larger of 1h and --backoff."`
 	BackoffJitter    *string            `json:"backoff_jitter,omitempty" enum:"none,equal,full" placeholder:"MODE" help:"Shorten each delay at random: equal by up to a half, full by up to seven eighths, or none. Default none."`
 	ResultTTL        *config.DurationMs `json:"result_ttl_ms,omitempty" name:"result-ttl" placeholder:"TIME" help:"Keep the result or error of each finished message for this long. Not for observers. Default: none is kept."`
+	Grace            *config.DurationMs `json:"incompatible_grace_ms,omitempty" name:"incompatible-grace" placeholder:"TIME" help:"Dead-letter a message that no worker can decode this long after its first refusal. Default: 1h."`
 	ResultMaxBytes   *int64             `json:"result_max_bytes,omitempty" placeholder:"BYTES" help:"Maximum total size of the kept results; the oldest are evicted. Default 268435456 (256 MiB)."`
 	Retention        string             `json:"retention,omitempty" placeholder:"TIME" help:"Keep queuing a topic's messages for this long while its observer is offline, such as 24h, or forever. Default 30s on the builtin broker and forever on other durable brokers."`
 }

@@ -22,7 +22,7 @@ var counterHelp = map[string]string{
 	wire.CountWorkerLost:        "Deliveries interrupted because the worker disconnected.",
 	wire.CountMissed:            "Topic messages not stored for a durable subscriber because it had been offline for longer than its retention period.",
 	wire.CountRefused:           "Publishes that were refused.",
-	wire.CountRequeued:          "Deliveries that were snoozed, or requeued by a worker that was shutting down.",
+	wire.CountRequeued:          "Deliveries that were snoozed or incompatible, or requeued by a worker that was shutting down.",
 	wire.CountHandoversReceived: "Messages that the service received by transfer from another Waybill service, such as retries and dead letters.",
 	wire.CountHandoversSent:     "Messages that the service committed for transfer to another Waybill service, such as retries and dead letters.",
 	wire.CountWrittenOff:        "Messages lost from a corrupt log or a remote broker whose loss an operator has accepted.",
@@ -44,6 +44,7 @@ var counterHelp = map[string]string{
 var gaugeHelp = map[string]string{
 	"messages_ready":           "Messages that are stored and waiting for delivery, including those in paused queues.",
 	"messages_paused":          "Ready messages in paused queues.",
+	"messages_incompatible":    "Messages that wait for a worker that can decode them.",
 	"messages_in_flight":       "Messages that are delivered and not yet settled.",
 	"messages_delayed":         "Messages held until a retry or scheduled time.",
 	"messages_dead":            "Messages in dead-letter queues.",

@@ -12,6 +12,7 @@ var coreCases = []string{
 	"PublishAck", "PipelinedOrder", "Dedup", "Headers", "Names", "TopicNames", "LongNames", "Largest", "ExternalMessages",
 	// Delivery and outcomes.
 	"OneConsumerPerMessage", "Acknowledged", "Rejected", "Incomplete", "WorkerLost", "Concurrency", "JobRuns", "Result_Job",
+	"Incompatible_FIFO", "Incompatible_Grace",
 	// Retries and delays.
 	"Failed", "RetryLimit", "Backoff", "ShortDelayOvertakesLong", "Scheduled", "DelayedAdmin",
 	// Dead letters.

@@ -371,7 +371,7 @@ func Sample() *driver.Outgoing {
 	w.Message.Priority, w.Message.Group = 200, "group"
 	w.Message.Headers = map[string][]string{"Plain": {"value"}, "Punctuation": {`a:b\c é`}, "Binary": {"\xff"}, "Content-Type": {"text/plain"}}
 	w.Meta = &message.Meta{
-		Generation: 1, Attempt: 3, WorkerLost: 4, Incomplete: 5, Snoozes: 6, Due: 1e18 + 3, FirstFailure: 1e18 + 1, LastFailure: 1e18 + 2,
+		Generation: 1, Attempt: 3, WorkerLost: 4, Incomplete: 5, Snoozes: 6, IncompatibleSince: 1e18 + 4, Due: 1e18 + 3, FirstFailure: 1e18 + 1, LastFailure: 1e18 + 2,
 		Error: " line 1\nline 2: \xff", Source: "source", Spans: "\x00\x01\xfe",
 	}
 	w.Meta.AddEvent(message.Event{Kind: message.EventReleased, At: 1e18, Attempt: 2})

@@ -21,6 +21,7 @@ const (
 	HeaderWorkerLost   = "Waybill-Worker-Lost"
 	HeaderIncomplete   = "Waybill-Incomplete"
 	HeaderSnoozes      = "Waybill-Snoozes"
+	HeaderIncompatible = "Waybill-Incompatible-Since"
 	HeaderDue          = "Waybill-Due"
 	HeaderFirstFailure = "Waybill-First-Failure"
 	HeaderLastFailure  = "Waybill-Last-Failure"
@@ -42,6 +43,7 @@ var meshHeaders = map[string]bool{
 	protocol.HeaderAttempt: true, protocol.HeaderGeneration: true, protocol.HeaderGroup: true, HeaderChecksum: true,
 	HeaderPublished: true, HeaderWorkerLost: true, HeaderIncomplete: true, HeaderDue: true, HeaderFirstFailure: true, HeaderLastFailure: true, HeaderReason: true,
 	HeaderError: true, HeaderSource: true, HeaderSpans: true, HeaderHistory: true, HeaderQueue: true, HeaderCopy: true, HeaderSegment: true, HeaderSnoozes: true,
+	HeaderIncompatible: true,
 }
 
 // IsMeshHeader reports whether only Waybill sets the named header.

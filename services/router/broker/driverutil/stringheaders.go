@@ -61,7 +61,10 @@ func (t *StringHeaders) AddMeshHeaders(w *driver.Outgoing) {
 	for _, x := range []struct {
 		name string
 		at   int64
-	}{{HeaderPublished, m.PublishedAt}, {HeaderDue, meta.Due}, {HeaderFirstFailure, meta.FirstFailure}, {HeaderLastFailure, meta.LastFailure}} {
+	}{
+		{HeaderPublished, m.PublishedAt}, {HeaderDue, meta.Due}, {HeaderFirstFailure, meta.FirstFailure}, {HeaderLastFailure, meta.LastFailure},
+		{HeaderIncompatible, meta.IncompatibleSince},
+	} {
 		if x.at != 0 {
 			t.Put(x.name, time.Unix(0, x.at).UTC().Format(TimeLayout))
 		}
@@ -114,6 +117,7 @@ func DecodeHeaders(d *driver.Delivery, all map[string]string) bool {
 	meta.Generation = ParseCount(all[protocol.HeaderGeneration])
 	meta.WorkerLost, meta.Incomplete, meta.Snoozes = ParseCount(all[HeaderWorkerLost]), ParseCount(all[HeaderIncomplete]), ParseCount(all[HeaderSnoozes])
 	meta.Due, meta.FirstFailure, meta.LastFailure = ParseTime(all[HeaderDue]), ParseTime(all[HeaderFirstFailure]), ParseTime(all[HeaderLastFailure])
+	meta.IncompatibleSince = ParseTime(all[HeaderIncompatible])
 	meta.Reason = protocol.Reason(all[HeaderReason])
 	meta.Error, meta.Source, meta.Spans = all[HeaderError], all[HeaderSource], all[HeaderSpans]
 	return true

@@ -73,7 +73,7 @@ func encodeMessage(m *message.Message, meta *message.Meta) (amqp.Publishing, err
 		n    int64
 	}{
 		{protocol.HeaderGeneration, int64(meta.Generation)}, {driverutil.HeaderWorkerLost, int64(meta.WorkerLost)}, {driverutil.HeaderIncomplete, int64(meta.Incomplete)},
-		{driverutil.HeaderSnoozes, int64(meta.Snoozes)},
+		{driverutil.HeaderSnoozes, int64(meta.Snoozes)}, {driverutil.HeaderIncompatible, meta.IncompatibleSince},
 		{driverutil.HeaderDue, meta.Due}, {driverutil.HeaderFirstFailure, meta.FirstFailure}, {driverutil.HeaderLastFailure, meta.LastFailure},
 	} {
 		if x.n != 0 {
@@ -216,6 +216,7 @@ func readMeta(h amqp.Table, meta *message.Meta) {
 	meta.WorkerLost, meta.Incomplete = headerCount(h[driverutil.HeaderWorkerLost]), headerCount(h[driverutil.HeaderIncomplete])
 	meta.Due, _ = headerInt(h[driverutil.HeaderDue])
 	meta.Snoozes = headerCount(h[driverutil.HeaderSnoozes])
+	meta.IncompatibleSince, _ = headerInt(h[driverutil.HeaderIncompatible])
 	meta.FirstFailure, _ = headerInt(h[driverutil.HeaderFirstFailure])
 	meta.LastFailure, _ = headerInt(h[driverutil.HeaderLastFailure])
 	meta.Reason = protocol.Reason(headerString(h[driverutil.HeaderReason]))

@@ -44,12 +44,14 @@ type retryState struct {
 	Source       string `json:"source,omitempty"`
 	Spans        string `json:"spans,omitempty"`
 	History      []byte `json:"history,omitempty"`
+
+	IncompatibleSince int64 `json:"incompatible_since,omitempty"` // Unix nanoseconds
 }
 
 func newRetryState(meta *message.Meta) retryState {
 	return retryState{
 		meta.Generation, meta.Attempt, meta.WorkerLost, meta.Incomplete, meta.Snoozes, meta.Due, meta.FirstFailure, meta.LastFailure,
-		meta.Error, meta.Source, meta.Spans, meta.History,
+		meta.Error, meta.Source, meta.Spans, meta.History, meta.IncompatibleSince,
 	}
 }
 
@@ -107,6 +109,7 @@ func (s *retryStates) loadRetryState(v *liveMessage) {
 	m := &v.meta
 	m.Attempt, m.WorkerLost, m.Incomplete, m.Snoozes, m.Due = k.Attempt, k.WorkerLost, k.Incomplete, k.Snoozes, k.Due
 	m.FirstFailure, m.LastFailure, m.Error, m.Source, m.Spans, m.History = k.FirstFailure, k.LastFailure, k.Error, k.Source, k.Spans, k.History
+	m.IncompatibleSince = k.IncompatibleSince
 }
 
 // deleteRetryState deletes the retry state of a message that leaves its queue.

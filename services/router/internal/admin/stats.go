@@ -23,9 +23,10 @@ func (r *Reports) Stats(ctx context.Context, _ protocol.Empty) (wire.Stats, erro
 	for i := range found {
 		sum.Merge(&found[i])
 	}
-	var pausedReady int64
+	var pausedReady, incompatible int64
 	for _, depth := range sum.Depths {
 		pausedReady += depth.PausedReady
+		incompatible += depth.Incompatible
 	}
 	process := r.Process()
 	sum.Counters.All[ledger.Superseded] += process.Superseded
@@ -40,6 +41,7 @@ func (r *Reports) Stats(ctx context.Context, _ protocol.Empty) (wire.Stats, erro
 			"workers":                  float64(process.Workers),
 			"messages_ready":           float64(process.Load.Messages + sum.Remote.Live + sum.Remote.Ready - sum.InHandover - sum.InFlight - sum.Delayed),
 			"messages_paused":          float64(pausedReady),
+			"messages_incompatible":    float64(incompatible),
 			"messages_in_flight":       float64(sum.InFlight),
 			"messages_in_handover":     float64(sum.InHandover),
 			"stored_bytes":             float64(process.Load.Bytes),

@@ -36,6 +36,7 @@ func (oc *Outcomes) acceptAck(e *broker.Entry, w *workers.Worker) Ack {
 	}
 	a.Worker, a.duration = d.Consumer.Worker, time.Duration(oc.Clock.Now-d.Started)
 	d.Consumer.ResetBackoff()
+	a.Queue.Refusals().Decoded(e, d.Consumer)
 	d.Consumer.Worker.LastSeen.Store(oc.Clock.Now)
 	d.observeOutcome(oc.Clock)
 	d.handlerTime = nil

@@ -50,8 +50,9 @@ type Delivery struct {
 	duration     int64 // nanoseconds; after a failover, measured from the worker's report
 	retryAfterMs int64 // minimum retry delay that the worker requested
 
-	isPlaceholder bool // see Tracker.addPlaceholder
-	isRival       bool // the placeholder counts as in flight; see Auditor.trackRival
+	isPlaceholder  bool // see Tracker.addPlaceholder
+	isRival        bool // the placeholder counts as in flight; see Auditor.trackRival
+	isFinalRefusal bool // see queue.RefusalFinal
 
 	span trace.Span // nil if the message is not traced
 
@@ -109,7 +110,7 @@ func (d *Delivery) DecideItem() wire.DecideItem {
 		Outcome: d.Outcome, At: d.endedAt, Attempt: d.Entry.Attempt,
 		WorkerLost: uint32(d.Entry.Failures().WorkerLost), Incomplete: uint32(d.Entry.Failures().Incomplete),
 		MaxRetries: p.MaxRetries, BackoffMs: p.BackoffMs, BackoffType: p.BackoffType, BackoffMaxMs: p.BackoffMaxMs,
-		FIFO: d.Queue.IsFIFO(), RetryAfterMs: d.retryAfterMs,
+		FIFO: d.Queue.IsFIFO(), RetryAfterMs: d.retryAfterMs, GraceOver: d.isFinalRefusal,
 	}
 	if p.BackoffJitter != "" && p.BackoffJitter != protocol.JitterNone {
 		item.BackoffJitter, item.JitterStep = p.BackoffJitter, rand.N[uint8](wire.JitterSteps)
@@ -139,12 +140,16 @@ func (d *Delivery) HistoryEvent(v wire.Decision) message.Event {
 	return e
 }
 
-// RecordFailure stores the time, error and subscription of the failed or snoozed delivery in meta.
+// RecordFailure stores the time, error and subscription of the failed, snoozed or refused delivery in meta.
 func (d *Delivery) RecordFailure(meta *message.Meta) {
 	meta.LastFailure = d.endedAt
-	if d.Outcome == protocol.Snoozed {
+	switch {
+	case d.Outcome == protocol.Snoozed:
 		meta.Snoozes++
-	} else if meta.FirstFailure == 0 {
+	case d.Outcome == protocol.Incompatible && !d.isFinalRefusal:
+		meta.Snoozes++
+		meta.IncompatibleSince = d.endedAt
+	case meta.FirstFailure == 0:
 		meta.FirstFailure = d.endedAt
 	}
 	meta.Error = d.errorText

@@ -110,7 +110,7 @@ func (oc *Outcomes) applyResult(t token.Token, result deliveryResult) {
 	if oc.applySignal(t, result.outcome, result.errorText) {
 		return
 	}
-	if result.outcome == protocol.Snoozed && oc.Gate.Require(format.Snooze) != nil {
+	if !oc.isSupported(result.outcome) {
 		result.outcome = protocol.Cancelled // an older retry service would finally dead-letter the message
 	}
 	e := oc.Stores.Entry(t.Key)
@@ -127,6 +127,8 @@ func (oc *Outcomes) applyResult(t token.Token, result deliveryResult) {
 	switch {
 	case result.outcome == protocol.Revoked:
 		oc.countSuperseded(e)
+	case result.outcome == protocol.Incompatible && !inFlight:
+		// Another worker may be running the message. If none is, it is offered again.
 	case !result.wasDelayed && !result.outcome.Requeues() && oc.mayBeContested(e):
 		oc.delayResult(e, t, result)
 	case inFlight && d.stage == stageOverdue && t == d.token:
@@ -145,6 +147,18 @@ func (oc *Outcomes) applyResult(t token.Token, result deliveryResult) {
 	default:
 		oc.Backlog.Unlink(e)
 		oc.fail(oc.Tracker.newDelivery(e, oc.Queues.Of(e)), result)
+	}
+}
+
+// isSupported reports whether the mesh's format level allows an outcome.
+func (oc *Outcomes) isSupported(outcome protocol.Outcome) bool {
+	switch outcome {
+	case protocol.Snoozed:
+		return oc.Gate.Require(format.Snooze) == nil
+	case protocol.Incompatible:
+		return oc.Gate.Require(format.Applications) == nil
+	default:
+		return true
 	}
 }
 
@@ -219,7 +233,13 @@ func (oc *Outcomes) countSuperseded(e *broker.Entry) {
 // result.
 func (oc *Outcomes) finishUnacknowledged(d *Delivery, result deliveryResult) {
 	d.Consumer.Worker.LastSeen.Store(oc.Clock.Now)
-	if result.outcome.Requeues() {
+	switch {
+	case result.outcome == protocol.Incompatible:
+		oc.refuse(d, result)
+		return
+	case result.outcome == protocol.Cancelled && oc.Queues.IsRefused(d.Entry):
+		result.outcome = protocol.Snoozed // the worker has decoded the message, and resetting its grace period needs a write
+	case result.outcome.Requeues():
 		oc.requeue(d, result.outcome)
 		return
 	}
@@ -245,6 +265,11 @@ func (oc *Outcomes) requeue(d *Delivery, outcome protocol.Outcome) {
 		oc.Consumers.BackOff(d.Consumer) // the message would otherwise return to this worker at once
 	}
 	oc.Tracker.countRequeue(d, outcome)
+	oc.returnToQueue(d)
+}
+
+// returnToQueue ends d without a write, and makes its message deliverable again.
+func (oc *Outcomes) returnToQueue(d *Delivery) {
 	q, deregistered := d.Queue, d.Consumer.Removed
 	oc.Tracker.requeue(d)
 	if deregistered && q.InFlight() == 0 {

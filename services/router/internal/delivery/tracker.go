@@ -67,7 +67,7 @@ func (tr *Tracker) Open(secret [16]byte) {
 func (tr *Tracker) start(e *broker.Entry, q *queue.Queue, c *queue.Consumer) *Delivery {
 	d := tr.newDelivery(e, q)
 	d.Consumer, d.Started, d.token = c, tr.Clock.Now, tokenFor(e, token.WorkerHash(c.Worker.ID))
-	d.token.Requeues = tr.requeueCounts[e.Key][d.token.Worker].all
+	d.token.Requeues = tr.requeueCounts[e.Key][d.token.Worker].all + q.Refusals().CountOf(e)
 	c.Occupy(e)
 	c.Worker.InFlight.Add(1)
 	q.BeginDelivery(e)
@@ -190,6 +190,9 @@ func (tr *Tracker) fail(d *Delivery, outcome protocol.Outcome, text string) {
 	}
 	if outcome != protocol.WorkerLost { // its duration is the time until the loss was detected
 		d.observeOutcome(tr.Clock)
+	}
+	if outcome != protocol.Incompatible {
+		d.Queue.Refusals().Decoded(d.Entry, d.Consumer)
 	}
 	d.Queue.BeginDecision()
 	tr.unrecorded.Add(1)

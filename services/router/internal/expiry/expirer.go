@@ -63,9 +63,10 @@ func (x *Expirer) Track(e *broker.Entry, m *broker.Message) {
 	x.timers.Add(timer{at: at, key: e.Key})
 }
 
-// hasStarted reports whether e had a delivery that has ended, or was redriven.
+// hasStarted reports whether e had a delivery that has ended, or was redriven. Refusals do not count.
 func (x *Expirer) hasStarted(e *broker.Entry) bool {
-	return e.Attempt > 1 || e.Generation > 0 || !queue.IsScheduled(e) || x.Tracker.Requeues(e) > 0
+	isUnhandled := queue.IsScheduled(e) || e.Failures() == ledger.Failures{Snoozes: 1} && x.Queues.IsRefused(e)
+	return e.Attempt > 1 || e.Generation > 0 || !isUnhandled || x.Tracker.Requeues(e) > 0
 }
 
 // HasExpired reports whether the ledger entry e will never be delivered again because of its expiry. Such an

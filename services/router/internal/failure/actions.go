@@ -45,12 +45,13 @@ func (ac *Actions) Apply(d *delivery.Delivery, v wire.Decision) {
 	d.BeginRecording()
 	meta := ac.Stores.Of(e).Meta(e)
 	meta.Attempt, meta.WorkerLost, meta.Incomplete, meta.Due = v.Attempt, v.WorkerLost, v.Incomplete, v.Due
+	meta.IncompatibleSince = 0 // RecordFailure sets it for a first refusal
 	d.LinkSpan(&meta)
 	meta.AddEvent(d.HistoryEvent(v))
 	if q.IsFIFO() && v.Action == wire.ActionRetryAt {
 		v.Action = wire.ActionHold // a FIFO retry must keep its position, even if the retry service ignores ordering
 	}
-	if outcome == protocol.Snoozed && (q.IsEphemeral() || q.Kind == scope.KindListener) {
+	if isPostponement(outcome) && v.Action != wire.ActionDeadLetter && (q.IsEphemeral() || q.Kind == scope.KindListener) {
 		v.Action = wire.ActionHold // the message waits in the shard, so that it ends with its subscriber
 	} else {
 		v.Action = ac.supportedAction(e, v.Action)
@@ -156,9 +157,9 @@ func (ac *Actions) AbortHandover(e *broker.Entry) {
 	ac.Blocks.abortHandover(e)
 }
 
-// countRetry counts a retry of e if its store has accepted the write, unless e was snoozed. It returns staged.
+// countRetry counts a retry of e if its store has accepted the write, unless e was only postponed. It returns staged.
 func (ac *Actions) countRetry(staged bool, e *broker.Entry, outcome protocol.Outcome) bool {
-	ac.Mover.countIf(staged && outcome != protocol.Snoozed, e, ledger.Retried)
+	ac.Mover.countIf(staged && !isPostponement(outcome), e, ledger.Retried)
 	return staged
 }
 
@@ -170,11 +171,16 @@ func (ac *Actions) countOutcome(e *broker.Entry, outcome protocol.Outcome) {
 		ac.Queues.CountWith(e, ledger.Failed)
 	case protocol.Rejected:
 		ac.Queues.CountWith(e, ledger.Rejected)
-	case protocol.Snoozed:
+	case protocol.Snoozed, protocol.Incompatible:
 		ac.Queues.CountWith(e, ledger.Requeued)
 	case protocol.WorkerLost:
 		ac.Queues.CountWith(e, ledger.WorkerLost)
 	default:
 		ac.Queues.CountWith(e, ledger.Incomplete)
 	}
+}
+
+// isPostponement reports whether an outcome repeats its attempt later and counts as no failure.
+func isPostponement(outcome protocol.Outcome) bool {
+	return outcome == protocol.Snoozed || outcome == protocol.Incompatible
 }

@@ -51,6 +51,7 @@ func (in *Inspector) depths() shardhost.Depths {
 			continue // an unused queue, such as the default job queue, must not take up a route label
 		}
 		d := wire.RouteDepth{Ready: q.ReadyCount(), InFlight: int64(q.InFlight()), Delayed: int64(q.Delayed), Consumers: int64(q.ConsumerCount())}
+		d.Incompatible = int64(q.Refusals().Len())
 		if q.IsPaused() {
 			d.PausedQueues, d.PausedReady = 1, d.Ready
 		} else {

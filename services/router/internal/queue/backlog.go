@@ -1,6 +1,7 @@
 package queue
 
 import (
+	"iter"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
@@ -64,7 +65,7 @@ func (bl *Backlog) refillPrefetch(q *Queue, e *broker.Entry) {
 	if prefetchedBody(e) != nil {
 		bl.releasePrefetched(q, e)
 		if int(q.prefetched) < q.prefetchLimit()/4 && q.loading == 0 {
-			bl.prefetchBodies(q, false)
+			bl.prefetchBodies(q, q.scanUpcoming)
 		}
 	}
 }
@@ -72,19 +73,28 @@ func (bl *Backlog) refillPrefetch(q *Queue, e *broker.Entry) {
 // cachedMessage returns e's message. If the body is not in memory, it starts loading it and returns
 // nil.
 func (bl *Backlog) cachedMessage(q *Queue, e *broker.Entry) *broker.Message {
+	return bl.cachedOrLoad(q, e, func(add func(*broker.Entry) bool) {
+		// The deferred entries come first, unless the ready ones have their turn; see prefersReady.
+		if !q.reorders() || e != q.ready.Peek() || q.ready.Scan(add) {
+			q.scanUpcoming(add)
+		}
+	})
+}
+
+// cachedOrLoad is like cachedMessage, but loads the entries of upcoming, which must include e.
+func (bl *Backlog) cachedOrLoad(q *Queue, e *broker.Entry, upcoming iter.Seq[*broker.Entry]) *broker.Message {
 	if m := prefetchedBody(e); m != nil || StateOf(e) != StateReady {
 		return m
 	}
 	if m := bl.Stores.Of(e).Message(e); m != nil {
 		return m
 	}
-	bl.prefetchBodies(q, q.ready.HasGroups() && e == q.ready.Peek())
+	bl.prefetchBodies(q, upcoming)
 	return nil
 }
 
-// prefetchBodies starts loading the bodies of upcoming entries, skipping those that are already in
-// memory. The deferred entries come first, unless the ready ones have their turn; see prefersReady.
-func (bl *Backlog) prefetchBodies(q *Queue, isReadyFirst bool) {
+// prefetchBodies starts loading the bodies of q's upcoming entries, skipping those that are already in memory.
+func (bl *Backlog) prefetchBodies(q *Queue, upcoming iter.Seq[*broker.Entry]) {
 	if bl.loadingBytes >= maxLoadingBytes {
 		if !q.awaitsLoad {
 			q.awaitsLoad = true
@@ -113,9 +123,7 @@ func (bl *Backlog) prefetchBodies(q *Queue, isReadyFirst bool) {
 		batch = append(batch, e)
 		return len(batch) < limit
 	}
-	if !isReadyFirst || q.ready.Scan(add) {
-		q.scanUpcoming(add)
-	}
+	upcoming(add)
 	if len(batch) == 0 {
 		return
 	}
@@ -280,6 +288,7 @@ func (bl *Backlog) Unlink(e *broker.Entry) {
 // redeliver e after later messages of the group.
 func (bl *Backlog) Settle(e *broker.Entry, q *Queue, counter ledger.Counter) {
 	SetState(e, StateSettled)
+	q.Refusals().forget(e)
 	if bl.OnSettling != nil {
 		bl.OnSettling(e, q, counter)
 	}

@@ -69,7 +69,7 @@ func (jr *JobRouter) waitingForStalledConsumers(q *Queue) map[*broker.Entry]bool
 		add(e)
 	}
 	for _, list := range q.filtering.Get().deferred {
-		if !slices.ContainsFunc(q.Consumers, func(c *Consumer) bool { return list.matches.has(c) && isActive(c) }) {
+		if list.isRefused() || !slices.ContainsFunc(q.Consumers, func(c *Consumer) bool { return list.matches.has(c) && isActive(c) }) {
 			list.VisitRemote(add)
 		}
 	}

@@ -118,9 +118,12 @@ func (cs *Consumers) BackOff(c *Consumer) {
 
 // Tick retries delivery on the queues of consumers that are backing off, and stops tracking the
 // consumers whose backoff and probation have ended. It also frees the parts of users' windows that
-// Consumer.Waste has occupied.
+// Consumer.Waste has occupied, and resumes the offers of refused messages.
 func (cs *Consumers) Tick() {
 	cs.Queues.releaseWaste()
+	for timers := &cs.Queues.refusalTimers; len(*timers) > 0 && (*timers)[0].at <= cs.Clock.Now; {
+		cs.Queues.MarkDispatchable(timers.RemoveFirst().queue)
+	}
 	cs.backingOff = slices.DeleteFunc(cs.backingOff, func(c *Consumer) bool {
 		cs.Queues.MarkDispatchable(c.Source)
 		return cs.nextBackoffChange(c) <= cs.Clock.Now
@@ -134,6 +137,9 @@ func (cs *Consumers) NextDeadline() int64 {
 	next := clock.Never
 	if len(cs.Queues.wasting) > 0 {
 		next = cs.Queues.wasting[0].wastedUntil
+	}
+	if timers := cs.Queues.refusalTimers; len(timers) > 0 {
+		next = min(next, timers[0].at)
 	}
 	for _, c := range cs.backingOff {
 		next = min(next, cs.nextBackoffChange(c))

@@ -11,9 +11,25 @@ import (
 // deferredList holds entries (stored messages) that were set aside because all consumers whose
 // filters match them were at capacity, so that they do not block entries for other consumers. They
 // take precedence over ready entries as soon as a matching consumer has capacity.
+//
+// A list with an offerKey holds refused messages instead, and only offers delivers from it.
 type deferredList struct {
 	ready.PriorityQueue
-	matches matchSet
+	offerKey
+	matches matchSet // nil if the queue has no filters
+}
+
+// deferredListFor returns q's list with the given key and matches, creating it if necessary.
+func deferredListFor(q *Queue, key offerKey, matches matchSet) *deferredList {
+	state := q.filtering.Edit()
+	for _, list := range state.deferred {
+		if list.offerKey == key && slices.Equal(list.matches, matches) {
+			return list
+		}
+	}
+	list := &deferredList{ready.NewPriorityQueue(q.ready.MaxPriority()), key, slices.Clone(matches)}
+	state.deferred = append(state.deferred, list)
+	return list
 }
 
 // matchSet is a bit set of the filters that match a message, indexed like filterState.filters.
@@ -21,6 +37,11 @@ type matchSet []byte
 
 func (matches matchSet) has(c *Consumer) bool {
 	return matches[c.filterIndex/8]>>(c.filterIndex%8)&1 != 0
+}
+
+// serves reports whether c can receive a message with these matches once it has capacity.
+func (matches matchSet) serves(c *Consumer) bool {
+	return !c.Draining && c.Concurrency > 0 && (matches == nil || matches.has(c))
 }
 
 func (matches matchSet) isEmpty() bool { return slices.Max(matches) == 0 }
@@ -55,6 +76,7 @@ func (q *Queue) requeueDeferred() {
 		}
 	}
 	q.filtering.Edit().deferred = nil
+	q.Refusals().invalidate()
 	if q.table != nil {
 		q.table.requeueSuspects(q)
 	}
@@ -80,7 +102,7 @@ func (q *Queue) deliverableCount() int {
 func (q *Queue) scanDeliverable(f func(*broker.Entry) bool) bool {
 	for _, s := range q.filtering.Get().deferred {
 		hasCapacity := func(c *Consumer) bool { return c.hasCapacity(q.table.Clock.Now) && s.matches.has(c) }
-		if s.Available() > 0 && slices.ContainsFunc(q.Consumers, hasCapacity) && !s.Scan(f) {
+		if s.Available() > 0 && !s.isRefused() && slices.ContainsFunc(q.Consumers, hasCapacity) && !s.Scan(f) {
 			return false
 		}
 	}

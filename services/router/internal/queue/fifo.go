@@ -193,6 +193,7 @@ func (q *Queue) MarkOutstanding(e *broker.Entry) {
 
 // MarkFinished records that e has left the queue permanently, and advances its group.
 func (q *Queue) MarkFinished(e *broker.Entry) {
+	q.Refusals().forget(e)
 	if !q.IsFIFO() {
 		return
 	}

@@ -163,6 +163,7 @@ func (jr *JobRouter) removeWorker(w *workers.Worker, f clientwire.FunctionSpec) 
 		if i := fq.indexOfWorker(w); i >= 0 {
 			q.detach(fq.Consumers[i])
 			fq.Consumers = slices.Delete(fq.Consumers, i, i+1)
+			q.Refusals().invalidate()
 			q.Jobs.updateActive(fq)
 		}
 		fq.countLookup()
@@ -191,6 +192,7 @@ func (jr *JobRouter) addWorker(q *Queue, fq *functionQueue, w *workers.Worker, f
 	c.FrameSubject, c.requestedConcurrency = jw.FrameSubject, f.Concurrency
 	fq.Consumers = append(fq.Consumers, c)
 	q.Consumers = append(q.Consumers, c)
+	q.Refusals().invalidate()
 	c.warnIfLimited()
 	q.Jobs.updateActive(fq)
 }

@@ -72,8 +72,8 @@ type Queue struct {
 	inheritsFIFO bool
 	// readyHasTurn is set if a deferred entry was delivered last, in a queue with groups; see prefersReady.
 	readyHasTurn bool
-	// prefetchesGroups is set once the demand on a remote broker reflects that the queue has groups.
-	prefetchesGroups bool
+	// prefetchesExtra is set once the demand on a remote broker reflects that the queue reorders its entries.
+	prefetchesExtra bool
 
 	head      ledger.Key // the entry that was next to be delivered when StalledFor last ran
 	headSince int64
@@ -83,11 +83,12 @@ type Queue struct {
 	nextInRound *Queue
 }
 
-// filterState is the part of a queue that only filters and initial delays use.
+// filterState is the part of a queue that only filters, initial delays and refusals use.
 type filterState struct {
 	filters  []*filter.Filter // the consumers' distinct filters; see rebuildFilters
 	lastDue  int64            // latest due time given to a message; see nextInitialDue
 	deferred []*deferredList  // entries whose matching consumers were at capacity
+	refusals *Refusals
 }
 
 // attach adds c to the queue, or applies its changes if it is already attached.
@@ -148,11 +149,14 @@ func (q *Queue) Demand() broker.Demand {
 		d.Window = 0
 	case q.Policy.Serial.Value, q.Policy.FIFO: // constant, because changing the prefetch can reorder messages
 		d.Window = q.FifoPrefetch()
-	case len(q.filtering.Get().filters) > 0, q.Jobs != nil, q.Policy.MaxPriority > 0, q.ready.HasGroups():
+	case len(q.filtering.Get().filters) > 0, q.Jobs != nil, q.Policy.MaxPriority > 0, q.reorders():
 		d.Window += RemotePrefetch
 	}
 	return d
 }
+
+// reorders reports whether entries can pass each other because of groups or refusals.
+func (q *Queue) reorders() bool { return q.ready.HasGroups() || q.Refusals() != nil }
 
 // MoveDemand is like Demand for a broker whose messages are being moved to another one. It does not depend
 // on the consumers. If ordered is set, messages that are not moved return to the broker in order.

@@ -1,8 +1,6 @@
 package queue
 
 import (
-	"slices"
-
 	"github.com/waybill-mq/waybill/pkg/filter"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
@@ -45,10 +43,21 @@ func (sel *Selector) DeliverNext(q *Queue) bool {
 	if q.atConcurrencyLimit() || q.Policy.LimitsConcurrency() && q.IsRecovering() {
 		return false
 	}
-	if q.ready.HasGroups() && !q.prefetchesGroups && !q.IsFIFO() {
-		q.prefetchesGroups = true
+	if q.reorders() && !q.prefetchesExtra && !q.IsFIFO() {
+		q.prefetchesExtra = true
 		sel.Jobs.UpdateDemand(q)
 	}
+	if q.Jobs != nil && q.Jobs.Definition == nil {
+		return false
+	}
+	if e := q.ready.Peek(); q.Refusals().Len() > 0 || e != nil && sel.Queues.IsRefused(e) {
+		return offers{sel, refusalsFor(q)}.deliverNext()
+	}
+	return sel.deliverUnrefused(q)
+}
+
+// deliverUnrefused is like DeliverNext, but ignores the refused messages that were set aside.
+func (sel *Selector) deliverUnrefused(q *Queue) bool {
 	if q.Jobs != nil {
 		return sel.deliverJob(q)
 	}
@@ -124,7 +133,7 @@ func (sel *Selector) deliverToMatching(q *Queue, e *broker.Entry, m *broker.Mess
 		sel.SettleFiltered(e, q)
 	default:
 		SetState(e, StateReady) // the body is loaded again before delivery
-		sel.deferEntry(q, e, matches)
+		deferredListFor(q, offerKey{}, matches).Push(e)
 	}
 	return true
 }
@@ -144,21 +153,11 @@ func (sel *Selector) matchFilters(q *Queue, d *filter.Document) matchSet {
 	return sel.matches
 }
 
-func (sel *Selector) deferEntry(q *Queue, e *broker.Entry, matches matchSet) {
-	i := slices.IndexFunc(q.filtering.Get().deferred, func(s *deferredList) bool { return slices.Equal(s.matches, matches) })
-	if i < 0 {
-		i = len(q.filtering.Get().deferred)
-		filtering := q.filtering.Edit()
-		filtering.deferred = append(filtering.deferred, &deferredList{matches: slices.Clone(matches), PriorityQueue: ready.NewPriorityQueue(q.ready.MaxPriority())})
-	}
-	q.filtering.Get().deferred[i].Push(e)
-}
-
 // nextDeferred returns a list of entries that were set aside for busy consumers, and a matching
 // consumer that now has capacity. It returns nil for both if there is no such pair.
 func (sel *Selector) nextDeferred(q *Queue, now int64) (*deferredList, *Consumer) {
 	for _, s := range q.filtering.Get().deferred {
-		if s.Available() == 0 {
+		if s.Available() == 0 || s.isRefused() {
 			continue
 		}
 		if c := q.pickMatchingConsumer(now, s.matches.has); c != nil {
@@ -172,9 +171,6 @@ func (sel *Selector) nextDeferred(q *Queue, now int64) (*deferredList, *Consumer
 // is available, and reports whether it did either.
 func (sel *Selector) deliverJob(q *Queue) bool {
 	j := q.Jobs
-	if j.Definition == nil {
-		return false
-	}
 	fq, c := j.nextDeferred(sel.Clock.Now, q.ready.HasGroups())
 	if fq == nil || hasHigherPriority(q.ready.Peek(), fq.Peek(), &q.ready) {
 		return sel.takeReadyJob(q)

@@ -88,6 +88,7 @@ type Table struct {
 	wasting       []*window                  // windows with wasted bytes, in the order of their release
 	transfers     map[*Queue]*transfer       // the queues with HoldTransfer
 	rateTimers    clock.Timers[rateTimer]
+	refusalTimers clock.Timers[refusalTimer]
 	openedAt      int64  // when this router became the shard's owner, as a clock.Clock value
 	roundFirst    *Queue // first queue of the dispatch round
 	roundLast     *Queue
@@ -197,6 +198,9 @@ func (tb *Table) Remove(q *Queue) {
 	if q.Limiter != nil {
 		q.Limiter = nil
 		tb.removeRateTimers(q)
+	}
+	if q.Refusals() != nil {
+		tb.refusalTimers.RemoveFunc(func(t refusalTimer) bool { return t.queue == q })
 	}
 	clear(q.groups) // a group may still wait for the handler of a canceled message
 	q.table = nil

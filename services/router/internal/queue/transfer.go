@@ -62,6 +62,7 @@ func (bl *Backlog) BeginTransfer(q *Queue, entries []*broker.Entry) {
 // If the message is in flight, its delivery must already refer to the ledger entry.
 func (bl *Backlog) Replace(from, to *broker.Entry) {
 	q := bl.Queues.Of(to)
+	q.Refusals().reassign(from, to)
 	if StateOf(from) != StateSettled { // its delivery was requeued during the transfer
 		bl.Unlink(from)
 	}

@@ -53,7 +53,7 @@ func (c *Consumer) isIdle() bool { return !c.Draining && c.InFlight < c.Concurre
 // are delayed or are being settled, retried or recovered.
 type Waiting struct {
 	Deliverable int // an idle consumer could receive them
-	Busy        int // they wait for a busy consumer, a limit of their group, or an earlier message of their group or unique key
+	Busy        int // they wait for a busy or compatible consumer, a limit of their group, or an earlier message of their group or unique key
 	Blocked     int // their FIFO group is blocked by a dead letter
 	Unserved    int // their function has no worker
 	Unreadable  int // their bodies are corrupt
@@ -73,7 +73,7 @@ func (q *Queue) Waiting(isOverdue func(*broker.Entry) bool) Waiting {
 		}
 	}
 	for _, list := range q.filtering.Get().deferred {
-		add(list.Available(), slices.ContainsFunc(q.Consumers, func(c *Consumer) bool { return c.isIdle() && list.matches.has(c) }))
+		add(list.Available(), !list.isRefused() && slices.ContainsFunc(q.Consumers, func(c *Consumer) bool { return c.isIdle() && list.matches.has(c) }))
 	}
 	if q.Jobs != nil {
 		for _, fq := range q.Jobs.byFunction {

@@ -291,6 +291,8 @@ func (l *lookup) describe(e *broker.Entry, done func(protocol.MessageStatus)) {
 		return
 	case isLeaving(e), queue.StateOf(e) == queue.StateRecovering:
 		s.State = protocol.MessagePending
+	case l.Table.Queues.IsRefused(e):
+		s.Reason, s.Error = protocol.ReasonIncompatible, l.Table.Queues.Of(e).Refusals().ErrorOf(e)
 	}
 	if isLeaving(e) {
 		l.Ledger.Flush()

@@ -195,5 +195,8 @@ func (sh executionShard) Obstacle(q *queue.Queue) string {
 	if stall := sh.stalls.Stall(q.Name); stall != nil {
 		return fmt.Sprintf("is stalled (%s): check `waybill queue ls`", stall.Cause)
 	}
+	if s := q.Refusals().Status(); s != nil {
+		return fmt.Sprintf("has messages that worker %s cannot decode (%s): run a worker of a compatible version", s.Worker, s.Error)
+	}
 	return ""
 }

@@ -24,8 +24,8 @@ type Token struct {
 	// Worker is the WorkerHash. It distinguishes the deliveries of a message that was requeued, which the
 	// log does not record.
 	Worker uint32
-	// Requeues counts how often that worker has requeued the message, so that it does not take the next delivery
-	// for a duplicate. The count is lost in a failover, and the next owner accepts any value.
+	// Requeues counts how often that worker has requeued the message, and how often any has refused it, so that the worker
+	// does not take the next delivery for a duplicate. The count is lost in a failover, and the next owner accepts any value.
 	Requeues uint16
 }
 

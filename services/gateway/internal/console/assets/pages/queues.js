@@ -30,6 +30,7 @@ export const queueBadges = (q) => [
   q.group_rate_limit && badge(`Limit ${q.group_rate_limit} per group`),
   q.group_concurrency > 0 && badge(`Limit ${q.group_concurrency} in flight per group`),
   q.stall && h('span', { title: q.stall.detail }, badge(`Stalled: ${q.stall.cause.replaceAll('_', ' ')}`, 'bad')),
+  q.incompatible && h('span', { title: q.incompatible.error }, badge('Incompatible messages', 'warn')),
   !q.paused && q.ready > 0 && q.consumers === 0 && badge('No consumers', 'warn'),
   q.blocked_groups > 0 && q.stall?.cause !== 'group_blocked' && badge('Blocked groups', 'bad'),
   q.partial_reason && q.stall?.cause !== 'broker_unavailable' && h('span', { title: q.partial_reason }, badge('Broker unavailable', 'bad')),
