@@ -19,15 +19,15 @@ type health struct {
 	client atomic.Pointer[client.Client] // nil while the worker starts
 }
 
-// listen serves the probes until stop is called.
+// listen serves the probes until stop is called. The end of ctx starts the drain.
 func (h *health) listen(ctx context.Context, address string, log *slog.Logger) (stop func(), _ error) {
 	listener, err := new(net.ListenConfig).Listen(ctx, "tcp", address)
 	if err != nil {
 		return nil, invalidf("failed to listen for health checks (%v): pass a free HOST:PORT to Health", err)
 	}
 	mux := http.NewServeMux()
-	mux.Handle("GET /healthz", h.probe((*client.Client).CheckLive, nil))
-	mux.Handle("GET /readyz", h.probe((*client.Client).CheckReady, errors.New("starting")))
+	mux.Handle("GET /healthz", probe(h.checkLive))
+	mux.Handle("GET /readyz", probe(func() error { return h.checkReady(ctx) }))
 	server := &http.Server{Handler: mux, ReadTimeout: 5 * time.Second, WriteTimeout: 5 * time.Second}
 	var serving sync.WaitGroup
 	serving.Go(func() {
@@ -42,13 +42,27 @@ func (h *health) listen(ctx context.Context, address string, log *slog.Logger) (
 	}, nil
 }
 
-func (h *health) probe(check func(*client.Client) error, whileStarting error) http.HandlerFunc {
+func (h *health) checkLive() error {
+	if c := h.client.Load(); c != nil {
+		return c.CheckLive()
+	}
+	return nil
+}
+
+func (h *health) checkReady(ctx context.Context) error {
+	switch c := h.client.Load(); {
+	case ctx.Err() != nil:
+		return errors.New("draining")
+	case c == nil:
+		return errors.New("starting")
+	default:
+		return c.CheckReady()
+	}
+}
+
+func probe(check func() error) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) {
-		err := whileStarting
-		if c := h.client.Load(); c != nil {
-			err = check(c)
-		}
-		if err != nil {
+		if err := check(); err != nil {
 			http.Error(w, err.Error(), http.StatusServiceUnavailable)
 			return
 		}

@@ -1,0 +1,204 @@
+package waybilltest_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/waybill-mq/waybill/cmd/waybill/waybilltest"
+	"github.com/waybill-mq/waybill/pkg/app"
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+var keepResults = client.ResultTTL(time.Hour)
+
+// newApp returns one program of the application shop.
+func newApp(t *testing.T, mesh *waybilltest.Mesh) *app.App {
+	shop := app.New("shop")
+	shop.Address = mesh.NATS
+	t.Cleanup(func() { shop.Close(context.Background()) })
+	return shop
+}
+
+func must[T any](value T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return value
+}
+
+func testContext(t *testing.T) context.Context {
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	t.Cleanup(cancel)
+	return ctx
+}
+
+func wantResult[R comparable](t *testing.T, h *app.Handle[R], want R) {
+	t.Helper()
+	if got, err := h.Result(testContext(t)); err != nil || got != want {
+		t.Errorf("got the result %v, %v; want %v", got, err, want)
+	}
+}
+
+func wantText(t *testing.T, got any, parts ...string) {
+	t.Helper()
+	for _, part := range parts {
+		if !strings.Contains(fmt.Sprint(got), part) {
+			t.Errorf("got %v, want it to contain %q", got, part)
+		}
+	}
+}
+
+func maxRetries(ctx context.Context, _ order) (int, error) { return app.Delivery(ctx).MaxRetries, nil }
+
+func TestApp_RunsCyclicPipelineWithCompletion(t *testing.T) {
+	t.Parallel()
+	mesh, ctx := waybilltest.Start(t), testContext(t)
+	shop, calls := app.New("shop"), make(chan string, 20)
+	countdown, report := app.NewStage[order](shop, "countdown"), app.NewStage[order](shop, "report")
+	countdown.Work(func(ctx context.Context, o order) error {
+		if o.ID == 0 {
+			return nil
+		}
+		return countdown.Emit(ctx, order{ID: o.ID - 1})
+	})
+	report.Work(func(context.Context, order) error { return nil })
+	for _, layer := range []string{"outer", "inner"} {
+		shop.Use(func(ctx context.Context, call app.Invocation, next func(context.Context) error) error {
+			calls <- fmt.Sprint(layer, call)
+			return next(ctx)
+		})
+	}
+	mesh.Serve(shop)
+	must(countdown.Enqueue(ctx, "run", order{ID: 1}))
+	if err := shop.CloseExecution(ctx, "run", report.OnSuccess(order{ID: 9})); err != nil {
+		t.Fatal(err)
+	}
+	wantText(t, must(shop.WaitExecution(ctx, "run")).State, "succeeded")
+	for _, call := range []string{"{shop.countdown {1}}", "{shop.countdown {0}}", "{shop.report {9}}"} {
+		wantText(t, <-calls+<-calls, "outer"+call+"inner"+call)
+	}
+}
+
+func TestApp_OptionsComeFromLatestWorker(t *testing.T) {
+	t.Parallel()
+	mesh, ctx := waybilltest.Start(t), testContext(t)
+	version := func(opts ...client.QueueOption) (*app.App, *app.ResultJob[order, int], *app.ResultStage[order, int]) {
+		shop := newApp(t, mesh)
+		job, stage := app.NewResultJob[order, int](shop.Queue("default", opts...), "send"), app.NewResultStage[order, int](shop, "parse", opts...)
+		job.Work(maxRetries)
+		stage.Work(maxRetries)
+		return shop, job, stage
+	}
+	for i, c := range []struct {
+		opts []client.QueueOption
+		want int
+	}{{[]client.QueueOption{keepResults, client.MaxRetries(7)}, 7}, {[]client.QueueOption{keepResults}, protocol.DefaultMaxRetries}} {
+		worker, _, _ := version(c.opts...)
+		mesh.Serve(worker)
+		_, job, stage := version(client.MaxRetries(1))
+		wantResult(t, must(job.Enqueue(ctx, order{})), c.want)
+		wantResult(t, must(stage.Enqueue(ctx, fmt.Sprint("run", i), order{})), c.want)
+	}
+}
+
+func TestApp_ProducerNeedsNoWorker(t *testing.T) {
+	mesh, ctx := waybilltest.Start(t), testContext(t)
+	t.Setenv("WAYBILL_NATS", mesh.NATS)
+	shop := app.New("shop")
+	shop.Namespace = "eu"
+	send := app.NewResultJob[order, int](shop.Queue("mail", keepResults, client.MaxRetries(4)), "send")
+	notify := app.NewJob[order](shop.Queue("events"), "notify")
+	first, second := must(send.Enqueue(ctx, order{}, client.UniqueKey("a"))), must(send.Enqueue(ctx, order{}, client.UniqueKey("a")))
+	if first.Duplicate || !second.Duplicate || first.ID != second.ID {
+		t.Errorf("got %+v and %+v, want a message and its duplicate", first, second)
+	}
+	cancelled := must(app.NewStage[order](shop, "parse", keepResults).Enqueue(ctx, "run", order{}))
+	if err := errors.Join(cancelled.Cancel(ctx), shop.CloseExecution(ctx, "run", notify.OnEnd(order{ID: 5}))); err != nil {
+		t.Fatal(err)
+	}
+	wantText(t, must(cancelled.Status(ctx)).State, "cancelled")
+
+	notified := make(chan order, 1)
+	notify.Work(func(_ context.Context, o order) error { notified <- o; return nil })
+	send.Work(maxRetries)
+	mesh.Serve(shop)
+	wantResult(t, send.Handle(first.ID), 4)
+	wantText(t, <-notified, "{5}")
+	wantText(t, string(must(must(shop.Client(ctx)).Call(ctx, "eu", "shop.send", nil))), "1")
+}
+
+func TestApp_HandsBackArgumentsOfAnotherVersion(t *testing.T) {
+	t.Parallel()
+	type localized struct {
+		ID     int    `json:"id"`
+		Locale string `json:"locale,omitzero"`
+	}
+	mesh, ctx := waybilltest.Start(t), testContext(t)
+	v1, v2 := newApp(t, mesh), newApp(t, mesh)
+	log := recordLog(v1)
+	app.NewResultJob[order, string](v1.Queue("default", keepResults), "send").Work(func(context.Context, order) (string, error) { return "v1", nil })
+	send := app.NewResultJob[localized, string](v2.Queue("default", keepResults), "send")
+	send.Work(func(ctx context.Context, in localized) (string, error) {
+		return fmt.Sprint(in.Locale, " on attempt ", app.Delivery(ctx).Attempt), nil
+	})
+	mesh.Serve(v1)
+	wantResult(t, must(send.Enqueue(ctx, localized{ID: 1})), "v1")
+	handle := must(send.Enqueue(ctx, localized{Locale: "de"}))
+	wantText(t, log.await(t, "handing it back"), "locale: unknown field", "job=shop.send")
+	mesh.Serve(v2)
+	wantResult(t, handle, "de on attempt 1")
+}
+
+type requiredOrder order
+
+func (o requiredOrder) Validate() error {
+	if o.ID == 0 {
+		return errors.New("id is required")
+	}
+	return nil
+}
+
+func TestApp_SeparatesMalformedFromIncompatible(t *testing.T) {
+	t.Parallel()
+	mesh, shop := waybilltest.Start(t), app.New("shop")
+	app.NewStage[requiredOrder](shop, "parse", client.IncompatibleGrace(time.Millisecond)).Work(func(context.Context, requiredOrder) error { return nil })
+	shop.Use(func(context.Context, app.Invocation, func(context.Context) error) error { panic("the middleware ran") })
+	mesh.Serve(shop)
+	c := mesh.Connect()
+	want := map[string][]string{
+		`{"id"`: {"rejected", "malformed"}, `[1]`: {"rejected", "malformed"},
+		``: {"incompatible", "id is required"}, `null`: {"incompatible", "id is required"}, `{"id":"1"}`: {"incompatible", "id: got a string"},
+	}
+	payloads := map[string]string{}
+	for payload := range want {
+		payloads[must(c.Publish(t.Context(), client.Queue("run", "shop.parse"), []byte(payload))).MessageID] = payload
+	}
+	for _, dead := range mesh.AwaitDeadLetters(len(want)) {
+		parts := want[payloads[dead.MessageID]]
+		wantText(t, dead.Reason, parts[0])
+		wantText(t, dead.Error, parts[1])
+	}
+}
+
+func TestApp_InexactResultFailsOnlyTheReader(t *testing.T) {
+	t.Parallel()
+	type inverse struct{ Ratio float64 }
+	mesh, ctx, shop := waybilltest.Start(t), testContext(t), app.New("shop")
+	invert := app.NewResultJob[order, inverse](shop.Queue("default", keepResults), "invert")
+	invert.Work(func(_ context.Context, o order) (inverse, error) { return inverse{1 / float64(o.ID)}, nil })
+	mesh.Serve(shop)
+	narrow := app.NewResultJob[order, struct{ Ratio float32 }](newApp(t, mesh).Queue("default"), "invert")
+	for id, want := range map[int]string{0: "Ratio: JSON has no NaN or infinity", 3: "Ratio: float32 cannot hold"} {
+		handle := must(narrow.Enqueue(ctx, order{ID: id}))
+		_, err := handle.Result(ctx)
+		wantText(t, err, want)
+		if got := must(handle.Status(ctx)); got.State != protocol.MessageSucceeded || got.Attempt != 1 {
+			t.Errorf("got %+v, want success on attempt 1", got)
+		}
+	}
+}

@@ -1,0 +1,81 @@
+package app_test
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/waybill-mq/waybill/pkg/app"
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// The tests that need a mesh are in cmd/waybill/waybilltest, because this module cannot depend on the server.
+
+func ignore(context.Context, Invoice) error { return nil }
+
+func wantError(t *testing.T, err error, code protocol.Code, text string) {
+	t.Helper()
+	if protocol.CodeOf(err) != code || !strings.Contains(err.Error(), text) {
+		t.Errorf("got %v, want %s with %q", err, code, text)
+	}
+}
+
+func TestDeclaration_ErrorFailsRunAndEnqueue(t *testing.T) {
+	for want, declare := range map[string]func(*app.App){
+		"the name is taken":     func(a *app.App) { app.NewJob[Invoice](a.Queue("other"), "send") },
+		"both the options":      func(a *app.App) { a.Queue("mail", client.MaxRetries(6)) },
+		"invalid max_retries":   func(a *app.App) { app.NewStage[Invoice](a, "parse", client.MaxRetries(0)) },
+		"retention applies":     func(a *app.App) { a.Queue("other", client.RetainForever()) },
+		"use a struct":          func(a *app.App) { app.NewStage[string](a, "parse") },
+		"the handler is nil":    func(a *app.App) { app.NewStage[Invoice](a, "parse").Work(nil) },
+		"invalid concurrency 0": func(a *app.App) { app.NewStage[Invoice](a, "parse").Work(ignore, app.Concurrency(0)) },
+	} {
+		a := app.New("shop")
+		job := app.NewJob[Invoice](a.Queue("mail", client.MaxRetries(5)), "send")
+		declare(a)
+		_, err := job.Enqueue(t.Context(), Invoice{Order: 1})
+		wantError(t, err, protocol.CodeInvalidArgs, want)
+		wantError(t, a.Run(t.Context()), protocol.CodeInvalidArgs, want)
+	}
+	wantError(t, app.New("my.shop").Run(t.Context()), protocol.CodeInvalidName, "my.shop")
+}
+
+func TestRun_RefusesInvalidSettings(t *testing.T) {
+	a := app.New("shop")
+	app.NewStage[Invoice](a, "external")
+	wantError(t, a.Run(t.Context()), protocol.CodeInvalidArgs, "no handlers")
+	app.NewStage[Invoice](a, "parse").Work(ignore)
+	wantError(t, a.Run(t.Context(), app.Only("parse", "external")), protocol.CodeInvalidArgs, "shop.external")
+	wantError(t, a.Run(t.Context(), app.Health("8080")), protocol.CodeInvalidArgs, "HOST:PORT")
+	t.Setenv("NATS_NKEY", "missing.nk")
+	wantError(t, a.Run(t.Context()), protocol.CodeInvalidArgs, "missing.nk")
+	t.Setenv("WAYBILL_USER", "No One")
+	wantError(t, a.Run(t.Context()), protocol.CodeInvalidName, "No One")
+}
+
+func TestSend_RefusesInvalidArgumentsWithoutConnecting(t *testing.T) {
+	_, err := send.Enqueue(t.Context(), Invoice{})
+	wantError(t, err, protocol.CodeInvalidArgs, "order is required")
+	_, err = crawl.Message("run", Page{URL: "\xff"})
+	wantError(t, err, protocol.CodeInvalidArgs, "url: the string is not valid UTF-8")
+	wantError(t, shop.CloseExecution(t.Context(), "run", send.OnEnd(Invoice{})), protocol.CodeInvalidArgs, "order is required")
+	wantError(t, crawl.Emit(t.Context(), Page{}), protocol.CodeUnsupported, "use Enqueue")
+}
+
+func TestEnqueueTx_InsertsQualifiedRow(t *testing.T) {
+	var row string
+	tx := app.Tx(func(_ context.Context, _ string, columns ...any) (int, error) {
+		row = fmt.Sprintf("%s", columns[:5])
+		return 1, nil
+	})
+	handle, err := send.EnqueueTx(t.Context(), tx, Invoice{Order: 7}, client.MessageGroup("acme"))
+	if want := `[/jobs/shop.mail default shop.send {"order":7} acme]`; err != nil || row != want || !strings.HasPrefix(handle.ID, "job.shop.mail.") {
+		t.Errorf("got the row %s, %+v and %v; want %s and a handle", row, handle, err, want)
+	}
+	_, err = crawl.EnqueueTx(t.Context(), tx, "run", Page{URL: "a"})
+	if want := `[/queue/run/shop.crawl   {"url":"a","depth":0} ]`; err != nil || row != want {
+		t.Errorf("got the row %s and %v, want %s", row, err, want)
+	}
+}

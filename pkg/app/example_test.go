@@ -1,0 +1,118 @@
+package app_test
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"log"
+	"log/slog"
+	"os"
+	"text/template"
+	"time"
+
+	"github.com/waybill-mq/waybill/pkg/app"
+	"github.com/waybill-mq/waybill/pkg/client"
+)
+
+type Invoice struct {
+	Order  int    `json:"order"`
+	Locale string `json:"locale,omitzero"`
+}
+
+func (in Invoice) Validate() error {
+	if in.Order == 0 {
+		return errors.New("order is required")
+	}
+	return nil
+}
+
+type Page struct {
+	URL   string `json:"url"`
+	Depth int    `json:"depth"`
+}
+
+var (
+	shop  = app.New("shop")
+	send  = app.NewJob[Invoice](shop.Queue("mail", client.MaxRetries(5)), "send")
+	crawl = app.NewStage[Page](shop, "crawl", client.Timeout(time.Minute))
+)
+
+func ExampleApp_Run() {
+	shop := app.New("shop")
+	send := app.NewJob[Invoice](shop.Queue("mail", client.MaxRetries(5)), "send")
+	send.Work(func(ctx context.Context, in Invoice) error {
+		app.Logger(ctx).Info("sending an invoice", "order", in.Order)
+		return nil
+	})
+	if err := shop.Run(context.Background(), app.Health(":8080")); err != nil {
+		log.Fatal(err)
+	}
+}
+
+// This program has no handler for the job, so its worker can be written in any language.
+func ExampleNewResultJob() {
+	ctx := context.Background()
+	render := app.NewResultJob[Invoice, []byte](shop.Queue("pdf", client.ResultTTL(time.Hour)), "render")
+	handle, err := render.Enqueue(ctx, Invoice{Order: 7}, client.UniqueKey("invoice-7"))
+	if err != nil {
+		log.Fatal(err)
+	}
+	pdf, err := handle.Result(ctx) // in another process: render.Handle(handle.ID).Result(ctx)
+	log.Println(len(pdf), err)
+}
+
+// A stage can emit to any stage, including itself.
+func ExampleResultStage_Emit() {
+	crawl.Work(func(ctx context.Context, page Page) error {
+		if page.Depth == 3 {
+			return nil
+		}
+		return crawl.Emit(ctx, Page{URL: page.URL + "/next", Depth: page.Depth + 1})
+	})
+}
+
+func ExampleApp_CloseExecution() {
+	ctx := context.Background()
+	if _, err := crawl.Enqueue(ctx, "run-1", Page{URL: "https://example.com"}); err != nil {
+		log.Fatal(err)
+	}
+	if err := shop.CloseExecution(ctx, "run-1", send.OnSuccess(Invoice{Order: 7})); err != nil {
+		log.Fatal(err)
+	}
+	status, err := shop.WaitExecution(ctx, "run-1")
+	log.Println(status.State, err)
+}
+
+func ExampleSetup() {
+	var letter *template.Template
+	load := func(context.Context) (err error) {
+		letter, err = template.ParseFiles("invoice.tmpl")
+		return err
+	}
+	write := func(_ context.Context, in Invoice) error { return letter.Execute(os.Stdout, in) }
+	send.Work(write, app.Setup(load), app.Concurrency(1))
+}
+
+func ExampleTx() {
+	var tx *sql.Tx // the transaction that stores the order
+	if _, err := send.EnqueueTx(context.Background(), app.Tx(tx.ExecContext), Invoice{Order: 7}); err != nil {
+		log.Fatal(err)
+	}
+}
+
+func ExampleApp_Use() {
+	shop.Use(func(ctx context.Context, _ app.Invocation, next func(context.Context) error) error {
+		start := time.Now()
+		err := next(ctx)
+		app.Logger(ctx).Info("handled", "duration", time.Since(start), "error", err)
+		return err
+	})
+}
+
+func ExampleLogHandler() {
+	slog.SetDefault(slog.New(app.LogHandler(slog.NewJSONHandler(os.Stderr, nil))))
+	send.Work(func(ctx context.Context, _ Invoice) error {
+		slog.InfoContext(ctx, "sending an invoice") // has job, message_id and trace_id
+		return nil
+	})
+}
