@@ -57,9 +57,9 @@ func TestGo_QuickStartRunsInNewModule(t *testing.T) {
 	cmd := shell("exec " + start)
 	cmd.Env = append(cmd.Env, "WAYBILL_NATS="+m.URL)
 	p := harness.Program(t, "quickstart", cmd)
-	p.AwaitOutput(regexp.MustCompile("shipped order 7 on attempt 1 of 3"))
-	p.AwaitOutput(regexp.MustCompile("shipped order 8 on attempt 2 of 3"))
-	m.AwaitDead("run-1", "orders", 1)
+	p.AwaitOutput(regexp.MustCompile("shipped order 7 on attempt 1 of 5"))
+	p.AwaitOutput(regexp.MustCompile("shipped order 8 on attempt 2 of 5"))
+	harness.Await(t, "the empty order's dead letter", func() bool { return len(m.DeadLetters("/jobs/shop.default")) == 1 })
 	stopProgram(t, p)
 	if n := m.Stats()["registry"].Gauges["workers"]; n != 0 {
 		t.Errorf("got %v registered workers after the exit, want 0", n)

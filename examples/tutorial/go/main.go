@@ -1,63 +1,60 @@
-// Command wordcount runs a pipeline's workers or, given an id and files, one execution of it.
+// Command wordcount is the worker of a pipeline that counts the words of files.
 package main
 
 import (
-	"cmp"
 	"context"
-	"errors"
+	"fmt"
 	"log"
 	"os"
-	"os/signal"
-	"syscall"
-	"time"
+	"path/filepath"
+	"strings"
 
+	"github.com/waybill-mq/waybill/pkg/app"
 	"github.com/waybill-mq/waybill/pkg/client"
 )
 
+type batch struct{ Files []string }
+type document struct{ File, Out string }
+
 func main() {
-	log.SetFlags(0)
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	defer stop()
-	c, err := client.Connect(ctx, cmp.Or(os.Getenv("WAYBILL_NATS"), "nats://127.0.0.1:4222"))
-	if err != nil {
+	wordcount := app.New("wordcount")
+	split := app.NewStage[batch](wordcount, "split")
+	count := app.NewStage[document](wordcount, "count", client.MaxRetries(2))
+	total := app.NewStage[struct{}](wordcount, "total")
+
+	split.Work(func(ctx context.Context, in batch) error {
+		dir := app.Delivery(ctx).Execution
+		for i, file := range in.Files {
+			if err := count.Emit(ctx, document{file, fmt.Sprintf("%s/%d.count", dir, i)}); err != nil {
+				return err
+			}
+		}
+		return os.MkdirAll(dir, 0o750)
+	})
+	count.Work(func(_ context.Context, in document) error {
+		text, err := os.ReadFile(in.File)
+		if err != nil {
+			return err
+		}
+		return os.WriteFile(in.Out, fmt.Append(nil, len(strings.Fields(string(text)))), 0o600)
+	})
+	total.Work(func(ctx context.Context, _ struct{}) error {
+		dir := app.Delivery(ctx).Execution
+		parts, _ := filepath.Glob(dir + "/*.count") // the pattern is valid
+		var sum, words int
+		for _, part := range parts {
+			text, err := os.ReadFile(part)
+			if err != nil {
+				return err
+			}
+			if _, err := fmt.Sscan(string(text), &words); err != nil {
+				return client.Reject(err) // a retry would fail too
+			}
+			sum += words
+		}
+		return os.WriteFile(dir+"/total", fmt.Appendln(nil, sum, "words"), 0o600)
+	})
+	if err := wordcount.Run(context.Background()); err != nil {
 		log.Fatal(err)
 	}
-	if len(os.Args) == 1 {
-		err = work(ctx, c)
-	} else {
-		err = start(ctx, c, os.Args[1], os.Args[2:])
-	}
-	if err := errors.Join(err, c.Close(context.Background())); err != nil {
-		log.Fatal(err)
-	}
-}
-
-func work(ctx context.Context, c *client.Client) error {
-	if _, err := split.WorkAll(ctx, c, splitFiles); err != nil {
-		return err
-	}
-	// Three failed attempts make a dead letter.
-	_, err := count.WorkAll(ctx, c, countWords, client.MaxRetries(3), client.Backoff(500*time.Millisecond))
-	if err != nil {
-		return err
-	}
-	if _, err := c.WorkAll(ctx, "total", addCounts); err != nil {
-		return err
-	}
-	<-ctx.Done()
-	return nil
-}
-
-func start(ctx context.Context, c *client.Client, run string, files []string) error {
-	if _, err := split.Publish(ctx, c, run, files); err != nil {
-		return err
-	}
-	if _, err := c.CloseExecution(ctx, run, client.OnSuccess(client.Queue(run, "total"), nil)); err != nil {
-		return err
-	}
-	status, err := c.WaitExecution(ctx, run)
-	if err == nil {
-		log.Println(run, status.State)
-	}
-	return err
 }

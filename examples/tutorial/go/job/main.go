@@ -1,41 +1,47 @@
-// Command job serves a job, enqueues it and prints its result.
+// Command job runs a worker or, given a text, enqueues a job and prints its result.
 package main
 
 import (
-	"cmp"
 	"context"
 	"log"
 	"os"
 	"strings"
 	"time"
 
+	"github.com/waybill-mq/waybill/pkg/app"
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/typed"
 )
 
 type input struct {
 	Text string `json:"text"`
 }
 
-const countWords typed.Function[input, int] = "count_words"
+var (
+	texts      = app.New("texts")
+	queue      = texts.Queue("default", client.ResultTTL(time.Hour))
+	countWords = app.NewResultJob[input, int](queue, "count_words")
+)
 
 func main() {
-	ctx := context.Background()
-	c := must(client.Connect(ctx, cmp.Or(os.Getenv("WAYBILL_NATS"), "nats://127.0.0.1:4222")))
-	defer c.Close(ctx)
-
-	must(c.Define(ctx, "texts", client.ResultTTL(time.Hour)))
-	must(countWords.Handle(ctx, c, func(_ context.Context, in input) (int, error) {
+	countWords.Work(func(_ context.Context, in input) (int, error) {
 		return len(strings.Fields(in.Text)), nil
-	}))
-
-	receipt := must(countWords.Enqueue(ctx, c, "texts", input{"to be or not to be"}))
-	log.Printf("%s words", must(c.WaitResult(ctx, receipt.Handle)))
-}
-
-func must[T any](value T, err error) T {
-	if err != nil {
+	})
+	if err := run(context.Background()); err != nil {
 		log.Fatal(err)
 	}
-	return value
+}
+
+func run(ctx context.Context) error {
+	if len(os.Args) == 1 {
+		return texts.Run(ctx)
+	}
+	handle, err := countWords.Enqueue(ctx, input{Text: os.Args[1]})
+	if err != nil {
+		return err
+	}
+	words, err := handle.Result(ctx)
+	if err == nil {
+		log.Println(words, "words")
+	}
+	return err
 }
