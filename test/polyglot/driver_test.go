@@ -23,6 +23,9 @@ func TestMain(m *testing.M) {
 	if os.Getenv(goDriverEnv) != "" {
 		os.Exit(goDriverMain())
 	}
+	if os.Getenv(goShopEnv) != "" {
+		os.Exit(goShopMain())
+	}
 	harness.Main(m)
 }
 
