@@ -117,22 +117,20 @@ func TestRun_TimeoutRecordsStack(t *testing.T) {
 	mesh, ctx, shop := waybilltest.Start(t), testContext(t), app.New("shop")
 	log, release := recordLog(shop), make(chan struct{})
 	defer close(release)
-	queue := shop.Queue("default", client.Timeout(500*time.Millisecond), client.MaxRetries(1))
+	queue := shop.Queue("default", keepResults, client.Timeout(500*time.Millisecond), client.MaxRetries(1))
 	polite, hung := app.NewJob[order](queue, "polite"), app.NewJob[order](queue, "hung")
 	polite.Work(awaitCancellation)
 	hung.Work(func(context.Context, order) error { awaitRelease(release); return nil }, app.Concurrency(1))
 	mesh.Serve(shop, app.Health("127.0.0.1:0"))
 	probe := log.prober(t)
 	wantText(t, probe("/readyz"), "200 ok")
-	must(polite.Enqueue(ctx, order{}))
-	must(hung.Enqueue(ctx, order{}))
-	for _, dead := range mesh.AwaitDeadLetters(2) {
-		wantText(t, dead.Reason, "timeout")
-		if dead.Function == "shop.hung" {
-			wantText(t, dead.Stack, "awaitRelease")
-		} else {
-			wantText(t, dead.Stack, "awaitCancellation")
-		}
+	for function, handle := range map[string]*app.Handle[app.NoResult]{
+		"awaitCancellation": must(polite.Enqueue(ctx, order{})),
+		"awaitRelease":      must(hung.Enqueue(ctx, order{})),
+	} {
+		_, err := handle.Result(ctx)
+		wantText(t, err, "dead-lettered (timeout)")
+		wantText(t, must(handle.Status(ctx)).Stack, function)
 	}
 	wantText(t, log.await(t, "handler failed"), "context deadline exceeded")
 	wantText(t, probe("/healthz"), "503", "all handlers of shop.hung")
