@@ -253,3 +253,10 @@ def test_application_is_named_after_project(monkeypatch):
         pytest.raises(ImproperlyConfigured, waybill.django.get_app).match("'application'")
         monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "blog.settings.production")
         assert [waybill.django.get_app(alias).name for alias in ("default", "bulk")] == ["blog", "blog-bulk"]
+
+
+def test_worker_refuses_group_field_that_no_task_has(monkeypatch):
+    monkeypatch.setattr("waybill.django._backend._tasks", {"group": group})  # the task variadic accepts any name
+    options = {"application": "typo", "queue_options": {"default": {"group_field": "tennant"}}}
+    with override_settings(TASKS={"default": BACKEND | {"OPTIONS": options}}):
+        pytest.raises(ImproperlyConfigured, waybill.django.get_app).match("tennant")
