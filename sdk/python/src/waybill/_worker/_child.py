@@ -49,6 +49,7 @@ class Target(NamedTuple):
     """The application as `MODULE:NAME`."""
     labels: Collection[str]
     """The handlers that the process runs."""
+    has_hook: bool
     forwards_spans: bool
     """Whether the worker exports the spans of its processes."""
 

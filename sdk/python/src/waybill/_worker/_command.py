@@ -167,7 +167,8 @@ def _run(flags: argparse.Namespace) -> None:
             limits = Limits(kill_after, flags.max_runs or 0, (flags.max_memory or 0) << 20)
             on_span = _telemetry.export(app)
             for members, size in _groups.partition(handlers, concurrency):
-                target = Target(flags.app, [handler._label for handler in members], on_span is not None)
+                labels, has_hook = [handler._label for handler in members], members[0]._hook is not None
+                target = Target(flags.app, labels, has_hook, forwards_spans=on_span is not None)
                 pool = stack.enter_context(contextlib.closing(Pool(target, size, limits, on_span)))
                 health.groups.append(_groups.Pooled(members, size, pool))
         # Handlers publish through the application's own client, which must outlast this one.

@@ -37,7 +37,8 @@ _MIN_BACKOFF, _MAX_BACKOFF = 1, 30
 _READ_BYTES = 64 << 10
 _WAIT_TIMEOUT = 1.2  # for an idle process; a line declines a delivery that has not begun after 1 s
 _START_TIMEOUT = 10  # after which a process that has not started its handler uses up the timeout
-_MIN_LOAD_TIMEOUT = 30  # for a replacement process to load the application and run its set-up hook
+_MIN_LOAD_TIMEOUT = 30  # for a replacement process to load the application
+_MIN_HOOK_TIMEOUT = 600  # replaces it, because a hook may have to download what the first process found in a cache
 _REAP_TIMEOUT = 2  # for the pool library to notice that a process has exited
 _EXIT_TIMEOUT = 6  # a process gives its exit handlers 5 s
 
@@ -168,7 +169,7 @@ class Process:
         try:
             data = self._socket.recv(_READ_BYTES)
         except BlockingIOError:
-            return None
+            return
         except OSError:
             data = b""
         if not data:
@@ -177,7 +178,7 @@ class Process:
         received, start = self._received, _child.LENGTH.size
         received += data
         if len(received) < start or len(received) < start + _child.LENGTH.unpack_from(received)[0]:
-            return None
+            return
         reply: _child.Reply = pickle.loads(received[start:])
         received.clear()
         if 0 < self._limits.max_runs <= self._runs or 0 < self._limits.max_bytes < reply.peak_bytes:
@@ -348,12 +349,13 @@ class Pool:
     def _keep(self, started: Future[None]) -> None:
         """Start a process, and replace it whenever it exits."""
         backoff = _MIN_BACKOFF
+        min_load_timeout = _MIN_HOOK_TIMEOUT if self._target.has_hook else _MIN_LOAD_TIMEOUT
         load_timeout: float | None = None
         while not self._closing.is_set():
             launched_at = monotonic()
             try:
                 with self._launch(load_timeout) as process:
-                    load_timeout = max(_MIN_LOAD_TIMEOUT, 4 * (monotonic() - launched_at))
+                    load_timeout = max(min_load_timeout, 4 * (monotonic() - launched_at))
                     if not started.done():
                         started.set_result(None)
                     self._failing.discard(started)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import pickle
+import warnings
 from collections.abc import Callable, Iterable
 
 from opentelemetry import trace
@@ -53,6 +54,7 @@ class _Forwarder(SpanProcessor):
 
     def on_end(self, span: ReadableSpan) -> None:
         if os.getpid() != self._pid:  # the writes of a forked child could interleave with its parent's
+            warnings.warn("a forked process cannot export spans: install your own tracer provider", stacklevel=1)
             return
         try:
             self._send(_encode(span))
