@@ -14,7 +14,7 @@ from opentelemetry import trace
 
 import waybill
 
-app = waybill.App()
+app = waybill.App("jobs")
 once = {"result_ttl": 600, "max_retries": 1}
 leaked = []
 

@@ -59,12 +59,12 @@ def test_failure_affects_only_its_own_message(worker):
     assert death(jobs.crash.enqueue(1, hard=False)).error == "SystemExit: 1"
     failed = death(jobs.fail.enqueue("error"))
     assert (failed.reason, failed.error, "Traceback" in failed.stack) == ("failed", "ValueError: no luck", True)
-    program.expect("handler failed: function=fail ")
+    program.expect("handler failed: function=jobs.fail ")
     assert death(jobs.fail.enqueue("reject")).reason == "rejected"
     snoozed = jobs.fail.enqueue("snooze")
     until(lambda: snoozed.status().state == "delayed")
     pytest.raises(waybill.ResultNotKept, jobs.fail.enqueue("object").result, TIMEOUT)
-    assert jobs.app.client.call("default", "compute", '{"seconds": 0}', timeout=TIMEOUT) == b"null"
+    assert jobs.app.client.call("default", "jobs.compute", '{"seconds": 0}', timeout=TIMEOUT) == b"null"
     for _ in range(3):  # as if the kernel had run out of memory
         os.kill(jobs.pid.enqueue().result(TIMEOUT), signal.SIGKILL)
 

@@ -322,8 +322,10 @@ class Pool:
             self._idle.popleft()
         loop = self._io.loop
         if not self._idle:
+            # A hook can take minutes, so deliveries go to other workers at once.
+            wait_timeout = 0 if self._target.has_hook and self.is_loading else _WAIT_TIMEOUT
             # Only a direct call has a deadline before it begins.
-            patience = _WAIT_TIMEOUT if run.deadline == math.inf else run.deadline - monotonic()
+            patience = wait_timeout if run.deadline == math.inf else run.deadline - monotonic()
             self._waiting[run] = label, loop.call_later(patience, self._give_up, run)
         elif self._idle[0].begin(label, run):
             self._idle.popleft()
