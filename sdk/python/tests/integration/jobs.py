@@ -94,3 +94,8 @@ def relay(hops: int) -> str:
     elif hops:
         relay.enqueue(waybill.current_delivery().execution, 0)  # allowed although the execution is closed
     return f"{trace.get_current_span().get_span_context().trace_id:032x}"
+
+
+@app.job()
+def signal_own_thread() -> None:
+    signal.raise_signal(signal.SIGTERM)

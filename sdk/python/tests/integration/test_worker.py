@@ -115,6 +115,12 @@ def test_shutdown_finishes_one_handler_and_requeues_other(worker, tmp_path, flag
     assert slow.result(TIMEOUT) == 1
 
 
+def test_signal_that_another_thread_receives_stops_worker(worker):
+    program = worker("jobs", "--in-process")
+    jobs.signal_own_thread.enqueue()
+    assert program.wait(TIMEOUT) == 0
+
+
 def test_handler_process_dies_with_worker(worker, tmp_path):
     program, handle = worker("jobs", "--concurrency=1"), jobs.hold.enqueue(tmp_path / "never")
     pid = until(lambda: handle.status().progress)

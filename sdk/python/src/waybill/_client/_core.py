@@ -231,6 +231,7 @@ class BlockingWaiter(Waiter):
 
     async def result(self, future: concurrent.futures.Future[T]) -> T:
         try:
+            _signals.wait_first([future])
             return future.result()
         finally:
             future.cancel()  # takes effect only after an interruption such as Ctrl-C

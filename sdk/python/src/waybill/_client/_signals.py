@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import concurrent.futures
 import os
 import signal
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Collection
+from concurrent.futures import FIRST_COMPLETED, Future
+from typing import Any
 
 _SIGNALS = signal.SIGINT, signal.SIGTERM
+_WAKE_INTERVAL = 0.1
 
 _restorers: list[Callable[[], None]] = []
 _forking = threading.local()
@@ -27,6 +31,17 @@ def install(handler: Callable[..., object]) -> Callable[[], None]:
     for number in _SIGNALS:
         signal.signal(number, handler)
     return restore
+
+
+def wait_first(futures: Collection[Future[Any]]) -> Future[Any]:
+    """Return the first future that is done, and let the installed handlers run meanwhile.
+
+    Any thread can receive a signal. Python runs its handler on the main thread, but does not wake that thread.
+    """
+    interval = _WAKE_INTERVAL if _restorers and threading.current_thread() is threading.main_thread() else None
+    while True:
+        if done := concurrent.futures.wait(futures, interval, FIRST_COMPLETED).done:
+            return done.pop()
 
 
 def _block() -> None:

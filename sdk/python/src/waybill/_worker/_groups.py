@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import concurrent.futures
 import functools
 import threading
 from collections.abc import Callable, Collection, Coroutine, Iterator, Sequence
@@ -13,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from waybill._application import _setup
 from waybill._application._app import App, Declared
+from waybill._client import _signals
 from waybill._client._client import SyncClient
 from waybill._client._executor import Executor, Remote
 from waybill._wire._concurrency import run_inline
@@ -126,7 +126,7 @@ def serve(app: App, client: SyncClient, groups: Sequence[Group]) -> None:
     for group in groups:
         loading |= dict.fromkeys(group.start(core.runtime.executor), group)
     while loading:
-        done = next(concurrent.futures.as_completed([*loading, core.closed]))
+        done = _signals.wait_first([*loading, core.closed])
         if core.is_closing:  # the signal may also have ended a process that was starting
             raise closed()
         done.result()
