@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -23,22 +24,21 @@ func TestApp_ProducerEnqueuesBeforeAnyWorker(t *testing.T) {
 	sdk := filepath.Join(filepath.Dir(harness.TypeScript(t, typescriptDriverSource)), "..", "src", "index.js")
 	for queue, cmd := range map[string]*exec.Cmd{
 		"python": harness.PythonSDK(t, "-c", `import waybill
-waybill.App().job(name="f", queue="python", group_field="id", max_priority=5)(lambda id: None).enqueue(1)`),
-		"typescript": exec.Command("node", "--input-type=module", "-e", `const app = (await import(process.argv[1])).createApp();
+waybill.App("shop").job(name="f", queue="python", group_field="id", max_priority=5)(lambda id: None).enqueue(1)`),
+		"typescript": exec.Command("node", "--input-type=module", "-e", `const app = (await import(process.argv[1])).createApp("shop");
 await app.job("f", { queue: "typescript", groupField: "id", maxPriority: 5 }, () => {}).enqueue({ id: 1 });
 await app.close();`, sdk),
 	} {
 		cmd.Env = append(cmd.Environ(), "WAYBILL_NATS="+m.NATS(), "NATS_NKEY="+producer.NKey, "NATS_CA="+producer.CA)
 		runToEnd(t, cmd)
-		c, err := client.Connect(t.Context(), m.NATS(), client.Auth(m.Admin.Auth))
+		report, err := mesh.Request[wire.OptionsReport](t.Context(), m.Connect(t, m.Admin), wire.OpQueueOptions.Subject, wire.OptionsRequest{Queue: "shop." + queue})
 		if err != nil {
 			t.Fatal(err)
 		}
-		if changed, err := c.Define(t.Context(), queue, client.GroupField("id"), client.MaxPriority(5)); changed || err != nil {
-			t.Errorf("%s: got changed %t and %v, want a queue with the declared options", queue, changed, err)
-		}
-		if err := c.Close(t.Context()); err != nil {
-			t.Error(err)
+		for option, want := range (object{"group_field": "id", "max_priority": 5.0}) {
+			if got := report.Options[option]; got.Value != want || got.Source != "declaration" {
+				t.Errorf("%s: got the %s %+v, want the declared value %v", queue, option, got, want)
+			}
 		}
 	}
 }
