@@ -584,6 +584,7 @@ components:
         name: {type: string, maxLength: 256, description: "A human-readable name, such as host/program. It identifies the owner of an observer."}
         namespace: {type: string, pattern: "^[A-Za-z0-9_-]{1,64}$", description: "The namespace of the worker name.", default: default}
         sdk: {type: string, maxLength: 256}
+        application: {$ref: "#/components/schemas/Application"}
         liveness_timeout_ms: {type: integer, minimum: 0, description: "How long the worker may be silent or disconnected: from 15000 to the mesh's max_liveness_timeout_ms. 0 means unset."}
         revision: {type: integer, minimum: 0, description: "Must increase with each registration request, including retries."}
         frames: {type: boolean, description: "Whether the worker accepts frames, which batch deliveries. They arrive on the reply's `deliver` subject."}
@@ -688,12 +689,21 @@ components:
         poll_interval_ms: {type: integer, minimum: 0, description: Has no effect.}
         redeliver_on_engine_restart: {type: boolean, description: Has no effect.}
 
+    Application:
+      type: object
+      required: [name, uptime_ms]
+      properties:
+        name: {type: string, pattern: "^[A-Za-z0-9_-]{1,64}$"}
+        uptime_ms: {type: integer, minimum: 0, description: "The time since the worker started. The live worker that started last applies."}
+        queues: {type: object, description: "Complete queue options by APPLICATION.NAME or */APPLICATION.NAME. An omitted option has its default."}
+
     DefineRequest:
       type: object
       required: [queue]
       properties:
         queue: {type: string, description: "NAME, EXECUTION/ROUTE, */ROUTE, TOPIC::observer:ID or TOPIC::@GROUP."}
         options: {type: object, description: Queue options by name. An omitted option keeps its value; null resets it.}
+        application: {type: string, description: "Stores the options as this application's first declaration, and changes no existing queue."}
         config: {description: A QueueDefinition instead of options. An omitted field keeps its value; null resets it to the default.}
 
     DefineReply:

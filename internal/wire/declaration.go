@@ -95,6 +95,19 @@ func OverrideDeclared(declared, overrides protocol.QueueOptions) protocol.QueueO
 // a later one: ConfigChanged → protocol.Empty.
 const VerbAwaitDefinitions = "await-definitions"
 
+// VerbFence is the verb of a FenceRequest.
+const VerbFence = "fence"
+
+// FenceRequest makes a router shard refuse publishes to a named queue or a stage, so that it stays empty until its
+// ordering has changed. The fence ends when the shard applies a later configuration than Revision, with a request that
+// has the same ID and Release, or after 5 s.
+type FenceRequest struct {
+	ID       string `json:"id"`
+	Key      string `json:"key"` // as in Declarations
+	Revision uint64 `json:"revision"`
+	Release  bool   `json:"release,omitempty"`
+}
+
 // OptionSource is the layer that an option's value comes from.
 type OptionSource string
 

@@ -74,7 +74,7 @@ const (
 	// LimitObservers counts the queues of observers and consumer groups that the user has subscribed
 	// to, for as long as they receive their topic or hold messages.
 	LimitObservers Limit = "observers"
-	LimitQueues    Limit = "queues" // named queues that the user has created
+	LimitQueues    Limit = "queues" // named queues and declared stages that the user has created
 	// LimitRoutes counts the routes on which the user's workers have set queue options, until those are deleted.
 	LimitRoutes Limit = "routes"
 	// LimitInFlightMiB is the size, in MiB, of the unfinished deliveries from one router shard to the

@@ -147,7 +147,7 @@ var operationAccess = map[string]string{
 	"show-execution-status": "any", "close-execution": "producer", "cancel-execution": "producer",
 	"show-message-status": "any", "cancel-by-handle": "producer",
 
-	"define-job-queue": "producer",
+	"define-job-queue": "worker",
 	"define-queue":     "producer",
 
 	"list-queues": "viewer", "list-job-queues": "viewer", "show-job-queue": "viewer", "list-executions": "viewer",
@@ -156,7 +156,7 @@ var operationAccess = map[string]string{
 	"list-subscriptions": "viewer", "list-workers": "viewer", "list-observers": "viewer", "show-observer": "viewer",
 	"list-functions": "viewer", "list-brokers": "viewer", "stats": "viewer", "ready": "viewer", "reconcile": "viewer",
 	"peek-queue": "viewer", "list-messages": "viewer", "show-queue-latency": "viewer", "list-webhooks": "viewer", "show-webhook": "viewer",
-	"show-cluster": "viewer", "show-upgrade": "viewer",
+	"show-queue-options": "viewer", "show-cluster": "viewer", "show-upgrade": "viewer",
 
 	"list-tasks": "viewer", "show-task": "viewer",
 	"edit-dead-letter": "operator", "import-dead-letters": "operator",

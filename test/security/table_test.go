@@ -41,7 +41,7 @@ var endpoints = map[audience][]string{
 	},
 	viewers: {
 		"wb.v1.stats", "wb.v1.ready", "wb.v1.storage", "wb.v1.cluster.status", "wb.v1.upgrade.status",
-		"wb.v1.registry.workers", "wb.v1.registry.subscriptions", "wb.v1.registry.functions", "wb.v1.registry.policy",
+		"wb.v1.registry.workers", "wb.v1.registry.subscriptions", "wb.v1.registry.functions", "wb.v1.registry.policy", "wb.v1.registry.queue.options",
 		"wb.v1.registry.observers", "wb.v1.registry.config", "wb.v1.registry.config.history", "wb.v1.registry.definitions",
 		"wb.v1.registry.schedules",
 		"wb.v1.router.executions", "wb.v1.router.queues", "wb.v1.router.history", "wb.v1.router.brokers",
@@ -83,6 +83,7 @@ var endpoints = map[audience][]string{
 		"wb.v1.router.shard.*.sync-worker", "wb.v1.router.shard.*.configure",
 		"wb.v1.router.shard.*.pause", "wb.v1.router.shard.*.resume", "wb.v1.router.shard.*.peek", "wb.v1.router.shard.*.running", "wb.v1.router.shard.*.purge", "wb.v1.router.shard.*.cancel",
 		"wb.v1.router.shard.*.define", "wb.v1.router.shard.*.validate", "wb.v1.router.shard.*.delete-queue",
+		"wb.v1.router.shard.*.await-definitions", "wb.v1.router.shard.*.fence",
 		"wb.v1.router.shard.*.set-options", "wb.v1.router.shard.*.status", "wb.v1.retry.shard.*.find", "wb.v1.dlq.shard.*.find",
 		"wb.v1.router.shard.*.dlq-search", "wb.v1.router.shard.*.dlq-causes", "wb.v1.router.shard.*.dlq-apply", "wb.v1.router.shard.*.dlq-fifo-queues",
 		"wb.v1.router.shard.*.delayed-list", "wb.v1.router.shard.*.delayed-op",

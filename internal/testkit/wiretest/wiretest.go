@@ -242,6 +242,8 @@ func fill(value reflect.Value, name string) {
 		key := reflect.New(value.Type().Key()).Elem()
 		fill(key, name)
 		value.SetMapIndex(key, inner)
+	case value.Kind() == reflect.Interface:
+		value.Set(reflect.ValueOf(name))
 	case value.Kind() == reflect.String:
 		value.SetString(sample)
 	case value.Kind() == reflect.Bool:

@@ -29,6 +29,7 @@ await run(async (page) => {
   await see(page.locator('.chart', { hasText: 'Wait time' }).locator('li', { hasText: 'Median' }), /75.ms/);
   await see(page.locator('.chart', { hasText: 'Handler duration' }).locator('li', { hasText: 'Median' }), /1.75.s/);
   assert.equal(handled, 2);
+  await see(page.getByRole('row', { name: 'backoff_type' }), 'default');
 
   await rows(10);
   await inspect(page, 'jobs-ready');

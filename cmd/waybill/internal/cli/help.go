@@ -109,7 +109,9 @@ var examples = map[string]string{
 	"queue ls":             "waybill queue ls\nwaybill queue ls --execution run-1 --watch",
 	"queue define":         "waybill queue define mails --queue-concurrency 4 --max-retries 5\nwaybill queue define turns --group-field session_id\nwaybill queue define turns --options turns.json\nwaybill queue define '*/parse' --timeout 5m --backoff 500ms\nwaybill queue define orders.created::@mailers --reset rate-limit",
 	"queue show":           "waybill queue show turns\nwaybill queue show run-1/parse",
-	"queue rm":             "waybill queue rm mails\nwaybill queue rm mails --purge",
+	"queue options":        "waybill queue options shop.default\nwaybill queue options '*/shop.parse' --json",
+	"queue stages":         "waybill queue stages",
+	"queue rm":             "waybill queue rm mails\nwaybill queue rm mails --purge\nwaybill queue rm '*/shop.parse'",
 	"worker ls":            "waybill worker ls\nwaybill worker ls --watch",
 	"worker subscriptions": "waybill worker subscriptions --execution run-1",
 

@@ -30,7 +30,7 @@ func TestReference_AccessIsCurrent(t *testing.T) {
 
 func (p *page) roles() {
 	purposes := map[wire.Role]string{
-		wire.RoleProducer: "Publish messages, create named queues, enqueue jobs, call functions, follow and cancel messages by their handles, and close, cancel and wait for executions",
+		wire.RoleProducer: "Publish messages, create an application's queues, enqueue jobs, call functions, follow and cancel messages by their handles, and close, cancel and wait for executions",
 		wire.RoleWorker:   "Handle messages, serve functions and change named queues",
 		wire.RoleViewer:   "Read queues, dead letters with their payloads, histories, metrics and the masked configuration",
 		wire.RoleOperator: "Redrive, discard and delete messages, manage webhooks and read the audit log",

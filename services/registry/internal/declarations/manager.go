@@ -14,6 +14,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/nats-io/nuid"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
@@ -26,8 +27,9 @@ import (
 
 const (
 	requestTimeout = 8 * time.Second
-	// checkTimeout limits the queries that must not fail a registration, such as whether a queue is empty.
-	checkTimeout        = 2 * time.Second
+	// checkTimeout limits the counting of stored messages, and optionalTimeout the requests whose failure is harmless.
+	checkTimeout        = 4 * time.Second
+	optionalTimeout     = time.Second
 	maxConcurrentChecks = 8
 	// retryInterval is the time between attempts to apply a pending or failed change.
 	retryInterval = 2 * time.Second
@@ -152,7 +154,7 @@ func (m *Manager) applyPossible(ctx context.Context, now *meshconfig.State, want
 	for key, d := range wanted {
 		checks.Go(func() error {
 			d.Applied = applicable(now, key, d.Declared)
-			if d.IsPending() && m.Config.CheckEmpty(ctx, key, "") == nil {
+			if d.IsPending() && m.fenceIfEmpty(ctx, now, key) {
 				d.Applied = d.Declared
 			}
 			mu.Lock()
@@ -162,6 +164,25 @@ func (m *Manager) applyPossible(ctx context.Context, now *meshconfig.State, want
 		})
 	}
 	_ = checks.Wait() // no check returns an error
+}
+
+// fenceIfEmpty reports whether a named queue or a stage is empty and stays so until the revision after now applies.
+func (m *Manager) fenceIfEmpty(ctx context.Context, now *meshconfig.State, key string) bool {
+	isEmpty := func() bool { return m.Config.CheckEmpty(ctx, key, "") == nil }
+	if !isEmpty() {
+		return false
+	}
+	fence := wire.FenceRequest{ID: nuid.Next(), Key: key, Revision: now.Revision()}
+	if m.shards.Fence(ctx, queueOf(key), fence) == nil && isEmpty() {
+		return true
+	}
+	releasing, cancel := context.WithTimeout(context.WithoutCancel(ctx), optionalTimeout)
+	defer cancel()
+	fence.Release = true
+	if err := m.shards.Fence(releasing, queueOf(key), fence); err != nil {
+		m.log.Debug("failed to release fence; it will expire", "queue", key, "error", err)
+	}
+	return false
 }
 
 // applicable returns the part of a declaration that can apply even if its queue holds messages.

@@ -50,7 +50,7 @@ func (m *Manager) Parse(a *clientwire.Application, worker string, user *wire.Use
 func keysOf(application, queue string, user *wire.User) ([]string, error) {
 	name, isStage := strings.CutPrefix(queue, scope.AllExecutions+"/")
 	if !strings.HasPrefix(name, application+".") {
-		return nil, protocol.Errorf(protocol.CodeInvalidName, "the name must start with %s. or, for a stage, with */%[1]s.", application)
+		return nil, protocol.Errorf(protocol.CodeInvalidName, "the name must have the form %s.NAME or, for a stage, */%[1]s.NAME", application)
 	}
 	if !isStage {
 		return []string{name}, cmp.Or(scope.CheckQueue(name), scope.CheckReserved(name), access.CheckName(user, access.Queue, name))

@@ -12,6 +12,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/registry/internal/meshconfig"
 )
 
@@ -137,7 +138,7 @@ func (s optionSources) report(effective protocol.QueueOptions, d wire.Declaratio
 
 // withDefaults adds the defaults that an effective policy leaves unset.
 func withDefaults(o protocol.QueueOptions) protocol.QueueOptions {
-	defaults := protocol.QueueOptions{Type: protocol.TypeConcurrent, IncompatibleGraceMs: time.Hour.Milliseconds()}
+	defaults := protocol.QueueOptions{Type: protocol.TypeConcurrent, IncompatibleGraceMs: protocol.DefaultIncompatibleGraceMs}
 	if o.Type == protocol.TypeFIFO {
 		defaults.OnDeadLetter = protocol.DeadLetterContinue
 	}
@@ -145,7 +146,7 @@ func withDefaults(o protocol.QueueOptions) protocol.QueueOptions {
 		defaults.BackoffType, defaults.BackoffMaxMs = protocol.BackoffExponential, max(time.Hour.Milliseconds(), o.BackoffMs)
 	}
 	if o.ResultTTLMs > 0 {
-		defaults.ResultMaxBytes = 256 << 20
+		defaults.ResultMaxBytes = clientwire.DefaultResultMaxBytes
 	}
 	return defaults.Merge(o)
 }

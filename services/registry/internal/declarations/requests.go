@@ -80,18 +80,18 @@ func (m *Manager) checkBrokers(ctx context.Context, w *wire.Declarer) error {
 	var subs []wire.Subscription
 	for key, o := range w.Queues {
 		o.MaxPriority = 0 // a shard refuses it only because of a backlog, which merely postpones a declaration
-		subs = append(subs, subscriptionOf(key, o))
+		subs = append(subs, wire.Subscription{Queue: queueOf(key), QueueOptions: o})
 	}
 	_, err = m.shards.Validate(ctx, subs)
 	return err
 }
 
-// subscriptionOf returns the form in which router shards check a declaration against their brokers.
-func subscriptionOf(key string, o protocol.QueueOptions) wire.Subscription {
+// queueOf returns the full name of a declaration's named queue, or of its route in all executions.
+func queueOf(key string) string {
 	if _, route, isStage := strings.Cut(key, "/"); isStage {
-		return wire.Subscription{Queue: scope.ScopedName(scope.AllExecutions, route), QueueOptions: o}
+		return scope.ScopedName(scope.AllExecutions, route)
 	}
-	return wire.Subscription{Queue: scope.JobsQueue(key), QueueOptions: o}
+	return scope.JobsQueue(key)
 }
 
 // Warnings describes the pending changes of a worker's queues, and its options that have no effect.
@@ -107,10 +107,10 @@ func (m *Manager) Warnings(ctx context.Context, w *wire.Declarer) (warnings []st
 			warnings = append(warnings, key+": "+text)
 		}
 		if now.HasRemoteBrokers() && d.Applied != (protocol.QueueOptions{}) {
-			subs = append(subs, subscriptionOf(key, d.Applied))
+			subs = append(subs, wire.Subscription{Queue: queueOf(key), QueueOptions: d.Applied})
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	ctx, cancel := context.WithTimeout(ctx, optionalTimeout)
 	defer cancel()
 	ignored, err := m.shards.Validate(ctx, subs)
 	if err != nil {

@@ -196,7 +196,7 @@ func (em *Emitter) store(b *batch) (isDone bool, err error) {
 			return false, err
 		}
 	}
-	if em.Ledger.Backlog() > maxBacklog || em.Stager.AwaitsMigration(&b.FollowUps) {
+	if em.Ledger.Backlog() > maxBacklog || em.Stager.MustWait(&b.FollowUps) {
 		return false, errBusy
 	}
 	size, remote, err := em.check(b)
@@ -282,7 +282,7 @@ func (em *Emitter) write(b *batch, chain []int) {
 
 // canWrite reports whether a follow-up can still go straight to a remote broker. If not, advance takes over.
 func (em *Emitter) canWrite(b *batch, i int) bool {
-	if !b.IsValid() || em.Executions.IsPurged(b.Queue.Name) || em.Stager.AwaitsMigration(&b.FollowUps) {
+	if !b.IsValid() || em.Executions.IsPurged(b.Queue.Name) || em.Stager.MustWait(&b.FollowUps) {
 		return false
 	}
 	_, isRemote, err := em.Stager.CheckFollowUp(b.messages[i])

@@ -71,6 +71,8 @@ type Table struct {
 	Routes Routes
 	// Stages holds the options that applications have declared for routes.
 	Stages Stages
+	// Fences stops the publishes to queues whose declared ordering is being changed.
+	Fences Fences
 	// Delayed tracks the messages in the retry service, if a queue limit is set.
 	Delayed DelayedSizes
 	// Rates holds the state of the rate limits under previous owners of the shard.
@@ -105,6 +107,7 @@ func (tb *Table) Open() {
 	tb.openedAt = tb.Clock.Now
 	tb.Routes.open(tb)
 	tb.Stages.open(tb)
+	tb.Fences = Fences{table: tb, byID: make(map[string]fence)}
 	tb.Rates.open(tb)
 }
 

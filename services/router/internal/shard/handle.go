@@ -292,9 +292,17 @@ func (o *Handle) ApplyDefinition(name string, d *protocol.QueueOptions) {
 	o.send(funcEvent(func(sh *shard) { sh.jobs.ApplyDefinition(name, d) }))
 }
 
-// ApplyStages replaces the declarations of all stages.
-func (o *Handle) ApplyStages(all wire.Declarations) {
-	o.send(funcEvent(func(sh *shard) { sh.queues.Stages.Replace(all) }))
+// ApplyStages replaces the declarations of all stages with those of a configuration revision.
+func (o *Handle) ApplyStages(all wire.Declarations, revision uint64) {
+	o.send(funcEvent(func(sh *shard) {
+		sh.queues.Stages.Replace(all)
+		sh.queues.Fences.Advance(revision)
+	}))
+}
+
+// Fence adds or releases a fence.
+func (o *Handle) Fence(ctx context.Context, q wire.FenceRequest) (protocol.Empty, error) {
+	return protocol.Empty{}, o.commit(ctx, func() error { return o.shard.queues.Fences.Update(q) })
 }
 
 // AwaitDefinitions returns once the shard has applied and committed the named queues and stages of a revision.

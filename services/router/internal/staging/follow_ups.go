@@ -59,9 +59,13 @@ func (st *Stager) AdmitFollowUps(f *FollowUps) error {
 	return ad.Limits.CheckReserve(factor, held, ad.usageOf(f.User), f.Bytes)
 }
 
-// AwaitsMigration reports whether the follow-ups must wait for the commit of a queue's migration to another broker.
-func (st *Stager) AwaitsMigration(f *FollowUps) bool {
+// MustWait reports whether the follow-ups must wait for the commit of a queue's migration to another broker,
+// or for a change of its ordering.
+func (st *Stager) MustWait(f *FollowUps) bool {
 	for name := range f.Targets {
+		if st.Queues.Fences.Blocks(name) {
+			return true
+		}
 		st.Segments.BeforePublish(name)
 	}
 	return st.Segments.HasUncommitted()

@@ -168,6 +168,9 @@ func (st *Stager) stage(p *Publication) error {
 	if err := st.CheckOpen(&p.Request); err != nil {
 		return st.stageRepeat(p, err)
 	}
+	if st.Queues.Fences.Blocks(p.Route.Queue) {
+		return st.stageRepeat(p, queue.ErrFenced)
+	}
 	q := st.Queues.GetOrCreate(p.Route.Queue)
 	if err := st.Jobs.EnsureDefined(q); err != nil {
 		return err

@@ -113,7 +113,7 @@ func (d *Definitions) sendStages(attached map[int]Shard, all *wire.DefinitionsPa
 	for index, shard := range attached {
 		if revision, found := d.sent[shard]; d.shards[index] == shard && (!found || revision < all.Revision) {
 			d.sent[shard] = all.Revision
-			shard.ApplyStages(all.Stages)
+			shard.ApplyStages(all.Stages, all.Revision)
 		}
 	}
 	close(d.refreshed)

@@ -19,10 +19,18 @@ export function bytes(n) {
 }
 
 export function duration(ms) {
-  for (const [unit, size] of [['d', 86_400_000], ['h', 3_600_000], ['min', 60_000], ['s', 1000]]) {
+  for (const [unit, size] of timeUnits) {
     if (ms >= size) return `${Math.round(ms / size)}\u00a0${unit}`;
   }
   return `${Math.round(ms)}\u00a0ms`;
+}
+
+const timeUnits = [['d', 86_400_000], ['h', 3_600_000], ['min', 60_000], ['s', 1000]];
+
+/** Is like duration, but never rounds. */
+export function exactDuration(ms) {
+  const [unit, size] = timeUnits.find(([, length]) => ms >= length && ms % length === 0) ?? ['ms', 1];
+  return `${ms / size}\u00a0${unit}`;
 }
 
 export function relativeTime(time) {

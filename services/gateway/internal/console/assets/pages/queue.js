@@ -7,6 +7,7 @@ import { live, poll } from '../lib/live.js';
 import { href } from '../lib/route.js';
 import { action, incompleteNotice, notice, pageHeader, tiles } from '../lib/ui.js';
 import { messagesCard } from './queue-messages.js';
+import { optionsCard } from './queue-options.js';
 import { queueBadges, queueKind } from './queues.js';
 
 export function queuePage({ id: queue, signal }) {
@@ -32,7 +33,7 @@ export function queuePage({ id: queue, signal }) {
   const render = ({ q, page }) => {
     showHeader(q);
     charts.show(samples);
-    if (!details.hasChildNodes()) details.append(charts, liveLatencies(queue, signal), messagesCard(queue, signal));
+    if (!details.hasChildNodes()) details.append(charts, liveLatencies(queue, signal), messagesCard(queue, signal), optionsCard(queue, signal));
     return [incompleteNotice(page), queueNotices(q), queueTiles(q)];
   };
   showHeader();

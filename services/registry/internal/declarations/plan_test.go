@@ -1,0 +1,46 @@
+package declarations
+
+import (
+	"testing"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/services/registry/internal/registrytest"
+)
+
+type options = protocol.QueueOptions
+
+func TestParse_RequiresFormatLevel(t *testing.T) {
+	_, err := New(nil, nil, nil).Parse(&clientwire.Application{Name: "shop"}, "w", &wire.User{})
+	registrytest.WantError(t, err, protocol.CodeUnsupported, "level")
+}
+
+func TestElection_OutstandingHasOnlyChanges(t *testing.T) {
+	worker := func(name string, started int64, key string, retries int) *wire.Declarer {
+		return &wire.Declarer{Worker: name, StartedAt: time.Unix(started, 0), Queues: map[string]options{key: {MaxRetries: retries}}}
+	}
+	one := wire.Declaration{Worker: "gone", Declared: options{MaxRetries: 1}, Applied: options{MaxRetries: 1}}
+	e := newElection([]*wire.Declarer{worker("tenant", 3, "t*/a.s", 3), worker("replica", 2, "*/a.s", 1), worker("old", 1, "*/a.s", 2)})
+	got := e.outstanding(wire.Declarations{"*/a.s": one, "t1/a.s": one, "u*/a.s": one, "a.idle": one})
+	tenant := wire.Declaration{Worker: "tenant", Declared: options{MaxRetries: 3}}
+	registrytest.Equal(t, "outstanding", got, wire.Declarations{"t*/a.s": tenant, "t1/a.s": tenant})
+}
+
+func TestApplicableWithBacklog_KeepsOrderOfStoredMessages(t *testing.T) {
+	fifo := options{Type: protocol.TypeFIFO, GroupField: "a", OnDeadLetter: protocol.DeadLetterBlock}
+	for name, c := range map[string]struct {
+		key                   string
+		applied, wanted, want options
+	}{
+		"FIFO on":        {"a.q", options{}, fifo, options{}},
+		"FIFO off":       {"*/a.s", fifo, options{}, fifo},
+		"serial":         {"a.q", fifo, options{Type: protocol.TypeFIFO, Serial: protocol.Some(true)}, options{Type: protocol.TypeFIFO, GroupField: "a"}},
+		"fairness":       {"a.q", options{GroupField: "a"}, options{GroupField: "b"}, options{GroupField: "b"}},
+		"job priority":   {"a.q", options{}, options{MaxPriority: 2, MaxRetries: 5}, options{MaxRetries: 5}},
+		"stage priority": {"*/a.s", options{}, options{MaxPriority: 2}, options{MaxPriority: 2}},
+	} {
+		registrytest.Equal(t, name, applicableWithBacklog(c.key, c.applied, c.wanted, func(o options) options { return o }), c.want)
+	}
+}
