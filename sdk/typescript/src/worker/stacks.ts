@@ -4,6 +4,7 @@ const maxFrames = 50;
 const maxAwaits = 4096;
 const maxInspected = 256;
 const maxStacks = 3;
+const microtaskRunner = "node:internal/process/task_queues";
 
 /** Returns the frames below the latest call of top, innermost first. */
 export function framesBelow(top: () => unknown): string[] {
@@ -27,10 +28,12 @@ function framesAwaiting(promise: Promise<unknown>): Promise<string[]> {
     executor(ignore, ignore);
     return promise;
   }
-  const capture = (): string[] => framesBelow(capture);
-  const probe = Promise.resolve().then(capture);
-  Object.defineProperty(probe, "constructor", { value: { [Symbol.species]: Species } });
-  return new Promise((resolve) => void probe.then(resolve, () => resolve([])));
+  return new Promise((resolve) => {
+    const capture = (): void => resolve(framesBelow(capture).filter((frame) => !frame.includes(microtaskRunner)));
+    const probe = Promise.resolve().then(capture);
+    Object.defineProperty(probe, "constructor", { value: { [Symbol.species]: Species } });
+    void probe.then(ignore, () => resolve([]));
+  });
 }
 
 /** The promises for which one handler waits. Tracking them is much cheaper than capturing a stack at each await. */
