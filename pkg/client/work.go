@@ -202,7 +202,7 @@ func (w *Worker) run(d *Delivery) {
 	d.assignment.cancel, d.handlerCtx = cancel, deliveryContext{ctx, d}
 	if a := w.c.application; a != nil {
 		d.stack = a.stacks.watch(ctx)
-		d.handlerCtx.Context = d.stack
+		d.handlerCtx = deliveryContext{d.stack, d}
 	}
 	w.watchdog.add(ctx, d)
 	defer w.watchdog.remove(d)
