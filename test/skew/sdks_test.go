@@ -32,16 +32,20 @@ func sdkDirs(t *testing.T) (old, next string) {
 	return filepath.Join(exported, "sdk"), next
 }
 
-// retrySlotOverlay returns a build overlay that gives the baseline's timeout scenario a second concurrency slot. Unlike
-// in 0.2.0, a handler keeps its slot after its timeout, so the retry needs another.
-func retrySlotOverlay(t *testing.T, source string) string {
+// baselineOverlay returns a build overlay that gives the baseline's timeout scenario a second concurrency slot. Unlike
+// in 0.2.0, a handler keeps its slot after its timeout, so the retry needs another. The overlay also replaces the
+// baseline's TypeScript harness, which cannot read sources in subdirectories.
+func baselineOverlay(t *testing.T, source string) string {
 	t.Helper()
 	original, dir := filepath.Join(source, "test", "polyglot", "worker_test.go"), t.TempDir()
 	code, err := os.ReadFile(original)
 	must(t, err)
 	patched, overlay := filepath.Join(dir, "worker_test.go"), filepath.Join(dir, "overlay.json")
 	must(t, os.WriteFile(patched, []byte(strings.Replace(string(code), `5000, "concurrency": 1}`, `5000, "concurrency": 2}`, 1)), 0o600))
-	must(t, os.WriteFile(overlay, fmt.Appendf(nil, `{"Replace": {%q: %q}}`, original, patched), 0o600))
+	oldHarness := filepath.Join(source, "test", "harness", "typescript.go")
+	newHarness, err := filepath.Abs("../harness/typescript.go")
+	must(t, err)
+	must(t, os.WriteFile(overlay, fmt.Appendf(nil, `{"Replace": {%q: %q, %q: %q}}`, original, patched, oldHarness, newHarness), 0o600))
 	return overlay
 }
 
@@ -50,7 +54,7 @@ func retrySlotOverlay(t *testing.T, source string) string {
 func TestSDKs_WorkWithOtherVersion(t *testing.T) {
 	old, next := sdkDirs(t)
 	source := filepath.Dir(old)
-	overlay := retrySlotOverlay(t, source)
+	overlay := baselineOverlay(t, source)
 	check := func(t *testing.T, sdks string, mesh *harness.Build) {
 		cmd := exec.CommandContext(t.Context(), "go", "test", "-count=1", "-vet=off", "-v", "-tags=integration,uncached", "-overlay="+overlay, "./test/polyglot",
 			"-run=^("+strings.Join(sdkScenarios, "|")+")$/^(python|typescript)$")
