@@ -166,3 +166,25 @@ func TestHistograms_KeepCountsOfKilledRouter(t *testing.T) {
 	traffic.round()
 	awaitSamples(t, m.Mesh, `publish_duration_seconds_count{route="parse"} 4`)
 }
+
+func TestIncompatible_ShownInMetricsCLIAndHTTP(t *testing.T) {
+	t.Parallel()
+	const text = "unknown field locale"
+	m := harness.Start(t)
+	c := m.Connect()
+	refuse := func(context.Context, *client.Delivery) error { return client.Incompatible(errors.New(text)) }
+	if _, err := c.WorkAll(t.Context(), "parse", refuse); err != nil {
+		t.Fatal(err)
+	}
+	harness.Publish(t, c, client.Queue("e", "parse"), "x")
+	awaitSamples(t, m, `messages_incompatible{route="parse"} 1`)
+	for _, got := range []string{m.Run("queue", "ls").Stdout, m.Run("queue", "show", "e/parse").Stdout, m.Get("/api/v1/queues")} {
+		if !strings.Contains(got, text) || !strings.Contains(got, "incompatible_grace_ms") {
+			t.Errorf("got %s, want the error %q and the remedy", got, text)
+		}
+	}
+	if r := m.Run("queue", "define", "e/parse", "--incompatible-grace", "1ms"); r.Code != 0 {
+		t.Fatalf("queue define: %+v", r)
+	}
+	awaitSamples(t, m, `messages_incompatible{route="parse"} 0`, `messages_dead{route="parse"} 1`)
+}

@@ -33,6 +33,7 @@ func TestHandler_ReturnValueDeterminesOutcome(t *testing.T) {
 		"panic":   func(context.Context) error { panic("boom") },
 		"after":   func(context.Context) error { return client.RetryAfter(errors.New("busy"), 1500*time.Microsecond) },
 		"snooze":  func(context.Context) error { return client.Snooze(time.Millisecond) }, // The fake mesh cannot snooze.
+		"refuse":  func(context.Context) error { return client.Incompatible(errors.New("no field")) },
 		"exit":    func(context.Context) error { runtime.Goexit(); return nil },
 		"late":    func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() },
 		"cancel":  func(context.Context) error { return context.Canceled }, // The handler returns this error although its context is not canceled.
@@ -50,6 +51,7 @@ func TestHandler_ReturnValueDeterminesOutcome(t *testing.T) {
 		"exit":    {protocol.Failed, "Goexit"},
 		"after":   {protocol.Failed, "busy"},
 		"snooze":  {protocol.Cancelled, "snoozed for 1ms"},
+		"refuse":  {protocol.Cancelled, "no field"},
 		"late":    {protocol.Timeout, "timeout_ms"},
 		"cancel":  {protocol.Failed, "context canceled"},
 	} {

@@ -34,7 +34,7 @@ func withFleet(t *testing.T, scenario func(*fleet), options ...client.WorkOption
 	for _, b := range backends {
 		t.Run(fmt.Sprint(b), func(t *testing.T) {
 			simulate(t, testseed.Seed(t), b, func(w *world) {
-				all := append([]client.WorkOption{client.Concurrent(), client.MaxRetries(1), client.Concurrency(1)}, options...)
+				all := append([]client.WorkOption{client.MaxRetries(1), client.Concurrency(1)}, options...)
 				scenario(&fleet{fixture: &fixture{w, w.connect(w.newHost("producer"))}, options: all})
 			})
 		})

@@ -103,6 +103,10 @@ func (s *suite) incompatibleFIFO() {
 }
 
 func (s *suite) incompatibleKeepsKey() {
+	if !s.Capabilities.UniqueKeys {
+		s.expectUnsupportedHeader(protocol.HeaderUniqueKey, "k")
+		return
+	}
 	s.worker(s.on("r")).runOldVersion()
 	id := s.publishKeyed(newPayload).MessageID
 	s.awaitIncompatible(scope.ScopedName(s.execution, "r"), 1, 0)
