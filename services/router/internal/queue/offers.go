@@ -81,12 +81,12 @@ func (o offers) setAside(e *broker.Entry) bool {
 		return false
 	}
 	m.recheckVersion = 0
-	key := offerKey{ring, o.candidate(m, ring, matches)}
+	key := offerKey{ring, m.candidate(ring, matches)}
 	switch wait := o.recheckDue(m) - o.Clock.Wall; {
 	case key.candidate != nil:
 	case wait <= 0:
 		m.recheckVersion = o.version
-		key.candidate = o.candidate(m, ring, matches)
+		key.candidate = m.candidate(ring, matches)
 	default:
 		o.recheckAt = min(o.recheckAt, o.Clock.Now+max(wait, int64(len(o.messages))*sortPausePerMessage))
 	}
@@ -121,10 +121,10 @@ func (o offers) consumersOf(e *broker.Entry, m *refusedMessage) (ring *consumerR
 }
 
 // candidate returns a consumer that may receive m, even if it is busy, or nil. It prefers one that is not doubtful.
-func (o offers) candidate(m *refusedMessage, ring *consumerRing, matches matchSet) (found *Consumer) {
+func (m *refusedMessage) candidate(ring *consumerRing, matches matchSet) (found *Consumer) {
 	for _, c := range ring.Consumers {
-		if matches.serves(c) && o.mayOffer(m, c) {
-			if found = c; !o.isDoubtful(c) {
+		if matches.serves(c) && m.mayGoTo(c) {
+			if found = c; !c.isDoubtful() {
 				break
 			}
 		}
@@ -152,6 +152,9 @@ func isOutranked(q *Queue, e *broker.Entry) bool {
 // deliverRefused delivers the first message of a list, either as a probe or not, and reports whether it did.
 func (o offers) deliverRefused(isProbe bool) bool {
 	q := o.owner
+	if !isProbe && !slices.ContainsFunc(q.Consumers, func(c *Consumer) bool { return !c.isDoubtful() && c.hasCapacity(o.Clock.Now) }) {
+		return false // spares each other message the search of all lists
+	}
 	for i, list := range q.filtering.Get().deferred {
 		if list.candidate == nil || list.Available() == 0 {
 			continue
@@ -172,7 +175,7 @@ func (o offers) deliverRefused(isProbe bool) bool {
 		}
 		if isProbe {
 			o.nextProbe = o.Clock.Now + maxProbePause
-			o.refusers[c].nextProbe = o.nextProbe
+			c.refuser.nextProbe = o.nextProbe
 		}
 		o.hadTurn = true
 		o.Backlog.refillPrefetch(q, e)
@@ -185,11 +188,11 @@ func (o offers) deliverRefused(isProbe bool) bool {
 // pickConsumer returns a consumer that can receive m, the first message of list, now.
 func (o offers) pickConsumer(list *deferredList, m *refusedMessage, isProbe bool) *Consumer {
 	return list.ring.pickMatchingConsumer(o.Clock.Now, func(c *Consumer) bool {
-		if !list.matches.serves(c) || !o.mayOffer(m, c) || isProbe != (o.isDoubtful(c) || o.hasRefused(c, m)) {
+		if !list.matches.serves(c) || !m.mayGoTo(c) || isProbe != (c.isDoubtful() || m.wasRefusedBy(c)) {
 			return false
 		}
-		if isProbe && o.Clock.Now < o.refusers[c].nextProbe {
-			o.wakeBy(o.refusers[c].nextProbe)
+		if isProbe && o.Clock.Now < c.refuser.nextProbe {
+			o.wakeBy(c.refuser.nextProbe)
 			return false
 		}
 		return true

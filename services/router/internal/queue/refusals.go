@@ -2,7 +2,6 @@ package queue
 
 import (
 	"cmp"
-	"maps"
 	"math/big"
 	"strings"
 	"time"
@@ -29,7 +28,6 @@ const (
 type Refusals struct {
 	owner    *Queue
 	messages map[*broker.Entry]*refusedMessage
-	refusers map[*Consumer]*refuser
 	nextBit  int
 	latest   wire.IncompatibleMessages // without Count
 
@@ -78,7 +76,7 @@ func (q *Queue) Refusals() *Refusals { return q.filtering.Get().refusals }
 
 func refusalsFor(q *Queue) *Refusals {
 	if q.Refusals() == nil {
-		q.filtering.Edit().refusals = &Refusals{owner: q, refusers: make(map[*Consumer]*refuser), version: 1, recheckAt: clock.Never}
+		q.filtering.Edit().refusals = &Refusals{owner: q, version: 1, recheckAt: clock.Never}
 	}
 	return q.Refusals()
 }
@@ -91,13 +89,13 @@ func (tb *Table) IsRefused(e *broker.Entry) bool {
 // Refuse records that c's worker cannot decode e. started is when the delivery began.
 func (c *Consumer) Refuse(e *broker.Entry, errorText string, started int64) Refusal {
 	r, tb := refusalsFor(c.Source), c.Source.table
-	m, by := r.track(e), r.refusers[c]
-	if by == nil {
+	m, by := r.track(e), c.refuser
+	if by == nil || c.Removed { // the bit of a removed consumer may have been reused
 		by = &refuser{bit: r.nextBit}
-		r.refusers[c] = by
+		c.refuser = by
 		r.nextBit++
 	}
-	by.isDoubtful = by.isDoubtful || !r.hasRefused(c, m)
+	by.isDoubtful = by.isDoubtful || !m.wasRefusedBy(c)
 	m.refusedBy.SetBit(&m.refusedBy, by.bit, 1)
 	m.last = tb.Clock.Wall
 	m.count++
@@ -148,17 +146,17 @@ func (r *Refusals) recheckDue(m *refusedMessage) int64 {
 	return min(m.last+min(max(m.last-m.first, minRecheckDelay), maxRecheckDelay), r.graceEnd(m))
 }
 
-// mayOffer reports whether c may receive m: it has not refused m, or m is due to be offered again.
-func (r *Refusals) mayOffer(m *refusedMessage, c *Consumer) bool {
-	return !r.hasRefused(c, m) || m.recheckVersion != 0
+// mayGoTo reports whether c may receive m: it has not refused m, or m is due to be offered again.
+func (m *refusedMessage) mayGoTo(c *Consumer) bool {
+	return !m.wasRefusedBy(c) || m.recheckVersion != 0
 }
 
-func (r *Refusals) hasRefused(c *Consumer, m *refusedMessage) bool {
-	return r.refusers[c] != nil && m.refusedBy.Bit(r.refusers[c].bit) != 0
+func (m *refusedMessage) wasRefusedBy(c *Consumer) bool {
+	return c.refuser != nil && m.refusedBy.Bit(c.refuser.bit) != 0
 }
 
-func (r *Refusals) isDoubtful(c *Consumer) bool {
-	return r.refusers[c] != nil && r.refusers[c].isDoubtful
+func (c *Consumer) isDoubtful() bool {
+	return c.refuser != nil && c.refuser.isDoubtful
 }
 
 func (r *Refusals) lookup(e *broker.Entry) *refusedMessage {
@@ -173,8 +171,8 @@ func (r *Refusals) Decoded(e *broker.Entry, c *Consumer) {
 	if r.lookup(e) == nil {
 		return
 	}
-	if by := r.refusers[c]; by != nil {
-		by.isDoubtful, by.nextProbe = false, 0
+	if c != nil && c.refuser != nil {
+		c.refuser.isDoubtful, c.refuser.nextProbe = false, 0
 	}
 	r.forget(e)
 }
@@ -188,9 +186,11 @@ func (r *Refusals) forget(e *broker.Entry) {
 		return
 	}
 	r.messages, r.nextBit = nil, 0
-	for _, by := range r.refusers { // reuse the bits of removed consumers
-		by.bit = r.nextBit
-		r.nextBit++
+	for _, c := range r.owner.Consumers { // reuse the bits of removed consumers
+		if c.refuser != nil {
+			c.refuser.bit = r.nextBit
+			r.nextBit++
+		}
 	}
 }
 
@@ -208,7 +208,6 @@ func (r *Refusals) invalidate() {
 		return
 	}
 	r.version++
-	maps.DeleteFunc(r.refusers, func(c *Consumer, _ *refuser) bool { return c.Removed })
 	r.owner.table.MarkDispatchable(r.owner)
 }
 

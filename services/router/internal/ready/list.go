@@ -108,13 +108,13 @@ func (r *List) compact() {
 
 // Remove removes e and reports whether it was present.
 func (r *List) Remove(e *broker.Entry) bool {
-	if r.requeued.Remove(e) {
-		r.size--
-		return true
-	}
 	i := r.search(e.Key)
 	if i == len(r.fifo) || r.fifo[i] == nil || r.fifo[i].Key != e.Key {
-		return false
+		removed := r.requeued.Remove(e) // a linear search, so it comes last
+		if removed {
+			r.size--
+		}
+		return removed
 	}
 	r.fifo[i] = nil
 	r.size--
