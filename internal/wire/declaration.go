@@ -27,6 +27,9 @@ type Declaration struct {
 	Declared  protocol.QueueOptions `json:"declared"`
 	Applied   protocol.QueueOptions `json:"applied"`
 	UpdatedAt time.Time             `json:"updated_at"`
+	// Fenced makes the routers refuse publishes, so that the queue stays empty while a registry counts its messages. Only
+	// a pending declaration has it. Any registry ends the fence, and applies the change if the queue is empty.
+	Fenced bool `json:"fenced,omitempty"`
 }
 
 // IsPending reports whether a part of the declaration waits for the queue to be empty.
@@ -92,21 +95,8 @@ func OverrideDeclared(declared, overrides protocol.QueueOptions) protocol.QueueO
 }
 
 // VerbAwaitDefinitions waits until a router shard applies the named queues and stages of a configuration revision, or of
-// a later one: ConfigChanged → protocol.Empty.
+// a later one, and is storing no publish to a fenced queue: ConfigChanged → protocol.Empty.
 const VerbAwaitDefinitions = "await-definitions"
-
-// VerbFence is the verb of a FenceRequest.
-const VerbFence = "fence"
-
-// FenceRequest makes a router shard refuse publishes to a named queue or a stage, so that it stays empty until its
-// ordering has changed. The fence ends when the shard applies a later configuration than Revision, with a request that
-// has the same ID and Release, or after 5 s.
-type FenceRequest struct {
-	ID       string `json:"id"`
-	Key      string `json:"key"` // as in Declarations
-	Revision uint64 `json:"revision"`
-	Release  bool   `json:"release,omitempty"`
-}
 
 // OptionSource is the layer that an option's value comes from.
 type OptionSource string

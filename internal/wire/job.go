@@ -60,6 +60,8 @@ type DefinitionsPage struct {
 	More     bool           `json:"more,omitempty"`
 	// Stages holds the declarations of all stages. Only the first page of a listing without Effective has it.
 	Stages Declarations `json:"stages,omitempty"`
+	// Fenced accompanies Stages. It lists the keys of the fenced declarations in order.
+	Fenced []string `json:"fenced,omitempty"`
 }
 
 // DefinedQueue is a named queue and its definition.

@@ -63,7 +63,6 @@ func (o *ownedShard) serve(index int) error {
 	shardhost.ServeVerb(e, wire.VerbDeleteQueue, o.DeleteQueue)
 	shardhost.ServeVerb(e, wire.VerbDefine, o.Define)
 	shardhost.ServeVerb(e, wire.VerbSetOptions, o.SetOptions)
-	shardhost.ServeVerb(e, wire.VerbFence, o.Fence)
 	shardhost.ServeVerb(e, wire.VerbAwaitDefinitions, o.AwaitDefinitions)
 	shardhost.ServeVerb(e, wire.VerbAudit, o.Audit)
 	shardhost.ServeVerb(e, wire.VerbAcceptLoss, o.AcceptLoss)

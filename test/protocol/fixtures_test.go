@@ -19,7 +19,7 @@ import (
 var documents = []any{
 	clientwire.RevalidateRequest{}, clientwire.RevalidateReply{},
 	wire.AcceptLossRequest{}, wire.AcceptLossReply{},
-	wire.Declarer{}, wire.Declaration{}, wire.FenceRequest{}, wire.OptionsRequest{}, wire.OptionsReport{}, wire.ReportedOption{},
+	wire.Declarer{}, wire.Declaration{}, wire.OptionsRequest{}, wire.OptionsReport{}, wire.ReportedOption{},
 	wire.SetOptionsRequest{}, wire.BrokerHistory{}, wire.BrokerDelayedOpRequest{}, wire.AuditOnBroker{}, wire.EffectivePolicy{}, wire.ValidateRequest{}, wire.ValidateReply{}, clientwire.DeregisterRequest{}, clientwire.InFlightReport{}, clientwire.InFlightRequest{}, wire.DLQOpReply{}, wire.DLQOpRequest{},
 	protocol.DeadLetter{}, wire.DLQListRequest{}, wire.DLQPage{}, wire.DLQExistsRequest{}, wire.DLQExistsReply{}, wire.DeadLetterRef{}, wire.DLQShowRequest{}, wire.DecideItem{},
 	wire.DLQSelector{}, wire.DLQSearchRequest{}, wire.DLQSearchPage{}, wire.DLQCausesRequest{}, wire.DLQCausesReply{}, wire.DLQCause{}, wire.DLQApplyRequest{}, wire.DLQApplyReply{},

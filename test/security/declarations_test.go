@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"math"
 	"strings"
 	"sync"
 	"testing"
@@ -16,7 +15,6 @@ import (
 	"github.com/waybill-mq/waybill/cmd/waybill/up"
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
-	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -146,7 +144,7 @@ func TestDeclarations_WithThreeRegistries(t *testing.T) {
 		"pending": application.regroupingWaitsUntilEmpty, "producer": application.producerOnlyCreates,
 		"tenants": application.tenantsAreSeparate, "refusal": application.refusalChangesNothing,
 		"removal": application.operatorRemoves, "interrupted": application.interruptedRegistrationApplies,
-		"fence": application.publishWaitsForFence,
+		"default": application.earlierDefaultOverrides, "override": application.overrideNeedsEmptyQueue,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -239,22 +237,25 @@ func (a application) regroupingWaitsUntilEmpty() {
 	check(a.T, errorOf(producer.Publish(ctx, client.Job(a.queue, "default", "f"), []byte(`{}`))))
 }
 
-func (a application) publishWaitsForFence() {
-	a.register("v1", 1, `{}`)
-	service, producer := connect(a.T, a.m, a.m.Service), connectSDK(a.T, a.m, a.m.AddUser(a.T, "fenced", wire.RoleProducer, wire.Restrictions{}))
-	fence := func(release bool) {
-		for _, shard := range shardmap.Names("router", 4) {
-			a.send(service, wire.OwnerSubject(shard, wire.VerbFence), wire.FenceRequest{ID: "f", Key: a.queue, Revision: math.MaxInt64, Release: release}, "")
-		}
+func (a application) earlierDefaultOverrides() {
+	a.define(a.admin, "", `{"timeout_ms": 50}`, "")
+	a.define(a.admin, "", `{"max_retries": 3}`, "")
+	a.register("v1", 1, `{"max_retries": 5}`)
+	a.expect("max_retries 3 definition")
+}
+
+func (a application) overrideNeedsEmptyQueue() {
+	ctx, producer := meshtest.Context(a.T), connectSDK(a.T, a.m, a.m.Admin)
+	a.define(a.admin, a.name, `{"type": "fifo", "group_field": "a"}`, "")
+	a.expect("group_field a declaration")
+	check(a.T, errorOf(producer.Publish(ctx, client.Job(a.queue, "default", "f"), []byte(`{"a": 1}`))))
+	check(a.T, errorOf(producer.Publish(ctx, client.Queue("run", a.name+".s"), []byte(`{"a": 1}`))))
+	a.define(a.admin, "", `{"type": "fifo", "group_field": "b"}`, protocol.CodeConflict)
+	for execution, want := range map[string]protocol.Code{"run": protocol.CodeConflict, "empty": ""} {
+		a.send(a.admin, clientwire.SubjectDefine, map[string]any{"queue": execution + "/override.s", "options": map[string]string{"group_field": "b"}}, want)
 	}
-	ctx, replies, published := meshtest.Context(a.T), service.tap(a.T, clientwire.InboxPrefix+"fenced.>"), make(chan error, 1)
-	fence(false)
-	go func() { published <- errorOf(producer.Publish(ctx, client.Job(a.queue, "default", "f"), nil)) }()
-	for isRefused := false; !isRefused; {
-		isRefused = strings.Contains(string(receive(a.T, replies).Data), "ordering is being changed")
-	}
-	fence(true)
-	check(a.T, receive(a.T, published))
+	a.define(a.admin, "", `{"type": "concurrent"}`, "")
+	a.define(a.admin, "", `{"type": null}`, protocol.CodeConflict)
 }
 
 func (a application) producerOnlyCreates() {

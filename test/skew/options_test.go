@@ -3,11 +3,15 @@
 package skew_test
 
 import (
+	"context"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/natsauth"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -41,9 +45,23 @@ func TestNewFeatures_WaitForFinalize(t *testing.T) {
 		}
 	}
 	checkSnooze(true)
+	checkApplication(t, url, dir, protocol.CodeUnsupported)
 	run(t, b, url, "mesh", "upgrade", "finalize")
 	for _, command := range commands {
 		run(t, b, url, strings.Fields(command)...)
 	}
 	checkSnooze(false)
+	checkApplication(t, url, dir, "")
+}
+
+func checkApplication(t *testing.T, url, dir string, want protocol.Code) {
+	t.Helper()
+	c, err := client.Connect(t.Context(), url, client.Auth(natsauth.Options{NKey: filepath.Join(dir, "admin.nk")}),
+		client.Application("shop", map[string]protocol.QueueOptions{"*/shop.s": {}}))
+	must(t, err)
+	_, err = c.WorkAll(t.Context(), "shop.s", func(context.Context, *client.Delivery) error { return nil })
+	if protocol.CodeOf(err) != want {
+		t.Errorf("an application's worker got %v, want the code %q", err, want)
+	}
+	must(t, c.Close(t.Context()))
 }

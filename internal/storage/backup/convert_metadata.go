@@ -58,7 +58,7 @@ func (c *converter) moveRouterMetadata(key string, value []byte, queues map[stri
 		return c.moveExpiryHistory(value)
 	case "route-options":
 		return c.moveRouteOptions(key, value)
-	case "moved-dead-letter", "stage":
+	case "moved-dead-letter", "stage", "fences":
 		c.putInAllRouters(key, value)
 		return nil
 	case "clean-stop", "rate-limits": // they name an earlier epoch

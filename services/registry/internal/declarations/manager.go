@@ -14,7 +14,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/nats-io/nuid"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
@@ -143,8 +142,7 @@ func (m *Manager) update(ctx context.Context, creator *wire.User, change func(no
 	}
 }
 
-// applyPossible copies the wanted declarations to next, and applies the options that stored messages do not prevent. A
-// queue whose messages cannot be counted is treated as not empty.
+// applyPossible copies the wanted declarations to next, and advances each by one step.
 func (m *Manager) applyPossible(ctx context.Context, now *meshconfig.State, wanted, next wire.Declarations) {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
@@ -153,10 +151,7 @@ func (m *Manager) applyPossible(ctx context.Context, now *meshconfig.State, want
 	checks.SetLimit(maxConcurrentChecks)
 	for key, d := range wanted {
 		checks.Go(func() error {
-			d.Applied = applicable(now, key, d.Declared)
-			if d.IsPending() && m.fenceIfEmpty(ctx, now, key) {
-				d.Applied = d.Declared
-			}
+			d := m.advance(ctx, now, key, d)
 			mu.Lock()
 			defer mu.Unlock()
 			next[key] = d
@@ -166,32 +161,30 @@ func (m *Manager) applyPossible(ctx context.Context, now *meshconfig.State, want
 	_ = checks.Wait() // no check returns an error
 }
 
-// fenceIfEmpty reports whether a named queue or a stage is empty and stays so until the revision after now applies.
-func (m *Manager) fenceIfEmpty(ctx context.Context, now *meshconfig.State, key string) bool {
+// advance returns the next state of a wanted declaration. A pending change first fences its queue if that is empty, and
+// applies if the queue is still empty behind the fence. A queue whose messages cannot be counted is not empty.
+func (m *Manager) advance(ctx context.Context, now *meshconfig.State, key string, d wire.Declaration) wire.Declaration {
 	isEmpty := func() bool { return m.Config.CheckEmpty(ctx, key, "") == nil }
-	if !isEmpty() {
-		return false
+	d.Applied, d.Fenced = applicable(now, key, d.Declared), false
+	switch {
+	case !d.IsPending():
+	case !now.Declarations()[key].Fenced:
+		d.Fenced = isEmpty() && m.awaitRouters(ctx, now) == nil // a missing shard would prolong the fence
+	case m.awaitRouters(ctx, now) == nil && isEmpty():
+		if isEmpty() { // one count can miss a message that moves between the retry service and a router
+			d.Applied = d.Declared
+		}
 	}
-	fence := wire.FenceRequest{ID: nuid.Next(), Key: key, Revision: now.Revision()}
-	if m.shards.Fence(ctx, queueOf(key), fence) == nil && isEmpty() {
-		return true
-	}
-	releasing, cancel := context.WithTimeout(context.WithoutCancel(ctx), optionalTimeout)
-	defer cancel()
-	fence.Release = true
-	if err := m.shards.Fence(releasing, queueOf(key), fence); err != nil {
-		m.log.Debug("failed to release fence; it will expire", "queue", key, "error", err)
-	}
-	return false
+	return d
 }
 
 // applicable returns the part of a declaration that can apply even if its queue holds messages.
 func applicable(now *meshconfig.State, key string, declared protocol.QueueOptions) protocol.QueueOptions {
-	if !exists(now, key) {
+	if !wire.IsStage(key) && !exists(now, key) { // a stage accepts messages before it is declared
 		return declared
 	}
 	current, _ := now.Declarations().Find(key)
-	return applicableWithBacklog(key, current.Applied, declared, func(o protocol.QueueOptions) protocol.QueueOptions { return now.Resolve(key, o) })
+	return applicableWithBacklog(key, current, declared, func(o protocol.QueueOptions) protocol.QueueOptions { return now.Resolve(key, o) })
 }
 
 // exists reports whether key is a named queue that exists, or a stage to which a declaration applies.

@@ -58,11 +58,20 @@ func (e election) outstanding(stored wire.Declarations) wire.Declarations {
 	return all
 }
 
-// applicableWithBacklog returns the part of a change from applied to wanted that is safe while the queue holds messages.
+// applicableWithBacklog returns the part of a change from current to wanted that is safe while the queue holds messages.
 // resolve returns the effective options under a declaration.
-func applicableWithBacklog(key string, applied, wanted protocol.QueueOptions, resolve func(protocol.QueueOptions) protocol.QueueOptions) protocol.QueueOptions {
+func applicableWithBacklog(key string, current wire.Declaration, wanted protocol.QueueOptions, resolve func(protocol.QueueOptions) protocol.QueueOptions) protocol.QueueOptions {
+	applied := current.Applied
 	before, after := resolve(applied), resolve(wanted)
-	if regroups(before, after) {
+	switch {
+	case !regroups(before, after):
+	case current.Worker == "" && before.Type != protocol.TypeFIFO:
+		// The first worker expects FIFO order for the messages that preceded it. If they lack their groups, only serial
+		// delivery keeps that order.
+		if before.GroupField != after.GroupField {
+			wanted.GroupField, wanted.Serial = "", protocol.Some(true)
+		}
+	default:
 		if applied.Type != wanted.Type { // on_dead_letter requires FIFO order
 			wanted.OnDeadLetter = applied.OnDeadLetter
 		}

@@ -41,6 +41,6 @@ func TestApplicableWithBacklog_KeepsOrderOfStoredMessages(t *testing.T) {
 		"job priority":   {"a.q", options{}, options{MaxPriority: 2, MaxRetries: 5}, options{MaxRetries: 5}},
 		"stage priority": {"*/a.s", options{}, options{MaxPriority: 2}, options{MaxPriority: 2}},
 	} {
-		registrytest.Equal(t, name, applicableWithBacklog(c.key, c.applied, c.wanted, func(o options) options { return o }), c.want)
+		registrytest.Equal(t, name, applicableWithBacklog(c.key, wire.Declaration{Worker: "w", Applied: c.applied}, c.wanted, func(o options) options { return o }), c.want)
 	}
 }

@@ -1,6 +1,7 @@
 package declarations
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -24,13 +25,14 @@ func (m *Manager) Admit(ctx context.Context, w *wire.Declarer, user *wire.User) 
 			if _, found := next[key]; found {
 				continue
 			}
+			d := wire.Declaration{Application: w.Application, Worker: w.Worker, Declared: o, Applied: applicable(now, key, o)}
 			if exists(now, key) { // Apply decides whether this worker changes the options
 				current, _ := now.Declarations().Find(key)
-				o = current.Applied
+				d.Worker, d.Declared, d.Applied = current.Worker, current.Applied, current.Applied
 			}
-			next[key] = wire.Declaration{Application: w.Application, Worker: w.Worker, Declared: o, Applied: o}
+			next[key] = d
 		}
-		return nil
+		return m.Config.CheckRoom(now, w, user)
 	})
 	return err
 }
@@ -55,20 +57,59 @@ func (m *Manager) Define(ctx context.Context, q protocol.DefineRequest, user *wi
 	now, err := m.update(ctx, user, func(now *meshconfig.State, next wire.Declarations) error {
 		for key, o := range producer.Queues {
 			if !exists(now, key) {
-				next[key] = wire.Declaration{Application: q.Application, Declared: o, Applied: o}
+				next[key] = wire.Declaration{Application: q.Application, Declared: o, Applied: applicable(now, key, o)}
 			}
 		}
 		if len(next) == len(now.Declarations()) {
 			return nil
 		}
 		reply.Changed = true
-		return m.checkBrokers(ctx, producer)
+		return cmp.Or(m.Config.CheckRoom(now, producer, user), m.checkBrokers(ctx, producer))
 	})
+	if err == nil && awaitsFirstGroups(now, producer) { // the producer's own messages must not postpone them
+		now, err = m.reconcile(ctx, q.Application)
+	}
 	if err != nil {
 		return reply, err
 	}
 	reply.Revision = now.Revision()
 	return reply, m.confirm(ctx, now, q.Application)
+}
+
+// awaitsFirstGroups reports whether a queue of w is serial until its declared groups apply.
+func awaitsFirstGroups(now *meshconfig.State, w *wire.Declarer) bool {
+	for key := range w.Queues {
+		if d, _ := now.Declarations().Find(key); d.IsPending() && d.Applied.Serial.Value {
+			return true
+		}
+	}
+	return false
+}
+
+// CheckOverride returns CONFLICT if changing the stored options of a route from before to after would put the messages
+// of a declared stage into other FIFO groups. Like a named queue, a stage can always give up its order.
+func (m *Manager) CheckOverride(ctx context.Context, queue string, before, after protocol.QueueOptions) error {
+	now, err := m.Config.Load(ctx)
+	if err != nil {
+		return err
+	}
+	affected := maps.Clone(now.Declarations())
+	maps.DeleteFunc(affected, func(key string, _ wire.Declaration) bool { return queueOf(key) != queue })
+	if key, isRoute := strings.CutPrefix(queue, scope.QueuePrefix); isRoute {
+		if d, found := now.Declarations().Find(key); found {
+			affected[key] = d
+		}
+	}
+	for key, d := range affected {
+		next := wire.OverrideDeclared(d.Applied, after)
+		if next.Type != protocol.TypeFIFO || !regroups(wire.OverrideDeclared(d.Applied, before), next) {
+			continue
+		}
+		if err := m.Config.CheckEmpty(ctx, key, "they keep their groups, so wait until they finish before changing type, group_field or serial"); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // checkBrokers returns an error if the broker of a queue does not support its name or its declared options.

@@ -37,12 +37,6 @@ func (c *Client) AwaitDefinitions(ctx context.Context, revision uint64) error {
 	return cmp.Or(err, c.confirmAll(ctx, shardmap.Names("router", total), wire.VerbAwaitDefinitions, func() any { return wire.ConfigChanged{Revision: revision} }))
 }
 
-// Fence waits until the shards of a named queue, or of a route in all executions, have added or released a fence.
-func (c *Client) Fence(ctx context.Context, queue string, q wire.FenceRequest) error {
-	shards, err := c.shardsOf(ctx, queue)
-	return cmp.Or(err, c.confirmAll(ctx, shards, wire.VerbFence, func() any { return q }))
-}
-
 func (c *Client) confirmAll(ctx context.Context, shards []string, verb string, request func() any) error {
 	_, err := mesh.FanOut(shards, func(shard string) (protocol.Empty, error) {
 		return confirm[protocol.Empty](ctx, c, shard, verb, request)

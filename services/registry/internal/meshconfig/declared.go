@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"maps"
+	"slices"
 	"strings"
 
 	"github.com/waybill-mq/waybill/internal/config"
@@ -61,11 +62,14 @@ func (c *State) Resolve(queue string, declared protocol.QueueOptions) protocol.Q
 	return o
 }
 
-// resolveQueues sets c.queues and c.stages.
+// resolveQueues sets c.queues, c.stages and c.fenced.
 func (c *State) resolveQueues() {
 	c.queues, c.stages = map[string]wire.QueueDefinition{}, wire.Declarations{}
 	maps.Copy(c.queues, c.Config().QueueConfigs)
 	for key, d := range c.doc.Declarations {
+		if d.Fenced {
+			c.fenced = append(c.fenced, key)
+		}
 		if wire.IsStage(key) {
 			c.stages[key] = d
 			continue
@@ -74,6 +78,7 @@ func (c *State) resolveQueues() {
 		queue.QueueOptions = c.Resolve(key, d.Applied)
 		c.queues[key] = queue
 	}
+	slices.Sort(c.fenced)
 }
 
 // checkDeclaredBrokers returns UNSUPPORTED if a declared named queue is on a broker that supports only topics.
@@ -90,10 +95,15 @@ func (c *State) checkDeclaredBrokers() error {
 // newest revision. Added queues and stages count toward the limit of creator, which may be nil.
 func (m *Manager) Declare(ctx context.Context, before *State, all wire.Declarations, creator *wire.User) error {
 	doc := *before.doc // a declaration is not an edit, so a seed file still applies, and History omits the revision
-	doc.Declarations = all
+	doc.Declarations, doc.LastEdit = all, new(doc.editRevision())
 	edit := editResult{before: before, after: newState(&doc)}
 	if err := cmp.Or(doc.Require(m.o.Gate, format.Applications), edit.recordCreators(creator)); err != nil {
 		return err
+	}
+	if before.doc.LastEdit == nil {
+		if err := m.archiveEdits(ctx); err != nil {
+			return err
+		}
 	}
 	if err := m.putConfig(ctx, &doc); err != nil {
 		return err
@@ -103,12 +113,58 @@ func (m *Manager) Declare(ctx context.Context, before *State, all wire.Declarati
 	return nil
 }
 
+// CheckRoom returns LIMIT_EXCEEDED if the queues of w would grow the declarations beyond a quarter of the NATS
+// max_payload, or those that a user with a limit has created beyond a quarter of that.
+func (m *Manager) CheckRoom(now *State, w *wire.Declarer, user *wire.User) error {
+	var total, owned, growth int64
+	for key, d := range now.Declarations() {
+		size := declaredSize(key, d.Declared)
+		total += size
+		if now.doc.Creators[key] == user.Name {
+			owned += size
+		}
+		if _, isReplaced := w.Queues[key]; isReplaced {
+			growth -= size
+		}
+	}
+	for key, o := range w.Queues {
+		growth += declaredSize(key, o)
+	}
+	limit := m.nc.MaxPayload() / 4
+	room := limit - total
+	if access.LimitOf(user, wire.LimitQueues) > 0 {
+		room = min(room, limit/4-owned)
+	}
+	if room = max(room, 0); growth > room {
+		return protocol.Errorf(protocol.CodeLimitExceeded, "the declarations of application %s need %d more bytes, but %d are left: remove unused queues and stages (waybill queue rm) or raise the NATS max_payload", w.Application, growth, room)
+	}
+	return nil
+}
+
+// declaredSize estimates the stored bytes of a declaration. The record holds the key and the options twice.
+func declaredSize(key string, o protocol.QueueOptions) int64 {
+	const namesAndTime = 300
+	return namesAndTime + 2*(int64(len(key))+encodedSize(o))
+}
+
+func encodedSize(v any) int64 {
+	encoded, err := json.Marshal(v)
+	if err != nil {
+		return 0
+	}
+	return int64(len(encoded))
+}
+
+// checkStageEmpty ignores the executions that have a more specific declaration than key.
 func (m *Manager) checkStageEmpty(ctx context.Context, key, remedy string) error {
-	pattern, route, _ := strings.Cut(key, "/")
+	_, route, _ := strings.Cut(key, "/")
+	now := m.Current()
 	queues, err := admin.RouteQueues(ctx, m.nc, route)
 	for _, q := range queues {
+		covering := wire.CoveringKeys(wire.DeclarationKey(q.Queue))
+		i := slices.Index(covering, key)
 		switch n := q.Ready + q.InFlight + q.Delayed + q.InHandover; {
-		case !access.Permits(wire.Restrictions{Executions: []string{pattern}}, access.Execution, scope.ExecutionOf(q.Queue)):
+		case i < 0 || slices.ContainsFunc(covering[:i], now.isDeclared):
 		case n > 0:
 			return protocol.Errorf(protocol.CodeConflict, "queue %s still holds messages (%d): %s", q.Queue, n, remedy)
 		case q.PartialReason != "":

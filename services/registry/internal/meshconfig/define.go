@@ -44,11 +44,13 @@ func (m *Manager) Define(ctx context.Context, q protocol.DefineRequest) (protoco
 		return protocol.DefineReply{}, err
 	}
 	wanted := edit.after.queues[q.Queue]
-	if len(edit.differences) == 0 { // the shard may not have applied an earlier identical definition yet
+	isSame := edit.before.queues[q.Queue] == wanted
+	if isSame { // the shard may not have applied an earlier identical definition yet
 		_, err = m.shards.Define(ctx, wire.ShardDefineRequest{Queue: q.Queue, Options: &wanted.QueueOptions, Revision: edit.after.doc.revision})
 	}
+	changed := !isSame || len(edit.differences) > 0 && edit.before.isDeclared(q.Queue)
 	return protocol.DefineReply{
-		Queue: q.Queue, Changed: len(edit.differences) > 0, Revision: edit.after.doc.revision, Warnings: append(wanted.Warnings(), edit.warnings...),
+		Queue: q.Queue, Changed: changed, Revision: edit.after.doc.revision, Warnings: append(wanted.Warnings(), edit.warnings...),
 	}, err
 }
 
@@ -88,8 +90,8 @@ func patchDefinition(now *State, q protocol.DefineRequest) (config.Document, err
 	if err := checked.Err(); err != nil {
 		return nil, err
 	}
-	// A default value is not a change, unless it overrides a declaration.
-	if before, exists := now.Config().QueueConfigs[q.Queue]; exists && !now.isDeclared(q.Queue) && before == checked.Config.QueueConfigs[q.Queue] {
+	// A default value is stored only if it can override a declaration, whose name has the form APPLICATION.NAME.
+	if before, exists := now.Config().QueueConfigs[q.Queue]; exists && !strings.Contains(q.Queue, ".") && before == checked.Config.QueueConfigs[q.Queue] {
 		return now.doc.set, nil
 	}
 	return withDefinition(now.doc.set, q.Queue, fields), nil

@@ -62,7 +62,7 @@ func (m *Manager) ListDefinitions(ctx context.Context, q wire.DefinitionsRequest
 	}
 	if !q.Effective {
 		if q.Queue == "" && q.After == "" {
-			page.Stages = now.stages
+			page.Stages, page.Fenced = now.stages, now.fenced
 		}
 		return page, nil
 	}

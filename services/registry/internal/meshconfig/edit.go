@@ -80,7 +80,7 @@ func (m *Manager) prepareEdit(ctx context.Context, e configEdit, first *State) (
 	if err != nil {
 		return editResult{}, err
 	}
-	if e.expect != nil && *e.expect != doc.revision {
+	if e.expect != nil && (*e.expect < doc.editRevision() || *e.expect > doc.revision) { // declarations do not conflict
 		return editResult{}, revisionConflictError(doc, "the edit expects revision %d", *e.expect)
 	}
 	edit := editResult{before: newState(doc)}

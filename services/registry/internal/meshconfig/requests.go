@@ -40,8 +40,8 @@ func (m *Manager) configAt(ctx context.Context, revision uint64) (*configDoc, er
 	if revision == 0 {
 		return m.readNewest(ctx)
 	}
-	all, err := m.readHistory(ctx)
-	for _, doc := range all {
+	retained, err := m.readHistory(ctx)
+	for _, doc := range slices.Concat(retained.recent, retained.edits()) {
 		if doc.revision == revision {
 			return doc, err
 		}
@@ -55,11 +55,9 @@ func (m *Manager) configAt(ctx context.Context, revision uint64) (*configDoc, er
 // History lists the retained revisions, newest first, with secrets masked.
 func (m *Manager) History(ctx context.Context, q wire.ConfigHistoryRequest) (wire.ConfigHistory, error) {
 	h := wire.ConfigHistory{Revisions: []wire.ConfigRevision{}}
-	all, err := m.readHistory(ctx)
+	retained, err := m.readHistory(ctx)
+	all := retained.edits()
 	for i := len(all) - 1; i >= 0 && (q.Limit <= 0 || len(h.Revisions) < q.Limit); i-- {
-		if all[i].At.IsZero() || i > 0 && all[i].At.Equal(all[i-1].At) { // only declarations changed
-			continue
-		}
 		revision := newState(all[i]).metadata()
 		if i > 0 {
 			revision.Differences = redacted(config.Diff(all[i-1].set, all[i].set))

@@ -74,7 +74,7 @@ func (m *Manager) applyStartupConfig(ctx context.Context) error {
 			return protocol.Errorf(cause.Code, "%s; the configuration was not stored: correct it and start again", cause.Message)
 		}
 	}
-	now.By, now.At, now.Restores = m.o.Startup.By, time.Now().UTC(), 0
+	now.By, now.At, now.Restores, now.LastEdit = m.o.Startup.By, time.Now().UTC(), 0, nil
 	if err := m.putConfig(ctx, &now); err != nil {
 		return err
 	}

@@ -16,6 +16,7 @@ type State struct {
 	brokers []wire.PlacedBroker // remote brokers
 	queues  map[string]wire.QueueDefinition
 	stages  wire.Declarations
+	fenced  []string // sorted keys of the fenced declarations
 }
 
 func newState(doc *configDoc) *State {

@@ -38,6 +38,9 @@ type configDoc struct {
 	Creators map[string]string `json:"queue_creators,omitempty"`
 	// Declarations share this record with the definitions, so that one revision identifies a queue's effective options.
 	Declarations wire.Declarations `json:"declarations,omitempty"`
+	// LastEdit is nil in an edit. In a revision that changed only Declarations, and in an archived copy, it is the
+	// revision of the edit that the keys come from, or 0 if there was none.
+	LastEdit *uint64 `json:"last_edit,omitempty"`
 
 	set      config.Document
 	revision uint64 // KV revision; 0 if the record does not exist
@@ -73,21 +76,6 @@ func (m *Manager) readNewest(ctx context.Context) (*configDoc, error) {
 	return d, err
 }
 
-// readHistory returns the retained revisions, oldest first.
-func (m *Manager) readHistory(ctx context.Context) ([]*configDoc, error) {
-	entries, err := m.bucket.History(ctx, configKey)
-	if err != nil {
-		return nil, err
-	}
-	docs := make([]*configDoc, len(entries))
-	for i, entry := range entries {
-		if docs[i], err = decodeEntry(entry); err != nil {
-			return nil, err
-		}
-	}
-	return docs, nil
-}
-
 // putConfig stores doc and updates doc.revision. It returns kvdoc.ErrConflict if a newer revision
 // exists. The bucket retains earlier revisions as the history.
 func (m *Manager) putConfig(ctx context.Context, doc *configDoc) error {
@@ -100,8 +88,9 @@ func (m *Manager) putConfig(ctx context.Context, doc *configDoc) error {
 	if err != nil {
 		return err
 	}
-	if limit := m.nc.MaxPayload() / 2; int64(len(data)) > limit {
-		return protocol.Errorf(protocol.CodeLimitExceeded, "the configuration is too large: %d bytes is more than half of the NATS max_payload (%d); define fewer queues or raise max_payload", len(data), m.nc.MaxPayload())
+	// Declarations have their own limit, so that neither they nor edits can take the other's space. See CheckRoom.
+	if size := int64(len(data)) - encodedSize(doc.Declarations); doc.LastEdit == nil && size > m.nc.MaxPayload()/2 {
+		return protocol.Errorf(protocol.CodeLimitExceeded, "the configuration is too large: %d bytes is more than half of the NATS max_payload (%d); define fewer queues or raise max_payload", size, m.nc.MaxPayload())
 	}
 	revision, err := m.bucket.Append(ctx, configKey, data, doc.revision)
 	if err != nil {

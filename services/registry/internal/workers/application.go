@@ -5,6 +5,7 @@ import (
 	"reflect"
 
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
@@ -16,6 +17,8 @@ type Applications interface {
 	Admit(ctx context.Context, w *wire.Declarer, user *wire.User) error
 	// Apply returns once the routers apply what the stored worker records declare for an application.
 	Apply(ctx context.Context, application string) error
+	// CheckOverride returns CONFLICT if stored messages prevent a change of the options that override a stage's declaration.
+	CheckOverride(ctx context.Context, queue string, before, after protocol.QueueOptions) error
 	// Warnings describes the options of a worker that are not in effect.
 	Warnings(ctx context.Context, w *wire.Declarer) []string
 	// Notify reports that a worker of an application has changed. It must not block.

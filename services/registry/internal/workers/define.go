@@ -56,6 +56,9 @@ func (d *Directory) tryDefine(ctx context.Context, queue string, patch wire.Opti
 	if err != nil {
 		return reply, err
 	}
+	if err := d.applications.CheckOverride(ctx, queue, route.Options.Merge(doc.Options.QueueOptions), route.Options.Merge(next)); err != nil {
+		return reply, err
+	}
 	unsupported, err := d.shards.Validate(ctx, []wire.Subscription{{Queue: queue, QueueOptions: next}})
 	if err != nil {
 		return reply, err

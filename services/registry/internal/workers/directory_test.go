@@ -1,6 +1,7 @@
 package workers
 
 import (
+	"context"
 	"testing"
 	"time"
 
@@ -20,8 +21,14 @@ func TestMain(m *testing.M) { meshtest.Main(m) }
 func newDirectory(env *registrytest.Env) *Directory {
 	return New(Options{
 		Conn: env.Conn, Bucket: env.Bucket, Shards: fanout.New(env.JetStream), Config: meshconfig.New(meshconfig.Options{}),
-		Logger: env.Logger, KeepaliveTimeout: time.Minute,
+		Logger: env.Logger, KeepaliveTimeout: time.Minute, Applications: noDeclarations{},
 	})
+}
+
+type noDeclarations struct{ Applications }
+
+func (noDeclarations) CheckOverride(_ context.Context, _ string, _, _ protocol.QueueOptions) error {
+	return nil
 }
 
 func register(t *testing.T, d *Directory, worker string, revision uint64, subs ...clientwire.SubscriptionSpec) clientwire.RegisterReply {

@@ -96,6 +96,7 @@ func (p *request) setJobOrdering(d *protocol.QueueOptions, document *filter.Docu
 	if err != nil {
 		return err
 	}
+	p.Definition = d
 	if group != "" {
 		p.Message.Group = group
 	}

@@ -37,6 +37,9 @@ type Request struct {
 	Size    int64      // bytes of headers and body
 	Span    trace.Span // nil if the publisher supplied a span or tracing is off
 
+	// Definition is the definition of the named queue that decided a job's group. It is nil for other messages.
+	Definition *protocol.QueueOptions
+
 	Stamp     clientwire.PublishStamp // producer id and sequence number; zero unless sent directly to the shard
 	Rejection error                   // set if the publish was already refused; the shard only records its sequence number
 

@@ -1,75 +1,84 @@
 package queue
 
 import (
-	"maps"
+	"encoding/json"
+	"slices"
 	"strings"
-	"time"
 
 	"github.com/waybill-mq/waybill/internal/security/access"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
-// fenceTimeout ends the fence of a registry that has stopped.
-const fenceTimeout = 5 * time.Second
+// fencesKey is the ledger key of storedFences.
+const fencesKey = "fences"
 
 // ErrFenced refuses a publish to a queue that has a fence.
 var ErrFenced = protocol.Errorf(protocol.CodeUnavailable, "the queue's ordering is being changed; the message was not stored: publish again")
 
-// Fences keeps queues empty while a registry changes their ordering. See wire.FenceRequest.
+// Fences keeps queues empty while a registry changes their ordering. See wire.Declaration.Fenced.
 type Fences struct {
-	table    *Table
-	byID     map[string]fence
-	revision uint64 // of the configuration that the shard applies
+	table  *Table
+	stored storedFences
+	// isBehind is true while this router's named queues are older than a fence that a previous owner began or ended.
+	isBehind bool
 }
 
-type fence struct {
-	wire.FenceRequest
-	until int64 // a clock.Clock value
+type storedFences struct {
+	Keys     []string `json:"keys,omitempty"` // as in wire.Declarations
+	Revision uint64   `json:"revision"`       // of the configuration that last changed Keys
 }
 
-// Update adds or releases a fence. It returns CONFLICT instead of adding one while a publish is being stored, which a
-// count of the messages could miss.
-func (fs *Fences) Update(r wire.FenceRequest) error {
-	if r.Release || r.Revision < fs.revision { // the registry cannot store a change to an outdated revision
-		delete(fs.byID, r.ID)
-		return nil
+// Replace applies and persists the fences of the current configuration.
+func (fs *Fences) Replace(keys []string, revision uint64) {
+	fs.isBehind = false
+	if slices.Equal(keys, fs.stored.Keys) {
+		return
 	}
-	f := fence{r, fs.table.Clock.Now + int64(fenceTimeout)}
-	for name, q := range fs.table.byName {
-		if q.staged > 0 && f.covers(name) {
-			return protocol.Errorf(protocol.CodeConflict, "queue %s is storing a message", name)
+	fs.stored = storedFences{Keys: keys, Revision: revision}
+	if err := stores.PutJSON(fs.table.Ledger, fencesKey, &fs.stored, nil); err != nil {
+		fs.table.Log.Error("failed to persist fences", "error", err)
+	}
+}
+
+// Restore loads the persisted fences. loaded is the configuration revision of the router's named queues.
+func (fs *Fences) Restore(loaded uint64) {
+	for _, value := range stores.WithPrefix(fs.table.Ledger, fencesKey) {
+		if err := json.Unmarshal(value, &fs.stored); err != nil {
+			fs.table.Log.Error("failed to read fences", "error", err)
 		}
 	}
-	fs.byID[r.ID] = f
-	return nil
+	fs.isBehind = loaded < fs.stored.Revision
 }
 
-// Advance records the revision that the shard applies, and releases the fences of earlier ones.
-func (fs *Fences) Advance(revision uint64) {
-	fs.revision = revision
-	maps.DeleteFunc(fs.byID, func(_ string, f fence) bool { return f.Revision < revision })
+// CheckIdle returns UNAVAILABLE while a fenced queue is storing an earlier publish, which a count could miss.
+func (fs *Fences) CheckIdle() error {
+	if len(fs.stored.Keys) == 0 {
+		return nil
+	}
+	for name, q := range fs.table.byName {
+		if q.staged > 0 && fs.Blocks(name) {
+			return protocol.Errorf(protocol.CodeUnavailable, "a queue whose ordering is being changed is still storing a message")
+		}
+	}
+	return nil
 }
 
 // Blocks reports whether the named queue must not accept messages now.
 func (fs *Fences) Blocks(name string) bool {
-	if len(fs.byID) == 0 {
-		return false
+	if fs.isBehind && strings.HasPrefix(name, scope.JobsPrefix) {
+		return true
 	}
-	for id, f := range fs.byID {
-		if fs.table.Clock.Now >= f.until {
-			delete(fs.byID, id)
-		} else if f.covers(name) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(fs.stored.Keys, func(key string) bool { return covers(key, name) })
 }
 
-func (f fence) covers(name string) bool {
-	pattern, route, isStage := strings.Cut(f.Key, "/")
+// covers reports whether a key of wire.Declarations includes the named queue.
+func covers(key, name string) bool {
+	pattern, route, isStage := strings.Cut(key, "/")
 	if !isStage {
-		return wire.DeclarationKey(name) == f.Key
+		return name == scope.JobsQueue(key)
 	}
 	execution, own := splitRouteQueue(name)
 	return own == route && access.Permits(wire.Restrictions{Executions: []string{pattern}}, access.Execution, execution)

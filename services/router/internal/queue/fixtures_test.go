@@ -7,5 +7,5 @@ import (
 )
 
 func TestFixtures_StayCompatible(t *testing.T) {
-	wiretest.Check(t, "internal/queue", map[string]any{"route_options": routeOptions{}, "saved_rates": savedRates{}})
+	wiretest.Check(t, "internal/queue", map[string]any{"route_options": routeOptions{}, "saved_rates": savedRates{}, "fences": storedFences{}})
 }

@@ -2,7 +2,6 @@ package queue_test
 
 import (
 	"testing"
-	"time"
 
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -22,23 +21,25 @@ func TestStages_MostSpecificAppliesAndIsPersisted(t *testing.T) {
 	}
 }
 
-func TestFences_BlockOwnQueuesUntilReleased(t *testing.T) {
-	request := wire.FenceRequest{ID: "1", Key: "t*/a.r", Revision: 3}
-	for name, release := range map[string]func(f *shardtest.Fixture){
-		"request": func(f *shardtest.Fixture) { f.Queues.Fences.Update(wire.FenceRequest{ID: "1", Release: true}) },
-		"timeout": func(f *shardtest.Fixture) { f.Advance(5 * time.Second) },
-		"newer revision": func(f *shardtest.Fixture) {
-			f.Queues.Fences.Advance(4)
-			f.Queues.Fences.Update(request) // a late duplicate
-		},
-	} {
-		f := shardtest.New(t)
-		f.Queues.Fences.Update(request)
-		f.Queues.Fences.Advance(3)
-		for queue, want := range map[string]bool{"/queue/t1/a.r": true, "/queue/x/a.r": false, "/queue/t1/a.s": false, "/jobs/a.r": false} {
-			shardtest.Equal(t, "blocks "+queue, f.Queues.Fences.Blocks(queue), want)
-		}
-		release(f)
-		shardtest.Equal(t, "blocks after the "+name, f.Queues.Fences.Blocks("/queue/t1/a.r"), false)
+func TestFences_SurviveFailover(t *testing.T) {
+	f := shardtest.New(t)
+	failOver := func(loaded uint64) {
+		previous := f.Queues.Ledger
+		f = shardtest.New(t)
+		f.Queues.Ledger = previous
+		f.Queues.Fences.Restore(loaded)
 	}
+	f.Queues.Fences.Replace([]string{"a.q", "t*/a.r"}, 3)
+	failOver(3)
+	for queue, want := range map[string]bool{"/queue/t1/a.r": true, "/jobs/a.q": true, "/queue/x/a.r": false, "/queue/t1/a.s": false, "/jobs/a.r": false} {
+		shardtest.Equal(t, "blocks "+queue, f.Queues.Fences.Blocks(queue), want)
+	}
+	f.Queues.GetOrCreate("/queue/t1/a.r").AddStaged(1, 1)
+	shardtest.Equal(t, "code during a publish", protocol.CodeOf(f.Queues.Fences.CheckIdle()), protocol.CodeUnavailable)
+	f.Queues.Fences.Replace(nil, 4)
+	failOver(3)
+	shardtest.Equal(t, "blocks the stage after the fence", f.Queues.Fences.Blocks("/queue/t1/a.r"), false)
+	shardtest.Equal(t, "blocks jobs under an old definition", f.Queues.Fences.Blocks("/jobs/a.q"), true)
+	f.Queues.Fences.Replace(nil, 4)
+	shardtest.Equal(t, "blocks jobs under the new definition", f.Queues.Fences.Blocks("/jobs/a.q"), false)
 }

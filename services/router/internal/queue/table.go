@@ -107,7 +107,7 @@ func (tb *Table) Open() {
 	tb.openedAt = tb.Clock.Now
 	tb.Routes.open(tb)
 	tb.Stages.open(tb)
-	tb.Fences = Fences{table: tb, byID: make(map[string]fence)}
+	tb.Fences.table = tb
 	tb.Rates.open(tb)
 }
 

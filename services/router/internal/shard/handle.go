@@ -292,17 +292,12 @@ func (o *Handle) ApplyDefinition(name string, d *protocol.QueueOptions) {
 	o.send(funcEvent(func(sh *shard) { sh.jobs.ApplyDefinition(name, d) }))
 }
 
-// ApplyStages replaces the declarations of all stages with those of a configuration revision.
-func (o *Handle) ApplyStages(all wire.Declarations, revision uint64) {
+// ApplyDeclarations replaces the stages and fences with those of a configuration revision.
+func (o *Handle) ApplyDeclarations(all *wire.DefinitionsPage) {
 	o.send(funcEvent(func(sh *shard) {
-		sh.queues.Stages.Replace(all)
-		sh.queues.Fences.Advance(revision)
+		sh.queues.Stages.Replace(all.Stages)
+		sh.queues.Fences.Replace(all.Fenced, all.Revision)
 	}))
-}
-
-// Fence adds or releases a fence.
-func (o *Handle) Fence(ctx context.Context, q wire.FenceRequest) (protocol.Empty, error) {
-	return protocol.Empty{}, o.commit(ctx, func() error { return o.shard.queues.Fences.Update(q) })
 }
 
 // AwaitDefinitions returns once the shard has applied and committed the named queues and stages of a revision.
@@ -310,7 +305,7 @@ func (o *Handle) AwaitDefinitions(ctx context.Context, q wire.ConfigChanged) (pr
 	if err := o.env.Definitions.Await(ctx, o.index, q.Revision); err != nil {
 		return protocol.Empty{}, err
 	}
-	return protocol.Empty{}, o.commit(ctx, func() error { return nil })
+	return protocol.Empty{}, o.commit(ctx, func() error { return o.shard.queues.Fences.CheckIdle() })
 }
 
 // SettingsChanged applies the current mesh settings to future deliveries.

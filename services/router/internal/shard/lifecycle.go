@@ -28,6 +28,7 @@ func (sh *shard) Opened(led *ledger.Ledger) {
 	sh.accounts.Open()
 	sh.migrator.AttachBrokers()
 	sh.segments.Restore()
+	sh.queues.Fences.Restore(sh.env.Definitions.LoadedRevision())
 	sh.blocks.Restore()
 	sh.diversions.Restore()
 	sh.controls.Pauses.Restore()

@@ -175,6 +175,9 @@ func (st *Stager) stage(p *Publication) error {
 	if err := st.Jobs.EnsureDefined(q); err != nil {
 		return err
 	}
+	if p.Definition != nil && q.Policy.FIFO && p.Definition.GroupField != q.Policy.GroupField {
+		return st.stageRepeat(p, queue.ErrFenced) // the ordering has changed since the ingress read the job
+	}
 	if p.Unique != nil && !q.IsRemote() {
 		if kept, err := st.checkKey(p); kept || err != nil {
 			return err

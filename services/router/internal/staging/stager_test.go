@@ -191,3 +191,12 @@ func TestStager_ResendInSlotCreatesNoQueue(t *testing.T) {
 	}
 	shardtest.Equal(t, "the other queue exists", f.Queues.Lookup("other") != nil, false)
 }
+
+func TestStager_RefusesJobWithOutdatedGroup(t *testing.T) {
+	f := newFixture(t, limits.Limits{})
+	f.Jobs.ApplyDefinition("q", &protocol.QueueOptions{Type: protocol.TypeFIFO, GroupField: "new"})
+	f.stager.Submit(&Publication{Request: publish.Request{
+		Route: &publish.Route{Queue: "/jobs/q"}, Reply: "reply", Definition: &protocol.QueueOptions{GroupField: "old"},
+	}})
+	f.wantReply(t, "ordering is being changed")
+}

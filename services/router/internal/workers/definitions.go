@@ -28,6 +28,7 @@ type Definitions struct {
 	queues   map[string]definition // by queue name
 	shards   map[int]Shard         // by index; the shards that receive updates
 	revision uint64                // highest configuration revision known to exist
+	lastRead uint64                // revision of the last full refresh
 
 	sent      map[Shard]uint64 // the revision whose stages each shard has received
 	refreshed chan struct{}    // closed and replaced after each refresh
@@ -93,7 +94,7 @@ func (d *Definitions) refresh(ctx context.Context) error {
 			return errDefinitionsChanged
 		}
 		if after == "" {
-			all.Revision, all.Stages = page.Revision, page.Stages
+			all.Revision, all.Stages, all.Fenced = page.Revision, page.Stages, page.Fenced
 		}
 		all.Queues = append(all.Queues, page.Queues...)
 		if more = page.More && len(page.Queues) > 0; more {
@@ -113,7 +114,7 @@ func (d *Definitions) sendStages(attached map[int]Shard, all *wire.DefinitionsPa
 	for index, shard := range attached {
 		if revision, found := d.sent[shard]; d.shards[index] == shard && (!found || revision < all.Revision) {
 			d.sent[shard] = all.Revision
-			shard.ApplyStages(all.Stages, all.Revision)
+			shard.ApplyDeclarations(all)
 		}
 	}
 	close(d.refreshed)
@@ -162,6 +163,7 @@ func (d *Definitions) applyAll(all *wire.DefinitionsPage) error {
 			d.applyLocked(name, definition{revision: all.Revision})
 		}
 	}
+	d.lastRead = all.Revision
 	if !d.Loaded() {
 		close(d.loaded)
 	}
@@ -195,6 +197,13 @@ func (d *Definitions) Loaded() bool {
 	default:
 		return false
 	}
+}
+
+// LoadedRevision returns the configuration revision of the last full refresh, or 0.
+func (d *Definitions) LoadedRevision() uint64 {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.lastRead
 }
 
 // Apply stores a definition that the registry sent directly. A nil definition removes the queue.

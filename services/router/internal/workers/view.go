@@ -40,9 +40,9 @@ type Shard interface {
 	WorkerReconnected(w *Worker)
 	// ApplyDefinition replaces a job queue's definition. d is nil if the queue was removed.
 	ApplyDefinition(name string, d *protocol.QueueOptions)
-	// ApplyStages replaces the declarations of all stages, which it must not modify. It follows the calls of
+	// ApplyDeclarations replaces the stages and fences. It must not modify all. It follows the calls of
 	// ApplyDefinition for the same configuration revision.
-	ApplyStages(all wire.Declarations, revision uint64)
+	ApplyDeclarations(all *wire.DefinitionsPage)
 	// SettingsChanged reports that Settings.Current has changed.
 	SettingsChanged()
 }

@@ -45,7 +45,7 @@ func (s *fakeShard) WorkerLost(w *Worker)        { s.addf("%s lost", w.ID) }
 func (s *fakeShard) WorkerReconnected(w *Worker) { s.addf("%s reconnected", w.ID) }
 func (s *fakeShard) SettingsChanged()            { s.addf("settings") }
 
-func (*fakeShard) ApplyStages(wire.Declarations, uint64) {}
+func (*fakeShard) ApplyDeclarations(*wire.DefinitionsPage) {}
 
 func (s *fakeShard) ApplyDefinition(name string, d *protocol.QueueOptions) {
 	s.addf("%s defined: %t", name, d != nil)
