@@ -29,7 +29,7 @@ var documents = []any{
 	wire.HoldingsRequest{}, wire.HoldingsReply{}, wire.Holding{}, wire.ForgetOptionsRequest{},
 	wire.ExecutionRequest{}, wire.ExecutionRecord{}, wire.ExecutionsPage{}, wire.ExecutionsRequest{},
 	clientwire.CompletedDelivery{}, wire.FunctionInfo{}, clientwire.FunctionSpec{}, wire.FunctionsPage{}, wire.FunctionsRequest{},
-	clientwire.RegisterRequest{}, clientwire.Keepalive{}, clientwire.KeepaliveReply{}, wire.Load{}, wire.DiskSpace{}, wire.Usage{}, wire.ShardLoad{}, protocol.PublishAck{},
+	clientwire.RegisterRequest{}, clientwire.Application{}, clientwire.Keepalive{}, clientwire.KeepaliveReply{}, wire.Load{}, wire.DiskSpace{}, wire.Usage{}, wire.ShardLoad{}, protocol.PublishAck{},
 	wire.StorageRequest{}, wire.Storage{},
 	clientwire.ShardInfo{}, wire.PolicyRequest{},
 	wire.StoredOptions{}, wire.RouteDepth{}, wire.QueueStall{}, wire.IncompatibleMessages{},
