@@ -108,6 +108,7 @@ func (r *List) compact() {
 
 // Remove removes e and reports whether it was present.
 func (r *List) Remove(e *broker.Entry) bool {
+	r.mergeRequeued()
 	i := r.search(e.Key)
 	if i == len(r.fifo) || r.fifo[i] == nil || r.fifo[i].Key != e.Key {
 		removed := r.requeued.Remove(e) // a linear search, so it comes last
@@ -126,6 +127,17 @@ func (r *List) Remove(e *broker.Entry) bool {
 	}
 	r.closeHoles()
 	return true
+}
+
+// mergeRequeued moves a large heap into r.fifo, as after a deferred backlog was requeued. Removing all its entries
+// would otherwise be quadratic.
+func (r *List) mergeRequeued() {
+	if len(r.requeued.All()) <= max(1024, r.size/64) {
+		return
+	}
+	all := slices.DeleteFunc(slices.Concat(r.requeued.All(), r.fifo[r.head:]), func(e *broker.Entry) bool { return e == nil })
+	sortByKey(all)
+	r.fifo, r.head, r.requeued = all, 0, nil
 }
 
 // closeHoles removes the holes from r.fifo once there are about four times the square root of its length.
