@@ -82,6 +82,7 @@ func (o offers) setAside(e *broker.Entry) bool {
 	}
 	m.recheckVersion = 0
 	key := offerKey{ring, m.candidate(ring, matches)}
+	m.await(key.candidate, o.Clock.Wall)
 	switch wait := o.recheckDue(m) - o.Clock.Wall; {
 	case key.candidate != nil:
 	case wait <= 0:

@@ -69,7 +69,34 @@ func TestOffers_FinalRefusalWaitsForUnknownAndBusyWorkers(t *testing.T) {
 	f.Queues.MarkRegistryLoaded()
 	shardtest.Equal(t, "with a busy worker", len(refuseFor(f, time.Hour)), 0)
 	f.Consumers.Sync(busy, "", nil)
+	shardtest.Equal(t, "while it may be restarting", refuseFor(f, 5*time.Minute)[queue.RefusalFinal], 0)
 	shardtest.Equal(t, "after it has left", refuseFor(f, time.Second)[queue.RefusalFinal], 1)
+}
+
+func TestOffers_OverdueMessageSurvivesRestartOfBusyWorker(t *testing.T) {
+	f := shardtest.New(t)
+	f.Queues.MarkRegistryLoaded()
+	f.Subscribe("old", wire.Subscription{Queue: "q"})
+	c := f.Consumers.ConsumerOf(f.Subscribe("busy", wire.Subscription{Queue: "q"}), f.Queues.Lookup("q"))
+	c.HoldSlot()
+	enqueueRefused(f, 0, "refused")
+	refuseFor(f, 2*time.Hour)
+	draining := c.Subscription
+	draining.Draining = true
+	f.Consumers.Sync(c.Worker, "", []wire.Subscription{draining})
+	shardtest.Equal(t, "final refusals", refuseFor(f, time.Minute)[queue.RefusalFinal], 0)
+	f.Subscribe("restarted", wire.Subscription{Queue: "q"})
+	shardtest.Equal(t, "deliveries", f.Deliveries(), "refused>restarted")
+}
+
+func TestOffers_NewOwnerWaitsForWorkersToReconnect(t *testing.T) {
+	f := shardtest.New(t)
+	enqueueRefused(f, 0, "refused")
+	f.Advance(2 * time.Hour)
+	f.Queues.MarkRegistryLoaded()
+	f.Subscribe("old", wire.Subscription{Queue: "q"})
+	shardtest.Equal(t, "final refusals in 5 minutes", refuseFor(f, 5*time.Minute)[queue.RefusalFinal], 0)
+	shardtest.Equal(t, "final refusals afterwards", refuseFor(f, time.Second)[queue.RefusalFinal], 1)
 }
 
 func TestOffers_TakesTurnsWithOtherGroups(t *testing.T) {

@@ -20,6 +20,9 @@ const (
 	maxRecheckDelay = int64(5 * time.Minute)
 )
 
+// maxReturnWait limits how long a message outlasts its grace period for a worker that may be restarting or reconnecting.
+const maxReturnWait = int64(5 * time.Minute)
+
 // Refusals tracks the messages of one queue that workers have refused with protocol.Incompatible, and the consumers
 // that have refused each. Only Meta.IncompatibleSince is stored, so a shard's next owner offers the messages to every
 // consumer again. See docs/decisions/0064-incompatible-messages.md.
@@ -50,6 +53,11 @@ type refusedMessage struct {
 	// recheckVersion is the Refusals.version at which every consumer had refused the message, and it was due to be
 	// offered again. Otherwise it is 0.
 	recheckVersion uint64
+
+	awaited *Consumer // the candidate when the message was last set aside, or nil
+	// missedAt is when a worker that may be able to decode the message was last found missing, in Unix nanoseconds. It
+	// starts at the creation of this state, because a shard's new owner does not know which workers were awaited.
+	missedAt int64
 }
 
 // refuser is the state of a consumer that has refused a message.
@@ -118,7 +126,7 @@ func (r *Refusals) track(e *broker.Entry) *refusedMessage {
 	}
 	tb := r.owner.table
 	meta := tb.Stores.Of(e).Meta(e)
-	m := &refusedMessage{first: cmp.Or(meta.IncompatibleSince, tb.Clock.Wall)}
+	m := &refusedMessage{first: cmp.Or(meta.IncompatibleSince, tb.Clock.Wall), missedAt: tb.Clock.Wall}
 	if event, ok := message.LastEvent(&broker.Message{}, &meta); ok && event.Outcome == protocol.Incompatible {
 		r.setError(m, event.Error, event.Worker)
 	}
@@ -138,7 +146,16 @@ func (r *Refusals) setError(m *refusedMessage, text, worker string) {
 }
 
 func (r *Refusals) graceEnd(m *refusedMessage) int64 {
-	return m.first + cmp.Or(r.owner.Policy.IncompatibleGraceMs, protocol.DefaultIncompatibleGraceMs)*int64(time.Millisecond)
+	grace := cmp.Or(r.owner.Policy.IncompatibleGraceMs, protocol.DefaultIncompatibleGraceMs) * int64(time.Millisecond)
+	return max(m.first+grace, m.missedAt+min(grace/2, maxReturnWait))
+}
+
+// await records m's next candidate, which may be nil, and whether the previous one has stopped before it received m.
+func (m *refusedMessage) await(next *Consumer, now int64) {
+	if c := m.awaited; c != nil && !m.wasRefusedBy(c) && (c.Removed || c.Draining || c.Concurrency == 0) {
+		m.missedAt = now
+	}
+	m.awaited = next
 }
 
 // recheckDue returns when m is offered again if every consumer has refused it, in Unix nanoseconds. The delay doubles.
