@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -25,6 +26,7 @@ type handlerParent struct {
 	ctx       context.Context
 	unsampled context.Context // ctx, marked as not sampled
 	cancel    context.CancelCauseFunc
+	delivery  atomic.Pointer[Delivery] // set while its handler runs
 }
 
 // handlerParents lends a parent context to each running handler of a worker, so that a single handler
@@ -65,7 +67,18 @@ func (ps *handlerParents) release(j *deliveryRecord) {
 	if !j.canceled {
 		ps.free = append(ps.free, j.parent)
 	}
+	j.parent.delivery.Store(nil)
 	j.parent = nil
+}
+
+// running returns the delivery of j if its handler is running, and otherwise nil.
+func (ps *handlerParents) running(j *deliveryRecord) *Delivery {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	if j.parent == nil {
+		return nil
+	}
+	return j.parent.delivery.Load()
 }
 
 // cancel cancels the handler of j, or prevents it from starting.
@@ -85,7 +98,11 @@ func (p *session) onCancelSignal(msg *nats.Msg) {
 		return
 	}
 	if w, j := p.tracker.findOrRevoke(clientwire.SubjectOutcome+signal.Shard+"."+signal.Token, signal.Shard); w != nil {
-		p.c.log.Info("cancelling the handler of a cancelled message", "message_id", signal.MessageID, w.sourceKey(), w.source(), "actor", signal.Actor)
+		log := p.c.log.With("message_id", signal.MessageID)
+		if d := w.parents.running(j); d != nil {
+			log = w.deliveryLogger(&d.handlerCtx, d)
+		}
+		log.Info("cancelling the handler of a cancelled message", w.sourceKey(), w.source(), "actor", signal.Actor)
 		w.parents.cancel(j, fmt.Errorf("%w by %s", ErrMessageCancelled, signal.Actor))
 	}
 }

@@ -168,9 +168,6 @@ func (d *Delivery) sendProgressLocked() {
 	})
 }
 
-// maxResultErrorBytes limits the reason that a result could not be encoded.
-const maxResultErrorBytes = 1 << 10
-
 // SetResultError is like SetResult, but logs and reports that the result cannot be encoded. The message still succeeds,
 // and the ResultError of its status has up to 1 KiB of the text of err.
 func (d *Delivery) SetResultError(err error) {
@@ -182,7 +179,7 @@ func (d *Delivery) SetResultError(err error) {
 	defer r.mu.Unlock()
 	r.result = nil
 	if r.keepsResult {
-		r.result = []byte(truncate(err.Error(), maxResultErrorBytes))
+		r.result = []byte(truncate(err.Error(), clientwire.MaxResultErrorBytes))
 	}
 	r.resultSize = len(r.result) + 1 // the larger size marks the bytes as a reason
 }

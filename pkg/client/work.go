@@ -204,6 +204,7 @@ func (w *Worker) run(d *Delivery) {
 		d.stack = a.stacks.watch(ctx)
 		d.handlerCtx = deliveryContext{d.stack, d}
 	}
+	parent.delivery.Store(d)
 	w.watchdog.add(ctx, d)
 	defer w.watchdog.remove(d)
 	end := settlement{outcome: protocol.Failed, text: "the handler called runtime.Goexit"}

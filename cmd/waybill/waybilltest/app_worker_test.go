@@ -160,6 +160,25 @@ func TestRun_LogsDeliveryFields(t *testing.T) {
 	}
 }
 
+func TestRun_LogsFieldsOfCancelledDelivery(t *testing.T) {
+	t.Parallel()
+	const traceID = "0af7651916cd43dd8448eb211c80319c"
+	mesh, shop := waybilltest.Start(t), app.New("shop")
+	log, parse := recordLog(shop), app.NewStage[order](shop, "parse")
+	parse.Work(func(ctx context.Context, _ order) error {
+		app.Logger(ctx).Info("parsing")
+		<-ctx.Done()
+		return ctx.Err()
+	})
+	mesh.Serve(shop)
+	handle := must(parse.Enqueue(t.Context(), "run", order{}, client.Header("traceparent", "00-"+traceID+"-b7ad6b7169203331-01")))
+	log.await(t, "parsing")
+	if err := handle.Cancel(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	wantText(t, log.await(t, "cancelling the handler"), " execution=run", " stage=shop.parse", " message_id=", " trace_id="+traceID)
+}
+
 // The test signals its own process, so it cannot run in parallel. The subprocess dies before the worker's signal arrives.
 func TestRun_RequeuesHandlerWhoseSubprocessGotTheSignal(t *testing.T) {
 	mesh, ctx := waybilltest.Start(t), testContext(t)
