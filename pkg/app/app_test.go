@@ -79,3 +79,14 @@ func TestEnqueueTx_InsertsQualifiedRow(t *testing.T) {
 		t.Errorf("got the row %s and %v, want %s", row, err, want)
 	}
 }
+
+func TestRun_StopWhileConnectingIsNoFailure(t *testing.T) {
+	a := app.New("shop")
+	a.Address = "nats://127.0.0.1:1"
+	app.NewStage[Invoice](a, "parse").Work(ignore)
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	if err := a.Run(ctx); err != nil {
+		t.Errorf("got %v, want nil", err)
+	}
+}

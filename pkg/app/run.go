@@ -95,6 +95,9 @@ func (a *App) Run(ctx context.Context, opts ...RunOption) (err error) {
 
 func (w *worker) run(ctx context.Context) error {
 	c, err := w.app.connect(ctx, append(w.options, client.Application(w.app.name, w.plan.queues))...)
+	if err != nil && ctx.Err() != nil {
+		return nil //nolint:nilerr // a stop during the start is not a failure
+	}
 	if err != nil {
 		return err
 	}
