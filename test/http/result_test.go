@@ -37,6 +37,11 @@ func TestHandles_FollowAndCancelJobs(t *testing.T) {
 	harness.Await(t, "the latest progress", func() bool {
 		return string(read[admin.MessageReport](t, call(t, m.HTTP, "GET", job, ""), http.StatusOK).Progress) == "50"
 	})
+	for path, want := range map[string]string{job: "", job + "?payload=true": "[1,2]", unserved + "?payload=true": "[1,2]"} {
+		if got := read[admin.MessageReport](t, call(t, m.HTTP, "GET", path, ""), http.StatusOK).Payload; string(got) != want {
+			t.Errorf("%s: got the payload %q, want %q", path, got, want)
+		}
+	}
 	close(release)
 	if got := read[admin.MessageReport](t, call(t, m.HTTP, "GET", job+"?wait_ms=25000", ""), http.StatusOK); string(got.ResultJSON) != `{"sum":3}` {
 		t.Errorf("got %+v, want the result", got)
@@ -54,6 +59,7 @@ func TestHandles_RequireAccessToTheQueue(t *testing.T) {
 	for _, queue := range []string{"job.b", "queue.B.r"} {
 		path := api + "/handles/" + queue + ".019ce6d1-0000-7000-8000-000000000000"
 		g.expect("producer-a", "GET "+path, "", http.StatusForbidden, "FORBIDDEN")
+		g.expect("producer-a", "GET "+path+"?payload=true", "", http.StatusForbidden, "FORBIDDEN")
 		g.expect("producer-a", "POST "+path+"/cancel", "", http.StatusForbidden, "FORBIDDEN")
 	}
 }

@@ -3,7 +3,9 @@ package security_test
 import (
 	"context"
 	"fmt"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/nats-io/nats.go"
 
@@ -26,6 +28,7 @@ func TestExecutionPrefix_ConfinesUser(t *testing.T) { //nolint:tparallel // the 
 	m.alice, m.bob = m.AddUser(t, "alice", wire.RoleWorker, a), m.AddUser(t, "bob", wire.RoleWorker, b)
 	t.Run("Requests", m.attackWithExecutionRequests)
 	t.Run("Handles", m.attackWithHandles)
+	t.Run("Payloads", m.attackWithPayloadRequests)
 	t.Run("AllExecutions", m.attackWithAllExecutions)
 	t.Run("Completions", m.attackWithCompletions)
 	t.Run("Parent", m.attackWithParent)
@@ -66,6 +69,28 @@ func (m *tenants) attackWithHandles(t *testing.T) {
 		check(t, err)
 		for _, subject := range []string{clientwire.SubjectMessageStatus, clientwire.SubjectMessageCancel} {
 			alice.wantCode(t, subject, nats.Header{wire.HeaderUser: {"bob"}}, fmt.Sprintf(`{"handle":%q}`, published.Handle), ownAndForeign[name])
+		}
+	}
+}
+
+func (m *tenants) attackWithPayloadRequests(t *testing.T) {
+	ctx, alice, bob := meshtest.Context(t), connectSDK(t, m.Mesh, m.alice), connectSDK(t, m.Mesh, m.bob)
+	published, err := bob.Publish(ctx, client.Queue("b-payloads", "r"), []byte("secret"))
+	check(t, err)
+	if s, err := bob.MessageStatusWithPayload(ctx, published.Handle); err != nil || string(s.Payload) != "secret" {
+		t.Errorf("bob got %+v and %v, want his payload", s, err)
+	}
+	if s, err := alice.MessageStatusWithPayload(ctx, published.Handle); protocol.CodeOf(err) != protocol.CodeForbidden {
+		t.Errorf("alice got %+v and %v, want FORBIDDEN", s, err)
+	}
+	delayed, err := bob.Publish(ctx, client.Queue("b-payloads", "r"), []byte("secret"), client.Delay(time.Hour))
+	check(t, err)
+	for _, handle := range []string{published.Handle, delayed.Handle} {
+		for i := range 32 { // some of these executions share the shard of bob's
+			forged := strings.Replace(handle, "b-payloads", fmt.Sprint("a-", i), 1)
+			if s, err := alice.MessageStatusWithPayload(ctx, forged); protocol.CodeOf(err) != protocol.CodeNotFound {
+				t.Errorf("%s: got %+v and %v, want NOT_FOUND", forged, s, err)
+			}
 		}
 	}
 }

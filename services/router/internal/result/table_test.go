@@ -3,6 +3,7 @@ package result
 import (
 	"encoding/binary"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -25,6 +26,7 @@ type fixture struct {
 	staged []*ledger.Entry
 	stored []*ledger.Entry
 	last   ledger.Key
+	status protocol.MessageStatus // of the last result
 }
 
 func newFixture(t *testing.T) *fixture {
@@ -40,6 +42,7 @@ func (f *fixture) open() {
 
 func (f *fixture) StoreResult(m *message.Message, meta message.Meta) error {
 	f.last++
+	f.status = statusOf(m, &meta)
 	f.staged = append(f.staged, &ledger.Entry{
 		Key: f.last, ID: m.ID, Queue: &ledger.Queue{Name: meta.Queue}, Due: meta.Due, Size: uint32(len(m.Body) + len(meta.Queue)), OwnerTag: meta.FinalState,
 	})
@@ -149,4 +152,27 @@ func TestTable_OnlySuccessIsFinal(t *testing.T) {
 	f.commit()
 	shardtest.Equal(t, "result", f.table.find(q.Name, id), first)
 	shardtest.Equal(t, "stored results", len(f.stored), 1)
+}
+
+func TestTable_ExplainsMissingResult(t *testing.T) {
+	const limit = clientwire.MaxResultErrorBytes
+	for _, c := range []struct {
+		sent string
+		size int
+		want string
+	}{
+		{"total: NaN", 11, "its result could not be encoded: total: NaN"},
+		{"a\xffb", 4, "its result could not be encoded: ab"},
+		{strings.Repeat("x", limit), limit + 1, "its result could not be encoded: xxx"},
+		{strings.Repeat("x", limit+1), limit + 2, "its result was not sent"},
+		{"", 1, "its result was not sent"},
+		{"", clientwire.MaxResultBytes + 1, "its result exceeds the limit"},
+	} {
+		f := newFixture(t)
+		q := f.define("r", time.Hour, 0)
+		f.table.Succeeded(delivery.Ack{Entry: f.Enqueue(q.Name, 0, "m"), Queue: q, Result: []byte(c.sent), ResultSize: c.size})
+		if s := f.status; s.State != protocol.MessageSucceeded || len(s.Result) > 0 || !strings.HasPrefix(s.ResultError, c.want) {
+			t.Errorf("size %d: got %+v, want a success with only the result error %q", c.size, s, c.want)
+		}
+	}
 }
