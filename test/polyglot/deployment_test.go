@@ -21,7 +21,7 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-var workerIsReady = regexp.MustCompile("worker is ready|ready to run")
+var workerIsReady = regexp.MustCompile("worker is ready")
 
 // Version 2 of the application adds a parameter and a nested field, changes max_retries and removes the timeout.
 const (

@@ -116,7 +116,7 @@ func checkNodeHosts(t *testing.T, p *nodeProject) {
 		runToEnd(t, p.shell(build, "TOOLS="+tools))
 		address := "WAYBILL_NATS=" + harness.Start(t).URL
 		worker := p.start(t, "npx waybill-worker --concurrency 1 "+output, address)
-		worker.AwaitOutput(regexp.MustCompile("ready to run"))
+		worker.AwaitOutput(regexp.MustCompile("worker is ready"))
 		runToEnd(t, p.shell("node check.mjs "+output, address))
 		stopProgram(t, worker)
 	}

@@ -139,7 +139,7 @@ async function work({ isInProcess, drainTimeoutMs, only, health, pool: options }
     try {
       await app.serve(client, options.concurrency, only);
       serving = link;
-      console.error(`waybill-worker: ready to run ${options.concurrency} handlers at once`);
+      console.error(`waybill-worker: worker is ready: concurrency=${options.concurrency}`);
       const failure = await Promise.race([stopped, client.closed()]);
       if (failure) throw failure;
     } finally {

@@ -108,7 +108,7 @@ for (const [mode, flags] of [
     const worker = await (await workerStarter(t, app, main, ["--watch"]))(`${flags} 1 --only plain`);
     assert.equal(await (await plain.enqueue("E", {})).result(), 1);
     writeFileSync(imported, "export default 2;");
-    await worker.printed(/shutting down.*ready to run/s);
+    await worker.printed(/shutting down.*worker is ready/s);
     assert.equal(await (await plain.enqueue("E", {})).result(), 2);
   });
 }

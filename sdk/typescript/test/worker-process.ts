@@ -18,7 +18,7 @@ export const command = fileURLToPath(new URL("../src/worker-command.js", import.
 export async function workerStarter(t: TestContext, app: App, module: string, nodeFlags: string[] = []) {
   const mesh = await startMesh({ app, work: false });
   t.after(mesh.stop);
-  return async (flags: string, env = {}, awaited = /ready to run/) => {
+  return async (flags: string, env = {}, awaited = /worker is ready/) => {
     const options = { detached: true, env: { ...process.env, ...env, WAYBILL_NATS: mesh.url } };
     const child = spawn(process.execPath, [...nodeFlags, command, module, ...flags.split(" ")], options);
     const exited = once(child, "close");

@@ -92,7 +92,7 @@ func measure(b *testing.B, program string, s scenario, worker []string, env ...s
 		return cmd
 	}
 	p := harness.Program(b, "worker", node(worker...))
-	p.AwaitOutput(regexp.MustCompile("ready to run"))
+	p.AwaitOutput(regexp.MustCompile("worker is ready"))
 	producer := node(program, "produce")
 	producer.Stderr = os.Stderr
 	out, err := producer.Output()

@@ -67,7 +67,7 @@ if (isMain && process.argv[2] === "work") {
   const worker = new Worker("bench", isolation === "process" ? file : processor, { connection, concurrency });
   process.once("SIGTERM", () => worker.close().finally(() => process.exit()));
   await worker.waitUntilReady();
-  console.log("ready to run");
+  console.log("worker is ready");
 } else if (isMain) {
   const items = Math.ceil(messages / stages);
   const warmUp = Math.ceil(items / 5);
