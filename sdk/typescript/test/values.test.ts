@@ -103,6 +103,14 @@ test("the sender names the field that JSON would change", () => {
   }
 });
 
+test("the sender refuses a type that the schema does not restore, and names the remedy", () => {
+  const encode = (schema: z.ZodType, x: unknown) => () => inputs(z.object({ x: schema })).encode({ x });
+  assert.throws(encode(z.any(), 5n), refusal("x would change from bigint to number"));
+  assert.throws(encode(z.date(), new Date(0)), { hint: /z\.coerce\.date/ });
+  assert.throws(encode(z.bigint(), 5n), { hint: /z\.coerce\.bigint/ });
+  assert.throws(encode(z.instanceof(Uint8Array), Buffer.from("a")), { hint: /Base64/ });
+});
+
 test("undefined properties are absent, and the objects of other realms are plain", () => {
   const value = { a: undefined, b: Object.create(null), c: runInNewContext("[{ d: -0 }]") };
   assert.equal(String(inputs().encode(value)), '{"b":{},"c":[{"d":-0.0}]}');

@@ -30,16 +30,20 @@ export class ExactCodec implements Codec {
       return Buffer.from(json);
     }
     const data = this.isJson ? Buffer.from(writeJson(value)) : this.#encodeCustom(value);
-    checkPreserved(value, this.decode(data), schema ? "schema" : "codec");
+    checkPreserved(value, this.#decode(data, this.isJson ? value : undefined), schema ? "schema" : "codec");
     return data;
   }
 
   /** Decodes and validates a payload. An empty one has no arguments, or no result. */
   decode(data: Uint8Array): unknown {
+    return this.#decode(data, undefined);
+  }
+
+  #decode(data: Uint8Array, original: unknown): unknown {
     const value = this.#parse(data);
     if (this.isJson && value !== undefined) checkJson(value);
     if (!this.schema) return value;
-    const output = applySchema(this.schema, this.#parse(data)); // a copy, because a schema can modify its argument
+    const output = applySchema(this.schema, this.#parse(data), original); // a copy, which the schema can modify
     checkPreserved(value, output, "schema");
     return output;
   }

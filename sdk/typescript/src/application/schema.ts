@@ -1,3 +1,4 @@
+import { types } from "node:util";
 import { errorText } from "../wire/errors.js";
 import { type Path, ValueError } from "./values.js";
 
@@ -20,8 +21,11 @@ interface Issue {
   readonly path?: readonly (PropertyKey | { readonly key: PropertyKey })[] | undefined;
 }
 
-/** @internal Returns the output of a schema, or throws a ValueError for its first issue. */
-export function applySchema(schema: Schema, value: unknown): unknown {
+/**
+ * @internal Returns the output of a schema, or throws a ValueError for its first issue. original is the sender's value
+ * if value is its JSON form.
+ */
+export function applySchema(schema: Schema, value: unknown, original?: unknown): unknown {
   let validation: ReturnType<Schema["~standard"]["validate"]>;
   try {
     validation = schema["~standard"].validate(value);
@@ -41,8 +45,15 @@ export function applySchema(schema: Schema, value: unknown): unknown {
   throw new ValueError(
     path,
     memberAt(value, path) === undefined ? "is missing" : "violates the schema",
-    issue?.message,
+    issue && issue.message + describeJsonForm(memberAt(original, path)),
   );
+}
+
+/** Returns the end of a hint for a value whose JSON form has another type. */
+function describeJsonForm(value: unknown): string {
+  if (types.isDate(value)) return "; a Date is sent as a string, which z.coerce.date() restores";
+  if (typeof value === "bigint") return "; a bigint is sent as a number, which z.coerce.bigint() restores";
+  return types.isUint8Array(value) ? "; bytes are sent as a Base64 string, which the schema must transform" : "";
 }
 
 function memberAt(value: unknown, path: Path): unknown {

@@ -127,6 +127,7 @@ function isEqual(a: unknown, b: unknown): boolean {
 
 /** Reports whether value is exactly what a JSON value represents. */
 function isRestored(json: unknown, value: unknown): boolean {
+  if (typeof json === "bigint" && Number.isSafeInteger(value)) return false; // JSON has lost the sender's type
   if (isInteger(json) && isInteger(value)) return typeof json !== typeof value && BigInt(json) === BigInt(value);
   if (typeof json !== "string") return false;
   if (types.isUint8Array(value)) return base64Of(value) === json;
