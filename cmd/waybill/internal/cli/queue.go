@@ -68,6 +68,7 @@ func (c *queueLsCmd) list(a *app) error {
 		printPartialReasons(a, queues, func(q *wire.QueueInfo) string { return q.PartialReason })
 		printStalls(a, queues)
 		printIncompatible(a, queues)
+		printUnserved(a, queues)
 	})
 }
 
@@ -113,6 +114,19 @@ func printIncompatible(a *app, queues []wire.QueueInfo) {
 	if found {
 		a.printf("remedy for incompatible messages: %s", wire.IncompatibleRemedy)
 	}
+}
+
+// printUnserved prints each function that has jobs but no worker.
+func printUnserved(a *app, queues []wire.QueueInfo) {
+	for i := range queues {
+		for _, f := range queues[i].Unserved {
+			a.printf("unserved: %s: %s", queues[i].Queue, describeUnserved(f))
+		}
+	}
+}
+
+func describeUnserved(f wire.UnservedFunction) string {
+	return fmt.Sprintf("%s for %s in namespace %s, which has no worker", plural(f.Jobs, "job", "jobs"), f.ID, f.Namespace)
 }
 
 func describeIncompatible(s *wire.IncompatibleMessages) string {

@@ -3,7 +3,6 @@ package cli
 import (
 	"cmp"
 	"encoding/json"
-	"fmt"
 	"strings"
 
 	"github.com/waybill-mq/waybill/internal/ops/admin"
@@ -114,7 +113,7 @@ func printQueueState(a *app, q *wire.QueueInfo) {
 	}
 	a.printField(unknown, q.PartialReason)
 	for _, f := range q.Unserved {
-		a.printField("unserved", fmt.Sprintf("%s for %s in namespace %s, which has no worker", plural(f.Jobs, "job", "jobs"), f.ID, f.Namespace))
+		a.printField("unserved", describeUnserved(f))
 	}
 }
 
