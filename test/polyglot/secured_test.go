@@ -6,6 +6,7 @@ import (
 	"context"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
@@ -65,6 +66,10 @@ func TestWorker_ActsAsRestrictedUser(t *testing.T) {
 
 		d.must("publish", object{"to": queue(l.name, "results"), "data": "x"})
 		d.mustFail(protocol.CodeForbidden, "publish", object{"to": queue("other", "results"), "data": "x"})
+		denied := d.mustFail(protocol.CodeForbidden, "publish", object{"to": with(function, object{"queue": l.name, "namespace": "other"}), "data": "{}"})
+		if want := "namespace other in /jobs/" + l.name; !strings.Contains(denied.Error, want) {
+			t.Errorf("got the error %q, want it to contain %q", denied.Error, want)
+		}
 		d.mustFail(protocol.CodeForbidden, "subscribe", object{"ref": "other", "kind": "work", "execution": "other", "route": "jobs", "options": object{}})
 		d.mustFail(protocol.CodeForbidden, "call", object{"namespace": "other", "function": "driver::obey", "input": "{}"})
 		if e := d.must("call", with(function, object{"input": ok("called")})); e.Output != ok("called") {

@@ -322,10 +322,9 @@ export class Publisher {
   }
 
   #forbidden({ message }: Call): WaybillError {
-    const { name, functionId } = message.to;
-    return this.connection.forbidden(
-      `${functionId ? `enqueue ${functionId} in` : "publish to"} ${name}; nothing was stored`,
-    );
+    const { name, path, functionId } = message.to;
+    const action = functionId ? `enqueue jobs for namespace ${path.split(".")[1]} in` : "publish to";
+    return this.connection.forbidden(`${action} ${name}; nothing was stored`);
   }
 
   #onDisconnect(): void {

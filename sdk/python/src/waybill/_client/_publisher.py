@@ -161,7 +161,7 @@ class Publisher:
         for pipeline, item in list(self.pending.values()):
             if item.subject == subject and item.result is None:
                 item.unknown = 0
-                pipeline.finish(item, self.connection.forbidden(f"publish to {item.message.to.name}"))
+                pipeline.finish(item, self.connection.forbidden(item.message.to._describe_publish()))
                 pipeline.advance(monotonic())
 
     def _resume(self) -> None:

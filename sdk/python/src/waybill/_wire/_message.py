@@ -42,6 +42,12 @@ class Destination:
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name}>"
 
+    def _describe_publish(self) -> str:
+        """Return the action for a FORBIDDEN error, with each name that a restriction can deny."""
+        if self._function:
+            return f"enqueue jobs for namespace {self._subject.split('.')[1]} in {self.name}"
+        return f"publish to {self.name}"
+
 
 class Queue(Destination):
     """A route (a queue name) within an execution (one run of a pipeline)."""
