@@ -65,12 +65,12 @@ def test_hook_runs_once_and_logs_identify_delivery(worker, state, mode):
     program.expect(f"querying job=models.query message_id={query.id[-36:]}\n")
 
 
-def test_slow_or_failing_hook_costs_no_attempt_and_delays_no_other_handler(start, state):
+def test_slow_or_failing_hook_costs_no_attempt_and_reload_delays_no_other_handler(start, state):
     waiting = 503, "waiting for the set-up hook load_model\n"
     (state / "slow").touch()
     program = start("waybill-worker", "models", "--concurrency=1", "--only=embed,plain", "--health=127.0.0.1:0")
     first = models.embed.enqueue("run", "x")
-    models.plain.enqueue().result(TIMEOUT)
+    until(lambda: loads(state))
     assert (probe(program, "/readyz"), probe(program, "/healthz")[0]) == (waiting, 200)
     (state / "slow").unlink()
     assert first.result(TIMEOUT) == f"{loads(state)[0]} x"
@@ -79,6 +79,7 @@ def test_slow_or_failing_hook_costs_no_attempt_and_delays_no_other_handler(start
     os.kill(loads(state)[0], signal.SIGKILL)
     until(lambda: probe(program, "/readyz") == waiting)
     second = models.embed.enqueue("run", "y")
+    models.plain.enqueue().result(TIMEOUT)
     time.sleep(1.5)  # longer than the timeout
     (state / "broken").touch()
     (state / "slow").unlink()

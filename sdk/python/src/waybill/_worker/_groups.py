@@ -1,4 +1,4 @@
-"""Groups of handlers that share processes. A group subscribes only once its set-up hooks have run."""
+"""Groups of handlers that share processes. A worker subscribes only once all its set-up hooks have run."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 class Group(Protocol):
-    """Handlers that become ready together."""
+    """Handlers that run in the same processes."""
 
     handlers: Handlers
 
@@ -41,7 +41,7 @@ class Group(Protocol):
 
 @dataclass
 class Local:
-    """Handlers in the worker's own process. All wait for every hook, which can block the event loop or hold the GIL."""
+    """Handlers in the worker's own process."""
 
     handlers: Handlers
     concurrency: int
@@ -119,16 +119,18 @@ def partition(handlers: Handlers, concurrency: int) -> Iterator[tuple[Handlers, 
 
 
 def serve(app: App, client: SyncClient, groups: Sequence[Group]) -> None:
-    """Subscribe each group as soon as it is ready. Raises if one fails to load, or if the client closes meanwhile."""
-    app._declare_worker(client, [handler for group in groups for handler in group.handlers])
+    """Load all groups, and then subscribe them. Raises if one fails to load, or if the client closes meanwhile.
+
+    The first subscription declares the application's options, which a worker that fails to start must not change.
+    """
     core = run_inline(client._wrapped._connector.open(client._wrapped._waiter))
-    loading: dict[Future[Any], Group] = {}
-    for group in groups:
-        loading |= dict.fromkeys(group.start(core.runtime.executor), group)
+    loading: set[Future[Any]] = {future for group in groups for future in group.start(core.runtime.executor)}
     while loading:
         done = _signals.wait_first([*loading, core.closed])
         if core.is_closing:  # the signal may also have ended a process that was starting
             raise closed()
         done.result()
-        if (group := loading.pop(done)) not in loading.values():
-            group.subscribe(client)
+        loading.remove(done)
+    app._declare_worker(client, [handler for group in groups for handler in group.handlers])
+    for group in groups:
+        group.subscribe(client)
