@@ -122,14 +122,11 @@ func (h *handler) serveDelivery(ctx context.Context, d *client.Delivery) error {
 	return nil
 }
 
-// serveFunction is a client.FunctionHandler, which receives both jobs and direct calls.
-func (h *handler) serveFunction(ctx context.Context, data []byte) ([]byte, error) {
+// serveFunction is a client.FunctionHandler, which refuses direct calls because they would bypass the queue's options
+// and access restrictions.
+func (t *target) serveFunction(ctx context.Context, _ []byte) ([]byte, error) {
 	if d := client.JobFromContext(ctx); d != nil {
-		return nil, h.serveDelivery(ctx, d)
+		return nil, t.handler.serveDelivery(ctx, d)
 	}
-	encodeResult, err := h.call(ctx, &client.Delivery{Attempt: 1, MaxRetries: 1, Data: data})
-	if encodeResult == nil {
-		return nil, err
-	}
-	return encodeResult()
+	return nil, protocol.Errorf(protocol.CodeUnsupported, "%s is a job: enqueue it instead of calling it", t.name)
 }

@@ -94,7 +94,13 @@ func (a *App) Run(ctx context.Context, opts ...RunOption) (err error) {
 }
 
 func (w *worker) run(ctx context.Context) error {
-	c, err := w.app.connect(ctx, append(w.options, client.Application(w.app.name, w.plan.queues))...)
+	var jobs []string
+	for _, t := range w.plan.targets {
+		if t.kind == kindJob {
+			jobs = append(jobs, t.name)
+		}
+	}
+	c, err := w.app.connect(ctx, append(w.options, client.Application(w.app.name, w.plan.queues, jobs...))...)
 	if err != nil && ctx.Err() != nil {
 		return nil //nolint:nilerr // a stop during the start is not a failure
 	}
@@ -135,7 +141,7 @@ func (w *worker) setUp(ctx context.Context) error {
 func (w *worker) serve(ctx context.Context, c *client.Client) (err error) {
 	for _, t := range w.plan.targets {
 		if limit := client.Concurrency(t.handler.concurrency); t.kind == kindJob {
-			_, err = c.Handle(ctx, c.Namespace(), t.name, t.handler.serveFunction, limit)
+			_, err = c.Handle(ctx, c.Namespace(), t.name, t.serveFunction, limit)
 		} else {
 			_, err = c.WorkAll(ctx, t.name, t.handler.serveDelivery, limit)
 		}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"maps"
 	"regexp"
+	"slices"
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -17,9 +18,15 @@ import (
 // queues maps */ROUTE, or the name of a named queue, to its complete options. The client declares them in every
 // registration, so its subscriptions must have no queue options. The client also records the stack of a handler that
 // times out, and requeues the message of a handler that fails during Close without consuming an attempt.
-func Application(name string, queues map[string]protocol.QueueOptions) Option {
+//
+// functions are ids in the client's namespace. The client receives no job until it serves all of them, so that the
+// jobs of the first function that it registers do not overtake those with a higher priority.
+func Application(name string, queues map[string]protocol.QueueOptions, functions ...string) Option {
 	return connectFunc(func(o *options) error {
-		o.application = &application{name: name, queues: maps.Clone(queues), startedAt: time.Now(), stopping: make(chan struct{})}
+		o.application = &application{
+			name: name, queues: maps.Clone(queues), awaited: slices.Clone(functions),
+			startedAt: time.Now(), stopping: make(chan struct{}),
+		}
 		return scope.CheckApplication(name)
 	})
 }
@@ -44,6 +51,7 @@ func (c *Client) EnsureQueue(ctx context.Context, application, queue string, opt
 type application struct {
 	name      string
 	queues    map[string]protocol.QueueOptions
+	awaited   []string // functions that must be registered before jobs are accepted; guarded by the registration lock
 	startedAt time.Time
 	stopping  chan struct{} // closed when Close is called
 	stacks    stackSampler
@@ -55,6 +63,19 @@ func (a *application) declaration() *clientwire.Application {
 		return nil
 	}
 	return &clientwire.Application{Name: a.name, UptimeMs: time.Since(a.startedAt).Milliseconds(), Queues: a.queues}
+}
+
+func (a *application) awaitsFunctions() bool { return a != nil && len(a.awaited) > 0 }
+
+// recordFunctions records the functions of an accepted registration, and reports whether they were the last awaited ones.
+func (a *application) recordFunctions(r *registration) bool {
+	if !a.awaitsFunctions() {
+		return false
+	}
+	a.awaited = slices.DeleteFunc(a.awaited, func(id string) bool {
+		return r.functions[clientwire.FunctionSpec{Namespace: r.request.Namespace, ID: id}] != nil
+	})
+	return len(a.awaited) == 0
 }
 
 // These match the text of an exec.ExitError, because handlers often format that error without wrapping it.

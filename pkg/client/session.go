@@ -453,7 +453,10 @@ func (p *session) register(ctx context.Context, item any, others int) error {
 	if err := p.c.callRegistry(ctx, actionWork, clientwire.SubjectRegister, d, &registered); err != nil {
 		return err
 	}
-	return p.apply(ctx, d, &registered)
+	if err := p.apply(ctx, d, &registered); err != nil || !d.application.recordFunctions(d) {
+		return err
+	}
+	return p.register(ctx, nil, 0) // accepts jobs, now that no delivery can precede its subscription id
 }
 
 // registration is a register request with the workers and functions that it contains.
@@ -483,7 +486,7 @@ func (p *session) buildRegistration(item any, others int) *registration {
 	}
 	p.revision++
 	d := &registration{workers: make(map[string]*Worker, len(p.workers)), functions: make(map[clientwire.FunctionSpec]*Function), request: clientwire.RegisterRequest{
-		WorkerID: p.id, Name: p.c.name, Namespace: p.c.namespace, SDK: sdk, Revision: p.revision, Frames: true, Jobs: !p.closed,
+		WorkerID: p.id, Name: p.c.name, Namespace: p.c.namespace, SDK: sdk, Revision: p.revision, Frames: true,
 		Outcomes:         []protocol.Outcome{protocol.Acknowledged, protocol.Failed, protocol.Rejected, protocol.Cancelled, protocol.Declined, protocol.Timeout},
 		EnforcesTimeouts: true,
 	}}
@@ -511,6 +514,7 @@ func (p *session) buildRegistration(item any, others int) *registration {
 			d.all = append(d.all, f)
 		}
 	}
+	d.request.Jobs = !p.closed && !d.application.awaitsFunctions()
 	return d
 }
 

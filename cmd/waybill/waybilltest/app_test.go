@@ -129,7 +129,34 @@ func TestApp_ProducerNeedsNoWorker(t *testing.T) {
 	mesh.Serve(shop)
 	wantResult(t, send.Handle(first.ID), 4)
 	wantText(t, <-notified, "{5}")
-	wantText(t, string(must(must(shop.Client(ctx)).Call(ctx, "eu", "shop.send", nil))), "1")
+	_, err := must(shop.Client(ctx)).Call(ctx, "eu", "shop.send", nil)
+	wantText(t, err, "UNSUPPORTED", "shop.send is a job")
+}
+
+func TestApp_StartsBacklogByPriority(t *testing.T) {
+	t.Parallel()
+	mesh, ctx := waybilltest.Start(t), testContext(t)
+	shop, started := newApp(t, mesh), make(chan string, 4)
+	queue := shop.Queue("default", client.MaxPriority(9), client.QueueConcurrency(1))
+	for priority, name := range []string{"a", "b", "c", "d"} {
+		job := app.NewJob[order](queue, name)
+		job.Work(func(context.Context, order) error { started <- name; return nil })
+		must(job.Enqueue(ctx, order{}, client.Priority(uint8(priority))))
+	}
+	mesh.Serve(shop)
+	wantText(t, <-started+<-started+<-started+<-started, "dcba")
+}
+
+func TestApp_FailedSetupDeclaresNothing(t *testing.T) {
+	t.Parallel()
+	mesh, ctx := waybilltest.Start(t), testContext(t)
+	shop := newApp(t, mesh)
+	queue := shop.Queue("default")
+	app.NewResultJob[order, int](queue, "a").Work(maxRetries)
+	app.NewResultJob[order, int](queue, "b").Work(maxRetries, app.Setup(func(context.Context) error { return errors.New("no weights") }))
+	wantText(t, shop.Run(ctx, app.WithoutSignals()), "no weights")
+	_, err := must(shop.Client(ctx)).Enqueue(ctx, "shop.default", "shop.a", []byte("{}"))
+	wantText(t, err, "NOT_FOUND")
 }
 
 func TestApp_HandsBackArgumentsOfAnotherVersion(t *testing.T) {

@@ -56,6 +56,20 @@ test("a message that no worker decodes is dead-lettered after the grace period",
   await assert.rejects(handle.result(limit), /\(incompatible\).*n is missing/);
 });
 
+test("a worker starts a backlog by priority", async (t) => {
+  const app = newApp(t, "priority");
+  const options = { ...kept, maxPriority: 9, queueConcurrency: 1 };
+  const started: number[] = [];
+  const handles = await Promise.all(
+    [0, 1, 2, 3].map((priority) =>
+      app.job(`f${priority}`, options, () => started.push(priority)).enqueue({}, { priority }),
+    ),
+  );
+  await startWorker(t, app);
+  await Promise.all(handles.map((handle) => handle.result(limit)));
+  assert.deepEqual(started, [3, 2, 1, 0]);
+});
+
 test("a producer changes no option, and a worker removes one", async (t) => {
   const version = (maxRetries?: number) => {
     const app = newApp(t, "options");

@@ -9,6 +9,7 @@ import os
 import pickle
 import subprocess
 import sys
+from concurrent.futures import Future
 from datetime import datetime, timezone
 from decimal import Decimal
 from unittest import mock
@@ -20,6 +21,7 @@ import waybill
 from waybill import testing
 from waybill._client._declarer import Declarer
 from waybill._wire._message import Declaration
+from waybill._worker import _groups
 
 
 @dataclasses.dataclass
@@ -68,6 +70,29 @@ def test_latest_worker_declares_options_and_producer_changes_none(waybill_mesh):
     job.enqueue()
     old.client.publish_many([job.message(), stage.message("E")])
     assert [declared_options(waybill_mesh, q) for q in queues] == [{"timeout_ms": 60_000}] * 2
+
+
+def test_worker_declares_nothing_until_all_groups_have_loaded(app, waybill_mesh):
+    loaded, failing = Future(), Future()
+    loaded.set_result(None)
+    loaded.result = lambda: failing.set_exception(OSError("no weights"))  # after the worker has seen the first group
+    groups = [mock.Mock(handlers=[], **{"start.return_value": [future]}) for future in (loaded, failing)]
+    pytest.raises(OSError, _groups.serve, app, app.client, groups)
+    assert [group.subscribe.call_count for group in groups] == [0, 0]
+
+
+def test_worker_starts_backlog_by_priority(app, waybill_mesh):
+    started = []
+
+    def record(priority: int):
+        started.append(priority)
+
+    for priority in range(4):
+        job = app.job(name=f"f{priority}", max_priority=9, queue_concurrency=1)(record)
+        job.using(priority=priority).enqueue(priority)
+    waybill_mesh.serve(app)
+    until(lambda: len(started) == 4)
+    assert started == [3, 2, 1, 0]
 
 
 def test_every_way_to_enqueue_creates_the_queue(waybill_mesh):

@@ -64,7 +64,8 @@ def test_failure_affects_only_its_own_message(worker):
     snoozed = jobs.fail.enqueue("snooze")
     until(lambda: snoozed.status().state == "delayed")
     pytest.raises(waybill.ResultNotKept, jobs.fail.enqueue("object").result, TIMEOUT)
-    assert jobs.app.client.call("default", "jobs.compute", '{"seconds": 0}', timeout=TIMEOUT) == b"null"
+    with pytest.raises(waybill.WaybillError, match=r"UNSUPPORTED: jobs\.compute is a job"):
+        jobs.app.client.call("default", "jobs.compute", '{"seconds": 0}', timeout=TIMEOUT)
     for _ in range(3):  # as if the kernel had run out of memory
         os.kill(jobs.pid.enqueue().result(TIMEOUT), signal.SIGKILL)
 

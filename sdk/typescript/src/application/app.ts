@@ -240,7 +240,7 @@ export class App {
     }
     const stages = [...this.declarations.values()].filter((declaration) => declaration instanceof Stage);
     const queues = [...stages, ...served].map(({ spec }) => spec.queue);
-    client.declareApplication(this.name, queues);
+    client.declareApplication(this.name, queues, served.filter((declaration) => declaration instanceof Job).length);
     await Promise.all(
       served.map((declaration) => {
         const { fullName } = declaration.spec;

@@ -172,7 +172,8 @@ export class Client {
   }
 
   /** @internal Makes this client a worker of an application. Call it before the first subscription. */
-  declareApplication(name: string, declared: readonly DeclaredQueue[]): void {
+  declareApplication(name: string, declared: readonly DeclaredQueue[], jobCount: number): void {
+    this.#session.expectedFunctions = jobCount;
     const queues = Object.fromEntries(declared.map((queue) => [queue.name, encodeQueueOptions(queue.options)]));
     const startedAt = performance.now();
     this.#session.application = () => ({ name, uptime_ms: Math.round(performance.now() - startedAt), queues });

@@ -59,6 +59,8 @@ export class Session implements Runtime {
   readonly members = new Set<Member>();
   /** Returns the declaration in each register request of an application's worker. */
   application: (() => object) | undefined;
+  /** Jobs wait until this many functions are added, or those of the first would overtake higher priorities. */
+  expectedFunctions = 0;
   readonly #id = randomBytes(11).toString("hex");
   readonly #unregistered = new Set<Member>(); // members whose first registration is pending
   readonly #withdrawn = new Set<Member>();
@@ -250,6 +252,7 @@ export class Session implements Runtime {
     if (this.#stopping.signal.aborted) throw clientClosed();
     const members = [...[...this.members].filter((member) => !this.#unregistered.has(member)), ...added];
     const declarations = (kind: Member["kind"]) => members.filter((m) => m.kind === kind).map((m) => m.declaration());
+    const functions = declarations("functions");
     const request = {
       worker_id: this.#id,
       ...this.identity,
@@ -260,9 +263,9 @@ export class Session implements Runtime {
       frames: true,
       enforces_timeouts: true,
       application: this.application?.(),
-      jobs: !this.#isClosing,
+      jobs: !this.#isClosing && this.expectedFunctions === 0,
       subscriptions: declarations("subscriptions"),
-      functions: declarations("functions"),
+      functions,
     };
     const reply = await requestService<RegisterReply>(
       this.connection,
@@ -278,6 +281,10 @@ export class Session implements Runtime {
     // A router may have sent a delivery before the NATS subscription existed. The keepalive makes it try again, and
     // its flush puts the subscriptions of new functions into effect.
     await completes(this.#sendKeepalive(), bestEffortMs);
+    if (this.expectedFunctions > 0 && functions.length >= this.expectedFunctions) {
+      this.expectedFunctions = 0;
+      await this.#register([], limit); // accepts jobs, now that no delivery can precede its subscription id
+    }
   }
 
   #apply(reply: RegisterReply, members: Member[]): void {

@@ -115,6 +115,12 @@ func servedFunctions(h *clientwire.RegisterRequest) []clientwire.ServedFunction 
 	return served
 }
 
+// JobSubjects returns the worker's functions with the delivery subjects that they have once it accepts jobs.
+func JobSubjects(h clientwire.RegisterRequest) []clientwire.ServedFunction {
+	h.Jobs = true
+	return servedFunctions(&h)
+}
+
 // functionRef is prepended to a function's name when its id is derived with subscriptionID. The NUL
 // byte is invalid in a subscription's ref, so the ids of functions and subscriptions cannot
 // collide.

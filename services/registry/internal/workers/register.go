@@ -50,7 +50,12 @@ func (d *Directory) Register(ctx context.Context, h clientwire.RegisterRequest) 
 		}
 		declarer.StartedAt = received.Add(-time.Duration(h.Application.UptimeMs) * time.Millisecond)
 	}
-	return d.register(ctx, h, user, declarer)
+	reply, err := d.register(ctx, h, user, declarer)
+	if err == nil && declarer != nil {
+		// A job that arrived before its subject was known would be requeued, and lower priorities would overtake it.
+		reply.Functions = spec.JobSubjects(h)
+	}
+	return reply, err
 }
 
 // register stores and activates an admitted registration. declarer is nil unless the worker has an application.

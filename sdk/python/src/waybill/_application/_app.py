@@ -10,7 +10,7 @@ import functools
 import inspect
 import os
 import weakref
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Coroutine, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, cast, overload
 
 from typing_extensions import Self, Unpack
@@ -225,11 +225,12 @@ class App:
             self._external[handler._key] = handler
         return handler
 
-    def _declare_worker(self, client: SyncClient, served: Iterable[Declared[..., Any, Any]]) -> None:
+    def _declare_worker(self, client: SyncClient, served: Collection[Declared[..., Any, Any]]) -> None:
         """Make a client a worker of this application. Call it before the first subscription."""
         unserved = {handler._queue for handler in self._handlers.values()} - {handler._queue for handler in served}
         core = run_inline(client._wrapped._connector.open(BlockingWaiter()))
         core.session.application = self._queues.for_worker(unserved)
+        core.session.expected_functions = sum(isinstance(handler, JobHandler) for handler in served)
 
     def _settings(self) -> tuple[str, ConnectOptions]:
         if TEST_URLS:
@@ -333,7 +334,8 @@ class Declared(Generic[P, C, R]):
 
     @contextlib.contextmanager
     def _invoke(self, argument: Delivery | Call) -> Iterator[Invocation]:
-        delivery = argument if isinstance(argument, Delivery) else argument.job or Delivery(argument.data)
+        delivery = argument if isinstance(argument, Delivery) else argument.job
+        assert delivery is not None  # the worker refuses direct calls
         self._annotations()  # an annotation that cannot be resolved is not the message's fault
         try:
             arguments = {**self._decode(delivery.data)}

@@ -266,6 +266,7 @@ class Client:
             BoundHandler(handler, self._waiter.mailbox()),
             _options.integer("concurrency", concurrency, 1, _options.MAX_CONCURRENCY),
         )
+        served.accepts_calls = core.session.application is None
         return await self._add(core, served)
 
     async def call(self, namespace: str, function: str, data: bytes | str, *, timeout: float = 10) -> bytes:

@@ -11,7 +11,7 @@ from nats.aio.msg import Msg
 from opentelemetry.trace import Span
 
 from waybill._client import _tracing
-from waybill._client._consumer import Consumer, Runtime, Unencodable
+from waybill._client._consumer import Consumer, Runtime
 from waybill._client._executor import BoundHandler, Run
 from waybill._client._limiter import Limiter
 from waybill._wire._concurrency import log
@@ -20,7 +20,6 @@ from waybill._wire._delivery import Call
 from waybill._wire._errors import (
     Cancelled,
     Code,
-    Incompatible,
     Reject,
     WaybillError,
     decode_reply,
@@ -28,7 +27,6 @@ from waybill._wire._errors import (
     error_in,
     error_text,
 )
-from waybill._wire._failure import Failure
 from waybill._wire._message import payload
 
 _FLUSH_TIMEOUT = 2
@@ -71,6 +69,8 @@ class Function(Consumer):
         self.calls_function = True
         self.key = namespace, id
         self.handler = handler
+        self.accepts_calls = True
+        """False for an application's job, because a call would bypass its queue's options and access restrictions."""
         self.calls: Limiter[Run] = Limiter(runtime.executor, concurrency, self.label)
         self.limiters.append(self.calls)
         self._subject = f"wb.v1.fn.{namespace}.{id}"
@@ -86,8 +86,12 @@ class Function(Consumer):
         reply, is_secured = message.reply, self.runtime.connection.is_secured
         if not is_safe_reply(reply) or (reply and is_secured and not _CALL_REPLY.fullmatch(reply)):
             log.warning("ignoring a call with a forbidden reply subject: function=%s", self.source)
-        else:
+        elif self.accepts_calls:
             self.calls.submit(_CallRun(self, message))
+        elif reply:
+            refusal = WaybillError(Code.UNSUPPORTED, f"{self.source} is a job: enqueue it instead of calling it")
+            body, headers = encode_error(refusal)
+            self.runtime.connection.send(reply, body, headers=headers)
 
 
 class _CallRun(Run):
@@ -116,8 +120,7 @@ class _CallRun(Run):
         try:
             self._result = self._error_of(error) if error is not None else b"" if result is None else payload(result)
         except WaybillError as invalid_output:
-            reason = result.reason if isinstance(result, Unencodable) else invalid_output.message
-            self._result = WaybillError(Code.FUNCTION_FAILED, f"invalid output: {reason}")
+            self._result = WaybillError(Code.FUNCTION_FAILED, f"invalid output: {invalid_output.message}")
         if self._span:
             _tracing.end_request(self._span, self._result)
 
@@ -128,10 +131,6 @@ class _CallRun(Run):
             if self.argument._reason == "timeout":
                 return WaybillError(Code.TIMEOUT, "the function timed out")
             return WaybillError(Code.FUNCTION_FAILED, "the function was cancelled because its worker is shutting down")
-        if isinstance(error, Incompatible) or (isinstance(error, Failure) and error.outcome == "incompatible"):
-            return WaybillError(Code.INVALID_ARGS, str(error))
-        if isinstance(error, Failure):
-            return WaybillError(Code.UNAVAILABLE if error.outcome == "cancelled" else Code.FUNCTION_FAILED, str(error))
         if not isinstance(error, Reject):
             log.warning("function failed: function=%s", self._function.source, exc_info=error)
         return WaybillError(Code.FUNCTION_FAILED, error_text(error))

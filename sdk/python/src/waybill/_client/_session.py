@@ -38,6 +38,8 @@ class Session:
         self._identity = {"worker_id": self._id, "name": name, "namespace": namespace, "sdk": "python"}
         self.application: dict[str, Any] | None = None
         """The name and queues of the application that this worker serves. Set it before adding a consumer."""
+        self.expected_functions = 0
+        """Jobs wait until this many functions are added, or those of the first would overtake higher priorities."""
         self._started_at = monotonic()
         self._liveness_ms = liveness_ms
         self._learned_liveness_ms = 0
@@ -177,7 +179,7 @@ class Session:
             "revision": self._revision,
             "liveness_timeout_ms": self._liveness_ms or self._learned_liveness_ms,
             "frames": True,
-            "jobs": True,
+            "jobs": not self.expected_functions,
             "enforces_timeouts": True,
             "outcomes": ["acknowledged", "failed", "rejected", "cancelled", "declined", "timeout"],
             "subscriptions": [{**c.spec, "ref": ref, "draining": bool(c.stopping)} for ref, c in subscriptions.items()],
@@ -197,6 +199,9 @@ class Session:
             if consumer.id:  # no caller is waiting for this error
                 log.warning("registry refused a subscription; retrying: error=%s", consumer.refusal)
         self._apply_settings(reply)
+        if 0 < self.expected_functions <= len(functions):
+            self.expected_functions = 0
+            await self._register()  # accepts jobs, now that no delivery can precede its subscription id
 
     def _bind(self, consumer: Consumer, id: str) -> None:
         if consumer in self._consumers:

@@ -111,7 +111,7 @@ class Process:
         context, argument = run.context.copy(), run.argument
         if not context.run(run.begin):
             return False
-        delivery = (argument.job or Delivery(argument.data)) if isinstance(argument, Call) else argument
+        delivery = argument.job if isinstance(argument, Call) else argument
         assert isinstance(delivery, Delivery)
         self._runs += 1
         report, delivery._on_progress = delivery._on_progress, None  # it cannot be pickled
