@@ -278,7 +278,7 @@ func appWorker(t *testing.T, language, name string) *exec.Cmd {
 		return harness.PythonSDK(t, "-m", "waybill", "worker", "testdata.apps."+name+":app", "--concurrency", "2")
 	case "typescript":
 		module := harness.TypeScript(t, "testdata/apps/"+name+".ts")
-		return exec.Command("node", filepath.Join(module, "../../src/worker-command.js"), module, "--concurrency", "2")
+		return exec.Command("node", filepath.Join(module, "..", "..", "src", "worker-command.js"), module, "--concurrency", "2")
 	default:
 		return exec.Command(os.Args[0])
 	}

@@ -332,7 +332,7 @@ func (a application) interruptedRegistrationApplies() {
 	a.await("max_retries 8 declaration")
 }
 
-func TestDeclarations_FollowExpiryAndSurviveRestart(t *testing.T) {
+func TestDeclarations_FollowExpiryAndSurviveRestart(t *testing.T) { //nolint:tparallel // each subtest continues from the previous one
 	t.Parallel()
 	m := secured.Start(t)
 	t.Run("expiry", func(t *testing.T) {

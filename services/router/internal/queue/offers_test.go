@@ -24,7 +24,8 @@ func refuseFor(f *shardtest.Fixture, d time.Duration) map[queue.Refusal]int {
 		f.Consumers.Tick()
 		f.Dispatch(func(e *broker.Entry, c *queue.Consumer, _ *broker.Message) {
 			kind := c.Refuse(e, "unknown field", f.Clock.Now)
-			if counts[kind]++; kind == queue.RefusalFinal {
+			counts[kind]++
+			if kind == queue.RefusalFinal {
 				c.Source.MarkFinished(e)
 			} else {
 				c.Source.Requeue(e)
@@ -45,7 +46,7 @@ func TestOffers_PacesLargeBacklog(t *testing.T) {
 	f.Enqueue("q", 0, "other")
 	shardtest.Equal(t, "between probes", f.Deliveries(), "other>old")
 	f.Subscribe("new", wire.Subscription{Queue: "q", Concurrency: 2})
-	shardtest.Equal(t, "with a new worker", f.Deliveries(), "refused>new refused>new")
+	shardtest.Equal(t, "with a new worker", f.Deliveries(), "refused>new refused>new") //nolint:dupword // consecutive deliveries
 }
 
 func TestOffers_BacksOffForDefaultGracePeriod(t *testing.T) {

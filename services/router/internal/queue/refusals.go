@@ -199,7 +199,8 @@ func (r *Refusals) forget(e *broker.Entry) {
 	if r.lookup(e) == nil {
 		return
 	}
-	if delete(r.messages, e); len(r.messages) > 0 {
+	delete(r.messages, e)
+	if len(r.messages) > 0 {
 		return
 	}
 	r.messages, r.nextBit = nil, 0
