@@ -6,7 +6,6 @@ import asyncio
 import concurrent.futures
 import contextlib
 import contextvars
-import math
 import multiprocessing
 import os
 import pickle
@@ -324,9 +323,7 @@ class Pool:
         if not self._idle:
             # A hook can take minutes, so deliveries go to other workers at once.
             wait_timeout = 0 if self._target.has_hook and self.is_loading else _WAIT_TIMEOUT
-            # Only a direct call has a deadline before it begins.
-            patience = wait_timeout if run.deadline == math.inf else run.deadline - monotonic()
-            self._waiting[run] = label, loop.call_later(patience, self._give_up, run)
+            self._waiting[run] = label, loop.call_later(wait_timeout, self._give_up, run)
         elif self._idle[0].begin(label, run):
             self._idle.popleft()
         else:
