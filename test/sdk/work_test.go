@@ -82,7 +82,7 @@ func TestDelivery_HasNoSettleMethods(t *testing.T) {
 	for method := range reflect.TypeFor[*client.Delivery]().Methods() {
 		methods = append(methods, method.Name)
 	}
-	if want := []string{"Emit", "ExpiresAt", "Header", "Headers", "KeepsResult", "Publish", "SetProgress", "SetResult"}; !slices.Equal(methods, want) {
+	if want := []string{"Emit", "ExpiresAt", "Header", "Headers", "KeepsResult", "LogFields", "Publish", "SetProgress", "SetResult", "SetResultError"}; !slices.Equal(methods, want) {
 		t.Errorf("a delivery has the methods %v, want %v", methods, want)
 	}
 }

@@ -16,27 +16,27 @@ const optionsGroup = "options"
 
 // optionFlags has a flag for each of the protocol.QueueOptions. Its JSON form holds the flags that are set.
 type optionFlags struct {
-	Type             *string            `json:"type,omitempty" enum:"concurrent,fifo" placeholder:"TYPE" help:"concurrent, or fifo to handle the messages of each group in order, one at a time. Default concurrent."`
-	GroupField       string             `json:"group_field,omitempty" placeholder:"FIELD" help:"Take each message's group from this field of its JSON payload. Groups take turns. Implies --type fifo unless --type concurrent is given."`
-	Serial           *bool              `json:"serial,omitempty" negatable:"" help:"Treat all messages as one group, or with --no-serial use the publishers' groups. Implies --type fifo. By default, only observers are serial."`
-	OnDeadLetter     *string            `json:"on_dead_letter,omitempty" enum:"continue,block,divert" placeholder:"ACTION" help:"Action when a message of a FIFO queue is dead-lettered: continue with the next message, block the group until the dead letter is handled or discarded, or divert the group's queued messages to the dead-letter queue. Default continue."`
-	MaxPriority      *int               `json:"max_priority,omitempty" placeholder:"1-255" help:"Enable priorities up to this value; higher priorities are capped to it. Default: no priorities."`
-	PriorityField    string             `json:"priority_field,omitempty" placeholder:"FIELD" help:"Take each message's priority from this field of its JSON payload. Not for observers."`
-	QueueConcurrency *int               `json:"queue_concurrency,omitempty" placeholder:"N" help:"Maximum number of messages in flight across all workers. Default 10 for a named queue, and otherwise unlimited."`
-	GroupConcurrency *int               `json:"group_concurrency,omitempty" placeholder:"N" help:"Maximum number of messages of one group in flight across all workers. Default unlimited."`
-	RateLimit        string             `json:"rate_limit,omitempty" placeholder:"N/TIME" help:"Start at most this many deliveries in any period, across all workers, such as 100/1m. With 100/1m,burst=20, 20 of them can start at once. Retries count. Default none."`
-	GroupRateLimit   string             `json:"group_rate_limit,omitempty" placeholder:"N/TIME" help:"Like --rate-limit, for each message group."`
-	Delay            *config.DurationMs `json:"delay_ms,omitempty" placeholder:"TIME" help:"Delay the first delivery of each message by this long after its publish. Default 0s."`
-	Timeout          *config.DurationMs `json:"timeout_ms,omitempty" placeholder:"TIME" help:"Timeout of one attempt. A worker's or webhook's value applies only to its own deliveries. Default 30s for observers and webhooks, and otherwise 30m."`
-	MaxRetries       *int               `json:"max_retries,omitempty" placeholder:"N" help:"Failed attempts before a message is dead-lettered. Default 3, or the broker's configured default."`
-	Backoff          *config.DurationMs `json:"backoff_ms,omitempty" placeholder:"TIME" help:"Delay before the second attempt. Default 1s."`
-	BackoffType      *string            `json:"backoff_type,omitempty" enum:"exponential,linear,fixed" placeholder:"TYPE" help:"Growth of the delay between attempts: exponential, linear or fixed. Default exponential."`
-	BackoffMax       *config.DurationMs `json:"backoff_max_ms,omitempty" placeholder:"TIME" help:"Maximum delay between attempts. Default: the larger of 1h and --backoff."`
-	BackoffJitter    *string            `json:"backoff_jitter,omitempty" enum:"none,equal,full" placeholder:"MODE" help:"Shorten each delay at random: equal by up to a half, full by up to seven eighths, or none. Default none."`
-	ResultTTL        *config.DurationMs `json:"result_ttl_ms,omitempty" name:"result-ttl" placeholder:"TIME" help:"Keep the result or error of each finished message for this long. Not for observers. Default: none is kept."`
-	Grace            *config.DurationMs `json:"incompatible_grace_ms,omitempty" name:"incompatible-grace" placeholder:"TIME" help:"Dead-letter a message that no worker can decode this long after its first refusal. Default: 1h."`
-	ResultMaxBytes   *int64             `json:"result_max_bytes,omitempty" placeholder:"BYTES" help:"Maximum total size of the kept results; the oldest are evicted. Default 268435456 (256 MiB)."`
-	Retention        string             `json:"retention,omitempty" placeholder:"TIME" help:"Keep queuing a topic's messages for this long while its observer is offline, such as 24h, or forever. Default 30s on the builtin broker and forever on other durable brokers."`
+	Type              *string            `json:"type,omitempty" enum:"concurrent,fifo" placeholder:"TYPE" help:"concurrent, or fifo to handle the messages of each group in order, one at a time. Default concurrent."`
+	GroupField        string             `json:"group_field,omitempty" placeholder:"FIELD" help:"Take each message's group from this field of its JSON payload. Groups take turns. Implies --type fifo unless --type concurrent is given."`
+	Serial            *bool              `json:"serial,omitempty" negatable:"" help:"Treat all messages as one group, or with --no-serial use the publishers' groups. Implies --type fifo. By default, only observers are serial."`
+	OnDeadLetter      *string            `json:"on_dead_letter,omitempty" enum:"continue,block,divert" placeholder:"ACTION" help:"Action when a message of a FIFO queue is dead-lettered: continue with the next message, block the group until the dead letter is handled or discarded, or divert the group's queued messages to the dead-letter queue. Default continue."`
+	MaxPriority       *int               `json:"max_priority,omitempty" placeholder:"1-255" help:"Enable priorities up to this value; higher priorities are capped to it. Default: no priorities."`
+	PriorityField     string             `json:"priority_field,omitempty" placeholder:"FIELD" help:"Take each message's priority from this field of its JSON payload. Not for observers."`
+	QueueConcurrency  *int               `json:"queue_concurrency,omitempty" placeholder:"N" help:"Maximum number of messages in flight across all workers. Default 10 for a named queue, and otherwise unlimited."`
+	GroupConcurrency  *int               `json:"group_concurrency,omitempty" placeholder:"N" help:"Maximum number of messages of one group in flight across all workers. Default unlimited."`
+	RateLimit         string             `json:"rate_limit,omitempty" placeholder:"N/TIME" help:"Start at most this many deliveries in any period, across all workers, such as 100/1m. With 100/1m,burst=20, 20 of them can start at once. Retries count. Default none."`
+	GroupRateLimit    string             `json:"group_rate_limit,omitempty" placeholder:"N/TIME" help:"Like --rate-limit, for each message group."`
+	Delay             *config.DurationMs `json:"delay_ms,omitempty" placeholder:"TIME" help:"Delay the first delivery of each message by this long after its publish. Default 0s."`
+	Timeout           *config.DurationMs `json:"timeout_ms,omitempty" placeholder:"TIME" help:"Timeout of one attempt. A worker's or webhook's value applies only to its own deliveries. Default 30s for observers and webhooks, and otherwise 30m."`
+	MaxRetries        *int               `json:"max_retries,omitempty" placeholder:"N" help:"Failed attempts before a message is dead-lettered. Default 3, or the broker's configured default."`
+	Backoff           *config.DurationMs `json:"backoff_ms,omitempty" placeholder:"TIME" help:"Delay before the second attempt. Default 1s."`
+	BackoffType       *string            `json:"backoff_type,omitempty" enum:"exponential,linear,fixed" placeholder:"TYPE" help:"Growth of the delay between attempts: exponential, linear or fixed. Default exponential."`
+	BackoffMax        *config.DurationMs `json:"backoff_max_ms,omitempty" placeholder:"TIME" help:"Maximum delay between attempts. Default: the larger of 1h and --backoff."`
+	BackoffJitter     *string            `json:"backoff_jitter,omitempty" enum:"none,equal,full" placeholder:"MODE" help:"Shorten each delay at random: equal by up to a half, full by up to seven eighths, or none. Default none."`
+	IncompatibleGrace *config.DurationMs `json:"incompatible_grace_ms,omitempty" placeholder:"TIME" help:"Dead-letter a message that no worker can decode this long after its first refusal. Default 1h."`
+	ResultTTL         *config.DurationMs `json:"result_ttl_ms,omitempty" name:"result-ttl" placeholder:"TIME" help:"Keep the result or error of each finished message for this long. Not for observers. Default: none is kept."`
+	ResultMaxBytes    *int64             `json:"result_max_bytes,omitempty" placeholder:"BYTES" help:"Maximum total size of the kept results; the oldest are evicted. Default 268435456 (256 MiB)."`
+	Retention         string             `json:"retention,omitempty" placeholder:"TIME" help:"Keep queuing a topic's messages for this long while its observer is offline, such as 24h, or forever. Default 30s on the builtin broker and forever on other durable brokers."`
 }
 
 // addTo adds the flags that are set to patch.
