@@ -76,6 +76,9 @@ func (p *forwardedPublishes) markOwnerless() []string {
 // Run periodically probes the shards that have forwarded publishes or no owner, until ctx ends.
 func (in *Ingress) Run(ctx context.Context) {
 	for mesh.Sleep(ctx, ownerPollInterval) {
+		if !in.opts.Conn.IsConnected() {
+			continue // after a restart of NATS, a buffered probe could precede the owner's subscriptions
+		}
 		for _, t := range in.allTargets() {
 			if t.local.Load() != nil || !t.forwarded.startProbe() {
 				continue

@@ -36,9 +36,15 @@ type Shard interface {
 	StorageFull() bool
 }
 
+// Conn is the NATS connection on which publishes are forwarded.
+type Conn interface {
+	publish.Sender
+	IsConnected() bool
+}
+
 // Options configures an Ingress. All fields except Tracer are required.
 type Options struct {
-	Conn    publish.Sender
+	Conn    Conn
 	Replier *publish.Replier
 	Log     *slog.Logger
 	Tracer  *tracing.Tracer

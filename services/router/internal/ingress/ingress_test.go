@@ -321,3 +321,5 @@ func TestDetach_KeepsReopenedShard(t *testing.T) {
 		t.Errorf("got %d submissions, want 1", len(f.submitted))
 	}
 }
+
+func (*fixture) IsConnected() bool { return true }
