@@ -102,7 +102,7 @@ func (w *worker) run(ctx context.Context) error {
 	}
 	c, err := w.app.connect(ctx, append(w.options, client.Application(w.app.name, w.plan.queues, jobs...))...)
 	if err != nil && ctx.Err() != nil {
-		return nil //nolint:nilerr // a stop during the start is not a failure
+		return nil // a stop during the start is not a failure
 	}
 	if err != nil {
 		return err
