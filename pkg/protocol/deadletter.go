@@ -41,4 +41,9 @@ type DeadLetter struct {
 	Edits uint32 `json:"edits,omitempty" audit:"edits"`
 	// OriginalPayload is the payload before the first edit. It is included whenever Headers is.
 	OriginalPayload []byte `json:"original_payload,omitempty"`
+	// ParentID and ParentRoute identify the message whose handler emitted or published this one in its execution.
+	ParentID    string `json:"parent_id,omitempty"`
+	ParentRoute string `json:"parent_route,omitempty"`
+	// Skipped reports that the execution has continued without this message, which cannot be redriven.
+	Skipped bool `json:"skipped,omitempty"`
 }

@@ -11,10 +11,10 @@ const (
 	ExecutionOpen ExecutionState = "open"
 	// ExecutionClosed means that the remaining messages are being handled, with their retries and follow-ups.
 	ExecutionClosed ExecutionState = "closed"
-	// ExecutionSucceeded means that no message remains and none ended as a dead letter. It is final.
+	// ExecutionSucceeded means that every message was acknowledged, replaced or skipped. It is final.
 	ExecutionSucceeded ExecutionState = "succeeded"
-	// ExecutionFailed means that only dead letters remain, or that the execution is Abandoned. A redrive
-	// returns it to ExecutionClosed.
+	// ExecutionFailed means that only failed items and messages that wait for them remain, or that the execution is
+	// Abandoned. A redrive or a skip returns it to ExecutionClosed.
 	ExecutionFailed ExecutionState = "failed"
 	// ExecutionCancelled means that all messages are discarded. It is final.
 	ExecutionCancelled ExecutionState = "cancelled"
@@ -24,6 +24,17 @@ const (
 func (s ExecutionState) HasEnded() bool {
 	return s == ExecutionSucceeded || s == ExecutionFailed || s == ExecutionCancelled
 }
+
+// EndReason is why an execution has failed or was cancelled. Clients must accept unknown values.
+type EndReason string
+
+// The values of ExecutionStatus.Reason.
+const (
+	EndFailedItems EndReason = "failed_items" // failed items were not skipped
+	EndQuota       EndReason = "quota"        // its retained results and keys prevent all progress
+	EndDeadline    EndReason = "deadline"     // it was cancelled at its deadline
+	EndRequested   EndReason = "requested"    // a client cancelled it
+)
 
 // Headers that the mesh adds to the completion message of an execution.
 const (
@@ -41,6 +52,9 @@ type ExecutionStatus struct {
 	// Finished reports that there is nothing to wait for: the execution has ended, or it is open and had no
 	// messages other than dead letters at one instant during the request. Counts of zero do not imply it.
 	Finished bool `json:"finished"`
+	// Reason is set if the execution has failed or was cancelled. Cause describes it for people.
+	Reason EndReason `json:"reason,omitempty"`
+	Cause  string    `json:"cause,omitempty"`
 	// Paused reports that an operator has paused the execution, including its future routes.
 	Paused bool `json:"paused,omitempty"`
 	// Abandoned reports that a dead letter was discarded or has expired, that a queue was purged, or that the loss of a
@@ -54,11 +68,34 @@ type ExecutionStatus struct {
 	StartedAt time.Time `json:"started_at"`
 	ClosedAt  time.Time `json:"closed_at,omitzero"`
 	EndedAt   time.Time `json:"ended_at,omitzero"`
+	// Deadline is when the execution is cancelled if it is still running.
+	Deadline time.Time `json:"deadline,omitzero"`
+	// KeptUntil is when the id, input and result of an ended execution expire, unless its user's share fills first.
+	KeptUntil time.Time `json:"kept_until,omitzero"`
+
+	// MaxFailed is the failure budget: the number of failed items that are skipped without an operator.
+	MaxFailed int64 `json:"max_failed,omitempty"`
+	// CanRerun reports that the execution was created by a start request, whose input is stored.
+	CanRerun bool `json:"can_rerun,omitempty"`
+	// RerunOf is the execution from whose input this one was started.
+	RerunOf string `json:"rerun_of,omitempty"`
+	// TraceID identifies the trace of the start request, or else of the first message, if that was sampled.
+	TraceID string `json:"trace_id,omitempty"`
+	// Input and Final are the messages of the start request. They are set only on request.
+	Input []StageMessage `json:"input,omitempty"`
+	Final *StageMessage  `json:"final,omitempty"`
+	// Result is the output of the final stage or, if there is none, of the only input message. It is set only on
+	// request, and only if the execution has succeeded. It is base64 in JSON.
+	Result []byte `json:"result,omitempty"`
 
 	// ExecutionCounts holds the totals of all routes.
 	ExecutionCounts
 	// Routes holds the first MaxStatusRoutes routes that have had a message, by name. Listings omit it.
 	Routes []RouteStatus `json:"routes,omitempty"`
+	// Joins describes up to MaxStatusItems waiting joins, first those with failed items. Listings omit it.
+	Joins []JoinStatus `json:"joins,omitempty"`
+	// Failures holds up to MaxStatusItems failed items, first those that are not skipped. Listings omit it.
+	Failures []FailedItem `json:"failures,omitempty"`
 
 	// PartialReason, if set, explains why the counts may be wrong. It delays the outcome.
 	PartialReason string `json:"partial_reason,omitempty"`
@@ -73,15 +110,21 @@ type RouteStatus struct {
 	ExecutionCounts
 	// Next lists the routes to which this route's handlers have emitted or published messages.
 	Next []string `json:"next,omitempty"`
+	// FirstStartedAt and LastFinishedAt enclose the route's acknowledged attempts, and HandlerMs is the sum of their
+	// durations in milliseconds. They can omit the attempts of the last seconds before a failover.
+	FirstStartedAt time.Time `json:"first_started_at,omitzero"`
+	LastFinishedAt time.Time `json:"last_finished_at,omitzero"`
+	HandlerMs      int64     `json:"handler_ms,omitempty"`
 }
 
-// ExecutionCounts counts the messages of an execution or of one of its routes. The first four fields are totals
+// ExecutionCounts counts the messages of an execution or of one of its routes. The first five fields are totals
 // since the start, and the others describe the present.
 type ExecutionCounts struct {
 	Published      int64 `json:"published"`
 	Acknowledged   int64 `json:"acknowledged"`
-	FailedAttempts int64 `json:"failed_attempts"` // deliveries that failed, timed out or were rejected
-	Discarded      int64 `json:"discarded"`       // cancelled, purged, replaced or expired messages
+	FailedAttempts int64 `json:"failed_attempts"`   // deliveries that failed, timed out or were rejected
+	Discarded      int64 `json:"discarded"`         // cancelled, purged, replaced or expired messages
+	Skipped        int64 `json:"skipped,omitempty"` // failed items for which no join waits anymore
 
 	Ready    int64 `json:"ready"`
 	InFlight int64 `json:"in_flight"`
@@ -90,6 +133,10 @@ type ExecutionCounts struct {
 	InHandover int64 `json:"in_handover"`
 	Dead       int64 `json:"dead"`
 	Consumers  int64 `json:"consumers"` // subscriptions, not messages
+	// Held counts the messages of waiting joins. They are not Published yet.
+	Held int64 `json:"held,omitempty"`
+	// Failed counts the failed items that wait for a redrive or a skip.
+	Failed int64 `json:"failed,omitempty"`
 }
 
 // Pending returns the number of messages that are neither finished nor dead letters.

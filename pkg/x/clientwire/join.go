@@ -1,0 +1,35 @@
+package clientwire
+
+import "github.com/waybill-mq/waybill/pkg/protocol"
+
+// Headers with which the follow-ups of one acknowledgment form joins. Each value is a decimal number that identifies a
+// join within the frame: 1 for the first, 2 for the second, and so on. Neither header is stored.
+const (
+	// HeaderAfter creates a join, and makes the follow-up its held message. It must precede the join's members.
+	HeaderAfter = "Waybill-After"
+	// HeaderJoin makes the follow-up a member of a join. Without it, the follow-up belongs to its parent's join.
+	HeaderJoin = "Waybill-Join"
+)
+
+// Headers that the mesh adds to the message of a join, including the final stage of a start request.
+const (
+	HeaderResults     = "Waybill-Results"      // an opaque value for ResultsRequest.Join
+	HeaderResultCount = "Waybill-Result-Count" // the number of results
+	HeaderSkipped     = "Waybill-Skipped"      // the number of skipped items at any depth; absent for 0
+)
+
+// SubjectExecutionResults is followed by <execution id>, and any router serves it: ResultsRequest → ResultsPage. The
+// reply is NOT_FOUND once the join's message has been acknowledged or skipped, or the execution is cancelled.
+const SubjectExecutionResults = Prefix + "execution.results."
+
+// ResultsRequest reads the results of a join. They have no promised order, but each appears on exactly one page.
+type ResultsRequest struct {
+	Join   string `json:"join"`             // the value of HeaderResults
+	Cursor string `json:"cursor,omitempty"` // ResultsPage.Next of the previous page; it survives a failover
+}
+
+// ResultsPage holds as many results as fit into one NATS message.
+type ResultsPage struct {
+	Results []protocol.StageResult `json:"results,omitempty"`
+	Next    string                 `json:"next,omitempty"` // empty on the last page
+}
