@@ -25,6 +25,7 @@ const (
 	Snooze         Feature = "snooze"
 	Diversions     Feature = "diversions"
 	Applications   Feature = "applications"
+	Joins          Feature = "joins"
 )
 
 // features lists every feature that needs a level above Oldest. Declare a Feature constant for each row.
@@ -39,4 +40,5 @@ var features = []Requirement{
 	{Snooze, 5, "Handlers can snooze a message"},
 	{Diversions, 5, "on_dead_letter: divert continues after a failover on remote brokers"},
 	{Applications, 5, "Applications declare their queues, and hand back the messages of other versions"},
+	{Joins, 5, "Start requests, joins, failure budgets, skips and once keys"},
 }
