@@ -124,6 +124,26 @@ type ExecutionRecord struct {
 	// Summary is set once no message remains or can arrive. It holds the published, acknowledged, failed and
 	// discarded counts by route, and their totals under "".
 	Summary map[string][4]int64 `json:"summary,omitempty"`
+
+	// The following fields need format.Joins.
+
+	// StartDigest identifies the start request that created the execution. It is empty if a publish did.
+	StartDigest string `json:"start_digest,omitempty"`
+	// User is the user whose share holds the execution once it has ended.
+	User string `json:"user,omitempty"`
+	// HasFinal means that the start request has a final stage, so that the outermost join collects results.
+	HasFinal bool `json:"has_final,omitempty"`
+	// ResultOf is the message whose output is the execution's result: the final stage, or else the only input.
+	ResultOf protocol.MessageID `json:"result_of,omitzero"`
+	// RetentionMs is how long the summary is kept, or 0 for the default.
+	RetentionMs int64 `json:"retention_ms,omitempty"`
+	// These fields are those of protocol.ExecutionStatus.
+	Deadline  int64              `json:"deadline,omitempty"`
+	MaxFailed int64              `json:"max_failed,omitempty"`
+	RerunOf   string             `json:"rerun_of,omitempty"`
+	TraceID   string             `json:"trace_id,omitempty"`
+	Reason    protocol.EndReason `json:"reason,omitempty"`
+	Cause     string             `json:"cause,omitempty"`
 }
 
 // CheckWait returns INVALID_ARGS unless a router may hold back a status for waitMs milliseconds.

@@ -19,6 +19,7 @@ var optionFeatures = []optionFeature{
 	{format.RateBursts, func(o *protocol.QueueOptions) bool { return o.RateLimit.Burst() > 1 || o.GroupRateLimit.Burst() > 1 }},
 	{format.Results, func(o *protocol.QueueOptions) bool { return o.ResultTTLMs+o.ResultMaxBytes != 0 }},
 	{format.Applications, func(o *protocol.QueueOptions) bool { return o.IncompatibleGraceMs != 0 }},
+	{format.Joins, func(o *protocol.QueueOptions) bool { return o.OnceField != "" }},
 }
 
 // RequireOptions returns UNSUPPORTED if o needs a higher format level than the mesh has. Every request that stores

@@ -137,6 +137,11 @@ func MaxPriority(n int) QueueOption { return option("max_priority", n) }
 // needs MaxPriority, and does not apply to observers.
 func PriorityField(name string) QueueOption { return option("priority_field", name) }
 
+// OnceField makes a route store only the first message of an execution for each value of the named top-level field of
+// its JSON payload. The value must be a string or an integer, unless the message has a once key of its own. Named
+// queues, observers and remote brokers refuse the option.
+func OnceField(name string) QueueOption { return option("once_field", name) }
+
 // QueueConcurrency limits the queue's deliveries in flight across all workers, whereas Concurrency limits one worker.
 // A worker logs a warning if n is below its own limit. The default is 10 for a named queue, and otherwise no limit.
 func QueueConcurrency(n int) QueueOption { return option("queue_concurrency", n) }

@@ -32,6 +32,10 @@ type QueueOptions struct { //nolint:recvcheck // a value type, of which only Set
 	// PriorityField names the field of a JSON payload that holds the message's priority. Observers cannot have
 	// it, because all subscribers of a topic share a message's priority.
 	PriorityField string `json:"priority_field,omitempty"`
+	// OnceField names the top-level field of a JSON payload that holds the once key of a message that has none: a
+	// string or an integer. Of the messages with one key, a route stores only the first in each execution. It refuses a
+	// message without a key. Only routes on the builtin broker can have the option.
+	OnceField string `json:"once_field,omitempty"`
 
 	// QueueConcurrency limits the deliveries in flight across all workers. Each worker has its own limit too. The
 	// default is DefaultConcurrency for a named queue, and otherwise no limit.
@@ -82,6 +86,7 @@ func (o *QueueOptions) fields() []optionField {
 		enumField("on_dead_letter", &o.OnDeadLetter, DeadLetterContinue, DeadLetterBlock, DeadLetterDivert),
 		numberField("max_priority", &o.MaxPriority, 1, math.MaxUint8),
 		payloadField("priority_field", &o.PriorityField),
+		payloadField("once_field", &o.OnceField),
 		numberField("queue_concurrency", &o.QueueConcurrency, 1, MaxConcurrency),
 		numberField("group_concurrency", &o.GroupConcurrency, 1, MaxConcurrency),
 		rateField("rate_limit", &o.RateLimit),
@@ -108,6 +113,7 @@ func (o QueueOptions) Merge(other QueueOptions) QueueOptions {
 	o.OnDeadLetter = cmp.Or(other.OnDeadLetter, o.OnDeadLetter)
 	o.MaxPriority = cmp.Or(other.MaxPriority, o.MaxPriority)
 	o.PriorityField = cmp.Or(other.PriorityField, o.PriorityField)
+	o.OnceField = cmp.Or(other.OnceField, o.OnceField)
 	o.QueueConcurrency = cmp.Or(other.QueueConcurrency, o.QueueConcurrency)
 	o.GroupConcurrency = cmp.Or(other.GroupConcurrency, o.GroupConcurrency)
 	o.RateLimit = cmp.Or(other.RateLimit, o.RateLimit)
@@ -155,6 +161,8 @@ func (o QueueOptions) Validate(kind Kind) error {
 		return Errorf(CodeInvalidArgs, "retention applies only to an observer of a topic: omit it")
 	case kind == KindObserve && o.PriorityField != "":
 		return Errorf(CodeInvalidArgs, "priority_field does not apply to an observer, because all subscribers of a topic share a message's priority: set the priority when publishing")
+	case kind == KindObserve && o.OnceField != "":
+		return Errorf(CodeInvalidArgs, "once_field does not apply to an observer, because a topic belongs to no execution: publish with a deduplication id instead")
 	case kind == KindObserve && o.ResultTTLMs != 0:
 		return Errorf(CodeInvalidArgs, "result_ttl_ms does not apply to an observer, because a topic message has no single result: omit it")
 	case o.ResultMaxBytes != 0 && o.ResultTTLMs == 0:

@@ -23,6 +23,7 @@ const (
 	FeatureRetention                 // storing messages for a durable topic subscriber while it is offline
 	FeatureUniqueKeys                // a publish with a unique key
 	FeatureRateLimit                 // rate and group limits, which need the broker to store the backlog
+	FeatureOnceKeys                  // once keys, which like unique keys are committed with their message
 	numFeatures                      // the number of features
 )
 
@@ -43,6 +44,7 @@ var features = [numFeatures]struct {
 	FeatureRetention:  {"retention for offline observers", func(c driver.Capabilities) bool { return !c.TopicsOnly }, "omit the retention"},
 	FeatureUniqueKeys: {"unique keys", func(c driver.Capabilities) bool { return c.UniqueKeys }, "omit the key"},
 	FeatureRateLimit:  {"rate limits and group limits", func(c driver.Capabilities) bool { return !c.TopicsOnly }, "omit the limit"},
+	FeatureOnceKeys:   {"once keys", func(c driver.Capabilities) bool { return c.UniqueKeys }, "omit the key and once_field"},
 }
 
 // CheckSupport returns an UNSUPPORTED error if b lacks a required feature. The error names the
@@ -78,6 +80,9 @@ func RequiredFeatures(sub *wire.Subscription) []Feature {
 	}
 	if sub.RateLimit.IsLimited() || sub.GroupRateLimit.IsLimited() || sub.GroupConcurrency > 0 {
 		required = append(required, FeatureRateLimit)
+	}
+	if sub.OnceField != "" {
+		required = append(required, FeatureOnceKeys)
 	}
 	if d, _ := sub.Retention.Duration(); d > 0 || sub.Retention == protocol.RetentionForever {
 		required = append(required, FeatureRetention)

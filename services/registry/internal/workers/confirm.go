@@ -85,7 +85,7 @@ func changedQueues(remote bool, before, now *workerDoc) []string {
 // afterwards.
 func appendConfirmed(queues []string, sub *wire.Subscription, remote bool) []string {
 	o := sub.Stored.Merge(sub.QueueOptions)
-	if sub.Topic != "" || o.GroupField != "" || o.PriorityField != "" || o.DelayMs.IsSet || remote && o.MaxPriority > 0 {
+	if sub.Topic != "" || o.GroupField != "" || o.PriorityField != "" || o.OnceField != "" || o.DelayMs.IsSet || remote && o.MaxPriority > 0 {
 		return append(queues, sub.Queue)
 	}
 	return queues
