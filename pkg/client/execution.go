@@ -33,15 +33,15 @@ type ExecutionStatus = protocol.ExecutionStatus
 // ExecutionStatus returns the progress of an execution, or its summary if it has ended. It returns NOT_FOUND if the
 // execution has never had a message and is not closed, or if its summary has expired.
 func (c *Client) ExecutionStatus(ctx context.Context, execution string) (ExecutionStatus, error) {
-	return c.fetchStatus(ctx, execution, 0)
+	return c.fetchStatus(ctx, execution, clientwire.ExecutionStatusRequest{})
 }
 
-func (c *Client) fetchStatus(ctx context.Context, execution string, wait time.Duration) (ExecutionStatus, error) {
+func (c *Client) fetchStatus(ctx context.Context, execution string, q clientwire.ExecutionStatusRequest) (ExecutionStatus, error) {
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 	return c.requestExecution(ctx, execution, statusRequest{
-		action: "read the status of", subject: clientwire.SubjectExecutionStatus, wait: wait, failsFast: !c.clustered,
-		body: clientwire.ExecutionStatusRequest{WaitMs: wait.Milliseconds()},
+		action: "read the status of", subject: clientwire.SubjectExecutionStatus, body: q,
+		wait: time.Duration(q.WaitMs) * time.Millisecond, failsFast: !c.clustered,
 	})
 }
 
@@ -89,7 +89,7 @@ func (o *CloseOption) completion(ctx context.Context, execution string) (*client
 
 // CloseExecution declares that an execution has received all of its input, and returns without waiting for the
 // outcome (see WaitExecution). Publishes from outside its handlers then fail with EXECUTION_CLOSED, while
-// follow-ups, retries and redrives continue. Closing cannot be undone. An execution without messages succeeds.
+// follow-ups, retries and redrives continue. Closing cannot be undone. An unknown execution is NOT_FOUND.
 //
 // CloseExecution accepts at most one option. It is idempotent, and retries during an outage as Publish does. It
 // returns CONFLICT if the execution was already closed without the given completion message.
@@ -117,7 +117,7 @@ func (c *Client) CancelExecution(ctx context.Context, execution string) (Executi
 	})
 }
 
-// statusRequest is an idempotent request whose reply is an ExecutionStatus or a MessageStatus.
+// statusRequest is a request with a JSON reply, such as an ExecutionStatus. A copy is sent if the reply is overdue.
 type statusRequest struct {
 	action    string // describes the request in a FORBIDDEN error
 	subject   string
@@ -165,8 +165,15 @@ func (c *Client) requestStatus(ctx context.Context, q statusRequest, status any)
 // keeps waiting. If the deadline of ctx passes, it returns the latest status and a TIMEOUT error with those
 // warnings. It returns the errors of ExecutionStatus, but outlasts any outage after the first reply.
 func (c *Client) WaitExecution(ctx context.Context, execution string) (ExecutionStatus, error) {
+	return c.waitExecution(ctx, execution, clientwire.ExecutionStatusRequest{})
+}
+
+func (c *Client) waitExecution(ctx context.Context, execution string, q clientwire.ExecutionStatusRequest) (ExecutionStatus, error) {
 	return awaitExecution(ctx,
-		func(wait time.Duration) (ExecutionStatus, error) { return c.fetchStatus(ctx, execution, wait) },
+		func(wait time.Duration) (ExecutionStatus, error) {
+			q.WaitMs = wait.Milliseconds()
+			return c.fetchStatus(ctx, execution, q)
+		},
 		func(warning string) {
 			c.log.Warn("the execution cannot finish yet", "execution", execution, "reason", warning)
 		})

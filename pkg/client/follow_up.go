@@ -1,8 +1,11 @@
 package client
 
 import (
+	"bytes"
 	"cmp"
 	"context"
+	"slices"
+	"strconv"
 	"strings"
 	"sync"
 
@@ -26,6 +29,10 @@ import (
 // 15/16 of a smaller NATS max_payload. An error does not affect the other follow-ups. If the mesh refuses a follow-up,
 // for example because its broker lacks an option, the handler's message is dead-lettered.
 func (d *Delivery) Emit(route string, data []byte, opts ...PublishOption) error {
+	return d.emit(membership{}, route, data, opts)
+}
+
+func (d *Delivery) emit(joins membership, route string, data []byte, opts []PublishOption) error {
 	if d.handlerCtx.Context == nil {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "cannot emit to %.200q: the delivery did not come from a client", route)
 	}
@@ -33,12 +40,27 @@ func (d *Delivery) Emit(route string, data []byte, opts ...PublishOption) error 
 		return protocol.Errorf(protocol.CodeUnsupported, "cannot emit to %.200q: only the handler of an execution's route can emit; publish the message instead", route)
 	}
 	m := newMessage(Queue(d.Execution, route), data, opts)
-	msg, err := m.encode(&d.handlerCtx)
+	f, err := m.encodeIn(&d.handlerCtx, d.Execution)
+	if err == nil && joins.heldBy != nil {
+		err = m.checkHoldable(route)
+	}
 	if err != nil {
 		return err
 	}
-	f := frame.FollowUp{Route: m.To.routeIn(d.Execution), Headers: msg.Header, Body: msg.Data}
-	return d.emitted.add(&f, d.Execution, frame.MaxFollowUpsSize(d.assignment.worker.c.nc.MaxPayload()))
+	return d.emitted.add(&f, joins, d.Execution, frame.MaxFollowUpsSize(d.assignment.worker.c.nc.MaxPayload()))
+}
+
+// encodeIn is like encode for a message that must go to a route of the execution.
+func (m *Message) encodeIn(ctx context.Context, execution string) (frame.FollowUp, error) {
+	msg, err := m.encode(ctx)
+	if err != nil {
+		return frame.FollowUp{}, err
+	}
+	route := m.To.routeIn(execution)
+	if route == "" {
+		return frame.FollowUp{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid destination: use a client.Queue of execution %.200q", execution)
+	}
+	return frame.FollowUp{Route: route, Headers: msg.Header, Body: msg.Data}, nil
 }
 
 // routeIn returns the route of d if d is a queue of the execution, and "" otherwise.
@@ -49,34 +71,127 @@ func (d Destination) routeIn(execution string) string {
 	return ""
 }
 
+// membership places a follow-up in the joins of its handler.
+type membership struct {
+	memberOf *Join // nil if the follow-up inherits the delivery's join
+	heldBy   *Join // the join whose message it is, if any
+}
+
+func (m membership) isWithin(state joinState) bool {
+	return cmp.Or(m.heldBy, m.memberOf).isWithin(state)
+}
+
+// setHeaders adds the headers with the numbers of the joins to f.
+func (m membership) setHeaders(f *frame.FollowUp) {
+	const placeholder = "99999" // reserves space for the number, which is assigned when the buffer is sealed
+	if m != (membership{}) && f.Headers == nil {
+		f.Headers = make(map[string][]string, 2)
+	}
+	if m.memberOf != nil {
+		f.Headers[clientwire.HeaderJoin] = []string{cmp.Or(m.memberOf.number, placeholder)}
+	}
+	if m.heldBy != nil {
+		f.Headers[clientwire.HeaderAfter] = []string{cmp.Or(m.heldBy.number, placeholder)}
+	}
+}
+
+// pendingFollowUp is a follow-up that is not encoded yet, because dropping a join can remove or renumber it.
+type pendingFollowUp struct {
+	followUp frame.FollowUp
+	joins    membership
+	size     int
+}
+
 // followUpBuffer collects the follow-ups of one running handler.
 type followUpBuffer struct {
 	mu       sync.Mutex
-	frame    []byte
-	size     int // the sum of frame.FollowUp.Size
+	frame    []byte            // the follow-ups before the first join
+	pending  []pendingFollowUp // all later ones
+	size     int               // the sum of frame.FollowUp.Size
 	isSealed bool
 
 	payloadLimit uint32 // see frame.Delivery
 }
 
 // add appends f, unless its payload is too large or the total size would exceed limit.
-func (b *followUpBuffer) add(f *frame.FollowUp, execution string, limit int) error {
+func (b *followUpBuffer) add(f *frame.FollowUp, joins membership, execution string, limit int) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.isSealed {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "cannot emit to %q: the handler has returned; wait for its goroutines before returning", f.Route)
+	if err := b.checkOpenLocked(joins.memberOf, f.Route); err != nil {
+		return err
 	}
 	if maxPayload := int(cmp.Or(b.payloadLimit, protocol.DefaultMaxPayload)); len(f.Body) > maxPayload {
 		return protocol.Errorf(protocol.CodePayloadTooLarge,
 			"cannot emit to %q: the payload of %d bytes exceeds the limit of %d; store it elsewhere and emit a reference", f.Route, len(f.Body), maxPayload)
 	}
+	joins.setHeaders(f)
 	size := b.size + f.Size(execution)
 	if size > limit {
 		return protocol.Errorf(protocol.CodePayloadTooLarge,
 			"cannot emit to %q: follow-ups of %d bytes exceed the limit of %d per delivery; emit a part, and a continuation message for the rest", f.Route, size, limit)
 	}
-	b.frame, b.size = frame.AppendFollowUp(b.frame, f), size
+	if joins.heldBy == nil && len(b.pending) == 0 {
+		b.frame = frame.AppendFollowUp(b.frame, f)
+	} else {
+		f.Body = bytes.Clone(f.Body)
+		b.pending = append(b.pending, pendingFollowUp{followUp: *f, joins: joins, size: size - b.size})
+	}
+	b.size = size
 	return nil
+}
+
+// checkOpenLocked returns an error if nothing can be emitted into j, which may be nil.
+func (b *followUpBuffer) checkOpenLocked(j *Join, route string) error {
+	if b.isSealed {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "cannot emit to %q: the handler has returned; wait for its goroutines before returning", route)
+	}
+	if j.isWithin(joinDropped) {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "cannot emit to %q: its join was dropped, because the function passed to After has failed", route)
+	}
+	return nil
+}
+
+func (b *followUpBuffer) markFilled(j *Join, route string) error {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	j.state = joinFilled
+	return b.checkOpenLocked(j, route)
+}
+
+// dropUnfilled removes the message and the members of j, unless markFilled was called for it.
+func (b *followUpBuffer) dropUnfilled(j *Join) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if j.state == joinFilling {
+		j.state = joinDropped
+		b.removeLocked(joinDropped)
+	}
+}
+
+// removeLocked removes the follow-ups within joins that have the given state.
+func (b *followUpBuffer) removeLocked(state joinState) {
+	b.pending = slices.DeleteFunc(b.pending, func(p pendingFollowUp) bool {
+		isRemoved := p.joins.isWithin(state)
+		if isRemoved {
+			b.size -= p.size
+		}
+		return isRemoved
+	})
+}
+
+// encodeLocked returns the frame of all follow-ups.
+func (b *followUpBuffer) encodeLocked() []byte {
+	b.removeLocked(joinFilling) // such a join would run without some of its members
+	encoded, joins := b.frame, 0
+	for _, p := range b.pending {
+		if p.joins.heldBy != nil {
+			joins++
+			p.joins.heldBy.number = strconv.Itoa(joins)
+		}
+		p.joins.setHeaders(&p.followUp)
+		encoded = frame.AppendFollowUp(encoded, &p.followUp)
+	}
+	return encoded
 }
 
 // seal refuses further follow-ups. It returns their frame if the outcome is an acknowledgment, and nil otherwise.
@@ -84,9 +199,9 @@ func (b *followUpBuffer) seal(outcome protocol.Outcome) (followUps []byte) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if outcome == protocol.Acknowledged {
-		followUps = b.frame
+		followUps = b.encodeLocked()
 	}
-	b.frame, b.isSealed = nil, true
+	b.frame, b.pending, b.isSealed = nil, nil, true
 	return followUps
 }
 

@@ -12,10 +12,10 @@ func TestFollowUpBuffer_KeepsAcceptedOnesAtLimit(t *testing.T) {
 	var b followUpBuffer
 	f, limit := &frame.FollowUp{Route: "parse", Body: make([]byte, 64)}, frame.MaxFollowUpsSize(8<<20)
 	accepted, stored := 0, 0
-	for accepted < limit && b.add(f, "run", limit) == nil {
+	for accepted < limit && b.add(f, membership{}, "run", limit) == nil {
 		accepted++
 	}
-	if err := b.add(f, "run", limit); protocol.CodeOf(err) != protocol.CodePayloadTooLarge {
+	if err := b.add(f, membership{}, "run", limit); protocol.CodeOf(err) != protocol.CodePayloadTooLarge {
 		t.Errorf("got %v, want PAYLOAD_TOO_LARGE", err)
 	}
 	for range frame.FollowUps(b.seal(protocol.Acknowledged)) {
@@ -30,7 +30,7 @@ func TestFollowUpBuffer_RefusesOversizedPayload(t *testing.T) {
 	for sent, limit := range map[uint32]int{0: protocol.DefaultMaxPayload, 100: 100, 2 << 20: 2 << 20} {
 		b := &newDelivery(new(Worker), &frame.Delivery{PayloadLimit: sent}, nil).emitted
 		for size, want := range map[int]protocol.Code{limit: "", limit + 1: protocol.CodePayloadTooLarge} {
-			if err := b.add(&frame.FollowUp{Body: make([]byte, size)}, "run", 8<<20); protocol.CodeOf(err) != want {
+			if err := b.add(&frame.FollowUp{Body: make([]byte, size)}, membership{}, "run", 8<<20); protocol.CodeOf(err) != want {
 				t.Errorf("%d bytes with a limit of %d: got %v, want the code %q", size, limit, err, want)
 			}
 		}

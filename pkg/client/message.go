@@ -81,7 +81,8 @@ type Message struct {
 	// protocol.MaxReceipt bytes.
 	JobReceipt string
 
-	needsUniqueKey bool // the UniqueKey option was used, so an empty key is an error
+	needsUniqueKey bool   // the UniqueKey option was used, so an empty key is an error
+	onceKey        string // the value of clientwire.HeaderOnceKey
 }
 
 // PublishOption sets a field of the Message being published.
@@ -108,6 +109,13 @@ func Header(name, value string) PublishOption {
 // DedupID sets Message.DedupID.
 func DedupID(id string) PublishOption {
 	return func(m *Message) { m.DedupID = id }
+}
+
+// OnceKey stores the message only if it is the first with this key, which can be any text, for its route of the execution.
+// The key lasts as long as the execution. A suppressed publish gets a Receipt with Duplicate. Jobs, topics and remote
+// brokers refuse the option.
+func OnceKey(key string) PublishOption {
+	return func(m *Message) { m.onceKey = clientwire.OnceKey(key) }
 }
 
 // DeliverAt sets Message.DeliverAt. A time in the past means immediate delivery.
@@ -177,6 +185,9 @@ func (m *Message) encode(ctx context.Context) (*nats.Msg, error) {
 			return nil, err
 		}
 	}
+	if m.onceKey != "" {
+		setHeader(msg, clientwire.HeaderOnceKey, m.onceKey)
+	}
 	if m.Priority > 0 {
 		setHeader(msg, protocol.HeaderPriority, strconv.Itoa(int(m.Priority)))
 	}
@@ -196,8 +207,7 @@ func (m *Message) setScheduleHeaders(msg *nats.Msg) error {
 	case m.Delay > protocol.MaxSchedule:
 		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid delay %v: must be at most ten years", m.Delay)
 	case m.Delay > 0:
-		up := m.Delay + time.Millisecond - 1
-		setHeader(msg, protocol.HeaderDelayMs, strconv.FormatInt(up.Milliseconds(), 10))
+		setHeader(msg, protocol.HeaderDelayMs, strconv.FormatInt(ceilMilliseconds(m.Delay), 10))
 	case !m.DeliverAt.IsZero():
 		if _, err := protocol.CheckSchedule(m.DeliverAt, time.Now()); err != nil {
 			return err

@@ -116,13 +116,15 @@ type handlerReport struct {
 	throttle   *time.Timer // runs for progressInterval after each report
 }
 
-// KeepsResult reports whether the queue has a ResultTTL, without which the handler's result is discarded.
+// KeepsResult reports whether the handler's result is stored: for a join, as the result of a run, or because the queue
+// has a ResultTTL.
 func (d *Delivery) KeepsResult() bool { return d.report.keepsResult }
 
-// SetResult sets the result of the delivery, which is stored with its acknowledgment if the queue has a ResultTTL. The
+// SetResult sets the result of the delivery, which is stored with its acknowledgment if KeepsResult is true. The
 // result of a job is the output of its function. SetResult copies data, and has no effect after the handler has returned.
 //
-// A result above 256 KiB is not stored. The message still succeeds, and its status has a ResultError.
+// A result above 256 KiB is not stored. If a join or run needs it, the message is dead-lettered. Otherwise the message
+// still succeeds, and its status has a ResultError.
 func (d *Delivery) SetResult(data []byte) {
 	r := &d.report
 	r.mu.Lock()
@@ -168,8 +170,8 @@ func (d *Delivery) sendProgressLocked() {
 	})
 }
 
-// SetResultError is like SetResult, but logs and reports that the result cannot be encoded. The message still succeeds,
-// and the ResultError of its status has up to 1 KiB of the text of err.
+// SetResultError is like SetResult, but logs and reports that the result cannot be encoded. The effect is that of an
+// oversized result, with up to 1 KiB of the text of err as the reason.
 func (d *Delivery) SetResultError(err error) {
 	if w := d.assignment.worker; w != nil {
 		w.c.failureLog.Error("the handler's result is not kept", append(d.LogFields(&d.handlerCtx), w.sourceKey(), w.source(), "error", err)...)

@@ -23,8 +23,8 @@ VALUES ($1, NULLIF($2, ''), NULLIF($3, ''), $4, NULLIF($5, ''), $6, $7::text::js
 //
 // exec is the transaction's method: tx.ExecContext for database/sql, or tx.Exec for pgx. The message
 // continues the trace of ctx, and its Delay and TTL count from the insert. PublishTx returns the message's
-// handle (see MessageStatus), which is empty for a topic and with DedupID or UniqueKey, because another message may
-// then take its place.
+// handle (see MessageStatus), which is empty for a topic and with DedupID, UniqueKey or OnceKey, because another
+// message may then take its place.
 //
 // An invalid name, option or job input returns the same error as Publish and leaves the transaction unchanged.
 // Headers, the group and the deduplication id must also be valid UTF-8. An error of exec is wrapped. Errors
@@ -57,7 +57,7 @@ func PublishTx[R any](
 		id := uuid.Must(uuid.NewV7()).String() // crypto/rand does not fail
 		handle, dedupID = scope.Handle(to.shardKey, id), clientwire.DedupMessageID+id
 	}
-	if m.UniqueKey != "" && !m.Replace {
+	if m.UniqueKey != "" && !m.Replace || m.onceKey != "" {
 		handle = ""
 	}
 	encoded, err := json.Marshal(headers)
