@@ -44,7 +44,7 @@ func (a *applier) onAccepted(r *stagedRecord) {
 	for _, replaced := range r.entries {
 		a.bodies.detach(replaced)
 	}
-	if !a.state.touched[0].IsResult() {
+	if a.state.touched[0].IsMessage() {
 		a.bodies.attach(r.message, r.Size, overhead, a.state.touched)
 	}
 	a.notifyOwner(Commit{

@@ -26,9 +26,14 @@ func (l *Ledger) CheckAccept(m *message.Message, metas []message.Meta, dedup *De
 }
 
 // Atomically puts all records that stageAll stages into one commit. size is their encoded size, apart from one
-// settlement. Within stageAll, Accept does not fail for a message that has just passed CheckAccept.
+// settlement. Within stageAll, Accept does not fail for a message that has just passed CheckAccept. Calls can be
+// nested, and the size of the outermost one must then cover all.
 func (l *Ledger) Atomically(size int, stageAll func()) {
 	s := l.stage
+	if s.pinned != nil {
+		stageAll()
+		return
+	}
 	b := s.batchFor(size)
 	s.pinned = b
 	stageAll()
@@ -43,9 +48,10 @@ func (l *Ledger) Atomically(size int, stageAll func()) {
 
 // Lazily lets the records that stageAll stages wait up to 50 ms for a commit that another record needs.
 func (l *Ledger) Lazily(stageAll func()) {
+	wasLazy := l.stage.isLazy
 	l.stage.isLazy = true
 	stageAll()
-	l.stage.isLazy = false
+	l.stage.isLazy = wasLazy
 }
 
 // Flush commits the staged records without further delay.

@@ -260,7 +260,7 @@ func (c *compaction) collectLive(at *frame, index uint32, ordinal uint64, r *rec
 		if r.kind == KindAccept {
 			key = Key(ordinal + uint64(i))
 		}
-		e := c.state.entryOrResult(key)
+		e := c.state.anyEntry(key)
 		if e == nil || e.at != at || e.index != index {
 			continue
 		}

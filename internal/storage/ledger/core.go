@@ -155,6 +155,9 @@ func (l *Ledger) close(err error) {
 		l.bodies.detach(e)
 		l.relay.dropMeta(e)
 	}
+	for e := range l.records.entries.all() {
+		l.bodies.detach(e)
+	}
 }
 
 func earliest(a, b time.Time) time.Time {

@@ -124,7 +124,7 @@ func (e *Entry) unpinMeta() {
 	}
 }
 
-type flags uint8
+type flags uint16
 
 const (
 	flagRemoving      flags = 1 << iota // the entry's removal or transfer is waiting for a commit
@@ -133,9 +133,16 @@ const (
 	flagGroupOverride                   // Group comes from Meta.Group
 	flagResult                          // see results.go
 	flagSharedBody                      // Entries in other queues may share the message.
+	flagRecord                          // see Record
+	flagOutput                          // This and the following flags hold a message.Membership.
+	flagOutermost
+	flagJoinNumbers
 )
 
 func (f flags) has(one flags) bool { return f&one != 0 }
+
+// IsMessage reports whether e is neither a result nor a Record.
+func (e *Entry) IsMessage() bool { return !e.flags.has(flagResult | flagRecord) }
 
 // handover holds the destination and progress of an entry's transfer to another ledger. An entry in
 // handover is called decided.

@@ -101,7 +101,7 @@ func (l *loader) onLoaded(list []*loadRequest) {
 		case x.err != nil:
 			l.owner.Loaded(e, nil, message.Meta{}, x.err)
 		default:
-			if e.body() == nil && !e.IsResult() {
+			if e.body() == nil && e.IsMessage() {
 				l.bodies.attach(x.message, e.Size, messageOverhead, []*Entry{e})
 			}
 			l.owner.Loaded(e, x.message, x.meta, nil)

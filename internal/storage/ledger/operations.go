@@ -92,9 +92,10 @@ func (l *Ledger) Decide(e *Entry, dest string, meta message.Meta, tag any) bool 
 		return false
 	}
 	e.flags |= flagRemoving
-	l.stage.addRecord(&record{
-		kind: KindDecide, key: e.Key, meta: l.completeMeta(e, meta), dest: dest, number: l.stage.number(dest),
-	}, tag)
+	r := &record{kind: KindDecide, key: e.Key, meta: l.completeMeta(e, meta), dest: dest, number: l.stage.number(dest)}
+	b := l.stage.batchForRecord(r)
+	l.stage.notifyLeaving(b, e, Departure{Outcome: HandoversSent, Dest: dest, Meta: r.meta})
+	l.stage.addRecordTo(b, r, tag)
 	return true
 }
 
@@ -134,6 +135,7 @@ func (l *Ledger) Settle(e *Entry, finalState Counter, tag any) bool {
 func (l *Ledger) stageRemoval(e *Entry, finalState Counter, tag any) *batch {
 	e.flags |= flagRemoving
 	b := l.stage.lazyBatch()
+	l.stage.notifyLeaving(b, e, Departure{Outcome: finalState})
 	s := &b.settled[slices.Index(settleCounters[:], finalState)]
 	s.entries = append(s.entries, e)
 	s.tags = append(s.tags, tag)

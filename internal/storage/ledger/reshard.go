@@ -122,6 +122,9 @@ func (r *Resharder) Move(ctx context.Context, name string, isForeign func(queue 
 	for e := range l.Results() {
 		r.targets[r.Target(service, e.Queue.Name)].addEntry(old.locate(e), "")
 	}
+	for e := range l.Records() {
+		r.targets[r.Target(service, e.Queue.Name)].addEntry(old.locate(e), "")
+	}
 	return Remainder{l.Audit().Queues, l.AllMetadata()}, cmp.Or(r.collectDedup(service, &old.dedup), r.spool.err)
 }
 

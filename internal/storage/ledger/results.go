@@ -1,6 +1,7 @@
 package ledger
 
 import (
+	"cmp"
 	"iter"
 
 	"github.com/waybill-mq/waybill/internal/storage/message"
@@ -89,10 +90,10 @@ func (s *state) countResult(e *Entry, sign int64) {
 	s.weight += sign * (weightEntry + int64(e.Size))
 }
 
-// entryOrResult returns the live entry or result with key k, or nil.
-func (s *state) entryOrResult(k Key) *Entry {
+// anyEntry returns the live message, result or record with key k, or nil.
+func (s *state) anyEntry(k Key) *Entry {
 	if e := s.entries.get(k); e != nil {
 		return e
 	}
-	return s.results.entries.get(k)
+	return cmp.Or(s.results.entries.get(k), s.records.entries.get(k))
 }

@@ -90,7 +90,7 @@ func (s *search) frame(at jslog.Frame) error {
 func (s *search) record(h *header, ordinal uint64, r *record) error {
 	switch r.kind {
 	case KindAccept, kindRewrite:
-		if r.ID != s.id {
+		if r.ID != s.id || r.to[0].meta.RecordKind != 0 {
 			return nil
 		}
 		m, err := message.Decode(r.raw)

@@ -31,6 +31,7 @@ type stage struct {
 	pinned       *batch // receives all records during Ledger.Atomically
 	isLazy       bool   // see Ledger.Lazily
 	scratch      []byte // reused by Ledger.CheckAccept
+	observers    []Observer
 }
 
 // batch holds the records of one commit.
@@ -197,6 +198,7 @@ func (s *stage) acceptReplacing(old *Entry, m *message.Message, metas []message.
 	}
 	b.buf = appendAccept(b.buf, m, metas, o, dedup, r.key)
 	s.add(b, r, before)
+	s.notifyEntering(b, m, to)
 	return nil
 }
 
@@ -205,7 +207,7 @@ func (s *stage) acceptSize(m *message.Message, size uint32, metas []message.Meta
 	if len(metas) == 0 || len(metas) > maxRecipients {
 		return 0, protocol.Errorf(protocol.CodeLimitExceeded, "message has %d recipient queues, want 1 to %d", len(metas), maxRecipients)
 	}
-	n := int(size) + acceptBytes*(1+len(m.Headers)) + len(m.Group) + len(m.Publisher) + len(m.History) + len(m.Extra)
+	n := int(size) + acceptBytes*(1+len(m.Headers)) + len(m.Group) + len(m.Publisher) + len(m.History) + len(m.Extra) + len(m.ParentRoute)
 	for i := range metas {
 		n += metas[i].MaxEncodedSize()
 	}
@@ -245,12 +247,17 @@ func (e *Entry) ownGroup() uint64 {
 	return 0
 }
 
-func (s *stage) addRecord(r *record, tag any) {
+func (s *stage) addRecord(r *record, tag any) { s.addRecordTo(s.batchForRecord(r), r, tag) }
+
+func (s *stage) batchForRecord(r *record) *batch {
 	n := acceptBytes + len(r.dest) + len(r.name) + len(r.value)
 	if r.meta != nil {
 		n += r.meta.MaxEncodedSize()
 	}
-	b := s.batchFor(n)
+	return s.batchFor(n)
+}
+
+func (s *stage) addRecordTo(b *batch, r *record, tag any) {
 	before := len(b.buf)
 	b.buf = appendRecord(b.buf, r)
 	s.add(b, stagedRecord{record: *r, tag: tag}, before)

@@ -28,12 +28,14 @@ type state struct {
 	entries     entryIndex
 	byID        *idIndex
 	results     results
-	extras      map[Key][]byte     // Meta.Extra of entries that have it
-	histories   map[Key][]byte     // Meta.History of undecided entries
-	refused     map[Key]int64      // Meta.IncompatibleSince of entries that have it
-	traced      map[Key]traceState // entries that have Meta.Spans
-	returned    map[Key]int64      // see Ledger.ReturnedAt
-	expiries    map[Key]int64      // see Ledger.Expiry
+	records     executionRecords
+	joins       map[Key]joinNumbers // see Ledger.Membership
+	extras      map[Key][]byte      // Meta.Extra of entries that have it
+	histories   map[Key][]byte      // Meta.History of undecided entries
+	refused     map[Key]int64       // Meta.IncompatibleSince of entries that have it
+	traced      map[Key]traceState  // entries that have Meta.Spans
+	returned    map[Key]int64       // see Ledger.ReturnedAt
+	expiries    map[Key]int64       // see Ledger.Expiry
 	queues      map[string]*Queue
 	byExecution map[string][]*Queue
 	publishers  publishers
@@ -78,6 +80,7 @@ func newState() *state {
 	return &state{
 		entries:     newEntryIndex(),
 		results:     results{entries: newEntryIndex(), queues: map[string]*Queue{}},
+		records:     executionRecords{entries: newEntryIndex(), sets: map[recordSetID]*recordSet{}, queues: map[string]*Queue{}},
 		extras:      map[Key][]byte{},
 		histories:   map[Key][]byte{},
 		refused:     map[Key]int64{},
@@ -175,7 +178,7 @@ func (s *state) accept(r *record) {
 		s.add(e, &r.to[i].meta, r)
 		s.setDetailSize(e, &r.Summary, &r.to[i].meta)
 		s.setExpiry(e, &r.Summary)
-		if r.key != 0 || e.IsResult() {
+		if r.key != 0 || !e.IsMessage() {
 			continue
 		}
 		if r.origin == nil {
@@ -213,6 +216,12 @@ func (s *state) add(e *Entry, meta *message.Meta, r *record) {
 		s.addResult(e, meta)
 		return
 	}
+	if meta.RecordKind != 0 {
+		s.addRecord(e, meta)
+		s.setMembership(e, r.Membership)
+		return
+	}
+	s.setMembership(e, r.Membership)
 	s.entries.put(e)
 	s.messages++
 	s.weight += weightEntry
@@ -278,12 +287,12 @@ func (s *state) liveSize(now int64) uint64 {
 func (s *state) applyRewrite(r *record) {
 	for i := range r.to {
 		to := &r.to[i]
-		e := s.entryOrResult(to.key)
+		e := s.anyEntry(to.key)
 		switch {
 		case e == nil:
 			e = newEntry(to.key, &r.Summary)
 			s.add(e, &to.meta, r)
-		case e.IsResult():
+		case !e.IsMessage():
 			s.pinEntry(e)
 		default:
 			s.setMeta(e, &to.meta)
@@ -357,7 +366,7 @@ func (s *state) receiver(name string, low uint64) *receiver {
 // be absent because the record that stored it was purged, and the counters must not depend on that.
 func (s *state) settle(r *record) {
 	for _, k := range r.keys {
-		e := s.entryOrResult(k)
+		e := s.anyEntry(k)
 		if e == nil {
 			continue
 		}
@@ -367,11 +376,15 @@ func (s *state) settle(r *record) {
 }
 
 func (s *state) remove(e *Entry) {
-	if e.IsResult() {
+	switch {
+	case e.IsResult():
 		s.removeResult(e)
-	} else {
+	case e.IsRecord():
+		s.removeRecord(e)
+	default:
 		s.removeMessage(e)
 	}
+	s.dropMembership(e)
 	e.at.unpin()
 	e.at = nil
 	e.flags |= flagRemoved

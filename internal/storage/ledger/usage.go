@@ -45,7 +45,7 @@ func (l *Ledger) Usage(now int64) wire.Usage {
 	// quota, they could block the publish that would cause that commit.
 	ids := l.dedup.size(now)
 	return wire.Usage{
-		Memory: l.messages*memoryPerMessage + l.results.count*memoryPerResult + ids*memoryPerDedupID +
+		Memory: l.messages*memoryPerMessage + l.results.count*memoryPerResult + l.records.memory + ids*memoryPerDedupID +
 			int64(len(l.queues))*memoryPerQueue + int64(len(l.traced))*memoryPerTrace + l.uniqueMemory +
 			int64(len(l.metadata))*MemoryPerMetadata + l.metadataBytes,
 		Storage: l.weight + ids*dedupEntryBytes,

@@ -25,6 +25,11 @@ func Append(b []byte, m *Message) []byte {
 	b = pbwire.AppendString(b, 8, m.Publisher)
 	b = pbwire.AppendUint(b, 9, uint64(m.Edits))
 	b = pbwire.AppendString(b, 10, m.Original)
+	b = m.Membership.appendTo(b)
+	if m.ParentRoute != "" {
+		b = pbwire.AppendPresent(b, 14, m.ParentID[:])
+		b = pbwire.AppendString(b, 15, m.ParentRoute)
+	}
 	b = append(b, m.Extra...)
 	return pbwire.EndNested(b, start)
 }
@@ -67,6 +72,12 @@ func Decode(b []byte) (*Message, error) {
 			m.Edits = f.Uint32()
 		case 10:
 			m.Original = bytes.Clone(f.Slice())
+		case 11, 12, 13:
+			m.Membership.decode(&f)
+		case 14:
+			m.ParentID = protocol.MessageID(f.Fixed(16))
+		case 15:
+			m.ParentRoute = string(f.Slice())
 		default:
 			m.Extra = append(m.Extra, f.Raw...)
 		}
@@ -115,6 +126,8 @@ func DecodeSummary(b []byte) (m Summary, err error) {
 			m.History = uint32(len(f.Slice()))
 		case 8:
 			m.Publisher = PublisherHash(f.Slice())
+		case 11, 12, 13:
+			m.Membership.decode(&f)
 		}
 	}
 	return m, f.Err
@@ -158,6 +171,8 @@ func AppendMeta(b []byte, num protowire.Number, m *Meta) []byte {
 	b = pbwire.AppendFixed(b, 28, uint64(m.IncompatibleSince))
 	b = pbwire.AppendUint(b, 29, uint64(m.Snoozes))
 	b = pbwire.AppendUint(b, 30, uint64(m.FinalState))
+	b = pbwire.AppendUint(b, 31, uint64(m.RecordKind))
+	b = pbwire.AppendUint(b, 32, uint64(m.Owner))
 	b = append(b, m.Extra...)
 	return pbwire.EndNested(b, start)
 }
@@ -227,6 +242,10 @@ func DecodeMeta(b []byte, intern Interner) (m Meta, err error) {
 			m.Snoozes = f.Uint32()
 		case 30:
 			m.FinalState = uint8(f.Uint())
+		case 31:
+			m.RecordKind = uint8(f.Uint())
+		case 32:
+			m.Owner = f.Uint32()
 		default:
 			m.Extra = append(m.Extra, f.Raw...)
 		}

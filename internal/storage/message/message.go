@@ -24,6 +24,11 @@ type Message struct {
 	Edits       uint32 // number of times that an operator replaced Body
 	Original    []byte // Body before the first edit, in an encoding defined by the dlq service
 	Extra       []byte // encoded unknown fields, preserved for newer versions
+
+	Membership Membership
+	// ParentID and ParentRoute identify the message of the same execution whose handler has sent this one, if any.
+	ParentID    protocol.MessageID
+	ParentRoute string
 }
 
 // Meta holds a message's mutable delivery state, such as its attempt, due time and last failure.
@@ -53,6 +58,9 @@ type Meta struct {
 	// FinalState is 0 for a message. For the result of a finished message, it is the ledger.Counter that gives the
 	// cause, and Due is when the result expires.
 	FinalState uint8
+	// RecordKind and Owner are 0 for a message, and otherwise hold fields of a ledger.Record.
+	RecordKind uint8
+	Owner      uint32
 	Extra      []byte
 }
 
@@ -96,11 +104,16 @@ type Summary struct {
 	History   uint32 // bytes of Message.History
 	Expiry    int64  // see Message.Expiry
 	Function  string // see Message.Function
+
+	Membership Membership
 }
 
 // Summarize returns the summary of m.
 func (m *Message) Summarize() Summary {
-	return Summary{ID: m.ID, Size: m.Size(), Group: GroupHash(m.Group), Priority: m.Priority, Publisher: PublisherHash(m.Publisher), History: uint32(len(m.History)), Expiry: m.Expiry(), Function: m.Function()}
+	return Summary{
+		ID: m.ID, Size: m.Size(), Group: GroupHash(m.Group), Priority: m.Priority, Publisher: PublisherHash(m.Publisher),
+		History: uint32(len(m.History)), Expiry: m.Expiry(), Function: m.Function(), Membership: m.Membership,
+	}
 }
 
 // PublisherHash returns the 32-bit FNV-1a hash by which quotas identify a publisher. It returns 0 only

@@ -149,7 +149,7 @@ func (a *API) list(ctx context.Context, q wire.ExecutionsRequest) (wire.Executio
 	began := time.Now()
 	_ = brokerpool.QueryEach(rows, func(r *row) error { // the coverage omits a shard that has closed
 		v, err := r.table.observe(ctx, &wire.ExecutionRequest{Execution: r.id}, false, began)
-		if v.status.Routes, v.status.Warnings = nil, nil; err == nil {
+		if v.status.Routes, v.status.Warnings, v.status.Joins = nil, nil, nil; err == nil {
 			r.status = &v.status
 		}
 		return err

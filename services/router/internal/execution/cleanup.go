@@ -31,7 +31,7 @@ func (t *Table) discard(r *run) {
 // cleanUp deletes all state of r except its summary. The queue of a worker that is still subscribed stays in memory.
 func (t *Table) cleanUp(r *run) {
 	var configured []*queue.Queue
-	mustCommit := false
+	mustCommit := t.Ledger.DeleteRecords(r.id, workingRecords...)
 	for _, name := range slices.Clone(r.queues) {
 		q, at := t.Queues.Lookup(name), t.Ledger.Queue(name)
 		switch {
@@ -79,7 +79,7 @@ func (t *Table) release(r *run) {
 
 // isClean reports whether cleanUp has nothing left to delete.
 func (t *Table) isClean(r *run) bool {
-	return !r.Elsewhere && !slices.ContainsFunc(r.queues, func(name string) bool {
+	return !r.Elsewhere && !t.hasWorkingRecords(r) && !slices.ContainsFunc(r.queues, func(name string) bool {
 		q := t.Queues.Lookup(name)
 		return q == nil || !q.HasOwnConsumer() || t.Ledger.Queue(name) != nil || t.brokerOf(name) != ""
 	})

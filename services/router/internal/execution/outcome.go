@@ -223,6 +223,7 @@ func (t *Table) addSnapshot(s *protocol.ExecutionStatus, c *snapshot) {
 	s.Abandoned = s.Abandoned || s.State == protocol.ExecutionOpen && c.hasLostDeadLetters()
 	c.dropDoubleCounts()
 	s.ExecutionCounts = c.total()
+	s.Joins = t.Joins.Describe(c.id)
 	for _, name := range c.usedRoutes() {
 		s.Routes = append(s.Routes, protocol.RouteStatus{Route: name, ExecutionCounts: c.routes[name].ExecutionCounts})
 	}

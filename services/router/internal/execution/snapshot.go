@@ -29,7 +29,7 @@ type snapshot struct {
 	stamp  uint64 // changes when the record does, or a message enters or leaves the shard
 
 	isPartial   bool // other services or brokers may hold messages
-	isStale     bool // the shard has changed since the count
+	isStale     bool // the shard has changed since the count, or is about to release a join
 	isSettling  bool // a settlement that the count relies on is not committed
 	expectsMore bool // the counters place pending messages on a broker
 	purge       bool
@@ -67,6 +67,7 @@ func (c *snapshot) total() (sum protocol.ExecutionCounts) {
 		sum.Delayed += r.Delayed
 		sum.InHandover += r.InHandover
 		sum.Dead += r.Dead
+		sum.Held += r.Held
 		sum.Consumers += r.Consumers
 	}
 	return sum
@@ -112,6 +113,10 @@ func (t *Table) count(r *run) *snapshot {
 	for _, name := range r.queues {
 		t.countQueue(c, name)
 	}
+	for route, n := range t.Joins.Held(r.id) {
+		c.route(route).Held = n
+	}
+	c.isStale = t.Joins.IsReleasing(r.id)
 	return c
 }
 
@@ -166,7 +171,7 @@ func (t *Table) isBusy(r *run) bool {
 // revalidate compares a completed snapshot with the shard's present state.
 func (t *Table) revalidate(r *run, c *snapshot) {
 	now := t.count(r)
-	c.isStale = now.stamp != c.stamp || now.state != c.state || now.total().Pending() > 0
+	c.isStale = c.isStale || now.isStale || now.stamp != c.stamp || now.state != c.state || now.total().Pending() > 0
 	c.doubt, c.hasMarks = cmp.Or(c.doubt, now.doubt), now.hasMarks
 }
 

@@ -16,10 +16,12 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/join"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/reconcile"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
@@ -37,6 +39,8 @@ type Table struct {
 	Stores   *stores.Set
 	Queues   *queue.Table
 	Accounts *reconcile.Accounts
+	Gate     *format.Gate
+	Joins    *join.Table
 	Shard    Shard
 	Services Services
 	// SummaryBytes limits the memory of the summaries.
@@ -122,7 +126,7 @@ func (t *Table) restore(r *run, size int) {
 	if r.Summary != nil {
 		t.summaries.add(r, size, t.Clock.Now)
 	}
-	if r.Summary == nil || r.Elsewhere || len(r.queues) > 0 || isDiagnostic(r.id) {
+	if r.Summary == nil || r.Elsewhere || len(r.queues) > 0 || t.hasWorkingRecords(r) || isDiagnostic(r.id) {
 		t.touch(t.activate(r))
 	}
 }
@@ -213,6 +217,7 @@ func (t *Table) Start(queueName string) {
 func (t *Table) open(r *run) {
 	if r.State == "" {
 		r.State, r.Started = protocol.ExecutionOpen, t.nowMs()
+		r.Exact = t.Gate.Require(format.Joins) == nil
 	}
 }
 

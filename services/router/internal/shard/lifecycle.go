@@ -13,6 +13,7 @@ func (sh *shard) Opened(led *ledger.Ledger) {
 	sh.ledger, sh.builtinStore = led, sh.env.Builtin.Open(led, sh)
 	sh.setTime(time.Now())
 	sh.wire()
+	sh.joins.Open()
 	sh.stores.Open(sh.builtinStore, sh.env.Brokers.Current(), led.Epoch())
 	sh.queues.Open()
 	sh.queues.Draining = sh.handle.opensDraining
@@ -87,6 +88,7 @@ func (sh *shard) Tick(now time.Time) time.Time {
 	sh.mover.Tick()
 	sh.queues.Delayed.Tick()
 	sh.emitter.Tick()
+	sh.joins.Tick()
 	sh.queues.FlushCounts()
 	sh.executions.Tick()
 	if sh.diversions.Resume() {
@@ -139,7 +141,7 @@ func (sh *shard) nextTick() int64 {
 		sh.quarantine.NextDeadline(), sh.sender.NextDeadline(), sh.spiller.NextDeadline(), sh.stalls.NextDeadline(),
 		sh.queues.NextRateDeadline(), sh.queues.Routes.NextTrim(), sh.executions.NextDeadline(), sh.emitter.NextDeadline(),
 		sh.controls.Mover.NextDeadline(), sh.expirer.NextDeadline(), sh.queues.Delayed.NextDeadline(), sh.results.NextDeadline(),
-		sh.appender.NextDeadline(),
+		sh.appender.NextDeadline(), sh.joins.NextDeadline(),
 	)
 	return max(0, next-sh.clock.Now)
 }

@@ -20,6 +20,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/failure"
 	"github.com/waybill-mq/waybill/services/router/internal/followup"
 	"github.com/waybill-mq/waybill/services/router/internal/inspect"
+	"github.com/waybill-mq/waybill/services/router/internal/join"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/migrate"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/reconcile"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/spill"
@@ -43,6 +44,7 @@ type shard struct {
 	clock        clock.Tick
 	executions   execution.Table
 	emitter      followup.Emitter
+	joins        join.Table
 	results      result.Table
 	finder       result.Finder
 
@@ -133,6 +135,10 @@ func (sh *shard) Handle(events []event) {
 func (sh *shard) Committed(c *ledger.Commit) {
 	if len(c.Entries) > 0 && c.Entries[0].IsResult() {
 		sh.results.Committed(c)
+		return
+	}
+	if len(c.Entries) > 0 && c.Entries[0].IsRecord() {
+		sh.recordCommitted(c)
 		return
 	}
 	sh.queues.Delayed.Committed(c)
@@ -293,7 +299,7 @@ func (sh *shard) deliver(e *broker.Entry, c *queue.Consumer, m *broker.Message) 
 // Loaded passes a loaded body to the peeks and moves that wait for it, or else to the builtin store. If the
 // entry is also being loaded for delivery, that load has a result of its own.
 func (sh *shard) Loaded(e *ledger.Entry, m *message.Message, meta message.Meta, err error) {
-	if !sh.reader.Deliver(e, m, meta, err) && !e.IsResult() {
+	if !sh.reader.Deliver(e, m, meta, err) && e.IsMessage() {
 		sh.builtinStore.Loaded(e, m, err)
 	}
 }

@@ -39,6 +39,7 @@ func (sh *shard) wire() {
 	sh.wireRequests()
 	sh.wireControls()
 	sh.wireExecutions()
+	sh.wireJoins()
 	sh.wireResults()
 }
 

@@ -1,0 +1,202 @@
+package ledger
+
+import (
+	"cmp"
+	"iter"
+	"slices"
+
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/internal/wire/format"
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+// Record describes an entry that holds state of an execution. Such an entry is logged, loaded, compacted, resharded and
+// charged to a user like a message. It changes no counter, and its Queue is separate from the one that holds the
+// messages of the same name, so it can outlive that queue.
+type Record struct {
+	Kind RecordKind
+	// Queue is a scoped name in the execution.
+	Queue string
+	// Owner is the message.PublisherHash of the user who is charged. The default is that of the stored message.
+	Owner uint32
+	// Value and Generation stay in memory, as Entry.Due and Entry.Generation. Their meaning depends on Kind.
+	Value      int64
+	Generation uint32
+}
+
+// RecordKind is the purpose of a Record. The values are stored on disk.
+type RecordKind uint8
+
+// The kinds of records.
+const (
+	RecordHeld      RecordKind = iota + 1 // the message of a waiting join
+	RecordResult                          // the result of a join's member
+	RecordSkipCount                       // Value is the number of items that were skipped in an inner join
+	RecordAbsence                         // an item that another service holds for now
+	RecordFailure                         // an item that waits for a redrive or a skip
+	RecordSkip                            // a skipped item
+	RecordOnce                            // a once key
+	RecordInput                           // the request that started the execution
+	RecordOutput                          // the result of the execution
+)
+
+const (
+	// memoryPerRecord estimates the bytes of memory per record, including the owner's index.
+	memoryPerRecord = 192
+	// maxRecordDeletions limits the work of DeleteRecords.
+	maxRecordDeletions = 4096
+)
+
+// EstimateUsage estimates the usage of one record whose headers and body have the given size.
+func (k RecordKind) EstimateUsage(bytes int64) wire.Usage {
+	usage := EstimateUsage(1, bytes)
+	if k != RecordHeld && k != RecordInput && k != RecordOutput { // these also pay for their join or their recordSet
+		usage.Memory = memoryPerRecord
+	}
+	return usage
+}
+
+// executionRecords holds the records of a ledger.
+type executionRecords struct {
+	entries entryIndex
+	sets    map[recordSetID]*recordSet
+	queues  map[string]*Queue
+	memory  int64
+}
+
+type recordSetID struct {
+	execution string
+	kind      RecordKind
+}
+
+// recordSet holds an execution's records of one kind. The Attempt of each entry is its index.
+type recordSet struct {
+	entries []*Entry
+	usage   wire.Usage
+}
+
+// StoreRecord stages a record with the content m, which must not be modified afterwards. The commit may be deferred like
+// that of Settle. Owner.Committed reports the new entry with KindAccept.
+//
+// StoreRecord returns UNSUPPORTED if the mesh's format level is too low, and PAYLOAD_TOO_LARGE if m does not fit into a
+// commit. Nothing is staged on error.
+func (l *Ledger) StoreRecord(r Record, m *message.Message) (err error) {
+	if err := l.gate.Require(format.Joins); err != nil {
+		return err
+	}
+	meta := message.Meta{Queue: r.Queue, RecordKind: uint8(r.Kind), Owner: r.Owner, Due: r.Value, Generation: r.Generation}
+	l.Lazily(func() { err = l.stage.accept(m, []message.Meta{meta}, nil, nil, nil) })
+	return err
+}
+
+// DeleteRecord stages the removal of a record, unless that was already done. Owner.Committed reports it with KindSettle.
+func (l *Ledger) DeleteRecord(e *Entry) { l.DeleteResult(e) }
+
+// DeleteRecords stages the removal of a bounded number of an execution's committed records, and reports whether it has
+// any of the given kinds. To delete all, call it again after each commit.
+func (l *Ledger) DeleteRecords(execution string, kinds ...RecordKind) (hadAny bool) {
+	room := maxRecordDeletions
+	for _, kind := range kinds {
+		all := l.RecordsOf(execution, kind)
+		for _, e := range all[max(0, len(all)-room):] {
+			l.DeleteRecord(e)
+			room--
+		}
+	}
+	return room < maxRecordDeletions
+}
+
+// Records iterates over the committed records in the order of their creation.
+func (l *Ledger) Records() iter.Seq[*Entry] { return l.records.entries.inOrder() }
+
+// Record returns the record with key k, or nil.
+func (l *Ledger) Record(k Key) *Entry { return l.records.entries.get(k) }
+
+// RecordsOf returns an execution's committed records of one kind, in no particular order. The slice is valid until the
+// next commit and must not be modified.
+func (l *Ledger) RecordsOf(execution string, kind RecordKind) []*Entry {
+	if set := l.records.sets[recordSetID{execution, kind}]; set != nil {
+		return set.entries
+	}
+	return nil
+}
+
+// RecordUsage returns the usage of an execution's committed records of the given kinds.
+func (l *Ledger) RecordUsage(execution string, kinds ...RecordKind) (sum wire.Usage) {
+	for _, kind := range kinds {
+		if set := l.records.sets[recordSetID{execution, kind}]; set != nil {
+			sum = sum.Add(set.usage)
+		}
+	}
+	return sum
+}
+
+// CacheRecord keeps m, the content of the record e, for Message and Load if the body cache has room.
+func (l *Ledger) CacheRecord(e *Entry, m *message.Message) {
+	l.bodies.attach(m, e.Size, publishOverhead, []*Entry{e})
+}
+
+// IsRecord reports whether e is a Record and not a message.
+func (e *Entry) IsRecord() bool { return e.flags.has(flagRecord) }
+
+// RecordKind returns the kind of a record, or 0 for any other entry.
+func (e *Entry) RecordKind() RecordKind {
+	if !e.IsRecord() {
+		return 0
+	}
+	return RecordKind(e.OwnerTag)
+}
+
+// Publisher returns the message.PublisherHash of the user who is charged for e.
+func (e *Entry) Publisher() uint32 { return e.publisher }
+
+func (s *state) addRecord(e *Entry, meta *message.Meta) {
+	if e.Queue = s.records.queues[meta.Queue]; e.Queue == nil {
+		e.Queue = &Queue{Name: meta.Queue}
+		s.records.queues[meta.Queue] = e.Queue
+	}
+	e.flags, e.OwnerTag = flagRecord|flagMetaInMemory, meta.RecordKind
+	e.Due, e.Generation, e.publisher = meta.Due, meta.Generation, cmp.Or(meta.Owner, e.publisher)
+	id := recordSetID{scope.ExecutionOf(e.Queue.Name), e.RecordKind()}
+	set := s.records.sets[id]
+	if set == nil {
+		set = new(recordSet)
+		s.records.sets[id] = set
+	}
+	e.Attempt = uint32(len(set.entries))
+	set.entries = append(set.entries, e)
+	s.records.entries.put(e)
+	s.chargeRecord(e, set, 1)
+	s.pinEntry(e)
+	s.touched = append(s.touched, e)
+}
+
+func (s *state) removeRecord(e *Entry) {
+	id := recordSetID{scope.ExecutionOf(e.Queue.Name), e.RecordKind()}
+	set := s.records.sets[id]
+	n := len(set.entries) - 1
+	last := set.entries[n]
+	set.entries[e.Attempt], last.Attempt = last, e.Attempt
+	set.entries = slices.Delete(set.entries, n, n+1)
+	if n == 0 {
+		delete(s.records.sets, id)
+	} else if n < cap(set.entries)/4 {
+		set.entries = slices.Clone(set.entries)
+	}
+	s.records.entries.remove(e.Key)
+	s.chargeRecord(e, set, -1)
+	if e.Queue.Live == 0 {
+		delete(s.records.queues, e.Queue.Name)
+	}
+}
+
+func (s *state) chargeRecord(e *Entry, set *recordSet, sign int64) {
+	usage := e.RecordKind().EstimateUsage(int64(e.Size))
+	change := wire.Usage{Memory: sign * usage.Memory, Storage: sign * usage.Storage}
+	e.Queue.Live += sign
+	set.usage = set.usage.Add(change)
+	s.records.memory += change.Memory
+	s.weight += change.Storage
+	s.publishers.add(e.publisher, change)
+}

@@ -1,0 +1,94 @@
+package execution
+
+import (
+	"slices"
+
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire/format"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+// An execution is exact if the shard's ledger accounts for each of its items. That needs format.Joins from its start, and
+// the builtin broker. An execution is pinned once it relies on that, and then never uses a remote broker.
+
+// workingRecords lists the kinds of records that an execution no longer needs once it has a summary.
+var workingRecords = []ledger.RecordKind{
+	ledger.RecordHeld, ledger.RecordResult, ledger.RecordSkipCount,
+	ledger.RecordAbsence, ledger.RecordFailure, ledger.RecordSkip, ledger.RecordOnce,
+}
+
+// IsExact reports whether a queue belongs to an exact execution.
+func (t *Table) IsExact(queueName string) bool {
+	r := t.of(queueName)
+	return r != nil && t.isExact(r)
+}
+
+func (t *Table) isExact(r *run) bool {
+	return r.Pinned || r.Exact && (len(t.Stores.Remotes) == 0 || !slices.ContainsFunc(r.queues, t.Stores.IsOnRemote))
+}
+
+// RequireExact returns UNSUPPORTED unless an execution, which may be new, can be pinned and can store messages in the
+// given queues. feature is a plural, such as "joins".
+func (t *Table) RequireExact(id, feature string, queueNames ...string) error {
+	return t.requireExact(t.lookup(id), feature, queueNames...)
+}
+
+func (t *Table) requireExact(r *run, feature string, queueNames ...string) error {
+	if err := t.Gate.Require(format.Joins); err != nil {
+		return err
+	}
+	if !r.Pinned {
+		queueNames = slices.Concat(queueNames, r.queues)
+	}
+	for _, name := range queueNames {
+		if broker := t.remoteBrokerOf(r, name); broker != "" {
+			return protocol.Errorf(protocol.CodeUnsupported, "%s need the builtin broker, but queue %s is on broker %s: place all routes of the execution on builtin", feature, name, broker)
+		}
+	}
+	if r.State != "" && !r.Exact {
+		return protocol.Errorf(protocol.CodeUnsupported, "%s are not available in execution %s, which began before the upgrade of the mesh was finalized, or has used a remote broker: use a new execution on builtin", feature, r.id)
+	}
+	return nil
+}
+
+// remoteBrokerOf returns the name of the remote broker that has or would get messages of r's queue, or "".
+func (t *Table) remoteBrokerOf(r *run, queueName string) string {
+	if remote := t.Stores.RemoteOfStore(t.Stores.ForQueue(queueName, "")); remote != nil {
+		return remote.Name()
+	}
+	if r.Pinned {
+		return ""
+	}
+	return t.brokerOf(queueName)
+}
+
+// Pin stages that an execution relies on being exact. RequireExact must have succeeded.
+func (t *Table) Pin(id string) {
+	if r := t.lookup(id); !r.Pinned {
+		t.pin(r)
+		t.put(r)
+	}
+}
+
+// pin is like Pin, but leaves it to the caller to stage r.
+func (t *Table) pin(r *run) {
+	t.open(r)
+	r.Pinned = true
+}
+
+// IsPinned reports whether a queue belongs to a pinned execution.
+func (t *Table) IsPinned(queueName string) bool {
+	id := scope.ExecutionOf(queueName)
+	return id != "" && t.lookup(id).Pinned
+}
+
+// IsDiscarding reports whether an execution is cancelled or has a summary, even if that is not committed yet.
+func (t *Table) IsDiscarding(id string) bool {
+	r := t.lookup(id)
+	return r.State == protocol.ExecutionCancelled || r.Summary != nil
+}
+
+func (t *Table) hasWorkingRecords(r *run) bool {
+	return t.Ledger.RecordUsage(r.id, workingRecords...).Memory > 0
+}

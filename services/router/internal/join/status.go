@@ -1,0 +1,114 @@
+package join
+
+import (
+	"cmp"
+	"slices"
+	"strconv"
+
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+// IsReleasing reports whether a join of the execution has no member left, and its message is about to be stored.
+func (t *Table) IsReleasing(execution string) bool {
+	g := t.groups[execution]
+	return g != nil && g.ready > 0
+}
+
+// Held returns the number of an execution's waiting joins, by the route of their message.
+func (t *Table) Held(execution string) map[string]int64 {
+	if g := t.groups[execution]; g != nil {
+		return g.held.byRoute()
+	}
+	return nil
+}
+
+func (c *queueCounts) byRoute() map[string]int64 {
+	if len(*c) == 0 {
+		return nil
+	}
+	counts := make(map[string]int64, len(*c))
+	for _, q := range *c {
+		counts[scope.Template(q.queue)] = q.n
+	}
+	return counts
+}
+
+// Describe returns protocol.ExecutionStatus.Joins.
+func (t *Table) Describe(execution string) []protocol.JoinStatus {
+	g := t.groups[execution]
+	if g == nil {
+		return nil
+	}
+	var all []protocol.JoinStatus
+	inner := t.innerSkips(g)
+	for _, j := range t.selectWaiting(g) {
+		all = append(all, protocol.JoinStatus{
+			Route: scope.Template(j.queue), MessageID: j.held.ID.String(), Final: j.number == message.OutermostJoin,
+			Pending: j.pending.byRoute(), Failed: j.failed, Skipped: j.skipped + inner[j], Results: int64(j.resultCount),
+		})
+	}
+	return all
+}
+
+// selectWaiting returns the outermost join and some other waiting ones, first those with failed members.
+func (t *Table) selectWaiting(g *group) (selected []*join) {
+	add := func(j *join) (hasRoom bool) {
+		if j != nil && j.held != nil && len(selected) < protocol.MaxStatusItems && !slices.Contains(selected, j) {
+			selected = append(selected, j)
+		}
+		return len(selected) < protocol.MaxStatusItems
+	}
+	add(g.joins[message.OutermostJoin])
+	for j := range g.failing {
+		if !add(j) {
+			break
+		}
+	}
+	for _, e := range t.Ledger.RecordsOf(g.execution, ledger.RecordHeld) {
+		if !add(g.joins[t.Ledger.Membership(e).Consumes]) {
+			break
+		}
+	}
+	slices.SortFunc(selected, func(a, b *join) int {
+		return cmp.Or(cmp.Compare(b.failed, a.failed), cmp.Compare(a.held.Key, b.held.Key))
+	})
+	return selected
+}
+
+// innerSkips returns, for each join, the items that were skipped in its waiting inner joins at any depth.
+func (t *Table) innerSkips(g *group) map[*join]int64 {
+	sums := make(map[*join]int64)
+	var affected []*join
+	for j := range g.skipping {
+		for ; j != nil; j = t.outerOf(j) {
+			if _, isListed := sums[j]; isListed {
+				break
+			}
+			if sums[j] = 0; j.held != nil {
+				affected = append(affected, j)
+			}
+		}
+	}
+	// An inner join is always newer than its outer join.
+	slices.SortFunc(affected, func(a, b *join) int { return cmp.Compare(b.held.Key, a.held.Key) })
+	for _, j := range affected {
+		sums[t.outerOf(j)] += j.skipped + sums[j]
+	}
+	return sums
+}
+
+// outerOf returns the join that waits for j's held message, or nil.
+func (t *Table) outerOf(j *join) *join {
+	if j.held == nil {
+		return nil
+	}
+	return j.group.joins[t.Ledger.Membership(j.held).Join]
+}
+
+// handle returns the value of clientwire.HeaderResults.
+func (j *join) handle() string {
+	return strconv.FormatUint(j.number, 16) + ":" + scope.Template(j.queue)
+}

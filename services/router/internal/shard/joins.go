@@ -1,0 +1,30 @@
+package shard
+
+import (
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/services/router/internal/join"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+)
+
+func (sh *shard) wireJoins() {
+	sh.joins = join.Table{Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Reader: &sh.reader, Shard: joinShard{executionShard{sh}}}
+}
+
+// recordCommitted passes the commit of a ledger.Record, or of its deletion, to the components that index records.
+func (sh *shard) recordCommitted(c *ledger.Commit) {
+	sh.joins.Committed(c)
+	sh.executions.Touch(c.Entries[0].Queue.Name)
+}
+
+// joinShard implements join.Shard.
+type joinShard struct{ executionShard }
+
+func (sh joinShard) IsDiscarding(id string) bool { return sh.executions.IsDiscarding(id) }
+
+func (sh joinShard) Release(queueName string, m *message.Message) error {
+	if sh.queues.Fences.Blocks(queueName) {
+		return queue.ErrFenced
+	}
+	return sh.stager.StoreCompletion(queueName, m)
+}
