@@ -303,6 +303,13 @@ func TestMover_HoldsScheduledEntryUntilRetryServiceIsKnown(t *testing.T) {
 	shardtest.Equal(t, "paused entries", len(f.Backlog.PausedEntries()), 0)
 }
 
+func TestMover_KeepsOrderOfDueEntriesBeforeFirstWorker(t *testing.T) {
+	f := newFixture(t)
+	e := f.NewEntry(f.Builtin, "q", 0, "m")
+	e.Due = 1 // its commit took longer than its delay
+	shardtest.Equal(t, "goes through the retry service", f.mover.WouldOvertake(e), true)
+}
+
 func TestMover_ScheduledEntryIsNotReadyDuringCommit(t *testing.T) {
 	f := newFixture(t)
 	e := f.NewEntry(f.Builtin, "q", 0, "m")

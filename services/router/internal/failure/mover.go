@@ -130,11 +130,11 @@ func (mv *Mover) mustDelayInPlace(e *broker.Entry) bool {
 	return stores.IsRemote(e) && mv.Queues.Of(e).IsFIFO()
 }
 
-// WouldOvertake reports whether e is a scheduled FIFO message on the builtin broker. Such a message
+// WouldOvertake reports whether e is a scheduled message in the ledger whose queue may be FIFO. Such a message
 // must go through the retry service even if it is already due, or it would overtake earlier
 // messages of its group that the retry service still holds.
 func (mv *Mover) WouldOvertake(e *broker.Entry) bool {
-	return e.Due > 0 && queue.IsScheduled(e) && !stores.IsRemote(e) && mv.Queues.Of(e).IsFIFO()
+	return e.Due > 0 && queue.IsScheduled(e) && !stores.IsRemote(e) && mv.Queues.Of(e).MayBeFIFO()
 }
 
 // handOverScheduled starts moving a scheduled message out of the shard until it is due. It returns

@@ -353,3 +353,9 @@ func (q *Queue) GroupCounts() (kind protocol.QueueType, all, held, blocked int) 
 	}
 	return protocol.TypeFIFO, all, held, blocked
 }
+
+// MayBeFIFO reports whether the queue is FIFO or its type is not known yet.
+func (q *Queue) MayBeFIFO() bool {
+	unknown := len(q.Consumers) == 0 && (q.Jobs == nil || q.Jobs.Definition == nil)
+	return q.Policy.FIFO || unknown
+}

@@ -247,7 +247,7 @@ func (st *Stager) prepare(p *Publication, q *queue.Queue) broker.Publish {
 // segmentOf returns the broker.Publish.Segment of p for the given queues.
 func (st *Stager) segmentOf(p *Publication, queues ...*queue.Queue) (tag ledger.Key) {
 	for _, q := range queues {
-		if p.Due > 0 && q.IsRemote() && st.Segments.MayBeFIFO(q) {
+		if p.Due > 0 && q.IsRemote() && q.MayBeFIFO() {
 			return broker.TailSegment
 		}
 		tag = max(tag, st.Segments.PublishTag(q))

@@ -26,7 +26,7 @@ func (dm *Demand) Update(q *queue.Queue) {
 	for _, r := range dm.Stores.Remotes {
 		switch {
 		case isConsumedForMove(q, r):
-			r.Store.Demand(q.Name, q.MoveDemand(dm.Segments.MayBeFIFO(q)))
+			r.Store.Demand(q.Name, q.MoveDemand(q.MayBeFIFO()))
 		case r.Detaching, dm.Segments.holdsOnlyLaterSegments(q, r), r.PausedQueues[q.Name], r.IsMoving(q.Name):
 			r.Store.Demand(q.Name, broker.Demand{FIFO: d.FIFO, MaxPriority: d.MaxPriority})
 		case r.Store == q.Store() || r.Store.HasQueue(q.Name):

@@ -127,7 +127,7 @@ func (mg *Migrator) placeQueue(q *queue.Queue) {
 }
 
 func (mg *Migrator) migrateQueue(q *queue.Queue, to broker.Store) {
-	if mg.Segments.MayBeFIFO(q) {
+	if q.MayBeFIFO() {
 		mg.Segments.start(q, to)
 	}
 	q.SetStore(to)

@@ -142,12 +142,6 @@ func (sg *Segments) Restore() {
 	}
 }
 
-// MayBeFIFO reports whether the queue is FIFO or its type is not known yet.
-func (sg *Segments) MayBeFIFO(q *queue.Queue) bool {
-	unknown := len(q.Consumers) == 0 && (q.Jobs == nil || q.Jobs.Definition == nil)
-	return q.Policy.FIFO || unknown
-}
-
 // start ends q's current segment and starts one on the store to.
 func (sg *Segments) start(q *queue.Queue, to broker.Store) {
 	fromID, toID := sg.Stores.BrokerIDOf(q.Store()), sg.Stores.BrokerIDOf(to)
@@ -216,7 +210,7 @@ func (sg *Segments) Refresh(q *queue.Queue) {
 	if len(sg.Stores.Remotes)+len(sg.Stores.Placement.Pending)+len(sg.of(q))+q.ParkedCount() == 0 {
 		return
 	}
-	if !sg.MayBeFIFO(q) {
+	if !q.MayBeFIFO() {
 		sg.set(q, nil)
 	} else {
 		sg.set(q, append(sg.unrecorded(q), sg.of(q)...))

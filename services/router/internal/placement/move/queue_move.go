@@ -95,7 +95,7 @@ func (m *queueMove) begin() (sources []string, err error) {
 		return nil, protocol.Errorf(protocol.CodeUnavailable, "the router has not loaded the workers from the registry yet")
 	}
 	q := m.Queues.GetOrCreate(m.name)
-	m.queue, m.ordered, m.emptyAt = q, m.Segments.MayBeFIFO(q), -1
+	m.queue, m.ordered, m.emptyAt = q, q.MayBeFIFO(), -1
 	if r := m.Stores.Active(m.target); r != nil {
 		m.keep = m.ordered && q.Topic != "" && r.Info().SeparateTopicStorage
 	}
@@ -144,7 +144,7 @@ func (m *queueMove) backOffIfSlow(took time.Duration, err error) {
 
 // check returns an error if the shard must not write messages of the queue to the target now.
 func (m *queueMove) check() error {
-	if !m.Queues.Owns(m.queue) || m.IsPurged(m.name) || m.ordered != m.Segments.MayBeFIFO(m.queue) {
+	if !m.Queues.Owns(m.queue) || m.IsPurged(m.name) || m.ordered != m.queue.MayBeFIFO() {
 		return protocol.Errorf(protocol.CodeUnavailable, "queue %s has just changed", m.name)
 	}
 	return m.checkTarget(m.name, m.target, m.request.Pattern)

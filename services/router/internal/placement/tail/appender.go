@@ -98,7 +98,7 @@ func hasNoTail(q *queue.Queue) bool {
 }
 
 func (a *Appender) isRemoteFIFO(q *queue.Queue) bool {
-	return q.IsRemote() && !q.IsEphemeral() && a.Segments.MayBeFIFO(q)
+	return q.IsRemote() && !q.IsEphemeral() && q.MayBeFIFO()
 }
 
 func (a *Appender) mustAppend(q *queue.Queue, e *broker.Entry) bool {
