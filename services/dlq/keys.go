@@ -7,6 +7,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // maxKeysPerRequest keeps a request for unique keys below NATS's default max_payload.
@@ -55,6 +56,7 @@ type admitFunc func(context.Context, shardhost.DLQAdmitRequest) (shardhost.DLQAd
 // is ready to use.
 type keyCheck struct {
 	held      map[queueKey]bool
+	blockers  map[protocol.MessageID]bool    // see shardhost.KeyStates
 	unchecked map[string][]message.UniqueKey // by queue
 	admit     admitFunc
 }
@@ -65,13 +67,13 @@ func (c *keyCheck) isHeld(d *dlqShard, l *deadLetter) bool {
 		return false
 	}
 	k := d.keyOf(l.entry)
-	return c.held[k] || d.inTransit.keys[k]
+	return c.held[k] && !c.blockers[l.entry.ID] || d.inTransit.keys[k]
 }
 
 // collect reports whether the dead letters have keys that query has yet to check. It must run on the shard's goroutine.
 func (c *keyCheck) collect(d *dlqShard, letters []*deadLetter) bool {
 	if c.held == nil {
-		*c = keyCheck{held: map[queueKey]bool{}, unchecked: map[string][]message.UniqueKey{}, admit: d.admit}
+		*c = keyCheck{held: map[queueKey]bool{}, blockers: map[protocol.MessageID]bool{}, unchecked: map[string][]message.UniqueKey{}, admit: d.admit}
 	}
 	for _, l := range letters {
 		if l.removed {
@@ -95,6 +97,9 @@ func (c *keyCheck) query(ctx context.Context) error {
 			}
 			for _, key := range reply.HeldKeys {
 				c.held[queueKey{queue, key}] = true
+			}
+			for _, id := range reply.Blockers {
+				c.blockers[id] = true
 			}
 		}
 	}

@@ -38,8 +38,15 @@ type DLQAdmitReply struct {
 	OnBroker []protocol.MessageID `json:"on_broker,omitempty"`
 	// UnavailableBrokers lists the brokers that could not be queried, each with the reason.
 	UnavailableBrokers []string `json:"unavailable_brokers,omitempty"`
+	KeyStates
+}
+
+// KeyStates describes the keys of a DLQAdmitRequest.
+type KeyStates struct {
 	// HeldKeys lists the requested keys that a pending message holds.
 	HeldKeys []message.UniqueKey `json:"held_keys,omitempty"`
+	// Blockers lists the dead letters that block the FIFO groups of those messages. They can be redriven nevertheless.
+	Blockers []protocol.MessageID `json:"blockers,omitempty"`
 }
 
 // DLQStoreRequest adds dead letters to a DLQ shard. It skips those whose queue already has a dead

@@ -220,6 +220,7 @@ var parallelCases = []testCase{
 	{"Unique_Released", (*suite).uniqueReleased},
 	{"Unique_Redrive", (*suite).uniqueRedrive},
 	{"Unique_Replace", (*suite).uniqueReplace},
+	{"Unique_RedrivesBlockerOfHolder", (*suite).uniqueRedriveBlocker},
 	{"Unique_Scope", (*suite).uniqueScope},
 	{"Control_PauseAndResume", (*suite).pauseAndResume},
 	{"Control_PeekChangesNothing", (*suite).peekChangesNothing},

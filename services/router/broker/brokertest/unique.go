@@ -148,6 +148,26 @@ func (s *suite) uniqueRedrive() {
 	s.wantKeyHeld("after a refused redrive", newer)
 }
 
+// uniqueRedriveBlocker checks that a dead letter can be redriven while the holder of its key waits for it.
+func (s *suite) uniqueRedriveBlocker() {
+	if !s.Capabilities.UniqueKeys {
+		return
+	}
+	spec := s.fifo("r")
+	spec.OnDeadLetter = protocol.DeadLetterBlock
+	w := s.worker(spec)
+	first := s.takeKey("v1")
+	w.next().end(protocol.Rejected)
+	s.awaitEmpty("r", 1)
+	second := s.takeKey("v2")
+	equal(s, "redriven", mustRequest[wire.DLQOpReply](s, wire.OpDLQRedrive.Subject, wire.DLQOpRequest{MessageID: first}).Count, 1)
+	d := w.expect("v1")
+	s.wantKeyHeld("while v1 runs", second)
+	d.end(protocol.Acknowledged)
+	w.expectInOrder("v2")
+	s.awaitEmpty("r", 0)
+}
+
 // uniqueReplace checks debouncing, and that the successor of a running message waits for it.
 func (s *suite) uniqueReplace() {
 	if !s.Capabilities.UniqueKeys {

@@ -20,7 +20,7 @@ type WriteShard interface {
 	// dead letters of size bytes in total.
 	AdmitImport(ctx context.Context, queue string, n, size int64) error
 	// HeldKeys returns those of keys that a pending message of the queue holds.
-	HeldKeys(ctx context.Context, queue string, keys []message.UniqueKey) ([]message.UniqueKey, error)
+	HeldKeys(ctx context.Context, queue string, keys []message.UniqueKey) (shardhost.KeyStates, error)
 	// StoreDeadLetter stores a dead letter from a remote broker in the dlq service. It returns false
 	// if the service already has a dead letter of that message and queue.
 	StoreDeadLetter(ctx context.Context, m *driver.StoredMessage) (stored bool, err error)
@@ -56,7 +56,7 @@ func (w *DeadLetterWrites) eachQueue(ctx context.Context, name string, f func(rq
 func (w *DeadLetterWrites) Admit(ctx context.Context, q shardhost.DLQAdmitRequest) (reply shardhost.DLQAdmitReply, err error) {
 	reply.MaxPayload = w.PayloadLimit
 	if len(q.Keys) > 0 {
-		reply.HeldKeys, err = w.Shard.HeldKeys(ctx, q.Queue, q.Keys)
+		reply.KeyStates, err = w.Shard.HeldKeys(ctx, q.Queue, q.Keys)
 	}
 	if err != nil || len(q.Sizes) == 0 {
 		return reply, err

@@ -143,6 +143,18 @@ func (b *Blocks) blockFor(e *broker.Entry) *groupBlock {
 // IsBlocker reports whether e is the dead letter that blocks its group.
 func (b *Blocks) IsBlocker(e *broker.Entry) bool { return b.blockFor(e) != nil }
 
+// BlockerOf returns the dead letter that blocks e's group, and reports whether there is one.
+func (b *Blocks) BlockerOf(e *broker.Entry) (id protocol.MessageID, found bool) {
+	block := b.byGroup[groupKeyOf(e)]
+	if block == nil && queue.StateOf(e) == queue.StateRecovering { // see blockFor
+		block = b.byGroup[groupKey{e.Queue.Name, 0}]
+	}
+	if block == nil {
+		return id, false
+	}
+	return block.deadLetterID, true
+}
+
 // SetLocation records where e is, if e blocks its group.
 func (b *Blocks) SetLocation(e *broker.Entry, inShard, inHandover bool) {
 	if block := b.blockFor(e); block != nil {

@@ -46,11 +46,14 @@ func (o *Handle) AdmitImport(ctx context.Context, queue string, n, size int64) e
 }
 
 // HeldKeys returns those of keys that a pending message of the queue holds.
-func (o *Handle) HeldKeys(ctx context.Context, queue string, keys []message.UniqueKey) ([]message.UniqueKey, error) {
-	return queryShard(ctx, o, func(sh *shard) (held []message.UniqueKey) {
+func (o *Handle) HeldKeys(ctx context.Context, queue string, keys []message.UniqueKey) (shardhost.KeyStates, error) {
+	return queryShard(ctx, o, func(sh *shard) (held shardhost.KeyStates) {
 		for _, key := range keys {
 			if _, isHeld := sh.keys.Holder(queue, key); isHeld {
-				held = append(held, key)
+				held.HeldKeys = append(held.HeldKeys, key)
+			}
+			if id, found := sh.keys.Blocker(queue, key); found {
+				held.Blockers = append(held.Blockers, id)
 			}
 		}
 		return held

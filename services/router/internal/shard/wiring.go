@@ -58,7 +58,10 @@ func (sh *shard) wireQueues() {
 		Clock: &sh.clock, OnSettling: sh.onSettling, Tracer: sh.env.Tracer, Stores: &sh.stores, Queues: &sh.queues,
 		Join: sh.appender.Join,
 	}
-	sh.keys = unique.Index{Ledger: sh.ledger, Expirer: &sh.expirer, Queues: &sh.queues, Backlog: &sh.backlog, Discard: sh.tracker.Discard, RefuseRedrive: sh.mover.RefuseRedrive}
+	sh.keys = unique.Index{
+		Ledger: sh.ledger, Blocks: &sh.blocks, Expirer: &sh.expirer, Queues: &sh.queues, Backlog: &sh.backlog,
+		Discard: sh.tracker.Discard, RefuseRedrive: sh.mover.RefuseRedrive,
+	}
 	sh.consumers = queue.Consumers{
 		Clock: &sh.clock, Queues: &sh.queues, UpdateDemand: sh.demand.Update,
 		OnConsumerAttached: sh.bindings.OnConsumerAttached, OnConsumerDetached: sh.onConsumerDetached,

@@ -23,10 +23,16 @@ type Ledger interface {
 	SetReplacedBy(e *ledger.Entry, successor protocol.MessageID)
 }
 
+// Blocks is the part of failure.Blocks that this package uses.
+type Blocks interface {
+	BlockerOf(e *broker.Entry) (id protocol.MessageID, found bool)
+}
+
 // Index holds the unique keys of one shard. If several entries have the same key, the newest one replaces
 // the others, and is not delivered while one of them may be running.
 type Index struct {
 	Ledger  Ledger
+	Blocks  Blocks
 	Expirer *expiry.Expirer
 	Queues  *queue.Table
 	Backlog *queue.Backlog
@@ -101,6 +107,16 @@ func (ix *Index) Holder(queueName string, key message.UniqueKey) (id protocol.Me
 	return id, false
 }
 
+// Blocker returns the dead letter for which the holder of a key waits in its FIFO group, and reports whether there is
+// one. That dead letter is redriven without its key, because each message would otherwise wait for the other.
+func (ix *Index) Blocker(queueName string, key message.UniqueKey) (id protocol.MessageID, found bool) {
+	c := ix.byKey[queueKey{queueName, key}]
+	if c == nil || len(c.entries) == 0 {
+		return id, false
+	}
+	return ix.Blocks.BlockerOf(c.entries[len(c.entries)-1])
+}
+
 // Reserve makes a message that is being committed the holder of a key.
 func (ix *Index) Reserve(queueName string, key message.UniqueKey, id protocol.MessageID) {
 	ix.claimOf(queueKey{queueName, key}).staged = id
@@ -121,7 +137,9 @@ func (ix *Index) Add(e *broker.Entry) {
 	c := ix.claimOf(queueKey{e.Queue.Name, meta.UniqueKey()})
 	if e.Generation > 0 { // a redriven message may be older than the holder, so it never replaces one
 		if _, held := ix.Holder(c.key.queue, c.key.key); held {
-			ix.refused = append(ix.refused, e)
+			if blocker, found := ix.Blocker(c.key.queue, c.key.key); !found || blocker != e.ID {
+				ix.refused = append(ix.refused, e)
+			}
 			return
 		}
 	}

@@ -43,7 +43,7 @@ func newFixture(t *testing.T, sub wire.Subscription) *fixture {
 	t.Helper()
 	f := &fixture{Fixture: shardtest.New(t)}
 	f.expirer = expiry.Expirer{Clock: &f.Clock, Ledger: expiryLedger{f.Ledger, f.Builtin}, Queues: &f.Queues, Tracker: new(delivery.Tracker)}
-	f.index = Index{Ledger: f, Expirer: &f.expirer, Queues: &f.Queues, Backlog: &f.Backlog, Discard: f.discard}
+	f.index = Index{Blocks: noBlocks{}, Ledger: f, Expirer: &f.expirer, Queues: &f.Queues, Backlog: &f.Backlog, Discard: f.discard}
 	f.index.Open()
 	f.Subscribe("w", sub)
 	f.queue = f.Queues.GetOrCreate(name)
@@ -274,3 +274,7 @@ func TestAdd_RedrivenMessageNeverReplacesHolder(t *testing.T) {
 	shardtest.Equal(t, "refused", refused, redriven)
 	shardtest.Equal(t, "holder", f.holder(), holder.ID)
 }
+
+type noBlocks struct{}
+
+func (noBlocks) BlockerOf(*broker.Entry) (id protocol.MessageID, found bool) { return id, false }
