@@ -22,11 +22,22 @@ export type {
   StageOptions,
 } from "./application/declaration.js";
 export { type HandlerLogger, logFields } from "./application/handler-log.js";
+export type { ResultSource, Results, ResultsOf } from "./application/results.js";
+export { type RerunOptions, type Run, RunError } from "./application/run.js";
 export type { Schema } from "./application/schema.js";
 export type { SetupHook, WorkerOptions } from "./application/setup.js";
+export type { BoundStage, StartOptions } from "./application/start.js";
 export { BatchError, type Client, connect } from "./client/client.js";
 export type { Delivery, ExecutionHandler, Handler } from "./client/delivery.js";
-export type { ExecutionCounts, ExecutionState, ExecutionStatus, RouteStatus } from "./client/execution.js";
+export type {
+  EndReason,
+  ExecutionCounts,
+  ExecutionState,
+  ExecutionStatus,
+  FailedItem,
+  JoinStatus,
+  RouteStatus,
+} from "./client/execution-status.js";
 export type { FunctionContext, FunctionHandler, ServedFunction } from "./client/functions.js";
 export {
   type MessageHandle,
@@ -68,6 +79,6 @@ export {
   WaybillError,
 } from "./wire/errors.js";
 export type { Logger } from "./wire/logger.js";
-export type { Destination, Message, MessageOptions, Payload } from "./wire/message.js";
+export type { Destination, HeldOptions, Message, MessageOptions, Payload } from "./wire/message.js";
 export { job, queue, topic } from "./wire/message.js";
 export { activeContext, withContext } from "./wire/tracing.js";

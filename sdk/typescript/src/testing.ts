@@ -8,13 +8,15 @@ import { join } from "node:path";
 import { App } from "./application/app.js";
 import type { Declaration } from "./application/declaration.js";
 import { handlerScope } from "./application/handler-log.js";
+import { Results } from "./application/results.js";
+import type { Host } from "./application/spec.js";
 import type { Client } from "./client/client.js";
 import { deliveryFields, LazyAbort, ReceivedDelivery } from "./client/delivery.js";
 import { limitOf, within } from "./wire/async.js";
 import { encodeWith } from "./wire/codec.js";
-import { errorText, WaybillError } from "./wire/errors.js";
+import { errorText, invalidArgs, WaybillError } from "./wire/errors.js";
+import { type FollowUp, FollowUps } from "./wire/follow-ups.js";
 import type { MessageOptions } from "./wire/message.js";
-import { parseBareRoute } from "./wire/names.js";
 import * as is from "./wire/validate.js";
 import { LocalExecutor } from "./worker/local-executor.js";
 import { handlersOf } from "./worker/placement.js";
@@ -110,7 +112,18 @@ function addressesOf(child: ChildProcess, program: string): Promise<{ nats: stri
   return within(addresses, limitOf(startTimeoutMs), () => failure(`timed out: ${log}`)).then(JSON.parse);
 }
 
+/** Returns results for a unit test. Pass the values by the names of their stages, as in `{ count: [3, 2] }`. */
+export function resultsOf<T>(values: Readonly<Record<string, readonly T[]>>, { skipped = 0 } = {}): Results<T> {
+  is.record(values, "values");
+  const page = Object.entries(values).flatMap(([stage, all]) => all.map((value) => ({ stage, read: () => value })));
+  return new Results(page.length, skipped, async function* () {
+    yield page;
+  });
+}
+
 export interface RunOptions {
+  /** The value of {@link resultsOf}. A stage with the option `results` requires it. */
+  results?: Results | undefined;
   /** The number of the attempt. The default is 1. */
   attempt?: number | undefined;
   /** The execution of a stage. The default is `test`. */
@@ -120,31 +133,45 @@ export interface RunOptions {
   signal?: AbortSignal | undefined;
 }
 
+/** A message that a handler has emitted. */
+export interface Emitted {
+  /** It starts with the app's name. */
+  readonly route: string;
+  /** It is undefined for an undeclared route. */
+  readonly input: unknown;
+  readonly options: MessageOptions;
+  /** Set for a call of `after`: the messages that its callback has emitted. */
+  readonly members?: readonly Emitted[];
+}
+
 /** The effects of a handler that has succeeded. */
-export interface Run<R> {
+export interface HandlerRun<R> {
   readonly result: R;
-  /** The follow-ups in order. `route` starts with the app's name. `input` is undefined for an undeclared route. */
-  readonly emitted: readonly { route: string; input: unknown; options: MessageOptions }[];
+  /** The follow-ups in order. */
+  readonly emitted: readonly Emitted[];
   /** Every reported value, without throttling. */
   readonly progress: readonly unknown[];
 }
 
 /**
- * Runs a job or stage once without a mesh, with its codec, schema and middleware. It rejects with the handler's error,
- * or with INVALID_ARGS for an invalid input or result. A handler's own calls of `enqueue` still need a mesh. A set-up
- * hook runs once per process, as in a worker.
+ * Runs a job or stage once without a mesh or blob store, with its codec, schema and middleware. It rejects with the
+ * handler's error, or with INVALID_ARGS for an invalid input or result. A handler's own calls of `enqueue` still need a
+ * mesh. A set-up hook runs once per process, as in a worker.
  */
 export async function runHandler<I, R>(
   declaration: Declaration<I, R>,
   input: I,
   options: RunOptions = {},
-): Promise<Run<R>> {
+): Promise<HandlerRun<R>> {
   const rules = { attempt: is.integer(1, 1e6), execution: is.name("execution"), headers: is.record, signal: is.signal };
-  is.checkOptions("runHandler", options, rules);
-  const { attempt = 1, execution = "test", headers = {}, signal } = options;
+  is.checkOptions("runHandler", options, { ...rules, results: is.withMethods("entries", "of") });
+  const { attempt = 1, execution = "test", headers = {}, signal, results } = options;
   const { fullName, host, queue, result: codec } = declaration.spec;
   const isStage = queue.name.startsWith("*/");
-  const emitted: Run<R>["emitted"][number][] = [];
+  if (Boolean(results) !== Boolean(declaration.spec.results)) {
+    throw invalidArgs(`pass the option results to runHandler if and only if ${declaration.name} reads results`);
+  }
+  const followUps = isStage ? new FollowUps(execution, "", Infinity) : undefined;
   const progress: unknown[] = [];
   const wire = {
     ...{
@@ -158,10 +185,6 @@ export async function runHandler<I, R>(
     ...{ attempt, generation: 0, maxRetries: queue.options.maxRetries ?? 3, timeoutMs: 0, priority: 0 },
     ...{ isUnsampled: false, isFifo: false, isTraced: false, keepsResult: true },
   };
-  const add = (to: string, data: string | Uint8Array, messageOptions: MessageOptions) => {
-    const route = parseBareRoute(to);
-    emitted.push({ route, input: host.stageCodec(route)?.decode(Buffer.from(data)), options: messageOptions });
-  };
   const abort = new LazyAbort();
   const cancel = () => abort.abort("cancelled", "the message was cancelled");
   const origin = isStage ? { execution, route: fullName } : {};
@@ -170,13 +193,23 @@ export async function runHandler<I, R>(
   if (signal?.aborted) cancel();
   signal?.addEventListener("abort", cancel);
   try {
-    const delivery = new ReceivedDelivery(origin, wire, abort, isStage ? { add } : undefined, report);
+    const delivery = new ReceivedDelivery(origin, wire, abort, followUps, report);
     await declaration.setUp();
-    const output = await handlerScope.run(scope, () => declaration.target.handler(delivery));
+    const output = await handlerScope.run(scope, () => declaration.invoke(delivery, results));
     const result = codec.decode(output === undefined ? new Uint8Array() : encodeWith(codec, "the result", output));
-    return { result: result as R, emitted, progress };
+    return { result: result as R, emitted: emittedInto(undefined, followUps?.end() ?? [], host), progress };
   } finally {
     scope.hasEnded = true;
     signal?.removeEventListener("abort", cancel);
   }
+}
+
+function emittedInto(join: FollowUp | undefined, all: readonly FollowUp[], host: Host): Emitted[] {
+  return all
+    .filter((followUp) => followUp.join === join)
+    .map((followUp) => {
+      const { route, options, block, blob, data } = followUp;
+      const input = host.stage(route)?.input.decode(blob?.data ?? data);
+      return { route, input, options, ...(block && { members: emittedInto(followUp, all, host) }) };
+    });
 }

@@ -104,6 +104,8 @@ test("a batch, a completion and an unawaited job create their queues", async (t)
   const [batch, completion, unawaited] = ran.map(([queue, run]) => app.job(queue, { queue }, () => run.resolve()));
   const client = await app.client();
   await client.publishMany([batch!.message({})]);
+  await client.work("early", "early.item", () => {});
+  await app.externalStage("item").enqueue("early", {});
   await client.closeExecution("early", { onSuccess: completion!.message({}) });
   assert.equal((await client.waitExecution("early", limit)).state, "succeeded");
   await Promise.all([unawaited!.enqueue({}), app.close()]);

@@ -9,25 +9,29 @@ import type { Settlement } from "../wire/frames.js";
 import { defaultLogger, type Logger } from "../wire/logger.js";
 import { checkName, type NameKind, queuePrefix } from "../wire/names.js";
 import { brand } from "../wire/shared.js";
-import { flushSpans } from "../wire/tracing.js";
+import { flushSpans, Tracing } from "../wire/tracing.js";
 import * as is from "../wire/validate.js";
+import { Blobs } from "./blobs.js";
 import {
+  type AnyHandler,
   type Declaration,
   type ExternalOptions,
-  type Host,
   type InputOf,
   Job,
   type JobContext,
   type JobOptions,
   type Middleware,
   type ResultOf,
-  type Spec,
   Stage,
   type StageContext,
   type StageOptions,
 } from "./declaration.js";
 import { ExactCodec } from "./exact-codec.js";
+import type { ResultSource, ResultsOf } from "./results.js";
+import { Run } from "./run.js";
 import type { Schema } from "./schema.js";
+import type { Host, Spec } from "./spec.js";
+import { type BoundStage, type StartOptions, startRun } from "./start.js";
 
 /** The options of {@link createApp}. `namespace` is also that of the app's jobs. */
 export interface AppOptions extends Omit<ConnectOptions, "signal" | "auth" | "codec"> {
@@ -37,20 +41,32 @@ export interface AppOptions extends Omit<ConnectOptions, "signal" | "auth" | "co
   auth?: ConnectOptions["auth"];
   /** Converts the inputs and results of jobs and stages. The default is `jsonCodec`. */
   codec?: Codec | undefined;
+  /**
+   * The store for inputs and results above 64 KiB: `s3://BUCKET/PREFIX`, or a directory that all hosts share. S3 needs
+   * the package `@aws-sdk/client-s3`, and reads the `AWS_*` variables. By default, all values travel in their messages.
+   *
+   * While the store is unreachable, producers get UNAVAILABLE and send nothing, and workers snooze their messages. A
+   * `timeoutMs` applies to the upload and to the request separately. Waybill never deletes a blob.
+   */
+  blobs?: string | undefined;
 }
 
 const { signal: _, ...connectRules } = rules.connect;
 const appRules: is.Rules<AppOptions> = {
   ...connectRules,
+  blobs: is.text,
   url: is.rule("an address or an array of addresses", (v) => typeof v === "string" || Array.isArray(v)),
 };
 const schemaRule = is.rule("a Standard Schema", (v) => typeof (v as Schema)?.["~standard"]?.validate === "function");
 const valueRules = { codec: rules.connect.codec, schema: schemaRule, resultSchema: schemaRule };
-const stageRules = { ...rules.queue, ...valueRules, setup: is.handler, concurrency: is.integer(1, 65_536) };
-const jobRules = { ...stageRules, queue: is.name("queue") };
+const { onceField: once, ...queueRules } = rules.queue;
+const handlerRules = { ...queueRules, ...valueRules, setup: is.handler, concurrency: is.integer(1, 65_536) };
+const resultsRule: is.Rule = (value, option) => value === true || schemaRule(value, option);
+const stageRules = { ...handlerRules, once, results: resultsRule };
+const jobRules = { ...handlerRules, queue: is.name("queue") };
 
-type Handler = Spec["handler"];
-type AnyOptions = JobOptions & ExternalOptions<unknown, unknown, unknown>;
+type ResultsOption = Schema | true | undefined;
+type AnyOptions = JobOptions & StageOptions & ExternalOptions<unknown, unknown, unknown> & { results?: ResultsOption };
 
 /**
  * Creates an application, which declares jobs and stages for both its producers and `waybill-worker`. It connects on
@@ -92,10 +108,13 @@ export class App {
     this.#options = options;
     this.#host = {
       namespace: options.namespace ?? "default",
-      middleware: this.#middleware,
+      name,
+      blobs: new Blobs(options.blobs),
+      tracing: new Tracing(options.tracerProvider),
+      result: new ExactCodec("result", options.codec ?? jsonCodec, undefined),
       log: this.log,
       link: () => this.#connect(),
-      stageCodec: (route) => this.#specs.get(`${queuePrefix}*/${route}`)?.input,
+      stage: (route) => this.#specs.get(`${queuePrefix}*/${route}`),
     };
   }
 
@@ -120,32 +139,41 @@ export class App {
     options: JobOptions<S> & { schema?: undefined; resultSchema?: RS },
     handler: (input: I, context: JobContext<S>) => R,
   ): Job<I, ResultOf<R, RS>>;
-  job(name: string, options: AnyOptions, handler: Handler): Job<unknown, unknown> {
+  job(name: string, options: AnyOptions, handler: AnyHandler): Job<unknown, unknown> {
     is.checkOptions("job", options, jobRules);
     is.handler(handler, "handler");
-    return this.#register(new Job(this.#declare("function", name, options, handler)));
+    return this.#register(new Job(this.#declare("function", name, options), handler, this.#middleware));
   }
 
   /**
    * Declares a stage of a pipeline, which serves a route in every execution. It is like a job, but can emit messages
    * to other stages.
    *
+   * With the option `results`, the handler reads the results of a join, and the stage can be used only with `after` or
+   * as a run's `final` stage. The option is the schema of each result, or `true` to use the `resultSchema` of its stage.
+   *
    * @throws INVALID_ARGS or INVALID_NAME for an invalid option or a repeated name.
    */
-  stage<I, V, R, RS extends Schema | undefined = undefined, S = undefined>(
+  stage<I, V, R, RS extends Schema | undefined = undefined, S = undefined, T extends ResultsOption = undefined>(
     name: string,
-    options: StageOptions<S> & { schema: Schema<I, V>; resultSchema?: RS },
-    handler: (input: V, context: StageContext<S>) => R,
+    options: StageOptions<S> & { schema: Schema<I, V>; resultSchema?: RS; results?: T },
+    handler: (input: V, context: StageContext<S, ResultsOf<T>>) => R,
   ): Stage<InputOf<I, V>, ResultOf<R, RS>>;
-  stage<I extends object, R, RS extends Schema | undefined = undefined, S = undefined>(
+  stage<
+    I extends object,
+    R,
+    RS extends Schema | undefined = undefined,
+    S = undefined,
+    T extends ResultsOption = undefined,
+  >(
     name: string,
-    options: StageOptions<S> & { schema?: undefined; resultSchema?: RS },
-    handler: (input: I, context: StageContext<S>) => R,
+    options: StageOptions<S> & { schema?: undefined; resultSchema?: RS; results?: T },
+    handler: (input: I, context: StageContext<S, ResultsOf<T>>) => R,
   ): Stage<I, ResultOf<R, RS>>;
-  stage(name: string, options: AnyOptions, handler: Handler): Stage<unknown, unknown> {
+  stage(name: string, options: AnyOptions, handler: AnyHandler): Stage<unknown, unknown> {
     is.checkOptions("stage", options, stageRules);
     is.handler(handler, "handler");
-    return this.#register(new Stage(this.#declare("route", name, options, handler)));
+    return this.#register(new Stage(this.#declare("route", name, options), handler, this.#middleware));
   }
 
   /**
@@ -159,16 +187,36 @@ export class App {
     options: ExternalOptions<I, V, R> & Pick<JobOptions, "queue"> = {},
   ): Job<InputOf<I, V>, R> {
     is.checkOptions("externalJob", options, { ...valueRules, queue: jobRules.queue });
-    return new Job(this.#declare("function", name, options, refuseExternal));
+    return new Job(this.#declare("function", name, options, true), refuseExternal);
   }
 
   /** Like `externalJob`, for a stage. Handlers can also emit to it. */
   externalStage<I = object, R = unknown, V = I>(
     name: string,
-    options: ExternalOptions<I, V, R> = {},
+    options: ExternalOptions<I, V, R> & Pick<StageOptions, "once"> & { results?: true } = {},
   ): Stage<InputOf<I, V>, R> {
-    is.checkOptions("externalStage", options, valueRules);
-    return new Stage(this.#declare("route", name, options, refuseExternal));
+    is.checkOptions("externalStage", options, { ...valueRules, once, results: resultsRule });
+    return new Stage(this.#declare("route", name, options, true), refuseExternal);
+  }
+
+  /**
+   * Starts a run with any number of inputs, which may have 512 KiB in total. The run is stored with all of them or not at
+   * all, and needs no `closeExecution`. The request is repeated during an outage, for 25 s by default.
+   *
+   * @throws CONFLICT if the id belongs to another run, UNSUPPORTED if a stage is on a remote broker, and the errors of
+   * `Stage.enqueue`. After a TIMEOUT the run may exist, so repeat the call only with the same `execution`.
+   */
+  start<R = unknown>(inputs: readonly BoundStage[], options: StartOptions<R> = {}): Promise<Run<R>> {
+    return startRun(this.#host, inputs, options);
+  }
+
+  /**
+   * Returns the handle of a run that any process has started. Pass its final stage to get a typed result.
+   *
+   * @throws INVALID_NAME
+   */
+  run<R = unknown>(id: string, final?: ResultSource<R>): Run<R> {
+    return new Run(this.#host, id, final?.spec.result);
   }
 
   /** Adds middleware to all handlers, including those declared earlier. The first middleware is the outermost. */
@@ -207,7 +255,7 @@ export class App {
   }
 
   /** @internal Runs a handler in this process. The app must declare the invocation's source. */
-  run(invocation: Invocation, control: Control): Promise<Settlement> {
+  invoke(invocation: Invocation, control: Control): Promise<Settlement> {
     const { target } = this.declarations.get(invocation.source) as Declaration<never, unknown>;
     return invoke(target, invocation, control, this.log);
   }
@@ -215,7 +263,8 @@ export class App {
   /** @internal Opens a worker's connection. Handlers publish through another, which stays open during a shutdown. */
   async open(executor?: Executor, signal?: AbortSignal, drainTimeoutMs = this.#options.drainTimeoutMs): Promise<Link> {
     const { env } = process;
-    const { url, ...options } = { ...this.#options, codec: jsonCodec, drainTimeoutMs };
+    await this.#host.blobs.load();
+    const { url, blobs: _, ...options } = { ...this.#options, codec: jsonCodec, drainTimeoutMs };
     if (this.testUrl) return open(this.testUrl, { ...options, auth: {}, user: undefined }, executor);
     const address = url ?? (env.WAYBILL_NATS || env.NATS_URL || "nats://127.0.0.1:4222");
     const login = { auth: options.auth ?? authFromEnv(), user: options.user ?? (env.WAYBILL_USER || undefined) };
@@ -252,9 +301,11 @@ export class App {
     );
   }
 
-  #declare(kind: "function" | "route", name: string, options: AnyOptions, handler: Handler): Spec {
+  #declare(kind: "function" | "route", name: string, options: AnyOptions, isExternal = false): Spec {
     const { codec = this.#options.codec ?? jsonCodec, schema, resultSchema, queue = "default", ...rest } = options;
-    const { setup, concurrency, ...queueOptions } = rest;
+    const { setup, concurrency, once, results, ...declared } = rest;
+    if (once && results) throw invalidArgs(`${quote(name)} has both once and results: a join cannot have a once key`);
+    const queueOptions = isExternal ? {} : { ...declared, onceField: once };
     const fullName = this.#qualify(kind, name);
     const queueName = kind === "route" ? `*/${fullName}` : this.#qualify("queue", queue);
     const source = kind === "route" ? queuePrefix + queueName : fullName;
@@ -267,7 +318,8 @@ export class App {
       queue: this.#declareQueue(queueName, name, queueOptions),
       input: new ExactCodec("input", codec, schema),
       result: new ExactCodec("result", codec, resultSchema),
-      handler,
+      once,
+      results,
       setup,
       concurrency,
     };

@@ -1,38 +1,46 @@
 // The jobs and stages that an app declares.
 
-import type { Link } from "../client/client.js";
-import { type Delivery, IncompatibleError } from "../client/delivery.js";
+import { type Delivery, IncompatibleError, type ReceivedDelivery } from "../client/delivery.js";
 import { checkHandle, MessageHandle } from "../client/handle.js";
 import { type Outcome, resultOf, type Target } from "../client/invoke.js";
 import { type PublishOptions, type QueueOptions, rules } from "../client/options.js";
 import { type Codec, fromJobPayload, toJobPayload } from "../wire/codec.js";
-import { errorText, invalidArgs, quote } from "../wire/errors.js";
-import type { Logger } from "../wire/logger.js";
+import { invalidArgs, quote } from "../wire/errors.js";
 import {
-  type DeclaredQueue,
   type Destination,
+  type HeldOptions,
   job,
   type Message,
   type MessageOptions,
-  queue,
+  messageRules,
 } from "../wire/message.js";
 import { checkOptions } from "../wire/validate.js";
-import type { ExactCodec } from "./exact-codec.js";
+import { isReference, maxInlineBytes } from "./blobs.js";
 import { type HandlerLogger, handlerLogger } from "./handler-log.js";
+import { joinResults, packInput, readResult } from "./payloads.js";
+import type { Results } from "./results.js";
+import type { Run } from "./run.js";
 import type { Schema } from "./schema.js";
 import { setupValue, type WorkerOptions } from "./setup.js";
-import { ValueError } from "./values.js";
+import type { Spec } from "./spec.js";
+import { BoundStage, type StartOptions, stageDestination, startRun } from "./start.js";
+import { explain, ValueError } from "./values.js";
 
 const nullPayload = Buffer.from("null");
 
 /** The options of a stage. Its queue options apply to the route in every execution. */
-export interface StageOptions<S = unknown> extends QueueOptions, WorkerOptions<S> {
+export interface StageOptions<S = unknown> extends Omit<QueueOptions, "onceField">, WorkerOptions<S> {
   /** Replaces the app's codec. */
   codec?: Codec | undefined;
+  /**
+   * Names a field of the input that is a string or an integer. Of this stage's messages with the same value, a run
+   * stores only the first. Such a stage cannot wait for other messages.
+   */
+  once?: string | undefined;
 }
 
 /** The options of a job. Its queue options apply to all jobs of its queue. */
-export interface JobOptions<S = unknown> extends StageOptions<S> {
+export interface JobOptions<S = unknown> extends Omit<StageOptions<S>, "once"> {
   /** The named queue, without the app's name. The default is `default`. */
   queue?: string | undefined;
 }
@@ -64,10 +72,26 @@ export interface JobContext<S = unknown> {
 }
 
 /** Describes one attempt of a stage. */
-export interface StageContext<S = unknown> extends JobContext<S> {
+export interface StageContext<S = unknown, T = Results | undefined> extends JobContext<S> {
   readonly execution: string;
   /** Passes an input to a stage, if this attempt succeeds. It throws as `encode` and `Delivery.emit` do. */
   readonly emit: <I>(stage: Stage<I, unknown>, input: NoInference<I>, options?: MessageOptions) => void;
+  /**
+   * Emits a join: a message that runs when the messages that `emitMembers` emits, and their descendants, have finished.
+   * It reads their results. Joins can be nested, and an empty one runs at once.
+   *
+   * It calls `emitMembers` and returns its value, which you must await if it is a promise. If the callback fails, the
+   * join and its members are dropped. Membership follows the asynchronous context, so concurrent calls do not mix. An
+   * event listener needs `AsyncResource.bind`, and `enqueue` adds no member.
+   */
+  readonly after: <I, V>(
+    stage: Stage<I, unknown>,
+    input: NoInference<I>,
+    emitMembers: () => V,
+    options?: HeldOptions,
+  ) => V;
+  /** The results of this message's join, if the stage has the option `results`. */
+  readonly results: T;
 }
 
 type NoInference<T> = [T][T extends unknown ? 0 : never];
@@ -82,28 +106,8 @@ export type InputOf<I, V> = I | { [K in keyof I]: V[K & keyof V] };
 export type ResultOf<R, S = undefined> =
   S extends Schema<unknown, infer Output> ? Output : Exclude<Awaited<R>, Outcome | Error>;
 
-/** @internal The parts of an app that its declarations use. */
-export interface Host {
-  readonly namespace: string;
-  readonly middleware: readonly Middleware[];
-  readonly log: Logger;
-  link(): Promise<Link>;
-  stageCodec(route: string): ExactCodec | undefined;
-}
-
 /** @internal */
-export interface Spec extends WorkerOptions {
-  readonly host: Host;
-  readonly name: string;
-  /** The function id or route, which starts with the app's name. */
-  readonly fullName: string;
-  /** The `source` of its invocations. */
-  readonly source: string;
-  readonly queue: DeclaredQueue & { readonly options: QueueOptions };
-  readonly input: ExactCodec;
-  readonly result: ExactCodec;
-  readonly handler: (input: never, context: StageContext) => unknown;
-}
+export type AnyHandler = (input: never, context: StageContext<never, never>) => unknown;
 
 /** A job or stage whose input has the type I, and whose result has the type R. */
 export abstract class Declaration<I, R> {
@@ -111,14 +115,21 @@ export abstract class Declaration<I, R> {
   readonly name: string;
   /** @internal */
   readonly spec: Spec;
-  /** @internal Decodes and validates a delivery, and passes it through the middleware to the handler. */
+  /** @internal */
   readonly target: Target;
+  readonly #handler: AnyHandler;
+  readonly #middleware: readonly Middleware[];
 
   /** @internal */
-  constructor(spec: Spec) {
+  constructor(spec: Spec, handler: AnyHandler, middleware: readonly Middleware[] = []) {
     this.name = spec.name;
     this.spec = spec;
-    this.target = { handler: (delivery) => this.#run(delivery), encodeResult: (value) => spec.result.encode(value) };
+    this.#handler = handler;
+    this.#middleware = middleware;
+    this.target = {
+      handler: (delivery) => this.invoke(delivery, spec.results && joinResults(spec, delivery)),
+      encodeResult: (value, room) => spec.host.blobs.pack(spec.result.encode(value), Math.min(room, maxInlineBytes)),
+    };
   }
 
   /**
@@ -167,15 +178,8 @@ export abstract class Declaration<I, R> {
   }
 
   #newHandle(id: string): MessageHandle<R> {
-    return new MessageHandle(id, this.spec.host.link, (data) => this.#decodeResult(data));
-  }
-
-  #decodeResult(data: Uint8Array): R {
-    try {
-      return this.spec.result.decode(data) as R;
-    } catch (error) {
-      throw invalidArgs(`${this.name} has succeeded, but this program cannot decode its result: ${explain(error)}`);
-    }
+    const { host, name, result } = this.spec;
+    return new MessageHandle(id, host.link, (data, limit) => readResult(host, name, result, data, limit) as Promise<R>);
   }
 
   #decodeInput(data: Uint8Array): unknown {
@@ -188,9 +192,12 @@ export abstract class Declaration<I, R> {
     }
   }
 
-  async #run(delivery: Delivery): Promise<unknown> {
-    const { host, handler } = this.spec;
-    const input = this.#decodeInput(delivery.data);
+  /** @internal Decodes and validates a delivery, and passes it through the middleware to the handler. */
+  async invoke(delivery: ReceivedDelivery, results: Results | undefined): Promise<unknown> {
+    const { host } = this.spec;
+    const handler = this.#handler;
+    const { data } = delivery;
+    const input = this.#decodeInput(isReference(data) ? await host.blobs.read(data, delivery.transferLimit()) : data);
     const context: StageContext = {
       name: this.name,
       input,
@@ -202,12 +209,19 @@ export abstract class Declaration<I, R> {
         return delivery.signal;
       },
       setProgress: (value) => delivery.setProgress(value),
-      emit: (stage, next, options) => delivery.emit(stage.spec.fullName, stage.encode(next), options),
+      emit: (stage, next, options = {}) => {
+        delivery.followUps.add(stage.spec.fullName, packInput(stage.spec, stage.encode(next), "item"), options);
+      },
+      after: (stage, next, emitMembers, options = {}) => {
+        const packed = packInput(stage.spec, stage.encode(next), "join");
+        return delivery.followUps.after(stage.spec.fullName, packed, options, emitMembers);
+      },
+      results,
     };
     const call = async (index: number): Promise<unknown> => {
-      const middleware = host.middleware[index];
+      const middleware = this.#middleware[index];
       return resultOf(
-        await (middleware ? middleware(context, () => call(index + 1)) : handler(input as never, context)),
+        await (middleware ? middleware(context, () => call(index + 1)) : handler(input as never, context as never)),
       );
     };
     return call(0);
@@ -249,7 +263,10 @@ export class Job<I, R> extends Declaration<I, R> {
 
   #destination(): Destination {
     const { fullName, host, queue: declaredQueue } = this.spec;
-    return Object.assign(job(declaredQueue.name, host.namespace, fullName), { declaredQueue });
+    const to = job(declaredQueue.name, host.namespace, fullName);
+    to.declaredQueue = declaredQueue;
+    to.pack = (data, role) => packInput(this.spec, data, role);
+    return to;
   }
 }
 
@@ -261,22 +278,22 @@ export class Stage<I, R> extends Declaration<I, R> {
    * @throws INVALID_ARGS if the input is invalid, and the errors of `connect`, `Client.define` and `Client.publish`.
    */
   async enqueue(execution: string, input: I, options: PublishOptions = {}): Promise<MessageHandle<R>> {
-    return this.publish(this.#destination(execution), input, options);
+    return this.publish(stageDestination(this.spec, execution), input, options);
   }
 
   /** Returns a message for `closeExecution`, `publishMany` or `publishTx`. It throws as `encode` does. */
   message(execution: string, input: I): Message {
-    return { to: this.#destination(execution), data: this.encode(input) };
+    return { to: stageDestination(this.spec, execution), data: this.encode(input) };
   }
 
-  #destination(execution: string): Destination {
-    const to = queue(execution, this.spec.fullName);
-    if (Object.keys(this.spec.queue.options).length > 0) to.declaredQueue = this.spec.queue;
-    return to;
+  /** Starts a run with one message for this stage; see `App.start`. */
+  async start<F = R>(input: I, options: StartOptions<F> = {}): Promise<Run<NoInference<F>>> {
+    return startRun(this.spec.host, [this.with(input)], options);
   }
-}
 
-/** Describes an error for the caller who has the value. The text can quote it. */
-function explain(error: unknown): string {
-  return error instanceof ValueError && error.hint ? `${error.message} (${error.hint})` : errorText(error);
+  /** Binds an input to this stage, for `App.start` or the option `final`. It throws as `encode` does. */
+  with(input: I, options: MessageOptions = {}): BoundStage<R> {
+    checkOptions("with", options, messageRules);
+    return new BoundStage<R>(this, Buffer.from(this.encode(input)), options);
+  }
 }

@@ -2,6 +2,7 @@ import { isUtf8 } from "node:buffer";
 import { type Codec, isObject, jsonCodec } from "../wire/codec.js";
 import { errorText, RejectError } from "../wire/errors.js";
 import { encodePayload } from "../wire/message.js";
+import { isReference, referenceField } from "./blobs.js";
 import { applySchema, type Schema } from "./schema.js";
 import { checkJson, checkPreserved, ValueError, writeJson } from "./values.js";
 
@@ -20,8 +21,28 @@ export class ExactCodec implements Codec {
     this.isJson = codec === jsonCodec;
   }
 
+  withSchema(schema: Schema | undefined): ExactCodec {
+    return new ExactCodec(this.kind, this.codec, schema);
+  }
+
+  /** Returns the payload for a run's empty result. The mesh stores neither undefined nor null, so the schema decides. */
+  emptyResult(): Uint8Array {
+    try {
+      this.decode(new Uint8Array());
+      return new Uint8Array();
+    } catch {
+      return Buffer.from("null");
+    }
+  }
+
   /** Encodes a value, and verifies that decode would return it. */
   encode(value: unknown): Uint8Array {
+    const data = this.#encode(value);
+    if (isReference(data)) throw new ValueError([referenceField], "is reserved for references to blobs: rename it");
+    return data;
+  }
+
+  #encode(value: unknown): Uint8Array {
     const { schema } = this;
     if (this.kind === "input" && !isObject(value)) throw new ValueError([], "is not an object of named arguments");
     if (this.isJson && checkJson(value)) {

@@ -2,7 +2,7 @@
 
 import { isDeepStrictEqual, types } from "node:util";
 import { isObject } from "../wire/codec.js";
-import { truncate } from "../wire/errors.js";
+import { errorText, truncate } from "../wire/errors.js";
 
 export type Path = PropertyKey[];
 type Fields = Record<string, unknown>;
@@ -22,6 +22,11 @@ export class ValueError extends Error {
     const parts = path.map((key, i) => (typeof key === "number" ? `[${key}]` : `${i ? "." : ""}${String(key)}`));
     super(`${truncate(parts.join(""), maxPathBytes) || "the value"} ${fault}`);
   }
+}
+
+/** Describes an error for the caller who has the value. The text can quote it. */
+export function explain(error: unknown): string {
+  return error instanceof ValueError && error.hint ? `${error.message} (${error.hint})` : errorText(error);
 }
 
 /**

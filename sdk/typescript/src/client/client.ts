@@ -11,8 +11,9 @@ import { clientClosed, errorText, invalidArgs, quote, WaybillError } from "../wi
 import { FollowUps } from "../wire/follow-ups.js";
 import { defaultLogger } from "../wire/logger.js";
 import type { DeclaredQueue, Message, MessageOptions, Payload } from "../wire/message.js";
-import { type Destination, destinationRule, encodeHeaders, encodePayload, job } from "../wire/message.js";
+import { type Destination, encodeHeaders, job, packPayload } from "../wire/message.js";
 import { checkName, parseBareRoute, parseRoute, parseTopic } from "../wire/names.js";
+import { type Packed, uploadBlobs } from "../wire/packed.js";
 import { isDenied, requestService } from "../wire/request.js";
 import { brand } from "../wire/shared.js";
 import { endFailed, inject, isUnsampled, Tracing } from "../wire/tracing.js";
@@ -20,7 +21,8 @@ import { checkOptions } from "../wire/validate.js";
 import type { Executor } from "./consumer.js";
 import { Declarer } from "./declarer.js";
 import { type ExecutionHandler, type Handler, RequeueError } from "./delivery.js";
-import { awaitFinished, type ExecutionStatus, encodeCompletion, requestExecution } from "./execution.js";
+import { awaitFinished, packCompletion, requestExecution } from "./execution.js";
+import type { ExecutionStatus } from "./execution-status.js";
 import {
   callFunction,
   type FunctionHandler,
@@ -37,6 +39,7 @@ import {
   defaultConcurrency,
   type EnqueueOptions,
   encodeQueueOptions,
+  explicitLimit,
   type HandleOptions,
   type ListenOptions,
   type ObserveFunctionOptions,
@@ -52,6 +55,7 @@ import {
 import { type Producer, Publisher } from "./publisher.js";
 import { ScopedClient } from "./scoped.js";
 import { Session } from "./session.js";
+import { UploadOrder } from "./upload-order.js";
 import { Subscription, type SubscriptionSpec, type Worker } from "./worker.js";
 
 const callTimeoutMs = 10_000;
@@ -140,6 +144,7 @@ export class Client {
   readonly #newHandle: (id: string) => MessageHandle;
   readonly #publisher: Publisher;
   readonly #declarer: Declarer;
+  readonly #uploads = new UploadOrder();
   readonly #session: Session;
   readonly #closed = deferred<WaybillError | undefined>();
   #closing: Promise<void> | undefined;
@@ -179,6 +184,12 @@ export class Client {
     this.#session.application = () => ({ name, uptime_ms: Math.round(performance.now() - startedAt), queues });
   }
 
+  /** @internal Declares the queues of an application to which the messages go, unless they are known to exist. */
+  async declareQueues(messages: readonly { to: Destination }[], options: RequestOptions): Promise<void> {
+    const limit = this.#limitOf(options);
+    for (const queue of declaredQueuesOf(messages)) await this.#declarer.declare(queue, limit);
+  }
+
   /**
    * Publishes a message and resolves when it is stored. Concurrent publishes to one destination are stored in the order
    * of the calls. While the mesh is unavailable, the message is sent again until the timeout, without being stored
@@ -191,10 +202,11 @@ export class Client {
     // An async function would add two promises to every publish.
     try {
       if (options !== noOptions) checkOptions("publish", options, rules.publish);
-      if (!to?.declaredQueue) return this.#publish(to, data, options, options);
+      const packed = packPayload(to, data);
+      if (!to.pack) return this.#publish(to, packed, options, options);
       if (this.#isFlushing) throw this.#connection.endError ?? clientClosed();
-      const send = (timeoutMs: number) => this.#publish(to, data, options, { timeoutMs, signal: options.signal });
-      return this.#declarer.publish(to.declaredQueue, this.#limitOf(options), send);
+      const upload = packed.blob?.upload(explicitLimit(options));
+      return this.#uploads.send([to.name], upload, () => this.#declareAndPublish(to, packed, options));
     } catch (error) {
       return Promise.reject(error);
     }
@@ -205,24 +217,26 @@ export class Client {
    * UNAVAILABLE, TIMEOUT or QUOTA_EXCEEDED, later messages to its destination are not stored ahead of it, so publishing
    * the failed messages again keeps the order. The timeout applies to each message.
    *
-   * @throws BatchError, with the result of each message, if any message fails.
+   * @throws BatchError, with the result of each message, if any message fails, and UNAVAILABLE, with nothing
+   * stored, if the blob store of an app is unreachable.
    */
   async publishMany(messages: readonly Message[], options: RequestOptions = {}): Promise<Receipt[]> {
     checkOptions("publishMany", options, rules.request);
     if (!Array.isArray(messages)) throw invalidArgs(`invalid messages ${quote(messages)}: must be an array`);
-    const queues = new Set<DeclaredQueue>(messages.flatMap((message) => message?.to?.declaredQueue ?? []));
-    const limit = this.#limitOf(options);
-    for (const queue of queues) await this.#declarer.declare(queue, limit);
+    if (declaredQueuesOf(messages).size > 0) await this.declareQueues(messages, options);
+    const prepared = messages.map(packBatchMessage);
+    const valid = prepared.flatMap((entry) => ("error" in entry ? [] : entry));
     const batch = this.#publisher.newBatch();
-    const results = await Promise.allSettled(
-      messages.map(async (message: Message) => {
-        checkOptions("a message", message, rules.message);
-        return this.#publish(message.to, message.data, message, options, batch);
-      }),
-    );
+    const send = async (entry: BatchEntry) => {
+      if ("error" in entry) throw entry.error;
+      return this.#publish(entry.message.to, entry, entry.message, options, batch);
+    };
+    const destinations = [...new Set(valid.map(({ message }) => message.to.name))];
+    const upload = uploadBlobs(valid, () => explicitLimit(options));
+    const results = await this.#uploads.send(destinations, upload, () => Promise.allSettled(prepared.map(send)));
     return results.map((result) => {
       if (result.status === "fulfilled") return result.value;
-      for (const queue of queues) this.#declarer.forget(queue);
+      for (const queue of declaredQueuesOf(messages)) this.#declarer.forget(queue);
       throw result.reason instanceof WaybillError ? new BatchError(result.reason, results) : result.reason;
     });
   }
@@ -235,7 +249,7 @@ export class Client {
   async enqueue(queue: string, functionId: string, input: unknown, options: EnqueueOptions = {}): Promise<Receipt> {
     checkOptions("enqueue", options, rules.enqueue);
     const to = job(queue, options.namespace ?? this.#namespace, functionId);
-    return this.#publish(to, encodeWith(this.#session.codec, "the job's input", input), options, options);
+    return this.#publish(to, { data: encodeWith(this.#session.codec, "the job's input", input) }, options, options);
   }
 
   /**
@@ -276,7 +290,7 @@ export class Client {
   /**
    * Resolves with the current status of an execution. The default timeout is 25 s.
    *
-   * @throws NOT_FOUND if the execution has never had a message and is not closed, or its summary has expired.
+   * @throws NOT_FOUND if the execution has never had a message and was not started, or its summary has expired.
    */
   async executionStatus(execution: string, options: RequestOptions = {}): Promise<ExecutionStatus> {
     checkOptions("executionStatus", options, rules.request);
@@ -287,14 +301,16 @@ export class Client {
    * Makes an execution refuse publishes from outside its handlers, so that it ends after its remaining messages. It is
    * idempotent and does not wait for the end. The default timeout is 25 s.
    *
-   * @throws CONFLICT if the execution was already closed without the given completion message.
+   * @throws NOT_FOUND for an unknown execution, and CONFLICT if it was closed without the given completion message.
    */
   async closeExecution(execution: string, options: CloseExecutionOptions = {}): Promise<ExecutionStatus> {
     checkOptions("closeExecution", options, rules.closeExecution);
-    const completion = encodeCompletion(checkName("execution", execution), options);
-    const queue = (options.onSuccess ?? options.onEnd)?.to.declaredQueue;
-    if (queue) await this.#declarer.declare(queue, this.#limitOf(options));
-    return requestExecution(this.#connection, "close", execution, { completion }, options);
+    const completion = packCompletion(checkName("execution", execution), options);
+    if (completion) {
+      await completion.blob?.upload(explicitLimit(options));
+      await this.declareQueues([completion], options);
+    }
+    return requestExecution(this.#connection, "close", execution, { completion: completion?.wire }, options);
   }
 
   /**
@@ -317,8 +333,7 @@ export class Client {
    */
   async waitExecution(execution: string, options: RequestOptions = {}): Promise<ExecutionStatus> {
     checkOptions("waitExecution", options, rules.request);
-    const limit = limitOf(options.timeoutMs ?? Infinity, options.signal);
-    return awaitFinished(this.#connection, checkName("execution", execution), limit);
+    return awaitFinished(this.#connection, checkName("execution", execution), explicitLimit(options));
   }
 
   /**
@@ -474,8 +489,10 @@ export class Client {
       await this.#session.close(signal);
     } finally {
       this.#isFlushing = true;
-      const idle = this.#declarer.idle();
-      if (idle) await completes(idle, Infinity, signal);
+      for (const step of [this.#uploads, this.#declarer]) {
+        const idle = step.idle();
+        if (idle) await completes(idle, Infinity, signal);
+      }
       await this.#publisher.close(signal);
       const failure = this.#connection.endError;
       await this.#connection.close();
@@ -488,16 +505,20 @@ export class Client {
     return limitOf(timeoutMs, signal);
   }
 
+  #declareAndPublish(to: Destination, packed: Packed, options: PublishOptions): Promise<Receipt> {
+    if (!to.declaredQueue) return this.#publish(to, packed, options, options);
+    const send = (timeoutMs: number) => this.#publish(to, packed, options, { timeoutMs, signal: options.signal });
+    return this.#declarer.publish(to.declaredQueue, this.#limitOf(options), send);
+  }
+
   #publish(
     to: Destination,
-    payload: Payload,
+    { data, onceKey }: Packed,
     message: MessageOptions,
     request: RequestOptions,
     batch?: Producer,
   ): Promise<Receipt> {
-    destinationRule(to, "destination");
-    const data = encodePayload(payload);
-    let headers = encodeHeaders(to, message);
+    let headers = encodeHeaders(to, message, onceKey);
     const traced = message.headers?.traceparent ? undefined : this.#tracing.startPublish(to.name, data.length);
     const unsampled = traced !== undefined && isUnsampled(traced.ctx);
     const carrier = traced && !unsampled ? inject(traced.ctx) : undefined;
@@ -529,6 +550,21 @@ export class Client {
       },
     );
   }
+}
+
+type BatchEntry = (Packed & { message: Message }) | { error: unknown };
+
+function packBatchMessage(message: Message): BatchEntry {
+  try {
+    checkOptions("a message", message, rules.message);
+    return { message, ...packPayload(message.to, message.data) };
+  } catch (error) {
+    return { error };
+  }
+}
+
+function declaredQueuesOf(messages: readonly { to: Destination }[]): Set<DeclaredQueue> {
+  return new Set(messages.flatMap((message) => message?.to?.declaredQueue ?? []));
 }
 
 function functionName(namespace: string, id: string): FunctionName {

@@ -1,3 +1,4 @@
+import { type Limit, limitOf } from "../wire/async.js";
 import { encodeWith, nativeCodec } from "../wire/codec.js";
 import {
   errorText,
@@ -10,11 +11,12 @@ import {
 import { failureText } from "../wire/failure.js";
 import type { FollowUps } from "../wire/follow-ups.js";
 import type { Settlement, WireDelivery } from "../wire/frames.js";
-import type { MessageOptions, Payload } from "../wire/message.js";
+import { encodePayload, type MessageOptions, type Payload } from "../wire/message.js";
 import { extract, traceIdOf } from "../wire/tracing.js";
 import { maxScheduleMs } from "../wire/validate.js";
 
 const maxProgressBytes = 4 << 10;
+const transferShare = 0.75; // of the time that an attempt has left
 
 /** One attempt to process a message. */
 export interface Delivery {
@@ -46,7 +48,7 @@ export interface Delivery {
   readonly data: Uint8Array;
   /** Aborts with a {@link HandlerAbortError} on timeout, shutdown, revocation or cancellation. */
   readonly signal: AbortSignal;
-  /** Whether the queue has a `resultTtlMs`, without which the handler's return value is discarded. */
+  /** Whether the handler's return value is kept, because the queue has a `resultTtlMs` or a join or run needs it. */
   readonly keepsResult: boolean;
   /** Returns the payload decoded as UTF-8. */
   text(): string;
@@ -153,14 +155,15 @@ export class ReceivedDelivery implements Delivery {
   readonly #wireHeaders: Readonly<Record<string, string>>;
   #headers: Readonly<Record<string, string>> | undefined;
   readonly #abort: LazyAbort;
-  readonly #followUps: Pick<FollowUps, "add"> | undefined;
+  readonly #deadline: number;
+  readonly #followUps: FollowUps | undefined;
   readonly #reportProgress: (json: string) => void;
 
   constructor(
     origin: Origin,
     wire: WireDelivery,
     abort: LazyAbort,
-    followUps: Pick<FollowUps, "add"> | undefined,
+    followUps: FollowUps | undefined,
     reportProgress: (json: string) => void,
   ) {
     this.id = wire.id;
@@ -176,6 +179,7 @@ export class ReceivedDelivery implements Delivery {
     this.data = wire.data;
     this.#wireHeaders = wire.headers;
     this.#abort = abort;
+    this.#deadline = performance.now() + (wire.timeoutMs || Infinity);
     this.#followUps = followUps;
     this.keepsResult = wire.keepsResult === true;
     this.#reportProgress = reportProgress;
@@ -197,12 +201,26 @@ export class ReceivedDelivery implements Delivery {
     return this.#abort.signal;
   }
 
-  emit(route: string, data: Payload, options: MessageOptions = {}): void {
+  get followUps(): FollowUps {
     if (!this.#followUps) {
       const remedy = "publish instead of emitting";
       throw new WaybillError("UNSUPPORTED", `the message is not from a route of an execution: ${remedy}`);
     }
-    this.#followUps.add(route, data, options);
+    return this.#followUps;
+  }
+
+  /** Returns one of the reserved headers, which `headers` omits. */
+  meshHeader(name: string): string | undefined {
+    return this.#wireHeaders[name];
+  }
+
+  /** Limits the transfer of a blob. It ends before the attempt times out, so that a hung store consumes no attempt. */
+  transferLimit(): Limit {
+    return limitOf((this.#deadline - performance.now()) * transferShare, this.signal);
+  }
+
+  emit(route: string, data: Payload, options: MessageOptions = {}): void {
+    this.followUps.add(route, { data: encodePayload(data) }, options);
   }
 
   setProgress(value: unknown): void {

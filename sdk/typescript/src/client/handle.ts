@@ -1,12 +1,12 @@
 // See "Status and results" in docs/reference/protocol.md.
 
-import { limitOf, sleep } from "../wire/async.js";
+import { type Limit, limitOf, sleep } from "../wire/async.js";
 import type { Connection } from "../wire/connection.js";
 import { invalidArgs, isTransient, quote, WaybillError } from "../wire/errors.js";
 import { requestService } from "../wire/request.js";
 import { brand } from "../wire/shared.js";
 import { checkOptions } from "../wire/validate.js";
-import { type RequestOptions, rules } from "./options.js";
+import { explicitLimit, type RequestOptions, rules } from "./options.js";
 
 const requestTimeoutMs = 25_000;
 const maxHoldMs = 5000; // how long a router holds back a status; a lost request is noticed only after that
@@ -19,13 +19,15 @@ export interface Requester {
   readonly name: string;
 }
 
+type Decoder<R> = (result: Uint8Array, limit: Limit) => R | Promise<R>;
+
 /** Confirms that a message is stored. */
 export interface Receipt {
   /** The message's id. For a duplicate, it is the id of the original. */
   readonly messageId: string;
   /** Reads the message's status, waits for its result and cancels it. */
   readonly handle: MessageHandle;
-  /** Whether nothing new was stored, because the `dedupId` was already known or the `uniqueKey` is held. */
+  /** Whether nothing new was stored, because the `dedupId` or once key was known, or the `uniqueKey` is held. */
   readonly duplicate: boolean;
   /** Whether nothing was stored because the pending message `messageId` holds the `uniqueKey`. */
   readonly keyHeld: boolean;
@@ -112,10 +114,10 @@ export class MessageHandle<R = Uint8Array> {
   /** The handle as a string, such as `job.reports.01a22903-…`. It is empty for a topic message. */
   readonly id: string;
   readonly #link: () => Requester | Promise<Requester>;
-  readonly #decode: (result: Uint8Array) => R;
+  readonly #decode: Decoder<R>;
 
   /** @internal */
-  constructor(id: string, link: () => Requester | Promise<Requester>, decode: (result: Uint8Array) => R) {
+  constructor(id: string, link: () => Requester | Promise<Requester>, decode: Decoder<R>) {
     this.id = id;
     this.#link = link;
     this.#decode = decode;
@@ -146,7 +148,7 @@ export class MessageHandle<R = Uint8Array> {
    */
   async wait(options: RequestOptions = {}): Promise<MessageStatus> {
     checkOptions("wait", options, rules.request);
-    const { deadline, signal } = limitOf(options.timeoutMs ?? Infinity, options.signal);
+    const { deadline, signal } = explicitLimit(options);
     const remainingMs = () => Math.max(Math.ceil(deadline - performance.now()), 0);
     const { connection } = await this.#link();
     let latest: MessageStatus | undefined;
@@ -176,6 +178,8 @@ export class MessageHandle<R = Uint8Array> {
    * INVALID_ARGS for a result that it cannot decode exactly.
    */
   async result(options: RequestOptions = {}): Promise<R> {
+    checkOptions("result", options, rules.request);
+    const limit = explicitLimit(options);
     const status = await this.wait(options);
     const { state, reason, error = "", resultError } = status;
     const name = `message ${status.messageId}`;
@@ -187,7 +191,7 @@ export class MessageHandle<R = Uint8Array> {
       throw new ResultError("CONFLICT", `${name} ${event}`, status);
     }
     if (resultError) throw new ResultError("PAYLOAD_TOO_LARGE", `${name} succeeded, but ${resultError}`, status);
-    return this.#decode(status.result);
+    return this.#decode(status.result, limit);
   }
 
   toString(): string {

@@ -3,11 +3,13 @@
 import { types } from "node:util";
 import { type Codec, encodeWith, nativeCodec } from "../wire/codec.js";
 import { errorText, RejectError, truncate } from "../wire/errors.js";
-import { FollowUps, maxAttachedBytes } from "../wire/follow-ups.js";
+import { encodeFollowUps, FollowUps, maxAttachedBytes } from "../wire/follow-ups.js";
 import type { Settlement, WireDelivery } from "../wire/frames.js";
 import type { Logger } from "../wire/logger.js";
+import { encodePayload, type Payload } from "../wire/message.js";
+import { BlobStoreError, type Packed, uploadBlobs } from "../wire/packed.js";
 import { activeContext } from "../wire/tracing.js";
-import type { Handler, LazyAbort, Origin } from "./delivery.js";
+import type { LazyAbort, Origin } from "./delivery.js";
 import { acknowledged, deliveryFields, ReceivedDelivery, settlementOf, sourceField } from "./delivery.js";
 
 const ACKNOWLEDGED: unique symbol = Symbol.for("waybill.ACKNOWLEDGED");
@@ -50,15 +52,18 @@ export interface Control {
 }
 
 export interface Target {
-  readonly handler: Handler;
+  readonly handler: (delivery: ReceivedDelivery) => unknown;
   /** Encodes the result. Without a codec, a string is the result itself, and other values are JSON. */
   readonly codec?: Codec | undefined;
   /** Replaces codec, also for a Uint8Array. The message of its error is stored in place of the result. */
-  readonly encodeResult?: (output: unknown) => Uint8Array;
+  readonly encodeResult?: (output: unknown, room: number) => Packed;
 }
 
 const maxResultBytes = 256 << 10;
 const maxReasonBytes = 1 << 10;
+const outageSnoozeMs = 5000;
+const outageWarningIntervalMs = 30_000;
+const nextOutageWarning = new WeakMap<Logger, number>();
 
 // The size shows that an output is missing, even if the queue has started to keep results while the handler ran.
 const resultOmitted: Settlement = { ...acknowledged, resultSize: 1 };
@@ -71,31 +76,34 @@ export function invoke(target: Target, invocation: Invocation, control: Control,
   const delivery = new ReceivedDelivery(origin, wire, control.abort, emitted, control.reportProgress);
   const { handler } = target;
   const fail = (error: unknown) => {
-    emitted?.end();
+    emitted?.discard();
+    if (error instanceof BlobStoreError && !control.abort.reason) return snoozeForOutage(error, invocation, log);
     return settlementOf(error, control.abort);
+  };
+  const acknowledge = (output: unknown) => {
+    const messages = emitted?.end() ?? [];
+    const followUps = messages.length > 0 ? encodeFollowUps(messages) : "";
+    const room = maxAttachedBytes(maxPayload) - followUps.length;
+    let result: Packed | undefined;
+    let settlement = output === undefined ? acknowledged : resultOmitted;
+    try {
+      result = encodeOutput(output, target, wire, room);
+      if (result) settlement = acknowledgmentOf(result.data, wire, room);
+    } catch (error) {
+      // The handler has succeeded, so it must not run again.
+      log.warn("failed to encode the result; not keeping it", failureFields(invocation, error));
+      if (target.encodeResult) settlement = unencodableResult(error, room);
+    }
+    if (followUps) settlement = { ...settlement, followUps };
+    const upload = uploadBlobs(result?.blob ? [...messages, result] : messages, () => delivery.transferLimit());
+    return upload ? upload.then(() => settlement, fail) : settlement;
   };
   const succeed = (output: unknown) => {
     try {
-      output = resultOf(output);
+      return acknowledge(resultOf(output));
     } catch (error) {
       return fail(error);
     }
-    const followUps = emitted?.end() ?? "";
-    const room = maxAttachedBytes(maxPayload) - followUps.length;
-    let settlement = resultOmitted;
-    try {
-      settlement = acknowledgmentOf(output, target, wire, room);
-    } catch (error) {
-      // The handler has succeeded, so it must not run again.
-      const fields = {
-        ...sourceField(invocation.source, origin),
-        ...deliveryFields(invocation, activeContext()),
-        error: errorText(error),
-      };
-      log.warn("failed to encode the result; not keeping it", fields);
-      if (target.encodeResult) settlement = unencodableResult(error, room);
-    }
-    return followUps ? { ...settlement, followUps } : settlement;
   };
   try {
     return Promise.resolve(emitted ? emitted.run(() => handler(delivery)) : handler(delivery)).then(succeed, fail);
@@ -104,20 +112,39 @@ export function invoke(target: Target, invocation: Invocation, control: Control,
   }
 }
 
+function failureFields(invocation: Invocation, error: unknown): Record<string, unknown> {
+  return {
+    ...sourceField(invocation.source, invocation.origin),
+    ...deliveryFields(invocation, activeContext()),
+    error: errorText(error),
+  };
+}
+
+function snoozeForOutage(error: BlobStoreError, invocation: Invocation, log: Logger): Settlement {
+  if (performance.now() >= (nextOutageWarning.get(log) ?? 0)) {
+    nextOutageWarning.set(log, performance.now() + outageWarningIntervalMs);
+    log.warn("the blob store is unavailable; snoozing messages", failureFields(invocation, error));
+  }
+  return { outcome: "snoozed", text: errorText(error), retryAfterMs: outageSnoozeMs };
+}
+
 function unencodableResult(error: unknown, room: number): Settlement {
   const reason = Buffer.from(truncate(errorText(error), Math.min(room, maxReasonBytes)));
   return { ...acknowledged, result: reason.toString("latin1"), resultSize: reason.length + 1 };
 }
 
-/** Returns an acknowledgment with a result, or with only its size if it exceeds room bytes or would not be kept. */
-function acknowledgmentOf(output: unknown, target: Target, wire: WireDelivery, room: number): Settlement {
+/** Returns undefined if there is no output, or if it would need a codec and would not be kept. */
+function encodeOutput(output: unknown, target: Target, wire: WireDelivery, room: number): Packed | undefined {
   const { codec, encodeResult } = target;
-  if (output === undefined) return acknowledged;
   const isPayload = !encodeResult && (typeof output === "string" ? !codec : output instanceof Uint8Array);
-  if (!wire.keepsResult && !isPayload) return resultOmitted;
-  const encode = encodeResult ?? ((value) => encodeWith(codec ?? nativeCodec, "the result", value));
-  const data = isPayload ? (output as string | Uint8Array) : encode(output);
-  const resultSize = Buffer.byteLength(data);
+  if (isPayload) return { data: encodePayload(output as Payload) };
+  if (output === undefined || !wire.keepsResult) return undefined;
+  return encodeResult?.(output, room) ?? { data: encodeWith(codec ?? nativeCodec, "the result", output) };
+}
+
+/** Returns an acknowledgment with a result, or with only its size if it exceeds room bytes or would not be kept. */
+function acknowledgmentOf(data: Uint8Array, wire: WireDelivery, room: number): Settlement {
+  const resultSize = data.length;
   if (!wire.keepsResult || resultSize > Math.min(room, maxResultBytes)) return { ...acknowledged, resultSize };
   return { ...acknowledged, resultSize, result: Buffer.from(data).toString("latin1") };
 }

@@ -1,4 +1,5 @@
 import type { TracerProvider } from "@opentelemetry/api";
+import { type Limit, limitOf } from "../wire/async.js";
 import { type AuthOptions, checkAuth } from "../wire/auth.js";
 import type { Codec } from "../wire/codec.js";
 import { invalidArgs, quote, WaybillError } from "../wire/errors.js";
@@ -100,6 +101,8 @@ export interface QueueOptions {
   maxPriority?: number | undefined;
   /** Takes each message's priority from this field of its JSON payload. Observers cannot have it. */
   priorityField?: string | undefined;
+  /** Of a route's messages with the same string or integer in this payload field, an execution stores only the first. */
+  onceField?: string | undefined;
   /** Limits the deliveries in flight across all workers. The default is 10 for a named queue, and otherwise none. */
   queueConcurrency?: number | undefined;
   /** Limits the deliveries in flight of each message group, across all workers. The default is no limit. */
@@ -212,6 +215,7 @@ const queue: is.Rules<QueueOptions> = {
   groupField: is.text,
   serial: is.flag,
   priorityField: is.text,
+  onceField: is.text,
   queueConcurrency: is.integer(1, maxConcurrency),
   groupConcurrency: is.integer(1, maxConcurrency),
   rateLimit: is.rateLimit,
@@ -274,6 +278,11 @@ export const rules = {
     },
   } satisfies is.Rules<DefineOptions>,
 };
+
+/** @internal Returns the limit of an operation that has no default timeout. */
+export function explicitLimit({ timeoutMs = Infinity, signal }: RequestOptions): Limit {
+  return limitOf(timeoutMs, signal);
+}
 
 /** @internal Returns the wire form of validated subscription options. JSON omits the undefined fields. */
 export function subscriptionSpec(o: ObserveOptions) {

@@ -1,9 +1,10 @@
 // See docs/how-to/transactions.md.
 
-import { randomUUID } from "node:crypto";
+import { limitOf } from "../wire/async.js";
 import { invalidArgs } from "../wire/errors.js";
 import type { Destination, MessageOptions, Payload } from "../wire/message.js";
-import { destinationRule, encodePayload, handleOf, headerRecord, messageRules } from "../wire/message.js";
+import { handleOf, headerRecord, messageRules, packPayload } from "../wire/message.js";
+import { uuidV7 } from "../wire/uuid.js";
 import { checkOptions, withMethods } from "../wire/validate.js";
 
 /** The connection of an open PostgreSQL transaction, such as a client of `pg`. A pool is outside the transaction. */
@@ -19,8 +20,8 @@ const insert =
 /**
  * Inserts a message into the table `waybill_outbox`. `waybill relay` publishes it if the transaction commits. No
  * connection to the mesh is needed. The message continues the current trace, and its `delayMs` and `ttlMs` count from
- * the insert. Resolves with the message's handle, which is empty for a topic, with `dedupId`, and with `uniqueKey`
- * unless it replaces.
+ * the insert. Resolves with the message's handle, which is empty for a topic, for a stage with `once`, with
+ * `dedupId`, and with `uniqueKey` unless it replaces. A large input of an app is uploaded before the insert.
  *
  * The driver's errors pass through. Errors that only the mesh can detect are later stored in the row.
  *
@@ -33,30 +34,25 @@ export async function publishTx(
   options: MessageOptions = {},
 ): Promise<string> {
   withMethods("query")(tx, "transaction");
-  destinationRule(to, "destination");
+  const packed = packPayload(to, data);
   checkOptions("publishTx", options, messageRules);
-  const messageId = newMessageId();
+  const messageId = uuidV7();
   const {
     "Waybill-Function": functionId = null,
     "Waybill-Group": group = null,
     "Nats-Msg-Id": dedupId = `waybill-id:${messageId}`,
     ...headers
-  } = headerRecord(to, options);
+  } = headerRecord(to, options, packed.onceKey);
   if (Object.values(headers).some((value) => /\p{Surrogate}/u.test(value))) {
     throw invalidArgs("a header has a lone surrogate, which PostgreSQL cannot store: encode it");
   }
   const namespace = functionId && to.path.split(".")[1];
-  const payload = Buffer.from(encodePayload(data));
+  const payload = Buffer.from(packed.data);
   if (functionId && payload.length > 0) checkJson(payload);
+  await packed.blob?.upload(limitOf(Infinity));
   await tx.query(insert, [to.name, namespace, functionId, payload, group, dedupId, JSON.stringify(headers)]);
-  const mayBeDropped = !dedupId.endsWith(messageId) || (options.uniqueKey && !options.replace);
+  const mayBeDropped = !dedupId.endsWith(messageId) || packed.onceKey || (options.uniqueKey && !options.replace);
   return mayBeDropped ? "" : handleOf(to, messageId);
-}
-
-/** Returns a UUID of version 7. */
-function newMessageId(): string {
-  const milliseconds = Date.now().toString(16).padStart(12, "0");
-  return `${milliseconds.slice(0, 8)}-${milliseconds.slice(8)}-7${randomUUID().slice(15)}`;
 }
 
 function checkJson(payload: Uint8Array): void {

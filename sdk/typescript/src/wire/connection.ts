@@ -7,6 +7,7 @@ import { clientClosed, errorText, isTransient, WaybillError } from "./errors.js"
 import { Lease } from "./lease.js";
 import type { Logger } from "./logger.js";
 import { Membership } from "./membership.js";
+import { sizeRemedy } from "./packed.js";
 
 export const localUser = "local";
 
@@ -134,10 +135,9 @@ export class Connection {
       return true;
     } catch (cause) {
       if (!errorText(cause).includes("max_payload")) throw new WaybillError("INTERNAL", errorText(cause), { cause });
-      const remedy = "send a reference to the data instead";
       throw new WaybillError(
         "PAYLOAD_TOO_LARGE",
-        `the message exceeds the limit of ${this.maxPayload} bytes: ${remedy}`,
+        `the message exceeds the limit of ${this.maxPayload} bytes: ${sizeRemedy}`,
       );
     }
   }

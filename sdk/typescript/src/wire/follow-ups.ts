@@ -2,9 +2,10 @@
 
 import { invalidArgs, WaybillError } from "./errors.js";
 import { appendFollowUp } from "./frames.js";
-import type { Destination, MessageOptions, Payload } from "./message.js";
-import { encodePayload, headerRecord, messageRules, queue } from "./message.js";
+import type { Destination, HeldOptions, MessageOptions } from "./message.js";
+import { checkHeldOptions, headerRecord, messageRules, queue } from "./message.js";
 import { queuePrefix } from "./names.js";
+import { type Packed, sizeRemedy } from "./packed.js";
 import { sharedStorage } from "./shared.js";
 import { checkOptions } from "./validate.js";
 
@@ -12,6 +13,7 @@ const defaultPayloadLimit = 1 << 20;
 const maxCommitBytes = 4 << 20;
 const messageOverhead = 128;
 const headerOverhead = 16;
+const maxJoinHeaderBytes = headerOverhead + "Waybill-After".length + 5; // a frame has fewer than 100,000 joins
 
 /** Returns the bytes that the follow-ups and the result of one acknowledgment may have together. */
 export function maxAttachedBytes(maxPayload: number): number {
@@ -19,12 +21,44 @@ export function maxAttachedBytes(maxPayload: number): number {
 }
 
 const current = sharedStorage<Pick<FollowUps, "tokenFor">>("parent");
+const currentBlock = sharedStorage<{ owner: FollowUps; held: FollowUp }>("join");
+
+/** A buffered message. */
+export interface FollowUp extends Packed {
+  readonly route: string;
+  readonly options: MessageOptions;
+  readonly headers: readonly [string, string][];
+  readonly size: number;
+  /** The held message of the join into which it was emitted. */
+  readonly join: FollowUp | undefined;
+  /** Set for a held message: the state of the callback that emits its members. */
+  block: "running" | "returned" | "failed" | undefined;
+}
+
+function isDropped(followUp: FollowUp | undefined): boolean {
+  return followUp !== undefined && (followUp.block === "failed" || isDropped(followUp.join));
+}
+
+/** Returns the frame of follow-ups, or "" if there are none. */
+export function encodeFollowUps(followUps: readonly FollowUp[]): string {
+  const numbers = new Map<FollowUp, number>();
+  let frame = "";
+  for (const followUp of followUps) {
+    const headers = [...followUp.headers];
+    if (followUp.join) headers.push(["Waybill-Join", String(numbers.get(followUp.join))]);
+    if (followUp.block) {
+      numbers.set(followUp, numbers.size + 1);
+      headers.push(["Waybill-After", String(numbers.size)]);
+    }
+    frame = appendFollowUp(frame, followUp.route, headers, followUp.data);
+  }
+  return frame;
+}
 
 /** Buffers the messages that one attempt emits, and links its immediate publishes to its delivery. */
 export class FollowUps {
   readonly #limit: number;
-  #frame = "";
-  #count = 0;
+  #accepted: FollowUp[] = [];
   #size = 0;
   #hasEnded = false;
 
@@ -42,6 +76,10 @@ export class FollowUps {
     return current.getStore()?.tokenFor(to);
   }
 
+  get hasEnded(): boolean {
+    return this.#hasEnded;
+  }
+
   tokenFor(to: Destination): string | undefined {
     return !this.#hasEnded && to.name.startsWith(`${queuePrefix}${this.execution}/`) ? this.token : undefined;
   }
@@ -51,41 +89,77 @@ export class FollowUps {
     return current.run(this, handler);
   }
 
-  add(name: string, payload: Payload, options: MessageOptions): void {
+  /** Adds a held message, whose members are the follow-ups that emitMembers adds. If that fails, all are dropped. */
+  after<T>(name: string, payload: Packed, options: HeldOptions, emitMembers: () => T): T {
+    checkHeldOptions(options);
+    const held = this.add(name, payload, options, "running");
+    const keep = <V>(value: V) => {
+      held.block = "returned";
+      return value;
+    };
+    const drop = (error: unknown) => {
+      held.block = "failed";
+      this.#accepted = this.#accepted.filter((followUp) => !isDropped(followUp));
+      this.#size = this.#accepted.reduce((sum, { size }) => sum + size, 0);
+      throw error;
+    };
+    try {
+      const value = currentBlock.run({ owner: this, held }, emitMembers);
+      const isAsync = typeof (value as Partial<PromiseLike<unknown>> | undefined)?.then === "function";
+      return isAsync ? (Promise.resolve(value).then(keep, drop) as T) : keep(value);
+    } catch (error) {
+      return drop(error);
+    }
+  }
+
+  add(name: string, { data, blob, onceKey }: Packed, options: MessageOptions, block?: "running"): FollowUp {
     if (this.#hasEnded) {
       throw invalidArgs("the handler has ended, so the message was not emitted: emit before the handler returns");
     }
     checkOptions("emit", options, messageRules);
     const to = queue(this.execution, name);
     const route = to.name.slice(to.name.lastIndexOf("/") + 1);
-    const data = encodePayload(payload);
     if (data.length > this.payloadLimit) {
       throw new WaybillError(
         "PAYLOAD_TOO_LARGE",
         `the payload of ${data.length} bytes exceeds the limit of ${this.payloadLimit} and was not emitted: ` +
-          "store it elsewhere and emit a reference",
+          sizeRemedy,
       );
     }
-    const headers = Object.entries(headerRecord(to, options));
+    const headers = Object.entries(headerRecord(to, options, onceKey));
+    const enclosing = currentBlock.getStore();
+    const join = enclosing?.owner === this ? enclosing.held : undefined;
     let size = messageOverhead + this.execution.length + route.length + data.length;
     for (const [header, value] of headers) size += headerOverhead + header.length + Buffer.byteLength(value);
+    if (join) size += maxJoinHeaderBytes;
+    if (block) size += maxJoinHeaderBytes;
     if (this.#size + size > this.#limit) {
       throw new WaybillError(
         "PAYLOAD_TOO_LARGE",
-        `follow-up ${this.#count + 1} exceeds the limit of ${this.#limit} bytes for one handler and was not emitted: ` +
+        `follow-up ${this.#accepted.length + 1} exceeds the limit of ${this.#limit} bytes for one handler and was not emitted: ` +
           "emit a part, and a continuation message for the rest",
       );
     }
-    this.#frame = appendFollowUp(this.#frame, route, headers, data);
+    const followUp = { route, data: Buffer.from(data), blob, options, headers, size, join, block };
+    // The other tasks of a failed callback can still be running.
+    if (isDropped(join)) return followUp;
+    this.#accepted.push(followUp);
     this.#size += size;
-    this.#count++;
+    return followUp;
   }
 
-  /** Refuses further follow-ups, and returns the frame of the accepted ones, or "" if there are none. */
-  end(): string {
-    const frame = this.#frame;
-    this.#frame = "";
+  /** Refuses further follow-ups, and returns the accepted ones. It throws INVALID_ARGS if a join may lack members. */
+  end(): readonly FollowUp[] {
+    const accepted = this.#accepted;
+    this.discard();
+    const held = accepted.find(({ block }) => block === "running");
+    if (!held) return accepted;
+    throw invalidArgs(`the handler returned while the callback of after() for ${held.route} was running: await it`);
+  }
+
+  /** Refuses further follow-ups, and drops the accepted ones. */
+  discard(): void {
+    this.#accepted = [];
     this.#hasEnded = true;
-    return frame;
   }
 }

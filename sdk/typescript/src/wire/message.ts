@@ -1,6 +1,7 @@
 import { type MsgHdrs, headers as newHeaders } from "@nats-io/transport-node";
 import { invalidArgs, quote, WaybillError } from "./errors.js";
 import { checkName, parseRoute, parseTopic, queuePrefix, topicPrefix } from "./names.js";
+import type { Packed, Role } from "./packed.js";
 import { brand } from "./shared.js";
 import { activeContext, inject } from "./tracing.js";
 import * as is from "./validate.js";
@@ -28,6 +29,8 @@ export class Destination {
   readonly functionId: string | undefined;
   /** @internal */
   declare declaredQueue?: DeclaredQueue;
+  /** @internal Set for a job or stage of an app. */
+  declare pack?: (data: Uint8Array, role: Role) => Packed;
 
   /** @internal */
   constructor(name: string, path: string, functionId?: string) {
@@ -143,8 +146,23 @@ export function encodePayload(data: Payload): Uint8Array {
   throw invalidArgs(`invalid payload ${quote(data)}: pass a string or Uint8Array, such as JSON.stringify(value)`);
 }
 
+/** @internal Validates a destination and a payload, and returns the form in which the payload is sent. */
+export function packPayload(to: Destination, payload: Payload, role: Role = "item"): Packed {
+  destinationRule(to, "destination");
+  const data = encodePayload(payload);
+  return to.pack?.(data, role) ?? { data };
+}
+
+/** The options of a message that waits for other messages. */
+export type HeldOptions = Pick<MessageOptions, "headers" | "group" | "priority">;
+
+export function checkHeldOptions(options: HeldOptions): void {
+  const { headers, group, priority } = messageRules;
+  is.checkOptions("a stage that waits for other messages", options, { headers, group, priority });
+}
+
 /** @internal Returns the headers of a message whose options have passed messageRules, or undefined if it needs none. */
-export function encodeHeaders(to: Destination, options: MessageOptions): MsgHdrs | undefined {
+export function encodeHeaders(to: Destination, options: MessageOptions, onceKey?: string): MsgHdrs | undefined {
   const { dedupId, delayMs, deliverAt, group, priority, jobReceipt } = options;
   if (delayMs && deliverAt) throw invalidArgs("both delayMs and deliverAt are set: use only one");
   const { ttlMs, expiresAt } = options;
@@ -180,6 +198,7 @@ export function encodeHeaders(to: Destination, options: MessageOptions): MsgHdrs
   if (jobReceipt) set("Waybill-Receipt", jobReceipt);
   if (dedupId) set("Nats-Msg-Id", dedupId);
   if (uniqueKey) set("Waybill-Unique-Key", uniqueKey);
+  if (onceKey) set("Waybill-Once-Key", onceKey);
   if (replace) set("Waybill-Unique-Replace", "true");
   if (delayMs) set("Waybill-Delay-Ms", String(Math.ceil(delayMs)));
   if (deliverAt) set("Waybill-Deliver-At", String(Math.max(+deliverAt, 0)));
@@ -191,8 +210,10 @@ export function encodeHeaders(to: Destination, options: MessageOptions): MsgHdrs
 }
 
 /** Like encodeHeaders, for a message inside a frame or a request. It adds the current trace context. */
-export function headerRecord(to: Destination, options: MessageOptions): Record<string, string> {
-  const entries = [...(encodeHeaders(to, options) ?? [])].map(([name, [value = ""]]) => [name, value] as const);
+export function headerRecord(to: Destination, options: MessageOptions, onceKey?: string): Record<string, string> {
+  const entries = [...(encodeHeaders(to, options, onceKey) ?? [])].map(
+    ([name, [value = ""]]) => [name, value] as const,
+  );
   const carrier = options.headers?.traceparent ? undefined : inject(activeContext());
   return { ...Object.fromEntries(entries), ...carrier };
 }

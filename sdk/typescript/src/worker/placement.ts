@@ -41,11 +41,12 @@ export function limitsOf(handler: WorkerOptions | undefined, shared: readonly Ca
   return shared.every(({ size }) => concurrency < size) ? [new Capacity(concurrency), ...shared] : shared;
 }
 
-/** Runs the set-up hooks of the given handlers in this process, one at a time. */
+/** Loads the blob store's library, and runs the set-up hooks of the given handlers in this process, one at a time. */
 export async function runSetupHooks(app: App, sources: Iterable<string>): Promise<void> {
   for (const source of sources) {
     const declaration = app.declarations.get(source);
     if (!declaration) throw new Error(`the app no longer declares ${source}: restart the worker`);
+    await declaration.spec.host.blobs.load();
     try {
       await declaration.setUp();
     } catch (cause) {

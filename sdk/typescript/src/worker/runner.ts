@@ -69,7 +69,7 @@ export class Runner {
       // The abort would end the waits that the stack must show.
       control.onTimeout = (abort) => this.#reportAwaiting(run).then(abort);
     }
-    const settlement = await handlerScope.run(run, () => this.app.run(invocation, control));
+    const settlement = await handlerScope.run(run, () => this.app.invoke(invocation, control));
     run.hasEnded = true;
     this.#unwatch(run);
     return settlement;

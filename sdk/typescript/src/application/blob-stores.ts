@@ -1,0 +1,113 @@
+import { randomUUID } from "node:crypto";
+import { mkdir, open, rename, rm } from "node:fs/promises";
+import { join, resolve } from "node:path";
+import type { Readable } from "node:stream";
+import { fileURLToPath } from "node:url";
+import { errorText, invalidArgs, quote } from "../wire/errors.js";
+
+// Bundlers do not resolve a variable, so they do not require the optional package.
+const s3Package = "@aws-sdk/client-s3";
+
+/** Holds objects below one prefix. Any error means that the store is unavailable. */
+export interface BlobStore {
+  /** Loads the store's library, or throws INVALID_ARGS. It sends no request. */
+  load?(): Promise<unknown>;
+  put(name: string, data: Uint8Array, signal: AbortSignal): Promise<void>;
+  /** Returns undefined if the object does not exist. */
+  get(name: string, signal: AbortSignal): Promise<Readable | undefined>;
+}
+
+/** Returns the store for an s3:// URL, a file:// URL or a path, or throws INVALID_ARGS. */
+export function storeAt(location: string): BlobStore {
+  const [, bucket, prefix = ""] = /^s3:\/\/([\w.-]+)(?:\/+([^?#]*?)\/*)?$/.exec(location) ?? [];
+  if (bucket) return new S3Store(bucket, prefix && `${prefix}/`);
+  if (!location.includes("://")) return new DirectoryStore(resolve(location));
+  try {
+    return new DirectoryStore(fileURLToPath(location));
+  } catch {
+    const shown = quote(location.replace(/\/\/.*@/, "//…@"));
+    throw invalidArgs(`invalid blobs ${shown}: use s3://BUCKET/PREFIX, file:///PATH or the path of a directory`);
+  }
+}
+
+class DirectoryStore implements BlobStore {
+  constructor(private readonly directory: string) {}
+
+  async put(name: string, data: Uint8Array, signal: AbortSignal): Promise<void> {
+    await mkdir(this.directory, { recursive: true });
+    const temporary = join(this.directory, `.${randomUUID()}.tmp`);
+    const file = await open(temporary, "wx");
+    try {
+      await file.writeFile(data, { signal });
+      await file.sync();
+      await file.close();
+      await rename(temporary, join(this.directory, name));
+    } catch (error) {
+      await file.close();
+      await rm(temporary, { force: true });
+      throw error;
+    }
+    if (process.platform === "win32") return; // Windows cannot sync a directory
+    const directory = await open(this.directory);
+    await directory.sync().finally(() => directory.close());
+  }
+
+  async get(name: string): Promise<Readable | undefined> {
+    try {
+      return (await open(join(this.directory, name))).createReadStream();
+    } catch (error) {
+      if ((error as NodeJS.ErrnoException).code === "ENOENT") return undefined;
+      throw error;
+    }
+  }
+}
+
+class S3Store implements BlobStore {
+  #client: ReturnType<typeof newS3Client> | undefined;
+
+  constructor(
+    private readonly bucket: string,
+    private readonly prefix: string,
+  ) {}
+
+  load() {
+    this.#client ??= newS3Client();
+    return this.#client;
+  }
+
+  async put(name: string, data: Uint8Array, abortSignal: AbortSignal): Promise<void> {
+    const client = await this.load();
+    await client.putObject({ Bucket: this.bucket, Key: this.prefix + name, Body: data }, { abortSignal });
+  }
+
+  async get(name: string, abortSignal: AbortSignal): Promise<Readable | undefined> {
+    const client = await this.load();
+    try {
+      const object = await client.getObject({ Bucket: this.bucket, Key: this.prefix + name }, { abortSignal });
+      return object.Body as Readable;
+    } catch (error) {
+      if ((error as Error).name === "NoSuchKey") return undefined;
+      throw error;
+    }
+  }
+}
+
+async function newS3Client() {
+  let library: typeof import("@aws-sdk/client-s3");
+  try {
+    library = await import(/* webpackIgnore: true */ s3Package);
+  } catch (cause) {
+    const remedy = `run \`npm install ${s3Package}\``;
+    throw invalidArgs(`failed to load the library for an s3:// blob store (${errorText(cause)}): ${remedy}`, { cause });
+  }
+  const { env } = process;
+  const hasEndpoint = Boolean(env.AWS_ENDPOINT_URL_S3 || env.AWS_ENDPOINT_URL);
+  const region = env.AWS_REGION || env.AWS_DEFAULT_REGION || (hasEndpoint ? "us-east-1" : undefined);
+  return new library.S3({
+    ...(region && { region }),
+    forcePathStyle: hasEndpoint,
+    // A reference has its own checksum, and some compatible stores refuse those of the library.
+    requestChecksumCalculation: "WHEN_REQUIRED",
+    responseChecksumValidation: "WHEN_REQUIRED",
+  });
+}

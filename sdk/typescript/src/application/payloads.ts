@@ -1,0 +1,75 @@
+// Prepares the encoded inputs of a job or stage for sending, and reads results.
+
+import { IncompatibleError, type ReceivedDelivery } from "../client/delivery.js";
+import { ResultPages, type WireResult } from "../client/result-pages.js";
+import type { Limit } from "../wire/async.js";
+import { errorText, invalidArgs, quote, RejectError, WaybillError } from "../wire/errors.js";
+import { onceKeyOf, type Packed, type Role } from "../wire/packed.js";
+import { isReference, maxInlineBytes } from "./blobs.js";
+import type { ExactCodec } from "./exact-codec.js";
+import { type LazyResult, Results } from "./results.js";
+import type { Host, Spec } from "./spec.js";
+import { explain } from "./values.js";
+
+const maxInlineFinalBytes = 16 << 10;
+const joinRemedy = "pass it to after(), or as the option final of start()";
+
+/** @internal Adds the once key, and replaces a large input. It throws INVALID_ARGS if the stage cannot have the role. */
+export function packInput(spec: Spec, data: Uint8Array, role: Role): Packed {
+  const { name, once, results, host, queue } = spec;
+  if (results && role !== "join" && role !== "final") {
+    throw invalidArgs(`${name} reads the results of a join: ${joinRemedy}; nothing was stored`);
+  }
+  if (once && role !== "item") {
+    throw invalidArgs(`${name} has the option once, so it cannot wait for other messages: use another stage`);
+  }
+  const maxBytes = role === "final" || role === "completion" ? maxInlineFinalBytes : maxInlineBytes;
+  const packed = host.blobs.pack(data, maxBytes, [once, queue.options.groupField, queue.options.priorityField]);
+  if (!once) return packed;
+  const key = (spec.input.decode(data) as Record<string, unknown>)[once];
+  if (typeof key !== "string" && typeof key !== "bigint" && !Number.isSafeInteger(key)) {
+    const fault = `its once field ${quote(once)} must be a string or an integer`;
+    throw invalidArgs(`invalid input for ${name}: ${fault}; nothing was stored`);
+  }
+  return { ...packed, onceKey: onceKeyOf(String(key)) };
+}
+
+/** @internal Decodes the result that a handle has received. owner names the job, stage or run in errors. */
+export async function readResult(host: Host, owner: string, codec: ExactCodec, data: Uint8Array, limit: Limit) {
+  try {
+    return codec.decode(isReference(data) ? await host.blobs.read(data, limit) : data);
+  } catch (error) {
+    if (error instanceof WaybillError || limit.signal?.aborted) throw error;
+    throw invalidArgs(`${owner} has succeeded, but this program cannot decode its result: ${explain(error)}`);
+  }
+}
+
+/** @internal Returns the results of a delivery's join, or throws a RejectError if it has no join. */
+export function joinResults(spec: Spec, delivery: ReceivedDelivery): Results {
+  const pages = new ResultPages(delivery, spec.host.link);
+  if (pages.join === undefined) {
+    throw new RejectError(`${spec.name} reads results, but this message has no join: ${joinRemedy}`);
+  }
+  return new Results(pages.count, pages.skipped, async function* () {
+    for await (const page of pages) yield page.map((result) => lazyResult(spec, delivery, result));
+  });
+}
+
+function lazyResult({ host, name, results }: Spec, delivery: ReceivedDelivery, wire: WireResult): LazyResult {
+  const { route } = wire;
+  const stage = route.startsWith(`${host.name}.`) ? route.slice(host.name.length + 1) : route;
+  const decode = (data: Uint8Array, selected: ExactCodec | undefined) => {
+    const declared = host.stage(route)?.result ?? host.result;
+    try {
+      return (selected ?? (results === true ? declared : declared.withSchema(results))).decode(data);
+    } catch (error) {
+      throw new IncompatibleError(`${name} cannot decode a result of ${stage}: ${errorText(error)}`);
+    }
+  };
+  const read = (codec?: ExactCodec) => {
+    const data = Buffer.from(wire.data, "base64");
+    if (!isReference(data)) return decode(data, codec);
+    return host.blobs.read(data, delivery.transferLimit()).then((value) => decode(value, codec));
+  };
+  return { stage, read };
+}

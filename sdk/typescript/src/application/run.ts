@@ -1,0 +1,138 @@
+import { awaitFinished, requestExecution } from "../client/execution.js";
+import type { EndReason, ExecutionStatus } from "../client/execution-status.js";
+import { explicitLimit, type RequestOptions, rules } from "../client/options.js";
+import { WaybillError } from "../wire/errors.js";
+import { checkName } from "../wire/names.js";
+import { brand } from "../wire/shared.js";
+import { uuidV7 } from "../wire/uuid.js";
+import * as is from "../wire/validate.js";
+import type { ExactCodec } from "./exact-codec.js";
+import { readResult } from "./payloads.js";
+import type { Host } from "./spec.js";
+
+const maxExecutionLength = 64;
+const itemsRule = is.rule(
+  '"all" or a non-empty array of message ids',
+  (v) => v === "all" || (Array.isArray(v) && v.length > 0 && v.every((id) => typeof id === "string")),
+);
+
+/** The options of `Run.rerun`. The default timeout is 25 s. */
+export interface RerunOptions extends RequestOptions {
+  /**
+   * The id of the new run. The default is the app's name and a new UUID. Repeating a call with the same id and
+   * arguments returns the same run.
+   */
+  execution?: string | undefined;
+}
+
+/** @internal */
+export const rerunRules: is.Rules<RerunOptions> = { ...rules.request, execution: is.name("execution") };
+
+/** @internal */
+export function newRunId({ name }: Host): string {
+  const suffix = `-${uuidV7()}`;
+  return name.slice(0, maxExecutionLength - suffix.length) + suffix;
+}
+
+/** The error of a run without a result. Its code is FUNCTION_FAILED if the run has failed, and otherwise CONFLICT. */
+export class RunError extends WaybillError {
+  static {
+    brand(this, "RunError");
+  }
+
+  readonly reason: EndReason | undefined;
+  /** Describes the reason, for example with the error of a failed item. */
+  declare readonly cause: string | undefined;
+
+  constructor(readonly status: ExecutionStatus) {
+    const { execution, state, reason, cause } = status;
+    const event = state === "failed" ? "has failed" : "was cancelled";
+    const detail = `run ${execution} ${event}${reason ? ` (${reason})` : ""}${cause ? `: ${cause}` : ""}`;
+    super(state === "failed" ? "FUNCTION_FAILED" : "CONFLICT", detail, { cause });
+    this.reason = reason;
+  }
+}
+
+/**
+ * Follows one run of a pipeline, whose result has the type R. `Stage.start`, `App.start` and `App.run` return one. Every
+ * method rejects with NOT_FOUND if the run does not exist or its retention has ended.
+ */
+export class Run<R = unknown> {
+  /** The id of the execution. */
+  readonly id: string;
+  readonly #host: Host;
+  readonly #codec: ExactCodec;
+
+  /** @internal */
+  constructor(host: Host, id: string, codec = host.result) {
+    this.id = checkName("execution", id);
+    this.#host = host;
+    this.#codec = codec;
+  }
+
+  /**
+   * Waits for the end of the run. It resolves with the result of the final stage or, without one, of the only input. It
+   * outlasts outages of the mesh, and has no default timeout.
+   *
+   * @throws a {@link RunError} if the run has failed or was cancelled, TIMEOUT if it has not ended, UNAVAILABLE if the
+   * blob store is unreachable, and INVALID_ARGS for a result that this program cannot decode exactly.
+   */
+  async result(options: RequestOptions = {}): Promise<R> {
+    is.checkOptions("result", options, rules.request);
+    const limit = explicitLimit(options);
+    const { connection } = await this.#host.link();
+    const status = await awaitFinished(connection, this.id, limit, { result: true });
+    if (status.state === "open") {
+      throw new WaybillError("CONFLICT", `execution ${this.id} is open, so it has no result: use start() for a run`);
+    }
+    if (status.state !== "succeeded") throw new RunError(status);
+    const data = status.result ?? this.#codec.emptyResult();
+    return (await readResult(this.#host, `run ${this.id}`, this.#codec, data, limit)) as R;
+  }
+
+  /** Resolves with the current status; see `Client.executionStatus`. */
+  async status(options?: RequestOptions): Promise<ExecutionStatus> {
+    return (await this.#host.link()).client.executionStatus(this.id, options);
+  }
+
+  /** Resolves when the run has ended, even if it has failed; see `Client.waitExecution`. */
+  async wait(options?: RequestOptions): Promise<ExecutionStatus> {
+    return (await this.#host.link()).client.waitExecution(this.id, options);
+  }
+
+  /** Ends the run, and discards its messages; see `Client.cancelExecution`. */
+  async cancel(options?: RequestOptions): Promise<ExecutionStatus> {
+    return (await this.#host.link()).client.cancelExecution(this.id, options);
+  }
+
+  /**
+   * Lets the run continue without failed items: up to 1,000 message ids from the status's `failures`, or `"all"` except
+   * the final stage. A skipped item cannot be redriven. The default timeout is 25 s.
+   *
+   * @throws CONFLICT, and skips nothing, if a selected item is the final stage or has not failed.
+   */
+  async skip(items: readonly string[] | "all", options: RequestOptions = {}): Promise<ExecutionStatus> {
+    itemsRule(items, "items");
+    is.checkOptions("skip", options, rules.request);
+    const { connection, name: actor } = await this.#host.link();
+    const selection = items === "all" ? { all: true } : { message_ids: items };
+    return requestExecution(connection, "skip", this.id, { ...selection, actor }, options);
+  }
+
+  /** Starts a new run with the stored input and options of this one. It throws as `App.start` does. */
+  async rerun(options: RerunOptions = {}): Promise<Run<R>> {
+    is.checkOptions("rerun", options, rerunRules);
+    const { execution = newRunId(this.#host) } = options;
+    const { connection } = await this.#host.link();
+    await requestExecution(connection, "start", execution, { rerun_of: this.id }, options);
+    return new Run(this.#host, execution, this.#codec);
+  }
+
+  toString(): string {
+    return this.id;
+  }
+
+  toJSON(): string {
+    return this.id;
+  }
+}

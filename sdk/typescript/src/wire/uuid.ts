@@ -1,0 +1,7 @@
+import { randomUUID } from "node:crypto";
+
+/** Returns a UUID of version 7, which starts with the current time. */
+export function uuidV7(): string {
+  const milliseconds = Date.now().toString(16).padStart(12, "0");
+  return `${milliseconds.slice(0, 8)}-${milliseconds.slice(8)}-7${randomUUID().slice(15)}`;
+}

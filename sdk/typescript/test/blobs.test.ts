@@ -1,0 +1,115 @@
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { existsSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
+import { createServer } from "node:http";
+import type { AddressInfo } from "node:net";
+import { join } from "node:path";
+import { mock, test } from "node:test";
+import { pathToFileURL } from "node:url";
+import { Blobs } from "../src/application/blobs.js";
+import { UploadOrder } from "../src/client/upload-order.js";
+import { createApp, publishTx } from "../src/index.js";
+import { deferred } from "../src/wire/async.js";
+import { sha256 } from "../src/wire/packed.js";
+import { deliver } from "./deliver.js";
+import { temporaryPath } from "./worker-process.js";
+
+const text = "x".repeat(2 << 20);
+const json = JSON.stringify({ text });
+const referenceOf = (name: string, size: number) =>
+  Buffer.from(`{"$waybill_blob":{"sha256":"${name}","size":${size}}}`);
+const data = referenceOf(sha256(json), json.length);
+
+function stagesOf(blobs: string | undefined) {
+  const warn = mock.fn();
+  const app = createApp("blobs", { blobs, logger: { debug() {}, info() {}, warn, error() {} } });
+  const reader = app.stage("reader", {}, (input: { text: string }) => input.text.length);
+  const emitter = app.stage("emitter", {}, (_, { emit }) => emit(reader, { text }));
+  return { warn, reader, emitter, returner: app.stage("returner", {}, () => ({ text })) };
+}
+
+test("a reference starts with the key fields, and has at most 8 KiB of others", () => {
+  const others = Object.fromEntries([..."abcdefghij"].map((name) => [name, "y".repeat(1000)]));
+  const value = Buffer.from(`${JSON.stringify({ text, list: [1], ...others }).slice(0, -1)},"id":9007199254740993}`);
+  const reference = String(new Blobs("unused").pack(value, 64, [undefined, "id"]).data);
+  assert.ok(reference.startsWith(`${referenceOf(sha256(value), value.length).subarray(0, -1)},"id":9007199254740993,`));
+  assert.deepEqual(Object.keys(JSON.parse(reference)), ["$waybill_blob", "id", ..."abcdefgh"]);
+  assert.deepEqual(new Blobs("unused").pack(value, value.length), { data: value });
+});
+
+test("a result is uploaded only if it is kept", async (t) => {
+  const directory = temporaryPath(t);
+  const { returner, reader } = stagesOf(pathToFileURL(directory).href);
+  await deliver(returner, { keepsResult: false });
+  assert.equal(existsSync(directory), false);
+  assert.equal((await deliver(returner)).result, String(data));
+  assert.deepEqual(readdirSync(directory), [sha256(json)]);
+  assert.equal((await deliver(reader, { data })).result, String(text.length));
+});
+
+test("a missing blob is handed back, and a corrupt or forged one is rejected", async (t) => {
+  const directory = temporaryPath(t);
+  const { reader, emitter } = stagesOf(directory);
+  assert.equal((await deliver(reader, { data })).outcome, "incompatible");
+  assert.equal((await deliver(stagesOf(undefined).reader, { data })).outcome, "incompatible");
+  await deliver(emitter);
+  for (const forged of [referenceOf("../secret", 1), referenceOf(sha256(json), 1), data.subarray(0, 30)]) {
+    assert.equal((await deliver(reader, { data: forged })).outcome, "rejected");
+  }
+  writeFileSync(join(directory, sha256(json)), json.replace("xx", "yy"));
+  assert.equal((await deliver(reader, { data })).outcome, "rejected");
+  await deliver(emitter);
+  assert.equal((await deliver(reader, { data })).outcome, "acknowledged");
+  assert.throws(() => reader.encode(JSON.parse(String(data))), /INVALID_ARGS.*reserved/);
+});
+
+test("a store that hangs snoozes reads and writes, with one warning", async (t) => {
+  const server = createServer().listen(0, "127.0.0.1");
+  t.after(() => server.close().closeAllConnections());
+  await once(server, "listening");
+  const endpoint = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
+  Object.assign(process.env, { AWS_ENDPOINT_URL_S3: endpoint, AWS_ACCESS_KEY_ID: "id", AWS_SECRET_ACCESS_KEY: "key" });
+  const { reader, emitter, returner, warn } = stagesOf("s3://bucket/prefix/");
+  const timeoutMs = 100;
+  const attempts = [
+    deliver(reader, { data, timeoutMs }),
+    deliver(emitter, { timeoutMs }),
+    deliver(returner, { timeoutMs }),
+  ];
+  for (const { outcome, followUps } of await Promise.all(attempts)) {
+    assert.deepEqual([outcome, followUps], ["snoozed", undefined]);
+  }
+  assert.equal(warn.mock.callCount(), 1);
+});
+
+test("errors name the remedy for a missing or invalid store", async () => {
+  assert.match((await deliver(stagesOf(undefined).emitter)).text, /PAYLOAD_TOO_LARGE.*option blobs/);
+  for (const blobs of ["gs://bucket", "s3://", "s3://id:secret@bucket", "s3://bucket/a?region=b"]) {
+    assert.throws(() => stagesOf(blobs), /INVALID_ARGS(?!.*secret).*s3:\/\/BUCKET/);
+  }
+});
+
+test("a transaction inserts the reference after the upload", async (t) => {
+  const directory = temporaryPath(t);
+  const message = stagesOf(directory).reader.message("E", { text });
+  const query = t.mock.fn(async (_: string, values: unknown[]) => {
+    assert.deepEqual([values[3], readFileSync(join(directory, sha256(json)), "utf8")], [data, json]);
+  });
+  await publishTx({ query }, message.to, message.data);
+  assert.equal(query.mock.callCount(), 1);
+});
+
+test("an upload delays only the later publishes to its destination", async () => {
+  const order = new UploadOrder();
+  const slow = deferred();
+  const sent: string[] = [];
+  const send = (to: string, name: string, upload?: Promise<void>) =>
+    order.send([to], upload, async () => sent.push(name));
+  void send("a", "large", slow.promise);
+  await assert.rejects(send("a", "failed", Promise.reject(new Error("outage"))));
+  void send("a", "small");
+  await send("b", "other");
+  slow.resolve();
+  await order.idle();
+  assert.deepEqual([sent, order.idle()], [["other", "large", "small"], undefined]);
+});

@@ -1,0 +1,118 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { setImmediate } from "node:timers/promises";
+import { z } from "zod";
+import { LazyAbort, ReceivedDelivery } from "../src/client/delivery.js";
+import { ResultPages } from "../src/client/result-pages.js";
+import { createApp, type StageContext } from "../src/index.js";
+import { type Emitted, resultsOf, runHandler } from "../src/testing.js";
+import { FollowUps } from "../src/wire/follow-ups.js";
+import { onceKeyOf } from "../src/wire/packed.js";
+import { deliver, wireDelivery } from "./deliver.js";
+import { FakeConnection } from "./fake.js";
+
+const app = createApp("joins", { url: "invalid://" });
+const schema = z.object({ n: z.number() });
+const item = app.stage("item", { schema }, ({ n }) => n);
+const sum = app.stage("sum", { schema, results: z.number() }, async ({ n }, { results }) => {
+  for await (const value of results.of(item)) n += value;
+  return [n, results.count, results.skipped];
+});
+
+function stageOf(handler: (context: StageContext) => unknown) {
+  return app.stage(`s${app.declarations.size}`, {}, (_, context) => handler(context));
+}
+
+/** Returns n for an item, and [n, ...members] for a join. */
+function treeOf({ input, members }: Emitted): unknown {
+  const { n } = schema.parse(input);
+  return members ? [n, ...members.map(treeOf)] : n;
+}
+
+test("concurrent and nested joins keep their own members", async () => {
+  const stage = stageOf(async ({ after, emit }) => {
+    const joins = [10, 20].map((n) =>
+      after(sum, { n }, async () => {
+        await setImmediate();
+        after(sum, { n: n + 1 }, () => emit(item, { n: n + 2 }));
+        emit(item, { n: n + 3 });
+      }),
+    );
+    emit(item, { n: 1 });
+    await Promise.all(joins);
+  });
+  assert.deepEqual((await runHandler(stage, {})).emitted.map(treeOf), [[10, [11, 12], 13], [20, [21, 22], 23], 1]);
+});
+
+test("a failed callback drops its join, its late members and its number", async () => {
+  const stage = stageOf(async ({ after, emit }) => {
+    let late: Promise<void> | undefined;
+    const failed = after(sum, { n: 1 }, async () => {
+      after(sum, { n: 2 }, () => emit(item, { n: 3 }));
+      late = setImmediate().then(() => emit(item, { n: 4 }));
+      throw new Error("asynchronous");
+    });
+    after(sum, { n: 5 }, () => emit(item, { n: 6 }));
+    assert.throws(() => after(sum, { n: 7 }, () => assert.fail("synchronous")));
+    await assert.rejects(failed);
+    await late;
+  });
+  assert.deepEqual((await runHandler(stage, {})).emitted.map(treeOf), [[5, 6]]);
+  assert.deepEqual((await deliver(stage)).followUps?.match(/Waybill-\w+.\d/g), [
+    "Waybill-After\x011",
+    "Waybill-Join\x011",
+  ]);
+});
+
+test("an unawaited join fails the attempt instead of running early", async () => {
+  const settlement = await deliver(stageOf(({ after }) => void after(sum, { n: 1 }, () => setImmediate())));
+  assert.deepEqual([settlement.outcome, settlement.followUps], ["failed", undefined]);
+  assert.match(settlement.text, /await it/);
+});
+
+test("a stage that reads results never runs without a join", async () => {
+  const emitter = stageOf(({ emit }) => emit(sum, { n: 1 }));
+  await assert.rejects(runHandler(emitter, {}), /INVALID_ARGS.*after\(\)/);
+  await assert.rejects(sum.start({ n: 1 }), /INVALID_ARGS.*after\(\)/);
+  // @ts-expect-error The final stage needs an input.
+  await assert.rejects(item.start({ n: 1 }, { final: sum }), /n is missing/);
+  await assert.rejects(runHandler(sum, { n: 1 }), /option results/);
+  assert.equal((await deliver(sum, { data: Buffer.from('{"n":1}') })).outcome, "rejected");
+  const results = resultsOf({ item: [2, 3], other: [50] }, { skipped: 4 });
+  assert.deepEqual((await runHandler(sum, { n: 1 }, { results })).result, [6, 3, 4]);
+});
+
+test("an empty join needs no connection", async () => {
+  const headers = { "Waybill-Results": "7", "Waybill-Result-Count": "0", "Waybill-Skipped": "2" };
+  assert.equal((await deliver(sum, { data: Buffer.from('{"n":1}'), headers })).result, "[1,0,2]");
+});
+
+test("paging outlasts an outage, and detects a missing result", async () => {
+  const fake = new FakeConnection();
+  const wire = wireDelivery({ headers: { "Waybill-Results": "7", "Waybill-Result-Count": "2" } });
+  const delivery = new ReceivedDelivery({}, wire, new LazyAbort(), new FollowUps("E", "", 1024), () => {});
+  const results = [{ route: "r", data: "" }];
+  const replies = [{ results, next: "a" }, { error: {}, code: "UNAVAILABLE" }, {}];
+  const cursors: unknown[] = [];
+  fake.publish = (_, data, reply = "") => {
+    cursors.push(JSON.parse(String(data)).cursor);
+    fake.reply({ reply }, replies.shift()!);
+    return true;
+  };
+  const pages = new ResultPages(delivery, async () => fake)[Symbol.asyncIterator]();
+  assert.deepEqual((await pages.next()).value, results);
+  await assert.rejects(pages.next(), /1 results for a join that has 2/);
+  assert.deepEqual(cursors, [undefined, "a", "a"]);
+});
+
+test("a once key is visible text or its hash, and only an item has one", async () => {
+  assert.equal(onceKeyOf("~".repeat(256)), "~".repeat(256));
+  assert.equal(onceKeyOf(""), "sha256:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855");
+  for (const text of ["a b", "ä", "a\n", "sha256:a", "a".repeat(257)]) assert.match(onceKeyOf(text), /^sha256:\w{64}$/);
+  const visit = app.externalStage("visit", { once: "id" });
+  const { followUps } = await deliver(stageOf(({ emit }) => emit(visit, { id: 2n ** 60n })));
+  assert.match(followUps!, /Waybill-Once-Key.1152921504606846976/);
+  await assert.rejects(visit.start({ id: 1.5 }), /must be a string or an integer/);
+  await assert.rejects(app.start([], { final: visit.with({ id: 1 }) }), /has the option once/);
+  assert.throws(() => app.job("job", { once: "id" } as never, () => {}), /no option "once"/);
+});

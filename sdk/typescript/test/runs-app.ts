@@ -1,0 +1,45 @@
+// The pipeline of runs.mesh.ts.
+
+import { z } from "zod";
+import { createApp, RejectError } from "../src/index.js";
+
+export const app = createApp("runs");
+
+const schema = z.object({ n: z.number() });
+
+export const leaf = app.stage("leaf", { schema }, ({ n }) => (n < 0 ? new RejectError("negative") : n));
+
+export const sum = app.stage("sum", { schema: z.object({}), results: z.number() }, async (_, { results }) => {
+  let total = 0;
+  for await (const n of results) total += n;
+  return total;
+});
+
+/** Emits a binary tree of joins with the depth n, whose leaves return 1. */
+export const tree = app.stage("tree", { schema }, ({ n }, { after, emit }) => {
+  after(sum, {}, () => {
+    for (let i = 0; i < 2; i++) {
+      if (n > 1) emit(tree, { n: n - 1 });
+      else emit(leaf, { n });
+    }
+  });
+});
+
+export const ring = app.stage("ring", { schema, once: "n" }, ({ n }, { emit }) => {
+  emit(ring, { n: (n + 1) % 3 });
+  return n;
+});
+
+export const text = app.stage("text", { schema }, ({ n }) => "x".repeat(n));
+
+export const length = app.stage("length", { schema: z.object({}), results: true }, async (_, { results }) => {
+  let total = 0;
+  for await (const value of results.of(text)) total += value.length;
+  return [total, (await results.toArray()).length];
+});
+
+export const report = app.stage("report", { schema: z.object({}), results: true }, async (_, { results }) => {
+  const values: string[] = [];
+  for await (const [stage, value] of results.entries()) values.push(`${stage} ${value}`);
+  return { values: values.sort(), skipped: results.skipped };
+});

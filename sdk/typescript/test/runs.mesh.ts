@@ -1,0 +1,127 @@
+// These tests need the program `waybill`. test/polyglot provides it.
+
+import assert from "node:assert/strict";
+import { readdirSync, rmSync, writeFileSync } from "node:fs";
+import { test } from "node:test";
+import { fileURLToPath } from "node:url";
+import { z } from "zod";
+import { createApp, type Run, RunError } from "../src/index.js";
+import { startMesh } from "../src/testing.js";
+import { app, leaf, length, report, ring, sum, text, tree } from "./runs-app.js";
+import { temporaryPath, workerStarter } from "./worker-process.js";
+
+const limit = { timeoutMs: 60_000 };
+
+async function errorOf(run: Run): Promise<RunError> {
+  const error = await run.result(limit).catch((thrown: unknown) => thrown);
+  assert.ok(error instanceof RunError, `got ${error}, want a RunError`);
+  return error;
+}
+
+test("runs in handler processes", async (t) => {
+  const startWorker = await workerStarter(t, app, fileURLToPath(new URL("runs-app.js", import.meta.url)));
+  await startWorker("--concurrency 2");
+
+  await t.test("nested joins pass one result each, and a start is idempotent", async () => {
+    const options = { final: report, execution: "tree" };
+    const run: Run<{ values: string[] }> = await tree.start({ n: 3 }, options);
+    const want = { values: ["sum 8"], skipped: 0 };
+    assert.deepEqual(await app.run(run.id, report).result(limit), want);
+    assert.equal((await (await tree.start({ n: 3 }, options)).status()).routes["runs.leaf"]?.published, 8);
+    await assert.rejects(tree.start({ n: 2 }, options), { code: "CONFLICT" });
+    const again = await run.rerun();
+    assert.deepEqual([await again.result(limit), (await again.status()).rerunOf], [want, "tree"]);
+  });
+
+  await t.test("a run needs neither an input nor a final stage", async () => {
+    const runs: Run<number>[] = [await app.start([], { final: sum }), await leaf.start({ n: 7 })];
+    assert.deepEqual(await Promise.all(runs.map((run) => run.result(limit))), [0, 7]);
+  });
+
+  await t.test("results span pages, and can be read twice", async () => {
+    const inputs = [leaf.with({ n: 1 }), ...Array.from({ length: 20 }, () => text.with({ n: 200_000 }))];
+    assert.deepEqual(await (await app.start(inputs, { final: length })).result(limit), [4_000_000, 21]);
+  });
+
+  await t.test("a once key ends a cycle", async () => {
+    const { values } = await (await ring.start({ n: 0 }, { final: report })).result(limit);
+    assert.deepEqual(values, ["ring 0", "ring 1", "ring 2"]);
+    const message = ring.message("open", { n: 0 });
+    const receipts = await (await app.client()).publishMany([message, message]);
+    assert.deepEqual([receipts[0]?.duplicate, receipts[1]?.duplicate], [false, true]);
+  });
+
+  await t.test("failed items are skipped by the budget or on request", async () => {
+    const inputs = [5, -1, -2, -3].map((n) => leaf.with({ n }));
+    const run = await app.start(inputs, { final: report, maxFailed: 1 });
+    const { code, reason, cause, status } = await errorOf(run);
+    assert.deepEqual(
+      [code, reason, status.skipped, status.failed, status.held],
+      ["FUNCTION_FAILED", "failed_items", 1, 2, 1],
+    );
+    assert.deepEqual([status.joins[0]?.final, status.joins[0]?.results, status.failures[0]?.kind], [true, 1, "dead"]);
+    assert.match(cause!, /negative/);
+    await run.skip([status.failures[0]!.messageId!]);
+    await run.skip("all");
+    assert.deepEqual(await run.result(limit), { values: ["leaf 5"], skipped: 3 });
+  });
+
+  await t.test("an oversized result fails its item with the remedy", async () => {
+    assert.match((await errorOf(await text.start({ n: 300_000 }))).message, /blob store/);
+  });
+
+  await t.test("a deadline or a client cancels a run", async () => {
+    const unserved = app.externalStage("unserved");
+    const { code, reason } = await errorOf(await unserved.start({}, { deadlineMs: 1000 }));
+    assert.deepEqual([code, reason], ["CONFLICT", "deadline"]);
+    const run = await unserved.start({});
+    await assert.rejects(run.result({ timeoutMs: 1 }), { code: "TIMEOUT" });
+    await run.cancel();
+    assert.equal((await errorOf(run)).reason, "requested");
+  });
+
+  await t.test("an unknown run is not found", async () => {
+    await assert.rejects(app.run("unknown").result(limit), { code: "NOT_FOUND" });
+    await assert.rejects((await app.client()).closeExecution("unknown"), { code: "NOT_FOUND" });
+  });
+});
+
+test("runs on the event loop", async (t) => {
+  const blobs = temporaryPath(t);
+  const large = createApp("large", { blobs });
+  const options = { schema: z.object({ text: z.string() }), resultTtlMs: 60_000, incompatibleGraceMs: 1 };
+  const job = large.job("job", options, (input) => input.text);
+  const echo = large.stage("echo", options, (input) => input.text);
+  const numbers = large.stage("numbers", { ...options, results: z.number() }, (_, { results }) => results.toArray());
+  const concat = large.stage("concat", { ...options, results: z.string() }, async (input, { results }) => {
+    return input.text + (await results.toArray()).join("");
+  });
+  t.after((await startMesh({ app: large })).stop);
+  const input = (letter: string, size = 2 << 20) => ({ text: letter.repeat(size) });
+
+  await t.test("a result of another version is handed back", async () => {
+    const run = await echo.start({ text: "a" }, { final: numbers.with({ text: "" }) });
+    const { messageId } = (await errorOf(run)).status.failures[0]!;
+    const handle = numbers.handle(`queue.${run.id}.large.numbers.${messageId}`);
+    await assert.rejects(handle.result(limit), /\(incompatible\).*cannot decode a result of echo/);
+  });
+
+  await t.test("a producer sends nothing while the store is unavailable", async (t) => {
+    writeFileSync(blobs, "not a directory");
+    t.after(() => rmSync(blobs));
+    await assert.rejects(echo.start(input("a"), { execution: "none" }), { code: "UNAVAILABLE" });
+    await assert.rejects(echo.enqueue("none", input("a")), { code: "UNAVAILABLE" });
+    await assert.rejects(large.run("none").status(), { code: "NOT_FOUND" });
+  });
+
+  await t.test("every path carries large values", async () => {
+    assert.equal((await (await job.enqueue(input("a"))).result(limit)).length, 2 << 20);
+    const run = await echo.start(input("b"), { final: concat.with(input("c", 40_000)) });
+    assert.equal((await run.result(limit)).length, (2 << 20) + 40_000);
+    const client = await large.client();
+    await client.publishMany([echo.message("E", input("d"))]);
+    await client.closeExecution("E", { onSuccess: echo.message("E", input("e", 40_000)) });
+    assert.equal((await client.waitExecution("E", limit)).acknowledged, 2);
+    assert.equal(readdirSync(blobs).length, 9); // five inputs, and the results of all but the last
+  });
+});
