@@ -4,8 +4,11 @@ Declare typed jobs and stages on an `App`, and run them with `waybill-worker`. `
 client on which an `App` is built. All durations are seconds.
 """
 
-from waybill._application._app import App, Invocation, JobHandler, Middleware, StageHandler, current_delivery
+from waybill._application._app import App
 from waybill._application._codec import Codec, JSONCodec
+from waybill._application._declared import Invocation, Middleware, current_delivery
+from waybill._application._job import JobHandler
+from waybill._application._stage import StageHandler
 from waybill._client._client import Client, Scoped, SyncClient, SyncScoped, SyncWorker, Worker, connect, connect_sync
 from waybill._client._execution import ExecutionCounts, ExecutionState, ExecutionStatus, RouteStatus
 from waybill._client._handle import (

@@ -18,8 +18,10 @@ from typing import Any, Generic, ParamSpec, TypeVar
 from typing_extensions import Self, Unpack
 
 from waybill._application import _app, _setup
-from waybill._application._app import App, Declared, StageHandler
+from waybill._application._app import App
+from waybill._application._declared import Declared
 from waybill._application._setup import override_setup
+from waybill._application._stage import StageHandler
 from waybill._client._client import connect_sync
 from waybill._client._consumer import Unencodable
 from waybill._wire._delivery import Delivery

@@ -21,7 +21,8 @@ from time import monotonic
 from typing import Any, NamedTuple
 
 from waybill._application import _setup
-from waybill._application._app import App, Declared
+from waybill._application._app import App
+from waybill._application._declared import Declared
 from waybill._client import _signals, _stacks, _tracing
 from waybill._client._consumer import Unencodable
 from waybill._client._interruption import Detector

@@ -11,7 +11,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Protocol
 
 from waybill._application import _setup
-from waybill._application._app import App, Declared
+from waybill._application._app import App
+from waybill._application._declared import Declared
 from waybill._client import _signals
 from waybill._client._client import SyncClient
 from waybill._client._executor import Executor, Remote

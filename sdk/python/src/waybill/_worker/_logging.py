@@ -6,7 +6,7 @@ import functools
 import logging
 from typing import Any
 
-from waybill._application._app import _DELIVERY
+from waybill._application._declared import _DELIVERY
 from waybill._wire import _log_fields
 
 _NO_DELIVERY = dict.fromkeys(_log_fields.NAMES, "")

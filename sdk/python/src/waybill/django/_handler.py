@@ -16,7 +16,9 @@ from django.tasks.signals import task_finished, task_started
 from django.utils.timezone import now
 from typing_extensions import Self
 
-from waybill._application._app import TEST_URLS, App, Invocation, JobHandler, current_delivery
+from waybill._application._app import TEST_URLS, App
+from waybill._application._declared import Invocation, current_delivery
+from waybill._application._job import JobHandler
 from waybill._client._consumer import MAX_RESULT_BYTES, Unencodable
 from waybill._wire._errors import Reject, Snooze, check_returned
 from waybill.django._arguments import Arguments, Signature

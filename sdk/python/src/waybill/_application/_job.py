@@ -1,0 +1,91 @@
+"""The jobs of an application."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine, Mapping
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, Protocol, overload
+
+from waybill._application import _codec
+from waybill._application._declared import C, Declared, P, R, S
+from waybill._client._client import SyncClient
+from waybill._client._core import BlockingWaiter, Waiter
+from waybill._client._handle import Handle
+from waybill._client._transaction import Executor, publish_tx, publish_tx_async
+from waybill._wire._concurrency import run_inline
+from waybill._wire._errors import invalid
+from waybill._wire._message import Job, Message
+
+
+class JobHandler(Declared[P, C, R]):
+    """A function that `App.job` has declared."""
+
+    _kind = "job"
+
+    def enqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
+        """Store a job, and return its handle. Raises INVALID_ARGS for bad arguments, and the errors of `publish`.
+
+        It creates a missing queue with the declared options, and never changes an existing one.
+        """
+        return run_inline(self._enqueue(BlockingWaiter(), self._to(), self._encode(args, kwargs)))
+
+    async def enqueue_async(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
+        """The awaitable form of `enqueue`."""
+        return await self._enqueue(Waiter(), self._to(), self._encode(args, kwargs))
+
+    def enqueue_tx(self, cursor: Executor, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R] | None:
+        """Insert a job with `publish_tx`, which returns no handle if it may be a duplicate.
+
+        It needs no mesh. If the queue does not exist, the job stays in the outbox until its first worker starts.
+        """
+        id = publish_tx(cursor, self._to(), self._encode(args, kwargs), **self._publish_options)
+        return self.handle(id) if id else None
+
+    async def enqueue_tx_async(self, cursor: Executor, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R] | None:
+        """Like `enqueue_tx`, with `publish_tx_async`."""
+        id = await publish_tx_async(cursor, self._to(), self._encode(args, kwargs), **self._publish_options)
+        return self.handle(id) if id else None
+
+    def message(self, /, *args: P.args, **kwargs: P.kwargs) -> Message:
+        """Return a job for `publish_many` or `close_execution`, which create the queue if necessary."""
+        return Message(self._to(), self._encode(args, kwargs), **self._publish_options)
+
+    def _to(self) -> Job:
+        return self._app._job_destination(self._queue, self._full_name)
+
+    def _encode(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> bytes:
+        data = super()._encode(args, kwargs)
+        if self._app._has_default_codec or (payload := _codec.to_job_payload(data)) is data:
+            return data
+        if fields := self._app._queues.options.get(self._queue, {}).keys() & {"group_field", "priority_field"}:
+            raise invalid(f"{min(fields)} needs a codec that returns a JSON object; nothing was sent")
+        return payload
+
+    def _decode(self, data: bytes) -> Any:
+        if data in (b"", b"null"):  # the mesh stores null for a schedule without data
+            return super()._decode(self._app._codec.encode({}, self._annotations()[0]))
+        return super()._decode(data if self._app._has_default_codec else _codec.from_job_payload(data))
+
+    def _subscribe(self, client: SyncClient, handler: Callable[[Any], Any], concurrency: int) -> None:
+        client.handle(self._app._namespace, self._full_name, handler, concurrency=concurrency)
+
+
+class JobDecorator(Protocol):
+    @overload
+    def __call__(self, function: Callable[P, Coroutine[Any, Any, R]]) -> JobHandler[P, Coroutine[Any, Any, R], R]: ...
+    @overload
+    def __call__(self, function: Callable[P, R]) -> JobHandler[P, R, R]: ...
+
+
+class _JobWithSetup(JobHandler[P, C, R], Generic[S, P, C, R]):
+    if TYPE_CHECKING:  # only a direct call takes the hook's result
+
+        def __call__(self, resource: S, /, *args: P.args, **kwargs: P.kwargs) -> C: ...  # type: ignore[override]
+
+
+class JobSetupDecorator(Protocol[S]):
+    @overload
+    def __call__(
+        self, function: Callable[Concatenate[S, P], Coroutine[Any, Any, R]]
+    ) -> _JobWithSetup[S, P, Coroutine[Any, Any, R], R]: ...
+    @overload
+    def __call__(self, function: Callable[Concatenate[S, P], R]) -> _JobWithSetup[S, P, R, R]: ...
