@@ -61,3 +61,34 @@ async def options_and_handlers_are_typed(client: waybill.Client) -> None:
 
     await client.work("E", "r", print, observer_id="a")  # type: ignore[call-arg]
     await client.handle("default", "f", returns_number)  # type: ignore[arg-type]
+
+
+async def runs_and_joins_are_typed(app: waybill.App) -> None:
+    @app.stage(once="url")
+    def fetch(url: str) -> int:
+        return 1
+
+    @app.stage(setup=float)
+    def summarize(model: float, url: str, ids: waybill.Results[int]) -> str:
+        assert_type(list(ids), list[int])
+        assert_type(list(ids.items()), list[tuple[str, int]])
+        return url
+
+    @app.stage()
+    async def report(pages: waybill.Results[object], title: str = "") -> bytes:
+        assert_type([page async for page in pages.of(summarize)], list[str])
+        return b""
+
+    with summarize.after("u"), summarize.after(url="u"), report.after(), report.after("t"), fetch.after("u"):
+        fetch.using(priority=1).emit("u")
+    summarize.after(1)  # type: ignore[call-overload]
+    report.bind(1)  # type: ignore[call-overload]
+    assert_type(fetch.start("u"), waybill.Run[int])
+    assert_type(fetch.using(deadline=1).start("u").rerun().result(), int)
+    assert_type(fetch.using(then=report, max_failed=1, priority=1).start("u"), waybill.Run[bytes])
+    assert_type(await fetch.using(then=summarize.bind("u")).start_async("u"), waybill.Run[str])
+    assert_type(app.start([fetch.bind("u")], then=report), waybill.Run[bytes])
+    assert_type(report.run("id").result(), bytes)
+    assert_type(waybill.testing.call(summarize, "u", waybill.Results({"fetch": [1]})).result, str)
+    fetch.using(then=report).start(1)  # type: ignore[arg-type]
+    fetch.using(deadline=1).emit("u")  # type: ignore[attr-defined]

@@ -6,11 +6,21 @@ client on which an `App` is built. All durations are seconds.
 
 from waybill._application._app import App
 from waybill._application._codec import Codec, JSONCodec
-from waybill._application._declared import Invocation, Middleware, current_delivery
+from waybill._application._declared import Invocation, Middleware
 from waybill._application._job import JobHandler
-from waybill._application._stage import StageHandler
+from waybill._application._results import Results, ResultView
+from waybill._application._scope import current_delivery
+from waybill._application._stage import BoundStage, StageHandler, Starter, StartOptions
 from waybill._client._client import Client, Scoped, SyncClient, SyncScoped, SyncWorker, Worker, connect, connect_sync
-from waybill._client._execution import ExecutionCounts, ExecutionState, ExecutionStatus, RouteStatus
+from waybill._client._execution import (
+    ExecutionCounts,
+    ExecutionState,
+    ExecutionStatus,
+    FailedItem,
+    JoinStatus,
+    RouteStatus,
+    StageMessage,
+)
 from waybill._client._handle import (
     Handle,
     MessageCancelled,
@@ -22,6 +32,7 @@ from waybill._client._handle import (
     ResultTimeout,
 )
 from waybill._client._receipt import BatchError, Receipt
+from waybill._client._run import Run, RunCancelled, RunError, RunFailed, RunOptions
 from waybill._client._transaction import publish_tx, publish_tx_async
 from waybill._wire._auth import Auth
 from waybill._wire._delivery import Call, CancelReason, Delivery, FunctionHandler, Handler
@@ -42,6 +53,7 @@ __all__ = [
     "AppOptions",
     "Auth",
     "BatchError",
+    "BoundStage",
     "Call",
     "CancelReason",
     "Cancelled",
@@ -54,6 +66,7 @@ __all__ = [
     "ExecutionCounts",
     "ExecutionState",
     "ExecutionStatus",
+    "FailedItem",
     "FunctionHandler",
     "Handle",
     "Handler",
@@ -62,6 +75,7 @@ __all__ = [
     "JSONCodec",
     "Job",
     "JobHandler",
+    "JoinStatus",
     "ListenOptions",
     "Message",
     "MessageCancelled",
@@ -79,11 +93,21 @@ __all__ = [
     "ResultError",
     "ResultNotKept",
     "ResultTimeout",
+    "ResultView",
+    "Results",
     "RetryAfter",
     "RouteStatus",
+    "Run",
+    "RunCancelled",
+    "RunError",
+    "RunFailed",
+    "RunOptions",
     "Scoped",
     "Snooze",
     "StageHandler",
+    "StageMessage",
+    "StartOptions",
+    "Starter",
     "SyncClient",
     "SyncScoped",
     "SyncWorker",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import contextvars
 import dataclasses
 import json
 import os
@@ -12,6 +13,7 @@ import shutil
 import subprocess
 import tempfile
 import time
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Generic, ParamSpec, TypeVar
 
@@ -19,7 +21,9 @@ from typing_extensions import Self, Unpack
 
 from waybill._application import _app, _setup
 from waybill._application._app import App
+from waybill._application._blobs import Blobs
 from waybill._application._declared import Declared
+from waybill._application._results import Results
 from waybill._application._setup import override_setup
 from waybill._application._stage import StageHandler
 from waybill._client._client import connect_sync
@@ -30,13 +34,14 @@ from waybill._wire._message import Message, PublishOptions, Queue
 from waybill._wire._options import DEFAULT_CONCURRENCY
 from waybill._worker import _groups, _logging
 
-__all__ = ["Mesh", "Run", "call", "call_async", "override_setup"]
+__all__ = ["Mesh", "Recording", "call", "call_async", "override_setup"]
 
 P = ParamSpec("P")
 R = TypeVar("R")
 
 _START_TIMEOUT = 120
 _POLL_INTERVAL = 0.02
+_NO_BLOBS = Blobs(None)
 
 
 class Mesh:
@@ -104,21 +109,29 @@ def _disconnect_apps() -> None:
 
 
 @dataclasses.dataclass
-class Run(Generic[R]):
+class Recording(Generic[R]):
     """What a handler has done."""
 
     result: R
-    emitted: list[tuple[str, Any]]
-    """The stage's name and the decoded arguments of each follow-up, or the route and the bytes if it is not a stage."""
+    emitted: list[tuple[Any, ...]]
+    """The stage's name and the decoded arguments of each follow-up, or the route and the bytes if it is not a stage.
+    The message of an `after` block has a third element, which lists the follow-ups of the block in the same way."""
     progress: list[Any]
 
 
 class _RecordingDelivery(Delivery):
-    def __init__(self, handler: Declared[..., Any, Any], data: bytes) -> None:
-        super().__init__(data)
-        self.run: Run[Any] = Run(None, [], [])
+    def __init__(self, handler: Declared[..., Any, Any], args: tuple[object, ...], kwargs: dict[str, Any]) -> None:
+        self.results: Results[Any] | None = None
+        if name := handler._types().results_parameter:
+            args, kwargs = (), handler._signature.bind_partial(*args, **kwargs).arguments
+            self.results = kwargs.pop(name, None)
+            if not isinstance(self.results, Results):
+                raise invalid(f"invalid argument {name} for the {handler._key}: pass waybill.Results([...])")
+        super().__init__(handler._encode(args, kwargs))
+        self.recording: Recording[Any] = Recording(None, [], [])
+        self._block = contextvars.ContextVar("waybill.block", default=self.recording.emitted)
         self._handler = handler
-        self._on_progress = lambda value: self.run.progress.append(json.loads(value))
+        self._on_progress = lambda value: self.recording.progress.append(json.loads(value))
         if isinstance(handler, StageHandler):
             self.execution, self.route = "test", handler._full_name
         else:
@@ -126,36 +139,52 @@ class _RecordingDelivery(Delivery):
         _logging.add_fields()
 
     def emit(self, route: str, data: bytes | str, **options: Unpack[PublishOptions]) -> None:
+        self._block.get().append(self._describe(route, data, options))
+
+    @contextlib.contextmanager
+    def _join(self, route: str, data: bytes, options: PublishOptions) -> Iterator[None]:
+        members: list[tuple[Any, ...]] = []
+        held, entered = self._describe(route, data, options), self._block.set(members)
+        try:
+            yield
+        finally:
+            self._block.reset(entered)
+        self._block.get().append((*held, members))
+
+    def _describe(self, route: str, data: bytes | str, options: PublishOptions) -> tuple[str, Any]:
         if not self.route:
             super().emit(route, data, **options)  # raises for a job
         app, body = self._handler._app, Message(Queue(self.execution, route), data, **options).data
         stage = next((h for h in (app._handlers | app._external).values() if h._queue == f"*/{route}"), None)
-        self.run.emitted.append((stage.name, stage._decode(body)) if stage else (route, body))
+        return (stage.name, stage._decode(body)) if stage else (route, body)
 
-    def finish(self, output: bytes | Unencodable) -> Run[Any]:
+    def finish(self, output: bytes | Unencodable) -> Recording[Any]:
         if isinstance(output, Unencodable):
             raise invalid(f"the result of the {self._handler._key} cannot be encoded: {output.reason}")
-        self.run.result = self._handler._decode_result(output)
-        return self.run
+        self.recording.result = self._handler._decode_result(output)
+        return self.recording
 
 
-def call(handler: Declared[P, Any, R], /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
+def call(handler: Declared[P, Any, R], /, *args: P.args, **kwargs: P.kwargs) -> Recording[R]:
     """Run a job or stage once without a mesh, through its codec and middleware. Its exception passes through.
 
     A stage runs in the execution `test`. An `async def` handler gets a new event loop. A `def` set-up hook runs once
     per process, and an `async def` one again once its event loop has closed. `override_setup` replaces either.
+    Pass `waybill.Results([...])` for such a parameter. The blob store is not used.
     """
     if handler._is_async:
         return asyncio.run(call_async(handler, *args, **kwargs))
     if pending := _setup.begin(handler._hook):
         asyncio.run(pending)
-    delivery = _RecordingDelivery(handler, handler._encode(args, kwargs))
-    return delivery.finish(handler._run(delivery))
+    delivery = _RecordingDelivery(handler, args, kwargs)
+    return delivery.finish(handler._run(delivery, _NO_BLOBS, delivery.results))
 
 
-async def call_async(handler: Declared[P, Any, R], /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
+async def call_async(handler: Declared[P, Any, R], /, *args: P.args, **kwargs: P.kwargs) -> Recording[R]:
     """Like `call`, but an `async def` handler runs on the current event loop."""
     if pending := _setup.begin(handler._hook):
         await pending
-    delivery = _RecordingDelivery(handler, handler._encode(args, kwargs))
-    return delivery.finish(await handler._run_async(delivery) if handler._is_async else handler._run(delivery))
+    delivery = _RecordingDelivery(handler, args, kwargs)
+    if handler._is_async:
+        return delivery.finish(await handler._run_async(delivery, _NO_BLOBS, delivery.results))
+    return delivery.finish(handler._run(delivery, _NO_BLOBS, delivery.results))

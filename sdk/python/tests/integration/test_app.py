@@ -96,10 +96,15 @@ def test_worker_starts_backlog_by_priority(app, waybill_mesh):
 
 
 def test_every_way_to_enqueue_creates_the_queue(waybill_mesh):
+    def close(client, handler, *run):
+        execution = run[0] if run else "J"
+        client.publish(waybill.Queue(execution, "first"), b"")
+        client.close_execution(execution, on_end=handler.message(*run))
+
     ways = {
         "enqueue": lambda client, handler, *run: handler.enqueue(*run),
         "batch": lambda client, handler, *run: client.publish_many([handler.message(*run)]),
-        "completion": lambda client, handler, *run: client.close_execution(*run or "J", on_end=handler.message(*run)),
+        "completion": close,
     }
     for name, send in ways.items():
         app, job, stage = declare_version(name, max_priority=5)
@@ -107,6 +112,14 @@ def test_every_way_to_enqueue_creates_the_queue(waybill_mesh):
         send(app.client, stage, name)
         for queue in f"{name}.default", f"*/{name}.f":
             assert declared_options(waybill_mesh, queue) == {"max_priority": 5}
+
+
+def test_start_declares_input_and_final_stage(waybill_mesh):
+    app = waybill.App("started")
+    first, final = (app.stage(name, max_priority=5)(lambda: None) for name in ("first", "final"))
+    first.using(then=final).start()
+    for queue in "*/started.first", "*/started.final":
+        assert declared_options(waybill_mesh, queue) == {"max_priority": 5}
 
 
 def test_applications_keep_their_own_messages(waybill_mesh):
@@ -212,7 +225,7 @@ def test_call_records_follow_ups_and_progress_without_mesh(app):
     def store(order: Order) -> None:
         pass
 
-    assert testing.call(split, [ORDER]) == testing.Run(1, [("store", {"order": ORDER})], [{"done": 1}])
+    assert testing.call(split, [ORDER]) == testing.Recording(1, [("store", {"order": ORDER})], [{"done": 1}])
     assert asyncio.run(testing.call_async(split, [])).result == 0
     pytest.raises(waybill.WaybillError, store.emit, ORDER).match("no handler is running")
 

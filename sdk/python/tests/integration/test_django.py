@@ -248,6 +248,16 @@ def test_invalid_options_are_refused(options):
     pytest.raises(ImproperlyConfigured, waybill.django.Backend, "other", {"OPTIONS": {"application": "a"} | options})
 
 
+def test_large_arguments_and_return_value_use_blobs(waybill_mesh, tmp_path):
+    text, options = "x" * 2_000_000, {"application": "large", "blobs": tmp_path}
+    with override_settings(TASKS={"default": BACKEND | {"OPTIONS": options}}):
+        result = add.get_result(add.enqueue(text, "y").id)
+        assert [len(argument) for argument in result.args] == [2_000_000, 1]
+        waybill_mesh.serve(waybill.django.get_app())
+        until(lambda: result.refresh() or result.is_finished)
+        assert len(result.return_value) == 2_000_001
+
+
 def test_application_is_named_after_project(monkeypatch):
     with override_settings(TASKS={"default": BACKEND, "bulk": BACKEND}):
         pytest.raises(ImproperlyConfigured, waybill.django.get_app).match("'application'")

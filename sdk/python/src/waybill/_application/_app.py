@@ -2,21 +2,31 @@
 
 from __future__ import annotations
 
+import functools
 import os
 import weakref
-from collections.abc import Callable, Collection, Coroutine, Mapping
+from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping
 from typing import Any, TypeVar, cast, overload
 
 from typing_extensions import Unpack
 
 from waybill._application import _setup
+from waybill._application._blobs import Blobs
 from waybill._application._codec import Codec, JSONCodec
-from waybill._application._declared import Declared, Middleware, S
+from waybill._application._declared import D, Declared, Middleware, R, S
 from waybill._application._job import JobDecorator, JobHandler, JobSetupDecorator
 from waybill._application._queues import Queues
-from waybill._application._stage import StageDecorator, StageHandler, StageSetupDecorator
+from waybill._application._stage import (
+    BoundStage,
+    StageDecorator,
+    StageHandler,
+    StageSetupDecorator,
+    start_run,
+    untyped_run,
+)
 from waybill._client._client import DEFAULT_URL, SyncClient
-from waybill._client._core import BlockingWaiter, Connector
+from waybill._client._core import BlockingWaiter, Connector, Waiter
+from waybill._client._run import Run, RunOptions
 from waybill._wire import _names, _options
 from waybill._wire._auth import Auth
 from waybill._wire._concurrency import run_inline
@@ -41,6 +51,11 @@ class App:
     WAYBILL_NATS or else to nats://127.0.0.1:4222, and `auth` defaults to `Auth.from_env()`. `user` defaults to
     WAYBILL_USER. `codec` converts arguments and results, and defaults to `JSONCodec()`. `worker_name` is the `name` of
     `ConnectOptions`, whose other options apply too. WebSocket is not supported.
+
+    `blobs` is `s3://BUCKET/PREFIX`, or a directory that all producers and workers share. Encoded arguments and results
+    over 64 KiB are then stored there, and travel as references. S3 needs `pip install 'waybill[s3]'`, and uses the
+    standard AWS_* variables, including AWS_ENDPOINT_URL. While the store is unavailable, producers raise UNAVAILABLE
+    and workers snooze their messages. Waybill deletes no blob.
     """
 
     def __init__(
@@ -49,6 +64,7 @@ class App:
         *,
         url: str | None = None,
         codec: Codec | None = None,
+        blobs: str | os.PathLike[str] | None = None,
         worker_name: str | None = None,
         **options: Unpack[AppOptions],
     ) -> None:
@@ -61,6 +77,7 @@ class App:
             self._options["name"] = worker_name
         self._namespace = _names.NAMESPACE.check(options.get("namespace", "default"))
         self._codec = codec or JSONCodec()
+        self._blobs = Blobs(blobs)
         self._has_default_codec = type(self._codec) is JSONCodec
         self._handlers: dict[str, Declared[..., Any, Any]] = {}
         self._middleware: list[Middleware] = []
@@ -124,20 +141,31 @@ class App:
 
     @overload
     def stage(
-        self, name: str | None = ..., *, external: bool = ..., **options: Unpack[HandlerOptions]
+        self, name: str | None = ..., *, once: str | None = ..., external: bool = ..., **options: Unpack[HandlerOptions]
     ) -> StageDecorator: ...
     @overload
     def stage(
-        self, name: str | None = ..., *, setup: Callable[[], Coroutine[Any, Any, S]], **options: Unpack[HandlerOptions]
+        self,
+        name: str | None = ...,
+        *,
+        once: str | None = ...,
+        setup: Callable[[], Coroutine[Any, Any, S]],
+        **options: Unpack[HandlerOptions],
     ) -> StageSetupDecorator[S]: ...
     @overload
     def stage(
-        self, name: str | None = ..., *, setup: Callable[[], S], **options: Unpack[HandlerOptions]
+        self,
+        name: str | None = ...,
+        *,
+        once: str | None = ...,
+        setup: Callable[[], S],
+        **options: Unpack[HandlerOptions],
     ) -> StageSetupDecorator[S]: ...
     def stage(
         self,
         name: str | None = None,
         *,
+        once: str | None = None,
         external: bool = False,
         setup: _setup.Hook | None = None,
         **options: Unpack[HandlerOptions],
@@ -145,6 +173,10 @@ class App:
         """Declare a function as the handler of the route `APP.NAME` in every execution.
 
         `name` defaults to the function's name. The other parameters and the errors are those of `job`.
+
+        `once` names a parameter whose JSON form is a string or an integer. Each run stores only the first message with
+        each value. The stage's return value goes to its nearest join; see `StageHandler.after` and `Results`. If a join
+        or run needs a result that is too large or cannot be encoded, the message is dead-lettered.
         """
         if callable(name):
             raise invalid("the decorator has no parentheses: write @app.stage()")
@@ -152,9 +184,55 @@ class App:
         def declare(function: Callable[..., Any]) -> Any:
             stage = name or function.__name__
             queue = f"*/{self._qualify(stage, _names.ROUTE)}"
-            return self._add(StageHandler(self, function, stage, queue, options, setup), external, options)
+            handler: StageHandler[..., Any, Any] = StageHandler(self, function, stage, queue, options, setup)
+            if once is not None:
+                handler._set_once(once)
+            return self._add(handler, external, options)
 
         return declare
+
+    @overload
+    def start(
+        self,
+        inputs: Iterable[BoundStage[object]],
+        *,
+        then: StageHandler[..., Any, R] | BoundStage[R],
+        **options: Unpack[RunOptions],
+    ) -> Run[R]: ...
+    @overload
+    def start(self, inputs: Iterable[BoundStage[object]], **options: Unpack[RunOptions]) -> Run[Any]: ...
+    def start(
+        self, inputs: Iterable[BoundStage[object]], *, then: object = None, **options: Unpack[RunOptions]
+    ) -> Run[Any]:
+        """Start a run with any number of inputs from `stage.bind(...)`, in one commit, and return its handle.
+
+        `then` is the final stage. It runs after all other messages, can take their `Results`, and returns the run's
+        result. The inputs are limited to 512 KiB in total, so emit a larger fan-out from a first stage.
+
+        Raises UNAVAILABLE if nothing was started, and UNSUPPORTED if a stage is on a remote broker. After TIMEOUT the
+        run may have started, and repeating the call is safe if it sets `execution`.
+        """
+        return run_inline(start_run(self, BlockingWaiter(), inputs, then, options))
+
+    @overload
+    async def start_async(
+        self,
+        inputs: Iterable[BoundStage[object]],
+        *,
+        then: StageHandler[..., Any, R] | BoundStage[R],
+        **options: Unpack[RunOptions],
+    ) -> Run[R]: ...
+    @overload
+    async def start_async(self, inputs: Iterable[BoundStage[object]], **options: Unpack[RunOptions]) -> Run[Any]: ...
+    async def start_async(
+        self, inputs: Iterable[BoundStage[object]], *, then: object = None, **options: Unpack[RunOptions]
+    ) -> Run[Any]:
+        """The awaitable form of `start`."""
+        return await start_run(self, Waiter(), inputs, then, options)
+
+    def run(self, id: str) -> Run[Any]:
+        """Return the handle of the run with this `id`. For a typed result, use `run` of the final stage instead."""
+        return untyped_run(self, id)
 
     def use(self, middleware: M) -> M:
         """Enclose every run of a handler in a context manager, such as one from `contextlib.contextmanager`.
@@ -203,6 +281,11 @@ class App:
 
     def _job_destination(self, queue: str, function: str) -> Job:
         """Return a destination that creates its queue if necessary. Both names include the application's name."""
-        to = Job(queue, self._namespace, function)
+        return self._attach(Job(queue, self._namespace, function), queue)
+
+    def _attach(self, to: D, queue: str) -> D:
+        """Make a destination declare its queue, and use the blob store."""
         to._declaration = self._queues.for_producer(queue)
+        if self._blobs.has_store:
+            to._offload = functools.partial(self._blobs.offload, self._queues.options.get(queue, {}))
         return to

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from typing_extensions import NotRequired, TypedDict
 
+from waybill._application._blobs import refuse_reference
 from waybill._application._values import check_equal
 from waybill._wire._errors import Reject, invalid
 
@@ -67,7 +68,7 @@ class JSONCodec:
 
 def encode_exactly(codec: Codec, value: Any, annotation: Any) -> bytes:
     """Encode a value. Raises the codec's error, or ValueError with a field's path, unless it would arrive equal."""
-    data = codec.encode(value, annotation)
+    data = refuse_reference(codec.encode(value, annotation))
     check_equal(value, codec.decode(data, annotation))
     return data
 
@@ -114,8 +115,8 @@ def named_signature(function: Callable[..., object], signature: inspect.Signatur
     return signature
 
 
-def annotations_of(function: Callable[..., object], signature: inspect.Signature) -> tuple[Any, Any]:
-    """Return a `TypedDict` of a function's parameters, and its return annotation."""
+def hints_of(function: Callable[..., object], signature: inspect.Signature) -> dict[str, Any]:
+    """Return the resolved annotations of a function's parameters, and that of its result as `return`."""
     # The parameter of a set-up hook is not in the signature. Its type may be imported only under TYPE_CHECKING.
     declared = {name: p.annotation for name, p in signature.parameters.items()}
     declared["return"] = signature.return_annotation
@@ -124,10 +125,13 @@ def annotations_of(function: Callable[..., object], signature: inspect.Signature
         __type_params__=getattr(function, "__type_params__", ()),
         __wrapped__=function,  # provides the global names
     )
-    hints = typing.get_type_hints(sent, include_extras=True)
+    return typing.get_type_hints(sent, include_extras=True)
+
+
+def arguments_type(signature: inspect.Signature, hints: dict[str, Any]) -> Any:
+    """Return a `TypedDict` of a function's parameters."""
     fields = {
         name: hints.get(name, Any) if p.default is p.empty else NotRequired[hints.get(name, Any)]
         for name, p in signature.parameters.items()
     }
-    arguments = TypedDict("Arguments", fields)  # type: ignore[misc]
-    return arguments, hints.get("return", Any)
+    return TypedDict("Arguments", fields)  # type: ignore[operator]

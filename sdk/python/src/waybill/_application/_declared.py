@@ -3,26 +3,30 @@
 from __future__ import annotations
 
 import contextlib
-import contextvars
 import copy
 import dataclasses
 import functools
 import inspect
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any, Generic, ParamSpec, Protocol, TypeVar
+from typing import Any, Generic, ParamSpec, Protocol, TypeVar, cast
 
 from typing_extensions import Self, Unpack
 
 from waybill._application import _codec, _setup
+from waybill._application._blobs import Blobs
 from waybill._application._codec import Codec, JSONCodec
 from waybill._application._queues import Queues
+from waybill._application._results import Reader, Results
+from waybill._application._scope import Scope
+from waybill._application._types import Types, resolve
 from waybill._client._client import Client, SyncClient
 from waybill._client._consumer import Unencodable
-from waybill._client._core import Connector, Waiter
+from waybill._client._core import BlockingWaiter, Connector, Waiter
 from waybill._client._handle import Handle
 from waybill._wire import _options
+from waybill._wire._concurrency import run_inline
 from waybill._wire._delivery import Call, Delivery
-from waybill._wire._errors import Code, Incompatible, Reject, WaybillError, check_returned, invalid
+from waybill._wire._errors import Incompatible, Reject, check_returned, invalid
 from waybill._wire._message import Destination, Job, PublishOptions
 from waybill._wire._options import HandlerOptions
 
@@ -30,18 +34,9 @@ P = ParamSpec("P")
 C = TypeVar("C")  # what a call of the function returns, which may be a coroutine
 R = TypeVar("R")
 S = TypeVar("S")  # the result of a set-up hook
+D = TypeVar("D", bound=Destination)
 
-_DELIVERY: contextvars.ContextVar[Delivery] = contextvars.ContextVar("waybill.delivery")
-
-
-def current_delivery() -> Delivery:
-    """Return the delivery of the running job or stage, with its attempt number, progress and cancellation.
-
-    Raises UNSUPPORTED outside a handler of an `App`.
-    """
-    if (delivery := _DELIVERY.get(None)) is None:
-        raise WaybillError(Code.UNSUPPORTED, "no handler is running: in a test, call it with waybill.testing.call")
-    return delivery
+_BLOCKING, _AWAITING = BlockingWaiter(), Waiter()
 
 
 @dataclasses.dataclass
@@ -67,6 +62,7 @@ class Owner(Protocol):
     name: str
     _namespace: str
     _codec: Codec
+    _blobs: Blobs
     _has_default_codec: bool
     _connector: Connector
     _queues: Queues
@@ -75,7 +71,19 @@ class Owner(Protocol):
     _external: dict[str, Declared[..., Any, Any]]
 
     def _qualify(self, name: str) -> str: ...
+    def _attach(self, to: D, queue: str) -> D: ...
     def _job_destination(self, queue: str, function: str) -> Job: ...
+
+
+def decode_result(app: Owner, data: bytes, annotation: Any, source: str) -> Any:
+    """Decode the result of a job, stage or run. Raises INVALID_ARGS."""
+    data = data or b"null" if app._has_default_codec else data
+    try:
+        return app._codec.decode(data, annotation)
+    except Exception as error:
+        if not data:  # a stage sends None as no bytes, whatever its codec
+            return None
+        raise invalid(f"the {source} has succeeded, but its result cannot be decoded: {error}") from error
 
 
 class Declared(Generic[P, C, R]):
@@ -92,7 +100,7 @@ class Declared(Generic[P, C, R]):
         options: HandlerOptions,
         hook: _setup.Hook | None = None,
     ) -> None:
-        _options.check_known(f"a {self._kind}", options, HandlerOptions.__optional_keys__ - {"retention"})
+        _options.check_known(f"a {self._kind}", options, HandlerOptions.__optional_keys__ - {"retention", "once_field"})
         functools.update_wrapper(self, function, updated=())
         self.name = name
         """The name of the job or stage, without the application's name."""
@@ -101,7 +109,7 @@ class Declared(Generic[P, C, R]):
         self._function = function
         self._hook = hook
         self._signature = _codec.named_signature(function, _setup.sent_signature(function, hook))
-        self._resolved: list[tuple[Any, Any]] = []  # shared with the copies that `using` makes
+        self._resolved: list[Types] = []  # shared with the copies that `using` makes
         self._key = f"{self._kind} {name}"
         self._label = f"queue=/queue/{queue}" if "/" in queue else f"function={self._full_name}"  # for logs
         self._queue = queue
@@ -124,28 +132,36 @@ class Declared(Generic[P, C, R]):
 
     def handle(self, id: str) -> Handle[R]:
         """Return the `Handle` with this `id`, which may come from another process. Raises INVALID_ARGS if malformed."""
-        return Handle(id, self._app._connector, self._decode_result)
+        return Handle(id, self._app._connector, self._read_result)
 
-    async def _enqueue(self, waiter: Waiter, to: Destination, data: bytes) -> Handle[R]:
-        receipt = await Client(self._app._connector, waiter).publish(to, data, **self._publish_options)
+    async def _enqueue(self, waiter: Waiter, to: Destination, data: bytes, options: PublishOptions) -> Handle[R]:
+        receipt = await Client(self._app._connector, waiter).publish(to, data, **options)
         return self.handle(receipt.handle.id)
 
-    def _annotations(self) -> tuple[Any, Any]:
+    def _types(self) -> Types:
         if not self._resolved:  # an annotation can name a class that is defined after the function
-            self._resolved.append(_codec.annotations_of(self._function, self._signature))
+            self._resolved.append(resolve(self._function, self._signature, is_stage=self._kind == "stage"))
         return self._resolved[0]
+
+    def _annotations(self) -> tuple[Any, Any]:
+        """Return the codec's annotations for the arguments and the result."""
+        types = self._types()
+        return types.arguments, types.result
 
     def _prepare(self) -> None:
         """Resolve the annotations and build their validators, which would otherwise use the first run's timeout."""
-        for annotation in self._annotations():
+        for annotation in (*self._annotations(), self._types().member_result):
             if isinstance(codec := self._app._codec, JSONCodec):
                 with contextlib.suppress(Exception):  # each run reports a type that the codec does not support
                     codec._converter(annotation)
 
+    def _bind(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> dict[str, Any]:
+        return self._types().sent.bind(*args, **kwargs).arguments
+
     def _encode(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> bytes:
         codec, annotation = self._app._codec, self._annotations()[0]
         try:
-            return _codec.encode_exactly(codec, self._signature.bind(*args, **kwargs).arguments, annotation)
+            return _codec.encode_exactly(codec, self._bind(args, kwargs), annotation)
         except Exception as error:
             raise invalid(f"invalid arguments for the {self._key}; nothing was sent: {error}") from error
 
@@ -155,48 +171,57 @@ class Declared(Generic[P, C, R]):
             return _codec.decode_json_arguments(codec, data, annotation)
         return codec.decode(data, annotation)
 
-    def _decode_result(self, data: bytes) -> Any:
-        data = data or b"null" if self._app._has_default_codec else data
-        try:
-            return self._app._codec.decode(data, self._annotations()[1])
-        except Exception as error:
-            raise invalid(f"the {self._key} has succeeded, but its result cannot be decoded: {error}") from error
+    async def _read_result(self, data: bytes, waiter: Waiter) -> R:
+        return self._decode_result(await self._app._blobs.resolve(data, waiter))
+
+    def _decode_result(self, data: bytes) -> R:
+        return cast(R, decode_result(self._app, data, self._annotations()[1], self._key))
 
     @contextlib.contextmanager
-    def _invoke(self, argument: Delivery | Call) -> Iterator[Invocation]:
-        delivery = argument if isinstance(argument, Delivery) else argument.job
-        assert delivery is not None  # the worker refuses direct calls
-        self._annotations()  # an annotation that cannot be resolved is not the message's fault
+    def _invoke(self, scope: Scope, data: bytes, results: Results[Any] | None) -> Iterator[Invocation]:
+        app, types = self._app, self._types()  # an annotation that cannot be resolved is not the message's fault
         try:
-            arguments = {**self._decode(delivery.data)}
+            arguments = {**self._decode(data)}
         except Reject as error:
             raise Reject(f"malformed arguments for the {self._key}: {error}") from None
         except Exception as error:
             raise Incompatible(f"incompatible arguments for the {self._key}: {error}") from None
-        invocation, entered = Invocation(self.name, arguments, delivery), _DELIVERY.set(delivery)
-        try:
-            with contextlib.ExitStack() as stack:
-                for middleware in self._app._middleware:
-                    stack.enter_context(middleware(invocation))
-                yield invocation
-        finally:
-            _DELIVERY.reset(entered)
+        if types.results_parameter:
+            if results is None:
+                results = Reader(scope, app._connector, app._codec, app.name, types.member_result).results()
+            arguments[types.results_parameter] = results
+        invocation = Invocation(self.name, arguments, scope.delivery)
+        with contextlib.ExitStack() as stack:
+            for middleware in app._middleware:
+                stack.enter_context(middleware(invocation))
+            yield invocation
 
-    def _run(self, argument: Delivery | Call) -> bytes | Unencodable:
+    def _run(
+        self, argument: Delivery | Call, blobs: Blobs | None = None, results: Results[Any] | None = None
+    ) -> bytes | Unencodable:
+        """Run a `def` handler. A test can replace the application's blobs and the mesh's results."""
         function: Callable[..., object] = self._function
-        with self._invoke(argument) as invocation:
-            result = function(*_setup.arguments(self._hook), **invocation.arguments)
-            if inspect.iscoroutine(result):
-                result.close()
-                raise Reject(f"the {self._key} has returned a coroutine: declare it, or its decorator, with async def")
-            invocation.result = check_returned(result)
-        return self._encode_result(invocation.result)
+        with Scope(argument, blobs or self._app._blobs) as scope:
+            data = run_inline(scope.resolve(scope.delivery.data, _BLOCKING))
+            with self._invoke(scope, data, results) as invocation:
+                result = function(*_setup.arguments(self._hook), **invocation.arguments)
+                if inspect.iscoroutine(result):
+                    result.close()
+                    remedy = "declare it, or its decorator, with async def"
+                    raise Reject(f"the {self._key} has returned a coroutine: {remedy}")
+                invocation.result = check_returned(result)
+            return run_inline(scope.finish(self._encode_result(invocation.result), _BLOCKING))
 
-    async def _run_async(self, argument: Delivery | Call) -> bytes | Unencodable:
+    async def _run_async(
+        self, argument: Delivery | Call, blobs: Blobs | None = None, results: Results[Any] | None = None
+    ) -> bytes | Unencodable:
         function: Callable[..., Any] = self._function
-        with self._invoke(argument) as invocation:
-            invocation.result = check_returned(await function(*_setup.arguments(self._hook), **invocation.arguments))
-        return self._encode_result(invocation.result)
+        with Scope(argument, blobs or self._app._blobs) as scope:
+            data = await scope.resolve(scope.delivery.data, _AWAITING)
+            with self._invoke(scope, data, results) as invocation:
+                result = await function(*_setup.arguments(self._hook), **invocation.arguments)
+                invocation.result = check_returned(result)
+            return await scope.finish(self._encode_result(invocation.result), _AWAITING)
 
     def _encode_result(self, result: object) -> bytes | Unencodable:
         if result is None and self._app._has_default_codec and self._annotations()[1] in (type(None), Any):

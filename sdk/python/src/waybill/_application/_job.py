@@ -26,11 +26,13 @@ class JobHandler(Declared[P, C, R]):
 
         It creates a missing queue with the declared options, and never changes an existing one.
         """
-        return run_inline(self._enqueue(BlockingWaiter(), self._to(), self._encode(args, kwargs)))
+        return run_inline(
+            self._enqueue(BlockingWaiter(), self._to(), self._encode(args, kwargs), self._publish_options)
+        )
 
     async def enqueue_async(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
         """The awaitable form of `enqueue`."""
-        return await self._enqueue(Waiter(), self._to(), self._encode(args, kwargs))
+        return await self._enqueue(Waiter(), self._to(), self._encode(args, kwargs), self._publish_options)
 
     def enqueue_tx(self, cursor: Executor, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R] | None:
         """Insert a job with `publish_tx`, which returns no handle if it may be a duplicate.

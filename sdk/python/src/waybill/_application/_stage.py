@@ -2,15 +2,45 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, Protocol, overload
+from collections.abc import Callable, Coroutine, Iterable, Mapping
+from contextlib import AbstractContextManager
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, cast, overload
 
-from waybill._application._declared import C, Declared, P, R, S, current_delivery
+from typing_extensions import Self, Unpack
+
+from waybill._application._blobs import fields_of
+from waybill._application._declared import C, Declared, Owner, P, R, S, decode_result
+from waybill._application._results import Results
+from waybill._application._scope import current_scope
 from waybill._client._client import SyncClient
+from waybill._client._consumer import Unencodable
 from waybill._client._core import BlockingWaiter, Waiter
 from waybill._client._handle import Handle
+from waybill._client._run import Run, RunOptions, new_id
+from waybill._wire import _options
 from waybill._wire._concurrency import run_inline
-from waybill._wire._message import Message, Queue
+from waybill._wire._errors import invalid
+from waybill._wire._message import Message, PublishOptions, Queue
+
+A = TypeVar("A")
+B = TypeVar("B")
+F = TypeVar("F")  # the result of a final stage
+Q = ParamSpec("Q")
+T_co = TypeVar("T_co", covariant=True)
+
+_START_OPTIONS = RunOptions.__optional_keys__ | {"then"}
+_NOT_FOR_HELD_MESSAGES = "delay", "deliver_at", "ttl", "expires_at", "dedup_id", "unique_key", "once_key"
+
+
+class StartOptions(RunOptions, PublishOptions, total=False):
+    """The options of a run, and those of its input message."""
+
+
+class _Takes(Protocol[T_co]):
+    """Matches a stage by its parameters, so that a type checker can omit `Results` if it is among the first three."""
+
+    @property
+    def emit(self) -> T_co: ...
 
 
 class StageHandler(Declared[P, C, R]):
@@ -18,29 +48,237 @@ class StageHandler(Declared[P, C, R]):
 
     _kind = "stage"
 
+    @overload
+    def using(self, **options: Unpack[PublishOptions]) -> Self: ...
+    @overload
+    def using(
+        self, *, then: StageHandler[..., Any, F] | BoundStage[F], **options: Unpack[StartOptions]
+    ) -> Starter[P, F]: ...
+    @overload
+    def using(self, *, then: None = None, **options: Unpack[StartOptions]) -> Starter[P, R]: ...
+    def using(self, **options: Any) -> Any:
+        """Return a copy whose messages have these `PublishOptions`, such as `delay` or `unique_key`.
+
+        With `then` or one of the `RunOptions`, it returns a `Starter` instead. `then` is the final stage, which runs
+        after all other messages of the run. If it has other parameters than `Results`, pass `stage.bind(...)`.
+        """
+        _options.check_known("using", options, StartOptions.__optional_keys__ | {"then"})
+        of_start = {name: options.pop(name) for name in _START_OPTIONS & options.keys()}
+        stage = super().using(**options)
+        return Starter(stage, of_start.pop("then", None), cast(RunOptions, of_start)) if of_start else stage
+
+    def start(self, /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
+        """Start a run with one message for this stage, whose result is that of the run. See `using` and `App.start`."""
+        return self.using(then=None).start(*args, **kwargs)
+
+    async def start_async(self, /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
+        """The awaitable form of `start`."""
+        return await self.using(then=None).start_async(*args, **kwargs)
+
+    def run(self, id: str) -> Run[R]:
+        """Return the handle of the run with this `id`, whose result is one of this stage. It sends no request."""
+        return Run(id, self._app.name, self._app._connector, self._read_result)
+
     def emit(self, /, *args: P.args, **kwargs: P.kwargs) -> None:
         """Send a message to this stage from a running stage, if and only if that succeeds. See `Delivery.emit`."""
-        current_delivery().emit(self._full_name, self._encode(args, kwargs), **self._publish_options)
+        scope, bound = current_scope(), self._bind_unheld(args, kwargs)
+        scope.delivery.emit(self._full_name, scope.offload(bound._data, self._queue_options), **bound._options)
+
+    @overload
+    def after(
+        self: _Takes[Callable[Concatenate[A, Results[Any], Q], None]], a: A, /, *args: Q.args, **kwargs: Q.kwargs
+    ) -> AbstractContextManager[None]: ...
+    @overload
+    def after(
+        self: _Takes[Callable[Concatenate[A, B, Results[Any], Q], None]],
+        a: A,
+        b: B,
+        /,
+        *args: Q.args,
+        **kwargs: Q.kwargs,
+    ) -> AbstractContextManager[None]: ...
+    @overload
+    def after(
+        self: _Takes[Callable[Concatenate[Results[Any], Q], None]], /, *args: Q.args, **kwargs: Q.kwargs
+    ) -> AbstractContextManager[None]: ...
+    @overload
+    def after(self, /, *args: P.args, **kwargs: P.kwargs) -> AbstractContextManager[None]: ...
+    @overload
+    def after(self, /, **kwargs: object) -> AbstractContextManager[None]: ...
+    def after(self, /, *args: Any, **kwargs: Any) -> AbstractContextManager[None]:
+        """Emit a message that runs once the messages emitted in a `with` block, and their descendants, have finished.
+
+        Omit the stage's `Results` parameter, which receives their results. Blocks can be nested, and an empty one runs
+        its message at once. A block includes the tasks that it starts, and threads that copy its context. An exception
+        that leaves the block drops the message and all that the block has emitted.
+
+        If more than two parameters precede `Results`, type checkers accept only keyword arguments.
+
+        Raises the errors of `emit`, and INVALID_ARGS if the message has a delay, an expiry, a `dedup_id` or a key.
+        """
+        scope, bound = current_scope(), self._bind_message(args, kwargs)
+        bound._check_held()
+        data = scope.offload(bound._data, self._queue_options)
+        return scope.require(self.name, scope.delivery._join(self._full_name, data, bound._options))
+
+    @overload
+    def bind(
+        self: _Takes[Callable[Concatenate[A, Results[Any], Q], None]], a: A, /, *args: Q.args, **kwargs: Q.kwargs
+    ) -> BoundStage[R]: ...
+    @overload
+    def bind(
+        self: _Takes[Callable[Concatenate[A, B, Results[Any], Q], None]],
+        a: A,
+        b: B,
+        /,
+        *args: Q.args,
+        **kwargs: Q.kwargs,
+    ) -> BoundStage[R]: ...
+    @overload
+    def bind(
+        self: _Takes[Callable[Concatenate[Results[Any], Q], None]], /, *args: Q.args, **kwargs: Q.kwargs
+    ) -> BoundStage[R]: ...
+    @overload
+    def bind(self, /, *args: P.args, **kwargs: P.kwargs) -> BoundStage[R]: ...
+    @overload
+    def bind(self, /, **kwargs: object) -> BoundStage[R]: ...
+    def bind(self, /, *args: Any, **kwargs: Any) -> BoundStage[R]:
+        """Return this stage with its arguments except `Results`, for `then` or `App.start`. Raises INVALID_ARGS."""
+        return self._bind_message(args, kwargs)
 
     def enqueue(self, execution: str, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
         """Store a message for this stage of an execution, and return its handle. See `JobHandler.enqueue`."""
-        return run_inline(self._enqueue(BlockingWaiter(), self._to(execution), self._encode(args, kwargs)))
+        bound = self._bind_unheld(args, kwargs)
+        return run_inline(self._enqueue(BlockingWaiter(), self._to(execution), bound._data, bound._options))
 
     async def enqueue_async(self, execution: str, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
         """The awaitable form of `enqueue`."""
-        return await self._enqueue(Waiter(), self._to(execution), self._encode(args, kwargs))
+        bound = self._bind_unheld(args, kwargs)
+        return await self._enqueue(Waiter(), self._to(execution), bound._data, bound._options)
 
     def message(self, execution: str, /, *args: P.args, **kwargs: P.kwargs) -> Message:
         """Return a message for `publish_many` or `close_execution`."""
-        return Message(self._to(execution), self._encode(args, kwargs), **self._publish_options)
+        return self._bind_unheld(args, kwargs)._message(execution)
 
     def _to(self, execution: str) -> Queue:
-        to = Queue(execution, self._full_name)
-        to._declaration = self._app._queues.for_producer(self._queue)
-        return to
+        return self._app._attach(Queue(execution, self._full_name), self._queue)
+
+    def _set_once(self, parameter: str) -> None:
+        if _options.text("once", parameter) not in self._signature.parameters:
+            raise invalid(f"invalid once {parameter!r:.80}: name a parameter of the {self._key}")
+        self._queue_options["once_field"] = parameter
+
+    def _bind(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> dict[str, Any]:
+        arguments = super()._bind(args, kwargs)
+        if once := self._queue_options.get("once_field"):
+            arguments.setdefault(once, self._signature.parameters[once].default)
+        return arguments
+
+    def _bind_message(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> BoundStage[R]:
+        data, options = self._encode(args, kwargs), self._publish_options
+        if (once := self._queue_options.get("once_field")) and options.get("once_key") is None:
+            fields = fields_of(data)  # the mesh and other SDKs see the JSON form of a value such as a UUID
+            key = fields[once] if once in fields else self._bind(args, kwargs)[once]
+            if type(key) not in (str, int):
+                raise invalid(f"invalid once argument {once} of the {self._key}: pass a string or an integer")
+            options = {**options, "once_key": str(key)}
+        return BoundStage(self, data, options)
+
+    def _bind_unheld(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> BoundStage[R]:
+        self._refuse_results()
+        return self._bind_message(args, kwargs)
+
+    def _refuse_results(self) -> None:
+        if self._types().results_parameter:
+            remedy = f"use `with {self.name}.after(...)`, or start the run with then={self.name}"
+            raise invalid(f"the {self._key} takes Results, which only a join has; nothing was sent: {remedy}")
+
+    def _decode(self, data: bytes) -> Any:
+        if not data and not self._types().sent.parameters:  # the CLI sends a final stage without a payload
+            return {}
+        return super()._decode(data)
+
+    def _encode_result(self, result: object) -> bytes | Unencodable:
+        if result is None and not self._app._has_default_codec:
+            return b""  # a join would collect the codec's form of None
+        return super()._encode_result(result)
 
     def _subscribe(self, client: SyncClient, handler: Callable[[Any], Any], concurrency: int) -> None:
         client.work_all(self._full_name, handler, concurrency=concurrency)
+
+
+class BoundStage(Generic[T_co]):
+    """A stage with its encoded arguments, from `StageHandler.bind`."""
+
+    def __init__(self, stage: StageHandler[..., Any, T_co], data: bytes, options: PublishOptions) -> None:
+        self._stage = stage
+        self._data = data
+        self._options = options
+
+    def _message(self, execution: str) -> Message:
+        return Message(self._stage._to(execution), self._data, **self._options)
+
+    def _check_held(self) -> None:
+        for option in _NOT_FOR_HELD_MESSAGES:
+            if self._options.get(option) is not None:
+                raise invalid(f"the {self._stage._key} cannot wait for a join with a {option}: remove that option")
+
+
+class Starter(Generic[P, R]):
+    """A first stage with the options of its runs, from `StageHandler.using`. It can start any number of runs."""
+
+    def __init__(self, stage: StageHandler[P, Any, Any], then: object, options: RunOptions) -> None:
+        self._stage = stage
+        self._then = then
+        self._options = options
+
+    def start(self, /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
+        """Start a run with one message for the stage. See `App.start`."""
+        return run_inline(self._start(BlockingWaiter(), args, kwargs))
+
+    async def start_async(self, /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
+        """The awaitable form of `start`."""
+        return await self._start(Waiter(), args, kwargs)
+
+    async def _start(self, waiter: Waiter, args: tuple[object, ...], kwargs: Mapping[str, object]) -> Run[R]:
+        inputs = [self._stage._bind_unheld(args, kwargs)]
+        return await start_run(self._stage._app, waiter, inputs, self._then, self._options)
+
+
+def untyped_run(app: Owner, id: str) -> Run[Any]:
+    """Return a handle that decodes the run's result without an annotation."""
+
+    async def read(data: bytes, waiter: Waiter) -> Any:
+        return decode_result(app, await app._blobs.resolve(data, waiter), Any, "run")
+
+    return Run(id, app.name, app._connector, read)
+
+
+async def start_run(
+    app: Owner, waiter: Waiter, inputs: Iterable[BoundStage[object]], then: object, options: RunOptions
+) -> Run[Any]:
+    """Validate and start a run."""
+    if not isinstance(inputs, Iterable):
+        raise invalid(f"invalid inputs of type {type(inputs).__name__}: pass a list of stage.bind(...)")
+    stages = [_check_bound("input", bound) for bound in inputs]
+    for bound in stages:
+        bound._stage._refuse_results()
+    final = None
+    if then is not None:
+        final = _check_bound("then", then._bind_message((), {}) if isinstance(then, StageHandler) else then)
+        final._check_held()
+    run = untyped_run(app, new_id(app.name, options.get("execution")))
+    if final or len(stages) == 1:
+        run._read = (final or stages[0])._stage._read_result
+    messages = [bound._message(run.id) for bound in stages]
+    await run._start(waiter, messages, final._message(run.id) if final else None, options)
+    return run
+
+
+def _check_bound(what: str, value: object) -> BoundStage[Any]:
+    if not isinstance(value, BoundStage):
+        raise invalid(f"invalid {what} of type {type(value).__name__}: pass stage.bind(...)")
+    return value
 
 
 class StageDecorator(Protocol):

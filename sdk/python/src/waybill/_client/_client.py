@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import functools
 import math
 import threading
@@ -15,7 +16,8 @@ from waybill._client._consumer import Consumer
 from waybill._client._core import BlockingWaiter, Connector, Core, Waiter
 from waybill._client._execution import ExecutionStatus
 from waybill._client._executor import BoundHandler
-from waybill._client._handle import Handle
+from waybill._client._handle import Handle, read_bytes
+from waybill._client._offload import MAX_INLINE_COMPLETION_BYTES, offload
 from waybill._client._publisher import Batch, Outgoing
 from waybill._client._receipt import BatchError, Receipt
 from waybill._wire import _names, _options
@@ -90,13 +92,14 @@ class Client:
         or 25 on a cluster). It is stored only once. UNAVAILABLE means that it was not stored. TIMEOUT, like a
         cancellation, means that it may have been stored; publishing it again is safe if it has a `dedup_id`.
         """
-        item = Outgoing(Message(to, data, **options))
+        message = Message(to, data, **options)
+        item = Outgoing(await offload(message, self._waiter) if to._offload else message)
         if to._declaration and not to._function:  # a stage's queue would be created without its options
             await self._declare(to)
         await self._publish([item], timeout)
         if to._declaration and _is_not_found(item):
             await self._declare(to)
-            item = Outgoing(Message(to, data, **options))
+            item = Outgoing(Message(to, item.message.data, **options))
             await self._publish([item], timeout)
         if isinstance(result := self._result_of(item), Receipt):
             return result
@@ -113,7 +116,7 @@ class Client:
         for message in messages:
             if not isinstance(message, Message):
                 raise invalid(f"invalid message of type {type(message).__name__}: use waybill.Message")
-            items.append(Outgoing(message))
+            items.append(Outgoing(await offload(message, self._waiter) if message.to._offload else message))
         for item in items:
             if item.message.to._declaration:  # publishing a part again after NOT_FOUND could change the order
                 await self._declare(item.message.to)
@@ -162,7 +165,7 @@ class Client:
 
     def message(self, handle: str) -> Handle[bytes]:
         """Return the `Handle` with this `id`, which may come from another process. Raises INVALID_ARGS if malformed."""
-        return Handle(handle, self._connector, bytes)
+        return Handle(handle, self._connector, read_bytes)
 
     async def enqueue(
         self,
@@ -279,22 +282,15 @@ class Client:
         body, core = payload(data), await self._open()
         check_seconds("timeout", timeout)
         span, headers = core.tracing.start_call(method)
-        failure = None
-        try:
+        with _tracing.ending(span):
             return await self._waiter.result(
                 core.submit(lambda: _function.call(core.connection, namespace, function, body, headers, timeout))
             )
-        except BaseException as error:
-            failure = error
-            raise
-        finally:
-            if span:
-                _tracing.end_request(span, failure)
 
     async def execution_status(self, execution: str) -> ExecutionStatus:
         """Return the current status of an execution.
 
-        Raises NOT_FOUND if the execution has never had a message and is not closed, or its summary has expired.
+        Raises NOT_FOUND if the execution has neither been started nor had a message, or its summary has expired.
         """
         return await self._request_execution("status", execution, {})
 
@@ -306,10 +302,13 @@ class Client:
         `on_success` is published once all other messages have succeeded. `on_end` is also published if the execution
         fails and, if it is a job, if the execution is cancelled. Set at most one, to a route of the execution or a job.
 
-        The call is idempotent and does not wait. Raises CONFLICT if the execution was closed without that message.
+        The call is idempotent and does not wait. Raises CONFLICT if the execution was closed without that message, and
+        NOT_FOUND if it has never had a message or its summary has expired.
         """
         body = _execution.close_request(_names.EXECUTION.check(execution), on_success, on_end)
         if completion := on_success or on_end:
+            completion = await offload(completion, self._waiter, MAX_INLINE_COMPLETION_BYTES)
+            body["completion"]["data"] = base64.b64encode(completion.data).decode()
             await self._declare(completion.to, again=True)
         return await self._request_execution("close", execution, body)
 

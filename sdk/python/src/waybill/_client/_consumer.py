@@ -206,6 +206,7 @@ class Attempt(DeliveryRun):
             self._thread_id = threading.get_ident()
         consumer = self.consumer
         self.delivery._on_progress = self._set_progress
+        self.delivery._timeout, self.delivery._keeps_result = self.timeout, bool(self._flags & FLAG_KEEPS_RESULTS)
         if self.delivery.route:
             max_payload = consumer.runtime.connection.max_payload
             self._follow_ups = self.delivery._follow_ups = FollowUps(self.delivery.execution, self.token, max_payload)

@@ -10,6 +10,7 @@ import os
 import socket
 import sys
 import threading
+import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from pathlib import Path
 from typing import Any, TypeVar
@@ -168,7 +169,7 @@ class Connector:
         self._settings = settings
         self._cores: dict[int, Core] = {}  # those of ancestors stay referenced, so that no finalizer touches them
         self._locks: dict[int, threading.Lock] = {}  # a child cannot use a lock that was held during the fork
-        self._is_closed = False
+        self.is_closed = False
 
     async def open(self, waiter: Waiter) -> Core:
         """Return the core of this process. After an error of `connect`, the next call connects again."""
@@ -179,7 +180,7 @@ class Connector:
         with self._locks.setdefault(pid, threading.Lock()):
             core = self._cores.get(pid)
             if core is None or (core.opened.done() and not core.is_open):
-                if self._is_closed:
+                if self.is_closed:
                     raise closed()
                 core = self._cores[pid] = Core(*self._settings())
         await waiter.result(core.opened)
@@ -191,7 +192,7 @@ class Connector:
 
     def begin_close(self) -> Core | None:
         """Refuse to connect, and start the shutdown of this process's core, which it returns."""
-        self._is_closed = True
+        self.is_closed = True
         if core := self._cores.get(os.getpid()):
             core.begin_close()
         return core
@@ -212,6 +213,9 @@ class Waiter:
 
     async def result(self, future: concurrent.futures.Future[T]) -> T:
         return await asyncio.wrap_future(future)
+
+    async def sleep(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
 
     def publish(self, core: Core, batch: Batch) -> Awaitable[None]:
         """Submit a batch. Awaiting the result waits until all of its messages have a result."""
@@ -235,6 +239,9 @@ class BlockingWaiter(Waiter):
             return future.result()
         finally:
             future.cancel()  # takes effect only after an interruption such as Ctrl-C
+
+    async def sleep(self, seconds: float) -> None:
+        time.sleep(seconds)  # noqa: ASYNC251 - it has no event loop
 
     async def publish(self, core: Core, batch: Batch) -> None:
         done = threading.Lock()

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import contextvars
-import copy
+import dataclasses
 import threading
+from collections.abc import Iterator
 
 from waybill._client import _tracing
 from waybill._client._publisher import Outgoing
@@ -14,8 +16,10 @@ from waybill._wire._message import Message, PublishOptions, Queue
 
 _MAX_COMMIT_BYTES = 4 << 20
 _MESSAGE_OVERHEAD, _HEADER_OVERHEAD = 128, 16
+_JOIN_HEADER_BYTES = _HEADER_OVERHEAD + len("Waybill-After") + 5  # a frame has fewer than 100,000 joins
 
 _CURRENT: contextvars.ContextVar[FollowUps] = contextvars.ContextVar("waybill.follow_ups")
+_JOIN: contextvars.ContextVar[tuple[FollowUps, _FollowUp]] = contextvars.ContextVar("waybill.join")
 _LOCK = threading.RLock()  # a handler can emit from several threads, and the garbage collector can call `end`
 
 
@@ -24,17 +28,47 @@ def acknowledgment_limit(max_payload: int) -> int:
     return min(max_payload, _MAX_COMMIT_BYTES) // 16 * 15
 
 
+def handler_ended() -> WaybillError:
+    return invalid("the handler has ended, so the message was not emitted: emit before the handler returns")
+
+
+@dataclasses.dataclass(slots=True)
+class _FollowUp:
+    route: str
+    headers: dict[str, str]
+    data: bytes
+    size: int
+    join: _FollowUp | None
+    """The held message of the innermost enclosing block."""
+    is_held: bool
+    is_dropped: bool = False
+
+
+def _encode(items: list[_FollowUp]) -> bytes:
+    """Return a frame of follow-ups. Joins are numbered only now, because a dropped one must leave no gap."""
+    numbers: dict[int, str] = {}
+    parts = [VERSION]
+    for item in items:
+        if item.join:
+            item.headers["Waybill-Join"] = numbers[id(item.join)]
+        if item.is_held:
+            item.headers["Waybill-After"] = numbers[id(item)] = str(len(numbers) + 1)
+        parts.append(encode_follow_up(item.route, item.headers, item.data))
+    return b"".join(parts)
+
+
 class FollowUps:
     """Buffers the follow-ups of one attempt. Create and end it in the handler's own context."""
 
-    __slots__ = ("_entered", "_execution", "_items", "_limit", "_size", "_token")
+    __slots__ = ("_adopted", "_entered", "_execution", "_items", "_limit", "_size", "_token")
 
     def __init__(self, execution: str, token: bytes, max_payload: int) -> None:
         self._execution = execution
         self._token = token
         self._limit = acknowledgment_limit(max_payload)
         self._size = 0
-        self._items: list[bytes] | None = []  # None once the handler has ended
+        self._adopted = b""
+        self._items: list[_FollowUp] | None = []  # None once the handler has ended
         self.enter()
 
     def __getstate__(self) -> tuple[None, dict[str, object]]:
@@ -44,47 +78,82 @@ class FollowUps:
         """Make this the buffer of the current context. A copy in a handler process must do so itself."""
         self._entered = _CURRENT.set(self)
 
-    def take(self) -> FollowUps | None:
-        """Refuse further follow-ups, and return a copy with the accepted ones, or None if there are none."""
+    def take(self) -> bytes:
+        """Refuse further follow-ups, and return the frame of the accepted ones, which is empty if there are none."""
         with _LOCK:
-            taken, self._items = copy.copy(self) if self._items else None, None
-        return taken
+            items, self._items = self._items, None
+        return _encode(items) if items else self._adopted
 
-    def adopt(self, taken: FollowUps) -> None:
-        """Replace the follow-ups with those from a handler process."""
-        self._items = taken._items
+    def adopt(self, frame: bytes) -> None:
+        """Use the follow-ups from a handler process."""
+        self._adopted = frame
 
     def add(self, route: str, data: bytes | str, options: PublishOptions, payload_limit: int) -> None:
+        self._add(route, data, options, payload_limit, is_held=False)
+
+    @contextlib.contextmanager
+    def join(self, route: str, data: bytes, options: PublishOptions, payload_limit: int) -> Iterator[None]:
+        """Add a held message. Its members are the follow-ups of the block, and of the tasks that the block starts."""
+        held = self._add(route, data, options, payload_limit, is_held=True)
+        entered = _JOIN.set((self, held))
+        try:
+            yield
+        except BaseException:
+            self._drop(held)
+            raise
+        finally:
+            _JOIN.reset(entered)
+
+    def _drop(self, held: _FollowUp) -> None:
+        with _LOCK:
+            if self._items is None:
+                return
+            held.is_dropped = True
+            for item in self._items:  # a held message precedes its members
+                if item.join and item.join.is_dropped:
+                    item.is_dropped = True
+            self._items = [item for item in self._items if not item.is_dropped]
+            self._size = sum(item.size for item in self._items)
+
+    def _add(
+        self, route: str, data: bytes | str, options: PublishOptions, payload_limit: int, *, is_held: bool
+    ) -> _FollowUp:
         message = Message(Queue(self._execution, route), data, **options)
         if len(message.data) > payload_limit:
             raise WaybillError(
                 Code.PAYLOAD_TOO_LARGE,
                 f"the payload of {len(message.data)} bytes exceeds the limit of {payload_limit} and was not emitted: "
-                "store it elsewhere and emit a reference",
+                "configure a blob store, or emit a reference",
             )
         route, headers = message.to.name.rpartition("/")[2], _tracing.propagate(message._headers)
         size = _MESSAGE_OVERHEAD + len(self._execution) + len(route) + len(message.data)
         size += sum(_HEADER_OVERHEAD + len(name) + len(value.encode()) for name, value in headers.items())
-        item = encode_follow_up(route, headers, message.data)
+        block = _JOIN.get(None)
+        join = block[1] if block and block[0] is self else None
+        size += _JOIN_HEADER_BYTES * (is_held + bool(join))
+        item = _FollowUp(route, headers, message.data, size, join, is_held)
         with _LOCK:
             if self._items is None:
-                raise invalid("the handler has ended, so the message was not emitted: emit before the handler returns")
+                raise handler_ended()
+            if join and join.is_dropped:
+                raise invalid("an exception has dropped the enclosing join, so the message was not emitted")
             if self._size + size > self._limit:
                 raise WaybillError(
                     Code.PAYLOAD_TOO_LARGE,
                     f"follow-up {len(self._items) + 1} exceeds the limit of {self._limit} bytes for one handler and "
-                    "was not emitted: emit a part, and a continuation message for the rest",
+                    "was not emitted: emit a part and a continuation message for the rest, or configure a blob store "
+                    "for payloads over 64 KiB",
                 )
             self._size += size
             self._items.append(item)
+        return item
 
     def end(self) -> Outcome:
         """Refuse further follow-ups, and return the acknowledgment that carries the accepted ones."""
-        with _LOCK:
-            items, self._items = self._items, None
+        frame = self.take()
         if _CURRENT.get(None) is self:  # the garbage collector ends an abandoned coroutine in another context
             _CURRENT.reset(self._entered)
-        return Outcome(ACKNOWLEDGED.name, follow_ups=VERSION + b"".join(items)) if items else ACKNOWLEDGED
+        return Outcome(ACKNOWLEDGED.name, follow_ups=frame) if frame else ACKNOWLEDGED
 
 
 def link_to_parent(item: Outgoing) -> None:

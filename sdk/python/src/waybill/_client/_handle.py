@@ -7,7 +7,7 @@ import base64
 import dataclasses
 import math
 import re
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from datetime import datetime
 from time import monotonic
 from typing import Any, Generic, Literal, TypeVar
@@ -96,7 +96,7 @@ class Handle(Generic[T_co]):
     finished and its result is not kept (see the queue option `result_ttl`).
     """
 
-    def __init__(self, id: str, connector: Connector, decode: Callable[[bytes], T_co]) -> None:
+    def __init__(self, id: str, connector: Connector, read: Callable[[bytes, Waiter], Awaitable[T_co]]) -> None:
         if not isinstance(id, str) or not _HANDLE.fullmatch(id):
             raise invalid(
                 f"invalid handle {id!r:.80}: use the id of a publish's handle, which is job.QUEUE.MESSAGE_ID or "
@@ -104,7 +104,7 @@ class Handle(Generic[T_co]):
             )
         self.id = id
         self._connector = connector
-        self._decode = decode
+        self._read = read
 
     def __str__(self) -> str:
         return self.id
@@ -154,11 +154,17 @@ class Handle(Generic[T_co]):
 
     async def _result(self, waiter: Waiter, timeout: float | None) -> T_co:
         limit = math.inf if timeout is None else check_seconds("timeout", timeout, minimum=0)
-        return self._decode(_output(await self._run(waiter, lambda core: _wait(core.connection, self.id, limit))))
+        status = await self._run(waiter, lambda core: _wait(core.connection, self.id, limit))
+        return await self._read(_output(status), waiter)
 
     async def _run(self, waiter: Waiter, start: Callable[[Core], Coroutine[Any, Any, T]]) -> T:
         core = await self._connector.open(waiter)
         return await waiter.result(core.submit(lambda: start(core)))
+
+
+async def read_bytes(data: bytes, waiter: Waiter) -> bytes:
+    """Return a result unchanged, for the handles of the plain client."""
+    return data
 
 
 async def request(

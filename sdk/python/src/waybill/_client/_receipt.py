@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from waybill._client._core import Connector
-from waybill._client._handle import Handle
+from waybill._client._handle import Handle, read_bytes
 from waybill._wire._errors import Code, WaybillError, invalid
 from waybill._wire._message import Confirmation, Destination, handle_of
 
@@ -22,7 +22,7 @@ class Receipt(Confirmation):
             raise invalid("a copied receipt has no client: pass receipt.handle.id to Client.message instead")
         if not (id := handle_of(self._origin[1], self.message_id)):
             raise WaybillError(Code.UNSUPPORTED, "a topic message has one state per subscriber, and so no handle")
-        return Handle(id, self._origin[0], bytes)
+        return Handle(id, self._origin[0], read_bytes)
 
     def __getstate__(self) -> None:
         return None  # a client cannot be pickled

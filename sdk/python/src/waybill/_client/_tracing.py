@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import contextvars
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 
 from opentelemetry import baggage, context, trace
 from opentelemetry.baggage.propagation import W3CBaggagePropagator
@@ -156,6 +157,20 @@ def end_request(span: Span, result: object) -> None:
     elif isinstance(result, BaseException):
         _fail(span, str(result.code) if isinstance(result, WaybillError) else type(result).__name__, str(result))
     span.end()
+
+
+@contextlib.contextmanager
+def ending(span: Span | None) -> Iterator[None]:
+    """End the span of a request after a block, with the block's exception."""
+    failure = None
+    try:
+        yield
+    except BaseException as error:
+        failure = error
+        raise
+    finally:
+        if span:
+            end_request(span, failure)
 
 
 def end_process(span: Span, outcome: Outcome) -> None:

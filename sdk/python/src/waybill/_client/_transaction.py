@@ -11,6 +11,9 @@ from typing import Any, Protocol
 from typing_extensions import Unpack
 
 from waybill._client import _tracing
+from waybill._client._core import BlockingWaiter, Waiter
+from waybill._client._offload import offload
+from waybill._wire._concurrency import run_inline
 from waybill._wire._errors import invalid
 from waybill._wire._message import Destination, Message, PublishOptions, handle_of
 
@@ -33,12 +36,13 @@ def publish_tx(cursor: Executor, to: Destination, data: bytes | str, **options: 
 
     `cursor` is a DB-API cursor with `%s` placeholders, such as that of psycopg or Django. No connection to the mesh is
     needed. The message continues the current trace, and its `delay` and `ttl` count from the insert. Returns the
-    message's handle, which is empty for a topic, with `dedup_id`, and with `unique_key` unless it replaces.
+    message's handle, which is empty for a topic, with `dedup_id` or `once_key`, and with `unique_key` unless it
+    replaces.
 
     An invalid option or job input raises the same `WaybillError` as `Client.publish` and leaves the transaction
     unchanged. The driver's exceptions pass through. Errors that only the mesh can detect are later stored in the row.
     """
-    handle, values = _row(Message(to, data, **options))
+    handle, values = _row(run_inline(offload(Message(to, data, **options), BlockingWaiter())))
     result = cursor.execute(_INSERT, values)
     if inspect.isawaitable(result):
         if inspect.iscoroutine(result):
@@ -51,7 +55,7 @@ async def publish_tx_async(
     cursor: Executor, to: Destination, data: bytes | str, **options: Unpack[PublishOptions]
 ) -> str:
     """Like `publish_tx`, for an asynchronous cursor or connection of psycopg, or a connection of asyncpg."""
-    handle, values = _row(Message(to, data, **options))
+    handle, values = _row(await offload(Message(to, data, **options), Waiter()))
     is_asyncpg = hasattr(cursor, "fetchval")
     result = cursor.execute(*((_INSERT_NUMBERED, *values) if is_asyncpg else (_INSERT, values)))
     if inspect.isawaitable(result):
@@ -67,7 +71,7 @@ def _row(message: Message) -> tuple[str, tuple[Any, ...]]:
     if not dedup_id:
         message_id = new_message_id()
         handle, dedup_id = handle_of(message.to, message_id), "waybill-id:" + message_id
-    if "Waybill-Unique-Key" in headers and "Waybill-Unique-Replace" not in headers:
+    if "Waybill-Once-Key" in headers or ("Waybill-Unique-Key" in headers and "Waybill-Unique-Replace" not in headers):
         handle = ""  # the holder of the key may take the message's place
     if function and message.data:
         _check_json(message.data)

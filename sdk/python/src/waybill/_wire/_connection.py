@@ -132,7 +132,8 @@ class Connection:
         if (size := len(data) + (header_bytes(headers) if headers else 0)) > self.max_payload:
             raise WaybillError(
                 Code.PAYLOAD_TOO_LARGE,
-                f"the message of {size} bytes exceeds the limit of {self.max_payload}: send a reference to the data",
+                f"the message of {size} bytes exceeds the limit of {self.max_payload}: "
+                "configure a blob store, or send a reference to the data",
             )
         link.send(subject, data, reply, headers)
         return True

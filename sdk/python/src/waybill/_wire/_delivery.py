@@ -5,11 +5,11 @@ from __future__ import annotations
 import json
 import threading
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from datetime import datetime, timezone
 from typing import Any, Literal, Protocol
 
-from typing_extensions import Self, Unpack
+from typing_extensions import Unpack
 
 from waybill._wire._errors import Cancelled, Code, Outcome, WaybillError, invalid
 from waybill._wire._message import PublishOptions
@@ -34,9 +34,12 @@ class FollowUpBuffer(Protocol):
     """Collects the follow-ups of one attempt. The client's `FollowUps` implements it."""
 
     def add(self, route: str, data: bytes | str, options: PublishOptions, payload_limit: int) -> None: ...
+    def join(
+        self, route: str, data: bytes, options: PublishOptions, payload_limit: int
+    ) -> AbstractContextManager[None]: ...
     def enter(self) -> None: ...
-    def take(self) -> Self | None: ...
-    def adopt(self, taken: Any) -> None: ...
+    def take(self) -> bytes: ...
+    def adopt(self, frame: bytes) -> None: ...
 
 
 class Input:
@@ -85,8 +88,10 @@ class Delivery(Input):
         "_follow_ups",
         "_function",
         "_id",
+        "_keeps_result",
         "_on_progress",
         "_payload_limit",
+        "_timeout",
         "attempt",
         "execution",
         "expires_at",
@@ -136,6 +141,8 @@ class Delivery(Input):
         """Set instead of `route` for a topic message."""
         self._follow_ups: FollowUpBuffer | None = None
         self._payload_limit = 1 << 20  # a frame omits the default
+        self._keeps_result = False
+        self._timeout = 0.0
         self._on_progress: Callable[[str], None] | None = None
 
     def emit(self, route: str, data: bytes | str, **options: Unpack[PublishOptions]) -> None:
@@ -145,11 +152,17 @@ class Delivery(Input):
         would exceed the limit for one handler, UNSUPPORTED for a job or topic message, and INVALID_ARGS after the
         handler has ended. An error does not affect earlier follow-ups.
         """
+        self._buffer().add(route, data, options, self._payload_limit)
+
+    def _join(self, route: str, data: bytes, options: PublishOptions) -> AbstractContextManager[None]:
+        return self._buffer().join(route, data, options, self._payload_limit)
+
+    def _buffer(self) -> FollowUpBuffer:
         if self._follow_ups is None:
             raise WaybillError(
                 Code.UNSUPPORTED, "the message is not from a route of an execution: publish instead of emitting"
             )
-        self._follow_ups.add(route, data, options, self._payload_limit)
+        return self._follow_ups
 
     def set_progress(self, value: object) -> None:
         """Make a JSON value the `progress` in the message's status. It never blocks, and any thread can call it.

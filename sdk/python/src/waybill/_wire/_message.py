@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import hashlib
 import re
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from datetime import datetime, timezone
-from typing import NamedTuple, TypedDict
+from typing import Any, NamedTuple, TypedDict
 
 from typing_extensions import Unpack
 
@@ -29,7 +30,7 @@ class Declaration(NamedTuple):
 class Destination:
     """Where a message is published: a `Queue`, a `Topic` or a `Job`. The constructors raise INVALID_NAME."""
 
-    __slots__ = ("_declaration", "_function", "_shard_key", "_subject", "name")
+    __slots__ = ("_declaration", "_function", "_offload", "_shard_key", "_subject", "name")
 
     def __init__(self, name: str, subject: str, shard_key: str, function: str = "") -> None:
         self.name = name
@@ -38,6 +39,7 @@ class Destination:
         self._shard_key = shard_key
         self._function = function
         self._declaration: Declaration | None = None
+        self._offload: Callable[[bytes, Any], Awaitable[bytes]] | None = None  # set if its application has blobs
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name}>"
@@ -89,6 +91,8 @@ class PublishOptions(TypedDict, total=False):
     """A second publish with this id to the same destination within two minutes is not stored. At most 512 bytes."""
     unique_key: str | None
     """While a message with this key is ready, delayed or in flight, the publish is not stored. At most 256 bytes."""
+    once_key: str | None
+    """Of the messages with this key for one route of an execution, only the first is stored. It can be any text."""
     replace: bool | None
     """Store the message even if its `unique_key` is held, and discard the pending one. With `delay`, this debounces."""
     delay: float | None
@@ -112,7 +116,8 @@ class Confirmation(NamedTuple):
 
     message_id: str
     duplicate: bool
-    """Whether nothing was stored because of `dedup_id` or `unique_key`. `message_id` is then the earlier message's."""
+    """Whether nothing was stored because of `once_key`, `dedup_id` or `unique_key`. For the last two, `message_id` is
+    then the earlier message's."""
     listeners: int
     """The number of the topic's subscribers, or of the queue's consumers."""
     broker: str
@@ -171,6 +176,8 @@ def _encode_options(to: Destination, options: PublishOptions) -> dict[str, str]:
         headers["Nats-Msg-Id"] = _identifier("dedup_id", dedup_id, 512)
     if (unique_key := options.get("unique_key")) is not None:
         headers["Waybill-Unique-Key"] = _identifier("unique_key", unique_key, 256)
+    if (once_key := options.get("once_key")) is not None:
+        headers["Waybill-Once-Key"] = _once_key(to, once_key)
     if (replace := options.get("replace")) is not None and replace is not False:
         if replace is not True or unique_key is None:
             raise invalid(f"invalid replace {replace!r:.80}: must be True or False, and needs a unique_key")
@@ -184,6 +191,14 @@ def _encode_options(to: Destination, options: PublishOptions) -> dict[str, str]:
             raise invalid("receipt is only valid for jobs: publish to a waybill.Job")
         headers["Waybill-Receipt"] = _identifier("receipt", receipt, 256)
     return headers | _encode_times(options)
+
+
+def _once_key(to: Destination, text: object) -> str:
+    if not isinstance(to, Queue) or not isinstance(text, str):
+        raise invalid(f"invalid once_key {text!r:.80}: must be a string, in a message for a route of an execution")
+    if re.fullmatch("[!-~]{1,256}", text) and not text.startswith("sha256:"):
+        return text
+    return "sha256:" + hashlib.sha256(payload(text)).hexdigest()
 
 
 def _encode_times(options: PublishOptions) -> dict[str, str]:

@@ -74,6 +74,9 @@ class QueueOptions(_DeliveryOptions, total=False):
     the publishers' groups."""
     priority_field: str
     """Takes each message's priority from this field of its JSON payload. Observers cannot have it."""
+    once_field: str
+    """Takes each message's `once_key` from this field of its JSON payload. Only routes can have it, and a stage sets it
+    with `once`."""
     queue_concurrency: int
     """The most deliveries in flight across all workers. The default is 10 for a named queue, and otherwise no limit."""
     group_concurrency: int
@@ -215,7 +218,7 @@ def _encode(options: Mapping[str, object]) -> dict[str, Any]:  # noqa: C901, PLR
     fields: dict[str, Any] = {}
     for option, value in options.items():
         match option:
-            case "name" | "priority_field" | "group_field":
+            case "name" | "priority_field" | "group_field" | "once_field":
                 fields[option] = text(option, value)
             case "concurrency":
                 fields[option] = integer(option, value, 0, MAX_CONCURRENCY)

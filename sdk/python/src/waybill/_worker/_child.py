@@ -26,7 +26,7 @@ from waybill._application._declared import Declared
 from waybill._client import _signals, _stacks, _tracing
 from waybill._client._consumer import Unencodable
 from waybill._client._interruption import Detector
-from waybill._wire._delivery import CancelReason, Delivery, FollowUpBuffer
+from waybill._wire._delivery import CancelReason, Delivery
 from waybill._wire._errors import invalid
 from waybill._wire._failure import Failure
 from waybill._worker import _logging, _stack_probe, _telemetry
@@ -68,7 +68,7 @@ class Reply(NamedTuple):
     """The end of a run."""
 
     result: bytes | Unencodable | Failure
-    follow_ups: FollowUpBuffer | None
+    follow_ups: bytes
     peak_bytes: int
 
 
@@ -86,6 +86,7 @@ def load(target: str) -> App:
         raise invalid(f"{name or 'app'!r} in the module {module} is not a waybill.App: pass MODULE:NAME")
     for handler in app._handlers.values():
         handler._prepare()
+    app._blobs.prepare()
     _logging.configure_default()
     return app
 
@@ -184,7 +185,7 @@ class _Child:
         with contextlib.suppress(OSError, ValueError):
             sys.stdout.flush()  # the process may be killed later
         latest[ENDED_AT] = monotonic()
-        return Reply(result, follow_ups and follow_ups.take(), _peak_bytes())
+        return Reply(result, follow_ups.take() if follow_ups else b"", _peak_bytes())
 
     def _await(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
         # One loop serves the hook and all runs, because the application's connection pools belong to a loop.

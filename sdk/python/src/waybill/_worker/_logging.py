@@ -6,7 +6,7 @@ import functools
 import logging
 from typing import Any
 
-from waybill._application._declared import _DELIVERY
+from waybill._application._scope import SCOPE
 from waybill._wire import _log_fields
 
 _NO_DELIVERY = dict.fromkeys(_log_fields.NAMES, "")
@@ -19,8 +19,8 @@ def add_fields() -> None:
     make_record = logging.Logger.makeRecord
 
     def make_record_with_fields(*args: Any, **kwargs: Any) -> logging.LogRecord:
-        record, delivery = make_record(*args, **kwargs), _DELIVERY.get(None)
-        for name, value in (_log_fields.of(delivery) if delivery else _NO_DELIVERY).items():
+        record, scope = make_record(*args, **kwargs), SCOPE.get(None)
+        for name, value in (_log_fields.of(scope.delivery) if scope else _NO_DELIVERY).items():
             vars(record).setdefault(name, value)
         return record
 

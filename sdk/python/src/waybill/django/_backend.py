@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import importlib
 from typing import Any
 
@@ -19,7 +20,9 @@ from django.utils.module_loading import autodiscover_modules
 from django.utils.timezone import make_aware
 
 from waybill._application._app import TEST_URLS, App
+from waybill._application._blobs import BlobInvalid, BlobMissing
 from waybill._application._codec import encode_exactly
+from waybill._client._core import BlockingWaiter
 from waybill._client._handle import Handle, MessageStatus
 from waybill._wire._concurrency import run_inline
 from waybill._wire._errors import Code, WaybillError
@@ -103,11 +106,17 @@ class Backend(BaseTaskBackend):
         """Return the current state of a task. Raises `TaskResultDoesNotExist` after `result_ttl`.
 
         `started_at` and `errors` describe the latest attempt. `args` and `kwargs` are None if the task was cancelled
-        or is waiting inside a remote broker, and if they do not fit into 256 KiB with the return value. `return_value`
-        raises ValueError if it was not kept.
+        or is waiting inside a remote broker, and if they do not fit into 256 KiB with the return value and there
+        is no blob store. `return_value` raises ValueError if it was not kept.
         """
         reference, _ = self._resolve(result_id)
-        return reference.result_of(self._status(result_id, payload=True))
+        status, blobs = self._status(result_id, payload=True), self._app._blobs
+        result = run_inline(blobs.resolve(status.result, BlockingWaiter()))
+        try:
+            payload = run_inline(blobs.resolve(status.payload or b"", BlockingWaiter()))
+        except (BlobMissing, BlobInvalid):  # the task then fails, and its result has the reason
+            payload = None
+        return reference.result_of(dataclasses.replace(status, result=result, payload=payload))
 
     def get_progress(self, result_id: str) -> Any:
         """Return a running task's latest value for `Delivery.set_progress`, or None. Errors are as in `get_result`."""

@@ -17,8 +17,9 @@ from django.utils.timezone import now
 from typing_extensions import Self
 
 from waybill._application._app import TEST_URLS, App
-from waybill._application._declared import Invocation, current_delivery
+from waybill._application._declared import Invocation
 from waybill._application._job import JobHandler
+from waybill._application._scope import current_delivery
 from waybill._client._consumer import MAX_RESULT_BYTES, Unencodable
 from waybill._wire._errors import Reject, Snooze, check_returned
 from waybill.django._arguments import Arguments, Signature
@@ -75,7 +76,7 @@ class TaskHandler(JobHandler[..., Any, Any]):
 
     def _encode_result(self, result: Any) -> bytes | Unencodable:
         data = super()._encode_result(result)
-        if isinstance(data, bytes) and len(data) > MAX_RESULT_BYTES:
+        if isinstance(data, bytes) and len(data) > MAX_RESULT_BYTES and not self._app._blobs.has_store:
             return super()._encode_result(result | {"arguments": None})
         return data
 

@@ -16,7 +16,7 @@ from waybill._wire._options import AppOptions, check_known, option_patch
 from waybill.django._handler import close_connections
 from waybill.django._results import MAX_QUEUE_NAME
 
-_APP_OPTIONS = AppOptions.__optional_keys__ | {"url", "worker_name"}
+_APP_OPTIONS = AppOptions.__optional_keys__ | {"url", "blobs", "worker_name"}
 _OPTIONS = _APP_OPTIONS | {"application", "outbox", "imports", "queue_options"}
 _DEFAULT_RESULT_TTL = 24 * 3600
 

@@ -1,0 +1,222 @@
+"""Starting a run of a pipeline, and its handle. See docs/how-to/pipelines.md."""
+
+from __future__ import annotations
+
+import base64
+import math
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Any, Generic, TypedDict, TypeVar
+
+from waybill._client import _execution, _tracing
+from waybill._client._client import Client
+from waybill._client._core import BlockingWaiter, Connector, Waiter
+from waybill._client._execution import ExecutionStatus
+from waybill._client._offload import MAX_INLINE_COMPLETION_BYTES, offload
+from waybill._client._publisher import Outgoing
+from waybill._client._transaction import new_message_id
+from waybill._wire import _names, _options
+from waybill._wire._concurrency import run_inline
+from waybill._wire._errors import Code, WaybillError, check_seconds, invalid, milliseconds
+from waybill._wire._message import Message
+
+T_co = TypeVar("T_co", covariant=True)
+
+_MAX_ID_PREFIX = 27  # leaves room for a dash and a UUID
+
+
+class RunOptions(TypedDict, total=False):
+    """The options of a run. None has the same effect as omitting an option."""
+
+    execution: str | None
+    """The run's id. The default is the application's name and a UUID. Repeating an equal start with the same id returns
+    the same run, and a different start raises CONFLICT."""
+    deadline: float | None
+    """The seconds after which the run is cancelled if it is still running. The default is no limit."""
+    max_failed: int | None
+    """The number of failed items that are skipped without an operator. The default is 0."""
+    retention: float | None
+    """The seconds for which the id, input and result are kept after the end. The default is 86,400."""
+
+
+class RunError(WaybillError):
+    """A run has no result. `reason` and `cause` are those of its `status`."""
+
+    def __init__(self, code: Code, message: str, status: ExecutionStatus) -> None:
+        super().__init__(code, message)
+        self.status = status
+        self.reason = status.reason
+        self.cause = status.cause
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return type(self), (self.code, self.message, self.status)
+
+
+class RunFailed(RunError):
+    """The run has failed. A redrive or a skip can resume it. The code is FUNCTION_FAILED."""
+
+
+class RunCancelled(RunError):
+    """The run was cancelled, on request or at its deadline. The code is CONFLICT."""
+
+
+def new_id(application: str, chosen: str | None) -> str:
+    """Return the id of a new run."""
+    return f"{application[:_MAX_ID_PREFIX]}-{new_message_id()}" if chosen is None else chosen
+
+
+def _encode_options(options: RunOptions) -> dict[str, object]:
+    _options.check_known("a start", options, RunOptions.__optional_keys__)
+    fields: dict[str, object] = {}
+    for option in "deadline", "retention":
+        if (seconds := options.get(option)) is not None:
+            fields[f"{option}_ms"] = milliseconds(option, seconds)
+    if (max_failed := options.get("max_failed")) is not None:
+        fields["max_failed"] = _options.integer("max_failed", max_failed, 0, (1 << 63) - 1)
+    return fields
+
+
+def _encode_message(message: Message, trace: Mapping[str, str]) -> dict[str, object]:
+    return {
+        "route": message.to.name.rpartition("/")[2],
+        "data": base64.b64encode(message.data).decode(),
+        "headers": message._headers if "traceparent" in message._headers else {**trace, **message._headers},
+    }
+
+
+class Run(Generic[T_co]):
+    """A started execution. Another process can follow it by passing `id` to `App.run` or `StageHandler.run`.
+
+    The methods block, and each has an awaitable form that ends in `_async`. They raise NOT_FOUND for an unknown id, and
+    once the run's `retention` has ended.
+    """
+
+    def __init__(
+        self, id: str, application: str, connector: Connector, read: Callable[[bytes, Waiter], Awaitable[T_co]]
+    ) -> None:
+        self.id = _names.EXECUTION.check(id)
+        """The id of the execution."""
+        self._application = application
+        self._connector = connector
+        self._read = read
+
+    def __str__(self) -> str:
+        return self.id
+
+    def __repr__(self) -> str:
+        return f"<Run {self.id}>"
+
+    def result(self, timeout: float | None = None) -> T_co:
+        """Wait for the end, and return the result of the final stage or, without one, of the only input.
+
+        It outlasts outages of the mesh. Raises `RunFailed`, `RunCancelled`, or TIMEOUT after `timeout` seconds
+        (default: no limit), which leaves the run running. Raises UNAVAILABLE if the result's blob store is.
+        """
+        return run_inline(self._result(BlockingWaiter(), timeout))
+
+    async def result_async(self, timeout: float | None = None) -> T_co:
+        """The awaitable form of `result`."""
+        return await self._result(Waiter(), timeout)
+
+    def wait(self, timeout: float | None = None) -> ExecutionStatus:
+        """Like `result`, but return the status. A failure or cancellation does not raise."""
+        return run_inline(self._wait(BlockingWaiter(), timeout))
+
+    async def wait_async(self, timeout: float | None = None) -> ExecutionStatus:
+        """The awaitable form of `wait`."""
+        return await self._wait(Waiter(), timeout)
+
+    def status(self, *, input: bool = False) -> ExecutionStatus:
+        """Return the current status. With `input`, it includes `ExecutionStatus.input` and `final`."""
+        return run_inline(self._request(BlockingWaiter(), "status", {"input": True} if input else {}))
+
+    async def status_async(self, *, input: bool = False) -> ExecutionStatus:
+        """The awaitable form of `status`."""
+        return await self._request(Waiter(), "status", {"input": True} if input else {})
+
+    def cancel(self) -> ExecutionStatus:
+        """End the run, and discard its messages and dead letters. Raises CONFLICT if it has succeeded."""
+        return run_inline(Client(self._connector, BlockingWaiter()).cancel_execution(self.id))
+
+    async def cancel_async(self) -> ExecutionStatus:
+        """The awaitable form of `cancel`."""
+        return await Client(self._connector, Waiter()).cancel_execution(self.id)
+
+    def skip(self, *message_ids: str) -> ExecutionStatus:
+        """Continue without up to 1,000 failed items (see `ExecutionStatus.failures`). They cannot be redriven later.
+
+        Raises CONFLICT, and skips nothing, if one of them is the final stage or has not failed.
+        """
+        return run_inline(self._skip(BlockingWaiter(), message_ids))
+
+    async def skip_async(self, *message_ids: str) -> ExecutionStatus:
+        """The awaitable form of `skip`."""
+        return await self._skip(Waiter(), message_ids)
+
+    def skip_all(self) -> ExecutionStatus:
+        """Skip all items that have failed so far, except the final stage. After TIMEOUT, check `status`."""
+        return run_inline(self._skip(BlockingWaiter(), None))
+
+    async def skip_all_async(self) -> ExecutionStatus:
+        """The awaitable form of `skip_all`."""
+        return await self._skip(Waiter(), None)
+
+    def rerun(self, *, execution: str | None = None) -> Run[T_co]:
+        """Start a new run with this one's input, final stage and options. `execution` is as in `RunOptions`."""
+        return run_inline(self._rerun(BlockingWaiter(), execution))
+
+    async def rerun_async(self, *, execution: str | None = None) -> Run[T_co]:
+        """The awaitable form of `rerun`."""
+        return await self._rerun(Waiter(), execution)
+
+    async def _start(
+        self, waiter: Waiter, inputs: Sequence[Message], final: Message | None, options: RunOptions
+    ) -> None:
+        body, client = _encode_options(options), Client(self._connector, waiter)
+        inputs = [await offload(message, waiter) for message in inputs]
+        final = final and await offload(final, waiter, MAX_INLINE_COMPLETION_BYTES)
+        messages = [*inputs, final] if final else inputs
+        for message in messages:
+            await client._declare(message.to)
+        span, trace = None, {}
+        if messages:  # one span puts all messages into the same trace
+            first = Outgoing(Message(messages[0].to, messages[0].data))
+            span = (await client._open()).tracing.start_publish(first)
+            trace = first.headers
+        body["input"] = [_encode_message(message, trace) for message in inputs]
+        if final:
+            body["final"] = _encode_message(final, trace)
+        with _tracing.ending(span):
+            await self._request(waiter, "start", body)
+
+    async def _rerun(self, waiter: Waiter, execution: str | None) -> Run[T_co]:
+        run = Run(new_id(self._application, execution), self._application, self._connector, self._read)
+        await run._request(waiter, "start", {"rerun_of": self.id})
+        return run
+
+    async def _skip(self, waiter: Waiter, message_ids: Sequence[str] | None) -> ExecutionStatus:
+        if message_ids is not None and not message_ids:
+            raise invalid("no item is selected: pass message ids, or call skip_all")
+        ids = [_options.text("message id", id) for id in message_ids or ()]
+        body: dict[str, object] = {"message_ids": ids} if ids else {"all": True}
+        core = await self._connector.open(waiter)
+        return await waiter.result(core.submit(lambda: _execution.skip(core.connection, self.id, core.name, body)))
+
+    async def _request(self, waiter: Waiter, verb: str, body: object) -> ExecutionStatus:
+        return await Client(self._connector, waiter)._request_execution(verb, self.id, body)
+
+    async def _wait(self, waiter: Waiter, timeout: float | None, **fields: bool) -> ExecutionStatus:
+        limit = math.inf if timeout is None else check_seconds("timeout", timeout, minimum=0)
+        core = await self._connector.open(waiter)
+        return await waiter.result(core.submit(lambda: _execution.wait(core.connection, self.id, limit, **fields)))
+
+    async def _result(self, waiter: Waiter, timeout: float | None) -> T_co:
+        status = await self._wait(waiter, timeout, result=True)
+        cause = f": {status.cause}" if status.cause else ""
+        if status.state == "failed":
+            raise RunFailed(Code.FUNCTION_FAILED, f"run {self.id} has failed{cause}", status)
+        if status.state == "cancelled":
+            raise RunCancelled(Code.CONFLICT, f"run {self.id} was cancelled{cause}", status)
+        if not status.can_rerun:
+            text = f"execution {self.id} has no result: it was not created by start, or its retention has ended"
+            raise RunError(Code.NOT_FOUND, text, status)
+        return await self._read(status._result, waiter)

@@ -1,0 +1,103 @@
+"""References to blobs, and the outcomes of a handler whose store fails."""
+
+import hashlib
+import json
+import tempfile
+import threading
+import unittest
+from pathlib import Path
+from unittest import mock
+
+import waybill
+from waybill._application._blobs import Blob
+from waybill._application._stores import Directory
+from waybill._client._follow_ups import FollowUps
+from waybill._wire._errors import Incompatible
+
+LARGE = "x" * 70_000
+
+
+class BlobsTest(unittest.TestCase):
+    def setUp(self):
+        directory = tempfile.TemporaryDirectory()
+        self.addCleanup(directory.cleanup)
+        self.store = Path(directory.name) / "my blobs"
+        self.app = waybill.App("a", blobs=self.store.as_uri())
+
+        @self.app.stage()
+        def repeat(text: str, times: int = 1) -> str:
+            return text * times
+
+        self.repeat = repeat
+
+    def deliver(self, data, *, keeps_result=True, timeout=0):
+        delivery = waybill.Delivery(data)
+        delivery._keeps_result, delivery._timeout = keeps_result, timeout
+        return self.repeat._run(delivery)
+
+    def test_result_is_stored_only_if_requested_and_over_64_kib(self):
+        self.assertEqual(len(self.deliver(b'{"text":"x","times":65534}')), 65536)
+        self.deliver(b'{"text":"x","times":65535}', keeps_result=False)
+        self.assertFalse(self.store.exists())
+        content = json.dumps("x" * 65535).encode()
+        name = hashlib.sha256(content).hexdigest()
+        reference = self.deliver(b'{"text":"x","times":65535}')
+        self.assertEqual(reference, b'{"$waybill_blob":{"sha256":"%b","size":65537}}' % name.encode())
+        self.assertEqual({file.name: file.read_bytes() for file in self.store.iterdir()}, {name: content})
+
+    def test_reference_copies_declared_fields_first_and_small_scalars(self):
+        fields = {"big": LARGE, "list": [1], **{f"f{n}": "y" * 1000 for n in range(20)}, "tenant": "é", "n": 1 << 60}
+        reference = json.loads(Blob.of(json.dumps(fields).encode()).reference({"group_field": "tenant"}))
+        self.assertEqual(list(reference), ["$waybill_blob", "tenant", *(f"f{n}" for n in range(8)), "n"])
+        self.assertEqual((reference["tenant"], reference["n"]), ("é", 1 << 60))
+
+    def test_reader_verifies_reference_and_ignores_copies(self):
+        blob = Blob.of(b'{"text":"a"}')
+        self.assertRaisesRegex(Incompatible, "is not in", self.deliver, blob.reference())
+        Directory(self.store).write(*blob)
+        self.assertEqual(self.deliver(blob.reference()[:-1] + b',"times":2}'), b'"a"')
+        for sha256, size in ("../" + blob.sha256[3:], 12), (blob.sha256, 11), (blob.sha256, 1 << 70), (blob.sha256, -2):
+            reference = json.dumps({"$waybill_blob": {"sha256": sha256, "size": size}}).encode()
+            self.assertRaises(waybill.Reject, self.deliver, reference)
+        (self.store / blob.sha256).write_bytes(b'{"text":"b"}')
+        self.assertRaisesRegex(waybill.Reject, "checksum", self.deliver, blob.reference())
+        self.repeat = waybill.App("a").stage()(self.repeat.__wrapped__)
+        self.assertRaisesRegex(Incompatible, "`blobs`", self.deliver, blob.reference())
+
+    def test_unavailable_store_snoozes_handler_and_fails_producer(self):
+        self.store.touch()
+        self.assertRaises(waybill.Snooze, self.deliver, Blob.of(b"{}").reference())
+        self.assertRaises(waybill.Snooze, self.deliver, b'{"text":"x","times":70000}')
+        self.assertRaisesRegex(waybill.WaybillError, "UNAVAILABLE.*blob store", self.repeat.enqueue, "E", LARGE)
+        self.assertRaisesRegex(waybill.WaybillError, "UNAVAILABLE.*blob store", self.repeat.start, LARGE)
+
+    def test_hung_store_snoozes_handler(self):
+        self.addCleanup((released := threading.Event()).set)
+        with mock.patch.object(Directory, "read", lambda *_: released.wait()):
+            self.assertRaises(waybill.Snooze, self.deliver, Blob.of(b"{}").reference(), timeout=0.02)
+
+    def test_emit_uploads_after_handler_has_returned(self):
+        @self.app.stage()
+        def source() -> None:
+            self.repeat.emit(LARGE)
+            self.assertFalse(self.store.exists())
+
+        delivery = waybill.Delivery(b"")
+        delivery._follow_ups = follow_ups = FollowUps("E", b"t", 1024)
+        source._run(delivery)
+        self.assertIn(next(self.store.iterdir()).name.encode(), follow_ups.end().follow_ups)
+
+    def test_transaction_inserts_reference(self):
+        self.app.job()(self.repeat.__wrapped__).enqueue_tx(cursor := mock.Mock(), LARGE)
+        self.assertEqual(self.deliver(cursor.execute.call_args.args[1][3], keeps_result=False), f'"{LARGE}"'.encode())
+        self.assertEqual(len(list(self.store.iterdir())), 1)
+
+    def test_value_cannot_pose_as_reference(self):
+        forge = self.app.stage("forge")(lambda: {"$waybill_blob": 1})
+        self.assertIn("reserved", forge._run(waybill.Delivery(b"")).reason)
+
+    def test_invalid_location_or_missing_library_fails_at_start(self):
+        for location in "", "gs://b/p", "s3://", "s3://key:secret@b/p", "file://host/p", Path("s3://b/p"):
+            self.assertRaisesRegex(waybill.WaybillError, "invalid blobs", waybill.App, "a", blobs=location)
+        with mock.patch.dict("sys.modules", boto3=None):
+            self.assertRaisesRegex(waybill.WaybillError, r"pip install.*\[s3]", waybill.App, "a", blobs="s3://b")
