@@ -17,6 +17,7 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/blobref"
 	"github.com/waybill-mq/waybill/internal/ops/triage"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
@@ -170,6 +171,9 @@ func (q *editRequest) apply(m *message.Message) (_ *message.Message, err error) 
 	if bytes.Equal(edited.Body, m.Body) {
 		return m, nil
 	}
+	if err := checkEditedReference(m.Body, edited.Body); err != nil {
+		return nil, err
+	}
 	if _, isJob := scope.NamedQueue(q.Queue); isJob {
 		if err := checkEditedJob(&edited); err != nil {
 			return nil, err
@@ -186,6 +190,19 @@ func (q *editRequest) apply(m *message.Message) (_ *message.Message, err error) 
 		return nil, err
 	}
 	return &edited, q.Limits.check(&edited)
+}
+
+// checkEditedReference refuses an edit that keeps a blob reference, because workers ignore the fields beside it.
+func checkEditedReference(before, after []byte) error {
+	old, isReference := blobref.Parse(before)
+	if !isReference {
+		return nil
+	}
+	if kept, _ := blobref.Find(after); kept != old {
+		return nil
+	}
+	return protocol.Errorf(protocol.CodeInvalidArgs, "the edit would have no effect, and nothing was changed: workers read the arguments from the blob %.64q "+
+		"and ignore the copies beside $waybill_blob; replace the whole payload with the corrected arguments, or with a reference to another blob", old.SHA256)
 }
 
 func checkEditedJob(m *message.Message) error {

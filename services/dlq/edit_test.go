@@ -41,6 +41,27 @@ func TestApplyPatch_ReportsInvalidInput(t *testing.T) {
 	}
 }
 
+func TestEdit_RefusesChangeBesideBlobReference(t *testing.T) {
+	reference := `"$waybill_blob":{"sha256":"` + strings.Repeat("a", 64) + `","size":70000}`
+	original := `{` + reference + `,"url":"old"}`
+	for _, c := range []struct {
+		patch, payload string
+		want           protocol.Code
+	}{
+		{patch: `[{"op":"replace","path":"/url","value":"new"}]`, want: protocol.CodeInvalidArgs},
+		{payload: `{` + reference + `}`, want: protocol.CodeInvalidArgs},
+		{payload: `{ "url": "new", ` + reference + `}`, want: protocol.CodeInvalidArgs},
+		{payload: original},
+		{payload: strings.Replace(original, "aaa", "bbb", 1)},
+		{payload: `{"url":"new","html":""}`},
+	} {
+		q := editRequest{wire.DLQEditRequest{Patch: []byte(c.patch), Payload: []byte(c.payload)}, sizeLimits{Payload: 1000, Stored: 2000}}
+		if _, err := q.apply(&message.Message{Body: []byte(original)}); protocol.CodeOf(err) != c.want {
+			t.Errorf("%s%s: got %v, want %q", c.patch, c.payload, err, c.want)
+		}
+	}
+}
+
 func TestEdit_KeepsOriginalWithinLimit(t *testing.T) {
 	random := func(seed byte) []byte {
 		b := make([]byte, 10_000)
