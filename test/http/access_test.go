@@ -145,6 +145,7 @@ var operationAccess = map[string]string{
 	"enqueue-job": "producer", "call-function": "producer",
 
 	"show-execution-status": "any", "close-execution": "producer", "cancel-execution": "producer",
+	"start-execution": "producer", "rerun-execution": "producer", "skip-failed-items": "producer",
 	"show-message-status": "any", "cancel-by-handle": "producer",
 
 	"define-job-queue": "worker",
@@ -183,6 +184,7 @@ func TestAccess_EveryRoleAgainstEveryOperation(t *testing.T) {
 	names := strings.NewReplacer("{execution}", "A", "{route}", "r", "{topic}", "a", "{queue}/jobs", "a/jobs?function=f&namespace=a", "{queue}", "a",
 		"{namespace}", "a", "{function}", "f", "{name}", "w", "{handle}", "job.a.019ce6d1-0000-7000-8000-000000000000", "{id}", "019ce6d1-0000-7000-8000-000000000000")
 	bodies := map[string]string{"publish-batch": `{"messages": [{"topic": "a"}]}`, "define-job-queue": `{}`, "define-queue": `{}`}
+	bodies["rerun-execution"] = `{"execution": "A"}`
 	found := 0
 	for path, operations := range document.Paths {
 		for method, o := range operations {

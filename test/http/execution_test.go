@@ -55,9 +55,9 @@ func TestExecution_ProducerClosesAndCancelsOnlyItsOwn(t *testing.T) {
 func TestExecutions_ListByStateNewestFirst(t *testing.T) {
 	g := startSecured(t)
 	for _, id := range []string{"b", "a", "c"} {
-		closed := read[protocol.ExecutionStatus](t, g.as("producer", "POST "+api+"/executions/"+id+"/close", ""), http.StatusOK)
+		started := read[protocol.ExecutionStatus](t, g.as("producer", "POST "+api+"/executions", `{"execution": "`+id+`", "input": []}`), http.StatusOK)
 		g.expect("producer", "GET "+api+"/executions/"+id+"/status?wait_ms=25000", "", http.StatusOK, `"state":"succeeded"`)
-		harness.Await(t, "a later start time", func() bool { return time.Since(closed.StartedAt) > 2*time.Millisecond })
+		harness.Await(t, "a later start time", func() bool { return time.Since(started.StartedAt) > 2*time.Millisecond })
 	}
 	g.expect("producer", "POST "+api+"/queues/open/r/messages", "x", http.StatusOK, "")
 	var got []string

@@ -24,6 +24,7 @@ func TestSchedules_AddListAndRemove(t *testing.T) {
 	spec["cron"] = "* * * * * *"
 	wantProblem(t, send(t, m.HTTP, "POST", path, spec), http.StatusConflict, protocol.CodeConflict)
 	read[wire.ScheduleAddReply](t, send(t, m.HTTP, "POST", path+"?replace=true", spec), http.StatusOK)
+	publish(t, m, "r", "creates the execution")
 	read[protocol.ExecutionStatus](t, call(t, m.HTTP, "POST", api+"/executions/e/close", ""), http.StatusOK)
 	harness.Await(t, "the schedule fails, because its execution is closed", func() bool {
 		all := read[wire.SchedulesPage](t, call(t, m.HTTP, "GET", path, ""), http.StatusOK).Schedules

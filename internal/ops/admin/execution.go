@@ -66,6 +66,16 @@ func CancelExecution(ctx context.Context, nc *nats.Conn, id string, q clientwire
 	return requestExecution(ctx, nc, clientwire.SubjectExecutionCancel, id, q, false)
 }
 
+// StartExecution sends a request to clientwire.SubjectExecutionStart.
+func StartExecution(ctx context.Context, nc *nats.Conn, id string, q clientwire.ExecutionStartRequest) (protocol.ExecutionStatus, error) {
+	return requestExecution(ctx, nc, clientwire.SubjectExecutionStart, id, q, true)
+}
+
+// SkipItems sends a request to clientwire.SubjectExecutionSkip. It never repeats it, because more items may have failed.
+func SkipItems(ctx context.Context, nc *nats.Conn, id string, q clientwire.ExecutionSkipRequest) (protocol.ExecutionStatus, error) {
+	return requestExecution(ctx, nc, clientwire.SubjectExecutionSkip, id, q, false)
+}
+
 func requestExecution(ctx context.Context, nc *nats.Conn, prefix, id string, q any, isPrompt bool) (protocol.ExecutionStatus, error) {
 	if err := scope.CheckExecution(id); err != nil {
 		return protocol.ExecutionStatus{}, err

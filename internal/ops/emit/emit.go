@@ -1,20 +1,25 @@
 // Package emit defines the JSON form of a follow-up, which commands run by `waybill work --exec` and webhooks use.
+// The input and the final stage of an execution have the same form in the CLI and the HTTP API.
 package emit
 
 import (
+	"context"
 	"encoding/json"
+	"maps"
 	"strings"
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/tracing"
 )
 
-// Message is a follow-up. At most one of Data, Text and DataBase64 may be set; without any, the payload is empty.
+// Message is a message for a route. At most one of Data, Text and DataBase64 may be set; without any, the payload is empty.
 type Message struct {
 	Route      string          `json:"route"`
-	Data       json.RawMessage `json:"data,omitempty"`
-	Text       *string         `json:"text,omitempty"`
-	DataBase64 []byte          `json:"data_base64,omitempty"`
+	Data       json.RawMessage `json:"data,omitempty" doc:"A JSON payload. Excludes text and data_base64."`
+	Text       *string         `json:"text,omitempty" doc:"A text payload."`
+	DataBase64 []byte          `json:"data_base64,omitempty" doc:"A binary payload."`
 	// Headers are those of a publish, including options such as Waybill-Group and Waybill-Delay-Ms.
 	Headers map[string]string `json:"headers,omitempty"`
 }
@@ -32,6 +37,32 @@ func (m *Message) Emit(d *client.Delivery) error {
 	return d.Emit(m.Route, data, opts...)
 }
 
+// Encode returns m as a message of a start request, in the trace of ctx. It returns INVALID_ARGS for several payloads.
+func (m *Message) Encode(ctx context.Context) (protocol.StageMessage, error) {
+	headers := WithTrace(ctx, m.Headers)
+	for name, value := range headers {
+		// The stored input of an execution, which can be used again, has keys that are already hashed.
+		if strings.EqualFold(name, clientwire.HeaderOnceKey) && !strings.HasPrefix(value, "sha256:") {
+			headers[name] = clientwire.OnceKey(value)
+		}
+	}
+	data, err := m.payload()
+	return protocol.StageMessage{Route: m.Route, Data: data, Headers: headers}, err
+}
+
+// WithTrace returns a copy of headers with the trace context of ctx, unless they have their own.
+func WithTrace(ctx context.Context, headers map[string]string) map[string]string {
+	all, trace := map[string]string{}, tracing.Headers{}
+	if headers[protocol.HeaderTraceparent] == "" {
+		tracing.Inject(ctx, trace)
+	}
+	for name, values := range trace {
+		all[name] = values[0]
+	}
+	maps.Copy(all, headers)
+	return all
+}
+
 func (m *Message) payload() ([]byte, error) {
 	switch {
 	case m.Text == nil && m.DataBase64 == nil:
@@ -41,16 +72,18 @@ func (m *Message) payload() ([]byte, error) {
 	case m.Data == nil && m.DataBase64 == nil:
 		return []byte(*m.Text), nil
 	default:
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "the follow-up for %.200q has several payloads: set only one of data, text and data_base64", m.Route)
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "the message for %.200q has several payloads: set only one of data, text and data_base64", m.Route)
 	}
 }
 
-// options converts the headers. The SDK accepts those of a unique key only as options.
+// options converts the headers. The SDK accepts those of unique and once keys only as options.
 func (m *Message) options() (opts []client.PublishOption, _ error) {
 	for name, value := range m.Headers {
 		switch {
 		case strings.EqualFold(name, protocol.HeaderUniqueKey):
 			opts = append(opts, client.UniqueKey(value))
+		case strings.EqualFold(name, clientwire.HeaderOnceKey):
+			opts = append(opts, client.OnceKey(value))
 		case !strings.EqualFold(name, protocol.HeaderUniqueReplace):
 			opts = append(opts, client.Header(name, value))
 		case value == "true":

@@ -84,6 +84,7 @@ func addAPI(mux *http.ServeMux, o Options, g *guard) {
 		queues.registerDeadLetters, queues.registerDelayed, queues.registerHistory,
 		editAPI{nc, o.Conn.MaxPayload()}.register,
 		executionAPI{nc, o.onShutdown}.register,
+		startAPI{executionAPI{nc, o.onShutdown}}.register,
 		handleAPI{nc, o.onShutdown}.register,
 		workers.registerWorkers, workers.registerObservers, workers.registerFunctions,
 		system.registerCluster,

@@ -30,6 +30,7 @@ type Envelope struct {
 	Priority      uint8             `json:"priority,omitempty" maximum:"255" doc:"In a priority queue, higher values are delivered first."`
 	UniqueKey     string            `json:"unique_key,omitempty" minLength:"1" doc:"While a message with this key is ready, delayed or in flight, nothing is stored and the receipt has key_held. Not for topics."`
 	Replace       bool              `json:"replace,omitempty" doc:"Replace the pending message that has the same unique key."`
+	OnceKey       string            `json:"once_key,omitempty" minLength:"1" doc:"If the route of the execution has ever had a message with this key, nothing is stored and the receipt has duplicate. Only for routes."`
 }
 
 type batchInput struct {
@@ -108,11 +109,11 @@ func (e *Envelope) message() (client.Message, error) {
 	if err != nil {
 		return none, err
 	}
-	return client.Message{
+	return withOnceKey(e.OnceKey, client.Message{
 		To: to, Data: data, Headers: e.Headers, DedupID: e.DedupID, Delay: delay(e.DelayMs), DeliverAt: e.DeliverAt,
 		Group: e.Group, Priority: e.Priority, TTL: delay(e.TTLMs), ExpiresAt: e.ExpiresAt,
 		UniqueKey: e.UniqueKey, Replace: e.Replace,
-	}, nil
+	}), nil
 }
 
 // payloadOf returns the payload of a JSON message from its fields payload and payload_base64.

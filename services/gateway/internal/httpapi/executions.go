@@ -3,7 +3,6 @@ package httpapi
 import (
 	"cmp"
 	"context"
-	"maps"
 	"net/http"
 	"time"
 
@@ -11,11 +10,12 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/ops/emit"
+	"github.com/waybill-mq/waybill/internal/ops/runs"
 	"github.com/waybill-mq/waybill/internal/security/access"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
-	"github.com/waybill-mq/waybill/pkg/x/tracing"
 )
 
 // statusGrace is how long after the end of a wait its last status may arrive.
@@ -59,7 +59,20 @@ type executionsInput struct {
 type statusInput struct {
 	ExecutionID
 
-	WaitMs int64 `query:"wait_ms" minimum:"0" maximum:"25000" doc:"How long to wait for the execution to finish. Repeat the request until finished is true."`
+	WaitMs  int64  `query:"wait_ms" minimum:"0" maximum:"25000" doc:"How long to wait for the execution to finish. Repeat the request until finished is true."`
+	Include string `query:"include" enum:"result,input,input_base64" doc:"Also return the result of an execution that has succeeded, or the input and the final stage. input_base64 preserves every byte of their payloads."`
+}
+
+// SkipSelection is the body of a request that skips failed items.
+type SkipSelection struct {
+	MessageIDs []string `json:"message_ids,omitempty" minItems:"1" maxItems:"1000" doc:"The failed items to skip. Excludes all."`
+	All        bool     `json:"all,omitempty" doc:"Skip every failed item except the final stage."`
+}
+
+type skipInput struct {
+	ExecutionID
+
+	Body SkipSelection
 }
 
 type closeInput struct {
@@ -76,18 +89,23 @@ func (s executionAPI) register(api huma.API) {
 	}, s.list)
 	addOperation(api, anyRole, huma.Operation{
 		OperationID: "show-execution-status", Method: http.MethodGet, Path: "/executions/{execution}/status", Tags: tags,
-		Summary: "Show an execution's state and its counts per route, or wait until it has finished",
+		Summary: "Show an execution's state, counts, failed items, input or result, or wait until it has finished",
 	}, s.show)
 	addOperation(api, producer, huma.Operation{
 		OperationID: "close-execution", Method: http.MethodPost, Path: "/executions/{execution}/close", Tags: tags,
 		Summary:     "Close an execution: refuse outside publishes and finish its messages",
-		Description: "The request is idempotent. A completion message returns CONFLICT if the execution was closed without that message, or cancelled.",
+		Description: "The request is idempotent. An unknown execution returns NOT_FOUND. A completion message returns CONFLICT if the execution was closed without that message, or cancelled.",
 	}, s.close)
 	addOperation(api, producer, huma.Operation{
 		OperationID: "cancel-execution", Method: http.MethodPost, Path: "/executions/{execution}/cancel", Tags: tags,
 		Summary:     "Cancel an execution and permanently delete its messages, including dead letters",
 		Description: "The request is idempotent. An execution that has succeeded returns CONFLICT.",
 	}, s.cancel)
+	addOperation(api, producer, huma.Operation{
+		OperationID: "skip-failed-items", Method: http.MethodPost, Path: "/executions/{execution}/skip", Tags: tags,
+		Summary:     "Let an execution continue without failed items",
+		Description: "A skip is final. It returns CONFLICT, and skips nothing, if a listed message is the final stage or has not failed.",
+	}, s.skip)
 }
 
 func (s executionAPI) list(ctx context.Context, in *executionsInput) (*response[admin.ExecutionPage], error) {
@@ -95,14 +113,30 @@ func (s executionAPI) list(ctx context.Context, in *executionsInput) (*response[
 	return respond(admin.Executions(ctx, s.nc, q))
 }
 
-func (s executionAPI) show(ctx context.Context, in *statusInput) (*response[protocol.ExecutionStatus], error) {
+func (s executionAPI) show(ctx context.Context, in *statusInput) (*response[runs.ExecutionReport], error) {
 	if err := checkName(ctx, access.Execution, in.Execution); err != nil {
 		return nil, err
 	}
-	return respond(longPoll(ctx, s.onShutdown, in.WaitMs, func(ctx context.Context, waitMs int64) (protocol.ExecutionStatus, bool, error) {
-		status, err := admin.ExecutionStatus(ctx, s.nc, in.Execution, clientwire.ExecutionStatusRequest{WaitMs: waitMs})
+	q, convert := clientwire.ExecutionStatusRequest{WaitMs: in.WaitMs}, runs.Readable
+	switch in.Include {
+	case "result":
+		q.Result = true
+	case "input":
+		q.Input = true
+	case "input_base64":
+		q.Input, convert = true, runs.Exact
+	}
+	status, err := s.await(ctx, in.Execution, q)
+	return respond(runs.ReportOf(&status, convert), err)
+}
+
+// await returns the status of an execution. q.WaitMs may exceed clientwire.MaxExecutionWait.
+func (s executionAPI) await(ctx context.Context, id string, q clientwire.ExecutionStatusRequest) (protocol.ExecutionStatus, error) {
+	return longPoll(ctx, s.onShutdown, q.WaitMs, func(ctx context.Context, waitMs int64) (protocol.ExecutionStatus, bool, error) {
+		q.WaitMs = waitMs
+		status, err := admin.ExecutionStatus(ctx, s.nc, id, q)
 		return status, status.Finished, err
-	}))
+	})
 }
 
 // longPoll calls fetch until it returns a finished status, waitMs has passed or the server shuts down.
@@ -150,16 +184,8 @@ func (m *CompletionMessage) request(ctx context.Context) (*clientwire.Completion
 	if err != nil {
 		return nil, err
 	}
-	headers, trace := map[string]string{}, tracing.Headers{}
-	if m.Headers[protocol.HeaderTraceparent] == "" {
-		tracing.Inject(ctx, trace)
-	}
-	for name, values := range trace {
-		headers[name] = values[0]
-	}
-	maps.Copy(headers, m.Headers)
 	return &clientwire.Completion{
-		Route: m.Route, Queue: m.Queue, Function: m.Function, Namespace: m.Namespace, Data: data, Headers: headers, Always: m.Always,
+		Route: m.Route, Queue: m.Queue, Function: m.Function, Namespace: m.Namespace, Data: data, Headers: emit.WithTrace(ctx, m.Headers), Always: m.Always,
 	}, nil
 }
 
@@ -168,4 +194,12 @@ func (s executionAPI) cancel(ctx context.Context, in *ExecutionID) (*response[pr
 		return nil, err
 	}
 	return respond(admin.CancelExecution(ctx, s.nc, in.Execution, clientwire.ExecutionCancelRequest{Actor: actorHTTP}))
+}
+
+func (s executionAPI) skip(ctx context.Context, in *skipInput) (*response[protocol.ExecutionStatus], error) {
+	if err := checkName(ctx, access.Execution, in.Execution); err != nil {
+		return nil, err
+	}
+	q := clientwire.ExecutionSkipRequest{MessageIDs: in.Body.MessageIDs, All: in.Body.All, Actor: actorHTTP}
+	return respond(admin.SkipItems(ctx, s.nc, in.Execution, q))
 }

@@ -20,7 +20,7 @@ import (
 // singleValueHeaders lists, in lower case, the request headers that would be ambiguous if repeated.
 var singleValueHeaders = map[string]bool{
 	"nats-msg-id": true, "waybill-delay-ms": true, "waybill-deliver-at": true, "waybill-group": true, "waybill-priority": true,
-	"waybill-unique-key": true, "waybill-unique-replace": true,
+	"waybill-unique-key": true, "waybill-unique-replace": true, "waybill-once-key": true,
 	"waybill-ttl-ms": true, "waybill-expires-at": true,
 	"content-type": true, protocol.HeaderCorrelation: true,
 }
@@ -42,6 +42,7 @@ type Publication struct {
 	Priority  int    `header:"Waybill-Priority" minimum:"0" maximum:"255" doc:"In a priority queue, higher values are delivered first."`
 	UniqueKey string `header:"Waybill-Unique-Key" doc:"While a message with this key is ready, delayed or in flight, nothing is stored and the receipt has key_held. Not for topics."`
 	Replace   bool   `header:"Waybill-Unique-Replace" doc:"Replace the pending message that has the same unique key."`
+	OnceKey   string `header:"Waybill-Once-Key" doc:"If the route of the execution has ever had a message with this key, nothing is stored and the receipt has duplicate. Only for routes."`
 	RawBody   []byte
 
 	headers map[string]string
@@ -84,12 +85,20 @@ func (in *Publication) message(to client.Destination) (client.Message, error) {
 	if in.ExpiresAt != "" { // the router validates it
 		in.headers[protocol.HeaderExpiresAt] = in.ExpiresAt
 	}
-	return client.Message{
+	return withOnceKey(in.OnceKey, client.Message{
 		To: to, Data: in.RawBody, Headers: in.headers, DedupID: in.DedupID,
 		Delay: delay(in.DelayMs), DeliverAt: at, TTL: delay(in.TTLMs),
 		Group: in.Group, Priority: uint8(in.Priority),
 		UniqueKey: in.UniqueKey, Replace: in.Replace,
-	}, err
+	}), err
+}
+
+// withOnceKey returns m with a once key, unless key is empty.
+func withOnceKey(key string, m client.Message) client.Message {
+	if key != "" {
+		client.OnceKey(key)(&m)
+	}
+	return m
 }
 
 // delay converts milliseconds to a duration. To avoid overflow, it clamps the value to twice

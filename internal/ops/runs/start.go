@@ -1,0 +1,57 @@
+// Package runs starts executions and reports their input and result, in the JSON forms that the CLI and the HTTP API share.
+package runs
+
+import (
+	"context"
+
+	"github.com/google/uuid"
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/ops/emit"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+)
+
+// Plan holds the input and the settings of a new execution.
+type Plan struct {
+	Input       []emit.Message `json:"input" nullable:"false" doc:"The first messages, at most 512 KiB in total. Send [] to start without input."`
+	Final       *emit.Message  `json:"final,omitempty" doc:"The final stage, at most 32 KiB. It runs after all other messages, and its output is the execution's result."`
+	DeadlineMs  int64          `json:"deadline_ms,omitempty" minimum:"1" doc:"Cancels the execution if it is still running after this many milliseconds. The default is no limit."`
+	MaxFailed   int64          `json:"max_failed,omitempty" minimum:"0" doc:"The number of failed items that are skipped without an operator. The default is 0."`
+	RetentionMs int64          `json:"retention_ms,omitempty" minimum:"1" doc:"How long the id, input and result are kept after the end, in milliseconds. The default is 24 hours."`
+}
+
+// Request returns the start request for p. Its messages continue the trace of ctx. It returns INVALID_ARGS if Input is
+// nil instead of empty, or if a message has several payloads. The router validates the rest.
+func (p *Plan) Request(ctx context.Context) (clientwire.ExecutionStartRequest, error) {
+	q := clientwire.ExecutionStartRequest{DeadlineMs: p.DeadlineMs, MaxFailed: p.MaxFailed, RetentionMs: p.RetentionMs}
+	if p.Input == nil {
+		return q, protocol.Errorf(protocol.CodeInvalidArgs, "input is missing, and nothing was started: list the first messages, or send [] for none")
+	}
+	for i := range p.Input {
+		m, err := p.Input[i].Encode(ctx)
+		if err != nil {
+			return q, err
+		}
+		q.Input = append(q.Input, m)
+	}
+	if p.Final == nil {
+		return q, nil
+	}
+	final, err := p.Final.Encode(ctx)
+	q.Final = &final
+	return q, err
+}
+
+// NewID returns an unused execution id. Later ids sort after earlier ones.
+func NewID() string { return "run-" + uuid.Must(uuid.NewV7()).String() }
+
+// Start starts or reruns an execution. If the outcome is unknown, the error contains id, which the user may not have chosen.
+func Start(ctx context.Context, nc *nats.Conn, id string, q clientwire.ExecutionStartRequest) (protocol.ExecutionStatus, error) {
+	status, err := admin.StartExecution(ctx, nc, id, q)
+	if code := protocol.CodeOf(err); code == protocol.CodeTimeout || code == protocol.CodeUnavailable {
+		err = protocol.Errorf(code, "the start of execution %s is unconfirmed: %s; repeat the request with this id, which starts it at most once", id, protocol.AsError(err).Message)
+	}
+	return status, err
+}
