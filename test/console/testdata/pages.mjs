@@ -11,6 +11,7 @@ await run(async (page) => {
   await api('/schedules', { name: 'nightly-report', cron: '30 2 * * mon-fri', time_zone: 'Europe/Berlin', queue: 'reports/build' });
   await api('/schedules', { name: 'heartbeat', cron: '* * * * * *', topic: 'heartbeats' });
   await api('/schedules', { name: 'warm-cache', cron: '* * * * * *', queue: 'caches/warm' });
+  await api('/queues/caches/warm/messages', {}); // the schedule may not have created the execution yet
   await api('/executions/caches/close', {});
 
   for (const [name, route, text] of [

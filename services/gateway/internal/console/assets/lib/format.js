@@ -50,6 +50,9 @@ export const clockTime = (time) => localTime(time).slice(11, 19);
 /** Returns a queue's name as operators type it, without /queue/ or /jobs/. */
 export const queueName = (queue) => queue.replace(/^\/(queue|jobs)\//, '');
 
+/** Returns the execution of a queue, given with or without /queue/, or undefined if it is not a route. */
+export const executionOf = (queue) => queue.match(/^(?:\/queue\/)?([^/]+)\//)?.[1];
+
 /** Describes the backoff options of a queue's policy, or returns '' if it sets none. */
 export function backoff({ backoff_ms: base, backoff_type: type, backoff_max_ms: max, backoff_jitter: jitter } = {}) {
   const parts = [base > 0 && duration(base), type, max > 0 && `at most ${duration(max)}`, jitter && jitter !== 'none' && `${jitter} jitter`].filter(Boolean);

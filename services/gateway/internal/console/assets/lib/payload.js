@@ -2,7 +2,7 @@
 
 import { download, h, update } from './dom.js';
 import { abbreviate, bytes } from './format.js';
-import { button, card, emptyState, facts } from './ui.js';
+import { badge, button, card, emptyState, facts } from './ui.js';
 
 // previewSize limits what is displayed, because laying out a megabyte of text blocks the page.
 const previewSize = 64 * 1024;
@@ -75,9 +75,17 @@ export function hexDump(data) {
   return lines.join('\n');
 }
 
+/** Returns the `sha256` and `size` of the blob to which a payload refers, or undefined if it is no reference. */
+export function blobReference(data) {
+  const match = new TextDecoder().decode(data.subarray(0, 128)).match(/^\{"\$waybill_blob":\{"sha256":"([0-9a-f]{64})","size":(\d+)\}/);
+  return match ? { sha256: match[1], size: Number(match[2]) } : undefined;
+}
+
 /** Returns one line that summarizes a payload. */
 export function payloadSummary(base64) {
   const data = fromBase64(base64?.slice(0, 400));
+  const blob = blobReference(data);
+  if (blob) return `Blob ${blob.sha256.slice(0, 12)}… (${bytes(blob.size)})`;
   return abbreviate(new TextDecoder().decode(data).replace(/\s+/g, ' '), 200);
 }
 
@@ -88,18 +96,20 @@ export function payloadCard({ message_id: id, payload, size_bytes: fullSize, tru
   if (data.length === 0) return card({ title }, emptyState('The payload is empty', '', 'info'));
   const text = decodeText(data);
   const preview = data.subarray(0, previewSize);
+  const blob = blobReference(data);
   const views = {
     ...(data.length <= previewSize && isJSON(text) && { JSON: () => highlightJSON(text) }),
     Text: () => new TextDecoder().decode(preview),
     Hex: () => hexDump(preview),
   };
   const show = (element, name) => update(element,
-    h('header', h('h2', title), h('span.muted', bytes(size), text === undefined && ', not valid UTF-8'),
+    h('header', h('h2', title), blob && badge('Blob reference', 'info'), h('span.muted', bytes(size), text === undefined && ', not valid UTF-8'),
       h('div.actions',
         h('div.segments', { role: 'group', 'aria-label': `${title} format` }, Object.keys(views).map((view) =>
           h('button', { type: 'button', 'aria-pressed': String(view === name), onclick: (event) => show(event.currentTarget.closest('section'), view) }, view))),
         button('', () => download(`${id}.bin`, data), { symbol: 'download', 'aria-label': `Download ${title.toLowerCase()}`, title: 'Download' }))),
     h('pre.code', { 'data-key': name, class: name === 'Hex' && 'hex', tabindex: 0, role: 'group', 'aria-label': title }, views[name]()),
+    blob && h('footer.muted', `The value has ${bytes(blob.size)} and is stored under its SHA-256 in the application's blob store. Any other fields are copies.`),
     preview.length < size && h('footer.muted', `Showing the first ${bytes(preview.length)} of ${bytes(size)}. `,
       truncated ? `The download has the first ${bytes(data.length)}.` : 'The download has the whole payload.'));
   const element = h('section.card');

@@ -48,6 +48,8 @@ export const timestamp = (at) => h('time', { datetime: at, title: relativeTime(a
 /** Returns a count that is dimmed if it is zero, and otherwise has the given tone. */
 export const count = (n, tone = 'plain') => h(n ? `span.count.${tone}` : 'span.muted', number(n));
 
+export const executionLink = (id) => h('a', { href: href('executions', {}, id) }, id);
+
 export const queueLink = (queue) => h('a', { href: href('queues', {}, queue) }, queueName(queue));
 
 /** Returns a link with the end of a message's ID. The start is a timestamp, which many messages share. */

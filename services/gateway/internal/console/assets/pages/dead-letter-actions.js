@@ -1,10 +1,10 @@
 // The dialogs that redrive, discard, export and import dead letters.
 
-import { APIError, post, readJSON, request } from '../lib/api.js';
+import { APIError, get, post, readJSON, request } from '../lib/api.js';
 import { causeName } from '../lib/causes.js';
 import { openDialog, perform, toast } from '../lib/dialog.js';
 import { download, h, update } from '../lib/dom.js';
-import { duration, label, number, plural, queueName } from '../lib/format.js';
+import { duration, executionOf, label, number, plural, queueName } from '../lib/format.js';
 import { isJSON } from '../lib/payload.js';
 import { navigate } from '../lib/route.js';
 import { errorNotice, facts, field, notice } from '../lib/ui.js';
@@ -28,10 +28,21 @@ function taskRequest(kind, { filter, ...selector }, settings) {
   return `{${fields.length ? `"selector":{${fields}}` : '"all":true'},${JSON.stringify({ kind, ...settings }).slice(1)}`;
 }
 
+/** Returns a warning if an execution may wait for one of the selected dead letters. It examines only one page. */
+async function skipWarning(selector, signal) {
+  if (selector.topic || selector.queue && !executionOf(selector.queue)) return null;
+  // An unavailable search must not prevent the discard.
+  const page = await get('/dead-letters/search', { ...selector, limit: 100 }, signal).catch(() => null);
+  const mayWait = !page || page.next || page.dead_letters?.some((l) => executionOf(l.queue) && !l.skipped);
+  return mayWait && notice('warn', 'Discarding does not skip an item',
+    "An execution whose dead letter is discarded cannot succeed until you skip that item on the execution's page. On a remote broker, it can never succeed.");
+}
+
 /** Opens the dialog that counts the selected dead letters and then starts a redrive or discard task. */
 export async function startTask(kind, selector) {
   const isRedrive = kind === 'redrive';
   const summary = h('div', { role: 'status' }, notice('neutral', 'Counting the matching dead letters…'));
+  const warning = h('div.notices');
   let matching;
   const describe = () => {
     if (matching === undefined) return;
@@ -53,6 +64,7 @@ export async function startTask(kind, selector) {
         isRedrive && failureLimitField(20),
       ],
       summary,
+      warning,
     ],
     confirm: label(kind),
     style: isRedrive ? 'primary' : 'destructive',
@@ -63,6 +75,7 @@ export async function startTask(kind, selector) {
   dialog.addEventListener('close', () => closed.abort());
   try {
     const dryRun = await post('/tasks', taskRequest(kind, selector, { dry_run: true }), closed.signal);
+    if (!isRedrive) update(warning, await skipWarning(selector, closed.signal));
     matching = dryRun.total;
     // A discard must not delete dead letters that arrive while the dialog is open.
     if (!isRedrive && !selector.message_ids) selector = { until: dryRun.created_at, ...selector };

@@ -2,11 +2,11 @@ import { APIError, get, post, request } from '../lib/api.js';
 import { openDialog } from '../lib/dialog.js';
 import { diffView } from '../lib/diff.js';
 import { h, update } from '../lib/dom.js';
-import { abbreviate, label, number, plural } from '../lib/format.js';
+import { abbreviate, executionOf, label, number, plural } from '../lib/format.js';
 import { live } from '../lib/live.js';
-import { compactJSON, decodeText, formatJSON, fromBase64, headersCard, isJSON, payloadCard, toBase64 } from '../lib/payload.js';
+import { blobReference, compactJSON, decodeText, formatJSON, fromBase64, headersCard, isJSON, payloadCard, toBase64 } from '../lib/payload.js';
 import { href } from '../lib/route.js';
-import { action, button, card, errorNotice, facts, field, notice, pageHeader, queueLink, timestamp } from '../lib/ui.js';
+import { action, button, card, errorNotice, executionLink, facts, field, messageLink, notice, pageHeader, queueLink, timestamp } from '../lib/ui.js';
 import { exportDeadLetters, startTask } from './dead-letter-actions.js';
 import { traceLink } from './message.js';
 
@@ -42,14 +42,15 @@ function letterActions(letter) {
   const selector = { message_ids: [letter.message_id], queue: letter.queue };
   return [
     button('Export', () => exportDeadLetters(selector), { symbol: 'download' }),
-    action('Edit', () => edit(letter), { symbol: 'edit', disabled: letter.truncated }),
+    action('Edit', () => edit(letter), { symbol: 'edit', disabled: letter.truncated || letter.skipped }),
     action('Discard', () => startTask('discard', selector), { symbol: 'trash', style: 'danger' }),
-    action('Redrive', () => startTask('redrive', selector), { symbol: 'redrive', style: 'primary' }),
+    action('Redrive', () => startTask('redrive', selector), { symbol: 'redrive', style: 'primary', disabled: letter.skipped }),
   ];
 }
 
 const render = (l) => h('div.columns.with-aside', { 'data-key': l.edits ?? 0 },
   h('div.stack',
+    l.skipped && notice('warn', 'This item was skipped', 'Its execution has continued without it, so it cannot be redriven.'),
     card({ title: 'Error', actions: l.cause && h('a', { href: href('dead-letters', { cause: l.cause }) }, 'All with this cause') },
       h('pre.code.error', { tabindex: 0, role: 'group', 'aria-label': 'Error' }, l.error || label(l.reason))),
     l.stack && card({ title: 'Stack and causes' }, h('pre.code', { tabindex: 0, role: 'group', 'aria-label': 'Stack' }, l.stack)),
@@ -58,6 +59,8 @@ const render = (l) => h('div.columns.with-aside', { 'data-key': l.edits ?? 0 },
   h('div.stack',
     card({ title: 'Details' }, facts([
       ['Queue', queueLink(l.queue)],
+      ['Execution', executionOf(l.queue) && executionLink(executionOf(l.queue))],
+      ['Parent', l.parent_id && [l.parent_route, ' ', messageLink(l.parent_id)]],
       ['Function', l.function],
       ['Reason', label(l.reason)],
       ['Attempts', number(l.attempts)],
@@ -116,6 +119,7 @@ function edit(letter) {
     wide: true,
     content: [
       h('p.muted', abbreviate(letter.error, 300)),
+      blobReference(current) && notice('info', 'The arguments are in a blob', 'Workers ignore the fields beside `$waybill_blob`. Replace the whole payload to change the arguments.'),
       h('div.columns', field('Payload', input, [editor.hint, ' The message keeps its ID, its history and its original payload.']), preview),
       warning,
     ],

@@ -148,7 +148,7 @@ function messagesCard({ selector, after, signal }) {
       empty: emptyState(next ? 'No match so far' : 'No dead letters match', next ? 'The next page continues the search.' : 'They may have been redriven or discarded.', 'search'),
       columns: [
         { name: 'Select', style: 'check', cell: (l) => h('input', { type: 'checkbox', 'aria-label': `Select ${l.message_id}`, checked: checked.has(l.message_id), onchange: () => toggle(l.message_id) }) },
-        { name: 'Message', cell: (l) => [messageLink(l.message_id, href('dead-letters', { queue: l.queue }, l.message_id)), l.edits > 0 && [' ', badge('Edited', 'info')]] },
+        { name: 'Message', cell: (l) => [messageLink(l.message_id, href('dead-letters', { queue: l.queue }, l.message_id)), l.edits > 0 && [' ', badge('Edited', 'info')], l.skipped && [' ', badge('Skipped', 'warn')]] },
         { name: 'Error', style: 'main', cell: (l) => h('span.clamp.one', abbreviate(l.error, 300)) },
         { name: 'Queue', cell: (l) => queueLink(l.queue) },
         { name: 'Attempts', style: 'number', cell: (l) => l.attempts },

@@ -5,10 +5,13 @@ import { h, update } from '../lib/dom.js';
 import { compact, duration, label, number, plural } from '../lib/format.js';
 import { graph } from '../lib/graph.js';
 import { live } from '../lib/live.js';
-import { href } from '../lib/route.js';
+import { href, navigate } from '../lib/route.js';
 import { numberColumn, table } from '../lib/table.js';
-import { action, bar, card, count, emptyState, notice, pageHeader, tiles, timestamp } from '../lib/ui.js';
+import { action, bar, card, count, emptyState, executionLink, field, notice, pageHeader, tiles, timestamp } from '../lib/ui.js';
+import { failuresCard, joinsCard } from './execution-items.js';
+import { payloadsView } from './execution-payloads.js';
 import { elapsed, executionBadges, pending, total } from './executions.js';
+import { traceLink } from './message.js';
 import { depthColumns } from './queues.js';
 
 const maxRoutes = 64; // protocol.MaxStatusRoutes
@@ -21,14 +24,16 @@ export function executionPage({ id, signal }) {
   const showHeader = (e) => update(header, pageHeader({
     title: id,
     parent: { title: 'Executions', href: href('executions') },
-    description: e && h('span.badges', executionBadges(e), h('span', 'Started ', timestamp(e.started_at))),
-    actions: e && executionActions(e),
+    description: e && h('span.badges', executionBadges(e), executionFacts(e)),
+    actions: e && [e.can_rerun && action('Rerun', () => rerun(e), { symbol: 'redrive', 'data-key': 'rerun' }), executionActions(e)],
   }));
+  const payloads = payloadsView(signal);
   let samples = [];
   const load = async () => {
     const e = { routes: [], ...await get(`/executions/${encodeURIComponent(id)}/status`, {}, signal) };
     const counters = Object.fromEntries([['', e.acknowledged], ...e.routes.map((r) => [r.route, r.acknowledged])]);
     samples = addSample(samples, { at: Date.now(), counters });
+    await payloads.load(e);
     return e;
   };
   const render = (e) => {
@@ -37,12 +42,41 @@ export function executionPage({ id, signal }) {
       return perSecond > 0 && `${compact(perSecond)}/s`;
     };
     showHeader(e);
-    return [h('div.notices', executionNotices(e)), executionTiles(e, speed('')), stagesCard(e, speed, view.clientWidth - 2)];
+    return [
+      h('div.notices', executionNotices(e)),
+      executionTiles(e, speed('')),
+      h('div.stack', failuresCard(e), joinsCard(e)),
+      payloads.element,
+      stagesCard(e, speed, view.clientWidth - 2),
+    ];
   };
   const view = live(signal, { load, render, interval: 2000 });
   addEventListener('resize', view.repaint, { signal });
   showHeader();
   return [header, view];
+}
+
+const executionFacts = (e) => [
+  ['Started', timestamp(e.started_at)],
+  ['Deadline', e.deadline && timestamp(e.deadline)],
+  ['Kept until', e.kept_until && timestamp(e.kept_until)],
+  ['Rerun of', e.rerun_of && executionLink(e.rerun_of)],
+  ['Trace', traceLink(e.trace_id)],
+].map(([name, value]) => value && h('span.fact', `${name} `, value));
+
+function rerun({ execution }) {
+  // The id is chosen once, so that submitting again after a timeout starts no second execution. It keeps the prefix,
+  // because workers may be restricted to that.
+  const id = `${execution.replace(/-rerun-\w+$/, '').slice(0, 48)}-rerun-${Date.now().toString(36)}`;
+  openDialog({
+    title: `Rerun ${execution}?`,
+    content: [
+      h('p', 'This starts a new execution with the same input and settings. Every stage runs again.'),
+      field('ID of the new execution', h('input', { name: 'execution', value: id, required: true })),
+    ],
+    confirm: 'Start execution',
+    submit: async (values) => navigate('executions', {}, (await post(`/executions/${encodeURIComponent(execution)}/rerun`, values)).execution),
+  });
 }
 
 function executionActions(e) {
@@ -57,7 +91,7 @@ function executionActions(e) {
   });
   const close = end('close', 'Closed', 'primary', 'The execution refuses outside publishes, and ends when its messages and their follow-ups are done. It cannot be reopened or get a completion message later.');
   const cancel = end('cancel', 'Cancelled', 'destructive', 'This ends the execution and permanently deletes its messages, including dead letters.');
-  return (isRunning(e) || e.dead > 0 && e.state === 'failed') && [
+  return (isRunning(e) || e.state === 'failed' && (e.dead > 0 || e.failed > 0 || e.reason === 'quota')) && [
     e.paused ? action('Resume', change('resume', 'Resumed'), { symbol: 'play', style: 'primary' }) : action('Pause', change('pause', 'Paused'), { symbol: 'pause' }),
     e.state === 'open' && action('Close', close, { symbol: 'check', 'data-key': 'close' }),
     action('Cancel', cancel, { symbol: 'trash', style: 'danger' }),
@@ -65,12 +99,14 @@ function executionActions(e) {
 }
 
 const executionNotices = (e) => [
-  e.state === 'failed' && e.dead > 0 && notice('bad', `This execution has failed with ${plural(e.dead, 'dead letter')}`,
-    h('a', { href: href('dead-letters', { execution: e.execution }) }, 'Redrive its dead letters to resume it')),
+  e.state === 'failed' && notice('bad', 'This execution has failed', e.cause,
+    e.dead > 0 && !e.failures && h('a', { href: href('dead-letters', { execution: e.execution }) }, `Redrive its ${plural(e.dead, 'dead letter')} to resume it`)),
+  e.state === 'cancelled' && e.cause && notice(e.reason === 'deadline' ? 'bad' : 'info', 'This execution was cancelled', e.cause),
+  e.skipped > 0 && notice('warn', `This execution has skipped ${plural(e.skipped, 'item')}`, 'Its result does not include skipped items or the work that they would have emitted.'),
   e.abandoned && e.state !== 'cancelled' && notice('bad', 'This execution can no longer succeed', 'A dead letter was discarded or has expired, messages were purged, or the loss of a message was accepted.'),
   e.warnings && notice('warn', 'This execution needs attention', e.warnings),
   e.state === 'open' && e.finished && notice('info', 'This execution is idle', 'It has no pending messages. It gets an outcome once it is closed.'),
-  e.completion_pending && notice('info', 'The completion message is not published yet'),
+  e.completion_pending && !e.joins && notice('info', 'The completion message is not published yet'),
   e.deletion_pending && notice('info', 'The messages are still being deleted'),
 ];
 
@@ -90,6 +126,9 @@ const routeName = (e, r) => (isRunning(e) || r.dead > 0 ? h('a', { href: href('q
 
 /** Returns the tone and the text that describe what a route is doing. */
 function activity(e, r) {
+  if (pending(r) === 0 && r.failed > 0) return ['bad', plural(r.failed, 'failed item')];
+  if (pending(r) === 0 && r.held > 0) return ['neutral', `${compact(r.held)} waiting`];
+  if (pending(r) === 0 && r.skipped > 0) return ['warn', `${compact(r.skipped)} skipped`];
   if (pending(r) === 0) return r.discarded > 0 ? ['neutral', `${compact(r.discarded)} discarded`] : ['good', isRunning(e) ? 'Idle' : 'Ended'];
   if (e.paused) return ['warn', 'Paused'];
   return r.ready > 0 && r.consumers === 0 ? ['warn', 'No consumers'] : ['info', `${compact(pending(r))} pending`];
@@ -97,7 +136,7 @@ function activity(e, r) {
 
 function stage(e, r, speed) {
   const [tone, text] = activity(e, r);
-  return h(`div.stage.${r.dead > 0 ? 'bad' : tone}`,
+  return h(`div.stage.${r.dead > (r.skipped ?? 0) ? 'bad' : tone}`,
     h('strong', { title: r.route }, routeName(e, r)),
     h('div', h('span', `${compact(r.acknowledged)} of ${compact(total(r))}`), h('span.muted', speed)),
     bar(r.acknowledged / total(r), tone),
@@ -106,6 +145,9 @@ function stage(e, r, speed) {
       h('span.muted', r.failed_attempts > 0 ? `${compact(r.failed_attempts)} failed` : 'No failures'),
       r.dead > 0 && h('a.count.bad', { href: href('dead-letters', { queue: queueOf(e, r) }), 'aria-label': `${compact(r.dead)} dead in ${r.route}` }, `${compact(r.dead)} dead`)));
 }
+
+/** Returns the milliseconds from the start of a route's first acknowledged attempt to the end of its last. */
+const stageDuration = (r) => (r.last_finished_at ? new Date(r.last_finished_at) - new Date(r.first_started_at) : 0);
 
 function stagesCard(e, speed, room) {
   if (e.routes.length === 0) return h('section.card', emptyState('No stages', 'This execution has had no messages.', 'executions'));
@@ -118,6 +160,7 @@ function stagesCard(e, speed, room) {
       columns: [
         { name: 'Route', style: 'name', sort: (r) => r.route, cell: (r) => [routeName(e, r), r.next && h('small', `Sends to ${r.next.join(', ')}`)] },
         ...['published', 'acknowledged', 'failed_attempts'].map((name) => numberColumn(label(name), (r) => r[name], (r) => count(r[name]))),
+        numberColumn('Duration', stageDuration, (r) => r.last_finished_at && [duration(stageDuration(r)), h('small', `${duration(r.handler_ms ?? 0)} in handlers`)]),
         ...depthColumns((r) => ({ queue: queueOf(e, r) })),
       ],
     }));

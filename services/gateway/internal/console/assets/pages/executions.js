@@ -1,11 +1,11 @@
 import { get } from '../lib/api.js';
 import { h } from '../lib/dom.js';
-import { duration, label, number } from '../lib/format.js';
+import { duration, label, number, plural } from '../lib/format.js';
 import { icon } from '../lib/icons.js';
 import { live } from '../lib/live.js';
 import { href, navigate } from '../lib/route.js';
 import { table } from '../lib/table.js';
-import { badge, bar, count, deadLetterCount, emptyState, incompleteNotice, pageHeader, pager, time } from '../lib/ui.js';
+import { badge, bar, count, deadLetterCount, emptyState, executionLink, incompleteNotice, pageHeader, pager, time } from '../lib/ui.js';
 
 const pageSize = 50;
 const tones = { open: 'info', closed: 'info', succeeded: 'good', failed: 'bad', cancelled: 'neutral' };
@@ -13,21 +13,27 @@ const tones = { open: 'info', closed: 'info', succeeded: 'good', failed: 'bad', 
 /** Returns the number of messages of an execution or route that are neither finished nor dead letters. */
 export const pending = (c) => c.ready + c.in_flight + c.delayed + c.in_handover;
 
-/** Returns the number of messages of an execution or route. Imported and foreign messages do not count as published. */
-export const total = (c) => Math.max(c.published, c.acknowledged + c.dead + pending(c));
+/** Returns the number of messages of an execution or route. Held, imported and foreign messages do not count as published. */
+export const total = (c) => Math.max(c.published, c.acknowledged + c.dead + pending(c)) + (c.held ?? 0);
 
 /** Returns the milliseconds from the start of an execution until its end, or until now. */
 export const elapsed = (e) => Math.max(0, new Date(e.ended_at ?? Date.now()) - new Date(e.started_at));
 
+// An execution that has skipped items must not look complete.
+const executionTone = (e) => (e.state === 'succeeded' && e.skipped > 0 ? 'warn' : tones[e.state]);
+
 export const executionBadges = (e) => [
-  badge(label(e.state), tones[e.state]),
+  badge(label(e.state), executionTone(e)),
+  e.skipped > 0 && badge(`${number(e.skipped)} skipped`, 'warn'),
+  e.failed > 0 && badge(plural(e.failed, 'failed item'), 'bad'),
+  e.reason === 'deadline' && badge('Deadline missed', 'bad'),
   e.paused && badge('Paused', 'warn'),
   e.partial_reason && h('span', { title: e.partial_reason }, badge('Counts uncertain', 'warn')),
 ];
 
 const columns = [
-  { name: 'Execution', style: 'name', cell: (e) => h('span.badges', h('a', { href: href('executions', {}, e.execution) }, e.execution), executionBadges(e)) },
-  { name: 'Acknowledged', cell: (e) => h('div.task-progress', `${number(e.acknowledged)} of ${number(total(e))}`, bar(e.acknowledged / total(e), tones[e.state])) },
+  { name: 'Execution', style: 'name', cell: (e) => h('span.badges', executionLink(e.execution), executionBadges(e)) },
+  { name: 'Acknowledged', cell: (e) => h('div.task-progress', `${number(e.acknowledged)} of ${number(total(e))}`, bar(e.acknowledged / total(e), executionTone(e))) },
   { name: 'Pending', style: 'number', cell: (e) => count(pending(e)) },
   { name: 'Dead', style: 'number', cell: (e) => deadLetterCount(e.dead, { execution: e.execution }) },
   { name: 'Started', cell: (e) => time(e.started_at) },

@@ -1,0 +1,87 @@
+// The failed items and the waiting joins of an execution.
+
+import { post } from '../lib/api.js';
+import { openDialog } from '../lib/dialog.js';
+import { h } from '../lib/dom.js';
+import { label, number, plural } from '../lib/format.js';
+import { href } from '../lib/route.js';
+import { table } from '../lib/table.js';
+import { action, badge, card, count, messageLink } from '../lib/ui.js';
+import { startTask } from './dead-letter-actions.js';
+
+const maxItems = 20; // protocol.MaxStatusItems
+
+const stageName = (item) => h('span.badges', item.route, item.final && badge('Final stage'));
+const canSkip = (item) => !item.skipped && !item.final;
+const canRedrive = (item) => !item.skipped && item.kind === 'dead';
+
+/** Opens the dialog that skips one failed item or, without an id, all of them. */
+function skip(e, id) {
+  openDialog({
+    title: id ? 'Skip this item?' : 'Skip all failed items?',
+    content: [
+      id ? h('p.mono', id) : h('p', `${e.execution} has ${plural(e.failed, 'failed item')}. Items that fail before you confirm are skipped too.`),
+      h('p', 'The execution continues with partial data. A skip is final: the dead letter stays readable, but cannot be redriven.'),
+    ],
+    confirm: id ? 'Skip item' : 'Skip all items',
+    style: 'destructive',
+    submit: async () => {
+      const status = await post(`/executions/${encodeURIComponent(e.execution)}/skip`, id ? { message_ids: [id] } : { all: true });
+      return `${e.execution} has ${plural(status.skipped ?? 0, 'skipped item')}`;
+    },
+  });
+}
+
+function itemLink({ message_id: id, kind }) {
+  if (!id) return h('span.muted', 'Unknown');
+  return messageLink(id, href(kind === 'dead' ? 'dead-letters' : 'messages', {}, id));
+}
+
+export function failuresCard(e) {
+  const { execution, failures } = e;
+  if (!failures) return null;
+  const itemActions = (item) => item.message_id && [
+    canSkip(item) && action('Skip', () => skip(e, item.message_id)),
+    canRedrive(item) && e.dead > 0 && action('Redrive', () => startTask('redrive', { execution, message_ids: [item.message_id] })),
+  ];
+  const header = {
+    title: 'Failed items',
+    note: `${number(e.failed)} to redrive or skip · ${number(e.skipped)} skipped · budget ${number(e.max_failed)}`,
+    actions: e.failed > 0 && [
+      failures.some(canSkip) && action('Skip all', () => skip(e), { style: 'danger' }),
+      failures.some(canRedrive) && e.dead > 0 && action('Redrive all', () => startTask('redrive', { execution }), { symbol: 'redrive', style: 'primary' }),
+    ],
+  };
+  return card(header,
+    table({
+      rows: failures,
+      key: (item) => item.message_id,
+      columns: [
+        { name: 'Message', cell: itemLink },
+        { name: 'Route', cell: stageName },
+        { name: 'State', cell: (item) => [badge(label(item.kind), item.skipped ? 'neutral' : 'bad'), item.skipped && [' ', badge('Skipped', 'warn')]] },
+        { name: 'Error', style: 'main', cell: (item) => item.error && h('span.clamp', item.error) },
+        e.failed > 0 && { name: 'Actions', style: 'buttons', cell: itemActions },
+      ],
+    }),
+    failures.length >= maxItems && h('footer', h('a', { href: href('dead-letters', { execution }) }, `Only ${maxItems} items are shown. List all dead letters`)));
+}
+
+const missingMembers = (join) => h('span.badges',
+  Object.entries(join.pending ?? {}).map(([route, n]) => h('span.fact', `${number(n)} in ${route}`)),
+  join.failed > 0 && badge(plural(join.failed, 'failed item'), 'bad'));
+
+export function joinsCard({ joins }) {
+  if (!joins) return null;
+  const note = joins.length < maxItems ? 'Each runs when its members have finished or are skipped.' : `Only ${maxItems} joins are shown, first those with failed items.`;
+  return card({ title: 'Waiting joins', note }, table({
+    rows: joins,
+    key: (join) => join.message_id,
+    columns: [
+      { name: 'Route', style: 'name', cell: (join) => [stageName(join), join.message_id && h('small.mono', join.message_id)] },
+      { name: 'Waits for', style: 'main', cell: missingMembers },
+      { name: 'Results', style: 'number', cell: (join) => count(join.results) },
+      { name: 'Skipped', style: 'number', cell: (join) => count(join.skipped, 'warn') },
+    ],
+  }));
+}
