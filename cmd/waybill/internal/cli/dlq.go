@@ -13,6 +13,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/ops/blobref"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -133,7 +134,7 @@ func (c *dlqLsCmd) report(a *app, page *wire.DLQPage) {
 	}
 	g := newGrid("ID", "QUEUE", "ATTEMPTS", "REASON", "LAST FAILURE", "ERROR")
 	for _, l := range page.DeadLetters {
-		g.row(l.MessageID, l.Queue, l.Attempts, l.Reason, ago(l.LastFailure), abbreviate(l.Error, 60))
+		g.row(l.MessageID, l.Queue, l.Attempts, markSkipped(string(l.Reason), l.Skipped), ago(l.LastFailure), abbreviate(l.Error, 60))
 	}
 	g.write(a.stdout)
 	if shown := int64(c.Offset + len(page.DeadLetters)); shown < page.Total {
@@ -162,7 +163,13 @@ func printDeadLetter(a *app, l *protocol.DeadLetter) {
 	a.printField("queue", l.Queue)
 	a.printField("function", l.Function)
 	a.printField("subscription", l.Source)
+	if l.ParentID != "" {
+		a.printField("parent", l.ParentID+" ("+l.ParentRoute+")")
+	}
 	a.printField("reason", string(l.Reason))
+	if l.Skipped {
+		a.printField("skipped", "its execution has continued without it, so it cannot be redriven")
+	}
 	a.printField("attempts", count(l.Attempts).String())
 	a.printField("redriven", count(l.Generation).String())
 	a.printField("published", l.PublishedAt.Format(time.RFC3339Nano))
@@ -170,6 +177,9 @@ func printDeadLetter(a *app, l *protocol.DeadLetter) {
 	a.printField("last failure", l.LastFailure.Format(time.RFC3339Nano))
 	a.printField("size", byteSize(int64(l.SizeBytes)))
 	a.printField("cause", l.Cause)
+	if blob, ok := blobref.Parse(l.Payload); ok {
+		a.printField("blob", describeBlob(blob))
+	}
 	printHeaders(a, l.Headers)
 	a.printf("error\n%s", indented(printable(l.Error)))
 	if l.Stack != "" {
@@ -256,6 +266,18 @@ func explicitForms(sources []admin.Source) string {
 		}
 	}
 	return strings.Join(forms, " or ")
+}
+
+// selectors returns one selector for each source, or a single one if the selection has no sources.
+func (c *selection) selectors() []wire.DLQSelector {
+	if c.MessageID != "" {
+		return []wire.DLQSelector{{MessageIDs: []string{c.MessageID}}}
+	}
+	selectors := make([]wire.DLQSelector, max(1, len(c.Sources)))
+	for i, s := range c.Sources {
+		selectors[i] = wire.DLQSelector{Queue: s.Queue, Topic: s.Topic, Execution: s.Execution}
+	}
+	return selectors
 }
 
 // deletion returns the confirmation for applying action to the selected messages.

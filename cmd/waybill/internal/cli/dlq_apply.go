@@ -72,6 +72,9 @@ func (f *dlqApplyFlags) run(a *app, action *dlqAction) error {
 		return err
 	}
 	q.MaxFailedPercent = action.maxFailedPercent
+	if action.kind == wire.TaskDiscard {
+		warnOfNeededSkip(a, q.Selector)
+	}
 	if action.confirm != nil && !f.DryRun {
 		err := action.confirm.confirm(a, deletion{
 			action: discardQuestion + " that match " + abbreviate(describeSelector(&q.Selector), 200),
@@ -121,6 +124,11 @@ func (f *dlqApplyFlags) request(a *app) (q wire.TaskStartRequest, err error) {
 // applies the action directly if there is no bulk work, or if the mesh cannot start a task.
 func (action *dlqAction) runPlain(a *app, t target) error {
 	of, err := t.resolve(a)
+	if err == nil && action.kind == wire.TaskDiscard {
+		for _, selector := range of.selectors() {
+			warnOfNeededSkip(a, selector)
+		}
+	}
 	if err == nil && of.MessageID == "" && action.confirm != nil {
 		err = action.confirm.confirm(a, of.deletion(a, discardQuestion, of.counter(a, deadLetterKind)))
 	}
@@ -129,7 +137,7 @@ func (action *dlqAction) runPlain(a *app, t target) error {
 	}
 	q := wire.TaskStartRequest{All: of.All, Actor: actorName()}
 	if len(of.Sources) == 1 {
-		q.Selector = wire.DLQSelector{Queue: of.Sources[0].Queue, Topic: of.Sources[0].Topic, Execution: of.Sources[0].Execution}
+		q.Selector = of.selectors()[0]
 	}
 	if action.kind == wire.TaskRedrive {
 		q.MaxFailedPercent = 100

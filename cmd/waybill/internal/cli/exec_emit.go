@@ -56,18 +56,25 @@ func emitFile(d *client.Delivery, path string) error {
 }
 
 func emitLine(d *client.Delivery, line []byte) error {
-	const remedy = `write one object per line, such as {"route":"parse","text":"a.txt"}`
 	if len(line) == 0 {
 		return nil
 	}
-	var m emit.Message
+	m, err := parseMessageLine(line)
+	if err != nil {
+		return err
+	}
+	return m.Emit(d)
+}
+
+func parseMessageLine(line []byte) (m emit.Message, _ error) {
+	const remedy = `write one object per line, such as {"route":"parse","text":"a.txt"}`
 	decoder := json.NewDecoder(bytes.NewReader(line))
 	decoder.DisallowUnknownFields()
 	if err := decoder.Decode(&m); err != nil {
-		return fmt.Errorf("%w: %s", err, remedy)
+		return m, fmt.Errorf("%w: %s", err, remedy)
 	}
 	if decoder.InputOffset() < int64(len(line)) {
-		return errors.New("text follows the JSON object: " + remedy)
+		return m, errors.New("text follows the JSON object: " + remedy)
 	}
-	return m.Emit(d)
+	return m, nil
 }

@@ -3,7 +3,6 @@ package cli
 import (
 	"cmp"
 	"context"
-	"fmt"
 
 	"github.com/nats-io/nats.go"
 
@@ -15,9 +14,14 @@ import (
 )
 
 type executionCmd struct {
+	Start  executionStartCmd  `cmd:"" help:"Start a pipeline run with its input and final stage."`
 	Ls     executionLsCmd     `cmd:"" help:"List executions (pipeline runs) with message counts."`
 	Show   executionShowCmd   `cmd:"" help:"Show the state of a pipeline run and its counts by route."`
 	Wait   executionWaitCmd   `cmd:"" help:"Wait until an execution (a pipeline run) has finished."`
+	Result executionResultCmd `cmd:"" help:"Wait for a pipeline run and print its result."`
+	Input  executionInputCmd  `cmd:"" help:"Print the input with which a pipeline run was started."`
+	Skip   executionSkipCmd   `cmd:"" help:"Let a pipeline run continue without failed items."`
+	Rerun  executionRerunCmd  `cmd:"" help:"Start a new pipeline run from the input of another."`
 	Close  executionCloseCmd  `cmd:"" help:"End the input of a pipeline run, so that it can finish."`
 	Cancel executionCancelCmd `cmd:"" help:"Stop a pipeline run and discard its messages."`
 }
@@ -81,38 +85,6 @@ func (c *executionLsCmd) list(a *app) error {
 	})
 }
 
-type executionShowCmd struct {
-	executionArg
-	watchFlags
-}
-
-func (c *executionShowCmd) Run(a *app) error { return c.watchFlags.run(a, c.print) }
-
-func (c *executionShowCmd) print(a *app) error {
-	s, err := c.status(a)
-	if err != nil {
-		return err
-	}
-	return a.show(s, func() {
-		a.printField("execution", s.Execution)
-		a.printField("state", describeExecutionState(&s))
-		a.printTime("started", s.StartedAt)
-		a.printTime("closed", s.ClosedAt)
-		a.printTime("ended", s.EndedAt)
-		a.printField("messages", fmt.Sprintf("%v published, %v acknowledged, %v discarded", count(s.Published), count(s.Acknowledged), count(s.Discarded)))
-		if s.CompletionPending {
-			a.printField("completion", "not published yet")
-		}
-		if s.Abandoned {
-			a.printField("cannot succeed", abandonedReason)
-		}
-		for _, warning := range s.Warnings {
-			a.printField("warning", warning)
-		}
-		writeRoutes(a.stdout, &s)
-	})
-}
-
 type executionCloseCmd struct {
 	executionArg
 
@@ -122,7 +94,7 @@ type executionCloseCmd struct {
 	Payload   string   `help:"Payload of the completion message, at most 32 KiB. For a job it must be JSON. Default: empty, or null for a job." placeholder:"PAYLOAD"`
 	Header    []string `short:"H" sep:"none" help:"Add a header to the completion message. May be repeated." placeholder:"NAME=VALUE"`
 	Always    bool     `help:"Also publish the completion message if the execution fails or, for a job, is cancelled."`
-	Force     bool     `help:"Close the execution even if it has never had a message."`
+	Force     bool     `help:"If the execution has never had a message, start it without input. That excludes --function."`
 }
 
 func (c *executionCloseCmd) Run(a *app) error {
@@ -134,6 +106,9 @@ func (c *executionCloseCmd) Run(a *app) error {
 		return err
 	}
 	s, err := requestExecution(a, admin.CloseExecution, c.Execution, q)
+	if c.Force && protocol.CodeOf(err) == protocol.CodeNotFound && c.Function == "" {
+		s, err = c.startEmpty(a, q.Completion)
+	}
 	if err != nil {
 		return err
 	}
@@ -143,6 +118,15 @@ func (c *executionCloseCmd) Run(a *app) error {
 			a.hintf("wait for its outcome with %s", a.command("execution wait "+c.Execution))
 		}
 	})
+}
+
+// startEmpty starts the execution without input. The completion message, if any, becomes its final stage.
+func (c *executionCloseCmd) startEmpty(a *app, completion *clientwire.Completion) (protocol.ExecutionStatus, error) {
+	var q clientwire.ExecutionStartRequest
+	if completion != nil {
+		q.Final = &protocol.StageMessage{Route: completion.Route, Data: completion.Data, Headers: completion.Headers}
+	}
+	return requestExecution(a, admin.StartExecution, c.Execution, q)
 }
 
 func (c *executionCloseCmd) request() (q clientwire.ExecutionCloseRequest, _ error) {

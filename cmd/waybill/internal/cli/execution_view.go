@@ -25,32 +25,57 @@ func describeExecution(s *protocol.ExecutionStatus) string {
 		return s.Execution + " is cancelled; deletion pending: " + cmp.Or(s.PartialReason, "some messages may still be stored")
 	case s.State == protocol.ExecutionCancelled:
 		return s.Execution + " is cancelled and has no messages left"
+	case s.State == protocol.ExecutionSucceeded && s.Skipped > 0:
+		return s.Execution + " has succeeded with " + skippedCount(s.Skipped)
 	case s.State == protocol.ExecutionSucceeded:
 		return s.Execution + " has succeeded"
 	case s.State == protocol.ExecutionFailed && s.Abandoned:
 		return s.Execution + " has failed: " + abandonedReason
 	case s.PartialReason != "":
 		return s.Execution + " is " + describeExecutionState(s) + "; its counts are unknown: " + s.PartialReason
+	case s.Reason == protocol.EndQuota:
+		return s.Execution + " has failed at its quota"
 	case s.State == protocol.ExecutionFailed:
-		return s.Execution + " has failed with " + deadLetterCount(s.Dead)
+		return s.Execution + " has failed with " + describeFailures(s)
 	case s.Finished && s.Abandoned:
 		return s.Execution + " is open and idle, and cannot succeed: " + abandonedReason
 	case s.Finished:
-		return s.Execution + " is open and idle with " + deadLetterCount(s.Dead)
+		return s.Execution + " is open and idle with " + describeFailures(s)
 	default:
 		return s.Execution + " is " + describeExecutionState(s) + " with " + plural(s.Pending(), "pending message", "pending messages")
 	}
 }
 
-func describeExecutionState(s *protocol.ExecutionStatus) string {
+// describeFailures counts the messages that keep an execution from succeeding. An execution on a remote broker reports
+// only dead letters.
+func describeFailures(s *protocol.ExecutionStatus) string {
 	switch {
-	case s.DeletionPending:
-		return string(s.State) + " (deletion pending)"
-	case s.Paused:
-		return string(s.State) + " (paused)"
+	case s.Skipped > 0:
+		return failedCount(s.Failed) + " and " + skippedCount(s.Skipped)
+	case s.Failed > s.Dead:
+		return failedCount(s.Failed)
 	default:
+		return deadLetterCount(s.Dead)
+	}
+}
+
+func describeExecutionState(s *protocol.ExecutionStatus) string {
+	var notes []string
+	if s.Reason == protocol.EndDeadline || s.Reason == protocol.EndQuota {
+		notes = append(notes, string(s.Reason))
+	}
+	if s.DeletionPending {
+		notes = append(notes, "deletion pending")
+	} else if s.Paused {
+		notes = append(notes, "paused")
+	}
+	if s.Skipped > 0 {
+		notes = append(notes, count(s.Skipped).String()+" skipped")
+	}
+	if len(notes) == 0 {
 		return string(s.State)
 	}
+	return string(s.State) + " (" + strings.Join(notes, ", ") + ")"
 }
 
 // describeDone returns the acknowledged and the published messages as a fraction.

@@ -50,7 +50,7 @@ Exit codes:
   7  the demo's totals differ
   8  reconcile is inconclusive
   9  the cluster is not healthy
- 10  the execution failed, or is idle with dead letters
+ 10  the execution failed, or is idle with failed items
  11  the execution was cancelled
 `
 
@@ -130,6 +130,11 @@ var examples = map[string]string{
 	"task resume": "waybill task resume k7c2mq4xne\nwaybill task resume k7c2mq4xne --rate 500 --max-failed 100",
 	"task cancel": "waybill task cancel k7c2mq4xne",
 
+	"execution start":  "waybill execution start parse a.txt b.txt --then report --result\nwaybill execution start rag.fetch '{\"url\": \"https://example.com/\"}' --then rag.report --deadline 1h --max-failed 10\nwaybill execution start --input files.jsonl --id nightly-0412",
+	"execution result": "waybill execution result run-1 --max-wait 10m",
+	"execution input":  "waybill execution input run-1 > input.jsonl",
+	"execution skip":   "waybill execution skip run-1 01a22903-c22f-72ef-812a-e20f3ee053c3\nwaybill execution skip run-1 --all",
+	"execution rerun":  "waybill execution rerun run-1 --id run-2 --result",
 	"execution ls":     "waybill execution ls --watch\nwaybill execution ls --state failed",
 	"execution show":   "waybill execution show run-1",
 	"execution wait":   "waybill execution wait run-1 --max-wait 10m",
@@ -209,13 +214,18 @@ var details = map[string]string{
 	"dlq edit":                "The message keeps its id, headers, history and original payload. Only the dead letter of one queue changes, so other subscribers of a topic are not affected.",
 	"dlq import":              "A dead letter is skipped if its queue already has one with the same message id, so an import can be repeated. One that was redriven since the export is imported again. The import stops at the first invalid line, after storing the earlier ones.",
 	"dlq redrive":             "A redriven message starts again at attempt 1. A bulk redrive runs in the mesh as a task, which survives restarts and affects only the dead letters that exist at its start. The command shows the task's progress, and exits with 1 if the task is paused, is cancelled or fails. Ctrl-C leaves the task running.",
-	"dlq discard":             "A bulk discard runs in the mesh as a task, in the same way as a bulk redrive.",
+	"dlq discard":             "A bulk discard runs in the mesh as a task, in the same way as a bulk redrive. An execution whose dead letter is discarded cannot succeed until you skip that item with execution skip.",
 	"pub job":                 "Returns when the job is stored.",
+	"execution start":         "Stores all input, at most 512 KiB, in one atomic step, closes the execution and prints its id. The route of an application's stage is APPLICATION.STAGE. Every route must use the builtin broker.",
+	"execution result":        "Writes the output of the final stage to stdout or, without a final stage, that of the only input message. Prints a warning on stderr if items were skipped. Exits with 10 and the cause if the execution has failed, 11 if it was cancelled or missed its deadline, 5 after the timeout, and 6 if it is unknown or was created by a publish instead of a start.",
+	"execution input":         "Prints one message per line, in the form that execution start --input reads, and the final stage on stderr.",
+	"execution skip":          "A failed item is a message that was dead-lettered, has expired, was cancelled or is lost. Its joins continue without its result. A skip is final: the dead letter stays readable, but cannot be redriven. The final stage cannot be skipped.",
+	"execution rerun":         "Uses the stored input, final stage, deadline, failure budget and retention, and prints the new id. Every stage runs again. The original execution does not change.",
 	"execution ls":            "DONE counts the acknowledged and the published messages. An execution that has ended stays listed until its summary expires, normally after 24 hours.",
-	"execution show":          "DONE counts the acknowledged and the published messages, and FAILURES the failed attempts. NEXT lists the routes to which a route's handlers have sent messages.",
-	"execution close":         "Refuses further publishes, except those of the execution's running handlers. Follow-ups, retries and redrives continue. The execution then succeeds, or fails if it has dead letters. Closing cannot be undone, and the id cannot be reused until its summary expires, normally after 24 hours.",
+	"execution show":          "DONE counts the acknowledged and the published messages, and FAILURES the failed attempts. NEXT lists the routes to which a route's handlers have sent messages. DURATION spans a route's acknowledged attempts, and HANDLER TIME is their sum. Up to 20 waiting joins and 20 failed items follow.",
+	"execution close":         "Refuses further publishes, except those of the execution's running handlers. Follow-ups, retries and redrives continue. The execution then succeeds, or fails if it has failed items. Closing cannot be undone, and the id cannot be reused until its summary expires, normally after 24 hours.",
 	"execution cancel":        "Discards the execution's ready messages, delayed messages and dead letters, and cancels its running handlers. This cannot be undone. If a broker or service is unavailable, the command reports that the deletion is pending, and the mesh completes it later.",
-	"execution wait":          "Returns when a closed execution has ended, or an open one has no ready, running or delayed message. Shows the progress of each route on a terminal. Exits with 0 if the execution has succeeded or is idle without dead letters, 10 if it has failed, has dead letters or can no longer succeed, 11 if it was cancelled, 5 after the timeout, and 6 if it is unknown. Prints a warning and keeps waiting if a queue is paused, has no consumer or is blocked by a dead letter.",
+	"execution wait":          "Returns when a closed execution has ended, or an open one has no ready, running or delayed message. Shows the progress of each route on a terminal. Exits with 0 if the execution has succeeded or is idle without failed items, 10 if it has failed, has failed items that are not skipped or can no longer succeed, 11 if it was cancelled, 5 after the timeout, and 6 if it is unknown. Prints a warning and keeps waiting if a queue is paused, has no consumer or is blocked by a dead letter.",
 	"observer match":          "Does not need a running mesh. Exits with 0 on a match, 1 on no match, and 2 if the filter is invalid.",
 	"init":                    "Writes waybill.yaml, a certificate authority (CA), a server certificate that is valid for two years, and the credentials of the users admin and service. Existing files are overwritten only by --reset-admin and --renew-certificate.",
 	"observer rm":             "Also deletes the messages and dead letters in the removed queues.",

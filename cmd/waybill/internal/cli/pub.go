@@ -125,6 +125,8 @@ func parseHeaders(flags []string) (map[string]string, error) {
 type pubQueueCmd struct {
 	queueArgs
 	publishFlags
+
+	OnceKey string `help:"Store nothing if this route of the execution has ever had a message with this key." placeholder:"KEY"`
 }
 
 func (c *pubQueueCmd) Run(a *app, parsed *kong.Context) error {
@@ -132,7 +134,11 @@ func (c *pubQueueCmd) Run(a *app, parsed *kong.Context) error {
 	if err != nil {
 		return err
 	}
-	receipt, err := c.publish(a, client.Queue(execution, route))
+	var once []client.PublishOption
+	if c.OnceKey != "" {
+		once = append(once, client.OnceKey(c.OnceKey))
+	}
+	receipt, err := c.publish(a, client.Queue(execution, route), once...)
 	if err != nil {
 		return err
 	}

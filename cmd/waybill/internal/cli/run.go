@@ -65,7 +65,7 @@ type commands struct {
 	Message   messageCmd   `cmd:"" group:"manage" help:"Follow, trace, cancel and release messages."`
 	DLQ       dlqCmd       `cmd:"" name:"dlq" group:"manage" help:"Group, inspect, edit, redrive and export dead letters."`
 	Task      taskCmd      `cmd:"" group:"manage" help:"Inspect, pause and cancel bulk redrives and discards."`
-	Execution executionCmd `cmd:"" group:"manage" help:"Inspect, await and end executions (pipeline runs)."`
+	Execution executionCmd `cmd:"" group:"manage" help:"Start, inspect and end executions (pipeline runs)."`
 	Worker    workerCmd    `cmd:"" group:"manage" help:"Inspect connected workers and their subscriptions."`
 	Observer  observerCmd  `cmd:"" group:"manage" help:"Inspect and remove observers (durable topic subscribers)."`
 	Webhook   webhookCmd   `cmd:"" group:"manage" help:"Manage webhooks, which receive messages over HTTP."`

@@ -19,7 +19,7 @@ const (
 )
 
 // readOnlyCommand matches commands that are safe to repeat until the mesh has caught up.
-var readOnlyCommand = regexp.MustCompile(`^waybill (\w+ ls|dlq show|message history)\b`)
+var readOnlyCommand = regexp.MustCompile(`^waybill (\w+ ls|\w+ show|message history)\b`)
 
 // TestGettingStarted_CommandsPrintDocumentedOutput runs the console blocks of the tutorial in order.
 func TestGettingStarted_CommandsPrintDocumentedOutput(t *testing.T) {

@@ -1,0 +1,109 @@
+package cli
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+type executionShowCmd struct {
+	executionArg
+	watchFlags
+}
+
+func (c *executionShowCmd) Run(a *app) error { return c.watchFlags.run(a, c.print) }
+
+func (c *executionShowCmd) print(a *app) error {
+	s, err := c.status(a)
+	if err != nil {
+		return err
+	}
+	return a.show(s, func() {
+		printExecutionFields(a, &s)
+		writeRoutes(a.stdout, &s)
+		for _, g := range []*grid{durationsGrid(s.Routes), joinsGrid(s.Joins), failuresGrid(s.Failures)} {
+			if g.t.Length() > 0 {
+				a.printf("")
+				g.write(a.stdout)
+			}
+		}
+		if max(len(s.Joins), len(s.Failures)) == protocol.MaxStatusItems {
+			a.hintf("at most %d joins and %[1]d failed items are shown; list all dead letters with %s", protocol.MaxStatusItems, a.command("dlq ls --execution "+s.Execution))
+		}
+	})
+}
+
+func printExecutionFields(a *app, s *protocol.ExecutionStatus) {
+	a.printField("execution", s.Execution)
+	a.printField("state", describeExecutionState(s))
+	a.printField("reason", string(s.Reason))
+	a.printField("cause", abbreviate(s.Cause, 1000))
+	a.printField("rerun of", s.RerunOf)
+	a.printTime("started", s.StartedAt)
+	a.printTime("closed", s.ClosedAt)
+	a.printTime("ended", s.EndedAt)
+	a.printTime("deadline", s.Deadline)
+	a.printTime("kept until", s.KeptUntil)
+	a.printField("trace", s.TraceID)
+	a.printField("messages", fmt.Sprintf("%v published, %v acknowledged, %v discarded", count(s.Published), count(s.Acknowledged), count(s.Discarded)))
+	if s.Failed+s.Skipped+s.MaxFailed > 0 {
+		a.printField("failed items", fmt.Sprintf("%v to redrive or skip, %v skipped, budget %v", count(s.Failed), count(s.Skipped), count(s.MaxFailed)))
+	}
+	if s.CompletionPending {
+		a.printField("completion", "not published yet")
+	}
+	if s.Abandoned {
+		a.printField("cannot succeed", abandonedReason)
+	}
+	for _, warning := range s.Warnings {
+		a.printField("warning", warning)
+	}
+}
+
+func durationsGrid(routes []protocol.RouteStatus) *grid {
+	g := newGrid("ROUTE", "DURATION", "HANDLER TIME")
+	for _, r := range routes {
+		if !r.LastFinishedAt.IsZero() {
+			g.row(r.Route, formatDuration(r.LastFinishedAt.Sub(r.FirstStartedAt).Round(time.Millisecond)), milliseconds(r.HandlerMs))
+		}
+	}
+	return g
+}
+
+func joinsGrid(joins []protocol.JoinStatus) *grid {
+	g := newGrid("WAITING JOIN", "ID", "RESULTS", "FAILED", "SKIPPED", "PENDING")
+	for _, j := range joins {
+		pending := make([]string, 0, len(j.Pending))
+		for _, route := range slices.Sorted(maps.Keys(j.Pending)) {
+			pending = append(pending, fmt.Sprintf("%v %s", count(j.Pending[route]), route))
+		}
+		g.row(describeStage(j.Route, j.Final), cmp.Or(j.MessageID, "-"), j.Results, j.Failed, j.Skipped, joinAbbreviated(pending, ", "))
+	}
+	return g
+}
+
+func failuresGrid(items []protocol.FailedItem) *grid {
+	g := newGrid("FAILED ITEM", "ROUTE", "KIND", "ERROR")
+	for _, item := range items {
+		g.row(cmp.Or(item.MessageID, "-"), describeStage(item.Route, item.Final), markSkipped(string(item.Kind), item.Skipped), abbreviate(item.Error, 60))
+	}
+	return g
+}
+
+func describeStage(route string, isFinal bool) string {
+	if isFinal {
+		return route + " (final)"
+	}
+	return route
+}
+
+func markSkipped(text string, isSkipped bool) string {
+	if isSkipped {
+		return text + " (skipped)"
+	}
+	return text
+}
