@@ -10,6 +10,7 @@ import (
 	"slices"
 	"sync/atomic"
 
+	"github.com/waybill-mq/waybill/pkg/blob"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -31,6 +32,10 @@ type App struct {
 	Namespace string
 	// Logger receives the records of the SDK and of the function Logger. The default is slog.Default().
 	Logger *slog.Logger
+	// Blobs holds the arguments and results whose JSON exceeds 64 KiB, or 16 KiB for the arguments of a final stage or
+	// completion message. All programs of the application need the same store. While it is unavailable, a sender gets
+	// UNAVAILABLE and a worker snoozes its message. By default there is none, and the mesh's size limits apply.
+	Blobs blob.Store
 	// Options are further options for the connections, such as client.LivenessTimeout.
 	Options []client.Option
 
@@ -38,6 +43,7 @@ type App struct {
 	catalog    catalog
 	connecting chan struct{} // holds a token while the producer connects
 	producer   atomic.Pointer[producer]
+	outageLog  atomic.Pointer[slog.Logger] // limits the rate of Logger; set by Run
 }
 
 // New returns the application with this name, which has 1 to 64 letters, digits, _ or -. In the mesh, the name and a dot

@@ -58,7 +58,7 @@ func TestRun_RefusesInvalidSettings(t *testing.T) {
 func TestSend_RefusesInvalidArgumentsWithoutConnecting(t *testing.T) {
 	_, err := send.Enqueue(t.Context(), Invoice{})
 	wantError(t, err, protocol.CodeInvalidArgs, "order is required")
-	_, err = crawl.Message("run", Page{URL: "\xff"})
+	_, err = crawl.Message(t.Context(), "run", Page{URL: "\xff"})
 	wantError(t, err, protocol.CodeInvalidArgs, "url: the string is not valid UTF-8")
 	wantError(t, shop.CloseExecution(t.Context(), "run", send.OnEnd(Invoice{})), protocol.CodeInvalidArgs, "order is required")
 	wantError(t, crawl.Emit(t.Context(), Page{}), protocol.CodeUnsupported, "use Enqueue")

@@ -2,25 +2,38 @@ package app
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"slices"
+	"sync/atomic"
 
 	"github.com/waybill-mq/waybill/pkg/client"
 )
 
-// run is the value of runKey in a handler's context.
-type run struct {
-	delivery *client.Delivery
-	logger   *slog.Logger
+// attempt is one run of a handler, and the value of attemptKey in its context.
+type attempt struct {
+	app        *App
+	delivery   *client.Delivery
+	uploads    uploads
+	resultsErr atomic.Pointer[error] // the first error of an iteration over Results
 }
 
-type runKey struct{}
+type attemptKey struct{}
+
+// outcome returns the error that settles the message if the handler or a middleware returns err.
+func (at *attempt) outcome(err error) error {
+	failure := at.resultsErr.Load()
+	if failure == nil || err != nil && errors.Is(*failure, context.Canceled) { // the handler may have canceled it because of err
+		return err
+	}
+	return *failure
+}
 
 // Delivery returns the delivery of the handler whose context is ctx, with its execution, attempt number, headers and
 // SetProgress. It returns nil for any other context.
 func Delivery(ctx context.Context) *client.Delivery {
-	if r, ok := ctx.Value(runKey{}).(*run); ok {
-		return r.delivery
+	if at, ok := ctx.Value(attemptKey{}).(*attempt); ok {
+		return at.delivery
 	}
 	return nil
 }
@@ -28,8 +41,8 @@ func Delivery(ctx context.Context) *client.Delivery {
 // Logger returns App.Logger with the fields of the handler whose context is ctx: stage or job, message_id, attempt and,
 // if there is one, execution and trace_id. It returns slog.Default() for any other context.
 func Logger(ctx context.Context) *slog.Logger {
-	if r, ok := ctx.Value(runKey{}).(*run); ok {
-		return r.logger.With(r.delivery.LogFields(ctx)...)
+	if at, ok := ctx.Value(attemptKey{}).(*attempt); ok {
+		return at.app.logger().With(at.delivery.LogFields(ctx)...)
 	}
 	return slog.Default()
 }

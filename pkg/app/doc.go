@@ -21,6 +21,11 @@
 // A handler's error settles its message as that of a [client.Handler] does. Errors of this package have a code, which
 // protocol.CodeOf returns.
 //
+// # Pipelines
+//
+// The handler of a stage sends messages to other stages with [ResultStage.Emit]. A [JoinStage] waits for messages and reads
+// their [Results]. [JoinStage.StartAfter] starts one run of the pipeline, an [Execution], and returns its handle.
+//
 // # Values
 //
 // Arguments are a struct or map, and travel as one JSON object with the tags and marshalers of encoding/json. An argument
@@ -33,6 +38,7 @@
 //   - an interface that holds anything but a bool, float64, string, []any or map[string]any
 //   - NaN, an infinity, or a string that is not UTF-8
 //   - a value that its own marshaling methods do not restore
+//   - a first field with the name $waybill_blob, which marks a reference to [App.Blobs]
 //
 // A worker hands a message back for another version, without consuming an attempt (see [client.Incompatible]), if it has:
 //

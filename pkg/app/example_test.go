@@ -71,6 +71,41 @@ func ExampleResultStage_Emit() {
 	})
 }
 
+// Each page gets a join, which adds up the sizes of its images.
+func ExampleJoinStage_After() {
+	measure := app.NewResultStage[Page, int](shop, "measure")
+	weigh := app.NewJoinStage[Page, int, int](shop, "weigh")
+	crawl.Work(func(ctx context.Context, page Page) error {
+		return weigh.After(ctx, page, func(ctx context.Context) error {
+			return measure.Emit(ctx, Page{URL: page.URL + "/logo.png"})
+		})
+	})
+	weigh.Work(func(ctx context.Context, _ Page, sizes app.Results[int]) (total int, _ error) {
+		for size, err := range sizes.All(ctx) {
+			if err != nil {
+				return 0, err
+			}
+			total += size
+		}
+		return total, nil
+	})
+}
+
+func ExampleJoinStage_StartAfter() {
+	ctx := context.Background()
+	report := app.NewJoinStage[struct{}, int, string](shop, "report")
+	inputs := []app.Input{crawl.Input(Page{URL: "https://example.com"})}
+	run, err := report.StartAfter(ctx, struct{}{}, inputs, app.Deadline(time.Hour), app.MaxFailed(10))
+	if err != nil {
+		log.Fatal(err)
+	}
+	text, err := run.Result(ctx) // in another process: report.Execution(run.ID).Result(ctx)
+	if failure, ok := errors.AsType[*client.ExecutionError](err); ok {
+		log.Fatal(failure.Status.Reason, failure.Status.Failures)
+	}
+	log.Println(text, err)
+}
+
 func ExampleApp_CloseExecution() {
 	ctx := context.Background()
 	if _, err := crawl.Enqueue(ctx, "run-1", Page{URL: "https://example.com"}); err != nil {
@@ -79,7 +114,7 @@ func ExampleApp_CloseExecution() {
 	if err := shop.CloseExecution(ctx, "run-1", send.OnSuccess(Invoice{Order: 7})); err != nil {
 		log.Fatal(err)
 	}
-	status, err := shop.WaitExecution(ctx, "run-1")
+	status, err := shop.Execution("run-1").Wait(ctx)
 	log.Println(status.State, err)
 }
 

@@ -6,51 +6,85 @@ import (
 	"github.com/waybill-mq/waybill/pkg/client"
 )
 
-// Completion is the final message of an execution. Create one with OnSuccess or OnEnd of a job or stage.
-type Completion struct {
-	target *target
-	option func(execution string) client.CloseOption
-	err    error
+// Execution follows one run of a pipeline, whose result has type R. Its methods return NOT_FOUND after its Retention.
+type Execution[R any] struct {
+	// ID identifies the execution. Another process passes it to the method Execution of the final stage or the App.
+	ID string
+
+	app *App
 }
 
-// trigger is client.OnSuccess or client.OnEnd.
-type trigger func(client.Destination, []byte, ...client.PublishOption) client.CloseOption
+// Execution returns the handle of the execution with this id. To read its result, use Execution of its final stage.
+func (a *App) Execution(id string) *Execution[NoResult] { return &Execution[NoResult]{ID: id, app: a} }
 
-func newCompletion[A any](t *target, on trigger, args A, opts []client.PublishOption) Completion {
-	data, err := encodeArgs(t, args)
-	option := func(execution string) client.CloseOption { return on(t.destination(execution), data, opts...) }
-	return Completion{target: t, option: option, err: err}
+// Result waits until the execution has ended, and returns the result of its final stage or, if there is none, of its only
+// input. If it has failed or was cancelled, the error is a [*client.ExecutionError] with the reason, the cause and the
+// failed items. Result also returns the errors of Wait, and INVALID_ARGS if R cannot hold the result.
+func (e *Execution[R]) Result(ctx context.Context) (result R, _ error) {
+	data, err := withClient(ctx, e.app, func(c *client.Client) ([]byte, error) { return c.WaitExecutionResult(ctx, e.ID) })
+	if err != nil {
+		return result, err
+	}
+	return decodeResult[R](ctx, e.app, "execution "+e.ID, data)
 }
 
-// CloseExecution declares that an execution (one run of a pipeline) has all of its input, and returns without waiting
-// for its outcome. It accepts at most one completion message. See [client.Client.CloseExecution].
-func (a *App) CloseExecution(ctx context.Context, execution string, then ...Completion) error {
-	if len(then) == 0 {
-		c, err := a.Client(ctx)
-		if err == nil {
-			_, err = c.CloseExecution(ctx, execution)
-		}
-		return err
+// Wait returns when the execution has ended. A failed or cancelled execution is not an error, so check its State. If the
+// deadline of ctx passes, Wait returns TIMEOUT and the execution continues. See [client.Client.WaitExecution].
+func (e *Execution[R]) Wait(ctx context.Context) (client.ExecutionStatus, error) {
+	return withClient(ctx, e.app, func(c *client.Client) (client.ExecutionStatus, error) { return c.WaitExecution(ctx, e.ID) })
+}
+
+// Status returns the progress of the execution without waiting. See [client.Client.ExecutionStatus].
+func (e *Execution[R]) Status(ctx context.Context) (client.ExecutionStatus, error) {
+	return withClient(ctx, e.app, func(c *client.Client) (client.ExecutionStatus, error) { return c.ExecutionStatus(ctx, e.ID) })
+}
+
+// Cancel ends the execution and discards its messages. See [client.Client.CancelExecution].
+func (e *Execution[R]) Cancel(ctx context.Context) error {
+	c, err := e.app.Client(ctx)
+	if err == nil {
+		_, err = c.CancelExecution(ctx, e.ID)
 	}
-	final := then[0]
-	if len(then) > 1 || final.target == nil || final.target.app != a {
-		return invalidf("the execution was not closed: pass at most one OnSuccess or OnEnd, from a job or stage of %s", a.name)
-	}
-	if final.err != nil {
-		return final.err
-	}
-	_, err := withQueue(ctx, final.target, func(c *client.Client) (client.ExecutionStatus, error) {
-		return c.CloseExecution(ctx, execution, final.option(execution))
-	})
 	return err
 }
 
-// WaitExecution returns when an execution has ended. A failed or cancelled execution is not an error, so check its
-// State. See [client.Client.WaitExecution].
-func (a *App) WaitExecution(ctx context.Context, execution string) (client.ExecutionStatus, error) {
+// Skip lets the execution continue without these failed items, which its status lists. See [client.Client.SkipItems].
+func (e *Execution[R]) Skip(ctx context.Context, messageIDs ...string) error {
+	c, err := e.app.Client(ctx)
+	if err == nil {
+		_, err = c.SkipItems(ctx, e.ID, messageIDs...)
+	}
+	return err
+}
+
+// SkipAll is like Skip for every failed item except the final stage. See [client.Client.SkipFailedItems].
+func (e *Execution[R]) SkipAll(ctx context.Context) error {
+	c, err := e.app.Client(ctx)
+	if err == nil {
+		_, err = c.SkipFailedItems(ctx, e.ID)
+	}
+	return err
+}
+
+// Rerun starts a new execution with the stored input and settings of this one. It has the errors of App.Start.
+func (e *Execution[R]) Rerun(ctx context.Context) (*Execution[R], error) {
+	return e.RerunAs(ctx, e.app.newExecutionID())
+}
+
+// RerunAs is like Rerun, and gives the new execution this id. It is idempotent.
+func (e *Execution[R]) RerunAs(ctx context.Context, id string) (*Execution[R], error) {
+	c, err := e.app.Client(ctx)
+	if err != nil {
+		return nil, err
+	}
+	_, err = c.RerunExecution(ctx, id, e.ID)
+	return handleUnlessRefused[R](e.app, id, err)
+}
+
+func withClient[T any](ctx context.Context, a *App, request func(*client.Client) (T, error)) (reply T, _ error) {
 	c, err := a.Client(ctx)
 	if err != nil {
-		return client.ExecutionStatus{}, err
+		return reply, err
 	}
-	return c.WaitExecution(ctx, execution)
+	return request(c)
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/internal/exactjson"
 )
 
 // NoResult is the result type of a Job or Stage.
@@ -15,8 +14,8 @@ type NoResult struct{}
 type Handle[R any] struct {
 	// ID identifies the message. Another process passes it to the method Handle of the same job or stage.
 	ID string
-	// Duplicate reports that Enqueue stored nothing because of a client.DedupID or client.UniqueKey. The handle then
-	// follows the earlier message.
+	// Duplicate reports that Enqueue stored nothing because of a client.DedupID, a client.UniqueKey or a once key. With
+	// the first two, the handle follows the earlier message.
 	Duplicate bool
 
 	target *target
@@ -31,16 +30,10 @@ func (h *Handle[R]) Result(ctx context.Context) (result R, _ error) {
 		return result, err
 	}
 	data, err := c.WaitResult(ctx, h.ID)
-	if err != nil || isNoResult[R]() {
+	if err != nil {
 		return result, err
 	}
-	if len(data) == 0 {
-		data = []byte("null")
-	}
-	if result, err = exactjson.Unmarshal[R](data); err != nil {
-		return result, invalidf("%v has succeeded, but its result cannot be decoded: %v", h.target, err)
-	}
-	return result, nil
+	return decodeResult[R](ctx, h.target.app, h.target.String(), data)
 }
 
 // Status returns the state and progress of the message without waiting. See [client.Client.MessageStatus].

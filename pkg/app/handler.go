@@ -5,16 +5,17 @@ import (
 	"slices"
 
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/internal/exactjson"
+	"github.com/waybill-mq/waybill/pkg/internal/blobref"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // handler is the untyped form of the function that Work sets.
 type handler struct {
 	// call decodes the arguments and runs the middleware and the function. encodeResult is nil if there is no result.
-	call        func(ctx context.Context, d *client.Delivery) (encodeResult func() ([]byte, error), err error)
-	concurrency int
-	setups      []*func(context.Context) error // pointers identify the hooks that handlers share
+	call         func(ctx context.Context, at *attempt, payload []byte) (encodeResult func() ([]byte, error), err error)
+	readsResults bool
+	concurrency  int
+	setups       []*func(context.Context) error // pointers identify the hooks that handlers share
 }
 
 // WorkOption configures the handler of a job or stage.
@@ -65,14 +66,24 @@ func (a *App) Use(m Middleware) {
 	a.catalog.change(func() { a.catalog.middleware = append(a.catalog.middleware, m) })
 }
 
-func withNoResult[A any](f func(context.Context, A) error) func(context.Context, A) (NoResult, error) {
+// attemptFunc is the common form of all handlers. It is nil if the user's function is nil.
+type attemptFunc[A, R any] func(context.Context, *attempt, A) (R, error)
+
+func withResult[A, R any](f func(context.Context, A) (R, error)) attemptFunc[A, R] {
 	if f == nil {
 		return nil
 	}
-	return func(ctx context.Context, args A) (NoResult, error) { return NoResult{}, f(ctx, args) }
+	return func(ctx context.Context, _ *attempt, args A) (R, error) { return f(ctx, args) }
 }
 
-func setHandler[A, R any](t *target, f func(context.Context, A) (R, error), opts []WorkOption) {
+func withNoResult[A any](f func(context.Context, A) error) attemptFunc[A, NoResult] {
+	if f == nil {
+		return nil
+	}
+	return func(ctx context.Context, _ *attempt, args A) (NoResult, error) { return NoResult{}, f(ctx, args) }
+}
+
+func setHandler[A, R any](t *target, f attemptFunc[A, R], opts []WorkOption) {
 	catalog := &t.app.catalog
 	if f == nil {
 		catalog.report(t.String(), invalidf("the handler is nil"))
@@ -81,21 +92,21 @@ func setHandler[A, R any](t *target, f func(context.Context, A) (R, error), opts
 	for _, opt := range opts {
 		catalog.report(t.String(), opt(h))
 	}
-	h.call = func(ctx context.Context, d *client.Delivery) (func() ([]byte, error), error) {
-		args, err := decodeArgs[A](t, d.Data)
+	h.call = func(ctx context.Context, at *attempt, payload []byte) (func() ([]byte, error), error) {
+		args, err := decodeArgs[A](t, payload)
 		if err != nil {
 			return nil, err
 		}
 		var result R
-		ctx = context.WithValue(ctx, runKey{}, &run{delivery: d, logger: t.app.logger()})
+		ctx = context.WithValue(ctx, attemptKey{}, at)
 		err = invoke(ctx, catalog.middleware, Invocation{Name: t.name, Args: args}, func(ctx context.Context) (err error) {
-			result, err = f(ctx, args)
-			return err
+			result, err = f(ctx, at, args)
+			return at.outcome(err)
 		})
-		if err != nil || isNoResult[R]() {
+		if err = at.outcome(err); err != nil || isNoResult[R]() {
 			return nil, err
 		}
-		return func() ([]byte, error) { return exactjson.Marshal(result) }, nil
+		return func() ([]byte, error) { return marshal(result) }, nil
 	}
 	catalog.change(func() { t.handler = h })
 }
@@ -108,25 +119,50 @@ func invoke(ctx context.Context, middleware []Middleware, call Invocation, f fun
 	return f(ctx)
 }
 
-// serveDelivery is a client.Handler. The message succeeds even if its result cannot be encoded.
-func (h *handler) serveDelivery(ctx context.Context, d *client.Delivery) error {
-	encodeResult, err := h.call(ctx, d)
-	if encodeResult == nil || !d.KeepsResult() {
+// serveDelivery is a client.Handler.
+func (t *target) serveDelivery(ctx context.Context, d *client.Delivery) error {
+	if t.handler.readsResults && !d.HasResults() {
+		return client.Reject(invalidf("%v reads results, but the message has none: send it with After, or as the final stage of a start", t))
+	}
+	return t.app.snoozeOnOutage(ctx, d, t.runAttempt(ctx, &attempt{app: t.app, delivery: d}))
+}
+
+func (t *target) runAttempt(ctx context.Context, at *attempt) error {
+	payload, err := t.app.resolveForHandler(ctx, at.delivery.Data)
+	if err != nil {
 		return err
 	}
-	if data, err := encodeResult(); err != nil {
-		d.SetResultError(err)
-	} else {
-		d.SetResult(data)
+	encodeResult, err := t.handler.call(ctx, at, payload)
+	if encodeResult != nil && at.delivery.KeepsResult() {
+		err = at.uploads.add(t, at.setResult(encodeResult))
 	}
-	return nil
+	if err != nil {
+		return err
+	}
+	return at.uploads.flush(ctx)
+}
+
+// setResult sets the delivery's result, and returns its blob or nil. If the result cannot be encoded, the mesh decides
+// whether the message succeeds without it.
+func (at *attempt) setResult(encodeResult func() ([]byte, error)) *blobref.Object {
+	data, err := encodeResult()
+	if err != nil {
+		at.delivery.SetResultError(err)
+		return nil
+	}
+	object := blobref.New(at.app.Blobs, data, blobref.MaxInline)
+	if object != nil {
+		data = object.Reference()
+	}
+	at.delivery.SetResult(data)
+	return object
 }
 
 // serveFunction is a client.FunctionHandler, which refuses direct calls because they would bypass the queue's options
 // and access restrictions.
 func (t *target) serveFunction(ctx context.Context, _ []byte) ([]byte, error) {
 	if d := client.JobFromContext(ctx); d != nil {
-		return nil, t.handler.serveDelivery(ctx, d)
+		return nil, t.serveDelivery(ctx, d)
 	}
 	return nil, protocol.Errorf(protocol.CodeUnsupported, "%s is a job: enqueue it instead of calling it", t.name)
 }

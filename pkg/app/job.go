@@ -50,7 +50,7 @@ func NewResultJob[A, R any](q *Queue, name string) *ResultJob[A, R] {
 
 // Work sets the handler with which App.Run serves the job, and replaces any previous one. It panics during Run.
 func (j *ResultJob[A, R]) Work(f func(context.Context, A) (R, error), opts ...WorkOption) {
-	setHandler(j.target, f, opts)
+	setHandler(j.target, withResult(f), opts)
 }
 
 // Enqueue returns once the job is stored. It creates the queue if no worker has done so. It returns INVALID_ARGS if
@@ -65,9 +65,10 @@ func (j *ResultJob[A, R]) EnqueueTx(ctx context.Context, tx Transaction, args A,
 	return enqueueTx[R](ctx, tx, j.target, "", args, opts)
 }
 
-// Message returns the job as a message for [client.Client.PublishMany], which does not create the queue.
-func (j *ResultJob[A, R]) Message(args A, opts ...client.PublishOption) (client.Message, error) {
-	return newMessage(j.target, "", args, opts)
+// Message returns the job as a message for [client.Client.PublishMany], which does not create the queue. It stores
+// large arguments in App.Blobs.
+func (j *ResultJob[A, R]) Message(ctx context.Context, args A, opts ...client.PublishOption) (client.Message, error) {
+	return newMessage(ctx, j.target, "", args, opts)
 }
 
 // OnSuccess makes App.CloseExecution enqueue the job once the execution has succeeded. See [client.OnSuccess].

@@ -55,29 +55,25 @@ func (p *producer) ensureQueue(ctx context.Context, t *target) error {
 }
 
 func enqueue[R, A any](ctx context.Context, t *target, execution string, args A, opts []client.PublishOption) (*Handle[R], error) {
-	data, err := encodeArgs(t, args)
+	m, err := prepare(ctx, t, args, opts)
 	if err != nil {
 		return nil, err
 	}
 	receipt, err := withQueue(ctx, t, func(c *client.Client) (*client.Receipt, error) {
-		return c.Publish(ctx, t.destination(execution), data, opts...)
+		return c.Publish(ctx, t.destination(execution), m.data, m.opts...)
 	})
 	if err != nil {
-		return nil, err
+		return nil, t.app.withSizeRemedy(err)
 	}
 	return &Handle[R]{ID: receipt.Handle, Duplicate: receipt.Duplicate, target: t}, nil
 }
 
-func newMessage[A any](t *target, execution string, args A, opts []client.PublishOption) (client.Message, error) {
-	data, err := encodeArgs(t, args)
+func newMessage[A any](ctx context.Context, t *target, execution string, args A, opts []client.PublishOption) (client.Message, error) {
+	m, err := prepare(ctx, t, args, opts)
 	if err != nil {
 		return client.Message{}, err
 	}
-	m := client.Message{To: t.destination(execution), Data: data}
-	for _, opt := range opts {
-		opt(&m)
-	}
-	return m, nil
+	return m.message(execution), nil
 }
 
 // Transaction runs a statement in a PostgreSQL transaction. Create one with Tx.
@@ -89,11 +85,11 @@ func Tx[T any](exec func(context.Context, string, ...any) (T, error)) Transactio
 }
 
 func enqueueTx[R, A any](ctx context.Context, tx Transaction, t *target, execution string, args A, opts []client.PublishOption) (*Handle[R], error) {
-	data, err := encodeArgs(t, args)
+	m, err := prepare(ctx, t, args, opts)
 	if err != nil {
 		return nil, err
 	}
-	id, err := client.PublishTx(ctx, tx, t.destination(execution), data, opts...)
+	id, err := client.PublishTx(ctx, tx, t.destination(execution), m.data, m.opts...)
 	if err != nil {
 		return nil, err
 	}

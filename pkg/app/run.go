@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/x/logthrottle"
 )
 
 // RunOption configures App.Run.
@@ -77,6 +78,7 @@ func (a *App) Run(ctx context.Context, opts ...RunOption) (err error) {
 		return err
 	}
 	defer a.catalog.release()
+	a.outageLog.Store(logthrottle.New(a.logger()))
 	if !w.ignoresSignals {
 		var stop context.CancelFunc
 		ctx, stop = signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
@@ -143,7 +145,7 @@ func (w *worker) serve(ctx context.Context, c *client.Client) (err error) {
 		if limit := client.Concurrency(t.handler.concurrency); t.kind == kindJob {
 			_, err = c.Handle(ctx, c.Namespace(), t.name, t.serveFunction, limit)
 		} else {
-			_, err = c.WorkAll(ctx, t.name, t.handler.serveDelivery, limit)
+			_, err = c.WorkAll(ctx, t.name, t.serveDelivery, limit)
 		}
 		if err != nil {
 			return fmt.Errorf("failed to serve %v: %w", t, err)

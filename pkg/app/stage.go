@@ -5,7 +5,6 @@ import (
 	"context"
 
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
@@ -15,6 +14,8 @@ type Stage[A any] struct{ *ResultStage[A, NoResult] }
 
 // NewStage declares a stage, which is the route APPLICATION.NAME in every execution (run of the pipeline). A must be a
 // struct or map. The options apply to each execution's queue separately, with the precedence that App.Queue describes.
+//
+// With client.OnceField, each execution stores only the first message for each value of that field.
 func NewStage[A any](a *App, name string, opts ...client.QueueOption) *Stage[A] {
 	return &Stage[A]{NewResultStage[A, NoResult](a, name, opts...)}
 }
@@ -27,7 +28,8 @@ func (s *Stage[A]) Work(f func(context.Context, A) error, opts ...WorkOption) {
 // ResultStage is a step of a pipeline with arguments of type A and a result of type R.
 type ResultStage[A, R any] struct{ target *target }
 
-// NewResultStage is like NewStage for a stage with a result. It needs a client.ResultTTL to keep the result.
+// NewResultStage is like NewStage for a stage with a result. The result goes to the message's nearest join, or
+// becomes that of the execution. Handle.Result needs a client.ResultTTL.
 func NewResultStage[A, R any](a *App, name string, opts ...client.QueueOption) *ResultStage[A, R] {
 	route := a.qualify(name)
 	t := &target{app: a, kind: kindStage, name: route, queue: scope.AllExecutions + "/" + route}
@@ -37,23 +39,61 @@ func NewResultStage[A, R any](a *App, name string, opts ...client.QueueOption) *
 
 // Work sets the handler with which App.Run serves the stage, and replaces any previous one. It panics during Run.
 func (s *ResultStage[A, R]) Work(f func(context.Context, A) (R, error), opts ...WorkOption) {
-	setHandler(s.target, f, opts)
+	setHandler(s.target, withResult(f), opts)
 }
 
 // Emit sends a message to this stage from the running stage whose context is ctx, in the same execution. The message is
 // stored if and only if that handler succeeds. Emit does not block. It returns UNSUPPORTED outside a stage's handler,
 // INVALID_ARGS as Enqueue does, and the errors of [client.Delivery.Emit].
 func (s *ResultStage[A, R]) Emit(ctx context.Context, args A, opts ...client.PublishOption) error {
-	d := Delivery(ctx)
-	if d == nil || d.Route == "" {
-		return protocol.Errorf(protocol.CodeUnsupported, "cannot emit to %v: pass the context of a stage's handler, or use Enqueue", s.target)
-	}
-	data, err := encodeArgs(s.target, args)
+	to, m, err := prepareFollowUp(ctx, s.target, roleItem, args, opts)
 	if err != nil {
 		return err
 	}
-	return d.Emit(s.target.name, data, opts...)
+	return s.target.app.withSizeRemedy(to.Emit(s.target.name, m.data, m.opts...))
 }
+
+// After is like Emit, but creates a join: the message is held until the join's members and all of their descendants have
+// finished. After calls members once, and each Emit or After with the context that it receives adds a member. Enqueue
+// does not. Without members, the message is delivered immediately.
+//
+// If members fails, After returns its error, and emits neither the message nor any member. See [client.Delivery.After].
+func (s *ResultStage[A, R]) After(ctx context.Context, args A, members func(context.Context) error, opts ...client.PublishOption) error {
+	to, m, err := prepareFollowUp(ctx, s.target, roleHeld, args, opts)
+	if err != nil {
+		return err
+	}
+	fill := func(join *client.Join) error { return members(context.WithValue(ctx, joinKey{}, join)) }
+	return s.target.app.withSizeRemedy(to.After(s.target.name, m.data, fill, m.opts...))
+}
+
+// Input returns a message to this stage for App.Start or StartAfter, which report invalid arguments.
+func (s *ResultStage[A, R]) Input(args A, opts ...client.PublishOption) Input {
+	m, err := encode(s.target, roleItem, args, opts)
+	return Input{message: m, err: err}
+}
+
+// Start is like App.Start with one input for this stage, whose result becomes that of the execution.
+func (s *ResultStage[A, R]) Start(ctx context.Context, args A, opts ...StartOption) (*Execution[R], error) {
+	return start[R](ctx, s.target.app, []Input{s.Input(args)}, nil, opts)
+}
+
+// StartAfter is like App.Start, and makes this the final stage. It runs with args once the inputs and all of their
+// descendants have finished, and its result becomes that of the execution.
+func (s *ResultStage[A, R]) StartAfter(ctx context.Context, args A, inputs []Input, opts ...StartOption) (*Execution[R], error) {
+	final, err := encode(s.target, roleFinal, args, nil)
+	if err != nil {
+		return nil, err
+	}
+	return start[R](ctx, s.target.app, inputs, final, opts)
+}
+
+// Execution returns the handle of the execution with this id, whose result comes from this stage.
+func (s *ResultStage[A, R]) Execution(id string) *Execution[R] {
+	return &Execution[R]{ID: id, app: s.target.app}
+}
+
+func (s *ResultStage[A, R]) declaration() *target { return s.target }
 
 // Enqueue returns once a message for this stage is stored in an execution, which needs no setup. It returns
 // INVALID_ARGS if args are invalid or would not arrive unchanged, and the errors of [client.Client.Publish].
@@ -67,9 +107,10 @@ func (s *ResultStage[A, R]) EnqueueTx(ctx context.Context, tx Transaction, execu
 	return enqueueTx[R](ctx, tx, s.target, execution, args, opts)
 }
 
-// Message returns a message for [client.Client.PublishMany], which does not declare the stage's options.
-func (s *ResultStage[A, R]) Message(execution string, args A, opts ...client.PublishOption) (client.Message, error) {
-	return newMessage(s.target, execution, args, opts)
+// Message returns a message for [client.Client.PublishMany], which does not declare the stage's options. It stores
+// large arguments in App.Blobs.
+func (s *ResultStage[A, R]) Message(ctx context.Context, execution string, args A, opts ...client.PublishOption) (client.Message, error) {
+	return newMessage(ctx, s.target, execution, args, opts)
 }
 
 // OnSuccess makes App.CloseExecution run this stage once all other messages have succeeded. See [client.OnSuccess].

@@ -49,20 +49,6 @@ func (t *target) destination(execution string) client.Destination {
 	return client.Queue(execution, t.name)
 }
 
-func encodeArgs[A any](t *target, args A) ([]byte, error) {
-	if err := t.app.catalog.err(); err != nil {
-		return nil, err
-	}
-	data, err := exactjson.Marshal(args)
-	if err == nil && data[0] != '{' {
-		err = errors.New("their marshaling method does not return a JSON object")
-	}
-	if err = cmp.Or(err, validate(&args)); err != nil {
-		return nil, invalidf("invalid arguments for %v; nothing was sent: %v", t, err)
-	}
-	return data, nil
-}
-
 // decodeArgs returns an error that rejects a malformed payload, and hands back any other that does not fit A.
 func decodeArgs[A any](t *target, data []byte) (A, error) {
 	if data = bytes.TrimSpace(data); len(data) == 0 || string(data) == "null" {

@@ -78,7 +78,7 @@ func TestApp_RunsCyclicPipelineWithCompletion(t *testing.T) {
 	if err := shop.CloseExecution(ctx, "run", report.OnSuccess(order{ID: 9})); err != nil {
 		t.Fatal(err)
 	}
-	wantText(t, must(shop.WaitExecution(ctx, "run")).State, "succeeded")
+	wantText(t, must(shop.Execution("run").Wait(ctx)).State, "succeeded")
 	for _, call := range []string{"{shop.countdown {1}}", "{shop.countdown {0}}", "{shop.report {9}}"} {
 		wantText(t, <-calls+<-calls, "outer"+call+"inner"+call)
 	}

@@ -128,3 +128,26 @@ func appendString(b []byte, text string) []byte {
 	_ = encoder.Encode(text) //nolint:errchkjson // writing a string to a buffer cannot fail
 	return bytes.TrimSuffix(buffer.Bytes(), []byte("\n"))
 }
+
+// Scalar is a member of an object whose value is neither an array nor an object.
+type Scalar struct {
+	Name  string
+	Value []byte // JSON
+}
+
+// AppendTo appends the member to b, as "name":value.
+func (s Scalar) AppendTo(b []byte) []byte {
+	b = append(appendString(b, s.Name), ':')
+	return append(b, s.Value...)
+}
+
+// Scalars returns the top-level scalars of an object that Marshal has returned, in their order.
+func Scalars(object []byte) (scalars []Scalar) {
+	for member := range slices.Chunk(split(object), 2) {
+		name, err := parseString(member[0])
+		if k := kindOf(member[1]); err == nil && k != kindArray && k != kindObject {
+			scalars = append(scalars, Scalar{Name: name, Value: member[1]})
+		}
+	}
+	return scalars
+}

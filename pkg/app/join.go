@@ -1,0 +1,73 @@
+package app
+
+import (
+	"context"
+
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// JoinStage is a step of a pipeline that reads the results, of type T, of the messages for which it has waited. It has
+// arguments of type A and a result of type R, which can be NoResult. Only After and StartAfter send messages to it. A
+// message from any other source has no results, and is dead-lettered.
+type JoinStage[A, T, R any] struct{ stage *ResultStage[A, R] }
+
+// NewJoinStage is like NewResultStage for a stage that reads results.
+func NewJoinStage[A, T, R any](a *App, name string, opts ...client.QueueOption) *JoinStage[A, T, R] {
+	return &JoinStage[A, T, R]{NewResultStage[A, R](a, name, opts...)}
+}
+
+// Work sets the handler with which App.Run serves the stage, and replaces any previous one. It panics during Run.
+func (s *JoinStage[A, T, R]) Work(f func(context.Context, A, Results[T]) (R, error), opts ...WorkOption) {
+	var call attemptFunc[A, R]
+	if f != nil {
+		call = func(ctx context.Context, at *attempt, args A) (R, error) {
+			return f(ctx, args, resultsOfAttempt[T](at))
+		}
+	}
+	readsResults := func(h *handler) error {
+		h.readsResults = true
+		return nil
+	}
+	setHandler(s.stage.target, call, append([]WorkOption{readsResults}, opts...))
+}
+
+// After is like [ResultStage.After]. The handler reads the results of the join's members.
+func (s *JoinStage[A, T, R]) After(ctx context.Context, args A, members func(context.Context) error, opts ...client.PublishOption) error {
+	return s.stage.After(ctx, args, members, opts...)
+}
+
+// StartAfter is like [ResultStage.StartAfter]. The handler reads the results of all messages outside inner joins.
+func (s *JoinStage[A, T, R]) StartAfter(ctx context.Context, args A, inputs []Input, opts ...StartOption) (*Execution[R], error) {
+	return s.stage.StartAfter(ctx, args, inputs, opts...)
+}
+
+// Execution returns the handle of the execution with this id, whose result comes from this stage.
+func (s *JoinStage[A, T, R]) Execution(id string) *Execution[R] { return s.stage.Execution(id) }
+
+func (s *JoinStage[A, T, R]) declaration() *target { return s.stage.target }
+
+// emitter is a *client.Delivery or a *client.Join.
+type emitter interface {
+	Emit(route string, data []byte, opts ...client.PublishOption) error
+	After(route string, data []byte, members func(*client.Join) error, opts ...client.PublishOption) error
+}
+
+// joinKey is the context key of the innermost *client.Join.
+type joinKey struct{}
+
+// prepareFollowUp encodes a message from the handler whose context is ctx, and returns where to emit it.
+func prepareFollowUp[A any](ctx context.Context, t *target, as role, args A, opts []client.PublishOption) (emitter, *outgoing, error) {
+	at, ok := ctx.Value(attemptKey{}).(*attempt)
+	if !ok || at.delivery.Route == "" {
+		return nil, nil, protocol.Errorf(protocol.CodeUnsupported, "cannot emit to %v: pass the context of a stage's handler, or use Enqueue", t)
+	}
+	m, err := encode(t, as, args, opts)
+	if err == nil {
+		err = at.uploads.add(t, m.object)
+	}
+	if join, ok := ctx.Value(joinKey{}).(*client.Join); ok {
+		return join, m, err
+	}
+	return at.delivery, m, err
+}

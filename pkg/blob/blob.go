@@ -1,0 +1,82 @@
+// Package blob defines the store in which an application keeps large arguments and results (see App.Blobs in package
+// app), and implements it on a directory. The module github.com/waybill-mq/waybill/pkg/s3blob implements it on S3.
+package blob
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"io"
+	"net/url"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strings"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// Store holds objects, each named by the SHA-256 of its content in 64 lowercase hexadecimal digits. Waybill validates the
+// names and the content, and deletes nothing. The methods must be safe for concurrent use.
+type Store interface {
+	// Put stores an object atomically and durably. It writes an existing object again, which renews its age.
+	Put(ctx context.Context, name string, data []byte) error
+	// Get opens an object. The error wraps fs.ErrNotExist if there is none. Any other error counts as an outage.
+	Get(ctx context.Context, name string) (io.ReadCloser, error)
+}
+
+// OpenDir returns the Store in a directory, which all producers and workers must share. location is a path or a file://
+// URL. OpenDir creates the directory if necessary. It returns INVALID_ARGS for another URL, or if it cannot create it.
+func OpenDir(location string) (Store, error) {
+	path := location
+	if location == "" || strings.Contains(location, "://") {
+		u, err := url.Parse(location)
+		if err != nil || u.Scheme != "file" || u.Host != "" || u.Path == "" {
+			return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid blob directory %q: use a path or file:///PATH, or package s3blob for s3://", location)
+		}
+		path = u.Path
+	}
+	path, err := filepath.Abs(path)
+	if err == nil {
+		err = os.MkdirAll(path, 0o777) //nolint:gosec // the umask decides whether the workers of other users have access
+	}
+	if err != nil {
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "failed to create the blob directory %q: %v", location, err)
+	}
+	return directory(path), nil
+}
+
+type directory string
+
+// Get implements Store. It follows no symbolic link out of the directory.
+func (d directory) Get(_ context.Context, name string) (io.ReadCloser, error) {
+	return os.OpenInRoot(string(d), name)
+}
+
+// Put implements Store.
+func (d directory) Put(_ context.Context, name string, data []byte) error {
+	file, err := os.Create(filepath.Join(string(d), ".tmp-"+rand.Text()))
+	if err != nil {
+		return err
+	}
+	_, err = file.Write(data)
+	if err = errors.Join(err, file.Sync(), file.Close()); err == nil {
+		err = os.Rename(file.Name(), filepath.Join(string(d), name))
+	}
+	if err != nil {
+		return errors.Join(err, os.Remove(file.Name()))
+	}
+	return d.sync()
+}
+
+// sync makes a rename durable.
+func (d directory) sync() error {
+	if runtime.GOOS == "windows" { // it cannot sync a directory
+		return nil
+	}
+	dir, err := os.Open(string(d))
+	if err != nil {
+		return err
+	}
+	return errors.Join(dir.Sync(), dir.Close())
+}
