@@ -64,7 +64,7 @@ linters:
             - { pkg: "github.com/pkg/errors", desc: "use errors and fmt" }
         public-packages: # pkg has few dependencies and imports no other Waybill module
           list-mode: strict
-          files: ["${base-path}/pkg/**", "!$test"]
+          files: ["${base-path}/pkg/**", "!${base-path}/pkg/s3blob/**", "!$test"]
           allow:
             - $gostd
             - github.com/waybill-mq/waybill/pkg

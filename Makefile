@@ -18,7 +18,7 @@ export GOFLAGS := $(strip $(GOFLAGS) -buildvcs=false)
 export GORACE := $(strip $(GORACE) atexit_sleep_ms=0)
 
 SERVICES := $(patsubst %/go.mod,%,$(wildcard services/*/go.mod))
-MODULES  := test examples cmd/waybill internal $(SERVICES) pkg
+MODULES  := test examples cmd/waybill internal $(SERVICES) pkg pkg/s3blob
 # This module is outside the workspace, so that Asynq and River are not dependencies of Waybill.
 PEERS    := test/bench/peers
 PATTERNS := $(patsubst %,./%/...,$(MODULES))

@@ -53,6 +53,7 @@ func newPlan(root, version, service string) (plan, error) {
 	}
 	if service == "" {
 		p.add("cmd/waybill", version)
+		p.add("pkg/s3blob", version)
 	}
 	return p, nil
 }

@@ -30,7 +30,7 @@ func TestPlan_TagsModules(t *testing.T) {
 		"router": {"pkg/v0.1.1-router", "internal/v0.1.1-router", "services/router/v0.1.1"},
 		"": {
 			"pkg/v0.1.1", "internal/v0.1.1", "services/dlq/v0.1.1", "services/gateway/v0.1.1", "services/registry/v0.1.1",
-			"services/retry/v0.1.1", "services/router/v0.1.1", "cmd/waybill/v0.1.1",
+			"services/retry/v0.1.1", "services/router/v0.1.1", "cmd/waybill/v0.1.1", "pkg/s3blob/v0.1.1",
 		},
 	} {
 		p, err := newPlan(root, "0.1.1", service)

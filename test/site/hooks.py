@@ -17,7 +17,10 @@ from mkdocs.structure.files import File
 ROOT = Path(__file__).resolve().parents[2]
 TOOLS = Path(os.environ["DOCS_TOOLS"])
 
-GO_PACKAGES = ["pkg/app", "pkg/client", "pkg/typed", "pkg/protocol", "pkg/filter", "pkg/natsauth", "pkg/scope", "cmd/waybill/waybilltest"]
+GO_PACKAGES = [
+    *(f"pkg/{name}" for name in ("app", "blob", "s3blob", "client", "typed", "protocol", "filter", "natsauth", "scope")),
+    "cmd/waybill/waybilltest",
+]
 PYTHON_MODULES = ["waybill", "waybill.testing", "waybill.django"]
 TYPESCRIPT_MODULES = {"index": "@waybill-mq/client", "testing": "@waybill-mq/client/testing"}
 ASSETS = {
