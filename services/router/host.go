@@ -19,6 +19,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/admin"
 	"github.com/waybill-mq/waybill/services/router/internal/execution"
 	"github.com/waybill-mq/waybill/services/router/internal/ingress"
+	"github.com/waybill-mq/waybill/services/router/internal/join"
 	"github.com/waybill-mq/waybill/services/router/internal/limits"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/result"
@@ -90,6 +91,14 @@ func (h *host) owned(yield func(*ownedShard) bool) {
 func (h *host) executions(index int) *execution.Table {
 	if sh := h.allSlots()[index].Load(); sh != nil {
 		return sh.Executions()
+	}
+	return nil
+}
+
+// joins returns the joins of a shard, or nil unless this router owns it.
+func (h *host) joins(index int) *join.Table {
+	if sh := h.allSlots()[index].Load(); sh != nil {
+		return sh.Joins()
 	}
 	return nil
 }

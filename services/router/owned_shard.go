@@ -11,6 +11,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/internal/admin"
 	"github.com/waybill-mq/waybill/services/router/internal/control"
+	"github.com/waybill-mq/waybill/services/router/internal/join"
 	"github.com/waybill-mq/waybill/services/router/internal/result"
 	"github.com/waybill-mq/waybill/services/router/internal/shard"
 )
@@ -68,6 +69,7 @@ func (o *ownedShard) serve(index int) error {
 	shardhost.ServeVerb(e, wire.VerbAcceptLoss, o.AcceptLoss)
 	shardhost.ServeVerb(e, wire.VerbEntry, o.EntryState)
 	shardhost.ServeVerb(e, result.VerbStatus, o.Finder().Status)
+	shardhost.ServeVerb(e, join.VerbResults, o.Joins().Page)
 	shardhost.ServeVerb(e, shardhost.VerbDLQAdmit, writes.Admit)
 	shardhost.ServeVerb(e, shardhost.VerbDLQTransfer, writes.Transfer)
 	shardhost.ServeVerb(e, shardhost.VerbDLQExpire, writes.Expire)

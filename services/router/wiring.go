@@ -31,6 +31,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/control"
 	"github.com/waybill-mq/waybill/services/router/internal/execution"
 	"github.com/waybill-mq/waybill/services/router/internal/ingress"
+	"github.com/waybill-mq/waybill/services/router/internal/join"
 	"github.com/waybill-mq/waybill/services/router/internal/limits"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
@@ -218,6 +219,7 @@ func (s *Service) serve(ctx context.Context) error {
 		(&execution.API{Conn: s.conn, Leases: s.host.env.Leases, Users: s.users, Local: s.host.executions, ParseCompletion: s.host.ingress.ParseCompletion}).Serve(s.mesh),
 		mesh.Endpoint(s.mesh, "history", wire.HistorySubject(serviceName), shardhost.NewHistorySearcher(s.conn, serviceName, s.host.shardCount()).Find),
 		mesh.Handle(s.mesh, wire.OpStats, reports.Stats),
+		(&join.API{Conn: s.conn, Leases: s.host.env.Leases, Users: s.users, Local: s.host.joins}).Serve(s.mesh),
 		mesh.BroadcastEndpoint(s.mesh, "latencies", wire.SubjectLatencies, func(context.Context, protocol.Empty) (latency.Report, error) {
 			report := s.host.env.Latencies.Report()
 			report.ShardCoverage = s.host.env.Leases.Coverage()

@@ -81,6 +81,7 @@ var patternRules = []Rule{
 
 	{Subject: clientwire.SubjectKeepalive + "*", Role: worker},
 	{Subject: clientwire.SubjectRevalidate + "*", Role: worker},
+	{Subject: clientwire.SubjectExecutionResults + "*", Role: worker, confine: toExecutionIDs},
 	{Subject: inAllNamespaces(clientwire.FunctionDefine), Role: worker, Action: "queue.define"},
 
 	{Subject: wire.HistorySubject("router"), Role: viewer},

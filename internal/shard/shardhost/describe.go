@@ -38,6 +38,9 @@ func DescribeDeadLetter(m *message.Message, meta *message.Meta, cause triage.Cau
 		SizeBytes: len(m.Body), Group: m.Group, Priority: m.Priority, UniqueKey: meta.UniqueKey().Key, Edits: m.Edits,
 	}
 	l.Execution, l.Route, _ = scope.ParseScoped(meta.Queue) // empty for a queue outside an execution
+	if m.ParentRoute != "" {
+		l.ParentID, l.ParentRoute = m.ParentID.String(), m.ParentRoute
+	}
 	if full {
 		l.Headers, l.HeadersBase64, l.Payload, l.Stack = m.Headers, binaryHeaders(m.Headers), m.Body, stack
 	}

@@ -63,6 +63,11 @@ type executionRecords struct {
 	sets    map[recordSetID]*recordSet
 	queues  map[string]*Queue
 	memory  int64
+	byKind  map[RecordKind]wire.Usage
+}
+
+func newExecutionRecords() executionRecords {
+	return executionRecords{entries: newEntryIndex(), sets: map[recordSetID]*recordSet{}, queues: map[string]*Queue{}, byKind: map[RecordKind]wire.Usage{}}
 }
 
 type recordSetID struct {
@@ -132,6 +137,17 @@ func (l *Ledger) RecordUsage(execution string, kinds ...RecordKind) (sum wire.Us
 	return sum
 }
 
+// TotalRecordUsage is like RecordUsage for all executions.
+func (l *Ledger) TotalRecordUsage(kinds ...RecordKind) (sum wire.Usage) {
+	for _, kind := range kinds {
+		sum = sum.Add(l.records.byKind[kind])
+	}
+	return sum
+}
+
+// SharesCommit reports whether one read from the log can load both e and other.
+func (e *Entry) SharesCommit(other *Entry) bool { return e.at == other.at }
+
 // CacheRecord keeps m, the content of the record e, for Message and Load if the body cache has room.
 func (l *Ledger) CacheRecord(e *Entry, m *message.Message) {
 	l.bodies.attach(m, e.Size, publishOverhead, []*Entry{e})
@@ -197,6 +213,7 @@ func (s *state) chargeRecord(e *Entry, set *recordSet, sign int64) {
 	e.Queue.Live += sign
 	set.usage = set.usage.Add(change)
 	s.records.memory += change.Memory
+	s.records.byKind[e.RecordKind()] = s.records.byKind[e.RecordKind()].Add(change)
 	s.weight += change.Storage
 	s.publishers.add(e.publisher, change)
 }

@@ -80,7 +80,7 @@ func newState() *state {
 	return &state{
 		entries:     newEntryIndex(),
 		results:     results{entries: newEntryIndex(), queues: map[string]*Queue{}},
-		records:     executionRecords{entries: newEntryIndex(), sets: map[recordSetID]*recordSet{}, queues: map[string]*Queue{}},
+		records:     newExecutionRecords(),
 		extras:      map[Key][]byte{},
 		histories:   map[Key][]byte{},
 		refused:     map[Key]int64{},

@@ -73,7 +73,7 @@ func Decode(b []byte) (*Message, error) {
 		case 10:
 			m.Original = bytes.Clone(f.Slice())
 		case 11, 12, 13:
-			m.Membership.decode(&f)
+			decodeMembership(&m.Membership, &f)
 		case 14:
 			m.ParentID = protocol.MessageID(f.Fixed(16))
 		case 15:
@@ -127,7 +127,7 @@ func DecodeSummary(b []byte) (m Summary, err error) {
 		case 8:
 			m.Publisher = PublisherHash(f.Slice())
 		case 11, 12, 13:
-			m.Membership.decode(&f)
+			decodeMembership(&m.Membership, &f)
 		}
 	}
 	return m, f.Err

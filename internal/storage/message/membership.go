@@ -13,7 +13,10 @@ type Membership struct {
 	IsOutput bool   // the message's result is that of the execution
 }
 
-func (m *Membership) appendTo(b []byte) []byte {
+// NeedsResult reports whether a join or the execution needs the message's result.
+func (m Membership) NeedsResult() bool { return m.Join != 0 || m.IsOutput }
+
+func (m Membership) appendTo(b []byte) []byte {
 	b = pbwire.AppendUint(b, 11, m.Join)
 	b = pbwire.AppendUint(b, 12, m.Consumes)
 	if m.IsOutput {
@@ -22,7 +25,7 @@ func (m *Membership) appendTo(b []byte) []byte {
 	return b
 }
 
-func (m *Membership) decode(f *pbwire.Reader) {
+func decodeMembership(m *Membership, f *pbwire.Reader) {
 	switch f.Num {
 	case 11:
 		m.Join = f.Uint()

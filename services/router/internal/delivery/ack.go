@@ -48,7 +48,8 @@ func (oc *Outcomes) acceptAck(e *broker.Entry, w *workers.Worker) Ack {
 func (oc *Outcomes) acknowledge(e *broker.Entry, result deliveryResult) {
 	a := oc.acceptAck(e, result.worker)
 	a.Result, a.ResultSize = result.output, result.outputSize
-	if len(result.followUps) == 0 && (!a.Queue.KeepsResults() || !stores.IsRemote(e)) {
+	hasNeededResult := len(a.Result)+a.ResultSize > 0 && oc.Ledger.Membership(e).NeedsResult()
+	if len(result.followUps) == 0 && !hasNeededResult && (!a.Queue.KeepsResults() || !stores.IsRemote(e)) {
 		a.Settle()
 		return
 	}
@@ -116,8 +117,18 @@ func (a *Ack) Discard() {
 
 // QueueOfRunning returns the queue of the delivery with the given token, or "" if that delivery has ended.
 func (au *Auditor) QueueOfRunning(deliveryToken string) string {
-	if t, ok := au.Tracker.signer.Verify(deliveryToken); ok && au.awaitsOutcome(t) {
-		return au.Stores.Entry(t.Key).Queue.Name
+	if e := au.Running(deliveryToken); e != nil {
+		return e.Queue.Name
 	}
 	return ""
+}
+
+// Running returns the message of the delivery with the given token, or nil if that delivery has ended.
+func (au *Auditor) Running(deliveryToken string) *broker.Entry {
+	if t, ok := au.Tracker.signer.Verify(deliveryToken); ok && au.awaitsOutcome(t) {
+		if e := au.Stores.Entry(t.Key); !e.IsLeaving() {
+			return e
+		}
+	}
+	return nil
 }

@@ -54,13 +54,24 @@ func (t *Table) requireExact(r *run, feature string, queueNames ...string) error
 
 // remoteBrokerOf returns the name of the remote broker that has or would get messages of r's queue, or "".
 func (t *Table) remoteBrokerOf(r *run, queueName string) string {
-	if remote := t.Stores.RemoteOfStore(t.Stores.ForQueue(queueName, "")); remote != nil {
+	if r.Pinned && (t.Ledger.Queue(queueName) != nil || t.held(queueName) > 0 || t.Joins.Held(r.id)[scope.Template(queueName)] > 0) {
+		return "" // a route that is in use stays on builtin when the placement changes
+	}
+	if remote := t.Stores.Active(t.Stores.Placement.Routing.BrokerForQueue(queueName)); remote != nil {
 		return remote.Name()
 	}
 	if r.Pinned {
 		return ""
 	}
 	return t.brokerOf(queueName)
+}
+
+// CheckBroker returns UNSUPPORTED if a queue is routed to a remote broker, and its execution is pinned.
+func (t *Table) CheckBroker(queueName string) error {
+	if len(t.Stores.Remotes) == 0 || !t.IsPinned(queueName) {
+		return nil
+	}
+	return t.RequireExact(scope.ExecutionOf(queueName), "start requests, joins, skips and once keys", queueName)
 }
 
 // Pin stages that an execution relies on being exact. RequireExact must have succeeded.

@@ -80,7 +80,7 @@ func (t *Table) cancel(r *run, actor string) error {
 
 // conclude stages the change of state, if any, that follows from a snapshot.
 func (t *Table) conclude(r *run, c *snapshot) {
-	if r.Summary != nil || r.publishing || c.isStale {
+	if r.Summary != nil || r.publishing || r.isOutOfQuota() || c.isStale {
 		return
 	}
 	total := c.total()
@@ -199,6 +199,7 @@ func (t *Table) status(r *run, c *snapshot) protocol.ExecutionStatus {
 			}
 		}
 	}
+	s.Finished = s.Finished || r.isOutOfQuota()
 	if s.PartialReason != "" {
 		s.Warnings = slices.Insert(s.Warnings, 0, s.PartialReason)
 	}

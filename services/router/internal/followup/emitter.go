@@ -2,7 +2,8 @@
 //
 // Follow-ups for remote brokers are written first. Once those are confirmed, the others are staged in one ledger
 // commit. That commit also settles the handler's message, or precedes its settlement on a remote broker. An
-// acknowledgment without follow-ups takes the same path if its result must be committed before such a settlement.
+// acknowledgment without follow-ups takes the same path if its result must be committed before such a settlement,
+// or is needed by a join.
 package followup
 
 import (
@@ -13,6 +14,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -20,6 +22,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
 	"github.com/waybill-mq/waybill/services/router/internal/execution"
+	"github.com/waybill-mq/waybill/services/router/internal/join"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/staging"
@@ -53,6 +56,9 @@ type Emitter struct {
 	Queues     *queue.Table
 	Stager     *staging.Stager
 	Executions *execution.Table
+	Joins      *join.Table
+	Gate       *format.Gate
+	Shards     int // the number of the mesh's router shards
 	// Parse validates a frame of follow-ups.
 	Parse func(execution string, frame []byte) ([]publish.Request, error)
 
@@ -66,6 +72,9 @@ type line struct {
 	batches []*batch
 	err     error // why one of them cannot continue before retryAt, or nil
 	retryAt int64
+
+	isOutOfQuota    bool // a quota has refused one of them, and none has finished since
+	outOfQuotaSince int64
 }
 
 // batch is an acknowledgment with its follow-ups.
@@ -73,6 +82,8 @@ type batch struct {
 	delivery.Ack
 	staging.FollowUps
 	messages    []*staging.Publication // those that are not stored yet; an element is nil once it is confirmed
+	joinResult  *join.Result           // nil unless a result is needed and not empty
+	hasJoins    bool                   // a follow-up is the message of a new join
 	unconfirmed int                    // writes in progress
 	err         error                  // the first error of those writes
 	memory      int64                  // its part of Emitter.waitingBytes
@@ -82,12 +93,22 @@ type batch struct {
 }
 
 // Emit stores the follow-ups in frame and then settles a's message. It rejects that message instead, and stores
-// nothing, if a follow-up is invalid.
+// nothing, if a follow-up or a needed result is invalid.
 func (em *Emitter) Emit(a delivery.Ack, frame []byte) {
 	b, err := em.newBatch(a, frame)
 	if err != nil {
 		em.reject(b, err)
 		return
+	}
+	if b.joinResult, err = em.Joins.NewResult(a.Entry, b.User, a.Result, a.ResultSize); err != nil {
+		b.Reject("the handler's result was refused: " + protocol.AsError(err).Error())
+		return
+	}
+	if b.joinResult != nil {
+		b.ResultBytes = int64(len(a.Result))
+	}
+	if !a.Queue.KeepsResults() {
+		b.Result, b.ResultSize = nil, max(b.ResultSize, len(b.Result))
 	}
 	l := em.lines[a.Queue]
 	if l == nil || l.err == nil {
@@ -102,13 +123,13 @@ func (em *Emitter) Emit(a delivery.Ack, frame []byte) {
 		}
 		em.lines[a.Queue] = l
 	}
-	if b.isDropped = b.Count > 0 && !b.hasStarted && em.waitingBytes > maxWaitingBytes; b.isDropped {
-		b.messages, b.Result = nil, nil
+	if b.isDropped = b.addsEntries() && !b.hasStarted && em.waitingBytes > maxWaitingBytes; b.isDropped {
+		b.messages, b.Result, b.joinResult = nil, nil, nil
 		for name := range b.Targets { // empty stand-ins show when the brokers accept messages again
 			b.messages = append(b.messages, &staging.Publication{Request: publish.Request{Route: &publish.Route{Queue: name}}})
 		}
 	} else {
-		b.memory = b.Bytes + b.Count*messageOverhead + int64(len(b.Result))
+		b.memory = b.Bytes + b.Count*messageOverhead + int64(len(b.Result)) + b.ResultBytes
 	}
 	l.batches, em.waitingBytes = append(l.batches, b), em.waitingBytes+b.memory
 	if err != nil {
@@ -118,24 +139,35 @@ func (em *Emitter) Emit(a delivery.Ack, frame []byte) {
 
 func (em *Emitter) newBatch(a delivery.Ack, frame []byte) (*batch, error) {
 	b := &batch{Ack: a, FollowUps: staging.FollowUps{Parent: a.Entry, Targets: map[string]int64{}}}
-	if len(frame) == 0 {
-		return b, nil
-	}
-	requests, err := em.Parse(scope.ExecutionOf(a.Queue.Name), frame)
 	if a.Worker != nil {
 		if user, _ := clientwire.SplitWorker(a.Worker.ID); user != protocol.LocalUser {
 			b.User = user
 		}
 	}
+	if len(frame) == 0 {
+		return b, nil
+	}
+	requests, err := em.Parse(scope.ExecutionOf(a.Queue.Name), frame)
+	storesParents := em.Gate.Require(format.Joins) == nil
 	for i := range requests {
 		p := &staging.Publication{Request: requests[i]}
 		p.Message.Publisher = b.User
+		if storesParents {
+			em.Joins.SetParent(&p.Message, a.Entry)
+		}
+		b.hasJoins = b.hasJoins || isHeld(p)
 		b.messages, b.Count, b.Bytes = append(b.messages, p), b.Count+1, b.Bytes+p.Size
 		b.Targets[p.Route.Queue]++
 		b.IsScheduled = b.IsScheduled || p.Due > 0
 	}
 	return b, err
 }
+
+// isHeld reports whether p is the message of a new join.
+func isHeld(p *staging.Publication) bool { return p.Message.Membership.Consumes != 0 }
+
+// addsEntries reports whether b stores anything that the quotas limit.
+func (b *batch) addsEntries() bool { return b.Count > 0 || b.ResultBytes > 0 }
 
 func (em *Emitter) reject(b *batch, err error) {
 	b.Reject("the handler's follow-ups were refused: " + protocol.AsError(err).Error())
@@ -146,10 +178,13 @@ func (em *Emitter) reject(b *batch, err error) {
 
 func (em *Emitter) block(l *line, err error) {
 	l.err, l.retryAt = err, em.Clock.Now+int64(refusalDelay)
-	if errors.Is(err, errBusy) {
+	switch {
+	case errors.Is(err, errBusy):
 		l.retryAt = em.Clock.Now + int64(busyDelay)
-	} else if isInvalid(err) {
+	case isInvalid(err):
 		l.retryAt = em.Clock.Now + int64(invalidDelay)
+	case protocol.CodeOf(err) == protocol.CodeQuotaExceeded:
+		em.onQuotaExceeded(l, scope.ExecutionOf(l.batches[0].Queue.Name))
 	}
 	em.nextTick = min(em.nextTick, l.retryAt)
 }
@@ -191,8 +226,8 @@ func isInvalid(err error) bool {
 
 // store writes b's follow-ups to remote brokers or, if none remains for them, to the ledger.
 func (em *Emitter) store(b *batch) (isDone bool, err error) {
-	if !b.hasStarted && b.Count > 0 {
-		if err := cmp.Or(em.Executions.CheckOpen(b.Queue.Name, b.Queue.Name), em.Stager.AdmitFollowUps(&b.FollowUps)); err != nil {
+	if !b.hasStarted && b.addsEntries() {
+		if err := cmp.Or(em.Executions.CheckOpen(b.Queue.Name, b.Queue.Name), em.checkBrokers(b), em.admit(b)); err != nil {
 			return false, err
 		}
 	}
@@ -207,19 +242,40 @@ func (em *Emitter) store(b *batch) (isDone bool, err error) {
 		b.Requeue()
 		return true, nil
 	}
+	if b.hasJoins {
+		em.Executions.Pin(scope.ExecutionOf(b.Queue.Name))
+	}
 	if b.Count > 0 {
 		em.Executions.Link(b.Queue.Name, slices.Sorted(maps.Keys(b.Targets))...)
 	}
 	if len(remote) > 0 {
 		return false, em.storeRemote(b, remote)
 	}
+	if b.Count == 0 && !stores.IsRemote(b.Entry) { // nothing waits for this commit, unless it also releases a join
+		em.Ledger.Lazily(func() { em.storeInLedger(b, size) })
+		return true, nil
+	}
 	return em.storeInLedger(b, size), nil
 }
 
-// check returns the size of b's follow-ups in the ledger, and the indexes of those for remote brokers.
+// checkBrokers returns UNSUPPORTED if b would combine joins or another exact feature with a remote broker.
+func (em *Emitter) checkBrokers(b *batch) error {
+	if b.hasJoins {
+		return em.Executions.RequireExact(scope.ExecutionOf(b.Queue.Name), "joins", slices.Collect(maps.Keys(b.Targets))...)
+	}
+	for name := range b.Targets {
+		if err := em.Executions.CheckBroker(name); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// check returns the size of b's follow-ups and result in the ledger, and the indexes of the follow-ups for remote brokers.
 func (em *Emitter) check(b *batch) (size int, remote []int, _ error) {
+	size = b.joinResult.Size()
 	for i, p := range b.messages {
-		n, isRemote, err := em.Stager.CheckFollowUp(p)
+		n, isRemote, err := em.checkFollowUp(p)
 		if err != nil {
 			return 0, nil, err
 		}
@@ -228,9 +284,30 @@ func (em *Emitter) check(b *batch) (size int, remote []int, _ error) {
 		}
 	}
 	if limit := em.Ledger.MaxAtomicSize(); size > limit {
-		return 0, nil, protocol.Errorf(protocol.CodePayloadTooLarge, "%d follow-ups of %d bytes exceed the limit of %d bytes: emit a part, and a message that continues with the rest", b.Count, size, limit)
+		if b.omitParents() {
+			return em.check(b)
+		}
+		return 0, nil, protocol.Errorf(protocol.CodePayloadTooLarge, "%d follow-ups and the result have %d bytes, and exceed the limit of %d bytes: emit a part, and a message that continues with the rest", b.Count, size, limit)
 	}
 	return size, remote, nil
+}
+
+func (em *Emitter) checkFollowUp(p *staging.Publication) (size int, isRemote bool, err error) {
+	if isHeld(p) {
+		size, err = em.Joins.CheckHold(p.Route.Queue, &p.Message)
+		return size, false, err
+	}
+	return em.Stager.CheckFollowUp(p)
+}
+
+// omitParents removes the name of the parent from b's follow-ups, and reports whether they had it. The name only helps
+// with debugging, and frame.MaxFollowUpsSize reserves no room for it.
+func (b *batch) omitParents() (hadParents bool) {
+	for _, p := range b.messages {
+		hadParents = hadParents || p.Message.ParentRoute != ""
+		p.Message.ParentID, p.Message.ParentRoute = protocol.MessageID{}, ""
+	}
+	return hadParents
 }
 
 // storeRemote starts the writes of the given follow-ups. A broker can refuse one write and accept the next, so those of
@@ -307,11 +384,17 @@ func (em *Emitter) storeInLedger(b *batch, size int) (isDone bool) {
 		if isDone {
 			b.Settle() // first, which frees the message's unique key for a follow-up
 		}
+		err := em.Joins.StoreResult(b.joinResult)
 		for _, p := range b.messages {
-			if err := em.Stager.StoreFollowUp(p, nil); err != nil { // CheckFollowUp rules this out
-				em.Queues.EntryLogger(b.Entry).Error("failed to store a follow-up", "error", err)
-				em.Executions.Abandon(b.Queue.Name)
+			if isHeld(p) {
+				err = cmp.Or(err, em.Joins.Hold(p.Route.Queue, &p.Message))
+			} else {
+				err = cmp.Or(err, em.Stager.StoreFollowUp(p, nil))
 			}
+		}
+		if err != nil { // check rules this out
+			em.Queues.EntryLogger(b.Entry).Error("failed to store a follow-up or a result", "error", err)
+			em.Executions.Abandon(b.Queue.Name)
 		}
 		if !isDone {
 			// The commit also holds the counts of the remote follow-ups, without which a later owner could miss them.
@@ -352,6 +435,8 @@ func (em *Emitter) resume(l *line, b *batch) (isDone bool) {
 	isDone, err := em.advance(b)
 	if isDone {
 		em.waitingBytes -= b.memory
+		l.isOutOfQuota = false
+		em.Executions.ResumeAfterQuota(b.Queue.Name)
 	} else if err != nil {
 		em.block(l, err)
 	}

@@ -20,6 +20,7 @@ func (in *Ingress) ParseFollowUps(execution string, data []byte) (all []publish.
 		return nil, protocol.Errorf(protocol.CodeUnsupported, "the message belongs to no execution: publish from this handler instead of emitting")
 	}
 	routes, room := map[string]*route{}, frame.MaxFollowUpsSize(math.MaxInt64)
+	joins := frameJoins{}
 	for f, err := range frame.FollowUps(data) {
 		if err != nil {
 			return nil, protocol.Errorf(protocol.CodeInvalidArgs, "the frame is malformed: see Follow-ups in the protocol reference")
@@ -32,7 +33,7 @@ func (in *Ingress) ParseFollowUps(execution string, data []byte) (all []publish.
 		}
 		var p request
 		// A cached message would keep its whole frame in memory if the body were not copied.
-		if err := p.fill(routes[f.Route], &nats.Msg{Header: f.Headers, Data: bytes.Clone(f.Body)}, in.opts.MaxPayload); err != nil {
+		if err := joins.fill(&p, routes[f.Route], &nats.Msg{Header: f.Headers, Data: bytes.Clone(f.Body)}, in.opts.MaxPayload); err != nil {
 			return nil, err
 		}
 		all = append(all, p.Request)

@@ -23,9 +23,9 @@ const (
 // retryDelay is the pause after a release has failed.
 const retryDelay = time.Second
 
-// ReleaseOverhead is an upper bound on the bytes that a release adds to a held message, including the ledger's estimate
+// releaseOverhead is an upper bound on the bytes that a release adds to a held message, including the ledger's estimate
 // for three headers.
-const ReleaseOverhead = 1 << 10
+const releaseOverhead = 1 << 10
 
 // schedule lists the joins that have work to do. A join is in at most one list, or is being loaded.
 type schedule struct {
@@ -118,7 +118,7 @@ func (t *Table) load(j *join) {
 		t.onLoaded(j, m, nil)
 		return
 	}
-	size := int(j.held.Size) + ReleaseOverhead
+	size := int(j.held.Size) + releaseOverhead
 	t.schedule.loadBytes += size
 	t.Reader.Load(t.Ledger, []*ledger.Entry{j.held},
 		func(_ int, _ *ledger.Entry, m *message.Message, _ message.Meta, err error) { t.onLoaded(j, m, err) },
@@ -154,7 +154,7 @@ func (t *Table) release(j *join, m message.Message) (err error) {
 		headers[clientwire.HeaderSkipped] = []string{strconv.FormatInt(j.skipped, 10)}
 	}
 	m.Headers, m.PublishedAt = headers, t.Clock.Wall
-	t.Ledger.Atomically(int(m.Size())+ReleaseOverhead, func() {
+	t.Ledger.Atomically(int(m.Size())+releaseOverhead, func() {
 		if err = t.Shard.Release(j.queue, &m); err != nil {
 			return
 		}

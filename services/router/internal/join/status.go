@@ -3,7 +3,6 @@ package join
 import (
 	"cmp"
 	"slices"
-	"strconv"
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
@@ -15,6 +14,11 @@ import (
 func (t *Table) IsReleasing(execution string) bool {
 	g := t.groups[execution]
 	return g != nil && g.ready > 0
+}
+
+// IsDeleting reports whether the execution has consumed results whose deletion has not been staged yet.
+func (t *Table) IsDeleting(execution string) bool {
+	return slices.ContainsFunc(t.schedule.ended, func(j *join) bool { return j.group.execution == execution })
 }
 
 // Held returns the number of an execution's waiting joins, by the route of their message.
@@ -106,9 +110,4 @@ func (t *Table) outerOf(j *join) *join {
 		return nil
 	}
 	return j.group.joins[t.Ledger.Membership(j.held).Join]
-}
-
-// handle returns the value of clientwire.HeaderResults.
-func (j *join) handle() string {
-	return strconv.FormatUint(j.number, 16) + ":" + scope.Template(j.queue)
 }

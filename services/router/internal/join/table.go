@@ -6,12 +6,14 @@
 package join
 
 import (
+	"context"
 	"log/slog"
 	"slices"
 
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 )
@@ -37,6 +39,8 @@ type Table struct {
 
 // Shard is the part of a router shard that a Table uses.
 type Shard interface {
+	// Call runs f on the shard's goroutine and waits until done is called.
+	Call(ctx context.Context, f func(done func())) error
 	// IsDiscarding reports whether an execution is cancelled, or has ended for good.
 	IsDiscarding(execution string) bool
 	// Release stages the message of a join in the ledger.
@@ -70,6 +74,7 @@ type join struct {
 	records     int             // results and skip counts
 	resultCount int             // includes uncommitted results
 	results     []*ledger.Entry // oldest first
+	resultUsage wire.Usage
 	skipCounts  []*ledger.Entry
 
 	isReady     bool // it is waiting, and has no member left
@@ -204,6 +209,7 @@ func (t *Table) index(e *ledger.Entry) (shouldCache bool) {
 	case ledger.RecordResult:
 		j = t.getOrCreate(e.Queue.Name, m.Join)
 		j.results = append(j.results, e)
+		j.resultUsage = j.resultUsage.Add(ledger.RecordResult.EstimateUsage(int64(e.Size)))
 		shouldCache = len(j.results) <= maxCachedResults && e.Size <= maxCachedResultBytes
 	case ledger.RecordSkipCount:
 		j = t.getOrCreate(e.Queue.Name, m.Join)

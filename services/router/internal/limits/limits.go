@@ -99,8 +99,17 @@ func (e *Enforcer) CheckMesh(n, size int64) error {
 // CheckReserve returns QUOTA_EXCEEDED if the mesh holds factor times its memory or storage quota, or its disk has no
 // room for size bytes. held and user are the backlogs of the destination and of the publishing user.
 func (e *Enforcer) CheckReserve(factor float64, held, user wire.Usage, size int64) error {
-	memory, storage := e.Tracker.Ratios(quota.WithShare(held, user))
-	if err := checkReserve(factor, usedLimit{"the memory quota", memory}, usedLimit{"the storage quota", storage}); err != nil {
+	memory, _ := e.Tracker.Ratios(quota.WithShare(held, user))
+	if err := checkReserve(factor, usedLimit{"the memory quota", memory}); err != nil {
+		return err
+	}
+	return e.CheckStorageReserve(factor, held, user, size)
+}
+
+// CheckStorageReserve is like CheckReserve for a change that needs no memory.
+func (e *Enforcer) CheckStorageReserve(factor float64, held, user wire.Usage, size int64) error {
+	_, storage := e.Tracker.Ratios(quota.WithShare(held, user))
+	if err := checkReserve(factor, usedLimit{"the storage quota", storage}); err != nil {
 		return err
 	}
 	return e.reserve.admit(size)

@@ -13,6 +13,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -54,6 +55,7 @@ func (sh *shard) wireExecutions() {
 	}
 	sh.emitter = followup.Emitter{
 		Clock: &sh.clock, Ledger: sh.ledger, Queues: &sh.queues, Stager: &sh.stager, Executions: &sh.executions, Parse: sh.env.ParseFollowUps,
+		Joins: &sh.joins, Gate: sh.env.Gate, Shards: sh.env.Leases.Total(),
 	}
 }
 
@@ -92,8 +94,16 @@ func (sh *shard) onBrokerRetired(name, id string) {
 	}
 }
 
+// checkOpen returns an error unless the execution of r accepts it. It also records the parent of a handler's publish.
 func (sh *shard) checkOpen(r *publish.Request) error {
-	return sh.executions.CheckOpen(r.Route.Queue, sh.auditor.QueueOfRunning(r.Parent))
+	var from string
+	if parent := sh.auditor.Running(r.Parent); parent != nil {
+		from = parent.Queue.Name
+		if id := scope.ExecutionOf(from); id != "" && id == scope.ExecutionOf(r.Route.Queue) && sh.env.Gate.Require(format.Joins) == nil {
+			sh.joins.SetParent(&r.Message, parent)
+		}
+	}
+	return cmp.Or(sh.executions.CheckOpen(r.Route.Queue, from), sh.executions.CheckBroker(r.Route.Queue))
 }
 
 func (sh *shard) onStaged(r *publish.Request) {
@@ -176,6 +186,9 @@ func (sh executionShard) SetEnded(q *queue.Queue, ended bool) {
 	q.SetEnded(ended)
 	if !ended {
 		sh.controls.Pauses.Forget(q.Name)
+		if q.Store() != sh.stores.ForQueue(q.Name, q.Kind) { // the previous execution with this id was pinned
+			sh.migrator.PlaceQueue(q)
+		}
 		sh.demand.Update(q)
 	}
 }

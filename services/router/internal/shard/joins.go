@@ -7,6 +7,9 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 )
 
+// Joins returns the joins of the open shard.
+func (o *Handle) Joins() *join.Table { return &o.shard.joins }
+
 func (sh *shard) wireJoins() {
 	sh.joins = join.Table{Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Reader: &sh.reader, Shard: joinShard{executionShard{sh}}}
 }

@@ -46,7 +46,7 @@ func (sh *shard) wire() {
 func (sh *shard) wireQueues() {
 	sh.stores = stores.Set{
 		ShardName: sh.handle.name, Ledger: sh.ledger, Spawn: sh.spawn, Post: sh.Post,
-		OpenStore: sh.openStore,
+		OpenStore: sh.openStore, Pins: sh.executions.IsPinned,
 	}
 	sh.queues = queue.Table{
 		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Settings: sh.env.Settings.Current,

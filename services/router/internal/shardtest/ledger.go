@@ -173,3 +173,6 @@ func (l *Ledger) Find(queue string, id protocol.MessageID) (all []*ledger.Entry)
 	}
 	return all
 }
+
+// Membership reports that no message belongs to a join.
+func (l *Ledger) Membership(*ledger.Entry) message.Membership { return message.Membership{} }

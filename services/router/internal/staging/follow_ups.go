@@ -27,13 +27,18 @@ type FollowUps struct {
 	User         string
 	Targets      map[string]int64 // number of messages by queue
 	Count, Bytes int64
-	IsScheduled  bool // one of them has a due time, so the mesh stores it for any broker
+	IsScheduled  bool       // one of them has a due time, so the mesh stores it for any broker
+	ResultBytes  int64      // of the parent's result, if a join or the execution keeps it
+	Retained     wire.Usage // the results and keys of the execution, which count like the backlog of a target
 }
 
 // AdmitFollowUps returns QUOTA_EXCEEDED if the reserve for follow-ups is used up.
 func (st *Stager) AdmitFollowUps(f *FollowUps) error {
 	ad, factor, usesLedger := st.Admission, idleReserveFactor, f.IsScheduled
-	var held wire.Usage
+	if f.Count == 0 {
+		return ad.Limits.CheckStorageReserve(factor, f.Retained, ad.usageOf(f.User), f.ResultBytes)
+	}
+	held := f.Retained
 	for name := range f.Targets {
 		q := st.Queues.GetOrTemporary(name)
 		usesLedger = usesLedger || !q.IsRemote()
@@ -50,13 +55,14 @@ func (st *Stager) AdmitFollowUps(f *FollowUps) error {
 			return err
 		}
 	}
-	if !usesLedger || f.Count == 1 && f.Bytes <= int64(f.Parent.Size) && !stores.IsRemote(f.Parent) {
+	retainsMore := f.ResultBytes > 0
+	if !usesLedger || f.Count == 1 && f.Bytes <= int64(f.Parent.Size) && !retainsMore && !stores.IsRemote(f.Parent) {
 		return nil // the backlog of the mesh does not grow
 	}
 	if err := ad.Limits.CheckTotalsReserve(factor); err != nil && factor != idleReserveFactor {
 		return err
 	}
-	return ad.Limits.CheckReserve(factor, held, ad.usageOf(f.User), f.Bytes)
+	return ad.Limits.CheckReserve(factor, held, ad.usageOf(f.User), f.Bytes+f.ResultBytes)
 }
 
 // MustWait reports whether the follow-ups must wait for the commit of a queue's migration to another broker,

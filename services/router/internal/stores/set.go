@@ -32,6 +32,8 @@ type Set struct {
 	Post func(f func()) bool
 	// OpenStore creates the shard's store on b.
 	OpenStore func(b *brokerpool.Broker) broker.RemoteStore
+	// Pins, if set, implements IsPinned.
+	Pins func(queueName string) bool
 
 	Builtin   broker.Store
 	Remotes   []*Remote
@@ -96,13 +98,16 @@ func (ss *Set) RemotesByID(id string) (all []*Remote) {
 	return all
 }
 
-// ForQueue returns the store that the placement assigns to a queue.
+// IsPinned reports whether a queue must stay on the builtin broker, whatever the placement assigns to it.
+func (ss *Set) IsPinned(name string) bool { return ss.Pins != nil && ss.Pins(name) }
+
+// ForQueue returns the store that the placement assigns to a queue, unless the queue is pinned.
 func (ss *Set) ForQueue(name string, kind scope.Kind) broker.Store {
 	if len(ss.Remotes) == 0 {
 		return ss.Builtin
 	}
 	r := ss.Active(ss.Placement.Routing.BrokerForQueue(name))
-	if r == nil || kind == scope.KindListener && !r.Caps.TopicsOnly {
+	if r == nil || kind == scope.KindListener && !r.Caps.TopicsOnly || ss.IsPinned(name) {
 		return ss.Builtin
 	}
 	return r.Store

@@ -104,16 +104,16 @@ func (mg *Migrator) ApplyPlacement(p *brokerpool.Placement) {
 // PlaceAll directs the publishes of all queues to the brokers that the current placement specifies.
 func (mg *Migrator) PlaceAll() {
 	for _, q := range mg.Queues.All() {
-		mg.placeQueue(q)
+		mg.PlaceQueue(q)
 	}
 	mg.Segments.opening = false
 }
 
-// placeQueue directs q's publishes to the broker that the current placement specifies.
-func (mg *Migrator) placeQueue(q *queue.Queue) {
+// PlaceQueue directs q's publishes to the broker that the current placement specifies.
+func (mg *Migrator) PlaceQueue(q *queue.Queue) {
 	if to := mg.Stores.ForQueue(q.Name, q.Kind); to != q.Store() {
 		if q.Hold() == queue.HoldTransfer { // the messages in transfer would become part of the new segment
-			mg.Queues.AfterTransfer(q, func() { mg.placeQueue(q) })
+			mg.Queues.AfterTransfer(q, func() { mg.PlaceQueue(q) })
 			return
 		}
 		mg.migrateQueue(q, to)

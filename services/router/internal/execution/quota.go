@@ -1,0 +1,43 @@
+package execution
+
+import (
+	"cmp"
+	"fmt"
+
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// FailForQuota stages that a closed execution has failed, because its retained results and keys prevent all progress.
+// It must be repeated while that lasts, and cancels the execution after its retention. It reports whether the execution
+// has failed for this reason.
+func (t *Table) FailForQuota(id string, retained wire.Usage) bool {
+	const mib = 1 << 20
+	r := t.lookup(id)
+	switch {
+	case r.State == protocol.ExecutionClosed:
+		r.State, r.Ended, r.Reason = protocol.ExecutionFailed, t.nowMs(), protocol.EndQuota
+		r.Cause = fmt.Sprintf("its results and once keys use %.1f MiB of memory and %.1f MiB of storage, and the quotas have no room for its next step: "+
+			"give the mesh more of either to resume it, or cancel it and use inner joins or smaller results", float64(retained.Memory)/mib, float64(retained.Storage)/mib)
+		t.Log.Warn("execution failed because its results and keys fill a quota", "execution", id)
+		t.put(r)
+		r.afterCommit(r.notify)
+	case r.isOutOfQuota() && t.nowMs()-r.Ended >= cmp.Or(r.RetentionMs, retention.Milliseconds()):
+		_ = t.cancel(r, "") // a failed execution can always be cancelled
+		r.Reason, r.Cause = protocol.EndQuota, "its results and once keys filled a quota until its retention ended"
+		t.put(r)
+	}
+	return r.isOutOfQuota()
+}
+
+// ResumeAfterQuota reverses FailForQuota for a queue's execution, because a waiting acknowledgment has finished.
+func (t *Table) ResumeAfterQuota(queueName string) {
+	if r := t.of(queueName); r != nil && r.isOutOfQuota() {
+		r.Reason, r.Cause = "", ""
+		t.resume(r)
+	}
+}
+
+func (r *run) isOutOfQuota() bool {
+	return r.State == protocol.ExecutionFailed && r.Reason == protocol.EndQuota
+}
