@@ -27,10 +27,11 @@ var smokeSettings = settings{
 	Queues: 20, ManyQueues: 50, Redriven: 200, Waiting: 200, Due: 300 * time.Millisecond, Timeout: time.Minute,
 	FloodWindow: 2, Backlog: 200, RestartMiB: 1, Idle: 20 * time.Millisecond, Executions: 50,
 	Burst: 50, Period: 10 * time.Millisecond, StopBacklog: 200, ShortestJob: 10 * time.Millisecond, TenantBacklog: 400,
+	JoinMembers: 1000, FanOutItems: 1000,
 }
 
 // variants lists scenarios that run the same code as another one with different sizes.
-var variants = []string{"pipeline-1", "pipeline-1k", "window-512", "jobs-64k", "queues-2k", "traced-1", "backlog-10m"}
+var variants = []string{"pipeline-1", "pipeline-1k", "fan-out", "window-512", "jobs-64k", "queues-2k", "traced-1", "backlog-10m"}
 
 // fakeBroker delivers each message a configurable number of times.
 type fakeBroker struct {

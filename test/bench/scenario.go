@@ -63,6 +63,8 @@ type settings struct {
 	Timeout     time.Duration `json:"timeout_ns"`      // timeout of one measurement
 
 	TenantBacklog int `json:"tenant_backlog"` // jobs of the busy tenant in the fairness scenario
+	JoinMembers   int `json:"join_members"`   // results in the join scenario; a multiple of 1,000
+	FanOutItems   int `json:"fan_out_items"`  // items in the fan-out scenarios; a multiple of 1,000
 
 	RepeatSustained bool `json:"repeat_sustained"` // run the sustained scenario in every round
 }
@@ -74,6 +76,7 @@ var (
 		FloodWindow: floodWindow, Backlog: 2_000_000, RestartMiB: 2048, Idle: 8 * time.Second,
 		Executions: 100_000, Settle: protocol.DedupWindow + 15*time.Second,
 		Burst: 100_000, Period: time.Minute, StopBacklog: 1_000_000, ShortestJob: 100 * time.Millisecond, TenantBacklog: 100_000,
+		JoinMembers: 1_000_000, FanOutItems: 20_000,
 	}
 	quick = settings{
 		Rounds: 1, Warmup: 200 * time.Millisecond, Compile: 2 * time.Second, Publish: 500 * time.Millisecond, Pace: time.Second,
@@ -81,6 +84,7 @@ var (
 		FloodWindow: floodWindow, Backlog: 100_000, RestartMiB: 128, Idle: 2 * time.Second,
 		Executions: 10_000,
 		Burst:      5_000, Period: 500 * time.Millisecond, StopBacklog: 20_000, ShortestJob: 10 * time.Millisecond, TenantBacklog: 10_000,
+		JoinMembers: 50_000, FanOutItems: 3_000,
 	}
 )
 
@@ -106,6 +110,9 @@ func scenarios(s settings) []scenario {
 		{name: "pipeline-1", title: "three-stage pipeline, one execution", rows: perSecond, systems: meshOnly, run: pipeline(1)},
 		{name: "pipeline-1k", title: "three-stage pipeline, 1,000 executions", rows: perSecond, systems: meshOnly, run: pipeline(1000)},
 		{name: "pipeline-cluster", title: "three-stage pipeline, 100 executions, three nodes", rows: perSecond, systems: clusterSystems, run: pipeline(100)},
+		{name: "fan-out", title: "fan-out into three stages, 100 executions", rows: perSecond, systems: meshOnly, run: onMesh(fanOut(false))},
+		{name: "fan-out-joins", title: "fan-out into three stages, a join per ten items", rows: perSecond, systems: meshOnly, run: onMesh(fanOut(true))},
+		{name: "join", title: fmt.Sprintf("join of %s results:", thousands(s.JoinMembers)), rows: joinRows, systems: meshOnly, once: true, run: onMesh(largeJoin)},
 		{name: "bursts", title: "200/s between bursts:", rows: burstRows, systems: meshOnly, run: bursts},
 		{
 			name: sustainedScenario, title: fmt.Sprintf("64 blocking publishes for %v:", sustainedPeriods*s.Period), rows: sustainedRows,

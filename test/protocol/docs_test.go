@@ -46,6 +46,8 @@ var wireTypes = []any{
 	protocol.MessageStatus{}, clientwire.MessageStatusRequest{}, clientwire.MessageCancelRequest{},
 	clientwire.RevalidateRequest{}, clientwire.RevalidateReply{}, clientwire.CancelSignal{}, protocol.ExecutionStatus{},
 	protocol.RouteStatus{}, clientwire.ExecutionStatusRequest{}, clientwire.ExecutionCloseRequest{}, clientwire.ExecutionCancelRequest{}, clientwire.Completion{}, clientwire.ResendRequest{},
+	clientwire.ExecutionStartRequest{}, clientwire.ExecutionSkipRequest{}, clientwire.ResultsRequest{}, clientwire.ResultsPage{},
+	protocol.StageMessage{}, protocol.StageResult{}, protocol.JoinStatus{}, protocol.FailedItem{},
 	clientwire.DeregisterRequest{}, clientwire.InFlightReport{}, clientwire.InFlightRequest{}, protocol.Empty{}, protocol.Error{}, clientwire.CompletedDelivery{}, clientwire.FunctionSpec{},
 	clientwire.RegisterRequest{}, clientwire.Keepalive{}, clientwire.KeepaliveReply{}, protocol.PublishAck{}, clientwire.RefusedSubscription{},
 	clientwire.ShardInfo{}, clientwire.RegisterReply{}, clientwire.RegisteredSubscription{}, clientwire.SubscriptionSpec{},

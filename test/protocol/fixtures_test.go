@@ -25,6 +25,8 @@ var documents = []any{
 	wire.DLQSelector{}, wire.DLQSearchRequest{}, wire.DLQSearchPage{}, wire.DLQCausesRequest{}, wire.DLQCausesReply{}, wire.DLQCause{}, wire.DLQApplyRequest{}, wire.DLQApplyReply{},
 	wire.DecideReply{}, wire.DecideRequest{}, wire.Decision{}, protocol.Empty{}, protocol.Error{},
 	clientwire.ExecutionStatusRequest{}, clientwire.ExecutionCloseRequest{}, clientwire.ExecutionCancelRequest{}, clientwire.Completion{}, clientwire.ResendRequest{},
+	clientwire.ExecutionStartRequest{}, clientwire.ExecutionSkipRequest{}, clientwire.ResultsRequest{}, clientwire.ResultsPage{},
+	protocol.StageMessage{}, protocol.StageResult{}, protocol.JoinStatus{}, protocol.FailedItem{},
 	wire.DelayedCountRequest{}, wire.DelayedCountReply{}, wire.DelayedCount{},
 	wire.HoldingsRequest{}, wire.HoldingsReply{}, wire.Holding{}, wire.ForgetOptionsRequest{},
 	wire.ExecutionRequest{}, wire.ExecutionRecord{}, wire.ExecutionsPage{}, wire.ExecutionsRequest{},
