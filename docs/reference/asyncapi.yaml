@@ -119,6 +119,33 @@ channels:
       request: {$ref: "#/components/messages/executionCancelRequest"}
       status: {$ref: "#/components/messages/executionStatus"}
       error: {$ref: "#/components/messages/error"}
+  executionStart:
+    address: wb.v1.execution.start.{execution}
+    description: Creates a closed execution with its input, in one commit. It is idempotent.
+    parameters:
+      execution: {$ref: "#/components/parameters/execution"}
+    messages:
+      request: {$ref: "#/components/messages/executionStartRequest"}
+      status: {$ref: "#/components/messages/executionStatus"}
+      error: {$ref: "#/components/messages/error"}
+  executionSkip:
+    address: wb.v1.execution.skip.{execution}
+    description: Lets an execution continue without failed items.
+    parameters:
+      execution: {$ref: "#/components/parameters/execution"}
+    messages:
+      request: {$ref: "#/components/messages/executionSkipRequest"}
+      status: {$ref: "#/components/messages/executionStatus"}
+      error: {$ref: "#/components/messages/error"}
+  executionResults:
+    address: wb.v1.execution.results.{execution}
+    description: Returns a page of the results of a join.
+    parameters:
+      execution: {$ref: "#/components/parameters/execution"}
+    messages:
+      request: {$ref: "#/components/messages/resultsRequest"}
+      page: {$ref: "#/components/messages/resultsPage"}
+      error: {$ref: "#/components/messages/error"}
   register:
     address: wb.v1.registry.register
     description: Declares all subscriptions and functions of a worker, replacing its previous registration.
@@ -292,6 +319,33 @@ operations:
       messages:
         - {$ref: "#/channels/executionCancel/messages/status"}
         - {$ref: "#/channels/executionCancel/messages/error"}
+  executionStart:
+    action: send
+    channel: {$ref: "#/channels/executionStart"}
+    messages: [{$ref: "#/channels/executionStart/messages/request"}]
+    reply:
+      channel: {$ref: "#/channels/executionStart"}
+      messages:
+        - {$ref: "#/channels/executionStart/messages/status"}
+        - {$ref: "#/channels/executionStart/messages/error"}
+  executionSkip:
+    action: send
+    channel: {$ref: "#/channels/executionSkip"}
+    messages: [{$ref: "#/channels/executionSkip/messages/request"}]
+    reply:
+      channel: {$ref: "#/channels/executionSkip"}
+      messages:
+        - {$ref: "#/channels/executionSkip/messages/status"}
+        - {$ref: "#/channels/executionSkip/messages/error"}
+  executionResults:
+    action: send
+    channel: {$ref: "#/channels/executionResults"}
+    messages: [{$ref: "#/channels/executionResults/messages/request"}]
+    reply:
+      channel: {$ref: "#/channels/executionResults"}
+      messages:
+        - {$ref: "#/channels/executionResults/messages/page"}
+        - {$ref: "#/channels/executionResults/messages/error"}
   publishToShard:
     action: send
     channel: {$ref: "#/channels/publishToShard"}
@@ -439,6 +493,14 @@ components:
       payload: {$ref: "#/components/schemas/ExecutionStatusRequest"}
     executionCloseRequest:
       payload: {$ref: "#/components/schemas/ExecutionCloseRequest"}
+    executionStartRequest:
+      payload: {$ref: "#/components/schemas/ExecutionStartRequest"}
+    executionSkipRequest:
+      payload: {$ref: "#/components/schemas/ExecutionSkipRequest"}
+    resultsRequest:
+      payload: {$ref: "#/components/schemas/ResultsRequest"}
+    resultsPage:
+      payload: {$ref: "#/components/schemas/ResultsPage"}
     executionCancelRequest:
       payload: {$ref: "#/components/schemas/ExecutionCancelRequest"}
     resendRequest:
@@ -555,6 +617,9 @@ components:
         tracestate: {type: string}
         baggage: {type: string, maxLength: 8192}
         x-correlation-id: {type: string, description: "Passed through; the mesh does not interpret it."}
+        Waybill-Once-Key: {type: string, minLength: 1, maxLength: 256, description: "A route of an execution stores only the first message with this key."}
+        Waybill-After: {type: string, pattern: "^[1-9][0-9]*$", description: "In a follow-up: creates a join, which holds this message."}
+        Waybill-Join: {type: string, pattern: "^[1-9][0-9]*$", description: "In a follow-up: the join of which it is a member."}
         Waybill-Parent: {type: string, description: "The token of the running delivery whose handler publishes to its own execution. It is not stored."}
         x-execution-id: {type: string, description: "Set by the mesh in a completion message."}
         x-execution-outcome: {type: string, description: "Set by the mesh in a completion message: succeeded, failed or cancelled."}
@@ -797,6 +862,76 @@ components:
       type: object
       properties:
         wait_ms: {type: integer, minimum: 0, description: "Delays the reply until the status is finished, for at most this long. The limit is 10000."}
+        input: {type: boolean, description: "Requests `input` and `final`."}
+        result: {type: boolean, description: "Requests `result`. It cannot be combined with `input`."}
+
+    ExecutionStartRequest:
+      type: object
+      properties:
+        input: {type: array, items: {$ref: "#/components/schemas/StageMessage"}}
+        final: {$ref: "#/components/schemas/StageMessage"}
+        deadline_ms: {type: integer, minimum: 0, description: "The time from the start after which the execution is cancelled."}
+        max_failed: {type: integer, minimum: 0, default: 0, description: "The failed items that are skipped without an operator."}
+        retention_ms: {type: integer, minimum: 0, default: 86400000, description: "How long the id, input and result are kept after the end."}
+        rerun_of: {type: string, description: "An execution whose stored request is used instead of the other fields."}
+
+    StageMessage:
+      type: object
+      required: [route]
+      properties:
+        route: {type: string}
+        data: {type: string, contentEncoding: base64}
+        headers: {type: object, additionalProperties: {type: string}}
+
+    ExecutionSkipRequest:
+      type: object
+      properties:
+        message_ids: {type: array, maxItems: 1000, items: {type: string}}
+        all: {type: boolean, description: "Selects every failed item except the final stage."}
+        actor: {type: string, description: "Who skips. The authenticated user replaces it."}
+
+    ResultsRequest:
+      type: object
+      required: [join]
+      properties:
+        join: {type: string, description: "The header Waybill-Results of the delivery."}
+        cursor: {type: string, description: "The `next` of the previous page."}
+
+    ResultsPage:
+      type: object
+      properties:
+        results: {type: array, items: {$ref: "#/components/schemas/StageResult"}}
+        next: {type: string, description: "Omitted on the last page."}
+
+    StageResult:
+      type: object
+      required: [route, data]
+      properties:
+        route: {type: string}
+        data: {type: string, contentEncoding: base64}
+
+    JoinStatus:
+      type: object
+      required: [route]
+      properties:
+        route: {type: string, description: "The route of the held message."}
+        message_id: {type: string}
+        final: {type: boolean}
+        pending: {type: object, additionalProperties: {type: integer}, description: "The unfinished members by route."}
+        failed: {type: integer}
+        skipped: {type: integer}
+        results: {type: integer}
+
+    FailedItem:
+      type: object
+      required: [route, kind]
+      properties:
+        message_id: {type: string}
+        route: {type: string}
+        kind: {type: string, examples: [dead, expired, cancelled, lost]}
+        error: {type: string}
+        skipped: {type: boolean}
+        final: {type: boolean}
 
     ExecutionCloseRequest:
       type: object
@@ -873,6 +1008,12 @@ components:
         in_handover: {type: integer}
         dead: {type: integer}
         consumers: {type: integer}
+        skipped: {type: integer}
+        held: {type: integer, description: "The messages of waiting joins."}
+        failed: {type: integer, description: "The failed items that wait for a redrive or a skip."}
+        first_started_at: {type: string, format: date-time}
+        last_finished_at: {type: string, format: date-time}
+        handler_ms: {type: integer, description: "The total duration of the acknowledged attempts."}
         next: {type: array, items: {type: string}, description: "The routes to which this route's handlers have sent messages."}
 
     ExecutionStatus:
@@ -899,6 +1040,22 @@ components:
         in_handover: {type: integer}
         dead: {type: integer}
         consumers: {type: integer}
+        skipped: {type: integer}
+        held: {type: integer, description: "The messages of waiting joins."}
+        failed: {type: integer, description: "The failed items that wait for a redrive or a skip."}
+        reason: {type: string, examples: [failed_items, quota, deadline, requested]}
+        cause: {type: string, description: "Describes `reason` for people."}
+        deadline: {type: string, format: date-time}
+        kept_until: {type: string, format: date-time}
+        max_failed: {type: integer}
+        can_rerun: {type: boolean}
+        rerun_of: {type: string}
+        trace_id: {type: string}
+        input: {type: array, items: {$ref: "#/components/schemas/StageMessage"}}
+        final: {$ref: "#/components/schemas/StageMessage"}
+        result: {type: string, contentEncoding: base64}
+        joins: {type: array, maxItems: 20, items: {$ref: "#/components/schemas/JoinStatus"}}
+        failures: {type: array, maxItems: 20, items: {$ref: "#/components/schemas/FailedItem"}}
         routes: {type: array, maxItems: 64, items: {$ref: "#/components/schemas/RouteStatus"}}
         partial_reason: {type: string, description: "Why the counts may be wrong."}
         warnings: {type: array, items: {type: string}, description: "The conditions that keep the execution from finishing."}
@@ -983,6 +1140,9 @@ components:
         Waybill-Timeout-Ms: {type: string, pattern: "^[0-9]+$"}
         Waybill-Generation: {type: string, pattern: "^[0-9]+$", description: "The number of redrives; omitted if 0."}
         Waybill-Epoch: {type: string, pattern: "^[0-9]+$", description: "The shard's epoch. Ignore a delivery whose epoch is below the highest seen for its shard."}
+        Waybill-Results: {type: string, description: "In the message of a join: the `join` of a ResultsRequest."}
+        Waybill-Result-Count: {type: string, pattern: "^[0-9]+$", description: "In the message of a join: the number of results."}
+        Waybill-Skipped: {type: string, pattern: "^[0-9]+$", description: "In the message of a join: the skipped items at any depth; omitted if 0."}
         Waybill-Execution: {type: string, description: "The message's execution. Only for a subscription with `all_executions`."}
         traceparent: {type: string, description: "The W3C trace context. Its parent id is the mesh's delivery span, if the mesh recorded one."}
         Waybill-Group: {type: string}

@@ -150,7 +150,7 @@ func TestDocs_MatchSubjects(t *testing.T) {
 		"SubjectShard", "SubjectShardInfo",
 		"SubjectPublishQueue", "SubjectPublishTopic", "SubjectPublishJob", "SubjectDefine", "SubjectFunction", "SubjectDeliver", "SubjectOutcome", "SubjectKeepalive", "SubjectWorker", "SubjectRegister", "SubjectDeregister",
 		"SubjectRevalidate", "SubjectExecutionStatus", "SubjectExecutionClose", "SubjectExecutionCancel",
-		"SubjectMessageStatus", "SubjectMessageCancel",
+		"SubjectMessageStatus", "SubjectMessageCancel", "SubjectExecutionStart", "SubjectExecutionSkip", "SubjectExecutionResults",
 	}
 	used := map[string]bool{}
 	for _, channel := range object(t, asyncAPI(t), "channels") {
