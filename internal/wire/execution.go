@@ -40,6 +40,9 @@ const (
 	// VerbExecution passes a client's request to the router shard that owns the execution: ExecutionRequest →
 	// protocol.ExecutionStatus.
 	VerbExecution = "execution"
+	// VerbStoredStart reads the request that started an execution from that shard: ExecutionRequest →
+	// clientwire.ExecutionStartRequest.
+	VerbStoredStart = "stored-start"
 	// VerbHoldings is sent by that shard to its retry shard and its DLQ shard: HoldingsRequest → HoldingsReply.
 	VerbHoldings = "holdings"
 	// VerbEmptied notifies that shard that a retry or DLQ shard has removed the last message of a queue. The body
@@ -56,6 +59,13 @@ type ExecutionRequest struct {
 	Cancel      bool        `json:"cancel,omitempty"`
 	CancelledBy string      `json:"cancelled_by,omitempty"`
 	WaitMs      int64       `json:"wait_ms,omitempty"`
+	// Start creates the execution. For a rerun, it is the stored request with RerunOf set.
+	Start *clientwire.ExecutionStartRequest `json:"start,omitempty"`
+	// User is the authenticated sender, who owns an execution that the request creates.
+	User string `json:"user,omitempty"`
+	// Input and Result are those of clientwire.ExecutionStatusRequest.
+	Input  bool `json:"input,omitempty"`
+	Result bool `json:"result,omitempty"`
 }
 
 // Completion is a validated clientwire.Completion.
@@ -141,6 +151,8 @@ type ExecutionRecord struct {
 	ResultOf protocol.MessageID `json:"result_of,omitzero"`
 	// RetentionMs is how long the summary is kept, or 0 for the default.
 	RetentionMs int64 `json:"retention_ms,omitempty"`
+	// Timings holds the durations of the acknowledged attempts, by route.
+	Timings map[string]*RouteTiming `json:"timings,omitempty"`
 	// These fields are those of protocol.ExecutionStatus.
 	Deadline  int64              `json:"deadline,omitempty"`
 	MaxFailed int64              `json:"max_failed,omitempty"`
@@ -148,6 +160,13 @@ type ExecutionRecord struct {
 	TraceID   string             `json:"trace_id,omitempty"`
 	Reason    protocol.EndReason `json:"reason,omitempty"`
 	Cause     string             `json:"cause,omitempty"`
+}
+
+// RouteTiming summarizes the acknowledged attempts of one route of an execution.
+type RouteTiming struct {
+	First  int64 `json:"first"` // the earliest start, in Unix milliseconds
+	Last   int64 `json:"last"`  // the latest end
+	Micros int64 `json:"us"`    // the sum of the durations
 }
 
 // CheckWait returns INVALID_ARGS unless a router may hold back a status for waitMs milliseconds.

@@ -75,6 +75,7 @@ var patternRules = []Rule{
 	{Subject: clientwire.SubjectExecutionStatus + "*", Role: producer, Viewers: true, confine: toExecutionIDs},
 	{Subject: clientwire.SubjectExecutionClose + "*", Role: producer, confine: toExecutionIDs},
 	{Subject: clientwire.SubjectExecutionCancel + "*", Role: producer, Action: "execution.cancel", confine: toExecutionIDs},
+	{Subject: clientwire.SubjectExecutionStart + "*", Role: producer, confine: toExecutionIDs},
 	// These two functions take their target from the body, where NATS cannot check it.
 	{Subject: inDefaultNamespace(protocol.FunctionEnqueue), Role: producer, confine: toNothing},
 	{Subject: inAllNamespaces(clientwire.FunctionPublish), Role: producer, confine: toNothing},

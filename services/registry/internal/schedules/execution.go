@@ -86,7 +86,7 @@ func (r *Runner) closeStep(ctx context.Context, rec *record, i int) (time.Durati
 	return 0, save(ctx, r.bucket, rec)
 }
 
-// closeIfOpen leaves an unknown execution alone, because closing would create it and report it as succeeded.
+// closeIfOpen closes an execution, unless it is unknown or already closed.
 func (r *Runner) closeIfOpen(ctx context.Context, id string, u unclosed) error {
 	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()

@@ -57,6 +57,8 @@ func IsPublisherHeader(name, value string, own bool) bool {
 		return false
 	case own && (jobHeaders[name] || name == protocol.HeaderExpiresAt):
 		return true
+	case own && (name == protocol.HeaderCompletedExecution || name == protocol.HeaderExecutionOutcome):
+		return protocol.CheckHeaderValue(name, value) == nil
 	}
 	lower := strings.ToLower(name)
 	return !strings.HasPrefix(lower, "waybill-") && lower != "nats-msg-id" && IsValidHeader(name, value)

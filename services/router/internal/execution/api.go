@@ -20,6 +20,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -40,6 +41,7 @@ type API struct {
 	Conn   *nats.Conn
 	Leases *lease.Manager
 	Users  *users.Cache
+	Gate   *format.Gate
 	// Local returns the table of the shard with the given index, or nil if that is not open on this router.
 	Local func(index int) *Table
 	// ParseCompletion validates a completion message.
@@ -49,6 +51,7 @@ type API struct {
 // Serve adds the endpoints to s.
 func (a *API) Serve(s *mesh.Service) error {
 	return errors.Join(
+		mesh.NamedEndpoint(s, "execution-start", clientwire.SubjectExecutionStart, a.start),
 		mesh.NamedEndpoint(s, "execution-status", clientwire.SubjectExecutionStatus, a.status),
 		mesh.NamedEndpoint(s, "execution-close", clientwire.SubjectExecutionClose, a.close),
 		mesh.NamedEndpoint(s, "execution-cancel", clientwire.SubjectExecutionCancel, a.cancel),
@@ -57,7 +60,17 @@ func (a *API) Serve(s *mesh.Service) error {
 }
 
 func (a *API) status(ctx context.Context, id string, q clientwire.ExecutionStatusRequest) (protocol.ExecutionStatus, error) {
-	return a.send(ctx, wire.ExecutionRequest{Execution: id, WaitMs: q.WaitMs})
+	if q.Input && q.Result {
+		return protocol.ExecutionStatus{}, protocol.Errorf(protocol.CodeInvalidArgs, "input and result may not fit into one reply: request them separately")
+	}
+	return a.send(ctx, wire.ExecutionRequest{Execution: id, WaitMs: q.WaitMs, Input: q.Input, Result: q.Result})
+}
+
+func (a *API) start(ctx context.Context, id string, q clientwire.ExecutionStartRequest) (protocol.ExecutionStatus, error) {
+	if err := cmp.Or(a.authorize(ctx, id), a.Gate.Require(format.Joins), checkStart(&q)); err != nil {
+		return protocol.ExecutionStatus{}, err
+	}
+	return a.send(ctx, wire.ExecutionRequest{Execution: id, Start: &q})
 }
 
 func (a *API) cancel(ctx context.Context, id string, q clientwire.ExecutionCancelRequest) (protocol.ExecutionStatus, error) {
@@ -90,37 +103,46 @@ func (a *API) completion(ctx context.Context, id string, c *clientwire.Completio
 		return nil, err
 	}
 	p.Message.Publisher = mesh.UserOf(ctx)
-	for _, name := range []string{protocol.HeaderTraceparent, protocol.HeaderTracestate, protocol.HeaderBaggage} {
-		delete(c.Headers, name)
-	}
+	c.Headers = withoutTrace(c.Headers)
 	canonical, err := json.Marshal(c)
 	return &wire.Completion{Queue: p.Route.Queue, Message: message.Encode(&p.Message), Always: c.Always, Digest: xxhash.Sum64(canonical)}, err
 }
 
-// send passes q to the owner of its execution, and waits while there is none.
+// authorize returns an error unless id is valid and the request's user may use it.
+func (a *API) authorize(ctx context.Context, id string) error {
+	if err := cmp.Or(scope.CheckExecution(id), scope.CheckReserved(id)); err != nil {
+		return err
+	}
+	return a.Users.CheckName(ctx, mesh.UserOf(ctx), access.Execution, id)
+}
+
+// send passes q to the owner of its execution.
 func (a *API) send(ctx context.Context, q wire.ExecutionRequest) (protocol.ExecutionStatus, error) {
-	if err := cmp.Or(scope.CheckExecution(q.Execution), scope.CheckReserved(q.Execution)); err != nil {
+	if err := cmp.Or(a.authorize(ctx, q.Execution), wire.CheckWait(q.WaitMs)); err != nil {
 		return protocol.ExecutionStatus{}, err
 	}
-	if err := a.Users.CheckName(ctx, mesh.UserOf(ctx), access.Execution, q.Execution); err != nil {
-		return protocol.ExecutionStatus{}, err
+	if user := mesh.UserOf(ctx); user != protocol.LocalUser {
+		q.User = user
 	}
-	if err := wire.CheckWait(q.WaitMs); err != nil {
-		return protocol.ExecutionStatus{}, err
-	}
+	return callOwner(ctx, a, wire.VerbExecution, (*Table).Handle, q)
+}
+
+// callOwner passes q to the table of its execution, whose method serve handles the verb. It waits while the shard has no owner.
+func callOwner[R any](ctx context.Context, a *API, verb string, serve func(*Table, context.Context, wire.ExecutionRequest) (R, error), q wire.ExecutionRequest) (R, error) {
 	index := shardmap.ExecutionIndex(q.Execution, a.Leases.Total())
 	shard := shardmap.Name("router", index)
 	if t := a.Local(index); t != nil {
-		if status, err := lease.RequireHeld(a.Leases, shard, t.Handle)(ctx, q); !mesh.IsUnavailable(err) {
-			return status, err
+		local := func(ctx context.Context, q wire.ExecutionRequest) (R, error) { return serve(t, ctx, q) }
+		if reply, err := lease.RequireHeld(a.Leases, shard, local)(ctx, q); !mesh.IsUnavailable(err) {
+			return reply, err
 		}
 	}
 	ctx, done := mesh.Park(ctx)
 	defer done()
 	ctx, cancel := context.WithTimeout(ctx, time.Duration(q.WaitMs)*time.Millisecond+replyTimeout)
 	defer cancel()
-	return mesh.AwaitOwner(ctx, shard, mesh.IsUnavailable, func() (protocol.ExecutionStatus, error) {
-		return mesh.Query[protocol.ExecutionStatus](ctx, a.Conn, wire.OwnerSubject(shard, wire.VerbExecution), q)
+	return mesh.AwaitOwner(ctx, shard, mesh.IsUnavailable, func() (R, error) {
+		return mesh.Query[R](ctx, a.Conn, wire.OwnerSubject(shard, verb), q)
 	})
 }
 
@@ -148,7 +170,7 @@ func (a *API) list(ctx context.Context, q wire.ExecutionsRequest) (wire.Executio
 	}
 	began := time.Now()
 	_ = brokerpool.QueryEach(rows, func(r *row) error { // the coverage omits a shard that has closed
-		v, err := r.table.observe(ctx, &wire.ExecutionRequest{Execution: r.id}, false, began)
+		v, err := r.table.observe(ctx, &wire.ExecutionRequest{Execution: r.id}, nil, began)
 		if v.status.Routes, v.status.Warnings, v.status.Joins = nil, nil, nil; err == nil {
 			r.status = &v.status
 		}

@@ -109,18 +109,21 @@ func (t *Table) Tick() {
 			t.check(r)
 		}
 	}
+	t.enforceDeadlines()
+	t.saveTimings()
 	t.expireSummaries()
 }
 
 // NextDeadline returns when Tick must run next. Summaries may expire a few seconds late.
 func (t *Table) NextDeadline() int64 {
+	alarm := min(t.deadlines.Next(), t.timingSaves.Next())
 	switch c := &t.checks; {
 	case len(c.due) > 0, len(c.deferred) > 0 && c.queries < maxQueries:
 		return t.Clock.Now
 	case len(c.timers) > 0:
-		return c.timers[0].at
+		return min(c.timers[0].at, alarm)
 	default:
-		return clock.Never
+		return alarm
 	}
 }
 

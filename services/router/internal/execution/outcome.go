@@ -19,16 +19,19 @@ const maxWarnings = 10
 
 // close stages the closing of r.
 func (t *Table) close(r *run, completion *wire.Completion) error {
+	if r.State == "" {
+		return protocol.Errorf(protocol.CodeNotFound, "cannot close execution %s, which has never had a message or whose summary has expired: "+
+			"check the id, close it only after its first publish is confirmed, or start it without input (`waybill execution start`)", r.id)
+	}
 	if r.isClosed() {
 		if completion != nil && completion.Digest != r.Digest {
 			return protocol.Errorf(protocol.CodeConflict, "execution %s is already closed (%s) without this completion message, which was not stored: name it in the first close of an execution", r.id, r.State)
 		}
 		return nil
 	}
-	if err := t.admit(r, completion); err != nil {
+	if err := t.admit(completion); err != nil {
 		return err
 	}
-	t.open(r)
 	r.State, r.Closed = protocol.ExecutionClosed, t.nowMs()
 	if completion != nil {
 		r.Completion, r.Digest = completion, completion.Digest
@@ -37,11 +40,8 @@ func (t *Table) close(r *run, completion *wire.Completion) error {
 	return nil
 }
 
-// admit returns an error if there is no room to store r with the given completion, which may be nil.
-func (t *Table) admit(r *run, completion *wire.Completion) error {
-	if r.State == "" && t.summaries.bytes > 2*t.SummaryBytes && !isDiagnostic(r.id) {
-		return protocol.Errorf(protocol.CodeLimitExceeded, "too many executions have ended recently, and execution %s, which has no messages, was not created: try again in %v", r.id, minRetention)
-	}
+// admit returns an error if there is no room to store a completion, which may be nil.
+func (t *Table) admit(completion *wire.Completion) error {
 	if completion == nil {
 		return nil
 	}
@@ -49,22 +49,34 @@ func (t *Table) admit(r *run, completion *wire.Completion) error {
 	if err != nil {
 		return err
 	}
-	return t.Shard.AdmitCompletion(m.Publisher, r.State == "")
+	return t.Shard.AdmitCompletion(m.Publisher)
 }
 
-// cancel stages the cancellation of r. Its messages are discarded after the commit.
-func (t *Table) cancel(r *run, actor string) error {
+// cancel applies a user's request to cancel r.
+func (t *Table) cancel(r *run, user, actor string) error {
 	switch r.State {
 	case protocol.ExecutionCancelled:
 		return nil
 	case protocol.ExecutionSucceeded:
 		return protocol.Errorf(protocol.CodeConflict, "execution %s has succeeded and has no messages, so there is nothing to cancel", r.id)
 	case "":
-		if err := t.admit(r, nil); err != nil {
-			return err
+		if t.summaries.bytes > 2*t.SummaryBytes && !isDiagnostic(r.id) {
+			return protocol.Errorf(protocol.CodeLimitExceeded, "too many executions have ended recently, and execution %s, which has no messages, was not created: try again in %v", r.id, minRetention)
 		}
 		t.open(r)
+		if t.hasJoinsLevel() {
+			r.User = user
+		}
 	default:
+	}
+	t.stageCancel(r, actor, protocol.EndRequested, "it was cancelled by "+cmp.Or(actor, "a client"))
+	return nil
+}
+
+// stageCancel stages the cancellation of r. Its messages are discarded after the commit.
+func (t *Table) stageCancel(r *run, actor string, reason protocol.EndReason, cause string) {
+	if t.hasJoinsLevel() {
+		r.Reason, r.Cause = reason, cause
 	}
 	r.State, r.Closed, r.Ended, r.cancelledBy = protocol.ExecutionCancelled, cmp.Or(r.Closed, t.nowMs()), t.nowMs(), actor
 	if c := r.Completion; c != nil && (!c.Always || scope.ExecutionOf(c.Queue) != "") {
@@ -75,7 +87,6 @@ func (t *Table) cancel(r *run, actor string) error {
 	}
 	t.put(r)
 	r.notify()
-	return nil
 }
 
 // conclude stages the change of state, if any, that follows from a snapshot.
@@ -149,7 +160,9 @@ func (t *Table) publishCompletion(r *run, outcome protocol.ExecutionState) error
 	if err != nil {
 		return err
 	}
-	if m.ID, err = uuid.NewV7(); err != nil {
+	if r.HasFinal {
+		m.ID = r.ResultOf
+	} else if m.ID, err = uuid.NewV7(); err != nil {
 		return err
 	}
 	if m.PublishedAt = t.Clock.Wall; m.Headers == nil {

@@ -1,6 +1,7 @@
 package execution
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -23,8 +24,26 @@ func (t *Table) Handle(ctx context.Context, q wire.ExecutionRequest) (protocol.E
 	if err := scope.CheckExecution(q.Execution); err != nil {
 		return protocol.ExecutionStatus{}, err
 	}
+	if q.Start != nil {
+		s := t.parseStart(&q)
+		v, err := t.observe(ctx, &q, func(r *run) error { return t.create(r, s) }, time.Now())
+		s.endSpan(err)
+		return v.status, err
+	}
+	status, err := t.await(ctx, q)
+	if q.Close && protocol.CodeOf(err) == protocol.CodeNotFound {
+		// Another program may have written messages to a remote broker. Counting them opens the execution.
+		if _, err := t.await(ctx, wire.ExecutionRequest{Execution: q.Execution}); err == nil {
+			return t.await(ctx, q)
+		}
+	}
+	return status, err
+}
+
+// await applies q, and returns the status once the execution has finished or q's wait has ended.
+func (t *Table) await(ctx context.Context, q wire.ExecutionRequest) (protocol.ExecutionStatus, error) {
 	deadline := time.Now().Add(time.Duration(q.WaitMs) * time.Millisecond)
-	v, err := t.observe(ctx, &q, true, time.Now())
+	v, err := t.observe(ctx, &q, func(r *run) error { return t.apply(r, &q) }, time.Now())
 	if err != nil || v.changed == nil {
 		return v.status, err
 	}
@@ -40,7 +59,7 @@ func (t *Table) Handle(ctx context.Context, q wire.ExecutionRequest) (protocol.E
 		case <-t.checks.ctx.Done():
 			return last, publish.ErrShardMoving
 		}
-		v, err = t.observe(ctx, &q, false, time.Now())
+		v, err = t.observe(ctx, &q, nil, time.Now())
 		if q.Cancel && protocol.CodeOf(err) == protocol.CodeNotFound { // a diagnostic execution leaves no summary
 			return protocol.ExecutionStatus{Execution: last.Execution, State: last.State, Finished: true, StartedAt: last.StartedAt}, nil
 		}
@@ -50,9 +69,9 @@ func (t *Table) Handle(ctx context.Context, q wire.ExecutionRequest) (protocol.E
 	}
 }
 
-// observe takes a snapshot and returns the resulting status. If isFirst is set, it first applies the change that q
-// requests. Its queries end brokerpool.QueryTimeout after began.
-func (t *Table) observe(ctx context.Context, q *wire.ExecutionRequest, isFirst bool, began time.Time) (view, error) {
+// observe takes a snapshot and returns the resulting status. It first calls change, unless that is nil.
+// Its queries end brokerpool.QueryTimeout after began.
+func (t *Table) observe(ctx context.Context, q *wire.ExecutionRequest, change func(*run) error, began time.Time) (view, error) {
 	var (
 		c       *snapshot
 		v       view
@@ -60,8 +79,8 @@ func (t *Table) observe(ctx context.Context, q *wire.ExecutionRequest, isFirst b
 	)
 	err := t.Shard.Call(ctx, func(done func()) {
 		r := t.lookup(q.Execution)
-		if isFirst {
-			refusal = t.apply(r, q)
+		if change != nil {
+			refusal = change(r)
 		}
 		if c = t.count(r); c.isPartial && q.WaitMs > 0 && !c.mayBeIdle() && !r.State.HasEnded() && r.State != "" {
 			c.isPartial, c.isStale = false, true // the request is going to wait, so it needs no counts yet
@@ -99,7 +118,7 @@ func (t *Table) awaitCommit(r *run, done func()) {
 func (t *Table) apply(r *run, q *wire.ExecutionRequest) error {
 	switch {
 	case q.Cancel:
-		return t.cancel(r, q.CancelledBy)
+		return t.cancel(r, q.User, q.CancelledBy)
 	case q.Close:
 		return t.close(r, q.Completion)
 	case q.Abandon:
@@ -119,6 +138,7 @@ func (t *Table) view(r *run, c *snapshot, q *wire.ExecutionRequest) (view, error
 			"execution %s has never had a message, or its summary has expired: check the id, and wait for it only after its first publish is confirmed", r.id)
 	}
 	v := view{status: t.status(r, c)}
+	t.addDetails(&v.status, r)
 	if v.status.Finished && c.isSettling && r.State == protocol.ExecutionOpen {
 		t.flush(r)
 	}
@@ -131,6 +151,21 @@ func (t *Table) view(r *run, c *snapshot, q *wire.ExecutionRequest) (view, error
 		t.checkLater(r, minCheckInterval)
 	}
 	return v, nil
+}
+
+// addDetails adds r's settings, trace and timings to its status.
+func (t *Table) addDetails(s *protocol.ExecutionStatus, r *run) {
+	s.Deadline, s.MaxFailed, s.RerunOf, s.TraceID = timeOf(r.Deadline), r.MaxFailed, r.RerunOf, r.TraceID
+	if r.State == protocol.ExecutionCancelled {
+		s.Reason, s.Cause = cmp.Or(r.Reason, protocol.EndRequested), r.Cause
+	}
+	for i := range s.Routes {
+		route := &s.Routes[i]
+		if timing := r.Timings[route.Route]; timing != nil {
+			route.FirstStartedAt, route.LastFinishedAt = timeOf(timing.First), timeOf(timing.Last)
+			route.HandlerMs = (time.Duration(timing.Micros) * time.Microsecond).Milliseconds()
+		}
+	}
 }
 
 // list returns the executions that have started.

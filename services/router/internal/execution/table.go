@@ -19,11 +19,14 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/join"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/reconcile"
+	"github.com/waybill-mq/waybill/services/router/internal/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/staging"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
@@ -39,10 +42,13 @@ type Table struct {
 	Stores   *stores.Set
 	Queues   *queue.Table
 	Accounts *reconcile.Accounts
-	Gate     *format.Gate
 	Joins    *join.Table
 	Shard    Shard
 	Services Services
+	Gate     *format.Gate
+	Stager   *staging.Stager
+	// ParseStart validates the messages of a start request. It is safe for concurrent use.
+	ParseStart func(execution string, q *clientwire.ExecutionStartRequest) ([]publish.Request, error)
 	// SummaryBytes limits the memory of the summaries.
 	SummaryBytes int64
 
@@ -51,15 +57,16 @@ type Table struct {
 	summaries summaries
 	checks    checks
 	unmarking int // uncommitted deletions of deadLetterMarks
+
+	deadlines, timingSaves clock.Alarms[string] // by execution
 }
 
 // Shard is the part of a router shard that a Table controls.
 type Shard interface {
 	// Call runs f on the shard's goroutine and waits until done is called.
 	Call(ctx context.Context, f func(done func())) error
-	// AdmitCompletion returns an error if there is no room for a user's completion message. isNew means that its
-	// execution has no messages.
-	AdmitCompletion(user string, isNew bool) error
+	// AdmitCompletion returns an error if there is no room for a user's completion message.
+	AdmitCompletion(user string) error
 	// PublishCompletion stages m in the ledger, for a queue of any shard.
 	PublishCompletion(queueName string, m *message.Message) error
 	// Purge discards those of an execution's messages in the shard that can be discarded now.
@@ -95,6 +102,8 @@ type run struct {
 	publishing  bool // its completion message is being committed
 	purging     bool // its cancellation is committed
 	cancelledBy string
+
+	hasUnsavedTimings bool
 }
 
 // Open resumes the work of the shard's previous owner. It must be called after the messages are restored.
@@ -123,6 +132,7 @@ func (t *Table) Open() {
 }
 
 func (t *Table) restore(r *run, size int) {
+	t.watchDeadline(r)
 	if r.Summary != nil {
 		t.summaries.add(r, size, t.Clock.Now)
 	}
@@ -214,6 +224,17 @@ func (t *Table) Start(queueName string) {
 	}
 }
 
+// Published is like Start for a client's message m. The first one determines the execution's user and trace.
+func (t *Table) Published(queueName, user string, m *message.Message) {
+	if r := t.of(queueName); r != nil && r.State == "" && t.hasJoinsLevel() {
+		r.User, r.TraceID = user, traceOf(m)
+	}
+	t.Start(queueName)
+}
+
+// hasJoinsLevel reports whether a record may have the fields that need format.Joins.
+func (t *Table) hasJoinsLevel() bool { return t.Gate.Require(format.Joins) == nil }
+
 func (t *Table) open(r *run) {
 	if r.State == "" {
 		r.State, r.Started = protocol.ExecutionOpen, t.nowMs()
@@ -302,6 +323,9 @@ func (t *Table) put(r *run) int {
 		value, _ = json.Marshal(&r.ExecutionRecord) //nolint:errchkjson // a record has only strings and integers
 	}
 	r.version++
+	r.hasUnsavedTimings = false
+	t.timingSaves.Remove(r.id)
+	t.watchDeadline(r)
 	t.stage(r, wire.ExecutionKeyPrefix+r.id, value)
 	return len(value)
 }

@@ -59,7 +59,7 @@ func (in *Ingress) ParseCompletion(execution string, c *clientwire.Completion) (
 	var err error
 	switch {
 	case size > clientwire.MaxCompletionBytes:
-		err = protocol.Errorf(protocol.CodePayloadTooLarge, "the completion message of %d bytes exceeds the limit of %d: store the data elsewhere and pass a reference", size, clientwire.MaxCompletionBytes)
+		err = protocol.Errorf(protocol.CodePayloadTooLarge, "the completion message of %d bytes exceeds the limit of %d: configure a blob store, or store the data elsewhere and pass a reference", size, clientwire.MaxCompletionBytes)
 	case c.Route != "" && c.Queue+c.Function+c.Namespace == "":
 		err = p.fill(in.resolveQueue(execution+"."+c.Route), m, in.opts.MaxPayload)
 	case c.Route == "" && c.Queue != "" && c.Function != "":
@@ -68,7 +68,7 @@ func (in *Ingress) ParseCompletion(execution string, c *clientwire.Completion) (
 		err = protocol.Errorf(protocol.CodeInvalidArgs, "the completion message needs one destination: set either a route, or a named queue and a function")
 	}
 	if err == nil && (p.Due != 0 || p.Dedup != "" || p.Unique != nil || p.Message.Expiry() != 0) {
-		err = protocol.Errorf(protocol.CodeUnsupported, "a completion message cannot have a delay, an expiry, a deduplication id or a unique key; the execution was not closed: remove the option")
+		err = protocol.Errorf(protocol.CodeUnsupported, "a completion message cannot have a delay, an expiry, a deduplication id or a unique key; nothing was stored: remove the option")
 	}
 	return &p.Request, err
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/telemetry/latency"
 	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
@@ -47,6 +48,8 @@ type Env struct {
 	PayloadLimit    int           // of a publish, in bytes
 	// ParseFollowUps validates a frame of follow-ups.
 	ParseFollowUps func(execution string, frame []byte) ([]publish.Request, error)
+	// ParseStart validates the messages of a start request.
+	ParseStart func(execution string, q *clientwire.ExecutionStartRequest) ([]publish.Request, error)
 
 	Workers      *workers.Cache
 	Presence     *workers.Presence

@@ -48,7 +48,7 @@ func (sh *shard) wireExecutions() {
 	sh.executions = execution.Table{
 		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, Accounts: &sh.accounts,
 		Shard: executionShard{sh}, SummaryBytes: sh.env.SummaryBytes / int64(sh.env.Leases.Total()),
-		Gate: sh.env.Gate, Joins: &sh.joins,
+		Gate: sh.env.Gate, Joins: &sh.joins, Stager: &sh.stager, ParseStart: sh.env.ParseStart,
 		Services: execution.Services{
 			Conn: sh.env.Conn, DepthSlots: sh.env.DepthSlots, Holders: func() (string, string) { return sh.env.HandoverTargets.Of(sh.handle.name) },
 		},
@@ -107,7 +107,11 @@ func (sh *shard) checkOpen(r *publish.Request) error {
 }
 
 func (sh *shard) onStaged(r *publish.Request) {
-	sh.executions.Start(r.Route.Queue)
+	var user string
+	if sh.env.Limits.PerUser { // otherwise a publisher chooses its own name
+		user = r.Message.Publisher
+	}
+	sh.executions.Published(r.Route.Queue, user, &r.Message)
 	if r.Parent != "" {
 		sh.executions.Link(sh.auditor.QueueOfRunning(r.Parent), r.Route.Queue)
 	}
@@ -148,8 +152,8 @@ func (sh executionShard) Call(ctx context.Context, f func(done func())) error {
 	return err
 }
 
-func (sh executionShard) AdmitCompletion(user string, isNew bool) error {
-	return sh.admission.CheckCompletion(user, isNew)
+func (sh executionShard) AdmitCompletion(user string) error {
+	return sh.admission.CheckCompletion(user)
 }
 
 func (sh executionShard) DeleteIfUnused(name string) { sh.stager.DeleteIfUnused(name) }

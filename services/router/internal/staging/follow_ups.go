@@ -115,11 +115,8 @@ func (st *Stager) StoreCompletion(queueName string, m *message.Message) error {
 	return st.store(p, q, out)
 }
 
-// CheckCompletion returns QUOTA_EXCEEDED if the mesh has no room for a user's completion message. Unless its execution
-// is new, it uses the reserve, so that a publisher that has filled a quota can still close the execution.
-func (ad *Admission) CheckCompletion(user string, isNew bool) error {
-	if isNew {
-		return cmp.Or(ad.Limits.CheckTotalsReserve(1), ad.Limits.CheckReserve(1, wire.Usage{}, ad.usageOf(user), 0))
-	}
+// CheckCompletion returns QUOTA_EXCEEDED if the mesh has no room for a user's completion message. It uses the reserve,
+// so that a publisher that has filled a quota can still close the execution.
+func (ad *Admission) CheckCompletion(user string) error {
 	return ad.Limits.CheckReserve(idleReserveFactor, wire.Usage{}, ad.usageOf(user), 0)
 }

@@ -1,0 +1,61 @@
+package execution
+
+import (
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+const (
+	// timingSaveDelay is how long an attempt may be missing from the stored record. Most executions end sooner, so that
+	// their timings cause no write of their own.
+	timingSaveDelay = 5 * time.Second
+	// maxTimingBytes limits the encoded timings of a record, which must fit into one metadata entry.
+	maxTimingBytes = 6 << 10
+	// timingBytes is the size of one encoded timing without its route.
+	timingBytes = 70
+)
+
+// AddAttempt adds an attempt that has just been acknowledged to the timing of its queue.
+func (t *Table) AddAttempt(queueName string, duration time.Duration) {
+	r := t.of(queueName)
+	if r == nil || r.State == "" || r.Summary != nil {
+		return
+	}
+	route, now := scope.Template(queueName), t.nowMs()
+	timing := r.Timings[route]
+	if timing == nil {
+		if !t.hasJoinsLevel() || r.timingBytes() >= maxTimingBytes {
+			return
+		}
+		if r.Timings == nil {
+			r.Timings = make(map[string]*wire.RouteTiming)
+		}
+		timing = &wire.RouteTiming{First: now}
+		r.Timings[route] = timing
+	}
+	timing.First, timing.Last = min(timing.First, now-duration.Milliseconds()), now
+	timing.Micros += duration.Microseconds()
+	if !r.hasUnsavedTimings {
+		r.hasUnsavedTimings = true
+		t.timingSaves.Set(r.id, t.Clock.Now+int64(timingSaveDelay))
+	}
+}
+
+func (r *run) timingBytes() (size int) {
+	for route := range r.Timings {
+		size += len(route) + timingBytes
+	}
+	return size
+}
+
+func (t *Table) saveTimings() {
+	for range maxAlarmsPerTick {
+		id, ok := t.timingSaves.TakeDue(t.Clock.Now)
+		if !ok {
+			return
+		}
+		t.Ledger.Lazily(func() { t.put(t.lookup(id)) })
+	}
+}
