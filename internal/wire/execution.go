@@ -145,10 +145,6 @@ type ExecutionRecord struct {
 	StartDigest string `json:"start_digest,omitempty"`
 	// User is the user whose share holds the execution once it has ended.
 	User string `json:"user,omitempty"`
-	// HasFinal means that the start request has a final stage, so that the outermost join collects results.
-	HasFinal bool `json:"has_final,omitempty"`
-	// ResultOf is the message whose output is the execution's result: the final stage, or else the only input.
-	ResultOf protocol.MessageID `json:"result_of,omitzero"`
 	// RetentionMs is how long the summary is kept, or 0 for the default.
 	RetentionMs int64 `json:"retention_ms,omitempty"`
 	// Timings holds the durations of the acknowledged attempts, by route.

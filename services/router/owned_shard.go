@@ -60,6 +60,7 @@ func (o *ownedShard) serve(index int) error {
 	e.Raw("sync-worker", wire.OwnerSubject(o.Name(), wire.VerbSyncWorker), o.SyncWorker)
 	shardhost.ServeVerb(e, wire.VerbConfigure, o.Configure)
 	shardhost.ServeVerb(e, wire.VerbExecution, o.Executions().Handle)
+	shardhost.ServeVerb(e, wire.VerbStoredStart, o.Executions().StoredStart)
 	e.Raw("emptied", wire.OwnerSubject(o.Name(), wire.VerbEmptied), o.HandleEmptied)
 	shardhost.ServeVerb(e, wire.VerbDeleteQueue, o.DeleteQueue)
 	shardhost.ServeVerb(e, wire.VerbDefine, o.Define)

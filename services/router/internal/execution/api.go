@@ -70,6 +70,9 @@ func (a *API) start(ctx context.Context, id string, q clientwire.ExecutionStartR
 	if err := cmp.Or(a.authorize(ctx, id), a.Gate.Require(format.Joins), checkStart(&q)); err != nil {
 		return protocol.ExecutionStatus{}, err
 	}
+	if q.RerunOf != "" {
+		return a.rerun(ctx, id, q.RerunOf)
+	}
 	return a.send(ctx, wire.ExecutionRequest{Execution: id, Start: &q})
 }
 

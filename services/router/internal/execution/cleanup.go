@@ -119,24 +119,7 @@ func (t *Table) forgetOptions(r *run, queues []*queue.Queue) {
 
 // forget deletes r's summary, which frees its id.
 func (t *Table) forget(r *run) {
+	t.Ledger.DeleteRecords(r.id, retainedRecords...)
 	r.ExecutionRecord, r.purging = wire.ExecutionRecord{}, false
 	t.put(r)
-}
-
-// maxExpiriesPerTick keeps the expiry of many summaries from delaying deliveries.
-const maxExpiriesPerTick = 4096
-
-func (t *Table) expireSummaries() {
-	for range maxExpiriesPerTick {
-		s, ok := t.summaries.takeExpired(t.Clock, t.SummaryBytes)
-		if !ok {
-			return
-		}
-		if r := t.lookup(s.Execution); t.isClean(r) && !r.isQuerying {
-			t.forget(r)
-		} else {
-			t.summaries.add(r, s.size, t.Clock.Now)
-			t.touch(t.activate(r))
-		}
-	}
 }

@@ -2,41 +2,42 @@ package execution
 
 import (
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 )
 
-func TestSummaries_ExpireByAgeAndSize(t *testing.T) {
-	const roomy = 1 << 20
-	for name, c := range map[string]struct {
-		age      time.Duration
-		maxBytes int64
-		want     []string
-	}{
-		"young":                   {retention - time.Second, roomy, nil},
-		"old":                     {retention + time.Second, roomy, []string{"a", "b"}},
-		"no room, but very young": {minRetention - time.Second, 0, nil},
-		"room for one":            {minRetention, 1000 + ledger.MemoryPerMetadata + 1, []string{"a"}},
+func TestSummaries_EvictOldestOfFullShare(t *testing.T) {
+	for name, c := range map[string]struct{ ended, want string }{ // a letter names the user; there is room for six
+		"within the shares":      {"a1 a2 a3 b1 b2 b3", ""},
+		"one busy user":          {"b1 a1 a2 a3 a4 a5 a6 a7", "a1 a2 a3 a4"},
+		"room is full":           {"b1 b2 a1 a2 a3 c1 c2", "a1"},
+		"without authentication": {"1 2 3 4 5 6 7", "1"},
+		"newest of each user":    {"a1 b1 c1 d1 e1 f1 g1", ""},
 	} {
-		var ss summaries
-		for id, ended := range map[string]int64{"a": 1, "b": 2, scope.DiagnosisPrefix + "x": 0} {
-			ss.add(&run{id: id, ExecutionRecord: wire.ExecutionRecord{Ended: ended}}, 1000, 0)
-		}
-		ss.sort()
-		var got []string
-		now := &clock.Tick{Now: int64(c.age), Wall: int64(c.age)}
-		for s, ok := ss.takeExpired(now, c.maxBytes); ok; s, ok = ss.takeExpired(now, c.maxBytes) {
-			got = append(got, s.Execution)
-		}
-		if !slices.Equal(got, c.want) {
-			t.Errorf("%s: got the expired summaries %v, want %v", name, got, c.want)
+		for _, room := range []wire.Usage{{Memory: 60}, {Storage: 60}} {
+			var ss summaries
+			for i, id := range slices.Backward(strings.Fields(c.ended)) {
+				r := &run{id: id, ExecutionRecord: wire.ExecutionRecord{User: id[:len(id)-1], Ended: int64(i)}}
+				ss.add(r, wire.Usage{Memory: 10, Storage: 10}, new(clock.Tick))
+			}
+			ss.sort()
+			var got []string
+			for s := ss.firstExcess(room, 0); s != nil; s = ss.firstExcess(room, 0) {
+				ss.evict(s)
+				got = append(got, s.Execution)
+			}
+			if strings.Join(got, " ") != c.want {
+				t.Errorf("%s, with room %+v: got the evictions %v, want %q", name, room, got, c.want)
+			}
+			if next := time.Duration(ss.alarms.Next()); next < minRetention {
+				t.Errorf("%s: got a free id after %v, want at least %v", name, next, minRetention)
+			}
 		}
 	}
 }

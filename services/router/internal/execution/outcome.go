@@ -82,9 +82,7 @@ func (t *Table) stageCancel(r *run, actor string, reason protocol.EndReason, cau
 	if c := r.Completion; c != nil && (!c.Always || scope.ExecutionOf(c.Queue) != "") {
 		r.Completion = nil
 	}
-	if r.Summary != nil {
-		t.summaries.update(r)
-	}
+	t.summaries.update(r, t.Clock)
 	t.put(r)
 	r.notify()
 }
@@ -160,9 +158,7 @@ func (t *Table) publishCompletion(r *run, outcome protocol.ExecutionState) error
 	if err != nil {
 		return err
 	}
-	if r.HasFinal {
-		m.ID = r.ResultOf
-	} else if m.ID, err = uuid.NewV7(); err != nil {
+	if m.ID, err = uuid.NewV7(); err != nil {
 		return err
 	}
 	if m.PublishedAt = t.Clock.Wall; m.Headers == nil {
@@ -182,7 +178,7 @@ func (t *Table) summarize(r *run, c *snapshot) {
 		r.Summary[name] = totals(c.routes[name].ExecutionCounts)
 	}
 	r.Completion, r.Elsewhere = nil, c.isPartial
-	t.summaries.add(r, t.put(r), t.Clock.Now)
+	t.retain(r, t.put(r))
 	t.Shard.ForgetPause(r.id)
 }
 

@@ -37,6 +37,9 @@ func (t *Table) Handle(ctx context.Context, q wire.ExecutionRequest) (protocol.E
 			return t.await(ctx, q)
 		}
 	}
+	if err == nil {
+		err = t.addPayloads(ctx, &status, &q)
+	}
 	return status, err
 }
 
@@ -155,6 +158,7 @@ func (t *Table) view(r *run, c *snapshot, q *wire.ExecutionRequest) (view, error
 
 // addDetails adds r's settings, trace and timings to its status.
 func (t *Table) addDetails(s *protocol.ExecutionStatus, r *run) {
+	t.describeRetention(s, r)
 	s.Deadline, s.MaxFailed, s.RerunOf, s.TraceID = timeOf(r.Deadline), r.MaxFailed, r.RerunOf, r.TraceID
 	if r.State == protocol.ExecutionCancelled {
 		s.Reason, s.Cause = cmp.Or(r.Reason, protocol.EndRequested), r.Cause
@@ -172,14 +176,14 @@ func (t *Table) addDetails(s *protocol.ExecutionStatus, r *run) {
 func (t *Table) list(ctx context.Context) ([]listing, error) {
 	var all []listing
 	err := t.Shard.Call(ctx, func(done func()) {
-		all = make([]listing, 0, len(t.active)+len(t.summaries.list))
+		all = make([]listing, 0, len(t.active)+len(t.summaries.byID))
 		for _, r := range t.active {
-			if r.State != "" && r.Summary == nil {
+			if r.State != "" && t.summaries.byID[r.id] == nil && (r.Summary == nil || !isDiagnostic(r.id)) {
 				all = append(all, r.listed())
 			}
 		}
-		for i := range t.summaries.list {
-			all = append(all, t.summaries.list[i].listing)
+		for _, s := range t.summaries.byID {
+			all = append(all, s.listing)
 		}
 		done()
 	})

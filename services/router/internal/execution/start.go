@@ -9,11 +9,14 @@ import (
 	"slices"
 	"time"
 
+	"github.com/google/uuid"
+
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
@@ -27,6 +30,8 @@ const (
 	minRetentionMs   = int64(time.Second / time.Millisecond)
 	// maxStartBacklog is the size of the ledger's uncommitted records above which start requests wait.
 	maxStartBacklog = 8 << 20
+	// inputRoute completes the name under which a start request is stored. It does not affect a queue of that name.
+	inputRoute = "input"
 )
 
 // start is a parsed start request.
@@ -91,11 +96,34 @@ func (t *Table) parseStart(q *wire.ExecutionRequest) *start {
 	messages, err := t.ParseStart(q.Execution, q.Start)
 	for i := range messages {
 		messages[i].Message.Publisher = q.User
+		messages[i].Message.Membership = membershipOf(q.Start, i)
 	}
 	return &start{
 		ExecutionStartRequest: q.Start, user: q.User, digest: hex.EncodeToString(sum[:16]), stored: stored, messages: messages,
 		refusal: cmp.Or(t.Gate.Require(format.Joins), encodeErr, err),
 	}
+}
+
+// membershipOf returns the membership of an input message of q or, for the index after those, of its final stage.
+func membershipOf(q *clientwire.ExecutionStartRequest, index int) message.Membership {
+	switch {
+	case q.Final == nil:
+		return message.Membership{IsOutput: len(q.Input) == 1}
+	case index < len(q.Input):
+		return message.Membership{Join: message.OutermostJoin}
+	default:
+		return message.Membership{Consumes: message.OutermostJoin, IsOutput: true}
+	}
+}
+
+// queues returns the names of the queues of s's messages.
+func (s *start) queues() []string {
+	names := make([]string, len(s.messages))
+	for i := range s.messages {
+		names[i] = s.messages[i].Route.Queue
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
 }
 
 func (s *start) endSpan(err error) {
@@ -113,8 +141,7 @@ func (s *start) batch(id string) *staging.Start {
 		b.Input = append(b.Input, p)
 	}
 	if s.Final != nil {
-		final := &s.messages[len(s.Input)]
-		b.FinalQueue, b.OtherBytes = final.Route.Queue, b.OtherBytes+final.Size
+		b.OtherBytes += s.messages[len(s.Input)].Size
 	}
 	return b
 }
@@ -129,13 +156,6 @@ func (s *start) fill(r *wire.ExecutionRecord) {
 	}
 	if len(s.messages) > 0 {
 		r.TraceID = traceOf(&s.messages[0].Message)
-	}
-	if s.Final != nil {
-		final := &s.messages[len(s.Input)]
-		r.HasFinal, r.ResultOf = true, final.Message.ID
-		r.Completion = &wire.Completion{Queue: final.Route.Queue, Message: message.Encode(&final.Message)}
-	} else if len(s.Input) == 1 {
-		r.ResultOf = s.messages[0].Message.ID
 	}
 }
 
@@ -159,28 +179,41 @@ func (t *Table) create(r *run, s *start) error {
 	case r.uncommitted > 0, t.Ledger.Backlog() > maxStartBacklog:
 		return protocol.Errorf(protocol.CodeUnavailable, "the shard of execution %s is busy; the execution was not started: send the request again", r.id)
 	}
+	if err := t.requireExact(r, "start requests", s.queues()...); err != nil {
+		return err
+	}
 	t.touch(t.activate(r)) // the check deletes the queues of a refused request
 	b := s.batch(r.id)
 	size, err := t.Stager.AdmitStart(b)
 	if err != nil {
 		return err
 	}
-	size += len(s.stored) + ledger.MaxMetadataSize
-	if limit := t.Ledger.MaxAtomicSize(); size > limit {
-		return protocol.Errorf(protocol.CodePayloadTooLarge, "the input and its stored copy have %d bytes, and one commit holds %d: configure a blob store for large values, or raise the NATS max_payload", size, limit)
+	size += len(s.stored) + ledger.MaxMetadataSize // the latter covers the record and the final stage
+	if size > t.Ledger.MaxAtomicSize() || len(s.stored) > t.Ledger.MaxPayload() {
+		return protocol.Errorf(protocol.CodePayloadTooLarge, "the input and its stored copy have %d bytes, which do not fit into one commit: configure a blob store for large values, or raise the NATS max_payload", size)
 	}
 	t.Ledger.Atomically(size, func() { err = t.stageStart(r, s, b.Input) })
 	return err
 }
 
 func (t *Table) stageStart(r *run, s *start, input []*staging.Publication) error {
-	t.open(r)
+	request := &message.Message{ID: uuid.New(), PublishedAt: t.Clock.Wall, Publisher: s.user, Body: s.stored}
+	err := t.Ledger.StoreRecord(ledger.Record{Kind: ledger.RecordInput, Queue: scope.ScopedName(r.id, inputRoute)}, request)
+	if err != nil {
+		return err
+	}
+	t.pin(r)
 	s.fill(&r.ExecutionRecord)
+	if s.Final != nil {
+		final := s.messages[len(s.Input)]
+		err = t.Joins.Hold(final.Route.Queue, &final.Message)
+	}
 	for _, p := range input {
-		if err := t.Stager.StoreFollowUp(p, nil); err != nil { // AdmitStart rules this out
-			t.Log.Error("failed to store an input message", "execution", r.id, "error", err)
-			r.Abandoned = true
-		}
+		err = cmp.Or(err, t.Stager.StoreFollowUp(p, nil))
+	}
+	if err != nil { // the checks of create rule this out
+		t.Log.Error("failed to store a message of a start request", "execution", r.id, "error", err)
+		r.Abandoned = true
 	}
 	t.put(r)
 	return nil

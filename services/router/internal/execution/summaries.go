@@ -2,20 +2,26 @@ package execution
 
 import (
 	"cmp"
+	"container/list"
+	"maps"
 	"slices"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 )
 
 const (
-	// retention is how long the summary of an execution is kept, if there is room for it.
-	retention = 24 * time.Hour
-	// minRetention applies even without room. It outlasts the execution's deduplication ids and the requests that
-	// remove its messages, which must not affect a new execution with the same id.
+	// defaultRetention is how long an ended execution is kept, if there is room for it.
+	defaultRetention = 24 * time.Hour
+	// minRetention applies to the id even without room. It outlasts the execution's deduplication ids, repeated start
+	// requests, and the requests that remove its messages, which must not affect a new execution with the same id.
 	minRetention = protocol.DedupWindow + 10*time.Second
+	// storageDivisor limits the ended executions to an eighth of the storage quota.
+	storageDivisor = 8
+	// userDivisor limits an authenticated user to half of the room for ended executions.
+	userDivisor = 2
 )
 
 // SummaryBytes returns the memory for the summaries of a mesh whose routers have the given memory limit, or 0 if that
@@ -34,49 +40,116 @@ type listing struct {
 
 func (r *run) listed() listing { return listing{r.id, r.State, r.Started} }
 
-// summaries lists the executions that have a summary, in the order of their expiry.
+// retention returns how long r is kept after its end.
+func (r *run) retention() time.Duration {
+	return cmp.Or(time.Duration(r.RetentionMs)*time.Millisecond, defaultRetention)
+}
+
+// summaries decides how long the executions that have a summary are kept. An execution counts toward its user's share
+// until it is evicted, because its retention has passed or the share is full. It then loses its input and result, and
+// its id as soon as minRetention allows. Times are clock.Clock values.
 type summaries struct {
-	list  []summary
-	bytes int64
+	byID     map[string]*summary
+	shares   map[string]*share // by user; none is empty
+	alarms   clock.Alarms[*summary]
+	usage    wire.Usage // of all shares
+	bytes    int64      // the memory of all summaries, including the evicted ones
+	isPruned bool       // no share has grown since all were found to fit
+}
+
+// share holds one user's summaries, oldest first.
+type share struct {
+	user        string
+	order       list.List
+	nextWarning int64 // the earliest time for the next warning about an eviction
+	usage       wire.Usage
 }
 
 type summary struct {
 	listing
-	ended   int64 // Unix milliseconds
-	addedAt int64 // a clock.Clock value
-	size    int   // of the record
+
+	ended      int64 // Unix milliseconds
+	usage      wire.Usage
+	freeableAt int64  // when the id may be used again
+	share      *share // nil once it is evicted
+	position   *list.Element
 }
 
-func (s *summary) memory() int64 { return int64(s.size + len(s.Execution) + ledger.MemoryPerMetadata) }
-
-func (ss *summaries) add(r *run, size int, now int64) {
-	if !isDiagnostic(r.id) {
-		s := summary{r.listed(), r.Ended, now, size}
-		ss.list, ss.bytes = append(ss.list, s), ss.bytes+s.memory()
+// add adds r as its user's newest summary.
+func (ss *summaries) add(r *run, usage wire.Usage, now *clock.Tick) {
+	if ss.byID == nil {
+		ss.byID, ss.shares = make(map[string]*summary), make(map[string]*share)
 	}
-}
-
-func (ss *summaries) update(r *run) {
-	if i := slices.IndexFunc(ss.list, func(s summary) bool { return s.Execution == r.id }); i >= 0 {
-		ss.list[i].listing = r.listed()
+	if ss.shares[r.User] == nil {
+		ss.shares[r.User] = &share{user: r.User}
 	}
+	s := &summary{listing: r.listed(), ended: r.Ended, usage: usage, freeableAt: now.Now + int64(minRetention), share: ss.shares[r.User]}
+	s.position, s.share.usage = s.share.order.PushBack(s), s.share.usage.Add(usage)
+	ss.byID[r.id], ss.isPruned = s, false
+	ss.usage, ss.bytes = ss.usage.Add(usage), ss.bytes+usage.Memory
+	ss.update(r, now)
 }
 
+// sort orders the shares after their summaries were restored.
 func (ss *summaries) sort() {
-	slices.SortFunc(ss.list, func(a, b summary) int { return cmp.Compare(a.ended, b.ended) })
+	for _, s := range slices.SortedFunc(maps.Values(ss.byID), func(a, b *summary) int { return cmp.Compare(a.ended, b.ended) }) {
+		s.share.order.MoveToBack(s.position)
+	}
 }
 
-// takeExpired removes the first summary if it is too old or the summaries exceed maxBytes.
-func (ss *summaries) takeExpired(now *clock.Tick, maxBytes int64) (s summary, ok bool) {
-	if len(ss.list) == 0 || now.Now-ss.list[0].addedAt < int64(minRetention) {
-		return s, false
+// update applies a change of r's state or end time.
+func (ss *summaries) update(r *run, now *clock.Tick) {
+	s := ss.byID[r.id]
+	if s == nil {
+		return
 	}
-	if s = ss.list[0]; ss.bytes <= maxBytes && now.Wall-s.ended*int64(time.Millisecond) < int64(retention) {
-		return s, false
+	if s.listing = r.listed(); s.share != nil {
+		age := now.Wall - r.Ended*int64(time.Millisecond)
+		ss.alarms.Set(s, now.Now+int64(r.retention())-age)
 	}
-	ss.list[0], ss.list, ss.bytes = summary{}, ss.list[1:], ss.bytes-s.memory()
-	if len(ss.list) == 0 {
-		ss.list = nil
+}
+
+// firstExcess returns the oldest summary of a user whose share of room is full, or nil. A share is half of the room. While
+// the room is full, it is at most an equal part for each user.
+func (ss *summaries) firstExcess(room wire.Usage, now int64) *summary {
+	if ss.isPruned {
+		return nil
 	}
-	return s, true
+	isPruned := true
+	for _, sh := range ss.shares {
+		exceeds := func(used, total, limit int64) bool {
+			return limit > 0 && (sh.user != "" && used > limit/userDivisor || total > limit && used > limit/int64(len(ss.shares)))
+		}
+		if !exceeds(sh.usage.Memory, ss.usage.Memory, room.Memory) && !exceeds(sh.usage.Storage, ss.usage.Storage, room.Storage) {
+			continue
+		}
+		// The newest result stays long enough to be read, however large it is.
+		if s, _ := sh.order.Front().Value.(*summary); sh.order.Len() > 1 || s.freeableAt <= now {
+			return s
+		}
+		isPruned = false
+	}
+	ss.isPruned = isPruned
+	return nil
+}
+
+// evict removes s from its share, and sets its alarm to when its id may be freed.
+func (ss *summaries) evict(s *summary) {
+	freed := wire.Usage{Memory: -s.usage.Memory, Storage: -s.usage.Storage}
+	s.share.usage, ss.usage = s.share.usage.Add(freed), ss.usage.Add(freed)
+	s.share.order.Remove(s.position)
+	if s.share.order.Len() == 0 {
+		delete(ss.shares, s.share.user)
+	}
+	s.share, s.position = nil, nil
+	ss.alarms.Set(s, s.freeableAt)
+}
+
+// remove deletes an evicted summary whose alarm was taken.
+func (ss *summaries) remove(s *summary) {
+	ss.bytes -= s.usage.Memory
+	delete(ss.byID, s.Execution)
+	if len(ss.byID) == 0 {
+		*ss = summaries{}
+	}
 }

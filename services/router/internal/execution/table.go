@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -47,10 +48,13 @@ type Table struct {
 	Services Services
 	Gate     *format.Gate
 	Stager   *staging.Stager
+	Reader   *shardhost.Reader
 	// ParseStart validates the messages of a start request. It is safe for concurrent use.
 	ParseStart func(execution string, q *clientwire.ExecutionStartRequest) ([]publish.Request, error)
 	// SummaryBytes limits the memory of the summaries.
 	SummaryBytes int64
+	// StorageQuota returns the shard's part of the mesh's storage quota, or 0 if that is unknown.
+	StorageQuota func() int64
 
 	// active holds the executions that have queues or have not ended. Any other exists only as a record in the ledger.
 	active    map[string]*run
@@ -134,7 +138,7 @@ func (t *Table) Open() {
 func (t *Table) restore(r *run, size int) {
 	t.watchDeadline(r)
 	if r.Summary != nil {
-		t.summaries.add(r, size, t.Clock.Now)
+		t.retain(r, size)
 	}
 	if r.Summary == nil || r.Elsewhere || len(r.queues) > 0 || t.hasWorkingRecords(r) || isDiagnostic(r.id) {
 		t.touch(t.activate(r))

@@ -48,7 +48,8 @@ func (sh *shard) wireExecutions() {
 	sh.executions = execution.Table{
 		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, Accounts: &sh.accounts,
 		Shard: executionShard{sh}, SummaryBytes: sh.env.SummaryBytes / int64(sh.env.Leases.Total()),
-		Gate: sh.env.Gate, Joins: &sh.joins, Stager: &sh.stager, ParseStart: sh.env.ParseStart,
+		Gate: sh.env.Gate, Joins: &sh.joins, Stager: &sh.stager, Reader: &sh.reader, ParseStart: sh.env.ParseStart,
+		StorageQuota: func() int64 { return sh.env.Limits.Tracker.Quotas().Storage / int64(sh.env.Leases.Total()) },
 		Services: execution.Services{
 			Conn: sh.env.Conn, DepthSlots: sh.env.DepthSlots, Holders: func() (string, string) { return sh.env.HandoverTargets.Of(sh.handle.name) },
 		},

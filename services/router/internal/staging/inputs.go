@@ -13,23 +13,19 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 )
 
-var errStartMustWait = protocol.Errorf(protocol.CodeUnavailable, "the execution's shard is opening or changing a queue; the execution was not started: send the request again")
+var errStartMustWait = protocol.Errorf(protocol.CodeUnavailable, "a queue of the execution's shard is being reconfigured; the execution was not started: send the request again")
 
 // Start describes what the start request of an execution stores in one commit.
 type Start struct {
 	Execution, User string
 	Input           []*Publication
-	FinalQueue      string // empty without a final stage
-	OtherBytes      int64  // the size of everything but the Input
+	OtherBytes      int64 // the size of everything but the Input
 }
 
 // AdmitStart returns an error unless StoreFollowUp can now store all of the input in the ledger, within the quotas that
-// apply to publishes. Otherwise it returns the input's size there. It can leave empty queues behind.
+// apply to publishes. Otherwise it returns the input's size there. The queues must be on the builtin broker.
 func (st *Stager) AdmitStart(s *Start) (size int, _ error) {
 	counts, bytes := make(map[string]int64), make(map[string]int64)
-	if s.FinalQueue != "" {
-		counts[s.FinalQueue] = 0
-	}
 	total := s.OtherBytes
 	for _, p := range s.Input {
 		counts[p.Route.Queue]++
@@ -40,10 +36,6 @@ func (st *Stager) AdmitStart(s *Start) (size int, _ error) {
 		return 0, publish.ErrDraining
 	}
 	for _, name := range slices.Sorted(maps.Keys(counts)) {
-		if st.Queues.GetOrTemporary(name).IsRemote() {
-			return 0, protocol.Errorf(protocol.CodeUnsupported, "queue %s is on a remote broker, which does not support start requests: "+
-				"place the execution's routes on the builtin broker, or publish the input and then close the execution", name)
-		}
 		if err := st.Admission.Limits.Limits.CheckQueue(name, counts[name]-1, 0, bytes[name]); err != nil {
 			return 0, protocol.Errorf(protocol.CodeQuotaExceeded, "%d input messages of %d bytes exceed the limits of queue %s: "+
 				"send fewer, or raise limits.queue_messages and limits.queue_bytes", counts[name], bytes[name], name)

@@ -1,0 +1,110 @@
+package execution
+
+import (
+	"context"
+	"encoding/json"
+	"strings"
+
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+)
+
+// StoredStart returns the request that has started q's execution. It returns NOT_FOUND if that is not kept anymore, and
+// CONFLICT if a publish has created the execution.
+func (t *Table) StoredStart(ctx context.Context, q wire.ExecutionRequest) (stored clientwire.ExecutionStartRequest, _ error) {
+	body, err := t.readPayload(ctx, q.Execution, ledger.RecordInput)
+	if err != nil {
+		return stored, err
+	}
+	if body == nil {
+		return stored, protocol.Errorf(protocol.CodeConflict, "execution %s has no stored input, because no start request created it: publish its input to a new execution", q.Execution)
+	}
+	err = json.Unmarshal(body, &stored)
+	return stored, err
+}
+
+// addPayloads adds the input or the result to s, if q requests it. An expired result is an error, so that no client
+// mistakes it for an empty one.
+func (t *Table) addPayloads(ctx context.Context, s *protocol.ExecutionStatus, q *wire.ExecutionRequest) (err error) {
+	switch {
+	case q.Input && s.CanRerun:
+		var stored clientwire.ExecutionStartRequest
+		stored, err = t.StoredStart(ctx, *q)
+		s.Input, s.Final = stored.Input, stored.Final
+	case q.Result && s.State == protocol.ExecutionSucceeded:
+		s.Result, err = t.readPayload(ctx, q.Execution, ledger.RecordOutput)
+	}
+	return err
+}
+
+// readPayload returns the body of one of the retainedRecords, or nil if the execution has never had it.
+func (t *Table) readPayload(ctx context.Context, id string, kind ledger.RecordKind) ([]byte, error) {
+	var body []byte
+	var refusal error
+	err := t.Shard.Call(ctx, func(done func()) {
+		r := t.lookup(id)
+		t.awaitCommit(r, func() {
+			if r.State == "" || r.StartDigest != "" && len(t.Ledger.RecordsOf(id, ledger.RecordInput)) == 0 {
+				refusal = payloadsExpired(id)
+				done()
+				return
+			}
+			t.Reader.Load(t.Ledger, t.Ledger.RecordsOf(id, kind), func(_ int, _ *ledger.Entry, m *message.Message, _ message.Meta, err error) {
+				switch {
+				case err != nil:
+					refusal = err
+				case m == nil:
+					refusal = payloadsExpired(id)
+				default:
+					body = m.Body
+				}
+			}, done)
+		})
+	})
+	if err != nil {
+		return nil, err
+	}
+	return body, refusal
+}
+
+func payloadsExpired(id string) error {
+	return protocol.Errorf(protocol.CodeNotFound, "the input and result of execution %s are not stored: check the id; "+
+		"they are deleted after the execution's retention, or earlier if its user's ended executions fill their share", id)
+}
+
+// rerun starts the execution id with the stored request of original, which can be in another shard.
+func (a *API) rerun(ctx context.Context, id, original string) (protocol.ExecutionStatus, error) {
+	if err := a.authorize(ctx, original); err != nil {
+		return protocol.ExecutionStatus{}, err
+	}
+	// A repeated request must not depend on the original, which may have expired since the first.
+	if status, err := a.send(ctx, wire.ExecutionRequest{Execution: id}); status.RerunOf == original || err != nil && protocol.CodeOf(err) != protocol.CodeNotFound {
+		return status, err
+	}
+	q, err := callOwner(ctx, a, wire.VerbStoredStart, (*Table).StoredStart, wire.ExecutionRequest{Execution: original})
+	if err != nil {
+		return protocol.ExecutionStatus{}, err
+	}
+	q.RerunOf = original
+	for i := range q.Input {
+		detach(&q.Input[i], original)
+	}
+	if q.Final != nil {
+		detach(q.Final, original)
+	}
+	return a.send(ctx, wire.ExecutionRequest{Execution: id, Start: &q})
+}
+
+// detach removes what ties a stored message to its execution: a full queue name, and a chosen message id.
+func detach(m *protocol.StageMessage, execution string) {
+	m.Route = strings.TrimPrefix(m.Route, scope.ScopedName(execution, ""))
+	for name, value := range m.Headers {
+		if strings.EqualFold(name, protocol.HeaderDedup) {
+			m.Headers[name] = strings.TrimPrefix(value, clientwire.DedupMessageID)
+		}
+	}
+}
