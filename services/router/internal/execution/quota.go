@@ -1,7 +1,6 @@
 package execution
 
 import (
-	"cmp"
 	"fmt"
 
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -22,10 +21,8 @@ func (t *Table) FailForQuota(id string, retained wire.Usage) bool {
 		t.Log.Warn("execution failed because its results and keys fill a quota", "execution", id)
 		t.put(r)
 		r.afterCommit(r.notify)
-	case r.isOutOfQuota() && t.nowMs()-r.Ended >= cmp.Or(r.RetentionMs, retention.Milliseconds()):
-		_ = t.cancel(r, "") // a failed execution can always be cancelled
-		r.Reason, r.Cause = protocol.EndQuota, "its results and once keys filled a quota until its retention ended"
-		t.put(r)
+	case r.isOutOfQuota() && t.nowMs()-r.Ended >= r.retention().Milliseconds():
+		t.stageCancel(r, "", protocol.EndQuota, "its results and once keys filled a quota until its retention ended")
 	}
 	return r.isOutOfQuota()
 }
