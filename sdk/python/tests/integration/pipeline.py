@@ -1,0 +1,46 @@
+"""The application of test_runs.py."""
+
+import os
+
+import waybill
+
+app = waybill.App("pipeline", blobs=os.environ["PIPELINE_BLOBS"])
+
+
+@app.stage()
+def branch(depth: int) -> int | None:
+    if not depth:
+        return 1
+    with add.after():
+        for _ in range(3):
+            branch.emit(depth - 1)
+    return None
+
+
+@app.stage()
+async def add(values: waybill.Results[int]) -> int:
+    return sum([value async for value in values])
+
+
+@app.stage(once="page")
+def visit(page: int, padding: str) -> int:
+    visit.emit((page + 1) % 3, padding)
+    return 1
+
+
+@app.stage()
+def fill(size: int) -> str:
+    if size < 0:
+        raise waybill.Reject("negative size")
+    return "x" * size
+
+
+@app.stage()
+def concatenate(prefix: str, parts: waybill.Results[str]) -> tuple[str, int]:
+    assert [name for name, _ in parts.items()] == ["fill"] * len(parts)
+    return prefix + "".join(parts), parts.skipped
+
+
+@app.job(group_field="tenant", result_ttl=600)
+async def echo(text: str, tenant: str) -> tuple[str, str]:
+    return text, waybill.current_delivery().group
