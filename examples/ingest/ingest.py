@@ -1,42 +1,46 @@
-"""Indexes the text files of a directory. This file has all of the queue code."""
+"""Crawls a site, and embeds its pages. This file has all of the queue code."""
 
+import os
 import sys
-import time
-import uuid
-from pathlib import Path
 
-import documents
+from embeddings import Model, Page, Passage, Report, summarize_page
+from pages import download, split
 
 import waybill
 
-app = waybill.App("ingest")
+app = waybill.App("ingest", blobs=os.environ["INGEST_BLOBS"])
+
+
+@app.stage(once="url", rate_limit="20/1s")  # each URL once per run
+def fetch(url: str) -> None:
+    parse.emit(url, download(url))  # a large page goes to the blob store
 
 
 @app.stage()
-def scan(source: Path, output: Path) -> None:
-    for file in sorted(source.rglob("*.txt")):
-        parse.emit(file, output)  # a reference: the workers share a file system
+def parse(url: str, html: bytes) -> None:
+    links, batches = split(url, html)
+    for link in links:
+        fetch.emit(link)
+    with summarize.after(url):  # runs when the messages of this block have finished
+        for texts in batches:
+            embed.emit(texts)
 
 
-@app.stage(max_retries=5, timeout=300)
-def parse(file: Path, output: Path) -> None:
-    try:
-        documents.index_file(file, output)
-    except UnicodeDecodeError as error:
-        raise waybill.Reject(f"{file} is not UTF-8") from error  # other errors are retried
+@app.stage(setup=Model, concurrency=1)  # one process per worker holds the model
+def embed(model: Model, texts: list[str]) -> list[Passage]:
+    return model.embed(texts)
 
 
 @app.stage()
-def merge(output: Path) -> None:
-    documents.merge_indexes(output)
+def summarize(url: str, batches: waybill.Results[list[Passage]]) -> Page | None:
+    return summarize_page(url, [passage for batch in batches for passage in batch])
+
+
+@app.stage()
+def report(pages: waybill.Results[Page]) -> Report:
+    return Report(pages=list(pages), skipped=pages.skipped)
 
 
 if __name__ == "__main__":
-    run, source, output = f"ingest-{uuid.uuid4().hex}", Path(sys.argv[1]).resolve(), Path(sys.argv[2]).resolve()
-    scan.enqueue(run, source, output)
-    app.client.close_execution(run, on_success=merge.message(run, output))
-    while not (status := app.client.execution_status(run)).finished:
-        print(f"{status.acknowledged} of {status.published} steps done", flush=True)
-        time.sleep(0.5)
-    print(f"{run} {status.state} with {status.dead} dead letters")
-    sys.exit(status.state != "succeeded")
+    run = fetch.using(then=report, deadline=3600, max_failed=10).start(sys.argv[1])
+    print(run.result().model_dump_json())

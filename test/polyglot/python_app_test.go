@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/waybill-mq/waybill/test/harness"
+	"github.com/waybill-mq/waybill/test/harness/seaweed"
 )
 
 // pythonHosts are the frameworks, servers and tools of sdk/python/tests/integration.
@@ -20,15 +21,21 @@ var pythonHosts = []string{
 	"opentelemetry-sdk==1.46.2", "opentelemetry-exporter-otlp-proto-http==1.46.1",
 }
 
-// The tests see only the package that was installed from its wheel, with its command and its pytest plugin.
-func TestPython_WorksInRealApplications(t *testing.T) { //nolint:tparallel // each subtest starts many processes
-	t.Parallel()
-	python, dir := harness.Python312(t, slices.Concat(harness.PythonSDKDependencies, pythonHosts)...), t.TempDir()
+// crawlerPackages are those of examples/ingest and its test.
+var crawlerPackages = []string{
+	"boto3==1.45.11", "huggingface_hub==2.9.0", "numpy==2.6.0", "onnxruntime==1.32.0", "tokenizers==1.0.1",
+	"pytest==9.2.0", "mypy==2.5.0", "flit_core==3.12.0",
+}
+
+// installPythonSDK returns a function that runs a Python module in sdk/python. The module sees only the SDK that was
+// installed from its wheel, with its command and its pytest plugin.
+func installPythonSDK(t *testing.T, packages []string, variables ...string) func(t *testing.T, args ...string) {
+	t.Helper()
+	python, dir := harness.Python312(t, slices.Concat(harness.PythonSDKDependencies, packages)...), t.TempDir()
 	site, cache := filepath.Join(dir, "site"), filepath.Join(filepath.Dir(python), "..", "cache")
-	host, port, _ := net.SplitHostPort(harness.StartPostgres(t).Address)
-	env := append(os.Environ(), "PYTHONPATH="+site, "PATH="+filepath.Join(site, "bin")+":"+os.Getenv("PATH"),
+	env := append(slices.Concat(os.Environ(), variables), "PYTHONPATH="+site, "PATH="+filepath.Join(site, "bin")+":"+os.Getenv("PATH"),
 		"PYTHONDONTWRITEBYTECODE=", "PYTHONPYCACHEPREFIX="+cache, "WAYBILL_PROGRAM="+harness.Binary(t),
-		"PGHOST="+host, "PGPORT="+port, "PGUSER=postgres", "PGDATABASE=postgres", "PGPASSWORD="+harness.PostgresPassword)
+		"MYPY_CACHE_DIR="+filepath.Join(cache, "mypy"), "PYTEST_ADDOPTS=-p no:cacheprovider --tb=short")
 	run := func(t *testing.T, args ...string) {
 		t.Helper()
 		cmd := exec.CommandContext(t.Context(), python, append([]string{"-m"}, args...)...)
@@ -39,15 +46,30 @@ func TestPython_WorksInRealApplications(t *testing.T) { //nolint:tparallel // ea
 	}
 	run(t, "pip", "wheel", "--no-deps", "--no-index", "--no-build-isolation", "--wheel-dir", dir, ".")
 	run(t, "pip", "install", "--no-deps", "--no-index", "--find-links", dir, "--target", site, "waybill")
+	return run
+}
+
+func TestPython_WorksInRealApplications(t *testing.T) { //nolint:tparallel // each subtest starts many processes
+	t.Parallel()
+	host, port, _ := net.SplitHostPort(harness.StartPostgres(t).Address)
+	run := installPythonSDK(t, pythonHosts,
+		"PGHOST="+host, "PGPORT="+port, "PGUSER=postgres", "PGDATABASE=postgres", "PGPASSWORD="+harness.PostgresPassword)
 
 	t.Run("types", func(t *testing.T) {
-		mypy := []string{"mypy", "--python-version=3.12", "--cache-dir", filepath.Join(cache, "mypy")}
-		run(t, append(mypy, "tests/typing_cases.py", "../../examples/ingest")...)
-		run(t, append(mypy, "src/waybill")...)
+		run(t, "mypy", "--python-version=3.12", "tests/typing_cases.py", "../../examples/tutorial/python/wordcount.py")
+		run(t, "mypy", "--python-version=3.12", "src/waybill")
 	})
-	for _, name := range []string{"app", "worker", "handlers", "hosts", "django", "shop", "examples"} {
+	for _, name := range []string{"app", "runs", "worker", "handlers", "hosts", "django", "shop"} {
 		t.Run(name, func(t *testing.T) {
-			run(t, "pytest", "-p", "no:cacheprovider", "-p", "no:django", "--tb=short", "tests/integration/test_"+name+".py")
+			run(t, "pytest", "-p", "no:django", "tests/integration/test_"+name+".py")
 		})
 	}
+}
+
+// The first run downloads the model from Hugging Face.
+func TestPython_CrawlsAndEmbedsSite(t *testing.T) {
+	t.Parallel()
+	run := installPythonSDK(t, crawlerPackages, append(seaweed.Start(t).Env(), "INGEST_BLOBS=s3://"+seaweed.Bucket+"/ingest")...)
+	run(t, "mypy", "--python-version=3.12", "../../examples/ingest")
+	run(t, "pytest", "tests/integration/test_ingest.py")
 }
