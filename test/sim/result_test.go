@@ -117,7 +117,7 @@ func TestResult_ReportsEachCause(t *testing.T) {
 			publish("", client.TTL(time.Second)):        "cancelled expired  ",
 			publish("", client.UniqueKey("k")):          "cancelled   ",
 			publish("fail"):                             "delayed  failure ",
-			publish("large"):                            "succeeded   its result exceeds the limit of 262144 bytes: store it elsewhere and return a reference",
+			publish("large"):                            "succeeded   its result exceeds the limit of 262144 bytes: configure a blob store, or return a reference",
 			publish("", client.Delay(24*time.Hour)):     "delayed   ",
 			publish("", client.UniqueKey("k"), replace): "succeeded   ",
 		}

@@ -41,7 +41,7 @@ func (s *Store) prepare(p *broker.Publish) (*ledger.DedupKey, error) {
 		return nil, p.Refusal
 	}
 	if size, limit := len(p.Message.Body), s.ledger.MaxPayload(); size > limit {
-		return nil, protocol.Errorf(protocol.CodePayloadTooLarge, "the payload of %d bytes exceeds the limit of %d on the builtin broker: store it elsewhere and publish a reference", size, limit)
+		return nil, protocol.Errorf(protocol.CodePayloadTooLarge, "the payload of %d bytes exceeds the limit of %d on the builtin broker: configure a blob store, or publish a reference", size, limit)
 	}
 	s.metas = s.metas[:0]
 	if p.Topic == "" {

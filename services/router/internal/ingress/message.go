@@ -39,7 +39,7 @@ func (l PayloadLimit) exceededBy(size int) error {
 	if l.Builtin < l.Any {
 		limit = fmt.Sprintf("%d on the builtin broker and of %d on remote brokers", l.Builtin, l.Any)
 	}
-	return protocol.Errorf(protocol.CodePayloadTooLarge, "the payload of %d bytes exceeds the limit of %s: store it elsewhere and publish a reference", size, limit)
+	return protocol.Errorf(protocol.CodePayloadTooLarge, "the payload of %d bytes exceeds the limit of %s: configure a blob store, or publish a reference", size, limit)
 }
 
 // buildMessage validates m and builds p.Message from it.

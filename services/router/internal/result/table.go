@@ -92,7 +92,7 @@ func (t *Table) Succeeded(a delivery.Ack) {
 	if size == len(a.Result) && size <= clientwire.MaxResultBytes && t.stage(a.Entry.ID, a.Result, &meta) {
 		return
 	}
-	meta.Error = fmt.Sprintf("its result exceeds the limit of %d bytes: store it elsewhere and return a reference", clientwire.MaxResultBytes)
+	meta.Error = fmt.Sprintf("its result exceeds the limit of %d bytes: configure a blob store, or return a reference", clientwire.MaxResultBytes)
 	if n := len(a.Result); n > 0 && n < size && n <= clientwire.MaxResultErrorBytes {
 		meta.Error = "its result could not be encoded: " + strings.ToValidUTF8(string(a.Result), "")
 	} else if size <= clientwire.MaxResultBytes {
