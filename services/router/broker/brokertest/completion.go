@@ -99,6 +99,7 @@ func (s *suite) completionRefused() {
 	}
 	wantRefusal(protocol.CodeInvalidArgs, completionOn(""))
 	wantRefusal(protocol.CodeInvalidName, completionOn("a b"))
+	wantRefusal(protocol.CodeNotFound, completionOn("r"))
 	wantRefusal(protocol.CodePayloadTooLarge, &clientwire.Completion{Route: "r", Data: make([]byte, clientwire.MaxCompletionBytes+1)})
 	wantRefusal(protocol.CodeUnsupported, &clientwire.Completion{Route: "r", Headers: map[string]string{protocol.HeaderDelayMs: "60000"}})
 	s.publish("r", []byte("work"))
@@ -110,4 +111,23 @@ func (s *suite) completionRefused() {
 	w.expect(largest).end(protocol.Acknowledged)
 	s.awaitState(protocol.ExecutionSucceeded, 0)
 	wantRefusal(protocol.CodeConflict, completionOn("r"))
+}
+
+// completionCannotBeForged checks that only the mesh sets the headers of a completion, and that a redrive keeps them.
+func (s *suite) completionCannotBeForged() {
+	for _, name := range []string{protocol.HeaderCompletedExecution, strings.ToUpper(protocol.HeaderExecutionOutcome), clientwire.HeaderResults, clientwire.HeaderJoin} {
+		s.wantPublishError(protocol.CodeReservedHeader, clientwire.PublishQueueSubject(s.execution, "r"), name, "1")
+		s.wantPublishError(protocol.CodeReservedHeader, clientwire.PublishJobSubject(s.execution, "default"), protocol.HeaderFunction, "f", name, "1")
+		forged := &clientwire.Completion{Route: "r", Headers: map[string]string{name: "1"}}
+		s.wantExecutionError(protocol.CodeReservedHeader, clientwire.SubjectExecutionClose, clientwire.ExecutionCloseRequest{Completion: forged})
+	}
+	w := s.worker(s.on("r"))
+	s.publish("r", []byte("work"))
+	s.closeExecution(completionOn("r"))
+	w.expect("work").end(protocol.Acknowledged)
+	w.expectCompletion(protocol.ExecutionSucceeded).end(protocol.Rejected)
+	s.awaitState(protocol.ExecutionFailed, 1)
+	s.applyToDeadLetter(wire.OpDLQRedrive.Subject)
+	w.expectCompletion(protocol.ExecutionSucceeded).emit(followUp("r", "", protocol.HeaderExecutionOutcome, "succeeded"))
+	equal(s, "published after a forged follow-up", s.awaitState(protocol.ExecutionFailed, 1).Published, 2)
 }

@@ -90,6 +90,7 @@ func (a *Ack) Settle() {
 		oc.Ledger.SetSettledBy(e, &a.Worker.LedgerRef, a.duration)
 	}
 	oc.Queues.CountWith(e, ledger.Delivered)
+	oc.OnAcknowledged(a.Queue.Name, a.duration)
 }
 
 // Reject turns the acknowledgment into a rejection with the given error text.

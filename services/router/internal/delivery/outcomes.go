@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"math/bits"
 	"sync/atomic"
+	"time"
 
 	"github.com/nats-io/nats.go"
 
@@ -42,6 +43,8 @@ type Outcomes struct {
 	Emit func(a Ack, followUps []byte)
 	// StoreResult stages the result of an acknowledgment.
 	StoreResult func(a Ack)
+	// OnAcknowledged receives the duration of each acknowledged attempt, which is 0 if it is unknown.
+	OnAcknowledged func(queueName string, duration time.Duration)
 
 	claims          claimTable
 	malformedFrames uint64

@@ -156,6 +156,10 @@ func (em *Emitter) newBatch(a delivery.Ack, frame []byte) (*batch, error) {
 			em.Joins.SetParent(&p.Message, a.Entry)
 		}
 		b.hasJoins = b.hasJoins || isHeld(p)
+		if err == nil && !isHeld(p) {
+			err = em.Stager.ApplyOnceField(p)
+		}
+		b.HasOnceKeys = b.HasOnceKeys || p.OnceKey != ""
 		b.messages, b.Count, b.Bytes = append(b.messages, p), b.Count+1, b.Bytes+p.Size
 		b.Targets[p.Route.Queue]++
 		b.IsScheduled = b.IsScheduled || p.Due > 0
@@ -242,7 +246,7 @@ func (em *Emitter) store(b *batch) (isDone bool, err error) {
 		b.Requeue()
 		return true, nil
 	}
-	if b.hasJoins {
+	if b.hasJoins || b.HasOnceKeys {
 		em.Executions.Pin(scope.ExecutionOf(b.Queue.Name))
 	}
 	if b.Count > 0 {
@@ -260,8 +264,8 @@ func (em *Emitter) store(b *batch) (isDone bool, err error) {
 
 // checkBrokers returns UNSUPPORTED if b would combine joins or another exact feature with a remote broker.
 func (em *Emitter) checkBrokers(b *batch) error {
-	if b.hasJoins {
-		return em.Executions.RequireExact(scope.ExecutionOf(b.Queue.Name), "joins", slices.Collect(maps.Keys(b.Targets))...)
+	if b.hasJoins || b.HasOnceKeys {
+		return em.Executions.RequireExact(scope.ExecutionOf(b.Queue.Name), "joins and once keys", slices.Collect(maps.Keys(b.Targets))...)
 	}
 	for name := range b.Targets {
 		if err := em.Executions.CheckBroker(name); err != nil {

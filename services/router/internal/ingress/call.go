@@ -40,7 +40,7 @@ func parsePublishCall(m *nats.Msg) (parsedCall, error) {
 // publishOptionHeaders are the headers of a plain publish that the built-in functions do not support.
 var publishOptionHeaders = []string{
 	protocol.HeaderDelayMs, protocol.HeaderDeliverAt, protocol.HeaderGroup, protocol.HeaderPriority,
-	protocol.HeaderTTL, protocol.HeaderExpiresAt, protocol.HeaderUniqueKey, protocol.HeaderUniqueReplace,
+	protocol.HeaderTTL, protocol.HeaderExpiresAt, protocol.HeaderUniqueKey, protocol.HeaderUniqueReplace, clientwire.HeaderOnceKey,
 }
 
 // checkCallHeaders refuses a call that sets a publish option, which would otherwise be ignored.

@@ -67,8 +67,8 @@ func (in *Ingress) ParseCompletion(execution string, c *clientwire.Completion) (
 	default:
 		err = protocol.Errorf(protocol.CodeInvalidArgs, "the completion message needs one destination: set either a route, or a named queue and a function")
 	}
-	if err == nil && (p.Due != 0 || p.Dedup != "" || p.Unique != nil || p.Message.Expiry() != 0) {
-		err = protocol.Errorf(protocol.CodeUnsupported, "a completion message cannot have a delay, an expiry, a deduplication id or a unique key; nothing was stored: remove the option")
+	if err == nil && (p.Due != 0 || p.Dedup != "" || p.Unique != nil || p.OnceKey != "" || p.Message.Expiry() != 0) {
+		err = protocol.Errorf(protocol.CodeUnsupported, "a completion message cannot have a delay, an expiry, a deduplication id, a unique key or a once key; nothing was stored: remove the option")
 	}
 	return &p.Request, err
 }

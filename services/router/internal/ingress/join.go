@@ -23,7 +23,6 @@ func (joins frameJoins) fill(p *request, r *route, m *nats.Msg, limit PayloadLim
 	if err != nil {
 		return err
 	}
-	hasOnceKey := m.Header[clientwire.HeaderOnceKey] != nil
 	if err := p.fill(r, m, limit); err != nil {
 		return err
 	}
@@ -35,7 +34,7 @@ func (joins frameJoins) fill(p *request, r *route, m *nats.Msg, limit PayloadLim
 		return nil
 	case joins[created] != 0:
 		return protocol.Errorf(protocol.CodeInvalidArgs, "two follow-ups have %s %d: give each join its own number", clientwire.HeaderAfter, created)
-	case p.Due != 0 || p.Dedup != "" || p.Unique != nil || p.Message.Expiry() != 0 || hasOnceKey:
+	case p.Due != 0 || p.Dedup != "" || p.Unique != nil || p.Message.Expiry() != 0 || p.OnceKey != "":
 		return protocol.Errorf(protocol.CodeUnsupported, "the message of a join cannot have a delay, an expiry, a deduplication id, a unique key or a once key: remove the option")
 	}
 	// This half of a new UUID has 62 random bits. Its highest bit is set, so it is neither 0 nor message.OutermostJoin.

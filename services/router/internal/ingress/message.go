@@ -1,6 +1,7 @@
 package ingress
 
 import (
+	"cmp"
 	"fmt"
 	"strconv"
 	"strings"
@@ -96,7 +97,7 @@ func (p *request) parseHeaders(h nats.Header, now time.Time) error {
 	if parent := popHeader(h, clientwire.HeaderParent); len(parent) > 0 {
 		p.Parent = parent[0]
 	}
-	if err := p.extractUnique(h); err != nil {
+	if err := cmp.Or(p.extractUnique(h), p.extractOnceKey(h)); err != nil {
 		return err
 	}
 	if err := protocol.CheckHeaders(h); err != nil {

@@ -31,6 +31,7 @@ type Request struct {
 	Dedup   string          // deduplication id; empty if there is none
 	Slot    ledger.DedupKey // see broker.Publish.Slot
 	Unique  *Unique         // nil unless the publish has a unique key
+	OnceKey string          // see clientwire.HeaderOnceKey; empty if there is none
 	Due     int64           // Unix nanoseconds; 0 means immediately
 	Parent  string          // see clientwire.HeaderParent
 	Reply   string

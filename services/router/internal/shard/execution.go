@@ -21,6 +21,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/execution"
 	"github.com/waybill-mq/waybill/services/router/internal/followup"
+	"github.com/waybill-mq/waybill/services/router/internal/once"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 )
@@ -54,6 +55,7 @@ func (sh *shard) wireExecutions() {
 			Conn: sh.env.Conn, DepthSlots: sh.env.DepthSlots, Holders: func() (string, string) { return sh.env.HandoverTargets.Of(sh.handle.name) },
 		},
 	}
+	sh.onceKeys = once.Index{Ledger: sh.ledger, Reader: &sh.reader, Executions: &sh.executions}
 	sh.emitter = followup.Emitter{
 		Clock: &sh.clock, Ledger: sh.ledger, Queues: &sh.queues, Stager: &sh.stager, Executions: &sh.executions, Parse: sh.env.ParseFollowUps,
 		Joins: &sh.joins, Gate: sh.env.Gate, Shards: sh.env.Leases.Total(),

@@ -20,7 +20,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
@@ -67,10 +66,8 @@ func (f *fixture) newEnv() *Env {
 	env := &Env{
 		StallThreshold: time.Minute, SummaryBytes: 1 << 20, DepthSlots: make(chan struct{}, 1),
 		ParseFollowUps: func(string, []byte) ([]publish.Request, error) { return nil, errors.ErrUnsupported },
-		ParseStart: func(string, *clientwire.ExecutionStartRequest) ([]publish.Request, error) {
-			return nil, errors.ErrUnsupported
-		},
-		Instance: "test", Inbox: nats.NewInbox(), WorkerInbox: workers.Inbox(nats.NewInbox()), Log: log, Conn: f.conn, Clock: clock.New(), Tracer: f.tracer,
+		ParseStart:     parseKeyedInput,
+		Instance:       "test", Inbox: nats.NewInbox(), WorkerInbox: workers.Inbox(nats.NewInbox()), Log: log, Conn: f.conn, Clock: clock.New(), Tracer: f.tracer,
 		Replier: publish.NewReplier(f.conn, log), Depths: new(brokerpool.DepthCache), HandoverTargets: new(Targets),
 		Limits:     limits.NewEnforcer(limits.Limits{}, 0, func() (int64, int64) { return 0, 0 }),
 		Superseded: new(atomic.Uint64), ShardTasks: new(sync.WaitGroup), Latencies: latency.NewRecorder(), Gate: format.NewGate(format.Current()),

@@ -17,6 +17,7 @@ func (sh *shard) wireJoins() {
 // recordCommitted passes the commit of a ledger.Record, or of its deletion, to the components that index records.
 func (sh *shard) recordCommitted(c *ledger.Commit) {
 	sh.joins.Committed(c)
+	sh.onceKeys.Committed(c)
 	sh.executions.Touch(c.Entries[0].Queue.Name)
 }
 

@@ -14,6 +14,7 @@ func (sh *shard) Opened(led *ledger.Ledger) {
 	sh.setTime(time.Now())
 	sh.wire()
 	sh.joins.Open()
+	sh.onceKeys.Open()
 	sh.stores.Open(sh.builtinStore, sh.env.Brokers.Current(), led.Epoch())
 	sh.queues.Open()
 	sh.queues.Draining = sh.handle.opensDraining

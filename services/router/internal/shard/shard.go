@@ -21,6 +21,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/followup"
 	"github.com/waybill-mq/waybill/services/router/internal/inspect"
 	"github.com/waybill-mq/waybill/services/router/internal/join"
+	"github.com/waybill-mq/waybill/services/router/internal/once"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/migrate"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/reconcile"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/spill"
@@ -45,6 +46,7 @@ type shard struct {
 	executions   execution.Table
 	emitter      followup.Emitter
 	joins        join.Table
+	onceKeys     once.Index
 	results      result.Table
 	finder       result.Finder
 

@@ -91,7 +91,7 @@ func (sh *shard) wireDelivery() {
 		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Gate: sh.env.Gate,
 		OutcomePrefix: sh.handle.outcomePrefix, Superseded: sh.env.Superseded, Stores: &sh.stores, Queues: &sh.queues,
 		Backlog: &sh.backlog, Consumers: &sh.consumers, Tracker: &sh.tracker, UpdateDemand: sh.demand.Update, Emit: sh.emitter.Emit,
-		StoreResult: sh.results.Succeeded,
+		StoreResult: sh.results.Succeeded, OnAcknowledged: sh.executions.AddAttempt,
 	}
 	sh.auditor = delivery.Auditor{
 		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores,
@@ -227,7 +227,7 @@ func (sh *shard) wireRequests() {
 		Clock: &sh.clock, Tracer: sh.env.Tracer, Ledger: sh.ledger, Replier: sh.env.Replier, Stores: &sh.stores,
 		Queues: &sh.queues, Jobs: &sh.jobs, Bindings: &sh.bindings, Segments: &sh.segments, Admission: &sh.admission,
 		Receipts: &sh.receipts, LeaseState: sh.leaseState, CheckOpen: sh.checkOpen, OnStaged: sh.onStaged,
-		DeleteQueue: sh.DeleteQueue, HasOwnPause: sh.controls.Pauses.HasOwn, Keys: &sh.keys,
+		DeleteQueue: sh.DeleteQueue, HasOwnPause: sh.controls.Pauses.HasOwn, Keys: &sh.keys, Once: &sh.onceKeys,
 	}
 	sh.admission = staging.Admission{
 		Clock: &sh.clock, Ledger: sh.ledger, Limits: sh.env.Limits, Usage: sh.env.Limits.Tracker.Own(sh.handle.name),

@@ -8,6 +8,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/once"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
@@ -27,7 +28,8 @@ type FollowUps struct {
 	User         string
 	Targets      map[string]int64 // number of messages by queue
 	Count, Bytes int64
-	IsScheduled  bool       // one of them has a due time, so the mesh stores it for any broker
+	IsScheduled  bool // one of them has a due time, so the mesh stores it for any broker
+	HasOnceKeys  bool
 	ResultBytes  int64      // of the parent's result, if a join or the execution keeps it
 	Retained     wire.Usage // the results and keys of the execution, which count like the backlog of a target
 }
@@ -55,7 +57,7 @@ func (st *Stager) AdmitFollowUps(f *FollowUps) error {
 			return err
 		}
 	}
-	retainsMore := f.ResultBytes > 0
+	retainsMore := f.ResultBytes > 0 || f.HasOnceKeys
 	if !usesLedger || f.Count == 1 && f.Bytes <= int64(f.Parent.Size) && !retainsMore && !stores.IsRemote(f.Parent) {
 		return nil // the backlog of the mesh does not grow
 	}
@@ -91,18 +93,28 @@ func (st *Stager) CheckFollowUp(p *Publication) (size int, isRemote bool, err er
 	if checker, ok := p.currentStore.(broker.Checker); ok {
 		size, err = checker.Check(out)
 	}
+	if p.OnceKey != "" {
+		size += once.Size(q.Name)
+	}
 	return size, isRemote, err
 }
 
 // StoreFollowUp passes p to its store without checking the quotas. done, unless nil, receives the store's result.
 func (st *Stager) StoreFollowUp(p *Publication, done func(error)) error {
 	q := st.Queues.GetOrCreate(p.Route.Queue)
+	if st.isSuppressed(p) {
+		st.Queues.Count(q, ledger.Deduplicated)
+		return nil
+	}
 	if p.Unique != nil {
 		if kept, err := st.checkKey(p); kept || err != nil {
 			return err
 		}
 	}
 	p.done = done
+	if p.OnceKey != "" { // the caller's commit has room for both
+		return st.Once.Add(q.Name, p.OnceKey, &p.Message, 0, func() error { return st.store(p, q, st.prepare(p, q)) })
+	}
 	return st.store(p, q, st.prepare(p, q))
 }
 

@@ -28,6 +28,9 @@ func (st *Stager) AdmitStart(s *Start) (size int, _ error) {
 	counts, bytes := make(map[string]int64), make(map[string]int64)
 	total := s.OtherBytes
 	for _, p := range s.Input {
+		if err := st.ApplyOnceField(p); err != nil {
+			return 0, err
+		}
 		counts[p.Route.Queue]++
 		bytes[p.Route.Queue] += p.Size
 		total += p.Size

@@ -13,6 +13,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/once"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/migrate"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
@@ -59,6 +60,7 @@ type Stager struct {
 	Bindings  *topic.Bindings
 	Segments  *migrate.Segments
 	Keys      *unique.Index
+	Once      *once.Index
 	Admission *Admission
 	Receipts  *Receipts
 	// LeaseState returns the state of this router's lease on the shard.
@@ -178,6 +180,18 @@ func (st *Stager) stage(p *Publication) error {
 	if p.Definition != nil && q.Policy.FIFO && p.Definition.GroupField != q.Policy.GroupField {
 		return st.stageRepeat(p, queue.ErrFenced) // the ordering has changed since the ingress read the job
 	}
+	return st.stageInQueue(p, q)
+}
+
+// stageInQueue applies the keys of p and the quotas, and passes p to the store of q.
+func (st *Stager) stageInQueue(p *Publication, q *queue.Queue) error {
+	switch isSuppressed, err := st.checkOnce(p); {
+	case err != nil:
+		st.DeleteIfUnused(q.Name)
+		return err
+	case isSuppressed:
+		return nil
+	}
 	if p.Unique != nil && !q.IsRemote() {
 		if kept, err := st.checkKey(p); kept || err != nil {
 			return err
@@ -186,6 +200,9 @@ func (st *Stager) stage(p *Publication) error {
 	if err := cmp.Or(checkPublishSupport(q.Remote(), p), st.Admission.admit(p, q)); err != nil {
 		st.DeleteIfUnused(q.Name)
 		return err
+	}
+	if p.OnceKey != "" {
+		return st.storeWithOnceKey(p, q)
 	}
 	if err := st.store(p, q, st.prepare(p, q)); err != nil {
 		return err

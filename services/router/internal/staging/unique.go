@@ -1,9 +1,7 @@
 package staging
 
 import (
-	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 )
@@ -21,7 +19,8 @@ func checkKeyOrder(p *Publication, q *queue.Queue) error {
 	return nil
 }
 
-// keptPublish is a publish that is not stored because a pending message holds its unique key.
+// keptPublish is a publish that is not stored because a pending message holds its unique key or, if it has
+// none, because an earlier message has had its once key.
 type keptPublish struct {
 	stager *Stager
 	*Publication
@@ -49,11 +48,17 @@ func (st *Stager) checkKey(p *Publication) (kept bool, err error) {
 // Committed sends the receipt.
 func (k keptPublish) Committed() {
 	st := k.stager
-	q := st.Queues.GetOrCreate(k.Route.Queue)
-	st.Queues.Count(q, ledger.Deduplicated)
-	k.currentStore = st.Stores.Builtin
-	st.Receipts.recordDurability(k.Publication)
-	st.Receipts.ack(k.Publication, broker.Receipt{Duplicate: true, ID: k.Unique.Holder}, q.ConsumerCount())
+	if k.Unique != nil {
+		st.ackKept(k.Publication, k.Unique.Holder)
+		return
+	}
+	st.Once.LoadHolder(k.Route.Queue, k.OnceKey, func(holder protocol.MessageID, err error) {
+		if err != nil {
+			st.Replier.Refuse(&k.Request, err)
+			return
+		}
+		st.ackKept(k.Publication, holder)
+	})
 }
 
 // appendUniqueResult adds the result of a unique key to an encoded protocol.PublishAck.

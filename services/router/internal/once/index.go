@@ -1,0 +1,121 @@
+// Package once keeps the once keys of a shard's executions.
+//
+// A key is a ledger record that is committed with the first message that has it, and deleted with its execution. Only a
+// 128-bit hash of the key and its queue is stored.
+package once
+
+import (
+	"crypto/sha256"
+
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+// recordOverhead is the most that a key takes in a commit, apart from the name of its queue.
+const recordOverhead = 80
+
+var errDeleted = protocol.Errorf(protocol.CodeExecutionClosed, "the execution has ended and accepts no messages: use another execution id")
+
+// Executions is the part of execution.Table that an Index uses.
+type Executions interface {
+	RequireExact(id, feature string, queueNames ...string) error
+	Pin(id string)
+}
+
+// Index holds the staged and committed keys. It must be used on the shard's goroutine.
+type Index struct {
+	Ledger     *ledger.Ledger
+	Reader     *shardhost.Reader
+	Executions Executions
+
+	// records maps the hashes of each queue to their records, or to 0 until those are committed. A queue has its own map,
+	// because a map does not shrink.
+	records map[string]map[protocol.MessageID]ledger.Key
+}
+
+// hash returns the id of a key's record. It is stored, so it must not change.
+func hash(queueName, key string) protocol.MessageID {
+	sum := sha256.Sum256([]byte(queueName + "\x00" + key))
+	return protocol.MessageID(sum[:16])
+}
+
+// Size returns the bytes that a key of the queue adds to a commit.
+func Size(queueName string) int { return recordOverhead + len(queueName) }
+
+// Open indexes the keys that the ledger holds.
+func (x *Index) Open() {
+	x.records = make(map[string]map[protocol.MessageID]ledger.Key)
+	for e := range x.Ledger.Records() {
+		if e.RecordKind() == ledger.RecordOnce {
+			x.set(e.Queue.Name, e.ID, e.Key)
+		}
+	}
+}
+
+func (x *Index) set(queueName string, id protocol.MessageID, record ledger.Key) {
+	if x.records[queueName] == nil {
+		x.records[queueName] = make(map[protocol.MessageID]ledger.Key)
+	}
+	x.records[queueName][id] = record
+}
+
+// Committed must be called for each commit of a record or of its deletion.
+func (x *Index) Committed(c *ledger.Commit) {
+	switch e := c.Entries[0]; {
+	case e.RecordKind() != ledger.RecordOnce:
+	case c.Kind == ledger.KindAccept:
+		x.set(e.Queue.Name, e.ID, e.Key)
+	case c.Kind == ledger.KindSettle: // keys are deleted only after their execution has ended
+		delete(x.records, e.Queue.Name)
+	}
+}
+
+// Check returns UNSUPPORTED unless a queue can have keys.
+func (x *Index) Check(queueName string) error {
+	return x.Executions.RequireExact(scope.ExecutionOf(queueName), "once keys", queueName)
+}
+
+// Has reports whether a queue has had a message with the key.
+func (x *Index) Has(queueName, key string) bool {
+	_, ok := x.records[queueName][hash(queueName, key)]
+	return ok
+}
+
+// Add calls store, which stages size bytes for m. If that succeeds, it stages m's new key in the same commit. Check must
+// have succeeded.
+func (x *Index) Add(queueName, key string, m *message.Message, size int, store func() error) (err error) {
+	x.Executions.Pin(scope.ExecutionOf(queueName))
+	holder := m.ID // a slice of m would keep its body in memory
+	content := &message.Message{ID: hash(queueName, key), Body: holder[:]}
+	record := ledger.Record{Kind: ledger.RecordOnce, Queue: queueName, Owner: message.PublisherHash(m.Publisher)}
+	x.Ledger.Atomically(size+Size(queueName), func() {
+		if err = store(); err == nil {
+			err = x.Ledger.StoreRecord(record, content)
+		}
+	})
+	if err == nil {
+		x.set(queueName, content.ID, 0)
+	}
+	return err
+}
+
+// LoadHolder reads the id of the message that was stored with a committed key, and passes it to done.
+func (x *Index) LoadHolder(queueName, key string, done func(protocol.MessageID, error)) {
+	var holder protocol.MessageID
+	record, ok := x.records[queueName][hash(queueName, key)]
+	if !ok {
+		done(holder, errDeleted)
+		return
+	}
+	x.Reader.Load(x.Ledger, []*ledger.Entry{x.Ledger.Record(record)}, func(_ int, _ *ledger.Entry, m *message.Message, _ message.Meta, err error) {
+		if m != nil {
+			copy(holder[:], m.Body)
+		} else if err == nil {
+			err = errDeleted
+		}
+		done(holder, err)
+	}, func() {})
+}

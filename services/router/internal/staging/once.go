@@ -1,0 +1,78 @@
+package staging
+
+import (
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+)
+
+// ApplyOnceField takes the once key of a message that has none from the payload field that its queue names, if any. It
+// returns INVALID_ARGS if the field is missing.
+func (st *Stager) ApplyOnceField(p *Publication) error {
+	if p.OnceKey != "" {
+		return nil
+	}
+	var field string
+	if q := st.Queues.Lookup(p.Route.Queue); q != nil {
+		field = q.Policy.OnceField
+	} else {
+		field = st.Queues.WithRouteOptions(p.Route.Queue, new(wire.StoredOptions)).OnceField
+	}
+	if field == "" {
+		return nil
+	}
+	text := st.document.Input(p.Message.Body).Member(field)
+	if text == "" {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "the payload has no field %q, which is the once_field of queue %s; the message was not stored: "+
+			"send a JSON object with a non-empty string or an integer in that field, or set a once key", field, p.Route.Queue)
+	}
+	p.OnceKey = clientwire.OnceKey(text)
+	return nil
+}
+
+// isSuppressed reports whether an earlier message has had p's once key.
+func (st *Stager) isSuppressed(p *Publication) bool {
+	if p.OnceKey != "" && st.Admission.isRepeat(p) {
+		p.OnceKey = "" // the store replies with the receipt of the original
+	}
+	return p.OnceKey != "" && st.Once.Has(p.Route.Queue, p.OnceKey)
+}
+
+// checkOnce applies the once key of a publish. If that suppresses p, it arranges for the receipt and returns true.
+func (st *Stager) checkOnce(p *Publication) (isSuppressed bool, _ error) {
+	if err := st.ApplyOnceField(p); err != nil && !st.Admission.isRepeat(p) {
+		return false, err
+	}
+	switch {
+	case st.isSuppressed(p):
+		// As for a unique key, the receipt waits for a commit, which proves that the earlier message is stored.
+		p.Message.Body, p.Message.Headers, p.Unique = nil, nil, nil
+		return true, st.Ledger.PutMetadata("barrier", nil, keptPublish{st, p})
+	case p.OnceKey != "":
+		return false, st.Once.Check(p.Route.Queue)
+	default:
+		return false, nil
+	}
+}
+
+// storeWithOnceKey stages an admitted publish together with its new key.
+func (st *Stager) storeWithOnceKey(p *Publication, q *queue.Queue) error {
+	size, _, err := st.CheckFollowUp(p)
+	if err != nil {
+		return err
+	}
+	st.OnStaged(&p.Request) // before the key opens a new execution, which would then have no user
+	return st.Once.Add(q.Name, p.OnceKey, &p.Message, size, func() error { return st.store(p, q, st.prepare(p, q)) })
+}
+
+// ackKept sends the receipt of a publish that is not stored, because the message holder has its unique key or once key.
+func (st *Stager) ackKept(p *Publication, holder protocol.MessageID) {
+	q := st.Queues.GetOrCreate(p.Route.Queue)
+	st.Queues.Count(q, ledger.Deduplicated)
+	p.currentStore = st.Stores.Builtin
+	st.Receipts.recordDurability(p)
+	st.Receipts.ack(p, broker.Receipt{Duplicate: true, ID: holder}, q.ConsumerCount())
+}
