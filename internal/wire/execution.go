@@ -80,6 +80,9 @@ type Completion struct {
 // HoldingsRequest counts the messages of an execution in a retry or DLQ shard.
 type HoldingsRequest struct {
 	Execution string `json:"execution"`
+	// Run is ExecutionRecord.Started. The request ignores the skipped dead letters of other runs with the same id. It
+	// is 0 once the execution has ended, unless that was cancelled, so that its own are ignored too.
+	Run int64 `json:"run,omitempty"`
 	// Confirm counts only after a commit, which proves that the shard has no newer owner.
 	Confirm bool `json:"confirm,omitempty"`
 	// Purge first discards the messages, and Forget deletes the empty queues. Both imply Confirm.

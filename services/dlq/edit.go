@@ -236,7 +236,7 @@ func applyPatch(text, payload []byte, maxGrowth int) ([]byte, error) {
 type editSnapshot struct {
 	storedMessage
 	letter *deadLetter
-	keys   *keyCheck
+	keys   *redriveCheck
 }
 
 // errEditRace reports that a dead letter was edited or removed after its snapshot was taken.
@@ -289,7 +289,7 @@ func (d *dlqShard) snapshot(q *editRequest, respond func(editSnapshot, error)) {
 		respond(editSnapshot{}, notFoundError(q.MessageID))
 		return
 	}
-	keys := new(keyCheck)
+	keys := new(redriveCheck)
 	if q.Redrive {
 		keys.collect(d, []*deadLetter{l})
 	}
@@ -309,8 +309,8 @@ func (d *dlqShard) replace(old editSnapshot, edited *message.Message, q *editReq
 		respond(errEditRace)
 		return
 	}
-	if q.Redrive && old.keys.isHeld(d, old.letter) {
-		respond(triage.ErrKeysHeld)
+	if q.Redrive && (old.keys.isSkipped(old.letter) || old.keys.isHeld(d, old.letter)) {
+		respond(triage.ErrRedriveRefused)
 		return
 	}
 	finish := func() {

@@ -91,6 +91,7 @@ func (s *Service) admitImport(ctx context.Context, b *importBatch) {
 		}
 	}
 	var limits sizeLimits
+	runs := map[string]int64{}
 	for i := range b.accepted {
 		m := &b.accepted[i]
 		if queue := m.meta.Queue; b.isNew(m) && sizes[queue] != nil {
@@ -102,8 +103,9 @@ func (s *Service) admitImport(ctx context.Context, b *importBatch) {
 			for _, id := range admitted.OnBroker {
 				b.existing[location{id, queue}] = ""
 			}
-			limits, sizes[queue] = s.sizeLimits(admitted), nil
+			limits, sizes[queue], runs[queue] = s.sizeLimits(admitted), nil, admitted.Run
 		}
+		m.meta.SetRun(runs[m.meta.Queue])
 		if err := limits.check(m.Message); err != nil && b.isNew(m) {
 			b.refuse(i, err)
 			return

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
@@ -51,18 +52,26 @@ func (t *keysInTransit) remove(e *ledger.Entry) {
 // admitFunc sends a request to the router shard of a queue.
 type admitFunc func(context.Context, shardhost.DLQAdmitRequest) (shardhost.DLQAdmitReply, error)
 
-// keyCheck finds out which dead letters of one request cannot be redriven because their unique keys are held.
-// If a publish takes a key after the check, the router dead-letters the redriven message again. The zero value
-// is ready to use.
-type keyCheck struct {
+// redriveCheck finds out which dead letters of one request cannot be redriven because they are skipped or their
+// unique keys are held. If a publish takes a key after the check, the router dead-letters the redriven message again.
+// The zero value is ready to use.
+type redriveCheck struct {
 	held      map[queueKey]bool
 	blockers  map[protocol.MessageID]bool    // see shardhost.KeyStates
 	unchecked map[string][]message.UniqueKey // by queue
 	admit     admitFunc
+	skips     skipCheck
 }
 
+// isSkipped reports whether l is known to be skipped. It must run on the shard's goroutine.
+func (c *redriveCheck) isSkipped(l *deadLetter) bool {
+	return c.skips.skipped[location{l.id, l.entry.Queue.Name}]
+}
+
+func (c *redriveCheck) needsQuery() bool { return len(c.unchecked)+len(c.skips.unchecked) > 0 }
+
 // isHeld reports whether l's key is known to be held. It must run on the shard's goroutine.
-func (c *keyCheck) isHeld(d *dlqShard, l *deadLetter) bool {
+func (c *redriveCheck) isHeld(d *dlqShard, l *deadLetter) bool {
 	if len(c.held)+len(d.inTransit.keys) == 0 {
 		return false
 	}
@@ -70,25 +79,26 @@ func (c *keyCheck) isHeld(d *dlqShard, l *deadLetter) bool {
 	return c.held[k] && !c.blockers[l.entry.ID] || d.inTransit.keys[k]
 }
 
-// collect reports whether the dead letters have keys that query has yet to check. It must run on the shard's goroutine.
-func (c *keyCheck) collect(d *dlqShard, letters []*deadLetter) bool {
+// collect reports whether query has yet to check some of the dead letters. It must run on the shard's goroutine.
+func (c *redriveCheck) collect(d *dlqShard, letters []*deadLetter) bool {
 	if c.held == nil {
-		*c = keyCheck{held: map[queueKey]bool{}, blockers: map[protocol.MessageID]bool{}, unchecked: map[string][]message.UniqueKey{}, admit: d.admit}
+		*c = redriveCheck{held: map[queueKey]bool{}, blockers: map[protocol.MessageID]bool{}, unchecked: map[string][]message.UniqueKey{}, admit: d.admit}
 	}
 	for _, l := range letters {
 		if l.removed {
 			continue
 		}
+		c.skips.add(location{l.id, l.entry.Queue.Name}, d.runOf(l.entry))
 		k := d.keyOf(l.entry)
 		if _, isKnown := c.held[k]; !isKnown && k != (queueKey{}) {
 			c.held[k], c.unchecked[k.queue] = d.inTransit.keys[k], append(c.unchecked[k.queue], k.key)
 		}
 	}
-	return len(c.unchecked) > 0
+	return c.needsQuery()
 }
 
 // query requests the state of the collected keys from the routers.
-func (c *keyCheck) query(ctx context.Context) error {
+func (c *redriveCheck) query(ctx context.Context) error {
 	for queue, all := range c.unchecked {
 		for keys := range slices.Chunk(all, maxKeysPerRequest) {
 			reply, err := c.admit(ctx, shardhost.DLQAdmitRequest{Queue: queue, Keys: keys})
@@ -104,15 +114,18 @@ func (c *keyCheck) query(ctx context.Context) error {
 		}
 	}
 	clear(c.unchecked)
-	return nil
+	if _, err := c.skips.query(ctx, c.admit); !mesh.IsUnavailable(err) {
+		return err
+	}
+	return nil // a redrive can wait for the router, which returns the skipped messages
 }
 
 // run calls apply on the shard's goroutine. While apply responds with collected keys instead of a result, run
 // queries those keys and calls it again.
-func (c *keyCheck) run(ctx context.Context, shard *shardhost.Shard[*dlqShard], apply func(*dlqShard, func(shardhost.AdminBatchResult))) (shardhost.AdminBatchResult, error) {
+func (c *redriveCheck) run(ctx context.Context, shard *shardhost.Shard[*dlqShard], apply func(*dlqShard, func(shardhost.AdminBatchResult))) (shardhost.AdminBatchResult, error) {
 	for {
 		done, err := shardhost.Await(ctx, shard, apply)
-		if err != nil || len(c.unchecked) == 0 {
+		if err != nil || !c.needsQuery() {
 			return done, err
 		}
 		if err := c.query(ctx); err != nil {

@@ -76,6 +76,7 @@ type moveBatch struct {
 	request shardhost.DLQMoveRequest
 	visited int // including the edited and unreadable ones, which stay in the shard
 	next    deadLetterCursor
+	skips   skipCheck
 }
 
 func (s *Service) handleMove(ctx context.Context, shard *shardhost.Shard[*dlqShard], q moveRequest) (reply moveReply, err error) {
@@ -91,9 +92,9 @@ func (s *Service) handleMove(ctx context.Context, shard *shardhost.Shard[*dlqSha
 		return reply, err
 	}
 	var stored shardhost.DLQMoveReply
-	var refusal error
+	hasSkipped, refusal := b.skips.query(ctx, s.admit) // a broker could not refuse their redrive
 	router := s.host.Routers.ForQueue(b.request.Queue)
-	if len(b.claimed) > 0 {
+	if len(b.claimed) > 0 && !hasSkipped && refusal == nil {
 		b.request.To, b.request.Repeated = q.Step.To, q.Step.Repeated
 		stored, refusal = requestRouter[shardhost.DLQMoveReply](ctx, s, router, shardhost.VerbDLQMove, b.request)
 	}
@@ -158,6 +159,7 @@ func (d *dlqShard) claim(letters []*deadLetter, respond func(*moveBatch)) {
 			}
 			d.remove(l)
 			d.pendingRemoval[l.id]++
+			b.skips.add(location{l.id, meta.Queue}, meta.Run())
 			meta.Due = 0 // see Incoming
 			b.claimed = append(b.claimed, l)
 			b.request.Refs = append(b.request.Refs, fmt.Sprintf("%s %d %s", d.ledger.Name(), l.key, l.id))

@@ -17,9 +17,9 @@ import (
 )
 
 // refuses reports whether action is not allowed on l, and counts the refusal in result. A dead letter cannot be
-// redriven while its unique key is held.
-func (d *dlqShard) refuses(action string, l *deadLetter, keys *keyCheck, result *shardhost.AdminBatchResult) bool {
-	if action != redrive || !keys.isHeld(d, l) {
+// redriven if it is skipped, or while its unique key is held.
+func (d *dlqShard) refuses(action string, l *deadLetter, keys *redriveCheck, result *shardhost.AdminBatchResult) bool {
+	if action != redrive || !keys.isSkipped(l) && !keys.isHeld(d, l) {
 		return false
 	}
 	result.Refused++
@@ -76,7 +76,7 @@ func handleApply(ctx context.Context, shard *shardhost.Shard[*dlqShard], q wire.
 	}
 	by := trace.SpanContextFromContext(ctx)
 	var refusal error
-	var keys keyCheck
+	var keys redriveCheck
 	done, err := keys.run(ctx, shard, func(d *dlqShard, respond func(shardhost.AdminBatchResult)) {
 		if q.Action == redrive && !d.shards.Known() {
 			refusal = errNoRouter
@@ -92,8 +92,8 @@ func handleApply(ctx context.Context, shard *shardhost.Shard[*dlqShard], q wire.
 }
 
 // applyTo redrives or discards those of the dead letters that no other operation has removed since
-// they were selected. It changes nothing if their unique keys must be checked first; see keyCheck.run.
-func (d *dlqShard) applyTo(letters []*deadLetter, q *wire.DLQApplyRequest, keys *keyCheck, by trace.SpanContext, respond func(shardhost.AdminBatchResult)) {
+// they were selected. It changes nothing if their unique keys must be checked first; see redriveCheck.run.
+func (d *dlqShard) applyTo(letters []*deadLetter, q *wire.DLQApplyRequest, keys *redriveCheck, by trace.SpanContext, respond func(shardhost.AdminBatchResult)) {
 	if q.Action == redrive && keys.collect(d, letters) {
 		respond(shardhost.AdminBatchResult{})
 		return
@@ -131,7 +131,7 @@ func (s *Service) applyOp(ctx context.Context, op string, q wire.DLQOpRequest) (
 	}
 	tracing.EndAdmin(span, done.Count, err)
 	if err == nil && done.Count == 0 && done.Refused > 0 {
-		err = triage.ErrKeysHeld
+		err = triage.ErrRedriveRefused
 	}
 	return done, err
 }

@@ -269,6 +269,7 @@ func handleSearch(ctx context.Context, shard *shardhost.Shard[*dlqShard], q wire
 	s.read = true
 	remaining := triage.MaxPageBytes
 	var describeErr error
+	var skips skipCheck
 	page.Next, err = s.run(ctx, q.Limit, func(item *scanItem) bool {
 		var letter *protocol.DeadLetter
 		if letter, describeErr = item.describe(q.Full); describeErr != nil {
@@ -277,11 +278,13 @@ func handleSearch(ctx context.Context, shard *shardhost.Shard[*dlqShard], q wire
 		if remaining -= triage.EncodedSize(letter); remaining < 0 && len(page.DeadLetters) > 0 {
 			return false
 		}
+		skips.add(location{item.letter.id, letter.Queue}, item.meta.Run())
 		cursor := s.cursor
 		cursor.after = item.letter.sortKey()
 		page.DeadLetters, page.Cursors = append(page.DeadLetters, *letter), append(page.Cursors, cursor.String())
 		return true
 	})
+	skips.annotate(ctx, shard, page.DeadLetters)
 	if q.Direct && q.After == "" {
 		page.Total = int64(s.total)
 	}

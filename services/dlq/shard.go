@@ -57,6 +57,7 @@ type queueState struct {
 	index      scopeIndex
 	parent     parent
 	inHandover int64
+	byRun      map[int64]int64 // the dead letters in index, by message.Meta.Run
 }
 
 func stateOf(q *ledger.Queue) *queueState {
@@ -165,6 +166,7 @@ func newDeadLetter(e *ledger.Entry) *deadLetter {
 
 func (d *dlqShard) insert(l *deadLetter) {
 	l.entry.SetOwnerState(l)
+	d.countRun(l.entry, 1)
 	l.next = d.byID[l.id]
 	d.byID[l.id] = l
 	for _, idx := range d.indexesOf(l) {
@@ -217,6 +219,7 @@ func handleExists(ctx context.Context, shard *shardhost.Shard[*dlqShard], q wire
 // remove deletes a dead letter from all indexes.
 func (d *dlqShard) remove(l *deadLetter) {
 	l.removed = true
+	d.countRun(l.entry, -1)
 	for _, idx := range d.indexesOf(l) {
 		idx.remove(l)
 	}

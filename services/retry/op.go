@@ -49,12 +49,26 @@ func (s *delayQueue) applyBatch(step shardhost.AdminBatch, respond func(shardhos
 			b.Stage(s.releaseEarly(e, step.Actor, b))
 			continue
 		}
-		b.Stage(s.discard(e, b))
-		if step.ID != uuid.Nil && step.Actor != "" {
-			s.ledger.SetCanceledBy(e, step.Actor)
+		if step.ID == uuid.Nil { // a bulk cancellation names no actor in the history
+			step.Actor = ""
 		}
+		b.Stage(s.cancel(e, step.Actor, b))
 	}
 	b.FinishStaging()
+}
+
+// cancel stages the cancellation of a delayed message, and reports whether it did. If the router shard has recorded
+// the message's absence, the message returns there to be discarded, so that its execution learns of it exactly once.
+func (s *delayQueue) cancel(e *ledger.Entry, actor string, tag any) bool {
+	if meta := s.ledger.Meta(e); meta.Run() != 0 && s.shards.Known() {
+		meta.SetCancelled(actor)
+		return s.release(e, meta, tag)
+	}
+	isStaged := s.discard(e, tag)
+	if actor != "" {
+		s.ledger.SetCanceledBy(e, actor)
+	}
+	return isStaged
 }
 
 // countCopies returns the number of the shard's entries for the message that step selects. It includes

@@ -2,5 +2,5 @@ package triage
 
 import "github.com/waybill-mq/waybill/pkg/protocol"
 
-// ErrKeysHeld is the error of a redrive that refused every selected dead letter.
-var ErrKeysHeld error = protocol.Errorf(protocol.CodeConflict, "nothing was redriven, because a pending message holds the unique key of each selected dead letter: redrive again when it has finished, or discard the dead letter")
+// ErrRedriveRefused is the error of a redrive that refused every selected dead letter.
+var ErrRedriveRefused error = protocol.Errorf(protocol.CodeConflict, "nothing was redriven, because each selected dead letter was skipped by its execution, or a pending message holds its unique key: a skip is final, so rerun the execution; for a key, redrive again when its holder has finished")

@@ -28,16 +28,29 @@ type DLQAdmitRequest struct {
 	Sizes map[string]int64 `json:"sizes,omitempty"`
 	// Keys lists the unique keys of dead letters that are about to be redriven.
 	Keys []message.UniqueKey `json:"keys,omitempty"`
+	// Items lists dead letters that their execution may have skipped.
+	Items []ItemRef `json:"items,omitempty"`
+}
+
+// ItemRef identifies a message of one run of an execution.
+type ItemRef struct {
+	ID  protocol.MessageID `json:"id"`
+	Run int64              `json:"run"` // see message.Meta.SetRun
 }
 
 // DLQAdmitReply is the reply to DLQAdmitRequest.
 type DLQAdmitReply struct {
 	// MaxPayload is the router's payload limit in bytes.
 	MaxPayload int `json:"max_payload"`
-	// OnBroker lists the requested messages that are dead letters of the queue on a remote broker.
+	// OnBroker lists the requested messages that are dead letters of the queue on a remote broker, or that
+	// are pending items of its execution.
 	OnBroker []protocol.MessageID `json:"on_broker,omitempty"`
 	// UnavailableBrokers lists the brokers that could not be queried, each with the reason.
 	UnavailableBrokers []string `json:"unavailable_brokers,omitempty"`
+	// Skipped lists the requested items that cannot be redriven.
+	Skipped []protocol.MessageID `json:"skipped,omitempty"`
+	// Run is the value for message.Meta.SetRun of the imported dead letters.
+	Run int64 `json:"run,omitempty"`
 	KeyStates
 }
 

@@ -12,15 +12,16 @@ import (
 )
 
 // HoldingsRequest returns the request with which the owner of an execution counts or removes its messages in a retry
-// or DLQ shard. purge discards those of an execution's messages that are not in a handover.
-func HoldingsRequest[O Owner[O]](purge func(owner O, execution string)) Request[O, wire.HoldingsRequest, wire.HoldingsReply] {
+// or DLQ shard. purge discards those of an execution's messages that are not in a handover. leftovers counts the
+// messages of a queue that other runs than the given one have left behind; see wire.HoldingsRequest.Run.
+func HoldingsRequest[O Owner[O]](purge func(owner O, execution string, run int64), leftovers func(q *ledger.Queue, run int64) int64) Request[O, wire.HoldingsRequest, wire.HoldingsReply] {
 	handle := func(ctx context.Context, shard *Shard[O], q wire.HoldingsRequest) (wire.HoldingsReply, error) {
 		if err := scope.CheckExecution(q.Execution); err != nil {
 			return wire.HoldingsReply{}, err
 		}
 		if q.Confirm || q.Purge || q.Forget {
 			_, err := AwaitResult(ctx, shard, func(owner O, reply func(AdminBatchResult, error)) {
-				if err := changeHoldings(owner.Ledger(), q, func() { purge(owner, q.Execution) }); err != nil {
+				if err := changeHoldings(owner.Ledger(), q, func() { purge(owner, q.Execution, q.Run) }); err != nil {
 					reply(AdminBatchResult{}, err)
 					return
 				}
@@ -32,7 +33,7 @@ func HoldingsRequest[O Owner[O]](purge func(owner O, execution string)) Request[
 				return wire.HoldingsReply{}, err
 			}
 		}
-		return Query(ctx, shard, func(owner O) wire.HoldingsReply { return holdingsOf(owner, q.Execution) })
+		return Query(ctx, shard, func(owner O) wire.HoldingsReply { return holdingsOf(owner, q, leftovers) })
 	}
 	return Request[O, wire.HoldingsRequest, wire.HoldingsReply]{Verb: wire.VerbHoldings, Handle: handle}
 }
@@ -53,10 +54,16 @@ func changeHoldings(l *ledger.Ledger, q wire.HoldingsRequest, purge func()) erro
 	return nil
 }
 
-func holdingsOf[O Owner[O]](owner O, execution string) wire.HoldingsReply {
+func holdingsOf[O Owner[O]](owner O, q wire.HoldingsRequest, leftovers func(*ledger.Queue, int64) int64) wire.HoldingsReply {
 	reply := wire.HoldingsReply{Routes: map[string]wire.Holding{}}
-	for _, at := range owner.Ledger().QueuesOf(execution) {
+	for _, at := range owner.Ledger().QueuesOf(q.Execution) {
 		returning, c := owner.InHandover(at), at.Counters.All()
+		if n := leftovers(at, q.Run); n > 0 { // the totals include the other runs
+			if at.Live > n {
+				reply.Routes[scope.Template(at.Name)] = wire.Holding{Stored: at.Live - returning - n, Returning: returning, Imported: int64(c[ledger.Published])}
+			}
+			continue
+		}
 		reply.Routes[scope.Template(at.Name)] = wire.Holding{
 			Stored: at.Live - returning, Returning: returning,
 			Imported: int64(c[ledger.Published]), Discarded: int64(c[ledger.Discarded]), Lost: int64(c[ledger.WrittenOff]),

@@ -48,6 +48,9 @@ func FindEndpoint[O LoadingOwner[O]](state protocol.MessageState) Endpoint[O] {
 				if e.Decided { // it is returning to its queue
 					s = protocol.MessageStatus{State: protocol.MessageReady, Attempt: e.Attempt}
 				}
+				if _, isCancelled := meta.Cancelled(); isCancelled {
+					s.State = protocol.MessageCancelled
+				}
 				if q.Payload {
 					s.Payload = StatusPayload(m)
 				}

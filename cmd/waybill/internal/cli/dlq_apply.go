@@ -180,7 +180,7 @@ func (action *dlqAction) follow(a *app, t *wire.Task) error {
 		return err
 	}
 	if t.State == wire.TaskCompleted && t.Done+t.Unconfirmed == 0 && t.Refused > 0 {
-		return triage.ErrKeysHeld
+		return triage.ErrRedriveRefused
 	}
 	result := struct {
 		wire.DLQOpReply
@@ -205,7 +205,7 @@ func (action *dlqAction) follow(a *app, t *wire.Task) error {
 func printApplied(a *app, kind messageKind, past string, reply wire.DLQOpReply) {
 	a.printf("%s %s", past, kind.quantity(reply.Count))
 	if reply.Refused > 0 {
-		a.hintf("%s a unique key that a pending message holds, and remained in the dead-letter queue", plural(reply.Refused, "dead letter has", "dead letters have"))
+		a.hintf("%s remained in the dead-letter queue, because of a skip or a unique key that a pending message holds", plural(reply.Refused, "dead letter", "dead letters"))
 	}
 }
 

@@ -139,7 +139,7 @@ func printTask(a *app, t *wire.Task) {
 	line(true, "selector", "%s", describeSelection(t))
 	line(true, "done", "%v of %v", count(t.Done), count(t.Total))
 	line(t.Unconfirmed > 0, "unconfirmed", "up to %v more, in batches that a crash or timeout interrupted", count(t.Unconfirmed))
-	line(t.Refused > 0, "refused", "%v, because pending messages hold their unique keys", count(t.Refused))
+	line(t.Refused > 0, "refused", "%v, because they are skipped or pending messages hold their unique keys", count(t.Refused))
 	line(t.Kept > 0, "kept", "%v in the mesh, %s", count(t.Kept), keptReason)
 	line(t.Kind == wire.TaskRedrive, "failed again", "%v", count(t.FailedAgain))
 	line(t.MaxFailedPercent > 0, "max failed", "%d%%", t.MaxFailedPercent)

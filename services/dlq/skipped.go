@@ -1,0 +1,96 @@
+package dlq
+
+import (
+	"context"
+	"time"
+
+	"github.com/google/uuid"
+
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// skipQueryTimeout limits how long a listing waits for the routers.
+const skipQueryTimeout = time.Second
+
+// skipCheck finds out which dead letters their executions have skipped. Only the router shard stores a skip. If it
+// skips an item after the check, it dead-letters the redriven message again. The zero value is ready to use.
+type skipCheck struct {
+	skipped   map[location]bool
+	unchecked map[string][]shardhost.ItemRef // by queue
+}
+
+// add includes a dead letter in the next query, unless it was already added. run is its message.Meta.Run.
+func (c *skipCheck) add(at location, run int64) {
+	if _, isKnown := c.skipped[at]; isKnown || run == 0 {
+		return
+	}
+	if c.skipped == nil {
+		c.skipped, c.unchecked = map[location]bool{}, map[string][]shardhost.ItemRef{}
+	}
+	c.skipped[at] = false
+	c.unchecked[at.Queue] = append(c.unchecked[at.Queue], shardhost.ItemRef{ID: at.ID, Run: run})
+}
+
+// query requests the state of the added dead letters from the routers, and reports whether any of them is skipped.
+func (c *skipCheck) query(ctx context.Context, admit admitFunc) (found bool, err error) {
+	defer clear(c.unchecked)
+	for queue, items := range c.unchecked {
+		reply, err := admit(ctx, shardhost.DLQAdmitRequest{Queue: queue, Items: items})
+		if err != nil {
+			return found, err
+		}
+		for _, id := range reply.Skipped {
+			c.skipped[location{id, queue}], found = true, true
+		}
+	}
+	return found, nil
+}
+
+// annotate sets the field Skipped of letters, which were added. Dead letters stay readable without a router, so it
+// leaves the field unset if the query fails.
+func (c *skipCheck) annotate(ctx context.Context, shard *shardhost.Shard[*dlqShard], letters []protocol.DeadLetter) {
+	if len(c.unchecked) == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, skipQueryTimeout)
+	defer cancel()
+	if admit, err := shardhost.Query(ctx, shard, func(d *dlqShard) admitFunc { return d.admit }); err == nil {
+		_, _ = c.query(ctx, admit)
+	}
+	for i := range letters {
+		id, _ := uuid.Parse(letters[i].MessageID) // the shard has formatted it
+		letters[i].Skipped = c.skipped[location{id, letters[i].Queue}]
+	}
+}
+
+func (d *dlqShard) runOf(e *ledger.Entry) int64 {
+	meta := d.ledger.Meta(e)
+	return meta.Run()
+}
+
+// countRun adds n to the count of e's run in its queue.
+func (d *dlqShard) countRun(e *ledger.Entry, n int64) {
+	run, state := d.runOf(e), stateOf(e.Queue)
+	if run == 0 {
+		return
+	}
+	if state.byRun == nil {
+		state.byRun = map[int64]int64{}
+	}
+	if state.byRun[run] += n; state.byRun[run] == 0 {
+		delete(state.byRun, run)
+	}
+}
+
+// countLeftovers returns the number of a queue's dead letters that belong to any run but the given one. Such a run has
+// skipped them, and ended.
+func countLeftovers(q *ledger.Queue, run int64) (n int64) {
+	for other, count := range stateOf(q).byRun {
+		if other != run {
+			n += count
+		}
+	}
+	return n
+}
