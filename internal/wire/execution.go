@@ -55,10 +55,13 @@ type ExecutionRequest struct {
 	Execution   string      `json:"execution" audit:"execution"`
 	Close       bool        `json:"close,omitempty"`
 	Completion  *Completion `json:"completion,omitempty"`
-	Abandon     bool        `json:"abandon,omitempty"` // see protocol.ExecutionStatus.Abandoned
+	Abandon     bool        `json:"abandon,omitempty"` // announces a purge
 	Cancel      bool        `json:"cancel,omitempty"`
 	CancelledBy string      `json:"cancelled_by,omitempty"`
 	WaitMs      int64       `json:"wait_ms,omitempty"`
+	// Skip and SkipAll are the selection of a clientwire.ExecutionSkipRequest.
+	Skip    []protocol.MessageID `json:"skip,omitempty"`
+	SkipAll bool                 `json:"skip_all,omitempty"`
 	// Start creates the execution. For a rerun, it is the stored request with RerunOf set.
 	Start *clientwire.ExecutionStartRequest `json:"start,omitempty"`
 	// User is the authenticated sender, who owns an execution that the request creates.
@@ -136,6 +139,13 @@ type ExecutionRecord struct {
 	// Completion is nil once it is published or cannot be anymore. Digest then still holds its digest.
 	Completion *Completion `json:"completion,omitempty"`
 	Digest     uint64      `json:"digest,omitempty"`
+	// ReportedFailure means that Completion was published for a failure, and is published again before a success.
+	// CompletionID identifies the message that was published for the success.
+	ReportedFailure bool               `json:"reported_failure,omitempty"`
+	CompletionID    protocol.MessageID `json:"completion_id,omitzero"`
+	// ItemCounts and Failures are part of the summary. ItemCounts is like Summary, for the failed and skipped counts.
+	ItemCounts map[string][2]int64   `json:"item_counts,omitempty"`
+	Failures   []protocol.FailedItem `json:"failures,omitempty"`
 	// Edges holds the pairs of routes of which the first has emitted messages to the second.
 	Edges [][2]string `json:"edges,omitempty"`
 	// Summary is set once no message remains or can arrive. It holds the published, acknowledged, failed and
@@ -148,6 +158,8 @@ type ExecutionRecord struct {
 	StartDigest string `json:"start_digest,omitempty"`
 	// User is the user whose share holds the execution once it has ended.
 	User string `json:"user,omitempty"`
+	// HasFinal means that the start request had a final stage.
+	HasFinal bool `json:"has_final,omitempty"`
 	// RetentionMs is how long the summary is kept, or 0 for the default.
 	RetentionMs int64 `json:"retention_ms,omitempty"`
 	// Timings holds the durations of the acknowledged attempts, by route.

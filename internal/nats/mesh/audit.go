@@ -42,6 +42,9 @@ func handleAndRecord[Q, R any](ctx context.Context, s *Service, action string, m
 	if execution, ok := strings.CutPrefix(m.Subject, clientwire.SubjectExecutionCancel); ok {
 		op.Request = wire.ExecutionRequest{Execution: execution}
 	}
+	if skip, ok := op.Request.(clientwire.ExecutionSkipRequest); ok {
+		op.Request = auditlog.Skip{Execution: strings.TrimPrefix(m.Subject, clientwire.SubjectExecutionSkip), All: skip.All, Messages: strings.Join(skip.MessageIDs, ",")}
+	}
 	if actor, ok := actorField(&q); ok {
 		op.SelfReported = actor.String()
 	}

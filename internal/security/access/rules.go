@@ -73,6 +73,7 @@ var patternRules = []Rule{
 	{Subject: clientwire.SubjectShard + "*.topic.>", Role: producer, confine: toTopics},
 	{Subject: clientwire.SubjectShard + "*.job.>", Role: producer, confine: toJobs},
 	{Subject: clientwire.SubjectExecutionStatus + "*", Role: producer, Viewers: true, confine: toExecutionIDs},
+	{Subject: clientwire.SubjectExecutionSkip + "*", Role: operator, Action: "execution.skip"},
 	{Subject: clientwire.SubjectExecutionClose + "*", Role: producer, confine: toExecutionIDs},
 	{Subject: clientwire.SubjectExecutionCancel + "*", Role: producer, Action: "execution.cancel", confine: toExecutionIDs},
 	{Subject: clientwire.SubjectExecutionStart + "*", Role: producer, confine: toExecutionIDs},

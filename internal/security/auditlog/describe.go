@@ -21,6 +21,13 @@ const unknownTarget = "unknown"
 // started, from its flags or its configuration file. Its reply is a wire.ConfigEditReply.
 type StartupEdit struct{}
 
+// Skip is the Operation.Request of a skip of an execution's failed items.
+type Skip struct {
+	Execution string `audit:"execution"`
+	All       bool   `audit:"all"`
+	Messages  string `audit:"message"`
+}
+
 // targetOf describes what a request selects. It records only tagged or listed fields, because other
 // fields hold secrets: configuration values, webhook URLs, signing secrets and token hashes.
 func targetOf(request any) string {

@@ -35,7 +35,7 @@ const (
 	RecordSkipCount                       // Value is the number of items that were skipped in an inner join
 	RecordAbsence                         // an item that another service holds for now
 	RecordFailure                         // an item that waits for a redrive or a skip
-	RecordSkip                            // a skipped item
+	RecordSkip                            // a skipped item; in these three kinds, Value is the number of items
 	RecordOnce                            // a once key
 	RecordInput                           // the request that started the execution
 	RecordOutput                          // the result of the execution

@@ -68,7 +68,8 @@ func (s *suite) completionNamedQueue() {
 	}
 }
 
-// completionAfterFailure checks that a completion message with Always reports a failure, and is not repeated.
+// completionAfterFailure checks that a completion message with Always reports a failure. On the builtin broker, it
+// runs again before the success.
 func (s *suite) completionAfterFailure() {
 	completion := completionOn("r")
 	completion.Always = true
@@ -77,7 +78,12 @@ func (s *suite) completionAfterFailure() {
 	s.awaitState(protocol.ExecutionFailed, 1)
 	s.applyToDeadLetter(wire.OpDLQRedrive.Subject)
 	w.expect("work").end(protocol.Acknowledged)
-	equal(s, "published", s.awaitState(protocol.ExecutionSucceeded, 0).Published, 2)
+	published := int64(2)
+	if s.tracksItems() {
+		w.expectCompletion(protocol.ExecutionSucceeded).end(protocol.Acknowledged)
+		published++
+	}
+	equal(s, "published", s.awaitState(protocol.ExecutionSucceeded, 0).Published, published)
 }
 
 // completionAfterCancel checks that a completion job with Always reports a cancellation.

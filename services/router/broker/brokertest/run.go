@@ -12,6 +12,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/natsauth"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
@@ -237,6 +238,12 @@ var parallelCases = []testCase{
 	{"ExecutionRedriven", (*suite).executionRedriven},
 	{"ExecutionAbandoned", (*suite).executionAbandoned},
 	{"ExecutionAbandonedWhileOpen", (*suite).executionAbandonedWhileOpen},
+	{"Items_SkipIsFinal", withItems((*suite).skipIsFinal)},
+	{"Items_SkipRacesRedrive", withItems((*suite).skipRacesRedrive)},
+	{"Items_BudgetWithBlock", budgetOnFIFO(protocol.DeadLetterBlock)},
+	{"Items_BudgetWithDivert", budgetOnFIFO(protocol.DeadLetterDivert)},
+	{"Items_FinalIsNeverSkipped", withItems((*suite).finalIsNeverSkipped)},
+	{"Items_DroppedFail", withItems((*suite).droppedItemsFail)},
 	{"ExecutionImported", (*suite).executionImported},
 	{"ExecutionDelayCancelled", (*suite).executionDelayCancelled},
 	{"ExecutionPaused", (*suite).executionPaused},
@@ -306,6 +313,7 @@ var serialCases = []testCase{
 	{"FIFOOverRestart", (*suite).fifoOverRestart},
 	{"Options_SurviveRestart", (*suite).optionsSurviveRestart},
 	{"BlockedOverRestart", (*suite).blockedOverRestart},
+	{"Items_BlockedOverRestart", withItems((*suite).blockedExecutionOverRestart)},
 	{"FiltersOverRestart", (*suite).filtersOverRestart},
 	{"Control_PausedOverRestart", (*suite).pausedOverRestart},
 	{"ClosedOverRestart", (*suite).closedOverRestart},

@@ -16,9 +16,11 @@ import (
 
 // WriteShard is the shard whose dead letters are edited or imported.
 type WriteShard interface {
-	// AdmitImport returns an error if the queue's execution is closed or the mesh has no room for n
-	// dead letters of size bytes in total.
-	AdmitImport(ctx context.Context, queue string, n, size int64) error
+	// ImportItems returns an error if the queue's execution is closed or the mesh has no room for the given dead letters,
+	// of size bytes in total. Otherwise it returns DLQAdmitReply.Run, and those that are pending in their execution.
+	ImportItems(ctx context.Context, queue string, ids []protocol.MessageID, size int64) (run int64, pending []protocol.MessageID, err error)
+	// SkippedItems returns those of items that cannot be redriven.
+	SkippedItems(ctx context.Context, queue string, items []shardhost.ItemRef) ([]protocol.MessageID, error)
 	// HeldKeys returns those of keys that a pending message of the queue holds.
 	HeldKeys(ctx context.Context, queue string, keys []message.UniqueKey) (shardhost.KeyStates, error)
 	// StoreDeadLetter stores a dead letter from a remote broker in the dlq service. It returns false
@@ -58,6 +60,9 @@ func (w *DeadLetterWrites) Admit(ctx context.Context, q shardhost.DLQAdmitReques
 	if len(q.Keys) > 0 {
 		reply.KeyStates, err = w.Shard.HeldKeys(ctx, q.Queue, q.Keys)
 	}
+	if err == nil && len(q.Items) > 0 {
+		reply.Skipped, err = w.Shard.SkippedItems(ctx, q.Queue, q.Items)
+	}
 	if err != nil || len(q.Sizes) == 0 {
 		return reply, err
 	}
@@ -79,10 +84,17 @@ func (w *DeadLetterWrites) Admit(ctx context.Context, q shardhost.DLQAdmitReques
 		return reply, err
 	}
 	var size int64
-	for _, n := range q.Sizes {
-		size += n
+	ids := make([]protocol.MessageID, 0, len(q.Sizes))
+	for text, n := range q.Sizes {
+		id, err := parseMessageID("dead letter", text)
+		if err != nil {
+			return reply, err
+		}
+		ids, size = append(ids, id), size+n
 	}
-	return reply, w.Shard.AdmitImport(ctx, q.Queue, int64(len(q.Sizes)), size)
+	run, pending, err := w.Shard.ImportItems(ctx, q.Queue, ids, size)
+	reply.Run, reply.OnBroker = run, append(reply.OnBroker, pending...)
+	return reply, err
 }
 
 // Transfer moves a dead letter from a remote broker to the dlq service. The service stores it during

@@ -55,6 +55,7 @@ func (a *API) Serve(s *mesh.Service) error {
 		mesh.NamedEndpoint(s, "execution-status", clientwire.SubjectExecutionStatus, a.status),
 		mesh.NamedEndpoint(s, "execution-close", clientwire.SubjectExecutionClose, a.close),
 		mesh.NamedEndpoint(s, "execution-cancel", clientwire.SubjectExecutionCancel, a.cancel),
+		mesh.NamedEndpoint(s, "execution-skip", clientwire.SubjectExecutionSkip, a.skip),
 		mesh.Handle(s, wire.OpExecutions, a.list),
 	)
 }
@@ -174,7 +175,7 @@ func (a *API) list(ctx context.Context, q wire.ExecutionsRequest) (wire.Executio
 	began := time.Now()
 	_ = brokerpool.QueryEach(rows, func(r *row) error { // the coverage omits a shard that has closed
 		v, err := r.table.observe(ctx, &wire.ExecutionRequest{Execution: r.id}, nil, began)
-		if v.status.Routes, v.status.Warnings, v.status.Joins = nil, nil, nil; err == nil {
+		if v.status.Routes, v.status.Warnings, v.status.Joins, v.status.Failures = nil, nil, nil, nil; err == nil {
 			r.status = &v.status
 		}
 		return err

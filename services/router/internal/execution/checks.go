@@ -39,11 +39,12 @@ type checks struct {
 
 // checkState is the part of a run that checks uses.
 type checkState struct {
-	isDue      bool // listed in checks.due, or touched while it is querying
-	isQuerying bool // or listed in checks.deferred
-	interval   time.Duration
-	quietSince int64 // its last event or query, as a clock.Clock value
-	checkAt    int64 // of its current timer, or 0
+	isDue        bool // listed in checks.due, or touched while it is querying
+	isQuerying   bool // or listed in checks.deferred
+	hasLeftovers bool // see Table.OnEmptied
+	interval     time.Duration
+	quietSince   int64 // its last event or query, as a clock.Clock value
+	checkAt      int64 // of its current timer, or 0
 }
 
 type checkTimer struct {
@@ -162,6 +163,8 @@ func (t *Table) check(r *run) {
 		t.discard(r)
 	}
 	switch {
+	case r.hasLeftovers && (r.State == "" || r.Summary != nil):
+		t.forgetLeftovers(r)
 	case r.Summary != nil:
 		t.cleanUp(r)
 	case r.State == "":
@@ -210,7 +213,10 @@ func (t *Table) finishCheck(r *run, c *snapshot) {
 	case r.uncommitted > 0:
 	case c.isIdle() && isFailed:
 		r.interval = failedInterval
-		t.checkLater(r, failedInterval)
+		if window := t.skipWindow(r); window > 0 {
+			r.interval = min(window, failedInterval)
+		}
+		t.checkLater(r, r.interval)
 		r.notify()
 	case c.isIdle() && r.State == protocol.ExecutionOpen:
 		r.notify()

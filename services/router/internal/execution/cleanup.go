@@ -8,6 +8,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 )
 
@@ -88,6 +89,9 @@ func (t *Table) isClean(r *run) bool {
 // forgetHoldings deletes r's queues from the retry and DLQ shards.
 func (t *Table) forgetHoldings(r *run) {
 	q := wire.HoldingsRequest{Execution: r.id, Purge: r.purging, Forget: true, Expires: time.Unix(0, t.Clock.Wall).Add(requestValidity)}
+	if r.purging {
+		q.Run = r.Started
+	}
 	var isDeleted bool
 	t.query(r, func(ctx context.Context) {
 		delayed, dead, err := t.Services.holdings(ctx, q)
@@ -99,6 +103,26 @@ func (t *Table) forgetHoldings(r *run) {
 		}
 		r.Elsewhere = false
 		t.put(r)
+	})
+}
+
+// OnEmptied handles wire.VerbEmptied. Skipped dead letters outlive their execution, so their queue may still need to
+// be deleted from the DLQ shard.
+func (t *Table) OnEmptied(queueName string) {
+	id := scope.ExecutionOf(queueName)
+	if r := t.lookup(id); id != "" && (r.State == "" || r.Summary != nil) {
+		t.activate(r).hasLeftovers = true
+	}
+	t.Touch(queueName)
+}
+
+// forgetLeftovers deletes r's empty queues from the retry and DLQ shards.
+func (t *Table) forgetLeftovers(r *run) {
+	q := wire.HoldingsRequest{Execution: r.id, Forget: true, Expires: time.Unix(0, t.Clock.Wall).Add(requestValidity)}
+	var err error
+	t.query(r, func(ctx context.Context) { _, _, err = t.Services.holdings(ctx, q) }, func() {
+		r.hasLeftovers = err != nil || r.isDue // another hint may have arrived
+		t.checkLater(r, hintInterval)
 	})
 }
 

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+	"strconv"
 	"time"
 
 	"github.com/google/uuid"
@@ -13,6 +14,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 const maxWarnings = 10
@@ -93,7 +95,7 @@ func (t *Table) conclude(r *run, c *snapshot) {
 		return
 	}
 	total := c.total()
-	if r.State != protocol.ExecutionCancelled {
+	if r.State != protocol.ExecutionCancelled && !c.isTracked {
 		r.Abandoned = r.Abandoned || c.abandoned
 	}
 	switch {
@@ -102,9 +104,12 @@ func (t *Table) conclude(r *run, c *snapshot) {
 			t.open(r)
 			t.put(r)
 		}
-	case r.State == protocol.ExecutionFailed && total.Ready+total.InFlight+total.Delayed > 0:
+	case r.State == protocol.ExecutionFailed && c.active() > total.InHandover:
 		t.resume(r)
-	case !c.isIdle(), r.State == protocol.ExecutionOpen:
+	case !c.isIdle():
+	case c.isTracked:
+		t.concludeTracked(r, c)
+	case r.State == protocol.ExecutionOpen:
 	case r.State == protocol.ExecutionCancelled:
 		if c.purge && total.Dead == 0 {
 			t.end(r, c, protocol.ExecutionCancelled)
@@ -123,7 +128,7 @@ func (t *Table) conclude(r *run, c *snapshot) {
 
 // resume stages that a failed execution has messages again.
 func (t *Table) resume(r *run) {
-	r.State, r.Ended = protocol.ExecutionClosed, 0
+	r.State, r.Ended, r.Reason, r.Cause = protocol.ExecutionClosed, 0, "", ""
 	t.put(r)
 }
 
@@ -131,12 +136,16 @@ func (t *Table) resume(r *run) {
 // waits until it has been handled.
 func (t *Table) end(r *run, c *snapshot, outcome protocol.ExecutionState) {
 	t.Ledger.Atomically(2*ledger.MaxMetadataSize, func() {
-		if completion := r.Completion; completion != nil && (completion.Always || outcome == protocol.ExecutionSucceeded) {
-			if err := t.publishCompletion(r, outcome); err != nil {
+		if completion := r.Completion; completion != nil && (completion.Always && !r.ReportedFailure || outcome == protocol.ExecutionSucceeded) {
+			if err := t.publishCompletion(r, c, outcome); err != nil {
 				c.doubt = "failed to store the completion message: " + protocol.AsError(err).Message
 				return
 			}
-			if r.Completion, r.publishing = nil, scope.ExecutionOf(completion.Queue) != ""; r.publishing {
+			r.publishing = scope.ExecutionOf(completion.Queue) != ""
+			if r.ReportedFailure = r.publishing && c.isTracked && outcome == protocol.ExecutionFailed; !r.ReportedFailure {
+				r.Completion = nil
+			}
+			if r.publishing {
 				t.resume(r)
 				return
 			}
@@ -144,7 +153,7 @@ func (t *Table) end(r *run, c *snapshot, outcome protocol.ExecutionState) {
 		if r.State != outcome {
 			r.State, r.Ended = outcome, t.nowMs()
 		}
-		if c.total().Dead > 0 {
+		if t.isResumable(r, c) {
 			t.put(r)
 		} else {
 			t.summarize(r, c)
@@ -153,7 +162,7 @@ func (t *Table) end(r *run, c *snapshot, outcome protocol.ExecutionState) {
 	})
 }
 
-func (t *Table) publishCompletion(r *run, outcome protocol.ExecutionState) error {
+func (t *Table) publishCompletion(r *run, c *snapshot, outcome protocol.ExecutionState) error {
 	m, err := message.Decode(r.Completion.Message)
 	if err != nil {
 		return err
@@ -165,6 +174,12 @@ func (t *Table) publishCompletion(r *run, outcome protocol.ExecutionState) error
 		m.Headers = make(map[string][]string)
 	}
 	m.Headers[protocol.HeaderCompletedExecution], m.Headers[protocol.HeaderExecutionOutcome] = []string{r.id}, []string{string(outcome)}
+	if skipped := c.total().Skipped; skipped > 0 {
+		m.Headers[clientwire.HeaderSkipped] = []string{strconv.FormatInt(skipped, 10)}
+	}
+	if c.isTracked && outcome == protocol.ExecutionSucceeded {
+		r.CompletionID = m.ID
+	}
 	return t.Shard.PublishCompletion(r.Completion.Queue, m)
 }
 
@@ -177,6 +192,8 @@ func (t *Table) summarize(r *run, c *snapshot) {
 	for _, name := range c.usedRoutes() {
 		r.Summary[name] = totals(c.routes[name].ExecutionCounts)
 	}
+	r.summarizeItems(c)
+	r.Abandoned = r.Abandoned || c.isTracked && r.State == protocol.ExecutionFailed
 	r.Completion, r.Elsewhere = nil, c.isPartial
 	t.retain(r, t.put(r))
 	t.Shard.ForgetPause(r.id)
@@ -185,7 +202,7 @@ func (t *Table) summarize(r *run, c *snapshot) {
 // status describes r, with the counts of c unless r has a summary.
 func (t *Table) status(r *run, c *snapshot) protocol.ExecutionStatus {
 	s := protocol.ExecutionStatus{
-		Execution: r.id, State: r.State, Paused: t.Shard.IsPaused(r.id), Abandoned: r.Abandoned, CompletionPending: r.Completion != nil,
+		Execution: r.id, State: r.State, Paused: t.Shard.IsPaused(r.id), Abandoned: r.Abandoned, CompletionPending: r.Completion != nil && !r.ReportedFailure,
 		StartedAt: timeOf(r.Started), ClosedAt: timeOf(r.Closed), EndedAt: timeOf(r.Ended),
 	}
 	if r.Summary != nil {
@@ -193,6 +210,7 @@ func (t *Table) status(r *run, c *snapshot) protocol.ExecutionStatus {
 	} else {
 		t.addSnapshot(&s, c)
 	}
+	r.explainFailure(&s)
 	for i := range s.Routes {
 		for _, edge := range r.Edges {
 			if edge[0] == s.Routes[i].Route {
@@ -216,10 +234,11 @@ func (t *Table) status(r *run, c *snapshot) protocol.ExecutionStatus {
 }
 
 func (r *run) addSummary(s *protocol.ExecutionStatus) {
-	s.Finished = true
+	s.Finished, s.Failures = true, r.Failures
 	for _, name := range slices.Sorted(maps.Keys(r.Summary)) {
 		n := r.Summary[name]
 		counts := protocol.ExecutionCounts{Published: n[0], Acknowledged: n[1], FailedAttempts: n[2], Discarded: n[3]}
+		counts.Failed, counts.Skipped = r.ItemCounts[name][0], r.ItemCounts[name][1]
 		if name == "" {
 			s.ExecutionCounts = counts
 		} else {
@@ -230,7 +249,8 @@ func (r *run) addSummary(s *protocol.ExecutionStatus) {
 
 func (t *Table) addSnapshot(s *protocol.ExecutionStatus, c *snapshot) {
 	s.PartialReason, s.Finished = c.doubt, c.isIdle() && s.State != protocol.ExecutionClosed
-	s.Abandoned = s.Abandoned || s.State == protocol.ExecutionOpen && c.hasLostDeadLetters()
+	s.Abandoned = s.Abandoned || s.State == protocol.ExecutionOpen && c.hasLostDeadLetters() || c.isTracked && c.needsSkip()
+	s.Failures = c.failures
 	c.dropDoubleCounts()
 	s.ExecutionCounts = c.total()
 	s.Joins = t.Joins.Describe(c.id)

@@ -30,6 +30,9 @@ func (t *Table) Handle(ctx context.Context, q wire.ExecutionRequest) (protocol.E
 		s.endSpan(err)
 		return v.status, err
 	}
+	if err := t.skip(ctx, &q); err != nil {
+		return protocol.ExecutionStatus{}, err
+	}
 	status, err := t.await(ctx, q)
 	if q.Close && protocol.CodeOf(err) == protocol.CodeNotFound {
 		// Another program may have written messages to a remote broker. Counting them opens the execution.
@@ -125,7 +128,7 @@ func (t *Table) apply(r *run, q *wire.ExecutionRequest) error {
 	case q.Close:
 		return t.close(r, q.Completion)
 	case q.Abandon:
-		t.Abandon(scope.ScopedName(r.id, ""))
+		t.BeforePurge(scope.ScopedName(r.id, ""))
 	}
 	return nil
 }

@@ -47,12 +47,13 @@ func (s Services) complete(ctx context.Context, c *snapshot) {
 		}
 	})
 
-	q := wire.HoldingsRequest{Execution: c.id, Purge: c.purge, Expires: c.takenAt.Add(requestValidity)}
+	q := wire.HoldingsRequest{Execution: c.id, Run: c.run, Purge: c.purge, Expires: c.takenAt.Add(requestValidity)}
 	delayed, dead, err := s.holdings(ctx, q)
-	mayEnd := c.state == protocol.ExecutionClosed || c.state == protocol.ExecutionFailed && c.total().Dead == 0 && !hasStored(dead)
+	mayEnd := c.absent > 0 || c.state == protocol.ExecutionClosed || c.state == protocol.ExecutionFailed && c.total().Dead == 0 && !hasStored(dead)
 	if q.Confirm = cmp.Or(brokerErr, err) == nil && mayEnd && c.isIdle() && !hasStored(delayed); q.Confirm {
 		delayed, dead, err = s.holdings(ctx, q)
 	}
+	c.isConfirmed = q.Confirm
 	c.addHoldings(delayed, dead)
 	if err = cmp.Or(brokerErr, err); err != nil {
 		c.doubt = protocol.AsError(err).Message
@@ -79,6 +80,11 @@ func (c *snapshot) addHoldings(delayed, dead wire.HoldingsReply) {
 		r.Dead, r.InHandover, r.Discarded = r.Dead+h.Stored, r.InHandover+h.Returning, r.Discarded+h.Discarded
 		r.imported = h.Imported
 		c.abandoned, c.imports = c.abandoned || h.Discarded+h.Lost > 0, c.imports-h.Imported
+	}
+	for _, r := range c.routes {
+		if r.Dead == 0 { // the blocking dead letters were discarded, so their groups are about to continue
+			r.blocked = 0
+		}
 	}
 	if c.imports > 0 {
 		c.doubt = "an import of dead letters has not finished"

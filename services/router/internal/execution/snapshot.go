@@ -38,6 +38,12 @@ type snapshot struct {
 	imports     int64 // admitted imports that may still arrive
 	takenAt     time.Time
 	doubt       string // see protocol.ExecutionStatus.PartialReason
+
+	run         int64 // see wire.HoldingsRequest
+	isTracked   bool  // see Table.isTracked
+	isConfirmed bool  // see wire.HoldingsRequest.Confirm
+	absent      int64 // items that the retry service should have
+	failures    []protocol.FailedItem
 }
 
 // routeSnapshot counts the messages of one queue.
@@ -47,6 +53,8 @@ type routeSnapshot struct {
 	expected  reconcile.Expectation // unset if the shard itself holds messages of the queue
 	imported  int64                 // dead letters that were never published
 	isMissing bool                  // its brokers have lost messages
+	deadItems int64                 // the part of Failed that was dead-lettered
+	blocked   int64                 // the part of Ready that waits for failed items
 }
 
 func (c *snapshot) route(name string) *routeSnapshot {
@@ -68,13 +76,23 @@ func (c *snapshot) total() (sum protocol.ExecutionCounts) {
 		sum.InHandover += r.InHandover
 		sum.Dead += r.Dead
 		sum.Held += r.Held
+		sum.Failed += r.Failed
+		sum.Skipped += r.Skipped
 		sum.Consumers += r.Consumers
 	}
 	return sum
 }
 
-// isIdle reports whether the execution certainly has no messages other than dead letters.
-func (c *snapshot) isIdle() bool { return !c.isStale && c.doubt == "" && c.total().Pending() == 0 }
+// active returns the number of messages that can finish without a redrive or a skip.
+func (c *snapshot) active() (n int64) {
+	for _, r := range c.routes {
+		n += r.Pending() - r.blocked
+	}
+	return n
+}
+
+// isIdle reports whether the execution certainly has only failed items and messages that wait for them.
+func (c *snapshot) isIdle() bool { return !c.isStale && c.doubt == "" && c.active() == 0 }
 
 // hasLostDeadLetters reports whether the execution is empty although a dead letter was never redriven.
 func (c *snapshot) hasLostDeadLetters() bool { return c.hasMarks && c.isIdle() && c.total().Dead == 0 }
@@ -101,7 +119,7 @@ func (c *snapshot) usedRoutes() []string {
 
 // count counts r's messages in the shard.
 func (t *Table) count(r *run) *snapshot {
-	c := &snapshot{id: r.id, state: r.State, stamp: r.version, purge: r.purging, takenAt: time.Unix(0, t.Clock.Wall)}
+	c := &snapshot{id: r.id, run: r.Started, state: r.State, stamp: r.version, purge: r.purging, takenAt: time.Unix(0, t.Clock.Wall)}
 	if r.Summary != nil {
 		return c
 	}
@@ -117,6 +135,7 @@ func (t *Table) count(r *run) *snapshot {
 		c.route(route).Held = n
 	}
 	c.isStale = t.Joins.IsReleasing(r.id)
+	t.countItems(r, c)
 	return c
 }
 
@@ -158,20 +177,21 @@ func (t *Table) held(name string) int64 {
 	return n
 }
 
-// isBusy reports whether the shard itself has a message of r.
+// isBusy reports whether the shard itself has a message of r that does not wait for a failed item.
 func (t *Table) isBusy(r *run) bool {
 	isRunning := func(name string) bool {
 		q := t.Queues.Lookup(name)
 		return q != nil && (q.InFlight() > 0 || q.Staged() > 0)
 	}
 	return slices.ContainsFunc(r.queues, isRunning) || // the usual case, and much cheaper
-		slices.ContainsFunc(r.queues, func(name string) bool { return t.held(name) > 0 })
+		slices.ContainsFunc(r.queues, func(name string) bool { return t.held(name) > t.countBlocked(r, name) })
 }
 
 // revalidate compares a completed snapshot with the shard's present state.
 func (t *Table) revalidate(r *run, c *snapshot) {
 	now := t.count(r)
-	c.isStale = c.isStale || now.isStale || now.stamp != c.stamp || now.state != c.state || now.total().Pending() > 0
+	c.isStale = c.isStale || now.isStale || now.stamp != c.stamp || now.state != c.state || now.active() > 0 ||
+		now.absent != c.absent || now.total().Skipped != c.total().Skipped
 	c.doubt, c.hasMarks = cmp.Or(c.doubt, now.doubt), now.hasMarks
 }
 

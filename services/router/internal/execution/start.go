@@ -150,7 +150,7 @@ func (s *start) batch(id string) *staging.Start {
 func (s *start) fill(r *wire.ExecutionRecord) {
 	r.State, r.Closed = protocol.ExecutionClosed, r.Started
 	r.StartDigest, r.User, r.RerunOf = s.digest, s.user, s.RerunOf
-	r.MaxFailed, r.RetentionMs = s.MaxFailed, s.RetentionMs
+	r.MaxFailed, r.RetentionMs, r.HasFinal = s.MaxFailed, s.RetentionMs, s.Final != nil
 	if s.DeadlineMs > 0 {
 		r.Deadline = r.Started + s.DeadlineMs
 	}

@@ -23,6 +23,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/item"
 	"github.com/waybill-mq/waybill/services/router/internal/join"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/reconcile"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
@@ -44,6 +45,7 @@ type Table struct {
 	Queues   *queue.Table
 	Accounts *reconcile.Accounts
 	Joins    *join.Table
+	Items    *item.Table
 	Shard    Shard
 	Services Services
 	Gate     *format.Gate
@@ -106,6 +108,7 @@ type run struct {
 	publishing  bool // its completion message is being committed
 	purging     bool // its cancellation is committed
 	cancelledBy string
+	skips       int // requests in progress
 
 	hasUnsavedTimings bool
 }
@@ -115,7 +118,8 @@ func (t *Table) Open() {
 	t.checks.ctx, t.checks.cancel = context.WithCancel(context.Background()) //nolint:fatcontext // a table is opened once
 	for at := range t.Ledger.Queues() {
 		t.Track(at.Name)
-		if r := t.of(at.Name); r != nil && (at.Live > 0 || r.State == "" && ledger.TotalIn(at.Counters.All()) > 0) {
+		isActive := at.Live > 0 && t.Items.Counts(at.Name).Dead == 0 // otherwise, dead letters may block the messages
+		if r := t.of(at.Name); r != nil && (isActive || r.State == "" && ledger.TotalIn(at.Counters.All()) > 0) {
 			t.Start(at.Name) // a crash can separate a message from the change of the record
 		}
 	}
@@ -132,6 +136,7 @@ func (t *Table) Open() {
 		}
 	}
 	t.restoreMarks(marks)
+	t.auditItems()
 	t.summaries.sort()
 }
 
@@ -358,10 +363,11 @@ func (t *Table) committed(r *run) {
 			t.Shard.SetEnded(q, r.isSealed())
 		}
 	}
-	for _, f := range r.onCommit {
+	waiting := r.onCommit
+	r.onCommit = nil // a callback may wait for the next commit
+	for _, f := range waiting {
 		f()
 	}
-	r.onCommit = nil
 	t.touch(r)
 }
 

@@ -25,6 +25,8 @@ type Actions struct {
 	Gate       *format.Gate
 	// IsPurged reports whether a queue's execution was purged.
 	IsPurged func(queueName string) bool
+	// IsTolerated, unless nil, reports whether e would be skipped if it failed. It then does not affect its FIFO group.
+	IsTolerated func(e *broker.Entry) bool
 }
 
 // Apply carries out the retry service's decision for a failed delivery. The resulting write to the
@@ -127,7 +129,7 @@ func (ac *Actions) supportedAction(e *broker.Entry, v wire.RetryAction) wire.Ret
 // deadLetterWithPolicy dead-letters e. In a FIFO queue, the queue's policy may also block e's
 // message group or dead-letter the group's later messages.
 func (ac *Actions) deadLetterWithPolicy(q *queue.Queue, e *broker.Entry, meta broker.Meta) bool {
-	if !q.IsFIFO() {
+	if !q.IsFIFO() || ac.IsTolerated != nil && ac.IsTolerated(e) {
 		return ac.Mover.DeadLetter(e, meta)
 	}
 	switch q.Policy.OnDeadLetter {

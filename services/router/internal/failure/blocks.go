@@ -238,8 +238,13 @@ func (b *Blocks) OnSettled(e *broker.Entry) {
 
 // RemoveAll unblocks all groups of a queue.
 func (b *Blocks) RemoveAll(queueName string) {
-	for name := range b.byGroup {
-		if name.queue == queueName {
+	b.RemoveIf(func(name string, _ protocol.MessageID) bool { return name == queueName })
+}
+
+// RemoveIf unblocks the groups whose dead letters match.
+func (b *Blocks) RemoveIf(match func(queueName string, id protocol.MessageID) bool) {
+	for name, block := range b.byGroup {
+		if match(name.queue, block.deadLetterID) {
 			b.remove(name)
 		}
 	}

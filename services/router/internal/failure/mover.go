@@ -1,6 +1,7 @@
 package failure
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
@@ -34,6 +35,7 @@ type Mover struct {
 
 	handedOver bool                   // the entries that waited for the retry service were handed over
 	scheduling map[*broker.Entry]bool // the entries that their queues count in Scheduling
+	skipped    []*broker.Entry        // arguments of RefuseSkipped that wait for the DLQ shards
 }
 
 // DeadLetter moves e to its broker's DLQ, or to the DLQ service if the broker cannot store the dead
@@ -87,6 +89,26 @@ func (mv *Mover) RefuseRedrive(e *broker.Entry) bool {
 	meta.Reason, meta.Error = protocol.ReasonKeyHeld, "another message holds the unique key: redrive again when that message has finished, or discard this one"
 	meta.LastFailure, meta.FirstFailure, meta.Due = mv.Clock.Wall, mv.Clock.Wall, 0
 	return mv.TargetsKnown() && mv.DeadLetter(e, meta)
+}
+
+// RefuseSkipped dead-letters a message that has returned although its execution has skipped it. If m is not nil, the
+// dead letter gets its earlier reason and error back from the history.
+func (mv *Mover) RefuseSkipped(e *broker.Entry, m *broker.Message) {
+	queue.SetState(e, queue.StateSettled)
+	if !mv.TargetsKnown() {
+		mv.skipped = append(mv.skipped, e)
+		return
+	}
+	meta := mv.Stores.Of(e).Meta(e)
+	meta.Reason, meta.Error = protocol.ReasonRejected, "the execution has skipped this message, so it cannot run again"
+	meta.LastFailure, meta.FirstFailure, meta.Due = mv.Clock.Wall, mv.Clock.Wall, 0
+	if m != nil {
+		events, _ := message.HistoryOf(m, &meta)
+		for i := range events {
+			meta.Reason, meta.Error = cmp.Or(events[i].Reason, meta.Reason), cmp.Or(events[i].Error, meta.Error)
+		}
+	}
+	mv.DeadLetter(e, meta)
 }
 
 // countIf increments the counter c for e if staged is true, meaning that the store accepted the
@@ -169,6 +191,10 @@ func (mv *Mover) Tick() {
 		return
 	}
 	mv.handedOver = true
+	for _, e := range mv.skipped {
+		mv.RefuseSkipped(e, nil)
+	}
+	mv.skipped = nil
 	for _, e := range slices.Clone(mv.Backlog.PausedEntries()) {
 		if queue.IsScheduled(e) && mv.handOverScheduled(e) {
 			mv.Backlog.Unpause(e)

@@ -49,12 +49,13 @@ type Shard interface {
 
 // group holds the joins of one execution.
 type group struct {
-	execution string
-	joins     map[uint64]*join
-	failing   map[*join]struct{} // those with failed members
-	skipping  map[*join]struct{} // those with skipped items
-	held      queueCounts
-	ready     int // the number of joins for which isReady is true
+	execution   string
+	joins       map[uint64]*join
+	failing     map[*join]struct{} // those with failed members
+	skipping    map[*join]struct{} // those with skipped items
+	held        queueCounts
+	ready       int  // the number of joins for which isReady is true
+	isSuspended bool // see Table.Suspend
 }
 
 // join is the state of one join, including the changes that are not committed yet.
@@ -174,7 +175,7 @@ func (j *join) countMember(e entry, sign int) {
 		j.skipped += int64(sign) * e.value
 		j.group.skipping[j] = struct{}{}
 	case ledger.RecordSkip:
-		j.skipped++
+		j.skipped += e.value
 		j.group.skipping[j] = struct{}{}
 	case ledger.RecordFailure:
 		j.failed += int64(sign)

@@ -282,6 +282,18 @@ func (q *Queue) BlocksGroup(e *broker.Entry) bool {
 	return g != nil && g.isBlocked() && g.blockedBy == e.ID
 }
 
+// CountIfAllBlocked returns the number of the queue's entries if each waits behind a dead letter for which
+// isBlocker is true, and 0 otherwise.
+func (q *Queue) CountIfAllBlocked(isBlocker func(protocol.MessageID) bool) (n int64) {
+	for _, g := range q.groups {
+		if !g.isBlocked() || !g.isIdle() || !isBlocker(g.blockedBy) {
+			return 0
+		}
+		n += int64(g.pending.Len())
+	}
+	return n
+}
+
 // ParkedCount returns the number of entries that wait for a previous broker to drain.
 func (q *Queue) ParkedCount() int { return len(q.parked.Get()) }
 

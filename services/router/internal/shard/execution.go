@@ -31,7 +31,7 @@ func (o *Handle) Executions() *execution.Table { return &o.shard.executions }
 
 // HandleEmptied passes a wire.VerbEmptied hint to the shard.
 func (o *Handle) HandleEmptied(m *nats.Msg) {
-	o.send(funcEvent(func(sh *shard) { sh.executions.Touch(string(m.Data)) }))
+	o.send(funcEvent(func(sh *shard) { sh.executions.OnEmptied(string(m.Data)) }))
 }
 
 // Abandon durably records that a dead letter of the queue is about to be discarded.
@@ -49,7 +49,7 @@ func (sh *shard) wireExecutions() {
 	sh.executions = execution.Table{
 		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, Accounts: &sh.accounts,
 		Shard: executionShard{sh}, SummaryBytes: sh.env.SummaryBytes / int64(sh.env.Leases.Total()),
-		Gate: sh.env.Gate, Joins: &sh.joins, Stager: &sh.stager, Reader: &sh.reader, ParseStart: sh.env.ParseStart,
+		Gate: sh.env.Gate, Joins: &sh.joins, Items: &sh.items, Stager: &sh.stager, Reader: &sh.reader, ParseStart: sh.env.ParseStart,
 		StorageQuota: func() int64 { return sh.env.Limits.Tracker.Quotas().Storage / int64(sh.env.Leases.Total()) },
 		Services: execution.Services{
 			Conn: sh.env.Conn, DepthSlots: sh.env.DepthSlots, Holders: func() (string, string) { return sh.env.HandoverTargets.Of(sh.handle.name) },
@@ -85,7 +85,7 @@ func (sh *shard) onConsumerDetached(q *queue.Queue) {
 
 // discardForPurge discards a message of a queue that an operator is purging.
 func (sh *shard) discardForPurge(e *broker.Entry) bool {
-	sh.executions.Abandon(e.Queue.Name)
+	sh.executions.BeforePurge(e.Queue.Name)
 	return sh.tracker.Discard(e)
 }
 
@@ -211,7 +211,7 @@ func (sh executionShard) Obstacle(q *queue.Queue) string {
 		return fmt.Sprintf("is stalled (%s): %s", wire.StallFollowUpsRefused, redact.Text(protocol.AsError(err).Message))
 	}
 	if q.IsFIFO() && sh.blocks.HasAny(q.Name) {
-		return "has a FIFO group that is blocked by a dead letter: redrive or discard the dead letter"
+		return "has a FIFO group that is blocked by a dead letter: redrive, skip or discard the dead letter"
 	}
 	if stall := sh.stalls.Stall(q.Name); stall != nil {
 		return fmt.Sprintf("is stalled (%s): check `waybill queue ls`", stall.Cause)

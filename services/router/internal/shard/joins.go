@@ -18,6 +18,7 @@ func (sh *shard) wireJoins() {
 func (sh *shard) recordCommitted(c *ledger.Commit) {
 	sh.joins.Committed(c)
 	sh.onceKeys.Committed(c)
+	sh.items.Committed(c)
 	sh.executions.Touch(c.Entries[0].Queue.Name)
 }
 

@@ -15,6 +15,7 @@ func (sh *shard) Opened(led *ledger.Ledger) {
 	sh.wire()
 	sh.joins.Open()
 	sh.onceKeys.Open()
+	sh.items.Open()
 	sh.stores.Open(sh.builtinStore, sh.env.Brokers.Current(), led.Epoch())
 	sh.queues.Open()
 	sh.queues.Draining = sh.handle.opensDraining
@@ -59,6 +60,7 @@ func (sh *shard) restoreEntry(e *broker.Entry) {
 	sh.expirer.Track(e, nil)
 	sh.blocks.SetLocation(e, !e.Decided, e.Decided)
 	if !e.Decided {
+		sh.items.Restore(e)
 		sh.results.Resumed(q.Name, e.ID, math.MaxUint32)
 	}
 	if e.Unique && !e.Decided {
@@ -67,9 +69,11 @@ func (sh *shard) restoreEntry(e *broker.Entry) {
 	switch {
 	case e.Decided:
 		q.ResumeHandover()
+	case sh.removeIfEnded(q, e, nil):
 	case sh.bindings.IsDefunct(q):
 		sh.orphans.Add(e, q)
 	case e.Due > sh.clock.Wall:
+		sh.executions.Start(q.Name) // the handover needs its record, which a crash can have lost
 		sh.mover.DeferUntilDue(e)
 	default:
 		sh.recovery.Hold(q, e)
@@ -89,6 +93,9 @@ func (sh *shard) Tick(now time.Time) time.Time {
 	sh.mover.Tick()
 	sh.queues.Delayed.Tick()
 	sh.emitter.Tick()
+	if sh.items.Tick(); sh.items.TakeNewSkips() {
+		sh.blocks.RemoveIf(sh.items.HasSkipRecord)
+	}
 	sh.joins.Tick()
 	sh.queues.FlushCounts()
 	sh.executions.Tick()

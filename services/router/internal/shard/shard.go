@@ -20,6 +20,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/failure"
 	"github.com/waybill-mq/waybill/services/router/internal/followup"
 	"github.com/waybill-mq/waybill/services/router/internal/inspect"
+	"github.com/waybill-mq/waybill/services/router/internal/item"
 	"github.com/waybill-mq/waybill/services/router/internal/join"
 	"github.com/waybill-mq/waybill/services/router/internal/once"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/migrate"
@@ -47,6 +48,7 @@ type shard struct {
 	emitter      followup.Emitter
 	joins        join.Table
 	onceKeys     once.Index
+	items        item.Table
 	results      result.Table
 	finder       result.Finder
 
@@ -177,6 +179,9 @@ func (sh *shard) Arrived(e *broker.Entry, m *broker.Message) {
 		}
 		sh.spiller.OnArrived(q)
 		sh.queues.ApplyArrivalOptions(q, e, m)
+	}
+	if sh.removeIfEnded(q, e, m) {
+		return
 	}
 	sh.executions.Start(q.Name)
 	sh.executions.UnmarkDeadLetter(q.Name, e.ID)
@@ -312,6 +317,9 @@ func (sh *shard) Read(e *broker.Entry, m *broker.Message, err error) { sh.backlo
 // onSettling (step 6) runs before a settlement is staged.
 func (sh *shard) onSettling(e *broker.Entry, q *queue.Queue, cause ledger.Counter) {
 	sh.executions.Touch(q.Name)
+	if cause == ledger.ExpiredUnstarted {
+		sh.items.NoteCause(e, cause)
+	}
 	if cause != ledger.Moved { // a moved message is still pending on its broker
 		sh.results.Settling(e, q, cause)
 	}
@@ -391,10 +399,14 @@ func (sh *shard) MarkLeaving(e *broker.Entry) {
 	queue.SetState(e, queue.StateSettled)
 }
 
-// Incoming accepts every message that the retry and DLQ services transfer to the shard. Quotas
+// Incoming accepts the messages that the retry and DLQ services transfer to the shard. Quotas
 // apply only to new publishes.
 func (sh *shard) Incoming(m *message.Message, meta *message.Meta) error {
 	sh.setTime(time.Now())
+	if err := sh.items.CheckReturn(meta.Queue, m.ID); err != nil {
+		return err
+	}
+	sh.items.RestoreMembership(m, meta)
 	sh.queues.RestoreGroup(m, meta)
 	sh.appender.Mark(meta)
 	return nil

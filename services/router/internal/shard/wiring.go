@@ -40,6 +40,7 @@ func (sh *shard) wire() {
 	sh.wireControls()
 	sh.wireExecutions()
 	sh.wireJoins()
+	sh.wireItems()
 	sh.wireResults()
 }
 
@@ -60,7 +61,7 @@ func (sh *shard) wireQueues() {
 	}
 	sh.keys = unique.Index{
 		Ledger: sh.ledger, Blocks: &sh.blocks, Expirer: &sh.expirer, Queues: &sh.queues, Backlog: &sh.backlog,
-		Discard: sh.tracker.Discard, RefuseRedrive: sh.mover.RefuseRedrive,
+		Discard: sh.discardReplaced, RefuseRedrive: sh.mover.RefuseRedrive,
 	}
 	sh.consumers = queue.Consumers{
 		Clock: &sh.clock, Queues: &sh.queues, UpdateDemand: sh.demand.Update,
@@ -125,7 +126,7 @@ func (sh *shard) wireFailure() {
 	}
 	sh.actions = failure.Actions{
 		Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog, Tracker: &sh.tracker, Mover: &sh.mover,
-		Blocks: &sh.blocks, Diversions: &sh.diversions, Gate: sh.env.Gate, IsPurged: sh.executions.IsPurged,
+		Blocks: &sh.blocks, Diversions: &sh.diversions, Gate: sh.env.Gate, IsPurged: sh.executions.IsPurged, IsTolerated: sh.items.IsTolerated,
 	}
 	sh.mover = failure.Mover{
 		Clock: &sh.clock, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog,

@@ -1,0 +1,197 @@
+package brokertest
+
+import (
+	"strings"
+
+	"github.com/google/uuid"
+
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/services/router/broker/builtin"
+)
+
+// tracksItems reports whether executions on the target account for each failed item.
+func (s *suite) tracksItems() bool { return s.Broker == builtin.Name }
+
+// withItems runs test on the builtin broker. On any other, it checks that a skip is refused.
+func withItems(test func(*suite)) func(*suite) {
+	return func(s *suite) {
+		if s.tracksItems() {
+			test(s)
+			return
+		}
+		s.publish("r", nil)
+		s.skipItems(protocol.CodeUnsupported)
+	}
+}
+
+// skipItems skips the given failed items, or all if there are none, and checks the code of the reply.
+func (s *suite) skipItems(want protocol.Code, ids ...string) {
+	s.Helper()
+	_, err := request[protocol.ExecutionStatus](s, clientwire.SubjectExecutionSkip+s.execution, clientwire.ExecutionSkipRequest{MessageIDs: ids, All: len(ids) == 0})
+	if protocol.CodeOf(err) != want || want == "" && err != nil {
+		s.Fatalf("skipping %v: got %v, want the code %q", ids, err, want)
+	}
+}
+
+func (s *suite) wantItems(status protocol.ExecutionStatus, failed, skipped int64, first protocol.FailedItem) {
+	s.Helper()
+	if status.Failed != failed || status.Skipped != skipped || len(status.Failures) == 0 || status.Failures[0] != first {
+		s.Errorf("got %+v, want %d failed and %d skipped items, beginning with %+v", status, failed, skipped, first)
+	}
+}
+
+func (s *suite) wantRedriveRefused(id string) {
+	s.Helper()
+	equal(s, "skipped", mustRequest[protocol.DeadLetter](s, wire.OpDLQShow.Subject, wire.DLQShowRequest{MessageID: id}).Skipped, true)
+	for _, q := range []wire.DLQOpRequest{{MessageID: id}, {Execution: s.execution}} {
+		_, err := request[wire.DLQOpReply](s, wire.OpDLQRedrive.Subject, q)
+		equal(s, "error of the redrive", protocol.CodeOf(err), protocol.CodeConflict)
+	}
+}
+
+// startWithBudget starts the test's execution with one message of the group "g" for each payload.
+func (s *suite) startWithBudget(maxFailed int64, payloads ...string) {
+	s.Helper()
+	q := clientwire.ExecutionStartRequest{MaxFailed: maxFailed, Final: &protocol.StageMessage{Route: "final", Data: []byte("final")}}
+	for _, payload := range payloads {
+		q.Input = append(q.Input, protocol.StageMessage{Route: "r", Data: []byte(payload), Headers: map[string]string{protocol.HeaderGroup: "g"}})
+	}
+	registryRequest[protocol.ExecutionStatus](s, clientwire.SubjectExecutionStart+s.execution, q)
+}
+
+// skipIsFinal checks a skipped dead letter before and after the success of its execution.
+func (s *suite) skipIsFinal() {
+	w := s.worker(s.on("r"))
+	id := s.publish("r", nil).MessageID
+	s.closeExecution(completionOn("r"))
+	s.skipItems(protocol.CodeConflict, id)
+	w.next().endWith(protocol.Rejected, "corrupt page")
+	item := protocol.FailedItem{MessageID: id, Route: "r", Kind: protocol.FailureDead, Error: "corrupt page"}
+	failed := s.awaitState(protocol.ExecutionFailed, 1)
+	equal(s, "reason", failed.Reason, protocol.EndFailedItems)
+	equal(s, "cause", failed.Cause, "an item of stage r failed: corrupt page")
+	s.skipItems(protocol.CodeConflict, id, uuid.NewString())
+	s.wantItems(s.status(), 1, 0, item)
+
+	s.skipItems("", id, id)
+	completion := w.expectCompletion(protocol.ExecutionSucceeded)
+	equal(s, "skipped items", completion.Header.Get(clientwire.HeaderSkipped), "1")
+	s.skipItems("", id)
+	s.wantRedriveRefused(id)
+	completion.end(protocol.Acknowledged)
+	item.Skipped = true
+	s.wantItems(s.awaitState(protocol.ExecutionSucceeded, 0), 0, 1, item)
+	s.skipItems("", id)
+	s.wantRedriveRefused(id)
+	s.applyToDeadLetter(wire.OpDLQDiscard.Subject)
+	s.awaitDeleted(s.execution)
+}
+
+// skipRacesRedrive checks that each item is either skipped or handled.
+func (s *suite) skipRacesRedrive() {
+	const n = 20
+	w := s.worker(s.on("r"))
+	for range n {
+		s.publish("r", nil)
+		w.next().endWith(protocol.Rejected, "corrupt page")
+	}
+	s.awaitFinished(n)
+	w.each(func(delivery) protocol.Outcome { return protocol.Acknowledged })
+	for _, letter := range s.awaitDeadLetters("r", n) {
+		_, err := request[wire.DLQOpReply](s, wire.OpDLQRedrive.Subject, wire.DLQOpRequest{MessageID: letter.MessageID})
+		equal(s, "error of the redrive", err, nil)
+		_, err = request[protocol.ExecutionStatus](s, clientwire.SubjectExecutionSkip+s.execution, clientwire.ExecutionSkipRequest{MessageIDs: []string{letter.MessageID}})
+		if err != nil && protocol.CodeOf(err) != protocol.CodeConflict {
+			s.Errorf("skipping: got %v, want success or %s", err, protocol.CodeConflict)
+		}
+	}
+	s.closeExecution(nil)
+	status := s.awaitState(protocol.ExecutionSucceeded, 0)
+	equal(s, "acknowledged and skipped items", status.Acknowledged+status.Skipped, n)
+	for _, letter := range s.awaitDeadLetters("r", int(status.Skipped)) {
+		if !letter.Skipped || letter.Error != "corrupt page" {
+			s.Errorf("got %+v, want a skipped dead letter with its first error", letter)
+		}
+	}
+}
+
+// budgetOnFIFO checks that the budget covers one item, whose group continues, but neither another nor the final stage.
+func budgetOnFIFO(policy protocol.OnDeadLetter) func(*suite) {
+	return withItems(func(s *suite) {
+		spec := s.fifo("r")
+		spec.OnDeadLetter = policy
+		w := s.worker(spec, s.on("final"))
+		s.startWithBudget(1, "a", "b", "c")
+		w.expect("a").end(protocol.Rejected)
+		w.expect("b").end(protocol.Acknowledged)
+		c := w.expect("c")
+		c.endWith(protocol.Rejected, "second")
+		s.wantItems(s.awaitState(protocol.ExecutionFailed, 2), 1, 1, protocol.FailedItem{MessageID: c.id(), Route: "r", Kind: protocol.FailureDead, Error: "second"})
+		s.skipItems("")
+		final := w.expect("final")
+		equal(s, "skipped items", final.Header.Get(clientwire.HeaderSkipped), "2")
+		final.end(protocol.Acknowledged)
+		equal(s, "skipped", s.awaitState(protocol.ExecutionSucceeded, 0).Skipped, 2)
+	})
+}
+
+// finalIsNeverSkipped checks that only a redrive helps a final stage.
+func (s *suite) finalIsNeverSkipped() {
+	w := s.worker(s.on("final"))
+	s.startWithBudget(5)
+	final := w.expect("final")
+	final.endWith(protocol.Rejected, "broken")
+	s.awaitState(protocol.ExecutionFailed, 1)
+	s.skipItems(protocol.CodeConflict, final.id())
+	s.skipItems("")
+	equal(s, "cause", s.awaitState(protocol.ExecutionFailed, 1).Cause, "the final stage final failed: broken")
+	s.applyToDeadLetter(wire.OpDLQRedrive.Subject)
+	w.expect("final").end(protocol.Acknowledged)
+	s.awaitState(protocol.ExecutionSucceeded, 0)
+}
+
+// droppedItemsFail checks that expired, cancelled and purged messages are failed items, and a replaced one is not.
+func (s *suite) droppedItemsFail() {
+	s.publish("expired", nil, protocol.HeaderTTL, "1")
+	mustRequest[wire.CancelReply](s, wire.OpCancel.Subject, wire.CancelRequest{MessageID: s.publish("cancelled", nil).MessageID})
+	s.publish("cancelled-by-purge", nil)
+	s.publish("cancelled-by-purge", nil, protocol.HeaderDelayMs, "3600000")
+	q := s.await("cancelled-by-purge", "the delay", func(q wire.QueueInfo) bool { return q.Delayed == 1 && q.InHandover == 0 })
+	mustRequest[wire.QueuePurgeReply](s, wire.OpQueuePurge.Subject, wire.QueuePurgeRequest{Queue: q.Queue, Delayed: true})
+	for _, payload := range []string{"old", "new"} {
+		s.publish("r", []byte(payload), protocol.HeaderUniqueKey, "k", protocol.HeaderUniqueReplace, "true")
+	}
+	s.closeExecution(completionOn("r"))
+	w := s.worker(s.on("r"))
+	w.expect("new").end(protocol.Acknowledged)
+	status := s.awaitState(protocol.ExecutionFailed, 0)
+	equal(s, "failed and listed items", [2]int{int(status.Failed), len(status.Failures)}, [2]int{4, 4})
+	for _, f := range status.Failures {
+		equal(s, "kind of the failure", string(f.Kind), strings.TrimSuffix(f.Route, "-by-purge"))
+	}
+	s.skipItems("")
+	w.expectCompletion(protocol.ExecutionSucceeded).end(protocol.Acknowledged)
+	equal(s, "skipped", s.awaitState(protocol.ExecutionSucceeded, 0).Skipped, 4)
+}
+
+// blockedExecutionOverRestart checks that an execution fails if its only work is behind a dead letter, and that a skip
+// unblocks that work.
+func (s *suite) blockedExecutionOverRestart() {
+	spec := s.fifo("r")
+	spec.OnDeadLetter = protocol.DeadLetterBlock
+	w := s.worker(spec)
+	id := s.publish("r", []byte("a"), protocol.HeaderGroup, "g").MessageID
+	s.publish("r", []byte("b"), protocol.HeaderGroup, "g")
+	s.closeExecution(nil)
+	w.expect("a").endWith(protocol.Rejected, "corrupt page")
+	before := s.awaitState(protocol.ExecutionFailed, 1)
+	s.Restart(s.T)
+	after := s.awaitState(protocol.ExecutionFailed, 1)
+	equal(s, "end", after.EndedAt, before.EndedAt)
+	s.wantItems(after, 1, 0, protocol.FailedItem{MessageID: id, Route: "r", Kind: protocol.FailureDead, Error: "corrupt page"})
+	s.skipItems("", id)
+	w.expect("b").end(protocol.Acknowledged)
+	s.awaitState(protocol.ExecutionSucceeded, 0)
+}

@@ -1,0 +1,203 @@
+package execution
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/router/internal/item"
+)
+
+// maxFailureBytes limits the encoded failures of a summary, which must fit into one metadata entry.
+const maxFailureBytes = 8 << 10
+
+// RunOf implements item.Shard.
+func (t *Table) RunOf(queueName string) item.Run {
+	id := scope.ExecutionOf(queueName)
+	if id == "" {
+		return item.Run{}
+	}
+	r := t.lookup(id)
+	return item.Run{Started: r.Started, MaxFailed: r.MaxFailed, Completion: r.CompletionID, IsTracked: t.isTracked(r), HasSummary: r.Summary != nil}
+}
+
+// isTracked reports whether the outcome of r depends on the records of its items.
+func (t *Table) isTracked(r *run) bool {
+	return r.State != protocol.ExecutionCancelled && r.Summary == nil && len(r.marks) == 0 && t.isExact(r)
+}
+
+// BeforePurge must be called before an operator purges a queue. It abandons an execution that has no record of each item.
+func (t *Table) BeforePurge(queueName string) {
+	if r := t.of(queueName); r != nil && !t.isTracked(r) {
+		t.Abandon(queueName)
+	}
+}
+
+// auditItems finds the items that storage damage has removed. It must be called when the shard opens.
+func (t *Table) auditItems() {
+	messages := make(map[*ledger.Queue]int64)
+	hasFinal := make(map[string]bool)
+	noteFinal := func(e *ledger.Entry) {
+		if t.Ledger.Membership(e).Consumes == message.OutermostJoin {
+			hasFinal[scope.ExecutionOf(e.Queue.Name)] = true
+		}
+	}
+	for batch := range t.Ledger.Batches() {
+		for _, e := range batch {
+			if noteFinal(e); !e.IsLeaving() {
+				messages[e.Queue]++
+			}
+		}
+	}
+	for e := range t.Ledger.Records() {
+		noteFinal(e)
+	}
+	for at := range t.Ledger.Queues() {
+		r := t.of(at.Name)
+		if r == nil || !t.isTracked(r) || t.brokerOf(at.Name) != "" || !t.Items.Audit(at.Name, t.Queues.Counters(at.Name), messages[at]) {
+			continue
+		}
+		if r.HasFinal && !hasFinal[r.id] || r.CompletionID != (protocol.MessageID{}) { // a skip could omit the final stage
+			t.Abandon(at.Name)
+		}
+	}
+}
+
+// countItems adds the failed, skipped and absent items of r to c.
+func (t *Table) countItems(r *run, c *snapshot) {
+	items := t.Items.Status(r.id)
+	c.isTracked = t.isTracked(r)
+	if !c.isTracked && r.State != protocol.ExecutionCancelled { // it has moved to a remote broker, or has no records
+		for _, n := range items.Routes {
+			c.abandoned = c.abandoned || n.Failed > n.Dead
+		}
+		return
+	}
+	c.failures, c.isStale = items.Failures, c.isStale || items.IsIncomplete || r.skips > 0
+	for route, n := range items.Routes {
+		rc, name := c.route(route), scope.ScopedName(r.id, route)
+		rc.Failed, rc.Skipped, rc.deadItems, rc.blocked = n.Failed, n.Skipped, n.Dead, t.countBlocked(r, name)
+		c.absent, c.isPartial = c.absent+n.Absent, c.isPartial || n.Absent+n.Dead > 0
+		if q := t.Queues.Lookup(name); q != nil && q.IsRecovering() && rc.Ready > 0 && r.State == protocol.ExecutionFailed {
+			c.isStale = true // the messages may turn out to be blocked
+		}
+	}
+}
+
+// countBlocked returns the number of a closed execution's messages in a queue, if all wait behind its dead letters.
+func (t *Table) countBlocked(r *run, name string) int64 {
+	q := t.Queues.Lookup(name)
+	if q == nil || !r.isClosed() || t.Items.Counts(name).Dead == 0 || !t.isTracked(r) {
+		return 0
+	}
+	return q.CountIfAllBlocked(func(id protocol.MessageID) bool { return !t.Items.HasSkipRecord(name, id) })
+}
+
+// concludeTracked is the part of conclude for an idle execution whose items have records.
+func (t *Table) concludeTracked(r *run, c *snapshot) {
+	switch total := c.total(); {
+	case c.absent > 0:
+		if c.isStale = true; c.isConfirmed {
+			t.Items.MarkLost(r.id)
+		}
+	case r.State == protocol.ExecutionOpen:
+	case total.Failed+total.Held == 0 && total.Dead <= total.Skipped && !r.Abandoned:
+		t.end(r, c, protocol.ExecutionSucceeded)
+	case r.State != protocol.ExecutionFailed || !t.isResumable(r, c):
+		t.end(r, c, protocol.ExecutionFailed)
+	}
+}
+
+// isResumable reports whether r, which has ended, must keep its queues for a redrive or a skip.
+func (t *Table) isResumable(r *run, c *snapshot) bool {
+	if !c.isTracked {
+		return c.total().Dead > 0
+	}
+	return r.State == protocol.ExecutionFailed && (c.hasRedrivable() || !r.Abandoned && t.skipWindow(r) > 0)
+}
+
+// skipWindow returns the time for which r, which has failed, still waits for a skip even without dead letters.
+func (t *Table) skipWindow(r *run) time.Duration {
+	return r.retention() - time.Duration(t.nowMs()-r.Ended)*time.Millisecond
+}
+
+// hasRedrivable reports whether the execution may have a dead letter that is not skipped.
+func (c *snapshot) hasRedrivable() bool {
+	for _, r := range c.routes {
+		if r.Dead > r.Skipped || min(r.Dead, r.deadItems) > 0 {
+			return true
+		}
+	}
+	return false
+}
+
+// needsSkip reports whether a failed item certainly has no dead letter.
+func (c *snapshot) needsSkip() bool {
+	isIdle := c.isIdle()
+	for _, r := range c.routes {
+		if r.Failed > r.deadItems || isIdle && r.deadItems > r.Dead {
+			return true
+		}
+	}
+	return false
+}
+
+// summarizeItems copies the failed and skipped items of c to r.
+func (r *run) summarizeItems(c *snapshot) {
+	if len(c.failures) == 0 {
+		return
+	}
+	total, size := c.total(), 0
+	r.ItemCounts = map[string][2]int64{"": {total.Failed, total.Skipped}}
+	for _, f := range c.failures {
+		encoded, _ := json.Marshal(f) //nolint:errchkjson // it has only strings and booleans
+		if size += len(encoded); size <= maxFailureBytes {
+			r.Failures = append(r.Failures, f)
+		}
+	}
+	size = 0
+	for _, name := range c.usedRoutes() {
+		if n := c.routes[name]; n.Failed+n.Skipped > 0 && size < maxFailureBytes/2 {
+			r.ItemCounts[name], size = [2]int64{n.Failed, n.Skipped}, size+len(name)
+		}
+	}
+}
+
+// explainFailure sets the Reason and Cause of a failed execution's status.
+func (r *run) explainFailure(s *protocol.ExecutionStatus) {
+	if s.State == protocol.ExecutionFailed {
+		s.Reason, s.Cause = cmp.Or(r.Reason, protocol.EndFailedItems), cmp.Or(r.Cause, causeOf(s))
+	}
+}
+
+func causeOf(s *protocol.ExecutionStatus) string {
+	if len(s.Failures) == 0 || s.Failures[0].Skipped {
+		if i := slices.IndexFunc(s.Routes, func(r protocol.RouteStatus) bool { return r.Dead > r.Skipped }); i >= 0 {
+			return "stage " + s.Routes[i].Route + " has dead letters"
+		}
+		return "messages were discarded or lost"
+	}
+	first := s.Failures[0]
+	cause := "an item of stage " + first.Route
+	if first.Final {
+		cause = "the final stage " + first.Route
+	}
+	switch first.Kind {
+	case protocol.FailureDead:
+		cause += " failed: " + first.Error
+	case protocol.FailureExpired:
+		cause += " expired before its first attempt"
+	default:
+		cause += " was " + string(first.Kind)
+	}
+	if s.Failed > 1 {
+		cause += fmt.Sprintf(" (%d items have failed)", s.Failed)
+	}
+	return cause
+}

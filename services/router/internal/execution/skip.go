@@ -1,0 +1,123 @@
+package execution
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/google/uuid"
+
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/internal/wire/format"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/services/router/internal/item"
+)
+
+func (a *API) skip(ctx context.Context, id string, q clientwire.ExecutionSkipRequest) (none protocol.ExecutionStatus, _ error) {
+	if q.All == (len(q.MessageIDs) > 0) || len(q.MessageIDs) > item.MaxBatch {
+		return none, protocol.Errorf(protocol.CodeInvalidArgs, "nothing or too much selected to skip: set either all, or 1 to %d message_ids", item.MaxBatch)
+	}
+	if err := cmp.Or(shardhost.CheckActor(q.Actor), a.Gate.Require(format.Joins)); err != nil { // an older owner would ignore the skip
+		return none, err
+	}
+	request := wire.ExecutionRequest{Execution: id, SkipAll: q.All}
+	for _, text := range q.MessageIDs {
+		parsed, err := uuid.Parse(text)
+		if err != nil {
+			return none, protocol.Errorf(protocol.CodeInvalidArgs, "invalid message id %.64q, and nothing was skipped: use an id from `waybill execution show`", text)
+		}
+		request.Skip = append(request.Skip, parsed)
+	}
+	return a.send(ctx, request)
+}
+
+// skipper applies one request to skip items, a batch per commit. It continues even if the client has left.
+type skipper struct {
+	table     *Table
+	run       *run
+	request   *wire.ExecutionRequest
+	selection item.Selection
+	done      func()
+}
+
+// skip returns once the skips that q requests, if any, are committed.
+func (t *Table) skip(ctx context.Context, q *wire.ExecutionRequest) error {
+	if !q.SkipAll && len(q.Skip) == 0 {
+		return nil
+	}
+	var refusal error
+	err := t.Shard.Call(ctx, func(done func()) {
+		start := func() {
+			s := &skipper{table: t, run: t.lookup(q.Execution), request: q, done: done}
+			var first []*ledger.Entry
+			first, refusal = s.selectFirst()
+			s.run.skips++
+			s.step(first)
+		}
+		if r := t.lookup(q.Execution); t.Items.Status(r.id).IsIncomplete { // a status can count an item before its commit
+			t.flush(r)
+			r.afterCommit(start)
+		} else {
+			start()
+		}
+	})
+	if err != nil {
+		return err
+	}
+	return refusal
+}
+
+// selectFirst validates the request and returns its first batch.
+func (s *skipper) selectFirst() ([]*ledger.Entry, error) {
+	t, r := s.table, s.run
+	switch {
+	case r.State == "": // the status reports it
+		return nil, nil
+	case r.State == protocol.ExecutionSucceeded && r.mayHaveSkipped(s.request.Skip):
+		return nil, nil
+	case r.Summary != nil || r.State == protocol.ExecutionCancelled:
+		return nil, protocol.Errorf(protocol.CodeConflict, "execution %s has ended for good (%s), and nothing was skipped: rerun it, or use a new execution", r.id, r.State)
+	}
+	if err := t.requireExact(r, "skips"); err != nil {
+		return nil, err
+	}
+	if s.request.SkipAll {
+		return t.Items.Next(r.id, &s.selection), nil
+	}
+	return t.Items.Select(r.id, s.request.Skip)
+}
+
+// step skips a batch, and continues after its commit.
+func (s *skipper) step(batch []*ledger.Entry) {
+	t, r := s.table, s.run
+	if len(batch) == 0 {
+		r.skips--
+		t.touch(r)
+		t.awaitCommit(r, s.done)
+		return
+	}
+	t.Pin(r.id)
+	if r.State == protocol.ExecutionFailed {
+		t.resume(r)
+	}
+	t.Items.Skip(batch)
+	t.flush(r)
+	r.afterCommit(func() {
+		var next []*ledger.Entry
+		if s.request.SkipAll && t.isTracked(r) {
+			next = t.Items.Next(r.id, &s.selection)
+		}
+		s.step(next)
+	})
+}
+
+// mayHaveSkipped reports whether r's summary is consistent with an earlier skip of the given items.
+func (r *run) mayHaveSkipped(ids []protocol.MessageID) bool {
+	isUnlisted := func(id protocol.MessageID) bool {
+		return !slices.ContainsFunc(r.Failures, func(f protocol.FailedItem) bool { return f.MessageID == id.String() })
+	}
+	return r.ItemCounts[""][1] > int64(len(r.Failures)) || !slices.ContainsFunc(ids, isUnlisted)
+}

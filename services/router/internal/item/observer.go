@@ -1,0 +1,138 @@
+package item
+
+import (
+	"cmp"
+
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+// NoteCause records that e is about to be discarded because of ledger.Replaced or ledger.ExpiredUnstarted. Any other
+// discarded message counts as cancelled.
+func (t *Table) NoteCause(e *ledger.Entry, cause ledger.Counter) { t.noted, t.notedCause = e, cause }
+
+// Leaving implements ledger.Observer. Failure is the default, so a new way to remove a message cannot cause a success.
+func (t *Table) Leaving(e *ledger.Entry, d ledger.Departure) {
+	if e == t.noted && d.Outcome == ledger.Discarded {
+		d.Outcome = t.notedCause
+	}
+	switch {
+	case isItem(e.RecordKind()):
+		t.forget(e)
+	case e.IsRecord(), d.Outcome == ledger.Acknowledged, d.Outcome == ledger.Filtered, d.Outcome == ledger.Replaced:
+	default:
+		if run := t.Shard.RunOf(e.Queue.Name); run.IsTracked && !t.HasSkipped(e) {
+			t.recordDeparture(e, d, run)
+		}
+	}
+}
+
+func (t *Table) recordDeparture(e *ledger.Entry, d ledger.Departure, run Run) {
+	rec := t.failureOf(e, run)
+	switch {
+	case d.Outcome == ledger.ExpiredUnstarted:
+		rec.flags |= flagExpired
+	case d.Meta == nil:
+	case shardmap.ServiceOf(d.Dest) == "dlq":
+		summary, _ := message.SplitError(d.Meta.Error)
+		rec.flags, rec.errorText = rec.flags|flagDead, message.Truncate(cmp.Or(summary, string(d.Meta.Reason)), maxErrorBytes)
+	default:
+		rec.kind = ledger.RecordAbsence
+	}
+	if d.Meta != nil {
+		d.Meta.SetRun(run.Started)
+	}
+	if rec.kind == ledger.RecordFailure && t.isTolerated(rec, run) {
+		rec.kind, rec.flags = ledger.RecordSkip, rec.flags|flagTolerated
+	}
+	t.store(rec)
+}
+
+// IsTolerated reports whether the failure budget would cover a failure of the message e.
+func (t *Table) IsTolerated(e *ledger.Entry) bool {
+	run := t.Shard.RunOf(e.Queue.Name)
+	return run.IsTracked && t.isTolerated(t.failureOf(e, run), run)
+}
+
+func (t *Table) isTolerated(rec record, run Run) bool {
+	remaining := run.MaxFailed
+	if g := t.groups[scope.ExecutionOf(rec.queue)]; g != nil {
+		remaining -= g.tolerated
+	}
+	return remaining > 0 && !rec.has(flagFinal) && rec.membership.Consumes == 0
+}
+
+// RestoreMembership prepares a message that returns from the retry or dlq service. An imported message has lost its
+// joins, and a skipped one no longer has any.
+func (t *Table) RestoreMembership(m *message.Message, meta *message.Meta) {
+	if t.IsSkipped(meta.Queue, m.ID, meta.Run()) {
+		m.Membership = message.Membership{}
+	} else if e := t.find(meta.Queue, m.ID); e != nil {
+		m.Membership = t.Ledger.Membership(e)
+	}
+}
+
+// Entering implements ledger.Observer.
+func (t *Table) Entering(m *message.Message, meta *message.Meta) {
+	if len(meta.Extra) > 0 {
+		t.endAbsence(meta.Queue, m.ID, meta.Run())
+	}
+}
+
+// Restore must be called for each message that is in its queue when the shard opens, because resharding completes a
+// handover without calling Entering.
+func (t *Table) Restore(e *ledger.Entry) {
+	if t.find(e.Queue.Name, e.ID) != nil {
+		meta := t.Ledger.Meta(e)
+		t.endAbsence(e.Queue.Name, e.ID, meta.Run())
+	}
+}
+
+func (t *Table) endAbsence(queueName string, id protocol.MessageID, started int64) {
+	if e := t.find(queueName, id); e != nil && started != 0 && !t.IsSkipped(queueName, id, started) {
+		t.Ledger.DeleteRecord(e)
+	}
+}
+
+// CheckReturn returns UNAVAILABLE if a message cannot return yet, because its record is being replaced.
+func (t *Table) CheckReturn(queueName string, id protocol.MessageID) error {
+	if r := t.routeOf(queueName); r != nil {
+		if e, found := r.records[id]; found && e == nil {
+			return protocol.Errorf(protocol.CodeUnavailable, "the state of item %s is being committed", id)
+		}
+	}
+	return nil
+}
+
+// IsSkipped reports whether a message must never run again. started is its message.Meta.Run.
+func (t *Table) IsSkipped(queueName string, id protocol.MessageID, started int64) bool {
+	return started != 0 && (t.HasSkipRecord(queueName, id) || t.Shard.RunOf(queueName).HasOutlived(started))
+}
+
+// HasSkipped is like IsSkipped for a message in the ledger.
+func (t *Table) HasSkipped(e *ledger.Entry) bool {
+	meta := t.Ledger.Meta(e)
+	return t.IsSkipped(e.Queue.Name, e.ID, meta.Run())
+}
+
+// HasSkipRecord reports whether the skip of an item is committed.
+func (t *Table) HasSkipRecord(queueName string, id protocol.MessageID) bool {
+	e := t.find(queueName, id)
+	return e != nil && e.RecordKind() == ledger.RecordSkip
+}
+
+// Import stages a failure for a dead letter that is about to be imported, unless its item has already failed. It returns
+// false if the item is pending, so that the dead letter would duplicate it.
+func (t *Table) Import(queueName string, id protocol.MessageID) bool {
+	if t.CheckReturn(queueName, id) != nil || len(t.Ledger.Find(queueName, id)) > 0 {
+		return false
+	}
+	if e := t.find(queueName, id); e != nil {
+		return e.RecordKind() != ledger.RecordAbsence
+	}
+	t.store(record{flags: flagDead, kind: ledger.RecordFailure, queue: queueName, id: id, items: 1, errorText: "imported"})
+	return true
+}

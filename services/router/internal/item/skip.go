@@ -1,0 +1,111 @@
+package item
+
+import (
+	"github.com/google/uuid"
+
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+// MaxBatch is the number of records that one step changes. The shard does other work between steps.
+const MaxBatch = 1000
+
+// Select returns the records of the failed items with the given ids, omitting those that are skipped. It returns
+// CONFLICT if an item is the final stage or has not failed.
+func (t *Table) Select(execution string, ids []protocol.MessageID) (selected []*ledger.Entry, err error) {
+	var routes map[string]*route
+	if g := t.groups[execution]; g != nil {
+		routes = g.routes
+	}
+	for _, id := range ids {
+		hasFailed := false
+		for _, r := range routes {
+			_, isSkipping := r.skipping[id]
+			switch e := r.records[id]; {
+			case e == nil, e.RecordKind() == ledger.RecordAbsence:
+				hasFailed = hasFailed || isSkipping
+			case e.RecordKind() == ledger.RecordSkip:
+				hasFailed = true
+			case flags(e.Generation).has(flagFinal):
+				return nil, protocol.Errorf(protocol.CodeConflict, "message %s is the final stage of execution %s, and nothing was skipped: redrive it, or rerun the execution", id, execution)
+			default:
+				hasFailed, selected = true, append(selected, e)
+			}
+		}
+		if !hasFailed {
+			return nil, protocol.Errorf(protocol.CodeConflict, "message %s is not a known failed item of execution %s, and nothing was skipped: check `waybill execution show`, or skip all failed items", id, execution)
+		}
+	}
+	return selected, nil
+}
+
+// Selection selects, in batches, all items of an execution that had failed at its first use, except the final stage.
+type Selection struct{ newest ledger.Key }
+
+// Next returns the records of the next batch, or nil at the end. The previous batch must have been skipped.
+func (t *Table) Next(execution string, s *Selection) (selected []*ledger.Entry) {
+	all := t.Ledger.RecordsOf(execution, ledger.RecordFailure)
+	if s.newest == 0 {
+		for _, e := range all {
+			s.newest = max(s.newest, e.Key)
+		}
+	}
+	for _, e := range all {
+		// A merge gives old items a new key.
+		if f := flags(e.Generation); !e.IsLeaving() && !f.has(flagFinal) && (e.Key <= s.newest || f.has(flagAnonymous)) {
+			if selected = append(selected, e); len(selected) == MaxBatch {
+				break
+			}
+		}
+	}
+	return selected
+}
+
+// Skip stages an operator's skip of the items that Select or Next has just returned.
+func (t *Table) Skip(selected []*ledger.Entry) {
+	for _, e := range selected {
+		if !e.IsLeaving() { // a request can repeat an id
+			rec := t.recordOf(e)
+			rec.kind, rec.errorText = ledger.RecordSkip, t.groups[scope.ExecutionOf(rec.queue)].errors[e.Key]
+			t.replace(e, rec)
+		}
+	}
+}
+
+// TakeNewSkips reports whether a skip was committed or restored since its last call.
+func (t *Table) TakeNewSkips() (found bool) {
+	found, t.hasNewSkips = t.hasNewSkips, false
+	return found
+}
+
+// MarkLost stages that a batch of an execution's absent items has failed, because no service has them.
+func (t *Table) MarkLost(execution string) {
+	all := t.Ledger.RecordsOf(execution, ledger.RecordAbsence)
+	for _, e := range all[:min(len(all), MaxBatch)] {
+		if !e.IsLeaving() {
+			rec := t.recordOf(e)
+			rec.kind, rec.flags = ledger.RecordFailure, rec.flags|flagLost
+			t.replace(e, rec)
+		}
+	}
+}
+
+// Audit compares a queue's counters with its records and the number of its messages that are not in a handover. It
+// stages a failure for the items that storage damage has removed without a trace, and reports whether there are any.
+// Their joins are unknown, so all joins of the execution wait for their skip.
+func (t *Table) Audit(queueName string, n *[ledger.NumCounters]uint64, messages int64) (hasLoss bool) {
+	c := t.Counts(queueName)
+	finished := int64(n[ledger.Acknowledged] + n[ledger.Filtered] + n[ledger.Replaced])
+	missing := int64(n[ledger.Published]) - finished - messages - c.Absent - c.Failed - c.Skipped
+	if missing <= 0 {
+		return false
+	}
+	t.Log.Error("items of an execution are missing from storage", "queue", queueName, "messages", missing)
+	t.store(record{
+		flags: flagLost | flagAnonymous, kind: ledger.RecordFailure, queue: queueName, id: uuid.New(), items: missing,
+		membership: message.Membership{Join: message.OutermostJoin},
+	})
+	return true
+}

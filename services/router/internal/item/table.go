@@ -1,0 +1,217 @@
+// Package item accounts for the messages of an execution that leave a router shard without an acknowledgment
+// (docs/decisions/0067-failed-items.md).
+//
+// Such a message is replaced by a ledger record in the same commit. The record keeps the message's joins waiting, and
+// its execution from succeeding, until the message returns or is skipped.
+package item
+
+import (
+	"log/slog"
+
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+// Table indexes the absent, failed and skipped items of one shard. It must be used on the shard's goroutine.
+type Table struct {
+	Log    *slog.Logger
+	Ledger *ledger.Ledger
+	Reader *shardhost.Reader
+	Shard  Shard
+
+	groups      map[string]*group // by execution
+	crowded     []*route          // see Tick
+	hasNewSkips bool
+
+	// The arguments of the last call of NoteCause.
+	noted      *ledger.Entry
+	notedCause ledger.Counter
+}
+
+// Shard is the part of a router shard that a Table uses.
+type Shard interface {
+	// RunOf describes the execution of a queue. It returns the zero value if there is none.
+	RunOf(queueName string) Run
+	// Touch schedules a check of a queue's execution.
+	Touch(queueName string)
+	// SuspendJoins stops or resumes the release of all joins of an execution.
+	SuspendJoins(execution string, isSuspended bool)
+}
+
+// Run describes an execution.
+type Run struct {
+	Started    int64 // see message.Meta.SetRun
+	MaxFailed  int64
+	Completion protocol.MessageID // of a close; it counts as the final stage
+	IsTracked  bool               // its items need records
+	HasSummary bool
+}
+
+// HasOutlived reports whether a message with the given message.Meta.Run has outlived its run. A run gets its summary
+// only when all of its remaining dead letters are skipped, so such a message needs no record to count as skipped.
+func (r Run) HasOutlived(started int64) bool { return r.Started != started || r.HasSummary }
+
+// group holds the items of one execution. Like route, it includes uncommitted changes.
+type group struct {
+	routes      map[string]*route // by queue name
+	tolerated   int64             // the part of the failure budget that is used
+	unplaced    int64             // failed items whose joins are unknown
+	uncommitted int               // records
+	errors      map[ledger.Key]string
+	loading     int // reads for errors
+}
+
+// route holds the items of one queue.
+type route struct {
+	Counts
+	// records has a nil value for an uncommitted record.
+	records map[protocol.MessageID]*ledger.Entry
+	// skipping holds the items whose uncommitted record is a skip.
+	skipping  map[protocol.MessageID]struct{}
+	mergeable []*ledger.Entry
+}
+
+// Counts counts the items of a queue.
+type Counts struct {
+	Absent  int64 // in the retry service
+	Failed  int64
+	Dead    int64 // the part of Failed that was dead-lettered
+	Skipped int64
+}
+
+// Open indexes the ledger's records. It must be called before any message is added or removed.
+func (t *Table) Open() {
+	t.groups = make(map[string]*group)
+	for e := range t.Ledger.Records() {
+		if isItem(e.RecordKind()) {
+			t.count(t.recordOf(e), 1)
+			t.index(e)
+		}
+	}
+	t.Ledger.Observe(t)
+}
+
+// Counts returns the counts of a queue.
+func (t *Table) Counts(queueName string) Counts {
+	if r := t.routeOf(queueName); r != nil {
+		return r.Counts
+	}
+	return Counts{}
+}
+
+// routeOf returns the state of a queue, or nil if it has no records.
+func (t *Table) routeOf(queueName string) *route {
+	if g := t.groups[scope.ExecutionOf(queueName)]; g != nil {
+		return g.routes[queueName]
+	}
+	return nil
+}
+
+// find returns the committed record of an item, or nil.
+func (t *Table) find(queueName string, id protocol.MessageID) *ledger.Entry {
+	if r := t.routeOf(queueName); r != nil {
+		return r.records[id]
+	}
+	return nil
+}
+
+// count adds (sign 1) or subtracts (sign -1) a record, and returns the state of its execution and its queue.
+func (t *Table) count(rec record, sign int64) (*group, *route) {
+	id, n := scope.ExecutionOf(rec.queue), sign*rec.items
+	g := t.groups[id]
+	if g == nil {
+		g = &group{routes: make(map[string]*route), errors: make(map[ledger.Key]string)}
+		t.groups[id] = g
+	}
+	r := g.routes[rec.queue]
+	if r == nil {
+		r = &route{records: make(map[protocol.MessageID]*ledger.Entry), skipping: make(map[protocol.MessageID]struct{})}
+		g.routes[rec.queue] = r
+	}
+	switch rec.kind {
+	case ledger.RecordAbsence:
+		r.Absent += n
+	case ledger.RecordSkip:
+		r.Skipped += n
+		if rec.has(flagTolerated) {
+			g.tolerated += n
+		}
+	default:
+		r.Failed += n
+		if rec.has(flagDead) {
+			r.Dead += n
+		}
+		if rec.has(flagLost | flagAnonymous) {
+			g.unplaced += n
+			t.Shard.SuspendJoins(id, g.unplaced > 0)
+		}
+	}
+	return g, r
+}
+
+// store stages a record.
+func (t *Table) store(rec record) {
+	stored := ledger.Record{Kind: rec.kind, Queue: rec.queue, Owner: rec.owner, Value: rec.items, Generation: uint32(rec.flags)}
+	if err := t.Ledger.StoreRecord(stored, &message.Message{ID: rec.id, Membership: rec.membership, Body: []byte(rec.errorText)}); err != nil {
+		t.Log.Error("failed to persist the state of an execution's item", "queue", rec.queue, "error", err)
+		return
+	}
+	g, r := t.count(rec, 1)
+	g.uncommitted++
+	r.records[rec.id] = nil
+	if rec.kind == ledger.RecordSkip {
+		r.skipping[rec.id] = struct{}{}
+	}
+}
+
+// replace stages rec in place of the record e, in one commit.
+func (t *Table) replace(e *ledger.Entry, rec record) {
+	t.Ledger.Atomically(maxRecordSize, func() {
+		t.store(rec)
+		t.Ledger.DeleteRecord(e)
+	})
+}
+
+// Committed must be called for each commit that concerns a record.
+func (t *Table) Committed(c *ledger.Commit) {
+	e := c.Entries[0]
+	if c.Kind != ledger.KindAccept || !isItem(e.RecordKind()) {
+		return
+	}
+	id := scope.ExecutionOf(e.Queue.Name)
+	g := t.groups[id]
+	g.uncommitted--
+	if e.Size > 0 && len(t.Ledger.RecordsOf(id, e.RecordKind())) <= protocol.MaxStatusItems {
+		g.errors[e.Key] = string(c.Message.Body)
+	}
+	t.index(e)
+}
+
+// index adds a committed record that is already counted.
+func (t *Table) index(e *ledger.Entry) {
+	r := t.routeOf(e.Queue.Name)
+	r.records[e.ID] = e
+	delete(r.skipping, e.ID)
+	t.hasNewSkips = t.hasNewSkips || e.RecordKind() == ledger.RecordSkip
+	if rec := t.recordOf(e); !rec.has(flagDead) {
+		t.offerForMerge(r, e)
+	}
+}
+
+// forget removes a record whose deletion is being staged.
+func (t *Table) forget(e *ledger.Entry) {
+	g, r := t.count(t.recordOf(e), -1)
+	delete(g.errors, e.Key)
+	if r.records[e.ID] == e {
+		delete(r.records, e.ID)
+	}
+	if r.Counts == (Counts{}) {
+		delete(g.routes, e.Queue.Name)
+	}
+	if len(g.routes) == 0 {
+		delete(t.groups, scope.ExecutionOf(e.Queue.Name))
+	}
+}

@@ -1,0 +1,100 @@
+package shard
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/execution"
+	"github.com/waybill-mq/waybill/services/router/internal/item"
+	"github.com/waybill-mq/waybill/services/router/internal/join"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
+)
+
+func (sh *shard) wireItems() {
+	sh.items = item.Table{Log: sh.env.Log, Ledger: sh.ledger, Reader: &sh.reader, Shard: itemShard{&sh.executions, &sh.joins}}
+}
+
+// itemShard implements item.Shard.
+type itemShard struct {
+	*execution.Table
+	joins *join.Table
+}
+
+func (sh itemShard) SuspendJoins(id string, isSuspended bool) { sh.joins.Suspend(id, isSuspended) }
+
+// discardReplaced discards an entry for which a newer one with the same unique key is stored.
+func (sh *shard) discardReplaced(e *broker.Entry) bool {
+	if sh.expirer.HasExpired(e) {
+		sh.items.NoteCause(e, ledger.ExpiredUnstarted)
+	} else {
+		sh.items.NoteCause(e, ledger.Replaced)
+	}
+	defer sh.items.NoteCause(nil, 0)
+	return sh.tracker.Discard(e)
+}
+
+// removeIfEnded reports whether e has returned from another service although it is skipped or cancelled. If so, it
+// dead-letters or discards e, which is not in its queue yet. m may be nil.
+func (sh *shard) removeIfEnded(q *queue.Queue, e *broker.Entry, m *broker.Message) bool {
+	if stores.IsRemote(e) || e.Queue.Counters.Get(ledger.HandoversReceived) == 0 {
+		return false
+	}
+	meta := sh.ledger.Meta(e)
+	actor, isCancelled := meta.Cancelled()
+	switch {
+	case sh.items.HasSkipped(e) && !sh.executions.IsPurged(q.Name):
+		sh.mover.RefuseSkipped(e, m)
+	case isCancelled:
+		sh.backlog.Settle(e, q, ledger.Discarded)
+		if actor != "" {
+			sh.ledger.SetCanceledBy(e, actor)
+		}
+		sh.ledger.Flush()
+	default:
+		return false
+	}
+	return true
+}
+
+// SkippedItems returns those of a queue's items that cannot be redriven.
+func (o *Handle) SkippedItems(ctx context.Context, queueName string, items []shardhost.ItemRef) ([]protocol.MessageID, error) {
+	return queryShard(ctx, o, func(sh *shard) (skipped []protocol.MessageID) {
+		run := sh.executions.RunOf(queueName)
+		for _, ref := range items {
+			if run.HasOutlived(ref.Run) || sh.items.HasSkipRecord(queueName, ref.ID) {
+				skipped = append(skipped, ref.ID)
+			}
+		}
+		return skipped
+	})
+}
+
+// ImportItems is like AdmitImport, and also stores that the messages are failed items if their execution tracks those.
+// It returns the value for message.Meta.SetRun, and the messages that are pending and must not be imported.
+func (o *Handle) ImportItems(ctx context.Context, queueName string, ids []protocol.MessageID, size int64) (int64, []protocol.MessageID, error) {
+	var started int64
+	var pending []protocol.MessageID
+	err := o.commit(ctx, func() error {
+		sh := o.shard
+		if err := cmp.Or(sh.executions.CheckOpen(queueName, ""), sh.admission.CheckImport(queueName, int64(len(ids)), size)); err != nil {
+			return err
+		}
+		sh.executions.ExpectImport(queueName, 0) // opens the execution
+		if run := sh.executions.RunOf(queueName); run.IsTracked {
+			started = run.Started
+			pending = slices.DeleteFunc(slices.Clone(ids), func(id protocol.MessageID) bool { return sh.items.Import(queueName, id) })
+		}
+		sh.executions.ExpectImport(queueName, int64(len(ids)-len(pending)))
+		return nil
+	})
+	if err != nil {
+		return 0, nil, err
+	}
+	return started, pending, nil
+}
