@@ -1,7 +1,9 @@
 package client
 
 import (
+	"cmp"
 	"context"
+	"maps"
 	"strconv"
 	"time"
 
@@ -48,7 +50,8 @@ type Message struct {
 	To   Destination
 	Data []byte
 	// Headers are delivered unchanged. Names that start with Nats- or Waybill-, and names that a
-	// broker would interpret, are rejected with RESERVED_HEADER.
+	// broker would interpret, are rejected with RESERVED_HEADER. Waybill-Once-Key is accepted, for a once key that
+	// is already encoded, as in an outbox row.
 	Headers map[string]string
 	// DedupID makes publishing idempotent. A second publish with the same id to the same queue or
 	// topic within two minutes is not stored and returns the receipt of the first.
@@ -138,6 +141,17 @@ func Priority(n uint8) PublishOption {
 	return func(m *Message) { m.Priority = n }
 }
 
+// checkHeaders validates Message.Headers.
+func checkHeaders(h nats.Header) error {
+	key := h[clientwire.HeaderOnceKey]
+	if key == nil {
+		return protocol.CheckHeaders(h)
+	}
+	others := maps.Clone(h)
+	delete(others, clientwire.HeaderOnceKey)
+	return cmp.Or(protocol.CheckHeaders(others), protocol.CheckHeaderValue(clientwire.HeaderOnceKey, key[0]))
+}
+
 // encode validates m and converts it to a NATS message. It adds the trace context of ctx unless m
 // already has one.
 func (m *Message) encode(ctx context.Context) (*nats.Msg, error) {
@@ -153,7 +167,7 @@ func (m *Message) encode(ctx context.Context) (*nats.Msg, error) {
 		for name, value := range m.Headers {
 			msg.Header[name] = []string{value}
 		}
-		if err := protocol.CheckHeaders(msg.Header); err != nil {
+		if err := checkHeaders(msg.Header); err != nil {
 			return nil, err
 		}
 	}

@@ -47,6 +47,8 @@ func TestPublish_AppliesOptions(t *testing.T) {
 		d.mustFail(protocol.CodeInvalidArgs, "publish", with(later, object{"delay_ms": 1, "deliver_at_ms": 1}))
 		d.mustFail(protocol.CodeInvalidArgs, "publish", with(later, object{"receipt": "not a job"}))
 		d.mustFail(protocol.CodePayloadTooLarge, "publish", with(later, object{"data": strings.Repeat("x", 2*protocol.DefaultMaxPayload)}))
+		d.mustFail(protocol.CodeNotFound, "close", object{"execution": l.name + "-closed"})
+		d.must("publish", object{"to": queue(l.name+"-closed", "jobs"), "data": "x"})
 		d.must("close", object{"execution": l.name + "-closed"})
 		d.mustFail(protocol.CodeExecutionClosed, "publish", object{"to": queue(l.name+"-closed", "jobs"), "data": "x"})
 	})

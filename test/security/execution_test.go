@@ -111,6 +111,7 @@ func (m *tenants) attackWithAllExecutions(t *testing.T) {
 func (m *tenants) attackWithCompletions(t *testing.T) {
 	alice := connect(t, m.Mesh, m.alice)
 	alice.wantCode(t, clientwire.SubjectDefine, nil, `{"queue": "a", "config": {}}`, "")
+	alice.wantCode(t, clientwire.PublishQueueSubject("a-completed", "r"), nil, "x", "")
 	for fields, want := range map[string]protocol.Code{
 		`"queue": "a", "namespace": "a", "function": "f"`:                                        "",
 		`"queue": "b", "namespace": "a", "function": "f"`:                                        protocol.CodeForbidden,
@@ -121,6 +122,24 @@ func (m *tenants) attackWithCompletions(t *testing.T) {
 		`"route": "/queue/b-1/r"`:                                                                protocol.CodeInvalidName,
 	} {
 		alice.wantCode(t, clientwire.SubjectExecutionClose+"a-completed", nil, `{"completion": {"data": "e30=", `+fields+`}}`, want)
+	}
+}
+
+// A rerun reveals the original's input, so it needs access to both executions.
+func (m *tenants) attackWithStarts(t *testing.T) {
+	const start, input = clientwire.SubjectExecutionStart, `{"input": [{"route": "secret", "data": "e30="}]}`
+	alice, bob := connect(t, m.Mesh, m.alice), connect(t, m.Mesh, m.bob)
+	bob.wantCode(t, start+"b-started", nil, input, "")
+	alice.wantCode(t, start+"a-started", nil, input, "")
+	alice.wantCode(t, start+"b-started", nil, input, protocol.CodeForbidden)
+	alice.wantCode(t, start+"b-rerun", nil, `{"rerun_of": "a-started"}`, protocol.CodeForbidden)
+	alice.wantCode(t, start+"a-rerun", nil, `{"rerun_of": "b-started"}`, protocol.CodeForbidden)
+	alice.wantCode(t, start+"a-rerun", nil, `{"final": {"route": "/queue/b-started/r"}}`, protocol.CodeInvalidName)
+	alice.wantCode(t, start+"a-rerun", nil, `{"rerun_of": "a-started"}`, "")
+	alice.wantCode(t, clientwire.SubjectExecutionStatus+"b-started", nil, `{"input": true}`, protocol.CodeForbidden)
+	own := request[protocol.ExecutionStatus](t, alice, clientwire.SubjectExecutionStatus+"a-rerun", clientwire.ExecutionStatusRequest{Input: true})
+	if len(own.Input) != 1 {
+		t.Errorf("got the input %+v, want one message", own.Input)
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // row is a row of the outbox table. A null column is empty.
@@ -32,6 +33,8 @@ func (r *row) message(destination string) (m client.Message, err error) {
 		switch {
 		case name == protocol.HeaderReceipt:
 			m.JobReceipt = value
+		case name == clientwire.HeaderOnceKey:
+			m.Headers[name] = value
 		case name == protocol.HeaderUniqueKey:
 			m.UniqueKey, err = value, cmp.Or(err, protocol.CheckUniqueKey(value))
 		case name == protocol.HeaderUniqueReplace && value == "true":

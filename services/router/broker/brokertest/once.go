@@ -44,6 +44,15 @@ func (s *suite) onceRing() {
 	equal(s, "published", s.awaitState(protocol.ExecutionSucceeded, 0).Published, pages+1)
 }
 
+// onceInNewQueue checks that the once_field of a route applies to the publish that creates its queue.
+func (s *suite) onceInNewQueue() {
+	spec := s.inAllExecutions()
+	spec.OnceField = "url"
+	s.worker(spec)
+	equal(s, "first is a duplicate", s.publish(spec.Route, []byte(`{"url": "a b"}`)).Duplicate, false)
+	equal(s, "second is a duplicate", s.publish(spec.Route, nil, clientwire.HeaderOnceKey, clientwire.OnceKey("a b")).Duplicate, true)
+}
+
 // onceOverRestart checks that a key outlasts its message and a restart, but does not affect that message's attempts.
 func (s *suite) onceOverRestart() {
 	key := []string{clientwire.HeaderOnceKey, "k"}

@@ -263,6 +263,7 @@ var parallelCases = []testCase{
 	{"Start_Deadline", withStart((*suite).startDeadline)},
 	{"Result_CancelledWithExecution", withStart((*suite).cancelledHandle)},
 	{"Once_Ring", withOnceKeys((*suite).onceRing)},
+	{"Once_CoversFirstMessageOfQueue", withOnceKeys((*suite).onceInNewQueue)},
 	{"Once_Refused", (*suite).onceRefused},
 	{"Result_Job", (*suite).resultOfJob},
 	{"Result_Details", (*suite).resultDetails},

@@ -31,6 +31,10 @@ func (t *Table) discard(r *run) {
 
 // cleanUp deletes all state of r except its summary. The queue of a worker that is still subscribed stays in memory.
 func (t *Table) cleanUp(r *run) {
+	if r.purging && t.Shard.CancelAbsent(r.id) { // while the queues still have the option result_ttl_ms
+		t.flush(r)
+		return
+	}
 	var configured []*queue.Queue
 	mustCommit := t.Ledger.DeleteRecords(r.id, workingRecords...)
 	for _, name := range slices.Clone(r.queues) {

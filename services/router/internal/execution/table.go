@@ -77,6 +77,9 @@ type Shard interface {
 	PublishCompletion(queueName string, m *message.Message) error
 	// Purge discards those of an execution's messages in the shard that can be discarded now.
 	Purge(execution, actor string)
+	// CancelAbsent stages the result "cancelled" for a batch of the messages that the retry service has discarded with
+	// their execution. It reports whether there were any.
+	CancelAbsent(execution string) bool
 	// DeleteQueue deletes the shard's state for a queue. It returns false if the queue is still in use.
 	DeleteQueue(name string) bool
 	// DeleteIfUnused deletes a queue that has neither messages, consumers nor options.
@@ -111,6 +114,7 @@ type run struct {
 	skips       int // requests in progress
 
 	hasUnsavedTimings bool
+	hasAllTimings     bool // the record can hold no timing of another route
 }
 
 // Open resumes the work of the shard's previous owner. It must be called after the messages are restored.

@@ -26,7 +26,8 @@ func (t *Table) AddAttempt(queueName string, duration time.Duration) {
 	route, now := scope.Template(queueName), t.nowMs()
 	timing := r.Timings[route]
 	if timing == nil {
-		if !t.hasJoinsLevel() || r.timingBytes() >= maxTimingBytes {
+		r.hasAllTimings = r.hasAllTimings || !t.hasJoinsLevel() || r.timingBytes() >= maxTimingBytes
+		if r.hasAllTimings {
 			return
 		}
 		if r.Timings == nil {

@@ -113,6 +113,18 @@ func (tb *Table) WithRouteOptions(name string, own *wire.StoredOptions) *wire.St
 	return o
 }
 
+// OnceField returns the option once_field of a queue, even if that does not exist yet or waits for ServeNewQueues.
+func (tb *Table) OnceField(name string) string {
+	switch q := tb.Lookup(name); {
+	case q == nil:
+		return tb.WithRouteOptions(name, new(wire.StoredOptions)).OnceField
+	case q.Policy.OnceField == "" && len(tb.Routes.created) > 0:
+		return tb.WithRouteOptions(name, q.OwnOptions()).OnceField
+	default:
+		return q.Policy.OnceField
+	}
+}
+
 // OwnOptions returns the options that the subscribers of this queue alone have set. The caller must not
 // modify them.
 func (q *Queue) OwnOptions() *wire.StoredOptions {

@@ -186,6 +186,16 @@ func (sh executionShard) Purge(id, actor string) {
 	}
 }
 
+func (sh executionShard) CancelAbsent(id string) bool {
+	const maxBatch = 4096
+	absent := sh.ledger.RecordsOf(id, ledger.RecordAbsence)
+	for _, e := range absent[:min(len(absent), maxBatch)] {
+		sh.results.Cancelled(e.Queue.Name, e.ID)
+		sh.ledger.DeleteRecord(e)
+	}
+	return len(absent) > 0
+}
+
 func (sh executionShard) SetEnded(q *queue.Queue, ended bool) {
 	if q.HasEnded() == ended {
 		return

@@ -2,7 +2,6 @@ package staging
 
 import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
-	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/broker"
@@ -15,12 +14,7 @@ func (st *Stager) ApplyOnceField(p *Publication) error {
 	if p.OnceKey != "" {
 		return nil
 	}
-	var field string
-	if q := st.Queues.Lookup(p.Route.Queue); q != nil {
-		field = q.Policy.OnceField
-	} else {
-		field = st.Queues.WithRouteOptions(p.Route.Queue, new(wire.StoredOptions)).OnceField
-	}
+	field := st.Queues.OnceField(p.Route.Queue)
 	if field == "" {
 		return nil
 	}
