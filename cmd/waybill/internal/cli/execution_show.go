@@ -56,7 +56,7 @@ func printExecutionFields(a *app, s *protocol.ExecutionStatus) {
 	if s.CompletionPending {
 		a.printField("completion", "not published yet")
 	}
-	if s.Abandoned {
+	if cannotSucceed(s) {
 		a.printField("cannot succeed", abandonedReason)
 	}
 	for _, warning := range s.Warnings {

@@ -18,6 +18,9 @@ import (
 
 const abandonedReason = "a dead letter was discarded or has expired, or a message was purged or lost"
 
+// cannotSucceed reports whether an execution has lost work that a skip cannot make up for.
+func cannotSucceed(s *protocol.ExecutionStatus) bool { return s.Abandoned && s.Failed == 0 }
+
 // describeExecution returns a sentence about the state of an execution.
 func describeExecution(s *protocol.ExecutionStatus) string {
 	switch {
@@ -29,7 +32,7 @@ func describeExecution(s *protocol.ExecutionStatus) string {
 		return s.Execution + " has succeeded with " + skippedCount(s.Skipped)
 	case s.State == protocol.ExecutionSucceeded:
 		return s.Execution + " has succeeded"
-	case s.State == protocol.ExecutionFailed && s.Abandoned:
+	case s.State == protocol.ExecutionFailed && cannotSucceed(s):
 		return s.Execution + " has failed: " + abandonedReason
 	case s.PartialReason != "":
 		return s.Execution + " is " + describeExecutionState(s) + "; its counts are unknown: " + s.PartialReason
@@ -37,7 +40,7 @@ func describeExecution(s *protocol.ExecutionStatus) string {
 		return s.Execution + " has failed at its quota"
 	case s.State == protocol.ExecutionFailed:
 		return s.Execution + " has failed with " + describeFailures(s)
-	case s.Finished && s.Abandoned:
+	case s.Finished && cannotSucceed(s):
 		return s.Execution + " is open and idle, and cannot succeed: " + abandonedReason
 	case s.Finished:
 		return s.Execution + " is open and idle with " + describeFailures(s)

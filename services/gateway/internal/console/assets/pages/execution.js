@@ -103,7 +103,7 @@ const executionNotices = (e) => [
     e.dead > 0 && !e.failures && h('a', { href: href('dead-letters', { execution: e.execution }) }, `Redrive its ${plural(e.dead, 'dead letter')} to resume it`)),
   e.state === 'cancelled' && e.cause && notice(e.reason === 'deadline' ? 'bad' : 'info', 'This execution was cancelled', e.cause),
   e.skipped > 0 && notice('warn', `This execution has skipped ${plural(e.skipped, 'item')}`, 'Its result does not include skipped items or the work that they would have emitted.'),
-  e.abandoned && e.state !== 'cancelled' && notice('bad', 'This execution can no longer succeed', 'A dead letter was discarded or has expired, messages were purged, or the loss of a message was accepted.'),
+  e.abandoned && !e.failed && e.state !== 'cancelled' && notice('bad', 'This execution can no longer succeed', 'A dead letter was discarded or has expired, messages were purged, or the loss of a message was accepted.'),
   e.warnings && notice('warn', 'This execution needs attention', e.warnings),
   e.state === 'open' && e.finished && notice('info', 'This execution is idle', 'It has no pending messages. It gets an outcome once it is closed.'),
   e.completion_pending && !e.joins && notice('info', 'The completion message is not published yet'),
