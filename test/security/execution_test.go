@@ -1,6 +1,7 @@
 package security_test
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -55,6 +56,7 @@ func (m *tenants) attackWithExecutionRequests(t *testing.T) {
 			}
 		}
 		alice.wantCode(t, clientwire.PublishQueueSubject(id, "r"), nil, "x", want)
+		alice.wantCode(t, clientwire.SubjectExecutionResults+id, nil, `{"join":"1"}`, cmp.Or(want, protocol.CodeNotFound))
 		for _, prefix := range []string{clientwire.SubjectExecutionStatus, clientwire.SubjectExecutionClose, clientwire.SubjectExecutionCancel} {
 			alice.wantCode(t, prefix+id, nats.Header{wire.HeaderUser: {"bob"}}, "{}", want)
 		}

@@ -114,6 +114,26 @@ func TestResharder_RoundTripKeepsState(t *testing.T) {
 	}
 }
 
+func TestResharder_KeepsRecordsInOrderWithTheirExecution(t *testing.T) {
+	t.Parallel()
+	const queue = "/queue/run/parse"
+	shardOf := func(n int) string { return shardmap.Name("router", shardmap.Index(queue, n)) }
+	before, want := offlineMesh{}, ""
+	for i := range uint8(30) {
+		m := &message.Message{ID: protocol.MessageID{i}, Membership: message.Membership{Join: uint64(i % 3), Consumes: uint64(i % 2), IsOutput: i%5 == 0}}
+		meta := message.Meta{Queue: queue, RecordKind: i / 6, Due: int64(i)} // the first six are messages
+		before.commit(t, shardOf(16), 1, appendAccept(nil, m, []message.Meta{meta}, nil, nil, 0))
+		want += fmt.Sprintln(m.ID, meta.RecordKind, meta.Due, m.Membership)
+	}
+	l, got := &Ledger{state: before.reshard(t, 4).replay(t, shardOf(4))}, ""
+	for _, e := range slices.AppendSeq(slices.Collect(l.Entries()), l.Records()) {
+		got += fmt.Sprintln(e.ID, e.RecordKind(), e.Due, l.Membership(e))
+	}
+	if got != want {
+		t.Errorf("got:\n%swant:\n%s", got, want)
+	}
+}
+
 func TestResharder_ResolvesHandovers(t *testing.T) {
 	t.Parallel()
 	const queue, jobs = "/queue/run/parse", "/jobs/done"

@@ -4,6 +4,8 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/nats-io/nats.go"
+
 	"github.com/waybill-mq/waybill/internal/storage/jslog"
 	"github.com/waybill-mq/waybill/internal/storage/jslog/jslogtest"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
@@ -42,15 +44,7 @@ func TestResults_SurviveCompactionAndAreNotMessages(t *testing.T) {
 		}
 		led.DeleteResult(slices.Collect(led.Results())[0])
 	})
-	l.publish(1, "other")
-	newest, err := jslog.New(nc, jslogtest.StreamName, "test-00", nil).Newest(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	l.Compact(newest.Seq + 1)
-	for watermark := uint64(0); watermark <= newest.Seq; l.publish(1, "other") {
-		l.do(func(led *ledger.Ledger) { watermark = led.Audit().LowWatermark })
-	}
+	compactWholeLog(t, nc, l)
 	l.stop()
 	openLedger(t, nc, "test-00", withGate).do(func(led *ledger.Ledger) {
 		all := slices.Collect(led.Results())
@@ -84,5 +78,49 @@ func TestFind_ReturnsEveryCopy(t *testing.T) {
 			led.Settle(all[next], ledger.Discarded, true)
 		})
 		l.until(t, "the settlement", func() bool { return l.commits(ledger.KindSettle) == settled+1 })
+	}
+}
+
+// compactWholeLog rewrites all live state of the ledger test-00.
+func compactWholeLog(t *testing.T, nc *nats.Conn, l *testLedger) {
+	l.publish(1, "other")
+	newest, err := jslog.New(nc, jslogtest.StreamName, "test-00", nil).Newest(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	l.Compact(newest.Seq + 1)
+	for watermark := uint64(0); watermark <= newest.Seq; l.publish(1, "other") {
+		l.do(func(led *ledger.Ledger) { watermark = led.Audit().LowWatermark })
+	}
+}
+
+func TestRecords_SurviveCompactionAndAreChargedUntilDeleted(t *testing.T) {
+	const n, owner = 5000, 42
+	nc := jslogtest.Connect(t, jslogtest.RunServer(t, t.TempDir()).ClientURL())
+	jslogtest.MakeStream(t, nc)
+	withGate := func(o *ledger.Options) { o.Gate = format.NewGate(format.Current()); o.Gate.Set(format.Newest) }
+	l := openLedger(t, nc, "test-00", withGate)
+	l.do(func(led *ledger.Ledger) {
+		for range n {
+			if err := led.StoreRecord(ledger.Record{Kind: ledger.RecordResult, Queue: "/queue/run/r", Owner: owner}, &message.Message{Body: []byte("7")}); err != nil {
+				t.Error(err)
+			}
+		}
+	})
+	compactWholeLog(t, nc, l)
+	l.stop()
+	l = openLedger(t, nc, "test-00", withGate)
+	for _, left := range []int64{n, n - 4096, 0} {
+		l.do(func(led *ledger.Ledger) {
+			want := ledger.RecordResult.EstimateUsage(1)
+			want.Memory, want.Storage = left*want.Memory, left*want.Storage
+			if user, run := led.PublisherUsage(owner), led.RecordUsage("run", ledger.RecordResult); user != want || run != want {
+				t.Errorf("got the usage %+v for the user and %+v for the execution, want %+v", user, run, want)
+			}
+			if got := led.DeleteRecords("run", ledger.RecordResult); got != (left > 0) || len(led.QueuesOf("run")) > 0 {
+				t.Errorf("with %d records: got %t and the queues %v, want %t and none", left, got, led.QueuesOf("run"), left > 0)
+			}
+		})
+		l.publish(1, "other")
 	}
 }

@@ -111,6 +111,9 @@ func (l *Ledger) recordAcceptedLoss(t *recovery) {
 	l.compaction.repairing = true
 }
 
+// HasAcceptedLoss reports whether Open has skipped corrupt records.
+func (l *Ledger) HasAcceptedLoss() bool { return l.stage.numberGap > 0 }
+
 func (r *Running[E]) run(opened chan struct{}) {
 	defer close(r.ended)
 	l := r.ledger

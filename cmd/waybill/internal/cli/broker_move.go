@@ -16,7 +16,7 @@ type brokerMoveCmd struct {
 }
 
 // keptReason explains wire.Task.Kept.
-const keptReason = "which preserves their order, due times or edits"
+const keptReason = "which preserves their order, due times, edits or joins"
 
 func (c *brokerMoveCmd) Run(a *app) error {
 	rate, err := taskRate(c.Rate)

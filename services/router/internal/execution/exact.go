@@ -94,10 +94,36 @@ func (t *Table) IsPinned(queueName string) bool {
 	return id != "" && t.lookup(id).Pinned
 }
 
-// IsDiscarding reports whether an execution is cancelled or has a summary, even if that is not committed yet.
+// IsDiscarding reports whether an execution is cancelled, abandoned or summarized, even if that is not committed yet.
 func (t *Table) IsDiscarding(id string) bool {
 	r := t.lookup(id)
-	return r.State == protocol.ExecutionCancelled || r.Summary != nil
+	return r.State == protocol.ExecutionCancelled || r.Abandoned || r.Summary != nil
+}
+
+// noteBroker stages that r is no longer exact if one of its queues is on a remote broker.
+func (t *Table) noteBroker(r *run, queueName string) {
+	if r != nil && r.Exact && !r.Pinned && t.Stores.IsOnRemote(queueName) {
+		r.Exact = false
+		t.put(r)
+	}
+}
+
+// abandonDamagedJoins abandons the executions with joins if the ledger has lost commits, which could have held any of
+// their results.
+func (t *Table) abandonDamagedJoins() {
+	if !t.Ledger.HasAcceptedLoss() {
+		return
+	}
+	ids := slices.Collect(t.Joins.Executions())
+	for id, r := range t.active {
+		if r.HasFinal {
+			ids = append(ids, id)
+		}
+	}
+	for _, id := range ids {
+		t.activate(t.lookup(id))
+		t.Abandon(scope.ScopedName(id, ""))
+	}
 }
 
 func (t *Table) hasWorkingRecords(r *run) bool {

@@ -30,7 +30,6 @@ func (t *Table) FailForQuota(id string, retained wire.Usage) bool {
 // ResumeAfterQuota reverses FailForQuota for a queue's execution, because a waiting acknowledgment has finished.
 func (t *Table) ResumeAfterQuota(queueName string) {
 	if r := t.of(queueName); r != nil && r.isOutOfQuota() {
-		r.Reason, r.Cause = "", ""
 		t.resume(r)
 	}
 }

@@ -141,10 +141,14 @@ func (t *Table) Open() {
 	}
 	t.restoreMarks(marks)
 	t.auditItems()
+	t.abandonDamagedJoins()
 	t.summaries.sort()
 }
 
 func (t *Table) restore(r *run, size int) {
+	if r.isOutOfQuota() { // its waiting acknowledgments were only in memory
+		t.resume(r)
+	}
 	t.watchDeadline(r)
 	if r.Summary != nil {
 		t.retain(r, size)
@@ -227,7 +231,8 @@ func (t *Table) QueuesOf(id string) []string {
 
 // Start records that a queue has a new message. That opens an execution, or resumes one that has failed.
 func (t *Table) Start(queueName string) {
-	switch r := t.of(queueName); {
+	r := t.of(queueName)
+	switch {
 	case r == nil:
 	case r.State == "":
 		t.open(r)
@@ -235,6 +240,7 @@ func (t *Table) Start(queueName string) {
 	case r.State == protocol.ExecutionFailed && r.Summary == nil:
 		t.resume(r)
 	}
+	t.noteBroker(r, queueName)
 }
 
 // Published is like Start for a client's message m. The first one determines the execution's user and trace.

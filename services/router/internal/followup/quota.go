@@ -87,7 +87,7 @@ func (em *Emitter) canProgress(execution string, patience time.Duration) bool {
 			return false
 		}
 		if l := em.lines[q]; l != nil && l.isOutOfQuota {
-			return em.Clock.Now < l.outOfQuotaSince+int64(patience) || q.InFlight() > len(l.batches)
+			return em.Clock.Now < l.outOfQuotaSince+int64(patience) || q.InFlight() > 0
 		}
 		messages, _ := q.StoredSize()
 		return messages > 0

@@ -2,6 +2,8 @@ package join
 
 import (
 	"cmp"
+	"iter"
+	"maps"
 	"slices"
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
@@ -15,6 +17,9 @@ func (t *Table) IsReleasing(execution string) bool {
 	g := t.groups[execution]
 	return g != nil && g.ready > 0
 }
+
+// Executions iterates over the executions that have joins.
+func (t *Table) Executions() iter.Seq[string] { return maps.Keys(t.groups) }
 
 // IsDeleting reports whether the execution has consumed results whose deletion has not been staged yet.
 func (t *Table) IsDeleting(execution string) bool {

@@ -41,7 +41,7 @@ type Table struct {
 type Shard interface {
 	// Call runs f on the shard's goroutine and waits until done is called.
 	Call(ctx context.Context, f func(done func())) error
-	// IsDiscarding reports whether an execution is cancelled, or has ended for good.
+	// IsDiscarding reports whether an execution has ended for good or cannot succeed.
 	IsDiscarding(execution string) bool
 	// Release stages the message of a join in the ledger.
 	Release(queueName string, m *message.Message) error
