@@ -126,6 +126,11 @@ func parseExported(l *protocol.DeadLetter, actor string, now time.Time) (storedM
 			"invalid queue %.300q: must be a full name, such as /jobs/mail, /queue/run-1/parse or orders::observer:billing", l.Queue)
 	}
 	headers := exactHeaders(l)
+	if headers[clientwire.HeaderResults] != nil { // on a redrive, the router restores these if the message still has its join
+		delete(headers, clientwire.HeaderResults)
+		delete(headers, clientwire.HeaderResultCount)
+		delete(headers, clientwire.HeaderSkipped)
+	}
 	if err := cmp.Or(checkExportedFields(l), checkExportedHeaders(headers, name.Kind == scope.KindJobs)); err != nil {
 		return storedMessage{}, err
 	}

@@ -23,12 +23,11 @@ func memberFollowUp(join, payload string, headers ...string) frame.FollowUp {
 	return followUp("r", payload, append(headers, clientwire.HeaderJoin, join)...)
 }
 
-// emitJoins emits follow-ups from a message of the route "first" in the closed execution, and returns that message's
+// emitJoins emits follow-ups from a message of the route "first", and returns that message's
 // id. On a remote broker, it checks that they are refused, and returns "".
 func (s *suite) emitJoins(all ...frame.FollowUp) string {
 	s.Helper()
 	id := s.publish("first", nil).MessageID
-	s.closeExecution(nil)
 	s.worker(s.on("first")).next().emit(all...)
 	if s.Broker == builtin.Name {
 		return id
@@ -75,6 +74,7 @@ func (s *suite) joinNested() {
 		return
 	}
 	members, sums := s.worker(s.on("r")), s.worker(s.on("sum"))
+	s.closeExecution(nil)
 	sums.expect("empty").wantJoined().endWith(protocol.Acknowledged, "null")
 	members.expect("a").emit(followUp("r", "child"))
 	child := members.expect("child")
@@ -104,6 +104,7 @@ func (s *suite) joinOversizedResult() {
 	letter := s.awaitDeadLetters("r", 1)[0]
 	s.wantRejection(letter, "configure a blob store")
 	equal(s, "parent", letter.ParentRoute+" "+letter.ParentID, "first "+parent)
+	s.closeExecution(nil)
 	status := s.awaitState(protocol.ExecutionFailed, 1)
 	if j := status.Joins; status.Held != 1 || len(j) != 1 || j[0].Route != "sum" || j[0].Failed != 1 || j[0].Pending != nil {
 		s.Fatalf("got %+v, want one join that waits for one failed item", status)
@@ -115,6 +116,22 @@ func (s *suite) joinOversizedResult() {
 	s.cancelExecution(s.execution)
 	_, err := total.resultsPage("")
 	equal(s, "code after the cancellation", protocol.CodeOf(err), protocol.CodeNotFound)
+}
+
+// joinImported checks that the exported message of a join can be imported, but cannot forge its headers.
+func (s *suite) joinImported() {
+	if s.emitJoins(heldFollowUp("1", "total"), memberFollowUp("1", "a")) == "" {
+		return
+	}
+	s.worker(s.on("r")).next().endWith(protocol.Acknowledged, "1")
+	sums := s.worker(s.on("sum"))
+	sums.next().end(protocol.Rejected)
+	letters := s.awaitDeadLetters("sum", 1)
+	s.applyToDeadLetter(wire.OpDLQDiscard.Subject)
+	letters[0].Headers[clientwire.HeaderResultCount] = []string{"0"}
+	s.wantImport(letters, 1, 0)
+	s.applyToDeadLetter(wire.OpDLQRedrive.Subject)
+	sums.expect("total").wantJoined("r:1").end(protocol.Acknowledged)
 }
 
 // joinInvalid checks that a malformed join rejects the handler's message.
@@ -156,6 +173,7 @@ func (s *suite) joinOverRestart() {
 	a.endWith(protocol.Acknowledged, "1")
 	sums.expect("inner").wantJoined("r:1").endWith(protocol.Acknowledged, "1")
 	s.awaitEmpty("sum", 0)
+	s.closeExecution(nil)
 	s.Restart(s.T)
 	running.endWith(protocol.Acknowledged, "2")
 	outer := sums.expect("outer").wantJoined("r:2", "sum:1")

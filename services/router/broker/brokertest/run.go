@@ -255,6 +255,7 @@ var parallelCases = []testCase{
 	{"Join_Nested", (*suite).joinNested},
 	{"Join_OversizedResult", (*suite).joinOversizedResult},
 	{"Join_Invalid", (*suite).joinInvalid},
+	{"Join_Imported", (*suite).joinImported},
 	{"Completion_OwnRoute", (*suite).completionOwnRoute},
 	{"Completion_NamedQueue", (*suite).completionNamedQueue},
 	{"Completion_AfterFailure", (*suite).completionAfterFailure},

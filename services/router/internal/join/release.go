@@ -8,6 +8,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 )
@@ -157,14 +158,8 @@ func (t *Table) onLoaded(j *join, m *message.Message, err error) {
 
 // release replaces j's held message with m, a copy, in one commit.
 func (t *Table) release(j *join, m message.Message) (err error) {
-	headers := make(map[string][]string, len(m.Headers)+3)
-	maps.Copy(headers, m.Headers)
-	headers[clientwire.HeaderResults] = []string{j.handle()}
-	headers[clientwire.HeaderResultCount] = []string{strconv.Itoa(j.resultCount)}
-	if j.skipped > 0 {
-		headers[clientwire.HeaderSkipped] = []string{strconv.FormatInt(j.skipped, 10)}
-	}
-	m.Headers, m.PublishedAt = headers, t.Clock.Wall
+	j.setHeaders(&m)
+	m.PublishedAt = t.Clock.Wall
 	t.Ledger.Atomically(int(m.Size())+releaseOverhead, func() {
 		if err = t.Shard.Release(j.queue, &m); err != nil {
 			return
@@ -176,6 +171,25 @@ func (t *Table) release(j *join, m message.Message) (err error) {
 		}
 	})
 	return err
+}
+
+// setHeaders adds the headers that describe j's results to a copy of m's headers.
+func (j *join) setHeaders(m *message.Message) {
+	headers := make(map[string][]string, len(m.Headers)+3)
+	maps.Copy(headers, m.Headers)
+	headers[clientwire.HeaderResults] = []string{j.handle()}
+	headers[clientwire.HeaderResultCount] = []string{strconv.Itoa(j.resultCount)}
+	if j.skipped > 0 {
+		headers[clientwire.HeaderSkipped] = []string{strconv.FormatInt(j.skipped, 10)}
+	}
+	m.Headers = headers
+}
+
+// RestoreHeaders must be called for a message that returns to its queue. An import removes the headers of a join.
+func (t *Table) RestoreHeaders(queueName string, m *message.Message) {
+	if j := t.lookup(scope.ExecutionOf(queueName), m.Membership.Consumes); j != nil && m.Headers[clientwire.HeaderResults] == nil {
+		j.setHeaders(m)
+	}
 }
 
 // delete deletes some records of a join that has ended, or else the join itself.

@@ -407,6 +407,7 @@ func (sh *shard) Incoming(m *message.Message, meta *message.Meta) error {
 		return err
 	}
 	sh.items.RestoreMembership(m, meta)
+	sh.joins.RestoreHeaders(meta.Queue, m)
 	sh.queues.RestoreGroup(m, meta)
 	sh.appender.Mark(meta)
 	return nil

@@ -115,7 +115,7 @@ function render(task) {
       { name: 'Remaining', value: number(remaining), note: estimate },
       task.kind === 'redrive' && { name: 'Failed again', value: count(task.failed_again, 'bad'), note: task.max_failed_percent < 100 && `Pauses above ${task.max_failed_percent}%` },
       task.refused > 0 && { name: 'Refused', value: count(task.refused, 'warn'), note: 'Skipped, or their unique keys are held' },
-      task.kept > 0 && { name: 'Kept in the mesh', value: number(task.kept), note: 'To preserve their order, due times or edits' },
+      task.kept > 0 && { name: 'Kept in the mesh', value: number(task.kept), note: 'To preserve their order, due times, edits or joins' },
       task.unconfirmed > 0 && { name: 'Unconfirmed', value: count(task.unconfirmed, 'warn'), note: 'May have been processed' },
       { name: 'Rate', value: task.rate ? number(task.rate) : 'Unlimited', note: task.rate > 0 && 'messages per second' },
     ].filter(Boolean)),
