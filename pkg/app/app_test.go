@@ -3,6 +3,7 @@ package app_test
 import (
 	"context"
 	"fmt"
+	"maps"
 	"strings"
 	"testing"
 
@@ -89,4 +90,29 @@ func TestRun_StopWhileConnectingIsNoFailure(t *testing.T) {
 	if err := a.Run(ctx); err != nil {
 		t.Errorf("got %v, want nil", err)
 	}
+}
+
+func TestStart_RefusesInvalidInputWithoutConnecting(t *testing.T) {
+	a := app.New("shop")
+	fetch := app.NewStage[map[string]any](a, "fetch", client.OnceField("url"))
+	for want, input := range map[string]app.Input{
+		`the OnceField "url"`:    fetch.Input(map[string]any{"url": 1.5}),
+		"a string or an integer": fetch.Input(nil),
+		"is reserved":            fetch.Input(map[string]any{"$waybill_blob": true, "url": "a"}),
+		"create each input":      {},
+	} {
+		_, err := a.Start(t.Context(), []app.Input{input})
+		wantError(t, err, protocol.CodeInvalidArgs, want)
+	}
+	_, err := fetch.StartAfter(t.Context(), map[string]any{"url": "a"}, nil)
+	wantError(t, err, protocol.CodeUnsupported, "has a OnceField")
+}
+
+func TestResultsOf_DecodesOnlyItsStage(t *testing.T) {
+	count := app.NewResultStage[Page, int](app.New("shop"), "count")
+	results := app.NewResults(app.Result[any]{Stage: "title", Value: "a"}, app.Result[any]{Stage: "count", Value: 3.0})
+	if got := fmt.Sprint(maps.Collect(app.ResultsOf(t.Context(), results, count))); got != "map[3:<nil>]" {
+		t.Errorf("got %s, want only 3", got)
+	}
+	wantError(t, maps.Collect(app.Results[int]{}.All(t.Context()))[0], protocol.CodeInvalidArgs, "NewResults")
 }

@@ -37,7 +37,12 @@ func testContext(t *testing.T) context.Context {
 	return ctx
 }
 
-func wantResult[R comparable](t *testing.T, h *app.Handle[R], want R) {
+// resultHandle is an *app.Handle or an *app.Execution.
+type resultHandle[R any] interface {
+	Result(ctx context.Context) (R, error)
+}
+
+func wantResult[R comparable](t *testing.T, h resultHandle[R], want R) {
 	t.Helper()
 	if got, err := h.Result(testContext(t)); err != nil || got != want {
 		t.Errorf("got the result %v, %v; want %v", got, err, want)

@@ -1,0 +1,191 @@
+package waybilltest_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/waybill-mq/waybill/cmd/waybill/waybilltest"
+	"github.com/waybill-mq/waybill/pkg/app"
+	"github.com/waybill-mq/waybill/pkg/blob"
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+type page struct {
+	URL  string `json:"url"`
+	Text string `json:"text"`
+}
+
+func echoID(_ context.Context, o order) (int, error) {
+	if o.ID < 0 {
+		return 0, client.Reject(errors.New("negative id"))
+	}
+	return o.ID, nil
+}
+
+// scaleSum multiplies the sum of the results by the id. It ignores the errors of the iteration.
+func scaleSum(ctx context.Context, o order, results app.Results[int]) (sum int, _ error) {
+	for n := range results.All(ctx) {
+		sum += n
+	}
+	return sum * o.ID, nil
+}
+
+func TestAfter_NestsConcurrentJoins(t *testing.T) {
+	t.Parallel()
+	mesh, ctx, shop := waybilltest.Start(t), testContext(t), app.New(strings.Repeat("a", 64))
+	split, leaf, scale := app.NewStage[order](shop, "split"), app.NewResultStage[order, int](shop, "leaf"), app.NewJoinStage[order, int, int](shop, "scale")
+	emitOne := func(ctx context.Context) error { return leaf.Emit(ctx, order{ID: 1}) }
+	nest := func(ctx context.Context) error {
+		return errors.Join(scale.After(ctx, order{ID: 10}, emitOne), emitOne(ctx))
+	}
+	split.Work(func(ctx context.Context, _ order) error {
+		errs := make(chan error)
+		for _, factor := range []int{10, 10000} {
+			go func() { errs <- scale.After(ctx, order{ID: factor}, nest) }()
+		}
+		wantText(t, scale.After(ctx, order{ID: 7}, func(ctx context.Context) error { return errors.Join(nest(ctx), io.EOF) }), "EOF")
+		wantText(t, scale.After(ctx, order{ID: 7}, nest, client.Delay(time.Second)), "UNSUPPORTED")
+		return errors.Join(emitOne(ctx), <-errs, <-errs)
+	})
+	leaf.Work(echoID)
+	scale.Work(scaleSum)
+	mesh.Serve(shop)
+	run := must(scale.StartAfter(ctx, order{ID: 2}, []app.Input{split.Input(order{})}))
+	wantResult(t, scale.Execution(run.ID), 220222)
+	wantResult(t, must(run.Rerun(ctx)), 220222)
+	wantResult(t, must(scale.StartAfter(ctx, order{ID: 2}, nil)), 0)
+	wantResult(t, must(leaf.Start(ctx, order{ID: 5})), 5)
+}
+
+func TestExecution_ReportsCauseAndResumesAfterSkip(t *testing.T) {
+	t.Parallel()
+	mesh, ctx, shop := waybilltest.Start(t), testContext(t), app.New("shop")
+	leaf, report := app.NewResultStage[order, int](shop, "leaf"), app.NewJoinStage[order, int, string](shop, "report")
+	leaf.Work(echoID)
+	report.Work(func(ctx context.Context, _ order, results app.Results[int]) (text string, _ error) {
+		for item := range results.Items(ctx) {
+			text = fmt.Sprint(item, results.Count, results.Skipped)
+		}
+		return text, nil
+	})
+	idle := app.NewStage[order](shop, "idle")
+	mesh.Serve(shop)
+	inputs := []app.Input{leaf.Input(order{ID: 4}), leaf.Input(order{ID: -1})}
+	run := must(report.StartAfter(ctx, order{}, inputs))
+	_, err := run.Result(ctx)
+	wantText(t, err, "FUNCTION_FAILED", "negative id")
+	failure, ok := errors.AsType[*client.ExecutionError](err)
+	if !ok || failure.Status.Reason != protocol.EndFailedItems {
+		t.Fatalf("got %#v, want an ExecutionError with failed items", err)
+	}
+	if err := run.Skip(ctx, failure.Status.Failures[0].MessageID); err != nil {
+		t.Fatal(err)
+	}
+	wantResult(t, must(report.StartAfter(ctx, order{}, inputs, app.ExecutionID(run.ID))), "{leaf 4} 1 1")
+	wantResult(t, must(report.StartAfter(ctx, order{}, inputs, app.MaxFailed(1))), "{leaf 4} 1 1")
+	_, err = shop.Start(ctx, nil, app.ExecutionID(run.ID))
+	wantText(t, err, "CONFLICT")
+	_, err = must(idle.Start(ctx, order{}, app.Deadline(time.Microsecond))).Result(ctx)
+	wantText(t, err, "CONFLICT", "deadline")
+}
+
+func TestResults_NeverSucceedOnPartialData(t *testing.T) {
+	t.Parallel()
+	mesh, ctx, shop := waybilltest.Start(t), testContext(t), app.New("shop")
+	title := app.NewResultStage[order, string](shop, "title")
+	scale := app.NewJoinStage[order, int, int](shop, "scale", client.IncompatibleGrace(time.Millisecond))
+	title.Work(func(_ context.Context, o order) (string, error) { return strings.Repeat("x", o.ID), nil })
+	scale.Work(scaleSum)
+	shop.Use(func(ctx context.Context, _ app.Invocation, next func(context.Context) error) error {
+		next(ctx)
+		return nil
+	})
+	mesh.Serve(shop)
+	must(mesh.Connect().Publish(ctx, client.Queue("direct", "shop.scale"), nil))
+	wantText(t, mesh.AwaitDeadLetters(1)[0].Error, "send it with After")
+	for size, want := range map[int]string{1: "cannot decode a result of the stage shop.title", 300 << 10: "blob store"} {
+		_, err := must(scale.StartAfter(ctx, order{}, []app.Input{title.Input(order{ID: size})})).Result(ctx)
+		wantText(t, err, "FUNCTION_FAILED", want)
+	}
+}
+
+// The pages form a ring. Most results stay inline and fill several pages of results.
+func TestBlobs_CarryCrawlWithOnceKeys(t *testing.T) {
+	t.Parallel()
+	const pages, inline = 80, 60000
+	mesh, ctx, shop, large := waybilltest.Start(t), testContext(t), app.New("shop"), strings.Repeat("x", 3<<20)
+	shop.Blobs = must(blob.OpenDir(t.TempDir()))
+	fetch := app.NewResultStage[page, string](shop, "fetch", client.OnceField("url"), client.GroupField("url"))
+	concat := app.NewJoinStage[page, string, string](shop, "concat")
+	fetch.Work(func(ctx context.Context, p page) (string, error) {
+		if group := app.Delivery(ctx).Group; group != p.URL {
+			t.Errorf("got the group %q, want %q", group, p.URL)
+		}
+		next := page{URL: strings.Repeat("u", len(p.URL)%pages+1), Text: large[:inline]}
+		if next.URL == "uu" {
+			next.Text = p.Text
+		}
+		return p.Text, fetch.Emit(ctx, next)
+	})
+	concat.Work(func(ctx context.Context, p page, texts app.Results[string]) (string, error) {
+		all := []byte(p.Text)
+		for text := range app.ResultsOf(ctx, texts, fetch) {
+			all = append(all, text...)
+		}
+		return string(all), nil
+	})
+	mesh.Serve(shop)
+	run := must(concat.StartAfter(ctx, page{Text: large[:inline]}, []app.Input{fetch.Input(page{URL: "u", Text: large})}))
+	if got, want := len(must(run.Result(ctx))), 2*len(large)+(pages-1)*inline; got != want {
+		t.Errorf("got %d bytes, want %d", got, want)
+	}
+	_, err := app.NewStage[page](newApp(t, mesh), "fetch").Start(ctx, page{Text: large})
+	wantText(t, err, "PAYLOAD_TOO_LARGE", "App.Blobs")
+}
+
+// flakyStore fails its nth call.
+type flakyStore struct {
+	blob.Store
+
+	n     int64
+	calls atomic.Int64
+}
+
+func (s *flakyStore) Put(ctx context.Context, name string, data []byte) error {
+	if s.calls.Add(1) == s.n {
+		return io.ErrClosedPipe
+	}
+	return s.Store.Put(ctx, name, data)
+}
+
+func (s *flakyStore) Get(ctx context.Context, name string) (io.ReadCloser, error) {
+	if s.calls.Add(1) == s.n {
+		return nil, io.ErrClosedPipe
+	}
+	return s.Store.Get(ctx, name)
+}
+
+func TestBlobs_OutageConsumesNoAttempt(t *testing.T) {
+	t.Parallel()
+	mesh, ctx, want := waybilltest.Start(t), testContext(t), page{Text: strings.Repeat("x", 70000)}
+	enqueue := func(failingCall int64) (*app.Handle[page], error) {
+		shop := app.New(fmt.Sprint("shop", failingCall))
+		shop.Blobs = &flakyStore{Store: must(blob.OpenDir(t.TempDir())), n: failingCall}
+		echo := app.NewResultJob[page, page](shop.Queue("default", keepResults, client.MaxRetries(1)), "echo")
+		echo.Work(func(_ context.Context, p page) (page, error) { return p, nil })
+		mesh.Serve(shop)
+		return echo.Enqueue(ctx, want)
+	}
+	_, err := enqueue(1)
+	wantText(t, protocol.CodeOf(err), "UNAVAILABLE")
+	failedRead, failedWrite := must(enqueue(2)), must(enqueue(3))
+	wantResult(t, failedRead, want)
+	wantResult(t, failedWrite, want)
+}
