@@ -11,7 +11,6 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
-	"sync/atomic"
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/client"
@@ -23,41 +22,41 @@ const (
 	routeFind   = "find"
 	routeParse  = "parse"
 	routeStore  = "store"
-	routeReport = "report" // receives the completion message
+	routeReport = "report" // the final stage
 )
 
 // filesPerPage keeps the follow-ups of one find message within their size limit.
 const filesPerPage = 500
 
-// pipeline finds Go files, parses them and stores their summaries, with one handler per route. Each
-// execution has its own pipeline.
-type pipeline struct {
-	client    *client.Client
-	execution string
-	store     string // output directory
-	onParse   func() // called before each file is parsed
-
-	reported atomic.Pointer[Stored] // set by the completion message
+// worker finds Go files, parses them and stores their summaries, with one handler per route, for all executions.
+type worker struct {
+	client  *client.Client
+	store   string // its own output directory
+	onParse func() // called before each file is parsed
 }
 
 // work registers the handlers.
-func (p *pipeline) work(ctx context.Context) error {
+func (w *worker) work(ctx context.Context) error {
 	for route, handler := range map[string]client.Handler{
-		routeFind: typed.Decode(find), routeParse: p.parse, routeStore: p.save, routeReport: p.report,
+		routeFind: typed.Decode(find), routeParse: w.parse, routeStore: w.save, routeReport: report,
 	} {
-		if _, err := p.client.Work(ctx, p.execution, route, handler, client.Backoff(100*time.Millisecond), client.Concurrency(32)); err != nil {
+		if _, err := w.client.WorkAll(ctx, route, handler, client.Backoff(100*time.Millisecond), client.Concurrency(32)); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// begin publishes the only input and closes the execution. The report runs when all other messages have succeeded.
-func (p *pipeline) begin(ctx context.Context, dir string) error {
-	if _, err := typed.Route[page](routeFind).Publish(ctx, p.client, p.execution, page{Dir: dir}); err != nil {
+// start starts the execution with its directory as the only input.
+func (e *Execution) start(ctx context.Context) error {
+	input, err := json.Marshal(page{Dir: e.Tree})
+	if err != nil {
 		return err
 	}
-	_, err := p.client.CloseExecution(ctx, p.execution, client.OnSuccess(client.Queue(p.execution, routeReport), nil))
+	_, err = e.client.StartExecution(ctx, e.ID, client.Start{
+		Input: []client.Message{{To: client.Queue(e.ID, routeFind), Data: input}},
+		Final: &client.Message{To: client.Queue(e.ID, routeReport)},
+	})
 	return err
 }
 
@@ -84,8 +83,8 @@ func find(_ context.Context, d *client.Delivery, at page) error {
 }
 
 // parse summarizes one file. It rejects a file with a syntax error, because a retry cannot succeed.
-func (p *pipeline) parse(_ context.Context, d *client.Delivery) error {
-	p.onParse()
+func (w *worker) parse(_ context.Context, d *client.Delivery) error {
+	w.onParse()
 	path := string(d.Data)
 	s, err := parse(path)
 	if _, syntax := errors.AsType[scanner.ErrorList](err); syntax {
@@ -101,9 +100,9 @@ func (p *pipeline) parse(_ context.Context, d *client.Delivery) error {
 	return d.Emit(routeStore, body)
 }
 
-// save stores one summary. It fails on purpose for the attempts that storeFailures selects, unless
-// the message has been redriven (Generation > 0).
-func (p *pipeline) save(_ context.Context, d *client.Delivery) error {
+// save stores one summary, and its result is the number of functions. It fails on purpose for the attempts that
+// storeFailures selects, unless the message has been redriven (Generation > 0).
+func (w *worker) save(_ context.Context, d *client.Delivery) error {
 	var s summary
 	if err := json.Unmarshal(d.Data, &s); err != nil {
 		return client.Reject(err)
@@ -113,32 +112,24 @@ func (p *pipeline) save(_ context.Context, d *client.Delivery) error {
 	}
 	h := fnv.New64a()
 	h.Write([]byte(s.Path))
-	return os.WriteFile(filepath.Join(p.store, strconv.FormatUint(h.Sum64(), 16)+".json"), d.Data, 0o600)
+	d.SetResult([]byte(strconv.Itoa(s.Functions)))
+	return os.WriteFile(filepath.Join(w.store, fmt.Sprintf("%s-%x.json", d.Execution, h.Sum64())), d.Data, 0o600)
 }
 
-// stored counts the files and functions in the store.
-func (p *pipeline) stored() (total Stored, err error) {
-	names, err := filepath.Glob(filepath.Join(p.store, "*.json"))
-	for _, name := range names {
-		var s summary
-		body, err := os.ReadFile(name)
-		if err == nil {
-			err = json.Unmarshal(body, &s)
-		}
+// report adds up the results of save. Its own result, a Stored, becomes that of the execution.
+func report(ctx context.Context, d *client.Delivery) error {
+	total := Stored{Files: d.ResultCount()}
+	for result, err := range d.Results(ctx) {
 		if err != nil {
-			return total, err
+			return err
 		}
-		total.Files++
-		total.Functions += s.Functions
+		functions, err := strconv.Atoi(string(result.Data))
+		if err != nil {
+			return client.Reject(err)
+		}
+		total.Functions += functions
 	}
-	return total, err
-}
-
-// report is the fan-in stage. It sums up the store, which is complete by then.
-func (p *pipeline) report(context.Context, *client.Delivery) error {
-	total, err := p.stored()
-	if err == nil {
-		p.reported.CompareAndSwap(nil, &total)
-	}
+	body, err := json.Marshal(total)
+	d.SetResult(body)
 	return err
 }

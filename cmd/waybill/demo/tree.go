@@ -89,7 +89,7 @@ func storeFailures(path string) int {
 	}
 }
 
-// Stored counts the files in the store, and their functions.
+// Stored counts the stored files, and their functions.
 type Stored struct {
 	Files     int `json:"files"`
 	Functions int `json:"functions"`
@@ -103,43 +103,29 @@ type Totals struct {
 	Published      int64                   `json:"published"`
 	Acknowledged   int64                   `json:"acknowledged"`
 	FailedAttempts int64                   `json:"failed_attempts"`
-	Dead           int64                   `json:"dead"`
+	Skipped        int64                   `json:"skipped"`
 }
 
-// walk computes the expected totals for dir without using the mesh. It assumes that the dead letters are redriven
-// unless a file has a syntax error.
+// walk computes the expected totals for dir without using the mesh. It assumes that storage failures are redriven, and
+// that files with a syntax error are skipped.
 func walk(dir string) (Totals, error) {
-	var t Totals
+	t := Totals{State: protocol.ExecutionSucceeded}
 	var files int64
-	var unstored Stored // until a redrive
 	err := goFiles(dir, func(path string) error {
 		files++
 		s, err := parse(path)
 		if err != nil {
-			t.FailedAttempts++
-			t.Dead++   // the parse handler rejects the file
+			t.FailedAttempts++ // the parse handler rejects the file
+			t.Skipped++
 			return nil //nolint:nilerr // a syntax error is an expected outcome
 		}
-		fails, sum := storeFailures(path), &t.Stored
-		if fails >= protocol.DefaultMaxRetries {
-			sum = &unstored
-		}
-		t.FailedAttempts += int64(fails)
-		sum.Files++
-		sum.Functions += s.Functions
+		t.FailedAttempts += int64(storeFailures(path))
+		t.Files++
+		t.Functions += s.Functions
 		return nil
 	})
 	pages := max(1, (files+filesPerPage-1)/filesPerPage)
-	t.Published = pages + files + int64(t.Files+unstored.Files)
-	if t.Dead > 0 {
-		t.State = protocol.ExecutionFailed
-		t.Dead += int64(unstored.Files)
-	} else {
-		t.State = protocol.ExecutionSucceeded
-		t.Published++ // the completion message
-		t.Files += unstored.Files
-		t.Functions += unstored.Functions
-	}
-	t.Acknowledged = t.Published - t.Dead
+	t.Published = pages + files + int64(t.Files) + 1 // find, parse, store and report
+	t.Acknowledged = t.Published - t.Skipped
 	return t, err
 }

@@ -75,7 +75,7 @@ func (c *demoCmd) send(a *app, trees []string, store string, halfway func(), the
 	}
 	defer func() { err = errors.Join(err, run.Close(context.Background())) }()
 	a.printf("\nfinding, parsing and storing the Go files of %d directories, one execution each …", len(trees))
-	a.printf("each stage emits follow-ups to the next; the report stage runs once, when all others have succeeded")
+	a.printf("two workers store them in separate directories; the report stage runs last and adds up their results")
 	began := time.Now()
 	ctx, cancel := context.WithTimeout(a.ctx, demoTimeout)
 	defer cancel()
@@ -89,16 +89,23 @@ func (c *demoCmd) send(a *app, trees []string, store string, halfway func(), the
 	return then()
 }
 
-// finishDemo waits for the executions, and then redrives those that a redrive makes succeed.
+// finishDemo waits for the executions, and then resumes those that have failed.
 func finishDemo(ctx context.Context, a *app, view *liveView, run *demo.Run) error {
 	if err := awaitDemo(ctx, a, view, run, run.Executions()...); err != nil {
 		return err
 	}
 	for _, e := range run.Executions() {
-		if !e.IsRecoverable() {
-			continue
+		if err := resumeDemo(ctx, a, view, run, e); err != nil {
+			return err
 		}
-		a.printf("\nthe simulated storage failure is over; redriving the dead letters of %s …", e.ID)
+	}
+	return nil
+}
+
+// resumeDemo redrives the storage failures of e, and then skips the files that cannot be parsed.
+func resumeDemo(ctx context.Context, a *app, view *liveView, run *demo.Run, e *demo.Execution) error {
+	if e.HasStorageFailures() {
+		a.printf("\nthe simulated storage failure is over; redriving its dead letters in %s …", e.ID)
 		if _, err := call(a, wire.OpDLQRedrive, wire.DLQOpRequest{Queue: scope.ScopedName(e.ID, "store"), Actor: "demo"}); err != nil {
 			return err
 		}
@@ -106,7 +113,14 @@ func finishDemo(ctx context.Context, a *app, view *liveView, run *demo.Run) erro
 			return err
 		}
 	}
-	return nil
+	if e.Status.State != protocol.ExecutionFailed {
+		return nil
+	}
+	a.printf("\na redrive cannot fix a syntax error; skipping those files in %s …", e.ID)
+	if err := e.Skip(ctx); err != nil {
+		return err
+	}
+	return awaitDemo(ctx, a, view, run, e)
 }
 
 // awaitDemo shows the progress of the executions, and then prints their outcomes.
@@ -134,7 +148,7 @@ func awaitDemo(ctx context.Context, a *app, view *liveView, run *demo.Run, execu
 // the mesh.
 func (c *demoCmd) report(a *app, executions []*demo.Execution) error {
 	for _, e := range executions {
-		if err := e.Count(); err != nil {
+		if err := e.Count(a.ctx); err != nil {
 			return err
 		}
 	}
@@ -148,6 +162,7 @@ func (c *demoCmd) report(a *app, executions []*demo.Execution) error {
 		printTotals(a, executions)
 		if !c.Cluster { // the printed commands would outlive the cluster
 			printDeadLetters(a, letters)
+			a.printf("\nto redrive or skip failed items yourself, run the pipeline again:\n  %s", a.command("execution rerun --result "+executions[0].ID))
 		}
 	}
 	for _, e := range executions {
@@ -159,9 +174,9 @@ func (c *demoCmd) report(a *app, executions []*demo.Execution) error {
 }
 
 func printTotals(a *app, executions []*demo.Execution) {
-	g := newGrid("EXECUTION", "STATE", "PUBLISHED", "ACKNOWLEDGED", "FAILURES", "DEAD", "DIRECTORY")
+	g := newGrid("EXECUTION", "STATE", "PUBLISHED", "ACKNOWLEDGED", "FAILURES", "SKIPPED", "DIRECTORY")
 	for _, e := range executions {
-		g.row(e.ID, string(e.Got.State), e.Got.Published, e.Got.Acknowledged, e.Got.FailedAttempts, e.Got.Dead, e.Tree)
+		g.row(e.ID, string(e.Got.State), e.Got.Published, e.Got.Acknowledged, e.Got.FailedAttempts, e.Got.Skipped, e.Tree)
 	}
 	g.write(a.stdout)
 	a.printf("")
@@ -174,13 +189,13 @@ func printTotals(a *app, executions []*demo.Execution) {
 	}
 }
 
-// deadLetters returns a few dead letters of each execution.
+// deadLetters returns a few skipped dead letters of each execution.
 func deadLetters(a *app, executions []*demo.Execution) ([]protocol.DeadLetter, error) {
 	var letters []protocol.DeadLetter
 	for _, e := range executions {
 		for i := range e.Status.Routes {
 			r := &e.Status.Routes[i]
-			if r.Dead == 0 {
+			if r.Skipped == 0 {
 				continue
 			}
 			page, err := call(a, wire.OpDLQList, wire.DLQListRequest{Queue: scope.ScopedName(e.ID, r.Route), Limit: 3})
@@ -197,17 +212,12 @@ func printDeadLetters(a *app, letters []protocol.DeadLetter) {
 	if len(letters) == 0 {
 		return
 	}
-	a.printf("\nsample dead letters (list all with %s):", a.command("dlq ls"))
+	a.printf("\nskipped items stay readable (list all with %s):", a.command("dlq ls"))
 	g := newGrid("ID", "QUEUE", "ATTEMPTS", "REASON", "ERROR")
-	redrive := letters[0]
 	for _, l := range letters {
 		g.row(l.MessageID, l.Queue, l.Attempts, l.Reason, abbreviate(filepath.Base(l.Error), 60))
-		if l.Reason == protocol.ReasonFailed {
-			redrive = l // the demo's simulated storage failures stop after a redrive
-		}
 	}
 	g.write(a.stdout)
-	a.printf("\nredrive one with:\n  %s", a.command("dlq redrive "+redrive.MessageID))
 }
 
 // serve keeps the mesh and the demo's workers running until Ctrl-C.
