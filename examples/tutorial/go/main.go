@@ -1,60 +1,60 @@
-// Command wordcount is the worker of a pipeline that counts the words of files.
+// Command wordcount runs a worker or, given an id and files, counts their words in a pipeline.
 package main
 
 import (
 	"context"
-	"fmt"
+	"errors"
 	"log"
 	"os"
-	"path/filepath"
 	"strings"
 
 	"github.com/waybill-mq/waybill/pkg/app"
-	"github.com/waybill-mq/waybill/pkg/client"
 )
 
-type batch struct{ Files []string }
-type document struct{ File, Out string }
+type document struct{ Name, Text string }
+
+func countWords(_ context.Context, in document) (int, error) {
+	if in.Text == "" {
+		return 0, errors.New(in.Name + " is empty")
+	}
+	return len(strings.Fields(in.Text)), nil
+}
+
+func add(ctx context.Context, _ struct{}, counts app.Results[int]) (sum int, _ error) {
+	for words := range counts.All(ctx) { // a read error fails the attempt
+		sum += words
+	}
+	return sum, nil
+}
 
 func main() {
+	ctx := context.Background()
 	wordcount := app.New("wordcount")
-	split := app.NewStage[batch](wordcount, "split")
-	count := app.NewStage[document](wordcount, "count", client.MaxRetries(2))
-	total := app.NewStage[struct{}](wordcount, "total")
+	count := app.NewResultStage[document, int](wordcount, "count")
+	total := app.NewJoinStage[struct{}, int, int](wordcount, "total")
 
-	split.Work(func(ctx context.Context, in batch) error {
-		dir := app.Delivery(ctx).Execution
-		for i, file := range in.Files {
-			if err := count.Emit(ctx, document{file, fmt.Sprintf("%s/%d.count", dir, i)}); err != nil {
-				return err
-			}
-		}
-		return os.MkdirAll(dir, 0o750)
-	})
-	count.Work(func(_ context.Context, in document) error {
-		text, err := os.ReadFile(in.File)
-		if err != nil {
-			return err
-		}
-		return os.WriteFile(in.Out, fmt.Append(nil, len(strings.Fields(string(text)))), 0o600)
-	})
-	total.Work(func(ctx context.Context, _ struct{}) error {
-		dir := app.Delivery(ctx).Execution
-		parts, _ := filepath.Glob(dir + "/*.count") // the pattern is valid
-		var sum, words int
-		for _, part := range parts {
-			text, err := os.ReadFile(part)
-			if err != nil {
-				return err
-			}
-			if _, err := fmt.Sscan(string(text), &words); err != nil {
-				return client.Reject(err) // a retry would fail too
-			}
-			sum += words
-		}
-		return os.WriteFile(dir+"/total", fmt.Appendln(nil, sum, "words"), 0o600)
-	})
-	if err := wordcount.Run(context.Background()); err != nil {
+	if len(os.Args) == 1 {
+		count.Work(countWords)
+		total.Work(add)
+		check(wordcount.Run(ctx))
+		return
+	}
+
+	inputs := make([]app.Input, 0, len(os.Args))
+	for _, name := range os.Args[2:] {
+		text, err := os.ReadFile(name)
+		check(err)
+		inputs = append(inputs, count.Input(document{name, string(text)}))
+	}
+	run, err := total.StartAfter(ctx, struct{}{}, inputs, app.ExecutionID(os.Args[1]))
+	check(err)
+	words, err := run.Result(ctx)
+	check(err)
+	log.Println(words, "words")
+}
+
+func check(err error) {
+	if err != nil {
 		log.Fatal(err)
 	}
 }
