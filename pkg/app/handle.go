@@ -14,8 +14,8 @@ type NoResult struct{}
 type Handle[R any] struct {
 	// ID identifies the message. Another process passes it to the method Handle of the same job or stage.
 	ID string
-	// Duplicate reports that Enqueue stored nothing because of a client.DedupID, a client.UniqueKey or a once key. With
-	// the first two, the handle follows the earlier message.
+	// Duplicate reports that Enqueue stored nothing because of a client.DedupID, a client.UniqueKey or a once key. The
+	// handle then follows the earlier message.
 	Duplicate bool
 
 	target *target

@@ -43,7 +43,8 @@ func MaxFailed(n int) StartOption {
 	return func(s *startSettings) { s.MaxFailed = int64(n) }
 }
 
-// Retention sets how long the id, input and result are kept after the execution has ended. The default is 24 hours.
+// Retention sets how long the id, input and result are kept after the execution has ended, from one second to one year.
+// The default is 24 hours.
 func Retention(d time.Duration) StartOption {
 	return func(s *startSettings) { s.Retention = d }
 }

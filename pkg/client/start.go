@@ -23,7 +23,8 @@ type Start struct {
 	Deadline time.Duration
 	// MaxFailed is the number of failed items that are skipped without an operator. The default is 0.
 	MaxFailed int64
-	// Retention is how long the id, input and result are kept after the end. The default is 24 hours.
+	// Retention is how long the id, input and result are kept after the end, from one second to one year. The
+	// default is 24 hours.
 	Retention time.Duration
 }
 
