@@ -32,6 +32,7 @@ func TestExecutionPrefix_ConfinesUser(t *testing.T) { //nolint:tparallel // the 
 	t.Run("Payloads", m.attackWithPayloadRequests)
 	t.Run("AllExecutions", m.attackWithAllExecutions)
 	t.Run("Completions", m.attackWithCompletions)
+	t.Run("Starts", m.attackWithStarts)
 	t.Run("Parent", m.attackWithParent)
 	t.Run("FollowUps", m.attackWithFollowUps)
 }

@@ -133,6 +133,9 @@ func expectedGrants(t *testing.T, live []string) []grant {
 			if slices.Contains(destinations, pattern) {
 				foreign = unrestrictedProducers
 			}
+			if pattern == executionResults {
+				foreign = unrestrictedWorkers
+			}
 			if pattern == executionStatus {
 				foreign = "viewer " + unrestrictedProducers
 			}

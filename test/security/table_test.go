@@ -37,7 +37,7 @@ var endpoints = map[audience][]string{
 	everyone:              {executionStatus, "wb.v1.message.status"},
 	workers: {
 		"wb.v1.registry.register", "wb.v1.registry.deregister", "wb.v1.keepalive.*", "wb.v1.revalidate.*",
-		"wb.v1.fn.*.queue::define",
+		"wb.v1.fn.*.queue::define", executionResults,
 	},
 	viewers: {
 		"wb.v1.stats", "wb.v1.ready", "wb.v1.storage", "wb.v1.cluster.status", "wb.v1.upgrade.status",
@@ -57,6 +57,7 @@ var endpoints = map[audience][]string{
 		"wb.v1.fn.default.engine::functions::info", "wb.v1.fn.default.engine::workers::list",
 	},
 	operators: {
+		"wb.v1.execution.skip.*",
 		"wb.v1.registry.audit", "wb.v1.cluster.verify", "wb.v1.registry.queue.remove", "wb.v1.registry.observer.remove",
 		"wb.v1.router.shard.*.accept-loss",
 		"wb.v1.retry.release", "wb.v1.retry.cancel", "wb.v1.dlq.redrive", "wb.v1.dlq.discard",
@@ -74,6 +75,7 @@ var endpoints = map[audience][]string{
 	},
 	internal: {
 		"wb.v1.router.shard.*.execution", "wb.v1.router.shard.*.emptied", "wb.v1.retry.shard.*.holdings", "wb.v1.dlq.shard.*.holdings",
+		"wb.v1.router.shard.*.stored-start", "wb.v1.router.shard.*.join-results",
 		"wb.v1.router.shard.*.move", "wb.v1.router.shard.*.move-count", "wb.v1.router.shard.*.dlq-move",
 		"wb.v1.dlq.shard.*.move", "wb.v1.dlq.shard.*.move-count",
 		"wb.v1.router.prepare", "wb.v1.router.latencies", "wb.v1.retry.decide", "wb.v1.nats.space", "wb.v1.handover.*", "wb.v1.event.>",
@@ -105,11 +107,14 @@ var endpoints = map[audience][]string{
 // executionStatus is the endpoint whose last token is an execution that a restriction applies to.
 const executionStatus = "wb.v1.execution.status.*"
 
+// executionResults is such an endpoint for workers.
+const executionResults = "wb.v1.execution.results.*"
+
 // destinations are the endpoints whose subjects contain names that a restriction applies to.
 var destinations = []string{
 	"wb.v1.pub.queue.>", "wb.v1.pub.topic.>", "wb.v1.pub.job.>",
 	"wb.v1.shard.*.queue.>", "wb.v1.shard.*.topic.>", "wb.v1.shard.*.job.>",
-	"wb.v1.execution.close.*", "wb.v1.execution.cancel.*",
+	"wb.v1.execution.start.*", "wb.v1.execution.close.*", "wb.v1.execution.cancel.*",
 }
 
 // clientSubjects are the patterns of the mesh's subscriptions that depend on its clients. The table

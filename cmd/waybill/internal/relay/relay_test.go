@@ -227,10 +227,18 @@ func TestMessage_CountsDelayAndTTLFromInsert(t *testing.T) {
 	}
 }
 
+func TestMessage_KeepsEncodedOnceKey(t *testing.T) {
+	const name, want = "Waybill-Once-Key", "sha256:00"
+	r := row{headers: map[string]string{name: want}}
+	if m, err := r.message("/queue/e/r"); err != nil || m.Headers[name] != want {
+		t.Errorf("got %v and %v, want the key %s", m.Headers, err, want)
+	}
+}
+
 func TestMessage_RefusesInvalidRow(t *testing.T) {
 	for header, want := range map[string]protocol.Code{
 		"waybill-group=g": protocol.CodeReservedHeader, "Nats-Msg-Id=1": protocol.CodeReservedHeader, "Waybill-Function=f": protocol.CodeReservedHeader,
-		"Waybill-Delay-Ms=soon": protocol.CodeInvalidArgs, "Waybill-Unique-Key=": protocol.CodeInvalidArgs,
+		"Waybill-Delay-Ms=soon": protocol.CodeInvalidArgs, "Waybill-Unique-Key=": protocol.CodeInvalidArgs, "x-execution-id=e": protocol.CodeReservedHeader,
 		"Waybill-Unique-Key=" + strings.Repeat("k", 257): protocol.CodeLimitExceeded,
 	} {
 		name, value, _ := strings.Cut(header, "=")

@@ -27,7 +27,7 @@ func TestAdd_RefusesInvalidDefinitions(t *testing.T) {
 				`"time_zone": "Local"`, `"time_zone": "Mars/Olympus"`, `"start": "r"`, `"on_success": "r"`,
 				`"queue": ""`, `"topic": "t"`, `"queue": "jobs"`, `"queue": "t::@group"`, `"function": "f"`, `"headers": {"Waybill-Priority": "high"}`,
 			},
-			protocol.CodeReservedHeader: {`"headers": {"nats-msg-id": "x"}`, `"headers": {"X-Schedule-Tick": "x"}`, `"headers": {"Waybill-User": "x"}`},
+			protocol.CodeReservedHeader: {`"headers": {"nats-msg-id": "x"}`, `"headers": {"X-Schedule-Tick": "x"}`, `"headers": {"Waybill-User": "x"}`, `"headers": {"x-execution-id": "x"}`},
 			protocol.CodeLimitExceeded:  {`"headers": {"a": "` + strings.Repeat("x", wire.MaxScheduleBytes) + `"}`},
 		} {
 			for _, change := range changes {

@@ -12,6 +12,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -28,6 +29,13 @@ func parseKeyedInput(execution string, q *clientwire.ExecutionStartRequest) (all
 		})
 	}
 	return all, nil
+}
+
+func newFinalizedFixture(t *testing.T) *fixture {
+	t.Helper()
+	f := newFixture(t, nil)
+	f.gate.Set(format.Newest)
+	return f
 }
 
 func startOrder(q clientwire.ExecutionStartRequest) wire.ExecutionRequest {
@@ -50,9 +58,16 @@ func (f *fixture) awaitRecords(want int) {
 	})
 }
 
-func TestDeadline_SurvivesReopen(t *testing.T) {
+func TestStart_NeedsFormatLevel(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t, nil)
+	f.wantCode(startOrder(clientwire.ExecutionStartRequest{}), protocol.CodeUnsupported)
+	f.wantState(getStatus, "")
+}
+
+func TestDeadline_SurvivesReopen(t *testing.T) {
+	t.Parallel()
+	f := newFinalizedFixture(t)
 	f.wantState(startOrder(clientwire.ExecutionStartRequest{DeadlineMs: time.Hour.Milliseconds()}), protocol.ExecutionClosed)
 	f.reopen()
 	f.tickAfter(59 * time.Minute)
@@ -64,7 +79,7 @@ func TestDeadline_SurvivesReopen(t *testing.T) {
 
 func TestDeadline_SparesFailedExecution(t *testing.T) {
 	t.Parallel()
-	f := newFixture(t, nil)
+	f := newFinalizedFixture(t)
 	f.wantState(startOrder(clientwire.ExecutionStartRequest{DeadlineMs: time.Hour.Milliseconds()}), protocol.ExecutionClosed)
 	f.run(func(sh *shard) { sh.executions.FailForQuota(runID, wire.Usage{}) })
 	f.tickAfter(2 * time.Hour)
@@ -75,7 +90,7 @@ func TestDeadline_SparesFailedExecution(t *testing.T) {
 
 func TestStart_StoresNothingBeyondLimit(t *testing.T) {
 	t.Parallel()
-	f := newFixture(t, nil)
+	f := newFinalizedFixture(t)
 	q := startOrder(*startOrder(clientwire.ExecutionStartRequest{}).Start)
 	for _, limit := range []*int64{&f.env.Limits.Limits.QueueMessages, &f.env.Limits.Limits.TotalMessages} {
 		f.run(func(*shard) { *limit = 1 })
@@ -90,7 +105,7 @@ func TestStart_StoresNothingBeyondLimit(t *testing.T) {
 
 func TestRetention_DeletesResultBeforeID(t *testing.T) {
 	t.Parallel()
-	f := newFixture(t, nil)
+	f := newFinalizedFixture(t)
 	start, getResult := startOrder(clientwire.ExecutionStartRequest{RetentionMs: time.Minute.Milliseconds()}), wire.ExecutionRequest{Execution: runID, Result: true}
 	deliveries := f.subscribe(orders)
 	f.wantState(start, protocol.ExecutionClosed)
@@ -112,7 +127,7 @@ func TestRetention_DeletesResultBeforeID(t *testing.T) {
 
 func TestRetention_EvictsOnlyOwnOldest(t *testing.T) {
 	t.Parallel()
-	f := newFixture(t, nil)
+	f := newFinalizedFixture(t)
 	f.run(func(sh *shard) { sh.executions.StorageQuota = func() int64 { return 16 * 350_000 } }) // a share holds two inputs
 	ids := []string{"b1", "a1", "a2", "a3", "a4"}
 	for _, id := range ids {
@@ -131,7 +146,7 @@ func TestRetention_EvictsOnlyOwnOldest(t *testing.T) {
 
 func TestOnceKey_OutlastsDedupWindowAndChargesUser(t *testing.T) {
 	t.Parallel()
-	f, start := newFixture(t, nil), startOrder(clientwire.ExecutionStartRequest{})
+	f, start := newFinalizedFixture(t), startOrder(clientwire.ExecutionStartRequest{})
 	start.User = "alice"
 	f.wantState(start, protocol.ExecutionClosed)
 	f.reopen()
