@@ -29,6 +29,7 @@ await run(async (page) => {
   await see(card('Input'), /Blob 9f86d081.*3 MiB/);
   await see(card('Stages'), 'in handlers');
   assert.equal(await main.locator('a.trace').getAttribute('href'), `https://traces.example/trace/${trace}`);
+  assert.equal(await page.locator('.stage strong').last().textContent(), 'report');
   await inspect(page, 'run-failed');
 
   await click(item('HTTP 503'), 'Redrive');

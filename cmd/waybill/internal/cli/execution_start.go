@@ -160,7 +160,7 @@ func (c *executionInputCmd) Run(a *app) error {
 		return err
 	}
 	if !s.CanRerun {
-		return protocol.Errorf(protocol.CodeNotFound, "execution %s has no stored input: only `waybill execution start` and the start calls of the SDKs store it", c.Execution)
+		return protocol.Errorf(protocol.CodeNotFound, "execution %s has no stored input: it has expired, or a publish created the execution; use `waybill execution start` with a sufficient --retention", c.Execution)
 	}
 	report := runs.ReportOf(&s, runs.Readable)
 	if a.flags.JSON {

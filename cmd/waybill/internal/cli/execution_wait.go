@@ -56,7 +56,7 @@ func (f *waitFlags) printResult(a *app, id string) error {
 	case err != nil:
 		return cmp.Or(a.show(s, func() {}), err)
 	case !s.CanRerun:
-		return protocol.Errorf(protocol.CodeNotFound, "execution %s has no stored result: only `waybill execution start` and the start calls of the SDKs keep one", id)
+		return protocol.Errorf(protocol.CodeNotFound, "execution %s has no stored result: it has expired, or a publish created the execution; use `waybill execution start` with a sufficient --retention", id)
 	}
 	if s, err = requestExecution(a, admin.ExecutionStatus, id, clientwire.ExecutionStatusRequest{Result: true}); err != nil {
 		return err

@@ -152,7 +152,7 @@ func (c *pubQueueCmd) Run(a *app, parsed *kong.Context) error {
 // has prevented the publish. action is the phrase before the queue's name, such as "published to".
 func (f *deliveryFlags) reportDuplicate(a *app, action, queue string, r *client.Receipt) bool {
 	switch {
-	case r.KeyHeld:
+	case r.KeyHeld && f.UniqueKey != "":
 		a.printf("%s is pending in %s with the unique key %q; nothing was stored", r.MessageID, queue, f.UniqueKey)
 	case r.Duplicate:
 		a.printf("%s was already %s %s; nothing was stored", r.MessageID, action, queue)

@@ -7,7 +7,7 @@ import { graph } from '../lib/graph.js';
 import { live } from '../lib/live.js';
 import { href, navigate } from '../lib/route.js';
 import { numberColumn, table } from '../lib/table.js';
-import { action, bar, card, count, emptyState, executionLink, field, notice, pageHeader, tiles, timestamp } from '../lib/ui.js';
+import { action, bar, card, count, emptyState, executionLink, field, notice, pageHeader, tiles, time, timestamp } from '../lib/ui.js';
 import { failuresCard, joinsCard } from './execution-items.js';
 import { payloadsView } from './execution-payloads.js';
 import { elapsed, executionBadges, pending, total } from './executions.js';
@@ -33,8 +33,7 @@ export function executionPage({ id, signal }) {
     const e = { routes: [], ...await get(`/executions/${encodeURIComponent(id)}/status`, {}, signal) };
     const counters = Object.fromEntries([['', e.acknowledged], ...e.routes.map((r) => [r.route, r.acknowledged])]);
     samples = addSample(samples, { at: Date.now(), counters });
-    await payloads.load(e);
-    return e;
+    return { ...e, finalRoute: await payloads.load(e) };
   };
   const render = (e) => {
     const speed = (route) => {
@@ -58,8 +57,8 @@ export function executionPage({ id, signal }) {
 
 const executionFacts = (e) => [
   ['Started', timestamp(e.started_at)],
-  ['Deadline', e.deadline && timestamp(e.deadline)],
-  ['Kept until', e.kept_until && timestamp(e.kept_until)],
+  ['Deadline', e.deadline && (e.kept_until ? `after ${duration(new Date(e.deadline) - new Date(e.started_at))}` : timestamp(e.deadline))],
+  ['Expires', e.kept_until && time(e.kept_until)],
   ['Rerun of', e.rerun_of && executionLink(e.rerun_of)],
   ['Trace', traceLink(e.trace_id)],
 ].map(([name, value]) => value && h('span.fact', `${name} `, value));
@@ -149,11 +148,14 @@ function stage(e, r, speed) {
 /** Returns the milliseconds from the start of a route's first acknowledged attempt to the end of its last. */
 const stageDuration = (r) => (r.last_finished_at ? new Date(r.last_finished_at) - new Date(r.first_started_at) : 0);
 
+/** Returns the routes that follow r in the graph. The final stage follows each route that has sent nothing. */
+const successors = (e, r) => r.next ?? (e.finalRoute && e.finalRoute !== r.route ? [e.finalRoute] : []);
+
 function stagesCard(e, speed, room) {
   if (e.routes.length === 0) return h('section.card', emptyState('No stages', 'This execution has had no messages.', 'executions'));
-  const note = e.routes.length < maxRoutes ? 'Arrows show where handlers have sent messages.' : `Only the first ${maxRoutes} routes, by name, are shown.`;
+  const note = e.routes.length < maxRoutes ? `Arrows show where handlers have sent messages${e.finalRoute ? ', and end at the final stage' : ''}.` : `Only the first ${maxRoutes} routes, by name, are shown.`;
   return card({ title: 'Stages', note, actions: isRunning(e) && h('a', { href: href('queues', { execution: e.execution }) }, 'Show the queues') },
-    graph('Graph of the stages', e.routes.map((r) => ({ id: r.route, next: r.next ?? [], content: stage(e, r, speed(r.route)) })), room),
+    graph('Graph of the stages', e.routes.map((r) => ({ id: r.route, next: successors(e, r), content: stage(e, r, speed(r.route)) })), room),
     table({
       rows: e.routes,
       key: (r) => r.route,
