@@ -92,14 +92,16 @@ test("runs on the event loop", async (t) => {
   const options = { schema: z.object({ text: z.string() }), resultTtlMs: 60_000, incompatibleGraceMs: 1 };
   const job = large.job("job", options, (input) => input.text);
   const echo = large.stage("echo", options, (input) => input.text);
-  const numbers = large.stage("numbers", { ...options, results: z.number() }, (_, { results }) => results.toArray());
+  const numbers = large.stage("numbers", { ...options, results: z.number() }, (_, { results }) =>
+    results.toArray().catch(() => []),
+  );
   const concat = large.stage("concat", { ...options, results: z.string() }, async (input, { results }) => {
     return input.text + (await results.toArray()).join("");
   });
   t.after((await startMesh({ app: large })).stop);
   const input = (letter: string, size = 2 << 20) => ({ text: letter.repeat(size) });
 
-  await t.test("a result of another version is handed back", async () => {
+  await t.test("a result of another version is handed back, even if the handler catches the error", async () => {
     const run = await echo.start({ text: "a" }, { final: numbers.with({ text: "" }) });
     const { messageId } = (await errorOf(run)).status.failures[0]!;
     const handle = numbers.handle(`queue.${run.id}.large.numbers.${messageId}`);

@@ -3,14 +3,14 @@ import { mkdir, open, rename, rm } from "node:fs/promises";
 import { join, resolve } from "node:path";
 import type { Readable } from "node:stream";
 import { fileURLToPath } from "node:url";
-import { errorText, invalidArgs, quote } from "../wire/errors.js";
+import { errorText, invalidArgs, quote, WaybillError } from "../wire/errors.js";
 
 // Bundlers do not resolve a variable, so they do not require the optional package.
 const s3Package = "@aws-sdk/client-s3";
 
 /** Holds objects below one prefix. Any error means that the store is unavailable. */
 export interface BlobStore {
-  /** Loads the store's library, or throws INVALID_ARGS. It sends no request. */
+  /** Loads the store's library, or throws UNSUPPORTED. It sends no request. */
   load?(): Promise<unknown>;
   put(name: string, data: Uint8Array, signal: AbortSignal): Promise<void>;
   /** Returns undefined if the object does not exist. */
@@ -97,8 +97,8 @@ async function newS3Client() {
   try {
     library = await import(/* webpackIgnore: true */ s3Package);
   } catch (cause) {
-    const remedy = `run \`npm install ${s3Package}\``;
-    throw invalidArgs(`failed to load the library for an s3:// blob store (${errorText(cause)}): ${remedy}`, { cause });
+    const fault = `failed to load the library for an s3:// blob store (${errorText(cause)})`;
+    throw new WaybillError("UNSUPPORTED", `${fault}: run \`npm install ${s3Package}\``, { cause });
   }
   const { env } = process;
   const hasEndpoint = Boolean(env.AWS_ENDPOINT_URL_S3 || env.AWS_ENDPOINT_URL);

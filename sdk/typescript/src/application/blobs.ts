@@ -31,7 +31,7 @@ export class Blobs {
     this.#store = location === undefined ? undefined : storeAt(location);
   }
 
-  /** Throws INVALID_ARGS if the store's library is not installed. */
+  /** Throws UNSUPPORTED if the store's library is not installed. */
   async load(): Promise<void> {
     await this.#store?.load?.();
   }

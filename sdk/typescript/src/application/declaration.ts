@@ -17,7 +17,7 @@ import {
 import { checkOptions } from "../wire/validate.js";
 import { isReference, maxInlineBytes } from "./blobs.js";
 import { type HandlerLogger, handlerLogger } from "./handler-log.js";
-import { joinResults, packInput, readResult } from "./payloads.js";
+import { packInput, readResult, withResults } from "./payloads.js";
 import type { Results } from "./results.js";
 import type { Run } from "./run.js";
 import type { Schema } from "./schema.js";
@@ -127,7 +127,8 @@ export abstract class Declaration<I, R> {
     this.#handler = handler;
     this.#middleware = middleware;
     this.target = {
-      handler: (delivery) => this.invoke(delivery, spec.results && joinResults(spec, delivery)),
+      handler: (delivery) =>
+        spec.results ? withResults(spec, delivery, (results) => this.invoke(delivery, results)) : this.invoke(delivery),
       encodeResult: (value, room) => spec.host.blobs.pack(spec.result.encode(value), Math.min(room, maxInlineBytes)),
     };
   }
@@ -193,7 +194,7 @@ export abstract class Declaration<I, R> {
   }
 
   /** @internal Decodes and validates a delivery, and passes it through the middleware to the handler. */
-  async invoke(delivery: ReceivedDelivery, results: Results | undefined): Promise<unknown> {
+  async invoke(delivery: ReceivedDelivery, results?: Results): Promise<unknown> {
     const { host } = this.spec;
     const handler = this.#handler;
     const { data } = delivery;

@@ -44,18 +44,40 @@ export async function readResult(host: Host, owner: string, codec: ExactCodec, d
   }
 }
 
-/** @internal Returns the results of a delivery's join, or throws a RejectError if it has no join. */
-export function joinResults(spec: Spec, delivery: ReceivedDelivery): Results {
+/**
+ * @internal Calls a handler with the results of its delivery's join, or throws a RejectError if it has no join. A failed
+ * read ends the attempt even if the handler catches the error, so that partial data never becomes a result.
+ */
+export async function withResults(
+  spec: Spec,
+  delivery: ReceivedDelivery,
+  handler: (results: Results) => Promise<unknown>,
+): Promise<unknown> {
   const pages = new ResultPages(delivery, spec.host.link);
   if (pages.join === undefined) {
     throw new RejectError(`${spec.name} reads results, but this message has no join: ${joinRemedy}`);
   }
-  return new Results(pages.count, pages.skipped, async function* () {
-    for await (const page of pages) yield page.map((result) => lazyResult(spec, delivery, result));
+  let failure: unknown;
+  const fail = (error: unknown) => {
+    failure ??= error;
+    throw error;
+  };
+  const results = new Results(pages.count, pages.skipped, async function* () {
+    try {
+      for await (const page of pages) yield page.map((result) => lazyResult(spec, delivery, result, fail));
+    } catch (error) {
+      fail(error);
+    }
   });
+  return handler(results).finally(() => failure && fail(failure));
 }
 
-function lazyResult({ host, name, results }: Spec, delivery: ReceivedDelivery, wire: WireResult): LazyResult {
+function lazyResult(
+  { host, name, results }: Spec,
+  delivery: ReceivedDelivery,
+  wire: WireResult,
+  fail: (error: unknown) => never,
+): LazyResult {
   const { route } = wire;
   const stage = route.startsWith(`${host.name}.`) ? route.slice(host.name.length + 1) : route;
   const decode = (data: Uint8Array, selected: ExactCodec | undefined) => {
@@ -63,13 +85,13 @@ function lazyResult({ host, name, results }: Spec, delivery: ReceivedDelivery, w
     try {
       return (selected ?? (results === true ? declared : declared.withSchema(results))).decode(data);
     } catch (error) {
-      throw new IncompatibleError(`${name} cannot decode a result of ${stage}: ${errorText(error)}`);
+      return fail(new IncompatibleError(`${name} cannot decode a result of ${stage}: ${errorText(error)}`));
     }
   };
   const read = (codec?: ExactCodec) => {
     const data = Buffer.from(wire.data, "base64");
     if (!isReference(data)) return decode(data, codec);
-    return host.blobs.read(data, delivery.transferLimit()).then((value) => decode(value, codec));
+    return host.blobs.read(data, delivery.transferLimit()).then((value) => decode(value, codec), fail);
   };
   return { stage, read };
 }

@@ -24,8 +24,8 @@ export interface LazyResult {
  * them with `for await` before the handler returns. Each iteration requests them again, one page at a time, and
  * outlasts an outage of the mesh.
  *
- * Let the errors of an iteration leave the handler. A result that this version cannot decode then hands the message
- * back, and an unreachable blob store snoozes it. Neither consumes an attempt.
+ * An error of an iteration ends the attempt, even if the handler catches it. A result that this version cannot decode
+ * hands the message back, and an unreachable blob store snoozes it. Neither consumes an attempt.
  */
 export class Results<T = unknown> implements AsyncIterable<T> {
   /** The number of results of all stages. */

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { createRequire } from "node:module";
-import { connect, ResultError } from "@waybill-mq/client";
+import { connect, createApp, ResultError } from "@waybill-mq/client";
 
 const { app, next, rejectOne } = createRequire(import.meta.url)(process.argv[2]);
 
@@ -11,6 +11,7 @@ await assert.rejects(
   (await next.enqueue({ id: -(2n ** 53n) })).result(),
   (error) => error instanceof ResultError && error.status.reason === "rejected",
 );
+await assert.rejects(createApp("s3", { blobs: "s3://bucket" }).client(), /npm install @aws-sdk\/client-s3/);
 const client = await connect(process.env.WAYBILL_NATS);
 const { reason, error } = await rejectOne(client, "E");
 assert.deepEqual([reason, error], ["rejected", "foreign"]);
