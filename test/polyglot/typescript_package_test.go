@@ -93,7 +93,7 @@ func TestTypeScript_QuickStartRunsInNewProject(t *testing.T) {
 	m := harness.Start(t)
 	worker := p.start(t, strings.TrimSuffix(commands[1], " &"), "WAYBILL_NATS="+m.URL)
 	main := p.start(t, commands[2], "WAYBILL_NATS="+m.URL)
-	main.AwaitOutput(regexp.MustCompile(`a\.png has 640 pixels per row\nrun-1 has succeeded after 3 messages`))
+	main.AwaitOutput(regexp.MustCompile(`a\.png has 640 pixels per row\nthe text has 3 words`))
 	if code := main.Exit(harness.Timeout); code != 0 {
 		t.Errorf("got exit code %d, want 0:\n%s", code, main.Output())
 	}

@@ -1,8 +1,15 @@
+import { readFileSync } from "node:fs";
+import { RunError } from "@waybill-mq/client";
 import { app, split, total } from "./wordcount.mjs";
 
-const [run, ...files] = process.argv.slice(2);
-await split.enqueue(run, { files });
-const client = await app.client();
-await client.closeExecution(run, { onSuccess: total.message(run, {}) });
-console.log(run, (await client.waitExecution(run)).state);
+const [execution, ...files] = process.argv.slice(2);
+const texts = files.map((file) => readFileSync(file, "utf8"));
+const run = await split.start({ texts }, { final: total, execution });
+try {
+  const { words, skipped } = await run.result();
+  console.log(`${words} words, ${skipped} skipped`);
+} catch (error) {
+  if (!(error instanceof RunError)) throw error;
+  console.log(error.detail);
+}
 await app.close();
