@@ -257,12 +257,15 @@ func (d *deployment) checkMessages() {
 	d.t.Logf("handled %d messages", d.rounds*len(orderKeys))
 }
 
-// appProducer returns the command that runs an application of testdata/apps as a program. For Go, see goShopEnv.
+// appPackages are the optional dependencies of the Python SDK that the applications of testdata/apps use.
+var appPackages = []string{"boto3==1.45.11"}
+
+// appProducer returns the command that runs an application of testdata/apps as a program. For Go, see TestMain.
 func appProducer(t *testing.T, language, name string) *exec.Cmd {
 	t.Helper()
 	switch language {
 	case "python":
-		return harness.PythonSDK(t, "testdata/apps/"+name+".py")
+		return harness.PythonSDKWith(t, appPackages, "testdata/apps/"+name+".py")
 	case "typescript":
 		return exec.Command("node", harness.TypeScript(t, "testdata/apps/"+name+".ts"))
 	default:
@@ -275,7 +278,7 @@ func appWorker(t *testing.T, language, name string) *exec.Cmd {
 	t.Helper()
 	switch language {
 	case "python":
-		return harness.PythonSDK(t, "-m", "waybill", "worker", "testdata.apps."+name+":app", "--concurrency", "2")
+		return harness.PythonSDKWith(t, appPackages, "-m", "waybill", "worker", "testdata.apps."+name+":app", "--concurrency", "2")
 	case "typescript":
 		module := harness.TypeScript(t, "testdata/apps/"+name+".ts")
 		return exec.Command("node", filepath.Join(module, "..", "..", "src", "worker-command.js"), module, "--concurrency", "2")
