@@ -1,12 +1,15 @@
 """Runs, joins, once keys and blobs on a real mesh."""
 
 import asyncio
+import contextvars
+import gc
 import pickle
 import runpy
+import weakref
 from types import SimpleNamespace
 
 import pytest
-from conftest import HERE, TIMEOUT
+from conftest import HERE, TIMEOUT, until
 from opentelemetry.sdk.trace import TracerProvider
 
 import waybill
@@ -120,3 +123,12 @@ def test_custom_codec_does_not_make_none_a_result(waybill_mesh):
     waybill_mesh.serve(app)
     assert app.start(map(invert.bind, (0, 2, 2)), then=collect).result(TIMEOUT) == [0.5]
     assert invert.start(0).result(TIMEOUT) is None
+
+
+def test_connection_does_not_keep_context_of_its_first_user(p):
+    context, value = contextvars.Context(), set()
+    context.run(contextvars.ContextVar("delivery").set, value)
+    context.run(p.app.start, [])
+    reference = weakref.ref(value)
+    del context, value
+    until(lambda: (gc.collect(), reference())[1] is None)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import contextlib
+import contextvars
 import functools
 import os
 import socket
@@ -182,7 +183,8 @@ class Connector:
             if core is None or (core.opened.done() and not core.is_open):
                 if self.is_closed:
                     raise closed()
-                core = self._cores[pid] = Core(*self._settings())
+                # The first use can be in a handler, whose delivery the connection must neither keep alive nor log.
+                core = self._cores[pid] = contextvars.Context().run(Core, *self._settings())
         await waiter.result(core.opened)
         return core
 
