@@ -18,7 +18,15 @@ ROOT = Path(__file__).resolve().parents[2]
 TOOLS = Path(os.environ["DOCS_TOOLS"])
 
 GO_PACKAGES = [
-    *(f"pkg/{name}" for name in ("app", "blob", "s3blob", "client", "typed", "protocol", "filter", "natsauth", "scope")),
+    "pkg/app",
+    "pkg/blob",
+    "pkg/s3blob",
+    "pkg/client",
+    "pkg/typed",
+    "pkg/protocol",
+    "pkg/filter",
+    "pkg/natsauth",
+    "pkg/scope",
     "cmd/waybill/waybilltest",
 ]
 PYTHON_MODULES = ["waybill", "waybill.testing", "waybill.django"]
