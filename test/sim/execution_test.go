@@ -133,6 +133,22 @@ func (l *workload) randomClose(execution string) func() {
 	}
 }
 
+// identify returns the key under which update finds a message, given its header protocol.HeaderExecutionOutcome. The key
+// is the payload, unless a route's completion message is repeated because its failed execution was redriven.
+func (l *workload) identify(queue string, payload []byte, outcome protocol.ExecutionState) []byte {
+	var repetition *model.Message
+	l.update(queue, payload, func(m *model.Message) {
+		if outcome == protocol.ExecutionSucceeded && m.Execution != "" && m.ReportsFailure() {
+			repetition = &model.Message{Payload: m.Payload + " again", Execution: m.Execution, Source: m.Source, Completion: m.Completion, Publish: m.Publish}
+		}
+	})
+	if repetition == nil {
+		return payload
+	}
+	l.expect(destination{queues: []string{queue}}, *repetition)
+	return []byte(repetition.Payload)
+}
+
 func (l *workload) closeExecution(execution string, c *clientwire.Completion) error {
 	return l.endExecution(model.Close, execution, func(ctx context.Context, id string) (protocol.ExecutionStatus, error) {
 		return admin.CloseExecution(ctx, l.operator, id, clientwire.ExecutionCloseRequest{Completion: c})
@@ -179,7 +195,10 @@ func (l *workload) checkEnded(execution string) error {
 	case status.Paused: // a pause that timed out can take effect after the resume
 		err = request(l, model.Resume, execution, admin.ResumeQueues, wire.QueuePauseRequest{Execution: execution})
 	case status.State == protocol.ExecutionOpen:
-		err = l.closeExecution(execution, nil)
+		if err = l.closeExecution(execution, nil); protocol.CodeOf(err) == protocol.CodeNotFound {
+			l.locked(func() { l.history.Outcomes[execution] = model.Unknown })
+			return nil
+		}
 	case status.State.HasEnded() && status.Finished && !status.DeletionPending:
 		l.locked(func() { l.history.Outcomes[execution] = status.State })
 		return nil

@@ -16,16 +16,28 @@ var searchTime = flag.Duration("search", 0, "real time for which TestSearch trie
 
 const stepsPerRun = 25
 
+// searchAreas lists the kinds of run. A seed selects one by its remainder.
+var searchAreas = []struct {
+	name       string
+	backend    backend
+	operations []operation
+}{
+	{"builtin", builtinBroker, operations},
+	{"remote", remoteBroker, operations},
+	{"pipelines", builtinBroker, pipelineOperations},
+}
+
 // TestSearch runs random operations and faults until the search time is over.
 func TestSearch(t *testing.T) {
 	var runs, faults int
-	for seed, start := testseed.Seed(t), time.Now(); runs == 0 || time.Since(start) < *searchTime; seed++ {
-		b := backends[seed%uint64(len(backends))]
-		runs++
-		t.Run(fmt.Sprint(b, "/", seed), func(t *testing.T) {
-			simulate(t, seed, b, func(w *world) {
+	first, start := testseed.Seed(t), time.Now()
+	for seed := first; seed == first || time.Since(start) < *searchTime; seed++ {
+		area := searchAreas[seed%uint64(len(searchAreas))]
+		t.Run(fmt.Sprint(area.name, "/", seed), func(t *testing.T) {
+			runs++
+			simulate(t, seed, area.backend, func(w *world) {
 				l := startWorkload(w, 3)
-				l.withTraffic(func() { faults += l.runRandomSteps() })
+				l.withTraffic(func() { faults += l.runRandomSteps(area.operations) })
 				l.wantNoViolations()
 			})
 		})
@@ -35,7 +47,7 @@ func TestSearch(t *testing.T) {
 
 // runRandomSteps aims random faults at random operations and returns the number of faults. Each run uses only
 // a few kinds of both, because a race usually needs the same kinds several times in a row.
-func (l *workload) runRandomSteps() (injected int) {
+func (l *workload) runRandomSteps(operations []operation) (injected int) {
 	faults := slices.Concat(hostFaults, []fault{crashFault}, meshFaults)
 	if l.history.Remote {
 		faults = append(faults, brokerFaults...)

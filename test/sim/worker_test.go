@@ -89,6 +89,11 @@ func (k *worker) start(ctx context.Context) (c *client.Client) {
 		return c.Work(ctx, mainExecution, "tenants", handleRoute, options(client.Concurrent(), client.GroupField("tenant"), client.GroupConcurrency(tenantLimit))...)
 	})
 	step(func() (any, error) { return c.WorkAll(ctx, fifoStage, handleRoute, options(client.FIFO())...) })
+	step(func() (any, error) { return c.WorkAll(ctx, mapRoute, k.handleStep, options()...) })
+	step(func() (any, error) { return c.WorkAll(ctx, reduceRoute, k.handleStep, options()...) })
+	step(func() (any, error) {
+		return c.WorkAll(ctx, orderedRoute, k.handleStep, options(client.FIFO(), client.OnDeadLetter(protocol.DeadLetterBlock))...)
+	})
 	for _, group := range consumerGroups {
 		handle := func(ctx context.Context, d *client.Delivery) error { return k.handle(ctx, groupQueue(group), d) }
 		step(func() (any, error) {
@@ -114,7 +119,7 @@ func (k *worker) handle(ctx context.Context, queue string, d *client.Delivery) e
 	run := &model.Run{Interval: model.Since(time.Now()), Worker: k.host.name, MessageID: d.ID, Generation: d.Generation, Attempt: d.Attempt}
 	run.ExecutionOutcome = protocol.ExecutionState(d.Header(protocol.HeaderExecutionOutcome))
 	var message *model.Message
-	k.l.update(queue, d.Data, func(m *model.Message) { message, m.Runs = m, append(m.Runs, run) })
+	k.l.update(queue, k.l.identify(queue, d.Data, run.ExecutionOutcome), func(m *model.Message) { message, m.Runs = m, append(m.Runs, run) })
 	if message == nil {
 		return nil // update has failed the test
 	}

@@ -43,6 +43,7 @@ const (
 const (
 	notEnded   model.Rule = "a closed execution did not end"
 	notDrained model.Rule = "a queue did not drain"
+	leftBehind model.Rule = "an ended pipeline left state behind"
 	unbalanced model.Rule = "the mesh's counters do not match its messages"
 )
 
@@ -140,14 +141,15 @@ type workload struct {
 	serial     atomic.Uint64  // of the latest script
 	pending    sync.WaitGroup // the requests and faults in progress
 
-	mu       sync.Mutex
-	history  model.History
-	messages map[[2]string]*model.Message // by queue and payload
+	mu        sync.Mutex
+	history   model.History
+	messages  map[[2]string]*model.Message // by queue and payload
+	pipelines map[string]*pipeline         // by execution
 }
 
 func startWorkload(w *world, workers int) *workload {
 	l := &workload{
-		world: w, clientHost: w.newHost("client"), messages: map[[2]string]*model.Message{},
+		world: w, clientHost: w.newHost("client"), messages: map[[2]string]*model.Message{}, pipelines: map[string]*pipeline{},
 		history: model.History{MaxAttempts: maxAttempts, Backoff: backoff, GroupConcurrency: tenantLimit, Remote: w.config != nil, Outcomes: map[string]protocol.ExecutionState{}},
 	}
 	l.producer, l.operator = w.connect(l.clientHost), w.connectAdmin(l.clientHost)
@@ -287,6 +289,7 @@ func request[Q, R any](l *workload, kind model.Kind, target string, send func(co
 func (l *workload) finish() (violations []model.Violation) {
 	l.pending.Wait()
 	l.start()
+	violations = l.finishPipelines()
 	for _, execution := range l.executions {
 		if err := poll(func() error { return l.checkEnded(execution) }); err != nil {
 			violations = append(violations, model.Violation{Rule: notEnded, Detail: err.Error()})
@@ -306,6 +309,9 @@ func (l *workload) finish() (violations []model.Violation) {
 	l.collectDeadLetters()
 	l.collectResults()
 	l.locked(func() { violations = append(violations, l.history.Check()...) })
+	if len(l.pipelines) > 0 && len(violations) == 0 {
+		violations = l.checkPipelinesDeleted()
+	}
 	return violations
 }
 
@@ -345,7 +351,12 @@ func (l *workload) collectDeadLetters() {
 	page, err := admin.DeadLetters(meshtest.Context(l), l.admin, admin.DeadLetterQuery{Payloads: 1 << 30})
 	l.must(err)
 	for _, d := range page.DeadLetters {
-		l.update(d.Queue, d.Payload, func(m *model.Message) { m.DeadLetters = append(m.DeadLetters, d) })
+		if l.pipelines[d.Execution] == nil {
+			outcome := protocol.ExecutionState(nats.Header(d.Headers).Get(protocol.HeaderExecutionOutcome))
+			l.update(d.Queue, l.identify(d.Queue, d.Payload, outcome), func(m *model.Message) { m.DeadLetters = append(m.DeadLetters, d) })
+		} else if _, item := l.findItem(d.Execution, d.Route, d.Payload); item != nil {
+			item.DeadLetters = append(item.DeadLetters, d)
+		}
 	}
 }
 

@@ -95,7 +95,7 @@ func (h *History) Check() (all []Violation) {
 			}
 		}
 	}
-	return slices.Concat(all, h.checkStates(), h.checkOutcomes())
+	return slices.Concat(all, h.checkStates(), h.checkOutcomes(), h.checkPipelines())
 }
 
 func isAcknowledged(r *Run) bool { return r.Outcome == protocol.Acknowledged }

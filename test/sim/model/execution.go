@@ -125,6 +125,13 @@ func (h *History) checkOutcomes() (all []Violation) {
 		if isFailed := outcome == protocol.ExecutionFailed; isFailed && !mayFail || !isFailed && hasDead {
 			all = append(all, Violation{Rule: FalseOutcome, Detail: fmt.Sprintf("%s ended as %s (has dead letters: %t)", execution, outcome, hasDead)})
 		}
+		if outcome == Unknown && len(h.messagesOf(execution)) > 0 {
+			all = append(all, Violation{Rule: FalseOutcome, Detail: execution + " is unknown, but had messages"})
+		}
+		completions := slices.DeleteFunc(h.messagesOf(execution), func(m *Message) bool { return m.Source != Closing })
+		if outcome == protocol.ExecutionSucceeded && !h.Remote && len(completions) == 1 && completions[0].ReportsFailure() {
+			all = append(all, Violation{Rule: FalseCompletion, Messages: completions}) // it ran only on partial data
+		}
 	}
 	return all
 }

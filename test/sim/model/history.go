@@ -24,9 +24,14 @@ type History struct {
 
 	Messages []*Message
 	Events   []*Event
-	// Outcomes holds the last state of each execution that has ended.
+	// Outcomes holds the last state of each execution that has ended, or Unknown.
 	Outcomes map[string]protocol.ExecutionState
+	// Pipelines holds the executions that were started with one request. Messages and Outcomes omit them.
+	Pipelines []*Pipeline
 }
+
+// Unknown is the outcome of an execution whose close request got NOT_FOUND.
+const Unknown protocol.ExecutionState = "unknown"
 
 // Interval is a period of time that includes both of its ends.
 type Interval struct{ Start, End time.Time }
@@ -98,6 +103,11 @@ func (m *Message) String() string {
 	return text.String()
 }
 
+// ReportsFailure reports whether m was delivered as the completion message of a failed execution.
+func (m *Message) ReportsFailure() bool {
+	return len(m.Runs) > 0 && m.Runs[0].ExecutionOutcome == protocol.ExecutionFailed
+}
+
 // Run is one call of a handler.
 type Run struct {
 	Interval
@@ -118,8 +128,9 @@ type Kind string
 const (
 	Redrive         Kind = "redrive"          // a queue or execution
 	Discard         Kind = "discard"          // a queue, execution or message ID
+	Skip            Kind = "skip"             // an execution or message ID
 	Release         Kind = "release"          // a queue
-	Purge           Kind = "purge"            // a queue
+	Purge           Kind = "purge"            // a queue, or the execution of a Pipeline
 	Cancel          Kind = "cancel"           // a message ID
 	Pause           Kind = "pause"            // a queue or execution
 	Resume          Kind = "resume"           // a queue or execution
