@@ -1,6 +1,10 @@
 package harness
 
-import "github.com/waybill-mq/waybill/internal/testkit/porttest"
+import (
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/testkit/porttest"
+)
 
 // nodeNetwork holds the proxies of one node.
 //
@@ -62,6 +66,19 @@ func (n *Node) BlockClients() {
 	n.cluster.t.Helper()
 	n.proxies().clients.Stall(ToMesh)
 	n.proxies().clients.Stall(FromMesh)
+}
+
+// Delay adds latency to each direction of all NATS connections, of both nodes and clients, until Heal.
+func (c *Nodes) Delay(latency time.Duration) {
+	c.t.Helper()
+	for _, n := range c.All {
+		for _, dir := range []Direction{ToMesh, FromMesh} {
+			n.proxies().clients.shape(dir, shaping{latency: latency})
+			for _, p := range n.network.routes {
+				p.shape(dir, shaping{latency: latency})
+			}
+		}
+	}
 }
 
 // Heal ends all partitions. Data that was held back is delivered late.
