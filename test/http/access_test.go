@@ -145,7 +145,7 @@ var operationAccess = map[string]string{
 	"enqueue-job": "producer", "call-function": "producer",
 
 	"show-execution-status": "any", "close-execution": "producer", "cancel-execution": "producer",
-	"start-execution": "producer", "rerun-execution": "producer", "skip-failed-items": "producer",
+	"start-execution": "producer", "rerun-execution": "producer", "skip-failed-items": "operator",
 	"show-message-status": "any", "cancel-by-handle": "producer",
 
 	"define-job-queue": "worker",

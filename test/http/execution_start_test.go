@@ -69,7 +69,7 @@ func TestExecutionStart_RefusesMissingInputAndOtherExecutions(t *testing.T) {
 	g.expect("producer-a", post, `{"execution": "A", "input": [{"route": "/queue/B/r"}]}`, http.StatusBadRequest, "")
 	g.expect("producer-a", post+"/B/rerun", `{"execution": "A"}`, http.StatusForbidden, "may not use")
 	g.expect("producer-a", post+"/A/rerun", `{"execution": "B"}`, http.StatusForbidden, "may not use")
-	g.expect("producer-a", post+"/B/skip", `{"all": true}`, http.StatusForbidden, "")
+	g.expect("producer-a", post+"/A/skip", `{"all": true}`, http.StatusForbidden, "requires operator")
 	g.expect("producer-a", post+"/A/close", "", http.StatusNotFound, "")
 }
 

@@ -101,7 +101,7 @@ func (s executionAPI) register(api huma.API) {
 		Summary:     "Cancel an execution and permanently delete its messages, including dead letters",
 		Description: "The request is idempotent. An execution that has succeeded returns CONFLICT.",
 	}, s.cancel)
-	addOperation(api, producer, huma.Operation{
+	addOperation(api, operator, huma.Operation{
 		OperationID: "skip-failed-items", Method: http.MethodPost, Path: "/executions/{execution}/skip", Tags: tags,
 		Summary:     "Let an execution continue without failed items",
 		Description: "A skip is final. It returns CONFLICT, and skips nothing, if a listed message is the final stage or has not failed.",
@@ -197,9 +197,6 @@ func (s executionAPI) cancel(ctx context.Context, in *ExecutionID) (*response[pr
 }
 
 func (s executionAPI) skip(ctx context.Context, in *skipInput) (*response[protocol.ExecutionStatus], error) {
-	if err := checkName(ctx, access.Execution, in.Execution); err != nil {
-		return nil, err
-	}
 	q := clientwire.ExecutionSkipRequest{MessageIDs: in.Body.MessageIDs, All: in.Body.All, Actor: actorHTTP}
 	return respond(admin.SkipItems(ctx, s.nc, in.Execution, q))
 }
