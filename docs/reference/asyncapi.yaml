@@ -633,7 +633,7 @@ components:
         stream: {type: string, description: "WAYBILL_<broker>"}
         seq: {type: integer, minimum: 0, description: "Increases within a queue; 0 if nothing was stored."}
         duplicate: {type: boolean, default: false}
-        key_held: {type: boolean, default: false, description: "Nothing was stored, because the pending message message_id holds the unique key."}
+        key_held: {type: boolean, default: false, description: "Nothing was stored, because the message message_id holds the unique key or the once key."}
         replaced: {type: string, description: "The id of the pending message that held the unique key and was replaced."}
         message_id: {type: string, description: "The message id. For a duplicate, the id of the original message."}
         handle: {type: string, description: "Added by SDKs and the HTTP API. The mesh does not send it."}

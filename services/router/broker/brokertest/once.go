@@ -58,7 +58,7 @@ func (s *suite) onceOverRestart() {
 	key := []string{clientwire.HeaderOnceKey, "k"}
 	first := s.publish("r", []byte("first"), key...)
 	wantSuppressed := func(when string) {
-		if ack := s.publish("r", []byte(when), key...); !ack.Duplicate || ack.MessageID != first.MessageID {
+		if ack := s.publish("r", []byte(when), key...); !ack.Duplicate || !ack.KeyHeld || ack.MessageID != first.MessageID {
 			s.Errorf("%s: got %+v, want a duplicate of %s", when, ack, first.MessageID)
 		}
 	}

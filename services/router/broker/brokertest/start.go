@@ -69,6 +69,7 @@ func (s *suite) startOverRestart() {
 	traced.Input = inputOf("work", "x-item", "1", protocol.HeaderTraceparent, "00-"+traceID+"-b7ad6b7169203331-01")
 	first := s.sendStart(traced)
 	equal(s, "state", first.State, protocol.ExecutionClosed)
+	equal(s, "published in the reply", first.Published, 1)
 	equal(s, "published after a repetition", s.sendStart(q).Published, 1)
 	w := s.worker(s.on("r"), s.on("total"))
 	d := w.expect("work")

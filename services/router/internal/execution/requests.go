@@ -26,9 +26,11 @@ func (t *Table) Handle(ctx context.Context, q wire.ExecutionRequest) (protocol.E
 	}
 	if q.Start != nil {
 		s := t.parseStart(&q)
-		v, err := t.observe(ctx, &q, func(r *run) error { return t.create(r, s) }, time.Now())
+		err := t.commitStart(ctx, q.Execution, s)
 		s.endSpan(err)
-		return v.status, err
+		if err != nil {
+			return protocol.ExecutionStatus{}, err
+		}
 	}
 	if err := t.skip(ctx, &q); err != nil {
 		return protocol.ExecutionStatus{}, err

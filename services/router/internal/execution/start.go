@@ -2,6 +2,7 @@ package execution
 
 import (
 	"cmp"
+	"context"
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
@@ -165,6 +166,20 @@ func traceOf(m *message.Message) string {
 		return ""
 	}
 	return tracing.Parent(m.Headers).TraceID().String()
+}
+
+// commitStart applies s and waits for the commit, after which a status counts the input.
+func (t *Table) commitStart(ctx context.Context, id string, s *start) error {
+	var refusal error
+	err := t.Shard.Call(ctx, func(done func()) {
+		r := t.lookup(id)
+		refusal = t.create(r, s)
+		t.awaitCommit(r, done)
+	})
+	if err != nil {
+		return err
+	}
+	return refusal
 }
 
 // create stages a closed execution with its input in one commit, unless s has already created it.

@@ -57,6 +57,8 @@ func (k keptPublish) Committed() {
 			st.Replier.Refuse(&k.Request, err)
 			return
 		}
+		// Without key_held, an SDK would take the duplicate for its own resend, and report the message as stored.
+		k.Unique = &publish.Unique{IsHeld: true, Holder: holder}
 		st.ackKept(k.Publication, holder)
 	})
 }
