@@ -191,7 +191,7 @@ func TestJoin_OwnMessageFreesFullQuota(t *testing.T) {
 	f.emitFromFirst(append(joinOf(2), frame.FollowUp{Route: "other"}))
 	f.fillQuotaWithResults(f.startSilentWorker("item"))
 	next := frame.FollowUp{Route: "next", Body: make([]byte, 1000)}
-	others.finish(others.next(), nil, next)
+	others.finish(others.next(), nil, frame.FollowUp{Route: "next", Headers: nats.Header{clientwire.HeaderAfter: {"1"}}})
 	f.await("the acknowledgment to wait", func() bool {
 		return strings.Contains(strings.Join(f.status().Warnings, " "), string(wire.StallFollowUpsRefused))
 	})

@@ -45,7 +45,8 @@ func (em *Emitter) admit(b *batch) error {
 	if b.Count == 0 {
 		b.Retained.Memory = 0 // a result needs less memory than its message
 	}
-	if em.quotaRatio(b.Retained) >= maxRetainedRatio {
+	retainsMore := b.ResultBytes > 0 || b.hasJoins || b.HasOnceKeys
+	if retainsMore && em.quotaRatio(b.Retained) >= maxRetainedRatio {
 		return errRetainedLimit
 	}
 	return em.Stager.AdmitFollowUps(&b.FollowUps)
