@@ -107,6 +107,7 @@ func TestRecords_SurviveCompactionAndAreChargedUntilDeleted(t *testing.T) {
 			}
 		}
 	})
+	l.until(t, "the records", func() bool { return l.commits(ledger.KindAccept) == n })
 	compactWholeLog(t, nc, l)
 	l.stop()
 	l = openLedger(t, nc, "test-00", withGate)

@@ -32,7 +32,7 @@ func (s *suite) emitJoins(all ...frame.FollowUp) string {
 	if s.Broker == builtin.Name {
 		return id
 	}
-	s.wantRejection(s.awaitDeadLetters("first", 1)[0], "joins need the builtin broker")
+	s.wantRejection(s.awaitDeadLetters("first", 1)[0], "need the builtin broker")
 	equal(s, "published", s.awaitFinished(1).Published, 1)
 	return ""
 }

@@ -2,6 +2,7 @@ package item
 
 import (
 	"cmp"
+	"slices"
 
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
@@ -127,7 +128,8 @@ func (t *Table) HasSkipRecord(queueName string, id protocol.MessageID) bool {
 // Import stages a failure for a dead letter that is about to be imported, unless its item has already failed. It returns
 // false if the item is pending, so that the dead letter would duplicate it.
 func (t *Table) Import(queueName string, id protocol.MessageID) bool {
-	if t.CheckReturn(queueName, id) != nil || len(t.Ledger.Find(queueName, id)) > 0 {
+	isQueued := func(e *ledger.Entry) bool { return !e.Decided } // the copy of a dead letter outlasts its handover briefly
+	if t.CheckReturn(queueName, id) != nil || slices.ContainsFunc(t.Ledger.Find(queueName, id), isQueued) {
 		return false
 	}
 	if e := t.find(queueName, id); e != nil {
