@@ -1024,7 +1024,7 @@ components:
         state: {type: string, examples: [open, closed, succeeded, failed, cancelled]}
         finished: {type: boolean, description: "The execution has ended, or is open and idle. Counts of zero do not imply this."}
         paused: {type: boolean}
-        abandoned: {type: boolean, description: "The execution can no longer succeed, for example because a dead letter was discarded."}
+        abandoned: {type: boolean, description: "No redrive can make the execution succeed, for example because a dead letter was discarded. A skip still may."}
         completion_pending: {type: boolean, description: "The completion message is not published yet."}
         deletion_pending: {type: boolean, description: "Messages of the cancelled execution may still be stored."}
         started_at: {type: string, format: date-time}

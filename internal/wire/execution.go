@@ -48,7 +48,18 @@ const (
 	// VerbEmptied notifies that shard that a retry or DLQ shard has removed the last message of a queue. The body
 	// is the queue's name. It is only a hint, and has no reply.
 	VerbEmptied = "emptied"
+	// VerbDiscarded sends a DiscardedHint from a DLQ shard to that shard. It has no reply.
+	VerbDiscarded = "discarded"
 )
+
+// MaxNamedItems is the number of a queue's failed items beyond which a router shard may keep only a count.
+const MaxNamedItems = 1000
+
+// DiscardedHint lists dead letters that no longer exist, so that their router shard can forget their ids.
+type DiscardedHint struct {
+	Queue string               `json:"queue"`
+	IDs   []protocol.MessageID `json:"ids"`
+}
 
 // ExecutionRequest changes the state of an execution, if Close, Cancel or Abandon is set, and requests its status.
 type ExecutionRequest struct {

@@ -36,11 +36,13 @@ type dlqShard struct {
 	writes         writeQueue
 	inTransit      keysInTransit
 	admit          admitFunc
+	discarded      map[string][]protocol.MessageID // by queue, for wire.VerbDiscarded
 }
 
 func newDLQShard(shards *shardhost.RouterShards, admit admitFunc, tracer *tracing.Tracer) *dlqShard {
 	return &dlqShard{
 		admit:          admit,
+		discarded:      map[string][]protocol.MessageID{},
 		shards:         shards,
 		tracer:         tracer,
 		parents:        map[parent]*scopeIndex{},
@@ -127,6 +129,9 @@ func (d *dlqShard) Committed(c *ledger.Commit) {
 			d.finishRemoval(e)
 		case ledger.KindSettle:
 			d.finishRemoval(e)
+			if q := e.Queue; stateOf(q).parent.execution != "" && ledger.TotalIn(q.Counters.All()) > wire.MaxNamedItems {
+				d.discarded[q.Name] = append(d.discarded[q.Name], e.ID)
+			}
 		default:
 		}
 	}
@@ -147,8 +152,14 @@ func (d *dlqShard) finishRemoval(e *ledger.Entry) {
 	}
 }
 
-// Tick does nothing, because the shard has no timers.
-func (d *dlqShard) Tick(time.Time) time.Time { return time.Time{} }
+// Tick reports the discarded dead letters to their routers. The shard has no timers.
+func (d *dlqShard) Tick(time.Time) time.Time {
+	for queue, ids := range d.discarded {
+		d.shards.NotifyDiscarded(queue, ids)
+	}
+	clear(d.discarded)
+	return time.Time{}
+}
 
 // Closed does nothing. Pending callers detect the shutdown through the ledger's Done channel.
 func (d *dlqShard) Closed(error, []any) {}

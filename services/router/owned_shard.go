@@ -62,6 +62,7 @@ func (o *ownedShard) serve(index int) error {
 	shardhost.ServeVerb(e, wire.VerbExecution, o.Executions().Handle)
 	shardhost.ServeVerb(e, wire.VerbStoredStart, o.Executions().StoredStart)
 	e.Raw("emptied", wire.OwnerSubject(o.Name(), wire.VerbEmptied), o.HandleEmptied)
+	e.Raw("discarded", wire.OwnerSubject(o.Name(), wire.VerbDiscarded), o.HandleDiscarded)
 	shardhost.ServeVerb(e, wire.VerbDeleteQueue, o.DeleteQueue)
 	shardhost.ServeVerb(e, wire.VerbDefine, o.Define)
 	shardhost.ServeVerb(e, wire.VerbSetOptions, o.SetOptions)

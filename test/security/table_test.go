@@ -75,7 +75,7 @@ var endpoints = map[audience][]string{
 	},
 	internal: {
 		"wb.v1.router.shard.*.execution", "wb.v1.router.shard.*.emptied", "wb.v1.retry.shard.*.holdings", "wb.v1.dlq.shard.*.holdings",
-		"wb.v1.router.shard.*.stored-start", "wb.v1.router.shard.*.join-results",
+		"wb.v1.router.shard.*.stored-start", "wb.v1.router.shard.*.join-results", "wb.v1.router.shard.*.discarded",
 		"wb.v1.router.shard.*.move", "wb.v1.router.shard.*.move-count", "wb.v1.router.shard.*.dlq-move",
 		"wb.v1.dlq.shard.*.move", "wb.v1.dlq.shard.*.move-count",
 		"wb.v1.router.prepare", "wb.v1.router.latencies", "wb.v1.retry.decide", "wb.v1.nats.space", "wb.v1.handover.*", "wb.v1.event.>",

@@ -2,6 +2,7 @@ package shardhost
 
 import (
 	"context"
+	"encoding/json"
 	"slices"
 	"time"
 
@@ -83,6 +84,18 @@ func (l *RouterShards) NotifyIfEmptied(c *ledger.Commit) {
 	}
 	if emptied := (emptiedQueue{q, c.Seq}); l.lastEmptied.Swap(emptied) != emptied { // a commit is reported once for each message
 		_ = l.conn.Publish(wire.OwnerSubject(l.ForQueue(q.Name), wire.VerbEmptied), []byte(q.Name)) // the router's next check covers a lost hint
+	}
+}
+
+// NotifyDiscarded sends wire.VerbDiscarded for dead letters of a queue.
+func (l *RouterShards) NotifyDiscarded(queue string, ids []protocol.MessageID) {
+	if l.conn == nil || !l.Known() {
+		return
+	}
+	for batch := range slices.Chunk(ids, wire.MaxNamedItems) {
+		if hint, err := json.Marshal(wire.DiscardedHint{Queue: queue, IDs: batch}); err == nil {
+			_ = l.conn.Publish(wire.OwnerSubject(l.ForQueue(queue), wire.VerbDiscarded), hint) // a lost hint only costs memory
+		}
 	}
 }
 

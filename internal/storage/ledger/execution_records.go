@@ -48,6 +48,9 @@ const (
 	maxRecordDeletions = 4096
 )
 
+// IsItem reports whether a record of this kind stands for a message that has left the ledger unacknowledged.
+func (k RecordKind) IsItem() bool { return k == RecordAbsence || k == RecordFailure || k == RecordSkip }
+
 // EstimateUsage estimates the usage of one record whose headers and body have the given size.
 func (k RecordKind) EstimateUsage(bytes int64) wire.Usage {
 	usage := EstimateUsage(1, bytes)
@@ -87,7 +90,9 @@ type recordSet struct {
 // StoreRecord returns UNSUPPORTED if the mesh's format level is too low, and PAYLOAD_TOO_LARGE if m does not fit into a
 // commit. Nothing is staged on error.
 func (l *Ledger) StoreRecord(r Record, m *message.Message) (err error) {
-	if err := l.gate.Require(format.Joins); err != nil {
+	// The record of an item must not be refused. Its execution began with format.Joins, even if the shard's new owner has
+	// not learned of that level yet.
+	if err := l.gate.Require(format.Joins); err != nil && !r.Kind.IsItem() {
 		return err
 	}
 	meta := message.Meta{Queue: r.Queue, RecordKind: uint8(r.Kind), Owner: r.Owner, Due: r.Value, Generation: r.Generation}

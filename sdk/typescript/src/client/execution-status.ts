@@ -77,7 +77,7 @@ export interface ExecutionStatus extends ExecutionCounts {
   /** Describes `reason` for people. */
   readonly cause: string | undefined;
   readonly paused: boolean;
-  /** Whether the execution can no longer succeed, for example because a dead letter was discarded. */
+  /** Whether redrives cannot make the execution succeed, as after a discard. A skip still may. */
   readonly abandoned: boolean;
   /** Whether the execution has a completion message that is not published yet. */
   readonly completionPending: boolean;

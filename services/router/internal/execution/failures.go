@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
-	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/internal/item"
@@ -42,28 +41,20 @@ func (t *Table) BeforePurge(queueName string) {
 // auditItems finds the items that storage damage has removed. It must be called when the shard opens.
 func (t *Table) auditItems() {
 	messages := make(map[*ledger.Queue]int64)
-	hasFinal := make(map[string]bool)
-	noteFinal := func(e *ledger.Entry) {
-		if t.Ledger.Membership(e).Consumes == message.OutermostJoin {
-			hasFinal[scope.ExecutionOf(e.Queue.Name)] = true
-		}
-	}
 	for batch := range t.Ledger.Batches() {
 		for _, e := range batch {
-			if noteFinal(e); !e.IsLeaving() {
+			if !e.IsLeaving() {
 				messages[e.Queue]++
 			}
 		}
-	}
-	for e := range t.Ledger.Records() {
-		noteFinal(e)
 	}
 	for at := range t.Ledger.Queues() {
 		r := t.of(at.Name)
 		if r == nil || !t.isTracked(r) || t.brokerOf(at.Name) != "" || !t.Items.Audit(at.Name, t.Queues.Counters(at.Name), messages[at]) {
 			continue
 		}
-		if r.HasFinal && !hasFinal[r.id] || r.CompletionID != (protocol.MessageID{}) { // a skip could omit the final stage
+		// The lost item could be the final stage, or a member of any join.
+		if r.HasFinal || r.CompletionID != (protocol.MessageID{}) || len(t.Joins.Held(r.id)) > 0 {
 			t.Abandon(at.Name)
 		}
 	}

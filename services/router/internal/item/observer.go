@@ -21,7 +21,7 @@ func (t *Table) Leaving(e *ledger.Entry, d ledger.Departure) {
 		d.Outcome = t.notedCause
 	}
 	switch {
-	case isItem(e.RecordKind()):
+	case e.RecordKind().IsItem():
 		t.forget(e)
 	case e.IsRecord(), d.Outcome == ledger.Acknowledged, d.Outcome == ledger.Filtered, d.Outcome == ledger.Replaced:
 	default:

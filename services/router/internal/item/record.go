@@ -53,10 +53,6 @@ type record struct {
 	errorText  string
 }
 
-func isItem(kind ledger.RecordKind) bool {
-	return kind == ledger.RecordAbsence || kind == ledger.RecordFailure || kind == ledger.RecordSkip
-}
-
 // recordOf returns the content of the record e, without its error text.
 func (t *Table) recordOf(e *ledger.Entry) record {
 	return record{

@@ -4,7 +4,6 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
-	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -94,7 +93,6 @@ func (t *Table) MarkLost(execution string) {
 
 // Audit compares a queue's counters with its records and the number of its messages that are not in a handover. It
 // stages a failure for the items that storage damage has removed without a trace, and reports whether there are any.
-// Their joins are unknown, so all joins of the execution wait for their skip.
 func (t *Table) Audit(queueName string, n *[ledger.NumCounters]uint64, messages int64) (hasLoss bool) {
 	c := t.Counts(queueName)
 	finished := int64(n[ledger.Acknowledged] + n[ledger.Filtered] + n[ledger.Replaced])
@@ -103,9 +101,6 @@ func (t *Table) Audit(queueName string, n *[ledger.NumCounters]uint64, messages 
 		return false
 	}
 	t.Log.Error("items of an execution are missing from storage", "queue", queueName, "messages", missing)
-	t.store(record{
-		flags: flagLost | flagAnonymous, kind: ledger.RecordFailure, queue: queueName, id: uuid.New(), items: missing,
-		membership: message.Membership{Join: message.OutermostJoin},
-	})
+	t.store(record{flags: flagLost | flagAnonymous, kind: ledger.RecordFailure, queue: queueName, id: uuid.New(), items: missing})
 	return true
 }

@@ -37,8 +37,6 @@ type Shard interface {
 	RunOf(queueName string) Run
 	// Touch schedules a check of a queue's execution.
 	Touch(queueName string)
-	// SuspendJoins stops or resumes the release of all joins of an execution.
-	SuspendJoins(execution string, isSuspended bool)
 }
 
 // Run describes an execution.
@@ -58,7 +56,6 @@ func (r Run) HasOutlived(started int64) bool { return r.Started != started || r.
 type group struct {
 	routes      map[string]*route // by queue name
 	tolerated   int64             // the part of the failure budget that is used
-	unplaced    int64             // failed items whose joins are unknown
 	uncommitted int               // records
 	errors      map[ledger.Key]string
 	loading     int // reads for errors
@@ -86,7 +83,7 @@ type Counts struct {
 func (t *Table) Open() {
 	t.groups = make(map[string]*group)
 	for e := range t.Ledger.Records() {
-		if isItem(e.RecordKind()) {
+		if e.RecordKind().IsItem() {
 			t.count(t.recordOf(e), 1)
 			t.index(e)
 		}
@@ -144,10 +141,6 @@ func (t *Table) count(rec record, sign int64) (*group, *route) {
 		if rec.has(flagDead) {
 			r.Dead += n
 		}
-		if rec.has(flagLost | flagAnonymous) {
-			g.unplaced += n
-			t.Shard.SuspendJoins(id, g.unplaced > 0)
-		}
 	}
 	return g, r
 }
@@ -178,7 +171,7 @@ func (t *Table) replace(e *ledger.Entry, rec record) {
 // Committed must be called for each commit that concerns a record.
 func (t *Table) Committed(c *ledger.Commit) {
 	e := c.Entries[0]
-	if c.Kind != ledger.KindAccept || !isItem(e.RecordKind()) {
+	if c.Kind != ledger.KindAccept || !e.RecordKind().IsItem() {
 		return
 	}
 	id := scope.ExecutionOf(e.Queue.Name)

@@ -42,7 +42,7 @@ type schedule struct {
 // review schedules j's next step, if it has one. The step runs in Tick, because the counts are inconsistent while one
 // entry is replacing another.
 func (t *Table) review(j *join) {
-	if isReady := j.isWaiting && !j.hasMembers() && !j.group.isSuspended; isReady != j.isReady {
+	if isReady := j.isWaiting && !j.hasMembers(); isReady != j.isReady {
 		if j.isReady = isReady; isReady {
 			j.group.ready++
 		} else {
@@ -61,17 +61,6 @@ func (t *Table) review(j *join) {
 func (j *join) canRelease() bool { return j.isReady && j.held != nil }
 
 func (j *join) isEmpty() bool { return j.consumers == 0 && j.records == 0 && !j.hasMembers() }
-
-// Suspend stops or resumes the release of all joins of an execution, which has lost an item of an unknown join. That
-// item must count as a member of the outermost join.
-func (t *Table) Suspend(execution string, isSuspended bool) {
-	if g := t.groups[execution]; g != nil && g.isSuspended != isSuspended {
-		g.isSuspended = isSuspended
-		for _, j := range g.joins {
-			t.review(j)
-		}
-	}
-}
 
 // finishStep lets j be scheduled again.
 func (t *Table) finishStep(j *join) {

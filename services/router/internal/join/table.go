@@ -49,13 +49,12 @@ type Shard interface {
 
 // group holds the joins of one execution.
 type group struct {
-	execution   string
-	joins       map[uint64]*join
-	failing     map[*join]struct{} // those with failed members
-	skipping    map[*join]struct{} // those with skipped items
-	held        queueCounts
-	ready       int  // the number of joins for which isReady is true
-	isSuspended bool // see Table.Suspend
+	execution string
+	joins     map[uint64]*join
+	failing   map[*join]struct{} // those with failed members
+	skipping  map[*join]struct{} // those with skipped items
+	held      queueCounts
+	ready     int // the number of joins for which isReady is true
 }
 
 // join is the state of one join, including the changes that are not committed yet.

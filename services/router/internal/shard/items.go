@@ -3,30 +3,32 @@ package shard
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"slices"
+
+	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/internal/execution"
 	"github.com/waybill-mq/waybill/services/router/internal/item"
-	"github.com/waybill-mq/waybill/services/router/internal/join"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
 func (sh *shard) wireItems() {
-	sh.items = item.Table{Log: sh.env.Log, Ledger: sh.ledger, Reader: &sh.reader, Shard: itemShard{&sh.executions, &sh.joins}}
+	sh.items = item.Table{Log: sh.env.Log, Ledger: sh.ledger, Reader: &sh.reader, Shard: &sh.executions}
 }
 
-// itemShard implements item.Shard.
-type itemShard struct {
-	*execution.Table
-	joins *join.Table
+// HandleDiscarded passes a wire.VerbDiscarded hint to the shard.
+func (o *Handle) HandleDiscarded(m *nats.Msg) {
+	var hint wire.DiscardedHint
+	if json.Unmarshal(m.Data, &hint) == nil {
+		o.send(funcEvent(func(sh *shard) { sh.items.OnDiscarded(hint.Queue, hint.IDs) }))
+	}
 }
-
-func (sh itemShard) SuspendJoins(id string, isSuspended bool) { sh.joins.Suspend(id, isSuspended) }
 
 // discardReplaced discards an entry for which a newer one with the same unique key is stored.
 func (sh *shard) discardReplaced(e *broker.Entry) bool {

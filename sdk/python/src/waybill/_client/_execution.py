@@ -114,7 +114,7 @@ class ExecutionStatus(ExecutionCounts):
     """Whether the execution has ended, or is open and idle. Counts of zero do not imply it."""
     paused: bool
     abandoned: bool
-    """Whether the execution can no longer succeed, for example because a dead letter was discarded."""
+    """Whether redrives cannot make the execution succeed, as after a discard. A skip still may."""
     completion_pending: bool
     """Whether the execution has a completion message that is not published yet."""
     deletion_pending: bool
