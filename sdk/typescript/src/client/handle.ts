@@ -29,7 +29,7 @@ export interface Receipt {
   readonly handle: MessageHandle;
   /** Whether nothing new was stored, because the `dedupId` or once key was known, or the `uniqueKey` is held. */
   readonly duplicate: boolean;
-  /** Whether nothing was stored because the pending message `messageId` holds the `uniqueKey`. */
+  /** Whether nothing was stored because the message `messageId` holds the `uniqueKey` or the once key. */
   readonly keyHeld: boolean;
   /** The id of the pending message that this one has replaced. */
   readonly replaced: string | undefined;

@@ -273,8 +273,7 @@ export class Publisher {
     try {
       const ack = decodeReply<PublishAck>(msg, call.subject);
       const keyHeld = ack.key_held === true;
-      // The mesh also reports a resent message as a duplicate of itself. A first attempt has met a once key.
-      const duplicate = keyHeld || (ack.duplicate === true && (call.message.hasDedupId || call.unknownAttempts <= 1));
+      const duplicate = keyHeld || (ack.duplicate === true && call.message.hasDedupId);
       const { message_id: messageId, replaced, seq, broker, durability, listeners } = ack;
       pipeline.lastStoredId = Math.max(pipeline.lastStoredId, call.id);
       this.#remove(call);
