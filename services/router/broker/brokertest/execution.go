@@ -238,6 +238,11 @@ func (s *suite) executionSummary() {
 		{Route: "a", ExecutionCounts: protocol.ExecutionCounts{Published: 1, Acknowledged: 1, FailedAttempts: 1}, Next: []string{"b"}},
 		{Route: "b", ExecutionCounts: protocol.ExecutionCounts{Published: 2, Acknowledged: 2}},
 	}
+	for i := range got.Routes {
+		r := &got.Routes[i]
+		equal(s, "route "+r.Route+" finished before its start", r.LastFinishedAt.Before(r.FirstStartedAt), false)
+		r.FirstStartedAt, r.LastFinishedAt, r.HandlerMs = time.Time{}, time.Time{}, 0
+	}
 	if !reflect.DeepEqual(got.Routes, want) {
 		s.Errorf("routes: got %+v, want %+v", got.Routes, want)
 	}
