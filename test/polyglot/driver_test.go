@@ -26,9 +26,6 @@ func TestMain(m *testing.M) {
 	if os.Getenv(goShopEnv) != "" {
 		os.Exit(goShopMain())
 	}
-	if os.Getenv(goMixedEnv) != "" {
-		os.Exit(goMixedMain())
-	}
 	harness.Main(m)
 }
 

@@ -54,11 +54,16 @@ type mixedApp struct {
 	producer secured.User
 	client   *client.Client
 	workers  []*harness.Process
+	goPart   string // the path of the program gomixed
 }
 
 func startMixedApp(t *testing.T) *mixedApp {
 	t.Helper()
-	a := &mixedApp{mesh: secured.Start(t), store: seaweed.Start(t)}
+	a := &mixedApp{mesh: secured.Start(t), store: seaweed.Start(t), goPart: filepath.Join(t.TempDir(), "gomixed")}
+	build := exec.CommandContext(t.Context(), "go", "build", "-buildvcs=false", "-ldflags=-s -w", "-tags=integration", "-o", a.goPart, "./gomixed")
+	if out, err := build.CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
 	restrictions := wire.Restrictions{Executions: []string{"mixed-*"}}
 	worker := a.mesh.AddUser(t, "worker", wire.RoleWorker, restrictions)
 	a.producer = a.mesh.AddUser(t, "producer", wire.RoleProducer, restrictions)
@@ -76,9 +81,12 @@ func startMixedApp(t *testing.T) *mixedApp {
 }
 
 func (a *mixedApp) configure(cmd *exec.Cmd, user secured.User) *exec.Cmd {
+	if cmd.Args[0] == os.Args[0] { // the test binary has the Go parts of the other applications
+		cmd = exec.Command(a.goPart, user.Name)
+	}
 	cmd.Env = slices.Concat(cmd.Environ(), a.store.Env(), []string{
 		"WAYBILL_NATS=" + a.mesh.NATS(), "NATS_NKEY=" + user.Auth.NKey, "NATS_CA=" + user.Auth.CA,
-		"BLOBS=s3://" + seaweed.Bucket + "/" + blobPrefix, goMixedEnv + "=" + user.Name,
+		"BLOBS=s3://" + seaweed.Bucket + "/" + blobPrefix,
 	})
 	return cmd
 }
@@ -145,14 +153,14 @@ func (a *mixedApp) checkOnceKeys(t *testing.T) {
 	ids := []int64{0, -1, 1 << 53, 1<<53 + 1}
 	payloads := map[string][][]byte{}
 	for _, url := range urls {
-		payloads["page"] = append(payloads["page"], encode(pageArgs{URL: url}))
+		payloads["page"] = append(payloads["page"], encode(object{"url": url}))
 	}
 	for _, id := range ids {
-		payloads["row"] = append(payloads["row"], encode(rowArgs{ID: id}))
+		payloads["row"] = append(payloads["row"], encode(object{"id": id}))
 	}
 	// Each language also has one URL and one id of its own. The mesh derives no key from "", so only the SDKs send it.
 	for i, language := range mixedLanguages {
-		links := linksArgs{URLs: append([]string{language, ""}, urls...), IDs: append([]int64{int64(i + 1)}, ids...)}
+		links := object{"urls": append([]string{language, ""}, urls...), "ids": append([]int64{int64(i + 1)}, ids...)}
 		payloads["links_"+language] = [][]byte{encode(links)}
 	}
 	got := map[string]int{}
@@ -166,7 +174,7 @@ func (a *mixedApp) checkOnceKeys(t *testing.T) {
 
 // checkOutage makes each language read arguments, write a result and write a follow-up while the store is unreachable.
 func (a *mixedApp) checkOutage(t *testing.T) {
-	args := encode(growArgs{Size: 1})
+	args := encode(object{"size": 1, "emits": false})
 	a.store.Put(blobPrefix+blobName(args), args)
 	a.store.Proxy.Partition()
 	defer a.store.Proxy.Heal()
@@ -174,8 +182,8 @@ func (a *mixedApp) checkOutage(t *testing.T) {
 	for _, language := range mixedLanguages {
 		runs = append(runs,
 			a.start(t, map[string][][]byte{"grow_" + language: {blobReference(blobName(args), len(args))}}),
-			a.start(t, map[string][][]byte{"grow_" + language: {encode(growArgs{Size: largeSize})}}),
-			a.start(t, map[string][][]byte{"grow_" + language: {encode(growArgs{Size: largeSize, Emits: true})}}))
+			a.start(t, map[string][][]byte{"grow_" + language: {encode(object{"size": largeSize, "emits": false})}}),
+			a.start(t, map[string][][]byte{"grow_" + language: {encode(object{"size": largeSize, "emits": true})}}))
 	}
 	unsnoozed := slices.Clone(runs)
 	harness.Await(t, "a snooze in every run", func() bool {
@@ -198,7 +206,7 @@ func (a *mixedApp) checkOutage(t *testing.T) {
 
 // All objects hold valid arguments, so a worker that omitted a check would succeed.
 func (a *mixedApp) checkInvalidReferences(t *testing.T) {
-	original, other := encode(tenantArgs{Text: "one", Tenant: "test"}), encode(tenantArgs{Text: "two", Tenant: "test"})
+	original, other := encode(object{"text": "one", "tenant": "test"}), encode(object{"text": "two", "tenant": "test"})
 	a.store.Put(blobPrefix+blobName(original), other)
 	a.store.Put(blobPrefix+blobName(other), other)
 	a.store.Put("apps/secret/"+blobName(other), other)

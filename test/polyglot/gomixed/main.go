@@ -1,6 +1,8 @@
 //go:build integration
 
-package polyglot_test
+// Command gomixed is the Go part of the application of TestApp_SpansThreeLanguages. Its argument is "worker" or
+// "producer". It is a program of its own, so that the other tests do not compile the AWS SDK.
+package main
 
 import (
 	"context"
@@ -15,9 +17,6 @@ import (
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/s3blob"
 )
-
-// goMixedEnv makes the test binary the "worker" or the "producer" of the application of mixed_app_test.go.
-const goMixedEnv = "WAYBILL_TEST_GO_MIXED"
 
 type splitArgs struct {
 	Text  string `json:"text"`
@@ -56,12 +55,11 @@ type goMixed struct {
 	row       *app.Stage[rowArgs]
 }
 
-func goMixedMain() int {
+func main() {
 	if err := runGoMixed(context.Background()); err != nil {
 		fmt.Fprintln(os.Stderr, err)
-		return 1
+		os.Exit(1)
 	}
-	return 0
 }
 
 func runGoMixed(ctx context.Context) (err error) {
@@ -76,7 +74,7 @@ func runGoMixed(ctx context.Context) (err error) {
 		page:      app.NewStage[pageArgs](a, "page", client.OnceField("url")),
 		row:       app.NewStage[rowArgs](a, "row", client.OnceField("id")),
 	}
-	if os.Getenv(goMixedEnv) == "producer" {
+	if os.Args[1] == "producer" {
 		return g.produce(ctx)
 	}
 	app.NewStage[splitArgs](a, "split_go").Work(g.split)
