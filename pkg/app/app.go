@@ -35,6 +35,8 @@ type App struct {
 	// Blobs holds the arguments and results whose JSON exceeds 64 KiB, or 16 KiB for the arguments of a final stage or
 	// completion message. All programs of the application need the same store. While it is unavailable, a sender gets
 	// UNAVAILABLE and a worker snoozes its message. By default there is none, and the mesh's size limits apply.
+	//
+	// Once a handler or a start has used half of its size limit, values above 2 KiB go to the store too.
 	Blobs blob.Store
 	// Options are further options for the connections, such as client.LivenessTimeout.
 	Options []client.Option

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -24,7 +25,7 @@ const (
 // uploads collects the blobs that must be stored before an acknowledgment or a start.
 type uploads struct {
 	mu        sync.Mutex
-	objects   map[uploadKey]*blobref.Object
+	objects   map[uploadKey]*upload
 	isFlushed bool
 }
 
@@ -33,8 +34,13 @@ type uploadKey struct {
 	name string
 }
 
-// add adds a blob of t, unless object is nil.
-func (u *uploads) add(t *target, object *blobref.Object) error {
+type upload struct {
+	object  *blobref.Object
+	senders []*followUp
+}
+
+// add adds a blob of t, unless object is nil. sender is nil unless the blob belongs to a follow-up.
+func (u *uploads) add(t *target, object *blobref.Object, sender *followUp) error {
 	if object == nil {
 		return nil
 	}
@@ -44,13 +50,17 @@ func (u *uploads) add(t *target, object *blobref.Object) error {
 		return invalidf("cannot emit to %v: the handler has returned; wait for its goroutines before returning", t)
 	}
 	if u.objects == nil {
-		u.objects = map[uploadKey]*blobref.Object{}
+		u.objects = map[uploadKey]*upload{}
 	}
-	u.objects[uploadKey{t.app, object.Name}] = object
+	key := uploadKey{t.app, object.Name}
+	if u.objects[key] == nil {
+		u.objects[key] = &upload{object: object}
+	}
+	u.objects[key].senders = append(u.objects[key].senders, sender)
 	return nil
 }
 
-// flush stores the blobs, and stops at the first error.
+// flush stores the blobs, except those of dropped follow-ups, and stops at the first error.
 func (u *uploads) flush(ctx context.Context) error {
 	u.mu.Lock()
 	u.isFlushed = true
@@ -62,13 +72,16 @@ func (u *uploads) flush(ctx context.Context) error {
 	defer fail(nil)
 	var running sync.WaitGroup
 	slots := make(chan struct{}, maxUploads)
-	for _, object := range u.objects {
+	for _, pending := range u.objects {
+		if !slices.ContainsFunc(pending.senders, (*followUp).isKept) {
+			continue
+		}
 		slots <- struct{}{}
 		if ctx.Err() != nil {
 			break
 		}
 		running.Go(func() {
-			if err := object.Put(ctx); err != nil {
+			if err := pending.object.Put(ctx); err != nil {
 				fail(err)
 			}
 			<-slots

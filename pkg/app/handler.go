@@ -128,13 +128,16 @@ func (t *target) serveDelivery(ctx context.Context, d *client.Delivery) error {
 }
 
 func (t *target) runAttempt(ctx context.Context, at *attempt) error {
+	if t.app.Blobs != nil {
+		ctx = blobref.ForAttempt(ctx)
+	}
 	payload, err := t.app.resolveForHandler(ctx, at.delivery.Data)
 	if err != nil {
 		return err
 	}
 	encodeResult, err := t.handler.call(ctx, at, payload)
 	if encodeResult != nil && at.delivery.KeepsResult() {
-		err = at.uploads.add(t, at.setResult(encodeResult))
+		err = at.uploads.add(t, at.setResult(encodeResult), nil)
 	}
 	if err != nil {
 		return err
@@ -150,7 +153,7 @@ func (at *attempt) setResult(encodeResult func() ([]byte, error)) *blobref.Objec
 		at.delivery.SetResultError(err)
 		return nil
 	}
-	object := blobref.New(at.app.Blobs, data, blobref.MaxInline)
+	object := blobref.New(at.app.Blobs, data, blobref.MaxInlineAfter(at.delivery.EmittedBytes()))
 	if object != nil {
 		data = object.Reference()
 	}

@@ -2,8 +2,10 @@ package app
 
 import (
 	"context"
+	"sync/atomic"
 
 	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/internal/blobref"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -53,21 +55,38 @@ type emitter interface {
 	After(route string, data []byte, members func(*client.Join) error, opts ...client.PublishOption) error
 }
 
-// joinKey is the context key of the innermost *client.Join.
+// followUp is the state of one call of Emit or After.
+type followUp struct {
+	outer     *followUp    // the message of the enclosing join, or nil
+	join      *client.Join // set for the message of a join
+	isDropped atomic.Bool
+}
+
+// isKept reports whether neither f, which may be nil, nor an enclosing join was dropped.
+func (f *followUp) isKept() bool { return f == nil || !f.isDropped.Load() && f.outer.isKept() }
+
+// joinKey is the context key of the *followUp of the innermost join.
 type joinKey struct{}
 
-// prepareFollowUp encodes a message from the handler whose context is ctx, and returns where to emit it.
-func prepareFollowUp[A any](ctx context.Context, t *target, as role, args A, opts []client.PublishOption) (emitter, *outgoing, error) {
+// emit encodes a message from the handler whose context is ctx, and calls send to emit it.
+func emit[A any](ctx context.Context, t *target, as role, args A, opts []client.PublishOption, send func(emitter, *outgoing, *followUp) error) error {
 	at, ok := ctx.Value(attemptKey{}).(*attempt)
 	if !ok || at.delivery.Route == "" {
-		return nil, nil, protocol.Errorf(protocol.CodeUnsupported, "cannot emit to %v: pass the context of a stage's handler, or use Enqueue", t)
+		return protocol.Errorf(protocol.CodeUnsupported, "cannot emit to %v: pass the context of a stage's handler, or use Enqueue", t)
 	}
 	m, err := encode(t, as, args, opts)
-	if err == nil {
-		err = at.uploads.add(t, m.object)
+	if err != nil {
+		return err
 	}
-	if join, ok := ctx.Value(joinKey{}).(*client.Join); ok {
-		return join, m, err
+	m = m.offload(blobref.MaxInlineAfter(at.delivery.EmittedBytes()))
+	to, f := emitter(at.delivery), new(followUp)
+	if f.outer, ok = ctx.Value(joinKey{}).(*followUp); ok {
+		to = f.outer.join
 	}
-	return at.delivery, m, err
+	if err := at.uploads.add(t, m.object, f); err != nil {
+		return err
+	}
+	err = send(to, m, f)
+	f.isDropped.Store(err != nil)
+	return t.app.withSizeRemedy(err)
 }

@@ -57,11 +57,22 @@ func encode[A any](t *target, as role, args A, opts []client.PublishOption) (*ou
 	if as == roleFinal {
 		limit = blobref.MaxInlineFinal
 	}
-	object := blobref.New(t.app.Blobs, data, limit)
-	if object != nil {
-		data = object.ReferenceWithCopies(options.OnceField, options.GroupField, options.PriorityField)
+	return (&outgoing{target: t, data: data, opts: opts}).offload(limit), nil
+}
+
+// offload returns m, or a copy with a reference if the arguments exceed limit bytes.
+func (m *outgoing) offload(limit int) *outgoing {
+	if m.object != nil {
+		return m
 	}
-	return &outgoing{target: t, data: data, opts: opts, object: object}, nil
+	t := m.target
+	object := blobref.New(t.app.Blobs, m.data, limit)
+	if object == nil {
+		return m
+	}
+	options := t.app.catalog.options(t.queue)
+	data := object.ReferenceWithCopies(options.OnceField, options.GroupField, options.PriorityField)
+	return &outgoing{target: t, data: data, opts: m.opts, object: object}
 }
 
 // prepare encodes a message that is sent immediately, and stores its blob.

@@ -46,11 +46,9 @@ func (s *ResultStage[A, R]) Work(f func(context.Context, A) (R, error), opts ...
 // stored if and only if that handler succeeds. Emit does not block. It returns UNSUPPORTED outside a stage's handler,
 // INVALID_ARGS as Enqueue does, and the errors of [client.Delivery.Emit].
 func (s *ResultStage[A, R]) Emit(ctx context.Context, args A, opts ...client.PublishOption) error {
-	to, m, err := prepareFollowUp(ctx, s.target, roleItem, args, opts)
-	if err != nil {
-		return err
-	}
-	return s.target.app.withSizeRemedy(to.Emit(s.target.name, m.data, m.opts...))
+	return emit(ctx, s.target, roleItem, args, opts, func(to emitter, m *outgoing, _ *followUp) error {
+		return to.Emit(s.target.name, m.data, m.opts...)
+	})
 }
 
 // After is like Emit, but creates a join: the message is held until the join's members and all of their descendants have
@@ -59,12 +57,13 @@ func (s *ResultStage[A, R]) Emit(ctx context.Context, args A, opts ...client.Pub
 //
 // If members fails, After returns its error, and emits neither the message nor any member. See [client.Delivery.After].
 func (s *ResultStage[A, R]) After(ctx context.Context, args A, members func(context.Context) error, opts ...client.PublishOption) error {
-	to, m, err := prepareFollowUp(ctx, s.target, roleHeld, args, opts)
-	if err != nil {
-		return err
-	}
-	fill := func(join *client.Join) error { return members(context.WithValue(ctx, joinKey{}, join)) }
-	return s.target.app.withSizeRemedy(to.After(s.target.name, m.data, fill, m.opts...))
+	return emit(ctx, s.target, roleHeld, args, opts, func(to emitter, m *outgoing, held *followUp) error {
+		fill := func(join *client.Join) error {
+			held.join = join
+			return members(context.WithValue(ctx, joinKey{}, held))
+		}
+		return to.After(s.target.name, m.data, fill, m.opts...)
+	})
 }
 
 // Input returns a message to this stage for App.Start or StartAfter, which report invalid arguments.

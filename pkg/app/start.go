@@ -9,8 +9,10 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/internal/blobref"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // Input is one of the first messages of an execution. Create one with the method Input of a stage.
@@ -69,12 +71,15 @@ func start[R any](ctx context.Context, a *App, inputs []Input, final *outgoing, 
 		return nil, err
 	}
 	messages := make([]*outgoing, 0, len(inputs)+1)
+	used := 0 // omits the headers, so that a start that is repeated in another trace is equal
 	for _, in := range inputs {
 		if in.message == nil || in.message.target.app != a {
 			return nil, cmp.Or(in.err, invalidf("the execution was not started: create each input with Input of a stage of %s", a.name))
 		}
-		messages = append(messages, in.message)
-		s.Input = append(s.Input, in.message.message(s.id))
+		m := in.message.offload(blobref.MaxInlineAfter(used, clientwire.MaxInputBytes))
+		used += len(m.data)
+		messages = append(messages, m)
+		s.Input = append(s.Input, m.message(s.id))
 	}
 	if final != nil {
 		messages = append(messages, final)
@@ -101,7 +106,7 @@ func (a *App) prepareStart(ctx context.Context, messages []*outgoing) (*client.C
 	}
 	var blobs uploads
 	for _, m := range messages {
-		if err := cmp.Or(p.ensureStage(ctx, m.target), blobs.add(m.target, m.object)); err != nil {
+		if err := cmp.Or(p.ensureStage(ctx, m.target), blobs.add(m.target, m.object, nil)); err != nil {
 			return nil, err
 		}
 	}

@@ -17,7 +17,8 @@ import (
 )
 
 // Store holds objects, each named by the SHA-256 of its content in 64 lowercase hexadecimal digits. Waybill validates the
-// names and the content, and deletes nothing. The methods must be safe for concurrent use.
+// names and the content, and deletes nothing. The methods must be safe for concurrent use. They, and the reads
+// of an object, must return when their context ends.
 type Store interface {
 	// Put stores an object atomically and durably. It writes an existing object again, which renews its age.
 	Put(ctx context.Context, name string, data []byte) error
@@ -43,25 +44,70 @@ func OpenDir(location string) (Store, error) {
 	if err != nil {
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "failed to create the blob directory %q: %v", location, err)
 	}
-	return directory(path), nil
+	return directory{path: path, slots: make(chan struct{}, maxTransfers)}, nil
 }
 
-type directory string
+// maxTransfers limits the threads that a hung file system can block.
+const maxTransfers = 64
+
+type directory struct {
+	path  string
+	slots chan struct{}
+}
+
+// await runs transfer in a goroutine, and returns its one report or the error of ctx. A system call on a hung network
+// mount cannot be interrupted, so the goroutine can outlast the call. It holds a slot until it ends.
+func (d directory) await(ctx context.Context, transfer func(report chan<- error)) error {
+	select {
+	case d.slots <- struct{}{}:
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	report := make(chan error, 1)
+	go func() {
+		transfer(report)
+		<-d.slots
+	}()
+	select {
+	case err := <-report:
+		return err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
 
 // Get implements Store. It follows no symbolic link out of the directory.
-func (d directory) Get(_ context.Context, name string) (io.ReadCloser, error) {
-	return os.OpenInRoot(string(d), name)
+func (d directory) Get(ctx context.Context, name string) (io.ReadCloser, error) {
+	r, w := io.Pipe()
+	err := d.await(ctx, func(report chan<- error) {
+		file, err := os.OpenInRoot(d.path, name)
+		if report <- err; err != nil {
+			return
+		}
+		stop := context.AfterFunc(ctx, func() { w.CloseWithError(ctx.Err()) })
+		defer stop()
+		_, err = io.Copy(w, file)
+		w.CloseWithError(errors.Join(err, file.Close()))
+	})
+	if err != nil {
+		return nil, err
+	}
+	return r, nil
 }
 
 // Put implements Store.
-func (d directory) Put(_ context.Context, name string, data []byte) error {
-	file, err := os.Create(filepath.Join(string(d), ".tmp-"+rand.Text()))
+func (d directory) Put(ctx context.Context, name string, data []byte) error {
+	return d.await(ctx, func(report chan<- error) { report <- d.write(name, data) })
+}
+
+func (d directory) write(name string, data []byte) error {
+	file, err := os.Create(filepath.Join(d.path, ".tmp-"+rand.Text()))
 	if err != nil {
 		return err
 	}
 	_, err = file.Write(data)
 	if err = errors.Join(err, file.Sync(), file.Close()); err == nil {
-		err = os.Rename(file.Name(), filepath.Join(string(d), name))
+		err = os.Rename(file.Name(), filepath.Join(d.path, name))
 	}
 	if err != nil {
 		return errors.Join(err, os.Remove(file.Name()))
@@ -74,7 +120,7 @@ func (d directory) sync() error {
 	if runtime.GOOS == "windows" { // it cannot sync a directory
 		return nil
 	}
-	dir, err := os.Open(string(d))
+	dir, err := os.Open(d.path)
 	if err != nil {
 		return err
 	}

@@ -32,6 +32,18 @@ func (d *Delivery) Emit(route string, data []byte, opts ...PublishOption) error 
 	return d.emit(membership{}, route, data, opts)
 }
 
+// EmittedBytes returns the size of the follow-ups so far, and the limit that they share with the result. Both are 0 if
+// the delivery did not come from a client.
+func (d *Delivery) EmittedBytes() (used, limit int) {
+	if d.assignment.worker == nil {
+		return 0, 0
+	}
+	limit = frame.MaxFollowUpsSize(d.assignment.worker.c.nc.MaxPayload())
+	d.emitted.mu.Lock()
+	defer d.emitted.mu.Unlock()
+	return d.emitted.size, limit
+}
+
 func (d *Delivery) emit(joins membership, route string, data []byte, opts []PublishOption) error {
 	if d.handlerCtx.Context == nil {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "cannot emit to %.200q: the delivery did not come from a client", route)
@@ -156,6 +168,18 @@ func (b *followUpBuffer) markFilled(j *Join, route string) error {
 	defer b.mu.Unlock()
 	j.state = joinFilled
 	return b.checkOpenLocked(j, route)
+}
+
+// checkFilled returns an error if a join may still lack members, so that its handler does not succeed without it.
+func (b *followUpBuffer) checkFilled() error {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, p := range b.pending {
+		if j := p.joins.heldBy; j != nil && j.state == joinFilling {
+			return protocol.Errorf(protocol.CodeInvalidArgs, "the handler returned while After for %q was running: wait for its goroutines before returning", p.followUp.Route)
+		}
+	}
+	return nil
 }
 
 // dropUnfilled removes the message and the members of j, unless markFilled was called for it.

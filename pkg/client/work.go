@@ -227,6 +227,9 @@ func (w *Worker) run(d *Delivery) {
 		w.c.session.settle(d.record, end)
 	}()
 	err := callRecovering(func() error { return w.handler(&d.handlerCtx, d) })
+	if err == nil {
+		err = d.emitted.checkFilled()
+	}
 	end = outcomeOf(ctx, err)
 	if w.c.application.isInterrupted(ctx, end) {
 		end = requeued(errorText(err.Error()))

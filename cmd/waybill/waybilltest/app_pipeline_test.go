@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -188,4 +190,47 @@ func TestBlobs_OutageConsumesNoAttempt(t *testing.T) {
 	failedRead, failedWrite := must(enqueue(2)), must(enqueue(3))
 	wantResult(t, failedRead, want)
 	wantResult(t, failedWrite, want)
+}
+
+func TestBlobs_CarryManyMediumValues(t *testing.T) {
+	t.Parallel()
+	mesh, ctx, shop, medium := waybilltest.Start(t), testContext(t), app.New("shop"), page{Text: strings.Repeat("x", 60000)}
+	dir := t.TempDir()
+	shop.Blobs = must(blob.OpenDir(dir))
+	split, size, scale := app.NewStage[order](shop, "split"), app.NewResultStage[page, int](shop, "size"), app.NewJoinStage[order, int, int](shop, "scale")
+	split.Work(func(ctx context.Context, _ order) (err error) {
+		for range 80 {
+			err = errors.Join(err, size.Emit(ctx, medium))
+		}
+		wantText(t, scale.After(ctx, order{}, func(ctx context.Context) error {
+			return errors.Join(size.Emit(ctx, medium), size.Emit(ctx, page{Text: medium.Text + "dropped"}), io.EOF)
+		}), "EOF")
+		return err
+	})
+	size.Work(func(_ context.Context, p page) (int, error) { return len(p.Text), nil })
+	scale.Work(scaleSum)
+	mesh.Serve(shop)
+	wantResult(t, must(scale.StartAfter(ctx, order{ID: 1}, []app.Input{split.Input(order{})})), 80*60000)
+	wantResult(t, must(scale.StartAfter(ctx, order{ID: 1}, slices.Repeat([]app.Input{size.Input(medium)}, 20))), 20*60000)
+	if got := len(must(os.ReadDir(dir))); got != 1 {
+		t.Errorf("got %d blobs, want 1", got)
+	}
+}
+
+func TestAfter_FailsHandlerThatReturnsEarly(t *testing.T) {
+	t.Parallel()
+	mesh, ctx, shop := waybilltest.Start(t), testContext(t), app.New("shop")
+	split := app.NewStage[order](shop, "split", client.MaxRetries(1))
+	split.Work(func(ctx context.Context, o order) error {
+		began := make(chan error)
+		go split.After(ctx, o, func(ctx context.Context) error {
+			close(began)
+			<-ctx.Done()
+			return nil
+		})
+		return <-began
+	})
+	mesh.Serve(shop)
+	_, err := must(split.Start(ctx, order{})).Result(ctx)
+	wantText(t, err, "FUNCTION_FAILED", "wait for its goroutines")
 }

@@ -26,7 +26,17 @@ import (
 const (
 	MaxInline      = 64 << 10
 	MaxInlineFinal = 16 << 10 // for a final stage or completion message
+
+	maxInlineNearLimit = 2 << 10
 )
+
+// MaxInlineAfter replaces MaxInline for the next value of an acknowledgment or start that has used some bytes of its limit.
+func MaxInlineAfter(used, limit int) int {
+	if used > limit/2 {
+		return maxInlineNearLimit
+	}
+	return MaxInline
+}
 
 const (
 	field  = "$waybill_blob"
@@ -39,9 +49,11 @@ const (
 	// A transfer may take baseTimeout, and one more second for each minBytesPerSecond.
 	baseTimeout       = 30 * time.Second
 	minBytesPerSecond = 100_000
+	// minTimeout is the least time without a reply that shows an outage to an attempt with a long timeout.
+	minTimeout = 5 * time.Second
 )
 
-// The errors of Put and Resolve wrap one of these, unless the context was canceled.
+// The errors of Put and Resolve wrap one of these, unless the context has ended.
 var (
 	ErrUnavailable = protocol.Errorf(protocol.CodeUnavailable, "the blob store is unavailable")
 	ErrMissing     = protocol.Errorf(protocol.CodeNotFound, "cannot find the blob")
@@ -113,9 +125,9 @@ func (o *Object) Put(ctx context.Context) error {
 	if o == nil {
 		return nil
 	}
-	ctx, cancel := withTransferTimeout(ctx, int64(len(o.data)))
+	transfer, cancel := withTransferTimeout(ctx, int64(len(o.data)))
 	defer cancel()
-	if err := o.store.Put(ctx, o.Name, o.data); err != nil {
+	if err := o.store.Put(transfer, o.Name, o.data); err != nil {
 		return outageError(ctx, "write "+o.Name, err)
 	}
 	return nil
@@ -138,9 +150,9 @@ func Resolve(ctx context.Context, store blob.Store, payload []byte) ([]byte, err
 	if store == nil {
 		return nil, fmt.Errorf("%w %s: this program has no blob store; set App.Blobs to that of the sender", ErrMissing, ref.Name)
 	}
-	ctx, cancel := withTransferTimeout(ctx, ref.Size)
+	transfer, cancel := withTransferTimeout(ctx, ref.Size)
 	defer cancel()
-	switch data, err := read(ctx, store, ref.Name, ref.Size+1); {
+	switch data, err := read(transfer, store, ref.Name, ref.Size+1); {
 	case errors.Is(err, fs.ErrNotExist):
 		return nil, fmt.Errorf("%w %s: check that all programs use the same blob store, and that it keeps objects long enough", ErrMissing, ref.Name)
 	case err != nil:
@@ -161,20 +173,32 @@ func read(ctx context.Context, store blob.Store, name string, limit int64) ([]by
 	return data, errors.Join(err, body.Close())
 }
 
+type minTimeoutKey struct{}
+
+// ForAttempt returns the context for the transfers of an attempt that starts now. A transfer that has too little of the
+// attempt's time left ends with the context's error. As an outage, it would snooze a slow handler forever.
+func ForAttempt(ctx context.Context) context.Context {
+	if deadline, ok := ctx.Deadline(); ok {
+		return context.WithValue(ctx, minTimeoutKey{}, min(minTimeout, time.Until(deadline)/4))
+	}
+	return ctx
+}
+
 // withTransferTimeout limits the transfer of size bytes. It ends before ctx does, so that a worker can snooze its message
 // before a hung store makes the attempt time out.
 func withTransferTimeout(ctx context.Context, size int64) (context.Context, context.CancelFunc) {
 	timeout := baseTimeout + time.Duration(size/minBytesPerSecond)*time.Second
 	if deadline, ok := ctx.Deadline(); ok {
 		remaining := time.Until(deadline)
-		timeout = min(timeout, remaining-min(remaining/4, time.Second))
+		least, _ := ctx.Value(minTimeoutKey{}).(time.Duration)
+		timeout = min(timeout, max(least, remaining-min(remaining/4, time.Second)))
 	}
 	return context.WithTimeout(ctx, timeout)
 }
 
 func outageError(ctx context.Context, action string, err error) error {
-	if errors.Is(ctx.Err(), context.Canceled) {
-		return ctx.Err()
+	if ctx.Err() != nil {
+		return fmt.Errorf("failed to %s in the blob store: %w", action, ctx.Err())
 	}
 	return fmt.Errorf("%w: failed to %s: %w", ErrUnavailable, action, err)
 }

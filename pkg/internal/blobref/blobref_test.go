@@ -80,3 +80,18 @@ func TestTransfer_ReportsHungStoreBeforeDeadline(t *testing.T) {
 		}
 	})
 }
+
+func TestTransfer_DoesNotBlameStoreForSlowHandler(t *testing.T) {
+	for used, want := range map[time.Duration]error{20 * time.Second: ErrUnavailable, 29 * time.Second: context.DeadlineExceeded} {
+		synctest.Test(t, func(t *testing.T) {
+			ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+			defer cancel()
+			ctx = ForAttempt(ctx)
+			time.Sleep(used)
+			err := New(hungStore{}, []byte("{}"), 0).Put(ctx)
+			if !errors.Is(err, want) || errors.Is(err, ErrUnavailable) != errors.Is(want, ErrUnavailable) {
+				t.Errorf("after %v: got %v, want %v", used, err, want)
+			}
+		})
+	}
+}

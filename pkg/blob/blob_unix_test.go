@@ -1,0 +1,42 @@
+//go:build unix
+
+package blob
+
+import (
+	"context"
+	"errors"
+	"io"
+	"os"
+	"path/filepath"
+	"syscall"
+	"testing"
+	"time"
+)
+
+// A named pipe blocks like a hung mount: it cannot be opened without a writer, and then has no data.
+func TestDirectory_HungFileEndsWithContext(t *testing.T) {
+	dir := t.TempDir()
+	store, err := OpenDir(dir)
+	if err := errors.Join(err, syscall.Mkfifo(filepath.Join(dir, "hung"), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
+	defer cancel()
+	if _, err := store.Get(ctx, "hung"); !errors.Is(err, context.DeadlineExceeded) {
+		t.Errorf("got %v from Get, want the context's error", err)
+	}
+	writer, err := os.OpenFile(filepath.Join(dir, "hung"), os.O_RDWR, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer writer.Close()
+	ctx, cancel = context.WithCancel(t.Context())
+	body, err := store.Get(ctx, "hung")
+	if cancel(); err != nil {
+		t.Fatal(err)
+	}
+	defer body.Close()
+	if _, err := io.ReadAll(body); !errors.Is(err, context.Canceled) {
+		t.Errorf("got %v from Read, want the context's error", err)
+	}
+}
