@@ -5,7 +5,11 @@ package blobref
 import (
 	"bytes"
 	"encoding/json"
+	"errors"
 )
+
+// ErrUnreadable is the reason for which a command or webhook hands back a reference, which it would mistake for the value.
+var ErrUnreadable = errors.New("the payload is in a blob store, which commands and webhooks cannot read: use an application's worker, or send a smaller value")
 
 // Reference identifies a value in a blob store.
 type Reference struct {

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"bufio"
 	"bytes"
 	"context"
 	"errors"
@@ -13,6 +14,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/ops/blobref"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -42,17 +44,27 @@ type execHandler struct {
 // handle runs the command for d and reports the outcome on stderr.
 func (c *execHandler) handle(ctx context.Context, d *client.Delivery) error {
 	began := time.Now()
-	result := &tailBuffer{limit: clientwire.MaxResultBytes + 1} // a result of this size is reported as oversized
-	var stdout io.Writer = &lockedWriter{mu: &c.mu, w: c.stdout}
-	if d.KeepsResult() {
-		stdout = io.MultiWriter(result, stdout)
-	}
 	err := withEmitFile(d, func(path string) error {
-		return c.run(ctx, d.Data, append(environment(d), "WAYBILL_EMIT="+path), stdout)
+		env := append(environment(d), "WAYBILL_EMIT="+path)
+		if !d.KeepsResult() {
+			return c.run(ctx, d.Data, env, &lockedWriter{mu: &c.mu, w: c.stdout})
+		}
+		result, err := c.runForResult(ctx, d.Data, env)
+		d.SetResult(result)
+		return err
 	})
-	d.SetResult(result.b)
 	c.report(d, began, err)
 	return err
+}
+
+// runForResult runs the command once and returns its output. It prints the output only afterwards, because the command's
+// pipe is closed killDelay after its exit. A slow reader of the worker's output would otherwise truncate the result.
+func (c *execHandler) runForResult(ctx context.Context, input []byte, env []string) ([]byte, error) {
+	result := &tailBuffer{limit: clientwire.MaxResultBytes + 1} // a result of this size is reported as oversized
+	printed := bufio.NewWriterSize(&lockedWriter{mu: &c.mu, w: c.stdout}, result.limit)
+	err := c.run(ctx, input, env, io.MultiWriter(result, printed))
+	_ = printed.Flush() // the result does not depend on the printed copy
+	return result.b, err
 }
 
 // report prints the outcome of a delivery on stderr. err is the result of its command.
@@ -111,6 +123,8 @@ func describeOutcome(err error) string {
 		return "rejected"
 	case isSnoozed:
 		return "snoozed"
+	case errors.Is(err, blobref.ErrUnreadable):
+		return "handed back"
 	case errors.Is(err, context.DeadlineExceeded):
 		return "timed out"
 	case errors.Is(err, context.Canceled):
@@ -122,6 +136,9 @@ func describeOutcome(err error) string {
 
 // run runs the command once.
 func (c *execHandler) run(ctx context.Context, input []byte, env []string, stdout io.Writer) error {
+	if _, isReference := blobref.Parse(input); isReference {
+		return client.Incompatible(blobref.ErrUnreadable)
+	}
 	tail := &tailBuffer{limit: protocol.MaxErrorText}
 	cmd, release, err := supervisedShell(ctx, c.command)
 	if err != nil {

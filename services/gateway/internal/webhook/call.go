@@ -15,6 +15,7 @@ import (
 
 	"go.opentelemetry.io/otel/propagation"
 
+	"github.com/waybill-mq/waybill/internal/ops/blobref"
 	"github.com/waybill-mq/waybill/internal/ops/emit"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -76,6 +77,9 @@ func newHTTPClient(targets *egress.Policy) *http.Client {
 
 // call posts a delivery to a webhook and returns a client.Handler result.
 func (c *caller) call(ctx context.Context, d *record, m message) error {
+	if _, isReference := blobref.Parse(m.Data); isReference {
+		return client.Incompatible(blobref.ErrUnreadable)
+	}
 	keys, err := c.secrets.keysOf(d)
 	if err != nil {
 		return fmt.Errorf("webhook %s: %w", d.Name, err)

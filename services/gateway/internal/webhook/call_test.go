@@ -18,6 +18,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/ops/blobref"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/gateway/internal/egress"
@@ -148,5 +149,12 @@ func TestCall_HidesTokensThatServerRepeats(t *testing.T) {
 			t.Errorf("%s: got %v, want an error without the token", name, err)
 		}
 		served.Wait()
+	}
+}
+
+func TestCall_HandsBackBlobReference(t *testing.T) {
+	m := message{Delivery: &client.Delivery{Data: []byte(`{"$waybill_blob":{"sha256":"00","size":1}}`)}}
+	if got, want := any(new(caller).call(t.Context(), new(record), m)), client.Incompatible(blobref.ErrUnreadable); !reflect.DeepEqual(got, want) {
+		t.Errorf("got %v, want %v", got, want)
 	}
 }
