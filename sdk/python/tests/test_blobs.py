@@ -1,5 +1,7 @@
 """References to blobs, and the outcomes of a handler whose store fails."""
 
+import base64
+import contextlib
 import hashlib
 import json
 import tempfile
@@ -86,6 +88,51 @@ class BlobsTest(unittest.TestCase):
         delivery._follow_ups = follow_ups = FollowUps("E", b"t", 1024)
         source._run(delivery)
         self.assertIn(next(self.store.iterdir()).name.encode(), follow_ups.end().follow_ups)
+
+    def acknowledge(self, source):
+        """Return the result and the follow-ups of a stage."""
+        delivery = waybill.Delivery(b"")
+        delivery._follow_ups, delivery._keeps_result = FollowUps("E", b"t", 1 << 20), True
+        return source._run(delivery), delivery._follow_ups.end().follow_ups
+
+    def test_medium_values_are_stored_after_half_of_acknowledgment(self):
+        @self.app.stage()
+        def source() -> str:
+            for n in range(30):
+                self.repeat.emit(LARGE[:60_000], n)
+            self.repeat.emit(LARGE[:2000])
+            return LARGE[:3000]
+
+        self.assertEqual([part.count(b"$waybill_blob") for part in self.acknowledge(source)], [1, 21])
+        self.assertEqual(len(list(self.store.iterdir())), 22)
+
+    def test_medium_values_are_stored_after_half_of_start(self):
+        client = mock.AsyncMock(**{"_open.return_value": mock.Mock(**{"tracing.start_publish.return_value": None})})
+        with mock.patch("waybill._client._run.Client", return_value=client):
+            self.app.start([self.repeat.bind(LARGE[:60_000])] * 20)
+        inputs = client._request_execution.call_args.args[2]["input"]
+        self.assertEqual([b"$waybill_blob" in base64.b64decode(m["data"]) for m in inputs], [False] * 5 + [True] * 15)
+
+    def test_dropped_join_stores_nothing(self):
+        @self.app.stage()
+        def source() -> None:
+            with contextlib.suppress(KeyError), self.repeat.after(LARGE):
+                self.repeat.emit(LARGE, 2)
+                raise KeyError
+
+        self.assertEqual((self.acknowledge(source), self.store.exists()), ((b"null", b""), False))
+
+    def test_emit_uses_store_of_receiving_application(self):
+        source = waybill.App("b", blobs=self.store.with_name("other")).stage("s")(lambda: self.repeat.emit(LARGE))
+        self.acknowledge(source)
+        self.assertEqual(list(self.store.parent.iterdir()), [self.store])
+
+    @mock.patch("waybill._application._blobs._BASE_TIMEOUT", 0)
+    @mock.patch("waybill._application._blobs._MIN_BYTES_PER_SECOND", 1e7)
+    def test_hung_store_fails_producer(self):
+        self.addCleanup((released := threading.Event()).set)
+        with mock.patch.object(Directory, "write", lambda *_: released.wait()):
+            self.assertRaisesRegex(waybill.WaybillError, "UNAVAILABLE.*no reply", self.repeat.start, LARGE)
 
     def test_transaction_inserts_reference(self):
         self.app.job()(self.repeat.__wrapped__).enqueue_tx(cursor := mock.Mock(), LARGE)

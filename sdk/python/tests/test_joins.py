@@ -143,3 +143,19 @@ class ResultsTest(unittest.TestCase):
 
         self.assertEqual(self.read(select, 2, page(item=b"7", other=b"?")), b"[7,2,0]")
         self.assertEqual(testing.call(select, Results({"item": [7], "other": [8]}, skipped=1)).result, [7, 2, 1])
+
+    def test_stage_of_another_application_can_be_selected(self):
+        @waybill.App("b").stage()
+        def select(values: Results[int]):
+            return [*values.of(item)]
+
+        self.assertEqual(self.read(select, 1, page(item=b"7")), b"[7]")
+
+    def test_only_none_is_no_result(self):
+        for value, want in (0, b"0"), ("", b'""'), ([], b"[]"), (False, b"false"):
+            self.assertEqual(stage(lambda: None)._encode_result(value), want)
+        identity = mock.Mock(encode=lambda value, _: value, decode=lambda data, _: data)
+        raw = waybill.App("a", codec=identity).stage("s")(lambda: None)
+        self.assertEqual([raw._encode_result(None), raw._encode_result(b"0")], [b"", b"0"])
+        for value in b"", b"null":
+            self.assertIn("means no result", raw._encode_result(value).reason)

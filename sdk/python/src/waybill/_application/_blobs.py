@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import concurrent.futures
 import contextlib
+import functools
 import hashlib
 import json
+import math
 import os
 import re
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple, TypeVar
 
 from waybill._application._stores import open_store
@@ -21,6 +23,10 @@ T = TypeVar("T")
 PREFIX = b'{"$waybill_blob":'
 _MAX_FIELD_BYTES = 1 << 10
 _MAX_COPIED_BYTES = 8 << 10
+_MAX_TRANSFERS = 64  # limits the threads that a hung store can block
+# A transfer that takes longer than these two allow counts as an outage.
+_BASE_TIMEOUT = 30
+_MIN_BYTES_PER_SECOND = 100_000
 
 
 class StoreUnavailable(WaybillError):
@@ -85,7 +91,7 @@ def _copy_fields(data: bytes, queue_options: Mapping[str, Any]) -> bytes:
 def _parse_reference(data: bytes) -> tuple[str, int]:
     match fields_of(data):
         case {"$waybill_blob": {"sha256": str(sha256), "size": size}}:
-            if re.fullmatch("[0-9a-f]{64}", sha256) and type(size) is int and size >= 0:
+            if re.fullmatch("[0-9a-f]{64}", sha256) and type(size) is int and 0 <= size <= 1 << 40:
                 return sha256, size
     raise BlobInvalid(Code.INVALID_ARGS, "malformed blob reference: it needs a sha256 of 64 hex digits, and a size")
 
@@ -96,6 +102,7 @@ class Blobs:
     def __init__(self, location: str | os.PathLike[str] | None) -> None:
         self._store = None if location is None else open_store(location)
         self.has_store = location is not None
+        self._slots = threading.Semaphore(_MAX_TRANSFERS)
 
     def prepare(self) -> None:
         """Load the store's library, which would otherwise use the first run's timeout."""
@@ -106,20 +113,22 @@ class Blobs:
     async def offload(self, queue_options: Mapping[str, Any], data: bytes, waiter: Waiter) -> bytes:
         """Store a producer's arguments, and return their reference."""
         blob = Blob.of(data)
-        await self.write(blob, waiter)
+        await self.write([blob], waiter)
         return blob.reference(queue_options)
 
-    async def write(self, blob: Blob, waiter: Waiter, timeout: float | None = None) -> None:
-        """Store a blob even if it exists, which renews its age. Raises `StoreUnavailable`."""
+    async def write(self, blobs: Iterable[Blob], waiter: Waiter, timeout: float = math.inf) -> None:
+        """Store blobs concurrently, even if they exist, which renews their age. Raises `StoreUnavailable`."""
         store = self._store
         assert store
         try:
-            await _run_on_thread(lambda: store.write(*blob), waiter, timeout)
+            writes = [self._transfer(functools.partial(store.write, *blob), len(blob.data), timeout) for blob in blobs]
+            for write in writes:
+                await waiter.result(write)
         except Exception as error:
             text = f"failed to write to the blob store {store}; nothing was sent: {error_text(error)}"
             raise StoreUnavailable(Code.UNAVAILABLE, text) from error
 
-    async def resolve(self, data: bytes, waiter: Waiter, timeout: float | None = None) -> bytes:
+    async def resolve(self, data: bytes, waiter: Waiter, timeout: float = math.inf) -> bytes:
         """Return the verified content for a reference, and any other payload unchanged."""
         if not data.startswith(PREFIX):
             return data
@@ -127,7 +136,7 @@ class Blobs:
         if not (store := self._store):
             raise BlobMissing(Code.UNSUPPORTED, "the value is in a blob store: pass the sender's `blobs` to the App")
         try:
-            content = await _run_on_thread(lambda: store.read(sha256, size + 1), waiter, timeout)
+            content = await waiter.result(self._transfer(lambda: store.read(sha256, size + 1), size, timeout))
         except Exception as error:
             text = f"failed to read from the blob store {store}: {error_text(error)}"
             raise StoreUnavailable(Code.UNAVAILABLE, text) from error
@@ -139,26 +148,29 @@ class Blobs:
             raise BlobInvalid(Code.INVALID_ARGS, text)
         return content
 
+    def _transfer(self, request: Callable[[], T], size: int, timeout: float) -> concurrent.futures.Future[T]:
+        """Start a blocking request. It cannot be interrupted, so after a timeout its thread ends by itself."""
+        timeout = min(timeout, _BASE_TIMEOUT + size / _MIN_BYTES_PER_SECOND, threading.TIMEOUT_MAX)
+        future: concurrent.futures.Future[T] = concurrent.futures.Future()
+        future.set_running_or_notify_cancel()
 
-async def _run_on_thread(request: Callable[[], T], waiter: Waiter, timeout: float | None) -> T:
-    """Wait for a blocking request. It cannot be interrupted, so after a timeout its thread ends by itself."""
-    future: concurrent.futures.Future[T] = concurrent.futures.Future()
-    future.set_running_or_notify_cancel()
+        def fail(error: Exception) -> None:
+            with contextlib.suppress(concurrent.futures.InvalidStateError):
+                future.set_exception(error)
 
-    def fail(error: Exception) -> None:
-        with contextlib.suppress(concurrent.futures.InvalidStateError):
-            future.set_exception(error)
+        def run() -> None:
+            if not self._slots.acquire(timeout=timeout):
+                return
+            try:
+                future.set_result(request())
+            except Exception as error:
+                fail(error)
+            finally:
+                self._slots.release()
 
-    def run() -> None:
-        try:
-            future.set_result(request())
-        except Exception as error:
-            fail(error)
-
-    threading.Thread(target=run, name="waybill-blob", daemon=True).start()
-    if timeout is not None:
-        timer = threading.Timer(timeout, fail, [TimeoutError("no reply within the handler's timeout")])
+        threading.Thread(target=run, name="waybill-blob", daemon=True).start()
+        timer = threading.Timer(timeout, fail, [TimeoutError(f"no reply within {timeout:.3g} s")])
         timer.daemon = True
         timer.start()
         future.add_done_callback(lambda _: timer.cancel())
-    return await waiter.result(future)
+        return future

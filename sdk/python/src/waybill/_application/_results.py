@@ -23,6 +23,7 @@ _PAUSE = 0.25
 
 class _Stage(Protocol[T_co]):
     name: str
+    _full_name: str
 
     def _annotations(self) -> tuple[Any, Any]: ...
     def _decode_result(self, data: bytes) -> T_co: ...
@@ -128,7 +129,7 @@ class Reader:
         try:
             async for result in self._read_encoded(waiter):
                 name = result["route"].removeprefix(self._prefix)
-                if stage is None or result["route"] == self._prefix + stage.name:
+                if stage is None or result["route"] == stage._full_name:
                     data = await self._scope.resolve(base64.b64decode(result["data"]), waiter)
                     yield name, self._decode(name, data, annotation)
         except Exception as error:

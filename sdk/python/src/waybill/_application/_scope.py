@@ -16,22 +16,25 @@ from waybill._application._blobs import PREFIX, Blob, BlobInvalid, BlobMissing, 
 from waybill._client._consumer import Unencodable
 from waybill._client._core import Waiter
 from waybill._client._follow_ups import handler_ended
-from waybill._client._offload import MAX_INLINE_BYTES
+from waybill._client._offload import MAX_INLINE_BYTES, max_inline_after
 from waybill._wire._concurrency import log
 from waybill._wire._delivery import Call, Delivery
 from waybill._wire._errors import Code, Incompatible, Reject, Snooze, WaybillError
+from waybill._wire._message import PublishOptions
 
 _SNOOZE = 5
 _WARNING_INTERVAL = 60
 _SNOOZE_MARGIN = 0.5  # the most seconds before the handler's timeout at which it stops waiting for the store
 _MIN_STORE_TIMEOUT = 5
+_PARALLEL_UPLOADS = 8
 
 SCOPE: contextvars.ContextVar[Scope] = contextvars.ContextVar("waybill.scope")
 
 
 def current_scope() -> Scope:
     if (scope := SCOPE.get(None)) is None:
-        raise WaybillError(Code.UNSUPPORTED, "no handler is running: in a test, call it with waybill.testing.call")
+        remedy = "start a handler's threads with contextvars.copy_context().run, and in a test use waybill.testing.call"
+        raise WaybillError(Code.UNSUPPORTED, f"no handler is running: {remedy}")
     return scope
 
 
@@ -57,7 +60,7 @@ class Scope:
         """Why a join's results could not be read. It decides the outcome even if the handler catches it."""
         self._blobs = blobs
         self._began_at = monotonic()
-        self._uploads: dict[str, Blob] = {}
+        self._uploads: dict[Blobs, dict[bytes, Blob]] = {}  # by store and reference
         self._open_blocks: list[str] = []
         self._lock = threading.Lock()
 
@@ -91,16 +94,30 @@ class Scope:
         except BlobInvalid as error:
             raise Reject(error.message) from None
 
-    def offload(self, data: bytes, queue_options: Mapping[str, Any] | None = None) -> bytes:
-        """Return the payload for an encoded value. If that is a reference, `finish` uploads its blob."""
-        if len(data) <= MAX_INLINE_BYTES or not self._blobs.has_store:
-            return data
-        blob = Blob.of(data)
+    def emit(self, route: str, data: bytes, options: PublishOptions) -> None:
+        """Emit a payload from `offload`, unless `finish` has already selected the blobs to upload."""
         with self._lock:
             if self.has_ended:
                 raise handler_ended()
-            self._uploads[blob.sha256] = blob
-        return blob.reference(queue_options)
+            self.delivery.emit(route, data, **options)
+
+    def offload(self, data: bytes, blobs: Blobs, queue_options: Mapping[str, Any]) -> bytes:
+        """Return the payload for a follow-up, whose application has these `blobs`. `finish` uploads its blob."""
+        if not self.delivery._follow_ups:  # a test records the arguments
+            return data
+        return self._offload(data, blobs, queue_options)
+
+    def _offload(self, data: bytes, blobs: Blobs, queue_options: Mapping[str, Any] | None = None) -> bytes:
+        buffer = self.delivery._follow_ups
+        if not blobs.has_store or len(data) <= (max_inline_after(*buffer.usage()) if buffer else MAX_INLINE_BYTES):
+            return data
+        blob = Blob.of(data)
+        reference = blob.reference(queue_options)
+        with self._lock:
+            if self.has_ended:
+                raise handler_ended()
+            self._uploads.setdefault(blobs, {})[reference] = blob
+        return reference
 
     def require(
         self, stage: str, block: contextlib.AbstractContextManager[None]
@@ -126,24 +143,33 @@ class Scope:
         if self.failure:
             raise self.failure
         if self.delivery._keeps_result and isinstance(result, bytes):
-            result = self.offload(result)
+            result = self._offload(result, self._blobs)
         with self._lock:
             self.has_ended = True
         if stages := self._open_blocks[:1]:
             raise Reject(
                 f"the block of {stages[0]}.after has not ended: use it in a with statement, and await its task"
             )
-        for blob in self._uploads.values():
-            self.delivery.raise_if_cancelled()
-            await self._blobs.write(blob, waiter, self._store_timeout())
+        if self._uploads:
+            await self._upload(result, waiter)
         return result
 
-    def _store_timeout(self) -> float | None:
+    async def _upload(self, result: bytes | Unencodable, waiter: Waiter) -> None:
+        """Store the blobs of the result and of the follow-ups that were neither refused nor dropped."""
+        buffer = self.delivery._follow_ups
+        emitted = buffer.payloads() if buffer else set()
+        for store, pending in self._uploads.items():
+            blobs = [blob for reference, blob in pending.items() if reference in emitted or reference == result]
+            for start in range(0, len(blobs), _PARALLEL_UPLOADS):
+                self.delivery.raise_if_cancelled()
+                await store.write(blobs[start : start + _PARALLEL_UPLOADS], waiter, self._store_timeout())
+
+    def _store_timeout(self) -> float:
         """Return how long to wait for the store, so that a hung store causes a snooze and not a timeout.
 
         The minimum lets a handler that has used up its own time fail, instead of being snoozed forever.
         """
         if not (timeout := self.delivery._timeout):
-            return None
+            return math.inf
         remaining = self._began_at + timeout - monotonic() - min(_SNOOZE_MARGIN, timeout / 4)
         return max(remaining, min(_MIN_STORE_TIMEOUT, timeout / 4))

@@ -82,7 +82,7 @@ class StageHandler(Declared[P, C, R]):
     def emit(self, /, *args: P.args, **kwargs: P.kwargs) -> None:
         """Send a message to this stage from a running stage, if and only if that succeeds. See `Delivery.emit`."""
         scope, bound = current_scope(), self._bind_unheld(args, kwargs)
-        scope.delivery.emit(self._full_name, scope.offload(bound._data, self._queue_options), **bound._options)
+        scope.emit(self._full_name, scope.offload(bound._data, self._app._blobs, self._queue_options), bound._options)
 
     @overload
     def after(
@@ -118,7 +118,7 @@ class StageHandler(Declared[P, C, R]):
         """
         scope, bound = current_scope(), self._bind_message(args, kwargs)
         bound._check_held()
-        data = scope.offload(bound._data, self._queue_options)
+        data = scope.offload(bound._data, self._app._blobs, self._queue_options)
         return scope.require(self.name, scope.delivery._join(self._full_name, data, bound._options))
 
     @overload
@@ -201,7 +201,10 @@ class StageHandler(Declared[P, C, R]):
     def _encode_result(self, result: object) -> bytes | Unencodable:
         if result is None and not self._app._has_default_codec:
             return b""  # a join would collect the codec's form of None
-        return super()._encode_result(result)
+        data = super()._encode_result(result)
+        if result is not None and data in (b"", b"null"):  # a join would omit it
+            return Unencodable(f"the codec returned {data!r}, which means no result: return None, or add a prefix")
+        return data
 
     def _subscribe(self, client: SyncClient, handler: Callable[[Any], Any], concurrency: int) -> None:
         client.work_all(self._full_name, handler, concurrency=concurrency)

@@ -78,6 +78,15 @@ class FollowUps:
         """Make this the buffer of the current context. A copy in a handler process must do so itself."""
         self._entered = _CURRENT.set(self)
 
+    def usage(self) -> tuple[int, int]:
+        """Return the bytes of the accepted follow-ups, and their limit."""
+        return self._size, self._limit
+
+    def payloads(self) -> set[bytes]:
+        """Return the payloads of the accepted follow-ups."""
+        with _LOCK:
+            return {item.data for item in self._items or ()}
+
     def take(self) -> bytes:
         """Refuse further follow-ups, and return the frame of the accepted ones, which is empty if there are none."""
         with _LOCK:
@@ -142,7 +151,7 @@ class FollowUps:
                     Code.PAYLOAD_TOO_LARGE,
                     f"follow-up {len(self._items) + 1} exceeds the limit of {self._limit} bytes for one handler and "
                     "was not emitted: emit a part and a continuation message for the rest, or configure a blob store "
-                    "for payloads over 64 KiB",
+                    "for payloads over 2 KiB",
                 )
             self._size += size
             self._items.append(item)

@@ -3,12 +3,20 @@
 from __future__ import annotations
 
 import copy
+from collections.abc import Iterable
 
 from waybill._client._core import Waiter
 from waybill._wire._message import Message
 
 MAX_INLINE_BYTES = 64 << 10
 MAX_INLINE_COMPLETION_BYTES = 16 << 10
+_MAX_INLINE_NEAR_LIMIT = 2 << 10
+_MAX_INPUT_BYTES = 512 << 10
+
+
+def max_inline_after(used: int, limit: int) -> int:
+    """Return the largest inline size for the next value of an acknowledgment or start that has used some bytes."""
+    return _MAX_INLINE_NEAR_LIMIT if used > limit // 2 else MAX_INLINE_BYTES
 
 
 async def offload(message: Message, waiter: Waiter, limit: int = MAX_INLINE_BYTES) -> Message:
@@ -17,3 +25,12 @@ async def offload(message: Message, waiter: Waiter, limit: int = MAX_INLINE_BYTE
         message = copy.copy(message)
         message.data = await store(message.data, waiter)
     return message
+
+
+async def offload_inputs(inputs: Iterable[Message], waiter: Waiter) -> list[Message]:
+    """Offload the input of a start. Headers do not count, so that a repetition in another trace is equal."""
+    messages, used = [], 0
+    for message in inputs:
+        messages.append(await offload(message, waiter, max_inline_after(used, _MAX_INPUT_BYTES)))
+        used += len(messages[-1].data)
+    return messages

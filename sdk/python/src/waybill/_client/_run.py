@@ -11,7 +11,7 @@ from waybill._client import _execution, _tracing
 from waybill._client._client import Client
 from waybill._client._core import BlockingWaiter, Connector, Waiter
 from waybill._client._execution import ExecutionStatus
-from waybill._client._offload import MAX_INLINE_COMPLETION_BYTES, offload
+from waybill._client._offload import MAX_INLINE_COMPLETION_BYTES, offload, offload_inputs
 from waybill._client._publisher import Outgoing
 from waybill._client._transaction import new_message_id
 from waybill._wire import _names, _options
@@ -172,7 +172,7 @@ class Run(Generic[T_co]):
         self, waiter: Waiter, inputs: Sequence[Message], final: Message | None, options: RunOptions
     ) -> None:
         body, client = _encode_options(options), Client(self._connector, waiter)
-        inputs = [await offload(message, waiter) for message in inputs]
+        inputs = await offload_inputs(inputs, waiter)
         final = final and await offload(final, waiter, MAX_INLINE_COMPLETION_BYTES)
         messages = [*inputs, final] if final else inputs
         for message in messages:
