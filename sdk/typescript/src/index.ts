@@ -23,7 +23,7 @@ export type {
 } from "./application/declaration.js";
 export { type HandlerLogger, logFields } from "./application/handler-log.js";
 export type { ResultSource, Results, ResultsOf } from "./application/results.js";
-export { type RerunOptions, type Run, RunError } from "./application/run.js";
+export { type RerunOptions, type Run, RunError, type RunStatusOptions } from "./application/run.js";
 export type { Schema } from "./application/schema.js";
 export type { SetupHook, WorkerOptions } from "./application/setup.js";
 export type { BoundStage, StartOptions } from "./application/start.js";
@@ -37,6 +37,7 @@ export type {
   FailedItem,
   JoinStatus,
   RouteStatus,
+  StageMessage,
 } from "./client/execution-status.js";
 export type { FunctionContext, FunctionHandler, ServedFunction } from "./client/functions.js";
 export {

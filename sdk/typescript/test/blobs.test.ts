@@ -7,11 +7,12 @@ import { join } from "node:path";
 import { mock, test } from "node:test";
 import { pathToFileURL } from "node:url";
 import { Blobs } from "../src/application/blobs.js";
+import { LazyAbort, ReceivedDelivery } from "../src/client/delivery.js";
 import { UploadOrder } from "../src/client/upload-order.js";
 import { createApp, publishTx } from "../src/index.js";
 import { deferred } from "../src/wire/async.js";
 import { sha256 } from "../src/wire/packed.js";
-import { deliver } from "./deliver.js";
+import { deliver, wireDelivery } from "./deliver.js";
 import { temporaryPath } from "./worker-process.js";
 
 const text = "x".repeat(2 << 20);
@@ -112,4 +113,28 @@ test("an upload delays only the later publishes to its destination", async () =>
   slow.resolve();
   await order.idle();
   assert.deepEqual([sent, order.idle()], [["other", "large", "small"], undefined]);
+});
+
+test("medium values are stored once half of an acknowledgment is used", async (t) => {
+  const blobs = temporaryPath(t);
+  const app = createApp("medium", { blobs });
+  const sink = app.externalStage("sink");
+  const source = app.stage("source", {}, (_, { emit }) => {
+    for (let n = 0; n < 30; n++) emit(sink, { text: text.slice(0, 60_000), n });
+    emit(sink, { text: text.slice(0, 2000) });
+    return text.slice(0, 3000);
+  });
+  const { result, followUps } = await deliver(source);
+  const counts = [result, followUps].map((part) => part?.match(/\$waybill_blob/g)?.length);
+  assert.deepEqual([...counts, readdirSync(blobs).length], [1, 21, 22]);
+});
+
+test("a transfer does not blame the store for the time that the handler has used", async (t) => {
+  let now = 0;
+  t.mock.method(performance, "now", () => now);
+  const delivery = new ReceivedDelivery({}, wireDelivery({ timeoutMs: 30_000 }), new LazyAbort(), undefined, () => {});
+  now = 20_000;
+  assert.equal(delivery.transferLimit().deadline, 29_000);
+  now = 29_000;
+  assert.equal(delivery.transferLimit().deadline, 34_000);
 });

@@ -116,3 +116,17 @@ test("a once key is visible text or its hash, and only an item has one", async (
   await assert.rejects(app.start([], { final: visit.with({ id: 1 }) }), /has the option once/);
   assert.throws(() => app.job("job", { once: "id" } as never, () => {}), /no option "once"/);
 });
+
+test("only undefined and null are no result, whatever the codec", async () => {
+  for (const value of [0, "", [], false]) {
+    assert.equal((await deliver(stageOf(() => value))).result, JSON.stringify(value));
+  }
+  const codec = {
+    encode: (value: unknown) => String(value ?? "nil"),
+    decode: (data: Uint8Array) => (String(data) === "nil" ? null : String(data)),
+  };
+  const nothing = app.stage("nothing", { codec, resultSchema: z.null() }, () => null);
+  assert.equal((await deliver(nothing)).resultSize, 0);
+  assert.equal(nothing.spec.result.decode(nothing.spec.result.emptyResult()), null);
+  assert.match((await deliver(app.stage("word", { codec }, () => "null"))).result!, /means no result/);
+});

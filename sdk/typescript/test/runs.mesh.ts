@@ -29,6 +29,8 @@ test("runs in handler processes", async (t) => {
     assert.deepEqual(await app.run(run.id, report).result(limit), want);
     assert.equal((await (await tree.start({ n: 3 }, options)).status()).routes["runs.leaf"]?.published, 8);
     await assert.rejects(tree.start({ n: 2 }, options), { code: "CONFLICT" });
+    const { input, final } = await run.status({ input: true });
+    assert.deepEqual([input[0]?.route, String(input[0]?.data), final?.route], ["runs.tree", '{"n":3}', "runs.report"]);
     const again = await run.rerun();
     assert.deepEqual([await again.result(limit), (await again.status()).rerunOf], [want, "tree"]);
   });
@@ -98,6 +100,12 @@ test("runs on the event loop", async (t) => {
   const concat = large.stage("concat", { ...options, results: z.string() }, async (input, { results }) => {
     return input.text + (await results.toArray()).join("");
   });
+  const foreign = createApp("foreign").externalStage("echo");
+  const select = large.stage("select", { schema: z.object({}), results: true }, async (_, { results }) => {
+    let all = "";
+    for await (const value of results.of(foreign)) all += value;
+    return all;
+  });
   t.after((await startMesh({ app: large })).stop);
   const input = (letter: string, size = 2 << 20) => ({ text: letter.repeat(size) });
 
@@ -125,5 +133,19 @@ test("runs on the event loop", async (t) => {
     await client.closeExecution("E", { onSuccess: echo.message("E", input("e", 40_000)) });
     assert.equal((await client.waitExecution("E", limit)).acknowledged, 2);
     assert.equal(readdirSync(blobs).length, 9); // five inputs, and the results of all but the last
+  });
+
+  await t.test("medium values are stored once half of a start is used", async () => {
+    const inputs = Array(20).fill(echo.with(input("f", 60_000)));
+    const run = await large.start(inputs, { final: concat.with({ text: "" }) });
+    assert.equal((await run.result(limit)).length, 20 * 60_000);
+    assert.equal((await run.status({ input: true })).input.filter(({ data }) => data.length > 60_000).length, 5);
+  });
+
+  await t.test("results can be selected by a stage of another app", async (t) => {
+    const subscription = await (await large.client()).workAll("foreign.echo", () => '"theirs"');
+    t.after(() => subscription.stop());
+    const run = await large.start([foreign.with({}), echo.with({ text: "ours" })], { final: select });
+    assert.equal(await run.result(limit), "theirs");
   });
 });

@@ -10,7 +10,6 @@ import { maxTimerMs } from "../wire/validate.js";
 import { type BlobStore, storeAt } from "./blob-stores.js";
 
 export const referenceField = "$waybill_blob";
-export const maxInlineBytes = 64 << 10;
 
 const referencePrefix = Buffer.from(`{"${referenceField}":`);
 const maxCopyBytes = 1 << 10;

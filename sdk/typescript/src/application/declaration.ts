@@ -15,7 +15,7 @@ import {
   messageRules,
 } from "../wire/message.js";
 import { checkOptions } from "../wire/validate.js";
-import { isReference, maxInlineBytes } from "./blobs.js";
+import { isReference } from "./blobs.js";
 import { type HandlerLogger, handlerLogger } from "./handler-log.js";
 import { packInput, readResult, withResults } from "./payloads.js";
 import type { Results } from "./results.js";
@@ -129,7 +129,7 @@ export abstract class Declaration<I, R> {
     this.target = {
       handler: (delivery) =>
         spec.results ? withResults(spec, delivery, (results) => this.invoke(delivery, results)) : this.invoke(delivery),
-      encodeResult: (value, room) => spec.host.blobs.pack(spec.result.encode(value), Math.min(room, maxInlineBytes)),
+      encodeResult: (value, maxInline) => spec.host.blobs.pack(this.encodeResult(value), maxInline),
     };
   }
 
@@ -157,6 +157,11 @@ export abstract class Declaration<I, R> {
     } catch (error) {
       throw invalidArgs(`invalid input for ${this.name}: ${explain(error)}; nothing was stored`);
     }
+  }
+
+  /** @internal */
+  encodeResult(value: unknown): Uint8Array {
+    return this.spec.result.encode(value);
   }
 
   /** @internal Reverses encode. */
@@ -211,10 +216,11 @@ export abstract class Declaration<I, R> {
       },
       setProgress: (value) => delivery.setProgress(value),
       emit: (stage, next, options = {}) => {
-        delivery.followUps.add(stage.spec.fullName, packInput(stage.spec, stage.encode(next), "item"), options);
+        const packed = packInput(stage.spec, stage.encode(next), "item", delivery.followUps.maxInlineBytes);
+        delivery.followUps.add(stage.spec.fullName, packed, options);
       },
       after: (stage, next, emitMembers, options = {}) => {
-        const packed = packInput(stage.spec, stage.encode(next), "join");
+        const packed = packInput(stage.spec, stage.encode(next), "join", delivery.followUps.maxInlineBytes);
         return delivery.followUps.after(stage.spec.fullName, packed, options, emitMembers);
       },
       results,
@@ -296,5 +302,13 @@ export class Stage<I, R> extends Declaration<I, R> {
   with(input: I, options: MessageOptions = {}): BoundStage<R> {
     checkOptions("with", options, messageRules);
     return new BoundStage<R>(this, Buffer.from(this.encode(input)), options);
+  }
+
+  /** @internal Makes a join omit null and no other value, whatever the codec. */
+  override encodeResult(value: unknown): Uint8Array {
+    const data = super.encodeResult(value);
+    if (value === null) return this.spec.result.isJson ? data : new Uint8Array();
+    if (nullPayload.equals(data)) throw new ValueError([], 'is encoded as "null", which means no result: add a prefix');
+    return data;
   }
 }

@@ -25,13 +25,13 @@ export class ExactCodec implements Codec {
     return new ExactCodec(this.kind, this.codec, schema);
   }
 
-  /** Returns the payload for a run's empty result. The mesh stores neither undefined nor null, so the schema decides. */
+  /** Returns the payload for an empty result. The mesh stores neither undefined nor null, so the schema decides. */
   emptyResult(): Uint8Array {
     try {
       this.decode(new Uint8Array());
       return new Uint8Array();
     } catch {
-      return Buffer.from("null");
+      return this.#encodeCustom(null);
     }
   }
 

@@ -4,8 +4,8 @@ import { IncompatibleError, type ReceivedDelivery } from "../client/delivery.js"
 import { ResultPages, type WireResult } from "../client/result-pages.js";
 import type { Limit } from "../wire/async.js";
 import { errorText, invalidArgs, quote, RejectError, WaybillError } from "../wire/errors.js";
-import { onceKeyOf, type Packed, type Role } from "../wire/packed.js";
-import { isReference, maxInlineBytes } from "./blobs.js";
+import { maxInlineBytes, onceKeyOf, type Packed, type Role } from "../wire/packed.js";
+import { isReference } from "./blobs.js";
 import type { ExactCodec } from "./exact-codec.js";
 import { type LazyResult, Results } from "./results.js";
 import type { Host, Spec } from "./spec.js";
@@ -15,7 +15,7 @@ const maxInlineFinalBytes = 16 << 10;
 const joinRemedy = "pass it to after(), or as the option final of start()";
 
 /** @internal Adds the once key, and replaces a large input. It throws INVALID_ARGS if the stage cannot have the role. */
-export function packInput(spec: Spec, data: Uint8Array, role: Role): Packed {
+export function packInput(spec: Spec, data: Uint8Array, role: Role, maxInline = maxInlineBytes): Packed {
   const { name, once, results, host, queue } = spec;
   if (results && role !== "join" && role !== "final") {
     throw invalidArgs(`${name} reads the results of a join: ${joinRemedy}; nothing was stored`);
@@ -23,7 +23,7 @@ export function packInput(spec: Spec, data: Uint8Array, role: Role): Packed {
   if (once && role !== "item") {
     throw invalidArgs(`${name} has the option once, so it cannot wait for other messages: use another stage`);
   }
-  const maxBytes = role === "final" || role === "completion" ? maxInlineFinalBytes : maxInlineBytes;
+  const maxBytes = role === "final" || role === "completion" ? maxInlineFinalBytes : maxInline;
   const packed = host.blobs.pack(data, maxBytes, [once, queue.options.groupField, queue.options.priorityField]);
   if (!once) return packed;
   const key = (spec.input.decode(data) as Record<string, unknown>)[once];
@@ -37,6 +37,7 @@ export function packInput(spec: Spec, data: Uint8Array, role: Role): Packed {
 /** @internal Decodes the result that a handle has received. owner names the job, stage or run in errors. */
 export async function readResult(host: Host, owner: string, codec: ExactCodec, data: Uint8Array, limit: Limit) {
   try {
+    if (data.length === 0) return codec.decode(codec.emptyResult());
     return codec.decode(isReference(data) ? await host.blobs.read(data, limit) : data);
   } catch (error) {
     if (error instanceof WaybillError || limit.signal?.aborted) throw error;
@@ -93,5 +94,5 @@ function lazyResult(
     if (!isReference(data)) return decode(data, codec);
     return host.blobs.read(data, delivery.transferLimit()).then((value) => decode(value, codec), fail);
   };
-  return { stage, read };
+  return { route, stage, read };
 }

@@ -6,7 +6,7 @@ export interface ResultSource<R> {
   readonly name: string;
   handle(id: string): { result(): Promise<R> };
   /** @internal */
-  readonly spec: { readonly result: ExactCodec };
+  readonly spec: { readonly fullName: string; readonly result: ExactCodec };
 }
 
 /** The type of a handler's `results`, given the type of the stage's option `results`. */
@@ -14,6 +14,8 @@ export type ResultsOf<O> = O extends Schema<unknown, infer T> ? Results<T> : O e
 
 /** @internal A result that is not decoded yet. */
 export interface LazyResult {
+  /** The results of a unit test have only a stage. */
+  readonly route?: string;
   readonly stage: string;
   /** Returns the value or a promise for it. codec replaces the one that the reading stage would choose. */
   read(codec?: ExactCodec): unknown;
@@ -68,7 +70,9 @@ export class Results<T = unknown> implements AsyncIterable<T> {
 
   async *#select<R>({ name, spec }: ResultSource<R>): AsyncGenerator<NonNullable<R>> {
     for await (const page of this.#pages()) {
-      for (const result of page) if (result.stage === name) yield result.read(spec.result) as NonNullable<R>;
+      for (const { route, stage, read } of page) {
+        if (route ? route === spec.fullName : stage === name) yield read(spec.result) as NonNullable<R>;
+      }
     }
   }
 }

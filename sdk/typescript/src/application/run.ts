@@ -16,6 +16,12 @@ const itemsRule = is.rule(
   (v) => v === "all" || (Array.isArray(v) && v.length > 0 && v.every((id) => typeof id === "string")),
 );
 
+/** The options of `Run.status`. The default timeout is 25 s. */
+export interface RunStatusOptions extends RequestOptions {
+  /** Requests the status's `input` and `final`. The default is false. */
+  input?: boolean | undefined;
+}
+
 /** The options of `Run.rerun`. The default timeout is 25 s. */
 export interface RerunOptions extends RequestOptions {
   /**
@@ -86,13 +92,15 @@ export class Run<R = unknown> {
       throw new WaybillError("CONFLICT", `execution ${this.id} is open, so it has no result: use start() for a run`);
     }
     if (status.state !== "succeeded") throw new RunError(status);
-    const data = status.result ?? this.#codec.emptyResult();
+    const data = status.result ?? new Uint8Array();
     return (await readResult(this.#host, `run ${this.id}`, this.#codec, data, limit)) as R;
   }
 
   /** Resolves with the current status; see `Client.executionStatus`. */
-  async status(options?: RequestOptions): Promise<ExecutionStatus> {
-    return (await this.#host.link()).client.executionStatus(this.id, options);
+  async status(options: RunStatusOptions = {}): Promise<ExecutionStatus> {
+    is.checkOptions("status", options, { ...rules.request, input: is.flag });
+    const { connection } = await this.#host.link();
+    return requestExecution(connection, "status", this.id, options.input ? { input: true } : {}, options);
   }
 
   /** Resolves when the run has ended, even if it has failed; see `Client.waitExecution`. */

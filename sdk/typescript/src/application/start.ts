@@ -3,13 +3,15 @@ import { explicitLimit } from "../client/options.js";
 import { invalidArgs } from "../wire/errors.js";
 import { checkHeldOptions, type Destination, headerRecord, type MessageOptions, queue } from "../wire/message.js";
 import { queuePrefix } from "../wire/names.js";
-import { type Role, uploadBlobs } from "../wire/packed.js";
+import { maxInlineAfter, type Role, uploadBlobs } from "../wire/packed.js";
 import { endFailed, withContext } from "../wire/tracing.js";
 import * as is from "../wire/validate.js";
 import { packInput } from "./payloads.js";
 import type { ResultSource } from "./results.js";
 import { newRunId, type RerunOptions, Run, rerunRules } from "./run.js";
 import type { Host, Spec } from "./spec.js";
+
+const maxInputBytes = 512 << 10;
 
 /** A stage with its input. Create one with `Stage.with`. */
 export class BoundStage<R = unknown> {
@@ -85,11 +87,17 @@ async function sendStart(
   finalStage: BoundStage | undefined,
   options: StartOptions,
 ): Promise<void> {
-  const items = inputs.map((input) => prepare(execution, input, "item"));
+  let used = 0; // omits the headers, so that a start that is repeated in another trace is equal
+  const items = inputs.map((input) => {
+    const item = prepare(execution, input, "item", maxInlineAfter(used, maxInputBytes));
+    used += item.data.length;
+    return item;
+  });
   const final = finalStage && prepare(execution, finalStage, "final");
   const messages = final ? [...items, final] : items;
   const { client, connection } = await host.link();
-  await uploadBlobs(messages, () => explicitLimit(options));
+  const limit = explicitLimit(options);
+  await uploadBlobs(messages, () => limit);
   await client.declareQueues(messages, options);
   const request = {
     input: items.map(({ wire }) => wire),
@@ -101,9 +109,9 @@ async function sendStart(
   await requestExecution(connection, "start", execution, request, options);
 }
 
-function prepare(execution: string, { message: { spec, data, options } }: BoundStage, role: Role) {
+function prepare(execution: string, { message: { spec, data, options } }: BoundStage, role: Role, maxInline?: number) {
   const to = stageDestination(spec, execution);
-  const packed = packInput(spec, data, role);
+  const packed = packInput(spec, data, role, maxInline);
   const headers = headerRecord(to, options, packed.onceKey);
   return { ...packed, to, wire: { route: spec.fullName, data: Buffer.from(packed.data).toString("base64"), headers } };
 }

@@ -232,7 +232,8 @@ export class Client {
       return this.#publish(entry.message.to, entry, entry.message, options, batch);
     };
     const destinations = [...new Set(valid.map(({ message }) => message.to.name))];
-    const upload = uploadBlobs(valid, () => explicitLimit(options));
+    const limit = explicitLimit(options);
+    const upload = uploadBlobs(valid, () => limit);
     const results = await this.#uploads.send(destinations, upload, () => Promise.allSettled(prepared.map(send)));
     return results.map((result) => {
       if (result.status === "fulfilled") return result.value;

@@ -16,7 +16,8 @@ import { extract, traceIdOf } from "../wire/tracing.js";
 import { maxScheduleMs } from "../wire/validate.js";
 
 const maxProgressBytes = 4 << 10;
-const transferShare = 0.75; // of the time that an attempt has left
+const transferMarginMs = 1000; // the most time before the attempt's timeout at which it stops waiting for a blob store
+const minTransferMs = 5000;
 
 /** One attempt to process a message. */
 export interface Delivery {
@@ -156,6 +157,7 @@ export class ReceivedDelivery implements Delivery {
   #headers: Readonly<Record<string, string>> | undefined;
   readonly #abort: LazyAbort;
   readonly #deadline: number;
+  readonly #timeoutMs: number;
   readonly #followUps: FollowUps | undefined;
   readonly #reportProgress: (json: string) => void;
 
@@ -179,7 +181,8 @@ export class ReceivedDelivery implements Delivery {
     this.data = wire.data;
     this.#wireHeaders = wire.headers;
     this.#abort = abort;
-    this.#deadline = performance.now() + (wire.timeoutMs || Infinity);
+    this.#timeoutMs = wire.timeoutMs || Infinity;
+    this.#deadline = performance.now() + this.#timeoutMs;
     this.#followUps = followUps;
     this.keepsResult = wire.keepsResult === true;
     this.#reportProgress = reportProgress;
@@ -214,9 +217,14 @@ export class ReceivedDelivery implements Delivery {
     return this.#wireHeaders[name];
   }
 
-  /** Limits the transfer of a blob. It ends before the attempt times out, so that a hung store consumes no attempt. */
+  /**
+   * Limits the transfer of a blob. It ends before the attempt times out, so that a hung store consumes no attempt. The
+   * minimum lets a handler that has used up its own time fail, instead of being snoozed forever.
+   */
   transferLimit(): Limit {
-    return limitOf((this.#deadline - performance.now()) * transferShare, this.signal);
+    const leftMs = this.#deadline - performance.now();
+    const leastMs = Math.min(minTransferMs, this.#timeoutMs / 4);
+    return limitOf(Math.max(leastMs, leftMs - Math.min(leftMs / 4, transferMarginMs)), this.signal);
   }
 
   emit(route: string, data: Payload, options: MessageOptions = {}): void {

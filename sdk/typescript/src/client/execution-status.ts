@@ -66,6 +66,14 @@ export interface FailedItem {
   readonly final: boolean;
 }
 
+/** A message with which a run was started. */
+export interface StageMessage {
+  readonly route: string;
+  /** The encoded input, or its reference to a blob. */
+  readonly data: Buffer;
+  readonly headers: Readonly<Record<string, string>>;
+}
+
 /** The progress of an execution, or its summary once it has ended. */
 export interface ExecutionStatus extends ExecutionCounts {
   readonly execution: string;
@@ -98,6 +106,10 @@ export interface ExecutionStatus extends ExecutionCounts {
   readonly rerunOf: string | undefined;
   /** The trace of the start, or else of the first message, if it was sampled. */
   readonly traceId: string | undefined;
+  /** The first messages. It is empty unless `Run.status` has the option `input`. */
+  readonly input: readonly StageMessage[];
+  /** The final stage, if there is one and `input` was requested. */
+  readonly final: StageMessage | undefined;
   /** @internal The encoded result, if it was requested and is not empty. */
   readonly result?: Uint8Array;
   /** Up to 20 waiting joins, first those with failed items. */
@@ -124,6 +136,12 @@ interface WireRoute extends WireCounts {
   handler_ms?: number;
 }
 
+interface WireMessage {
+  route: string;
+  data?: string;
+  headers?: Record<string, string>;
+}
+
 type WireItem<T> = Partial<T> & { route: string; message_id?: string };
 
 interface WireStatus extends WireCounts, Pick<ExecutionStatus, "execution" | "state" | "finished"> {
@@ -142,6 +160,8 @@ interface WireStatus extends WireCounts, Pick<ExecutionStatus, "execution" | "st
   can_rerun?: boolean;
   rerun_of?: string;
   trace_id?: string;
+  input?: WireMessage[];
+  final?: WireMessage;
   result?: string;
   routes?: WireRoute[];
   joins?: WireItem<JoinStatus>[];
@@ -182,6 +202,10 @@ function decodeRoute(wire: WireRoute): RouteStatus {
   };
 }
 
+function decodeMessage({ route, data = "", headers = {} }: WireMessage): StageMessage {
+  return { route, data: Buffer.from(data, "base64"), headers };
+}
+
 function decodeJoin(wire: WireItem<JoinStatus>): JoinStatus {
   const { route, message_id: messageId, final = false, pending = {}, failed = 0, skipped = 0, results = 0 } = wire;
   return { route, messageId, final, pending, failed, skipped, results };
@@ -213,6 +237,8 @@ export function decodeStatus(wire: WireStatus): ExecutionStatus {
     canRerun: wire.can_rerun ?? false,
     rerunOf: wire.rerun_of,
     traceId: wire.trace_id,
+    input: (wire.input ?? []).map(decodeMessage),
+    final: wire.final && decodeMessage(wire.final),
     ...(wire.result && { result: Buffer.from(wire.result, "base64") }),
     ...decodeCounts(wire),
     routes: Object.fromEntries((wire.routes ?? []).map((route) => [route.route, decodeRoute(route)])),

@@ -7,7 +7,7 @@ import { encodeFollowUps, FollowUps, maxAttachedBytes } from "../wire/follow-ups
 import type { Settlement, WireDelivery } from "../wire/frames.js";
 import type { Logger } from "../wire/logger.js";
 import { encodePayload, type Payload } from "../wire/message.js";
-import { BlobStoreError, type Packed, uploadBlobs } from "../wire/packed.js";
+import { BlobStoreError, maxInlineBytes, type Packed, uploadBlobs } from "../wire/packed.js";
 import { activeContext } from "../wire/tracing.js";
 import type { LazyAbort, Origin } from "./delivery.js";
 import { acknowledged, deliveryFields, ReceivedDelivery, settlementOf, sourceField } from "./delivery.js";
@@ -56,7 +56,7 @@ export interface Target {
   /** Encodes the result. Without a codec, a string is the result itself, and other values are JSON. */
   readonly codec?: Codec | undefined;
   /** Replaces codec, also for a Uint8Array. The message of its error is stored in place of the result. */
-  readonly encodeResult?: (output: unknown, room: number) => Packed;
+  readonly encodeResult?: (output: unknown, maxInline: number) => Packed;
 }
 
 const maxResultBytes = 256 << 10;
@@ -87,7 +87,7 @@ export function invoke(target: Target, invocation: Invocation, control: Control,
     let result: Packed | undefined;
     let settlement = output === undefined ? acknowledged : resultOmitted;
     try {
-      result = encodeOutput(output, target, wire, room);
+      result = encodeOutput(output, target, wire, Math.min(room, emitted?.maxInlineBytes ?? maxInlineBytes));
       if (result) settlement = acknowledgmentOf(result.data, wire, room);
     } catch (error) {
       // The handler has succeeded, so it must not run again.
@@ -134,12 +134,12 @@ function unencodableResult(error: unknown, room: number): Settlement {
 }
 
 /** Returns undefined if there is no output, or if it would need a codec and would not be kept. */
-function encodeOutput(output: unknown, target: Target, wire: WireDelivery, room: number): Packed | undefined {
+function encodeOutput(output: unknown, target: Target, wire: WireDelivery, maxInline: number): Packed | undefined {
   const { codec, encodeResult } = target;
   const isPayload = !encodeResult && (typeof output === "string" ? !codec : output instanceof Uint8Array);
   if (isPayload) return { data: encodePayload(output as Payload) };
   if (output === undefined || !wire.keepsResult) return undefined;
-  return encodeResult?.(output, room) ?? { data: encodeWith(codec ?? nativeCodec, "the result", output) };
+  return encodeResult?.(output, maxInline) ?? { data: encodeWith(codec ?? nativeCodec, "the result", output) };
 }
 
 /** Returns an acknowledgment with a result, or with only its size if it exceeds room bytes or would not be kept. */

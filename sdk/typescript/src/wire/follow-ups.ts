@@ -5,7 +5,7 @@ import { appendFollowUp } from "./frames.js";
 import type { Destination, HeldOptions, MessageOptions } from "./message.js";
 import { checkHeldOptions, headerRecord, messageRules, queue } from "./message.js";
 import { queuePrefix } from "./names.js";
-import { type Packed, sizeRemedy } from "./packed.js";
+import { maxInlineAfter, type Packed, sizeRemedy } from "./packed.js";
 import { sharedStorage } from "./shared.js";
 import { checkOptions } from "./validate.js";
 
@@ -78,6 +78,11 @@ export class FollowUps {
 
   get hasEnded(): boolean {
     return this.#hasEnded;
+  }
+
+  /** The size above which the next follow-up, or the result, belongs in a blob store. */
+  get maxInlineBytes(): number {
+    return maxInlineAfter(this.#size, this.#limit);
   }
 
   tokenFor(to: Destination): string | undefined {

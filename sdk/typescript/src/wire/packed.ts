@@ -5,6 +5,14 @@ import type { Limit } from "./async.js";
 import { WaybillError } from "./errors.js";
 
 const parallelUploads = 8;
+const maxInlineNearLimit = 2 << 10;
+
+export const maxInlineBytes = 64 << 10;
+
+/** Returns the largest inline size for the next value of an acknowledgment or start that has used some bytes. */
+export function maxInlineAfter(used: number, limit: number): number {
+  return used > limit / 2 ? maxInlineNearLimit : maxInlineBytes;
+}
 
 /** A large value, which must be stored before its reference is sent. */
 export interface PendingBlob {
@@ -40,17 +48,17 @@ export function onceKeyOf(text: string): string {
   return /^[!-~]{1,256}$/.test(text) && !text.startsWith("sha256:") ? text : `sha256:${sha256(text)}`;
 }
 
-/** Stores the blobs of the payloads, a few at a time. It returns undefined if there are none. */
+/** Stores the blobs of the payloads, a few at a time, and calls limit for each. It returns undefined if there are none. */
 export function uploadBlobs(payloads: readonly Packed[], limit: () => Limit): Promise<void> | undefined {
   const blobs = payloads.flatMap(({ blob }) => blob ?? []);
-  return blobs.length > 0 ? uploadAll(blobs, limit()) : undefined;
+  return blobs.length > 0 ? uploadAll(blobs, limit) : undefined;
 }
 
-async function uploadAll(blobs: PendingBlob[], limit: Limit): Promise<void> {
+async function uploadAll(blobs: PendingBlob[], limit: () => Limit): Promise<void> {
   const errors: unknown[] = [];
   const drain = async () => {
     for (let blob = blobs.pop(); blob && errors.length === 0; blob = blobs.pop()) {
-      await blob.upload(limit).catch((error: unknown) => errors.push(error));
+      await blob.upload(limit()).catch((error: unknown) => errors.push(error));
     }
   };
   await Promise.all(Array.from({ length: parallelUploads }, drain));
