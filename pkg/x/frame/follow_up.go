@@ -1,6 +1,10 @@
 package frame
 
-import "iter"
+import (
+	"iter"
+
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+)
 
 // FollowUp is a message that a handler emits to a route of its execution. It is stored if and only if the
 // handler's acknowledgment is accepted.
@@ -16,10 +20,13 @@ func MaxFollowUpsSize(maxPayload int64) int { return int(min(maxPayload, 4<<20))
 
 // Size estimates the stored size of f in the given execution, in bytes. It exceeds the size in a frame.
 func (f *FollowUp) Size(execution string) int {
-	const fixed, perHeader = 128, 16
+	const fixed, perHeader, perOnceKey = 128, 16, 64
 	n := fixed + len(execution) + len(f.Route) + len(f.Body)
 	for name, values := range f.Headers {
 		n += perHeader + len(name) + len(values[0])
+	}
+	if f.Headers[clientwire.HeaderOnceKey] != nil { // the key has a record of its own
+		n += perOnceKey + len(execution) + len(f.Route)
 	}
 	return n
 }

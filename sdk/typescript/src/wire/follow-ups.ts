@@ -13,6 +13,7 @@ const defaultPayloadLimit = 1 << 20;
 const maxCommitBytes = 4 << 20;
 const messageOverhead = 128;
 const headerOverhead = 16;
+const onceKeyOverhead = 64;
 const maxJoinHeaderBytes = headerOverhead + "Waybill-After".length + 5; // a frame has fewer than 100,000 joins
 
 /** Returns the bytes that the follow-ups and the result of one acknowledgment may have together. */
@@ -136,6 +137,8 @@ export class FollowUps {
     const join = enclosing?.owner === this ? enclosing.held : undefined;
     let size = messageOverhead + this.execution.length + route.length + data.length;
     for (const [header, value] of headers) size += headerOverhead + header.length + Buffer.byteLength(value);
+    const hasOnceKey = headers.some(([header]) => header === "Waybill-Once-Key");
+    if (hasOnceKey) size += onceKeyOverhead + this.execution.length + route.length;
     if (join) size += maxJoinHeaderBytes;
     if (block) size += maxJoinHeaderBytes;
     if (this.#size + size > this.#limit) {

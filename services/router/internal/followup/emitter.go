@@ -159,6 +159,9 @@ func (em *Emitter) newBatch(a delivery.Ack, frame []byte) (*batch, error) {
 		if err == nil && !isHeld(p) {
 			err = em.Stager.ApplyOnceField(p)
 		}
+		if em.Stager.SuppressFollowUp(p) {
+			continue
+		}
 		b.HasOnceKeys = b.HasOnceKeys || p.OnceKey != ""
 		b.messages, b.Count, b.Bytes = append(b.messages, p), b.Count+1, b.Bytes+p.Size
 		b.Targets[p.Route.Queue]++

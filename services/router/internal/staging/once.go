@@ -1,6 +1,8 @@
 package staging
 
 import (
+	"encoding/json"
+
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -19,12 +21,18 @@ func (st *Stager) ApplyOnceField(p *Publication) error {
 		return nil
 	}
 	text := st.document.Input(p.Message.Body).Member(field)
-	if text == "" {
+	if text == "" && !hasEmptyString(p.Message.Body, field) {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "the payload has no field %q, which is the once_field of queue %s; the message was not stored: "+
-			"send a JSON object with a non-empty string or an integer in that field, or set a once key", field, p.Route.Queue)
+			"send a JSON object with a string or an integer in that field, or set a once key", field, p.Route.Queue)
 	}
 	p.OnceKey = clientwire.OnceKey(text)
 	return nil
+}
+
+// hasEmptyString reports whether payload is a JSON object whose field is "".
+func hasEmptyString(payload []byte, field string) bool {
+	var fields map[string]json.RawMessage
+	return json.Unmarshal(payload, &fields) == nil && string(fields[field]) == `""`
 }
 
 // isSuppressed reports whether an earlier message has had p's once key.
@@ -33,6 +41,16 @@ func (st *Stager) isSuppressed(p *Publication) bool {
 		p.OnceKey = "" // the store replies with the receipt of the original
 	}
 	return p.OnceKey != "" && st.Once.Has(p.Route.Queue, p.OnceKey)
+}
+
+// SuppressFollowUp reports whether an earlier message has had p's once key, and then counts p as a duplicate. Such a
+// follow-up needs neither quota nor room in a commit.
+func (st *Stager) SuppressFollowUp(p *Publication) bool {
+	if p.OnceKey == "" || !st.Once.Has(p.Route.Queue, p.OnceKey) {
+		return false
+	}
+	st.Queues.Count(st.Queues.GetOrCreate(p.Route.Queue), ledger.Deduplicated)
+	return true
 }
 
 // checkOnce applies the once key of a publish. If that suppresses p, it arranges for the receipt and returns true.

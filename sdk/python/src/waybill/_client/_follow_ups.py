@@ -15,7 +15,7 @@ from waybill._wire._frames import ACKNOWLEDGED, VERSION, Outcome, encode_follow_
 from waybill._wire._message import Message, PublishOptions, Queue
 
 _MAX_COMMIT_BYTES = 4 << 20
-_MESSAGE_OVERHEAD, _HEADER_OVERHEAD = 128, 16
+_MESSAGE_OVERHEAD, _HEADER_OVERHEAD, _ONCE_KEY_OVERHEAD = 128, 16, 64
 _JOIN_HEADER_BYTES = _HEADER_OVERHEAD + len("Waybill-After") + 5  # a frame has fewer than 100,000 joins
 
 _CURRENT: contextvars.ContextVar[FollowUps] = contextvars.ContextVar("waybill.follow_ups")
@@ -137,6 +137,8 @@ class FollowUps:
         route, headers = message.to.name.rpartition("/")[2], _tracing.propagate(message._headers)
         size = _MESSAGE_OVERHEAD + len(self._execution) + len(route) + len(message.data)
         size += sum(_HEADER_OVERHEAD + len(name) + len(value.encode()) for name, value in headers.items())
+        if "Waybill-Once-Key" in headers:
+            size += _ONCE_KEY_OVERHEAD + len(self._execution) + len(route)
         block = _JOIN.get(None)
         join = block[1] if block and block[0] is self else None
         size += _JOIN_HEADER_BYTES * (is_held + bool(join))
