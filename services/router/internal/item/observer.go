@@ -66,6 +66,9 @@ func (t *Table) isTolerated(rec record, run Run) bool {
 	return remaining > 0 && !rec.has(flagFinal) && rec.membership.Consumes == 0
 }
 
+// noRun is a message.Meta.Run that no execution has, so a message with it counts as skipped.
+const noRun = 1
+
 // RestoreMembership prepares a message that returns from the retry or dlq service. An imported message has lost its
 // joins, and a skipped one no longer has any.
 func (t *Table) RestoreMembership(m *message.Message, meta *message.Meta) {
@@ -73,6 +76,10 @@ func (t *Table) RestoreMembership(m *message.Message, meta *message.Meta) {
 		m.Membership = message.Membership{}
 	} else if e := t.find(meta.Queue, m.ID); e != nil {
 		m.Membership = t.Ledger.Membership(e)
+	} else if m.Membership != (message.Membership{}) && t.Shard.RunOf(meta.Queue).IsTracked {
+		// Storage damage in the sender has brought back an item that has already returned. Its result would count twice.
+		m.Membership, meta.Extra = message.Membership{}, nil
+		meta.SetRun(noRun)
 	}
 }
 

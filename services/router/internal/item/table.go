@@ -66,9 +66,42 @@ type route struct {
 	Counts
 	// records has a nil value for an uncommitted record.
 	records map[protocol.MessageID]*ledger.Entry
+	// shadowed holds the older records of an id, because a publisher can give one id to several messages.
+	shadowed map[protocol.MessageID][]*ledger.Entry
 	// skipping holds the items whose uncommitted record is a skip.
 	skipping  map[protocol.MessageID]struct{}
 	mergeable []*ledger.Entry
+}
+
+// put makes e, which is nil while it is uncommitted, the newest record of an id.
+func (r *route) put(id protocol.MessageID, e *ledger.Entry) {
+	if old := r.records[id]; old != nil {
+		if r.shadowed == nil {
+			r.shadowed = make(map[protocol.MessageID][]*ledger.Entry)
+		}
+		r.shadowed[id] = append(r.shadowed[id], old)
+	}
+	r.records[id] = e
+}
+
+// remove removes e, which is leaving the ledger. The next older record of its id, if any, takes its place.
+func (r *route) remove(e *ledger.Entry) {
+	older := r.shadowed[e.ID]
+	for len(older) > 0 && older[len(older)-1].IsLeaving() {
+		older = older[:len(older)-1]
+	}
+	switch last := len(older) - 1; {
+	case r.records[e.ID] != e:
+	case last < 0:
+		delete(r.records, e.ID)
+	default:
+		r.records[e.ID], older = older[last], older[:last]
+	}
+	if len(older) == 0 {
+		delete(r.shadowed, e.ID)
+	} else {
+		r.shadowed[e.ID] = older
+	}
 }
 
 // Counts counts the items of a queue.
@@ -154,7 +187,7 @@ func (t *Table) store(rec record) {
 	}
 	g, r := t.count(rec, 1)
 	g.uncommitted++
-	r.records[rec.id] = nil
+	r.put(rec.id, nil)
 	if rec.kind == ledger.RecordSkip {
 		r.skipping[rec.id] = struct{}{}
 	}
@@ -186,7 +219,7 @@ func (t *Table) Committed(c *ledger.Commit) {
 // index adds a committed record that is already counted.
 func (t *Table) index(e *ledger.Entry) {
 	r := t.routeOf(e.Queue.Name)
-	r.records[e.ID] = e
+	r.put(e.ID, e)
 	delete(r.skipping, e.ID)
 	t.hasNewSkips = t.hasNewSkips || e.RecordKind() == ledger.RecordSkip
 	if rec := t.recordOf(e); !rec.has(flagDead) {
@@ -198,9 +231,7 @@ func (t *Table) index(e *ledger.Entry) {
 func (t *Table) forget(e *ledger.Entry) {
 	g, r := t.count(t.recordOf(e), -1)
 	delete(g.errors, e.Key)
-	if r.records[e.ID] == e {
-		delete(r.records, e.ID)
-	}
+	r.remove(e)
 	if r.Counts == (Counts{}) {
 		delete(g.routes, e.Queue.Name)
 	}

@@ -77,3 +77,57 @@ func TestVanishedMessage_FailsExecution(t *testing.T) {
 	}
 	f.wantState(skipAndAwaitEnd, protocol.ExecutionSucceeded)
 }
+
+// handOver stores m and hands it to the retry service. It returns the state with which m would return.
+func (f *fixture) handOver(m message.Message) message.Meta {
+	f.t.Helper()
+	sh, meta := f.shard, message.Meta{Queue: orders, Attempt: 1}
+	f.must(f.commit(meshtest.Context(f.t), func() error { return sh.ledger.Accept(&m, []message.Meta{meta}, nil, nil) }))
+	f.must(f.commit(meshtest.Context(f.t), func() error {
+		for _, e := range sh.ledger.Find(orders, m.ID) {
+			if !e.IsLeaving() {
+				sh.backlog.Unlink(e)
+				sh.MarkLeaving(e)
+				sh.ledger.Decide(e, "retry-00", meta, nil)
+			}
+		}
+		meta.SetRun(sh.executions.RunOf(orders).Started)
+		return nil
+	}))
+	return meta
+}
+
+// takeBack stores m as if the retry service had returned it.
+func (f *fixture) takeBack(m message.Message, meta message.Meta) {
+	f.t.Helper()
+	f.must(f.commit(meshtest.Context(f.t), func() error {
+		if err := f.shard.Incoming(&m, &meta); err != nil {
+			return err
+		}
+		return f.shard.ledger.Accept(&m, []message.Meta{meta}, nil, nil)
+	}))
+}
+
+// Storage damage in the retry or dlq service can bring back a message that has already returned.
+func TestReturn_SecondCopyOfMemberIsSkipped(t *testing.T) {
+	t.Parallel()
+	f := newFinalizedFixture(t)
+	m := message.Message{ID: uuid.New(), Membership: message.Membership{Join: message.OutermostJoin}}
+	meta := f.handOver(m)
+	f.takeBack(m, meta)
+	f.run(func(sh *shard) {
+		shardtest.Equal(t, "error", sh.Incoming(&m, &meta), nil)
+		shardtest.Equal(t, "membership", m.Membership, message.Membership{})
+		shardtest.Equal(t, "is skipped", sh.items.IsSkipped(orders, m.ID, meta.Run()), true)
+	})
+}
+
+// A publisher can choose a message id, and repeat it after the deduplication window.
+func TestReturn_EndsAbsenceOfEachMessageWithOneID(t *testing.T) {
+	t.Parallel()
+	f, m := newFinalizedFixture(t), message.Message{ID: uuid.New()}
+	for _, meta := range []message.Meta{f.handOver(m), f.handOver(m), f.handOver(m)} {
+		f.takeBack(m, meta)
+	}
+	f.run(func(sh *shard) { shardtest.Equal(t, "absent items", sh.items.Counts(orders).Absent, 0) })
+}
