@@ -115,3 +115,12 @@ func TestParseExported_RefusesInvalidDeadLetters(t *testing.T) {
 		}
 	}
 }
+
+func TestParseExported_RemovesCompletionHeaders(t *testing.T) {
+	l := protocol.DeadLetter{MessageID: "01900000-0000-7000-8000-000000000001", Queue: "/queue/e/r", Headers: map[string][]string{
+		protocol.HeaderCompletedExecution: {"e"}, protocol.HeaderExecutionOutcome: {"succeeded"}, clientwire.HeaderSkipped: {"1"}, "a": {"b"},
+	}}
+	if m, err := parseExported(&l, "", time.Now()); err != nil || len(m.Headers) != 1 {
+		t.Errorf("got %+v and %v, want only the header a", m.Message, err)
+	}
+}

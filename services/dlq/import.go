@@ -113,6 +113,13 @@ func (s *Service) admitImport(ctx context.Context, b *importBatch) {
 	}
 }
 
+// meshHeaders lists the headers that an import removes, because only the mesh may set them. On a redrive, the router
+// restores those of a join that still exists.
+var meshHeaders = []string{
+	clientwire.HeaderResults, clientwire.HeaderResultCount, clientwire.HeaderSkipped,
+	protocol.HeaderCompletedExecution, protocol.HeaderExecutionOutcome,
+}
+
 // parseExported validates an exported dead letter and converts it to its stored form. Missing times
 // default to now.
 func parseExported(l *protocol.DeadLetter, actor string, now time.Time) (storedMessage, error) {
@@ -126,10 +133,8 @@ func parseExported(l *protocol.DeadLetter, actor string, now time.Time) (storedM
 			"invalid queue %.300q: must be a full name, such as /jobs/mail, /queue/run-1/parse or orders::observer:billing", l.Queue)
 	}
 	headers := exactHeaders(l)
-	if headers[clientwire.HeaderResults] != nil { // on a redrive, the router restores these if the message still has its join
-		delete(headers, clientwire.HeaderResults)
-		delete(headers, clientwire.HeaderResultCount)
-		delete(headers, clientwire.HeaderSkipped)
+	for _, header := range meshHeaders {
+		delete(headers, header)
 	}
 	if err := cmp.Or(checkExportedFields(l), checkExportedHeaders(headers, name.Kind == scope.KindJobs)); err != nil {
 		return storedMessage{}, err

@@ -10,6 +10,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // Headers that Waybill adds to messages on a broker, in addition to protocol.HeaderAttempt. A
@@ -57,7 +58,7 @@ func IsPublisherHeader(name, value string, own bool) bool {
 		return false
 	case own && (jobHeaders[name] || name == protocol.HeaderExpiresAt):
 		return true
-	case own && (name == protocol.HeaderCompletedExecution || name == protocol.HeaderExecutionOutcome):
+	case own && (name == protocol.HeaderCompletedExecution || name == protocol.HeaderExecutionOutcome || name == clientwire.HeaderSkipped):
 		return protocol.CheckHeaderValue(name, value) == nil
 	}
 	lower := strings.ToLower(name)

@@ -59,7 +59,7 @@ func (in *Ingress) ParseCompletion(execution string, c *clientwire.Completion) (
 	var err error
 	switch {
 	case size > clientwire.MaxCompletionBytes:
-		err = protocol.Errorf(protocol.CodePayloadTooLarge, "the completion message of %d bytes exceeds the limit of %d: configure a blob store, or configure a blob store, or pass a reference", size, clientwire.MaxCompletionBytes)
+		err = protocol.Errorf(protocol.CodePayloadTooLarge, "the completion message of %d bytes exceeds the limit of %d: configure a blob store, or pass a reference", size, clientwire.MaxCompletionBytes)
 	case c.Route != "" && c.Queue+c.Function+c.Namespace == "":
 		err = p.fill(in.resolveQueue(execution+"."+c.Route), m, in.opts.MaxPayload)
 	case c.Route == "" && c.Queue != "" && c.Function != "":
