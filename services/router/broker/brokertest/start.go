@@ -160,7 +160,10 @@ func (s *suite) cancelledHandle() {
 	w.next().end(protocol.Acknowledged)
 	delayed := s.publish("r", nil, protocol.HeaderDelayMs, anHour).MessageID
 	s.await("r", "the message to be delayed", func(q wire.QueueInfo) bool { return q.Delayed == 1 && q.InHandover+q.InFlight == 0 })
+	withoutTTL := s.publish("other", nil, protocol.HeaderDelayMs, anHour).MessageID
+	s.await("other", "the message to be delayed", func(q wire.QueueInfo) bool { return q.Delayed == 1 && q.InHandover == 0 })
 	s.cancelExecution(s.execution)
+	equal(s, "state without result_ttl_ms", s.messageStatus(scope.Handle(scope.ScopedName(s.execution, "other"), withoutTTL)).State, protocol.MessageCancelled)
 	for id, want := range map[string]protocol.MessageState{done: protocol.MessageSucceeded, delayed: protocol.MessageCancelled} {
 		equal(s, "state", s.messageStatus(scope.Handle(scope.ScopedName(s.execution, "r"), id)).State, want)
 	}

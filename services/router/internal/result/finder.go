@@ -168,7 +168,7 @@ func (l *lookup) confirm(ctx context.Context, local protocol.MessageStatus) (_ p
 		return local, true, nil
 	}
 	return local, true, protocol.Errorf(protocol.CodeNotFound, "message %s is not in queue %s, and no result of it is kept: "+
-		"it was never published there or was purged, or its result has expired (see the queue option result_ttl_ms)", l.MessageID, l.Queue)
+		"it was never published there or was purged, its execution was cancelled, or its result has expired (see the queue option result_ttl_ms)", l.MessageID, l.Queue)
 }
 
 // stateIfAbsent returns the state of a message that no ledger holds, or "" if it does not exist.

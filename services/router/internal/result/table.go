@@ -143,6 +143,18 @@ func (t *Table) Cancelled(name string, id protocol.MessageID) {
 	t.finish(id, q, nil, t.metaOf(&broker.Entry{}, q, ledger.Discarded))
 }
 
+// CancelledWithExecution is like Cancelled for a delayed message of a cancelled execution. Even without result_ttl_ms, it
+// keeps that state for an hour, until the queue has 1,000 committed results. More would occupy the quota that the
+// cancellation is meant to free.
+func (t *Table) CancelledWithExecution(name string, id protocol.MessageID) {
+	const maxKept = 1000
+	r := t.byQueue[name]
+	meta := message.Meta{Queue: name, FinalState: uint8(ledger.Discarded), Due: t.Clock.Wall + int64(time.Hour)}
+	if t.Queues.GetOrTemporary(name).KeepsResults() || r != nil && len(r.byID) >= maxKept || !t.stage(id, nil, &meta) {
+		t.Cancelled(name, id)
+	}
+}
+
 func (t *Table) metaOf(e *broker.Entry, q *queue.Queue, state ledger.Counter) message.Meta {
 	return message.Meta{
 		Queue: q.Name, Generation: e.Generation, Attempt: e.Attempt, FinalState: uint8(state),

@@ -190,7 +190,7 @@ func (sh executionShard) CancelAbsent(id string) bool {
 	const maxBatch = 4096
 	absent := sh.ledger.RecordsOf(id, ledger.RecordAbsence)
 	for _, e := range absent[:min(len(absent), maxBatch)] {
-		sh.results.Cancelled(e.Queue.Name, e.ID)
+		sh.results.CancelledWithExecution(e.Queue.Name, e.ID)
 		sh.ledger.DeleteRecord(e)
 	}
 	return len(absent) > 0
