@@ -3,6 +3,7 @@
 package router_test
 
 import (
+	"bytes"
 	"strconv"
 	"sync/atomic"
 	"testing"
@@ -12,6 +13,8 @@ import (
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/frame"
 	"github.com/waybill-mq/waybill/services/router"
 )
 
@@ -88,5 +91,35 @@ func TestJoin_IsNotReleasedAfterAcceptedLoss(t *testing.T) {
 	f.startWorker(queueOf("sum"), nil).acknowledgeAll()
 	if got := f.closeOnOneShard(); got.State != protocol.ExecutionFailed || !got.Abandoned || got.Published != 3 {
 		t.Errorf("got %+v, want an abandoned execution whose join has not run", got)
+	}
+}
+
+func TestResult_IsNotEmptyAfterAcceptedLoss(t *testing.T) {
+	t.Parallel()
+	f, result := newFixture(t), []byte("the result")
+	first := f.startRouter("a", withOneShard)
+	request := func(q wire.ExecutionRequest) (protocol.ExecutionStatus, error) {
+		q.Execution = "e1"
+		return mesh.RequestOwner[protocol.ExecutionStatus](f.timeoutContext(), f.nc, "router-00", wire.VerbExecution, q)
+	}
+	p := f.startSilentWorker("r")
+	_, err := request(wire.ExecutionRequest{Start: &clientwire.ExecutionStartRequest{Input: []protocol.StageMessage{{Route: "r"}}}})
+	f.must(err)
+	p.finish(p.next(), result, frame.FollowUp{Route: "r"})
+	p.finish(p.next(), nil)
+	f.closeOnOneShard()
+	f.must(first.Stop(f.timeoutContext()))
+	frames := f.readLog()
+	for _, commit := range frames {
+		if bytes.Contains(commit.Data, result) {
+			commit.Data[9]++
+		}
+	}
+
+	f = newFixture(t)
+	f.restoreLog(frames)
+	f.startRouter("b", func(o *router.Options) { o.Shards, o.AcceptLoss = 1, true })
+	if got, err := request(wire.ExecutionRequest{Result: true}); protocol.CodeOf(err) != protocol.CodeNotFound {
+		t.Errorf("got %+v and %v, want NOT_FOUND", got, err)
 	}
 }

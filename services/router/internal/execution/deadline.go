@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -29,6 +30,10 @@ func (t *Table) enforceDeadlines() {
 		}
 		switch r := t.lookup(id); r.State {
 		case protocol.ExecutionClosed:
+			if !t.hasWork(r) { // its outcome may wait for a query
+				t.deadlines.Set(id, t.Clock.Now+int64(pollInterval))
+				continue
+			}
 			limit := time.Duration(r.Deadline-r.Started) * time.Millisecond
 			t.stageCancel(r, string(protocol.EndDeadline), protocol.EndDeadline, fmt.Sprintf("it was still running at its deadline, %v after its start", limit))
 		case protocol.ExecutionFailed:
@@ -37,4 +42,9 @@ func (t *Table) enforceDeadlines() {
 		default:
 		}
 	}
+}
+
+// hasWork reports whether r, which is exact, has a message that can run without a redrive or a skip.
+func (t *Table) hasWork(r *run) bool {
+	return t.isBusy(r) || t.Joins.IsReleasing(r.id) || len(t.Ledger.RecordsOf(r.id, ledger.RecordAbsence)) > 0
 }

@@ -28,6 +28,16 @@ func (t *Table) isExact(r *run) bool {
 	return r.Pinned || r.Exact && (len(t.Stores.Remotes) == 0 || !slices.ContainsFunc(r.queues, t.Stores.IsOnRemote))
 }
 
+// adoptJoinsLevel raises the level of a router that has not yet learned of a finalization which the shard's previous
+// owner has used. It would otherwise store follow-ups outside their joins, and refuse results.
+func (t *Table) adoptJoinsLevel() {
+	for _, f := range t.Gate.Build().Features {
+		if f.Feature == format.Joins && t.Gate.Level() < f.Level {
+			t.Gate.Set(f.Level)
+		}
+	}
+}
+
 // RequireExact returns UNSUPPORTED unless an execution, which may be new, can be pinned and can store messages in the
 // given queues. feature is a plural, such as "joins".
 func (t *Table) RequireExact(id, feature string, queueNames ...string) error {
@@ -54,7 +64,7 @@ func (t *Table) requireExact(r *run, feature string, queueNames ...string) error
 
 // remoteBrokerOf returns the name of the remote broker that has or would get messages of r's queue, or "".
 func (t *Table) remoteBrokerOf(r *run, queueName string) string {
-	if r.Pinned && (t.Ledger.Queue(queueName) != nil || t.held(queueName) > 0 || t.Joins.Held(r.id)[scope.Template(queueName)] > 0) {
+	if r.Pinned && (t.Ledger.Queue(queueName) != nil || t.held(queueName) > 0 || t.Joins.HasHeld(queueName)) {
 		return "" // a route that is in use stays on builtin when the placement changes
 	}
 	if remote := t.Stores.Active(t.Stores.Placement.Routing.BrokerForQueue(queueName)); remote != nil {

@@ -50,6 +50,10 @@ func (t *Table) readPayload(ctx context.Context, id string, kind ledger.RecordKi
 		t.awaitCommit(r, func() {
 			if r.State == "" || r.StartDigest != "" && len(t.Ledger.RecordsOf(id, ledger.RecordInput)) == 0 {
 				refusal = payloadsExpired(id)
+			} else if kind == ledger.RecordOutput && r.Cause == causeDoubtfulResult {
+				refusal = protocol.Errorf(protocol.CodeNotFound, "execution %s has succeeded, but %s: rerun it", id, r.Cause)
+			}
+			if refusal != nil {
 				done()
 				return
 			}
@@ -69,6 +73,18 @@ func (t *Table) readPayload(ctx context.Context, id string, kind ledger.RecordKi
 		return nil, err
 	}
 	return body, refusal
+}
+
+// causeDoubtfulResult is stored as the Cause of a succeeded execution, so it must not change.
+const causeDoubtfulResult = "storage damage may have removed its result"
+
+// markDoubtfulResult stages that the missing result of r, which has a summary, may be lost rather than empty.
+func (t *Table) markDoubtfulResult(r *run) {
+	mayHaveResult := r.State == protocol.ExecutionSucceeded && r.StartDigest != ""
+	if t.Ledger.HasAcceptedLoss() && mayHaveResult && len(t.Ledger.RecordsOf(r.id, ledger.RecordOutput)) == 0 {
+		r.Cause = causeDoubtfulResult
+		t.put(r)
+	}
 }
 
 func payloadsExpired(id string) error {

@@ -146,12 +146,16 @@ func (t *Table) Open() {
 }
 
 func (t *Table) restore(r *run, size int) {
+	if r.Exact {
+		t.adoptJoinsLevel()
+	}
 	if r.isOutOfQuota() { // its waiting acknowledgments were only in memory
 		t.resume(r)
 	}
 	t.watchDeadline(r)
 	if r.Summary != nil {
 		t.retain(r, size)
+		t.markDoubtfulResult(r)
 	}
 	if r.Summary == nil || r.Elsewhere || len(r.queues) > 0 || t.hasWorkingRecords(r) || isDiagnostic(r.id) {
 		t.touch(t.activate(r))

@@ -34,6 +34,14 @@ func (t *Table) Held(execution string) map[string]int64 {
 	return nil
 }
 
+// HasHeld reports whether the message of a waiting join is for the given queue.
+func (t *Table) HasHeld(queueName string) (found bool) {
+	if g := t.groups[scope.ExecutionOf(queueName)]; g != nil {
+		_, found = g.held.search(queueName)
+	}
+	return found
+}
+
 func (c *queueCounts) byRoute() map[string]int64 {
 	if len(*c) == 0 {
 		return nil

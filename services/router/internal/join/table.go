@@ -9,6 +9,7 @@ import (
 	"context"
 	"log/slog"
 	"slices"
+	"strings"
 
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
@@ -81,7 +82,7 @@ type join struct {
 	isScheduled bool
 }
 
-// queueCounts counts entries by queue. It omits counts of 0.
+// queueCounts counts entries by queue, sorted by name. It omits counts of 0.
 type queueCounts []queueCount
 
 type queueCount struct {
@@ -89,10 +90,14 @@ type queueCount struct {
 	n     int64
 }
 
+func (c *queueCounts) search(queueName string) (index int, found bool) {
+	return slices.BinarySearchFunc(*c, queueName, func(q queueCount, name string) int { return strings.Compare(q.queue, name) })
+}
+
 func (c *queueCounts) add(queueName string, n int64) {
-	switch i := slices.IndexFunc(*c, func(q queueCount) bool { return q.queue == queueName }); {
-	case i < 0:
-		*c = append(*c, queueCount{queueName, n})
+	switch i, found := c.search(queueName); {
+	case !found:
+		*c = slices.Insert(*c, i, queueCount{queueName, n})
 	case (*c)[i].n+n == 0:
 		*c = slices.Delete(*c, i, i+1)
 	default:

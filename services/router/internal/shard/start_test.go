@@ -161,3 +161,26 @@ func TestOnceKey_OutlastsDedupWindowAndChargesUser(t *testing.T) {
 		}
 	})
 }
+
+func TestDeadline_SparesExecutionThatOnlyAwaitsItsOutcome(t *testing.T) {
+	t.Parallel()
+	f := newFinalizedFixture(t)
+	deliveries := f.subscribe(orders)
+	f.wantState(startOrder(clientwire.ExecutionStartRequest{DeadlineMs: time.Hour.Milliseconds()}), protocol.ExecutionClosed)
+	f.run(func(sh *shard) { sh.ledger.Count(orders, ledger.HandoversSent, 1) }) // the outcome now needs the absent retry service
+	f.acknowledge(f.receive(deliveries))
+	f.tickAfter(2 * time.Hour)
+	f.wantState(getStatus, protocol.ExecutionClosed)
+}
+
+func TestStart_ContinuesOnOwnerThatMissedTheFinalization(t *testing.T) {
+	t.Parallel()
+	f := newFinalizedFixture(t)
+	f.wantState(startOrder(clientwire.ExecutionStartRequest{}), protocol.ExecutionClosed)
+	f.stop()
+	f.gate.Set(format.Oldest)
+	f.open()
+	f.HandleOutcome(&nats.Msg{Subject: f.receiveRecovered(orders).Reply, Data: []byte("42")})
+	got := f.wantState(wire.ExecutionRequest{WaitMs: awaitEnd.WaitMs, Result: true}, protocol.ExecutionSucceeded)
+	shardtest.Equal(t, "result", string(got.Result), "42")
+}
