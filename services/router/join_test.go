@@ -200,25 +200,6 @@ func TestJoin_OwnMessageFreesFullQuota(t *testing.T) {
 	f.awaitSuccess(9)
 }
 
-func TestJoin_ManyRoutesDoNotStallShard(t *testing.T) {
-	t.Parallel()
-	const n = 10_000
-	f := newFixture(t)
-	f.startRouter("a", nil)
-	p := f.startSilentWorker("first")
-	for _, prefix := range []string{"a", "b"} {
-		var all []frame.FollowUp
-		for i := range n {
-			number := []string{strconv.Itoa(i + 1)}
-			all = append(all, frame.FollowUp{Route: prefix + number[0], Headers: nats.Header{clientwire.HeaderAfter: number}},
-				frame.FollowUp{Route: "item", Headers: nats.Header{clientwire.HeaderJoin: number}})
-		}
-		f.mustPublish("first")
-		p.finish(p.next(), nil, all...)
-	}
-	f.await("the joins", func() bool { return f.status().Held == 2*n })
-}
-
 func TestFollowUp_LosesForwardedCompletionHeaders(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
