@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -195,11 +196,11 @@ func (f *sumFleet) startWave(wave int) {
 	starts.Wait()
 }
 
-// wantSum waits for an execution, resumes it if its run must fail, and checks its result.
-func (f *sumFleet) wantSum(id string, run int) {
+// wantSum waits for a run, resumes it if it must fail, and checks its result.
+func (f *sumFleet) wantSum(run int) {
 	ctx, cancel := context.WithTimeout(f.t.Context(), harness.Timeout)
 	defer cancel()
-	fate := fateIn(run)
+	id, fate := sumExecution(run), fateIn(run)
 	if fate == termIsSkipped || fate == termIsRedriven {
 		status, err := f.client.WaitExecution(ctx, id)
 		if err != nil || status.State != protocol.ExecutionFailed || len(status.Failures) != 1 {
@@ -230,7 +231,7 @@ func (f *sumFleet) wantSum(id string, run int) {
 func (f *sumFleet) wantAllSums() {
 	var checks sync.WaitGroup
 	for run := range sumRuns {
-		checks.Go(func() { f.wantSum(sumExecution(run), run) })
+		checks.Go(func() { f.wantSum(run) })
 	}
 	checks.Wait()
 	f.nodes.Balanced()
@@ -251,6 +252,11 @@ func TestJoins_GiveExactSumsAcrossKillsAndResharding(t *testing.T) {
 		nodes.AwaitReplicated()
 		f.startWorker("split")
 		f.startWorker("add")
+	}
+	for run := range int(termFates) { // the backup must have runs with each outcome
+		if _, err := f.client.WaitExecution(meshtest.Context(t), sumExecution(run)); err != nil {
+			t.Fatal(err)
+		}
 	}
 	f.startWave(sumWaves - 1)
 	f.awaitHandler("add")

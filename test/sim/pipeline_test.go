@@ -4,6 +4,7 @@ package sim
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -117,8 +118,8 @@ func (l *workload) startRerun() {
 func (l *workload) startPipelineWithDeadline() {
 	plan := randomPlan(l.random, pick(l.random, true, false))
 	plan.deadline = pick(l.random, 20*time.Millisecond, 200*time.Millisecond, time.Second, 3*time.Second, 8*time.Second)
-	p := l.newPipeline(plan)
-	l.pending.Go(func() { p.operate(func(*pipeline) {}) })
+	p, action := l.newPipeline(plan), pick(l.random, func(*pipeline) {}, (*pipeline).skipAll, (*pipeline).redrive)
+	l.pending.Go(func() { p.operate(action) })
 }
 
 // withOperator returns an operation that starts a pipeline with failing items, and applies random actions to it.
@@ -179,8 +180,8 @@ func (p *pipeline) observe() (protocol.ExecutionStatus, error) {
 }
 
 // request sends a request of the SDK and records it.
-func (p *pipeline) request(kind model.Kind, target string, send statusRequest) {
-	request(p.l, kind, target, func(ctx context.Context, _ *nats.Conn, id string) (protocol.ExecutionStatus, error) {
+func (p *pipeline) request(kind model.Kind, target string, send statusRequest) error {
+	return request(p.l, kind, target, func(ctx context.Context, _ *nats.Conn, id string) (protocol.ExecutionStatus, error) {
 		return send(ctx, id)
 	}, p.Execution)
 }
@@ -202,10 +203,30 @@ func (p *pipeline) cancel() {
 
 // skipOne tries to skip an item, which may also be running or waiting for a retry.
 func (p *pipeline) skipOne() {
-	if id := p.pickUnfinished(); id != "" {
-		p.request(model.Skip, id, func(ctx context.Context, execution string) (protocol.ExecutionStatus, error) {
-			return p.l.producer.SkipItems(ctx, execution, id)
-		})
+	id := p.pickUnfinished()
+	skip := func(ctx context.Context, execution string) (protocol.ExecutionStatus, error) {
+		return p.l.producer.SkipItems(ctx, execution, id)
+	}
+	if id != "" && p.request(model.Skip, id, skip) == nil {
+		p.wantRedriveRefused(admin.Selection{MessageID: id})
+	}
+}
+
+// wantRedriveRefused tries to redrive dead letters that are known to be skipped. The dlq service accepts that only if it
+// cannot reach the router, which then dead-letters them again.
+func (p *pipeline) wantRedriveRefused(skipped admin.Selection) {
+	ctx, cancel := context.WithTimeout(p.l.Context(), requestTimeout)
+	defer cancel()
+	sent := model.Since(time.Now())
+	reply, _ := admin.Redrive(ctx, p.l.operator, skipped)
+	var wasDisturbed bool
+	p.l.locked(func() {
+		wasDisturbed = p.l.history.Occurred(model.MeshFault, sent) || p.l.history.Occurred(model.DLQFault, sent)
+	})
+	if wasDisturbed {
+		p.l.record(model.Redrive, cmp.Or(skipped.MessageID, p.Execution), sent.Start, aftermath)
+	} else if reply.Count > 0 {
+		p.l.Errorf("%s: got %+v for the redrive of %+v at %v, want a refusal", p.Execution, reply, skipped, sent.Start)
 	}
 }
 
@@ -255,8 +276,11 @@ func (p *pipeline) finish() error {
 			return nil
 		})
 		switch {
-		case err != nil, status.State != protocol.ExecutionFailed:
+		case err != nil:
 			return err
+		case status.State != protocol.ExecutionFailed:
+			p.wantRedriveRefused(p.deadLetters())
+			return nil
 		case p.hasLostFinalStage(status):
 			p.cancel()
 		default:

@@ -72,11 +72,11 @@ func (c *pipelineCheck) checkItem(m *Item) {
 	}
 }
 
-// mayHaveLostRace reports whether d can result from a redrive that a skip has overtaken. Such a message is dead-lettered
-// again without a delivery.
+// mayHaveLostRace reports whether d can result from a redrive that reached the router after a skip. Such a message is
+// dead-lettered again without a delivery.
 func (c *pipelineCheck) mayHaveLostRace(m *Item, d protocol.DeadLetter) bool {
-	fatal := c.fatalRun(&m.Message, int(d.Generation)-1)
-	return d.Skipped && fatal != nil && c.Occurred(Redrive, Since(fatal.End), c.Execution)
+	fatal := c.fatalRun(&m.Message, 0)
+	return d.Skipped && fatal != nil && c.Occurred(Redrive, Since(fatal.End), c.Execution, m.ID)
 }
 
 // ignoresBlock reports whether m ran before a predecessor in its FIFO group was acknowledged, removed or skipped.
