@@ -83,12 +83,27 @@ func handleApply(ctx context.Context, shard *shardhost.Shard[*dlqShard], q wire.
 			respond(shardhost.AdminBatchResult{})
 			return
 		}
-		d.applyTo(letters, &q, &keys, by, respond)
+		d.writes.whenIdle(func() {
+			d.followEdits(letters)
+			d.applyTo(letters, &q, &keys, by, respond)
+		})
 	})
 	if err == nil {
 		err = refusal
 	}
 	return wire.DLQApplyReply{Count: done.Count, Refused: done.Refused, Next: next}, err
+}
+
+// followEdits replaces the dead letters that were edited since their selection with their new versions.
+func (d *dlqShard) followEdits(letters []*deadLetter) {
+	for i, l := range letters {
+		if !l.removed {
+			continue
+		}
+		if edited := d.find(location{l.id, l.entry.Queue.Name}); edited != nil && edited.entry.Generation == l.entry.Generation {
+			letters[i] = edited
+		}
+	}
 }
 
 // applyTo redrives or discards those of the dead letters that no other operation has removed since
