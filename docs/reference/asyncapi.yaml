@@ -701,6 +701,7 @@ components:
         queue_concurrency: {type: integer, minimum: 0, maximum: 65536, description: "Maximum deliveries in flight across all workers."}
         delay_ms: {type: integer, minimum: 0, description: "Minimum time between a publish and its first delivery."}
         priority_field: {type: string, description: "The payload field that holds the priority. Not for observers."}
+        once_field: {type: string, description: "The payload field that holds the once key. Only for routes."}
         draining: {type: boolean, default: false, description: "If true, the mesh sends no new deliveries."}
 
     FunctionSpec:

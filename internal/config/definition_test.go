@@ -76,7 +76,8 @@ func TestQueueDefinition_AcceptsEveryField(t *testing.T) {
 	for _, field := range reflect.VisibleFields(reflect.TypeFor[wire.QueueDefinition]()) {
 		name, _, _ := strings.Cut(field.Tag.Get("json"), ",")
 		name = cmp.Or(wire.ConfigNames[name], name)
-		if _, err := parseDefinition(`{"` + name + `": null}`); strings.Contains(fmt.Sprint(err), "unknown key") && !field.Anonymous && name != "retention" {
+		isForNamedQueues := name != "retention" && name != "once_field"
+		if _, err := parseDefinition(`{"` + name + `": null}`); strings.Contains(fmt.Sprint(err), "unknown key") && !field.Anonymous && isForNamedQueues {
 			t.Errorf("%s: %v", name, err)
 		}
 	}

@@ -247,7 +247,7 @@ func TestDocs_MatchSchemas(t *testing.T) {
 			slices.Sort(got)
 			want := fieldsOf(reflect.TypeOf(example))
 			if name == "QueueDefinition" {
-				want = slices.DeleteFunc(want, func(field string) bool { return field == "retention" })
+				want = slices.DeleteFunc(want, func(field string) bool { return field == "retention" || field == "once_field" })
 				for i, field := range want {
 					want[i] = cmp.Or(wire.ConfigNames[field], field)
 				}

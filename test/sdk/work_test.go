@@ -82,7 +82,11 @@ func TestDelivery_HasNoSettleMethods(t *testing.T) {
 	for method := range reflect.TypeFor[*client.Delivery]().Methods() {
 		methods = append(methods, method.Name)
 	}
-	if want := []string{"Emit", "ExpiresAt", "Header", "Headers", "KeepsResult", "LogFields", "Publish", "SetProgress", "SetResult", "SetResultError"}; !slices.Equal(methods, want) {
+	want := []string{
+		"After", "Emit", "EmittedBytes", "ExpiresAt", "HasResults", "Header", "Headers", "KeepsResult", "LogFields", "Publish",
+		"ResultCount", "Results", "SetProgress", "SetResult", "SetResultError", "Skipped",
+	}
+	if !slices.Equal(methods, want) {
 		t.Errorf("a delivery has the methods %v, want %v", methods, want)
 	}
 }
