@@ -158,7 +158,10 @@ func (s *Service) Start(ctx context.Context) (err error) {
 			err = errors.Join(err, s.Stop(ctx))
 		}
 	}()
-	for _, step := range []func(context.Context) error{s.connect, s.checkProvider, s.join, s.watchUsers, s.wire, s.loadConfig, s.acquireShards, s.startBackground, s.serve} {
+	steps := []func(context.Context) error{
+		s.connect, s.checkProvider, s.join, s.watchUsers, s.wire, s.loadConfig, s.loadHandoverTargets, s.acquireShards, s.startBackground, s.serve,
+	}
+	for _, step := range steps {
 		if err := step(ctx); err != nil {
 			return err
 		}

@@ -140,6 +140,16 @@ func (s *Service) loadConfig(ctx context.Context) error {
 	return brokerpool.WithStartupRemedy(env.Brokers.Open(ctx, stored.Placement))
 }
 
+// loadHandoverTargets looks for the retry service before any shard opens. A shard that does not know the service delivers
+// scheduled messages itself, and they would overtake those that the service holds.
+func (s *Service) loadHandoverTargets(ctx context.Context) error {
+	js, err := jetstream.New(s.conn)
+	if err != nil {
+		return err
+	}
+	return s.host.env.HandoverTargets.Load(ctx, js)
+}
+
 // acquireShards opens this router's share of the shards. They start dispatching once their workers
 // are loaded from the registry.
 func (s *Service) acquireShards(ctx context.Context) (err error) {

@@ -134,12 +134,17 @@ const (
 	flagResult                          // see results.go
 	flagSharedBody                      // Entries in other queues may share the message.
 	flagRecord                          // see Record
+	flagAsPublished                     // see Entry.IsAsPublished
 	flagOutput                          // This and the following flags hold a message.Membership.
 	flagOutermost
 	flagJoinNumbers
 )
 
 func (f flags) has(one flags) bool { return f&one != 0 }
+
+// IsAsPublished reports whether e was published to this ledger, not transferred or adopted, and has kept its first Meta.
+// Compaction discards this information, so the result can be false for such an entry unless it is recent.
+func (e *Entry) IsAsPublished() bool { return e.flags.has(flagAsPublished) }
 
 // IsMessage reports whether e is neither a result nor a Record.
 func (e *Entry) IsMessage() bool { return !e.flags.has(flagResult | flagRecord) }

@@ -81,6 +81,29 @@ func TestFind_ReturnsEveryCopy(t *testing.T) {
 	}
 }
 
+func TestIsAsPublished_ExcludesUpdatedAndAdoptedEntries(t *testing.T) {
+	nc := jslogtest.Connect(t, jslogtest.RunServer(t, t.TempDir()).ClientURL())
+	jslogtest.MakeStream(t, nc)
+	l := openLedger(t, nc, "test-00")
+	updated := l.publish(2, "q")[1]
+	l.do(func(led *ledger.Ledger) {
+		led.UpdateMeta(updated, led.Meta(updated), nil)
+		if err := led.Adopt(newMessage("x"), message.Meta{Queue: "q", Attempt: 1, Due: 1}, nil, nil); err != nil {
+			t.Error(err)
+		}
+	})
+	l.stop()
+	var got []bool
+	openLedger(t, nc, "test-00").do(func(led *ledger.Ledger) {
+		for e := range led.Entries() {
+			got = append(got, e.IsAsPublished())
+		}
+	})
+	if want := []bool{true, false, false}; !slices.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+}
+
 // compactWholeLog rewrites all live state of the ledger test-00.
 func compactWholeLog(t *testing.T, nc *nats.Conn, l *testLedger) {
 	l.publish(1, "other")

@@ -182,6 +182,7 @@ func (s *state) accept(r *record) {
 			continue
 		}
 		if r.origin == nil {
+			e.flags |= flagAsPublished
 			e.Queue.Counters.Add(Published, 1)
 		} else {
 			e.Queue.Counters.Add(HandoversReceived, 1)
@@ -504,7 +505,7 @@ func (s *state) setMeta(e *Entry, m *message.Meta) {
 	}
 	e.Due, e.Generation, e.Attempt = m.Due, m.Generation, m.Attempt
 	e.SetFailures(m)
-	e.flags &^= flagMetaInMemory
+	e.flags &^= flagMetaInMemory | flagAsPublished
 	if fitsInEntry(m) {
 		e.flags |= flagMetaInMemory
 	}

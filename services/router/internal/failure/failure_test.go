@@ -303,11 +303,36 @@ func TestMover_HoldsScheduledEntryUntilRetryServiceIsKnown(t *testing.T) {
 	shardtest.Equal(t, "paused entries", len(f.Backlog.PausedEntries()), 0)
 }
 
+func TestMover_HandsOverPausedEntriesInOrder(t *testing.T) {
+	f := newFixture(t)
+	schedule := func(body string, due int64) {
+		e := f.NewEntry(f.Builtin, "q", 0, body)
+		e.Due = due
+		f.mover.DeferUntilDue(e)
+	}
+	f.targetsKnown = false
+	schedule("b", 2)
+	schedule("c", 2)
+	schedule("a", 1)
+	f.targetsKnown = true
+	schedule("d", 2)
+	f.mover.Tick()
+	shardtest.Equal(t, "store", f.Builtin.Ops(), "retry a, retry b, retry c, retry d")
+}
+
+func TestMover_LeavesPausedRemoteEntryInPlace(t *testing.T) {
+	f, b := newFixture(t), shardtest.NewBroker("b")
+	f.UseBroker(b)
+	f.Backlog.Pause(f.NewEntry(b.Store, "q", 0, "m"))
+	f.mover.Tick()
+	shardtest.Equal(t, "paused entries", len(f.Backlog.PausedEntries()), 1)
+}
+
 func TestMover_KeepsOrderOfDueEntriesBeforeFirstWorker(t *testing.T) {
 	f := newFixture(t)
 	e := f.NewEntry(f.Builtin, "q", 0, "m")
 	e.Due = 1 // its commit took longer than its delay
-	shardtest.Equal(t, "goes through the retry service", f.mover.WouldOvertake(e), true)
+	shardtest.Equal(t, "goes through the retry service", WouldOvertake(e), true)
 }
 
 func TestMover_ScheduledEntryIsNotReadyDuringCommit(t *testing.T) {
@@ -316,6 +341,7 @@ func TestMover_ScheduledEntryIsNotReadyDuringCommit(t *testing.T) {
 	q := f.Queues.Of(e)
 	q.Stored.Live = 1
 	f.mover.DeferUntilDue(e)
+	f.mover.Tick()
 	shardtest.Equal(t, "ready", q.ReadyCount(), 0)
 	shardtest.Equal(t, "scheduling before the commit", q.Scheduling, 1)
 	f.mover.OnHandoverStarted(e)

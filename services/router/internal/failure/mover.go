@@ -152,18 +152,23 @@ func (mv *Mover) mustDelayInPlace(e *broker.Entry) bool {
 	return stores.IsRemote(e) && mv.Queues.Of(e).IsFIFO()
 }
 
-// WouldOvertake reports whether e is a scheduled message in the ledger whose queue may be FIFO. Such a message
-// must go through the retry service even if it is already due, or it would overtake earlier
-// messages of its group that the retry service still holds.
-func (mv *Mover) WouldOvertake(e *broker.Entry) bool {
-	return e.Due > 0 && queue.IsScheduled(e) && !stores.IsRemote(e) && mv.Queues.Of(e).MayBeFIFO()
+// WouldOvertake reports whether the new entry e must go through the retry service even if it is already due, because
+// that service may still hold earlier scheduled messages. The type of the queue is ignored, because a shard that has just
+// opened does not know it.
+func WouldOvertake(e *broker.Entry) bool {
+	return e.Due > 0 && queue.IsScheduled(e) && !stores.IsRemote(e) && !e.Unique
 }
 
+// AwaitsHandover reports whether e is a scheduled message that has neither been handed over to the retry service nor
+// joined its queue. No worker can be running it. An entry that was adopted from a remote broker can also have a due time,
+// but it already has a position in its queue.
+func AwaitsHandover(e *broker.Entry) bool { return WouldOvertake(e) && e.IsAsPublished() }
+
 // handOverScheduled starts moving a scheduled message out of the shard until it is due. It returns
-// false if that fails, e has a unique key, or the retry service's shards are unknown.
+// false if that fails, e has a unique key, or Tick has not handed over the earlier entries yet.
 func (mv *Mover) handOverScheduled(e *broker.Entry) bool {
 	store := mv.Stores.Of(e)
-	if e.Unique || !stores.IsRemote(e) && !mv.TargetsKnown() || !mv.delay(e, store.Meta(e)) {
+	if e.Unique || !stores.IsRemote(e) && !mv.handedOver || !mv.delay(e, store.Meta(e)) {
 		return false
 	}
 	queue.SetState(e, queue.StateSettled)
@@ -186,6 +191,7 @@ func (mv *Mover) OnHandoverStarted(e *broker.Entry) {
 }
 
 // Tick hands over the locally paused scheduled entries once the retry service's shards are known.
+// It must run before Backlog.ResumeDue, which would add those that are due to their queues.
 func (mv *Mover) Tick() {
 	if mv.handedOver || !mv.TargetsKnown() {
 		return
@@ -195,9 +201,10 @@ func (mv *Mover) Tick() {
 		mv.RefuseSkipped(e, nil)
 	}
 	mv.skipped = nil
-	for _, e := range slices.Clone(mv.Backlog.PausedEntries()) {
-		if queue.IsScheduled(e) && mv.handOverScheduled(e) {
-			mv.Backlog.Unpause(e)
-		}
+	paused := mv.Backlog.ExtractPaused(func(e *broker.Entry) bool { return queue.IsScheduled(e) && !stores.IsRemote(e) && !e.Unique })
+	// The retry service returns an entry that is already due without waiting for the others.
+	slices.SortStableFunc(paused, func(a, b *broker.Entry) int { return cmp.Compare(a.Due, b.Due) })
+	for _, e := range paused {
+		mv.DeferUntilDue(e)
 	}
 }

@@ -234,13 +234,6 @@ func (bl *Backlog) ExtractPaused(match func(*broker.Entry) bool) []*broker.Entry
 	return entries
 }
 
-// Unpause removes e from the paused entries. The caller must already have changed its state.
-func (bl *Backlog) Unpause(e *broker.Entry) {
-	if bl.paused.Remove(e) {
-		bl.countDelayed(e, -1)
-	}
-}
-
 // RecordDelaySpan records a span for a delay that e spent paused in the shard.
 func (bl *Backlog) RecordDelaySpan(e *broker.Entry) {
 	if bl.Tracer == nil {
@@ -275,7 +268,9 @@ func (bl *Backlog) Unlink(e *broker.Entry) {
 	case StateRecovering:
 		q.RemoveRecovering(e)
 	case StatePaused:
-		bl.Unpause(e)
+		if bl.paused.Remove(e) {
+			bl.countDelayed(e, -1)
+		}
 	case StateAwaitingKey:
 		q.awaitingKey--
 	case StateInFlight, StateSettled, StateOrphaned, StateJoining:

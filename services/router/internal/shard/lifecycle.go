@@ -6,6 +6,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/failure"
 )
 
 // Opened restores the shard's state from its replayed ledger.
@@ -53,8 +54,8 @@ func (sh *shard) Opened(led *ledger.Ledger) {
 }
 
 // restoreEntry restores a message that a previous owner of the shard left in the ledger. A message
-// that is due may still be running on a worker, so it is held back until the workers have reported
-// their deliveries.
+// that was deliverable may still be running on a worker, so it is held back until the workers have
+// reported their deliveries.
 func (sh *shard) restoreEntry(e *broker.Entry) {
 	q := sh.queues.Of(e)
 	sh.expirer.Track(e, nil)
@@ -72,7 +73,7 @@ func (sh *shard) restoreEntry(e *broker.Entry) {
 	case sh.removeIfEnded(q, e, nil):
 	case sh.bindings.IsDefunct(q):
 		sh.orphans.Add(e, q)
-	case e.Due > sh.clock.Wall:
+	case e.Due > sh.clock.Wall, failure.AwaitsHandover(e):
 		sh.executions.Start(q.Name) // the handover needs its record, which a crash can have lost
 		sh.mover.DeferUntilDue(e)
 	default:
@@ -87,10 +88,10 @@ func (sh *shard) Tick(now time.Time) time.Time {
 	sh.receipts.ObserveLatencies(sh.clock.Wall)
 	released := sh.stager.ReleaseHeld()
 	sh.tracker.Expire()
+	sh.mover.Tick()
 	sh.backlog.ResumeDue()
 	sh.queues.ReleaseThrottled()
 	sh.consumers.Tick()
-	sh.mover.Tick()
 	sh.queues.Delayed.Tick()
 	sh.emitter.Tick()
 	if sh.items.Tick(); sh.items.TakeNewSkips() {

@@ -205,11 +205,21 @@ func (sh *shard) Arrived(e *broker.Entry, m *broker.Message) {
 	case e.Due == broker.DueKept && stores.IsRemote(e):
 		sh.actions.PauseKept(q, e)
 		return
-	case e.Due > sh.clock.Wall, sh.mover.WouldOvertake(e):
+	case e.Due > sh.clock.Wall, failure.WouldOvertake(e):
 		sh.mover.DeferUntilDue(e)
 		return
 	case e.Due != 0:
 		sh.mover.TraceRemoteDelay(e)
+	}
+	sh.appender.Join(q, e)
+}
+
+// resumePaused adds a paused entry to its queue when it is due. A scheduled message gets here if the retry service has
+// never started. Its metadata is rewritten first, so that the shard's next owner knows that it may be running.
+func (sh *shard) resumePaused(q *queue.Queue, e *broker.Entry) {
+	if failure.AwaitsHandover(e) && sh.builtinStore.Return(e, sh.builtinStore.Meta(e)) {
+		sh.tracker.HoldUntilRecorded(e)
+		return
 	}
 	sh.appender.Join(q, e)
 }

@@ -28,22 +28,25 @@ const (
 // Known reports whether both shard counts are known.
 func (t *Targets) Known() bool { return t.retry.Load() > 0 && t.dlq.Load() > 0 }
 
-func loadShardCount(ctx context.Context, js jetstream.JetStream, service string, n *atomic.Int64) {
-	if n.Load() > 0 {
-		return
+// Load reads the shard counts. They stay unknown unless both services have started once.
+func (t *Targets) Load(ctx context.Context, js jetstream.JetStream) error {
+	record, err := layout.Read(ctx, js)
+	if protocol.CodeOf(err) == protocol.CodeNotFound {
+		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, readTimeout)
-	defer cancel()
-	if found, err := layout.ShardCount(ctx, js, service); err == nil {
-		n.Store(int64(found))
+	if err == nil && record.HasStarted("retry") && record.HasStarted("dlq") {
+		t.retry.Store(int64(record.Services["retry"].Shards))
+		t.dlq.Store(int64(record.Services["dlq"].Shards))
 	}
+	return err
 }
 
 // Discover polls until both shard counts are known. It returns false if ctx ends first.
 func (t *Targets) Discover(ctx context.Context, js jetstream.JetStream) bool {
 	for !t.Known() {
-		loadShardCount(ctx, js, "retry", &t.retry)
-		loadShardCount(ctx, js, "dlq", &t.dlq)
+		readCtx, cancel := context.WithTimeout(ctx, readTimeout)
+		_ = t.Load(readCtx, js) // repeated after a failure
+		cancel()
 		if !mesh.Sleep(ctx, discoveryInterval) {
 			return false
 		}

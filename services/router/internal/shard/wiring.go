@@ -57,7 +57,7 @@ func (sh *shard) wireQueues() {
 	}
 	sh.backlog = queue.Backlog{
 		Clock: &sh.clock, OnSettling: sh.onSettling, Tracer: sh.env.Tracer, Stores: &sh.stores, Queues: &sh.queues,
-		Join: sh.appender.Join,
+		Join: sh.resumePaused,
 	}
 	sh.keys = unique.Index{
 		Ledger: sh.ledger, Blocks: &sh.blocks, Expirer: &sh.expirer, Queues: &sh.queues, Backlog: &sh.backlog,
