@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"strings"
 	"testing"
 
 	"github.com/waybill-mq/waybill/internal/ops/runs"
@@ -53,8 +54,8 @@ func TestExecutionStart_FailsSkipsAndReruns(t *testing.T) {
 	g.expect("producer-a", post+"?wait_ms=25000", start, http.StatusOK, result)
 
 	rerun := read[runs.ExecutionReport](t, g.as("producer", post+"/A/rerun", ""), http.StatusOK)
-	if rerun.Execution == "A" || rerun.RerunOf != "A" || rerun.Published != 2 {
-		t.Errorf("got %+v, want a new execution with the 2 input messages of A", rerun)
+	if !strings.HasPrefix(rerun.Execution, "A-") || rerun.RerunOf != "A" || rerun.Published != 2 {
+		t.Errorf("got %+v, want a new execution A-… with the 2 input messages of A", rerun)
 	}
 }
 

@@ -2,7 +2,10 @@
 package runs
 
 import (
+	"cmp"
 	"context"
+	"regexp"
+	"strings"
 
 	"github.com/google/uuid"
 	"github.com/nats-io/nats.go"
@@ -10,6 +13,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/ops/emit"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
@@ -17,9 +21,9 @@ import (
 type Plan struct {
 	Input       []emit.Message `json:"input" nullable:"false" doc:"The first messages, at most 512 KiB in total. Send [] to start without input."`
 	Final       *emit.Message  `json:"final,omitempty" doc:"The final stage, at most 32 KiB. It runs after all other messages, and its output is the execution's result."`
-	DeadlineMs  int64          `json:"deadline_ms,omitempty" minimum:"1" doc:"Cancels the execution if it is still running after this many milliseconds. The default is no limit."`
+	DeadlineMs  int64          `json:"deadline_ms,omitempty" minimum:"1" doc:"Cancels the execution if it is still running after this many milliseconds, at most one year. The default is no limit."`
 	MaxFailed   int64          `json:"max_failed,omitempty" minimum:"0" doc:"The number of failed items that are skipped without an operator. The default is 0."`
-	RetentionMs int64          `json:"retention_ms,omitempty" minimum:"1" doc:"How long the id, input and result are kept after the end, in milliseconds. The default is 24 hours."`
+	RetentionMs int64          `json:"retention_ms,omitempty" minimum:"1" doc:"How long the id, input and result are kept after the end, in milliseconds, from one second to one year. The default is 24 hours."`
 }
 
 // Request returns the start request for p. Its messages continue the trace of ctx. It returns INVALID_ARGS if Input is
@@ -44,8 +48,32 @@ func (p *Plan) Request(ctx context.Context) (clientwire.ExecutionStartRequest, e
 	return q, err
 }
 
-// NewID returns an unused execution id. Later ids sort after earlier ones.
-func NewID() string { return "run-" + uuid.Must(uuid.NewV7()).String() }
+// generatedSuffix matches the end of an id that NewID or an SDK has generated.
+var generatedSuffix = regexp.MustCompile(`-[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$`)
+
+// NewID returns an unused execution id for q: a prefix of at most 27 characters, and a UUID. Users and their workers can
+// be restricted by prefix, so it is the original's id for a rerun, and otherwise the first route's application, or "run".
+func NewID(q *clientwire.ExecutionStartRequest) string {
+	prefix := "run"
+	switch {
+	case q.RerunOf != "":
+		prefix = generatedSuffix.ReplaceAllString(q.RerunOf, "")
+	case len(q.Input) > 0:
+		prefix = cmp.Or(applicationOf(q.Input[0].Route), prefix)
+	case q.Final != nil:
+		prefix = cmp.Or(applicationOf(q.Final.Route), prefix)
+	}
+	suffix := "-" + uuid.Must(uuid.NewV7()).String()
+	return prefix[:min(len(prefix), scope.MaxToken-len(suffix))] + suffix
+}
+
+// applicationOf returns "shop" for the route "shop.parse", and "" for a route without an application.
+func applicationOf(route string) string {
+	if name, _, found := strings.Cut(route, "."); found && scope.CheckApplication(name) == nil {
+		return name
+	}
+	return ""
+}
 
 // Start starts or reruns an execution. If the outcome is unknown, the error contains id, which the user may not have chosen.
 func Start(ctx context.Context, nc *nats.Conn, id string, q clientwire.ExecutionStartRequest) (protocol.ExecutionStatus, error) {

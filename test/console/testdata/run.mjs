@@ -64,5 +64,6 @@ await run(async (page) => {
   await click(main, 'Rerun');
   await confirm(page, 'Start execution');
   await see(main, 'Rerun of handbook');
+  assert.match(page.url(), /\/handbook-rerun-\w+/); // workers may be restricted to the prefix
   await see(card('Waiting joins'), '2 in parse');
 });

@@ -17,7 +17,7 @@ import (
 
 // startFlags are the flags that execution start and execution rerun share.
 type startFlags struct {
-	ID     string `help:"Id of the new execution. Repeating the command with the same id starts nothing more. Default: a generated id." placeholder:"ID"`
+	ID     string `help:"Id of the new execution. Repeating the command with the same id starts nothing more. Default: the route's application or the original's id, and a UUID." placeholder:"ID"`
 	Result bool   `help:"Wait for the execution and print its result instead of its id, as execution result does."`
 	waitFlags
 }
@@ -26,7 +26,10 @@ func (f *startFlags) start(a *app, q clientwire.ExecutionStartRequest) error {
 	if f.MaxWait != 0 && !f.Result {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "--max-wait has no effect without --result, and nothing was started: add --result")
 	}
-	s, err := requestExecution(a, runs.Start, cmp.Or(f.ID, runs.NewID()), q)
+	s, err := requestExecution(a, runs.Start, cmp.Or(f.ID, runs.NewID(&q)), q)
+	if f.ID == "" && protocol.CodeOf(err) == protocol.CodeForbidden {
+		a.hintf("the id was generated; if your user is restricted to certain executions, choose one with --id")
+	}
 	if err != nil {
 		return err
 	}
@@ -48,9 +51,9 @@ type executionStartCmd struct {
 	NoInput     bool           `help:"Start the execution without input messages."`
 	Then        string         `help:"Route of the final stage, which runs after all other messages and returns the result." placeholder:"ROUTE"`
 	ThenPayload string         `help:"Payload of the final stage, at most 32 KiB. Default empty." placeholder:"PAYLOAD"`
-	Deadline    *time.Duration `help:"Cancel the execution if it is still running after this duration, such as 1h. Default: no limit." placeholder:"TIME"`
+	Deadline    *time.Duration `help:"Cancel the execution if it is still running after this duration, such as 1h; at most one year. Default: no limit." placeholder:"TIME"`
 	MaxFailed   int64          `help:"Number of failed items to skip without an operator. Default 0." placeholder:"N"`
-	Retention   *time.Duration `help:"Keep the id, input and result for this duration after the end. Default 24h." placeholder:"TIME"`
+	Retention   *time.Duration `help:"Keep the id, input and result for this duration after the end, from 1s to one year. The id stays in use for at least 130s. Default 24h." placeholder:"TIME"`
 	startFlags
 }
 

@@ -76,7 +76,7 @@ func (s startAPI) rerun(ctx context.Context, in *rerunInput) (*response[runs.Exe
 }
 
 func (s startAPI) send(ctx context.Context, id string, q clientwire.ExecutionStartRequest, waitMs int64) (*response[runs.ExecutionReport], error) {
-	id = cmp.Or(id, runs.NewID())
+	id = cmp.Or(id, runs.NewID(&q))
 	if e := protocol.AsError(checkName(ctx, access.Execution, id)); e != nil {
 		return nil, protocol.Errorf(e.Code, "%s; set the field execution to a permitted id", e.Message)
 	}
