@@ -268,8 +268,12 @@ func tryEdit(ctx context.Context, shard *shardhost.Shard[*dlqShard], q *editRequ
 	if err != nil {
 		return none, err
 	}
+	var skips skipCheck
+	skips.add(location{old.ID, q.Queue}, old.meta.Run())
+	reply := []protocol.DeadLetter{*letter}
+	skips.annotate(ctx, shard, reply)
 	if q.DryRun {
-		return *letter, nil
+		return reply[0], nil
 	}
 	if err := old.keys.query(ctx); err != nil {
 		return none, err
@@ -278,7 +282,7 @@ func tryEdit(ctx context.Context, shard *shardhost.Shard[*dlqShard], q *editRequ
 	failure, err := shardhost.Await(ctx, shard, func(d *dlqShard, respond func(error)) {
 		d.writes.whenIdle(func() { d.replace(old, edited, q, by, respond) })
 	})
-	return *letter, cmp.Or(err, failure)
+	return reply[0], cmp.Or(err, failure)
 }
 
 // snapshot reads the dead letter that q selects.

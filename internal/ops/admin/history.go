@@ -148,13 +148,14 @@ func (s *MessageHistory) notFoundError(id uuid.UUID, since time.Time) error {
 
 // unknownMessage returns the NOT_FOUND error for a message that is in no log.
 func unknownMessage(id uuid.UUID, since time.Time) error {
+	const held = "; a message that a join still holds has no history and cannot be cancelled: see `waybill execution show`"
 	sec, nsec := id.Time().UnixTime()
 	published := time.Unix(sec, nsec)
 	if id.Version() == 7 && !since.IsZero() && published.Before(since) {
-		return protocol.Errorf(protocol.CodeNotFound, "message %s not found: it was published at %s and has since been settled, but the logs only go back to %s (or it was never published to this mesh)",
+		return protocol.Errorf(protocol.CodeNotFound, "message %s not found: it was published at %s and has since been settled, but the logs only go back to %s (or it was never published to this mesh)"+held,
 			id, published.UTC().Format(time.RFC3339), since.Format(time.RFC3339))
 	}
-	return protocol.Errorf(protocol.CodeNotFound, "message %s not found: it was never published to this mesh, matched no subscription of its topic, or was settled on a remote broker, which keeps no history", id)
+	return protocol.Errorf(protocol.CodeNotFound, "message %s not found: it was never published to this mesh, matched no subscription of its topic, or was settled on a remote broker, which keeps no history"+held, id)
 }
 
 func searchLogs(ctx context.Context, nc *nats.Conn, id string, unchecked *[]string) ([]wire.HistoryReply, error) {

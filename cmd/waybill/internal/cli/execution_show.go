@@ -51,7 +51,7 @@ func printExecutionFields(a *app, s *protocol.ExecutionStatus) {
 	a.printField("trace", s.TraceID)
 	a.printField("messages", fmt.Sprintf("%v published, %v acknowledged, %v discarded", count(s.Published), count(s.Acknowledged), count(s.Discarded)))
 	if s.Failed+s.Skipped+s.MaxFailed > 0 {
-		a.printField("failed items", fmt.Sprintf("%v to redrive or skip, %v skipped, budget %v", count(s.Failed), count(s.Skipped), count(s.MaxFailed)))
+		a.printField("failed items", fmt.Sprintf("%v to %s, %v skipped, budget %v", count(s.Failed), failureRemedy(s), count(s.Skipped), count(s.MaxFailed)))
 	}
 	if s.CompletionPending {
 		a.printField("completion", "not published yet")

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/ops/admin"
@@ -35,10 +36,29 @@ func (c *executionSkipCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
+	if c.All && hasOnlyFinalFailure(&s) {
+		return protocol.Errorf(protocol.CodeConflict, "the final stage of execution %s has failed, and cannot be skipped: %s", s.Execution, failureRemedy(&s))
+	}
 	return a.show(s, func() {
 		a.printf("%s has %s and %s", s.Execution, skippedCount(s.Skipped), failedCount(s.Failed))
 		a.hintf("wait for its outcome with %s", a.command("execution wait "+c.Execution))
 	})
+}
+
+func hasOnlyFinalFailure(s *protocol.ExecutionStatus) bool {
+	return s.Failed == 1 && slices.ContainsFunc(s.Failures, func(item protocol.FailedItem) bool { return item.Final })
+}
+
+// failureRemedy returns the actions that are possible for the failed items of an execution.
+func failureRemedy(s *protocol.ExecutionStatus) string {
+	switch {
+	case !hasOnlyFinalFailure(s):
+		return "redrive or skip"
+	case s.Abandoned: // the item has no dead letter
+		return "rerun in a new execution"
+	default:
+		return "redrive"
+	}
 }
 
 func skippedCount(n int64) string { return plural(n, "skipped item", "skipped items") }
