@@ -104,3 +104,26 @@ func TestWebhook_EmitsAllFollowUpsOrNone(t *testing.T) {
 		t.Errorf("got %v rejected calls, want 1", n)
 	}
 }
+
+func TestWebhook_EmitsJoinAndReturnsResults(t *testing.T) {
+	t.Parallel()
+	m := harness.Start(t)
+	hook := newTarget(t, func(w http.ResponseWriter, c webhookCall) {
+		switch c.payload {
+		case "split":
+			w.Header().Set("Content-Type", "application/vnd.waybill.emit+json")
+			_, _ = io.WriteString(w, `{"emit": [{"route": "r", "headers": {"Waybill-After": "j"}}, {"route": "r", "headers": {"Waybill-Join": "j"}},
+				{"route": "r", "text": "corrupt", "headers": {"Waybill-Join": "j"}}, {"route": "r"}]}`)
+		case "corrupt":
+			w.WriteHeader(http.StatusBadRequest)
+		default:
+			_, _ = io.WriteString(w, c.Header.Get("Waybill-Result-Count")+" results, skipped "+c.Header.Get("Waybill-Skipped"))
+		}
+	})
+	addWebhook(t, m, document{"name": "w", "url": hook.URL, "execution": "e", "route": "r"})
+	start := document{"execution": "e", "input": []document{{"route": "r", "text": "split"}}, "final": document{"route": "r"}, "max_failed": 1}
+	got := read[protocol.ExecutionStatus](t, send(t, m.HTTP, "POST", api+"/executions?wait_ms=25000", start), http.StatusOK)
+	if want := "2 results, skipped 1"; string(got.Result) != want {
+		t.Errorf("got the result %q in %+v, want %q", got.Result, got, want)
+	}
+}

@@ -24,19 +24,6 @@ type Message struct {
 	Headers map[string]string `json:"headers,omitempty"`
 }
 
-// Emit adds m to the follow-ups of d. It returns the errors of client.Delivery.Emit, and INVALID_ARGS if m is invalid.
-func (m *Message) Emit(d *client.Delivery) error {
-	data, err := m.payload()
-	if err != nil {
-		return err
-	}
-	opts, err := m.options()
-	if err != nil {
-		return err
-	}
-	return d.Emit(m.Route, data, opts...)
-}
-
 // Encode returns m as a message of a start request, in the trace of ctx. It returns INVALID_ARGS for several payloads.
 func (m *Message) Encode(ctx context.Context) (protocol.StageMessage, error) {
 	headers := WithTrace(ctx, m.Headers)
@@ -76,6 +63,15 @@ func (m *Message) payload() ([]byte, error) {
 	}
 }
 
+func (m *Message) header(wanted string) (value string, found bool) {
+	for name, value := range m.Headers {
+		if strings.EqualFold(name, wanted) {
+			return value, true
+		}
+	}
+	return "", false
+}
+
 // options converts the headers. The SDK accepts those of unique and once keys only as options.
 func (m *Message) options() (opts []client.PublishOption, _ error) {
 	for name, value := range m.Headers {
@@ -84,6 +80,7 @@ func (m *Message) options() (opts []client.PublishOption, _ error) {
 			opts = append(opts, client.UniqueKey(value))
 		case strings.EqualFold(name, clientwire.HeaderOnceKey):
 			opts = append(opts, client.OnceKey(value))
+		case strings.EqualFold(name, clientwire.HeaderAfter), strings.EqualFold(name, clientwire.HeaderJoin): // see Emitter
 		case !strings.EqualFold(name, protocol.HeaderUniqueReplace):
 			opts = append(opts, client.Header(name, value))
 		case value == "true":

@@ -42,10 +42,10 @@ func emitFile(d *client.Delivery, path string) error {
 		return fmt.Errorf("failed to read WAYBILL_EMIT: %w", err)
 	}
 	defer f.Close() //nolint:errcheck // the file is only read
-	lines := bufio.NewScanner(f)
+	emitter, lines := emit.NewEmitter(d), bufio.NewScanner(f)
 	lines.Buffer(nil, maxEmitLine)
 	for n := 1; lines.Scan(); n++ {
-		if err := emitLine(d, bytes.TrimSpace(lines.Bytes())); err != nil {
+		if err := emitLine(emitter, bytes.TrimSpace(lines.Bytes())); err != nil {
 			return client.Reject(rejectedError{fmt.Errorf("line %d of WAYBILL_EMIT: %w", n, err)})
 		}
 	}
@@ -55,7 +55,7 @@ func emitFile(d *client.Delivery, path string) error {
 	return lines.Err()
 }
 
-func emitLine(d *client.Delivery, line []byte) error {
+func emitLine(emitter *emit.Emitter, line []byte) error {
 	if len(line) == 0 {
 		return nil
 	}
@@ -63,7 +63,7 @@ func emitLine(d *client.Delivery, line []byte) error {
 	if err != nil {
 		return err
 	}
-	return m.Emit(d)
+	return emitter.Emit(&m)
 }
 
 func parseMessageLine(line []byte) (m emit.Message, _ error) {

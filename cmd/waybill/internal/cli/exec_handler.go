@@ -44,14 +44,16 @@ type execHandler struct {
 // handle runs the command for d and reports the outcome on stderr.
 func (c *execHandler) handle(ctx context.Context, d *client.Delivery) error {
 	began := time.Now()
-	err := withEmitFile(d, func(path string) error {
-		env := append(environment(d), "WAYBILL_EMIT="+path)
-		if !d.KeepsResult() {
-			return c.run(ctx, d.Data, env, &lockedWriter{mu: &c.mu, w: c.stdout})
-		}
-		result, err := c.runForResult(ctx, d.Data, env)
-		d.SetResult(result)
-		return err
+	err := withResultsFile(ctx, d, func(resultsPath string) error {
+		return withEmitFile(d, func(emitPath string) error {
+			env := append(environment(d), "WAYBILL_EMIT="+emitPath, "WAYBILL_RESULTS="+resultsPath)
+			if !d.KeepsResult() {
+				return c.run(ctx, d.Data, env, &lockedWriter{mu: &c.mu, w: c.stdout})
+			}
+			result, err := c.runForResult(ctx, d.Data, env)
+			d.SetResult(result)
+			return err
+		})
 	})
 	c.report(d, began, err)
 	return err
@@ -185,6 +187,8 @@ func environment(d *client.Delivery) []string {
 		"WAYBILL_MAX_RETRIES="+strconv.Itoa(d.MaxRetries),
 		"WAYBILL_GROUP="+d.Group,
 		"WAYBILL_GENERATION="+strconv.Itoa(d.Generation),
+		"WAYBILL_RESULT_COUNT="+strconv.Itoa(d.ResultCount()),
+		"WAYBILL_SKIPPED="+strconv.Itoa(d.Skipped()),
 	)
 	for name, value := range headers {
 		env = append(env, "WAYBILL_HEADER_"+envName(name)+"="+value)

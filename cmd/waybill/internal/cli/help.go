@@ -246,7 +246,7 @@ var details = map[string]string{
 	"user rm":                 "Revokes the user's credentials and deregisters its workers. Remove a user of an external NATS server from that server too. The last admin cannot be removed. The user's observer queues remain, and a new user with the same name inherits them.",
 	"user rotate":             "Writes new secrets to NAME.nk and NAME.token. Existing files are renamed with the suffix .old. If the current credentials have an expiry time, pass --expires or --no-expiry.",
 	"webhook rotate":          "HTTP requests are signed with both the old and the new secret for one day.",
-	"work":                    "Prints each message, or passes it to the --exec command and reports the outcome on stderr. Name the queue with one argument, EXECUTION/ROUTE, or with two, EXECUTION ROUTE. To pass messages to the next stage, the command appends lines such as {\"route\":\"index\",\"text\":\"a.txt\"} to the file $WAYBILL_EMIT. They are stored only if it exits with 0.",
+	"work":                    "Prints each message, or passes it to the --exec command and reports the outcome on stderr. Name the queue with one argument, EXECUTION/ROUTE, or with two, EXECUTION ROUTE. To pass messages to the next stage, the command appends lines such as {\"route\":\"index\",\"text\":\"a.txt\"} to the file $WAYBILL_EMIT. They are stored only if it exits with 0. Its stdout is its result. The command of a join or a final stage reads one result per line from the file $WAYBILL_RESULTS, and the counts from $WAYBILL_RESULT_COUNT and $WAYBILL_SKIPPED.",
 }
 
 // addLongHelp sets each command's long help from details and examples.

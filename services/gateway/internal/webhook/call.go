@@ -122,7 +122,7 @@ func (c *caller) readResult(ctx context.Context, name string, resp *http.Respons
 
 // emitFollowUps adds the follow-ups in resp to d and returns a client.Handler result. An error drops all of them.
 func (c *caller) emitFollowUps(ctx context.Context, name string, resp *http.Response, d *client.Delivery) error {
-	result, err := readFollowUps(resp.Body, func(m *emit.Message) error { return m.Emit(d) })
+	result, err := readFollowUps(resp.Body, emit.NewEmitter(d).Emit)
 	c.count(ctx, name, result)
 	if err == nil {
 		return nil
@@ -304,6 +304,10 @@ func newRequest(ctx context.Context, d *record, keys []signingKey, m message, at
 		if value != "" {
 			r.Header.Set(name, value)
 		}
+	}
+	if m.HasResults() || m.Skipped() > 0 {
+		r.Header.Set(clientwire.HeaderResultCount, strconv.Itoa(m.ResultCount()))
+		r.Header.Set(clientwire.HeaderSkipped, strconv.Itoa(m.Skipped()))
 	}
 	return r, checkSendable(r.Header)
 }
