@@ -73,6 +73,15 @@ class BlobsTest(unittest.TestCase):
         self.assertRaisesRegex(waybill.WaybillError, "UNAVAILABLE.*blob store", self.repeat.enqueue, "E", LARGE)
         self.assertRaisesRegex(waybill.WaybillError, "UNAVAILABLE.*blob store", self.repeat.start, LARGE)
 
+    def test_vanished_directory_is_an_outage(self):
+        large = b'{"text":"x","times":70000}'
+        reference = self.deliver(large)
+        moved = self.store.rename(self.store.with_name("moved"))
+        self.assertRaises(waybill.Snooze, self.deliver, large)
+        self.assertRaises(waybill.Snooze, self.deliver, reference)
+        moved.rename(self.store)
+        self.assertEqual(self.deliver(large), reference)
+
     def test_hung_store_snoozes_handler(self):
         self.addCleanup((released := threading.Event()).set)
         with mock.patch.object(Directory, "read", lambda *_: released.wait()):

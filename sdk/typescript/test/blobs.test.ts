@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { existsSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
+import { existsSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
 import { join } from "node:path";
@@ -62,6 +62,15 @@ test("a missing blob is handed back, and a corrupt or forged one is rejected", a
   await deliver(emitter);
   assert.equal((await deliver(reader, { data })).outcome, "acknowledged");
   assert.throws(() => reader.encode(JSON.parse(String(data))), /INVALID_ARGS.*reserved/);
+});
+
+test("a directory that has disappeared snoozes reads and writes", async (t) => {
+  const directory = temporaryPath(t);
+  const { reader, emitter } = stagesOf(directory);
+  await deliver(emitter);
+  rmSync(directory, { recursive: true });
+  assert.equal((await deliver(emitter)).outcome, "snoozed");
+  assert.equal((await deliver(reader, { data })).outcome, "snoozed");
 });
 
 test("a store that hangs snoozes reads and writes, with one warning", async (t) => {

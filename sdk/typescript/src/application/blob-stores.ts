@@ -1,5 +1,5 @@
 import { randomUUID } from "node:crypto";
-import { mkdir, open, rename, rm } from "node:fs/promises";
+import { mkdir, open, rename, rm, stat } from "node:fs/promises";
 import { join, resolve } from "node:path";
 import type { Readable } from "node:stream";
 import { fileURLToPath } from "node:url";
@@ -31,10 +31,26 @@ export function storeAt(location: string): BlobStore {
 }
 
 class DirectoryStore implements BlobStore {
-  constructor(private readonly directory: string) {}
+  #hasExisted = false;
+
+  constructor(private readonly directory: string) {
+    void this.#checkMounted(); // the first check cannot fail
+  }
+
+  /** Throws if the directory has disappeared. A new one in place of a share would be invisible to other hosts. */
+  async #checkMounted(): Promise<void> {
+    const mustExist = this.#hasExisted;
+    try {
+      await stat(this.directory);
+      this.#hasExisted = true;
+    } catch (error) {
+      if (mustExist) throw error;
+    }
+  }
 
   async put(name: string, data: Uint8Array, signal: AbortSignal): Promise<void> {
-    await mkdir(this.directory, { recursive: true });
+    if (!this.#hasExisted) await mkdir(this.directory, { recursive: true });
+    await this.#checkMounted();
     const temporary = join(this.directory, `.${randomUUID()}.tmp`);
     const file = await open(temporary, "wx");
     try {
@@ -53,6 +69,7 @@ class DirectoryStore implements BlobStore {
   }
 
   async get(name: string): Promise<Readable | undefined> {
+    await this.#checkMounted();
     try {
       return (await open(join(this.directory, name))).createReadStream();
     } catch (error) {

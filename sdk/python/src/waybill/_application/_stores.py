@@ -49,15 +49,27 @@ class Directory:
 
     def __init__(self, path: Path) -> None:
         self._path = path
+        self._has_existed = False
 
     def __str__(self) -> str:
         return str(self._path)
 
     def prepare(self) -> None:
-        pass
+        self._check_mounted()
+
+    def _check_mounted(self) -> None:
+        """Raise if the directory has disappeared. A new one in place of a share would be invisible to other hosts."""
+        try:
+            self._path.stat()
+            self._has_existed = True
+        except FileNotFoundError:
+            if self._has_existed:
+                raise
 
     def write(self, name: str, data: bytes) -> None:
-        self._path.mkdir(parents=True, exist_ok=True)
+        if not self._has_existed:
+            self._path.mkdir(parents=True, exist_ok=True)
+        self._check_mounted()
         temporary = self._path / f".{uuid.uuid4().hex}.tmp"
         try:
             with temporary.open("xb") as file:
@@ -75,6 +87,7 @@ class Directory:
                 os.close(directory)
 
     def read(self, name: str, limit: int) -> bytes | None:
+        self._check_mounted()
         try:
             with (self._path / name).open("rb") as file:
                 return file.read(min(limit, os.fstat(file.fileno()).st_size))  # `read` allocates its limit
