@@ -91,6 +91,7 @@ class AfterTest(unittest.TestCase):
             ("delay", lambda: app.start([], then=total.using(delay=1))),
             ("argument: 'n'", lambda: app.start([], then=item)),
             ("deadline", lambda: app.start([], deadline=0)),
+            ("from 1 to one year", lambda: app.start([], retention=366 * 86_400)),
             ("max_failures", lambda: item.using(max_failures=1)),
             ("skip_all", app.run("E").skip),
             ("name a parameter", lambda: stage(lambda url: None, once="uri")),

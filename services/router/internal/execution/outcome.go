@@ -71,7 +71,7 @@ func (t *Table) cancel(r *run, user, actor string) error {
 		}
 	default:
 	}
-	t.stageCancel(r, actor, protocol.EndRequested, "it was cancelled by "+cmp.Or(actor, "a client"))
+	t.stageCancel(r, actor, protocol.EndRequested, cmp.Or(actor, "a client")+" requested the cancellation")
 	return nil
 }
 

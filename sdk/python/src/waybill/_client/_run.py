@@ -22,6 +22,7 @@ from waybill._wire._message import Message
 T_co = TypeVar("T_co", covariant=True)
 
 _MAX_ID_PREFIX = 27  # leaves room for a dash and a UUID
+_YEAR = 365 * 86_400
 
 
 class RunOptions(TypedDict, total=False):
@@ -67,8 +68,10 @@ def new_id(application: str, chosen: str | None) -> str:
 def _encode_options(options: RunOptions) -> dict[str, object]:
     _options.check_known("a start", options, RunOptions.__optional_keys__)
     fields: dict[str, object] = {}
-    for option in "deadline", "retention":
+    for option, minimum in ("deadline", 0.001), ("retention", 1):
         if (seconds := options.get(option)) is not None:
+            if not isinstance(seconds, (int, float)) or not minimum <= seconds <= _YEAR:
+                raise invalid(f"invalid {option} {seconds!r}: must be a number of seconds from {minimum} to one year")
             fields[f"{option}_ms"] = milliseconds(option, seconds)
     if (max_failed := options.get("max_failed")) is not None:
         fields["max_failed"] = _options.integer("max_failed", max_failed, 0, (1 << 63) - 1)
