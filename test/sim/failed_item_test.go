@@ -17,11 +17,11 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// startTolerant starts the execution with one message, a failure budget of 1 and the shortest retention.
+// startTolerant starts the execution with one message, a failure budget of 1 and a retention of five minutes.
 func (f *fixture) startTolerant(headers map[string]string) {
 	f.Helper()
 	_, err := admin.StartExecution(f.Context(), f.admin, "e", clientwire.ExecutionStartRequest{
-		Input: []protocol.StageMessage{{Route: "r", Headers: headers}}, MaxFailed: 1, RetentionMs: 1000,
+		Input: []protocol.StageMessage{{Route: "r", Headers: headers}}, MaxFailed: 1, RetentionMs: 300_000,
 	})
 	f.must(err)
 }
@@ -50,15 +50,13 @@ func TestLostItem_NeedsOperator(t *testing.T) {
 	})
 }
 
-func TestSkippedDeadLetter_IsNoPartOfLaterExecution(t *testing.T) {
+func TestSkippedDeadLetter_StaysSkippedUntilRetentionEnds(t *testing.T) {
 	withQueue(t, func(f *fixture) {
 		k := f.work()
 		f.startTolerant(nil)
 		skipped := harness.Receive(f, "the input", k.deliveries)
 		skipped.End <- client.Reject(errScripted)
 		f.wantOutcome(protocol.ExecutionSucceeded)
-		time.Sleep(3 * time.Minute) // frees the id
-		k.next(f.publish(), 1) <- nil
 
 		if _, err := admin.Redrive(f.Context(), f.admin, admin.Selection{MessageID: skipped.ID}); protocol.CodeOf(err) != protocol.CodeConflict {
 			f.Errorf("redrive: got %v, want %s", err, protocol.CodeConflict)
@@ -67,13 +65,22 @@ func TestSkippedDeadLetter_IsNoPartOfLaterExecution(t *testing.T) {
 		_, err := admin.Redrive(f.Context(), f.admin, admin.Selection{MessageID: skipped.ID})
 		f.must(err)
 		f.start()
-		if got := f.wantOutcome(protocol.ExecutionSucceeded); got.Published != 1 || got.Acknowledged != 1 || got.Skipped != 0 {
-			f.Errorf("got %+v, want only one acknowledged message", got)
-		}
-		f.awaitQueue("the dead letter", func(q wire.QueueInfo) bool { return q.Dead == 1 })
+		time.Sleep(3 * time.Minute)
 		letter, err := mesh.Call(f.Context(), f.admin, wire.OpDLQShow, wire.DLQShowRequest{MessageID: skipped.ID})
 		if err != nil || !letter.Skipped || letter.Error != errScripted.Error() {
 			f.Errorf("got %+v and %v, want a skipped dead letter with its first error", letter, err)
+		}
+
+		f.each("dlq", (*instance).stop) // the deletion must outlast an outage
+		time.Sleep(3 * time.Minute)
+		f.start()
+		time.Sleep(5 * time.Minute) // frees the id
+		if _, err := mesh.Call(f.Context(), f.admin, wire.OpDLQShow, wire.DLQShowRequest{MessageID: skipped.ID}); protocol.CodeOf(err) != protocol.CodeNotFound {
+			f.Errorf("after the retention: got %v, want %s", err, protocol.CodeNotFound)
+		}
+		k.next(f.publish(), 1) <- nil
+		if got := f.wantOutcome(protocol.ExecutionSucceeded); got.Published != 1 || got.Acknowledged != 1 || got.Skipped != 0 {
+			f.Errorf("got %+v, want only one acknowledged message", got)
 		}
 	})
 }

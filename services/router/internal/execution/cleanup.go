@@ -59,7 +59,7 @@ func (t *Table) cleanUp(r *run) {
 	switch {
 	case mustCommit:
 		t.flush(r)
-	case r.Elsewhere:
+	case t.hasHoldings(r):
 		t.forgetHoldings(r)
 	case len(configured) > 0:
 		t.forgetOptions(r, configured)
@@ -84,16 +84,20 @@ func (t *Table) release(r *run) {
 
 // isClean reports whether cleanUp has nothing left to delete.
 func (t *Table) isClean(r *run) bool {
-	return !r.Elsewhere && !t.hasWorkingRecords(r) && !slices.ContainsFunc(r.queues, func(name string) bool {
+	return !t.hasHoldings(r) && !t.hasWorkingRecords(r) && !slices.ContainsFunc(r.queues, func(name string) bool {
 		q := t.Queues.Lookup(name)
 		return q == nil || !q.HasOwnConsumer() || t.Ledger.Queue(name) != nil || t.brokerOf(name) != ""
 	})
 }
 
+// hasHoldings reports whether the retry or DLQ shard may have state of r that is due for deletion.
+func (t *Table) hasHoldings(r *run) bool { return r.Elsewhere || t.summaries.hasExpiredSkips(r.id) }
+
 // forgetHoldings deletes r's queues from the retry and DLQ shards.
 func (t *Table) forgetHoldings(r *run) {
-	q := wire.HoldingsRequest{Execution: r.id, Purge: r.purging, Forget: true, Expires: time.Unix(0, t.Clock.Wall).Add(requestValidity)}
-	if r.purging {
+	purgesSkips := t.summaries.hasExpiredSkips(r.id)
+	q := wire.HoldingsRequest{Execution: r.id, Purge: r.purging || purgesSkips, Forget: true, Expires: time.Unix(0, t.Clock.Wall).Add(requestValidity)}
+	if q.Purge {
 		q.Run = r.Started
 	}
 	var isDeleted bool
@@ -105,12 +109,15 @@ func (t *Table) forgetHoldings(r *run) {
 			t.checkLater(r, hintInterval)
 			return
 		}
+		if purgesSkips {
+			t.summaries.clearSkips(r.id, t.Clock.Now)
+		}
 		r.Elsewhere = false
 		t.put(r)
 	})
 }
 
-// OnEmptied handles wire.VerbEmptied. Skipped dead letters outlive their execution, so their queue may still need to
+// OnEmptied handles wire.VerbEmptied. Skipped dead letters stay for their execution's retention, so their queue may still need to
 // be deleted from the DLQ shard.
 func (t *Table) OnEmptied(queueName string) {
 	id := scope.ExecutionOf(queueName)

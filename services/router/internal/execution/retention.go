@@ -59,6 +59,9 @@ func (t *Table) expireSummaries() {
 func (t *Table) evict(s *summary) {
 	t.summaries.evict(s)
 	t.Ledger.DeleteRecords(s.Execution, retainedRecords...)
+	if s.hasSkips {
+		t.touch(t.activate(t.lookup(s.Execution)))
+	}
 }
 
 func (t *Table) warnOfEviction(s *summary) {

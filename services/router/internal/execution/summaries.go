@@ -46,8 +46,8 @@ func (r *run) retention() time.Duration {
 }
 
 // summaries decides how long the executions that have a summary are kept. An execution counts toward its user's share
-// until it is evicted, because its retention has passed or the share is full. It then loses its input and result, and
-// its id as soon as minRetention allows. Times are clock.Clock values.
+// until it is evicted, because its retention has passed or the share is full. It then loses its input, result and
+// skipped dead letters, and its id as soon as minRetention allows. Times are clock.Clock values.
 type summaries struct {
 	byID     map[string]*summary
 	shares   map[string]*share // by user; none is empty
@@ -73,6 +73,7 @@ type summary struct {
 	freeableAt int64  // when the id may be used again
 	share      *share // nil once it is evicted
 	position   *list.Element
+	hasSkips   bool // the DLQ shard may still hold the dead letters of skipped items
 }
 
 // add adds r as its user's newest summary.
@@ -85,6 +86,7 @@ func (ss *summaries) add(r *run, usage wire.Usage, now *clock.Tick) {
 	}
 	s := &summary{listing: r.listed(), ended: r.Ended, usage: usage, freeableAt: now.Now + int64(minRetention), share: ss.shares[r.User]}
 	s.position, s.share.usage = s.share.order.PushBack(s), s.share.usage.Add(usage)
+	s.hasSkips = r.ItemCounts[""][1] > 0
 	ss.byID[r.id], ss.isPruned = s, false
 	ss.usage, ss.bytes = ss.usage.Add(usage), ss.bytes+usage.Memory
 	ss.update(r, now)
@@ -143,6 +145,19 @@ func (ss *summaries) evict(s *summary) {
 	}
 	s.share, s.position = nil, nil
 	ss.alarms.Set(s, s.freeableAt)
+}
+
+// hasExpiredSkips reports whether an execution is evicted, and its skipped dead letters have yet to be deleted.
+func (ss *summaries) hasExpiredSkips(id string) bool {
+	s := ss.byID[id]
+	return s != nil && s.share == nil && s.hasSkips
+}
+
+// clearSkips records that deletion. The id stays in use until a delayed copy of the request has expired.
+func (ss *summaries) clearSkips(id string, now int64) {
+	s := ss.byID[id]
+	s.hasSkips = false
+	ss.alarms.Set(s, now+int64(minRetention))
 }
 
 // remove deletes an evicted summary whose alarm was taken.
