@@ -80,7 +80,7 @@ func (d directory) await(ctx context.Context, transfer func(report chan<- error)
 func (d directory) Get(ctx context.Context, name string) (io.ReadCloser, error) {
 	r, w := io.Pipe()
 	err := d.await(ctx, func(report chan<- error) {
-		file, err := os.OpenInRoot(d.path, name)
+		file, err := d.open(name)
 		if report <- err; err != nil {
 			return
 		}
@@ -93,6 +93,15 @@ func (d directory) Get(ctx context.Context, name string) (io.ReadCloser, error) 
 		return nil, err
 	}
 	return r, nil
+}
+
+func (d directory) open(name string) (*os.File, error) {
+	root, err := os.OpenRoot(d.path)
+	if err != nil { // not wrapped, because a missing directory is an outage instead of a missing object
+		return nil, protocol.Errorf(protocol.CodeUnavailable, "failed to open the blob directory: %v", err)
+	}
+	defer root.Close() //nolint:errcheck // the directory is only read
+	return root.Open(name)
 }
 
 // Put implements Store.

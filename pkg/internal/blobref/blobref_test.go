@@ -67,6 +67,21 @@ func TestResolve_VerifiesObject(t *testing.T) {
 	}
 }
 
+func TestTransfer_ReportsVanishedDirectoryAsOutage(t *testing.T) {
+	dir := t.TempDir()
+	store, err := blob.OpenDir(dir)
+	if err := errors.Join(err, os.Remove(dir)); err != nil {
+		t.Fatal(err)
+	}
+	object := New(store, []byte("{}"), 0)
+	_, err = Resolve(t.Context(), store, object.Reference())
+	for _, err := range []error{err, object.Put(t.Context())} {
+		if !errors.Is(err, ErrUnavailable) {
+			t.Errorf("got %v, want %v", err, ErrUnavailable)
+		}
+	}
+}
+
 func TestTransfer_ReportsHungStoreBeforeDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
