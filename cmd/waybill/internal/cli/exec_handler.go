@@ -51,6 +51,9 @@ func (c *execHandler) handle(ctx context.Context, d *client.Delivery) error {
 				return c.run(ctx, d.Data, env, &lockedWriter{mu: &c.mu, w: c.stdout})
 			}
 			result, err := c.runForResult(ctx, d.Data, env)
+			if d.Route != "" && string(result) == "null\n" { // an empty result, as jq prints it
+				result = []byte("null")
+			}
 			d.SetResult(result)
 			return err
 		})
