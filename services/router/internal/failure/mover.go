@@ -35,7 +35,7 @@ type Mover struct {
 
 	handedOver bool                   // the entries that waited for the retry service were handed over
 	scheduling map[*broker.Entry]bool // the entries that their queues count in Scheduling
-	skipped    []*broker.Entry        // arguments of RefuseSkipped that wait for the DLQ shards
+	skipped    []func()               // calls of RefuseSkipped that wait for the DLQ shards
 }
 
 // DeadLetter moves e to its broker's DLQ, or to the DLQ service if the broker cannot store the dead
@@ -96,7 +96,7 @@ func (mv *Mover) RefuseRedrive(e *broker.Entry) bool {
 func (mv *Mover) RefuseSkipped(e *broker.Entry, m *broker.Message) {
 	queue.SetState(e, queue.StateSettled)
 	if !mv.TargetsKnown() {
-		mv.skipped = append(mv.skipped, e)
+		mv.skipped = append(mv.skipped, func() { mv.RefuseSkipped(e, m) })
 		return
 	}
 	meta := mv.Stores.Of(e).Meta(e)
@@ -197,8 +197,8 @@ func (mv *Mover) Tick() {
 		return
 	}
 	mv.handedOver = true
-	for _, e := range mv.skipped {
-		mv.RefuseSkipped(e, nil)
+	for _, refuse := range mv.skipped {
+		refuse()
 	}
 	mv.skipped = nil
 	paused := mv.Backlog.ExtractPaused(func(e *broker.Entry) bool { return queue.IsScheduled(e) && !stores.IsRemote(e) && !e.Unique })
