@@ -4,7 +4,6 @@ import (
 	"context"
 	"slices"
 
-	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
@@ -114,10 +113,8 @@ func (c *redriveCheck) query(ctx context.Context) error {
 		}
 	}
 	clear(c.unchecked)
-	if _, err := c.skips.query(ctx, c.admit); !mesh.IsUnavailable(err) {
-		return err
-	}
-	return nil // a redrive can wait for the router, which returns the skipped messages
+	_, err := c.skips.query(ctx, c.admit)
+	return err
 }
 
 // run calls apply on the shard's goroutine. While apply responds with collected keys instead of a result, run

@@ -62,8 +62,9 @@ func TestSkippedDeadLetter_StaysSkippedUntilRetentionEnds(t *testing.T) {
 			f.Errorf("redrive: got %v, want %s", err, protocol.CodeConflict)
 		}
 		f.each("router", (*instance).stop) // the dlq service cannot check the next redrive
-		_, err := admin.Redrive(f.Context(), f.admin, admin.Selection{MessageID: skipped.ID})
-		f.must(err)
+		if _, err := admin.Redrive(f.Context(), f.admin, admin.Selection{MessageID: skipped.ID}); protocol.CodeOf(err) != protocol.CodeUnavailable {
+			f.Errorf("redrive without a router: got %v, want %s", err, protocol.CodeUnavailable)
+		}
 		f.start()
 		time.Sleep(3 * time.Minute)
 		letter, err := mesh.Call(f.Context(), f.admin, wire.OpDLQShow, wire.DLQShowRequest{MessageID: skipped.ID})

@@ -50,13 +50,11 @@ var (
 	}
 )
 
-// recordFault records a fault if the guarantees permit it to cause duplicates or unchecked redrives.
+// recordFault records a fault if the guarantees permit it to cause duplicates.
 func (l *workload) recordFault(victim *host, d time.Duration) {
 	switch kind, _, _ := strings.Cut(victim.name, "-"); kind {
 	case "worker":
 		l.record(model.WorkerFault, victim.name, time.Now(), d+clientwire.KeepaliveTimeout)
-	case "dlq":
-		l.record(model.DLQFault, "", time.Now(), d+aftermath)
 	case "router", "nats":
 		l.record(model.MeshFault, "", time.Now(), d+aftermath)
 	}

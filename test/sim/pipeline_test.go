@@ -4,7 +4,6 @@ package sim
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -212,21 +211,13 @@ func (p *pipeline) skipOne() {
 	}
 }
 
-// wantRedriveRefused tries to redrive dead letters that are known to be skipped. The dlq service accepts that only if it
-// cannot reach the router, which then dead-letters them again.
+// wantRedriveRefused tries to redrive dead letters that are known to be skipped.
 func (p *pipeline) wantRedriveRefused(skipped admin.Selection) {
 	ctx, cancel := context.WithTimeout(p.l.Context(), requestTimeout)
 	defer cancel()
-	sent := model.Since(time.Now())
-	reply, _ := admin.Redrive(ctx, p.l.operator, skipped)
-	var wasDisturbed bool
-	p.l.locked(func() {
-		wasDisturbed = p.l.history.Occurred(model.MeshFault, sent) || p.l.history.Occurred(model.DLQFault, sent)
-	})
-	if wasDisturbed {
-		p.l.record(model.Redrive, cmp.Or(skipped.MessageID, p.Execution), sent.Start, aftermath)
-	} else if reply.Count > 0 {
-		p.l.Errorf("%s: got %+v for the redrive of %+v at %v, want a refusal", p.Execution, reply, skipped, sent.Start)
+	sent := time.Now()
+	if reply, _ := admin.Redrive(ctx, p.l.operator, skipped); reply.Count > 0 {
+		p.l.Errorf("%s: got %+v for the redrive of %+v at %v, want a refusal", p.Execution, reply, skipped, sent)
 	}
 }
 

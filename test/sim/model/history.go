@@ -126,7 +126,7 @@ type Kind string
 
 // The kinds of event. Each comment names the event's target.
 const (
-	Redrive         Kind = "redrive"          // a queue, execution or skipped message ID
+	Redrive         Kind = "redrive"          // a queue or execution
 	Discard         Kind = "discard"          // a queue, execution or message ID
 	Skip            Kind = "skip"             // an execution or message ID
 	Release         Kind = "release"          // a queue
@@ -141,7 +141,6 @@ const (
 	Migrate         Kind = "migrate"          // the broker that all queues are routed to
 	WorkerStop      Kind = "worker stop"      // a worker that shut down gracefully
 	WorkerFault     Kind = "worker fault"     // a worker that was killed or had a network fault
-	DLQFault        Kind = "dlq fault"        // empty; a fault of the dlq service
 	MeshFault       Kind = "mesh fault"       // empty; a fault of a router, NATS or a link to the remote broker
 )
 

@@ -76,7 +76,7 @@ func (c *pipelineCheck) checkItem(m *Item) {
 // dead-lettered again without a delivery.
 func (c *pipelineCheck) mayHaveLostRace(m *Item, d protocol.DeadLetter) bool {
 	fatal := c.fatalRun(&m.Message, 0)
-	return d.Skipped && fatal != nil && c.Occurred(Redrive, Since(fatal.End), c.Execution, m.ID)
+	return d.Skipped && fatal != nil && c.Occurred(Redrive, Since(fatal.End), c.Execution)
 }
 
 // ignoresBlock reports whether m ran before a predecessor in its FIFO group was acknowledged, removed or skipped.
