@@ -81,7 +81,8 @@ func (d directory) Get(ctx context.Context, name string) (io.ReadCloser, error) 
 	r, w := io.Pipe()
 	err := d.await(ctx, func(report chan<- error) {
 		file, err := d.open(name)
-		if report <- err; err != nil {
+		report <- err
+		if err != nil {
 			return
 		}
 		stop := context.AfterFunc(ctx, func() { w.CloseWithError(ctx.Err()) })

@@ -32,7 +32,8 @@ func TestDirectory_HungFileEndsWithContext(t *testing.T) {
 	defer writer.Close()
 	ctx, cancel = context.WithCancel(t.Context())
 	body, err := store.Get(ctx, "hung")
-	if cancel(); err != nil {
+	cancel()
+	if err != nil {
 		t.Fatal(err)
 	}
 	defer body.Close()

@@ -57,8 +57,8 @@ type ExecutionStatus struct {
 	Cause  string    `json:"cause,omitempty"`
 	// Paused reports that an operator has paused the execution, including its future routes.
 	Paused bool `json:"paused,omitempty"`
-	// Abandoned reports that a dead letter was discarded or has expired, that a queue was purged, or that the loss of a
-	// message was accepted. The execution can then no longer succeed.
+	// Abandoned reports that redrives alone cannot make the execution succeed, for example because a dead letter was
+	// discarded or a queue was purged. If Failed is not 0, a skip may still resume it.
 	Abandoned bool `json:"abandoned,omitempty"`
 	// CompletionPending reports that the execution has a completion message that is not published yet.
 	CompletionPending bool `json:"completion_pending,omitempty"`

@@ -50,7 +50,7 @@ func (f *fixture) runNestedJoins() int64 {
 	return last.Load()
 }
 
-func TestJoin_IsExactAfterCrashAtAnyCommit(t *testing.T) {
+func TestJoin_IsExactAfterCrashAtAnyCommit(t *testing.T) { //nolint:tparallel // each case starts a mesh
 	t.Parallel()
 	f := newFixture(t)
 	f.startRouter("a", withOneShard)

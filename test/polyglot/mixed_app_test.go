@@ -32,7 +32,7 @@ const (
 var mixedLanguages = []string{"go", "python", "typescript"}
 
 // The subtests are sequential, because they share the blob store, which one of them disconnects.
-func TestApp_SpansThreeLanguages(t *testing.T) {
+func TestApp_SpansThreeLanguages(t *testing.T) { //nolint:tparallel // the cases share a blob store, which one of them disconnects
 	t.Parallel()
 	a := startMixedApp(t)
 	t.Run("nested joins of large values", a.checkJoins)

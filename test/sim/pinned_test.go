@@ -38,7 +38,8 @@ func TestJoin_StaysOnBuiltinWhenPlacementChanges(t *testing.T) {
 		}
 		worker := f.connect(f.newHost("worker"))
 		_, err = worker.Work(f.Context(), "e", "r", func(_ context.Context, d *client.Delivery) error {
-			if d.SetResult([]byte("1")); len(d.Data) == 0 {
+			d.SetResult([]byte("1"))
+			if len(d.Data) == 0 {
 				return nil
 			}
 			return d.Emit(string(d.Data), nil)

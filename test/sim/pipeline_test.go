@@ -134,7 +134,8 @@ func (p *pipeline) operate(actions ...func(*pipeline)) {
 	p.start()
 	for i := range 8 {
 		time.Sleep(upTo(p.random, 100*time.Millisecond<<i))
-		if p.observe(); p.random.IntN(2) == 0 {
+		p.observe()
+		if p.random.IntN(2) == 0 {
 			pick(p.random, actions...)(p)
 		}
 	}

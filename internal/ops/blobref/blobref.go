@@ -28,7 +28,7 @@ func Parse(payload []byte) (Reference, bool) {
 // Find is like Parse, but also accepts a payload that was reformatted, whose reference a worker would not recognize.
 func Find(payload []byte) (Reference, bool) {
 	var fields struct {
-		Blob Reference `json:"$waybill_blob"` //nolint:tagliatelle // the name must not collide with an argument
+		Blob Reference `json:"$waybill_blob"` // the name must not collide with an argument
 	}
 	err := json.Unmarshal(payload, &fields)
 	return fields.Blob, err == nil && fields.Blob.SHA256 != ""

@@ -56,6 +56,9 @@ var samples = map[string]struct {
 	wire.OpTaskResume.Subject:     {wire.TaskResumeRequest{ID: "t", Rate: 10}, wire.Task{}, "task=t rate=10", "total=0"},
 	wire.OpTaskCancel.Subject:     {wire.TaskRequest{ID: "t"}, wire.Task{}, "task=t", "total=0"},
 	wire.OpObserverRemove.Subject: {wire.ObserverRemoveRequest{Queue: "t::@g"}, wire.ObserverRemoveReply{DeadLetters: 1}, "queue=t::@g", "dead_letters=1"},
+	clientwire.SubjectExecutionSkip + "*": {
+		Skip{Execution: "e", All: true}, protocol.ExecutionStatus{State: protocol.ExecutionClosed}, "execution=e all=true", "state=closed",
+	},
 	clientwire.SubjectExecutionCancel + "*": {
 		wire.ExecutionRequest{Execution: "e"}, protocol.ExecutionStatus{State: protocol.ExecutionCancelled}, "execution=e", "state=cancelled",
 	},

@@ -118,19 +118,20 @@ func TestResharder_KeepsRecordsInOrderWithTheirExecution(t *testing.T) {
 	t.Parallel()
 	const queue = "/queue/run/parse"
 	shardOf := func(n int) string { return shardmap.Name("router", shardmap.Index(queue, n)) }
-	before, want := offlineMesh{}, ""
+	before := offlineMesh{}
+	var got, want []string
 	for i := range uint8(30) {
 		m := &message.Message{ID: protocol.MessageID{i}, Membership: message.Membership{Join: uint64(i % 3), Consumes: uint64(i % 2), IsOutput: i%5 == 0}}
 		meta := message.Meta{Queue: queue, RecordKind: i / 6, Due: int64(i)} // the first six are messages
 		before.commit(t, shardOf(16), 1, appendAccept(nil, m, []message.Meta{meta}, nil, nil, 0))
-		want += fmt.Sprintln(m.ID, meta.RecordKind, meta.Due, m.Membership)
+		want = append(want, fmt.Sprintln(m.ID, meta.RecordKind, meta.Due, m.Membership))
 	}
-	l, got := &Ledger{state: before.reshard(t, 4).replay(t, shardOf(4))}, ""
+	l := &Ledger{state: before.reshard(t, 4).replay(t, shardOf(4))}
 	for _, e := range slices.AppendSeq(slices.Collect(l.Entries()), l.Records()) {
-		got += fmt.Sprintln(e.ID, e.RecordKind(), e.Due, l.Membership(e))
+		got = append(got, fmt.Sprintln(e.ID, e.RecordKind(), e.Due, l.Membership(e)))
 	}
-	if got != want {
-		t.Errorf("got:\n%swant:\n%s", got, want)
+	if !slices.Equal(got, want) {
+		t.Errorf("got:\n%s\nwant:\n%s", got, want)
 	}
 }
 

@@ -102,7 +102,7 @@ func TestTransfer_DoesNotBlameStoreForSlowHandler(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 			defer cancel()
 			ctx = ForAttempt(ctx)
-			time.Sleep(used)
+			time.Sleep(used) //nolint:forbidigo // the time is fake
 			err := New(hungStore{}, []byte("{}"), 0).Put(ctx)
 			if !errors.Is(err, want) || errors.Is(err, ErrUnavailable) != errors.Is(want, ErrUnavailable) {
 				t.Errorf("after %v: got %v, want %v", used, err, want)

@@ -13,7 +13,7 @@ import (
 type stalledWriter struct{ once sync.Once }
 
 func (w *stalledWriter) Write(p []byte) (int, error) {
-	w.once.Do(func() { time.Sleep(killDelay + killDelay/4) })
+	w.once.Do(func() { time.Sleep(killDelay + killDelay/4) }) //nolint:forbidigo // the delay is the injected fault
 	return len(p), nil
 }
 

@@ -58,7 +58,8 @@ func (d delivery) wantJoined(want ...string) delivery {
 	for _, r := range page.Results {
 		got = append(got, r.Route+":"+string(r.Data))
 	}
-	if slices.Sort(got); err != nil || !slices.Equal(got, want) || page.Next != "" {
+	slices.Sort(got)
+	if err != nil || !slices.Equal(got, want) || page.Next != "" {
 		s.Errorf("got the results %q, the cursor %q and %v, want only %q", got, page.Next, err, want)
 	}
 	equal(s, "result count", d.Header.Get(clientwire.HeaderResultCount), strconv.Itoa(len(want)))

@@ -69,6 +69,7 @@ type Table struct {
 
 // Shard is the part of a router shard that a Table controls.
 type Shard interface {
+	QueueControl
 	// Call runs f on the shard's goroutine and waits until done is called.
 	Call(ctx context.Context, f func(done func())) error
 	// AdmitCompletion returns an error if there is no room for a user's completion message.
@@ -80,6 +81,10 @@ type Shard interface {
 	// CancelAbsent stages the result "cancelled" for a batch of the messages that the retry service has discarded with
 	// their execution. It reports whether there were any.
 	CancelAbsent(execution string) bool
+}
+
+// QueueControl is the part of a Shard that concerns the queues of an execution, and not their messages.
+type QueueControl interface {
 	// DeleteQueue deletes the shard's state for a queue. It returns false if the queue is still in use.
 	DeleteQueue(name string) bool
 	// DeleteIfUnused deletes a queue that has neither messages, consumers nor options.

@@ -94,7 +94,8 @@ func (sh *shard) Tick(now time.Time) time.Time {
 	sh.consumers.Tick()
 	sh.queues.Delayed.Tick()
 	sh.emitter.Tick()
-	if sh.items.Tick(); sh.items.TakeNewSkips() {
+	sh.items.Tick()
+	if sh.items.TakeNewSkips() {
 		sh.blocks.RemoveIf(sh.items.HasSkipRecord)
 	}
 	sh.joins.Tick()
