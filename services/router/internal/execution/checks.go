@@ -117,7 +117,7 @@ func (t *Table) Tick() {
 
 // NextDeadline returns when Tick must run next. Summaries may expire a few seconds late.
 func (t *Table) NextDeadline() int64 {
-	alarm := min(t.deadlines.Next(), t.timingSaves.Next())
+	alarm := min(t.deadlines.Next(), t.nextTimingSave())
 	switch c := &t.checks; {
 	case len(c.due) > 0, len(c.deferred) > 0 && c.queries < maxQueries:
 		return t.Clock.Now

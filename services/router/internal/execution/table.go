@@ -65,6 +65,7 @@ type Table struct {
 	unmarking int // uncommitted deletions of deadLetterMarks
 
 	deadlines, timingSaves clock.Alarms[string] // by execution
+	quietAt                int64                // see timingQuietDelay
 }
 
 // Shard is the part of a router shard that a Table controls.

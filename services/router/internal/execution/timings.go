@@ -5,12 +5,15 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
 )
 
 const (
 	// timingSaveDelay is how long an attempt may be missing from the stored record. Most executions end sooner, so that
 	// their timings cause no write of their own.
 	timingSaveDelay = 5 * time.Second
+	// timingQuietDelay is the time without any attempt after which a shard saves all timings, so that it is then idle.
+	timingQuietDelay = 500 * time.Millisecond
 	// maxTimingBytes limits the encoded timings of a record, which must fit into one metadata entry.
 	maxTimingBytes = 6 << 10
 	// timingBytes is the size of one encoded timing without its route.
@@ -38,6 +41,7 @@ func (t *Table) AddAttempt(queueName string, duration time.Duration) {
 	}
 	timing.First, timing.Last = min(timing.First, now-duration.Milliseconds()), now
 	timing.Micros += duration.Microseconds()
+	t.quietAt = t.Clock.Now + int64(timingQuietDelay)
 	if !r.hasUnsavedTimings {
 		r.hasUnsavedTimings = true
 		t.timingSaves.Set(r.id, t.Clock.Now+int64(timingSaveDelay))
@@ -51,9 +55,21 @@ func (r *run) timingBytes() (size int) {
 	return size
 }
 
+// nextTimingSave returns when saveTimings must run next.
+func (t *Table) nextTimingSave() int64 {
+	if next := t.timingSaves.Next(); next != clock.Never {
+		return min(next, t.quietAt)
+	}
+	return clock.Never
+}
+
 func (t *Table) saveTimings() {
+	horizon := t.Clock.Now
+	if horizon >= t.quietAt {
+		horizon += int64(timingSaveDelay)
+	}
 	for range maxAlarmsPerTick {
-		id, ok := t.timingSaves.TakeDue(t.Clock.Now)
+		id, ok := t.timingSaves.TakeDue(horizon)
 		if !ok {
 			return
 		}
