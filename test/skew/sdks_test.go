@@ -3,7 +3,7 @@
 package skew_test
 
 import (
-	"fmt"
+	"encoding/json"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -32,20 +32,32 @@ func sdkDirs(t *testing.T) (old, next string) {
 	return filepath.Join(exported, "sdk"), next
 }
 
-// baselineOverlay returns a build overlay that gives the baseline's timeout scenario a second concurrency slot. Unlike
-// in 0.2.0, a handler keeps its slot after its timeout, so the retry needs another. The overlay also replaces the
-// baseline's TypeScript harness, which cannot read sources in subdirectories.
+// scenarioChanges adapts the baseline's scenarios to the changes of behavior that the changelog lists.
+var scenarioChanges = []struct{ file, from, to string }{
+	// A handler keeps its slot after its timeout, so the retry needs another.
+	{"worker_test.go", `5000, "concurrency": 1}`, `5000, "concurrency": 2}`},
+	// An unknown execution cannot be closed.
+	{"publish_test.go", `d.must("close", `, `d.must("publish", object{"to": queue(l.name+"-closed", "jobs"), "data": "x"}); d.must("close", `},
+}
+
+// baselineOverlay returns a build overlay with the scenarioChanges. It also replaces the baseline's TypeScript harness,
+// which cannot read sources in subdirectories.
 func baselineOverlay(t *testing.T, source string) string {
 	t.Helper()
-	original, dir := filepath.Join(source, "test", "polyglot", "worker_test.go"), t.TempDir()
-	code, err := os.ReadFile(original)
-	must(t, err)
-	patched, overlay := filepath.Join(dir, "worker_test.go"), filepath.Join(dir, "overlay.json")
-	must(t, os.WriteFile(patched, []byte(strings.Replace(string(code), `5000, "concurrency": 1}`, `5000, "concurrency": 2}`, 1)), 0o600))
-	oldHarness := filepath.Join(source, "test", "harness", "typescript.go")
 	newHarness, err := filepath.Abs("../harness/typescript.go")
 	must(t, err)
-	must(t, os.WriteFile(overlay, fmt.Appendf(nil, `{"Replace": {%q: %q, %q: %q}}`, original, patched, oldHarness, newHarness), 0o600))
+	dir, replacements := t.TempDir(), map[string]string{filepath.Join(source, "test", "harness", "typescript.go"): newHarness}
+	for _, change := range scenarioChanges {
+		original := filepath.Join(source, "test", "polyglot", change.file)
+		code, err := os.ReadFile(original)
+		must(t, err)
+		replacements[original] = filepath.Join(dir, change.file)
+		must(t, os.WriteFile(replacements[original], []byte(strings.Replace(string(code), change.from, change.to, 1)), 0o600))
+	}
+	encoded, err := json.Marshal(map[string]any{"Replace": replacements})
+	must(t, err)
+	overlay := filepath.Join(dir, "overlay.json")
+	must(t, os.WriteFile(overlay, encoded, 0o600))
 	return overlay
 }
 
