@@ -73,6 +73,7 @@ type groupKey struct {
 // groupBlock is the state of one blocked group.
 type groupBlock struct {
 	deadLetterID protocol.MessageID
+	newestKey    uint64 // of the ledger entries that have held the message
 	// inShard is set while this shard holds the message, and inHandover while the message is being
 	// transferred to the DLQ service. version is incremented on every update of either.
 	inShard, inHandover bool
@@ -158,6 +159,12 @@ func (b *Blocks) BlockerOf(e *broker.Entry) (id protocol.MessageID, found bool) 
 // SetLocation records where e is, if e blocks its group.
 func (b *Blocks) SetLocation(e *broker.Entry, inShard, inHandover bool) {
 	if block := b.blockFor(e); block != nil {
+		if !stores.IsRemote(e) {
+			if uint64(e.Key) < block.newestKey {
+				return // a redrive has returned the message before its handover to the DLQ service was complete
+			}
+			block.newestKey = uint64(e.Key)
+		}
 		block.inShard, block.inHandover = inShard, inHandover
 		// A dead letter can be discarded before the broker's confirmation of it ends the handover.
 		block.invalidate(!stores.IsRemote(e) || !inShard && block.absenceExpected)

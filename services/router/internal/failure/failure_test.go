@@ -191,6 +191,26 @@ func (noDeadLetters) VisitDeadLetters(context.Context, string, driver.Visit) (dr
 }
 
 // A move advances a full prefetch window, so a redriven dead letter behind that window will still arrive.
+func TestBlocks_OutlastRedriveThatOvertakesItsHandover(t *testing.T) {
+	f := newFixture(t)
+	w, dead := f.Subscribe("w", shardtest.FIFO("q", protocol.DeadLetterBlock)), f.Enqueue("q", 1, "dead")
+	f.Enqueue("q", 1, "next")
+	f.fail(w)
+	f.decide(t, wire.ActionDeadLetter)
+	f.Queues.Of(dead).MarkFinished(dead)
+	f.blocks.SetLocation(dead, false, true)
+
+	redriven := f.NewEntry(f.Builtin, "q", 1, "dead")
+	redriven.ID = dead.ID
+	f.blocks.SetLocation(redriven, true, false)
+	f.blocks.SetLocation(dead, false, false)
+
+	f.Advance(wire.LoadInterval)
+	f.blocks.Tick()
+	f.blocks.HandleReply(f.blocks.requestID, jsonMsg(t, wire.DLQExistsReply{Exists: []bool{false}}))
+	shardtest.Equal(t, "deliveries", f.Deliveries(), "")
+}
+
 func TestBlocks_WaitForRedrivenMessageDuringMove(t *testing.T) {
 	f, b := newFixture(t), shardtest.NewBroker("b")
 	b.Remote = noDeadLetters{}
