@@ -118,19 +118,19 @@ func (l *workload) startPipelineWithDeadline() {
 	plan := randomPlan(l.random, pick(l.random, true, false))
 	plan.deadline = pick(l.random, 20*time.Millisecond, 200*time.Millisecond, time.Second, 3*time.Second, 8*time.Second)
 	p, action := l.newPipeline(plan), pick(l.random, func(*pipeline) {}, (*pipeline).skipAll, (*pipeline).redrive)
-	l.pending.Go(func() { p.operate(action) })
+	l.pending.Go(func() { p.supervise(action) })
 }
 
 // withOperator returns an operation that starts a pipeline with failing items, and applies random actions to it.
 func withOperator(actions ...func(*pipeline)) func(*workload) {
 	return func(l *workload) {
 		p := l.newPipeline(randomPlan(l.random, false))
-		l.pending.Go(func() { p.operate(actions...) })
+		l.pending.Go(func() { p.supervise(actions...) })
 	}
 }
 
-// operate starts the pipeline, and then observes it and acts at growing intervals.
-func (p *pipeline) operate(actions ...func(*pipeline)) {
+// supervise starts the pipeline, and then observes it and acts at growing intervals.
+func (p *pipeline) supervise(actions ...func(*pipeline)) {
 	p.start()
 	for i := range 8 {
 		time.Sleep(upTo(p.random, 100*time.Millisecond<<i))

@@ -67,7 +67,7 @@ func TestResolve_VerifiesObject(t *testing.T) {
 	}
 }
 
-func TestTransfer_ReportsVanishedDirectoryAsOutage(t *testing.T) {
+func TestTransfer_ReportsMissingDirectoryAsOutage(t *testing.T) {
 	dir := t.TempDir()
 	store, err := blob.OpenDir(dir)
 	if err := errors.Join(err, os.Remove(dir)); err != nil {

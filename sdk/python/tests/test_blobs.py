@@ -73,7 +73,7 @@ class BlobsTest(unittest.TestCase):
         self.assertRaisesRegex(waybill.WaybillError, "UNAVAILABLE.*blob store", self.repeat.enqueue, "E", LARGE)
         self.assertRaisesRegex(waybill.WaybillError, "UNAVAILABLE.*blob store", self.repeat.start, LARGE)
 
-    def test_vanished_directory_is_an_outage(self):
+    def test_missing_directory_is_an_outage(self):
         large = b'{"text":"x","times":70000}'
         reference = self.deliver(large)
         moved = self.store.rename(self.store.with_name("moved"))

@@ -147,8 +147,8 @@ func (p pipelineHistory) mayHaveFailed(m *Item, t time.Time) bool {
 	return p.wasStored(m) != no && (p.diedBy(m, 0, t) || p.wasAccepted(m) != yes && p.mayBeDropped(m, t))
 }
 
-// mayStayFailed reports whether m can have failed by the time t without being redriven afterwards.
-func (p pipelineHistory) mayStayFailed(m *Item, t time.Time) bool {
+// mayRemainFailed reports whether m can have failed by the time t without being redriven afterwards.
+func (p pipelineHistory) mayRemainFailed(m *Item, t time.Time) bool {
 	if len(m.Runs) > 0 && p.diedBy(m, slices.MaxFunc(m.Runs, compareAttempts).Generation, t) {
 		return true
 	}
@@ -162,7 +162,7 @@ func (p pipelineHistory) diedBy(m *Item, generation int, t time.Time) bool {
 // mayBeSkippedByOperator reports whether a skip request can have covered m by the time t.
 func (p pipelineHistory) mayBeSkippedByOperator(m *Item, t time.Time) bool {
 	return slices.ContainsFunc(p.Events, func(e *Event) bool {
-		return e.Kind == Skip && (e.Target == m.Execution || e.Target == m.ID) && !e.Start.After(t) && p.mayStayFailed(m, e.End)
+		return e.Kind == Skip && (e.Target == m.Execution || e.Target == m.ID) && !e.Start.After(t) && p.mayRemainFailed(m, e.End)
 	})
 }
 

@@ -87,13 +87,13 @@ func (c *pipelineCheck) ignoresBlock(m *Item) bool {
 			return false
 		}
 		mayUnblock := c.MaxFailed > 0 || c.mayBeSkippedByOperator(earlier, t) || c.Occurred(Discard, until(t), c.Execution)
-		return !mayUnblock || !c.mayStayFailed(earlier, t)
+		return !mayUnblock || !c.mayRemainFailed(earlier, t)
 	})
 }
 
 func (c *pipelineCheck) checkRead(join *Item, r Read) {
 	if r.Err != nil {
-		mayBeDeleted := join.isAcknowledgedBy(r.End) || c.mayStayFailed(join, r.End) || c.mayBeCancelled(r.End)
+		mayBeDeleted := join.isAcknowledgedBy(r.End) || c.mayRemainFailed(join, r.End) || c.mayBeCancelled(r.End)
 		if protocol.CodeOf(r.Err) != protocol.CodeNotFound || !mayBeDeleted {
 			c.reportf(WrongResults, "got %v at %v for %v", r.Err, r.Interval, join)
 		}
@@ -118,7 +118,7 @@ func (c *pipelineCheck) checkMembers(join *Item, t time.Time, skipped int) {
 	var certain, possible, budgeted []*Item
 	for _, m := range c.filter(func(m *Item) bool { return m.isWithin(join) }) {
 		wasSkipped := min(c.wasStored(m), yes-c.wasAccepted(m))
-		if c.wasStored(m) == yes && !m.isAcknowledgedBy(t) && !c.mayStayFailed(m, t) {
+		if c.wasStored(m) == yes && !m.isAcknowledgedBy(t) && !c.mayRemainFailed(m, t) {
 			c.reportf(EarlyJoin, "%v\nwas pending at %v for %v", m, Interval{t, t}, join)
 		}
 		if wasSkipped != no {
@@ -173,7 +173,7 @@ func (c *pipelineCheck) checkFailedItem(f protocol.FailedItem, i Interval) {
 		c.reportf(Lost, "got %+v at %v", f, i)
 	}
 	for _, m := range c.filter(func(m *Item) bool { return m.ID != "" && m.ID == f.MessageID }) {
-		if f.Skipped && !c.mayStayFailed(m, i.End) {
+		if f.Skipped && !c.mayRemainFailed(m, i.End) {
 			c.reportf(RevertedSkip, "got %+v at %v for %v", f, i, m)
 		}
 	}
@@ -206,7 +206,7 @@ func (c *pipelineCheck) checkSuccess(r Report) {
 		if m.OnceKey != "" && c.wasSent(m) == yes && !slices.ContainsFunc(append(c.rivals(m), m), mayHoldKey) {
 			c.reportf(Lost, "no message had the once key of %v", m)
 		}
-		isDead := c.mayStayFailed(m, r.End) && !c.mayBeDropped(m, r.End) && !c.Occurred(Discard, until(endOfTime), c.Execution)
+		isDead := c.mayRemainFailed(m, r.End) && !c.mayBeDropped(m, r.End) && !c.Occurred(Discard, until(endOfTime), c.Execution)
 		if isDead && (len(m.DeadLetters) != 1 || !m.DeadLetters[0].Skipped) {
 			c.reportf(WrongDeadLetter, "got %+v, want a skipped one for %v", m.DeadLetters, m)
 		}

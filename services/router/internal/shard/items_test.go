@@ -63,7 +63,7 @@ func TestFailedExecution_IsSummarizedAfterRetention(t *testing.T) {
 	f.wantCode(wire.ExecutionRequest{Execution: runID, SkipAll: true}, protocol.CodeConflict)
 }
 
-func TestVanishedMessage_FailsExecution(t *testing.T) {
+func TestLostMessage_FailsExecution(t *testing.T) {
 	t.Parallel()
 	f := newFinalizedFixture(t)
 	f.publish(orders, "order")
