@@ -20,6 +20,7 @@ var optionFeatures = []optionFeature{
 	{format.Results, func(o *protocol.QueueOptions) bool { return o.ResultTTLMs+o.ResultMaxBytes != 0 }},
 	{format.Applications, func(o *protocol.QueueOptions) bool { return o.IncompatibleGraceMs != 0 }},
 	{format.Joins, func(o *protocol.QueueOptions) bool { return o.OnceField != "" }},
+	{format.FlowControl, func(o *protocol.QueueOptions) bool { return o.RouteRateLimit != "" || o.Backpressure.IsSet }},
 }
 
 // RequireOptions returns UNSUPPORTED if o needs a higher format level than the mesh has. Every request that stores

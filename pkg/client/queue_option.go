@@ -142,6 +142,11 @@ func PriorityField(name string) QueueOption { return option("priority_field", na
 // queues, observers and remote brokers refuse the option.
 func OnceField(name string) QueueOption { return option("once_field", name) }
 
+// Backpressure sets whether a route's deliveries pause while a route that it feeds has a large backlog in the same
+// execution. The default is true for the stage of an application, and otherwise false. Named queues and observers
+// refuse the option.
+func Backpressure(enabled bool) QueueOption { return option("backpressure", enabled) }
+
 // QueueConcurrency limits the queue's deliveries in flight across all workers, whereas Concurrency limits one worker.
 // A worker logs a warning if n is below its own limit. The default is 10 for a named queue, and otherwise no limit.
 func QueueConcurrency(n int) QueueOption { return option("queue_concurrency", n) }

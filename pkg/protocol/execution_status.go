@@ -110,6 +110,8 @@ type RouteStatus struct {
 	ExecutionCounts
 	// Next lists the routes to which this route's handlers have emitted or published messages.
 	Next []string `json:"next,omitempty"`
+	// WaitsFor lists the routes whose backlog pauses this route's deliveries; see QueueOptions.Backpressure.
+	WaitsFor []string `json:"waits_for,omitempty"`
 	// FirstStartedAt and LastFinishedAt enclose the route's acknowledged attempts, and HandlerMs is the sum of their
 	// durations in milliseconds. They can omit the attempts of the last seconds before a failover.
 	FirstStartedAt time.Time `json:"first_started_at,omitzero"`

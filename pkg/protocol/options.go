@@ -46,6 +46,12 @@ type QueueOptions struct { //nolint:recvcheck // a value type, of which only Set
 	// RateLimit limits the deliveries that start across all workers, and GroupRateLimit those of each message group.
 	RateLimit      RateLimit `json:"rate_limit,omitempty"`
 	GroupRateLimit RateLimit `json:"group_rate_limit,omitempty"`
+	// RouteRateLimit limits the deliveries of a route that start in all executions together, whereas RateLimit applies
+	// to each execution. The executions take turns. Only routes can have the option.
+	RouteRateLimit RateLimit `json:"route_rate_limit,omitempty"`
+	// Backpressure pauses a route's deliveries while a route that it feeds has a large backlog in the same execution.
+	// The default is true for the stage of an application, and otherwise false. Only routes can have the option.
+	Backpressure Optional[bool] `json:"backpressure,omitzero"`
 	// DelayMs is the minimum time between a publish and its first delivery.
 	DelayMs Optional[int64] `json:"delay_ms,omitzero"`
 	// TimeoutMs limits one attempt. The default is the mesh's activation_timeout_ms for an observer, and otherwise
@@ -91,6 +97,8 @@ func (o *QueueOptions) fields() []optionField {
 		numberField("group_concurrency", &o.GroupConcurrency, 1, MaxConcurrency),
 		rateField("rate_limit", &o.RateLimit),
 		rateField("group_rate_limit", &o.GroupRateLimit),
+		rateField("route_rate_limit", &o.RouteRateLimit),
+		{"backpressure", &o.Backpressure, "true or false", func() bool { return true }},
 		numberField("delay_ms", &o.DelayMs.Value, 0, MaxDurationMs).storedIn(&o.DelayMs),
 		numberField("timeout_ms", &o.TimeoutMs, 1, MaxDurationMs),
 		numberField("max_retries", &o.MaxRetries, 1, MaxMaxRetries),
@@ -118,6 +126,8 @@ func (o QueueOptions) Merge(other QueueOptions) QueueOptions {
 	o.GroupConcurrency = cmp.Or(other.GroupConcurrency, o.GroupConcurrency)
 	o.RateLimit = cmp.Or(other.RateLimit, o.RateLimit)
 	o.GroupRateLimit = cmp.Or(other.GroupRateLimit, o.GroupRateLimit)
+	o.RouteRateLimit = cmp.Or(other.RouteRateLimit, o.RouteRateLimit)
+	o.Backpressure = cmp.Or(other.Backpressure, o.Backpressure)
 	o.DelayMs = cmp.Or(other.DelayMs, o.DelayMs)
 	o.TimeoutMs = cmp.Or(other.TimeoutMs, o.TimeoutMs)
 	o.MaxRetries = cmp.Or(other.MaxRetries, o.MaxRetries)
@@ -163,6 +173,10 @@ func (o QueueOptions) Validate(kind Kind) error {
 		return Errorf(CodeInvalidArgs, "priority_field does not apply to an observer, because all subscribers of a topic share a message's priority: set the priority when publishing")
 	case kind == KindObserve && o.OnceField != "":
 		return Errorf(CodeInvalidArgs, "once_field does not apply to an observer, because a topic belongs to no execution: publish with a deduplication id instead")
+	case kind == KindObserve && o.RouteRateLimit != "":
+		return Errorf(CodeInvalidArgs, "route_rate_limit does not apply to an observer, because a topic belongs to no execution: use rate_limit")
+	case kind == KindObserve && o.Backpressure.IsSet:
+		return Errorf(CodeInvalidArgs, "backpressure does not apply to an observer, because a topic belongs to no execution: omit it")
 	case kind == KindObserve && o.ResultTTLMs != 0:
 		return Errorf(CodeInvalidArgs, "result_ttl_ms does not apply to an observer, because a topic message has no single result: omit it")
 	case o.ResultMaxBytes != 0 && o.ResultTTLMs == 0:

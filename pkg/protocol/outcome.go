@@ -21,6 +21,7 @@ const (
 	SignalHold    Outcome = "hold"    // keep the delivery's concurrency slot occupied after its outcome
 	SignalReady   Outcome = "ready"   // free the slot that SignalHold has kept
 	SignalOverdue Outcome = "overdue" // the handler has exceeded its timeout and may still be running
+	SignalStarted Outcome = "started" // the handler starts now; sent only if the delivery requests it
 )
 
 // Requeues reports whether o returns the message to its queue immediately, without consuming an attempt.

@@ -26,6 +26,7 @@ const (
 	Diversions     Feature = "diversions"
 	Applications   Feature = "applications"
 	Joins          Feature = "joins"
+	FlowControl    Feature = "flow-control"
 )
 
 // features lists every feature that needs a level above Oldest. Declare a Feature constant for each row.
@@ -41,4 +42,5 @@ var features = []Requirement{
 	{Diversions, 5, "on_dead_letter: divert continues after a failover on remote brokers"},
 	{Applications, 5, "Applications declare their queues, and hand back the messages of other versions"},
 	{Joins, 5, "Start requests, joins, failure budgets, skips and once keys"},
+	{FlowControl, 5, "Backpressure, and rate limits across executions"},
 }

@@ -29,6 +29,11 @@ type Delivery struct {
 	Execution string
 	// PayloadLimit is the maximum payload size of a follow-up in bytes. Zero means protocol.DefaultMaxPayload.
 	PayloadLimit uint32
+	// Concurrency, unless it is zero, is the mesh's default for a subscription that has no concurrency of its own. The
+	// worker must enforce it, because prefetched deliveries exceed it.
+	Concurrency uint32
+	// ReportStart requests protocol.SignalStarted, because a worker was lost while it held the message.
+	ReportStart bool
 }
 
 // Bits of the optional flags that follow the body.
@@ -37,16 +42,12 @@ const (
 	flagFIFO
 	flagTraced
 	flagExecution // the execution follows the flags
+	flagKeepsResult
+	flagPayloadLimit // the payload limit follows the fields of the lower flags
+	flagCanSnooze
+	flagConcurrency // the concurrency follows the fields of the lower flags
+	flagReportStart
 )
-
-// flagPayloadLimit means that the payload limit follows the fields of the lower flags.
-const flagPayloadLimit = 32
-
-// flagKeepsResult is the bit of Delivery.KeepsResult.
-const flagKeepsResult = 16
-
-// flagCanSnooze is the bit of Delivery.CanSnooze.
-const flagCanSnooze = 64
 
 // BeginDeliveries appends the header of a delivery frame to b. All deliveries in the frame belong
 // to one shard, which the frame's reply subject names. The epoch is that of the shard's owner.
@@ -78,6 +79,24 @@ func AppendDelivery(b []byte, d *Delivery) []byte {
 		}
 	}
 	w.bytes(d.Body)
+	flags := d.flags()
+	if flags != 0 {
+		w.number(flags)
+	}
+	if d.Execution != "" {
+		w.text(d.Execution)
+	}
+	if flags&flagPayloadLimit != 0 {
+		w.number(uint64(d.PayloadLimit))
+	}
+	if d.Concurrency != 0 {
+		w.number(uint64(d.Concurrency))
+	}
+	w.endItem(start)
+	return w
+}
+
+func (d *Delivery) flags() uint64 {
 	var flags uint64
 	if d.Unsampled {
 		flags |= flagUnsampled
@@ -100,22 +119,18 @@ func AppendDelivery(b []byte, d *Delivery) []byte {
 	if d.CanSnooze {
 		flags |= flagCanSnooze
 	}
-	if flags != 0 {
-		w.number(flags)
+	if d.Concurrency != 0 {
+		flags |= flagConcurrency
 	}
-	if d.Execution != "" {
-		w.text(d.Execution)
+	if d.ReportStart {
+		flags |= flagReportStart
 	}
-	if flags&flagPayloadLimit != 0 {
-		w.number(uint64(d.PayloadLimit))
-	}
-	w.endItem(start)
-	return w
+	return flags
 }
 
 // Size returns an upper bound on the encoded size of d, in bytes.
 func (d *Delivery) Size() int {
-	const fixed = 64 // upper bound for the numeric fields and length prefixes
+	const fixed = 72 // upper bound for the numeric fields and length prefixes
 	n := fixed + len(d.Subscription) + len(d.Token) + len(d.ID) + len(d.Group) + len(d.Body) + len(d.Execution)
 	for name, values := range d.Headers {
 		n += len(name) + 10
@@ -183,11 +198,15 @@ func (d *Delivery) read(r *reader) error {
 		d.Unsampled, d.FIFO, d.Traced = flags&flagUnsampled != 0, flags&flagFIFO != 0, flags&flagTraced != 0
 		d.KeepsResult = flags&flagKeepsResult != 0
 		d.CanSnooze = flags&flagCanSnooze != 0
+		d.ReportStart = flags&flagReportStart != 0
 		if flags&flagExecution != 0 {
 			d.Execution = string(r.bytes())
 		}
 		if flags&flagPayloadLimit != 0 {
 			d.PayloadLimit = r.uint32()
+		}
+		if flags&flagConcurrency != 0 {
+			d.Concurrency = r.uint32()
 		}
 	}
 	if r.malformed {

@@ -14,6 +14,7 @@ import (
 	"iter"
 	"math"
 	"strings"
+	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -97,6 +98,11 @@ func (r *reader) take(n uint64) []byte {
 
 func (r *reader) bytes() []byte { return r.take(r.number()) }
 
+// microseconds reads a duration, and limits it to one year.
+func (r *reader) microseconds() time.Duration {
+	return time.Duration(min(r.number(), uint64(protocol.MaxDurationMs)*1000)) * time.Microsecond
+}
+
 // items yields a reader for each remaining item. It ends with ErrMalformed if an item is truncated.
 func (r *reader) items() iter.Seq2[*reader, error] {
 	return func(yield func(*reader, error) bool) {
@@ -137,6 +143,10 @@ type Outcome struct {
 	// Only an acknowledgment has them, in the place of Text and RetryAfterMs. Result aliases the frame.
 	Result     []byte
 	ResultSize int
+	// Waited is the time from the delivery's arrival at the worker to the start of its handler, and Ran the time for
+	// which it then occupied a concurrency slot. They are encoded in microseconds, and only if Ran is positive. A worker
+	// that reports them accepts prefetched deliveries, and obeys Delivery.Concurrency and Delivery.ReportStart.
+	Waited, Ran time.Duration
 }
 
 // AppendOutcome appends an outcome to the frame b. It starts a new frame if b is empty.
@@ -145,19 +155,30 @@ func AppendOutcome(b []byte, o *Outcome) []byte {
 	start := w.beginItem()
 	text, stack, _ := strings.Cut(o.Text, clientwire.StackSeparator)
 	w.text(o.Token)
-	if o.Outcome != protocol.Acknowledged {
+	isTimed := o.Ran > 0
+	switch {
+	case o.Outcome != protocol.Acknowledged:
 		w.text(string(o.Outcome))
 		w.text(text)
 		w.number(uint64(max(o.RetryAfterMs, 0)))
-	} else if len(o.FollowUps)+o.ResultSize > 0 {
+	case len(o.FollowUps)+o.ResultSize > 0:
 		w.text(string(o.Outcome))
 		w.bytes(o.Result)
 		w.number(uint64(o.ResultSize))
+	case isTimed:
+		w = append(w, 0, 0, 0) // an empty outcome is an acknowledgment
 	}
-	if len(o.FollowUps) > 0 {
+	switch {
+	case len(o.FollowUps) > 0:
 		w.bytes(o.FollowUps)
-	} else if stack != "" && o.Outcome != protocol.Acknowledged {
+	case stack != "" && o.Outcome != protocol.Acknowledged:
 		w.text(stack)
+	case isTimed:
+		w.bytes(nil)
+	}
+	if isTimed {
+		w.number(uint64(max(o.Waited.Microseconds(), 0)))
+		w.number(uint64(max(o.Ran.Microseconds(), 1)))
 	}
 	w.endItem(start)
 	return w
@@ -179,7 +200,12 @@ func (r *reader) outcome() Outcome {
 		}
 	}
 	if len(r.rest) > 0 {
-		o.FollowUps = r.bytes()
+		if followUps := r.bytes(); len(followUps) > 0 {
+			o.FollowUps = followUps
+		}
+	}
+	if len(r.rest) > 0 {
+		o.Waited, o.Ran = r.microseconds(), r.microseconds()
 	}
 	if o.Outcome != protocol.Acknowledged && len(o.FollowUps) > 0 {
 		o.Text, o.FollowUps = o.Text+clientwire.StackSeparator+string(o.FollowUps), nil
