@@ -2,8 +2,11 @@ package main
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/waybill-mq/waybill/pkg/client"
 )
@@ -16,6 +19,8 @@ const (
 	busyPeriodFactor = 4
 	// jobLengths is the number of different job durations. They are the multiples of settings.ShortestJob.
 	jobLengths = 20
+	// handlerTime is the duration of a handler in the scenarios pipeline-busy and large-run.
+	handlerTime = 10 * time.Millisecond
 )
 
 // busy measures the percentage of the time that workers spend in their handlers while jobs are queued.
@@ -45,14 +50,9 @@ func busy(ctx context.Context, m *measurement, mesh *meshBroker) ([]float64, err
 	var share float64
 	_, err = m.timed(ctx, func() (int, error) {
 		close(filled)
-		if err := sleep(ctx, m.settings.Warmup); err != nil {
+		if share, err = clock.share(ctx, busyWorkers, m.settings.Warmup, period); err != nil {
 			return 0, err
 		}
-		began, before := time.Now(), clock.add(0)
-		if err := sleep(ctx, period); err != nil {
-			return 0, err
-		}
-		share = 100 * (clock.add(0) - before).Seconds() / time.Since(began).Seconds() / busyWorkers
 		return int(f.handled.Load()), mesh.checkRouterLoad(ctx)
 	})
 	if err != nil {
@@ -60,6 +60,38 @@ func busy(ctx context.Context, m *measurement, mesh *meshBroker) ([]float64, err
 	}
 	stop()
 	return []float64{share}, f.finish(ctx, 1)
+}
+
+// busyPipeline measures the percentage of the time that the handlers of all stages of a pipeline are running.
+func busyPipeline(ctx context.Context, m *measurement, mesh *meshBroker) ([]float64, error) {
+	measuring, stop := context.WithCancel(ctx)
+	defer stop()
+	p := &pipelineBroker{broker: mesh, client: meshPipeline{mesh}, executions: 100, unfinished: make(chan struct{}, pipelineItems)}
+	f := newFlow(p, 1, pipelinePayload)
+	f.publishBlocking = p.publishBlocking
+	var clock busyClock
+	err := f.work(ctx, nil, func(call) outcome {
+		clock.add(1)
+		defer clock.add(-1)
+		_ = sleep(measuring, handlerTime) // the rest of the backlog is only verified
+		return done
+	})
+	if err != nil {
+		return nil, err
+	}
+	var share float64
+	_, err = m.timed(ctx, func() (int, error) {
+		period := busyPeriodFactor * m.settings.Publish
+		var producer errgroup.Group
+		producer.Go(func() error { return f.publishFor(ctx, m.settings.Warmup+period) })
+		share, err = clock.share(ctx, pipelineStages*pipelineHandlers, m.settings.Warmup, period)
+		stop()
+		if err := errors.Join(err, producer.Wait()); err != nil {
+			return 0, err
+		}
+		return f.sent, f.finish(ctx, pipelineStages)
+	})
+	return []float64{share}, err
 }
 
 // jobLength returns the duration of a job. Every execution gets all lengths, in the same mixed order in every run.
@@ -99,4 +131,14 @@ func (c *busyClock) add(handlers int) time.Duration {
 	c.total += now.Sub(c.updated) * time.Duration(c.running)
 	c.running, c.updated = c.running+handlers, now
 	return c.total
+}
+
+// share waits for warmup, and returns the percentage of the following period in which the handlers are running.
+func (c *busyClock) share(ctx context.Context, handlers int, warmup, period time.Duration) (float64, error) {
+	if err := sleep(ctx, warmup); err != nil {
+		return 0, err
+	}
+	began, before := time.Now(), c.add(0)
+	err := sleep(ctx, period)
+	return 100 * (c.add(0) - before).Seconds() / time.Since(began).Seconds() / float64(handlers), err
 }

@@ -27,7 +27,7 @@ var smokeSettings = settings{
 	Queues: 20, ManyQueues: 50, Redriven: 200, Waiting: 200, Due: 300 * time.Millisecond, Timeout: time.Minute,
 	FloodWindow: 2, Backlog: 200, RestartMiB: 1, Idle: 20 * time.Millisecond, Executions: 50,
 	Burst: 50, Period: 10 * time.Millisecond, StopBacklog: 200, ShortestJob: 10 * time.Millisecond, TenantBacklog: 400,
-	JoinMembers: 1000, FanOutItems: 1000,
+	JoinMembers: 1000, FanOutItems: 1000, LargeRunItems: 10_000,
 }
 
 // variants lists scenarios that run the same code as another one with different sizes.
@@ -98,12 +98,12 @@ func TestReport_RendersResultsAndCosts(t *testing.T) {
 	add("jobs", 3, 100_000, 110_000, 90_000) // ratios 2, 1.1, 2.25
 	add("jobs-1k", 3, 0.5)
 	add(pipelineScenario, 0, 10)
-	add(pipelineScenario, 3, 8)
+	add(pipelineScenario, 3, 12)
 	out := r.String()
 	for _, want := range []string{
 		"50,000 (40,000–100,000)", "100,000 (90,000–110,000)", "2.00 of raw", "0.50",
 		"4,096 in flight: ratio to raw", "2.00 (1.10–2.25) | missed", "fsynced within 2 minutes", "1.00", "3.00", "4.00",
-		"at least 0.70", "reached | at least 1.50 | missed",
+		"at least 0.95", "reached | at least 1.50 | missed",
 	} {
 		if !strings.Contains(out, want) {
 			t.Errorf("report does not contain %q:\n%s", want, out)

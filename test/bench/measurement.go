@@ -36,9 +36,7 @@ type cost struct {
 
 // measure starts the system's server and runs one scenario against it.
 func measure(ctx context.Context, sc *scenario, sys system, o settings, data, profiles string) (values []float64, costs cost, err error) {
-	if sc.name == sustainedScenario {
-		o.Timeout += sustainedPeriods * o.Period
-	}
+	o.Timeout += sc.extraTime
 	ctx, cancel := context.WithTimeoutCause(ctx, o.Timeout, fmt.Errorf("timed out after %v", o.Timeout))
 	defer cancel()
 	if sys.peerProgram != "" {
@@ -53,6 +51,9 @@ func measure(ctx context.Context, sc *scenario, sys system, o settings, data, pr
 	if sc.shards > 0 {
 		sys.serve = append(slices.Clone(sys.serve), fmt.Sprint("--shards=", sc.shards))
 	}
+	if sc.memoryMiB > 0 {
+		sys.env = []string{fmt.Sprintf("GOMEMLIMIT=%dMiB", sc.memoryMiB*7/10)} // the limit that a node derives from its cgroup
+	}
 	m := &measurement{settings: o, system: sys, baseline: sys.baseline}
 	url := cmp.Or(sys.at, data)
 	if sys.serve != nil {
@@ -61,6 +62,14 @@ func measure(ctx context.Context, sc *scenario, sys system, o settings, data, pr
 		}
 		defer m.server.stop()
 		url = m.server.url
+	}
+	if sc.roundTrip > 0 {
+		proxy, err := startDelayProxy(ctx, url, sc.roundTrip)
+		if err != nil {
+			return nil, costs, err
+		}
+		defer proxy.stop()
+		url = proxy.url()
 	}
 	if sys.secured {
 		m.broker, err = connectMeshAs(ctx, url, loginsIn(m.server.dir))

@@ -121,13 +121,13 @@ func (b *meshBroker) work(ctx context.Context, w work) error {
 }
 
 // workAll starts a worker for a route of all executions, on a client of its own.
-func (b *meshBroker) workAll(ctx context.Context, route string, concurrency int, handle client.Handler) error {
+func (b *meshBroker) workAll(ctx context.Context, route string, concurrency int, handle client.Handler, opts ...client.WorkOption) error {
 	c, err := client.Connect(ctx, b.url, client.Name("bench/worker"), client.Auth(b.logins.worker))
 	if err != nil {
 		return err
 	}
 	b.workers = append(b.workers, c)
-	_, err = c.WorkAll(ctx, route, handle, client.Concurrency(concurrency))
+	_, err = c.WorkAll(ctx, route, handle, append(opts, client.Concurrency(concurrency))...)
 	return err
 }
 

@@ -22,6 +22,10 @@ type scenario struct {
 	shards  int      // router shards; 0 selects the default of waybill up
 	traced  string   // trace sampling ratio; empty disables tracing
 	run     func(ctx context.Context, m *measurement) ([]float64, error)
+
+	roundTrip time.Duration // added between the clients and a single server
+	memoryMiB int           // the server's memory; 0 means that of the machine
+	extraTime time.Duration // added to settings.Timeout
 }
 
 // row is one value that a scenario reports.
@@ -62,9 +66,10 @@ type settings struct {
 	ShortestJob time.Duration `json:"shortest_job_ns"` // in the busy and fairness scenarios
 	Timeout     time.Duration `json:"timeout_ns"`      // timeout of one measurement
 
-	TenantBacklog int `json:"tenant_backlog"` // jobs of the busy tenant in the fairness scenario
-	JoinMembers   int `json:"join_members"`   // results in the join scenario; a multiple of 1,000
-	FanOutItems   int `json:"fan_out_items"`  // items in the fan-out scenarios; a multiple of 1,000
+	TenantBacklog int `json:"tenant_backlog"`  // jobs of the busy tenant in the fairness scenario
+	JoinMembers   int `json:"join_members"`    // results in the join scenario; a multiple of 1,000
+	FanOutItems   int `json:"fan_out_items"`   // items in the fan-out scenarios; a multiple of 1,000
+	LargeRunItems int `json:"large_run_items"` // a multiple of 10,000
 
 	RepeatSustained bool `json:"repeat_sustained"` // run the sustained scenario in every round
 }
@@ -76,7 +81,7 @@ var (
 		FloodWindow: floodWindow, Backlog: 2_000_000, RestartMiB: 2048, Idle: 8 * time.Second,
 		Executions: 100_000, Settle: protocol.DedupWindow + 15*time.Second,
 		Burst: 100_000, Period: time.Minute, StopBacklog: 1_000_000, ShortestJob: 100 * time.Millisecond, TenantBacklog: 100_000,
-		JoinMembers: 1_000_000, FanOutItems: 20_000,
+		JoinMembers: 1_000_000, FanOutItems: 20_000, LargeRunItems: 5_000_000,
 	}
 	quick = settings{
 		Rounds: 1, Warmup: 200 * time.Millisecond, Compile: 2 * time.Second, Publish: 500 * time.Millisecond, Pace: time.Second,
@@ -84,7 +89,7 @@ var (
 		FloodWindow: floodWindow, Backlog: 100_000, RestartMiB: 128, Idle: 2 * time.Second,
 		Executions: 10_000,
 		Burst:      5_000, Period: 500 * time.Millisecond, StopBacklog: 20_000, ShortestJob: 10 * time.Millisecond, TenantBacklog: 10_000,
-		JoinMembers: 50_000, FanOutItems: 3_000,
+		JoinMembers: 50_000, FanOutItems: 3_000, LargeRunItems: 200_000,
 	}
 )
 
@@ -107,6 +112,18 @@ func scenarios(s settings) []scenario {
 	many := fmt.Sprintf("jobs of 128 B, %s queues", thousands(s.ManyQueues))
 	return []scenario{
 		{name: pipelineScenario, title: "three-stage pipeline, 100 executions", rows: perSecond, systems: []string{raw, rawAsync, meshAlways, asynqAlways}, run: pipeline(100)},
+		{
+			name: "pipeline-delay", title: "three-stage pipeline, 2 ms round trip", rows: perSecond,
+			systems: []string{raw, rawAsync, meshAlways}, roundTrip: 2 * time.Millisecond, run: pipeline(100),
+		},
+		{
+			name: "pipeline-busy", title: "busy share of 10 ms handlers, 20 ms round trip", rows: []row{{"", "%"}},
+			systems: meshOnly, roundTrip: 20 * time.Millisecond, run: onMesh(busyPipeline),
+		},
+		{
+			name: largeRunScenario, title: fmt.Sprintf("run of %s items in %d MiB:", thousands(s.LargeRunItems), largeRunMemory), rows: largeRunRows,
+			systems: meshOnly, once: true, memoryMiB: largeRunMemory, extraTime: 3 * s.Timeout, run: onMesh(largeRun),
+		},
 		{name: "pipeline-1", title: "three-stage pipeline, one execution", rows: perSecond, systems: meshOnly, run: pipeline(1)},
 		{name: "pipeline-1k", title: "three-stage pipeline, 1,000 executions", rows: perSecond, systems: meshOnly, run: pipeline(1000)},
 		{name: "pipeline-cluster", title: "three-stage pipeline, 100 executions, three nodes", rows: perSecond, systems: clusterSystems, run: pipeline(100)},
@@ -116,7 +133,7 @@ func scenarios(s settings) []scenario {
 		{name: "bursts", title: "200/s between bursts:", rows: burstRows, systems: meshOnly, run: bursts},
 		{
 			name: sustainedScenario, title: fmt.Sprintf("64 blocking publishes for %v:", sustainedPeriods*s.Period), rows: sustainedRows,
-			systems: meshOnly, once: !s.RepeatSustained, run: onMesh(sustained),
+			systems: meshOnly, once: !s.RepeatSustained, extraTime: sustainedPeriods * s.Period, run: onMesh(sustained),
 		},
 		{name: "node-stop", title: fmt.Sprintf("node stop, backlog of %s:", thousands(s.StopBacklog)), rows: nodeStopRows, systems: []string{meshCluster}, run: nodeStop},
 		{name: "busy", title: "busy share of 12 workers", rows: []row{{"", "%"}}, systems: []string{meshCluster}, run: onMesh(busy)},

@@ -64,7 +64,7 @@ func (s *server) start(ctx context.Context, sys system) error {
 		return err
 	}
 	for _, args := range arguments {
-		p, err := startProcess(ctx, slices.Concat(sys.serve, args))
+		p, err := startProcess(ctx, slices.Concat(sys.serve, args), sys.env)
 		if err != nil {
 			return err
 		}
@@ -104,13 +104,13 @@ func (s *server) arguments(ctx context.Context, sys system) ([][]string, error) 
 	return all, nil
 }
 
-func startProcess(ctx context.Context, args []string) (*process, error) {
+func startProcess(ctx context.Context, args, env []string) (*process, error) {
 	program, err := os.Executable()
 	if err != nil {
 		return nil, err
 	}
 	p := &process{cmd: exec.CommandContext(ctx, program, args...)}
-	p.cmd.Stderr = os.Stderr
+	p.cmd.Stderr, p.cmd.Env = os.Stderr, append(os.Environ(), env...)
 	if p.stdin, err = p.cmd.StdinPipe(); err != nil {
 		return nil, err
 	}

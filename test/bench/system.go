@@ -13,6 +13,7 @@ type system struct {
 	// durability describes the state of a message when its publish is confirmed.
 	durability string
 	serve      []string // arguments that start its server; nil if it needs none
+	env        []string // additional environment variables of its server
 	// connect receives the server's address, or the data directory if the system has no server.
 	connect func(ctx context.Context, url string) (broker, error)
 	// secured replaces connect: the clients log in to a mesh with the files in its data directory.

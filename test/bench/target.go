@@ -39,8 +39,14 @@ const withoutFsync = "bound: the same without fsync"
 // The tracing targets fsync only every two minutes, so that disk waits do not hide the CPU cost of
 // tracing. The other targets apply to a mesh that fsyncs every publish before confirming it.
 var targets = []target{
-	{workload: pipelineScenario, title: "pipeline: ratio to raw JetStream", of: on(pipelineScenario, meshAlways), per: on(pipelineScenario, raw), atLeast: 0.7, goal: goal{atLeast: 1.5}},
+	{workload: pipelineScenario, title: "pipeline: ratio to raw JetStream", of: on(pipelineScenario, meshAlways), per: on(pipelineScenario, raw), atLeast: 0.95, goal: goal{atLeast: 1.5}},
 	{workload: pipelineScenario, title: "pipeline: ratio to raw JetStream with asynchronous publishes", of: on(pipelineScenario, meshAlways), per: on(pipelineScenario, rawAsync)},
+	{workload: "pipeline-delay", title: "pipeline, 2 ms round trip: ratio to raw JetStream", of: on("pipeline-delay", meshAlways), per: on("pipeline-delay", raw), atLeast: 1.6, goal: goal{atLeast: 3}},
+	{workload: "pipeline-delay", title: "pipeline, 2 ms round trip: ratio to raw JetStream with asynchronous publishes", of: on("pipeline-delay", meshAlways), per: on("pipeline-delay", rawAsync)},
+	{workload: "pipeline-busy", title: "busy share of 10 ms handlers, 20 ms round trip", of: on("pipeline-busy", meshAlways), atLeast: 80, unit: "%", goal: goal{atLeast: 95}},
+	{workload: largeRunScenario, title: "one large run: busy share of its last stage", of: cell{largeRunScenario, meshAlways, lastStageRow}, atLeast: 90, unit: "%"},
+	{workload: largeRunScenario, title: "one large run: longest small run meanwhile", of: cell{largeRunScenario, meshAlways, smallRunRow}, below: 2, unit: " s"},
+	{workload: largeRunScenario, title: "one large run: peak RSS", of: cell{largeRunScenario, meshAlways, peakRow}, below: largeRunMemory, unit: " MiB"},
 	{workload: "pipeline-asynq", title: "pipeline: ratio to Asynq with fsync", of: on(pipelineScenario, meshAlways), per: on(pipelineScenario, asynqAlways), atLeast: 4, goal: goal{atLeast: 10}},
 	{workload: "pipeline-cluster", title: "pipeline, 3 replicas: ratio to raw JetStream", of: on("pipeline-cluster", meshCluster), per: on("pipeline-cluster", rawCluster), goal: goal{atLeast: 1}},
 	{workload: "pipeline-1k", title: "pipeline, 1,000 executions: ratio to one", of: on("pipeline-1k", meshAlways), per: on("pipeline-1", meshAlways), atLeast: 0.7, goal: goal{atLeast: 0.9}},
