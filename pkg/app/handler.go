@@ -14,15 +14,16 @@ type handler struct {
 	// call decodes the arguments and runs the middleware and the function. encodeResult is nil if there is no result.
 	call         func(ctx context.Context, at *attempt, payload []byte) (encodeResult func() ([]byte, error), err error)
 	readsResults bool
-	concurrency  int
+	concurrency  int                            // 0 for the default
 	setups       []*func(context.Context) error // pointers identify the hooks that handlers share
 }
 
 // WorkOption configures the handler of a job or stage.
 type WorkOption func(*handler) error
 
-// Concurrency limits how many runs of the handler one worker has at once, from 1 to 65,536. The default is 10. A job
-// queue also limits all workers together to its client.QueueConcurrency, by default 10.
+// Concurrency limits how many runs of the handler one worker has at once, from 1 to 65,536. The default is the
+// worker's [Capacity], or else 10. A job queue also limits all workers together to its client.QueueConcurrency,
+// by default 10.
 func Concurrency(n int) WorkOption {
 	return func(h *handler) error {
 		if n < 1 || n > protocol.MaxConcurrency {
@@ -88,7 +89,7 @@ func setHandler[A, R any](t *target, f attemptFunc[A, R], opts []WorkOption) {
 	if f == nil {
 		catalog.report(t.String(), invalidf("the handler is nil"))
 	}
-	h := &handler{concurrency: protocol.DefaultConcurrency}
+	h := &handler{}
 	for _, opt := range opts {
 		catalog.report(t.String(), opt(h))
 	}

@@ -1,6 +1,7 @@
 package app
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/logthrottle"
 )
 
@@ -38,6 +40,15 @@ func DrainTimeout(d time.Duration) RunOption {
 	return func(w *worker) { w.options = append(w.options, client.DrainTimeout(d)) }
 }
 
+// Capacity limits the handlers that the worker runs at once, for all jobs and stages together, from 1 to 65,536. A
+// handler without a [Concurrency] can use all of it. By default, there is no common limit.
+func Capacity(n int) RunOption {
+	return func(w *worker) {
+		w.capacity = n
+		w.options = append(w.options, client.Capacity(n))
+	}
+}
+
 // OnReady makes Run call f once all handlers are set up and registered. f must not block.
 func OnReady(f func()) RunOption {
 	return func(w *worker) { w.onReady = append(w.onReady, f) }
@@ -52,6 +63,7 @@ func WithoutSignals() RunOption {
 type worker struct {
 	app            *App
 	only           []string
+	capacity       int // 0 if there is none
 	healthAddress  string
 	options        []client.Option
 	onReady        []func()
@@ -142,7 +154,8 @@ func (w *worker) setUp(ctx context.Context) error {
 // serve subscribes the handlers, and returns when the worker must stop.
 func (w *worker) serve(ctx context.Context, c *client.Client) (err error) {
 	for _, t := range w.plan.targets {
-		if limit := client.Concurrency(t.handler.concurrency); t.kind == kindJob {
+		limit := client.Concurrency(cmp.Or(t.handler.concurrency, w.capacity, protocol.DefaultConcurrency))
+		if t.kind == kindJob {
 			_, err = c.Handle(ctx, c.Namespace(), t.name, t.serveFunction, limit)
 		} else {
 			_, err = c.WorkAll(ctx, t.name, t.serveDelivery, limit)

@@ -31,6 +31,19 @@ func Application(name string, queues map[string]protocol.QueueOptions, functions
 	})
 }
 
+// Capacity limits the handlers that an application's worker runs at once, for all of its subscriptions and jobs
+// together, from 1 to 65,536. Deliveries start in order of arrival. By default, only the Concurrency of each handler
+// applies. Connect returns INVALID_ARGS if n is out of range or the option Application is missing.
+func Capacity(n int) Option {
+	return connectFunc(func(o *options) error {
+		if n < 1 || n > protocol.MaxConcurrency {
+			return protocol.Errorf(protocol.CodeInvalidArgs, "invalid capacity %d: must be 1 to %d", n, protocol.MaxConcurrency)
+		}
+		o.capacity = n
+		return nil
+	})
+}
+
 // ResolveOptions returns the values that opts set on a route or named queue. It is the inverse of Options, and returns
 // INVALID_ARGS if an option is invalid.
 func ResolveOptions(opts ...QueueOption) (protocol.QueueOptions, error) {
@@ -58,11 +71,11 @@ type application struct {
 }
 
 // declaration returns the application's entry in a registration request.
-func (a *application) declaration() *clientwire.Application {
+func (a *application) declaration(capacity int) *clientwire.Application {
 	if a == nil {
 		return nil
 	}
-	return &clientwire.Application{Name: a.name, UptimeMs: time.Since(a.startedAt).Milliseconds(), Queues: a.queues}
+	return &clientwire.Application{Name: a.name, UptimeMs: time.Since(a.startedAt).Milliseconds(), Concurrency: capacity, Queues: a.queues}
 }
 
 func (a *application) awaitsFunctions() bool { return a != nil && len(a.awaited) > 0 }

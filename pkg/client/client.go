@@ -59,6 +59,8 @@ type Client struct {
 	liveness         time.Duration // 0 unless LivenessTimeout is set
 	middleware       []Middleware
 	application      *application // nil unless the Application option is set
+	capacity         int          // 0 unless Capacity is set
+	sharedLine       *line        // enforces capacity; nil if each subscription has its own line
 	online           *gate        // open while connected
 	session          *session
 	shards           *shardCache
@@ -91,6 +93,9 @@ func Connect(ctx context.Context, address string, opts ...Option) (*Client, erro
 			return nil, err
 		}
 	}
+	if o.capacity > 0 && o.application == nil {
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "Capacity applies only to an application's worker: add the option Application, or use Concurrency")
+	}
 	if err := o.resolveLogin(); err != nil {
 		return nil, err
 	}
@@ -101,12 +106,16 @@ func Connect(ctx context.Context, address string, opts ...Option) (*Client, erro
 		failureLog:  logthrottle.New(o.logger),
 		middleware:  o.middleware,
 		application: o.application,
+		capacity:    o.capacity,
 		liveness:    o.liveness,
 		online:      newGate(),
 		publishers:  make(map[*Publisher]struct{}),
 		closed:      make(chan struct{}),
 	}
 	c.session = newSession(c)
+	if c.capacity > 0 {
+		c.sharedLine = newLine(&c.pool, c.session, c.capacity)
+	}
 	c.shards = &shardCache{request: c.exchange, fetching: make(chan struct{}, 1)}
 	c.login = &loginMonitor{log: c.log, refusals: make(chan refusal, 1), check: func(ctx context.Context, cause error) error {
 		return o.auth.CheckWithdrawn(ctx, address, o.nats, cause)

@@ -59,6 +59,11 @@ type Delivery struct {
 	isReported bool       // its handler has ended, or its timeout was signaled; accessed only by the line
 	watch      watchEntry // state for enforcing the timeout; accessed only by the watchdog
 
+	lane            *lane
+	position        uint64 // in the line's order of arrival
+	meshConcurrency uint32 // see frame.Delivery.Concurrency
+	reportsStart    bool   // see frame.Delivery.ReportStart
+
 	assignment assignment
 
 	handlerCtx deliveryContext // set when the handler starts
@@ -89,6 +94,10 @@ func newDelivery(w *Worker, f *frame.Delivery, j *deliveryRecord) *Delivery {
 		limit:      time.Duration(f.TimeoutMs) * time.Millisecond,
 		emitted:    followUpBuffer{payloadLimit: f.PayloadLimit},
 		report:     handlerReport{keepsResult: f.KeepsResult},
+
+		lane:            w.lane,
+		meshConcurrency: f.Concurrency,
+		reportsStart:    f.ReportStart,
 	}
 }
 
@@ -173,8 +182,9 @@ type settlement struct {
 	after     time.Duration // minimum delay before the next attempt
 	followUps []byte        // a frame; only an acknowledgment has one
 
-	result     []byte // see frame.Outcome
-	resultSize int
+	result      []byte // see frame.Outcome
+	resultSize  int
+	waited, ran time.Duration
 }
 
 func requeued(text string) settlement { return settlement{outcome: protocol.Cancelled, text: text} }

@@ -192,7 +192,7 @@ func oneLine(s string) string {
 // client's drain timeout expires or ctx is done, and are then canceled. Later calls to Stop return
 // the same result.
 func (f *Function) Stop(ctx context.Context) error {
-	f.jobs.draining.Store(true)
+	f.jobs.stopAccepting()
 	f.c.session.removeFunction(ctx, f)
 	return f.drain(ctx)
 }

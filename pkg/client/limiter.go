@@ -103,10 +103,6 @@ func (p *limiter[J]) endIfEmpty() {
 func (p *limiter[J]) close() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.closeLocked()
-}
-
-func (p *limiter[J]) closeLocked() {
 	if p.closed {
 		return
 	}

@@ -23,21 +23,17 @@ type outcomeSender interface {
 	signalOverdue(j *deliveryRecord, text string)
 }
 
-// line enforces the concurrency of a subscription, which each router and each job queue fills separately. It
+// line enforces the concurrency of a subscription, or of all subscriptions of a client that has a Capacity. Deliveries
+// exceed it because routers prefetch, and because each router and each job queue fills it separately. The line
 // declines the deliveries that cannot start soon. Each leaves a hold, which keeps one slot occupied at its router.
 // Holds are released in order as handlers end, so the routers take turns. See docs/decisions/0047-flow-control.md.
 //
-// limiter.mu guards all fields. Signals are sent while it is locked, so that a release cannot overtake its hold.
+// slots.mu guards all fields. Signals are sent while it is locked, so that a release cannot overtake its hold.
 type line struct {
-	limiter *limiter[*Delivery]
-	out     outcomeSender
+	slots
 
-	usesMeshDefault bool // only the router knows the concurrency
-	overdue         int  // running handlers whose timeout was signaled
-
-	holds    queue[hold]
-	expected int       // released holds for which no delivery has arrived yet
-	movedAt  time.Time // when a slot was last free
+	out        outcomeSender
+	holdsAdded uint64
 
 	waitTimer, refillTimer *time.Timer // nil until first used
 	waitTimerArmed         bool
@@ -45,76 +41,108 @@ type line struct {
 
 // hold is a concurrency slot that a router keeps occupied for a delivery that has ended.
 type hold struct {
-	record *deliveryRecord
-	since  time.Time
+	record   *deliveryRecord
+	since    time.Time
+	position uint64 // among the holds of all lanes
+}
+
+func newLine(pool *workerPool, out outcomeSender, capacity int) *line {
+	return &line{slots: slots{pool: pool, capacity: capacity}, out: out}
+}
+
+// addLane adds a subscription. If concurrency is nil, the lane has the mesh's default, which deliveries carry.
+func (l *line) addLane(concurrency *int, run func(*Delivery)) *lane {
+	n := &lane{run: run, ended: make(chan struct{}), limit: protocol.MaxConcurrency, usesMeshDefault: concurrency == nil}
+	if concurrency != nil {
+		n.limit, n.isLimitKnown = *concurrency, true
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.lanes = append(l.lanes, n)
+	return n
 }
 
 // submit starts d when a slot is free, or declines it.
 func (l *line) submit(d *Delivery) {
-	now, p := time.Now(), l.limiter
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	l.expected = max(0, l.expected-1)
-	if l.freeSlots() > 0 {
-		l.movedAt = now
-	}
-	switch {
-	case p.closed:
+	now, n := time.Now(), d.lane
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if n.isClosed {
 		l.out.settle(d.record, settlement{outcome: protocol.Declined})
-	case now.Sub(l.movedAt) >= maxLineWait:
+		return
+	}
+	if n.usesMeshDefault && d.meshConcurrency > 0 {
+		n.limit, n.isLimitKnown = int(d.meshConcurrency), true
+	}
+	n.expected = max(0, n.expected-1)
+	hasSlot := l.free(n, (*lane).demand) > 0
+	if hasSlot {
+		l.movedAt, n.movedAt = now, now
+	}
+	if l.isStalled(n, now) {
 		l.decline(d, now)
-	default:
+	} else {
 		d.arrivedAt = now
-		p.queue.push(d)
-		p.wake()
+		l.push(d)
+	}
+	if !hasSlot {
 		l.armWaitTimer(now)
 	}
 	l.releaseHolds(0, now)
 }
 
-// freeSlots returns the slots that no running or waiting delivery needs. It is negative if there is a surplus.
-func (l *line) freeSlots() int { return l.limiter.limit - l.limiter.busy - l.limiter.queue.size() }
+// isStalled reports whether no slot that n can use has been free for maxLineWait.
+func (l *line) isStalled(n *lane, now time.Time) bool {
+	if n.isBelowLimit() {
+		return l.busy >= l.capacity && now.Sub(l.movedAt) >= maxLineWait
+	}
+	return now.Sub(n.movedAt) >= maxLineWait
+}
 
 // expire reports that a delivery has timed out. Its handler keeps the slot, so that hung handlers do not accumulate.
 func (l *line) expire(d *Delivery) {
-	text := d.timeoutText()
-	l.limiter.mu.Lock()
-	defer l.limiter.mu.Unlock()
+	text, n := d.timeoutText(), d.lane
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	if d.isReported {
 		return
 	}
-	l.overdue++
-	if l.overdue == 1 && l.usesMeshDefault { // the router no longer counts this handler
-		l.limiter.limit = max(protocol.DefaultConcurrency, l.limiter.busy)
+	n.overdue++
+	if n.overdue == 1 && !n.isLimitKnown { // the router no longer counts this handler
+		n.limit = max(protocol.DefaultConcurrency, n.busy)
 	}
 	d.isReported = true
 	l.out.signalOverdue(d.record, text)
 }
 
-// isHung reports whether every slot has a handler that is still running after its timeout.
-func (l *line) isHung() bool {
-	l.limiter.mu.Lock()
-	defer l.limiter.mu.Unlock()
-	return l.overdue > 0 && l.overdue >= l.limiter.limit
+// isHung reports whether every slot that n can use has a handler that is still running after its timeout.
+func (l *line) isHung(n *lane) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	overdue := 0
+	for _, other := range l.lanes {
+		overdue += other.overdue
+	}
+	return n.overdue > 0 && (n.overdue >= n.limit || overdue >= l.capacity)
 }
 
 // finish frees the slot of a delivery whose handler has returned. It must precede the outcome, which makes the router
 // send a replacement.
 func (l *line) finish(d *Delivery, now time.Time) {
-	l.limiter.mu.Lock()
-	defer l.limiter.mu.Unlock()
-	l.movedAt = now
-	l.limiter.busy--
+	n := d.lane
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.release(n, now)
 	atLeast := 0
 	switch {
 	case d.isReported:
-		l.overdue--
-		if l.overdue == 0 && l.usesMeshDefault {
-			l.limiter.limit = protocol.MaxConcurrency
+		n.overdue--
+		if n.overdue == 0 && !n.isLimitKnown {
+			n.limit = protocol.MaxConcurrency
 		}
 	case d.isOverdue(now):
 		l.out.signalOverdue(d.record, d.timeoutText())
-	case l.holds.size() == 0:
+	case n.isClosed, l.longestHeld((*lane).isBelowLimit) == nil:
 	case now.Sub(d.startedAt) >= slowHandler:
 		l.hold(d, now) // the slot passes to the router that has waited longest
 	default:
@@ -125,18 +153,19 @@ func (l *line) finish(d *Delivery, now time.Time) {
 }
 
 // skip frees the slot of a delivery whose handler was not started.
-func (l *line) skip() {
-	l.limiter.mu.Lock()
-	defer l.limiter.mu.Unlock()
-	l.limiter.busy--
-	l.movedAt = time.Now()
-	l.releaseHolds(0, l.movedAt)
+func (l *line) skip(d *Delivery) {
+	now := time.Now()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.release(d.lane, now)
+	l.releaseHolds(0, now)
 }
 
 func (l *line) hold(d *Delivery, now time.Time) {
 	l.out.signal(d.record, protocol.SignalHold)
+	l.holdsAdded++
 	// A finished record links to all later ones, which a hold must not keep in memory.
-	l.holds.push(hold{&deliveryRecord{key: d.record.key, shard: d.record.shard}, now})
+	d.lane.holds.push(hold{&deliveryRecord{key: d.record.key, shard: d.record.shard}, now, l.holdsAdded})
 }
 
 func (l *line) decline(d *Delivery, now time.Time) {
@@ -144,67 +173,128 @@ func (l *line) decline(d *Delivery, now time.Time) {
 	l.out.settle(d.record, settlement{outcome: protocol.Declined})
 }
 
+// longestHeld returns the eligible lane that has the oldest hold, or nil.
+func (l *line) longestHeld(isEligible func(*lane) bool) (first *lane) {
+	for _, n := range l.lanes {
+		if n.holds.size() == 0 || !isEligible(n) {
+			continue
+		}
+		if first == nil || n.holds.peek().position < first.holds.peek().position {
+			first = n
+		}
+	}
+	return first
+}
+
 // releaseHolds releases the expired holds, and then one for each free slot, but no fewer than atLeast.
 func (l *line) releaseHolds(atLeast int, now time.Time) {
-	for l.holds.size() > 0 && now.Sub(l.holds.peek().since) >= clientwire.HoldTimeout {
-		l.out.signal(l.holds.pop().record, protocol.SignalReady)
-	}
-	for range min(l.holds.size(), max(atLeast, l.freeSlots()-l.expected)) {
-		l.out.signal(l.holds.pop().record, protocol.SignalReady)
-		l.expected++
-		if l.expected == 1 {
-			l.refillTimer = resetTimer(l.refillTimer, refillWait, l.onRefillTimer)
+	expected := 0
+	for _, n := range l.lanes {
+		expected += n.expected
+		for n.holds.size() > 0 && now.Sub(n.holds.peek().since) >= clientwire.HoldTimeout {
+			l.out.signal(n.holds.pop().record, protocol.SignalReady)
 		}
+	}
+	released := 0
+	isEligible := func(n *lane) bool {
+		return released < atLeast && n.isBelowLimit() || l.free(n, (*lane).expectedDemand) > 0
+	}
+	for n := l.longestHeld(isEligible); n != nil; n = l.longestHeld(isEligible) {
+		l.out.signal(n.holds.pop().record, protocol.SignalReady)
+		n.expected++
+		released++
+	}
+	if released > 0 && expected == 0 {
+		l.refillTimer = resetTimer(l.refillTimer, refillWait, l.onRefillTimer)
 	}
 }
 
 // onRefillTimer stops waiting for the routers that had no message. It releases twice as many holds as were unused,
 // which quickly reaches a router that has a backlog.
 func (l *line) onRefillTimer() {
-	l.limiter.mu.Lock()
-	defer l.limiter.mu.Unlock()
-	unused := l.expected
-	if l.expected = 0; l.freeSlots() > 0 {
-		l.releaseHolds(2*unused, time.Now())
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	unused := 0
+	for _, n := range l.lanes {
+		if l.free(n, (*lane).demand) > 0 {
+			unused += n.expected
+		}
+		n.expected = 0
 	}
+	l.releaseHolds(2*unused, time.Now())
 }
 
-func (l *line) hasSurplus() bool { return l.freeSlots() < 0 }
+// hasSurplus reports whether a waiting delivery of n lacks a slot.
+func (l *line) hasSurplus(n *lane) bool { return n.waiting.size() > 0 && l.free(n, (*lane).demand) < 0 }
 
 func (l *line) armWaitTimer(now time.Time) {
-	if l.hasSurplus() && !l.waitTimerArmed {
-		l.waitTimerArmed = true
-		l.waitTimer = resetTimer(l.waitTimer, maxLineWait-now.Sub(l.limiter.queue.peek().arrivedAt), l.onWaitTimer)
+	if l.waitTimerArmed {
+		return
+	}
+	var longest time.Duration
+	for _, n := range l.lanes {
+		if l.hasSurplus(n) {
+			l.waitTimerArmed = true
+			longest = max(longest, now.Sub(n.waiting.peek().arrivedAt))
+		}
+	}
+	if l.waitTimerArmed {
+		l.waitTimer = resetTimer(l.waitTimer, maxLineWait-longest, l.onWaitTimer)
 	}
 }
 
-// onWaitTimer declines the surplus deliveries that have waited for maxLineWait.
+// origin identifies a delivery's queue. The job queues of a shard have one origin, because deliveries do not name them.
+type origin struct{ shard, execution, route, topic string }
+
+func originOf(d *Delivery) origin { return origin{d.record.shard, d.Execution, d.Route, d.Topic} }
+
+// onWaitTimer declines the surplus deliveries that have waited for maxLineWait. It also declines the other waiting
+// deliveries of their queues, which would otherwise overtake them.
 func (l *line) onWaitTimer() {
-	now, p := time.Now(), l.limiter
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	for l.hasSurplus() && now.Sub(p.queue.peek().arrivedAt) >= maxLineWait {
-		l.decline(p.queue.pop(), now)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	now := time.Now()
+	late := make(map[origin]bool)
+	for _, n := range l.lanes {
+		for l.hasSurplus(n) && now.Sub(n.waiting.peek().arrivedAt) >= maxLineWait {
+			d := n.waiting.pop()
+			late[originOf(d)] = true
+			l.decline(d, now)
+		}
+	}
+	if len(late) > 0 {
+		l.declineFrom(late, now)
+		l.releaseHolds(0, now)
 	}
 	l.waitTimerArmed = false
 	l.armWaitTimer(now)
 }
 
-// close declines the waiting deliveries and all later ones. The routers let the holds expire.
-func (l *line) close() {
-	p := l.limiter
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	for _, d := range p.queue.takeAll() {
-		l.out.settle(d.record, settlement{outcome: protocol.Declined})
-	}
-	l.holds = queue[hold]{}
-	for _, t := range []*time.Timer{l.waitTimer, l.refillTimer} {
-		if t != nil {
-			t.Stop()
+func (l *line) declineFrom(origins map[origin]bool, now time.Time) {
+	for _, n := range l.lanes {
+		for range n.waiting.size() {
+			if d := n.waiting.pop(); origins[originOf(d)] {
+				l.decline(d, now)
+			} else {
+				n.waiting.push(d)
+			}
 		}
 	}
-	p.closeLocked()
+}
+
+// close declines the waiting deliveries of n and all later ones. The routers let its holds expire.
+func (l *line) close(n *lane) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if n.isClosed {
+		return
+	}
+	for _, d := range n.waiting.takeAll() {
+		l.out.settle(d.record, settlement{outcome: protocol.Declined})
+	}
+	n.isClosed, n.holds, n.expected = true, queue[hold]{}, 0
+	l.removeIfEnded(n)
+	l.releaseHolds(0, time.Now())
 }
 
 // resetTimer makes t call f after d, and returns t. It creates the timer if t is nil.

@@ -14,7 +14,9 @@ import (
 // lineFixture records the events of a line with one slot. A delivery keeps its slot until finish is called.
 type lineFixture struct {
 	t          *testing.T
-	line       line
+	line       *line
+	lane       *lane  // receives the deliveries of submit
+	shard      string // sends the deliveries of submit
 	deliveries map[string]*Delivery
 
 	mu     sync.Mutex
@@ -27,14 +29,18 @@ func withLine(t *testing.T, scenario func(*lineFixture)) {
 		var pool workerPool
 		defer pool.close()
 		f := &lineFixture{t: t, deliveries: map[string]*Delivery{}}
-		f.line = line{out: f, limiter: newLimiter(&pool, 1, func(d *Delivery) {
-			d.start()
-			f.signal(d.record, "start")
-		})}
-		defer f.line.close()
+		f.line = newLine(&pool, f, protocol.MaxConcurrency)
+		f.addLane(1)
 		f.submit("a")
 		f.want(0, "start a")
 		scenario(f)
+	})
+}
+
+func (f *lineFixture) addLane(limit int) {
+	f.lane = f.line.addLane(&limit, func(d *Delivery) {
+		d.start()
+		f.signal(d.record, "start")
 	})
 }
 
@@ -50,17 +56,17 @@ func (f *lineFixture) signal(j *deliveryRecord, signal protocol.Outcome) {
 
 func (f *lineFixture) submit(names ...string) {
 	for _, name := range names {
-		f.deliveries[name] = &Delivery{record: &deliveryRecord{key: name}, limit: time.Minute}
+		f.deliveries[name] = &Delivery{record: &deliveryRecord{key: name, shard: f.shard}, lane: f.lane, limit: time.Minute}
 		f.line.submit(f.deliveries[name])
 	}
 }
 
-// finish ends a handler. The limiter's goroutine would then take the next delivery.
+// finish ends a handler. The line's goroutine would then take the next delivery.
 func (f *lineFixture) finish(name string) {
 	f.line.finish(f.deliveries[name], time.Now())
-	f.line.limiter.mu.Lock()
-	defer f.line.limiter.mu.Unlock()
-	f.line.limiter.wake()
+	f.line.mu.Lock()
+	defer f.line.mu.Unlock()
+	f.line.wake()
 }
 
 // want advances the time and checks the events since the previous call.
@@ -136,7 +142,7 @@ func TestLine_OverdueHandlerKeepsSlotUntilItEnds(t *testing.T) {
 
 func TestLine_OverdueHandlersCountAgainstDefaultConcurrency(t *testing.T) {
 	withLine(t, func(f *lineFixture) {
-		f.line.usesMeshDefault, f.line.limiter.limit = true, protocol.MaxConcurrency
+		f.lane.isLimitKnown, f.lane.limit = false, protocol.MaxConcurrency
 		f.line.expire(f.deliveries["a"])
 		f.want(0, "overdue a")
 		for name := range strings.SplitSeq("123456789", "") {
@@ -170,8 +176,80 @@ func TestLine_WaitingDoesNotUseTimeout(t *testing.T) {
 func TestLine_CloseDeclinesWithoutHolds(t *testing.T) {
 	withLine(t, func(f *lineFixture) {
 		f.submit("b")
-		f.line.close()
+		f.line.close(f.lane)
 		f.submit("c")
 		f.want(time.Second, "declined b, declined c")
+	})
+}
+
+func TestLine_DeclinesLaterDeliveriesOfSameQueue(t *testing.T) {
+	withLine(t, func(f *lineFixture) {
+		f.submit("b")
+		f.want(maxLineWait/2, "")
+		f.submit("c")
+		f.shard = "other"
+		f.submit("d")
+		f.want(maxLineWait/2, "hold b, declined b, hold c, declined c")
+		f.finish("a")
+		f.want(0, "hold a, start d")
+	})
+}
+
+func TestLine_EnforcesMeshDefault(t *testing.T) {
+	withLine(t, func(f *lineFixture) {
+		n := f.line.addLane(nil, f.lane.run)
+		submit := func(name string, concurrency uint32) {
+			f.line.submit(&Delivery{record: &deliveryRecord{key: name}, lane: n, meshConcurrency: concurrency})
+		}
+		submit("b", 1)
+		submit("c", 1)
+		f.want(0, "start b")
+		submit("d", 2)
+		f.want(maxLineWait, "start c, hold d, declined d")
+	})
+}
+
+func TestLine_SharesCapacityInOrderOfArrival(t *testing.T) {
+	withLine(t, func(f *lineFixture) {
+		f.line.capacity = 2
+		f.submit("b") // its lane is full
+		f.addLane(2)
+		f.submit("x", "y", "z")
+		f.want(0, "start x")
+		f.finish("x")
+		f.want(0, "start y")
+		f.finish("a")
+		f.want(0, "start b")
+		f.finish("b")
+		f.want(time.Second, "start z")
+	})
+}
+
+func TestLine_RotatesCapacityAmongLanes(t *testing.T) {
+	withLine(t, func(f *lineFixture) {
+		f.line.capacity = 1
+		f.addLane(1)
+		f.submit("x")
+		f.want(maxLineWait, "hold x, declined x")
+		f.finish("a")
+		f.submit("y")
+		f.want(time.Second, "hold a, ready x, start y")
+		f.finish("y")
+		f.want(0, "hold y, ready a")
+	})
+}
+
+func TestLine_IsHungWhenOverdueHandlersFillCapacity(t *testing.T) {
+	withLine(t, func(f *lineFixture) {
+		f.line.capacity = 2
+		f.addLane(2)
+		f.submit("x")
+		f.want(0, "start x")
+		for _, name := range []string{"x", "a"} {
+			f.line.expire(f.deliveries[name])
+			if got, want := f.line.isHung(f.lane), name == "a"; got != want {
+				f.t.Errorf("after the timeout of %s, got hung = %t, want %t", name, got, want)
+			}
+		}
 	})
 }

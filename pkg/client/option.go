@@ -39,6 +39,7 @@ type options struct {
 	tracing      trace.TracerProvider
 	middleware   []Middleware
 	application  *application
+	capacity     int
 }
 
 type workOptions struct {

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"context"
 	"encoding/json"
 
 	"github.com/nats-io/nats.go"
@@ -23,12 +24,26 @@ func (p *session) settle(j *deliveryRecord, end settlement) {
 // sendOutcome queues a delivery's outcome for the next batch to its shard.
 func (p *session) sendOutcome(j *deliveryRecord) {
 	token := j.key[len(clientwire.SubjectOutcome)+len(j.shard)+1:]
-	p.outbox.put(j.shard, &frame.Outcome{Token: token, Outcome: j.outcome, Text: j.text, RetryAfterMs: j.afterMs(), FollowUps: j.followUps, Result: j.result, ResultSize: j.resultSize})
+	p.outbox.put(j.shard, &frame.Outcome{
+		Token: token, Outcome: j.outcome, Text: j.text, RetryAfterMs: j.afterMs(),
+		FollowUps: j.followUps, Result: j.result, ResultSize: j.resultSize, Waited: j.waited, Ran: j.ran,
+	})
 }
 
 // signal queues a signal about a delivery. Unlike an outcome, it is never sent again.
 func (p *session) signal(j *deliveryRecord, signal protocol.Outcome) {
 	p.outbox.put(j.shard, &frame.Outcome{Token: lastToken(j.key), Outcome: signal})
+}
+
+// reportStart sends protocol.SignalStarted, and reports whether NATS has received it. The router then counts the
+// delivery even if its handler ends the process at once.
+func (p *session) reportStart(ctx context.Context, j *deliveryRecord) bool {
+	ctx, cancel := context.WithTimeout(ctx, bestEffortTimeout)
+	defer cancel()
+	connection := p.connection()
+	p.signal(j, protocol.SignalStarted)
+	p.outbox.flush()
+	return p.c.nc.FlushWithContext(ctx) == nil && p.connection() == connection
 }
 
 // signalOverdue queues the signal that ends an attempt at its timeout. text can contain the handler's stack.

@@ -139,7 +139,7 @@ func (r *revalidator) check(ctx context.Context, shard string, term uint64, deli
 		case slices.Contains(reply.Valid, tokens[i]):
 			d.assignment.term, d.assignment.checkAt = term, time.Now().Add(revalidateInterval)
 			if r.takeDeferred(d) {
-				d.assignment.worker.enqueue(d)
+				d.assignment.worker.line.submit(d)
 			}
 		case slices.Contains(reply.Revoked, tokens[i]):
 			r.revoke(d)

@@ -467,12 +467,13 @@ type registration struct {
 	functions   map[clientwire.FunctionSpec]*Function
 	all         []any
 	application *application
+	capacity    int
 }
 
 // MarshalJSON encodes the request with the application's current uptime.
 func (r *registration) MarshalJSON() ([]byte, error) {
 	request := r.request
-	request.Application = r.application.declaration()
+	request.Application = r.application.declaration(r.capacity)
 	return json.Marshal(request)
 }
 
@@ -490,7 +491,7 @@ func (p *session) buildRegistration(item any, others int) *registration {
 		Outcomes:         []protocol.Outcome{protocol.Acknowledged, protocol.Failed, protocol.Rejected, protocol.Cancelled, protocol.Declined, protocol.Timeout},
 		EnforcesTimeouts: true,
 	}}
-	d.application = p.c.application
+	d.application, d.capacity = p.c.application, p.c.capacity
 	d.request.LivenessTimeoutMs = p.c.liveness.Milliseconds()
 	others = min(others, maxRegisterBatch-(len(p.workers)+len(p.functions)-len(p.unregistered))-1)
 	included := func(x any) bool {
@@ -578,7 +579,7 @@ func (p *session) attach(subject string) error {
 	}
 	sub, err := p.c.nc.Subscribe(subject, p.receive)
 	if err == nil {
-		err = sub.SetPendingLimits(-1, -1) // the routers bound the deliveries by each subscription's concurrency
+		err = sub.SetPendingLimits(-1, -1) // the routers bound the deliveries by concurrency and prefetch window
 	}
 	if err != nil {
 		return sendError(err)
@@ -642,10 +643,10 @@ func (p *session) close(ctx context.Context) error {
 		return nil
 	}
 	for _, w := range workers {
-		w.draining.Store(true)
+		w.stopAccepting()
 	}
 	for _, f := range functions {
-		f.jobs.draining.Store(true)
+		f.jobs.stopAccepting()
 	}
 	p.announceDrain(ctx)
 	err := drainAll(ctx, workers, functions)

@@ -20,7 +20,8 @@ type Worker struct {
 	c           *Client
 	spec        clientwire.SubscriptionSpec
 	handler     Handler
-	line        line
+	line        *line
+	lane        *lane
 	destination *tracing.Destination
 	ready       *gate
 
@@ -65,7 +66,6 @@ func (c *Client) subscribe(ctx context.Context, spec clientwire.SubscriptionSpec
 	w.destination = w.spanDestination()
 	w.spec.Ref = c.session.nextRef()
 	if err := c.session.addWorker(ctx, w); err != nil {
-		w.draining.Store(true)
 		return nil, errors.Join(err, w.drain(ctx))
 	}
 	return w, nil
@@ -74,11 +74,10 @@ func (c *Client) subscribe(ctx context.Context, spec clientwire.SubscriptionSpec
 func (c *Client) newWorker(spec clientwire.SubscriptionSpec, h Handler) *Worker {
 	w := &Worker{c: c, spec: spec, handler: wrap(h, c.middleware), ready: newGate(), parents: newHandlerParents()}
 	w.watchdog.w = w
-	limit := protocol.MaxConcurrency // the router enforces the actual limit
-	if spec.Concurrency != nil {
-		limit = *spec.Concurrency
+	if w.line = c.sharedLine; w.line == nil {
+		w.line = newLine(&c.pool, c.session, protocol.MaxConcurrency)
 	}
-	w.line = line{limiter: newLimiter(&c.pool, limit, w.run), out: c.session, usesMeshDefault: spec.Concurrency == nil}
+	w.lane = w.line.addLane(spec.Concurrency, w.run)
 	return w
 }
 
@@ -170,27 +169,37 @@ func (w *Worker) begin(key, shard string, epoch uint64) *deliveryRecord {
 // with NATS), so that run can detect a loss of contact before starting the handler.
 func (w *Worker) submit(d *Delivery) {
 	d.assignment.worker, d.assignment.term = w, w.c.session.revalidator.lease.term()
-	w.enqueue(d)
+	w.line.submit(d)
 }
 
-// enqueue adds d to the line, or declines it if the worker is stopping.
-func (w *Worker) enqueue(d *Delivery) {
-	if w.draining.Load() {
-		w.c.session.settle(d.record, settlement{outcome: protocol.Declined})
-		return
+// admit reports whether the handler of d, which has a slot, may start. If not, d was deferred or declined.
+func (w *Worker) admit(d *Delivery) bool {
+	p := w.c.session
+	if !p.revalidator.admit(d) {
+		return false
 	}
-	w.line.submit(d)
+	if !d.reportsStart {
+		return true
+	}
+	isReported := p.reportStart(w.parents.root, d.record)
+	if !p.revalidator.admit(d) { // the lease can expire during the round trip
+		return false
+	}
+	if !isReported {
+		p.settle(d.record, settlement{outcome: protocol.Declined})
+	}
+	return isReported
 }
 
 // run calls the handler for d and settles the delivery.
 func (w *Worker) run(d *Delivery) {
-	if !w.c.session.revalidator.admit(d) {
-		w.line.skip()
+	if !w.admit(d) {
+		w.line.skip(d)
 		return
 	}
 	parent := w.parents.acquire(d.record)
 	if parent == nil {
-		w.line.skip()
+		w.line.skip(d)
 		w.c.session.settle(d.record, settlement{outcome: protocol.Revoked})
 		return
 	}
@@ -218,6 +227,7 @@ func (w *Worker) run(d *Delivery) {
 		if d.isOverdue(now) && end.outcome != protocol.Revoked {
 			end.outcome, end.text = protocol.Timeout, cmp.Or(d.timeoutText(), end.text)
 		}
+		end.waited, end.ran = d.startedAt.Sub(d.arrivedAt), max(now.Sub(d.startedAt), time.Microsecond)
 		end.followUps = d.emitted.seal(end.outcome)
 		d.report.seal(&end, func() int { return frame.MaxFollowUpsSize(w.c.nc.MaxPayload()) - len(end.followUps) })
 		if d.assignment.ended.Swap(true) {
@@ -248,7 +258,7 @@ func (w *Worker) run(d *Delivery) {
 //
 // The error describes any handlers that did not finish. Later calls return the same result.
 func (w *Worker) Stop(ctx context.Context) error {
-	if !w.draining.Swap(true) {
+	if w.stopAccepting() {
 		w.c.session.tryRegister(ctx)
 	}
 	err := w.drain(ctx)
@@ -256,11 +266,18 @@ func (w *Worker) Stop(ctx context.Context) error {
 	return err
 }
 
-// drain declines the deliveries that have not started and waits for the running handlers. The
-// caller must already have told the registry that the worker is draining.
+// stopAccepting declines the deliveries that have not started and all later ones. It returns false if the worker was
+// already draining.
+func (w *Worker) stopAccepting() bool {
+	w.line.close(w.lane)
+	return !w.draining.Swap(true)
+}
+
+// drain waits for the running handlers. The caller must already have reported to the registry that the worker is
+// draining.
 func (w *Worker) drain(ctx context.Context) error {
 	w.drained.Do(func() {
-		w.line.close()
+		w.stopAccepting()
 		w.drainErr = w.finish(ctx)
 		if r := w.c.session.revalidator; r != nil {
 			r.abandon(w)
@@ -272,7 +289,7 @@ func (w *Worker) drain(ctx context.Context) error {
 // finish waits for handlers until the drain timeout expires and then cancels them. It requeues the
 // messages of handlers that ignore the cancellation.
 func (w *Worker) finish(ctx context.Context) error {
-	if w.c.awaitHandlers(ctx, w.line.limiter.ended, w.parents.cancelAll) {
+	if w.c.awaitHandlers(ctx, w.lane.ended, w.parents.cancelAll) {
 		return nil
 	}
 	held := w.c.session.tracker.runningOn(w)

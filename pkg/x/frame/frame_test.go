@@ -6,6 +6,7 @@ import (
 	"errors"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
 
@@ -24,6 +25,8 @@ var deliveries = []frame.Delivery{
 		Priority: 9, Group: "g", Headers: map[string][]string{"x": {"a", ""}}, Body: []byte{},
 	},
 	{Subscription: "s2", Token: []byte("t3"), ID: protocol.MessageID{5}, Attempt: 1, Body: bytes.Repeat([]byte("b"), 300), Unsampled: true},
+	{Subscription: "s2", Token: []byte("t4"), Body: []byte{}, Execution: "e", PayloadLimit: 1000, Concurrency: 300, ReportStart: true},
+	{Subscription: "s2", Token: []byte("t5"), Body: []byte{}},
 }
 
 func TestDelivery_TracedFlagRoundTrips(t *testing.T) {
@@ -56,6 +59,11 @@ var outcomes = []frame.Outcome{
 	{Token: "t2", Outcome: protocol.Failed, Text: "why", RetryAfterMs: 300},
 	{Token: "t3", Outcome: protocol.Cancelled},
 	{Token: "t4", Outcome: protocol.Acknowledged, FollowUps: frame.AppendFollowUp(nil, &frame.FollowUp{Route: "r"})},
+	{Token: "t5", Outcome: protocol.Acknowledged, Ran: time.Microsecond},
+	{Token: "t6", Outcome: protocol.Acknowledged, Result: []byte("r"), ResultSize: 1, Waited: time.Millisecond, Ran: time.Hour},
+	{Token: "t7", Outcome: protocol.Acknowledged, FollowUps: frame.AppendFollowUp(nil, &frame.FollowUp{Route: "r"}), Ran: time.Second},
+	{Token: "t8", Outcome: protocol.Failed, Text: "why", Waited: time.Millisecond, Ran: time.Second},
+	{Token: "t9", Outcome: protocol.Failed, Text: "why" + clientwire.StackSeparator + "at f", Ran: time.Second},
 }
 
 func framed() []byte {
@@ -133,8 +141,16 @@ func TestEncoding_IsStable(t *testing.T) {
 	}
 }
 
+func TestOutcome_EncodesTimingsInMicroseconds(t *testing.T) {
+	b := frame.AppendOutcome(nil, &frame.Outcome{Token: "t1", Outcome: protocol.Acknowledged, Waited: 300 * time.Microsecond, Ran: time.Nanosecond})
+	const want = "01" + "8a808000" + "027431" + "00000000" + "ac02" + "01"
+	if got := hex.EncodeToString(b); got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+}
+
 func TestOutcomes_IgnoreTrailingFields(t *testing.T) {
-	const later = "01" + "08" + "027431" + "00" + "00" + "00" + "00" + "ff" + "03" + "027432"
+	const later = "01" + "0a" + "027431" + "00" + "00" + "00" + "00" + "0001" + "ff" + "03" + "027432"
 	b, err := hex.DecodeString(later)
 	if err != nil {
 		t.Fatal(err)

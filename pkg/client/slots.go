@@ -1,0 +1,132 @@
+package client
+
+import (
+	"slices"
+	"sync"
+	"time"
+)
+
+// slots starts the deliveries of its lanes in order of arrival. It enforces the limit of each lane, and one capacity
+// for all of them together. A lane that has reached its limit does not delay the others.
+type slots struct {
+	pool     *workerPool
+	capacity int
+
+	mu       sync.Mutex // also guards the lanes
+	lanes    []*lane
+	busy     int
+	arrivals uint64    // number of deliveries so far
+	movedAt  time.Time // when a slot was last free
+	isWaking bool      // a goroutine was scheduled and has not started yet
+}
+
+// lane is the part of a line that belongs to one subscription.
+type lane struct {
+	run   func(*Delivery) // must call line.finish or line.skip
+	ended chan struct{}   // closed when the lane is closed and all calls of run have returned
+
+	limit           int
+	usesMeshDefault bool // the subscription has no concurrency of its own
+	isLimitKnown    bool // if not, only the router enforces the concurrency
+
+	waiting  queue[*Delivery]
+	busy     int       // slots in use
+	active   int       // calls of run, each of which outlasts its slot
+	overdue  int       // running handlers whose timeout was signaled
+	movedAt  time.Time // when a slot was last free
+	isClosed bool
+
+	holds    queue[hold]
+	expected int // released holds for which no delivery has arrived yet
+}
+
+func (n *lane) isBelowLimit() bool { return n.busy < n.limit }
+
+// demand returns the slots that the running and waiting deliveries need.
+func (n *lane) demand() int { return n.busy + n.waiting.size() }
+
+// expectedDemand is like demand, but includes the deliveries that released holds have requested.
+func (n *lane) expectedDemand() int { return n.demand() + n.expected }
+
+// free returns the slots that remain for n after each lane's demand. It is negative if there is a surplus.
+func (s *slots) free(n *lane, demand func(*lane) int) int {
+	shared := s.capacity
+	for _, other := range s.lanes {
+		shared -= min(demand(other), other.limit)
+	}
+	return min(shared, n.limit-demand(n))
+}
+
+func (s *slots) push(d *Delivery) {
+	s.arrivals++
+	d.position = s.arrivals
+	d.lane.waiting.push(d)
+	s.wake()
+}
+
+// release frees a slot. The goroutine that used it takes the next delivery.
+func (s *slots) release(n *lane, now time.Time) {
+	s.busy--
+	n.busy--
+	s.movedAt, n.movedAt = now, now
+}
+
+// startable returns the lane of the oldest delivery that can start, or nil.
+func (s *slots) startable() (first *lane) {
+	if s.busy >= s.capacity {
+		return nil
+	}
+	for _, n := range s.lanes {
+		if n.waiting.size() == 0 || !n.isBelowLimit() {
+			continue
+		}
+		if first == nil || n.waiting.peek().position < first.waiting.peek().position {
+			first = n
+		}
+	}
+	return first
+}
+
+// wake schedules a goroutine if a delivery can start. Only one is scheduled at a time, and it schedules the next after
+// taking a delivery, so that short handlers use few goroutines.
+func (s *slots) wake() {
+	if !s.isWaking && s.startable() != nil {
+		s.isWaking = true
+		s.pool.run(s.work)
+	}
+}
+
+// work runs deliveries until none can start.
+func (s *slots) work() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	defer s.wake() // replaces this goroutine if a handler calls runtime.Goexit
+	s.isWaking = false
+	for n := s.startable(); n != nil; n = s.startable() {
+		s.runFirst(n)
+	}
+}
+
+// runFirst gives a slot to the first delivery of n. It unlocks s.mu while the delivery runs.
+func (s *slots) runFirst(n *lane) {
+	d := n.waiting.pop()
+	s.busy++
+	n.busy++
+	n.active++
+	n.movedAt = s.movedAt
+	s.wake()
+	s.mu.Unlock()
+	defer func() {
+		s.mu.Lock()
+		n.active--
+		s.removeIfEnded(n)
+	}()
+	n.run(d)
+}
+
+func (s *slots) removeIfEnded(n *lane) {
+	if n.isClosed && n.active == 0 {
+		s.lanes = slices.DeleteFunc(s.lanes, func(other *lane) bool { return other == n })
+		close(n.ended)
+	}
+}
