@@ -123,7 +123,7 @@ func (s *suite) completionRefused() {
 func (s *suite) completionCannotBeForged() {
 	for _, name := range []string{protocol.HeaderCompletedExecution, strings.ToUpper(protocol.HeaderExecutionOutcome), clientwire.HeaderResults, clientwire.HeaderJoin} {
 		s.wantPublishError(protocol.CodeReservedHeader, clientwire.PublishQueueSubject(s.execution, "r"), name, "1")
-		s.wantPublishError(protocol.CodeReservedHeader, clientwire.PublishJobSubject(s.execution, "default"), protocol.HeaderFunction, "f", name, "1")
+		s.wantPublishError(protocol.CodeReservedHeader, clientwire.PublishJobSubject(s.execution, s.execution), protocol.HeaderFunction, "f", name, "1")
 		forged := &clientwire.Completion{Route: "r", Headers: map[string]string{name: "1"}}
 		s.wantExecutionError(protocol.CodeReservedHeader, clientwire.SubjectExecutionClose, clientwire.ExecutionCloseRequest{Completion: forged})
 	}

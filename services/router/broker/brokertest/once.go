@@ -75,12 +75,12 @@ func (s *suite) onceOverRestart() {
 	s.Restart(s.T)
 	wantSuppressed("after a restart")
 	equal(s, "duplicate in another route", s.publish("other", nil, key...).Duplicate, false)
-	equal(s, "duplicate in another execution", s.publishTo(s.execution+"x", "r", nil, key...).Duplicate, false)
+	equal(s, "duplicate in another execution", s.publishTo(s.execution+"b", "r", nil, key...).Duplicate, false)
 }
 
 // onceRefused checks the keys that no broker accepts.
 func (s *suite) onceRefused() {
 	s.wantPublishError(protocol.CodeInvalidArgs, clientwire.PublishQueueSubject(s.execution, "r"), clientwire.HeaderOnceKey, "a b")
-	s.wantPublishError(protocol.CodeInvalidArgs, clientwire.PublishTopicSubject(s.execution), clientwire.HeaderOnceKey, "k")
-	s.wantPublishError(protocol.CodeInvalidArgs, clientwire.PublishJobSubject(s.execution, "default"), protocol.HeaderFunction, "f", clientwire.HeaderOnceKey, "k")
+	s.wantPublishError(protocol.CodeInvalidArgs, clientwire.PublishTopicSubject(s.topicPrefix()+"t"), clientwire.HeaderOnceKey, "k")
+	s.wantPublishError(protocol.CodeInvalidArgs, clientwire.PublishJobSubject(s.execution, s.execution), protocol.HeaderFunction, "f", clientwire.HeaderOnceKey, "k")
 }

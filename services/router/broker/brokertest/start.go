@@ -109,12 +109,12 @@ func (s *suite) startRefused() {
 			s.wantExecutionError(code, clientwire.SubjectExecutionStart, q)
 		}
 	}
-	s.wantExecutionError(protocol.CodeNotFound, clientwire.SubjectExecutionStart, startRequest{RerunOf: s.execution + "x"})
+	s.wantExecutionError(protocol.CodeNotFound, clientwire.SubjectExecutionStart, startRequest{RerunOf: s.execution + "p"})
 	s.wantExecutionError(protocol.CodeNotFound, clientwire.SubjectExecutionStatus, protocol.Empty{})
 	s.sendStart(startRequest{})
 	s.wantRunResult("")
 
-	s.execution += "f"
+	s.execution += "b"
 	s.sendStart(startRequest{Final: &inputOf("final")[0]})
 	s.worker(s.on("r")).expect("final").reply(&nats.Msg{Data: []byte("0")})
 	s.wantRunResult("0")

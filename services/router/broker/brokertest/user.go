@@ -41,7 +41,9 @@ var unrestrictedCases = []string{
 	// These call the built-in enqueue function, which restricted users may not call.
 	"JobRuns", "JobRefused", "JobNamespaces",
 	// These make up further names.
-	"Isolation", "ExecutionSimilarIDs", "Completion_NamedQueue", "Result_PerNamespace",
+	"Isolation", "ExecutionSimilarIDs", "Completion_NamedQueue", "Result_PerNamespace", "Start_Rerun",
+	// These set the options of a route in all executions.
+	"Once_CoversFirstMessageOfQueue",
 }
 
 // logIn creates and connects the users of the named case.
