@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { z } from "zod";
+import { encodeQueueOptions } from "../src/client/options.js";
 import { createApp, type Job, Outcome, RejectError } from "../src/index.js";
 import { runHandler, startMesh } from "../src/testing.js";
 
@@ -63,6 +64,23 @@ test("an invalid declaration, input or handle is refused without a connection", 
   ]);
   assert.throws(() => job.handle(`job.other.${id}`), /does not belong/);
   assert.throws(() => stage.handle(`job.shop.r.s.${id}`), /does not belong/);
+});
+
+test("a stage's rate limit spans all runs, and backpressure is sent only if it is set", () => {
+  const app = createApp("shop");
+  const declarations = [
+    app.stage("a", { rateLimit: "5/1s" }, () => {}),
+    app.stage("b", { backpressure: false }, () => {}),
+    app.job("c", { rateLimit: "5/1s" }, () => {}),
+  ];
+  assert.deepEqual(
+    declarations.map(({ spec }) => JSON.stringify(encodeQueueOptions(spec.queue.options))),
+    ['{"route_rate_limit":"5/1s"}', '{"backpressure":false}', '{"rate_limit":"5/1s"}'],
+  );
+  // @ts-expect-error A stage has only rateLimit.
+  assert.throws(() => app.stage("d", { routeRateLimit: "5/1s" }, () => {}), /no option "routeRateLimit"/);
+  // @ts-expect-error A job feeds no route.
+  assert.throws(() => app.job("d", { backpressure: true }, () => {}), /no option "backpressure"/);
 });
 
 test("startMesh explains a missing program", async () => {

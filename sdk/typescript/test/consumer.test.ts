@@ -7,7 +7,8 @@ import type { Executor } from "../src/client/consumer.js";
 import { Consumer } from "../src/client/consumer.js";
 import { acknowledged, type Delivery, type Handler, shuttingDown } from "../src/client/delivery.js";
 import { Outcome } from "../src/client/invoke.js";
-import { SharedLines } from "../src/client/line-chain.js";
+import { Line } from "../src/client/line.js";
+import { LoopMonitor } from "../src/client/loop-monitor.js";
 import { Revalidator } from "../src/client/revalidator.js";
 import { Scheduler } from "../src/client/scheduler.js";
 import { Tracker } from "../src/client/tracker.js";
@@ -43,10 +44,11 @@ function setUp(handler: Handler, limit: number | "unset" = 1) {
   fake.lease.covers = () => lease.isFresh;
   const { connection } = fake;
   const frames: string[] = [];
-  const tracker = new Tracker((_subject, frame) => frames.push(Buffer.from(frame).toString()));
+  const tracker = new Tracker((_subject, frame) => frames.push(Buffer.from(frame).toString("latin1")));
   const revalidator = new Revalidator(connection, tracker, "w", new Tasks(assert.ifError));
   const scheduler = new Scheduler(() => tracker.flush(), new Tasks(assert.ifError));
-  const runtime = { connection, tracker, revalidator, scheduler, tracing: new Tracing(), drainTimeoutMs: 0 };
+  const loop = new LoopMonitor();
+  const runtime = { connection, tracker, revalidator, scheduler, loop, tracing: new Tracing(), drainTimeoutMs: 0 };
   const origin = { execution: "E", route: "q" };
   const consumer = new Consumer(runtime, { source: "q", origin, concurrency, isFifo: false }, { handler });
   const deliver = (token: string, timeoutMs = 0, keepsResult = false) =>
@@ -150,7 +152,7 @@ test("a duplicate delivery runs again only if it was requeued", () => {
 
 test("only unconfirmed outcomes are sent again", () => {
   const frames: string[] = [];
-  const tracker = new Tracker((_subject, frame) => frames.push(Buffer.from(frame).toString()));
+  const tracker = new Tracker((_subject, frame) => frames.push(Buffer.from(frame).toString("latin1")));
   for (const token of ["a", "b"]) tracker.settle(tracker.begin("s0", wire(token))!, acknowledged);
   tracker.flush();
   tracker.confirm(1);
@@ -180,7 +182,7 @@ test("every copy of an acknowledgment has the accepted follow-ups", async () => 
   tracker.begin("s0", wire("t"));
   tracker.flush();
   const item = "\x1d\x01t\x0cacknowledged\x00\x00\x0b\x01\x09\x01r\x01\x01h\x01v\x01x";
-  assert.deepEqual(frames, [`\x01${item}`, `\x01${item.repeat(3)}`]);
+  assert.deepEqual(frames, [`\x01\x1f${item.slice(1)}\x00\x01`, `\x01${item.repeat(3)}`]);
 });
 
 test("every copy of an acknowledgment has the result, or its size", async () => {
@@ -191,7 +193,7 @@ test("every copy of an acknowledgment has the result, or its size", async () => 
     [Buffer.from("ab"), true, item("\x02ab\x02")],
     [[1], true, item("\x03[1]\x03")],
     [1n, true, item("\x00\x01")],
-    ["x".repeat(1024), true, item("\x00\ufffd\x08")],
+    ["x".repeat(1024), true, item("\x00\x80\x08")],
     ["ab", false, item("\x00\x02")],
     [untouchable, false, item("\x00\x01")],
   ] as const) {
@@ -201,7 +203,8 @@ test("every copy of an acknowledgment has the result, or its size", async () => 
     tracker.flush();
     tracker.resend("s0", ["t"]);
     tracker.flush();
-    assert.deepEqual([outcomes().t?.follow_ups, ...frames.map((frame) => frame.slice(2))], [true, want, want]);
+    const timed = `${want}\x00\x00\x01`;
+    assert.deepEqual([outcomes().t?.follow_ups, ...frames.map((frame) => frame.slice(2))], [true, timed, want]);
   }
 });
 
@@ -237,7 +240,8 @@ function setUpFlow(t: TestContext, handler: Handler, concurrency: number | "unse
     const items = [];
     for (const frame of parts.frames.splice(0)) {
       for (let at = 1; at < frame.length; at += 1 + frame.charCodeAt(at)) {
-        items.push(`${frame.slice(at + 4, at - 1 + frame.charCodeAt(at)) || "acknowledged"}:${frame[at + 2]}`);
+        const outcome = frame.charCodeAt(at) > 2 && frame.slice(at + 4, at + 4 + frame.charCodeAt(at + 3));
+        items.push(`${outcome || "acknowledged"}:${frame[at + 2]}`);
       }
     }
     return items.join(" ");
@@ -248,7 +252,9 @@ function setUpFlow(t: TestContext, handler: Handler, concurrency: number | "unse
     for (let i = 0; i < 5; i++) await setImmediate();
     assert.equal(takeSent(), sent);
   };
-  return { ...parts, takeSent, expect };
+  const deliverWith = (token: string, fields: Partial<WireDelivery>) =>
+    parts.consumer.receive(parts.tracker.begin("s0", { ...wire(token), ...fields })!);
+  return { ...parts, deliverWith, takeSent, expect };
 }
 
 test("a surplus is declined, and the routers take turns", async (t) => {
@@ -349,36 +355,162 @@ test("a delivery that may have been reassigned is not declined", async (t) => {
   await expect("", 100);
 });
 
-test("a delivery occupies a shared slot only with a slot of its own limit, and returns that when declined", async () => {
-  const { runtime, tracker, outcomes } = setUp(() => {});
+/** Returns a handler that runs until finish is called with its delivery's id. */
+function gatedHandler() {
+  const gates = new Map<string, () => void>();
+  return {
+    handler: ({ id }: { id: string }) => new Promise<void>((resolve) => gates.set(id, resolve)),
+    started: () => [...gates.keys()].join(""),
+    finish: (id: string) => gates.get(id)!(),
+  };
+}
+
+test("an outcome reports how long its delivery waited and ran, in microseconds", async () => {
+  const { deliver, tracker, frames } = setUp(({ id }) => {
+    now += 0.125;
+    if (id === "b") throw "no";
+  });
+  for (const token of "ab") deliver(token);
+  await setImmediate();
+  tracker.flush();
+  assert.deepEqual(frames, ["\x01\x08\x01a\0\0\0\0\0\x7d\x10\x01b\x06failed\x02no\0\0\x7d\x7d"]);
+});
+
+test("the deliveries behind a declined one are declined too", async (t) => {
+  const { deliver, expect } = setUpFlow(t, gatedHandler().handler, 1);
+  for (const token of "ab") deliver(token);
+  await expect("");
+  await expect("", 99);
+  deliver("c");
+  await expect("hold:b declined:b hold:c declined:c", 1);
+});
+
+test("a block after an await declines the stale line, and stops the timings for five minutes", async (t) => {
+  const { handler, finish } = gatedHandler();
+  const { deliver, expect, tracker } = setUpFlow(t, (delivery) => delivery.id === "a" && handler(delivery), 1);
+  const settle = t.mock.method(tracker, "settle");
+  for (const token of "ab") deliver(token);
+  await expect("");
+  now += 101;
+  finish("a");
+  await expect("hold:b declined:b hold:a ready:b acknowledged:a");
+  await expect("ready:a", 299_999);
+  deliver("b");
+  await expect("acknowledged:b");
+  deliver("c");
+  await expect("acknowledged:c", 1);
+  const timings = settle.mock.calls.map((call) => call.arguments[2]);
+  assert.deepEqual(timings, [undefined, undefined, undefined, { waitedMs: 1, ranMs: 0 }]);
+});
+
+test("a handler that only waits does not count as blocking", async (t) => {
+  const { deliver, expect, runtime } = setUpFlow(t, gatedHandler().handler, 1);
+  deliver("a");
+  for (let i = 0; i < 20; i++) await expect("", 20);
+  runtime.loop.endHandler(now);
+  assert.equal(runtime.loop.wasRecentlyBlocked(now), false);
+});
+
+test("a subscription without a concurrency follows the mesh's default", async (t) => {
+  const { handler, started } = gatedHandler();
+  const { deliverWith, expect } = setUpFlow(t, handler, "unset");
+  for (const token of "abc") deliverWith(token, { concurrency: 2 });
+  await expect("");
+  assert.equal(started(), "ab");
+  deliverWith("d", { concurrency: 3 });
+  await expect("");
+  assert.equal(started(), "abc");
+});
+
+test("a waiting delivery is in flight, never starts once cancelled, and is declined when a drain begins", async (t) => {
+  const { handler, started, finish } = gatedHandler();
+  const { consumer, deliver, expect, tracker } = setUpFlow(t, handler, 1);
+  for (const token of "abcd") deliver(token);
+  await expect("");
+  assert.deepEqual(tracker.report("s0", 1e6).running, [..."abcd"]);
+  tracker.cancel("s0", "b")?.abort("cancelled", "");
+  finish("a");
+  await expect("acknowledged:a revoked:b");
+  consumer.beginDrain();
+  await expect("declined:d");
+  assert.equal(started(), "ac");
+});
+
+for (const [isFlushed, wantStarted, wantSent] of [
+  [true, "ab", ""],
+  [false, "", "hold:a declined:a hold:b declined:b hold:c declined:c ready:a ready:b"],
+] as const) {
+  test(`a reported start needs a slot and a flush, and is not overtaken (flushed: ${isFlushed})`, async (t) => {
+    const { handler, started } = gatedHandler();
+    const { deliverWith, expect, fake } = setUpFlow(t, handler, 2);
+    const flush = deferred<boolean>();
+    fake.flush = () => flush.promise;
+    for (const token of "abc") deliverWith(token, { reportsStart: token !== "b" });
+    await expect("started:a");
+    assert.equal(started(), "");
+    flush.resolve(isFlushed);
+    await expect(wantSent);
+    assert.equal(started(), wantStarted);
+  });
+}
+
+/** Sets up a worker with two slots, of which the stage `limited` may use one. */
+function setUpWorker(t: TestContext) {
+  const { runtime, tracker, expect } = setUpFlow(t, () => {}, 1);
   const [own, worker] = [new Capacity(1), new Capacity(2)];
-  const running = new Map<string, () => void>();
+  const { handler, started, finish } = gatedHandler();
   const executor: Executor = {
+    isIsolated: true,
     limitsOf: (source) => (source === "limited" ? [own, worker] : [worker]),
-    run: ({ wire }) => new Promise((resolve) => running.set(wire.id, () => resolve(acknowledged))),
+    run: ({ wire }) => handler(wire).then(() => acknowledged),
   };
-  const shared = { executor, lines: new SharedLines(tracker, runtime.scheduler) };
-  const deliver = async (source: string, token: string) => {
+  const shared = { executor, line: new Line(tracker, undefined) };
+  const stage = (source: string) => {
     const options = { source, origin: {}, concurrency: 2, isFifo: false };
-    now += 1000; // a full line then declines immediately
-    new Consumer({ ...runtime, shared }, options, { handler() {} }).receive(tracker.begin("s0", wire(token))!);
-    await setImmediate();
+    const consumer = new Consumer({ ...runtime, shared }, options, { handler() {} });
+    return (tokens: string) => {
+      for (const token of tokens) consumer.receive(tracker.begin("s0", wire(token))!);
+    };
   };
-  const finish = async (token: string) => {
-    running.get(token)!();
-    await setImmediate();
-  };
-  await deliver("limited", "a");
-  await deliver("limited", "above its own limit");
-  await deliver("other", "b");
-  await finish("a");
-  await deliver("other", "c");
-  await deliver("limited", "above the shared limit");
-  await finish("b");
+  return { limited: stage("limited"), other: stage("other"), own, started, finish, expect };
+}
+
+test("a worker starts deliveries in order, except for those at their stage's own limit", async (t) => {
+  const { limited, other, started, finish, expect } = setUpWorker(t);
+  limited("ab");
+  other("cd");
+  limited("e");
+  other("f");
+  assert.equal(started(), "ac");
+  for (const token of "abcd") {
+    finish(token);
+    await expect(`acknowledged:${token}`);
+  }
+  assert.equal(started(), "acbdef");
+});
+
+test("a full worker declines the later deliveries of all stages", async (t) => {
+  const { limited, other, expect } = setUpWorker(t);
+  other("abc");
+  await expect("", 99);
+  limited("d");
+  await expect("hold:c declined:c hold:d declined:d", 1);
+  limited("e");
+  await expect("hold:e declined:e");
+});
+
+test("a stage without a process keeps its holds, and does not affect other stages", async (t) => {
+  const { limited, other, own, started, finish, expect } = setUpWorker(t);
   own.setAvailable(0);
-  await deliver("limited", "without a process");
+  await expect("", 100);
+  other("abc");
+  limited("d");
+  finish("a");
+  await expect("hold:d declined:d acknowledged:a");
+  finish("b");
+  await expect("acknowledged:b");
   own.setAvailable(1);
-  await deliver("limited", "d");
-  assert.deepEqual([...running.keys()], ["a", "b", "c", "d"]);
-  assert.equal(Object.values(outcomes()).filter(({ outcome }) => outcome === "declined").length, 3);
+  await expect("ready:d");
+  limited("d");
+  assert.equal(started(), "abcd");
 });

@@ -45,6 +45,10 @@ export class FakeConnection extends EventEmitter {
     return { subject };
   }
 
+  async flush(): Promise<boolean> {
+    return this.isOnline;
+  }
+
   unsubscribe(): void {}
 
   notConnected(): WaybillError {

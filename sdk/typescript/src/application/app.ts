@@ -59,10 +59,10 @@ const appRules: is.Rules<AppOptions> = {
 };
 const schemaRule = is.rule("a Standard Schema", (v) => typeof (v as Schema)?.["~standard"]?.validate === "function");
 const valueRules = { codec: rules.connect.codec, schema: schemaRule, resultSchema: schemaRule };
-const { onceField: once, ...queueRules } = rules.queue;
+const { onceField: once, backpressure, routeRateLimit: _routeRateLimit, ...queueRules } = rules.queue;
 const handlerRules = { ...queueRules, ...valueRules, setup: is.handler, concurrency: is.integer(1, 65_536) };
 const resultsRule: is.Rule = (value, option) => value === true || schemaRule(value, option);
-const stageRules = { ...handlerRules, once, results: resultsRule };
+const stageRules = { ...handlerRules, once, backpressure, results: resultsRule };
 const jobRules = { ...handlerRules, queue: is.name("queue") };
 
 type ResultsOption = Schema | true | undefined;
@@ -289,7 +289,8 @@ export class App {
     }
     const stages = [...this.declarations.values()].filter((declaration) => declaration instanceof Stage);
     const queues = [...stages, ...served].map(({ spec }) => spec.queue);
-    client.declareApplication(this.name, queues, served.filter((declaration) => declaration instanceof Job).length);
+    const jobs = served.filter((declaration) => declaration instanceof Job);
+    client.declareApplication(this.name, queues, jobs.length, workerConcurrency);
     await Promise.all(
       served.map((declaration) => {
         const { fullName } = declaration.spec;
@@ -303,9 +304,10 @@ export class App {
 
   #declare(kind: "function" | "route", name: string, options: AnyOptions, isExternal = false): Spec {
     const { codec = this.#options.codec ?? jsonCodec, schema, resultSchema, queue = "default", ...rest } = options;
-    const { setup, concurrency, once, results, ...declared } = rest;
+    const { setup, concurrency, once, results, rateLimit, ...declared } = rest;
     if (once && results) throw invalidArgs(`${quote(name)} has both once and results: a join cannot have a once key`);
-    const queueOptions = isExternal ? {} : { ...declared, onceField: once };
+    const rate = kind === "route" ? { routeRateLimit: rateLimit } : { rateLimit };
+    const queueOptions = isExternal ? {} : { ...declared, ...rate, onceField: once };
     const fullName = this.#qualify(kind, name);
     const queueName = kind === "route" ? `*/${fullName}` : this.#qualify("queue", queue);
     const source = kind === "route" ? queuePrefix + queueName : fullName;

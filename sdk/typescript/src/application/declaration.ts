@@ -29,7 +29,14 @@ import { explain, ValueError } from "./values.js";
 const nullPayload = Buffer.from("null");
 
 /** The options of a stage. Its queue options apply to the route in every execution. */
-export interface StageOptions<S = unknown> extends Omit<QueueOptions, "onceField">, WorkerOptions<S> {
+export interface StageOptions<S = unknown>
+  extends Omit<QueueOptions, "onceField" | "routeRateLimit">,
+    WorkerOptions<S> {
+  /**
+   * The most attempts that start in any period, such as `100/1m` or `100/1m,burst=20`, across all workers. All runs
+   * share the limit of a stage, and take turns. The default is no limit.
+   */
+  rateLimit?: string | undefined;
   /** Replaces the app's codec. */
   codec?: Codec | undefined;
   /**
@@ -40,7 +47,7 @@ export interface StageOptions<S = unknown> extends Omit<QueueOptions, "onceField
 }
 
 /** The options of a job. Its queue options apply to all jobs of its queue. */
-export interface JobOptions<S = unknown> extends Omit<StageOptions<S>, "once"> {
+export interface JobOptions<S = unknown> extends Omit<StageOptions<S>, "once" | "backpressure"> {
   /** The named queue, without the app's name. The default is `default`. */
   queue?: string | undefined;
 }

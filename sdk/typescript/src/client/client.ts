@@ -173,15 +173,20 @@ export class Client {
 
   /** @internal Whether hung handlers occupy all slots of one of the executor's limits. */
   get isHung(): boolean {
-    return this.#session.shared?.lines.isHung ?? false;
+    return this.#session.shared?.line.isHung ?? false;
   }
 
   /** @internal Makes this client a worker of an application. Call it before the first subscription. */
-  declareApplication(name: string, declared: readonly DeclaredQueue[], jobCount: number): void {
+  declareApplication(name: string, declared: readonly DeclaredQueue[], jobCount: number, concurrency: number): void {
     this.#session.expectedFunctions = jobCount;
     const queues = Object.fromEntries(declared.map((queue) => [queue.name, encodeQueueOptions(queue.options)]));
     const startedAt = performance.now();
-    this.#session.application = () => ({ name, uptime_ms: Math.round(performance.now() - startedAt), queues });
+    this.#session.application = () => ({
+      name,
+      uptime_ms: Math.round(performance.now() - startedAt),
+      concurrency,
+      queues,
+    });
   }
 
   /** @internal Declares the queues of an application to which the messages go, unless they are known to exist. */

@@ -2,26 +2,28 @@ import { setTimeout as sleep } from "node:timers/promises";
 import type { Connection } from "../wire/connection.js";
 import { WaybillError } from "../wire/errors.js";
 import { joinStack, splitStack } from "../wire/failure.js";
-import type { Settlement } from "../wire/frames.js";
+import type { Settlement, Timing } from "../wire/frames.js";
 import { queuePrefix } from "../wire/names.js";
 import { endProcess, type Subscriber, type Tracing, withContext } from "../wire/tracing.js";
 import { maxTimerMs } from "../wire/validate.js";
-import type { Capacity } from "./capacity.js";
+import { Capacity } from "./capacity.js";
 import { declined, type Origin, revoked, shuttingDown, timedOut } from "./delivery.js";
 import { type Control, type Invocation, invoke, type Target } from "./invoke.js";
 import { Running } from "./limiter.js";
-import { Line } from "./line.js";
-import { chainLines, type SharedLines } from "./line-chain.js";
+import { type Lane, Line } from "./line.js";
+import type { LoopMonitor } from "./loop-monitor.js";
 import { Progress } from "./progress.js";
 import { type Revalidator, revalidateIntervalMs } from "./revalidator.js";
 import type { Scheduler } from "./scheduler.js";
-import type { Attempt, LineOwner, Tracker } from "./tracker.js";
+import type { Attempt, Tracker } from "./tracker.js";
 
 const warningShare = 0.8; // of the timeout
 const handBackLogIntervalMs = 60_000;
 
 /** Runs all handlers of a client in place of its consumers. */
 export interface Executor {
+  /** Whether the handlers run in other processes, where they cannot block the client's event loop. */
+  readonly isIsolated: boolean;
   /** Returns the limits on the handler of a source, the most specific first. It is called once for each source. */
   limitsOf(source: string): readonly Capacity[];
   /**
@@ -37,32 +39,29 @@ export interface Runtime {
   readonly tracker: Tracker;
   readonly revalidator: Revalidator;
   readonly scheduler: Scheduler;
+  /** It is unset if handlers cannot block the event loop. */
+  readonly loop: LoopMonitor | undefined;
   readonly tracing: Tracing;
   readonly drainTimeoutMs: number;
-  readonly shared?: { readonly executor: Executor; readonly lines: SharedLines } | undefined;
+  readonly shared?: { readonly executor: Executor; readonly line: Line } | undefined;
 }
 
 export interface ConsumerOptions {
   /** The queue, topic or function, for logs, errors and spans. */
   source: string;
   origin: Origin & Subscriber;
-  /** If it is unset, the router applies its default. */
+  /** If it is unset, the mesh's default applies. */
   concurrency: number | undefined;
   isFifo: boolean;
 }
 
 /** Runs a handler for the deliveries of one subscription, or for the jobs of one function. */
 export class Consumer {
-  isDraining = false;
+  #isDraining = false;
   #isFifo: boolean;
   #handBackLoggedAt = -Infinity;
-  readonly #lines: readonly Line[];
-  readonly #enter: (attempt: Attempt) => void;
-  readonly #owner: LineOwner = {
-    admit: (attempt) => this.#admit(attempt),
-    run: (attempt, now) => this.#run(attempt, now),
-    decline: (attempt) => this.#requeue(attempt),
-  };
+  readonly #line: Line;
+  readonly #lane: Lane;
   readonly #running = new Running<Attempt>();
 
   constructor(
@@ -72,19 +71,36 @@ export class Consumer {
   ) {
     this.#isFifo = options.isFifo;
     const { shared, tracker, scheduler } = runtime;
-    this.#lines = shared
-      ? shared.executor.limitsOf(options.source).map((capacity) => shared.lines.lineOf(capacity))
-      : [new Line(options.concurrency, tracker, scheduler)];
-    this.#enter = chainLines(this.#lines, this.#owner);
+    this.#line = shared?.line ?? new Line(tracker, scheduler);
+    this.#lane = {
+      limits: shared?.executor.limitsOf(options.source) ?? [new Capacity(options.concurrency ?? Infinity)],
+      admit: (attempt) => this.#admit(attempt),
+      reportStart: (attempt) => this.#reportStart(attempt),
+      run: (attempt, now) => this.#run(attempt, now),
+      decline: (attempt) => this.#requeue(attempt),
+    };
+    this.#line.add(this.#lane);
+  }
+
+  get isDraining(): boolean {
+    return this.#isDraining;
   }
 
   receive(attempt: Attempt): void {
-    const { execution, isFifo } = attempt.wire;
+    const { execution, isFifo, concurrency } = attempt.wire;
+    if (concurrency && this.options.concurrency === undefined) this.#lane.limits[0]?.setAvailable(concurrency);
     // The queues of different executions can differ, so one FIFO delivery makes such a subscription count as FIFO.
     this.#isFifo = (execution ? this.#isFifo : this.options.isFifo) || isFifo;
     attempt.consumer = this.options;
     attempt.term = this.runtime.connection.lease.term;
-    this.#submit(attempt);
+    attempt.arrivedAt = performance.now();
+    this.#submit(attempt, attempt.arrivedAt);
+  }
+
+  /** Requeues the deliveries that have not started, and all that arrive later. */
+  beginDrain(): void {
+    this.#isDraining = true;
+    this.#line.remove(this.#lane);
   }
 
   /**
@@ -93,8 +109,7 @@ export class Consumer {
    * @throws TIMEOUT if a handler ignores its aborted signal.
    */
   async drain(signal: AbortSignal | undefined): Promise<void> {
-    this.isDraining = true;
-    for (const line of this.#lines) line.close();
+    this.beginDrain();
     const running = this.#running;
     const abort = (attempt: Attempt) => attempt.abort("shutdown", shuttingDown.text);
     if (await running.drain(this.runtime.drainTimeoutMs, signal, abort)) return;
@@ -111,9 +126,9 @@ export class Consumer {
     );
   }
 
-  #submit(attempt: Attempt): void {
+  #submit(attempt: Attempt, now: number): void {
     if (this.isDraining) this.#requeue(attempt);
-    else this.#enter(attempt);
+    else this.#line.submit(attempt, this.#lane, now);
   }
 
   #requeue(attempt: Attempt): void {
@@ -130,15 +145,22 @@ export class Consumer {
     } else if (attempt.reason) {
       tracker.settle(attempt, revoked); // an operator has cancelled the message
     } else if (!connection.lease.covers(attempt.term)) {
-      revalidator.defer(attempt, () => this.#submit(attempt));
+      revalidator.defer(attempt, () => this.#submit(attempt, performance.now()));
     } else {
       return true;
     }
     return false;
   }
 
+  #reportStart({ shard, wire }: Attempt): Promise<boolean> {
+    const { connection, tracker } = this.runtime;
+    tracker.signal(shard, wire.token, "started");
+    tracker.flush();
+    return connection.flush();
+  }
+
   #run(attempt: Attempt, now: number): void {
-    const { connection, shared, tracing, tracker } = this.runtime;
+    const { connection, loop, shared, tracing } = this.runtime;
     const { origin, source } = this.options;
     const { wire } = attempt;
     const name = wire.execution ? `${queuePrefix}${wire.execution}/${origin.route}` : source;
@@ -155,32 +177,57 @@ export class Consumer {
     attempt.context = ctx;
     const invocation = { source, origin, wire, maxPayload: connection.maxPayload };
     this.#running.add(attempt);
+    attempt.isRunning = true;
+    attempt.startedAt = now;
     attempt.checkAt = now + revalidateIntervalMs;
-    this.#start(attempt, control, now);
+    this.#startTimeout(attempt, control, now);
+    loop?.beginHandler(now);
     const ended = withContext(ctx, () =>
       shared
         ? shared.executor.run(invocation, control, () => this.#suspendTimeout(attempt, control))
         : invoke(this.target, invocation, control, connection.log),
     );
-    // The consumer owns this promise: drain waits until the attempt has finished.
-    void ended.then(async (settlement) => {
-      if (settlement.outcome === "snoozed" && !wire.canSnooze)
-        settlement = await this.#snoozeLocally(attempt, settlement);
-      const endedAt = performance.now();
-      for (const line of this.#lines) line.finish(attempt, endedAt);
-      clearTimeout(attempt.timer);
-      attempt.isRunning = false;
-      const isLate = endedAt >= attempt.deadline && settlement.outcome !== "revoked";
-      if (attempt.isRevoked) tracker.discard(attempt);
-      else tracker.settle(attempt, isLate ? { ...timedOut, text: attempt.timeoutText } : settlement);
+    const finish = (settlement: Settlement) => {
+      this.#settle(attempt, settlement);
       endProcess(span, settlement);
       this.#running.finish(attempt);
       if (settlement.outcome !== "acknowledged") this.#logFailure(attempt, settlement);
+    };
+    // The consumer owns this promise: drain waits until the attempt has finished.
+    void ended.then((settlement) => {
+      if (settlement.outcome !== "snoozed" || wire.canSnooze) return finish(settlement);
+      return this.#snoozeLocally(attempt, settlement).then(finish);
     });
   }
 
-  #start(attempt: Attempt, control: Control, now: number): void {
-    attempt.start(now);
+  /** Frees the slot of a handler that has ended, and sends its outcome. */
+  #settle(attempt: Attempt, settlement: Settlement): void {
+    const { loop, tracker } = this.runtime;
+    const now = performance.now();
+    const isLate = now >= attempt.deadline;
+    loop?.endHandler(now);
+    clearTimeout(attempt.timer);
+    attempt.isRunning = false;
+    if (isLate) this.#signalOverdue(attempt);
+    this.#line.finish(attempt, this.#lane, now);
+    if (isLate && settlement.outcome !== "revoked") settlement = { ...timedOut, text: attempt.timeoutText };
+    // Without timings, the router stops prefetching for a worker that might be unable to decline in time.
+    const isTimed = settlement.outcome !== "declined" && !loop?.wasRecentlyBlocked(now);
+    if (attempt.isRevoked) tracker.discard(attempt);
+    else tracker.settle(attempt, settlement, isTimed ? timingOf(attempt, now) : undefined);
+  }
+
+  #signalOverdue(attempt: Attempt): void {
+    if (attempt.isOverdue) return;
+    attempt.isOverdue = true;
+    for (const limit of this.#lane.limits) limit.markOverdue(attempt);
+    // Another worker may hold the token of a revoked delivery.
+    if (attempt.isRevoked) return;
+    this.runtime.tracker.signal(attempt.shard, attempt.wire.token, "overdue", attempt.timeoutText);
+  }
+
+  #startTimeout(attempt: Attempt, control: Control, now: number): void {
+    if (attempt.wire.timeoutMs > 0) attempt.deadline = now + attempt.wire.timeoutMs;
     this.#watch(attempt, control, now, false);
   }
 
@@ -198,7 +245,7 @@ export class Consumer {
   #suspendTimeout(attempt: Attempt, control: Control): () => void {
     clearTimeout(attempt.timer);
     attempt.deadline = Infinity;
-    return () => this.#start(attempt, control, performance.now());
+    return () => this.#startTimeout(attempt, control, performance.now());
   }
 
   /** Logs a warning when a handler has used most of its timeout, and aborts the handler when the timeout expires. */
@@ -232,7 +279,7 @@ export class Consumer {
   #timeOut(attempt: Attempt, control: Control): void {
     const abort = () => attempt.abort("timeout", timeoutSummary(attempt));
     const expire = () => {
-      if (attempt.isRunning) for (const line of this.#lines) line.expire(attempt);
+      if (attempt.isRunning) this.#signalOverdue(attempt);
     };
     if (!control.onTimeout) {
       expire();
@@ -262,6 +309,10 @@ export class Consumer {
     this.#handBackLoggedAt = now;
     this.runtime.connection.log.warn("handing back messages that this version cannot decode", fields);
   }
+}
+
+function timingOf({ arrivedAt, startedAt }: Attempt, endedAt: number): Timing {
+  return { waitedMs: startedAt - arrivedAt, ranMs: endedAt - startedAt };
 }
 
 function timeoutSummary({ wire }: Attempt): string {

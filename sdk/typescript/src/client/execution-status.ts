@@ -28,6 +28,8 @@ export interface ExecutionCounts {
 export interface RouteStatus extends ExecutionCounts {
   /** The routes to which this route's handlers have emitted or published messages. */
   readonly next: readonly string[];
+  /** The routes whose backlog pauses this route's deliveries; see the option `backpressure`. */
+  readonly waitsFor: readonly string[];
   /** The start of the first acknowledged attempt. */
   readonly firstStartedAt: Date | undefined;
   /** The end of the last acknowledged attempt. */
@@ -131,6 +133,7 @@ type WireCounts = Omit<ExecutionCounts, "failedAttempts" | "inFlight" | "inHando
 interface WireRoute extends WireCounts {
   route: string;
   next?: string[];
+  waits_for?: string[];
   first_started_at?: string;
   last_finished_at?: string;
   handler_ms?: number;
@@ -196,6 +199,7 @@ function decodeRoute(wire: WireRoute): RouteStatus {
   return {
     ...decodeCounts(wire),
     next: wire.next ?? [],
+    waitsFor: wire.waits_for ?? [],
     firstStartedAt: decodeDate(wire.first_started_at),
     lastFinishedAt: decodeDate(wire.last_finished_at),
     handlerMs: wire.handler_ms ?? 0,

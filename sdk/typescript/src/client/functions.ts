@@ -202,7 +202,7 @@ export class FunctionServer implements ServedFunction, Member {
   }
 
   async #stop(signal: AbortSignal | undefined): Promise<void> {
-    this.consumer.isDraining = true;
+    this.consumer.beginDrain();
     this.session.withdraw(this);
     await this.session.update();
     try {

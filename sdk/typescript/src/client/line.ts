@@ -1,67 +1,107 @@
 import { Queue } from "../wire/async.js";
-import { defaultConcurrency } from "./options.js";
+import type { Capacity } from "./capacity.js";
+import { Holds } from "./holds.js";
+import { maxWaitMs } from "./loop-monitor.js";
 import type { Scheduler, Startable } from "./scheduler.js";
-import type { Attempt, LineOwner, Tracker } from "./tracker.js";
+import type { Attempt, Tracker } from "./tracker.js";
 
-const maxWaitMs = 100; // after which a delivery that cannot start is declined
 const slowHandlerMs = maxWaitMs / 4; // from which the surplus of several routers cannot start within maxWaitMs
-const refillWaitMs = 20; // for a router to use a released hold
-const hungMs = 5000; // after its timeout
-const holdTimeoutMs = 5000; // after which a router releases a hold itself
+
+/** The subscription or function to which a delivery in a line belongs. */
+export interface Lane {
+  /** A handler needs a slot of each. The most specific limit is the first. */
+  readonly limits: readonly Capacity[];
+  /** Reports whether a delivery may be started or declined. Otherwise the lane has taken it back. */
+  admit(attempt: Attempt): boolean;
+  /** Sends the signal `started`, and reports whether NATS has received it. The promise is never rejected. */
+  reportStart(attempt: Attempt): Promise<boolean>;
+  /** Calls the handler. The lane must call Line.finish later. */
+  run(attempt: Attempt, now: number): void;
+  decline(attempt: Attempt): void;
+}
+
+interface Entry {
+  readonly attempt: Attempt;
+  readonly lane: Lane;
+  readonly position: number;
+  readonly enteredAt: number;
+  startReport: "none" | "pending" | "failed";
+}
 
 /**
- * Enforces the concurrency of a subscription or of a whole worker, which each router fills separately. It declines the
- * deliveries that cannot start soon. Each leaves a hold, which keeps one slot occupied at its router. Holds are
- * released in order as handlers end, so the routers take turns.
+ * Enforces the concurrency of a subscription, or of a worker with all of its jobs and stages. Routers exceed it,
+ * because they prefetch and each fills it separately. Deliveries start in order of arrival, except that one which
+ * waits for its lane's own limit delays no other lane. Those that get no slot within 100 ms are declined with a hold.
  */
 export class Line implements Startable {
   /** Whether the latest handler blocked the event loop. The line then accepts one delivery at a time. */
   isBlocking = false;
-  readonly #waiting = new Queue<Attempt>();
-  #holds = new Queue<{ shard: string; token: string; since: number }>();
-  readonly #overdue = new Set<Attempt>(); // running handlers that have timed out
-  #limit: number;
-  #available = Infinity;
-  #busy = 0;
-  #expected = 0; // released holds for which no delivery has arrived yet
-  #movedAt = 0; // when a slot was last free
+  readonly #lanes = new Set<Lane>();
+  readonly #waiting = new Map<Lane, Queue<Entry>>(); // the deliveries without a slot; no queue is empty
+  readonly #starting = new Queue<Entry>(); // the deliveries with a slot, until their turn
+  readonly #holds = new Map<Capacity, Holds>();
+  #arrivals = 0;
   #turnStartedAt: number | undefined;
   #waitTimer: NodeJS.Timeout | undefined;
-  #refillTimer: NodeJS.Timeout | undefined;
 
-  /** If concurrency is unset, the routers apply their default, and the line limits only while a handler is overdue. */
+  /** A line whose handlers run in other processes needs no scheduler, and starts them immediately. */
   constructor(
-    private readonly concurrency: number | undefined,
     private readonly tracker: Tracker,
-    private readonly scheduler: Scheduler,
-  ) {
-    this.#limit = concurrency ?? Infinity;
+    private readonly scheduler: Scheduler | undefined,
+  ) {}
+
+  /** Whether hung handlers occupy all slots of some limit. */
+  get isHung(): boolean {
+    return [...this.#lanes].some(({ limits }) => limits.some((limit) => limit.isHung));
   }
 
-  /** Whether every slot belongs to a handler that has long outlasted its timeout. */
-  get isHung(): boolean {
-    return [...this.#overdue].filter(({ deadline }) => deadline + hungMs < performance.now()).length >= this.#limit;
+  add(lane: Lane): void {
+    this.#lanes.add(lane);
+    for (const limit of lane.limits) limit.onChange = () => this.#advance(performance.now());
+  }
+
+  /** Removes a lane that admits no more deliveries, and returns its unstarted ones to it. */
+  remove(lane: Lane): void {
+    const now = performance.now();
+    this.#lanes.delete(lane);
+    this.#declineUnstarted(now, (other) => other === lane);
+    if (this.#lanes.size === 0) {
+      for (const holds of this.#holds.values()) holds.close();
+      this.#holds.clear();
+      clearTimeout(this.#waitTimer);
+    }
+    this.#advance(now);
   }
 
   /** Starts a delivery when a slot is free, or declines it. */
-  submit(attempt: Attempt, owner: LineOwner): void {
-    attempt.owner = owner;
-    const now = performance.now();
-    attempt.arrivedAt = now;
-    if (this.#expected > 0) this.#expected--;
-    const hasSlot = this.#freeSlots() > 0;
-    if (hasSlot) this.#movedAt = now;
-    if (hasSlot || (!this.isBlocking && now - this.#movedAt < maxWaitMs)) this.#waiting.push(attempt);
-    else this.#decline(attempt, now);
+  submit(attempt: Attempt, lane: Lane, now: number): void {
+    const entry: Entry = { attempt, lane, position: this.#arrivals++, enteredAt: now, startReport: "none" };
+    for (const limit of lane.limits) this.#holds.get(limit)?.recordArrival();
+    const full = this.#fullLimit(lane);
+    const queue = this.#waiting.get(lane);
+    if (full && (this.isBlocking || now - full.movedAt >= maxWaitMs)) this.#decline(entry, now);
+    else if (queue) queue.push(entry);
+    else if (full) this.#waiting.set(lane, Queue.of(entry));
+    else this.#assignSlot(entry, now);
     this.#advance(now);
   }
 
   beginTurn(): void {
-    const attempt = this.#busy < this.#usableSlots() ? this.#waiting.shift() : undefined;
-    if (!attempt?.owner.admit(attempt)) return;
-    this.#busy++;
-    this.#turnStartedAt = performance.now();
-    attempt.owner.run(attempt, this.#turnStartedAt);
+    const entry = this.#nextToStart();
+    if (!entry) return;
+    const { attempt, lane } = entry;
+    const now = performance.now();
+    if (entry.startReport === "failed") {
+      this.#declineUnstarted(now, () => true);
+      return;
+    }
+    this.#starting.shift();
+    if (!lane.admit(attempt)) {
+      releaseSlot(attempt, lane, now);
+      return;
+    }
+    if (this.scheduler) this.#turnStartedAt = now;
+    lane.run(attempt, now);
   }
 
   endTurn(now: number): void {
@@ -69,124 +109,147 @@ export class Line implements Startable {
     this.#advance(now);
   }
 
-  /** Reports that a handler has timed out. It keeps its slot until it ends, so that hung handlers cannot accumulate. */
-  expire(attempt: Attempt): void {
-    // The router no longer counts an overdue handler toward its default limit.
-    if (this.#overdue.add(attempt).size === 1 && this.concurrency === undefined)
-      this.#limit = Math.max(defaultConcurrency, this.#busy);
-    this.#signalOverdue(attempt);
-  }
-
   /** Frees the slot of a handler that has ended. It must precede the outcome. */
-  finish(attempt: Attempt, now: number): void {
+  finish(attempt: Attempt, lane: Lane, now: number): void {
     this.#detectBlocking(now);
-    this.#busy--;
-    if (this.#overdue.delete(attempt) && this.#overdue.size === 0) this.#limit = this.concurrency ?? Infinity;
-    this.#movedAt = now;
-    let atLeast = 0;
-    if (attempt.isRevoked) {
-      // Another worker may hold the same token, so no signal is sent.
-    } else if (now >= attempt.deadline) {
-      this.#signalOverdue(attempt);
-    } else if (this.#holds.size > 0 && now - attempt.startedAt >= slowHandlerMs) {
-      this.#hold(attempt, now); // the slot passes to the router that has waited longest
-    } else {
-      atLeast = 1; // fast handlers use up the holds, because their surplus starts in time
+    this.#declineStale(now); // the timer is late if the event loop was blocked
+    releaseSlot(attempt, lane, now);
+    this.#assignSlots(now);
+    // Another worker may hold the token of a revoked delivery, and an overdue one has no slot at its router.
+    if (!attempt.isRevoked && !attempt.isOverdue) this.#passOnSlot(attempt, lane, now);
+    this.#advance(now);
+  }
+
+  #passOnSlot(attempt: Attempt, { limits }: Lane, now: number): void {
+    for (const limit of limits) {
+      const holds = this.#holds.get(limit);
+      if (!holds?.size) continue;
+      if (now - attempt.startedAt >= slowHandlerMs) {
+        holds.add(attempt, now); // the slot passes to the router that has waited longest
+        return;
+      }
+      holds.release(now, 1); // fast handlers use up the holds, because their surplus starts in time
     }
-    this.#advance(now, atLeast);
   }
 
-  /** Frees the slot of a delivery whose handler has not started. */
-  release(): void {
-    this.#busy--;
-    this.#advance(performance.now());
+  #advance(now: number): void {
+    this.#assignSlots(now);
+    while (!this.scheduler && this.#nextToStart()) {
+      this.beginTurn();
+      this.#assignSlots(now);
+    }
+    if (this.#nextToStart()) this.scheduler?.add(this);
+    for (const holds of this.#holds.values()) holds.release(now);
+    const oldest = this.#waitTimer ? undefined : this.#oldestWaiting();
+    if (!oldest) return;
+    this.#waitTimer = setTimeout(() => this.#onWaitTimer(), Math.max(oldest.enteredAt + maxWaitMs - now, 1));
   }
 
-  /** Limits the line to fewer slots than its concurrency, until the next call. */
-  setAvailable(slots: number): void {
-    this.#available = slots;
-    this.#advance(performance.now());
+  #onWaitTimer(): void {
+    const now = performance.now();
+    this.#waitTimer = undefined;
+    this.#declineStale(now);
+    this.#advance(now);
   }
 
-  /** Declines the waiting deliveries. The routers let the holds expire. */
-  close(): void {
-    for (let next = this.#waiting.shift(); next; next = this.#waiting.shift()) next.owner.decline(next);
-    this.#holds = new Queue();
-    clearTimeout(this.#waitTimer);
-    clearTimeout(this.#refillTimer);
+  #nextToStart(): Entry | undefined {
+    const entry = this.#starting.peek();
+    return entry?.startReport === "pending" ? undefined : entry;
   }
 
-  #usableSlots(): number {
-    return Math.min(this.#limit, this.#available);
+  #freeSlots(limit: Capacity): number {
+    return this.isBlocking ? Math.min(limit.freeSlots, 1 - this.#starting.size) : limit.freeSlots;
   }
 
-  /** Returns the slots that no running or waiting delivery needs. It is negative if there is a surplus. */
-  #freeSlots(): number {
-    return Math.min(this.#usableSlots() - this.#busy, this.isBlocking ? 1 : Infinity) - this.#waiting.size;
+  #fullLimit(lane: Lane): Capacity | undefined {
+    return lane.limits.find((limit) => this.#freeSlots(limit) <= 0);
   }
 
-  #signalOverdue(attempt: Attempt): void {
-    // Another worker may hold the token of a revoked delivery.
-    if (!attempt.isOverdue && !attempt.isRevoked)
-      this.tracker.signal(attempt.shard, attempt.wire.token, "overdue", attempt.timeoutText);
-    attempt.isOverdue = true;
+  /** Returns the limit for which a lane's deliveries wait. */
+  #bottleneck(lane: Lane): Capacity {
+    return this.#fullLimit(lane) ?? (lane.limits.at(-1) as Capacity);
+  }
+
+  #oldestWaiting(matches?: (lane: Lane) => boolean): Entry | undefined {
+    let oldest: Entry | undefined;
+    for (const queue of this.#waiting.values()) {
+      const first = queue.peek() as Entry;
+      if (oldest && oldest.position < first.position) continue;
+      if (!matches || matches(first.lane)) oldest = first;
+    }
+    return oldest;
+  }
+
+  #takeWaiting(matches: (lane: Lane) => boolean): Entry | undefined {
+    const lane = this.#oldestWaiting(matches)?.lane;
+    if (!lane) return undefined;
+    const queue = this.#waiting.get(lane) as Queue<Entry>;
+    if (queue.size === 1) this.#waiting.delete(lane);
+    return queue.shift();
+  }
+
+  #assignSlots(now: number): void {
+    const hasSlot = (lane: Lane) => !this.#fullLimit(lane);
+    for (let next = this.#takeWaiting(hasSlot); next; next = this.#takeWaiting(hasSlot)) this.#assignSlot(next, now);
+  }
+
+  #assignSlot(entry: Entry, now: number): void {
+    const { attempt, lane } = entry;
+    if (attempt.wire.reportsStart) {
+      if (!lane.admit(attempt)) return;
+      entry.startReport = "pending";
+      // The connection owns this promise, and settles it when it closes.
+      void lane.reportStart(attempt).then((isReported) => {
+        entry.startReport = isReported ? "none" : "failed";
+        this.#advance(performance.now());
+      });
+    }
+    for (const limit of lane.limits) limit.take(now);
+    this.#starting.push(entry);
   }
 
   #detectBlocking(now: number): void {
     if (this.#turnStartedAt === undefined) return;
     this.isBlocking = now - this.#turnStartedAt >= maxWaitMs;
     this.#turnStartedAt = undefined;
-    if (!this.isBlocking) return;
-    for (let next = this.#waiting.shift(); next; next = this.#waiting.shift()) this.#decline(next, now);
+    if (this.isBlocking) this.#declineUnstarted(now, () => true);
   }
 
-  #advance(now: number, atLeast = 0): void {
-    this.#releaseHolds(now, atLeast);
-    const oldest = this.#waiting.peek();
-    if (!oldest) return;
-    if (this.#busy < this.#usableSlots()) this.scheduler.add(this);
-    if (this.#freeSlots() >= 0) return;
-    this.#waitTimer ??= setTimeout(() => this.#declineSurplus(), Math.max(oldest.arrivedAt + maxWaitMs - now, 1));
-  }
-
-  #declineSurplus(): void {
-    const now = performance.now();
-    this.#waitTimer = undefined;
-    while (this.#freeSlots() < 0 && now - (this.#waiting.peek()?.arrivedAt ?? now) >= maxWaitMs) {
-      this.#decline(this.#waiting.shift() as Attempt, now);
-    }
-    this.#advance(now);
-  }
-
-  #decline(attempt: Attempt, now: number): void {
-    if (!attempt.owner.admit(attempt)) return;
-    this.#hold(attempt, now);
-    attempt.owner.decline(attempt);
-  }
-
-  #hold({ shard, wire: { token } }: Attempt, since: number): void {
-    this.tracker.signal(shard, token, "hold");
-    this.#holds.push({ shard, token, since });
-  }
-
-  /** Releases the expired holds, and then one for each free slot, but no fewer than atLeast. */
-  #releaseHolds(now: number, atLeast: number): void {
-    let wanted = Math.max(atLeast, this.#freeSlots() - this.#expected);
-    for (let hold = this.#holds.peek(); hold; hold = this.#holds.peek()) {
-      const isExpired = now - hold.since >= holdTimeoutMs;
-      if (!isExpired && wanted-- <= 0) return;
-      this.#holds.shift();
-      this.tracker.signal(hold.shard, hold.token, "ready");
-      if (isExpired || ++this.#expected > 1) continue;
-      clearTimeout(this.#refillTimer);
-      this.#refillTimer = setTimeout(() => this.#refill(), refillWaitMs);
+  /** Declines the deliveries that have waited too long, and all that would overtake them at the same limit. */
+  #declineStale(now: number): void {
+    for (let next = this.#oldestWaiting(); next && now - next.enteredAt >= maxWaitMs; next = this.#oldestWaiting()) {
+      const limit = this.#bottleneck(next.lane);
+      this.#declineWaiting(now, ({ limits }) => limits.includes(limit));
     }
   }
 
-  /** Stops waiting for the routers that had no message. Doubling quickly reaches a router that has a backlog. */
-  #refill(): void {
-    const unused = this.#expected;
-    this.#expected = 0;
-    if (this.#freeSlots() > 0) this.#releaseHolds(performance.now(), 2 * unused);
+  #declineUnstarted(now: number, matches: (lane: Lane) => boolean): void {
+    for (let remaining = this.#starting.size; remaining > 0; remaining--) {
+      const entry = this.#starting.shift() as Entry;
+      if (matches(entry.lane)) {
+        releaseSlot(entry.attempt, entry.lane, now);
+        this.#decline(entry, now);
+      } else {
+        this.#starting.push(entry);
+      }
+    }
+    this.#declineWaiting(now, matches);
   }
+
+  #declineWaiting(now: number, matches: (lane: Lane) => boolean): void {
+    for (let next = this.#takeWaiting(matches); next; next = this.#takeWaiting(matches)) this.#decline(next, now);
+  }
+
+  #decline({ attempt, lane }: Entry, now: number): void {
+    if (!lane.admit(attempt)) return;
+    const limit = this.#bottleneck(lane);
+    const holds = this.#holds.get(limit) ?? new Holds(this.tracker, () => this.#freeSlots(limit));
+    this.#holds.set(limit, holds);
+    holds.add(attempt, now);
+    lane.decline(attempt);
+  }
+}
+
+function releaseSlot(attempt: Attempt, { limits }: Lane, now: number): void {
+  for (const limit of limits) limit.release(attempt, now);
 }

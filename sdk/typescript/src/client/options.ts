@@ -114,6 +114,16 @@ export interface QueueOptions {
   rateLimit?: string | undefined;
   /** Like `rateLimit`, for each message group. */
   groupRateLimit?: string | undefined;
+  /**
+   * Like `rateLimit`, but for a route in all executions together, which take turns. `rateLimit` applies to each
+   * execution. Only routes can have this option.
+   */
+  routeRateLimit?: string | undefined;
+  /**
+   * Pauses a route while a route that it feeds has a large backlog in the same execution. The default is true for a
+   * stage of an app, and otherwise false. Only routes can have this option.
+   */
+  backpressure?: boolean | undefined;
   /** Delays the first delivery of each message until this many milliseconds after its publish. The default is 0. */
   delayMs?: number | undefined;
   /**
@@ -220,6 +230,8 @@ const queue: is.Rules<QueueOptions> = {
   groupConcurrency: is.integer(1, maxConcurrency),
   rateLimit: is.rateLimit,
   groupRateLimit: is.rateLimit,
+  routeRateLimit: is.rateLimit,
+  backpressure: is.flag,
   delayMs: is.integer(0, is.maxScheduleMs),
   maxRetries: is.integer(1, 1_000_000),
   backoffMs: is.duration,

@@ -8,7 +8,8 @@ import { decodeDeliveries } from "../wire/frames.js";
 import { hasSafeReply, isDenied, isNoResponders, requestService } from "../wire/request.js";
 import type { Tracing } from "../wire/tracing.js";
 import type { Consumer, Executor, Runtime } from "./consumer.js";
-import { SharedLines } from "./line-chain.js";
+import { Line } from "./line.js";
+import { LoopMonitor } from "./loop-monitor.js";
 import { Revalidator } from "./revalidator.js";
 import { Scheduler } from "./scheduler.js";
 import { Tracker } from "./tracker.js";
@@ -55,6 +56,7 @@ export class Session implements Runtime {
   readonly tracker: Tracker;
   readonly revalidator: Revalidator;
   readonly scheduler: Scheduler;
+  readonly loop: LoopMonitor | undefined;
   readonly shared: Runtime["shared"];
   readonly members = new Set<Member>();
   /** Returns the declaration in each register request of an application's worker. */
@@ -103,7 +105,9 @@ export class Session implements Runtime {
     });
     this.revalidator = new Revalidator(connection, this.tracker, this.#id, this.#tasks);
     this.scheduler = new Scheduler(() => this.tracker.flush(), this.#tasks);
-    this.shared = executor && { executor, lines: new SharedLines(this.tracker, this.scheduler) };
+    this.loop = executor?.isIsolated ? undefined : new LoopMonitor();
+    const scheduler = executor?.isIsolated ? undefined : this.scheduler;
+    this.shared = executor && { executor, line: new Line(this.tracker, scheduler) };
     connection.on("connected", () => this.#onReconnect());
     connection.on("renewed", () => this.revalidator.checkDue());
   }
@@ -165,7 +169,7 @@ export class Session implements Runtime {
   async close(signal: AbortSignal | undefined): Promise<void> {
     this.#isClosing = true;
     const members = [...this.members, ...this.#withdrawn];
-    for (const { consumer } of members) consumer.isDraining = true;
+    for (const { consumer } of members) consumer.beginDrain();
     if (this.#revision > 0) await this.update();
     const results = await Promise.allSettled(members.map((member) => member.drain(signal)));
     this.#stopping.abort();

@@ -1,21 +1,12 @@
 import type { Context } from "@opentelemetry/api";
 import { splitStack } from "../wire/failure.js";
-import { OutcomeFrame, type Settlement, type Signal, type WireDelivery } from "../wire/frames.js";
+import { OutcomeFrame, type Settlement, type Signal, type Timing, type WireDelivery } from "../wire/frames.js";
 import { deliveryFields, LazyAbort, type Origin, revoked, sourceField } from "./delivery.js";
 
 const retentionMs = 60_000;
 const maxGenerationBytes = 8 << 20;
 const entryBytes = 256; // an estimate, without the error text, follow-ups and result
 const maxFrameBytes = 64 << 10;
-
-/** The consumer whose deliveries wait in a line. */
-export interface LineOwner {
-  /** Reports whether a delivery may be started or declined. Otherwise the owner has taken it back. */
-  admit(attempt: Attempt): boolean;
-  /** Calls the handler. The owner must call Line.finish later. */
-  run(attempt: Attempt, now: number): void;
-  decline(attempt: Attempt): void;
-}
 
 /** A delivery that this client holds, from its arrival to its outcome. */
 export class Attempt extends LazyAbort {
@@ -36,8 +27,6 @@ export class Attempt extends LazyAbort {
   context: Context | undefined;
   /** Set when a consumer receives the delivery. */
   consumer: { readonly source: string; readonly origin: Origin } | undefined;
-  /** Set when the delivery enters a line. */
-  owner!: LineOwner;
 
   constructor(
     readonly key: string,
@@ -51,13 +40,6 @@ export class Attempt extends LazyAbort {
     const { consumer, wire } = this;
     if (!consumer) return { message_id: wire.id };
     return { ...sourceField(consumer.source, consumer.origin), ...deliveryFields({ ...consumer, wire }, this.context) };
-  }
-
-  /** Records the start of the handler, from which the timeout runs. */
-  start(now: number): void {
-    this.isRunning = true;
-    this.startedAt = now;
-    if (this.wire.timeoutMs > 0) this.deadline = now + this.wire.timeoutMs;
   }
 }
 
@@ -102,11 +84,11 @@ export class Tracker {
     return attempt;
   }
 
-  /** Records and sends an outcome, unless the delivery is no longer held. */
-  settle(attempt: Attempt, settlement: Settlement): void {
+  /** Records and sends an outcome, unless the delivery is no longer held. Later copies omit the timing. */
+  settle(attempt: Attempt, settlement: Settlement, timing?: Timing): void {
     if (!this.drop(attempt)) return;
     this.#retain(attempt.key, settlement);
-    this.#send(attempt.shard, attempt.wire.token, settlement);
+    this.#send(attempt.shard, attempt.wire.token, settlement, timing);
   }
 
   /** Sends a signal once, in order with the outcomes. */
@@ -190,7 +172,7 @@ export class Tracker {
     }
   }
 
-  #send(shard: string, token: string, settlement: Settlement): void {
+  #send(shard: string, token: string, settlement: Settlement, timing?: Timing): void {
     // A large outcome is certain to fit within max_payload only in a frame of its own.
     const size = attachedBytes(settlement);
     if (size > 0 && size + (this.#outbox.get(shard)?.size ?? 0) > maxFrameBytes) this.flush();
@@ -199,7 +181,7 @@ export class Tracker {
       frame = new OutcomeFrame();
       this.#outbox.set(shard, frame);
     }
-    frame.add(token, settlement);
+    frame.add(token, settlement, timing);
     if (frame.size >= maxFrameBytes) this.flush();
     else this.#flusher ??= setImmediate(() => this.flush());
   }

@@ -117,7 +117,7 @@ export class Subscription implements Worker, Member {
   }
 
   async #stop(signal: AbortSignal | undefined): Promise<void> {
-    this.consumer.isDraining = true;
+    this.consumer.beginDrain();
     await this.session.update();
     try {
       await this.drain(signal);

@@ -70,6 +70,12 @@ export class Queue<T> {
   #incoming: T[] = [];
   #outgoing: T[] = []; // oldest last
 
+  static of<T>(item: T): Queue<T> {
+    const queue = new Queue<T>();
+    queue.push(item);
+    return queue;
+  }
+
   push(item: T): void {
     this.#incoming.push(item);
   }

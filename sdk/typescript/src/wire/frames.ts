@@ -3,7 +3,17 @@
 import { splitStack } from "./failure.js";
 
 const version = 1;
-const flags = { unsampled: 1, fifo: 2, traced: 4, execution: 8, keepsResult: 16, payloadLimit: 32, canSnooze: 64 };
+const flags = {
+  unsampled: 1,
+  fifo: 2,
+  traced: 4,
+  execution: 8,
+  keepsResult: 16,
+  payloadLimit: 32,
+  canSnooze: 64,
+  concurrency: 128,
+  reportStart: 256,
+};
 const noHeaders = Object.freeze({});
 
 export interface WireDelivery {
@@ -29,6 +39,10 @@ export interface WireDelivery {
   readonly execution?: string | undefined;
   /** The maximum payload size of a follow-up in bytes, unless it is the default. */
   readonly payloadLimit?: number | undefined;
+  /** The mesh's default for a subscription without a concurrency. Prefetched deliveries exceed it. */
+  readonly concurrency?: number | undefined;
+  /** NATS must have received the signal `started` before the handler starts. */
+  readonly reportsStart?: boolean;
 }
 
 type Outcome =
@@ -59,7 +73,15 @@ export interface Settlement {
 }
 
 /** A signal is encoded like an outcome, but does not end its delivery. */
-export type Signal = "hold" | "ready" | "overdue";
+export type Signal = "hold" | "ready" | "overdue" | "started";
+
+/** The measurements from which a router sizes a worker's prefetch. */
+export interface Timing {
+  /** From the arrival of the delivery to the start of its handler. */
+  readonly waitedMs: number;
+  /** From that start until the handler's slot was free again. */
+  readonly ranMs: number;
+}
 
 class Reader {
   offset = 0;
@@ -140,6 +162,8 @@ class Reader {
       canSnooze: (bits & flags.canSnooze) !== 0,
       execution: bits & flags.execution ? this.text() : undefined,
       payloadLimit: bits & flags.payloadLimit ? this.number() : undefined,
+      concurrency: bits & flags.concurrency ? this.number() : undefined,
+      reportsStart: (bits & flags.reportStart) !== 0,
     };
   }
 }
@@ -171,13 +195,17 @@ export class OutcomeFrame {
   }
 
   /** The token must be ASCII, as every subject token of the mesh is. */
-  add(token: string, { outcome, text, retryAfterMs = 0, followUps, result = "", resultSize = 0 }: Settlement): void {
+  add(token: string, settlement: Settlement, timing?: Timing): void {
+    const { outcome, text, retryAfterMs = 0, followUps, result = "", resultSize = 0 } = settlement;
     const { error, stack } = splitStack(text);
     let item = sized(token);
     if (outcome !== "acknowledged") item += sized(outcome) + field(error) + varint(retryAfterMs);
     else if (followUps || resultSize) item += sized(outcome) + sized(result) + varint(resultSize);
+    else if (timing) item += "\0\0\0"; // an empty outcome is an acknowledgment
     if (followUps) item += sized(followUps);
     else if (stack) item += field(stack);
+    else if (timing) item += sized("");
+    if (timing) item += microseconds(timing.waitedMs, 0) + microseconds(timing.ranMs, 1);
     this.#bytes += sized(item);
   }
 
@@ -194,6 +222,10 @@ export function appendFollowUp(frame: string, route: string, headers: [string, s
 
 function field(value: string | Uint8Array): string {
   return sized(Buffer.from(value).toString("latin1"));
+}
+
+function microseconds(ms: number, least: number): string {
+  return varint(Math.max(Math.round(1000 * ms), least));
 }
 
 function varint(n: number): string {

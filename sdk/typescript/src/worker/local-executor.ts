@@ -16,6 +16,7 @@ export interface OwnProcess {
 
 /** Runs a worker's handlers on the event loop of its connection. */
 export class LocalExecutor implements Executor {
+  readonly isIsolated = false;
   readonly #runner: Runner;
   readonly #capacity: Capacity;
 

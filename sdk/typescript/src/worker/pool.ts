@@ -108,6 +108,7 @@ class ProcessGroup {
 
 /** Runs one handler per process, so that blocking, crashing or being killed affects no other message. */
 export class ProcessPool implements Executor {
+  readonly isIsolated = true;
   readonly #groups: ProcessGroup[];
   readonly #bySource = new Map<string, ProcessGroup>();
   readonly #workerLimits: Capacity[];
