@@ -58,6 +58,9 @@ func (d QueueDefinition) Validate() error {
 	if d.Type == protocol.TypeFIFO && d.GroupField == "" && !d.Serial.IsSet {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "message_group_field is missing: a %s named queue requires the name of the job data field that holds the group (group_field), or the option serial", protocol.TypeFIFO)
 	}
+	if d.RouteRateLimit != "" {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "route_rate_limit does not apply to a named queue, because its jobs belong to no execution: use rate_limit")
+	}
 	if d.OnceField != "" {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "once_field does not apply to a named queue, because its jobs belong to no execution: enqueue with a unique key or a deduplication id instead")
 	}

@@ -312,6 +312,8 @@ type RateLimits struct {
 	RateLimit protocol.RateLimit `json:"rate_limit,omitempty"`
 	// GroupRateLimit limits the deliveries of each message group.
 	GroupRateLimit protocol.RateLimit `json:"group_rate_limit,omitempty"`
+	// RouteRateLimit limits the deliveries of the queue's route in all executions together.
+	RouteRateLimit protocol.RateLimit `json:"route_rate_limit,omitempty"`
 	// GroupConcurrency limits the deliveries in flight of each message group.
 	GroupConcurrency int `json:"group_concurrency,omitempty"`
 }

@@ -15,6 +15,8 @@ type Stage[A any] struct{ *ResultStage[A, NoResult] }
 // NewStage declares a stage, which is the route APPLICATION.NAME in every execution (run of the pipeline). A must be a
 // struct or map. The options apply to each execution's queue separately, with the precedence that App.Queue describes.
 //
+// The exception is client.RateLimit, which limits all executions together. The mesh reports it as route_rate_limit.
+//
 // With client.OnceField, each execution stores only the first message for each value of that field.
 func NewStage[A any](a *App, name string, opts ...client.QueueOption) *Stage[A] {
 	return &Stage[A]{NewResultStage[A, NoResult](a, name, opts...)}

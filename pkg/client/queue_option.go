@@ -165,6 +165,10 @@ func RateLimit(limit protocol.RateLimit) QueueOption { return option("rate_limit
 // its limit does not delay the others.
 func GroupRateLimit(limit protocol.RateLimit) QueueOption { return option("group_rate_limit", limit) }
 
+// RouteRateLimit is like RateLimit, but limits a route in all executions together. The executions take turns. Pass it to
+// Define with */ROUTE, or to a subscription to all executions. Any other queue refuses it with INVALID_ARGS.
+func RouteRateLimit(limit protocol.RateLimit) QueueOption { return option("route_rate_limit", limit) }
+
 // InitialDelay delays the first delivery of each message until d after it was published. The resolution is one
 // millisecond. The default is 0.
 func InitialDelay(d time.Duration) QueueOption {

@@ -272,6 +272,9 @@ func describeRateLimits(l wire.RateLimits) string {
 	if l.RateLimit.IsLimited() {
 		parts = append(parts, string(l.RateLimit))
 	}
+	if l.RouteRateLimit.IsLimited() {
+		parts = append(parts, string(l.RouteRateLimit)+" across executions")
+	}
 	if l.GroupRateLimit.IsLimited() {
 		parts = append(parts, string(l.GroupRateLimit)+" per group")
 	}

@@ -27,6 +27,7 @@ type optionFlags struct {
 	GroupConcurrency  *int               `json:"group_concurrency,omitempty" placeholder:"N" help:"Maximum number of messages of one group in flight across all workers. Default unlimited."`
 	RateLimit         string             `json:"rate_limit,omitempty" placeholder:"N/TIME" help:"Start at most this many deliveries in any period, across all workers, such as 100/1m. With 100/1m,burst=20, 20 of them can start at once. Retries count. Default none."`
 	GroupRateLimit    string             `json:"group_rate_limit,omitempty" placeholder:"N/TIME" help:"Like --rate-limit, for each message group."`
+	RouteRateLimit    string             `json:"route_rate_limit,omitempty" placeholder:"N/TIME" help:"Like --rate-limit, for all executions of a route together instead of each one. This is the rate limit that an application's stage declares. Only for a route in all executions."`
 	Delay             *config.DurationMs `json:"delay_ms,omitempty" placeholder:"TIME" help:"Delay the first delivery of each message by this long after its publish. Default 0s."`
 	Timeout           *config.DurationMs `json:"timeout_ms,omitempty" placeholder:"TIME" help:"Timeout of one attempt. A worker's or webhook's value applies only to its own deliveries. Default 30s for observers and webhooks, and otherwise 30m."`
 	MaxRetries        *int               `json:"max_retries,omitempty" placeholder:"N" help:"Failed attempts before a message is dead-lettered. Default 3, or the broker's configured default."`

@@ -232,7 +232,7 @@ func checkWebhook(name string, w *wire.WebhookSpec) error {
 	}
 	kind := kindOf(w)
 	w.Serial = cmp.Or(w.Serial, wire.NormalizeOptions(w.QueueOptions, kind).Serial)
-	return w.Validate(kind)
+	return cmp.Or(w.Validate(kind), wire.CheckRouteRate(scope.ScopedName(w.Execution, w.Route), w.QueueOptions))
 }
 
 // kindOf returns the kind of a webhook's subscription.

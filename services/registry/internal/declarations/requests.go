@@ -93,14 +93,7 @@ func (m *Manager) CheckOverride(ctx context.Context, queue string, before, after
 	if err != nil {
 		return err
 	}
-	affected := maps.Clone(now.Declarations())
-	maps.DeleteFunc(affected, func(key string, _ wire.Declaration) bool { return queueOf(key) != queue })
-	if key, isRoute := strings.CutPrefix(queue, scope.QueuePrefix); isRoute {
-		if d, found := now.Declarations().Find(key); found {
-			affected[key] = d
-		}
-	}
-	for key, d := range affected {
+	for key, d := range affectedStages(now.Declarations(), queue) {
 		next := wire.OverrideDeclared(d.Applied, after)
 		if next.Type != protocol.TypeFIFO || !regroups(wire.OverrideDeclared(d.Applied, before), next) {
 			continue
@@ -110,6 +103,18 @@ func (m *Manager) CheckOverride(ctx context.Context, queue string, before, after
 		}
 	}
 	return nil
+}
+
+// affectedStages returns the declarations that the stored options of a route override.
+func affectedStages(all wire.Declarations, queue string) wire.Declarations {
+	affected := maps.Clone(all)
+	maps.DeleteFunc(affected, func(key string, _ wire.Declaration) bool { return queueOf(key) != queue })
+	if key, isRoute := strings.CutPrefix(queue, scope.QueuePrefix); isRoute {
+		if d, found := all.Find(key); found {
+			affected[key] = d
+		}
+	}
+	return affected
 }
 
 // checkBrokers returns an error if the broker of a queue does not support its name or its declared options.
@@ -157,7 +162,7 @@ func (m *Manager) Warnings(ctx context.Context, w *wire.Declarer) (warnings []st
 	if err != nil {
 		m.log.Debug("failed to check declared queue options against the brokers", "application", w.Application, "error", err)
 	}
-	return append(warnings, ignored...)
+	return slices.Concat(warnings, splitRateWarnings(w), ignored)
 }
 
 // Remove removes a named queue with its definition and declaration, or the declaration of a stage. It returns CONFLICT
