@@ -287,6 +287,7 @@ type delivery struct {
 	timeout      time.Duration
 	headers      map[string]string
 	data         string
+	reportsStart bool
 }
 
 // deliver sends d to w in a NATS message that contains no other delivery.

@@ -36,6 +36,7 @@ func (s *fakeMesh) deliverFrame(worker, subscription string, all ...delivery) {
 		b = frame.AppendDelivery(b, &frame.Delivery{
 			Subscription: subscription, Token: []byte(d.token), ID: protocol.MessageID{1}, Attempt: uint32(max(d.attempt, 1)),
 			Generation: d.generation, MaxRetries: 3, TimeoutMs: d.timeout.Milliseconds(), Priority: d.priority, Group: d.group, Headers: headers, Body: []byte(d.data),
+			ReportStart: d.reportsStart,
 		})
 	}
 	m := &nats.Msg{Subject: frameSubject(worker, wire.DeliverFrames), Reply: clientwire.SubjectOutcome + all[0].shard + ".whole", Data: b}
@@ -91,6 +92,9 @@ func TestFrames_CarryDeliveriesAndOutcomes(t *testing.T) {
 		"b": {Token: "b", Outcome: protocol.Failed, Text: "no disk"},
 		"c": {Token: "c", Outcome: protocol.Rejected, Text: "no Go"},
 	} {
+		if want.Waited, want.Ran = got[token].Waited, got[token].Ran; want.Ran <= 0 {
+			t.Errorf("got %+v, want the handler's timings", got[token])
+		}
 		if !reflect.DeepEqual(got[token], want) {
 			t.Errorf("%+v, want %+v", got[token], want)
 		}
@@ -139,4 +143,15 @@ func TestFrames_OutcomesResentAfterReconnect(t *testing.T) {
 	if got := framedOutcomes(t, outcomes, 1); got["a"].Outcome != protocol.Acknowledged {
 		t.Errorf("got outcomes %v, want a acknowledged", got)
 	}
+}
+
+func TestFrames_ReportStartOnlyOnRequest(t *testing.T) {
+	s := startFakeMesh(t)
+	outcomes := s.outcomes("shard")
+	w := s.work(s.connect(), func(context.Context, *client.Delivery) error { return nil })
+	s.deliver(w, delivery{shard: "shard", token: "a"})
+	wantOutcome(t, receive(t, outcomes), "a", protocol.Acknowledged)
+	s.deliver(w, delivery{shard: "shard", token: "b", reportsStart: true})
+	wantOutcome(t, receive(t, outcomes), "b", protocol.SignalStarted)
+	wantOutcome(t, receive(t, outcomes), "b", protocol.Acknowledged)
 }
