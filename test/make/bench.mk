@@ -22,6 +22,7 @@ bench: ## Measure throughput, latency and recovery (BROKER=rabbitmq|artemis|puls
 	@$(if $(BROKER)$(BENCH_ALONE),,$(MAKE) bench-incident >&2)
 	@$(if $(BROKER)$(BENCH_ALONE),,$(MAKE) bench-results >&2)
 	@$(if $(BROKER)$(BENCH_ALONE),,$(MAKE) bench-sdks >&2)
+	@$(if $(BROKER)$(BENCH_ALONE),,$(MAKE) bench-python >&2)
 	@$(if $(BENCH_ALONE),,$(MAKE) bench-recovery >&2)
 
 bin/bench-peers:
@@ -44,7 +45,11 @@ bench-incident: ## Measure only the dead-letter tools, on Linux (DEAD_LETTERS=10
 .PHONY: bench-celery
 bench-peers: bench-celery
 bench-celery: ## Compare only the Python worker command with Celery on Redis
-	@$(GOTEST) -tags integration -bench Celery ./test/bench/celery -benchtime $(if $(filter --quick,$(BENCH)),1x -messages 1000,3x)
+	@$(GOTEST) -tags integration -bench Celery ./test/bench/celery -benchtime $(if $(filter --quick,$(BENCH)),1x -messages 1000,5x)
+
+.PHONY: bench-python
+bench-python: ## Compare only the default Python worker with --in-process
+	@$(GOTEST) -tags integration -bench Processes ./test/bench/celery -benchtime $(if $(filter --quick,$(BENCH)),1x -messages 1000,5x -messages 30000)
 
 bench-results: ## Measure only the cost of keeping and looking up results
 	@$(GOTEST) -tags integration -bench Results -benchtime 1x ./test/bench/results -results $(if $(filter --quick,$(BENCH)),100000,1000000)

@@ -1,7 +1,8 @@
 //go:build integration
 
-// Package celery_test compares the Python worker command with Celery on Redis. Run it with `make bench-celery`. A missed
-// target is reported but does not fail the run, because the rates depend on the machine.
+// Package celery_test compares the Python worker command with Celery on Redis (`make bench-celery`), and with its own
+// --in-process mode (`make bench-python`). A missed target is reported but does not fail the run, because the rates depend
+// on the machine.
 package celery_test
 
 import (
@@ -18,7 +19,10 @@ import (
 
 var messages = flag.Int("messages", 10_000, "number of handler runs in each measurement")
 
-const targetRatio = 3
+const (
+	targetRatio          = 5
+	targetInProcessRatio = 0.6
+)
 
 func TestMain(m *testing.M) { harness.Main(m) }
 
@@ -49,10 +53,33 @@ func BenchmarkCelery(b *testing.B) {
 	}
 }
 
+// BenchmarkProcesses runs one round per iteration. Each round measures a fan-out through three empty stages, with the
+// default worker and with --in-process.
+func BenchmarkProcesses(b *testing.B) {
+	fanOut := func(workerFlags ...string) float64 {
+		m := harness.Start(b, "--sync", "always")
+		defer m.Kill()
+		return measure(b, "waybill", "fan-out", *messages/3, "WAYBILL_NATS="+m.URL, workerFlags...)
+	}
+	var pooledRates, localRates, ratios []float64
+	for b.Loop() {
+		pooled, local := fanOut(), fanOut("--in-process", "--concurrency=33")
+		pooledRates, localRates, ratios = append(pooledRates, pooled), append(localRates, local), append(ratios, pooled/local)
+	}
+	b.ReportMetric(0, "ns/op")
+	b.ReportMetric(median(pooledRates), "default/s")
+	b.ReportMetric(median(localRates), "in-process/s")
+	b.ReportMetric(median(ratios), "ratio")
+	if median(ratios) < targetInProcessRatio {
+		b.Logf("target missed: %.2f times the rate of --in-process, want at least %g", median(ratios), targetInProcessRatio)
+	}
+}
+
 // measure returns the items per second with which a system's worker finishes a backlog.
-func measure(b *testing.B, system, workload string, items int, server string) (rate float64) {
+func measure(b *testing.B, system, workload string, items int, server string, workerFlags ...string) (rate float64) {
 	var log bytes.Buffer
 	cmd := harness.PythonSDKWith(b, []string{"celery[redis]==5.7.0"}, "testdata/driver.py", system, workload, strconv.Itoa(items))
+	cmd.Args = append(cmd.Args, workerFlags...)
 	cmd.Env, cmd.Stderr = append(cmd.Env, server, "BENCH_DIR="+b.TempDir()), &log
 	out, err := cmd.Output()
 	if err == nil {

@@ -6,6 +6,7 @@ import waybill
 
 app = waybill.App("bench")
 WORKER = ["waybill", "worker", "bench_waybill:app"]
+MAX_FAN_OUT = 1000
 
 
 @app.job(queue_concurrency=1000)
@@ -24,6 +25,15 @@ def declare(number):
 
 
 stages = [declare(number) for number in range(STAGES)]
+
+
+@app.stage()
+def fan_out(items: int, payload: str) -> None:
+    start()
+    for _ in range(min(items, MAX_FAN_OUT)):
+        stages[0].emit(payload)
+    if items > MAX_FAN_OUT:
+        fan_out.emit(items - MAX_FAN_OUT, payload)
 
 
 def enqueue(workload, payload):

@@ -1,4 +1,4 @@
-"""Usage: driver.py SYSTEM WORKLOAD ITEMS. Prints the items per second with which a worker finishes a backlog."""
+"""Usage: driver.py SYSTEM WORKLOAD ITEMS [WORKER_FLAG...]. Prints the rate at which a worker finishes the items."""
 
 import functools
 import importlib
@@ -8,7 +8,7 @@ import sys
 import time
 
 STAGES = 3
-PAYLOAD_BYTES = {"jobs": 128, "pipeline": 1024}
+PAYLOAD_BYTES = {"jobs": 128, "pipeline": 1024, "fan-out": 16}
 TIMEOUT = 600
 
 
@@ -35,11 +35,15 @@ def read(name):
         return []
 
 
-def main(system, workload, items):
+def main(system, workload, items, flags):
     module = importlib.import_module(f"bench_{system}")
-    for _ in range(items):
-        module.enqueue(workload, "x" * PAYLOAD_BYTES[workload])
-    command = [sys.executable, "-m", *module.WORKER, f"--concurrency={os.cpu_count()}"]
+    payload = "x" * PAYLOAD_BYTES[workload]
+    if workload == "fan-out":
+        module.fan_out.start(items, payload)
+    else:
+        for _ in range(items):
+            module.enqueue(workload, payload)
+    command = [sys.executable, "-m", *module.WORKER, f"--concurrency={os.cpu_count()}", *flags]
     worker = subprocess.Popen(command, stdout=sys.stderr, cwd=os.path.dirname(os.path.abspath(__file__)))
     try:
         deadline = time.monotonic() + TIMEOUT
@@ -54,4 +58,4 @@ def main(system, workload, items):
 
 
 if __name__ == "__main__":
-    main(sys.argv[1], sys.argv[2], int(sys.argv[3]))
+    main(sys.argv[1], sys.argv[2], int(sys.argv[3]), sys.argv[4:])
