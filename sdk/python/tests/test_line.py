@@ -9,20 +9,22 @@ from unittest import mock
 from waybill import Delivery, Snooze
 from waybill._client._consumer import Consumer, Runtime
 from waybill._client._executor import BoundHandler
+from waybill._client._line import Line
 from waybill._client._tracker import Tracker
 from waybill._wire._concurrency import Mailbox
+from waybill._wire._frames import FLAG_REPORT_START
 
 
 class LineTest(unittest.IsolatedAsyncioTestCase):
-    def subscribe(self, concurrency):
-        self.now, self.frames, self.runs = 1000.0, [], {}
+    def subscribe(self, concurrency, capacity=None):
+        """With a capacity, the line has a second subscription. It receives the tokens in upper case."""
+        self.now, self.frames, self.runs, self.timings = 1000.0, [], {}, {}
         patches = [
-            mock.patch(f"waybill._client.{m}.monotonic", lambda: self.now) for m in ("_consumer", "_limiter", "_line")
+            mock.patch(f"waybill._client.{m}.monotonic", lambda: self.now)
+            for m in ("_consumer", "_holds", "_limiter", "_line", "_tracker")
         ]
         patches.append(mock.patch.object(asyncio.get_running_loop(), "time", lambda: self.now))
-        patches.append(
-            mock.patch("waybill._client._tracker.encode_outcome", lambda t, o: b"%b:%b " % (o.name.encode(), t))
-        )
+        patches.append(mock.patch("waybill._client._tracker.encode_outcome", self.encode))
         for patch in patches:
             patch.start()
             self.addCleanup(patch.stop)
@@ -32,12 +34,23 @@ class LineTest(unittest.IsolatedAsyncioTestCase):
         executor = SimpleNamespace(start=lambda run: self.runs.update({run.token.decode(): run}), cancel=mock.Mock())
         self.tracker, handler = Tracker(self.connection), BoundHandler(asyncio.sleep, None)
         runtime = Runtime(self.connection, executor, self.tracker, None, 0)
-        self.consumer = Consumer(runtime, {"kind": "work", "concurrency": concurrency}, "/queue/E/q", lambda: handler)
+        if capacity is not None:
+            runtime.shared_lines = dict.fromkeys(("queue=q", "queue=other"), Line(self.tracker, capacity))
+        self.consumer = Consumer(runtime, {"kind": "work", "concurrency": concurrency}, "q", lambda: handler)
+        self.other = Consumer(runtime, {"kind": "work", "concurrency": 10}, "other", lambda: handler)
 
-    def deliver(self, tokens):
+    def encode(self, token, outcome, waited_us=0, ran_us=0):
+        self.timings[token.decode()] = waited_us, ran_us
+        return b"%b:%b " % (outcome.name.encode(), token)
+
+    def deliver(self, tokens, flags=0, default_concurrency=0):
         for token in map(str.encode, tokens):
             self.assertFalse(self.tracker.is_duplicate(self.tracker.shard("s"), token))
-            self.consumer.receive(self.tracker.shard("s"), (b"", token, 3000, 0, Delivery(b"")), self.now)
+            item = b"", token, 3000, flags, Delivery(b""), default_concurrency
+            (self.other if token.isupper() else self.consumer).receive(self.tracker.shard("s"), item, self.now)
+
+    def expect_started(self, tokens):
+        self.assertEqual("".join(self.runs), tokens)
 
     def handle(self, token, seconds=0):
         """Run a handler to its end, while no timer can fire."""
@@ -230,3 +243,96 @@ class LineTest(unittest.IsolatedAsyncioTestCase):
         self.deliver("ab")
         self.consumer.limiter.close()
         await self.expect("declined:b", after=1)
+
+    async def test_outcomes_have_timings(self):
+        self.subscribe(1)
+        self.deliver("ab")
+        self.handle("a", 1 / 64)
+        self.handle("b")
+        self.assertEqual(self.timings, {"a": (0, 15625), "b": (15625, 1)})
+
+    async def test_default_concurrency_of_mesh_is_enforced(self):
+        self.subscribe(None)
+        self.deliver("abc", default_concurrency=2)
+        self.expect_started("ab")
+        self.assertEqual(self.tracker.report(self.tracker.shard("s"))["running"], list("abc"))
+        self.deliver("d", default_concurrency=3)
+        self.expect_started("abc")
+
+    async def test_cancelled_delivery_in_line_never_begins(self):
+        self.subscribe(1)
+        self.deliver("ab")
+        self.tracker.shard("s").running[b"b"].argument._cancel("cancelled")
+        self.handle("a")
+        self.handle("b")
+        self.assertFalse(self.runs["b"].has_begun)
+        await self.expect("acknowledged:a revoked:b")
+
+    async def test_blocked_process_declines_stale_line_and_suspends_timings(self):
+        self.subscribe(1)
+        self.deliver("ab")
+        self.handle("a", 1)
+        await self.expect("hold:b declined:b acknowledged:a ready:b")
+        for token, after in ("c", 119), ("d", 2):
+            self.now += after
+            self.deliver(token)
+            self.handle(token)
+        self.assertEqual((self.timings["c"], self.timings["d"]), ((0, 0), (0, 1)))
+
+    async def test_suspect_starts_only_after_its_signal_has_reached_nats(self):
+        self.subscribe(1)
+        flushes = asyncio.Queue()
+        self.connection.flush = lambda _: flushes.get()
+        self.deliver("abc", FLAG_REPORT_START)
+        await self.expect("started:a")
+        self.expect_started("")
+        flushes.put_nowait(True)
+        await self.expect("")
+        self.handle("a")
+        await self.expect("acknowledged:a started:b")
+        flushes.put_nowait(False)
+        await self.expect("hold:b hold:c declined:c declined:b ready:b")
+        self.expect_started("a")
+
+    async def test_shared_line_starts_in_order_of_arrival(self):
+        self.subscribe(1, capacity=1)
+        self.deliver("aBcdE")
+        for count, token in enumerate("aBcdE", 1):
+            self.expect_started("aBcdE"[:count])
+            self.handle(token)
+
+    async def test_busy_worker_declines_other_function_at_once_and_then_prefers_it(self):
+        self.subscribe(1, capacity=1)
+        self.deliver("a")
+        self.runs["a"].begin()
+        await self.expect("", after=0.11)
+        self.deliver("B")
+        await self.expect("hold:B declined:B")
+        self.handle("a")
+        await self.expect("hold:a acknowledged:a ready:B")
+
+    async def test_no_delivery_overtakes_declined_one(self):
+        self.subscribe(1, capacity=1)
+        self.deliver("ab")
+        self.runs["a"].begin()
+        await self.expect("", after=0.09)
+        self.deliver("cD")
+        await self.expect("hold:b declined:b hold:c declined:c hold:D declined:D", after=0.02)
+
+    async def test_lane_at_its_own_limit_delays_no_other(self):
+        self.subscribe(1, capacity=2)
+        self.deliver("ab")
+        self.runs["a"].begin()
+        await self.expect("", after=0.09)
+        self.deliver("CD")
+        await self.expect("hold:b declined:b", after=0.02)
+        self.handle("C", 0.05)
+        await self.expect("acknowledged:C")
+        self.expect_started("aCD")
+
+    async def test_line_without_process_declines_until_one_is_ready(self):
+        self.subscribe(1, capacity=0)
+        self.deliver("a")
+        await self.expect("hold:a declined:a")
+        self.consumer.limiter.line.resize(1)
+        await self.expect("ready:a")

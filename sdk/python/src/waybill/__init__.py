@@ -45,6 +45,7 @@ from waybill._wire._options import (
     ListenOptions,
     ObserveOptions,
     QueueOptions,
+    StageOptions,
     WorkOptions,
 )
 
@@ -106,6 +107,7 @@ __all__ = [
     "Snooze",
     "StageHandler",
     "StageMessage",
+    "StageOptions",
     "StartOptions",
     "Starter",
     "SyncClient",

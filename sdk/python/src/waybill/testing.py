@@ -31,7 +31,6 @@ from waybill._client._consumer import Unencodable
 from waybill._wire._delivery import Delivery
 from waybill._wire._errors import Code, WaybillError, invalid
 from waybill._wire._message import Message, PublishOptions, Queue
-from waybill._wire._options import DEFAULT_CONCURRENCY
 from waybill._worker import _groups, _logging
 
 __all__ = ["Mesh", "Recording", "call", "call_async", "override_setup"]
@@ -92,7 +91,8 @@ class Mesh:
         """
         _logging.add_fields()
         client = self._stack.enter_context(connect_sync(self.url, namespace=app._namespace, drain_timeout=1))
-        _groups.serve(app, client, [_groups.Local(_groups.select(app), DEFAULT_CONCURRENCY)])
+        handlers = _groups.select(app)
+        _groups.serve(app, client, [_groups.Local(handlers, _groups.default_local_size(handlers))])
 
     def _leave(self, previous: dict[str, str]) -> None:
         _app.TEST_URLS.remove(self.url)

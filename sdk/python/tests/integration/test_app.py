@@ -65,7 +65,10 @@ def test_latest_worker_declares_options_and_producer_changes_none(waybill_mesh):
     queues = "shop.default", "*/shop.f"
     old, job, stage = declare_version(timeout=1, rate_limit="1/1s")
     waybill_mesh.serve(old)
-    assert [declared_options(waybill_mesh, q) for q in queues] == [{"timeout_ms": 1000, "rate_limit": "1/1s"}] * 2
+    assert [declared_options(waybill_mesh, q) for q in queues] == [
+        {"timeout_ms": 1000, "rate_limit": "1/1s"},
+        {"timeout_ms": 1000, "route_rate_limit": "1/1s"},
+    ]
     waybill_mesh.serve(declare_version(timeout=60)[0])
     job.enqueue()
     old.client.publish_many([job.message(), stage.message("E")])
@@ -93,6 +96,15 @@ def test_worker_starts_backlog_by_priority(app, waybill_mesh):
     waybill_mesh.serve(app)
     until(lambda: len(started) == 4)
     assert started == [3, 2, 1, 0]
+
+
+def test_only_stages_have_backpressure_and_one_spelling_of_their_rate(app):
+    for declare, option in (app.job, "backpressure"), (app.job, "route_rate_limit"), (app.stage, "route_rate_limit"):
+        pytest.raises(waybill.WaybillError, declare(name="f", **{option: "1/1s"}), lambda: 0).match("is not an option")
+    pytest.raises(waybill.WaybillError, app.stage("f", backpressure=0), lambda: 0).match("True or False")
+    app.stage("default")(lambda: 0)
+    app.stage("off", backpressure=False)(lambda: 0)
+    assert app._queues.for_worker(())["queues"] == {"*/shop.default": {}, "*/shop.off": {"backpressure": False}}
 
 
 def test_every_way_to_enqueue_creates_the_queue(waybill_mesh):

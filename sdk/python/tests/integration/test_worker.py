@@ -32,6 +32,20 @@ def test_wait_for_process_or_gil_is_not_part_of_timeout(worker, tmp_path):
         handle.result(TIMEOUT)
 
 
+@pytest.mark.parametrize("flags", [(), ("--in-process",)])
+def test_busy_worker_neither_runs_nor_delays_job_of_another_function(worker, tmp_path, flags):
+    worker("jobs", "--concurrency=1", *flags)
+    holder = jobs.hold.enqueue(tmp_path / "never")
+    busy_pid = until(lambda: holder.status().progress)
+    worker("jobs", "--concurrency=1", *flags)
+    delays = []
+    for _ in range(7):
+        enqueued_at = time.monotonic()
+        assert jobs.pid.enqueue().result(TIMEOUT) != busy_pid
+        delays.append(time.monotonic() - enqueued_at)
+    assert sorted(delays)[-2] < 0.5, delays  # a wait for the busy worker's process would take 1 s
+
+
 def test_stall_of_worker_is_not_part_of_timeout(worker, tmp_path):
     program, handle = worker("jobs", "--concurrency=1"), jobs.pause_worker.enqueue()
     until(lambda: "T" in subprocess.check_output(["ps", "-o", "stat=", "-p", str(program.pid)], text=True))

@@ -32,7 +32,7 @@ from waybill._wire._auth import Auth
 from waybill._wire._concurrency import run_inline
 from waybill._wire._errors import invalid
 from waybill._wire._message import Job
-from waybill._wire._options import AppOptions, ConnectOptions, HandlerOptions
+from waybill._wire._options import AppOptions, ConnectOptions, HandlerOptions, StageOptions
 
 M = TypeVar("M", bound=Middleware)
 
@@ -141,7 +141,7 @@ class App:
 
     @overload
     def stage(
-        self, name: str | None = ..., *, once: str | None = ..., external: bool = ..., **options: Unpack[HandlerOptions]
+        self, name: str | None = ..., *, once: str | None = ..., external: bool = ..., **options: Unpack[StageOptions]
     ) -> StageDecorator: ...
     @overload
     def stage(
@@ -150,7 +150,7 @@ class App:
         *,
         once: str | None = ...,
         setup: Callable[[], Coroutine[Any, Any, S]],
-        **options: Unpack[HandlerOptions],
+        **options: Unpack[StageOptions],
     ) -> StageSetupDecorator[S]: ...
     @overload
     def stage(
@@ -159,7 +159,7 @@ class App:
         *,
         once: str | None = ...,
         setup: Callable[[], S],
-        **options: Unpack[HandlerOptions],
+        **options: Unpack[StageOptions],
     ) -> StageSetupDecorator[S]: ...
     def stage(
         self,
@@ -168,7 +168,7 @@ class App:
         once: str | None = None,
         external: bool = False,
         setup: _setup.Hook | None = None,
-        **options: Unpack[HandlerOptions],
+        **options: Unpack[StageOptions],
     ) -> Any:
         """Declare a function as the handler of the route `APP.NAME` in every execution.
 
@@ -177,6 +177,9 @@ class App:
         `once` names a parameter whose JSON form is a string or an integer. Each run stores only the first message with
         each value. The stage's return value goes to its nearest join; see `StageHandler.after` and `Results`. If a join
         or run needs a result that is too large or cannot be encoded, the message is dead-lettered.
+
+        `rate_limit` applies to all runs together, which take turns. Unless `backpressure` is False, the stage waits
+        while a stage that it feeds has a large backlog in the same run.
         """
         if callable(name):
             raise invalid("the decorator has no parentheses: write @app.stage()")
@@ -263,11 +266,11 @@ class App:
             self._external[handler._key] = handler
         return handler
 
-    def _declare_worker(self, client: SyncClient, served: Collection[Declared[..., Any, Any]]) -> None:
+    def _declare_worker(self, client: SyncClient, served: Collection[Declared[..., Any, Any]], capacity: int) -> None:
         """Make a client a worker of this application. Call it before the first subscription."""
         unserved = {handler._queue for handler in self._handlers.values()} - {handler._queue for handler in served}
         core = run_inline(client._wrapped._connector.open(BlockingWaiter()))
-        core.session.application = self._queues.for_worker(unserved)
+        core.session.application = {**self._queues.for_worker(unserved), "concurrency": capacity}
         core.session.expected_functions = sum(isinstance(handler, JobHandler) for handler in served)
 
     def _settings(self) -> tuple[str, ConnectOptions]:

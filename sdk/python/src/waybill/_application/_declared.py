@@ -90,6 +90,7 @@ class Declared(Generic[P, C, R]):
     """What jobs and stages have in common."""
 
     _kind: str
+    _known_options = HandlerOptions.__optional_keys__
 
     def __init__(
         self,
@@ -100,7 +101,7 @@ class Declared(Generic[P, C, R]):
         options: HandlerOptions,
         hook: _setup.Hook | None = None,
     ) -> None:
-        _options.check_known(f"a {self._kind}", options, HandlerOptions.__optional_keys__ - {"retention", "once_field"})
+        _options.check_known(f"a {self._kind}", options, self._known_options - {"retention", "once_field"})
         functools.update_wrapper(self, function, updated=())
         self.name = name
         """The name of the job or stage, without the application's name."""

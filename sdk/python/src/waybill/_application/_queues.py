@@ -25,7 +25,10 @@ class Queues:
             if known.get(option, value) != value:
                 raise invalid(f"the queue {queue} has both {option}={known[option]!r} and {value!r}: use one value")
         merged = {**known, **options}
-        self._encoded[queue] = _options.option_patch(merged, ())
+        encoded = _options.option_patch(merged, ())
+        if "/" in queue and "rate_limit" in encoded:  # on the wire, a route's rate_limit applies to each run
+            encoded["route_rate_limit"] = encoded.pop("rate_limit")
+        self._encoded[queue] = encoded
         self.options[queue] = merged
 
     def for_producer(self, queue: str) -> Declaration | None:

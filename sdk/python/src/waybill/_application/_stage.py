@@ -47,6 +47,7 @@ class StageHandler(Declared[P, C, R]):
     """A function that `App.stage` has declared."""
 
     _kind = "stage"
+    _known_options = _options.StageOptions.__optional_keys__
 
     @overload
     def using(self, **options: Unpack[PublishOptions]) -> Self: ...

@@ -17,7 +17,7 @@ from waybill._client._executor import BoundHandler, Executor, Run
 from waybill._client._follow_ups import FollowUps, acknowledgment_limit
 from waybill._client._interruption import Detector
 from waybill._client._limiter import Limiter
-from waybill._client._line import Line
+from waybill._client._line import Lane, Line
 from waybill._client._tracker import OUTCOME_PREFIX, DeliveryRun, Shard, Tracker
 from waybill._wire import _log_fields
 from waybill._wire._concurrency import Flag, log
@@ -32,6 +32,7 @@ from waybill._wire._frames import (
     FLAG_EXECUTION,
     FLAG_FIFO,
     FLAG_KEEPS_RESULTS,
+    FLAG_REPORT_START,
     FLAG_TRACED,
     FLAG_UNSAMPLED,
     OVERDUE,
@@ -70,6 +71,8 @@ class Runtime:
     needs_revalidation: Flag = field(default_factory=Flag)
     interruptions: Detector | None = None
     """Set if the client shuts down on a signal."""
+    shared_lines: dict[str, Line] = field(default_factory=dict)
+    """The lines of an application's stages and jobs, by `Consumer.label`."""
 
 
 class Consumer:
@@ -88,7 +91,8 @@ class Consumer:
         self.id = ""
         self.refusal: WaybillError | None = None
         self.stopping: asyncio.Task[WaybillError | None] | None = None
-        self.limiter = Line(runtime.executor, runtime.tracker, spec.get("concurrency"), self.label)
+        line = runtime.shared_lines.get(self.label) or Line(runtime.tracker)
+        self.limiter = Lane(runtime.executor, runtime.tracker, line, spec.get("concurrency"), self.label)
         self.limiters: list[Limiter[Any]] = [self.limiter]
         self.destination = _tracing.describe(source)
         if group := spec.get("group"):
@@ -104,7 +108,9 @@ class Consumer:
 
     def receive(self, shard: Shard[Attempt], item: Item, now: float) -> None:
         """Run a delivery that is not a duplicate."""
-        _, token, _, _, delivery = item
+        _, token, _, _, delivery, default_concurrency = item
+        if default_concurrency:
+            self.limiter.set_concurrency(default_concurrency)
         if not (handler := self.find_handler()):
             outcome = Outcome("cancelled", f"{Code.OBSERVER_NOT_ACTIVE}: the observer's function is not served")
             self.runtime.tracker.answer(shard, token, outcome)
@@ -165,12 +171,13 @@ class Attempt(DeliveryRun):
     def __init__(
         self, consumer: Consumer, handler: BoundHandler, shard: Shard[Attempt], item: Item, now: float
     ) -> None:
-        _, self.token, timeout_ms, self._flags, delivery = item
+        _, self.token, timeout_ms, self._flags, delivery, _ = item
         context = handler.unsampled_context if self._flags & FLAG_UNSAMPLED else handler.context
         argument = Call(delivery.data, delivery) if consumer.calls_function else delivery
         Run.__init__(self, handler, argument, context, timeout_ms, math.inf)  # begin sets the deadline
         self.arrived_at = self.began_at = now
         self.was_blocked = False
+        self.reports_start = self._flags & FLAG_REPORT_START
         self.consumer = consumer
         self.shard = shard
         self.delivery: Delivery = delivery
@@ -333,7 +340,8 @@ class Attempt(DeliveryRun):
             log.info(text, self.delivery.id, extra=self.log_fields())
             self.hand_back()
         elif self.has_begun:
-            runtime.tracker.settle(self, self._timeout_outcome if self.ended_at >= self.deadline else self._outcome)
+            outcome = self._timeout_outcome if self.ended_at >= self.deadline else self._outcome
+            runtime.tracker.settle(self, outcome, is_timed=True)
         elif self.consumer.limiter.is_closed or self.is_assigned(monotonic()):
             self.hand_back()
         else:

@@ -60,6 +60,8 @@ class RouteStatus(ExecutionCounts):
     last_finished_at: datetime | None = None
     handler_seconds: float = 0
     """The total duration of the acknowledged attempts."""
+    waits_for: tuple[str, ...] = ()
+    """The routes whose backlog pauses this route's deliveries. See the option `backpressure`."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -170,6 +172,7 @@ def _fields(kind: Any, reply: dict[str, Any]) -> dict[str, Any]:
 def _decode_route(reply: dict[str, Any]) -> RouteStatus:
     fields = _fields(RouteStatus, reply)
     fields["next"] = tuple(reply.get("next", ()))
+    fields["waits_for"] = tuple(reply.get("waits_for", ()))
     return RouteStatus(**fields, handler_seconds=reply.get("handler_ms", 0) / 1000)
 
 

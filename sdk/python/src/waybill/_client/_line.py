@@ -1,59 +1,128 @@
-"""The flow control of one subscription. Except for `Line.claim`, it runs on the I/O thread."""
+"""The flow control of a worker. Except for `Lane.claim`, it runs on the I/O thread."""
 
 from __future__ import annotations
 
 import asyncio
-from collections import deque
 from time import monotonic
 from typing import Any
 
 from waybill._client._executor import Executor
+from waybill._client._holds import Holds
 from waybill._client._limiter import Limiter
-from waybill._client._tracker import DeliveryRun, Shard, Tracker
-from waybill._wire._frames import HOLD, READY
+from waybill._client._tracker import DeliveryRun, Tracker
+from waybill._wire._concurrency import Tasks
 from waybill._wire._options import DEFAULT_CONCURRENCY, MAX_CONCURRENCY
 
 _MAX_WAIT = 0.1  # after which a delivery that cannot start is declined
 _MAX_LOOP_WAIT = 1  # replaces _MAX_WAIT while other code blocks the event loop
 _SLOW_HANDLER = _MAX_WAIT / 4  # from which the surplus of several routers cannot start within _MAX_WAIT
-_REFILL_WAIT = 0.02  # for a router to use a released hold
-_HOLD_TIMEOUT = 5  # after which a router releases a hold itself
 
 
-class Line(Limiter[DeliveryRun]):
-    """Enforces the concurrency of a subscription, which each router fills separately.
+class Line:
+    """Gives a number of slots to the deliveries of its lanes, in the order of their arrival.
 
-    It declines the deliveries that cannot start soon. Each leaves a hold, which keeps one slot occupied at its router.
-    Holds are released in order as handlers end, so the routers take turns. While an `async def` handler blocks its
-    event loop, the limit is 1, so that other workers receive the remaining messages.
+    The stages and jobs that share threads or processes share a line. Any other subscription has its own.
     """
 
-    def __init__(self, executor: Executor, tracker: Tracker[Any], limit: int | None, label: str) -> None:
-        self._is_mesh_default = limit is None
-        limit = MAX_CONCURRENCY if limit is None else limit
-        super().__init__(executor, limit, label)
+    def __init__(self, tracker: Tracker[Any], capacity: int = MAX_CONCURRENCY, *, has_processes: bool = False) -> None:
+        self.capacity = capacity
+        self.has_processes = has_processes
+        """Whether the handlers run in other processes, so that they can neither block nor crash this one."""
+        self.holds = Holds(tracker, self)
+        self.lanes: list[Lane] = []
+        self.waiting: set[Lane] = set()
+        """The lanes whose queue is not empty."""
+        self.running = 0
+        self.arrivals = 0
+        self.moved_at = 0.0
+        """When a slot was last taken."""
+
+    @property
+    def is_hung(self) -> bool:
+        return 0 < self.capacity <= sum(lane.count_hung() for lane in self.lanes)
+
+    def free_slots(self) -> int:
+        return self.capacity - self.running  # a delivery waits beside a free slot only for the limit of its lane
+
+    def resize(self, capacity: int) -> None:
+        self.capacity = capacity
+        self.advance(monotonic())
+        self.holds.release()
+
+    def advance(self, now: float) -> None:
+        """Fill the free slots. A lane that has reached its own limit delays no other lane."""
+        while self.waiting and self.running < self.capacity:
+            first = None
+            for lane in self.waiting:
+                if len(lane.active) < lane.limit and (not first or lane.queue[0].position < first.queue[0].position):
+                    first = lane
+            if not first:
+                return
+            first.start_next(now)
+
+
+class Lane(Limiter[DeliveryRun]):
+    """The deliveries of one subscription in a line. Routers exceed its concurrency, by prefetch and by their number.
+
+    It declines the deliveries that cannot start soon, each with a hold. While an `async def` handler blocks its event
+    loop, the limit is 1, so that other workers receive the remaining messages.
+    """
+
+    def __init__(self, executor: Executor, tracker: Tracker[Any], line: Line, limit: int | None, label: str) -> None:
+        super().__init__(executor, MAX_CONCURRENCY if limit is None else limit, label)
+        self.line = line
+        self._holds = line.holds
         self._tracker = tracker
-        self._concurrency = limit
-        self._holds: deque[tuple[Shard[Any], bytes, float]] = deque()
-        self._expected = 0  # released holds for which no delivery has arrived yet
+        self._concurrency = self.limit
+        self._is_concurrency_unknown = limit is None  # a router of 0.2.0 does not send the mesh's default
         self._moved_at = 0.0  # when a slot was last taken
         # The attempts that have a slot but have not begun, with the time at which they got it. The thread that pops an
         # attempt decides whether it runs.
         self._unclaimed: dict[DeliveryRun, float] = {}
         self._claimed_at = 0.0
         self._wait_timer: asyncio.TimerHandle | None = None
-        self._refill_timer: asyncio.TimerHandle | None = None
+        self._start_reports = Tasks()
+        line.lanes.append(self)
+
+    def set_concurrency(self, concurrency: int) -> None:
+        """Apply the mesh's default to a subscription that has no concurrency of its own."""
+        self._is_concurrency_unknown = False
+        if concurrency != self._concurrency:
+            self.limit = self._concurrency = concurrency
+            self.line.advance(monotonic())
+
+    def free_slots(self) -> int:
+        return self.limit - len(self.active) - len(self.queue)
 
     def submit(self, run: DeliveryRun) -> None:
-        now = run.arrived_at = monotonic()
-        if self._expected:
-            self._expected -= 1
-        if len(self._active) >= self._limit and now - self._moved_at >= _MAX_WAIT:
+        if self.is_closed:
+            run.report()
+            return
+        line = self.line
+        now = run.queued_at = monotonic()
+        is_full = len(self.active) >= self.limit
+        if not is_full and line.running < line.capacity:
+            self._start(run, now)
+        elif now - (self._moved_at if is_full else line.moved_at) >= _MAX_WAIT:
             self._decline(run)
         else:
-            super().submit(run)
-            self._arm_wait_timer()
-        self._release_holds()
+            run.position = line.arrivals = line.arrivals + 1
+            self.queue.append(run)
+            line.waiting.add(self)
+        if not self._wait_timer:
+            self._arm_wait_timer(now)
+        if self._holds.by_lane:
+            self._holds.record_arrival(self)
+            self._holds.release()
+
+    def start_next(self, now: float) -> None:
+        """Give a free slot to the first delivery in the queue."""
+        if now - self.queue[0].queued_at >= _MAX_WAIT:  # the process was blocked, so the wait timer is late
+            self._decline_stale()
+            return
+        self._start(self.queue.popleft(), now)
+        if not self.queue:
+            self.line.waiting.discard(self)
 
     def claim(self, run: DeliveryRun, now: float) -> bool:
         """Report on the handler's thread whether an attempt may begin."""
@@ -70,107 +139,142 @@ class Line(Limiter[DeliveryRun]):
     def close(self) -> None:
         """Hand back the attempts that wait for a slot, and all later ones. The routers let the holds expire."""
         super().close()
-        self._holds.clear()
-        for timer in self._wait_timer, self._refill_timer:
-            if timer:
-                timer.cancel()
+        self.line.waiting.discard(self)
+        self._holds.by_lane.pop(self, None)
+        if self._wait_timer:
+            self._wait_timer.cancel()
 
-    def _start(self, run: DeliveryRun) -> None:
-        self._unclaimed[run] = self._moved_at = monotonic()
-        super()._start(run)
+    async def drain(self, timeout: float) -> int:
+        stuck = await super().drain(timeout)
+        await self._start_reports.close()
+        return stuck
+
+    def _start(self, run: DeliveryRun, now: float) -> None:
+        run.slot_taken_at = self._moved_at = self.line.moved_at = now
+        self.line.running += 1
+        self._activate(run, now)
+        if run.reports_start:
+            self._start_reports.spawn(self._start_after_report(run))
+        else:
+            self._unclaimed[run] = now
+            self._executor.start(run)
+
+    async def _start_after_report(self, run: DeliveryRun) -> None:
+        """Start a handler that may have crashed an earlier worker, once a crash would count against its message."""
+        may_start = not run.argument._reason and run.is_assigned(monotonic())
+        if may_start and await self._tracker.report_start(run) and not self.is_closed:
+            now = self._unclaimed[run] = monotonic()
+            self._executor.start(run)
+            if not self._wait_timer:
+                self._arm_wait_timer(now)
+            return
+        if may_start:
+            self._hold(run)
+            self._decline_queue()
+        self._finish(run)
 
     def _finish(self, run: DeliveryRun) -> None:
         if run.signal_grace and not self.is_closed:
             asyncio.get_running_loop().call_later(run.signal_grace, self._finish, run)
             run.signal_grace = 0
             return
-        at_least = 0
-        if not run.has_begun:
-            self._unclaimed.pop(run, None)
-            if run.was_blocked:
-                run.was_blocked, self._limit = False, 1
-                self._hold(run)
-        elif run not in self._overdue:
+        line, holds = self.line, self._holds
+        now = run.slot_freed_at = monotonic()
+        uses_up_hold = False
+        if not run.has_begun or run in self._overdue:
+            self._finish_irregular(run)
+        else:
             duration = run.ended_at - run.began_at
             if duration < _MAX_WAIT:
-                self._limit = self._concurrency
+                self.limit = self._concurrency
             if run.ended_at >= run.deadline:
                 run.signal_overdue()
-            elif self._holds and duration >= _SLOW_HANDLER:
-                self._hold(run)  # the slot passes to the router that has waited longest
-            else:
-                at_least = 1  # fast handlers use up the holds, because their surplus starts in time
-        elif self._is_mesh_default and len(self._overdue) == 1:
-            self._limit = self._concurrency = MAX_CONCURRENCY
-        super()._finish(run)
-        self._release_holds(at_least)
+            elif duration < _SLOW_HANDLER:
+                uses_up_hold = True  # the surplus of a fast handler starts in time
+            elif holds.contenders(self):
+                self._hold(run)  # the slot passes to the router and lane that have waited longest
+        if self._deactivate(run):
+            line.running -= 1
+        if line.waiting:
+            line.advance(now)
+        run.report()
+        if holds.by_lane:
+            if uses_up_hold:
+                holds.release_oldest(holds.contenders(self))
+            holds.release()
+
+    def _finish_irregular(self, run: DeliveryRun) -> None:
+        """Adjust the limit after a run that has not begun, or has timed out."""
+        self._unclaimed.pop(run, None)
+        if run.was_blocked:
+            run.was_blocked, self.limit = False, 1
+            self._tracker.suspend_timings()
+            self._hold(run)
+            self._decline_queue()
+        elif run.has_begun and self._is_concurrency_unknown and len(self._overdue) == 1:
+            self.limit = self._concurrency = MAX_CONCURRENCY
 
     def _time_out(self, run: DeliveryRun) -> None:
-        if self._is_mesh_default and not self._overdue:  # only the router knows the limit, and it ignores overdue runs
-            self._limit = self._concurrency = max(DEFAULT_CONCURRENCY, len(self._active))
+        if self._is_concurrency_unknown and not self._overdue:  # the router's own count ignores overdue runs
+            self.limit = self._concurrency = max(DEFAULT_CONCURRENCY, len(self.active))
         run.signal_overdue()
         super()._time_out(run)
+
+    def _hold(self, run: DeliveryRun) -> None:
+        if not self.is_closed and not run.argument._reason and run.is_assigned(monotonic()):
+            self._holds.add(self, run)
 
     def _decline(self, run: DeliveryRun) -> None:
         self._hold(run)
         run.report()
 
-    def _hold(self, run: DeliveryRun) -> None:
-        now = monotonic()
-        if not self.is_closed and not run.argument._reason and run.is_assigned(now):
-            self._tracker.signal(run.shard, run.token, HOLD)
-            self._holds.append((run.shard, run.token, now))
+    def _decline_queue(self) -> None:
+        self.line.waiting.discard(self)
+        while self.queue:
+            self._decline(self.queue.popleft())
 
-    def _free_slots(self) -> int:
-        return self._limit - len(self._active) - len(self._queue)
+    def _decline_stale(self) -> None:
+        """Decline the first delivery in the queue, and all that would otherwise overtake it.
 
-    def _release_holds(self, at_least: int = 0) -> None:
-        """Release the expired holds, and then one for each free slot, but no fewer than `at_least`."""
-        if not self._holds:
-            return
-        while self._holds and monotonic() - self._holds[0][2] >= _HOLD_TIMEOUT:
-            self._tracker.signal(*self._holds.popleft()[:2], READY)
-        for _ in range(min(len(self._holds), max(at_least, self._free_slots() - self._expected))):
-            self._tracker.signal(*self._holds.popleft()[:2], READY)
-            self._expected += 1
-            if self._expected == 1:
-                if self._refill_timer:
-                    self._refill_timer.cancel()
-                self._refill_timer = asyncio.get_running_loop().call_later(_REFILL_WAIT, self._refill)
+        The jobs of a named queue can be in several lanes. They may overtake only a job that waits for its own limit.
+        """
+        waits_for_own_limit = self.limit < self.line.capacity and len(self.active) >= self.limit
+        lanes = [self] if waits_for_own_limit else self.line.waiting
+        for lane in sorted(lanes, key=lambda lane: lane.queue[0].position):
+            lane._decline_queue()
 
-    def _refill(self) -> None:
-        """Stop waiting for the routers that had no message. Doubling quickly reaches a router that has a backlog."""
-        unused, self._expected = self._expected, 0
-        if self._free_slots() > 0:
-            self._release_holds(2 * unused)
+    def _arm_wait_timer(self, now: float) -> None:
+        due = (self.queue[0].queued_at if self.queue else now) + _MAX_WAIT
+        self._wait_timer = asyncio.get_running_loop().call_later(due - now, self._decline_waiting, due)
 
-    def _arm_wait_timer(self) -> None:
-        if not self._wait_timer and not self.is_closed:
-            waited = monotonic() - self._queue[0].arrived_at if self._queue else 0
-            self._wait_timer = asyncio.get_running_loop().call_later(_MAX_WAIT - waited, self._decline_waiting)
-
-    def _decline_waiting(self) -> None:
+    def _decline_waiting(self, due: float) -> None:
         """Decline the attempts that have waited for _MAX_WAIT, for a slot or for a blocked event loop."""
         now, self._wait_timer = monotonic(), None
+        if now - due >= _MAX_WAIT and not self.line.has_processes:  # for example, a handler has held the GIL
+            self._tracker.suspend_timings()
         stale = [run for run, since in self._unclaimed.copy().items() if now - since >= _MAX_WAIT]
-        if stale or (self._active and self._limit < self._concurrency):
+        if stale or (self.active and self.limit < self._concurrency):
             self._check_event_loop(stale, now)
-        while self._queue and now - self._queue[0].arrived_at >= _MAX_WAIT:
-            self._decline(self._queue.popleft())
-        self._release_holds()
-        if self._queue or self._unclaimed or (self._active and self._limit < self._concurrency):
-            self._arm_wait_timer()
+        if self.queue and now - self.queue[0].queued_at >= _MAX_WAIT:
+            self._decline_stale()
+        self._holds.release()
+        if self.queue or self._unclaimed or (self.active and self.limit < self._concurrency):
+            self._arm_wait_timer(now)
 
     def _check_event_loop(self, stale: list[DeliveryRun], now: float) -> None:
-        # Only this line's handlers lower the limit. Otherwise other code that keeps the loop busy could starve it.
-        if any(run.occupies_event_loop() for run in self._active):
-            self._limit = 1
+        # Only this lane's handlers lower the limit. Otherwise other code that keeps the loop busy could starve it.
+        if any(run.occupies_event_loop() for run in self.active):
+            self.limit = 1
+            self._tracker.suspend_timings()
         else:
-            self._limit = self._concurrency
-            stale = [run for run in stale if now - run.arrived_at >= _MAX_LOOP_WAIT]
+            self.limit = self._concurrency
+            stale = [run for run in stale if now - run.queued_at >= _MAX_LOOP_WAIT]
         for run in stale:
             if run.is_assigned(now) and self._unclaimed.pop(run, None) is not None:
-                del self._active[run]
+                self._deactivate(run)
+                self.line.running -= 1
                 self._hold(run)
                 run.hand_back()
-        self._start_queued()
+        if stale:
+            self._decline_queue()
+        self.line.advance(now)

@@ -65,7 +65,11 @@ class Session:
 
     def hung_source(self) -> str:
         """Return a queue or function that can start no handler because all of its handlers hang, or an empty string."""
-        return next((consumer.source for consumer in self._consumers if consumer.limiter.is_hung), "")
+        for consumer in self._consumers:
+            lane = consumer.limiter
+            if lane.count_hung() and (lane.is_hung or lane.line.is_hung):
+                return consumer.source
+        return ""
 
     def unready_reason(self) -> str:
         """Return why the worker receives no deliveries, or an empty string."""

@@ -10,24 +10,45 @@ from typing import Any, Generic, NamedTuple, TypeVar
 from waybill._client._executor import Run
 from waybill._wire._connection import Connection
 from waybill._wire._failure import without_stack
-from waybill._wire._frames import REVOKED, VERSION, Outcome, encode_outcome
+from waybill._wire._frames import REVOKED, STARTED, VERSION, Outcome, encode_outcome
 
 OUTCOME_PREFIX = "wb.v1.outcome."
 
 _RETENTION_SECONDS = 60
 _MAX_OUTCOMES = 65536
 _MAX_OUTCOME_BYTES = 16 << 20
+_START_REPORT_TIMEOUT = 2
+_UNTIMED_SECONDS = 120
 
 
 class DeliveryRun(Run):
     """The part of an attempt that tracking and flow control use."""
 
-    __slots__ = ("arrived_at", "began_at", "shard", "token", "was_blocked")
+    __slots__ = (
+        "arrived_at",
+        "began_at",
+        "position",
+        "queued_at",
+        "reports_start",
+        "shard",
+        "slot_freed_at",
+        "slot_taken_at",
+        "token",
+        "was_blocked",
+    )
 
     shard: Shard[Any]
     token: bytes
     arrived_at: float
+    queued_at: float
+    """When the attempt last entered its line, which it does again after a revalidation."""
+    position: int
+    """Orders the waiting attempts of a line."""
+    slot_taken_at: float
     began_at: float
+    slot_freed_at: float
+    reports_start: int
+    """Not zero if the router has requested the signal `started`."""
     was_blocked: bool
     """Whether the attempt did not begin because its predecessor blocked the event loop."""
 
@@ -77,6 +98,7 @@ class Tracker(Generic[R]):
         self._history: deque[Sent] = deque()
         self._history_count = self._history_size = 0
         self._unsent: list[Shard[R]] = []
+        self._untimed_until = 0.0
 
     def shard(self, name: str, epoch: int = 0) -> Shard[R]:
         """Return a shard, after recording the epoch if it is the highest so far."""
@@ -93,13 +115,33 @@ class Tracker(Generic[R]):
             del shard.finished[token]
         return token in shard.running
 
-    def settle(self, attempt: R, outcome: Outcome) -> None:
-        """Record and send an outcome, unless the attempt has already ended."""
+    def settle(self, attempt: R, outcome: Outcome, *, is_timed: bool = False) -> None:
+        """Record and send an outcome, unless the attempt has already ended.
+
+        From the timings, the router derives the round trip and the prefetch window. A repeated outcome has none.
+        """
         shard, token = attempt.shard, attempt.token
-        if shard.running.get(token) is attempt:
-            del shard.running[token]
-            shard.finished[token] = outcome
-            self._send(shard, token, outcome)
+        if shard.running.get(token) is not attempt:
+            return
+        del shard.running[token]
+        shard.finished[token] = shard.unsent[token] = outcome
+        waited_us = ran_us = 0
+        if is_timed and attempt.slot_freed_at >= self._untimed_until:
+            waited_us = int(1e6 * (attempt.slot_taken_at - attempt.arrived_at))
+            ran_us = int(1e6 * (attempt.slot_freed_at - attempt.slot_taken_at)) or 1
+        if not shard.outbox:
+            self._schedule_flush(shard)
+        shard.outbox.append(encode_outcome(token, outcome, waited_us, ran_us))
+
+    def suspend_timings(self) -> None:
+        """Turn prefetch off for two minutes, because a blocked process cannot decline its waiting deliveries."""
+        self._untimed_until = monotonic() + _UNTIMED_SECONDS
+
+    async def report_start(self, attempt: R) -> bool:
+        """Send the signal `started`, and report whether NATS has received it."""
+        self.signal(attempt.shard, attempt.token, STARTED)
+        self.flush()
+        return await self._connection.flush(_START_REPORT_TIMEOUT)
 
     def discard(self, attempt: R) -> None:
         """Delete an attempt that another worker may hold by now. It runs again if it is delivered again."""
@@ -165,10 +207,13 @@ class Tracker(Generic[R]):
     def signal(self, shard: Shard[R], token: bytes, value: Outcome) -> None:
         """Send a value once, in order with the outcomes."""
         if not shard.outbox:
-            if not self._unsent:
-                asyncio.get_running_loop().call_soon(self.flush)
-            self._unsent.append(shard)
+            self._schedule_flush(shard)
         shard.outbox.append(encode_outcome(token, value))
+
+    def _schedule_flush(self, shard: Shard[R]) -> None:
+        if not self._unsent:
+            asyncio.get_running_loop().call_soon(self.flush)
+        self._unsent.append(shard)
 
     def _send(self, shard: Shard[R], token: bytes, outcome: Outcome) -> None:
         self.signal(shard, token, outcome)

@@ -157,12 +157,14 @@ class Connection:
             if link.is_connected:
                 link.stop_listening(subscription)
 
-    async def flush(self, timeout: float) -> None:
-        """Wait until NATS has processed the earlier messages, the connection is lost, or the timeout expires."""
-        if self.is_connected:
-            self._flushes.append(flushed := Flag())
-            self._ping_now.set()
-            await flushed.wait(timeout)
+    async def flush(self, timeout: float) -> bool:
+        """Wait until NATS has processed the earlier messages. Returns False after a disconnect or the timeout."""
+        if not self.is_connected:
+            return False
+        link = self._link
+        self._flushes.append(flushed := Flag())
+        self._ping_now.set()
+        return await flushed.wait(timeout) and self._link is link
 
     @contextlib.contextmanager
     def exchange(self, subject: str, action: str, reply: str = "") -> Iterator[tuple[Exchange, str]]:

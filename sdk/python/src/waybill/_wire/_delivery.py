@@ -18,6 +18,8 @@ CancelReason = Literal["timeout", "shutdown", "revoked", "cancelled"]
 """Why a handler was cancelled: its timeout expired, the drain timeout expired, its delivery was reassigned, or an
 operator cancelled its message."""
 
+DEFAULT_PAYLOAD_LIMIT = 1 << 20
+
 _EVENT_LOCK = threading.Lock()
 _MAX_PROGRESS_BYTES = 4096
 
@@ -142,7 +144,7 @@ class Delivery(Input):
         self.topic = ""
         """Set instead of `route` for a topic message."""
         self._follow_ups: FollowUpBuffer | None = None
-        self._payload_limit = 1 << 20  # a frame omits the default
+        self._payload_limit = DEFAULT_PAYLOAD_LIMIT
         self._keeps_result = False
         self._timeout = 0.0
         self._on_progress: Callable[[str], None] | None = None

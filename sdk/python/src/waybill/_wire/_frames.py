@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from waybill._wire._delivery import Delivery
+from waybill._wire._delivery import DEFAULT_PAYLOAD_LIMIT, Delivery
 from waybill._wire._failure import STACK_SEPARATOR
 
 VERSION = b"\x01"
@@ -15,6 +15,8 @@ FLAG_EXECUTION = 8
 FLAG_KEEPS_RESULTS = 16
 FLAG_PAYLOAD_LIMIT = 32
 FLAG_CAN_SNOOZE = 64
+FLAG_CONCURRENCY = 128
+FLAG_REPORT_START = 256
 
 
 class Outcome(NamedTuple):
@@ -37,10 +39,10 @@ DECLINED = Outcome("declined")
 TIMEOUT = Outcome("timeout")
 
 # Signals are encoded like outcomes, but do not end a delivery.
-HOLD, READY, OVERDUE = Outcome("hold"), Outcome("ready"), Outcome("overdue")
+HOLD, READY, OVERDUE, STARTED = Outcome("hold"), Outcome("ready"), Outcome("overdue"), Outcome("started")
 
-Item = tuple[bytes, bytes, int, int, Delivery]
-"""The subscription id, token, timeout in milliseconds, flags and content of one delivery."""
+Item = tuple[bytes, bytes, int, int, Delivery, int]
+"""The subscription id, token, timeout in milliseconds, flags, content and default concurrency (or 0) of a delivery."""
 
 
 def _number(data: bytes, at: int) -> tuple[int, int]:
@@ -81,8 +83,9 @@ def decode_deliveries(data: bytes) -> tuple[int, list[Item]]:
 
 def _decode_items(data: bytes, at: int) -> list[Item]:
     items = []
-    # Consecutive items mostly repeat the bytes before the token and the numbers, which are then decoded only once.
-    prefix = numbers = subscription = b""
+    # Consecutive items mostly repeat the bytes before the token, the numbers and the suffix, which are decoded once.
+    prefix = numbers = suffix = subscription = b""
+    flags, execution, payload_limit, concurrency = _decode_suffix(suffix)
     item_size = token_size = attempt = generation = max_retries = timeout_ms = priority = 0
     length = len(data)
     while at < length:
@@ -112,24 +115,29 @@ def _decode_items(data: bytes, at: int) -> list[Item]:
         body, at = data[at : at + size], at + size
         if not at <= end <= length:
             raise IndexError
-        flags = data[at] if at < end else 0  # the known flags are in the first byte
+        if data[at:end] != suffix:
+            suffix = data[at:end]
+            flags, execution, payload_limit, concurrency = _decode_suffix(suffix)
         delivery = Delivery(body, message_id, attempt, max_retries, generation, group, priority, headers)
-        if flags & (FLAG_EXECUTION | FLAG_PAYLOAD_LIMIT) and _decode_optional_fields(data, at, delivery) > end:
-            raise IndexError
-        items.append((subscription, token, timeout_ms, flags, delivery))
+        delivery.execution, delivery._payload_limit = execution, payload_limit
+        items.append((subscription, token, timeout_ms, flags, delivery, concurrency))
         at = end
     return items
 
 
-def _decode_optional_fields(data: bytes, at: int, delivery: Delivery) -> int:
-    """Read the flags and the fields that they announce, and return the position that follows them."""
-    flags, at = _number(data, at)
+def _decode_suffix(data: bytes) -> tuple[int, str, int, int]:
+    """Return the optional fields that follow the body: the flags, execution, payload limit and default concurrency."""
+    flags, at = _number(data, 0) if data else (0, 0)
+    execution, payload_limit, concurrency = b"", DEFAULT_PAYLOAD_LIMIT, 0
     if flags & FLAG_EXECUTION:
         execution, at = _bytes(data, at)
-        delivery.execution = execution.decode(errors="replace")
     if flags & FLAG_PAYLOAD_LIMIT:
-        delivery._payload_limit, at = _number(data, at)
-    return at
+        payload_limit, at = _number(data, at)
+    if flags & FLAG_CONCURRENCY:
+        concurrency, at = _number(data, at)
+    if at > len(data):
+        raise IndexError
+    return flags, execution.decode(errors="replace"), payload_limit, concurrency
 
 
 def _decode_group_and_headers(data: bytes, at: int) -> tuple[str, dict[str, str], int]:
@@ -145,28 +153,36 @@ def _decode_group_and_headers(data: bytes, at: int) -> tuple[str, dict[str, str]
     return group.decode(errors="replace"), headers, at
 
 
+_LAST_BYTES = [bytes([value]) for value in range(0x80)]
+_INNER_BYTES = [bytes([value | 0x80]) for value in range(0x80)]
+
+
 def _encode_number(value: int) -> bytes:
-    encoded = bytearray()
+    encoded = b""
     while value >= 0x80:
-        encoded.append(value & 0x7F | 0x80)
+        encoded += _INNER_BYTES[value & 0x7F]
         value >>= 7
-    encoded.append(value)
-    return bytes(encoded)
+    return encoded + _LAST_BYTES[value]
 
 
 def _encode_bytes(value: bytes) -> bytes:
     return _encode_number(len(value)) + value
 
 
-def encode_outcome(token: bytes, outcome: Outcome) -> bytes:
-    """Return one item of an outcome frame."""
-    if outcome is ACKNOWLEDGED and len(token) < 0x7F:
-        return b"%c%c%b" % (len(token) + 1, len(token), token)
-    error, _, stack = outcome.error.partition(STACK_SEPARATOR)
-    fields = (token, outcome.name.encode(), outcome.result or error.encode())
-    item = b"".join(map(_encode_bytes, fields)) + _encode_number(outcome.result_size or outcome.retry_after_ms)
-    last = outcome.follow_ups or stack.encode()
-    return _encode_bytes(item + _encode_bytes(last) if last else item)
+def encode_outcome(token: bytes, outcome: Outcome, waited_us: int = 0, ran_us: int = 0) -> bytes:
+    """Return one item of an outcome frame. It has the timings only if `ran_us` is positive."""
+    if outcome is ACKNOWLEDGED:
+        rest = b"\0\0\0\0" if ran_us else b""  # an empty outcome is an acknowledgment
+    else:
+        error, _, stack = outcome.error.partition(STACK_SEPARATOR)
+        rest = _encode_bytes(outcome.name.encode()) + _encode_bytes(outcome.result or error.encode())
+        rest += _encode_number(outcome.result_size or outcome.retry_after_ms)
+        if (last := outcome.follow_ups or stack.encode()) or ran_us:
+            rest += _encode_bytes(last)
+    if ran_us:
+        rest += _encode_number(waited_us) + _encode_number(ran_us)
+    item = _encode_number(len(token)) + token + rest
+    return _encode_number(len(item)) + item
 
 
 def encode_follow_up(route: str, headers: dict[str, str], data: bytes) -> bytes:

@@ -60,12 +60,7 @@ class _DeliveryOptions(TypedDict, total=False):
     only to its own deliveries."""
 
 
-class QueueOptions(_DeliveryOptions, total=False):
-    """The options of any kind of queue, for `define`, `work` and `observe`. See docs/reference/queue-options.md.
-
-    An omitted option keeps the value that the queue has stored.
-    """
-
+class _CommonOptions(_DeliveryOptions, total=False):
     group_field: str
     """Takes each message's group from this field of its JSON payload. Groups take turns. It enables FIFO order unless
     `type` is `concurrent`."""
@@ -83,7 +78,8 @@ class QueueOptions(_DeliveryOptions, total=False):
     """The most deliveries in flight of each message group, across all workers. The default is no limit."""
     rate_limit: str
     """The most deliveries, including retries, that start in any period across all workers, such as `100/1m`. With
-    `100/1m,burst=20`, 20 of them can start at once. `none` removes the limit."""
+    `100/1m,burst=20`, 20 of them can start at once. `none` removes the limit. On a route it applies to each execution,
+    and on the stage of an `App` to all runs together."""
     group_rate_limit: str
     """Like `rate_limit`, for each message group."""
     delay: float
@@ -111,6 +107,22 @@ class QueueOptions(_DeliveryOptions, total=False):
     """Limits the total size of the kept results, from 1 MiB. The default is 256 MiB. It requires `result_ttl`."""
 
 
+class _BackpressureOption(TypedDict, total=False):
+    backpressure: bool
+    """Pauses a route's deliveries while a route that it feeds has a large backlog in the same execution. The default is
+    True for the stage of an `App`, and otherwise False. Only routes can have it."""
+
+
+class QueueOptions(_CommonOptions, _BackpressureOption, total=False):
+    """The options of any kind of queue, for `define`, `work` and `observe`. See docs/reference/queue-options.md.
+
+    An omitted option keeps the value that the queue has stored.
+    """
+
+    route_rate_limit: str
+    """Like `rate_limit`, for a route in all executions together, which take turns. Only routes can have it."""
+
+
 class _SubscriptionOptions(TypedDict, total=False):
     name: str
     """The name in listings. The default is the route or topic."""
@@ -129,11 +141,15 @@ class WorkOptions(_SubscriptionOptions, QueueOptions, total=False):
     """The options of `work`."""
 
 
-class HandlerOptions(QueueOptions, total=False):
+class HandlerOptions(_CommonOptions, total=False):
     """The options of `App.job` and `App.stage`. An omitted queue option has its default."""
 
     concurrency: int
-    """The most runs of this handler at once in one worker. The default is the worker's `--concurrency`."""
+    """The most runs of this handler at once in one worker. All handlers also share the worker's `--concurrency`."""
+
+
+class StageOptions(HandlerOptions, _BackpressureOption, total=False):
+    """The options of `App.stage`."""
 
 
 class ObserveOptions(WorkOptions, ListenOptions, total=False):
@@ -234,7 +250,7 @@ def _encode(options: Mapping[str, object]) -> dict[str, Any]:  # noqa: C901, PLR
                 fields[f"{option}_ms"] = milliseconds(option, value)
             case "on_dead_letter":
                 fields[option] = _choice(option, value, "continue", "block", "divert")
-            case "rate_limit" | "group_rate_limit":
+            case "rate_limit" | "group_rate_limit" | "route_rate_limit":
                 fields[option] = _rate_limit(option, value)
             case "execution":
                 fields[option] = _names.EXECUTION.check(value)
@@ -248,7 +264,7 @@ def _encode(options: Mapping[str, object]) -> dict[str, Any]:  # noqa: C901, PLR
                 fields[option] = value if value == "forever" else f"{milliseconds(option, value, minimum=0)}ms"
             case "type":
                 fields[option] = _choice(option, value, "concurrent", "fifo")
-            case "serial":
+            case "serial" | "backpressure":
                 fields[option] = _boolean(option, value)
             case "backoff_type":
                 fields[option] = _choice(option, value, "exponential", "linear", "fixed")

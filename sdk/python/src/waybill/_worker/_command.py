@@ -18,7 +18,6 @@ from waybill._client._client import connect_sync
 from waybill._client._core import Core
 from waybill._wire._concurrency import log, run_inline
 from waybill._wire._errors import WaybillError, invalid
-from waybill._wire._options import DEFAULT_CONCURRENCY
 from waybill._worker import _groups, _telemetry
 from waybill._worker._child import Target, load
 
@@ -115,7 +114,7 @@ def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
         type=_number(int, 1, 65536),
         metavar="N",
         help="Number of handler processes, and the most for each set-up hook; default one per CPU. "
-        "With --in-process, runs per handler; default 10.",
+        "With --in-process, the most runs of all handlers together; default 10, or the highest that a handler sets.",
     )
     add(
         "--in-process",
@@ -154,7 +153,7 @@ def _run(flags: argparse.Namespace) -> None:
     url, options = app._settings()
     if flags.drain_timeout is not None:
         options["drain_timeout"] = flags.drain_timeout
-    concurrency = flags.concurrency or (DEFAULT_CONCURRENCY if flags.in_process else _cpu_count())
+    concurrency = flags.concurrency or (_groups.default_local_size(handlers) if flags.in_process else _cpu_count())
     with contextlib.ExitStack() as stack:
         if flags.health:
             stack.enter_context(health.serve(flags.health))

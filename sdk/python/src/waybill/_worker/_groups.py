@@ -15,9 +15,12 @@ from waybill._application._app import App
 from waybill._application._declared import Declared
 from waybill._client import _signals
 from waybill._client._client import SyncClient
+from waybill._client._consumer import Runtime
 from waybill._client._executor import Executor, Remote
+from waybill._client._line import Line
 from waybill._wire._concurrency import run_inline
 from waybill._wire._errors import closed, invalid
+from waybill._wire._options import DEFAULT_CONCURRENCY
 
 if TYPE_CHECKING:
     from waybill._worker._pool import Pool
@@ -29,8 +32,10 @@ class Group(Protocol):
     """Handlers that run in the same processes."""
 
     handlers: Handlers
+    size: int
+    """The most runs at once, of all handlers together."""
 
-    def start(self, executor: Executor) -> list[Future[None]]:
+    def start(self, runtime: Runtime) -> list[Future[None]]:
         """Begin to load. The group is ready once all futures have succeeded."""
 
     def subscribe(self, client: SyncClient) -> None:
@@ -45,13 +50,14 @@ class Local:
     """Handlers in the worker's own process."""
 
     handlers: Handlers
-    concurrency: int
+    size: int
     after_hooks: Callable[[], object] = lambda: None
 
-    def start(self, executor: Executor) -> list[Future[None]]:
+    def start(self, runtime: Runtime) -> list[Future[None]]:
+        _share(runtime, self.handlers, Line(runtime.tracker, self.size))
         loaded: Future[None] = Future()
         # A hook cannot be cancelled, so a shutdown leaves its thread behind.
-        threading.Thread(target=self._load, args=(executor, loaded), name="waybill-setup", daemon=True).start()
+        threading.Thread(target=self._load, args=(runtime.executor, loaded), name="waybill-setup", daemon=True).start()
         return [loaded]
 
     def _load(self, executor: Executor, loaded: Future[None]) -> None:
@@ -71,7 +77,7 @@ class Local:
     def subscribe(self, client: SyncClient) -> None:
         for handler in self.handlers:
             run = handler._run_async if handler._is_async else handler._run
-            handler._subscribe(client, run, handler._concurrency or self.concurrency)
+            handler._subscribe(client, run, min(handler._concurrency or self.size, self.size))
 
     def fault(self, *, readiness: bool) -> str:
         return ""
@@ -85,8 +91,10 @@ class Pooled:
     size: int
     pool: Pool
 
-    def start(self, executor: Executor) -> list[Future[None]]:
-        return self.pool.start(executor.io)
+    def start(self, runtime: Runtime) -> list[Future[None]]:
+        line = Line(runtime.tracker, 0, has_processes=True)
+        _share(runtime, self.handlers, line)
+        return self.pool.start(runtime.executor.io, line)
 
     def subscribe(self, client: SyncClient) -> None:
         for handler in self.handlers:
@@ -99,6 +107,15 @@ class Pooled:
         if self.pool.is_broken:
             return f"no handler process can run the set-up hook {_setup.name_of(hook)}"
         return f"waiting for the set-up hook {_setup.name_of(hook)}" if readiness and self.pool.is_loading else ""
+
+
+def _share(runtime: Runtime, handlers: Handlers, line: Line) -> None:
+    runtime.shared_lines.update({handler._label: line for handler in handlers})
+
+
+def default_local_size(handlers: Handlers) -> int:
+    """Return the default capacity of a `Local` group, within which each handler can reach its own `concurrency`."""
+    return max(DEFAULT_CONCURRENCY, *(handler._concurrency or 0 for handler in handlers))
 
 
 def select(app: App, only: Collection[str] = ()) -> Handlers:
@@ -125,13 +142,14 @@ def serve(app: App, client: SyncClient, groups: Sequence[Group]) -> None:
     The first subscription declares the application's options, which a worker that fails to start must not change.
     """
     core = run_inline(client._wrapped._connector.open(client._wrapped._waiter))
-    loading: set[Future[Any]] = {future for group in groups for future in group.start(core.runtime.executor)}
+    loading: set[Future[Any]] = {future for group in groups for future in group.start(core.runtime)}
     while loading:
         done = _signals.wait_first([*loading, core.closed])
         if core.is_closing:  # the signal may also have ended a process that was starting
             raise closed()
         done.result()
         loading.remove(done)
-    app._declare_worker(client, [handler for group in groups for handler in group.handlers])
+    capacity = sum(group.size for group in groups)
+    app._declare_worker(client, [handler for group in groups for handler in group.handlers], capacity)
     for group in groups:
         group.subscribe(client)

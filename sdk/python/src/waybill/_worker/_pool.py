@@ -23,6 +23,7 @@ import pebble
 from waybill._client import _tracing
 from waybill._client._executor import Run
 from waybill._client._interruption import grace_after_exit
+from waybill._client._line import Line
 from waybill._wire._concurrency import Mailbox, log
 from waybill._wire._delivery import Call, Delivery
 from waybill._wire._errors import Cancelled, Code, WaybillError
@@ -34,7 +35,6 @@ from waybill._worker._telemetry import SpanSink
 
 _MIN_BACKOFF, _MAX_BACKOFF = 1, 30
 _READ_BYTES = 64 << 10
-_WAIT_TIMEOUT = 1.2  # for an idle process; a line declines a delivery that has not begun after 1 s
 _START_TIMEOUT = 10  # after which a process that has not started its handler uses up the timeout
 _MIN_LOAD_TIMEOUT = 30  # for a replacement process to load the application
 _MIN_HOOK_TIMEOUT = 600  # replaces it, because a hook may have to download what the first process found in a cache
@@ -197,6 +197,7 @@ class Process:
             self._probe.finish()
         self._stacks.close()
         if not (current := self._current):
+            self._on_idle(self)
             return
         if reason := current.run.argument._reason:
             self._end(Cancelled(reason))
@@ -269,15 +270,15 @@ class Process:
 
 
 class Pool:
-    """Keeps a number of handler processes ready. A run gets one before its timeout starts."""
+    """Keeps a number of handler processes ready. It has no queue: its line has one slot for each ready process."""
 
     def __init__(self, target: Target, size: int, limits: Limits, on_span: SpanSink | None) -> None:
         self._on_span = on_span
         self._loaded: set[Process] = set()
         self._target = target
         self._limits = limits
+        self._ready: set[Process] = set()  # idle or running a handler; only the I/O thread uses it
         self._idle: deque[Process] = deque()
-        self._waiting: dict[Run, tuple[str, asyncio.TimerHandle]] = {}
         self._processes: set[Process] = set()
         self._closing = threading.Event()
         self._first_starts: list[Future[None]] = [Future() for _ in range(size)]
@@ -297,9 +298,9 @@ class Pool:
         """Whether no process is ready to run handlers."""
         return not self._loaded
 
-    def start(self, io: Mailbox) -> list[Future[None]]:
+    def start(self, io: Mailbox, line: Line) -> list[Future[None]]:
         """Start all processes. Each future completes when one is ready, or with the error of its failure."""
-        self._io = io
+        self._io, self._line = io, line
         for thread in self._threads:
             thread.start()
         return self._first_starts
@@ -316,34 +317,24 @@ class Pool:
             process._kill()
 
     def submit(self, label: str, run: Run) -> None:
-        """Run a handler once a process is idle. Call it on the I/O thread."""
+        """Run a handler that has a slot, or hand it back if its process has just exited. Call it on the I/O thread."""
         while self._idle and not self._idle[0].is_usable:
-            self._idle.popleft()
-        loop = self._io.loop
-        if not self._idle:
-            # A hook can take minutes, so deliveries go to other workers at once.
-            wait_timeout = 0 if self._target.has_hook and self.is_loading else _WAIT_TIMEOUT
-            self._waiting[run] = label, loop.call_later(wait_timeout, self._give_up, run)
-        elif self._idle[0].begin(label, run):
+            self._ready.discard(self._idle.popleft())
+            self._line.capacity = len(self._ready)
+        if self._idle and self._idle[0].begin(label, run):
             self._idle.popleft()
         else:
-            loop.call_soon(run.on_finished, run)
-
-    def _give_up(self, run: Run) -> None:
-        del self._waiting[run]
-        run.on_finished(run)
+            self._io.loop.call_soon(run.on_finished, run)
 
     def _offer(self, process: Process) -> None:
-        """Pass the oldest waiting run to an idle process."""
-        if not process.is_usable:
-            return
-        while self._waiting:
-            label, timer = self._waiting.pop(run := next(iter(self._waiting)))
-            timer.cancel()
-            if process.begin(label, run):
-                return
-            self._io.loop.call_soon(run.on_finished, run)
-        self._idle.append(process)
+        """Make a process without a run available to the line, or withdraw it if it is no longer usable."""
+        if process.is_usable:
+            self._ready.add(process)
+            self._idle.append(process)
+        else:
+            self._ready.discard(process)
+        if len(self._ready) != self._line.capacity:
+            self._line.resize(len(self._ready))
 
     def _keep(self, started: Future[None]) -> None:
         """Start a process, and replace it whenever it exits."""

@@ -53,6 +53,8 @@ class Project:
     def options_of(self, queue: str) -> dict[str, Any]:
         """Return the options of a queue with the backend's defaults, which the value None removes."""
         own = self._queue_options.get(queue, {})
+        if of_routes := own.keys() & {"backpressure", "route_rate_limit"}:
+            raise invalid(f"the queue {queue!r} has {min(of_routes)}, which applies only to pipelines: remove it")
         if "priority_field" in own:
             raise invalid(f"the queue {queue!r} has a priority_field: use task.using(priority=...) instead")
         defaults = {"result_ttl": _DEFAULT_RESULT_TTL}

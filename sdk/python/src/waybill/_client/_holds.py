@@ -1,0 +1,95 @@
+"""The holds of a line. See "Flow control" in docs/reference/protocol.md. It runs on the I/O thread."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from collections import Counter, deque
+from collections.abc import Iterable
+from time import monotonic
+from typing import Any, NamedTuple, Protocol
+
+from waybill._client._tracker import DeliveryRun, Shard, Tracker
+from waybill._wire._frames import HOLD, READY
+
+_REFILL_WAIT = 0.02  # for a router to use a released hold
+_HOLD_TIMEOUT = 5  # after which a router releases a hold itself
+
+
+class Slots(Protocol):
+    """A line, or one of its lanes."""
+
+    def free_slots(self) -> int:
+        """Return the limit minus the running and the waiting deliveries."""
+
+
+class _Hold(NamedTuple):
+    number: int
+    shard: Shard[Any]
+    token: bytes
+    sent_at: float
+
+
+class Holds:
+    """Keeps slots occupied at the routers. It releases the oldest first, so that routers and lanes take turns."""
+
+    def __init__(self, tracker: Tracker[Any], line: Slots) -> None:
+        self.by_lane: dict[Slots, deque[_Hold]] = {}
+        """Has only the lanes with a hold."""
+        self._tracker = tracker
+        self._line = line
+        self._numbers = itertools.count()
+        self._expected: Counter[Slots] = Counter()  # released holds for which no delivery has arrived yet
+        self._refill_timer: asyncio.TimerHandle | None = None
+
+    def add(self, lane: Slots, run: DeliveryRun) -> None:
+        """Hold the slot of a delivery. Call it before the outcome is sent."""
+        self._tracker.signal(run.shard, run.token, HOLD)
+        hold = _Hold(next(self._numbers), run.shard, run.token, monotonic())
+        self.by_lane.setdefault(lane, deque()).append(hold)
+
+    def record_arrival(self, lane: Slots) -> None:
+        if self._expected[lane]:
+            self._expected[lane] -= 1
+
+    def contenders(self, freed: Slots | None = None) -> list[Slots]:
+        """Return the lanes with a hold that could use a slot of the line, after a handler of `freed` has ended."""
+        return [lane for lane in self.by_lane if lane is freed or lane.free_slots() > 0]
+
+    def release(self) -> None:
+        """Release the expired holds, and then one for each free slot."""
+        expired_before = monotonic() - _HOLD_TIMEOUT
+        for lane, holds in list(self.by_lane.items()):
+            while holds and holds[0].sent_at <= expired_before:
+                self._pop(lane)
+        for _ in range(self._line.free_slots() - self._expected.total()):
+            if not self.release_oldest(lane for lane in self.by_lane if lane.free_slots() > self._expected[lane]):
+                break
+
+    def release_oldest(self, lanes: Iterable[Slots]) -> bool:
+        """Release the oldest hold of these lanes, or return False if there are none."""
+        oldest = min(lanes, key=lambda lane: self.by_lane[lane][0].number, default=None)
+        if oldest is None:
+            return False
+        if not self._expected.total():
+            if self._refill_timer:
+                self._refill_timer.cancel()
+            self._refill_timer = asyncio.get_running_loop().call_later(_REFILL_WAIT, self._refill)
+        self._expected[oldest] += 1
+        self._pop(oldest)
+        return True
+
+    def _pop(self, lane: Slots) -> None:
+        hold = self.by_lane[lane].popleft()
+        self._tracker.signal(hold.shard, hold.token, READY)
+        if not self.by_lane[lane]:
+            del self.by_lane[lane]
+
+    def _refill(self) -> None:
+        """Stop waiting for the routers that had no message. Doubling quickly reaches a router that has a backlog."""
+        unused = self._expected.total()
+        self._expected.clear()
+        if self._line.free_slots() > 0:
+            for _ in range(2 * unused):
+                self.release_oldest(self.contenders())
+            self.release()
