@@ -101,7 +101,7 @@ linters:
         # Imports go one way. Each rule names a layer and the packages that it may import.
         router-leaves:
           list-mode: lax
-          files: ["${base-path}/services/router/internal/{clock,limits,publish,ready,token}/*.go", "!$test"]
+          files: ["${base-path}/services/router/internal/{allowance,clock,limits,publish,ready,token}/*.go", "!$test"]
           deny:
             - { pkg: github.com/waybill-mq/waybill/services/router/internal, desc: these are the lowest layer of the router }
         router-services:
@@ -109,6 +109,7 @@ linters:
           files: ["${base-path}/services/router/internal/{admin,placement/brokerpool,ingress,stores,workers}/*.go", "!$test"]
           allow:
             - github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool$
+            - github.com/waybill-mq/waybill/services/router/internal/allowance$
             - github.com/waybill-mq/waybill/services/router/internal/clock$
             - github.com/waybill-mq/waybill/services/router/internal/limits$
             - github.com/waybill-mq/waybill/services/router/internal/publish$
@@ -118,6 +119,7 @@ linters:
           list-mode: lax
           files: ["${base-path}/services/router/internal/queue/*.go", "!$test"]
           allow:
+            - github.com/waybill-mq/waybill/services/router/internal/allowance$
             - github.com/waybill-mq/waybill/services/router/internal/clock$
             - github.com/waybill-mq/waybill/services/router/internal/ready$
             - github.com/waybill-mq/waybill/services/router/internal/stores$

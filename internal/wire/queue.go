@@ -60,6 +60,9 @@ type QueueInfo struct {
 	PartialReason string `json:"partial_reason,omitempty"`
 	Bytes         int64  `json:"bytes"`
 	Consumers     int    `json:"consumers"`
+	// PrefetchAllowance is the number of deliveries that the queue's busy consumers may receive beyond their concurrency.
+	// A subscription to all executions shares its allowance among its queues.
+	PrefetchAllowance int `json:"prefetch_allowance,omitempty"`
 	// Paused reports that an operator has stopped the queue's deliveries, at PausedAt.
 	Paused   bool      `json:"paused,omitempty"`
 	PausedAt time.Time `json:"paused_at,omitzero"`
@@ -282,6 +285,7 @@ func (sum *QueueInfo) Add(q *QueueInfo) {
 	sum.InHandover += q.InHandover
 	sum.Bytes += q.Bytes
 	sum.Consumers += q.Consumers
+	sum.PrefetchAllowance += q.PrefetchAllowance
 	if q.Paused {
 		sum.Paused, sum.PausedAt, sum.PausedBy = true, q.PausedAt, q.PausedBy
 	}

@@ -31,6 +31,10 @@ type Worker struct {
 	InFlightMiB int `json:"in_flight_mib,omitempty"`
 	// EnforcesTimeouts reports that the worker times out its own handlers.
 	EnforcesTimeouts bool `json:"enforces_timeouts,omitempty"`
+	// HasApplication reports that the worker has declared an application. Concurrency is then the number of handlers that
+	// it runs at once in total, or 0 if only the limits of its subscriptions and functions apply.
+	HasApplication bool `json:"has_application,omitempty"`
+	Concurrency    int  `json:"concurrency,omitempty"`
 	// Frames is the subject for delivery frames. It is empty if the worker does not accept frames.
 	Frames     string `json:"frames,omitempty"`
 	Removed    bool   `json:"removed,omitempty"` // only in WorkerChanged: the worker deregistered or expired

@@ -96,6 +96,9 @@ func (c *queueShowCmd) Run(a *app) error {
 func printQueueState(a *app, q *wire.QueueInfo) {
 	a.printField("messages", describeCounts(q))
 	a.printField("consumers", count(q.Consumers).String())
+	if q.PrefetchAllowance > 0 {
+		a.printField("prefetch", count(q.PrefetchAllowance).String())
+	}
 	a.printField("order", describeOrder(q))
 	if n := q.Counters[wire.CountExpiredUnstarted]; n > 0 {
 		a.printField("expired", count(n).String())

@@ -28,6 +28,9 @@ func (m *Manager) Parse(a *clientwire.Application, worker string, user *wire.Use
 	if a.UptimeMs < 0 || a.UptimeMs > maxUptimeMs {
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid uptime_ms %d: send the milliseconds since the worker started", a.UptimeMs)
 	}
+	if a.Concurrency < 0 || a.Concurrency > protocol.MaxConcurrency {
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid concurrency for application %s: got %d, must be from 1 to %d, or omitted to use only the limits of its stages and functions", a.Name, a.Concurrency, protocol.MaxConcurrency)
+	}
 	w := &wire.Declarer{Application: a.Name, Worker: worker, Queues: map[string]protocol.QueueOptions{}}
 	for _, queue := range slices.Sorted(maps.Keys(a.Queues)) {
 		keys, nameErr := keysOf(a.Name, queue, user)

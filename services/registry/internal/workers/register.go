@@ -71,6 +71,7 @@ func (d *Directory) register(ctx context.Context, h clientwire.RegisterRequest, 
 		}
 		if declarer != nil {
 			next.Application = new(*declarer)
+			next.HasApplication, next.Concurrency = true, h.Application.Concurrency
 			err = d.declare(ctx, user, doc, next)
 		}
 		if err == nil {

@@ -34,7 +34,7 @@ func (oc *Outcomes) acceptAck(e *broker.Entry, w *workers.Worker) Ack {
 		oc.Backlog.Unlink(e)
 		return a
 	}
-	a.Worker, a.duration = d.Consumer.Worker, time.Duration(oc.Clock.Now-d.Started)
+	a.Worker, a.duration = d.Consumer.Worker, d.handlerDuration(oc.Clock.Now)
 	d.Consumer.ResetBackoff()
 	a.Queue.Refusals().Decoded(e, d.Consumer)
 	d.Consumer.Worker.LastSeen.Store(oc.Clock.Now)

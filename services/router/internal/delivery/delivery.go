@@ -15,6 +15,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/allowance"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/token"
@@ -49,6 +50,13 @@ type Delivery struct {
 	endedAt      int64 // Unix nanoseconds
 	duration     int64 // nanoseconds; after a failover, measured from the worker's report
 	retryAfterMs int64 // minimum retry delay that the worker requested
+
+	isPrefetched  bool // it has exceeded the concurrency of its consumer or worker
+	requestsStart bool // see frame.Delivery.ReportStart
+	hasStarted    bool // the worker has sent protocol.SignalStarted
+
+	timings allowance.Sample
+	sample  *allowance.Sample // adjusts the consumer's prefetch allowance when the delivery ends; may be nil
 
 	isPlaceholder  bool // see Tracker.addPlaceholder
 	isRival        bool // the placeholder counts as in flight; see Auditor.trackRival
@@ -178,13 +186,47 @@ func (d *Delivery) observeQueueTime(now *clock.Tick) {
 	}
 }
 
+// noTimings withdraws a prefetch allowance. It is never modified.
+var noTimings allowance.Sample
+
+// recordTimings stores the timings that the worker has reported with the outcome of d. They cannot exceed the time
+// since the dispatch.
+func (d *Delivery) recordTimings(result *deliveryResult, now int64) {
+	if result.ran <= 0 {
+		if result.outcome == protocol.Acknowledged || result.outcome == protocol.Declined {
+			d.sample = &noTimings
+		}
+		return
+	}
+	w := d.Consumer.Worker
+	if !w.ReportsStarts.Load() {
+		w.ReportsStarts.Store(true)
+	}
+	if d.IsAdopted() {
+		return
+	}
+	elapsed := max(time.Duration(now-d.Started), 1)
+	ran := min(result.ran, elapsed)
+	d.timings = allowance.Sample{Elapsed: elapsed, Waited: min(result.waited, elapsed-ran), Ran: ran}
+	d.waited += d.timings.Waited
+	// Only a frame carries the flags that prefetch needs, and only the worker can exclude the wait from the timeout.
+	if d.frame != 0 && w.TimeoutGrace.Load() > 0 {
+		d.sample = &d.timings
+	}
+}
+
+// handlerDuration returns the duration that the worker has reported, or else the time since the dispatch.
+func (d *Delivery) handlerDuration(now int64) time.Duration {
+	return cmp.Or(d.timings.Ran, time.Duration(now-d.Started))
+}
+
 // observeOutcome records the handler time of a delivery that has ended.
 func (d *Delivery) observeOutcome(now *clock.Tick) {
 	if d.handlerTime != nil {
-		d.handlerTime.Observe(time.Duration(now.Now-d.Started), now.Wall, d.traceparent)
+		d.handlerTime.Observe(d.handlerDuration(now.Now), now.Wall, d.traceparent)
 	}
 	if h := d.function.Outcome(cmp.Or(d.Outcome, protocol.Acknowledged)); h != nil {
-		h.Observe(time.Duration(now.Now-d.Started), now.Wall, d.traceparent)
+		h.Observe(d.handlerDuration(now.Now), now.Wall, d.traceparent)
 	}
 }
 

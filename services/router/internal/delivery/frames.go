@@ -41,11 +41,13 @@ func (sn *Sender) addToFrame(d *Delivery, m *broker.Message) {
 	e, c := d.Entry, d.Consumer
 	sn.frames.token = sn.Tracker.signer.Append(sn.frames.token[:0], d.token)
 	headers := sn.startSpan(d, m)
+	d.requestsStart = sn.Tracker.losses.needsStartReport(e)
 	item := frame.Delivery{
 		Subscription: c.ID, Token: sn.frames.token, ID: e.ID, Attempt: e.Attempt, Generation: e.Generation,
 		MaxRetries: c.MaxAttempts, TimeoutMs: c.Timeout / int64(time.Millisecond),
 		Priority: m.Priority, Group: m.Group, Headers: headers, Body: m.Body, Unsampled: sn.isUnsampled(m),
 		FIFO: d.Queue.IsFIFO(), Traced: d.span != nil, KeepsResult: d.Queue.KeepsResults() || sn.Ledger.Membership(e).NeedsResult(),
+		Concurrency: c.DefaultConcurrency(), ReportStart: d.requestsStart,
 	}
 	if c.ServesAllExecutions() {
 		item.Execution = c.Execution

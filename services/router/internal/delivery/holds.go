@@ -29,7 +29,7 @@ func (h *holdTable) add(d *Delivery, now int64) {
 	}
 	d.held, h.byToken[d.token] = true, d.Consumer
 	h.expiries = append(h.expiries, holdExpiry{d.token, now + int64(clientwire.HoldTimeout)})
-	d.Consumer.HoldSlot()
+	d.Consumer.HoldSlot(now)
 }
 
 // release frees the slot that is held for t, if there is one.

@@ -85,7 +85,10 @@ func (oc *Outcomes) applyFrame(b []byte) {
 			return
 		}
 		if t, ok := oc.Tracker.signer.Verify(o.Token); ok {
-			oc.applyResult(t, deliveryResult{outcome: sanitizeOutcome(o.Outcome), errorText: truncateErrorText(o.Text), retryAfterMs: o.RetryAfterMs, followUps: o.FollowUps, output: o.Result, outputSize: o.ResultSize})
+			oc.applyResult(t, deliveryResult{
+				outcome: sanitizeOutcome(o.Outcome), errorText: truncateErrorText(o.Text), retryAfterMs: o.RetryAfterMs,
+				followUps: o.FollowUps, output: o.Result, outputSize: o.ResultSize, waited: o.Waited, ran: o.Ran,
+			})
 		}
 	}
 }
@@ -127,6 +130,9 @@ func (oc *Outcomes) applyResult(t token.Token, result deliveryResult) {
 		return
 	}
 	d, inFlight := DeliveryOf(e)
+	if inFlight && d.stage == stageRunning && t == d.token {
+		d.recordTimings(&result, oc.Clock.Now)
+	}
 	switch {
 	case result.outcome == protocol.Revoked:
 		oc.countSuperseded(e)
@@ -173,6 +179,10 @@ func (oc *Outcomes) applySignal(t token.Token, value protocol.Outcome, errorText
 	case protocol.SignalHold:
 		for _, d := range oc.runningDeliveries(t) {
 			oc.Tracker.holds.add(d, oc.Clock.Now)
+		}
+	case protocol.SignalStarted:
+		for _, d := range oc.runningDeliveries(t) {
+			d.hasStarted = true
 		}
 	case protocol.SignalOverdue:
 		for _, d := range oc.runningDeliveries(t) {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/nats-io/nats.go"
 
@@ -21,6 +22,7 @@ type deliveryResult struct {
 	followUps    []byte // a frame, or nil; used only with an acknowledgment
 	output       []byte // see frame.Outcome.Result
 	outputSize   int
+	waited, ran  time.Duration   // see frame.Outcome
 	worker       *workers.Worker // the reporting worker; nil if unknown
 	wasDelayed   bool            // the result has waited in the claimTable
 }

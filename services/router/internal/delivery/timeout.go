@@ -80,7 +80,7 @@ func (tr *Tracker) PlanWakeup(at int64) { tr.stallDetector.plannedWakeup = at }
 func (tr *Tracker) markOverdue(d *Delivery) {
 	d.stage = stageOverdue
 	tr.cancelDeadline(d)
-	d.Consumer.Release(d.Entry)
+	d.Consumer.Release(d.Entry, nil)
 	tr.overdue = append(tr.overdue, d)
 	tr.nextOverduePoll = tr.Clock.Now
 	tr.Queues.MarkDispatchable(d.Queue)

@@ -48,6 +48,7 @@ type Tracker struct {
 	stallDetector   stallDetector
 	requeueCounts   map[ledger.Key]map[uint32]requeueCount // by entry and token.WorkerHash
 	holds           holdTable
+	losses          uncountedLosses
 	freeDeliveries  freeList[Delivery]
 	inFlight        atomic.Int64
 	unrecorded      atomic.Int64 // ended deliveries whose retry action is not committed
@@ -61,7 +62,7 @@ type requeueCount struct {
 
 // Open prepares the tracker for use. secret signs the delivery tokens.
 func (tr *Tracker) Open(secret [16]byte) {
-	tr.signer = token.NewSigner(secret)
+	tr.signer, tr.losses = token.NewSigner(secret), make(uncountedLosses)
 	tr.deadlines, tr.requeueCounts = make(map[int64]*deadlineList), make(map[ledger.Key]map[uint32]requeueCount)
 }
 
@@ -70,7 +71,7 @@ func (tr *Tracker) start(e *broker.Entry, q *queue.Queue, c *queue.Consumer) *De
 	d := tr.newDelivery(e, q)
 	d.Consumer, d.Started, d.token = c, tr.Clock.Now, tokenFor(e, token.WorkerHash(c.Worker.ID))
 	d.token.Requeues = tr.requeueCounts[e.Key][d.token.Worker].all + q.Refusals().CountOf(e)
-	c.Occupy(e)
+	d.isPrefetched = c.Occupy(e) || c.Worker.IsFull()
 	c.Worker.InFlight.Add(1)
 	q.BeginDelivery(e)
 	tr.inFlight.Add(1)
@@ -136,6 +137,10 @@ func (tr *Tracker) Reassign(from, to *broker.Entry) (inFlight bool) {
 	if n := tr.requeueCounts[from.Key]; n != nil {
 		tr.requeueCounts[to.Key] = n
 	}
+	if n := tr.losses[from.Key]; n > 0 {
+		tr.losses[to.Key] = n
+		delete(tr.losses, from.Key)
+	}
 	d, inFlight := DeliveryOf(from)
 	if !inFlight {
 		return false
@@ -156,7 +161,7 @@ func (tr *Tracker) Reassign(from, to *broker.Entry) (inFlight bool) {
 // releaseCapacity removes d from the in-flight counts and schedules its queue for dispatch.
 func (tr *Tracker) releaseCapacity(d *Delivery) {
 	tr.cancelDeadline(d)
-	d.Consumer.Release(d.Entry)
+	d.Consumer.Release(d.Entry, d.sample)
 	d.Consumer.Worker.InFlight.Add(-1)
 	d.Queue.EndDelivery(d.Entry)
 	tr.inFlight.Add(-1)
@@ -188,7 +193,7 @@ func (tr *Tracker) fail(d *Delivery, outcome protocol.Outcome, text string) {
 	d.stage, d.Outcome, d.errorText, d.endedAt = stageDeciding, outcome, text, tr.Clock.Wall
 	d.endSpan(outcome, text)
 	if d.Consumer != nil {
-		d.duration = tr.Clock.Now - d.Started
+		d.duration = int64(d.handlerDuration(tr.Clock.Now))
 	}
 	if outcome != protocol.WorkerLost { // its duration is the time until the loss was detected
 		d.observeOutcome(tr.Clock)
@@ -217,8 +222,11 @@ func (tr *Tracker) Free(e *broker.Entry) {
 	queue.SetState(e, queue.StateReady)
 }
 
-// ForgetRequeues drops the count of canceled deliveries of an entry that is leaving the shard.
-func (tr *Tracker) ForgetRequeues(e *broker.Entry) { delete(tr.requeueCounts, e.Key) }
+// ForgetRequeues drops the counts of requeued deliveries of an entry that is leaving the shard.
+func (tr *Tracker) ForgetRequeues(e *broker.Entry) {
+	delete(tr.requeueCounts, e.Key)
+	delete(tr.losses, e.Key)
+}
 
 // Requeues returns the number of e's deliveries that workers have canceled.
 func (tr *Tracker) Requeues(e *broker.Entry) (total int) {
@@ -270,6 +278,7 @@ func (tr *Tracker) Discard(e *broker.Entry) (discarded bool) {
 
 // Drop forgets an entry that can no longer be settled on its broker.
 func (tr *Tracker) Drop(e *broker.Entry) {
+	tr.ForgetRequeues(e)
 	d, ok := DeliveryOf(e)
 	switch {
 	case !ok:
@@ -310,6 +319,10 @@ func (tr *Tracker) failLost(w *workers.Worker, match func(q *queue.Queue) bool) 
 		if !d.Consumer.Removed {
 			tr.Consumers.BackOff(d.Consumer)
 		}
+		if tr.losses.excuse(d) {
+			tr.requeueUncounted(d)
+			continue
+		}
 		tr.releaseCapacity(d)
 		tr.fail(d, protocol.WorkerLost, fmt.Sprintf("worker %s (%s) was lost during the delivery", w.ID, w.Name))
 	}
@@ -317,6 +330,19 @@ func (tr *Tracker) failLost(w *workers.Worker, match func(q *queue.Queue) bool) 
 		if match(d.Queue) {
 			tr.finishOverdue(d)
 		}
+	}
+}
+
+// requeueUncounted treats a delivery of a lost worker like a declined one. If the worker returns, its next delivery of
+// the message has another token.
+func (tr *Tracker) requeueUncounted(d *Delivery) {
+	q, isRemoved := d.Queue, d.Consumer.Removed
+	d.dropSpan()
+	d.queueTime = nil
+	tr.countRequeue(d, protocol.Declined)
+	tr.requeue(d)
+	if isRemoved && q.InFlight() == 0 {
+		tr.Consumers.UpdateDemand(q) // see Outcomes.returnToQueue
 	}
 }
 

@@ -142,7 +142,8 @@ func (in *Inspector) describeQueue(at *ledger.Queue) wire.QueueInfo {
 func (in *Inspector) info(q *queue.Queue) wire.QueueInfo {
 	i := wire.QueueInfo{
 		Queue: q.Name, InFlight: int64(q.InFlight()), Delayed: int64(q.Delayed), Consumers: q.ConsumerCount(),
-		InHandover: q.InHandover() + int64(q.Scheduling), RateLimits: q.Limiter.Limits(), Incompatible: q.Refusals().Status(),
+		PrefetchAllowance: q.PrefetchAllowance(),
+		InHandover:        q.InHandover() + int64(q.Scheduling), RateLimits: q.Limiter.Limits(), Incompatible: q.Refusals().Status(),
 	}
 	if q.Jobs != nil {
 		i.Named, i.Unserved = q.Jobs.Name, q.Jobs.Unserved()

@@ -9,16 +9,18 @@ import (
 	"github.com/waybill-mq/waybill/internal/telemetry/latency"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/filter"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/allowance"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
 // Consumer is a shard's dispatch state for one subscription.
 type Consumer struct {
 	wire.Subscription
-	Source   *Queue
-	Worker   *workers.Worker
-	InFlight int  // includes held slots
-	Removed  bool // unsubscribed; its in-flight deliveries may still complete
+	allowance.Usage
+	Source  *Queue
+	Worker  *workers.Worker
+	Removed bool // unsubscribed; its in-flight deliveries may still complete
 
 	// FunctionLatencies holds the histograms of the function that a job worker serves. It is nil for a subscription.
 	FunctionLatencies *latency.Route
@@ -32,7 +34,11 @@ type Consumer struct {
 	// shared is set if the subscription serves all executions. A delivery then needs one of its slots.
 	shared              *routeSubscription
 	hasSlot, awaitsSlot bool
-	onGranted           func() // created on first use
+	readAhead           int16           // see Queue.readAhead
+	slotDepth           int32           // valid if hasSlot; any shard may write it while awaitsSlot is set
+	onGranted           func(depth int) // created on first use
+
+	pool *allowance.Usage // see Queue.poolOf
 
 	filter        *filter.Filter
 	filterIndex   int  // index into filterState.filters
@@ -104,33 +110,6 @@ func (c *Consumer) warnIfLimited() {
 	}
 }
 
-// hasCapacity reports whether the consumer can accept another delivery now.
-func (c *Consumer) hasCapacity(now int64) bool {
-	if c.Draining || c.invalidFilter || c.InFlight >= c.Concurrency || now < c.backoffUntil {
-		return false
-	}
-	return (now >= c.probationUntil || c.InFlight == 0) && c.window.admits(c)
-}
-
-// HoldSlot occupies one unit of the consumer's concurrency without a delivery, because its worker is busy.
-func (c *Consumer) HoldSlot() {
-	c.InFlight++
-	if c.shared != nil {
-		c.shared.account.Force()
-	}
-}
-
-// ReleaseHeldSlot reverses HoldSlot.
-func (c *Consumer) ReleaseHeldSlot() {
-	c.InFlight--
-	if c.shared != nil {
-		c.shared.account.Release() // schedules the next queue that waits for a slot
-	}
-	if tb := c.Source.table; tb != nil { // nil if the queue was removed
-		tb.MarkDispatchable(c.Source)
-	}
-}
-
 // backOff pauses deliveries to a consumer that was unreachable or requeued a delivery.
 func (c *Consumer) backOff(now int64) {
 	if now < c.backoffUntil {
@@ -152,21 +131,36 @@ type consumerRing struct {
 	nextConsumer int // round-robin position
 }
 
-// pickConsumer returns the next consumer with capacity in round-robin order, or nil.
-func (r *consumerRing) pickConsumer(now int64) *Consumer {
-	return r.pickMatchingConsumer(now, nil)
+// pickConsumer returns the next consumer that can receive e, or nil.
+func (r *consumerRing) pickConsumer(e *broker.Entry, now int64) *Consumer {
+	return r.pickMatchingConsumer(e, now, nil)
 }
 
-// pickMatchingConsumer returns the next consumer, in round-robin order, that has capacity and for
-// which match returns true. It returns nil if there is none. A nil match accepts every consumer.
-func (r *consumerRing) pickMatchingConsumer(now int64, match func(*Consumer) bool) *Consumer {
+// pickMatchingConsumer is like pickConsumer, but skips the consumers for which match, unless it is nil, returns false.
+// It prefers an idle consumer to one at which e would wait.
+func (r *consumerRing) pickMatchingConsumer(e *broker.Entry, now int64, match func(*Consumer) bool) *Consumer {
+	if len(r.Consumers) == 0 {
+		return nil
+	}
+	maxDepth := r.Consumers[0].Source.maxDepth(e)
+	reserve := func(c *Consumer) bool { return (match == nil || match(c)) && c.reserve(maxDepth, now) }
+	if len(r.Consumers) > 1 {
+		if c := r.next(func(c *Consumer) bool { return c.hasFreeSlot(now) && reserve(c) }); c != nil {
+			return c
+		}
+	}
+	return r.next(reserve)
+}
+
+// next returns the next consumer in round-robin order for which match returns true, or nil.
+func (r *consumerRing) next(match func(*Consumer) bool) *Consumer {
 	for range r.Consumers {
 		if r.nextConsumer >= len(r.Consumers) {
 			r.nextConsumer = 0
 		}
 		c := r.Consumers[r.nextConsumer]
 		r.nextConsumer++
-		if c.hasCapacity(now) && (match == nil || match(c)) && (c.shared == nil || c.reserveSlot()) {
+		if match(c) {
 			return c
 		}
 	}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/drivers"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
@@ -79,13 +80,13 @@ func TestPickConsumer_RoundRobin(t *testing.T) {
 	}
 	cs[1].Draining = true
 	for range 4 {
-		c := q.pickConsumer(0)
+		c := q.pickConsumer(new(broker.Entry), 0)
 		if c == nil || c == cs[1] {
 			t.Fatal("picked no consumer or the draining one")
 		}
 		c.InFlight++
 	}
-	if cs[0].InFlight != 2 || cs[2].InFlight != 2 || q.pickConsumer(0) != nil {
+	if cs[0].InFlight != 2 || cs[2].InFlight != 2 || q.pickConsumer(new(broker.Entry), 0) != nil {
 		t.Errorf("got %d and %d in flight, want 2 each and no capacity left", cs[0].InFlight, cs[2].InFlight)
 	}
 	if q.TotalConcurrency() != 4 {

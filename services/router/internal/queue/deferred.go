@@ -101,7 +101,7 @@ func (q *Queue) deliverableCount() int {
 // false when f does.
 func (q *Queue) scanDeliverable(f func(*broker.Entry) bool) bool {
 	for _, s := range q.filtering.Get().deferred {
-		hasCapacity := func(c *Consumer) bool { return c.hasCapacity(q.table.Clock.Now) && s.matches.has(c) }
+		hasCapacity := func(c *Consumer) bool { return s.matches.has(c) && c.accepts(q.maxDepth(s.Peek()), q.table.Clock.Now) }
 		if s.Available() > 0 && !s.isRefused() && slices.ContainsFunc(q.Consumers, hasCapacity) && !s.Scan(f) {
 			return false
 		}

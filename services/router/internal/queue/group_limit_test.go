@@ -75,7 +75,7 @@ func (f *tenantShard) finish(n int) string {
 		e := f.running[0]
 		f.running = f.running[1:]
 		q := f.Queues.Of(e)
-		f.holders[e].Release(e)
+		f.holders[e].Release(e, nil)
 		q.EndDelivery(e)
 		q.MarkFinished(e)
 		f.Queues.MarkDispatchable(q)

@@ -141,7 +141,7 @@ func (jr *JobRouter) HasIdleWorker(q *Queue) bool {
 			continue
 		}
 		for w := range serving {
-			if jw := jr.jobWorkers[w]; jw.Permits(q.Jobs.Name) {
+			if jw := jr.jobWorkers[w]; jw.Permits(q.Jobs.Name) && !q.fillsPoolOf(w) {
 				return true
 			}
 		}
@@ -188,6 +188,7 @@ func (jr *JobRouter) addWorker(q *Queue, fq *functionQueue, w *workers.Worker, f
 	}
 	fq.countLookup()
 	c := newConsumer(q, w, sub)
+	c.pool = q.poolOf(w)
 	c.FunctionLatencies = jr.Queues.Latencies.Function(f.ID)
 	c.FrameSubject, c.requestedConcurrency = jw.FrameSubject, f.Concurrency
 	fq.Consumers = append(fq.Consumers, c)

@@ -91,7 +91,7 @@ func (j *JobState) nextDeferred(now int64, takeTurns bool) (found *functionQueue
 		if found != nil && !deliversBefore(fq.Peek(), found.Peek(), fq.MaxPriority(), takeTurns) {
 			continue
 		}
-		if candidate := fq.pickConsumer(now); candidate != nil {
+		if candidate := fq.pickConsumer(fq.Peek(), now); candidate != nil {
 			found, c = fq, candidate
 		}
 	}
@@ -142,7 +142,7 @@ func (j *JobState) requeueAll(entries *ready.PriorityQueue) {
 // It stops and returns false when f does.
 func (j *JobState) scanUpcoming(now int64, f func(*broker.Entry) bool) bool {
 	for _, fq := range j.active {
-		hasCapacity := func(c *Consumer) bool { return c.hasCapacity(now) }
+		hasCapacity := func(c *Consumer) bool { return c.accepts(c.Source.maxDepth(fq.Peek()), now) }
 		if slices.ContainsFunc(fq.Consumers, hasCapacity) && !fq.Scan(f) {
 			return false
 		}

@@ -188,8 +188,8 @@ func (o offers) deliverRefused(isProbe bool) bool {
 
 // pickConsumer returns a consumer that can receive m, the first message of list, now.
 func (o offers) pickConsumer(list *deferredList, m *refusedMessage, isProbe bool) *Consumer {
-	return list.ring.pickMatchingConsumer(o.Clock.Now, func(c *Consumer) bool {
-		if !list.matches.serves(c) || !m.mayGoTo(c) || isProbe != (c.isDoubtful() || m.wasRefusedBy(c)) {
+	return list.ring.pickMatchingConsumer(list.Peek(), o.Clock.Now, func(c *Consumer) bool {
+		if !c.hasCapacity(o.Clock.Now) || !list.matches.serves(c) || !m.mayGoTo(c) || isProbe != (c.isDoubtful() || m.wasRefusedBy(c)) {
 			return false
 		}
 		if isProbe && o.Clock.Now < c.refuser.nextProbe {

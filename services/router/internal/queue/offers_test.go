@@ -66,7 +66,7 @@ func TestOffers_FinalRefusalWaitsForUnknownAndBusyWorkers(t *testing.T) {
 	enqueueRefused(f, 0, "refused")
 	shardtest.Equal(t, "without the registry", refuseFor(f, time.Hour+time.Second)[queue.RefusalFinal], 0)
 	busy := f.Subscribe("busy", wire.Subscription{Queue: "q"})
-	f.Consumers.ConsumerOf(busy, f.Queues.Lookup("q")).HoldSlot()
+	f.Consumers.ConsumerOf(busy, f.Queues.Lookup("q")).HoldSlot(f.Clock.Now)
 	f.Queues.MarkRegistryLoaded()
 	shardtest.Equal(t, "with a busy worker", len(refuseFor(f, time.Hour)), 0)
 	f.Consumers.Sync(busy, "", nil)
@@ -79,7 +79,7 @@ func TestOffers_OverdueMessageSurvivesRestartOfBusyWorker(t *testing.T) {
 	f.Queues.MarkRegistryLoaded()
 	f.Subscribe("old", wire.Subscription{Queue: "q"})
 	c := f.Consumers.ConsumerOf(f.Subscribe("busy", wire.Subscription{Queue: "q"}), f.Queues.Lookup("q"))
-	c.HoldSlot()
+	c.HoldSlot(f.Clock.Now)
 	enqueueRefused(f, 0, "refused")
 	refuseFor(f, 2*time.Hour)
 	draining := c.Subscription

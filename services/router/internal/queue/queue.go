@@ -128,7 +128,9 @@ func (q *Queue) TotalConcurrency() int {
 
 // prefetchLimit returns how many bodies to load ahead of delivery, in proportion to the queue's
 // concurrency.
-func (q *Queue) prefetchLimit() int { return min(maxPrefetchEntries, 4*q.TotalConcurrency()+4) }
+func (q *Queue) prefetchLimit() int {
+	return min(maxPrefetchEntries, 4*q.TotalConcurrency()+4+q.readAhead())
+}
 
 // RemotePrefetch is the number of extra messages to prefetch from a remote queue in which entries
 // can be deferred or reordered.
@@ -151,6 +153,8 @@ func (q *Queue) Demand() broker.Demand {
 		d.Window = q.FifoPrefetch()
 	case len(q.filtering.Get().filters) > 0, q.Jobs != nil, q.Policy.MaxPriority > 0, q.reorders():
 		d.Window += RemotePrefetch
+	default:
+		d.Window += q.readAhead()
 	}
 	return d
 }

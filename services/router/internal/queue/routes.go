@@ -78,7 +78,7 @@ func (rs *Routes) SyncWorker(w workers.RouteWorker) {
 	for id, sub := range w.Subscriptions {
 		s := previous[id]
 		if s == nil || s.Slots != sub.Slots {
-			s = &routeSubscription{worker: w.Worker, account: sub.Slots.Open()}
+			s = &routeSubscription{worker: w.Worker, account: sub.Slots.Open(rs.table.Clock)}
 		}
 		current[id] = s
 		if s.frameSubject == w.FrameSubject && reflect.DeepEqual(s.Subscription, sub.Subscription) && reflect.DeepEqual(s.restrictions, w.Restrictions) {
@@ -197,27 +197,35 @@ func (rs *Routes) Options(name string) protocol.QueueOptions {
 // then name their execution.
 func (c *Consumer) ServesAllExecutions() bool { return c.shared != nil }
 
-// reserveSlot reports whether c holds one of its subscription's slots for its next delivery. If not, c's
-// queue is dispatched again when it is c's turn. It must only be called if c.shared is set.
-func (c *Consumer) reserveSlot() bool {
+// reserveSlot reports whether c holds one of its subscription's slots, of at most maxDepth, for its next delivery. If
+// not, c's queue is dispatched again when it is c's turn. It must only be called if c.shared is set.
+func (c *Consumer) reserveSlot(maxDepth int) bool {
+	if c.hasSlot && int(c.slotDepth) > maxDepth { // it was reserved for another message
+		c.hasSlot = false
+		c.shared.account.Release(nil)
+	}
 	if c.hasSlot || c.awaitsSlot {
 		return c.hasSlot
 	}
 	rs := &c.Source.table.Routes
 	if c.onGranted == nil {
-		c.onGranted = func() {
-			rs.Post(func() { // if the shard has closed, Routes.Close frees the slot
-				rs.holdSlot(c)
-				if !c.Removed {
-					rs.table.MarkDispatchable(c.Source)
-				}
-			})
+		resume := func() {
+			rs.holdSlot(c)
+			if !c.Removed {
+				rs.table.MarkDispatchable(c.Source)
+			}
+		}
+		c.onGranted = func(depth int) {
+			c.slotDepth = int32(depth)
+			rs.Post(resume) // if the shard has closed, Routes.Close frees the slot
 		}
 	}
-	if c.awaitsSlot = !c.shared.account.Acquire(c.onGranted); !c.awaitsSlot {
+	depth, ok := c.shared.account.Acquire(maxDepth, c.onGranted)
+	if c.awaitsSlot = !ok; ok {
+		c.slotDepth = int32(depth)
 		rs.holdSlot(c)
 	}
-	return c.hasSlot
+	return ok
 }
 
 func (rs *Routes) holdSlot(c *Consumer) {
@@ -225,12 +233,14 @@ func (rs *Routes) holdSlot(c *Consumer) {
 	rs.reserved = append(rs.reserved, c)
 }
 
-// occupySlot uses c's reserved slot for a delivery. A delivery that is resumed after a failover has none.
-func (c *Consumer) occupySlot() {
+// occupySlot uses c's reserved slot for a delivery, and returns its depth. A delivery that is resumed after a failover
+// has no reserved slot.
+func (c *Consumer) occupySlot() (depth int) {
 	if !c.hasSlot {
-		c.shared.account.Force()
+		return c.shared.account.Force()
 	}
 	c.hasSlot = false
+	return int(c.slotDepth)
 }
 
 // ReleaseUnusedSlots frees the slots that a dispatch has reserved but not used, for example because the
@@ -243,7 +253,7 @@ func (rs *Routes) ReleaseUnusedSlots(dispatchContinues bool) {
 		}
 		if c.hasSlot {
 			c.hasSlot = false
-			c.shared.account.Release()
+			c.shared.account.Release(nil)
 		}
 		return true
 	})

@@ -52,7 +52,7 @@ func (s *routeShard) tick() string {
 		c.Occupy(e)
 		bodies = append(bodies, string(m.Body))
 		s.releases = append(s.releases, func() {
-			c.Release(e)
+			c.Release(e, nil)
 			s.Queues.MarkDispatchable(c.Source)
 		})
 	})

@@ -68,7 +68,7 @@ func (sel *Selector) deliverUnrefused(q *Queue) bool {
 	if e == nil {
 		return false
 	}
-	c := q.pickConsumer(sel.Clock.Now)
+	c := q.pickConsumer(e, sel.Clock.Now)
 	if c == nil {
 		return false
 	}
@@ -107,7 +107,7 @@ func (sel *Selector) deliverFiltered(q *Queue) bool {
 // takeReadyFiltered delivers, sets aside or drops the first ready message, and reports whether it did.
 func (sel *Selector) takeReadyFiltered(q *Queue) bool {
 	e := q.ready.Peek()
-	if e == nil || q.pickConsumer(sel.Clock.Now) == nil {
+	if e == nil || q.pickConsumer(e, sel.Clock.Now) == nil {
 		return false
 	}
 	m := sel.Backlog.cachedMessage(q, e)
@@ -121,7 +121,7 @@ func (sel *Selector) takeReadyFiltered(q *Queue) bool {
 // consumers are all busy, or drops it if no filter matches. It returns false if e must stay at the
 // head of the queue instead, because the shard does not know all workers yet.
 func (sel *Selector) deliverToMatching(q *Queue, e *broker.Entry, m *broker.Message, matches matchSet) bool {
-	c := q.pickMatchingConsumer(sel.Clock.Now, matches.has)
+	c := q.pickMatchingConsumer(e, sel.Clock.Now, matches.has)
 	if matches.isEmpty() && !sel.Queues.RegistryLoaded {
 		return false
 	}
@@ -160,7 +160,7 @@ func (sel *Selector) nextDeferred(q *Queue, now int64) (*deferredList, *Consumer
 		if s.Available() == 0 || s.isRefused() {
 			continue
 		}
-		if c := q.pickMatchingConsumer(now, s.matches.has); c != nil {
+		if c := q.pickMatchingConsumer(s.Peek(), now, s.matches.has); c != nil {
 			return s, c
 		}
 	}
@@ -198,7 +198,7 @@ func (sel *Selector) takeReadyJob(q *Queue) bool {
 	fq := sel.Jobs.functionQueueFor(q, sel.Namespace.Key(FunctionOf(m)))
 	sel.Backlog.popReady(q, first)
 	if fq.Available() == 0 {
-		if c := fq.pickConsumer(sel.Clock.Now); c != nil {
+		if c := fq.pickConsumer(first, sel.Clock.Now); c != nil {
 			sel.deliver(first, c, m)
 			return true
 		}

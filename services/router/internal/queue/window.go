@@ -77,26 +77,13 @@ func (w *window) forget(c *Consumer) {
 	}
 }
 
-// Occupy counts a delivery of e toward the consumer's concurrency and its user's window.
-func (c *Consumer) Occupy(e *broker.Entry) {
-	c.InFlight++
-	if c.shared != nil {
-		c.occupySlot()
+// isHalfFull reports whether c's user has at least half of its limit in flight.
+func (w *window) isHalfFull(c *Consumer) bool {
+	if w == nil {
+		return false
 	}
-	if c.window != nil {
-		c.window.bytes += int64(e.Size) + deliveryOverhead
-	}
-}
-
-// Release reverses Occupy, and schedules the queues that wait for the user's window.
-func (c *Consumer) Release(e *broker.Entry) {
-	c.InFlight--
-	if c.shared != nil {
-		c.shared.account.Release()
-	}
-	if c.window != nil {
-		c.window.release(int64(e.Size) + deliveryOverhead)
-	}
+	limit := c.Worker.WindowBytes.Load()
+	return limit > 0 && 2*w.bytes >= limit
 }
 
 // Waste counts a delivery of e toward the user's window for up to wastePeriod after it has ended. It

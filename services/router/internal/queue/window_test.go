@@ -30,10 +30,10 @@ func TestWindow_DelaysOnlyItsUserAndHoldsWastedBytes(t *testing.T) {
 	}
 	consumer := func(name string) *queue.Consumer { return f.Queues.Lookup(name).Consumers[0] }
 	shardtest.Equal(t, "at first", dispatch(), "a/1 b/1")
-	consumer("a/1").Release(entries["a/1"])
+	consumer("a/1").Release(entries["a/1"], nil)
 	shardtest.Equal(t, "after a completed delivery", dispatch(), "a/2")
 	consumer("a/2").Waste(entries["a/2"])
-	consumer("a/2").Release(entries["a/2"])
+	consumer("a/2").Release(entries["a/2"], nil)
 	shardtest.Equal(t, "after a wasted delivery", dispatch(), "")
 	f.Advance(time.Duration(f.Consumers.NextDeadline() - f.Clock.Now))
 	shardtest.Equal(t, "at the next deadline", dispatch(), "a/3")

@@ -206,6 +206,10 @@ func (c *Cache) applyLocked(w wire.Worker) {
 		c.workers[w.ID] = r
 	}
 	r.worker.liveness.Store(int64(w.LivenessTimeout()))
+	r.worker.Concurrency.Store(int32(w.Concurrency))
+	if w.HasApplication {
+		r.worker.ReportsStarts.Store(true)
+	}
 	r.worker.WindowBytes.Store(int64(w.InFlightMiB) << 20)
 	if w.Removed {
 		delete(c.workers, w.ID)

@@ -1,6 +1,8 @@
 package workers
 
 import (
+	"cmp"
+
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -33,7 +35,7 @@ func routeSubscriptions(w *wire.Worker, previous map[string]RouteSubscription) (
 		if old, ok := previous[sub.ID]; ok && old.Route == sub.Route {
 			slots = old.Slots
 		}
-		slots.SetLimit(sub.Concurrency)
+		slots.SetLimit(min(sub.Concurrency, cmp.Or(w.Concurrency, sub.Concurrency)))
 		if all == nil {
 			all = make(map[string]RouteSubscription)
 		}

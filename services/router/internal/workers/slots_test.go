@@ -3,17 +3,19 @@ package workers
 import (
 	"slices"
 	"testing"
+
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
 )
 
 func TestSlots_GrantsInOrderAcrossShards(t *testing.T) {
 	t.Parallel()
 	var slots Slots
 	slots.SetLimit(1)
-	a, b := slots.Open(), slots.Open()
+	a, b := slots.Open(new(clock.Tick)), slots.Open(new(clock.Tick))
 	var granted []string
 	acquire := func(account *SlotAccount, name string, want bool) {
 		t.Helper()
-		if got := account.Acquire(func() { granted = append(granted, name) }); got != want {
+		if _, got := account.Acquire(0, func(int) { granted = append(granted, name) }); got != want {
 			t.Fatalf("acquiring for %s: got %t, want %t", name, got, want)
 		}
 	}
@@ -27,14 +29,14 @@ func TestSlots_GrantsInOrderAcrossShards(t *testing.T) {
 	acquire(a, "a1", true)
 	acquire(b, "b1", false)
 	acquire(a, "a2", false)
-	a.Release()
+	a.Release(nil)
 	expect("b1")
 	acquire(b, "b2", false)
 	acquire(a, "a3", false)
 	b.Close() // frees the slot of b1, and b2 leaves the line
 	expect("a2")
 	a.Force()
-	a.Release()
+	a.Release(nil)
 	expect()
 	slots.SetLimit(2)
 	expect("a3")

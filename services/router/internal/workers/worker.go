@@ -1,7 +1,9 @@
 package workers
 
 import (
+	"cmp"
 	"context"
+	"math"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -29,6 +31,10 @@ type Worker struct {
 	Suspect     SuspectSlot
 	// TimeoutGrace is the nanoseconds that routers add to the timeouts of the worker's deliveries; see timeoutGrace.
 	TimeoutGrace atomic.Int64
+	// Concurrency is the number of handlers that the worker runs at once in total, or 0 if it has declared none.
+	Concurrency atomic.Int32
+	// ReportsStarts is set once the worker is known to send protocol.SignalStarted on request.
+	ReportsStarts atomic.Bool
 
 	reconnects atomic.Uint64 // as of the last keepalive
 	liveness   atomic.Int64  // the liveness timeout that the worker has set, or 0
@@ -46,6 +52,12 @@ func timeoutGrace(w *wire.Worker) int64 {
 
 // LivenessTimeout returns how long w may send nothing before it counts as lost, in nanoseconds.
 func (w *Worker) LivenessTimeout() int64 { return max(Timeout, w.liveness.Load()) }
+
+// Capacity returns w.Concurrency, or a number that is never reached if w has declared none.
+func (w *Worker) Capacity() int { return int(cmp.Or(w.Concurrency.Load(), math.MaxInt32)) }
+
+// IsFull reports whether this router's deliveries use up w.Concurrency.
+func (w *Worker) IsFull() bool { return int(w.InFlight.Load()) >= w.Capacity() }
 
 // JobWorker is the part of a worker's registration that concerns jobs.
 type JobWorker struct {

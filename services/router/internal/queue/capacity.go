@@ -1,0 +1,211 @@
+package queue
+
+import (
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/allowance"
+	"github.com/waybill-mq/waybill/services/router/internal/workers"
+)
+
+// The depth of a delivery is its distance beyond the concurrency of its consumer. A delivery with a positive depth is
+// prefetched: it waits in the worker for a free slot. See docs/decisions/0069-prefetch.md.
+
+// allowsPrefetch reports whether the messages of q may wait in a worker. Waiting deliveries could start in a burst that
+// exceeds a rate limit, and no message of a higher priority could pass them.
+func (q *Queue) allowsPrefetch() bool {
+	p := q.Policy
+	hasRateLimit := p.RateLimit != "" || p.GroupRateLimit != "" || p.RouteRateLimit != ""
+	return !hasRateLimit && q.ready.MaxPriority() == 0 && q.Refusals().Len() == 0 && (!q.IsRemote() || !q.IsEphemeral())
+}
+
+// maxDepth returns the largest depth at which e may be delivered. A message with a unique key stays in the shard, where
+// it can still be replaced.
+func (q *Queue) maxDepth(e *broker.Entry) int {
+	if e.Unique || IsSuspect(e) || !q.allowsPrefetch() {
+		return 0
+	}
+	return allowance.ForSize(e.Size)
+}
+
+// PrefetchAllowance returns the sum of the allowances of the consumers that have deliveries of q in flight.
+func (q *Queue) PrefetchAllowance() (n int) {
+	for _, c := range q.Consumers {
+		if c.InFlight > 0 && q.allowsPrefetch() {
+			n += c.currentAllowance(q.table.Clock.Now)
+		}
+	}
+	return n
+}
+
+// readAhead returns how many messages the shard needs in memory, beyond q's concurrency, to fill the allowances.
+func (q *Queue) readAhead() (n int) {
+	for _, c := range q.Consumers {
+		n += int(c.readAhead)
+	}
+	return min(n, allowance.Max)
+}
+
+// poolOf returns the usage that the functions of w share in the job queue q, or nil if w has no total concurrency.
+func (q *Queue) poolOf(w *workers.Worker) *allowance.Usage {
+	if w.Concurrency.Load() == 0 {
+		return nil
+	}
+	for _, c := range q.Consumers {
+		if c.Worker == w && c.pool != nil {
+			return c.pool
+		}
+	}
+	return new(allowance.Usage)
+}
+
+// fillsPoolOf reports whether the jobs of q use up the total concurrency of w.
+func (q *Queue) fillsPoolOf(w *workers.Worker) bool {
+	pool := q.poolOf(w)
+	return pool != nil && pool.InFlight >= w.Capacity()
+}
+
+func (c *Consumer) currentAllowance(now int64) int {
+	switch {
+	case c.shared != nil:
+		return c.shared.Slots.LastAllowance()
+	case c.isLimitedByPool():
+		return c.pool.Allowance(now)
+	}
+	return c.Allowance(now)
+}
+
+// isLimitedByPool reports whether c's function may use the whole concurrency of its worker.
+func (c *Consumer) isLimitedByPool() bool {
+	return c.pool != nil && c.Concurrency >= c.Worker.Capacity()
+}
+
+// DefaultConcurrency returns the concurrency that the worker must enforce if it has set none, or else 0. The registry
+// resolves the default of a subscription to all executions, so that value is returned even if the worker has set it.
+func (c *Consumer) DefaultConcurrency() uint32 {
+	if c.ConcurrencyDefault || c.shared != nil && c.Concurrency == protocol.DefaultConcurrency {
+		return uint32(c.Concurrency)
+	}
+	return 0
+}
+
+// hasCapacity reports whether the consumer can accept another delivery now, without prefetch.
+func (c *Consumer) hasCapacity(now int64) bool { return c.accepts(0, now) }
+
+// accepts reports whether the consumer can accept a delivery of at most maxDepth now. A subscription to all executions
+// also needs a slot; see reserveSlot.
+func (c *Consumer) accepts(maxDepth int, now int64) bool {
+	if c.Draining || c.invalidFilter || now < c.backoffUntil || !c.hasRoom(maxDepth, now) {
+		return false
+	}
+	return (now >= c.probationUntil || c.InFlight == 0) && c.window.admits(c)
+}
+
+func (c *Consumer) hasRoom(maxDepth int, now int64) bool {
+	if c.shared != nil {
+		return c.Concurrency > 0 && c.InFlight < c.Concurrency+min(maxDepth, c.shared.Slots.LastAllowance())
+	}
+	return c.HasRoom(c.Concurrency, maxDepth, now) && (c.pool == nil || c.pool.HasRoom(c.Worker.Capacity(), maxDepth, now))
+}
+
+// hasFreeSlot reports whether a delivery would start at once, as far as this router knows.
+func (c *Consumer) hasFreeSlot(now int64) bool {
+	if c.shared != nil && c.shared.Slots.IsFull() && (!c.hasSlot || c.slotDepth > 0) {
+		return false
+	}
+	return c.hasRoom(0, now) && !c.Worker.IsFull()
+}
+
+// reserve reports whether c can receive a delivery of at most maxDepth now, and reserves a slot if c needs one.
+func (c *Consumer) reserve(maxDepth int, now int64) bool {
+	if c.window.isHalfFull(c) {
+		maxDepth = 0 // the rest is for the user's idle workers
+	}
+	if c.accepts(maxDepth, now) {
+		return c.shared == nil || c.reserveSlot(maxDepth)
+	}
+	// The messages of other functions or filters could otherwise keep the worker too full for this one.
+	if c.Allowance(now) > maxDepth {
+		c.Restrict(maxDepth, now)
+	}
+	if c.pool != nil && c.pool.Allowance(now) > maxDepth {
+		c.pool.Restrict(maxDepth, now)
+	}
+	return false
+}
+
+// Occupy counts a delivery of e toward the consumer's concurrency and its user's window. It reports whether the
+// delivery exceeds the concurrency.
+func (c *Consumer) Occupy(e *broker.Entry) (isPrefetched bool) {
+	c.InFlight++
+	if c.pool != nil {
+		c.pool.InFlight++
+	}
+	if c.window != nil {
+		c.window.bytes += int64(e.Size) + deliveryOverhead
+	}
+	if c.shared != nil {
+		return c.occupySlot() > 0
+	}
+	return c.Concurrency > 0 && c.InFlight > c.Concurrency
+}
+
+// Release reverses Occupy, and schedules the queues that wait for the user's window. Unless sample is nil, it also
+// adjusts the prefetch allowance.
+func (c *Consumer) Release(e *broker.Entry, sample *allowance.Sample) {
+	if c.shared != nil {
+		c.shared.account.Release(sample)
+	}
+	if tb := c.Source.table; sample != nil && tb != nil {
+		c.observe(e, *sample, tb)
+	}
+	c.InFlight--
+	if c.pool != nil {
+		c.pool.InFlight--
+	}
+	if c.window != nil {
+		c.window.release(int64(e.Size) + deliveryOverhead)
+	}
+}
+
+// observe adjusts the allowances that belong to this shard. It raises the read-ahead only once, because some brokers
+// restart their consumer for that.
+func (c *Consumer) observe(e *broker.Entry, sample allowance.Sample, tb *Table) {
+	if c.shared == nil {
+		c.Observe(sample, c.Concurrency, tb.Clock.Now)
+	}
+	if c.pool != nil {
+		c.pool.Observe(sample, c.Worker.Capacity(), tb.Clock.Now)
+	}
+	if c.readAhead > 0 || c.Removed || 2*c.InFlight < c.Concurrency || c.currentAllowance(tb.Clock.Now) == 0 {
+		return
+	}
+	if c.readAhead = int16(min(RemotePrefetch, c.Source.maxDepth(e))); c.readAhead > 0 && c.Source.IsRemote() {
+		tb.Routes.UpdateDemand(c.Source)
+	}
+}
+
+// HoldSlot keeps the slot of one of c's deliveries occupied after its outcome, because the worker is busy.
+func (c *Consumer) HoldSlot(now int64) {
+	if c.shared != nil {
+		c.shared.account.Hold()
+		return
+	}
+	c.Hold(c.Concurrency, now)
+	if c.isLimitedByPool() { // otherwise the worker may have room for other functions
+		c.pool.Hold(c.Worker.Capacity(), now)
+	}
+}
+
+// ReleaseHeldSlot reverses HoldSlot.
+func (c *Consumer) ReleaseHeldSlot() {
+	c.ReleaseHold()
+	if c.pool != nil {
+		c.pool.ReleaseHold()
+	}
+	if c.shared != nil {
+		c.shared.account.ReleaseHold() // schedules the next queue that waits for a slot
+	}
+	if tb := c.Source.table; tb != nil { // nil if the queue was removed
+		tb.MarkDispatchable(c.Source)
+	}
+}
