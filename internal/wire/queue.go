@@ -67,6 +67,8 @@ type QueueInfo struct {
 	Paused   bool      `json:"paused,omitempty"`
 	PausedAt time.Time `json:"paused_at,omitzero"`
 	PausedBy string    `json:"paused_by,omitempty"`
+	// WaitsFor lists the routes of the same execution whose backlog pauses the queue's deliveries (backpressure).
+	WaitsFor []string `json:"waits_for,omitempty"`
 	// Stall is set while the queue has ready messages and idle workers but delivers nothing.
 	Stall *QueueStall `json:"stall,omitempty"`
 	// Incompatible is set while messages wait for a worker that can decode them.
@@ -168,7 +170,9 @@ type RouteDepth struct {
 	PausedReady  int64 `json:"paused_ready,omitempty"`
 	// Incompatible is the number of messages that wait for a worker that can decode them.
 	Incompatible int64 `json:"incompatible,omitempty"`
-	// OldestReadyMs is the maximum over the queues that are not paused.
+	// Backpressured is the part of Ready that waits for the backlog of a later route.
+	Backpressured int64 `json:"backpressured,omitempty"`
+	// OldestReadyMs is the maximum over the queues that are neither paused nor backpressured.
 	OldestReadyMs int64 `json:"oldest_ready_ms,omitempty"`
 }
 
@@ -178,6 +182,7 @@ func (d RouteDepth) Add(other RouteDepth) RouteDepth {
 		Ready: d.Ready + other.Ready, InFlight: d.InFlight + other.InFlight, Delayed: d.Delayed + other.Delayed, Dead: d.Dead + other.Dead,
 		Consumers: d.Consumers + other.Consumers, PausedQueues: d.PausedQueues + other.PausedQueues, PausedReady: d.PausedReady + other.PausedReady,
 		Incompatible:  d.Incompatible + other.Incompatible,
+		Backpressured: d.Backpressured + other.Backpressured,
 		OldestReadyMs: max(d.OldestReadyMs, other.OldestReadyMs),
 	}
 }
@@ -289,6 +294,7 @@ func (sum *QueueInfo) Add(q *QueueInfo) {
 	if q.Paused {
 		sum.Paused, sum.PausedAt, sum.PausedBy = true, q.PausedAt, q.PausedBy
 	}
+	sum.WaitsFor = append(sum.WaitsFor, q.WaitsFor...)
 	sum.Stall = cmp.Or(sum.Stall, q.Stall)
 	sum.Incompatible = cmp.Or(sum.Incompatible, q.Incompatible)
 	sum.Type = cmp.Or(sum.Type, q.Type)

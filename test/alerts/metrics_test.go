@@ -188,3 +188,40 @@ func TestIncompatible_ShownInMetricsCLIAndHTTP(t *testing.T) {
 	}
 	awaitSamples(t, m, `messages_incompatible{route="parse"} 0`, `messages_dead{route="parse"} 1`)
 }
+
+func TestBackpressure_ShownInMetricsCLIAndHTTP(t *testing.T) {
+	t.Parallel()
+	m := harness.Start(t)
+	c := m.Connect()
+	define := func(flag string) {
+		if r := m.Run("queue", "define", "*/parse", flag); r.Code != 0 {
+			t.Fatalf("queue define %s: %+v", flag, r)
+		}
+	}
+	define("--backpressure")
+	fanOut := func(_ context.Context, d *client.Delivery) (err error) {
+		for range 5000 {
+			err = errors.Join(err, d.Emit("embed", nil))
+		}
+		return err
+	}
+	if _, err := c.WorkAll(t.Context(), "parse", fanOut); err != nil {
+		t.Fatal(err)
+	}
+	harness.Publish(t, c, client.Queue("e", "parse"), "x")
+	awaitSamples(t, m, `messages_ready{route="embed"} 5000`)
+	harness.Publish(t, c, client.Queue("e", "parse"), "y")
+	awaitSamples(t, m, `messages_backpressured{route="parse"} 1`, `oldest_ready_seconds{route="parse"} 0`)
+	for got, want := range map[string]string{
+		m.Run("queue", "ls").Stdout:              "waits for embed",
+		m.Run("queue", "show", "e/parse").Stdout: "embed (backpressure)",
+		m.Run("execution", "show", "e").Stdout:   "(waits for embed)",
+		m.Get("/api/v1/queues"):                  `"waits_for"`,
+	} {
+		if !strings.Contains(got, want) {
+			t.Errorf("got %s, want %q", got, want)
+		}
+	}
+	define("--no-backpressure")
+	awaitSamples(t, m, `messages_ready{route="embed"} 10000`)
+}

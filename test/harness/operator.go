@@ -129,6 +129,7 @@ func (m *Mesh) queues(req wire.QueuesRequest) (all []wire.QueueInfo) {
 func add(sum *wire.QueueInfo, q wire.QueueInfo) {
 	sum.RateLimits = cmp.Or(sum.RateLimits, q.RateLimits)
 	sum.Incompatible = cmp.Or(sum.Incompatible, q.Incompatible)
+	sum.WaitsFor = append(sum.WaitsFor, q.WaitsFor...)
 	sum.OldestReadyMs = max(sum.OldestReadyMs, q.OldestReadyMs)
 	sum.Unserved = append(sum.Unserved, q.Unserved...)
 	sum.Queue, sum.Execution, sum.Route = q.Queue, q.Execution, q.Route

@@ -100,9 +100,17 @@ func writeRoutes(w io.Writer, s *protocol.ExecutionStatus) {
 	for i := range s.Routes {
 		r := &s.Routes[i]
 		ready, delayed, dead := executionCounts(s, &r.ExecutionCounts)
-		g.row(r.Route, describeDone(&r.ExecutionCounts), ready, r.InFlight, delayed, dead, r.FailedAttempts, abbreviateList(r.Next))
+		g.row(r.Route, describeDone(&r.ExecutionCounts), ready, r.InFlight, delayed, dead, r.FailedAttempts, describeNext(r))
 	}
 	g.write(w)
+}
+
+// describeNext returns the routes that r feeds, and those whose backlog pauses it.
+func describeNext(r *protocol.RouteStatus) string {
+	if len(r.WaitsFor) == 0 {
+		return abbreviateList(r.Next)
+	}
+	return abbreviateList(r.Next) + " (waits for " + abbreviateList(r.WaitsFor) + ")"
 }
 
 // liveView redraws the progress of executions on stderr. It draws nothing with --json or without a terminal.

@@ -78,6 +78,9 @@ func describeQueueType(q *wire.QueueInfo) string {
 	if limits := describeRateLimits(q.RateLimits); limits != "" {
 		kind = strings.TrimPrefix(kind+", limit "+limits, ", ")
 	}
+	if len(q.WaitsFor) > 0 {
+		kind = strings.TrimSuffix("waits for "+abbreviateList(q.WaitsFor)+", "+kind, ", ")
+	}
 	if q.Paused {
 		kind = strings.TrimSuffix("paused, "+kind, ", ")
 	}

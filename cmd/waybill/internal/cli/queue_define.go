@@ -106,6 +106,9 @@ func printQueueState(a *app, q *wire.QueueInfo) {
 	if q.Paused {
 		a.printField("paused", describePause(q))
 	}
+	if len(q.WaitsFor) > 0 {
+		a.printField("waits for", abbreviateList(q.WaitsFor)+" (backpressure)")
+	}
 	if q.Incompatible != nil {
 		a.printField("incompatible", describeIncompatible(q.Incompatible))
 		a.printField("remedy", wire.IncompatibleRemedy)

@@ -23,6 +23,7 @@ type optionFlags struct {
 	MaxPriority       *int               `json:"max_priority,omitempty" placeholder:"1-255" help:"Enable priorities up to this value; higher priorities are capped to it. Default: no priorities."`
 	PriorityField     string             `json:"priority_field,omitempty" placeholder:"FIELD" help:"Take each message's priority from this field of its JSON payload. Not for observers."`
 	OnceField         string             `json:"once_field,omitempty" placeholder:"FIELD" help:"Store only the first message of an execution for each value of this field of its JSON payload. Only for routes on the builtin broker."`
+	Backpressure      *bool              `json:"backpressure,omitempty" negatable:"" help:"Pause deliveries while a route that this route feeds has a large backlog in the same execution. Only for routes on the builtin broker. Default: on for the stages of an application."`
 	QueueConcurrency  *int               `json:"queue_concurrency,omitempty" placeholder:"N" help:"Maximum number of messages in flight across all workers. Default 10 for a named queue, and otherwise unlimited."`
 	GroupConcurrency  *int               `json:"group_concurrency,omitempty" placeholder:"N" help:"Maximum number of messages of one group in flight across all workers. Default unlimited."`
 	RateLimit         string             `json:"rate_limit,omitempty" placeholder:"N/TIME" help:"Start at most this many deliveries in any period, across all workers, such as 100/1m. With 100/1m,burst=20, 20 of them can start at once. Retries count. Default none."`

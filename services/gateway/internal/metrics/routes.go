@@ -167,13 +167,14 @@ var routeGauges = []struct {
 	{"messages_ready", routerService, gaugeHelp["messages_ready"], func(d wire.RouteDepth) float64 { return float64(d.Ready) }},
 	{"messages_paused", routerService, gaugeHelp["messages_paused"], func(d wire.RouteDepth) float64 { return float64(d.PausedReady) }},
 	{"messages_incompatible", routerService, gaugeHelp["messages_incompatible"], func(d wire.RouteDepth) float64 { return float64(d.Incompatible) }},
+	{"messages_backpressured", routerService, "Ready messages that wait because a route that their route feeds has a large backlog.", func(d wire.RouteDepth) float64 { return float64(d.Backpressured) }},
 	{"messages_in_flight", routerService, gaugeHelp["messages_in_flight"], func(d wire.RouteDepth) float64 { return float64(d.InFlight) }},
 	{"messages_delayed", "retry", gaugeHelp["messages_delayed"], func(d wire.RouteDepth) float64 { return float64(d.Delayed) }},
 	{"messages_dead", "dlq", gaugeHelp["messages_dead"], func(d wire.RouteDepth) float64 { return float64(d.Dead) }},
 	{"consumers", routerService, "Subscriptions that consume the route's queues.", func(d wire.RouteDepth) float64 { return float64(d.Consumers) }},
 	{"queues_paused", routerService, gaugeHelp["queues_paused"], func(d wire.RouteDepth) float64 { return float64(d.PausedQueues) }},
 	{
-		"oldest_ready_seconds", routerService, "Seconds for which the oldest message in a queue that is not paused has been ready. It is an estimate on remote brokers.",
+		"oldest_ready_seconds", routerService, "Seconds for which the oldest message in a queue that is neither paused nor backpressured has been ready. It is an estimate on remote brokers.",
 		func(d wire.RouteDepth) float64 { return float64(d.OldestReadyMs) / 1e3 },
 	},
 }

@@ -220,6 +220,7 @@ func add(sum *wire.QueueInfo, q wire.QueueInfo) {
 	sum.Paused = sum.Paused || q.Paused
 	sum.Type = cmp.Or(sum.Type, q.Type)
 	sum.Incompatible = cmp.Or(sum.Incompatible, q.Incompatible)
+	sum.WaitsFor = append(sum.WaitsFor, q.WaitsFor...)
 	sum.RateLimits = cmp.Or(sum.RateLimits, q.RateLimits)
 	sum.Groups += q.Groups
 	sum.HeldGroups += q.HeldGroups

@@ -90,7 +90,7 @@ func (a *Ack) Settle() {
 		oc.Ledger.SetSettledBy(e, &a.Worker.LedgerRef, a.duration)
 	}
 	oc.Queues.CountWith(e, ledger.Delivered)
-	oc.OnAcknowledged(a.Queue.Name, a.duration)
+	oc.OnAcknowledged(a.Queue, a.duration)
 }
 
 // Reject turns the acknowledgment into a rejection with the given error text.
@@ -114,14 +114,6 @@ func (a *Ack) Discard() {
 	} else if IsRecording(a.Entry) {
 		tr.Drop(a.Entry)
 	}
-}
-
-// QueueOfRunning returns the queue of the delivery with the given token, or "" if that delivery has ended.
-func (au *Auditor) QueueOfRunning(deliveryToken string) string {
-	if e := au.Running(deliveryToken); e != nil {
-		return e.Queue.Name
-	}
-	return ""
 }
 
 // Running returns the message of the delivery with the given token, or nil if that delivery has ended.

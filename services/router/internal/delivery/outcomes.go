@@ -44,7 +44,7 @@ type Outcomes struct {
 	// StoreResult stages the result of an acknowledgment.
 	StoreResult func(a Ack)
 	// OnAcknowledged receives the duration of each acknowledged attempt, which is 0 if it is unknown.
-	OnAcknowledged func(queueName string, duration time.Duration)
+	OnAcknowledged func(q *queue.Queue, duration time.Duration)
 
 	claims          claimTable
 	malformedFrames uint64

@@ -255,7 +255,11 @@ func (t *Table) addSnapshot(s *protocol.ExecutionStatus, c *snapshot) {
 	s.ExecutionCounts = c.total()
 	s.Joins = t.Joins.Describe(c.id)
 	for _, name := range c.usedRoutes() {
-		s.Routes = append(s.Routes, protocol.RouteStatus{Route: name, ExecutionCounts: c.routes[name].ExecutionCounts})
+		route := protocol.RouteStatus{Route: name, ExecutionCounts: c.routes[name].ExecutionCounts}
+		if q := t.Queues.Lookup(scope.ScopedName(c.id, name)); q != nil {
+			route.WaitsFor = q.WaitsFor()
+		}
+		s.Routes = append(s.Routes, route)
 	}
 	for _, route := range slices.Sorted(maps.Keys(c.routes)) {
 		name := scope.ScopedName(c.id, route)

@@ -326,6 +326,9 @@ func (r *run) edgeBytes() (size int) {
 	return size
 }
 
+// EdgesOf returns the stored pairs of routes that Link has recorded. The caller must not modify the slice.
+func (t *Table) EdgesOf(id string) [][2]string { return t.lookup(id).Edges }
+
 // ExpectImport stages that the dlq service is about to store n imported dead letters of a queue.
 func (t *Table) ExpectImport(queueName string, n int64) {
 	if id := scope.ExecutionOf(queueName); id != "" {

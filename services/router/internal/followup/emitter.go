@@ -19,6 +19,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/backpressure"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
 	"github.com/waybill-mq/waybill/services/router/internal/execution"
@@ -57,6 +58,7 @@ type Emitter struct {
 	Stager     *staging.Stager
 	Executions *execution.Table
 	Joins      *join.Table
+	Pressure   *backpressure.Controller
 	Gate       *format.Gate
 	Shards     int // the number of the mesh's router shards
 	// Parse validates a frame of follow-ups.
@@ -192,6 +194,9 @@ func (em *Emitter) block(l *line, err error) {
 		l.retryAt = em.Clock.Now + int64(invalidDelay)
 	case protocol.CodeOf(err) == protocol.CodeQuotaExceeded:
 		em.onQuotaExceeded(l, scope.ExecutionOf(l.batches[0].Queue.Name))
+		if em.Clock.Now >= l.outOfQuotaSince+int64(ownLimitPatience) { // only an earlier stage may be able to free the quota
+			em.Pressure.Ignore(l.batches[0].Queue, 2*failedDelay)
+		}
 	}
 	em.nextTick = min(em.nextTick, l.retryAt)
 }
@@ -253,7 +258,7 @@ func (em *Emitter) store(b *batch) (isDone bool, err error) {
 		em.Executions.Pin(scope.ExecutionOf(b.Queue.Name))
 	}
 	if b.Count > 0 {
-		em.Executions.Link(b.Queue.Name, slices.Sorted(maps.Keys(b.Targets))...)
+		em.link(b)
 	}
 	if len(remote) > 0 {
 		return false, em.storeRemote(b, remote)
@@ -263,6 +268,16 @@ func (em *Emitter) store(b *batch) (isDone bool, err error) {
 		return true, nil
 	}
 	return em.storeInLedger(b, size), nil
+}
+
+// link records the edges from b's queue to the queues of its follow-ups.
+func (em *Emitter) link(b *batch) {
+	targets := slices.Sorted(maps.Keys(b.Targets))
+	em.Executions.Link(b.Queue.Name, targets...)
+	for _, name := range targets {
+		n := b.Targets[name]
+		em.Pressure.Sent(b.Queue, name, n, b.Bytes*n/b.Count)
+	}
 }
 
 // checkBrokers returns UNSUPPORTED if b would combine joins or another exact feature with a remote broker.

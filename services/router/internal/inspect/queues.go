@@ -157,6 +157,7 @@ func (in *Inspector) info(q *queue.Queue) wire.QueueInfo {
 	} else if q.Stored != nil {
 		i.Counters = ledger.PublicCounters(q.Stored.Counters.All())
 	}
+	i.WaitsFor = q.WaitsFor()
 	in.Bindings.Describe(q, &i)
 	if q.IsPaused() {
 		in.DescribePause(&i)

@@ -52,9 +52,12 @@ func (in *Inspector) depths() shardhost.Depths {
 		}
 		d := wire.RouteDepth{Ready: q.ReadyCount(), InFlight: int64(q.InFlight()), Delayed: int64(q.Delayed), Consumers: int64(q.ConsumerCount())}
 		d.Incompatible = int64(q.Refusals().Len())
-		if q.IsPaused() {
+		switch {
+		case q.IsPaused():
 			d.PausedQueues, d.PausedReady = 1, d.Ready
-		} else {
+		case q.IsBackpressured():
+			d.Backpressured = d.Ready
+		default:
 			d.OldestReadyMs = in.oldestReady(q).Milliseconds()
 		}
 		all.Add(name, d)

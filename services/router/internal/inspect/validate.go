@@ -159,7 +159,7 @@ func (in *Inspector) effectivePolicy(sub *wire.Subscription) wire.EffectivePolic
 	}
 	p := queue.ResolvePolicy(in.Queues.WithRouteOptions(q.Name, &own).Merge(sub.QueueOptions), q.Defaults())
 	e := wire.EffectivePolicy{Concurrency: sub.Concurrency, QueueOptions: p.QueueOptions}
-	e.TimeoutMs = q.TimeoutMs(p)
+	e.TimeoutMs, e.Backpressure = q.TimeoutMs(p), q.Backpressure(p.QueueOptions)
 	if sub.ConcurrencyDefault {
 		e.Concurrency = q.Defaults().Concurrency
 	}

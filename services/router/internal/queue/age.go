@@ -36,7 +36,7 @@ func (q *Queue) OldestReady() time.Duration {
 	if q.IsRecovering() {
 		visit(q.recovering.Edit().Peek())
 	}
-	for _, e := range slices.Concat(tb.suspects[q], q.parked.Get()) {
+	for _, e := range slices.Concat(tb.suspects[q], q.fifo.Get().parked) {
 		visit(e)
 	}
 	return time.Duration(tb.Clock.Wall - oldest)

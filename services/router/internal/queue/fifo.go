@@ -17,7 +17,8 @@ type fifoGroup struct {
 	pending     ready.List
 	next        *broker.Entry   // the group's entry in Queue.ready
 	outstanding []*broker.Entry // in flight, awaiting a retry decision, delayed, or being removed from storage
-	recovering  int             // number of its entries that are held back after a failover
+	backlog     int32           // the part of pending that Queue.Backlog counts
+	recovering  int32           // number of its entries that are held back after a failover
 	// blockedBy is the id of the dead letter that blocks the group, or zero; see failure.Blocks.
 	// redriven holds that message's entries after a redrive. Imports can create several.
 	blockedBy protocol.MessageID
@@ -106,6 +107,7 @@ func (gs fifoGroups) getOrCreate(id uint64) *fifoGroup {
 
 // Add makes e deliverable. In a FIFO queue, e first waits for the earlier entries of its group.
 func (q *Queue) Add(e *broker.Entry) {
+	q.backlogChanged()
 	if !q.IsFIFO() {
 		q.ready.Push(e)
 		q.table.MarkDispatchable(q)
@@ -135,6 +137,7 @@ func (q *Queue) Requeue(e *broker.Entry) {
 // advanceGroup makes the group's first entry deliverable if the group is idle.
 // An entry with a corrupt body blocks its group until an operator intervenes.
 func (q *Queue) advanceGroup(g *fifoGroup) {
+	defer q.recount(g)
 	if !g.isIdle() {
 		return
 	}
@@ -164,7 +167,9 @@ func (q *Queue) NextOfGroup(group uint64) (next *broker.Entry, isEmpty bool) {
 // Block stops a group from delivering anything except the dead letter with the given id, once an
 // operator redrives it.
 func (q *Queue) Block(group uint64, id protocol.MessageID) {
-	q.groups.getOrCreate(group).blockedBy = id
+	g := q.groups.getOrCreate(group)
+	g.blockedBy = id
+	q.recount(g)
 }
 
 // Unblock resumes a group that was blocked by a dead letter.
@@ -179,6 +184,7 @@ func (q *Queue) Unblock(group uint64) {
 
 // MarkOutstanding records that e has left the ready list and may return. Its group waits for it.
 func (q *Queue) MarkOutstanding(e *broker.Entry) {
+	q.backlogChanged()
 	if !q.IsFIFO() {
 		return
 	}
@@ -193,6 +199,7 @@ func (q *Queue) MarkOutstanding(e *broker.Entry) {
 
 // MarkFinished records that e has left the queue permanently, and advances its group.
 func (q *Queue) MarkFinished(e *broker.Entry) {
+	q.backlogChanged()
 	q.Refusals().forget(e)
 	if !q.IsFIFO() {
 		return
@@ -208,6 +215,7 @@ func (q *Queue) MarkFinished(e *broker.Entry) {
 // Remove removes a deliverable, pending or parked entry. The caller must then call MarkOutstanding
 // or MarkFinished.
 func (q *Queue) Remove(e *broker.Entry) {
+	q.backlogChanged()
 	removed := q.removeDeliverable(e)
 	if !q.IsFIFO() {
 		return
@@ -219,11 +227,12 @@ func (q *Queue) Remove(e *broker.Entry) {
 	case slices.Contains(g.redriven, e):
 		g.redriven = slices.DeleteFunc(g.redriven, func(other *broker.Entry) bool { return other == e })
 	case g.pending.Remove(e):
+		q.recount(g)
 	default:
-		parked := q.parked.Get()
+		parked := q.fifo.Get().parked
 		if i := slices.Index(parked, e); i >= 0 { // shift the earlier entries, because a move removes the oldest
 			copy(parked[1:], parked[:i])
-			parked[0], *q.parked.Edit() = nil, parked[1:]
+			parked[0], q.fifo.Edit().parked = nil, parked[1:]
 		}
 	}
 }
@@ -232,7 +241,9 @@ func (q *Queue) Remove(e *broker.Entry) {
 // overtake it.
 func (q *Queue) keepGroupPosition(e *broker.Entry) {
 	if q.IsFIFO() {
-		q.groupFor(e).pending.Push(e)
+		g := q.groupFor(e)
+		g.pending.Push(e)
+		q.recount(g)
 	}
 }
 
@@ -242,18 +253,18 @@ func (q *Queue) park(e *broker.Entry) bool {
 	if !q.table.MustPark(q, e) || q.BlocksGroup(e) {
 		return false
 	}
-	*q.parked.Edit() = append(q.parked.Get(), e)
+	q.fifo.Edit().parked = append(q.fifo.Get().parked, e)
 	return true
 }
 
 // Unpark adds the parked entries to the queue again. Those that must still wait for a previous
 // broker to drain are parked again.
 func (q *Queue) Unpark() {
-	parked := q.parked.Get()
+	parked := q.fifo.Get().parked
 	if len(parked) == 0 {
 		return
 	}
-	*q.parked.Edit() = nil
+	q.fifo.Edit().parked = nil
 	for _, e := range parked {
 		q.Add(e)
 	}
@@ -295,7 +306,7 @@ func (q *Queue) CountIfAllBlocked(isBlocker func(protocol.MessageID) bool) (n in
 }
 
 // ParkedCount returns the number of entries that wait for a previous broker to drain.
-func (q *Queue) ParkedCount() int { return len(q.parked.Get()) }
+func (q *Queue) ParkedCount() int { return len(q.fifo.Get().parked) }
 
 // enableGroups converts the queue to FIFO and sorts its entries into their groups. It also runs
 // after a failover, when the new shard owner first learns that the queue is FIFO.
@@ -318,7 +329,7 @@ func (q *Queue) enableGroups() {
 // disableGroups converts a FIFO queue to a concurrent one.
 func (q *Queue) disableGroups() {
 	groups := q.groups
-	q.groups = nil
+	q.groups, q.fifo.Edit().backlog = nil, 0
 	for _, g := range groups {
 		g.unblock()
 		for e := g.pending.Pop(); e != nil; e = g.pending.Pop() {

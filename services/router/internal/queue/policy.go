@@ -106,6 +106,8 @@ func (q *Queue) setPolicy(p Policy) {
 	}
 	requested := p
 	q.Policy = &requested
+	q.wantsBackpressure = q.requestedBackpressure(p.QueueOptions).Value
+	q.backlogChanged()
 	q.table.updateLimiter(q)
 	q.table.OnPolicyChanged(q) // a FIFO queue may have to wait for messages on a previous broker
 	if p.FIFO {

@@ -46,8 +46,9 @@ type Queue struct {
 
 	Limiter *Limiter // nil unless the queue has a rate limit or a group limit
 
-	// parked holds the entries of a migrating FIFO queue that wait for a previous broker to drain.
-	parked lazy[[]*broker.Entry]
+	pressure lazy[Pressure] // unset unless a route of the queue's execution has backpressure
+
+	fifo lazy[fifoState]
 
 	loading     int32 // entries whose bodies are being loaded
 	prefetched  int32 // ready entries whose bodies are loaded
@@ -74,13 +75,26 @@ type Queue struct {
 	readyHasTurn bool
 	// prefetchesExtra is set once the demand on a remote broker reflects that the queue reorders its entries.
 	prefetchesExtra bool
+	// wantsBackpressure is the option backpressure with its default, regardless of the broker.
+	wantsBackpressure bool
 
-	head      ledger.Key // the entry that was next to be delivered when StalledFor last ran
-	headSince int64
+	head lazy[headSample]
 
 	LastDispatch Dispatch // zero before the first delivery
 
 	nextInRound *Queue
+}
+
+// fifoState is the part of a queue that only FIFO order uses, apart from the groups.
+type fifoState struct {
+	parked  []*broker.Entry // the entries of a migrating queue that wait for a previous broker to drain
+	backlog int32           // the sum of fifoGroup.backlog
+}
+
+// headSample identifies the entry that was next to be delivered when StalledFor last ran.
+type headSample struct {
+	key   ledger.Key
+	since int64
 }
 
 // filterState is the part of a queue that only filters, initial delays and refusals use.
@@ -255,17 +269,18 @@ func (q *Queue) RemoteEntryCount() int {
 }
 
 // StalledFor returns how long the same entry has been at the head of the queue, measured from the
-// first call that observed it. A paused queue is not stalled, nor one that waits for its rate limit.
+// first call that observed it. A paused queue is not stalled, nor one that waits for its rate limit
+// or for backpressure.
 func (q *Queue) StalledFor(now int64) time.Duration {
 	e := q.ready.Peek()
-	if e == nil || q.paused || q.Limiter.IsThrottled() {
-		q.head = 0
+	if e == nil || q.IsBackpressured() || q.paused || q.Limiter.IsThrottled() {
+		q.head = lazy[headSample]{}
 		return 0
 	}
-	if e.Key != q.head {
-		q.head, q.headSince = e.Key, now
+	if e.Key != q.head.Get().key {
+		*q.head.Edit() = headSample{e.Key, now}
 	}
-	return time.Duration(now - q.headSince)
+	return time.Duration(now - q.head.Get().since)
 }
 
 // Destination returns the description of the queue that trace spans use as their messaging

@@ -49,6 +49,7 @@ func (r *recovery) RecoveringEntries() iter.Seq[*broker.Entry] {
 
 // RemoveRecovering removes e from the entries that are held back for recovery.
 func (q *Queue) RemoveRecovering(e *broker.Entry) {
+	q.backlogChanged()
 	if q.recovering.Edit().Remove(e) && q.IsFIFO() {
 		q.groupFor(e).recovering--
 	}

@@ -54,22 +54,22 @@ func (s *Stages) Replace(all wire.Declarations) {
 
 // find returns the options of the most specific declaration for the named queue. It is like wire.Declarations.Find, but
 // does not allocate.
-func (s *Stages) find(name string) (o protocol.QueueOptions) {
+func (s *Stages) find(name string) (o protocol.QueueOptions, found bool) {
 	key, isRoute := strings.CutPrefix(name, scope.QueuePrefix)
 	if !isRoute {
-		return o
+		return o, false
 	}
 	execution, route, _ := strings.Cut(key, "/")
 	longest := -1
 	for pattern, declared := range s.byRoute[route] {
 		if pattern == execution {
-			return declared
+			return declared, true
 		}
 		if prefix, isPrefix := strings.CutSuffix(pattern, "*"); isPrefix && len(prefix) > longest && strings.HasPrefix(execution, prefix) {
 			o, longest = declared, len(prefix)
 		}
 	}
-	return o
+	return o, longest >= 0
 }
 
 func (s *Stages) set(key string, o protocol.QueueOptions) {

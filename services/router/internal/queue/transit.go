@@ -14,9 +14,10 @@ type transit struct {
 func (t *transit) Staged() int64 { return t.staged }
 
 // AddStaged counts publishes that are being committed. Negative values remove finished ones.
-func (t *transit) AddStaged(messages, bytes int64) {
-	t.staged += messages
-	t.stagedBytes += bytes
+func (q *Queue) AddStaged(messages, bytes int64) {
+	q.staged += messages
+	q.stagedBytes += bytes
+	q.backlogChanged()
 }
 
 // InFlight returns the number of unsettled deliveries at workers.

@@ -48,6 +48,8 @@ type Finder struct {
 	Post func(f func()) bool
 	// Closed returns a channel that is closed when the shard has closed.
 	Closed func() <-chan struct{}
+	// OnAwaited receives each message in the shard for whose result a request waits, and the limit of that wait.
+	OnAwaited func(e *broker.Entry, wait time.Duration)
 	// FindElsewhere queries the shard's dlq shard or else its retry shard.
 	FindElsewhere func(ctx context.Context, inDLQ bool, q shardhost.FindRequest) (protocol.MessageStatus, error)
 }
@@ -217,6 +219,9 @@ func (l *lookup) inspect(done func(protocol.MessageStatus, error)) {
 	case e == nil:
 		done(protocol.MessageStatus{}, nil)
 	default:
+		if l.WaitMs > 0 {
+			l.OnAwaited(e, time.Duration(l.WaitMs)*time.Millisecond)
+		}
 		l.describe(e, func(s protocol.MessageStatus) { done(s, nil) })
 	}
 }

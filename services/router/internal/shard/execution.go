@@ -58,7 +58,7 @@ func (sh *shard) wireExecutions() {
 	sh.onceKeys = once.Index{Ledger: sh.ledger, Reader: &sh.reader, Executions: &sh.executions}
 	sh.emitter = followup.Emitter{
 		Clock: &sh.clock, Ledger: sh.ledger, Queues: &sh.queues, Stager: &sh.stager, Executions: &sh.executions, Parse: sh.env.ParseFollowUps,
-		Joins: &sh.joins, Gate: sh.env.Gate, Shards: sh.env.Leases.Total(),
+		Joins: &sh.joins, Gate: sh.env.Gate, Shards: sh.env.Leases.Total(), Pressure: &sh.pressure,
 	}
 }
 
@@ -115,8 +115,12 @@ func (sh *shard) onStaged(r *publish.Request) {
 		user = r.Message.Publisher
 	}
 	sh.executions.Published(r.Route.Queue, user, &r.Message)
-	if r.Parent != "" {
-		sh.executions.Link(sh.auditor.QueueOfRunning(r.Parent), r.Route.Queue)
+	if r.Parent == "" {
+		return
+	}
+	if parent := sh.auditor.Running(r.Parent); parent != nil {
+		sh.executions.Link(parent.Queue.Name, r.Route.Queue)
+		sh.pressure.Sent(sh.queues.Of(parent), r.Route.Queue, 1, r.Size)
 	}
 }
 
@@ -201,6 +205,7 @@ func (sh executionShard) SetEnded(q *queue.Queue, ended bool) {
 		return
 	}
 	q.SetEnded(ended)
+	sh.pressure.Forget(q)
 	if !ended {
 		sh.controls.Pauses.Forget(q.Name)
 		if q.Store() != sh.stores.ForQueue(q.Name, q.Kind) { // the previous execution with this id was pinned

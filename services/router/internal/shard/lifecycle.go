@@ -118,6 +118,7 @@ func (sh *shard) Tick(now time.Time) time.Time {
 	sh.expirer.Tick()
 	sh.keys.Tick()
 	sh.results.Tick()
+	sh.pressure.Tick()
 	sh.queues.Routes.ServeNewQueues()
 	sh.appender.Tick()
 	more := sh.dispatch()
@@ -151,7 +152,7 @@ func (sh *shard) nextTick() int64 {
 		sh.quarantine.NextDeadline(), sh.sender.NextDeadline(), sh.spiller.NextDeadline(), sh.stalls.NextDeadline(),
 		sh.queues.NextRateDeadline(), sh.queues.Routes.NextTrim(), sh.executions.NextDeadline(), sh.emitter.NextDeadline(),
 		sh.controls.Mover.NextDeadline(), sh.expirer.NextDeadline(), sh.queues.Delayed.NextDeadline(), sh.results.NextDeadline(),
-		sh.appender.NextDeadline(), sh.joins.NextDeadline(),
+		sh.appender.NextDeadline(), sh.joins.NextDeadline(), sh.pressure.NextDeadline(),
 	)
 	return max(0, next-sh.clock.Now)
 }

@@ -24,6 +24,7 @@ func (sh *shard) DeleteQueue(name string) bool {
 	sh.controls.Pauses.Forget(name)
 	sh.segments.Forget(q)
 	sh.diversions.Forget(name)
+	sh.pressure.Forget(q)
 	sh.queues.Remove(q)
 	sh.admission.Forget(q)
 	sh.accounts.Forget(name)

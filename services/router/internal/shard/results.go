@@ -32,7 +32,7 @@ func (sh *shard) wireResults() {
 	}}
 	sh.finder = result.Finder{
 		Table: &sh.results, Stores: &sh.stores, Ledger: sh.ledger, Reader: &sh.reader,
-		Call: executionShard{sh}.Call, Post: sh.Post, Closed: sh.handle.Done, FindElsewhere: sh.findElsewhere,
+		Call: executionShard{sh}.Call, Post: sh.Post, Closed: sh.handle.Done, FindElsewhere: sh.findElsewhere, OnAwaited: sh.pressure.Await,
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
+	"github.com/waybill-mq/waybill/services/router/internal/backpressure"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
 	"github.com/waybill-mq/waybill/services/router/internal/execution"
@@ -46,6 +47,7 @@ type shard struct {
 	clock        clock.Tick
 	executions   execution.Table
 	emitter      followup.Emitter
+	pressure     backpressure.Controller
 	joins        join.Table
 	onceKeys     once.Index
 	items        item.Table
@@ -293,7 +295,7 @@ func (sh *shard) dispatch() bool {
 		if q == nil {
 			return false
 		}
-		if q.Deciding() < sh.decider.QueueLimit() && !sh.emitter.Blocks(q) && !sh.appender.Blocks(q) && sh.selector.DeliverNext(q) {
+		if !sh.isBlocked(q) && sh.selector.DeliverNext(q) {
 			sh.queues.MarkDispatchable(q)
 		}
 		if sh.sender.IsStalled() {

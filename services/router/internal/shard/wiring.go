@@ -39,6 +39,7 @@ func (sh *shard) wire() {
 	sh.wireRequests()
 	sh.wireControls()
 	sh.wireExecutions()
+	sh.wireBackpressure()
 	sh.wireJoins()
 	sh.wireItems()
 	sh.wireResults()
@@ -92,7 +93,7 @@ func (sh *shard) wireDelivery() {
 		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Gate: sh.env.Gate,
 		OutcomePrefix: sh.handle.outcomePrefix, Superseded: sh.env.Superseded, Stores: &sh.stores, Queues: &sh.queues,
 		Backlog: &sh.backlog, Consumers: &sh.consumers, Tracker: &sh.tracker, UpdateDemand: sh.demand.Update, Emit: sh.emitter.Emit,
-		StoreResult: sh.results.Succeeded, OnAcknowledged: sh.executions.AddAttempt,
+		StoreResult: sh.results.Succeeded, OnAcknowledged: sh.onAcknowledged,
 	}
 	sh.auditor = delivery.Auditor{
 		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores,

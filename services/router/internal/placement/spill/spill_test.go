@@ -81,7 +81,7 @@ func newFixture(t *testing.T) *fixture {
 		},
 	}
 	f.outcomes = delivery.Outcomes{
-		OnAcknowledged: func(string, time.Duration) {},
+		OnAcknowledged: func(*queue.Queue, time.Duration) {},
 		Clock:          &f.Clock, Log: f.Log, Ledger: f.Ledger, Superseded: new(atomic.Uint64), Stores: &f.Stores, Queues: &f.Queues,
 		Backlog: &f.Backlog, Consumers: &f.Consumers, Tracker: &f.tracker,
 	}

@@ -130,6 +130,7 @@ function activity(e, r) {
   if (pending(r) === 0 && r.skipped > 0) return ['warn', `${compact(r.skipped)} skipped`];
   if (pending(r) === 0) return r.discarded > 0 ? ['neutral', `${compact(r.discarded)} discarded`] : ['good', isRunning(e) ? 'Idle' : 'Ended'];
   if (e.paused) return ['warn', 'Paused'];
+  if (r.waits_for && r.consumers > 0) return ['neutral', `Waits for ${r.waits_for.join(', ')}`];
   return r.ready > 0 && r.consumers === 0 ? ['warn', 'No consumers'] : ['info', `${compact(pending(r))} pending`];
 }
 
@@ -139,7 +140,7 @@ function stage(e, r, speed) {
     h('strong', { title: r.route }, routeName(e, r)),
     h('div', h('span', `${compact(r.acknowledged)} of ${compact(total(r))}`), h('span.muted', speed)),
     bar(r.acknowledged / total(r), tone),
-    h(tone === 'warn' ? 'span.count.warn' : 'span.muted', text),
+    h(tone === 'warn' ? 'span.count.warn' : 'span.muted', { title: text }, text),
     h('div',
       h('span.muted', r.failed_attempts > 0 ? `${compact(r.failed_attempts)} failed` : 'No failures'),
       r.dead > 0 && h('a.count.bad', { href: href('dead-letters', { queue: queueOf(e, r) }), 'aria-label': `${compact(r.dead)} dead in ${r.route}` }, `${compact(r.dead)} dead`)));
@@ -151,6 +152,8 @@ const stageDuration = (r) => (r.last_finished_at ? new Date(r.last_finished_at) 
 /** Returns the routes that follow r in the graph. The final stage follows each route that has sent nothing. */
 const successors = (e, r) => r.next ?? (e.finalRoute && e.finalRoute !== r.route ? [e.finalRoute] : []);
 
+const backpressureNote = (r) => r.waits_for && h('small', `Backpressure: waits for ${r.waits_for.join(', ')}`);
+
 function stagesCard(e, speed, room) {
   if (e.routes.length === 0) return h('section.card', emptyState('No stages', 'This execution has had no messages.', 'executions'));
   const note = e.routes.length < maxRoutes ? `Arrows show where handlers have sent messages${e.finalRoute ? ', and end at the final stage' : ''}.` : `Only the first ${maxRoutes} routes, by name, are shown.`;
@@ -160,7 +163,7 @@ function stagesCard(e, speed, room) {
       rows: e.routes,
       key: (r) => r.route,
       columns: [
-        { name: 'Route', style: 'name', sort: (r) => r.route, cell: (r) => [routeName(e, r), r.next && h('small', `Sends to ${r.next.join(', ')}`)] },
+        { name: 'Route', style: 'name', sort: (r) => r.route, cell: (r) => [routeName(e, r), r.next && h('small', `Sends to ${r.next.join(', ')}`), backpressureNote(r)] },
         ...['published', 'acknowledged', 'failed_attempts'].map((name) => numberColumn(label(name), (r) => r[name], (r) => count(r[name]))),
         numberColumn('Duration', stageDuration, (r) => r.last_finished_at && [duration(stageDuration(r)), h('small', `${duration(r.handler_ms ?? 0)} in handlers`)]),
         ...depthColumns((r) => ({ queue: queueOf(e, r) })),

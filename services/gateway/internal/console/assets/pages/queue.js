@@ -59,6 +59,7 @@ const queueNotices = (q) => [
     `It has ready messages and idle workers, but delivers nothing. Cause: ${q.stall.detail}.`, q.stall.remedy),
   q.incompatible && notice('warn', `Workers have handed back ${plural(q.incompatible.count, 'message')} that they cannot decode`,
     `Latest error, from ${q.incompatible.worker || 'a worker'}: ${q.incompatible.error || 'unknown'}`, q.incompatible.remedy),
+  q.waits_for && notice('info', `This queue waits for ${q.waits_for.join(', ')}`, 'Backpressure pauses its deliveries until the backlog there has shrunk.'),
   q.paused && notice('warn', `This queue is paused${q.paused_by ? ` by ${q.paused_by}` : ''}`, 'It accepts messages but delivers none. Its workers stay connected.'),
   q.partial_reason && notice('warn', 'A broker is unavailable, so the counts are too low', q.partial_reason),
   q.counters?.expired_unstarted > 0 && notice('info', `${plural(q.counters.expired_unstarted, 'message')} expired in total`, 'They were discarded because their first attempt did not start in time.'),

@@ -1,0 +1,60 @@
+package brokertest
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/frame"
+	"github.com/waybill-mq/waybill/services/router/broker/builtin"
+)
+
+// largeBacklog exceeds the threshold of backpressure for a route with few workers.
+const largeBacklog = 4200
+
+// withWaitingRoute runs test with the worker of the route "first", whose message "second" waits for the backlog of the
+// route "r". On a remote broker, it checks that the option backpressure is refused.
+func withWaitingRoute(test func(*suite, *worker)) func(*suite) {
+	return func(s *suite) {
+		spec := s.on("first")
+		spec.Backpressure = protocol.Some(true)
+		if s.Broker != builtin.Name {
+			if refused := s.unregistered().tryRegister(spec); refused == nil || refused.Code != protocol.CodeUnsupported {
+				s.Errorf("registering with backpressure: got %v, want UNSUPPORTED", refused)
+			}
+			return
+		}
+		w := s.worker(spec)
+		s.publish("first", nil)
+		w.next().emit(slices.Repeat([]frame.FollowUp{{Route: "r"}}, largeBacklog)...)
+		s.awaitEmpty("first", 0)
+		s.publish("first", []byte("second"))
+		s.awaitBackpressure(w)
+		test(s, w)
+		s.cancelExecution(s.execution)
+		s.awaitDeleted(s.execution)
+	}
+}
+
+func (s *suite) awaitBackpressure(w *worker) {
+	s.await("first", "the wait for r", func(q wire.QueueInfo) bool { return slices.Equal(q.WaitsFor, []string{"r"}) })
+	equal(s, "waits_for in the status", strings.Join(s.status().Routes[0].WaitsFor, " "), "r")
+	s.awaitWarning("has no consumer")
+	w.expectNothing("during backpressure")
+}
+
+// backpressureOverRestart checks that a route still waits after a restart, until its successor drains.
+func (s *suite) backpressureOverRestart(w *worker) {
+	s.Restart(s.T)
+	s.awaitBackpressure(w)
+	s.worker(s.on("r")).each(func(delivery) protocol.Outcome { return protocol.Acknowledged })
+	w.expect("second").end(protocol.Acknowledged)
+}
+
+// backpressureInCycle checks that a handler's publish ends the wait if it closes a cycle.
+func (s *suite) backpressureInCycle(w *worker) {
+	s.publish("first", []byte("third"), clientwire.HeaderParent, s.worker(s.on("r")).next().token())
+	w.expectInOrder("second", "third")
+}

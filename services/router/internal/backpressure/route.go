@@ -1,0 +1,186 @@
+package backpressure
+
+import (
+	"slices"
+	"time"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+)
+
+const (
+	// backlogPerDelivery is the allowance for each delivery in flight, which keeps a route with many workers busy. Unlike
+	// the workers' concurrency, their deliveries are already divided among the executions.
+	backlogPerDelivery = 4
+	// maxRefillBudgets limits the allowance for a slow predecessor, in multiples of the budget.
+	maxRefillBudgets = 8
+	// deadlockPatience is how long a route with workers may deliver nothing while it delays an awaited message.
+	deadlockPatience = int64(time.Second)
+)
+
+// route is a node of a graph. It implements queue.Pressure.
+type route struct {
+	graph *graph
+	queue *queue.Queue
+
+	successors, predecessors routeSet
+	cycle                    *route // the same for all routes that reach each other
+	latestTarget             *route // spares most follow-ups the lookup of their edge
+
+	isFull       bool          // its backlog pauses its predecessors
+	hasChanged   bool          // listed in Controller.changed
+	refillTime   time.Duration // the duration of the handler that has fed it last
+	ignoredUntil int64         // see Controller.Ignore
+
+	fullSuccessors int // the number of blockers
+	window         window
+	awaited        *broker.Entry // the newest message that was passed to Controller.Await
+	awaitedUntil   int64
+	wakeAt         int64 // the time of its alarm, or 0
+}
+
+func routeOf(q *queue.Queue) *route {
+	if r, ok := q.Pressure().(*route); ok {
+		return r
+	}
+	return nil
+}
+
+// feeds reports whether an edge from r to the given route applies, because it is not part of a cycle.
+func (r *route) feeds(to *route) bool { return r.cycle != to.cycle }
+
+// blockers iterates over the full routes that r feeds.
+func (r *route) blockers(yield func(*route) bool) {
+	for to := range r.successors {
+		if to.isFull && r.feeds(to) && !yield(to) {
+			return
+		}
+	}
+}
+
+// BacklogChanged schedules r for update.
+func (r *route) BacklogChanged() {
+	if !r.hasChanged && len(r.predecessors) > 0 {
+		r.hasChanged, r.graph.changed = true, append(r.graph.changed, r)
+	}
+}
+
+// update pauses or resumes r's predecessors if its backlog has crossed the threshold.
+func (r *route) update() {
+	r.hasChanged = false
+	if r.isFull == r.exceedsThreshold() {
+		return
+	}
+	change := 1
+	if r.isFull = !r.isFull; !r.isFull {
+		change = -1
+	}
+	for from := range r.predecessors {
+		if from.feeds(r) {
+			from.addFullSuccessors(change)
+		}
+	}
+}
+
+func (r *route) addFullSuccessors(n int) {
+	if r.fullSuccessors += n; n < 0 && r.fullSuccessors == 0 {
+		r.graph.Queues.MarkDispatchable(r.queue)
+	}
+}
+
+// exceedsThreshold reports whether r's backlog is large. Once it is, it stays so until half of the threshold remains.
+func (r *route) exceedsThreshold() bool {
+	backlog := r.queue.Backlog()
+	if backlog == 0 || r.graph.Clock.Now < r.ignoredUntil {
+		return false
+	}
+	if r.isFull {
+		return backlog > r.threshold()/2
+	}
+	return backlog > r.threshold()
+}
+
+// threshold returns the number of messages above which r becomes full.
+func (r *route) threshold() int64 {
+	budget, inFlight := r.graph.budget(), int64(r.queue.InFlight())
+	limit := budget.messages
+	if messages, bytes := r.queue.StoredSize(); bytes > 0 {
+		limit = min(limit, budget.bytes*messages/bytes)
+	}
+	if duration := r.window.duration; duration > 0 { // half of the threshold should last until a resumed predecessor emits
+		limit += min(2*inFlight*int64(r.refillTime/duration), maxRefillBudgets*limit)
+	}
+	return limit + backlogPerDelivery*inFlight
+}
+
+// IsWaiting reports whether a full successor pauses r.
+func (r *route) IsWaiting() bool {
+	return r.fullSuccessors > 0 && r.queue.HasBackpressure() && !r.mayBeDeadlocked()
+}
+
+// WaitsFor returns the first routes, by name, that are full and that r feeds.
+func (r *route) WaitsFor() (names []string) {
+	for to := range r.blockers {
+		names = append(names, scope.Template(to.queue.Name))
+	}
+	slices.Sort(names)
+	return names[:min(len(names), protocol.MaxStatusRoutes)]
+}
+
+// mayBeDeadlocked reports whether the workers of a full successor may be waiting for the result of one of r's messages.
+func (r *route) mayBeDeadlocked() bool {
+	if !r.isAwaited() {
+		return false
+	}
+	for to := range r.blockers {
+		q := to.queue
+		if len(q.Consumers) == 0 || q.IsPaused() || r.graph.Clock.Now < q.LastDispatch.At+deadlockPatience {
+			return false
+		}
+	}
+	return true
+}
+
+func (r *route) isAwaited() bool { return r.graph.Clock.Now < r.awaitedUntil && isReady(r.awaited) }
+
+func isReady(e *broker.Entry) bool {
+	switch queue.StateOf(e) {
+	case queue.StateReady, queue.StateLoading, queue.StatePrefetched, queue.StateRecovering:
+		return !e.Decided
+	default:
+		return false
+	}
+}
+
+// isWindowFull reports whether r's deliveries in flight are expected to fill a successor.
+func (r *route) isWindowFull() bool {
+	q := r.queue
+	if q.InFlight() == 0 {
+		return false
+	}
+	var allowance int64
+	if to := r.latestTarget; to != nil {
+		allowance = backlogPerDelivery * int64(to.queue.InFlight())
+	}
+	if r.window.fits(int64(q.InFlight())+1, r.graph.budget(), allowance) {
+		return false
+	}
+	if !r.window.needsAllHandlers() {
+		if slowAt := q.LastDispatch.At + int64(slowHandler); r.graph.Clock.Now < slowAt {
+			r.wakeBy(slowAt)
+			return true
+		}
+		r.window.isOverdue = true
+	}
+	return !q.HasIdleHandler()
+}
+
+// wakeBy makes the shard dispatch r at the given time or earlier.
+func (r *route) wakeBy(at int64) {
+	if r.wakeAt == 0 || at < r.wakeAt {
+		r.wakeAt = at
+		r.graph.alarms.Set(r, at)
+	}
+}

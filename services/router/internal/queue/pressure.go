@@ -1,0 +1,92 @@
+package queue
+
+import "github.com/waybill-mq/waybill/pkg/protocol"
+
+// Pressure is the state that package backpressure keeps for a queue.
+type Pressure interface {
+	// BacklogChanged is called when the result of Queue.Backlog may be changing. It must not use the queue.
+	BacklogChanged()
+	// IsWaiting reports whether the backlog of another queue pauses the queue's deliveries.
+	IsWaiting() bool
+	// WaitsFor returns the sorted routes of those queues.
+	WaitsFor() []string
+}
+
+// Pressure returns the value of SetPressure, or nil.
+func (q *Queue) Pressure() Pressure { return q.pressure.Get() }
+
+// SetPressure makes q report the changes of its backlog to p, which may be nil.
+func (q *Queue) SetPressure(p Pressure) { *q.pressure.Edit() = p }
+
+// Backpressure returns the effective option backpressure of q under the options o. It is unset for a queue that is no
+// stage, unless o sets it.
+func (q *Queue) Backpressure(o protocol.QueueOptions) protocol.Optional[bool] {
+	requested := q.requestedBackpressure(o)
+	requested.Value = requested.Value && !q.IsRemote()
+	return requested
+}
+
+func (q *Queue) requestedBackpressure(o protocol.QueueOptions) protocol.Optional[bool] {
+	if _, isStage := q.table.Stages.find(q.Name); isStage && !o.Backpressure.IsSet {
+		return protocol.Some(true)
+	}
+	return o.Backpressure
+}
+
+// HasBackpressure reports whether the option backpressure is in effect.
+func (q *Queue) HasBackpressure() bool { return q.wantsBackpressure && !q.IsRemote() }
+
+// IsBackpressured reports whether q has ready messages that wait for the backlog of another queue.
+func (q *Queue) IsBackpressured() bool {
+	return q.Pressure() != nil && q.deliverableCount() > 0 && q.Pressure().IsWaiting()
+}
+
+// WaitsFor returns the sorted routes whose backlog pauses the deliveries of q's ready messages.
+func (q *Queue) WaitsFor() []string {
+	if !q.IsBackpressured() {
+		return nil
+	}
+	return q.Pressure().WaitsFor()
+}
+
+// Backlog returns the number of q's messages that wait for a worker or are being stored. It omits delayed messages
+// and blocked FIFO groups. It returns 0 for a queue on a remote broker.
+func (q *Queue) Backlog() int64 {
+	if q.IsRemote() {
+		return 0
+	}
+	recovering := q.recovering.Get()
+	n := q.ready.Len() + recovering.Len() + int(q.fifo.Get().backlog)
+	for _, list := range q.filtering.Get().deferred {
+		n += list.Len()
+	}
+	return int64(n) + q.staged
+}
+
+// HasIdleHandler reports whether q's consumers have fewer of its deliveries than they can run at once.
+func (q *Queue) HasIdleHandler() bool {
+	idle := 0
+	for _, c := range q.Consumers {
+		if !c.Draining {
+			idle += c.Concurrency - c.InFlight
+		}
+	}
+	return idle > 0
+}
+
+func (q *Queue) backlogChanged() {
+	if q.Pressure() != nil {
+		q.Pressure().BacklogChanged()
+	}
+}
+
+// recount updates fifoState.backlog after a change of g.
+func (q *Queue) recount(g *fifoGroup) {
+	n := int32(g.pending.Len())
+	if g.isBlocked() || n > 0 && StateOf(g.pending.Peek()) == StateUnreadable {
+		n = 0
+	}
+	q.fifo.Edit().backlog += n - g.backlog
+	g.backlog = n
+	q.backlogChanged()
+}

@@ -1,0 +1,25 @@
+package shard
+
+import (
+	"time"
+
+	"github.com/waybill-mq/waybill/services/router/internal/backpressure"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+)
+
+func (sh *shard) wireBackpressure() {
+	sh.pressure = backpressure.Controller{
+		Clock: &sh.clock, Queues: &sh.queues, StoredEdges: sh.executions.EdgesOf,
+		Capacity: sh.env.Limits.QueueCapacity, Fullness: sh.admission.Fullness,
+	}
+}
+
+func (sh *shard) onAcknowledged(q *queue.Queue, duration time.Duration) {
+	sh.executions.AddAttempt(q.Name, duration)
+	sh.pressure.Acknowledged(q, duration)
+}
+
+// isBlocked reports whether q must deliver nothing now, whichever consumers it has.
+func (sh *shard) isBlocked(q *queue.Queue) bool {
+	return q.Deciding() >= sh.decider.QueueLimit() || sh.emitter.Blocks(q) || sh.appender.Blocks(q) || sh.pressure.Blocks(q)
+}
