@@ -28,6 +28,15 @@ import { explain, ValueError } from "./values.js";
 
 const nullPayload = Buffer.from("null");
 
+// A getter in an object literal would give every context a hidden class of its own.
+const lazySignal = {
+  enumerable: true,
+  configurable: true,
+  get(this: JobContext): AbortSignal {
+    return this.delivery.signal;
+  },
+};
+
 /** The options of a stage. Its queue options apply to the route in every execution. */
 export interface StageOptions<S = unknown>
   extends Omit<QueueOptions, "onceField" | "routeRateLimit">,
@@ -211,16 +220,13 @@ export abstract class Declaration<I, R> {
     const handler = this.#handler;
     const { data } = delivery;
     const input = this.#decodeInput(isReference(data) ? await host.blobs.read(data, delivery.transferLimit()) : data);
-    const context: StageContext = {
+    const fields: Omit<StageContext, "signal"> = {
       name: this.name,
       input,
       setup: this.spec.setup && (await this.setUp()),
       log: handlerLogger(host.log),
       delivery,
       execution: delivery.execution as string,
-      get signal() {
-        return delivery.signal;
-      },
       setProgress: (value) => delivery.setProgress(value),
       emit: (stage, next, options = {}) => {
         const packed = packInput(stage.spec, stage.encode(next), "item", delivery.followUps.maxInlineBytes);
@@ -232,6 +238,12 @@ export abstract class Declaration<I, R> {
       },
       results,
     };
+    const context = Object.defineProperty(fields, "signal", lazySignal) as StageContext;
+    // Each promise is expensive while the worker tracks asynchronous contexts.
+    if (this.#middleware.length === 0) {
+      const output = handler(input as never, context as never);
+      return output === undefined ? undefined : resultOf(await output);
+    }
     const call = async (index: number): Promise<unknown> => {
       const middleware = this.#middleware[index];
       return resultOf(

@@ -228,7 +228,7 @@ export class Consumer {
 
   #startTimeout(attempt: Attempt, control: Control, now: number): void {
     if (attempt.wire.timeoutMs > 0) attempt.deadline = now + attempt.wire.timeoutMs;
-    this.#watch(attempt, control, now, false);
+    if (!attempt.timer) this.#watch(attempt, control, now, false);
   }
 
   /** Replaces a snooze that the mesh would count as an incomplete delivery, and finally dead-letter. */
@@ -242,8 +242,8 @@ export class Consumer {
     return { outcome: "cancelled", text };
   }
 
+  /** Leaves the timer running, because that is cheaper. It checks the deadline again when it fires. */
   #suspendTimeout(attempt: Attempt, control: Control): () => void {
-    clearTimeout(attempt.timer);
     attempt.deadline = Infinity;
     return () => this.#startTimeout(attempt, control, performance.now());
   }
@@ -252,10 +252,11 @@ export class Consumer {
   #watch(attempt: Attempt, control: Control, now: number, hasWarned: boolean): void {
     if (attempt.deadline === Infinity) return;
     const { timeoutMs } = attempt.wire;
-    const dueAt = hasWarned ? attempt.deadline : attempt.deadline - (1 - warningShare) * timeoutMs;
+    const dueAt = () => (hasWarned ? attempt.deadline : attempt.deadline - (1 - warningShare) * timeoutMs);
     const onTimer = () => {
       const later = performance.now();
-      if (later < dueAt) return this.#watch(attempt, control, later, hasWarned);
+      attempt.timer = undefined;
+      if (later < dueAt()) return this.#watch(attempt, control, later, hasWarned);
       if (!hasWarned) {
         const fields = { ...attempt.logFields(), timeout_ms: timeoutMs };
         this.runtime.connection.log.warn(
@@ -272,7 +273,7 @@ export class Consumer {
       if (!attempt.isRunning || attempt.deadline === Infinity) return;
       this.#timeOut(attempt, control);
     };
-    attempt.timer = setTimeout(onTimer, Math.min(Math.max(Math.ceil(dueAt - now), 1), maxTimerMs));
+    attempt.timer = setTimeout(onTimer, Math.min(Math.max(Math.ceil(dueAt() - now), 1), maxTimerMs));
   }
 
   /** The signal `overdue` ends the attempt, so it waits for the handler's stack if the executor can obtain one. */

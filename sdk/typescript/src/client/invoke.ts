@@ -82,6 +82,7 @@ export function invoke(target: Target, invocation: Invocation, control: Control,
   };
   const acknowledge = (output: unknown) => {
     const messages = emitted?.end() ?? [];
+    if (messages.length === 0 && output === undefined) return acknowledged;
     const followUps = messages.length > 0 ? encodeFollowUps(messages) : "";
     const room = maxAttachedBytes(maxPayload) - followUps.length;
     let result: Packed | undefined;

@@ -189,6 +189,7 @@ export class Line implements Startable {
   }
 
   #assignSlots(now: number): void {
+    if (this.#waiting.size === 0) return;
     const hasSlot = (lane: Lane) => !this.#fullLimit(lane);
     for (let next = this.#takeWaiting(hasSlot); next; next = this.#takeWaiting(hasSlot)) this.#assignSlot(next, now);
   }

@@ -116,7 +116,7 @@ export interface QueueOptions {
   groupRateLimit?: string | undefined;
   /**
    * Like `rateLimit`, but for a route in all executions together, which take turns. `rateLimit` applies to each
-   * execution. Only routes can have this option.
+   * execution. Set it with `workAll`, or define it for the route in all executions.
    */
   routeRateLimit?: string | undefined;
   /**

@@ -16,7 +16,10 @@ export interface Deferred<T> {
 
 export function deferred<T = void>(): Deferred<T> {
   const result = {} as Deferred<T>;
-  result.promise = new Promise((resolve, reject) => Object.assign(result, { resolve, reject }));
+  result.promise = new Promise((resolve, reject) => {
+    result.resolve = resolve;
+    result.reject = reject;
+  });
   return result;
 }
 

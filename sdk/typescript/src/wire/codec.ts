@@ -17,6 +17,7 @@ export interface Codec {
 }
 
 const stringOrNumber = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
+const longNumber = new RegExp("\\d".repeat(16)); // V8 searches for this much faster than for \d{16}
 const marker = randomUUID(); // starts the strings that stand for a bigint
 
 function textOf(data: Uint8Array): string {
@@ -47,7 +48,7 @@ export const jsonCodec: Codec = {
   decode(data) {
     const text = textOf(data);
     const value: unknown = JSON.parse(text);
-    if (!/\d{16}/.test(text)) return value;
+    if (!longNumber.test(text)) return value;
     const isUnsafe = (token: string) => /^-?\d+$/.test(token) && !Number.isSafeInteger(Number(token));
     const marked = text.replace(stringOrNumber, (token) => (isUnsafe(token) ? `"${marker}${token}"` : token));
     if (marked.length === text.length) return value;

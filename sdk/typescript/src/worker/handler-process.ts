@@ -2,7 +2,7 @@
 
 import { randomUUID } from "node:crypto";
 import { Tinypool } from "tinypool";
-import { declined, deliveryFields, settlementOf } from "../client/delivery.js";
+import { acknowledged, declined, deliveryFields, settlementOf } from "../client/delivery.js";
 import type { Control, Invocation } from "../client/invoke.js";
 import { completes, deferred } from "../wire/async.js";
 import { errorText, type HandlerAbortError } from "../wire/errors.js";
@@ -10,6 +10,7 @@ import type { Settlement } from "../wire/frames.js";
 import type { Logger } from "../wire/logger.js";
 import { activeContext, inject } from "../wire/tracing.js";
 import { killSubprocesses, markVariable } from "./subprocesses.js";
+import { encodeTask, type Task } from "./task.js";
 import type { SpanData } from "./telemetry.js";
 
 const startTimeoutMs = 10_000; // after which a process that has not started its handler uses up the timeout
@@ -31,11 +32,9 @@ export interface ProcessOptions {
   readonly maxRuns?: number | undefined;
 }
 
-/** An invocation as JSON. Its payload is in data, as Base64. */
-export interface Task {
+export interface RunRequest {
   readonly waybill: "run";
-  readonly invocation: Invocation;
-  readonly data: string;
+  readonly task: Task;
   readonly trace: Readonly<Record<string, string>> | undefined;
 }
 
@@ -48,13 +47,14 @@ export interface Ending {
 
 /** The field waybill distinguishes these messages from the app's own. */
 export type ParentMessage =
-  Task | ({ waybill: "abort" } & Pick<HandlerAbortError, "kind" | "message">) | { waybill: "close" };
+  RunRequest | ({ waybill: "abort" } & Pick<HandlerAbortError, "kind" | "message">) | { waybill: "close" };
 
 type RunMessage =
   | { waybill: "started" }
   | { waybill: "progress"; json: string }
   | { waybill: "stack"; stack: string }
-  | ({ waybill: "ended"; durationMs: number; retireReason: string | undefined } & Ending);
+  // Without an ending, the handler has succeeded with neither a result nor follow-ups.
+  | { waybill: "ended"; durationMs: number; ending: Ending | undefined; retireReason: string | undefined };
 
 export type ChildMessage = RunMessage | { waybill: "ready" } | { waybill: "span"; span: SpanData };
 
@@ -73,6 +73,7 @@ export class HandlerProcess {
   readonly ended: Promise<string>;
   readonly #pid: number;
   readonly #mark = randomUUID();
+  readonly #startTimer = setTimeout(() => this.#onMessage?.({ waybill: "started" }), startTimeoutMs).unref();
   #send: (message: ParentMessage) => void = () => {};
   #onMessage: ((message: RunMessage | { waybill: "exited" }) => void) | undefined; // of the current run
 
@@ -99,6 +100,7 @@ export class HandlerProcess {
     });
     this.#pid = pool.threads[0]?.threadId ?? NaN;
     this.ended = ending.then(async (cause) => {
+      clearTimeout(this.#startTimer);
       this.isUsable = false;
       killSubprocesses(this.#pid, this.#mark, false);
       await pool.destroy();
@@ -117,17 +119,15 @@ export class HandlerProcess {
     // The process may have died while it was idle, which is not this message's fault.
     let startTimeout: (() => void) | undefined = suspendTimeout();
     const onStart = () => {
-      clearTimeout(startTimer);
       startTimeout?.();
       startTimeout = undefined;
     };
-    const startTimer = setTimeout(onStart, startTimeoutMs);
+    this.#startTimer.refresh();
     this.#onMessage = (message) => {
       if (message.waybill === "started") return onStart();
       if (message.waybill === "progress") return control.reportProgress(message.json);
       stackReported.resolve();
       if (message.waybill === "stack") return control.reportStack(message.stack);
-      clearTimeout(startTimer);
       cancelKill();
       this.#onMessage = undefined;
       if (message.waybill === "exited") {
@@ -142,9 +142,9 @@ export class HandlerProcess {
         this.owner.log.info("replacing a handler process", { reason: message.retireReason });
         void this.retire();
       }
-      ending.resolve(message);
+      ending.resolve(message.ending ?? { settlement: acknowledged, followsExit: false });
     };
-    this.#send(taskOf(invocation));
+    this.#send({ waybill: "run", task: encodeTask(invocation), trace: inject(activeContext()) });
     return ending.promise;
   }
 
@@ -200,14 +200,4 @@ export class HandlerProcess {
       control.abort.onAbort = undefined;
     };
   }
-}
-
-function taskOf({ source, origin, wire, maxPayload }: Invocation): Task {
-  const invocation = {
-    source,
-    origin: { route: origin.route },
-    wire: { ...wire, data: undefined as never },
-    maxPayload,
-  };
-  return { waybill: "run", invocation, data: wire.data.toString("base64"), trace: inject(activeContext()) };
 }

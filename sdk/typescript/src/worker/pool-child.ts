@@ -1,19 +1,20 @@
 // A process of a ProcessPool. It runs one handler at a time.
 
 import type { App } from "../application/app.js";
-import { LazyAbort, settlementOf } from "../client/delivery.js";
+import { acknowledged, LazyAbort, settlementOf } from "../client/delivery.js";
 import type { Control } from "../client/invoke.js";
 import { deferred } from "../wire/async.js";
 import type { HandlerAbortError } from "../wire/errors.js";
 import { failureText, splitStack } from "../wire/failure.js";
 import type { Settlement } from "../wire/frames.js";
 import { extract, flushSpans, withContext } from "../wire/tracing.js";
-import type { ChildMessage, ParentMessage, ProcessOptions, Task } from "./handler-process.js";
+import type { ChildMessage, ParentMessage, ProcessOptions, RunRequest } from "./handler-process.js";
 import { loadApp } from "./load.js";
 import { runSetupHooks } from "./placement.js";
 import { currentRun, Runner } from "./runner.js";
 import { SubprocessExits } from "./shutdown.js";
 import { killSubprocesses, markVariable } from "./subprocesses.js";
+import { decodeTask } from "./task.js";
 import { forwardSpans, hasProvider } from "./telemetry.js";
 import { startWatchdog } from "./watchdog.js";
 
@@ -57,20 +58,20 @@ class TaskServer {
     this.#nextFlushAt = buffersSpans ? 0 : Infinity;
   }
 
-  async run({ invocation, data, trace }: Task): Promise<void> {
-    const wire = { ...invocation.wire, data: Buffer.from(data, "base64") };
+  async run({ task, trace }: RunRequest): Promise<void> {
+    const invocation = decodeTask(task);
     const control: Control = {
       abort: new LazyAbort(),
       reportProgress: (json) => this.#current === control && send({ waybill: "progress", json }),
       reportStack: (stack) => this.#current === control && send({ waybill: "stack", stack }),
     };
     this.#current = control;
-    await this.#flushed; // this handler may get the process killed
+    if (this.#flushed) await this.#flushed; // this handler may get the process killed
     this.#startedAt = performance.now();
-    this.#timeoutMs = wire.timeoutMs;
+    this.#timeoutMs = invocation.wire.timeoutMs;
     send({ waybill: "started" });
-    const ended = withContext(extract(trace ?? {}), () => this.#runner.runHandler({ ...invocation, wire }, control));
-    await this.#end(control, await ended);
+    const ended = withContext(extract(trace ?? {}), () => this.#runner.runHandler(invocation, control));
+    void this.#end(control, await ended);
   }
 
   abort(kind: HandlerAbortError["kind"], message: string): void {
@@ -96,9 +97,10 @@ class TaskServer {
     if (this.#current !== control) return;
     this.#current = undefined;
     this.#count++;
-    const durationMs = performance.now() - this.#startedAt;
+    const durationMs = Math.floor(performance.now() - this.#startedAt);
     const followsExit = settlement.outcome === "failed" && (await this.#exits.hasRecentExit());
-    send({ waybill: "ended", settlement, durationMs, followsExit, retireReason: this.#retireReason() });
+    const ending = settlement === acknowledged ? undefined : { settlement, followsExit };
+    send({ waybill: "ended", durationMs, ending, retireReason: this.#retireReason() });
     if (performance.now() >= this.#nextFlushAt) this.#flushed = this.#flush();
   }
 
