@@ -763,6 +763,7 @@ components:
       properties:
         name: {type: string, pattern: "^[A-Za-z0-9_-]{1,64}$"}
         uptime_ms: {type: integer, minimum: 0, description: "The time since the worker started. The live worker that started last applies."}
+        concurrency: {type: integer, minimum: 0, maximum: 65536, description: "The handlers that the worker runs at once, for all stages and functions. With 0, only their own limits apply."}
         queues: {type: object, description: "Complete queue options by APPLICATION.NAME or */APPLICATION.NAME. An omitted option has its default."}
 
     DefineRequest:
@@ -1129,9 +1130,9 @@ components:
     Outcome:
       type: string
       description: >-
-        The outcome of a delivery, or one of the signals hold, ready and overdue. Any other value, including
+        The outcome of a delivery, or one of the signals hold, ready, started and overdue. Any other value, including
         worker_lost, counts as incomplete.
-      examples: [acknowledged, failed, snoozed, incompatible, rejected, cancelled, declined, timeout, revoked, pending, delivered, expired, hold, ready, overdue]
+      examples: [acknowledged, failed, snoozed, incompatible, rejected, cancelled, declined, timeout, revoked, pending, delivered, expired, hold, ready, started, overdue]
 
     DeliveryHeaders:
       description: Headers that the mesh adds to the producer's headers.

@@ -120,6 +120,7 @@ var parallelCases = []testCase{
 	{"FreshFlowPastFailing", (*suite).freshFlow},
 	{"Isolation", (*suite).isolation},
 	{"Concurrency", (*suite).concurrency},
+	{"Prefetch", (*suite).prefetch},
 	{"Paused", (*suite).paused},
 	{"Fairness", (*suite).fairness},
 	{"SlowBacklog", (*suite).slowBacklog},

@@ -39,6 +39,8 @@ type worker struct {
 	retryAfterMs int64 // the retry delay requested with each failure, unless 0
 	stopped      chan struct{}
 	stop         func()
+
+	acceptsFrames bool // see suite.timedWorker
 }
 
 // delivery is one message received by a worker.
@@ -163,7 +165,10 @@ func withoutDelay(config []byte) []byte { return ownDelay.ReplaceAll(config, nil
 
 // registration returns the worker's registration request. The caller must hold w.mu.
 func (w *worker) registration() clientwire.RegisterRequest {
-	return clientwire.RegisterRequest{WorkerID: w.id, Name: w.name, Revision: w.revision, Subscriptions: w.specs, Functions: w.functions, Jobs: len(w.functions) > 0}
+	return clientwire.RegisterRequest{
+		WorkerID: w.id, Name: w.name, Revision: w.revision, Subscriptions: w.specs, Functions: w.functions, Jobs: len(w.functions) > 0,
+		Frames: w.acceptsFrames, EnforcesTimeouts: w.acceptsFrames,
+	}
 }
 
 // tryRegister sends a registration and returns its error. It retries UNAVAILABLE.

@@ -75,7 +75,7 @@ func (c *controller) observe(s Sample, inFlight, concurrency int, now int64) {
 func (c *controller) step(wait, elapsed time.Duration, concurrency int) float64 {
 	step := float64(targetWait-wait) / float64(2*max(elapsed, minRoundTrip))
 	if wait < targetWait/10 {
-		step = max(step, 0.25) // a long round trip would otherwise take seconds to fill
+		step = max(step, 0.5) // a long round trip would otherwise take seconds to fill
 	}
 	if wait < 2*targetWait {
 		step += 1 / (c.size + float64(concurrency)) // equalizes the routers and stages that share a worker

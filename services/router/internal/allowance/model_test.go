@@ -183,6 +183,7 @@ func TestAllowance_EndsWhileHandlerIsSlow(t *testing.T) {
 	}
 }
 
+// Slow handlers occupy all ten slots for about 5% of the time, and the worker must then decline its line.
 func TestAllowance_SuitsBimodalHandlers(t *testing.T) {
 	m := model{concurrency: 10, roundTrip: 20 * ms, handler: func(m *model) time.Duration {
 		if m.random.IntN(50) == 0 {
@@ -191,8 +192,8 @@ func TestAllowance_SuitsBimodalHandlers(t *testing.T) {
 		return 2 * ms
 	}}
 	s := m.addSender()
-	if busy := m.run(20 * time.Second); busy < 0.8 || m.declined > s.started/50 {
-		t.Errorf("got busy share %.3f and %d of %d declined, want 0.8 and at most 2%%", busy, m.declined, s.started)
+	if busy := m.run(20 * time.Second); busy < 0.9 || m.declined > s.started/20 {
+		t.Errorf("got busy share %.3f and %d of %d declined, want 0.9 and at most 5%%", busy, m.declined, s.started)
 	}
 }
 

@@ -111,7 +111,8 @@ func TestOffers_TakesTurnsWithOtherGroups(t *testing.T) {
 	f.Enqueue("q", 2, "b")
 	f.Enqueue("q", 2, "b")
 	for _, want := range []string{"b>w", "a>w", "b>w", "a>w"} {
-		c.ReleaseHeldSlot()
+		c.InFlight--
+		f.Queues.MarkDispatchable(f.Queues.Lookup("q"))
 		shardtest.Equal(t, "delivery", f.Deliveries(), want)
 	}
 }

@@ -3,7 +3,9 @@ package workers
 import (
 	"slices"
 	"testing"
+	"time"
 
+	"github.com/waybill-mq/waybill/services/router/internal/allowance"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 )
 
@@ -40,4 +42,28 @@ func TestSlots_GrantsInOrderAcrossShards(t *testing.T) {
 	expect()
 	slots.SetLimit(2)
 	expect("a3")
+}
+
+func TestSlots_PrefetchDoesNotStarveWaiterThatNeedsFreeSlot(t *testing.T) {
+	t.Parallel()
+	var slots Slots
+	slots.SetLimit(1)
+	a, b := slots.Open(new(clock.Tick)), slots.Open(new(clock.Tick))
+	for range 8 {
+		a.Force()
+		a.Release(&allowance.Sample{Elapsed: time.Millisecond, Ran: time.Microsecond})
+	}
+	var depths []int
+	record := func(depth int) { depths = append(depths, depth) }
+	a.Force()
+	for _, maxDepth := range []int{allowance.Max, 0, allowance.Max} {
+		if depth, ok := b.Acquire(maxDepth, record); ok {
+			record(depth)
+		}
+	}
+	a.Release(nil)
+	b.Release(nil)
+	if want := []int{1, 0, 1}; !slices.Equal(depths, want) {
+		t.Errorf("got slots with the depths %v, want %v", depths, want)
+	}
 }
