@@ -336,3 +336,15 @@ class LineTest(unittest.IsolatedAsyncioTestCase):
         await self.expect("hold:a declined:a")
         self.consumer.limiter.line.resize(1)
         await self.expect("ready:a")
+
+    async def test_outcomes_of_processes_share_frame_while_backlog_lasts(self):
+        self.subscribe(1, capacity=1)
+        self.consumer.limiter.line.has_processes = True
+        self.deliver("abcdef")
+        self.handle("a")
+        await self.expect("")
+        await self.expect("acknowledged:a", after=0.005)
+        self.handle("b")
+        await self.expect("")
+        self.handle("c")
+        await self.expect("acknowledged:b acknowledged:c")

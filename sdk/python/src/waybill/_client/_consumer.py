@@ -288,7 +288,7 @@ class Attempt(DeliveryRun):
             size = len(data)
         room = acknowledgment_limit(self.consumer.runtime.connection.max_payload) - len(acknowledgment.follow_ups)
         fits = is_kept and len(data) <= min(room, MAX_RESULT_BYTES)
-        return acknowledgment._replace(result=data if fits else b"", result_size=size)
+        return Outcome(acknowledgment.name, "", 0, acknowledgment.follow_ups, data if fits else b"", size)
 
     def _set_progress(self, value: str) -> None:
         """Record a report on the handler's thread. Only one that ends a quiet period wakes the I/O thread."""
@@ -341,7 +341,8 @@ class Attempt(DeliveryRun):
             self.hand_back()
         elif self.has_begun:
             outcome = self._timeout_outcome if self.ended_at >= self.deadline else self._outcome
-            runtime.tracker.settle(self, outcome, is_timed=True)
+            line = self.consumer.limiter.line
+            runtime.tracker.settle(self, outcome, is_timed=True, backlog=line.backlog() if line.has_processes else 0)
         elif self.consumer.limiter.is_closed or self.is_assigned(monotonic()):
             self.hand_back()
         else:

@@ -60,27 +60,24 @@ def _encode(items: list[_FollowUp]) -> bytes:
 class FollowUps:
     """Buffers the follow-ups of one attempt. Create and end it in the handler's own context."""
 
-    __slots__ = ("_adopted", "_entered", "_execution", "_items", "_limit", "_size", "_token")
+    __slots__ = ("_adopted", "_entered", "_execution", "_items", "_max_payload", "_size", "_token")
 
     def __init__(self, execution: str, token: bytes, max_payload: int) -> None:
         self._execution = execution
         self._token = token
-        self._limit = acknowledgment_limit(max_payload)
+        self._max_payload = max_payload
         self._size = 0
         self._adopted = b""
         self._items: list[_FollowUp] | None = []  # None once the handler has ended
-        self.enter()
-
-    def __getstate__(self) -> tuple[None, dict[str, object]]:
-        return None, {name: getattr(self, name) for name in self.__slots__ if name != "_entered"}
-
-    def enter(self) -> None:
-        """Make this the buffer of the current context. A copy in a handler process must do so itself."""
         self._entered = _CURRENT.set(self)
+
+    def arguments(self) -> tuple[str, bytes, int]:
+        """Return the arguments with which a handler process creates its own buffer."""
+        return self._execution, self._token, self._max_payload
 
     def usage(self) -> tuple[int, int]:
         """Return the bytes of the accepted follow-ups, and their limit."""
-        return self._size, self._limit
+        return self._size, acknowledgment_limit(self._max_payload)
 
     def payloads(self) -> set[bytes]:
         """Return the payloads of the accepted follow-ups."""
@@ -148,10 +145,10 @@ class FollowUps:
                 raise handler_ended()
             if join and join.is_dropped:
                 raise invalid("an exception has dropped the enclosing join, so the message was not emitted")
-            if self._size + size > self._limit:
+            if self._size + size > (limit := acknowledgment_limit(self._max_payload)):
                 raise WaybillError(
                     Code.PAYLOAD_TOO_LARGE,
-                    f"follow-up {len(self._items) + 1} exceeds the limit of {self._limit} bytes for one handler and "
+                    f"follow-up {len(self._items) + 1} exceeds the limit of {limit} bytes for one handler and "
                     "was not emitted: emit a part and a continuation message for the rest, or configure a blob store "
                     "for payloads over 2 KiB",
                 )

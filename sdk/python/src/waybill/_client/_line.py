@@ -44,6 +44,10 @@ class Line:
     def free_slots(self) -> int:
         return self.capacity - self.running  # a delivery waits beside a free slot only for the limit of its lane
 
+    def backlog(self) -> int:
+        """Return the number of deliveries that wait for a slot, or 0 while a slot is unused."""
+        return sum([len(lane.queue) for lane in self.waiting]) if self.running >= self.capacity else 0
+
     def resize(self, capacity: int) -> None:
         self.capacity = capacity
         self.advance(monotonic())

@@ -129,7 +129,9 @@ class Tracing:
 
 def propagate(headers: dict[str, str]) -> dict[str, str]:
     """Return the headers with the current trace context, unless they have their own."""
-    return headers if "traceparent" in headers else {**_inject(None), **headers}
+    if "traceparent" in headers or not context.get_current():
+        return headers
+    return {**_inject(None), **headers}
 
 
 def _inject(span: Span | None) -> dict[str, str]:

@@ -19,6 +19,7 @@ _MAX_OUTCOMES = 65536
 _MAX_OUTCOME_BYTES = 16 << 20
 _START_REPORT_TIMEOUT = 2
 _UNTIMED_SECONDS = 120
+_MAX_FLUSH_DELAY = 0.004
 
 
 class DeliveryRun(Run):
@@ -99,6 +100,9 @@ class Tracker(Generic[R]):
         self._history_count = self._history_size = 0
         self._unsent: list[Shard[R]] = []
         self._untimed_until = 0.0
+        self._delayed_count = 0
+        self._flush_timer: asyncio.TimerHandle | None = None
+        self._is_flush_due = False
 
     def shard(self, name: str, epoch: int = 0) -> Shard[R]:
         """Return a shard, after recording the epoch if it is the highest so far."""
@@ -115,10 +119,13 @@ class Tracker(Generic[R]):
             del shard.finished[token]
         return token in shard.running
 
-    def settle(self, attempt: R, outcome: Outcome, *, is_timed: bool = False) -> None:
+    def settle(self, attempt: R, outcome: Outcome, *, is_timed: bool = False, backlog: int = 0) -> None:
         """Record and send an outcome, unless the attempt has already ended.
 
         From the timings, the router derives the round trip and the prefetch window. A repeated outcome has none.
+
+        A frame costs more than a short handler. While a `backlog` of waiting deliveries keeps all slots busy, outcomes
+        are therefore collected until they are as many, for at most _MAX_FLUSH_DELAY.
         """
         shard, token = attempt.shard, attempt.token
         if shard.running.get(token) is not attempt:
@@ -130,8 +137,10 @@ class Tracker(Generic[R]):
             waited_us = int(1e6 * (attempt.slot_taken_at - attempt.arrived_at))
             ran_us = int(1e6 * (attempt.slot_freed_at - attempt.slot_taken_at)) or 1
         if not shard.outbox:
-            self._schedule_flush(shard)
+            self._unsent.append(shard)
         shard.outbox.append(encode_outcome(token, outcome, waited_us, ran_us))
+        if not self._is_flush_due:
+            self._schedule_flush(backlog)
 
     def suspend_timings(self) -> None:
         """Turn prefetch off for two minutes, because a blocked process cannot decline its waiting deliveries."""
@@ -191,6 +200,9 @@ class Tracker(Generic[R]):
 
     def flush(self) -> None:
         """Send the pending outcomes, in one frame per shard if they fit."""
+        if self._flush_timer:
+            self._flush_timer.cancel()
+        self._delayed_count, self._flush_timer, self._is_flush_due = 0, None, False
         shards, self._unsent = self._unsent, []
         for shard in shards:
             outcomes, shard.unsent = shard.unsent, {}
@@ -207,13 +219,18 @@ class Tracker(Generic[R]):
     def signal(self, shard: Shard[R], token: bytes, value: Outcome) -> None:
         """Send a value once, in order with the outcomes."""
         if not shard.outbox:
-            self._schedule_flush(shard)
+            self._unsent.append(shard)
         shard.outbox.append(encode_outcome(token, value))
+        if not self._is_flush_due:
+            self._schedule_flush(0)
 
-    def _schedule_flush(self, shard: Shard[R]) -> None:
-        if not self._unsent:
+    def _schedule_flush(self, backlog: int) -> None:
+        self._delayed_count += 1
+        if self._delayed_count >= backlog:
+            self._is_flush_due = True
             asyncio.get_running_loop().call_soon(self.flush)
-        self._unsent.append(shard)
+        elif not self._flush_timer:
+            self._flush_timer = asyncio.get_running_loop().call_later(_MAX_FLUSH_DELAY, self.flush)
 
     def _send(self, shard: Shard[R], token: bytes, outcome: Outcome) -> None:
         self.signal(shard, token, outcome)

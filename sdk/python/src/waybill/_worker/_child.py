@@ -9,16 +9,14 @@ import contextvars
 import faulthandler
 import importlib
 import os
-import pickle
 import signal
 import socket
-import struct
 import sys
 import threading
 from collections.abc import Collection, Coroutine
 from multiprocessing.connection import Connection
 from time import monotonic
-from typing import Any, NamedTuple
+from typing import Any, BinaryIO, NamedTuple
 
 from waybill._application import _setup
 from waybill._application._app import App
@@ -29,12 +27,9 @@ from waybill._client._interruption import Detector
 from waybill._wire._delivery import CancelReason, Delivery
 from waybill._wire._errors import invalid
 from waybill._wire._failure import Failure
-from waybill._worker import _logging, _stack_probe, _telemetry
+from waybill._worker import _logging, _messages, _stack_probe, _telemetry
 
 _EXIT_TIMEOUT = 5
-
-LENGTH = struct.Struct("!Q")
-"""Precedes each reply."""
 
 NUMBER, STARTED_AT, ENDED_AT, PID = range(4)
 """The indexes of the shared array that describes the latest run. `monotonic` is the same in all processes."""
@@ -53,23 +48,7 @@ class Target(NamedTuple):
     has_hook: bool
     forwards_spans: bool
     """Whether the worker exports the spans of its processes."""
-
-
-class Request(NamedTuple):
-    """A run that the worker passes to a handler process."""
-
-    number: int
-    label: str
-    delivery: Delivery
-    trace: dict[str, str]
-
-
-class Reply(NamedTuple):
-    """The end of a run."""
-
-    result: bytes | Unencodable | Failure
-    follow_ups: bytes
-    peak_bytes: int
+    reports_memory: bool
 
 
 def load(target: str) -> App:
@@ -104,13 +83,15 @@ class _Child:
         self._sending = threading.RLock()  # the garbage collector can end a span
         self._thread_id = threading.get_ident()
         self._latest = latest
-        self._request: Request | None = None
+        self._reports_memory = False
+        self._current: tuple[int, Delivery] | None = None  # with the number of its run
         self._cancelled: tuple[int, CancelReason] | None = None
         self._task: asyncio.Task[Any] | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
 
     def prepare(self, target: Target) -> None:
         app = load(target.name)
+        self._reports_memory = target.reports_memory
         self._handlers = {handler._label: handler for handler in app._handlers.values()}
         if missing := set(target.labels) - self._handlers.keys():
             raise ImportError(f"the application no longer declares {min(missing)}: restart the worker")
@@ -130,7 +111,7 @@ class _Child:
         try:
             while message := self._control.recv():
                 if message == SEND_STACK:
-                    stack = _stacks.capture(self._thread_id, self._task) if self._request else ""
+                    stack = _stacks.capture(self._thread_id, self._task) if self._current else ""
                     self._stacks.sendall(stack.encode(errors="replace") + _stack_probe.END)
                 else:
                     self._cancelled = message
@@ -142,9 +123,9 @@ class _Child:
             os.killpg(0, signal.SIGKILL)
 
     def _apply_cancellation(self) -> None:
-        request, cancelled = self._request, self._cancelled
-        if request and cancelled and cancelled[0] == request.number:
-            request.delivery._cancel(cancelled[1])
+        current, cancelled = self._current, self._cancelled
+        if current and cancelled and cancelled[0] == current[0]:
+            current[1]._cancel(cancelled[1])
             if task := self._task:
                 task.get_loop().call_soon_threadsafe(task.cancel)
 
@@ -159,20 +140,19 @@ class _Child:
         """Run handlers until the process is killed."""
         with self._runs.makefile("rb") as requests:
             while True:
-                reply = pickle.dumps(contextvars.copy_context().run(self._run, pickle.load(requests)))
-                self._runs.sendall(LENGTH.pack(len(reply)) + reply)
+                reply = contextvars.copy_context().run(self._run_next, requests)
+                self._runs.sendall(_messages.encode(reply))
                 if self._flusher:
                     self._flusher.flush()
 
-    def _run(self, request: Request) -> Reply:
-        latest, self._request = self._latest, request
-        latest[STARTED_AT], latest[ENDED_AT], latest[NUMBER] = monotonic(), 0, request.number  # the number is last
+    def _run_next(self, requests: BinaryIO) -> _messages.Reply:
+        number, label, delivery, trace = _messages.read_request(requests)
+        latest, self._current = self._latest, (number, delivery)
+        latest[STARTED_AT], latest[ENDED_AT], latest[NUMBER] = monotonic(), 0, number  # the number is last
         self._apply_cancellation()
-        handler, delivery = self._handlers[request.label], request.delivery
+        handler, follow_ups = self._handlers[label], delivery._follow_ups
         delivery._on_progress = self._send_progress
-        if follow_ups := delivery._follow_ups:
-            follow_ups.enter()
-        _tracing.extract(request.trace)
+        _tracing.extract(trace)
         result: bytes | Unencodable | Failure
         try:
             result = self._await(handler._run_async(delivery)) if handler._is_async else handler._run(delivery)
@@ -181,11 +161,11 @@ class _Child:
             result.signal_grace = self.interruptions.grace(error, latest[STARTED_AT])
             if not delivery.cancel_reason:
                 Failure.log(error, handler._label, delivery)
-        self._request = self._task = delivery._on_progress = None
+        self._current = self._task = delivery._on_progress = None
         with contextlib.suppress(OSError, ValueError):
             sys.stdout.flush()  # the process may be killed later
         latest[ENDED_AT] = monotonic()
-        return Reply(result, follow_ups.take() if follow_ups else b"", _peak_bytes())
+        return result, follow_ups.take() if follow_ups else b"", _peak_bytes() if self._reports_memory else 0
 
     def _await(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
         # One loop serves the hook and all runs, because the application's connection pools belong to a loop.

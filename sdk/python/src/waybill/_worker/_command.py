@@ -167,7 +167,9 @@ def _run(flags: argparse.Namespace) -> None:
             on_span = _telemetry.export(app)
             for members, size in _groups.partition(handlers, concurrency):
                 labels, has_hook = [handler._label for handler in members], members[0]._hook is not None
-                target = Target(flags.app, labels, has_hook, forwards_spans=on_span is not None)
+                target = Target(
+                    flags.app, labels, has_hook, forwards_spans=on_span is not None, reports_memory=limits.max_bytes > 0
+                )
                 pool = stack.enter_context(contextlib.closing(Pool(target, size, limits, on_span)))
                 health.groups.append(_groups.Pooled(members, size, pool))
         # Handlers publish through the application's own client, which must outlast this one.

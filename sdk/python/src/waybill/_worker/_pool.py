@@ -8,7 +8,6 @@ import contextlib
 import contextvars
 import multiprocessing
 import os
-import pickle
 import signal
 import socket
 import threading
@@ -28,7 +27,7 @@ from waybill._wire._concurrency import Mailbox, log
 from waybill._wire._delivery import Call, Delivery
 from waybill._wire._errors import Cancelled, Code, WaybillError
 from waybill._wire._failure import Failure
-from waybill._worker import _child
+from waybill._worker import _child, _messages
 from waybill._worker._child import Target
 from waybill._worker._stack_probe import StackProbe
 from waybill._worker._telemetry import SpanSink
@@ -113,9 +112,7 @@ class Process:
         delivery = argument.job if isinstance(argument, Call) else argument
         assert isinstance(delivery, Delivery)
         self._runs += 1
-        report, delivery._on_progress = delivery._on_progress, None  # it cannot be pickled
-        request = pickle.dumps(_child.Request(self._runs, label, delivery, context.run(_tracing.propagate, {})))
-        delivery._on_progress = report
+        request = _messages.encode_request(self._runs, label, delivery, context.run(_tracing.propagate, {}))
         self._sent_at, self._current, argument._process = monotonic(), _Current(run, context, label, delivery), self
         self._write(memoryview(request))
         return True
@@ -174,18 +171,16 @@ class Process:
         if not data:
             self._detach()
             return
-        received, start = self._received, _child.LENGTH.size
-        received += data
-        if len(received) < start or len(received) < start + _child.LENGTH.unpack_from(received)[0]:
+        self._received += data
+        if not (reply := _messages.take_reply(self._received)):
             return
-        reply: _child.Reply = pickle.loads(received[start:])
-        received.clear()
-        if 0 < self._limits.max_runs <= self._runs or 0 < self._limits.max_bytes < reply.peak_bytes:
-            log.info("replacing a handler process: runs=%d peak_bytes=%d", self._runs, reply.peak_bytes)
+        result, frame, peak_bytes = reply
+        if 0 < self._limits.max_runs <= self._runs or 0 < self._limits.max_bytes < peak_bytes:
+            log.info("replacing a handler process: runs=%d peak_bytes=%d", self._runs, peak_bytes)
             self.retire()
-        if reply.follow_ups and self._current and (follow_ups := self._current.delivery._follow_ups):
-            follow_ups.adopt(reply.follow_ups)
-        self._end(reply.result)
+        if frame and self._current and (follow_ups := self._current.delivery._follow_ups):
+            follow_ups.adopt(frame)
+        self._end(result)
 
     def _detach(self) -> None:
         """Stop using a process that has exited, and end its run."""
