@@ -9,6 +9,8 @@ import os
 import pickle
 import subprocess
 import sys
+import threading
+import time
 from concurrent.futures import Future
 from datetime import datetime, timezone
 from decimal import Decimal
@@ -96,6 +98,51 @@ def test_worker_starts_backlog_by_priority(app, waybill_mesh):
     waybill_mesh.serve(app)
     until(lambda: len(started) == 4)
     assert started == [3, 2, 1, 0]
+
+
+def test_saturated_worker_respects_priorities_across_functions(app, waybill_mesh):
+    started, permits = [], threading.Semaphore(0)
+
+    def record(priority: int):
+        started.append(priority)
+        permits.acquire(timeout=TIMEOUT)
+
+    low, high = (app.job(name=name, max_priority=9)(record) for name in ("low", "high"))
+    with waybill.connect_sync(waybill_mesh.url, drain_timeout=0) as client:
+        _groups.serve(app, client, [_groups.Local(_groups.select(app), 1)])
+        high.using(priority=9).enqueue(9)
+        until(lambda: started)
+        for priority in range(6):
+            (low if priority < 3 else high).using(priority=priority).enqueue(priority)
+        permits.release(7)
+        until(lambda: len(started) == 7)
+    assert started == [9, 5, 4, 3, 2, 1, 0]
+
+
+def test_rate_limit_of_stage_applies_to_all_runs_together(app, waybill_mesh):
+    started = []
+    stage = app.stage("f", rate_limit="5/1s")(lambda: started.append(time.monotonic()))
+    waybill_mesh.serve(app)
+    began_at = time.monotonic()
+    for run in [app.start([stage.bind()] * 3) for _ in range(4)]:
+        assert run.wait(TIMEOUT).state == "succeeded"
+    assert started[10] - began_at >= 2
+
+
+def test_stage_reports_backlog_that_it_waits_for(app, waybill_mesh):
+    release = threading.Event()
+    slow = app.stage("slow", concurrency=1)(lambda: release.wait(TIMEOUT))
+
+    @app.stage(concurrency=1)
+    def split() -> None:
+        for _ in range(1000):
+            slow.emit()
+
+    waybill_mesh.serve(app)
+    run = app.start([split.bind()] * 100)
+    assert until(lambda: run.status().routes["shop.split"].waits_for) == ("shop.slow",)
+    run.cancel()
+    release.set()
 
 
 def test_only_stages_have_backpressure_and_one_spelling_of_their_rate(app):

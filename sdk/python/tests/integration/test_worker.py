@@ -84,6 +84,15 @@ def test_failure_affects_only_its_own_message(worker):
         os.kill(jobs.pid.enqueue().result(TIMEOUT), signal.SIGKILL)
 
 
+def test_crash_is_not_blamed_on_prefetched_jobs(worker):
+    healthy = [jobs.pid.message()] * 100
+    receipts = jobs.app.client.publish_many([*healthy, jobs.crash.message(3, hard=True), *healthy])
+    worker("jobs", "--concurrency=1")
+    assert "exited with code 3" in death(receipts.pop(100).handle).error
+    for receipt in receipts:
+        receipt.handle.result(TIMEOUT)
+
+
 def test_large_argument_and_result_cross_processes(worker):
     worker("jobs", "--concurrency=1")
     for _ in range(2):

@@ -109,7 +109,7 @@ class Consumer:
     def receive(self, shard: Shard[Attempt], item: Item, now: float) -> None:
         """Run a delivery that is not a duplicate."""
         _, token, _, _, delivery, default_concurrency = item
-        if default_concurrency:
+        if default_concurrency and self.spec.get("concurrency") is None:
             self.limiter.set_concurrency(default_concurrency)
         if not (handler := self.find_handler()):
             outcome = Outcome("cancelled", f"{Code.OBSERVER_NOT_ACTIVE}: the observer's function is not served")

@@ -122,7 +122,7 @@ class Tracker(Generic[R]):
     def settle(self, attempt: R, outcome: Outcome, *, is_timed: bool = False, backlog: int = 0) -> None:
         """Record and send an outcome, unless the attempt has already ended.
 
-        From the timings, the router derives the round trip and the prefetch window. A repeated outcome has none.
+        From the timings, the router derives the round trip and the prefetch allowance. A repeated outcome has none.
 
         A frame costs more than a short handler. While a `backlog` of waiting deliveries keeps all slots busy, outcomes
         are therefore collected until they are as many, for at most _MAX_FLUSH_DELAY.
