@@ -319,6 +319,17 @@ class LineTest(unittest.IsolatedAsyncioTestCase):
         self.deliver("cD")
         await self.expect("hold:b declined:b hold:c declined:c hold:D declined:D", after=0.02)
 
+    async def test_many_holds_of_one_lane_starve_no_other(self):
+        self.subscribe(1, capacity=1)
+        self.deliver("abcD")
+        self.runs["a"].begin()
+        await self.expect("hold:b declined:b hold:c declined:c hold:D declined:D", after=0.11)
+        self.handle("a")
+        await self.expect("hold:a acknowledged:a ready:b")
+        self.deliver("b")
+        self.handle("b", 0.05)
+        await self.expect("hold:b acknowledged:b ready:D")
+
     async def test_lane_at_its_own_limit_delays_no_other(self):
         self.subscribe(1, capacity=2)
         self.deliver("ab")

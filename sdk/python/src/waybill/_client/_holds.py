@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import itertools
 from collections import Counter, deque
 from collections.abc import Iterable
 from time import monotonic
@@ -24,28 +23,26 @@ class Slots(Protocol):
 
 
 class _Hold(NamedTuple):
-    number: int
     shard: Shard[Any]
     token: bytes
     sent_at: float
 
 
 class Holds:
-    """Keeps slots occupied at the routers. It releases the oldest first, so that routers and lanes take turns."""
+    """Keeps slots occupied at the routers. Lanes take turns, and release their oldest hold, so that routers do too."""
 
     def __init__(self, tracker: Tracker[Any], line: Slots) -> None:
         self.by_lane: dict[Slots, deque[_Hold]] = {}
-        """Has only the lanes with a hold."""
+        """Has only the lanes with a hold, in the order of their turns."""
         self._tracker = tracker
         self._line = line
-        self._numbers = itertools.count()
         self._expected: Counter[Slots] = Counter()  # released holds for which no delivery has arrived yet
         self._refill_timer: asyncio.TimerHandle | None = None
 
     def add(self, lane: Slots, run: DeliveryRun) -> None:
         """Hold the slot of a delivery. Call it before the outcome is sent."""
         self._tracker.signal(run.shard, run.token, HOLD)
-        hold = _Hold(next(self._numbers), run.shard, run.token, monotonic())
+        hold = _Hold(run.shard, run.token, monotonic())
         self.by_lane.setdefault(lane, deque()).append(hold)
 
     def record_arrival(self, lane: Slots) -> None:
@@ -67,16 +64,16 @@ class Holds:
                 break
 
     def release_oldest(self, lanes: Iterable[Slots]) -> bool:
-        """Release the oldest hold of these lanes, or return False if there are none."""
-        oldest = min(lanes, key=lambda lane: self.by_lane[lane][0].number, default=None)
-        if oldest is None:
+        """Release the oldest hold of the first of these lanes, or return False if there are none."""
+        if (lane := next(iter(lanes), None)) is None:
             return False
         if not self._expected.total():
             if self._refill_timer:
                 self._refill_timer.cancel()
             self._refill_timer = asyncio.get_running_loop().call_later(_REFILL_WAIT, self._refill)
-        self._expected[oldest] += 1
-        self._pop(oldest)
+        self._expected[lane] += 1
+        self.by_lane[lane] = self.by_lane.pop(lane)  # ends its turn
+        self._pop(lane)
         return True
 
     def _pop(self, lane: Slots) -> None:
