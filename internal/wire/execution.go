@@ -108,6 +108,8 @@ type HoldingsRequest struct {
 
 // HoldingsReply is the reply to HoldingsRequest.
 type HoldingsReply struct {
+	// Bytes is the size of the headers and payloads of all messages.
+	Bytes  int64              `json:"bytes,omitempty"`
 	Routes map[string]Holding `json:"routes,omitempty"`
 }
 
@@ -167,8 +169,10 @@ type ExecutionRecord struct {
 
 	// StartDigest identifies the start request that created the execution. It is empty if a publish did.
 	StartDigest string `json:"start_digest,omitempty"`
-	// User is the user whose share holds the execution once it has ended.
+	// User is the user whose share holds the execution, its follow-ups and its results.
 	User string `json:"user,omitempty"`
+	// SkippedUsage is the usage of the dead letters that are kept with the summary.
+	SkippedUsage Usage `json:"skipped_usage,omitzero"`
 	// HasFinal means that the start request had a final stage.
 	HasFinal bool `json:"has_final,omitempty"`
 	// RetentionMs is how long the summary is kept, or 0 for the default.

@@ -150,6 +150,8 @@ type Stats struct {
 	// Depths holds the current state of the instance's queues, with the same keys as Routes. It is nil
 	// if the instance stores no messages.
 	Depths map[string]RouteDepth `json:"depths,omitzero"`
+	// RouteOwners holds a hash of the user toward whose share of the metric series each of Routes counts.
+	RouteOwners map[string]uint32 `json:"route_owners,omitempty"`
 	// Brokers holds a router's view of the remote brokers, by name. Their messages are also
 	// included in Gauges.
 	Brokers map[string]BrokerStats `json:"brokers,omitempty"`

@@ -86,7 +86,7 @@ func TestOverload_ManyQueuesLeaveQuotaForOthers(t *testing.T) {
 	for range 20 {
 		request[protocol.PublishAck](t, b, clientwire.PublishQueueSubject("b", "r"), "x")
 	}
-	if protocol.CodeOf(refusal) != protocol.CodeQuotaExceeded || !strings.Contains(refusal.Error(), "messages of user a") {
+	if protocol.CodeOf(refusal) != protocol.CodeQuotaExceeded || !strings.Contains(refusal.Error(), "data of user a") {
 		t.Errorf("got %v, want QUOTA_EXCEEDED with the backlog of user a", refusal)
 	}
 }

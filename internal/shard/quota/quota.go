@@ -27,13 +27,6 @@ const (
 // budget is the usage and the limit of one resource, in bytes. Limit 0 is unknown.
 type budget struct{ used, limit atomic.Int64 }
 
-// fits reports whether a queue that holds held bytes may add cost bytes for a user that then holds
-// user bytes.
-func (b *budget) fits(held, cost, user int64) bool {
-	limit := b.limit.Load()
-	return limit == 0 || held+cost == 0 || b.used.Load()+cost+held/queueFactor+user/userFactor <= limit
-}
-
 // fitsOverdraft reports whether a nearly empty queue may exceed the budget, by at most half. A
 // message that is moving between services briefly counts in two shards. On a small store, that
 // double counting would otherwise let one full queue block the others.
@@ -42,12 +35,24 @@ func (b *budget) fitsOverdraft(held, cost int64) bool {
 	return held < limit/smallQueueDivisor && b.used.Load()+cost <= limit+limit/2
 }
 
-func (b *budget) ratio(held int64) float64 {
-	limit := b.limit.Load()
-	if limit == 0 {
+// ratio returns how full the budget is after cost bytes are added to a queue that holds held bytes. user is the usage
+// of the user afterwards, or noUser. Publishes are refused above 1.
+func (b *budget) ratio(held, cost, user int64) float64 {
+	limit, used := b.limit.Load(), b.used.Load()+cost
+	switch {
+	case limit == 0:
 		return 0
+	case user == noUser:
+		return float64(used+held/queueFactor) / float64(limit)
+	default:
+		// The user's usage can exceed that of the mesh, which counts a shared body once and no error texts.
+		demand := max(used+held/queueFactor, user) + user/userFactor
+		return min(float64(demand)/float64(limit), MinimumShareRatio(user, used, limit))
 	}
-	return float64(b.used.Load()+held/queueFactor) / float64(limit)
+}
+
+func (b *budget) fits(held, cost, user int64) bool {
+	return held+cost == 0 || b.ratio(held, cost, user) <= 1
 }
 
 // Tracker is one router's view of the backlog of the whole mesh. It tracks usage
@@ -135,7 +140,13 @@ func (t *Tracker) Reported(queue string) wire.Usage { return (*t.reported.Load()
 // Ratios returns how close a queue with the given backlog is to the memory quota
 // and to the storage quota. Publishes are refused at 1.
 func (t *Tracker) Ratios(held wire.Usage) (memory, storage float64) {
-	return t.memory.ratio(held.Memory), t.storage.ratio(held.Storage)
+	return t.RatiosFor(held, Share{})
+}
+
+// RatiosFor is like Ratios for a user.
+func (t *Tracker) RatiosFor(held wire.Usage, share Share) (memory, storage float64) {
+	user := share.usage()
+	return t.memory.ratio(held.Memory, 0, user.Memory), t.storage.ratio(held.Storage, 0, user.Storage)
 }
 
 // Shard is the usage of one shard.
@@ -164,12 +175,12 @@ func (s *Shard) Set(u wire.Usage) {
 // destination's current backlog. Admit returns QUOTA_EXCEEDED, and charges nothing, if the publish
 // does not fit.
 func (s *Shard) Admit(destination string, held, cost wire.Usage, share Share) error {
-	t, user := s.tracker, share.Usage
+	t, user := s.tracker, share.usage()
 	if !t.memory.fits(held.Memory, cost.Memory, user.Memory) {
 		return t.memory.exceeded("memory", destination, held.Memory, share.User, user.Memory, "raise the memory limit (GOMEMLIMIT, cgroup or rlimit)")
 	}
-	fits := t.storage.fits(held.Storage, cost.Storage, user.Storage) || t.storage.fitsOverdraft(held.Storage, cost.Storage)
-	if !fits || t.storage.exceedsShare(user.Storage) {
+	mayOverdraw := share.User == "" && t.storage.fitsOverdraft(held.Storage, cost.Storage) // a user has its minimum share instead
+	if !mayOverdraw && !t.storage.fits(held.Storage, cost.Storage, user.Storage) {
 		return t.storage.exceeded("storage", destination, held.Storage, share.User, user.Storage, "give NATS more storage for router "+t.Instance)
 	}
 	s.memory.Add(cost.Memory)
@@ -183,7 +194,7 @@ func (b *budget) exceeded(resource, destination string, held int64, user string,
 	const mib = 1 << 20
 	var share string
 	if user != "" {
-		share = fmt.Sprintf(", the messages of user %s %.1f MiB", user, float64(userHeld)/mib)
+		share = fmt.Sprintf(", the data of user %s %.1f MiB", user, float64(userHeld)/mib)
 	}
 	return protocol.Errorf(protocol.CodeQuotaExceeded,
 		"%s quota reached for %q: its backlog uses %.1f MiB%s and the mesh %.1f of %.1f MiB; the message was not stored "+

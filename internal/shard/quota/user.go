@@ -1,26 +1,67 @@
 package quota
 
-import "github.com/waybill-mq/waybill/internal/wire"
+import (
+	"math"
 
-// userFactor limits a user's backlog to this multiple of the unused budget, and so to 7/8 of what the
-// other users leave. It exceeds queueFactor, so that a full queue does not block its user's other
-// queues.
-const userFactor = 7
+	"github.com/waybill-mq/waybill/internal/wire"
+)
 
-// Share describes a publish of an authenticated user. The zero value stands for a publish without a
-// user, to which no share applies.
+const (
+	// userFactor limits a user to this multiple of the unused budget, and so to 7/8 of what the other users leave. It
+	// exceeds queueFactor, so that a full queue does not block its user's other queues.
+	userFactor = 7
+	// minimumShareDivisor lets any user hold an eighth of what is unused below IdleReserve.
+	minimumShareDivisor = 8
+	// minimumShareRoom is the part of a budget that is taken from the reserves of users, and kept for minimum shares.
+	minimumShareRoom = 0.125
+	// noUser stands for the usage of a user where no share applies.
+	noUser = -1
+)
+
+// Allowance is the multiple of a quota up to which a kind of write is accepted.
+type Allowance float64
+
+const (
+	// NoReserve applies to publishes.
+	NoReserve Allowance = 1
+	// Reserve applies to follow-ups, so that a pipeline whose publishers have filled a quota can still drain.
+	Reserve Allowance = 1.25
+	// IdleReserve applies if the next stages have no messages. Otherwise an early stage could use up the reserve that the
+	// later ones need to finish its messages.
+	IdleReserve Allowance = 1.5
+)
+
+// Share describes an authenticated user. The zero value stands for a write without a user, to which no share applies.
 type Share struct {
 	User string
-	// Usage is the user's backlog in the whole mesh, including the publish. It counts a topic's
+	// Usage is the user's account in the whole mesh, including the publish that is being admitted. It counts a topic's
 	// message once for each subscriber.
 	Usage wire.Usage
 }
 
-// exceedsShare reports whether a user that would hold the given bytes exceeds its part of the budget
-// even if no other user stores anything.
-func (b *budget) exceedsShare(user int64) bool {
-	limit := b.limit.Load()
-	return limit > 0 && user+user/userFactor > limit
+// MaxRatio returns the result of Tracker.RatiosFor at which the user has used up an allowance.
+func (s Share) MaxRatio(a Allowance) float64 {
+	if s.User == "" || a == NoReserve {
+		return float64(a)
+	}
+	return float64(a) - minimumShareRoom
+}
+
+func (s Share) usage() wire.Usage {
+	if s.User == "" {
+		return wire.Usage{Memory: noUser, Storage: noUser}
+	}
+	return s.Usage
+}
+
+// MinimumShareRatio returns the used part of the share that a user has even while other users fill a limit. user and
+// used are the usage of that user and of the mesh.
+func MinimumShareRatio(user, used, limit int64) float64 {
+	unused := float64(IdleReserve)*float64(limit) - float64(used)
+	if unused <= 0 {
+		return math.Inf(1)
+	}
+	return float64(user) * minimumShareDivisor / unused
 }
 
 // publisherReports is an immutable copy of the publishers' usage in the latest load reports.
@@ -57,8 +98,15 @@ func (s *Shard) UsageElsewhere(publisher uint32) wire.Usage {
 	return wire.Usage{Memory: total.Memory - own.Memory, Storage: total.Storage - own.Storage}
 }
 
-// WithShare returns the backlog of a queue that comes as close to the quotas as a queue with the backlog held does for
-// a user with the given backlog.
-func WithShare(held, user wire.Usage) wire.Usage {
-	return held.Add(wire.Usage{Memory: user.Memory * queueFactor / userFactor, Storage: user.Storage * queueFactor / userFactor})
+// Exceeded reports whether usage exceeds room, in which zero means unlimited. If so, size returns the exceeded resource
+// of a usage, by which an eviction finds the user that holds most.
+func Exceeded(usage, room wire.Usage) (size func(wire.Usage) int64, ok bool) {
+	switch {
+	case room.Memory > 0 && usage.Memory > room.Memory:
+		return func(u wire.Usage) int64 { return u.Memory }, true
+	case room.Storage > 0 && usage.Storage > room.Storage:
+		return func(u wire.Usage) int64 { return u.Storage }, true
+	default:
+		return nil, false
+	}
 }

@@ -58,3 +58,30 @@ func TestUsageElsewhere_SumsLatestReportsOfOtherShards(t *testing.T) {
 		t.Errorf("got %d, want 320", got)
 	}
 }
+
+func TestShare_UsersWithFullReservesLeaveRoomForSmallOne(t *testing.T) {
+	t.Parallel()
+	for _, cost := range []wire.Usage{{Memory: 30}, {Storage: 20}} { // 640 of either fit
+		for allowance, want := range map[Allowance]int{NoReserve: 32, Reserve: 24, IdleReserve: 8} {
+			tracker := NewTracker(38_400)
+			tracker.SetStorage(38_400)
+			shard := tracker.Own("router-00")
+			hasRoom := func(s Share) bool {
+				memory, storage := tracker.RatiosFor(wire.Usage{}, s)
+				return max(memory, storage) < s.MaxRatio(allowance)
+			}
+			for _, user := range []string{"a", "b", "c"} {
+				for s := (Share{User: user}); hasRoom(s); s.Usage = s.Usage.Add(cost) {
+					shard.Set(shard.Usage().Add(cost))
+				}
+			}
+			got := 0
+			for held := cost; shard.Admit("q", held, cost, Share{"small", held}) == nil; held = held.Add(cost) {
+				got++
+			}
+			if got != want {
+				t.Errorf("cost %+v, allowance %v: got %d publishes, want %d", cost, allowance, got, want)
+			}
+		}
+	}
+}

@@ -1,9 +1,6 @@
 package shardhost
 
 import (
-	"maps"
-	"slices"
-
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -32,12 +29,12 @@ func (d *Depths) addRoute(route string, depth wire.RouteDepth) {
 	(*d)[route] = (*d)[route].Add(depth)
 }
 
-// ByRoute returns the routes in the form of wire.Stats.Depths. The result is never nil.
-func (d *Depths) ByRoute() map[string]wire.RouteDepth {
+// ByRoute returns the routes in the form of wire.Stats.Depths. owners is Counts.Owners. The result is never nil.
+func (d *Depths) ByRoute(owners map[string]uint32) map[string]wire.RouteDepth {
 	limited := Depths{}
-	for i, route := range slices.Sorted(maps.Keys(*d)) {
-		depth := (*d)[route]
-		if i >= wire.MaxStatsRoutes {
+	listed := selectRoutes(*d, owners)
+	for route, depth := range *d {
+		if !listed.Has(route) {
 			route = wire.OtherRoutes
 		}
 		limited.addRoute(route, depth)

@@ -58,6 +58,7 @@ func changeHoldings(l *ledger.Ledger, q wire.HoldingsRequest, purge func()) erro
 func holdingsOf[O Owner[O]](owner O, q wire.HoldingsRequest, leftovers func(*ledger.Queue, int64) int64) wire.HoldingsReply {
 	reply := wire.HoldingsReply{Routes: map[string]wire.Holding{}}
 	for _, at := range owner.Ledger().QueuesOf(q.Execution) {
+		reply.Bytes += at.Bytes
 		returning, c := owner.InHandover(at), at.Counters.All()
 		if n := leftovers(at, q.Run); n > 0 { // the totals include the other runs
 			if at.Live > n {

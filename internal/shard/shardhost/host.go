@@ -316,7 +316,8 @@ func (h *Host[O]) stats(ctx context.Context, _ protocol.Empty) (wire.Stats, erro
 	return wire.Stats{
 		ShardCoverage: wire.ShardCoverage{Shards: sum.Shards, Total: h.leases.Total()},
 		Service:       h.o.Service, Instance: h.o.Instance, Version: h.o.Version,
-		Counters: sum.Counts.ByName(), Routes: sum.Counts.ByRoute(), Depths: sum.Depths.ByRoute(),
+		Counters: sum.Counts.ByName(), Routes: sum.Counts.ByRoute(),
+		Depths: sum.Depths.ByRoute(sum.Counts.Owners), RouteOwners: sum.Counts.RouteOwners(),
 		Gauges: map[string]float64{
 			h.o.Gauge:              float64(sum.Messages - sum.InHandover),
 			"messages_in_handover": float64(sum.InHandover),

@@ -208,7 +208,8 @@ func reportLoad[O Owner[O]](ctx context.Context, b *Set[O], nc *nats.Conn, load 
 	shards, _, err := queryAll(ctx, b.All(), func(owner O) shard {
 		l := owner.Ledger()
 		messages, bytes := l.Live()
-		return shard{l.Name(), messages, bytes, wire.ShardLoad{Usage: l.Usage(time.Now().UnixNano()), Queues: l.LargestQueues(), Publishers: l.LargestPublishers()}}
+		now := time.Now().UnixNano()
+		return shard{l.Name(), messages, bytes, wire.ShardLoad{Usage: l.Usage(now), Queues: l.LargestQueues(), Publishers: l.LargestAccounts(now)}}
 	})
 	if err != nil {
 		return err

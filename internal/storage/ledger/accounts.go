@@ -1,57 +1,133 @@
 package ledger
 
-import "github.com/waybill-mq/waybill/internal/wire"
+import (
+	"maps"
+	"strings"
 
-// largePublisherDivisor selects the publishers with at least 1/256 of the usage of all publishers.
-const largePublisherDivisor = 256
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
 
-// publishers holds the usage that each publisher has caused, by message.PublisherHash. Each entry
-// counts its full size even if it shares its body, because a retry or a dead letter stores a copy.
-type publishers map[uint32]wire.Usage
+const (
+	// largeAccountDivisor selects the accounts with at least 1/256 of the usage of all accounts.
+	largeAccountDivisor = 256
+	// freeDetailBytes is the part of an entry's queue name, history and error text that its owner is not charged for.
+	freeDetailBytes = 256
+)
 
-func (p publishers) addEntry(e *Entry) {
-	if e.publisher == 0 {
+// accounts holds the usage that each user has caused, by owner. An owner is the message.PublisherHash of a user, or 0
+// for none. The log stores the owner of each object, so replay restores the accounts. dedupIndex counts the
+// deduplication keys, because they expire without a commit.
+type accounts map[uint32]wire.Usage
+
+func (a accounts) add(owner uint32, change wire.Usage) {
+	if owner == 0 || change == (wire.Usage{}) {
 		return
 	}
-	usage := EstimateUsage(1, int64(e.Size))
-	if e.Queue.creator == 0 {
-		e.Queue.creator = e.publisher
-		usage.Memory += memoryPerQueue
-	}
-	p.add(e.publisher, usage)
-}
-
-func (p publishers) removeEntry(e *Entry) { p.add(e.publisher, EstimateUsage(-1, -int64(e.Size))) }
-
-func (p publishers) removeQueue(q *Queue) { p.add(q.creator, wire.Usage{Memory: -memoryPerQueue}) }
-
-func (p publishers) add(publisher uint32, change wire.Usage) {
-	if publisher == 0 {
-		return
-	}
-	if usage := p[publisher].Add(change); usage != (wire.Usage{}) {
-		p[publisher] = usage
+	if usage := a[owner].Add(change); usage != (wire.Usage{}) {
+		a[owner] = usage
 	} else {
-		delete(p, publisher)
+		delete(a, owner)
 	}
 }
 
-// PublisherUsage returns the usage of the messages and queues of the publisher with the given
-// message.PublisherHash.
-func (l *Ledger) PublisherUsage(publisher uint32) wire.Usage { return l.publishers[publisher] }
+// addEntry charges the full size of a message even if it shares its body, because a retry or a dead letter stores a copy.
+func (a accounts) addEntry(e *Entry) {
+	a.claimQueue(e.Queue, e.publisher)
+	a.add(e.publisher, EstimateUsage(1, int64(e.Size)))
+}
 
-// LargestPublishers returns the usage of each publisher that has at least 1/256 of the memory or
-// storage of all publishers, by message.PublisherHash.
-func (l *Ledger) LargestPublishers() map[uint32]wire.Usage {
+func (a accounts) removeEntry(e *Entry) { a.add(e.publisher, EstimateUsage(-1, -int64(e.Size))) }
+
+// claimQueue sets the owner of a queue that has none.
+func (a accounts) claimQueue(q *Queue, owner uint32) {
+	if q.owner == 0 {
+		a.assignQueue(q, owner)
+	}
+}
+
+// assignQueue replaces the owner of a queue, unless owner is 0.
+func (a accounts) assignQueue(q *Queue, owner uint32) {
+	if owner != 0 {
+		a.removeQueue(q)
+		q.owner = owner
+		a.add(owner, wire.Usage{Memory: MemoryPerQueue})
+	}
+}
+
+func (a accounts) removeQueue(q *Queue) { a.add(q.owner, wire.Usage{Memory: -MemoryPerQueue}) }
+
+// chargeDetails adds (sign 1) or removes (sign -1) the detailSize of e.
+func (s *state) chargeDetails(e *Entry, sign int64) {
+	s.details += sign * int64(e.detailSize)
+	if e.detailSize > freeDetailBytes {
+		s.accounts.add(e.publisher, wire.Usage{Storage: sign * int64(e.detailSize-freeDetailBytes)})
+	}
+}
+
+// chargeMetadata adds (sign 1) or removes (sign -1) the size of n.
+func (s *state) chargeMetadata(n *metadataEntry, sign int64) {
+	size := sign * int64(len(n.key)+len(n.value))
+	s.weight += size
+	s.metadataBytes += size
+	s.accounts.add(n.owner, wire.Usage{Memory: size + sign*MemoryPerMetadata, Storage: size})
+}
+
+// chargeTrace adds (sign 1) or removes (sign -1) the span references of e.
+func (s *state) chargeTrace(e *Entry, spans string, sign int64) {
+	size := sign * (weightTraced + int64(len(spans)))
+	s.weight += size
+	s.accounts.add(e.publisher, wire.Usage{Memory: sign * memoryPerTrace, Storage: size})
+}
+
+// ownerOfExecution returns the owner of an execution's committed record, or 0.
+func (s *state) ownerOfExecution(id string) uint32 {
+	if n := s.metadata[wire.ExecutionKeyPrefix+id]; n != nil {
+		return n.owner
+	}
+	return 0
+}
+
+// ownerOfKey returns the owner of the execution whose queue a metadata key names, or 0.
+func (s *state) ownerOfKey(key string) uint32 {
+	if i := strings.Index(key, scope.QueuePrefix); i >= 0 {
+		return s.ownerOfExecution(scope.ExecutionOf(key[i:]))
+	}
+	return 0
+}
+
+// Account returns the message.PublisherHash of the user who is charged for q. It returns 0 if q is nil.
+func (q *Queue) Account() uint32 {
+	if q == nil {
+		return 0
+	}
+	return q.owner
+}
+
+// Publisher returns the message.PublisherHash of the user who is charged for e.
+func (e *Entry) Publisher() uint32 { return e.publisher }
+
+// SetPublisher sets the Publisher of an entry that belongs to no ledger, such as one of a remote broker.
+func (e *Entry) SetPublisher(owner uint32) { e.publisher = owner }
+
+// AccountUsage is like Usage for the user with the given message.PublisherHash.
+func (l *Ledger) AccountUsage(owner uint32, now int64) wire.Usage {
+	keys := int64(l.dedup.keysOf(owner, now))
+	return l.accounts[owner].Add(wire.Usage{Memory: keys * memoryPerDedupID, Storage: keys * dedupEntryBytes})
+}
+
+// LargestAccounts returns the AccountUsage of each user that has at least 1/256 of the memory or storage of all users.
+func (l *Ledger) LargestAccounts(now int64) map[uint32]wire.Usage {
+	all := maps.Clone(l.accounts)
+	for owner := range l.dedup.byOwner {
+		all[owner] = l.AccountUsage(owner, now)
+	}
 	var total wire.Usage
-	for _, usage := range l.publishers {
+	for _, usage := range all {
 		total = total.Add(usage)
 	}
-	largest := map[uint32]wire.Usage{}
-	for publisher, usage := range l.publishers {
-		if usage.Memory*largePublisherDivisor > total.Memory || usage.Storage*largePublisherDivisor > total.Storage {
-			largest[publisher] = usage
-		}
-	}
-	return largest
+	maps.DeleteFunc(all, func(_ uint32, usage wire.Usage) bool {
+		return usage.Memory*largeAccountDivisor <= total.Memory && usage.Storage*largeAccountDivisor <= total.Storage
+	})
+	return all
 }

@@ -55,10 +55,11 @@ func (a *aggregateSweeper) sweep(s *state, deleted []string) (idle []string) {
 	return idle
 }
 
-// aggregateOf returns the aggregate that receives the counters of a deleted queue or aggregate.
-func aggregateOf(name string) string {
-	if scope.IsAggregate(name) {
-		return otherAggregate
+// deletionOf returns the record that deletes a queue or an aggregate, and adds its counters to an aggregate.
+func deletionOf(q *Queue) record {
+	r := record{kind: kindDeleteQueue, name: q.Name, dest: otherAggregate, counts: (*counters)(q.Counters.All())}
+	if !scope.IsAggregate(q.Name) {
+		r.dest, r.owner = scope.AggregateName(q.Name), q.owner
 	}
-	return scope.AggregateName(name)
+	return r
 }

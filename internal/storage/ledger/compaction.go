@@ -353,27 +353,27 @@ func (w *headWriter) writeTables(at *frame) {
 	}
 }
 
-// writeDedup writes deduplication entries, one record per time bucket.
+// writeDedup writes deduplication entries, one record per time bucket and owner.
 func (w *headWriter) writeDedup(list []pinnedDedup) {
-	byBucket := map[int64][]dedupEntry{}
-	var order []int64
+	byGroup := map[dedupGroup][]dedupEntry{}
+	var order []dedupGroup
 	for i := range list {
 		d, ok := w.state.dedup.seen[list[i].key.name]
 		if !ok || d.at != list[i].at {
 			continue
 		}
-		if byBucket[d.bucket] == nil {
-			order = append(order, d.bucket)
+		if byGroup[d.dedupGroup] == nil {
+			order = append(order, d.dedupGroup)
 		}
-		byBucket[d.bucket] = append(byBucket[d.bucket], list[i].dedupEntry)
+		byGroup[d.dedupGroup] = append(byGroup[d.dedupGroup], list[i].dedupEntry)
 	}
-	for _, bucket := range order {
-		seen := byBucket[bucket]
+	for _, group := range order {
+		seen := byGroup[group]
 		if n := (w.limit - len(w.buf) - rewriteOverhead) / maxDedupEntryBytes; n < len(seen) {
 			seen = seen[:max(0, n)]
 		}
 		if len(seen) > 0 {
-			w.add(record{kind: kindDedup, number: uint64(bucket), dedupEntries: seen})
+			w.add(group.record(seen))
 		}
 	}
 }

@@ -65,13 +65,37 @@ const (
 type dedupIndex struct {
 	seen    map[dedupName]dedupState
 	buckets []dedupBucketKeys // oldest first
+	byOwner keyCounts         // the sums over buckets
+}
+
+// keyCounts holds numbers of keys by owner (see accounts).
+type keyCounts map[uint32]int
+
+func (c keyCounts) add(owner uint32, n int) {
+	if owner == 0 {
+		return
+	}
+	c[owner] += n
+	if c[owner] == 0 {
+		delete(c, owner)
+	}
+}
+
+// dedupGroup holds what the keys in one log record have in common.
+type dedupGroup struct {
+	bucket int64 // bucket start in Unix nanoseconds
+	owner  uint32
+}
+
+func (g dedupGroup) record(entries []dedupEntry) record {
+	return record{kind: kindDedup, number: uint64(g.bucket), owner: g.owner, dedupEntries: entries}
 }
 
 type dedupState struct {
+	dedupGroup
 	id     protocol.MessageID
 	seq    uint64
 	number uint64 // see DedupKey
-	bucket int64  // bucket start in Unix nanoseconds
 	at     *frame
 }
 
@@ -85,10 +109,14 @@ type dedupBucketKeys struct {
 
 	ids, slots       int
 	slotsByPublisher map[uint32]int
+	byOwner          keyCounts
 }
 
-// count adds n to the counts that include k.
-func (b *dedupBucketKeys) count(k DedupKey, n int) {
+// addToCounts adds n to the counts that include k.
+func (d *dedupIndex) addToCounts(k DedupKey, g dedupGroup, n int) {
+	b := d.bucket(g.bucket)
+	b.byOwner.add(g.owner, n)
+	d.byOwner.add(g.owner, n)
 	if k.IsSlot() {
 		b.slots += n
 		b.slotsByPublisher[k.name.publisher()] += n
@@ -134,27 +162,36 @@ func (d *dedupIndex) slotsOf(publisher uint32, now int64) (n int) {
 	return n
 }
 
+// keysOf returns the number of an owner's keys that are unexpired at now.
+func (d *dedupIndex) keysOf(owner uint32, now int64) int {
+	n := d.byOwner[owner]
+	for i := 0; i < len(d.buckets) && expired(d.buckets[i].start, now); i++ {
+		n -= d.buckets[i].byOwner[owner]
+	}
+	return n
+}
+
 // put adds a key and pins at, the frame (log message) that stores the key, so that the frame is not
 // truncated. If its name exists, as after compaction or in a reused slot, the previous frame is unpinned.
-func (d *dedupIndex) put(e dedupEntry, bucket int64, at *frame) {
+func (d *dedupIndex) put(e dedupEntry, g dedupGroup, at *frame) {
 	if d.seen == nil {
-		d.seen = make(map[dedupName]dedupState)
+		d.seen, d.byOwner = make(map[dedupName]dedupState), keyCounts{}
 	}
 	name := e.key.name
 	old, known := d.seen[name]
 	old.at.unpin()
 	at.pins++
-	d.seen[name] = dedupState{id: e.id, seq: e.seq, number: e.key.number, bucket: bucket, at: at}
+	d.seen[name] = dedupState{id: e.id, seq: e.seq, number: e.key.number, dedupGroup: g, at: at}
 	if known {
 		oldKey := DedupKey{name, old.number}
-		if old.bucket == bucket && oldKey.IsSlot() == e.key.IsSlot() {
+		if old.dedupGroup == g && oldKey.IsSlot() == e.key.IsSlot() {
 			return
 		}
-		d.bucket(old.bucket).count(oldKey, -1)
+		d.addToCounts(oldKey, old.dedupGroup, -1)
 	}
-	b := d.bucket(bucket)
+	b := d.bucket(g.bucket)
 	b.names = append(b.names, name)
-	b.count(e.key, 1)
+	d.addToCounts(e.key, g, 1)
 }
 
 // bucket returns the bucket for start and creates it if needed. It is almost always the last one.
@@ -166,7 +203,7 @@ func (d *dedupIndex) bucket(start int64) *dedupBucketKeys {
 	if i > 0 && d.buckets[i-1].start == start {
 		return &d.buckets[i-1]
 	}
-	d.buckets = slices.Insert(d.buckets, i, dedupBucketKeys{start: start, slotsByPublisher: map[uint32]int{}})
+	d.buckets = slices.Insert(d.buckets, i, dedupBucketKeys{start: start, slotsByPublisher: map[uint32]int{}, byOwner: keyCounts{}})
 	return &d.buckets[i]
 }
 
@@ -178,6 +215,9 @@ func (d *dedupIndex) expire(now int64) {
 				s.at.unpin()
 				delete(d.seen, h)
 			}
+		}
+		for owner, n := range d.buckets[0].byOwner {
+			d.byOwner.add(owner, -n)
 		}
 		d.buckets[0] = dedupBucketKeys{}
 		d.buckets = d.buckets[1:]

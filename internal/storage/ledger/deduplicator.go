@@ -4,7 +4,7 @@ import "github.com/waybill-mq/waybill/pkg/protocol"
 
 // ErrDedupFull refuses a publish with a deduplication ID until earlier IDs have expired.
 var ErrDedupFull = protocol.Errorf(protocol.CodeLimitExceeded,
-	"limit of %d deduplication IDs within %s reached; publish without %s or at a lower rate", maxDedup, protocol.DedupWindow, protocol.HeaderDedup)
+	"limit of %d deduplication IDs within %s reached, or the user's share of it; publish without %s or at a lower rate", maxDedup, protocol.DedupWindow, protocol.HeaderDedup)
 
 // ErrNoPublishSlot refuses a publish in a new slot because its publisher holds too many.
 var ErrNoPublishSlot = protocol.Errorf(protocol.CodeLimitExceeded,

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -70,7 +71,7 @@ func TestPublishSlot_StateDoesNotGrowAndExpires(t *testing.T) {
 	for now := int64(1); now < end; now += dedupBucket / 10 {
 		index.expire(now)
 		for i := range uint32(slots) {
-			index.put(dedupEntry{key: slotKey("", i, uint64(now))}, bucketOf(now), at)
+			index.put(dedupEntry{key: slotKey("", i, uint64(now))}, dedupGroup{bucket: bucketOf(now)}, at)
 		}
 	}
 	got := []int{len(index.seen), int(index.size(end)), index.slotsOf(0, end), at.pins, len(index.buckets[0].names)}
@@ -86,8 +87,8 @@ func TestPublishSlot_StateDoesNotGrowAndExpires(t *testing.T) {
 func TestPublishSlot_LimitIsPerPublisher(t *testing.T) {
 	w, a, _ := stageWorld(t)
 	d, extra := a.l.deduplicator, slotKey("alice", maxSlots, 1)
-	a.l.dedup.put(dedupEntry{key: slotKey("alice", 0, 1)}, bucketOf(d.now()), &frame{})
-	a.l.dedup.buckets[0].count(extra, maxSlots/2-1)
+	a.l.dedup.put(dedupEntry{key: slotKey("alice", 0, 1)}, dedupGroup{bucket: bucketOf(d.now())}, &frame{})
+	a.l.dedup.addToCounts(extra, dedupGroup{bucket: bucketOf(d.now())}, maxSlots/2-1)
 	for key, want := range map[DedupKey]error{extra: ErrNoPublishSlot, slotKey("alice", 0, 2): nil, slotKey("bob", 0, 1): nil, NewDedupKey("q", "id"): nil} {
 		if isDuplicate, err := d.check(key, true); isDuplicate || !errors.Is(err, want) {
 			t.Errorf("check(%x) = %v, %v, want false, %v", key, isDuplicate, err, want)
@@ -112,3 +113,19 @@ func TestPublishSlot_ReshardKeepsHighestNumber(t *testing.T) {
 		}
 	}
 }
+
+func TestCheckDedupShare_RefusesOnlyTheLargeUser(t *testing.T) {
+	const large, small = 1, 2
+	l := &Ledger{state: newState()}
+	l.deduplicator = newDeduplicator(l.state, fixedClock{})
+	l.dedup.put(dedupEntry{}, dedupGroup{owner: large}, &frame{})
+	l.dedup.addToCounts(DedupKey{}, dedupGroup{owner: large}, maxDedup/8*7-1)
+	if a, b := l.CheckDedupShare(large), l.CheckDedupShare(small); a == nil || b != nil {
+		t.Errorf("got %v for the large user and %v for the small one, want ErrDedupFull and nil", a, b)
+	}
+}
+
+// fixedClock is an env that provides only the time.
+type fixedClock struct{ env }
+
+func (fixedClock) now() time.Time { return time.Unix(0, 0) }

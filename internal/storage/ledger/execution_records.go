@@ -66,11 +66,10 @@ type executionRecords struct {
 	sets    map[recordSetID]*recordSet
 	queues  map[string]*Queue
 	memory  int64
-	byKind  map[RecordKind]wire.Usage
 }
 
 func newExecutionRecords() executionRecords {
-	return executionRecords{entries: newEntryIndex(), sets: map[recordSetID]*recordSet{}, queues: map[string]*Queue{}, byKind: map[RecordKind]wire.Usage{}}
+	return executionRecords{entries: newEntryIndex(), sets: map[recordSetID]*recordSet{}, queues: map[string]*Queue{}}
 }
 
 type recordSetID struct {
@@ -142,14 +141,6 @@ func (l *Ledger) RecordUsage(execution string, kinds ...RecordKind) (sum wire.Us
 	return sum
 }
 
-// TotalRecordUsage is like RecordUsage for all executions.
-func (l *Ledger) TotalRecordUsage(kinds ...RecordKind) (sum wire.Usage) {
-	for _, kind := range kinds {
-		sum = sum.Add(l.records.byKind[kind])
-	}
-	return sum
-}
-
 // SharesCommit reports whether one read from the log can load both e and other.
 func (e *Entry) SharesCommit(other *Entry) bool { return e.at == other.at }
 
@@ -168,9 +159,6 @@ func (e *Entry) RecordKind() RecordKind {
 	}
 	return RecordKind(e.OwnerTag)
 }
-
-// Publisher returns the message.PublisherHash of the user who is charged for e.
-func (e *Entry) Publisher() uint32 { return e.publisher }
 
 func (s *state) addRecord(e *Entry, meta *message.Meta) {
 	if e.Queue = s.records.queues[meta.Queue]; e.Queue == nil {
@@ -218,7 +206,7 @@ func (s *state) chargeRecord(e *Entry, set *recordSet, sign int64) {
 	e.Queue.Live += sign
 	set.usage = set.usage.Add(change)
 	s.records.memory += change.Memory
-	s.records.byKind[e.RecordKind()] = s.records.byKind[e.RecordKind()].Add(change)
+	s.retainedBytes += sign * int64(e.Size)
 	s.weight += change.Storage
-	s.publishers.add(e.publisher, change)
+	s.accounts.add(e.publisher, change)
 }

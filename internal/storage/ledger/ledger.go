@@ -21,9 +21,8 @@ type Queue struct {
 
 	functions *functionTable // nil until the first job
 
-	// creator is the publisher that is charged for the queue's memory: that of its first message since
-	// the ledger was opened.
-	creator    uint32
+	// owner is charged for the queue's memory. It is the owner of its execution, or else of its first message.
+	owner      uint32
 	countersAt *frame // oldest frame needed to restore Counters
 	deltaBatch uint64 // This is the serial number of the last commit batch that increments the queue's counters.
 	deltaIndex int    // This is the index of the queue's increments in that batch.

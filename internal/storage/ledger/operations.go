@@ -55,6 +55,17 @@ func (l *Ledger) IsDuplicate(k DedupKey) bool {
 // IsDedupNearlyFull reports whether three quarters of the deduplication IDs are in use.
 func (l *Ledger) IsDedupNearlyFull() bool { return l.deduplicator.usedIDs() >= maxDedup/4*3 }
 
+// CheckDedupShare returns ErrDedupFull if the user with the given message.PublisherHash holds 7/8 of the deduplication
+// IDs that the other users leave.
+func (l *Ledger) CheckDedupShare(owner uint32) error {
+	const factor = 7
+	keys := l.dedup.keysOf(owner, l.deduplicator.now())
+	if keys >= factor*(maxDedup-l.deduplicator.usedIDs()) {
+		return ErrDedupFull
+	}
+	return nil
+}
+
 // UpdateMeta stages a change to the entry's Meta. A nil History or Extra keeps the current value.
 // It returns false if the entry has already been passed to Settle or Decide.
 func (l *Ledger) UpdateMeta(e *Entry, meta message.Meta, tag any) bool {
@@ -156,12 +167,18 @@ func (l *Ledger) CountWith(q *Queue, c Counter) {
 
 // PutMetadata stages a write of a metadata entry. A nil value deletes the entry. It returns
 // LIMIT_EXCEEDED if the entry is larger than MaxMetadataSize. Package backup must know every kind of
-// key, or it refuses to reshard the mesh.
+// key, or it refuses to reshard the mesh. If key contains the name of an execution's queue, the owner of that
+// execution's record is charged for the entry.
 func (l *Ledger) PutMetadata(key string, value []byte, tag any) error {
+	return l.PutOwnedMetadata(l.ownerOfKey(key), key, value, tag)
+}
+
+// PutOwnedMetadata is like PutMetadata, but charges the user with the given message.PublisherHash.
+func (l *Ledger) PutOwnedMetadata(owner uint32, key string, value []byte, tag any) error {
 	if n := len(key) + len(value); n > MaxMetadataSize {
 		return protocol.Errorf(protocol.CodeLimitExceeded, "metadata entry of %d bytes exceeds the limit of %d bytes", n, MaxMetadataSize)
 	}
-	return l.stageRecord(&record{kind: KindMetadata, name: key, value: bytes.Clone(value)}, tag)
+	return l.stageRecord(&record{kind: KindMetadata, name: key, value: bytes.Clone(value), owner: owner}, tag)
 }
 
 // stageRecord stages r, or returns UNSUPPORTED if its kind needs a higher format level than the mesh has.

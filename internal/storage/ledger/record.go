@@ -30,6 +30,7 @@ type record struct {
 	number       uint64
 	keys         []Key
 	finalState   Counter // This counter is the outcome of a record that removes finished messages, or 0 if unspecified.
+	owner        uint32  // see accounts
 	settlement   *settlementInfo
 	name         string
 	value        []byte // nil means absent
@@ -154,6 +155,7 @@ func appendRecord(b []byte, r *record) []byte {
 	}
 	b = pbwire.AppendUint(b, 14, uint64(r.finalState))
 	b = appendSettlementInfo(b, r.settlement)
+	b = pbwire.AppendUint(b, 19, uint64(r.owner))
 	return pbwire.EndNested(b, start)
 }
 
@@ -284,6 +286,8 @@ func (r *record) decodePlain(f *pbwire.Reader, intern message.Interner) {
 			r.settlement = &settlementInfo{}
 		}
 		r.settlement.decode(f)
+	case 19:
+		r.owner = f.Uint32()
 	}
 }
 

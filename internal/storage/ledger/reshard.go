@@ -30,6 +30,7 @@ type Resharder struct {
 	received   map[pairID]*receiver
 	inTransit  []transit
 	dedup      map[string]map[dedupName]dedupState // by service
+	owners     map[string]uint32                   // by metadata key or queue name
 
 	// The new logs continue from the highest epoch and time, so that Ledger.WorkerEpoch increases in every shard.
 	epoch uint64
@@ -50,7 +51,7 @@ func NewResharder(scratch *os.File, shards map[string]int, natsPayload int64) *R
 	r := &Resharder{
 		spool: spool{file: scratch}, shards: shards, frameBytes: min(maxFrameBytes, jslog.MaxFrameSize(natsPayload)/4),
 		sources: map[string][]spooledFrame{}, targets: map[string]*logBuilder{}, received: map[pairID]*receiver{},
-		dedup: map[string]map[dedupName]dedupState{},
+		dedup: map[string]map[dedupName]dedupState{}, owners: map[string]uint32{},
 	}
 	for service, n := range shards {
 		for _, name := range shardmap.Names(service, n) {
@@ -78,13 +79,13 @@ func (r *Resharder) Target(service, queue string) string {
 
 // PutMetadata stores a metadata entry in a new ledger.
 func (r *Resharder) PutMetadata(target, key string, value []byte) {
-	r.targets[target].add(appendRecord(nil, &record{kind: KindMetadata, name: key, value: value}))
+	r.targets[target].add(appendRecord(nil, &record{kind: KindMetadata, name: key, value: value, owner: r.owners[key]}))
 }
 
 // Count adds to the counters of a queue in a service.
 func (r *Resharder) Count(service, queue string, add [NumCounters]uint64) {
 	if c := counters(add); c != (counters{}) {
-		r.targets[r.Target(service, queue)].add(appendRecord(nil, &record{kind: kindCounts, name: queue, counts: &c}))
+		r.targets[r.Target(service, queue)].add(appendRecord(nil, &record{kind: kindCounts, name: queue, counts: &c, owner: r.owners[queue]}))
 	}
 }
 
@@ -118,6 +119,7 @@ func (r *Resharder) Move(ctx context.Context, name string, isForeign func(queue 
 			r.targets[r.Target(service, stored.queue)].addEntry(stored, "")
 		}
 	}
+	r.collectOwners(old.state)
 	l := &Ledger{state: old.state}
 	for e := range l.Results() {
 		r.targets[r.Target(service, e.Queue.Name)].addEntry(old.locate(e), "")
@@ -126,6 +128,15 @@ func (r *Resharder) Move(ctx context.Context, name string, isForeign func(queue 
 		r.targets[r.Target(service, e.Queue.Name)].addEntry(old.locate(e), "")
 	}
 	return Remainder{l.Audit().Queues, l.AllMetadata()}, cmp.Or(r.collectDedup(service, &old.dedup), r.spool.err)
+}
+
+func (r *Resharder) collectOwners(old *state) {
+	for key, n := range old.metadata {
+		r.owners[key] = cmp.Or(n.owner, r.owners[key])
+	}
+	for name, q := range old.queues {
+		r.owners[name] = cmp.Or(q.owner, r.owners[name])
+	}
 }
 
 // collectDedup adds the unexpired keys of an old ledger to those of its service. Several ledgers can know one publish
@@ -150,13 +161,13 @@ func (r *Resharder) collectDedup(service string, index *dedupIndex) error {
 
 // copyDedup copies the collected keys to every ledger of a service, because a key does not reveal its queue.
 func (r *Resharder) copyDedup(service string) {
-	byBucket := map[int64][]dedupEntry{}
+	byGroup := map[dedupGroup][]dedupEntry{}
 	for name, d := range r.dedup[service] {
-		byBucket[d.bucket] = append(byBucket[d.bucket], d.entry(name))
+		byGroup[d.dedupGroup] = append(byGroup[d.dedupGroup], d.entry(name))
 	}
-	for bucket, all := range byBucket {
+	for group, all := range byGroup {
 		for part := range slices.Chunk(all, max(r.frameBytes/maxDedupEntryBytes, 1)) {
-			encoded := appendRecord(nil, &record{kind: kindDedup, number: uint64(bucket), dedupEntries: part})
+			encoded := appendRecord(nil, new(group.record(part)))
 			for _, name := range shardmap.Names(service, r.shards[service]) {
 				r.targets[name].add(encoded)
 			}

@@ -5,6 +5,7 @@ import (
 	"iter"
 
 	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
@@ -70,6 +71,7 @@ func (s *state) addResult(e *Entry, meta *message.Meta) {
 		s.results.queues[meta.Queue] = e.Queue
 	}
 	e.flags, e.OwnerTag, e.Due, e.Generation = flagResult, meta.FinalState, meta.Due, meta.Generation
+	e.publisher = meta.Owner
 	s.results.entries.put(e)
 	s.countResult(e, 1)
 	s.pinEntry(e)
@@ -87,7 +89,10 @@ func (s *state) removeResult(e *Entry) {
 func (s *state) countResult(e *Entry, sign int64) {
 	e.Queue.Live += sign
 	s.results.count += sign
-	s.weight += sign * (weightEntry + int64(e.Size))
+	change := wire.Usage{Memory: sign * memoryPerResult, Storage: sign * (weightEntry + int64(e.Size))}
+	s.weight += change.Storage
+	s.retainedBytes += sign * int64(e.Size)
+	s.accounts.add(e.publisher, change)
 }
 
 // anyEntry returns the live message, result or record with key k, or nil.

@@ -3,6 +3,7 @@ package ledger_test
 import (
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/nats-io/nats.go"
 
@@ -138,7 +139,7 @@ func TestRecords_SurviveCompactionAndAreChargedUntilDeleted(t *testing.T) {
 		l.do(func(led *ledger.Ledger) {
 			want := ledger.RecordResult.EstimateUsage(1)
 			want.Memory, want.Storage = left*want.Memory, left*want.Storage
-			if user, run := led.PublisherUsage(owner), led.RecordUsage("run", ledger.RecordResult); user != want || run != want {
+			if user, run := led.AccountUsage(owner, 0), led.RecordUsage("run", ledger.RecordResult); user != want || run != want {
 				t.Errorf("got the usage %+v for the user and %+v for the execution, want %+v", user, run, want)
 			}
 			if got := led.DeleteRecords("run", ledger.RecordResult); got != (left > 0) || len(led.QueuesOf("run")) > 0 {
@@ -147,4 +148,50 @@ func TestRecords_SurviveCompactionAndAreChargedUntilDeleted(t *testing.T) {
 		})
 		l.publish(1, "other")
 	}
+}
+
+func TestAccounts_CoverAllStateAfterCompaction(t *testing.T) {
+	const queue = "/queue/run/r"
+	nc := jslogtest.Connect(t, jslogtest.RunServer(t, t.TempDir()).ClientURL())
+	jslogtest.MakeStream(t, nc)
+	withGate := func(o *ledger.Options) { o.Gate = format.NewGate(format.Current()); o.Gate.Set(format.Newest) }
+	l, owner := openLedger(t, nc, "test-00", withGate), message.PublisherHash("alice")
+	m := &message.Message{Publisher: "worker", Owner: owner}
+	for i, step := range []func(*ledger.Ledger) error{
+		func(led *ledger.Ledger) error { return led.PutOwnedMetadata(owner, "execution/run", []byte("{}"), nil) },
+		func(led *ledger.Ledger) error { return led.PutMetadata("options/"+queue, []byte("{}"), nil) },
+		func(led *ledger.Ledger) error {
+			return led.StoreResult(m, message.Meta{Queue: queue, FinalState: uint8(ledger.Acknowledged), Owner: owner})
+		},
+		func(led *ledger.Ledger) error {
+			return led.Accept(m, []message.Meta{{Queue: queue, Spans: "span"}, {Queue: "emptied"}}, new(ledger.NewDedupKey(queue, "id")), nil)
+		},
+		func(led *ledger.Ledger) error {
+			led.Settle(led.Find("emptied", m.ID)[0], ledger.Acknowledged, nil)
+			led.Count("/queue/run/remote", ledger.Published, 1)
+			return nil
+		},
+	} {
+		l.do(func(led *ledger.Ledger) {
+			if err := step(led); err != nil {
+				t.Error(err)
+			}
+		})
+		l.until(t, "the commit", func() bool {
+			return l.commits(ledger.KindMetadata)+l.commits(ledger.KindAccept)+l.commits(ledger.KindSettle) > i
+		})
+	}
+	l.publish(1, "other")
+	check := func(led *ledger.Ledger) {
+		others := ledger.EstimateUsage(led.Queue("other").Live, 0).Memory + ledger.MemoryPerQueue
+		for _, now := range []int64{time.Now().UnixNano(), time.Now().Add(time.Hour).UnixNano()} { // the id expires without a commit
+			if got, want := led.LargestAccounts(now), led.Usage(now).Memory-others; len(got) != 1 || got[owner].Memory != want {
+				t.Errorf("got the accounts %v, want one with %d bytes of memory", got, want)
+			}
+		}
+	}
+	l.do(check)
+	compactWholeLog(t, nc, l)
+	l.stop()
+	openLedger(t, nc, "test-00", withGate).do(check)
 }

@@ -4,8 +4,10 @@ import (
 	"bytes"
 	"math"
 	"slices"
+	"strings"
 
 	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
@@ -38,7 +40,7 @@ type state struct {
 	expiries    map[Key]int64       // see Ledger.Expiry
 	queues      map[string]*Queue
 	byExecution map[string][]*Queue
-	publishers  publishers
+	accounts    accounts
 	metadata    map[string]*metadataEntry
 	senders     map[string]*sender
 	receivers   map[string]*receiver
@@ -54,6 +56,7 @@ type state struct {
 	classifier  Classifier // may be nil
 
 	metadataBytes int64 // size of the metadata keys and values
+	retainedBytes int64 // see Ledger.RetainedBytes
 	uniqueMemory  int64 // estimated memory of the entries' unique keys
 
 	// The following fields are valid while a frame is being applied.
@@ -89,7 +92,7 @@ func newState() *state {
 		expiries:    map[Key]int64{},
 		queues:      map[string]*Queue{},
 		byExecution: map[string][]*Queue{},
-		publishers:  publishers{},
+		accounts:    accounts{},
 		metadata:    map[string]*metadataEntry{},
 		senders:     map[string]*sender{},
 		receivers:   map[string]*receiver{},
@@ -132,7 +135,7 @@ func (s *state) apply(r *record) {
 	case KindMetadata:
 		s.putMetadata(r)
 	case kindCounts:
-		s.count(r.name, r.counts)
+		s.accounts.claimQueue(s.count(r.name, r.counts), r.owner)
 	case kindDeleteQueue:
 		s.applyDeleteQueue(r)
 	default:
@@ -158,12 +161,13 @@ func (s *state) applyTable(r *record) {
 		s.pinTable(&w.at, w)
 	case kindCounters:
 		q := s.queue(r.name)
+		s.accounts.assignQueue(q, r.owner)
 		q.Counters = QueueCounters{}
 		q.Counters.addAll(r.counts)
 		s.pinQueue(q)
 	case kindDedup:
 		for _, e := range r.dedupEntries {
-			s.dedup.put(e, int64(r.number), s.frame)
+			s.dedup.put(e, dedupGroup{int64(r.number), r.owner}, s.frame)
 		}
 	default: // Records that only fence out other writes (epoch and barrier) do not change the state.
 	}
@@ -196,7 +200,7 @@ func (s *state) accept(r *record) {
 		s.remove(s.entries.get(r.key))
 	}
 	if r.dedup != nil {
-		s.dedup.put(dedupEntry{key: *r.dedup, id: r.ID, seq: s.frame.seq}, bucketOf(s.time), s.frame)
+		s.dedup.put(dedupEntry{key: *r.dedup, id: r.ID, seq: s.frame.seq}, dedupGroup{bucketOf(s.time), r.Publisher}, s.frame)
 	}
 	if o := r.origin; o != nil && !o.isAdopted() {
 		w := s.receiver(o.sender, o.watermark)
@@ -231,7 +235,7 @@ func (s *state) add(e *Entry, meta *message.Meta, r *record) {
 	if s.classifier != nil {
 		e.SetOwnerState(s.classifier.Classify(meta, r.Function))
 	}
-	s.publishers.addEntry(e)
+	s.accounts.addEntry(e)
 	s.pinEntry(e)
 	s.addSize(e, len(r.to))
 	s.touched = append(s.touched, e)
@@ -271,9 +275,9 @@ func (s *state) removeSize(e *Entry) {
 // stores e. The history and error of a dead letter are often larger than its payload.
 func (s *state) setDetailSize(e *Entry, m *message.Summary, meta *message.Meta) {
 	size := int(m.History) + len(meta.History) + len(meta.Queue) + len(meta.Error) + len(meta.Source) + len(meta.Extra)
-	s.details -= int64(e.detailSize)
+	s.chargeDetails(e, -1)
 	e.detailSize = uint16(min(size, math.MaxUint16))
-	s.details += int64(e.detailSize)
+	s.chargeDetails(e, 1)
 }
 
 // liveSize returns the approximate size of the log after a compaction at time now. If it were less
@@ -389,14 +393,14 @@ func (s *state) remove(e *Entry) {
 	e.at.unpin()
 	e.at = nil
 	e.flags |= flagRemoved
-	s.details -= int64(e.detailSize)
+	s.chargeDetails(e, -1)
 }
 
 func (s *state) removeMessage(e *Entry) {
 	s.removeSize(e)
 	e.unpinMeta()
 	s.byID.remove(e)
-	s.publishers.removeEntry(e)
+	s.accounts.removeEntry(e)
 	e.setFunction("")
 	e.Queue.Live--
 	e.Queue.Bytes -= int64(e.Size)
@@ -413,26 +417,33 @@ func (s *state) removeMessage(e *Entry) {
 }
 
 func (s *state) putMetadata(r *record) {
-	n, growth := s.metadata[r.name], 0
-	if n != nil {
-		growth -= len(n.key) + len(n.value)
+	var previousOwner uint32
+	if n := s.metadata[r.name]; n != nil {
+		previousOwner = n.owner
+		s.chargeMetadata(n, -1)
 		s.unpinTable(&n.at)
 		delete(s.metadata, r.name)
 	}
-	if r.value != nil {
-		n = &metadataEntry{key: r.name, value: r.value}
-		growth += len(n.key) + len(n.value)
-		s.metadata[n.key] = n
-		s.pinTable(&n.at, n)
+	if r.value == nil {
+		return
 	}
-	s.weight += int64(growth)
-	s.metadataBytes += int64(growth)
+	n := &metadataEntry{key: r.name, value: r.value, owner: r.owner}
+	s.chargeMetadata(n, 1)
+	s.metadata[n.key] = n
+	s.pinTable(&n.at, n)
+	if id, ok := strings.CutPrefix(n.key, wire.ExecutionKeyPrefix); ok && n.owner != previousOwner {
+		for _, q := range s.byExecution[id] {
+			s.accounts.assignQueue(q, n.owner)
+		}
+	}
 }
 
-func (s *state) count(name string, add *counters) {
+// count adds to the counters of a queue, and returns it.
+func (s *state) count(name string, add *counters) *Queue {
 	q := s.queue(name)
 	q.Counters.addAll(add)
 	s.pinCounters(q)
+	return q
 }
 
 // applyDeleteQueue deletes a queue if it is empty and adds its counters to the queue r.dest. The
@@ -443,7 +454,7 @@ func (s *state) applyDeleteQueue(r *record) {
 		return
 	}
 	if r.counts != nil {
-		s.count(r.dest, r.counts)
+		s.accounts.claimQueue(s.count(r.dest, r.counts), r.owner)
 	}
 	if q == nil {
 		return
@@ -452,7 +463,7 @@ func (s *state) applyDeleteQueue(r *record) {
 		s.unpinTable(&q.countersAt)
 		s.weight -= weightQueue + int64(len(q.Name))
 	}
-	s.publishers.removeQueue(q)
+	s.accounts.removeQueue(q)
 	delete(s.queues, r.name)
 	id := scope.ExecutionOf(r.name)
 	if s.byExecution[id] = slices.DeleteFunc(s.byExecution[id], func(other *Queue) bool { return other == q }); len(s.byExecution[id]) == 0 {
@@ -467,6 +478,7 @@ func (s *state) queue(name string) *Queue {
 		q = &Queue{Name: name}
 		s.queues[name] = q
 		if id := scope.ExecutionOf(name); id != "" {
+			s.accounts.assignQueue(q, s.ownerOfExecution(id))
 			s.byExecution[id] = append(s.byExecution[id], q)
 		}
 	}
@@ -527,7 +539,7 @@ func (s *state) setMeta(e *Entry, m *message.Meta) {
 	s.untrace(e)
 	if m.Spans != "" {
 		s.traced[e.Key] = traceState{spans: m.Spans, lastFailure: m.LastFailure}
-		s.weight += weightTraced + int64(len(m.Spans))
+		s.chargeTrace(e, m.Spans, 1)
 	}
 }
 
@@ -549,7 +561,7 @@ type traceState struct {
 
 func (s *state) untrace(e *Entry) {
 	if t, ok := s.traced[e.Key]; ok {
-		s.weight -= weightTraced + int64(len(t.spans))
+		s.chargeTrace(e, t.spans, -1)
 		delete(s.traced, e.Key)
 	}
 }

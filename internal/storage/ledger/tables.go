@@ -71,19 +71,20 @@ func (w *receiver) add(number, watermark uint64) {
 type metadataEntry struct {
 	key   string
 	value []byte
+	owner uint32
 	at    *frame
 }
 
 func (n *metadataEntry) pinned() *frame { return n.at }
 
 func (n *metadataEntry) record() record {
-	return record{kind: KindMetadata, name: n.key, value: n.value}
+	return record{kind: KindMetadata, name: n.key, value: n.value, owner: n.owner}
 }
 
 func (q *Queue) pinned() *frame { return q.countersAt }
 
 func (q *Queue) record() record {
-	return record{kind: kindCounters, name: q.Name, counts: (*counters)(q.Counters.All())}
+	return record{kind: kindCounters, name: q.Name, owner: q.owner, counts: (*counters)(q.Counters.All())}
 }
 
 // Secret is a random value created with a ledger's first commit. Services use it to make the tokens

@@ -2,6 +2,7 @@ package ledger
 
 import (
 	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -13,19 +14,21 @@ const memoryPerUniqueKey = 320
 func (s *state) markUnique(e *Entry, m *message.Meta) {
 	e.Unique = len(m.Extra) > 0 && (m.Reason == "" || e.Unique) && m.UniqueKey().Key != ""
 	if e.Unique {
-		s.uniqueMemory += s.memoryOfKey(e)
+		s.chargeKey(e, 1)
 	}
 }
 
 // unchargeKey removes the unique key of e from the memory estimate. It must be called before s.extras changes.
 func (s *state) unchargeKey(e *Entry) {
 	if e.Unique {
-		s.uniqueMemory -= s.memoryOfKey(e)
+		s.chargeKey(e, -1)
 	}
 }
 
-func (s *state) memoryOfKey(e *Entry) int64 {
-	return memoryPerUniqueKey + 2*int64(len(s.extras[e.Key]))
+func (s *state) chargeKey(e *Entry, sign int64) {
+	memory := sign * (memoryPerUniqueKey + 2*int64(len(s.extras[e.Key])))
+	s.uniqueMemory += memory
+	s.accounts.add(e.publisher, wire.Usage{Memory: memory})
 }
 
 // SetReplacedBy records the message that has replaced e, for e's history. It must directly follow the call

@@ -17,9 +17,10 @@ import (
 // for its first delivery uses about 115 bytes.
 const (
 	memoryPerMessage = 512
-	memoryPerQueue   = 1024
 	memoryPerDedupID = 128
 	memoryPerTrace   = 128
+	// MemoryPerQueue includes the counters.
+	MemoryPerQueue = 1024
 	// MemoryPerMetadata excludes the key and the value.
 	MemoryPerMetadata = 320
 )
@@ -46,11 +47,14 @@ func (l *Ledger) Usage(now int64) wire.Usage {
 	ids := l.dedup.size(now)
 	return wire.Usage{
 		Memory: l.messages*memoryPerMessage + l.results.count*memoryPerResult + l.records.memory + ids*memoryPerDedupID +
-			int64(len(l.queues))*memoryPerQueue + int64(len(l.traced))*memoryPerTrace + l.uniqueMemory +
+			int64(len(l.queues))*MemoryPerQueue + int64(len(l.traced))*memoryPerTrace + l.uniqueMemory +
 			int64(len(l.metadata))*MemoryPerMetadata + l.metadataBytes,
 		Storage: l.weight + ids*dedupEntryBytes,
 	}
 }
+
+// RetainedBytes returns the size of the headers and bodies of the results and records.
+func (l *Ledger) RetainedBytes() int64 { return l.retainedBytes }
 
 // LargestQueues returns the usage of each queue that holds more than 1/32 of the
 // ledger's messages or bytes.

@@ -143,7 +143,7 @@ func (l *Ledger) writeHead(space int) *headWriter {
 		case scope.IsDiagnostic(name):
 			w.add(record{kind: kindDeleteQueue, name: name}) // a diagnostic test created the queue, so its counters are not added to the totals
 		default:
-			w.add(record{kind: kindDeleteQueue, name: name, dest: aggregateOf(name), counts: (*counters)(q.Counters.All())})
+			w.add(deletionOf(q))
 		}
 	}
 	return w

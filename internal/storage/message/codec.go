@@ -2,6 +2,7 @@ package message
 
 import (
 	"bytes"
+	"cmp"
 
 	"google.golang.org/protobuf/encoding/protowire"
 
@@ -30,6 +31,7 @@ func Append(b []byte, m *Message) []byte {
 		b = pbwire.AppendPresent(b, 14, m.ParentID[:])
 		b = pbwire.AppendString(b, 15, m.ParentRoute)
 	}
+	b = pbwire.AppendUint(b, 16, uint64(m.Owner))
 	b = append(b, m.Extra...)
 	return pbwire.EndNested(b, start)
 }
@@ -78,6 +80,8 @@ func Decode(b []byte) (*Message, error) {
 			m.ParentID = protocol.MessageID(f.Fixed(16))
 		case 15:
 			m.ParentRoute = string(f.Slice())
+		case 16:
+			m.Owner = f.Uint32()
 		default:
 			m.Extra = append(m.Extra, f.Raw...)
 		}
@@ -125,7 +129,9 @@ func DecodeSummary(b []byte) (m Summary, err error) {
 		case 7:
 			m.History = uint32(len(f.Slice()))
 		case 8:
-			m.Publisher = PublisherHash(f.Slice())
+			m.Publisher = cmp.Or(m.Publisher, PublisherHash(f.Slice()))
+		case 16:
+			m.Publisher = f.Uint32()
 		case 11, 12, 13:
 			decodeMembership(&m.Membership, &f)
 		}

@@ -22,6 +22,7 @@ type Message struct {
 	Publisher   string // the authenticated user, or else a self-reported name; may be empty
 	History     []byte // encoded events from before this ledger accepted the message; see HistoryOf
 	Edits       uint32 // number of times that an operator replaced Body
+	Owner       uint32 // the PublisherHash of the user who is charged, if that is not Publisher
 	Original    []byte // Body before the first edit, in an encoding defined by the dlq service
 	Extra       []byte // encoded unknown fields, preserved for newer versions
 
@@ -58,7 +59,7 @@ type Meta struct {
 	// FinalState is 0 for a message. For the result of a finished message, it is the ledger.Counter that gives the
 	// cause, and Due is when the result expires.
 	FinalState uint8
-	// RecordKind and Owner are 0 for a message, and otherwise hold fields of a ledger.Record.
+	// RecordKind and Owner are 0 for a message, and otherwise hold fields of a ledger.Record. A result also has an Owner.
 	RecordKind uint8
 	Owner      uint32
 	Extra      []byte
@@ -100,7 +101,7 @@ type Summary struct {
 	Size      uint32
 	Group     uint64
 	Priority  uint8
-	Publisher uint32 // see PublisherHash
+	Publisher uint32 // see Message.Account
 	History   uint32 // bytes of Message.History
 	Expiry    int64  // see Message.Expiry
 	Function  string // see Message.Function
@@ -108,10 +109,18 @@ type Summary struct {
 	Membership Membership
 }
 
+// Account returns the PublisherHash of the user who is charged for m.
+func (m *Message) Account() uint32 {
+	if m.Owner != 0 {
+		return m.Owner
+	}
+	return PublisherHash(m.Publisher)
+}
+
 // Summarize returns the summary of m.
 func (m *Message) Summarize() Summary {
 	return Summary{
-		ID: m.ID, Size: m.Size(), Group: GroupHash(m.Group), Priority: m.Priority, Publisher: PublisherHash(m.Publisher),
+		ID: m.ID, Size: m.Size(), Group: GroupHash(m.Group), Priority: m.Priority, Publisher: m.Account(),
 		History: uint32(len(m.History)), Expiry: m.Expiry(), Function: m.Function(), Membership: m.Membership,
 	}
 }

@@ -27,7 +27,7 @@ func TestFixtures_StayCompatible(t *testing.T) {
 func TestRecorder_SumsExecutionsIntoBuckets(t *testing.T) {
 	r := NewRecorder()
 	for i, d := range []time.Duration{-time.Second, time.Millisecond, time.Millisecond + 1, time.Hour, 2 * time.Hour} {
-		r.Route("/queue/run"+strconv.Itoa(i)+"/parse").Queue.Observe(d, 0, "")
+		r.Route("/queue/run"+strconv.Itoa(i)+"/parse", 0).Queue.Observe(d, 0, "")
 	}
 	want := Snapshot{Counts: [numBuckets]uint64{0: 2, 1: 1, 17: 1, 18: 1}, SumMicros: 3*3600e6 + 2000}
 	if got := r.Report().Routes; len(got) != 1 || len(got["parse"]) != 1 || got["parse"][Queue] != want {
@@ -39,7 +39,7 @@ func TestRecorder_IgnoresDiagnosticQueuesAndTopics(t *testing.T) {
 	r := NewRecorder()
 	const run = "waybill-diagnosis-6b36479b-7K3B5FRCTM-0"
 	for _, name := range []string{"/queue/" + run + "/parse", "/topic/" + run + ".3", run + ".3::observer:probe"} {
-		r.Route(name).Publish.Observe(0, 0, "")
+		r.Route(name, 0).Publish.Observe(0, 0, "")
 	}
 	if got := r.Report().Routes; len(got) != 0 {
 		t.Errorf("got the routes %v, want none", got)
@@ -49,7 +49,7 @@ func TestRecorder_IgnoresDiagnosticQueuesAndTopics(t *testing.T) {
 func TestRecorder_LimitsRoutes(t *testing.T) {
 	r := NewRecorder()
 	for i := range wire.MaxStatsRoutes + 2 {
-		r.Route("/jobs/"+strconv.Itoa(i)).Publish.Observe(0, 0, "")
+		r.Route("/jobs/"+strconv.Itoa(i), 0).Publish.Observe(0, 0, "")
 	}
 	routes := r.Report().Routes
 	if other := routes[wire.OtherRoutes][Publish].Counts[0]; len(routes) != wire.MaxStatsRoutes+1 || other != 2 {
@@ -73,7 +73,7 @@ func TestHistogram_KeepsSlowestRecentSampledTrace(t *testing.T) {
 		{"faster and later", exemplarHold + 1, time.Millisecond, headers(traceB, "01"), traceB},
 		{"slower", exemplarHold + 2, time.Second, headers(traceA, "01"), traceA},
 	} {
-		r.Route("q").Handler.Observe(step.duration, int64(step.at), Traceparent(step.headers))
+		r.Route("q", 0).Handler.Observe(step.duration, int64(step.at), Traceparent(step.headers))
 		if got := r.Report().Routes["q"][Handler].Exemplar.TraceID; got != step.want {
 			t.Errorf("%s: got trace %q, want %q", step.name, got, step.want)
 		}
@@ -82,7 +82,7 @@ func TestHistogram_KeepsSlowestRecentSampledTrace(t *testing.T) {
 
 func TestObserve_NeitherAllocatesNorBlocks(t *testing.T) {
 	r := NewRecorder()
-	h := &r.Route("q").Publish
+	h := &r.Route("q", 0).Publish
 	sampled := headers(traceA, "01")
 	if n := testing.AllocsPerRun(100, func() { h.Observe(time.Second, 1, Traceparent(sampled)) }); n != 0 {
 		t.Errorf("got %v allocations, want 0", n)
@@ -102,7 +102,7 @@ func BenchmarkObserve(b *testing.B) {
 	for name, headers := range map[string]map[string][]string{"untraced": nil, "sampled": headers(traceA, "01")} {
 		b.Run(name, func(b *testing.B) {
 			b.ReportAllocs()
-			h := &NewRecorder().Route("q").Publish
+			h := &NewRecorder().Route("q", 0).Publish
 			for b.Loop() {
 				h.Observe(7*time.Millisecond, 1, Traceparent(headers))
 			}
@@ -113,7 +113,7 @@ func BenchmarkObserve(b *testing.B) {
 // observe adds n observations of a millisecond to r and returns its report.
 func observe(r *Recorder, n int) Report {
 	for range n {
-		r.Route("q").Queue.Observe(time.Millisecond, 0, "")
+		r.Route("q", 0).Queue.Observe(time.Millisecond, 0, "")
 	}
 	return r.Report()
 }
@@ -125,7 +125,7 @@ func wantTotal(t *testing.T, step string, totals *Totals, want uint64, reports .
 	}
 }
 
-func oneLabel(string) string { return "label" }
+func oneLabel(string, uint32) string { return "label" }
 
 func TestTotals_NeverDecrease(t *testing.T) {
 	a, b, totals := NewRecorder(), NewRecorder(), NewTotals(oneLabel)
@@ -158,10 +158,10 @@ func TestTotals_SkipObservationsBeforeGatewayRestart(t *testing.T) {
 
 func TestRecorder_ExpiresIdleRoutes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r, totals := NewRecorder(), NewTotals(func(route string) string { return route })
+		r, totals := NewRecorder(), NewTotals(func(route string, _ uint32) string { return route })
 		observe(r, 1)
 		for i := range wire.MaxStatsRoutes {
-			r.Route("/jobs/"+strconv.Itoa(i)).Publish.Observe(0, 0, "")
+			r.Route("/jobs/"+strconv.Itoa(i), 0).Publish.Observe(0, 0, "")
 		}
 		for range 2 {
 			<-time.After(IdleTimeout)
@@ -181,7 +181,7 @@ func TestRecorder_ExpiresIdleRoutes(t *testing.T) {
 func TestHistogram_StaysValidAfterExpiry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, totals := NewRecorder(), NewTotals(oneLabel)
-		cached := &r.Route("q").Queue
+		cached := &r.Route("q", 0).Queue
 		cached.Observe(time.Millisecond, 0, "")
 		<-time.After(sweepInterval)
 		first := observe(r, 0)

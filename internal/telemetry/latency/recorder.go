@@ -11,6 +11,7 @@ import (
 
 	"github.com/nats-io/nuid"
 
+	"github.com/waybill-mq/waybill/internal/telemetry/cardinality"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -146,6 +147,7 @@ type Route struct {
 
 	recorder *Recorder
 	name     string // full name of the queue or topic
+	owner    uint32
 	state    atomic.Pointer[routeState]
 }
 
@@ -178,7 +180,7 @@ type Histogram struct {
 func (h *Histogram) Observe(d time.Duration, now int64, traceparent string) {
 	s := h.route.state.Load()
 	if s == nil || s.isExpired.Load() {
-		s = h.route.recorder.stateOf(h.route.name)
+		s = h.route.recorder.stateOf(h.route.name, h.route.owner)
 		h.route.state.Store(s)
 	}
 	s.histograms[h.kind].observe(d, now, traceparent)
@@ -196,6 +198,7 @@ type Recorder struct {
 
 	mu      sync.Mutex
 	routes  map[string]*routeState
+	names   *cardinality.Set // the keys of routes, except wire.OtherRoutes
 	reports uint64
 	sweptAt time.Time
 }
@@ -204,21 +207,23 @@ type Recorder struct {
 func NewRecorder() *Recorder {
 	r := &Recorder{id: nuid.Next(), started: time.Now(), kinds: [...]Kind{Publish, Queue, Handler}, routes: map[string]*routeState{}}
 	r.functions = &Recorder{id: r.id, started: r.started, kinds: Outcomes, routes: map[string]*routeState{}}
+	r.names, r.functions.names = cardinality.NewSet(wire.MaxStatsRoutes), cardinality.NewSet(wire.MaxStatsRoutes)
 	return r
 }
 
 // Function is like Route for the jobs that call a function. Use only the method Outcome of the result.
-func (r *Recorder) Function(id string) *Route { return r.functions.Route(id) }
+func (r *Recorder) Function(id string, owner uint32) *Route { return r.functions.Route(id, owner) }
 
 // Route returns the histograms for the full name of a queue or topic. Routes beyond
 // wire.MaxStatsRoutes share those of wire.OtherRoutes. Route allocates, so callers keep the result.
-func (r *Recorder) Route(name string) *Route {
-	route := &Route{recorder: r, name: name}
+// owner identifies the user, as in cardinality.Set.
+func (r *Recorder) Route(name string, owner uint32) *Route {
+	route := &Route{recorder: r, name: name, owner: owner}
 	route.Publish, route.Queue, route.Handler = Histogram{route, 0}, Histogram{route, 1}, Histogram{route, 2}
 	return route
 }
 
-func (r *Recorder) stateOf(name string) *routeState {
+func (r *Recorder) stateOf(name string, owner uint32) *routeState {
 	if r.functions != nil { // otherwise name is a function
 		if scope.IsDiagnostic(strings.TrimPrefix(name, scope.TopicPrefix)) {
 			return &r.ignored
@@ -228,8 +233,11 @@ func (r *Recorder) stateOf(name string) *routeState {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.sweep()
-	if r.routes[name] == nil && len(r.routes) >= wire.MaxStatsRoutes {
+	if evicted, ok := r.names.Add(name, owner); !ok {
 		name = wire.OtherRoutes
+	} else if evicted != "" {
+		r.routes[evicted].isExpired.Store(true)
+		delete(r.routes, evicted)
 	}
 	if r.routes[name] == nil {
 		r.routes[name] = &routeState{generation: r.reports, activeAt: time.Now()}
@@ -241,7 +249,12 @@ func (r *Recorder) stateOf(name string) *routeState {
 func (r *Recorder) sweep() {
 	if now := time.Now(); now.Sub(r.sweptAt) >= sweepInterval {
 		r.sweptAt = now
-		maps.DeleteFunc(r.routes, func(_ string, s *routeState) bool { return s.expireIfIdle(now) })
+		for name, s := range r.routes {
+			if s.expireIfIdle(now) {
+				delete(r.routes, name)
+				r.names.Remove(name)
+			}
+		}
 	}
 }
 
@@ -250,10 +263,10 @@ func (r *Recorder) Report() Report {
 	r.mu.Lock()
 	r.sweep()
 	r.reports++
-	routes, sequence := maps.Clone(r.routes), r.reports
+	routes, owners, sequence := maps.Clone(r.routes), r.names.Owners(), r.reports
 	r.mu.Unlock()
 	report := Report{
-		Recorder: r.id, Sequence: sequence, UptimeMs: time.Since(r.started).Milliseconds(),
+		Recorder: r.id, Sequence: sequence, Owners: owners, UptimeMs: time.Since(r.started).Milliseconds(),
 		Routes: make(map[string]map[Kind]Snapshot, len(routes)), Generations: make(map[string]uint64, len(routes)),
 	}
 	for name, s := range routes {
@@ -264,7 +277,7 @@ func (r *Recorder) Report() Report {
 	}
 	if r.functions != nil {
 		functions := r.functions.Report()
-		report.Functions, report.FunctionGenerations = functions.Routes, functions.Generations
+		report.Functions, report.FunctionGenerations, report.FunctionOwners = functions.Routes, functions.Generations, functions.Owners
 	}
 	return report
 }

@@ -29,11 +29,14 @@ type Report struct {
 	// Functions and FunctionGenerations are like Routes and Generations for the functions of jobs. The kinds are Outcomes.
 	Functions           map[string]map[Kind]Snapshot `json:"functions,omitempty"`
 	FunctionGenerations map[string]uint64            `json:"function_generations,omitempty"`
+	// Owners and FunctionOwners are like wire.Stats.RouteOwners for Routes and Functions.
+	Owners         map[string]uint32 `json:"owners,omitempty"`
+	FunctionOwners map[string]uint32 `json:"function_owners,omitempty"`
 }
 
 // OfFunctions returns r with its functions in the place of its routes.
 func (r Report) OfFunctions() Report {
-	r.Routes, r.Generations = r.Functions, r.FunctionGenerations
+	r.Routes, r.Generations, r.Owners = r.Functions, r.FunctionGenerations, r.FunctionOwners
 	return r
 }
 
@@ -88,7 +91,7 @@ const (
 // Totals sums the reports of all routers. It adds only each router's increase since its previous report,
 // so the sums never decrease when a router stops, restarts or fails to reply. It is safe for concurrent use.
 type Totals struct {
-	label   func(route string) string
+	label   func(route string, owner uint32) string
 	started time.Time
 
 	mu        sync.Mutex
@@ -111,7 +114,7 @@ type source struct {
 
 // NewTotals returns empty totals. label returns the route under which a reported route is summed. It is
 // called only for routes that have new observations.
-func NewTotals(label func(route string) string) *Totals {
+func NewTotals(label func(route string, owner uint32) string) *Totals {
 	return &Totals{label: label, started: time.Now(), recorders: map[string]*counted{}, sums: map[Series]Snapshot{}}
 }
 
@@ -148,7 +151,7 @@ func (t *Totals) add(r Report) {
 				if isBaseline {
 					previous = current
 				}
-				to := Series{t.label(route), kind}
+				to := Series{t.label(route, r.Owners[route]), kind}
 				sum := t.sums[to]
 				sum.addIncrease(&previous, &current)
 				t.sums[to] = sum

@@ -17,6 +17,8 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/telemetry/latency"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -51,11 +53,11 @@ func newTestCollector(t *testing.T, r admin.Reconciliation, stats ...wire.Stats)
 		}}},
 	})
 	recorder := latency.NewRecorder()
-	route := recorder.Route("/queue/e/parse")
+	route := recorder.Route("/queue/e/parse", 0)
 	route.Publish.Observe(0, 0, "")
 	route.Queue.Observe(2*time.Hour, 0, "")
 	route.Handler.Observe(30*time.Millisecond, 1500e6, "00-"+traceID+"-b7ad6b7169203331-01")
-	recorder.Function("send").Outcome(protocol.Timeout).Observe(time.Second, 0, "")
+	recorder.Function("send", 0).Outcome(protocol.Timeout).Observe(time.Second, 0, "")
 	meshtest.Reply(t, nc, wire.SubjectLatencies, recorder.Report())
 	reconciler := NewReconciler(func(context.Context) (admin.Reconciliation, error) { return r, nil }, discard)
 	if _, err := reconciler.Reconcile(t.Context()); err != nil {
@@ -150,6 +152,26 @@ func TestRouteNames_LimitCardinality(t *testing.T) {
 	}
 	if want := (wire.RouteDepth{Ready: 3, OldestReadyMs: 9}); len(depths) != maxRoutes+1 || depths[wire.OtherRoutes] != want {
 		t.Errorf("got depths %+v, want %d with %+v under other routes", depths, maxRoutes+1, want)
+	}
+}
+
+func TestRouteNames_LeaveSeriesForAnotherUser(t *testing.T) {
+	recorder, counts := latency.NewRecorder(), shardhost.Counts{}
+	use := func(route string, owner uint32) {
+		recorder.Route(route, owner).Publish.Observe(0, 0, "")
+		counts.Add(&shardhost.Counts{Routes: map[string]*[ledger.NumCounters]uint64{route: {ledger.Published: 1}}, Owners: map[string]uint32{route: owner}})
+	}
+	for i := range wire.MaxStatsRoutes + 1 {
+		use(strconv.Itoa(i), 1)
+	}
+	use("small", 2)
+	sums, _ := newRouteNames(maxRoutes).sum([]wire.Stats{{Routes: counts.ByRoute(), RouteOwners: counts.RouteOwners()}})
+	if got := sums[series{route: "small", name: wire.CountPublished}]; got != 1 || len(sums) != maxRoutes+1 {
+		t.Errorf("got %d publishes and %d series, want 1 and %d", got, len(sums), maxRoutes+1)
+	}
+	histograms := latency.NewTotals(newRouteNames(maxRoutes).label).Add([]latency.Report{recorder.Report()})
+	if got := histograms[latency.Series{Route: "small", Kind: latency.Publish}].Counts[0]; got != 1 {
+		t.Errorf("got %d observations, want 1", got)
 	}
 }
 

@@ -30,7 +30,7 @@ calls is local to each gateway. Histograms cover the whole mesh, but each gatewa
 - A metric appears once a service reports it. Some counters are absent until their first increment.
 - Values are summed over the instances of a service. Service gauges in seconds and ratios use the maximum.
 - The first routes that a gateway sees get their own series: 500, unless --metrics-routes sets another number. All others
-  are summed under the route "%s".
+  are summed under the route "%s". A user with few series takes one from the user with the most.
 - A route loses its series after 15 minutes without a queue and without traffic, which makes room for another route.
 - Functions are limited and expire in the same way, separately from the routes.
 - While shards are missing, route gauges are lower bounds, and those that would be 0 are omitted.

@@ -8,6 +8,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/waybill-mq/waybill/internal/telemetry/cardinality"
 	"github.com/waybill-mq/waybill/internal/telemetry/latency"
 	"github.com/waybill-mq/waybill/internal/wire"
 )
@@ -20,13 +21,12 @@ var excludedFromRoutes = map[string]bool{wire.CountHandoversReceived: true, wire
 // function increase would miss that increment, such as a route's first dead letter.
 var initialCounters = []string{wire.CountDelivered, wire.CountAcknowledged, wire.CountFailed, wire.CountRejected, wire.CountDeadLettered}
 
-// routeNames limits the cardinality of the route label. Up to limit routes have their own series, and all others are
+// routeNames limits the cardinality of the route label. A limited number of routes have their own series, and all others are
 // summed under wire.OtherRoutes. The ledgers keep the counters of deleted queues, so a route loses its series
 // once it has had no queue and no traffic for latency.IdleTimeout.
 type routeNames struct {
-	limit int
-
 	mu       sync.Mutex
+	names    *cardinality.Set     // the keys of labels
 	labels   map[string]time.Time // when each route with its own series was last active
 	reported map[string]*routeCounters
 	// others holds the counters of wire.OtherRoutes. It adds up increases, because a sum of totals would jump whenever
@@ -56,20 +56,25 @@ func (c *routeCounters) update(values map[string]uint64, now time.Time) map[stri
 }
 
 func newRouteNames(limit int) *routeNames {
-	return &routeNames{limit: limit, labels: map[string]time.Time{}, reported: map[string]*routeCounters{}, others: map[string]uint64{}}
+	return &routeNames{names: cardinality.NewSet(limit), labels: map[string]time.Time{}, reported: map[string]*routeCounters{}, others: map[string]uint64{}}
 }
 
 // label marks a route as active and returns the value of its route label.
-func (r *routeNames) label(route string) string {
+func (r *routeNames) label(route string, owner uint32) string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.activate(route, time.Now())
+	return r.activate(route, owner, time.Now())
 }
 
-func (r *routeNames) activate(route string, now time.Time) string {
-	if route == wire.OtherRoutes || r.labels[route].IsZero() && len(r.labels) >= r.limit {
+func (r *routeNames) activate(route string, owner uint32, now time.Time) string {
+	if route == wire.OtherRoutes {
+		return route
+	}
+	evicted, ok := r.names.Add(route, owner)
+	if !ok {
 		return wire.OtherRoutes
 	}
+	delete(r.labels, evicted)
 	r.labels[route] = now
 	return route
 }
@@ -85,9 +90,13 @@ func (r *routeNames) isExported(label string) bool {
 // A route whose queues were deleted has a depth of zero.
 func (r *routeNames) sum(all []wire.Stats) (counters map[series]uint64, depths map[string]wire.RouteDepth) {
 	values, queues := sumByRoute(all)
+	owners := map[string]uint32{}
+	for _, s := range all {
+		maps.Copy(owners, s.RouteOwners)
+	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.update(values, queues, time.Now())
+	r.update(values, queues, owners, time.Now())
 	counters, depths = map[series]uint64{}, map[string]wire.RouteDepth{}
 	for route := range values {
 		if depth, hasQueue := queues[route]; !r.labels[route].IsZero() {
@@ -106,7 +115,7 @@ func (r *routeNames) sum(all []wire.Stats) (counters map[series]uint64, depths m
 }
 
 // update applies the result of sumByRoute.
-func (r *routeNames) update(values map[string]map[string]uint64, queues map[string]wire.RouteDepth, now time.Time) {
+func (r *routeNames) update(values map[string]map[string]uint64, queues map[string]wire.RouteDepth, owners map[string]uint32, now time.Time) {
 	for _, route := range slices.Sorted(maps.Keys(values)) {
 		if r.reported[route] == nil {
 			r.reported[route] = &routeCounters{byName: map[string]monotonicCounter{}}
@@ -115,13 +124,18 @@ func (r *routeNames) update(values map[string]map[string]uint64, queues map[stri
 		if _, hasQueue := queues[route]; !hasQueue && len(increases) == 0 {
 			continue
 		}
-		if r.activate(route, now) == wire.OtherRoutes {
+		if r.activate(route, owners[route], now) == wire.OtherRoutes {
 			for name := range values[route] {
 				r.others[name] += increases[name]
 			}
 		}
 	}
-	maps.DeleteFunc(r.labels, func(_ string, at time.Time) bool { return now.Sub(at) >= latency.IdleTimeout })
+	for route, at := range r.labels {
+		if now.Sub(at) >= latency.IdleTimeout {
+			delete(r.labels, route)
+			r.names.Remove(route)
+		}
+	}
 	maps.DeleteFunc(r.reported, func(_ string, c *routeCounters) bool { return now.Sub(c.seen) >= latency.IdleTimeout })
 }
 

@@ -114,7 +114,7 @@ func (m *Manager) Declare(ctx context.Context, before *State, all wire.Declarati
 }
 
 // CheckRoom returns LIMIT_EXCEEDED if the queues of w would grow the declarations beyond a quarter of the NATS
-// max_payload, or those that a user with a limit has created beyond a quarter of that.
+// max_payload, or those that a user with a limit has created beyond a quarter of what the other users leave.
 func (m *Manager) CheckRoom(now *State, w *wire.Declarer, user *wire.User) error {
 	var total, owned, growth int64
 	for key, d := range now.Declarations() {
@@ -133,7 +133,7 @@ func (m *Manager) CheckRoom(now *State, w *wire.Declarer, user *wire.User) error
 	limit := m.nc.MaxPayload() / 4
 	room := limit - total
 	if access.LimitOf(user, wire.LimitQueues) > 0 {
-		room = min(room, limit/4-owned)
+		room = (room+owned)/4 - owned
 	}
 	if room = max(room, 0); growth > room {
 		return protocol.Errorf(protocol.CodeLimitExceeded, "the declarations of application %s need %d more bytes, but %d are left: remove unused queues and stages (waybill queue rm) or raise the NATS max_payload", w.Application, growth, room)

@@ -64,10 +64,17 @@ func TestCheckRoom_LimitsEachUserAndTotal(t *testing.T) {
 		}
 	}
 	check := func(user, key string) error {
-		return m.CheckRoom(newState(doc), &wire.Declarer{Queues: map[string]protocol.QueueOptions{key: {}}}, &wire.User{Name: user, Role: wire.RoleWorker})
+		return m.CheckRoom(&State{doc: doc}, &wire.Declarer{Queues: map[string]protocol.QueueOptions{key: {}}}, &wire.User{Name: user, Role: wire.RoleWorker})
 	}
 	fill("acme", m.nc.MaxPayload()/16)
 	registrytest.WantError(t, check("acme", "*/a.new"), protocol.CodeLimitExceeded, "0 are left")
+	registrytest.NoError(t, check("zeta", "*/a.new"))
+	for _, user := range []string{"b", "c", "d"} {
+		for check(user, "*/a.new") == nil {
+			fill(user, 8<<10)
+		}
+	}
+	fill("zeta", 10<<10)
 	registrytest.NoError(t, check("zeta", "*/a.new"))
 	fill("others", m.nc.MaxPayload()/4)
 	registrytest.WantError(t, check("zeta", "*/a.new"), protocol.CodeLimitExceeded, "0 are left")

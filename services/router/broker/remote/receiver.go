@@ -145,6 +145,7 @@ func (s *receiver) arrive(p *queueState, session driver.Session, d *driver.Deliv
 		Key: s.shard.NextKey(), ID: m.ID, Queue: &p.ledgerQueue, Size: m.Size(), Priority: m.Priority,
 		Group: message.GroupHash(m.Group), Generation: meta.Generation,
 	}
+	v.entry.SetPublisher(m.Account())
 	v.syncEntry()
 	s.live.track(v)
 	keepsPosition := v.hasRetryState || p.demand.Move || p.demand.FIFO && d.Copy >= broker.MinImportCopy

@@ -34,7 +34,8 @@ func (r *Reports) Stats(ctx context.Context, _ protocol.Empty) (wire.Stats, erro
 	stats := wire.Stats{
 		ShardCoverage: r.coverage(s),
 		Service:       process.Load.Service, Instance: r.Instance, Version: r.Version,
-		Counters: namedCounters(&sum.Counters), Routes: sum.Counters.ByRoute(), Depths: sum.Depths.ByRoute(),
+		Counters: namedCounters(&sum.Counters), Routes: sum.Counters.ByRoute(),
+		Depths: sum.Depths.ByRoute(sum.Counters.Owners), RouteOwners: sum.Counters.RouteOwners(),
 		Gauges: map[string]float64{
 			"shards":                   float64(len(found)),
 			"queues":                   float64(sum.Queues),

@@ -172,7 +172,7 @@ func (d *Delivery) RecordFailure(meta *message.Meta) {
 
 // observeDispatch measures the queue time of the delivery, whose message is m.
 func (d *Delivery) observeDispatch(m *broker.Message) {
-	route := d.Queue.Latencies()
+	route := d.Queue.Latencies(d.Entry)
 	d.handlerTime, d.traceparent = &route.Handler, latency.Traceparent(m.Headers)
 	d.queueTime, d.waited = &route.Queue, d.Queue.RecordDispatch(d.Entry, m)
 }

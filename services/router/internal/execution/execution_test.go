@@ -15,7 +15,8 @@ import (
 func TestSummaries_EvictOldestOfFullShare(t *testing.T) {
 	for name, c := range map[string]struct{ ended, want string }{ // a letter names the user; there is room for six
 		"within the shares":      {"a1 a2 a3 b1 b2 b3", ""},
-		"one busy user":          {"b1 a1 a2 a3 a4 a5 a6 a7", "a1 a2 a3 a4"},
+		"one busy user":          {"b1 b2 a1 a2 a3 a4 a5 a6 a7", "a1 a2 a3"},
+		"above an equal part":    {"b1 b2 b3 c1 d1 a1 a2 a3 a4", "a1"},
 		"room is full":           {"b1 b2 a1 a2 a3 c1 c2", "a1"},
 		"without authentication": {"1 2 3 4 5 6 7", "1"},
 		"newest of each user":    {"a1 b1 c1 d1 e1 f1 g1", ""},

@@ -20,7 +20,7 @@ import (
 const maxWarnings = 10
 
 // close stages the closing of r.
-func (t *Table) close(r *run, completion *wire.Completion) error {
+func (t *Table) close(r *run, user string, completion *wire.Completion) error {
 	if r.State == "" {
 		return protocol.Errorf(protocol.CodeNotFound, "cannot close execution %s, which has never had a message or whose summary has expired: "+
 			"check the id, close it only after its first publish is confirmed, or start it without input (`waybill execution start`)", r.id)
@@ -31,8 +31,14 @@ func (t *Table) close(r *run, completion *wire.Completion) error {
 		}
 		return nil
 	}
-	if err := t.admit(completion); err != nil {
-		return err
+	user = cmp.Or(r.User, user)
+	if completion != nil {
+		if err := t.Shard.AdmitCompletion(user); err != nil {
+			return err
+		}
+	}
+	if t.hasJoinsLevel() {
+		r.User = user
 	}
 	r.State, r.Closed = protocol.ExecutionClosed, t.nowMs()
 	if completion != nil {
@@ -40,18 +46,6 @@ func (t *Table) close(r *run, completion *wire.Completion) error {
 	}
 	t.put(r)
 	return nil
-}
-
-// admit returns an error if there is no room to store a completion, which may be nil.
-func (t *Table) admit(completion *wire.Completion) error {
-	if completion == nil {
-		return nil
-	}
-	m, err := message.Decode(completion.Message)
-	if err != nil {
-		return err
-	}
-	return t.Shard.AdmitCompletion(m.Publisher)
 }
 
 // cancel applies a user's request to cancel r.
@@ -62,7 +56,7 @@ func (t *Table) cancel(r *run, user, actor string) error {
 	case protocol.ExecutionSucceeded:
 		return protocol.Errorf(protocol.CodeConflict, "execution %s has succeeded and has no messages, so there is nothing to cancel", r.id)
 	case "":
-		if t.summaries.bytes > 2*t.SummaryBytes && !isDiagnostic(r.id) {
+		if !t.hasRoomForSummary(user) && !isDiagnostic(r.id) {
 			return protocol.Errorf(protocol.CodeLimitExceeded, "too many executions have ended recently, and execution %s, which has no messages, was not created: try again in %v", r.id, minRetention)
 		}
 		t.open(r)
@@ -193,6 +187,9 @@ func (t *Table) summarize(r *run, c *snapshot) {
 		r.Summary[name] = totals(c.routes[name].ExecutionCounts)
 	}
 	r.summarizeItems(c)
+	if c.isTracked && c.total().Skipped > 0 {
+		r.SkippedUsage = ledger.EstimateUsage(c.total().Dead, c.deadBytes)
+	}
 	r.Abandoned = r.Abandoned || c.isTracked && r.State == protocol.ExecutionFailed
 	r.Completion, r.Elsewhere = nil, c.isPartial
 	t.retain(r, t.put(r))

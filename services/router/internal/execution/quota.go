@@ -2,10 +2,38 @@ package execution
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
 )
+
+// UserOf returns the user who is charged for an execution that has queues, or "".
+func (t *Table) UserOf(id string) string {
+	if r := t.active[id]; r != nil {
+		return r.User
+	}
+	return ""
+}
+
+// Feeds reports whether two queues of an execution are the same, or the edges that Link has recorded lead from the first
+// to the second. It also returns true if the record has no room for all edges.
+func (t *Table) Feeds(from, to string) bool {
+	r := t.of(from)
+	if r == nil || r.edgeBytes() >= maxEdgeBytes {
+		return true
+	}
+	reached := []string{scope.Template(from)}
+	for i := 0; i < len(reached); i++ {
+		for _, edge := range r.Edges {
+			if edge[0] == reached[i] && !slices.Contains(reached, edge[1]) {
+				reached = append(reached, edge[1])
+			}
+		}
+	}
+	return slices.Contains(reached, scope.Template(to))
+}
 
 // FailForQuota stages that a closed execution has failed, because its retained results and keys prevent all progress.
 // It must be repeated while that lasts, and cancels the execution after its retention. It reports whether the execution

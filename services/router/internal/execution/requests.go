@@ -128,7 +128,7 @@ func (t *Table) apply(r *run, q *wire.ExecutionRequest) error {
 	case q.Cancel:
 		return t.cancel(r, q.User, q.CancelledBy)
 	case q.Close:
-		return t.close(r, q.Completion)
+		return t.close(r, q.User, q.Completion)
 	case q.Abandon:
 		t.BeforePurge(scope.ScopedName(r.id, ""))
 	}

@@ -3,7 +3,9 @@ package execution
 import (
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/shard/quota"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -29,8 +31,18 @@ func (t *Table) retain(r *run, size int) {
 	}
 	r.afterCommit(func() {
 		own := wire.Usage{Memory: int64(size + len(r.id) + ledger.MemoryPerMetadata + memoryPerSummary), Storage: int64(size)}
-		t.summaries.add(r, own.Add(t.Ledger.RecordUsage(r.id, retainedRecords...)), t.Clock)
+		t.summaries.add(r, own.Add(r.SkippedUsage).Add(t.Ledger.RecordUsage(r.id, retainedRecords...)), t.Clock)
 	})
+}
+
+// hasRoomForSummary reports whether a user may create an execution that consists only of a summary.
+func (t *Table) hasRoomForSummary(user string) bool {
+	limit := 2 * t.SummaryBytes // evicted summaries stay for minRetention
+	if t.summaries.bytes <= limit {
+		return true
+	}
+	own := t.Ledger.AccountUsage(message.PublisherHash(user), t.Clock.Wall)
+	return user != "" && quota.MinimumShareRatio(own.Memory, t.summaries.bytes, limit) < 1
 }
 
 // expireSummaries deletes the ended executions that are too old or exceed their user's share.

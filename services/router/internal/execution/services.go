@@ -75,6 +75,7 @@ func (c *snapshot) addHoldings(delayed, dead wire.HoldingsReply) {
 		r.Delayed, r.InHandover, r.Discarded = r.Delayed+h.Stored, r.InHandover+h.Returning, r.Discarded+h.Discarded
 		c.abandoned = c.abandoned || h.Lost > 0
 	}
+	c.deadBytes = dead.Bytes
 	for name, h := range dead.Routes {
 		r := c.route(name)
 		r.Dead, r.InHandover, r.Discarded = r.Dead+h.Stored, r.InHandover+h.Returning, r.Discarded+h.Discarded

@@ -43,6 +43,7 @@ type snapshot struct {
 	isTracked   bool  // see Table.isTracked
 	isConfirmed bool  // see wire.HoldingsRequest.Confirm
 	absent      int64 // items that the retry service should have
+	deadBytes   int64 // of the dead letters in the DLQ shard
 	failures    []protocol.FailedItem
 }
 

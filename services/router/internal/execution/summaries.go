@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/shard/quota"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
@@ -20,8 +21,6 @@ const (
 	minRetention = protocol.DedupWindow + 10*time.Second
 	// storageDivisor limits the ended executions to an eighth of the storage quota.
 	storageDivisor = 8
-	// userDivisor limits an authenticated user to half of the room for ended executions.
-	userDivisor = 2
 )
 
 // SummaryBytes returns the memory for the summaries of a mesh whose routers have the given memory limit, or 0 if that
@@ -111,28 +110,32 @@ func (ss *summaries) update(r *run, now *clock.Tick) {
 	}
 }
 
-// firstExcess returns the oldest summary of a user whose share of room is full, or nil. A share is half of the room. While
-// the room is full, it is at most an equal part for each user.
+// firstExcess returns the oldest summary of the user that holds most, or nil if the summaries fit into room.
 func (ss *summaries) firstExcess(room wire.Usage, now int64) *summary {
-	if ss.isPruned {
+	_, isFull := quota.Exceeded(ss.usage, room)
+	if ss.isPruned = !isFull; ss.isPruned {
 		return nil
 	}
-	isPruned := true
+	var evictable []*share
+	var total wire.Usage
 	for _, sh := range ss.shares {
-		exceeds := func(used, total, limit int64) bool {
-			return limit > 0 && (sh.user != "" && used > limit/userDivisor || total > limit && used > limit/int64(len(ss.shares)))
+		// The newest result stays long enough to be read, however large it is, and displaces no other.
+		if sh.order.Len() > 1 || sh.oldest().freeableAt <= now {
+			evictable, total = append(evictable, sh), total.Add(sh.usage)
 		}
-		if !exceeds(sh.usage.Memory, ss.usage.Memory, room.Memory) && !exceeds(sh.usage.Storage, ss.usage.Storage, room.Storage) {
-			continue
-		}
-		// The newest result stays long enough to be read, however large it is.
-		if s, _ := sh.order.Front().Value.(*summary); sh.order.Len() > 1 || s.freeableAt <= now {
-			return s
-		}
-		isPruned = false
 	}
-	ss.isPruned = isPruned
-	return nil
+	size, isFull := quota.Exceeded(total, room)
+	if !isFull {
+		return nil
+	}
+	return slices.MaxFunc(evictable, func(a, b *share) int {
+		return cmp.Or(cmp.Compare(size(a.usage), size(b.usage)), cmp.Compare(b.oldest().ended, a.oldest().ended))
+	}).oldest()
+}
+
+func (sh *share) oldest() *summary {
+	s, _ := sh.order.Front().Value.(*summary)
+	return s
 }
 
 // evict removes s from its share, and sets its alarm to when its id may be freed.

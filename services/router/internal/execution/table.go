@@ -367,7 +367,7 @@ func (t *Table) flush(r *run) { t.stage(r, "barrier", nil) }
 
 func (t *Table) stage(r *run, key string, value []byte) {
 	t.activate(r)
-	if err := t.Ledger.PutMetadata(key, value, broker.OnCommit(func() { t.committed(r) })); err != nil {
+	if err := t.Ledger.PutOwnedMetadata(message.PublisherHash(r.User), key, value, broker.OnCommit(func() { t.committed(r) })); err != nil {
 		t.Log.Error("failed to persist execution record", "execution", r.id, "error", err)
 		return
 	}

@@ -17,7 +17,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/backpressure"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
@@ -64,15 +63,17 @@ type Emitter struct {
 	// Parse validates a frame of follow-ups.
 	Parse func(execution string, frame []byte) ([]publish.Request, error)
 
-	lines        map[*queue.Queue]*line
-	waitingBytes int64
-	nextTick     int64
+	lines    map[*queue.Queue]*line
+	waiting  waitingMemory
+	nextTick int64
+	blocked  blockedUsers
 }
 
 // line holds the unfinished acknowledgments of one queue, oldest first.
 type line struct {
 	batches []*batch
-	err     error // why one of them cannot continue before retryAt, or nil
+	user    string // of the newest one
+	err     error  // why one of them cannot continue before retryAt, or nil
 	retryAt int64
 
 	isOutOfQuota    bool // a quota has refused one of them, and none has finished since
@@ -88,7 +89,7 @@ type batch struct {
 	hasJoins    bool                   // a follow-up is the message of a new join
 	unconfirmed int                    // writes in progress
 	err         error                  // the first error of those writes
-	memory      int64                  // its part of Emitter.waitingBytes
+	memory      int64                  // its part of Emitter.waiting
 	hasStarted  bool                   // a follow-up was passed to a store
 	isCommitted bool                   // only the settlement on a remote broker remains
 	isDropped   bool                   // see maxWaitingBytes
@@ -125,7 +126,7 @@ func (em *Emitter) Emit(a delivery.Ack, frame []byte) {
 		}
 		em.lines[a.Queue] = l
 	}
-	if b.isDropped = b.addsEntries() && !b.hasStarted && em.waitingBytes > maxWaitingBytes; b.isDropped {
+	if b.isDropped = b.addsEntries() && !b.hasStarted && em.waiting.isFull(b.User); b.isDropped {
 		b.messages, b.Result, b.joinResult = nil, nil, nil
 		for name := range b.Targets { // empty stand-ins show when the brokers accept messages again
 			b.messages = append(b.messages, &staging.Publication{Request: publish.Request{Route: &publish.Route{Queue: name}}})
@@ -133,7 +134,8 @@ func (em *Emitter) Emit(a delivery.Ack, frame []byte) {
 	} else {
 		b.memory = b.Bytes + b.Count*messageOverhead + int64(len(b.Result)) + b.ResultBytes
 	}
-	l.batches, em.waitingBytes = append(l.batches, b), em.waitingBytes+b.memory
+	l.batches, l.user = append(l.batches, b), b.User
+	em.waiting.add(b.User, b.memory)
 	if err != nil {
 		em.block(l, err)
 	}
@@ -141,11 +143,7 @@ func (em *Emitter) Emit(a delivery.Ack, frame []byte) {
 
 func (em *Emitter) newBatch(a delivery.Ack, frame []byte) (*batch, error) {
 	b := &batch{Ack: a, FollowUps: staging.FollowUps{Parent: a.Entry, Targets: map[string]int64{}}}
-	if a.Worker != nil {
-		if user, _ := clientwire.SplitWorker(a.Worker.ID); user != protocol.LocalUser {
-			b.User = user
-		}
-	}
+	publisher, owner := em.assignUser(b)
 	if len(frame) == 0 {
 		return b, nil
 	}
@@ -153,7 +151,7 @@ func (em *Emitter) newBatch(a delivery.Ack, frame []byte) (*batch, error) {
 	storesParents := em.Gate.Require(format.Joins) == nil
 	for i := range requests {
 		p := &staging.Publication{Request: requests[i]}
-		p.Message.Publisher = b.User
+		p.Message.Publisher, p.Message.Owner = publisher, owner
 		if storesParents {
 			em.Joins.SetParent(&p.Message, a.Entry)
 		}
@@ -456,7 +454,7 @@ func (em *Emitter) Tick() {
 func (em *Emitter) resume(l *line, b *batch) (isDone bool) {
 	isDone, err := em.advance(b)
 	if isDone {
-		em.waitingBytes -= b.memory
+		em.waiting.add(b.User, -b.memory)
 		l.isOutOfQuota = false
 		em.Executions.ResumeAfterQuota(b.Queue.Name)
 	} else if err != nil {
@@ -476,7 +474,7 @@ func (em *Emitter) NextDeadline() int64 {
 // Blocks reports whether q must deliver nothing until earlier follow-ups are stored.
 func (em *Emitter) Blocks(q *queue.Queue) bool {
 	l := em.lines[q]
-	return l != nil && (l.err != nil || len(l.batches) >= maxLineLength || em.waitingBytes > maxWaitingBytes)
+	return l != nil && (l.err != nil || len(l.batches) >= maxLineLength || em.waiting.isFull(l.user))
 }
 
 // Err returns the reason that follow-ups from q's handlers are refused for now, or nil.

@@ -156,7 +156,7 @@ func (t *Table) release(j *join, m message.Message) (err error) {
 		t.Ledger.DeleteRecord(j.held)
 		if outer := m.Membership.Join; outer != 0 && j.skipped > 0 {
 			count := ledger.Record{Kind: ledger.RecordSkipCount, Queue: j.queue, Value: j.skipped}
-			err = t.Ledger.StoreRecord(count, &message.Message{Publisher: m.Publisher, Membership: message.Membership{Join: outer}})
+			err = t.Ledger.StoreRecord(count, &message.Message{Owner: m.Account(), Membership: message.Membership{Join: outer}})
 		}
 	})
 	return err

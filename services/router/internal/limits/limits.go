@@ -2,10 +2,12 @@
 package limits
 
 import (
+	"cmp"
 	"sync"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/shard/quota"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -16,7 +18,7 @@ type Limits struct {
 	QueueMessages int64 // ready, in-flight and delayed messages in one queue
 	QueueBytes    int64 // header and payload bytes in one queue
 	TotalMessages int64 // ready, delayed and dead messages in the whole mesh
-	TotalBytes    int64
+	TotalBytes    int64 // also counts results and the records of executions
 }
 
 // CheckQueue returns QUOTA_EXCEEDED if a queue that holds the given messages and bytes cannot accept
@@ -40,6 +42,17 @@ func (l Limits) CheckQueueReserve(factor float64, queue string, messages, bytes 
 		return protocol.Errorf(protocol.CodeQuotaExceeded, "queue %s has used up limits.queue_bytes and its reserve: raise the limit, unless workers can drain the queue", queue)
 	}
 	return nil
+}
+
+// totalRatios returns how full the totals are for a user, if the mesh holds the given messages and bytes.
+func (l Limits) totalRatios(messages, bytes int64, share quota.Share) (messagesRatio, bytesRatio float64) {
+	messagesRatio, bytesRatio = Ratio(messages, l.TotalMessages), Ratio(bytes, l.TotalBytes)
+	if share.User == "" {
+		return messagesRatio, bytesRatio
+	}
+	ownMessages := share.Usage.Memory / ledger.EstimateUsage(1, 0).Memory // an upper bound
+	return min(messagesRatio, quota.MinimumShareRatio(ownMessages, messages, l.TotalMessages)),
+		min(bytesRatio, quota.MinimumShareRatio(share.Usage.Storage, bytes, l.TotalBytes))
 }
 
 // Enforcer tracks the load of the whole mesh and its free storage. It is safe for concurrent use.
@@ -78,7 +91,7 @@ func (e *Enforcer) meshLoad() (messages, bytes int64) {
 
 // CheckMesh returns QUOTA_EXCEEDED if n messages that share one body of size bytes exceed a
 // mesh-wide limit.
-func (e *Enforcer) CheckMesh(n, size int64) error {
+func (e *Enforcer) CheckMesh(n, size int64, share quota.Share) error {
 	if err := e.reserve.admit(size); err != nil {
 		return err
 	}
@@ -87,41 +100,69 @@ func (e *Enforcer) CheckMesh(n, size int64) error {
 		return nil
 	}
 	messages, bytes := e.meshLoad()
-	if lim.TotalMessages > 0 && messages+n > lim.TotalMessages {
+	messagesRatio, bytesRatio := lim.totalRatios(messages+n, bytes+size, share)
+	if messagesRatio > 1 {
 		return protocol.Errorf(protocol.CodeQuotaExceeded, "the mesh has reached its limit with %d messages: check `waybill queue ls`, or raise limits.total_messages", messages)
 	}
-	if lim.TotalBytes > 0 && bytes+size > lim.TotalBytes {
+	if bytesRatio > 1 {
 		return protocol.Errorf(protocol.CodeQuotaExceeded, "the mesh holds %d bytes, and the message would exceed its limit of %d: check `waybill queue ls`, or raise limits.total_bytes", bytes, lim.TotalBytes)
 	}
 	return nil
 }
 
-// CheckReserve returns QUOTA_EXCEEDED if the mesh holds factor times its memory or storage quota, or its disk has no
-// room for size bytes. held and user are the backlogs of the destination and of the publishing user.
-func (e *Enforcer) CheckReserve(factor float64, held, user wire.Usage, size int64) error {
-	memory, _ := e.Tracker.Ratios(quota.WithShare(held, user))
-	if err := checkReserve(factor, usedLimit{"the memory quota", memory}); err != nil {
+// CheckReserve returns QUOTA_EXCEEDED if a user has used up an allowance of the memory or storage quota, or the disk has
+// no room for size bytes. held is the backlog of the destination.
+func (e *Enforcer) CheckReserve(a quota.Allowance, held wire.Usage, share quota.Share, size int64) error {
+	memory, _ := e.Tracker.RatiosFor(held, share)
+	if err := checkReserve(share.MaxRatio(a), usedLimit{"the memory quota", memory}); err != nil {
 		return err
 	}
-	return e.CheckStorageReserve(factor, held, user, size)
+	return e.CheckStorageReserve(a, held, share, size)
 }
 
 // CheckStorageReserve is like CheckReserve for a change that needs no memory.
-func (e *Enforcer) CheckStorageReserve(factor float64, held, user wire.Usage, size int64) error {
-	_, storage := e.Tracker.Ratios(quota.WithShare(held, user))
-	if err := checkReserve(factor, usedLimit{"the storage quota", storage}); err != nil {
+func (e *Enforcer) CheckStorageReserve(a quota.Allowance, held wire.Usage, share quota.Share, size int64) error {
+	_, storage := e.Tracker.RatiosFor(held, share)
+	if err := checkReserve(share.MaxRatio(a), usedLimit{"the storage quota", storage}); err != nil {
 		return err
 	}
 	return e.reserve.admit(size)
 }
 
-// CheckTotalsReserve returns QUOTA_EXCEEDED if the mesh holds factor times one of its configured totals.
-func (e *Enforcer) CheckTotalsReserve(factor float64) error {
+// CheckTotalsReserve returns QUOTA_EXCEEDED if a user has used up quota.Reserve of one of the configured totals.
+func (e *Enforcer) CheckTotalsReserve(share quota.Share) error {
+	messages, bytes := e.totalRatios(share)
+	return checkReserve(float64(quota.Reserve), usedLimit{"limits.total_messages", messages}, usedLimit{"limits.total_bytes", bytes})
+}
+
+func (e *Enforcer) totalRatios(share quota.Share) (messagesRatio, bytesRatio float64) {
 	if e.Limits.TotalMessages+e.Limits.TotalBytes == 0 {
-		return nil
+		return 0, 0
 	}
 	messages, bytes := e.meshLoad()
-	return checkReserve(factor, usedLimit{"limits.total_messages", Ratio(messages, e.Limits.TotalMessages)}, usedLimit{"limits.total_bytes", Ratio(bytes, e.Limits.TotalBytes)})
+	return e.Limits.totalRatios(messages, bytes, share)
+}
+
+// Fullness returns how full the fullest quota or total is for a user, whose publishes are refused at 1.
+func (e *Enforcer) Fullness(share quota.Share) float64 {
+	memory, storage := e.Tracker.RatiosFor(wire.Usage{}, share)
+	messages, bytes := e.totalRatios(share)
+	return max(memory, storage, messages, bytes)
+}
+
+// Quotas returns the memory quota, and the lower of the storage quota and Limits.TotalBytes. Zero means unknown.
+func (e *Enforcer) Quotas() wire.Usage {
+	quotas := e.Tracker.Quotas()
+	if total := e.Limits.TotalBytes; total > 0 {
+		quotas.Storage = min(cmp.Or(quotas.Storage, total), total)
+	}
+	return quotas
+}
+
+// QuotaRatio returns the larger of the parts of the two Quotas that u takes.
+func (e *Enforcer) QuotaRatio(u wire.Usage) float64 {
+	quotas := e.Quotas()
+	return max(Ratio(u.Memory, quotas.Memory), Ratio(u.Storage, quotas.Storage))
 }
 
 func checkReserve(factor float64, limits ...usedLimit) error {

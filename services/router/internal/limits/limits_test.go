@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/shard/lease"
+	"github.com/waybill-mq/waybill/internal/shard/quota"
 	"github.com/waybill-mq/waybill/internal/storage/jslog"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -39,7 +40,7 @@ func TestCheckMesh_CountsLatestReportOfLivePeers(t *testing.T) {
 		e := NewEnforcer(Limits{TotalMessages: 10, TotalBytes: 100}, 1<<30, func() (int64, int64) { return 2, 20 })
 		expect := func(messages, size int64, refused bool) {
 			t.Helper()
-			if err := e.CheckMesh(messages, size); isRefusal(err) != refused {
+			if err := e.CheckMesh(messages, size, quota.Share{}); isRefusal(err) != refused {
 				t.Errorf("%d messages of %d bytes: got %v, want refused = %t", messages, size, err, refused)
 			}
 		}
@@ -83,7 +84,7 @@ func TestStorageMonitor_KeepsReserveFree(t *testing.T) {
 	half := jslog.Headroom(f.space) / 2
 	expect := func(when string, refused bool) {
 		t.Helper()
-		if err := f.enforcer.CheckMesh(1, half); isRefusal(err) != refused {
+		if err := f.enforcer.CheckMesh(1, half, quota.Share{}); isRefusal(err) != refused {
 			t.Errorf("%s: got %v, want refused = %t", when, err, refused)
 		}
 	}

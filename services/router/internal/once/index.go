@@ -90,7 +90,7 @@ func (x *Index) Add(queueName, key string, m *message.Message, size int, store f
 	x.Executions.Pin(scope.ExecutionOf(queueName))
 	holder := m.ID // a slice of m would keep its body in memory
 	content := &message.Message{ID: hash(queueName, key), Body: holder[:]}
-	record := ledger.Record{Kind: ledger.RecordOnce, Queue: queueName, Owner: message.PublisherHash(m.Publisher)}
+	record := ledger.Record{Kind: ledger.RecordOnce, Queue: queueName, Owner: m.Account()}
 	x.Ledger.Atomically(size+Size(queueName), func() {
 		if err = store(); err == nil {
 			err = x.Ledger.StoreRecord(record, content)

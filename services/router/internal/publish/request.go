@@ -77,10 +77,11 @@ func (r *Route) fullName() string {
 	return r.Queue
 }
 
-// Latencies returns the route's histograms in all. It must be called on the shard's goroutine.
-func (r *Route) Latencies(all *latency.Recorder) *latency.Route {
+// Latencies returns the route's histograms in all, which count toward the user of its first message m.
+// It must be called on the shard's goroutine.
+func (r *Route) Latencies(all *latency.Recorder, m *message.Message) *latency.Route {
 	if r.latencies == nil {
-		r.latencies = all.Route(r.fullName())
+		r.latencies = all.Route(r.fullName(), m.Account())
 	}
 	return r.latencies
 }

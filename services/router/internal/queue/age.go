@@ -59,10 +59,10 @@ func (q *Queue) RecordDispatch(e *broker.Entry, m *broker.Message) time.Duration
 	return q.LastDispatch.waited
 }
 
-// Latencies returns the histograms of the queue's route.
-func (q *Queue) Latencies() *latency.Route {
+// Latencies returns the histograms of the queue's route, which count toward the user of its first delivery e.
+func (q *Queue) Latencies(e *broker.Entry) *latency.Route {
 	if q.latencies == nil {
-		q.latencies = q.table.Latencies.Route(q.Name)
+		q.latencies = q.table.Latencies.Route(q.Name, e.Publisher())
 	}
 	return q.latencies
 }

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -189,7 +190,8 @@ func (jr *JobRouter) addWorker(q *Queue, fq *functionQueue, w *workers.Worker, f
 	fq.countLookup()
 	c := newConsumer(q, w, sub)
 	c.pool = q.poolOf(w)
-	c.FunctionLatencies = jr.Queues.Latencies.Function(f.ID)
+	user, _ := clientwire.SplitWorker(w.ID)
+	c.FunctionLatencies = jr.Queues.Latencies.Function(f.ID, message.PublisherHash(user))
 	c.FrameSubject, c.requestedConcurrency = jw.FrameSubject, f.Concurrency
 	fq.Consumers = append(fq.Consumers, c)
 	q.Consumers = append(q.Consumers, c)

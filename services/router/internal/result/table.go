@@ -6,7 +6,6 @@ import (
 	"cmp"
 	"fmt"
 	"iter"
-	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -50,6 +49,8 @@ type Table struct {
 	Clock  *clock.Tick
 	Ledger Ledger
 	Queues *queue.Table
+	// PerUser is set on a mesh with authentication, where a result counts toward the user of its message.
+	PerUser bool
 	// Quota returns the shard's part of the mesh's quotas. Zero means unknown.
 	Quota func() wire.Usage
 
@@ -67,7 +68,7 @@ type Table struct {
 type queueResults struct {
 	// byID holds no pointers, because the garbage collector is very slow to follow millions of them in hash order.
 	byID     map[protocol.MessageID]ledger.Key
-	byExpiry expiryQueue // also holds deleted results until they are first
+	holdings []*holding // one for each user
 	bytes    int64
 	failures int64 // results other than successes
 }
@@ -149,15 +150,21 @@ func (t *Table) Cancelled(name string, id protocol.MessageID) {
 func (t *Table) CancelledWithExecution(name string, id protocol.MessageID) {
 	const maxKept = 1000
 	r := t.byQueue[name]
-	meta := message.Meta{Queue: name, FinalState: uint8(ledger.Discarded), Due: t.Clock.Wall + int64(time.Hour)}
-	if t.Queues.GetOrTemporary(name).KeepsResults() || r != nil && len(r.byID) >= maxKept || !t.stage(id, nil, &meta) {
+	q := t.Queues.GetOrTemporary(name)
+	meta := t.metaOf(&broker.Entry{}, q, ledger.Discarded)
+	meta.Due = t.Clock.Wall + int64(time.Hour)
+	if q.KeepsResults() || r != nil && len(r.byID) >= maxKept || !t.stage(id, nil, &meta) {
 		t.Cancelled(name, id)
 	}
 }
 
 func (t *Table) metaOf(e *broker.Entry, q *queue.Queue, state ledger.Counter) message.Meta {
+	var owner uint32
+	if t.PerUser {
+		owner = cmp.Or(e.Publisher(), q.Stored.Account())
+	}
 	return message.Meta{
-		Queue: q.Name, Generation: e.Generation, Attempt: e.Attempt, FinalState: uint8(state),
+		Queue: q.Name, Owner: owner, Generation: e.Generation, Attempt: e.Attempt, FinalState: uint8(state),
 		Due: t.Clock.Wall + q.Policy.ResultTTLMs*int64(time.Millisecond),
 	}
 }
@@ -194,7 +201,7 @@ func (t *Table) Committed(c *ledger.Commit) {
 	t.notify(e.ID)
 	if q := t.Queues.Lookup(e.Queue.Name); q != nil && q.KeepsResults() {
 		for limit := cmp.Or(q.Policy.ResultMaxBytes, clientwire.DefaultResultMaxBytes); r.bytes > limit; {
-			t.deleteFirst(r)
+			t.deleteFirst(r.largestHolding())
 		}
 	}
 }
@@ -204,7 +211,7 @@ func (t *Table) Committed(c *ledger.Commit) {
 func (t *Table) add(e *ledger.Entry) *queueResults {
 	r := t.byQueue[e.Queue.Name]
 	if r == nil {
-		r = &queueResults{byID: make(map[protocol.MessageID]ledger.Key), byExpiry: newExpiryQueue()}
+		r = &queueResults{byID: make(map[protocol.MessageID]ledger.Key)}
 		t.byQueue[e.Queue.Name] = r
 	}
 	if old := t.lookUp(r, e.ID); old != nil && old.FinalState() == ledger.Acknowledged {
@@ -214,10 +221,10 @@ func (t *Table) add(e *ledger.Entry) *queueResults {
 		t.delete(r, old)
 	}
 	r.byID[e.ID] = e.Key
-	r.byExpiry.add(e)
+	r.holdingOf(e).byExpiry.add(e)
 	t.count(r, e, 1)
 	t.planSweep(e.Due)
-	if t.exceedsQuota() {
+	if _, isFull := t.exceededQuota(); isFull {
 		t.planSweep(t.Clock.Wall)
 	}
 	return r
@@ -260,7 +267,8 @@ func (t *Table) count(r *queueResults, e *ledger.Entry, sign int64) {
 	if e.FinalState() != ledger.Acknowledged {
 		r.failures += sign
 	}
-	t.usage = t.usage.Add(wire.Usage{Memory: sign * clientwire.ResultOverhead, Storage: sign * e.ResultSize()})
+	h, change := r.holdingOf(e), wire.Usage{Memory: sign * clientwire.ResultOverhead, Storage: sign * e.ResultSize()}
+	h.usage, t.usage = h.usage.Add(change), t.usage.Add(change)
 }
 
 func (t *Table) delete(r *queueResults, e *ledger.Entry) {
@@ -275,19 +283,6 @@ func (t *Table) evict(r *queueResults, e *ledger.Entry) {
 	t.horizons.raise(e.Queue.Name, publishTime(e.ID))
 }
 
-// deleteFirst evicts the result that expires first.
-func (t *Table) deleteFirst(r *queueResults) {
-	if e := r.byExpiry.pop(); r.byID[e.ID] == e.Key {
-		t.evict(r, e)
-	}
-}
-
-// exceedsQuota reports whether the results exceed their share of the memory quota or of the storage quota.
-func (t *Table) exceedsQuota() bool {
-	quota := t.Quota()
-	return quota.Memory > 0 && t.usage.Memory*quotaDivisor > quota.Memory || quota.Storage > 0 && t.usage.Storage*quotaDivisor > quota.Storage
-}
-
 func (t *Table) planSweep(at int64) {
 	at = max(at, t.lastSweep+int64(sweepInterval))
 	t.nextSweep = min(cmp.Or(t.nextSweep, at), at)
@@ -299,39 +294,22 @@ func (t *Table) Tick() {
 		return
 	}
 	t.lastSweep, t.nextSweep = t.Clock.Wall, 0
-	t.evictExcess()
-	left := maxPerSweep
+	left := t.evictExcess(maxPerSweep)
 	for name, r := range t.byQueue {
-		for ; left > 0 && len(r.byID) > 0 && r.byExpiry.first().Due <= t.Clock.Wall; left-- {
-			t.deleteFirst(r)
+		for _, h := range r.holdings {
+			for ; left > 0 && !h.isEmpty() && h.firstDue() <= t.Clock.Wall; left-- {
+				t.deleteFirst(h)
+			}
+			if !h.isEmpty() {
+				t.planSweep(h.firstDue())
+			}
 		}
-		if len(r.byID) == 0 {
+		if r.holdings = slices.DeleteFunc(r.holdings, (*holding).isEmpty); len(r.holdings) == 0 {
 			delete(t.byQueue, name)
-		} else {
-			t.planSweep(r.byExpiry.first().Due)
 		}
 	}
 	if left == 0 {
 		t.nextSweep = t.Clock.Wall
-	}
-}
-
-// evictExcess shrinks the largest queues until the results fit the quotas. Among equals, the oldest results go first.
-func (t *Table) evictExcess() {
-	if !t.exceedsQuota() {
-		return
-	}
-	all := slices.DeleteFunc(slices.Collect(maps.Values(t.byQueue)), func(r *queueResults) bool { return r.bytes == 0 })
-	slices.SortFunc(all, func(a, b *queueResults) int {
-		return cmp.Or(cmp.Compare(b.bytes, a.bytes), cmp.Compare(a.byExpiry.first().Due, b.byExpiry.first().Due))
-	})
-	for limit := all[0].bytes; t.exceedsQuota(); {
-		limit = limit / 16 * 15
-		for _, r := range all {
-			for r.bytes > limit && t.exceedsQuota() {
-				t.deleteFirst(r)
-			}
-		}
 	}
 }
 

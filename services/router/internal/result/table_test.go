@@ -3,6 +3,7 @@ package result
 import (
 	"encoding/binary"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -36,7 +37,7 @@ func newFixture(t *testing.T) *fixture {
 }
 
 func (f *fixture) open() {
-	f.table = Table{Clock: &f.Clock, Ledger: f, Queues: &f.Queues, Quota: func() wire.Usage { return f.quota }}
+	f.table = Table{Clock: &f.Clock, Ledger: f, Queues: &f.Queues, PerUser: true, Quota: func() wire.Usage { return f.quota }}
 	f.table.Open(slices.Values(slices.Clone(f.stored)))
 }
 
@@ -46,6 +47,7 @@ func (f *fixture) StoreResult(m *message.Message, meta message.Meta) error {
 	f.staged = append(f.staged, &ledger.Entry{
 		Key: f.last, ID: m.ID, Queue: &ledger.Queue{Name: meta.Queue}, Due: meta.Due, Size: uint32(len(m.Body) + len(meta.Queue)), OwnerTag: meta.FinalState,
 	})
+	f.staged[len(f.staged)-1].SetPublisher(meta.Owner)
 	return nil
 }
 
@@ -135,6 +137,34 @@ func TestTable_QuotaShrinksLargestQueue(t *testing.T) {
 	f.table.Tick()
 	shardtest.Equal(t, "stored results", len(f.stored), 20)
 	shardtest.Equal(t, "the small queue has its result", f.has(small, oldest), true)
+}
+
+func TestTable_EvictsFromUserThatHoldsMost(t *testing.T) {
+	const small, large, room = 1, 2, 300
+	for name, queues := range map[string]int{"quota": 200, "limit of a shared queue": 1} {
+		f := newFixture(t)
+		f.quota.Memory = room * clientwire.ResultOverhead * quotaDivisor
+		succeed := func(owner uint32, queue int) {
+			e := &ledger.Entry{ID: f.newID()}
+			e.SetPublisher(owner)
+			f.table.Succeeded(delivery.Ack{Entry: e, Queue: f.define(strconv.Itoa(queue), time.Hour, room*clientwire.ResultOverhead)})
+			f.commit()
+		}
+		for range 100 {
+			succeed(small, 0)
+		}
+		for i := range 1000 {
+			succeed(large, i%queues)
+		}
+		f.open()
+		f.Advance(sweepInterval)
+		f.table.Tick()
+		var kept [3]int
+		for _, e := range f.stored {
+			kept[e.Publisher()]++
+		}
+		shardtest.Equal(t, name+": results by user", kept, [3]int{small: 100, large: 200})
+	}
 }
 
 func TestTable_OnlySuccessIsFinal(t *testing.T) {

@@ -50,7 +50,7 @@ func (sh *shard) wireExecutions() {
 		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, Accounts: &sh.accounts,
 		Shard: executionShard{sh}, SummaryBytes: sh.env.SummaryBytes / int64(sh.env.Leases.Total()),
 		Gate: sh.env.Gate, Joins: &sh.joins, Items: &sh.items, Stager: &sh.stager, Reader: &sh.reader, ParseStart: sh.env.ParseStart,
-		StorageQuota: func() int64 { return sh.env.Limits.Tracker.Quotas().Storage / int64(sh.env.Leases.Total()) },
+		StorageQuota: func() int64 { return sh.env.Limits.Quotas().Storage / int64(sh.env.Leases.Total()) },
 		Services: execution.Services{
 			Conn: sh.env.Conn, DepthSlots: sh.env.DepthSlots, Holders: func() (string, string) { return sh.env.HandoverTargets.Of(sh.handle.name) },
 		},

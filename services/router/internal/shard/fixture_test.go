@@ -43,6 +43,8 @@ type fixture struct {
 	tracer *tracing.Tracer
 	gate   *format.Gate // at the oldest level, unless the test raises it
 	lastID byte
+
+	configure func(*Env) // applies from the next call of open; may be nil
 }
 
 // newFixture opens an empty shard that closes when the test ends. tracer may be nil.
@@ -91,6 +93,9 @@ func (f *fixture) open() {
 	f.t.Helper()
 	const service = "router"
 	env := f.newEnv()
+	if f.configure != nil {
+		f.configure(env)
+	}
 	h := NewHandle(env, shardmap.Name(service, 0), 0, false)
 	env.Leases = lease.NewManager(lease.Options{
 		Conn: f.conn, Service: service, Ledgers: 1, Instance: env.Instance, Lease: longTimeout, Memory: true,

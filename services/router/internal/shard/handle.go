@@ -244,7 +244,7 @@ func (o *Handle) LargestPublishers() map[uint32]wire.Usage {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), publishersTimeout)
 	defer cancel()
-	_ = o.exec(ctx, func() { o.publishers.Store(new(o.shard.ledger.LargestPublishers())) }) // on failure, the previous result applies
+	_ = o.exec(ctx, func() { o.publishers.Store(new(o.shard.ledger.LargestAccounts(o.shard.clock.Wall))) }) // on failure, the previous result applies
 	if latest := o.publishers.Load(); latest != nil {
 		return *latest
 	}

@@ -26,8 +26,8 @@ func (o *Handle) Redriven(queue string, generations map[protocol.MessageID]uint3
 }
 
 func (sh *shard) wireResults() {
-	sh.results = result.Table{Clock: &sh.clock, Ledger: sh.ledger, Queues: &sh.queues, Quota: func() wire.Usage {
-		quota, shards := sh.env.Limits.Tracker.Quotas(), int64(sh.env.Leases.Total())
+	sh.results = result.Table{Clock: &sh.clock, Ledger: sh.ledger, Queues: &sh.queues, PerUser: sh.env.Limits.PerUser, Quota: func() wire.Usage {
+		quota, shards := sh.env.Limits.Quotas(), int64(sh.env.Leases.Total())
 		return wire.Usage{Memory: quota.Memory / shards, Storage: quota.Storage / shards}
 	}}
 	sh.finder = result.Finder{

@@ -128,7 +128,7 @@ func TestRetention_DeletesResultBeforeID(t *testing.T) {
 func TestRetention_EvictsOnlyOwnOldest(t *testing.T) {
 	t.Parallel()
 	f := newFinalizedFixture(t)
-	f.run(func(sh *shard) { sh.executions.StorageQuota = func() int64 { return 16 * 350_000 } }) // a share holds two inputs
+	f.run(func(sh *shard) { sh.executions.StorageQuota = func() int64 { return 8 * 350_000 } }) // the room holds two inputs
 	ids := []string{"b1", "a1", "a2", "a3", "a4"}
 	for _, id := range ids {
 		input := []protocol.StageMessage{{Route: "r", Data: make([]byte, 100_000)}}

@@ -229,11 +229,11 @@ func (sh *shard) wireRequests() {
 		Clock: &sh.clock, Tracer: sh.env.Tracer, Ledger: sh.ledger, Replier: sh.env.Replier, Stores: &sh.stores,
 		Queues: &sh.queues, Jobs: &sh.jobs, Bindings: &sh.bindings, Segments: &sh.segments, Admission: &sh.admission,
 		Receipts: &sh.receipts, LeaseState: sh.leaseState, CheckOpen: sh.checkOpen, OnStaged: sh.onStaged,
-		DeleteQueue: sh.DeleteQueue, HasOwnPause: sh.controls.Pauses.HasOwn, Keys: &sh.keys, Once: &sh.onceKeys,
+		DeleteQueue: sh.DeleteQueue, HasOwnPause: sh.controls.Pauses.HasOwn, Keys: &sh.keys, Once: &sh.onceKeys, Feeds: sh.executions.Feeds,
 	}
 	sh.admission = staging.Admission{
 		Clock: &sh.clock, Ledger: sh.ledger, Limits: sh.env.Limits, Usage: sh.env.Limits.Tracker.Own(sh.handle.name),
-		Stores: &sh.stores, Queues: &sh.queues,
+		Stores: &sh.stores, Queues: &sh.queues, UserOf: sh.executions.UserOf,
 	}
 	sh.receipts = staging.Receipts{
 		Log: sh.env.Log, Stores: &sh.stores, Send: sh.env.Conn.Publish, BuiltinDurability: sh.env.Builtin.Durability,

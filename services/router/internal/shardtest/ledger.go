@@ -146,8 +146,14 @@ func (l *Ledger) IsDuplicate(key ledger.DedupKey) bool { return l.dedup[key] }
 // Audit returns an empty audit.
 func (*Ledger) Audit() ledger.Audit { return ledger.Audit{} }
 
-// PublisherUsage returns no usage.
-func (*Ledger) PublisherUsage(uint32) wire.Usage { return wire.Usage{} }
+// RetainedBytes returns 0.
+func (*Ledger) RetainedBytes() int64 { return 0 }
+
+// CheckDedupShare returns nil.
+func (*Ledger) CheckDedupShare(uint32) error { return nil }
+
+// AccountUsage returns no usage.
+func (*Ledger) AccountUsage(uint32, int64) wire.Usage { return wire.Usage{} }
 
 // Usage returns no usage.
 func (*Ledger) Usage(int64) wire.Usage { return wire.Usage{} }

@@ -28,11 +28,13 @@ type Admission struct {
 	Usage  *quota.Shard
 	Stores *stores.Set
 	Queues *queue.Table
+	// UserOf returns the user who is charged for an execution, or "".
+	UserOf func(execution string) string
 
 	depths        map[*queue.Queue]*depthEstimate // of remote queues with a message limit
 	stagedEntries int64                           // publishes being committed
 	stagedBytes   int64
-	stagedByUser  map[string]wire.Usage
+	stagedByUser  map[uint32]wire.Usage
 	queuedBytes   atomic.Int64 // size of the publishes submitted but not staged yet
 	liveEntries   atomic.Int64
 	liveBytes     atomic.Int64
@@ -75,16 +77,24 @@ func (ad *Admission) checkQuotas(p *Publication, to []*queue.Queue) error {
 			stored, cost = stored.Add(ledger.EstimateUsage(q.StoredSize())), ledger.EstimateUsage(copies, p.Size)
 		}
 	}
-	if err := ad.Usage.Admit(cmp.Or(p.Route.Queue, p.Route.Topic), stored, cost, ad.shareOf(p, copies)); err != nil {
+	if copies > 0 {
+		if err := ad.checkDedupShare(p); err != nil {
+			return err
+		}
+	} else if ad.Limits.PerUser && p.Route.Queue != "" && ad.Ledger.Queue(p.Route.Queue) == nil {
+		cost.Memory = ledger.MemoryPerQueue // the shard keeps the counters of a remote queue
+	}
+	share := ad.ShareOf(p.Message.Publisher, ledger.EstimateUsage(copies, copies*p.Size))
+	if err := ad.Usage.Admit(cmp.Or(p.Route.Queue, p.Route.Topic), stored, cost, share); err != nil {
 		return err
 	}
-	return ad.Limits.CheckMesh(int64(len(to)), p.Size)
+	return ad.Limits.CheckMesh(int64(len(to)), p.Size, share)
 }
 
 // CheckImport returns QUOTA_EXCEEDED if the mesh has no room for n more dead letters of a queue, which
 // have size bytes in total.
 func (ad *Admission) CheckImport(queueName string, n, size int64) error {
-	if err := ad.Limits.CheckMesh(n, size); err != nil {
+	if err := ad.Limits.CheckMesh(n, size, quota.Share{}); err != nil {
 		return err
 	}
 	return ad.Usage.Admit(queueName, ad.Limits.Tracker.Reported(queueName), ledger.EstimateUsage(n, size), quota.Share{})
@@ -97,23 +107,27 @@ func (ad *Admission) CheckSpill(q *queue.Queue, n, size int64) error {
 	return ad.Limits.CheckSpare(ad.Limits.Tracker.Reported(q.Name).Add(ledger.EstimateUsage(messages+n, bytes+size)), bytes, n, size)
 }
 
-// shareOf returns the backlog that p's user would have with the given number of copies of p in the
-// ledger. It returns the zero Share if p has no user or stores nothing in the ledger.
-func (ad *Admission) shareOf(p *Publication, copies int64) quota.Share {
-	user := p.Message.Publisher
-	if !ad.Limits.PerUser || user == "" || copies == 0 {
+// ShareOf returns a user's account in the whole mesh after cost is added, or the zero Share if no share applies.
+func (ad *Admission) ShareOf(user string, cost wire.Usage) quota.Share {
+	if !ad.Limits.PerUser || user == "" {
 		return quota.Share{}
 	}
-	return quota.Share{User: user, Usage: ad.usageOf(user).Add(ledger.EstimateUsage(copies, copies*p.Size))}
+	owner := message.PublisherHash(user)
+	inShard := ad.Ledger.AccountUsage(owner, ad.Clock.Wall).Add(ad.stagedByUser[owner])
+	return quota.Share{User: user, Usage: ad.Usage.UsageElsewhere(owner).Add(inShard).Add(cost)}
 }
 
-// usageOf returns a user's backlog in the whole mesh, or zero if no share of the quotas applies.
-func (ad *Admission) usageOf(user string) wire.Usage {
-	if !ad.Limits.PerUser || user == "" {
-		return wire.Usage{}
+// Fullness returns how full the quotas and totals are for the user of an execution, whose publishes are refused at 1.
+func (ad *Admission) Fullness(execution string) float64 {
+	return ad.Limits.Fullness(ad.ShareOf(ad.UserOf(execution), wire.Usage{}))
+}
+
+// checkDedupShare returns LIMIT_EXCEEDED if p has a deduplication id for which its user has no room.
+func (ad *Admission) checkDedupShare(p *Publication) error {
+	if p.Dedup == "" || !ad.Limits.PerUser {
+		return nil
 	}
-	hash := message.PublisherHash(user)
-	return ad.Usage.UsageElsewhere(hash).Add(ad.Ledger.PublisherUsage(hash)).Add(ad.stagedByUser[user])
+	return ad.Ledger.CheckDedupShare(p.Message.Account())
 }
 
 // addStagedForUser adds copies of p, or removes them if the number is negative, in the uncommitted
@@ -123,9 +137,9 @@ func (ad *Admission) addStagedForUser(p *Publication, copies int64) {
 		return
 	}
 	if ad.stagedByUser == nil {
-		ad.stagedByUser = make(map[string]wire.Usage)
+		ad.stagedByUser = make(map[uint32]wire.Usage)
 	}
-	user := p.Message.Publisher
+	user := p.Message.Account()
 	if usage := ad.stagedByUser[user].Add(ledger.EstimateUsage(copies, copies*p.Size)); usage != (wire.Usage{}) {
 		ad.stagedByUser[user] = usage
 	} else {
@@ -196,7 +210,7 @@ func (ad *Admission) addStaged(p *Publication, sign int64, to ...*queue.Queue) {
 func (ad *Admission) PublishGauges() {
 	messages, bytes := ad.Ledger.Live()
 	ad.liveEntries.Store(messages + ad.stagedEntries)
-	ad.liveBytes.Store(bytes + ad.stagedBytes)
+	ad.liveBytes.Store(bytes + ad.Ledger.RetainedBytes() + ad.stagedBytes)
 	ad.Usage.Set(ad.Ledger.Usage(ad.Clock.Wall).Add(ledger.EstimateUsage(ad.stagedEntries, ad.stagedBytes)))
 }
 

@@ -4,6 +4,7 @@ import (
 	"cmp"
 
 	"github.com/waybill-mq/waybill/internal/shard/lease"
+	"github.com/waybill-mq/waybill/internal/shard/quota"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -13,19 +14,13 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
-// Follow-ups may exceed the quotas, so that a pipeline whose publishers have filled them can still drain. The
-// factors apply to the usage before an acknowledgment's follow-ups, which are admitted together.
-const (
-	reserveFactor = 1.25
-	// idleReserveFactor applies to memory and storage if the next stages have no messages, and no configured total does
-	// then. Otherwise an early stage could use up the reserve that the later ones need to finish its messages.
-	idleReserveFactor = 1.5
-)
+// largeBacklogRatio is the part of a quota from which a queue has enough work that follow-ups can wait for it to drain.
+const largeBacklogRatio = 1.0 / 1024
 
 // FollowUps describes the follow-ups of one acknowledgment.
 type FollowUps struct {
 	Parent       *broker.Entry
-	User         string
+	User         string           // who is charged
 	Targets      map[string]int64 // number of messages by queue
 	Count, Bytes int64
 	IsScheduled  bool // one of them has a due time, so the mesh stores it for any broker
@@ -34,11 +29,12 @@ type FollowUps struct {
 	Retained     wire.Usage // the results and keys of the execution, which count like the backlog of a target
 }
 
-// AdmitFollowUps returns QUOTA_EXCEEDED if the reserve for follow-ups is used up.
+// AdmitFollowUps returns QUOTA_EXCEEDED if the reserve for follow-ups is used up. That depends on the usage before
+// the follow-ups of an acknowledgment, which are admitted together.
 func (st *Stager) AdmitFollowUps(f *FollowUps) error {
-	ad, factor, usesLedger := st.Admission, idleReserveFactor, f.IsScheduled
+	ad, allowance, usesLedger := st.Admission, quota.IdleReserve, f.IsScheduled
 	if f.Count == 0 {
-		return ad.Limits.CheckStorageReserve(factor, f.Retained, ad.usageOf(f.User), f.ResultBytes)
+		return ad.Limits.CheckStorageReserve(allowance, f.Retained, ad.ShareOf(f.User, wire.Usage{}), f.ResultBytes)
 	}
 	held := f.Retained
 	for name := range f.Targets {
@@ -49,11 +45,11 @@ func (st *Stager) AdmitFollowUps(f *FollowUps) error {
 			messages, bytes = messages-1, bytes-int64(f.Parent.Size)
 		}
 		if held = held.Add(ledger.EstimateUsage(messages, bytes)); messages > 0 {
-			factor = reserveFactor
+			allowance = quota.Reserve
 		}
 		otherMessages, otherBytes := ad.sizeElsewhere(q)
 		replacesParent := name == f.Parent.Queue.Name && f.Targets[name] == 1
-		if err := ad.Limits.Limits.CheckQueueReserve(reserveFactor, name, messages+otherMessages, bytes+otherBytes); err != nil && !replacesParent {
+		if err := ad.Limits.Limits.CheckQueueReserve(float64(quota.Reserve), name, messages+otherMessages, bytes+otherBytes); err != nil && !replacesParent {
 			return err
 		}
 	}
@@ -61,10 +57,28 @@ func (st *Stager) AdmitFollowUps(f *FollowUps) error {
 	if !usesLedger || f.Count == 1 && f.Bytes <= int64(f.Parent.Size) && !retainsMore && !stores.IsRemote(f.Parent) {
 		return nil // the backlog of the mesh does not grow
 	}
-	if err := ad.Limits.CheckTotalsReserve(factor); err != nil && factor != idleReserveFactor {
-		return err
+	share := ad.ShareOf(f.User, wire.Usage{})
+	if allowance == quota.Reserve {
+		if err := ad.Limits.CheckTotalsReserve(share); err != nil {
+			return err
+		}
+		if memory, storage := ad.Limits.Tracker.RatiosFor(held, share); max(memory, storage) >= 1 && st.canAwaitTarget(f) {
+			allowance = quota.NoReserve
+		}
 	}
-	return ad.Limits.CheckReserve(factor, held, ad.usageOf(f.User), f.Bytes+f.ResultBytes)
+	return ad.Limits.CheckReserve(allowance, held, share, f.Bytes+f.ResultBytes)
+}
+
+// canAwaitTarget reports whether a target of f has a large backlog that drains without f's parent. Such follow-ups need
+// no reserve, and would only take the room of other executions.
+func (st *Stager) canAwaitTarget(f *FollowUps) bool {
+	for name := range f.Targets {
+		backlog := ledger.EstimateUsage(st.Queues.GetOrTemporary(name).StoredSize())
+		if st.Admission.Limits.QuotaRatio(backlog) >= largeBacklogRatio && !st.Feeds(name, f.Parent.Queue.Name) {
+			return true
+		}
+	}
+	return false
 }
 
 // MustWait reports whether the follow-ups must wait for the commit of a queue's migration to another broker,
@@ -89,6 +103,9 @@ func (st *Stager) CheckFollowUp(p *Publication) (size int, isRemote bool, err er
 	out := st.prepare(p, q)
 	if isRemote = p.currentStore != st.Stores.Builtin; isRemote && st.LeaseState() != lease.Held {
 		return 0, false, publish.ErrNoLease
+	}
+	if err := st.Admission.checkDedupShare(p); err != nil && !isRemote && !st.Admission.isRepeat(p) {
+		return 0, false, err
 	}
 	if checker, ok := p.currentStore.(broker.Checker); ok {
 		size, err = checker.Check(out)
@@ -130,5 +147,5 @@ func (st *Stager) StoreCompletion(queueName string, m *message.Message) error {
 // CheckCompletion returns QUOTA_EXCEEDED if the mesh has no room for a user's completion message. It uses the reserve,
 // so that a publisher that has filled a quota can still close the execution.
 func (ad *Admission) CheckCompletion(user string) error {
-	return ad.Limits.CheckReserve(idleReserveFactor, wire.Usage{}, ad.usageOf(user), 0)
+	return ad.Limits.CheckReserve(quota.IdleReserve, wire.Usage{}, ad.ShareOf(user, wire.Usage{}), 0)
 }

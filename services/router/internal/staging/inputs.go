@@ -5,7 +5,6 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/waybill-mq/waybill/internal/shard/quota"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -65,9 +64,6 @@ func (ad *Admission) checkStart(s *Start, size int64) error {
 	const ownEntries = 2 // the execution's record and its stored request
 	messages := int64(len(s.Input))
 	cost := ledger.EstimateUsage(messages+ownEntries, size)
-	var share quota.Share
-	if ad.Limits.PerUser && s.User != "" {
-		share = quota.Share{User: s.User, Usage: ad.usageOf(s.User).Add(cost)}
-	}
-	return cmp.Or(ad.Usage.Admit(scope.ScopedName(s.Execution, "*"), wire.Usage{}, cost, share), ad.Limits.CheckMesh(max(messages, 1), size))
+	share := ad.ShareOf(s.User, cost)
+	return cmp.Or(ad.Usage.Admit(scope.ScopedName(s.Execution, "*"), wire.Usage{}, cost, share), ad.Limits.CheckMesh(max(messages, 1), size, share))
 }

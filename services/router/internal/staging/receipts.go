@@ -58,7 +58,7 @@ func (rc *Receipts) ack(p *Publication, r broker.Receipt, listeners int) {
 		tracing.EndPublish(p.Span, uuid.UUID(r.ID).String(), nil)
 	}
 	if p.receiptStore != nil && !r.Duplicate {
-		rc.stored = append(rc.stored, storedPublish{&p.Route.Latencies(rc.Latencies).Publish, p.Message.PublishedAt, latency.Traceparent(p.Message.Headers)})
+		rc.stored = append(rc.stored, storedPublish{&p.Route.Latencies(rc.Latencies, &p.Message).Publish, p.Message.PublishedAt, latency.Traceparent(p.Message.Headers)})
 	}
 	if p.Reply == "" {
 		return

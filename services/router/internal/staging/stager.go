@@ -42,7 +42,10 @@ type Publication struct {
 type Ledger interface {
 	Count(queueName string, c ledger.Counter, n uint64)
 	Live() (messages, bytes int64)
-	PublisherUsage(publisher uint32) wire.Usage
+	RetainedBytes() int64
+	Queue(name string) *ledger.Queue
+	AccountUsage(owner uint32, now int64) wire.Usage
+	CheckDedupShare(owner uint32) error
 	PutMetadata(key string, value []byte, tag any) error
 	Usage(now int64) wire.Usage
 }
@@ -69,6 +72,8 @@ type Stager struct {
 	CheckOpen func(r *publish.Request) error
 	// OnStaged is called after a publish to a queue was passed to its store.
 	OnStaged func(r *publish.Request)
+	// Feeds reports whether messages of one queue lead to messages in another, or the two are the same.
+	Feeds func(from, to string) bool
 	// HasOwnPause reports whether a queue is paused other than through its execution.
 	HasOwnPause func(name string) bool
 	// DeleteQueue deletes the shard's state for a queue.

@@ -1,0 +1,163 @@
+package shard
+
+import (
+	"strconv"
+	"testing"
+
+	"github.com/google/uuid"
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/services/router/internal/limits"
+	"github.com/waybill-mq/waybill/services/router/internal/publish"
+	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
+)
+
+// testQuota is the memory quota of newSecuredFixture. It holds 2,048 messages.
+const testQuota = 1 << 20
+
+// newSecuredFixture returns a shard with users. A frame of follow-ups names a route, which gets 100 messages.
+func newSecuredFixture(t *testing.T, l limits.Limits) *fixture {
+	t.Helper()
+	f := newFinalizedFixture(t)
+	f.configure = func(env *Env) {
+		env.Limits = limits.NewEnforcer(l, 2*testQuota, func() (int64, int64) { return f.Load() })
+		env.Limits.PerUser = true
+		env.ParseFollowUps = func(execution string, route []byte) (all []publish.Request, _ error) {
+			for range 100 {
+				all = append(all, publish.Request{Message: message.Message{ID: uuid.New()}, Route: &publish.Route{Queue: scope.ScopedName(execution, string(route))}})
+			}
+			return all, nil
+		}
+	}
+	f.reopen()
+	return f
+}
+
+// publishAs publishes up to n messages of one byte, and returns how many were stored before a quota refused one.
+func (f *fixture) publishAs(user, queue string, n int) int {
+	f.t.Helper()
+	replies := f.newInbox()
+	for i := range n {
+		m := message.Message{ID: uuid.New(), Publisher: user, Body: []byte("x")}
+		f.must(f.Submit(&publish.Request{Message: m, Route: &publish.Route{Queue: queue}, Reply: replies.Subject, Size: 1}))
+		if refusal := protocol.ParseErrorBody(f.receive(replies).Data); refusal != nil {
+			shardtest.Equal(f.t, "code", refusal.Code, protocol.CodeQuotaExceeded)
+			return i
+		}
+	}
+	return n
+}
+
+// emit acknowledges the next delivery of a queue with follow-ups for a route, and reports whether they were stored.
+func (f *fixture) emit(deliveries *nats.Subscription, queue, route string) (isStored bool) {
+	f.t.Helper()
+	header := nats.Header{protocol.HeaderOutcome: {string(protocol.Acknowledged)}, clientwire.HeaderFollowUps: {"1"}}
+	f.HandleOutcome(&nats.Msg{Subject: f.receive(deliveries).Reply, Header: header, Data: []byte(route)})
+	f.must(f.commit(meshtest.Context(f.t), func() error {
+		isStored = f.shard.emitter.Err(f.shard.queues.Lookup(queue)) == nil
+		return nil
+	}))
+	return isStored
+}
+
+func (f *fixture) accountOf(user string) (usage wire.Usage) {
+	f.run(func(sh *shard) { usage = sh.ledger.AccountUsage(message.PublisherHash(user), sh.clock.Wall) })
+	return usage
+}
+
+func TestShares_FanOutLeavesRoomForOthers(t *testing.T) {
+	t.Parallel()
+	const first = "/queue/large/first"
+	for name, c := range map[string]struct {
+		user, other string
+		route       func(i int) string
+		want        int // acknowledgments until the fan-out waits
+	}{
+		"slow stage":               {"a", "b", func(int) string { return "slow" }, 14},
+		"slow stage without users": {"", "", func(int) string { return "slow" }, 16},
+		"cycle":                    {"a", "b", func(int) string { return "first" }, 16},
+		"always an empty stage":    {"a", "b", strconv.Itoa, 25},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			f, stored := newSecuredFixture(t, limits.Limits{}), 0
+			deliveries := f.subscribe(first)
+			f.publishAs(c.user, first, 30)
+			for f.emit(deliveries, first, c.route(stored)) {
+				stored++
+			}
+			shardtest.Equal(t, "acknowledgments", stored, c.want)
+			shardtest.Equal(t, "publishes of another run", f.publishAs(c.other, orders, 20), 20)
+			shardtest.Equal(t, "its follow-ups are stored", f.emit(f.subscribe(orders), orders, "next"), true)
+		})
+	}
+}
+
+func TestShares_FullPipelineDrainsBesideFullUsers(t *testing.T) {
+	t.Parallel()
+	f := newSecuredFixture(t, limits.Limits{})
+	deliveries := f.subscribe(orders)
+	f.publishAs("a", orders, 2048)
+	for _, user := range []string{"b", "c", "d"} {
+		if got := f.publishAs(user, scope.ScopedName(user, "r"), 2048); got < 100 {
+			t.Errorf("user %s: got %d publishes, want at least 100", user, got)
+		}
+	}
+	shardtest.Equal(t, "follow-ups are stored", f.emit(deliveries, orders, "next"), true)
+}
+
+func TestShares_FollowUpsCountTowardUserOfRunAfterReopen(t *testing.T) {
+	t.Parallel()
+	f := newSecuredFixture(t, limits.Limits{})
+	deliveries := f.subscribe(orders)
+	f.publishAs("a", orders, 1)
+	f.emit(deliveries, orders, "next")
+	f.reopen()
+	want := ledger.EstimateUsage(100, 0).Memory + 2*ledger.MemoryPerQueue + ledger.MemoryPerMetadata
+	f.run(func(sh *shard) {
+		key := wire.ExecutionKeyPrefix + runID
+		want += int64(len(key) + len(sh.ledger.Metadata(key)))
+	})
+	shardtest.Equal(t, "memory", f.accountOf("a").Memory, want)
+}
+
+func TestShares_CompletionMessagesRefuseOnlyTheirUser(t *testing.T) {
+	t.Parallel()
+	const runs = 40
+	f, closed := newSecuredFixture(t, limits.Limits{}), 0
+	for i := range runs {
+		f.publishAs("a", scope.ScopedName(strconv.Itoa(i), "r"), 1)
+	}
+	completion := &wire.Completion{Queue: "/jobs/done", Message: message.Encode(&message.Message{Body: make([]byte, 32_000)})}
+	for i := range runs {
+		q := wire.ExecutionRequest{Execution: strconv.Itoa(i), User: "a", Close: true, Completion: completion}
+		if _, err := f.Executions().Handle(meshtest.Context(t), q); protocol.CodeOf(err) != protocol.CodeQuotaExceeded {
+			f.must(err)
+			closed++
+		}
+	}
+	shardtest.Equal(t, "completion messages", closed, 28)
+	f.reopen()
+	shardtest.Equal(t, "publishes of their user", f.publishAs("a", orders, 1), 0)
+	shardtest.Equal(t, "publishes of another user", f.publishAs("b", orders, 40), 40)
+}
+
+func TestTotalBytes_CountResultsAndRefuseOnlyTheirUser(t *testing.T) {
+	t.Parallel()
+	const limit = 100_000
+	f := newSecuredFixture(t, limits.Limits{TotalBytes: limit})
+	deliveries, start := f.subscribe(orders), startOrder(clientwire.ExecutionStartRequest{})
+	start.User = "a"
+	f.wantState(start, protocol.ExecutionClosed)
+	f.HandleOutcome(&nats.Msg{Subject: f.receive(deliveries).Reply, Data: make([]byte, limit)})
+	f.wantState(awaitEnd, protocol.ExecutionSucceeded)
+	shardtest.Equal(t, "publishes of the result's user", f.publishAs("a", "/queue/a/r", 1), 0)
+	shardtest.Equal(t, "publishes of another user", f.publishAs("b", "/queue/b/r", 20), 20)
+}
