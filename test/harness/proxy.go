@@ -124,6 +124,12 @@ func (p *Proxy) Blackhole(dir Direction) {
 	p.blackholed[dir] = true
 }
 
+// Delay adds oneWay to each read in both directions until Heal.
+func (p *Proxy) Delay(oneWay time.Duration) {
+	p.shape(ToMesh, shaping{latency: oneWay})
+	p.shape(FromMesh, shaping{latency: oneWay})
+}
+
 // shape degrades one direction until Heal.
 func (p *Proxy) shape(dir Direction, s shaping) {
 	p.mu.Lock()

@@ -5,6 +5,7 @@ package polyglot_test
 import (
 	"strconv"
 	"testing"
+	"time"
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -54,6 +55,58 @@ func TestFlowControl_DeliveriesBehindBlockingHandlerDoNotTimeOut(t *testing.T) {
 			action = "sleep" // all ten handlers start at once on threads, so a wait for the GIL is part of their time
 		}
 		d.checkBacklogRunsOnce(l.name, action, 1, 10, func() { d.work(l.name+"0", l.name, object{"timeout_ms": 3000, "max_retries": 1}) })
+	})
+}
+
+// peakConcurrency returns the highest number of handlers that have run at once. No handler may have failed.
+func (d *driver) peakConcurrency() int {
+	running, peak := 0, 0
+	for _, e := range d.events() {
+		switch e.Event {
+		case "start":
+			running++
+			peak = max(peak, running)
+		case "end":
+			running--
+		}
+	}
+	return peak
+}
+
+func TestFlowControl_PrefetchKeepsConcurrencyAndIsNotCountedAsLost(t *testing.T) {
+	t.Parallel()
+	const concurrency, count = 2, 1000
+	m := harness.Start(t)
+	forEachLanguage(t, func(t *testing.T, l *language) {
+		m := m.For(t)
+		proxy := harness.NewProxy(t, m.URL)
+		remote, successor := l.start(t, proxy.URL(), nil), l.start(t, m.URL, nil)
+		messages := make([]object, count)
+		for i := range messages {
+			data := instruction{Do: "sleep", Name: strconv.Itoa(i), DelayMs: 1}.String()
+			messages[i] = object{"to": queue(l.name, "jobs"), "data": data}
+		}
+		successor.must("publish_many", object{"messages": messages})
+		proxy.Delay(20 * time.Millisecond)
+		remote.work(l.name, "jobs", object{"concurrency": concurrency})
+
+		harness.Await(t, "prefetched deliveries", func() bool {
+			q := m.Queue(l.name, "jobs")
+			return q.InFlight > 2*concurrency && q.Counters["acknowledged"] >= 10*concurrency
+		})
+		proxy.Stall(harness.ToMesh) // keeps the deliveries in flight until the worker is dead
+		remote.Kill()
+		held := m.Queue(l.name, "jobs").InFlight
+		proxy.Cut()
+		if got := remote.peakConcurrency(); got > concurrency {
+			t.Errorf("got %d handlers at once, want at most %d", got, concurrency)
+		}
+
+		successor.work(l.name, "jobs", nil)
+		awaitCounters(t, m, l.name, "jobs", map[string]uint64{"acknowledged": count, "failed": 0})
+		if got := m.Queue(l.name, "jobs").Counters["worker_lost"]; got > concurrency {
+			t.Errorf("got %d of %d deliveries counted as lost, want at most %d", got, held, concurrency)
+		}
 	})
 }
 

@@ -4,11 +4,13 @@ import assert from "node:assert/strict";
 import { after, type TestContext, test } from "node:test";
 import { deserialize, serialize } from "node:v8";
 import { z } from "zod";
+import { Consumer } from "../src/client/consumer.js";
 import { type App, type AppOptions, createApp, type JobContext } from "../src/index.js";
 import { startMesh } from "../src/testing.js";
 import { deferred } from "../src/wire/async.js";
 import { LocalExecutor } from "../src/worker/local-executor.js";
 import { handlersOf } from "../src/worker/placement.js";
+import { until } from "./worker-process.js";
 
 const mesh = await startMesh();
 after(mesh.stop);
@@ -24,10 +26,10 @@ function newApp(t: TestContext, name: string, options: AppOptions = {}): App {
   return app;
 }
 
-async function startWorker(t: TestContext, app: App) {
-  const { client } = await app.open(new LocalExecutor(app, handlersOf(app), 10));
+async function startWorker(t: TestContext, app: App, concurrency = 10) {
+  const { client } = await app.open(new LocalExecutor(app, handlersOf(app), concurrency));
   t.after(() => client.close());
-  await app.serve(client, 10);
+  await app.serve(client, concurrency);
   return client;
 }
 
@@ -68,6 +70,61 @@ test("a worker starts a backlog by priority", async (t) => {
   await startWorker(t, app);
   await Promise.all(handles.map((handle) => handle.result(limit)));
   assert.deepEqual(started, [3, 2, 1, 0]);
+});
+
+test("a saturated worker starts the jobs of different functions by priority", async (t) => {
+  const app = newApp(t, "saturated");
+  const started: string[] = [];
+  const end = deferred();
+  const handler = (_: object, { name }: JobContext) => {
+    started.push(name);
+    return end.promise;
+  };
+  const declare = (name: string) => app.job(name, { ...kept, maxPriority: 9 }, handler);
+  const [first, low, high] = [declare("first"), declare("low"), declare("high")];
+  await startWorker(t, app, 1);
+  const handles = [await first.enqueue({})];
+  await until(() => started.length === 1);
+  for (const job of [low, low, high, high]) handles.push(await job.enqueue({}, { priority: job === high ? 9 : 1 }));
+  end.resolve();
+  await Promise.all(handles.map((handle) => handle.result(limit)));
+  assert.deepEqual(started, ["first", "high", "high", "low", "low"]);
+});
+
+test("a job goes straight to the idle worker while the others run another function", async (t) => {
+  const app = newApp(t, "busy");
+  const end = deferred();
+  t.after(() => end.resolve());
+  const wait = t.mock.fn(() => end.promise);
+  const [slow, quick] = [app.job("slow", kept, wait), app.job("quick", kept, () => {})];
+  for (let i = 0; i < 4; i++) await startWorker(t, app, 1);
+  for (let i = 0; i < 3; i++) await slow.enqueue({});
+  await until(() => wait.mock.callCount() === 3);
+  const deliveries = t.mock.method(Consumer.prototype, "receive");
+  for (let i = 0; i < 8; i++) await (await quick.enqueue({})).result(limit);
+  assert.equal(deliveries.mock.callCount(), 8);
+});
+
+test("all runs share the rate limit of a stage", async (t) => {
+  const app = newApp(t, "rate");
+  const stage = app.stage("call", { rateLimit: "4/1s" }, () => {});
+  await startWorker(t, app);
+  const startedAt = performance.now();
+  await Promise.all(Array.from({ length: 5 }, async () => (await stage.start({})).result(limit)));
+  const elapsedMs = performance.now() - startedAt;
+  assert.ok(elapsedMs >= 1000, `five runs took ${elapsedMs} ms, want at least 1000`);
+});
+
+test("a run's status shows the stage for which another waits", async (t) => {
+  const app = newApp(t, "pressure");
+  const store = app.externalStage("store");
+  const split = app.stage("split", {}, (_, { emit }) => {
+    for (let i = 0; i < 1000; i++) emit(store, {});
+  });
+  await startWorker(t, app, 1);
+  const run = await app.start(Array.from({ length: 100 }, () => split.with({})));
+  await until(async () => (await run.status()).routes["pressure.split"]?.waitsFor.join() === "pressure.store");
+  await run.cancel();
 });
 
 test("a producer changes no option, and a worker removes one", async (t) => {
