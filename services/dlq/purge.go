@@ -2,7 +2,6 @@ package dlq
 
 import (
 	"cmp"
-	"slices"
 
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
@@ -10,16 +9,20 @@ import (
 
 var holdingsRPC = shardhost.HoldingsRequest((*dlqShard).purge, countLeftovers)
 
-// purge drops the dead letters of an execution, except those of earlier runs with its id.
-func (d *dlqShard) purge(execution string, run int64) {
-	for _, q := range d.ledger.QueuesOf(execution) {
-		for _, l := range slices.Clone(stateOf(q).index.items) {
-			if !l.removed && cmp.Or(d.runOf(l.entry), run) == run {
-				d.remove(l)
-				d.discard(l.entry, nil)
-			}
+// purge drops a batch of an execution's dead letters, except those of earlier runs with its id.
+func (d *dlqShard) purge(execution string, run int64) (hasMore bool) {
+	room := shardhost.StepSize
+	for e := range shardhost.EntriesInScope(d.ledger, "", execution) {
+		if room == 0 {
+			return true
+		}
+		if l, isIndexed := e.OwnerState().(*deadLetter); isIndexed && !l.removed && cmp.Or(d.runOf(e), run) == run {
+			d.remove(l)
+			d.discard(e, nil)
+			room--
 		}
 	}
+	return false
 }
 
 // discard adds the permanent deletion of a dead letter to the next ledger commit and reports

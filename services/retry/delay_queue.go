@@ -42,7 +42,7 @@ type delayQueue struct {
 }
 
 func newDelayQueue(shards *shardhost.RouterShards, tracer *tracing.Tracer) *delayQueue {
-	return &delayQueue{shards: shards, tracer: tracer}
+	return &delayQueue{shards: shards, tracer: tracer, later: dueHeap{tag: tagLater}, soon: dueHeap{tag: tagSoon}}
 }
 
 // queueState is the shard's state for one queue. It is stored in ledger.Queue.OwnerState.
@@ -68,16 +68,14 @@ func (s *delayQueue) InHandover(q *ledger.Queue) int64 { return stateOf(q).inHan
 // the counts of messages that are being transferred.
 func (s *delayQueue) Opened(l *ledger.Ledger) {
 	s.ledger = l
-	var delayed []*ledger.Entry
 	for e := range l.Entries() {
 		s.newest = max(s.newest, e.Key)
 		if e.Decided {
 			stateOf(e.Queue).inHandover++
 			continue
 		}
-		delayed = append(delayed, e)
+		s.later.push(e)
 	}
-	s.later.reset(delayed)
 }
 
 // Handle runs queued calls on the shard's goroutine.
@@ -136,7 +134,7 @@ func (s *delayQueue) Tick(now time.Time) time.Time {
 func (s *delayQueue) takeDue(now int64) *ledger.Entry {
 	nextSoon, nextLater := s.soon.peek(), s.later.peek()
 	switch {
-	case nextSoon != nil && nextSoon.Due <= now && (nextLater == nil || dueBefore(nextSoon, nextLater)):
+	case nextSoon != nil && nextSoon.Due <= now && (nextLater == nil || compareDue(nextSoon, nextLater) < 0):
 		s.soonBytes -= int64(nextSoon.Size)
 		return s.soon.pop()
 	case nextLater != nil && nextLater.Due <= now:
@@ -172,7 +170,7 @@ func (s *delayQueue) readAhead(now time.Time) {
 }
 
 func (s *delayQueue) canReadAhead() bool {
-	return len(s.soon) < maxReadAheadCount && s.soonBytes < maxReadAheadBytes
+	return s.soon.size < maxReadAheadCount && s.soonBytes < maxReadAheadBytes
 }
 
 // nextWakeup returns the time of the next release or read-ahead, or zero if the shard is empty.

@@ -28,7 +28,7 @@ func (c clock) at(t *testing.T, now time.Time) (left int, next time.Duration) {
 	}
 	a, err := shardhost.Query(meshtest.Context(t), c.shard, func(s *delayQueue) respond {
 		next := s.Tick(now)
-		return respond{len(s.soon) + len(s.later), next}
+		return respond{s.soon.size + s.later.size, next}
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -87,9 +87,11 @@ func TestCancel_ReportsMessageInHandover(t *testing.T) {
 	start := time.Now()
 	_, shard := openFrozen(t, start)
 	got, err := shardhost.Await(meshtest.Context(t), shard, func(s *delayQueue, respond func(shardhost.AdminBatchResult)) {
-		id := s.later.peek().ID
+		e := s.later.peek()
 		s.Tick(start.Add(time.Minute))
-		s.applyBatch(shardhost.AdminBatch{Action: shardhost.OpCancel, ID: id}, respond)
+		selected := &selection{AdminBatch: shardhost.AdminBatch{Action: shardhost.OpCancel, ID: e.ID, Until: e.Key}}
+		selected.offer(e)
+		s.applyBatch(selected, respond)
 	})
 	if err != nil || got.Count != 0 || got.Refused != 1 {
 		t.Errorf("got %+v and %v, want none cancelled and one refused", got, err)

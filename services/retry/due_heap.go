@@ -8,60 +8,88 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 )
 
-// dueHeap is a min-heap of delayed messages, ordered by due time and then by arrival. It implements
-// heap.Interface.
-type dueHeap []*ledger.Entry
+// The OwnerTag of an entry identifies the dueHeap that holds it.
+const (
+	tagNone uint8 = iota
+	tagLater
+	tagSoon
+)
 
-func dueBefore(a, b *ledger.Entry) bool { return a.Due < b.Due || a.Due == b.Due && a.Key < b.Key }
+// dueHeap is a min-heap of delayed messages, ordered by due time and then by arrival. A removed message keeps its item
+// until that is first or such items are half of all, so that a removal needs no search. It must not be added again.
+type dueHeap struct {
+	tag   uint8
+	items dueItems
+	size  int // excludes the removed messages
+}
+
+// dueItem has a copy of the due time, because the release of a removed message changes that of its entry.
+type dueItem struct {
+	due   int64
+	entry *ledger.Entry
+}
 
 func compareDue(a, b *ledger.Entry) int {
 	return cmp.Or(cmp.Compare(a.Due, b.Due), cmp.Compare(a.Key, b.Key))
 }
 
-// reset replaces the heap's contents with entries. A sorted slice is a valid heap.
-func (d *dueHeap) reset(entries []*ledger.Entry) {
-	slices.SortFunc(entries, compareDue)
-	*d = entries
-}
-
 // peek returns the message that is due first, or nil if the heap is empty.
 func (d *dueHeap) peek() *ledger.Entry {
-	if len(*d) == 0 {
+	if d.size == 0 {
 		return nil
 	}
-	return (*d)[0]
+	return d.items[0].entry
 }
 
-func (d *dueHeap) push(e *ledger.Entry) { heap.Push(d, e) }
+func (d *dueHeap) push(e *ledger.Entry) {
+	e.OwnerTag = d.tag
+	d.size++
+	d.items = append(d.items, dueItem{e.Due, e})
+	heap.Fix(&d.items, len(d.items)-1)
+}
 
 // pop removes and returns the message that is due first. The heap must not be empty.
 func (d *dueHeap) pop() *ledger.Entry {
 	first := d.peek()
-	heap.Pop(d)
+	d.remove(first)
 	return first
 }
 
-// remove deletes the entries for which f returns true.
-func (d *dueHeap) remove(f func(e *ledger.Entry) bool) {
-	before := len(*d)
-	*d = slices.DeleteFunc(*d, f)
-	if len(*d) < before {
-		heap.Init(d)
+// remove removes e and reports whether it was present.
+func (d *dueHeap) remove(e *ledger.Entry) bool {
+	if e.OwnerTag != d.tag {
+		return false
 	}
+	e.OwnerTag = tagNone
+	d.size--
+	// Dropping many items at once is faster than popping each of them.
+	for pops := len(d.items)/64 + 1; pops > 0 && d.startsWithRemoved(); pops-- {
+		heap.Pop(&d.items)
+	}
+	if d.startsWithRemoved() || len(d.items) > 2*d.size {
+		d.items = slices.DeleteFunc(d.items, d.isRemoved)
+		heap.Init(&d.items)
+	}
+	return true
 }
 
-func (d *dueHeap) Len() int           { return len(*d) }
-func (d *dueHeap) Less(i, j int) bool { return dueBefore((*d)[i], (*d)[j]) }
-func (d *dueHeap) Swap(i, j int)      { (*d)[i], (*d)[j] = (*d)[j], (*d)[i] }
+func (d *dueHeap) isRemoved(item dueItem) bool { return item.entry.OwnerTag != d.tag }
 
-func (d *dueHeap) Push(x any) {
-	e, _ := x.(*ledger.Entry)
-	*d = append(*d, e)
+func (d *dueHeap) startsWithRemoved() bool { return len(d.items) > 0 && d.isRemoved(d.items[0]) }
+
+// dueItems implements heap.Interface. No item passes through Push or Pop, because that would allocate.
+type dueItems []dueItem
+
+func (d *dueItems) Len() int      { return len(*d) }
+func (d *dueItems) Swap(i, j int) { (*d)[i], (*d)[j] = (*d)[j], (*d)[i] }
+func (*dueItems) Push(any)        {}
+
+func (d *dueItems) Less(i, j int) bool {
+	a, b := (*d)[i], (*d)[j]
+	return a.due < b.due || a.due == b.due && a.entry.Key < b.entry.Key
 }
 
-func (d *dueHeap) Pop() any {
-	last := len(*d) - 1
-	e := (*d)[last]
-	*d = slices.Delete(*d, last, last+1)
-	return e
+func (d *dueItems) Pop() any {
+	*d = slices.Delete(*d, len(*d)-1, len(*d))
+	return nil
 }

@@ -12,7 +12,7 @@ import (
 func TestDueHeap_ReturnsEarliestFirst(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var (
-			heap  dueHeap
+			heap  = dueHeap{tag: tagLater}
 			model []*ledger.Entry
 			key   ledger.Key
 		)
@@ -22,8 +22,8 @@ func TestDueHeap_ReturnsEarliestFirst(t *testing.T) {
 		}
 		for range rapid.IntRange(0, 20).Draw(t, "initial size") {
 			model = append(model, entry(t))
+			heap.push(model[len(model)-1])
 		}
-		heap.reset(slices.Clone(model))
 		t.Repeat(map[string]func(*rapid.T){
 			"add": func(t *rapid.T) {
 				e := entry(t)
@@ -43,7 +43,11 @@ func TestDueHeap_ReturnsEarliestFirst(t *testing.T) {
 			"remove": func(t *rapid.T) {
 				odd := ledger.Key(rapid.IntRange(1, 3).Draw(t, "modulus"))
 				chosen := func(e *ledger.Entry) bool { return e.Key%odd == 0 }
-				heap.remove(chosen)
+				for _, e := range model {
+					if chosen(e) && heap.remove(e) {
+						e.Due = 0 // as after its release
+					}
+				}
 				model = slices.DeleteFunc(model, chosen)
 			},
 			"": func(t *rapid.T) {

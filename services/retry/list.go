@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"iter"
 	"slices"
 	"strings"
 
@@ -112,29 +111,22 @@ type positionedEntry struct {
 
 // run examines the shard's entries in short steps, so that a large backlog does not delay releases.
 func (sc *listScan) run(ctx context.Context, shard *shardhost.Shard[*delayQueue]) error {
-	batches, err := shardhost.Query(ctx, shard, func(s *delayQueue) iter.Seq[[]*ledger.Entry] { return s.ledger.Batches() })
+	l, err := shardhost.Query(ctx, shard, (*delayQueue).Ledger)
 	if err != nil {
 		return err
 	}
-	next, stop := iter.Pull(batches)
-	defer stop()
-	for more := true; more && err == nil; err = cmp.Or(err, ctx.Err()) {
-		// Query must not return before its function, which uses next.
-		more, err = shardhost.Query(context.WithoutCancel(ctx), shard, func(*delayQueue) bool { return shardhost.ScanStep(next, sc.collect) })
-	}
-	return err
+	return shardhost.Scan(ctx, shard.Exec, shardhost.EntriesInScope(l, sc.Queue, sc.Execution), sc.collect)
 }
 
-func (sc *listScan) collect(batch []*ledger.Entry) {
-	for _, e := range batch {
-		if e.IsLeaving() || !shardhost.MatchesScope(e.Queue.Name, sc.Queue, sc.Topic, sc.Execution) {
-			continue
-		}
-		sc.total++
-		if cursorOf(e).compare(sc.After) > 0 && (sc.Function == "" || sc.Function == e.Function()) {
-			sc.first = shardhost.InsertBounded(sc.first, positionedEntry{cursorOf(e), e}, sc.Limit+1, func(a, b positionedEntry) int { return a.at.compare(b.at) })
-		}
+func (sc *listScan) collect(e *ledger.Entry) bool {
+	if e.IsLeaving() || !shardhost.MatchesScope(e.Queue.Name, sc.Queue, sc.Topic, sc.Execution) {
+		return true
 	}
+	sc.total++
+	if cursorOf(e).compare(sc.After) > 0 && (sc.Function == "" || sc.Function == e.Function()) {
+		sc.first = shardhost.InsertBounded(sc.first, positionedEntry{cursorOf(e), e}, sc.Limit+1, func(a, b positionedEntry) int { return a.at.compare(b.at) })
+	}
+	return true
 }
 
 // read loads and describes the selected messages that are still in the shard.

@@ -3,6 +3,8 @@ package retry
 import (
 	"cmp"
 	"context"
+	"iter"
+	"slices"
 	"time"
 
 	"github.com/google/uuid"
@@ -14,9 +16,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// batchSize is the maximum number of messages processed in one batch. Each batch scans the whole
-// shard, and list requests run between batches.
-const batchSize = 16384
+// batchSize is the maximum number of messages processed in one batch. The shard does other work between batches.
+const batchSize = 2 * shardhost.StepSize
 
 var opRPC = shardhost.Request[*delayQueue, shardhost.AdminBatch, shardhost.AdminBatchResult]{Verb: "op", Handle: handleOp}
 
@@ -24,25 +25,53 @@ func handleOp(ctx context.Context, shard *shardhost.Shard[*delayQueue], s shardh
 	if err := shardhost.CheckDelayedOp(s.Action); err != nil {
 		return shardhost.AdminBatchResult{}, err
 	}
-	known, err := shardhost.Query(ctx, shard, func(queue *delayQueue) bool { return queue.shards.Known() })
+	var known bool
+	candidates, err := shardhost.Query(ctx, shard, func(queue *delayQueue) iter.Seq[*ledger.Entry] {
+		known, s.Until = queue.shards.Known(), cmp.Or(s.Until, queue.newest)
+		return shardhost.EntriesInScope(queue.ledger, s.Queue, s.Execution)
+	})
 	switch {
 	case err != nil:
 		return shardhost.AdminBatchResult{}, err
 	case s.Action == shardhost.OpRelease && !known:
 		return shardhost.AdminBatchResult{}, protocol.Errorf(protocol.CodeUnavailable, "cannot release delayed messages: no router has started yet")
 	}
-	return shardhost.Await(ctx, shard, func(queue *delayQueue, respond func(shardhost.AdminBatchResult)) { queue.applyBatch(s, respond) })
+	selected := &selection{AdminBatch: s}
+	if err := shardhost.Scan(ctx, shard.Exec, candidates, selected.offer); err != nil {
+		return shardhost.AdminBatchResult{}, err
+	}
+	return shardhost.Await(ctx, shard, func(queue *delayQueue, respond func(shardhost.AdminBatchResult)) { queue.applyBatch(selected, respond) })
+}
+
+// selection collects the messages of one batch.
+type selection struct {
+	shardhost.AdminBatch
+	entries []*ledger.Entry
+	hasMore bool
+}
+
+// offer adds e if it matches. It returns false if the batch has no room for e.
+func (s *selection) offer(e *ledger.Entry) bool {
+	switch {
+	case e.Key > s.Until, s.ID != uuid.Nil && e.ID != s.ID, s.ID == uuid.Nil && e.IsLeaving():
+	case !shardhost.MatchesScope(e.Queue.Name, s.Queue, s.Topic, s.Execution):
+	case len(s.entries) == min(max(s.Limit, 1), batchSize):
+		s.hasMore = true
+	default:
+		s.entries = append(s.entries, e)
+	}
+	return !s.hasMore
 }
 
 // applyBatch releases or cancels one batch. A message leaves the heap as soon as its operation is
 // added to the shard's next ledger commit, so concurrent operations and the timer cannot process it
 // twice.
-func (s *delayQueue) applyBatch(step shardhost.AdminBatch, respond func(shardhost.AdminBatchResult)) {
-	step.Until = cmp.Or(step.Until, s.newest)
-	taken, more := s.takeBatch(step)
-	b := &shardhost.BatchTracker{Result: shardhost.AdminBatchResult{Until: step.Until, More: more}, Reply: respond}
+func (s *delayQueue) applyBatch(step *selection, respond func(shardhost.AdminBatchResult)) {
+	taken := slices.DeleteFunc(slices.Clone(step.entries), func(e *ledger.Entry) bool { return !s.take(e) })
+	slices.SortFunc(taken, compareDue)
+	b := &shardhost.BatchTracker{Result: shardhost.AdminBatchResult{Until: step.Until, More: step.hasMore}, Reply: respond}
 	if step.Action == shardhost.OpCancel && step.ID != uuid.Nil {
-		b.Result.Refused = s.countCopies(step) - int64(len(taken)) // these are in a handover
+		b.Result.Refused = int64(len(step.entries) - len(taken)) // these are in a handover
 	}
 	for _, e := range taken {
 		if step.Action == shardhost.OpRelease {
@@ -71,17 +100,6 @@ func (s *delayQueue) cancel(e *ledger.Entry, actor string, tag any) bool {
 	return isStaged
 }
 
-// countCopies returns the number of the shard's entries for the message that step selects. It includes
-// those that have left the heaps and whose transfer to a router shard is not complete.
-func (s *delayQueue) countCopies(step shardhost.AdminBatch) (n int64) {
-	for e := range s.ledger.Entries() {
-		if e.ID == step.ID && shardhost.MatchesScope(e.Queue.Name, step.Queue, step.Topic, step.Execution) {
-			n++
-		}
-	}
-	return n
-}
-
 // releaseEarly sends a message back to its queue before its due time and records by, the requesting
 // operator, in its history. It returns false if the message has already been released or deleted.
 func (s *delayQueue) releaseEarly(e *ledger.Entry, by string, tag any) bool {
@@ -100,26 +118,13 @@ func (s *delayQueue) discard(e *ledger.Entry, tag any) bool {
 	return true
 }
 
-// takeBatch removes the messages of a batch from the heaps and reports whether more match.
-func (s *delayQueue) takeBatch(step shardhost.AdminBatch) (taken []*ledger.Entry, more bool) {
-	limit := min(max(step.Limit, 1), batchSize)
-	take := func(e *ledger.Entry) bool {
-		if e.Key > step.Until || step.ID != uuid.Nil && e.ID != step.ID || !shardhost.MatchesScope(e.Queue.Name, step.Queue, step.Topic, step.Execution) {
-			return false
-		}
-		if len(taken) == limit {
-			more = true
-			return false
-		}
-		taken = append(taken, e)
+// take removes a message from its heap. It returns false if the message has already been released or deleted.
+func (s *delayQueue) take(e *ledger.Entry) bool {
+	if s.soon.remove(e) {
+		s.soonBytes -= int64(e.Size)
 		return true
 	}
-	s.soon.remove(take)
-	for _, e := range taken {
-		s.soonBytes -= int64(e.Size)
-	}
-	s.later.remove(take)
-	return taken, more
+	return s.later.remove(e)
 }
 
 // applyOp releases (makes due now) or cancels (deletes) the selected delayed messages on all shards

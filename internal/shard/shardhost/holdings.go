@@ -13,46 +13,49 @@ import (
 )
 
 // HoldingsRequest returns the request with which the owner of an execution counts or removes its messages in a retry
-// or DLQ shard. purge discards those of an execution's messages that are not in a handover. leftovers counts the
-// messages of a queue that other runs than the given one have left behind; see wire.HoldingsRequest.Run.
-func HoldingsRequest[O Owner[O]](purge func(owner O, execution string, run int64), leftovers func(q *ledger.Queue, run int64) int64) Request[O, wire.HoldingsRequest, wire.HoldingsReply] {
+// or DLQ shard. purge discards up to StepSize of an execution's messages that are not in a handover, and reports
+// whether more may remain. leftovers counts the messages of a queue that other runs than the given one have left
+// behind; see wire.HoldingsRequest.Run.
+func HoldingsRequest[O Owner[O]](purge func(owner O, execution string, run int64) bool, leftovers func(q *ledger.Queue, run int64) int64) Request[O, wire.HoldingsRequest, wire.HoldingsReply] {
 	handle := func(ctx context.Context, shard *Shard[O], q wire.HoldingsRequest) (wire.HoldingsReply, error) {
 		if err := scope.CheckExecution(q.Execution); err != nil {
 			return wire.HoldingsReply{}, err
 		}
-		if q.Confirm || q.Purge || q.Forget {
-			_, err := AwaitResult(ctx, shard, func(owner O, reply func(AdminBatchResult, error)) {
-				if err := changeHoldings(owner.Ledger(), q, func() { purge(owner, q.Execution, q.Run) }); err != nil {
+		for mustCommit := q.Confirm || q.Purge || q.Forget; mustCommit; {
+			result, err := AwaitResult(ctx, shard, func(owner O, reply func(AdminBatchResult, error)) {
+				hasMore, err := changeHoldings(owner.Ledger(), q, func() bool { return purge(owner, q.Execution, q.Run) })
+				if err != nil {
 					reply(AdminBatchResult{}, err)
 					return
 				}
-				b := &BatchTracker{Reply: func(r AdminBatchResult) { reply(r, nil) }}
+				b := &BatchTracker{Result: AdminBatchResult{More: hasMore}, Reply: func(r AdminBatchResult) { reply(r, nil) }}
 				b.Stage(owner.Ledger().PutMetadata("barrier", nil, b) == nil)
 				b.FinishStaging()
 			})
 			if err != nil {
 				return wire.HoldingsReply{}, err
 			}
+			mustCommit = result.More
 		}
 		return Query(ctx, shard, func(owner O) wire.HoldingsReply { return holdingsOf(owner, q, leftovers) })
 	}
 	return Request[O, wire.HoldingsRequest, wire.HoldingsReply]{Verb: wire.VerbHoldings, Handle: handle}
 }
 
-func changeHoldings(l *ledger.Ledger, q wire.HoldingsRequest, purge func()) error {
+func changeHoldings(l *ledger.Ledger, q wire.HoldingsRequest, purge func() bool) (hasMore bool, _ error) {
 	if (q.Purge || q.Forget) && time.Now().After(q.Expires) {
-		return protocol.Errorf(protocol.CodeUnavailable, "the request expired in transit: if this persists, synchronize the clocks of the services")
+		return false, protocol.Errorf(protocol.CodeUnavailable, "the request expired in transit: if this persists, synchronize the clocks of the services")
 	}
 	queues := l.QueuesOf(q.Execution)
-	if q.Purge && slices.ContainsFunc(queues, func(at *ledger.Queue) bool { return at.Live > 0 }) {
-		purge()
+	if q.Purge && slices.ContainsFunc(queues, func(at *ledger.Queue) bool { return at.Live > 0 }) && purge() {
+		return true, nil
 	}
 	if q.Forget {
 		for _, at := range queues {
 			l.DeleteQueue(at.Name)
 		}
 	}
-	return nil
+	return false, nil
 }
 
 func holdingsOf[O Owner[O]](owner O, q wire.HoldingsRequest, leftovers func(*ledger.Queue, int64) int64) wire.HoldingsReply {

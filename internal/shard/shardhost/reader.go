@@ -61,20 +61,3 @@ func (r *Reader) Deliver(e *ledger.Entry, m *message.Message, meta message.Meta,
 	}
 	return len(waiting) > 0
 }
-
-// scanStepEntries is the number of entries after which a scan lets the shard's goroutine do other work.
-const scanStepEntries = 8192
-
-// ScanStep passes the next few batches of ledger.Ledger.Batches to visit, and reports whether there may be more. It
-// must be called in the shard's goroutine.
-func ScanStep(next func() ([]*ledger.Entry, bool), visit func([]*ledger.Entry)) bool {
-	for n := 0; n < scanStepEntries; {
-		batch, ok := next()
-		if !ok {
-			return false
-		}
-		visit(batch)
-		n += len(batch)
-	}
-	return true
-}

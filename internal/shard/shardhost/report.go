@@ -109,16 +109,9 @@ func PageOfQueues(infos []wire.QueueInfo, limit int) (page wire.QueuesPage) {
 
 func queuesOf[O Owner[O]](owner O, req wire.QueuesRequest, fill func(info *wire.QueueInfo, idle int64)) []wire.QueueInfo {
 	selection := QueueSelection{Request: req}
-	add := func(q *ledger.Queue) {
-		if q != nil && selection.Wants(q.Name) && (q.Live > 0 || ledger.PublicCounters(q.Counters.All()) != nil) {
+	for q := range QueuesInScope(owner.Ledger(), req.Queue, req.Execution) {
+		if selection.Wants(q.Name) && (q.Live > 0 || ledger.PublicCounters(q.Counters.All()) != nil) {
 			selection.Add(q.Name)
-		}
-	}
-	if req.Queue != "" {
-		add(owner.Ledger().Queue(req.Queue))
-	} else {
-		for q := range owner.Ledger().Queues() {
-			add(q)
 		}
 	}
 	names := selection.Names()

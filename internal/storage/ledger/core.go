@@ -78,6 +78,7 @@ func (l *Ledger) MaxPayload() int { return maxMessageInBatch(l.stage.maxBatch) -
 
 // newLedger returns a ledger for the recovered state s. The defaults of o must be filled in.
 func newLedger(o *Options, s *state, st store, e env, owner Hooks) *Ledger {
+	s.indexQueues()
 	reads := &fetcher{store: st, ledger: o.Name, bodies: o.BodyCache}
 	staged := newStage(e, maxBatchSize(st.MaxFrame()))
 	l := &Ledger{state: s, name: o.Name, env: e, store: st, owner: owner, log: o.Logger, gate: o.Gate, kinds: &kinds, bodies: o.BodyCache, stage: staged}
@@ -194,26 +195,17 @@ func (l *Ledger) Entry(k Key) *Entry { return l.entries.get(k) }
 // Entries iterates over the live entries in key order.
 func (l *Ledger) Entries() iter.Seq[*Entry] { return l.entries.inOrder() }
 
-// Batches iterates over the live entries in small batches, in no particular order. Unlike other iterations, it may be
-// suspended between two batches while the ledger commits; see iter.Pull. It then still yields every entry that stays
-// live exactly once. A batch is valid until the next commit and must not be modified.
-func (l *Ledger) Batches() iter.Seq[[]*Entry] {
-	return func(yield func([]*Entry) bool) {
-		for _, p := range l.entries.pages {
-			if !yield(p.entries) {
-				return
-			}
-		}
-	}
-}
-
-// EntriesIn iterates, in no particular order, over the live entries of the queues for which in
-// returns true.
-func (l *Ledger) EntriesIn(in func(q *Queue) bool) iter.Seq[*Entry] {
+// Scan iterates over the live entries in no particular order. Unlike Entries, it may be suspended while the ledger
+// commits; see shardhost.Scan. It then still yields every entry that stays live exactly once.
+func (l *Ledger) Scan() iter.Seq[*Entry] {
 	return func(yield func(*Entry) bool) {
-		for e := range l.entries.all() {
-			if in(e.Queue) && !yield(e) {
-				return
+		var page []*Entry
+		for _, p := range l.entries.pages {
+			page = append(page[:0], p.entries...)
+			for _, e := range page {
+				if !e.flags.has(flagRemoved) && !yield(e) {
+					return
+				}
 			}
 		}
 	}

@@ -135,6 +135,7 @@ const (
 	flagSharedBody                      // Entries in other queues may share the message.
 	flagRecord                          // see Record
 	flagAsPublished                     // see Entry.IsAsPublished
+	flagSettling                        // the message was passed to Ledger.Settle
 	flagOutput                          // This and the following flags hold a message.Membership.
 	flagOutermost
 	flagJoinNumbers

@@ -1,77 +1,96 @@
 package ledger
 
 import (
+	"math"
 	"slices"
-
-	"github.com/cespare/xxhash/v2"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// idIndex maps a queue and a message ID to the entries of that message. It is nil until the first lookup, because it
-// slows down every publish and adds about 50 bytes to each entry.
+const (
+	// maxUnindexed is the length up to which a queue is searched without an idIndex.
+	maxUnindexed = 64
+	// idIndexStep is the number of entries that one call of PrepareFind indexes.
+	idIndexStep = 4096
+)
+
+// idIndex maps message IDs to the entries of one queue. It is nil until the first lookup, because it slows down every
+// publish and adds about 40 bytes to each entry.
 //
 // It holds keys and not pointers, because the garbage collector is very slow to follow millions of pointers in hash order.
 type idIndex struct {
-	first      map[queuedID]Key
-	duplicates map[queuedID][]Key // the other entries, if a message was stored more than once
-}
-
-type queuedID struct {
-	queue uint64 // hash of the name
-	id    protocol.MessageID
-}
-
-func newQueuedID(q *Queue, id protocol.MessageID) queuedID {
-	return queuedID{xxhash.Sum64String(q.Name), id}
+	first      map[protocol.MessageID]Key
+	duplicates map[protocol.MessageID][]Key // the other entries, if a message was stored more than once
+	upTo       Key                          // entries with higher keys are not indexed yet
 }
 
 func (x *idIndex) add(e *Entry) {
-	if x == nil {
-		return
-	}
-	if k := newQueuedID(e.Queue, e.ID); x.first[k] == 0 {
-		x.first[k] = e.Key
-	} else {
-		x.duplicates[k] = append(x.duplicates[k], e.Key)
+	switch {
+	case x == nil || e.Key > x.upTo:
+	case x.first[e.ID] == 0:
+		x.first[e.ID] = e.Key
+	default:
+		x.duplicates[e.ID] = append(x.duplicates[e.ID], e.Key)
 	}
 }
 
 func (x *idIndex) remove(e *Entry) {
-	if x == nil {
+	if x == nil || e.Key > x.upTo {
 		return
 	}
-	k := newQueuedID(e.Queue, e.ID)
-	others := x.duplicates[k]
+	others := x.duplicates[e.ID]
 	if len(others) == 0 {
-		delete(x.first, k)
+		delete(x.first, e.ID)
 		return
 	}
-	if x.first[k] == e.Key {
-		x.first[k], others = others[0], others[1:]
+	if x.first[e.ID] == e.Key {
+		x.first[e.ID], others = others[0], others[1:]
 	} else {
 		others = slices.DeleteFunc(others, func(other Key) bool { return other == e.Key })
 	}
-	if x.duplicates[k] = others; len(others) == 0 {
-		delete(x.duplicates, k)
+	if x.duplicates[e.ID] = others; len(others) == 0 {
+		delete(x.duplicates, e.ID)
 	}
 }
 
-// Find returns the live entries of a message in a queue, oldest first. The first call indexes all entries.
+// PrepareFind indexes a bounded number of a queue's entries, and reports whether Find has none left to index.
+func (l *Ledger) PrepareFind(queue string) (isReady bool) {
+	q := l.queues[queue]
+	switch {
+	case q == nil, q.Live <= maxUnindexed, q.byID != nil && q.byID.upTo == math.MaxUint64:
+		return true
+	case q.byID == nil:
+		q.byID = &idIndex{first: map[protocol.MessageID]Key{}, duplicates: map[protocol.MessageID][]Key{}}
+	}
+	room := idIndexStep
+	for e := range l.EntriesOf(queue, q.byID.upTo) {
+		if room == 0 {
+			return false
+		}
+		room--
+		q.byID.upTo = e.Key
+		q.byID.add(e)
+	}
+	q.byID.upTo = math.MaxUint64
+	return true
+}
+
+// Find returns the live entries of a message in a queue, oldest first. It first finishes the work of PrepareFind.
 func (l *Ledger) Find(queue string, id protocol.MessageID) (found []*Entry) {
 	q := l.queues[queue]
-	if q == nil || q.Live == 0 {
-		return nil
-	}
-	if l.byID == nil {
-		l.byID = &idIndex{make(map[queuedID]Key, l.messages), map[queuedID][]Key{}}
-		for e := range l.entries.inOrder() {
-			l.byID.add(e)
+	if q == nil || q.Live <= maxUnindexed {
+		for e := range l.EntriesOf(queue, 0) {
+			if e.ID == id {
+				found = append(found, e)
+			}
 		}
+		return found
 	}
-	k := newQueuedID(q, id)
-	for _, key := range append([]Key{l.byID.first[k]}, l.byID.duplicates[k]...) {
-		if e := l.entries.get(key); e != nil && e.Queue == q {
+	for isReady := false; !isReady; {
+		isReady = l.PrepareFind(queue)
+	}
+	for _, key := range append([]Key{q.byID.first[id]}, q.byID.duplicates[id]...) {
+		if e := l.entries.get(key); e != nil {
 			found = append(found, e)
 		}
 	}

@@ -21,6 +21,11 @@ type Queue struct {
 
 	functions *functionTable // nil until the first job
 
+	keys     keySet
+	byID     *idIndex // nil until it is needed
+	settling int32    // entries with flagSettling
+	position int32    // in state.byExecution
+
 	// owner is charged for the queue's memory. It is the owner of its execution, or else of its first message.
 	owner      uint32
 	countersAt *frame // oldest frame needed to restore Counters

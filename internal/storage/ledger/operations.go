@@ -139,6 +139,8 @@ func (l *Ledger) Settle(e *Entry, finalState Counter, tag any) bool {
 		return false
 	}
 	l.stageRemoval(e, finalState, tag).count(e.Queue, finalState)
+	e.flags |= flagSettling
+	e.Queue.settling++
 	return true
 }
 

@@ -48,6 +48,9 @@ type batch struct {
 	since        time.Time // when the first lazily committed record was staged
 	sealed       bool
 	backlogBytes int // bytes added to stage.backlog
+
+	lastDelta     map[string]int // 1-based position of each queue's last element of deltas[:indexedDeltas]
+	indexedDeltas int
 }
 
 // settlementGroup holds the entries that are settled with the same outcome.
@@ -63,8 +66,9 @@ var settleCounters = [...]Counter{Acknowledged, Filtered, Discarded, Moved}
 // counterDelta holds the increments to a queue's counters that are committed atomically with a
 // batch's records.
 type counterDelta struct {
-	queue  string
-	counts counters
+	queue    string
+	counts   counters
+	previous int // 1-based position of the batch's previous delta of the queue, or 0; see batch.countsOf
 }
 
 // counterDeltaBytes is an upper bound on the encoded size of a counterDelta, excluding the queue
@@ -150,8 +154,9 @@ func (b *batch) reuse() {
 	clear(b.to)
 	clear(b.done)
 	clear(b.deltas)
+	clear(b.lastDelta)
 	kept := batch{
-		buf: b.buf[:headroom], records: b.records[:0], to: b.to[:0], done: b.done[:0], deltas: b.deltas[:0],
+		buf: b.buf[:headroom], records: b.records[:0], to: b.to[:0], done: b.done[:0], deltas: b.deltas[:0], lastDelta: b.lastDelta,
 	}
 	for i, s := range b.settled {
 		clear(s.entries)
@@ -336,6 +341,7 @@ func (s *stage) sealCounts(b *batch) {
 			return
 		}
 		b.sealCount(name, c)
+		b.deltas = append(b.deltas, counterDelta{queue: name, counts: *c})
 		delete(s.counts, name)
 	}
 	s.countsSince = time.Time{}

@@ -28,7 +28,6 @@ type state struct {
 	seq         uint64 // sequence of the newest frame
 	time        int64  // time of the newest frame
 	entries     entryIndex
-	byID        *idIndex
 	results     results
 	records     executionRecords
 	joins       map[Key]joinNumbers // see Ledger.Membership
@@ -58,6 +57,8 @@ type state struct {
 	metadataBytes int64 // size of the metadata keys and values
 	retainedBytes int64 // see Ledger.RetainedBytes
 	uniqueMemory  int64 // estimated memory of the entries' unique keys
+
+	indexesQueues bool // see indexQueues
 
 	// The following fields are valid while a frame is being applied.
 	frame   *frame
@@ -399,11 +400,9 @@ func (s *state) remove(e *Entry) {
 func (s *state) removeMessage(e *Entry) {
 	s.removeSize(e)
 	e.unpinMeta()
-	s.byID.remove(e)
 	s.accounts.removeEntry(e)
 	e.setFunction("")
-	e.Queue.Live--
-	e.Queue.Bytes -= int64(e.Size)
+	s.leaveQueue(e)
 	s.entries.remove(e.Key)
 	s.unchargeKey(e)
 	delete(s.extras, e.Key)
@@ -465,10 +464,7 @@ func (s *state) applyDeleteQueue(r *record) {
 	}
 	s.accounts.removeQueue(q)
 	delete(s.queues, r.name)
-	id := scope.ExecutionOf(r.name)
-	if s.byExecution[id] = slices.DeleteFunc(s.byExecution[id], func(other *Queue) bool { return other == q }); len(s.byExecution[id]) == 0 {
-		delete(s.byExecution, id)
-	}
+	s.leaveExecution(q)
 }
 
 // queue returns the named queue and creates it if needed.
@@ -479,6 +475,7 @@ func (s *state) queue(name string) *Queue {
 		s.queues[name] = q
 		if id := scope.ExecutionOf(name); id != "" {
 			s.accounts.assignQueue(q, s.ownerOfExecution(id))
+			q.position = int32(len(s.byExecution[id]))
 			s.byExecution[id] = append(s.byExecution[id], q)
 		}
 	}
@@ -503,17 +500,13 @@ func (s *state) pinQueue(q *Queue) {
 func (s *state) setMeta(e *Entry, m *message.Meta) {
 	if q := e.Queue; q == nil || q.Name != m.Queue {
 		if q != nil {
-			q.Live--
-			q.Bytes -= int64(e.Size)
-			s.byID.remove(e)
+			s.leaveQueue(e)
 		}
 		function := e.Function()
 		e.setFunction("")
 		e.Queue = s.queue(m.Queue)
 		e.setFunction(function)
-		s.byID.add(e)
-		e.Queue.Live++
-		e.Queue.Bytes += int64(e.Size)
+		s.enterQueue(e)
 	}
 	e.Due, e.Generation, e.Attempt = m.Due, m.Generation, m.Attempt
 	e.SetFailures(m)

@@ -21,50 +21,29 @@ func (l *Ledger) Uncommitted(queue string) (sum [NumCounters]uint64) {
 	return sum
 }
 
-// countsOf calls found with each of the batch's counter increments for a queue. A sealed batch,
-// which is closed for its commit, holds the increments as records instead of deltas.
+// countsOf calls found with each of the batch's counter increments for a queue. It indexes each increment once, at the
+// first call after its addition, so that staging needs no lookup by name.
 func (b *batch) countsOf(queue string, found func(*counters)) {
-	if !b.sealed {
-		for i := range b.deltas {
-			if b.deltas[i].queue == queue {
-				found(&b.deltas[i].counts)
-			}
-		}
-		return
+	if b.lastDelta == nil {
+		b.lastDelta = make(map[string]int)
 	}
-	for i := range b.records {
-		if r := &b.records[i]; r.kind == kindCounts && r.name == queue {
-			found(r.counts)
-		}
+	for b.indexedDeltas < len(b.deltas) {
+		d := &b.deltas[b.indexedDeltas]
+		b.indexedDeltas++
+		d.previous, b.lastDelta[d.queue] = b.lastDelta[d.queue], b.indexedDeltas
+	}
+	for n := b.lastDelta[queue]; n > 0; n = b.deltas[n-1].previous {
+		found(&b.deltas[n-1].counts)
 	}
 }
 
 // Unsettled returns the number of the queue's live messages, excluding those whose removal by
 // Settle is not yet committed. Uncommitted already counts those removals.
 func (l *Ledger) Unsettled(queue string) int64 {
-	q := l.queues[queue]
-	if q == nil || q.Live == 0 {
-		return 0
+	if q := l.queues[queue]; q != nil {
+		return q.Live - int64(q.settling)
 	}
-	n := q.Live
-	for _, b := range l.stage.batches {
-		n -= b.settlements(q)
-	}
-	if l.pending != nil && l.pending.batch != nil {
-		n -= l.pending.batch.settlements(q)
-	}
-	return n
-}
-
-func (b *batch) settlements(q *Queue) (n int64) {
-	for i := range b.settled {
-		for _, e := range b.settled[i].entries {
-			if e.Queue == q {
-				n++
-			}
-		}
-	}
-	return n
+	return 0
 }
 
 // AllCommitted reports whether every requested change and counter increment is in the log.

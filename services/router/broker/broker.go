@@ -256,6 +256,8 @@ type RemoteStore interface { //nolint:interfacebloat // the shard needs all of t
 	Store
 	// Entry returns the live entry with key k, or nil.
 	Entry(k ledger.Key) *Entry
+	// EntriesOf returns the live entries of one queue in key order, without visiting any other.
+	EntriesOf(queue string) []*Entry
 	// Entries iterates over the live entries, and LiveCount returns their number for one queue.
 	Entries() iter.Seq[*Entry]
 	LiveCount(queue string) int

@@ -2,6 +2,7 @@ package remote
 
 import (
 	"iter"
+	"slices"
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
@@ -14,11 +15,40 @@ import (
 type entryTable struct {
 	*shardEnv
 
-	byKey map[ledger.Key]*liveMessage
+	byKey  map[ledger.Key]*liveMessage
+	newest map[string]*liveMessage // by queue; the start of a list that liveMessage.older continues
 }
 
 func newEntryTable(env *shardEnv) entryTable {
-	return entryTable{shardEnv: env, byKey: make(map[ledger.Key]*liveMessage)}
+	return entryTable{shardEnv: env, byKey: make(map[ledger.Key]*liveMessage), newest: make(map[string]*liveMessage)}
+}
+
+// link adds a message to the table.
+func (s *entryTable) link(v *liveMessage) {
+	s.byKey[v.entry.Key] = v
+	v.queue.live++
+	if v.older = s.newest[v.queue.queue]; v.older != nil {
+		v.older.newer = v
+	}
+	s.newest[v.queue.queue] = v
+}
+
+// unlink reverses link.
+func (s *entryTable) unlink(v *liveMessage) {
+	delete(s.byKey, v.entry.Key)
+	v.queue.live--
+	if v.older != nil {
+		v.older.newer = v.newer
+	}
+	switch {
+	case v.newer != nil:
+		v.newer.older = v.older
+	case v.older != nil:
+		s.newest[v.queue.queue] = v.older
+	default:
+		delete(s.newest, v.queue.queue)
+	}
+	v.older, v.newer = nil, nil
 }
 
 // liveMessage is a message that the broker has delivered and that is not yet settled. Its entry is
@@ -28,6 +58,7 @@ type liveMessage struct {
 	message       *message.Message
 	meta          message.Meta
 	queue         *queueState
+	older, newer  *liveMessage // of the same queue
 	copyID        driver.CopyID
 	own           bool
 	batched       bool               // see driver.Delivery.Batched
@@ -81,6 +112,15 @@ func (s *entryTable) CopyID(e *broker.Entry) (id driver.CopyID, own bool) {
 func (s *entryTable) IsBatched(e *broker.Entry) bool {
 	v := s.byKey[e.Key]
 	return v != nil && v.batched
+}
+
+// EntriesOf returns the live entries of a queue in key order.
+func (s *entryTable) EntriesOf(queue string) (all []*broker.Entry) {
+	for v := s.newest[queue]; v != nil; v = v.older {
+		all = append(all, &v.entry)
+	}
+	slices.Reverse(all)
+	return all
 }
 
 // Entries iterates over the live entries.

@@ -80,8 +80,7 @@ func (s *liveSet) untrackRequeued(v *liveMessage) {
 
 // track adds a message to the live set.
 func (s *liveSet) track(v *liveMessage) {
-	s.byKey[v.entry.Key] = v
-	v.queue.live++
+	s.link(v)
 	s.updateKept(v, true)
 	if v.own {
 		s.byCopyID[v.copyID] = v
@@ -96,8 +95,7 @@ func (s *liveSet) untrack(v *liveMessage) {
 	if s.byKey[v.entry.Key] != v {
 		return
 	}
-	delete(s.byKey, v.entry.Key)
-	v.queue.live--
+	s.unlink(v)
 	delete(v.queue.stuck.copies, v)
 	s.updateKept(v, false)
 	if s.byCopyID[v.copyID] == v {

@@ -109,8 +109,7 @@ func (s *pubSubStore) arrive(p *queueState, m *message.Message, meta message.Met
 	v := &liveMessage{message: m, meta: meta, queue: p}
 	v.entry = broker.Entry{Key: s.shard.NextKey(), ID: m.ID, Queue: &p.ledgerQueue, Size: uint32(len(m.Body)), Priority: m.Priority, Group: message.GroupHash(m.Group)}
 	v.syncEntry()
-	s.byKey[v.entry.Key] = v
-	p.live++
+	s.link(v)
 	s.shard.Arrived(&v.entry, m)
 }
 
@@ -191,10 +190,8 @@ func (s *pubSubStore) DeleteQueue(queue string) {
 	if p == nil {
 		return
 	}
-	for _, v := range s.byKey {
-		if v.queue == p {
-			s.remove(v)
-		}
+	for _, e := range s.EntriesOf(queue) {
+		s.remove(s.byKey[e.Key])
 	}
 	p.demand = broker.Demand{}
 	s.Unbind(queue, p.topic)
@@ -240,8 +237,7 @@ func (s *pubSubStore) remove(v *liveMessage) bool {
 	if v == nil || s.byKey[v.entry.Key] != v {
 		return false
 	}
-	delete(s.byKey, v.entry.Key)
-	v.queue.live--
+	s.unlink(v)
 	s.deleteIfUnused(v.queue)
 	return true
 }

@@ -6,10 +6,12 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"iter"
 	"log/slog"
 	"maps"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
@@ -73,6 +75,9 @@ func (r *CancelResult) add(o *CancelResult) {
 // CancelLedger is the part of ledger.Ledger that a Canceler uses.
 type CancelLedger interface {
 	stores.Metadata
+	Metadata(key string) []byte
+	PrepareFind(queue string) (isReady bool)
+	Scan() iter.Seq[*ledger.Entry]
 	SetCanceledBy(e *ledger.Entry, actor string)
 }
 
@@ -97,7 +102,8 @@ type Canceler struct {
 	// OnRemoved is called for a message that was canceled inside a remote broker.
 	OnRemoved func(queueName string, id protocol.MessageID)
 
-	versions map[protocol.MessageID]uint64
+	versions    map[protocol.MessageID]uint64
+	historyKeys []string // of the stored histories, oldest first
 }
 
 // OnArrived must be called when a message joins the shard.
@@ -122,10 +128,12 @@ func (c *Canceler) Cancel(ctx context.Context, step CancelStep) (CancelResult, e
 			return CancelResult{}, err
 		}
 	}
-	var entries []*broker.Entry
-	err := c.Exec(ctx, func() { entries, result.Version = c.find(&step), c.version(step.ID) })
-	if err != nil || len(entries) == 0 {
-		return result, err
+	entries, err := c.find(ctx, &step, &result)
+	if err != nil {
+		return CancelResult{}, err
+	}
+	if len(entries) == 0 {
+		return result, nil
 	}
 	signals := make(map[clientwire.CancelSignal]string)
 	err = c.Commit(ctx, func() error {
@@ -146,17 +154,49 @@ func (c *Canceler) Cancel(ctx context.Context, step CancelStep) (CancelResult, e
 	return result, nil
 }
 
-// find returns the shard's entries of a message. Without a queue, it scans all entries.
-func (c *Canceler) find(step *CancelStep) (all []*broker.Entry) {
-	if step.Queue != "" {
-		return c.Stores.Find(step.Queue, step.ID)
+// find returns the shard's entries of a message, and sets result.Version.
+func (c *Canceler) find(ctx context.Context, step *CancelStep, result *CancelResult) ([]*broker.Entry, error) {
+	if step.Queue == "" {
+		return c.findInAnyQueue(ctx, step.ID, result)
 	}
-	for e := range c.Stores.EntriesIn(func(*ledger.Queue) bool { return true }) {
-		if e.ID == step.ID {
-			all = append(all, e)
+	var found []*broker.Entry
+	for isReady := false; !isReady; {
+		err := c.Exec(ctx, func() {
+			if isReady = c.Ledger.PrepareFind(step.Queue); isReady {
+				found, result.Version = c.Stores.Find(step.Queue, step.ID), c.version(step.ID)
+			}
+		})
+		if err != nil {
+			return nil, err
 		}
 	}
-	return all
+	return found, nil
+}
+
+// findInAnyQueue scans all entries in steps. It sets result.Moving if the message has joined the shard meanwhile.
+func (c *Canceler) findInAnyQueue(ctx context.Context, id protocol.MessageID, result *CancelResult) (found []*broker.Entry, _ error) {
+	all := func(yield func(*broker.Entry) bool) {
+		result.Version = c.version(id)
+		var sources []iter.Seq[*broker.Entry]
+		for _, r := range c.Stores.Remotes {
+			sources = append(sources, r.Store.Entries())
+		}
+		for _, source := range append(sources, c.Ledger.Scan()) { // the ledger is last, because it can take over remote entries
+			for e := range source {
+				if !yield(e) {
+					return
+				}
+			}
+		}
+		result.Moving = result.Moving || c.version(id) != result.Version
+	}
+	err := shardhost.Scan(ctx, c.Exec, all, func(e *broker.Entry) bool {
+		if e.ID == id {
+			found = append(found, e)
+		}
+		return true
+	})
+	return found, err
 }
 
 // cancelEntry discards e and counts it in result. If e is running, it adds the signal for its worker to
@@ -203,7 +243,11 @@ func (c *Canceler) cancelOnBrokers(ctx context.Context, step *CancelStep, result
 	var queues []remoteQueue
 	down := make(map[string]string) // errors by broker ID
 	err := c.Exec(ctx, func() {
-		queues = c.storingQueues(step.selects)
+		if step.Queue != "" {
+			queues = c.storingQueues(c.Stores.RemoteQueuesNamed(step.Queue))
+		} else {
+			queues = c.storingQueues(c.Stores.RemoteQueues(step.selects))
+		}
 		for _, b := range c.Stores.Placement.Pending {
 			down[b.ID] = protocol.AsError(b.Err).Message
 		}
@@ -281,38 +325,41 @@ func (c *Canceler) storeHistory(queueName string, stored *driver.StoredMessage, 
 	})
 	history.SizeBytes = stored.SizeBytes()
 	key := historyKeyPrefix + stored.Message.ID.String() + "\n" + queueName
-	if err := errors.Join(c.makeRoomForHistory(), stores.PutJSON(c.Ledger, key, &history, nil)); err != nil {
+	if err := errors.Join(c.addHistoryKey(key), stores.PutJSON(c.Ledger, key, &history, nil)); err != nil {
 		c.Log.Error("failed to store the history of a cancelled message", "queue", queueName, "message_id", stored.Message.ID, "error", err)
 	}
 }
 
-// makeRoomForHistory deletes the oldest histories until the shard has fewer than maxHistories.
-func (c *Canceler) makeRoomForHistory() error {
-	values := maps.Collect(stores.WithPrefix(c.Ledger, historyKeyPrefix))
-	if len(values) < maxHistories {
-		return nil
-	}
-	ended := make(map[string]time.Time, len(values))
-	for key, value := range values {
-		var history wire.History
-		_ = json.Unmarshal(value, &history) // an unreadable history is the oldest
-		ended[key] = history.EndedAt
-	}
-	keys := slices.SortedFunc(maps.Keys(ended), func(a, b string) int { return ended[a].Compare(ended[b]) })
-	for _, key := range keys[:len(keys)+1-maxHistories] {
-		if err := c.Ledger.PutMetadata(historyKeyPrefix+key, nil, nil); err != nil {
+// addHistoryKey makes key the newest one, and deletes the histories beyond maxHistories.
+func (c *Canceler) addHistoryKey(key string) error {
+	c.historyKeys = append(slices.DeleteFunc(c.historyKeys, func(other string) bool { return other == key }), key)
+	for len(c.historyKeys) > maxHistories {
+		if err := c.Ledger.PutMetadata(c.historyKeys[0], nil, nil); err != nil {
 			return err
 		}
+		c.historyKeys = c.historyKeys[1:]
 	}
 	return nil
+}
+
+// Restore indexes the histories that previous owners of the shard have stored.
+func (c *Canceler) Restore() {
+	ended := make(map[string]time.Time)
+	for rest, value := range stores.WithPrefix(c.Ledger, historyKeyPrefix) {
+		var history wire.History
+		_ = json.Unmarshal(value, &history) // an unreadable history is the oldest
+		ended[historyKeyPrefix+rest] = history.EndedAt
+	}
+	c.historyKeys = slices.SortedFunc(maps.Keys(ended), func(a, b string) int { return ended[a].Compare(ended[b]) })
 }
 
 // Histories returns the stored histories of a canceled remote message. It must be called on the shard's
 // goroutine.
 func (c *Canceler) Histories(id protocol.MessageID) (all []wire.History) {
-	for _, value := range stores.WithPrefix(c.Ledger, historyKeyPrefix+id.String()) {
+	prefix := historyKeyPrefix + id.String()
+	for _, key := range c.historyKeys {
 		var history wire.History
-		if json.Unmarshal(value, &history) == nil {
+		if strings.HasPrefix(key, prefix) && json.Unmarshal(c.Ledger.Metadata(key), &history) == nil {
 			all = append(all, history)
 		}
 	}

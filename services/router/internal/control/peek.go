@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"iter"
 	"slices"
 	"time"
 
@@ -101,69 +100,47 @@ func (pk *Peeker) Peek(ctx context.Context, step PeekStep) (PeekResult, error) {
 	return result, err
 }
 
-// scan examines the shard's entries in short steps, so that a large backlog does not delay deliveries. The last step
+// scan examines the queue's entries in short steps, so that a large backlog does not delay deliveries. The last step
 // calls begin.
 func (pk *Peeker) scan(ctx context.Context, p *peek) error {
-	next, stop := iter.Pull(pk.Ledger.Batches())
-	defer stop()
-	var q *queue.Queue
-	for more := true; more; {
-		// Exec must not return before its function, which uses next.
-		err := pk.Exec(context.WithoutCancel(ctx), func() {
-			if q = pk.existingQueue(q, p.Queue); q != nil {
-				more = pk.scanStep(p, q, next)
-			}
+	if p.After.Offset == 0 {
+		err := shardhost.Scan(ctx, pk.Exec, pk.Ledger.EntriesOf(p.Queue, 0), func(e *broker.Entry) bool {
+			pk.collect(p, e)
+			return true
 		})
-		if err := cmp.Or(err, ctx.Err()); err != nil {
+		if err != nil {
 			return err
 		}
-		if q == nil {
-			return unknownQueues(wire.QueuesRequest{Queue: p.Queue})
-		}
 	}
-	return nil
+	var selected []*queue.Queue
+	err := pk.Exec(ctx, func() {
+		if selected = pk.selectQueues(wire.QueuesRequest{Queue: p.Queue}); len(selected) == 0 {
+			return
+		}
+		for _, e := range pk.Stores.RemoteEntriesOf(p.Queue) {
+			pk.collect(p, e)
+		}
+		pk.begin(p, selected[0])
+	})
+	if err == nil && len(selected) == 0 {
+		return unknownQueues(wire.QueuesRequest{Queue: p.Queue})
+	}
+	return err
 }
 
-// existingQueue returns the queue with the given name, or nil. previous is its result in the previous step, or nil.
-func (pk *Peeker) existingQueue(previous *queue.Queue, name string) *queue.Queue {
-	if previous != nil && pk.Queues.Owns(previous) {
-		return previous
+// collect adds e to p.first if it matches.
+func (pk *Peeker) collect(p *peek, e *broker.Entry) {
+	if !pk.isReady(e) || p.Function != "" && p.Function != pk.Stores.FunctionOf(e) {
+		return
 	}
-	if selected := pk.selectQueues(wire.QueuesRequest{Queue: name}); len(selected) > 0 {
-		return selected[0]
+	q, at := pk.Queues.Of(e), ReadyCursor{Key: e.Key}
+	if q.ParkedCount() > 0 && pk.Queues.MustPark(q, e) {
+		at.Rank = -1
+	} else if !q.IsFIFO() {
+		at.Rank = int(min(e.Priority, q.Policy.MaxPriority))
 	}
-	return nil
-}
-
-// scanStep examines the next batches of the ledger's entries, and reports whether there are more.
-func (pk *Peeker) scanStep(p *peek, q *queue.Queue, next func() ([]*ledger.Entry, bool)) bool {
-	stored := pk.Ledger.Queue(q.Name)
-	if stored != nil && stored.Live > 0 && p.After.Offset == 0 && shardhost.ScanStep(next, func(batch []*ledger.Entry) { pk.collect(p, q, batch) }) {
-		return true
-	}
-	for _, r := range pk.Stores.Remotes {
-		pk.collect(p, q, r.EntriesOf(q.Name))
-	}
-	pk.begin(p, q)
-	return false
-}
-
-// collect adds the matching ones of entries to p.first.
-func (pk *Peeker) collect(p *peek, q *queue.Queue, entries []*broker.Entry) {
-	migrating := q.ParkedCount() > 0
-	for _, e := range entries {
-		if e.Queue.Name != q.Name || !pk.isReady(e) || p.Function != "" && p.Function != pk.Stores.FunctionOf(e) {
-			continue
-		}
-		at := ReadyCursor{Key: e.Key}
-		if migrating && pk.Queues.MustPark(q, e) {
-			at.Rank = -1
-		} else if !q.IsFIFO() {
-			at.Rank = int(min(e.Priority, q.Policy.MaxPriority))
-		}
-		if p.After == (ReadyCursor{}) || at.compare(p.After) > 0 {
-			p.first = shardhost.InsertBounded(p.first, readyEntry{at, e}, p.Limit+1, func(a, b readyEntry) int { return a.at.compare(b.at) })
-		}
+	if p.After == (ReadyCursor{}) || at.compare(p.After) > 0 {
+		p.first = shardhost.InsertBounded(p.first, readyEntry{at, e}, p.Limit+1, func(a, b readyEntry) int { return a.at.compare(b.at) })
 	}
 }
 
@@ -181,7 +158,7 @@ func (pk *Peeker) begin(p *peek, q *queue.Queue) {
 		}
 	}
 	p.page.Paused, p.page.Messages = q.IsPaused(), make([]wire.ReadyMessage, len(entries))
-	p.remote = pk.storingQueues(func(name string) bool { return name == q.Name })
+	p.remote = pk.storingQueues(pk.Stores.RemoteQueuesNamed(q.Name))
 	for i, e := range entries {
 		if p.Brief {
 			p.page.Messages[i] = pk.describeBriefly(e)

@@ -13,12 +13,9 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
-	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
 const (
-	// purgeBatch is the number of messages per commit. Other queues are served between batches.
-	purgeBatch = 2048
 	// quietPeriod is how long a purge waits for expected messages that the broker no longer counts.
 	quietPeriod = 2 * time.Second
 	// stallTimeout is how long a purge waits for messages that the broker counts but does not deliver.
@@ -76,17 +73,26 @@ func (p *purge) run(ctx context.Context, q *queue.Queue) error {
 		return err
 	}
 	var keys []ledger.Key
+	err := shardhost.Scan(ctx, p.Exec, p.Stores.Ledger.EntriesOf(q.Name, 0), func(e *broker.Entry) bool {
+		if p.isReady(e) {
+			keys = append(keys, e.Key)
+		}
+		return true
+	})
+	if err != nil {
+		return err
+	}
 	var received, outstanding, kept int64
-	err := p.Exec(ctx, func() {
-		p.remote = p.storingQueues(func(name string) bool { return name == q.Name })
+	err = p.Exec(ctx, func() {
+		p.remote = p.storingQueues(p.Stores.RemoteQueuesNamed(q.Name))
 		received, outstanding = int64(p.Stores.LiveCount(q.Name)), p.Outstanding(q.Name)
-		for e := range p.Stores.EntriesOf(q.Name) {
-			switch ready, remote := p.isReady(e), stores.IsRemote(e); {
+		for _, e := range p.Stores.RemoteEntriesOf(q.Name) {
+			switch ready := p.isReady(e); {
 			case p.isBatched(e) && len(p.remote) > 0:
 				received--
-			case ready && (!remote || len(p.remote) == 0):
+			case ready && len(p.remote) == 0:
 				keys = append(keys, e.Key)
-			case !ready && remote:
+			case !ready:
 				kept++
 			}
 		}
@@ -108,7 +114,7 @@ func (p *purge) run(ctx context.Context, q *queue.Queue) error {
 // discardKeys discards the given entries, unless they are no longer ready.
 func (p *purge) discardKeys(ctx context.Context, keys []ledger.Key) error {
 	slices.Sort(keys) // removal is fastest at the head of a queue
-	for batch := range slices.Chunk(keys, purgeBatch) {
+	for batch := range slices.Chunk(keys, shardhost.StepSize) {
 		var n int64
 		err := p.Commit(ctx, func() error {
 			for _, key := range batch {
@@ -190,11 +196,9 @@ func (p *purge) discardReceived(ctx context.Context, q *queue.Queue, limit int64
 	err = p.Exec(ctx, func() {
 		draining = p.Queues.Draining
 		var keys []ledger.Key
-		for _, r := range p.Stores.Remotes {
-			for e := range r.Store.Entries() {
-				if e.Queue.Name == q.Name && p.isReady(e) {
-					keys = append(keys, e.Key)
-				}
+		for _, e := range p.Stores.RemoteEntriesOf(q.Name) {
+			if p.isReady(e) {
+				keys = append(keys, e.Key)
 			}
 		}
 		slices.Sort(keys)

@@ -92,16 +92,16 @@ type remoteQueue struct {
 	searchLimit int64
 }
 
-// storingQueues returns snapshots of the matching queues on the remote brokers that store messages.
-func (s *Shard) storingQueues(match func(name string) bool) (all []remoteQueue) {
-	for _, rq := range s.Stores.RemoteQueues(match) {
+// storingQueues returns those of the queues whose brokers store messages.
+func (s *Shard) storingQueues(queues []brokerpool.Queue) (all []remoteQueue) {
+	for _, rq := range queues {
 		r := s.Stores.Active(rq.ID)
 		if r == nil || r.Broker != rq.Broker || r.Caps.TopicsOnly {
 			continue
 		}
 		q := s.Queues.Lookup(rq.QueueName)
 		// Live also includes messages that are being returned to the broker.
-		rq.Consumed = q != nil && q.Demand().Window > 0 || rq.Live > 0 && len(r.EntriesOf(rq.QueueName)) > 0
+		rq.Consumed = q != nil && q.Demand().Window > 0 || rq.Live > 0 && len(r.Store.EntriesOf(rq.QueueName)) > 0
 		limit := maxSearchDepth
 		if q != nil && q.IsFIFO() {
 			limit = q.FifoPrefetch()

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
@@ -31,6 +32,7 @@ type checks struct {
 	due      []*run
 	timers   clock.Timers[checkTimer]
 	queries  int
+	work     int    // queues and messages that the checks of the current tick have visited
 	deferred []*run // they wait for a query to finish
 
 	ctx    context.Context //nolint:containedctx // the shard's lifetime
@@ -42,6 +44,7 @@ type checkState struct {
 	isDue        bool // listed in checks.due, or touched while it is querying
 	isQuerying   bool // or listed in checks.deferred
 	hasLeftovers bool // see Table.OnEmptied
+	busyQueue    int  // the index in run.queues at which Table.isBusy has last found a message
 	interval     time.Duration
 	quietSince   int64 // its last event or query, as a clock.Clock value
 	checkAt      int64 // of its current timer, or 0
@@ -85,7 +88,7 @@ func (t *Table) checkLater(r *run, limit time.Duration) {
 	}
 }
 
-// Tick runs the checks that are due, and expires summaries.
+// Tick runs a batch of the checks that are due, and expires summaries.
 func (t *Table) Tick() {
 	c := &t.checks
 	for len(c.timers) > 0 && c.timers[0].at <= t.Clock.Now {
@@ -99,8 +102,13 @@ func (t *Table) Tick() {
 		c.due, c.deferred = append(c.due, c.deferred[0]), c.deferred[1:]
 	}
 	due := c.due
-	c.due = nil
-	for _, r := range slices.Backward(due) { // deferred checks come first
+	c.due, c.work = nil, 0
+	for i, r := range slices.Backward(due) { // deferred checks come first
+		if c.work >= shardhost.StepSize {
+			c.due = append(c.due, due[:i+1]...)
+			break
+		}
+		c.work += len(r.queues)
 		r.isDue, r.isQuerying = false, false
 		switch {
 		case t.active[r.id] != r || r.uncommitted > 0: // a commit schedules another check
@@ -159,8 +167,13 @@ func (t *Table) check(r *run) {
 	if r.waitedUntil < t.Clock.Now {
 		r.notify() // an open execution is checked only while a request waits
 	}
+	if r.purging && !t.purge(r) {
+		t.flush(r) // its commit starts the next batch
+		t.Ledger.Flush()
+		return
+	}
 	if r.isSealed() {
-		t.discard(r)
+		t.deleteRemoteQueues(r)
 	}
 	switch {
 	case r.hasLeftovers && (r.State == "" || r.Summary != nil):
@@ -183,7 +196,7 @@ func (t *Table) check(r *run) {
 }
 
 func (t *Table) checkLimit(r *run) time.Duration {
-	if slices.ContainsFunc(r.queues, t.Stores.IsOnRemote) {
+	if len(t.Stores.Remotes) > 0 && slices.ContainsFunc(r.queues, t.Stores.IsOnRemote) {
 		return pollInterval
 	}
 	return hintInterval

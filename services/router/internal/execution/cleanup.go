@@ -12,16 +12,8 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 )
 
-// discard removes the messages of a cancelled execution from the shard, and the queues of any that accepts no more
-// messages from the remote brokers.
-func (t *Table) discard(r *run) {
-	isDiscardable := func(name string) bool { // Purge scans all messages of the shard
-		q := t.Queues.Lookup(name)
-		return q != nil && t.held(name) > q.Staged()+q.InHandover()+int64(q.Deciding())
-	}
-	if r.purging && slices.ContainsFunc(r.queues, isDiscardable) {
-		t.Shard.Purge(r.id, r.cancelledBy)
-	}
+// deleteRemoteQueues deletes the queues of r, which accepts no more messages, from the remote brokers.
+func (t *Table) deleteRemoteQueues(r *run) {
 	for _, name := range r.queues {
 		if t.Stores.IsOnRemote(name) && t.Queues.GetOrCreate(name).Staged() == 0 { // an unconfirmed publish could declare the queue again
 			t.Accounts.DeleteRemoteQueue(name)
@@ -37,7 +29,7 @@ func (t *Table) cleanUp(r *run) {
 	}
 	var configured []*queue.Queue
 	mustCommit := t.Ledger.DeleteRecords(r.id, workingRecords...)
-	for _, name := range slices.Clone(r.queues) {
+	for _, name := range slices.Backward(slices.Clone(r.queues)) { // removing the last name moves no other
 		q, at := t.Queues.Lookup(name), t.Ledger.Queue(name)
 		switch {
 		case t.held(name) > 0 || t.Stores.IsOnRemote(name):

@@ -41,11 +41,9 @@ func (t *Table) BeforePurge(queueName string) {
 // auditItems finds the items that storage damage has removed. It must be called when the shard opens.
 func (t *Table) auditItems() {
 	messages := make(map[*ledger.Queue]int64)
-	for batch := range t.Ledger.Batches() {
-		for _, e := range batch {
-			if !e.IsLeaving() {
-				messages[e.Queue]++
-			}
+	for e := range t.Ledger.Scan() {
+		if !e.IsLeaving() {
+			messages[e.Queue]++
 		}
 	}
 	for at := range t.Ledger.Queues() {

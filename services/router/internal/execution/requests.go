@@ -3,9 +3,12 @@ package execution
 import (
 	"cmp"
 	"context"
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -179,21 +182,35 @@ func (t *Table) addDetails(s *protocol.ExecutionStatus, r *run) {
 
 // list returns the executions that have started.
 func (t *Table) list(ctx context.Context) ([]listing, error) {
-	var all []listing
-	err := t.Shard.Call(ctx, func(done func()) {
-		all = make([]listing, 0, len(t.active)+len(t.summaries.byID))
+	all := func(yield func(listing) bool) {
 		for _, r := range t.active {
-			if r.State != "" && t.summaries.byID[r.id] == nil && (r.Summary == nil || !isDiagnostic(r.id)) {
-				all = append(all, r.listed())
+			if (r.Summary == nil || !isDiagnostic(r.id)) && !yield(r.listed()) {
+				return
 			}
 		}
-		for _, s := range t.summaries.byID {
-			all = append(all, s.listing)
+		for _, s := range t.summaries.byID { // they come last, because an execution can end during the scan
+			if !yield(s.listing) {
+				return
+			}
 		}
-		done()
+	}
+	byID := make(map[string]listing)
+	err := shardhost.Scan(ctx, t.exec, all, func(l listing) bool {
+		if l.State != "" {
+			byID[l.Execution] = l
+		}
+		return true
 	})
 	if err != nil {
 		return nil, err
 	}
-	return all, nil
+	return slices.Collect(maps.Values(byID)), nil
+}
+
+// exec is the shard's shardhost.Executor.
+func (t *Table) exec(ctx context.Context, f func()) error {
+	return t.Shard.Call(ctx, func(done func()) {
+		f()
+		done()
+	})
 }

@@ -180,12 +180,15 @@ func (t *Table) held(name string) int64 {
 
 // isBusy reports whether the shard itself has a message of r that does not wait for a failed item.
 func (t *Table) isBusy(r *run) bool {
-	isRunning := func(name string) bool {
-		q := t.Queues.Lookup(name)
-		return q != nil && (q.InFlight() > 0 || q.Staged() > 0)
+	for range r.queues {
+		r.busyQueue %= len(r.queues)
+		name := r.queues[r.busyQueue]
+		if q := t.Queues.Lookup(name); q != nil && (q.InFlight() > 0 || q.Staged() > 0) || t.held(name) > t.countBlocked(r, name) {
+			return true
+		}
+		r.busyQueue++
 	}
-	return slices.ContainsFunc(r.queues, isRunning) || // the usual case, and much cheaper
-		slices.ContainsFunc(r.queues, func(name string) bool { return t.held(name) > t.countBlocked(r, name) })
+	return false
 }
 
 // revalidate compares a completed snapshot with the shard's present state.

@@ -77,8 +77,8 @@ type Shard interface {
 	AdmitCompletion(user string) error
 	// PublishCompletion stages m in the ledger, for a queue of any shard.
 	PublishCompletion(queueName string, m *message.Message) error
-	// Purge discards those of an execution's messages in the shard that can be discarded now.
-	Purge(execution, actor string)
+	// Cancel discards a message of a cancelled execution, if it can be discarded now.
+	Cancel(e *broker.Entry, actor string)
 	// CancelAbsent stages the result "cancelled" for a batch of the messages that the retry service has discarded with
 	// their execution. It reports whether there were any.
 	CancelAbsent(execution string) bool
@@ -117,7 +117,8 @@ type run struct {
 	publishing  bool // its completion message is being committed
 	purging     bool // its cancellation is committed
 	cancelledBy string
-	skips       int // requests in progress
+	unpurged    []purgeCursor // see Table.purge
+	skips       int           // requests in progress
 
 	hasUnsavedTimings bool
 	hasAllTimings     bool // the record can hold no timing of another route

@@ -26,6 +26,7 @@ const (
 // Ledger is the part of ledger.Ledger that this package uses.
 type Ledger interface {
 	stores.Metadata
+	Metadata(key string) []byte
 	Expiry(e *ledger.Entry) int64
 	SetSettledBy(e *ledger.Entry, worker *ledger.Worker, took time.Duration)
 }

@@ -11,7 +11,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
 // A message on a remote broker leaves no record in the ledger, so its history is stored as a metadata entry
@@ -42,7 +41,8 @@ func (x *Expirer) storeHistory(e *broker.Entry) {
 
 // Histories returns the stored histories of a remote message that has expired.
 func (x *Expirer) Histories(id protocol.MessageID) (all []wire.History) {
-	for _, value := range stores.WithPrefix(x.Ledger, historyKeyPrefix) {
+	for slot := range historySlots {
+		value := x.Ledger.Metadata(historyKeyPrefix + strconv.Itoa(slot))
 		var history wire.History
 		if rest, found := bytes.CutPrefix(value, id[:]); found && json.Unmarshal(rest, &history) == nil {
 			all = append(all, history)

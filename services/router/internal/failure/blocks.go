@@ -344,7 +344,7 @@ func (b *Blocks) checkRemote(name groupKey, x *groupBlock) bool {
 	q := b.Queues.Lookup(name.queue)
 	isWindowStuck := q != nil && !b.canReceiveMore(q)
 	if !isWindowStuck || !x.absenceExpected {
-		queues = b.Stores.RemoteQueues(func(queueName string) bool { return queueName == name.queue })
+		queues = b.Stores.RemoteQueuesNamed(name.queue)
 	}
 	b.Spawn(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), brokerpool.QueryTimeout)

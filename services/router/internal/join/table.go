@@ -116,11 +116,9 @@ type entry struct {
 // Open counts the ledger's entries. It must be called before any entry is added or removed.
 func (t *Table) Open() {
 	t.groups = make(map[string]*group)
-	for batch := range t.Ledger.Batches() {
-		for _, e := range batch {
-			if !e.Decided {
-				t.count(t.describe(e), 1)
-			}
+	for e := range t.Ledger.Scan() {
+		if !e.Decided {
+			t.count(t.describe(e), 1)
 		}
 	}
 	for e := range t.Ledger.Records() {

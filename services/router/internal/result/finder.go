@@ -109,11 +109,17 @@ func (l *lookup) resolve(ctx context.Context) (protocol.MessageStatus, error) {
 	}
 }
 
-// search queries the shard and, if necessary, the other services. isCertain is false if the message has moved meanwhile.
+// search queries the shard and, if necessary, the other services. isCertain is false if the message has moved meanwhile,
+// or if its queue is still being indexed.
 func (l *lookup) search(ctx context.Context) (_ protocol.MessageStatus, isCertain bool, _ error) {
 	var local protocol.MessageStatus
 	var refusal error
+	var isIndexed bool
 	err := l.Call(ctx, func(done func()) {
+		if isIndexed = l.Ledger.PrepareFind(l.Queue); !isIndexed {
+			done()
+			return
+		}
 		l.inspect(func(s protocol.MessageStatus, err error) {
 			local, refusal = s, err
 			done()
@@ -122,7 +128,7 @@ func (l *lookup) search(ctx context.Context) (_ protocol.MessageStatus, isCertai
 	switch {
 	case err != nil:
 		return protocol.MessageStatus{}, false, err
-	case refusal != nil:
+	case refusal != nil, !isIndexed:
 		return local, false, refusal
 	case local.State == protocol.MessageDead: // a redrive is confirmed before the message reaches the shard
 		switch s, err := l.FindElsewhere(ctx, true, l.FindRequest); {

@@ -21,5 +21,8 @@ func (sh *shard) onAcknowledged(q *queue.Queue, duration time.Duration) {
 
 // isBlocked reports whether q must deliver nothing now, whichever consumers it has.
 func (sh *shard) isBlocked(q *queue.Queue) bool {
+	if q.HasEnded() && sh.executions.IsPurged(q.Name) { // its messages are being discarded in batches
+		return true
+	}
 	return q.Deciding() >= sh.decider.QueueLimit() || sh.emitter.Blocks(q) || sh.appender.Blocks(q) || sh.pressure.Blocks(q)
 }

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -177,16 +176,13 @@ func (sh executionShard) PublishCompletion(name string, m *message.Message) erro
 	return sh.ledger.Accept(m, []message.Meta{meta}, nil, nil)
 }
 
-// Purge also signals the running handlers. A message whose retry decision or follow-ups are pending is discarded by
+// Cancel also signals a running handler. A message whose retry decision or follow-ups are pending is discarded by
 // the component that holds it.
-func (sh executionShard) Purge(id, actor string) {
-	prefix := scope.ScopedName(id, "")
+func (sh executionShard) Cancel(e *broker.Entry, actor string) {
 	sh.results.MarkAllUncertain()
-	for e := range sh.stores.EntriesIn(func(q *ledger.Queue) bool { return strings.HasPrefix(q.Name, prefix) }) {
-		if w, token, canceled := sh.tracker.Cancel(e); canceled && w != nil {
-			signal := clientwire.CancelSignal{Shard: sh.handle.name, Token: token, MessageID: e.ID.String(), Actor: cmp.Or(actor, protocol.LocalUser)}
-			_ = sh.env.PublishJSON(clientwire.WorkerSubject(w.ID, clientwire.VerbCancel), "", signal) // the outcome is ignored anyway
-		}
+	if w, token, canceled := sh.tracker.Cancel(e); canceled && w != nil {
+		signal := clientwire.CancelSignal{Shard: sh.handle.name, Token: token, MessageID: e.ID.String(), Actor: cmp.Or(actor, protocol.LocalUser)}
+		_ = sh.env.PublishJSON(clientwire.WorkerSubject(w.ID, clientwire.VerbCancel), "", signal) // the outcome is ignored anyway
 	}
 }
 

@@ -351,7 +351,7 @@ func (o *Handle) Define(ctx context.Context, q wire.ShardDefineRequest) (wire.Sh
 			return wire.ShardDefineReply{}, err
 		}
 	}
-	reply, err := queryShard(ctx, o, func(sh *shard) wire.ShardDefineReply { return sh.countOrPurgeJobs(&q) })
+	reply, err := o.countOrPurgeJobs(ctx, &q)
 	if err == nil {
 		err = o.countOrPurgeRemoteJobs(ctx, &q, &reply)
 	}

@@ -36,6 +36,7 @@ func (sh *shard) Opened(led *ledger.Ledger) {
 	sh.blocks.Restore()
 	sh.diversions.Restore()
 	sh.controls.Pauses.Restore()
+	sh.controls.Canceler.Restore()
 	configured := sh.queues.RestoreOptions()
 	sh.bindings.Restore()
 	for e := range led.Entries() {

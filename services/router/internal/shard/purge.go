@@ -3,6 +3,7 @@ package shard
 import (
 	"context"
 
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -43,31 +44,34 @@ func (o *Handle) awaitTransfer(ctx context.Context, name string) error {
 
 // countOrPurgeJobs discards the queue's jobs in the ledger if q requests a purge, and counts the
 // remaining ones.
-func (sh *shard) countOrPurgeJobs(q *wire.ShardDefineRequest) (reply wire.ShardDefineReply) {
-	at := sh.ledger.Queue(scope.JobsQueue(q.Queue))
-	if at == nil {
-		return reply
-	}
-	for e := range sh.ledger.EntriesIn(func(of *ledger.Queue) bool { return of == at }) {
-		if q.Purge && !q.Check && sh.tracker.Discard(e) {
-			reply.Discarded++
-		}
-		if queue.StateOf(e) != queue.StateSettled {
-			reply.Jobs++
+func (o *Handle) countOrPurgeJobs(ctx context.Context, q *wire.ShardDefineRequest) (reply wire.ShardDefineReply, err error) {
+	name := scope.JobsQueue(q.Queue)
+	if q.Purge && !q.Check {
+		if reply.Discarded, err = o.discardStored(ctx, name); err != nil {
+			return reply, err
 		}
 	}
-	return reply
+	reply.Jobs, err = queryShard(ctx, o, func(sh *shard) int64 { return sh.ledger.Unsettled(name) })
+	return reply, err
+}
+
+// discardStored discards a queue's messages in the ledger in steps, and returns their number.
+// The end of ctx does not leave the work half done.
+func (o *Handle) discardStored(ctx context.Context, name string) (n int64, _ error) {
+	err := shardhost.Scan(context.WithoutCancel(ctx), o.exec, o.shard.ledger.EntriesOf(name, 0), func(e *ledger.Entry) bool {
+		if o.shard.tracker.Discard(e) {
+			n++
+		}
+		return true
+	})
+	return n, err
 }
 
 // purgeRemoteQueue discards a queue's remote messages and deletes the remote queue.
 func (sh *shard) purgeRemoteQueue(name string) {
 	sh.results.MarkUncertain(name)
-	for _, r := range sh.stores.Remotes {
-		for e := range r.Store.Entries() {
-			if e.Queue.Name == name {
-				sh.tracker.Discard(e)
-			}
-		}
+	for _, e := range sh.stores.RemoteEntriesOf(name) {
+		sh.tracker.Discard(e)
 	}
 	sh.accounts.DeleteRemoteQueue(name)
 }

@@ -103,10 +103,16 @@ func (l *Ledger) DeleteQueue(name string) { delete(l.queues, name) }
 // Entry returns the builtin entry with key k, or nil.
 func (l *Ledger) Entry(k ledger.Key) *ledger.Entry { return l.builtin.Entry(k) }
 
-// EntriesIn iterates over the builtin entries of the matching queues.
-func (l *Ledger) EntriesIn(match func(*ledger.Queue) bool) iter.Seq[*ledger.Entry] {
-	return slices.Values(slices.DeleteFunc(slices.Collect(l.builtin.Entries()), func(e *ledger.Entry) bool { return !match(e.Queue) }))
+// EntriesOf iterates over a queue's builtin entries whose keys exceed after.
+func (l *Ledger) EntriesOf(name string, after ledger.Key) iter.Seq[*ledger.Entry] {
+	return slices.Values(slices.DeleteFunc(l.builtin.EntriesOf(name), func(e *ledger.Entry) bool { return e.Key <= after }))
 }
+
+// Scan iterates over the builtin entries.
+func (l *Ledger) Scan() iter.Seq[*ledger.Entry] { return l.builtin.Entries() }
+
+// PrepareFind reports that Find needs no preparation.
+func (*Ledger) PrepareFind(string) bool { return true }
 
 // Unsettled returns the number of a queue's builtin entries.
 func (l *Ledger) Unsettled(name string) int64 { return int64(l.builtin.LiveCount(name)) }
@@ -172,7 +178,7 @@ func (l *Ledger) WorkerEpoch() uint64 { return l.Owner }
 
 // Find returns the entries of a message in a queue.
 func (l *Ledger) Find(queue string, id protocol.MessageID) (all []*ledger.Entry) {
-	for e := range l.EntriesIn(func(q *ledger.Queue) bool { return q.Name == queue }) {
+	for e := range l.EntriesOf(queue, 0) {
 		if e.ID == id {
 			all = append(all, e)
 		}

@@ -131,6 +131,11 @@ func (s *Store) Transfer(e *broker.Entry, persist func(persisted func()) bool) b
 // Entry returns the entry with key k, or nil.
 func (s *Store) Entry(k ledger.Key) *broker.Entry { return s.entries[k] }
 
+// EntriesOf returns the entries of a queue in key order.
+func (s *Store) EntriesOf(name string) []*broker.Entry {
+	return slices.DeleteFunc(slices.Collect(s.Entries()), func(e *broker.Entry) bool { return e.Queue.Name != name })
+}
+
 // Entries iterates over the entries in key order.
 func (s *Store) Entries() iter.Seq[*broker.Entry] {
 	return slices.Values(slices.SortedFunc(maps.Values(s.entries), func(a, b *broker.Entry) int { return cmp.Compare(a.Key, b.Key) }))

@@ -40,18 +40,8 @@ func (ss *Set) Entry(k ledger.Key) *broker.Entry {
 // Find returns the live entries of a message in a queue. It scans only the entries that were received from remote
 // brokers, which their prefetch windows limit.
 func (ss *Set) Find(name string, id protocol.MessageID) []*broker.Entry {
-	all := ss.Ledger.Find(name, id)
-	for _, r := range ss.Remotes {
-		if r.Store.LiveCount(name) == 0 {
-			continue
-		}
-		for e := range r.Store.Entries() {
-			if e.ID == id && e.Queue.Name == name {
-				all = append(all, e)
-			}
-		}
-	}
-	return all
+	remote := slices.DeleteFunc(ss.RemoteEntriesOf(name), func(e *broker.Entry) bool { return e.ID != id })
+	return append(ss.Ledger.Find(name, id), remote...)
 }
 
 // AddAlias makes Entry return the ledger entry e for the key that its message had on a remote broker,
@@ -66,27 +56,25 @@ func (ss *Set) AddAlias(remoteKey ledger.Key, e *broker.Entry) {
 // RemoveAlias reverses AddAlias.
 func (ss *Set) RemoveAlias(remoteKey ledger.Key) { delete(ss.aliases, remoteKey) }
 
-// EntriesIn iterates over the live entries of the matching queues in all stores.
-func (ss *Set) EntriesIn(match func(q *ledger.Queue) bool) iter.Seq[*broker.Entry] {
-	return func(yield func(*broker.Entry) bool) {
-		for e := range ss.Ledger.EntriesIn(match) {
-			if !yield(e) {
-				return
-			}
-		}
-		for _, r := range ss.Remotes {
-			for e := range r.Store.Entries() {
-				if match(e.Queue) && !yield(e) {
-					return
-				}
-			}
-		}
+// RemoteEntriesOf returns the live entries of a queue that the shard has received from remote brokers. The queue's
+// prefetch window limits their number.
+func (ss *Set) RemoteEntriesOf(name string) (all []*broker.Entry) {
+	for _, r := range ss.Remotes {
+		all = append(all, r.Store.EntriesOf(name)...)
 	}
+	return all
 }
 
 // EntriesOf iterates over the live entries of a queue in all stores.
 func (ss *Set) EntriesOf(name string) iter.Seq[*broker.Entry] {
-	return ss.EntriesIn(func(at *ledger.Queue) bool { return at.Name == name })
+	return func(yield func(*broker.Entry) bool) {
+		for e := range ss.Ledger.EntriesOf(name, 0) {
+			if !yield(e) {
+				return
+			}
+		}
+		slices.Values(ss.RemoteEntriesOf(name))(yield)
+	}
 }
 
 // FunctionOf returns the ID of the function that a job calls, or "" for any other entry. It does not read the log.
@@ -171,6 +159,16 @@ func (ss *Set) RemoteQueues(match func(queue string) bool) (all []brokerpool.Que
 			if match(queue) {
 				all = append(all, r.snapshot(queue))
 			}
+		}
+	}
+	return all
+}
+
+// RemoteQueuesNamed is like RemoteQueues for one name, and visits no other queue.
+func (ss *Set) RemoteQueuesNamed(queue string) (all []brokerpool.Queue) {
+	for _, r := range ss.Remotes {
+		if r.Store.HasQueue(queue) {
+			all = append(all, r.snapshot(queue))
 		}
 	}
 	return all

@@ -15,6 +15,7 @@ type Metadata interface {
 }
 
 // WithPrefix iterates over the metadata entries whose keys start with prefix, and removes it from the keys.
+// It visits all entries, so it is only for opening a shard.
 func WithPrefix(l Metadata, prefix string) iter.Seq2[string, []byte] {
 	return func(yield func(string, []byte) bool) {
 		for key, value := range l.AllMetadata() {

@@ -39,16 +39,6 @@ func (r *Remote) IsMoving(name string) bool {
 	return moving
 }
 
-// EntriesOf returns the live entries of a queue that the shard has received from the broker, in any order.
-func (r *Remote) EntriesOf(name string) (all []*broker.Entry) {
-	for e := range r.Store.Entries() {
-		if e.Queue.Name == name {
-			all = append(all, e)
-		}
-	}
-	return all
-}
-
 // AckTemplate holds the pre-encoded, broker-specific parts of a publish receipt.
 type AckTemplate struct {
 	stream string // precedes the sequence number

@@ -15,7 +15,7 @@ import (
 
 // Ledger is the part of ledger.Ledger that this package uses.
 type Ledger interface {
-	EntriesIn(in func(q *ledger.Queue) bool) iter.Seq[*ledger.Entry]
+	EntriesOf(queue string, after ledger.Key) iter.Seq[*ledger.Entry]
 	Entry(k ledger.Key) *ledger.Entry
 	Find(queue string, id protocol.MessageID) []*ledger.Entry
 	ReturnedAt(e *ledger.Entry) int64

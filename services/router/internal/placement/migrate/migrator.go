@@ -34,7 +34,7 @@ const (
 // Ledger is the part of ledger.Ledger that this package uses.
 type Ledger interface {
 	stores.Metadata
-	EntriesIn(in func(q *ledger.Queue) bool) iter.Seq[*ledger.Entry]
+	EntriesOf(queue string, after ledger.Key) iter.Seq[*ledger.Entry]
 	Metadata(key string) []byte
 }
 

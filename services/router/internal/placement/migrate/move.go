@@ -169,7 +169,7 @@ func (sg *Segments) holdsMoved(q *queue.Queue, i int) bool {
 	if belongs(sg.Stores.Entry(state.witness)) {
 		return true
 	}
-	for e := range sg.Ledger.EntriesIn(func(of *ledger.Queue) bool { return of.Name == q.Name }) {
+	for e := range sg.Ledger.EntriesOf(q.Name, 0) {
 		if belongs(e) {
 			state.witness = e.Key
 			return true

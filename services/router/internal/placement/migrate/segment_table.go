@@ -169,7 +169,7 @@ func (sg *Segments) start(q *queue.Queue, to broker.Store) {
 
 // keyAfterEntries returns a key that is higher than those of q's entries in the ledger.
 func (sg *Segments) keyAfterEntries(q *queue.Queue) (k ledger.Key) {
-	for e := range sg.Ledger.EntriesIn(func(of *ledger.Queue) bool { return of.Name == q.Name }) {
+	for e := range sg.Ledger.EntriesOf(q.Name, 0) {
 		k = max(k, e.Key+1)
 	}
 	return k

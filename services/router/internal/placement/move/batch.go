@@ -138,7 +138,7 @@ func (b *batch) sourceEntries() (entries []*broker.Entry) {
 		return b.ledgerEntries()
 	}
 	if r := b.Stores.Active(b.source); r != nil {
-		entries = r.EntriesOf(b.name)
+		entries = r.Store.EntriesOf(b.name)
 	}
 	b.sort(entries)
 	return entries

@@ -205,7 +205,7 @@ func (m *queueMove) moveReady(ctx context.Context, source string) (finished bool
 // broker does not have the queue.
 func (m *queueMove) depthOn(ctx context.Context, id string) (rq brokerpool.Queue, d driver.Depth, err error) {
 	err = m.exec(ctx, func() error {
-		for _, at := range m.Stores.RemoteQueues(func(name string) bool { return name == m.name }) {
+		for _, at := range m.Stores.RemoteQueuesNamed(m.name) {
 			if at.ID == id && m.isSource(&at) {
 				rq = at
 			}

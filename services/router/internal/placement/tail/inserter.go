@@ -218,7 +218,7 @@ func (in *Inserter) isDrained(q *queue.Queue, r *stores.Remote, depth driver.Dep
 // receivedUntil returns a time before which no message of q is still inside r, or 0. The broker delivers in order, so a
 // ready entry proves that for its own time. A redriven one may have bypassed that order.
 func (in *Inserter) receivedUntil(q *queue.Queue, r *stores.Remote) (until int64) {
-	for _, e := range r.EntriesOf(q.Name) {
+	for _, e := range r.Store.EntriesOf(q.Name) {
 		if queue.StateOf(e) == queue.StateReady && e.Generation == 0 {
 			until = max(until, in.joinedAt(e))
 		}
