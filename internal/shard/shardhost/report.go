@@ -72,17 +72,18 @@ func (s *QueueSelection) Wants(queue string) bool {
 	return (s.last == "" || queue < s.last) && matchesRequest(queue, &s.Request)
 }
 
-// Add adds a queue for which Wants has returned true.
+// Add adds a queue for which Wants has returned true. A repetition has no effect.
 func (s *QueueSelection) Add(queue string) {
 	s.names = append(s.names, queue)
-	if limit := s.Request.Limit; limit > 0 && len(s.names)/2 >= limit {
-		s.last = s.Names()[limit-1]
+	if limit := s.Request.Limit; limit > 0 && len(s.names)/2 >= limit && len(s.Names()) == limit {
+		s.last = s.names[limit-1]
 	}
 }
 
 // Names returns the first Request.Limit of the added queues, in name order.
 func (s *QueueSelection) Names() []string {
 	slices.Sort(s.names)
+	s.names = slices.Compact(s.names)
 	if limit := s.Request.Limit; limit > 0 && len(s.names) > limit {
 		s.names = s.names[:limit]
 	}

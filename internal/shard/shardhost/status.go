@@ -36,6 +36,12 @@ func (r *Reader) LoadOne(l Loader, e *ledger.Entry, done func(m *message.Message
 // FindEndpoint returns the VerbFind endpoint of a service whose messages have the given state.
 func FindEndpoint[O LoadingOwner[O]](state protocol.MessageState) Endpoint[O] {
 	find := func(ctx context.Context, shard *Shard[O], q FindRequest) (protocol.MessageStatus, error) {
+		for isIndexed := false; !isIndexed; {
+			var err error
+			if isIndexed, err = Query(ctx, shard, func(owner O) bool { return owner.Ledger().PrepareFind(q.Queue) }); err != nil {
+				return protocol.MessageStatus{}, err
+			}
+		}
 		return Await(ctx, shard, func(owner O, reply func(protocol.MessageStatus)) {
 			all := owner.Ledger().Find(q.Queue, q.MessageID)
 			if len(all) == 0 {

@@ -42,6 +42,8 @@ const hasMore = "more"
 type Running struct {
 	*Shard
 	Tracker *delivery.Tracker
+	// QueuesOf returns the names of the queues of an execution.
+	QueuesOf func(execution string) []string
 }
 
 // List returns the matching running messages, longest running first. Its cost does not depend on the backlog.
@@ -93,8 +95,14 @@ func (rn *Running) list(r *wire.MessagesRequest, after RunningCursor) (page wire
 
 // isRecovering reports whether workers may be running messages of the selected queues without the shard's knowledge.
 func (rn *Running) isRecovering(r *wire.MessagesRequest) bool {
-	for _, q := range rn.Queues.All() {
-		if q.IsRecovering() && shardhost.MatchesScope(q.Name, r.Queue, r.Topic, r.Execution) {
+	names := rn.Queues.Names()
+	if r.Queue != "" {
+		names = slices.Values([]string{r.Queue})
+	} else if r.Execution != "" {
+		names = slices.Values(rn.QueuesOf(r.Execution))
+	}
+	for name := range names {
+		if q := rn.Queues.Lookup(name); q != nil && q.IsRecovering() && shardhost.MatchesScope(q.Name, r.Queue, r.Topic, r.Execution) {
 			return true
 		}
 	}

@@ -60,6 +60,7 @@ type Blocks struct {
 	IsSpilling func(q *queue.Queue) bool
 
 	byGroup   map[groupKey]*groupBlock
+	byQueue   map[string]map[protocol.MessageID][]groupKey // the keys of byGroup, by queue and dead letter
 	queried   []blockSnapshot
 	requestID uint64
 	nextPoll  int64
@@ -119,11 +120,36 @@ func parseGroupKey(text string) (key groupKey, ok bool) {
 
 // Restore loads the blocks from the ledger's metadata. It must run before entries are replayed.
 func (b *Blocks) Restore() {
-	b.byGroup = make(map[groupKey]*groupBlock)
+	b.byGroup, b.byQueue = make(map[groupKey]*groupBlock), make(map[string]map[protocol.MessageID][]groupKey)
 	for rest, value := range stores.WithPrefix(b.Ledger, blockKeyPrefix) {
 		if key, ok := parseGroupKey(rest); ok && len(value) == len(protocol.MessageID{}) {
-			b.byGroup[key] = &groupBlock{deadLetterID: protocol.MessageID(value)}
+			b.index(key, &groupBlock{deadLetterID: protocol.MessageID(value)})
 		}
+	}
+}
+
+// index adds or replaces the block of a group.
+func (b *Blocks) index(key groupKey, block *groupBlock) {
+	b.unindex(key)
+	if b.byQueue[key.queue] == nil {
+		b.byQueue[key.queue] = make(map[protocol.MessageID][]groupKey)
+	}
+	byID := b.byQueue[key.queue]
+	b.byGroup[key], byID[block.deadLetterID] = block, append(byID[block.deadLetterID], key)
+}
+
+func (b *Blocks) unindex(key groupKey) {
+	block := b.byGroup[key]
+	if block == nil {
+		return
+	}
+	delete(b.byGroup, key)
+	byID, id := b.byQueue[key.queue], block.deadLetterID
+	if byID[id] = slices.DeleteFunc(byID[id], func(other groupKey) bool { return other == key }); len(byID[id]) == 0 {
+		delete(byID, id)
+	}
+	if len(byID) == 0 {
+		delete(b.byQueue, key.queue)
 	}
 }
 
@@ -184,32 +210,20 @@ func (b *Blocks) abortHandover(e *broker.Entry) {
 // removed from a remote broker. hasLeftBrokers means that the messages were discarded or moved to the DLQ service,
 // so that their groups need not wait for a redriven copy.
 func (b *Blocks) Recheck(queueName string, hasLeftBrokers bool, ids ...protocol.MessageID) {
-	for name, block := range b.byGroup {
-		if name.queue == queueName && slices.Contains(ids, block.deadLetterID) {
-			block.invalidate(hasLeftBrokers)
+	for _, id := range ids {
+		for _, key := range b.byQueue[queueName][id] {
+			b.byGroup[key].invalidate(hasLeftBrokers)
 		}
 	}
 }
 
 // Has reports whether the dead letter id blocks a group of the queue.
 func (b *Blocks) Has(queueName string, id protocol.MessageID) bool {
-	for name, block := range b.byGroup {
-		if name.queue == queueName && block.deadLetterID == id {
-			return true
-		}
-	}
-	return false
+	return len(b.byQueue[queueName][id]) > 0
 }
 
 // HasAny reports whether a dead letter blocks a group of the queue.
-func (b *Blocks) HasAny(queueName string) bool {
-	for name := range b.byGroup {
-		if name.queue == queueName {
-			return true
-		}
-	}
-	return false
-}
+func (b *Blocks) HasAny(queueName string) bool { return len(b.byQueue[queueName]) > 0 }
 
 // add blocks e's group. It is called just before e is dead-lettered.
 func (b *Blocks) add(q *queue.Queue, e *broker.Entry) {
@@ -221,13 +235,13 @@ func (b *Blocks) add(q *queue.Queue, e *broker.Entry) {
 		b.Log.Error("failed to persist that a dead letter blocks its FIFO group", "queue", q.Name, "error", err)
 		return
 	}
-	b.byGroup[name] = &groupBlock{deadLetterID: e.ID, inShard: true}
+	b.index(name, &groupBlock{deadLetterID: e.ID, inShard: true})
 	q.Block(q.GroupID(e), e.ID)
 }
 
 // remove unblocks a group.
 func (b *Blocks) remove(name groupKey) {
-	delete(b.byGroup, name)
+	b.unindex(name)
 	if err := b.Ledger.PutMetadata(name.metadataKey(), nil, nil); err != nil {
 		b.Log.Error("failed to persist that a FIFO group is no longer blocked by a dead letter", "queue", name.queue, "error", err)
 	}
@@ -245,23 +259,23 @@ func (b *Blocks) OnSettled(e *broker.Entry) {
 
 // RemoveAll unblocks all groups of a queue.
 func (b *Blocks) RemoveAll(queueName string) {
-	b.RemoveIf(func(name string, _ protocol.MessageID) bool { return name == queueName })
+	for id := range b.byQueue[queueName] {
+		b.RemoveBlocker(queueName, id)
+	}
 }
 
-// RemoveIf unblocks the groups whose dead letters match.
-func (b *Blocks) RemoveIf(match func(queueName string, id protocol.MessageID) bool) {
-	for name, block := range b.byGroup {
-		if match(name.queue, block.deadLetterID) {
-			b.remove(name)
-		}
+// RemoveBlocker unblocks the groups of a queue that the dead letter id blocks.
+func (b *Blocks) RemoveBlocker(queueName string, id protocol.MessageID) {
+	for _, key := range slices.Clone(b.byQueue[queueName][id]) {
+		b.remove(key)
 	}
 }
 
 // ApplyToQueue marks the blocked groups of q.
 func (b *Blocks) ApplyToQueue(q *queue.Queue) {
-	for name, block := range b.byGroup {
-		if name.queue == q.Name {
-			q.Block(name.group, block.deadLetterID)
+	for id, keys := range b.byQueue[q.Name] {
+		for _, key := range keys {
+			q.Block(key.group, id)
 		}
 	}
 }

@@ -48,7 +48,8 @@ type Diversions struct {
 	// until holds, for each FIFO group on a remote broker, the time of its last diversion in Unix
 	// nanoseconds. Messages published up to that time are dead-lettered on arrival.
 	until   map[groupKey]int64
-	resumed bool // the previous owner's diversions are finished
+	queues  map[string]bool // those that may have an element of until
+	resumed bool            // the previous owner's diversions are finished
 }
 
 // diversion is the persisted range of a diversion: the dead letter and its last successor.
@@ -98,7 +99,7 @@ func (dv *Diversions) divertArrivals(q *queue.Queue, e *broker.Entry) {
 		dv.forget(func(_ groupKey, at int64) bool { return at <= median })
 	}
 	key := groupKey{q.Name, q.GroupID(e)}
-	dv.until[key] = dv.Clock.Wall
+	dv.until[key], dv.queues[q.Name] = dv.Clock.Wall, true
 	if dv.Gate.Require(format.Diversions) != nil {
 		return
 	}
@@ -109,18 +110,21 @@ func (dv *Diversions) divertArrivals(q *queue.Queue, e *broker.Entry) {
 
 // Restore loads the times of the diversions on remote brokers. It must run before any other method.
 func (dv *Diversions) Restore() {
-	dv.until = make(map[groupKey]int64)
+	dv.until, dv.queues = make(map[groupKey]int64), make(map[string]bool)
 	for rest, value := range stores.WithPrefix(dv.Ledger, divertedKeyPrefix) {
 		key, ok := parseGroupKey(rest)
 		if at, err := strconv.ParseInt(string(value), 10, 64); ok && err == nil {
-			dv.until[key] = at
+			dv.until[key], dv.queues[key.queue] = at, true
 		}
 	}
 }
 
 // Forget drops the diversions of a deleted queue.
 func (dv *Diversions) Forget(queueName string) {
-	dv.forget(func(key groupKey, _ int64) bool { return key.queue == queueName })
+	if dv.queues[queueName] {
+		delete(dv.queues, queueName)
+		dv.forget(func(key groupKey, _ int64) bool { return key.queue == queueName })
+	}
 }
 
 func (dv *Diversions) forget(match func(key groupKey, at int64) bool) {

@@ -201,7 +201,7 @@ func (mv *Mover) Tick() {
 		refuse()
 	}
 	mv.skipped = nil
-	paused := mv.Backlog.ExtractPaused(func(e *broker.Entry) bool { return queue.IsScheduled(e) && !stores.IsRemote(e) && !e.Unique })
+	paused := mv.Backlog.ExtractPaused(mv.Backlog.PausedEntries(), func(e *broker.Entry) bool { return queue.IsScheduled(e) && !stores.IsRemote(e) && !e.Unique })
 	// The retry service returns an entry that is already due without waiting for the others.
 	slices.SortStableFunc(paused, func(a, b *broker.Entry) int { return cmp.Compare(a.Due, b.Due) })
 	for _, e := range paused {

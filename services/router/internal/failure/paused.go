@@ -27,6 +27,8 @@ type PausedAdmin struct {
 	Queues  *queue.Table
 	Backlog *queue.Backlog
 	Tracker *delivery.Tracker
+	// QueuesOf returns the names of the queues of an execution.
+	QueuesOf func(execution string) []string
 
 	// releasing holds the entries whose release is being committed, oldest first.
 	releasing []*broker.Entry
@@ -39,16 +41,15 @@ func (pa *PausedAdmin) List(q *shardhost.PausedListRequest) (page shardhost.Paus
 	}
 	cursor := &broker.Entry{Due: q.AfterDue, ID: q.AfterID}
 	var entries []*broker.Entry
-	for _, e := range pa.Backlog.PausedEntries() {
+	for _, e := range pa.candidates(q.Queue, q.Execution) {
 		if !shardhost.MatchesScope(e.Queue.Name, q.Queue, q.Topic, q.Execution) {
 			continue
 		}
 		page.Total++
 		if compare(e, cursor) > 0 && (q.Function == "" || q.Function == pa.Stores.FunctionOf(e)) {
-			entries = append(entries, e)
+			entries = shardhost.InsertBounded(entries, e, max(q.Limit, 1)+1, compare)
 		}
 	}
-	slices.SortFunc(entries, compare)
 	for _, e := range entries[:min(len(entries), max(q.Limit, 1))] {
 		page.Messages = append(page.Messages, describePaused(pa.Stores.Of(e), e))
 	}
@@ -56,11 +57,23 @@ func (pa *PausedAdmin) List(q *shardhost.PausedListRequest) (page shardhost.Paus
 	return page
 }
 
+// candidates returns the paused messages of a queue, or else of an execution, or all if both are empty.
+func (pa *PausedAdmin) candidates(queueName, execution string) []*broker.Entry {
+	switch {
+	case queueName != "":
+		return pa.Backlog.PausedIn(queueName)
+	case execution != "":
+		return pa.Backlog.PausedIn(pa.QueuesOf(execution)...)
+	default:
+		return pa.Backlog.PausedEntries()
+	}
+}
+
 // Apply releases or cancels the paused messages that step selects. Once the changes are committed,
 // it calls committed with the number of affected messages.
 func (pa *PausedAdmin) Apply(step *shardhost.AdminBatch, committed func(n int64)) error {
 	released, cancelled := 0, 0
-	for _, e := range pa.Backlog.ExtractPaused(func(e *broker.Entry) bool {
+	for _, e := range pa.Backlog.ExtractPaused(pa.candidates(step.Queue, step.Execution), func(e *broker.Entry) bool {
 		return (step.ID == protocol.MessageID{} || step.ID == e.ID) && shardhost.MatchesScope(e.Queue.Name, step.Queue, step.Topic, step.Execution)
 	}) {
 		pa.Backlog.RecordDelaySpan(e)

@@ -2,7 +2,9 @@
 package inspect
 
 import (
+	"context"
 	"iter"
+	"slices"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
@@ -47,45 +49,69 @@ type Inspector struct {
 
 // ListQueues describes the shard's queues that match r, in name order. If r has no limit, it returns all of them.
 func (in *Inspector) ListQueues(r wire.QueuesRequest) []wire.QueueInfo {
+	selection := &shardhost.QueueSelection{Request: r}
+	for name := range in.candidates(&r) {
+		in.offer(selection, name)
+	}
+	return in.describeSelection(selection)
+}
+
+// ScanQueues is like ListQueues, but selects the queues in steps. It must not be called on the shard's goroutine.
+func (in *Inspector) ScanQueues(ctx context.Context, exec shardhost.Executor, r wire.QueuesRequest) ([]wire.QueueInfo, error) {
+	selection := &shardhost.QueueSelection{Request: r}
 	var infos []wire.QueueInfo
-	for _, name := range in.selectQueues(r) {
+	names := func(yield func(string) bool) {
+		for name := range in.candidates(&r) {
+			if !yield(name) {
+				return
+			}
+		}
+		infos = in.describeSelection(selection)
+	}
+	err := shardhost.Scan(ctx, exec, names, func(name string) bool {
+		in.offer(selection, name)
+		return true
+	})
+	return infos, err
+}
+
+// candidates iterates over the names of the queues that can match r. A name can occur twice.
+func (in *Inspector) candidates(r *wire.QueuesRequest) iter.Seq[string] {
+	switch {
+	case r.Queue != "":
+		return slices.Values([]string{r.Queue})
+	case r.Execution != "":
+		return slices.Values(slices.Clone(in.QueuesOf(r.Execution)))
+	}
+	return func(yield func(string) bool) {
+		for at := range in.Ledger.Queues() {
+			if !yield(at.Name) {
+				return
+			}
+		}
+		in.Queues.Names()(yield)
+	}
+}
+
+func (in *Inspector) offer(selection *shardhost.QueueSelection, name string) {
+	if selection.Wants(name) && in.hasRequestedState(name, &selection.Request) && in.exists(name) {
+		selection.Add(name)
+	}
+}
+
+// describeSelection describes a queue that was deleted during a scan as empty, because a short page would end the listing.
+func (in *Inspector) describeSelection(selection *shardhost.QueueSelection) (infos []wire.QueueInfo) {
+	for _, name := range selection.Names() {
 		if at := in.Ledger.Queue(name); at != nil {
 			infos = append(infos, in.describeQueue(at))
 		} else {
-			infos = append(infos, in.info(in.Queues.Lookup(name)))
+			infos = append(infos, in.info(in.Queues.GetOrTemporary(name)))
 		}
 	}
-	if r.Queue != "" && infos != nil {
+	if selection.Request.Queue != "" && infos != nil {
 		infos[0] = in.withPolicy(infos[0])
 	}
 	return infos
-}
-
-func (in *Inspector) selectQueues(r wire.QueuesRequest) []string {
-	selection := shardhost.QueueSelection{Request: r}
-	add := func(name string) {
-		if selection.Wants(name) && in.hasRequestedState(name, &r) && in.exists(name) {
-			selection.Add(name)
-		}
-	}
-	switch {
-	case r.Queue != "":
-		add(r.Queue)
-	case r.Execution != "":
-		for _, name := range in.QueuesOf(r.Execution) {
-			add(name)
-		}
-	default:
-		for at := range in.Ledger.Queues() {
-			add(at.Name)
-		}
-		for name := range in.Queues.Names() {
-			if selection.Wants(name) && in.Ledger.Queue(name) == nil {
-				add(name)
-			}
-		}
-	}
-	return selection.Names()
 }
 
 // hasRequestedState applies r.Paused and r.Stalled. A paused queue does not count as stalled.

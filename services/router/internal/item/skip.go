@@ -73,10 +73,10 @@ func (t *Table) Skip(selected []*ledger.Entry) {
 	}
 }
 
-// TakeNewSkips reports whether a skip was committed or restored since its last call.
-func (t *Table) TakeNewSkips() (found bool) {
-	found, t.hasNewSkips = t.hasNewSkips, false
-	return found
+// TakeNewSkips returns the records of the skips that were committed or restored since its last call.
+func (t *Table) TakeNewSkips() (records []*ledger.Entry) {
+	records, t.newSkips = t.newSkips, nil
+	return records
 }
 
 // MarkLost stages that a batch of an execution's absent items has failed, because no service has them.

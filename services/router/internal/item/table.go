@@ -22,9 +22,9 @@ type Table struct {
 	Reader *shardhost.Reader
 	Shard  Shard
 
-	groups      map[string]*group // by execution
-	crowded     []*route          // see Tick
-	hasNewSkips bool
+	groups   map[string]*group // by execution
+	crowded  []*route          // see Tick
+	newSkips []*ledger.Entry   // see TakeNewSkips
 
 	// The arguments of the last call of NoteCause.
 	noted      *ledger.Entry
@@ -221,7 +221,9 @@ func (t *Table) index(e *ledger.Entry) {
 	r := t.routeOf(e.Queue.Name)
 	r.put(e.ID, e)
 	delete(r.skipping, e.ID)
-	t.hasNewSkips = t.hasNewSkips || e.RecordKind() == ledger.RecordSkip
+	if e.RecordKind() == ledger.RecordSkip {
+		t.newSkips = append(t.newSkips, e)
+	}
 	if rec := t.recordOf(e); !rec.has(flagDead) {
 		t.offerForMerge(r, e)
 	}

@@ -1,7 +1,9 @@
 package queue
 
 import (
+	"cmp"
 	"iter"
+	"slices"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
@@ -224,13 +226,38 @@ func (bl *Backlog) NextDeadline() int64 {
 // slice.
 func (bl *Backlog) PausedEntries() []*broker.Entry { return bl.paused.All() }
 
-// ExtractPaused removes the matching paused entries and returns them in the order in which they
+// PausedIn returns the paused entries of the named queues in a new slice. It visits either the entries of those queues
+// or all paused ones, whichever are fewer.
+func (bl *Backlog) PausedIn(names ...string) (paused []*broker.Entry) {
+	var size int64
+	isNamed := make(map[string]bool)
+	for _, name := range names {
+		if at := bl.Queues.Ledger.Queue(name); at != nil {
+			size += at.Live
+		}
+		isNamed[name] = true
+	}
+	if size >= int64(bl.paused.Len()) {
+		return slices.DeleteFunc(slices.Clone(bl.paused.All()), func(e *broker.Entry) bool { return !isNamed[e.Queue.Name] })
+	}
+	for _, name := range names {
+		for e := range bl.Stores.EntriesOf(name) {
+			if StateOf(e) == StatePaused {
+				paused = append(paused, e)
+			}
+		}
+	}
+	return paused
+}
+
+// ExtractPaused removes the matching ones of the given paused entries, and returns them in the order in which they
 // were stored. The caller must set a new state for each with SetState.
-func (bl *Backlog) ExtractPaused(match func(*broker.Entry) bool) []*broker.Entry {
-	entries := bl.paused.Extract(match)
+func (bl *Backlog) ExtractPaused(paused []*broker.Entry, match func(*broker.Entry) bool) []*broker.Entry {
+	entries := slices.DeleteFunc(slices.Clone(paused), func(e *broker.Entry) bool { return !match(e) || !bl.paused.Remove(e) })
 	for _, e := range entries {
 		bl.countDelayed(e, -1)
 	}
+	slices.SortFunc(entries, func(a, b *broker.Entry) int { return cmp.Compare(a.Key, b.Key) })
 	return entries
 }
 

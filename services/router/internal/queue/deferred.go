@@ -17,6 +17,7 @@ type deferredList struct {
 	ready.PriorityQueue
 	offerKey
 	matches matchSet // nil if the queue has no filters
+	isStale bool     // see offers.requeueStale
 }
 
 // deferredListFor returns q's list with the given key and matches, creating it if necessary.
@@ -27,7 +28,7 @@ func deferredListFor(q *Queue, key offerKey, matches matchSet) *deferredList {
 			return list
 		}
 	}
-	list := &deferredList{ready.NewPriorityQueue(q.ready.MaxPriority()), key, slices.Clone(matches)}
+	list := &deferredList{PriorityQueue: ready.NewPriorityQueue(q.ready.MaxPriority()), offerKey: key, matches: slices.Clone(matches)}
 	state.deferred = append(state.deferred, list)
 	return list
 }
@@ -68,14 +69,20 @@ func (q *Queue) removeDeliverable(e *broker.Entry) bool {
 		q.Jobs != nil && q.Jobs.remove(e) || IsSuspect(e) && q.table.removeSuspect(q, e)
 }
 
-// requeueDeferred moves all deferred entries back to the ready list.
-func (q *Queue) requeueDeferred() {
+// requeueDeferred moves the deferred entries back to the ready list. If keepsRefused is set, it leaves the refused ones
+// to offers.requeueStale.
+func (q *Queue) requeueDeferred(keepsRefused bool) {
+	var kept []*deferredList
 	for _, s := range q.filtering.Get().deferred {
+		if keepsRefused && s.isRefused() && s.Len() > 0 {
+			kept = append(kept, s)
+			continue
+		}
 		for _, e := range s.Drain() {
 			q.ready.Push(e)
 		}
 	}
-	q.filtering.Edit().deferred = nil
+	q.filtering.Edit().deferred = kept
 	q.Refusals().invalidate()
 	if q.table != nil {
 		q.table.requeueSuspects(q)

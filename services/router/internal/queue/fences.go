@@ -2,6 +2,7 @@ package queue
 
 import (
 	"encoding/json"
+	"maps"
 	"slices"
 	"strings"
 
@@ -55,11 +56,13 @@ func (fs *Fences) Restore(loaded uint64) {
 
 // CheckIdle returns UNAVAILABLE while a fenced queue is storing an earlier publish, which a count could miss.
 func (fs *Fences) CheckIdle() error {
-	if len(fs.stored.Keys) == 0 {
-		return nil
-	}
-	for name, q := range fs.table.byName {
-		if q.staged > 0 && fs.Blocks(name) {
+	isStoring := func(q *Queue) bool { return q != nil && q.staged > 0 && fs.Blocks(q.Name) }
+	for _, key := range fs.stored.Keys {
+		queues := []*Queue{fs.table.Lookup(scope.JobsQueue(key))}
+		if _, route, isStage := strings.Cut(key, "/"); isStage {
+			queues = slices.Collect(maps.Keys(fs.table.byRoute[route]))
+		}
+		if slices.ContainsFunc(queues, isStoring) {
 			return protocol.Errorf(protocol.CodeUnavailable, "a queue whose ordering is being changed is still storing a message")
 		}
 	}

@@ -42,7 +42,7 @@ func (q *Queue) rebuildFilters() {
 	if q.Jobs != nil {
 		return // jobs are not filtered
 	}
-	q.requeueDeferred()
+	q.requeueDeferred(true)
 	q.filtering.Edit().filters = nil
 	for _, c := range q.Consumers {
 		if c.filter.MatchesAll() && !c.invalidFilter {

@@ -13,6 +13,8 @@ const (
 	maxProbePause = int64(time.Second) // also applies while a probe has no outcome
 	// sortPausePerMessage spaces the rechecks of a large backlog, because each of them sorts all its messages.
 	sortPausePerMessage = int64(time.Millisecond)
+	// requeueStep is the number of messages that requeueStale moves in one turn of its queue.
+	requeueStep = 8
 )
 
 // probePause returns the wait after a probe of the given duration. Probes then use about a tenth of one slot.
@@ -38,7 +40,9 @@ type offers struct {
 // because it would otherwise wait for the whole backlog of a busy worker.
 func (o offers) deliverNext() bool {
 	q := o.owner
-	o.requeueStale()
+	if !o.requeueStale() {
+		return true
+	}
 	o.wakeBy(o.recheckAt)
 	if e := q.ready.Peek(); e != nil && o.Queues.IsRefused(e) && o.setAside(e) {
 		return true
@@ -53,23 +57,36 @@ func (o offers) deliverNext() bool {
 	return o.deliverUnrefused(q) || o.deliverRefused(true)
 }
 
-// requeueStale returns the messages whose list may no longer be the right one to the ready entries.
-func (o offers) requeueStale() {
-	hasChanged := o.sortedVersion != o.version
-	if !hasChanged && o.Clock.Now < o.recheckAt {
-		return
-	}
-	o.sortedVersion, o.recheckAt = o.version, clock.Never
+// requeueStale returns a few of the messages whose list may no longer be the right one to the ready entries. It reports
+// whether none remains.
+func (o offers) requeueStale() (isDone bool) {
 	state := o.owner.filtering.Edit()
-	state.deferred = slices.DeleteFunc(state.deferred, func(list *deferredList) bool {
-		isStale := list.isRefused() && (hasChanged || list.candidate == nil)
-		if isStale {
-			for _, e := range list.Drain() {
-				o.owner.ready.Push(e)
-			}
+	if hasChanged := o.sortedVersion != o.version; hasChanged || o.Clock.Now >= o.recheckAt {
+		o.sortedVersion, o.recheckAt, o.hasStale = o.version, clock.Never, true
+		for _, list := range state.deferred {
+			list.isStale = list.isStale || list.isRefused() && (hasChanged || list.candidate == nil)
 		}
-		return isStale
+	}
+	if !o.hasStale {
+		return true
+	}
+	o.hasStale = false
+	state.deferred = slices.DeleteFunc(state.deferred, func(list *deferredList) bool {
+		if !list.isStale || o.hasStale {
+			return false
+		}
+		if o.hasStale = list.Available() > requeueStep; o.hasStale {
+			for range requeueStep {
+				o.owner.ready.Push(list.Pop())
+			}
+			return false
+		}
+		for _, e := range list.Drain() {
+			o.owner.ready.Push(e)
+		}
+		return true
 	})
+	return !o.hasStale
 }
 
 // setAside moves e, the first ready entry, to the list of its next candidate. It returns false if e's body is being

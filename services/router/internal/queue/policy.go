@@ -96,7 +96,7 @@ func (q *Queue) ApplyOptions() { q.setPolicy(ResolvePolicy(q.Options.QueueOption
 
 // setPolicy applies p to the queue and regroups its messages if the ordering changed.
 func (q *Queue) setPolicy(p Policy) {
-	q.requeueDeferred()
+	q.requeueDeferred(p == *q.Policy)
 	renumbered := q.Policy.Serial.Value != p.Serial.Value && q.Policy != &defaultPolicy // the first options can arrive after the blocks are restored
 	if !p.FIFO || p.OnDeadLetter != protocol.DeadLetterBlock || renumbered {
 		q.table.UnblockGroups(q.Name)
@@ -147,11 +147,7 @@ func (tb *Table) adoptOptions(q *Queue, o wire.StoredOptions) {
 func (tb *Table) SetOptions(name string, o wire.StoredOptions) {
 	if route, ok := scope.RouteOfAllExecutions(name); ok {
 		tb.Routes.adoptOptions(route, o)
-		for _, q := range tb.byName {
-			if execution, own := splitRouteQueue(q.Name); own == route {
-				tb.Routes.apply(q, execution, nil)
-			}
-		}
+		tb.Routes.applyToRoute(route, nil)
 		return
 	}
 	q := tb.GetOrCreate(name)

@@ -36,6 +36,7 @@ type Refusals struct {
 
 	// version changes with the queue's consumers and options. The waiting messages were sorted at sortedVersion.
 	version, sortedVersion uint64
+	hasStale               bool // see offers.requeueStale
 
 	nextProbe int64   // before this time, a probe must not precede other messages
 	recheckAt int64   // when the messages without a candidate are sorted again, or clock.Never

@@ -59,8 +59,8 @@ func (rs *Routes) ExpireOptions() {
 // routesWithQueues returns the set of routes that have a queue in the shard or on one of its remote brokers.
 func (rs *Routes) routesWithQueues() map[string]bool {
 	routes := make(map[string]bool)
-	for name := range rs.table.byName {
-		routes[RouteOf(name)] = true
+	for route := range rs.table.byRoute {
+		routes[route] = true
 	}
 	for _, r := range rs.table.Stores.Remotes {
 		for name := range r.Store.Queues() {

@@ -106,14 +106,16 @@ func (rs *Routes) SyncWorker(w workers.RouteWorker) {
 	if rs.byWorker[w.Worker] = current; len(current) == 0 {
 		delete(rs.byWorker, w.Worker)
 	}
-	if len(changed) == 0 {
-		return
+	for route, subscriptions := range changed {
+		rs.applyToRoute(route, subscriptions)
 	}
-	for name, q := range rs.table.byName {
-		if execution, route := splitRouteQueue(name); changed[route] != nil {
-			rs.apply(q, execution, changed[route])
-			rs.replaceConsumer(q)
-		}
+}
+
+// applyToRoute calls apply for the queues of a route in all executions.
+func (rs *Routes) applyToRoute(route string, subscriptions []*routeSubscription) {
+	for q := range rs.table.byRoute[route] {
+		rs.apply(q, scope.ExecutionOf(q.Name), subscriptions)
+		rs.replaceConsumer(q)
 	}
 }
 

@@ -42,13 +42,8 @@ func (s *Stages) Replace(all wire.Declarations) {
 			s.persist(key, &d.Applied)
 		}
 	}
-	if len(changed) == 0 {
-		return
-	}
-	for name, q := range s.table.byName {
-		if execution, route := splitRouteQueue(name); changed[route] {
-			s.table.Routes.apply(q, execution, nil)
-		}
+	for route := range changed {
+		s.table.Routes.applyToRoute(route, nil)
 	}
 }
 

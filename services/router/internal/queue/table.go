@@ -84,11 +84,12 @@ type Table struct {
 	RegistryLoaded bool
 
 	byName        map[string]*Queue
-	namedQueues   map[string]*Queue          // the subset of byName that holds jobs
-	suspects      map[*Queue][]*broker.Entry // messages that may be crashing workers; each waits for a worker that has no other such message
-	windows       map[string]*window         // by user
-	wasting       []*window                  // windows with wasted bytes, in the order of their release
-	transfers     map[*Queue]*transfer       // the queues with HoldTransfer
+	byRoute       map[string]map[*Queue]struct{} // the queues of executions, without empty sets
+	namedQueues   map[string]*Queue              // the subset of byName that holds jobs
+	suspects      map[*Queue][]*broker.Entry     // messages that may be crashing workers; each waits for a worker that has no other such message
+	windows       map[string]*window             // by user
+	wasting       []*window                      // windows with wasted bytes, in the order of their release
+	transfers     map[*Queue]*transfer           // the queues with HoldTransfer
 	rateTimers    clock.Timers[rateTimer]
 	refusalTimers clock.Timers[refusalTimer]
 	openedAt      int64  // when this router became the shard's owner, as a clock.Clock value
@@ -103,7 +104,7 @@ type Table struct {
 func (tb *Table) Open() {
 	tb.byName, tb.namedQueues = make(map[string]*Queue), make(map[string]*Queue)
 	tb.suspects, tb.windows = make(map[*Queue][]*broker.Entry), make(map[string]*window)
-	tb.transfers = make(map[*Queue]*transfer)
+	tb.transfers, tb.byRoute = make(map[*Queue]*transfer), make(map[string]map[*Queue]struct{})
 	tb.openedAt = tb.Clock.Now
 	tb.Routes.open(tb)
 	tb.Stages.open(tb)
@@ -159,6 +160,7 @@ func (tb *Table) GetOrCreate(name string) *Queue {
 		}
 		q.predatesOwner = q.Stored != nil || tb.Stores.IsOnRemote(name)
 		tb.byName[name] = q
+		tb.addToRoute(q)
 		if q.Jobs != nil {
 			tb.namedQueues[name] = q
 		}
@@ -209,6 +211,26 @@ func (tb *Table) Remove(q *Queue) {
 	q.table = nil
 	delete(tb.byName, q.Name)
 	delete(tb.namedQueues, q.Name)
+	tb.removeFromRoute(q)
+}
+
+func (tb *Table) addToRoute(q *Queue) {
+	route := RouteOf(q.Name)
+	if route == "" {
+		return
+	}
+	if tb.byRoute[route] == nil {
+		tb.byRoute[route] = make(map[*Queue]struct{})
+	}
+	tb.byRoute[route][q] = struct{}{}
+}
+
+func (tb *Table) removeFromRoute(q *Queue) {
+	route := RouteOf(q.Name)
+	delete(tb.byRoute[route], q)
+	if len(tb.byRoute[route]) == 0 {
+		delete(tb.byRoute, route)
+	}
 }
 
 // MarkDispatchable adds q to the dispatch round if it may have a message to deliver.

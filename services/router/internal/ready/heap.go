@@ -11,14 +11,14 @@ import (
 type Heap struct {
 	entries []*broker.Entry
 	byDue   bool
-	// positions holds the indexes of the entries that have a unique key. Each replacing publish removes one
-	// of them, which must not need a linear search.
+	// positions holds the indexes of the entries whose removal must not need a linear search: those with a unique key,
+	// which each replacing publish removes, and all in a heap by due time, which the queues of a shard share.
 	positions map[*broker.Entry]int
 }
 
 // track records the position of the entry at index i.
 func (h *Heap) track(i int) {
-	if e := h.entries[i]; e.Unique {
+	if e := h.entries[i]; e.Unique || h.byDue {
 		if h.positions == nil {
 			h.positions = make(map[*broker.Entry]int)
 		}
@@ -105,27 +105,13 @@ func (h *Heap) Remove(e *broker.Entry) bool {
 
 // indexOf returns the index of e, or -1.
 func (h *Heap) indexOf(e *broker.Entry) int {
-	if h == nil || !e.Unique {
+	if h == nil || !e.Unique && !h.byDue {
 		return slices.Index(h.All(), e)
 	}
 	if i, ok := h.positions[e]; ok {
 		return i
 	}
 	return -1
-}
-
-// Extract removes and returns the entries that match, in order of key.
-func (h *Heap) Extract(match func(*broker.Entry) bool) (removed []*broker.Entry) {
-	h.entries = slices.DeleteFunc(h.entries, func(e *broker.Entry) bool {
-		if !match(e) {
-			return false
-		}
-		removed = append(removed, e)
-		return true
-	})
-	h.rebuild()
-	sortByKey(removed)
-	return removed
 }
 
 // merge adds all entries of other.

@@ -134,7 +134,7 @@ func (o *Handle) IsBlocker(ctx context.Context, queue string, id protocol.Messag
 
 // ListQueues describes the queues that match r. It does not query remote brokers.
 func (o *Handle) ListQueues(ctx context.Context, r wire.QueuesRequest) ([]wire.QueueInfo, error) {
-	return queryShard(ctx, o, func(sh *shard) []wire.QueueInfo { return sh.inspector.ListQueues(r) })
+	return o.shard.inspector.ScanQueues(ctx, o.exec, r)
 }
 
 // Totals returns the sums of the counters and depths of the shard's queues.

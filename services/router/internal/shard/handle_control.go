@@ -44,7 +44,7 @@ func (sh *shard) wireControls() {
 	sh.controls = Controls{
 		Pauses:  control.Pauses{Shard: base, Log: sh.env.Log, Ledger: sh.ledger},
 		Peeker:  control.Peeker{Shard: base, MaxPayload: sh.env.Conn.MaxPayload, Ledger: sh.ledger, Reader: &sh.reader},
-		Running: control.Running{Shard: base, Tracker: &sh.tracker},
+		Running: control.Running{Shard: base, Tracker: &sh.tracker, QueuesOf: sh.executions.QueuesOf},
 		Purger:  control.Purger{Shard: base, Discard: sh.discardForPurge, Outstanding: sh.accounts.Outstanding},
 		Canceler: control.Canceler{
 			Shard: base, Log: sh.env.Log, Ledger: sh.ledger, Tracker: &sh.tracker, Send: sh.env.PublishJSON,

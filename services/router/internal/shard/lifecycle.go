@@ -96,8 +96,8 @@ func (sh *shard) Tick(now time.Time) time.Time {
 	sh.queues.Delayed.Tick()
 	sh.emitter.Tick()
 	sh.items.Tick()
-	if sh.items.TakeNewSkips() {
-		sh.blocks.RemoveIf(sh.items.HasSkipRecord)
+	for _, skip := range sh.items.TakeNewSkips() {
+		sh.blocks.RemoveBlocker(skip.Queue.Name, skip.ID)
 	}
 	sh.joins.Tick()
 	sh.queues.FlushCounts()

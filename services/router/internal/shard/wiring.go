@@ -144,7 +144,7 @@ func (sh *shard) wireFailure() {
 	}
 	sh.pausedAdmin = failure.PausedAdmin{
 		Clock: &sh.clock, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog,
-		Tracker: &sh.tracker,
+		Tracker: &sh.tracker, QueuesOf: sh.executions.QueuesOf,
 	}
 }
 
@@ -278,7 +278,7 @@ func (sh *shard) ledgerCounts() shardhost.Counts { return shardhost.LedgerCounts
 // and so may return to the queue.
 func (sh *shard) outstandingEntries(q *queue.Queue) []*broker.Entry {
 	all := append(sh.keys.Awaiting(q), sh.emitter.Entries(q)...)
-	for _, e := range slices.Concat(sh.backlog.PausedEntries(), sh.pausedAdmin.Uncommitted()) {
+	for _, e := range slices.Concat(sh.backlog.PausedIn(q.Name), sh.pausedAdmin.Uncommitted()) {
 		if sh.queues.Of(e) == q && !queue.IsScheduled(e) && e.Due != broker.DueKept {
 			all = append(all, e)
 		}

@@ -294,7 +294,7 @@ func (mv *Mover) releaseSources(q *queue.Queue) {
 			continue
 		}
 		// Delayed messages that were received early must not occupy the prefetch window until they are due.
-		for _, e := range mv.Backlog.ExtractPaused(func(e *broker.Entry) bool { return e.Queue.Name == q.Name && mv.Stores.RemoteOf(e) == r }) {
+		for _, e := range mv.Backlog.ExtractPaused(mv.Backlog.PausedIn(q.Name), func(e *broker.Entry) bool { return mv.Stores.RemoteOf(e) == r }) {
 			queue.SetState(e, queue.StateReady)
 			r.Store.Requeue(e)
 		}
