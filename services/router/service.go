@@ -102,8 +102,11 @@ type Options struct {
 // DefaultStallThreshold is the default of Options.StallThreshold.
 const DefaultStallThreshold = stall.DefaultThreshold
 
-// Limits are quotas on publishes. Zero means unlimited.
+// Limits are quotas on publishes. Zero means unlimited, except in ExecutionRoutes.
 type Limits = limits.Limits
+
+// DefaultExecutionRoutes is the default of Limits.ExecutionRoutes, the maximum number of routes of one execution.
+const DefaultExecutionRoutes = limits.DefaultExecutionRoutes
 
 // Service is a router instance.
 type Service struct {
@@ -132,8 +135,8 @@ func New(o Options) (*Service, error) {
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
-	if o.MaxPayload < 1 || o.DrainTimeout < 0 {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid router options: MaxPayload and DrainTimeout must not be negative")
+	if o.MaxPayload < 1 || o.DrainTimeout < 0 || o.Limits.ExecutionRoutes < 0 {
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid router options: MaxPayload, DrainTimeout and Limits.ExecutionRoutes must not be negative")
 	}
 	if o.StallThreshold < stall.MinThreshold {
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid stall threshold %v: must be at least %v", o.StallThreshold, stall.MinThreshold)

@@ -141,6 +141,10 @@ func limitKeys(o *Options) []config.Key {
 		limit("queue_bytes", "Maximum number of bytes per queue", &o.Limits.QueueBytes),
 		limit("total_messages", "Maximum number of ready, delayed and dead messages in the mesh", &o.Limits.TotalMessages),
 		limit("total_bytes", "Maximum number of bytes in the mesh", &o.Limits.TotalBytes),
+		{
+			Name: "execution_routes", Kind: config.Number, Default: int64(router.DefaultExecutionRoutes), Min: 1, Max: math.MaxInt32,
+			Doc: "Maximum number of routes per execution. An execution that already has more keeps them.", Set: into(&o.Limits.ExecutionRoutes),
+		},
 	}
 }
 

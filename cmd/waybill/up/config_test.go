@@ -37,10 +37,11 @@ limits:
   queue_bytes: 6
   total_messages: 7
   total_bytes: 8
+  execution_routes: 9
 `, &o)
 	want := up.Options{
 		Data: "kept", Listen: "127.0.0.1:1", HTTP: "localhost:0", Sync: up.Sync(2 * time.Minute), Drain: 3 * time.Second,
-		MaxPayload: 4, Limits: router.Limits{QueueMessages: 5, QueueBytes: 6, TotalMessages: 7, TotalBytes: 8},
+		MaxPayload: 4, Limits: router.Limits{QueueMessages: 5, QueueBytes: 6, TotalMessages: 7, TotalBytes: 8, ExecutionRoutes: 9},
 		Seed: config.Document{},
 	}
 	if o.Change = nil; err != nil || !reflect.DeepEqual(o, want) {

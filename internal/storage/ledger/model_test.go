@@ -227,6 +227,12 @@ func (m *model) compare(rt *rapid.T) {
 			rt.Fatalf("entry %d has spans %q and last failure %d, want those of %+v", k, spans, at, want.meta)
 		}
 	}
+	for q := range m.l.Queues() {
+		want := slices.DeleteFunc(slices.Collect(m.l.Entries()), func(e *Entry) bool { return e.Queue != q })
+		if got := slices.Collect(m.l.EntriesOf(q.Name, 0)); !slices.Equal(got, want) || m.l.Unsettled(q.Name) != q.Live {
+			rt.Fatalf("queue %s: got the entries %v, %d of them unsettled, want %v", q.Name, got, m.l.Unsettled(q.Name), want)
+		}
+	}
 	for name, want := range m.ref.counters {
 		if q := m.l.Queue(name); *want != (counters{}) && (q == nil || counters(*q.Counters.All()) != *want) {
 			rt.Fatalf("queue %s: got %v, want counters %v", name, q, *want)

@@ -5,10 +5,13 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
 // Validate checks with the router shards that the brokers support the subscriptions, and returns
@@ -32,6 +35,37 @@ func (c *Client) Validate(ctx context.Context, subs []wire.Subscription) ([]stri
 	all := slices.Concat(warnings...)
 	slices.Sort(all)
 	return slices.Compact(all), err
+}
+
+// routeCheckTimeout limits how long an unresponsive shard delays CheckRoutes.
+const routeCheckTimeout = 250 * time.Millisecond
+
+// CheckRoutes returns LIMIT_EXCEEDED if the subscriptions would give an execution too many routes. Unlike Validate, it
+// skips the shards that do not reply, because workers can register while no router runs.
+func (c *Client) CheckRoutes(ctx context.Context, subs []wire.Subscription) error {
+	byShard := make(map[string][]wire.Subscription)
+	for i := range subs {
+		queue := subs[i].Queue
+		if _, isInAll := scope.RouteOfAllExecutions(queue); isInAll || scope.ExecutionOf(queue) == "" {
+			continue
+		}
+		total, err := c.shardCount(ctx, "router")
+		if total == 0 {
+			return err
+		}
+		shard := routerShard(queue, total)
+		byShard[shard] = append(byShard[shard], wire.Subscription{Queue: queue})
+	}
+	ctx, cancel := context.WithTimeout(ctx, routeCheckTimeout)
+	defer cancel()
+	_, err := mesh.FanOut(slices.Sorted(maps.Keys(byShard)), func(shard string) (wire.ValidateReply, error) {
+		reply, err := mesh.Request[wire.ValidateReply](ctx, c.nc, wire.OwnerSubject(shard, wire.VerbValidate), wire.ValidateRequest{Subscriptions: byShard[shard]})
+		if protocol.CodeOf(err) == protocol.CodeLimitExceeded {
+			return reply, err
+		}
+		return reply, nil
+	})
+	return err
 }
 
 // maxEffectiveBatch limits the subscriptions in one request, so that it fits into a NATS message.

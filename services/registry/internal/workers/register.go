@@ -298,13 +298,14 @@ func (d *Directory) changeEvent(doc *workerDoc) wire.WorkerChanged {
 	return wire.WorkerChanged{Worker: doc.Worker, Settings: &settings}
 }
 
-// validateWorker checks with the router shards that the brokers support the subscriptions that
+// validateWorker checks with the router shards that the brokers and executions accept the subscriptions that
 // changed at the given time, and returns any warnings.
 func (d *Directory) validateWorker(ctx context.Context, w *wire.Worker, changed time.Time) ([]string, error) {
-	if !d.config.Current().HasRemoteBrokers() {
-		return nil, nil
-	}
-	return d.shards.Validate(ctx, slices.DeleteFunc(slices.Clone(w.Subscriptions), func(sub wire.Subscription) bool {
+	subs := slices.DeleteFunc(slices.Clone(w.Subscriptions), func(sub wire.Subscription) bool {
 		return sub.Kind == protocol.KindListen || !sub.Since.Equal(changed)
-	}))
+	})
+	if !d.config.Current().HasRemoteBrokers() {
+		return nil, d.shards.CheckRoutes(ctx, subs)
+	}
+	return d.shards.Validate(ctx, subs)
 }

@@ -147,6 +147,6 @@ func (t *Table) forgetOptions(r *run, queues []*queue.Queue) {
 // forget deletes r's summary, which frees its id.
 func (t *Table) forget(r *run) {
 	t.Ledger.DeleteRecords(r.id, retainedRecords...)
-	r.ExecutionRecord, r.purging = wire.ExecutionRecord{}, false
+	r.ExecutionRecord, r.purging, r.reserved = wire.ExecutionRecord{}, false, nil
 	t.put(r)
 }

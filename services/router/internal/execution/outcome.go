@@ -33,7 +33,7 @@ func (t *Table) close(r *run, user string, completion *wire.Completion) error {
 	}
 	user = cmp.Or(r.User, user)
 	if completion != nil {
-		if err := t.Shard.AdmitCompletion(user); err != nil {
+		if err := cmp.Or(t.CheckRoutes([]string{completion.Queue}), t.Shard.AdmitCompletion(user)); err != nil {
 			return err
 		}
 	}
@@ -43,6 +43,7 @@ func (t *Table) close(r *run, user string, completion *wire.Completion) error {
 	r.State, r.Closed = protocol.ExecutionClosed, t.nowMs()
 	if completion != nil {
 		r.Completion, r.Digest = completion, completion.Digest
+		t.ReserveRoute(completion.Queue)
 	}
 	t.put(r)
 	return nil

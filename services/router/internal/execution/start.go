@@ -194,7 +194,8 @@ func (t *Table) create(r *run, s *start) error {
 	case r.uncommitted > 0, t.Ledger.Backlog() > maxStartBacklog:
 		return protocol.Errorf(protocol.CodeUnavailable, "the shard of execution %s is busy; the execution was not started: send the request again", r.id)
 	}
-	if err := t.requireExact(r, "start requests", s.queues()...); err != nil {
+	queues := s.queues()
+	if err := cmp.Or(t.requireExact(r, "start requests", queues...), t.checkRoutes(r, queues...)); err != nil {
 		return err
 	}
 	t.touch(t.activate(r)) // the check deletes the queues of a refused request
@@ -221,6 +222,7 @@ func (t *Table) stageStart(r *run, s *start, input []*staging.Publication) error
 	s.fill(&r.ExecutionRecord)
 	if s.Final != nil {
 		final := s.messages[len(s.Input)]
+		t.ReserveRoute(final.Route.Queue)
 		err = t.Joins.Hold(final.Route.Queue, &final.Message)
 	}
 	for _, p := range input {

@@ -53,6 +53,8 @@ type Table struct {
 	Reader   *shardhost.Reader
 	// ParseStart validates the messages of a start request. It is safe for concurrent use.
 	ParseStart func(execution string, q *clientwire.ExecutionStartRequest) ([]publish.Request, error)
+	// MaxRoutes limits the routes of each execution.
+	MaxRoutes int
 	// SummaryBytes limits the memory of the summaries.
 	SummaryBytes int64
 	// StorageQuota returns the shard's part of the mesh's storage quota, or 0 if that is unknown.
@@ -104,9 +106,10 @@ type run struct {
 	wire.ExecutionRecord
 	checkState
 
-	id     string
-	queues []string // sorted; they have state in the shard, in its ledger or on a remote broker
-	marks  deadLetterMarks
+	id       string
+	queues   nameSet // they have state in the shard, in its ledger or on a remote broker
+	reserved nameSet // other queues that count as its routes; see Table.ReserveRoute
+	marks    deadLetterMarks
 
 	version     uint64 // increases with each write of the record
 	uncommitted int
@@ -166,6 +169,7 @@ func (t *Table) restore(r *run, size int) {
 	}
 	if r.Summary == nil || r.Elsewhere || len(r.queues) > 0 || t.hasWorkingRecords(r) || isDiagnostic(r.id) {
 		t.touch(t.activate(r))
+		t.restoreReservations(r)
 	}
 }
 
@@ -208,9 +212,8 @@ func (t *Table) Track(queueName string) {
 		return
 	}
 	r := t.activate(t.lookup(id))
-	if i, found := slices.BinarySearch(r.queues, queueName); !found {
-		r.queues = slices.Insert(r.queues, i, queueName)
-	}
+	r.queues.add(queueName)
+	r.reserved.remove(queueName)
 	if !r.isSealed() {
 		return
 	}
@@ -226,9 +229,11 @@ func (t *Table) Untrack(queueName string) {
 	if r == nil || t.Queues.Lookup(queueName) != nil || t.Ledger.Queue(queueName) != nil || t.brokerOf(queueName) != "" {
 		return
 	}
-	if i, found := slices.BinarySearch(r.queues, queueName); found {
-		r.queues = slices.Delete(r.queues, i, i+1)
+	if r.queues.remove(queueName) {
 		t.touch(r)
+	}
+	if t.Joins.HasHeld(queueName) {
+		r.reserved.add(queueName)
 	}
 }
 
@@ -279,8 +284,8 @@ func (r *run) isSealed() bool { return r.purging || r.Summary != nil }
 
 func (r *run) isClosed() bool { return r.State != "" && r.State != protocol.ExecutionOpen }
 
-// CheckOpen returns EXECUTION_CLOSED unless a queue accepts a message. parent is the queue of the running handler that
-// publishes the message, or "" for any other publisher.
+// CheckOpen returns EXECUTION_CLOSED or LIMIT_EXCEEDED unless a queue accepts a message. parent is the queue of the
+// running handler that publishes the message, or "" for any other publisher.
 func (t *Table) CheckOpen(queueName, parent string) error {
 	id := scope.ExecutionOf(queueName)
 	if id == "" {
@@ -288,7 +293,7 @@ func (t *Table) CheckOpen(queueName, parent string) error {
 	}
 	switch r := t.lookup(id); {
 	case !r.isClosed(), scope.ExecutionOf(parent) == id && !r.isSealed():
-		return nil
+		return t.checkRoutes(r, queueName)
 	case r.State == protocol.ExecutionClosed:
 		return protocol.Errorf(protocol.CodeExecutionClosed, "execution %s is closed and accepts messages only from its running handlers: emit the message from a handler, or use another execution id", id)
 	default:
@@ -337,6 +342,7 @@ func (t *Table) ExpectImport(queueName string, n int64) {
 		t.open(r)
 		r.Elsewhere, r.Imports, r.ImportedAt = true, r.Imports+n, t.nowMs()
 		t.put(r)
+		t.ReserveRoute(queueName)
 	}
 }
 

@@ -237,7 +237,11 @@ func isInvalid(err error) bool {
 // store writes b's follow-ups to remote brokers or, if none remains for them, to the ledger.
 func (em *Emitter) store(b *batch) (isDone bool, err error) {
 	if !b.hasStarted && b.addsEntries() {
-		if err := cmp.Or(em.Executions.CheckOpen(b.Queue.Name, b.Queue.Name), em.checkBrokers(b), em.admit(b)); err != nil {
+		if err := em.Executions.CheckFollowUps(b.Queue.Name, b.Targets); err != nil {
+			em.reject(b, err)
+			return true, nil
+		}
+		if err := cmp.Or(em.checkBrokers(b), em.admit(b)); err != nil {
 			return false, err
 		}
 	}
@@ -407,6 +411,7 @@ func (em *Emitter) storeInLedger(b *batch, size int) (isDone bool) {
 		err := em.Joins.StoreResult(b.joinResult)
 		for _, p := range b.messages {
 			if isHeld(p) {
+				em.Executions.ReserveRoute(p.Route.Queue)
 				err = cmp.Or(err, em.Joins.Hold(p.Route.Queue, &p.Message))
 			} else {
 				err = cmp.Or(err, em.Stager.StoreFollowUp(p, nil))

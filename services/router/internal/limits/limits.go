@@ -19,7 +19,12 @@ type Limits struct {
 	QueueBytes    int64 // header and payload bytes in one queue
 	TotalMessages int64 // ready, delayed and dead messages in the whole mesh
 	TotalBytes    int64 // also counts results and the records of executions
+	// ExecutionRoutes limits the routes of one execution. Unlike in the other fields, zero selects a default of 2,000.
+	ExecutionRoutes int64
 }
+
+// DefaultExecutionRoutes is twice the number of stages that an application can declare.
+const DefaultExecutionRoutes = 2000
 
 // CheckQueue returns QUOTA_EXCEEDED if a queue that holds the given messages and bytes cannot accept
 // another message of size bytes.

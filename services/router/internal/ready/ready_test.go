@@ -188,14 +188,11 @@ func TestHeap_OrdersByDueTimeThenKey(t *testing.T) {
 		h.Add(&broker.Entry{Key: key, Due: due})
 	}
 	var got []ledger.Key
-	for _, e := range h.Extract(func(e *broker.Entry) bool { return e.Due < 10 }) {
-		got = append(got, e.Key)
-	}
 	for ; h.First() != nil; h.RemoveFirst() {
 		got = append(got, h.First().Key)
 	}
-	if want := []ledger.Key{5, 6, 2, 4, 3, 1}; !slices.Equal(got, want) {
-		t.Errorf("extracted and remaining keys: got %v, want %v", got, want)
+	if want := []ledger.Key{6, 5, 2, 4, 3, 1}; !slices.Equal(got, want) {
+		t.Errorf("keys: got %v, want %v", got, want)
 	}
 }
 

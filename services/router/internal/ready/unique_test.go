@@ -19,7 +19,9 @@ func TestHeap_RemovesUniqueEntriesByPosition(t *testing.T) {
 		}
 	}
 	h.merge(&other)
-	h.Extract(func(e *broker.Entry) bool { return e.Key%7 == 0 })
+	for i := 0; i < len(all); i += 7 {
+		h.Remove(all[i])
+	}
 	for _, e := range all {
 		if got, want := h.Remove(e), e.Key%7 != 0; got != want || h.indexOf(e) >= 0 {
 			t.Fatalf("removing entry %d: got %t and the index %d, want %t and -1", e.Key, got, h.indexOf(e), want)

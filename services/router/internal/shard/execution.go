@@ -20,6 +20,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/execution"
 	"github.com/waybill-mq/waybill/services/router/internal/followup"
+	"github.com/waybill-mq/waybill/services/router/internal/limits"
 	"github.com/waybill-mq/waybill/services/router/internal/once"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
@@ -50,6 +51,7 @@ func (sh *shard) wireExecutions() {
 		Shard: executionShard{sh}, SummaryBytes: sh.env.SummaryBytes / int64(sh.env.Leases.Total()),
 		Gate: sh.env.Gate, Joins: &sh.joins, Items: &sh.items, Stager: &sh.stager, Reader: &sh.reader, ParseStart: sh.env.ParseStart,
 		StorageQuota: func() int64 { return sh.env.Limits.Quotas().Storage / int64(sh.env.Leases.Total()) },
+		MaxRoutes:    int(cmp.Or(sh.env.Limits.Limits.ExecutionRoutes, limits.DefaultExecutionRoutes)),
 		Services: execution.Services{
 			Conn: sh.env.Conn, DepthSlots: sh.env.DepthSlots, Holders: func() (string, string) { return sh.env.HandoverTargets.Of(sh.handle.name) },
 		},

@@ -1,6 +1,7 @@
 package shard
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"slices"
@@ -432,16 +433,20 @@ func (o *Handle) Configure(ctx context.Context, settings wire.Settings) (protoco
 }
 
 // Validate checks that the broker of each subscription's queue supports the requested
-// options and permits its consumption. If q.Effective is set, it returns the effective policies instead.
+// options and permits its consumption, and that its execution has room for the route.
+// If q.Effective is set, it returns the effective policies instead.
 func (o *Handle) Validate(ctx context.Context, q wire.ValidateRequest) (wire.ValidateReply, error) {
 	brokers := make(map[string]*brokerpool.Broker) // by queue
 	reply, err := callShard(ctx, o, func(sh *shard, done func(wire.ValidateReply, error)) {
+		var names []string
 		for i := 0; i < len(q.Subscriptions) && !q.Effective; i++ {
+			names = append(names, q.Subscriptions[i].Queue)
 			if r := sh.queues.GetOrTemporary(q.Subscriptions[i].Queue).Remote(); r != nil {
 				brokers[q.Subscriptions[i].Queue] = r.Broker
 			}
 		}
-		done(sh.inspector.Validate(q))
+		reply, err := sh.inspector.Validate(q)
+		done(reply, cmp.Or(err, sh.executions.CheckRoutes(names)))
 	})
 	if err != nil {
 		return reply, err

@@ -1,0 +1,110 @@
+package execution
+
+import (
+	"maps"
+	"slices"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+// Much of the work for an execution visits each of its routes, so Table.MaxRoutes bounds the time for which one
+// execution can occupy its shard. The routes that an execution already has stay usable whatever their number.
+
+// CheckRoutes returns LIMIT_EXCEEDED if the given queues would take one of their executions above MaxRoutes.
+func (t *Table) CheckRoutes(queueNames []string) error {
+	byExecution := make(map[string][]string)
+	for _, name := range queueNames {
+		if _, isInAll := scope.RouteOfAllExecutions(name); !isInAll && scope.ExecutionOf(name) != "" {
+			id := scope.ExecutionOf(name)
+			byExecution[id] = append(byExecution[id], name)
+		}
+	}
+	for id, names := range byExecution {
+		slices.Sort(names)
+		if err := t.checkRoutes(t.lookup(id), slices.Compact(names)...); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// CheckFollowUps returns EXECUTION_CLOSED or LIMIT_EXCEEDED unless a handler of the queue parent may emit messages to
+// the queues that are the keys of targets.
+func (t *Table) CheckFollowUps(parent string, targets map[string]int64) error {
+	r := t.of(parent)
+	switch {
+	case r == nil || r.isSealed():
+		return t.CheckOpen(parent, parent)
+	case r.routeCount()+len(targets) <= t.MaxRoutes:
+		return nil
+	default:
+		return t.checkRoutes(r, slices.Sorted(maps.Keys(targets))...)
+	}
+}
+
+// checkRoutes is like CheckRoutes for distinct queues of r.
+func (t *Table) checkRoutes(r *run, queueNames ...string) error {
+	count := r.routeCount()
+	if count+len(queueNames) <= t.MaxRoutes {
+		return nil
+	}
+	for _, name := range queueNames {
+		if r.hasRoute(name) {
+			continue
+		}
+		count++
+		if count > t.MaxRoutes {
+			return protocol.Errorf(protocol.CodeLimitExceeded, "route %q would exceed the limit of %d routes in execution %s, and nothing was stored: "+
+				"use message groups instead of a route per key, divide the work among executions, or raise limits.execution_routes", scope.Template(name), t.MaxRoutes, r.id)
+		}
+	}
+	return nil
+}
+
+// ReserveRoute counts a route toward MaxRoutes because it has a message that is not in its queue yet: that of a join or
+// a completion, or an imported dead letter. The later creation of the queue cannot be refused.
+func (t *Table) ReserveRoute(queueName string) {
+	if r := t.of(queueName); r != nil && !r.hasRoute(queueName) {
+		r.reserved.add(queueName)
+	}
+}
+
+// restoreReservations reserves the routes of r's joins and completion message.
+func (t *Table) restoreReservations(r *run) {
+	for route := range t.Joins.Held(r.id) {
+		t.ReserveRoute(scope.ScopedName(r.id, route))
+	}
+	if r.Completion != nil {
+		t.ReserveRoute(r.Completion.Queue)
+	}
+}
+
+func (r *run) routeCount() int { return len(r.queues) + len(r.reserved) }
+
+func (r *run) hasRoute(queueName string) bool {
+	return r.queues.has(queueName) || r.reserved.has(queueName)
+}
+
+// nameSet is a sorted list of distinct names.
+type nameSet []string
+
+func (s *nameSet) has(name string) bool {
+	_, found := slices.BinarySearch(*s, name)
+	return found
+}
+
+func (s *nameSet) add(name string) {
+	if i, found := slices.BinarySearch(*s, name); !found {
+		*s = slices.Insert(*s, i, name)
+	}
+}
+
+// remove removes a name and reports whether it was present.
+func (s *nameSet) remove(name string) bool {
+	i, found := slices.BinarySearch(*s, name)
+	if found {
+		*s = slices.Delete(*s, i, i+1)
+	}
+	return found
+}
