@@ -27,7 +27,7 @@ var smokeSettings = settings{
 	Queues: 20, ManyQueues: 50, Redriven: 200, Waiting: 200, Due: 300 * time.Millisecond, Timeout: time.Minute,
 	FloodWindow: 2, Backlog: 200, RestartMiB: 1, Idle: 20 * time.Millisecond, Executions: 50,
 	Burst: 50, Period: 10 * time.Millisecond, StopBacklog: 200, ShortestJob: 10 * time.Millisecond, TenantBacklog: 400,
-	JoinMembers: 1000, FanOutItems: 1000, LargeRunItems: 10_000,
+	JoinMembers: 1000, FanOutItems: 1000, LargeRunItems: 10_000, NeighborBacklog: 200,
 }
 
 // variants lists scenarios that run the same code as another one with different sizes.

@@ -71,6 +71,8 @@ type settings struct {
 	FanOutItems   int `json:"fan_out_items"`   // items in the fan-out scenarios; a multiple of 1,000
 	LargeRunItems int `json:"large_run_items"` // a multiple of 10,000
 
+	NeighborBacklog int `json:"neighbor_backlog"` // messages of the large run in the isolation scenario
+
 	RepeatSustained bool `json:"repeat_sustained"` // run the sustained scenario in every round
 }
 
@@ -81,7 +83,7 @@ var (
 		FloodWindow: floodWindow, Backlog: 2_000_000, RestartMiB: 2048, Idle: 8 * time.Second,
 		Executions: 100_000, Settle: protocol.DedupWindow + 15*time.Second,
 		Burst: 100_000, Period: time.Minute, StopBacklog: 1_000_000, ShortestJob: 100 * time.Millisecond, TenantBacklog: 100_000,
-		JoinMembers: 1_000_000, FanOutItems: 20_000, LargeRunItems: 5_000_000,
+		JoinMembers: 1_000_000, FanOutItems: 20_000, LargeRunItems: 5_000_000, NeighborBacklog: 500_000,
 	}
 	quick = settings{
 		Rounds: 1, Warmup: 200 * time.Millisecond, Compile: 2 * time.Second, Publish: 500 * time.Millisecond, Pace: time.Second,
@@ -89,7 +91,7 @@ var (
 		FloodWindow: floodWindow, Backlog: 100_000, RestartMiB: 128, Idle: 2 * time.Second,
 		Executions: 10_000,
 		Burst:      5_000, Period: 500 * time.Millisecond, StopBacklog: 20_000, ShortestJob: 10 * time.Millisecond, TenantBacklog: 10_000,
-		JoinMembers: 50_000, FanOutItems: 3_000, LargeRunItems: 200_000,
+		JoinMembers: 50_000, FanOutItems: 3_000, LargeRunItems: 200_000, NeighborBacklog: 50_000,
 	}
 )
 
@@ -138,6 +140,7 @@ func scenarios(s settings) []scenario {
 		{name: "node-stop", title: fmt.Sprintf("node stop, backlog of %s:", thousands(s.StopBacklog)), rows: nodeStopRows, systems: []string{meshCluster}, run: nodeStop},
 		{name: "busy", title: "busy share of 12 workers", rows: []row{{"", "%"}}, systems: []string{meshCluster}, run: onMesh(busy)},
 		{name: "fairness", title: fmt.Sprintf("one tenant's %s jobs:", thousands(s.TenantBacklog)), rows: fairnessRows, systems: meshOnly, run: onMesh(fairness)},
+		{name: "isolation", title: fmt.Sprintf("another run's backlog of %s:", thousands(s.NeighborBacklog)), rows: isolationRows, systems: meshOnly, run: onMesh(isolation)},
 		{name: "jobs", title: "jobs of 128 B, one queue", rows: perSecond, systems: slices.Concat(withVariants, []string{fileLog}), run: jobs(1, 128, 1)},
 		{name: "jobs-1k", title: "jobs of 1 KiB, one queue", rows: perSecond, systems: withVariants, run: jobs(1, 1024, 1)},
 		{name: "publish-64", title: "jobs of 128 B, 64 blocking publishes", rows: perSecond, systems: withFile, run: blockingJobs},
