@@ -7,6 +7,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost/shardhosttest"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -42,5 +43,21 @@ func TestHoldings_CountPurgeAndForgetOneExecution(t *testing.T) {
 	check(wire.HoldingsRequest{Forget: true}, nil)
 	if left := listAll(t, m, wire.DelayedListRequest{}); len(left) != 1 || left[0].Execution != "e11" {
 		t.Errorf("got delayed messages %+v, want only the one of e11", left)
+	}
+}
+
+func TestHoldings_PurgeContinuesBeyondOneBatch(t *testing.T) {
+	const n = shardhost.StepSize + 1
+	m := shardhosttest.Start(t)
+	m.StartRouter(2)
+	start(t, m, "one")
+	var all []shardhosttest.TestMessage
+	for range n {
+		all = append(all, newDelayedMessage("retry-00", "/queue/e1/a", time.Hour))
+	}
+	m.HandOver(all...)
+	purge := wire.HoldingsRequest{Execution: "e1", Purge: true, Expires: time.Now().Add(time.Hour)}
+	if got := request[wire.HoldingsReply](t, m, wire.OwnerSubject("retry-00", wire.VerbHoldings), purge).Routes["a"]; got != (wire.Holding{Discarded: n}) {
+		t.Errorf("got %+v, want %d discarded messages and no others", got, n)
 	}
 }

@@ -1,6 +1,8 @@
 package fault_test
 
 import (
+	"context"
+	"errors"
 	"os"
 	"path/filepath"
 	"strings"
@@ -150,4 +152,28 @@ func TestTotalQuota_CountsDelayedAndDeadMessages(t *testing.T) {
 		h.results <- nil
 	}
 	harness.Await(t, "the quota to be free", func() bool { return !overQuota(t, c, "other") })
+}
+
+func TestRouteLimit_RefusesSubscriptionAndDeadLettersEmitter(t *testing.T) {
+	t.Parallel()
+	m := startWith(t, "limits: {execution_routes: 2}")
+	c := m.Connect()
+	emit := func(_ context.Context, d *client.Delivery) error {
+		return errors.Join(d.Emit("a", nil), d.Emit("b", nil))
+	}
+	work(t, c, "e", "r", emit)
+	publish(t, c, "e", "r", nil)
+	harness.Await(t, "the dead letter", func() bool { return m.Queue("e", "r").Dead == 1 })
+	status, err := c.ExecutionStatus(t.Context(), "e")
+	if err != nil || status.Published != 1 || len(status.Failures) != 1 {
+		t.Errorf("got %+v and %v, want one failed message and no follow-up", status, err)
+	}
+	if got := m.DeadLetters("/queue/e/r")[0].Error; !strings.Contains(got, "limits.execution_routes") {
+		t.Errorf("got the error %q, want one that names limits.execution_routes", got)
+	}
+	publish(t, c, "e", "second", nil)
+	if _, err := c.Work(t.Context(), "e", "third", emit); protocol.CodeOf(err) != protocol.CodeLimitExceeded {
+		t.Errorf("subscription: got %v, want LIMIT_EXCEEDED", err)
+	}
+	work(t, c, "e", "second", emit)
 }

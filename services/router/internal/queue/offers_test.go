@@ -116,3 +116,20 @@ func TestOffers_TakesTurnsWithOtherGroups(t *testing.T) {
 		shardtest.Equal(t, "delivery", f.Deliveries(), want)
 	}
 }
+
+func TestOffers_SortsInShortTurnsAfterWorkerChange(t *testing.T) {
+	f := shardtest.New(t)
+	f.Subscribe("old", wire.Subscription{Queue: "q"})
+	for range 1000 {
+		enqueueRefused(f, 0, "refused")
+	}
+	refuseFor(f, time.Millisecond)
+	q := f.Queues.Lookup("q")
+	f.Subscribe("new", wire.Subscription{Queue: "q"})
+	shardtest.Equal(t, "messages moved by the subscription", q.UnsortedCount(), 0)
+	(&queue.Selector{Clock: &f.Clock, Queues: &f.Queues, Jobs: &f.Jobs}).DeliverNext(q)
+	if n := q.UnsortedCount(); n == 0 || n > 10 {
+		t.Errorf("got %d messages moved by one turn, want 1 to 10", n)
+	}
+	shardtest.Equal(t, "deliveries", f.Deliveries(), "refused>new")
+}

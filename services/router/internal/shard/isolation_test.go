@@ -12,7 +12,6 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
-	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -71,9 +70,8 @@ func TestCancel_DiscardsOneBatchPerCommitAndDeliversNothing(t *testing.T) {
 		t.Errorf("got the batches %v, want %v", got, want)
 	}
 	shardtest.Equal(t, "discarded", f.wantState(getStatus, protocol.ExecutionCancelled).Discarded, largeBacklog)
-	f.run(func(sh *shard) {
-		shardtest.Equal(t, "deliveries", sh.queues.Counters(scope.AggregateName(orders))[ledger.Delivered], 1)
-	})
+	f.must(f.env.Conn.Publish(deliveries.Subject, []byte("end")))
+	shardtest.Equal(t, "message after the first delivery", string(f.receive(deliveries).Data), "end")
 	f.wantCounts("after the cancellation", "/queue/other/r", counts{ready: 100, published: 100})
 }
 
