@@ -43,11 +43,11 @@ class LineTest(unittest.IsolatedAsyncioTestCase):
         self.timings[token.decode()] = waited_us, ran_us
         return b"%b:%b " % (outcome.name.encode(), token)
 
-    def deliver(self, tokens, flags=0, default_concurrency=0):
+    def deliver(self, tokens, flags=0, default_concurrency=0, shard="s"):
         for token in map(str.encode, tokens):
-            self.assertFalse(self.tracker.is_duplicate(self.tracker.shard("s"), token))
+            self.assertFalse(self.tracker.is_duplicate(self.tracker.shard(shard), token))
             item = b"", token, 3000, flags, Delivery(b""), default_concurrency
-            (self.other if token.isupper() else self.consumer).receive(self.tracker.shard("s"), item, self.now)
+            (self.other if token.isupper() else self.consumer).receive(self.tracker.shard(shard), item, self.now)
 
     def expect_started(self, tokens):
         self.assertEqual("".join(self.runs), tokens)
@@ -329,6 +329,18 @@ class LineTest(unittest.IsolatedAsyncioTestCase):
         self.deliver("b")
         self.handle("b", 0.05)
         await self.expect("hold:b acknowledged:b ready:D")
+
+    async def test_many_holds_of_one_shard_starve_no_other(self):
+        self.subscribe(1)
+        self.deliver("abc")
+        self.deliver("d", shard="t")
+        self.runs["a"].begin()
+        await self.expect("hold:b declined:b hold:c declined:c hold:d declined:d", after=0.11)
+        self.handle("a")
+        await self.expect("hold:a acknowledged:a ready:b")
+        self.deliver("b")
+        self.handle("b", 0.05)
+        await self.expect("hold:b acknowledged:b ready:d")
 
     async def test_lane_at_its_own_limit_delays_no_other(self):
         self.subscribe(1, capacity=2)

@@ -23,17 +23,16 @@ class Slots(Protocol):
 
 
 class _Hold(NamedTuple):
-    shard: Shard[Any]
     token: bytes
     sent_at: float
 
 
 class Holds:
-    """Keeps slots occupied at the routers. Lanes take turns, and release their oldest hold, so that routers do too."""
+    """Keeps slots occupied at the routers. Lanes take turns to release a hold, and so do the shards of each lane."""
 
     def __init__(self, tracker: Tracker[Any], line: Slots) -> None:
-        self.by_lane: dict[Slots, deque[_Hold]] = {}
-        """Has only the lanes with a hold, in the order of their turns."""
+        self.by_lane: dict[Slots, dict[Shard[Any], deque[_Hold]]] = {}
+        """Has only the lanes and shards with a hold, in the order of their turns."""
         self._tracker = tracker
         self._line = line
         self._expected: Counter[Slots] = Counter()  # released holds for which no delivery has arrived yet
@@ -42,8 +41,8 @@ class Holds:
     def add(self, lane: Slots, run: DeliveryRun) -> None:
         """Hold the slot of a delivery. Call it before the outcome is sent."""
         self._tracker.signal(run.shard, run.token, HOLD)
-        hold = _Hold(run.shard, run.token, monotonic())
-        self.by_lane.setdefault(lane, deque()).append(hold)
+        shards = self.by_lane.setdefault(lane, {})
+        shards.setdefault(run.shard, deque()).append(_Hold(run.token, monotonic()))
 
     def record_arrival(self, lane: Slots) -> None:
         if self._expected[lane]:
@@ -56,15 +55,16 @@ class Holds:
     def release(self) -> None:
         """Release the expired holds, and then one for each free slot."""
         expired_before = monotonic() - _HOLD_TIMEOUT
-        for lane, holds in list(self.by_lane.items()):
-            while holds and holds[0].sent_at <= expired_before:
-                self._pop(lane)
+        for lane, shards in list(self.by_lane.items()):
+            for shard, holds in list(shards.items()):
+                while holds and holds[0].sent_at <= expired_before:
+                    self._pop(lane, shard)
         for _ in range(self._line.free_slots() - self._expected.total()):
-            if not self.release_oldest(lane for lane in self.by_lane if lane.free_slots() > self._expected[lane]):
+            if not self.release_next(lane for lane in self.by_lane if lane.free_slots() > self._expected[lane]):
                 break
 
-    def release_oldest(self, lanes: Iterable[Slots]) -> bool:
-        """Release the oldest hold of the first of these lanes, or return False if there are none."""
+    def release_next(self, lanes: Iterable[Slots]) -> bool:
+        """Release the next hold of the first of these lanes, or return False if there are none."""
         if (lane := next(iter(lanes), None)) is None:
             return False
         if not self._expected.total():
@@ -72,14 +72,18 @@ class Holds:
                 self._refill_timer.cancel()
             self._refill_timer = asyncio.get_running_loop().call_later(_REFILL_WAIT, self._refill)
         self._expected[lane] += 1
-        self.by_lane[lane] = self.by_lane.pop(lane)  # ends its turn
-        self._pop(lane)
+        shards = self.by_lane[lane] = self.by_lane.pop(lane)  # a move to the end of the dict ends the turn
+        shard = next(iter(shards))
+        shards[shard] = shards.pop(shard)
+        self._pop(lane, shard)
         return True
 
-    def _pop(self, lane: Slots) -> None:
-        hold = self.by_lane[lane].popleft()
-        self._tracker.signal(hold.shard, hold.token, READY)
-        if not self.by_lane[lane]:
+    def _pop(self, lane: Slots, shard: Shard[Any]) -> None:
+        shards = self.by_lane[lane]
+        self._tracker.signal(shard, shards[shard].popleft().token, READY)
+        if not shards[shard]:
+            del shards[shard]
+        if not shards:
             del self.by_lane[lane]
 
     def _refill(self) -> None:
@@ -88,5 +92,5 @@ class Holds:
         self._expected.clear()
         if self._line.free_slots() > 0:
             for _ in range(2 * unused):
-                self.release_oldest(self.contenders())
+                self.release_next(self.contenders())
             self.release()

@@ -204,7 +204,7 @@ class Lane(Limiter[DeliveryRun]):
         run.report()
         if holds.by_lane:
             if uses_up_hold:
-                holds.release_oldest(holds.contenders(self))
+                holds.release_next(holds.contenders(self))
             holds.release()
 
     def _finish_irregular(self, run: DeliveryRun) -> None:
