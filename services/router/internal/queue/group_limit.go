@@ -1,12 +1,15 @@
 package queue
 
-import "github.com/waybill-mq/waybill/services/router/broker"
+import (
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/pace"
+)
 
 // groupLimiter enforces group_concurrency and group_rate_limit in concurrent and FIFO queues. It holds the entries of
 // a group that has reached a limit in their lists, so that other groups pass them.
 type groupLimiter struct {
 	owner       *Queue
-	pace        pace
+	pace        pace.Pace
 	concurrency int   // 0 if unlimited
 	floor       int64 // the paidUntil that a previous owner of the shard may have left for any group, or 0
 	byID        map[uint64]*groupUsage
@@ -15,7 +18,7 @@ type groupLimiter struct {
 // groupUsage is the part of its limits that a message group uses. It is deleted once the group uses none.
 type groupUsage struct {
 	id        uint64 // see Queue.GroupID
-	paidUntil int64  // see pace
+	paidUntil int64  // see pace.Pace
 	chargedAt int64  // start of the latest delivery
 	keepUntil int64  // a group that was just released keeps its state, so that it can use the slack of its pace
 	wakeAt    int64  // time of its timer, or 0
@@ -23,7 +26,7 @@ type groupUsage struct {
 	isHeld    bool
 }
 
-func (gl *groupLimiter) isLimited() bool { return gl.pace.interval > 0 || gl.concurrency > 0 }
+func (gl *groupLimiter) isLimited() bool { return gl.pace.Interval > 0 || gl.concurrency > 0 }
 
 // open continues the waits that began under the previous limits, and counts the deliveries in flight.
 func (gl *groupLimiter) open(previous map[uint64]*groupUsage) {
@@ -34,7 +37,7 @@ func (gl *groupLimiter) open(previous map[uint64]*groupUsage) {
 	gl.byID = make(map[uint64]*groupUsage)
 	for id, old := range previous {
 		g := gl.usage(id)
-		g.paidUntil = max(g.paidUntil, min(old.paidUntil, gl.pace.exhausted(q.table.Clock.Now)))
+		g.paidUntil = max(g.paidUntil, min(old.paidUntil, gl.pace.Exhausted(q.table.Clock.Now)))
 		gl.update(g)
 	}
 	if q.InFlight() > 0 {
@@ -85,9 +88,9 @@ func (gl *groupLimiter) addRunning(e *broker.Entry, n int32) {
 
 // charge counts a delivery of e toward the rate limit of its group.
 func (gl *groupLimiter) charge(e *broker.Entry) {
-	if gl.pace.interval > 0 {
+	if gl.pace.Interval > 0 {
 		g, now := gl.usage(gl.owner.GroupID(e)), gl.owner.table.Clock.Now
-		g.paidUntil, g.chargedAt = gl.pace.charge(g.paidUntil, now), now
+		g.paidUntil, g.chargedAt = gl.pace.Charge(g.paidUntil, now), now
 		gl.update(g)
 	}
 }
@@ -95,7 +98,7 @@ func (gl *groupLimiter) charge(e *broker.Entry) {
 // refund reverses charge for a delivery that began at the given time, unless its group has had a later one.
 func (gl *groupLimiter) refund(e *broker.Entry, started int64) {
 	if g := gl.byID[gl.owner.GroupID(e)]; g != nil && g.paidUntil != 0 && g.chargedAt == started {
-		g.paidUntil -= gl.pace.interval
+		g.paidUntil -= gl.pace.Interval
 		gl.update(g)
 	}
 }
@@ -103,11 +106,11 @@ func (gl *groupLimiter) refund(e *broker.Entry, started int64) {
 // update holds or releases g's entries after its usage or the time has changed. It then sets g's timer or deletes g.
 func (gl *groupLimiter) update(g *groupUsage) {
 	tb := gl.owner.table
-	now, wakeAt := tb.Clock.Now, g.paidUntil-gl.pace.lead
+	now, wakeAt := tb.Clock.Now, g.paidUntil-gl.pace.Lead
 	if isHeld := now < wakeAt || gl.concurrency > 0 && int(g.running) >= gl.concurrency; isHeld != g.isHeld {
 		g.isHeld = isHeld
 		if gl.setHeld(g.id, isHeld) && !isHeld {
-			g.keepUntil = now + gl.pace.slack
+			g.keepUntil = now + gl.pace.Slack
 			tb.MarkDispatchable(gl.owner)
 		}
 	}

@@ -2,59 +2,17 @@ package queue
 
 import (
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/pace"
 )
-
-// pace spaces deliveries so that at most N of them start in any period P. It is the generic cell rate
-// algorithm, whose only state is paidUntil: the time at which the intervals of all past deliveries have ended, or 0 if
-// there was none. The zero value is no limit.
-//
-// A delivery may start up to lead before paidUntil, which allows a burst. One that starts up to slack late does not
-// postpone the later ones, so timer latency costs no throughput. N+1 deliveries therefore span at least
-// N×interval − lead − slack, which is P or more. See docs/decisions/0037-rate-limits.md.
-type pace struct {
-	limit                 protocol.RateLimit
-	interval, lead, slack int64
-}
-
-func newPace(limit protocol.RateLimit) pace {
-	count, period, ok := limit.Parse()
-	if !ok {
-		return pace{}
-	}
-	early := int64(limit.Burst() - 1)
-	n, slack := int64(count)-early, int64(period/100)
-	interval := (int64(period) + slack + n - 1) / n
-	return pace{limit: limit, interval: interval, lead: early * interval, slack: slack}
-}
-
-// charge returns the new paidUntil after a delivery that starts now.
-func (p pace) charge(paidUntil, now int64) int64 {
-	if p.interval == 0 {
-		return 0
-	}
-	if paidUntil == 0 { // deliveries before the limit was set may have used up the slack
-		return now + p.interval
-	}
-	return max(paidUntil, now-p.slack) + p.interval
-}
-
-// exhausted returns the highest paidUntil that the deliveries up to the given time can have caused.
-func (p pace) exhausted(at int64) int64 {
-	if p.interval == 0 {
-		return 0
-	}
-	return at + p.lead + p.interval
-}
 
 // Limiter enforces the rate limit and the group limits of one queue. A queue without them has a nil Limiter, on which
 // the exported methods may be called. All times are clock.Clock values.
 type Limiter struct {
 	owner     *Queue
-	pace      pace
-	paidUntil int64 // see pace
+	pace      pace.Pace
+	paidUntil int64 // see pace.Pace
 	hasTimer  bool
 	groups    groupLimiter
 }
@@ -64,7 +22,7 @@ func (l *Limiter) Limits() wire.RateLimits {
 	if l == nil {
 		return wire.RateLimits{}
 	}
-	return wire.RateLimits{RateLimit: l.pace.limit, GroupRateLimit: l.groups.pace.limit, GroupConcurrency: l.groups.concurrency}
+	return wire.RateLimits{RateLimit: l.pace.Limit, GroupRateLimit: l.groups.pace.Limit, GroupConcurrency: l.groups.concurrency}
 }
 
 // updateLimiter replaces q.Limiter if the limits of q.Policy have changed, and holds the groups that have reached
@@ -74,7 +32,7 @@ func (tb *Table) updateLimiter(q *Queue) {
 	if q.Limiter == nil && p.RateLimit+p.GroupRateLimit == "" && p.GroupConcurrency == 0 {
 		return
 	}
-	l := &Limiter{owner: q, pace: newPace(p.RateLimit), groups: groupLimiter{owner: q, pace: newPace(p.GroupRateLimit)}}
+	l := &Limiter{owner: q, pace: pace.New(p.RateLimit, 0), groups: groupLimiter{owner: q, pace: pace.New(p.GroupRateLimit, 0)}}
 	if !p.FIFO { // a FIFO group has one delivery at a time
 		l.groups.concurrency = p.GroupConcurrency
 	}
@@ -96,7 +54,7 @@ func (tb *Table) replaceLimiter(q *Queue, l *Limiter) {
 	}
 	var previous map[uint64]*groupUsage
 	if q.Limiter != nil {
-		l.paidUntil, previous = max(l.paidUntil, min(q.Limiter.paidUntil, l.pace.exhausted(tb.Clock.Now))), q.Limiter.groups.byID
+		l.paidUntil, previous = max(l.paidUntil, min(q.Limiter.paidUntil, l.pace.Exhausted(tb.Clock.Now))), q.Limiter.groups.byID
 		tb.removeRateTimers(q)
 	}
 	l.groups.open(previous)
@@ -107,7 +65,7 @@ func (tb *Table) replaceLimiter(q *Queue, l *Limiter) {
 
 // charge counts a delivery of e toward the rate limits.
 func (l *Limiter) charge(e *broker.Entry) {
-	l.paidUntil = l.pace.charge(l.paidUntil, l.owner.table.Clock.Now)
+	l.paidUntil = l.pace.Charge(l.paidUntil, l.owner.table.Clock.Now)
 	l.groups.charge(e)
 }
 
@@ -118,14 +76,14 @@ func (l *Limiter) Refund(e *broker.Entry, started int64) {
 		return
 	}
 	if l.paidUntil != 0 && started == l.owner.LastDispatch.At { // otherwise the next delivery would follow a later one too closely
-		l.paidUntil, l.hasTimer = l.paidUntil-l.pace.interval, false
+		l.paidUntil, l.hasTimer = l.paidUntil-l.pace.Interval, false
 	}
 	l.groups.refund(e, started)
 }
 
 // IsThrottled reports whether the rate limit of the whole queue prevents a delivery now.
 func (l *Limiter) IsThrottled() bool {
-	return l != nil && l.owner.table.Clock.Now < l.paidUntil-l.pace.lead
+	return l != nil && l.owner.table.Clock.Now < l.paidUntil-l.pace.Lead
 }
 
 // HasThrottledMessages reports whether a limit currently holds back the queue or the messages of one of its groups.
@@ -140,7 +98,7 @@ func (l *Limiter) throttle() bool {
 	}
 	if !l.hasTimer {
 		l.hasTimer = true
-		l.owner.table.rateTimers.Add(rateTimer{at: l.paidUntil - l.pace.lead, queue: l.owner})
+		l.owner.table.rateTimers.Add(rateTimer{at: l.paidUntil - l.pace.Lead, queue: l.owner})
 	}
 	return true
 }

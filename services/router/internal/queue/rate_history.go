@@ -36,7 +36,7 @@ type savedRates struct {
 	Queues       map[string]savedWaits `json:"queues"`
 }
 
-// savedWaits holds the paidUntil (see pace) of a queue and its groups.
+// savedWaits holds the paidUntil (see pace.Pace) of a queue and its groups.
 type savedWaits struct {
 	Queue     int64            `json:"queue"`
 	AllGroups int64            `json:"all_groups"`
@@ -84,9 +84,9 @@ func (h *RateHistory) put(part int, value []byte) {
 func (h *RateHistory) floors(l *Limiter) (ofQueue, ofGroups int64) {
 	switch w, found := h.previous.Queues[l.owner.Name]; {
 	case found:
-		return min(w.Queue, l.pace.exhausted(h.table.openedAt)), min(w.AllGroups, l.groups.pace.exhausted(h.table.openedAt))
+		return min(w.Queue, l.pace.Exhausted(h.table.openedAt)), min(w.AllGroups, l.groups.pace.Exhausted(h.table.openedAt))
 	case l.owner.predatesOwner && l.owner.LastDispatch.At == 0:
-		return l.pace.exhausted(h.previous.UnknownUntil), l.groups.pace.exhausted(h.previous.UnknownUntil)
+		return l.pace.Exhausted(h.previous.UnknownUntil), l.groups.pace.Exhausted(h.previous.UnknownUntil)
 	default:
 		return 0, 0
 	}
@@ -94,7 +94,7 @@ func (h *RateHistory) floors(l *Limiter) (ofQueue, ofGroups int64) {
 
 // groupFloor returns the end of the interval that a previous owner recorded for one group, or 0.
 func (h *RateHistory) groupFloor(gl *groupLimiter, id uint64) int64 {
-	return min(h.previous.Queues[gl.owner.Name].Groups[id], gl.pace.exhausted(h.table.openedAt))
+	return min(h.previous.Queues[gl.owner.Name].Groups[id], gl.pace.Exhausted(h.table.openedAt))
 }
 
 // expire frees the previous owner's intervals once all of them must have ended.
