@@ -123,6 +123,7 @@ linters:
             - github.com/waybill-mq/waybill/services/router/internal/clock$
             - github.com/waybill-mq/waybill/services/router/internal/pace$
             - github.com/waybill-mq/waybill/services/router/internal/ready$
+            - github.com/waybill-mq/waybill/services/router/internal/routerate$
             - github.com/waybill-mq/waybill/services/router/internal/stores$
             - github.com/waybill-mq/waybill/services/router/internal/workers$
           deny:

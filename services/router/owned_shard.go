@@ -63,6 +63,7 @@ func (o *ownedShard) serve(index int) error {
 	shardhost.ServeVerb(e, wire.VerbStoredStart, o.Executions().StoredStart)
 	e.Raw("emptied", wire.OwnerSubject(o.Name(), wire.VerbEmptied), o.HandleEmptied)
 	e.Raw("discarded", wire.OwnerSubject(o.Name(), wire.VerbDiscarded), o.HandleDiscarded)
+	e.Raw("permits", wire.OwnerSubject(o.Name(), wire.VerbPermits), o.HandleDemand)
 	shardhost.ServeVerb(e, wire.VerbDeleteQueue, o.DeleteQueue)
 	shardhost.ServeVerb(e, wire.VerbDefine, o.Define)
 	shardhost.ServeVerb(e, wire.VerbSetOptions, o.SetOptions)

@@ -42,6 +42,7 @@ func (c *converter) moveRouterMetadata(key string, value []byte, queues map[stri
 	q := queues[queue]
 	switch kind {
 	case "options", "paused", "bind", "missing", "cancelled", "retry-state", "dead-letter":
+	case "route-rate": // its key is hashed like the name of a queue
 	case "execution":
 		queue = scope.ScopedName(rest, "")
 	case "block", "diverted":

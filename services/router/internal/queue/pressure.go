@@ -27,7 +27,7 @@ func (q *Queue) Backpressure(o protocol.QueueOptions) protocol.Optional[bool] {
 }
 
 func (q *Queue) requestedBackpressure(o protocol.QueueOptions) protocol.Optional[bool] {
-	if _, isStage := q.table.Stages.find(q.Name); isStage && !o.Backpressure.IsSet {
+	if pattern, _ := q.table.Stages.find(q.Name); pattern != "" && !o.Backpressure.IsSet {
 		return protocol.Some(true)
 	}
 	return o.Backpressure

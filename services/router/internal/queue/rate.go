@@ -2,12 +2,14 @@ package queue
 
 import (
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/pace"
+	"github.com/waybill-mq/waybill/services/router/internal/routerate"
 )
 
-// Limiter enforces the rate limit and the group limits of one queue. A queue without them has a nil Limiter, on which
+// Limiter enforces the rate limits and the group limits of one queue. A queue without them has a nil Limiter, on which
 // the exported methods may be called. All times are clock.Clock values.
 type Limiter struct {
 	owner     *Queue
@@ -15,6 +17,9 @@ type Limiter struct {
 	paidUntil int64 // see pace.Pace
 	hasTimer  bool
 	groups    groupLimiter
+
+	routeLimit protocol.RateLimit // empty unless the route is limited
+	route      *routerate.Member  // nil if routeLimit is empty
 }
 
 // Limits returns the limits that l enforces.
@@ -22,22 +27,29 @@ func (l *Limiter) Limits() wire.RateLimits {
 	if l == nil {
 		return wire.RateLimits{}
 	}
-	return wire.RateLimits{RateLimit: l.pace.Limit, GroupRateLimit: l.groups.pace.Limit, GroupConcurrency: l.groups.concurrency}
+	return wire.RateLimits{
+		RateLimit: l.pace.Limit, GroupRateLimit: l.groups.pace.Limit, RouteRateLimit: l.routeLimit, GroupConcurrency: l.groups.concurrency,
+	}
 }
 
 // updateLimiter replaces q.Limiter if the limits of q.Policy have changed, and holds the groups that have reached
 // theirs. A wait that has begun continues, but for at most one interval of the new limit.
 func (tb *Table) updateLimiter(q *Queue) {
 	p := q.Policy
-	if q.Limiter == nil && p.RateLimit+p.GroupRateLimit == "" && p.GroupConcurrency == 0 {
+	if q.Limiter == nil && p.RateLimit+p.GroupRateLimit+p.RouteRateLimit == "" && p.GroupConcurrency == 0 {
 		return
 	}
 	l := &Limiter{owner: q, pace: pace.New(p.RateLimit, 0), groups: groupLimiter{owner: q, pace: pace.New(p.GroupRateLimit, 0)}}
 	if !p.FIFO { // a FIFO group has one delivery at a time
 		l.groups.concurrency = p.GroupConcurrency
 	}
+	if p.RouteRateLimit.IsLimited() {
+		l.routeLimit = p.RouteRateLimit
+	}
 	if q.Limiter.Limits() != l.Limits() {
 		tb.replaceLimiter(q, l)
+	} else if q.Limiter != nil {
+		q.Limiter.updateRouteRate()
 	}
 	if q.Limiter.limitsGroups() {
 		q.ready.SetHolds(q.Limiter.groups.holds)
@@ -55,8 +67,10 @@ func (tb *Table) replaceLimiter(q *Queue, l *Limiter) {
 	var previous map[uint64]*groupUsage
 	if q.Limiter != nil {
 		l.paidUntil, previous = max(l.paidUntil, min(q.Limiter.paidUntil, l.pace.Exhausted(tb.Clock.Now))), q.Limiter.groups.byID
+		l.route = q.Limiter.route
 		tb.removeRateTimers(q)
 	}
+	l.updateRouteRate()
 	l.groups.open(previous)
 	if q.Limiter = l; l.Limits() == (wire.RateLimits{}) {
 		q.Limiter = nil
@@ -67,6 +81,9 @@ func (tb *Table) replaceLimiter(q *Queue, l *Limiter) {
 func (l *Limiter) charge(e *broker.Entry) {
 	l.paidUntil = l.pace.Charge(l.paidUntil, l.owner.table.Clock.Now)
 	l.groups.charge(e)
+	if l.route != nil {
+		l.route.Spend()
+	}
 }
 
 // Refund stops counting the delivery of e that began at the given time, because it was declined or certainly
@@ -79,10 +96,18 @@ func (l *Limiter) Refund(e *broker.Entry, started int64) {
 		l.paidUntil, l.hasTimer = l.paidUntil-l.pace.Interval, false
 	}
 	l.groups.refund(e, started)
+	if l.route != nil {
+		l.route.Refund(started)
+	}
 }
 
-// IsThrottled reports whether the rate limit of the whole queue prevents a delivery now.
+// IsThrottled reports whether the rate limit of the whole queue, or of its route, prevents a delivery now.
 func (l *Limiter) IsThrottled() bool {
+	return l.exceedsPace() || l.limitsRoute() && l.route.IsWaiting() && !l.route.IsIssuerUnavailable()
+}
+
+// exceedsPace reports whether the option rate_limit prevents a delivery now.
+func (l *Limiter) exceedsPace() bool {
 	return l != nil && l.owner.table.Clock.Now < l.paidUntil-l.pace.Lead
 }
 
@@ -91,9 +116,9 @@ func (l *Limiter) HasThrottledMessages() bool {
 	return l != nil && (l.IsThrottled() || l.heldCount() > 0)
 }
 
-// throttle is like IsThrottled, and also schedules the queue's next dispatch.
+// throttle is like exceedsPace, and also schedules the queue's next dispatch.
 func (l *Limiter) throttle() bool {
-	if !l.IsThrottled() {
+	if !l.exceedsPace() {
 		return false
 	}
 	if !l.hasTimer {

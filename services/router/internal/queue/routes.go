@@ -247,10 +247,10 @@ func (c *Consumer) occupySlot() (depth int) {
 
 // ReleaseUnusedSlots frees the slots that a dispatch has reserved but not used, for example because the
 // queue was paused or a body was not loaded. If the dispatch continues immediately, the queues that it has
-// not reached keep theirs.
+// not reached keep theirs. So does a queue that is about to receive a permit.
 func (rs *Routes) ReleaseUnusedSlots(dispatchContinues bool) {
 	rs.reserved = slices.DeleteFunc(rs.reserved, func(c *Consumer) bool {
-		if c.hasSlot && dispatchContinues && c.Source.inRound {
+		if c.hasSlot && (dispatchContinues && c.Source.inRound || c.Source.Limiter.expectsPermit()) {
 			return false
 		}
 		if c.hasSlot {

@@ -47,7 +47,7 @@ func (sel *Selector) DeliverNext(q *Queue) bool {
 		q.prefetchesExtra = true
 		sel.Jobs.UpdateDemand(q)
 	}
-	if q.Jobs != nil && q.Jobs.Definition == nil {
+	if q.Jobs != nil && q.Jobs.Definition == nil || q.Limiter.lacksPermit() {
 		return false
 	}
 	if e := q.ready.Peek(); q.Refusals().Len() > 0 || e != nil && sel.Queues.IsRefused(e) {

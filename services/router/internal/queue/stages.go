@@ -47,24 +47,24 @@ func (s *Stages) Replace(all wire.Declarations) {
 	}
 }
 
-// find returns the options of the most specific declaration for the named queue. It is like wire.Declarations.Find, but
-// does not allocate.
-func (s *Stages) find(name string) (o protocol.QueueOptions, found bool) {
+// find returns the pattern of executions and the options of the most specific declaration for the named queue. It is like
+// wire.Declarations.Find, but does not allocate. The pattern is empty if there is no declaration.
+func (s *Stages) find(name string) (executions string, o protocol.QueueOptions) {
 	key, isRoute := strings.CutPrefix(name, scope.QueuePrefix)
 	if !isRoute {
-		return o, false
+		return "", o
 	}
 	execution, route, _ := strings.Cut(key, "/")
 	longest := -1
 	for pattern, declared := range s.byRoute[route] {
 		if pattern == execution {
-			return declared, true
+			return pattern, declared
 		}
 		if prefix, isPrefix := strings.CutSuffix(pattern, "*"); isPrefix && len(prefix) > longest && strings.HasPrefix(execution, prefix) {
-			o, longest = declared, len(prefix)
+			executions, o, longest = pattern, declared, len(prefix)
 		}
 	}
-	return o, longest >= 0
+	return executions, o
 }
 
 func (s *Stages) set(key string, o protocol.QueueOptions) {

@@ -16,6 +16,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/routerate"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
@@ -77,6 +78,8 @@ type Table struct {
 	Delayed DelayedSizes
 	// Rates holds the state of the rate limits under previous owners of the shard.
 	Rates RateHistory
+	// Permits obtains the permits of the queues that have a route_rate_limit.
+	Permits routerate.Requester
 
 	// Draining is set when the router is shutting down. No queue is then published to or consumed.
 	Draining bool
@@ -200,6 +203,9 @@ func (tb *Table) Remove(q *Queue) {
 	delete(tb.Routes.ownOptions, q)
 	delete(tb.Routes.awake, q)
 	delete(tb.Rates.previous.Queues, q.Name)
+	if q.Limiter.limitsRoute() {
+		q.Limiter.route.Leave()
+	}
 	if q.Limiter != nil {
 		q.Limiter = nil
 		tb.removeRateTimers(q)

@@ -102,6 +102,7 @@ func (o *Handle) Stop(ctx context.Context, clean bool) error {
 		}
 		o.send(funcEvent(func(sh *shard) {
 			sh.queues.Rates.Save()
+			sh.issuer.Stop()
 			if hasBrokers {
 				sh.accounts.Stop()
 			}
@@ -395,6 +396,7 @@ func (o *Handle) exec(ctx context.Context, f func()) error {
 const (
 	replyKindActions     = "actions"
 	replyKindDeadLetters = "dlq-exists"
+	replyKindPermits     = "permits"
 )
 
 // HandleReply passes a reply to the component of the shard that sent the request. It ignores the
@@ -407,6 +409,8 @@ func (o *Handle) HandleReply(kind, detail string, m *nats.Msg) {
 		o.send(funcEvent(func(sh *shard) { sh.decider.HandleReply(requestID, m) }))
 	case kind == replyKindDeadLetters:
 		o.send(funcEvent(func(sh *shard) { sh.blocks.HandleReply(requestID, m) }))
+	case kind == replyKindPermits:
+		o.handleGrant(m)
 	}
 }
 

@@ -19,6 +19,7 @@ func (sh *shard) Opened(led *ledger.Ledger) {
 	sh.items.Open()
 	sh.stores.Open(sh.builtinStore, sh.env.Brokers.Current(), led.Epoch())
 	sh.queues.Open()
+	sh.issuer.Open()
 	sh.queues.Draining = sh.handle.opensDraining
 	if l := sh.env.Limits.Limits; l.QueueMessages > 0 || l.QueueBytes > 0 {
 		sh.queues.Delayed.Open(&sh.queues, led.Queues(), sh.countDelayed)
@@ -122,7 +123,10 @@ func (sh *shard) Tick(now time.Time) time.Time {
 	sh.pressure.Tick()
 	sh.queues.Routes.ServeNewQueues()
 	sh.appender.Tick()
+	sh.issuer.Tick()
+	sh.queues.Permits.Tick()
 	more := sh.dispatch()
+	more = sh.queues.Permits.Flush() || more
 	sh.queues.Routes.ReleaseUnusedSlots(more)
 	sh.spiller.Tick()
 	sh.queues.FlushCounts()
@@ -154,6 +158,7 @@ func (sh *shard) nextTick() int64 {
 		sh.queues.NextRateDeadline(), sh.queues.Routes.NextTrim(), sh.executions.NextDeadline(), sh.emitter.NextDeadline(),
 		sh.controls.Mover.NextDeadline(), sh.expirer.NextDeadline(), sh.queues.Delayed.NextDeadline(), sh.results.NextDeadline(),
 		sh.appender.NextDeadline(), sh.joins.NextDeadline(), sh.pressure.NextDeadline(),
+		sh.issuer.NextDeadline(), sh.queues.Permits.NextDeadline(),
 	)
 	return max(0, next-sh.clock.Now)
 }
@@ -177,5 +182,6 @@ func (sh *shard) Closed(_ error, tags []any) {
 	sh.receipts.Flush()
 	sh.tracker.Close()
 	sh.queues.Routes.Close()
+	sh.queues.Permits.Close()
 	sh.admission.Close()
 }

@@ -30,6 +30,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/placement/tail"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/result"
+	"github.com/waybill-mq/waybill/services/router/internal/routerate"
 	"github.com/waybill-mq/waybill/services/router/internal/staging"
 	"github.com/waybill-mq/waybill/services/router/internal/stall"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
@@ -62,6 +63,7 @@ type shard struct {
 	jobs      queue.JobRouter
 	selector  queue.Selector
 	keys      unique.Index
+	issuer    routerate.Issuer
 
 	tracker     delivery.Tracker
 	sender      delivery.Sender

@@ -31,6 +31,7 @@ import (
 // cycles.
 func (sh *shard) wire() {
 	sh.wireQueues()
+	sh.wireRouteRates()
 	sh.wireDelivery()
 	sh.wireFailure()
 	sh.wireSpill()

@@ -1,0 +1,70 @@
+package queue
+
+import (
+	"math"
+
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+// updateRouteRate connects l to the permits of its route_rate_limit. The queue keeps its place in the line unless the
+// limit now comes from another scope.
+func (l *Limiter) updateRouteRate() {
+	q := l.owner
+	if l.route != nil && (l.routeLimit == "" || l.route.Key() != routeRateKey(q)) {
+		l.route.Leave()
+		l.route = nil
+	}
+	switch {
+	case l.route != nil:
+		l.route.SetLimit(l.routeLimit)
+	case l.routeLimit != "":
+		l.route = q.table.Permits.Join(routeRateKey(q), l.routeLimit, permitQueue{q})
+	}
+}
+
+// routeRateKey returns EXECUTIONS/ROUTE for the scope that has set q's route_rate_limit: the route in all executions, or
+// else the stage's declaration. Users that are restricted to different executions thus have separate limits.
+func routeRateKey(q *Queue) string {
+	pattern, route := scope.AllExecutions, RouteOf(q.Name)
+	if q.table.Routes.options[route].RouteRateLimit == "" {
+		pattern, _ = q.table.Stages.find(q.Name)
+	}
+	return pattern + "/" + route
+}
+
+// IsIssuerUnavailable reports whether the queue cannot deliver because the shard that issues the permits of its
+// route_rate_limit does not reply.
+func (l *Limiter) IsIssuerUnavailable() bool { return l.limitsRoute() && l.route.IsIssuerUnavailable() }
+
+// expectsPermit reports whether the queue keeps its reserved slots; see routerate.Member.ExpectsPermit.
+func (l *Limiter) expectsPermit() bool { return l.limitsRoute() && l.route.ExpectsPermit() }
+
+// lacksPermit reports whether route_rate_limit prevents a delivery now. The queue is dispatched again in its turn.
+func (l *Limiter) lacksPermit() bool { return l.limitsRoute() && !l.route.Admit() }
+
+func (l *Limiter) limitsRoute() bool { return l != nil && l.route != nil }
+
+// permitQueue implements routerate.Queue.
+type permitQueue struct{ *Queue }
+
+func (q permitQueue) HasWork() bool {
+	return !q.paused && q.deliverableCount() > 0 && len(q.Consumers) > 0
+}
+
+func (q permitQueue) HasFreeWorker() bool {
+	next := q.nextConsumer
+	c := q.pickConsumer(q.table.Clock.Now)
+	q.nextConsumer = next // the consumer keeps its turn for the delivery
+	return c != nil
+}
+
+func (q permitQueue) Backlog() int {
+	if q.IsRemote() { // the shard has only the messages of the prefetch window
+		return math.MaxInt32
+	}
+	return int(q.ReadyCount())
+}
+
+func (q permitQueue) Schedule() { q.table.MarkDispatchable(q.Queue) }
+
+func (q permitQueue) IsScheduled() bool { return q.inRound }
