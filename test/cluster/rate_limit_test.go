@@ -5,10 +5,12 @@ package cluster_test
 import (
 	"context"
 	"slices"
+	"strconv"
 	"sync"
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -30,6 +32,38 @@ func (q *limitedQueue) handlerStarts() []time.Time {
 	return slices.Clone(q.starts)
 }
 
+// handle returns a handler that records its start and publishes the next message to a route.
+func (q *limitedQueue) handle(c *client.Client, route string) client.Handler {
+	return func(ctx context.Context, _ *client.Delivery) error {
+		q.mu.Lock()
+		q.starts = append(q.starts, time.Now())
+		q.mu.Unlock()
+		_, err := c.Publish(ctx, client.Queue(q.execution, route), nil)
+		return err
+	}
+}
+
+// startLimitedRoutes starts one queue with a route_rate_limit on each router shard. The next shard issues its permits.
+func startLimitedRoutes(t *testing.T, c *client.Client, prefix string, limit protocol.RateLimit) []*limitedQueue {
+	t.Helper()
+	queues := make([]*limitedQueue, harness.RouterShards)
+	for shard := range queues {
+		q, route := &limitedQueue{execution: harness.ExecutionInShard(prefix, shard), limit: limit}, prefix
+		queues[shard] = q
+		for i := 0; shardmap.Index("*/"+route, len(queues)) != (shard+1)%len(queues); i++ {
+			route = prefix + strconv.Itoa(i)
+		}
+		if _, err := c.Define(t.Context(), "*/"+route, client.RouteRateLimit(limit)); err != nil {
+			t.Fatal(err)
+		}
+		harness.Work(t, c, q.execution, route, q.handle(c, route), client.Concurrency(1), client.MaxRetries(1000))
+		if _, err := c.Publish(t.Context(), client.Queue(q.execution, route), nil); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return queues
+}
+
 // startLimitedQueues starts one queue on each router shard, so that every node owns some.
 func startLimitedQueues(t *testing.T, c *client.Client, prefix string, limit protocol.RateLimit, opts ...client.WorkOption) []*limitedQueue {
 	t.Helper()
@@ -37,13 +71,7 @@ func startLimitedQueues(t *testing.T, c *client.Client, prefix string, limit pro
 	for shard := range queues {
 		q := &limitedQueue{execution: harness.ExecutionInShard(prefix, shard), limit: limit}
 		queues[shard] = q
-		harness.Work(t, c, q.execution, "r", func(ctx context.Context, _ *client.Delivery) error {
-			q.mu.Lock()
-			q.starts = append(q.starts, time.Now())
-			q.mu.Unlock()
-			_, err := c.Publish(ctx, client.Queue(q.execution, "r"), nil)
-			return err
-		}, append(opts, client.Concurrency(1), client.MaxRetries(1000))...)
+		harness.Work(t, c, q.execution, "r", q.handle(c, "r"), append(opts, client.Concurrency(1), client.MaxRetries(1000))...)
 	}
 	for _, q := range queues {
 		if _, err := c.Publish(t.Context(), client.Queue(q.execution, "r"), nil); err != nil {
@@ -61,8 +89,10 @@ func startRateLimits(t *testing.T, c *client.Client) (check func()) {
 	hourly := slices.Concat(
 		startLimitedQueues(t, c, "hourly", "1/1h", client.RateLimit("1/1h")),
 		startLimitedQueues(t, c, "hourly-groups", "1/1h", client.FIFO(), client.GroupRateLimit("1/1h")),
+		startLimitedRoutes(t, c, "hourly-routes", "1/1h"),
 	)
 	flowing := startLimitedQueues(t, c, "flowing", "2/1s", client.RateLimit("2/1s"))
+	flowing = append(flowing, startLimitedRoutes(t, c, "flowing-routes", "2/1s")...)
 	awaitDeliveries := func(n int) {
 		t.Helper()
 		after := time.Now()

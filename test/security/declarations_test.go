@@ -16,6 +16,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/app"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -143,6 +144,7 @@ func TestDeclarations_WithThreeRegistries(t *testing.T) {
 		"deliveries": application.deliveriesUseDeclaration, "definition": application.definitionOverrides,
 		"pending": application.regroupingWaitsUntilEmpty, "producer": application.producerOnlyCreates,
 		"tenants": application.tenantsAreSeparate, "refusal": application.refusalChangesNothing,
+		"rates":   application.tenantsHaveSeparateRates,
 		"removal": application.operatorRemoves, "interrupted": application.interruptedRegistrationApplies,
 		"default": application.earlierDefaultOverrides, "override": application.overrideNeedsEmptyQueue,
 	} {
@@ -287,6 +289,42 @@ func (a application) tenantsAreSeparate() {
 	a.expectOf("zeta-*/tenants.s", "max_retries 3 default", "rate_limit 1/1s declaration")
 	a.register("newest", 1, `{"max_retries": 6}`) // this worker serves the tenants' executions too
 	a.expectOf("acme-1/tenants.s", "max_retries 6 declaration")
+}
+
+func (a application) tenantsHaveSeparateRates() {
+	for _, tenant := range []string{"north", "south"} {
+		user := a.m.AddUser(a.T, tenant, wire.RoleWorker, wire.Restrictions{Executions: []string{tenant + "-*"}})
+		program, started := app.New(a.name), make(chan struct{}, 1)
+		program.Address, program.Auth = a.m.NATS(), &user.Auth
+		stage := app.NewStage[struct{}](program, "s", client.RateLimit("1/1h"))
+		stage.Work(func(context.Context, struct{}) error {
+			started <- struct{}{}
+			return nil
+		})
+		ctx, stop := context.WithCancel(meshtest.Context(a.T))
+		stopped := make(chan error, 1)
+		go func() { stopped <- program.Run(ctx) }()
+		_, err := stage.Enqueue(ctx, tenant+"-1", struct{}{})
+		check(a.T, err)
+		meshtest.Eventually(a.T, "the first message of "+tenant, func() bool { return len(started) == 1 })
+		stop()
+		check(a.T, <-stopped)
+		check(a.T, program.Close(meshtest.Context(a.T)))
+		a.expectOf(tenant+"-1/rates.s", "route_rate_limit 1/1h declaration", "rate_limit <nil> default")
+	}
+	wantWarning := func(got []string, want string) {
+		if !strings.Contains(strings.Join(got, "\n"), want) {
+			a.Errorf("got the warnings %q, want one with %q", got, want)
+		}
+	}
+	for option, want := range map[string]string{"rate_limit": "set route_rate_limit", "route_rate_limit": "share one route_rate_limit"} {
+		override := map[string]any{"queue": a.stage, "options": map[string]string{option: "9/1s"}}
+		wantWarning(request[protocol.DefineReply](a.T, a.admin, clientwire.SubjectDefine, override).Warnings, want)
+	}
+	split := connect(a.T, a.m, a.m.AddUser(a.T, "split", wire.RoleWorker, wire.Restrictions{Executions: []string{"east-*", "west-*"}}))
+	h := a.registration("split", 1, `{"route_rate_limit": "1/1s"}`)
+	delete(h.Application.Queues, a.queue)
+	wantWarning(request[clientwire.RegisterReply](a.T, split, clientwire.SubjectRegister, h).Warnings, "each of the user's 2 patterns")
 }
 
 func (a application) refusalChangesNothing() {

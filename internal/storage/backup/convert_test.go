@@ -103,6 +103,7 @@ func TestConvert_MetadataFollowsItsQueue(t *testing.T) {
 			c.ledgers.PutMetadata(shard, prefix+queue, []byte("{}"))
 		}
 		c.ledgers.PutMetadata(shard, "paused//queue/run/", []byte("{}"))
+		c.ledgers.PutMetadata(shardmap.Name(routerService, shardmap.Index("acme-*/parse", 16)), "route-rate/acme-*/parse", []byte("{}"))
 		c.ledgers.PutMetadata(shard, wire.ExecutionKeyPrefix+"run", []byte("{}"))
 		c.ledgers.PutMetadata(shard, "expired/0", []byte(`0123456789abcdef{"queue":"`+queue+`"}`))
 	}))

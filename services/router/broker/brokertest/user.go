@@ -44,6 +44,7 @@ var unrestrictedCases = []string{
 	"Isolation", "ExecutionSimilarIDs", "Completion_NamedQueue", "Result_PerNamespace", "Start_Rerun",
 	// These set the options of a route in all executions.
 	"Once_CoversFirstMessageOfQueue",
+	"RouteRateLimit_SpansExecutions", "RouteRateLimit_BurstAndChange",
 }
 
 // logIn creates and connects the users of the named case.

@@ -14,7 +14,7 @@ import (
 // exceeds a rate limit, and no message of a higher priority could pass them.
 func (q *Queue) allowsPrefetch() bool {
 	p := q.Policy
-	hasRateLimit := p.RateLimit != "" || p.GroupRateLimit != "" || p.RouteRateLimit != ""
+	hasRateLimit := p.RateLimit.IsLimited() || p.GroupRateLimit.IsLimited() || p.RouteRateLimit.IsLimited()
 	return !hasRateLimit && q.ready.MaxPriority() == 0 && q.Refusals().Len() == 0 && (!q.IsRemote() || !q.IsEphemeral())
 }
 

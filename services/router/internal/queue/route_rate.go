@@ -4,6 +4,7 @@ import (
 	"math"
 
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
 // updateRouteRate connects l to the permits of its route_rate_limit. The queue keeps its place in the line unless the
@@ -53,8 +54,8 @@ func (q permitQueue) HasWork() bool {
 
 func (q permitQueue) HasFreeWorker() bool {
 	next := q.nextConsumer
-	c := q.pickConsumer(q.table.Clock.Now)
-	q.nextConsumer = next // the consumer keeps its turn for the delivery
+	c := q.pickConsumer(new(broker.Entry), q.table.Clock.Now) // without prefetch, any entry gives the same result
+	q.nextConsumer = next                       // the consumer keeps its turn for the delivery
 	return c != nil
 }
 

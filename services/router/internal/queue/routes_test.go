@@ -48,15 +48,17 @@ func (s *routeShard) tick() string {
 	var bodies []string
 	s.RunPosted()
 	s.Queues.Routes.ServeNewQueues()
+	s.Queues.Permits.Tick()
 	s.Dispatch(func(e *broker.Entry, c *queue.Consumer, m *broker.Message) {
 		c.Occupy(e)
+		c.Source.RecordDispatch(e, m)
 		bodies = append(bodies, string(m.Body))
 		s.releases = append(s.releases, func() {
 			c.Release(e, nil)
 			s.Queues.MarkDispatchable(c.Source)
 		})
 	})
-	s.Queues.Routes.ReleaseUnusedSlots(false)
+	s.Queues.Routes.ReleaseUnusedSlots(s.Queues.Permits.Flush())
 	return strings.Join(bodies, " ")
 }
 

@@ -6,8 +6,10 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/routerate"
 	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
 )
 
@@ -38,4 +40,20 @@ func TestRateLimit_IsNoStall(t *testing.T) {
 		f.Queues.ReleaseThrottled()
 		shardtest.Equal(t, "stalled if nothing is delivered after the wait", f.cause() != "", true)
 	}
+}
+
+func TestRouteRateLimit_IsStallOnlyWithoutIssuer(t *testing.T) {
+	const name = "/queue/run/r"
+	f := newFixture(t)
+	f.Queues.Permits.Clock = &f.Clock
+	f.Subscribe("w", wire.Subscription{Queue: name})
+	f.Queues.Stages.Replace(wire.Declarations{"*/r": {Applied: protocol.QueueOptions{RouteRateLimit: "1/1h"}}})
+	f.Enqueue(name, 0, "a")
+	f.Dispatch(func(*broker.Entry, *queue.Consumer, *broker.Message) {
+		t.Error("got a delivery, want none without a permit")
+	})
+	f.Advance(time.Minute)
+	shardtest.Equal(t, "cause without a reply", f.cause(), wire.StallStorageUnavailable)
+	f.Queues.Permits.Handle(&routerate.Grant{ID: routerate.GrantID{Epoch: 1}, Key: "*/r", Sequence: 1})
+	shardtest.Equal(t, "cause after a reply without permits", f.cause(), "")
 }
