@@ -23,7 +23,7 @@ type permitShard struct {
 func newPermitShard(t *testing.T, concurrency int, o protocol.QueueOptions, patterns ...string) *permitShard {
 	t.Helper()
 	s := &permitShard{routeShard: newRouteShard(t), demands: map[string]routerate.Demand{}}
-	s.Queues.Permits = routerate.Requester{Clock: &s.Clock, Send: func(d routerate.Demand) { s.demands[d.Key] = d }}
+	s.Queues.Permits.Send = func(d routerate.Demand) { s.demands[d.Key] = d }
 	s.Advance(2 * time.Hour) // ends the intervals that a previous owner may have started
 	o.RouteRateLimit = "5/1s"
 	stages := wire.Declarations{}
@@ -87,4 +87,25 @@ func TestRouteRate_KeepsSlotOnlyForRoundTrip(t *testing.T) {
 	shardtest.Equal(t, "wait", time.Duration(s.Queues.Permits.NextDeadline()-s.Clock.Now), 50*time.Millisecond)
 	s.Advance(50 * time.Millisecond)
 	shardtest.Equal(t, "afterwards", s.tick()+s.tick(), "free")
+}
+
+func TestRouteRate_SlotMeetsPermit(t *testing.T) {
+	s := newPermitShard(t, 1, protocol.QueueOptions{}, "*")
+	executions := strings.Fields("a b c d e f")
+	for _, execution := range executions {
+		s.enqueue(execution, 1)
+	}
+	for range executions { // the slot passes through all queues, which join the line for permits
+		s.tick()
+		s.Advance(time.Second)
+		s.tick()
+	}
+	shardtest.Equal(t, "first permit", s.grant("*/r", 1), "a")
+	shardtest.Equal(t, "second permit, while the worker is busy", s.grant("*/r", 1), "")
+	s.releases[0]()
+	var delivered strings.Builder
+	for range executions {
+		delivered.WriteString(s.tick())
+	}
+	shardtest.Equal(t, "once the worker is free", delivered.String(), "b")
 }

@@ -113,6 +113,7 @@ func (tb *Table) Open() {
 	tb.Stages.open(tb)
 	tb.Fences.table = tb
 	tb.Rates.open(tb)
+	tb.Permits.Clock = tb.Clock
 }
 
 func (tb *Table) newQueue(name string) *Queue {

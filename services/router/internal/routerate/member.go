@@ -85,10 +85,11 @@ func (m *Member) IsIssuerUnavailable() bool {
 	return m.IsWaiting() && m.route.now() >= max(m.waitingSince, m.route.repliedAt)+peerTimeout
 }
 
-// ExpectsPermit reports whether the queue probably waits for only one round trip. It should then keep the worker's slot
-// that it has reserved. Otherwise, the shard that is nearest to the issuer would win every slot of a busy worker.
+// ExpectsPermit reports whether the queue probably waits for at most one round trip. It should then keep the worker's slot
+// that it has reserved. Otherwise, the shard that is nearest to the issuer would win every slot of a busy worker, and a
+// slot and a permit could pass from queue to queue without ever meeting.
 func (m *Member) ExpectsPermit() bool {
-	return m.IsWaiting() && m.route.nextSlotRelease() != clock.Never
+	return m.IsWaiting() && (len(m.route.stock.permits) > 0 || m.route.nextSlotRelease() != clock.Never)
 }
 
 // Leave removes the member, which must not be used afterwards.

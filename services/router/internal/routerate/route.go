@@ -169,7 +169,7 @@ func (r *route) withdraw() {
 	}
 }
 
-// nextSlotRelease returns the future time at which Member.ExpectsPermit becomes false, or clock.Never if it is false.
+// nextSlotRelease returns the future time until which the line expects a grant, or clock.Never; see Member.ExpectsPermit.
 func (r *route) nextSlotRelease() int64 {
 	if r.isThrottled || r.line.Len() == 0 {
 		return clock.Never

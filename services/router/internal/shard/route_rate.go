@@ -18,10 +18,10 @@ func (sh *shard) wireRouteRates() {
 		Send: func(replyTo string, g routerate.Grant) { _ = sh.env.PublishJSON(replyTo, "", g) },
 	}
 	request := sh.requester(replyKindPermits)
-	sh.queues.Permits = routerate.Requester{Clock: &sh.clock, Send: func(d routerate.Demand) {
+	sh.queues.Permits.Send = func(d routerate.Demand) {
 		issuer := shardmap.Name(shardmap.ServiceOf(sh.handle.name), shardmap.Index(d.Key, sh.env.Leases.Total()))
 		_ = request(wire.OwnerSubject(issuer, wire.VerbPermits), "0", d) // the reply subject identifies the requester
-	}}
+	}
 }
 
 // HandleDemand passes a request for the permits of a route_rate_limit to the shard.

@@ -45,7 +45,6 @@ func TestRateLimit_IsNoStall(t *testing.T) {
 func TestRouteRateLimit_IsStallOnlyWithoutIssuer(t *testing.T) {
 	const name = "/queue/run/r"
 	f := newFixture(t)
-	f.Queues.Permits.Clock = &f.Clock
 	f.Subscribe("w", wire.Subscription{Queue: name})
 	f.Queues.Stages.Replace(wire.Declarations{"*/r": {Applied: protocol.QueueOptions{RouteRateLimit: "1/1h"}}})
 	f.Enqueue(name, 0, "a")
