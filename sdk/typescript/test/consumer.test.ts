@@ -385,6 +385,17 @@ test("the deliveries behind a declined one are declined too", async (t) => {
   await expect("hold:b declined:b hold:c declined:c", 1);
 });
 
+test("the holds of different subscriptions are released in turns", async (t) => {
+  const { handler, finish } = gatedHandler();
+  const { deliverWith, expect } = setUpFlow(t, handler, 1);
+  for (const token of "abcd") deliverWith(token, { subscription: token === "d" ? "other" : "s" });
+  await expect("");
+  await expect("hold:b declined:b hold:c declined:c hold:d declined:d", 100);
+  finish("a");
+  await expect("hold:a ready:b acknowledged:a");
+  await expect("ready:d ready:c", 20);
+});
+
 test("a block after an await declines the stale line, and stops the timings for five minutes", async (t) => {
   const { handler, finish } = gatedHandler();
   const { deliver, expect, tracker } = setUpFlow(t, (delivery) => delivery.id === "a" && handler(delivery), 1);

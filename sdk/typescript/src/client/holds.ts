@@ -4,12 +4,18 @@ import type { Attempt, Tracker } from "./tracker.js";
 const refillWaitMs = 20; // for a router to use a released hold
 const holdTimeoutMs = 5000; // after which a router releases a hold itself
 
+interface Hold {
+  readonly shard: string;
+  readonly token: string;
+  readonly since: number;
+}
+
 /**
- * The holds that wait for the slots of one capacity. Each keeps a slot occupied at its router. They are released in
- * order, so routers and stages take turns.
+ * The holds that wait for the slots of one capacity. Each keeps a slot occupied at its router. Subscriptions and shards
+ * take turns, because the declined prefetch of one can leave hundreds of holds.
  */
 export class Holds {
-  readonly #queue = new Queue<{ shard: string; token: string; since: number }>();
+  readonly #queues = new Map<string, Queue<Hold>>(); // in the order of their turns; none is empty
   #expected = 0; // released holds for which no delivery has arrived yet
   #refillTimer: NodeJS.Timeout | undefined;
 
@@ -18,29 +24,37 @@ export class Holds {
     private readonly freeSlots: () => number,
   ) {}
 
-  get size(): number {
-    return this.#queue.size;
+  get isEmpty(): boolean {
+    return this.#queues.size === 0;
   }
 
   /** Holds the slot of a delivery. It must precede the outcome. */
-  add({ shard, wire: { token } }: Attempt, now: number): void {
+  add({ shard, wire: { subscription, token } }: Attempt, now: number): void {
     this.tracker.signal(shard, token, "hold");
-    this.#queue.push({ shard, token, since: now });
+    const key = `${shard}.${subscription}`;
+    const queue = this.#queues.get(key) ?? new Queue();
+    this.#releaseExpired(queue, now);
+    queue.push({ shard, token, since: now });
+    this.#queues.set(key, queue);
   }
 
   recordArrival(): void {
     if (this.#expected > 0) this.#expected--;
   }
 
-  /** Releases the expired holds, and then one for each free slot, but no fewer than atLeast. */
+  /** Releases one hold for each free slot, but no fewer than atLeast. */
   release(now: number, atLeast = 0): void {
     let wanted = Math.max(atLeast, this.freeSlots() - this.#expected);
-    for (let hold = this.#queue.peek(); hold; hold = this.#queue.peek()) {
-      const isExpired = now - hold.since >= holdTimeoutMs;
-      if (!isExpired && wanted-- <= 0) return;
-      this.#queue.shift();
+    // The loop visits a queue again after it has moved to the end.
+    for (const [key, queue] of this.#queues) {
+      this.#releaseExpired(queue, now);
+      if (queue.size > 0 && wanted-- <= 0) return;
+      const hold = queue.shift();
+      this.#queues.delete(key);
+      if (queue.size > 0) this.#queues.set(key, queue);
+      if (!hold) continue;
       this.tracker.signal(hold.shard, hold.token, "ready");
-      if (isExpired || ++this.#expected > 1) continue;
+      if (++this.#expected > 1) continue;
       clearTimeout(this.#refillTimer);
       this.#refillTimer = setTimeout(() => this.#refill(), refillWaitMs);
     }
@@ -49,6 +63,13 @@ export class Holds {
   /** Leaves the remaining holds to expire at their routers. */
   close(): void {
     clearTimeout(this.#refillTimer);
+  }
+
+  #releaseExpired(queue: Queue<Hold>, now: number): void {
+    for (let hold = queue.peek(); hold && now - hold.since >= holdTimeoutMs; hold = queue.peek()) {
+      queue.shift();
+      this.tracker.signal(hold.shard, hold.token, "ready");
+    }
   }
 
   /** Stops waiting for the routers that had no message. Doubling quickly reaches a router that has a backlog. */

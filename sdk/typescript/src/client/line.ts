@@ -123,9 +123,9 @@ export class Line implements Startable {
   #passOnSlot(attempt: Attempt, { limits }: Lane, now: number): void {
     for (const limit of limits) {
       const holds = this.#holds.get(limit);
-      if (!holds?.size) continue;
+      if (!holds || holds.isEmpty) continue;
       if (now - attempt.startedAt >= slowHandlerMs) {
-        holds.add(attempt, now); // the slot passes to the router that has waited longest
+        holds.add(attempt, now); // the slot passes to the router whose turn is next
         return;
       }
       holds.release(now, 1); // fast handlers use up the holds, because their surplus starts in time
