@@ -10,7 +10,7 @@ import { Capacity } from "./capacity.js";
 import { declined, type Origin, revoked, shuttingDown, timedOut } from "./delivery.js";
 import { type Control, type Invocation, invoke, type Target } from "./invoke.js";
 import { Running } from "./limiter.js";
-import { type Lane, Line } from "./line.js";
+import { Line, type LineOwner } from "./line.js";
 import type { LoopMonitor } from "./loop-monitor.js";
 import { Progress } from "./progress.js";
 import { type Revalidator, revalidateIntervalMs } from "./revalidator.js";
@@ -61,7 +61,7 @@ export class Consumer {
   #isFifo: boolean;
   #handBackLoggedAt = -Infinity;
   readonly #line: Line;
-  readonly #lane: Lane;
+  readonly #owner: LineOwner;
   readonly #running = new Running<Attempt>();
 
   constructor(
@@ -72,14 +72,14 @@ export class Consumer {
     this.#isFifo = options.isFifo;
     const { shared, tracker, scheduler } = runtime;
     this.#line = shared?.line ?? new Line(tracker, scheduler);
-    this.#lane = {
+    this.#owner = {
       limits: shared?.executor.limitsOf(options.source) ?? [new Capacity(options.concurrency ?? Infinity)],
       admit: (attempt) => this.#admit(attempt),
       reportStart: (attempt) => this.#reportStart(attempt),
       run: (attempt, now) => this.#run(attempt, now),
       decline: (attempt) => this.#requeue(attempt),
     };
-    this.#line.add(this.#lane);
+    this.#line.add(this.#owner);
   }
 
   get isDraining(): boolean {
@@ -88,7 +88,7 @@ export class Consumer {
 
   receive(attempt: Attempt): void {
     const { execution, isFifo, concurrency } = attempt.wire;
-    if (concurrency && this.options.concurrency === undefined) this.#lane.limits[0]?.setAvailable(concurrency);
+    if (concurrency && this.options.concurrency === undefined) this.#owner.limits[0]?.setAvailable(concurrency);
     // The queues of different executions can differ, so one FIFO delivery makes such a subscription count as FIFO.
     this.#isFifo = (execution ? this.#isFifo : this.options.isFifo) || isFifo;
     attempt.consumer = this.options;
@@ -100,7 +100,7 @@ export class Consumer {
   /** Requeues the deliveries that have not started, and all that arrive later. */
   beginDrain(): void {
     this.#isDraining = true;
-    this.#line.remove(this.#lane);
+    this.#line.remove(this.#owner);
   }
 
   /**
@@ -128,7 +128,7 @@ export class Consumer {
 
   #submit(attempt: Attempt, now: number): void {
     if (this.isDraining) this.#requeue(attempt);
-    else this.#line.submit(attempt, this.#lane, now);
+    else this.#line.submit(attempt, this.#owner, now);
   }
 
   #requeue(attempt: Attempt): void {
@@ -209,7 +209,7 @@ export class Consumer {
     clearTimeout(attempt.timer);
     attempt.isRunning = false;
     if (isLate) this.#signalOverdue(attempt);
-    this.#line.finish(attempt, this.#lane, now);
+    this.#line.finish(attempt, this.#owner, now);
     if (isLate && settlement.outcome !== "revoked") settlement = { ...timedOut, text: attempt.timeoutText };
     // Without timings, the router stops prefetching for a worker that might be unable to decline in time.
     const isTimed = settlement.outcome !== "declined" && !loop?.wasRecentlyBlocked(now);
@@ -220,7 +220,7 @@ export class Consumer {
   #signalOverdue(attempt: Attempt): void {
     if (attempt.isOverdue) return;
     attempt.isOverdue = true;
-    for (const limit of this.#lane.limits) limit.markOverdue(attempt);
+    for (const limit of this.#owner.limits) limit.markOverdue(attempt);
     // Another worker may hold the token of a revoked delivery.
     if (attempt.isRevoked) return;
     this.runtime.tracker.signal(attempt.shard, attempt.wire.token, "overdue", attempt.timeoutText);

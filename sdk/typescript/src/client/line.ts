@@ -8,21 +8,21 @@ import type { Attempt, Tracker } from "./tracker.js";
 const slowHandlerMs = maxWaitMs / 4; // from which the surplus of several routers cannot start within maxWaitMs
 
 /** The subscription or function to which a delivery in a line belongs. */
-export interface Lane {
+export interface LineOwner {
   /** A handler needs a slot of each. The most specific limit is the first. */
   readonly limits: readonly Capacity[];
-  /** Reports whether a delivery may be started or declined. Otherwise the lane has taken it back. */
+  /** Reports whether a delivery may be started or declined. Otherwise the owner has taken it back. */
   admit(attempt: Attempt): boolean;
   /** Sends the signal `started`, and reports whether NATS has received it. The promise is never rejected. */
   reportStart(attempt: Attempt): Promise<boolean>;
-  /** Calls the handler. The lane must call Line.finish later. */
+  /** Calls the handler. The owner must call Line.finish later. */
   run(attempt: Attempt, now: number): void;
   decline(attempt: Attempt): void;
 }
 
 interface Entry {
   readonly attempt: Attempt;
-  readonly lane: Lane;
+  readonly owner: LineOwner;
   readonly position: number;
   readonly enteredAt: number;
   startReport: "none" | "pending" | "failed";
@@ -31,13 +31,13 @@ interface Entry {
 /**
  * Enforces the concurrency of a subscription, or of a worker with all of its jobs and stages. Routers exceed it,
  * because they prefetch and each fills it separately. Deliveries start in order of arrival, except that one which
- * waits for its lane's own limit delays no other lane. Those that get no slot within 100 ms are declined with a hold.
+ * waits for a limit of its owner delays no other owner. Those that get no slot within 100 ms are declined with a hold.
  */
 export class Line implements Startable {
   /** Whether the latest handler blocked the event loop. The line then accepts one delivery at a time. */
   isBlocking = false;
-  readonly #lanes = new Set<Lane>();
-  readonly #waiting = new Map<Lane, Queue<Entry>>(); // the deliveries without a slot; no queue is empty
+  readonly #owners = new Set<LineOwner>();
+  readonly #waiting = new Map<LineOwner, Queue<Entry>>(); // the deliveries without a slot; no queue is empty
   readonly #starting = new Queue<Entry>(); // the deliveries with a slot, until their turn
   readonly #holds = new Map<Capacity, Holds>();
   #arrivals = 0;
@@ -52,20 +52,20 @@ export class Line implements Startable {
 
   /** Whether hung handlers occupy all slots of some limit. */
   get isHung(): boolean {
-    return [...this.#lanes].some(({ limits }) => limits.some((limit) => limit.isHung));
+    return [...this.#owners].some(({ limits }) => limits.some((limit) => limit.isHung));
   }
 
-  add(lane: Lane): void {
-    this.#lanes.add(lane);
-    for (const limit of lane.limits) limit.onChange = () => this.#advance(performance.now());
+  add(owner: LineOwner): void {
+    this.#owners.add(owner);
+    for (const limit of owner.limits) limit.onChange = () => this.#advance(performance.now());
   }
 
-  /** Removes a lane that admits no more deliveries, and returns its unstarted ones to it. */
-  remove(lane: Lane): void {
+  /** Removes an owner that admits no more deliveries, and returns its unstarted ones to it. */
+  remove(owner: LineOwner): void {
     const now = performance.now();
-    this.#lanes.delete(lane);
-    this.#declineUnstarted(now, (other) => other === lane);
-    if (this.#lanes.size === 0) {
+    this.#owners.delete(owner);
+    this.#declineUnstarted(now, (other) => other === owner);
+    if (this.#owners.size === 0) {
       for (const holds of this.#holds.values()) holds.close();
       this.#holds.clear();
       clearTimeout(this.#waitTimer);
@@ -74,14 +74,14 @@ export class Line implements Startable {
   }
 
   /** Starts a delivery when a slot is free, or declines it. */
-  submit(attempt: Attempt, lane: Lane, now: number): void {
-    const entry: Entry = { attempt, lane, position: this.#arrivals++, enteredAt: now, startReport: "none" };
-    for (const limit of lane.limits) this.#holds.get(limit)?.recordArrival();
-    const full = this.#fullLimit(lane);
-    const queue = this.#waiting.get(lane);
+  submit(attempt: Attempt, owner: LineOwner, now: number): void {
+    const entry: Entry = { attempt, owner, position: this.#arrivals++, enteredAt: now, startReport: "none" };
+    for (const limit of owner.limits) this.#holds.get(limit)?.recordArrival();
+    const full = this.#fullLimit(owner);
+    const queue = this.#waiting.get(owner);
     if (full && (this.isBlocking || now - full.movedAt >= maxWaitMs)) this.#decline(entry, now);
     else if (queue) queue.push(entry);
-    else if (full) this.#waiting.set(lane, Queue.of(entry));
+    else if (full) this.#waiting.set(owner, Queue.of(entry));
     else this.#assignSlot(entry, now);
     this.#advance(now);
   }
@@ -89,19 +89,19 @@ export class Line implements Startable {
   beginTurn(): void {
     const entry = this.#nextToStart();
     if (!entry) return;
-    const { attempt, lane } = entry;
+    const { attempt, owner } = entry;
     const now = performance.now();
     if (entry.startReport === "failed") {
       this.#declineUnstarted(now, () => true);
       return;
     }
     this.#starting.shift();
-    if (!lane.admit(attempt)) {
-      releaseSlot(attempt, lane, now);
+    if (!owner.admit(attempt)) {
+      releaseSlot(attempt, owner, now);
       return;
     }
     if (this.scheduler) this.#turnStartedAt = now;
-    lane.run(attempt, now);
+    owner.run(attempt, now);
   }
 
   endTurn(now: number): void {
@@ -110,17 +110,17 @@ export class Line implements Startable {
   }
 
   /** Frees the slot of a handler that has ended. It must precede the outcome. */
-  finish(attempt: Attempt, lane: Lane, now: number): void {
+  finish(attempt: Attempt, owner: LineOwner, now: number): void {
     this.#detectBlocking(now);
     this.#declineStale(now); // the timer is late if the event loop was blocked
-    releaseSlot(attempt, lane, now);
+    releaseSlot(attempt, owner, now);
     this.#assignSlots(now);
     // Another worker may hold the token of a revoked delivery, and an overdue one has no slot at its router.
-    if (!attempt.isRevoked && !attempt.isOverdue) this.#passOnSlot(attempt, lane, now);
+    if (!attempt.isRevoked && !attempt.isOverdue) this.#passOnSlot(attempt, owner, now);
     this.#advance(now);
   }
 
-  #passOnSlot(attempt: Attempt, { limits }: Lane, now: number): void {
+  #passOnSlot(attempt: Attempt, { limits }: LineOwner, now: number): void {
     for (const limit of limits) {
       const holds = this.#holds.get(limit);
       if (!holds || holds.isEmpty) continue;
@@ -161,51 +161,51 @@ export class Line implements Startable {
     return this.isBlocking ? Math.min(limit.freeSlots, 1 - this.#starting.size) : limit.freeSlots;
   }
 
-  #fullLimit(lane: Lane): Capacity | undefined {
-    return lane.limits.find((limit) => this.#freeSlots(limit) <= 0);
+  #fullLimit(owner: LineOwner): Capacity | undefined {
+    return owner.limits.find((limit) => this.#freeSlots(limit) <= 0);
   }
 
-  /** Returns the limit for which a lane's deliveries wait. */
-  #bottleneck(lane: Lane): Capacity {
-    return this.#fullLimit(lane) ?? (lane.limits.at(-1) as Capacity);
+  /** Returns the limit for which an owner's deliveries wait. */
+  #bottleneck(owner: LineOwner): Capacity {
+    return this.#fullLimit(owner) ?? (owner.limits.at(-1) as Capacity);
   }
 
-  #oldestWaiting(matches?: (lane: Lane) => boolean): Entry | undefined {
+  #oldestWaiting(matches?: (owner: LineOwner) => boolean): Entry | undefined {
     let oldest: Entry | undefined;
     for (const queue of this.#waiting.values()) {
       const first = queue.peek() as Entry;
       if (oldest && oldest.position < first.position) continue;
-      if (!matches || matches(first.lane)) oldest = first;
+      if (!matches || matches(first.owner)) oldest = first;
     }
     return oldest;
   }
 
-  #takeWaiting(matches: (lane: Lane) => boolean): Entry | undefined {
-    const lane = this.#oldestWaiting(matches)?.lane;
-    if (!lane) return undefined;
-    const queue = this.#waiting.get(lane) as Queue<Entry>;
-    if (queue.size === 1) this.#waiting.delete(lane);
+  #takeWaiting(matches: (owner: LineOwner) => boolean): Entry | undefined {
+    const owner = this.#oldestWaiting(matches)?.owner;
+    if (!owner) return undefined;
+    const queue = this.#waiting.get(owner) as Queue<Entry>;
+    if (queue.size === 1) this.#waiting.delete(owner);
     return queue.shift();
   }
 
   #assignSlots(now: number): void {
     if (this.#waiting.size === 0) return;
-    const hasSlot = (lane: Lane) => !this.#fullLimit(lane);
+    const hasSlot = (owner: LineOwner) => !this.#fullLimit(owner);
     for (let next = this.#takeWaiting(hasSlot); next; next = this.#takeWaiting(hasSlot)) this.#assignSlot(next, now);
   }
 
   #assignSlot(entry: Entry, now: number): void {
-    const { attempt, lane } = entry;
+    const { attempt, owner } = entry;
     if (attempt.wire.reportsStart) {
-      if (!lane.admit(attempt)) return;
+      if (!owner.admit(attempt)) return;
       entry.startReport = "pending";
       // The connection owns this promise, and settles it when it closes.
-      void lane.reportStart(attempt).then((isReported) => {
+      void owner.reportStart(attempt).then((isReported) => {
         entry.startReport = isReported ? "none" : "failed";
         this.#advance(performance.now());
       });
     }
-    for (const limit of lane.limits) limit.take(now);
+    for (const limit of owner.limits) limit.take(now);
     this.#starting.push(entry);
   }
 
@@ -219,16 +219,16 @@ export class Line implements Startable {
   /** Declines the deliveries that have waited too long, and all that would overtake them at the same limit. */
   #declineStale(now: number): void {
     for (let next = this.#oldestWaiting(); next && now - next.enteredAt >= maxWaitMs; next = this.#oldestWaiting()) {
-      const limit = this.#bottleneck(next.lane);
+      const limit = this.#bottleneck(next.owner);
       this.#declineWaiting(now, ({ limits }) => limits.includes(limit));
     }
   }
 
-  #declineUnstarted(now: number, matches: (lane: Lane) => boolean): void {
+  #declineUnstarted(now: number, matches: (owner: LineOwner) => boolean): void {
     for (let remaining = this.#starting.size; remaining > 0; remaining--) {
       const entry = this.#starting.shift() as Entry;
-      if (matches(entry.lane)) {
-        releaseSlot(entry.attempt, entry.lane, now);
+      if (matches(entry.owner)) {
+        releaseSlot(entry.attempt, entry.owner, now);
         this.#decline(entry, now);
       } else {
         this.#starting.push(entry);
@@ -237,20 +237,20 @@ export class Line implements Startable {
     this.#declineWaiting(now, matches);
   }
 
-  #declineWaiting(now: number, matches: (lane: Lane) => boolean): void {
+  #declineWaiting(now: number, matches: (owner: LineOwner) => boolean): void {
     for (let next = this.#takeWaiting(matches); next; next = this.#takeWaiting(matches)) this.#decline(next, now);
   }
 
-  #decline({ attempt, lane }: Entry, now: number): void {
-    if (!lane.admit(attempt)) return;
-    const limit = this.#bottleneck(lane);
+  #decline({ attempt, owner }: Entry, now: number): void {
+    if (!owner.admit(attempt)) return;
+    const limit = this.#bottleneck(owner);
     const holds = this.#holds.get(limit) ?? new Holds(this.tracker, () => this.#freeSlots(limit));
     this.#holds.set(limit, holds);
     holds.add(attempt, now);
-    lane.decline(attempt);
+    owner.decline(attempt);
   }
 }
 
-function releaseSlot(attempt: Attempt, { limits }: Lane, now: number): void {
+function releaseSlot(attempt: Attempt, { limits }: LineOwner, now: number): void {
   for (const limit of limits) limit.release(attempt, now);
 }
