@@ -67,6 +67,7 @@ type Emitter struct {
 	waiting  waitingMemory
 	nextTick int64
 	blocked  blockedUsers
+	spare    *batch // an empty batch for reuse, or nil
 }
 
 // line holds the unfinished acknowledgments of one queue, oldest first.
@@ -117,6 +118,7 @@ func (em *Emitter) Emit(a delivery.Ack, frame []byte) {
 	if l == nil || l.err == nil {
 		var isDone bool
 		if isDone, err = em.advance(b); isDone {
+			em.recycle(b)
 			return
 		}
 	}
@@ -141,8 +143,25 @@ func (em *Emitter) Emit(a delivery.Ack, frame []byte) {
 	}
 }
 
+// recycle keeps b, which has finished without waiting, for the next acknowledgment. It drops a large batch, whose map
+// would slow down every later one.
+func (em *Emitter) recycle(b *batch) {
+	const maxFollowUps = 8
+	if b.Count > maxFollowUps {
+		return
+	}
+	clear(b.Targets)
+	clear(b.messages)
+	*b = batch{FollowUps: staging.FollowUps{Targets: b.Targets}, messages: b.messages[:0]}
+	em.spare = b
+}
+
 func (em *Emitter) newBatch(a delivery.Ack, frame []byte) (*batch, error) {
-	b := &batch{Ack: a, FollowUps: staging.FollowUps{Parent: a.Entry, Targets: map[string]int64{}}}
+	b := em.spare
+	if em.spare = nil; b == nil {
+		b = &batch{FollowUps: staging.FollowUps{Targets: map[string]int64{}}}
+	}
+	b.Ack, b.Parent = a, a.Entry
 	publisher, owner := em.assignUser(b)
 	if len(frame) == 0 {
 		return b, nil
@@ -274,7 +293,11 @@ func (em *Emitter) store(b *batch) (isDone bool, err error) {
 
 // link records the edges from b's queue to the queues of its follow-ups.
 func (em *Emitter) link(b *batch) {
-	targets := slices.Sorted(maps.Keys(b.Targets))
+	targets := make([]string, 0, len(b.Targets))
+	for name := range b.Targets { // slices.Sorted would allocate an iterator for each acknowledgment
+		targets = append(targets, name)
+	}
+	slices.Sort(targets)
 	em.Executions.Link(b.Queue.Name, targets...)
 	for _, name := range targets {
 		n := b.Targets[name]
