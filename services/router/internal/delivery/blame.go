@@ -1,29 +1,54 @@
 package delivery
 
 import (
-	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"time"
+
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/token"
 )
 
-// maxUncountedLosses limits the lost workers that do not count against one message. Without a limit, a message that
-// crashes workers before they report its start would never be dead-lettered.
-const maxUncountedLosses = 100
+const (
+	// maxUncountedLosses limits the lost workers that do not count against one message. Without a limit, a message that
+	// crashes workers before they report its start would never be dead-lettered.
+	maxUncountedLosses = 100
+	// lossRetention is how long the counts outlast the latest loss. A message can leave a remote broker unnoticed.
+	lossRetention = int64(time.Hour)
+)
 
-// uncountedLosses holds, by entry, the number of workers that were lost while the message may only have been waiting
-// in them. It is not stored, so a failover costs a poison message at most one more crash.
-type uncountedLosses map[ledger.Key]int
+// uncountedLosses counts the workers that were lost while a message may only have been waiting in them. It is not
+// stored, so a failover costs a poison message one more crash. The zero value is empty.
+type uncountedLosses struct {
+	byMessage map[uint64]int // by token.MessageHash, because an entry that returns to a remote broker gets a new key
+	expiresAt int64
+}
 
-// needsStartReport reports whether a lost worker has held e, so that its deliveries request protocol.SignalStarted.
-func (u uncountedLosses) needsStartReport(e *broker.Entry) bool {
-	return e.Failures().WorkerLost > 0 || u[e.Key] > 0
+// needsStartReport reports whether a lost worker has held d's message, so that d requests protocol.SignalStarted.
+func (u *uncountedLosses) needsStartReport(d *Delivery) bool {
+	return d.Entry.Failures().WorkerLost > 0 || u.byMessage[d.token.Message] > 0
 }
 
 // excuse reports whether d, whose worker was lost, returns to its queue uncounted, and records that.
-func (u uncountedLosses) excuse(d *Delivery) bool {
+func (u *uncountedLosses) excuse(d *Delivery, now int64) bool {
 	mayHaveWaited := d.isPrefetched || d.requestsStart && d.Consumer.Worker.ReportsStarts.Load()
-	if d.hasStarted || !mayHaveWaited || u[d.Entry.Key] >= maxUncountedLosses {
+	if d.hasStarted || !mayHaveWaited || u.byMessage[d.token.Message] >= maxUncountedLosses {
 		return false
 	}
-	u[d.Entry.Key]++
+	if u.byMessage == nil {
+		u.byMessage = make(map[uint64]int)
+	}
+	u.byMessage[d.token.Message]++
+	u.expiresAt = now + lossRetention
 	return true
+}
+
+func (u *uncountedLosses) forget(e *broker.Entry) {
+	if len(u.byMessage) > 0 {
+		delete(u.byMessage, token.MessageHash(e))
+	}
+}
+
+func (u *uncountedLosses) expire(now int64) {
+	if now >= u.expiresAt {
+		u.byMessage = nil
+	}
 }

@@ -41,7 +41,7 @@ func (sn *Sender) addToFrame(d *Delivery, m *broker.Message) {
 	e, c := d.Entry, d.Consumer
 	sn.frames.token = sn.Tracker.signer.Append(sn.frames.token[:0], d.token)
 	headers := sn.startSpan(d, m)
-	d.requestsStart = sn.Tracker.losses.needsStartReport(e)
+	d.requestsStart = sn.Tracker.losses.needsStartReport(d)
 	item := frame.Delivery{
 		Subscription: c.ID, Token: sn.frames.token, ID: e.ID, Attempt: e.Attempt, Generation: e.Generation,
 		MaxRetries: c.MaxAttempts, TimeoutMs: c.Timeout / int64(time.Millisecond),

@@ -10,6 +10,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/frame"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
 )
 
@@ -133,7 +134,7 @@ func TestPrefetch_DurationExcludesWait(t *testing.T) {
 	for reported, want := range map[time.Duration]time.Duration{time.Millisecond: time.Millisecond, time.Hour: time.Second} {
 		f := newPrefetchFixture(t)
 		var got time.Duration
-		f.outcomes.OnAcknowledged = func(_ string, d time.Duration) { got = d }
+		f.outcomes.OnAcknowledged = func(_ *queue.Queue, d time.Duration) { got = d }
 		f.enqueue(1)
 		d := f.receive()[0]
 		f.Advance(time.Second)

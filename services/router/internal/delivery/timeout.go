@@ -15,6 +15,7 @@ import (
 // stall, when their outcomes may still be unread.
 func (tr *Tracker) Expire() {
 	tr.holds.expire(tr.Clock.Now)
+	tr.losses.expire(tr.Clock.Now)
 	tr.stallDetector.observe(tr.Clock.Now)
 	if tr.Clock.Now < tr.stallDetector.graceUntil {
 		return

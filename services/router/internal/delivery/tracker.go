@@ -62,7 +62,7 @@ type requeueCount struct {
 
 // Open prepares the tracker for use. secret signs the delivery tokens.
 func (tr *Tracker) Open(secret [16]byte) {
-	tr.signer, tr.losses = token.NewSigner(secret), make(uncountedLosses)
+	tr.signer = token.NewSigner(secret)
 	tr.deadlines, tr.requeueCounts = make(map[int64]*deadlineList), make(map[ledger.Key]map[uint32]requeueCount)
 }
 
@@ -136,10 +136,6 @@ func isSameAttempt(t token.Token, e *broker.Entry) bool {
 func (tr *Tracker) Reassign(from, to *broker.Entry) (inFlight bool) {
 	if n := tr.requeueCounts[from.Key]; n != nil {
 		tr.requeueCounts[to.Key] = n
-	}
-	if n := tr.losses[from.Key]; n > 0 {
-		tr.losses[to.Key] = n
-		delete(tr.losses, from.Key)
 	}
 	d, inFlight := DeliveryOf(from)
 	if !inFlight {
@@ -224,9 +220,12 @@ func (tr *Tracker) Free(e *broker.Entry) {
 
 // ForgetRequeues drops the counts of requeued deliveries of an entry that is leaving the shard.
 func (tr *Tracker) ForgetRequeues(e *broker.Entry) {
-	delete(tr.requeueCounts, e.Key)
-	delete(tr.losses, e.Key)
+	tr.ForgetKey(e)
+	tr.losses.forget(e)
 }
+
+// ForgetKey is like ForgetRequeues for an entry that returns to its remote broker, and will arrive again with a new key.
+func (tr *Tracker) ForgetKey(e *broker.Entry) { delete(tr.requeueCounts, e.Key) }
 
 // Requeues returns the number of e's deliveries that workers have canceled.
 func (tr *Tracker) Requeues(e *broker.Entry) (total int) {
@@ -278,7 +277,7 @@ func (tr *Tracker) Discard(e *broker.Entry) (discarded bool) {
 
 // Drop forgets an entry that can no longer be settled on its broker.
 func (tr *Tracker) Drop(e *broker.Entry) {
-	tr.ForgetRequeues(e)
+	tr.ForgetKey(e)
 	d, ok := DeliveryOf(e)
 	switch {
 	case !ok:
@@ -319,7 +318,7 @@ func (tr *Tracker) failLost(w *workers.Worker, match func(q *queue.Queue) bool) 
 		if !d.Consumer.Removed {
 			tr.Consumers.BackOff(d.Consumer)
 		}
-		if tr.losses.excuse(d) {
+		if tr.losses.excuse(d, tr.Clock.Now) {
 			tr.requeueUncounted(d)
 			continue
 		}

@@ -190,7 +190,7 @@ func (sh *shard) wirePlacement() {
 		},
 		IsClosed: func(q *queue.Queue) bool { return sh.executions.IsPurged(q.Name) || sh.bindings.IsDefunct(q) },
 	}
-	sh.demand = migrate.Demand{Stores: &sh.stores, Segments: &sh.segments}
+	sh.demand = migrate.Demand{Stores: &sh.stores, Segments: &sh.segments, OnRequeue: sh.tracker.ForgetKey}
 	sh.drains = migrate.DrainChecker{
 		Clock: &sh.clock, OpenedAt: sh.clock.Now, Stores: &sh.stores, Queues: &sh.queues, Segments: &sh.segments,
 		Demand: &sh.demand, Spawn: sh.spawn, Post: sh.Post,

@@ -12,6 +12,8 @@ import (
 type Demand struct {
 	Stores   *stores.Set
 	Segments *Segments
+	// OnRequeue is called before an entry returns to its broker.
+	OnRequeue func(e *broker.Entry)
 }
 
 // Update sets the prefetch on each broker that has the queue, and returns prefetched messages that
@@ -56,6 +58,7 @@ func (dm *Demand) requeueToBrokers(q *queue.Queue, match func(r *stores.Remote) 
 		for _, e := range requeued {
 			q.Remove(e)
 			q.MarkFinished(e)
+			dm.OnRequeue(e)
 			r.Store.Requeue(e)
 		}
 	}

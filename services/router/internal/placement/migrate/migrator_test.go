@@ -30,7 +30,7 @@ func newFixture(t *testing.T, from *shardtest.Broker) *fixture {
 	f := &fixture{Fixture: shardtest.New(t)}
 	f.UseBroker(from)
 	f.segments = Segments{Log: f.Log, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, OnCommitted: func() { f.commits++ }}
-	demand := &Demand{Stores: &f.Stores, Segments: &f.segments}
+	demand := &Demand{Stores: &f.Stores, Segments: &f.segments, OnRequeue: func(*broker.Entry) {}}
 	f.migrator = Migrator{
 		Clock: &f.Clock, Log: f.Log, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Bindings: new(topic.Bindings),
 		Segments: &f.segments, Demand: demand, Lost: f.Backlog.Unlink,
