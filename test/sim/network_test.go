@@ -26,7 +26,8 @@ type network struct {
 	mu        sync.Mutex // also guards all hosts and pipes
 	random    *rand.Rand
 	listeners map[string]*listener
-	trap      *trap // nil unless a fault is waiting for its target
+	trap      *trap        // nil unless a fault is waiting for its target
+	tap       func([]byte) // if set, it receives each write
 }
 
 // trap selects a write that contains one of the patterns.
@@ -37,8 +38,8 @@ type trap struct {
 }
 
 // awaitWrite ignores skip writes that contain one of the patterns, and returns the client that sends or
-// receives the next one while it is still in transit. It returns nil after the timeout. It calls start once
-// it is watching.
+// receives the next one while it is still in transit. It returns nil after the timeout.
+// It calls start once it is watching.
 func (n *network) awaitWrite(patterns []string, skip int, timeout time.Duration, start func()) *host {
 	t := &trap{patterns: patterns, skip: skip, sprung: make(chan *host, 1)}
 	n.locked(func() { n.trap = t })
@@ -49,6 +50,16 @@ func (n *network) awaitWrite(patterns []string, skip int, timeout time.Duration,
 		return h
 	case <-time.After(timeout):
 		return nil
+	}
+}
+
+// rearm makes a running awaitWrite forget a write that it has selected, and select the next matching one.
+func (n *network) rearm() {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if t := n.trap; t != nil && t.skip < 0 {
+		<-t.sprung
+		t.skip = 0
 	}
 }
 
@@ -72,7 +83,8 @@ func (n *network) locked(f func()) {
 type host struct {
 	net          *network
 	name         string
-	conns        []*conn // the host's own ends
+	delay        time.Duration // added to each write of the connections that the host dials
+	conns        []*conn       // the host's own ends
 	offlineUntil time.Time
 }
 
@@ -262,11 +274,14 @@ func (c *conn) Write(b []byte) (int, error) {
 	if time.Now().Before(p.slowUntil) {
 		limit = time.Second
 	}
-	p.chunks = append(p.chunks, chunk{bytes.Clone(b), time.Now().Add(1 + time.Duration(n.random.Int64N(int64(limit))))})
+	p.chunks = append(p.chunks, chunk{bytes.Clone(b), time.Now().Add(c.client.delay + 1 + time.Duration(n.random.Int64N(int64(limit))))})
 	if len(p.chunks) == 1 {
 		p.notify()
 	}
 	n.trap.inspect(c.client, b)
+	if n.tap != nil {
+		n.tap(b)
+	}
 	return len(b), nil
 }
 

@@ -99,8 +99,10 @@ func (l *workload) startCancel() {
 	})
 }
 
-func (l *workload) startPause() {
-	queue, length := l.randomQueue(), upTo(l.random, 15*time.Second)
+func (l *workload) startPause() { l.startPauseOf(l.randomQueue()) }
+
+func (l *workload) startPauseOf(queue string) {
+	length := upTo(l.random, 15*time.Second)
 	l.pending.Go(func() {
 		request(l, model.Pause, queue, admin.PauseQueues, wire.QueuePauseRequest{Queue: queue})
 		time.Sleep(length)

@@ -21,10 +21,13 @@ var searchAreas = []struct {
 	name       string
 	backend    backend
 	operations []operation
+	start      func(w *world, workers int) *workload
 }{
-	{"builtin", builtinBroker, operations},
-	{"remote", remoteBroker, operations},
-	{"pipelines", builtinBroker, pipelineOperations},
+	{"builtin", builtinBroker, operations, startWorkload},
+	{"remote", remoteBroker, operations, startWorkload},
+	{"pipelines", builtinBroker, pipelineOperations, startWorkload},
+	{"flow", builtinBroker, flowOperations, startDistantWorkload},
+	{"remote-flow", remoteBroker, prefetchOperations, startDistantWorkload},
 }
 
 // TestSearch runs random operations and faults until the search time is over.
@@ -36,7 +39,7 @@ func TestSearch(t *testing.T) {
 		t.Run(fmt.Sprint(area.name, "/", seed), func(t *testing.T) {
 			runs++
 			simulate(t, seed, area.backend, func(w *world) {
-				l := startWorkload(w, 3)
+				l := area.start(w, 3)
 				l.withTraffic(func() { faults += l.runRandomSteps(area.operations) })
 				l.wantNoViolations()
 			})

@@ -34,6 +34,9 @@ type worker struct {
 func (l *workload) deploy() *worker {
 	running, terminate := context.WithCancel(l.Context())
 	k := &worker{l: l, host: l.newHost(fmt.Sprint("worker-", len(l.workers))), terminate: terminate}
+	if l.tasks != nil {
+		k.host = l.newDistantHost(k.host.name)
+	}
 	k.alive, k.abort = context.WithCancel(l.Context())
 	l.workers = append(l.workers, k)
 	l.pending.Add(1)
@@ -72,7 +75,16 @@ func (k *worker) start(ctx context.Context) (c *client.Client) {
 		return c, err
 	})
 	k.client = c
+	concurrency := protocol.DefaultConcurrency
+	var common []client.WorkOption
+	if k.l.tasks != nil {
+		concurrency, common = distantConcurrency, []client.WorkOption{client.Concurrency(distantConcurrency)}
+	}
+	if k.l.tasks != nil && !k.l.history.Remote {
+		k.serveTasks(ctx, step)
+	}
 	options := func(more ...client.WorkOption) []client.WorkOption {
+		more = append(more, common...)
 		return append(more, client.MaxRetries(maxAttempts), client.Backoff(backoff), client.Timeout(handlerTimeout))
 	}
 	handleRoute := func(ctx context.Context, d *client.Delivery) error {
@@ -80,10 +92,12 @@ func (k *worker) start(ctx context.Context) (c *client.Client) {
 	}
 	step(func() (any, error) { return c.Work(ctx, mainExecution, "fifo", handleRoute, options(client.FIFO())...) })
 	step(func() (any, error) {
-		return c.Work(ctx, mainExecution, "standard", handleRoute, options(keepResults)...)
+		return c.Work(ctx, mainExecution, "standard", k.l.limited(concurrency, handleRoute), options(keepResults)...)
 	})
 	step(func() (any, error) { return c.Work(ctx, mainExecution, "scratch", handleRoute, options()...) })
-	step(func() (any, error) { return c.WorkAll(ctx, stages[0], handleRoute, options(keepResults)...) })
+	step(func() (any, error) {
+		return c.WorkAll(ctx, stages[0], k.l.limited(concurrency, handleRoute), options(keepResults)...)
+	})
 	step(func() (any, error) { return c.WorkAll(ctx, stages[1], handleRoute, options()...) })
 	step(func() (any, error) {
 		return c.Work(ctx, mainExecution, "tenants", handleRoute, options(client.Concurrent(), client.GroupField("tenant"), client.GroupConcurrency(tenantLimit))...)
@@ -106,6 +120,20 @@ func (k *worker) start(ctx context.Context) (c *client.Client) {
 	step(func() (any, error) { return c.Handle(ctx, protocol.DefaultNamespace, jobQueue, handleJob) })
 	k.l.trace.addf("%s started", k.host.name)
 	return c
+}
+
+// serveTasks passes the subscription of each route of tasks to step.
+func (k *worker) serveTasks(ctx context.Context, step func(func() (any, error))) {
+	serve := func(route string, option client.WorkOption) {
+		h := k.l.limited(distantConcurrency, k.l.tasks.handle)
+		step(func() (any, error) {
+			return k.client.WorkAll(ctx, route, h, option, client.Concurrency(distantConcurrency), client.Timeout(handlerTimeout))
+		})
+	}
+	serve(ratedRoute, client.RouteRateLimit(routeRate))
+	for _, route := range pressuredRoutes {
+		serve(route, client.Backpressure(true))
+	}
 }
 
 // handle follows the message's script and records the run.
@@ -147,9 +175,10 @@ func (k *worker) handle(ctx context.Context, queue string, d *client.Delivery) e
 }
 
 // refuses reports whether the worker hands d back as incompatible. It does so once for a fifth of the messages. The
-// model records no run, so it reports any effect of a refusal on attempts, order or results.
+// model records no run, so it reports any effect of a refusal on attempts, order or results. A distant worker refuses
+// nothing, because a queue with refused messages gets no prefetch.
 func (k *worker) refuses(d *client.Delivery) bool {
-	if crc32.ChecksumIEEE(append([]byte(k.host.name), d.Data...))%5 != 0 {
+	if k.host.delay > 0 || crc32.ChecksumIEEE(append([]byte(k.host.name), d.Data...))%5 != 0 {
 		return false
 	}
 	_, isRepeated := k.refused.LoadOrStore(d.ID, true)

@@ -140,6 +140,8 @@ type workload struct {
 	executions []string       // those that must end
 	serial     atomic.Uint64  // of the latest script
 	pending    sync.WaitGroup // the requests and faults in progress
+	tasks      *taskLog       // nil unless the workers are distant
+	fanOuts    int            // calls of startFanOut
 
 	mu        sync.Mutex
 	history   model.History
@@ -289,6 +291,11 @@ func request[Q, R any](l *workload, kind model.Kind, target string, send func(co
 func (l *workload) finish() (violations []model.Violation) {
 	l.pending.Wait()
 	l.start()
+	if l.tasks != nil {
+		l.tasks.wantFinished(l.producer)
+		l.tasks.wantBacklogWithin(maxStalledBacklog)
+		l.tasks.wantRateKept(routeRate)
+	}
 	violations = l.finishPipelines()
 	for _, execution := range l.executions {
 		if err := poll(func() error { return l.checkEnded(execution) }); err != nil {

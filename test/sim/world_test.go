@@ -26,6 +26,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/services/router"
 	"github.com/waybill-mq/waybill/services/router/broker/drivertest/memory"
 )
 
@@ -59,6 +60,7 @@ type world struct {
 	net       *network
 	broker    *memory.Broker
 	config    config.Document
+	limits    router.Limits
 	nats      *natsNode
 	instances []*instance // in start order
 	admin     *nats.Conn  // on a host that has no faults
