@@ -1,6 +1,7 @@
 package client
 
 import (
+	"slices"
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -26,24 +27,17 @@ type outcomeSender interface {
 // line enforces the concurrency of a subscription, or of all subscriptions of a client that has a Capacity. Deliveries
 // exceed it because routers prefetch, and because each router and each job queue fills it separately. The line
 // declines the deliveries that cannot start soon. Each leaves a hold, which keeps one slot occupied at its router.
-// Holds are released in order as handlers end, so the routers take turns. See docs/decisions/0047-flow-control.md.
+// Holds are released as handlers end, so the routers take turns. See docs/decisions/0047-flow-control.md.
 //
 // slots.mu guards all fields. Signals are sent while it is locked, so that a release cannot overtake its hold.
 type line struct {
 	slots
 
-	out        outcomeSender
-	holdsAdded uint64
+	out   outcomeSender
+	holds holdTurns
 
 	waitTimer, refillTimer *time.Timer // nil until first used
 	waitTimerArmed         bool
-}
-
-// hold is a concurrency slot that a router keeps occupied for a delivery that has ended.
-type hold struct {
-	record   *deliveryRecord
-	since    time.Time
-	position uint64 // among the holds of all lanes
 }
 
 func newLine(pool *workerPool, out outcomeSender, capacity int) *line {
@@ -142,7 +136,7 @@ func (l *line) finish(d *Delivery, now time.Time) {
 		}
 	case d.isOverdue(now):
 		l.out.signalOverdue(d.record, d.timeoutText())
-	case n.isClosed, l.longestHeld((*lane).isBelowLimit) == nil:
+	case n.isClosed, !l.holds.hasUsable():
 	case now.Sub(d.startedAt) >= slowHandler:
 		l.hold(d, now) // the slot passes to the router that has waited longest
 	default:
@@ -163,9 +157,7 @@ func (l *line) skip(d *Delivery) {
 
 func (l *line) hold(d *Delivery, now time.Time) {
 	l.out.signal(d.record, protocol.SignalHold)
-	l.holdsAdded++
-	// A finished record links to all later ones, which a hold must not keep in memory.
-	d.lane.holds.push(hold{&deliveryRecord{key: d.record.key, shard: d.record.shard}, now, l.holdsAdded})
+	l.holds.add(d.lane, d.record, now)
 }
 
 func (l *line) decline(d *Delivery, now time.Time) {
@@ -173,40 +165,31 @@ func (l *line) decline(d *Delivery, now time.Time) {
 	l.out.settle(d.record, settlement{outcome: protocol.Declined})
 }
 
-// longestHeld returns the eligible lane that has the oldest hold, or nil.
-func (l *line) longestHeld(isEligible func(*lane) bool) (first *lane) {
-	for _, n := range l.lanes {
-		if n.holds.size() == 0 || !isEligible(n) {
-			continue
-		}
-		if first == nil || n.holds.peek().position < first.holds.peek().position {
-			first = n
-		}
-	}
-	return first
-}
-
 // releaseHolds releases the expired holds, and then one for each free slot, but no fewer than atLeast.
 func (l *line) releaseHolds(atLeast int, now time.Time) {
-	expected := 0
-	for _, n := range l.lanes {
-		expected += n.expected
-		for n.holds.size() > 0 && now.Sub(n.holds.peek().since) >= clientwire.HoldTimeout {
-			l.out.signal(n.holds.pop().record, protocol.SignalReady)
+	if len(l.holds.holders) == 0 {
+		return
+	}
+	hasExpired := func(h *holder) bool { return now.Sub(h.holds.peek().since) >= clientwire.HoldTimeout }
+	for n, record := l.holds.take(hasExpired); n != nil; n, record = l.holds.take(hasExpired) {
+		l.out.signal(record, protocol.SignalReady)
+	}
+	isEligible := func(h *holder) bool {
+		return h.lane.isBelowLimit() && (atLeast > 0 || l.free(h.lane, (*lane).expectedDemand) > 0)
+	}
+	for n, record := l.holds.take(isEligible); n != nil; n, record = l.holds.take(isEligible) {
+		if !l.isExpecting() {
+			l.refillTimer = resetTimer(l.refillTimer, refillWait, l.onRefillTimer)
 		}
-	}
-	released := 0
-	isEligible := func(n *lane) bool {
-		return released < atLeast && n.isBelowLimit() || l.free(n, (*lane).expectedDemand) > 0
-	}
-	for n := l.longestHeld(isEligible); n != nil; n = l.longestHeld(isEligible) {
-		l.out.signal(n.holds.pop().record, protocol.SignalReady)
+		l.out.signal(record, protocol.SignalReady)
 		n.expected++
-		released++
+		atLeast--
 	}
-	if released > 0 && expected == 0 {
-		l.refillTimer = resetTimer(l.refillTimer, refillWait, l.onRefillTimer)
-	}
+}
+
+// isExpecting reports whether a released hold has not brought a delivery yet.
+func (l *line) isExpecting() bool {
+	return slices.ContainsFunc(l.lanes, func(n *lane) bool { return n.expected > 0 })
 }
 
 // onRefillTimer stops waiting for the routers that had no message. It releases twice as many holds as were unused,
@@ -292,7 +275,8 @@ func (l *line) close(n *lane) {
 	for _, d := range n.waiting.takeAll() {
 		l.out.settle(d.record, settlement{outcome: protocol.Declined})
 	}
-	n.isClosed, n.holds, n.expected = true, queue[hold]{}, 0
+	n.isClosed, n.expected = true, 0
+	l.holds.forget(n)
 	l.removeIfEnded(n)
 	l.releaseHolds(0, time.Now())
 }

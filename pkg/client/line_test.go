@@ -253,3 +253,18 @@ func TestLine_IsHungWhenOverdueHandlersFillCapacity(t *testing.T) {
 		}
 	})
 }
+
+func TestLine_DeclinedPrefetchDoesNotDelayOtherRouter(t *testing.T) {
+	withLine(t, func(f *lineFixture) {
+		f.submit("b", "c")
+		f.shard = "other"
+		f.submit("x")
+		f.want(maxLineWait, "hold b, declined b, hold c, declined c, hold x, declined x")
+		f.finish("a")
+		f.shard = ""
+		f.submit("b")
+		f.want(time.Second, "hold a, ready b, start b")
+		f.finish("b")
+		f.want(0, "hold b, ready x")
+	})
+}

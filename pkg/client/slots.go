@@ -35,8 +35,6 @@ type lane struct {
 	overdue  int       // running handlers whose timeout was signaled
 	movedAt  time.Time // when a slot was last free
 	isClosed bool
-
-	holds    queue[hold]
 	expected int // released holds for which no delivery has arrived yet
 }
 
