@@ -29,6 +29,14 @@ func withQueue(t *testing.T, scenario func(*fixture)) {
 	simulate(t, testseed.Seed(t), builtinBroker, func(w *world) { scenario(&fixture{w, w.connect(w.newHost("producer"))}) })
 }
 
+// variants returns the variants of a case. The gate, which sets -short, runs only the first.
+func variants[T any](all ...T) []T {
+	if testing.Short() {
+		return all[:1]
+	}
+	return all
+}
+
 func (f *fixture) publish() (id string) {
 	f.Helper()
 	return harness.Publish(f, f.producer, client.Queue("e", "r"), "x").MessageID

@@ -122,7 +122,7 @@ type backlog struct {
 }
 
 func withBacklog(t *testing.T, scenario func(*backlog)) {
-	for _, broker := range backends {
+	for _, broker := range variants(backends...) {
 		t.Run(string(broker), func(t *testing.T) {
 			simulate(t, testseed.Seed(t), broker, func(w *world) {
 				b := &backlog{fixture: &fixture{w, w.connect(w.newHost("producer"))}, reached: make(chan struct{}, 100), starts: map[string][]time.Time{}}

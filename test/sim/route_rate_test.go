@@ -44,7 +44,7 @@ func TestRouteRate_HoldsAcrossFaults(t *testing.T) {
 		func(i *instance) { i.current.Load().host.stall(both, downtime) },
 		func(i *instance) { i.current.Load().host.stall(inbound, 2*time.Second) },
 	}
-	for _, limit := range []protocol.RateLimit{"5/1s", "200/30s,burst=50"} {
+	for _, limit := range variants[protocol.RateLimit]("5/1s", "200/30s,burst=50") {
 		t.Run(string(limit), func(t *testing.T) {
 			withTasks(t, func(f *fixture, g *taskLog) {
 				g.serve(ratedRoute, 50, client.RouteRateLimit(limit))
