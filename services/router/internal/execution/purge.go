@@ -1,9 +1,13 @@
 package execution
 
 import (
+	"cmp"
+	"slices"
+
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/delivery"
 )
 
 // purgeTurn is the number of messages after which a purge continues with the next queue. The oldest messages of each
@@ -26,15 +30,34 @@ func (t *Table) purge(r *run) (isDone bool) {
 			}
 		}
 	}
+	var delivered []*broker.Entry
 	for visited := 0; visited < shardhost.StepSize && len(r.unpurged) > 0; {
 		entries := t.takePurgeTurn(r)
 		for _, e := range entries {
-			t.Shard.Cancel(e, r.cancelledBy)
+			if _, isDelivered := delivery.DeliveryOf(e); isDelivered {
+				delivered = append(delivered, e)
+			} else {
+				t.Shard.Cancel(e, r.cancelledBy)
+			}
 		}
 		visited += len(entries)
 		t.checks.work += len(entries)
 	}
+	t.cancelNewestFirst(delivered, r.cancelledBy)
 	return len(r.unpurged) == 0
+}
+
+// cancelNewestFirst cancels messages in the reverse order of their deliveries. A prefetched delivery would otherwise
+// start in the slot that the cancellation of an earlier one has freed.
+func (t *Table) cancelNewestFirst(delivered []*broker.Entry, actor string) {
+	slices.SortFunc(delivered, func(a, b *broker.Entry) int {
+		x, _ := delivery.DeliveryOf(a)
+		y, _ := delivery.DeliveryOf(b)
+		return cmp.Or(cmp.Compare(y.Started, x.Started), cmp.Compare(b.Key, a.Key))
+	})
+	for _, e := range delivered {
+		t.Shard.Cancel(e, actor)
+	}
 }
 
 // takePurgeTurn returns the next messages of the queue whose turn it is.
