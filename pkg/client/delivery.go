@@ -59,7 +59,7 @@ type Delivery struct {
 	isReported bool       // its handler has ended, or its timeout was signaled; accessed only by the line
 	watch      watchEntry // state for enforcing the timeout; accessed only by the watchdog
 
-	lane            *lane
+	intake          *intake
 	position        uint64 // in the line's order of arrival
 	meshConcurrency uint32 // see frame.Delivery.Concurrency
 	reportsStart    bool   // see frame.Delivery.ReportStart
@@ -95,7 +95,7 @@ func newDelivery(w *Worker, f *frame.Delivery, j *deliveryRecord) *Delivery {
 		emitted:    followUpBuffer{payloadLimit: f.PayloadLimit},
 		report:     handlerReport{keepsResult: f.KeepsResult},
 
-		lane:            w.lane,
+		intake:          w.intake,
 		meshConcurrency: f.Concurrency,
 		reportsStart:    f.ReportStart,
 	}

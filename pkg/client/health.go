@@ -14,7 +14,7 @@ func (c *Client) CheckLive() error {
 		return err
 	}
 	for _, w := range c.session.consumers() {
-		if w.line.isHung(w.lane) {
+		if w.line.isHung(w.intake) {
 			return protocol.Errorf(protocol.CodeUnavailable, "all handlers of %s are still running after their timeout", w.source())
 		}
 	}

@@ -85,5 +85,5 @@ func (f *Function) initJobWorker(concurrency int) {
 
 // declaration returns the function's entry in a registration request.
 func (f *Function) declaration() clientwire.DeclaredFunction {
-	return clientwire.DeclaredFunction{FunctionSpec: f.spec, Concurrency: f.jobs.lane.limit}
+	return clientwire.DeclaredFunction{FunctionSpec: f.spec, Concurrency: f.jobs.intake.limit}
 }

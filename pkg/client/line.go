@@ -44,21 +44,21 @@ func newLine(pool *workerPool, out outcomeSender, capacity int) *line {
 	return &line{slots: slots{pool: pool, capacity: capacity}, out: out}
 }
 
-// addLane adds a subscription. If concurrency is nil, the lane has the mesh's default, which deliveries carry.
-func (l *line) addLane(concurrency *int, run func(*Delivery)) *lane {
-	n := &lane{run: run, ended: make(chan struct{}), limit: protocol.MaxConcurrency, usesMeshDefault: concurrency == nil}
+// addIntake adds a subscription. If concurrency is nil, the intake has the mesh's default, which deliveries carry.
+func (l *line) addIntake(concurrency *int, run func(*Delivery)) *intake {
+	n := &intake{run: run, ended: make(chan struct{}), limit: protocol.MaxConcurrency, usesMeshDefault: concurrency == nil}
 	if concurrency != nil {
 		n.limit, n.isLimitKnown = *concurrency, true
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.lanes = append(l.lanes, n)
+	l.intakes = append(l.intakes, n)
 	return n
 }
 
 // submit starts d when a slot is free, or declines it.
 func (l *line) submit(d *Delivery) {
-	now, n := time.Now(), d.lane
+	now, n := time.Now(), d.intake
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if n.isClosed {
@@ -69,7 +69,7 @@ func (l *line) submit(d *Delivery) {
 		n.limit, n.isLimitKnown = int(d.meshConcurrency), true
 	}
 	n.expected = max(0, n.expected-1)
-	hasSlot := l.free(n, (*lane).demand) > 0
+	hasSlot := l.free(n, (*intake).demand) > 0
 	if hasSlot {
 		l.movedAt, n.movedAt = now, now
 	}
@@ -86,7 +86,7 @@ func (l *line) submit(d *Delivery) {
 }
 
 // isStalled reports whether no slot that n can use has been free for maxLineWait.
-func (l *line) isStalled(n *lane, now time.Time) bool {
+func (l *line) isStalled(n *intake, now time.Time) bool {
 	if n.isBelowLimit() {
 		return l.busy >= l.capacity && now.Sub(l.movedAt) >= maxLineWait
 	}
@@ -95,7 +95,7 @@ func (l *line) isStalled(n *lane, now time.Time) bool {
 
 // expire reports that a delivery has timed out. Its handler keeps the slot, so that hung handlers do not accumulate.
 func (l *line) expire(d *Delivery) {
-	text, n := d.timeoutText(), d.lane
+	text, n := d.timeoutText(), d.intake
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if d.isReported {
@@ -110,11 +110,11 @@ func (l *line) expire(d *Delivery) {
 }
 
 // isHung reports whether every slot that n can use has a handler that is still running after its timeout.
-func (l *line) isHung(n *lane) bool {
+func (l *line) isHung(n *intake) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	overdue := 0
-	for _, other := range l.lanes {
+	for _, other := range l.intakes {
 		overdue += other.overdue
 	}
 	return n.overdue > 0 && (n.overdue >= n.limit || overdue >= l.capacity)
@@ -123,7 +123,7 @@ func (l *line) isHung(n *lane) bool {
 // finish frees the slot of a delivery whose handler has returned. It must precede the outcome, which makes the router
 // send a replacement.
 func (l *line) finish(d *Delivery, now time.Time) {
-	n := d.lane
+	n := d.intake
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.release(n, now)
@@ -151,13 +151,13 @@ func (l *line) skip(d *Delivery) {
 	now := time.Now()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.release(d.lane, now)
+	l.release(d.intake, now)
 	l.releaseHolds(0, now)
 }
 
 func (l *line) hold(d *Delivery, now time.Time) {
 	l.out.signal(d.record, protocol.SignalHold)
-	l.holds.add(d.lane, d.record, now)
+	l.holds.add(d.intake, d.record, now)
 }
 
 func (l *line) decline(d *Delivery, now time.Time) {
@@ -175,7 +175,7 @@ func (l *line) releaseHolds(atLeast int, now time.Time) {
 		l.out.signal(record, protocol.SignalReady)
 	}
 	isEligible := func(h *holder) bool {
-		return h.lane.isBelowLimit() && (atLeast > 0 || l.free(h.lane, (*lane).expectedDemand) > 0)
+		return h.intake.isBelowLimit() && (atLeast > 0 || l.free(h.intake, (*intake).expectedDemand) > 0)
 	}
 	for n, record := l.holds.take(isEligible); n != nil; n, record = l.holds.take(isEligible) {
 		if !l.isExpecting() {
@@ -189,7 +189,7 @@ func (l *line) releaseHolds(atLeast int, now time.Time) {
 
 // isExpecting reports whether a released hold has not brought a delivery yet.
 func (l *line) isExpecting() bool {
-	return slices.ContainsFunc(l.lanes, func(n *lane) bool { return n.expected > 0 })
+	return slices.ContainsFunc(l.intakes, func(n *intake) bool { return n.expected > 0 })
 }
 
 // onRefillTimer stops waiting for the routers that had no message. It releases twice as many holds as were unused,
@@ -198,8 +198,8 @@ func (l *line) onRefillTimer() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	unused := 0
-	for _, n := range l.lanes {
-		if l.free(n, (*lane).demand) > 0 {
+	for _, n := range l.intakes {
+		if l.free(n, (*intake).demand) > 0 {
 			unused += n.expected
 		}
 		n.expected = 0
@@ -208,14 +208,16 @@ func (l *line) onRefillTimer() {
 }
 
 // hasSurplus reports whether a waiting delivery of n lacks a slot.
-func (l *line) hasSurplus(n *lane) bool { return n.waiting.size() > 0 && l.free(n, (*lane).demand) < 0 }
+func (l *line) hasSurplus(n *intake) bool {
+	return n.waiting.size() > 0 && l.free(n, (*intake).demand) < 0
+}
 
 func (l *line) armWaitTimer(now time.Time) {
 	if l.waitTimerArmed {
 		return
 	}
 	var longest time.Duration
-	for _, n := range l.lanes {
+	for _, n := range l.intakes {
 		if l.hasSurplus(n) {
 			l.waitTimerArmed = true
 			longest = max(longest, now.Sub(n.waiting.peek().arrivedAt))
@@ -238,7 +240,7 @@ func (l *line) onWaitTimer() {
 	defer l.mu.Unlock()
 	now := time.Now()
 	late := make(map[origin]bool)
-	for _, n := range l.lanes {
+	for _, n := range l.intakes {
 		for l.hasSurplus(n) && now.Sub(n.waiting.peek().arrivedAt) >= maxLineWait {
 			d := n.waiting.pop()
 			late[originOf(d)] = true
@@ -254,7 +256,7 @@ func (l *line) onWaitTimer() {
 }
 
 func (l *line) declineFrom(origins map[origin]bool, now time.Time) {
-	for _, n := range l.lanes {
+	for _, n := range l.intakes {
 		for range n.waiting.size() {
 			if d := n.waiting.pop(); origins[originOf(d)] {
 				l.decline(d, now)
@@ -266,7 +268,7 @@ func (l *line) declineFrom(origins map[origin]bool, now time.Time) {
 }
 
 // close declines the waiting deliveries of n and all later ones. The routers let its holds expire.
-func (l *line) close(n *lane) {
+func (l *line) close(n *intake) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if n.isClosed {

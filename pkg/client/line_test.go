@@ -15,8 +15,8 @@ import (
 type lineFixture struct {
 	t          *testing.T
 	line       *line
-	lane       *lane  // receives the deliveries of submit
-	shard      string // sends the deliveries of submit
+	intake     *intake // receives the deliveries of submit
+	shard      string  // sends the deliveries of submit
 	deliveries map[string]*Delivery
 
 	mu     sync.Mutex
@@ -30,15 +30,15 @@ func withLine(t *testing.T, scenario func(*lineFixture)) {
 		defer pool.close()
 		f := &lineFixture{t: t, deliveries: map[string]*Delivery{}}
 		f.line = newLine(&pool, f, protocol.MaxConcurrency)
-		f.addLane(1)
+		f.addIntake(1)
 		f.submit("a")
 		f.want(0, "start a")
 		scenario(f)
 	})
 }
 
-func (f *lineFixture) addLane(limit int) {
-	f.lane = f.line.addLane(&limit, func(d *Delivery) {
+func (f *lineFixture) addIntake(limit int) {
+	f.intake = f.line.addIntake(&limit, func(d *Delivery) {
 		d.start()
 		f.signal(d.record, "start")
 	})
@@ -56,7 +56,7 @@ func (f *lineFixture) signal(j *deliveryRecord, signal protocol.Outcome) {
 
 func (f *lineFixture) submit(names ...string) {
 	for _, name := range names {
-		f.deliveries[name] = &Delivery{record: &deliveryRecord{key: name, shard: f.shard}, lane: f.lane, limit: time.Minute}
+		f.deliveries[name] = &Delivery{record: &deliveryRecord{key: name, shard: f.shard}, intake: f.intake, limit: time.Minute}
 		f.line.submit(f.deliveries[name])
 	}
 }
@@ -142,7 +142,7 @@ func TestLine_OverdueHandlerKeepsSlotUntilItEnds(t *testing.T) {
 
 func TestLine_OverdueHandlersCountAgainstDefaultConcurrency(t *testing.T) {
 	withLine(t, func(f *lineFixture) {
-		f.lane.isLimitKnown, f.lane.limit = false, protocol.MaxConcurrency
+		f.intake.isLimitKnown, f.intake.limit = false, protocol.MaxConcurrency
 		f.line.expire(f.deliveries["a"])
 		f.want(0, "overdue a")
 		for name := range strings.SplitSeq("123456789", "") {
@@ -176,7 +176,7 @@ func TestLine_WaitingDoesNotUseTimeout(t *testing.T) {
 func TestLine_CloseDeclinesWithoutHolds(t *testing.T) {
 	withLine(t, func(f *lineFixture) {
 		f.submit("b")
-		f.line.close(f.lane)
+		f.line.close(f.intake)
 		f.submit("c")
 		f.want(time.Second, "declined b, declined c")
 	})
@@ -197,9 +197,9 @@ func TestLine_DeclinesLaterDeliveriesOfSameQueue(t *testing.T) {
 
 func TestLine_EnforcesMeshDefault(t *testing.T) {
 	withLine(t, func(f *lineFixture) {
-		n := f.line.addLane(nil, f.lane.run)
+		n := f.line.addIntake(nil, f.intake.run)
 		submit := func(name string, concurrency uint32) {
-			f.line.submit(&Delivery{record: &deliveryRecord{key: name}, lane: n, meshConcurrency: concurrency})
+			f.line.submit(&Delivery{record: &deliveryRecord{key: name}, intake: n, meshConcurrency: concurrency})
 		}
 		submit("b", 1)
 		submit("c", 1)
@@ -212,8 +212,8 @@ func TestLine_EnforcesMeshDefault(t *testing.T) {
 func TestLine_SharesCapacityInOrderOfArrival(t *testing.T) {
 	withLine(t, func(f *lineFixture) {
 		f.line.capacity = 2
-		f.submit("b") // its lane is full
-		f.addLane(2)
+		f.submit("b") // its intake is full
+		f.addIntake(2)
 		f.submit("x", "y", "z")
 		f.want(0, "start x")
 		f.finish("x")
@@ -225,10 +225,10 @@ func TestLine_SharesCapacityInOrderOfArrival(t *testing.T) {
 	})
 }
 
-func TestLine_RotatesCapacityAmongLanes(t *testing.T) {
+func TestLine_RotatesCapacityAmongIntakes(t *testing.T) {
 	withLine(t, func(f *lineFixture) {
 		f.line.capacity = 1
-		f.addLane(1)
+		f.addIntake(1)
 		f.submit("x")
 		f.want(maxLineWait, "hold x, declined x")
 		f.finish("a")
@@ -242,12 +242,12 @@ func TestLine_RotatesCapacityAmongLanes(t *testing.T) {
 func TestLine_IsHungWhenOverdueHandlersFillCapacity(t *testing.T) {
 	withLine(t, func(f *lineFixture) {
 		f.line.capacity = 2
-		f.addLane(2)
+		f.addIntake(2)
 		f.submit("x")
 		f.want(0, "start x")
 		for _, name := range []string{"x", "a"} {
 			f.line.expire(f.deliveries[name])
-			if got, want := f.line.isHung(f.lane), name == "a"; got != want {
+			if got, want := f.line.isHung(f.intake), name == "a"; got != want {
 				f.t.Errorf("after the timeout of %s, got hung = %t, want %t", name, got, want)
 			}
 		}

@@ -6,24 +6,24 @@ import (
 	"time"
 )
 
-// slots starts the deliveries of its lanes in order of arrival. It enforces the limit of each lane, and one capacity
-// for all of them together. A lane that has reached its limit does not delay the others.
+// slots starts the deliveries of its intakes in order of arrival. It enforces the limit of each intake, and one capacity
+// for all of them together. An intake that has reached its limit does not delay the others.
 type slots struct {
 	pool     *workerPool
 	capacity int
 
-	mu       sync.Mutex // also guards the lanes
-	lanes    []*lane
+	mu       sync.Mutex // also guards the intakes
+	intakes  []*intake
 	busy     int
 	arrivals uint64    // number of deliveries so far
 	movedAt  time.Time // when a slot was last free
 	isWaking bool      // a goroutine was scheduled and has not started yet
 }
 
-// lane is the part of a line that belongs to one subscription.
-type lane struct {
+// intake is the part of a line that belongs to one subscription.
+type intake struct {
 	run   func(*Delivery) // must call line.finish or line.skip
-	ended chan struct{}   // closed when the lane is closed and all calls of run have returned
+	ended chan struct{}   // closed when the intake is closed and all calls of run have returned
 
 	limit           int
 	usesMeshDefault bool // the subscription has no concurrency of its own
@@ -38,18 +38,18 @@ type lane struct {
 	expected int // released holds for which no delivery has arrived yet
 }
 
-func (n *lane) isBelowLimit() bool { return n.busy < n.limit }
+func (n *intake) isBelowLimit() bool { return n.busy < n.limit }
 
 // demand returns the slots that the running and waiting deliveries need.
-func (n *lane) demand() int { return n.busy + n.waiting.size() }
+func (n *intake) demand() int { return n.busy + n.waiting.size() }
 
 // expectedDemand is like demand, but includes the deliveries that released holds have requested.
-func (n *lane) expectedDemand() int { return n.demand() + n.expected }
+func (n *intake) expectedDemand() int { return n.demand() + n.expected }
 
-// free returns the slots that remain for n after each lane's demand. It is negative if there is a surplus.
-func (s *slots) free(n *lane, demand func(*lane) int) int {
+// free returns the slots that remain for n after each intake's demand. It is negative if there is a surplus.
+func (s *slots) free(n *intake, demand func(*intake) int) int {
 	shared := s.capacity
-	for _, other := range s.lanes {
+	for _, other := range s.intakes {
 		shared -= min(demand(other), other.limit)
 	}
 	return min(shared, n.limit-demand(n))
@@ -58,23 +58,23 @@ func (s *slots) free(n *lane, demand func(*lane) int) int {
 func (s *slots) push(d *Delivery) {
 	s.arrivals++
 	d.position = s.arrivals
-	d.lane.waiting.push(d)
+	d.intake.waiting.push(d)
 	s.wake()
 }
 
 // release frees a slot. The goroutine that used it takes the next delivery.
-func (s *slots) release(n *lane, now time.Time) {
+func (s *slots) release(n *intake, now time.Time) {
 	s.busy--
 	n.busy--
 	s.movedAt, n.movedAt = now, now
 }
 
-// startable returns the lane of the oldest delivery that can start, or nil.
-func (s *slots) startable() (first *lane) {
+// startable returns the intake of the oldest delivery that can start, or nil.
+func (s *slots) startable() (first *intake) {
 	if s.busy >= s.capacity {
 		return nil
 	}
-	for _, n := range s.lanes {
+	for _, n := range s.intakes {
 		if n.waiting.size() == 0 || !n.isBelowLimit() {
 			continue
 		}
@@ -106,7 +106,7 @@ func (s *slots) work() {
 }
 
 // runFirst gives a slot to the first delivery of n. It unlocks s.mu while the delivery runs.
-func (s *slots) runFirst(n *lane) {
+func (s *slots) runFirst(n *intake) {
 	d := n.waiting.pop()
 	s.busy++
 	n.busy++
@@ -122,9 +122,9 @@ func (s *slots) runFirst(n *lane) {
 	n.run(d)
 }
 
-func (s *slots) removeIfEnded(n *lane) {
+func (s *slots) removeIfEnded(n *intake) {
 	if n.isClosed && n.active == 0 {
-		s.lanes = slices.DeleteFunc(s.lanes, func(other *lane) bool { return other == n })
+		s.intakes = slices.DeleteFunc(s.intakes, func(other *intake) bool { return other == n })
 		close(n.ended)
 	}
 }

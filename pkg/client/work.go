@@ -21,7 +21,7 @@ type Worker struct {
 	spec        clientwire.SubscriptionSpec
 	handler     Handler
 	line        *line
-	lane        *lane
+	intake      *intake
 	destination *tracing.Destination
 	ready       *gate
 
@@ -77,7 +77,7 @@ func (c *Client) newWorker(spec clientwire.SubscriptionSpec, h Handler) *Worker 
 	if w.line = c.sharedLine; w.line == nil {
 		w.line = newLine(&c.pool, c.session, protocol.MaxConcurrency)
 	}
-	w.lane = w.line.addLane(spec.Concurrency, w.run)
+	w.intake = w.line.addIntake(spec.Concurrency, w.run)
 	return w
 }
 
@@ -269,7 +269,7 @@ func (w *Worker) Stop(ctx context.Context) error {
 // stopAccepting declines the deliveries that have not started and all later ones. It returns false if the worker was
 // already draining.
 func (w *Worker) stopAccepting() bool {
-	w.line.close(w.lane)
+	w.line.close(w.intake)
 	return !w.draining.Swap(true)
 }
 
@@ -289,7 +289,7 @@ func (w *Worker) drain(ctx context.Context) error {
 // finish waits for handlers until the drain timeout expires and then cancels them. It requeues the
 // messages of handlers that ignore the cancellation.
 func (w *Worker) finish(ctx context.Context) error {
-	if w.c.awaitHandlers(ctx, w.lane.ended, w.parents.cancelAll) {
+	if w.c.awaitHandlers(ctx, w.intake.ended, w.parents.cancelAll) {
 		return nil
 	}
 	held := w.c.session.tracker.runningOn(w)
