@@ -37,7 +37,7 @@ func (t *holdTurns) hasUsable() bool {
 	return slices.ContainsFunc(t.holders, func(h *holder) bool { return h.intake.isBelowLimit() })
 }
 
-// take removes the oldest hold of the first eligible holder, and ends that holder's turn. It returns nil if there is none.
+// take removes the oldest hold of the first eligible holder, and ends its turn. It returns nil if there is none.
 func (t *holdTurns) take(isEligible func(*holder) bool) (*intake, *deliveryRecord) {
 	i := slices.IndexFunc(t.holders, isEligible)
 	if i < 0 {
