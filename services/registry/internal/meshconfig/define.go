@@ -107,6 +107,11 @@ func configFields(q protocol.DefineRequest) (config.Document, error) {
 	if err != nil {
 		return nil, err
 	}
+	// The configuration has no keys for the options of routes, so its own error would give no reason.
+	routeOptions := protocol.QueueOptions{OnceField: requested.OnceField, RouteRateLimit: requested.RouteRateLimit, Backpressure: requested.Backpressure}
+	if err := (wire.QueueDefinition{QueueOptions: routeOptions}).Validate(); err != nil {
+		return nil, err
+	}
 	if requested.Type == protocol.TypeConcurrent {
 		patch["type"] = json.RawMessage(`"` + protocol.TypeStandard + `"`) // the configuration's name for it
 	}
