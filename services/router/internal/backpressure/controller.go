@@ -108,9 +108,9 @@ func (c *Controller) Sent(from *queue.Queue, to string, messages, bytes int64) {
 }
 
 // Acknowledged records a successful attempt of q's handler. The duration is 0 if it is unknown.
-func (*Controller) Acknowledged(q *queue.Queue, duration time.Duration) {
+func (c *Controller) Acknowledged(q *queue.Queue, duration time.Duration) {
 	if r := routeOf(q); r != nil {
-		r.window.addAttempt(duration)
+		r.window.addAttempt(duration, c.Clock.Now)
 	}
 }
 

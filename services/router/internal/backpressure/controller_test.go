@@ -116,7 +116,7 @@ func TestController_Threshold(t *testing.T) {
 		inFlight, want int
 		refillTime     time.Duration
 	}{
-		"a third of the quota":      {fullness: 1.0 / 3, want: 2048},
+		"a quarter of the quota":    {fullness: 0.25, want: 2048},
 		"exceeded quota":            {fullness: 1.5, want: 32},
 		"large messages":            {size: 1 << 20, want: 16},
 		"large messages, no quota":  {size: 1 << 20, fullness: 1, want: 0},
@@ -256,6 +256,7 @@ func TestWindow_FollowsFanOut(t *testing.T) {
 		"fan-out":              {output: size{1000, 0}, want: 4},
 		"fan-out, no quota":    {output: size{1000, 0}, fullness: 1, want: 1},
 		"large follow-ups":     {output: size{2, 1 << 20}, want: 16},
+		"medium handler":       {output: size{1000, 0}, duration: time.Second / 2, fullness: 1, want: 20},
 		"slow handler":         {output: size{1000, 0}, duration: time.Second, want: 100},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -276,10 +277,12 @@ func TestWindow_FollowsFanOut(t *testing.T) {
 func TestWindow_OpensForSlowHandlerBeforeItsFirstOutcome(t *testing.T) {
 	f := newFixture(t)
 	shardtest.Equal(t, "first deliveries", f.fillWindow(), 16)
-	f.Advance(slowHandler)
-	shardtest.Equal(t, "deadline", f.c.NextDeadline(), f.Clock.Now)
-	f.c.Tick()
-	shardtest.Equal(t, "later deliveries", f.fillWindow(), 100)
+	for _, want := range []int{32, 64, 100} {
+		f.Advance(growthInterval)
+		shardtest.Equal(t, "deadline", f.c.NextDeadline(), f.Clock.Now)
+		f.c.Tick()
+		shardtest.Equal(t, "later deliveries", f.fillWindow(), want)
+	}
 	shardtest.Equal(t, "deadline with busy handlers", f.c.NextDeadline(), clock.Never)
 }
 

@@ -19,7 +19,7 @@ const (
 	// capacityDivisor keeps the budget well below small quotas and limits.
 	capacityDivisor = 16
 	// maxFullness is the used part of the quotas at which the budget has shrunk to its minimum.
-	maxFullness = 2.0 / 3
+	maxFullness = 0.5
 	// budgetLifetime keeps the reading of the quotas off the path of each message.
 	budgetLifetime = int64(20 * time.Millisecond)
 )

@@ -156,25 +156,29 @@ func isReady(e *broker.Entry) bool {
 
 // isWindowFull reports whether r's deliveries in flight are expected to fill a successor.
 func (r *route) isWindowFull() bool {
-	q := r.queue
-	if q.InFlight() == 0 {
+	q, inFlight := r.queue, int64(r.queue.InFlight())
+	if inFlight == 0 {
 		return false
 	}
 	var allowance int64
 	if to := r.latestTarget; to != nil {
 		allowance = backlogPerDelivery * int64(to.queue.InFlight())
 	}
-	if r.window.fits(int64(q.InFlight())+1, r.graph.budget(), allowance) {
+	if r.window.fits(inFlight+1, r.graph.budget(), allowance) {
 		return false
 	}
-	if !r.window.needsAllHandlers() {
-		if slowAt := q.LastDispatch.At + int64(slowHandler); r.graph.Clock.Now < slowAt {
-			r.wakeBy(slowAt)
-			return true
-		}
-		r.window.isOverdue = true
+	if !q.HasIdleHandler() {
+		return true
 	}
-	return !q.HasIdleHandler()
+	if r.window.permitsHandlers(inFlight + 1) {
+		return false
+	}
+	if growsAt := max(q.LastDispatch.At, r.window.endedAt) + int64(growthInterval); r.graph.Clock.Now < growsAt {
+		r.wakeBy(growsAt)
+		return true
+	}
+	r.window.grown = 2 * inFlight
+	return false
 }
 
 // wakeBy makes the shard dispatch r at the given time or earlier.

@@ -3,9 +3,11 @@ package backpressure
 import "time"
 
 const (
-	// slowHandler is the duration from which a route may use all of its handlers, whatever its fan-out. A faster one can
-	// still emit ten budgets per second.
-	slowHandler = 100 * time.Millisecond
+	// slowHandler is the duration from which a route may use all of its handlers, whatever its fan-out.
+	slowHandler = time.Second
+	// growthInterval is the time without an outcome after which a full window doubles. Opening it at once would turn
+	// each pause of a fast worker into a flood.
+	growthInterval = 100 * time.Millisecond
 	// assumedFanOut is the output of an imaginary first attempt. The window thus opens gradually while the edges and the
 	// fan-out are unknown.
 	assumedFanOut = 256
@@ -17,11 +19,12 @@ const (
 
 // window estimates the fan-out and the duration of a route's handler, in order to limit its deliveries in flight.
 type window struct {
-	attempts  int64
-	output    size          // of those attempts, without the messages that stay in a cycle
-	assumed   int64         // the remainder of assumedFanOut
-	duration  time.Duration // a moving average, or 0 if unknown
-	isOverdue bool          // the window was full for slowHandler, and no attempt has ended since
+	attempts int64
+	output   size          // of those attempts, without the messages that stay in a cycle
+	assumed  int64         // the remainder of assumedFanOut
+	duration time.Duration // a moving average, or 0 if unknown
+	endedAt  int64         // when the latest attempt ended
+	grown    int64         // the deliveries that are permitted until the next attempt ends; see growthInterval
 }
 
 func newWindow() window { return window{attempts: 1, assumed: assumedFanOut} }
@@ -31,8 +34,8 @@ func (w *window) addOutput(messages, bytes int64) {
 	w.output.bytes += bytes
 }
 
-func (w *window) addAttempt(duration time.Duration) {
-	w.isOverdue = false
+func (w *window) addAttempt(duration time.Duration, now int64) {
+	w.endedAt, w.grown = now, 0
 	if w.duration == 0 {
 		w.duration = duration
 	} else if duration > 0 {
@@ -50,7 +53,12 @@ func (w *window) fits(n int64, budget size, allowance int64) bool {
 	return messages <= budget.messages && bytes <= budget.bytes || allowance > 0 && messages <= allowance
 }
 
-// needsAllHandlers reports whether the window may limit only prefetch, because the handler is slow or has no fan-out.
-func (w *window) needsAllHandlers() bool {
-	return w.isOverdue || w.duration >= slowHandler || w.attempts > 1 && w.output.messages <= w.attempts
+// permitsHandlers reports whether n deliveries that do not fit may still be in flight, provided that none is prefetched.
+func (w *window) permitsHandlers(n int64) bool {
+	hasNoFanOut := w.attempts > 1 && w.output.messages <= w.attempts
+	if hasNoFanOut || w.duration >= slowHandler || n <= w.grown {
+		return true
+	}
+	intervals := int64(w.duration / growthInterval)
+	return intervals > 0 && w.fits(n, size{intervals * maxBudgetMessages, intervals * maxBudgetBytes}, 0)
 }
