@@ -25,7 +25,7 @@ func TestScan_TakesBoundedSteps(t *testing.T) {
 	}
 }
 
-func TestScan_VisitsNothingAfterFailure(t *testing.T) {
+func TestScan_IgnoresAbandonedStep(t *testing.T) {
 	var abandoned func()
 	exec := func(_ context.Context, f func()) error {
 		abandoned = f

@@ -59,7 +59,7 @@ func (f *fixture) cancelCounting() []int {
 	return slices.Collect(maps.Values(byCommit))
 }
 
-func TestCancel_DiscardsOneBatchPerCommitAndDeliversNothing(t *testing.T) {
+func TestCancel_DiscardsOneBatchPerCommitWithoutDeliveries(t *testing.T) {
 	t.Parallel()
 	f := newFinalizedFixture(t)
 	deliveries := f.subscribe(orders)
