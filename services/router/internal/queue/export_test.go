@@ -5,3 +5,6 @@ func (q *Queue) GroupsInMemory() int { return len(q.groups) + len(q.Limiter.grou
 
 // UnsortedCount returns the number of deliverable entries that are not set aside.
 func (q *Queue) UnsortedCount() int { return q.ready.Len() }
+
+// RateTimerCount returns the number of timers of the rate limits, including the stale ones.
+func (tb *Table) RateTimerCount() int { return len(tb.rateTimers) }

@@ -133,6 +133,7 @@ func (tb *Table) ReleaseThrottled() {
 	tb.Rates.expire()
 	for tb.NextRateDeadline() <= tb.Clock.Now {
 		switch t := tb.rateTimers.RemoveFirst(); {
+		case t.isStale():
 		case t.group == nil:
 			t.queue.Limiter.hasTimer = false
 			tb.MarkDispatchable(t.queue)
@@ -151,8 +152,14 @@ func (tb *Table) NextRateDeadline() int64 {
 	return tb.rateTimers[0].at
 }
 
+// removeRateTimers must be called before q's limiter is dropped. Its timers stay until the stale ones may be half of
+// all, so that the end of a queue does not visit the timers of the others.
 func (tb *Table) removeRateTimers(q *Queue) {
-	tb.rateTimers.RemoveFunc(func(t rateTimer) bool { return t.queue == q })
+	tb.staleRateTimers += 1 + len(q.Limiter.groups.byID)
+	if 2*tb.staleRateTimers >= len(tb.rateTimers) {
+		tb.rateTimers.RemoveFunc(func(t rateTimer) bool { return t.queue == q || t.isStale() })
+		tb.staleRateTimers = 0
+	}
 }
 
 // rateTimer is the end of the wait of a message group or, if group is nil, of a whole queue.
@@ -164,3 +171,8 @@ type rateTimer struct {
 
 // Before orders timers by time.
 func (t rateTimer) Before(other rateTimer) bool { return t.at < other.at }
+
+// isStale reports whether the limiter or the group of t no longer exists.
+func (t rateTimer) isStale() bool {
+	return t.queue.Limiter == nil || t.group != nil && t.queue.Limiter.groups.byID[t.group.id] != t.group
+}

@@ -2,6 +2,7 @@ package queue_test
 
 import (
 	"math/rand/v2"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -258,4 +259,22 @@ func TestRateLimit_WaitingGroupCountsAsBlocked(t *testing.T) {
 	q := f.Queues.Lookup("q")
 	shardtest.Equal(t, "starved", f.Jobs.IsStarved(q), true)
 	shardtest.Equal(t, "blocked entries", len(f.Jobs.BlockedEntries(q, waiting, func(*broker.Entry) bool { return true })), 2)
+}
+
+func TestRateTimers_AreRemovedOnceHalfAreStale(t *testing.T) {
+	f := shardtest.New(t)
+	for i := range 10 {
+		name := strconv.Itoa(i)
+		f.Subscribe(name, wire.Subscription{Queue: name, Concurrency: 2, Stored: wire.StoredOptions{QueueOptions: protocol.QueueOptions{RateLimit: "1/1m"}, UpdatedAt: time.Now()}})
+		f.Enqueue(name, 0, "a")
+		f.Enqueue(name, 0, "b")
+	}
+	f.Dispatch(func(e *broker.Entry, c *queue.Consumer, m *broker.Message) { c.Source.RecordDispatch(e, m) })
+	for i, want := range []int{10, 10, 10, 10, 5, 5} {
+		f.Queues.Remove(f.Queues.Lookup(strconv.Itoa(i)))
+		shardtest.Equal(t, "timers", f.Queues.RateTimerCount(), want)
+	}
+	f.Advance(2 * time.Minute)
+	f.Queues.ReleaseThrottled()
+	shardtest.Equal(t, "timers after their time", f.Queues.RateTimerCount(), 0)
 }

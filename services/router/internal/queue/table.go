@@ -86,6 +86,8 @@ type Table struct {
 	// RegistryLoaded is set once the shard knows all registered workers and the definitions of its named queues.
 	RegistryLoaded bool
 
+	staleRateTimers int // an estimate; see removeRateTimers
+
 	byName        map[string]*Queue
 	byRoute       map[string]map[*Queue]struct{} // the queues of executions, without empty sets
 	namedQueues   map[string]*Queue              // the subset of byName that holds jobs
@@ -208,8 +210,8 @@ func (tb *Table) Remove(q *Queue) {
 		q.Limiter.route.Leave()
 	}
 	if q.Limiter != nil {
-		q.Limiter = nil
 		tb.removeRateTimers(q)
+		q.Limiter = nil
 	}
 	if q.Refusals() != nil {
 		tb.refusalTimers.RemoveFunc(func(t refusalTimer) bool { return t.queue == q })
