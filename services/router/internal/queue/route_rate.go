@@ -2,6 +2,7 @@ package queue
 
 import (
 	"math"
+	"slices"
 
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
@@ -53,6 +54,11 @@ func (q permitQueue) HasWork() bool {
 }
 
 func (q permitQueue) HasFreeWorker() bool {
+	// A queue that has just delivered must not wait for a shared slot yet. It would pass the queues that wait for a permit.
+	needsOnlySlot := func(c *Consumer) bool { return c.shared != nil && c.InFlight < c.Concurrency }
+	if q.LastDispatch.At == q.table.Clock.Now && slices.ContainsFunc(q.Consumers, needsOnlySlot) {
+		return true
+	}
 	next := q.nextConsumer
 	c := q.pickConsumer(new(broker.Entry), q.table.Clock.Now) // without prefetch, any entry gives the same result
 	q.nextConsumer = next                       // the consumer keeps its turn for the delivery

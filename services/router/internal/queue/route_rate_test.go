@@ -109,3 +109,17 @@ func TestRouteRate_SlotMeetsPermit(t *testing.T) {
 	}
 	shardtest.Equal(t, "once the worker is free", delivered.String(), "b")
 }
+
+func TestRouteRate_ServedQueueDoesNotPassOthersToBusyWorker(t *testing.T) {
+	s := newPermitShard(t, 2, protocol.QueueOptions{}, "*")
+	for _, execution := range strings.Fields("a b c") {
+		s.enqueue(execution, 2)
+		s.tick()
+		s.Advance(time.Second)
+		s.tick()
+	}
+	shardtest.Equal(t, "until the worker is busy", s.grant("*/r", 1)+s.grant("*/r", 1)+s.grant("*/r", 1), "ab")
+	s.tick()
+	s.releases[0]()
+	shardtest.Equal(t, "with a free slot", s.tick()+s.tick(), "c")
+}
