@@ -58,9 +58,9 @@ func TestTurns_SmallAndLargeRunsAlternate(t *testing.T) {
 	m := newMesh(t, "1/1m")
 	large := m.addShard().addRun(endless)
 	m.advance(10 * time.Minute)
-	near, far := m.shards[0].addRun(1), m.addShard().addRun(1)
+	sameShard, otherShard := m.shards[0].addRun(1), m.addShard().addRun(1)
 	m.advance(4 * time.Minute)
-	m.wantBetween("starts of the small runs", near.started+far.started, 2, 2)
+	m.wantBetween("starts of the small runs", sameShard.started+otherShard.started, 2, 2)
 	large.started = 0
 	for range 10 {
 		m.addShard().addRun(1)
