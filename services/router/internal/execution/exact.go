@@ -110,9 +110,13 @@ func (t *Table) IsDiscarding(id string) bool {
 	return r.State == protocol.ExecutionCancelled || r.Abandoned || r.Summary != nil
 }
 
-// noteBroker stages that r is no longer exact if one of its queues is on a remote broker.
+// noteBroker stages that r is no longer exact if one of its queues is on a remote broker. The placement counts too, because
+// a scheduled message reaches its broker only when it is due.
 func (t *Table) noteBroker(r *run, queueName string) {
-	if r != nil && r.Exact && !r.Pinned && t.Stores.IsOnRemote(queueName) {
+	if r == nil || !r.Exact || r.Pinned || len(t.Stores.Remotes) == 0 {
+		return
+	}
+	if t.Stores.IsOnRemote(queueName) || t.remoteBrokerOf(r, queueName) != "" {
 		r.Exact = false
 		t.put(r)
 	}
