@@ -61,7 +61,7 @@ func (q permitQueue) HasFreeWorker() bool {
 	}
 	next := q.nextConsumer
 	c := q.pickConsumer(new(broker.Entry), q.table.Clock.Now) // without prefetch, any entry gives the same result
-	q.nextConsumer = next                       // the consumer keeps its turn for the delivery
+	q.nextConsumer = next                                     // the consumer keeps its turn for the delivery
 	return c != nil
 }
 

@@ -47,7 +47,9 @@ func (q *Queue) IdleConsumers() (idle IdleConsumers) {
 	return idle
 }
 
-func (c *Consumer) isIdle() bool { return !c.Draining && c.hasRoom(0, c.Source.table.Clock.Now) && !c.awaitsSlot }
+func (c *Consumer) isIdle() bool {
+	return !c.Draining && c.hasRoom(0, c.Source.table.Clock.Now) && !c.awaitsSlot
+}
 
 // Waiting counts a queue's ready messages by the reason that they are not in flight. It omits those that
 // are delayed or are being settled, retried or recovered.
