@@ -15,6 +15,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/internal/storage/jslog"
 	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -66,6 +67,9 @@ func (m offlineMesh) reshard(t *testing.T, routers int) offlineMesh {
 		}
 		rest, errMove := r.Move(t.Context(), name, func(queue string) bool { return queue == "/jobs/done" && name == "router-00" })
 		err = errors.Join(err, errMove)
+		for key, value := range rest.Metadata {
+			r.PutMetadata("router-00", key, value)
+		}
 		for _, q := range rest.Queues {
 			r.Count(shardmap.ServiceOf(name), q.Name, q.Counters)
 		}
@@ -169,5 +173,28 @@ func TestResharder_ResolvesHandovers(t *testing.T) {
 				t.Errorf("%s: got %+v, want balanced counters", name, q)
 			}
 		}
+	}
+}
+
+func TestResharder_KeepsOwners(t *testing.T) {
+	t.Parallel()
+	const shard, stage, jobs = "router-05", "/queue/run/parse", "/jobs/mail"
+	m, tenant := offlineMesh{}, message.PublisherHash("tenant")
+	store := func(publisher string, owner uint32, meta message.Meta, dedup *DedupKey) Key {
+		stored := &message.Message{Publisher: publisher, Owner: owner, Body: make([]byte, 100)}
+		return m.commit(t, shard, 1, appendAccept(nil, stored, []message.Meta{meta}, nil, dedup, 0))
+	}
+	m.commit(t, shard, 1, appendRecord(nil, &record{kind: KindMetadata, name: wire.ExecutionKeyPrefix + "run", value: []byte("{}"), owner: tenant}))
+	store("worker", tenant, message.Meta{Queue: stage}, &DedupKey{name: dedupName{1}})
+	store("", 0, message.Meta{Queue: stage, RecordKind: uint8(RecordResult), Owner: tenant}, nil)
+	store("", 0, message.Meta{Queue: jobs, FinalState: uint8(Acknowledged), Owner: tenant}, nil)
+	first := store("first", 0, message.Meta{Queue: jobs}, nil)
+	store("second", 0, message.Meta{Queue: jobs, Error: strings.Repeat("x", 500)}, nil)
+	m.commit(t, shard, 1, appendRecord(nil, &record{kind: KindSettle, keys: []Key{first}}))
+
+	before, after := &Ledger{state: m.replay(t, shard)}, &Ledger{state: m.reshard(t, 1).replay(t, "router-00")}
+	now := time.Now().UnixNano()
+	if got, want := after.LargestAccounts(now), before.LargestAccounts(now); !maps.Equal(got, want) || len(got) != 3 {
+		t.Errorf("got the accounts %v, want three: %v", got, want)
 	}
 }

@@ -136,7 +136,7 @@ func (s *state) apply(r *record) {
 	case KindMetadata:
 		s.putMetadata(r)
 	case kindCounts:
-		s.accounts.claimQueue(s.count(r.name, r.counts), r.owner)
+		s.accounts.assignQueue(s.count(r.name, r.counts), r.owner)
 	case kindDeleteQueue:
 		s.applyDeleteQueue(r)
 	default:
