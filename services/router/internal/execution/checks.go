@@ -30,6 +30,7 @@ const maxQueries = 8
 // checks schedules the checks of a shard's executions.
 type checks struct {
 	due      []*run
+	overdue  []*run // they did not fit into an earlier tick; the oldest is last
 	timers   clock.Timers[checkTimer]
 	queries  int
 	work     int    // queues and messages that the checks of the current tick have visited
@@ -41,7 +42,7 @@ type checks struct {
 
 // checkState is the part of a run that checks uses.
 type checkState struct {
-	isDue        bool // listed in checks.due, or touched while it is querying
+	isDue        bool // listed in checks.due or checks.overdue, or touched while it is querying
 	isQuerying   bool // or listed in checks.deferred
 	hasLeftovers bool // see Table.OnEmptied
 	busyQueue    int  // the index in run.queues at which Table.isBusy has last found a message
@@ -98,14 +99,15 @@ func (t *Table) Tick() {
 			c.add(r)
 		}
 	}
+	c.due, c.overdue = append(c.due, c.overdue...), nil
 	for n := c.queries; n < maxQueries && len(c.deferred) > 0; n++ {
 		c.due, c.deferred = append(c.due, c.deferred[0]), c.deferred[1:]
 	}
 	due := c.due
 	c.due, c.work = nil, 0
-	for i, r := range slices.Backward(due) { // deferred checks come first
+	for i, r := range slices.Backward(due) { // deferred checks come first, and then the overdue ones
 		if c.work >= shardhost.StepSize {
-			c.due = append(c.due, due[:i+1]...)
+			c.overdue = due[:i+1]
 			break
 		}
 		c.work += len(r.queues)
@@ -127,7 +129,7 @@ func (t *Table) Tick() {
 func (t *Table) NextDeadline() int64 {
 	alarm := min(t.deadlines.Next(), t.nextTimingSave())
 	switch c := &t.checks; {
-	case len(c.due) > 0, len(c.deferred) > 0 && c.queries < maxQueries:
+	case len(c.due)+len(c.overdue) > 0, len(c.deferred) > 0 && c.queries < maxQueries:
 		return t.Clock.Now
 	case len(c.timers) > 0:
 		return min(c.timers[0].at, alarm)
