@@ -260,7 +260,12 @@ func (em *Emitter) store(b *batch) (isDone bool, err error) {
 			em.reject(b, err)
 			return true, nil
 		}
-		if err := cmp.Or(em.checkBrokers(b), em.admit(b)); err != nil {
+		if err := em.checkBrokers(b); err != nil {
+			return false, err
+		}
+		if err := em.admit(b); err != nil {
+			// Without these edges, the stages of a cycle that has not run yet would wait for each other to drain.
+			em.Executions.Link(b.Queue.Name, slices.Sorted(maps.Keys(b.Targets))...)
 			return false, err
 		}
 	}
