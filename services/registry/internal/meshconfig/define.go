@@ -78,6 +78,28 @@ func (e *editResult) recordCreators(creator *wire.User) error {
 	return access.CheckLimit(creator, wire.LimitQueues, owned, owned+added)
 }
 
+// checkShare returns LIMIT_EXCEEDED if the edit grows the definitions of a user with a limit beyond 7/8 of what the rest
+// of the configuration leaves of maxSize bytes. user may be nil. It must be called after recordCreators.
+func (e *editResult) checkShare(user *wire.User, maxSize int64) error {
+	const factor = 7
+	if user == nil || access.LimitOf(user, wire.LimitQueues) <= 0 {
+		return nil
+	}
+	var owned int64
+	for queue, creator := range e.after.doc.Creators {
+		if fields := e.after.definedFields(queue); creator == user.Name && fields != nil {
+			owned += int64(2*len(queue)+len(creator)) + encodedSize(fields) // Creators repeats the name
+		}
+	}
+	size := encodedSize(e.after.doc.set)
+	free := maxSize - size - encodedSize(e.after.doc.Creators)
+	if size > encodedSize(e.before.doc.set) && owned > factor*free {
+		return protocol.Errorf(protocol.CodeLimitExceeded, "the queue definitions of user %s would exceed its share of the configuration with %d bytes: "+
+			"remove unused queues (waybill queue rm) or raise the NATS max_payload", user.Name, owned)
+	}
+	return nil
+}
+
 // patchDefinition returns the configuration with the request's fields applied to the queue's definition. An
 // omitted field keeps its value, and null resets a field to its default.
 func patchDefinition(now *State, q protocol.DefineRequest) (config.Document, error) {

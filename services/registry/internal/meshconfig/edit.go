@@ -111,6 +111,9 @@ func (m *Manager) prepareEdit(ctx context.Context, e configEdit, first *State) (
 	if err := edit.recordCreators(e.creator); err != nil {
 		return edit, err
 	}
+	if err := edit.checkShare(e.creator, m.maxConfigSize()); err != nil {
+		return edit, err
+	}
 	if err := m.checkStore(ctx, edit.before, edit.after); err != nil {
 		return edit, err
 	}

@@ -89,7 +89,7 @@ func (m *Manager) putConfig(ctx context.Context, doc *configDoc) error {
 		return err
 	}
 	// Declarations have their own limit, so that neither they nor edits can take the other's space. See CheckRoom.
-	if size := int64(len(data)) - encodedSize(doc.Declarations); doc.LastEdit == nil && size > m.nc.MaxPayload()/2 {
+	if size := int64(len(data)) - encodedSize(doc.Declarations); doc.LastEdit == nil && size > m.maxConfigSize() {
 		return protocol.Errorf(protocol.CodeLimitExceeded, "the configuration is too large: %d bytes is more than half of the NATS max_payload (%d); define fewer queues or raise max_payload", size, m.nc.MaxPayload())
 	}
 	revision, err := m.bucket.Append(ctx, configKey, data, doc.revision)
@@ -99,3 +99,6 @@ func (m *Manager) putConfig(ctx context.Context, doc *configDoc) error {
 	doc.revision = revision
 	return nil
 }
+
+// maxConfigSize returns the limit on the stored configuration in bytes, excluding the declarations.
+func (m *Manager) maxConfigSize() int64 { return m.nc.MaxPayload() / 2 }

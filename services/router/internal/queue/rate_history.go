@@ -1,6 +1,7 @@
 package queue
 
 import (
+	"cmp"
 	"encoding/json"
 	"maps"
 	"slices"
@@ -120,7 +121,7 @@ func (h *RateHistory) Save() {
 	if h.isSaved || len(saved.Queues) == 0 && h.previous.Epoch == 0 {
 		return
 	}
-	saved.trim()
+	saved.trim(maxSavedGroups, func(queue string) uint32 { return tb.Ledger.Queue(queue).Account() })
 	encoded, _ := json.Marshal(saved) //nolint:errchkjson // it has only strings and integers
 	for i, part := range slices.Collect(slices.Chunk(encoded, ledger.MaxMetadataSize/2)) {
 		h.put(i, part)
@@ -140,10 +141,18 @@ func (h *RateHistory) waitsOf(l *Limiter) savedWaits {
 }
 
 // trim drops the intervals that have ended. If a queue's groups do not fit, all of them wait as long as the last.
-func (s *savedRates) trim() {
-	room := maxSavedGroups
+// The users with the fewest groups get room first.
+func (s *savedRates) trim(room int, ownerOf func(queue string) uint32) {
+	byOwner := make(map[uint32]int)
 	for name, w := range s.Queues {
 		maps.DeleteFunc(w.Groups, func(_ uint64, until int64) bool { return until <= s.StoppedAt })
+		byOwner[ownerOf(name)] += len(w.Groups)
+	}
+	names := slices.SortedFunc(maps.Keys(s.Queues), func(a, b string) int {
+		return cmp.Or(cmp.Compare(byOwner[ownerOf(a)], byOwner[ownerOf(b)]), cmp.Compare(len(s.Queues[a].Groups), len(s.Queues[b].Groups)))
+	})
+	for _, name := range names {
+		w := s.Queues[name]
 		if len(w.Groups) <= room {
 			room -= len(w.Groups)
 			continue

@@ -1,0 +1,27 @@
+package meshconfig
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/services/registry/internal/registrytest"
+)
+
+func TestCheckShare_LeavesRoomForOtherUsers(t *testing.T) {
+	now := newState(&configDoc{set: config.Document{}})
+	fill := func(name string) int {
+		user := &wire.User{Name: name, Role: wire.RoleWorker}
+		for n := 0; ; n++ {
+			set := withDefinition(now.doc.set, fmt.Sprintf("%s%036d", name, n), config.Document{"type": "standard"})
+			e := editResult{before: now, after: newState(&configDoc{set: set})}
+			registrytest.NoError(t, e.recordCreators(user))
+			if e.checkShare(user, 4000) != nil {
+				return n
+			}
+			now = e.after
+		}
+	}
+	registrytest.Equal(t, "definitions of 104 bytes by two users", []int{fill("a"), fill("b")}, []int{33, 4})
+}
