@@ -8,6 +8,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/shard/quota"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -49,16 +50,20 @@ func (l Limits) CheckQueueReserve(factor float64, queue string, messages, bytes 
 	return nil
 }
 
-// totalRatios returns how full the totals are for a user, if the mesh holds the given messages and bytes.
+// totalRatios returns how full the totals are for a user's follow-ups, if the mesh holds the given messages and bytes.
 func (l Limits) totalRatios(messages, bytes int64, share quota.Share) (messagesRatio, bytesRatio float64) {
 	messagesRatio, bytesRatio = Ratio(messages, l.TotalMessages), Ratio(bytes, l.TotalBytes)
 	if share.User == "" {
 		return messagesRatio, bytesRatio
 	}
-	ownMessages := share.Usage.Memory / ledger.EstimateUsage(1, 0).Memory // an upper bound
-	return min(messagesRatio, quota.MinimumShareRatio(ownMessages, messages, l.TotalMessages)),
-		min(bytesRatio, quota.MinimumShareRatio(share.Usage.Storage, bytes, l.TotalBytes))
+	return min(messagesRatio, quota.MinimumShareRatio(messagesIn(share.Usage), messages, l.TotalMessages)),
+		min(bytesRatio, quota.MinimumShareRatio(bytesIn(share.Usage), bytes, l.TotalBytes))
 }
+
+// messagesIn returns an upper bound on the messages in an account.
+func messagesIn(account wire.Usage) int64 { return account.Memory / ledger.EstimateUsage(1, 0).Memory }
+
+func bytesIn(account wire.Usage) int64 { return account.Storage }
 
 // Enforcer tracks the load of the whole mesh and its free storage. It is safe for concurrent use.
 type Enforcer struct {
@@ -105,14 +110,28 @@ func (e *Enforcer) CheckMesh(n, size int64, share quota.Share) error {
 		return nil
 	}
 	messages, bytes := e.meshLoad()
-	messagesRatio, bytesRatio := lim.totalRatios(messages+n, bytes+size, share)
-	if messagesRatio > 1 {
+	if !e.fitsTotal(messages+n, lim.TotalMessages, share, messagesIn) {
 		return protocol.Errorf(protocol.CodeQuotaExceeded, "the mesh has reached its limit with %d messages: check `waybill queue ls`, or raise limits.total_messages", messages)
 	}
-	if bytesRatio > 1 {
+	if !e.fitsTotal(bytes+size, lim.TotalBytes, share, bytesIn) {
 		return protocol.Errorf(protocol.CodeQuotaExceeded, "the mesh holds %d bytes, and the message would exceed its limit of %d: check `waybill queue ls`, or raise limits.total_bytes", bytes, lim.TotalBytes)
 	}
 	return nil
+}
+
+// fitsTotal reports whether a publish may take a configured total to used. Only the reserves take the other users beyond
+// the limit. A user may then hold as much as their excess, up to its minimum share.
+func (e *Enforcer) fitsTotal(used, limit int64, share quota.Share, size func(wire.Usage) int64) bool {
+	if limit <= 0 || used <= limit {
+		return true
+	}
+	if share.User == "" {
+		return false
+	}
+	own := size(share.Usage)
+	// The difference alone would include the user's own messages that other shards have not reported yet.
+	others := min(used-own, size(e.Tracker.UsageOfOthers(message.PublisherHash(share.User))))
+	return own < others-limit && quota.MinimumShareRatio(own, used, limit) <= 1
 }
 
 // CheckReserve returns QUOTA_EXCEEDED if a user has used up an allowance of the memory or storage quota, or the disk has

@@ -11,6 +11,8 @@ import (
 	"github.com/waybill-mq/waybill/internal/shard/lease"
 	"github.com/waybill-mq/waybill/internal/shard/quota"
 	"github.com/waybill-mq/waybill/internal/storage/jslog"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -56,6 +58,32 @@ func TestCheckMesh_CountsLatestReportOfLivePeers(t *testing.T) {
 		<-time.After(peerLoadTTL + 1)
 		expect(8, 80, false)
 	})
+}
+
+func TestCheckMesh_ExceedsTotalOnlyAsFarAsOtherUsersDo(t *testing.T) {
+	for name, c := range map[string]struct {
+		user                 string
+		used, ofOthers, want int64
+	}{
+		"without users":           {"", 990, 0, 10},
+		"one user":                {"a", 990, 0, 10},
+		"own unreported reserve":  {"a", 1200, 0, 0},
+		"publishes of another":    {"a", 990, 990, 10},
+		"outdated report":         {"a", 1000, 1200, 0},
+		"small excess of another": {"a", 1010, 1010, 9},
+		"minimum share":           {"a", 1250, 1250, 27},
+	} {
+		var got int64
+		e := NewEnforcer(Limits{TotalMessages: 1000}, 0, func() (int64, int64) { return c.used + got, 0 })
+		accounts := map[uint32]wire.Usage{message.PublisherHash("b"): ledger.EstimateUsage(c.ofOthers, 0)}
+		e.Tracker.ReportPublishers(wire.Load{Shards: map[string]wire.ShardLoad{"router-00": {Publishers: accounts}}})
+		for e.CheckMesh(1, 0, quota.Share{User: c.user, Usage: ledger.EstimateUsage(got+1, 0)}) == nil {
+			got++
+		}
+		if got != c.want {
+			t.Errorf("%s: got %d publishes, want %d", name, got, c.want)
+		}
+	}
 }
 
 // storageFixture is a monitor of fake storage.

@@ -113,6 +113,16 @@ func TestShares_FullPipelineDrainsBesideFullUsers(t *testing.T) {
 	shardtest.Equal(t, "follow-ups are stored", f.emit(deliveries, orders, "next"), true)
 }
 
+func TestFollowUps_NewCycleGetsReserveAtFullQuota(t *testing.T) {
+	t.Parallel()
+	const ping, pong = "/queue/cycle/ping", "/queue/cycle/pong"
+	f := newSecuredFixture(t, limits.Limits{})
+	f.fill(ping, 900)
+	f.fill(pong, 900)
+	shardtest.Equal(t, "follow-ups of the first stage are stored", f.emit(f.subscribe(ping), ping, "pong"), false)
+	shardtest.Equal(t, "those that close the cycle are stored", f.emit(f.subscribe(pong), pong, "ping"), true)
+}
+
 func TestShares_FollowUpsCountTowardUserOfRunAfterReopen(t *testing.T) {
 	t.Parallel()
 	f := newSecuredFixture(t, limits.Limits{})
@@ -156,8 +166,9 @@ func TestTotalBytes_CountResultsAndRefuseOnlyTheirUser(t *testing.T) {
 	deliveries, start := f.subscribe(orders), startOrder(clientwire.ExecutionStartRequest{})
 	start.User = "a"
 	f.wantState(start, protocol.ExecutionClosed)
-	f.HandleOutcome(&nats.Msg{Subject: f.receive(deliveries).Reply, Data: make([]byte, limit)})
+	f.HandleOutcome(&nats.Msg{Subject: f.receive(deliveries).Reply, Data: make([]byte, limit+limit/8)})
 	f.wantState(awaitEnd, protocol.ExecutionSucceeded)
+	f.env.Limits.Tracker.ReportPublishers(wire.Load{Shards: map[string]wire.ShardLoad{f.name: {Publishers: f.LargestPublishers()}}})
 	shardtest.Equal(t, "publishes of the result's user", f.publishAs("a", "/queue/a/r", 1), 0)
 	shardtest.Equal(t, "publishes of another user", f.publishAs("b", "/queue/b/r", 20), 20)
 }
