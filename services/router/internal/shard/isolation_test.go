@@ -82,7 +82,10 @@ func TestCancel_ContinuesAfterReopen(t *testing.T) {
 	f.run(func(sh *shard) { sh.executions.Shard = stuckShard{executionShard{sh}} })
 	f.wantState(wire.ExecutionRequest{Cancel: true}, protocol.ExecutionCancelled)
 	f.reopen()
+	deliveries := f.subscribe(orders)
 	shardtest.Equal(t, "discarded", f.wantState(cancelAndWait, protocol.ExecutionCancelled).Discarded, largeBacklog)
+	f.must(f.env.Conn.Publish(deliveries.Subject, []byte("end")))
+	shardtest.Equal(t, "first message", string(f.receive(deliveries).Data), "end")
 }
 
 // stuckShard can discard only every other message.

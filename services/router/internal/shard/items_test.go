@@ -1,16 +1,20 @@
 package shard
 
 import (
+	"encoding/json"
 	"testing"
 	"time"
 
 	"github.com/google/uuid"
+	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/router/internal/limits"
 	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
 )
 
@@ -61,6 +65,55 @@ func TestFailedExecution_IsSummarizedAfterRetention(t *testing.T) {
 	f.awaitRecords(0)
 	shardtest.Equal(t, "cause in the summary", f.wantState(getStatus, protocol.ExecutionFailed).Cause, cause)
 	f.wantCode(wire.ExecutionRequest{Execution: runID, SkipAll: true}, protocol.CodeConflict)
+}
+
+// holdDeadLetter simulates a DLQ shard with one dead letter of the given size. The result gets a message for each purge.
+func (f *fixture) holdDeadLetter(size int64) (purges *nats.Subscription) {
+	f.t.Helper()
+	purges = f.newInbox()
+	for _, shard := range []string{"retry-00", "dlq-00"} {
+		var held wire.HoldingsReply
+		if shard == "dlq-00" {
+			held = wire.HoldingsReply{Bytes: size, Routes: map[string]wire.Holding{scope.Template(orders): {Stored: 1}}}
+		}
+		_, err := f.conn.Subscribe(wire.OwnerSubject(shard, wire.VerbHoldings), func(m *nats.Msg) {
+			var q wire.HoldingsRequest
+			if json.Unmarshal(m.Data, &q) == nil && q.Purge {
+				_ = f.conn.Publish(purges.Subject, nil) // the test waits for it
+			}
+			if reply, err := json.Marshal(held); err == nil {
+				_ = m.Respond(reply) // the shard repeats its request
+			}
+		})
+		f.must(err)
+	}
+	f.must(f.conn.Flush())
+	return purges
+}
+
+func TestSkippedDeadLetters_AreEvictedBySizeAfterReopen(t *testing.T) {
+	t.Parallel()
+	const room = 10_000
+	for size, isKept := range map[int64]bool{room / 2: true, room: false} {
+		f := newSecuredFixture(t, limits.Limits{TotalBytes: 8 * room})
+		purges := f.holdDeadLetter(size)
+		findServices := func(sh *shard) {
+			sh.env.HandoverTargets.retry.Store(1)
+			sh.env.HandoverTargets.dlq.Store(1)
+		}
+		f.run(findServices)
+		f.purgeNew(1, 0)
+		f.run(func(sh *shard) { sh.executions.ExpectImport(orders, 0) }) // the shard then queries the DLQ shard
+		f.wantState(closeAndAwaitEnd, protocol.ExecutionFailed)
+		f.wantState(skipAndAwaitEnd, protocol.ExecutionSucceeded)
+		f.reopen()
+		f.run(findServices)
+		f.tickAfter(time.Hour)
+		shardtest.Equal(t, "is kept", !f.wantState(getStatus, protocol.ExecutionSucceeded).KeptUntil.IsZero(), isKept)
+		if !isKept {
+			f.receive(purges)
+		}
+	}
 }
 
 func TestLostMessage_FailsExecution(t *testing.T) {
