@@ -93,6 +93,15 @@ func (l *line) isStalled(n *intake, now time.Time) bool {
 	return now.Sub(n.movedAt) >= maxLineWait
 }
 
+// markStalled makes n decline arrivals until a slot is free. Deliveries in transit would otherwise overtake declined ones.
+func (l *line) markStalled(n *intake) {
+	if n.isBelowLimit() {
+		l.movedAt = time.Time{}
+	} else {
+		n.movedAt = time.Time{}
+	}
+}
+
 // expire reports that a delivery has timed out. Its handler keeps the slot, so that hung handlers do not accumulate.
 func (l *line) expire(d *Delivery) {
 	text, n := d.timeoutText(), d.intake
@@ -244,6 +253,7 @@ func (l *line) onWaitTimer() {
 		for l.hasSurplus(n) && now.Sub(n.waiting.peek().arrivedAt) >= maxLineWait {
 			d := n.waiting.pop()
 			late[originOf(d)] = true
+			l.markStalled(n)
 			l.decline(d, now)
 		}
 	}

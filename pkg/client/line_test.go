@@ -268,3 +268,14 @@ func TestLine_DeclinedPrefetchDoesNotDelayOtherRouter(t *testing.T) {
 		f.want(0, "hold b, ready x")
 	})
 }
+
+func TestLine_DeliveryInTransitDoesNotOvertakeDeclinedOne(t *testing.T) {
+	withLine(t, func(f *lineFixture) {
+		f.submit("b", "c")
+		f.want(maxLineWait/2, "")
+		f.finish("a")
+		f.want(maxLineWait/2, "start b, hold c, declined c")
+		f.submit("d")
+		f.want(0, "hold d, declined d")
+	})
+}

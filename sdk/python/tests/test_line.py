@@ -131,6 +131,15 @@ class LineTest(unittest.IsolatedAsyncioTestCase):
         self.handle("b")
         await self.expect("acknowledged:b")
 
+    async def test_delivery_in_transit_does_not_overtake_declined_one(self):
+        self.subscribe(1)
+        self.deliver("abc")
+        self.handle("a", 0.06)
+        self.runs["b"].begin()
+        await self.expect("acknowledged:a hold:c declined:c", after=0.05)
+        self.deliver("d")
+        await self.expect("hold:d declined:d")
+
     async def test_progress_is_throttled_and_ends_with_latest_value(self):
         self.subscribe(1)
         self.deliver("a")

@@ -385,6 +385,19 @@ test("the deliveries behind a declined one are declined too", async (t) => {
   await expect("hold:b declined:b hold:c declined:c", 1);
 });
 
+test("a delivery in transit does not overtake a declined one", async (t) => {
+  const { handler, finish } = gatedHandler();
+  const { deliver, expect } = setUpFlow(t, handler, 1);
+  for (const token of "abc") deliver(token);
+  await expect("");
+  await expect("", 60);
+  finish("a");
+  await expect("acknowledged:a");
+  await expect("hold:c declined:c", 40);
+  deliver("d");
+  await expect("hold:d declined:d");
+});
+
 test("the holds of different subscriptions are released in turns", async (t) => {
   const { handler, finish } = gatedHandler();
   const { deliverWith, expect } = setUpFlow(t, handler, 1);

@@ -220,6 +220,7 @@ export class Line implements Startable {
   #declineStale(now: number): void {
     for (let next = this.#oldestWaiting(); next && now - next.enteredAt >= maxWaitMs; next = this.#oldestWaiting()) {
       const limit = this.#bottleneck(next.owner);
+      limit.movedAt = -Infinity; // also declines the deliveries in transit, until a slot is free
       this.#declineWaiting(now, ({ limits }) => limits.includes(limit));
     }
   }

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from time import monotonic
 from typing import Any
 
@@ -244,6 +245,9 @@ class Lane(Limiter[DeliveryRun]):
         """
         waits_for_own_limit = self.limit < self.line.capacity and len(self.active) >= self.limit
         lanes = [self] if waits_for_own_limit else self.line.waiting
+        self._moved_at = -math.inf  # also declines the deliveries in transit, until a slot is free
+        if not waits_for_own_limit:
+            self.line.moved_at = -math.inf
         for lane in sorted(lanes, key=lambda lane: lane.queue[0].position):
             lane._decline_queue()
 
