@@ -13,6 +13,8 @@ const (
 	maxUncountedLosses = 100
 	// lossRetention is how long the counts outlast the latest loss. A message can leave a remote broker unnoticed.
 	lossRetention = int64(time.Hour)
+	// declineMargin is the time within which a live worker has either started or declined a delivery.
+	declineMargin = int64(2 * time.Second)
 )
 
 // uncountedLosses counts the workers that were lost while a message may only have been waiting in them. It is not
@@ -27,10 +29,33 @@ func (u *uncountedLosses) needsStartReport(d *Delivery) bool {
 	return d.Entry.Failures().WorkerLost > 0 || u.byMessage[d.token.Message] > 0
 }
 
+// mayBeWaiting reports whether the handler of d may not have started yet.
+func (d *Delivery) mayBeWaiting() bool {
+	w := d.Consumer.Worker
+	switch {
+	case d.hasStarted:
+		return false
+	case d.isPrefetched:
+		return true
+	case !w.ReportsStarts.Load():
+		return false
+	case d.requestsStart:
+		return true
+	case w.LastSeen.Load() > d.Started+declineMargin:
+		return false
+	case d.Queue.ExpiryOf(d.Entry) != 0: // it has probably started, and only a counted loss then keeps it from expiring
+		return false
+	case d.IsAdopted(): // the previous owner may have prefetched it
+		return true
+	}
+	// Other routers and queues can fill a slot that seemed free. Only a frame can request the start of the next delivery.
+	sharesSlots := d.Consumer.ServesAllExecutions() || d.Queue.Jobs != nil || w.Concurrency.Load() > 0
+	return sharesSlots && d.frame != 0
+}
+
 // excuse reports whether d, whose worker was lost, returns to its queue uncounted, and records that.
 func (u *uncountedLosses) excuse(d *Delivery, now int64) bool {
-	mayHaveWaited := d.isPrefetched || d.requestsStart && d.Consumer.Worker.ReportsStarts.Load()
-	if d.hasStarted || !mayHaveWaited || u.byMessage[d.token.Message] >= maxUncountedLosses {
+	if !d.mayBeWaiting() || u.byMessage[d.token.Message] >= maxUncountedLosses {
 		return false
 	}
 	if u.byMessage == nil {

@@ -178,3 +178,52 @@ func TestWorkerLost_EventuallyBlamesMessageThatNeverStarts(t *testing.T) {
 		shardtest.Equal(t, "lost workers until the first counts", losses, want)
 	}
 }
+
+func TestPrefetch_SkipsMessageNearItsExpiry(t *testing.T) {
+	for ttl, want := range map[time.Duration]int{time.Second: 1, time.Hour: 4} {
+		f := newPrefetchFixture(t)
+		f.Queues.Expiry = func(*broker.Entry) int64 { return f.Clock.Wall + int64(ttl) }
+		f.enqueue(5)
+		shardtest.Equal(t, "deliveries that expire in "+ttl.String(), len(f.receive()), want)
+	}
+}
+
+func TestWorkerLost_ExcusesRecentDeliveryToSharedSlot(t *testing.T) {
+	for name, tc := range map[string]struct {
+		survived    time.Duration
+		expiry      int64
+		isOldWorker bool
+		want        int
+	}{
+		"may be waiting":           {},
+		"would have been declined": {survived: 3 * time.Second, want: 1},
+		"could expire":             {expiry: 1, want: 1},
+		"cannot report its start":  {isOldWorker: true, want: 1},
+	} {
+		f := newPrefetchFixture(t)
+		f.worker.Concurrency.Store(4)
+		f.worker.ReportsStarts.Store(!tc.isOldWorker)
+		f.Queues.Expiry = func(*broker.Entry) int64 { return tc.expiry }
+		f.enqueue(1)
+		f.receive()
+		f.Advance(tc.survived)
+		f.worker.LastSeen.Store(f.Clock.Now)
+		f.loseWorker()
+		shardtest.Equal(t, "failures of a delivery that "+name, len(f.failed), tc.want)
+	}
+}
+
+func TestWorkerLost_ExcusesAdoptedDeliveryOnce(t *testing.T) {
+	f := newPrefetchFixture(t)
+	e := f.NewEntry(f.Builtin, "q", 0, "m")
+	queue.SetState(e, queue.StateRecovering)
+	f.auditor.applyReport(f.worker.ID, f.Clock.Now, reportOf(t, f.tokenOf(e)))
+	shardtest.Equal(t, "adopted deliveries", f.tracker.InFlightCount(), 1)
+	f.loseWorker()
+	shardtest.Equal(t, "failures", len(f.failed), 0)
+	next := f.receive()[0]
+	shardtest.Equal(t, "start requested", next.ReportStart, true)
+	f.send(next, frame.Outcome{Outcome: protocol.SignalStarted})
+	f.loseWorker()
+	shardtest.Equal(t, "failures after a start", len(f.failed), 1)
+}

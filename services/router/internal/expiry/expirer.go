@@ -70,6 +70,22 @@ func (x *Expirer) hasStarted(e *broker.Entry) bool {
 	return e.Attempt > 1 || e.Generation > 0 || !isUnhandled || x.Tracker.Requeues(e) > 0
 }
 
+// Expiry returns when e expires unless it starts, in Unix nanoseconds, or 0 if it cannot expire.
+func (x *Expirer) Expiry(e *broker.Entry) (at int64) {
+	if len(x.timers) == 0 {
+		return 0
+	}
+	if !stores.IsRemote(e) {
+		at = x.Ledger.Expiry(e)
+	} else if m := x.Stores.Of(e).Message(e); m != nil {
+		at = m.Expiry()
+	}
+	if at == 0 || x.hasStarted(e) {
+		return 0
+	}
+	return at
+}
+
 // HasExpired reports whether the ledger entry e will never be delivered again because of its expiry. Such an
 // entry can stay in the shard for a while. If it is held for recovery, a worker may still be running it.
 func (x *Expirer) HasExpired(e *broker.Entry) bool {

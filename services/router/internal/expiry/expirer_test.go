@@ -166,3 +166,12 @@ func TestHistories_KeepTheLatestRemoteMessages(t *testing.T) {
 		t.Errorf("got %+v, want one history with an expiry", got)
 	}
 }
+
+func TestExpiry_EndsWithFirstAttempt(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	e := f.publish("m", time.Minute)
+	shardtest.Equal(t, "expiry", f.expirer.Expiry(e), f.Clock.Wall+int64(time.Minute))
+	e.Attempt = 2
+	shardtest.Equal(t, "expiry of a retry", f.expirer.Expiry(e), 0)
+}

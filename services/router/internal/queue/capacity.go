@@ -1,6 +1,8 @@
 package queue
 
 import (
+	"time"
+
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/allowance"
@@ -9,6 +11,10 @@ import (
 
 // The depth of a delivery is its distance beyond the concurrency of its consumer. A delivery with a positive depth is
 // prefetched: it waits in the worker for a free slot. See docs/decisions/0069-prefetch.md.
+
+// expiryMargin is the time before a message's expiry in which it is not prefetched. It covers the wait in the worker, and
+// the detection of a lost worker, after which it is unknown whether the message has started.
+const expiryMargin = int64(time.Minute)
 
 // allowsPrefetch reports whether the messages of q may wait in a worker. Waiting deliveries could start in a burst that
 // exceeds a rate limit, and no message of a higher priority could pass them.
@@ -24,7 +30,18 @@ func (q *Queue) maxDepth(e *broker.Entry) int {
 	if e.Unique || IsSuspect(e) || !q.allowsPrefetch() {
 		return 0
 	}
+	if at := q.ExpiryOf(e); at != 0 && at < q.table.Clock.Wall+expiryMargin {
+		return 0
+	}
 	return allowance.ForSize(e.Size)
+}
+
+// ExpiryOf returns the result of Table.Expiry, or 0 if that is unset or q was removed.
+func (q *Queue) ExpiryOf(e *broker.Entry) int64 {
+	if q.table == nil || q.table.Expiry == nil {
+		return 0
+	}
+	return q.table.Expiry(e)
 }
 
 // PrefetchAllowance returns the sum of the allowances of the consumers that have deliveries of q in flight.

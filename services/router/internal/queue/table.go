@@ -41,6 +41,8 @@ type Table struct {
 	Log    *slog.Logger
 	Ledger Ledger
 	Stores *stores.Set
+	// Expiry returns when e expires unless it starts, in Unix nanoseconds, or 0 if it cannot expire.
+	Expiry func(e *broker.Entry) int64
 	// Latencies holds the histograms of all shards of the router.
 	Latencies *latency.Recorder
 	// Settings returns the deployment-wide configuration, such as the default delivery timeout of

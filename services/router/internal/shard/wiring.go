@@ -111,6 +111,7 @@ func (sh *shard) wireDelivery() {
 	sh.quarantine = delivery.Quarantine{
 		Clock: &sh.clock, Log: sh.env.Log, Instance: sh.env.Instance, Queues: &sh.queues, Send: sh.env.Conn.Publish,
 	}
+	sh.queues.Expiry = sh.expirer.Expiry
 	sh.expirer = expiry.Expirer{
 		ShardName: sh.handle.name, Clock: &sh.clock, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues,
 		Backlog: &sh.backlog, Tracker: &sh.tracker,
