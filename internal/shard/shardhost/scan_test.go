@@ -36,7 +36,8 @@ func TestScan_IgnoresAbandonedStep(t *testing.T) {
 		visited++
 		return true
 	})
-	if abandoned(); visited > 0 || !errors.Is(err, context.Canceled) {
+	abandoned()
+	if visited > 0 || !errors.Is(err, context.Canceled) {
 		t.Errorf("got %d visits and %v, want none and %v", visited, err, context.Canceled)
 	}
 }

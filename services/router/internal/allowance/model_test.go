@@ -160,7 +160,8 @@ func TestAllowance_IsZeroForSlowHandlers(t *testing.T) {
 		m := model{concurrency: 100, roundTrip: roundTrip, handler: lasting(handler)}
 		s := m.addSender()
 		for range 50 {
-			if m.run(handler / 3); s.InFlight != 100 {
+			m.run(handler / 3)
+			if s.InFlight != 100 {
 				t.Fatalf("handlers of %v at %v: got %d in flight, want 100", handler, roundTrip, s.InFlight)
 			}
 		}
@@ -173,7 +174,8 @@ func TestAllowance_EndsWhileHandlerIsSlow(t *testing.T) {
 	m.run(time.Second)
 	m.handler = lasting(time.Second)
 	m.run(200 * ms)
-	if m.run(5 * time.Second); s.InFlight != 4 || m.declined != 0 {
+	m.run(5 * time.Second)
+	if s.InFlight != 4 || m.declined != 0 {
 		t.Errorf("slow: got %d in flight and %d declined, want 4 and none", s.InFlight, m.declined)
 	}
 	m.handler = lasting(ms)

@@ -144,7 +144,8 @@ func (c *Controller) Forget(q *queue.Queue) {
 		return
 	}
 	c.alarms.Remove(r)
-	if r.graph.remove(r); len(r.graph.routes) == 0 {
+	r.graph.remove(r)
+	if len(r.graph.routes) == 0 {
 		delete(c.graphs, r.graph.execution)
 	}
 }

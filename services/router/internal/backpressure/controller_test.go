@@ -172,6 +172,21 @@ func TestController_IgnoresBlockedFIFOGroups(t *testing.T) {
 	f.wantWait("a", "b")
 }
 
+// The first message may snooze until the earlier route has made progress.
+func TestController_IgnoresDelayedFIFOGroups(t *testing.T) {
+	f := newFixture(t)
+	q := f.queue("b")
+	f.Subscribe("b", shardtest.FIFO(q.Name, protocol.DeadLetterBlock))
+	first := f.emit("a", "b", large)[0]
+	f.wantWait("a", "b")
+	f.Backlog.Unlink(first)
+	q.MarkOutstanding(first)
+	f.Backlog.Pause(first)
+	f.wantResumed()
+	f.Backlog.ResumeDue()
+	f.wantWait("a", "b")
+}
+
 func TestController_IgnoresDelayedMessagesAndOtherExecutions(t *testing.T) {
 	f := newFixture(t)
 	other := f.Queues.GetOrCreate("/queue/other/b")

@@ -41,7 +41,8 @@ func (w *window) addAttempt(duration time.Duration, now int64) {
 	} else if duration > 0 {
 		w.duration += (duration - w.duration) / durationWeight
 	}
-	if w.attempts++; w.attempts == maxAttempts {
+	w.attempts++
+	if w.attempts == maxAttempts {
 		w.attempts, w.assumed = w.attempts/2, w.assumed/2
 		w.output = size{w.output.messages / 2, w.output.bytes / 2}
 	}

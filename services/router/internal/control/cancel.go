@@ -177,7 +177,7 @@ func (c *Canceler) find(ctx context.Context, step *CancelStep, result *CancelRes
 func (c *Canceler) findInAnyQueue(ctx context.Context, id protocol.MessageID, result *CancelResult) (found []*broker.Entry, _ error) {
 	all := func(yield func(*broker.Entry) bool) {
 		result.Version = c.version(id)
-		var sources []iter.Seq[*broker.Entry]
+		sources := make([]iter.Seq[*broker.Entry], 0, len(c.Stores.Remotes)+1)
 		for _, r := range c.Stores.Remotes {
 			sources = append(sources, r.Store.Entries())
 		}

@@ -38,6 +38,11 @@ func (g *fifoGroup) push(e *broker.Entry) {
 
 func (g *fifoGroup) isBlocked() bool { return g.blockedBy != protocol.MessageID{} }
 
+// isDelayed reports whether the group waits for the retry or snooze of its first entry.
+func (g *fifoGroup) isDelayed() bool {
+	return slices.ContainsFunc(g.outstanding, func(e *broker.Entry) bool { return StateOf(e) == StatePaused })
+}
+
 func (g *fifoGroup) unblock() {
 	for _, e := range g.redriven {
 		g.pending.Push(e)
@@ -253,7 +258,8 @@ func (q *Queue) park(e *broker.Entry) bool {
 	if !q.table.MustPark(q, e) || q.BlocksGroup(e) {
 		return false
 	}
-	q.fifo.Edit().parked = append(q.fifo.Get().parked, e)
+	state := q.fifo.Edit()
+	state.parked = append(state.parked, e)
 	return true
 }
 
@@ -367,7 +373,7 @@ func (q *Queue) GroupCounts() (kind protocol.QueueType, all, held, blocked int) 
 		if !g.isEmpty() {
 			all++
 		}
-		if slices.ContainsFunc(g.outstanding, func(e *broker.Entry) bool { return StateOf(e) == StatePaused }) {
+		if g.isDelayed() {
 			held++
 		}
 		if g.isBlocked() {

@@ -50,7 +50,7 @@ func (q *Queue) WaitsFor() []string {
 }
 
 // Backlog returns the number of q's messages that wait for a worker or are being stored. It omits delayed messages
-// and blocked FIFO groups. It returns 0 for a queue on a remote broker.
+// and blocked or delayed FIFO groups. It returns 0 for a queue on a remote broker.
 func (q *Queue) Backlog() int64 {
 	if q.IsRemote() {
 		return 0
@@ -83,7 +83,7 @@ func (q *Queue) backlogChanged() {
 // recount updates fifoState.backlog after a change of g.
 func (q *Queue) recount(g *fifoGroup) {
 	n := int32(g.pending.Len())
-	if g.isBlocked() || n > 0 && StateOf(g.pending.Peek()) == StateUnreadable {
+	if g.isBlocked() || g.isDelayed() || n > 0 && StateOf(g.pending.Peek()) == StateUnreadable {
 		n = 0
 	}
 	q.fifo.Edit().backlog += n - g.backlog

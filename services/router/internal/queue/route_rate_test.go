@@ -61,7 +61,7 @@ func TestRouteRate_BelongsToTheScopeThatSetIt(t *testing.T) {
 	shardtest.Equal(t, "with a permit of the override", s.grant("*/r", 1), "z1")
 	override.RouteRateLimit, override.UpdatedAt = protocol.RateLimitNone, time.Unix(2, 0)
 	s.Queues.SetOptions("/queue/*/r", override)
-	shardtest.Equal(t, "without a limit", s.tick(), "z1 z1")
+	shardtest.Equal(t, "without a limit", s.tick(), "z1 z1") //nolint:dupword // two deliveries
 }
 
 func TestRouteRate_OtherLimitsApplyAndEndTheDemand(t *testing.T) {
@@ -112,7 +112,7 @@ func TestRouteRate_SlotMeetsPermit(t *testing.T) {
 
 func TestRouteRate_ServedQueueDoesNotPassOthersToBusyWorker(t *testing.T) {
 	s := newPermitShard(t, 2, protocol.QueueOptions{}, "*")
-	for _, execution := range strings.Fields("a b c") {
+	for execution := range strings.FieldsSeq("a b c") {
 		s.enqueue(execution, 2)
 		s.tick()
 		s.Advance(time.Second)
