@@ -30,7 +30,7 @@ class LineTest(unittest.IsolatedAsyncioTestCase):
             self.addCleanup(patch.stop)
         asyncio.get_running_loop().set_debug(False)
         self.connection = SimpleNamespace(max_payload=4096, term=0, contact_until=math.inf)
-        self.connection.send = lambda _, frame: self.frames.append(frame[1:].decode())
+        self.connection.send = lambda _, frame: self.frames.append(frame[1:].decode("latin-1"))
         executor = SimpleNamespace(start=lambda run: self.runs.update({run.token.decode(): run}), cancel=mock.Mock())
         self.tracker, handler = Tracker(self.connection), BoundHandler(asyncio.sleep, None)
         runtime = Runtime(self.connection, executor, self.tracker, None, 0)
@@ -350,6 +350,21 @@ class LineTest(unittest.IsolatedAsyncioTestCase):
         self.deliver("b")
         self.handle("b", 0.05)
         await self.expect("hold:b acknowledged:b ready:d")
+
+    async def test_holds_are_scanned_only_when_one_expires(self):
+        self.subscribe(1, capacity=0)
+        self.deliver("a")
+        await self.expect("hold:a declined:a", after=1)
+        holds = self.consumer.limiter.line.holds
+        with mock.patch.object(holds, "_release_expired", wraps=holds._release_expired) as scan:
+            self.deliver("Bc")
+            await self.expect("hold:B declined:B hold:c declined:c", after=1)
+            self.assertEqual(scan.call_count, 0)
+            self.now += 3
+            self.deliver("de")
+            await self.expect("hold:d declined:d ready:a hold:e declined:e")
+            await self.expect("ready:c ready:B", after=1)
+            self.assertEqual(scan.call_count, 2)
 
     async def test_lane_at_its_own_limit_delays_no_other(self):
         self.subscribe(1, capacity=2)

@@ -196,7 +196,7 @@ class Lane(Limiter[DeliveryRun]):
                 run.signal_overdue()
             elif duration < _SLOW_HANDLER:
                 uses_up_hold = True  # the surplus of a fast handler starts in time
-            elif holds.contenders(self):
+            elif holds.by_lane and any(holds.contenders(self)):
                 self._hold(run)  # the slot passes to the router and lane that have waited longest
         if self._deactivate(run):
             line.running -= 1
