@@ -184,9 +184,13 @@ func (l *line) releaseHolds(atLeast int, now time.Time) {
 		l.out.signal(record, protocol.SignalReady)
 	}
 	isEligible := func(h *holder) bool {
-		return h.intake.isBelowLimit() && (atLeast > 0 || l.free(h.intake, (*intake).expectedDemand) > 0)
+		return h.intake.isBelowLimit() && (atLeast > 0 || h.intake.expectedDemand() < h.intake.limit)
 	}
-	for n, record := l.holds.take(isEligible); n != nil; n, record = l.holds.take(isEligible) {
+	for atLeast > 0 || l.freeCapacity((*intake).expectedDemand) > 0 {
+		n, record := l.holds.take(isEligible)
+		if n == nil {
+			return
+		}
 		if !l.isExpecting() {
 			l.refillTimer = resetTimer(l.refillTimer, refillWait, l.onRefillTimer)
 		}

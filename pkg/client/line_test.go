@@ -279,3 +279,27 @@ func TestLine_DeliveryInTransitDoesNotOvertakeDeclinedOne(t *testing.T) {
 		f.want(0, "hold d, declined d")
 	})
 }
+
+func TestLine_ReleasesOneHoldPerSharedSlot(t *testing.T) {
+	withLine(t, func(f *lineFixture) {
+		f.line.capacity = 1
+		for _, name := range []string{"b", "c"} {
+			f.addIntake(1)
+			f.submit(name)
+		}
+		f.want(maxLineWait, "hold b, declined b, hold c, declined c")
+		f.finish("a")
+		f.want(0, "hold a, ready b")
+	})
+}
+
+// A line calls releaseHolds twice for each delivery.
+func BenchmarkLine_ReleaseHoldsOf200Queues(b *testing.B) {
+	l, now := newLine(nil, nil, 0), time.Now()
+	for range 200 {
+		l.holds.add(l.addIntake(nil, nil), &deliveryRecord{}, now)
+	}
+	for b.Loop() {
+		l.releaseHolds(0, now)
+	}
+}

@@ -48,11 +48,16 @@ func (n *intake) expectedDemand() int { return n.demand() + n.expected }
 
 // free returns the slots that remain for n after each intake's demand. It is negative if there is a surplus.
 func (s *slots) free(n *intake, demand func(*intake) int) int {
+	return min(s.freeCapacity(demand), n.limit-demand(n))
+}
+
+// freeCapacity returns the capacity that remains after each intake's demand. It visits all intakes.
+func (s *slots) freeCapacity(demand func(*intake) int) int {
 	shared := s.capacity
 	for _, other := range s.intakes {
 		shared -= min(demand(other), other.limit)
 	}
-	return min(shared, n.limit-demand(n))
+	return shared
 }
 
 func (s *slots) push(d *Delivery) {
