@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 
@@ -76,7 +77,7 @@ func TestQueueDefinition_AcceptsEveryField(t *testing.T) {
 	for _, field := range reflect.VisibleFields(reflect.TypeFor[wire.QueueDefinition]()) {
 		name, _, _ := strings.Cut(field.Tag.Get("json"), ",")
 		name = cmp.Or(wire.ConfigNames[name], name)
-		isForNamedQueues := name != "retention" && name != "once_field"
+		isForNamedQueues := !slices.Contains([]string{"retention", "once_field", "route_rate_limit", "backpressure"}, name)
 		if _, err := parseDefinition(`{"` + name + `": null}`); strings.Contains(fmt.Sprint(err), "unknown key") && !field.Anonymous && isForNamedQueues {
 			t.Errorf("%s: %v", name, err)
 		}

@@ -87,6 +87,7 @@ func (s *minimalStore) Requeue(*broker.Entry)                          {}
 func (s *minimalStore) Segment(*broker.Entry) ledger.Key               { return 0 }
 func (s *minimalStore) Entry(ledger.Key) *broker.Entry                 { return nil }
 func (s *minimalStore) Entries() iter.Seq[*broker.Entry]               { return func(func(*broker.Entry) bool) {} }
+func (s *minimalStore) EntriesOf(string) []*broker.Entry               { return nil }
 func (s *minimalStore) LiveCount(string) int                           { return 0 }
 func (s *minimalStore) Queues() iter.Seq2[string, []int64]             { return maps.All(s.queues) }
 func (s *minimalStore) HasQueue(queue string) bool                     { _, has := s.queues[queue]; return has }

@@ -247,7 +247,9 @@ func TestDocs_MatchSchemas(t *testing.T) {
 			slices.Sort(got)
 			want := fieldsOf(reflect.TypeOf(example))
 			if name == "QueueDefinition" {
-				want = slices.DeleteFunc(want, func(field string) bool { return field == "retention" || field == "once_field" })
+				want = slices.DeleteFunc(want, func(field string) bool {
+					return slices.Contains([]string{"retention", "once_field", "route_rate_limit", "backpressure"}, field)
+				})
 				for i, field := range want {
 					want[i] = cmp.Or(wire.ConfigNames[field], field)
 				}
