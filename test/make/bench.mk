@@ -37,7 +37,7 @@ bench-peers: ## Compare with Asynq on Redis and River on PostgreSQL (needs both 
 .PHONY: bench-bullmq
 bench-peers: bench-bullmq
 bench-bullmq: ## Compare only waybill-worker with BullMQ on Redis
-	@$(GOTEST) -tags integration -bench BullMQ ./test/bench/bullmq -benchtime $(if $(filter --quick,$(BENCH)),1x -messages 2000,3x)
+	@$(GOTEST) -tags integration -bench BullMQ ./test/bench/bullmq -benchtime $(if $(filter --quick,$(BENCH)),1x -messages 2000,5x)
 
 bench-incident: ## Measure only the dead-letter tools, on Linux (DEAD_LETTERS=1000000)
 	@$(GOTEST) -tags integration -bench Incident -benchtime 1x ./test/bench/incident -dead-letters $(DEAD_LETTERS)

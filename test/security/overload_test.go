@@ -75,6 +75,7 @@ func TestOverload_ManyQueuesLeaveQuotaForOthers(t *testing.T) {
 		return secured.Start(t)
 	}()
 	a, b := connect(t, m, tenant(t, m, "a", nil)), connect(t, m, tenant(t, m, "b", nil))
+	m.AsAdmin(t, wire.OpConfigEdit.Subject, wire.ConfigEdit{Change: []byte(`{"limits": {"execution_routes": 4096}}`)})
 	const enough = 4096 // queues of 1 KiB fill the budget of 4 MiB
 	var refusal error
 	for i := range enough {
