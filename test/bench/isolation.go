@@ -53,7 +53,11 @@ func isolation(ctx context.Context, m *measurement, mesh *meshBroker) ([]float64
 	if err != nil {
 		return nil, err
 	}
-	backlogDelay, err := n.longestPublish(ctx, func() error { return n.inspectAndCancel(ctx, deep) })
+	var backlogDelay float64
+	_, err = m.timed(ctx, func() (_ int, err error) {
+		backlogDelay, err = n.longestPublish(ctx, func() error { return n.inspectAndCancel(ctx, deep) })
+		return s.NeighborBacklog, err
+	})
 	return []float64{alone, beside, idleDelay, routesDelay, backlogDelay}, err
 }
 

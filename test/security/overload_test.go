@@ -74,12 +74,13 @@ func TestOverload_ManyQueuesLeaveQuotaForOthers(t *testing.T) {
 		defer debug.SetMemoryLimit(debug.SetMemoryLimit(8 << 20)) // the services read it at startup
 		return secured.Start(t)
 	}()
-	a, b := connect(t, m, tenant(t, m, "a", nil)), connect(t, m, tenant(t, m, "b", nil))
-	m.AsAdmin(t, wire.OpConfigEdit.Subject, wire.ConfigEdit{Change: []byte(`{"limits": {"execution_routes": 4096}}`)})
+	executions := []string{"a1", "a2", "a3"} // one execution cannot have enough routes
+	a := connect(t, m, m.AddUser(t, "a", wire.RoleWorker, only(executions...)))
+	b := connect(t, m, tenant(t, m, "b", nil))
 	const enough = 4096 // queues of 1 KiB fill the budget of 4 MiB
 	var refusal error
 	for i := range enough {
-		_, err := mesh.Request[protocol.PublishAck](meshtest.Context(t), a.Conn, clientwire.PublishQueueSubject("a", fmt.Sprint("r", i)), "x")
+		_, err := mesh.Request[protocol.PublishAck](meshtest.Context(t), a.Conn, clientwire.PublishQueueSubject(executions[i%len(executions)], fmt.Sprint("r", i)), "x")
 		if refusal = err; protocol.CodeOf(err) != protocol.CodeQuotaExceeded {
 			check(t, err)
 		}

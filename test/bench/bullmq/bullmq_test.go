@@ -22,7 +22,7 @@ import (
 
 var messages = flag.Int("messages", 20_000, "number of jobs in each measurement; the pipeline has a third as many items")
 
-const targetRatio = 1.5
+const targetRatio = 2.0
 
 func TestMain(m *testing.M) { harness.Main(m) }
 
