@@ -94,12 +94,14 @@ const (
 	FaultDamage FaultKind = "damage" // stored data is corrupt, missing or different from the other replicas
 	FaultSpace  FaultKind = "space"  // the disk is nearly full
 	FaultLink   FaultKind = "link"   // the node cannot reach another running node
+	FaultSlow   FaultKind = "slow"   // its disk, CPU or link is much slower than those of the other nodes
+	FaultClock  FaultKind = "clock"  // its clock disagrees with those of the other nodes
 )
 
 // NodeFault is a problem that a node has detected itself.
 type NodeFault struct {
 	Kind FaultKind `json:"kind"`
-	// Detail names the file, the free space or the link.
+	// Detail names the file, the free space, the link or the measurement.
 	Detail string `json:"detail"`
 }
 
