@@ -157,6 +157,7 @@ linters:
             - github.com/waybill-mq/waybill/services/router/broker/driver$
             - github.com/waybill-mq/waybill/services/router/broker/driverutil$
             - github.com/waybill-mq/waybill/internal/config/brokerurl$
+            - github.com/waybill-mq/waybill/internal/meshtime$
             - github.com/waybill-mq/waybill/internal/security/certs$
             - github.com/waybill-mq/waybill/internal/wire$
             - github.com/waybill-mq/waybill/internal/storage/message$
@@ -211,6 +212,7 @@ linters:
           list-mode: lax
           files: ["${base-path}/internal/storage/ledger/*.go", "!$test"]
           allow:
+            - github.com/waybill-mq/waybill/internal/meshtime$
             - github.com/waybill-mq/waybill/internal/wire/format$
             - github.com/waybill-mq/waybill/internal/wire$
             - github.com/waybill-mq/waybill/internal/storage/jslog$

@@ -29,7 +29,7 @@ type AuditLogPage struct {
 type AuditLogEntry struct {
 	// Sequence increases with each entry.
 	Sequence uint64    `json:"sequence,omitempty"`
-	At       time.Time `json:"at,omitzero"` // when NATS stored the entry
+	At       time.Time `json:"at,omitzero"` // when the request finished
 	// Actor is the authenticated user, or LocalUser if the request named no user.
 	Actor string `json:"actor"`
 	// SelfReported is the unverified name that the requester gave. It is set only if Actor is LocalUser.

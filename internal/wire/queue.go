@@ -211,8 +211,12 @@ type Ready struct {
 type DiskSpace struct {
 	Free  int64 `json:"free"`
 	Total int64 `json:"total"`
-	// Used is the size of the mesh's streams.
+	// Used is the size of the mesh's streams, counting one replica of each.
 	Used int64 `json:"used,omitempty"`
+	// Capacity is the size that the streams of a cluster may reach, and CapacityNode is the node whose disk determines
+	// it. Both are empty if the other fields determine that size.
+	Capacity     int64  `json:"capacity,omitempty"`
+	CapacityNode string `json:"capacity_node,omitempty"`
 	// Sync is DurabilityFsync or DurabilityInterval, or empty if the sync mode is unknown. In a cluster,
 	// it is DurabilityFsync only if all connected nodes sync every write.
 	Sync string `json:"sync,omitempty"`

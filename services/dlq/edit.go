@@ -9,13 +9,13 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"time"
 	"unicode/utf8"
 
 	jsonpatch "github.com/evanphx/json-patch/v5"
 	"github.com/google/uuid"
 	"go.opentelemetry.io/otel/trace"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/ops/blobref"
 	"github.com/waybill-mq/waybill/internal/ops/triage"
@@ -344,7 +344,7 @@ func (d *dlqShard) replace(old editSnapshot, edited *message.Message, q *editReq
 		return
 	}
 	e, meta := old.letter.entry, old.meta
-	meta.AddEvent(message.Event{Kind: message.EventEdited, At: time.Now().UnixNano(), Generation: meta.Generation, Attempt: meta.Attempt, Actor: q.Actor})
+	meta.AddEvent(message.Event{Kind: message.EventEdited, At: meshtime.Now().UnixNano(), Generation: meta.Generation, Attempt: meta.Attempt, Actor: q.Actor})
 	foldHistory(edited, &meta)
 	err := d.ledger.Replace(e, edited, meta, onCommit(func() {
 		d.finishRemoval(e)

@@ -11,6 +11,7 @@ import (
 	"github.com/google/uuid"
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/ops/triage"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/storage/message"
@@ -49,7 +50,7 @@ func (s *Service) importDeadLetters(ctx context.Context, q wire.DLQImportRequest
 	var b importBatch
 	ids := make([]protocol.MessageID, 0, len(q.DeadLetters))
 	for i := range q.DeadLetters {
-		m, err := parseExported(&q.DeadLetters[i], q.Actor, time.Now())
+		m, err := parseExported(&q.DeadLetters[i], q.Actor, meshtime.Now())
 		if err != nil {
 			b.refuse(i, err)
 			break

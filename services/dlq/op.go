@@ -3,10 +3,10 @@ package dlq
 import (
 	"cmp"
 	"context"
-	"time"
 
 	"go.opentelemetry.io/otel/trace"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/ops/triage"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
@@ -37,7 +37,7 @@ func (d *dlqShard) stageOp(l *deadLetter, q *wire.DLQApplyRequest, by trace.Span
 	}
 	d.pendingRemoval[e.ID]++
 	meta := redriveMeta(e, spans)
-	meta.AddEvent(message.Event{Kind: message.EventRedriven, At: time.Now().UnixNano(), Generation: meta.Generation, Attempt: 1, Actor: q.Actor, Trace: redriveSpanRef(spans)})
+	meta.AddEvent(message.Event{Kind: message.EventRedriven, At: meshtime.Now().UnixNano(), Generation: meta.Generation, Attempt: 1, Actor: q.Actor, Trace: redriveSpanRef(spans)})
 	staged := d.ledger.Decide(e, d.shards.ForQueue(e.Queue.Name), meta, b)
 	if staged {
 		d.inTransit.add(e, d.keyOf(e))
@@ -156,7 +156,7 @@ func (s *Service) applyToExisting(ctx context.Context, q wire.DLQApplyRequest, d
 	if q.After, err = (deadLetterTasks{s}).firstCursor(ctx, q.Selector); err != nil {
 		return err
 	}
-	q.FailedBefore = time.Now()
+	q.FailedBefore = meshtime.Now()
 	if err := s.checkOrder(ctx, q.Action, q.Selector); err != nil {
 		return err
 	}

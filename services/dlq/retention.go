@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
@@ -61,7 +62,7 @@ func (r retention) run(ctx context.Context) {
 func (r retention) sweep(ctx context.Context, limits wire.DLQRetention) error {
 	q := shardhost.DLQExpireRequest{MaxBytes: limits.MaxBytes}
 	if limits.MaxAgeMs > 0 {
-		q.Before = time.Now().Add(-time.Duration(limits.MaxAgeMs) * time.Millisecond).UnixNano()
+		q.Before = meshtime.Now().Add(-time.Duration(limits.MaxAgeMs) * time.Millisecond).UnixNano()
 	}
 	ctx, cancel := context.WithTimeout(ctx, sweepTimeout)
 	defer cancel()

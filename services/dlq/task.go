@@ -3,8 +3,8 @@ package dlq
 import (
 	"cmp"
 	"context"
-	"time"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/ops/task"
 	"github.com/waybill-mq/waybill/internal/ops/triage"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
@@ -50,7 +50,7 @@ func (k deadLetterTasks) starter(kind string) func(context.Context, wire.TaskSta
 // startTask stores and starts a task. For a dry run, it returns the task as completed instead.
 func (s *Service) startTask(ctx context.Context, r *task.Record, dryRun bool) (wire.Task, error) {
 	if dryRun {
-		now := time.Now().UTC()
+		now := meshtime.Now()
 		r.Task.State, r.Task.CreatedAt, r.Task.UpdatedAt = wire.TaskCompleted, now, now
 		return r.Task, nil
 	}

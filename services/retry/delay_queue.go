@@ -3,6 +3,7 @@ package retry
 import (
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
@@ -115,19 +116,20 @@ func (s *delayQueue) Committed(c *ledger.Commit) {
 }
 
 // Tick releases due messages and returns the next wakeup time, or zero if none is needed.
-func (s *delayQueue) Tick(now time.Time) time.Time {
+func (s *delayQueue) Tick(local time.Time) time.Time {
 	if !s.shards.Known() {
 		return time.Time{} // the host wakes its shards once the router shard count is known
 	}
+	now := meshtime.At(local)
 	for range maxReleasesPerTick {
 		e := s.takeDue(now.UnixNano())
 		if e == nil {
 			s.readAhead(now)
-			return s.nextWakeup(now)
+			return s.nextWakeup(local)
 		}
 		s.release(e, s.ledger.Meta(e), nil)
 	}
-	return now
+	return local
 }
 
 // takeDue removes and returns the earliest message, or returns nil if no message is due.
@@ -173,12 +175,13 @@ func (s *delayQueue) canReadAhead() bool {
 	return s.soon.size < maxReadAheadCount && s.soonBytes < maxReadAheadBytes
 }
 
-// nextWakeup returns the time of the next release or read-ahead, or zero if the shard is empty.
-func (s *delayQueue) nextWakeup(now time.Time) time.Time {
+// nextWakeup returns the local time of the next release or read-ahead, or zero if the shard is empty.
+func (s *delayQueue) nextWakeup(local time.Time) time.Time {
 	nextSoon, nextLater := s.soon.peek(), s.later.peek()
 	if nextSoon == nil && nextLater == nil {
 		return time.Time{}
 	}
+	now := meshtime.At(local)
 	next := now.Add(maxSleep)
 	if nextSoon != nil {
 		next = earlier(next, time.Unix(0, nextSoon.Due))
@@ -190,18 +193,18 @@ func (s *delayQueue) nextWakeup(now time.Time) time.Time {
 		}
 		next = earlier(next, due)
 	}
-	return next
+	return local.Add(next.Sub(now))
 }
 
 // overdue returns how far the earliest message is past its due time.
 func (s *delayQueue) overdue() time.Duration {
-	due := time.Now().UnixNano()
+	due := meshtime.Now().UnixNano()
 	for _, e := range []*ledger.Entry{s.soon.peek(), s.later.peek()} {
 		if e != nil {
 			due = min(due, e.Due)
 		}
 	}
-	return time.Since(time.Unix(0, due)).Truncate(time.Millisecond)
+	return meshtime.Since(time.Unix(0, due)).Truncate(time.Millisecond)
 }
 
 func earlier(a, b time.Time) time.Time {

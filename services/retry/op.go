@@ -5,10 +5,10 @@ import (
 	"context"
 	"iter"
 	"slices"
-	"time"
 
 	"github.com/google/uuid"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
@@ -104,7 +104,7 @@ func (s *delayQueue) cancel(e *ledger.Entry, actor string, tag any) bool {
 // operator, in its history. It returns false if the message has already been released or deleted.
 func (s *delayQueue) releaseEarly(e *ledger.Entry, by string, tag any) bool {
 	meta := s.ledger.Meta(e)
-	meta.AddEvent(message.Event{Kind: message.EventReleased, At: time.Now().UnixNano(), Generation: e.Generation, Attempt: e.Attempt, Actor: by})
+	meta.AddEvent(message.Event{Kind: message.EventReleased, At: meshtime.Now().UnixNano(), Generation: e.Generation, Attempt: e.Attempt, Actor: by})
 	return s.release(e, meta, tag)
 }
 

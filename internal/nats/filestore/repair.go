@@ -11,6 +11,8 @@ import (
 	"path/filepath"
 	"slices"
 	"time"
+
+	"github.com/waybill-mq/waybill/internal/meshtime"
 )
 
 // trim removes the blocks and bytes after v.keep. Unsynced writes reach the disk in any order, and the server would
@@ -57,7 +59,7 @@ func (s *Store) DamagedDir() string { return filepath.Join(filepath.Dir(s.dir), 
 func (s *Store) AcceptLoss(ctx context.Context) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	backupDir := filepath.Join(s.DamagedDir(), time.Now().UTC().Format("20060102T150405.000"))
+	backupDir := filepath.Join(s.DamagedDir(), meshtime.Now().Format("20060102T150405.000"))
 	streams, err := s.Streams()
 	for _, name := range streams {
 		l := s.log(name, false)

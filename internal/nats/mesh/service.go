@@ -14,6 +14,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nuid"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/security/access"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/pkg/x/subjectguard"
@@ -67,7 +68,7 @@ func NewService(nc *nats.Conn, o ServiceOptions) (*Service, error) {
 	o.Instance = cmp.Or(o.Instance, nuid.Next())
 	o.Version = semanticVersion(o.Version)
 	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
-	s := &Service{nc: nc, o: o, id: nuid.Next(), started: time.Now().UTC()}
+	s := &Service{nc: nc, o: o, id: nuid.Next(), started: meshtime.Now()}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.pauses.started = time.Now()
 	s.stop.Add("pause guard", func(context.Context) error {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/nats-io/nats-server/v2/server"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/nats/cluster"
 	"github.com/waybill-mq/waybill/internal/wire"
 )
@@ -84,7 +85,7 @@ func (m member) Replicas() map[string]cluster.Replica {
 func (m member) MarkDamaged(fault *wire.NodeFault) { m.fault.CompareAndSwap(nil, fault) }
 
 func (m member) Digest(ctx context.Context, stream string, from uint64) (cluster.Digest, error) {
-	m.digestedAt.Store(time.Now().UnixNano())
+	m.digestedAt.Store(meshtime.Now().UnixNano())
 	d, err := m.files.Digest(ctx, stream, from)
 	return cluster.Digest(d), cmp.Or(m.recordDamage(err), m.checkStore(ctx))
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/nats-io/nats-server/v2/server"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/nats/cluster"
 	"github.com/waybill-mq/waybill/internal/nats/filestore"
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
@@ -58,7 +59,7 @@ func (s *Server) monitorStore(ctx context.Context, o Options) {
 		}
 		wasFailing = err != nil
 		if fault := s.fault.Load(); fault != nil && o.Cluster != nil && !s.hasAcceptedLoss {
-			if time.Since(time.Unix(0, s.digestedAt.Load())) < verifyGrace {
+			if meshtime.Since(time.Unix(0, s.digestedAt.Load())) < verifyGrace {
 				mesh.Sleep(ctx, verifyGrace)
 			}
 			s.enterStandby(o, fault)

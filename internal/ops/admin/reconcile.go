@@ -13,6 +13,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -98,7 +99,7 @@ func Reconcile(ctx context.Context, nc *nats.Conn) (Reconciliation, error) {
 	if err != nil {
 		return Reconciliation{}, err
 	}
-	r := Reconciliation{At: time.Now().UTC(), Ledgers: len(ledgers), Gaps: []Gap{}, Unchecked: []string{}, Routes: []RouteBalance{}}
+	r := Reconciliation{At: meshtime.Now(), Ledgers: len(ledgers), Gaps: []Gap{}, Unchecked: []string{}, Routes: []RouteBalance{}}
 	first, err := audit(ctx, nc, ledgers, nil)
 	if err != nil {
 		return r, err

@@ -7,9 +7,9 @@ import (
 	"regexp"
 	"strings"
 
-	"github.com/google/uuid"
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/ops/emit"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -63,7 +63,7 @@ func NewID(q *clientwire.ExecutionStartRequest) string {
 	case q.Final != nil:
 		prefix = cmp.Or(applicationOf(q.Final.Route), prefix)
 	}
-	suffix := "-" + uuid.Must(uuid.NewV7()).String()
+	suffix := "-" + meshtime.NewID(meshtime.Now()).String()
 	return prefix[:min(len(prefix), scope.MaxToken-len(suffix))] + suffix
 }
 

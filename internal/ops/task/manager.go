@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -123,7 +124,7 @@ func (m *Manager) Add(ctx context.Context, r Record) (wire.Task, error) {
 			return e, nil
 		}
 		active := 0
-		r.Task.State, r.Task.CreatedAt = wire.TaskRunning, time.Now().UTC()
+		r.Task.State, r.Task.CreatedAt = wire.TaskRunning, meshtime.Now()
 		for _, other := range m.tasks {
 			if !other.Task.State.IsFinal() {
 				active++
@@ -286,7 +287,7 @@ func (m *Manager) store(e *entry) (wait func(context.Context) error) {
 	if m.tasks[e.Task.ID] != e { // a late result must not restore a deleted task
 		return func(context.Context) error { return nil }
 	}
-	e.Task.UpdatedAt, e.Task.Reason = time.Now().UTC(), message.Truncate(e.Task.Reason, maxReasonBytes)
+	e.Task.UpdatedAt, e.Task.Reason = meshtime.Now(), message.Truncate(e.Task.Reason, maxReasonBytes)
 	e.StoreID = m.o.StoreID
 	value, err := kvdoc.Marshal(&e.Record)
 	if err != nil {

@@ -121,9 +121,6 @@ func (l *Log) scan(ctx context.Context, q *wire.AuditLogRequest, visit func(*wir
 		FilterSubject: subjectPrefix + cmp.Or(q.User, "*"), AckPolicy: jetstream.AckNonePolicy,
 		MemoryStorage: true, Replicas: 1, InactiveThreshold: listTimeout,
 	}
-	if q.Since.After(time.Unix(0, 0)) {
-		config.DeliverPolicy, config.OptStartTime = jetstream.DeliverByStartTimePolicy, &q.Since
-	}
 	consumer, err := l.js.CreateConsumer(ctx, StreamName, config)
 	if err != nil {
 		return err
@@ -142,7 +139,9 @@ func (l *Log) scan(ctx context.Context, q *wire.AuditLogRequest, visit func(*wir
 		if err != nil || q.Before != 0 && e.Sequence >= q.Before {
 			return err
 		}
-		visit(&e)
+		if !e.At.Before(q.Since) { // NATS would compare the system time of the stream's leader
+			visit(&e)
+		}
 		if isLast {
 			return nil
 		}
@@ -163,6 +162,6 @@ func nextEntry(ctx context.Context, messages jetstream.MessagesContext) (e wire.
 	if json.Unmarshal(m.Data(), &e) != nil {
 		e = wire.AuditLogEntry{Result: string(protocol.CodeInternal), Detail: "the stored entry is not valid JSON"}
 	}
-	e.Sequence, e.At = meta.Sequence.Stream, meta.Timestamp.UTC()
+	e.Sequence, e.At = meta.Sequence.Stream, cmp.Or(e.At, meta.Timestamp.UTC()) // version 0.2.0 stores no time
 	return e, meta.NumPending == 0, nil
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/nats-io/nuid"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/security/access"
 	"github.com/waybill-mq/waybill/internal/storage/layout"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -55,6 +56,7 @@ func Record(ctx context.Context, nc *nats.Conn, log *slog.Logger, op *Operation)
 	if !isChange {
 		return
 	}
+	e.At = meshtime.Now()
 	if err := store(ctx, nc, &e); err != nil {
 		log.Error("failed to store audit log entry", "actor", e.Actor, "self_reported", e.SelfReported,
 			"action", e.Action, "target", e.Target, "result", e.Result, "detail", e.Detail, "error", err)

@@ -6,6 +6,7 @@ import (
 
 	"github.com/nats-io/nats-server/v2/server"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/security/users"
 )
 
@@ -32,7 +33,7 @@ func (a *Authenticator) runSweeps(changed <-chan struct{}) {
 		case <-changed:
 		case <-due.C:
 		}
-		due.Reset(time.Until(a.sweep()))
+		due.Reset(meshtime.Until(a.sweep()))
 	}
 }
 
@@ -40,7 +41,7 @@ func (a *Authenticator) runSweeps(changed <-chan struct{}) {
 // due. A client whose key cannot be looked up stays connected, unless the key is known to have
 // expired.
 func (a *Authenticator) sweep() time.Time {
-	next := time.Now().Add(sweepInterval)
+	next := meshtime.Now().Add(sweepInterval)
 	var failure error
 	for key, sessions := range a.openSessions() {
 		_, credential, err := a.lookUp(key)
@@ -52,7 +53,7 @@ func (a *Authenticator) sweep() time.Time {
 			case isInvalid(err):
 				a.disconnect(s, err)
 			case s.expires.IsZero():
-			case !time.Now().Before(s.expires):
+			case !meshtime.Now().Before(s.expires):
 				a.disconnect(s, users.ErrExpired)
 			case s.expires.Before(next):
 				next = s.expires
@@ -64,7 +65,7 @@ func (a *Authenticator) sweep() time.Time {
 	}
 	if failure != nil && a.running.Err() == nil {
 		a.log.Warn("failed to check the credentials of connected users; retrying", "error", failure)
-		return time.Now().Add(sweepRetryDelay)
+		return meshtime.Now().Add(sweepRetryDelay)
 	}
 	return next
 }

@@ -20,6 +20,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/nats-io/nkeys"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/nats/jswait"
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/security/access"
@@ -68,7 +69,7 @@ type record struct {
 func newRecord(q *wire.UserAddRequest) *record {
 	return &record{User: wire.User{
 		Name: q.Name, Role: q.Role, Restrictions: q.Restrictions, Limits: q.Limits,
-		Created: time.Now().UTC(), Credentials: []wire.Credential{q.Credential},
+		Created: meshtime.Now(), Credentials: []wire.Credential{q.Credential},
 	}}
 }
 
@@ -157,7 +158,7 @@ func (s *Store) Authenticate(ctx context.Context, id string) (*wire.User, wire.C
 	switch {
 	case i < 0:
 		return nil, wire.Credential{}, ErrRevoked
-	case hasExpired(u.Credentials[i], time.Now()):
+	case hasExpired(u.Credentials[i], meshtime.Now()):
 		return nil, wire.Credential{}, ErrExpired
 	}
 	return u, u.Credentials[i], nil
@@ -199,7 +200,7 @@ func (s *Store) Rotate(ctx context.Context, q wire.UserRotateRequest) (*wire.Use
 	if err := s.claim(ctx, q.Name, q.Credential); err != nil {
 		return nil, err
 	}
-	now := time.Now().UTC()
+	now := meshtime.Now()
 	end := now.Add(time.Duration(q.GraceMs) * time.Millisecond)
 	var kept []wire.Credential
 	for _, c := range r.Credentials {
@@ -301,7 +302,7 @@ func validateCredential(c wire.Credential) error {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid key: must be a public user nkey, which starts with U")
 	case c.TokenHash != "" && !isHash(c.TokenHash):
 		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid token_hash: must be a SHA-256 hash in lowercase hexadecimal")
-	case hasExpired(c, time.Now()):
+	case hasExpired(c, meshtime.Now()):
 		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid expiry time %s: must be in the future", c.Expires.Format(time.RFC3339))
 	}
 	return nil

@@ -4,8 +4,8 @@ import (
 	"context"
 	"encoding/json"
 	"slices"
-	"time"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -43,7 +43,7 @@ func HoldingsRequest[O Owner[O]](purge func(owner O, execution string, run int64
 }
 
 func changeHoldings(l *ledger.Ledger, q wire.HoldingsRequest, purge func() bool) (hasMore bool, _ error) {
-	if (q.Purge || q.Forget) && time.Now().After(q.Expires) {
+	if (q.Purge || q.Forget) && meshtime.Now().After(q.Expires) {
 		return false, protocol.Errorf(protocol.CodeUnavailable, "the request expired in transit: if this persists, synchronize the clocks of the services")
 	}
 	queues := l.QueuesOf(q.Execution)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/shard/lease"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -202,7 +203,7 @@ func reportLoad[O Owner[O]](ctx context.Context, b *Set[O], nc *nats.Conn, load 
 	shards, _, err := queryAll(ctx, b.All(), func(owner O) shard {
 		l := owner.Ledger()
 		messages, bytes := l.Live()
-		now := time.Now().UnixNano()
+		now := meshtime.Now().UnixNano()
 		return shard{l.Name(), messages, bytes, wire.ShardLoad{Usage: l.Usage(now), Queues: l.LargestQueues(), Publishers: l.LargestAccounts(now)}}
 	})
 	if err != nil {

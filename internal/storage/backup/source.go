@@ -8,6 +8,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/nats/jswait"
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
@@ -106,7 +107,7 @@ func isCopied(s *layout.Store) bool { return s.Kind != layout.KindLeases && s.Ki
 
 func (s source) begin(ctx context.Context, _ wire.BackupRequest) (plan, error) {
 	nc := s.js.Conn()
-	p := plan{Manifest: Manifest{Format: formatVersion, Version: s.version, Began: time.Now().UTC(), Secured: natsauth.HasLogin(nc), MaxPayload: nc.MaxPayload()}}
+	p := plan{Manifest: Manifest{Format: formatVersion, Version: s.version, Began: meshtime.Now(), Secured: natsauth.HasLogin(nc), MaxPayload: nc.MaxPayload()}}
 	record, err := layout.Read(ctx, s.js)
 	if err != nil {
 		return p, err

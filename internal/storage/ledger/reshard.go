@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/internal/storage/jslog"
 	"github.com/waybill-mq/waybill/internal/wire/format"
@@ -145,7 +146,7 @@ func (r *Resharder) collectDedup(service string, index *dedupIndex) error {
 	if r.dedup[service] == nil {
 		r.dedup[service] = map[dedupName]dedupState{}
 	}
-	now, all := time.Now().UnixNano(), r.dedup[service]
+	now, all := meshtime.Now().UnixNano(), r.dedup[service]
 	for name, d := range index.seen {
 		if !expired(d.bucket, now) && d.number >= all[name].number {
 			d.at = nil

@@ -8,6 +8,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -74,7 +75,7 @@ func addAbandoned(ctx context.Context, nc *nats.Conn, ids map[string]bool) {
 	page, _ := admin.Executions(ctx, nc, wire.ExecutionsRequest{State: protocol.ExecutionOpen, After: scope.DiagnosisPrefix})
 	for i := range page.Executions {
 		id := page.Executions[i].Execution
-		if at, ok := parseStartTime(id); ok && time.Since(at) > abandonedAge {
+		if at, ok := parseStartTime(id); ok && meshtime.Since(at) > abandonedAge {
 			ids[id] = true
 		}
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
@@ -227,7 +228,7 @@ func newName(at time.Time) string {
 }
 
 // NewExecution returns the id of a temporary diagnostic execution. Use Remove to delete it.
-func NewExecution() string { return newName(time.Now()) + "-0" }
+func NewExecution() string { return newName(meshtime.Now()) + "-0" }
 
 // parseStartTime returns the start time encoded in the name of a diagnostic execution. It reports
 // false for any other name.

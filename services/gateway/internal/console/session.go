@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -35,7 +36,7 @@ func StartSession(w http.ResponseWriter, token string) (key string, err error) {
 	if err != nil {
 		return "", err
 	}
-	plain := binary.BigEndian.AppendUint64(nil, uint64(time.Now().Add(SessionLifetime).Unix()))
+	plain := binary.BigEndian.AppendUint64(nil, uint64(meshtime.Now().Add(SessionLifetime).Unix()))
 	sealed := aead.Seal(nil, nil, append(plain, token...), nil) //nolint:gosec // G407: the cipher generates a random nonce and requires nil here
 	setCookie(w, key, base64.RawURLEncoding.EncodeToString(sealed), int(SessionLifetime.Seconds()))
 	return key, nil
@@ -63,7 +64,7 @@ func SessionToken(r *http.Request) (string, error) {
 		return "", err
 	}
 	plain, err := aead.Open(nil, nil, sealed, nil)
-	if err != nil || len(plain) <= expirySize || time.Now().Unix() >= int64(binary.BigEndian.Uint64(plain)) {
+	if err != nil || len(plain) <= expirySize || meshtime.Now().Unix() >= int64(binary.BigEndian.Uint64(plain)) {
 		return "", ended
 	}
 	return string(plain[expirySize:]), nil

@@ -9,6 +9,7 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/security/access"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -114,7 +115,7 @@ func parseTime(text string) (time.Time, error) {
 		return time.Time{}, nil
 	}
 	headers := map[string][]string{protocol.HeaderDeliverAt: {text}}
-	return wire.ExtractSchedule(headers, time.Now())
+	return wire.ExtractSchedule(headers, meshtime.Now())
 }
 
 type publishQueueInput struct {

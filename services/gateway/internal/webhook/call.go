@@ -15,6 +15,7 @@ import (
 
 	"go.opentelemetry.io/otel/propagation"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/ops/blobref"
 	"github.com/waybill-mq/waybill/internal/ops/emit"
 	"github.com/waybill-mq/waybill/pkg/client"
@@ -84,7 +85,7 @@ func (c *caller) call(ctx context.Context, d *record, m message) error {
 	if err != nil {
 		return fmt.Errorf("webhook %s: %w", d.Name, err)
 	}
-	r, err := newRequest(ctx, d, keys, m, time.Now())
+	r, err := newRequest(ctx, d, keys, m, meshtime.Now())
 	if err != nil {
 		return client.Reject(err) // a retry cannot succeed
 	}
@@ -105,7 +106,7 @@ func (c *caller) call(ctx context.Context, d *record, m message) error {
 	// Read beyond the excerpt, so that a token that crosses its end is still recognized and masked.
 	excerpt, _ := io.ReadAll(io.LimitReader(resp.Body, maxExcerptBytes+maxURL))
 	_, _ = io.CopyN(io.Discard, resp.Body, maxDrainBytes)
-	return handlerResult(d.Name, resp, maskEcho(excerpt, r.URL), time.Now())
+	return handlerResult(d.Name, resp, maskEcho(excerpt, r.URL), meshtime.Now())
 }
 
 // readResult makes the body of a successful response the result of d. An incomplete body fails the attempt.

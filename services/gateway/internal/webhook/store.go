@@ -7,10 +7,10 @@ import (
 	"log/slog"
 	"net/url"
 	"slices"
-	"time"
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/security/secretref"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -83,7 +83,7 @@ func (s *Store) Set(ctx context.Context, q wire.WebhookSetRequest) (wire.Webhook
 	if len(all) >= maxWebhooks {
 		return none, protocol.Errorf(protocol.CodeLimitExceeded, "the limit of %d webhooks is reached: remove one first", len(all))
 	}
-	now := time.Now().UTC()
+	now := meshtime.Now()
 	d := &record{Webhook: wire.Webhook{Name: q.Name, WebhookSpec: q.WebhookSpec, CreatedAt: now}}
 	d.setSecret(q.Secret, now)
 	if err := s.bucket.write(ctx, d); err != nil {
@@ -139,7 +139,7 @@ func (s *Store) replace(ctx context.Context, q wire.WebhookSetRequest) (wire.Web
 	if q.Revision != 0 && q.Revision != d.Revision {
 		return none, protocol.Errorf(protocol.CodeConflict, "webhook %s is at revision %d, not %d: read it and replace it again", q.Name, d.Revision, q.Revision)
 	}
-	d.WebhookSpec, d.UpdatedAt = q.WebhookSpec, time.Now().UTC()
+	d.WebhookSpec, d.UpdatedAt = q.WebhookSpec, meshtime.Now()
 	if err := s.bucket.write(ctx, d); err != nil {
 		return none, err
 	}
@@ -158,7 +158,7 @@ func (s *Store) Rotate(ctx context.Context, q wire.WebhookRotateRequest) (wire.W
 	if err != nil {
 		return none, err
 	}
-	d.setSecret(q.Secret, time.Now().UTC())
+	d.setSecret(q.Secret, meshtime.Now())
 	if err := s.bucket.write(ctx, d); err != nil {
 		return none, err
 	}

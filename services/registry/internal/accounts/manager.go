@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/security/access"
 	"github.com/waybill-mq/waybill/internal/security/users"
@@ -95,7 +96,7 @@ func (m *Manager) remove(ctx context.Context, q wire.UserRemoveRequest) (protoco
 // isActiveAdmin reports whether u is an admin with a credential that has not expired.
 func isActiveAdmin(u *wire.User) bool {
 	return u.Role == wire.RoleAdmin && slices.ContainsFunc(u.Credentials, func(c wire.Credential) bool {
-		return c.Expires.IsZero() || c.Expires.After(time.Now())
+		return c.Expires.IsZero() || c.Expires.After(meshtime.Now())
 	})
 }
 

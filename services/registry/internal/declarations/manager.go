@@ -16,6 +16,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/internal/wire/format"
@@ -132,7 +133,7 @@ func (m *Manager) update(ctx context.Context, creator *wire.User, change func(no
 		}
 		for key, d := range next {
 			if d != now.Declarations()[key] {
-				d.UpdatedAt = time.Now().UTC()
+				d.UpdatedAt = meshtime.Now()
 				next[key] = d
 			}
 		}

@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -97,7 +98,7 @@ func (m *Manager) prepareEdit(ctx context.Context, e configEdit, first *State) (
 	declarations := maps.Clone(doc.Declarations)
 	delete(declarations, e.undeclare)
 	edit.after = newState(&configDoc{
-		Header: doc.Header, By: cmp.Or(e.by, "unknown"), At: time.Now().UTC(), Restores: e.restores, Seeded: true,
+		Header: doc.Header, By: cmp.Or(e.by, "unknown"), At: meshtime.Now(), Restores: e.restores, Seeded: true,
 		Declarations: declarations, set: set, revision: doc.revision,
 	})
 	edit.after.updatePlacement(edit.before, append(edit.before.idsOf(e.abandon), e.retire...))

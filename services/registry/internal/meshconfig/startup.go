@@ -3,9 +3,9 @@ package meshconfig
 import (
 	"context"
 	"errors"
-	"time"
 
 	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/nats/jswait"
 	"github.com/waybill-mq/waybill/internal/security/auditlog"
 	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
@@ -74,7 +74,7 @@ func (m *Manager) applyStartupConfig(ctx context.Context) error {
 			return protocol.Errorf(cause.Code, "%s; the configuration was not stored: correct it and start again", cause.Message)
 		}
 	}
-	now.By, now.At, now.Restores, now.LastEdit = m.o.Startup.By, time.Now().UTC(), 0, nil
+	now.By, now.At, now.Restores, now.LastEdit = m.o.Startup.By, meshtime.Now(), 0, nil
 	if err := m.putConfig(ctx, &now); err != nil {
 		return err
 	}

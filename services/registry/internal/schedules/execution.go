@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
@@ -38,7 +39,7 @@ func (r *record) expectExecution(tick time.Time) {
 		r.Unclosed = append(r.Unclosed, unclosed{Tick: tick})
 	}
 	u := r.unclosedAt(tick)
-	u.OnSuccess, u.UncertainUntil = r.OnSuccess, time.Now().UTC().Add(clientwire.PublishTTL+clientwire.MaxClockSkew)
+	u.OnSuccess, u.UncertainUntil = r.OnSuccess, meshtime.Now().Add(clientwire.PublishTTL+clientwire.MaxClockSkew)
 }
 
 // checkLastRun returns errPending if the execution of the last published tick has not finished.
@@ -55,13 +56,13 @@ func (r *Runner) checkLastRun(ctx context.Context, rec *record) error {
 
 // canClose reports whether the tick of u can store no further message.
 func (r *record) canClose(u unclosed) bool {
-	return (r.Removed || !r.Cursor.Before(u.Tick)) && time.Now().After(u.UncertainUntil)
+	return (r.Removed || !r.Cursor.Before(u.Tick)) && meshtime.Now().After(u.UncertainUntil)
 }
 
 // closeStep closes rec.Unclosed[i] and returns the time until the next step. Closing is idempotent and needs no claim.
 // A failure delays later ticks, which limits the length of the list.
 func (r *Runner) closeStep(ctx context.Context, rec *record, i int) (time.Duration, error) {
-	if wait := time.Until(rec.NotBefore); wait > 0 {
+	if wait := meshtime.Until(rec.NotBefore); wait > 0 {
 		return wait, nil
 	}
 	u := rec.Unclosed[i]
@@ -72,7 +73,7 @@ func (r *Runner) closeStep(ctx context.Context, rec *record, i int) (time.Durati
 	case err != nil:
 		r.failures.Add(1)
 		r.log.Warn("failed to close an execution of a schedule; retrying", "schedule", rec.Name, "execution", id, "error", err)
-		now := time.Now().UTC()
+		now := meshtime.Now()
 		rec.Failing, rec.NotBefore = true, retryTime(now, u.Tick)
 		rec.LastError, rec.LastErrorAt = truncate(fmt.Sprintf("failed to close execution %s: %v", id, err), maxErrorBytes), now
 	default:

@@ -13,6 +13,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -207,11 +208,11 @@ func (r *Runner) step(ctx context.Context, l *loop) (time.Duration, error) {
 		r.log.Error("this registry cannot run a schedule; update its time zone database", "schedule", l.name, "error", err)
 		return maxSleep, nil
 	}
-	tick := c.pending(rec.Cursor, time.Now())
+	tick := c.pending(rec.Cursor, meshtime.Now())
 	if tick.IsZero() {
 		return maxSleep, nil
 	}
-	if wait := max(time.Until(tick), time.Until(rec.NotBefore)); wait > 0 {
+	if wait := max(meshtime.Until(tick), meshtime.Until(rec.NotBefore)); wait > 0 {
 		return wait, nil
 	}
 	return 0, r.attempt(ctx, rec, c.next(rec.Cursor), tick)
@@ -266,7 +267,7 @@ func (r *Runner) attempt(ctx context.Context, rec *record, first, tick time.Time
 func (r *Runner) claim(ctx context.Context, rec *record, first, tick time.Time) error {
 	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
-	now, skips := time.Now().UTC(), first.Before(tick)
+	now, skips := meshtime.Now(), first.Before(tick)
 	rec.NotBefore, rec.Cursor = now.Add(claimDuration), tick.Add(-time.Second)
 	switch {
 	case skips && rec.Failing: // the error remains visible until the schedule recovers
@@ -320,7 +321,7 @@ func (r *Runner) recordFailure(ctx context.Context, rec *record, tick time.Time,
 	}
 	r.failures.Add(1)
 	r.log.Warn("failed to publish a tick of a schedule", "schedule", rec.Name, "tick", tick, "error", cause)
-	now := time.Now().UTC()
+	now := meshtime.Now()
 	rec.Failing, rec.LastError, rec.LastErrorAt = true, truncate(cause.Error(), maxErrorBytes), now
 	switch protocol.CodeOf(cause) {
 	case protocol.CodeUnavailable, protocol.CodeTimeout, protocol.CodeQuotaExceeded, protocol.CodeLimitExceeded, protocol.CodeInternal:

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -121,7 +122,7 @@ func checkHeaders(s *wire.ScheduleSpec) error {
 	if err := protocol.CheckHeaders(headers); err != nil {
 		return err
 	}
-	if _, err := wire.ExtractExpiry(headers, time.Now(), time.Time{}); err != nil {
+	if _, err := wire.ExtractExpiry(headers, meshtime.Now(), time.Time{}); err != nil {
 		return err
 	}
 	_, _, err := wire.ExtractOrdering(headers)

@@ -15,6 +15,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -77,11 +78,11 @@ func (r *record) view() wire.Schedule {
 	s := r.Schedule
 	c, err := parseCalendar(s.Cron, s.TimeZone, r.StandardCron)
 	if err != nil { // only a registry with older zone data can fail
-		s.Failing, s.LastErrorAt = true, time.Now().UTC()
+		s.Failing, s.LastErrorAt = true, meshtime.Now()
 		s.LastError = "a registry lacks the time zone " + s.TimeZone + ": update its time zone database, or replace the schedule"
 		return s
 	}
-	s.NextRun = c.pending(r.Cursor, time.Now())
+	s.NextRun = c.pending(r.Cursor, meshtime.Now())
 	if standard, err := parseExpression(s.Cron, true); err != nil || standard.needsBothDays != c.wall.needsBothDays {
 		s.Warning = "the expression combines its day and weekday as in version 0.2.0, unlike standard cron: to adopt the standard rule, remove the schedule and add it again"
 	}
@@ -186,7 +187,7 @@ func (s *Store) checkQueue(ctx context.Context, queue string, payload []byte) er
 
 // define applies a request to a record and reports whether the record has changed. c is the request's calendar.
 func (s *Store) define(ctx context.Context, r *record, q *wire.ScheduleAddRequest, c *calendar) (bool, error) {
-	now, keepsTicks := time.Now().UTC(), r.exists() && haveSameTicks(&r.ScheduleSpec, &q.ScheduleSpec)
+	now, keepsTicks := meshtime.Now(), r.exists() && haveSameTicks(&r.ScheduleSpec, &q.ScheduleSpec)
 	switch {
 	case !r.exists():
 		if err := s.checkCapacity(ctx); err != nil {

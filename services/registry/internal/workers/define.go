@@ -6,8 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"time"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -120,7 +120,7 @@ func checkSubscribers(cache *workerCache, queue string, next protocol.QueueOptio
 	var orderings []protocol.QueueOptions
 	for _, r := range reservations {
 		record := cache.worker(r.Worker)
-		if r.Expires.After(time.Now()) && !cache.hasEnded(r.Worker) && (record == nil || record.Revision < r.Revision) {
+		if r.Expires.After(meshtime.Now()) && !cache.hasEnded(r.Worker) && (record == nil || record.Revision < r.Revision) {
 			orderings = append(orderings, r.Ordering)
 		}
 	}

@@ -6,8 +6,8 @@ import (
 	"encoding/base64"
 	"errors"
 	"maps"
-	"time"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/security/access"
 	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
@@ -80,7 +80,7 @@ func claimsOf(w *wire.Worker) map[string]int64 {
 	if w == nil {
 		return nil
 	}
-	claims, now := map[string]int64{}, time.Now().Unix()
+	claims, now := map[string]int64{}, meshtime.Now().Unix()
 	for i := range w.Subscriptions {
 		if sub := &w.Subscriptions[i]; sub.Kind == protocol.KindObserve {
 			claims[claimID(sub.Queue)] = now
@@ -103,7 +103,7 @@ func (d *claimsDoc) check(u *wire.User, wanted map[string]int64) error {
 // releaseUnused deletes the claims on queues that are no longer in use. It keeps recent claims,
 // because their registrations may not have created the queues yet.
 func (c *observerClaims) releaseUnused(ctx context.Context, doc *claimsDoc) error {
-	cutoff := time.Now().Add(-registerTimeout).Unix()
+	cutoff := meshtime.Now().Add(-registerTimeout).Unix()
 	unused := maps.Clone(doc.Queues)
 	maps.DeleteFunc(unused, func(_ string, claimed int64) bool { return claimed >= cutoff })
 	if len(unused) == 0 {

@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -103,7 +104,7 @@ func (m optionMerger) merge(ctx context.Context, sub *wire.Subscription) error {
 // reservation to doc and reports true. It adds none if sub sets no ordering, if its queue allows
 // only one worker, or if a registered subscriber of the queue already has the same ordering.
 func (m optionMerger) reserve(ctx context.Context, sub *wire.Subscription, doc *policyDoc, peers []*wire.Subscription) (bool, error) {
-	requested, now := sub.Ordering(), time.Now().UTC()
+	requested, now := sub.Ordering(), meshtime.Now()
 	if requested == (protocol.QueueOptions{}) || spec.IsExclusive(sub) { // an exclusive queue has one worker at a time
 		return false, nil
 	}

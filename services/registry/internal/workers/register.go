@@ -10,6 +10,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/security/access"
 	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
@@ -27,7 +28,7 @@ import (
 func (d *Directory) Register(ctx context.Context, h clientwire.RegisterRequest) (clientwire.RegisterReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, registerTimeout)
 	defer cancel()
-	received := time.Now().UTC()
+	received := meshtime.Now()
 	user, err := d.users.Sender(ctx, wire.RoleWorker)
 	if err != nil {
 		return clientwire.RegisterReply{}, err
@@ -139,7 +140,7 @@ func (d *Directory) buildRecord(ctx context.Context, h *clientwire.RegisterReque
 	if worker != nil && worker.Revision > h.Revision {
 		return nil, nil, protocol.Errorf(protocol.CodeConflict, "registration %d of worker %s is older than the stored revision %d: send the latest registration", h.Revision, h.WorkerID, worker.Revision)
 	}
-	now := time.Now().UTC()
+	now := meshtime.Now()
 	var err error
 	if next.Worker, err = spec.BuildWorker(h, worker, now); err != nil {
 		return nil, nil, err

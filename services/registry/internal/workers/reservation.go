@@ -13,6 +13,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -132,7 +133,7 @@ func (o *observerIDs) reserveID(ctx context.Context, w *wire.Worker, sub *wire.S
 			continue
 		}
 		doc.Topic, doc.ObserverID, doc.Worker, doc.WorkerName, doc.Namespace = sub.Topic, sub.ObserverID, w.ID, w.Name, spec.Namespace(w)
-		doc.Since, doc.DisconnectedAt, doc.Released = time.Now().UTC(), time.Time{}, false
+		doc.Since, doc.DisconnectedAt, doc.Released = meshtime.Now(), time.Time{}, false
 		if err := o.store.putReservation(ctx, sub.Queue, &doc, revision); !errors.Is(err, kvdoc.ErrConflict) {
 			return err
 		}
@@ -144,7 +145,7 @@ func (o *observerIDs) reserveID(ctx context.Context, w *wire.Worker, sub *wire.S
 // wait for the keepalive timeout.
 func (o *observerIDs) isIDAvailable(ctx context.Context, w *wire.Worker, sub *wire.Subscription, doc *idReservation) (bool, error) {
 	if doc.Worker == "" {
-		if !doc.belongsTo(w) && time.Now().Before(o.reservedUntil(doc)) {
+		if !doc.belongsTo(w) && meshtime.Now().Before(o.reservedUntil(doc)) {
 			return false, o.idConflictError(sub, doc)
 		}
 		return true, nil
@@ -154,7 +155,7 @@ func (o *observerIDs) isIDAvailable(ctx context.Context, w *wire.Worker, sub *wi
 	case err != nil:
 		return false, err
 	case holder == nil || !observes(holder, sub.Queue):
-		if time.Since(doc.Since) <= pendingReservationTTL {
+		if meshtime.Since(doc.Since) <= pendingReservationTTL {
 			return false, nil
 		}
 		return false, o.releaseID(ctx, doc.Worker, sub.Queue, false) // the owner left without releasing the id
@@ -245,7 +246,7 @@ func (o *observerIDs) releaseID(ctx context.Context, worker, queue string, relea
 		if err != nil || doc.Worker != worker {
 			return err
 		}
-		doc.Worker, doc.DisconnectedAt, doc.Released = "", time.Now().UTC(), released
+		doc.Worker, doc.DisconnectedAt, doc.Released = "", meshtime.Now(), released
 		if err := o.store.putReservation(ctx, queue, &doc, revision); !errors.Is(err, kvdoc.ErrConflict) {
 			return err
 		}
@@ -278,7 +279,7 @@ func (o *observerIDs) ownerOf(doc *idReservation) *wire.ObserverOwner {
 	}
 	if doc.Worker == "" {
 		owner.DisconnectedAt = doc.DisconnectedAt
-		if until := o.reservedUntil(doc); until.After(time.Now()) {
+		if until := o.reservedUntil(doc); until.After(meshtime.Now()) {
 			owner.ReservedUntil = until.UTC()
 		}
 	}

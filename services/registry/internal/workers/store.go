@@ -9,6 +9,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -67,7 +68,7 @@ func (d *policyDoc) update(o protocol.QueueOptions, defined bool) bool {
 	if o == d.Options.QueueOptions && defined == d.Options.Defined {
 		return false
 	}
-	now := time.Now().UTC()
+	now := meshtime.Now()
 	if earliest := d.Options.UpdatedAt.Add(time.Nanosecond); now.Before(earliest) {
 		now = earliest // another registry's clock is ahead
 	}

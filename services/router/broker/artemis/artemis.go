@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
@@ -184,7 +185,7 @@ func (b *Broker) Connect(ctx context.Context) driver.Conn { return newShardConn(
 // lossLogger returns the log function for a lost connection. Of several connections lost together,
 // only the first is logged as a warning.
 func (b *Broker) lossLogger() func(string, ...any) {
-	now := time.Now().UnixNano()
+	now := meshtime.Now().UnixNano()
 	if before := b.lastLoss.Swap(now); now-before < int64(time.Second) {
 		return b.Log.Debug
 	}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/go-stomp/stomp/v3/frame"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -75,7 +76,7 @@ func addRoutingHeaders(b *Broker, w *driver.Outgoing, f *frame.Frame) error {
 	if w.Kind == driver.KindDeadLetter {
 		f.Header.Add(headerDuplicateID, fmt.Sprintf("%s/%d/%d", w.Message.ID, w.Meta.Generation, w.Copy))
 	}
-	if w.Kind == driver.KindRetry && w.Meta.Due > time.Now().UnixNano() {
+	if w.Kind == driver.KindRetry && w.Meta.Due > meshtime.Now().UnixNano() {
 		ms := (w.Meta.Due + int64(time.Millisecond) - 1) / int64(time.Millisecond)
 		f.Header.Add(headerScheduled, strconv.FormatInt(ms, 10))
 	}
@@ -189,7 +190,7 @@ var javaArray = regexp.MustCompile(`^\[B@[0-9a-f]{1,8}$`)
 func decodeExternal(f *frame.Frame, all map[string]string, d *driver.Delivery) {
 	m := d.Message
 	m.ID = externalID(f)
-	m.PublishedAt, d.Undated = time.Now().UnixNano(), true
+	m.PublishedAt, d.Undated = meshtime.Now().UnixNano(), true
 	if ms, err := strconv.ParseInt(f.Header.Get(headerTimestamp), 10, 64); err == nil && ms > 0 {
 		m.PublishedAt, d.Undated = ms*int64(time.Millisecond), false
 	}

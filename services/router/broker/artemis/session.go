@@ -11,6 +11,7 @@ import (
 
 	"github.com/go-stomp/stomp/v3/frame"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
@@ -209,7 +210,7 @@ func (x *session) subscribe(bytes int64) {
 	x.credit += bytes
 	x.conn.setHandler(id, x.deliver)
 	f := frame.New(frame.SUBSCRIBE, frame.Id, id, frame.Destination, x.c.handle.queue, "subscription-type", anycast,
-		frame.Ack, "client-individual", "consumer-window-size", strconv.FormatInt(bytes, 10), headerTimestamp, time.Now().UTC().Format(driverutil.TimeLayout))
+		frame.Ack, "client-individual", "consumer-window-size", strconv.FormatInt(bytes, 10), headerTimestamp, meshtime.Now().Format(driverutil.TimeLayout))
 	if len(x.skipped) > 0 {
 		f.Header.Add("selector", x.skipped.selector())
 	}

@@ -6,6 +6,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
@@ -118,7 +119,7 @@ func republished(d *driver.Delivery) *message.Message {
 // count) incremented.
 func redriven(d *driver.Delivery, actor, spans string) *driver.Outgoing {
 	meta := message.Meta{Generation: d.Meta.Generation + 1, Attempt: 1, Spans: spans}
-	meta.AddEvent(message.Event{Kind: message.EventRedriven, At: time.Now().UnixNano(), Generation: meta.Generation, Attempt: 1, Actor: actor})
+	meta.AddEvent(message.Event{Kind: message.EventRedriven, At: meshtime.Now().UnixNano(), Generation: meta.Generation, Attempt: 1, Actor: actor})
 	return &driver.Outgoing{Kind: driver.KindPublish, Message: republished(d), Meta: &meta}
 }
 
@@ -129,7 +130,7 @@ func released(d *driver.Delivery, op *driver.AdminOp) *driver.Outgoing {
 	meta := d.Meta
 	if !op.KeepDue {
 		meta.Due, meta.Reason = 0, ""
-		meta.AddEvent(message.Event{Kind: message.EventReleased, At: time.Now().UnixNano(), Generation: meta.Generation, Attempt: meta.Attempt, Actor: op.Actor})
+		meta.AddEvent(message.Event{Kind: message.EventReleased, At: meshtime.Now().UnixNano(), Generation: meta.Generation, Attempt: meta.Attempt, Actor: op.Actor})
 	}
 	return &driver.Outgoing{Kind: driver.KindRetry, Message: republished(d), Meta: &meta, Copy: d.Copy}
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/google/uuid"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
@@ -84,7 +85,7 @@ func ChecksumMatches(checksum string, body []byte) bool {
 }
 
 // NewID returns a new ID for an external message that cannot be distinguished from identical ones.
-func NewID() protocol.MessageID { return uuid.Must(uuid.NewV7()) } // crypto/rand does not fail
+func NewID() protocol.MessageID { return meshtime.NewID(meshtime.Now()) }
 
 // ExternalID derives the ID of an external message from content that is the same on every delivery.
 func ExternalID(content []byte) protocol.MessageID {

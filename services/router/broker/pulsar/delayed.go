@@ -6,6 +6,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/waybill-mq/waybill/internal/meshtime"
 )
 
 // delayedTracker holds the due times of delayed messages by topic. Without a consumer, the broker
@@ -34,7 +36,7 @@ func (w *delayedTracker) add(topic string, at time.Time) {
 
 // pruneLocked removes past due times and returns the number remaining. w.mu must be held.
 func (w *delayedTracker) pruneLocked(topic string) int {
-	now := time.Now().UnixNano()
+	now := meshtime.Now().UnixNano()
 	w.due[topic] = slices.DeleteFunc(w.due[topic], func(at int64) bool { return at <= now })
 	n := len(w.due[topic])
 	if n == 0 {

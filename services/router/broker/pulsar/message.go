@@ -10,6 +10,7 @@ import (
 
 	"github.com/apache/pulsar-client-go/pulsar"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -34,7 +35,7 @@ func encode(w *driver.Outgoing) (*pulsar.ProducerMessage, error) {
 	}
 	m := &pulsar.ProducerMessage{Payload: w.Message.Body, Properties: properties}
 	setKeys(m, w.Message)
-	if w.Kind == driver.KindRetry && w.Meta.Due > time.Now().UnixNano() {
+	if w.Kind == driver.KindRetry && w.Meta.Due > meshtime.Now().UnixNano() {
 		m.DeliverAt = time.Unix(0, w.Meta.Due).Add(time.Millisecond - 1)
 	}
 	return m, nil

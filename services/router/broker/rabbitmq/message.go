@@ -15,6 +15,7 @@ import (
 	"github.com/google/uuid"
 	amqp "github.com/rabbitmq/amqp091-go"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -184,7 +185,7 @@ func decodeMessage(d *amqp.Delivery) (m *message.Message, meta message.Meta, own
 		return m, meta, true
 	}
 	m.ID = fingerprint(d)
-	m.PublishedAt = time.Now().UnixNano()
+	m.PublishedAt = meshtime.Now().UnixNano()
 	if !d.Timestamp.IsZero() {
 		m.PublishedAt = d.Timestamp.UnixNano()
 	}

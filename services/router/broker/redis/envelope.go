@@ -5,11 +5,11 @@ package redis
 import (
 	"encoding/json"
 	"errors"
-	"time"
 	"unicode/utf8"
 
 	client "github.com/redis/go-redis/v9"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
@@ -92,7 +92,7 @@ func decode(payload string) driver.Delivery {
 }
 
 func decodeExternal(payload string) driver.Delivery {
-	return driver.Delivery{Message: &message.Message{ID: driverutil.NewID(), PublishedAt: time.Now().UnixNano(), Body: []byte(payload)}, Meta: message.Meta{Attempt: 1}}
+	return driver.Delivery{Message: &message.Message{ID: driverutil.NewID(), PublishedAt: meshtime.Now().UnixNano(), Body: []byte(payload)}, Meta: message.Meta{Attempt: 1}}
 }
 
 // isServerError reports whether err is an error reply from Redis.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
@@ -61,7 +62,7 @@ func (s *copier) copy(e *broker.Entry, meta message.Meta, kind driver.Kind) bool
 		Done:   func(err error) { s.post(func() { s.onCopyResult(c, err) }) },
 	}
 	if kind == driver.KindRetry {
-		c.out.Delay = v.queue.holdingDelay(&meta, time.Now())
+		c.out.Delay = v.queue.holdingDelay(&meta, meshtime.Now())
 	}
 	if err := s.encode(c); err != nil {
 		s.log.Warn("failed to encode message copy", "queue", v.queue.queue, "message_id", e.ID, "error", err)

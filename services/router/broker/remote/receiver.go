@@ -5,6 +5,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/services/router/broker"
@@ -149,7 +150,7 @@ func (s *receiver) arrive(p *queueState, session driver.Session, d *driver.Deliv
 	v.syncEntry()
 	s.live.track(v)
 	keepsPosition := v.hasRetryState || p.demand.Move || p.demand.FIFO && d.Copy >= broker.MinImportCopy
-	if !keepsPosition && v.meta.Due > time.Now().Add(time.Second).UnixNano() && s.copier.Retry(&v.entry, v.meta) {
+	if !keepsPosition && v.meta.Due > meshtime.Now().Add(time.Second).UnixNano() && s.copier.Retry(&v.entry, v.meta) {
 		return // not yet due: the broker's clock is ahead or its maximum delay is too short
 	}
 	if !s.copier.resumeInterruptedCopy(v) {

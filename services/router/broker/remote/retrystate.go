@@ -3,8 +3,8 @@ package remote
 import (
 	"encoding/json"
 	"strings"
-	"time"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
@@ -76,7 +76,7 @@ func (s *retryStates) MarkReleased(all []driver.StoredMessage, actor string, don
 	for i := range all {
 		meta := all[i].Meta
 		meta.Due = 0
-		meta.AddEvent(message.Event{Kind: message.EventReleased, At: time.Now().UnixNano(), Generation: meta.Generation, Attempt: meta.Attempt, Actor: actor})
+		meta.AddEvent(message.Event{Kind: message.EventReleased, At: meshtime.Now().UnixNano(), Generation: meta.Generation, Attempt: meta.Attempt, Actor: actor})
 		var last any
 		if i == len(all)-1 {
 			last = broker.OnCommit(func() { done(nil) })

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
@@ -72,7 +73,7 @@ func (s *topology) verify(p *queueState) {
 func (s *topology) reportMissing(p *queueState) {
 	s.log.Error("queue or topic binding is missing on the broker; recreating it", "queue", p.queue, "topic", p.topic)
 	warning := fmt.Sprintf("queue %q or its topic binding was missing on the broker at %s; messages may have been lost (run `waybill mesh reconcile`)",
-		p.queue, time.Now().UTC().Format(time.RFC3339))
+		p.queue, meshtime.Now().Format(time.RFC3339))
 	discard := slog.New(slog.DiscardHandler)
 	s.owner.warnings.SetWarnings(discard, warning, warning)
 	s.owner.running.Go(func() {

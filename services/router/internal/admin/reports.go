@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -116,7 +117,7 @@ func (r *Reports) coverage(s *survey) wire.ShardCoverage {
 
 // ShardInfo returns the number of router shards and this router's current time.
 func (r *Reports) ShardInfo(context.Context, protocol.Empty) (clientwire.ShardInfo, error) {
-	return clientwire.ShardInfo{Shards: r.ShardCount(), TimeMs: time.Now().UnixMilli(), Outage: r.Outage(), Frames: r.AcceptsFrames()}, nil
+	return clientwire.ShardInfo{Shards: r.ShardCount(), TimeMs: meshtime.Now().UnixMilli(), Outage: r.Outage(), Frames: r.AcceptsFrames()}, nil
 }
 
 // Prepare connects to the brokers of a proposed placement (mapping of queues to brokers) and

@@ -26,5 +26,5 @@ const Never int64 = math.MaxInt64
 // components read it, so that they never query the system clock.
 type Tick struct {
 	Now  int64 // a Clock value, for timeouts
-	Wall int64 // Unix nanoseconds, for due times
+	Wall int64 // the mesh time in Unix nanoseconds, for due times
 }

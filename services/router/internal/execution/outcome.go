@@ -7,8 +7,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/google/uuid"
-
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -162,9 +161,7 @@ func (t *Table) publishCompletion(r *run, c *snapshot, outcome protocol.Executio
 	if err != nil {
 		return err
 	}
-	if m.ID, err = uuid.NewV7(); err != nil {
-		return err
-	}
+	m.ID = meshtime.NewID(meshtime.Now())
 	if m.PublishedAt = t.Clock.Wall; m.Headers == nil {
 		m.Headers = make(map[string][]string)
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/google/uuid"
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -48,7 +49,7 @@ func (p *request) buildMessage(m *nats.Msg, maxPayload PayloadLimit) error {
 	if len(m.Data) > maxPayload.Any {
 		return maxPayload.exceededBy(len(m.Data))
 	}
-	now := time.Now()
+	now := meshtime.Now()
 	if len(m.Header) > 0 {
 		if err := p.parseHeaders(m.Header, now); err != nil {
 			return err
@@ -57,7 +58,7 @@ func (p *request) buildMessage(m *nats.Msg, maxPayload PayloadLimit) error {
 	if p.jobHeaders != nil {
 		p.Message.Headers = p.addTo(p.Message.Headers)
 	}
-	id, err := newMessageID(p.Dedup)
+	id, err := newMessageID(p.Dedup, now)
 	if err != nil {
 		return err
 	}
@@ -71,13 +72,13 @@ func (p *request) buildMessage(m *nats.Msg, maxPayload PayloadLimit) error {
 }
 
 // newMessageID returns the ID that a deduplication ID contains, or else a new one.
-func newMessageID(dedup string) (protocol.MessageID, error) {
+func newMessageID(dedup string, now time.Time) (protocol.MessageID, error) {
 	text, isChosen := strings.CutPrefix(dedup, clientwire.DedupMessageID)
 	if !isChosen {
-		return uuid.NewV7()
+		return meshtime.NewID(now), nil
 	}
 	id, err := uuid.Parse(text)
-	if err != nil || id.Version() != 7 || time.Until(time.Unix(id.Time().UnixTime())) > time.Hour {
+	if err != nil || id.Version() != 7 || time.Unix(id.Time().UnixTime()).Sub(now) > time.Hour {
 		return id, protocol.Errorf(protocol.CodeInvalidArgs, "invalid deduplication id %.100q: %s must be followed by a UUID of version 7 whose time is not in the future", dedup, clientwire.DedupMessageID)
 	}
 	return id, nil

@@ -4,6 +4,7 @@ import (
 	"math"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/failure"
@@ -142,7 +143,7 @@ func (sh *shard) Tick(now time.Time) time.Time {
 }
 
 func (sh *shard) setTime(now time.Time) {
-	sh.clock.Now, sh.clock.Wall = sh.env.Clock.At(now), now.UnixNano()
+	sh.clock.Now, sh.clock.Wall = sh.env.Clock.At(now), meshtime.At(now).UnixNano()
 }
 
 // idleInterval is the longest time between two ticks.

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/ops/triage"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -44,7 +45,7 @@ func (b *Broker) updateUnavailableSince() {
 	case b.Health().PublishErr == nil:
 		b.unavailableSince.Store(0)
 	case b.unavailableSince.Load() == 0:
-		b.unavailableSince.Store(time.Now().UnixNano())
+		b.unavailableSince.Store(meshtime.Now().UnixNano())
 	}
 }
 
@@ -73,7 +74,7 @@ const breakerMinWait = time.Second
 // that only refuses publishes can still be queried.
 func (b *Broker) QueryError() error {
 	err := b.Health().QueryErr
-	if err == nil && time.Now().UnixNano() < b.breaker.openUntil.Load() {
+	if err == nil && meshtime.Now().UnixNano() < b.breaker.openUntil.Load() {
 		err = b.notRespondingError()
 	}
 	return err
@@ -126,7 +127,7 @@ func (b *Broker) queryDepth(ctx context.Context, queue string, delays []int64) (
 // probe queries a queue that has responded before, unless a query has succeeded since began. Its success shows that only
 // one queue is slow, which must not open the breaker.
 func (b *Broker) probe(ctx context.Context, began time.Time) {
-	if b.breaker.lastSuccess.Load() >= began.UnixNano() {
+	if b.breaker.lastSuccess.Load() >= meshtime.At(began).UnixNano() {
 		return
 	}
 	if queue := b.breaker.responsive.Swap(nil); queue != nil {
@@ -144,7 +145,7 @@ func (b *Broker) recordTimeout(ctx context.Context, began time.Time) error {
 		return unavailable
 	}
 	if b.breaker.lastSuccess.Load() < began.UnixNano() && time.Since(began) >= breakerMinWait {
-		b.breaker.openUntil.Store(time.Now().Add(breakerOpenDuration).UnixNano())
+		b.breaker.openUntil.Store(meshtime.Now().Add(breakerOpenDuration).UnixNano())
 	}
 	return b.notRespondingError()
 }
@@ -182,7 +183,7 @@ func (b *Broker) Close(ctx context.Context) error {
 // record records the result of a query. Any success closes the circuit breaker.
 func (c *circuitBreaker) record(err error) {
 	if err == nil {
-		c.lastSuccess.Store(time.Now().UnixNano())
+		c.lastSuccess.Store(meshtime.Now().UnixNano())
 		c.openUntil.Store(0)
 	}
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -235,7 +236,7 @@ func (pl *Pool) pendingSince(id string) time.Time {
 			return b.since
 		}
 	}
-	return time.Now().UTC()
+	return meshtime.Now()
 }
 
 // connectBrokerLocked returns the open connection to b, connecting if there is none. The caller
