@@ -112,7 +112,7 @@ func (e *Entry) SetPublisher(owner uint32) { e.publisher = owner }
 
 // AccountUsage is like Usage for the user with the given message.PublisherHash.
 func (l *Ledger) AccountUsage(owner uint32, now int64) wire.Usage {
-	keys := int64(l.dedup.keysOf(owner, now))
+	keys := int64(l.dedup.keysOf(owner, now+l.clock.lead))
 	return l.accounts[owner].Add(wire.Usage{Memory: keys * memoryPerDedupID, Storage: keys * dedupEntryBytes})
 }
 

@@ -109,7 +109,7 @@ func (c *compaction) advance(closing, idle bool) {
 // data than there is. A frame header holds the live size before the frame, so without another
 // commit the Compactor would not truncate the log.
 func (c *compaction) liveSizeOverstated() bool {
-	return c.state.loggedSize > 2*c.state.liveSize(c.env.now().UnixNano())+liveSizeTolerance
+	return c.state.loggedSize > 2*c.state.liveSize(c.state.clock.advance(c.env.now()))+liveSizeTolerance
 }
 
 // oldestPinnedFrames returns the first pinned frames below target, and a read request for each of

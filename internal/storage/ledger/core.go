@@ -79,6 +79,7 @@ func (l *Ledger) MaxPayload() int { return maxMessageInBatch(l.stage.maxBatch) -
 // newLedger returns a ledger for the recovered state s. The defaults of o must be filled in.
 func newLedger(o *Options, s *state, st store, e env, owner Hooks) *Ledger {
 	s.indexQueues()
+	s.clock.advance(e.now())
 	reads := &fetcher{store: st, ledger: o.Name, bodies: o.BodyCache}
 	staged := newStage(e, maxBatchSize(st.MaxFrame()))
 	l := &Ledger{state: s, name: o.Name, env: e, store: st, owner: owner, log: o.Logger, gate: o.Gate, kinds: &kinds, bodies: o.BodyCache, stage: staged}
@@ -111,6 +112,7 @@ func (l *Ledger) turn() time.Time {
 		return time.Time{}
 	}
 	now := l.env.now()
+	l.clock.advance(now) // Usage needs the current lead
 	l.flushCallbacks()
 	wake := l.owner.Tick(now)
 	l.flushCallbacks()

@@ -28,7 +28,7 @@ func newDeduplicator(s *state, e env) *deduplicator {
 	return &deduplicator{state: s, env: e, staged: map[dedupName]uint64{}, waiting: map[DedupKey][]any{}}
 }
 
-func (d *deduplicator) now() int64 { return max(d.state.time, d.env.now().UnixNano()) }
+func (d *deduplicator) now() int64 { return d.state.clock.advance(d.env.now()) }
 
 // check reports whether an earlier publish prevents storing one with key k. It also returns an error if the receipt
 // of k is no longer known, or if needsRoom is set and k would exceed a limit.

@@ -31,7 +31,8 @@ type header struct {
 	epoch           uint64
 	first           uint64 // ordinal of the first record
 	count           uint64 // number of ordinals used
-	time            int64  // Unix nanoseconds
+	time            int64  // Unix nanoseconds; see logClock
+	lead            int64  // nanoseconds by which time is ahead of the mesh time
 	lowWatermark    uint64 // first ordinal of the oldest frame that is still needed
 	lowWatermarkSeq uint64 // sequence of that frame; 0 means this frame
 	live            uint64 // approximate bytes of live state
@@ -51,7 +52,8 @@ func appendFrameHeader(b []byte, h *header) []byte {
 	b = pbwire.AppendFixed(b, 7, uint64(h.time))
 	b = pbwire.AppendUint(b, 8, h.lowWatermark)
 	b = pbwire.AppendUint(b, 9, h.lowWatermarkSeq)
-	return pbwire.AppendUint(b, 10, h.live)
+	b = pbwire.AppendUint(b, 10, h.live)
+	return pbwire.AppendUint(b, 11, uint64(h.lead))
 }
 
 // sealFrame fills in the checksum.
@@ -109,8 +111,13 @@ func (h *header) decode(f *pbwire.Reader) {
 		h.lowWatermarkSeq = f.Uint()
 	case 10:
 		h.live = f.Uint()
+	case 11:
+		h.lead = int64(f.Uint())
 	}
 }
+
+// meshTime returns the mesh time of the commit in Unix nanoseconds.
+func (h *header) meshTime() int64 { return h.time - h.lead }
 
 // next returns the first ordinal after the frame.
 func (h *header) next() uint64 { return h.first + h.count }

@@ -394,16 +394,18 @@ const lostOrdinals = 1 << 20
 // header returns the header and expected sequence for the frame after newest. It reuses the low
 // watermark of newest, which remains valid.
 func (t *recovery) header(newest jslog.Frame) (h header, expected uint64) {
-	now := t.now().UnixNano()
 	if newest.Seq > 0 {
 		if old, _, err := decodeFrame(newest.Data); err == nil {
-			return header{
-				level: old.level, ledger: t.ledger, epoch: old.epoch + 1, first: old.next() + t.ordinalGap, time: max(old.time, now),
+			h = header{
+				level: old.level, ledger: t.ledger, epoch: old.epoch + 1, first: old.next() + t.ordinalGap, time: old.time, lead: old.lead,
 				lowWatermark: old.lowWatermark, lowWatermarkSeq: old.lowWatermarkSeq, live: old.live,
-			}, newest.Seq
+			}
+			h.advanceTime(t.now())
+			return h, newest.Seq
 		}
 	}
-	h = header{ledger: t.ledger, epoch: t.state.epoch + 1, first: t.nextOrdinal + t.ordinalGap, lowWatermark: 1, time: max(t.state.time, now)}
+	h = header{ledger: t.ledger, epoch: t.state.epoch + 1, first: t.nextOrdinal + t.ordinalGap, lowWatermark: 1, time: t.state.time, lead: t.state.clock.lead}
+	h.advanceTime(t.now())
 	if f := t.state.frames.lowWatermark(); f != nil {
 		h.lowWatermark, h.lowWatermarkSeq = f.first, f.seq
 	}

@@ -210,7 +210,7 @@ func (r *Resharder) Frames(name string, first uint64, visit func(jslog.Message) 
 	for i, f := range b.frames {
 		h.first, h.count = h.next(), f.records
 		data := sealFrame(append(appendFrameHeader(nil, &h), r.spool.read(f.extent)...))
-		if err := cmp.Or(r.spool.err, visit(jslog.Message{Seq: first + uint64(i), Time: time.Now(), Subject: subject, Data: data})); err != nil {
+		if err := cmp.Or(r.spool.err, visit(jslog.Message{Seq: first + uint64(i), Time: meshtime.Now(), Subject: subject, Data: data})); err != nil {
 			return err
 		}
 	}

@@ -68,7 +68,7 @@ func (s *search) frame(at jslog.Frame) error {
 		return nil //nolint:nilerr // corrupt frames are skipped
 	}
 	if s.since == 0 {
-		s.since = h.time
+		s.since = h.meshTime()
 	}
 	if len(s.open[h.ledger]) == 0 && !bytes.Contains(at.Data, s.id[:]) {
 		return nil
@@ -108,13 +108,13 @@ func (s *search) record(h *header, ordinal uint64, r *record) error {
 		if t := s.find(h.ledger, r.key); t != nil {
 			t.Meta = *r.meta
 			if r.kind == KindDecide {
-				t.Dest, t.DecidedAt = r.dest, h.time
+				t.Dest, t.DecidedAt = r.dest, h.meshTime()
 			}
 		}
 	case KindSettle, KindDone:
 		for i, k := range r.keys {
 			if t := s.find(h.ledger, k); t != nil {
-				t.EndedAt, t.FinalState = h.time, r.finalState
+				t.EndedAt, t.FinalState = h.meshTime(), r.finalState
 				t.SettledBy, t.Duration = r.settlement.lookup(i)
 				s.open[h.ledger] = slices.DeleteFunc(s.open[h.ledger], func(x *EntryHistory) bool { return x == t })
 			}
@@ -139,7 +139,7 @@ func (s *search) recordEntry(h *header, ordinal uint64, r *record, to *recipient
 	}
 	t.Key, t.Message, t.Meta = key, m, to.meta
 	if r.kind == KindAccept && r.key == 0 {
-		t.AcceptedAt = h.time
+		t.AcceptedAt = h.meshTime()
 	}
 	if to.dest != "" {
 		t.Dest = to.dest

@@ -27,6 +27,7 @@ type state struct {
 	last        uint64 // ordinal of the newest record
 	seq         uint64 // sequence of the newest frame
 	time        int64  // time of the newest frame
+	clock       logClock
 	entries     entryIndex
 	results     results
 	records     executionRecords
@@ -110,6 +111,7 @@ func (s *state) begin(h *header, seq uint64) {
 	}
 	s.epoch, s.time, s.seq, s.loggedSize = h.epoch, h.time, seq, h.live
 	s.ordinal, s.index = h.first, 0
+	s.clock.observe(h)
 	s.dedup.expire(h.time)
 }
 
@@ -192,7 +194,7 @@ func (s *state) accept(r *record) {
 		} else {
 			e.Queue.Counters.Add(HandoversReceived, 1)
 			if e.Due == 0 && (e.Generation > 0 || !r.origin.isAdopted()) { // adoption does not reset a message's age
-				s.returned[e.Key] = s.time
+				s.returned[e.Key] = s.time - s.clock.lead
 			}
 		}
 		s.pinCounters(e.Queue)

@@ -44,7 +44,7 @@ func EstimateUsage(messages, bytes int64) wire.Usage {
 func (l *Ledger) Usage(now int64) wire.Usage {
 	// Expired deduplication IDs are deleted only by the next commit. If they counted toward the
 	// quota, they could block the publish that would cause that commit.
-	ids := l.dedup.size(now)
+	ids := l.dedup.size(now + l.clock.lead)
 	return wire.Usage{
 		Memory: l.messages*memoryPerMessage + l.results.count*memoryPerResult + l.records.memory + ids*memoryPerDedupID +
 			int64(len(l.queues))*MemoryPerQueue + int64(len(l.traced))*memoryPerTrace + l.uniqueMemory +

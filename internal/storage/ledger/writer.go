@@ -166,10 +166,10 @@ func (l *Ledger) publishFrame(f *pendingCommit, head []byte) {
 
 // nextHeader returns the header for the frame that follows the applied state.
 func (l *Ledger) nextHeader() header {
-	now := max(l.time, l.env.now().UnixNano())
+	now := l.clock.advance(l.env.now())
 	h := header{
 		level: l.gate.Level(), ledger: l.name, epoch: l.epoch, first: l.last + 1,
-		time: now, live: l.liveSize(now),
+		time: now, lead: l.clock.lead, live: l.liveSize(now),
 	}
 	if f := l.frames.lowWatermark(); f != nil {
 		h.lowWatermark, h.lowWatermarkSeq = f.first, f.seq
