@@ -56,7 +56,11 @@ func (r *Runner) checkLastRun(ctx context.Context, rec *record) error {
 
 // canClose reports whether the tick of u can store no further message.
 func (r *record) canClose(u unclosed) bool {
-	return (r.Removed || !r.Cursor.Before(u.Tick)) && meshtime.Now().After(u.UncertainUntil)
+	now := meshtime.Now()
+	if isFarAhead(u.Tick, now.Add(clientwire.PublishTTL)) {
+		return true // the time has gone back, so the routers refuse the publish's expiry
+	}
+	return (r.Removed || !r.Cursor.Before(u.Tick)) && now.After(u.UncertainUntil)
 }
 
 // closeStep closes rec.Unclosed[i] and returns the time until the next step. Closing is idempotent and needs no claim.

@@ -86,6 +86,7 @@ type loop struct {
 	name    string
 	changed chan struct{} // holds a token if the record may have changed since it was read
 	failing atomic.Bool
+	idleAt  time.Time // the local time at which no tick was last due
 }
 
 // NewRunner returns a runner that is ready to Run.
@@ -129,7 +130,7 @@ func (r *Runner) notify(name string) (l *loop, isNew bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if l = r.loops[name]; l == nil {
-		r.loops[name] = &loop{name: name, changed: make(chan struct{}, 1)}
+		r.loops[name] = &loop{name: name, changed: make(chan struct{}, 1), idleAt: time.Now()}
 		return r.loops[name], true
 	}
 	select {
@@ -189,6 +190,9 @@ func (r *Runner) step(ctx context.Context, l *loop) (time.Duration, error) {
 		return 0, err
 	}
 	l.failing.Store(rec.Failing)
+	local := time.Now()
+	now := meshtime.At(local)
+	rec.followClock(now, local.Sub(l.idleAt))
 	if i := slices.IndexFunc(rec.Unclosed, rec.canClose); i >= 0 {
 		return r.closeStep(ctx, rec, i)
 	}
@@ -208,11 +212,12 @@ func (r *Runner) step(ctx context.Context, l *loop) (time.Duration, error) {
 		r.log.Error("this registry cannot run a schedule; update its time zone database", "schedule", l.name, "error", err)
 		return maxSleep, nil
 	}
-	tick := c.pending(rec.Cursor, meshtime.Now())
+	tick := c.pending(rec.Cursor, now)
 	if tick.IsZero() {
 		return maxSleep, nil
 	}
-	if wait := max(meshtime.Until(tick), meshtime.Until(rec.NotBefore)); wait > 0 {
+	if wait := max(tick.Sub(now), rec.NotBefore.Sub(now)); wait > 0 {
+		l.idleAt = local
 		return wait, nil
 	}
 	return 0, r.attempt(ctx, rec, c.next(rec.Cursor), tick)

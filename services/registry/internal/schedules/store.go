@@ -57,6 +57,8 @@ type record struct {
 	StandardCron bool `json:"standard_cron,omitempty"`
 	// Cursor is the time up to which all ticks have been published, refused or skipped.
 	Cursor time.Time `json:"cursor,omitzero"`
+	// RewoundFrom is the Cursor before the mesh time went back. It is zero once the time has reached it again.
+	RewoundFrom time.Time `json:"rewound_from,omitzero"`
 	// NotBefore is the end of a registry's claim on the pending tick, or of the backoff after a failure.
 	NotBefore time.Time `json:"not_before,omitzero"`
 	// LossError describes the last tick that was dropped or skipped, at LossAt. It replaces LastError when a
@@ -82,7 +84,9 @@ func (r *record) view() wire.Schedule {
 		s.LastError = "a registry lacks the time zone " + s.TimeZone + ": update its time zone database, or replace the schedule"
 		return s
 	}
-	s.NextRun = c.pending(r.Cursor, meshtime.Now())
+	now := meshtime.Now()
+	r.followClock(now, 0)
+	s.NextRun = c.pending(r.Cursor, now)
 	if standard, err := parseExpression(s.Cron, true); err != nil || standard.needsBothDays != c.wall.needsBothDays {
 		s.Warning = "the expression combines its day and weekday as in version 0.2.0, unlike standard cron: to adopt the standard rule, remove the schedule and add it again"
 	}
@@ -211,7 +215,7 @@ func (s *Store) define(ctx context.Context, r *record, q *wire.ScheduleAddReques
 		}
 	}
 	if !keepsTicks { // otherwise a tick that is due during a deployment would be lost
-		r.Cursor, r.NotBefore = now, time.Time{}
+		r.Cursor, r.RewoundFrom, r.NotBefore = now, time.Time{}, time.Time{}
 	}
 	r.ScheduleSpec, r.Actor, r.User, r.UpdatedAt = q.ScheduleSpec, truncate(q.Actor, maxActorBytes), mesh.UserOf(ctx), now
 	r.Removed, r.Failing = false, false
