@@ -1,11 +1,7 @@
 package filestore
 
 import (
-	"cmp"
 	"context"
-	"encoding/binary"
-	"encoding/hex"
-	"encoding/json"
 	"errors"
 	"os"
 	"path/filepath"
@@ -19,6 +15,7 @@ import (
 
 // metadata is the part of meta.inf that this package uses.
 type metadata struct {
+	Name              string            `json:"name"`
 	Created           time.Time         `json:"created"`
 	Compression       string            `json:"compression"`
 	Replicas          int               `json:"num_replicas"`
@@ -29,11 +26,12 @@ type metadata struct {
 
 // blockLog is the directory of a stream or a Raft group. Both store their records in numbered blocks.
 type blockLog struct {
-	dir    string
-	isRaft bool
-	meta   metadata
-	sum    string   // the checksum of meta
-	blocks []*block // in ascending order
+	dir       string
+	isRaft    bool
+	meta      metadata
+	sum       string   // the checksum of meta
+	linkedSum string   // the checksum of verifiedMetaFile, once this process has created it
+	blocks    []*block // in ascending order
 }
 
 func (l *blockLog) name() string { return filepath.Base(l.dir) }
@@ -44,23 +42,6 @@ func (l *blockLog) blockFile(number int) string {
 
 func (l *blockLog) newBlock(number int) *block {
 	return &block{file: l.blockFile(number), number: number, isRaft: l.isRaft, hash: newHash(l.name() + "-" + strconv.Itoa(number))}
-}
-
-// readMeta reads meta.inf and verifies it against meta.sum. The server would ignore a stream that fails this check.
-func (l *blockLog) readMeta() error {
-	file := filepath.Join(l.dir, "meta.inf")
-	data, errData := os.ReadFile(file)
-	sum, errSum := os.ReadFile(filepath.Join(l.dir, "meta.sum"))
-	switch {
-	case errData != nil || errSum != nil:
-		return cmp.Or(errData, errSum)
-	case hex.EncodeToString(binary.LittleEndian.AppendUint64(nil, checksum(newHash(l.name()), data))) != string(sum):
-		return damagef(file, "the metadata does not match the checksum in meta.sum")
-	case string(sum) == l.sum:
-		return nil
-	}
-	l.meta, l.sum = metadata{}, string(sum)
-	return json.Unmarshal(data, &l.meta)
 }
 
 // isCompressed reports whether the blocks are compressed, as those of another application's stream may be.
@@ -140,7 +121,7 @@ func (l *blockLog) sync(root string) error {
 			paths = append(paths, b.file)
 		}
 	}
-	paths = append(paths, filepath.Join(l.dir, "meta.inf"), filepath.Join(l.dir, "meta.sum"))
+	paths = append(paths, filepath.Join(l.dir, metaFile), filepath.Join(l.dir, metaSumFile))
 	for dir := filepath.Join(l.dir, "msgs"); dir != root; dir = filepath.Dir(dir) {
 		paths = append(paths, dir)
 	}

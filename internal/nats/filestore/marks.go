@@ -66,6 +66,10 @@ func (s *Store) markOf(l *blockLog) Mark {
 // lose. Unless isDue is set, it only gives a new log its first mark.
 func (s *Store) advance(v *checkResult, isDue bool) error {
 	l, next := v.log, v.mark
+	if l.sum == "" {
+		return nil // with a mark, the unfinished metadata of a new log would count as damage
+	}
+	l.linkMeta()
 	if l.name() == leaseStream && l.meta.Replicas <= 1 {
 		next = Mark{}
 	}

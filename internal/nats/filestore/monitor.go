@@ -35,7 +35,7 @@ type Progress struct {
 type State map[string]*Progress
 
 // Check verifies the files of a running server, and advances the high-water marks. It reads only the blocks that
-// have changed or that Scrub has selected. It returns a *DamageError if confirmed data is damaged. state returns the
+// have changed or that Scrub or ObserveLog has selected. It returns a *DamageError if confirmed data is damaged. state returns the
 // server's current view, and Check may call it repeatedly.
 func (s *Store) Check(ctx context.Context, state func() State) error {
 	s.mu.Lock()
@@ -48,6 +48,7 @@ func (s *Store) Check(ctx context.Context, state func() State) error {
 		s.markedAt = time.Now()
 	}
 	s.forgetDeleted(live)
+	s.selectSuspects()
 	var errs []error
 	for _, name := range slices.Sorted(maps.Keys(live)) {
 		results, err := s.confirm(ctx, name, live, state)
@@ -118,7 +119,7 @@ func (s *Store) checkRunning(ctx context.Context, name string, live State) ([]ch
 		if l == nil {
 			continue
 		}
-		if err := l.readMeta(); err != nil {
+		if err := s.readMeta(l); err != nil {
 			return nil, err
 		}
 	}

@@ -63,10 +63,10 @@ func (s *Store) AcceptLoss(ctx context.Context) error {
 	streams, err := s.Streams()
 	for _, name := range streams {
 		l := s.log(name, false)
-		if l.readMeta() != nil || l.isCompressed() { // the server recreates a stream without valid metadata
+		if s.readMeta(l) != nil || l.isCompressed() { // the server recreates a stream without valid metadata
 			continue
 		}
-		err = cmp.Or(err, l.readBlocks(ctx, startupReaders))
+		err = cmp.Or(err, l.repairMeta(), l.readBlocks(ctx, startupReaders))
 		for i, b := range l.blocks {
 			switch isLast := i == len(l.blocks)-1; {
 			case err != nil, isLast && b.end != endsCorrupt:

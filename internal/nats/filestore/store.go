@@ -67,7 +67,8 @@ func IsMeshStream(name string) bool {
 
 // Store is the JetStream directory of one server. It is safe for concurrent use.
 type Store struct {
-	dir string
+	dir        string
+	readErrors chan string // log messages of the server; see ObserveLog
 
 	mu           sync.Mutex
 	syncInterval time.Duration
@@ -81,7 +82,10 @@ type Store struct {
 // New returns the store of a server with the given store directory. syncInterval is the time between the server's
 // fsyncs, or 0 if it syncs every write. New accesses no file.
 func New(storeDir string, syncInterval time.Duration) *Store {
-	return &Store{dir: filepath.Join(storeDir, DirName), syncInterval: syncInterval, logs: map[string]*blockLog{}, marks: map[string]Mark{}}
+	return &Store{
+		dir: filepath.Join(storeDir, DirName), syncInterval: syncInterval, logs: map[string]*blockLog{}, marks: map[string]Mark{},
+		readErrors: make(chan string, maxReadErrors),
+	}
 }
 
 // log returns the stream or Raft group with the given name, whether or not it exists.
@@ -124,7 +128,7 @@ func (s *Store) Open(ctx context.Context) error {
 		return classify(err)
 	}
 	for i := range results {
-		if err := results[i].trim(); err != nil {
+		if err := cmp.Or(results[i].log.repairMeta(), results[i].trim()); err != nil {
 			return fmt.Errorf("failed to remove an incomplete write: %w", err)
 		}
 	}
@@ -191,7 +195,7 @@ func (s *Store) checkStopped(ctx context.Context) (all []checkResult, err error)
 
 // addUnit reads the metadata of l, and adds l to the unit of its stream.
 func (s *Store) addUnit(units map[string]unit, l *blockLog) error {
-	switch err, marked := l.readMeta(), s.marks[l.name()]; {
+	switch err, marked := s.readMeta(l), s.marks[l.name()]; {
 	case err == nil:
 	case l.hasData(), marked.Term > 0:
 		return err

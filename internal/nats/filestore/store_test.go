@@ -205,6 +205,7 @@ func TestReplica(t *testing.T) {
 			wantDamage(t, pattern, r.crash(map[string]mutation{marksFile: remove, pattern: m}).Open(t.Context()))
 		}
 	})
+	t.Run("RepairsInterruptedMetadata", r.checkInterruptedMetadata)
 	t.Run("TrimsUnsyncedWrites", func(t *testing.T) {
 		wantEnd(t, r.crash(map[string]mutation{streamGlob + "msgs/4.blk": zeroEnd, streamGlob + "msgs/5.blk": empty}), 11)
 		wantEnd(t, r.crash(map[string]mutation{streamGlob + "msgs/4.blk": empty}), 9)
@@ -225,6 +226,29 @@ func TestReplica(t *testing.T) {
 		r.store.Scrub(1 << 20)
 		wantDamage(t, "after the pass", r.store.Check(t.Context(), r.state))
 	})
+}
+
+func (r *replica) checkInterruptedMetadata(t *testing.T) {
+	update := func(b []byte) []byte { return append([]byte(`{"description":"new",`), b[1:]...) }
+	for _, dir := range []string{streamGlob, groupGlob} {
+		for name, mutations := range map[string]map[string]mutation{
+			"creation":          {marksFile: remove, dir + verifiedMetaFile: remove, dir + metaSumFile: remove},
+			"update of new log": {marksFile: remove, dir + verifiedMetaFile: remove, dir + metaFile: update},
+			"update":            {dir + metaFile: update},
+			"second update":     {dir + metaFile: update, dir + metaSumFile: flipAt(0)},
+		} {
+			s := r.crash(mutations)
+			must(t, s.readMarks())
+			must(t, s.Check(t.Context(), r.state)) // a slow disk delays the second write
+			wantEnd(t, s, 15)
+			for _, l := range s.logs {
+				if l.sum == "" {
+					t.Errorf("%s: got no matching checksum in %s, want one", name, l.dir)
+				}
+			}
+		}
+		wantDamage(t, "valid JSON written in place", r.crash(map[string]mutation{dir + metaFile: update, dir + verifiedMetaFile: update}).Open(t.Context()))
+	}
 }
 
 func TestBucket_DistinguishesReplacedFromLostBlocks(t *testing.T) {

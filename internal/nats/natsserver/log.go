@@ -18,8 +18,9 @@ import (
 // embedding program reports the important events. The server expects a fatal message to exit the
 // process; logger records it for Start to return instead.
 type logger struct {
-	log     *slog.Logger
-	clients *slog.Logger // rate-limited, for warnings and errors about one client
+	log       *slog.Logger
+	clients   *slog.Logger      // rate-limited, for warnings and errors about one client
+	onProblem func(text string) // receives the other warnings and errors, whatever the log level
 
 	firstFatal atomic.Pointer[string] // nil until a fatal message is logged
 
@@ -55,9 +56,9 @@ var routineWarnings = []string{
 	"Metalayer blocking snapshot",
 }
 
-func newLogger(log *slog.Logger) *logger {
+func newLogger(log *slog.Logger, onProblem func(text string)) *logger {
 	log = cmp.Or(log, slog.New(slog.DiscardHandler))
-	return &logger{log: log, clients: logthrottle.New(log)}
+	return &logger{log: log, clients: logthrottle.New(log), onProblem: onProblem}
 }
 
 func (l *logger) Noticef(format string, v ...any) { l.logf(slog.LevelDebug, format, v) }
@@ -91,7 +92,7 @@ func (l *logger) Fatalf(format string, v ...any) {
 }
 
 func (l *logger) logf(level slog.Level, format string, v []any) {
-	if !l.log.Enabled(context.Background(), level) {
+	if level < slog.LevelWarn && !l.log.Enabled(context.Background(), level) {
 		return
 	}
 	log, text := l.log, fmt.Sprintf(format, v...)
@@ -103,6 +104,8 @@ func (l *logger) logf(level slog.Level, format string, v []any) {
 		if strings.Contains(text, server.ErrAuthentication.Error()) {
 			level = slog.LevelDebug // package natslogin logs refused logins, with their cause
 		}
+	} else if level >= slog.LevelWarn {
+		l.onProblem(text)
 	}
 	log.Log(context.Background(), level, "nats-server log", "text", text)
 }

@@ -207,8 +207,9 @@ func start(ctx context.Context, o Options) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &Server{name: o.Name, dir: o.StoreDir, log: newLogger(o.Logger), host: o.Host, tls: o.TLS, failed: make(chan error, 1)}
+	s := &Server{name: o.Name, dir: o.StoreDir, host: o.Host, tls: o.TLS, failed: make(chan error, 1)}
 	s.files = filestore.New(o.StoreDir, o.SyncInterval)
+	s.log = newLogger(o.Logger, s.files.ObserveLog)
 	if id != nil {
 		s.guard, s.nodeTLS = newRouteGuard(id), o.Cluster.TLS
 		err = s.prepareNode(ctx, o, id)
