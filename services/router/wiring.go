@@ -76,7 +76,7 @@ func (s *Service) wire(context.Context) error {
 	s.host = h
 	env.Builtin = builtin.New(protocol.DurabilityMemory, env.HandoverTargets.Of) // publish receipts report the weakest durability until the storage has been inspected
 	env.Limits = limits.NewEnforcer(o.Limits, o.MemoryLimit, h.load)
-	env.Limits.PerUser, env.Limits.Tracker.Instance = natsauth.Required(s.conn), o.Instance
+	env.Limits.PerUser = natsauth.Required(s.conn)
 	env.Leases = lease.NewManager(lease.Options{
 		Conn: s.ledgerConn, Service: serviceName, Ledgers: o.Shards, DefaultLedgers: o.DefaultShards, Instance: o.Instance,
 		Open: h.open, AcceptLoss: o.AcceptLoss, Slack: o.Slack, Local: o.Local, Memory: o.InMemory, Gate: s.gate,

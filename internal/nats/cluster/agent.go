@@ -67,6 +67,8 @@ type Server interface {
 	Membership() Membership
 	// Condition returns the node's storage fault or nil, and the expiry times of its certificates.
 	Condition() (*wire.NodeFault, map[string]time.Time)
+	// Capacity returns the size in bytes that the streams may reach on the node's disk, or 0 if it is unknown.
+	Capacity() int64
 	// Replicas returns the node's copies of the mesh's streams by name.
 	Replicas() map[string]Replica
 	// MarkDamaged makes the node treat its data as damaged.
@@ -87,6 +89,8 @@ type report struct {
 	Node wire.ClusterNode `json:"node"`
 	// NeedsQuorum is true while the node's services write their final state during a shutdown.
 	NeedsQuorum bool `json:"needs_quorum,omitempty"`
+	// Capacity is the result of Server.Capacity.
+	Capacity int64 `json:"capacity,omitempty"`
 	// Peers lists the nodes that replied to this node's last poll.
 	Peers []wire.ClusterNode `json:"peers,omitempty"`
 	// Replicas is nil unless it was requested.
@@ -133,8 +137,9 @@ type Agent struct {
 
 	state       atomic.Value // wire.NodeState
 	needsQuorum atomic.Bool
-	view        atomic.Pointer[View] // as of the last Poll
-	mismatches  sync.Map             // the *wire.NodeFault of each stream whose replicas differ
+	view        atomic.Pointer[View]       // as of the last Poll
+	capacities  atomic.Pointer[capacities] // as of the last Poll
+	mismatches  sync.Map                   // the *wire.NodeFault of each stream whose replicas differ
 }
 
 // StartAgent starts an Agent that serves requests on nc, a connection to server, until nc is closed.
@@ -162,7 +167,7 @@ func (a *Agent) State() wire.NodeState {
 func (a *Agent) handleReport(m *nats.Msg) {
 	view := a.view.Load()
 	r := report{Membership: a.server.Membership(), Node: a.node, NeedsQuorum: a.needsQuorum.Load(), Peers: view.direct}
-	r.Node.State = a.State()
+	r.Node.State, r.Capacity = a.State(), a.server.Capacity()
 	r.Node.Fault, r.Node.Certificates = a.server.Condition()
 	for _, mismatch := range a.mismatches.Range {
 		fault, _ := mismatch.(*wire.NodeFault)

@@ -26,6 +26,8 @@ func (s *fakeServer) Membership() cluster.Membership {
 	return cluster.Membership{Members: make([]string, s.members), Connected: s.connected}
 }
 
+func (*fakeServer) Capacity() int64 { return 0 }
+
 func (*fakeServer) RemovePeer(context.Context, string) error { return nil }
 
 func (*fakeServer) Condition() (*wire.NodeFault, map[string]time.Time) { return nil, nil }

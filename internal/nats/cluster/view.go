@@ -41,6 +41,7 @@ func (a *Agent) Poll(ctx context.Context) *View {
 	self.State = a.State()
 	v := a.view.Load().next(self, reports, connected, time.Now())
 	a.view.Store(v)
+	a.capacities.Store(a.capacities.Load().next(reports))
 	return v
 }
 

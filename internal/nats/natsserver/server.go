@@ -116,9 +116,11 @@ type Server struct {
 	guard       *routeGuard     // nil unless the server is a cluster node
 
 	files           *filestore.Store
-	fault           atomic.Pointer[wire.NodeFault] // damage, or the reason for standby
-	hasAcceptedLoss bool                           // the server has started on damaged files
-	digestedAt      atomic.Int64                   // when a verification last read this node, in Unix nanoseconds
+	fault           atomic.Pointer[wire.NodeFault]   // damage, or the reason for standby
+	hasAcceptedLoss bool                             // the server has started on damaged files
+	digestedAt      atomic.Int64                     // when a verification last read this node, in Unix nanoseconds
+	capacity        atomic.Pointer[cluster.Capacity] // nil unless the server is a cluster node
+	hasReplicas     atomic.Bool                      // the result of isReplicated at the last check of the store
 	standbyOnce     sync.Once
 
 	stopTasks []context.CancelFunc

@@ -10,6 +10,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/nats/filestore"
+	"github.com/waybill-mq/waybill/internal/storage/jslog"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/subjectguard"
@@ -24,12 +25,31 @@ const intervalSyncSubject = "waybill.sync.interval"
 // all connected nodes sync every write. Where the operating system does not report disk space, the
 // disk counts as unlimited.
 func (s *Server) Space() (wire.DiskSpace, error) {
+	space, err := s.ownSpace()
+	if c := s.capacity.Load(); c != nil {
+		space.Capacity, space.CapacityNode = c.Bytes, c.Node
+	}
+	return space, err
+}
+
+func (m member) Capacity() int64 {
+	space, err := m.ownSpace()
+	if err != nil {
+		return 0
+	}
+	return max(1, jslog.Capacity(space))
+}
+
+// ownSpace is like Space, without the capacity of the cluster.
+func (s *Server) ownSpace() (wire.DiskSpace, error) {
 	free, total, err := diskSpace(s.dir)
 	if errors.Is(err, errors.ErrUnsupported) {
 		free, total, err = unlimitedSpace, unlimitedSpace, nil
 	}
 	space := wire.DiskSpace{Free: free, Total: total, Sync: protocol.DurabilityInterval}
-	space.Used = int64(s.nats.GlobalAccount().JetStreamUsage().Store)
+	if info, err := s.nats.Jsz(nil); err == nil {
+		space.Used = int64(info.Store) // the account's usage would include the replicas on other nodes
+	}
 	if c := s.nats.JetStreamConfig(); c != nil && c.SyncAlways && !s.nats.SystemAccount().SubscriptionInterest(intervalSyncSubject) {
 		space.Sync = protocol.DurabilityFsync
 	}

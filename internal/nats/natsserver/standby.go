@@ -45,6 +45,7 @@ const (
 func (s *Server) monitorPeers(ctx context.Context, o Options) {
 	for hadSpace := time.Now(); mesh.Sleep(ctx, checkInterval); {
 		view := s.agent.Poll(ctx)
+		s.capacity.Store(new(s.agent.Capacity(s.hasReplicas.Load())))
 		fault := view.LinkFault()
 		if full := spaceFault(s.dir, 0); full == nil || !view.CanSpare() {
 			hadSpace = time.Now()
@@ -61,6 +62,10 @@ func (s *Server) monitorPeers(ctx context.Context, o Options) {
 // isReplicated reports whether each of the node's streams keeps a majority without it.
 func (s *Server) isReplicated() bool {
 	replicas, _ := s.inspectStreams()
+	return areReplicated(replicas)
+}
+
+func areReplicated(replicas map[string]cluster.Replica) bool {
 	return len(replicas) > 0 && !slices.ContainsFunc(slices.Collect(maps.Values(replicas)), func(r cluster.Replica) bool { return r.Want < MinClusterSize })
 }
 

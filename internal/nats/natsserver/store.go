@@ -81,7 +81,8 @@ func (s *Server) compareAfterCrash(ctx context.Context) {
 // checkStore verifies the files that have changed, and records any damage as the node's fault.
 func (s *Server) checkStore(ctx context.Context) error {
 	return s.recordDamage(s.files.Check(ctx, func() filestore.State {
-		_, state := s.inspectStreams()
+		replicas, state := s.inspectStreams()
+		s.hasReplicas.Store(areReplicated(replicas))
 		return state
 	}))
 }

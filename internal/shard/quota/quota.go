@@ -59,10 +59,8 @@ func (b *budget) fits(held, cost, user int64) bool {
 // per shard, so a failover does not count a backlog twice and the backlog of a
 // stopped service still counts. It is safe for concurrent use.
 type Tracker struct {
-	// Instance names the router in errors. In a cluster, it is the name of the node whose disk limits the quota.
-	Instance string
-
 	memory, storage budget
+	storageNode     atomic.Value // a string; see SetStorageNode
 	// reported is the usage of the delayed messages and dead letters of the largest queues, as
 	// reported by other instances.
 	reported   atomic.Pointer[map[string]wire.Usage]
@@ -83,6 +81,16 @@ func NewTracker(memoryLimit int64) *Tracker {
 
 // SetStorage sets the number of bytes that the logs may occupy in total.
 func (t *Tracker) SetStorage(capacity int64) { t.storage.limit.Store(max(1, capacity/storageDivisor)) }
+
+// SetStorageNode sets the cluster node whose disk determines the storage quota, for errors. It may be empty.
+func (t *Tracker) SetStorageNode(name string) { t.storageNode.Store(name) }
+
+func (t *Tracker) storageRemedy() string {
+	if node, _ := t.storageNode.Load().(string); node != "" {
+		return "give NATS more storage on node " + node
+	}
+	return "give NATS more storage"
+}
 
 // Quotas returns the memory quota and the storage quota of the mesh, in bytes. Zero means unknown.
 func (t *Tracker) Quotas() wire.Usage {
@@ -181,7 +189,7 @@ func (s *Shard) Admit(destination string, held, cost wire.Usage, share Share) er
 	}
 	mayOverdraw := share.User == "" && t.storage.fitsOverdraft(held.Storage, cost.Storage) // a user has its minimum share instead
 	if !mayOverdraw && !t.storage.fits(held.Storage, cost.Storage, user.Storage) {
-		return t.storage.exceeded("storage", destination, held.Storage, share.User, user.Storage, "give NATS more storage for router "+t.Instance)
+		return t.storage.exceeded("storage", destination, held.Storage, share.User, user.Storage, t.storageRemedy())
 	}
 	s.memory.Add(cost.Memory)
 	s.storage.Add(cost.Storage)

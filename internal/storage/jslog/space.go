@@ -36,7 +36,7 @@ const (
 func Headroom(s wire.DiskSpace) int64 { return s.Free - min(maxReserve, s.Total/4) }
 
 // Capacity returns the bytes that the logs may occupy in total.
-func Capacity(s wire.DiskSpace) int64 { return s.Used + Headroom(s) }
+func Capacity(s wire.DiskSpace) int64 { return cmp.Or(s.Capacity, s.Used+Headroom(s)) }
 
 // SpaceProbe measures the storage of a NATS server. It is not safe for concurrent use.
 type SpaceProbe struct {

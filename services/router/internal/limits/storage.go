@@ -35,7 +35,7 @@ func (s *storageReserve) admit(size int64) error {
 	if !s.measured.Load() || s.headroom.Add(-size-recordOverhead) > 0 {
 		return nil
 	}
-	return protocol.Errorf(protocol.CodeQuotaExceeded, "storage is full: the remaining %d MiB are reserved for draining the backlog; the message was not stored (start workers, or give NATS more storage)", s.free.Load()>>20)
+	return protocol.Errorf(protocol.CodeQuotaExceeded, "storage is full: the remaining %d MiB are reserved for draining the backlog; the message was not stored (start workers, or give NATS more storage; `waybill cluster status` names the node)", s.free.Load()>>20)
 }
 
 // StorageOptions configures a StorageMonitor. The function fields and Log are required.
@@ -109,6 +109,7 @@ func (m *StorageMonitor) apply(measured wire.DiskSpace) {
 		capacity = quota.MemoryStoreSize(m.enforcer.memoryLimit)
 	}
 	m.enforcer.Tracker.SetStorage(capacity)
+	m.enforcer.Tracker.SetStorageNode(measured.CapacityNode)
 	m.enforcer.reserve.free.Store(measured.Free)
 	hadHeadroom := m.enforcer.reserve.headroom.Swap(headroom) > 0
 	if first := !m.enforcer.reserve.measured.Swap(true); headroom <= 0 && (first || hadHeadroom) {
