@@ -62,6 +62,11 @@ func run(ctx context.Context, service, version string, f *Flags, log *slog.Logge
 	if err := preflight(ctx, service, f, log); err != nil {
 		return err
 	}
+	stopClock, err := followMeshTime(ctx, service, f, log)
+	if err != nil {
+		return err
+	}
+	defer stopClock()
 	defer TuneGC()()
 	if err := s.Start(ctx); err != nil {
 		return err

@@ -22,6 +22,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/nats/jswait"
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/timesync"
 	"github.com/waybill-mq/waybill/internal/storage/layout"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -85,6 +86,8 @@ type observation struct {
 	// streams has one element per store. It is nil if the stream did not respond.
 	streams   []*streamInfo
 	instances []wire.Ready
+	// wrongClocks describes the separate services whose clocks disagree with the mesh time.
+	wrongClocks []string
 	// hasMetaLeader is true if JetStream served a request that only the meta leader handles.
 	hasMetaLeader bool
 }
@@ -162,6 +165,7 @@ func (i *Inspector) observe(ctx context.Context, complete bool) *observation {
 		})
 	}
 	if complete {
+		requests.Go(func() { o.wrongClocks = timesync.ServiceProblems(ctx, i.nc, idleTimeout) })
 		requests.Go(func() { o.hasMetaLeader = callJetStream(ctx, i.nc, "INFO", nil, new(struct{})) == nil })
 		requests.Go(func() { o.instances = i.gatherInstances(ctx, o.stores) })
 	}

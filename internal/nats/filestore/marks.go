@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"reflect"
+	"time"
 )
 
 const (
@@ -51,6 +52,15 @@ func (s *Store) readMarks() error {
 	}
 	s.saved = maps.Clone(s.marks)
 	return nil
+}
+
+// WrittenAt returns the system time at which the marks last changed, or the zero time if there are none.
+func (s *Store) WrittenAt() time.Time {
+	info, err := os.Stat(filepath.Join(s.dir, marksFile))
+	if err != nil {
+		return time.Time{}
+	}
+	return info.ModTime()
 }
 
 // markOf returns the mark of l, whose metadata has been read.

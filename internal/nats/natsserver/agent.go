@@ -30,6 +30,9 @@ func (s *Server) startAgent(o Options, state wire.NodeState) (err error) {
 			node.Address = "tls://" + o.Cluster.ClientAdvertise
 		}
 	}
+	if err := s.startClock(o); err != nil {
+		return err
+	}
 	node.RepairedAt = s.files.SetAsideAt()
 	s.agent, err = cluster.StartAgent(s.conn, member{s}, node, o.Logger)
 	return err
@@ -61,6 +64,7 @@ func (m member) Membership() cluster.Membership {
 		slices.Sort(view.Members)
 		view.Members = slices.Compact(view.Members)
 	}
+	m.members.Store(int64(len(view.Members)))
 	return view
 }
 
@@ -74,7 +78,7 @@ func (m member) Condition() (*wire.NodeFault, map[string]time.Time) {
 			expiry["node"] = cert.Leaf.NotAfter
 		}
 	}
-	return cmp.Or(m.fault.Load(), spaceFault(m.dir, 0)), expiry
+	return cmp.Or(m.fault.Load(), spaceFault(m.dir, 0), m.clockFault()), expiry
 }
 
 func (m member) Replicas() map[string]cluster.Replica {

@@ -108,8 +108,12 @@ func (s *Server) join(ctx context.Context, o Options) error {
 		if !s.nats.Running() && len(s.failed) > 0 {
 			return fmt.Errorf("failed to join the cluster: %v", <-s.failed) //nolint:errorlint // Await would repeat an UNAVAILABLE step
 		}
-		if err := s.checkQuorum(); err != nil || s.login == nil {
+		if err := s.checkQuorum(); err != nil {
 			return err
+		}
+		s.clock.Sync(ctx)
+		if s.login == nil {
+			return nil
 		}
 		return s.admitUsers(ctx, o)
 	})

@@ -23,6 +23,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/nats/cluster"
 	"github.com/waybill-mq/waybill/internal/nats/filestore"
+	"github.com/waybill-mq/waybill/internal/nats/timesync"
 	"github.com/waybill-mq/waybill/internal/ops/upgrade"
 	"github.com/waybill-mq/waybill/internal/security/bind"
 	"github.com/waybill-mq/waybill/internal/security/certs"
@@ -110,10 +111,12 @@ type Server struct {
 	relayed     relayedClients
 	login       *natslogin.Authenticator // nil without authentication
 	agent       *cluster.Agent
-	level       *upgrade.Member // nil until the server has started
-	failed      chan error      // see Watch
-	nodeTLS     *tls.Config     // nil without TLS between nodes
-	guard       *routeGuard     // nil unless the server is a cluster node
+	clock       *timesync.Keeper // nil unless the server is a cluster node
+	members     atomic.Int64     // as of the last Membership, which can wait for the disk
+	level       *upgrade.Member  // nil until the server has started
+	failed      chan error       // see Watch
+	nodeTLS     *tls.Config      // nil without TLS between nodes
+	guard       *routeGuard      // nil unless the server is a cluster node
 
 	files           *filestore.Store
 	fault           atomic.Pointer[wire.NodeFault]   // damage, or the reason for standby
@@ -319,6 +322,9 @@ func listenError(cause string) error {
 
 // shutDown closes all connections and the store.
 func (s *Server) shutDown() {
+	if s.clock != nil {
+		s.clock.Stop()
+	}
 	if s.level != nil {
 		_ = s.level.Stop(context.Background()) // never fails
 	}

@@ -52,6 +52,9 @@ func (s *Server) monitorPeers(ctx context.Context, o Options) {
 		} else if time.Since(hadSpace) >= spaceDelay && s.agent.State() == wire.NodeOnline && s.agent.CheckOthers(ctx) == nil {
 			fault = full
 		}
+		if fault == nil && s.clock.IsOutvoted() && s.agent.CheckOthers(ctx) == nil {
+			fault = s.clockFault()
+		}
 		if fault != nil && view.CanSpare() && s.isReplicated() {
 			s.enterStandby(o, fault)
 			return
@@ -103,10 +106,13 @@ func (s *Server) prepareNode(ctx context.Context, o Options, id *identity) error
 	if err := id.write(s.dir); err != nil {
 		return err
 	}
-	var fault wire.NodeFault
+	fault := s.downtimeFault()
 	file := filepath.Join(s.dir, standbyFile)
-	if data, err := os.ReadFile(file); err == nil && json.Unmarshal(data, &fault) == nil {
-		if err := s.standBy(ctx, o, &fault); err != nil {
+	if data, err := os.ReadFile(file); err == nil {
+		_ = json.Unmarshal(data, &fault) // the node detects a fault again if the file is corrupt
+	}
+	if fault != nil {
+		if err := s.standBy(ctx, o, fault); err != nil {
 			return err
 		}
 	}
@@ -181,6 +187,11 @@ func (sb *standby) tryLeave(ctx context.Context) error {
 		fault = nil
 	case fault.Kind == wire.FaultSpace:
 		fault = spaceFault(sb.dir, minRejoinSpace)
+	case fault.Kind == wire.FaultClock:
+		if view.CanSpare() { // otherwise the peers may not be connected yet
+			sb.clock.Sync(ctx)
+			fault = sb.clockFault()
+		}
 	case view.LinksWork():
 		fault = nil
 	}
