@@ -17,7 +17,7 @@ SOAK_RACE_SUITES := soak-race-rabbitmq soak-race-pulsar soak-race-brokers soak-r
 
 SOAK_PARTS := soak-sim soak-builtin soak-chaos soak-cluster soak-saturation soak-skew soak-scale soak-contracts \
 	soak-rabbitmq soak-rabbitmq-3 soak-rabbitmq-cluster soak-rabbitmq-hardened soak-artemis soak-pulsar \
-	soak-power soak-damage $(SOAK_FAULTS) \
+	soak-power soak-damage soak-clock $(SOAK_FAULTS) \
 	soak-kills-builtin $(SOAK_KILLS_RABBITMQ) $(SOAK_KILLS_ARTEMIS) $(SOAK_KILLS_PULSAR) \
 	soak-race soak-race-chaos soak-race-programs $(SOAK_RACE_SUITES) soak-release soak-pipelines
 
@@ -46,7 +46,7 @@ soak-chaos:
 	$(SOAKTEST) ./test/chaos -skip RabbitMQ
 
 soak-cluster:
-	$(SOAKTEST) ./test/cluster -skip 'TestRandomFaults|CPUSaturation'
+	$(SOAKTEST) ./test/cluster -skip 'TestSoakClock|TestRandomFaults|CPUSaturation'
 
 soak-saturation:
 	$(SOAKTEST) ./test/cluster -run CPUSaturation
@@ -57,6 +57,9 @@ $(SOAK_FAULTS):
 # These tests mount file systems, which needs root.
 soak-power:
 	$(SOAKTEST) ./test/storage -run 'TestSoakPower|TestSoakFullDisk'
+
+soak-clock:
+	$(SOAKTEST) ./test/cluster -run TestSoakClock
 
 soak-damage:
 	$(SOAKTEST) ./test/storage -parallel 4 -run TestSoakDamageMatrix

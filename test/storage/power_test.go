@@ -19,6 +19,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -28,10 +29,10 @@ type disk struct {
 	image, dir string
 }
 
-func newDisk(t *testing.T) *disk {
+func newDisk(t *testing.T, size string) *disk {
 	t.Helper()
 	d := &disk{t, filepath.Join(t.TempDir(), "image"), t.TempDir()}
-	d.run("mkfs.ext4", "-q", "-m", "0", d.image, "2G")
+	d.run("mkfs.ext4", "-q", "-m", "0", d.image, size)
 	d.mount()
 	t.Cleanup(func() { d.run("umount", "--lazy", d.dir) })
 	return d
@@ -110,7 +111,7 @@ func checkPowerFailures(t *testing.T, m *harness.Mesh, cut, restart func()) {
 }
 
 func TestSoakPower_SingleNodeKeepsMessages(t *testing.T) {
-	d := newDisk(t)
+	d := newDisk(t, "2G")
 	m := harness.StartOn(t, d.dir)
 	checkPowerFailures(t, m, func() { cutPower(t, []*harness.Process{m.Process()}, []*disk{d}) }, m.Restart)
 }
@@ -118,7 +119,7 @@ func TestSoakPower_SingleNodeKeepsMessages(t *testing.T) {
 func startOnDisks(t *testing.T, args ...string) (c *harness.Nodes, disks []*disk) {
 	t.Helper()
 	c = harness.StartNodes(t, harness.NodeOptions{Args: args, Configure: func(n *harness.Node) {
-		d := newDisk(t)
+		d := newDisk(t, "2G")
 		n.Data, disks = d.dir, append(disks, d)
 	}})
 	return c, disks
@@ -141,7 +142,7 @@ func TestSoakPower_ClusterKeepsMessages(t *testing.T) {
 
 // This control shows that cutPower loses unsynced writes. The workers survive, and remember their outcomes.
 func TestSoakPower_IntervalSyncLosesOnlyEarlierMessages(t *testing.T) {
-	d := newDisk(t)
+	d := newDisk(t, "2G")
 	m := harness.StartOn(t, d.dir, "--sync", "2m")
 	h := newHistory(t, m)
 	for _, route := range servedRoutes {
@@ -214,4 +215,29 @@ func TestSoakFullDisk_PutsNodeOnStandby(t *testing.T) {
 	must(t, os.Remove(filler))
 	awaitVerified(t, c.Mesh)
 	h.finish()
+}
+
+// fillQuota publishes 256 KiB to one shard after the other, and returns the MiB stored before the first refusal.
+func fillQuota(t *testing.T, m *harness.Mesh) int {
+	t.Helper()
+	c, payload := m.Connect(), make([]byte, 256<<10)
+	for i := 0; ; i++ {
+		_, err := c.Publish(t.Context(), client.Queue(harness.ExecutionInShard("fill", i%12), strconv.Itoa(i%12)), payload)
+		if protocol.CodeOf(err) == protocol.CodeQuotaExceeded {
+			t.Logf("after %d MiB: %v", i/4, err)
+			return i / 4
+		}
+		must(t, err)
+		harness.Wait(t, 40*time.Millisecond) // routers learn of each other's backlog with a delay
+	}
+}
+
+func TestSoakFullDisk_ClusterHasQuotaOfSingleNode(t *testing.T) {
+	want := fillQuota(t, harness.StartOn(t, newDisk(t, "400M").dir))
+	sizes := map[string]string{"n1": "250M", "n2": "400M", "n3": "400M"} // the backlog also fits the small disk
+	c := harness.StartNodes(t, harness.NodeOptions{Configure: func(n *harness.Node) { n.Data = newDisk(t, sizes[n.Name]).dir }})
+	awaitCommand(t, c.URL, "status", 0, "healthy")
+	if got := fillQuota(t, c.Mesh); got < want*85/100 || got > want*105/100 { // Raft logs take some space
+		t.Errorf("got %d MiB, want about the %d MiB of a single node", got, want)
+	}
 }

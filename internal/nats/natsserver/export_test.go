@@ -6,6 +6,8 @@ import (
 	"strconv"
 
 	"github.com/nats-io/nats-server/v2/server"
+
+	"github.com/waybill-mq/waybill/internal/wire"
 )
 
 // JetStream returns the embedded server's JetStream configuration.
@@ -24,3 +26,9 @@ func (o Options) AnnouncedAddress() string {
 	}
 	return cmp.Or(so.ClientAdvertise, net.JoinHostPort(so.Host, strconv.Itoa(so.Port)))
 }
+
+// LogWarning logs text as the embedded server does.
+func (s *Server) LogWarning(text string) { s.nats.Warnf("%s", text) }
+
+// Fault returns the damage that the node has found, or nil.
+func (s *Server) Fault() *wire.NodeFault { return s.fault.Load() }

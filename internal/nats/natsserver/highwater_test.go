@@ -11,6 +11,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/waybill-mq/waybill/internal/nats/filestore"
 	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/nats/natsserver"
 )
@@ -167,5 +168,38 @@ func TestAcceptLoss_WarningDoesNotClaimUnchangedStore(t *testing.T) {
 	check(t, err)
 	if got := string(data); !strings.Contains(got, "1.blk") || strings.Contains(got, "nothing was changed") {
 		t.Errorf("got log %q, want the damaged file and no claim that nothing was changed", got)
+	}
+}
+
+func TestStoreCheck_FindsDamageThatServerLogsWithoutScrubbing(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	s, err := natsserver.Start(t.Context(), natsserver.Options{DataDir: dir, Port: -1, ScrubRate: -1})
+	check(t, err)
+	defer mustStop(t, s)
+	storeThree(t, s, registryStream)
+	awaitThirdMarked(t, dir)
+	block := firstBlock(dir, registryStream)
+	info, err := os.Stat(block)
+	check(t, err)
+	check(t, errors.Join(corruptByte(block, 50), os.Chtimes(block, time.Time{}, info.ModTime())))
+	s.LogWarning("Error loading message for catchup '$G > " + registryStream + "': malformed or corrupt message in 1.blk: invalid checksum")
+	meshtest.Eventually(t, "the node reports the block", func() bool { return s.Fault() != nil && strings.Contains(s.Fault().Detail, block) })
+}
+
+func TestStoreCheck_KeepsStreamAfterInterruptedUpdate(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	s := mustStart(t, dir)
+	storeThree(t, s, registryStream)
+	mustStop(t, s)
+	stream := filepath.Dir(filepath.Dir(firstBlock(dir, registryStream)))
+	meta, err := os.ReadFile(filepath.Join(stream, "meta.inf"))
+	check(t, err)
+	check(t, filestore.ReplaceFile(stream, "meta.inf", append([]byte(`{"description":"new",`), meta[1:]...)))
+	recovered, err := mustConnect(t, mustStart(t, dir)).Stream(meshtest.Context(t), registryStream)
+	check(t, err)
+	if got := recovered.CachedInfo().State.Msgs; got != 3 {
+		t.Errorf("got %d messages, want 3", got)
 	}
 }

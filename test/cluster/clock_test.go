@@ -1,0 +1,212 @@
+//go:build integration
+
+package cluster_test
+
+import (
+	"context"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/test/harness"
+)
+
+const exitDegraded = 9
+
+// timedWork is work in every shard that a wrong time would harm.
+type timedWork struct {
+	t      *testing.T
+	client *client.Client
+	ticks  *tickLog
+
+	executions []string
+	published  int64
+	early      atomic.Int64
+}
+
+func startTimedWork(t *testing.T, m *harness.Mesh) *timedWork {
+	t.Helper()
+	w := &timedWork{t: t, client: harness.Connect(t, m.URL), ticks: &tickLog{ids: map[int64]map[string]bool{}}}
+	harness.Work(t, w.client, "cron", "tick", w.ticks.handle)
+	awaitCommand(t, m, harness.ExitOK, "next run", "schedule", "add", "tick", "* * * * * *", "--queue", "cron/tick")
+	for i := range 12 {
+		w.executions = append(w.executions, harness.ExecutionInShard("timed"+strconv.Itoa(i), i))
+		harness.Work(t, w.client, w.executions[i], "delayed", func(context.Context, *client.Delivery) error {
+			w.early.Add(1)
+			return nil
+		})
+	}
+	w.publish()
+	return w
+}
+
+func (w *timedWork) publish() {
+	w.t.Helper()
+	for _, execution := range w.executions {
+		harness.Publish(w.t, w.client, client.Queue(execution, "delayed"), "x", client.Delay(30*time.Minute))
+		harness.Publish(w.t, w.client, client.Queue(execution, "expiring"), "x", client.TTL(30*time.Minute))
+		w.published++
+	}
+}
+
+// wantDuplicates publishes one deduplication ID to each of the 12 executions.
+func (w *timedWork) wantDuplicates(want int) {
+	w.t.Helper()
+	got := 0
+	for _, execution := range w.executions {
+		if harness.Publish(w.t, w.client, client.Queue(execution, "once"), "x", client.DedupID("id")).Duplicate {
+			got++
+		}
+	}
+	if got != want {
+		w.t.Errorf("got %d duplicates, want %d", got, want)
+	}
+}
+
+// awaitTick waits for a tick shortly after the time of a clock with the given offset.
+func (w *timedWork) awaitTick(offset time.Duration) {
+	w.t.Helper()
+	tick := time.Now().Add(offset + 5*time.Second).Unix()
+	harness.Await(w.t, "the schedule ticks", func() bool {
+		w.ticks.mu.Lock()
+		defer w.ticks.mu.Unlock()
+		return len(w.ticks.ids[tick]) > 0
+	})
+}
+
+func (w *timedWork) wantNoHarm() {
+	w.t.Helper()
+	now := time.Now()
+	harness.Await(w.t, "the ticks have no gap", func() bool { return w.ticks.reaches(now) })
+	var kept atomic.Int64
+	for _, execution := range w.executions {
+		harness.Work(w.t, w.client, execution, "expiring", func(context.Context, *client.Delivery) error {
+			kept.Add(1)
+			return nil
+		})
+	}
+	harness.Await(w.t, "every message with a TTL is delivered", func() bool { return kept.Load() == w.published })
+	if got := w.early.Load(); got != 0 {
+		w.t.Errorf("got %d early deliveries, want 0", got)
+	}
+}
+
+func startWithClocks(t *testing.T) (nodes *harness.Nodes, clocks []*harness.Clock) {
+	t.Helper()
+	build := harness.WithSettableClock(t)
+	nodes = harness.StartNodes(t, harness.NodeOptions{Configure: func(n *harness.Node) {
+		clock := harness.NewClock(t)
+		n.Build, n.Env, clocks = build, append(n.Env, harness.ClockVariable+"="+clock.File), append(clocks, clock)
+	}})
+	awaitCommand(t, nodes.Mesh, harness.ExitOK, "healthy", "cluster", "status")
+	return nodes, clocks
+}
+
+func TestSoakClock_WrongNodeDoesNoHarm(t *testing.T) {
+	nodes, clocks := startWithClocks(t)
+	w := startTimedWork(t, nodes.Mesh)
+	awaitNamed := func(problem string) {
+		t.Helper()
+		awaitCommand(t, nodes.Mesh, exitDegraded, problem, "cluster", "status")
+		w.publish()
+	}
+	correct := func(clock *harness.Clock) {
+		t.Helper()
+		clock.Set(0)
+		awaitCommand(t, nodes.Mesh, harness.ExitOK, "healthy", "cluster", "status")
+	}
+	w.wantDuplicates(0)
+	expiry := time.Now().Add(protocol.DedupWindow + 11*time.Second)
+	for i, offset := range []time.Duration{time.Hour, -time.Hour, time.Hour} {
+		clocks[i].Set(offset)
+		w.publish()
+		awaitNamed("node " + nodes.All[i].Name + ".*: its clock is 1h0m0s")
+		correct(clocks[i])
+	}
+	w.wantDuplicates(12)
+
+	clocks[0].Set(time.Hour)
+	awaitNamed("node n1 is on standby: its clock is 1h0m0s ahead")
+	nodes.All[1].Kill()
+	awaitNamed("node n1: its clock is 1h0m0s ahead") // the quorum needs it
+	w.awaitTick(0)
+	clocks[0].Set(0)
+	nodes.All[1].Start()
+	correct(clocks[0])
+
+	for _, offset := range []time.Duration{-time.Hour, 365 * 24 * time.Hour} {
+		nodes.All[2].Stop()
+		clocks[2].Set(offset)
+		nodes.All[2].Start()
+		awaitNamed(`node n3 is on standby: its clock is \d+h0m0s`)
+		correct(clocks[2])
+	}
+	awaitCommand(t, nodes.Mesh, harness.ExitOK, "verified", "cluster", "verify")
+	w.wantNoHarm()
+	harness.Wait(t, time.Until(expiry))
+	w.wantDuplicates(0)
+}
+
+func TestSoakClock_CommonStepCausesNoStandby(t *testing.T) {
+	nodes, clocks := startWithClocks(t)
+	w := startTimedWork(t, nodes.Mesh)
+	for _, offset := range []time.Duration{time.Hour, 0, -time.Hour} {
+		for _, clock := range clocks {
+			clock.Set(offset)
+			w.publish()
+		}
+		for range 3 { // outlasts the delay before standby
+			w.awaitTick(offset)
+			w.publish()
+		}
+		awaitCommand(t, nodes.Mesh, harness.ExitOK, "healthy", "cluster", "status")
+	}
+	for _, n := range nodes.All {
+		if strings.Contains(n.Output(), "on standby") {
+			t.Errorf("got node %s on standby, want none", n.Name)
+		}
+	}
+}
+
+func TestSoakClock_WrongServiceDoesNoHarm(t *testing.T) {
+	m := harness.WithSettableClock(t).StartSeparate(t, t.TempDir(), nil)
+	w := startTimedWork(t, m.Mesh)
+	for _, name := range []string{"router-1", "retry-1", "registry-1"} {
+		clock := harness.NewClock(t)
+		t.Setenv(harness.ClockVariable, clock.File)
+		clock.Set(-time.Hour)
+		m.Instance(name).End()
+		m.Instance(name).Start()
+		m.AwaitReady()
+		w.publish()
+		clock.Set(time.Hour)
+		w.publish()
+		awaitCommand(t, m.Mesh, exitDegraded, name+": its clock is 1h0m0s ahead", "cluster", "status")
+		clock.Set(0)
+	}
+	w.wantNoHarm()
+}
+
+func TestSoakClock_SingleNodeRecovers(t *testing.T) {
+	clock := harness.NewClock(t)
+	t.Setenv(harness.ProgramVariable, harness.WithSettableClock(t).Binary(t))
+	m := harness.StartWithEnv(t, []string{harness.ClockVariable + "=" + clock.File})
+	w := startTimedWork(t, m)
+	for _, offset := range []time.Duration{time.Hour, 0, 2 * time.Hour} {
+		clock.Set(offset)
+		w.awaitTick(offset)
+		w.publish()
+	}
+	m.Kill()
+	clock.Set(0)
+	m.Restart()
+	w.awaitTick(0)
+	w.wantDuplicates(0)
+	w.wantDuplicates(12)
+	harness.Wait(t, protocol.DedupWindow+11*time.Second)
+	w.wantDuplicates(0)
+}
