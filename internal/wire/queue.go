@@ -148,7 +148,8 @@ type Stats struct {
 	// <topic>::listen. Routes beyond MaxStatsRoutes are summed under OtherRoutes.
 	Routes map[string]map[string]uint64 `json:"routes,omitempty"`
 	// Depths holds the current state of the instance's queues, with the same keys as Routes. It is nil
-	// if the instance stores no messages.
+	// if the instance stores no messages, or has not polled the remote brokers of a new shard yet. A
+	// registry lists the declared routes, with depths of zero.
 	Depths map[string]RouteDepth `json:"depths,omitzero"`
 	// RouteOwners holds a hash of the user toward whose share of the metric series each of Routes counts.
 	RouteOwners map[string]uint32 `json:"route_owners,omitempty"`

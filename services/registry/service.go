@@ -278,6 +278,7 @@ func (s *Service) stats(context.Context, protocol.Empty) (wire.Stats, error) {
 	return wire.Stats{
 		Service: serviceName, Instance: s.o.Instance, Version: s.o.Version,
 		Counters: map[string]uint64{"schedule_failures": failures},
+		Depths:   s.config.Current().DeclaredRoutes(),
 		Gauges: map[string]float64{
 			"workers": float64(registered), "subscriptions": float64(subscriptions), "functions": float64(served),
 			"schedules_failing": float64(failing),

@@ -133,7 +133,9 @@ func (c *Collector) Collect(out chan<- prometheus.Metric) {
 		out <- prometheus.MustNewConstMetric(readyDesc, prometheus.GaugeValue, ready[service], service)
 	}
 	byRoute, depths := c.routes.sum(all)
-	emitDepths(out, depths, all)
+	c.routes.addDeclared(depths, all)
+	complete := completeServices(all)
+	emitDepths(out, depths, complete)
 	emitStalls(out, all)
 	c.latencies.Retain(c.routes.isExported)
 	for s, h := range c.latencies.Add(reports) {
@@ -147,10 +149,10 @@ func (c *Collector) Collect(out chan<- prometheus.Metric) {
 		emit(out, s, prometheus.CounterValue, float64(c.monotonicValue(s, value, time.Now())))
 	}
 	for name, b := range admin.BrokerStats(all) {
-		emitBroker(out, name, b)
+		emitBroker(out, name, b, complete[routerService])
 	}
 	for s, value := range gauges {
-		if gatewayGauges[s.name] {
+		if gatewayGauges[s.name] || isShardSum(s.name) && !complete[s.service] {
 			continue
 		}
 		emit(out, s, prometheus.GaugeValue, value)
@@ -188,8 +190,8 @@ func (c *Collector) gather() (stats []wire.Stats, ready map[string]float64, repo
 	return stats, ready, reports
 }
 
-// sum aggregates the statistics by service. Gauges in seconds and ratios use the maximum; all other
-// values are added.
+// sum aggregates the statistics by service. Gauges in seconds and ratios use the maximum, and free space
+// the minimum. All other values are added.
 func sum(all []wire.Stats) (instances map[string]float64, counters map[series]uint64, gauges map[series]float64) {
 	instances, counters, gauges = map[string]float64{}, map[series]uint64{}, map[series]float64{}
 	for _, s := range all {
@@ -199,11 +201,16 @@ func sum(all []wire.Stats) (instances map[string]float64, counters map[series]ui
 		}
 		for name, value := range s.Gauges {
 			at := series{service: s.Service, name: name}
-			if strings.HasSuffix(name, "_seconds") || strings.HasSuffix(name, "_ratio") {
-				gauges[at] = max(gauges[at], value)
-				continue
+			switch previous, isKnown := gauges[at]; {
+			case !isKnown:
+				gauges[at] = value
+			case strings.HasSuffix(name, "_seconds"), strings.HasSuffix(name, "_ratio"):
+				gauges[at] = max(previous, value)
+			case name == "disk_available_bytes": // every replica needs the space
+				gauges[at] = min(previous, value)
+			default:
+				gauges[at] += value
 			}
-			gauges[at] += value
 		}
 	}
 	return instances, counters, gauges
@@ -222,14 +229,17 @@ func emitStalls(out chan<- prometheus.Metric, all []wire.Stats) {
 	}
 }
 
-// emitBroker emits a broker's gauges. It omits the depths of an unavailable broker, because they
-// are unknown.
-func emitBroker(out chan<- prometheus.Metric, name string, b wire.BrokerStats) {
+// emitBroker emits a broker's gauges. It omits the depths if the broker is unavailable or the
+// routers' reports are not complete, because they are unknown.
+func emitBroker(out chan<- prometheus.Metric, name string, b wire.BrokerStats, isComplete bool) {
 	if !b.Up {
 		out <- prometheus.MustNewConstMetric(brokerUp, prometheus.GaugeValue, 0, name)
 		return
 	}
 	out <- prometheus.MustNewConstMetric(brokerUp, prometheus.GaugeValue, 1, name)
+	if !isComplete {
+		return
+	}
 	out <- prometheus.MustNewConstMetric(brokerReady, prometheus.GaugeValue, float64(b.Ready), name)
 	out <- prometheus.MustNewConstMetric(brokerDelayed, prometheus.GaugeValue, float64(b.Delayed), name)
 	out <- prometheus.MustNewConstMetric(brokerDead, prometheus.GaugeValue, float64(b.Dead), name)

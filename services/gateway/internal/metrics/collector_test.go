@@ -96,7 +96,7 @@ func TestHandler_AggregatesInstances(t *testing.T) {
 	instance := func(name string, n float64) wire.Stats {
 		return wire.Stats{
 			Service: "router", Instance: name,
-			Gauges: map[string]float64{"queues": n, "stalled_seconds": n, "queue_bytes_ratio": n / 10, "from_newer_version": n},
+			Gauges: map[string]float64{"queues": n, "stalled_seconds": n, "queue_bytes_ratio": n / 10, "from_newer_version": n, "disk_available_bytes": n},
 			Routes: map[string]map[string]uint64{"parse": {wire.CountFailed: uint64(n), wire.CountHandoversSent: 1}},
 		}
 	}
@@ -107,7 +107,7 @@ func TestHandler_AggregatesInstances(t *testing.T) {
 	c.Handler().ServeHTTP(scrape, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/metrics", http.NoBody))
 	got := scrape.Body.String()
 	for _, want := range []string{
-		`instances{service="router"} 2`, `instances_ready{service="router"} 1`, `queues{service="router"} 5`,
+		`instances{service="router"} 2`, `instances_ready{service="router"} 1`, `queues{service="router"} 5`, `disk_available_bytes{service="router"} 2`,
 		`stalled_seconds{service="router"} 3`, `queue_bytes_ratio{service="router"} 0.3`, `from_newer_version{service="router"} 5`,
 		`route_failed_total{route="parse"} 5`, `route_dead_lettered_total{route="parse"} 0`,
 		`webhook_calls_total{result="rejected",webhook="w"} 1`,
@@ -225,21 +225,37 @@ func wantRouteSamples(t *testing.T, got string, samples ...string) {
 	}
 }
 
-func TestHandler_ExportsZeroDepthsOnlyIfKnown(t *testing.T) {
+func TestHandler_ExportsDepthsOnlyIfComplete(t *testing.T) {
 	t.Parallel()
 	instance := func(service, shard string, depths map[string]wire.RouteDepth) wire.Stats {
-		return wire.Stats{Service: service, ShardCoverage: wire.ShardCoverage{Shards: []string{shard}, Total: 2}, Depths: depths}
+		return wire.Stats{Service: service, ShardCoverage: wire.ShardCoverage{Shards: []string{shard}, Total: 2}, Depths: depths, Gauges: map[string]float64{"queues": 1}}
 	}
 	got := scrapeAs(t, newTestCollector(t, admin.Reconciliation{},
 		instance("router", "0", map[string]wire.RouteDepth{"a": {Ready: 2, OldestReadyMs: 1500, Dead: 1}}),
 		instance("router", "1", map[string]wire.RouteDepth{"a": {Ready: 3, OldestReadyMs: 700}, "b": {}}),
 		instance("retry", "0", map[string]wire.RouteDepth{}), instance("retry", "1", map[string]wire.RouteDepth{}),
-		instance("dlq", "0", map[string]wire.RouteDepth{"a": {Dead: 4}}), instance("dlq", "1", nil), // version 0.1.0
+		instance("dlq", "0", map[string]wire.RouteDepth{"a": {Dead: 4}}), instance("dlq", "1", nil),
+		instance("registry", "", map[string]wire.RouteDepth{"a": {}, "declared": {}, "surplus": {}}),
 	), "")
-	wantRouteSamples(t, got, `messages_ready{route="a"} 5`, `oldest_ready_seconds{route="a"} 1.5`, `messages_dead{route="a"} 5`,
+	wantRouteSamples(t, got, `messages_ready{route="a"} 5`, `oldest_ready_seconds{route="a"} 1.5`, `messages_ready{route="declared"} 0`,
 		`messages_ready{route="b"} 0`, `messages_delayed{route="b"} 0`)
-	if strings.Contains(got, `messages_dead{route="b"}`) {
-		t.Errorf("want no dead letter count for b, got\n%s", got)
+	for sample, want := range map[string]bool{`queues{service="router"} 2`: true, `queues{service="dlq"}`: false, "messages_dead": false, "surplus": false} {
+		if strings.Contains(got, sample) != want {
+			t.Errorf("got\n%s\nwant %s to be present: %t", got, sample, want)
+		}
+	}
+}
+
+func TestCompleteServices_NeedEachShardOnce(t *testing.T) {
+	for owners, want := range map[string]bool{"01": true, "0,1": true, "01,": true, "0": false, "0,0": false, "01,1": false} {
+		var all []wire.Stats
+		for shards := range strings.SplitSeq(owners, ",") {
+			coverage := wire.ShardCoverage{Shards: strings.Split(shards, ""), Total: 2}
+			all = append(all, wire.Stats{Service: "router", ShardCoverage: coverage, Depths: map[string]wire.RouteDepth{}})
+		}
+		if got := completeServices(all)["router"]; got != want {
+			t.Errorf("instances with the shards %q: got %t, want %t", owners, got, want)
+		}
 	}
 }
 

@@ -60,7 +60,7 @@ var gaugeHelp = map[string]string{
 	"queues_paused":            "Queues that an operator has paused.",
 	"stalled_seconds":          "Longest observed time, in seconds, that the same message has been at the head of its queue. Paused queues and waits for a rate limit are excluded.",
 	"overdue_seconds":          "Seconds by which the oldest delayed message is past its due time.",
-	"disk_available_bytes":     "Disk space available for new messages, in bytes.",
+	"disk_available_bytes":     "Disk space available for new messages, in bytes. It is the least that any router reports.",
 	"queue_messages_ratio":     "Fraction of limits.queue_messages used by the fullest queue; 0 if the limit is not set.",
 	"queue_bytes_ratio":        "Fraction of limits.queue_bytes used by the fullest queue; 0 if the limit is not set.",
 	"total_messages_ratio":     "Fraction of limits.total_messages used by the mesh; 0 if the limit is not set.",

@@ -33,7 +33,9 @@ calls is local to each gateway. Histograms cover the whole mesh, but each gatewa
   are summed under the route "%s". A user with few series takes one from the user with the most.
 - A route loses its series after 15 minutes without a queue and without traffic, which makes room for another route.
 - Functions are limited and expire in the same way, separately from the routes.
-- While shards are missing, route gauges are lower bounds, and those that would be 0 are omitted.
+- A stage or queue that an application declares has gauges of 0 without any message, while the limit on routes has room.
+- While a shard fails over, the gauges of routes and the sums of messages, queues and stored bytes are omitted, because
+  they would be partial. On remote brokers, that lasts until the new owner's first poll. Other gauges are lower bounds.
 - Histograms have trace exemplars in the OpenMetrics and protobuf formats.
 - Broker message counts are omitted while the broker is unavailable.
 - Cluster metrics are omitted while no registry responds. A store without a leader may report no replicas.
@@ -74,7 +76,7 @@ func renderReference(t *testing.T) string {
 	}
 	stats.Routes = map[string]map[string]uint64{"r": maps.Clone(stats.Counters)}
 	delete(stats.Routes["r"], wire.CountFailovers) // counted per shard
-	c := newTestCollector(t, admin.Reconciliation{}, stats)
+	c := newTestCollector(t, admin.Reconciliation{}, stats, wire.Stats{Service: "retry"}, wire.Stats{Service: "dlq"})
 	c.CountWebhookCall("w", protocol.Acknowledged)
 
 	registry := prometheus.NewRegistry()

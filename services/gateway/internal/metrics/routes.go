@@ -25,6 +25,8 @@ var initialCounters = []string{wire.CountDelivered, wire.CountAcknowledged, wire
 // summed under wire.OtherRoutes. The ledgers keep the counters of deleted queues, so a route loses its series
 // once it has had no queue and no traffic for latency.IdleTimeout.
 type routeNames struct {
+	limit int
+
 	mu       sync.Mutex
 	names    *cardinality.Set     // the keys of labels
 	labels   map[string]time.Time // when each route with its own series was last active
@@ -56,7 +58,7 @@ func (c *routeCounters) update(values map[string]uint64, now time.Time) map[stri
 }
 
 func newRouteNames(limit int) *routeNames {
-	return &routeNames{names: cardinality.NewSet(limit), labels: map[string]time.Time{}, reported: map[string]*routeCounters{}, others: map[string]uint64{}}
+	return &routeNames{limit: limit, names: cardinality.NewSet(limit), labels: map[string]time.Time{}, reported: map[string]*routeCounters{}, others: map[string]uint64{}}
 }
 
 // label marks a route as active and returns the value of its route label.
@@ -143,6 +145,9 @@ func (r *routeNames) update(values map[string]map[string]uint64, queues map[stri
 func sumByRoute(all []wire.Stats) (counters map[string]map[string]uint64, depths map[string]wire.RouteDepth) {
 	counters, depths = map[string]map[string]uint64{}, map[string]wire.RouteDepth{}
 	for _, s := range all {
+		if s.Service == registryService {
+			continue // see addDeclared
+		}
 		for route, depth := range s.Depths {
 			depths[route] = depths[route].Add(depth)
 			counters[route] = addCounters(counters[route], s.Service, nil)
@@ -193,24 +198,40 @@ var routeGauges = []struct {
 	},
 }
 
-const routerService = "router"
+const (
+	routerService   = "router"
+	registryService = "registry"
+)
 
-// emitDepths emits the gauges of each route. While some shards report no depths, it omits zero values,
-// so that an autoscaler does not mistake a failover for an empty queue.
-func emitDepths(out chan<- prometheus.Metric, depths map[string]wire.RouteDepth, all []wire.Stats) {
-	reporting := map[string][]wire.ShardCoverage{}
+// addDeclared adds a depth of zero for each declared route that has no queue yet, as far as the limit on series has room.
+// Such a route takes no label, so it never displaces a route with traffic.
+func (r *routeNames) addDeclared(depths map[string]wire.RouteDepth, all []wire.Stats) {
+	_, queues := sumByRoute(all)
+	if _, isTruncated := queues[wire.OtherRoutes]; isTruncated {
+		return // a route that is not listed may have a backlog
+	}
 	for _, s := range all {
-		if s.Depths != nil {
-			reporting[s.Service] = append(reporting[s.Service], s.ShardCoverage)
+		if s.Service != registryService {
+			continue
+		}
+		for _, route := range slices.Sorted(maps.Keys(s.Depths)) {
+			if _, hasQueue := queues[route]; !hasQueue && len(depths) < r.limit {
+				depths[route] = wire.RouteDepth{}
+			}
 		}
 	}
+}
+
+// emitDepths emits the gauges of each route. It omits a gauge unless its services are complete, so that an autoscaler
+// does not mistake a failover for a smaller backlog.
+func emitDepths(out chan<- prometheus.Metric, depths map[string]wire.RouteDepth, complete map[string]bool) {
 	for _, gauge := range routeGauges {
-		isComplete := wire.AllShards(reporting[routerService]) && wire.AllShards(reporting[gauge.service])
+		if !complete[routerService] || !complete[gauge.service] {
+			continue
+		}
 		desc := routeDesc(gauge.name, gauge.help)
 		for route, depth := range depths {
-			if value := gauge.value(depth); value != 0 || isComplete {
-				out <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, value, route)
-			}
+			out <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, gauge.value(depth), route)
 		}
 	}
 }

@@ -20,6 +20,19 @@ import (
 // Declarations returns what applications have declared. The caller must not modify it.
 func (c *State) Declarations() wire.Declarations { return c.doc.Declarations }
 
+// DeclaredRoutes returns a depth of zero for each declared stage and named queue, in the form of wire.Stats.Depths.
+func (c *State) DeclaredRoutes() map[string]wire.RouteDepth {
+	routes := map[string]wire.RouteDepth{}
+	for key := range c.doc.Declarations {
+		_, route, isStage := strings.Cut(key, "/")
+		if !isStage {
+			route = scope.JobsQueue(key)
+		}
+		routes[route] = wire.RouteDepth{}
+	}
+	return routes
+}
+
 // Revision returns the revision of the stored record.
 func (c *State) Revision() uint64 { return c.doc.revision }
 

@@ -80,3 +80,9 @@ func TestCheckRoom_LimitsEachUserAndTotal(t *testing.T) {
 	registrytest.WantError(t, check("zeta", "*/a.new"), protocol.CodeLimitExceeded, "0 are left")
 	registrytest.NoError(t, check("acme", "*/a.0"))
 }
+
+func TestDeclaredRoutes_UseMetricLabels(t *testing.T) {
+	m := newDeclaringManager(t)
+	registrytest.NoError(t, m.Declare(t.Context(), m.Current(), wire.Declarations{"*/a.s": {}, "x-*/a.s": {}, "a.q": {}}, nil))
+	registrytest.Equal(t, "routes", m.Current().DeclaredRoutes(), map[string]wire.RouteDepth{"a.s": {}, "/jobs/a.q": {}})
+}

@@ -411,3 +411,14 @@ func TestStats_CombinesLedgersAndBrokers(t *testing.T) {
 		t.Errorf("got %v, want 7 refusals and the zero counters", stats.Counters)
 	}
 }
+
+func TestStats_OmitsDepthsUntilNewShardIsPolled(t *testing.T) {
+	f := newFixture(t)
+	f.shard.totals.Remote.Brokers = map[string]wire.BrokerStats{"up": {UnpolledQueues: 1}}
+	for _, isPolled := range []bool{false, true} {
+		if stats, err := f.Stats(t.Context(), protocol.Empty{}); err != nil || (stats.Depths != nil) != isPolled {
+			t.Errorf("got depths %#v and error %v, want depths: %t", stats.Depths, err, isPolled)
+		}
+		f.polled.Store(new(f.Shards()))
+	}
+}

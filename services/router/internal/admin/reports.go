@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/meshtime"
@@ -51,7 +52,7 @@ type ReportShard interface {
 	CheckUnresolved(ctx context.Context) error
 }
 
-// Reports serves the requests that concern all shards of a router. All fields are required.
+// Reports serves the requests that concern all shards of a router. All exported fields are required.
 type Reports struct {
 	Instance, Version string
 	Log               *slog.Logger
@@ -74,6 +75,8 @@ type Reports struct {
 	ShardCount func() int
 	// Process returns the statistics that belong to no shard.
 	Process func() ProcessStats
+
+	polled atomic.Pointer[[]ReportShard] // the shards that the last refresh of Depths covered
 }
 
 // ProcessStats holds the statistics of a router as a whole.
@@ -136,11 +139,14 @@ func (r *Reports) RunDepthRefresh(ctx context.Context) {
 	repeat(ctx, min(backgroundInterval, r.StallThreshold/2), depthRefreshPauseFactor, func() {
 		if !r.Pool.HasBrokers() {
 			r.Depths.Refresh(ctx, r.Clock, nil)
+			r.polled.Store(new(r.Shards()))
 			return
 		}
-		targets, err := collect(&survey{r.Shards()}, func(shard ReportShard) ([]brokerpool.DepthTarget, error) { return shard.DepthTargets(ctx) })
+		s := &survey{r.Shards()}
+		targets, err := collect(s, func(shard ReportShard) ([]brokerpool.DepthTarget, error) { return shard.DepthTargets(ctx) })
 		if err == nil {
 			r.Depths.Refresh(ctx, r.Clock, slices.Concat(targets...))
+			r.polled.Store(&s.shards)
 		}
 	})
 }

@@ -1,8 +1,10 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"maps"
+	"slices"
 
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
@@ -14,7 +16,7 @@ import (
 // Stats returns the router's counters and gauges, summed over its open shards. It includes those whose
 // leases have expired, so that monitoring continues during an outage.
 func (r *Reports) Stats(ctx context.Context, _ protocol.Empty) (wire.Stats, error) {
-	s := &survey{r.Shards()}
+	s, polled := &survey{r.Shards()}, *cmp.Or(r.polled.Load(), new([]ReportShard))
 	found, err := collect(s, func(shard ReportShard) (shardhost.Totals, error) { return shard.Totals(ctx) })
 	if err != nil {
 		return wire.Stats{}, err
@@ -62,7 +64,21 @@ func (r *Reports) Stats(ctx context.Context, _ protocol.Empty) (wire.Stats, erro
 		stats.Gauges["messages_delayed"] += float64(sum.Delayed)
 	}
 	maps.Copy(stats.Gauges, r.Limits.Gauges(sum.Largest))
+	for i, shard := range s.shards {
+		if hasUnpolledQueues(&found[i].Remote) && !slices.Contains(polled, shard) {
+			stats.Depths = nil // the backlog that the shard had under its previous owner is not counted yet
+		}
+	}
 	return stats, nil
+}
+
+func hasUnpolledQueues(remote *shardhost.RemoteTotals) bool {
+	for _, broker := range remote.Brokers {
+		if broker.UnpolledQueues > 0 {
+			return true
+		}
+	}
+	return false
 }
 
 // namedCounters returns the router's counters by name. It includes zero counters, so that
