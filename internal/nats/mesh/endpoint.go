@@ -209,7 +209,7 @@ func decodeRequest(body []byte, into any) error {
 // and the requester receives only a generic message.
 func (s *Service) respondError(m *nats.Msg, err error) {
 	if protocol.CodeOf(err) == "" && (errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)) {
-		err = protocol.Errorf(protocol.CodeTimeout, "the service stopped or ran out of time during the request, which may have taken effect: check the result, or repeat the request")
+		err = errInterrupted
 	}
 	if protocol.CodeOf(err) == "" {
 		s.o.Logger.Error("request failed", "subject", m.Subject, "error", err)

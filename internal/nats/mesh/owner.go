@@ -3,6 +3,7 @@ package mesh
 import (
 	"cmp"
 	"context"
+	"errors"
 	"sync"
 	"time"
 
@@ -31,6 +32,9 @@ func AwaitOwner[R any](ctx context.Context, shard string, retryable func(error) 
 	reply, err := send()
 	for err != nil && retryable(err) && time.Now().Before(deadline) && Sleep(ctx, ownerRetryInterval) {
 		reply, err = send()
+	}
+	if err != nil && retryable(err) && errors.Is(context.Cause(ctx), errInterrupted) {
+		return reply, errInterrupted
 	}
 	if IsUndelivered(err) {
 		err = protocol.Errorf(protocol.CodeUnavailable, "no instance owns shard %s: check the services with `waybill mesh stats`", shard)

@@ -38,3 +38,29 @@ func TestPark_FreesSlotsAndEndsOnDrain(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func TestQuery_RepeatsRequestThatStoppingInstanceWasForwarding(t *testing.T) {
+	nc := meshtest.Connect(t, meshtest.Server(t))
+	parked := make(chan struct{})
+	stopping, err := mesh.Serve(mustService(t, nc, "router"), "forward", "wb.test.forward", func(ctx context.Context, q testRequest) (string, error) {
+		ctx, done := mesh.Park(ctx)
+		defer done()
+		close(parked)
+		return mesh.RequestOwner[string](ctx, nc, "router-00", "unowned", q)
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	var requesting sync.WaitGroup
+	defer requesting.Wait()
+	requesting.Go(func() {
+		if got, err := mesh.Query[string](meshtest.Context(t), nc, "wb.test.forward", nil); got != "successor" {
+			t.Errorf("got %q and error %v, want the successor's reply", got, err)
+		}
+	})
+	<-parked
+	meshtest.Reply(t, nc, "wb.test.forward", "successor")
+	if err := stopping.Drain(meshtest.Context(t)); err != nil {
+		t.Error(err)
+	}
+}

@@ -32,7 +32,12 @@ func Request[R any](ctx context.Context, nc *nats.Conn, subject string, q any) (
 // Query is like Request, for a request that changes nothing. On a cluster, the request or its reply can
 // be lost with a node. Query therefore sends the request again after a reconnect, and after 2, 4, 8 and
 // so on seconds without a reply. It accepts the reply to any copy, because the service may only be slow.
+// It also applies RepeatInterrupted.
 func Query[R any](ctx context.Context, nc *nats.Conn, subject string, q any) (R, error) {
+	return RepeatInterrupted(func() (R, error) { return query[R](ctx, nc, subject, q) })
+}
+
+func query[R any](ctx context.Context, nc *nats.Conn, subject string, q any) (R, error) {
 	if nc.ConnectedClusterName() == "" && nc.IsConnected() {
 		return Request[R](ctx, nc, subject, q)
 	}

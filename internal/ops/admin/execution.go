@@ -63,7 +63,9 @@ func CloseExecution(ctx context.Context, nc *nats.Conn, id string, q clientwire.
 
 // CancelExecution sends a request to clientwire.SubjectExecutionCancel.
 func CancelExecution(ctx context.Context, nc *nats.Conn, id string, q clientwire.ExecutionCancelRequest) (protocol.ExecutionStatus, error) {
-	return requestExecution(ctx, nc, clientwire.SubjectExecutionCancel, id, q, false)
+	return mesh.RepeatInterrupted(func() (protocol.ExecutionStatus, error) {
+		return requestExecution(ctx, nc, clientwire.SubjectExecutionCancel, id, q, false)
+	})
 }
 
 // StartExecution sends a request to clientwire.SubjectExecutionStart.

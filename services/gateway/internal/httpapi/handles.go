@@ -73,5 +73,7 @@ func (s handleAPI) cancel(ctx context.Context, in *MessageHandle) (*response[pro
 	if err := in.check(ctx); err != nil {
 		return nil, err
 	}
-	return respond(mesh.Call(ctx, s.nc, wire.OpMessageCancel, clientwire.MessageCancelRequest{Handle: in.Handle, Actor: actorHTTP}))
+	return respond(mesh.RepeatInterrupted(func() (protocol.MessageStatus, error) {
+		return mesh.Call(ctx, s.nc, wire.OpMessageCancel, clientwire.MessageCancelRequest{Handle: in.Handle, Actor: actorHTTP})
+	}))
 }
