@@ -22,6 +22,7 @@ type Flags struct {
 	Name     string        `env:"WAYBILL_NAME" help:"Instance name. It must be unique among running instances and stable across restarts. {env:VARIABLE} stands for the value of that variable, such as HOSTNAME in a container. Default: random." placeholder:"NAME"`
 	Drain    time.Duration `name:"drain-timeout" default:"10s" help:"How long a shutdown waits for in-flight work." placeholder:"DURATION"`
 	Check    bool          `help:"Check the readiness of the running instance with this --name (or of any instance) instead of starting. Exit 0 if it is ready; otherwise print the reason and exit 1."`
+	Health   string        `env:"WAYBILL_HEALTH" help:"Serve /healthz and /readyz for this instance at this address, over plain HTTP and without a login." placeholder:"HOST:PORT"`
 	Log      string        `name:"log-format" default:"text" enum:"text,json" help:"Format of the log on stderr: text or json."`
 	LogLevel slog.Level    `default:"info" help:"Minimum log level: debug, info, warn or error."`
 

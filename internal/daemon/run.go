@@ -2,6 +2,7 @@ package daemon
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
@@ -10,6 +11,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/telemetry"
 	"github.com/waybill-mq/waybill/pkg/x/redact"
 )
@@ -20,6 +22,11 @@ type Service interface {
 	Stop(ctx context.Context) error
 	Done() <-chan struct{}
 	Err() error
+}
+
+// stopAnnouncer is a Service behind a load balancer. AnnounceStop returns when its clients have had time to leave.
+type stopAnnouncer interface {
+	AnnounceStop(ctx context.Context)
 }
 
 // commitTimeout is the time that a shutdown may take for final commits after the drain timeout.
@@ -50,6 +57,15 @@ func run(ctx context.Context, service, version string, f *Flags, log *slog.Logge
 	if err := f.validate(); err != nil {
 		return err
 	}
+	var ready readiness
+	stopProbes, err := ServeProbes(ctx, f.Health, log, func() string { return ready.unreadyReason(ctx) })
+	if err != nil {
+		return err
+	}
+	defer stopProbes()
+	if f.Health != "" && f.Name == "" {
+		f.Name = rand.Text() // the readiness check identifies the instance by its name
+	}
 	flush, err := telemetry.Start(ctx, "waybill-"+service, f.Name, version, log)
 	if err != nil {
 		return err
@@ -72,12 +88,19 @@ func run(ctx context.Context, service, version string, f *Flags, log *slog.Logge
 		return err
 	}
 	log.Info("serving", "service", service, "name", f.Name)
+	var checks mesh.Lifecycle
+	if f.Health != "" {
+		checks.Go("readiness", func(ctx context.Context) { ready.monitor(ctx, service, f) })
+	}
 	select {
 	case <-ctx.Done():
 		log.Info("stopping", "service", service)
+		if balanced, ok := s.(stopAnnouncer); ok {
+			balanced.AnnounceStop(context.WithoutCancel(ctx))
+		}
 	case <-s.Done(): // the service failed
 	}
 	bounded, cancel := context.WithTimeout(context.WithoutCancel(ctx), f.Drain+commitTimeout)
 	defer cancel()
-	return errors.Join(s.Stop(bounded), s.Err())
+	return errors.Join(checks.Stop(bounded), s.Stop(bounded), s.Err())
 }

@@ -1,6 +1,7 @@
 package gateway_test
 
 import (
+	"bufio"
 	"context"
 	"encoding/json"
 	"errors"
@@ -268,43 +269,66 @@ func TestListen_RejectsInvalidAddresses(t *testing.T) {
 
 func TestStop_FinishesActiveRequests(t *testing.T) {
 	server := meshtest.Server(t)
-	for range 5 {
-		g := mustStart(t, server)
-		var wg sync.WaitGroup
-		for range 4 {
-			wg.Go(func() {
-				resp, err := client.Get("http://" + g.Address() + "/readyz")
-				if err != nil {
-					if !isConnRefused(err) {
-						t.Error(err)
-					}
-					return
-				}
-				if _, err := io.Copy(io.Discard, resp.Body); err != nil {
-					t.Errorf("an active request was interrupted: %v", err)
-				}
-				_ = resp.Body.Close()
-			})
+	g, nc := mustStart(t, server), meshtest.Connect(t, server)
+	requests, err := nc.SubscribeSync(wire.OpSchedules.Subject)
+	if err := errors.Join(err, nc.Flush()); err != nil {
+		t.Fatal(err)
+	}
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() {
+		if status, body := get(t, g, "/api/v1/schedules"); status != http.StatusOK {
+			t.Errorf("active request: got %d %s, want 200", status, body)
 		}
-		for range 3 {
-			wg.Go(func() {
-				if err := g.Stop(meshtest.Context(t)); err != nil {
-					t.Error(err)
-				}
-			})
+	})
+	active, err := requests.NextMsg(meshtest.Timeout)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for range 3 {
+		wg.Go(func() {
+			if err := g.Stop(meshtest.Context(t)); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	meshtest.Eventually(t, "the listener to close", func() bool {
+		conn, err := net.Dial("tcp", g.Address())
+		if err == nil {
+			conn.Close()
 		}
-		wg.Wait()
-		<-g.Done()
-		if err := g.Err(); err != nil {
-			t.Error(err)
-		}
+		return errors.Is(err, syscall.ECONNREFUSED)
+	})
+	if err := active.Respond([]byte("{}")); err != nil {
+		t.Error(err)
+	}
+	if <-g.Done(); g.Err() != nil {
+		t.Errorf("got error %v after Stop, want none", g.Err())
 	}
 }
 
-// isConnRefused reports whether err means that the server did not accept the connection, which is
-// expected once Stop has begun.
-func isConnRefused(err error) bool {
-	return errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, io.EOF)
+func TestAnnounceStop_FailsReadinessAndEndsConnectionAfterResponse(t *testing.T) {
+	g := mustStartWith(t, gateway.Options{Mesh: mesh.ConnectOptions{URL: meshtest.Server(t).URL()}, NodeUnreadyReason: func() string { return "" }})
+	conn, err := net.Dial("tcp", g.Address())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	expect := func(status int, closes bool) {
+		t.Helper()
+		io.WriteString(conn, "GET /readyz HTTP/1.1\r\nHost: localhost\r\n\r\n")
+		resp, err := http.ReadResponse(bufio.NewReader(conn), nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer resp.Body.Close()
+		if resp.StatusCode != status || resp.Close != closes {
+			t.Errorf("got status %d and close=%t, want %d and %t", resp.StatusCode, resp.Close, status, closes)
+		}
+	}
+	expect(http.StatusOK, false) // the node decides, although no service responds
+	g.AnnounceStop(t.Context())
+	expect(http.StatusServiceUnavailable, true)
 }
 
 // During a NATS outage, operations that need other services fail immediately, and the readiness

@@ -14,6 +14,7 @@ import (
 	"net/http"
 	"os"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -21,6 +22,7 @@ import (
 	"github.com/nats-io/nuid"
 	"go.opentelemetry.io/otel"
 
+	"github.com/waybill-mq/waybill/internal/daemon"
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/ops/upgrade"
@@ -70,9 +72,11 @@ type Options struct {
 	Listen string
 	// Bind opens the listener for the address Listen. The default is net.ListenConfig.Listen.
 	Bind func(ctx context.Context, network, address string) (net.Listener, error)
-	// OwnServices limits /readyz to the service instances named Instance. A cluster node sets it, so
-	// that it stays ready while another node is not.
-	OwnServices bool
+	// NodeUnreadyReason, if not nil, decides the status of /readyz, and returns "" for 200. A cluster node sets it, so
+	// that it stays ready while another node is not. By default, /readyz covers all service instances.
+	NodeUnreadyReason func() string
+	// ShutdownDelay is how long AnnounceStop waits. The default is 0.
+	ShutdownDelay time.Duration
 	// Auth requires the bearer token of a user with a sufficient role on every request, except
 	// for the health probes, the API documentation and the console's files.
 	Auth bool
@@ -116,12 +120,13 @@ type Service struct {
 	hosts   httpapi.Hosts
 	targets *egress.Policy
 	address string
+	leaving atomic.Bool // set by AnnounceStop
 
 	stop mesh.Lifecycle
 }
 
 // New returns a service that is ready to start. It returns INVALID_NAME if Instance is not a valid
-// subject token, INVALID_ARGS if Listen, AllowedHosts, MetricsRoutes or TraceURL is invalid, and FORBIDDEN if
+// subject token, INVALID_ARGS if Listen, AllowedHosts, MetricsRoutes, ShutdownDelay or TraceURL is invalid, and FORBIDDEN if
 // Listen is not a loopback address and neither Auth with TLS nor Insecure is set.
 func New(o Options) (*Service, error) {
 	o.Instance = cmp.Or(o.Instance, nuid.Next())
@@ -135,7 +140,7 @@ func New(o Options) (*Service, error) {
 	}
 	log := o.Logger.With("service", serviceName)
 	o.Mesh.Logger = cmp.Or(o.Mesh.Logger, log)
-	if err := scope.CheckToken(o.Instance); err != nil {
+	if err := cmp.Or(scope.CheckToken(o.Instance), daemon.CheckShutdownDelay(o.ShutdownDelay)); err != nil {
 		return nil, err
 	}
 	if o.MetricsRoutes < 1 || o.MetricsRoutes > wire.MaxStatsRoutes {
@@ -226,7 +231,7 @@ func (s *Service) start(ctx context.Context) error {
 	err = s.listen(ctx, httpapi.NewServer(httpapi.Options{
 		Version: s.o.Version, Tracing: tracing.New(otel.GetTracerProvider(), tracerName, s.o.Version) != nil, Logger: s.log,
 		Conn: nc, Client: sdk, Users: accounts, Hosts: s.hosts, Monitor: monitor, Reconciler: reconciler, Metrics: collector.Handler(),
-		Instance: s.o.Instance, OwnServices: s.o.OwnServices, TraceURL: s.o.TraceURL,
+		Instance: s.o.Instance, NodeUnreadyReason: s.o.NodeUnreadyReason, Leaving: &s.leaving, TraceURL: s.o.TraceURL,
 	}))
 	if err != nil {
 		return err
@@ -328,8 +333,19 @@ func (s *Service) listen(ctx context.Context, server *http.Server) error {
 	return nil
 }
 
+// WriteError responds with err in the format of the HTTP API: problem details with an error code.
+func WriteError(w http.ResponseWriter, err error) { httpapi.WriteError(w, err) }
+
 // Address returns the bound HTTP address, including the actual port. It is empty before Start.
 func (s *Service) Address() string { return s.address }
+
+// AnnounceStop makes /readyz fail and ends each connection after its next response. It then waits for
+// Options.ShutdownDelay, or until ctx ends, while the gateway keeps serving. Call it before Stop, which refuses new
+// connections and closes idle ones, even if their clients are about to send a request.
+func (s *Service) AnnounceStop(ctx context.Context) {
+	s.leaving.Store(true)
+	mesh.Sleep(ctx, s.o.ShutdownDelay)
+}
 
 // Stop finishes active requests and disconnects. It waits at most until ctx ends. Repeated calls
 // wait for the first call to finish.

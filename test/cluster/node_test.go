@@ -42,6 +42,9 @@ func TestNode_WaitsForQuorumAndRejoins(t *testing.T) {
 		if live, ready := c.Get("/healthz"), c.Get("/readyz"); live != "ok\n" || n1.Ready() || !strings.Contains(ready, "no quorum") {
 			t.Fatalf("got /healthz %q and /readyz %q, want a live node that reports no quorum", live, ready)
 		}
+		if got := exchange(probeClient, "GET "+n1.HTTP+"/api/v1/queues", ""); !strings.HasPrefix(got, "503") || !strings.Contains(got, `"code":"UNAVAILABLE"`) {
+			t.Errorf("request to a starting node: got %s, want 503 with the code UNAVAILABLE", got)
+		}
 	}
 	startAlone()
 	n3.Start()

@@ -140,7 +140,7 @@ func (m *Mesh) start(listen, web string) {
 // BrokerOutage is part of the readiness warning about an unavailable active broker.
 const BrokerOutage = " is active and unavailable"
 
-// Ready reports whether /readyz returns 200 and warns of no unavailable active broker.
+// Ready reports whether /readyz returns 200 and warns of no unavailable active broker or degraded service.
 func (m *Mesh) Ready() bool {
 	ctx, cancel := context.WithTimeout(m.t.Context(), 5*time.Second)
 	defer cancel()
@@ -154,7 +154,7 @@ func (m *Mesh) Ready() bool {
 	}
 	defer reply.Body.Close()
 	text, err := io.ReadAll(reply.Body)
-	return err == nil && reply.StatusCode == http.StatusOK && !strings.Contains(string(text), BrokerOutage)
+	return err == nil && reply.StatusCode == http.StatusOK && !strings.Contains(string(text), BrokerOutage) && !strings.Contains(string(text), "- degraded: ")
 }
 
 // httpClient disables keep-alives, because idle connections would be reported as goroutine leaks.

@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -50,6 +51,8 @@ type Mesh struct {
 	hasRemote bool
 
 	probes startupProbes // listens only on a cluster node
+	// isServing is set once the services have been ready, and while NATS waits for a restore.
+	isServing atomic.Bool
 
 	watching sync.WaitGroup
 	stopping chan struct{}
@@ -68,6 +71,7 @@ func Start(ctx context.Context, o Options) (*Mesh, error) {
 		return nil, errors.Join(err, m.Stop(context.WithoutCancel(ctx)))
 	}
 	m.nats.SetOnline()
+	m.isServing.Store(true)
 	return m, nil
 }
 
@@ -115,6 +119,11 @@ func (m *Mesh) start(ctx context.Context) error {
 	if err := bind.Check("HTTP", host, m.RequiresLogin() && m.o.CertFile != "", m.o.Insecure, nil); err != nil {
 		return err
 	}
+	stopProbes, err := daemon.ServeProbes(ctx, m.o.Health, m.o.Logger, m.unreadyReason)
+	if err != nil {
+		return err
+	}
+	m.stop.Add("probes", func(context.Context) error { stopProbes(); return nil })
 	defer m.probes.close()
 	if err := m.startNATS(ctx); err != nil {
 		return err
@@ -279,6 +288,8 @@ func (m *Mesh) openLayout(ctx context.Context) error {
 		if err != nil || !awaitsRestore || r.IsPopulated() {
 			return err
 		}
+		m.isServing.Store(true) // the restore may connect through a load balancer
+		defer m.isServing.Store(false)
 		m.o.AwaitRestore(m.NATS())
 		return backup.Await(ctx, js)
 	})
@@ -353,7 +364,7 @@ func (m *Mesh) http() (daemon.Service, error) {
 		Mesh: m.inProcessConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, Drain: m.o.Drain / 4,
 		Listen: m.o.HTTP, Auth: m.RequiresLogin(), Insecure: m.o.Insecure, AllowedHosts: m.o.AllowedHosts, TraceURL: m.o.TraceURL,
 		WebhookSecrets: m.o.WebhookSecrets, WebhookAllow: m.o.WebhookAllow, WebhookDeny: m.o.WebhookDeny,
-		OwnServices: m.nats.IsClustered(), MetricsRoutes: m.o.MetricsRoutes,
+		ShutdownDelay: m.o.ShutdownDelay, MetricsRoutes: m.o.MetricsRoutes,
 		Bind: func(ctx context.Context, network, address string) (net.Listener, error) {
 			m.probes.close() // the startup probes have served this address until now
 			return new(net.ListenConfig).Listen(ctx, network, address)
@@ -361,6 +372,9 @@ func (m *Mesh) http() (daemon.Service, error) {
 	}
 	if m.tls != nil {
 		o.TLS = m.tls.ServerConfig()
+	}
+	if m.nats.IsClustered() {
+		o.NodeUnreadyReason = m.unreadyReason
 	}
 	s, err := gateway.New(o)
 	m.gateway = s
@@ -395,15 +409,18 @@ func (m *Mesh) drain(ctx context.Context) error {
 	return m.nats.Leave(ctx, m.services.Stop)
 }
 
-// Stop shuts the mesh down gracefully. New publishes are rejected, in-flight deliveries may finish,
+// Stop shuts the mesh down gracefully, after Options.ShutdownDelay. New publishes are rejected, in-flight deliveries may finish,
 // and all other messages remain stored. A cluster node passes its shards, leaders and clients to other
 // nodes. That takes at most Options.Drain, and closing the store at most another 30 s. Stop returns
 // early if ctx ends. Later calls wait for the first and return its result.
 func (m *Mesh) Stop(ctx context.Context) error {
 	m.stopOnce.Do(func() {
+		close(m.stopping)
+		if m.isServing.Load() && m.Err() == nil {
+			m.gateway.AnnounceStop(ctx)
+		}
 		ctx, cancel := context.WithTimeout(ctx, m.o.Drain+closeTimeout)
 		defer cancel()
-		close(m.stopping)
 		m.watching.Wait()
 		m.stopErr = m.stop.Stop(ctx)
 	})

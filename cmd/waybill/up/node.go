@@ -10,8 +10,10 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/daemon"
 	"github.com/waybill-mq/waybill/internal/security/certs"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/gateway"
 )
 
 // probeTimeout limits the time for reading a request to the startupProbes.
@@ -39,9 +41,22 @@ func (o Options) publicHost(listen string) string {
 	return listen
 }
 
+// unreadyReason returns "" if the node's services have started and its replicas have caught up.
+func (m *Mesh) unreadyReason() string {
+	select {
+	case <-m.stopping:
+		return daemon.ReasonStopping
+	default:
+	}
+	if !m.isServing.Load() {
+		return daemon.ReasonStarting
+	}
+	return m.nats.UnreadyReason()
+}
+
 // startupProbes serves the HTTP address of a cluster node until its gateway starts. A node may wait
 // for its peers indefinitely, and an orchestrator must not restart it for that. /healthz returns 200,
-// and every other path 503 with the reason for the wait.
+// and every other path 503 with the reason for the wait. Except on /readyz, that is an UNAVAILABLE problem.
 type startupProbes struct {
 	reason atomic.Pointer[string]
 	stop   func() // nil before listen
@@ -88,9 +103,13 @@ func (p *startupProbes) respond(w http.ResponseWriter, r *http.Request, withReas
 		_, _ = io.WriteString(w, "ok\n") // fails only if the client has disconnected
 		return
 	}
-	text := "not ready:\n- the node is starting; its log shows what it is waiting for"
+	text := "its log shows what it is waiting for"
 	if reason := p.reason.Load(); reason != nil && withReason {
-		text = "not ready:\n- " + *reason
+		text = *reason
 	}
-	http.Error(w, text, http.StatusServiceUnavailable)
+	if r.URL.Path == "/readyz" {
+		http.Error(w, "not ready:\n- the node is starting: "+text, http.StatusServiceUnavailable)
+		return
+	}
+	gateway.WriteError(w, protocol.Errorf(protocol.CodeUnavailable, "the node is starting: %s; the request had no effect, so repeat it later or on another node", text))
 }

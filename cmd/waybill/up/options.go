@@ -94,6 +94,11 @@ type Options struct {
 	// Drain limits how long Stop waits for in-flight work and for a handover to other nodes.
 	// The default is DefaultDrain.
 	Drain time.Duration
+	// Health is the <host>:<port> at which Start serves /healthz and /readyz for this process, over plain HTTP and
+	// without a login. By default, only the gateway serves probes.
+	Health string
+	// ShutdownDelay is how long Stop keeps serving while /readyz fails, before Drain begins. The default is 0.
+	ShutdownDelay time.Duration
 	// AcceptLoss allows starting on a corrupt store by dropping unreadable data.
 	AcceptLoss bool
 	// ScrubRate is the rate, in bytes per second, at which stored data is read again to detect damage. The default
@@ -130,7 +135,7 @@ func (o Options) withDefaults() Options {
 func (o Options) check() error {
 	_, routerErr := router.New(router.Options{Shards: o.Shards, StallThreshold: o.StallThreshold})
 	_, gatewayErr := gateway.New(gateway.Options{AllowedHosts: o.AllowedHosts, TraceURL: o.TraceURL, WebhookAllow: o.WebhookAllow, WebhookDeny: o.WebhookDeny})
-	return cmp.Or(layout.CheckReplicas(o.Replicas), routerErr, gatewayErr, natsserver.CheckNode(o.Name, o.clusterAddresses()))
+	return cmp.Or(layout.CheckReplicas(o.Replicas), daemon.CheckShutdownDelay(o.ShutdownDelay), routerErr, gatewayErr, natsserver.CheckNode(o.Name, o.clusterAddresses()))
 }
 
 // IsClustered reports whether o has a setting that applies only to a cluster node.

@@ -126,6 +126,8 @@ type Server struct {
 	hasReplicas     atomic.Bool                      // the result of isReplicated at the last check of the store
 	standbyOnce     sync.Once
 
+	readiness readiness
+
 	stopTasks []context.CancelFunc
 	tasks     sync.WaitGroup
 }
@@ -186,6 +188,7 @@ func Start(ctx context.Context, o Options) (*Server, error) {
 	}
 	if err == nil && s.guard != nil {
 		s.runUntilStop(ctx, s.compareAfterCrash)
+		s.runUntilStop(ctx, func(ctx context.Context) { s.readiness.monitor(ctx, ownReplicas{s}, o.Logger) })
 		err = s.learnStorageID(ctx)
 	}
 	if err != nil {

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
@@ -105,10 +104,7 @@ func (s *Server) inspectStreams() (map[string]cluster.Replica, filestore.State) 
 	if err != nil || len(info.AccountDetails) == 0 {
 		return replicas, state
 	}
-	groups := map[string]server.RaftzGroup{}
-	for _, account := range []string{server.DEFAULT_GLOBAL_ACCOUNT, server.DEFAULT_SYSTEM_ACCOUNT} {
-		maps.Copy(groups, (*s.nats.Raftz(&server.RaftzOptions{AccountFilter: account}))[account])
-	}
+	groups := s.raftGroups()
 	for name := range groups {
 		g := groups[name]
 		isSnapshotApplied := g.Applied+1 >= g.WAL.FirstSeq

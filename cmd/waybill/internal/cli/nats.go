@@ -7,10 +7,13 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/waybill-mq/waybill/cmd/waybill/setup"
 	"github.com/waybill-mq/waybill/cmd/waybill/up"
+	"github.com/waybill-mq/waybill/internal/daemon"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/nats/natsserver"
 )
 
@@ -27,10 +30,17 @@ func (c *natsCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
+	var started atomic.Pointer[natsserver.Server]
+	stopProbes, err := daemon.ServeProbes(a.ctx, o.Health, o.Logger, func() string { return natsUnreadyReason(a.ctx, started.Load()) })
+	if err != nil {
+		return err
+	}
+	defer stopProbes()
 	s, err := up.StartNATS(a.ctx, o)
 	if err != nil {
 		return nodeStartupError(a, "nats", &o, err)
 	}
+	started.Store(s)
 	flags := "--nats " + s.URL()
 	if o.UsersFile != "" {
 		flags += " --nkey " + setup.ServiceKeyFile
@@ -47,7 +57,20 @@ func (c *natsCmd) Run(a *app) error {
 		return errors.Join(err, stopNATS(s))
 	}
 	a.hintf("shutting down; send a second signal to exit immediately")
+	mesh.Sleep(context.WithoutCancel(a.ctx), o.ShutdownDelay)
 	return stopNATS(s)
+}
+
+// natsUnreadyReason returns "" if s is ready. s is nil during the start, and running ends when the shutdown begins.
+func natsUnreadyReason(running context.Context, s *natsserver.Server) string {
+	switch {
+	case running.Err() != nil:
+		return daemon.ReasonStopping
+	case s == nil:
+		return daemon.ReasonStarting
+	default:
+		return s.UnreadyReason()
+	}
 }
 
 // options merges the defaults, the file, the environment and the flags, in increasing order of

@@ -3,8 +3,10 @@ package cli
 import (
 	"cmp"
 	"log/slog"
+	"time"
 
 	"github.com/waybill-mq/waybill/cmd/waybill/up"
+	"github.com/waybill-mq/waybill/internal/daemon"
 )
 
 // nodeFlags holds the flags of the embedded NATS server, which waybill up and waybill nats share.
@@ -16,6 +18,9 @@ type nodeFlags struct {
 	AcceptLoss bool       `help:"Start even if the store is corrupt, dropping unreadable data."`
 	LogLevel   slog.Level `default:"warn" help:"Minimum log level: debug, info, warn or error. Default warn."`
 
+	Health        string        `env:"WAYBILL_HEALTH" help:"Serve /healthz and /readyz for this node at this address, over plain HTTP and without a login." placeholder:"HOST:PORT"`
+	ShutdownDelay time.Duration `help:"Time for which to keep serving after SIGTERM while /readyz fails, so that load balancers and their clients can move away. Default 0s." placeholder:"DURATION"`
+
 	Name             string   `help:"Name of this node. A cluster node needs a unique name and keeps it as long as its data directory. Default for a single node: generated." placeholder:"NAME"`
 	ClusterListen    string   `help:"Run as a cluster node and accept other nodes on this address, conventionally on port 6222. A host other than loopback requires cluster_tls or --insecure." placeholder:"HOST:PORT"`
 	Peers            []string `help:"Cluster addresses of all three or five nodes, separated by commas. This node's own address is optional." placeholder:"HOST:PORT"`
@@ -26,6 +31,7 @@ type nodeFlags struct {
 // apply overrides the options for which a flag is set, and checks that the result may serve its data directory.
 func (f *nodeFlags) apply(a *app, o *up.Options) (err error) {
 	o.Version, o.Logger, o.Restart = a.version, a.log(f.LogLevel), a.restart
+	o.Health, o.ShutdownDelay = f.Health, f.ShutdownDelay
 	override(&o.Data, f.Data)
 	override(&o.Listen, f.Listen)
 	override(&o.Name, f.Name)
@@ -36,7 +42,7 @@ func (f *nodeFlags) apply(a *app, o *up.Options) (err error) {
 	if f.Sync != "" {
 		o.Sync, err = up.ParseSync(f.Sync)
 	}
-	return cmp.Or(err, checkNotSecured(o))
+	return cmp.Or(err, daemon.CheckShutdownDelay(f.ShutdownDelay), checkNotSecured(o))
 }
 
 // nodeStartupError is like startupError, but returns nil for an interrupted cluster node. Waiting for

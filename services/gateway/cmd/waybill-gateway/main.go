@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"time"
 
 	"github.com/alecthomas/kong"
 
@@ -31,6 +32,7 @@ type flags struct {
 	WebhookAllow   []string         `help:"Let webhooks call only these targets: CIDR ranges, IP addresses, host names or *.suffix." placeholder:"TARGET"`
 	WebhookDeny    []string         `help:"Deny these webhook targets, even if --webhook-allow lists them." placeholder:"TARGET"`
 	MetricsRoutes  int              `help:"Number of routes that get their own series in /metrics, at most 1024. The others are summed. Default 500." placeholder:"N"`
+	ShutdownDelay  time.Duration    `help:"Time for which to keep serving after SIGTERM while /readyz fails, so that load balancers and their clients can move away. Default 0s." placeholder:"DURATION"`
 	Version        kong.VersionFlag `help:"Print the version."`
 }
 
@@ -62,7 +64,7 @@ func (f *flags) service(log *slog.Logger) (daemon.Service, error) {
 		https = certificate.ServerConfig()
 	}
 	return gateway.New(gateway.Options{
-		Mesh: f.ConnectOptions(), Instance: f.Name, Version: version, Logger: log,
+		Mesh: f.ConnectOptions(), Instance: f.Name, Version: version, Logger: log, ShutdownDelay: f.ShutdownDelay,
 		Auth: f.Auth, TLS: https, Insecure: f.Insecure, AllowedHosts: f.AllowedHosts, MetricsRoutes: f.MetricsRoutes,
 		Listen: f.HTTP, WebhookSecrets: f.WebhookSecrets, WebhookAllow: f.WebhookAllow, WebhookDeny: f.WebhookDeny, TraceURL: f.TraceURL,
 	})

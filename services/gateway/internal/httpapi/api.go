@@ -66,13 +66,14 @@ func addAPI(mux *http.ServeMux, o Options, g *guard) {
 	config := huma.DefaultConfig("Waybill", o.Version)
 	config.Info.Description = "Publish messages and administer a Waybill mesh. Errors are RFC 9457 problem details that include a Waybill error code."
 	config.OpenAPIPath, config.DocsPath, config.SchemasPath = "", "", ""
-	config.CreateHooks = nil // omit schema links from responses
+	config.Servers = []*huma.Server{{URL: "."}} // relative to the document, which may be under a path prefix
+	config.CreateHooks = nil                    // omit schema links from responses
 	config.RejectUnknownQueryParameters = true
 	config.Components.Schemas.RegisterTypeAlias(reflect.TypeFor[protocol.Optional[bool]](), reflect.TypeFor[bool]())
 	config.Components.Schemas.RegisterTypeAlias(reflect.TypeFor[protocol.Optional[int64]](), reflect.TypeFor[int64]())
 	api := humago.New(mux, config)
 	requireRoles(api, o.Users != nil)
-	api.UseMiddleware(requireNATS(api, o.Conn), limitBodies(quota.BodyBudget(quota.MemoryLimit())))
+	api.UseMiddleware(requireNATS(api, g.isConnected), limitBodies(quota.BodyBudget(quota.MemoryLimit())))
 
 	nc := o.Conn
 	publish := &publishAPI{nc: o.Conn, client: o.Client, maxPayload: o.Conn.MaxPayload(), tracing: o.Tracing}
@@ -99,13 +100,27 @@ func addAPI(mux *http.ServeMux, o Options, g *guard) {
 
 	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, r *http.Request) {
 		readiness := system.readiness(r.Context())
-		if o.OwnServices {
-			readiness = readiness.of(o.Instance)
+		if o.NodeUnreadyReason != nil {
+			readiness = readiness.ofNode(o.Instance).withReason(o.NodeUnreadyReason())
+		}
+		if o.Leaving.Load() {
+			readiness = readiness.withReason("the gateway is shutting down")
 		}
 		readyz(w, r, readiness, g.isViewer(r))
 	})
-	ui := v5emb.NewWithConfig(swgui.Config{SettingsUI: map[string]string{"validatorUrl": "null"}})
-	mux.Handle("GET /docs/", ui("Waybill", "/openapi.json", "/docs/"))
+	addDocs(mux)
+}
+
+// addDocs serves Swagger UI. All of its URLs are relative, because a reverse proxy may add a path prefix.
+func addDocs(mux *http.ServeMux) {
+	mux.Handle("GET /docs/", v5emb.NewHandlerWithConfig(swgui.Config{
+		Title: "Waybill", BasePath: "./", InternalBasePath: "/docs/",
+		SettingsUI: map[string]string{"validatorUrl": "null", "url": `new URL("../openapi.json", location.href).href`},
+	}))
+	mux.HandleFunc("GET /docs", func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Location", "docs/") // http.Redirect would make it absolute
+		w.WriteHeader(http.StatusTemporaryRedirect)
+	})
 }
 
 // addSpecification serves the OpenAPI document as JSON and YAML, in versions 3.1 and 3.0. Each form is
@@ -135,12 +150,12 @@ var allowedWhileDisconnected = map[string]bool{
 	"mq-diagnostic": true, "ready": true,
 }
 
-// requireNATS returns middleware that fails operations immediately while NATS is disconnected,
+// requireNATS returns middleware that fails operations while NATS is disconnected,
 // instead of letting them time out.
-func requireNATS(api huma.API, nc *nats.Conn) func(huma.Context, func(huma.Context)) {
+func requireNATS(api huma.API, isConnected connectionCheck) func(huma.Context, func(huma.Context)) {
 	unavailable := problemOf(protocol.Errorf(protocol.CodeUnavailable, "NATS is unreachable: check that it is running; the gateway reconnects automatically"))
 	return func(ctx huma.Context, next func(huma.Context)) {
-		if nc.IsConnected() || allowedWhileDisconnected[ctx.Operation().OperationID] {
+		if allowedWhileDisconnected[ctx.Operation().OperationID] || isConnected(ctx.Context()) {
 			next(ctx)
 			return
 		}
@@ -197,7 +212,7 @@ func respond[T any](value T, err error) (*response[T], error) {
 func withProblemErrors(next *http.ServeMux) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if !isCleanPath(r.URL.EscapedPath()) {
-			writeError(w, pathNotFoundError(r))
+			WriteError(w, pathNotFoundError(r))
 			return
 		}
 		h, pattern := next.Handler(r)
@@ -210,7 +225,7 @@ func withProblemErrors(next *http.ServeMux) http.Handler {
 		allow := recorder.Header().Get("Allow")
 		switch {
 		case allow == "":
-			writeError(w, pathNotFoundError(r))
+			WriteError(w, pathNotFoundError(r))
 		case r.Method == http.MethodOptions:
 			w.Header().Set("Allow", allow)
 			w.WriteHeader(http.StatusNoContent)

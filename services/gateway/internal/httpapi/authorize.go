@@ -94,7 +94,7 @@ func requireRole(role wire.Role, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if user := callerOf(r.Context()); user != nil {
 			if err := access.CheckRole(user, role); err != nil {
-				writeError(w, err)
+				WriteError(w, err)
 				return
 			}
 		}

@@ -32,7 +32,7 @@ type sessionAPI struct {
 
 // addConsole registers the console's files and its session endpoint on mux.
 func addConsole(mux *http.ServeMux, o Options, g *guard) {
-	files := console.Handler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { writeError(w, pathNotFoundError(r)) }))
+	files := console.Handler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { WriteError(w, pathNotFoundError(r)) }))
 	mux.Handle("GET /{$}", files)
 	mux.Handle("GET "+console.Prefix, files)
 	s := &sessionAPI{guard: g, version: o.Version, traceURL: o.TraceURL}
@@ -50,7 +50,7 @@ func (s *sessionAPI) show(w http.ResponseWriter, r *http.Request) {
 	case protocol.CodeOf(err) == protocol.CodeUnauthenticated:
 		writeJSON(w, http.StatusOK, plainJSON, sessionInfo{LoginRequired: true})
 	case err != nil:
-		writeError(w, err)
+		WriteError(w, err)
 	default:
 		writeJSON(w, http.StatusOK, plainJSON, info)
 	}

@@ -8,8 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/nats-io/nats.go"
-
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/security/access"
 	"github.com/waybill-mq/waybill/internal/security/users"
@@ -23,10 +21,10 @@ const lookupTimeout = 5 * time.Second
 
 // guard checks the Host header and the bearer token of each request before its body is read.
 type guard struct {
-	hosts Hosts
-	users *users.Store // nil if the gateway does not authenticate
-	nc    *nats.Conn
-	log   *slog.Logger
+	hosts       Hosts
+	users       *users.Store // nil if the gateway does not authenticate
+	isConnected connectionCheck
+	log         *slog.Logger
 }
 
 // protect returns a handler that passes only admitted requests to next, and adds the authenticated
@@ -36,7 +34,7 @@ type guard struct {
 func (g *guard) protect(next http.Handler) http.Handler {
 	origin := http.NewCrossOriginProtection()
 	origin.SetDenyHandler(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		writeError(w, protocol.Errorf(protocol.CodeForbidden, "cross-origin requests that modify state are not allowed"))
+		WriteError(w, protocol.Errorf(protocol.CodeForbidden, "cross-origin requests that modify state are not allowed"))
 	}))
 	next = origin.Handler(next)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -76,7 +74,7 @@ func refuse(w http.ResponseWriter, r *http.Request, err error) {
 	if r.ContentLength != 0 {
 		w.Header().Set("Connection", "close") // otherwise net/http reads the body before it responds
 	}
-	writeError(w, err)
+	WriteError(w, err)
 }
 
 // admit checks the request's Host header and returns the user that its token or console session
@@ -109,7 +107,7 @@ func (g *guard) authenticate(ctx context.Context, token string) (*wire.User, err
 	if token == "" {
 		return nil, protocol.Errorf(protocol.CodeUnauthenticated, "the request has no bearer token: send the header `Authorization: Bearer TOKEN` with the contents of the user's .token file")
 	}
-	if !g.nc.IsConnected() {
+	if !g.isConnected(ctx) {
 		return nil, protocol.Errorf(protocol.CodeUnavailable, "failed to verify the bearer token because NATS is unreachable: try again later")
 	}
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)

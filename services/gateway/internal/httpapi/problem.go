@@ -97,5 +97,5 @@ var replaceErrors = sync.OnceFunc(func() { huma.NewError = newProblem })
 // writeProblem writes p as the response of a handler outside huma.
 func writeProblem(w http.ResponseWriter, p *Problem) { writeJSON(w, p.Status, problemJSON, p) }
 
-// writeError writes err as a Problem.
-func writeError(w http.ResponseWriter, err error) { writeProblem(w, problemOf(err)) }
+// WriteError writes err as a Problem.
+func WriteError(w http.ResponseWriter, err error) { writeProblem(w, problemOf(err)) }

@@ -26,15 +26,26 @@ type Readiness struct {
 	Services []wire.Ready `json:"services"`
 }
 
-// of returns the readiness of only the service instances with the given name. It keeps all warnings.
-func (r Readiness) of(instance string) Readiness {
-	r.Services = slices.DeleteFunc(slices.Clone(r.Services), func(a wire.Ready) bool { return a.Instance != instance })
-	r.NotReady = append([]string{}, admin.NotReadyReasons(r.Services)...)
-	r.Ready = len(r.NotReady) == 0
+// ofNode returns a ready result with only the service instances of a cluster node. Their problems become warnings,
+// because an election or a failover causes them on all nodes at once.
+func (r Readiness) ofNode(node string) Readiness {
+	own := slices.DeleteFunc(slices.Clone(r.Services), func(a wire.Ready) bool { return a.Instance != node })
+	warnings := slices.Clone(r.Warnings)
+	for _, problem := range admin.NotReadyReasons(own) {
+		warnings = append(warnings, "degraded: "+problem)
+	}
+	return Readiness{Ready: true, NotReady: []string{}, Warnings: warnings, Services: own}
+}
+
+// withReason returns r with one more reason not to be ready, unless reason is empty.
+func (r Readiness) withReason(reason string) Readiness {
+	if reason != "" {
+		r.Ready, r.NotReady = false, append(slices.Clip(r.NotReady), reason)
+	}
 	return r
 }
 
-// readyz responds with 200 if every required service is running and all instances are ready, and
+// readyz responds with 200 if readiness.Ready is set, and
 // otherwise with 503 and the reasons. The body is JSON if the client accepts it, and text
 // otherwise. Unless detailed is set, the body reveals no more than the status.
 func readyz(w http.ResponseWriter, r *http.Request, readiness Readiness, detailed bool) {

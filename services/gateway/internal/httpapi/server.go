@@ -2,10 +2,12 @@
 package httpapi
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"log/slog"
 	"net/http"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -40,9 +42,12 @@ type Options struct {
 	Metrics    http.Handler
 	Logger     *slog.Logger
 
-	// OwnServices, which is optional, limits /readyz to the service instances named Instance.
-	OwnServices bool
-	Instance    string
+	// NodeUnreadyReason, which is optional, decides the status of /readyz, whose body then lists only the service
+	// instances named Instance.
+	NodeUnreadyReason func() string
+	Instance          string
+	// Leaving, which is optional, becomes true when the gateway is about to stop.
+	Leaving *atomic.Bool
 	// TraceURL, which is optional, is the template of the console's links to traces.
 	TraceURL string
 
@@ -54,14 +59,15 @@ type Options struct {
 func NewServer(o Options) *http.Server {
 	running, shutDown := context.WithCancel(context.Background())
 	o.onShutdown = func(f func()) func() bool { return context.AfterFunc(running, f) }
+	o.Leaving = cmp.Or(o.Leaving, new(atomic.Bool))
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) { writeText(w, http.StatusOK, "ok\n") })
 	mux.Handle("GET /metrics", requireRole(viewer, o.Metrics))
-	g := &guard{hosts: o.Hosts, users: o.Users, nc: o.Conn, log: o.Logger}
+	g := &guard{hosts: o.Hosts, users: o.Users, isConnected: newConnectionCheck(o.Conn), log: o.Logger}
 	addAPI(mux, o, g)
 	addConsole(mux, o, g)
 	server := &http.Server{
-		Handler:           g.protect(withTraceContext(withProblemErrors(mux))),
+		Handler:           closeWhenLeaving(o.Leaving, g.protect(withTraceContext(withProblemErrors(mux)))),
 		ReadHeaderTimeout: readTimeout / 3, // also limits the TLS handshake
 		ReadTimeout:       readTimeout,
 		WriteTimeout:      writeTimeout,
@@ -73,6 +79,18 @@ func NewServer(o Options) *http.Server {
 	}
 	server.RegisterOnShutdown(shutDown)
 	return server
+}
+
+// closeWhenLeaving ends the connection of each request that arrives once leaving is set. On HTTP/2, net/http sends
+// GOAWAY instead of the header. Server.SetKeepAlivesEnabled would also close the idle connections, which fails the
+// requests that are on their way.
+func closeWhenLeaving(leaving *atomic.Bool, next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if leaving.Load() {
+			w.Header().Set("Connection", "close")
+		}
+		next.ServeHTTP(w, r)
+	})
 }
 
 func writeText(w http.ResponseWriter, status int, text string) {

@@ -2,10 +2,13 @@ package httpapi
 
 import (
 	"fmt"
+	"io"
 	"log/slog"
 	"math"
 	"net/http"
 	"net/http/httptest"
+	"net/url"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -171,5 +174,33 @@ func TestReadyz_SharesOneCheckAmongConcurrentRequests(t *testing.T) {
 	wg.Wait()
 	if got := checks.Load(); got >= probes/2 {
 		t.Errorf("got %d requests to the services for %d probes, want them to share one", got, probes)
+	}
+}
+
+func TestDocs_WorkUnderPathPrefix(t *testing.T) {
+	proxy := httptest.NewServer(http.StripPrefix("/mesh", newTestAPI(t).handler))
+	defer proxy.Close()
+	fetch := func(address string) string {
+		t.Helper()
+		response, err := proxy.Client().Get(address)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer response.Body.Close()
+		body, err := io.ReadAll(response.Body)
+		if err != nil || response.StatusCode != http.StatusOK {
+			t.Fatalf("%s: got status %d and error %v, want 200", address, response.StatusCode, err)
+		}
+		return string(body)
+	}
+	page, _ := url.Parse(proxy.URL + "/mesh/docs/")
+	links := regexp.MustCompile(`(?:href=|src=|new URL\()"([^"]+)"`).FindAllStringSubmatch(fetch(proxy.URL+"/mesh/docs"), -1)
+	var last string
+	for _, link := range links {
+		target, _ := page.Parse(link[1])
+		last = fetch(target.String())
+	}
+	if want := `"servers":[{"url":"."}]`; !strings.Contains(last, want) {
+		t.Errorf("got links %q, want the last to be an OpenAPI document with %s", links, want)
 	}
 }

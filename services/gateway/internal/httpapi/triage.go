@@ -81,7 +81,7 @@ func (s *queueAPI) exportDeadLetters(_ context.Context, in *SelectorQuery) (*hum
 		case stream.begun:
 			panic(http.ErrAbortHandler) // the only way to report an error after the status
 		default:
-			writeError(w, err)
+			WriteError(w, err)
 		}
 	}}, nil
 }

@@ -1,0 +1,154 @@
+package natsserver
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"maps"
+	"sync/atomic"
+	"time"
+
+	"github.com/nats-io/nats-server/v2/server"
+
+	"github.com/waybill-mq/waybill/internal/nats/filestore"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+)
+
+const (
+	// catchUpInterval is the time between two checks of a node that is not ready.
+	catchUpInterval = 250 * time.Millisecond
+	// copyGrace is how long a ready node may copy one replica from its leader. Short copies are normal under load.
+	copyGrace = 10 * time.Second
+
+	reasonCatchingUp = "the node's replicas are catching up"
+	reasonIsolated   = "the node cannot reach a majority of the cluster"
+)
+
+// UnreadyReason returns "" if the server's replicas count toward the quorum, so that another node may be stopped.
+// Otherwise it returns a fixed phrase. It never blocks. A single node is always ready.
+func (s *Server) UnreadyReason() string {
+	if !s.IsClustered() {
+		return ""
+	}
+	return s.readiness.unreadyReason()
+}
+
+// replicaSource provides the observations on which a node's readiness depends.
+type replicaSource interface {
+	// reachesMajority reports whether the node and its connected peers are a majority of the cluster.
+	reachesMajority() bool
+	// checkCurrent returns nil if the node holds a current copy of every replica that it should have.
+	checkCurrent(ctx context.Context) error
+	// copyingGroups returns the Raft groups in which the node is copying missed data from a leader.
+	copyingGroups() []string
+	// areOthersCurrent reports whether the other nodes hold a current majority of every stream.
+	areOthersCurrent(ctx context.Context) bool
+}
+
+// readiness tracks whether a cluster node has caught up. Becoming ready needs a leader for each replica. Staying
+// ready does not, because an election or an overload affects all nodes at once.
+type readiness struct {
+	isCurrent, isIsolated atomic.Bool
+	copyingSince          map[string]time.Time // by Raft group
+}
+
+func (r *readiness) unreadyReason() string {
+	switch {
+	case r.isCurrent.Load():
+		return ""
+	case r.isIsolated.Load():
+		return reasonIsolated
+	default:
+		return reasonCatchingUp
+	}
+}
+
+// monitor updates the readiness until ctx ends.
+func (r *readiness) monitor(ctx context.Context, node replicaSource, log *slog.Logger) {
+	nextLog := time.Now().Add(waitLogInterval)
+	for interval := time.Duration(0); mesh.Sleep(ctx, interval); {
+		err := r.check(ctx, node)
+		r.isCurrent.Store(err == nil)
+		if err == nil {
+			interval = checkInterval
+			continue
+		}
+		interval, r.copyingSince = catchUpInterval, nil
+		if time.Now().After(nextLog) && ctx.Err() == nil {
+			log.Warn("node is not ready", "reason", err)
+			nextLog = time.Now().Add(waitLogInterval)
+		}
+	}
+}
+
+func (r *readiness) check(ctx context.Context, node replicaSource) error {
+	r.isIsolated.Store(!node.reachesMajority())
+	switch {
+	case r.isIsolated.Load():
+		return errors.New(reasonIsolated)
+	case !r.isCurrent.Load():
+		return node.checkCurrent(ctx)
+	case r.trackCopies(node.copyingGroups()) >= copyGrace && node.areOthersCurrent(ctx):
+		return errors.New(reasonCatchingUp)
+	}
+	return nil
+}
+
+// trackCopies records the groups that are being copied, and returns the duration of the oldest copy.
+func (r *readiness) trackCopies(groups []string) (longest time.Duration) {
+	previous := r.copyingSince
+	r.copyingSince = map[string]time.Time{}
+	for _, group := range groups {
+		since, isKnown := previous[group]
+		if !isKnown {
+			since = time.Now()
+		}
+		r.copyingSince[group] = since
+		longest = max(longest, time.Since(since))
+	}
+	return longest
+}
+
+// ownReplicas implements replicaSource for a running server.
+type ownReplicas struct{ *Server }
+
+func (o ownReplicas) reachesMajority() bool {
+	meta := o.meta()
+	return meta != nil && o.nats.NumRemotes()+1 >= meta.QuorumNeeded
+}
+
+func (o ownReplicas) checkCurrent(ctx context.Context) error {
+	if err := o.agent.CheckOwn(ctx); err != nil {
+		return err
+	}
+	// Only the server knows the replicas that are assigned to it but not created yet, and its leaders' positions.
+	for _, problem := range o.nats.Healthz(&server.HealthzOptions{Details: true}).Errors {
+		if problem.Type != server.HealthzErrorConsumer && (problem.Stream == "" || filestore.IsMeshStream(problem.Stream)) {
+			return errors.New(problem.Error)
+		}
+	}
+	return nil
+}
+
+func (o ownReplicas) copyingGroups() (names []string) {
+	groups := o.raftGroups()
+	for name := range groups {
+		if g := groups[name]; g.Leader != "" && (g.Paused || g.CatchingUp) {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+func (o ownReplicas) areOthersCurrent(ctx context.Context) bool {
+	return o.agent.CheckOthers(ctx) == nil
+}
+
+// raftGroups returns the state of the server's Raft groups by name.
+func (s *Server) raftGroups() map[string]server.RaftzGroup {
+	groups := map[string]server.RaftzGroup{}
+	for _, account := range []string{server.DEFAULT_GLOBAL_ACCOUNT, server.DEFAULT_SYSTEM_ACCOUNT} {
+		maps.Copy(groups, (*s.nats.Raftz(&server.RaftzOptions{AccountFilter: account}))[account])
+	}
+	return groups
+}
