@@ -114,7 +114,7 @@ type ownReplicas struct{ *Server }
 
 func (o ownReplicas) reachesMajority() bool {
 	meta := o.meta()
-	return meta != nil && o.nats.NumRemotes()+1 >= meta.QuorumNeeded
+	return meta != nil && o.nats.NumRemotes()+1 >= meta.QuorumNeeded && !o.isolation.isIsolated.Load()
 }
 
 func (o ownReplicas) checkCurrent(ctx context.Context) error {

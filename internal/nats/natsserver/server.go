@@ -127,6 +127,7 @@ type Server struct {
 	standbyOnce     sync.Once
 
 	readiness readiness
+	isolation isolationMonitor
 
 	stopTasks []context.CancelFunc
 	tasks     sync.WaitGroup
@@ -182,6 +183,7 @@ func Start(ctx context.Context, o Options) (*Server, error) {
 	case err != nil:
 	case o.Cluster != nil:
 		s.runUntilStop(ctx, func(ctx context.Context) { s.monitorPeers(ctx, o) })
+		s.runUntilStop(ctx, func(ctx context.Context) { s.isolation.run(ctx, member{s}, o.Logger) })
 		err = s.join(ctx, o)
 	case s.login != nil:
 		err = s.admitUsers(ctx, o)
@@ -461,6 +463,8 @@ func (s *Server) OwnOptions() []nats.Option {
 	var options []nats.Option
 	if s.login != nil {
 		options = append(options, s.login.OwnLogin())
+	} else if s.systemLogin != nil {
+		options = append(options, nats.UserInfo(ownUser, ""))
 	}
 	if s.systemLogin != nil { // a component must not fail over to another node
 		options = append(options, nats.IgnoreDiscoveredServers())

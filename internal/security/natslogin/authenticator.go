@@ -103,6 +103,9 @@ func (a *Authenticator) Attach(s *server.Server) { a.server = s }
 // OwnLogin returns the option with which components of this process log in, with full access.
 func (a *Authenticator) OwnLogin() nats.Option { return nats.Nkey(a.ownPublic, a.ownKey.Sign) }
 
+// OwnKey returns the public key of OwnLogin and SystemLogin.
+func (a *Authenticator) OwnKey() string { return a.ownPublic }
+
 // SystemLogin returns the option with which this process logs in to the NATS system account.
 func (a *Authenticator) SystemLogin() nats.Option {
 	return func(o *nats.Options) error {

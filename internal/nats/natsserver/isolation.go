@@ -1,0 +1,103 @@
+package natsserver
+
+import (
+	"context"
+	"log/slog"
+	"math"
+	"sync/atomic"
+	"time"
+
+	"github.com/nats-io/nats-server/v2/server"
+
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+)
+
+const (
+	// isolationDelay is how long a node must be in a minority before it counts as isolated.
+	isolationDelay = time.Second
+	// minorityCheckInterval replaces checkInterval while the node is in a minority.
+	minorityCheckInterval = 250 * time.Millisecond
+	// maxIsolatedStay is the longest time for which a client stays connected to an isolated node.
+	maxIsolatedStay = 10 * time.Second
+)
+
+// isolationMonitor disconnects the clients of an isolated node, so that they reconnect to the majority.
+//
+// The node cannot know whether a majority is running. If none is, operators need the node for diagnosis, and clients
+// for errors that name the cause. It therefore still accepts connections, and keeps each one for as long as the node
+// had been isolated when the client connected, up to maxIsolatedStay.
+type isolationMonitor struct{ isIsolated atomic.Bool }
+
+// monitoredNode is the NATS server of an isolationMonitor.
+type monitoredNode interface {
+	// isInMinority reports whether the nodes that this one cannot reach are a majority of the cluster.
+	isInMinority() bool
+	// disconnectClients closes the connections of other processes for whose start time isDue returns true.
+	disconnectClients(isDue func(connectedAt time.Time) bool)
+}
+
+// run monitors the node until ctx ends.
+func (m *isolationMonitor) run(ctx context.Context, node monitoredNode, log *slog.Logger) {
+	// Every node starts in a minority, so it gets more time to open its routes.
+	isolatedAt, minStay := time.Now().Add(maxIsolatedStay), maxIsolatedStay
+	for interval := minorityCheckInterval; mesh.Sleep(ctx, interval); {
+		if !node.isInMinority() {
+			isolatedAt, minStay, interval = time.Time{}, 0, checkInterval
+			if m.isIsolated.Swap(false) {
+				log.Info("node is no longer isolated")
+			}
+			continue
+		}
+		if isolatedAt.IsZero() {
+			isolatedAt, interval = time.Now().Add(isolationDelay), minorityCheckInterval
+		}
+		if time.Now().Before(isolatedAt) {
+			continue
+		}
+		if !m.isIsolated.Swap(true) {
+			log.Warn("node is isolated from the majority of the cluster; disconnecting its clients")
+		}
+		node.disconnectClients(func(connectedAt time.Time) bool {
+			stay := min(max(connectedAt.Sub(isolatedAt), minStay), maxIsolatedStay)
+			return time.Since(connectedAt) >= stay
+		})
+	}
+}
+
+// isInMinority counts routes instead of replies, so that a slow peer or one on standby counts as reached.
+func (m member) isInMinority() bool {
+	routes, err := m.nats.Routez(nil)
+	if err != nil {
+		return false
+	}
+	reached := map[string]bool{m.name: true}
+	for _, route := range routes.Routes {
+		// A node that can receive but not send keeps opening routes on which no ping is answered.
+		if rtt, _ := time.ParseDuration(route.RTT); rtt > 0 {
+			reached[route.RemoteName] = true
+		}
+	}
+	return 2*len(reached) < max(int(m.members.Load()), MinClusterSize)
+}
+
+func (m member) disconnectClients(isDue func(connectedAt time.Time) bool) {
+	clients, err := m.nats.Connz(&server.ConnzOptions{Username: true, Limit: math.MaxInt32})
+	if err != nil {
+		return // only invalid options cause an error
+	}
+	for _, c := range clients.Conns {
+		// A client would take a disconnect during its login for a refusal of its certificate.
+		isInUse := c.NumSubs > 0 || c.InMsgs > 0
+		if isInUse && !m.isOwnUser(c.AuthorizedUser) && isDue(c.Start) {
+			_ = m.nats.DisconnectClientByID(c.Cid) // fails only if the client has disconnected
+		}
+	}
+}
+
+// isOwnUser reports whether the components of this process log in with the given NATS user name or key.
+func (m member) isOwnUser(user string) bool {
+	if m.login != nil {
+		return user == m.login.OwnKey()
+	}
+	return user == ownUser || user == systemUser
+}
