@@ -28,7 +28,8 @@ import (
 )
 
 const (
-	dialTimeout = 5 * time.Second
+	dialTimeout       = 5 * time.Second
+	maxReconnectDelay = 2 * time.Second
 	// defaultRequestTimeout applies to requests whose context has no deadline.
 	defaultRequestTimeout = 10 * time.Second
 )
@@ -179,6 +180,7 @@ func (c *Client) natsOptions(ctx context.Context, o *options) []nats.Option {
 	}
 	defaults := []nats.Option{nats.PingInterval(protocol.ClientPingInterval), nats.MaxPingsOutstanding(protocol.ClientMaxPingsOutstanding)}
 	return append(slices.Concat(defaults, o.nats),
+		nats.CustomReconnectDelay(nodewatch.Backoff(maxReconnectDelay)),
 		c.node.Option,
 		subjectguard.Connection,
 		nats.Name(o.name),
@@ -186,8 +188,6 @@ func (c *Client) natsOptions(ctx context.Context, o *options) []nats.Option {
 		nats.MaxReconnects(-1),
 		nats.IgnoreAuthErrorAbort(), // loginMonitor decides whether a refusal is permanent
 		nats.PermissionErrOnSubscribe(true),
-		nats.ReconnectWait(100*time.Millisecond),
-		nats.ReconnectJitter(200*time.Millisecond, 200*time.Millisecond),
 		// Disable buffering, so that a failed send is never transmitted later. Publishes wait for
 		// the connection instead, and delivery outcomes are resent after a reconnect.
 		nats.ReconnectBufSize(-1),

@@ -139,7 +139,8 @@ func LivenessTimeout(d time.Duration) Option {
 }
 
 // NATS passes options such as a dialer to the NATS connection. The client overrides the reconnect
-// options and the connection's event handlers. For credentials and TLS, use Auth.
+// options and the connection's event handlers. For credentials and TLS, use Auth. On a cluster, the client
+// calls a custom dialer concurrently, and can interrupt it only if it has net.Dialer's method DialContext.
 func NATS(opts ...nats.Option) Option {
 	return connectFunc(func(o *options) error {
 		o.nats = append(o.nats, opts...)

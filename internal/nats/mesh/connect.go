@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"math/rand/v2"
 	"slices"
 	"strings"
 	"time"
@@ -49,7 +48,6 @@ type ConnectOptions struct {
 const (
 	defaultConnectTimeout = 5 * time.Second
 	dialTimeout           = 2 * time.Second
-	reconnectMin          = 50 * time.Millisecond
 	reconnectMax          = time.Second
 	// maxReplies is the capacity of a synchronous subscription, which receives the replies to one request.
 	// The largest is a read of 512 frames. With the default of nats.go, each request allocates 512 KiB.
@@ -82,7 +80,7 @@ func Connect(ctx context.Context, o ConnectOptions) (*nats.Conn, error) {
 		if explained := o.Auth.ExplainWith(ctx, o.URL, slices.Concat(login, o.Options), err); explained != nil {
 			return nil, explained
 		}
-		if !Sleep(retrying, reconnectDelay(attempt)) {
+		if !Sleep(retrying, nodewatch.Backoff(reconnectMax)(attempt)) {
 			return nil, protocol.Errorf(protocol.CodeUnavailable, "failed to connect to NATS at %s: %v (%s)", o.address(), redact.Error(err, o.URL), connectAdvice(err))
 		}
 	}
@@ -112,7 +110,7 @@ func (o ConnectOptions) options(node *nodewatch.Watcher) []nats.Option {
 		nats.MaxReconnects(-1),
 		nats.SyncQueueLen(maxReplies),
 		nats.IgnoreAuthErrorAbort(),
-		nats.CustomReconnectDelay(reconnectDelay),
+		nats.CustomReconnectDelay(nodewatch.Backoff(reconnectMax)),
 		nats.PingInterval(protocol.ClientPingInterval),
 		nats.MaxPingsOutstanding(protocol.ClientMaxPingsOutstanding),
 	}
@@ -152,16 +150,6 @@ func logAsync(log *slog.Logger, sub *nats.Subscription, err error) {
 		return
 	}
 	log.Warn("asynchronous NATS error", "subject", subject, "error", err)
-}
-
-// reconnectDelay returns an exponential backoff from reconnectMin to reconnectMax. Half of the
-// delay is jitter, so that clients do not all reconnect to a restarted server at once.
-func reconnectDelay(attempt int) time.Duration {
-	d := reconnectMin
-	for ; attempt > 1 && d < reconnectMax; attempt-- {
-		d = min(2*d, reconnectMax)
-	}
-	return d/2 + rand.N(d/2) //nolint:gosec // jitter needs no cryptographic randomness
 }
 
 // Sleep waits for d. It reports false if ctx ended first.

@@ -18,8 +18,10 @@ const (
 )
 
 // membership infers from the client addresses that a node announces whether the node reaches a
-// majority. A node announces its own address and those of the nodes to which it has a route.
+// majority. A node announces its own address and those of the nodes to which it has a route. Waybill's own nodes
+// disconnect their clients when they are isolated, but stock NATS servers do not.
 type membership struct {
+	exists    bool           // false on a single server
 	members   []string       // addresses of the whole cluster
 	announced []string       // addresses in the latest announcement
 	withdrawn map[string]int // remaining checks for which an address counts as unreachable
@@ -27,19 +29,27 @@ type membership struct {
 	// if the first node is already isolated. The URLs may all name one node, so it is set to -1 once the
 	// client has moved.
 	configured int
+	// wasMinorityAtConnect is set if the node was already in a minority when it greeted the client.
+	wasMinorityAtConnect bool
 
 	stableChecks   int // since the last announcement
 	minorityChecks int // consecutive checks in a minority since an attempt to leave was due
 	patience       int // checks before the next attempt to leave; 0 before the first
 }
 
-// connect forgets the announcements of the previous connection.
-func (m *membership) connect() {
+// connect records the first announcement of a connection. configured is the number of URLs that the client was given.
+func (m *membership) connect(announced []string, configured int) {
+	m.exists = true
 	m.announced, m.withdrawn, m.minorityChecks = nil, map[string]int{}, 0
+	if m.configured == 0 && len(announced) > 0 {
+		m.configured = configured
+	}
+	m.observe(announced)
+	m.wasMinorityAtConnect = m.isMinority()
 }
 
-// observe records an announcement. configured is the number of URLs that the client was given.
-func (m *membership) observe(announced []string, configured int) {
+// observe records an announcement.
+func (m *membership) observe(announced []string) {
 	for _, address := range m.announced {
 		if !slices.Contains(announced, address) {
 			m.withdrawn[address] = withdrawnChecks
@@ -48,9 +58,6 @@ func (m *membership) observe(announced []string, configured int) {
 	m.announced, m.stableChecks = announced, 0
 	if len(announced) >= len(m.members) {
 		m.members = announced
-	}
-	if m.configured == 0 && len(announced) > 0 {
-		m.configured = configured
 	}
 }
 
@@ -61,10 +68,32 @@ func (m *membership) reached() []string {
 
 func (m *membership) isMinority() bool {
 	size := max(len(m.members), m.configured)
-	return size > 1 && 2*len(m.reached()) <= size
+	return size > 1 && len(m.announced) > 0 && 2*len(m.reached()) <= size
 }
 
-// tick records a check and reports whether the client should try to leave the node now.
+// The order in which a reconnect dials addresses.
+const (
+	rankConfigured = iota
+	rankBalancer   // the previous address, if it may be that of a load balancer
+	rankAnnounced
+	rankFailed // the previous node, and the others of its minority
+)
+
+// rank returns the position of an address in a reconnect. previous is the address of the lost connection.
+func (m *membership) rank(address, previous string, configured []string) int {
+	switch {
+	case address == previous && !slices.Contains(m.members, address) && !m.wasMinorityAtConnect:
+		return rankBalancer
+	case address == previous, m.isMinority() && slices.Contains(m.reached(), address):
+		return rankFailed
+	case slices.Contains(configured, address):
+		return rankConfigured
+	default:
+		return rankAnnounced
+	}
+}
+
+// tick records a check and reports whether the client should leave the node now.
 func (m *membership) tick() bool {
 	maps.DeleteFunc(m.withdrawn, func(_ string, remaining int) bool { return remaining == 1 })
 	for address := range m.withdrawn {

@@ -1,19 +1,16 @@
-// Package nodewatch moves a NATS connection to another node of its cluster when the connected node
-// hangs or is cut off from the majority.
+// Package nodewatch ends a NATS connection whose node hangs or is cut off from the majority of its cluster, and
+// selects the address for the reconnect.
 //
-// nats.go does neither in time. Its pings stop while a write to a hung server blocks, and an isolated
-// server keeps replying to them. An isolated server also withdraws the addresses of the other nodes,
-// which leaves the client with no other node to try.
+// nats.go does neither in time. Its pings stop while a write to a hung server blocks, and an isolated stock server
+// keeps replying to them. It forgets the addresses that an isolated server withdraws, and dials the others one by one
+// in random order, although a client behind a load balancer may be unable to reach them.
 package nodewatch
 
 import (
-	"cmp"
 	"encoding/json"
 	"errors"
+	"math"
 	"net"
-	"net/url"
-	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -25,11 +22,6 @@ const (
 	// maxSilentPings is the number of consecutive ping intervals without any input after which a node
 	// counts as hung.
 	maxSilentPings = 4
-	// avoidFor is how long the address of a failed node is not dialed. The client may know that node
-	// under two names, and dialing a hung node takes the whole connect timeout.
-	avoidFor = 2 * time.Second
-	// probeTimeout limits the check that another node accepts connections.
-	probeTimeout = time.Second
 )
 
 // Errors with which a Watcher ends a connection. The connection's disconnect handler receives them.
@@ -42,34 +34,42 @@ var (
 // to a cluster, and it does not watch in-process or WebSocket connections. The zero value is ready to
 // use, and the methods are safe for concurrent use.
 type Watcher struct {
-	options *nats.Options
-	dialer  nats.CustomDialer // set by an earlier option; may be nil
+	options           *nats.Options
+	searcher          searcher
+	ignoresDiscovered bool     // as set by an earlier option
+	candidates        []string // the addresses for the current reconnect; used only by selectServer
 
-	mu         sync.Mutex
-	pool       ServerPool
-	cluster    membership
-	failed     string // remote address of the node that was left last
-	avoidUntil time.Time
+	mu      sync.Mutex
+	nc      *nats.Conn // nil until Attach
+	cluster membership
+	address string       // of the latest connection, as dialed
+	next    *greetedConn // the result of the next Dial, if not nil
 }
 
-// ServerPool is the part of nats.Conn that selects the servers for a reconnect.
-type ServerPool interface {
-	SetServerPool(servers []string) error
-}
-
-// Option is the nats.Option that installs the watcher. It must come after any option that sets a
-// dialer, and directly before subjectguard.Connection, which passes it the server's INFO messages.
-// The watcher checks the connection once per ping interval.
+// Option is the nats.Option that installs the watcher. It must come after nats.CustomReconnectDelay, which it
+// requires, and after any option that sets a dialer. It must come directly before subjectguard.Connection, which passes
+// it the server's INFO messages. The watcher checks the connection once per ping interval.
 func (w *Watcher) Option(o *nats.Options) error {
-	w.options, w.dialer, o.CustomDialer = o, o.CustomDialer, w
+	w.options, w.ignoresDiscovered = o, o.IgnoreDiscoveredServers
+	w.searcher = searcher{options: o, dialer: o.CustomDialer, backoff: o.CustomReconnectDelayCB}
+	o.CustomDialer = w
+	if w.selectsServers() {
+		o.CustomReconnectDelayCB, o.IgnoreDiscoveredServers = w.selectServer, true
+	}
 	return nil
 }
 
-// Attach passes the watcher its connection. Until then, it does not leave an isolated node.
-func (w *Watcher) Attach(pool ServerPool) {
+// Attach passes the watcher its connection. Until then, reconnects use only the configured addresses.
+func (w *Watcher) Attach(nc *nats.Conn) {
+	w.mu.Lock()
+	address := w.address
+	w.mu.Unlock()
+	if w.selectsServers() {
+		w.setServer(nc, address)
+	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.pool = pool
+	w.nc = nc
 }
 
 // Isolated reports whether the node that was connected last reached at most half of its cluster.
@@ -80,79 +80,26 @@ func (w *Watcher) Isolated() bool {
 }
 
 // Dial implements nats.CustomDialer.
-func (w *Watcher) Dial(network, address string) (net.Conn, error) {
-	raw, err := w.dial(network, address, w.options.Timeout)
-	if err != nil || w.options.PingInterval <= 0 {
-		return raw, err
+func (w *Watcher) Dial(_, address string) (net.Conn, error) {
+	raw, err := w.open(address)
+	if err != nil {
+		return nil, err
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if raw.RemoteAddr().String() == w.failed && time.Now().Before(w.avoidUntil) {
-		return nil, errors.Join(errors.New("not reconnecting to the NATS node that has just failed"), raw.Close())
+	c := &conn{Conn: raw, watcher: w}
+	interval := w.options.PingInterval
+	if interval <= 0 { // without pings, silence means nothing
+		interval = math.MaxInt64
 	}
-	c := &conn{Conn: raw, watcher: w, address: address}
-	c.timer = time.AfterFunc(w.options.PingInterval, c.check) // check reads c.timer under w.mu
+	c.timer = time.AfterFunc(interval, c.check) // check reads c.timer under w.mu
 	return c, nil
-}
-
-func (w *Watcher) dial(network, address string, timeout time.Duration) (net.Conn, error) {
-	if w.dialer != nil {
-		return w.dialer.Dial(network, address)
-	}
-	return cmp.Or(w.options.Dialer, &net.Dialer{Timeout: timeout}).Dial(network, address)
 }
 
 // SkipTLSHandshake reports whether the dialer of an earlier option performs the TLS handshake itself.
 func (w *Watcher) SkipTLSHandshake() bool {
-	dialer, ok := w.dialer.(interface{ SkipTLSHandshake() bool })
+	dialer, ok := w.searcher.dialer.(interface{ SkipTLSHandshake() bool })
 	return ok && dialer.SkipTLSHandshake()
-}
-
-// prepareMove makes the nodes that an isolated node no longer announces available for a reconnect. It
-// returns false if none of them accepts connections. The client then stays, so that it keeps receiving
-// errors that name the cause.
-func (w *Watcher) prepareMove(current string) bool {
-	w.mu.Lock()
-	pool, members, reached := w.pool, w.cluster.members, w.cluster.reached()
-	w.mu.Unlock()
-	if w.options.IgnoreDiscoveredServers {
-		members = nil
-	}
-	servers := serverURLs(w.options.Servers, members)
-	reachable := slices.ContainsFunc(servers, func(u *url.URL) bool {
-		return u.Host != current && !slices.Contains(reached, u.Host) && w.accepts(u.Host)
-	})
-	urls := make([]string, len(servers))
-	for i, u := range servers {
-		urls[i] = u.String()
-	}
-	return reachable && pool != nil && pool.SetServerPool(urls) == nil
-}
-
-func (w *Watcher) accepts(address string) bool {
-	probe, err := w.dial("tcp", address, probeTimeout)
-	return err == nil && probe.Close() == nil
-}
-
-// serverURLs returns the configured URLs, followed by one for each further announced address. The
-// latter get the scheme and credentials of the first configured URL.
-func serverURLs(configured, announced []string) []*url.URL {
-	var servers []*url.URL
-	for _, text := range configured {
-		if !strings.Contains(text, "://") {
-			text = "nats://" + text
-		}
-		if u, err := url.Parse(text); err == nil {
-			u.Host = net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), "4222"))
-			servers = append(servers, u)
-		}
-	}
-	for _, address := range announced {
-		if len(servers) > 0 && !slices.ContainsFunc(servers, func(u *url.URL) bool { return u.Host == address }) {
-			servers = append(servers, &url.URL{Scheme: servers[0].Scheme, User: servers[0].User, Host: address})
-		}
-	}
-	return servers
 }
 
 // conn is one network connection. A timer checks it until it is closed.
@@ -160,7 +107,6 @@ type conn struct {
 	net.Conn
 
 	watcher  *Watcher
-	address  string // as dialed
 	received atomic.Bool
 	cause    atomic.Pointer[error] // why the watcher closed the connection
 	silent   int                   // consecutive checks without input; used only by check
@@ -208,11 +154,12 @@ func (c *conn) ObserveInfo(body []byte) {
 		w.cluster = membership{}
 		return
 	}
-	if !c.clustered {
-		c.clustered = true
-		w.cluster.connect()
+	if c.clustered {
+		w.cluster.observe(info.ConnectURLs)
+		return
 	}
-	w.cluster.observe(info.ConnectURLs, len(w.options.Servers))
+	c.clustered = true
+	w.cluster.connect(info.ConnectURLs, len(w.options.Servers))
 }
 
 // check closes the connection if its node has failed, which makes nats.go reconnect. It counts checks
@@ -229,7 +176,7 @@ func (c *conn) check() {
 	switch {
 	case hung:
 		c.abandon(ErrHung)
-	case leave && w.prepareMove(c.address):
+	case leave:
 		c.abandon(ErrIsolated)
 	default:
 		w.mu.Lock()
@@ -245,7 +192,6 @@ func (c *conn) check() {
 func (c *conn) abandon(cause error) {
 	w := c.watcher
 	w.mu.Lock()
-	w.failed, w.avoidUntil = c.RemoteAddr().String(), time.Now().Add(avoidFor)
 	w.cluster.configured = -1
 	w.mu.Unlock()
 	c.cause.Store(&cause)

@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -25,6 +26,8 @@ const (
 	nodeA = "10.0.0.1:4222"
 	nodeB = "10.0.0.2:4222"
 	nodeC = "10.0.0.3:4222"
+
+	balancer = "balancer:4222"
 )
 
 // fakeCluster is a dialer whose in-memory NATS nodes send INFO messages and reply to pings.
@@ -37,6 +40,8 @@ type fakeCluster struct {
 	open      map[string]chan<- string // the output of each node's latest connection
 	login     string                   // the latest CONNECT line
 	causes    []error
+	backends  []string // if not nil, the nodes for the balancer's next connections; all other addresses are then silent
+	dials     int
 }
 
 func newFakeCluster(name string) *fakeCluster {
@@ -59,6 +64,13 @@ func (f *fakeCluster) Dial(_, address string) (net.Conn, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	address = strings.Replace(address, "alias-of-a", "10.0.0.1", 1)
+	f.dials++
+	if address == balancer {
+		address, f.backends = f.backends[0], f.backends[1:]
+	} else if f.backends != nil {
+		silent, _ := net.Pipe()
+		return silent, nil
+	}
 	if f.announced[address] == nil {
 		return nil, errors.New("connection refused")
 	}
@@ -129,7 +141,7 @@ func (f *fakeCluster) connect(t *testing.T, url string) (*nats.Conn, *nodewatch.
 	nc, err := nats.Connect(url, nats.SetCustomDialer(f), nats.DontRandomize(), nats.MaxReconnects(-1), nats.Timeout(time.Minute),
 		nats.PingInterval(protocol.ClientPingInterval), nats.MaxPingsOutstanding(protocol.ClientMaxPingsOutstanding),
 		nats.DisconnectErrHandler(func(_ *nats.Conn, err error) { f.locked(func() { f.causes = append(f.causes, err) }) }),
-		w.Option, subjectguard.Connection)
+		nats.CustomReconnectDelay(nodewatch.Backoff(2*time.Second)), w.Option, subjectguard.Connection)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -161,6 +173,7 @@ func inBubble(t *testing.T, f func(*testing.T)) {
 
 func expectMoved(t *testing.T, nc *nats.Conn) {
 	t.Helper()
+	<-time.After(time.Second)
 	if got := nc.ConnectedAddr(); got != nodeB && got != nodeC {
 		t.Errorf("got a connection to %q, want %s or %s", got, nodeB, nodeC)
 	}
@@ -247,20 +260,77 @@ func TestWatcher_LeavesNodeThatWasIsolatedAtConnect(t *testing.T) {
 	})
 }
 
-func TestWatcher_StaysOnLastNodeUntilAnotherReturns(t *testing.T) {
+func TestWatcher_ReturnsToLastNodeUntilAnotherReturns(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFakeCluster("c")
 		nc, w := f.connect(t, nodeA)
 		f.locked(func() { clear(f.announced) })
 		f.announce(nodeA, nodeA)
-		f.expect(t, time.Hour)
-		if !w.Isolated() {
-			t.Error("Isolated() = false, want true")
+		f.expect(t, 40*time.Second, slices.Repeat([]error{nodewatch.ErrIsolated}, 4)...) // after 2, 4, 8 and 16 s
+		if !w.Isolated() || nc.ConnectedAddr() != nodeA {
+			t.Errorf("got isolated %t on %q, want true on %s", w.Isolated(), nc.ConnectedAddr(), nodeA)
 		}
 		f.locked(func() { f.announced[nodeB] = []string{nodeB, nodeC} })
-		f.expect(t, 16*time.Second, nodewatch.ErrIsolated)
+		<-time.After(16 * time.Second)
 		expectMoved(t, nc)
 	})
+}
+
+func TestWatcher_RetriesBalancerWhileAnnouncedAddressesAreSilent(t *testing.T) {
+	for _, cause := range []error{nodewatch.ErrIsolated, nodewatch.ErrHung} {
+		inBubble(t, func(t *testing.T) {
+			f := newFakeCluster("c")
+			f.backends = []string{nodeA, "stopped", "stopped", nodeB}
+			nc, _ := f.connect(t, balancer)
+			disconnected := nc.StatusChanged(nats.RECONNECTING)
+			if errors.Is(cause, nodewatch.ErrHung) {
+				f.locked(func() { f.hung[nodeA] = true })
+			} else {
+				f.announce(nodeA, nodeA)
+			}
+			<-disconnected
+			expectMoved(t, nc)
+			f.expect(t, time.Minute, cause)
+		})
+	}
+}
+
+// The alias could be a load balancer until it leads to the isolated node again.
+func TestWatcher_DialsAliasOfIsolatedNodeFirstOnlyOnce(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := newFakeCluster("c")
+		nc, _ := f.connect(t, "alias-of-a")
+		f.announce(nodeA, nodeA)
+		f.expect(t, 7*time.Second, nodewatch.ErrIsolated, nodewatch.ErrIsolated)
+		expectMoved(t, nc)
+	})
+}
+
+// The bubble also fails if Close does not end the search.
+func TestWatcher_BacksOffWhileAllNodesAreDown(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := newFakeCluster("c")
+		f.connect(t, nodeA)
+		f.locked(func() { f.hung[nodeA], f.announced = true, nil })
+		f.expect(t, time.Minute, nodewatch.ErrHung)
+		f.locked(func() {
+			if perNode := f.dials / 3; perNode < 30 || perNode > 60 {
+				t.Errorf("got %d attempts per node in a minute, want 30 to 60", perNode)
+			}
+		})
+	})
+}
+
+func TestBackoff_DoublesWithJitter(t *testing.T) {
+	for attempt, limit := range map[int]time.Duration{1: time.Second, 2: 2 * time.Second, 5: 16 * time.Second, 1000: 16 * time.Second} {
+		delays := make([]time.Duration, 100)
+		for i := range delays {
+			delays[i] = nodewatch.Backoff(16 * time.Second)(attempt)
+		}
+		if low, high := slices.Min(delays), slices.Max(delays); low < limit/2 || high > limit || high-low < limit/4 {
+			t.Errorf("attempt %d: got delays from %v to %v, want them spread from %v to %v", attempt, low, high, limit/2, limit)
+		}
+	}
 }
 
 func TestWatcher_WaitsForSingleServer(t *testing.T) {

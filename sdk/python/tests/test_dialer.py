@@ -1,5 +1,6 @@
-"""The options with which the dialer opens connections."""
+"""The options with which the dialer opens connections, and the search for an address."""
 
+import asyncio
 import unittest
 from unittest import mock
 
@@ -7,6 +8,7 @@ import waybill
 from waybill._wire._auth import Login
 from waybill._wire._dialer import Dialer
 from waybill._wire._nats import Link, parse_urls
+from waybill._wire._search import backoff, search
 
 
 class DialerTest(unittest.IsolatedAsyncioTestCase):
@@ -23,3 +25,21 @@ class DialerTest(unittest.IsolatedAsyncioTestCase):
             while greetings:
                 await dialer.dial_any(dialer.configured, lambda _: None)
         self.assertEqual(is_mandatory, [False, False, True])
+
+
+class SearchTest(unittest.IsolatedAsyncioTestCase):
+    async def test_silent_address_delays_no_retry(self):
+        is_waiting = asyncio.Event()
+
+        async def responds(address):
+            if address == "silent":
+                is_waiting.set()
+                await asyncio.Future()
+            return is_waiting.is_set()
+
+        self.assertEqual(await search(["balancer", "silent"], 0, responds), "balancer")
+
+    def test_backoff_doubles_with_jitter(self):
+        for attempt, limit in {0: 0.125, 1: 0.25, 4: 2, 5000: 2}.items():
+            delays = [backoff(attempt) / limit for _ in range(100)]
+            self.assertTrue(0.5 <= min(delays) < 0.75 < max(delays) <= 1, (attempt, delays))

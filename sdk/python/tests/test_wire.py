@@ -71,16 +71,24 @@ class MembershipTest(unittest.TestCase):
     def checks(self, *announcements):
         membership = Membership()
         membership.reset(list("abc"))
-        return ["".join(membership.check(list(announced))) for announced in announcements]
+        return [membership.check(list(announced)) for announced in announcements]
 
     def test_client_stays_with_majority(self):
-        self.assertEqual(self.checks("ab", "ab", "ab"), ["", "", ""])
+        self.assertEqual(self.checks("ab", "ab", "ab"), [False, False, False])
 
     def test_client_leaves_isolated_node(self):
-        self.assertEqual(self.checks("a", "a"), ["", "bc"])
+        self.assertEqual(self.checks("a", "a"), [False, True])
 
     def test_returning_addresses_stay_missing(self):
-        self.assertEqual(self.checks("a", "abc"), ["", "bc"])
+        self.assertEqual(self.checks("a", "abc"), [False, True])
+
+    def test_balancer_is_first_until_it_leads_to_minority(self):
+        membership = Membership()
+        membership.reset(list("abc"))
+        self.assertEqual(membership.rank(["balancer"], "balancer")[0], "balancer")
+        self.assertEqual(membership.rank(["a", "b"], "a"), ["b", "c", "a"])
+        membership.reset(["a"])
+        self.assertCountEqual(membership.rank(["balancer"], "balancer")[:2], ["b", "c"])
 
 
 class TLSTest(unittest.IsolatedAsyncioTestCase):

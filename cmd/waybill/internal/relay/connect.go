@@ -9,6 +9,7 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/nodewatch"
 )
 
 // Mesh is a client that also reports the state of its connection.
@@ -21,7 +22,7 @@ type Mesh struct {
 // Connect checks the table and then calls connect, and repeats both while either is unavailable. It returns
 // any other error of Table.Check or connect, or the error of ctx.
 func Connect(ctx context.Context, table *Table, connect func(...client.Option) (*client.Client, error), log *slog.Logger) (*Mesh, error) {
-	for {
+	for attempt := 1; ; attempt++ {
 		m, err := &Mesh{}, table.Check(ctx)
 		if err == nil {
 			// The client later opens other connections with the same options, to check its credentials.
@@ -36,7 +37,7 @@ func Connect(ctx context.Context, table *Table, connect func(...client.Option) (
 			return nil, err
 		}
 		log.Warn("failed to start the relay; retrying", "error", err)
-		sleep(ctx, maxBackoff)
+		sleep(ctx, nodewatch.Backoff(maxBackoff)(attempt))
 	}
 }
 

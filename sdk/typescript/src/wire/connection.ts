@@ -1,13 +1,14 @@
-import { randomBytes, randomInt } from "node:crypto";
+import { randomBytes } from "node:crypto";
 import { EventEmitter } from "node:events";
 import { errors, type Msg, type MsgHdrs, type NatsConnection, type Subscription } from "@nats-io/transport-node";
-import { deferred, sleep, Tasks } from "./async.js";
+import { deferred, Tasks } from "./async.js";
 import { type Dialer, WithdrawnError } from "./dialer.js";
 import { clientClosed, errorText, isTransient, WaybillError } from "./errors.js";
 import { Lease } from "./lease.js";
 import type { Logger } from "./logger.js";
 import { Membership } from "./membership.js";
 import { sizeRemedy } from "./packed.js";
+import { search } from "./search.js";
 
 export const localUser = "local";
 
@@ -55,7 +56,6 @@ export class Connection {
 
   #nc: NatsConnection | undefined; // undefined while disconnected
   #address = "";
-  #preferred: string | undefined; // a node outside the minority that the client is leaving
   readonly #routes = new Set<Route>();
   readonly #flushes = new Set<(flushed: boolean) => void>();
   readonly #events = new EventEmitter().setMaxListeners(0);
@@ -112,7 +112,7 @@ export class Connection {
 
   /** Connects for the first time, and then keeps the connection up until close is called. */
   async open(signal?: AbortSignal): Promise<void> {
-    const nc = await this.#dialAny(probeTimeoutMs.first, signal);
+    const nc = await this.#dialAny(signal);
     this.isSecured = this.user !== localUser || (this.dialer.hasLogin && nc.info?.auth_required === true);
     this.#tasks.add(this.#run(nc));
   }
@@ -258,10 +258,6 @@ export class Connection {
       renew();
       this.#events.emit("renewed");
     };
-    const leaveMinority = async () => {
-      this.#preferred = await this.#findMajority();
-      if (this.#preferred) await leave("the NATS node is cut off from the majority of its cluster");
-    };
     return setInterval(() => {
       const { inMsgs } = nc.stats();
       if (inMsgs !== received) silentChecks = 0;
@@ -269,37 +265,20 @@ export class Connection {
       if (silentChecks++ >= maxSilentChecks[this.isClustered ? "cluster" : "single"]) {
         return this.#tasks.add(leave("the NATS server stopped responding"));
       }
-      if (this.isClustered && this.#membership.check()) this.#tasks.add(leaveMinority());
+      if (this.isClustered && this.#membership.check()) {
+        return this.#tasks.add(leave("the NATS node is cut off from the majority of its cluster"));
+      }
       this.#tasks.add(ping());
     }, checkIntervalMs);
   }
 
-  /** Returns a responsive node that the connected node does not reach. Without one, the client stays. */
-  #findMajority(): Promise<string | undefined> {
-    const reached = [this.#address, ...this.#membership.reached()];
-    const others = this.#addresses().filter((address) => !reached.includes(address));
-    const probe = (address: string) => this.dialer.probe(address, probeTimeoutMs.reconnect, this.#ending.signal);
-    return Promise.any(others.map((address) => probe(address).then(() => address))).catch(() => undefined);
-  }
-
-  /** Returns all known addresses in random order, except that a preferred node is first and the latest node is last. */
-  #addresses(): string[] {
-    const shuffled: string[] = [];
-    for (const address of new Set([...this.dialer.addresses, ...this.#membership.members])) {
-      shuffled.splice(randomInt(shuffled.length + 1), 0, address);
-    }
-    const rank = (address: string) => Number(address === this.#address) - Number(address === this.#preferred);
-    return shuffled.sort((a, b) => rank(a) - rank(b));
-  }
-
   /** Connects to the first server that accepts the login. If none does, it throws the most specific error. */
-  async #dialAny(timeoutMs: number, signal?: AbortSignal): Promise<NatsConnection> {
+  async #dialAny(signal?: AbortSignal): Promise<NatsConnection> {
     let failure: unknown;
-    for (const address of this.#addresses()) {
+    for (const address of this.#membership.rank(this.dialer.addresses, "")) {
       try {
-        const nc = await this.dialer.dial(address, timeoutMs, signal);
+        const nc = await this.dialer.dial(address, signal, probeTimeoutMs.first);
         this.#address = address;
-        this.#preferred = undefined;
         return nc;
       } catch (error) {
         if (signal?.aborted || error instanceof WithdrawnError) throw error;
@@ -312,13 +291,16 @@ export class Connection {
   /** Returns a new connection, or undefined if the connection has ended for good. */
   async #reconnect(wasRevoked: boolean): Promise<NatsConnection | undefined> {
     const { signal } = this.#ending;
+    const probe = (address: string, ended: AbortSignal) => this.dialer.probe(address, probeTimeoutMs.reconnect, ended);
+    let addresses = this.#membership.rank(this.dialer.addresses, this.#address);
     this.#membership.leave();
     let hasWarned = false;
-    for (let delayMs = randomInt(100); ; ) {
-      await sleep(delayMs, signal);
-      if (signal.aborted) return undefined;
+    for (let attempt = 0; ; attempt++) {
+      const address = await search(addresses, attempt, probe, signal);
+      if (!address) return undefined;
+      this.#address = address;
       try {
-        return await this.#dialAny(probeTimeoutMs.reconnect, signal);
+        return await this.dialer.dial(address, signal);
       } catch (error) {
         if (signal.aborted) return undefined;
         const isRefusal = error instanceof WaybillError && error.code === "FORBIDDEN";
@@ -330,7 +312,7 @@ export class Connection {
         // Other refusals may be transient: a restarting mesh refuses every user until its user store is open.
         if (!isTransient(error) && !hasWarned) this.log.warn("login failed; retrying", { error: errorText(error) });
         hasWarned ||= !isTransient(error);
-        delayMs = (isTransient(error) ? 100 : 1000) + randomInt(200);
+        addresses = [...addresses.filter((other) => other !== address), address];
       }
     }
   }

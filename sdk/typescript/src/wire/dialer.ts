@@ -57,17 +57,21 @@ export class Dialer {
     try {
       const greeted = once(socket, this.auth.tlsFirst ? "connect" : "readable");
       await within(greeted, limitOf(timeoutMs, signal), () => new Error(`no greeting within ${timeoutMs} ms`));
+      if (!this.auth.tlsFirst && socket.readableLength === 0) throw new Error("closed before the greeting");
     } finally {
       socket.on("error", () => {}).destroy();
     }
   }
 
-  /** Connects and logs in. It throws a coded error, or the reason of the signal. */
-  async dial(address: string, probeTimeoutMs: number, signal?: AbortSignal): Promise<NatsConnection> {
+  /**
+   * Connects and logs in. It throws a coded error, or the reason of the signal. Without probeTimeoutMs, the caller must
+   * have probed the address.
+   */
+  async dial(address: string, signal?: AbortSignal, probeTimeoutMs?: number): Promise<NatsConnection> {
     const options = this.#options(address);
     let nc: NatsConnection;
     try {
-      await this.probe(address, probeTimeoutMs, signal);
+      if (probeTimeoutMs) await this.probe(address, probeTimeoutMs, signal);
       nc = await connect(options);
     } catch (error) {
       signal?.throwIfAborted();

@@ -7,13 +7,15 @@ const shrinkChecks = 60; // after which a smaller majority counts as the whole c
 
 /**
  * Infers from the client addresses that a node announces whether the node reaches a majority of its cluster. A node
- * announces its own address and those of the nodes to which it has a route.
+ * announces its own address and those of the nodes to which it has a route. Waybill's own nodes disconnect their
+ * clients when they are isolated, but stock NATS servers do not.
  */
 export class Membership {
   /** The addresses of the whole cluster. */
   members: readonly string[] = [];
   #announced: readonly string[] = [];
   readonly #withdrawn = new Map<string, number>(); // remaining checks
+  #wasMinorityAtConnect: boolean | undefined; // undefined until the node's first announcement
   #stableChecks = 0;
   #minorityChecks = 0;
   #patience = minPatience; // doubles with each attempt to leave, because no majority may exist
@@ -24,6 +26,7 @@ export class Membership {
   /** Forgets the announcements of a node that the client has left. */
   leave(): void {
     this.#announced = [];
+    this.#wasMinorityAtConnect = undefined;
     this.#withdrawn.clear();
     this.#minorityChecks = 0;
     this.configuredSize = 0; // the configured addresses may all name one node
@@ -36,19 +39,36 @@ export class Membership {
     this.#announced = announced;
     this.#stableChecks = 0;
     if (announced.length >= this.members.length) this.members = announced;
+    this.#wasMinorityAtConnect ??= this.isMinority();
+  }
+
+  /**
+   * Returns the addresses to dial: the configured ones, the previous one and the announced ones. The nodes of a
+   * minority come last, and so does the previous address unless it may be that of a load balancer.
+   */
+  rank(configured: readonly string[], previous: string): string[] {
+    const rankOf = (address: string) => {
+      if (address === previous && !this.members.includes(address) && !this.#wasMinorityAtConnect) return 1;
+      if (address === previous || (this.isMinority() && this.#reached().includes(address))) return 3;
+      return configured.includes(address) ? 0 : 2;
+    };
+    return [...new Set([...configured, ...this.members])]
+      .map((address) => ({ address, key: rankOf(address) + Math.random() }))
+      .sort((a, b) => a.key - b.key)
+      .map(({ address }) => address);
   }
 
   /** Returns the addresses of the nodes that the connected node reaches, including its own. */
-  reached(): string[] {
+  #reached(): string[] {
     return this.#announced.filter((address) => !this.#withdrawn.has(address));
   }
 
   isMinority(): boolean {
     const size = Math.max(this.members.length, this.configuredSize);
-    return size > 1 && this.#announced.length > 0 && 2 * this.reached().length <= size;
+    return size > 1 && this.#announced.length > 0 && 2 * this.#reached().length <= size;
   }
 
-  /** Records one check and reports whether the client should try to leave the node now. */
+  /** Records one check and reports whether the client should leave the node now. */
   check(): boolean {
     for (const [address, remaining] of this.#withdrawn) {
       if (remaining > 1) this.#withdrawn.set(address, remaining - 1);

@@ -81,6 +81,7 @@ class Login:
             raise invalid(f"invalid auth of type {type(auth).__name__}: use waybill.Auth")
         self._auth = auth
         self.requires_tls = bool(auth.ca or auth.cert or auth.tls_first) or any(url.scheme == "tls" for url in urls)
+        self.is_tls_first = auth.tls_first
         self._fixed: dict[str, Any] = {}
         if url := next((url for url in urls if url.username), None):
             if methods := auth._login_methods():

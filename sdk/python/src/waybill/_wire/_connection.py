@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import itertools
 import json
-import random
 import secrets
 from collections.abc import Callable, Iterator
 from time import monotonic
@@ -21,6 +20,7 @@ from waybill._wire._errors import Code, WaybillError, closed, decode_reply, erro
 from waybill._wire._membership import Membership
 from waybill._wire._message import header_bytes
 from waybill._wire._nats import Link, Receiver
+from waybill._wire._search import search
 
 CONTACT_SECONDS = 5
 """How long a completed ping proves that the mesh has not reassigned this worker's deliveries."""
@@ -269,14 +269,14 @@ class Connection:
             pinging = Tasks()
             pinging.spawn(self._ping(link))
             try:
-                successor = await self._watch(link)
+                await self._watch(link)
             finally:
                 await pinging.close()
             log.warning("connection to the mesh lost; reconnecting: server=%s", link.address)
             self._detach()
             await link.abort()
             try:
-                link = successor or await self._redial(link.address)
+                link = await self._redial(link.address)
             except LoginWithdrawn as error:
                 log.error("the credentials are no longer valid; not reconnecting: error=%s", error)
                 self._fail(error)
@@ -289,21 +289,23 @@ class Connection:
                 callback()
 
     async def _redial(self, previous: str) -> Link:
-        reported = ""
+        addresses = self._membership.rank(self._dialer.configured, previous)
+        reported, attempts = "", itertools.count()
         while True:
-            await asyncio.sleep(random.uniform(0.05, 1 if reported else 0.3))
+            address = await search(addresses, next(attempts), self._dialer.responds)
             try:
-                addresses = self._dialer.configured + self._membership.members
-                return await self._dialer.dial_any(addresses, self._deny, avoid=previous)
+                return await self._dialer.dial_any([address], self._deny)
             except LoginWithdrawn:
                 raise
             except WaybillError as error:
+                addresses.remove(address)
+                addresses.append(address)
                 if error.code is not Code.UNAVAILABLE and reported != error.message:
                     reported = error.message
                     log.warning("failed to reconnect; retrying: error=%s", error)
 
-    async def _watch(self, link: Link) -> Link | None:
-        """Return when the link must be replaced, with its successor if the node is cut off from its cluster."""
+    async def _watch(self, link: Link) -> None:
+        """Return when the link is lost, or its node hangs or is cut off from its cluster."""
         # Silence is counted in checks, not in seconds, so that a pause of this process does not count.
         received, silent_checks = -1, 0
         while not await link.lost.wait(1) and link.is_usable:
@@ -311,10 +313,8 @@ class Connection:
             received, silent_checks = total, silent_checks + 1 if total == received else 0
             if silent_checks >= (4 if link.is_clustered else 15):
                 break
-            if others := self._membership.check(link.announced):
-                with contextlib.suppress(WaybillError):
-                    return await self._dialer.dial_any(others, self._deny)
-        return None
+            if self._membership.check(link.announced):
+                break
 
     async def _ping(self, link: Link) -> None:
         previous_start = self.flushed_at

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import random
 from collections.abc import Callable, Iterable
-from urllib.parse import SplitResult
+from urllib.parse import SplitResult, urlsplit
 
 from waybill._wire._auth import Login
 from waybill._wire._errors import Code, WaybillError
@@ -21,10 +23,10 @@ class Dialer:
         self._login = login
         self._name = name
 
-    async def dial_any(self, addresses: Iterable[str], on_denied: Callable[[str], None], avoid: str = "") -> Link:
-        """Connect to one of the addresses, in random order and to `avoid` last. Raises the most specific error."""
+    async def dial_any(self, addresses: Iterable[str], on_denied: Callable[[str], None]) -> Link:
+        """Connect to one of the addresses, in random order. Raises the most specific error."""
         errors = []
-        for address in sorted(set(addresses), key=lambda address: (address == avoid, random.random())):
+        for address in sorted(set(addresses), key=lambda _: random.random()):
             try:
                 return await self._dial(address, on_denied)
             except LoginRefused as error:
@@ -32,6 +34,16 @@ class Dialer:
             except WaybillError as error:
                 errors.append(error)
         raise min(errors, key=lambda error: (not isinstance(error, LoginWithdrawn), error.code is Code.UNAVAILABLE))
+
+    async def responds(self, address: str) -> bool:
+        """Report whether a server at the address sends its greeting. The caller must limit the time."""
+        try:
+            url = urlsplit(f"//{address}")
+            reader, writer = await asyncio.open_connection(url.hostname, url.port)
+            with contextlib.closing(writer):
+                return self._login.is_tls_first or bool(await reader.read(1))
+        except (OSError, ValueError):
+            return False
 
     async def _dial(self, address: str, on_denied: Callable[[str], None], **extra: str) -> Link:
         options = {**self._login.nats_options(), "name": self._name, **extra}
