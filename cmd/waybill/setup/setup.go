@@ -4,7 +4,6 @@ package setup
 
 import (
 	"cmp"
-	"encoding/json"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -108,7 +107,7 @@ func Init(dir string, o Options) error {
 	node, errNode := certs.IssueNode(ca)
 	admin, adminFiles, errAdmin := newAdmin()
 	service, serviceKey, errService := NewUser(ServiceUser, wire.RoleService)
-	initial, errUsers := encodeUsers(&users.File{Users: []wire.UserAddRequest{admin, service}})
+	initial, errUsers := (&users.File{Users: []wire.UserAddRequest{admin, service}}).Encode()
 	if err := cmp.Or(errNode, errAdmin, errService, errUsers); err != nil {
 		return err
 	}
@@ -169,7 +168,7 @@ func ResetAdmin(dir string) error {
 		return err
 	}
 	initial.Users = append(slices.DeleteFunc(initial.Users, func(u wire.UserAddRequest) bool { return u.Name == AdminUser }), admin)
-	data, err := encodeUsers(initial)
+	data, err := initial.Encode()
 	if err != nil {
 		return err
 	}
@@ -301,9 +300,4 @@ func newAdmin() (wire.UserAddRequest, []file, error) {
 	token := users.NewToken()
 	admin.Credential.TokenHash = users.HashToken(token)
 	return admin, []file{{AdminKeyFile, key, private}, {AdminTokenFile, []byte(token + "\n"), private}}, err
-}
-
-func encodeUsers(f *users.File) ([]byte, error) {
-	data, err := json.MarshalIndent(f, "", "  ")
-	return append(data, '\n'), err
 }

@@ -55,7 +55,7 @@ type Options struct {
 	// use their current contents.
 	CertFile, KeyFile string
 	// UsersFile enables authentication for NATS and the gateway. It is a JSON file with the initial
-	// users, as written by package setup.
+	// users, as written by package setup, or a directory of such *.json files.
 	UsersFile string
 	// Insecure allows any listen address without authentication or TLS, and logs a warning. It also
 	// allows starting without UsersFile on data that has been served with authentication.

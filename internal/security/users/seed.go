@@ -6,9 +6,11 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io/fs"
 	"log/slog"
 	"maps"
 	"os"
+	"path/filepath"
 	"reflect"
 	"slices"
 
@@ -26,22 +28,43 @@ type File struct {
 	Users []wire.UserAddRequest `json:"users"`
 }
 
-// ReadFile reads and validates a file of initial users. Its errors are INVALID_ARGS.
+// ReadFile reads and validates a file of initial users. If path is a directory, it combines the
+// directory's *.json files, of which there must be at least one. Its errors are INVALID_ARGS.
 func ReadFile(path string) (*File, error) {
+	names, _ := fs.Glob(os.DirFS(path), "*.json") // only an invalid pattern is an error
+	if len(names) == 0 {
+		names = []string{""} // path itself
+	}
 	f := &File{}
-	data, err := os.ReadFile(path)
-	if err == nil {
-		d := json.NewDecoder(bytes.NewReader(data))
-		d.DisallowUnknownFields()
-		err = d.Decode(f)
-	}
-	if err == nil {
-		err = f.validate()
-	}
-	if err != nil {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid users file %s: %s", path, protocol.AsError(err).Message)
+	for _, name := range names {
+		file := filepath.Join(path, name)
+		if err := f.addFile(file); err != nil {
+			return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid users file %s: %s", file, protocol.AsError(err).Message)
+		}
 	}
 	return f, nil
+}
+
+// addFile appends the users of one file, and validates the result.
+func (f *File) addFile(path string) error {
+	data, err := os.ReadFile(path)
+	if err != nil {
+		return err
+	}
+	var added File
+	d := json.NewDecoder(bytes.NewReader(data))
+	d.DisallowUnknownFields()
+	if err := d.Decode(&added); err != nil {
+		return err
+	}
+	f.Users = append(f.Users, added.Users...)
+	return f.validate()
+}
+
+// Encode returns the contents of the file.
+func (f *File) Encode() ([]byte, error) {
+	data, err := json.MarshalIndent(f, "", "  ")
+	return append(data, '\n'), err
 }
 
 func (f *File) validate() error {
@@ -95,6 +118,8 @@ func (s *Store) Seed(ctx context.Context, f *File, log *slog.Logger) (changes []
 		}
 		if !isApplied {
 			pending = append(pending, p)
+		} else if p.isStored() && !p.hasSameAccess() {
+			log.Warn("the users file changes a user's role or restrictions, which has no effect without a new key and token", "user", p.entry.Name)
 		}
 	}
 	for _, p := range pending {
@@ -129,6 +154,11 @@ type seeding struct {
 // isStored reports whether the user's record already has the entry's key.
 func (p *seeding) isStored() bool {
 	return p.existing != nil && slices.ContainsFunc(p.existing.Credentials, func(c wire.Credential) bool { return c.Key == p.entry.Credential.Key })
+}
+
+// hasSameAccess reports whether the user exists with the entry's role and restrictions.
+func (p *seeding) hasSameAccess() bool {
+	return p.existing != nil && p.existing.Role == p.entry.Role && reflect.DeepEqual(p.existing.Restrictions, p.entry.Restrictions)
 }
 
 // planSeeding reads the state of p's user and reports whether the entry has been applied. The order
@@ -169,7 +199,7 @@ func (s *Store) planSeeding(ctx context.Context, p *seeding) (isApplied bool, er
 // planSeeding read it.
 func (s *Store) storeSeeding(ctx context.Context, p *seeding, log *slog.Logger) (Change, error) {
 	q := p.entry
-	change := Change{Entry: q, IsRotation: p.existing != nil && p.existing.Role == q.Role && reflect.DeepEqual(p.existing.Restrictions, q.Restrictions)}
+	change := Change{Entry: q, IsRotation: p.hasSameAccess()}
 	r := newRecord(q)
 	if change.IsRotation {
 		r = p.existing
