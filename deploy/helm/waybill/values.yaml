@@ -1,14 +1,18 @@
-# See docs/how-to/deploy-on-kubernetes.md.
+# See docs/how-to/deploy-on-kubernetes.md. The chart refuses a value that has no effect in the selected mode.
+#
+# podTemplate and serviceOverrides are overrides: partial Kubernetes objects that are merged into the chart's own.
+#   - Maps are merged, and null removes a key.
+#   - Items of containers, env, ports and volumes are merged by name, and those of volumeMounts by mountPath.
+#   - Any other list replaces the chart's list.
 
 # combined: each node runs NATS and all services (waybill up).
 # separate: the nodes run only NATS (waybill nats), and each service is a Deployment.
 mode: combined
 
-# No images are published. Build them from deploy/Dockerfile and push them as REGISTRY/waybill and, for the mode
-# separate, as REGISTRY/waybill-SERVICE.
+# The images are REGISTRY/waybill and, for the mode separate, REGISTRY/waybill-SERVICE. deploy/build-images.sh builds them.
 image:
   registry: "" # required
-  tag: "" # required for every image that has no tag of its own below
+  tag: "" # required for every image that has no tag of its own below; quote a tag such as "1.0" or "0123"
   pullSecrets: []
 
 # Names of existing Secrets.
@@ -16,6 +20,11 @@ secrets:
   tls: waybill-tls # tls.crt, tls.key and ca.crt, for clients
   nodeTLS: waybill-node-tls # tls.crt, tls.key and ca.crt, for connections between nodes
   users: waybill-users # users.json and service.nk
+
+# The existing Secret of each further user, such as {parser: parser-v1}. The nodes mount only its key NAME.json, which
+# `waybill user add NAME --offline` writes, and read it when they start. To replace a user's credentials, role or
+# restrictions, run that command again and name a new Secret. Only `waybill user rm` removes a user.
+users: {}
 
 # Additional environment variables of all containers, in the format of a pod specification.
 env: []
@@ -31,14 +40,28 @@ nodes:
   resources:
     requests: {cpu: 500m, memory: 1Gi}
     limits: {memory: 1Gi}
+  # An override of the pod template, for example:
+  #   spec:
+  #     nodeSelector: {pool: storage}
+  #     volumes: [{name: broker, secret: {secretName: rabbitmq-ca}}]
+  #     containers: [{name: waybill, volumeMounts: [{name: broker, mountPath: /etc/waybill-broker}]}]
+  podTemplate: {}
 
-# Used only in the mode separate.
-services:
-  registry: {replicas: 2, tag: "", args: [], resources: {}}
-  router: {replicas: 2, tag: "", args: [], resources: {}}
-  retry: {replicas: 2, tag: "", args: [], resources: {}}
-  dlq: {replicas: 2, tag: "", args: [], resources: {}}
-  gateway: {replicas: 2, tag: "", args: [], resources: {}}
+# Settings of registry, router, retry, dlq and gateway. Requires the mode separate. Each has these defaults:
+#   router:
+#     replicas: 2
+#     tag: ""
+#     args: []
+#     resources: {requests: {cpu: 100m, memory: 1Gi}, limits: {memory: 1Gi}} # 512Mi for registry and gateway
+#     podTemplate: {} # an override; the container has the service's name
+# resources replaces the whole default. The lowest memory limit of router, retry and dlq determines the quotas.
+services: {}
+
+# An override of each Kubernetes Service, such as {spec: {type: LoadBalancer}}.
+serviceOverrides:
+  nats: {} # RELEASE
+  http: {} # RELEASE-http
+  nodes: {} # RELEASE-nodes, which is headless
 
 # With a URL, the services use that NATS, and the chart creates no nodes. Requires the mode separate.
 externalNATS:

@@ -1,4 +1,9 @@
-{{- $nodes := include "waybill.labels" (list . "node") }}
+{{- range empty .Values.externalNATS.url | ternary (list "http" "nats" "nodes") (list "http") }}
+---
+{{ include "waybill.override" (list (include (print "waybill.service." .) $) (get $.Values.serviceOverrides . | default dict)) }}
+{{- end }}
+
+{{- define "waybill.service.http" }}
 {{- $http := include "waybill.labels" (list . (eq .Values.mode "combined" | ternary "node" "gateway")) -}}
 apiVersion: v1
 kind: Service
@@ -9,8 +14,10 @@ spec:
   selector: {{- $http | nindent 4 }}
   ports:
     - {name: https, port: 8000, targetPort: https}
-{{- if not .Values.externalNATS.url }}
----
+{{- end }}
+
+{{- define "waybill.service.nats" }}
+{{- $nodes := include "waybill.labels" (list . "node") }}
 apiVersion: v1
 kind: Service
 metadata:
@@ -20,7 +27,10 @@ spec:
   selector: {{- $nodes | nindent 4 }}
   ports:
     - {name: nats, port: 4222, targetPort: nats}
----
+{{- end }}
+
+{{- define "waybill.service.nodes" }}
+{{- $nodes := include "waybill.labels" (list . "node") }}
 # Gives each node a DNS name. The nodes must find each other before they can become ready.
 apiVersion: v1
 kind: Service
