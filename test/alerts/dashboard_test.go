@@ -96,7 +96,8 @@ func TestDashboard_QueriesReturnDataFromPrometheus(t *testing.T) {
 			t.Errorf("variable %s has no values", v.Name)
 		}
 	}
-	recipes := regexp.MustCompile(`(?m)^ +query: (.+)$`).FindAllStringSubmatch(readFile(t, "../../docs/how-to/autoscale.md"), -1)
+	example := strings.ReplaceAll(readFile(t, "../../examples/autoscale/scaler.yaml"), "wordcount.count", "parse")
+	recipes := regexp.MustCompile(`(?m)^ +query: (.+)$`).FindAllStringSubmatch(readFile(t, "../../docs/how-to/autoscale.md")+example, -1)
 	if len(recipes) == 0 {
 		t.Error("autoscale.md has no queries")
 	}
