@@ -54,9 +54,26 @@ jobs:
           name: dist
           path: dist
 
+  images:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - shell: bash # enables pipefail
+        run: deploy/build-images.sh waybill-mq "$VERSION" ${SERVICE:+"waybill-$SERVICE"} | xargs docker save | gzip >"images_${VERSION}_linux_amd64.tar.gz"
+        env:
+          VERSION: ${{ inputs.version }}
+          SERVICE: ${{ inputs.service }}
+      - uses: actions/upload-artifact@v4
+        with:
+          name: images
+          path: images_*.tar.gz
+
   publish:
     if: inputs.publish
-    needs: [gate, test-all, build]
+    needs: [gate, test-all, build, images]
     runs-on: ubuntu-24.04
     permissions:
       contents: write
@@ -75,6 +92,10 @@ jobs:
         with:
           name: dist
           path: dist
+      - uses: actions/download-artifact@v5
+        with:
+          name: images
+          path: dist/archives
       - name: Push the tags
         run: git bundle unbundle dist/tags.bundle | tr ' ' ':' | xargs git push --atomic origin
       - name: Create the GitHub release
