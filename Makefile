@@ -116,5 +116,6 @@ clean: ## Remove bin/, dist/ and site/
 include test/make/gate.mk
 include test/make/test-all.mk
 include test/make/soak.mk
+include test/make/kubernetes.mk
 include test/make/bench.mk
 include test/make/docs.mk

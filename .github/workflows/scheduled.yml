@@ -1,5 +1,5 @@
 # Runs each part of `make test-all` or `make soak` on its own machine, with a fresh seed. The parts are listed in
-# test/make.
+# test/make. Every run also tests the Helm chart in a kind cluster.
 name: Scheduled tests
 
 on:
@@ -62,3 +62,30 @@ jobs:
         env:
           PART: ${{ matrix.part }}
           WAYBILL_SEED: ${{ inputs.seed }}
+
+  kubernetes:
+    runs-on: ubuntu-24.04 # includes Docker, kind, kubectl and Helm
+    timeout-minutes: 90
+    env:
+      KUBE_CONTEXT: kind-waybill
+      KUBE_REGISTRY: registry.example.com/mq
+      KUBE_OLD_TAG: v1
+      KUBE_TAG: v2
+      KUBE_DISCONNECT: docker pause
+      KUBE_RECONNECT: docker unpause
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          cache: false
+      - run: kind create cluster --name waybill --config test/kubernetes/kind.yaml --wait 5m
+      - name: Build and load the images
+        shell: bash # enables pipefail
+        run: |
+          for tag in "$KUBE_OLD_TAG" "$KUBE_TAG"; do
+            deploy/build-images.sh "$KUBE_REGISTRY" "$tag" | xargs kind load docker-image --name waybill
+          done
+      - run: make test-kubernetes

@@ -13,9 +13,9 @@ TEST_ALL_PARTS := test lint test-other test-race test-sim test-chaos test-cluste
 	test-rabbitmq test-artemis test-pulsar test-redis test-brokers test-stocknats test-security \
 	test-languages test-relay test-console test-contracts test-deploy test-release test-docs
 
-# Parts of test-all or soak name these packages and run all of their tests. test-other runs every other package.
+# Other targets name these packages and run all of their tests. test-other runs every other package.
 NAMED_PACKAGES := ./services/router/broker/brokertest/live $(addprefix ./test/,alerts artemis brokers chaos cluster \
-	conformance console deploy http polyglot protocol pulsar rabbitmq rabbitmq/cluster redis relay release scale \
+	conformance console deploy http kubernetes polyglot protocol pulsar rabbitmq rabbitmq/cluster redis relay release scale \
 	security site skew stocknats storage)
 ALL_PACKAGES   = $(patsubst github.com/waybill-mq/waybill/%,./%,$(shell $(GO) list -e -tags integration $(PATTERNS)))
 OTHER_PACKAGES = $(filter-out $(NAMED_PACKAGES),$(ALL_PACKAGES))
