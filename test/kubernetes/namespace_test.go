@@ -119,11 +119,13 @@ func (n *namespace) runGuide(t *testing.T, heading string) {
 // createLoadPod copies the load program into a pod, from which it reaches the Services as an application does.
 func (n *namespace) createLoadPod(t *testing.T) {
 	t.Helper()
+	// Without a CPU request, the pod would stall for seconds while other pods start.
+	const overrides = `{"spec": {"terminationGracePeriodSeconds": 1, "containers": [{"name": "load", "resources": {"requests": {"cpu": "300m"}}}]}}`
 	n.run(t, `
 		waybill user add load --role worker --offline
 		kubectl create secret generic load --from-file=load.json
 		kubectl wait --for=create serviceaccount/default
-		kubectl run load --image "$KUBE_REGISTRY/waybill:$KUBE_TAG" --overrides '{"spec": {"terminationGracePeriodSeconds": 1}}' --command -- sleep 7200
+		kubectl run load --image "$KUBE_REGISTRY/waybill:$KUBE_TAG" --override-type strategic --overrides '`+overrides+`' --command -- sleep 7200
 		kubectl wait --for=condition=Ready pod/load --timeout 5m`)
 	architecture := n.run(t, `kubectl get node -o jsonpath={.status.nodeInfo.architecture} `+n.nodeOf(t, "load"))
 	n.run(t, `CGO_ENABLED=0 GOOS=linux GOARCH=`+architecture+` go build -C "$ROOT" -o "$PWD/load" ./test/kubernetes/load
