@@ -40,6 +40,7 @@ spec:
     - topologyKey: kubernetes.io/hostname
       maxSkew: 1
       whenUnsatisfiable: ScheduleAnyway
+      matchLabelKeys: [pod-template-hash] # otherwise an upgrade can put all new pods on one Kubernetes node
       labelSelector:
         matchLabels: {{- $labels | nindent 10 }}
   containers:
