@@ -18,6 +18,26 @@ import (
 // a whole queue.
 const BrokerRequestTimeout = time.Hour
 
+// ErrShardMoving is the error of a router shard that is closing. Requesters recognize it by its message.
+var ErrShardMoving = protocol.Errorf(protocol.CodeUnavailable, "the queue's shard is moving to another router: publish again")
+
+// readVerbs lists the verbs of router shards that change nothing.
+var readVerbs = []string{VerbDLQSearch, VerbDLQCauses, VerbDLQFIFOQueues, VerbPausedList, wire.VerbDelayedList, wire.VerbBrokerHistory}
+
+// requestRouterShard sends a request to the owner of a router shard. It repeats a read while that owner is closing the
+// shard. Any other request may have been applied in part, so its requester must decide.
+func requestRouterShard[R any](ctx context.Context, conn *nats.Conn, shard, verb string, q any) (R, error) {
+	isRetryable := func(err error) bool {
+		return slices.Contains(readVerbs, verb) && protocol.AsError(err).Message == ErrShardMoving.Message
+	}
+	var last error // AwaitOwner replaces the error of a shard without an owner, which callers must recognize
+	reply, _ := mesh.AwaitOwner(ctx, shard, isRetryable, func() (reply R, _ error) {
+		reply, last = mesh.Request[R](ctx, conn, wire.OwnerSubject(shard, verb), q)
+		return reply, last
+	})
+	return reply, last
+}
+
 // QueryRouterShards sends a request to the router shard of queue, or to all router shards if queue is "". It does not
 // wait for a shard without an owner, so that the other services stay usable. Such a shard has a zero reply, and is
 // reported as missing.
@@ -26,7 +46,7 @@ func QueryRouterShards[R any](ctx context.Context, conn *nats.Conn, in *RouterSh
 	defer cancel()
 	var unowned atomic.Bool
 	replies, err = mesh.FanOut(in.Select(queue, "", ""), func(shard string) (R, error) {
-		reply, err := mesh.Request[R](ctx, conn, wire.OwnerSubject(shard, verb), q)
+		reply, err := requestRouterShard[R](ctx, conn, shard, verb, q)
 		if mesh.IsUndelivered(err) {
 			unowned.Store(true)
 			return reply, nil

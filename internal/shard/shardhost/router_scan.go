@@ -44,7 +44,7 @@ func ScanRouterShard[R any](ctx context.Context, conn *nats.Conn, shard, verb st
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	reply, err = mesh.Request[R](ctx, conn, wire.SubjectRouterShard+shard+"."+verb, q)
+	reply, err = requestRouterShard[R](ctx, conn, shard, verb, q)
 	if !mesh.IsNoResponders(err) {
 		return reply, nil, err
 	}

@@ -8,6 +8,7 @@ import (
 
 	"go.opentelemetry.io/otel/trace"
 
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/telemetry/latency"
@@ -19,7 +20,7 @@ import (
 
 // Errors with which a router refuses a publish or a request to a shard.
 var (
-	ErrShardMoving = protocol.Errorf(protocol.CodeUnavailable, "the queue's shard is moving to another router: publish again")
+	ErrShardMoving = shardhost.ErrShardMoving
 	ErrNoLease     = protocol.Errorf(protocol.CodeUnavailable, "the router's lease on the shard has expired; the message was not stored: publish again, and check JetStream if this persists")
 	ErrDraining    = protocol.Errorf(protocol.CodeUnavailable, "this router is shutting down: publish again")
 )
