@@ -5,6 +5,7 @@ package polyglot_test
 import (
 	"regexp"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -72,6 +73,36 @@ func TestLivenessTimeout_OutOfRangeIsRefused(t *testing.T) {
 		e := d.mustFail(protocol.CodeInvalidArgs, "subscribe", with(queue(l.name, "jobs"), object{"ref": "r", "kind": "work", "options": object{}}))
 		if !strings.Contains(e.Error, "max_liveness_timeout_ms") {
 			t.Errorf("got the error %q, want it to name max_liveness_timeout_ms", e.Error)
+		}
+	})
+}
+
+func TestHeartbeat_IsOnlyRoundTripOfIdleWorker(t *testing.T) {
+	t.Parallel()
+	m := harness.Start(t)
+	forEachLanguage(t, func(t *testing.T, l *language) {
+		var keepalives, pings, revalidations atomic.Int64
+		tap := harness.NewTap(t, strings.TrimPrefix(m.URL, "nats://"), func() func(harness.Direction, []byte) {
+			return func(dir harness.Direction, data []byte) {
+				if dir != harness.ToMesh {
+					return
+				}
+				keepalives.Add(int64(strings.Count(string(data), ".keepalive.")))
+				pings.Add(int64(strings.Count(string(data), "PING\r\n")))
+				revalidations.Add(int64(strings.Count(string(data), ".revalidate.")))
+			}
+		})
+		d := l.start(t, tap.URL(), nil)
+		d.work(l.name, "jobs", object{})
+		pings.Store(0)
+		keepalives.Store(0)
+		harness.Await(t, "three heartbeats", func() bool { return keepalives.Load() >= 3 })
+		publish(t, m.For(t).Connect(), client.Queue(l.name, "jobs"), instruction{Do: "ok", Name: "job"})
+		d.awaitStart("job", 1)
+		// A reply that arrives just after a check of the connection causes one more ping.
+		if pings.Load() > 2*keepalives.Load() || revalidations.Load() > 0 {
+			t.Errorf("got %d pings for %d keepalives and %d revalidations, want at most two pings each and a lease that never expired",
+				pings.Load(), keepalives.Load(), revalidations.Load())
 		}
 	})
 }

@@ -22,7 +22,8 @@ class LinkTest(unittest.IsolatedAsyncioTestCase):
             writer.write(b'INFO {"max_payload": 99, "headers": true, "connect_urls": ["other:1"]}\r\n')
             await reader.readuntil(b"PING\r\n")
             writer.write(b"PONG\r\n")
-            events.put_nowait((await reader.readuntil(b"two\r\n")).split())
+            events.put_nowait((await reader.readuntil(b"PING\r\n")).split())
+            writer.write(b"PONG\r\n")
             writer.write(b"HMSG in 1 18 20\r\nNATS/1.0\r\nA: b\r\n\r\nhi\r\n")
             writer.write(b"-ERR 'Permissions Violation for Publish to \"out\"'\r\n")
             writer.close()
@@ -35,5 +36,6 @@ class LinkTest(unittest.IsolatedAsyncioTestCase):
             link.listen("in", "", lambda message: events.put_nowait((message.headers, message.data)))
             link.send("out", b"one", "", None)
             link.send("out", b"two", "", None)
-            for expected in b"SUB in 1 PUB out 3 one PUB out 3 two".split(), ({"A": "b"}, b"hi"), "out":
+            await asyncio.wait_for(link.ping(), 60)
+            for expected in b"SUB in 1 PUB out 3 one PUB out 3 two PING".split(), ({"A": "b"}, b"hi"), "out":
                 self.assertEqual(await asyncio.wait_for(events.get(), 60), expected)

@@ -26,7 +26,7 @@ export class Revalidator {
     this.#deferred.set(attempt, start);
   }
 
-  /** Checks the deliveries that are due. Call it after each renewal of the lease. */
+  /** Checks the deliveries that are due. Call it every second while the lease is valid. */
   checkDue(): void {
     const now = performance.now();
     const { term } = this.connection.lease;

@@ -17,7 +17,8 @@ import { Tracker } from "./tracker.js";
 /** Limits the requests that may safely fail. The registry detects a departed worker without them. */
 export const bestEffortMs = 2000;
 const minRegisterBackoffMs = 250;
-const maxRegisterBackoffMs = 10_000;
+const maxRegisterBackoffMs = 5000;
+const renewalTimeoutMs = { min: 2000, max: 10_000 };
 const stallMs = 10_000; // after which NATS can disconnect a blocked process
 const maxLivenessMs = 600_000; // the mesh's default limit
 const registerAction = "register as a worker";
@@ -82,7 +83,7 @@ export class Session implements Runtime {
   #isClosing = false;
   #keepaliveMs = 1000;
   #keepaliveTimer: NodeJS.Timeout | undefined;
-  #stallTimer: NodeJS.Timeout | undefined;
+  #checkTimer: NodeJS.Timeout | undefined;
   #learnedLivenessMs: number | undefined;
 
   constructor(
@@ -109,7 +110,6 @@ export class Session implements Runtime {
     const scheduler = executor?.isIsolated ? undefined : this.scheduler;
     this.shared = executor && { executor, line: new Line(this.tracker, scheduler) };
     connection.on("connected", () => this.#onReconnect());
-    connection.on("renewed", () => this.revalidator.checkDue());
   }
 
   newRef(): string {
@@ -173,7 +173,7 @@ export class Session implements Runtime {
     if (this.#revision > 0) await this.update();
     const results = await Promise.allSettled(members.map((member) => member.drain(signal)));
     this.#stopping.abort();
-    clearInterval(this.#stallTimer);
+    clearInterval(this.#checkTimer);
     if (this.#revision > 0) await this.#deregister();
     clearTimeout(this.#keepaliveTimer);
     for (const result of results) if (result.status === "rejected") throw result.reason;
@@ -199,9 +199,11 @@ export class Session implements Runtime {
     serve("warn", (msg) => this.#warn(msg.string()));
     serve("cancel", (msg) => this.#onCancelSignal(msg));
     let checkedAt = performance.now();
-    this.#stallTimer = setInterval(() => {
+    this.#checkTimer = setInterval(() => {
       this.#checkStall(performance.now() - checkedAt);
       checkedAt = performance.now();
+      if (!connection.lease.isExpired) this.revalidator.checkDue();
+      else if (this.#deliveries) this.#tasks.add(this.#sendKeepalive());
     }, 1000).unref();
     this.#probes = serve("probe", (msg) => msg.respond());
     return this.#probes;
@@ -252,7 +254,7 @@ export class Session implements Runtime {
   }
 
   /** Sends the accepted members and the given new ones, and applies the reply. */
-  async #register(added: Member[], limit: Limit): Promise<void> {
+  async #register(added: Member[], limit: Limit, repeats = this.connection.isClustered): Promise<void> {
     if (this.#stopping.signal.aborted) throw clientClosed();
     const members = [...[...this.members].filter((member) => !this.#unregistered.has(member)), ...added];
     const declarations = (kind: Member["kind"]) => members.filter((m) => m.kind === kind).map((m) => m.declaration());
@@ -277,6 +279,7 @@ export class Session implements Runtime {
       request,
       registerAction,
       limit,
+      { repeats },
     );
     this.#apply(
       reply,
@@ -336,16 +339,18 @@ export class Session implements Runtime {
     const isWanted = () => !signal.aborted && connection.isOnline; // a reconnect starts a new renewal
     for (let waitMs = minRegisterBackoffMs; this.#needsRenewal && isWanted(); ) {
       this.#needsRenewal = false;
-      const limit = limitOf(connection.defaultTimeoutMs);
+      // Each attempt sends one request, because a whole fleet may be registering. A cluster can lose it with a node.
+      const { min, max } = renewalTimeoutMs;
+      const limit = limitOf(connection.isClustered ? Math.min((min * waitMs) / minRegisterBackoffMs, max) : max);
       try {
-        await this.#serialize(limit, () => this.#register([], limit));
+        await this.#serialize(limit, () => this.#register([], limit, false));
       } catch (error) {
         if (!isWanted()) break;
         this.#needsRenewal = true;
         // The mesh may have a lower limit.
         if (error instanceof WaybillError && error.code === "INVALID_ARGS") this.#learnedLivenessMs = undefined;
         connection.log.warn("registration failed; retrying", { error: errorText(error), wait_ms: waitMs });
-        await sleep(waitMs, signal);
+        await sleep(waitMs / 2 + (Math.random() * waitMs) / 2, signal);
         waitMs = Math.min(2 * waitMs, maxRegisterBackoffMs);
       }
     }
@@ -359,7 +364,7 @@ export class Session implements Runtime {
     this.#renew();
   }
 
-  /** Sends a keepalive and schedules the next one. Its flush confirms that NATS has received the earlier outcomes. */
+  /** Sends a keepalive and schedules the next one. Its flush confirms the earlier outcomes and renews the lease. */
   async #sendKeepalive(): Promise<void> {
     const { connection, tracker } = this;
     if (this.#stopping.signal.aborted) return;
@@ -376,7 +381,9 @@ export class Session implements Runtime {
       reconnects: connection.reconnects,
     });
     const wasSent = connection.publish(`${connection.prefix}keepalive.${this.#id}`, body, this.#inbox);
-    if (wasSent && (await connection.flush())) tracker.confirm(settled);
+    if (!wasSent || !(await connection.flush())) return;
+    tracker.confirm(settled);
+    this.revalidator.checkDue();
   }
 
   async #deregister(): Promise<void> {

@@ -9,12 +9,11 @@ import type { Logger } from "./logger.js";
 import { Membership } from "./membership.js";
 import { sizeRemedy } from "./packed.js";
 import { search } from "./search.js";
+import { Silence } from "./silence.js";
 
 export const localUser = "local";
 
 const checkIntervalMs = 1000;
-// Silence is counted in checks instead of time, so that a pause of this process is not mistaken for a hung server.
-const maxSilentChecks = { cluster: 4, single: 15 };
 const probeTimeoutMs = { first: 5000, reconnect: 2000 };
 
 /** A subscription that outlives reconnects. */
@@ -30,8 +29,6 @@ export interface Route {
 interface Events {
   connected(): void;
   disconnected(): void;
-  /** The lease was renewed. */
-  renewed(): void;
   /** NATS denied a publish. */
   denied(subject: string): void;
   /** The connection has ended for good. */
@@ -57,6 +54,7 @@ export class Connection {
   #nc: NatsConnection | undefined; // undefined while disconnected
   #address = "";
   readonly #routes = new Set<Route>();
+  readonly #roundTrips = { started: 0, completed: 0 };
   readonly #flushes = new Set<(flushed: boolean) => void>();
   readonly #events = new EventEmitter().setMaxListeners(0);
   readonly #membership: Membership;
@@ -142,13 +140,19 @@ export class Connection {
     }
   }
 
-  /** Makes a round trip to NATS. The result is false if the connection is down or is lost first. */
+  /** Makes a round trip to NATS, which renews the lease. The result is false if the connection is down or is lost first. */
   flush(): Promise<boolean> {
     if (!this.#nc) return Promise.resolve(false);
     const { promise, resolve } = deferred<boolean>();
     this.#flushes.add(resolve); // nats.js never settles the flushes of a closed connection
+    const renew = this.lease.beginRenewal();
+    this.#roundTrips.started++;
     this.#nc.flush().then(
-      () => resolve(true),
+      () => {
+        this.#roundTrips.completed++;
+        renew();
+        resolve(true);
+      },
       () => resolve(false),
     );
     return promise.finally(() => this.#flushes.delete(resolve));
@@ -247,28 +251,19 @@ export class Connection {
     if (nc.info?.cluster) this.#membership.observe(nc.info.connect_urls ?? []);
   }
 
-  /** Renews the lease every second, and calls leave if the server hangs or is cut off from its cluster. */
+  /** Calls leave if the server hangs or is cut off from its cluster. */
   #watch(nc: NatsConnection, leave: (reason: string) => Promise<void>): NodeJS.Timeout {
-    let silentChecks = 0;
-    let received = 0;
-    const ping = async () => {
-      const renew = this.lease.beginRenewal();
-      if (!(await this.flush()) || this.#nc !== nc) return;
-      silentChecks = 0;
-      renew();
-      this.#events.emit("renewed");
-    };
+    const silence = new Silence();
     return setInterval(() => {
-      const { inMsgs } = nc.stats();
-      if (inMsgs !== received) silentChecks = 0;
-      received = inMsgs;
-      if (silentChecks++ >= maxSilentChecks[this.isClustered ? "cluster" : "single"]) {
+      const { inMsgs, outMsgs } = nc.stats();
+      const { started, completed } = this.#roundTrips;
+      if (silence.check(inMsgs + completed, outMsgs + started)) this.#tasks.add(this.flush());
+      if (silence.isHung(this.isClustered)) {
         return this.#tasks.add(leave("the NATS server stopped responding"));
       }
       if (this.isClustered && this.#membership.check()) {
         return this.#tasks.add(leave("the NATS node is cut off from the majority of its cluster"));
       }
-      this.#tasks.add(ping());
     }, checkIntervalMs);
   }
 

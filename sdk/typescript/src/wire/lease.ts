@@ -1,5 +1,5 @@
-/** Well below the 15 s without a keepalive after which the mesh reassigns a worker's deliveries. */
-export const leaseMs = 5000;
+/** Above the interval of keepalives, and well below the 15 s after which the mesh reassigns a worker's deliveries. */
+export const leaseMs = 7000;
 
 /**
  * Tracks whether the client has been in continuous contact with NATS. Each uninterrupted period is a term. A delivery
@@ -9,6 +9,10 @@ export class Lease {
   term = 0;
   #renewedAt = -Infinity;
   #renewedAtWall = -Infinity; // the monotonic clock stops while the machine is suspended
+
+  get isExpired(): boolean {
+    return !this.covers(this.term);
+  }
 
   covers(term: number): boolean {
     return (
@@ -24,7 +28,7 @@ export class Lease {
   beginRenewal(): () => void {
     const [startedAt, startedAtWall] = [performance.now(), Date.now()];
     return () => {
-      if (!this.covers(this.term)) this.term++;
+      if (this.isExpired) this.term++;
       this.#renewedAt = startedAt;
       this.#renewedAtWall = startedAtWall;
     };

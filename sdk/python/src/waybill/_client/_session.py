@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import json
+import random
 import secrets
 from time import monotonic
 from typing import Any
@@ -22,7 +23,9 @@ from waybill._wire._connection import is_no_responders
 from waybill._wire._errors import Code, WaybillError, closed, decode_reply
 
 _BEST_EFFORT_TIMEOUT = 5  # for requests at shutdown; the registry detects a departed worker without them
-_MIN_BACKOFF, _MAX_BACKOFF = 0.25, 10
+_MIN_BACKOFF, _MAX_BACKOFF = 0.25, 5
+_MIN_RENEWAL_TIMEOUT, _MAX_RENEWAL_TIMEOUT = 2, 10
+_MAX_KEEPALIVE_SECONDS = 5.0  # below CONTACT_SECONDS, because each keepalive renews the contact
 _BLOCKED_LOOP_SECONDS = 5
 _STALL_SECONDS = 10  # after which NATS can disconnect a process
 _MAX_LIVENESS_MS = 600_000  # the mesh's default limit
@@ -51,7 +54,7 @@ class Session:
         self._registering = asyncio.Lock()
         self._deliver_subject = ""
         self._keepalive_inbox = self._connection.new_inbox()
-        self._keepalive_interval = 5.0
+        self._keepalive_interval = _MAX_KEEPALIVE_SECONDS
         self._renew = Flag()
         self._warnings: set[str] = set()
         self._loop_checks: dict[Mailbox, int] = {}  # the number of checks that each event loop has not answered
@@ -173,7 +176,7 @@ class Session:
             self._warnings.add(warning)
             log.warning("registry warning: warning=%s", warning)
 
-    async def _register(self) -> None:
+    async def _register(self, timeout: float | None = None, repeats: bool = True) -> None:
         """Send the complete registration and apply the reply. The caller must hold the registration lock."""
         self._revision += 1
         subscriptions = {ref: c for c, ref in self._consumers.items() if not isinstance(c, Function)}
@@ -192,7 +195,9 @@ class Session:
         if self.application:
             request["application"] = {**self.application, "uptime_ms": int((monotonic() - self._started_at) * 1000)}
             request["outcomes"].append("incompatible")
-        reply = await self._connection.request("registry.register", request, "register as a worker")
+        reply = await self._connection.request(
+            "registry.register", request, "register as a worker", timeout, repeats=repeats
+        )
         for entry in reply.get("subscriptions") or ():
             self._bind(subscriptions[entry["ref"]], entry["id"])
         for entry in reply.get("functions") or ():
@@ -219,7 +224,7 @@ class Session:
             self._deliver_subject = subject
         for warning in reply.get("warnings") or ():
             self._warn(warning)
-        self._keepalive_interval = reply.get("keepalive_ms", 5000) / 1000
+        self._keepalive_interval = min(reply.get("keepalive_ms", 5000) / 1000, _MAX_KEEPALIVE_SECONDS)
         self._send_keepalive()  # makes the routers repeat deliveries that arrived too early
 
     async def _try_register(self) -> None:
@@ -238,17 +243,19 @@ class Session:
     async def _keep_registered(self) -> None:
         backoff: float = _MIN_BACKOFF
         while await self._renew.wait() and not self._connection.failure:
+            # Each attempt sends one request, because a whole fleet may be registering. It can be lost with a node.
+            timeout = min(_MIN_RENEWAL_TIMEOUT * backoff / _MIN_BACKOFF, _MAX_RENEWAL_TIMEOUT)
             try:
                 async with self._registering:
                     self._renew.clear()
-                    await self._register()
+                    await self._register(timeout, repeats=False)
                 backoff = _MIN_BACKOFF
             except WaybillError as error:
                 log.warning("registration failed; retrying: error=%s", error)
                 if error.code is Code.INVALID_ARGS:  # the mesh may have a lower limit
                     self._learned_liveness_ms = 0
                 self._renew.set()
-                await asyncio.sleep(backoff)
+                await asyncio.sleep(random.uniform(backoff / 2, backoff))
                 backoff = min(2 * backoff, _MAX_BACKOFF)
 
     async def _deregister(self) -> None:
@@ -281,6 +288,7 @@ class Session:
             body = {"revision": self._revision, "in_flight": in_flight, "reconnects": self._connection.reconnects}
             subject = f"{self._connection.prefix}keepalive.{self._id}"
             self._connection.send(subject, json.dumps(body).encode(), self._keepalive_inbox)
+            self._connection.renew_contact()
 
     def _receive_keepalive_reply(self, message: Msg) -> None:
         if not is_no_responders(message) and not self._registering.locked():

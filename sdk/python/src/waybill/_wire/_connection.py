@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import itertools
 import json
+import math
 import secrets
 from collections.abc import Callable, Iterator
 from time import monotonic
@@ -22,7 +23,7 @@ from waybill._wire._message import header_bytes
 from waybill._wire._nats import Link, Receiver
 from waybill._wire._search import search
 
-CONTACT_SECONDS = 5
+CONTACT_SECONDS = 7
 """How long a completed ping proves that the mesh has not reassigned this worker's deliveries."""
 
 _REPEAT_INTERVAL = 2
@@ -90,7 +91,6 @@ class Connection:
         self._exchanges: dict[str, Exchange] = {}
         self._flushes: list[Flag] = []
         self._ping_now = Flag()
-        self._pongs = 0
         self._tasks = Tasks()
 
     @property
@@ -157,6 +157,10 @@ class Connection:
             if link.is_connected:
                 link.stop_listening(subscription)
 
+    def renew_contact(self) -> None:
+        """Start a round trip, which advances `contact_until` and `flushed_at`."""
+        self._ping_now.set()
+
     async def flush(self, timeout: float) -> bool:
         """Wait until NATS has processed the earlier messages. Returns False after a disconnect or the timeout."""
         if not self.is_connected:
@@ -196,21 +200,29 @@ class Connection:
         )
 
     async def request(
-        self, operation: str, body: object, action: str, timeout: float | None = None, hold: float = 0
+        self,
+        operation: str,
+        body: object,
+        action: str,
+        timeout: float | None = None,
+        hold: float = 0,
+        *,
+        repeats: bool = True,
     ) -> dict[str, Any]:
-        """Send an idempotent JSON request to a service, and repeat it during a failover.
+        """Send an idempotent JSON request to a service, and repeat it during a failover if `repeats` is set.
 
         `hold` is the number of seconds for which the service may hold back its reply.
         """
         deadline = monotonic() + (timeout or self.default_timeout)
         data = b"" if body is None else json.dumps(body).encode()
+        interval = hold + _REPEAT_INTERVAL if repeats else math.inf
         error, unanswered = self.not_connected(), 0
         # All copies share one reply subject, so that the reply of a slow service still counts.
         with self.exchange(self.prefix + operation, action) as (exchange, inbox):
             while monotonic() < deadline:
                 if await self.wait_connected(deadline) and self.send(exchange.subject, data, inbox):
                     unanswered += 1
-                    message = await exchange.take(min(hold + _REPEAT_INTERVAL, deadline - monotonic()))
+                    message = await exchange.take(min(interval, deadline - monotonic()))
                     if message is None:
                         continue
                     unanswered -= 1
@@ -226,6 +238,8 @@ class Connection:
                         return reply
                     elif not is_transient(error := refusal):
                         raise error
+                if not repeats:
+                    break
                 await asyncio.sleep(_REPEAT_DELAY)
         if unanswered:
             raise WaybillError(Code.TIMEOUT, f"the request to {action} timed out and may have taken effect")
@@ -306,32 +320,26 @@ class Connection:
 
     async def _watch(self, link: Link) -> None:
         """Return when the link is lost, or its node hangs or is cut off from its cluster."""
-        # Silence is counted in checks, not in seconds, so that a pause of this process does not count.
-        received, silent_checks = -1, 0
         while not await link.lost.wait(1) and link.is_usable:
-            total = self._pongs + link.stats["in_msgs"]
-            received, silent_checks = total, silent_checks + 1 if total == received else 0
-            if silent_checks >= (4 if link.is_clustered else 15):
+            if link.silence.check():
+                self._ping_now.set()
+            if link.silence.is_hung(link.is_clustered):
                 break
             if self._membership.check(link.announced):
                 break
 
     async def _ping(self, link: Link) -> None:
-        previous_start = self.flushed_at
+        """Make one round trip at once, and further ones on demand."""
         while link.is_usable:
-            flushes = len(self._flushes)
+            flushes, started = len(self._flushes), monotonic()
             self._ping_now.clear()
-            for _ in range(2 if flushes else 1):  # only the second ping certainly follows the earlier messages
-                started = monotonic()
-                await link.ping()
-                if not link.is_usable:
-                    return
-                self._pongs += 1
-                if monotonic() >= self.contact_until:
-                    self.term += 1  # Handler threads read contact_until first, so term must change first.
-                self.contact_until = started + CONTACT_SECONDS
-                self.flushed_at, previous_start = previous_start, started
+            await link.ping()
+            if not link.is_usable:
+                return
+            if monotonic() >= self.contact_until:
+                self.term += 1  # Handler threads read contact_until first, so term must change first.
+            self.contact_until, self.flushed_at = started + CONTACT_SECONDS, started
             for flushed in self._flushes[:flushes]:
                 flushed.set()
             del self._flushes[:flushes]
-            await self._ping_now.wait(1)
+            await self._ping_now.wait()

@@ -20,6 +20,7 @@ from nats.protocol.command import pub_cmd
 
 from waybill._wire._concurrency import Flag, log, run_inline
 from waybill._wire._errors import Code, WaybillError, invalid
+from waybill._wire._silence import Silence
 
 _DIAL_TIMEOUT = 5
 _FOREVER = 10**9
@@ -75,6 +76,7 @@ class Parser:
 
     async def parse(self, data: bytes = b"") -> None:
         link, buffer = self._link, self._buffer
+        link.silence.has_read = True
         buffer += data
         while (end := buffer.find(b"\r\n")) >= 0:
             line, start = bytes(buffer[:end]), end + 2
@@ -116,6 +118,7 @@ class Link(nats.aio.client.Client):
         self.announced: list[str] = []
         """The addresses of the cluster's nodes that the server currently reaches."""
         self.lost = Flag()
+        self.silence = Silence()
         self._on_denied = on_denied
         self._last_failure: Exception | None = None
         self._receivers: dict[int, Receiver] = {}  # by subscription id
@@ -189,6 +192,7 @@ class Link(nats.aio.client.Client):
 
     def send(self, subject: str, data: bytes, reply: str, headers: dict[str, str] | None) -> None:
         """Publish a message. The caller must have checked the connection and the message's size."""
+        self.silence.has_written = True
         if headers or self._flush_queue is None or self._flush_queue.empty():
             run_inline(self.publish(subject, data, reply, headers or None))
         else:  # a write is already scheduled, so the library's three coroutines would only append to its buffer
@@ -213,11 +217,16 @@ class Link(nats.aio.client.Client):
         self.stop_routing(subscription)
 
     async def ping(self) -> None:
-        """Wait for a round trip. The ping can overtake messages that were sent in the same loop iteration.
+        """Wait until the server has processed the earlier messages.
 
         Cancel it only to discard the link: the library's reader fails when the reply to a cancelled ping arrives.
         """
-        await self.flush(_FOREVER)
+        # The library's ping bypasses the write buffer, and so overtakes the messages in it.
+        self.silence.has_written = True
+        self._pongs.append(pong := asyncio.get_running_loop().create_future())
+        await self._send_command(b"PING\r\n")
+        await self._flush_pending()
+        await pong
 
     async def _on_error(self, error: Exception) -> None:
         self._last_failure = error
