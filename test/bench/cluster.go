@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	// clusterNodes is the number of nodes of a measured cluster, and of replicas of each stream.
+	// clusterNodes is the default number of nodes of a measured cluster, and the number of replicas of each stream.
 	clusterNodes = 3
 	// clusterPollInterval is the time between checks while a cluster forms.
 	clusterPollInterval = 250 * time.Millisecond
@@ -50,7 +50,7 @@ func connectMeshCluster(ctx context.Context, urls string) (broker, error) {
 	var status wire.ClusterStatus
 	err = poll(ctx, clusterPollInterval, func() (_ bool, err error) {
 		status, err = inspector.Status(ctx, protocol.Empty{})
-		return status.Health == wire.HealthOK && cluster.IsBalanced(&status) && areShardsEven(status.Instances), err
+		return status.Health == wire.HealthOK && cluster.IsBalanced(&status) && areShardsEven(status.Instances, len(status.Nodes)), err
 	})
 	if err != nil {
 		return nil, fmt.Errorf("waiting for a balanced cluster (problems: %q): %w", status.Problems, err)
@@ -60,14 +60,14 @@ func connectMeshCluster(ctx context.Context, urls string) (broker, error) {
 
 // areShardsEven reports whether each storage service has an instance on every node, and their
 // numbers of shards differ by at most one.
-func areShardsEven(instances []wire.ClusterInstance) bool {
+func areShardsEven(instances []wire.ClusterInstance, nodes int) bool {
 	owned := map[string][]int{}
 	for _, i := range instances {
 		owned[i.Service] = append(owned[i.Service], len(i.Shards))
 	}
 	return !slices.ContainsFunc(storageServices, func(service string) bool {
 		counts := owned[service]
-		return len(counts) < clusterNodes || slices.Max(counts)-slices.Min(counts) > 1
+		return len(counts) < nodes || slices.Max(counts)-slices.Min(counts) > 1
 	})
 }
 

@@ -27,7 +27,7 @@ func TestClusterSystems_HandleEveryMessage(t *testing.T) {
 func TestClusterSystems_RunTheirWorkloads(t *testing.T) {
 	o := smokeSettings
 	o.Publish, o.Timeout = quick.Publish, full.Timeout
-	needed, err := restrictToWorkloads(scenarios(o), []string{"pipeline-cluster", "node-stop", "busy"})
+	needed, err := restrictToWorkloads(scenarios(o), []string{"pipeline-cluster", "node-stop", "busy", "scaling-5"})
 	if err != nil {
 		t.Fatal(err)
 	}

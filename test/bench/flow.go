@@ -30,8 +30,9 @@ type flow struct {
 	// it is 0, messages go to queues instead.
 	observers int
 	filter    string // observer filter; empty for none
-	// publishBlocking, if set, makes publishFor call it from smallWindow goroutines.
+	// publishBlocking, if set, makes publishFor call it from several goroutines.
 	publishBlocking func(ctx context.Context, payload []byte) error
+	publishers      int   // the number of those goroutines
 	minMessages     int64 // publishBlocking is called until the flow has this many messages
 	sent            int
 	epoch           time.Time // origin of the timestamps in payloads
@@ -41,7 +42,7 @@ type flow struct {
 }
 
 func newFlow(b broker, queues, size int) *flow {
-	return &flow{broker: b, queues: queues, size: size, epoch: time.Now()}
+	return &flow{broker: b, queues: queues, size: size, publishers: smallWindow, epoch: time.Now()}
 }
 
 // call describes one handler invocation.
@@ -120,14 +121,14 @@ func (f *flow) publishFor(ctx context.Context, d time.Duration) error {
 	return f.broker.flush(ctx)
 }
 
-// publishConcurrently calls publishBlocking from smallWindow goroutines until end.
+// publishConcurrently calls publishBlocking from f.publishers goroutines until end.
 func (f *flow) publishConcurrently(ctx context.Context, end time.Time) error {
 	var sent atomic.Int64
 	sent.Store(int64(f.sent))
 	var callers errgroup.Group
-	for range smallWindow {
+	for range f.publishers {
 		callers.Go(func() (err error) {
-			for err == nil && (time.Now().Before(end) || sent.Load() < f.minMessages) && sent.Load() <= maxMessages-smallWindow {
+			for err == nil && (time.Now().Before(end) || sent.Load() < f.minMessages) && sent.Load() <= maxMessages-int64(f.publishers) {
 				err = f.publishBlocking(ctx, f.payload(int(sent.Add(1)-1)))
 			}
 			return err

@@ -48,6 +48,7 @@ func measure(ctx context.Context, sc *scenario, sys system, o settings, data, pr
 		return nil, costs, err
 	}
 	defer func() { err = errors.Join(err, untrace()) }()
+	sys.nodes = sc.nodes
 	if sc.shards > 0 {
 		sys.serve = append(slices.Clone(sys.serve), fmt.Sprint("--shards=", sc.shards))
 	}

@@ -19,6 +19,7 @@ type scenario struct {
 	rows    []row    // in the order of the values that run returns
 	systems []string // nil means defaultSystems
 	once    bool     // run in the first round only, because it is slow
+	nodes   int      // nodes of a cluster; 0 selects clusterNodes
 	shards  int      // router shards; 0 selects the default of waybill up
 	traced  string   // trace sampling ratio; empty disables tracing
 	run     func(ctx context.Context, m *measurement) ([]float64, error)
@@ -129,13 +130,17 @@ func scenarios(s settings) []scenario {
 		{name: "pipeline-1", title: "three-stage pipeline, one execution", rows: perSecond, systems: meshOnly, run: pipeline(1)},
 		{name: "pipeline-1k", title: "three-stage pipeline, 1,000 executions", rows: perSecond, systems: meshOnly, run: pipeline(1000)},
 		{name: "pipeline-cluster", title: "three-stage pipeline, 100 executions, three nodes", rows: perSecond, systems: clusterSystems, run: pipeline(100)},
+		scalingScenario(3, 0),
+		scalingScenario(5, 0),
+		scalingScenario(7, 0),
+		scalingScenario(7, 14),
 		{name: "fan-out", title: "fan-out into three stages, 100 executions", rows: perSecond, systems: meshOnly, run: onMesh(fanOut(false))},
 		{name: "fan-out-joins", title: "fan-out into three stages, a join per ten items", rows: perSecond, systems: meshOnly, run: onMesh(fanOut(true))},
 		{name: "join", title: fmt.Sprintf("join of %s results:", thousands(s.JoinMembers)), rows: joinRows, systems: meshOnly, once: true, run: onMesh(largeJoin)},
 		{name: "bursts", title: "200/s between bursts:", rows: burstRows, systems: meshOnly, run: bursts},
 		{
 			name: sustainedScenario, title: fmt.Sprintf("64 blocking publishes for %v:", sustainedPeriods*s.Period), rows: sustainedRows,
-			systems: meshOnly, once: !s.RepeatSustained, extraTime: sustainedPeriods * s.Period, run: onMesh(sustained),
+			systems: meshOnly, once: !s.RepeatSustained, extraTime: (sustainedPeriods + 1) * s.Period, run: onMesh(sustained),
 		},
 		{name: "node-stop", title: fmt.Sprintf("node stop, backlog of %s:", thousands(s.StopBacklog)), rows: nodeStopRows, systems: []string{meshCluster}, run: nodeStop},
 		{name: "busy", title: "busy share of 12 workers", rows: []row{{"", "%"}}, systems: []string{meshCluster}, run: onMesh(busy)},
@@ -279,6 +284,11 @@ func throughput(ctx context.Context, m *measurement, f *flow, calls, attempts in
 	if err != nil {
 		return 0, err
 	}
+	return warmRate(ctx, m, f, calls)
+}
+
+// warmRate returns the messages per second of a flow with workers, after a warm-up.
+func warmRate(ctx context.Context, m *measurement, f *flow, calls int) (float64, error) {
 	stage := func(d time.Duration) error {
 		if err := f.publishFor(ctx, d); err != nil {
 			return err

@@ -2,6 +2,7 @@ package main
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -88,7 +89,7 @@ func (s *server) arguments(ctx context.Context, sys system) ([][]string, error) 
 	if !sys.clustered {
 		return [][]string{{"--data=" + s.dir}}, nil
 	}
-	peers := make([]string, clusterNodes)
+	peers := make([]string, cmp.Or(sys.nodes, clusterNodes))
 	for i := range peers {
 		port, release, err := porttest.Reserve(ctx)
 		if err != nil {

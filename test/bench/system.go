@@ -18,8 +18,9 @@ type system struct {
 	connect func(ctx context.Context, url string) (broker, error)
 	// secured replaces connect: the clients log in to a mesh with the files in its data directory.
 	secured bool
-	// clustered runs the server as three nodes, and connect receives their comma-separated URLs.
+	// clustered runs the server as several nodes, and connect receives their comma-separated URLs.
 	clustered bool
+	nodes     int // 0 selects clusterNodes
 	// For systems on a remote broker, at is the address for one measurement and adapter is the
 	// --adapter value: "NAME KEY", or "NAME " if at is the whole configuration.
 	at, adapter string
