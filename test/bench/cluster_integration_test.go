@@ -31,7 +31,11 @@ func TestClusterSystems_RunTheirWorkloads(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, sc := range needed {
+	fleets, err := choose(scenarios(o), []string{"idle-workers", "reconnect"}, func(s scenario) string { return s.name })
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, sc := range append(needed, fleets...) {
 		for _, sys := range systems {
 			if !sc.runsOn(sys) {
 				continue

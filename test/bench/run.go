@@ -22,6 +22,7 @@ type runCommand struct {
 	Systems   []string      `help:"Measure only these systems (${systems})."                                placeholder:"NAME"`
 	Rounds    int           `help:"Number of rounds (default 5, or 1 with --quick and for sustained)."`
 	For       time.Duration `help:"Publish duration of the throughput scenarios (default 2s, or 500ms with --quick), and each of the ten periods of sustained (default 1m). Longer runs give better profiles."`
+	Workers   int           `help:"Number of workers in idle-workers and reconnect (default 1,000, or 200 with --quick)."`
 	Data      string        `default:"${tmp}"                                                       help:"Directory for server data; its disk affects the results." type:"existingdir"`
 	Profile   string        `help:"Directory for CPU and allocation profiles of clients and servers." placeholder:"DIR"`
 	JSON      bool          `help:"Print every value as JSON instead of the tables."`
@@ -38,6 +39,9 @@ func (c *runCommand) Run(ctx context.Context) error {
 	}
 	if c.Rounds > 0 {
 		o.Rounds, o.RepeatSustained = c.Rounds, true
+	}
+	if c.Workers > 0 {
+		o.Workers = c.Workers
 	}
 	if c.For > 0 {
 		o.Publish, o.Period = c.For, c.For

@@ -74,6 +74,9 @@ type settings struct {
 
 	NeighborBacklog int `json:"neighbor_backlog"` // messages of the large run in the isolation scenario
 
+	Workers     int           `json:"workers"`         // in the idle-workers and reconnect scenarios
+	FleetPeriod time.Duration `json:"fleet_period_ns"` // duration of the idle-workers scenario
+
 	RepeatSustained bool `json:"repeat_sustained"` // run the sustained scenario in every round
 }
 
@@ -85,6 +88,7 @@ var (
 		Executions: 100_000, Settle: protocol.DedupWindow + 15*time.Second,
 		Burst: 100_000, Period: time.Minute, StopBacklog: 1_000_000, ShortestJob: 100 * time.Millisecond, TenantBacklog: 100_000,
 		JoinMembers: 1_000_000, FanOutItems: 20_000, LargeRunItems: 5_000_000, NeighborBacklog: 500_000,
+		Workers: 1_000, FleetPeriod: time.Minute,
 	}
 	quick = settings{
 		Rounds: 1, Warmup: 200 * time.Millisecond, Compile: 2 * time.Second, Publish: 500 * time.Millisecond, Pace: time.Second,
@@ -93,6 +97,7 @@ var (
 		Executions: 10_000,
 		Burst:      5_000, Period: 500 * time.Millisecond, StopBacklog: 20_000, ShortestJob: 10 * time.Millisecond, TenantBacklog: 10_000,
 		JoinMembers: 50_000, FanOutItems: 3_000, LargeRunItems: 200_000, NeighborBacklog: 50_000,
+		Workers: 200, FleetPeriod: 10 * time.Second,
 	}
 )
 
@@ -186,6 +191,8 @@ func scenarios(s settings) []scenario {
 		{name: "backlog-10m", title: fmt.Sprintf("backlog of %s", thousands(5*s.Backlog)), rows: backlogRows, systems: meshOnly, run: backlog(5 * s.Backlog)},
 		{name: "restart", title: fmt.Sprintf("backlog of %s MiB", thousands(s.RestartMiB)), rows: restartRows, systems: meshOnly, run: restart},
 		{name: "idle", title: "idle disk writes", rows: []row{{"", "kB/s"}}, systems: meshOnly, run: idle},
+		{name: "idle-workers", title: thousands(s.Workers) + " idle workers:", rows: idleWorkerRows, systems: []string{meshCluster}, once: true, run: onFleet(idleWorkers)},
+		{name: "reconnect", title: thousands(s.Workers) + " workers reconnect:", rows: reconnectRows, systems: []string{meshCluster}, once: true, run: onFleet(reconnectWorkers)},
 		{name: "executions", title: thousands(s.Executions) + " executions:", rows: executionRows, systems: meshOnly, once: true, run: executions},
 	}
 }
