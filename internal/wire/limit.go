@@ -13,11 +13,12 @@ const (
 	MaxRedeliveries = 20        // deliveries lost with a worker, or ended without a final outcome, before dead-lettering
 	LoadInterval    = time.Second
 
-	// PingInterval is how often the embedded NATS server checks that a client responds.
-	PingInterval = 3 * time.Second
+	// PingInterval is how long a client may be silent before the embedded NATS server pings it. A worker's
+	// keepalives are frequent enough to prevent these pings.
+	PingInterval = 5 * time.Second
 	// MaxPingsOutstanding unanswered pings close a connection. A frozen peer is
-	// therefore disconnected after about KeepaliveTimeout.
-	MaxPingsOutstanding = 4
+	// therefore disconnected after 15 to 20 s.
+	MaxPingsOutstanding = 2
 )
 
 // SuspectThreshold is the number of workers that must be lost while handling a message before the

@@ -98,6 +98,8 @@ type WorkersPage struct {
 	Workers  []Worker  `json:"workers"`
 	More     bool      `json:"more,omitempty"`
 	Settings *Settings `json:"settings,omitempty"`
+	// Digest is the WorkersDigest of the workers on all pages. Release 0.2.0 omits it.
+	Digest string `json:"digest,omitempty"`
 }
 
 // SubscriptionsRequest lists up to Limit subscriptions, ordered by queue and ID, starting at

@@ -18,7 +18,7 @@ const (
 	MaxMaxRetries            = 1000000
 	DedupWindow              = 2 * time.Minute
 	// ClientPingInterval is how often the SDK and the services check that their NATS server responds.
-	// They leave a node of a cluster after four intervals without any input.
+	// They leave a node of a cluster after four intervals without the input that they expect.
 	ClientPingInterval = time.Second
 	// ClientMaxPingsOutstanding unanswered pings close the connection to a single NATS server, after
 	// about KeepaliveTimeout.
