@@ -178,6 +178,7 @@ func (c *Client) natsOptions(ctx context.Context, o *options) []nats.Option {
 	if deadline, ok := ctx.Deadline(); ok {
 		timeout = max(min(timeout, time.Until(deadline)), time.Millisecond)
 	}
+	c.node.PingsOnDemand = true
 	defaults := []nats.Option{nats.PingInterval(protocol.ClientPingInterval), nats.MaxPingsOutstanding(protocol.ClientMaxPingsOutstanding)}
 	return append(slices.Concat(defaults, o.nats),
 		nats.CustomReconnectDelay(nodewatch.Backoff(maxReconnectDelay)),
@@ -342,7 +343,7 @@ func (c *Client) request(ctx context.Context, action, subject string, q any) (*n
 		}
 		return c.requestOnce(ctx, action, &nats.Msg{Subject: subject, Data: body})
 	}
-	if !c.clustered {
+	if !c.clustered || ctx.Value(noRepeatsKey{}) != nil {
 		return send(ctx)
 	}
 	reply, err := repeatRequest(ctx, repeatInterval, isTransient, send)

@@ -21,6 +21,13 @@ const (
 	repeatDelay = 250 * time.Millisecond
 )
 
+type noRepeatsKey struct{}
+
+// withoutRepeats makes Client.request send only one copy, for a caller that has its own backoff.
+func withoutRepeats(ctx context.Context) context.Context {
+	return context.WithValue(ctx, noRepeatsKey{}, true)
+}
+
 // failoverTimeout returns the default timeout of operations that are retried during a failover.
 func (c *Client) failoverTimeout() time.Duration {
 	if c.clustered {

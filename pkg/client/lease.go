@@ -7,10 +7,11 @@ import (
 )
 
 const (
-	// leaseTTL is well below clientwire.KeepaliveTimeout, after which the routers
-	// reassign a worker's deliveries.
-	leaseTTL     = 5 * time.Second
-	leaseRenewal = time.Second
+	// leaseTTL exceeds clientwire.KeepaliveInterval, at which the lease is renewed. It is well below
+	// clientwire.KeepaliveTimeout, after which the routers reassign a worker's deliveries.
+	leaseTTL = 7 * time.Second
+	// leaseRetryInterval is the time between heartbeats after a failed renewal.
+	leaseRetryInterval = time.Second
 )
 
 // lease tracks whether the client has been in continuous contact with NATS. Each
@@ -62,19 +63,21 @@ func (l *lease) expire() {
 	}
 }
 
-// run renews the lease until ctx ends, and signals renewed after each renewal.
-func (l *lease) run(ctx context.Context, nc leaseConn, renewed chan<- struct{}) {
-	tick := time.NewTicker(leaseRenewal)
-	defer tick.Stop()
+// run calls heartbeat after each interval and on each wakeup, until ctx ends. heartbeat reports whether it has
+// renewed the lease.
+func (l *lease) run(ctx context.Context, interval func() time.Duration, heartbeat func(context.Context) bool) {
+	next := time.NewTimer(interval())
+	defer next.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-tick.C:
+		case <-next.C:
 		case <-l.wakeup:
 		}
-		if l.renew(ctx, nc) {
-			trySignal(renewed)
+		next.Reset(interval())
+		if !heartbeat(ctx) {
+			next.Reset(min(interval(), leaseRetryInterval))
 		}
 	}
 }

@@ -5,6 +5,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // fakeLeaseConn calls its hooks, if set, from FlushWithContext and Barrier, the two steps of a
@@ -30,7 +32,8 @@ func TestLease_RenewalKeepsTerm(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLease()
 		term := l.term()
-		go l.run(t.Context(), fakeLeaseConn{}, nil)
+		interval := func() time.Duration { return clientwire.KeepaliveInterval }
+		go l.run(t.Context(), interval, func(ctx context.Context) bool { return l.renew(ctx, fakeLeaseConn{}) })
 		<-time.After(time.Minute)
 		if !l.covers(term) {
 			t.Error("covers() = false after regular renewals, want true")

@@ -19,7 +19,9 @@ const (
 	// revalidateInterval is how often the client checks that a running handler's delivery is still
 	// assigned to it.
 	revalidateInterval = 5 * time.Second
-	revalidateBatch    = 1024 // deliveries per request
+	revalidateTimeout  = 5 * time.Second
+	revalidatePoll     = time.Second // between searches for deliveries that need a check
+	revalidateBatch    = 1024        // deliveries per request
 	// revalidateResendInterval is how long a check waits for its reply on a cluster before it is sent
 	// again. After a reconnect, the router may be losing its connection to the same node.
 	revalidateResendInterval = 500 * time.Millisecond
@@ -78,15 +80,21 @@ func (r *revalidator) abandon(w *Worker) {
 	}
 }
 
-// run checks the due deliveries after each lease renewal, until ctx ends.
+// run checks the due deliveries periodically and after each lease renewal, until ctx ends.
 func (r *revalidator) run(ctx context.Context) {
+	tick := time.NewTicker(revalidatePoll)
+	defer tick.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-r.wakeup:
+		case <-tick.C:
 		}
 		term := r.lease.term()
+		if !r.lease.covers(term) {
+			continue
+		}
 		var requests sync.WaitGroup
 		for shard, deliveries := range r.due(term) {
 			for batch := range slices.Chunk(deliveries, revalidateBatch) {
@@ -148,14 +156,14 @@ func (r *revalidator) check(ctx context.Context, shard string, term uint64, deli
 }
 
 func (r *revalidator) request(ctx context.Context, shard string, tokens []string) (clientwire.RevalidateReply, error) {
-	ctx, cancel := context.WithTimeout(ctx, leaseTTL)
+	ctx, cancel := context.WithTimeout(ctx, revalidateTimeout)
 	defer cancel()
 	var reply clientwire.RevalidateReply
 	body, err := json.Marshal(clientwire.RevalidateRequest{WorkerID: r.p.id, Tokens: tokens})
 	if err != nil {
 		return reply, err
 	}
-	interval := 2 * leaseTTL // never
+	interval := 2 * revalidateTimeout // never
 	if r.p.c.clustered {
 		interval = revalidateResendInterval
 	}

@@ -24,7 +24,7 @@ const (
 	bestEffortTimeout        = 2 * time.Second
 	initialKeepaliveInterval = time.Second // until the registry specifies an interval
 	minRegisterBackoff       = 250 * time.Millisecond
-	maxRegisterBackoff       = 10 * time.Second
+	maxRegisterBackoff       = 5 * time.Second
 )
 
 // maxRegisterBatch limits how many new workers and functions are batched into a registration, so
@@ -72,10 +72,9 @@ type session struct {
 	settling sync.RWMutex  // read-locked between recording an outcome and sending it
 	resentOn atomic.Uint64 // latest connection on which unconfirmed outcomes were resent
 
-	renew       chan struct{} // requests a new registration
-	reconnected chan struct{} // requests a keepalive on a new connection
-	stop        context.CancelFunc
-	goroutines  sync.WaitGroup
+	renew      chan struct{} // requests a new registration
+	stop       context.CancelFunc
+	goroutines sync.WaitGroup
 }
 
 func newSession(c *Client) *session {
@@ -88,7 +87,6 @@ func newSession(c *Client) *session {
 
 		subscriptions: make(map[string]*Worker),
 		renew:         make(chan struct{}, 1),
-		reconnected:   make(chan struct{}, 1),
 	}
 }
 
@@ -303,10 +301,9 @@ func (p *session) start() error {
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	p.stop = cancel
-	p.goroutines.Go(func() { p.keepAlive(ctx) })
 	p.goroutines.Go(func() { p.keepRegistered(ctx) })
 	p.goroutines.Go(func() { p.outbox.run(ctx) })
-	p.goroutines.Go(func() { p.revalidator.lease.run(ctx, p.c.nc, p.revalidator.wakeup) })
+	p.goroutines.Go(func() { p.revalidator.lease.run(ctx, p.keepaliveInterval, p.heartbeat) })
 	p.goroutines.Go(func() { p.revalidator.run(ctx) })
 	p.started = true
 	return nil
@@ -320,25 +317,30 @@ func (p *session) requestRegistration() {
 
 // onReconnect shows the mesh at once that the worker is alive, and schedules a new registration.
 func (p *session) onReconnect() {
-	trySignal(p.reconnected)
+	p.locked(func() {
+		if p.started {
+			trySignal(p.revalidator.lease.wakeup)
+		}
+	})
 	p.requestRegistration()
 }
 
-// keepAlive sends keepalives until ctx ends. It does not wait for registrations, which block while
-// the registry's storage fails over.
-func (p *session) keepAlive(ctx context.Context) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-p.reconnected:
-		case <-time.After(p.keepaliveInterval()):
-		}
-		p.sendKeepalive(ctx)
-		if p.hasRejected() {
-			p.requestRegistration()
-		}
+// heartbeat sends a keepalive with one round trip, which also renews the lease, and reports whether it succeeded. It
+// does not wait for registrations, which block while the registry's storage fails over.
+func (p *session) heartbeat(ctx context.Context) bool {
+	if p.hasRejected() {
+		p.requestRegistration()
 	}
+	connection, mark := p.connection(), p.latestSeq()
+	hasResent := p.resentOn.Load() == connection
+	if !p.publishKeepalive(connection) || !p.revalidator.lease.renew(ctx, p.c.nc) {
+		return false
+	}
+	if hasResent && p.connection() == connection {
+		p.tracker.confirm(mark)
+	}
+	trySignal(p.revalidator.wakeup)
+	return true
 }
 
 // keepRegistered performs the scheduled registrations until ctx ends.
@@ -356,25 +358,19 @@ func (p *session) keepRegistered(ctx context.Context) {
 func (p *session) keepaliveInterval() time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.interval
+	return min(p.interval, clientwire.KeepaliveInterval) // a longer interval would let the lease expire
 }
 
-// sendKeepalive sends a keepalive, flushes the connection, and marks the earlier outcomes as
-// received by NATS. Outcomes from a previous connection are marked only after they have been
-// resent.
-func (p *session) sendKeepalive(ctx context.Context) {
-	connection := p.connection()
+// publishKeepalive publishes the pending outcomes and a keepalive, and reports whether it succeeded.
+func (p *session) publishKeepalive(connection uint64) bool {
 	p.mu.Lock()
 	body, err := json.Marshal(clientwire.Keepalive{Revision: p.revision, InFlight: p.tracker.inFlight(), Reconnects: connection})
 	p.mu.Unlock()
 	if err != nil || !p.c.online.isOpen.Load() {
-		return
+		return false
 	}
-	mark := p.latestSeq()
 	p.outbox.flush()
-	if p.c.nc.PublishRequest(clientwire.UserSubject(p.c.user, clientwire.SubjectKeepalive+p.id), p.inbox, body) == nil {
-		p.confirm(ctx, connection, mark)
-	}
+	return p.c.nc.PublishRequest(clientwire.UserSubject(p.c.user, clientwire.SubjectKeepalive+p.id), p.inbox, body) == nil
 }
 
 // confirm flushes the connection and marks the outcomes up to the sequence number mark as received,
@@ -410,12 +406,13 @@ func (p *session) resume(ctx context.Context) {
 	p.resendOutcomes(ctx)
 	wait := minRegisterBackoff
 	for ctx.Err() == nil {
-		err := p.reregister(ctx)
+		err := p.reregister(ctx, wait)
 		if err == nil || ctx.Err() != nil || p.deregistered.Load() || p.c.Err() != nil {
 			return
 		}
 		p.c.log.Warn("registration failed; retrying", "error", err, "wait", wait)
-		wait = backOff(ctx, wait, maxRegisterBackoff)
+		waitFor(ctx, nil, withJitter(wait))
+		wait = min(2*wait, maxRegisterBackoff)
 	}
 }
 
@@ -432,14 +429,21 @@ func (p *session) resendOutcomes(ctx context.Context) {
 
 // reregister registers the workers and functions that the registry has already accepted. It omits
 // new ones, whose callers register them and receive any rejection.
-func (p *session) reregister(ctx context.Context) error {
-	ctx, cancel := withDefaultTimeout(ctx, defaultRequestTimeout)
+//
+// It sends only one request, because a whole fleet may be registering. On a cluster that request can be lost with a
+// node, so the timeout starts short and grows with the caller's backoff.
+func (p *session) reregister(ctx context.Context, backoff time.Duration) error {
+	timeout := defaultRequestTimeout
+	if p.c.clustered {
+		timeout = min(timeout, repeatInterval*(backoff/minRegisterBackoff))
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	if err := p.lockRegistration(ctx); err != nil {
 		return err
 	}
 	defer p.unlockRegistration()
-	return p.register(ctx, nil, 0)
+	return p.register(withoutRepeats(ctx), nil, 0)
 }
 
 // register sends the client's complete registration and applies the reply. Of the unregistered
@@ -552,7 +556,9 @@ func (p *session) apply(ctx context.Context, d *registration, r *clientwire.Regi
 	}
 	// A router may have sent a delivery before the NATS subscription existed. The keepalive makes
 	// it try again, and also flushes the subscription.
-	p.sendKeepalive(ctx)
+	if connection, mark := p.connection(), p.latestSeq(); p.publishKeepalive(connection) {
+		p.confirm(ctx, connection, mark)
+	}
 	for _, w := range d.workers {
 		if w.rejectionError() == nil {
 			w.ready.open()

@@ -18,12 +18,6 @@ import (
 	"github.com/nats-io/nats.go"
 )
 
-const (
-	// maxSilentPings is the number of consecutive ping intervals without any input after which a node
-	// counts as hung.
-	maxSilentPings = 4
-)
-
 // Errors with which a Watcher ends a connection. The connection's disconnect handler receives them.
 var (
 	ErrHung     = errors.New("the NATS node stopped responding")
@@ -34,6 +28,12 @@ var (
 // to a cluster, and it does not watch in-process or WebSocket connections. The zero value is ready to
 // use, and the methods are safe for concurrent use.
 type Watcher struct {
+	// PingsOnDemand replaces the periodic pings of nats.go, on any network connection. The watcher then pings only if
+	// expected input is missing, and closes the connection after more than MaxPingsOut intervals without input. It
+	// must be set before Option is called.
+	PingsOnDemand bool
+
+	interval          time.Duration // between checks
 	options           *nats.Options
 	searcher          searcher
 	ignoresDiscovered bool     // as set by an earlier option
@@ -52,7 +52,10 @@ type Watcher struct {
 func (w *Watcher) Option(o *nats.Options) error {
 	w.options, w.ignoresDiscovered = o, o.IgnoreDiscoveredServers
 	w.searcher = searcher{options: o, dialer: o.CustomDialer, backoff: o.CustomReconnectDelayCB}
-	o.CustomDialer = w
+	o.CustomDialer, w.interval = w, o.PingInterval
+	if w.PingsOnDemand {
+		o.PingInterval = 0
+	}
 	if w.selectsServers() {
 		o.CustomReconnectDelayCB, o.IgnoreDiscoveredServers = w.selectServer, true
 	}
@@ -88,7 +91,7 @@ func (w *Watcher) Dial(_, address string) (net.Conn, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	c := &conn{Conn: raw, watcher: w}
-	interval := w.options.PingInterval
+	interval := w.interval
 	if interval <= 0 { // without pings, silence means nothing
 		interval = math.MaxInt64
 	}
@@ -106,10 +109,9 @@ func (w *Watcher) SkipTLSHandshake() bool {
 type conn struct {
 	net.Conn
 
-	watcher  *Watcher
-	received atomic.Bool
-	cause    atomic.Pointer[error] // why the watcher closed the connection
-	silent   int                   // consecutive checks without input; used only by check
+	watcher *Watcher
+	silence silence
+	cause   atomic.Pointer[error] // why the watcher closed the connection
 
 	// The following fields are guarded by watcher.mu.
 	timer     *time.Timer
@@ -120,7 +122,7 @@ type conn struct {
 func (c *conn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
 	if n > 0 {
-		c.received.Store(true)
+		c.silence.hasRead.Store(true)
 	}
 	if err != nil {
 		if cause := c.cause.Load(); cause != nil {
@@ -128,6 +130,11 @@ func (c *conn) Read(p []byte) (int, error) {
 		}
 	}
 	return n, err
+}
+
+func (c *conn) Write(p []byte) (int, error) {
+	c.silence.hasWritten.Store(true)
+	return c.Conn.Write(p)
 }
 
 func (c *conn) Close() error {
@@ -162,29 +169,38 @@ func (c *conn) ObserveInfo(body []byte) {
 	w.cluster.connect(info.ConnectURLs, len(w.options.Servers))
 }
 
-// check closes the connection if its node has failed, which makes nats.go reconnect. It counts checks
-// instead of measuring time, so that a pause of this process is not mistaken for a hung node.
+// check closes the connection if its node has failed, which makes nats.go reconnect.
 func (c *conn) check() {
 	w := c.watcher
-	c.silent++
-	if c.received.Swap(false) {
-		c.silent = 0
-	}
+	needsPing := c.silence.check(!w.PingsOnDemand)
 	w.mu.Lock()
-	hung, leave := c.clustered && c.silent >= maxSilentPings, c.clustered && w.cluster.tick()
+	hung, leave := c.clustered && c.silence.isHung(), c.clustered && w.cluster.tick()
 	w.mu.Unlock()
 	switch {
 	case hung:
 		c.abandon(ErrHung)
 	case leave:
 		c.abandon(ErrIsolated)
+	case w.PingsOnDemand && c.silence.isHung() && c.silence.silentChecks > w.options.MaxPingsOut:
+		c.abandon(nats.ErrStaleConnection)
 	default:
-		w.mu.Lock()
-		defer w.mu.Unlock()
-		if !c.closed {
-			c.timer.Reset(w.options.PingInterval)
+		// The next check is scheduled first, because a ping to a hung node can block until a check closes the connection.
+		if nc := c.scheduleCheck(); needsPing && nc != nil {
+			_ = nc.FlushTimeout(w.interval) // the next checks detect a missing reply
 		}
 	}
+}
+
+// scheduleCheck starts the timer and returns the attached connection, or nil if there is none or c is closed.
+func (c *conn) scheduleCheck() *nats.Conn {
+	w := c.watcher
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if c.closed {
+		return nil
+	}
+	c.timer.Reset(w.interval)
+	return w.nc
 }
 
 // abandon closes the network connection directly. nats.Conn.ForceReconnect would wait for the lock that

@@ -32,7 +32,8 @@ const (
 
 // fakeCluster is a dialer whose in-memory NATS nodes send INFO messages and reply to pings.
 type fakeCluster struct {
-	name string // empty for a single server
+	name          string // empty for a single server
+	pingsOnDemand bool
 
 	mu        sync.Mutex
 	announced map[string][]string // by node; a node without an entry refuses connections
@@ -42,6 +43,7 @@ type fakeCluster struct {
 	causes    []error
 	backends  []string // if not nil, the nodes for the balancer's next connections; all other addresses are then silent
 	dials     int
+	pings     int
 }
 
 func newFakeCluster(name string) *fakeCluster {
@@ -115,6 +117,9 @@ func (f *fakeCluster) serve(node string, conn net.Conn, output chan string, repl
 			return
 		}
 		reply = map[string]string{"PING": "PONG\r\n"}[lines.Text()]
+		if reply != "" {
+			f.locked(func() { f.pings++ })
+		}
 		if strings.HasPrefix(lines.Text(), "CONNECT") {
 			f.locked(func() { f.login = lines.Text() })
 		}
@@ -137,7 +142,7 @@ func (f *fakeCluster) announce(node string, addresses ...string) {
 
 func (f *fakeCluster) connect(t *testing.T, url string) (*nats.Conn, *nodewatch.Watcher) {
 	t.Helper()
-	w := new(nodewatch.Watcher)
+	w := &nodewatch.Watcher{PingsOnDemand: f.pingsOnDemand}
 	nc, err := nats.Connect(url, nats.SetCustomDialer(f), nats.DontRandomize(), nats.MaxReconnects(-1), nats.Timeout(time.Minute),
 		nats.PingInterval(protocol.ClientPingInterval), nats.MaxPingsOutstanding(protocol.ClientMaxPingsOutstanding),
 		nats.DisconnectErrHandler(func(_ *nats.Conn, err error) { f.locked(func() { f.causes = append(f.causes, err) }) }),
@@ -319,6 +324,59 @@ func TestWatcher_BacksOffWhileAllNodesAreDown(t *testing.T) {
 			}
 		})
 	})
+}
+
+func TestWatcher_AddsNoPingsToHeartbeat(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := newFakeCluster("c")
+		f.pingsOnDemand = true
+		nc, _ := f.connect(t, nodeA)
+		f.expect(t, time.Millisecond)
+		for range 10 {
+			f.expect(t, clientwire.KeepaliveInterval)
+			nc.Flush()
+		}
+		f.locked(func() {
+			if f.pings != 11 {
+				t.Errorf("got %d pings, want 11: the login's and 10 heartbeats", f.pings)
+			}
+		})
+		f.expect(t, time.Hour)
+	})
+}
+
+func TestWatcher_DetectsHangWithPingsOnDemand(t *testing.T) {
+	for name, c := range map[string]struct {
+		cluster    string
+		roundTrips int // one per second before the hang
+		publishes  int // a second after it
+		after      time.Duration
+		want       error
+	}{
+		"idle":          {"c", 0, 0, 10 * time.Second, nodewatch.ErrHung},
+		"busy":          {"c", 2, 0, 5 * time.Second, nodewatch.ErrHung},
+		"publishing":    {"c", 0, 1, 5 * time.Second, nodewatch.ErrHung},
+		"single server": {"", 2, 1, 16 * time.Second, nats.ErrStaleConnection},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				f := newFakeCluster(c.cluster)
+				f.pingsOnDemand = true
+				nc, _ := f.connect(t, nodeA+","+nodeB)
+				for range c.roundTrips {
+					f.expect(t, time.Second)
+					nc.Flush()
+				}
+				f.locked(func() { f.hung[nodeA] = true })
+				f.expect(t, time.Second)
+				for range c.publishes {
+					nc.Publish("s", nil)
+				}
+				f.expect(t, c.after-2*time.Second)
+				f.expect(t, time.Second, c.want)
+			})
+		})
+	}
 }
 
 func TestBackoff_DoublesWithJitter(t *testing.T) {
