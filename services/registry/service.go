@@ -227,7 +227,7 @@ func (s *Service) startBackground(ctx context.Context) error {
 }
 
 func (s *Service) serve(service *mesh.Service) error {
-	_, err := service.Raw("keepalive", clientwire.SubjectKeepalive+"*", "", s.workers.HandleKeepalive)
+	err := s.workers.SubscribeKeepalives(service)
 	_, changedErr := service.Raw("workers-changed", wire.SubjectWorkerChanged, "", s.workers.HandleWorkerChanged)
 	return errors.Join(err, changedErr, s.functions.Serve(service), s.accounts.Serve(service), s.schedules.Serve(service),
 		mesh.Handle(service, wire.OpRegister, s.workers.Register),

@@ -88,7 +88,7 @@ func (s *Service) wire(context.Context) error {
 	})
 	h.view = workers.NewView(workers.Options{
 		Conn: s.conn, Log: s.log, Clock: env.Clock, Instance: o.Instance, Inbox: env.WorkerInbox,
-		ShardCount: h.shardCount, OnSettings: env.Brokers.SyncSoon, Disrupted: env.Leases.Disrupted,
+		ShardCount: h.shardCount, OnSettings: env.Brokers.SyncSoon, Mesh: env.Leases,
 	})
 	env.Workers, env.Presence, env.Settings, env.Definitions = h.view.Workers, h.view.Presence, h.view.Settings, h.view.Definitions
 	h.ingress = ingress.New(ingress.Options{

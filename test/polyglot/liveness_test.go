@@ -21,12 +21,12 @@ func TestLivenessTimeout_BlockingHandlerRunsOnce(t *testing.T) {
 		m, liveness, options := m.For(t), object{"liveness_timeout_ms": 60_000}, object{"timeout_ms": 120_000}
 		blocked, idle := l.start(t, m.URL, liveness), l.start(t, m.URL, liveness)
 		blocked.work(l.name, "jobs", options)
-		publish(t, m.Connect(), client.Queue(l.name, "jobs"), instruction{Do: "compute_hold", Name: "long", DelayMs: 20_000})
+		publish(t, m.Connect(), client.Queue(l.name, "jobs"), instruction{Do: "compute_hold", Name: "long", DelayMs: 22_000})
 		blocked.awaitStart("long", 1)
 		idle.work(l.name, "jobs", options)
 		if l.name == "go" { // a handler cannot block a Go process
 			blocked.Pause()
-			harness.Wait(t, 20*time.Second)
+			harness.Wait(t, 22*time.Second)
 			blocked.Resume()
 		}
 		blocked.AwaitOutput(regexp.MustCompile("connection to the mesh lost"))

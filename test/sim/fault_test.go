@@ -38,6 +38,11 @@ var (
 	meshFaults = []fault{
 		{"restart NATS", outage(func(w *world) { w.nats.stop() })},
 		meshCrashFault,
+		{"cut workers", func(l *workload, _ *host, d time.Duration) {
+			for _, k := range l.activeWorkers() {
+				networkFault((*host).cut)(l, k.host, d)
+			}
+		}},
 	}
 	brokerFaults = []fault{
 		{"stall broker", linkFault((*memory.Link).Stall)},

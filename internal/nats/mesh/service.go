@@ -149,6 +149,7 @@ func (s *Service) takeSubs() []*Subscription {
 type Subscription struct {
 	name, subject, queue string
 	ownerOnly            bool // added by Serve
+	acceptsStale         bool // see Service.Listen
 	named                bool // added by NamedEndpoint
 
 	nc      *nats.Conn
@@ -164,7 +165,7 @@ type Subscription struct {
 
 // guarded reports whether the endpoint must discard requests buffered while the process was
 // suspended, because another instance takes over its work in that time.
-func (e *Subscription) guarded() bool { return e.queue != "" || e.ownerOnly }
+func (e *Subscription) guarded() bool { return e.queue != "" && !e.acceptsStale || e.ownerOnly }
 
 // Drain stops receiving messages and waits until the handler has processed those already received.
 // It returns ctx's error if ctx ends first. It may be called more than once.
@@ -213,6 +214,12 @@ func (s *Service) Raw(name, subject, queue string, h nats.MsgHandler) (*Subscrip
 		return nil, err
 	}
 	return e, nil
+}
+
+// Listen is like Raw for notifications, which h receives even if they were buffered while the process was suspended.
+func (s *Service) Listen(name, subject, queue string, h nats.MsgHandler) error {
+	e := &Subscription{name: name, subject: subject, queue: queue, acceptsStale: true}
+	return s.subscribe(e, &s.subs, e.countCalls(h))
 }
 
 // subscribe starts e and appends it to list. Every endpoint subscribes here, so no handler receives

@@ -385,6 +385,8 @@ func (o Options) server(name string) *server.Options {
 		// until it is disconnected.
 		PingInterval: wire.PingInterval,
 		MaxPingsOut:  wire.MaxPingsOutstanding,
+		// A ping during a slow login makes nats.go close the connection, which prolongs a mass reconnect.
+		DisableShortFirstPing: true,
 	}
 }
 

@@ -399,6 +399,16 @@ func (m *Manager) Disrupted() bool {
 	return m.lastRenewal.Before(since) || m.peers.anySilent(since)
 }
 
+// HasOutage reports whether the leases of this instance have run out, or were last renewed more than limit ago.
+func (m *Manager) HasOutage(limit time.Duration) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return !m.currentLocked() || time.Since(m.lastRenewal) > limit
+}
+
+// Peers returns the number of other instances of the service that are known to be alive.
+func (m *Manager) Peers() int { return m.peers.countAlive() }
+
 // Outage describes why this instance cannot renew its leases, for the error of a publish. It returns ""
 // while the leases are current.
 func (m *Manager) Outage() string {

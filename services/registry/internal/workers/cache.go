@@ -151,6 +151,18 @@ func (c *workerCache) all() []*workerDoc {
 	return slices.SortedFunc(maps.Values(c.workers), func(a, b *workerDoc) int { return strings.Compare(a.ID, b.ID) })
 }
 
+// filter returns the workers that match, in no order, and the number of all workers.
+func (c *workerCache) filter(matches func(*workerDoc) bool) (found []*workerDoc, total int) {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	for _, doc := range c.workers {
+		if matches(doc) {
+			found = append(found, doc)
+		}
+	}
+	return found, len(c.workers)
+}
+
 // isServed reports whether any worker serves a function with the given id, in any namespace
 // that r permits.
 func (c *workerCache) isServed(id string, r wire.Restrictions) bool {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/liveness"
 	"github.com/waybill-mq/waybill/internal/security/users"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/internal/wire/format"
@@ -61,6 +62,7 @@ type Directory struct {
 	cache     *workerCache
 	cursor    *kv.Cursor // position of the watch that fills the cache
 	presence  *presence
+	relay     *liveness.Relay
 	confirmed confirmedRevisions
 	ids       *observerIDs
 	limits    *registrationLimits
@@ -82,6 +84,7 @@ func New(o Options) *Directory {
 		feed:      &feed{nc: o.Conn, log: o.Logger, events: make(chan event, maxPendingEvents)},
 	}
 	d.applications, d.cache.applications = o.Applications, o.Applications
+	d.relay = liveness.NewRelay(o.Conn, d.handleKeepalive)
 	d.limits = &registrationLimits{cache: d.cache, pending: map[*clientwire.RegisterRequest]struct{}{}}
 	d.claims = &observerClaims{bucket: o.Bucket, inUse: d.subscriberQueuesInUse}
 	d.routes = &routeClaims{bucket: o.Bucket, byUser: map[string]*claimedRoutes{}}
@@ -100,10 +103,11 @@ func New(o Options) *Directory {
 // requests before then.
 func (d *Directory) Start(ctx context.Context) <-chan struct{} {
 	d.ctx = ctx
-	d.presence.restart(time.Now())
+	d.presence.Restart()
 	read := make(chan struct{})
 	d.wg.Go(func() { d.watch(ctx, sync.OnceFunc(func() { close(read) })) })
 	d.wg.Go(func() { d.watchUsers(ctx) })
+	d.wg.Go(func() { d.relay.Run(ctx) })
 	d.wg.Go(func() { d.expire(ctx) })
 	d.wg.Go(func() { d.feed.run(ctx) })
 	return read

@@ -29,6 +29,11 @@ func (d *Directory) ListWorkers(ctx context.Context, q wire.WorkersRequest) (wir
 		return page, err
 	}
 	all := cache.all()
+	var digest wire.WorkersDigest
+	for _, doc := range all {
+		digest.Add(&doc.Worker)
+	}
+	page.Digest = digest.String()
 	from := sort.Search(len(all), func(i int) bool { return all[i].ID > q.After })
 	weight := 0
 	for _, doc := range all[from:] {

@@ -5,43 +5,37 @@ import (
 	"encoding/json"
 	"errors"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/security/access"
+	"github.com/waybill-mq/waybill/internal/liveness"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
-// HandleKeepalive handles a worker's keepalive. If the worker is not cached or reports a newer revision,
-// its record is read from the bucket. If that record is also missing or older, the reply makes the
-// worker register again.
-func (d *Directory) HandleKeepalive(m *nats.Msg) {
-	id, err := access.WorkerID(clientwire.UserOfInbox(m.Reply), strings.TrimPrefix(m.Subject, clientwire.SubjectKeepalive))
-	if err != nil {
-		d.log.Debug("invalid keepalive", "error", err)
-		return
-	}
-	var k clientwire.Keepalive
-	if err := json.Unmarshal(m.Data, &k); err != nil {
-		d.log.Debug("invalid keepalive", "worker", id, "error", err)
-		return
-	}
-	if doc := d.cache.worker(id); doc != nil {
-		d.presence.touch(id)
+// SubscribeKeepalives adds the endpoints that receive the workers' keepalives to service.
+func (d *Directory) SubscribeKeepalives(service *mesh.Service) error {
+	return d.relay.Subscribe(service, "registries")
+}
+
+// handleKeepalive records that a worker is alive. If the worker is not cached or reports a newer revision, the registry
+// that has received its message reads the record from the bucket.
+func (d *Directory) handleKeepalive(k liveness.Keepalive) {
+	if doc := d.cache.worker(k.Worker); doc != nil {
+		d.presence.touch(doc.ID)
 		if k.Revision <= doc.Revision {
 			return
 		}
 	}
-	if d.presence.beginLookup(id) {
+	if k.Request != nil && d.presence.beginLookup(k.Worker) {
 		d.wg.Go(func() {
-			defer d.presence.endLookup(id)
-			d.lookUp(id, k.Revision, m)
+			defer d.presence.endLookup(k.Worker)
+			d.lookUp(k.Worker, k.Revision, k.Request)
 		})
 	}
 }
@@ -83,20 +77,51 @@ func (d *Directory) expire(ctx context.Context) {
 			return
 		case <-tick.C:
 		}
-		d.presence.checkConnection(ctx, d.nc)
-		now := time.Now()
-		overdue := slices.DeleteFunc(d.cache.all(), func(doc *workerDoc) bool { return !d.isExpired(doc, now) })
-		d.probeOverdue(ctx, overdue)
-		for _, doc := range overdue {
-			if d.isExpired(doc, now) {
-				d.expireOne(ctx, doc)
-			}
+		d.checkWorkers(ctx)
+	}
+}
+
+// checkWorkers removes the workers whose silence the mesh cannot have caused.
+func (d *Directory) checkWorkers(ctx context.Context) {
+	now := time.Now()
+	overdue, total := d.cache.filter(func(doc *workerDoc) bool {
+		return liveness.IsOverdue(d.presence.silence(doc.ID, now), d.timeoutOf(doc))
+	})
+	if len(overdue) > 0 {
+		d.presence.ObserveFleet(len(overdue), total)
+		d.checkStorage(ctx, overdue[0])
+		d.presence.CatchUp(ctx, d.nc)
+	}
+	d.presence.checkConnection(ctx, d.nc)
+	expired := slices.DeleteFunc(overdue, func(doc *workerDoc) bool { return !d.isExpired(doc, now) })
+	d.probeOverdue(ctx, expired)
+	for _, doc := range expired {
+		if d.isExpired(doc, now) {
+			d.expireOne(ctx, doc)
 		}
 	}
 }
 
+// checkStorage restarts all timeouts if a record cannot be read in time. A node that is cut off from the majority
+// misses keepalives and disconnects its workers, although this registry stays connected.
+func (d *Directory) checkStorage(ctx context.Context, doc *workerDoc) {
+	ctx, cancel := context.WithTimeout(ctx, d.presence.interval())
+	defer cancel()
+	began := time.Now()
+	if _, err := d.store.worker(ctx, doc.ID); err != nil {
+		d.presence.Restart()
+	} else if time.Since(began) > liveness.MaxLag {
+		d.presence.Extend()
+	}
+}
+
+func (d *Directory) timeoutOf(doc *workerDoc) time.Duration {
+	return max(d.presence.timeout, doc.LivenessTimeout())
+}
+
 func (d *Directory) isExpired(doc *workerDoc, now time.Time) bool {
-	return d.presence.isExpired(doc.ID, doc.LivenessTimeout(), d.recoveryGrace(doc), now)
+	return d.presence.HasTimedOut(d.presence.silence(doc.ID, now), d.timeoutOf(doc)) &&
+		now.Sub(d.presence.RestartedAt()) > d.recoveryGrace(doc)
 }
 
 // checkLivenessTimeout validates the liveness timeout of a registration. For a new worker, before is nil. A registered
@@ -118,12 +143,8 @@ func (d *Directory) checkLivenessTimeout(ctx context.Context, ms int64, before *
 	return nil
 }
 
-// probeOverdue counts a reply to a probe as a keepalive. On a cluster, this registry misses keepalives
-// while its NATS node is cut off from the others, although it stays connected.
+// probeOverdue counts a reply to a probe as a keepalive, because the instances that relay a worker's keepalives may hang.
 func (d *Directory) probeOverdue(ctx context.Context, overdue []*workerDoc) {
-	if len(overdue) == 0 || d.nc.ConnectedClusterName() == "" {
-		return
-	}
 	var probes sync.WaitGroup
 	defer probes.Wait()
 	for _, doc := range overdue {
@@ -153,10 +174,10 @@ func (d *Directory) expireOne(ctx context.Context, doc *workerDoc) {
 	defer cancel()
 	switch _, err := d.removeWorker(ctx, doc, 0); {
 	case err == nil:
-		d.log.Info("worker expired after keepalive timeout", "worker", doc.ID, "name", doc.Name, "timeout", max(d.presence.timeout, doc.LivenessTimeout()))
+		d.log.Info("worker expired after keepalive timeout", "worker", doc.ID, "name", doc.Name, "timeout", d.timeoutOf(doc))
 	case errors.Is(err, kvdoc.ErrConflict):
 	default:
-		d.presence.restart(time.Now()) // the same outage may have cut this registry off from the workers
+		d.presence.Restart() // the same outage may have cut this registry off from the workers
 		d.log.Warn("failed to remove expired worker; retrying", "worker", doc.ID, "error", err)
 	}
 }

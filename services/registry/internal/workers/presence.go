@@ -7,6 +7,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/liveness"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
@@ -16,15 +17,16 @@ const maxUserLookups = 256
 
 // presence tracks the last keepalive of each worker on this process's monotonic clock.
 type presence struct {
+	liveness.Patience
+
 	timeout time.Duration
 
-	mu             sync.Mutex
-	lastSeen       map[string]time.Time
-	listeningSince time.Time       // keepalives sent earlier may have been missed
-	lastCheck      time.Time       // last call of checkConnection
-	reconnects     uint64          // NATS reconnect count at lastCheck
-	lookups        map[string]bool // workers whose record is being read
-	userLookups    map[string]int  // number of lookups, by user
+	mu          sync.Mutex
+	lastSeen    map[string]time.Time
+	lastCheck   time.Time       // last call of checkConnection
+	reconnects  uint64          // NATS reconnect count at lastCheck
+	lookups     map[string]bool // workers whose record is being read
+	userLookups map[string]int  // number of lookups, by user
 }
 
 func newPresence(timeout time.Duration) *presence {
@@ -33,14 +35,6 @@ func newPresence(timeout time.Duration) *presence {
 
 // interval returns the interval at which workers send keepalives.
 func (p *presence) interval() time.Duration { return p.timeout / 3 }
-
-// restart records that keepalives sent before now may have been missed, which gives
-// every worker a full timeout again.
-func (p *presence) restart(now time.Time) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.listeningSince = now
-}
 
 func (p *presence) touch(id string) {
 	p.mu.Lock()
@@ -66,26 +60,17 @@ func (p *presence) checkConnection(ctx context.Context, nc *nats.Conn) {
 	defer p.mu.Unlock()
 	stalled := now.Sub(p.lastCheck) > p.interval()
 	if reconnects != p.reconnects || !responds || stalled {
-		p.reconnects, p.listeningSince = reconnects, now
+		p.reconnects = reconnects
+		p.Restart()
 	}
 	p.lastCheck = now
 }
 
-// listeningStart returns the time since which keepalives have been received without interruption.
-func (p *presence) listeningStart() time.Time {
+// silence returns the time between a worker's last keepalive and now.
+func (p *presence) silence(id string, now time.Time) time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.listeningSince
-}
-
-// isExpired reports whether a worker has exceeded the keepalive timeout and its own liveness timeout. After an
-// interruption in which keepalives may have been missed, no worker expires until the longer of the timeout
-// and grace has passed.
-func (p *presence) isExpired(id string, liveness, grace time.Duration, now time.Time) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	timeout := max(p.timeout, liveness)
-	return now.Sub(p.lastSeen[id]) > timeout && now.Sub(p.listeningSince) > max(timeout, grace)
+	return now.Sub(p.lastSeen[id])
 }
 
 // beginLookup marks a worker's record as being read from the bucket. It returns false if a read is

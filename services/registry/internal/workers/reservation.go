@@ -177,7 +177,7 @@ func (o *observerIDs) reservedUntil(doc *idReservation) time.Time {
 		return time.Time{}
 	}
 	left := doc.DisconnectedAt
-	if back := o.presence.listeningStart(); back.After(left) {
+	if back := meshtime.At(o.presence.RestartedAt()); back.After(left) {
 		left = back
 	}
 	settings := o.config.Settings()

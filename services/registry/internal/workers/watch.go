@@ -48,6 +48,10 @@ func (d *Directory) applyWorkerEntry(ctx context.Context, entry jetstream.KeyVal
 		d.drop(id, entry.Revision())
 		return
 	}
+	if cached := d.cache.worker(id); initial && cached != nil && cached.KVRevision == entry.Revision() {
+		d.removeStaleRegistration(ctx, cached)
+		return // the periodic reread need not decode an unchanged record
+	}
 	doc, err := readWorker(entry)
 	if err != nil {
 		d.log.Warn("invalid worker record", "worker", id, "error", err)

@@ -102,7 +102,7 @@ func (au *Auditor) Tick() {
 
 // pollOldDeliveries requests reports from the workers with long-running deliveries: when a delivery
 // reaches the age auditMargin, and then every auditInterval. An unanswered request is repeated, because
-// the worker may be moving to another NATS node.
+// the worker may be moving to another NATS node. A delivery that its worker keeps revalidating needs no report.
 func (au *Auditor) pollOldDeliveries() {
 	if au.Clock.Now < au.nextAudit {
 		return
@@ -112,7 +112,9 @@ func (au *Auditor) pollOldDeliveries() {
 	for _, list := range au.Tracker.deadlines {
 		for d := list.first; d != nil && d.Started < au.Clock.Now-int64(auditMargin); d = d.next {
 			d.observeQueueTime(au.Clock)
-			newest[d.Consumer.Worker] = max(newest[d.Consumer.Worker], d.Started)
+			if !d.wasRevalidatedAfter(au.Clock.Now - int64(auditInterval)) {
+				newest[d.Consumer.Worker] = max(newest[d.Consumer.Worker], d.Started)
+			}
 		}
 	}
 	previous := au.audited
@@ -124,6 +126,10 @@ func (au *Auditor) pollOldDeliveries() {
 			au.requestReport(w)
 		}
 	}
+}
+
+func (d *Delivery) wasRevalidatedAfter(t int64) bool {
+	return d.graceUntil != 0 && d.graceUntil-d.Consumer.Worker.TimeoutGrace.Load() > t
 }
 
 // pollOverdue requests in-flight reports from the workers with overdue deliveries: FIFO deliveries

@@ -280,6 +280,9 @@ func TestAuditor_RequestsReportUntilAnsweredAndThenRarely(t *testing.T) {
 	shardtest.Equal(t, "requests without a reply", requestsWithin(3*auditPollInterval), 3)
 	f.auditor.applyReport("w", f.Clock.Now, reportOf(t, f.tokenOf(running)))
 	shardtest.Equal(t, "requests after a report", requestsWithin(auditInterval), 1)
+	d, _ := DeliveryOf(running)
+	d.graceUntil = f.Clock.Now
+	shardtest.Equal(t, "requests after a revalidation", requestsWithin(auditInterval), 1)
 }
 
 func TestAuditor_RequeuesDeliveriesLostWithConnectionEarly(t *testing.T) {

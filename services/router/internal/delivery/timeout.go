@@ -22,11 +22,12 @@ func (tr *Tracker) Expire() {
 	}
 	for _, list := range tr.deadlines {
 		for d := list.first; d != nil && d.Started+list.timeout <= tr.Clock.Now; d = list.first {
-			if tr.Clock.Now >= d.graceUntil {
+			if tr.Clock.Now >= d.graceUntil && !d.Consumer.Worker.DefersTimeouts() {
 				tr.timeOut(d, "")
 				continue
 			}
 			// The worker measures the timeout and still revalidates d, so d may have waited behind blocking handlers.
+			// Or the mesh may have cut the worker off.
 			// The extra nanosecond keeps d out of the list of another subscription, which must stay in start order.
 			tr.cancelDeadline(d)
 			tr.setDeadline(d, list.timeout+d.Consumer.Worker.TimeoutGrace.Load()+1)

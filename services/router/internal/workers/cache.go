@@ -22,8 +22,8 @@ import (
 )
 
 // Cache is this router's copy of the registry's worker records. Each change event carries a
-// whole record, and the higher revision wins. Events can be lost, so the cache also reads all
-// records at startup, after a reconnect and every refreshInterval.
+// whole record, and the higher revision wins. Events can be lost, so the cache also compares itself
+// with the registry at startup, after a reconnect and every refreshInterval.
 //
 // A shard's new owner must ask every worker for its running deliveries. If the cache may have missed a worker, a newly
 // attached shard is therefore told that the workers are loaded only after the next refresh.
@@ -48,6 +48,9 @@ type Cache struct {
 // reading all workers from the registry takes.
 const workerTombstoneTTL = time.Minute
 
+// firstPageSize is the number of records that a refresh reads even if nothing has changed.
+const firstPageSize = 16
+
 // registration is the cached record of one worker.
 type registration struct {
 	worker    *Worker
@@ -64,28 +67,15 @@ type workerTombstone struct {
 	createdAt time.Time
 }
 
-// refresh reads all worker records and removes the workers that are no longer listed.
+// refresh brings the cache up to date with the registry.
 func (c *Cache) refresh(ctx context.Context) error {
 	now := c.opts.Clock.Now()
 	c.mu.Lock()
 	startSeq, startGaps := c.changeSeq, c.gaps
 	c.mu.Unlock()
-	listed := make(map[string]bool)
-	after := ""
-	for more := true; more; {
-		page, err := c.fetchPage(ctx, after)
-		if err != nil {
-			return err
-		}
-		c.settings.Apply(page.Settings)
-		for _, w := range page.Workers {
-			listed[w.ID] = true
-			after = w.ID
-			c.apply(w)
-		}
-		more = page.More && len(page.Workers) > 0
+	if err := c.readWorkers(ctx, startSeq); err != nil {
+		return err
 	}
-	c.removeUnlisted(listed, startSeq)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.refreshedAt, c.isComplete = now, c.gaps == startGaps
@@ -94,10 +84,45 @@ func (c *Cache) refresh(ctx context.Context) error {
 	return nil
 }
 
-func (c *Cache) fetchPage(ctx context.Context, after string) (wire.WorkersPage, error) {
+// readWorkers reads all worker records and removes the workers that are no longer listed. It stops as soon as the
+// cache matches the registry's digest, which is usually after a short first page.
+func (c *Cache) readWorkers(ctx context.Context, startSeq uint64) error {
+	listed := make(map[string]bool)
+	request := wire.WorkersRequest{Limit: firstPageSize}
+	for more := true; more; {
+		page, err := c.fetchPage(ctx, request)
+		if err != nil {
+			return err
+		}
+		c.settings.Apply(page.Settings)
+		for _, w := range page.Workers {
+			listed[w.ID] = true
+			request = wire.WorkersRequest{After: w.ID}
+			c.apply(w)
+		}
+		if page.Digest == c.digest() {
+			return nil
+		}
+		more = page.More && len(page.Workers) > 0
+	}
+	c.removeUnlisted(listed, startSeq)
+	return nil
+}
+
+func (c *Cache) digest() string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	var digest wire.WorkersDigest
+	for _, r := range c.workers {
+		digest.Add(&r.record)
+	}
+	return digest.String()
+}
+
+func (c *Cache) fetchPage(ctx context.Context, request wire.WorkersRequest) (wire.WorkersPage, error) {
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
-	return mesh.Call(ctx, c.opts.Conn, wire.OpWorkers, wire.WorkersRequest{After: after})
+	return mesh.Call(ctx, c.opts.Conn, wire.OpWorkers, request)
 }
 
 // removeUnlisted removes the workers that the registry did not list. It keeps workers that changed

@@ -1,14 +1,17 @@
 package workers
 
 import (
+	"cmp"
 	"context"
-	"encoding/json"
+	"maps"
+	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/security/access"
+	"github.com/waybill-mq/waybill/internal/liveness"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
@@ -18,23 +21,59 @@ const Timeout = int64(clientwire.KeepaliveTimeout)
 
 const (
 	probeInterval          = time.Second
-	maxProbeMisses         = 2           // consecutive "no responders" replies
+	maxProbeMisses         = 3           // consecutive "no responders" replies
 	presenceStallThreshold = Timeout / 3 // a longer gap between checks means this process was stalled
+	// maxRoutineProbes limits the probes per check of workers whose keepalives are on time.
+	maxRoutineProbes = 16
+	// maxSilenceBeforeMiss separates a crashed worker from one whose NATS node hangs. The latter is silent for 3 s
+	// before the other nodes drop its subscriptions, and can need 10 s to move to another node.
+	maxSilenceBeforeMiss = int64(2 * time.Second)
+	// If minCrowd workers are disconnected, or have reconnected within crowdWindow, a node or a load balancer has
+	// probably closed their connections.
+	minCrowd    = 3
+	crowdWindow = int64(5 * time.Second)
 )
 
-// Presence detects workers that are lost while they have deliveries in flight. Keepalives,
-// outcomes and probe replies show that a worker is alive. Only silent workers with in-flight
-// deliveries are probed.
+// Presence detects workers that are lost while they have deliveries in flight. Keepalives, outcomes and probe replies
+// show that a worker is alive. A worker is lost after its liveness timeout, which liveness.Patience extends. It is lost
+// sooner if probes find it disconnected while the mesh and the other workers are stable.
 type Presence struct {
-	opts  *Options
-	cache *Cache
+	opts      *Options
+	conn      probeConn
+	cache     *Cache
+	patience  liveness.Patience
+	lastReset atomic.Int64
 
-	mu             sync.Mutex
-	listeningSince int64 // silence before this time is ignored, because the router was not listening
+	// Only checkWorkers uses the following fields.
 	lastCheck      int64
-	misses         map[*Worker]int
-	probed         map[string]*Worker // by id; includes deregistered workers
-	deregistered   map[*Worker]int64  // time of deregistration
+	peers          int
+	peersChangedAt int64
+
+	mu           sync.Mutex
+	probes       map[string]*probeState // by worker id; includes deregistered workers
+	reconnected  map[*Worker]int64      // time of a reconnect within crowdWindow
+	deregistered map[*Worker]int64      // time of deregistration
+}
+
+// probeConn is the part of nats.Conn that Presence uses.
+type probeConn interface {
+	liveness.Conn
+	IsConnected() bool
+	PublishRequest(subject, reply string, data []byte) error
+}
+
+// probeState describes the probes of a worker since its last keepalive or probe reply.
+type probeState struct {
+	worker       *Worker
+	sent, misses int
+	isExcused    bool // the mesh may have caused the misses
+}
+
+func newPresence(o *Options, cache *Cache) *Presence {
+	return &Presence{
+		opts: o, conn: o.Conn, cache: cache,
+		probes: make(map[string]*probeState), reconnected: make(map[*Worker]int64), deregistered: make(map[*Worker]int64),
+	}
 }
 
 // run checks the workers periodically until ctx ends.
@@ -44,90 +83,161 @@ func (p *Presence) run(ctx context.Context) {
 	p.resetTimeouts()
 	for {
 		select {
-		case now := <-t.C:
-			p.checkWorkers(p.opts.Clock.At(now))
+		case <-t.C:
+			p.checkWorkers(ctx)
 		case <-ctx.Done():
 			return
 		}
 	}
 }
 
-// resetTimeouts restarts every worker's timeout. The router cannot know which workers were silent
-// while it was disconnected or stalled, or while the mesh was disrupted.
+// resetTimeouts restarts every worker's timeout. The router cannot know which workers were silent during an outage.
 func (p *Presence) resetTimeouts() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.listeningSince = p.opts.Clock.Now()
-	clear(p.misses)
+	p.patience.Restart()
+	p.lastReset.Store(p.opts.Clock.Now())
 }
 
 // LastReset returns when the router last started or resumed listening to workers.
-func (p *Presence) LastReset() int64 {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.listeningSince
+func (p *Presence) LastReset() int64 { return p.lastReset.Load() }
+
+// HasTimedOut reports whether w's liveness timeout has passed since the given clock time. Outages and overload of the
+// mesh extend the timeout.
+func (p *Presence) HasTimedOut(w *Worker, since int64) bool {
+	return p.patience.HasTimedOut(time.Duration(p.opts.Clock.Now()-since), time.Duration(w.LivenessTimeout()))
 }
 
-// checkWorkers probes silent workers that have in-flight deliveries, and reports lost workers to
-// the shards.
-func (p *Presence) checkWorkers(now int64) {
-	if !p.opts.Conn.IsConnected() {
+// checkWorkers probes silent workers that have in-flight deliveries, and reports lost workers to the shards.
+func (p *Presence) checkWorkers(ctx context.Context) {
+	p.observeMesh()
+	if !p.conn.IsConnected() {
 		return
 	}
-	if p.detectStall(now) || p.opts.Disrupted() {
+	doubtful, routine := p.selectWorkers(p.cache.All())
+	for _, w := range slices.Concat(doubtful, routine) {
+		p.probe(w)
+	}
+	if len(doubtful) == 0 {
+		return
+	}
+	p.patience.CatchUp(ctx, p.conn) // also receives the "no responders" replies to these probes
+	p.observeMesh()
+	for _, w := range p.takeLost(doubtful) {
+		for _, shard := range p.cache.attached() {
+			shard.WorkerLost(w)
+		}
+	}
+}
+
+// observeMesh records the conditions under which a live worker can seem silent or disconnected.
+func (p *Presence) observeMesh() {
+	now := p.opts.Clock.Now()
+	switch gap := now - p.lastCheck; {
+	case gap >= presenceStallThreshold, !p.conn.IsConnected(), p.opts.Mesh.HasOutage(clientwire.KeepaliveTimeout):
 		p.resetTimeouts()
+	case p.opts.Mesh.Disrupted():
+		p.patience.Extend()
+		p.lastReset.Store(now)
+	case gap > int64(probeInterval+liveness.MaxLag):
+		p.patience.Extend()
 	}
-	for _, w := range append(p.cache.All(), p.deregisteredWorkers(now)...) {
-		if w.InFlight.Load() == 0 {
-			p.clearProbeState(w)
-			continue
-		}
-		if p.isLost(w, now) {
-			p.clearProbeState(w)
-			for _, shard := range p.cache.attached() {
-				shard.WorkerLost(w)
-			}
-			continue
-		}
-		if now-w.LastSeen.Load() >= int64(probeInterval) {
-			p.probe(w)
-		}
-	}
-}
-
-// detectStall records a check and reports whether the previous one was too long ago. After such a
-// stall, messages from workers may still be unread.
-func (p *Presence) detectStall(now int64) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	last := p.lastCheck
 	p.lastCheck = now
-	return now-last >= presenceStallThreshold
+	if peers := p.opts.Mesh.Peers(); peers != p.peers {
+		p.peers, p.peersChangedAt = peers, now
+	}
 }
 
-// isLost reports whether w has timed out, missed maxProbeMisses probes, or deregistered. A
-// deregistered worker gets one probe interval, because its last outcomes may arrive after the
-// deregistration. A timeout counts only if an earlier check has probed w. Otherwise w's deliveries may
-// have just been sent, and NATS may be about to return them with "no responders".
-func (p *Presence) isLost(w *Worker, now int64) bool {
+// selectWorkers returns the workers with in-flight deliveries that may be lost, and up to maxRoutineProbes others that
+// have been silent longest.
+func (p *Presence) selectWorkers(registered []*Worker) (doubtful, routine []*Worker) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if deregisteredAt, ok := p.deregistered[w]; ok && now-deregisteredAt >= int64(probeInterval) {
-		return true
+	now, overdue := p.opts.Clock.Now(), 0
+	maps.DeleteFunc(p.probes, func(_ string, s *probeState) bool { return s.worker.InFlight.Load() == 0 })
+	maps.DeleteFunc(p.reconnected, func(_ *Worker, at int64) bool { return now-at > crowdWindow })
+	for w, at := range p.deregistered {
+		if w.InFlight.Load() > 0 {
+			doubtful = append(doubtful, w)
+		} else if now-at > Timeout {
+			delete(p.deregistered, w)
+		}
 	}
-	if p.probed[w.ID] == w && now-max(w.LastSeen.Load(), p.listeningSince) >= w.LivenessTimeout() {
-		return true
+	for _, w := range registered {
+		silence := time.Duration(now - w.LastSeen.Load())
+		isOverdue := liveness.IsOverdue(silence, time.Duration(w.LivenessTimeout()))
+		w.isOverdue.Store(isOverdue)
+		if isOverdue {
+			overdue++
+		}
+		switch state := p.probes[w.ID]; {
+		case w.InFlight.Load() == 0:
+			w.idleAt = now
+		case isOverdue, state != nil && state.misses > 0:
+			doubtful = append(doubtful, w)
+		case silence >= probeInterval/2:
+			routine = append(routine, w)
+		}
 	}
-	// NATS disconnects a blocked process, so misses prove nothing about a worker that has set a liveness timeout.
-	return w.liveness.Load() == 0 && p.misses[w] >= maxProbeMisses && now-p.listeningSince >= Timeout
+	p.patience.ObserveFleet(overdue, len(registered))
+	slices.SortFunc(routine, func(a, b *Worker) int { return cmp.Compare(a.LastSeen.Load(), b.LastSeen.Load()) })
+	return doubtful, routine[:min(len(routine), maxRoutineProbes)]
+}
+
+// takeLost returns the lost workers among doubtful, and deletes their probe state.
+func (p *Presence) takeLost(doubtful []*Worker) (lost []*Worker) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.excuseCrowdLocked()
+	for _, w := range doubtful {
+		if p.isLostLocked(w) {
+			delete(p.probes, w.ID)
+			lost = append(lost, w)
+		}
+	}
+	return lost
+}
+
+// excuseCrowdLocked gives the disconnected workers their full timeout if they are part of a crowd.
+func (p *Presence) excuseCrowdLocked() {
+	var missing []*probeState
+	for _, state := range p.probes {
+		if state.misses > 0 {
+			missing = append(missing, state)
+			delete(p.reconnected, state.worker) // counts each worker once
+		}
+	}
+	if len(missing)+len(p.reconnected) >= minCrowd {
+		for _, state := range missing {
+			state.isExcused = true
+		}
+	}
+}
+
+func (p *Presence) isLostLocked(w *Worker) bool {
+	now, state := p.opts.Clock.Now(), p.probes[w.ID]
+	if at, ok := p.deregistered[w]; ok {
+		return now-at >= int64(probeInterval) // its last outcomes may arrive after the deregistration
+	}
+	switch {
+	case state == nil || state.sent < 2:
+		return false // its deliveries may have just been sent, and NATS may be about to return them
+	case p.HasTimedOut(w, w.LastSeen.Load()):
+		return true
+	case w.liveness.Load() != 0:
+		return false // NATS disconnects a blocked process, so misses prove nothing
+	}
+	return state.misses >= maxProbeMisses && !state.isExcused &&
+		now-p.peersChangedAt >= Timeout && p.patience.IsStableFor(clientwire.KeepaliveTimeout)
 }
 
 func (p *Presence) probe(w *Worker) {
 	p.mu.Lock()
-	p.probed[w.ID] = w
+	if state := p.probes[w.ID]; state == nil || state.worker != w {
+		p.probes[w.ID] = &probeState{worker: w}
+	}
+	p.probes[w.ID].sent++
 	p.mu.Unlock()
 	subject := clientwire.WorkerSubject(w.ID, clientwire.VerbProbe)
-	if err := p.opts.Conn.PublishRequest(subject, p.opts.Inbox.Subject(Reply{Worker: w.ID}), nil); err != nil {
+	if err := p.conn.PublishRequest(subject, p.opts.Inbox.Subject(Reply{Worker: w.ID}), nil); err != nil {
 		p.opts.Log.Debug("failed to probe worker", "worker", w.ID, "error", err)
 	}
 }
@@ -136,36 +246,37 @@ func (p *Presence) probe(w *Worker) {
 func (p *Presence) HandleProbeReply(id string, m *nats.Msg) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	w := p.probed[id]
-	if w == nil {
-		return
+	switch state := p.probes[id]; {
+	case state == nil:
+	case m.Header.Get(protocol.HeaderStatus) != "":
+		state.misses++
+		if w := state.worker; state.misses == 1 {
+			state.isExcused = p.opts.Clock.Now()-max(w.LastSeen.Load(), w.idleAt) > maxSilenceBeforeMiss
+		}
+	default:
+		state.worker.LastSeen.Store(p.opts.Clock.Now())
+		delete(p.probes, id)
 	}
-	if m.Header.Get(protocol.HeaderStatus) != "" {
-		p.misses[w]++
-		return
-	}
-	delete(p.misses, w)
-	w.LastSeen.Store(p.opts.Clock.Now())
 }
 
 // handleKeepalive records that a worker is alive.
-func (p *Presence) handleKeepalive(m *nats.Msg) {
-	id, err := access.WorkerID(clientwire.UserOfInbox(m.Reply), m.Subject[len(clientwire.SubjectKeepalive):])
-	if err != nil {
-		return
-	}
-	w := p.cache.Worker(id)
+func (p *Presence) handleKeepalive(k liveness.Keepalive) {
+	w, now := p.cache.Worker(k.Worker), p.opts.Clock.Now()
 	if w == nil {
 		return
 	}
-	w.LastSeen.Store(p.opts.Clock.Now())
-	var k clientwire.Keepalive
-	if json.Unmarshal(m.Data, &k) == nil && w.reconnects.Swap(k.Reconnects) != k.Reconnects {
+	w.LastSeen.Store(now)
+	p.mu.Lock()
+	delete(p.probes, w.ID)
+	hasReconnected := k.Reconnects > w.reconnects.Load() // a relayed keepalive can arrive after a newer one
+	if hasReconnected {
+		w.reconnects.Store(k.Reconnects)
+		p.reconnected[w] = now
+	}
+	p.mu.Unlock()
+	if hasReconnected {
 		p.reportReconnect(w)
 	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	delete(p.misses, w)
 }
 
 // reportReconnect notifies the shards that deliveries to w may have been lost with a connection.
@@ -183,29 +294,4 @@ func (p *Presence) markDeregistered(w *Worker) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.deregistered[w] = p.opts.Clock.Now()
-}
-
-// deregisteredWorkers returns the recently deregistered workers and drops expired ones from the
-// list.
-func (p *Presence) deregisteredWorkers(now int64) []*Worker {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	ws := make([]*Worker, 0, len(p.deregistered))
-	for w, deregisteredAt := range p.deregistered {
-		ws = append(ws, w)
-		if w.InFlight.Load() == 0 && now-deregisteredAt > Timeout {
-			delete(p.deregistered, w)
-		}
-	}
-	return ws
-}
-
-// clearProbeState deletes w's probe state.
-func (p *Presence) clearProbeState(w *Worker) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	delete(p.misses, w)
-	if p.probed[w.ID] == w {
-		delete(p.probed, w.ID)
-	}
 }

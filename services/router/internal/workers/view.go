@@ -10,10 +10,10 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/liveness"
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 )
 
@@ -60,9 +60,17 @@ type Options struct {
 	ShardCount func() int
 	// OnSettings is called after the settings have changed.
 	OnSettings func()
-	// Disrupted reports whether a part of the mesh has just become unreachable. Workers may then be
-	// moving to other NATS nodes.
-	Disrupted func() bool
+	Mesh       Mesh
+}
+
+// Mesh reports the conditions under which workers may be moving to other NATS nodes. lease.Manager implements it.
+type Mesh interface {
+	// HasOutage reports whether the leases of this router have run out, or were last renewed more than limit ago.
+	HasOutage(limit time.Duration) bool
+	// Disrupted reports whether a part of the mesh has just become unreachable.
+	Disrupted() bool
+	// Peers returns the number of other routers, which changes when a node stops or starts.
+	Peers() int
 }
 
 // View is a router's view of the registry. It is safe for concurrent use.
@@ -72,7 +80,8 @@ type View struct {
 	Presence    *Presence
 	Definitions *Definitions
 
-	opts *Options
+	opts       *Options
+	keepalives *liveness.Relay
 }
 
 // NewView returns an empty view. Call Subscribe and Run to keep it up to date.
@@ -89,10 +98,8 @@ func NewView(o Options) *View {
 		workers: make(map[string]*registration), tombstones: make(map[string]workerTombstone),
 		shards: make(map[int]Shard), waiting: make(map[int]Shard),
 	}
-	v.Presence = &Presence{
-		opts: &o, cache: v.Workers,
-		misses: make(map[*Worker]int), probed: make(map[string]*Worker), deregistered: make(map[*Worker]int64),
-	}
+	v.Presence = newPresence(&o, v.Workers)
+	v.keepalives = liveness.NewRelay(o.Conn, v.Presence.handleKeepalive)
 	v.Workers.presence = v.Presence
 	v.Definitions = &Definitions{
 		opts: &o, refresher: newRefresher(), loaded: make(chan struct{}),
@@ -122,7 +129,6 @@ func (v *View) Subscribe(service *mesh.Service) error {
 		name, subject string
 		handle        nats.MsgHandler
 	}{
-		{"keepalive", clientwire.SubjectKeepalive + "*", v.Presence.handleKeepalive},
 		{"workers", wire.SubjectWorkerChanged, v.Workers.handleWorkerChanged},
 		{"settings", wire.SubjectSettingsChanged, v.Workers.handleSettingsChanged},
 		{"config", wire.SubjectConfigChanged, v.Definitions.handleConfigChanged},
@@ -132,7 +138,7 @@ func (v *View) Subscribe(service *mesh.Service) error {
 			return err
 		}
 	}
-	return nil
+	return v.keepalives.Subscribe(service, "routers")
 }
 
 // Run refreshes the caches and checks the workers until ctx ends. After a reconnect it resets the
@@ -145,6 +151,7 @@ func (v *View) Run(ctx context.Context) {
 	tasks.Go(func() {
 		v.Definitions.refresher.run(ctx, v.opts.Log.With("cache", "definitions"), v.Definitions.refresh)
 	})
+	tasks.Go(func() { v.keepalives.Run(ctx) })
 	tasks.Go(func() { v.Presence.run(ctx) })
 	for {
 		select {

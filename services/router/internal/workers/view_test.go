@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"slices"
 	"strconv"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -64,7 +65,7 @@ func (s *fakeShard) expect(t *testing.T, want ...string) {
 func newTestView(conn *nats.Conn) (*View, *fakeShard) {
 	v, shard := NewView(Options{
 		Conn: conn, Log: slog.New(slog.DiscardHandler), Clock: clock.New(), Instance: "self", Inbox: "probes",
-		ShardCount: func() int { return 1 }, OnSettings: func() {}, Disrupted: func() bool { return false },
+		ShardCount: func() int { return 1 }, OnSettings: func() {},
 	}), new(fakeShard)
 	v.Attach(0, shard)
 	return v, shard
@@ -176,6 +177,30 @@ func TestWorkerCache_RefreshReadsAllPages(t *testing.T) {
 	}
 }
 
+func TestWorkerCache_RefreshStopsAtMatchingDigest(t *testing.T) {
+	conn := connect(t)
+	v, _ := newTestView(conn)
+	var revision, requests atomic.Uint64
+	serve(t, conn, wire.OpWorkers.Subject, func(q wire.WorkersRequest) wire.WorkersPage {
+		requests.Add(1)
+		all := []wire.Worker{{ID: "a", KVRevision: 1}, {ID: "b", KVRevision: revision.Load()}}
+		var digest wire.WorkersDigest
+		digest.Add(&all[0])
+		digest.Add(&all[1])
+		if q.After == "" {
+			return wire.WorkersPage{Workers: all[:1], More: true, Digest: digest.String()}
+		}
+		return wire.WorkersPage{Workers: all[1:], Digest: digest.String()}
+	})
+	for i, step := range []struct{ revision, want uint64 }{{2, 2}, {2, 1}, {3, 2}} {
+		revision.Store(step.revision)
+		err := v.Workers.refresh(t.Context())
+		if got := requests.Swap(0); err != nil || got != step.want {
+			t.Errorf("refresh %d: got %d requests and the error %v, want %d and nil", i, got, err, step.want)
+		}
+	}
+}
+
 func TestWorkerCache_NewShardWaitsForRefreshAfterGap(t *testing.T) {
 	conn := connect(t)
 	v, first := newTestView(conn)
@@ -241,58 +266,6 @@ func TestDefinitions_StaleListingKeepsNewerChange(t *testing.T) {
 	shard.expect(t, "q defined: false")
 }
 
-func TestPresence_DetectsLostWorkers(t *testing.T) {
-	conn := connect(t)
-	const second = int64(time.Second)
-	noResponders := &nats.Msg{Header: nats.Header{protocol.HeaderStatus: {"503"}}}
-	miss := func(v *View, w *Worker, n int) {
-		v.Presence.probe(w)
-		for range n {
-			v.Presence.HandleProbeReply(w.ID, noResponders)
-		}
-	}
-	for name, c := range map[string]struct {
-		prepare func(v *View, w *Worker, now int64)
-		lost    bool
-	}{
-		"silent":                     {func(v *View, w *Worker, now int64) { miss(v, w, 0); w.LastSeen.Store(now - Timeout) }, true},
-		"almost timed out":           {func(v *View, w *Worker, now int64) { miss(v, w, 0); w.LastSeen.Store(now - Timeout + 1) }, false},
-		"silent with a new delivery": {func(_ *View, w *Worker, now int64) { w.LastSeen.Store(now - Timeout) }, false},
-		"silent and idle":            {func(_ *View, w *Worker, _ int64) { w.LastSeen.Store(0); w.InFlight.Store(0) }, false},
-		"silent during a stall": {func(v *View, w *Worker, now int64) {
-			miss(v, w, 0)
-			w.LastSeen.Store(now - Timeout)
-			v.Presence.lastCheck = now - Timeout
-		}, false},
-		"missed one probe":  {func(v *View, w *Worker, _ int64) { miss(v, w, maxProbeMisses-1) }, false},
-		"missed all probes": {func(v *View, w *Worker, _ int64) { miss(v, w, maxProbeMisses) }, true},
-		"missed all probes during a failover": {func(v *View, w *Worker, _ int64) {
-			miss(v, w, maxProbeMisses)
-			v.opts.Disrupted = func() bool { return true }
-		}, false},
-		"keepalive after misses": {func(v *View, w *Worker, _ int64) {
-			miss(v, w, maxProbeMisses)
-			v.Presence.handleKeepalive(&nats.Msg{Subject: clientwire.SubjectKeepalive + w.ID})
-		}, false},
-		"just deregistered": {func(v *View, w *Worker, _ int64) { v.Presence.markDeregistered(w) }, false},
-		"deregistered earlier": {func(v *View, w *Worker, now int64) {
-			delete(v.Workers.workers, w.ID)
-			v.Presence.deregistered[w] = now - second
-		}, true},
-	} {
-		v, shard := newTestView(conn)
-		v.Workers.apply(workerRecord(1))
-		w, now := v.Workers.Worker("w"), v.opts.Clock.Now()
-		w.InFlight.Store(1)
-		v.Presence.listeningSince, v.Presence.lastCheck = now-2*Timeout, now-second
-		c.prepare(v, w, now)
-		v.Presence.checkWorkers(now)
-		if lost := slices.Contains(shard.updates, "w lost"); lost != c.lost {
-			t.Errorf("%s: got lost = %t, want %t", name, lost, c.lost)
-		}
-	}
-}
-
 func TestSuspectSlot_HoldsOneReservation(t *testing.T) {
 	var slot SuspectSlot
 	expect := func(when string, now int64, want bool) {
@@ -355,34 +328,6 @@ func TestJobNamespace_MatchesByIDInWorkerMode(t *testing.T) {
 	n := JobNamespace{OfWorker: true}
 	if n.Key(foreign) != (clientwire.FunctionSpec{ID: "f"}) || n.Accepts(w, foreign) || !n.Accepts(w, clientwire.FunctionSpec{Namespace: "own"}) {
 		t.Errorf("worker mode: got key %v, want the id alone and acceptance of the worker's namespace only", n.Key(foreign))
-	}
-}
-
-func TestPresence_ReportsEachReconnectOnce(t *testing.T) {
-	v, shard := newTestView(nil)
-	v.Workers.apply(wire.Worker{ID: "w", KVRevision: 1})
-	v.Workers.Worker("w").InFlight.Store(1)
-	for _, body := range []string{`{}`, `{"reconnects":1}`, `{"reconnects":1}`} {
-		v.Presence.handleKeepalive(&nats.Msg{Subject: clientwire.SubjectKeepalive + "w", Data: []byte(body)})
-	}
-	shard.expect(t, "w reconnected")
-}
-
-func TestPresence_KeepaliveCountsOnlyForOwnUser(t *testing.T) {
-	v, _ := newTestView(nil)
-	v.Workers.apply(wire.Worker{ID: "alice/w", KVRevision: 1})
-	w := v.Workers.Worker("alice/w")
-	for _, c := range []struct {
-		id, reply string
-		want      bool
-	}{
-		{"w", "_INBOX_alice.x", true}, {"w", "_INBOX_bob.x", false}, {"w", "_INBOX.x", false}, {"alice/w", "_INBOX.x", false},
-	} {
-		w.LastSeen.Store(-1)
-		v.Presence.handleKeepalive(&nats.Msg{Subject: clientwire.SubjectKeepalive + c.id, Reply: c.reply})
-		if got := w.LastSeen.Load() != -1; got != c.want {
-			t.Errorf("keepalive of %s with reply subject %s: got counted %t, want %t", c.id, c.reply, got, c.want)
-		}
 	}
 }
 

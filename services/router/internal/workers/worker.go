@@ -37,6 +37,8 @@ type Worker struct {
 	ReportsStarts atomic.Bool
 
 	reconnects atomic.Uint64 // as of the last keepalive
+	isOverdue  atomic.Bool   // as of the last check by Presence
+	idleAt     int64         // the last check that found no deliveries in flight; guarded by Presence.mu
 	liveness   atomic.Int64  // the liveness timeout that the worker has set, or 0
 }
 
@@ -52,6 +54,10 @@ func timeoutGrace(w *wire.Worker) int64 {
 
 // LivenessTimeout returns how long w may send nothing before it counts as lost, in nanoseconds.
 func (w *Worker) LivenessTimeout() int64 { return max(Timeout, w.liveness.Load()) }
+
+// DefersTimeouts reports whether w enforces timeouts itself and has missed a keepalive. It will either return or be
+// lost, which can take longer than TimeoutGrace and must consume no attempt.
+func (w *Worker) DefersTimeouts() bool { return w.TimeoutGrace.Load() > 0 && w.isOverdue.Load() }
 
 // Capacity returns w.Concurrency, or a number that is never reached if w has declared none.
 func (w *Worker) Capacity() int { return int(cmp.Or(w.Concurrency.Load(), math.MaxInt32)) }
