@@ -144,7 +144,7 @@ func (b *Broker) recordTimeout(ctx context.Context, began time.Time) error {
 	if unavailable := b.Health().QueryErr; unavailable != nil {
 		return unavailable
 	}
-	if b.breaker.lastSuccess.Load() < began.UnixNano() && time.Since(began) >= breakerMinWait {
+	if b.breaker.lastSuccess.Load() < meshtime.At(began).UnixNano() && time.Since(began) >= breakerMinWait {
 		b.breaker.openUntil.Store(meshtime.Now().Add(breakerOpenDuration).UnixNano())
 	}
 	return b.notRespondingError()
