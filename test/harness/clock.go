@@ -2,10 +2,9 @@ package harness
 
 import (
 	"os"
-	"os/exec"
 	"path/filepath"
+	"runtime"
 	"strconv"
-	"strings"
 	"testing"
 	"time"
 )
@@ -13,52 +12,22 @@ import (
 // ClockVariable names the environment variable that gives a program of WithSettableClock the File of its Clock.
 const ClockVariable = "WAYBILL_TEST_CLOCK"
 
-// clockSource is added to package time.
-const clockSource = `package time
-
-import (
-	"sync/atomic"
-	"syscall"
-)
-
-var wallOffset atomic.Int64
-
-func init() {
-	file, _ := syscall.Getenv("` + ClockVariable + `")
-	read := func() {
-		text, _ := readFile(file)
-		if seconds, err := atoi(text); err == nil && len(text) > 0 {
-			wallOffset.Store(int64(seconds))
-		}
-	}
-	read()
-	go func() {
-		for file != "" {
-			Sleep(50 * Millisecond)
-			read()
-		}
-	}()
-}
-`
-
 // WithSettableClock returns a build whose system time, including that of NATS, follows a Clock. Its monotonic clock is
-// unaffected. It patches the standard library, so the first build takes minutes.
+// unaffected. It wraps the runtime's clock_gettime, because a patch of package time would recompile every dependency.
 func WithSettableClock(t testing.TB) *Build {
 	t.Helper()
-	root, err := exec.Command("go", "env", "GOROOT").Output()
-	must(t, err)
-	original, patched := filepath.Join(strings.TrimSpace(string(root)), "src", "time"), t.TempDir()
-	text, err := os.ReadFile(filepath.Join(original, "time.go"))
-	must(t, err)
-	const reading = "sec, nsec, mono := runtimeNow()\n"
-	before, after, found := strings.Cut(string(text), reading)
-	if !found {
-		t.Fatalf("got no %q in time.Now: adapt the patch to this version of Go", reading)
+	if platform := runtime.GOOS + "/" + runtime.GOARCH; platform != "linux/amd64" {
+		t.Fatalf("got %s, but a settable clock needs linux/amd64", platform)
 	}
+	root, err := repositoryRoot()
+	must(t, err)
 	files := map[string]string{}
-	for name, source := range map[string]string{"time.go": before + reading + "sec += wallOffset.Load()\n" + after, "offset.go": clockSource} {
-		files[filepath.Join(original, name)] = filepath.Join(patched, name)
-		must(t, os.WriteFile(filepath.Join(patched, name), []byte(source), 0o644))
+	for _, name := range []string{"settable_clock.go", "settable_clock.s"} {
+		source := filepath.Join(root, "test", "harness", "testdata", "clock", name)
+		files[filepath.Join(root, "cmd", "waybill", name)] = source
+		for _, service := range Services {
+			files[filepath.Join(root, "services", service, "cmd", "waybill-"+service, name)] = source
+		}
 	}
 	return &Build{Version: "settable-clock", flags: []string{overlayFlag(t, files)}}
 }

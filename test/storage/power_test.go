@@ -29,10 +29,10 @@ type disk struct {
 	image, dir string
 }
 
-func newDisk(t *testing.T, size string) *disk {
+func newDisk(t *testing.T) *disk {
 	t.Helper()
 	d := &disk{t, filepath.Join(t.TempDir(), "image"), t.TempDir()}
-	d.run("mkfs.ext4", "-q", "-m", "0", d.image, size)
+	d.run("mkfs.ext4", "-q", "-m", "0", d.image, "2G")
 	d.mount()
 	t.Cleanup(func() { d.run("umount", "--lazy", d.dir) })
 	return d
@@ -111,7 +111,7 @@ func checkPowerFailures(t *testing.T, m *harness.Mesh, cut, restart func()) {
 }
 
 func TestSoakPower_SingleNodeKeepsMessages(t *testing.T) {
-	d := newDisk(t, "2G")
+	d := newDisk(t)
 	m := harness.StartOn(t, d.dir)
 	checkPowerFailures(t, m, func() { cutPower(t, []*harness.Process{m.Process()}, []*disk{d}) }, m.Restart)
 }
@@ -119,7 +119,7 @@ func TestSoakPower_SingleNodeKeepsMessages(t *testing.T) {
 func startOnDisks(t *testing.T, args ...string) (c *harness.Nodes, disks []*disk) {
 	t.Helper()
 	c = harness.StartNodes(t, harness.NodeOptions{Args: args, Configure: func(n *harness.Node) {
-		d := newDisk(t, "2G")
+		d := newDisk(t)
 		n.Data, disks = d.dir, append(disks, d)
 	}})
 	return c, disks
@@ -142,7 +142,7 @@ func TestSoakPower_ClusterKeepsMessages(t *testing.T) {
 
 // This control shows that cutPower loses unsynced writes. The workers survive, and remember their outcomes.
 func TestSoakPower_IntervalSyncLosesOnlyEarlierMessages(t *testing.T) {
-	d := newDisk(t, "2G")
+	d := newDisk(t)
 	m := harness.StartOn(t, d.dir, "--sync", "2m")
 	h := newHistory(t, m)
 	for _, route := range servedRoutes {
@@ -217,6 +217,15 @@ func TestSoakFullDisk_PutsNodeOnStandby(t *testing.T) {
 	h.finish()
 }
 
+// mountMemory returns the directory of a new tmpfs.
+func mountMemory(t *testing.T, size string) string {
+	t.Helper()
+	d := &disk{t: t, dir: t.TempDir()}
+	d.run("mount", "-t", "tmpfs", "-o", "size="+size, "tmpfs", d.dir)
+	t.Cleanup(func() { d.run("umount", "--lazy", d.dir) })
+	return d.dir
+}
+
 // fillQuota publishes 256 KiB to one shard after the other, and returns the MiB stored before the first refusal.
 func fillQuota(t *testing.T, m *harness.Mesh) int {
 	t.Helper()
@@ -233,9 +242,9 @@ func fillQuota(t *testing.T, m *harness.Mesh) int {
 }
 
 func TestSoakFullDisk_ClusterHasQuotaOfSingleNode(t *testing.T) {
-	want := fillQuota(t, harness.StartOn(t, newDisk(t, "400M").dir))
+	want := fillQuota(t, harness.StartOn(t, mountMemory(t, "400M")))
 	sizes := map[string]string{"n1": "250M", "n2": "400M", "n3": "400M"} // the backlog also fits the small disk
-	c := harness.StartNodes(t, harness.NodeOptions{Configure: func(n *harness.Node) { n.Data = newDisk(t, sizes[n.Name]).dir }})
+	c := harness.StartNodes(t, harness.NodeOptions{Configure: func(n *harness.Node) { n.Data = mountMemory(t, sizes[n.Name]) }})
 	awaitCommand(t, c.URL, "status", 0, "healthy")
 	if got := fillQuota(t, c.Mesh); got < want*85/100 || got > want*105/100 { // Raft logs take some space
 		t.Errorf("got %d MiB, want about the %d MiB of a single node", got, want)
