@@ -19,14 +19,14 @@ func followMeshTime(ctx context.Context, service string, f *Flags, log *slog.Log
 		return nil, err
 	}
 	host, _ := os.Hostname() // only describes an instance without a name
-	keeper, err := timesync.Start(nc, timesync.Options{Name: service + " instance " + cmp.Or(f.Name, "on "+host), Logger: log})
+	clock, err := timesync.Start(nc, timesync.Options{Name: service + " instance " + cmp.Or(f.Name, "on "+host), Logger: log})
 	if err != nil {
 		nc.Close()
 		return nil, err
 	}
-	keeper.Sync(ctx)
+	clock.Sync(ctx)
 	return func() {
-		keeper.Stop()
+		clock.Stop()
 		nc.Close()
 	}, nil
 }

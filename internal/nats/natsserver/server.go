@@ -111,12 +111,12 @@ type Server struct {
 	relayed     relayedClients
 	login       *natslogin.Authenticator // nil without authentication
 	agent       *cluster.Agent
-	clock       *timesync.Keeper // nil unless the server is a cluster node
-	members     atomic.Int64     // as of the last Membership, which can wait for the disk
-	level       *upgrade.Member  // nil until the server has started
-	failed      chan error       // see Watch
-	nodeTLS     *tls.Config      // nil without TLS between nodes
-	guard       *routeGuard      // nil unless the server is a cluster node
+	clock       *timesync.Synchronizer // nil unless the server is a cluster node
+	members     atomic.Int64           // as of the last Membership, which can wait for the disk
+	level       *upgrade.Member        // nil until the server has started
+	failed      chan error             // see Watch
+	nodeTLS     *tls.Config            // nil without TLS between nodes
+	guard       *routeGuard            // nil unless the server is a cluster node
 
 	files           *filestore.Store
 	fault           atomic.Pointer[wire.NodeFault]   // damage, or the reason for standby

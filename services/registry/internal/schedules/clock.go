@@ -6,8 +6,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
-// isFarAhead reports whether t is further in the future than the clocks of two registries may differ.
-func isFarAhead(t, now time.Time) bool { return t.Sub(now) > clientwire.MaxClockSkew }
+// exceedsSkew reports whether t is further in the future than the clocks of two registries may differ.
+func exceedsSkew(t, now time.Time) bool { return t.Sub(now) > clientwire.MaxClockSkew }
 
 // followClock adapts the record to steps of the mesh time. After a step back, the schedule continues with the ticks of
 // the last lookBack. When the time reaches the old cursor again, the ticks up to it count as finished, so neither the
@@ -19,10 +19,10 @@ func (r *record) followClock(now time.Time, lookBack time.Duration) {
 		}
 		r.RewoundFrom = time.Time{}
 	}
-	if isFarAhead(r.Cursor, now) {
+	if exceedsSkew(r.Cursor, now) {
 		r.RewoundFrom, r.Cursor = r.Cursor, now.Add(-lookBack)
 	}
-	if isFarAhead(r.NotBefore, now.Add(maxBackoff)) {
+	if exceedsSkew(r.NotBefore, now.Add(maxBackoff)) {
 		r.NotBefore = time.Time{}
 	}
 }

@@ -57,7 +57,7 @@ func (r *Runner) checkLastRun(ctx context.Context, rec *record) error {
 // canClose reports whether the tick of u can store no further message.
 func (r *record) canClose(u unclosed) bool {
 	now := meshtime.Now()
-	if isFarAhead(u.Tick, now.Add(clientwire.PublishTTL)) {
+	if exceedsSkew(u.Tick, now.Add(clientwire.PublishTTL)) {
 		return true // the time has gone back, so the routers refuse the publish's expiry
 	}
 	return (r.Removed || !r.Cursor.Before(u.Tick)) && now.After(u.UncertainUntil)

@@ -11,7 +11,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/nats/timesync"
 )
 
-func TestKeeper_ServiceFollowsVotersAndIsNamed(t *testing.T) {
+func TestSynchronizer_ServiceFollowsVotersAndIsNamed(t *testing.T) {
 	for _, voters := range []string{"nodes", "services"} {
 		t.Run(voters, func(t *testing.T) {
 			nc := meshtest.Connect(t, meshtest.Server(t))
@@ -20,12 +20,12 @@ func TestKeeper_ServiceFollowsVotersAndIsNamed(t *testing.T) {
 					return map[string]any{"system": time.Now().Add(-time.Hour), "members": 3}, nil
 				})
 			}
-			k, err := timesync.Start(nc, timesync.Options{Name: "router r1", Logger: slog.New(slog.DiscardHandler)})
+			sy, err := timesync.Start(nc, timesync.Options{Name: "router r1", Logger: slog.New(slog.DiscardHandler)})
 			if err != nil {
 				t.Fatal(err)
 			}
-			defer k.Stop()
-			k.Sync(t.Context())
+			defer sy.Stop()
+			sy.Sync(t.Context())
 			meshtest.Eventually(t, "the service is named", func() bool {
 				return slices.Equal(timesync.ServiceProblems(t.Context(), nc, 50*time.Millisecond), []string{"router r1: its clock is 1h0m0s ahead of the mesh time"})
 			})

@@ -54,8 +54,8 @@ type Options struct {
 	Logger *slog.Logger
 }
 
-// Keeper maintains the mesh time of the process. It is safe for concurrent use.
-type Keeper struct {
+// Synchronizer maintains the mesh time of the process. It is safe for concurrent use.
+type Synchronizer struct {
 	nc      *nats.Conn
 	o       Options
 	state   atomic.Pointer[state]
@@ -67,19 +67,19 @@ type Keeper struct {
 	services int // the number of services that replied in the last round
 }
 
-// Start starts a Keeper, which replies to other processes until nc is closed. Call Sync before the first use of the
+// Start starts a Synchronizer, which replies to other processes until nc is closed. Call Sync before the first use of the
 // mesh time, and Stop after the last.
-func Start(nc *nats.Conn, o Options) (*Keeper, error) {
-	k := &Keeper{nc: nc, o: o, stepped: make(chan struct{}, 1)}
-	k.state.Store(new(state))
+func Start(nc *nats.Conn, o Options) (*Synchronizer, error) {
+	sy := &Synchronizer{nc: nc, o: o, stepped: make(chan struct{}, 1)}
+	sy.state.Store(new(state))
 	subject := subjectServices
 	if o.Group != nil {
 		subject = subjectNodes
 	}
-	_, errRead := nc.Subscribe(subject, subjectguard.Requests(o.Logger, k.handleRead))
+	_, errRead := nc.Subscribe(subject, subjectguard.Requests(o.Logger, sy.handleRead))
 	_, errStepped := nc.Subscribe(subjectStepped, func(*nats.Msg) {
 		select {
-		case k.stepped <- struct{}{}:
+		case sy.stepped <- struct{}{}:
 		default:
 		}
 	})
@@ -87,31 +87,31 @@ func Start(nc *nats.Conn, o Options) (*Keeper, error) {
 		return nil, fmt.Errorf("failed to subscribe to clock requests: %w", err)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
-	k.cancel = cancel
-	k.running.Go(func() { k.run(ctx) })
-	return k, nil
+	sy.cancel = cancel
+	sy.running.Go(func() { sy.run(ctx) })
+	return sy, nil
 }
 
 // Stop returns the process to the system time.
-func (k *Keeper) Stop() {
-	k.cancel()
-	k.running.Wait()
+func (sy *Synchronizer) Stop() {
+	sy.cancel()
+	sy.running.Wait()
 	meshtime.Set(nil)
 }
 
 // Sync sets the mesh time unless it is already set. If too few voters reply within a few seconds, the process uses the
 // system time until they do.
-func (k *Keeper) Sync(ctx context.Context) {
+func (sy *Synchronizer) Sync(ctx context.Context) {
 	for range syncRounds {
-		if k.state.Load().anchor == nil {
-			k.poll(ctx)
+		if sy.state.Load().anchor == nil {
+			sy.poll(ctx)
 		}
 	}
 }
 
 // Problem describes the error of the system clock, or returns "" if it agrees with the mesh time.
-func (k *Keeper) Problem() string {
-	s, direction := k.state.Load(), "ahead of"
+func (sy *Synchronizer) Problem() string {
+	s, direction := sy.state.Load(), "ahead of"
 	if !s.isWrong {
 		return ""
 	}
@@ -122,8 +122,8 @@ func (k *Keeper) Problem() string {
 }
 
 // IsOutvoted reports whether most voters have disagreed with the system clock for 10 s.
-func (k *Keeper) IsOutvoted() bool {
-	since := k.state.Load().outvotedSince
+func (sy *Synchronizer) IsOutvoted() bool {
+	since := sy.state.Load().outvotedSince
 	return !since.IsZero() && time.Since(since) >= standbyDelay
 }
 
@@ -142,16 +142,16 @@ func ServiceProblems(ctx context.Context, nc *nats.Conn, linger time.Duration) (
 	return problems
 }
 
-func (k *Keeper) handleRead(m *nats.Msg) {
+func (sy *Synchronizer) handleRead(m *nats.Msg) {
 	var r reading
-	if k.o.Group != nil {
-		r.Group = k.o.Group()
+	if sy.o.Group != nil {
+		r.Group = sy.o.Group()
 	}
-	if problem := k.Problem(); problem != "" {
-		r.Problem = k.o.Name + ": " + problem
+	if problem := sy.Problem(); problem != "" {
+		r.Problem = sy.o.Name + ": " + problem
 	}
 	r.System = time.Now()
-	if anchor := k.state.Load().anchor; anchor != nil {
+	if anchor := sy.state.Load().anchor; anchor != nil {
 		r.Mesh = anchor.At(r.System)
 	}
 	if body, err := json.Marshal(r); err == nil {
@@ -159,68 +159,68 @@ func (k *Keeper) handleRead(m *nats.Msg) {
 	}
 }
 
-func (k *Keeper) run(ctx context.Context) {
+func (sy *Synchronizer) run(ctx context.Context) {
 	checks := time.NewTicker(checkInterval)
 	defer checks.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-k.stepped:
-			k.poll(ctx)
+		case <-sy.stepped:
+			sy.poll(ctx)
 		case <-checks.C:
-			if k.needsRound() {
-				k.poll(ctx)
+			if sy.needsRound() {
+				sy.poll(ctx)
 			}
 		}
 	}
 }
 
-func (k *Keeper) needsRound() bool {
-	s, now := k.state.Load(), time.Now()
+func (sy *Synchronizer) needsRound() bool {
+	s, now := sy.state.Load(), time.Now()
 	hasStepped := (now.Sub(s.anchor.At(now)) - s.offset).Abs() > meshtime.Precision
 	return s.anchor == nil || s.isWrong || hasStepped || now.Sub(s.anchor.Local) >= driftInterval
 }
 
 // poll runs one round and applies its result.
-func (k *Keeper) poll(ctx context.Context) {
-	k.polling.Lock()
-	defer k.polling.Unlock()
-	r, err := k.collect(ctx, subjectNodes)
+func (sy *Synchronizer) poll(ctx context.Context) {
+	sy.polling.Lock()
+	defer sy.polling.Unlock()
+	r, err := sy.collect(ctx, subjectNodes)
 	if errors.Is(err, nats.ErrNoResponders) {
-		r, _ = k.collect(ctx, subjectServices) // any error ends the replies
+		r, _ = sy.collect(ctx, subjectServices) // any error ends the replies
 		// Services have no list of members. One round with lost replies must not make this process the majority.
-		r.members, k.services = max(k.services, len(r.systems)), len(r.systems)
+		r.members, sy.services = max(sy.services, len(r.systems)), len(r.systems)
 	}
-	old := k.state.Load()
+	old := sy.state.Load()
 	next := old.next(r)
 	meshtime.Set(next.anchor)
-	k.state.Store(&next)
+	sy.state.Store(&next)
 	if step := next.anchor.At(r.local).Sub(old.anchor.At(r.local)); old.anchor != nil && step.Abs() > accuracy {
-		k.o.Logger.Warn("mesh time has changed, because most system clocks have", "step", step.Round(time.Second))
-		_ = k.nc.Publish(subjectStepped, nil) // the others also notice it within driftInterval
+		sy.o.Logger.Warn("mesh time has changed, because most system clocks have", "step", step.Round(time.Second))
+		_ = sy.nc.Publish(subjectStepped, nil) // the others also notice it within driftInterval
 	}
 	if next.isWrong && !old.isWrong {
-		k.o.Logger.Warn("system clock disagrees with the mesh time and is ignored", "offset", next.offset.Round(time.Second))
+		sy.o.Logger.Warn("system clock disagrees with the mesh time and is ignored", "offset", next.offset.Round(time.Second))
 	} else if old.isWrong && !next.isWrong {
-		k.o.Logger.Info("system clock agrees with the mesh time again")
+		sy.o.Logger.Info("system clock agrees with the mesh time again")
 	}
 }
 
 // collect requests readings. It returns those that have arrived in time, even with an error.
-func (k *Keeper) collect(ctx context.Context, subject string) (*round, error) {
+func (sy *Synchronizer) collect(ctx context.Context, subject string) (*round, error) {
 	began := time.Now()
 	r := &round{local: began, system: began.UTC()}
-	replies, err := k.nc.SubscribeSync(k.nc.NewInbox())
+	replies, err := sy.nc.SubscribeSync(sy.nc.NewInbox())
 	if err != nil {
 		return r, err
 	}
 	defer replies.Unsubscribe() //nolint:errcheck // fails only if the connection is closed
-	if err := k.nc.PublishRequest(subject, replies.Subject, []byte("{}")); err != nil {
+	if err := sy.nc.PublishRequest(subject, replies.Subject, []byte("{}")); err != nil {
 		return r, err
 	}
 	timeout := replyTimeout
-	if subject == subjectServices && k.services == 0 { // do not delay every start
+	if subject == subjectServices && sy.services == 0 { // do not delay every start
 		timeout = mesh.Linger
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
