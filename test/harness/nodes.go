@@ -182,7 +182,7 @@ func (n *Node) Start() {
 	args = append(args, "--name", n.Name, "--data", n.Data, "--listen", n.listen,
 		"--cluster-listen", n.ClusterListen, "--peers", strings.Join(n.Peers, ","))
 	if n.network != nil {
-		args = append(args, "--advertise", n.network.clients.Address(), "--cluster-advertise", n.network.deadEnd)
+		args = append(args, "--advertise", n.network.advertised, "--cluster-advertise", n.network.deadEnd)
 	}
 	cmd := exec.Command(n.Build.Binary(t), append(args, n.Args...)...)
 	cmd.Env = environment(withRouterShards(n.Env, slices.Contains(n.Args, "--await-restore"))...)

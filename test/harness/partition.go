@@ -12,9 +12,10 @@ import (
 // pair of nodes. NATS also dials the route addresses that it learns by gossip. Every node therefore
 // advertises an address on which nothing listens, and no node learns a peer's real address.
 type nodeNetwork struct {
-	clients *Proxy
-	routes  map[*Node]*Proxy // by the peer that this node dials
-	deadEnd string           // the advertised route address
+	clients    *Proxy
+	routes     map[*Node]*Proxy // by the peer that this node dials
+	deadEnd    string           // the advertised route address
+	advertised string           // the advertised client address
 }
 
 func (n *Node) wireProxies() {
@@ -25,7 +26,7 @@ func (n *Node) wireProxies() {
 		return p
 	}
 	n.network = &nodeNetwork{clients: proxy(n.listen), routes: make(map[*Node]*Proxy), deadEnd: porttest.Address(t)}
-	n.URL = n.network.clients.URL()
+	n.URL, n.network.advertised = n.network.clients.URL(), n.network.clients.Address()
 	for _, peer := range n.Others() {
 		n.network.routes[peer] = proxy(peer.ClusterListen)
 		n.Peers = append(n.Peers, n.network.routes[peer].Address())

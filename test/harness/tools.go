@@ -1,6 +1,7 @@
 package harness
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -151,21 +152,29 @@ func Promtool(t testing.TB) string {
 func Prometheus(t testing.TB) string {
 	t.Helper()
 	dir := installed(t, "promtool", []string{"prometheus"}, func(dir string) error {
-		if err := os.MkdirAll(dir, 0o755); err != nil {
+		if err := runAll(exec.Command("apt-get", "update", "-qq")); err != nil {
 			return err
 		}
-		update, download := exec.Command("apt-get", "update", "-qq"), exec.Command("apt-get", "download", "-qq", "prometheus")
-		download.Dir = dir
-		if err := runAll(update, download); err != nil {
-			return err
-		}
-		packages, err := filepath.Glob(filepath.Join(dir, "*.deb"))
-		if err != nil || len(packages) != 1 {
-			return fmt.Errorf("downloaded %d packages, want 1: %w", len(packages), err)
-		}
-		return runAll(exec.Command("dpkg", "-x", packages[0], dir))
+		return extractPackages(dir, "prometheus")
 	})
 	return filepath.Join(dir, "usr", "bin", "prometheus")
+}
+
+// extractPackages downloads Debian packages and extracts them into dir, without running their scripts.
+func extractPackages(dir string, packages ...string) error {
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		return err
+	}
+	download := exec.Command("apt-get", append([]string{"download", "-qq"}, packages...)...)
+	download.Dir = dir
+	if err := runAll(download); err != nil {
+		return err
+	}
+	files, err := filepath.Glob(filepath.Join(dir, "*.deb"))
+	for _, file := range files {
+		err = errors.Join(err, runAll(exec.Command("dpkg", "-x", file, dir)))
+	}
+	return err
 }
 
 // CondaProgram returns the path of a command. If it is not in PATH, micromamba installs the

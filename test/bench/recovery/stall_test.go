@@ -74,6 +74,23 @@ func BenchmarkStall(b *testing.B) {
 	})
 }
 
+// BenchmarkStallBehindBalancer is like BenchmarkStall for clients that reach the nodes only through HAProxy.
+func BenchmarkStallBehindBalancer(b *testing.B) {
+	measure := func(b *testing.B, target time.Duration, fail func(*harness.Node)) {
+		measureStall(b, target, func(t testing.TB) (string, func()) {
+			nodes, balancer := harness.StartBalancedNodes(t)
+			victim := nodes.ConcentrateLeaders()
+			unpin := balancer.Pin(victim)
+			return balancer.URL, func() {
+				unpin()
+				fail(victim)
+			}
+		})
+	}
+	b.Run("planned-restart", func(b *testing.B) { measure(b, plannedTarget, (*harness.Node).Restart) })
+	b.Run("partition", func(b *testing.B) { measure(b, nodeTarget, (*harness.Node).Isolate) })
+}
+
 // measureStall injects one fault into a new cluster. Use -count to repeat it. start returns the URL for
 // the clients and the function that injects the fault.
 func measureStall(b *testing.B, target time.Duration, start func(testing.TB) (url string, fail func())) {
