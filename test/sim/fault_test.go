@@ -43,6 +43,7 @@ var (
 				networkFault((*host).cut)(l, k.host, d)
 			}
 		}},
+		{"crash registries", registryOutage},
 	}
 	brokerFaults = []fault{
 		{"stall broker", linkFault((*memory.Link).Stall)},
@@ -102,6 +103,13 @@ func outage(stop func(*world)) func(*workload, *host, time.Duration) {
 		l.nats.start()
 		l.pending.Go(func() { l.each("", (*instance).start) })
 	}
+}
+
+// registryOutage crashes every registry for longer than d, so that the following faults occur during the outage.
+// The guarantees permit it to cause no duplicates.
+func registryOutage(l *workload, _ *host, d time.Duration) {
+	l.each("registry", (*instance).crash)
+	l.after(d+longestFault, func() { l.each("registry", (*instance).start) })
 }
 
 func linkFault(disrupt func(*memory.Link, time.Duration)) func(*workload, *host, time.Duration) {

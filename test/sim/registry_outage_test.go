@@ -1,0 +1,104 @@
+//go:build sim
+
+package sim
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/test/harness"
+)
+
+// awaitOwner waits until a router other than previous, which may be nil, owns the shard of a queue.
+func (w *world) awaitOwner(queue string, previous *instance) (owner *instance) {
+	w.Helper()
+	shard := shardmap.Name("router", shardmap.Index(queue, routerShards))
+	w.await("a new owner of "+shard, func() error {
+		all, _, err := admin.Ready(meshtest.Context(w), w.admin)
+		for _, r := range all {
+			if owner = w.instance(r.Instance); owner != previous && slices.Contains(r.Shards, shard) {
+				return nil
+			}
+		}
+		return errors.Join(err, errors.New("no other router lists the shard"))
+	})
+	return owner
+}
+
+// failOverTwiceWithoutRegistry stops every registry, and then crashes two successive owners of a queue's shard.
+// If reconnects is set, the routers reconnect first, so that they may have missed a worker's registration.
+func (w *world) failOverTwiceWithoutRegistry(queue string, reconnects bool) {
+	third := newInstance(w, "router", "c") // a router cannot start without a registry
+	w.instances = append(w.instances, third)
+	third.start()
+	time.Sleep(longestFault)
+	w.each("registry", (*instance).stop)
+	if reconnects {
+		w.each("router", func(i *instance) { i.current.Load().host.cut(0) })
+	}
+	for range 2 {
+		owner := w.awaitOwner(queue, nil)
+		owner.crash()
+		w.awaitOwner(queue, owner)
+		time.Sleep(longestFault)
+	}
+}
+
+func TestRegistryOutage_TwoFailoversRepeatNoHandler(t *testing.T) {
+	for name, reconnects := range map[string]bool{"connected": false, "reconnected": true} {
+		t.Run(name, func(t *testing.T) {
+			withQueue(t, func(f *fixture) {
+				result := f.work(client.Timeout(time.Hour)).next(f.publish(), 1)
+				idle := f.work(client.Timeout(time.Hour))
+				f.failOverTwiceWithoutRegistry(fixtureQueue, reconnects)
+				idle.wantNone()
+				result <- nil
+				f.wantTotals(totals{acknowledged: 1})
+				f.each("registry", (*instance).start)
+				time.Sleep(longestFault)
+			})
+		})
+	}
+}
+
+func TestRegistryOutage_TwoFailoversKeepJobsInOrder(t *testing.T) {
+	for name, reconnects := range map[string]bool{"connected": false, "reconnected": true} {
+		t.Run(name, func(t *testing.T) {
+			withQueue(t, func(f *fixture) {
+				_, err := f.producer.Define(f.Context(), jobQueue, client.Serial(), client.Timeout(time.Hour))
+				f.must(err)
+				started, finish := make(chan string, 4), make(chan struct{})
+				for _, input := range []string{"1", "2"} {
+					_, err = f.connect(f.newHost("worker")).Handle(f.Context(), protocol.DefaultNamespace, "f", func(_ context.Context, input []byte) ([]byte, error) {
+						started <- string(input)
+						<-finish
+						return nil, nil
+					})
+					f.must(err)
+					harness.Publish(f, f.producer, client.Job(jobQueue, protocol.DefaultNamespace, "f"), input)
+				}
+				harness.Receive(f, "the first job", started)
+				f.failOverTwiceWithoutRegistry(scope.JobsQueue(jobQueue), reconnects)
+				if n := len(started); n > 0 {
+					f.Errorf("got %d further starts during the first job, want none", n)
+				}
+				close(finish)
+				if reconnects { // the recovered backlog waits for a complete list of workers
+					f.each("registry", (*instance).start)
+				}
+				if got := harness.Receive(f, "the second job", started); got != "2" {
+					f.Errorf("got job %s, want 2", got)
+				}
+			})
+		})
+	}
+}
