@@ -12,6 +12,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -101,4 +102,55 @@ func TestRegistryOutage_TwoFailoversKeepJobsInOrder(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The new owner can reach the worker before it has read the worker's subscription.
+func TestRecoveredDelivery_KeepsOptionsOfItsSubscription(t *testing.T) {
+	withQueue(t, func(f *fixture) {
+		const backoff = 10 * time.Second
+		k, id := f.work(client.Backoff(backoff)), f.publish()
+		result := k.next(id, 1)
+		f.must(f.work(client.Backoff(time.Second)).client.Close(f.Context()))
+		f.each("router", (*instance).stop)
+		f.dropRequests(wire.OpWorkers.Subject, 5*time.Second)
+		f.start()
+		f.awaitQueue("the report", func(q wire.QueueInfo) bool { return q.InFlight == 1 })
+		failed := time.Now()
+		result <- errScripted
+		k.next(id, 2) <- nil
+		if got := time.Since(failed); got < backoff {
+			f.Errorf("got a retry after %v, want %v", got, backoff)
+		}
+	})
+}
+
+func TestRecovery_DoesNotWaitForDeregisteredWorker(t *testing.T) {
+	withQueue(t, func(f *fixture) {
+		leaving, id := f.workWithLiveness(time.Hour), f.publish()
+		leaving.next(id, 1)
+		other := f.work()
+		f.each("router", (*instance).stop)
+		leaving.client.Close(f.Context())
+		f.start()
+		ready := time.Now()
+		other.next(id, 1) <- nil
+		if got := time.Since(ready); got > time.Second {
+			f.Errorf("got the redelivery after %v, want at most 1s", got)
+		}
+	})
+}
+
+// The new owner stops waiting for the worker's report, and later sends it the same token again.
+func TestLongHandler_SurvivesMissedFailoverOfOnlyWorker(t *testing.T) {
+	withQueue(t, func(f *fixture) {
+		k := f.work(client.Timeout(time.Hour))
+		result := k.next(f.publish(), 1)
+		f.crash()
+		k.cut(2 * longestFault)
+		f.start()
+		time.Sleep(3 * longestFault)
+		k.wantNone()
+		result <- nil
+		f.wantTotals(totals{acknowledged: 1})
+	})
 }
