@@ -27,7 +27,6 @@ const (
 	Applications   Feature = "applications"
 	Joins          Feature = "joins"
 	FlowControl    Feature = "flow-control"
-	Grants         Feature = "grants"
 )
 
 // features lists every feature that needs a level above Oldest. Declare a Feature constant for each row.
@@ -44,5 +43,4 @@ var features = []Requirement{
 	{Applications, 5, "Applications declare their queues, and hand back the messages of other versions"},
 	{Joins, 5, "Start requests, joins, failure budgets, skips and once keys"},
 	{FlowControl, 5, "Backpressure, and rate limits across executions"},
-	{Grants, 5, "Shards recover running deliveries without a registry"},
 }
