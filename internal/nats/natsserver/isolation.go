@@ -17,15 +17,15 @@ const (
 	isolationDelay = time.Second
 	// minorityCheckInterval replaces checkInterval while the node is in a minority.
 	minorityCheckInterval = 250 * time.Millisecond
-	// maxIsolatedStay is the longest time for which a client stays connected to an isolated node.
-	maxIsolatedStay = 10 * time.Second
+	// maxConnectionAge is the longest time for which a client stays connected to an isolated node.
+	maxConnectionAge = 10 * time.Second
 )
 
 // isolationMonitor disconnects the clients of an isolated node, so that they reconnect to the majority.
 //
 // The node cannot know whether a majority is running. If none is, operators need the node for diagnosis, and clients
 // for errors that name the cause. It therefore still accepts connections, and keeps each one for as long as the node
-// had been isolated when the client connected, up to maxIsolatedStay.
+// had been isolated when the client connected, up to maxConnectionAge.
 type isolationMonitor struct{ isIsolated atomic.Bool }
 
 // monitoredNode is the NATS server of an isolationMonitor.
@@ -39,10 +39,10 @@ type monitoredNode interface {
 // run monitors the node until ctx ends.
 func (m *isolationMonitor) run(ctx context.Context, node monitoredNode, log *slog.Logger) {
 	// Every node starts in a minority, so it gets more time to open its routes.
-	isolatedAt, minStay := time.Now().Add(maxIsolatedStay), maxIsolatedStay
+	isolatedAt, minAge := time.Now().Add(maxConnectionAge), maxConnectionAge
 	for interval := minorityCheckInterval; mesh.Sleep(ctx, interval); {
 		if !node.isInMinority() {
-			isolatedAt, minStay, interval = time.Time{}, 0, checkInterval
+			isolatedAt, minAge, interval = time.Time{}, 0, checkInterval
 			if m.isIsolated.Swap(false) {
 				log.Info("node is no longer isolated")
 			}
@@ -58,8 +58,8 @@ func (m *isolationMonitor) run(ctx context.Context, node monitoredNode, log *slo
 			log.Warn("node is isolated from the majority of the cluster; disconnecting its clients")
 		}
 		node.disconnectClients(func(connectedAt time.Time) bool {
-			stay := min(max(connectedAt.Sub(isolatedAt), minStay), maxIsolatedStay)
-			return time.Since(connectedAt) >= stay
+			maxAge := min(max(connectedAt.Sub(isolatedAt), minAge), maxConnectionAge)
+			return time.Since(connectedAt) >= maxAge
 		})
 	}
 }
