@@ -56,6 +56,9 @@ const (
 	// SubjectLeases is followed by <service>. An instance publishes an empty message on it when the
 	// instance starts or gives up shards. With the suffix ".beacon", it carries liveness signals.
 	SubjectLeases = SubjectEvent + "leases."
+	// SubjectStandby carries the name of a node on standby, once a second. The service instances with that name have
+	// stopped.
+	SubjectStandby = SubjectLeases + "standby"
 	// SubjectLoad carries a Load from each instance that owns shards, every LoadInterval.
 	SubjectLoad = SubjectEvent + "mesh.load"
 )

@@ -37,7 +37,7 @@ const (
 // internalSubjects lists the subjects used only between services.
 var internalSubjects = map[string]bool{
 	"SubjectDecide": true, "SubjectRouterShard": true, "SubjectHandover": true, "SubjectDLQShard": true, "SubjectRetryShard": true,
-	"SubjectEvent": true, "SubjectLeases": true, "SubjectLoad": true, "SubjectSpace": true,
+	"SubjectEvent": true, "SubjectLeases": true, "SubjectLoad": true, "SubjectSpace": true, "SubjectStandby": true,
 }
 
 // wireTypes lists the messages that clients exchange with the mesh. Each has a schema of the same

@@ -18,6 +18,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/nats/jswait"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/internal/storage/layout"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
@@ -68,7 +69,7 @@ type Options struct {
 	// closes unexpectedly.
 	Open func(ctx context.Context, name string) (Handle, error)
 	// Lease is how long an instance may miss heartbeats before other instances acquire its ledgers.
-	// All instances must use the same value. The default is DefaultTTL.
+	// All instances must use the same value. The default is DefaultTTL. Leases last longer while renewals are slow.
 	Lease time.Duration
 	// AcceptLoss allows starting with a stream that is missing or ends before the last sequence
 	// known to be committed. If it is false, Start returns CONFLICT or a *ledger.CorruptionError.
@@ -111,6 +112,7 @@ type Manager struct {
 
 	peers  *peerView
 	beacon beacon
+	pace   pace // used only by the goroutine that renews
 
 	mu          sync.Mutex
 	runners     map[string]*runner
@@ -119,6 +121,7 @@ type Manager struct {
 	orphans     []string           // readiness messages for ledgers without a live owner
 	others      int                // number of other live instances
 	lastRenewal time.Time          // start time of the last successful renewal
+	extension   time.Duration      // by which the lease from lastRenewal exceeds Options.Lease
 }
 
 // NewManager returns a Manager that is idle until Start.
@@ -128,7 +131,7 @@ func NewManager(o Options) *Manager {
 	o.Logger = o.Logger.With("service", o.Service)
 	peers := newPeerView(o.Instance, o.Lease)
 	return &Manager{
-		o: o, wake: make(chan struct{}, 1),
+		o: o, wake: make(chan struct{}, 1), pace: pace{base: o.Lease},
 		peers: peers, beacon: beacon{conn: o.Conn, subject: wire.SubjectLeases + o.Service + ".beacon", view: peers},
 		runners: map[string]*runner{}, leaving: map[string]*runner{},
 	}
@@ -154,6 +157,11 @@ func (m *Manager) Start(ctx context.Context) error {
 		return errors.Join(err, m.Stop(context.WithoutCancel(ctx)))
 	}
 	m.subs = append(m.subs, beacons)
+	standbys, err := m.o.Conn.Subscribe(wire.SubjectStandby, func(msg *nats.Msg) { m.peers.observeStandby(time.Now(), string(msg.Data)) })
+	if err != nil {
+		return errors.Join(err, m.Stop(context.WithoutCancel(ctx)))
+	}
+	m.subs = append(m.subs, standbys)
 	if err := m.firstRenewal(ctx); err != nil {
 		return errors.Join(err, m.Stop(context.WithoutCancel(ctx)))
 	}
@@ -236,14 +244,28 @@ func (m *Manager) run(ctx context.Context) {
 		case <-m.wake:
 		case <-tick.C:
 		}
-		bounded, cancel := context.WithTimeout(ctx, m.o.Lease)
+		bounded, cancel := context.WithTimeout(ctx, m.pace.timeout(time.Now()))
 		err := m.renew(bounded)
 		cancel()
 		if err != nil && !failing && ctx.Err() == nil {
 			m.o.Logger.Warn("failed to renew leases; retrying", "error", err)
 		}
-		failing = err != nil
+		if failing = err != nil; !failing {
+			mesh.Sleep(ctx, m.turnDelay())
+		}
 	}
+}
+
+// turnDelay returns how long to leave the lease table to the other instances after a renewal. Only one write can be in
+// progress, so an instance that renewed continuously on slow storage could keep the others from renewing.
+func (m *Manager) turnDelay() time.Duration {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.extension == 0 {
+		return 0
+	}
+	elapsed := time.Since(m.lastRenewal)
+	return min(time.Duration(m.others)*elapsed, (m.o.Lease+m.extension-elapsed)/3)
 }
 
 // Stop closes all ledgers, waiting at most until ctx ends, and releases their leases. Further calls
@@ -352,8 +374,8 @@ func (m *Manager) SweepTrigger(name string) *ledger.SweepTrigger { return m.stre
 // Total returns the number of the service's ledgers, or 0 until Start has opened the streams.
 func (m *Manager) Total() int { return int(m.total.Load()) }
 
-// Holds reports whether this instance certainly still holds the lease on a ledger: it was renewed
-// less than Lease ago on the monotonic clock and has not been released. Owners check it before side
+// Holds reports whether this instance certainly still holds the lease on a ledger: it has neither
+// expired on the monotonic clock nor been released. Owners check it before side
 // effects that fencing cannot prevent, such as deliveries.
 func (m *Manager) Holds(name string) bool {
 	m.mu.Lock()
@@ -388,7 +410,7 @@ func (m *Manager) LeaseState(name string) State {
 	}
 }
 
-func (m *Manager) currentLocked() bool { return time.Since(m.lastRenewal) < m.o.Lease }
+func (m *Manager) currentLocked() bool { return time.Since(m.lastRenewal) < m.o.Lease+m.extension }
 
 // Disrupted reports whether this instance has missed two renewals, or another instance two beacons. That
 // is the first sign of a failed NATS node.

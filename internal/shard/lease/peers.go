@@ -47,6 +47,7 @@ type peerStatus struct {
 type beaconLog struct {
 	last      time.Time
 	announced []announcement // oldest first
+	standbyAt time.Time      // when its node last announced standby
 }
 
 // announcement records that an instance was about to write a heartbeat.
@@ -74,9 +75,19 @@ func (v *peerView) observeBeacon(now time.Time, instance string, heartbeat uint6
 	v.beacons[instance] = log
 }
 
+// observeStandby records that the node of an instance is on standby, so that the instance no longer uses its lease.
+func (v *peerView) observeStandby(now time.Time, instance string) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	log := v.beacons[instance]
+	log.standbyAt = now
+	v.beacons[instance] = log
+}
+
 // expired records the instances in the lease table and returns those that have failed. After an outage
 // of the table or of this instance, a peer has a whole lease to renew, unless its beacons have stopped.
-func (v *peerView) expired(now time.Time, instances map[string]holder) map[string]bool {
+// A peer gets at least ownExtension, because its renewals and beacons are probably as slow as this instance's.
+func (v *peerView) expired(now time.Time, instances map[string]holder, ownExtension time.Duration) map[string]bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if now.Sub(v.lastRead) > v.lease/2 {
@@ -92,7 +103,12 @@ func (v *peerView) expired(now time.Time, instances map[string]holder) map[strin
 			v.peers[id] = s
 		}
 		silent := listening && now.Sub(v.beacons[id].last) >= v.lease
-		if id != v.self && now.Sub(s.at) >= v.lease && (silent || now.Sub(v.readingSince) >= v.lease) {
+		extension := max(l.extension(), ownExtension)
+		// A node announces standby just before its instances stop, so a last beacon can follow.
+		if log := v.beacons[id]; silent && log.standbyAt.After(log.last.Add(-v.lease/2)) && !log.standbyAt.IsZero() {
+			extension = 0
+		}
+		if id != v.self && now.Sub(s.at) >= v.lease+extension && (silent || now.Sub(v.readingSince) >= v.lease) {
 			failed[id] = true
 		}
 	}

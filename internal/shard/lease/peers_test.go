@@ -11,6 +11,8 @@ type timeline struct {
 	ownBeacons, peerBeacons bool // continue after the fault
 	unannounced             bool // the announcement of the peer's last heartbeat is lost
 	unreadableUntil         int64
+	extension, ownExtension time.Duration
+	standbyAt               int64 // when the node of the peer reports standby
 }
 
 // expiry returns the first second at which the peer counts as failed.
@@ -23,11 +25,14 @@ func (c timeline) expiry() int64 {
 		if readable || c.ownBeacons {
 			view.observeBeacon(now, "self", 0)
 		}
-		if readable && view.expired(now, map[string]holder{"peer": {heartbeat}})["peer"] {
+		if readable && view.expired(now, map[string]holder{"peer": {heartbeat, c.extension.Milliseconds()}}, c.ownExtension)["peer"] {
 			return second
 		}
 		if healthy || c.peerBeacons {
 			view.observeBeacon(now, "peer", 0)
+		}
+		if second == c.standbyAt {
+			view.observeStandby(now, "peer")
 		}
 		if healthy {
 			heartbeat++
@@ -51,6 +56,11 @@ func TestPeerView_Expiry(t *testing.T) {
 		"live peer may renew after election":   {timeline{ownBeacons: true, peerBeacons: true, unreadableUntil: 19}, 24},
 		"beacons do not replace heartbeats":    {timeline{ownBeacons: true, peerBeacons: true}, 15},
 		"own pause does not expire the peer":   {timeline{unreadableUntil: 30}, 35},
+		"extended lease is respected":          {timeline{ownBeacons: true, extension: 20 * time.Second}, 35},
+		"standby ends an extension":            {timeline{ownBeacons: true, extension: 20 * time.Second, standbyAt: 12}, 15},
+		"earlier standby is forgotten":         {timeline{ownBeacons: true, extension: 20 * time.Second, standbyAt: 5}, 35},
+		"live peer gets the own extension":     {timeline{ownBeacons: true, peerBeacons: true, ownExtension: 20 * time.Second}, 35},
+		"so does a silent peer":                {timeline{ownBeacons: true, ownExtension: 20 * time.Second}, 35},
 	} {
 		if got := c.timeline.expiry(); got != c.want {
 			t.Errorf("%s: got expiry at second %d, want %d", name, got, c.want)
@@ -65,12 +75,12 @@ func TestPeerView_TracksLiveAndSilentPeers(t *testing.T) {
 		alive     int
 		silent    bool
 	}{
-		{map[string]holder{"peer": {1}}, 0, false}, // a heartbeat that never changed may be left over from a crash
-		{map[string]holder{"peer": {2}}, 1, true},
+		{map[string]holder{"peer": {Heartbeat: 1}}, 0, false}, // a heartbeat that never changed may be left over from a crash
+		{map[string]holder{"peer": {Heartbeat: 2}}, 1, true},
 		{nil, 0, false},
 	} {
 		now := time.Unix(int64(second), 0)
-		view.expired(now, c.instances)
+		view.expired(now, c.instances, 0)
 		if alive, silent := view.countAlive(), view.anySilent(now); alive != c.alive || silent != c.silent {
 			t.Errorf("second %d: got %d alive and silent %t, want %d and %t", second, alive, silent, c.alive, c.silent)
 		}

@@ -14,6 +14,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/storage/jslog"
 	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -22,16 +23,19 @@ import (
 func (m *Manager) renew(ctx context.Context) error {
 	closed, kept := m.closedLedgers(), m.activeLedgers()
 	var (
-		now     table
-		surplus []string
-		failed  map[string]bool
-		before  map[string]bool // the ledgers of this instance before the update; nil if the table was not read
-		began   time.Time
+		now       table
+		surplus   []string
+		failed    map[string]bool
+		before    map[string]bool // the ledgers of this instance before the update; nil if the table was not read
+		began     time.Time
+		extension time.Duration
 	)
+	m.pace.begin(time.Now())
 	err := m.updateLeases(ctx, func(t *table) {
 		began = time.Now() // precedes the announcement and the write, from which the peers count the lease
-		failed, before = m.peers.expired(began, t.Instances), t.held(m.o.Instance)
-		m.beacon.send(t.renew(m.o.Instance, failed))
+		extension = m.nextExtension(began)
+		failed, before = m.peers.expired(began, t.Instances, extension), t.held(m.o.Instance)
+		m.beacon.send(t.renew(m.o.Instance, failed, extension))
 		for _, name := range closed {
 			if t.Holders[name] == m.o.Instance {
 				delete(t.Holders, name)
@@ -53,7 +57,11 @@ func (m *Manager) renew(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	m.lastRenewal = began
+	m.lastRenewal, m.extension = began, extension
+	m.pace.succeed(time.Now(), time.Since(began))
+	if m.pace.lease(time.Now())-m.o.Lease < extension/2 {
+		m.wakeUp() // a needless extension would delay a failover
+	}
 	for _, name := range closed {
 		delete(m.leaving, name)
 	}
@@ -66,6 +74,19 @@ func (m *Manager) renew(ctx context.Context) error {
 	m.others = m.peers.countAlive()
 	m.applyAssignments(&now, surplus)
 	return nil
+}
+
+// nextExtension returns the extension of the heartbeat that is about to be written. It also shortens the current lease
+// to end no later than the new one, because the write may be stored without a confirmation.
+func (m *Manager) nextExtension(now time.Time) time.Duration {
+	if m.o.Gate.Require(format.LongLeases) != nil {
+		return 0
+	}
+	extension := (m.pace.lease(now) - m.o.Lease).Truncate(time.Millisecond)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.extension = min(m.extension, now.Add(extension).Sub(m.lastRenewal))
+	return extension
 }
 
 // markLost marks the running ledgers that are not in held. Another instance may have written to them
@@ -162,7 +183,7 @@ func (m *Manager) wakeUp() {
 // updateLeases applies change to the lease table with compare-and-set. It retries after conflicts
 // and leader changes until ctx ends.
 func (m *Manager) updateLeases(ctx context.Context, change func(*table)) error {
-	for {
+	for began := time.Now(); ; {
 		var t table
 		revision, err := m.read(ctx, &t)
 		if err != nil {
@@ -183,7 +204,7 @@ func (m *Manager) updateLeases(ctx context.Context, change func(*table)) error {
 		if !errors.Is(err, jetstream.ErrKeyExists) && !errors.Is(err, jetstream.ErrKeyRevisionMismatch) && !errors.Is(err, jswait.ErrLeaderChanged) {
 			return m.wrapWriteError(err)
 		}
-		mesh.Sleep(ctx, rand.N(20*time.Millisecond)) //nolint:gosec // jitter needs no secure randomness
+		mesh.Sleep(ctx, rand.N(20*time.Millisecond+min(time.Since(began)/4, m.o.heartbeatInterval()/2))) //nolint:gosec // jitter needs no secure randomness
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
@@ -204,6 +225,8 @@ func (m *Manager) canSkipWrite(ctx context.Context, stored, next *table) bool {
 
 // read reads the lease table into t and returns its revision, or 0 if it does not exist.
 func (m *Manager) read(ctx context.Context, t *table) (revision uint64, err error) {
+	ctx, cancel := context.WithTimeout(ctx, max(m.o.Lease, DefaultTTL)) // a lost request must not use up a long timeout
+	defer cancel()
 	entry, err := m.kv.Get(ctx, m.o.Service)
 	if errors.Is(err, jetstream.ErrKeyNotFound) {
 		return 0, nil

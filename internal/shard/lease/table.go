@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
 
@@ -31,7 +32,11 @@ type table struct {
 
 type holder struct {
 	Heartbeat uint64 `json:"heartbeat"`
+	// ExtensionMs is the time by which the lease of this heartbeat exceeds Options.Lease; see pace.
+	ExtensionMs int64 `json:"extension_ms,omitempty"`
 }
+
+func (h holder) extension() time.Duration { return time.Duration(h.ExtensionMs) * time.Millisecond }
 
 // Instances returns the sorted names in a service's lease table. An instance that has crashed or is frozen
 // stays listed until another instance of the service finds its lease expired.
@@ -50,12 +55,12 @@ func Instances(ctx context.Context, js jetstream.JetStream, service string) ([]s
 
 // renew removes the expired instances, frees their ledgers, and returns the new heartbeat of self. The
 // heartbeat is random, so that its announcement identifies one attempt to write the table.
-func (t *table) renew(self string, silent map[string]bool) uint64 {
+func (t *table) renew(self string, silent map[string]bool, extension time.Duration) uint64 {
 	if t.Instances == nil {
 		t.Instances, t.Holders = map[string]holder{}, map[string]string{}
 	}
 	maps.DeleteFunc(t.Instances, func(id string, _ holder) bool { return silent[id] && id != self })
-	t.Instances[self] = holder{Heartbeat: rand.Uint64()} //nolint:gosec // it only has to be unique
+	t.Instances[self] = holder{Heartbeat: rand.Uint64(), ExtensionMs: extension.Milliseconds()} //nolint:gosec // it only has to be unique
 	maps.DeleteFunc(t.Holders, func(_, holder string) bool { _, alive := t.Instances[holder]; return !alive })
 	return t.Instances[self].Heartbeat
 }
@@ -67,7 +72,7 @@ func (t *table) clone() table {
 // equalExceptHeartbeats reports whether both tables have the same tails, instances and assignments.
 func (t *table) equalExceptHeartbeats(other *table) bool {
 	return maps.Equal(t.Tails, other.Tails) && maps.Equal(t.Holders, other.Holders) &&
-		maps.EqualFunc(t.Instances, other.Instances, func(holder, holder) bool { return true })
+		maps.EqualFunc(t.Instances, other.Instances, func(a, b holder) bool { return a.ExtensionMs == b.ExtensionMs })
 }
 
 // leave removes self and frees its ledgers.

@@ -14,7 +14,7 @@ var fiveLedgers = []string{"s-0", "s-1", "s-2", "s-3", "s-4"}
 func converge(t *table, instances ...string) (released int) {
 	for range 3 {
 		for _, self := range instances {
-			t.renew(self, nil)
+			t.renew(self, nil, 0)
 			for _, name := range t.rebalance(self, fiveLedgers) {
 				delete(t.Holders, name)
 				released++
@@ -53,7 +53,7 @@ func TestTable_FreesLedgersOfDepartedInstances(t *testing.T) {
 	converge(&leases, "a", "b", "c")
 	want := leases.held("a")
 	leases.leave("b")
-	leases.renew("a", map[string]bool{"a": true, "c": true}) // an instance never expires itself
+	leases.renew("a", map[string]bool{"a": true, "c": true}, 0) // an instance never expires itself
 	if got := leases.held("a"); len(leases.Instances) != 1 || len(leases.Holders) != len(want) || !maps.Equal(got, want) {
 		t.Errorf("got %+v, want only instance a with %v", leases, want)
 	}

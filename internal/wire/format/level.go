@@ -22,6 +22,7 @@ const (
 	StandardCron   Feature = "standard-cron"
 	SkipIfPending  Feature = "skip-if-pending"
 	Results        Feature = "results"
+	LongLeases     Feature = "long-leases"
 	Snooze         Feature = "snooze"
 	Diversions     Feature = "diversions"
 	Applications   Feature = "applications"
@@ -38,6 +39,7 @@ var features = []Requirement{
 	{StandardCron, 5, "Cron expressions with L, the weekday 7, or a step such as */2 in one of two day fields"},
 	{SkipIfPending, 5, "Schedules that skip a tick while the previous run is pending"},
 	{Results, 5, "Message status and results"},
+	{LongLeases, 5, "Leases last longer while storage is slow"},
 	{Snooze, 5, "Handlers can snooze a message"},
 	{Diversions, 5, "on_dead_letter: divert continues after a failover on remote brokers"},
 	{Applications, 5, "Applications declare their queues, and hand back the messages of other versions"},
