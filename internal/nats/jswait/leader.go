@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -18,6 +19,9 @@ import (
 const (
 	// leaderResendInterval is how long a JetStream API request waits for its reply before it is sent again.
 	leaderResendInterval = 400 * time.Millisecond
+	// frameResendInterval replaces it for reading a frame of a ledger. An overloaded leader encodes and sends up to
+	// 4 MiB for each copy of that request.
+	frameResendInterval = 2 * time.Second
 	// displacedResendDelay replaces leaderResendInterval after a reply from a replica. It doubles with
 	// each copy of the request.
 	displacedResendDelay = 25 * time.Millisecond
@@ -50,21 +54,25 @@ func RequestLeader(ctx context.Context, nc *nats.Conn, verb string, body []byte)
 		return nil, err
 	}
 	defer replies.Unsubscribe() //nolint:errcheck // fails only if the connection is closed
-	return resendUntilLeader(ctx, func() error { return nc.PublishRequest(subject, replies.Subject, body) }, replies.NextMsgWithContext)
+	interval := leaderResendInterval
+	if stream, isRead := strings.CutPrefix(verb, "STREAM.MSG.GET."); isRead && !strings.HasPrefix(stream, "KV_") {
+		interval = frameResendInterval
+	}
+	return resendUntilLeader(ctx, interval, func() error { return nc.PublishRequest(subject, replies.Subject, body) }, replies.NextMsgWithContext)
 }
 
-// resendUntilLeader calls send once per leaderResendInterval until next returns a leader's reply. All
+// resendUntilLeader calls send once per interval until next returns a leader's reply. All
 // copies share one reply subject, so a slow reply to an earlier copy is accepted.
 //
 // NATS passes on only the first reply to each copy, so a replica that has not yet learned of a new
 // leader can displace the leader's reply. The next copy is then sent sooner.
-func resendUntilLeader(ctx context.Context, send func() error, next func(context.Context) (*nats.Msg, error)) ([]byte, error) {
+func resendUntilLeader(ctx context.Context, interval time.Duration, send func() error, next func(context.Context) (*nats.Msg, error)) ([]byte, error) {
 	wait := displacedResendDelay
 	for ctx.Err() == nil {
 		if err := send(); err != nil {
 			return nil, err
 		}
-		body, err := awaitLeader(ctx, next, wait)
+		body, err := awaitLeader(ctx, next, interval, wait)
 		if !errors.Is(err, context.DeadlineExceeded) {
 			return body, err
 		}
@@ -76,10 +84,10 @@ func resendUntilLeader(ctx context.Context, send func() error, next func(context
 	return nil, errNoLeader
 }
 
-// awaitLeader waits for a leader's reply until leaderResendInterval has passed, or until afterReplica
+// awaitLeader waits for a leader's reply until interval has passed, or until afterReplica
 // has passed since another reply.
-func awaitLeader(ctx context.Context, next func(context.Context) (*nats.Msg, error), afterReplica time.Duration) ([]byte, error) {
-	ctx, cancel := context.WithTimeout(ctx, leaderResendInterval)
+func awaitLeader(ctx context.Context, next func(context.Context) (*nats.Msg, error), interval, afterReplica time.Duration) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, interval)
 	defer cancel()
 	reply, err := next(ctx)
 	ctx, cancel = context.WithTimeout(ctx, afterReplica)

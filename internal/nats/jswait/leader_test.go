@@ -30,10 +30,10 @@ func TestResendUntilLeader_OutlastsElection(t *testing.T) {
 			next := receiveFrom(replies)
 			short, cancel := context.WithTimeout(t.Context(), time.Second)
 			defer cancel()
-			if _, err := resendUntilLeader(short, send, next); !errors.Is(err, errNoLeader) {
+			if _, err := resendUntilLeader(short, leaderResendInterval, send, next); !errors.Is(err, errNoLeader) {
 				t.Errorf("%s: got %v during the election, want %v", name, err, errNoLeader)
 			}
-			body, err := resendUntilLeader(t.Context(), send, next)
+			body, err := resendUntilLeader(t.Context(), leaderResendInterval, send, next)
 			if late := time.Since(elected); string(body) != fromLeader || late > leaderResendInterval {
 				t.Errorf("%s: got %q, %v at %v after the election, want the leader's reply within %v", name, body, err, late, leaderResendInterval)
 			}
@@ -50,7 +50,7 @@ func TestResendUntilLeader_ResendsSoonAfterReplicaReplies(t *testing.T) {
 			answers = answers[1:]
 			return nil
 		}
-		_, err := resendUntilLeader(t.Context(), send, receiveFrom(replies))
+		_, err := resendUntilLeader(t.Context(), leaderResendInterval, send, receiveFrom(replies))
 		if got, want := time.Since(began), (25+50+100)*time.Millisecond; err != nil || got != want {
 			t.Errorf("got %v after %v, want the leader's reply after %v", err, got, want)
 		}

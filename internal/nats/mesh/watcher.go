@@ -4,10 +4,13 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/waybill-mq/waybill/internal/wire"
 )
 
 const (
@@ -15,7 +18,15 @@ const (
 	watchRetryDelay = time.Second // delay before restarting a failed watch
 	// watchStartTimeout limits the wait for a watch's consumer. A cluster drops the request during an election.
 	watchStartTimeout = 5 * time.Second
+	// maxPostponements is how often the resync and the start timeout are extended while a disk is slow.
+	maxPostponements = 9
+	// slowDiskMemory is how long a message on SubjectSlowDisk applies.
+	slowDiskMemory = 10 * time.Second
 )
+
+// SubjectSlowDisk receives an empty message every second from each cluster node whose disk is slow. Creating a consumer
+// then blocks the server's routes until its peers close them, so a Watcher postpones its restarts.
+const SubjectSlowDisk = wire.SubjectEvent + "slow-disk"
 
 // Watcher reports the entries of a KV bucket and changes to them. It restarts its watch
 // periodically and after a reconnect, and reads all keys again, which repairs any missed update. Callbacks
@@ -32,10 +43,19 @@ type Watcher struct {
 	OnSynced func()
 	// OnError is called when a watch fails. The watch is then retried.
 	OnError func(err error)
+
+	slowAt *atomic.Pointer[time.Time] // the last message on SubjectSlowDisk
 }
 
 // Run watches the keys until ctx ends.
 func (f *Watcher) Run(ctx context.Context) {
+	slowAt := new(atomic.Pointer[time.Time])
+	f.slowAt = slowAt
+	if f.Conn.ConnectedClusterName() != "" {
+		if sub, err := f.Conn.Subscribe(SubjectSlowDisk, func(*nats.Msg) { slowAt.Store(new(time.Now())) }); err == nil {
+			defer sub.Unsubscribe() //nolint:errcheck // like Subscribe, it fails only if the connection is closed
+		}
+	}
 	for ctx.Err() == nil {
 		err := f.watchOnce(ctx)
 		if err == nil || ctx.Err() != nil {
@@ -57,7 +77,8 @@ func (f *Watcher) watchOnce(ctx context.Context) error {
 	reconnected := f.Conn.StatusChanged(nats.CONNECTED)
 	// Canceling ends the watch in the background. Its Stop method would wait 5 s for the deletion of
 	// the consumer if that consumer's node is offline.
-	watching, cancel := context.WithTimeout(ctx, resyncInterval)
+	watching, cancel := context.WithCancel(ctx)
+	defer f.cancelAfter(ctx, resyncInterval, cancel)()
 	var listener sync.WaitGroup
 	listener.Go(func() { <-reconnected; cancel() })
 	defer listener.Wait()
@@ -68,14 +89,32 @@ func (f *Watcher) watchOnce(ctx context.Context) error {
 	return nil
 }
 
+// cancelAfter calls cancel after d, or after a multiple of d while a disk is slow, unless stop is called first.
+func (f *Watcher) cancelAfter(ctx context.Context, d time.Duration, cancel func()) (stop func()) {
+	ctx, abort := context.WithCancel(ctx)
+	var timer sync.WaitGroup
+	timer.Go(func() {
+		for postponed := 0; Sleep(ctx, d); postponed++ {
+			if at := f.slowAt.Load(); at == nil || time.Since(*at) > slowDiskMemory || postponed == maxPostponements {
+				cancel()
+				return
+			}
+		}
+	})
+	return func() {
+		abort()
+		timer.Wait()
+	}
+}
+
 // report starts a watch, and passes its entries to the callbacks until watching ends.
 func (f *Watcher) report(ctx, watching context.Context) error {
 	watching, cancel := context.WithCancel(watching)
 	defer cancel()
-	timeout := time.AfterFunc(watchStartTimeout, cancel)
+	stopTimeout := f.cancelAfter(ctx, watchStartTimeout, cancel)
 	w, err := f.KV.Watch(watching, f.Keys)
-	if !timeout.Stop() {
-		return nil // Run starts another watch
+	if stopTimeout(); watching.Err() != nil {
+		return nil //nolint:nilerr // Run starts another watch
 	}
 	if err != nil {
 		return err

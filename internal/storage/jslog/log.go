@@ -53,6 +53,9 @@ const (
 	readBytes  = 16 << 20
 	readFrames = 512
 	maxReads   = 3
+	// clusterReadBytes replaces readBytes on a cluster. The pings of a route wait behind the reply, and an overloaded
+	// node would close the route, or time out and request the same frames again.
+	clusterReadBytes = 2 << 20
 	// maxFrame is the maximum frame size, regardless of the server's max_payload.
 	maxFrame = 4 << 20
 	// frameOverhead is the part of max_payload that is reserved for NATS headers.
@@ -290,7 +293,9 @@ func (s *Log) Read(ctx context.Context, from uint64, n int, f func(Frame) bool) 
 
 // readFromLeader is like readSome but requests a single frame from the stream's leader.
 func (s *Log) readFromLeader(ctx context.Context, from uint64, f func(Frame) bool) (took int, last uint64, err error) {
-	frame, err := getMessage(ctx, s.conn, s.stream, map[string]any{"seq": from, "next_by_subj": s.subject})
+	frame, err := jswait.DuringTerm(ctx, &s.term, func(ctx context.Context) (Message, error) {
+		return getMessage(ctx, s.conn, s.stream, map[string]any{"seq": from, "next_by_subj": s.subject})
+	})
 	switch {
 	case err != nil || frame.Seq == 0:
 		return 0, 0, err
@@ -310,7 +315,11 @@ func (s *Log) readSome(ctx context.Context, from uint64, n int, f func(Frame) bo
 	case <-ctx.Done():
 		return 0, 0, context.Cause(ctx)
 	}
-	err = s.readDirect(ctx, from, n, readBytes, func(seq uint64, m *nats.Msg) (bool, error) {
+	maxBytes := readBytes
+	if s.conn.ConnectedClusterName() != "" {
+		maxBytes = clusterReadBytes
+	}
+	err = s.readDirect(ctx, from, n, maxBytes, func(seq uint64, m *nats.Msg) (bool, error) {
 		took, last = took+1, 0
 		more := f(Frame{seq, m.Data})
 		if more {

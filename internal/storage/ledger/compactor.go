@@ -10,6 +10,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/storage/jslog"
 	"github.com/waybill-mq/waybill/internal/wire"
 )
@@ -31,6 +32,10 @@ const (
 	// idleSkips is the number of sweeps that are skipped after one has found the stream unchanged and
 	// small enough. It limits the requests of an idle mesh, and applies only with ample storage.
 	idleSkips = 2
+	// Consecutive sweeps of more than slowSweep are followed by a pause of slowSweepPause. The requests of all
+	// compactors would otherwise occupy an overloaded server, and delay the renewal of leases.
+	slowSweep      = 2 * time.Second
+	slowSweepPause = 15 * time.Second
 	// firstStepDivisor selects the oldest part of a stream with much live data, which is rewritten before half of the stream
 	// is. That suffices if entries leave in the order of their arrival, as results do.
 	firstStepDivisor = 16
@@ -119,7 +124,7 @@ func (j *Compactor) Run(ctx context.Context) {
 	t := time.NewTicker(every)
 	defer t.Stop()
 	trigger := cmp.Or(j.Trigger, NewSweepTrigger())
-	for skipped := 0; ; {
+	for skipped, isSlow := 0, false; ; {
 		select {
 		case <-ctx.Done():
 			return
@@ -131,12 +136,18 @@ func (j *Compactor) Run(ctx context.Context) {
 			}
 		}
 		skipped = 0
+		began := time.Now()
 		if err := j.Sweep(ctx); err != nil && ctx.Err() == nil {
 			log.Warn("failed to compact stream", "stream", j.Stream, "error", err)
 		}
 		trigger.reset(max(j.headroom, j.share(DefaultSlack)/sweepsPerSlack))
 		if j.Throttle != nil && j.slack() < DefaultSlack {
 			j.Throttle.refill(time.Now(), j.share(j.slack()), j.behind)
+		}
+		wasSlow := isSlow
+		isSlow = time.Since(began) > slowSweep
+		if wasSlow && isSlow && j.slack() >= DefaultSlack { // small storage cannot wait
+			mesh.Sleep(ctx, slowSweepPause)
 		}
 	}
 }

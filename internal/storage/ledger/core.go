@@ -39,6 +39,8 @@ type Ledger struct {
 	deduplicator *deduplicator
 	aggregates   aggregateSweeper
 
+	commitTime time.Duration // the longest recent wait for an acknowledgment
+
 	pending *pendingCommit // the commit in progress, or nil
 	closing bool
 	closed  bool

@@ -31,7 +31,8 @@ func (l *Ledger) resolve(cause error) {
 	l.commitErr.Store(&cause)
 	l.log.Warn("resolving unconfirmed commit", "epoch", l.epoch, "after_seq", l.seq, "error", cause)
 	l.full.Store(jslog.IsStorageFull(cause))
-	r := resolver{store: l.store, epoch: l.epoch, frame: f.frame, after: f.expected, full: &l.full}
+	r := resolver{store: l.store, epoch: l.epoch, frame: f.frame, after: f.expected, full: &l.full, acked: &f.acked}
+	r.mayBeSlow = errors.Is(cause, errCommitTimeout)
 	r.header = f.header
 	r.header.count = 1
 	l.env.spawn(func(ctx context.Context) func() {
@@ -80,11 +81,15 @@ func (l *Ledger) retryCommit(v commitResult) {
 type resolver struct {
 	store  store
 	epoch  uint64
-	frame  []byte       // the unconfirmed frame
-	after  uint64       // sequence that the frame was to follow
-	header header       // header for a barrier at the same position
-	tried  [][]byte     // the barrier frames that were sent
-	full   *atomic.Bool // set while storage is full
+	frame  []byte         // the unconfirmed frame
+	after  uint64         // sequence that the frame was to follow
+	header header         // header for a barrier at the same position
+	tried  [][]byte       // the barrier frames that were sent
+	full   *atomic.Bool   // set while storage is full
+	acked  *atomic.Uint64 // see pendingCommit
+	// mayBeSlow is set while the frame may still be replicating. Reading the newest frame, which can have megabytes,
+	// would then only add to an overload.
+	mayBeSlow bool
 }
 
 // run retries until the outcome is known or ctx ends.
@@ -110,6 +115,12 @@ func (r *resolver) run(ctx context.Context) commitResult {
 var errUnresolved = errors.New("commit outcome is not yet known")
 
 func (r *resolver) attempt(ctx context.Context) (commitResult, error) {
+	if seq := r.acked.Load(); seq != 0 {
+		return commitResult{written: true, seq: seq}, nil
+	}
+	if r.mayBeSlow {
+		return r.appendBarrier(ctx)
+	}
 	newest, err := r.store.Newest(ctx)
 	if err != nil {
 		return commitResult{}, err
@@ -120,9 +131,14 @@ func (r *resolver) attempt(ctx context.Context) (commitResult, error) {
 	if newest.Seq > r.after {
 		return r.classify(newest)
 	}
+	return r.appendBarrier(ctx)
+}
+
+func (r *resolver) appendBarrier(ctx context.Context) (commitResult, error) {
 	seq, err := r.store.Append(ctx, r.after, r.barrier())
+	r.mayBeSlow = r.mayBeSlow && errors.Is(err, jslog.ErrBusy)
 	if err != nil {
-		return commitResult{}, err // the next attempt checks the newest frame, whatever the error
+		return commitResult{}, err // no error is conclusive
 	}
 	return commitResult{seq: seq, barrier: r.header}, nil
 }

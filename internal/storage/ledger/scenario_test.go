@@ -283,6 +283,35 @@ func TestCommit_BarrierFencesLateFrame(t *testing.T) {
 	w.checkLog(a)
 }
 
+// The resolver has no store, so it would panic if it sent a request.
+func TestResolver_AcceptsLateAcknowledgment(t *testing.T) {
+	var f pendingCommit
+	f.acked.Store(7)
+	r := resolver{acked: &f.acked}
+	if got, err := r.attempt(t.Context()); err != nil || !got.written || got.seq != 7 {
+		t.Errorf("got %+v and %v, want a commit that was written at 7", got, err)
+	}
+}
+
+func TestCommit_WaitsLongerAfterSlowCommit(t *testing.T) {
+	w, a, _ := stageWorld(t)
+	for i, delay := range []time.Duration{commitTimeout * 3 / 4, 2 * commitTimeout} {
+		m := &message.Message{}
+		m.ID[15] = byte(i + 1)
+		w.oracle.copies[copyOf{m.ID, "/q"}] = &copyState{}
+		if err := a.l.Accept(m, []message.Meta{{Queue: "/q"}}, nil, nil); err != nil {
+			t.Fatal(err)
+		}
+		w.until(t, "the frame is sent", func() bool { return len(w.wire) > 0 })
+		w.clock += int64(delay)
+		a.turn()
+		if a.l.pending.resolving {
+			t.Fatalf("commit %d: got a timeout after %v, want none", i, delay)
+		}
+		w.finish(t)
+	}
+}
+
 // A replicated stream occasionally rejects a frame that closely follows the previous one. That must
 // not make the ledger report a failed commit, which would mark its service as not ready.
 func TestCommit_ResendsFrameWhenStreamIsBusy(t *testing.T) {

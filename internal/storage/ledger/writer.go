@@ -3,6 +3,7 @@ package ledger
 import (
 	"errors"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/storage/jslog"
@@ -22,11 +23,15 @@ type pendingCommit struct {
 	resent    bool // the frame was sent a second time
 	resolving bool // the outcome is unknown and is being resolved
 	expected  uint64
+	acked     atomic.Uint64 // the sequence in the acknowledgment, which may arrive during the resolution
 }
 
 const (
-	// commitTimeout is how long to wait for the acknowledgment of a commit.
-	commitTimeout = 2 * time.Second
+	// commitTimeout is how long to wait for the acknowledgment of a commit. After a slow commit, the wait is
+	// commitTimeoutFactor times its duration, up to maxCommitTimeout, because resolving a commit adds to an overload.
+	commitTimeout       = 2 * time.Second
+	commitTimeoutFactor = 4
+	maxCommitTimeout    = 20 * time.Second
 	// connCheckInterval is how often the connection is checked during a commit.
 	connCheckInterval = 100 * time.Millisecond
 )
@@ -54,7 +59,7 @@ func (l *Ledger) checkPending(now time.Time) time.Time {
 	if f.resolving {
 		return time.Time{}
 	}
-	if now.Sub(f.began) >= commitTimeout {
+	if now.Sub(f.began) >= min(max(commitTimeout, commitTimeoutFactor*l.commitTime), maxCommitTimeout) {
 		l.resolve(errCommitTimeout)
 		return time.Time{}
 	}
@@ -198,6 +203,10 @@ func assemble(h *header, head []byte, b *batch) []byte {
 // onCommitAck handles the result of a publish. Only success is conclusive. After any error, even a
 // *jslog.FencedError, the frame may be in the log.
 func (l *Ledger) onCommitAck(f *pendingCommit, seq uint64, err error) {
+	if err == nil {
+		f.acked.Store(seq)
+		l.commitTime = max(l.env.now().Sub(f.began), l.commitTime*3/4)
+	}
 	if l.pending != f || f.resolving || l.closed {
 		return
 	}
