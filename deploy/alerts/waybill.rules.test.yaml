@@ -637,6 +637,30 @@ tests:
               summary: 'Node n3 is offline or has a lagging replica.'
               description: 'Another node failure could stop the mesh. `waybill cluster status` shows the affected stores. Restart or replace the node, or check its disk and network.'
               runbook: docs/how-to/runbooks.md#waybillreplicaunhealthy
+  - name: WaybillNodeImpaired fires for slow nodes and wrong clocks, even if a node misses reports
+    interval: 1m
+    input_series:
+      - {series: 'waybill_cluster_node_fault{node="n1",kind="slow"}', values: '1 0 1 0 1 0'}
+      - {series: 'waybill_cluster_node_fault{node="n2",kind="clock"}', values: '1x10'}
+      - {series: 'waybill_cluster_node_fault{node="n3",kind="slow"}', values: '0x10'}
+      - {series: 'waybill_cluster_node_fault{node="n3",kind="space"}', values: '1x10'}
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: WaybillNodeImpaired
+        exp_alerts: []
+      - eval_time: 5m
+        alertname: WaybillNodeImpaired
+        exp_alerts:
+          - exp_labels: {severity: warning, node: n1, kind: slow}
+            exp_annotations:
+              summary: 'Node n1 has the fault "slow".'
+              description: 'The node is much slower than the others, or its clock is wrong. It is on standby unless the quorum needs it. `waybill cluster status` shows the measurement.'
+              runbook: docs/how-to/runbooks.md#waybillnodeimpaired
+          - exp_labels: {severity: warning, node: n2, kind: clock}
+            exp_annotations:
+              summary: 'Node n2 has the fault "clock".'
+              description: 'The node is much slower than the others, or its clock is wrong. It is on standby unless the quorum needs it. `waybill cluster status` shows the measurement.'
+              runbook: docs/how-to/runbooks.md#waybillnodeimpaired
   - name: WaybillDataDamaged fires only for the affected series
     interval: 1m
     input_series:

@@ -30,7 +30,7 @@ import (
 )
 
 // awaitClusterStatus polls the status through url until it satisfies want, and returns it.
-func awaitClusterStatus(t *testing.T, url, what string, want func(*wire.ClusterStatus) bool) (s wire.ClusterStatus) {
+func awaitClusterStatus(t testing.TB, url, what string, want func(*wire.ClusterStatus) bool) (s wire.ClusterStatus) {
 	t.Helper()
 	nc, err := nats.Connect(url, nats.MaxReconnects(-1), nats.RetryOnFailedConnect(true))
 	if err != nil {

@@ -82,6 +82,17 @@ func (c *Nodes) Delay(latency time.Duration) {
 	}
 }
 
+// Throttle limits each connection between n and another node to a rate in each direction, until Nodes.Heal.
+func (n *Node) Throttle(bytesPerSecond int) {
+	n.cluster.t.Helper()
+	for _, peer := range n.Others() {
+		for _, dir := range []Direction{ToMesh, FromMesh} {
+			n.proxies().routes[peer].shape(dir, shaping{rate: bytesPerSecond})
+			peer.proxies().routes[n].shape(dir, shaping{rate: bytesPerSecond})
+		}
+	}
+}
+
 // Heal ends all partitions. Data that was held back is delivered late.
 func (c *Nodes) Heal() {
 	c.t.Helper()

@@ -5,6 +5,8 @@
 SOAK ?= 1m
 # The duration of soak-pipelines. It needs about ten minutes for a result.
 SOAK_PIPELINES ?= 25m
+# The duration of soak-overload.
+SOAK_OVERLOAD ?= 20m
 
 # Each of these parts applies at least 50 random faults to a new cluster.
 SOAK_FAULTS := $(addprefix soak-faults-,1 2 3 4 5 6)
@@ -17,7 +19,7 @@ SOAK_RACE_SUITES := soak-race-rabbitmq soak-race-pulsar soak-race-brokers soak-r
 
 SOAK_PARTS := soak-sim soak-builtin soak-chaos soak-cluster soak-saturation soak-skew soak-scale soak-contracts \
 	soak-rabbitmq soak-rabbitmq-3 soak-rabbitmq-cluster soak-rabbitmq-hardened soak-artemis soak-pulsar \
-	soak-power soak-damage soak-clock $(SOAK_FAULTS) \
+	soak-power soak-damage soak-slow soak-overload soak-clock $(SOAK_FAULTS) \
 	soak-kills-builtin $(SOAK_KILLS_RABBITMQ) $(SOAK_KILLS_ARTEMIS) $(SOAK_KILLS_PULSAR) \
 	soak-race soak-race-chaos soak-race-programs $(SOAK_RACE_SUITES) soak-release soak-pipelines
 
@@ -46,10 +48,17 @@ soak-chaos:
 	$(SOAKTEST) ./test/chaos -skip RabbitMQ
 
 soak-cluster:
-	$(SOAKTEST) ./test/cluster -skip 'TestSoakClock|TestRandomFaults|CPUSaturation'
+	$(SOAKTEST) ./test/cluster -skip 'TestSoakClock|TestRandomFaults|CPUSaturation|TestSoakSlow|TestSoakOverload'
 
 soak-saturation:
 	$(SOAKTEST) ./test/cluster -run CPUSaturation
+
+soak-slow:
+	$(SOAKTEST) ./test/cluster -run TestSoakSlow
+
+soak-overload: override SOAK = $(SOAK_OVERLOAD)
+soak-overload:
+	$(SOAKTEST) ./test/cluster -run TestSoakOverload
 
 $(SOAK_FAULTS):
 	$(SOAKTEST) ./test/cluster -run TestRandomFaults

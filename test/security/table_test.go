@@ -81,6 +81,7 @@ var endpoints = map[audience][]string{
 		"wb.v1.router.prepare", "wb.v1.router.latencies", "wb.v1.retry.decide", "wb.v1.nats.space", "wb.v1.handover.*", "wb.v1.event.>",
 		"wb.v1.clock.nodes", "wb.v1.clock.services", "wb.v1.clock.stepped",
 		"wb.v1.cluster.node.report", "wb.v1.cluster.node.evict", "wb.v1.cluster.node.digest", "wb.v1.cluster.node.compared", "wb.v1.upgrade.report",
+		"wb.v1.cluster.node.speed", "wb.v1.cluster.node.speed.*",
 		"wb.v1.router.shard.*.pub.>", "wb.v1.router.shard.*.topic.>", "wb.v1.router.shard.*.job.>",
 		"wb.v1.router.shard.*.enqueue", "wb.v1.router.shard.*.data", "wb.v1.router.shard.*.owner",
 		"wb.v1.router.shard.*.sync-worker", "wb.v1.router.shard.*.configure",

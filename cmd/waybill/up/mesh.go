@@ -260,6 +260,7 @@ func (m *Mesh) startNATS(ctx context.Context) error {
 		}
 		o.OnWait = m.probes.setReason
 	}
+	o.RunsServices = true
 	m.nats, err = natsserver.Start(ctx, o)
 	if err != nil {
 		return err

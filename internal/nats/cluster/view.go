@@ -87,10 +87,18 @@ func compareNodes(a, b wire.ClusterNode) int { return cmp.Compare(a.Name, b.Name
 
 // CanSpare reports whether the cluster works without this node: all other members are running, and none has a fault
 // of its own storage.
-func (v *View) CanSpare() bool {
+func (v *View) CanSpare() bool { return v.canSpare(wire.FaultLink) }
+
+// CanSpareSlow is like CanSpare for a slow node on standby with the given number of connected peers. Replies that it
+// misses do not show that it is needed, and a node with a wrong clock does less harm than it would.
+func (v *View) CanSpareSlow(connected int) bool {
+	return len(v.direct) < max(connected, 1) || v.canSpare(wire.FaultLink, wire.FaultClock)
+}
+
+func (v *View) canSpare(tolerated ...wire.FaultKind) bool {
 	isUsable := map[string]bool{v.self.Name: true}
 	for _, n := range slices.Concat(v.direct, v.relayed) {
-		isUsable[n.Name] = (n.State == wire.NodeOnline || n.State == wire.NodeStarting) && (n.Fault == nil || n.Fault.Kind == wire.FaultLink)
+		isUsable[n.Name] = (n.State == wire.NodeOnline || n.State == wire.NodeStarting) && (n.Fault == nil || slices.Contains(tolerated, n.Fault.Kind))
 	}
 	return len(isUsable) > 2 && !slices.ContainsFunc(v.members, func(name string) bool { return !isUsable[name] })
 }

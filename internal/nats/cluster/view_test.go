@@ -42,3 +42,22 @@ func TestLinkFault_IgnoresOtherFailures(t *testing.T) {
 		t.Error("a second node may go on standby")
 	}
 }
+
+func TestCanSpareSlow_RecallsNodeOnlyForQuorum(t *testing.T) {
+	healthy := wire.ClusterNode{Name: "n2", State: wire.NodeOnline}
+	wrongClock := wire.ClusterNode{Name: "n3", State: wire.NodeOnline, Fault: &wire.NodeFault{Kind: wire.FaultClock}}
+	for name, c := range map[string]struct {
+		replies   []wire.ClusterNode
+		connected int
+		want      bool
+	}{
+		"peer failed": {[]wire.ClusterNode{healthy}, 1, false},
+		"late reply":  {[]wire.ClusterNode{healthy}, 2, true},
+		"wrong clock": {[]wire.ClusterNode{healthy, wrongClock}, 2, true},
+	} {
+		v := View{self: wire.ClusterNode{Name: "n1"}, members: []string{"n1", "n2", "n3"}, direct: c.replies}
+		if got := v.CanSpareSlow(c.connected); got != c.want {
+			t.Errorf("%s: got %t, want %t", name, got, c.want)
+		}
+	}
+}

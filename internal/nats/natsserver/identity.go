@@ -45,6 +45,9 @@ func readIdentity(dir string) (*identity, error) {
 
 // write stores the identity in dir, atomically and durably.
 func (id *identity) write(dir string) error {
+	if stored, _ := readIdentity(dir); stored != nil && *stored == *id {
+		return nil // a node with a slow disk reaches standby without a flush
+	}
 	data, err := json.Marshal(id)
 	if err == nil {
 		err = filestore.ReplaceFile(dir, identityFile, data)

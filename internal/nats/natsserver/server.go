@@ -23,6 +23,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/nats/cluster"
 	"github.com/waybill-mq/waybill/internal/nats/filestore"
+	"github.com/waybill-mq/waybill/internal/nats/speed"
 	"github.com/waybill-mq/waybill/internal/nats/timesync"
 	"github.com/waybill-mq/waybill/internal/ops/upgrade"
 	"github.com/waybill-mq/waybill/internal/security/bind"
@@ -85,6 +86,8 @@ type Options struct {
 	// Restart replaces the process with a new one that has the same options, and returns only if it fails. A cluster
 	// node calls it to go on standby. Without it, such a node stops, and Watch returns an error.
 	Restart func() error
+	// RunsServices states that the service instances called Name run in this process, and so stop on standby.
+	RunsServices bool
 	// UseWholeDisk removes the server's storage limit. The caller must then monitor Space and stop
 	// writing in time. By default, the server uses three quarters of the space that is free at
 	// startup. At that limit it also rejects the writes that would free space.
@@ -111,6 +114,7 @@ type Server struct {
 	relayed     relayedClients
 	login       *natslogin.Authenticator // nil without authentication
 	agent       *cluster.Agent
+	speed       *speed.Monitor         // nil unless the server is a running cluster node
 	clock       *timesync.Synchronizer // nil unless the server is a cluster node
 	members     atomic.Int64           // as of the last Membership, which can wait for the disk
 	level       *upgrade.Member        // nil until the server has started
@@ -172,6 +176,9 @@ func Start(ctx context.Context, o Options) (*Server, error) {
 		if s.system, err = s.connect(s.systemLogin); err == nil {
 			err = s.announceSync(o)
 		}
+		if err == nil {
+			s.speed, err = s.newSpeedMonitor(o)
+		}
 	}
 	if err == nil {
 		err = s.startAgent(o, wire.NodeStarting)
@@ -184,6 +191,7 @@ func Start(ctx context.Context, o Options) (*Server, error) {
 	case o.Cluster != nil:
 		s.runUntilStop(ctx, func(ctx context.Context) { s.monitorPeers(ctx, o) })
 		s.runUntilStop(ctx, func(ctx context.Context) { s.isolation.run(ctx, member{s}, o.Logger) })
+		s.runUntilStop(ctx, func(ctx context.Context) { s.monitorSpeed(ctx, o) })
 		err = s.join(ctx, o)
 	case s.login != nil:
 		err = s.admitUsers(ctx, o)

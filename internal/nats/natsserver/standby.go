@@ -12,6 +12,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
@@ -47,6 +49,9 @@ func (s *Server) monitorPeers(ctx context.Context, o Options) {
 		view := s.agent.Poll(ctx)
 		s.capacity.Store(new(s.agent.Capacity(s.hasReplicas.Load())))
 		fault := view.LinkFault()
+		if s.speed.IsCongestedElsewhere() {
+			fault = nil // NATS closes a congested route, and the healthy end must not leave for that
+		}
 		if full := spaceFault(s.dir, 0); full == nil || !view.CanSpare() {
 			hadSpace = time.Now()
 		} else if time.Since(hadSpace) >= spaceDelay && s.agent.State() == wire.NodeOnline && s.agent.CheckOthers(ctx) == nil {
@@ -55,7 +60,7 @@ func (s *Server) monitorPeers(ctx context.Context, o Options) {
 		if fault == nil && s.clock.IsOutvoted() && s.agent.CheckOthers(ctx) == nil {
 			fault = s.clockFault()
 		}
-		if fault != nil && view.CanSpare() && s.isReplicated() {
+		if fault != nil && view.CanSpare() && s.isReplicated() && s.speed.Withdraw() {
 			s.enterStandby(o, fault)
 			return
 		}
@@ -87,14 +92,26 @@ func spaceFault(dir string, extra int64) *wire.NodeFault {
 func (s *Server) enterStandby(o Options, fault *wire.NodeFault) {
 	s.standbyOnce.Do(func() {
 		o.Logger.Error("node is going on standby", "reason", fault.Detail)
-		data, err := json.Marshal(fault)
-		err = cmp.Or(err, filestore.ReplaceFile(s.dir, standbyFile, data))
+		err := recordFault(s.dir, fault)
 		if err == nil && o.Restart != nil {
 			err = o.Restart()
 		}
 		s.fail(errors.Join(protocol.Errorf(protocol.CodeUnavailable, "this node stopped because %s: start it again, and it recovers by itself", fault.Detail), err))
 		s.nats.Shutdown()
 	})
+}
+
+// recordFault writes standbyFile. Only damage must be remembered after a power failure, so other faults do not wait
+// for a disk that may be slow.
+func recordFault(dir string, fault *wire.NodeFault) error {
+	data, err := json.Marshal(fault)
+	if err != nil {
+		return err
+	}
+	if fault.Kind == wire.FaultDamage {
+		return filestore.ReplaceFile(dir, standbyFile, data)
+	}
+	return os.WriteFile(filepath.Join(dir, standbyFile), data, 0o600)
 }
 
 // prepareNode checks the peers and the store of a cluster node, and stores its identity. If the node has a fault, it
@@ -156,7 +173,19 @@ func (s *Server) standBy(ctx context.Context, o Options, fault *wire.NodeFault) 
 	if err := sb.startAgent(o, wire.NodeStandby); err != nil {
 		return err
 	}
+	var loadTests sync.WaitGroup
+	defer loadTests.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	if fault.Kind == wire.FaultSlow {
+		monitor, err := sb.newSpeedMonitor(o)
+		if err != nil {
+			return err
+		}
+		loadTests.Go(func() { sb.awaitSpeed(ctx, monitor) })
+	}
 	return Await(ctx, o.Logger, o.OnWait, func() error {
+		sb.announceStandby(o)
 		mesh.Sleep(ctx, checkInterval)
 		return sb.tryLeave(ctx)
 	})
@@ -168,12 +197,13 @@ type standby struct {
 	cause       *wire.NodeFault
 	spared, led time.Time    // when the other nodes were last usable, and last had leaders
 	reopen      func() error // verifies the files again
+	isFast      atomic.Bool  // a slow node has passed its load test
 }
 
 // tryLeave returns nil if the node may join the cluster, and UNAVAILABLE with the reason while it must wait.
 func (sb *standby) tryLeave(ctx context.Context) error {
 	view := sb.agent.Poll(ctx)
-	if view.CanSpare() {
+	if view.CanSpare() || sb.cause.Kind == wire.FaultSlow && view.CanSpareSlow(sb.nats.NumRemotes()) {
 		sb.spared = time.Now()
 	}
 	if sb.cause.Kind != wire.FaultDamage && sb.agent.HaveLeaders(ctx) {
@@ -191,6 +221,10 @@ func (sb *standby) tryLeave(ctx context.Context) error {
 		if view.CanSpare() { // otherwise the peers may not be connected yet
 			sb.clock.Sync(ctx)
 			fault = sb.clockFault()
+		}
+	case fault.Kind == wire.FaultSlow:
+		if sb.isFast.Load() {
+			fault = nil
 		}
 	case view.LinksWork():
 		fault = nil

@@ -97,6 +97,11 @@ func damageFault(damage *filestore.DamageError) *wire.NodeFault {
 	return &wire.NodeFault{Kind: wire.FaultDamage, Detail: "its data is damaged (" + damage.Error() + ")"}
 }
 
+// lacksSnapshot reports whether a replica is empty, or is still copying the messages that precede its Raft log.
+func lacksSnapshot(g *server.RaftzGroup) bool {
+	return g.Paused || g.PIndex == 0 || g.Applied+1 < g.WAL.FirstSeq
+}
+
 // inspectStreams returns the server's view of the mesh's streams, for the cluster's status and for the check of its files.
 func (s *Server) inspectStreams() (map[string]cluster.Replica, filestore.State) {
 	replicas, state := map[string]cluster.Replica{}, filestore.State{}
@@ -107,8 +112,7 @@ func (s *Server) inspectStreams() (map[string]cluster.Replica, filestore.State) 
 	groups := s.raftGroups()
 	for name := range groups {
 		g := groups[name]
-		isSnapshotApplied := g.Applied+1 >= g.WAL.FirstSeq
-		state[name] = &filestore.Progress{Last: g.PIndex, Committed: g.Committed, IsCatchingUp: g.Paused || g.CatchingUp || g.PIndex == 0 || !isSnapshotApplied}
+		state[name] = &filestore.Progress{Last: g.PIndex, Committed: g.Committed, IsCatchingUp: g.CatchingUp || lacksSnapshot(&g)}
 	}
 	streams := info.AccountDetails[0].Streams
 	for i := range streams {

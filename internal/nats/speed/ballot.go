@@ -1,0 +1,75 @@
+package speed
+
+import (
+	"maps"
+	"slices"
+	"time"
+)
+
+// voteLifetime is how long a vote is valid, counted from the ping that it answers. It is long because a vote may have
+// to cross a congested link.
+const voteLifetime = 30 * time.Second
+
+// vote is a node's finding about the node to which it replies.
+type vote struct {
+	// Reason describes why that node is slow. It is empty if the node is not.
+	Reason string `json:"reason,omitempty"`
+	// Members is the size of the cluster if the voter promises to stay for voteLifetime, and otherwise 0.
+	Members int `json:"members,omitempty"`
+}
+
+// ballot holds a node's promises and the votes about it. A node needs a promise from every other member to leave, and
+// does not leave while its own promise is valid. Two nodes therefore never leave together, however late votes arrive.
+// The zero value is ready to use.
+type ballot struct {
+	votes        map[string]receivedVote // by voter
+	promisedAt   time.Time
+	hasWithdrawn bool
+}
+
+type receivedVote struct {
+	vote
+	requestedAt time.Time
+}
+
+// cast returns v as this node may send it, and records its promise.
+func (b *ballot) cast(now time.Time, v vote) vote {
+	if b.hasWithdrawn {
+		v.Members = 0
+	}
+	if v.Members > 0 {
+		b.promisedAt = now
+	}
+	return v
+}
+
+// receive records the reply to a ping, unless the voter has already answered a later one.
+func (b *ballot) receive(voter string, v vote, requestedAt time.Time) {
+	if b.votes == nil {
+		b.votes = map[string]receivedVote{}
+	}
+	if !requestedAt.Before(b.votes[voter].requestedAt) {
+		b.votes[voter] = receivedVote{v, requestedAt}
+	}
+}
+
+// count returns why this node is slow, or "" unless all voters agree that it is. isSpare reports whether all other
+// members have also promised to stay.
+func (b *ballot) count(now time.Time) (reason string, isSpare bool) {
+	maps.DeleteFunc(b.votes, func(_ string, v receivedVote) bool { return now.Sub(v.requestedAt) >= voteLifetime })
+	isSpare = len(b.votes) > 1
+	for _, voter := range slices.Sorted(maps.Keys(b.votes)) {
+		v := b.votes[voter]
+		if v.Reason == "" {
+			return "", false
+		}
+		reason, isSpare = v.Reason, isSpare && v.Members == len(b.votes)+1
+	}
+	return reason, isSpare
+}
+
+// withdraw reports whether this node is free to leave. If so, it makes no further promises.
+func (b *ballot) withdraw(now time.Time) bool {
+	b.hasWithdrawn = now.Sub(b.promisedAt) >= voteLifetime
+	return b.hasWithdrawn
+}

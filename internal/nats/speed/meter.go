@@ -1,0 +1,87 @@
+package speed
+
+import (
+	"context"
+	"math/rand/v2"
+	"os"
+	"runtime"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+)
+
+const (
+	// roundInterval is the approximate duration of a round.
+	roundInterval = time.Second
+	// spinTime is how long a load test keeps a core busy. It exceeds the period of a container's CPU quota.
+	spinTime = 200 * time.Millisecond
+)
+
+// stopwatch measures a repeated operation. An operation that has not finished counts with its duration so far.
+type stopwatch struct {
+	last  time.Duration
+	since time.Time // zero unless an operation is in progress
+}
+
+func (s *stopwatch) start(now time.Time) {
+	if s.since.IsZero() {
+		s.since = now
+	}
+}
+
+func (s *stopwatch) read(now time.Time) time.Duration {
+	if s.since.IsZero() {
+		return s.last
+	}
+	return max(s.last, now.Sub(s.since))
+}
+
+// rate derives a smoothed rate per second from a counter that may restart at 0.
+type rate struct {
+	total, perSecond float64
+	at               time.Time
+}
+
+func (r *rate) update(now time.Time, total float64) float64 {
+	if !r.at.IsZero() && now.After(r.at) && total >= r.total {
+		r.perSecond = (r.perSecond + (total-r.total)/now.Sub(r.at).Seconds()) / 2
+	}
+	r.total, r.at = total, now
+	return r.perSecond
+}
+
+// measureScheduling sleeps for about d, and returns the mean time for which it had to wait for a core.
+func measureScheduling(ctx context.Context, d time.Duration) time.Duration {
+	var total, samples time.Duration
+	for end := time.Now().Add(d); time.Until(end) > d/8 && ctx.Err() == nil; samples++ {
+		nap := d/8 + rand.N(d/4) //nolint:gosec // the jitter only avoids the rhythm of a CPU quota
+		due := time.Now().Add(nap)
+		mesh.Sleep(ctx, nap)
+		runtime.Gosched() // a goroutine that a timer wakes skips the run queue
+		total += time.Since(due)
+	}
+	return total / max(samples, 1)
+}
+
+// measureCapacity keeps a core busy for spinTime, and returns the number of cores that the whole process obtained.
+func measureCapacity() float64 {
+	began := time.Now()
+	before, _ := processUsage()
+	for time.Since(began) < spinTime {
+		continue
+	}
+	after, _ := processUsage()
+	return (after - before).Seconds() / time.Since(began).Seconds()
+}
+
+// writeProbe overwrites the start of a file. It ignores errors, because other checks report a full or failing disk.
+func writeProbe(file string, size int, isSynced bool) {
+	f, err := os.OpenFile(file, os.O_WRONLY|os.O_CREATE, 0o600)
+	if err != nil {
+		return
+	}
+	if _, err := f.Write(make([]byte, size)); err == nil && isSynced {
+		_ = f.Sync()
+	}
+	_ = f.Close()
+}

@@ -1,0 +1,338 @@
+package speed
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"log/slog"
+	"maps"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+)
+
+const (
+	// subjectPing carries a ping to every Monitor. Each replies on subjectPing.<name of the sender>.
+	subjectPing = clientwire.Prefix + "cluster.node.speed"
+	// loadPadding is the size of a ping and its reply in a load test. They take half a second at 1 Mbit/s.
+	loadPadding = 32 << 10
+	// maxSilence is how long a peer is evaluated after its last reply. It is shorter than slowRounds, so that a node that
+	// hangs once is not slow.
+	maxSilence = 4 * time.Second
+)
+
+// channel is a kind of ping. NATS has separate connections between nodes for messages and for Raft, and either can be
+// congested alone.
+type channel uint8
+
+const (
+	channelMessages channel = iota
+	channelRaft
+	channelPadded
+	channelCount
+)
+
+type ping struct {
+	From    string        `json:"from"`
+	Run     int64         `json:"run"`     // identifies the Monitor, so that it ignores the replies to an earlier one
+	Sent    time.Duration `json:"sent_ns"` // since the start of the Monitor
+	Channel channel       `json:"channel"`
+	Padding string        `json:"padding,omitempty"`
+}
+
+type pong struct {
+	Ping   ping   `json:"ping"`
+	From   string `json:"from"`
+	Sample sample `json:"sample"`
+	Vote   vote   `json:"vote"`
+	// Suspect names a node that may be slow. All other nodes then run a load test.
+	Suspect string `json:"suspect,omitempty"`
+	// Link is the sender's longest round trip time to a third node.
+	Link time.Duration `json:"link_ns"`
+}
+
+// Node is the local NATS server.
+type Node interface {
+	// ReceivedBytes returns the number of bytes received from each connected node.
+	ReceivedBytes() map[string]int64
+	// CanReplace returns the size of the cluster, and whether this node could be part of a quorum without peer.
+	CanReplace(peer string) (members int, ok bool)
+}
+
+// Options configures a Monitor.
+type Options struct {
+	Name string
+	Node Node
+	// Conn is in the mesh's account, and System in the system account. A node on standby has no System. It neither
+	// votes nor is evaluated.
+	Conn, System *nats.Conn
+	// File is overwritten once per round to measure the disk, and is also flushed if IsSynced is set.
+	File     string
+	IsSynced bool
+	Logger   *slog.Logger
+}
+
+// Monitor measures a node and evaluates its peers. It is safe for concurrent use.
+type Monitor struct {
+	o       Options
+	started time.Time
+
+	mu             sync.Mutex
+	own            sample
+	disk           stopwatch
+	cores, written rate
+	peers          map[string]*peer
+	suspect        string
+	isLoaded       bool      // the last round included a load test
+	congestedAt    time.Time // when a peer last reported a slow link to a third node
+	ballot         ballot
+}
+
+// peer is the state of another node that has replied recently.
+type peer struct {
+	latest    pong
+	repliedAt time.Time
+	trips     [channelCount]stopwatch
+	received  rate
+	detector  detector
+	vote      vote // of this node about the peer
+}
+
+// roundTrip returns the longest round trip time to the peer.
+func (p *peer) roundTrip(now time.Time, isLoaded bool) time.Duration {
+	longest := max(p.trips[channelMessages].read(now), p.trips[channelRaft].read(now))
+	if isLoaded {
+		return max(longest, p.trips[channelPadded].read(now))
+	}
+	return longest
+}
+
+// NewMonitor returns a Monitor that is subscribed until its connections are closed.
+func NewMonitor(o Options) (*Monitor, error) {
+	m := &Monitor{o: o, started: time.Now(), peers: map[string]*peer{}}
+	_, err := o.Conn.Subscribe(subjectPing+"."+o.Name, m.handlePong)
+	if err != nil || o.System == nil {
+		return m, err
+	}
+	_, err = o.System.Subscribe(subjectPing+"."+o.Name, m.handlePong)
+	for _, nc := range []*nats.Conn{o.Conn, o.System} {
+		_, errPing := nc.Subscribe(subjectPing, func(msg *nats.Msg) { m.handlePing(nc, msg) })
+		err = errors.Join(err, errPing)
+	}
+	return m, err
+}
+
+// Run measures and votes until ctx ends. It calls leave if this node is slow and all others have promised to stay.
+func (m *Monitor) Run(ctx context.Context, leave func(*wire.NodeFault)) {
+	var tasks sync.WaitGroup
+	defer tasks.Wait()
+	tasks.Go(func() { m.measureDisk(ctx) })
+	var budget loadBudget
+	for ctx.Err() == nil {
+		m.runRound(ctx, budget.allow(m.hasSuspect()))
+		m.mu.Lock()
+		reason, isSpare := m.ballot.count(time.Now())
+		isDiskSlow := m.own.Disk > diskFloor
+		m.mu.Unlock()
+		if isDiskSlow {
+			_ = m.o.Conn.Publish(mesh.SubjectSlowDisk, nil) // repeated in the next round
+		}
+		if isSpare && ctx.Err() == nil && m.Withdraw() {
+			leave(&wire.NodeFault{Kind: wire.FaultSlow, Detail: reason})
+			return
+		}
+	}
+}
+
+// Fault returns a fault if all responding nodes find this one slow, and otherwise nil.
+func (m *Monitor) Fault() *wire.NodeFault {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if reason, _ := m.ballot.count(time.Now()); reason != "" {
+		return &wire.NodeFault{Kind: wire.FaultSlow, Detail: reason}
+	}
+	return nil
+}
+
+// IsCongestedElsewhere reports whether a link between two other nodes has just been much slower than this node's.
+func (m *Monitor) IsCongestedElsewhere() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return time.Since(m.congestedAt) < maxSilence
+}
+
+// Withdraw reports whether this node may go on standby, which it may not while a slow peer relies on it. After a
+// result of true, the node must leave.
+func (m *Monitor) Withdraw() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.ballot.withdraw(time.Now())
+}
+
+func (m *Monitor) measureDisk(ctx context.Context) {
+	for mesh.Sleep(ctx, roundInterval) {
+		m.mu.Lock()
+		m.disk.start(time.Now())
+		m.mu.Unlock()
+		writeProbe(m.o.File, 1, m.o.IsSynced)
+		m.mu.Lock()
+		m.disk = stopwatch{last: time.Since(m.disk.since)}
+		m.mu.Unlock()
+	}
+}
+
+// hasSuspect reports whether any node suspects one of this node's peers.
+func (m *Monitor) hasSuspect() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, p := range m.peers {
+		if time.Since(p.repliedAt) < maxSilence && m.peers[p.latest.Suspect] != nil {
+			return true
+		}
+	}
+	return m.suspect != ""
+}
+
+func (m *Monitor) runRound(ctx context.Context, isLoaded bool) {
+	remaining := roundInterval
+	if isLoaded {
+		capacity := measureCapacity()
+		m.mu.Lock()
+		m.own.Capacity = capacity
+		m.mu.Unlock()
+		remaining -= spinTime
+	}
+	m.sendPing(m.o.Conn, channelMessages, 0)
+	m.sendPing(m.o.System, channelRaft, 0)
+	if isLoaded {
+		m.sendPing(m.o.Conn, channelPadded, loadPadding)
+	}
+	m.updateSample(measureScheduling(ctx, remaining))
+	for name, reason := range m.evaluatePeers(time.Now(), isLoaded) {
+		v := vote{Reason: reason}
+		if members, ok := m.o.Node.CanReplace(name); ok {
+			v.Members = members
+		}
+		m.mu.Lock()
+		if m.peers[name].vote.Reason == "" {
+			m.o.Logger.Warn("another node is slow", "node", name, "reason", reason)
+		}
+		m.peers[name].vote = v
+		m.mu.Unlock()
+	}
+}
+
+func (m *Monitor) updateSample(scheduling time.Duration) {
+	received := m.o.Node.ReceivedBytes()
+	cpu, written := processUsage()
+	now := time.Now()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.own.Disk, m.own.CPU = m.disk.read(now), scheduling
+	m.own.Cores, m.own.Written = m.cores.update(now, cpu.Seconds()), m.written.update(now, written)
+	m.own.Received = 0
+	for name, p := range m.peers {
+		m.own.Received += p.received.update(now, float64(received[name]))
+	}
+}
+
+// evaluatePeers ends a round, and returns the findings about the slow peers by name.
+func (m *Monitor) evaluatePeers(now time.Time, isLoaded bool) map[string]string {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	maps.DeleteFunc(m.peers, func(_ string, p *peer) bool { return now.Sub(p.repliedAt) > windowRounds*roundInterval })
+	findings := map[string]string{}
+	m.suspect, m.isLoaded = "", isLoaded
+	for name, p := range m.peers {
+		if now.Sub(p.repliedAt) < maxSilence { // the history survives the reconnect of a congested route
+			if c := m.compare(now, p, false); c.isStarved() || c.isCongested() {
+				m.suspect = name
+			}
+			p.detector.observe(m.compare(now, p, isLoaded))
+		}
+		if reason := p.detector.finding(); reason != "" {
+			findings[name] = reason
+		} else {
+			p.vote = vote{}
+		}
+	}
+	return findings
+}
+
+// compare requires m.mu.
+func (m *Monitor) compare(now time.Time, p *peer, isLoaded bool) comparison {
+	return comparison{
+		own: m.own, peer: p.latest.Sample, fromPeer: p.received.perSecond, isLoaded: isLoaded,
+		link: p.roundTrip(now, isLoaded), otherLinks: m.longestRoundTrip(now, p, isLoaded),
+	}
+}
+
+// longestRoundTrip covers all peers except one, and requires m.mu.
+func (m *Monitor) longestRoundTrip(now time.Time, except *peer, isLoaded bool) (longest time.Duration) {
+	for _, p := range m.peers {
+		if p != except {
+			longest = max(longest, p.roundTrip(now, isLoaded))
+		}
+	}
+	return longest
+}
+
+// sendPing does not wait for replies, because the late ones matter most.
+func (m *Monitor) sendPing(nc *nats.Conn, c channel, padding int) {
+	now := time.Now()
+	m.mu.Lock()
+	for _, p := range m.peers {
+		p.trips[c].start(now)
+	}
+	m.mu.Unlock()
+	publish(nc, subjectPing, ping{From: m.o.Name, Run: m.started.UnixNano(), Sent: now.Sub(m.started), Channel: c, Padding: strings.Repeat(".", padding)})
+}
+
+func (m *Monitor) handlePing(nc *nats.Conn, msg *nats.Msg) {
+	reply := pong{From: m.o.Name}
+	if json.Unmarshal(msg.Data, &reply.Ping) != nil || reply.Ping.From == m.o.Name {
+		return
+	}
+	m.mu.Lock()
+	now, sender := time.Now(), m.peers[reply.Ping.From]
+	reply.Sample, reply.Suspect, reply.Link = m.own, m.suspect, m.longestRoundTrip(now, sender, m.isLoaded)
+	if sender != nil {
+		reply.Vote = m.ballot.cast(now, sender.vote)
+	}
+	m.mu.Unlock()
+	publish(nc, subjectPing+"."+reply.Ping.From, reply)
+}
+
+func (m *Monitor) handlePong(msg *nats.Msg) {
+	var reply pong
+	if json.Unmarshal(msg.Data, &reply) != nil || reply.Ping.Run != m.started.UnixNano() || reply.Ping.Channel >= channelCount {
+		return
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	p, sent := m.peers[reply.From], m.started.Add(reply.Ping.Sent)
+	if p == nil {
+		p = new(peer)
+		m.peers[reply.From] = p
+	}
+	p.repliedAt, p.trips[reply.Ping.Channel] = time.Now(), stopwatch{last: time.Since(sent)}
+	if reply.Ping.Sent >= p.latest.Ping.Sent {
+		p.latest = reply
+	}
+	if isExcessive(reply.Link, linkFloor, time.Since(sent)) {
+		m.congestedAt = time.Now()
+	}
+	m.ballot.receive(reply.From, reply.Vote, sent)
+}
+
+func publish(nc *nats.Conn, subject string, message any) {
+	if body, err := json.Marshal(message); err == nil {
+		_ = nc.Publish(subject, body) // a lost message counts as a delay
+	}
+}

@@ -1,0 +1,194 @@
+package speed
+
+import (
+	"encoding/json"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+)
+
+const ms = time.Millisecond
+
+var (
+	epoch   = time.Unix(1000, 0)
+	healthy = sample{Disk: 2 * ms, CPU: ms, Cores: 0.1, Capacity: 1}
+)
+
+func TestDetector_DistinguishesSlowFromBusy(t *testing.T) {
+	for name, c := range map[string]struct {
+		change func(*comparison)
+		want   string
+	}{
+		"equal nodes":               {func(*comparison) {}, ""},
+		"slow disk":                 {func(c *comparison) { c.peer.Disk = 2000 * ms }, "its disk"},
+		"disk below the floor":      {func(c *comparison) { c.peer.Disk = 200 * ms }, ""},
+		"all disks slow":            {func(c *comparison) { c.peer.Disk, c.own.Disk = 2000*ms, 500*ms }, ""},
+		"disk busy catching up":     {func(c *comparison) { c.peer.Disk, c.peer.Written = 2000*ms, 50<<20 }, ""},
+		"small CPU quota":           {func(c *comparison) { c.peer.CPU = 80 * ms }, "its CPU"},
+		"CPU without a load test":   {func(c *comparison) { c.peer.CPU, c.isLoaded = 80*ms, false }, ""},
+		"busiest of equal quotas":   {func(c *comparison) { c.peer.CPU, c.peer.Cores, c.own.Capacity = 80*ms, 0.2, 0.3 }, ""},
+		"busiest of large machines": {func(c *comparison) { c.peer.CPU, c.peer.Cores = 80*ms, 8 }, ""},
+		"shared overloaded machine": {func(c *comparison) { c.peer.CPU, c.own.CPU = 80*ms, 30*ms }, ""},
+		"slow link":                 {func(c *comparison) { c.link = 900 * ms }, "its link"},
+		"distant node":              {func(c *comparison) { c.link = 200 * ms }, ""},
+		"all links slow":            {func(c *comparison) { c.link, c.otherLinks = 2000*ms, 500*ms }, ""},
+		"link without a third node": {func(c *comparison) { c.link, c.otherLinks = 900*ms, 0 }, ""},
+		"link busy catching up":     {func(c *comparison) { c.link, c.peer.Received = 900*ms, 50<<20 }, ""},
+		"link busy sending":         {func(c *comparison) { c.link, c.fromPeer = 900*ms, 50<<20 }, ""},
+		"busy node replies late":    {func(c *comparison) { c.link, c.peer.CPU, c.peer.Cores = 900*ms, 80*ms, 2 }, ""},
+	} {
+		round := comparison{own: healthy, peer: healthy, link: ms, otherLinks: ms, isLoaded: true}
+		c.change(&round)
+		var d detector
+		for range windowRounds {
+			d.observe(round)
+		}
+		if got, _, _ := strings.Cut(d.finding(), " is slow"); got != c.want {
+			t.Errorf("%s: got the finding %q, want %q", name, d.finding(), c.want)
+		}
+	}
+}
+
+func TestDetector_RequiresSustainedSlowness(t *testing.T) {
+	for rounds, want := range map[string]bool{
+		"SSSSSS": false, "SSSSSSS": true, "SSS.SSS.S": true, "S.S.S.S.S.S.S.S.S": false, "SSSSSSSSSS....": false,
+	} {
+		var d detector
+		for _, round := range rounds {
+			c := comparison{own: healthy, peer: healthy}
+			if round == 'S' {
+				c.peer.Disk = time.Second
+			}
+			d.observe(c)
+		}
+		if got := d.finding() != ""; got != want {
+			t.Errorf("%s: got slow %t, want %t", rounds, got, want)
+		}
+	}
+}
+
+func TestMonitor_HungPeerIsNotSlow(t *testing.T) {
+	hung, other := &peer{repliedAt: epoch}, &peer{trips: [channelCount]stopwatch{{last: ms}}}
+	hung.trips[channelRaft].start(epoch)
+	m := Monitor{own: healthy, peers: map[string]*peer{"hung": hung, "other": other}}
+	for round := range time.Duration(20) {
+		other.repliedAt = epoch.Add(round * roundInterval)
+		if got := m.evaluatePeers(other.repliedAt, true); len(got) > 0 {
+			t.Fatalf("round %d: got the findings %v, want none", round, got)
+		}
+	}
+}
+
+func TestMonitor_DetectsCongestionElsewhere(t *testing.T) {
+	for link, want := range map[time.Duration]bool{ms: false, time.Hour: true} {
+		m := Monitor{started: time.Now(), peers: map[string]*peer{}}
+		data, _ := json.Marshal(pong{From: "third", Link: link, Ping: ping{Run: m.started.UnixNano()}})
+		m.handlePong(&nats.Msg{Data: data})
+		if got := m.IsCongestedElsewhere(); got != want {
+			t.Errorf("round trip of %v: got %t, want %t", link, got, want)
+		}
+	}
+}
+
+func TestLoadBudget_LimitsTestsForBusyPeer(t *testing.T) {
+	var b loadBudget
+	got := 0
+	for range 800 {
+		if b.allow(true) {
+			got++
+		}
+	}
+	if got != 200 {
+		t.Errorf("got load tests in %d of 800 rounds, want 200", got)
+	}
+}
+
+func TestBallot_NeedsPromiseOfEveryMember(t *testing.T) {
+	promise := vote{"slow", 3}
+	for name, c := range map[string]struct {
+		votes            map[string]vote
+		age              time.Duration
+		isNamed, isSpare bool
+	}{
+		"unanimous":           {map[string]vote{"a": promise, "b": promise}, 0, true, true},
+		"one disagrees":       {map[string]vote{"a": promise, "b": {}}, 0, false, false},
+		"one is catching up":  {map[string]vote{"a": promise, "b": {Reason: "slow"}}, 0, true, false},
+		"one is offline":      {map[string]vote{"a": promise}, 0, true, false},
+		"two of five offline": {map[string]vote{"a": {"slow", 5}, "b": {"slow", 5}}, 0, true, false},
+		"two members":         {map[string]vote{"a": {"slow", 2}}, 0, true, false},
+		"expired":             {map[string]vote{"a": promise, "b": promise}, voteLifetime, false, false},
+	} {
+		var b ballot
+		for voter, v := range c.votes {
+			b.receive(voter, v, epoch)
+			b.receive(voter, promise, epoch.Add(-time.Second)) // an older vote arrives on a slower channel
+		}
+		if reason, isSpare := b.count(epoch.Add(c.age)); (reason != "") != c.isNamed || isSpare != c.isSpare {
+			t.Errorf("%s: got the reason %q and spare %t, want named %t and spare %t", name, reason, isSpare, c.isNamed, c.isSpare)
+		}
+	}
+}
+
+// Two nodes find each other slow, and the third votes against both. The test tries every sequence of six steps.
+func TestBallot_TwoNodesNeverLeaveTogether(t *testing.T) {
+	const kinds, sequences = 5, 5 * 5 * 5 * 5 * 5 * 5
+	departures := map[int]int{}
+	for sequence := range sequences {
+		var nodes [2]ballot
+		now, left := epoch, map[int]bool{}
+		for rest := sequence; rest > 0; rest /= kinds {
+			switch step, self := rest%kinds, rest%kinds%2; step {
+			case 0, 1:
+				nodes[self].receive("rival", nodes[1-self].cast(now, vote{"slow", 3}), now)
+				nodes[self].receive("third", vote{"slow", 3}, now)
+			case 2, 3:
+				if _, isSpare := nodes[self].count(now); isSpare && nodes[self].withdraw(now) {
+					left[self] = true
+				}
+			default:
+				now = now.Add(voteLifetime / 2)
+			}
+		}
+		departures[len(left)]++
+	}
+	if departures[2] > 0 || departures[1] == 0 {
+		t.Errorf("got sequences by number of departures %v, want some with one and none with two", departures)
+	}
+}
+
+func TestKeepsUp_RevealsFaultsOfIdleNode(t *testing.T) {
+	for name, c := range map[string]struct {
+		own, peer     sample
+		plain, padded time.Duration
+		want          bool
+	}{
+		"recovered":           {healthy, healthy, ms, 10 * ms, true},
+		"distant":             {healthy, healthy, 80 * ms, 700 * ms, true},
+		"slow link":           {healthy, healthy, 5 * ms, 500 * ms, false},
+		"small quota":         {sample{Capacity: 0.05}, healthy, ms, ms, false},
+		"equal quotas":        {sample{Capacity: 0.2}, sample{Capacity: 0.3}, ms, ms, true},
+		"disk near its floor": {sample{Disk: 200 * ms, Capacity: 1}, healthy, ms, ms, false},
+		"all disks slow":      {sample{Disk: time.Second}, sample{Disk: time.Second}, ms, ms, true},
+	} {
+		if got := keepsUp(c.own, c.plain, c.padded, pong{Sample: c.peer}); got != c.want {
+			t.Errorf("%s: got %t, want %t", name, got, c.want)
+		}
+	}
+}
+
+func TestBackoff_DoublesAndResets(t *testing.T) {
+	var b Backoff
+	now := epoch
+	for _, want := range []time.Duration{30, 60, 120, 240, 480, 960, 960} {
+		b = b.Next(now)
+		if got := b.Remaining(now.Add(-time.Hour)); got != want*time.Second {
+			t.Errorf("got %v, want %v", got, want*time.Second)
+		}
+		now = now.Add(b.Delay + time.Minute)
+	}
+	if remaining, next := b.Remaining(now), b.Next(now.Add(relapseWindow)).Delay; remaining != 0 || next != minBackoff {
+		t.Errorf("got %v remaining and then a delay of %v, want 0 and %v", remaining, next, minBackoff)
+	}
+}
