@@ -137,6 +137,10 @@ func collect[R any](ctx context.Context, sub *nats.Subscription, first *nats.Msg
 // resendUntilReply calls send and returns the first reply on sub. It calls send again after a reconnect
 // and, on a cluster, after 2, 4, 8 and so on seconds without a reply.
 func resendUntilReply(ctx context.Context, nc *nats.Conn, sub *nats.Subscription, send func() error) (*nats.Msg, error) {
+	return awaitResponders(ctx, nc, func() (*nats.Msg, error) { return resendWhileSilent(ctx, nc, sub, send) })
+}
+
+func resendWhileSilent(ctx context.Context, nc *nats.Conn, sub *nats.Subscription, send func() error) (*nats.Msg, error) {
 	began, connection, due := time.Now(), nc.Stats().Reconnects, resendDelay
 	err := send()
 	for err == nil {

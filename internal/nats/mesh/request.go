@@ -21,7 +21,9 @@ func Request[R any](ctx context.Context, nc *nats.Conn, subject string, q any) (
 	if err != nil {
 		return r, fmt.Errorf("failed to encode request to %s: %w", subject, err)
 	}
-	msg, err := nc.RequestMsgWithContext(ctx, newRequest(ctx, nc, subject, body))
+	msg, err := awaitResponders(ctx, nc, func() (*nats.Msg, error) {
+		return nc.RequestMsgWithContext(ctx, newRequest(ctx, nc, subject, body))
+	})
 	if err != nil {
 		return r, requestError(subject, err)
 	}

@@ -63,9 +63,7 @@ func CloseExecution(ctx context.Context, nc *nats.Conn, id string, q clientwire.
 
 // CancelExecution sends a request to clientwire.SubjectExecutionCancel.
 func CancelExecution(ctx context.Context, nc *nats.Conn, id string, q clientwire.ExecutionCancelRequest) (protocol.ExecutionStatus, error) {
-	return mesh.RepeatInterrupted(func() (protocol.ExecutionStatus, error) {
-		return requestExecution(ctx, nc, clientwire.SubjectExecutionCancel, id, q, false)
-	})
+	return requestExecution(ctx, nc, clientwire.SubjectExecutionCancel, id, q, true)
 }
 
 // StartExecution sends a request to clientwire.SubjectExecutionStart.

@@ -179,7 +179,7 @@ func addOperation[I, O any](api huma.API, role wire.Role, op huma.Operation, do 
 		Content:     map[string]*huma.MediaType{problemJSON: {Schema: api.OpenAPI().Components.Schemas.Schema(reflect.TypeFor[Problem](), true, "")}},
 	}
 	huma.Register(api, op, func(ctx context.Context, in *I) (*O, error) {
-		ctx, cancel := context.WithTimeout(ctx, operationTimeout)
+		ctx, cancel := context.WithTimeout(mesh.WithResponderWait(ctx, failoverWait), operationTimeout)
 		defer cancel()
 		out, err := do(ctx, in)
 		if err != nil {

@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	// failoverWait is how long a request waits while the gateway connects to another server of a NATS cluster.
+	// failoverWait is how long a request waits while the gateway or a service connects to another server of a NATS cluster.
 	failoverWait         = 3 * time.Second
 	failoverPollInterval = 20 * time.Millisecond
 )
