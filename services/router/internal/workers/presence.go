@@ -100,12 +100,6 @@ func (p *Presence) resetTimeouts() {
 // LastReset returns when the router last started or resumed listening to workers.
 func (p *Presence) LastReset() int64 { return p.lastReset.Load() }
 
-// HasTimedOut reports whether w's liveness timeout has passed since the given clock time. Outages and overload of the
-// mesh extend the timeout.
-func (p *Presence) HasTimedOut(w *Worker, since int64) bool {
-	return p.patience.HasTimedOut(time.Duration(p.opts.Clock.Now()-since), time.Duration(w.LivenessTimeout()))
-}
-
 // checkWorkers probes silent workers that have in-flight deliveries, and reports lost workers to the shards.
 func (p *Presence) checkWorkers(ctx context.Context) {
 	p.observeMesh()
@@ -220,7 +214,7 @@ func (p *Presence) isLostLocked(w *Worker) bool {
 	switch {
 	case state == nil || state.sent < 2:
 		return false // its deliveries may have just been sent, and NATS may be about to return them
-	case p.HasTimedOut(w, w.LastSeen.Load()):
+	case p.patience.HasTimedOut(time.Duration(now-w.LastSeen.Load()), time.Duration(w.LivenessTimeout())):
 		return true
 	case w.liveness.Load() != 0:
 		return false // NATS disconnects a blocked process, so misses prove nothing
