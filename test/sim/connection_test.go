@@ -91,7 +91,7 @@ func TestCompetingReports_DoNotExceedLimit(t *testing.T) {
 				f.must(late.Emit("next", nil))
 			}
 			f.each("router", (*instance).stop)
-			first.stall(outbound, forever)
+			first.cut(forever)
 			f.start()
 			result, successor := second.next(id, 1), publish()
 			f.each("router", (*instance).stop)
@@ -103,7 +103,7 @@ func TestCompetingReports_DoNotExceedLimit(t *testing.T) {
 				if n := len(f.workerRevisions()); n != 2 {
 					return fmt.Errorf("got %d workers", n)
 				}
-				return nil
+				return first.client.CheckReady()
 			})
 			second.stall(outbound, 400*time.Millisecond)
 			f.instance("router-a").start()

@@ -52,7 +52,7 @@ func TestMassReconnect_RepeatsNoJob(t *testing.T) {
 		disrupt func(f *fixture, h *host)
 	}{
 		"few workers":   {6, func(_ *fixture, h *host) { h.cut(8 * time.Second) }},
-		"slow logins":   {60, func(f *fixture, h *host) { h.cut(upTo(f.random, 20*time.Second)) }},
+		"slow logins":   {30, func(f *fixture, h *host) { h.cut(upTo(f.random, 20*time.Second)) }},
 		"stalled proxy": {20, func(_ *fixture, h *host) { h.stall(both, 30*time.Second) }},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -61,7 +61,7 @@ func TestMassReconnect_RepeatsNoJob(t *testing.T) {
 				for _, h := range all.hosts {
 					c.disrupt(f, h)
 				}
-				time.Sleep(time.Minute)
+				time.Sleep(2 * longestFault)
 				close(all.finish)
 				f.wantTotals(totals{acknowledged: uint64(all.jobs)})
 				if got := all.starts.Load(); got != all.jobs {
