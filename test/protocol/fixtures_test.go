@@ -81,7 +81,7 @@ func fixtureName(document any) string {
 }
 
 func TestFixtures_CoverEveryType(t *testing.T) {
-	known := map[string]bool{"PublishStamp": true, "PublishSlot": true, "Optional": true, "Operation": true, "OperationInfo": true} // not JSON objects
+	known := map[string]bool{"PublishStamp": true, "PublishSlot": true, "Optional": true, "Operation": true, "OperationInfo": true, "WorkersDigest": true} // not JSON objects
 	for _, document := range documents {
 		known[reflect.TypeOf(document).Name()] = true
 	}

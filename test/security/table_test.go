@@ -79,9 +79,7 @@ var endpoints = map[audience][]string{
 		"wb.v1.router.shard.*.move", "wb.v1.router.shard.*.move-count", "wb.v1.router.shard.*.dlq-move",
 		"wb.v1.dlq.shard.*.move", "wb.v1.dlq.shard.*.move-count",
 		"wb.v1.router.prepare", "wb.v1.router.latencies", "wb.v1.retry.decide", "wb.v1.nats.space", "wb.v1.handover.*", "wb.v1.event.>",
-		"wb.v1.clock.nodes", "wb.v1.clock.services", "wb.v1.clock.stepped",
 		"wb.v1.cluster.node.report", "wb.v1.cluster.node.evict", "wb.v1.cluster.node.digest", "wb.v1.cluster.node.compared", "wb.v1.upgrade.report",
-		"wb.v1.cluster.node.speed", "wb.v1.cluster.node.speed.*",
 		"wb.v1.router.shard.*.pub.>", "wb.v1.router.shard.*.topic.>", "wb.v1.router.shard.*.job.>",
 		"wb.v1.router.shard.*.enqueue", "wb.v1.router.shard.*.data", "wb.v1.router.shard.*.owner",
 		"wb.v1.router.shard.*.sync-worker", "wb.v1.router.shard.*.configure",
@@ -166,6 +164,8 @@ var directSubjects = []grant{
 
 // closedSubjects are denied to all users, to publish and to subscribe, in every form.
 var closedSubjects = []string{
+	"wb.v1.clock.nodes", "wb.v1.clock.services", "wb.v1.clock.stepped",
+	"wb.v1.cluster.node.speed", "wb.v1.cluster.node.speed.n1",
 	"$JS.API.INFO", "$JS.API.STREAM.NAMES", "$JS.API.STREAM.DELETE.none", "$JS.API.STREAM.MSG.GET.none",
 	"$JS.API.DIRECT.GET.none", "$JS.API.CONSUMER.CREATE.none", "$JS.ACK.none.c.1.1.1.1.1", "$JS.FC.none.c.x",
 	"$JS.EVENT.ADVISORY.API", "$JS.hub.API.INFO", "$O.none.M.x", "$MQTT.sub.x",

@@ -78,15 +78,20 @@ func TestChangedQueues_ListsOnlyChangedTopicSubscriptions(t *testing.T) {
 func TestPresence_ExpiresAfterTimeoutAndGrace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const timeout = 10 * time.Second
-		seen, start := newPresence(timeout), time.Now()
-		seen.restart(start.Add(-time.Hour))
+		seen := newPresence(timeout)
+		seen.Restart()
+		time.Sleep(time.Hour)
+		start := time.Now()
 		seen.touch("w")
-		expired := func(grace, after time.Duration) bool { return seen.isExpired("w", 0, grace, start.Add(after)) }
-		registrytest.Equal(t, "expired at the timeout", expired(time.Minute, timeout), false)
-		registrytest.Equal(t, "expired after the timeout", expired(time.Minute, timeout+1), true)
-		seen.restart(start.Add(timeout))
-		registrytest.Equal(t, "expired one timeout after an outage", expired(0, 2*timeout), false)
-		registrytest.Equal(t, "expired later", expired(0, 2*timeout+1), true)
+		expired := func(grace, after time.Duration) bool {
+			time.Sleep(time.Until(start.Add(after)))
+			return seen.isExpired("w", timeout, grace, time.Now())
+		}
+		registrytest.Equal(t, "expired before the timeout", expired(time.Minute, timeout-1), false)
+		registrytest.Equal(t, "expired at the timeout", expired(time.Minute, timeout), true)
+		seen.Restart()
+		registrytest.Equal(t, "expired within one timeout after an outage", expired(0, 2*timeout-1), false)
+		registrytest.Equal(t, "expired later", expired(0, 2*timeout), true)
 		registrytest.Equal(t, "expired within the grace period", expired(time.Minute, timeout+time.Minute), false)
 		registrytest.Equal(t, "expired after the grace period", expired(time.Minute, timeout+time.Minute+1), true)
 	})

@@ -120,8 +120,7 @@ func (d *Directory) timeoutOf(doc *workerDoc) time.Duration {
 }
 
 func (d *Directory) isExpired(doc *workerDoc, now time.Time) bool {
-	return d.presence.HasTimedOut(d.presence.silence(doc.ID, now), d.timeoutOf(doc)) &&
-		now.Sub(d.presence.RestartedAt()) > d.recoveryGrace(doc)
+	return d.presence.isExpired(doc.ID, d.timeoutOf(doc), d.recoveryGrace(doc), now)
 }
 
 // checkLivenessTimeout validates the liveness timeout of a registration. For a new worker, before is nil. A registered

@@ -73,6 +73,11 @@ func (p *presence) silence(id string, now time.Time) time.Duration {
 	return now.Sub(p.lastSeen[id])
 }
 
+// isExpired reports whether a worker has reached its timeout, and grace has passed since the last outage.
+func (p *presence) isExpired(id string, timeout, grace time.Duration, now time.Time) bool {
+	return p.HasTimedOut(p.silence(id, now), timeout) && now.Sub(p.RestartedAt()) > grace
+}
+
 // beginLookup marks a worker's record as being read from the bucket. It returns false if a read is
 // already in progress, or if the worker's user has reached maxUserLookups. If it returns true, the
 // caller must call endLookup.
