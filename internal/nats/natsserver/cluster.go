@@ -185,17 +185,13 @@ func (o Options) isHostUsable() bool {
 		(o.TLS == nil || o.TLS.Leaf().VerifyHostname(o.Host) == nil)
 }
 
-// The NATS users of a cluster node's own connections, without authentication. ownUser has the rights of an anonymous
-// client, but stays connected while the node is isolated.
-const ownUser, systemUser = "node", "system"
-
 // addSystemUser gives a server without authentication a user in the system account, and returns
 // that user's login. All other clients remain anonymous.
 func addSystemUser(so *server.Options) nats.Option {
-	const anonymous = "anonymous"
+	const anonymous, systemUser = "anonymous", "system"
 	account, password := server.NewAccount(server.DEFAULT_SYSTEM_ACCOUNT), rand.Text()
 	so.Accounts, so.SystemAccount, so.NoAuthUser = []*server.Account{account}, account.Name, anonymous
-	so.Users = []*server.User{{Username: anonymous}, {Username: ownUser}, {Username: systemUser, Password: password, Account: account}}
+	so.Users = []*server.User{{Username: anonymous}, {Username: systemUser, Password: password, Account: account}}
 	return nats.UserInfo(systemUser, password)
 }
 

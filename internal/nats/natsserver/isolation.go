@@ -4,10 +4,12 @@ import (
 	"context"
 	"log/slog"
 	"math"
+	"strings"
 	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
+	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 )
@@ -88,16 +90,26 @@ func (m member) disconnectClients(isDue func(connectedAt time.Time) bool) {
 	for _, c := range clients.Conns {
 		// A client would take a disconnect during its login for a refusal of its certificate.
 		isInUse := c.NumSubs > 0 || c.InMsgs > 0
-		if isInUse && !m.isOwnUser(c.AuthorizedUser) && isDue(c.Start) {
+		if isInUse && !m.isOwn(c) && isDue(c.Start) {
 			_ = m.nats.DisconnectClientByID(c.Cid) // fails only if the client has disconnected
 		}
 	}
 }
 
-// isOwnUser reports whether the components of this process log in with the given NATS user name or key.
-func (m member) isOwnUser(user string) bool {
+// isOwn reports whether a connection belongs to a component of this process.
+func (m member) isOwn(c *server.ConnInfo) bool {
 	if m.login != nil {
-		return user == m.login.OwnKey()
+		return c.AuthorizedUser == m.login.OwnKey()
 	}
-	return user == ownUser || user == systemUser
+	isInProcess := c.Port == 0
+	return isInProcess || strings.HasSuffix(c.Name, ownNameSuffix)
+}
+
+const ownNameSuffix = " (embedded)"
+
+// markOwnConnection is the nats.Option that identifies a component's TCP connection on a node without authentication.
+// A user name cannot do that, because a component that has credentials treats the mesh as secured.
+func markOwnConnection(o *nats.Options) error {
+	o.Name += ownNameSuffix
+	return nil
 }

@@ -474,7 +474,7 @@ func (s *Server) OwnOptions() []nats.Option {
 	if s.login != nil {
 		options = append(options, s.login.OwnLogin())
 	} else if s.systemLogin != nil {
-		options = append(options, nats.UserInfo(ownUser, ""))
+		options = append(options, markOwnConnection)
 	}
 	if s.systemLogin != nil { // a component must not fail over to another node
 		options = append(options, nats.IgnoreDiscoveredServers())
