@@ -435,7 +435,8 @@ func (p *session) resendOutcomes(ctx context.Context) {
 func (p *session) reregister(ctx context.Context, backoff time.Duration) error {
 	timeout := defaultRequestTimeout
 	if p.c.clustered {
-		timeout = min(timeout, repeatInterval*(backoff/minRegisterBackoff))
+		growth := int64(backoff / minRegisterBackoff)
+		timeout = min(timeout, time.Duration(growth)*repeatInterval)
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()

@@ -302,7 +302,8 @@ func TestStop_FinishesActiveRequests(t *testing.T) {
 	if err := active.Respond([]byte("{}")); err != nil {
 		t.Error(err)
 	}
-	if <-g.Done(); g.Err() != nil {
+	<-g.Done()
+	if g.Err() != nil {
 		t.Errorf("got error %v after Stop, want none", g.Err())
 	}
 }

@@ -63,7 +63,7 @@ func scaling(ctx context.Context, m *measurement, mesh *meshBroker) (rates []flo
 		if err != nil {
 			return nil, err
 		}
-		defer lift()
+		defer lift() //nolint:gocritic // the limits last for the whole measurement
 	}
 	m.settings.Warmup *= scalingTimeFactor
 	m.settings.Publish *= scalingTimeFactor

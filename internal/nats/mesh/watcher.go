@@ -113,8 +113,9 @@ func (f *Watcher) report(ctx, watching context.Context) error {
 	defer cancel()
 	stopTimeout := f.cancelAfter(ctx, watchStartTimeout, cancel)
 	w, err := f.KV.Watch(watching, f.Keys)
-	if stopTimeout(); watching.Err() != nil {
-		return nil //nolint:nilerr // Run starts another watch
+	stopTimeout()
+	if watching.Err() != nil {
+		return nil // Run starts another watch
 	}
 	if err != nil {
 		return err

@@ -73,8 +73,8 @@ func TestMonitor_HungPeerIsNotSlow(t *testing.T) {
 	hung, other := &peer{repliedAt: epoch}, &peer{trips: [channelCount]stopwatch{{last: ms}}}
 	hung.trips[channelRaft].start(epoch)
 	m := Monitor{own: healthy, peers: map[string]*peer{"hung": hung, "other": other}}
-	for round := range time.Duration(20) {
-		other.repliedAt = epoch.Add(round * roundInterval)
+	for round := range 20 {
+		other.repliedAt = epoch.Add(time.Duration(round) * roundInterval)
 		if got := m.evaluatePeers(other.repliedAt, true); len(got) > 0 {
 			t.Fatalf("round %d: got the findings %v, want none", round, got)
 		}
@@ -181,10 +181,11 @@ func TestKeepsUp_RevealsFaultsOfIdleNode(t *testing.T) {
 func TestBackoff_DoublesAndResets(t *testing.T) {
 	var b Backoff
 	now := epoch
-	for _, want := range []time.Duration{30, 60, 120, 240, 480, 960, 960} {
+	for _, seconds := range []int{30, 60, 120, 240, 480, 960, 960} {
+		want := time.Duration(seconds) * time.Second
 		b = b.Next(now)
-		if got := b.Remaining(now.Add(-time.Hour)); got != want*time.Second {
-			t.Errorf("got %v, want %v", got, want*time.Second)
+		if got := b.Remaining(now.Add(-time.Hour)); got != want {
+			t.Errorf("got %v, want %v", got, want)
 		}
 		now = now.Add(b.Delay + time.Minute)
 	}

@@ -81,7 +81,7 @@ func untilClosed(nc *nats.Conn) (ctx context.Context, stop func()) {
 
 // rankAddressesLocked returns the addresses for a reconnect in the order of membership.rank.
 func (w *Watcher) rankAddressesLocked() []string {
-	var configured []string
+	configured := make([]string, 0, len(w.options.Servers))
 	for _, u := range serverURLs(w.options.Servers, nil) {
 		configured = append(configured, u.Host)
 	}
@@ -92,6 +92,7 @@ func (w *Watcher) rankAddressesLocked() []string {
 		}
 	}
 	if !w.options.NoRandomize {
+		//nolint:gosec // spreading the clients needs no secure randomness
 		rand.Shuffle(len(addresses), func(i, j int) { addresses[i], addresses[j] = addresses[j], addresses[i] })
 	}
 	slices.SortStableFunc(addresses, func(a, b string) int {

@@ -42,7 +42,8 @@ func Start(t testing.TB, start func()) *Disk {
 		finish()
 		<-ctx.Done() // a child process is killed when the thread that started it ends
 	})
-	if <-started; t.Failed() {
+	<-started
+	if t.Failed() {
 		t.FailNow()
 	}
 	return d

@@ -80,11 +80,11 @@ func TestPresence_ExpiresAfterTimeoutAndGrace(t *testing.T) {
 		const timeout = 10 * time.Second
 		seen := newPresence(timeout)
 		seen.Restart()
-		time.Sleep(time.Hour)
+		<-time.After(time.Hour)
 		start := time.Now()
 		seen.touch("w")
 		expired := func(grace, after time.Duration) bool {
-			time.Sleep(time.Until(start.Add(after)))
+			<-time.After(time.Until(start.Add(after)))
 			return seen.isExpired("w", timeout, grace, time.Now())
 		}
 		registrytest.Equal(t, "expired before the timeout", expired(time.Minute, timeout-1), false)
