@@ -78,10 +78,12 @@ func TestMassFailure_WorkersAreLostAfterBoundedWait(t *testing.T) {
 		for _, h := range all.hosts {
 			h.cut(forever)
 		}
+		const want = clientwire.KeepaliveTimeout + liveness.MaxExtension
+		time.Sleep(want - clientwire.KeepaliveInterval - time.Second) // awaitQueue polls less often the longer it waits
 		f.awaitQueue("the loss of all workers", func(q wire.QueueInfo) bool {
 			return q.Consumers == 0 && q.Counters[wire.CountWorkerLost] == uint64(all.jobs)
 		})
-		if got, want := time.Since(began), clientwire.KeepaliveTimeout+liveness.MaxExtension; (got - want).Abs() > clientwire.KeepaliveInterval {
+		if got := time.Since(began); (got - want).Abs() > clientwire.KeepaliveInterval {
 			f.Errorf("got the loss after %v, want about %v", got, want)
 		}
 	})
