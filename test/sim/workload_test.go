@@ -15,6 +15,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -359,12 +360,25 @@ func (l *workload) collectDeadLetters() {
 	l.must(err)
 	for _, d := range page.DeadLetters {
 		if l.pipelines[d.Execution] == nil {
-			outcome := protocol.ExecutionState(nats.Header(d.Headers).Get(protocol.HeaderExecutionOutcome))
+			outcome := l.reportedOutcome(&d)
 			l.update(d.Queue, l.identify(d.Queue, d.Payload, outcome), func(m *model.Message) { m.DeadLetters = append(m.DeadLetters, d) })
 		} else if _, item := l.findItem(d.Execution, d.Route, d.Payload); item != nil {
 			item.DeadLetters = append(item.DeadLetters, d)
 		}
 	}
+}
+
+// reportedOutcome returns the execution outcome in a dead letter that may be a repeated completion message, and ""
+// for any other. A listing has no headers.
+func (l *workload) reportedOutcome(d *protocol.DeadLetter) protocol.ExecutionState {
+	var mayBeRepeated bool
+	l.update(d.Queue, d.Payload, func(m *model.Message) { mayBeRepeated = m.ReportsFailure() })
+	if !mayBeRepeated {
+		return ""
+	}
+	full, err := mesh.Call(meshtest.Context(l), l.admin, wire.OpDLQShow, wire.DLQShowRequest{MessageID: d.MessageID})
+	l.must(err)
+	return protocol.ExecutionState(nats.Header(full.Headers).Get(protocol.HeaderExecutionOutcome))
 }
 
 // update changes the history of a message. It fails the test if the message was misrouted or corrupted.
