@@ -52,7 +52,7 @@ func TestMassReconnect_RepeatsNoJob(t *testing.T) {
 		disrupt func(f *fixture, h *host)
 	}{
 		"few workers":   {6, func(_ *fixture, h *host) { h.cut(8 * time.Second) }},
-		"slow logins":   {30, func(f *fixture, h *host) { h.cut(upTo(f.random, 20*time.Second)) }},
+		"slow logins":   {60, func(f *fixture, h *host) { h.cut(upTo(f.random, 20*time.Second)) }},
 		"stalled proxy": {20, func(_ *fixture, h *host) { h.stall(both, 30*time.Second) }},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -52,7 +52,7 @@ func (ad *Admission) Unreserve(size int64) { ad.queuedBytes.Add(-size - publicat
 // the message was not stored.
 func (ad *Admission) admit(p *Publication, to ...*queue.Queue) error {
 	err := ad.checkQuotas(p, to)
-	if err != nil && ad.isRepeat(p) {
+	if p.isRepeat = (err != nil || len(ad.depths) > 0) && ad.isRepeat(p); p.isRepeat {
 		return nil
 	}
 	return err
@@ -194,7 +194,7 @@ func (ad *Admission) addStaged(p *Publication, sign int64, to ...*queue.Queue) {
 		case e == nil:
 		case p.Due > 0:
 			e.scheduled = max(0, e.scheduled+sign) // the publish may be older than the estimate
-		case sign > 0:
+		case sign > 0 && !p.isRepeat:
 			e.admit()
 		}
 	}
@@ -204,6 +204,16 @@ func (ad *Admission) addStaged(p *Publication, sign int64, to ...*queue.Queue) {
 	ad.liveBytes.Add(sign * p.Size)
 	ad.stagedEntries += n
 	ad.stagedBytes += sign * p.Size
+}
+
+// retract removes a rejected publish from the depth estimates, because polls cannot correct them while a broker is
+// stalled. If the broker has stored p after all, a later poll counts it.
+func (ad *Admission) retract(p *Publication, from ...*queue.Queue) {
+	for _, q := range from {
+		if e := ad.depths[q]; e != nil && p.Due == 0 && !p.isRepeat {
+			e.messages = max(0, e.messages-1)
+		}
+	}
 }
 
 // PublishGauges updates the size counters that other goroutines read.

@@ -35,6 +35,7 @@ type Publication struct {
 	currentStore   broker.Store   // the store that is currently storing it
 	durability     string         // the weakest level among its stores; empty if nothing was stored
 	receiptOnly    bool           // see repeatReceipt
+	isRepeat       bool           // it is known to store nothing, so it does not add to the depth of a remote queue
 	done           func(error)    // receives the result of a follow-up instead of a publisher; may be nil
 }
 
@@ -237,7 +238,7 @@ func (st *Stager) stageRepeat(p *Publication, refusal error) error {
 	if !st.Admission.isRepeat(p) {
 		return refusal
 	}
-	p.Unique = nil
+	p.Unique, p.isRepeat = nil, true
 	q := st.Queues.GetOrCreate(p.Route.Queue)
 	out := st.prepare(p, q)
 	out.Refusal = refusal
@@ -402,9 +403,11 @@ func (st *Stager) OnRejected(tag any, err error) {
 	}
 	st.addPending(p, -1)
 	if p.Route.Topic != "" {
+		st.Admission.retract(p, p.targets...)
 		st.finishTopicPublish(p)
 	} else {
 		q := st.Queues.GetOrCreate(p.Route.Queue)
+		st.Admission.retract(p, q)
 		st.Admission.addStaged(p, -1, q)
 		st.Segments.OnPublishFinished(q, p.stagedAt)
 	}

@@ -109,6 +109,28 @@ func TestAdmission_CountsStagedPublishesButAdmitsRepeats(t *testing.T) {
 	shardtest.Equal(t, "publishes passed to the store", len(f.Builtin.Published), 2)
 }
 
+// No depth poll finishes, because the test does not call RunPosted.
+func TestAdmission_DoesNotCountResendsToStalledBroker(t *testing.T) {
+	for _, to := range []publish.Route{{Queue: "/queue/e/r"}, {Topic: "t"}} {
+		f, b := newFixture(t, limits.Limits{QueueMessages: 2}), shardtest.NewBroker("b")
+		f.UseBroker(b)
+		f.Subscribe("observer", wire.Subscription{Queue: shardtest.Observer})
+		for range 3 {
+			if f.submit(to, ""); len(f.replies) > 0 {
+				t.Fatalf("%+v: got %q, want no refusal", to, f.replies)
+			}
+			f.stager.OnRejected(b.Store.Published[len(b.Store.Published)-1].Tag, protocol.Errorf(protocol.CodeTimeout, "unconfirmed"))
+			f.wantReply(t, "unconfirmed")
+		}
+		for _, dedup := range []string{"first", "first", "first", "second"} {
+			f.submit(to, dedup)
+		}
+		shardtest.Equal(t, "refusals below the limit", len(f.replies), 0)
+		f.submit(to, "third")
+		f.wantReply(t, string(protocol.CodeQuotaExceeded))
+	}
+}
+
 func TestStager_RefusesRemotePublishWithoutLease(t *testing.T) {
 	f, b := newFixture(t, limits.Limits{}), shardtest.NewBroker("b")
 	f.UseBroker(b)
