@@ -21,6 +21,13 @@ const (
 	resendInterval = time.Second
 )
 
+// resendDelay returns how long a publish waits for its reply before it is sent again. Large messages wait longer,
+// because their copies would take most of the capacity of a mesh that is merely overloaded.
+func resendDelay(msg *nats.Msg) time.Duration {
+	const bytesPerInterval, maxIntervals = 256 << 10, 4
+	return resendInterval * time.Duration(min(1+len(msg.Data)/bytesPerInterval, maxIntervals))
+}
+
 // publishRetry holds the retry state of one Client.Publish call.
 type publishRetry struct {
 	c           *Client
@@ -83,11 +90,11 @@ func (r *publishRetry) attempt(ctx context.Context) (*Receipt, error) {
 	return receipt, err
 }
 
-// resend sends msg again every resendInterval until f resolves or ctx ends, and reports whether it
+// resend sends msg again every resendDelay until f resolves or ctx ends, and reports whether it
 // resent at all. Resending reaches the shard's new owner soon after a failover. All sends use the
 // same reply subject, so a slow reply to the first one is still accepted.
 func (r *publishRetry) resend(ctx context.Context, f *Future, msg *nats.Msg) (resent bool) {
-	tick := time.NewTicker(resendInterval)
+	tick := time.NewTicker(resendDelay(msg))
 	defer tick.Stop()
 	for {
 		select {

@@ -231,14 +231,14 @@ func (r *resender) repeat(calls []*call, now time.Time) bool {
 }
 
 // probe repeats the oldest call of each pipeline if that call was refused, or has been unanswered for
-// resendInterval. It reports whether a pipeline is stalled, and returns the calls that must fail.
+// its resendDelay. It reports whether a pipeline is stalled, and returns the calls that must fail.
 func (r *resender) probe(now time.Time) (stalled bool, hopeless map[*call]error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	maps.DeleteFunc(r.slotsFull, func(_ string, until time.Time) bool { return now.After(until) })
 	hopeless = make(map[*call]error)
 	for _, l := range r.pipelines {
-		if !l.calls[0].attempts.unanswered || now.Sub(l.waitSince) >= resendInterval {
+		if oldest := l.calls[0].attempts; !oldest.unanswered || now.Sub(l.waitSince) >= resendDelay(oldest.msg) {
 			l.stalled, l.waitSince = true, now
 			l.probed = r.repeat(l.calls[:1], now) || l.probed
 		}

@@ -116,6 +116,17 @@ func TestResender_RepeatsOldestThenRestInOrder(t *testing.T) {
 	}
 }
 
+func TestResender_WaitsLongerForLargeMessage(t *testing.T) {
+	testResender(t, func(f *resenderFixture) {
+		f.start(strings.Repeat("x", 1<<20))
+		for second, want := range []int{1, 1, 1, 2} {
+			if f.probeAfter(time.Second); len(f.sent) != want {
+				f.t.Errorf("got %d attempts after %d s, want %d", len(f.sent), second+1, want)
+			}
+		}
+	})
+}
+
 func TestResender_ErrorStatesWhetherMessageMayBeStored(t *testing.T) {
 	testResender(t, func(f *resenderFixture) {
 		f.start("unknown refused")

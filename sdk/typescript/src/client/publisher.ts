@@ -21,6 +21,13 @@ const unansweredRetryMs = 1000;
 const retryWindowMs = 60_000; // a later attempt might fall outside the deduplication window
 const slotPauseMs = 10_000; // how long publish slots are omitted after a shard had no room for one
 
+/** Large messages wait longer, because their copies would take most of the capacity of an overloaded mesh. */
+function resendDelayMs({ data }: Outgoing): number {
+  const bytesPerInterval = 256 << 10;
+  const maxIntervals = 4;
+  return unansweredRetryMs * Math.min(1 + Math.floor(data.length / bytesPerInterval), maxIntervals);
+}
+
 /** A validated message. */
 export interface Outgoing {
   readonly to: Destination;
@@ -348,7 +355,7 @@ export class Publisher {
         pipeline.headSince = now;
       }
       const dueAt = head.isUnanswered
-        ? Math.max(head.sentAt, pipeline.headSince) + unansweredRetryMs
+        ? Math.max(head.sentAt, pipeline.headSince) + resendDelayMs(head.message)
         : head.sentAt + refusedRetryMs;
       if (now < dueAt) continue;
       pipeline.isStalled = true;

@@ -19,7 +19,7 @@ from waybill._wire._errors import Code, WaybillError, closed, decode_reply, erro
 from waybill._wire._message import Confirmation, Message
 
 _CHECK_INTERVAL = 0.05
-_RESEND_INTERVAL = 1.0
+_RESEND_BYTES_PER_SECOND, _MAX_RESEND_DELAY = 256 << 10, 4
 _MIN_BACKOFF, _MAX_BACKOFF = 0.02, 0.5
 _DEDUP_SECONDS = 60  # a resend within this time always falls inside the deduplication window
 _WINDOW_MESSAGES, _WINDOW_BYTES = 1024, 4 << 20
@@ -201,6 +201,7 @@ class Pipeline:
         "_progress_at",
         "_publisher",
         "_requests_dedup",
+        "_resend_delay",
         "_sequence",
         "_window",
         "resend_at",
@@ -213,6 +214,7 @@ class Pipeline:
         for index, item in enumerate(items):
             item.id, item.index = str(next(publisher.ids)), index
         self._producer, self._window = publisher.inbox + ".0", 1
+        largest = len(items[0].message.data)
         if len(items) > 1:
             self._producer = f"{publisher.inbox}.p{items[0].id}"
             largest = max(len(item.message.data) for item in items)
@@ -221,7 +223,9 @@ class Pipeline:
         self._next = 0  # the next item to send
         self._sequence = self._previous = self._last_stored = 0
         self._progress_at = now
-        self.resend_at = now + _RESEND_INTERVAL
+        # Frequent copies of large messages would take most of the capacity of a mesh that is merely overloaded.
+        self._resend_delay = min(1 + largest // _RESEND_BYTES_PER_SECOND, _MAX_RESEND_DELAY)
+        self.resend_at = now + self._resend_delay
         self._backoff = _MIN_BACKOFF
         self._is_stalled = False
         self._is_broken = False  # a quota refused a message, which later ones must not overtake
@@ -234,7 +238,7 @@ class Pipeline:
             head = items[self._head]
             if head.result is not None:
                 self._head += 1
-                self._progress_at, self.resend_at, self._backoff = now, now + _RESEND_INTERVAL, _MIN_BACKOFF
+                self._progress_at, self.resend_at, self._backoff = now, now + self._resend_delay, _MIN_BACKOFF
                 if self._is_stalled:
                     self._is_stalled, self._next, self._previous = False, self._head, 0
             elif not head.reply and (self._is_broken or (not head.unknown and self._last_stored > head.index)):
@@ -333,7 +337,7 @@ class Pipeline:
             shards.refresh(now)
             self._is_stalled, self._previous = True, 0
             if self._send(head, now):
-                self.resend_at = now + _RESEND_INTERVAL
+                self.resend_at = now + self._resend_delay
             self.advance(now)
 
     def _give_up(self, error: WaybillError) -> None:
