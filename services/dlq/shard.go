@@ -18,6 +18,9 @@ import (
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
 )
 
+// hintInterval is how often a shard repeats the hints about its emptied queues.
+const hintInterval = 20 * time.Second
+
 // dlqShard owns one ledger of dead letters. It indexes those that have not been redriven or
 // discarded. Payloads and error texts stay in the log and are read on demand.
 type dlqShard struct {
@@ -37,6 +40,7 @@ type dlqShard struct {
 	inTransit      keysInTransit
 	admit          admitFunc
 	discarded      map[string][]protocol.MessageID // by queue, for wire.VerbDiscarded
+	hintedAt       time.Time
 }
 
 func newDLQShard(shards *shardhost.RouterShards, admit admitFunc, tracer *tracing.Tracer) *dlqShard {
@@ -152,13 +156,17 @@ func (d *dlqShard) finishRemoval(e *ledger.Entry) {
 	}
 }
 
-// Tick reports the discarded dead letters to their routers. The shard has no timers.
-func (d *dlqShard) Tick(time.Time) time.Time {
+// Tick reports the discarded dead letters and the emptied queues to their routers.
+func (d *dlqShard) Tick(now time.Time) time.Time {
 	for queue, ids := range d.discarded {
 		d.shards.NotifyDiscarded(queue, ids)
 	}
 	clear(d.discarded)
-	return time.Time{}
+	if now.Sub(d.hintedAt).Abs() >= hintInterval {
+		d.hintedAt = now
+		d.shards.RepeatEmptied(d.ledger)
+	}
+	return d.hintedAt.Add(hintInterval)
 }
 
 // Closed does nothing. Pending callers detect the shutdown through the ledger's Done channel.

@@ -4,11 +4,13 @@ package sim
 
 import (
 	"context"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
@@ -47,6 +49,29 @@ func TestLostItem_NeedsOperator(t *testing.T) {
 		}
 		f.skipAllItems()
 		f.wantOutcome(protocol.ExecutionSucceeded)
+	})
+}
+
+func TestSkippedDeadLetter_ExpiryDeletesQueueDespiteLostHint(t *testing.T) {
+	withQueue(t, func(f *fixture) {
+		k := f.work()
+		f.startTolerant(nil)
+		harness.Receive(f, "the input", k.deliveries).End <- client.Reject(errScripted)
+		f.wantOutcome(protocol.ExecutionSucceeded)
+		time.Sleep(time.Second)
+		f.each("router", (*instance).stop)
+		expire := shardhost.DLQExpireRequest{Before: time.Now().UnixNano()}
+		for _, shard := range shardmap.Names("dlq", routerShards) {
+			if _, err := mesh.Request[shardhost.DLQExpireReply](f.Context(), f.admin, wire.OwnerSubject(shard, "expire"), expire); !mesh.IsNoResponders(err) {
+				f.must(err)
+			}
+		}
+		f.start()
+		for _, found := range f.inspectLedgers().working {
+			if strings.HasPrefix(found, "dlq") && strings.Contains(found, fixtureQueue) {
+				f.Errorf("got that %s, want it deleted", found)
+			}
+		}
 	})
 }
 

@@ -87,8 +87,31 @@ func (l *RouterShards) NotifyIfEmptied(c *ledger.Commit) {
 		return
 	}
 	if emptied := (emptiedQueue{q, c.Seq}); l.lastEmptied.Swap(emptied) != emptied { // a commit is reported once for each message
-		_ = l.conn.Publish(wire.OwnerSubject(l.ForQueue(q.Name), wire.VerbEmptied), []byte(q.Name)) // the router's next check covers a lost hint
+		l.notifyEmptied(q)
 	}
+}
+
+// RepeatEmptied sends wire.VerbEmptied again for the emptied queues among StepSize random ones. A router no longer
+// checks an execution that has ended, so a lost hint would leave the queue of its dead letters behind.
+func (l *RouterShards) RepeatEmptied(from *ledger.Ledger) {
+	const maxHints = 64
+	if l.conn == nil || !l.Known() {
+		return
+	}
+	var visited, hints int
+	for q := range from.Queues() {
+		if q.Live == 0 && q.Counters.All()[ledger.Discarded] > 0 && scope.ExecutionOf(q.Name) != "" {
+			l.notifyEmptied(q)
+			hints++
+		}
+		if visited++; visited == StepSize || hints == maxHints {
+			return
+		}
+	}
+}
+
+func (l *RouterShards) notifyEmptied(q *ledger.Queue) {
+	_ = l.conn.Publish(wire.OwnerSubject(l.ForQueue(q.Name), wire.VerbEmptied), []byte(q.Name)) // the router's next check or RepeatEmptied covers a lost hint
 }
 
 // NotifyDiscarded sends wire.VerbDiscarded for dead letters of a queue.
