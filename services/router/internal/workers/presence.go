@@ -106,8 +106,9 @@ func (p *Presence) checkWorkers(ctx context.Context) {
 	if !p.conn.IsConnected() {
 		return
 	}
-	doubtful, routine := p.selectWorkers(p.cache.All())
-	for _, w := range slices.Concat(doubtful, routine) {
+	registered := p.cache.All()
+	doubtful, routine := p.selectWorkers(registered)
+	for _, w := range slices.Concat(doubtful, routine, p.sampleIdle(registered, doubtful)) {
 		p.probe(w)
 	}
 	if len(doubtful) == 0 {
@@ -176,6 +177,22 @@ func (p *Presence) selectWorkers(registered []*Worker) (doubtful, routine []*Wor
 	return doubtful, routine[:min(len(routine), maxRoutineProbes)]
 }
 
+// sampleIdle returns some idle workers if a doubtful one is disconnected. Their probes show whether it is part of a crowd.
+func (p *Presence) sampleIdle(registered, doubtful []*Worker) (idle []*Worker) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if !slices.ContainsFunc(doubtful, func(w *Worker) bool { s := p.probes[w.ID]; return s != nil && s.misses > 0 && !s.isExcused }) {
+		return nil
+	}
+	for _, w := range registered {
+		hasFailedEarlier := w.isOverdue.Load() || w.lostAt > w.LastSeen.Load()
+		if len(idle) < maxRoutineProbes && w.InFlight.Load() == 0 && !hasFailedEarlier {
+			idle = append(idle, w)
+		}
+	}
+	return idle
+}
+
 // takeLost returns the lost workers among doubtful, and deletes their probe state.
 func (p *Presence) takeLost(doubtful []*Worker) (lost []*Worker) {
 	p.mu.Lock()
@@ -184,6 +201,7 @@ func (p *Presence) takeLost(doubtful []*Worker) (lost []*Worker) {
 	for _, w := range doubtful {
 		if p.isLostLocked(w) {
 			delete(p.probes, w.ID)
+			w.lostAt = p.opts.Clock.Now()
 			lost = append(lost, w)
 		}
 	}

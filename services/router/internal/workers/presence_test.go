@@ -143,6 +143,22 @@ func TestPresence_DetectsLostWorkers(t *testing.T) {
 	}
 }
 
+func TestPresence_CrowdIncludesIdleWorkersUnlessLostEarlier(t *testing.T) {
+	for checksBetween, want := range map[int]int{0: 15, maxProbeMisses: maxProbeMisses} {
+		synctest.Test(t, func(t *testing.T) {
+			f := newFakeFleet(t.Context(), 3)
+			f.states[1], f.states[2] = disconnected, disconnected
+			f.runUntilLost(t.Context(), checksBetween)
+			f.worker(1).InFlight.Store(0)
+			f.worker(2).InFlight.Store(0)
+			f.fail(1, disconnected)
+			if got := f.runUntilLost(t.Context(), 100); got != want {
+				t.Errorf("%d s after the others: got a loss after %d s, want %d s", checksBetween, got, want)
+			}
+		})
+	}
+}
+
 func TestPresence_KeepaliveClearsMisses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFakeFleet(t.Context(), 1)

@@ -39,6 +39,7 @@ type Worker struct {
 	reconnects atomic.Uint64 // as of the last keepalive
 	isOverdue  atomic.Bool   // as of the last check by Presence
 	idleAt     int64         // the last check that found no deliveries in flight; guarded by Presence.mu
+	lostAt     int64         // the last check that found the worker lost; guarded by Presence.mu
 	liveness   atomic.Int64  // the liveness timeout that the worker has set, or 0
 }
 
