@@ -40,7 +40,7 @@ type source[T any] func(ctx context.Context) ([]part[T], mesh.Missing, error)
 // source returns UNAVAILABLE if no instance replies.
 func gatherSource[P wire.ShardReply, T any](nc *nats.Conn, service, subject string, q any, partOf func(P) part[T]) source[T] {
 	return func(ctx context.Context) (parts []part[T], _ mesh.Missing, _ error) {
-		pages, missing, err := mesh.Gather(ctx, nc, subject, q, mesh.AllShards[P](service, slowReplyTimeout))
+		pages, missing, err := gatherPages[P](ctx, nc, service, subject, q)
 		for _, page := range pages {
 			parts = append(parts, partOf(page))
 		}
@@ -49,6 +49,18 @@ func gatherSource[P wire.ShardReply, T any](nc *nats.Conn, service, subject stri
 		}
 		return parts, missing, err
 	}
+}
+
+// gatherPages repeats its request while shards are missing, because no instance replies for a shard that is being handed
+// over. The last attempt waits long enough for a busy instance.
+func gatherPages[P wire.ShardReply](ctx context.Context, nc *nats.Conn, service, subject string, q any) (pages []P, missing mesh.Missing, err error) {
+	for _, timeout := range []time.Duration{time.Second / 2, time.Second, slowReplyTimeout} {
+		pages, missing, err = mesh.Gather(ctx, nc, subject, q, mesh.AllShards[P](service, timeout))
+		if err != nil || ctx.Err() != nil || len(missing) == 0 || len(pages) == 0 {
+			break
+		}
+	}
+	return pages, missing, err
 }
 
 // fetchAll queries the sources concurrently, because each waits for multiple replies.

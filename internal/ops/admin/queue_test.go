@@ -4,6 +4,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -115,6 +116,22 @@ func TestQueues_ReportMissingServicesAndShards(t *testing.T) {
 	})
 	wg.Go(func() { wantError(t, CheckExists(ctx, c, Source{Queue: "/jobs/on-the-missing-shard"}), "", "") })
 	wg.Wait()
+}
+
+func TestQueues_IncludeShardAfterHandover(t *testing.T) {
+	ctx, c := newClient(t)
+	serveQueues(t, c, wire.OpDelayedQueues.Subject, bothShards)
+	serveQueues(t, c, wire.OpDLQQueues.Subject, bothShards)
+	var hasReplied atomic.Bool
+	meshtest.Respond(t, c, wire.OpQueues.Subject, func(wire.QueuesRequest) (wire.ShardCoverage, error) {
+		if hasReplied.Swap(true) {
+			return wire.ShardCoverage{Shards: bothShards, Total: 2}, nil
+		}
+		return wire.ShardCoverage{Shards: firstShard, Total: 2}, nil
+	})
+	page, err := Queues(ctx, c, wire.QueuesRequest{})
+	noError(t, err)
+	equal(t, "missing", len(page.Missing), 0)
 }
 
 func TestExecutions_MergeRoutersInRequestedOrder(t *testing.T) {
