@@ -332,6 +332,21 @@ func TestAnnounceStop_FailsReadinessAndEndsConnectionAfterResponse(t *testing.T)
 	expect(http.StatusServiceUnavailable, true)
 }
 
+func TestIsolatedNode_RefusesWritesAndEndsConnections(t *testing.T) {
+	g := mustStartWith(t, gateway.Options{Mesh: mesh.ConnectOptions{URL: meshtest.Server(t).URL()}, IsIsolated: func() bool { return true }})
+	if status, body := get(t, g, "/healthz"); status != http.StatusOK {
+		t.Errorf("GET: got %d %s, want 200", status, body)
+	}
+	resp, err := http.Post("http://"+g.Address()+"/api/v1/queues/e/r/messages", "text/plain", strings.NewReader("x"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer resp.Body.Close()
+	if body, _ := io.ReadAll(resp.Body); resp.StatusCode != http.StatusServiceUnavailable || !resp.Close || !strings.Contains(string(body), "another node") {
+		t.Errorf("POST: got %d %s and close=%t, want 503 and a closed connection", resp.StatusCode, body, resp.Close)
+	}
+}
+
 // During a NATS outage, operations that need other services fail immediately, and the readiness
 // endpoint reports the outage.
 func TestAPI_FailsFastWithoutNATS(t *testing.T) {

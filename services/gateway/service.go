@@ -75,6 +75,9 @@ type Options struct {
 	// NodeUnreadyReason, if not nil, decides the status of /readyz, and returns "" for 200. A cluster node sets it, so
 	// that it stays ready while another node is not. By default, /readyz covers all service instances.
 	NodeUnreadyReason func() string
+	// IsIsolated, if not nil, reports whether the gateway's node is cut off from the majority of its cluster. The gateway
+	// then refuses API requests other than GET and HEAD with UNAVAILABLE, and ends each connection after one response.
+	IsIsolated func() bool
 	// ShutdownDelay is how long AnnounceStop waits. The default is 0.
 	ShutdownDelay time.Duration
 	// Auth requires the bearer token of a user with a sufficient role on every request, except
@@ -231,7 +234,8 @@ func (s *Service) start(ctx context.Context) error {
 	err = s.listen(ctx, httpapi.NewServer(httpapi.Options{
 		Version: s.o.Version, Tracing: tracing.New(otel.GetTracerProvider(), tracerName, s.o.Version) != nil, Logger: s.log,
 		Conn: nc, Client: sdk, Users: accounts, Hosts: s.hosts, Monitor: monitor, Reconciler: reconciler, Metrics: collector.Handler(),
-		Instance: s.o.Instance, NodeUnreadyReason: s.o.NodeUnreadyReason, Leaving: &s.leaving, TraceURL: s.o.TraceURL,
+		Instance: s.o.Instance, NodeUnreadyReason: s.o.NodeUnreadyReason, IsIsolated: s.o.IsIsolated,
+		Leaving: &s.leaving, TraceURL: s.o.TraceURL,
 	}))
 	if err != nil {
 		return err

@@ -146,6 +146,18 @@ func TestPlannedRestart_OfNATSNodesFailsNoHTTPRequest(t *testing.T) {
 	harness.Await(t, "the restarted node to be ready", health[0].isReady)
 }
 
+func TestShutdownDelay_ShowsNodeAsStopping(t *testing.T) {
+	t.Parallel()
+	c := harness.StartNodes(t, harness.NodeOptions{Configure: func(n *harness.Node) { n.Args = append(n.Args, "--shutdown-delay", "5m") }})
+	for _, n := range c.All {
+		defer n.Kill()
+	}
+	c.All[0].Terminate()
+	awaitClusterStatus(t, c.URL, "a stopping node", func(s *wire.ClusterStatus) bool {
+		return s.Health == wire.HealthDegraded && s.Nodes[0].State == wire.NodeStopping
+	})
+}
+
 func TestReadiness_OfEmptyNodeWaitsForItsReplicas(t *testing.T) {
 	t.Parallel()
 	c, health := startProbedNodes(t, false)

@@ -375,7 +375,7 @@ func (m *Mesh) http() (daemon.Service, error) {
 		o.TLS = m.tls.ServerConfig()
 	}
 	if m.nats.IsClustered() {
-		o.NodeUnreadyReason = m.unreadyReason
+		o.NodeUnreadyReason, o.IsIsolated = m.unreadyReason, m.nats.IsIsolated
 	}
 	s, err := gateway.New(o)
 	m.gateway = s
@@ -418,6 +418,7 @@ func (m *Mesh) Stop(ctx context.Context) error {
 	m.stopOnce.Do(func() {
 		close(m.stopping)
 		if m.isServing.Load() && m.Err() == nil {
+			m.nats.SetStopping()
 			m.gateway.AnnounceStop(ctx)
 		}
 		ctx, cancel := context.WithTimeout(ctx, m.o.Drain+closeTimeout)

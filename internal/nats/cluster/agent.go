@@ -158,6 +158,12 @@ func StartAgent(nc *nats.Conn, server Server, node wire.ClusterNode, log *slog.L
 // SetOnline reports the node as ready to receive stream leaders.
 func (a *Agent) SetOnline() { a.state.CompareAndSwap(wire.NodeStarting, wire.NodeOnline) }
 
+// SetStopping reports that the node is about to leave.
+func (a *Agent) SetStopping() {
+	a.needsQuorum.Store(true)
+	a.state.Store(wire.NodeStopping)
+}
+
 // State returns the node's state.
 func (a *Agent) State() wire.NodeState {
 	state, _ := a.state.Load().(wire.NodeState)
@@ -208,8 +214,7 @@ func (a *Agent) handleEvict(m *nats.Msg) {
 // quorum, the services cannot write their final state, so Leave cancels the context of stopServices.
 // It only logs an error of stopServices that follows from that or from a timeout.
 func (a *Agent) Leave(ctx context.Context, stopServices func(context.Context) error) error {
-	a.needsQuorum.Store(true)
-	a.state.Store(wire.NodeStopping)
+	a.SetStopping()
 	members := len(a.server.Membership().Members)
 	if members <= 1 {
 		return stopServices(ctx)

@@ -42,6 +42,9 @@ func (s *Server) startAgent(o Options, state wire.NodeState) (err error) {
 // process, if any, are ready.
 func (s *Server) SetOnline() { s.agent.SetOnline() }
 
+// SetStopping reports the node as stopping before Leave is called, such as during a shutdown delay.
+func (s *Server) SetStopping() { s.agent.SetStopping() }
+
 // Leave calls stopServices, and then passes the leaders and clients of a cluster node to other nodes;
 // see cluster.Agent.Leave. Stop must be called afterwards.
 func (s *Server) Leave(ctx context.Context, stopServices func(context.Context) error) error {

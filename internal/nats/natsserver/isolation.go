@@ -30,6 +30,9 @@ const (
 // had been isolated when the client connected, up to maxConnectionAge.
 type isolationMonitor struct{ isIsolated atomic.Bool }
 
+// IsIsolated reports whether a cluster node has been cut off from the majority for more than a second.
+func (s *Server) IsIsolated() bool { return s.isolation.isIsolated.Load() }
+
 // monitoredNode is the NATS server of an isolationMonitor.
 type monitoredNode interface {
 	// isInMinority reports whether the nodes that this one cannot reach are a majority of the cluster.

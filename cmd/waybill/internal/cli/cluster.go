@@ -44,7 +44,7 @@ func (*clusterStatusCmd) Run(a *app) error {
 func clusterStatus(a *app) (wire.ClusterStatus, error) {
 	return withAdmin(a, clusterStatusTimeout, func(ctx context.Context, nc *nats.Conn) (wire.ClusterStatus, error) {
 		s, err := mesh.Call(ctx, nc, wire.OpClusterStatus, protocol.Empty{})
-		if mesh.IsNoResponders(err) || protocol.CodeOf(err) == protocol.CodeTimeout {
+		if mesh.IsNoResponders(err) || protocol.CodeOf(err) == protocol.CodeTimeout && nc.IsConnected() {
 			err = protocol.Errorf(protocol.CodeUnavailable, "NATS is running, but no registry responded\n"+
 				"  next: services do not start without a quorum, so start a majority of the nodes, or all nodes of a new cluster; the log of a waiting node or service gives the reason")
 		}

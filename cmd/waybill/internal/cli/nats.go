@@ -56,6 +56,7 @@ func (c *natsCmd) Run(a *app) error {
 	if err := s.Watch(a.ctx.Done()); err != nil {
 		return errors.Join(err, stopNATS(s))
 	}
+	s.SetStopping()
 	a.hintf("shutting down; send a second signal to exit immediately")
 	mesh.Sleep(context.WithoutCancel(a.ctx), o.ShutdownDelay)
 	return stopNATS(s)

@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"log/slog"
 	"net/http"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -46,6 +47,8 @@ type Options struct {
 	// instances named Instance.
 	NodeUnreadyReason func() string
 	Instance          string
+	// IsIsolated, which is optional, reports whether the gateway's node is cut off from the majority of its cluster.
+	IsIsolated func() bool
 	// Leaving, which is optional, becomes true when the gateway is about to stop.
 	Leaving *atomic.Bool
 	// TraceURL, which is optional, is the template of the console's links to traces.
@@ -66,8 +69,12 @@ func NewServer(o Options) *http.Server {
 	g := &guard{hosts: o.Hosts, users: o.Users, isConnected: newConnectionCheck(o.Conn), log: o.Logger}
 	addAPI(mux, o, g)
 	addConsole(mux, o, g)
+	handler := g.protect(withTraceContext(withProblemErrors(mux)))
+	if o.IsIsolated != nil {
+		handler = refuseWritesWhenIsolated(o.IsIsolated, handler)
+	}
 	server := &http.Server{
-		Handler:           closeWhenLeaving(o.Leaving, g.protect(withTraceContext(withProblemErrors(mux)))),
+		Handler:           closeWhenLeaving(o.Leaving, handler),
 		ReadHeaderTimeout: readTimeout / 3, // also limits the TLS handshake
 		ReadTimeout:       readTimeout,
 		WriteTimeout:      writeTimeout,
@@ -88,6 +95,21 @@ func closeWhenLeaving(leaving *atomic.Bool, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if leaving.Load() {
 			w.Header().Set("Connection", "close")
+		}
+		next.ServeHTTP(w, r)
+	})
+}
+
+// refuseWritesWhenIsolated ends every connection after its response while the node is isolated, so that a load balancer
+// can choose another node. Reads remain possible for diagnosis.
+func refuseWritesWhenIsolated(isIsolated func() bool, next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if isIsolated() {
+			w.Header().Set("Connection", "close")
+			if r.Method != http.MethodGet && r.Method != http.MethodHead && strings.HasPrefix(r.URL.Path, "/api/") {
+				WriteError(w, protocol.Errorf(protocol.CodeUnavailable, "this node cannot reach a quorum of its cluster, and nothing was changed: send the request to another node"))
+				return
+			}
 		}
 		next.ServeHTTP(w, r)
 	})
