@@ -44,6 +44,10 @@ const (
 const (
 	// memoryPerRecord estimates the bytes of memory per record, including the owner's index.
 	memoryPerRecord = 192
+	// memoryPerItem is charged for an item's record in addition to memoryPerMessage, an upper bound that covers the rest.
+	// It must stay below a third of memoryPerMessage. A full queue holds three quarters of the quota, and would otherwise
+	// block all other queues when its messages fail.
+	memoryPerItem = 128
 	// maxRecordDeletions limits the work of DeleteRecords.
 	maxRecordDeletions = 4096
 )
@@ -54,7 +58,9 @@ func (k RecordKind) IsItem() bool { return k == RecordAbsence || k == RecordFail
 // EstimateUsage estimates the usage of one record whose headers and body have the given size.
 func (k RecordKind) EstimateUsage(bytes int64) wire.Usage {
 	usage := EstimateUsage(1, bytes)
-	if k != RecordHeld && k != RecordInput && k != RecordOutput { // these also pay for their join or their recordSet
+	if k.IsItem() {
+		usage.Memory = memoryPerItem
+	} else if k != RecordHeld && k != RecordInput && k != RecordOutput { // these also pay for their join or their recordSet
 		usage.Memory = memoryPerRecord
 	}
 	return usage
