@@ -2,6 +2,7 @@ package control
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"time"
 
@@ -72,6 +73,9 @@ func (p *purge) run(ctx context.Context, q *queue.Queue) error {
 	if err := p.Await(ctx, func() bool { return !p.mayBeRunning(q) }); err != nil {
 		return err
 	}
+	if err := p.awaitHandovers(ctx, q); err != nil {
+		return err
+	}
 	var keys []ledger.Key
 	err := shardhost.Scan(ctx, p.Exec, p.Stores.Ledger.EntriesOf(q.Name, 0), func(e *broker.Entry) bool {
 		if p.isReady(e) {
@@ -109,6 +113,38 @@ func (p *purge) run(ctx context.Context, q *queue.Queue) error {
 	}
 	// The brokers do not count deliveries on the wire, and the counters omit external messages.
 	return p.consume(ctx, q, max(received+purgeable, outstanding-other)-kept)
+}
+
+// awaitHandovers waits until the messages that are leaving the shard have arrived, if the purge includes delayed
+// messages. The retry service could not delete them before that.
+func (p *purge) awaitHandovers(ctx context.Context, q *queue.Queue) error {
+	if !p.delayed {
+		return nil
+	}
+	isLeaving := func(e *broker.Entry) bool {
+		return e != nil && (e.Decided || queue.StateOf(e) == queue.StateSettled && e.Due > p.Clock.Wall)
+	}
+	var leaving []ledger.Key
+	err := shardhost.Scan(ctx, p.Exec, p.Stores.Ledger.EntriesOf(q.Name, 0), func(e *broker.Entry) bool {
+		if isLeaving(e) {
+			leaving = append(leaving, e.Key)
+		}
+		return true
+	})
+	for batch := range slices.Chunk(leaving, shardhost.StepSize) {
+		if err != nil {
+			break
+		}
+		waiting, cancel := context.WithTimeout(ctx, settleTimeout)
+		err = p.Await(waiting, func() bool {
+			return !slices.ContainsFunc(batch, func(key ledger.Key) bool { return isLeaving(p.Stores.Entry(key)) })
+		})
+		cancel()
+	}
+	if errors.Is(err, context.DeadlineExceeded) {
+		return protocol.Errorf(protocol.CodeUnavailable, "messages have been on their way to the retry or dlq service for %v: check `waybill mesh stats` and purge again", settleTimeout)
+	}
+	return err
 }
 
 // discardKeys discards the given entries, unless they are no longer ready.
