@@ -59,6 +59,19 @@ func TestHardened(t *testing.T) { //nolint:tparallel // the subtests share one b
 		server.Admin(t, http.MethodDelete, ttl, nil, nil)
 		awaitWarning(t, m, "far", "a message TTL", false)
 	})
+	t.Run("DeletedTopic", func(t *testing.T) {
+		namespace, m := server.Namespace(t), harness.Start(t)
+		m.Apply(config("waybill", namespace))
+		c, tasks := m.Connect(), client.Queue("far", "tasks")
+		harness.Publish(t, c, tasks, "deleted")
+		server.Admin(t, http.MethodDelete, "persistent/"+live.Tenant+"/"+namespace+"/queue:far:tasks?force=true", nil, nil)
+		deliveries, _ := harness.WorkManually(t, c, "far", "tasks")
+		harness.Await(t, "the topic to be created again", func() bool {
+			_, err := c.Publish(t.Context(), tasks, nil, client.DedupID("new"))
+			return err == nil
+		})
+		harness.Receive(t, "the new message", deliveries).End <- nil
+	})
 	t.Run("Conformance", func(t *testing.T) {
 		run := brokertest.RunCore // a second full run would exceed the time limit of make test-pulsar
 		if harness.Soak(t) > 0 {

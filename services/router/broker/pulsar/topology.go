@@ -4,7 +4,6 @@ package pulsar
 
 import (
 	"context"
-	"errors"
 	"sync/atomic"
 
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -111,17 +110,14 @@ func (b *Broker) declare(ctx context.Context, at source, from position) error {
 }
 
 func (b *Broker) createSubscription(ctx context.Context, at source, from position) error {
-	err := errNotFound
-	if _, known := b.knownTopics.Load(at.topic); known {
-		err = b.admin.subscribe(ctx, at.topic, at.subscription, from)
+	// If a known topic was deleted, the broker's status code depends on its settings.
+	if _, known := b.knownTopics.Load(at.topic); known && b.admin.subscribe(ctx, at.topic, at.subscription, from) == nil {
+		return nil
 	}
-	if errors.Is(err, errNotFound) {
-		err = b.admin.createTopic(ctx, at.topic)
-		if err == nil {
-			err = b.admin.subscribe(ctx, at.topic, at.subscription, from)
-		}
+	if err := b.admin.createTopic(ctx, at.topic); err != nil {
+		return err
 	}
-	return err
+	return b.admin.subscribe(ctx, at.topic, at.subscription, from)
 }
 
 // Unbind moves the unhandled messages of the queue's subscription on the shared topic to the
