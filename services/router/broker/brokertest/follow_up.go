@@ -97,6 +97,20 @@ func (s *suite) followUpsMany() {
 	s.awaitDeleted(s.execution)
 }
 
+// followUpsHaveLimitsOfPublishes checks that headers beyond a broker's own limits reject the handler's message, instead of
+// stalling its route.
+func (s *suite) followUpsHaveLimitsOfPublishes() {
+	w, dead := s.worker(s.on("r")), int64(0)
+	for name, value := range map[string]string{strings.Repeat("N", 256): "x", "Long": strings.Repeat("x", 60<<10)} {
+		if _, refusal := s.tryPublish(clientwire.PublishQueueSubject(s.execution, "next"), nil, map[string][]string{name: {value}}); refusal != nil {
+			dead++
+		}
+		s.publish("r", nil)
+		w.next().emit(followUp("next", "x"), followUp("next", "x", name, value))
+		s.awaitEmpty("r", dead)
+	}
+}
+
 // followUpsRefused checks that one invalid follow-up rejects the handler's message, and that no other is stored.
 func (s *suite) followUpsRefused() {
 	w, valid := s.worker(s.on("r")), followUp("next", "x")

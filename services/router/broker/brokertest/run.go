@@ -256,6 +256,7 @@ var parallelCases = []testCase{
 	{"FollowUps_KeepOrderAndOptions", (*suite).followUpsKeepOrderAndOptions},
 	{"FollowUps_Many", (*suite).followUpsMany},
 	{"FollowUps_Refused", (*suite).followUpsRefused},
+	{"FollowUps_HaveLimitsOfPublishes", (*suite).followUpsHaveLimitsOfPublishes},
 	{"Join_Nested", (*suite).joinNested},
 	{"Join_OversizedResult", (*suite).joinOversizedResult},
 	{"Join_Invalid", (*suite).joinInvalid},

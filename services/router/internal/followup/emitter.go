@@ -248,6 +248,8 @@ func isInvalid(err error) bool {
 	switch protocol.CodeOf(err) {
 	case protocol.CodePayloadTooLarge, protocol.CodeUnsupported, protocol.CodeInvalidName, protocol.CodeInvalidArgs, protocol.CodeReservedHeader, protocol.CodeExecutionClosed:
 		return true
+	case protocol.CodeLimitExceeded: // such as a broker's limit on headers
+		return !errors.Is(err, ledger.ErrDedupFull)
 	default:
 		return false
 	}
