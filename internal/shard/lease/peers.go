@@ -104,6 +104,10 @@ func (v *peerView) expired(now time.Time, instances map[string]holder, ownExtens
 		}
 		silent := listening && now.Sub(v.beacons[id].last) >= v.lease
 		extension := max(l.extension(), ownExtension)
+		// Under sudden overload, a live peer can lose every compare-and-set before it has stored a longer lease.
+		if v.beacons[id].hasAnnouncedAfter(now.Add(-v.lease / 2)) {
+			extension += (burstStretch - 1) * v.lease
+		}
 		// A node announces standby just before its instances stop, so a last beacon can follow.
 		if log := v.beacons[id]; silent && log.standbyAt.After(log.last.Add(-v.lease/2)) && !log.standbyAt.IsZero() {
 			extension = 0
@@ -126,6 +130,11 @@ func (l beaconLog) announcedAt(heartbeat uint64, otherwise time.Time) time.Time 
 		return l.announced[i].at
 	}
 	return otherwise
+}
+
+// hasAnnouncedAfter reports whether the instance has read the table and attempted a write after t.
+func (l beaconLog) hasAnnouncedAfter(t time.Time) bool {
+	return len(l.announced) > 0 && l.announced[len(l.announced)-1].at.After(t)
 }
 
 // isAlive reports whether an instance's heartbeat has been seen to change.

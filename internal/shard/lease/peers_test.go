@@ -86,3 +86,15 @@ func TestPeerView_TracksLiveAndSilentPeers(t *testing.T) {
 		}
 	}
 }
+
+func TestPeerView_WaitsLongerForPeerThatLosesWrites(t *testing.T) {
+	v, began := newPeerView("self", DefaultTTL), time.Now()
+	for second := range uint64(16) {
+		now := began.Add(time.Duration(second) * time.Second)
+		v.observeBeacon(now, "self", 0)
+		v.observeBeacon(now, "peer", 1+second)
+		if got, want := v.expired(now, map[string]holder{"peer": {Heartbeat: 1}}, 0)["peer"], second == 15; got != want {
+			t.Errorf("after %d s: got expired=%t, want %t", second, got, want)
+		}
+	}
+}
