@@ -120,7 +120,8 @@ func TestResender_WaitsLongerForLargeMessage(t *testing.T) {
 	testResender(t, func(f *resenderFixture) {
 		f.start(strings.Repeat("x", 1<<20))
 		for second, want := range []int{1, 1, 1, 2} {
-			if f.probeAfter(time.Second); len(f.sent) != want {
+			f.probeAfter(time.Second)
+			if len(f.sent) != want {
 				f.t.Errorf("got %d attempts after %d s, want %d", len(f.sent), second+1, want)
 			}
 		}

@@ -150,7 +150,7 @@ func TestShutdownDelay_ShowsNodeAsStopping(t *testing.T) {
 	t.Parallel()
 	c := harness.StartNodes(t, harness.NodeOptions{Configure: func(n *harness.Node) { n.Args = append(n.Args, "--shutdown-delay", "5m") }})
 	for _, n := range c.All {
-		defer n.Kill()
+		t.Cleanup(n.Kill)
 	}
 	c.All[0].Terminate()
 	awaitClusterStatus(t, c.URL, "a stopping node", func(s *wire.ClusterStatus) bool {

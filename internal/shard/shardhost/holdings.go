@@ -104,7 +104,8 @@ func (l *RouterShards) RepeatEmptied(from *ledger.Ledger) {
 			l.notifyEmptied(q)
 			hints++
 		}
-		if visited++; visited == StepSize || hints == maxHints {
+		visited++
+		if visited == StepSize || hints == maxHints {
 			return
 		}
 	}

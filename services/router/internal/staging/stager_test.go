@@ -116,7 +116,8 @@ func TestAdmission_DoesNotCountResendsToStalledBroker(t *testing.T) {
 		f.UseBroker(b)
 		f.Subscribe("observer", wire.Subscription{Queue: shardtest.Observer})
 		for range 3 {
-			if f.submit(to, ""); len(f.replies) > 0 {
+			f.submit(to, "")
+			if len(f.replies) > 0 {
 				t.Fatalf("%+v: got %q, want no refusal", to, f.replies)
 			}
 			f.stager.OnRejected(b.Store.Published[len(b.Store.Published)-1].Tag, protocol.Errorf(protocol.CodeTimeout, "unconfirmed"))
