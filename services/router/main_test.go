@@ -4,6 +4,10 @@ import (
 	"testing"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
 )
 
-func TestMain(m *testing.M) { meshtest.Main(m) }
+func TestMain(m *testing.M) {
+	queue.EnforceTransitions()
+	meshtest.Main(m)
+}

@@ -243,7 +243,7 @@ func TestController_DeliversAwaitedMessageIfSuccessorIsStuck(t *testing.T) {
 	f.wantWait("a", "b")
 	f.Advance(time.Second)
 	f.wantResumed()
-	queue.SetState(awaited, queue.StateSettled)
+	queue.MarkSettled(awaited)
 	f.wantWait("a", "b")
 }
 

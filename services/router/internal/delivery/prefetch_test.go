@@ -216,7 +216,7 @@ func TestWorkerLost_ExcusesRecentDeliveryToSharedSlot(t *testing.T) {
 func TestWorkerLost_ExcusesAdoptedDeliveryOnce(t *testing.T) {
 	f := newPrefetchFixture(t)
 	e := f.NewEntry(f.Builtin, "q", 0, "m")
-	queue.SetState(e, queue.StateRecovering)
+	f.Queues.Of(e).HoldForRecovery(e)
 	f.auditor.applyReport(f.worker.ID, f.Clock.Now, reportOf(t, f.tokenOf(e)))
 	shardtest.Equal(t, "adopted deliveries", f.tracker.InFlightCount(), 1)
 	f.loseWorker()

@@ -146,7 +146,7 @@ func (tr *Tracker) Reassign(from, to *broker.Entry) (inFlight bool) {
 		tr.Queues.Stores.AddAlias(from.Key, to)
 	}
 	queue.MarkInFlight(to, d)
-	queue.SetState(from, queue.StateSettled)
+	queue.MarkSettled(from)
 	if w := tr.Quarantine.inFlight[from]; w != nil {
 		delete(tr.Quarantine.inFlight, from)
 		tr.Quarantine.inFlight[to] = w
@@ -215,7 +215,7 @@ func (tr *Tracker) Free(e *broker.Entry) {
 		*d = Delivery{}
 		tr.freeDeliveries = append(tr.freeDeliveries, d)
 	}
-	queue.SetState(e, queue.StateReady)
+	queue.MarkReady(e)
 }
 
 // ForgetRequeues drops the counts of requeued deliveries of an entry that is leaving the shard.

@@ -160,7 +160,7 @@ func (dv *Diversions) DivertArrival(e *broker.Entry) {
 func (dv *Diversions) DeadLetterSuccessors(entries []*broker.Entry, reason string) {
 	for _, e := range entries {
 		dv.Backlog.Unlink(e)
-		queue.SetState(e, queue.StateSettled)
+		queue.MarkSettled(e)
 		meta := dv.Stores.Of(e).Meta(e)
 		meta.Reason, meta.Error, meta.LastFailure, meta.Due = protocol.ReasonDiverted, reason, dv.Clock.Wall, 0
 		if meta.FirstFailure == 0 {

@@ -80,7 +80,7 @@ func (mv *Mover) RejectNonJob(e *broker.Entry) {
 	meta.Reason, meta.Error = protocol.ReasonRejected, "the message has no function in the header "+protocol.HeaderFunction+": enqueue a job instead, or discard the message"
 	meta.LastFailure, meta.FirstFailure, meta.Due = mv.Clock.Wall, mv.Clock.Wall, 0
 	mv.DeadLetter(e, meta)
-	queue.SetState(e, queue.StateSettled)
+	queue.MarkSettled(e)
 }
 
 // RefuseRedrive dead-letters a redriven message whose unique key is held. It returns false if the DLQ shards are unknown.
@@ -94,7 +94,7 @@ func (mv *Mover) RefuseRedrive(e *broker.Entry) bool {
 // RefuseSkipped dead-letters a message that has returned although its execution has skipped it. If m is not nil, the
 // dead letter gets its earlier reason and error back from the history.
 func (mv *Mover) RefuseSkipped(e *broker.Entry, m *broker.Message) {
-	queue.SetState(e, queue.StateSettled)
+	queue.MarkSettled(e)
 	if !mv.TargetsKnown() {
 		mv.skipped = append(mv.skipped, func() { mv.RefuseSkipped(e, m) })
 		return
@@ -171,7 +171,7 @@ func (mv *Mover) handOverScheduled(e *broker.Entry) bool {
 	if e.Unique || !stores.IsRemote(e) && !mv.handedOver || !mv.delay(e, store.Meta(e)) {
 		return false
 	}
-	queue.SetState(e, queue.StateSettled)
+	queue.MarkSettled(e)
 	if !stores.IsRemote(e) {
 		if mv.scheduling == nil {
 			mv.scheduling = make(map[*broker.Entry]bool)

@@ -58,7 +58,7 @@ func (mv *Mover) adopt(m *broker.Message, meta broker.Meta, dedupKey ledger.Dedu
 // FinishTransfer hands the ledger's copy of a transferred message over to the retry or DLQ service.
 func (mv *Mover) FinishTransfer(t *Transfer, e *broker.Entry) {
 	if t.meta.Reason != "" && mv.Stores.Builtin.DeadLetter(e, t.meta) || t.meta.Reason == "" && mv.Stores.Builtin.Retry(e, t.meta) {
-		queue.SetState(e, queue.StateSettled)
+		queue.MarkSettled(e)
 		return
 	}
 	mv.Backlog.Pause(e)

@@ -119,7 +119,7 @@ func (bl *Backlog) prefetchBodies(q *Queue, upcoming iter.Seq[*broker.Entry]) {
 		if len(batch) > 0 && budget < 0 {
 			return false
 		}
-		SetState(e, StateLoading)
+		markLoading(e)
 		bl.prefetchedBytes += int(e.Size)
 		bl.loadingBytes += int(e.Size)
 		batch = append(batch, e)
@@ -151,13 +151,13 @@ func (bl *Backlog) OnLoaded(e *broker.Entry, m *broker.Message, err error) {
 	case err != nil:
 		bl.Queues.EntryLogger(e).Error("failed to read stored message; it will not be delivered", "error", err)
 		q.Remove(e)
-		SetState(e, StateUnreadable)
+		markUnreadable(e)
 		q.unreadable++
 		q.keepGroupPosition(e)
 	case m == nil:
 		q.Remove(e)
 		q.MarkFinished(e)
-		SetState(e, StateReady)
+		MarkReady(e)
 	default:
 		q.prefetched++
 		markPrefetched(e, m)
@@ -181,7 +181,7 @@ func (bl *Backlog) releasePrefetched(q *Queue, e *broker.Entry) {
 
 // Pause holds e in the shard until it is due.
 func (bl *Backlog) Pause(e *broker.Entry) {
-	SetState(e, StatePaused)
+	markPaused(e)
 	bl.paused.Add(e)
 	bl.countDelayed(e, 1)
 	q := bl.Queues.Of(e)
@@ -202,7 +202,7 @@ func (bl *Backlog) AwaitKey(e *broker.Entry) {
 	q := bl.Queues.Of(e)
 	bl.Unlink(e)
 	q.MarkOutstanding(e)
-	SetState(e, StateAwaitingKey)
+	markAwaitingKey(e)
 	q.awaitingKey++
 }
 
@@ -211,7 +211,7 @@ func (bl *Backlog) ResumeDue() {
 	for e := bl.paused.First(); e != nil && e.Due <= bl.Clock.Wall; e = bl.paused.First() {
 		bl.paused.RemoveFirst()
 		bl.countDelayed(e, -1)
-		SetState(e, StateReady)
+		MarkReady(e)
 		bl.RecordDelaySpan(e)
 		bl.Join(bl.Queues.Of(e), e)
 	}
@@ -255,7 +255,7 @@ func (bl *Backlog) PausedIn(names ...string) (paused []*broker.Entry) {
 }
 
 // ExtractPaused removes the matching ones of the given paused entries, and returns them in the order in which they
-// were stored. The caller must set a new state for each with SetState.
+// were stored. The caller must give each a new state.
 func (bl *Backlog) ExtractPaused(paused []*broker.Entry, match func(*broker.Entry) bool) []*broker.Entry {
 	entries := slices.DeleteFunc(slices.Clone(paused), func(e *broker.Entry) bool { return !match(e) || !bl.paused.Remove(e) })
 	for _, e := range entries {
@@ -306,14 +306,14 @@ func (bl *Backlog) Unlink(e *broker.Entry) {
 		q.awaitingKey--
 	case StateInFlight, StateSettled, StateOrphaned, StateJoining:
 	}
-	SetState(e, StateReady)
+	MarkReady(e)
 }
 
 // Settle removes e from its store for good and increments counter, which records the reason. In a
 // FIFO queue, e's message group waits until the removal is committed, because a lost removal would
 // redeliver e after later messages of the group.
 func (bl *Backlog) Settle(e *broker.Entry, q *Queue, counter ledger.Counter) {
-	SetState(e, StateSettled)
+	MarkSettled(e)
 	q.Refusals().forget(e)
 	if bl.OnSettling != nil {
 		bl.OnSettling(e, q, counter)

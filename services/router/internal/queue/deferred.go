@@ -130,7 +130,7 @@ func (q *Queue) scanUpcoming(f func(*broker.Entry) bool) {
 
 // DeferSuspect sets a suspect, a message that may be crashing workers, aside until RetrySuspects.
 func (tb *Table) DeferSuspect(q *Queue, e *broker.Entry) {
-	SetState(e, StateReady) // the body is read again for the next delivery
+	MarkReady(e) // the body is read again for the next delivery
 	tb.suspects[q] = append(tb.suspects[q], e)
 }
 

@@ -112,7 +112,7 @@ func (o offers) setAside(e *broker.Entry) bool {
 	if prefetchedBody(e) != nil {
 		o.Backlog.releasePrefetched(q, e)
 	}
-	SetState(e, StateReady)
+	MarkReady(e)
 	deferredListFor(q, key, matches).Push(e)
 	return true
 }

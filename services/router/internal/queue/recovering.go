@@ -20,7 +20,7 @@ type recoveringList struct {
 // HoldForRecovery holds back a message that was replayed from the log after a failover, because a
 // worker may still be handling it. FinishRecovery releases it.
 func (r *recovery) HoldForRecovery(e *broker.Entry) {
-	SetState(e, StateRecovering)
+	markRecovering(e)
 	held := r.recovering.Edit()
 	held.Push(e)
 	held.priority = max(held.priority, e.Priority)
@@ -59,7 +59,7 @@ func (q *Queue) RemoveRecovering(e *broker.Entry) {
 func (q *Queue) FinishRecovery() {
 	held := q.recovering.Edit()
 	for e := range q.RecoveringEntries() {
-		SetState(e, StateReady)
+		MarkReady(e)
 	}
 	if !q.IsFIFO() {
 		q.ready.Absorb(&held.List)

@@ -132,7 +132,7 @@ func (sel *Selector) deliverToMatching(q *Queue, e *broker.Entry, m *broker.Mess
 	case matches.isEmpty():
 		sel.SettleFiltered(e, q)
 	default:
-		SetState(e, StateReady) // the body is loaded again before delivery
+		MarkReady(e) // the body is loaded again before delivery
 		deferredListFor(q, offerKey{}, matches).Push(e)
 	}
 	return true
@@ -203,7 +203,7 @@ func (sel *Selector) takeReadyJob(q *Queue) bool {
 			return true
 		}
 	}
-	SetState(first, StateReady) // the body is loaded again before delivery
+	MarkReady(first) // the body is loaded again before delivery
 	sel.deferJob(q, fq, first)
 	if len(fq.Consumers) == 0 {
 		sel.Jobs.addUnserved(first)

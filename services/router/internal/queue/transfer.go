@@ -39,7 +39,7 @@ func (tb *Table) SettleIfTransferred(r *stores.Remote, e *broker.Entry, key ledg
 	if !tb.Ledger.IsDuplicate(key) || !r.Store.Transfer(e, func(settle func()) bool { return stores.AfterCommit(tb.Ledger, settle) == nil }) {
 		return false
 	}
-	SetState(e, StateSettled)
+	MarkSettled(e)
 	return true
 }
 
@@ -53,7 +53,7 @@ func (bl *Backlog) BeginTransfer(q *Queue, entries []*broker.Entry) {
 			t.inFlight[e] = true
 		} else {
 			bl.Unlink(e)
-			SetState(e, StateSettled)
+			MarkSettled(e)
 		}
 	}
 }

@@ -26,10 +26,14 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/limits"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
-func TestMain(m *testing.M) { meshtest.Main(m) }
+func TestMain(m *testing.M) {
+	queue.EnforceTransitions()
+	meshtest.Main(m)
+}
 
 // longTimeout keeps leases and deliveries from expiring on a slow machine.
 const longTimeout = time.Hour

@@ -7,7 +7,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/internal/failure"
 )
 
 // Opened restores the shard's state from its replayed ledger.
@@ -61,26 +60,18 @@ func (sh *shard) Opened(led *ledger.Ledger) {
 // reported their deliveries.
 func (sh *shard) restoreEntry(e *broker.Entry) {
 	q := sh.queues.Of(e)
-	sh.expirer.Track(e, nil)
-	sh.blocks.SetLocation(e, !e.Decided, e.Decided)
-	if !e.Decided {
-		sh.items.Restore(e)
-		sh.results.Resumed(q.Name, e.ID, math.MaxUint32)
+	sh.track(e, nil)
+	if e.Decided {
+		q.ResumeHandover()
+		return
 	}
-	if e.Unique && !e.Decided {
+	sh.items.Restore(e)
+	sh.results.Resumed(q.Name, e.ID, math.MaxUint32)
+	if e.Unique {
 		sh.keys.Add(e)
 	}
-	switch {
-	case e.Decided:
-		q.ResumeHandover()
-	case sh.removeIfEnded(q, e, nil):
-	case sh.bindings.IsDefunct(q):
-		sh.orphans.Add(e, q)
-	case e.Due > sh.clock.Wall, failure.AwaitsHandover(e):
-		sh.executions.Start(q.Name) // the handover needs its record, which a crash can have lost
-		sh.mover.DeferUntilDue(e)
-	default:
-		sh.recovery.Hold(q, e)
+	if !sh.removeIfEnded(q, e, nil) {
+		sh.arrive(q, e, arrival{origin: fromReplay})
 	}
 }
 

@@ -117,7 +117,7 @@ type funcEvent func(sh *shard)
 //
 //  1. The stager admits the publish, expands a topic into its queues and passes it to their stores.
 //  2. A store confirms it (Stored), and the stager sends the receipt.
-//  3. The store reports each new entry (Arrived), which joins its queue.
+//  3. The store reports each new entry (Arrived), which joins its queue (arrival.go).
 //  4. The selector picks an entry and a consumer (dispatch). The sender signs a token and sends
 //     the message, and the tracker starts its timeout.
 //  5. The worker's outcome arrives here and is matched to its delivery.
@@ -191,31 +191,8 @@ func (sh *shard) Arrived(e *broker.Entry, m *broker.Message) {
 	sh.executions.UnmarkDeadLetter(q.Name, e.ID)
 	sh.results.Resumed(q.Name, e.ID, math.MaxUint32)
 	sh.controls.Canceler.OnArrived(e.ID)
-	sh.expirer.Track(e, m)
-	sh.blocks.SetLocation(e, true, false)
-	switch {
-	case sh.executions.IsPurged(q.Name):
-		sh.tracker.Discard(e)
-		return
-	case sh.bindings.IsDefunct(q):
-		sh.orphans.Add(e, q)
-		return
-	case q.Jobs != nil && stores.IsRemote(e) && queue.FunctionOf(m).ID == "":
-		sh.mover.RejectNonJob(e)
-		return
-	case sh.diversions.ShouldDivert(q, e, m):
-		sh.diversions.DivertArrival(e)
-		return
-	case e.Due == broker.DueKept && stores.IsRemote(e):
-		sh.actions.PauseKept(q, e)
-		return
-	case e.Due > sh.clock.Wall, failure.WouldOvertake(e):
-		sh.mover.DeferUntilDue(e)
-		return
-	case e.Due != 0:
-		sh.mover.TraceRemoteDelay(e)
-	}
-	sh.appender.Join(q, e)
+	sh.track(e, m)
+	sh.arrive(q, e, arrival{origin: fromStore, message: m})
 }
 
 // resumePaused adds a paused entry to its queue when it is due. A scheduled message gets here if the retry service has
@@ -237,32 +214,15 @@ func (sh *shard) onTransferred(t *failure.Transfer, c *ledger.Commit) {
 	}
 	e := c.Entries[0]
 	q := sh.queues.Of(e)
-	sh.expirer.Track(e, nil)
-	sh.blocks.SetLocation(e, true, false)
-	switch {
-	case sh.executions.IsPurged(q.Name):
-		sh.tracker.Discard(e)
-	case sh.bindings.IsDefunct(q):
-		sh.orphans.Add(e, q)
-	default:
-		sh.mover.FinishTransfer(t, e)
-	}
+	sh.track(e, nil)
+	sh.arrive(q, e, arrival{origin: fromTransfer, transfer: t})
 }
 
 // onAdopted runs when e, the ledger's copy of a remote entry, has taken that entry's place in its queue.
 func (sh *shard) onAdopted(e *broker.Entry) {
 	q := sh.queues.Of(e)
-	sh.expirer.Track(e, nil)
-	sh.blocks.SetLocation(e, true, false)
-	switch {
-	case sh.executions.IsPurged(q.Name):
-		sh.tracker.Discard(e)
-	case sh.bindings.IsDefunct(q) && !sh.IsInFlight(e):
-		sh.backlog.Unlink(e)
-		sh.orphans.Add(e, q)
-	case queue.StateOf(e) == queue.StateReady:
-		sh.appender.Take(q, e)
-	}
+	sh.track(e, nil)
+	sh.arrive(q, e, arrival{origin: fromSpill})
 }
 
 // insert adds a ledger entry to its remote FIFO queue, because the earlier messages of its group have finished.
@@ -349,21 +309,7 @@ func (sh *shard) Settled(e *broker.Entry) {
 func (sh *shard) Returned(e *broker.Entry) {
 	q := sh.queues.Of(e)
 	sh.tracker.Free(e)
-	switch {
-	case sh.executions.IsPurged(q.Name):
-		sh.tracker.Discard(e)
-		return
-	case sh.bindings.IsDefunct(q):
-		sh.orphans.Add(e, q)
-		return
-	case e.Due == broker.DueKept && stores.IsRemote(e):
-		sh.actions.PauseKept(q, e)
-		return
-	case e.Due > sh.clock.Wall:
-		sh.backlog.Pause(e)
-		return
-	}
-	q.Add(e)
+	sh.arrive(q, e, arrival{origin: fromReturn})
 }
 
 // HandoverStarted (step 7) removes an entry from its queue because its handover, the transfer to
@@ -410,7 +356,7 @@ func (sh *shard) MarkLeaving(e *broker.Entry) {
 	q := sh.queues.Of(e)
 	sh.blocks.SetLocation(e, true, false)
 	q.MarkOutstanding(e)
-	queue.SetState(e, queue.StateSettled)
+	queue.MarkSettled(e)
 }
 
 // Incoming accepts the messages that the retry and DLQ services transfer to the shard. Quotas

@@ -62,6 +62,7 @@ type Fixture struct {
 // New returns an empty shard whose queues are placed on the builtin store.
 func New(t *testing.T) *Fixture {
 	t.Helper()
+	queue.EnforceTransitions()
 	f := &Fixture{
 		Clock: clock.Tick{Now: int64(time.Hour), Wall: time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC).UnixNano()},
 		Log:   slog.New(slog.DiscardHandler), Settings: wire.DefaultSettings(), Ledger: newLedger(), Builtin: newStore(), t: t,

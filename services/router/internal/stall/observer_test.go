@@ -133,7 +133,7 @@ func TestObserver_ReportsMostSpecificCause(t *testing.T) {
 		}},
 		{"corrupt message", wire.StallMessageUnreadable, func(f *fixture) {
 			e := f.fifo()
-			queue.SetState(e, queue.StateLoading)
+			e.OwnerTag = uint8(queue.StateLoading)
 			f.Backlog.OnLoaded(e, nil, os.ErrInvalid)
 		}},
 		{"blocked group", wire.StallGroupBlocked, func(f *fixture) {

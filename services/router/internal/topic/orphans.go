@@ -37,10 +37,10 @@ func (op *Orphans) Add(e *broker.Entry, q *queue.Queue) {
 	meta.Reason, meta.Error = protocol.ReasonListenerGone, "the listener is no longer connected: discard the message, or publish it again"
 	meta.LastFailure, meta.FirstFailure, meta.Due = op.Clock.Wall, op.Clock.Wall, 0
 	if op.DeadLetter(e, meta) {
-		queue.SetState(e, queue.StateSettled)
+		queue.MarkSettled(e)
 		return
 	}
-	queue.SetState(e, queue.StateOrphaned)
+	queue.MarkOrphaned(e)
 	op.waiting = append(op.waiting, e)
 }
 

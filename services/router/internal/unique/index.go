@@ -185,7 +185,7 @@ func (ix *Index) Tick() {
 		}
 		if queue.StateOf(e) == queue.StateAwaitingKey && ix.RefuseRedrive(e) {
 			ix.Backlog.Unlink(e)
-			queue.SetState(e, queue.StateSettled)
+			queue.MarkSettled(e)
 		}
 	}
 	for c := range ix.contested {

@@ -98,14 +98,14 @@ func (f *fixture) deliveries() string {
 
 func (f *fixture) start(e *broker.Entry) {
 	f.queue.MarkOutstanding(e)
-	queue.SetState(e, queue.StateInFlight)
+	queue.MarkInFlight(e, nil)
 }
 
 func TestHolder_FollowsMessageAndLeavesNoState(t *testing.T) {
 	f := newFixture(t, wire.Subscription{Queue: name})
 	first := f.store(0, "1")
 	shardtest.Equal(t, "stored", f.holder(), first.ID)
-	queue.SetState(first, queue.StateSettled)
+	queue.MarkSettled(first)
 	shardtest.Equal(t, "settled", f.holder(), protocol.MessageID{})
 	f.index.Reserve(name, key, protocol.MessageID{2})
 	f.commit(ledger.KindSettle, first)
@@ -137,7 +137,7 @@ func TestTick_SuccessorKeepsFIFOPositionWhileItWaits(t *testing.T) {
 	f.Enqueue(name, 2, "later")
 	shardtest.Equal(t, "deliveries while the first one runs", f.deliveries(), "")
 	shardtest.Equal(t, "not stalled", f.queue.Waiting(func(*broker.Entry) bool { return false }).Busy, 2)
-	queue.SetState(running, queue.StateReady) // its worker was lost
+	queue.MarkReady(running) // its worker was lost
 	f.queue.Add(running)
 	shardtest.Equal(t, "deliveries", f.deliveries(), "2>w")
 }
@@ -152,7 +152,7 @@ func TestTick_RunningMessageRegainsKeyOfCancelledSuccessor(t *testing.T) {
 	f.discard(successor)
 	f.commit(ledger.KindSettle, successor)
 	shardtest.Equal(t, "holder", f.holder(), running.ID)
-	queue.SetState(running, queue.StateReady)
+	queue.MarkReady(running)
 	f.queue.Add(running)
 	shardtest.Equal(t, "deliveries", f.deliveries(), "1>w")
 }
@@ -254,7 +254,7 @@ func TestHolder_StartedMessageKeepsKeyAfterExpiry(t *testing.T) {
 	f.start(e)
 	shardtest.Equal(t, "holder during the first attempt", f.holder(), e.ID)
 	e.Attempt = 2
-	queue.SetState(e, queue.StateReady)
+	queue.MarkReady(e)
 	shardtest.Equal(t, "holder before the retry", f.holder(), e.ID)
 }
 

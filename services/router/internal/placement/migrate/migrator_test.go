@@ -142,7 +142,7 @@ func TestMigrator_DetachesRetiredBrokerOnceIdle(t *testing.T) {
 	}
 	prefetched, settling := f.NewEntry(from.Store, "q", 0, "prefetched"), f.NewEntry(from.Store, "q", 0, "settling")
 	f.Queues.Of(prefetched).Add(prefetched)
-	queue.SetState(settling, queue.StateSettled)
+	queue.MarkSettled(settling)
 	f.migrator.ApplyPlacement(f.Placement(builtin.Name))
 	f.tick(time.Second)
 	shardtest.Equal(t, "with an unsettled entry", from.Store.Ops(), "requeue prefetched")

@@ -249,7 +249,7 @@ func (b *batch) claim(entries []*broker.Entry) {
 	for _, e := range entries {
 		b.Backlog.Unlink(e)
 		b.queue.MarkOutstanding(e)
-		queue.SetState(e, queue.StateSettled)
+		queue.MarkSettled(e)
 		store := b.Stores.Of(e)
 		b.items = append(b.items, &item{entry: e, key: e.Key, message: store.Message(e), meta: store.Meta(e)})
 	}

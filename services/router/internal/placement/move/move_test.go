@@ -68,7 +68,7 @@ func newFixture(t *testing.T, sub wire.Subscription) *fixture {
 		IsPurged: func(string) bool { return false }, HasPendingShortfall: func(string) bool { return false },
 		BeginAdminOp: func(string) func(bool) { return func(bool) {} }, HasBlocks: func(string) bool { return false },
 		Return: func(e *broker.Entry) {
-			queue.SetState(e, queue.StateReady)
+			queue.MarkReady(e)
 			f.Queues.Of(e).Add(e)
 		},
 	}
@@ -170,7 +170,7 @@ func TestStep_WaitsForRunningHandler(t *testing.T) {
 		q := f.Queues.Of(running)
 		f.Backlog.Unlink(running)
 		q.MarkOutstanding(running)
-		queue.SetState(running, queue.StateRecovering)
+		running.OwnerTag = uint8(queue.StateRecovering)
 		f.wantStep(t, 100, 1, 0, false)
 		_, err := f.step(t, 100)
 		shardtest.Equal(t, "code", protocol.CodeOf(err), protocol.CodeUnavailable)

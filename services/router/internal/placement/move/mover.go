@@ -295,7 +295,7 @@ func (mv *Mover) releaseSources(q *queue.Queue) {
 		}
 		// Delayed messages that were received early must not occupy the prefetch window until they are due.
 		for _, e := range mv.Backlog.ExtractPaused(mv.Backlog.PausedIn(q.Name), func(e *broker.Entry) bool { return mv.Stores.RemoteOf(e) == r }) {
-			queue.SetState(e, queue.StateReady)
+			queue.MarkReady(e)
 			r.Store.Requeue(e)
 		}
 	}

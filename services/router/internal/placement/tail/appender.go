@@ -186,7 +186,7 @@ func (a *Appender) TakeRecovered(q *queue.Queue) {
 // keep passes entries that cannot be written to the Inserter. The waiting entries of their groups follow them.
 func (a *Appender) keep(q *queue.Queue, l *waitList, entries ...*broker.Entry) {
 	for _, e := range entries {
-		queue.SetState(e, queue.StateJoining)
+		queue.MarkJoining(e)
 		a.Inserter.add(q, &l.held, e)
 	}
 	l.waiting = slices.DeleteFunc(l.waiting, func(other *broker.Entry) bool {
@@ -210,7 +210,7 @@ func (a *Appender) listOf(q *queue.Queue) *waitList {
 
 func (a *Appender) hold(q *queue.Queue, e *broker.Entry) {
 	l := a.listOf(q)
-	queue.SetState(e, queue.StateJoining)
+	queue.MarkJoining(e)
 	a.Inserter.regroup(q, &l.held)
 	if hasNoTail(q) || l.held.groups[groupOf(q, e)] != nil {
 		a.Inserter.add(q, &l.held, e)
@@ -335,7 +335,7 @@ func (a *Appender) start(q *queue.Queue, l *waitList) {
 			rest = append(rest, e)
 		default:
 			chosen, groups[group], size = append(chosen, e), true, size+int(e.Size)
-			queue.SetState(e, queue.StateSettled)
+			queue.MarkSettled(e)
 		}
 	}
 	l.waiting = l.waiting[n-len(rest):]

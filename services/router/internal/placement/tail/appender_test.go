@@ -61,7 +61,7 @@ func newFixture(t *testing.T) *fixture {
 		IsClosed: func(*queue.Queue) bool { return false }, IsBlocker: func(*broker.Entry) bool { return false },
 		BeginAdminOp: func(string) func(bool) { return func(bool) {} },
 		Release: func(e *broker.Entry) {
-			queue.SetState(e, queue.StateReady)
+			queue.MarkReady(e)
 			f.Queues.Of(e).Add(e)
 		},
 		Inserter: Inserter{
@@ -287,7 +287,7 @@ func TestInserter_BusyQueueWaitsForLaterArrival(t *testing.T) {
 	f.wantDeliveries("after an earlier message", "")
 	later := f.receive(2, "later")
 	shardtest.Equal(t, "next delivery", f.Deliveries(), "later>w")
-	queue.SetState(later, queue.StateInFlight)
+	queue.MarkInFlight(later, nil)
 	f.wantDeliveries("after a later message", "edited>w")
 }
 

@@ -1,0 +1,89 @@
+package shard
+
+import (
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/failure"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
+)
+
+// origin is the way in which an entry has reached its queue.
+type origin uint8
+
+const (
+	fromStore    origin = iota // a store has reported a new entry
+	fromReplay                 // a previous owner of the shard has left the entry in the ledger
+	fromReturn                 // a delivery or a move has ended without removing the entry
+	fromTransfer               // a remote message was copied to the ledger, to be delayed or dead-lettered
+	fromSpill                  // a remote message was copied to the ledger, and the copy has taken its place in the queue
+)
+
+// arrival describes how an entry has reached its queue.
+type arrival struct {
+	origin   origin
+	message  *broker.Message   // set for fromStore
+	transfer *failure.Transfer // set for fromTransfer
+}
+
+// track starts the expiry timer of an entry that is new to the shard, and records its location for the FIFO group that
+// it may block. m may be nil for an entry of the ledger.
+func (sh *shard) track(e *broker.Entry, m *broker.Message) {
+	sh.expirer.Track(e, m)
+	sh.blocks.SetLocation(e, !e.Decided, e.Decided)
+}
+
+// arrive discards, dead-letters, delays or enqueues an entry that has reached q. The first matching case applies.
+func (sh *shard) arrive(q *queue.Queue, e *broker.Entry, a arrival) {
+	switch {
+	case a.origin != fromReplay && sh.executions.IsPurged(q.Name): // the executions are restored after the entries
+		sh.tracker.Discard(e)
+	case sh.bindings.IsDefunct(q) && !sh.IsInFlight(e):
+		if a.origin == fromSpill {
+			sh.backlog.Unlink(e)
+		}
+		sh.orphans.Add(e, q)
+	case a.origin == fromTransfer:
+		sh.mover.FinishTransfer(a.transfer, e)
+	case a.origin == fromSpill:
+		if queue.StateOf(e) == queue.StateReady {
+			sh.appender.Take(q, e)
+		}
+	case a.origin == fromStore && q.Jobs != nil && stores.IsRemote(e) && queue.FunctionOf(a.message).ID == "":
+		sh.mover.RejectNonJob(e)
+	case a.origin == fromStore && sh.diversions.ShouldDivert(q, e, a.message):
+		sh.diversions.DivertArrival(e)
+	case e.Due == broker.DueKept && stores.IsRemote(e):
+		sh.actions.PauseKept(q, e)
+	case e.Due > sh.clock.Wall, a.origin == fromStore && failure.WouldOvertake(e), a.origin == fromReplay && failure.AwaitsHandover(e):
+		sh.delay(q, e, a.origin)
+	default:
+		sh.enqueue(q, e, a.origin)
+	}
+}
+
+// delay holds e back until it is due. An entry that has returned waits in the shard.
+func (sh *shard) delay(q *queue.Queue, e *broker.Entry, from origin) {
+	if from == fromReturn {
+		sh.backlog.Pause(e)
+		return
+	}
+	if from == fromReplay {
+		sh.executions.Start(q.Name) // the handover needs its record, which a crash can have lost
+	}
+	sh.mover.DeferUntilDue(e)
+}
+
+// enqueue adds an entry that is due to q.
+func (sh *shard) enqueue(q *queue.Queue, e *broker.Entry, from origin) {
+	switch from {
+	case fromReplay: // a worker may still be running e
+		sh.recovery.Hold(q, e)
+	case fromReturn: // e keeps its position
+		q.Add(e)
+	default:
+		if e.Due != 0 {
+			sh.mover.TraceRemoteDelay(e)
+		}
+		sh.appender.Join(q, e)
+	}
+}
