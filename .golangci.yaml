@@ -101,7 +101,7 @@ linters:
         # Imports go one way. Each rule names a layer and the packages that it may import.
         router-leaves:
           list-mode: lax
-          files: ["${base-path}/services/router/internal/{allowance,clock,limits,pace,publish,ready,token}/*.go", "!$test"]
+          files: ["${base-path}/services/router/internal/{allowance,clock,limits,pace,publish,ready,shardenv,token}/*.go", "!$test"]
           deny:
             - { pkg: github.com/waybill-mq/waybill/services/router/internal, desc: these are the lowest layer of the router }
         router-services:
@@ -111,6 +111,7 @@ linters:
             - github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool$
             - github.com/waybill-mq/waybill/services/router/internal/allowance$
             - github.com/waybill-mq/waybill/services/router/internal/clock$
+            - github.com/waybill-mq/waybill/services/router/internal/shardenv$
             - github.com/waybill-mq/waybill/services/router/internal/limits$
             - github.com/waybill-mq/waybill/services/router/internal/publish$
           deny:
@@ -121,6 +122,7 @@ linters:
           allow:
             - github.com/waybill-mq/waybill/services/router/internal/allowance$
             - github.com/waybill-mq/waybill/services/router/internal/clock$
+            - github.com/waybill-mq/waybill/services/router/internal/shardenv$
             - github.com/waybill-mq/waybill/services/router/internal/pace$
             - github.com/waybill-mq/waybill/services/router/internal/ready$
             - github.com/waybill-mq/waybill/services/router/internal/routerate$

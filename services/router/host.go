@@ -16,6 +16,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/frame"
 	"github.com/waybill-mq/waybill/services/router/internal/admin"
 	"github.com/waybill-mq/waybill/services/router/internal/execution"
 	"github.com/waybill-mq/waybill/services/router/internal/ingress"
@@ -75,7 +76,7 @@ func (h *host) allSlots() []slot {
 	return nil
 }
 
-func (h *host) shardCount() int { return len(h.allSlots()) }
+func (h *host) ShardCount() int { return len(h.allSlots()) }
 
 // owned iterates over the shards that this router owns.
 func (h *host) owned(yield func(*ownedShard) bool) {
@@ -114,7 +115,7 @@ func (h *host) finder(index int) *result.Finder {
 // open opens a shard whose lease this router has acquired.
 func (h *host) open(ctx context.Context, name string) (lease.Handle, error) {
 	h.initSlots()
-	index := slices.Index(shardmap.Names(serviceName, h.shardCount()), name)
+	index := slices.Index(shardmap.Names(serviceName, h.ShardCount()), name)
 	if index < 0 {
 		return nil, errors.New("unknown shard " + name)
 	}
@@ -234,18 +235,22 @@ func (h *host) receiveLoad(m *nats.Msg) {
 	}
 }
 
-func (h *host) reportShards() (all []admin.ReportShard) {
+func (h *host) Shards() (all []admin.ReportShard) {
 	for sh := range h.owned {
 		all = append(all, sh)
 	}
 	return all
 }
 
-func (h *host) heldShards(ctx context.Context) []admin.ReportShard {
-	return lease.FilterHeld(ctx, h.env.Leases, h.reportShards())
+func (h *host) HeldShards(ctx context.Context) []admin.ReportShard {
+	return lease.FilterHeld(ctx, h.env.Leases, h.Shards())
 }
 
-func (h *host) processStats() admin.ProcessStats {
+func (h *host) Outage() string { return h.env.Leases.Outage() }
+
+func (h *host) AcceptsFrames() bool { return h.env.Conn.MaxPayload() >= frame.MaxPublishesSize }
+
+func (h *host) ProcessStats() admin.ProcessStats {
 	return admin.ProcessStats{Load: h.loadReport(), Workers: len(h.view.Workers.All()), Superseded: h.env.Superseded.Load(), Refused: h.env.Replier.Refused()}
 }
 

@@ -33,7 +33,7 @@ func TestHost_DoesNotReplyForShardWithoutLease(t *testing.T) {
 	slots[0].Store(stale)
 	h.slots.Store(&slots)
 
-	if open, held := len(h.reportShards()), len(h.heldShards(ctx)); open != 1 || held != 0 {
+	if open, held := len(h.Shards()), len(h.HeldShards(ctx)); open != 1 || held != 0 {
 		t.Errorf("got %d open and %d held shards, want 1 and 0", open, held)
 	}
 	handle := func(context.Context, protocol.Empty) (protocol.Empty, error) { return protocol.Empty{}, nil }

@@ -51,7 +51,7 @@ func (o *ownedShard) serve(index int) error {
 	for _, e := range o.host.ingress.ShardEndpoints(index, o) {
 		o.publishes.Raw(e.Name, e.Subject, e.Handle)
 	}
-	remote := &admin.Messages{Shard: o, Placement: o.host.env.Brokers.Current, MaxPayload: o.host.env.Conn.MaxPayload, Tracer: o.host.env.Tracer}
+	remote := &admin.Messages{Shard: o, Tracer: o.host.env.Tracer, Brokers: o.host.env.Brokers, Conn: o.host.env.Conn}
 	writes := &admin.DeadLetterWrites{Messages: remote, Shard: o, PayloadLimit: o.host.ingress.PayloadLimit()}
 	triage := &admin.Triage{Messages: remote, Done: o.Done()}
 	probe := o.host.ingress.ProbeEndpoint(index)

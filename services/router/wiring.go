@@ -23,7 +23,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/x/frame"
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 	"github.com/waybill-mq/waybill/services/router/internal/admin"
@@ -88,20 +87,19 @@ func (s *Service) wire(context.Context) error {
 	})
 	h.view = workers.NewView(workers.Options{
 		Conn: s.conn, Log: s.log, Clock: env.Clock, Instance: o.Instance, Inbox: env.WorkerInbox,
-		ShardCount: h.shardCount, OnSettings: env.Brokers.SyncSoon, Mesh: env.Leases,
+		ShardCount: h.ShardCount, OnSettings: env.Brokers.SyncSoon, Mesh: env.Leases,
 	})
 	env.Workers, env.Presence, env.Settings, env.Definitions = h.view.Workers, h.view.Presence, h.view.Settings, h.view.Definitions
 	h.ingress = ingress.New(ingress.Options{
-		Conn: s.conn, Replier: env.Replier, Log: s.log, Tracer: env.Tracer, MaxPayload: s.maxPayload, CheckExecution: s.checkExecution,
-		ProbeInbox: env.Inbox + "." + replyKindOwner + ".", Definition: env.Definitions.Get, LeaseState: env.Leases.LeaseState,
+		Conn: s.conn, Replier: env.Replier, Log: s.log, Tracer: env.Tracer, MaxPayload: s.maxPayload,
+		CheckExecution: s.checkExecution, ProbeInbox: env.Inbox + "." + replyKindOwner + ".", Definitions: env.Definitions,
+		Leases: env.Leases,
 	})
 	env.ParseFollowUps, env.SummaryBytes = h.ingress.ParseFollowUps, execution.SummaryBytes(o.MemoryLimit)
 	env.ParseStart = h.ingress.ParseStart
 	h.reports = &admin.Reports{
-		Instance: o.Instance, Version: o.Version, Log: s.log, Clock: env.Clock, Pool: env.Brokers, Depths: env.Depths, Limits: env.Limits,
-		Shards: h.reportShards, HeldShards: h.heldShards, ShardCount: h.shardCount, Process: h.processStats, Outage: env.Leases.Outage,
-		StallThreshold: o.StallThreshold,
-		AcceptsFrames:  func() bool { return env.Conn.MaxPayload() >= frame.MaxPublishesSize },
+		Instance: o.Instance, Version: o.Version, Log: s.log, Clock: env.Clock, Pool: env.Brokers, Depths: env.Depths,
+		Limits: env.Limits, StallThreshold: o.StallThreshold, Host: h,
 	}
 	h.storage = limits.NewStorageMonitor(env.Limits, s.storageOptions())
 	h.ledger = ledger.Options{
@@ -221,14 +219,14 @@ func (s *Service) serve(ctx context.Context) error {
 		}
 		s.lifecycle.Add(e.Name, sub.Drain) // after this subscription is drained at shutdown, the other routers receive the publishes
 	}
-	reports, coordinator := s.host.reports, &control.Coordinator{Conn: s.conn, ShardCount: s.host.shardCount, Gate: s.gate}
+	reports, coordinator := s.host.reports, &control.Coordinator{Conn: s.conn, ShardCount: s.host.ShardCount(), Gate: s.gate}
 	err := errors.Join(
 		mesh.Handle(s.mesh, wire.OpShardInfo, reports.ShardInfo),
 		mesh.Handle(s.mesh, wire.OpPrepare, reports.Prepare),
 		mesh.Handle(s.mesh, wire.OpBrokers, reports.ListBrokers),
 		mesh.Handle(s.mesh, wire.OpQueues, reports.ListQueues),
 		(&execution.API{Conn: s.conn, Leases: s.host.env.Leases, Users: s.users, Gate: s.gate, Local: s.host.executions, ParseCompletion: s.host.ingress.ParseCompletion}).Serve(s.mesh),
-		mesh.Endpoint(s.mesh, "history", wire.HistorySubject(serviceName), shardhost.NewHistorySearcher(s.conn, serviceName, s.host.shardCount()).Find),
+		mesh.Endpoint(s.mesh, "history", wire.HistorySubject(serviceName), shardhost.NewHistorySearcher(s.conn, serviceName, s.host.ShardCount()).Find),
 		mesh.Handle(s.mesh, wire.OpStats, reports.Stats),
 		(&join.API{Conn: s.conn, Leases: s.host.env.Leases, Users: s.users, Local: s.host.joins}).Serve(s.mesh),
 		mesh.BroadcastEndpoint(s.mesh, "latencies", wire.SubjectLatencies, func(context.Context, protocol.Empty) (latency.Report, error) {

@@ -18,6 +18,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/limits"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
+	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
 )
 
 var errDown = protocol.Errorf(protocol.CodeUnavailable, "broker is down")
@@ -167,8 +168,9 @@ type fixture struct {
 	*Messages
 	*Reports
 
-	up    *fakeRemote
-	shard *fakeShard
+	up          *fakeRemote
+	shard       *fakeShard
+	owned, held []ReportShard
 }
 
 func newFixture(t *testing.T) *fixture {
@@ -188,16 +190,21 @@ func newFixture(t *testing.T) *fixture {
 	}
 	up, down := pool.Current().Connected[0], pool.Current().Connected[1]
 	f.shard.queues = []brokerpool.Queue{{Broker: down, QueueName: "c"}, {Broker: up, QueueName: "a"}, {Broker: up, QueueName: "b"}}
-	f.Messages = &Messages{Shard: f.shard, Placement: pool.Current, MaxPayload: func() int64 { return 1 << 20 }}
-	f.Reports = &Reports{
-		Outage: func() string { return "" },
-		Pool:   pool, Limits: limits.NewEnforcer(limits.Limits{}, 1<<30, func() (int64, int64) { return 0, 0 }),
-		Shards:     func() []ReportShard { return []ReportShard{&fakeShard{err: publish.ErrShardMoving}, f.shard} },
-		HeldShards: func(context.Context) []ReportShard { return f.Shards() },
-		ShardCount: func() int { return 4 },
-		Process:    func() ProcessStats { return ProcessStats{Load: wire.Load{Messages: 100}, Refused: 7} },
-	}
+	f.Messages = &Messages{Shard: f.shard, Brokers: pool, Conn: new(shardtest.Conn)}
+	f.owned = []ReportShard{&fakeShard{err: publish.ErrShardMoving}, f.shard}
+	f.held = f.owned
+	f.Reports = &Reports{Pool: pool, Host: f, Limits: limits.NewEnforcer(limits.Limits{}, 1<<30, func() (int64, int64) { return 0, 0 })}
 	return f
+}
+
+func (f *fixture) Shards() []ReportShard                    { return slices.Clone(f.owned) }
+func (f *fixture) HeldShards(context.Context) []ReportShard { return slices.Clone(f.held) }
+func (*fixture) ShardCount() int                            { return 4 }
+func (*fixture) Outage() string                             { return "" }
+func (*fixture) AcceptsFrames() bool                        { return true }
+
+func (*fixture) ProcessStats() ProcessStats {
+	return ProcessStats{Load: wire.Load{Messages: 100}, Refused: 7}
 }
 
 // stored returns a message that failed and is due at the given time.
@@ -341,7 +348,7 @@ func TestListQueues_AddsRemoteDepthsAndMarksPartialCounts(t *testing.T) {
 func TestListBrokers_ReconcilesDrainingBrokerOnceItIsEmpty(t *testing.T) {
 	f := newFixture(t)
 	f.shard.unreconciled = 1
-	f.Shards = func() []ReportShard { return []ReportShard{f.shard} }
+	f.owned, f.held = []ReportShard{f.shard}, []ReportShard{f.shard}
 	list := func(id string) wire.BrokerInfo {
 		t.Helper()
 		page, err := f.ListBrokers(t.Context(), wire.BrokersRequest{ID: id, Count: true})
@@ -383,8 +390,9 @@ func TestListings_CoverOnlyHeldShardsThatAnsweredEveryQuery(t *testing.T) {
 		},
 	} {
 		f := newFixture(t)
-		f.HeldShards = func(context.Context) []ReportShard { return held(f.shard) }
+		f.held = held(f.shard)
 		queues, errQueues := f.ListQueues(t.Context(), wire.QueuesRequest{})
+		f.held = held(f.shard)
 		brokers, errBrokers := f.ListBrokers(t.Context(), wire.BrokersRequest{Count: true})
 		if err := errors.Join(errQueues, errBrokers); err != nil {
 			t.Fatal(err)

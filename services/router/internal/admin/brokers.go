@@ -14,7 +14,7 @@ import (
 // ListBrokers returns the state of each broker and, if q.Count is set, its message counts. It
 // covers only the shards whose leases this router holds.
 func (r *Reports) ListBrokers(ctx context.Context, q wire.BrokersRequest) (wire.BrokersPage, error) {
-	s := &survey{r.HeldShards(ctx)}
+	s := &survey{r.Host.HeldShards(ctx)}
 	p := r.Pool.Current()
 	page := wire.BrokersPage{Instance: r.Instance, Revision: p.Revision, Brokers: []wire.BrokerInfo{}}
 	remote, err := collect(s, func(shard ReportShard) ([]brokerpool.Queue, error) { return shard.RemoteQueues(ctx, anyQueue) })

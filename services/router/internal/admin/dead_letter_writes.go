@@ -40,7 +40,7 @@ type DeadLetterWrites struct {
 // eachQueue calls f for the named queue, or for all queues if name is empty, on each remote broker
 // that has dead letters for it. It returns the brokers that could not be queried.
 func (w *DeadLetterWrites) eachQueue(ctx context.Context, name string, f func(rq *brokerpool.Queue) error) (unavailable []string, err error) {
-	unreachable := pendingBrokers(w.Messages.Placement())
+	unreachable := pendingBrokers(w.Messages.Brokers.Current())
 	queues, err := w.Messages.deadLetterQueues(ctx, name, "", "")
 	if err != nil {
 		return nil, err

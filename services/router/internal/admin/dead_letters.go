@@ -50,7 +50,7 @@ func (a *Messages) searchDirect(ctx context.Context, q wire.DLQSearchRequest) (p
 	}
 	slices.SortFunc(queues, func(a, b brokerpool.Queue) int { return cmp.Compare(queueKey(&a), queueKey(&b)) })
 	var all []searchItem
-	unreachable := pendingBrokers(a.Placement())
+	unreachable := pendingBrokers(a.Brokers.Current())
 	err = unreachable.visit(queues, func(rq *brokerpool.Queue) error {
 		items, total, err := readHead(ctx, rq, &q, skip+q.Limit+1)
 		if all = append(all, items...); skip == 0 {
@@ -143,7 +143,7 @@ const replyOverheadBytes = 512 << 10
 
 // truncatePayloads truncates each payload to a size that fits in a reply.
 func (a *Messages) truncatePayloads(deadLetters []protocol.DeadLetter) {
-	maxBytes := max(int(a.MaxPayload())-replyOverheadBytes, replyOverheadBytes) / 4 * 3 // allow for base64 encoding
+	maxBytes := max(int(a.Conn.MaxPayload())-replyOverheadBytes, replyOverheadBytes) / 4 * 3 // allow for base64 encoding
 	for i := range deadLetters {
 		if dl := &deadLetters[i]; len(dl.Payload) > maxBytes {
 			dl.Payload, dl.Truncated = dl.Payload[:maxBytes], true
@@ -217,7 +217,7 @@ func redrivesThroughLedger(rq *brokerpool.Queue) bool {
 
 // checkFitsLedger returns PAYLOAD_TOO_LARGE if m would have to wait in the ledger and is too large for it.
 func (a *Messages) checkFitsLedger(ctx context.Context, queue string, m *message.Message) error {
-	limit := ledger.MaxPayloadSize(a.MaxPayload())
+	limit := ledger.MaxPayloadSize(a.Conn.MaxPayload())
 	if len(m.Body) <= limit {
 		return nil
 	}

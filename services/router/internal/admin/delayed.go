@@ -21,7 +21,7 @@ func (a *Messages) visitStoring(ctx context.Context, queue, topic, execution str
 	if err != nil {
 		return nil, err
 	}
-	unreachable := pendingBrokers(a.Placement())
+	unreachable := pendingBrokers(a.Brokers.Current())
 	err = unreachable.visit(slices.DeleteFunc(queues, storesNoMessages), f)
 	return unreachable.messages(), err
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 )
 
 // MessageShard is the shard whose remote messages are inspected. Methods that take a context return
@@ -54,11 +55,9 @@ type RemovalShard interface {
 // Messages lists and changes the dead letters and delayed messages that one shard has on remote
 // brokers. All fields except Tracer are required.
 type Messages struct {
-	Shard MessageShard
-	// Placement returns the router's current mapping of queues to brokers.
-	Placement func() *brokerpool.Placement
-	// MaxPayload returns the maximum size of a NATS message in bytes.
-	MaxPayload func() int64
+	Shard   MessageShard
+	Brokers *brokerpool.Pool
+	Conn    shardenv.Conn
 	// Tracer is nil if tracing is disabled.
 	Tracer *tracing.Tracer
 }

@@ -38,7 +38,7 @@ func appearsEmpty(q wire.QueueInfo) bool {
 }
 
 func (r *Reports) collectQueues(ctx context.Context, q wire.QueuesRequest) (wire.QueuesPage, error) {
-	s := &survey{r.HeldShards(ctx)}
+	s := &survey{r.Host.HeldShards(ctx)}
 	found, err := collect(s, func(shard ReportShard) ([]wire.QueueInfo, error) {
 		return shard.ListQueues(ctx, shardhost.ShardRequest(q))
 	})

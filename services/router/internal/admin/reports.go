@@ -52,6 +52,23 @@ type ReportShard interface {
 	CheckUnresolved(ctx context.Context) error
 }
 
+// Host is the router that the reports describe.
+type Host interface {
+	// Shards returns the shards that are open on this router. Some may already have a newer owner.
+	Shards() []ReportShard
+	// HeldShards returns the open shards whose leases this router holds, after waiting for an overdue
+	// renewal. Listings use it, because callers conclude from them that a queue or broker is empty.
+	HeldShards(ctx context.Context) []ReportShard
+	// ShardCount returns the number of router shards in the mesh.
+	ShardCount() int
+	// Outage returns the reason that this router cannot store messages, or "".
+	Outage() string
+	// AcceptsFrames reports whether clients may send publish frames.
+	AcceptsFrames() bool
+	// ProcessStats returns the statistics that belong to no shard.
+	ProcessStats() ProcessStats
+}
+
 // Reports serves the requests that concern all shards of a router. All exported fields are required.
 type Reports struct {
 	Instance, Version string
@@ -60,21 +77,9 @@ type Reports struct {
 	Pool              *brokerpool.Pool
 	Depths            *brokerpool.DepthCache
 	Limits            *limits.Enforcer
+	Host              Host
 	// StallThreshold is how long a queue must deliver nothing to count as stalled.
 	StallThreshold time.Duration
-	// Shards returns the shards that are open on this router. Some may already have a newer owner.
-	Shards func() []ReportShard
-	// HeldShards returns the open shards whose leases this router holds, after waiting for an overdue
-	// renewal. Listings use it, because callers conclude from them that a queue or broker is empty.
-	HeldShards func(ctx context.Context) []ReportShard
-	// Outage returns the reason that this router cannot store messages, or "".
-	Outage func() string
-	// AcceptsFrames reports whether clients may send publish frames.
-	AcceptsFrames func() bool
-	// ShardCount returns the number of router shards in the mesh.
-	ShardCount func() int
-	// Process returns the statistics that belong to no shard.
-	Process func() ProcessStats
 
 	polled atomic.Pointer[[]ReportShard] // the shards that the last refresh of Depths covered
 }
@@ -111,7 +116,7 @@ func collect[R any](s *survey, f func(shard ReportShard) (R, error)) ([]R, error
 
 // coverage names the shards of s. Call it after the last query for a reply.
 func (r *Reports) coverage(s *survey) wire.ShardCoverage {
-	c := wire.ShardCoverage{Total: r.ShardCount()}
+	c := wire.ShardCoverage{Total: r.Host.ShardCount()}
 	for _, shard := range s.shards {
 		c.Shards = append(c.Shards, shard.Name())
 	}
@@ -120,14 +125,14 @@ func (r *Reports) coverage(s *survey) wire.ShardCoverage {
 
 // ShardInfo returns the number of router shards and this router's current time.
 func (r *Reports) ShardInfo(context.Context, protocol.Empty) (clientwire.ShardInfo, error) {
-	return clientwire.ShardInfo{Shards: r.ShardCount(), TimeMs: meshtime.Now().UnixMilli(), Outage: r.Outage(), Frames: r.AcceptsFrames()}, nil
+	return clientwire.ShardInfo{Shards: r.Host.ShardCount(), TimeMs: meshtime.Now().UnixMilli(), Outage: r.Host.Outage(), Frames: r.Host.AcceptsFrames()}, nil
 }
 
 // Prepare connects to the brokers of a proposed placement (mapping of queues to brokers) and
 // validates the placement without activating it.
 func (r *Reports) Prepare(ctx context.Context, p wire.Placement) (wire.PrepareReply, error) {
 	duplicates, err := r.Pool.Prepare(ctx, p, func(ctx context.Context, built *brokerpool.Placement) error {
-		_, err := collect(&survey{r.Shards()}, func(shard ReportShard) (struct{}, error) { return struct{}{}, shard.CheckNames(ctx, built) })
+		_, err := collect(&survey{r.Host.Shards()}, func(shard ReportShard) (struct{}, error) { return struct{}{}, shard.CheckNames(ctx, built) })
 		return err
 	})
 	return wire.PrepareReply{Instance: r.Instance, Duplicates: duplicates}, err
@@ -139,10 +144,10 @@ func (r *Reports) RunDepthRefresh(ctx context.Context) {
 	repeat(ctx, min(backgroundInterval, r.StallThreshold/2), depthRefreshPauseFactor, func() {
 		if !r.Pool.HasBrokers() {
 			r.Depths.Refresh(ctx, r.Clock, nil)
-			r.polled.Store(new(r.Shards()))
+			r.polled.Store(new(r.Host.Shards()))
 			return
 		}
-		s := &survey{r.Shards()}
+		s := &survey{r.Host.Shards()}
 		targets, err := collect(s, func(shard ReportShard) ([]brokerpool.DepthTarget, error) { return shard.DepthTargets(ctx) })
 		if err == nil {
 			r.Depths.Refresh(ctx, r.Clock, slices.Concat(targets...))
@@ -159,7 +164,7 @@ func (r *Reports) RunChecks(ctx context.Context) {
 		if !r.Pool.HasBrokers() {
 			return
 		}
-		for _, shard := range r.Shards() {
+		for _, shard := range r.Host.Shards() {
 			if err := shard.CheckUnresolved(ctx); err != nil {
 				r.Log.Debug("failed to check remote queues", "error", err)
 			}

@@ -16,7 +16,7 @@ import (
 // Stats returns the router's counters and gauges, summed over its open shards. It includes those whose
 // leases have expired, so that monitoring continues during an outage.
 func (r *Reports) Stats(ctx context.Context, _ protocol.Empty) (wire.Stats, error) {
-	s, polled := &survey{r.Shards()}, *cmp.Or(r.polled.Load(), new([]ReportShard))
+	s, polled := &survey{r.Host.Shards()}, *cmp.Or(r.polled.Load(), new([]ReportShard))
 	found, err := collect(s, func(shard ReportShard) (shardhost.Totals, error) { return shard.Totals(ctx) })
 	if err != nil {
 		return wire.Stats{}, err
@@ -30,7 +30,7 @@ func (r *Reports) Stats(ctx context.Context, _ protocol.Empty) (wire.Stats, erro
 		pausedReady += depth.PausedReady
 		incompatible += depth.Incompatible
 	}
-	process := r.Process()
+	process := r.Host.ProcessStats()
 	sum.Counters.All[ledger.Superseded] += process.Superseded
 	sum.Counters.All[ledger.Refused] += process.Refused
 	stats := wire.Stats{

@@ -84,7 +84,7 @@ type scan struct {
 }
 
 func (t *Triage) newScan(ctx context.Context, q wire.DLQSelector, after string) (s *scan, err error) {
-	s = &scan{Triage: t, unreachable: pendingBrokers(t.Messages.Placement()), deadline: time.Now().Add(scanBudget)}
+	s = &scan{Triage: t, unreachable: pendingBrokers(t.Messages.Brokers.Current()), deadline: time.Now().Add(scanBudget)}
 	if s.selector, err = triage.Compile(q); err != nil {
 		return nil, err
 	}
@@ -243,7 +243,7 @@ func (t *Triage) Apply(ctx context.Context, q wire.DLQApplyRequest) (reply wire.
 // finish ends an operation that has covered the connected brokers. It reports the brokers that are not connected, but
 // only in a batch that has changed nothing.
 func (t *Triage) finish(reply wire.DLQApplyReply) wire.DLQApplyReply {
-	pending := pendingBrokers(t.Messages.Placement()).messages()
+	pending := pendingBrokers(t.Messages.Brokers.Current()).messages()
 	if reply.Count == 0 {
 		reply.UnavailableBrokers = append(reply.UnavailableBrokers, pending...)
 	} else if len(pending) > 0 {

@@ -9,18 +9,22 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 )
+
+// Limits is the part of limits.Enforcer that this package uses.
+type Limits interface {
+	// QueueCapacity returns the largest backlog that the quotas and limits allow for one queue.
+	QueueCapacity() (messages, bytes int64)
+}
 
 // Controller applies backpressure to the executions of one shard. It must be used on the shard's goroutine.
 type Controller struct {
-	Clock  *clock.Tick
-	Queues *queue.Table
-	// StoredEdges returns the pairs of routes in an execution's record, of which the first feeds the second.
-	StoredEdges func(execution string) [][2]string
-	// Capacity returns the largest backlog that the quotas and limits allow for one queue.
-	Capacity func() (messages, bytes int64)
-	// Fullness returns the used part of the quotas for an execution's user. Publishes are refused at 1.
-	Fullness func(execution string) float64
+	Clock      *clock.Tick
+	Queues     *queue.Table
+	Executions shardenv.Executions
+	Admission  queue.Admission
+	Limits     Limits
 
 	graphs  map[string]*graph // of the executions that have dispatched a route with backpressure
 	stale   []*graph          // the graphs whose cycles may have changed
@@ -60,7 +64,7 @@ func (c *Controller) graphOf(execution string) *graph {
 	}
 	g := &graph{Controller: c, execution: execution, routes: routeSet{}}
 	c.graphs[execution] = g
-	for _, edge := range c.StoredEdges(execution) {
+	for _, edge := range c.Executions.EdgesOf(execution) {
 		from, to := c.findQueue(execution, edge[0]), c.findQueue(execution, edge[1])
 		if from != nil && to != nil {
 			g.link(g.add(from), g.add(to))

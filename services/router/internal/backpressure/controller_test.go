@@ -22,23 +22,20 @@ const large = maxBudgetMessages + 1
 type fixture struct {
 	*shardtest.Fixture
 
-	t        *testing.T
-	c        Controller
-	edges    [][2]string
-	fullness float64
+	t *testing.T
+	c Controller
 }
 
 func newFixture(t *testing.T) *fixture {
 	f := &fixture{Fixture: shardtest.New(t), t: t}
-	f.c = Controller{
-		Clock: &f.Clock, Queues: &f.Queues, StoredEdges: func(string) [][2]string { return f.edges },
-		Capacity: func() (int64, int64) { return math.MaxInt64, math.MaxInt64 }, Fullness: func(string) float64 { return f.fullness },
-	}
+	f.c = Controller{Clock: &f.Clock, Queues: &f.Queues, Executions: &f.Fake.Executions, Admission: &f.Fake.Admission, Limits: f}
 	f.Queues.Stages.Replace(wire.Declarations{"*/a": {}, "*/b": {}, "*/c": {}})
 	f.Subscribe("a", wire.Subscription{Queue: f.queue("a").Name, Concurrency: 100})
 	f.fill("a", 1)
 	return f
 }
+
+func (*fixture) QueueCapacity() (messages, bytes int64) { return math.MaxInt64, math.MaxInt64 }
 
 func (f *fixture) queue(route string) *queue.Queue {
 	defer f.Queues.Routes.ServeNewQueues()
@@ -125,7 +122,7 @@ func TestController_Threshold(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
-			f.fullness = tc.fullness
+			f.Fake.Admission.UsedShare = tc.fullness
 			f.wantWait("a", "")
 			f.c.Acknowledged(f.queue("a"), tc.refillTime)
 			f.emit("a", "b", 0)
@@ -202,7 +199,7 @@ func TestController_IgnoresDelayedMessagesAndOtherExecutions(t *testing.T) {
 func TestController_RestoresEdges(t *testing.T) {
 	f := newFixture(t)
 	for i := range 100 {
-		f.edges = append(f.edges, [2]string{"a", strconv.Itoa(i)})
+		f.Fake.Executions.Edges = append(f.Fake.Executions.Edges, [2]string{"a", strconv.Itoa(i)})
 		f.fill(strconv.Itoa(i), 1)
 	}
 	f.fill("99", large)
@@ -276,7 +273,7 @@ func TestWindow_FollowsFanOut(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
-			f.fullness = tc.fullness
+			f.Fake.Admission.UsedShare = tc.fullness
 			f.wantWait("a", "")
 			for range 1000 {
 				f.c.Sent(f.queue("a"), f.queue("b").Name, tc.output.messages, tc.output.bytes)

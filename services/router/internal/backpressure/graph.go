@@ -45,8 +45,8 @@ type graph struct {
 // budget returns the current budget of each route.
 func (g *graph) budget() size {
 	if g.Clock.Now >= g.cachedUntil {
-		free := 1 - g.Fullness(g.execution)/maxFullness
-		messages, bytes := g.Capacity()
+		free := 1 - g.Admission.Fullness(g.execution)/maxFullness
+		messages, bytes := g.Limits.QueueCapacity()
 		g.cachedBudget = size{
 			messages: max(minBudgetMessages, int64(free*float64(min(maxBudgetMessages, messages/capacityDivisor)))),
 			bytes:    max(minBudgetBytes, int64(free*float64(min(maxBudgetBytes, bytes/capacityDivisor)))),

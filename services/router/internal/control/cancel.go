@@ -23,6 +23,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
@@ -97,8 +98,7 @@ type Canceler struct {
 	Log     *slog.Logger
 	Ledger  CancelLedger
 	Tracker *delivery.Tracker
-	// Send publishes body as JSON.
-	Send func(subject, reply string, body any) error
+	Conn    shardenv.Conn
 	// OnRemoved is called for a message that was canceled inside a remote broker.
 	OnRemoved func(queueName string, id protocol.MessageID)
 
@@ -147,7 +147,7 @@ func (c *Canceler) Cancel(ctx context.Context, step CancelStep) (CancelResult, e
 	}
 	// Only now is it certain that the next owner of the shard does not wait for these deliveries.
 	for signal, worker := range signals {
-		if err := c.Send(clientwire.WorkerSubject(worker, clientwire.VerbCancel), "", signal); err != nil {
+		if err := shardenv.PublishJSON(c.Conn, clientwire.WorkerSubject(worker, clientwire.VerbCancel), "", signal); err != nil {
 			c.Log.Warn("failed to notify worker of a cancelled message", "worker", worker, "message_id", signal.MessageID, "error", err)
 		}
 	}

@@ -1,7 +1,6 @@
 package control
 
 import (
-	"context"
 	"encoding/json"
 	"fmt"
 	"sync/atomic"
@@ -14,16 +13,23 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
-	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
 )
 
 func newShard(f *shardtest.Fixture) *Shard {
-	return &Shard{
-		Clock: &f.Clock, Stores: &f.Stores, Queues: &f.Queues, UpdateDemand: func(*queue.Queue) {},
-		Commit:     func(_ context.Context, change func() error) error { return change() },
-		ListQueues: func(r wire.QueuesRequest) []wire.QueueInfo { return []wire.QueueInfo{{Queue: r.Queue}} },
-	}
+	fake := fakeShard{&f.Fake.Shard}
+	return &Shard{Clock: &f.Clock, Stores: &f.Stores, Queues: &f.Queues, Handle: fake, Inspector: fake}
+}
+
+// fakeShard is a shard in which every queue exists.
+type fakeShard struct{ *shardtest.Shard }
+
+func (fakeShard) ListQueues(r wire.QueuesRequest) []wire.QueueInfo {
+	return []wire.QueueInfo{{Queue: r.Queue}}
+}
+
+func (fakeShard) BeginAdminOp(string) func(ledger.Counter, int64, bool) {
+	return func(ledger.Counter, int64, bool) {}
 }
 
 func TestPauses_PausedQueueIsNotStalledAndRemovalEndsPause(t *testing.T) {
@@ -94,7 +100,7 @@ func TestCancel_WaitsForHandoverFromRetryService(t *testing.T) {
 		}
 		return CancelResult{Ready: 1, Queue: "/queue/e/r"}, nil
 	})
-	c := &Coordinator{Conn: nc, ShardCount: func() int { return 1 }}
+	c := &Coordinator{Conn: nc, ShardCount: 1}
 	got, err := c.cancelEverywhere(meshtest.Context(t), CancelStep{ID: protocol.MessageID{1}})
 	if err != nil || got.Ready != 1 {
 		t.Errorf("got %+v and %v, want one ready copy", got, err)
@@ -124,7 +130,7 @@ func TestCancel_FollowsDueMessageIntoItsBroker(t *testing.T) {
 				}
 				return CancelResult{}, nil
 			})
-			c := &Coordinator{Conn: nc, ShardCount: func() int { return 1 }}
+			c := &Coordinator{Conn: nc, ShardCount: 1}
 			got, err := c.cancelEverywhere(meshtest.Context(t), CancelStep{ID: protocol.MessageID{1}})
 			if err != nil || got.Ready != first.Ready+1 {
 				t.Errorf("got %+v and %v, want the copy inside the broker to be canceled", got, err)
@@ -142,7 +148,7 @@ func TestCancel_RepeatsSearchThatMessageHasOvertaken(t *testing.T) {
 	meshtest.Respond(t, nc, wire.SubjectRouterShard+"*."+VerbCancel, func(CancelStep) (CancelResult, error) {
 		return CancelResult{Version: 1 + min(requests.Load(), 1)}, nil
 	})
-	c := &Coordinator{Conn: nc, ShardCount: func() int { return 1 }}
+	c := &Coordinator{Conn: nc, ShardCount: 1}
 	got, err := c.cancelEverywhere(meshtest.Context(t), CancelStep{ID: protocol.MessageID{1}})
 	if err != nil || got.Delayed != 1 {
 		t.Errorf("got %+v and %v, want one delayed copy", got, err)

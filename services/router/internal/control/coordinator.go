@@ -32,8 +32,8 @@ const (
 // the selected queues, on any router, and merges their replies.
 type Coordinator struct {
 	Conn *nats.Conn
-	// ShardCount returns the number of router shards.
-	ShardCount func() int
+	// ShardCount is the number of router shards.
+	ShardCount int
 	Gate       *format.Gate
 }
 
@@ -202,7 +202,7 @@ func notCanceled(id uuid.UUID, unchecked []Unchecked) error {
 // send sends a request to the shard of the selected queue or topic, or else to all shards. It returns
 // one reply per shard, which is zero if that request failed, and the first error.
 func send[R any](ctx context.Context, c *Coordinator, selector wire.QueuesRequest, verb string, request any) ([]R, error) {
-	shards := shardhost.NewRouterShards(c.ShardCount()).Select(selector.Queue, selector.Topic, selector.Execution)
+	shards := shardhost.NewRouterShards(c.ShardCount).Select(selector.Queue, selector.Topic, selector.Execution)
 	return mesh.FanOut(shards, func(shard string) (R, error) { return mesh.RequestOwner[R](ctx, c.Conn, shard, verb, request) })
 }
 

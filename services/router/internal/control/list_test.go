@@ -16,7 +16,7 @@ import (
 func TestList_IsNeverSilentlyShortWithOlderShards(t *testing.T) {
 	nc := meshtest.Connect(t, meshtest.Server(t))
 	meshtest.Reply(t, nc, wire.SubjectRouterShard+"*."+VerbPeek, wire.PeekPage{Messages: []wire.ReadyMessage{{Payload: []byte("x")}}, More: true})
-	c := &Coordinator{Conn: nc, ShardCount: func() int { return 1 }, Gate: format.NewGate(format.Current())}
+	c := &Coordinator{Conn: nc, ShardCount: 1, Gate: format.NewGate(format.Current())}
 	for _, r := range []wire.MessagesRequest{
 		{State: wire.StateRunning}, {State: wire.StateDelayed, Function: "f"}, {State: wire.StateReady, Queue: "/jobs/q", Function: "f"},
 	} {
@@ -39,7 +39,7 @@ func TestList_MergesRunningMessagesUpToTruncatedShard(t *testing.T) {
 		}
 		meshtest.Reply(t, nc, wire.OwnerSubject(shardmap.Name("router", i), VerbRunning), page)
 	}
-	c := &Coordinator{Conn: nc, ShardCount: func() int { return 2 }, Gate: format.NewGate(format.Current())}
+	c := &Coordinator{Conn: nc, ShardCount: 2, Gate: format.NewGate(format.Current())}
 	c.Gate.Set(format.Newest)
 	page, err := c.list(t.Context(), wire.MessagesRequest{State: wire.StateRunning, Load: true})
 	var next RunningCursor

@@ -15,15 +15,15 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
 // Peeker reads the ready messages of a shard's queues without changing them.
 type Peeker struct {
 	*Shard
-	// MaxPayload returns the maximum size of a NATS message in bytes.
-	MaxPayload func() int64
-	Ledger     *ledger.Ledger
+	Ledger *ledger.Ledger
+	Conn   shardenv.Conn
 	// Reader loads the messages that are not in memory.
 	Reader *shardhost.Reader
 }
@@ -90,7 +90,7 @@ func (pk *Peeker) Peek(ctx context.Context, step PeekStep) (PeekResult, error) {
 		passed += n
 	}
 	found := len(p.page.Messages)
-	err := trimToReply(&p.page, int(pk.MaxPayload()))
+	err := trimToReply(&p.page, int(pk.Conn.MaxPayload()))
 	result := PeekResult{PeekPage: p.page}
 	if n := len(p.page.Messages); n < found {
 		result.Next = p.cursors[p.page.Messages[n-1].MessageID]
@@ -134,7 +134,7 @@ func (pk *Peeker) collect(p *peek, e *broker.Entry) {
 		return
 	}
 	q, at := pk.Queues.Of(e), ReadyCursor{Key: e.Key}
-	if q.ParkedCount() > 0 && pk.Queues.MustPark(q, e) {
+	if q.ParkedCount() > 0 && pk.Queues.Segments.MustPark(q, e) {
 		at.Rank = -1
 	} else if !q.IsFIFO() {
 		at.Rank = int(min(e.Priority, q.Policy.MaxPriority))
@@ -150,7 +150,7 @@ func (pk *Peeker) begin(p *peek, q *queue.Queue) {
 	var size int64
 	for n, one := range p.first {
 		size += int64(one.entry.Size)
-		if p.page.More = n == p.Limit || n > 0 && !p.Brief && size > pk.MaxPayload(); p.page.More {
+		if p.page.More = n == p.Limit || n > 0 && !p.Brief && size > pk.Conn.MaxPayload(); p.page.More {
 			break
 		}
 		if p.last = one.at; pk.Stores.Entry(one.entry.Key) == one.entry && pk.isReady(one.entry) { // it may have left since its step

@@ -14,6 +14,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 )
 
 const (
@@ -29,10 +30,10 @@ const (
 // every message is counted when it is settled, as for any other outcome.
 type Purger struct {
 	*Shard
+
+	Accounts shardenv.Accounts
 	// Discard settles e as discarded and reports whether it did.
 	Discard func(e *broker.Entry) bool
-	// Outstanding returns the number of messages that a queue's counters expect on its brokers.
-	Outstanding func(queue string) int64
 }
 
 // Purge deletes the ready messages of the selected queues and returns once that is committed. If
@@ -89,7 +90,7 @@ func (p *purge) run(ctx context.Context, q *queue.Queue) error {
 	var received, outstanding, kept int64
 	err = p.Exec(ctx, func() {
 		p.remote = p.storingQueues(p.Stores.RemoteQueuesNamed(q.Name))
-		received, outstanding = int64(p.Stores.LiveCount(q.Name)), p.Outstanding(q.Name)
+		received, outstanding = int64(p.Stores.LiveCount(q.Name)), p.Accounts.Outstanding(q.Name)
 		for _, e := range p.Stores.RemoteEntriesOf(q.Name) {
 			switch ready := p.isReady(e); {
 			case p.isBatched(e) && len(p.remote) > 0:

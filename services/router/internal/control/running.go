@@ -12,6 +12,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 )
 
 // RunningStep reads one page of the running messages of a shard.
@@ -41,9 +42,8 @@ const hasMore = "more"
 // Running lists the messages that a shard has delivered and that have no outcome yet.
 type Running struct {
 	*Shard
-	Tracker *delivery.Tracker
-	// QueuesOf returns the names of the queues of an execution.
-	QueuesOf func(execution string) []string
+	Tracker    *delivery.Tracker
+	Executions shardenv.Executions
 }
 
 // List returns the matching running messages, longest running first. Its cost does not depend on the backlog.
@@ -99,7 +99,7 @@ func (rn *Running) isRecovering(r *wire.MessagesRequest) bool {
 	if r.Queue != "" {
 		names = slices.Values([]string{r.Queue})
 	} else if r.Execution != "" {
-		names = slices.Values(rn.QueuesOf(r.Execution))
+		names = slices.Values(rn.Executions.QueuesOf(r.Execution))
 	}
 	for name := range names {
 		if q := rn.Queues.Lookup(name); q != nil && q.IsRecovering() && shardhost.MatchesScope(q.Name, r.Queue, r.Topic, r.Execution) {

@@ -19,6 +19,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
@@ -35,24 +36,24 @@ const (
 // pollInterval is the time between two checks of a condition on a shard.
 const pollInterval = 5 * time.Millisecond
 
-// Shard holds the parts of a shard that all controls use.
-type Shard struct {
-	Name   string
-	Clock  *clock.Tick
-	Stores *stores.Set
-	Queues *queue.Table
-	Jobs   *queue.JobRouter
-	// Exec runs f on the shard's goroutine and waits for it.
-	Exec func(ctx context.Context, f func()) error
-	// Commit is like Exec, but also waits until the ledger records that f has staged are committed.
-	Commit func(ctx context.Context, f func() error) error
-	// ListQueues describes the queues that match r.
-	ListQueues func(r wire.QueuesRequest) []wire.QueueInfo
-	// UpdateDemand applies a change of queue.Queue.Demand to the remote brokers.
-	UpdateDemand func(q *queue.Queue)
+// Handle is the part of shard.Handle that this package uses.
+type Handle interface {
+	shardenv.Caller
 	// BeginAdminOp stops comparing a queue's counters with its brokers until end is called, which adds n
 	// to counter. Neither function may be called on the shard's goroutine.
-	BeginAdminOp func(queue string) (end func(counter ledger.Counter, n int64, uncertain bool))
+	BeginAdminOp(queue string) (end func(counter ledger.Counter, n int64, uncertain bool))
+}
+
+// Shard holds the parts of a shard that all controls use.
+type Shard struct {
+	Handle
+
+	Name      string
+	Clock     *clock.Tick
+	Stores    *stores.Set
+	Queues    *queue.Table
+	Jobs      *queue.JobRouter
+	Inspector shardenv.Inspector
 }
 
 // selectQueues returns the existing queues that match r. The default named queue always exists.
@@ -60,7 +61,7 @@ func (s *Shard) selectQueues(r wire.QueuesRequest) []*queue.Queue {
 	if r.Queue == scope.JobsQueue(protocol.DefaultQueue) {
 		return []*queue.Queue{s.Queues.GetOrCreate(r.Queue)}
 	}
-	infos := s.ListQueues(r)
+	infos := s.Inspector.ListQueues(r)
 	all := make([]*queue.Queue, len(infos))
 	for i := range infos {
 		all[i] = s.Queues.GetOrCreate(infos[i].Queue)
@@ -152,7 +153,7 @@ func (s *Shard) setHold(q *queue.Queue, hold queue.Hold) {
 // refresh stops or restarts the deliveries of q, and its consumption from remote brokers.
 func (s *Shard) refresh(q *queue.Queue) {
 	if s.Queues.Owns(q) {
-		s.UpdateDemand(q)
+		s.Queues.Demand.Update(q)
 		s.Queues.MarkDispatchable(q)
 	}
 }

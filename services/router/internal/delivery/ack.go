@@ -59,7 +59,7 @@ func (oc *Outcomes) acknowledge(e *broker.Entry, result deliveryResult) {
 	}
 	d.stage, d.Outcome = stageRecording, protocol.Acknowledged
 	oc.Tracker.unrecorded.Add(1)
-	oc.Emit(a, result.followUps)
+	oc.Emitter.Emit(a, result.followUps)
 }
 
 // IsValid reports whether the message can still be settled. If not, its broker delivers it again, and the caller must
@@ -72,7 +72,7 @@ func (a *Ack) IsValid() bool {
 func (a *Ack) StoreResult() {
 	if !a.isResultStored && a.Queue.KeepsResults() {
 		a.isResultStored = true
-		a.outcomes.StoreResult(*a)
+		a.outcomes.Results.Succeeded(*a)
 	}
 }
 

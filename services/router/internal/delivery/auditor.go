@@ -12,6 +12,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 	"github.com/waybill-mq/waybill/services/router/internal/token"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
@@ -34,6 +35,12 @@ const (
 	overdueReportMargin = int64(wire.LoadInterval)
 )
 
+// Workers is the part of workers.Cache that this package uses.
+type Workers interface {
+	// Worker returns a registered worker, or nil.
+	Worker(id string) *workers.Worker
+}
+
 // Auditor asks workers which deliveries they are running or have completed (an in-flight report)
 // and applies the replies. This detects a delivery or outcome that was lost with a connection,
 // without waiting for the delivery to time out.
@@ -47,13 +54,11 @@ type Auditor struct {
 	Consumers *queue.Consumers
 	Tracker   *Tracker
 	Outcomes  *Outcomes
+	Conn      shardenv.Conn
+	Workers   Workers
 	// Request asks a worker for its report without waiting for the reply. The reply must be passed
 	// to Recovery.HandleReport with the given clock time.
 	Request func(worker string, now int64, q clientwire.InFlightRequest) error
-	// Send publishes body as JSON without waiting.
-	Send func(subject, reply string, body any) error
-	// WorkerByID returns a registered worker, or nil.
-	WorkerByID func(id string) *workers.Worker
 
 	nextAudit int64
 	// audited holds, for each worker with an old delivery, when its latest report was requested.
@@ -178,7 +183,7 @@ func (au *Auditor) applyReport(id string, requested int64, m *nats.Msg) *workers
 	if m.Header.Get(protocol.HeaderStatus) != "" || json.Unmarshal(m.Data, &inFlight) != nil {
 		return nil
 	}
-	w := au.WorkerByID(id)
+	w := au.Workers.Worker(id)
 	if w == nil {
 		return nil
 	}
@@ -189,7 +194,7 @@ func (au *Auditor) applyReport(id string, requested int64, m *nats.Msg) *workers
 	reported := make(map[token.Token]bool, len(inFlight.Running)+len(inFlight.Completed))
 	if missed := au.applyCompleted(w, inFlight.Completed, reported); len(missed) > 0 {
 		// The next report repeats the request if it is lost.
-		_ = au.Send(clientwire.WorkerSubject(w.ID, clientwire.VerbResend), "", clientwire.ResendRequest{Shard: au.ShardName, Tokens: missed})
+		_ = shardenv.PublishJSON(au.Conn, clientwire.WorkerSubject(w.ID, clientwire.VerbResend), "", clientwire.ResendRequest{Shard: au.ShardName, Tokens: missed})
 	}
 	for _, text := range inFlight.Running {
 		if t, ok := au.Tracker.signer.Verify(text); ok {

@@ -45,26 +45,27 @@ type fixture struct {
 func newFixture(t *testing.T, sub wire.Subscription) *fixture {
 	t.Helper()
 	f := &fixture{Fixture: shardtest.New(t)}
-	f.quarantine = Quarantine{Clock: &f.Clock, Queues: &f.Queues, Send: func(string, []byte) error { return nil }}
+	f.quarantine = Quarantine{Clock: &f.Clock, Queues: &f.Queues, Conn: new(shardtest.Conn)}
 	f.tracker = Tracker{
 		Clock: &f.Clock, Queues: &f.Queues, Backlog: &f.Backlog, Consumers: &f.Consumers, Quarantine: &f.quarantine,
 		OnFailed: func(d *Delivery) { f.failed = append(f.failed, d.Outcome) },
 	}
 	f.sender = Sender{
-		Clock: &f.Clock, Log: f.Log, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Tracker: &f.tracker, Quarantine: &f.quarantine,
-		SendMsg: func(m *nats.Msg) error {
-			f.sent = append(f.sent, nats.Msg{Reply: m.Reply, Data: slices.Clone(m.Data)})
-			return f.sendErr
-		},
+		Clock: &f.Clock, Log: f.Log, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Tracker: &f.tracker,
+		Quarantine: &f.quarantine, Conn: &f.Fake.Conn,
+	}
+	f.Fake.Conn.OnPublish = func(m *nats.Msg) error {
+		f.sent = append(f.sent, nats.Msg{Reply: m.Reply, Data: slices.Clone(m.Data)})
+		return f.sendErr
 	}
 	f.outcomes = Outcomes{
+		Clock: &f.Clock, Log: f.Log, Ledger: f.Ledger, Superseded: new(atomic.Uint64), Stores: &f.Stores, Queues: &f.Queues,
+		Backlog: &f.Backlog, Consumers: &f.Consumers, Tracker: &f.tracker,
 		OnAcknowledged: func(*queue.Queue, time.Duration) {},
-		Clock:          &f.Clock, Log: f.Log, Ledger: f.Ledger, Superseded: new(atomic.Uint64), Stores: &f.Stores, Queues: &f.Queues,
-		Backlog: &f.Backlog, Consumers: &f.Consumers, Tracker: &f.tracker, UpdateDemand: func(*queue.Queue) {},
 	}
 	f.auditor = Auditor{
-		Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Consumers: &f.Consumers, Tracker: &f.tracker, Outcomes: &f.outcomes,
-		WorkerByID: func(string) *workers.Worker { return f.worker },
+		Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Consumers: &f.Consumers, Tracker: &f.tracker,
+		Outcomes: &f.outcomes, Workers: f,
 		Request: func(string, int64, clientwire.InFlightRequest) error {
 			f.requests++
 			return nil
@@ -75,6 +76,17 @@ func newFixture(t *testing.T, sub wire.Subscription) *fixture {
 	sub.Queue, sub.TimeoutMs = "q", time.Minute.Milliseconds()
 	f.worker = f.Subscribe("w", sub)
 	return f
+}
+
+func (f *fixture) Worker(string) *workers.Worker { return f.worker }
+
+// anyWorker is a registry that has a worker with every id.
+type anyWorker struct{}
+
+func (anyWorker) Worker(id string) *workers.Worker { return &workers.Worker{ID: id} }
+
+func (f *fixture) newRecovery() *Recovery {
+	return &Recovery{Clock: &f.Clock, Queues: &f.Queues, Jobs: &f.Jobs, Auditor: &f.auditor, Conn: &f.Fake.Conn, Tail: &f.Fake.Tail}
 }
 
 // dispatch returns the NATS messages that one dispatch sends.
@@ -303,7 +315,7 @@ func TestAuditor_RequeuesDeliveriesLostWithConnectionEarly(t *testing.T) {
 
 func TestRecovery_RedeliversOnlyWhatNoWorkerRuns(t *testing.T) {
 	f := newFixture(t, wire.Subscription{Concurrency: 5})
-	rec := Recovery{Clock: &f.Clock, Queues: &f.Queues, Jobs: &f.Jobs, Auditor: &f.auditor}
+	rec := f.newRecovery()
 	running, idle := f.NewEntry(f.Builtin, "q", 0, "running"), f.NewEntry(f.Builtin, "q", 0, "idle")
 	rec.Hold(f.Queues.Of(running), running)
 	rec.Hold(f.Queues.Of(idle), idle)
@@ -321,7 +333,7 @@ func TestRecovery_RedeliversOnlyWhatNoWorkerRuns(t *testing.T) {
 
 func TestRecovery_SilentWorkerDelaysOutcomeBriefly(t *testing.T) {
 	f := newFixture(t, shardtest.FIFO("q", ""))
-	rec := Recovery{Clock: &f.Clock, Queues: &f.Queues, Jobs: &f.Jobs, Auditor: &f.auditor}
+	rec := f.newRecovery()
 	e := f.NewEntry(f.Builtin, "q", 1, "m")
 	rec.Hold(f.Queues.Of(e), e)
 	f.Queues.MarkRegistryLoaded()
@@ -336,8 +348,7 @@ func TestRecovery_SilentWorkerDelaysOutcomeBriefly(t *testing.T) {
 
 func TestRecovery_PollsLargeShardInBatches(t *testing.T) {
 	f := newFixture(t, wire.Subscription{})
-	var released int
-	rec := Recovery{Clock: &f.Clock, Queues: &f.Queues, Jobs: &f.Jobs, Auditor: &f.auditor, OnFinishing: func(*queue.Queue) { released++ }}
+	rec := f.newRecovery()
 	const batches = 3
 	for i := range batches * pollBatch {
 		e := f.NewEntry(f.Builtin, "idle-"+strconv.Itoa(i), 0, "m")
@@ -361,7 +372,7 @@ func TestRecovery_PollsLargeShardInBatches(t *testing.T) {
 	shardtest.Equal(t, "deliveries after the report", f.Deliveries(), "served>w")
 	f.Advance(time.Duration(workers.Timeout))
 	shardtest.Equal(t, "ticks of the last pass", runPass(), batches)
-	shardtest.Equal(t, "released queues", released, batches*pollBatch+1)
+	shardtest.Equal(t, "released queues", f.Fake.Tail.Recovered, batches*pollBatch+1)
 	shardtest.Equal(t, "deadline", rec.NextDeadline(), clock.Never)
 }
 
@@ -384,7 +395,7 @@ func TestQuarantine_DeliversOneSuspectPerWorker(t *testing.T) {
 // running a recovered message.
 func TestRecovery_WaitsUntilShardKnowsAllWorkers(t *testing.T) {
 	f := newFixture(t, wire.Subscription{})
-	rec := Recovery{Clock: &f.Clock, Queues: &f.Queues, Jobs: &f.Jobs, Auditor: &f.auditor}
+	rec := f.newRecovery()
 	e := f.NewEntry(f.Builtin, "q", 0, "m")
 	rec.Hold(f.Queues.Of(e), e)
 	rec.Begin()
@@ -422,12 +433,12 @@ func TestQuarantine_ReservationOutlastsFailover(t *testing.T) {
 
 func TestQuarantine_CountsRecoveredSuspect(t *testing.T) {
 	f := newFixture(t, wire.Subscription{Concurrency: 5})
-	rec := Recovery{Clock: &f.Clock, Queues: &f.Queues, Jobs: &f.Jobs, Auditor: &f.auditor}
+	rec := f.newRecovery()
 	var announced []string
-	f.quarantine.Instance, f.quarantine.Send = "a", func(_ string, data []byte) error {
-		announced = append(announced, string(data))
+	f.quarantine.Instance, f.quarantine.Conn = "a", &shardtest.Conn{OnPublish: func(m *nats.Msg) error {
+		announced = append(announced, string(m.Data))
 		return nil
-	}
+	}}
 	running, waiting := f.NewEntry(f.Builtin, "q", 0, "running"), f.NewEntry(f.Builtin, "q", 0, "waiting")
 	for _, e := range []*broker.Entry{running, waiting} {
 		e.SetFailures(&broker.Meta{WorkerLost: wire.SuspectThreshold})
@@ -450,7 +461,7 @@ func TestRevalidator_KeepsDeliveryFromErasedMemoryStore(t *testing.T) {
 		protocol.DurabilityFsync:  assignmentRevoked,
 	} {
 		f := newFixture(t, wire.Subscription{})
-		rv := Revalidator{Stores: &f.Stores, Tracker: &f.tracker, BuiltinDurability: func(string) string { return durability }}
+		rv := Revalidator{Stores: &f.Stores, Tracker: &f.tracker, Builtin: &shardtest.Builtin{Level: durability}}
 		shardtest.Equal(t, durability, rv.assignmentOf(nil, old), want)
 	}
 }
@@ -505,7 +516,7 @@ func TestAuditor_ReportDoesNotAffectOtherWorkers(t *testing.T) {
 	f := newFixture(t, wire.Subscription{})
 	f.Enqueue("q", 0, "m")
 	f.dispatch()
-	f.auditor.WorkerByID = func(id string) *workers.Worker { return &workers.Worker{ID: id} }
+	f.auditor.Workers = anyWorker{}
 	f.Advance(2 * auditMargin)
 	f.reportTwice("mallory/w", reportOf(t))
 	shardtest.Equal(t, "in flight at the other worker", f.worker.InFlight.Load(), 1)
@@ -556,7 +567,7 @@ func TestEstimateRemoteAge_UsesDeliveriesDuringBacklog(t *testing.T) {
 
 func TestRecovery_IgnoresReportForEarlierOwnership(t *testing.T) {
 	f := newFixture(t, wire.Subscription{})
-	rec := Recovery{Clock: &f.Clock, Queues: &f.Queues, Jobs: &f.Jobs, Auditor: &f.auditor}
+	rec := f.newRecovery()
 	e := f.NewEntry(f.Builtin, "q", 0, "running")
 	rec.Hold(f.Queues.Of(e), e)
 	f.Queues.MarkRegistryLoaded()
@@ -570,8 +581,8 @@ func TestRecovery_IgnoresReportForEarlierOwnership(t *testing.T) {
 
 func TestRecovery_RestartsDeadlineAfterOutage(t *testing.T) {
 	f := newFixture(t, wire.Subscription{})
-	connected := false
-	rec := Recovery{Clock: &f.Clock, Queues: &f.Queues, Jobs: &f.Jobs, Auditor: &f.auditor, IsConnected: func() bool { return connected }}
+	f.Fake.Conn.IsDown = true
+	rec := f.newRecovery()
 	e := f.NewEntry(f.Builtin, "q", 0, "m")
 	rec.Hold(f.Queues.Of(e), e)
 	f.Queues.MarkRegistryLoaded()
@@ -580,6 +591,6 @@ func TestRecovery_RestartsDeadlineAfterOutage(t *testing.T) {
 		f.Advance(clientwire.KeepaliveTimeout - time.Second)
 		rec.Tick()
 		shardtest.Equal(t, "deliveries", f.Deliveries(), want)
-		connected = true
+		f.Fake.Conn.IsDown = false
 	}
 }

@@ -101,7 +101,7 @@ func (sn *Sender) Flush() {
 func (sn *Sender) sendFrame(fr *openFrame) {
 	sn.frames.token = sn.Tracker.signer.Append(append(sn.frames.token[:0], sn.OutcomePrefix...), token.ForFrame(fr.number, sn.Ledger.WorkerEpoch()))
 	sn.buffer.msg = nats.Msg{Subject: fr.subject, Reply: string(sn.frames.token), Data: fr.buf}
-	err := sn.SendMsg(&sn.buffer.msg)
+	err := sn.Conn.PublishMsg(&sn.buffer.msg)
 	switch {
 	case err == nil:
 	case errors.Is(err, nats.ErrMaxPayload) && len(fr.deliveries) == 1:

@@ -21,6 +21,18 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/token"
 )
 
+// Emitter is the part of followup.Emitter that this package uses.
+type Emitter interface {
+	// Emit receives each acknowledgment that cannot be settled at once, with its frame of follow-ups if it has any.
+	Emit(a Ack, followUps []byte)
+}
+
+// Results is the part of result.Table that this package uses.
+type Results interface {
+	// Succeeded stages the result of an acknowledgment.
+	Succeeded(a Ack)
+}
+
 // Outcomes applies the workers' replies to the deliveries that they identify.
 type Outcomes struct {
 	ShardName string
@@ -37,12 +49,8 @@ type Outcomes struct {
 	Backlog    *queue.Backlog
 	Consumers  *queue.Consumers
 	Tracker    *Tracker
-	// UpdateDemand is called when a queue's consumers or their concurrency have changed.
-	UpdateDemand func(q *queue.Queue)
-	// Emit receives each acknowledgment that cannot be settled at once, with its frame of follow-ups if it has any.
-	Emit func(a Ack, followUps []byte)
-	// StoreResult stages the result of an acknowledgment.
-	StoreResult func(a Ack)
+	Emitter    Emitter
+	Results    Results
 	// OnAcknowledged receives the duration of each acknowledged attempt, which is 0 if it is unknown.
 	OnAcknowledged func(q *queue.Queue, duration time.Duration)
 
@@ -289,7 +297,7 @@ func (oc *Outcomes) returnToQueue(d *Delivery) {
 		// The worker's deregistration arrived before this outcome. If the queue has no
 		// consumers left, updating the demand returns its prefetched messages to their remote
 		// broker.
-		oc.UpdateDemand(q)
+		oc.Queues.Demand.Update(q)
 	}
 }
 

@@ -182,7 +182,7 @@ func TestWorkerLost_EventuallyBlamesMessageThatNeverStarts(t *testing.T) {
 func TestPrefetch_SkipsMessageNearItsExpiry(t *testing.T) {
 	for ttl, want := range map[time.Duration]int{time.Second: 1, time.Hour: 4} {
 		f := newPrefetchFixture(t)
-		f.Queues.Expiry = func(*broker.Entry) int64 { return f.Clock.Wall + int64(ttl) }
+		f.Fake.Expirer.At = f.Clock.Wall + int64(ttl)
 		f.enqueue(5)
 		shardtest.Equal(t, "deliveries that expire in "+ttl.String(), len(f.receive()), want)
 	}
@@ -203,7 +203,7 @@ func TestWorkerLost_ExcusesRecentDeliveryToSharedSlot(t *testing.T) {
 		f := newPrefetchFixture(t)
 		f.worker.Concurrency.Store(4)
 		f.worker.ReportsStarts.Store(!tc.isOldWorker)
-		f.Queues.Expiry = func(*broker.Entry) int64 { return tc.expiry }
+		f.Fake.Expirer.At = tc.expiry
 		f.enqueue(1)
 		f.receive()
 		f.Advance(tc.survived)

@@ -7,6 +7,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
@@ -20,8 +21,7 @@ type Quarantine struct {
 	// Instance is the name of this router.
 	Instance string
 	Queues   *queue.Table
-	// Send publishes data and does not retain it.
-	Send func(subject string, data []byte) error
+	Conn     shardenv.Conn
 
 	inFlight map[*broker.Entry]*workers.Worker
 	retryAt  int64
@@ -53,7 +53,7 @@ func (qt *Quarantine) track(e *broker.Entry, w *workers.Worker) {
 
 // announce publishes the state of w's reservation. suffix is empty or workers.SuspectEnded.
 func (qt *Quarantine) announce(w *workers.Worker, suffix string) {
-	if err := qt.Send(workers.SubjectSuspect, []byte(w.ID+" "+qt.Instance+suffix)); err != nil {
+	if err := qt.Conn.Publish(workers.SubjectSuspect, []byte(w.ID+" "+qt.Instance+suffix)); err != nil {
 		qt.Log.Debug("failed to announce delivery of a message suspected of crashing workers", "worker", w.ID, "error", err)
 	}
 }

@@ -6,10 +6,12 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
@@ -29,12 +31,10 @@ type Recovery struct {
 	Queues  *queue.Table
 	Jobs    *queue.JobRouter
 	Auditor *Auditor
-	// IsConnected reports whether the router is connected to NATS. If it is nil, the router always is.
-	IsConnected func() bool
-	// Load reads the messages of entries. It passes each to got, and then calls done.
-	Load func(entries []*broker.Entry, got func(m *broker.Message, err error), done func())
-	// OnFinishing, unless nil, is called just before the replayed entries of q become deliverable.
-	OnFinishing func(q *queue.Queue)
+	Conn    shardenv.Conn
+	Reader  *shardhost.Reader
+	Loader  shardhost.Loader
+	Tail    queue.Tail
 
 	began        int64
 	waitingSince int64          // start of the period in which workers could report
@@ -67,7 +67,7 @@ func (rec *Recovery) Tick() {
 		return
 	}
 	// A worker's time to report starts only once this router can ask it.
-	if !rec.Queues.RegistryLoaded || rec.IsConnected != nil && !rec.IsConnected() {
+	if !rec.Queues.RegistryLoaded || !rec.Conn.IsConnected() {
 		rec.waitingSince = rec.Clock.Now
 	}
 	for _, q := range rec.nextBatch() {
@@ -80,9 +80,7 @@ func (rec *Recovery) Tick() {
 			continue
 		}
 		claims.applyUntil(q, rec.Clock.Now)
-		if rec.OnFinishing != nil {
-			rec.OnFinishing(q)
-		}
+		rec.Tail.TakeRecovered(q)
 		q.FinishRecovery()
 	}
 	if !rec.isActive() {
@@ -172,7 +170,7 @@ func (rec *Recovery) readNextBatch(scan *jobScan) {
 		scan.isComplete = !scan.hasFailed
 		return
 	}
-	rec.Load(batch, func(m *broker.Message, err error) {
+	rec.Reader.Load(rec.Loader, batch, func(_ int, _ *broker.Entry, m *broker.Message, _ broker.Meta, err error) {
 		if m != nil {
 			scan.functions[queue.FunctionOf(m)] = true
 		}

@@ -5,6 +5,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 	"github.com/waybill-mq/waybill/services/router/internal/token"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
@@ -17,22 +18,18 @@ type Revalidator struct {
 	Queues    *queue.Table
 	Consumers *queue.Consumers
 	Tracker   *Tracker
-	// HoldsLease reports whether this router holds the shard's lease.
-	HoldsLease func() bool
-	// WorkerByID returns a registered worker, or nil.
-	WorkerByID func(id string) *workers.Worker
-	// BuiltinDurability returns the durability level of messages on the builtin broker, such as
-	// protocol.DurabilityMemory.
-	BuiltinDurability func(queueName string) string
+	Lease     shardenv.Lease
+	Workers   Workers
+	Builtin   shardenv.Builtin
 }
 
 // Revalidate reports which of a worker's deliveries are still assigned to it.
 func (rv *Revalidator) Revalidate(r clientwire.RevalidateRequest) clientwire.RevalidateReply {
 	var reply clientwire.RevalidateReply
-	if !rv.HoldsLease() || !rv.Queues.RegistryLoaded {
+	if !rv.Lease.HoldsLease() || !rv.Queues.RegistryLoaded {
 		return reply // the shard's state may be stale or incomplete
 	}
-	w := rv.WorkerByID(r.WorkerID)
+	w := rv.Workers.Worker(r.WorkerID)
 	if w != nil {
 		w.LastSeen.Store(rv.Clock.Now) // do not declare the worker lost just after confirming its deliveries
 	}
@@ -63,7 +60,7 @@ func (rv *Revalidator) assignmentOf(w *workers.Worker, text string) assignment {
 	if !ok {
 		// A NATS restart erases an in-memory store, including the signing key. Unless a remote
 		// broker can redeliver the message, the worker holds the only copy.
-		if len(rv.Stores.Remotes) == 0 && rv.BuiltinDurability("") == protocol.DurabilityMemory {
+		if len(rv.Stores.Remotes) == 0 && rv.Builtin.Durability("") == protocol.DurabilityMemory {
 			return assignmentValid
 		}
 		return assignmentRevoked

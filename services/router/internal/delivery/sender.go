@@ -15,6 +15,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
@@ -38,8 +39,7 @@ type Sender struct {
 	Queues        *queue.Table
 	Tracker       *Tracker
 	Quarantine    *Quarantine
-	// SendMsg publishes m and does not retain it.
-	SendMsg func(m *nats.Msg) error
+	Conn          shardenv.Conn
 	// PayloadLimit and BuiltinPayloadLimit are the maximum payload sizes in bytes, on any broker and on builtin.
 	PayloadLimit, BuiltinPayloadLimit uint32
 
@@ -99,7 +99,7 @@ func (sn *Sender) sendUnframed(d *Delivery, m *broker.Message) {
 	}
 	o.reply = sn.Tracker.signer.Append(append(o.reply[:0], sn.OutcomePrefix...), d.token)
 	o.msg = nats.Msg{Subject: c.Deliver, Reply: string(o.reply), Header: o.header, Data: m.Body}
-	err := sn.SendMsg(&o.msg)
+	err := sn.Conn.PublishMsg(&o.msg)
 	if err == nil {
 		return // the delivery is counted only when it ends, because it may reach no worker
 	}

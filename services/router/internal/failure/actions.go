@@ -10,8 +10,15 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
+
+// Items is the part of item.Table that this package uses.
+type Items interface {
+	// IsTolerated reports whether e would be skipped if it failed. It then does not affect its FIFO group.
+	IsTolerated(e *broker.Entry) bool
+}
 
 // Actions applies the retry service's decisions to failed deliveries.
 type Actions struct {
@@ -23,10 +30,8 @@ type Actions struct {
 	Blocks     *Blocks
 	Diversions *Diversions
 	Gate       *format.Gate
-	// IsPurged reports whether a queue's execution was purged.
-	IsPurged func(queueName string) bool
-	// IsTolerated, unless nil, reports whether e would be skipped if it failed. It then does not affect its FIFO group.
-	IsTolerated func(e *broker.Entry) bool
+	Executions shardenv.Executions
+	Items      Items
 }
 
 // Apply carries out the retry service's decision for a failed delivery. The resulting write to the
@@ -38,7 +43,7 @@ func (ac *Actions) Apply(d *delivery.Delivery, v wire.Decision) {
 		return
 	}
 	q.EndDecision()
-	if ac.IsPurged(q.Name) {
+	if ac.Executions.IsPurged(q.Name) {
 		ac.Tracker.Free(e)
 		ac.Tracker.Discard(e)
 		ac.countOutcome(e, outcome)
@@ -129,7 +134,7 @@ func (ac *Actions) supportedAction(e *broker.Entry, v wire.RetryAction) wire.Ret
 // deadLetterWithPolicy dead-letters e. In a FIFO queue, the queue's policy may also block e's
 // message group or dead-letter the group's later messages.
 func (ac *Actions) deadLetterWithPolicy(q *queue.Queue, e *broker.Entry, meta broker.Meta) bool {
-	if !q.IsFIFO() || ac.IsTolerated != nil && ac.IsTolerated(e) {
+	if !q.IsFIFO() || ac.Items.IsTolerated(e) {
 		return ac.Mover.DeadLetter(e, meta)
 	}
 	switch q.Policy.OnDeadLetter {

@@ -17,6 +17,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
@@ -31,6 +32,13 @@ const (
 	unexpectedAbsenceWait = int64(2 * time.Minute)
 )
 
+// Brokers is the part of brokerpool.Pool that this package uses.
+type Brokers interface {
+	// Current returns the router's mapping of queues to brokers. It is called from other
+	// goroutines.
+	Current() *brokerpool.Placement
+}
+
 // Blocks tracks the FIFO groups that are blocked by a dead letter
 // (protocol.DeadLetterBlock). A blocked group delivers only that dead letter, after it is redriven.
 // Each block is written to the ledger's metadata before the message is dead-lettered, so a restart
@@ -43,21 +51,12 @@ type Blocks struct {
 	Ledger    Ledger
 	Stores    *stores.Set
 	Queues    *queue.Table
+	Targets   shardenv.Targets
+	Spiller   queue.Spiller
+	Brokers   Brokers
 	// Request sends body as JSON without waiting for the reply. detail is passed back with the
 	// reply to identify the request.
 	Request func(subject, detail string, body any) error
-	// TargetsOf returns the retry and DLQ shards to which a router shard transfers messages, or
-	// empty names if they are not known yet.
-	TargetsOf func(shard string) (retry, dlq string)
-	// CurrentPlacement returns the router's mapping of queues to brokers. It is called from other
-	// goroutines.
-	CurrentPlacement func() *brokerpool.Placement
-	// Spawn runs f on a goroutine that the router waits for.
-	Spawn func(f func())
-	// Post runs f on the shard's goroutine, unless the shard has closed.
-	Post func(f func()) bool
-	// IsSpilling reports whether blocked messages of q are being moved from its broker to the ledger.
-	IsSpilling func(q *queue.Queue) bool
 
 	byGroup   map[groupKey]*groupBlock
 	byQueue   map[string]map[protocol.MessageID][]groupKey // the keys of byGroup, by queue and dead letter
@@ -286,7 +285,7 @@ func (b *Blocks) Tick() {
 		return
 	}
 	b.nextPoll = b.Clock.Now + blockPollInterval
-	_, dlq := b.TargetsOf(b.ShardName)
+	_, dlq := b.Targets.Of(b.ShardName)
 	if dlq == "" {
 		return
 	}
@@ -360,11 +359,11 @@ func (b *Blocks) checkRemote(name groupKey, x *groupBlock) bool {
 	if !isWindowStuck || !x.absenceExpected {
 		queues = b.Stores.RemoteQueuesNamed(name.queue)
 	}
-	b.Spawn(func() {
+	b.Stores.Spawn(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), brokerpool.QueryTimeout)
 		defer cancel()
-		result := searchBrokers(ctx, b.CurrentPlacement().Connected, queues, name.queue, x.deadLetterID)
-		b.Post(func() {
+		result := searchBrokers(ctx, b.Brokers.Current().Connected, queues, name.queue, x.deadLetterID)
+		b.Stores.Post(func() {
 			if x.checking = false; x.version == step {
 				x.recordSearch(result, isWindowStuck, b.Clock.Now)
 			}
@@ -377,7 +376,7 @@ func (b *Blocks) checkRemote(name groupKey, x *groupBlock) bool {
 // a group whose dead letter was discarded must not wait for them.
 func (b *Blocks) canReceiveMore(q *queue.Queue) bool {
 	isMoving := q.IsHeldForMove() || slices.ContainsFunc(b.Stores.Remotes, func(r *stores.Remote) bool { return r.IsMoving(q.Name) })
-	return q.RemoteEntryCount() < q.FifoPrefetch() || b.IsSpilling(q) || isMoving
+	return q.RemoteEntryCount() < q.FifoPrefetch() || b.Spiller.IsSpilling(q) || isMoving
 }
 
 // searchResult is the result of a search for a blocking dead letter on the remote brokers.

@@ -7,8 +7,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
-	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
 )
 
@@ -65,8 +63,6 @@ func TestBlocks_WaitForDeadLetterMissingFromRemoteBroker(t *testing.T) {
 		f, b := newFixture(t), shardtest.NewBroker("remote")
 		f.UseBroker(b)
 		b.Store.Declared["q"] = true
-		f.blocks.Spawn, f.blocks.Post = f.Spawn, f.Post
-		f.blocks.CurrentPlacement = func() *brokerpool.Placement { return &brokerpool.Placement{} } // no broker has dead letters
 		f.Subscribe("w", shardtest.FIFO("q", protocol.DeadLetterBlock))
 		e := f.NewEntry(b.Store, "q", 1, "dead")
 		f.blocks.add(f.Queues.Of(e), e)
@@ -83,7 +79,6 @@ func TestBlocks_WaitForDeadLetterMissingFromRemoteBroker(t *testing.T) {
 
 // fillWindow fills the prefetch window of e's queue with messages that are not spilled, and adds one behind it.
 func (f *fixture) fillWindow(b *shardtest.Broker, e *broker.Entry) {
-	f.blocks.IsSpilling = func(*queue.Queue) bool { return false }
 	for range f.Queues.Of(e).FifoPrefetch() {
 		f.NewEntry(b.Store, "q", 1, "next")
 	}

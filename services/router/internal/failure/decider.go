@@ -19,6 +19,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
@@ -57,13 +58,11 @@ type Decider struct {
 	Clock     *clock.Tick
 	Log       *slog.Logger
 	Queues    *queue.Table
+	Targets   shardenv.Targets
+	Actions   *Actions
 	// Request sends body as JSON without waiting for the reply. detail is passed back with the
 	// reply to identify the request.
 	Request func(subject, detail string, body any) error
-	// TargetsKnown reports whether the shards of the retry and DLQ services are known.
-	TargetsKnown func() bool
-	// ApplyDecision applies the retry service's decision to a delivery. It is recorded asynchronously.
-	ApplyDecision func(d *delivery.Delivery, v wire.Decision)
 
 	queued        []*delivery.Delivery
 	requests      []decideBatch
@@ -93,7 +92,7 @@ func (dc *Decider) Tick() {
 			dc.retryBatch(i, "request timed out")
 		}
 	}
-	if dc.Clock.Now < dc.retryAt || !dc.Queues.RegistryLoaded || !dc.TargetsKnown() {
+	if dc.Clock.Now < dc.retryAt || !dc.Queues.RegistryLoaded || !dc.Targets.Known() {
 		return
 	}
 	for len(dc.queued) > 0 && len(dc.requests) < dc.requestLimit() {
@@ -193,7 +192,7 @@ func (dc *Decider) HandleReply(requestID uint64, m *nats.Msg) {
 		return
 	}
 	for k, d := range q.deliveries {
-		dc.ApplyDecision(d, decisions[q.itemIndex[k]])
+		dc.Actions.Apply(d, decisions[q.itemIndex[k]])
 	}
 	dc.requests = slices.Delete(dc.requests, i, i+1)
 	dc.retryAt, dc.backoff = 0, 0

@@ -16,6 +16,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
@@ -42,8 +43,7 @@ type Diversions struct {
 	Backlog *queue.Backlog
 	Mover   *Mover
 	Gate    *format.Gate
-	// TargetsKnown reports whether the shards of the retry and DLQ services are known.
-	TargetsKnown func() bool
+	Targets shardenv.Targets
 
 	// until holds, for each FIFO group on a remote broker, the time of its last diversion in Unix
 	// nanoseconds. Messages published up to that time are dead-lettered on arrival.
@@ -192,7 +192,7 @@ func (dv *Diversions) Resume() bool {
 		if !found || len(rest) < 16 || len(value) != 16 {
 			continue
 		}
-		if !dv.TargetsKnown() {
+		if !dv.Targets.Known() {
 			return false
 		}
 		d := diversion{ledger.Key(binary.BigEndian.Uint64(value)), ledger.Key(binary.BigEndian.Uint64(value[8:]))}

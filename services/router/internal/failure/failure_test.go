@@ -19,7 +19,6 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
-	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
@@ -33,42 +32,49 @@ type fixture struct {
 	blocks     Blocks
 	diversions Diversions
 
-	requests     []any
-	targetsKnown bool
+	requests  []any
+	placement *brokerpool.Placement // by default, no broker has dead letters
 }
 
 func newFixture(t *testing.T) *fixture {
 	t.Helper()
-	f := &fixture{Fixture: shardtest.New(t), targetsKnown: true}
+	f := &fixture{Fixture: shardtest.New(t), placement: new(brokerpool.Placement)}
 	f.Queues.MarkRegistryLoaded()
-	known := func() bool { return f.targetsKnown }
+	f.Fake.Executions.Purged = "purged"
 	request := func(_, _ string, body any) error {
 		f.requests = append(f.requests, body)
 		return nil
 	}
 	f.tracker = delivery.Tracker{Clock: &f.Clock, Queues: &f.Queues, Backlog: &f.Backlog, Consumers: &f.Consumers, OnFailed: f.decider.Add}
-	f.decider = Decider{Clock: &f.Clock, Log: f.Log, Queues: &f.Queues, Request: request, TargetsKnown: known, ApplyDecision: f.actions.Apply}
-	f.mover = Mover{Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Backlog: &f.Backlog, TargetsKnown: known}
+	f.decider = Decider{Clock: &f.Clock, Log: f.Log, Queues: &f.Queues, Request: request, Targets: &f.Fake.Targets, Actions: &f.actions}
+	f.mover = Mover{Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Backlog: &f.Backlog, Targets: &f.Fake.Targets}
 	f.blocks = Blocks{
-		Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Request: request,
-		TargetsOf: func(string) (string, string) { return "retry", "dlq" },
+		Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Request: request, Targets: &f.Fake.Targets,
+		Spiller: &f.Fake.Spiller, Brokers: f,
 	}
-	f.diversions = Diversions{Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Backlog: &f.Backlog, Mover: &f.mover, TargetsKnown: known}
+	f.diversions = Diversions{
+		Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Backlog: &f.Backlog, Mover: &f.mover,
+		Targets: &f.Fake.Targets,
+	}
 	f.actions = Actions{
 		Stores: &f.Stores, Queues: &f.Queues, Backlog: &f.Backlog, Tracker: &f.tracker, Mover: &f.mover, Blocks: &f.blocks,
-		Diversions: &f.diversions, IsPurged: func(name string) bool { return name == "purged" },
+		Diversions: &f.diversions, Executions: &f.Fake.Executions, Items: f,
 	}
-	f.Queues.ApplyBlocks, f.Queues.UnblockGroups = f.blocks.ApplyToQueue, f.blocks.RemoveAll
+	f.Queues.Blocks = &f.blocks
 	f.tracker.Open([16]byte{})
 	f.blocks.Restore()
 	f.diversions.Restore()
 	return f
 }
 
+func (f *fixture) Current() *brokerpool.Placement { return f.placement }
+
+func (*fixture) IsTolerated(*broker.Entry) bool { return false }
+
 // fail delivers the deliverable messages to w, declares w lost, and requests retry decisions for
 // the failed deliveries.
 func (f *fixture) fail(w *workers.Worker) {
-	sender := delivery.Sender{Clock: &f.Clock, Ledger: f.Ledger, Tracker: &f.tracker, SendMsg: func(*nats.Msg) error { return nil }}
+	sender := delivery.Sender{Clock: &f.Clock, Ledger: f.Ledger, Tracker: &f.tracker, Conn: &f.Fake.Conn}
 	sender.Open()
 	f.Dispatch(sender.Deliver)
 	f.tracker.HandleWorkerLost(w)
@@ -215,8 +221,7 @@ func TestBlocks_WaitForRedrivenMessageDuringMove(t *testing.T) {
 	f, b := newFixture(t), shardtest.NewBroker("b")
 	b.Remote = noDeadLetters{}
 	f.UseBroker(b)
-	f.blocks.CurrentPlacement = func() *brokerpool.Placement { return f.Stores.Placement }
-	f.blocks.Spawn, f.blocks.Post, f.blocks.IsSpilling = f.Spawn, f.Post, func(*queue.Queue) bool { return false }
+	f.placement = f.Stores.Placement
 	f.Subscribe("w", shardtest.FIFO("q", protocol.DeadLetterBlock))
 	dead := f.NewEntry(b.Store, "q", 1, "dead")
 	q := f.Queues.Of(dead)
@@ -313,11 +318,11 @@ func TestDiversions_ResumeOnlyIfFirstMessageWasDeadLettered(t *testing.T) {
 
 func TestMover_HoldsScheduledEntryUntilRetryServiceIsKnown(t *testing.T) {
 	f := newFixture(t)
-	f.targetsKnown = false
+	f.Fake.Targets.AreUnknown = true
 	f.mover.DeferUntilDue(f.NewEntry(f.Builtin, "q", 0, "m"))
 	f.mover.Tick()
 	shardtest.Equal(t, "store before", f.Builtin.Ops(), "")
-	f.targetsKnown = true
+	f.Fake.Targets.AreUnknown = false
 	f.mover.Tick()
 	shardtest.Equal(t, "store after", f.Builtin.Ops(), "retry m")
 	shardtest.Equal(t, "paused entries", len(f.Backlog.PausedEntries()), 0)
@@ -330,11 +335,11 @@ func TestMover_HandsOverPausedEntriesInOrder(t *testing.T) {
 		e.Due = due
 		f.mover.DeferUntilDue(e)
 	}
-	f.targetsKnown = false
+	f.Fake.Targets.AreUnknown = true
 	schedule("b", 2)
 	schedule("c", 2)
 	schedule("a", 1)
-	f.targetsKnown = true
+	f.Fake.Targets.AreUnknown = false
 	schedule("d", 2)
 	f.mover.Tick()
 	shardtest.Equal(t, "store", f.Builtin.Ops(), "retry a, retry b, retry c, retry d")

@@ -12,6 +12,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
@@ -25,10 +26,9 @@ type Mover struct {
 	Stores  *stores.Set
 	Queues  *queue.Table
 	Backlog *queue.Backlog
+	Targets shardenv.Targets
 	// Tracer is nil if tracing is disabled.
 	Tracer *tracing.Tracer
-	// TargetsKnown reports whether the shards of the retry and DLQ services are known.
-	TargetsKnown func() bool
 	// OnDeadLettered, unless nil, is called once a store has accepted a dead letter. remote is its message if it comes
 	// from a remote broker, and otherwise nil.
 	OnDeadLettered func(e *broker.Entry, remote *broker.Message, meta *broker.Meta)
@@ -88,14 +88,14 @@ func (mv *Mover) RefuseRedrive(e *broker.Entry) bool {
 	meta := mv.Stores.Of(e).Meta(e)
 	meta.Reason, meta.Error = protocol.ReasonKeyHeld, "another message holds the unique key: redrive again when that message has finished, or discard this one"
 	meta.LastFailure, meta.FirstFailure, meta.Due = mv.Clock.Wall, mv.Clock.Wall, 0
-	return mv.TargetsKnown() && mv.DeadLetter(e, meta)
+	return mv.Targets.Known() && mv.DeadLetter(e, meta)
 }
 
 // RefuseSkipped dead-letters a message that has returned although its execution has skipped it. If m is not nil, the
 // dead letter gets its earlier reason and error back from the history.
 func (mv *Mover) RefuseSkipped(e *broker.Entry, m *broker.Message) {
 	queue.MarkSettled(e)
-	if !mv.TargetsKnown() {
+	if !mv.Targets.Known() {
 		mv.skipped = append(mv.skipped, func() { mv.RefuseSkipped(e, m) })
 		return
 	}
@@ -193,7 +193,7 @@ func (mv *Mover) OnHandoverStarted(e *broker.Entry) {
 // Tick hands over the locally paused scheduled entries once the retry service's shards are known.
 // It must run before Backlog.ResumeDue, which would add those that are due to their queues.
 func (mv *Mover) Tick() {
-	if mv.handedOver || !mv.TargetsKnown() {
+	if mv.handedOver || !mv.Targets.Known() {
 		return
 	}
 	mv.handedOver = true

@@ -15,20 +15,20 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
 // PausedAdmin lists, releases and cancels the delayed messages that a shard holds itself,
 // such as FIFO messages in backoff.
 type PausedAdmin struct {
-	Clock   *clock.Tick
-	Ledger  Ledger
-	Stores  *stores.Set
-	Queues  *queue.Table
-	Backlog *queue.Backlog
-	Tracker *delivery.Tracker
-	// QueuesOf returns the names of the queues of an execution.
-	QueuesOf func(execution string) []string
+	Clock      *clock.Tick
+	Ledger     Ledger
+	Stores     *stores.Set
+	Queues     *queue.Table
+	Backlog    *queue.Backlog
+	Tracker    *delivery.Tracker
+	Executions shardenv.Executions
 
 	// releasing holds the entries whose release is being committed, oldest first.
 	releasing []*broker.Entry
@@ -63,7 +63,7 @@ func (pa *PausedAdmin) candidates(queueName, execution string) []*broker.Entry {
 	case queueName != "":
 		return pa.Backlog.PausedIn(queueName)
 	case execution != "":
-		return pa.Backlog.PausedIn(pa.QueuesOf(execution)...)
+		return pa.Backlog.PausedIn(pa.Executions.QueuesOf(execution)...)
 	default:
 		return pa.Backlog.PausedEntries()
 	}

@@ -24,7 +24,7 @@ type Transfer struct {
 // TransferRefused is like transferToLedger for a message whose copy a full broker has refused. It also
 // returns false if the shards of the retry and DLQ services are unknown.
 func (mv *Mover) TransferRefused(e *broker.Entry, meta broker.Meta) bool {
-	return mv.TargetsKnown() && mv.transferToLedger(mv.Stores.RemoteOf(e), e, meta)
+	return mv.Targets.Known() && mv.transferToLedger(mv.Stores.RemoteOf(e), e, meta)
 }
 
 // transferToLedger moves a message from the remote broker r into the shard's ledger, to be delayed

@@ -81,7 +81,7 @@ func (in *Ingress) fillCompletionJob(p *request, c *clientwire.Completion, m *na
 	if err := cmp.Or(p.validate(), p.fill(in.resolveNamedQueue(c.Queue), m, in.opts.MaxPayload)); err != nil {
 		return err
 	}
-	definition, err := in.opts.Definition(c.Queue)
+	definition, err := in.opts.Definitions.Get(c.Queue)
 	if err != nil {
 		return err
 	}

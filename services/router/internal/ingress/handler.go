@@ -143,7 +143,7 @@ func (h *handler) submit(t *target, shard Shard, p *request) error {
 		return publish.ErrNoLease
 	}
 	if p.Route.NamedQueue != "" {
-		definition, err := h.opts.Definition(p.Route.NamedQueue)
+		definition, err := h.opts.Definitions.Get(p.Route.NamedQueue)
 		if err == nil {
 			err = p.setJobOrdering(definition, &h.document)
 		}

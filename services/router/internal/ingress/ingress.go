@@ -13,6 +13,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 )
 
 // Subject tokens of the publishes that are forwarded to a shard's owner.
@@ -42,23 +43,27 @@ type Conn interface {
 	IsConnected() bool
 }
 
+// Leases is the part of lease.Manager that this package uses.
+type Leases interface {
+	// LeaseState returns the state of this router's lease on a shard.
+	LeaseState(shard string) lease.State
+}
+
 // Options configures an Ingress. All fields except Tracer are required.
 type Options struct {
-	Conn    Conn
-	Replier *publish.Replier
-	Log     *slog.Logger
-	Tracer  *tracing.Tracer
+	Conn        Conn
+	Replier     *publish.Replier
+	Log         *slog.Logger
+	Tracer      *tracing.Tracer
+	Definitions shardenv.Definitions
+	Leases      Leases
 	// MaxPayload limits the payload size.
 	MaxPayload PayloadLimit
 	// ProbeInbox, followed by a shard name, is the reply subject of a probe, which checks that the
 	// shard has an owner. The caller must pass the replies to HandleProbeReply.
 	ProbeInbox string
-	// Definition returns the definition of a named queue.
-	Definition func(name string) (*protocol.QueueOptions, error)
 	// CheckExecution returns an error unless a user may publish to an execution. It is called for each message.
 	CheckExecution func(user, execution string) error
-	// LeaseState returns the state of this router's lease on a shard.
-	LeaseState func(shard string) lease.State
 }
 
 // Ingress routes publishes to shards. It is safe for concurrent use.
@@ -191,7 +196,7 @@ func (in *Ingress) newHandler(prefix, verb string, canForward bool) *handler {
 // requires the shard's lease. It also returns true if storage is full: that prevents lease renewal,
 // and the producer must receive the storage error.
 func (in *Ingress) awaitLease(gate *leaseGate, t *target, shard Shard) bool {
-	return shard.StorageFull() || gate.wait(func() lease.State { return in.opts.LeaseState(t.name) })
+	return shard.StorageFull() || gate.wait(func() lease.State { return in.opts.Leases.LeaseState(t.name) })
 }
 
 // PayloadLimit returns the maximum payload size of a publish in bytes.

@@ -45,25 +45,28 @@ func newFixture(t *testing.T) *fixture {
 	t.Helper()
 	f, log := &fixture{t: t, lease: lease.Held}, slog.New(slog.DiscardHandler)
 	f.Ingress = New(Options{
-		Conn: f, Replier: publish.NewReplier(f, log), Log: log, MaxPayload: PayloadLimit{Any: testMaxPayload, Builtin: testMaxPayload}, ProbeInbox: "probes.",
+		Conn: f, Replier: publish.NewReplier(f, log), Log: log,
+		MaxPayload: PayloadLimit{Any: testMaxPayload, Builtin: testMaxPayload}, ProbeInbox: "probes.", Definitions: f, Leases: f,
 		CheckExecution: func(user, _ string) error {
 			if user == "eve" {
 				return protocol.Errorf(protocol.CodeForbidden, "not permitted")
 			}
 			return nil
 		},
-		LeaseState: func(string) lease.State { return f.lease },
-		Definition: func(name string) (*protocol.QueueOptions, error) {
-			if name != "jobs" {
-				return nil, protocol.Errorf(protocol.CodeNotFound, "not defined")
-			}
-			return &protocol.QueueOptions{Type: protocol.TypeFIFO, GroupField: "user", PriorityField: "rank"}, nil
-		},
 	})
 	f.SetShards([]string{"router-00"})
 	f.detach = f.Attach(0, f)
 	f.endpoints = append(f.PublicEndpoints(), f.ShardEndpoints(0, f)...)
 	return f
+}
+
+func (f *fixture) LeaseState(string) lease.State { return f.lease }
+
+func (*fixture) Get(name string) (*protocol.QueueOptions, error) {
+	if name != "jobs" {
+		return nil, protocol.Errorf(protocol.CodeNotFound, "not defined")
+	}
+	return &protocol.QueueOptions{Type: protocol.TypeFIFO, GroupField: "user", PriorityField: "rank"}, nil
 }
 
 func (f *fixture) PublishMsg(m *nats.Msg) error {

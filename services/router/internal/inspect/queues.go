@@ -17,6 +17,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/limits"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/stall"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 	"github.com/waybill-mq/waybill/services/router/internal/topic"
@@ -26,6 +27,12 @@ import (
 type Ledger interface {
 	Queue(name string) *ledger.Queue
 	Queues() iter.Seq[*ledger.Queue]
+}
+
+// Pauses is the part of control.Pauses that this package uses.
+type Pauses interface {
+	// Describe adds the time and the actor of a paused queue to info.
+	Describe(info *wire.QueueInfo)
 }
 
 // Inspector describes a shard's queues and messages for operators and the registry.
@@ -39,12 +46,10 @@ type Inspector struct {
 	Tracker    *delivery.Tracker
 	Bindings   *topic.Bindings
 	Stalls     *stall.Detector
+	Executions shardenv.Executions
+	Pauses     Pauses
 	// LedgerCounts returns the sums of the ledger's counters.
 	LedgerCounts func() shardhost.Counts
-	// QueuesOf returns the names of the queues of an execution.
-	QueuesOf func(execution string) []string
-	// DescribePause adds the time and the actor of a paused queue to info.
-	DescribePause func(info *wire.QueueInfo)
 }
 
 // ListQueues describes the shard's queues that match r, in name order. If r has no limit, it returns all of them.
@@ -81,7 +86,7 @@ func (in *Inspector) candidates(r *wire.QueuesRequest) iter.Seq[string] {
 	case r.Queue != "":
 		return slices.Values([]string{r.Queue})
 	case r.Execution != "":
-		return slices.Values(slices.Clone(in.QueuesOf(r.Execution)))
+		return slices.Values(slices.Clone(in.Executions.QueuesOf(r.Execution)))
 	}
 	return func(yield func(string) bool) {
 		for at := range in.Ledger.Queues() {
@@ -189,7 +194,7 @@ func (in *Inspector) info(q *queue.Queue) wire.QueueInfo {
 	i.WaitsFor = q.WaitsFor()
 	in.Bindings.Describe(q, &i)
 	if q.IsPaused() {
-		in.DescribePause(&i)
+		in.Pauses.Describe(&i)
 	} else {
 		i.Stall = in.Stalls.Stall(q.Name)
 	}

@@ -36,10 +36,6 @@ type Backlog struct {
 	Queues *Table
 	// OnUniqueAcknowledged is called when a worker has acknowledged an entry that has a unique key.
 	OnUniqueAcknowledged func(e *broker.Entry)
-	// OnSettling, unless nil, is called with the arguments of Settle before it stages the settlement.
-	OnSettling func(e *broker.Entry, q *Queue, counter ledger.Counter)
-	// Join adds a paused entry to its queue when it is due. The default is Queue.Add.
-	Join func(q *Queue, e *broker.Entry)
 
 	paused          ready.Heap // entries that are not due, by due time
 	prefetchedBytes int        // size of the bodies loaded ahead of delivery
@@ -50,9 +46,6 @@ type Backlog struct {
 // Open prepares the backlog for use.
 func (bl *Backlog) Open() {
 	bl.paused = ready.NewDueHeap()
-	if bl.Join == nil {
-		bl.Join = (*Queue).Add
-	}
 }
 
 // popReady removes e, the queue's next entry, from the ready list.
@@ -213,7 +206,7 @@ func (bl *Backlog) ResumeDue() {
 		bl.countDelayed(e, -1)
 		MarkReady(e)
 		bl.RecordDelaySpan(e)
-		bl.Join(bl.Queues.Of(e), e)
+		bl.Queues.Shard.ResumePaused(bl.Queues.Of(e), e)
 	}
 }
 
@@ -315,9 +308,7 @@ func (bl *Backlog) Unlink(e *broker.Entry) {
 func (bl *Backlog) Settle(e *broker.Entry, q *Queue, counter ledger.Counter) {
 	MarkSettled(e)
 	q.Refusals().forget(e)
-	if bl.OnSettling != nil {
-		bl.OnSettling(e, q, counter)
-	}
+	bl.Queues.Shard.OnSettling(e, q, counter)
 	if counter == ledger.ExpiredUnstarted { // the caller counts the cause
 		counter = ledger.Discarded
 	}

@@ -36,12 +36,12 @@ func (q *Queue) maxDepth(e *broker.Entry) int {
 	return allowance.ForSize(e.Size)
 }
 
-// ExpiryOf returns the result of Table.Expiry, or 0 if that is unset or q was removed.
+// ExpiryOf returns the result of Expirer.Expiry, or 0 if q was removed.
 func (q *Queue) ExpiryOf(e *broker.Entry) int64 {
-	if q.table == nil || q.table.Expiry == nil {
+	if q.table == nil {
 		return 0
 	}
-	return q.table.Expiry(e)
+	return q.table.Expirer.Expiry(e)
 }
 
 // PrefetchAllowance returns the sum of the allowances of the consumers that have deliveries of q in flight.
@@ -197,7 +197,7 @@ func (c *Consumer) observe(e *broker.Entry, sample allowance.Sample, tb *Table) 
 		return
 	}
 	if c.readAhead = int16(min(RemotePrefetch, c.Source.maxDepth(e))); c.readAhead > 0 && c.Source.IsRemote() {
-		tb.Routes.UpdateDemand(c.Source)
+		tb.Demand.Update(c.Source)
 	}
 }
 

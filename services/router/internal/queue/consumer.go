@@ -105,7 +105,7 @@ func (c *Consumer) Policy() Policy {
 func (c *Consumer) warnIfLimited() {
 	if limit := c.Source.Policy.QueueConcurrency; limit > 0 && limit < c.Concurrency && c.shared == nil && c.warnedLimit != limit {
 		c.warnedLimit = limit
-		c.Source.table.Warn(c.Worker, fmt.Sprintf("%s has queue_concurrency %d across all workers, which limits this worker's concurrency of %d: raise it with `waybill queue define %[1]s --queue-concurrency N`",
+		c.Source.table.warn(c.Worker, fmt.Sprintf("%s has queue_concurrency %d across all workers, which limits this worker's concurrency of %d: raise it with `waybill queue define %[1]s --queue-concurrency N`",
 			c.Source.Name, limit, c.Concurrency))
 	}
 }

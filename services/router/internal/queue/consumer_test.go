@@ -14,11 +14,19 @@ import (
 )
 
 func testQueue() *Queue {
-	table := &Table{
-		Stores: new(stores.Set), UnblockGroups: func(string) {}, OnPolicyChanged: func(*Queue) {},
-	}
+	table := &Table{Stores: new(stores.Set), Blocks: inert{}, Segments: inert{}, Expirer: inert{}}
 	return table.newQueue("q")
 }
+
+// inert replaces the components that a lone queue calls. Package shardtest would cause an import cycle here.
+type inert struct {
+	Blocks
+	Segments
+}
+
+func (inert) RemoveAll(string)           {}
+func (inert) Refresh(*Queue)             {}
+func (inert) Expiry(*broker.Entry) int64 { return 0 }
 
 func testConsumer(n int) *Consumer {
 	return newConsumer(testQueue(), &workers.Worker{ID: "w"}, wire.Subscription{ID: "s", Concurrency: n})

@@ -8,18 +8,21 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
+// ConsumerListener receives the changes to the consumers of the queues.
+type ConsumerListener interface {
+	// OnConsumerAttached is called after a consumer is added to a queue or updated.
+	OnConsumerAttached(q *Queue)
+	// OnConsumerDetached is called after a consumer is removed from a queue.
+	OnConsumerDetached(q *Queue)
+}
+
 // Consumers holds a shard's consumers, one for each subscription of a worker to a queue. It also
 // times their backoffs, which pause deliveries to a consumer that was unreachable or requeued a
 // delivery.
 type Consumers struct {
-	Clock  *clock.Tick
-	Queues *Table
-	// UpdateDemand is called when a queue's consumers or their concurrency have changed.
-	UpdateDemand func(q *Queue)
-	// OnConsumerAttached is called after a consumer is added to a queue or updated.
-	OnConsumerAttached func(q *Queue)
-	// OnConsumerDetached is called after a consumer is removed from a queue.
-	OnConsumerDetached func(q *Queue)
+	Clock    *clock.Tick
+	Queues   *Table
+	Listener ConsumerListener
 
 	byWorker   map[*workers.Worker]map[string]*Consumer // by subscription id
 	backingOff []*Consumer
@@ -45,16 +48,16 @@ func (cs *Consumers) Sync(w *workers.Worker, frames string, subs []wire.Subscrip
 		// queue must have both its own options and those of its route.
 		cs.Queues.Routes.ServeNewQueues()
 		c.Source.attach(c)
-		cs.UpdateDemand(c.Source)
-		cs.OnConsumerAttached(c.Source)
+		cs.Queues.Demand.Update(c.Source)
+		cs.Listener.OnConsumerAttached(c.Source)
 		cs.Queues.MarkDispatchable(c.Source)
 	}
 	for id, c := range previous {
 		if now[id] != c {
 			c.Source.detach(c)
 			cs.Queues.Routes.replaceConsumer(c.Source)
-			cs.UpdateDemand(c.Source)
-			cs.OnConsumerDetached(c.Source)
+			cs.Queues.Demand.Update(c.Source)
+			cs.Listener.OnConsumerDetached(c.Source)
 		}
 	}
 	if len(now) == 0 {
@@ -73,7 +76,7 @@ func (cs *Consumers) Sync(w *workers.Worker, frames string, subs []wire.Subscrip
 func (cs *Consumers) ApplySettings() {
 	for _, q := range cs.Queues.All() {
 		if q.RefreshDefaults() {
-			cs.UpdateDemand(q)
+			cs.Queues.Demand.Update(q)
 			cs.Queues.MarkDispatchable(q)
 		}
 	}

@@ -146,9 +146,7 @@ func (q *Queue) advanceGroup(g *fifoGroup) {
 	if !g.isIdle() {
 		return
 	}
-	if q.table.OnGroupAdvanced != nil {
-		q.table.OnGroupAdvanced(q, g.id)
-	}
+	q.table.Tail.OnGroupAdvanced(q, g.id)
 	if e := g.popNext(); e != nil {
 		g.next = e
 		q.ready.Push(e)
@@ -255,7 +253,7 @@ func (q *Queue) keepGroupPosition(e *broker.Entry) {
 // park holds e back if the queue is migrating and earlier messages on a previous broker must be
 // delivered first. It reports whether e was parked.
 func (q *Queue) park(e *broker.Entry) bool {
-	if !q.table.MustPark(q, e) || q.BlocksGroup(e) {
+	if !q.table.Segments.MustPark(q, e) || q.BlocksGroup(e) {
 		return false
 	}
 	state := q.fifo.Edit()
@@ -319,12 +317,12 @@ func (q *Queue) ParkedCount() int { return len(q.fifo.Get().parked) }
 func (q *Queue) enableGroups() {
 	entries := q.ready.Drain()
 	q.groups = make(fifoGroups)
-	q.table.ApplyBlocks(q)
+	q.table.Blocks.ApplyToQueue(q)
 	q.recovering.Edit().Scan(func(e *broker.Entry) bool {
 		q.groupFor(e).recovering++
 		return true
 	})
-	for _, e := range q.table.Outstanding(q) {
+	for _, e := range q.table.Shard.OutstandingEntries(q) {
 		q.MarkOutstanding(e)
 	}
 	for _, e := range entries {

@@ -41,7 +41,7 @@ func (gl *groupLimiter) open(previous map[uint64]*groupUsage) {
 		gl.update(g)
 	}
 	if q.InFlight() > 0 {
-		for _, e := range q.table.Running(q) {
+		for _, e := range q.table.Tracker.EntriesInFlight(q) {
 			gl.addRunning(e, 1)
 		}
 	}

@@ -22,14 +22,12 @@ type tenantShard struct {
 	*shardtest.Fixture
 	name    string
 	version int64
-	running []*broker.Entry // oldest first
 	holders map[*broker.Entry]*queue.Consumer
 }
 
 func newTenantShard(t *testing.T, name string) *tenantShard {
 	t.Helper()
 	f := &tenantShard{Fixture: shardtest.New(t), name: name, holders: map[*broker.Entry]*queue.Consumer{}}
-	f.Queues.Running = func(*queue.Queue) []*broker.Entry { return f.running }
 	return f
 }
 
@@ -63,7 +61,7 @@ func (f *tenantShard) start(names string) string {
 		c.Occupy(e)
 		c.Source.BeginDelivery(e)
 		c.Source.RecordDispatch(e, m)
-		f.running, f.holders[e], started = append(f.running, e), c, append(started, m.Group)
+		f.Fake.Tracker.Running, f.holders[e], started = append(f.Fake.Tracker.Running, e), c, append(started, m.Group)
 	})
 	return strings.Join(started, " ")
 }
@@ -72,8 +70,8 @@ func (f *tenantShard) start(names string) string {
 func (f *tenantShard) finish(n int) string {
 	var started []string
 	for range n {
-		e := f.running[0]
-		f.running = f.running[1:]
+		e := f.Fake.Tracker.Running[0]
+		f.Fake.Tracker.Running = f.Fake.Tracker.Running[1:]
 		q := f.Queues.Of(e)
 		f.holders[e].Release(e, nil)
 		q.EndDelivery(e)
@@ -156,7 +154,7 @@ func TestGroups_PassMessagesDeferredForFilters(t *testing.T) {
 	}
 	shardtest.Equal(t, "first deliveries", f.start("ax1 ax2 ax3 ax4 ax5 ay1"), "ax1 ay1")
 	f.start("bx1")
-	f.running = f.running[:1] // y stays busy, so only x can examine the new message
+	f.Fake.Tracker.Running = f.Fake.Tracker.Running[:1] // y stays busy, so only x can examine the new message
 	shardtest.Equal(t, "next deliveries", f.finish(3), "ax2 bx1 ax3")
 }
 

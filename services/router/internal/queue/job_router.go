@@ -10,6 +10,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
@@ -17,14 +18,11 @@ import (
 // JobRouter connects named queues, which hold jobs, to the workers that serve the functions that
 // those jobs call.
 type JobRouter struct {
-	Clock     *clock.Tick
-	Namespace workers.JobNamespace
-	Stores    *stores.Set
-	Queues    *Table
-	// Definition returns the definition of a named queue.
-	Definition func(name string) (*protocol.QueueOptions, error)
-	// UpdateDemand is called when a queue's consumers or their concurrency have changed.
-	UpdateDemand func(q *Queue)
+	Clock       *clock.Tick
+	Namespace   workers.JobNamespace
+	Stores      *stores.Set
+	Queues      *Table
+	Definitions shardenv.Definitions
 
 	jobWorkers        map[*workers.Worker]workers.JobWorker
 	workersByFunction map[clientwire.FunctionSpec]map[*workers.Worker]*clientwire.ServedFunction
@@ -55,18 +53,18 @@ func (jr *JobRouter) ApplyDefinition(name string, config *protocol.QueueOptions)
 		c.update(q.Jobs.subscription(c.Worker, c.Subscription.ID, c.Deliver, c.requestedConcurrency))
 	}
 	q.setPolicy(ResolvePolicy(*config, builtinDefaults))
-	jr.UpdateDemand(q)
+	jr.Queues.Demand.Update(q)
 	jr.Queues.MarkDispatchable(q)
 }
 
 // EnsureDefined returns an error if q is a named queue without a definition. If the shard has none,
-// it first looks one up with jr.Definition, because a new definition may not have reached the shard
+// it first looks one up in jr.Definitions, because a new definition may not have reached the shard
 // yet.
 func (jr *JobRouter) EnsureDefined(q *Queue) error {
 	if q.Jobs == nil || q.Jobs.Definition != nil {
 		return nil
 	}
-	config, err := jr.Definition(q.Jobs.Name)
+	config, err := jr.Definitions.Get(q.Jobs.Name)
 	if err == nil {
 		jr.ApplyDefinition(q.Jobs.Name, config)
 	}
@@ -106,7 +104,7 @@ func (jr *JobRouter) SyncWorker(current workers.JobWorker) {
 	jr.unserved.workersChanged = true
 	for _, q := range jr.Queues.namedQueues {
 		q.Jobs.hasWorkers = jr.hasWorkers(q)
-		jr.UpdateDemand(q)
+		jr.Queues.Demand.Update(q)
 		jr.Queues.MarkDispatchable(q)
 	}
 }

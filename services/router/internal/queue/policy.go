@@ -99,7 +99,7 @@ func (q *Queue) setPolicy(p Policy) {
 	q.requeueDeferred(p == *q.Policy)
 	renumbered := q.Policy.Serial.Value != p.Serial.Value && q.Policy != &defaultPolicy // the first options can arrive after the blocks are restored
 	if !p.FIFO || p.OnDeadLetter != protocol.DeadLetterBlock || renumbered {
-		q.table.UnblockGroups(q.Name)
+		q.table.Blocks.RemoveAll(q.Name)
 	}
 	if q.IsFIFO() && (!p.FIFO || renumbered) {
 		q.disableGroups()
@@ -109,7 +109,7 @@ func (q *Queue) setPolicy(p Policy) {
 	q.wantsBackpressure = q.requestedBackpressure(p.QueueOptions).Value
 	q.backlogChanged()
 	q.table.updateLimiter(q)
-	q.table.OnPolicyChanged(q) // a FIFO queue may have to wait for messages on a previous broker
+	q.table.Segments.Refresh(q) // a FIFO queue may have to wait for messages on a previous broker
 	if p.FIFO {
 		p.MaxPriority = 0
 	}
@@ -159,7 +159,7 @@ func (tb *Table) SetOptions(name string, o wire.StoredOptions) {
 // TimeoutMs returns the time limit of a delivery from q under the policy p.
 func (q *Queue) TimeoutMs(p Policy) int64 {
 	if p.TimeoutMs == 0 && q.Topic != "" && q.Kind != scope.KindListener {
-		p.TimeoutMs = q.table.Settings().Observers.ActivationTimeoutMs
+		p.TimeoutMs = q.table.Settings.Current().Observers.ActivationTimeoutMs
 	}
 	return cmp.Or(p.TimeoutMs, protocol.DefaultTimeoutMs)
 }

@@ -177,7 +177,7 @@ func TestFIFO_ConversionWaitsForOutstandingEntries(t *testing.T) {
 	f.Enqueue("q", 1, "same")
 	f.Enqueue("q", 2, "other")
 	shardtest.Equal(t, "before the conversion", f.Deliveries(), "running>w")
-	f.Queues.Outstanding = func(*queue.Queue) []*broker.Entry { return []*broker.Entry{running} }
+	f.Fake.Shard.Outstanding = []*broker.Entry{running}
 	f.Subscribe("fifo", shardtest.FIFO("q", ""))
 	shardtest.Equal(t, "after the conversion", f.Deliveries(), "other>fifo")
 	q.MarkFinished(running)

@@ -16,11 +16,6 @@ import (
 // Such a subscription gets an ordinary Consumer in each queue of its route. Those consumers share the
 // subscription's concurrency through workers.Slots.
 type Routes struct {
-	// UpdateDemand is called when a queue's consumers or their concurrency have changed.
-	UpdateDemand func(q *Queue)
-	// Post runs f on the shard's goroutine, unless the shard has closed. It must not block.
-	Post func(f func()) bool
-
 	table      *Table
 	options    map[string]routeOptions                           // by route; see Table.WithRouteOptions
 	ownOptions map[*Queue]*wire.StoredOptions                    // of the queues whose route has options
@@ -173,7 +168,7 @@ func (rs *Routes) apply(q *Queue, execution string, subscriptions []*routeSubscr
 	q.setOwnOptions(q.OwnOptions()) // the route's options may have changed
 	q.ApplyOptions()
 	if hadConsumers || len(q.Consumers) > 0 || q.Options.Defined && q.Topic == "" { // a broker must learn the options before the first publish
-		rs.UpdateDemand(q)
+		rs.table.Demand.Update(q)
 	}
 	rs.table.MarkDispatchable(q)
 }
@@ -219,7 +214,7 @@ func (c *Consumer) reserveSlot(maxDepth int) bool {
 		}
 		c.onGranted = func(depth int) {
 			c.slotDepth = int32(depth)
-			rs.Post(resume) // if the shard has closed, Routes.Close frees the slot
+			rs.table.Stores.Post(resume) // if the shard has closed, Routes.Close frees the slot
 		}
 	}
 	depth, ok := c.shared.account.Acquire(maxDepth, c.onGranted)

@@ -157,9 +157,8 @@ func TestRoutes_FirstDemandHasQueueAndRouteOptions(t *testing.T) {
 	priorities := wire.StoredOptions{QueueOptions: protocol.QueueOptions{MaxPriority: 5}, UpdatedAt: time.Unix(1, 0)}
 	for name, options := range map[string]struct{ route, own wire.StoredOptions }{"route": {route: priorities}, "queue": {own: priorities}} {
 		s := newRouteShard(t)
-		var demands []broker.Demand
-		record := func(q *queue.Queue) { demands = append(demands, q.Demand()) }
-		s.Queues.Routes.UpdateDemand, s.Consumers.UpdateDemand = record, record
+		var demands demandLog
+		s.Queues.Demand = &demands
 		s.Queues.Routes.SyncWorker(allExecutions(1, options.route))
 		s.Subscribe("own", wire.Subscription{Queue: "/queue/e/r", Stored: options.own})
 		shardtest.Equal(t, "max priority set for the "+name, demands[0].MaxPriority, 5)
@@ -200,3 +199,8 @@ func TestRoutes_OptionsOfUnusedRouteExpire(t *testing.T) {
 	failOver()
 	shardtest.Equal(t, "restored after the deletion", s.Queues.Routes.Options(name), protocol.QueueOptions{})
 }
+
+// demandLog records the demand of each updated queue.
+type demandLog []broker.Demand
+
+func (l *demandLog) Update(q *queue.Queue) { *l = append(*l, q.Demand()) }

@@ -19,9 +19,6 @@ type Selector struct {
 	Jobs      *JobRouter
 	// Deliver sends e to c's worker. It may defer a message that is suspected of crashing workers.
 	Deliver func(e *broker.Entry, c *Consumer, m *broker.Message)
-	// SettleFiltered removes an entry that matches no consumer's filter from the queue, without
-	// delivering it.
-	SettleFiltered func(e *broker.Entry, q *Queue)
 
 	document filter.Document // reused to parse payloads
 	matches  matchSet        // reused by matchFilters
@@ -45,7 +42,7 @@ func (sel *Selector) DeliverNext(q *Queue) bool {
 	}
 	if q.reorders() && !q.prefetchesExtra && !q.IsFIFO() {
 		q.prefetchesExtra = true
-		sel.Jobs.UpdateDemand(q)
+		sel.Queues.Demand.Update(q)
 	}
 	if q.Jobs != nil && q.Jobs.Definition == nil || q.Limiter.lacksPermit() {
 		return false
@@ -130,7 +127,7 @@ func (sel *Selector) deliverToMatching(q *Queue, e *broker.Entry, m *broker.Mess
 	case c != nil:
 		sel.deliver(e, c, m)
 	case matches.isEmpty():
-		sel.SettleFiltered(e, q)
+		sel.Queues.Tracker.SettleFiltered(e, q)
 	default:
 		MarkReady(e) // the body is loaded again before delivery
 		deferredListFor(q, offerKey{}, matches).Push(e)

@@ -9,7 +9,6 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/telemetry/latency"
-	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/filter"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -17,6 +16,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/routerate"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
@@ -37,38 +37,21 @@ type Ledger interface {
 // Table holds a shard's queues, their unflushed counters and the dispatch round: the round-robin
 // list of the queues that may have a message to deliver.
 type Table struct {
-	Clock  *clock.Tick
-	Log    *slog.Logger
-	Ledger Ledger
-	Stores *stores.Set
-	// Expiry returns when e expires unless it starts, in Unix nanoseconds, or 0 if it cannot expire.
-	Expiry func(e *broker.Entry) int64
+	Clock    *clock.Tick
+	Log      *slog.Logger
+	Ledger   Ledger
+	Stores   *stores.Set
+	Conn     shardenv.Conn
+	Settings shardenv.Settings
+	Shard    Shard
+	Tracker  Tracker
+	Expirer  Expirer
+	Blocks   Blocks
+	Demand   Demand
+	Segments Segments
+	Tail     Tail
 	// Latencies holds the histograms of all shards of the router.
 	Latencies *latency.Recorder
-	// Settings returns the deployment-wide configuration, such as the default delivery timeout of
-	// topic subscribers.
-	Settings func() wire.Settings
-	// Warn sends a line of text to a worker's log.
-	Warn func(w *workers.Worker, text string)
-	// OnCreated is called for each new queue.
-	OnCreated func(queue string)
-	// UnblockGroups resumes all FIFO message groups of a queue that are blocked by a dead letter.
-	UnblockGroups func(queue string)
-	// OnPolicyChanged is called after a queue's retry and ordering options are replaced, and before
-	// its messages are sorted into FIFO groups.
-	OnPolicyChanged func(q *Queue)
-	// MustPark reports whether e must wait because q is migrating and a previous broker still has
-	// earlier messages.
-	MustPark func(q *Queue, e *broker.Entry) bool
-	// OnGroupAdvanced, unless nil, is called when a FIFO group of q selects its next entry.
-	OnGroupAdvanced func(q *Queue, group uint64)
-	// ApplyBlocks marks the FIFO groups of q that are blocked by a dead letter.
-	ApplyBlocks func(q *Queue)
-	// Outstanding returns the messages of q that are delayed, in flight or awaiting a retry
-	// decision, and so may return to the queue.
-	Outstanding func(q *Queue) (all []*broker.Entry)
-	// Running returns the messages of q that count as in flight.
-	Running func(q *Queue) []*broker.Entry
 
 	// Routes holds the subscriptions to all executions.
 	Routes Routes
@@ -173,7 +156,7 @@ func (tb *Table) GetOrCreate(name string) *Queue {
 			tb.namedQueues[name] = q
 		}
 		tb.Routes.onCreated(q)
-		tb.OnCreated(name)
+		tb.Shard.OnQueueCreated(name)
 	}
 	return q
 }
@@ -300,4 +283,9 @@ func (tb *Table) EntryLogger(e *broker.Entry) *slog.Logger {
 		return log
 	}
 	return log.With("trace_id", sc.TraceID().String(), "span_id", sc.SpanID().String())
+}
+
+// warn sends a line of text to a worker's log.
+func (tb *Table) warn(w *workers.Worker, text string) {
+	_ = tb.Conn.Publish(clientwire.WorkerSubject(w.ID, clientwire.VerbWarn), []byte(text)) // a warning is not worth a retry
 }

@@ -50,7 +50,7 @@ func (t *Table) deleteFirst(h *holding) {
 
 // exceededQuota is quota.Exceeded for the results and their part of the quotas.
 func (t *Table) exceededQuota() (size func(wire.Usage) int64, ok bool) {
-	return quota.Exceeded(wire.Usage{Memory: t.usage.Memory * quotaDivisor, Storage: t.usage.Storage * quotaDivisor}, t.Quota())
+	return quota.Exceeded(wire.Usage{Memory: t.usage.Memory * quotaDivisor, Storage: t.usage.Storage * quotaDivisor}, t.Quota.ShardQuota())
 }
 
 // evictExcess evicts results until the rest fits the quotas. It takes from the user that holds most, and there from the

@@ -32,26 +32,36 @@ type Request struct {
 	Cancelled bool `json:"cancelled,omitempty"`
 }
 
+// Handle is the part of shard.Handle that this package uses.
+type Handle interface {
+	// Call runs f on the shard's goroutine, and waits until f or a later event calls done.
+	Call(ctx context.Context, f func(done func())) error
+	// Post runs f on the shard's goroutine without waiting.
+	Post(f func()) bool
+	// Done returns a channel that is closed when the shard has closed.
+	Done() <-chan struct{}
+	// FindElsewhere queries the shard's dlq shard or else its retry shard.
+	FindElsewhere(ctx context.Context, inDLQ bool, q shardhost.FindRequest) (protocol.MessageStatus, error)
+}
+
+// Pressure is the part of backpressure.Controller that this package uses.
+type Pressure interface {
+	// Await receives each message in the shard for whose result a request waits, and the limit of that wait.
+	Await(e *broker.Entry, wait time.Duration)
+}
+
 // Finder determines the status of the messages of one shard.
 //
 // A message that is not in the shard may be in the retry service, in the dlq service or inside a remote broker. It can
 // move between those only through the shard. The finder therefore watches for its arrival while it queries the services,
 // and starts again if it arrives.
 type Finder struct {
-	Table  *Table
-	Stores *stores.Set
-	Ledger *ledger.Ledger
-	Reader *shardhost.Reader
-	// Call runs f on the shard's goroutine, and waits until f or a later event calls done.
-	Call func(ctx context.Context, f func(done func())) error
-	// Post runs f on the shard's goroutine without waiting.
-	Post func(f func()) bool
-	// Closed returns a channel that is closed when the shard has closed.
-	Closed func() <-chan struct{}
-	// OnAwaited receives each message in the shard for whose result a request waits, and the limit of that wait.
-	OnAwaited func(e *broker.Entry, wait time.Duration)
-	// FindElsewhere queries the shard's dlq shard or else its retry shard.
-	FindElsewhere func(ctx context.Context, inDLQ bool, q shardhost.FindRequest) (protocol.MessageStatus, error)
+	Table    *Table
+	Stores   *stores.Set
+	Ledger   *ledger.Ledger
+	Reader   *shardhost.Reader
+	Handle   Handle
+	Pressure Pressure
 }
 
 // lookup is the state of one Request.
@@ -68,7 +78,7 @@ type lookup struct {
 // Status serves a Request. It must not be called on the shard's goroutine.
 func (f *Finder) Status(ctx context.Context, q Request) (protocol.MessageStatus, error) {
 	l := &lookup{Finder: f, Request: q, changed: make(chan struct{}, 1)}
-	defer f.Post(func() { f.Table.unwatch(q.MessageID, l.changed) })
+	defer f.Handle.Post(func() { f.Table.unwatch(q.MessageID, l.changed) })
 	s, err := l.resolve(ctx)
 	if err != nil || s.Finished || q.WaitMs == 0 {
 		return s, err
@@ -81,7 +91,7 @@ func (f *Finder) Status(ctx context.Context, q Request) (protocol.MessageStatus,
 		select {
 		case <-l.changed:
 		case <-parked.Done():
-		case <-f.Closed():
+		case <-f.Handle.Done():
 			return s, publish.ErrShardMoving
 		}
 		s, err = l.resolve(ctx)
@@ -115,7 +125,7 @@ func (l *lookup) search(ctx context.Context) (_ protocol.MessageStatus, isCertai
 	var local protocol.MessageStatus
 	var refusal error
 	var isIndexed bool
-	err := l.Call(ctx, func(done func()) {
+	err := l.Handle.Call(ctx, func(done func()) {
 		if isIndexed = l.Ledger.PrepareFind(l.Queue); !isIndexed {
 			done()
 			return
@@ -131,7 +141,7 @@ func (l *lookup) search(ctx context.Context) (_ protocol.MessageStatus, isCertai
 	case refusal != nil, !isIndexed:
 		return local, false, refusal
 	case local.State == protocol.MessageDead: // a redrive is confirmed before the message reaches the shard
-		switch s, err := l.FindElsewhere(ctx, true, l.FindRequest); {
+		switch s, err := l.Handle.FindElsewhere(ctx, true, l.FindRequest); {
 		case err != nil && l.Payload && l.payload == nil:
 			return s, false, err
 		case s.State == protocol.MessageReady:
@@ -143,7 +153,7 @@ func (l *lookup) search(ctx context.Context) (_ protocol.MessageStatus, isCertai
 		return local, true, nil
 	default:
 		for _, inDLQ := range []bool{false, true} {
-			if s, err := l.FindElsewhere(ctx, inDLQ, l.FindRequest); err != nil || s.State != "" {
+			if s, err := l.Handle.FindElsewhere(ctx, inDLQ, l.FindRequest); err != nil || s.State != "" {
 				return s, true, err
 			}
 		}
@@ -154,7 +164,7 @@ func (l *lookup) search(ctx context.Context) (_ protocol.MessageStatus, isCertai
 // confirm completes a search that has found the message in no other service. local is its status in the shard.
 func (l *lookup) confirm(ctx context.Context, local protocol.MessageStatus) (_ protocol.MessageStatus, isCertain bool, _ error) {
 	absent := make(chan protocol.MessageState, 1)
-	err := l.Call(ctx, func(done func()) {
+	err := l.Handle.Call(ctx, func(done func()) {
 		if l.Cancelled && local.State == "" && len(l.changed) == 0 {
 			l.Table.Cancelled(l.Queue, l.MessageID)
 		}
@@ -226,7 +236,7 @@ func (l *lookup) inspect(done func(protocol.MessageStatus, error)) {
 		done(protocol.MessageStatus{}, nil)
 	default:
 		if l.WaitMs > 0 {
-			l.OnAwaited(e, time.Duration(l.WaitMs)*time.Millisecond)
+			l.Pressure.Await(e, time.Duration(l.WaitMs)*time.Millisecond)
 		}
 		l.describe(e, func(s protocol.MessageStatus) { done(s, nil) })
 	}

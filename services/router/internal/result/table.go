@@ -22,6 +22,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 )
 
 const (
@@ -49,10 +50,9 @@ type Table struct {
 	Clock  *clock.Tick
 	Ledger Ledger
 	Queues *queue.Table
+	Quota  shardenv.Quota
 	// PerUser is set on a mesh with authentication, where a result counts toward the user of its message.
 	PerUser bool
-	// Quota returns the shard's part of the mesh's quotas. Zero means unknown.
-	Quota func() wire.Usage
 
 	byQueue     map[string]*queueResults
 	usage       wire.Usage

@@ -36,8 +36,10 @@ func newFixture(t *testing.T) *fixture {
 	return f
 }
 
+func (f *fixture) ShardQuota() wire.Usage { return f.quota }
+
 func (f *fixture) open() {
-	f.table = Table{Clock: &f.Clock, Ledger: f, Queues: &f.Queues, PerUser: true, Quota: func() wire.Usage { return f.quota }}
+	f.table = Table{Clock: &f.Clock, Ledger: f, Queues: &f.Queues, PerUser: true, Quota: f}
 	f.table.Open(slices.Values(slices.Clone(f.stored)))
 }
 

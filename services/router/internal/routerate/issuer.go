@@ -9,6 +9,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
@@ -45,8 +46,7 @@ type Issuer struct {
 	Clock  *clock.Tick
 	Log    *slog.Logger
 	Ledger Ledger
-	// HoldsLease reports whether no other router can have opened the shard yet.
-	HoldsLease func() bool
+	Lease  shardenv.Lease
 	// Send sends a Grant without waiting.
 	Send func(replyTo string, g Grant)
 
@@ -125,7 +125,7 @@ func (is *Issuer) NextDeadline() int64 {
 // serve replies to the claims of b, and returns when it must run again.
 func (is *Issuer) serve(b *bucket) int64 {
 	now := is.Clock.Now
-	if !is.HoldsLease() { // checked after the clock was read, so every grant is dated before the next owner's start
+	if !is.Lease.HoldsLease() { // checked after the clock was read, so every grant is dated before the next owner's start
 		return now + leaseRetryInterval
 	}
 	b.adjustMeter(now)

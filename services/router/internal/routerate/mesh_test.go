@@ -155,13 +155,13 @@ type owner struct {
 func (o *owner) Epoch() uint64                          { return o.epoch }
 func (o *owner) WorkerEpoch() uint64                    { return o.epoch }
 func (o *owner) AllMetadata() iter.Seq2[string, []byte] { return maps.All(o.mesh.records) }
-func (o *owner) holdsLease() bool                       { return o == o.mesh.owner() }
+func (o *owner) HoldsLease() bool                       { return o == o.mesh.owner() }
 
 const commitTime = 5 * time.Millisecond
 
 func (o *owner) PutMetadata(key string, value []byte, tag any) error {
 	o.mesh.after(commitTime, func() {
-		if !o.holdsLease() {
+		if !o.HoldsLease() {
 			return
 		}
 		if o.mesh.records[key] = value; value == nil {
@@ -185,7 +185,7 @@ func (m *mesh) failOver(isClean bool) {
 	}
 	o := &owner{node: m.newNode(), epoch: uint64(len(m.owners) + 1)}
 	m.owners = append(m.owners, o)
-	o.issuer = Issuer{Clock: &o.clock, Log: slog.New(slog.DiscardHandler), Ledger: o, HoldsLease: o.holdsLease}
+	o.issuer = Issuer{Clock: &o.clock, Log: slog.New(slog.DiscardHandler), Ledger: o, Lease: o}
 	o.issuer.Send = func(replyTo string, g Grant) {
 		index, _ := strconv.Atoi(replyTo)
 		s := m.shards[index]

@@ -87,3 +87,8 @@ func (sh *shard) enqueue(q *queue.Queue, e *broker.Entry, from origin) {
 		sh.appender.Join(q, e)
 	}
 }
+
+// IsClosed reports whether q accepts no more entries, because its execution is purged or its subscriber has left.
+func (sh *shard) IsClosed(q *queue.Queue) bool {
+	return sh.executions.IsPurged(q.Name) || sh.bindings.IsDefunct(q)
+}

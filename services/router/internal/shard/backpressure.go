@@ -9,8 +9,7 @@ import (
 
 func (sh *shard) wireBackpressure() {
 	sh.pressure = backpressure.Controller{
-		Clock: &sh.clock, Queues: &sh.queues, StoredEdges: sh.executions.EdgesOf,
-		Capacity: sh.env.Limits.QueueCapacity, Fullness: sh.admission.Fullness,
+		Clock: &sh.clock, Queues: &sh.queues, Executions: &sh.executions, Admission: &sh.admission, Limits: sh.env.Limits,
 	}
 }
 

@@ -1,7 +1,6 @@
 package shard
 
 import (
-	"encoding/json"
 	"log/slog"
 	"sync"
 	"sync/atomic"
@@ -11,6 +10,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/shard/lease"
 	"github.com/waybill-mq/waybill/internal/telemetry/latency"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -20,6 +20,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/limits"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
@@ -77,9 +78,11 @@ func (s *Env) respond(reply string, err error) {
 
 // PublishJSON publishes body as JSON without waiting. reply is the reply subject, or "" for none.
 func (s *Env) PublishJSON(subject, reply string, body any) error {
-	data, err := json.Marshal(body)
-	if err != nil {
-		return err
-	}
-	return s.Conn.PublishMsg(&nats.Msg{Subject: subject, Reply: reply, Data: data})
+	return shardenv.PublishJSON(s.Conn, subject, reply, body)
+}
+
+// ShardQuota returns the memory and storage that one shard may use.
+func (s *Env) ShardQuota() wire.Usage {
+	quota, shards := s.Limits.Quotas(), int64(s.Leases.Total())
+	return wire.Usage{Memory: quota.Memory / shards, Storage: quota.Storage / shards}
 }

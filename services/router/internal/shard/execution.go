@@ -39,7 +39,7 @@ func (o *Handle) Abandon(ctx context.Context, queueName string) error {
 	if scope.ExecutionOf(queueName) == "" {
 		return nil
 	}
-	return o.commit(ctx, func() error {
+	return o.Commit(ctx, func() error {
 		o.shard.executions.Abandon(queueName)
 		return nil
 	})
@@ -71,12 +71,16 @@ func (sh *shard) BeforeDeadLetter(queueName string, id protocol.MessageID, write
 // HasUncommittedRedrive implements broker.Shard.
 func (sh *shard) HasUncommittedRedrive() bool { return sh.executions.HasUncommittedRedrive() }
 
-func (sh *shard) onQueueCreated(name string) {
+func (sh *shard) OnQueueCreated(name string) {
 	sh.executions.Track(name)
 	sh.controls.Pauses.Inherit(name)
 }
 
-func (sh *shard) onConsumerDetached(q *queue.Queue) {
+func (sh *shard) OnBound(q *queue.Queue) { sh.migrator.ScheduleUnbinds(q) }
+
+func (sh *shard) OnConsumerAttached(q *queue.Queue) { sh.bindings.OnConsumerAttached(q) }
+
+func (sh *shard) OnConsumerDetached(q *queue.Queue) {
 	sh.bindings.OnConsumerDetached(q)
 	sh.executions.Touch(q.Name)
 	if queue.RouteOf(q.Name) != "" { // otherwise an open execution would keep every route that ever had a worker
@@ -90,7 +94,7 @@ func (sh *shard) discardForPurge(e *broker.Entry) bool {
 	return sh.tracker.Discard(e)
 }
 
-func (sh *shard) onBrokerRetired(name, id string) {
+func (sh *shard) OnBrokerRetired(name, id string) {
 	before := sh.accounts.ExpectedOnBrokers(name)
 	sh.accounts.BrokerRetired(name, id)
 	if sh.accounts.ExpectedOnBrokers(name) < before { // the retirement was forced
@@ -156,8 +160,7 @@ func (sh *shard) forwardCompletion(e *ledger.Entry) bool {
 type executionShard struct{ *shard }
 
 func (sh executionShard) Call(ctx context.Context, f func(done func())) error {
-	_, err := callShard(ctx, sh.handle, func(_ *shard, done func(struct{}, error)) { f(func() { done(struct{}{}, nil) }) })
-	return err
+	return sh.handle.Call(ctx, f)
 }
 
 func (sh executionShard) AdmitCompletion(user string) error {

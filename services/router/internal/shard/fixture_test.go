@@ -133,7 +133,7 @@ func (f *fixture) reopen() {
 // run calls do on the shard's goroutine after all earlier events, and waits for it.
 func (f *fixture) run(do func(sh *shard)) {
 	f.t.Helper()
-	f.must(f.exec(meshtest.Context(f.t), func() { do(f.shard) }))
+	f.must(f.Exec(meshtest.Context(f.t), func() { do(f.shard) }))
 }
 
 func (f *fixture) newInbox() *nats.Subscription {

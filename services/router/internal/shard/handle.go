@@ -161,7 +161,7 @@ func (o *Handle) throttleReplies(m *nats.Msg) {
 	if o.replyBytes.Add(int64(m.Size())+replyOverhead) < maxReplyBytes {
 		return
 	}
-	_ = o.exec(context.Background(), func() { o.replyBytes.Store(0) }) // fails only if the shard is closed
+	_ = o.Exec(context.Background(), func() { o.replyBytes.Store(0) }) // fails only if the shard is closed
 }
 
 // Compact compacts the log by rewriting the live records below the sequence target.
@@ -246,7 +246,7 @@ func (o *Handle) LargestPublishers() map[uint32]wire.Usage {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), publishersTimeout)
 	defer cancel()
-	_ = o.exec(ctx, func() { o.publishers.Store(new(o.shard.ledger.LargestAccounts(o.shard.clock.Wall))) }) // on failure, the previous result applies
+	_ = o.Exec(ctx, func() { o.publishers.Store(new(o.shard.ledger.LargestAccounts(o.shard.clock.Wall))) }) // on failure, the previous result applies
 	if latest := o.publishers.Load(); latest != nil {
 		return *latest
 	}
@@ -307,7 +307,7 @@ func (o *Handle) AwaitDefinitions(ctx context.Context, q wire.ConfigChanged) (pr
 	if err := o.env.Definitions.Await(ctx, o.index, q.Revision); err != nil {
 		return protocol.Empty{}, err
 	}
-	return protocol.Empty{}, o.commit(ctx, func() error { return o.shard.queues.Fences.CheckIdle() })
+	return protocol.Empty{}, o.Commit(ctx, func() error { return o.shard.queues.Fences.CheckIdle() })
 }
 
 // SettingsChanged applies the current mesh settings to future deliveries.
@@ -358,14 +358,14 @@ func (o *Handle) Define(ctx context.Context, q wire.ShardDefineRequest) (wire.Sh
 		err = o.countOrPurgeRemoteJobs(ctx, &q, &reply)
 	}
 	if err == nil && q.Options == nil && !q.Check && q.Queue != protocol.DefaultQueue { // the default queue outlives its definition
-		err = o.exec(ctx, func() { o.shard.controls.Pauses.Forget(scope.JobsQueue(q.Queue)) })
+		err = o.Exec(ctx, func() { o.shard.controls.Pauses.Forget(scope.JobsQueue(q.Queue)) })
 	}
 	return reply, err
 }
 
 // SetOptions applies the options of a route or an observer's queue. It returns once they are committed.
 func (o *Handle) SetOptions(ctx context.Context, q wire.SetOptionsRequest) (protocol.Empty, error) {
-	return protocol.Empty{}, o.commit(ctx, func() error {
+	return protocol.Empty{}, o.Commit(ctx, func() error {
 		o.shard.queues.SetOptions(q.Queue, q.Options)
 		return nil
 	})
@@ -379,15 +379,6 @@ func (o *Handle) Revalidate(ctx context.Context, r clientwire.RevalidateRequest)
 		return clientwire.RevalidateReply{}, err
 	}
 	return queryShard(ctx, o, func(sh *shard) clientwire.RevalidateReply { return sh.revalidator.Revalidate(r) })
-}
-
-// exec runs f on the shard's goroutine and waits for it.
-func (o *Handle) exec(ctx context.Context, f func()) error {
-	_, err := callShard(ctx, o, func(_ *shard, done func(struct{}, error)) {
-		f()
-		done(struct{}{}, nil)
-	})
-	return err
 }
 
 // Kinds of asynchronous request. All replies, including "no responders", arrive on one

@@ -35,7 +35,7 @@ func (o *Handle) BrokerWithoutDLQ(ctx context.Context, queue, topic string) (*br
 // AdmitImport returns an error if the queue's execution is closed or the mesh has no room for n dead
 // letters of size bytes in total.
 func (o *Handle) AdmitImport(ctx context.Context, queue string, n, size int64) error {
-	return o.commit(ctx, func() error {
+	return o.Commit(ctx, func() error {
 		sh := o.shard
 		if err := cmp.Or(sh.executions.CheckOpen(queue, ""), sh.admission.CheckImport(queue, n, size)); err != nil {
 			return err
@@ -134,7 +134,7 @@ func (o *Handle) IsBlocker(ctx context.Context, queue string, id protocol.Messag
 
 // ListQueues describes the queues that match r. It does not query remote brokers.
 func (o *Handle) ListQueues(ctx context.Context, r wire.QueuesRequest) ([]wire.QueueInfo, error) {
-	return o.shard.inspector.ScanQueues(ctx, o.exec, r)
+	return o.shard.inspector.ScanQueues(ctx, o.Exec, r)
 }
 
 // Totals returns the sums of the counters and depths of the shard's queues.

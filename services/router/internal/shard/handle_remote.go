@@ -112,5 +112,5 @@ func (o *Handle) countOrPurgeRemoteJobs(ctx context.Context, q *wire.ShardDefine
 		reply.Jobs += n
 		return err
 	}
-	return o.exec(ctx, func() { o.shard.purgeRemoteQueue(name) })
+	return o.Exec(ctx, func() { o.shard.purgeRemoteQueue(name) })
 }

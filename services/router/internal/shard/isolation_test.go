@@ -27,7 +27,7 @@ const largeBacklog = 5 * shardhost.StepSize
 // fill commits n messages to a queue, and returns their ids.
 func (f *fixture) fill(queue string, n int) (ids []protocol.MessageID) {
 	f.t.Helper()
-	f.must(f.commit(meshtest.Context(f.t), func() (err error) {
+	f.must(f.Commit(meshtest.Context(f.t), func() (err error) {
 		for i := range n {
 			ids = append(ids, uuid.New())
 			err = cmp.Or(err, f.shard.stager.StoreCompletion(queue, &message.Message{ID: ids[i]}))
@@ -97,16 +97,24 @@ func (s stuckShard) Cancel(e *broker.Entry, actor string) {
 	}
 }
 
+// stepCounter counts the calls of Exec.
+type stepCounter struct {
+	*Handle
+	steps *int
+}
+
+func (c stepCounter) Exec(ctx context.Context, step func()) error {
+	*c.steps++
+	return c.Handle.Exec(ctx, step)
+}
+
 func TestControls_TakeStepsOnlyForOwnQueue(t *testing.T) {
 	t.Parallel()
 	f, ctx := newFixture(t, nil), meshtest.Context(t)
 	const large = "/queue/other/r"
 	others, own := f.fill(large, largeBacklog), f.fill(orders, 100)
 	c, steps := f.Controls(), 0
-	c.Peeker.Exec = func(ctx context.Context, do func()) error { // all controls share it
-		steps++
-		return f.exec(ctx, do)
-	}
+	c.Peeker.Handle = stepCounter{f.Handle, &steps} // all controls share it
 	for _, tc := range []struct {
 		step control.CancelStep
 		want int

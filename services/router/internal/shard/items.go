@@ -82,7 +82,7 @@ func (o *Handle) SkippedItems(ctx context.Context, queueName string, items []sha
 func (o *Handle) ImportItems(ctx context.Context, queueName string, ids []protocol.MessageID, size int64) (int64, []protocol.MessageID, error) {
 	var started int64
 	var pending []protocol.MessageID
-	err := o.commit(ctx, func() error {
+	err := o.Commit(ctx, func() error {
 		sh := o.shard
 		if err := cmp.Or(sh.executions.CheckOpen(queueName, ""), sh.admission.CheckImport(queueName, int64(len(ids)), size)); err != nil {
 			return err

@@ -26,7 +26,7 @@ var (
 // purgeNew stores n members of a join, and purges them.
 func (f *fixture) purgeNew(n int, join uint64) {
 	f.t.Helper()
-	f.must(f.commit(meshtest.Context(f.t), func() (err error) {
+	f.must(f.Commit(meshtest.Context(f.t), func() (err error) {
 		for i := 0; i < n && err == nil; i++ {
 			m := &message.Message{ID: uuid.New(), Membership: message.Membership{Join: join}}
 			err = f.shard.ledger.Accept(m, []message.Meta{{Queue: orders, Attempt: 1}}, nil, nil)
@@ -135,8 +135,8 @@ func TestLostMessage_FailsExecution(t *testing.T) {
 func (f *fixture) handOver(m message.Message) message.Meta {
 	f.t.Helper()
 	sh, meta := f.shard, message.Meta{Queue: orders, Attempt: 1}
-	f.must(f.commit(meshtest.Context(f.t), func() error { return sh.ledger.Accept(&m, []message.Meta{meta}, nil, nil) }))
-	f.must(f.commit(meshtest.Context(f.t), func() error {
+	f.must(f.Commit(meshtest.Context(f.t), func() error { return sh.ledger.Accept(&m, []message.Meta{meta}, nil, nil) }))
+	f.must(f.Commit(meshtest.Context(f.t), func() error {
 		for _, e := range sh.ledger.Find(orders, m.ID) {
 			if !e.IsLeaving() {
 				sh.backlog.Unlink(e)
@@ -153,7 +153,7 @@ func (f *fixture) handOver(m message.Message) message.Meta {
 // takeBack stores m as if the retry service had returned it.
 func (f *fixture) takeBack(m message.Message, meta message.Meta) {
 	f.t.Helper()
-	f.must(f.commit(meshtest.Context(f.t), func() error {
+	f.must(f.Commit(meshtest.Context(f.t), func() error {
 		if err := f.shard.Incoming(&m, &meta); err != nil {
 			return err
 		}

@@ -1,7 +1,6 @@
 package shard
 
 import (
-	"context"
 	"slices"
 	"strconv"
 	"testing"
@@ -19,7 +18,7 @@ func TestPeek_PagesThroughReplayedBacklogInShortSteps(t *testing.T) {
 	const queue, backlog, rareEvery = "/jobs/default", 20_000, 4000
 	f := newFixture(t, nil)
 	var want []string
-	f.must(f.commit(t.Context(), func() error {
+	f.must(f.Commit(t.Context(), func() error {
 		for i := range backlog {
 			m := &message.Message{ID: uuid.New(), Headers: map[string][]string{protocol.HeaderFunction: {"f" + strconv.Itoa(min(i%rareEvery, 1))}}}
 			if i%rareEvery == 0 {
@@ -35,10 +34,7 @@ func TestPeek_PagesThroughReplayedBacklogInShortSteps(t *testing.T) {
 
 	peeker, base, steps := f.Controls().Peeker, *f.Controls().Peeker.Shard, 0
 	peeker.Shard = &base
-	base.Exec = func(ctx context.Context, step func()) error {
-		steps++
-		return f.exec(ctx, step)
-	}
+	base.Handle = stepCounter{f.Handle, &steps}
 	var got []string
 	pages := 0
 	for step := (control.PeekStep{PeekRequest: wire.PeekRequest{Queue: queue, Limit: 2}, Function: "f0", Brief: true}); pages == 0 || step.After != (control.ReadyCursor{}); pages++ {

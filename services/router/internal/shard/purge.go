@@ -58,7 +58,7 @@ func (o *Handle) countOrPurgeJobs(ctx context.Context, q *wire.ShardDefineReques
 // discardStored discards a queue's messages in the ledger in steps, and returns their number.
 // The end of ctx does not leave the work half done.
 func (o *Handle) discardStored(ctx context.Context, name string) (n int64, _ error) {
-	err := shardhost.Scan(context.WithoutCancel(ctx), o.exec, o.shard.ledger.EntriesOf(name, 0), func(e *ledger.Entry) bool {
+	err := shardhost.Scan(context.WithoutCancel(ctx), o.Exec, o.shard.ledger.EntriesOf(name, 0), func(e *ledger.Entry) bool {
 		if o.shard.tracker.Discard(e) {
 			n++
 		}

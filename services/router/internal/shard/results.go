@@ -26,24 +26,20 @@ func (o *Handle) Redriven(queue string, generations map[protocol.MessageID]uint3
 }
 
 func (sh *shard) wireResults() {
-	sh.results = result.Table{Clock: &sh.clock, Ledger: sh.ledger, Queues: &sh.queues, PerUser: sh.env.Limits.PerUser, Quota: func() wire.Usage {
-		quota, shards := sh.env.Limits.Quotas(), int64(sh.env.Leases.Total())
-		return wire.Usage{Memory: quota.Memory / shards, Storage: quota.Storage / shards}
-	}}
+	sh.results = result.Table{Clock: &sh.clock, Ledger: sh.ledger, Queues: &sh.queues, PerUser: sh.env.Limits.PerUser, Quota: sh.env}
 	sh.finder = result.Finder{
-		Table: &sh.results, Stores: &sh.stores, Ledger: sh.ledger, Reader: &sh.reader,
-		Call: executionShard{sh}.Call, Post: sh.Post, Closed: sh.handle.Done, FindElsewhere: sh.findElsewhere, OnAwaited: sh.pressure.Await,
+		Table: &sh.results, Stores: &sh.stores, Ledger: sh.ledger, Reader: &sh.reader, Handle: sh.handle, Pressure: &sh.pressure,
 	}
 }
 
-// findElsewhere queries the shard's dlq shard or else its retry shard.
-func (sh *shard) findElsewhere(ctx context.Context, inDLQ bool, q shardhost.FindRequest) (protocol.MessageStatus, error) {
-	target, dlq := sh.env.HandoverTargets.Of(sh.handle.name)
+// FindElsewhere queries the shard's dlq shard or else its retry shard.
+func (o *Handle) FindElsewhere(ctx context.Context, inDLQ bool, q shardhost.FindRequest) (protocol.MessageStatus, error) {
+	target, dlq := o.env.HandoverTargets.Of(o.name)
 	if inDLQ {
 		target = dlq
 	}
 	if target == "" { // also just after the router has started
 		return protocol.MessageStatus{}, protocol.Errorf(protocol.CodeUnavailable, "the router has not found the retry and dlq services yet: check them with `waybill mesh stats`")
 	}
-	return mesh.Query[protocol.MessageStatus](ctx, sh.env.Conn, wire.OwnerSubject(target, shardhost.VerbFind), q)
+	return mesh.Query[protocol.MessageStatus](ctx, o.env.Conn, wire.OwnerSubject(target, shardhost.VerbFind), q)
 }

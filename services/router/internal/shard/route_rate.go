@@ -14,7 +14,7 @@ import (
 // requester repeats its demand.
 func (sh *shard) wireRouteRates() {
 	sh.issuer = routerate.Issuer{
-		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, HoldsLease: sh.holdsLease,
+		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Lease: sh.handle,
 		Send: func(replyTo string, g routerate.Grant) { _ = sh.env.PublishJSON(replyTo, "", g) },
 	}
 	request := sh.requester(replyKindPermits)

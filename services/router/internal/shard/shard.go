@@ -195,9 +195,9 @@ func (sh *shard) Arrived(e *broker.Entry, m *broker.Message) {
 	sh.arrive(q, e, arrival{origin: fromStore, message: m})
 }
 
-// resumePaused adds a paused entry to its queue when it is due. A scheduled message gets here if the retry service has
+// ResumePaused adds a paused entry to its queue when it is due. A scheduled message gets here if the retry service has
 // never started. Its metadata is rewritten first, so that the shard's next owner knows that it may be running.
-func (sh *shard) resumePaused(q *queue.Queue, e *broker.Entry) {
+func (sh *shard) ResumePaused(q *queue.Queue, e *broker.Entry) {
 	if failure.AwaitsHandover(e) && sh.builtinStore.Return(e, sh.builtinStore.Meta(e)) {
 		sh.tracker.HoldUntilRecorded(e)
 		return
@@ -225,8 +225,8 @@ func (sh *shard) onAdopted(e *broker.Entry) {
 	sh.arrive(q, e, arrival{origin: fromSpill})
 }
 
-// insert adds a ledger entry to its remote FIFO queue, because the earlier messages of its group have finished.
-func (sh *shard) insert(q *queue.Queue, e *broker.Entry, joinedAt int64) {
+// Insert adds a ledger entry to its remote FIFO queue, because the earlier messages of its group have finished.
+func (sh *shard) Insert(q *queue.Queue, e *broker.Entry, joinedAt int64) {
 	if sh.diversions.Covers(q, e, joinedAt) {
 		sh.diversions.DivertArrival(e)
 	} else {
@@ -247,7 +247,7 @@ func (sh *shard) dispatch() bool {
 	if sh.queues.Draining || sh.queues.Rates.IsSaved() || sh.sender.IsStalled() || !sh.queues.HasRound() {
 		return false
 	}
-	if !sh.holdsLease() { // another router may own the shard and deliver the same messages
+	if !sh.handle.HoldsLease() { // another router may own the shard and deliver the same messages
 		sh.sender.Stall()
 		return false
 	}
@@ -288,8 +288,8 @@ func (sh *shard) Loaded(e *ledger.Entry, m *message.Message, meta message.Meta, 
 // Read receives a body that dispatch has requested.
 func (sh *shard) Read(e *broker.Entry, m *broker.Message, err error) { sh.backlog.OnLoaded(e, m, err) }
 
-// onSettling (step 6) runs before a settlement is staged.
-func (sh *shard) onSettling(e *broker.Entry, q *queue.Queue, cause ledger.Counter) {
+// OnSettling (step 6) runs before a settlement is staged.
+func (sh *shard) OnSettling(e *broker.Entry, q *queue.Queue, cause ledger.Counter) {
 	sh.executions.Touch(q.Name)
 	if cause == ledger.ExpiredUnstarted {
 		sh.items.NoteCause(e, cause)
@@ -377,13 +377,4 @@ func (sh *shard) Incoming(m *message.Message, meta *message.Meta) error {
 func (sh *shard) NextKey() ledger.Key { return sh.stores.NextKey() }
 
 // Post runs f on the shard's goroutine. It returns false if the shard is closed.
-func (sh *shard) Post(f func()) bool { return sh.handle.send(funcEvent(func(*shard) { f() })) }
-
-// spawn runs task on another goroutine once Handle.Open has returned. The shard's first tick can precede that, and
-// Post would then drop the task's result.
-func (sh *shard) spawn(task func()) {
-	sh.env.ShardTasks.Go(func() {
-		<-sh.handle.opened
-		task()
-	})
-}
+func (sh *shard) Post(f func()) bool { return sh.handle.Post(f) }

@@ -60,7 +60,7 @@ func (f *fixture) emit(deliveries *nats.Subscription, queue, route string) (isSt
 	f.t.Helper()
 	header := nats.Header{protocol.HeaderOutcome: {string(protocol.Acknowledged)}, clientwire.HeaderFollowUps: {"1"}}
 	f.HandleOutcome(&nats.Msg{Subject: f.receive(deliveries).Reply, Header: header, Data: []byte(route)})
-	f.must(f.commit(meshtest.Context(f.t), func() error {
+	f.must(f.Commit(meshtest.Context(f.t), func() error {
 		isStored = f.shard.emitter.Err(f.shard.queues.Lookup(queue)) == nil
 		return nil
 	}))

@@ -27,8 +27,8 @@ import (
 )
 
 // wire connects the components to each other and to the open ledger. A component calls those in the
-// packages that it imports directly, and the others through function fields, which avoids import
-// cycles.
+// packages that it imports directly, and the others through interfaces. The shared ones are in package
+// shardenv and in queue/components.go. The shard implements those that involve several components.
 func (sh *shard) wire() {
 	sh.wireQueues()
 	sh.wireRouteRates()
@@ -48,34 +48,25 @@ func (sh *shard) wire() {
 
 func (sh *shard) wireQueues() {
 	sh.stores = stores.Set{
-		ShardName: sh.handle.name, Ledger: sh.ledger, Spawn: sh.spawn, Post: sh.Post,
-		OpenStore: sh.openStore, Pins: sh.executions.IsPinned,
+		ShardName: sh.handle.name, Ledger: sh.ledger, OpenStore: sh.openStore, Pins: sh.executions.IsPinned, Loop: sh.handle,
 	}
 	sh.queues = queue.Table{
-		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Settings: sh.env.Settings.Current,
-		OnCreated: sh.onQueueCreated, UnblockGroups: sh.blocks.RemoveAll, OnPolicyChanged: sh.segments.Refresh,
-		MustPark: sh.segments.MustPark, ApplyBlocks: sh.blocks.ApplyToQueue, Outstanding: sh.outstandingEntries, Running: sh.tracker.EntriesInFlight,
-		OnGroupAdvanced: sh.appender.OnGroupAdvanced, Warn: sh.warn, Latencies: sh.env.Latencies, Routes: queue.Routes{UpdateDemand: sh.demand.Update, Post: sh.Post},
+		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Latencies: sh.env.Latencies,
+		Conn: sh.env.Conn, Settings: sh.env.Settings, Shard: sh, Tracker: &sh.tracker, Expirer: &sh.expirer,
+		Blocks: &sh.blocks, Demand: &sh.demand, Segments: &sh.segments, Tail: &sh.appender,
 	}
-	sh.backlog = queue.Backlog{
-		Clock: &sh.clock, OnSettling: sh.onSettling, Tracer: sh.env.Tracer, Stores: &sh.stores, Queues: &sh.queues,
-		Join: sh.resumePaused,
-	}
+	sh.backlog = queue.Backlog{Clock: &sh.clock, Tracer: sh.env.Tracer, Stores: &sh.stores, Queues: &sh.queues}
 	sh.keys = unique.Index{
 		Ledger: sh.ledger, Blocks: &sh.blocks, Expirer: &sh.expirer, Queues: &sh.queues, Backlog: &sh.backlog,
-		Discard: sh.discardReplaced, RefuseRedrive: sh.mover.RefuseRedrive,
+		Discard: sh.discardReplaced, Mover: &sh.mover,
 	}
-	sh.consumers = queue.Consumers{
-		Clock: &sh.clock, Queues: &sh.queues, UpdateDemand: sh.demand.Update,
-		OnConsumerAttached: sh.bindings.OnConsumerAttached, OnConsumerDetached: sh.onConsumerDetached,
-	}
+	sh.consumers = queue.Consumers{Clock: &sh.clock, Queues: &sh.queues, Listener: sh}
 	sh.jobs = queue.JobRouter{
-		Clock: &sh.clock, Namespace: sh.env.JobNamespace, Stores: &sh.stores, Queues: &sh.queues,
-		Definition: sh.env.Definitions.Get, UpdateDemand: sh.demand.Update,
+		Clock: &sh.clock, Namespace: sh.env.JobNamespace, Stores: &sh.stores, Queues: &sh.queues, Definitions: sh.env.Definitions,
 	}
 	sh.selector = queue.Selector{
-		Clock: &sh.clock, Namespace: sh.env.JobNamespace, Stores: &sh.stores, Queues: &sh.queues,
-		Backlog: &sh.backlog, Jobs: &sh.jobs, Deliver: sh.deliver, SettleFiltered: sh.tracker.SettleFiltered,
+		Clock: &sh.clock, Namespace: sh.env.JobNamespace, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog,
+		Jobs: &sh.jobs, Deliver: sh.deliver,
 	}
 }
 
@@ -87,66 +78,60 @@ func (sh *shard) wireDelivery() {
 	sh.sender = delivery.Sender{
 		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Tracer: sh.env.Tracer, Ledger: sh.ledger,
 		OutcomePrefix: sh.handle.outcomePrefix, Stores: &sh.stores, Queues: &sh.queues, Tracker: &sh.tracker,
-		Quarantine: &sh.quarantine, Gate: sh.env.Gate, SendMsg: sh.env.Conn.PublishMsg,
-		PayloadLimit: uint32(sh.env.PayloadLimit), BuiltinPayloadLimit: uint32(sh.ledger.MaxPayload()),
+		Quarantine: &sh.quarantine, Gate: sh.env.Gate, PayloadLimit: uint32(sh.env.PayloadLimit),
+		BuiltinPayloadLimit: uint32(sh.ledger.MaxPayload()), Conn: sh.env.Conn,
 	}
 	sh.outcomes = delivery.Outcomes{
 		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Gate: sh.env.Gate,
 		OutcomePrefix: sh.handle.outcomePrefix, Superseded: sh.env.Superseded, Stores: &sh.stores, Queues: &sh.queues,
-		Backlog: &sh.backlog, Consumers: &sh.consumers, Tracker: &sh.tracker, UpdateDemand: sh.demand.Update, Emit: sh.emitter.Emit,
-		StoreResult: sh.results.Succeeded, OnAcknowledged: sh.onAcknowledged,
+		Backlog: &sh.backlog, Consumers: &sh.consumers, Tracker: &sh.tracker, OnAcknowledged: sh.onAcknowledged,
+		Emitter: &sh.emitter, Results: &sh.results,
 	}
 	sh.auditor = delivery.Auditor{
-		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores,
-		Queues: &sh.queues, Consumers: &sh.consumers, Tracker: &sh.tracker, Outcomes: &sh.outcomes,
-		Request: sh.requestReport, Send: sh.env.PublishJSON, WorkerByID: sh.env.Workers.Worker,
+		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues,
+		Consumers: &sh.consumers, Tracker: &sh.tracker, Outcomes: &sh.outcomes, Request: sh.requestReport, Conn: sh.env.Conn,
+		Workers: sh.env.Workers,
 	}
 	sh.recovery = delivery.Recovery{
-		Clock: &sh.clock, Queues: &sh.queues, Jobs: &sh.jobs, Auditor: &sh.auditor, IsConnected: sh.env.Conn.IsConnected,
-		OnFinishing: sh.appender.TakeRecovered,
-		Load: func(entries []*broker.Entry, got func(*broker.Message, error), done func()) {
-			sh.reader.Load(sh.ledger, entries, func(_ int, _ *broker.Entry, m *broker.Message, _ broker.Meta, err error) { got(m, err) }, done)
-		},
+		Clock: &sh.clock, Queues: &sh.queues, Jobs: &sh.jobs, Auditor: &sh.auditor, Conn: sh.env.Conn, Reader: &sh.reader,
+		Loader: sh.ledger, Tail: &sh.appender,
 	}
-	sh.quarantine = delivery.Quarantine{
-		Clock: &sh.clock, Log: sh.env.Log, Instance: sh.env.Instance, Queues: &sh.queues, Send: sh.env.Conn.Publish,
-	}
-	sh.queues.Expiry = sh.expirer.Expiry
+	sh.quarantine = delivery.Quarantine{Clock: &sh.clock, Log: sh.env.Log, Instance: sh.env.Instance, Queues: &sh.queues, Conn: sh.env.Conn}
 	sh.expirer = expiry.Expirer{
 		ShardName: sh.handle.name, Clock: &sh.clock, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues,
 		Backlog: &sh.backlog, Tracker: &sh.tracker,
 	}
 	sh.revalidator = delivery.Revalidator{
-		Clock: &sh.clock, Stores: &sh.stores, Queues: &sh.queues, Consumers: &sh.consumers, Tracker: &sh.tracker,
-		HoldsLease: sh.holdsLease, WorkerByID: sh.env.Workers.Worker, BuiltinDurability: sh.env.Builtin.Durability,
+		Clock: &sh.clock, Stores: &sh.stores, Queues: &sh.queues, Consumers: &sh.consumers, Tracker: &sh.tracker, Lease: sh.handle,
+		Workers: sh.env.Workers, Builtin: sh.env.Builtin,
 	}
 }
 
 func (sh *shard) wireFailure() {
 	sh.decider = failure.Decider{
 		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Queues: &sh.queues, Request: sh.requester(replyKindActions),
-		TargetsKnown: sh.env.HandoverTargets.Known, ApplyDecision: sh.actions.Apply,
+		Targets: sh.env.HandoverTargets, Actions: &sh.actions,
 	}
 	sh.actions = failure.Actions{
-		Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog, Tracker: &sh.tracker, Mover: &sh.mover,
-		Blocks: &sh.blocks, Diversions: &sh.diversions, Gate: sh.env.Gate, IsPurged: sh.executions.IsPurged, IsTolerated: sh.items.IsTolerated,
+		Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog, Tracker: &sh.tracker, Mover: &sh.mover, Blocks: &sh.blocks,
+		Diversions: &sh.diversions, Gate: sh.env.Gate, Executions: &sh.executions, Items: &sh.items,
 	}
 	sh.mover = failure.Mover{
-		Clock: &sh.clock, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog,
-		Tracer: sh.env.Tracer, TargetsKnown: sh.env.HandoverTargets.Known, OnDeadLettered: sh.results.DeadLettered,
+		Clock: &sh.clock, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog, Tracer: sh.env.Tracer,
+		OnDeadLettered: sh.results.DeadLettered, Targets: sh.env.HandoverTargets,
 	}
 	sh.blocks = failure.Blocks{
-		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores,
-		Queues: &sh.queues, Request: sh.requester(replyKindDeadLetters), TargetsOf: sh.env.HandoverTargets.Of,
-		CurrentPlacement: sh.env.Brokers.Current, Spawn: sh.spawn, Post: sh.Post, IsSpilling: sh.spiller.IsSpilling,
+		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues,
+		Request: sh.requester(replyKindDeadLetters), Targets: sh.env.HandoverTargets, Spiller: &sh.spiller,
+		Brokers: sh.env.Brokers,
 	}
 	sh.diversions = failure.Diversions{
-		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues,
-		Backlog: &sh.backlog, Mover: &sh.mover, Gate: sh.env.Gate, TargetsKnown: sh.env.HandoverTargets.Known,
+		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog,
+		Mover: &sh.mover, Gate: sh.env.Gate, Targets: sh.env.HandoverTargets,
 	}
 	sh.pausedAdmin = failure.PausedAdmin{
-		Clock: &sh.clock, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog,
-		Tracker: &sh.tracker, QueuesOf: sh.executions.QueuesOf,
+		Clock: &sh.clock, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog, Tracker: &sh.tracker,
+		Executions: &sh.executions,
 	}
 }
 
@@ -156,26 +141,22 @@ func (sh *shard) wireSpill() {
 		Tracker: &sh.tracker, OnAdopted: sh.onAdopted,
 	}
 	sh.spiller = spill.Spiller{
-		Clock: &sh.clock, Log: sh.env.Log, Stores: &sh.stores, Queues: &sh.queues, Jobs: &sh.jobs,
-		Transferrer: &sh.transferrer, IsMigrating: sh.segments.HasPending, Admit: sh.admission.CheckSpill,
-		BuiltinDurability: sh.env.Builtin.Durability,
+		Clock: &sh.clock, Log: sh.env.Log, Stores: &sh.stores, Queues: &sh.queues, Jobs: &sh.jobs, Transferrer: &sh.transferrer,
+		Segments: &sh.segments, Admission: &sh.admission, Builtin: sh.env.Builtin,
 	}
 }
 
 func (sh *shard) wirePlacement() {
 	sh.accounts = reconcile.Accounts{
-		ShardName: sh.handle.name, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues,
-		Exec: sh.handle.exec,
+		ShardName: sh.handle.name, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, Caller: sh.handle,
 	}
 	sh.bindings = topic.Bindings{
-		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues,
-		Settings: sh.env.Settings.Current, RefreshedSince: sh.env.Workers.RefreshedSince,
-		LastReconnect: sh.env.Presence.LastReset, Discard: sh.tracker.Discard, OnBound: sh.migrator.ScheduleUnbinds,
-		DeleteRemoteQueue: sh.accounts.DeleteRemoteQueue, DeleteQueue: sh.DeleteQueue,
+		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, Tracker: &sh.tracker,
+		Accounts: &sh.accounts, Shard: sh, Workers: sh.env.Workers, Presence: sh.env.Presence,
 	}
 	sh.orphans = topic.Orphans{
-		Clock: &sh.clock, Stores: &sh.stores, Queues: &sh.queues, Bindings: &sh.bindings,
-		TargetsKnown: sh.env.HandoverTargets.Known, Discard: sh.tracker.Discard, DeadLetter: sh.mover.DeadLetter,
+		Clock: &sh.clock, Stores: &sh.stores, Queues: &sh.queues, Bindings: &sh.bindings, Targets: sh.env.HandoverTargets,
+		Tracker: &sh.tracker, Mover: &sh.mover,
 	}
 	sh.segments = migrate.Segments{
 		Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues,
@@ -183,33 +164,25 @@ func (sh *shard) wirePlacement() {
 	}
 	sh.appender = tail.Appender{
 		Clock: &sh.clock, Ledger: sh.ledger, Reader: &sh.reader, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog,
-		Segments: &sh.segments, HoldsLease: sh.holdsLease, IsBlocker: sh.blocks.IsBlocker, Release: sh.Returned,
-		Reschedule: sh.mover.DeferUntilDue, BeginAdminOp: sh.accounts.BeginAdminOp, Transfer: sh.spiller.SpillToTail,
-		Inserter: tail.Inserter{
-			Clock: &sh.clock, Stores: &sh.stores, Insert: sh.insert,
-			CheckShortfall: sh.accounts.CheckShortfall, ExpectedOnBrokers: sh.accounts.ExpectedOnBrokers,
-		},
-		IsClosed: func(q *queue.Queue) bool { return sh.executions.IsPurged(q.Name) || sh.bindings.IsDefunct(q) },
+		Segments: &sh.segments, Inserter: tail.Inserter{Clock: &sh.clock, Stores: &sh.stores, Accounts: &sh.accounts, Shard: sh},
+		Lease: sh.handle, Accounts: &sh.accounts, Blockers: &sh.blocks, Mover: &sh.mover, Spiller: &sh.spiller, Shard: sh,
 	}
-	sh.demand = migrate.Demand{Stores: &sh.stores, Segments: &sh.segments, OnRequeue: sh.tracker.ForgetKey}
+	sh.demand = migrate.Demand{Stores: &sh.stores, Segments: &sh.segments, Tracker: &sh.tracker}
 	sh.drains = migrate.DrainChecker{
 		Clock: &sh.clock, OpenedAt: sh.clock.Now, Stores: &sh.stores, Queues: &sh.queues, Segments: &sh.segments,
-		Demand: &sh.demand, Spawn: sh.spawn, Post: sh.Post,
-		HasPendingShortfall: sh.accounts.HasPendingShortfall,
+		Demand: &sh.demand, Accounts: &sh.accounts,
 	}
 	sh.migrator = migrate.Migrator{
-		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues,
-		Bindings: &sh.bindings, Segments: &sh.segments, Demand: &sh.demand, Drains: &sh.drains, Lost: sh.Lost,
-		BrokerRetired: sh.onBrokerRetired,
+		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, Bindings: &sh.bindings,
+		Segments: &sh.segments, Demand: &sh.demand, Drains: &sh.drains, Shard: sh,
 	}
 }
 
 func (sh *shard) wireStalls() {
 	observer := &stall.Observer{
-		Clock: &sh.clock, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog, Depth: sh.env.Depths.Get,
-		ExpectedOnBrokers: sh.accounts.ExpectedOnBrokers, AwaitedBroker: sh.segments.AwaitedBroker,
-		HeldCount: sh.appender.HeldCount, IsOverdue: delivery.IsOverdue,
-		SpillErr: sh.spiller.Err, FollowUpErr: sh.emitter.Err, Storage: sh.storageState,
+		Clock: &sh.clock, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog, IsOverdue: delivery.IsOverdue,
+		Storage: sh.storageState, Depths: sh.env.Depths, Accounts: &sh.accounts, Segments: &sh.segments, Tail: &sh.appender,
+		Spiller: &sh.spiller, Emitter: &sh.emitter,
 	}
 	sh.stalls = stall.Detector{Clock: &sh.clock, Log: sh.env.Log, Threshold: sh.env.StallThreshold, Symptoms: observer.Symptoms}
 }
@@ -220,7 +193,7 @@ func (sh *shard) storageState() (s stall.Storage) {
 	if sh.handle.started.Load() {
 		s = stall.Storage{Full: sh.handle.StorageFull(), Err: sh.handle.CommitErr()}
 	}
-	if s.Err == nil && !sh.holdsLease() {
+	if s.Err == nil && !sh.handle.HoldsLease() {
 		s.Err = errLeaseExpired
 	}
 	return s
@@ -243,8 +216,8 @@ func (sh *shard) wireRequests() {
 	}
 	sh.inspector = inspect.Inspector{
 		Clock: &sh.clock, Ledger: sh.ledger, Limits: sh.env.Limits, DepthCache: sh.env.Depths, Stores: &sh.stores,
-		Queues: &sh.queues, Tracker: &sh.tracker, Bindings: &sh.bindings, LedgerCounts: sh.ledgerCounts,
-		DescribePause: sh.controls.Pauses.Describe, Stalls: &sh.stalls, QueuesOf: sh.executions.QueuesOf,
+		Queues: &sh.queues, Tracker: &sh.tracker, Bindings: &sh.bindings, LedgerCounts: sh.ledgerCounts, Stalls: &sh.stalls,
+		Executions: &sh.executions, Pauses: &sh.controls.Pauses,
 	}
 }
 
@@ -253,10 +226,6 @@ func (sh *shard) wireRequests() {
 func (sh *shard) requestReport(worker string, now int64, q clientwire.InFlightRequest) error {
 	reply := sh.env.WorkerInbox.Subject(workers.Reply{Worker: worker, Shard: sh.handle.name, Requested: now})
 	return sh.env.PublishJSON(clientwire.WorkerSubject(worker, clientwire.VerbInFlight), reply, q)
-}
-
-func (sh *shard) warn(w *workers.Worker, text string) {
-	_ = sh.env.Conn.Publish(clientwire.WorkerSubject(w.ID, clientwire.VerbWarn), []byte(text)) // a warning is not worth a retry
 }
 
 // requester returns a function that publishes a request as JSON without waiting.
@@ -268,17 +237,15 @@ func (sh *shard) requester(kind string) func(subject, detail string, body any) e
 	}
 }
 
-func (sh *shard) holdsLease() bool { return sh.env.Leases.Holds(sh.handle.name) }
-
 func (sh *shard) leaseState() lease.State { return sh.env.Leases.LeaseState(sh.handle.name) }
 
 func (sh *shard) openStore(b *brokerpool.Broker) broker.RemoteStore { return b.Attach(sh.ledger, sh) }
 
 func (sh *shard) ledgerCounts() shardhost.Counts { return shardhost.LedgerCounts(sh.ledger) }
 
-// outstandingEntries returns the entries of q that are paused, in flight or awaiting a decision or a unique key,
+// OutstandingEntries returns the entries of q that are paused, in flight or awaiting a decision or a unique key,
 // and so may return to the queue.
-func (sh *shard) outstandingEntries(q *queue.Queue) []*broker.Entry {
+func (sh *shard) OutstandingEntries(q *queue.Queue) []*broker.Entry {
 	all := append(sh.keys.Awaiting(q), sh.emitter.Entries(q)...)
 	for _, e := range slices.Concat(sh.backlog.PausedIn(q.Name), sh.pausedAdmin.Uncommitted()) {
 		if sh.queues.Of(e) == q && !queue.IsScheduled(e) && e.Due != broker.DueKept {

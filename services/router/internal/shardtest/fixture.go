@@ -38,14 +38,15 @@ func queueName(n scope.Name) string {
 	return name
 }
 
-// Fixture holds the components that all others depend on. Their callbacks do nothing until a test
-// replaces them.
+// Fixture holds the components that all others depend on. They are connected to the fakes until a test
+// replaces those.
 type Fixture struct {
 	Clock    clock.Tick
 	Log      *slog.Logger
 	Settings wire.Settings
 	Ledger   *Ledger
 	Builtin  *Store
+	Fake     Fakes
 
 	Stores    stores.Set
 	Queues    queue.Table
@@ -68,23 +69,16 @@ func New(t *testing.T) *Fixture {
 		Log:   slog.New(slog.DiscardHandler), Settings: wire.DefaultSettings(), Ledger: newLedger(), Builtin: newStore(), t: t,
 	}
 	f.Ledger.builtin = f.Builtin
-	ignore := func(*queue.Queue) {}
-	f.Stores = stores.Set{
-		Ledger: f.Ledger, Spawn: f.Spawn, Post: f.Post,
-		OpenStore: func(b *brokerpool.Broker) broker.RemoteStore { return b.Attach(nil, nil) },
-	}
+	f.Fake.Shard.f, f.Fake.Tracker.f, f.Fake.Mover.f = f, f, f
+	f.Stores = stores.Set{Ledger: f.Ledger, Loop: f, OpenStore: func(b *brokerpool.Broker) broker.RemoteStore { return b.Attach(nil, nil) }}
 	f.Queues = queue.Table{
-		Clock: &f.Clock, Log: f.Log, Ledger: f.Ledger, Stores: &f.Stores, Settings: func() wire.Settings { return f.Settings },
-		OnCreated: func(string) {}, UnblockGroups: func(string) {}, OnPolicyChanged: ignore, ApplyBlocks: ignore,
-		MustPark:    func(*queue.Queue, *broker.Entry) bool { return false },
-		Outstanding: func(*queue.Queue) []*broker.Entry { return nil },
-		Running:     func(*queue.Queue) []*broker.Entry { return nil },
-		Latencies:   latency.NewRecorder(),
-		Routes:      queue.Routes{UpdateDemand: ignore, Post: f.Post},
+		Clock: &f.Clock, Log: f.Log, Ledger: f.Ledger, Stores: &f.Stores, Latencies: latency.NewRecorder(), Conn: &f.Fake.Conn,
+		Settings: &f.Fake.Shard, Shard: &f.Fake.Shard, Tracker: &f.Fake.Tracker, Expirer: &f.Fake.Expirer, Blocks: &f.Fake.Blocks,
+		Demand: &f.Fake.Demand, Segments: &f.Fake.Segments, Tail: &f.Fake.Tail,
 	}
 	f.Backlog = queue.Backlog{Clock: &f.Clock, Stores: &f.Stores, Queues: &f.Queues}
-	f.Consumers = queue.Consumers{Clock: &f.Clock, Queues: &f.Queues, UpdateDemand: ignore, OnConsumerAttached: ignore, OnConsumerDetached: ignore}
-	f.Jobs = queue.JobRouter{Clock: &f.Clock, Stores: &f.Stores, Queues: &f.Queues, UpdateDemand: ignore}
+	f.Consumers = queue.Consumers{Clock: &f.Clock, Queues: &f.Queues, Listener: &f.Fake.Shard}
+	f.Jobs = queue.JobRouter{Clock: &f.Clock, Stores: &f.Stores, Queues: &f.Queues}
 	f.Stores.Open(f.Builtin, f.Placement(builtin.Name), f.Ledger.Epoch())
 	f.Queues.Open()
 	f.Backlog.Open()
@@ -178,10 +172,7 @@ func (f *Fixture) Enqueue(name string, group uint64, body string) *broker.Entry 
 
 // Dispatch passes each deliverable entry and its consumer to deliver. It settles filtered entries.
 func (f *Fixture) Dispatch(deliver func(e *broker.Entry, c *queue.Consumer, m *broker.Message)) {
-	sel := queue.Selector{
-		Clock: &f.Clock, Stores: &f.Stores, Queues: &f.Queues, Backlog: &f.Backlog, Jobs: &f.Jobs, Deliver: deliver,
-		SettleFiltered: func(e *broker.Entry, q *queue.Queue) { f.Backlog.Settle(e, q, ledger.Filtered) },
-	}
+	sel := queue.Selector{Clock: &f.Clock, Stores: &f.Stores, Queues: &f.Queues, Backlog: &f.Backlog, Jobs: &f.Jobs, Deliver: deliver}
 	for q := f.Queues.NextInRound(); q != nil; q = f.Queues.NextInRound() {
 		if sel.DeliverNext(q) {
 			f.Queues.MarkDispatchable(q)

@@ -18,7 +18,6 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/limits"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/migrate"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
-	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
 	"github.com/waybill-mq/waybill/services/router/internal/topic"
 )
@@ -36,7 +35,7 @@ func newFixture(t *testing.T, l limits.Limits) *fixture {
 	t.Helper()
 	f := &fixture{Fixture: shardtest.New(t), lease: lease.Held}
 	f.segments = migrate.Segments{Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, OnCommitted: func() { f.stager.ReleaseHeld() }}
-	bindings := &topic.Bindings{Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, OnBound: func(*queue.Queue) {}}
+	bindings := &topic.Bindings{Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Shard: &f.Fake.Shard}
 	admission := &Admission{Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues}
 	admission.Limits = limits.NewEnforcer(l, 1<<30, admission.Load)
 	admission.Usage = admission.Limits.Tracker.Own("shard")
@@ -50,7 +49,7 @@ func newFixture(t *testing.T, l limits.Limits) *fixture {
 			Send: func(_ string, data []byte) error { return f.PublishMsg(&nats.Msg{Data: data}) },
 		},
 	}
-	f.Consumers.OnConsumerAttached = bindings.OnConsumerAttached
+	f.Consumers.Listener = bindings
 	f.segments.Restore()
 	bindings.Restore()
 	return f

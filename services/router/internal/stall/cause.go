@@ -19,7 +19,7 @@ func (c *check) explain(e *evidence) (cause wire.StallCause, detail string) {
 	case c.storage.Err != nil:
 		return wire.StallStorageUnavailable, describe(c.storage.Err)
 	}
-	if err := c.FollowUpErr(e.queue); err != nil {
+	if err := c.Emitter.Err(e.queue); err != nil {
 		return wire.StallFollowUpsRefused, describe(err)
 	}
 	for i := range e.remotes {
@@ -33,7 +33,7 @@ func (c *check) explain(e *evidence) (cause wire.StallCause, detail string) {
 	if cause, detail = e.explainQueue(); cause != "" {
 		return cause, detail
 	}
-	if awaited := c.AwaitedBroker(e.queue); awaited != "" {
+	if awaited := c.Segments.AwaitedBroker(e.queue); awaited != "" {
 		return wire.StallMigrationWaiting, "later messages wait until broker " + c.Stores.Placement.NameOf(awaited) + " has drained"
 	}
 	for i := range e.remotes {

@@ -10,30 +10,37 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
+
+// Depths is the part of brokerpool.DepthCache that this package uses.
+type Depths interface {
+	// Get returns the last poll of a queue on a broker.
+	Get(brokerID, queue string) brokerpool.DepthSample
+}
+
+// Emitter is the part of followup.Emitter that this package uses.
+type Emitter interface {
+	// Err returns the reason that the follow-ups of a queue's handlers are refused, or nil.
+	Err(q *queue.Queue) error
+}
 
 // Observer finds the symptoms of a stall in a shard's queues. It counts all ready messages and subtracts
 // those that wait by design, so it also finds stalls whose cause it does not know.
 type Observer struct {
-	Clock   *clock.Tick
-	Stores  *stores.Set
-	Queues  *queue.Table
-	Backlog *queue.Backlog
-	// Depth returns the last poll of a queue on a broker.
-	Depth func(brokerID, queue string) brokerpool.DepthSample
-	// ExpectedOnBrokers returns the number of a queue's messages that its counters place on remote brokers.
-	ExpectedOnBrokers func(queue string) int64
-	// AwaitedBroker returns the ID of the broker that a migrating FIFO queue must drain first, or "".
-	AwaitedBroker func(q *queue.Queue) string
+	Clock    *clock.Tick
+	Stores   *stores.Set
+	Queues   *queue.Table
+	Backlog  *queue.Backlog
+	Depths   Depths
+	Accounts shardenv.Accounts
+	Segments queue.Segments
+	Tail     queue.Tail
+	Spiller  queue.Spiller
+	Emitter  Emitter
 	// IsOverdue reports whether an entry's delivery has timed out while its handler may still be running.
 	IsOverdue func(e *broker.Entry) bool
-	// HeldCount returns the number of a queue's ready messages that wait outside their FIFO group for its earlier ones.
-	HeldCount func(q *queue.Queue) int64
-	// SpillErr returns the reason that blocked messages cannot leave a queue's full prefetch window, or nil.
-	SpillErr func(q *queue.Queue) error
-	// FollowUpErr returns the reason that the follow-ups of a queue's handlers are refused, or nil.
-	FollowUpErr func(q *queue.Queue) error
 	// Storage returns the state of the shard's ledger.
 	Storage func() Storage
 }
@@ -98,7 +105,7 @@ func (o *Observer) Symptoms(lastCheck int64) iter.Seq[Symptom] {
 
 // observe returns the symptom of q and reports whether it has one.
 func (c *check) observe(q *queue.Queue, lastCheck int64) (Symptom, bool) {
-	if q.IsSuspended() || q.IsBackpressured() && c.FollowUpErr(q) == nil || scope.IsDiagnostic(q.Name) {
+	if q.IsSuspended() || q.IsBackpressured() && c.Emitter.Err(q) == nil || scope.IsDiagnostic(q.Name) {
 		return Symptom{}, false
 	}
 	e := evidence{queue: q, idle: q.IdleConsumers()}
@@ -106,11 +113,11 @@ func (c *check) observe(q *queue.Queue, lastCheck int64) (Symptom, bool) {
 	if !e.idle.Any || hasDelivered && !e.idle.Refusing || !hasDelivered && q.Limiter.IsThrottled() {
 		return Symptom{}, false
 	}
-	e.waiting, e.spillErr = q.Waiting(c.IsOverdue), c.SpillErr(q)
+	e.waiting, e.spillErr = q.Waiting(c.IsOverdue), c.Spiller.Err(q)
 	var byDesign int64
 	if ready := q.ReadyCount(); ready > 0 {
 		byDesign = int64(e.waiting.Busy) + c.delayedCount(q)
-		e.local = ready - byDesign - c.HeldCount(q)
+		e.local = ready - byDesign - c.Tail.HeldCount(q)
 	}
 	seenAt, found := c.addRemotes(&e, byDesign > 0 || q.IsFIFO() && q.InFlight() > e.waiting.Overdue)
 	if e.local > 0 {
@@ -151,7 +158,7 @@ func (c *check) addRemotes(e *evidence, isBusy bool) (seenAt int64, found bool) 
 			continue
 		}
 		at := remoteEvidence{
-			Activity: r.Store.Activity(name), name: c.Stores.Placement.NameOf(r.ID), sample: c.Depth(r.ID, name),
+			Activity: r.Store.Activity(name), name: c.Stores.Placement.NameOf(r.ID), sample: c.Depths.Get(r.ID, name),
 			live: int64(r.Store.LiveCount(name)), queryErr: health.QueryErr, publishErr: health.PublishErr,
 		}
 		polledAt := c.Clock.Now
@@ -179,9 +186,9 @@ func (c *check) addRemotes(e *evidence, isBusy bool) (seenAt int64, found bool) 
 // queue's counters, because the last depth lacks later publishes and the deliveries that the broker has
 // requeued.
 func (c *check) estimateReady(q *queue.Queue, unavailable *stores.Remote) int64 {
-	n := c.ExpectedOnBrokers(q.Name) - int64(q.RemoteEntryCount())
+	n := c.Accounts.ExpectedOnBrokers(q.Name) - int64(q.RemoteEntryCount())
 	for r := range c.health {
-		sample := c.Depth(r.ID, q.Name)
+		sample := c.Depths.Get(r.ID, q.Name)
 		n -= sample.Delayed + sample.Dead
 		if r != unavailable {
 			n -= sample.Ready

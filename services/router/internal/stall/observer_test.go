@@ -28,30 +28,25 @@ type fixture struct {
 	observer Observer
 	broker   *shardtest.Broker
 	sample   brokerpool.DepthSample
-	expected int64
-	held     int64
-	awaited  string
 	overdue  *broker.Entry
 	storage  Storage
-	spillErr error
 }
 
 func newFixture(t *testing.T) *fixture {
 	t.Helper()
 	f := &fixture{Fixture: shardtest.New(t)}
 	f.observer = Observer{
-		Clock: &f.Clock, Stores: &f.Stores, Queues: &f.Queues, Backlog: &f.Backlog,
-		Depth:             func(string, string) brokerpool.DepthSample { return f.sample },
-		ExpectedOnBrokers: func(string) int64 { return f.expected },
-		AwaitedBroker:     func(*queue.Queue) string { return f.awaited },
-		IsOverdue:         func(e *broker.Entry) bool { return e == f.overdue },
-		HeldCount:         func(*queue.Queue) int64 { return f.held },
-		FollowUpErr:       func(*queue.Queue) error { return nil },
-		SpillErr:          func(*queue.Queue) error { return f.spillErr },
-		Storage:           func() Storage { return f.storage },
+		Clock: &f.Clock, Stores: &f.Stores, Queues: &f.Queues, Backlog: &f.Backlog, Depths: f, Emitter: f,
+		Accounts: &f.Fake.Accounts, Segments: &f.Fake.Segments, Tail: &f.Fake.Tail, Spiller: &f.Fake.Spiller,
+		IsOverdue: func(e *broker.Entry) bool { return e == f.overdue },
+		Storage:   func() Storage { return f.storage },
 	}
 	return f
 }
+
+func (f *fixture) Get(string, string) brokerpool.DepthSample { return f.sample }
+
+func (*fixture) Err(*queue.Queue) error { return nil }
 
 // cause returns the causes of all symptoms, or "" if there are none. The previous check was a second ago.
 func (f *fixture) cause() (all wire.StallCause) {
@@ -143,18 +138,18 @@ func TestObserver_ReportsMostSpecificCause(t *testing.T) {
 		}},
 		{"overdue handler", wire.StallHandlerOverdue, func(f *fixture) { f.overdue = f.fifo(); f.Deliveries() }},
 		{"parked message", wire.StallMigrationWaiting, func(f *fixture) {
-			f.Queues.MustPark, f.awaited = func(*queue.Queue, *broker.Entry) bool { return true }, "old"
+			f.Fake.Segments.Awaited = "old"
 			f.fifo()
 		}},
 		{"function without worker", wire.StallFunctionUnserved, func(f *fixture) { f.jobs("served", "other") }},
 		{"removed definition", wire.StallQueueUndefined, func(f *fixture) { f.jobs("other"); f.Jobs.ApplyDefinition("j", nil) }},
 		{"broker sends nothing", wire.StallUnknown, func(f *fixture) { f.remote(plain) }},
-		{"later segment on broker", wire.StallMigrationWaiting, func(f *fixture) { f.remote(plain).Traffic.Prefetch, f.awaited = 0, "old" }},
+		{"later segment on broker", wire.StallMigrationWaiting, func(f *fixture) { f.remote(plain).Traffic.Prefetch, f.Fake.Segments.Awaited = 0, "old" }},
 		{"unreachable broker", wire.StallBrokerUnavailable, func(f *fixture) {
 			f.remote(plain)
-			f.broker.State.QueryErr, f.sample, f.expected = os.ErrClosed, brokerpool.DepthSample{}, 1
+			f.broker.State.QueryErr, f.sample, f.Fake.Accounts.Expected = os.ErrClosed, brokerpool.DepthSample{}, 1
 		}},
-		{"failing poll", wire.StallBrokerUnavailable, func(f *fixture) { f.remote(plain); f.sample.Err, f.expected = os.ErrClosed, 5 }},
+		{"failing poll", wire.StallBrokerUnavailable, func(f *fixture) { f.remote(plain); f.sample.Err, f.Fake.Accounts.Expected = os.ErrClosed, 5 }},
 		{"refused consumer", wire.StallConsumerRefused, func(f *fixture) { f.remote(plain).Traffic.ConsumeErr = os.ErrPermission }},
 		{"exclusive consumer", wire.StallExternalConsumer, func(f *fixture) { f.remote(plain).Traffic.ConsumeErr = errors.New("queue in exclusive use") }},
 		{"second consumer", wire.StallExternalConsumer, func(f *fixture) { f.remote(plain); f.sample.Active = 2 }},
@@ -165,7 +160,7 @@ func TestObserver_ReportsMostSpecificCause(t *testing.T) {
 			f.remote(shardtest.FIFO("q", ""))
 			f.receive(1)
 			f.Deliveries()
-			f.spillErr = os.ErrInvalid
+			f.Fake.Spiller.Refusal = os.ErrInvalid
 		}},
 		{"unconfirmed copy", wire.StallCopyRefused, func(f *fixture) {
 			store := f.remote(plain)
@@ -203,7 +198,7 @@ func TestObserver_IgnoresIntentionalStates(t *testing.T) {
 		"migration behind busy group": func(f *fixture) {
 			f.fifo()
 			f.Deliveries()
-			f.Queues.MustPark, f.awaited = func(*queue.Queue, *broker.Entry) bool { return true }, "old"
+			f.Fake.Segments.Awaited = "old"
 			f.Enqueue("q", 2, "c")
 		},
 		"busy function":  func(f *fixture) { f.jobs("served", "served") },
@@ -211,7 +206,7 @@ func TestObserver_IgnoresIntentionalStates(t *testing.T) {
 		"empty broker":   func(f *fixture) { f.remote(wire.Subscription{}); f.sample.Ready = 0 },
 		"unreachable broker with only dead and delayed messages": func(f *fixture) {
 			f.remote(wire.Subscription{})
-			f.broker.State.QueryErr, f.sample.Depth, f.expected = os.ErrClosed, driver.Depth{Dead: 2, Delayed: 1}, 3
+			f.broker.State.QueryErr, f.sample.Depth, f.Fake.Accounts.Expected = os.ErrClosed, driver.Depth{Dead: 2, Delayed: 1}, 3
 		},
 		"broker backlog behind busy group": func(f *fixture) {
 			f.remote(shardtest.FIFO("q", ""))
@@ -274,6 +269,6 @@ func TestObserver_IgnoresMessageThatWaitsOutsideItsGroup(t *testing.T) {
 	f.Advance(time.Minute)
 	f.NewEntry(f.Builtin, "q", 1, "edited")
 	shardtest.Equal(t, "stalled while the message is unaccounted for", f.cause() != "", true)
-	f.held = 1
+	f.Fake.Tail.Held = 1
 	shardtest.Equal(t, "cause", f.cause(), "")
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 )
 
 // Ledger is the part of ledger.Ledger that this package uses.
@@ -24,12 +25,10 @@ type Ledger interface {
 
 // Set holds a shard's builtin store and its stores on remote brokers.
 type Set struct {
+	shardenv.Loop
+
 	ShardName string
 	Ledger    Ledger
-	// Spawn runs f on a goroutine that the router waits for.
-	Spawn func(f func())
-	// Post runs f on the shard's goroutine, unless the shard has closed.
-	Post func(f func()) bool
 	// OpenStore creates the shard's store on b.
 	OpenStore func(b *brokerpool.Broker) broker.RemoteStore
 	// Pins, if set, implements IsPinned.

@@ -17,9 +17,9 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
@@ -53,27 +53,38 @@ type Ledger interface {
 	Queues() iter.Seq[*ledger.Queue]
 }
 
+// Shard applies the start and the end of a subscription to the other components.
+type Shard interface {
+	// OnBound is called when a queue starts to receive its topic.
+	OnBound(q *queue.Queue)
+	// DeleteQueue deletes the shard's state for a queue.
+	DeleteQueue(name string) bool
+}
+
+// Workers is the part of workers.Cache that this package uses.
+type Workers interface {
+	// RefreshedSince reports whether the workers were read from the registry after t.
+	RefreshedSince(t int64) bool
+}
+
+// Presence is the part of workers.Presence that this package uses.
+type Presence interface {
+	// LastReset returns when the workers last became able to reach this router.
+	LastReset() int64
+}
+
 // Bindings holds a shard's topics, the bindings of their queues and the timers that end them.
 type Bindings struct {
-	Clock  *clock.Tick
-	Log    *slog.Logger
-	Ledger Ledger
-	Stores *stores.Set
-	Queues *queue.Table
-	// Settings returns the mesh settings.
-	Settings func() wire.Settings
-	// RefreshedSince reports whether the workers were read from the registry after t.
-	RefreshedSince func(t int64) bool
-	// LastReconnect returns when the workers last became able to reach this router.
-	LastReconnect func() int64
-	// Discard discards e and reports whether it did.
-	Discard func(e *broker.Entry) (discarded bool)
-	// OnBound is called when a queue starts to receive its topic.
-	OnBound func(q *queue.Queue)
-	// DeleteRemoteQueue deletes a queue and its messages from all remote brokers.
-	DeleteRemoteQueue func(name string)
-	// DeleteQueue deletes the shard's state for a queue.
-	DeleteQueue func(name string) bool
+	Clock    *clock.Tick
+	Log      *slog.Logger
+	Ledger   Ledger
+	Stores   *stores.Set
+	Queues   *queue.Table
+	Tracker  queue.Tracker
+	Accounts shardenv.Accounts
+	Shard    Shard
+	Workers  Workers
+	Presence Presence
 
 	// Waiters holds the requests that wait for bindings to be committed and confirmed.
 	Waiters Waiters
@@ -168,7 +179,7 @@ func (b *Bindings) OnConsumerDetached(q *queue.Queue) {
 	case q.Kind == scope.KindListener:
 		b.unbind(q)
 		for e := range b.Stores.EntriesOf(q.Name) {
-			b.Discard(e)
+			b.Tracker.Discard(e)
 		}
 		b.scheduleQueueDelete(q)
 	case q.IsEphemeral():
@@ -257,10 +268,10 @@ func (b *Bindings) Tick() {
 // expireUnconfirmed detaches the restored bindings whose consumers have not reconnected in time.
 // Observers get the configured grace period.
 func (b *Bindings) expireUnconfirmed() {
-	if len(b.unconfirmed) == 0 || b.Clock.Now < b.openedAt+workers.Timeout || !b.RefreshedSince(b.openedAt) {
+	if len(b.unconfirmed) == 0 || b.Clock.Now < b.openedAt+workers.Timeout || !b.Workers.RefreshedSince(b.openedAt) {
 		return
 	}
-	settings := b.Settings()
+	settings := b.Queues.Settings.Current()
 	inGracePeriod := b.Clock.Now < b.openedAt+int64(settings.ObserverGrace())
 	for q := range b.unconfirmed {
 		if q.Kind == scope.KindListener || !inGracePeriod {

@@ -8,8 +8,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
@@ -22,23 +20,19 @@ var (
 // newBindings restores the bindings in f's ledger and connects them to f's consumers.
 func newBindings(f *shardtest.Fixture) *Bindings {
 	b := &Bindings{
-		Clock: &f.Clock, Log: f.Log, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Settings: f.Queues.Settings,
-		RefreshedSince: func(int64) bool { return true }, LastReconnect: func() int64 { return 0 },
-		OnBound: func(*queue.Queue) {}, DeleteRemoteQueue: func(string) {},
-		Discard: func(e *broker.Entry) bool {
-			f.Backlog.Unlink(e)
-			f.Backlog.Settle(e, f.Queues.Of(e), ledger.Discarded)
-			return true
-		},
-		DeleteQueue: func(name string) bool {
-			f.Queues.Remove(f.Queues.Lookup(name))
-			return true
-		},
+		Clock: &f.Clock, Log: f.Log, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Tracker: &f.Fake.Tracker,
+		Accounts: &f.Fake.Accounts, Shard: &f.Fake.Shard, Workers: registry{}, Presence: registry{},
 	}
-	f.Consumers.OnConsumerAttached, f.Consumers.OnConsumerDetached = b.OnConsumerAttached, b.OnConsumerDetached
+	f.Consumers.Listener = b
 	b.Restore()
 	return b
 }
+
+// registry is a view of the workers that is always current.
+type registry struct{ reconnected int64 }
+
+func (registry) RefreshedSince(int64) bool { return true }
+func (r registry) LastReset() int64        { return r.reconnected }
 
 func TestBindings_ObserverReceivesUntilRetentionEnds(t *testing.T) {
 	f := shardtest.New(t)
@@ -120,17 +114,18 @@ func TestWaiters_WaitForCommitAndBroker(t *testing.T) {
 
 func TestOrphans_DiscardNewAndDeadLetterRedrivenMessages(t *testing.T) {
 	f := shardtest.New(t)
-	b, known := newBindings(f), false
+	b := newBindings(f)
+	f.Fake.Targets.AreUnknown = true
 	orphans := Orphans{
-		Clock: &f.Clock, Stores: &f.Stores, Queues: &f.Queues, Bindings: b, Discard: b.Discard, TargetsKnown: func() bool { return known },
-		DeadLetter: func(e *broker.Entry, meta broker.Meta) bool { return known && f.Builtin.DeadLetter(e, meta) },
+		Clock: &f.Clock, Stores: &f.Stores, Queues: &f.Queues, Bindings: b, Targets: &f.Fake.Targets, Tracker: &f.Fake.Tracker,
+		Mover: &f.Fake.Mover,
 	}
 	fresh, redriven := f.NewEntry(f.Builtin, listener, 0, "new"), f.NewEntry(f.Builtin, listener, 0, "redriven")
 	redriven.Generation = 1
 	orphans.Add(fresh, f.Queues.Of(fresh))
 	orphans.Add(redriven, f.Queues.Of(redriven))
 	shardtest.Equal(t, "store without a DLQ", f.Builtin.Ops(), "discarded new")
-	known = true
+	f.Fake.Targets.AreUnknown = false
 	orphans.Tick()
 	shardtest.Equal(t, "store with a DLQ", f.Builtin.Ops(), "dead-letter redriven")
 }
@@ -140,8 +135,7 @@ func TestBindings_ObserverGetsGracePeriodAfterNATSOutage(t *testing.T) {
 	b := newBindings(f)
 	f.Consumers.Sync(f.Subscribe("w", wire.Subscription{Queue: observer}), "", nil)
 	f.Advance(f.Settings.SubscriberRetention()) // the retention expires during the outage
-	reconnected := f.Clock.Now
-	b.LastReconnect = func() int64 { return reconnected }
+	b.Presence = registry{reconnected: f.Clock.Now}
 	f.Advance(f.Settings.ObserverGrace() - 1)
 	b.Tick()
 	shardtest.Equal(t, "receives just before the grace period ends", b.Lookup("t") != nil, true)

@@ -38,11 +38,11 @@ func (b *Bindings) DeleteObserverQueue(name string) (wire.DeleteQueueReply, erro
 		b.unbind(q)
 	}
 	for e := range b.Stores.EntriesOf(q.Name) {
-		if b.Discard(e) {
+		if b.Tracker.Discard(e) {
 			reply.Discarded++
 		}
 	}
-	b.DeleteRemoteQueue(q.Name)
+	b.Accounts.DeleteRemoteQueue(q.Name)
 	if q.Stored != nil {
 		reply.Remaining = q.Stored.Live
 	}
@@ -62,7 +62,7 @@ func (b *Bindings) tryDeleteQueue(q *queue.Queue, notBefore int64) bool {
 	if !b.IsDefunct(q) {
 		return true // the queue has a subscriber again
 	}
-	if b.Clock.Now < notBefore || q.Stored != nil && q.Stored.Live > 0 || !b.DeleteQueue(q.Name) {
+	if b.Clock.Now < notBefore || q.Stored != nil && q.Stored.Live > 0 || !b.Shard.DeleteQueue(q.Name) {
 		return false
 	}
 	delete(b.deleted, q)

@@ -5,6 +5,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
@@ -15,12 +16,9 @@ type Orphans struct {
 	Stores   *stores.Set
 	Queues   *queue.Table
 	Bindings *Bindings
-	// TargetsKnown reports whether the shards of the retry and DLQ services are known.
-	TargetsKnown func() bool
-	// Discard discards e and reports whether it did.
-	Discard func(e *broker.Entry) (discarded bool)
-	// DeadLetter moves e to its broker's DLQ, or to the DLQ service if the broker cannot store it.
-	DeadLetter func(e *broker.Entry, meta broker.Meta) bool
+	Targets  shardenv.Targets
+	Tracker  queue.Tracker
+	Mover    queue.Mover
 
 	waiting []*broker.Entry // to be dead-lettered once the DLQ shards are known
 }
@@ -30,13 +28,13 @@ type Orphans struct {
 func (op *Orphans) Add(e *broker.Entry, q *queue.Queue) {
 	op.Bindings.scheduleQueueDelete(q)
 	if e.Generation == 0 {
-		op.Discard(e)
+		op.Tracker.Discard(e)
 		return
 	}
 	meta := op.Stores.Of(e).Meta(e)
 	meta.Reason, meta.Error = protocol.ReasonListenerGone, "the listener is no longer connected: discard the message, or publish it again"
 	meta.LastFailure, meta.FirstFailure, meta.Due = op.Clock.Wall, op.Clock.Wall, 0
-	if op.DeadLetter(e, meta) {
+	if op.Mover.DeadLetter(e, meta) {
 		queue.MarkSettled(e)
 		return
 	}
@@ -46,7 +44,7 @@ func (op *Orphans) Add(e *broker.Entry, q *queue.Queue) {
 
 // Tick dead-letters the orphans that arrived before the DLQ shards were known.
 func (op *Orphans) Tick() {
-	if len(op.waiting) == 0 || !op.TargetsKnown() {
+	if len(op.waiting) == 0 || !op.Targets.Known() {
 		return
 	}
 	orphans := op.waiting

@@ -19,7 +19,7 @@ func (b *Bindings) retention(q *queue.Queue) protocol.Retention {
 	case q.IsRemote():
 		return protocol.RetentionForever
 	default:
-		settings := b.Settings()
+		settings := b.Queues.Settings.Current()
 		return protocol.Retention(settings.SubscriberRetention().String())
 	}
 }
@@ -60,11 +60,11 @@ func (b *Bindings) expireRetentions() {
 	if len(b.retained) == 0 || b.Clock.Wall < b.nextExpiry {
 		return
 	}
-	unavailable := max(b.openedAt, b.LastReconnect())
-	if !b.RefreshedSince(unavailable) {
+	unavailable := max(b.openedAt, b.Presence.LastReset())
+	if !b.Workers.RefreshedSince(unavailable) {
 		return
 	}
-	settings := b.Settings()
+	settings := b.Queues.Settings.Current()
 	b.nextExpiry = math.MaxInt64
 	for q := range b.retained {
 		period, _ := b.retention(q).Duration()

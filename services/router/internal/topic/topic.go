@@ -33,7 +33,7 @@ func (b *Bindings) addToTopic(q *queue.Queue) {
 	t.Queues = append(slices.Clip(t.Queues), q)
 	t.Copies = append(slices.Clip(t.Copies), broker.Copy{Queue: q.Name})
 	b.bindRemote(q)
-	b.OnBound(q)
+	b.Shard.OnBound(q)
 }
 
 // removeFromTopic removes q from its topic's list of queues.

@@ -36,10 +36,9 @@ type Index struct {
 	Expirer *expiry.Expirer
 	Queues  *queue.Table
 	Backlog *queue.Backlog
+	Mover   queue.Mover
 	// Discard settles e as discarded and reports whether it did.
 	Discard func(e *broker.Entry) bool
-	// RefuseRedrive returns a redriven entry to the dead letters and reports whether it did.
-	RefuseRedrive func(e *broker.Entry) bool
 
 	byKey     map[queueKey]*claim
 	byEntry   map[*broker.Entry]*claim
@@ -183,7 +182,7 @@ func (ix *Index) Tick() {
 		if isDeliverable(queue.StateOf(e)) {
 			ix.Backlog.AwaitKey(e)
 		}
-		if queue.StateOf(e) == queue.StateAwaitingKey && ix.RefuseRedrive(e) {
+		if queue.StateOf(e) == queue.StateAwaitingKey && ix.Mover.RefuseRedrive(e) {
 			ix.Backlog.Unlink(e)
 			queue.MarkSettled(e)
 		}

@@ -43,12 +43,23 @@ func newFixture(t *testing.T, sub wire.Subscription) *fixture {
 	t.Helper()
 	f := &fixture{Fixture: shardtest.New(t)}
 	f.expirer = expiry.Expirer{Clock: &f.Clock, Ledger: expiryLedger{f.Ledger, f.Builtin}, Queues: &f.Queues, Tracker: new(delivery.Tracker)}
-	f.index = Index{Blocks: noBlocks{}, Ledger: f, Expirer: &f.expirer, Queues: &f.Queues, Backlog: &f.Backlog, Discard: f.discard}
+	f.index = Index{
+		Blocks: noBlocks{}, Ledger: f, Expirer: &f.expirer, Queues: &f.Queues, Backlog: &f.Backlog, Discard: f.discard,
+		Mover: &f.Fake.Mover,
+	}
 	f.index.Open()
 	f.Subscribe("w", sub)
 	f.queue = f.Queues.GetOrCreate(name)
 	return f
 }
+
+// awaitingShard reports the entries that await a key as outstanding.
+type awaitingShard struct {
+	*shardtest.Shard
+	index *Index
+}
+
+func (s awaitingShard) OutstandingEntries(q *queue.Queue) []*broker.Entry { return s.index.Awaiting(q) }
 
 func (*fixture) Meta(*ledger.Entry) (meta message.Meta) {
 	meta.SetUniqueKey(key)
@@ -221,7 +232,7 @@ func TestSuccessors_IncludeMessageThatAwaitsKey(t *testing.T) {
 // After a failover, a shard may learn only from a worker's subscription that a queue is FIFO.
 func TestAwaiting_KeepsPositionWhenQueueBecomesFIFO(t *testing.T) {
 	f := newFixture(t, wire.Subscription{Queue: name})
-	f.Queues.Outstanding = f.index.Awaiting
+	f.Queues.Shard = awaitingShard{&f.Fake.Shard, &f.index}
 	f.start(f.store(1, "1"))
 	f.queue.Add(f.store(2, "2"))
 	f.Enqueue(name, 2, "later")
@@ -260,18 +271,13 @@ func TestHolder_StartedMessageKeepsKeyAfterExpiry(t *testing.T) {
 
 func TestAdd_RedrivenMessageNeverReplacesHolder(t *testing.T) {
 	f := newFixture(t, wire.Subscription{})
-	var refused *broker.Entry
-	f.index.RefuseRedrive = func(e *broker.Entry) bool {
-		refused = e
-		return true
-	}
 	holder, redriven := f.store(0, "new"), f.NewEntry(f.Builtin, name, 0, "old")
 	redriven.Unique, redriven.Generation = true, 1
 	f.commit(ledger.KindAccept, redriven)
 	f.queue.Add(holder)
 	f.queue.Add(redriven)
 	f.index.Tick()
-	shardtest.Equal(t, "refused", refused, redriven)
+	shardtest.Equal(t, "refused", f.Fake.Mover.Refused, redriven)
 	shardtest.Equal(t, "holder", f.holder(), holder.ID)
 }
 

@@ -12,8 +12,7 @@ import (
 type Demand struct {
 	Stores   *stores.Set
 	Segments *Segments
-	// OnRequeue is called before an entry returns to its broker.
-	OnRequeue func(e *broker.Entry)
+	Tracker  queue.Tracker
 }
 
 // Update sets the prefetch on each broker that has the queue, and returns prefetched messages that
@@ -58,7 +57,7 @@ func (dm *Demand) requeueToBrokers(q *queue.Queue, match func(r *stores.Remote) 
 		for _, e := range requeued {
 			q.Remove(e)
 			q.MarkFinished(e)
-			dm.OnRequeue(e)
+			dm.Tracker.ForgetKey(e)
 			r.Store.Requeue(e)
 		}
 	}

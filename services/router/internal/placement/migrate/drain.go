@@ -11,6 +11,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
@@ -33,13 +34,7 @@ type DrainChecker struct {
 	Queues   *queue.Table
 	Segments *Segments
 	Demand   *Demand
-	// Spawn runs f on a goroutine that the router waits for.
-	Spawn func(f func())
-	// Post runs f on the shard's goroutine, unless the shard has closed.
-	Post func(f func()) bool
-	// HasPendingShortfall reports whether the brokers report fewer messages of the queue than its
-	// counters expect, and the difference may still turn up.
-	HasPendingShortfall func(queueName string) bool
+	Accounts shardenv.Accounts
 }
 
 // checkAll starts a check for each queue that waits for a segment to drain, unless one is
@@ -227,15 +222,15 @@ func (dc *DrainChecker) queryBrokers(q *queue.Queue, sources []*stores.Remote, p
 	}
 	all := slices.Clone(sources)
 	countersAgree := len(dc.Segments.of(q)) == 0 || dc.countersShowDrained(q, dc.Segments.of(q)[dc.Segments.of(q).activeIndex()])
-	dc.Spawn(func() {
+	dc.Stores.Spawn(func() {
 		// A message that the broker has not counted yet would be overtaken by the next segment.
-		ok := countersAgree || !dc.HasPendingShortfall(q.Name)
+		ok := countersAgree || !dc.Accounts.HasPendingShortfall(q.Name)
 		ctx, cancel := context.WithTimeout(context.Background(), brokerpool.QueryTimeout)
 		defer cancel()
 		for i, r := range all {
 			depth, err := r.Depth(ctx, q.Name, delays[i])
 			ok = ok && err == nil && predicate(ctx, r, q.Name, depth)
 		}
-		dc.Post(func() { done(ok) })
+		dc.Stores.Post(func() { done(ok) })
 	})
 }

@@ -38,6 +38,14 @@ type Ledger interface {
 	Metadata(key string) []byte
 }
 
+// Shard receives the consequences of detaching a broker.
+type Shard interface {
+	// Lost drops an entry that can no longer be settled on its broker.
+	Lost(e *broker.Entry)
+	// OnBrokerRetired corrects the message counters of a queue that was on the retired broker.
+	OnBrokerRetired(queueName, id string)
+}
+
 // Migrator moves a shard's queues to the brokers that the placement (the configured mapping of
 // queues to brokers) assigns, and detaches unused brokers.
 type Migrator struct {
@@ -50,10 +58,7 @@ type Migrator struct {
 	Segments *Segments
 	Demand   *Demand
 	Drains   *DrainChecker
-	// Lost drops an entry that can no longer be settled on its broker.
-	Lost func(e *broker.Entry)
-	// BrokerRetired corrects the message counters of a queue that was on the retired broker.
-	BrokerRetired func(queueName, id string)
+	Shard    Shard
 
 	pendingUnbinds map[pendingUnbind]int64 // due time
 	detaching      bool                    // at least one broker is being detached
@@ -215,7 +220,7 @@ func (mg *Migrator) detachIdleRemotes() {
 			return false
 		}
 		for _, e := range slices.Collect(r.Store.Entries()) {
-			mg.Lost(e)
+			mg.Shard.Lost(e)
 		}
 		r.Store.Close()
 		r.AttachedShards.Add(-1)

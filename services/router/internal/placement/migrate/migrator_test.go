@@ -30,21 +30,23 @@ func newFixture(t *testing.T, from *shardtest.Broker) *fixture {
 	f := &fixture{Fixture: shardtest.New(t)}
 	f.UseBroker(from)
 	f.segments = Segments{Log: f.Log, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, OnCommitted: func() { f.commits++ }}
-	demand := &Demand{Stores: &f.Stores, Segments: &f.segments, OnRequeue: func(*broker.Entry) {}}
+	demand := &Demand{Stores: &f.Stores, Segments: &f.segments, Tracker: &f.Fake.Tracker}
 	f.migrator = Migrator{
 		Clock: &f.Clock, Log: f.Log, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Bindings: new(topic.Bindings),
-		Segments: &f.segments, Demand: demand, Lost: f.Backlog.Unlink,
-		BrokerRetired: func(name, _ string) { f.retired = append(f.retired, name) },
+		Segments: &f.segments, Demand: demand, Shard: f,
 		Drains: &DrainChecker{
-			Clock: &f.Clock, Stores: &f.Stores, Queues: &f.Queues, Segments: &f.segments, Demand: demand, Spawn: f.Spawn, Post: f.Post,
-			HasPendingShortfall: func(string) bool { return false },
+			Clock: &f.Clock, Stores: &f.Stores, Queues: &f.Queues, Segments: &f.segments, Demand: demand, Accounts: &f.Fake.Accounts,
 		},
 	}
-	f.Queues.OnPolicyChanged, f.Queues.MustPark, f.Consumers.UpdateDemand = f.segments.Refresh, f.segments.MustPark, demand.Update
+	f.Queues.Segments, f.Queues.Demand = &f.segments, demand
 	f.segments.Restore()
 	from.Store.Declared["q"] = true
 	return f
 }
+
+func (f *fixture) Lost(e *broker.Entry) { f.Backlog.Unlink(e) }
+
+func (f *fixture) OnBrokerRetired(name, _ string) { f.retired = append(f.retired, name) }
 
 func (f *fixture) tick(after time.Duration) {
 	f.Advance(after)

@@ -63,7 +63,7 @@ func (m *queueMove) moveBatch(ctx context.Context, source string) (moved int64, 
 	err = m.exec(ctx, func() error {
 		b.start(limit)
 		if b.done != nil || b.moved > 0 {
-			end = m.BeginAdminOp(m.name)
+			end = m.Accounts.BeginAdminOp(m.name)
 		}
 		needsTarget = b.needsTarget
 		return nil
@@ -99,7 +99,7 @@ func (b *batch) start(limit int) {
 	}
 	// On the target, a blocked group would keep its segment from draining and could fill the prefetch window. Its
 	// redriven dead letter could then be out of reach on either broker.
-	b.keep = b.keep || b.ordered && b.HasBlocks(b.name)
+	b.keep = b.keep || b.ordered && b.Blocks.HasAny(b.name)
 	entries := b.sourceEntries()
 	b.waiting = len(entries) > 0
 	if !b.waiting || b.queue.Hold() != queue.HoldNone || b.ordered && b.Segments.IsChecking(b.queue) {
@@ -234,7 +234,7 @@ func (b *batch) transfer(entries []*broker.Entry, tag ledger.Key) {
 	for _, e := range entries {
 		size += int64(e.Size)
 	}
-	n, err := 0, b.Admit(b.name, int64(len(entries)), size)
+	n, err := 0, b.Admission.CheckImport(b.name, int64(len(entries)), size)
 	if err == nil {
 		n, err = b.Transferrer.Start(b.queue, entries, tag)
 	}
@@ -335,7 +335,7 @@ func (b *batch) finish(it *item, stored bool, err error) {
 	switch r := b.Stores.RemoteOf(e); {
 	case b.Stores.Entry(it.key) != e: // the source has requeued the message and will deliver it again
 	case !stored:
-		b.Return(e)
+		b.Shard.Returned(e)
 	case r != nil:
 		r.Store.Transfer(e, func(settle func()) bool { settle(); return true })
 		b.moved++

@@ -105,7 +105,7 @@ func (m *queueMove) storeDeadLetter(ctx context.Context, source string, letter d
 	}
 	var counted bool
 	err = m.commit(ctx, func() (err error) {
-		if err = retryable(m.Admit(m.name, 1, int64(letter.Message.Size()))); err == nil {
+		if err = retryable(m.Admission.CheckImport(m.name, 1, int64(letter.Message.Size()))); err == nil {
 			counted, err = m.countOnce(m.name, ref, ledger.HandoversSent)
 		}
 		return err
@@ -113,7 +113,7 @@ func (m *queueMove) storeDeadLetter(ctx context.Context, source string, letter d
 	if err != nil {
 		return "", err
 	}
-	stored, err := m.StoreDeadLetter(ctx, &letter)
+	stored, err := m.Handle.StoreDeadLetter(ctx, &letter)
 	if err != nil {
 		return "", cmp.Or(m.uncountIfRefused(ctx, ref, err), refusal(m.name, letter.Message.ID, err))
 	}
@@ -122,7 +122,7 @@ func (m *queueMove) storeDeadLetter(ctx context.Context, source string, letter d
 			m.Ledger.CountWith(&ledger.Queue{Name: m.name}, ledger.HandoversReceived)
 			m.Ledger.CountWith(&ledger.Queue{Name: m.name}, ledger.Moved)
 		}
-		m.RecheckBlocks(m.name, true, letter.Message.ID)
+		m.Blocks.Recheck(m.name, true, letter.Message.ID)
 		return nil
 	})
 }
@@ -152,7 +152,7 @@ func (mv *Mover) importDead(ctx context.Context, name, target string, all []brok
 		}
 		for _, i := range all {
 			i.Meta.Queue, i.Dead, i.Done = name, true, func(err error) {
-				mv.RecheckBlocks(name, false, i.Message.ID)
+				mv.Blocks.Recheck(name, false, i.Message.ID)
 				results <- err
 			}
 			if err := mv.Stores.Active(target).Store.Import(i); err != nil {
@@ -198,7 +198,7 @@ func (mv *Mover) ImportDeadLetters(ctx context.Context, r shardhost.DLQMoveReque
 	var target string
 	var exists bool
 	err = mv.exec(ctx, func() (err error) {
-		exists = len(mv.ListQueues(wire.QueuesRequest{Queue: r.Queue})) > 0 && !isListener(r.Queue) && !mv.IsPurged(r.Queue) && !mv.Stores.IsPinned(r.Queue)
+		exists = len(mv.Inspector.ListQueues(wire.QueuesRequest{Queue: r.Queue})) > 0 && !isListener(r.Queue) && !mv.Executions.IsPurged(r.Queue) && !mv.Stores.IsPinned(r.Queue)
 		if target, err = mv.targetID(r.To); exists {
 			mv.Queues.GetOrCreate(r.Queue)
 		}

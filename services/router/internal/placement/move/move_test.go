@@ -31,6 +31,8 @@ type fixture struct {
 
 	written []string // the bodies that the target has confirmed, with "|" after each commit that follows a write
 	imports []broker.Import
+	dlqErr  error
+	loop    sync.Mutex // held during Exec
 }
 
 type fakeLedger struct {
@@ -49,33 +51,40 @@ func newFixture(t *testing.T, sub wire.Subscription) *fixture {
 	f := &fixture{Fixture: shardtest.New(t), to: shardtest.NewBroker("to")}
 	f.UseBroker(f.to)
 	f.segments = migrate.Segments{Log: f.Log, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, OnCommitted: func() {}}
-	f.Queues.OnPolicyChanged, f.Queues.MustPark = f.segments.Refresh, f.segments.MustPark
+	f.Queues.Segments = &f.segments
 	f.segments.Restore()
 	f.mover = Mover{
-		Reader: new(shardhost.Reader),
-		Clock:  &f.Clock, Ledger: fakeLedger{f.Ledger, f}, Stores: &f.Stores, Queues: &f.Queues, Backlog: &f.Backlog, Segments: &f.segments,
-		Exec: func(_ context.Context, run func()) error {
-			f.Ledger.Commit()
-			run()
-			return nil
-		},
-		Commit: func(_ context.Context, run func() error) error {
-			f.written = append(f.written, "|")
-			return run()
-		},
-		ListQueues:   func(wire.QueuesRequest) []wire.QueueInfo { return []wire.QueueInfo{{Queue: name}} },
-		UpdateDemand: func(*queue.Queue) {}, RecheckBlocks: func(string, bool, ...protocol.MessageID) {}, HoldsLease: func() bool { return true },
-		IsPurged: func(string) bool { return false }, HasPendingShortfall: func(string) bool { return false },
-		BeginAdminOp: func(string) func(bool) { return func(bool) {} }, HasBlocks: func(string) bool { return false },
-		Return: func(e *broker.Entry) {
-			queue.MarkReady(e)
-			f.Queues.Of(e).Add(e)
-		},
+		Reader: new(shardhost.Reader), Clock: &f.Clock, Ledger: fakeLedger{f.Ledger, f}, Stores: &f.Stores, Queues: &f.Queues,
+		Backlog: &f.Backlog, Segments: &f.segments, Handle: f, Inspector: f, Shard: &f.Fake.Shard, Executions: &f.Fake.Executions,
+		Accounts: &f.Fake.Accounts, Admission: &f.Fake.Admission, Blocks: &f.Fake.Blocks,
 	}
 	f.to.Store.OnImport = f.confirm
 	f.Subscribe("w", sub)
 	f.Queues.MarkRegistryLoaded()
 	return f
+}
+
+func (f *fixture) Exec(_ context.Context, run func()) error {
+	f.loop.Lock()
+	defer f.loop.Unlock()
+	f.Ledger.Commit()
+	run()
+	return nil
+}
+
+func (f *fixture) Commit(_ context.Context, run func() error) error {
+	f.written = append(f.written, "|")
+	return run()
+}
+
+func (*fixture) HoldsLease() bool { return true }
+
+func (f *fixture) StoreDeadLetter(context.Context, *driver.StoredMessage) (bool, error) {
+	return false, f.dlqErr
+}
+
+func (*fixture) ListQueues(wire.QueuesRequest) []wire.QueueInfo {
+	return []wire.QueueInfo{{Queue: name}}
 }
 
 func (f *fixture) confirm(i broker.Import) error {
@@ -157,7 +166,7 @@ func TestStep_KeepsBacklogWithBlockedGroupInLedger(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t, shardtest.FIFO(name, protocol.DeadLetterBlock))
 		f.enqueue("a2", "b1")
-		f.mover.HasBlocks = func(string) bool { return true }
+		f.Fake.Blocks.IsBlocked = true
 		f.wantStep(t, 100, 0, 2, true)
 		shardtest.Equal(t, "writes", len(f.imports), 0)
 	})
@@ -174,7 +183,7 @@ func TestStep_WaitsForRunningHandler(t *testing.T) {
 		f.wantStep(t, 100, 1, 0, false)
 		_, err := f.step(t, 100)
 		shardtest.Equal(t, "code", protocol.CodeOf(err), protocol.CodeUnavailable)
-		f.mover.Return(running)
+		f.Fake.Shard.Returned(running)
 		f.wantStep(t, 100, 2, 0, true)
 		shardtest.Equal(t, "writes", strings.Join(f.written, " "), "b1 | a1 | a2 |")
 	})
@@ -251,14 +260,7 @@ func TestStep_DoesNotRaceWithLoads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t, shardtest.FIFO(name, ""))
 		f.enqueue("a1", "a2")
-		var shard sync.Mutex
-		exec := f.mover.Exec
-		f.mover.Ledger = lateLedger{fakeLedger{f.Ledger, f}, &shard}
-		f.mover.Exec = func(ctx context.Context, run func()) error {
-			shard.Lock()
-			defer shard.Unlock()
-			return exec(ctx, run)
-		}
+		f.mover.Ledger = lateLedger{fakeLedger{f.Ledger, f}, &f.loop}
 		f.wantStep(t, 100, 2, 0, true)
 	})
 }
@@ -276,14 +278,18 @@ func TestStep_WaitsUntilWorkersAreLoaded(t *testing.T) {
 	})
 }
 
+type slowAccounts struct{ shardtest.Accounts }
+
+func (*slowAccounts) HasPendingShortfall(string) bool {
+	<-time.After(2 * idleTimeout)
+	return false
+}
+
 func TestStep_UsesResultOfSlowTargetQuery(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t, shardtest.FIFO(name, ""))
 		f.enqueue("a1")
-		f.mover.HasPendingShortfall = func(string) bool {
-			<-time.After(2 * idleTimeout)
-			return false
-		}
+		f.mover.Accounts = new(slowAccounts)
 		f.wantStep(t, 1, 1, 0, false)
 	})
 }
@@ -303,10 +309,7 @@ func failToMoveDeadLetter(t *testing.T, code protocol.Code) *fixture {
 	f := newFixture(t, wire.Subscription{Queue: name})
 	f.Stores.Placement = f.Placement(builtin.Name, f.to)
 	f.to.Remote, f.to.Held.Dead, f.to.Store.Declared[name] = oneDeadLetter{}, 1, true
-	f.mover.Admit = func(string, int64, int64) error { return nil }
-	f.mover.StoreDeadLetter = func(context.Context, *driver.StoredMessage) (bool, error) {
-		return false, protocol.Errorf(code, "failed")
-	}
+	f.dlqErr = protocol.Errorf(code, "failed")
 	r, err := f.mover.Step(t.Context(), shardhost.MoveStep{Pattern: "/queue/**", To: builtin.Name, Task: "t", Limit: 100})
 	if err != nil || r.Done || len(r.Next.Finished) != 1 {
 		t.Fatalf("got %+v and %v, want a step that finishes only the ready messages", r, err)

@@ -25,6 +25,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/placement/migrate"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/spill"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
@@ -44,6 +45,20 @@ type Ledger interface {
 	PutMetadata(key string, value []byte, tag any) error
 }
 
+// Shard receives the entries that could not be moved.
+type Shard interface {
+	// Returned puts an entry that was not moved back into its queue.
+	Returned(e *broker.Entry)
+}
+
+// Handle is the part of shard.Handle that this package uses.
+type Handle interface {
+	shardenv.Caller
+	shardenv.Lease
+	// StoreDeadLetter stores a dead letter in the dlq service. It returns false if the service already has it.
+	StoreDeadLetter(ctx context.Context, m *driver.StoredMessage) (stored bool, err error)
+}
+
 // Mover serves a shard's part of the move tasks. Its methods that take a context wait for the shard's
 // goroutine, and must not be called on it.
 type Mover struct {
@@ -55,33 +70,13 @@ type Mover struct {
 	Backlog     *queue.Backlog
 	Segments    *migrate.Segments
 	Transferrer *spill.Transferrer
-	// Exec runs f on the shard's goroutine and waits for it.
-	Exec func(ctx context.Context, f func()) error
-	// Commit is like Exec, but also waits until the ledger records that were staged so far are committed.
-	Commit func(ctx context.Context, f func() error) error
-	// ListQueues describes the queues that match r.
-	ListQueues func(r wire.QueuesRequest) []wire.QueueInfo
-	// UpdateDemand applies a change of the queue's demand to the remote brokers.
-	UpdateDemand func(q *queue.Queue)
-	// HoldsLease reports whether this router holds the shard's lease.
-	HoldsLease func() bool
-	// IsPurged reports whether a queue's execution was purged.
-	IsPurged func(queueName string) bool
-	// Admit returns an error if the mesh has no room for n messages of size bytes in total.
-	Admit func(queueName string, n, size int64) error
-	// Return puts an entry that was not moved back into its queue.
-	Return func(e *broker.Entry)
-	// BeginAdminOp stops comparing a queue's counters with its brokers until end is called.
-	BeginAdminOp func(queueName string) (end func(uncertain bool))
-	// HasBlocks reports whether a dead letter blocks one of a queue's FIFO groups.
-	HasBlocks func(queueName string) bool
-	// RecheckBlocks restarts the searches for the given dead letters, if they block FIFO groups.
-	RecheckBlocks func(queueName string, hasLeftBrokers bool, ids ...protocol.MessageID)
-	// HasPendingShortfall reports whether the brokers report fewer messages than the queue's counters expect.
-	// It blocks, as does StoreDeadLetter, so neither runs on the shard's goroutine.
-	HasPendingShortfall func(queueName string) bool
-	// StoreDeadLetter stores a dead letter in the dlq service. It returns false if the service already has it.
-	StoreDeadLetter func(ctx context.Context, m *driver.StoredMessage) (stored bool, err error)
+	Inspector   shardenv.Inspector
+	Executions  shardenv.Executions
+	Accounts    shardenv.Accounts
+	Admission   queue.Admission
+	Blocks      queue.Blocks
+	Shard       Shard
+	Handle      Handle
 
 	locks    driverutil.KeyedMutex // by queue name
 	sessions map[*queue.Queue]*session
@@ -97,7 +92,7 @@ type session struct {
 
 // exec runs f on the shard's goroutine. It ignores the end of ctx, because f would then race with its caller.
 func (mv *Mover) exec(ctx context.Context, f func() error) (err error) {
-	execErr := mv.Exec(context.WithoutCancel(ctx), func() { err = f() })
+	execErr := mv.Handle.Exec(context.WithoutCancel(ctx), func() { err = f() })
 	if execErr != nil {
 		return execErr
 	}
@@ -106,7 +101,7 @@ func (mv *Mover) exec(ctx context.Context, f func() error) (err error) {
 
 // commit is like exec, but also waits for the commit of the records that were staged so far.
 func (mv *Mover) commit(ctx context.Context, f func() error) error {
-	return mv.Commit(context.WithoutCancel(ctx), f)
+	return mv.Handle.Commit(context.WithoutCancel(ctx), f)
 }
 
 // targetID returns the id of the broker with the given name, if that broker can be the target of a move.
@@ -160,10 +155,10 @@ func (mv *Mover) selectQueues(s *shardhost.MoveStep) (target string, names []str
 	if target, err = mv.targetID(s.To); err != nil {
 		return "", nil, err
 	}
-	all := mv.ListQueues(wire.QueuesRequest{})
+	all := mv.Inspector.ListQueues(wire.QueuesRequest{})
 	for i := range all {
 		name := all[i].Queue
-		if name < s.Cursor.Queue || !matches(name) || isListener(name) || mv.IsPurged(name) {
+		if name < s.Cursor.Queue || !matches(name) || isListener(name) || mv.Executions.IsPurged(name) {
 			continue
 		}
 		if err := mv.checkRoute(name, target, s.Pattern); err != nil {
@@ -305,7 +300,7 @@ func (mv *Mover) releaseSources(q *queue.Queue) {
 // refresh applies a change of the queue's hold or sources.
 func (mv *Mover) refresh(q *queue.Queue) {
 	if mv.Queues.Owns(q) {
-		mv.UpdateDemand(q)
+		mv.Queues.Demand.Update(q)
 		mv.Queues.MarkDispatchable(q)
 	}
 }

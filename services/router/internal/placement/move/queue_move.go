@@ -147,7 +147,7 @@ func (m *queueMove) backOffIfSlow(took time.Duration, err error) {
 
 // check returns an error if the shard must not write messages of the queue to the target now.
 func (m *queueMove) check() error {
-	if !m.Queues.Owns(m.queue) || m.IsPurged(m.name) || m.ordered != m.queue.MayBeFIFO() {
+	if !m.Queues.Owns(m.queue) || m.Executions.IsPurged(m.name) || m.ordered != m.queue.MayBeFIFO() {
 		return protocol.Errorf(protocol.CodeUnavailable, "queue %s has just changed", m.name)
 	}
 	return m.checkTarget(m.name, m.target, m.request.Pattern)
@@ -158,7 +158,7 @@ func (mv *Mover) checkTarget(name, target, pattern string) error {
 	switch {
 	case mv.Queues.Draining:
 		return publish.ErrShardMoving
-	case !mv.HoldsLease(): // the log rejects a former owner's writes, but a remote broker does not
+	case !mv.Handle.HoldsLease(): // the log rejects a former owner's writes, but a remote broker does not
 		return publish.ErrNoLease
 	case mv.Stores.ByID(target) == nil:
 		return protocol.Errorf(protocol.CodeUnavailable, "the router is not connected to broker %s", mv.Stores.Placement.NameOf(target))
@@ -288,7 +288,7 @@ func retryable(err error) error {
 // uncounted calls f while the queue's counters are not compared with its brokers.
 func (mv *Mover) uncounted(ctx context.Context, name string, f func() error) error {
 	var end func(uncertain bool)
-	if err := mv.exec(ctx, func() error { end = mv.BeginAdminOp(name); return nil }); err != nil {
+	if err := mv.exec(ctx, func() error { end = mv.Accounts.BeginAdminOp(name); return nil }); err != nil {
 		return err
 	}
 	defer mv.exec(ctx, func() error { end(false); return nil }) //nolint:errcheck // fails only if the shard has closed
@@ -313,7 +313,7 @@ func (m *queueMove) confirmEmpty(ctx context.Context, source string) (reason str
 		return "", err
 	case !quiet || d.Ready+d.Delayed+d.Active+rq.Live > 0:
 		return fmt.Sprintf("%s still has a consumer on broker %s, which may hold messages", m.name, rq.Name()), nil
-	case m.HasPendingShortfall(m.name):
+	case m.Accounts.HasPendingShortfall(m.name):
 		return m.shortfallReason(), nil
 	default:
 		return "", m.exec(ctx, func() error { m.releaseSource(source); return nil })
@@ -345,7 +345,7 @@ func (m *queueMove) inspectTarget(ctx context.Context) error {
 		return err
 	case published < 0 || d.Ready+d.Delayed+d.Unacked+rq.Live > 0:
 		m.keep = true
-	case m.HasPendingShortfall(m.name):
+	case m.Accounts.HasPendingShortfall(m.name):
 		return protocol.Errorf(protocol.CodeUnavailable, "%s", m.shortfallReason())
 	default:
 		m.emptyAt = published

@@ -8,7 +8,6 @@
 package reconcile
 
 import (
-	"context"
 	"iter"
 	"log/slog"
 	"slices"
@@ -21,6 +20,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/balance"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
@@ -51,8 +51,7 @@ type Accounts struct {
 	Ledger    Ledger
 	Stores    *stores.Set
 	Queues    *queue.Table
-	// Exec runs f on the shard's goroutine and waits for it.
-	Exec func(ctx context.Context, f func()) error
+	Caller    shardenv.Caller
 
 	byQueue  map[string]*account
 	stopping bool // the shard is being released, and the clean stop is not recorded yet

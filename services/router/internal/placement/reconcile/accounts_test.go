@@ -1,7 +1,6 @@
 package reconcile
 
 import (
-	"context"
 	"fmt"
 	"testing"
 	"testing/synctest"
@@ -21,10 +20,7 @@ func newAccounts(t *testing.T) (*Accounts, *shardtest.Fixture, *shardtest.Broker
 	f.UseBroker(b)
 	b.Store.Declared["q"] = true
 	f.Ledger.Count("q", ledger.Published, 5)
-	as := &Accounts{Log: f.Log, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Exec: func(_ context.Context, run func()) error {
-		run()
-		return nil
-	}}
+	as := &Accounts{Log: f.Log, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Caller: &f.Fake.Shard}
 	as.Open()
 	return as, f, b
 }

@@ -23,7 +23,7 @@ func (as *Accounts) Audit(ctx context.Context) (wire.LedgerAudit, error) {
 	var unavailable []string
 	var queues []wire.AuditOnBroker
 	var a ledger.Audit
-	err := as.Exec(ctx, func() {
+	err := as.Caller.Exec(ctx, func() {
 		a = as.Ledger.Audit()
 		for i := range a.Queues {
 			q := &a.Queues[i]
@@ -65,7 +65,7 @@ func (as *Accounts) Audit(ctx context.Context) (wire.LedgerAudit, error) {
 func (as *Accounts) awaitCounts(ctx context.Context) error {
 	committed := make(chan struct{})
 	done := func() { close(committed) }
-	err := as.Exec(ctx, func() {
+	err := as.Caller.Exec(ctx, func() {
 		if len(as.Stores.Remotes) == 0 || as.Ledger.AllCommitted() || as.commitCounts(done) != nil {
 			done()
 		}

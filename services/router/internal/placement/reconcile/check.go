@@ -42,7 +42,7 @@ type queueCheck struct {
 // checkQueues checks the shard's remote queues that match. match runs in the shard's goroutine.
 func (as *Accounts) checkQueues(ctx context.Context, match func(queue string) bool) ([]*queueCheck, error) {
 	var remote []brokerpool.Queue
-	if err := as.Exec(ctx, func() { remote = as.Stores.RemoteQueues(match) }); err != nil {
+	if err := as.Caller.Exec(ctx, func() { remote = as.Stores.RemoteQueues(match) }); err != nil {
 		return nil, err
 	}
 	var checks []*queueCheck
@@ -62,7 +62,7 @@ func (as *Accounts) checkQueues(ctx context.Context, match func(queue string) bo
 
 // runCheck samples one queue. It repeats the sample if the counters are adjusted meanwhile.
 func (as *Accounts) runCheck(ctx context.Context, c *queueCheck) error {
-	err := as.Exec(ctx, func() {
+	err := as.Caller.Exec(ctx, func() {
 		c.before, c.unavailable = as.state(c.queue), as.PendingBrokerOf(c.queue)
 	})
 	if err != nil {
@@ -72,7 +72,7 @@ func (as *Accounts) runCheck(ctx context.Context, c *queueCheck) error {
 	if c.unavailable == "" && c.before.Prefetch > 0 && c.report.Difference() > 0 && !mesh.Sleep(ctx, arrivalGrace) {
 		return ctx.Err()
 	}
-	err = as.Exec(ctx, func() {
+	err = as.Caller.Exec(ctx, func() {
 		as.observe(c)
 		c.report.Unverified = as.unverified(c.queue)
 	})

@@ -74,11 +74,12 @@ func newFixture(t *testing.T) *fixture {
 	quarantine := &delivery.Quarantine{Clock: &f.Clock, Queues: &f.Queues}
 	f.tracker = delivery.Tracker{Clock: &f.Clock, Queues: &f.Queues, Backlog: &f.Backlog, Consumers: &f.Consumers, Quarantine: quarantine}
 	f.sender = delivery.Sender{
-		Clock: &f.Clock, Log: f.Log, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Tracker: &f.tracker, Quarantine: quarantine,
-		SendMsg: func(m *nats.Msg) error {
-			f.sent, f.replies[string(m.Data)] = append(f.sent, string(m.Data)), m.Reply
-			return nil
-		},
+		Clock: &f.Clock, Log: f.Log, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Tracker: &f.tracker,
+		Quarantine: quarantine, Conn: &f.Fake.Conn,
+	}
+	f.Fake.Conn.OnPublish = func(m *nats.Msg) error {
+		f.sent, f.replies[string(m.Data)] = append(f.sent, string(m.Data)), m.Reply
+		return nil
 	}
 	f.outcomes = delivery.Outcomes{
 		OnAcknowledged: func(*queue.Queue, time.Duration) {},
@@ -91,9 +92,9 @@ func newFixture(t *testing.T) *fixture {
 	}
 	f.spiller = Spiller{
 		Clock: &f.Clock, Log: f.Log, Stores: &f.Stores, Queues: &f.Queues, Jobs: &f.Jobs, Transferrer: &f.transferrer,
-		IsMigrating: func(*queue.Queue) bool { return false }, Admit: func(*queue.Queue, int64, int64) error { return nil },
-		BuiltinDurability: func(string) string { return protocol.DurabilityInterval },
+		Segments: &f.Fake.Segments, Admission: &f.Fake.Admission, Builtin: &f.Fake.Builtin,
 	}
+	f.Fake.Builtin.Level = protocol.DurabilityInterval
 	f.tracker.Open([16]byte{1})
 	f.sender.Open()
 	return f
@@ -240,14 +241,14 @@ func TestSpiller_MovesOnlyBlockedMessages(t *testing.T) {
 		}, 9, 0},
 		"empty broker": {func(f *fixture) { f.fillFIFO(); f.broker.Held.Ready = 0 }, 9, 0},
 		"paused queue": {func(f *fixture) { f.backOff(f.fillFIFO()); f.Queues.Lookup("q").SetPaused(true) }, 9, 0},
-		"migration":    {func(f *fixture) { f.fillFIFO(); f.spiller.IsMigrating = func(*queue.Queue) bool { return true } }, 9, 0},
+		"migration":    {func(f *fixture) { f.fillFIFO(); f.Fake.Segments.Awaited = "old" }, 9, 0},
 		"in-memory mesh": {func(f *fixture) {
 			f.fillFIFO()
-			f.spiller.BuiltinDurability = func(string) string { return protocol.DurabilityMemory }
+			f.Fake.Builtin.Level = protocol.DurabilityMemory
 		}, 9, 0},
 		"full mesh": {func(f *fixture) {
 			f.fillFIFO()
-			f.spiller.Admit = func(*queue.Queue, int64, int64) error { return errors.New("full") }
+			f.Fake.Admission.Refusal = errors.New("full")
 		}, 9, 0},
 	} {
 		f := newFixture(t)
@@ -268,10 +269,10 @@ func (f *fixture) backOff(e *broker.Entry) {
 func TestSpillToTail_IgnoresLimitsOfSpilling(t *testing.T) {
 	for name, setUp := range map[string]func(*fixture){
 		"in-memory mesh": func(f *fixture) {
-			f.spiller.BuiltinDurability = func(string) string { return protocol.DurabilityMemory }
+			f.Fake.Builtin.Level = protocol.DurabilityMemory
 		},
 		"half a quota": func(f *fixture) {
-			f.spiller.Admit = func(*queue.Queue, int64, int64) error { return errors.New("full") }
+			f.Fake.Admission.Refusal = errors.New("full")
 		},
 		"many ids": func(f *fixture) { f.ledger.isDedupNearlyFull = true },
 	} {

@@ -11,6 +11,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
@@ -40,12 +41,9 @@ type Spiller struct {
 	Queues      *queue.Table
 	Jobs        *queue.JobRouter
 	Transferrer *Transferrer
-	// IsMigrating reports whether some messages of q must wait for those on a previous broker.
-	IsMigrating func(q *queue.Queue) bool
-	// Admit returns an error if the ledger has no room for n messages of q with size bytes in total.
-	Admit func(q *queue.Queue, n, size int64) error
-	// BuiltinDurability returns the durability level of messages in the ledger.
-	BuiltinDurability func(queueName string) string
+	Segments    queue.Segments
+	Admission   queue.Admission
+	Builtin     shardenv.Builtin
 
 	nextCheck     int64 // 0 while the shard has no remote entries
 	nextWarning   int64
@@ -155,7 +153,7 @@ func (s *Spiller) maySpill(r *stores.Remote, q *queue.Queue) bool {
 			return false
 		}
 	}
-	if q.IsFIFO() && (s.IsMigrating(q) || q.RemoteEntryCount() != r.Store.LiveCount(q.Name)) {
+	if q.IsFIFO() && (s.Segments.HasPending(q) || q.RemoteEntryCount() != r.Store.LiveCount(q.Name)) {
 		return false // order across two brokers is up to package migrate
 	}
 	return s.Queues.RegistryLoaded && !q.IsHeldForMove() && !r.IsMoving(q.Name) && q.Demand().Window > 0 && s.Jobs.IsStarved(q)
@@ -227,10 +225,10 @@ var errInMemory = protocol.Errorf(protocol.CodeUnsupported, "the mesh stores mes
 
 // admit returns an error if the ledger must not take over n messages of q with size bytes in total.
 func (s *Spiller) admit(q *queue.Queue, n, size int64) error {
-	if s.BuiltinDurability(q.Name) == protocol.DurabilityMemory { // even a broker without a disk outlives a restart of NATS
+	if s.Builtin.Durability(q.Name) == protocol.DurabilityMemory { // even a broker without a disk outlives a restart of NATS
 		return errInMemory
 	}
-	return s.Admit(q, n, size)
+	return s.Admission.CheckSpill(q, n, size)
 }
 
 // spillIfBacklog lets q spill if the broker has messages behind the prefetched ones, or cannot report that.

@@ -15,6 +15,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/migrate"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
@@ -34,6 +35,16 @@ type Ledger interface {
 	shardhost.Loader
 }
 
+// Shard receives the entries that are delivered from the ledger.
+type Shard interface {
+	// IsClosed reports whether the messages of q are being discarded, because it was purged or has lost its subscriber.
+	IsClosed(q *queue.Queue) bool
+	// Returned adds an entry to its queue, to be delivered from the ledger.
+	Returned(e *broker.Entry)
+	// Insert is like Returned for an entry that has waited since joinedAt for the earlier messages of its group.
+	Insert(q *queue.Queue, e *broker.Entry, joinedAt int64)
+}
+
 // Appender holds ledger entries that have no position in their remote FIFO queue yet, and writes them to the
 // queue's broker. It removes an entry from the ledger only after the broker has confirmed the message.
 type Appender struct {
@@ -45,20 +56,12 @@ type Appender struct {
 	Backlog  *queue.Backlog
 	Segments *migrate.Segments
 	Inserter Inserter
-	// HoldsLease reports whether this router holds the shard's lease.
-	HoldsLease func() bool
-	// IsClosed reports whether the messages of q are being discarded, because it was purged or has lost its subscriber.
-	IsClosed func(q *queue.Queue) bool
-	// IsBlocker reports whether e is the redriven dead letter for which its group is waiting.
-	IsBlocker func(e *broker.Entry) bool
-	// Release adds an entry to its queue, to be delivered from the ledger.
-	Release func(e *broker.Entry)
-	// Reschedule passes a due entry through the retry service, from which it returns with a new key.
-	Reschedule func(e *broker.Entry)
-	// Transfer starts moving remote entries of q into the ledger with broker.TailSegment, if the ledger can take them.
-	Transfer func(q *queue.Queue, entries []*broker.Entry)
-	// BeginAdminOp stops comparing a queue's counters with its brokers until end is called.
-	BeginAdminOp func(queueName string) (end func(uncertain bool))
+	Lease    shardenv.Lease
+	Accounts shardenv.Accounts
+	Blockers queue.Blocks
+	Mover    queue.Mover
+	Spiller  queue.Spiller
+	Shard    Shard
 
 	lists map[*queue.Queue]*waitList
 }
@@ -102,7 +105,7 @@ func (a *Appender) isRemoteFIFO(q *queue.Queue) bool {
 }
 
 func (a *Appender) mustAppend(q *queue.Queue, e *broker.Entry) bool {
-	if stores.IsRemote(e) || !a.isRemoteFIFO(q) || e.Unique || !queue.IsScheduled(e) || a.IsBlocker(e) {
+	if stores.IsRemote(e) || !a.isRemoteFIFO(q) || e.Unique || !queue.IsScheduled(e) || a.Blockers.IsBlocker(e) {
 		return false
 	}
 	meta := a.Stores.Builtin.Meta(e)
@@ -119,7 +122,7 @@ func (a *Appender) Join(q *queue.Queue, e *broker.Entry) {
 	if l := a.lists[q]; l != nil && e.Generation == 0 && stores.IsRemote(e) {
 		l.held.arrivedUntil = max(l.held.arrivedUntil, a.Inserter.joinedAt(e))
 	}
-	if e.Generation > 0 && stores.IsRemote(e) && q.IsFIFO() && hasNoTail(q) && queue.IsScheduled(e) && !a.IsBlocker(e) {
+	if e.Generation > 0 && stores.IsRemote(e) && q.IsFIFO() && hasNoTail(q) && queue.IsScheduled(e) && !a.Blockers.IsBlocker(e) {
 		l := a.listOf(q)
 		l.redriven = append(l.redriven, e)
 	}
@@ -250,7 +253,7 @@ func (a *Appender) Tick() {
 			l.batch.failIfDetached()
 		case len(l.waiting)+len(l.held.groups)+len(l.redriven) == 0:
 			delete(a.lists, q)
-		case !a.isRemoteFIFO(q) || a.IsClosed(q) || q.HasEnded():
+		case !a.isRemoteFIFO(q) || a.Shard.IsClosed(q) || q.HasEnded():
 			delete(a.lists, q)
 			a.releaseAll(q, append(l.held.all(), l.waiting...))
 		case len(l.waiting) > 0 && a.Queues.RegistryLoaded && a.target(q) != nil:
@@ -261,7 +264,7 @@ func (a *Appender) Tick() {
 
 // mayInsert reports whether l has held entries, and q's order depends only on its current broker and the ledger.
 func (a *Appender) mayInsert(q *queue.Queue, l *waitList) bool {
-	return len(l.held.groups) > 0 && a.lists[q] == l && q.IsFIFO() && q.Remote() != nil && !q.IsHeld() && !a.IsClosed(q) &&
+	return len(l.held.groups) > 0 && a.lists[q] == l && q.IsFIFO() && q.Remote() != nil && !q.IsHeld() && !a.Shard.IsClosed(q) &&
 		!a.Segments.HasPending(q)
 }
 
@@ -274,7 +277,7 @@ func (a *Appender) transferRedriven(q *queue.Queue, l *waitList) {
 		return queue.StateOf(e) != queue.StateReady || a.Stores.Entry(e.Key) != e
 	})
 	if l.redriven = nil; len(entries) > 0 && !a.Segments.HasPending(q) {
-		a.Transfer(q, entries)
+		a.Spiller.SpillToTail(q, entries)
 	}
 }
 
@@ -282,17 +285,17 @@ func (a *Appender) releaseAll(q *queue.Queue, entries []*broker.Entry) {
 	for _, e := range entries {
 		switch {
 		case !isWaiting(a.Stores, e):
-		case a.Segments.HasPending(q) && !a.IsClosed(q): // q has migrated to builtin, and e's key precedes the new segment
-			a.Reschedule(e)
+		case a.Segments.HasPending(q) && !a.Shard.IsClosed(q): // q has migrated to builtin, and e's key precedes the new segment
+			a.Mover.DeferUntilDue(e)
 		default:
-			a.Release(e)
+			a.Shard.Returned(e)
 		}
 	}
 }
 
 // target returns the broker of q if a message may be written to it now, and nil otherwise.
 func (a *Appender) target(q *queue.Queue) *stores.Remote {
-	if q.IsHeld() || a.Queues.Draining || !a.HoldsLease() { // a remote broker accepts the writes of a former owner
+	if q.IsHeld() || a.Queues.Draining || !a.Lease.HoldsLease() { // a remote broker accepts the writes of a former owner
 		return nil
 	}
 	a.Segments.BeforePublish(cmp.Or(q.Topic, q.Name))
@@ -343,7 +346,7 @@ func (a *Appender) start(q *queue.Queue, l *waitList) {
 	if len(chosen) == 0 {
 		return
 	}
-	l.batch = &batch{Appender: a, queue: q, list: l, open: make(map[*broker.Entry]*stores.Remote), endAdminOp: a.BeginAdminOp(q.Name)}
+	l.batch = &batch{Appender: a, queue: q, list: l, open: make(map[*broker.Entry]*stores.Remote), endAdminOp: a.Accounts.BeginAdminOp(q.Name)}
 	l.batch.run(chosen)
 }
 

@@ -25,10 +25,6 @@ type fixture struct {
 	remote   *shardtest.Broker
 	imports  []broker.Import // since the last call of wantWrites
 	t        *testing.T
-
-	hasShortfall bool
-	isInexact    bool
-	expected     int64
 }
 
 type fakeLedger struct {
@@ -57,22 +53,17 @@ func newFixture(t *testing.T) *fixture {
 	f.segments.Restore()
 	f.appender = Appender{
 		Clock: &f.Clock, Ledger: fakeLedger{f.Ledger, f}, Reader: new(shardhost.Reader), Stores: &f.Stores, Queues: &f.Queues,
-		Backlog: &f.Backlog, Segments: &f.segments, HoldsLease: func() bool { return true },
-		IsClosed: func(*queue.Queue) bool { return false }, IsBlocker: func(*broker.Entry) bool { return false },
-		BeginAdminOp: func(string) func(bool) { return func(bool) {} },
-		Release: func(e *broker.Entry) {
-			queue.MarkReady(e)
-			f.Queues.Of(e).Add(e)
-		},
-		Inserter: Inserter{
-			Clock: &f.Clock, Stores: &f.Stores, Insert: func(_ *queue.Queue, e *broker.Entry, _ int64) { f.appender.Release(e) },
-			CheckShortfall:    func(string) (bool, bool) { return f.hasShortfall, !f.isInexact },
-			ExpectedOnBrokers: func(string) int64 { return f.expected },
-		},
+		Backlog: &f.Backlog, Segments: &f.segments,
+		Inserter: Inserter{Clock: &f.Clock, Stores: &f.Stores, Accounts: &f.Fake.Accounts, Shard: f}, Lease: &f.Fake.Shard,
+		Accounts: &f.Fake.Accounts, Blockers: &f.Fake.Blocks, Shard: f,
 	}
-	f.Queues.OnGroupAdvanced = f.appender.OnGroupAdvanced
+	f.Queues.Tail = &f.appender
 	return f
 }
+
+func (*fixture) IsClosed(*queue.Queue) bool                        { return false }
+func (f *fixture) Returned(e *broker.Entry)                        { f.Fake.Shard.Returned(e) }
+func (f *fixture) Insert(_ *queue.Queue, e *broker.Entry, _ int64) { f.Returned(e) }
 
 // marked returns the entry of a message that the retry service has returned.
 func (f *fixture) marked(group uint64, body string) *broker.Entry {
@@ -251,15 +242,15 @@ func TestInserter_WaitsForMessagesInsideTheBroker(t *testing.T) {
 	for cause, c := range map[string]struct{ hide, reveal func(f *fixture) }{
 		"ready":     {func(f *fixture) { f.remote.Held.Ready = 1 }, func(f *fixture) { f.remote.Held.Ready = 0 }},
 		"unacked":   {func(f *fixture) { f.remote.Held.Unacked = 1 }, func(f *fixture) { f.remote.Held.Unacked = 0 }},
-		"uncounted": {func(f *fixture) { f.hasShortfall = true }, func(f *fixture) { f.hasShortfall = false }},
-		"inexact":   {func(f *fixture) { f.isInexact = true }, func(f *fixture) { f.isInexact = false }},
+		"uncounted": {func(f *fixture) { f.Fake.Accounts.HasShortfall = true }, func(f *fixture) { f.Fake.Accounts.HasShortfall = false }},
+		"inexact":   {func(f *fixture) { f.Fake.Accounts.IsInexact = true }, func(f *fixture) { f.Fake.Accounts.IsInexact = false }},
 		"consumer":  {func(f *fixture) { f.remote.Others = 1 }, func(f *fixture) { f.remote.Others = 0 }},
 		"busy":      {func(f *fixture) { f.remote.Held.Ready = 1 }, func(f *fixture) { f.Queues.Lookup(name).Block(2, protocol.MessageID{99}); f.receive(2, "later") }},
 		"unreadable": {
 			func(f *fixture) {
-				f.remote.Held.Ready, f.remote.Store.Traffic.ConsumeErr, f.expected = 2, errDetached, 1
+				f.remote.Held.Ready, f.remote.Store.Traffic.ConsumeErr, f.Fake.Accounts.Expected = 2, errDetached, 1
 			},
-			func(f *fixture) { f.remote.Held.Ready, f.expected = 1, 0 },
+			func(f *fixture) { f.remote.Held.Ready, f.Fake.Accounts.Expected = 1, 0 },
 		},
 	} {
 		t.Run(cause, func(t *testing.T) {
@@ -278,7 +269,7 @@ func TestInserter_WaitsForMessagesInsideTheBroker(t *testing.T) {
 func TestInserter_BusyQueueWaitsForLaterArrival(t *testing.T) {
 	f := newFixture(t)
 	f.Subscribe("w", shardtest.FIFO(name, ""))
-	f.isInexact = true
+	f.Fake.Accounts.IsInexact = true
 	q, earlier := f.Queues.Lookup(name), f.NewEntry(f.remote.Store, name, 1, "earlier")
 	f.joinEdited(1)
 	f.appender.Join(q, earlier)

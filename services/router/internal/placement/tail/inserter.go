@@ -12,6 +12,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
@@ -19,15 +20,10 @@ import (
 // the ledger, and enters its group once all messages that joined the group earlier have finished
 // (docs/decisions/0060-fifo-position-in-the-mesh.md).
 type Inserter struct {
-	Clock  *clock.Tick
-	Stores *stores.Set
-	// CheckShortfall reports whether the counters of a queue expect messages that its broker does not count yet, and
-	// whether that result is exact. It blocks.
-	CheckShortfall func(queueName string) (isPending, isExact bool)
-	// ExpectedOnBrokers returns the number of messages and dead letters that the counters of a queue expect on brokers.
-	ExpectedOnBrokers func(queueName string) int64
-	// Insert adds e to q ahead of the remote entries of its group. joinedAt is in Unix nanoseconds.
-	Insert func(q *queue.Queue, e *broker.Entry, joinedAt int64)
+	Clock    *clock.Tick
+	Stores   *stores.Set
+	Accounts shardenv.Accounts
+	Shard    Shard
 }
 
 // heldEntries holds the entries of one queue that wait for the earlier messages of their groups.
@@ -132,7 +128,7 @@ func (in *Inserter) insertBefore(q *queue.Queue, h *heldEntries, id uint64, limi
 			if at >= limit || previous != nil && e.Key < previous.Key && queue.StateOf(previous) == queue.StateReady {
 				break
 			}
-			in.Insert(q, e, at)
+			in.Shard.Insert(q, e, at)
 			previous = e
 		}
 	}
@@ -203,7 +199,7 @@ func (in *Inserter) query(r *stores.Remote, name string, delays []int64) (depth 
 	if depth, err = r.Depth(ctx, name, delays); err != nil || depth.Ready > 0 {
 		return depth, false, false, err
 	}
-	isPending, isExact := in.CheckShortfall(name)
+	isPending, isExact := in.Accounts.CheckShortfall(name)
 	return depth, !isPending, isExact, nil
 }
 
@@ -212,7 +208,7 @@ func (in *Inserter) query(r *stores.Remote, name string, delays []int64) (depth 
 func (in *Inserter) isDrained(q *queue.Queue, r *stores.Remote, depth driver.Depth, isComplete bool) bool {
 	live := int64(r.Store.LiveCount(q.Name))
 	return isComplete && depth.Unacked <= live ||
-		r.Store.Activity(q.Name).ConsumeErr != nil && in.ExpectedOnBrokers(q.Name)-depth.Dead <= live
+		r.Store.Activity(q.Name).ConsumeErr != nil && in.Accounts.ExpectedOnBrokers(q.Name)-depth.Dead <= live
 }
 
 // receivedUntil returns a time before which no message of q is still inside r, or 0. The broker delivers in order, so a

@@ -1,0 +1,121 @@
+package queue
+
+import (
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker"
+)
+
+// The interfaces in this file describe the components that are built on this package. The queues call them through
+// these interfaces, and so do other components that cannot import them or that replace them in unit tests.
+
+// Shard receives the events of the queues that concern several components.
+type Shard interface {
+	// OnQueueCreated is called for each new queue.
+	OnQueueCreated(name string)
+	// OnSettling is called with the arguments of Backlog.Settle before it stages the settlement.
+	OnSettling(e *broker.Entry, q *Queue, counter ledger.Counter)
+	// ResumePaused adds a paused entry to its queue when it is due.
+	ResumePaused(q *Queue, e *broker.Entry)
+	// OutstandingEntries returns the entries of q that are delayed, in flight or awaiting a retry decision, and so may
+	// return to the queue.
+	OutstandingEntries(q *Queue) []*broker.Entry
+}
+
+// Tracker holds the deliveries. *delivery.Tracker implements it.
+type Tracker interface {
+	// EntriesInFlight returns the entries of q that count as in flight.
+	EntriesInFlight(q *Queue) []*broker.Entry
+	// SettleFiltered settles an entry that matches no consumer's filter.
+	SettleFiltered(e *broker.Entry, q *Queue)
+	// Discard discards e and reports whether it did. It skips an entry that is already leaving its queue.
+	Discard(e *broker.Entry) bool
+	// ForgetKey is called before e returns to its remote broker, from which it will arrive with a new key.
+	ForgetKey(e *broker.Entry)
+}
+
+// Expirer removes the entries that have not started in time. *expiry.Expirer implements it.
+type Expirer interface {
+	// Expiry returns when e expires unless it starts, in Unix nanoseconds, or 0 if it cannot expire.
+	Expiry(e *broker.Entry) int64
+}
+
+// Mover moves entries out of their queues. *failure.Mover implements it.
+type Mover interface {
+	// DeferUntilDue hands e over to the retry service or pauses it in the shard.
+	DeferUntilDue(e *broker.Entry)
+	// DeadLetter moves e to a DLQ. It returns false if the shard no longer holds e or the DLQ shards are unknown.
+	DeadLetter(e *broker.Entry, meta broker.Meta) bool
+	// RefuseRedrive is like DeadLetter for a redriven message whose unique key is held.
+	RefuseRedrive(e *broker.Entry) bool
+}
+
+// Blocks holds the FIFO groups that are blocked by a dead letter. *failure.Blocks implements it.
+type Blocks interface {
+	// ApplyToQueue marks the blocked groups of q.
+	ApplyToQueue(q *Queue)
+	// RemoveAll resumes all blocked groups of a queue.
+	RemoveAll(queue string)
+	// HasAny reports whether a dead letter blocks a group of the queue.
+	HasAny(queueName string) bool
+	// IsBlocker reports whether e is the dead letter that blocks its group.
+	IsBlocker(e *broker.Entry) bool
+	// Recheck discards the results of the searches for the given dead letters of a queue. It must be called while a dead
+	// letter that is being moved is in both places, because a search could miss it in each, and after a dead letter is
+	// removed from a remote broker. hasLeftBrokers means that the messages were discarded or moved to the DLQ service,
+	// so that their groups need not wait for a redriven copy.
+	Recheck(queueName string, hasLeftBrokers bool, ids ...protocol.MessageID)
+}
+
+// Admission enforces the limits and quotas of the ledger. *staging.Admission implements it.
+type Admission interface {
+	// CheckImport returns QUOTA_EXCEEDED if the mesh has no room for n more dead letters of a queue, which
+	// have size bytes in total.
+	CheckImport(queueName string, n, size int64) error
+	// CheckSpill returns QUOTA_EXCEEDED unless the mesh has ample room to take over n messages of q, which
+	// have size bytes in total, from a remote broker.
+	CheckSpill(q *Queue, n, size int64) error
+	// Fullness returns how full the quotas and totals are for the user of an execution, whose publishes are refused at 1.
+	Fullness(execution string) float64
+}
+
+// Demand controls how many messages the remote brokers send. *migrate.Demand implements it.
+type Demand interface {
+	// Update applies a change of Queue.Demand to the remote brokers.
+	Update(q *Queue)
+}
+
+// Segments preserves the order of the queues that migrate between brokers. *migrate.Segments implements it.
+type Segments interface {
+	// Refresh is called after q's retry and ordering options are replaced, and before its messages are sorted into FIFO
+	// groups.
+	Refresh(q *Queue)
+	// MustPark reports whether e must wait because a previous broker of q still has earlier messages.
+	MustPark(q *Queue, e *broker.Entry) bool
+	// HasPending reports whether some messages of q must wait for those on a previous broker.
+	HasPending(q *Queue) bool
+	// AwaitedBroker returns the ID of the broker that q must drain before it delivers its later segments,
+	// or "" if there is none.
+	AwaitedBroker(q *Queue) string
+}
+
+// Tail adds entries of the ledger to FIFO queues on remote brokers. *tail.Appender implements it.
+type Tail interface {
+	// OnGroupAdvanced is called when a FIFO group of q selects its next entry.
+	OnGroupAdvanced(q *Queue, group uint64)
+	// TakeRecovered is called just before the replayed entries of q become deliverable.
+	TakeRecovered(q *Queue)
+	// HeldCount returns the number of q's entries that wait for earlier messages that the shard has already received.
+	HeldCount(q *Queue) (n int64)
+}
+
+// Spiller moves blocked messages from a full prefetch window to the ledger. *spill.Spiller implements it.
+type Spiller interface {
+	// IsSpilling reports whether messages of q were moved recently.
+	IsSpilling(q *Queue) bool
+	// SpillToTail starts the transfer of ready entries of q with broker.TailSegment. q must have no hold. The limits of
+	// spilling do not apply, because the entries would otherwise overtake their groups.
+	SpillToTail(q *Queue, entries []*broker.Entry)
+	// Err returns the reason that the latest check could not move the blocked messages of q, or nil.
+	Err(q *Queue) error
+}
