@@ -68,7 +68,7 @@ func (s *suite) completionNamedQueue() {
 	}
 }
 
-// completionAfterFailure checks that a completion message with Always reports a failure. On the builtin broker, it
+// completionAfterFailure checks that a completion message with Always reports a failure, and
 // runs again before the success.
 func (s *suite) completionAfterFailure() {
 	completion := completionOn("r")
@@ -78,12 +78,8 @@ func (s *suite) completionAfterFailure() {
 	s.awaitState(protocol.ExecutionFailed, 1)
 	s.applyToDeadLetter(wire.OpDLQRedrive.Subject)
 	w.expect("work").end(protocol.Acknowledged)
-	published := int64(2)
-	if s.tracksItems() {
-		w.expectCompletion(protocol.ExecutionSucceeded).end(protocol.Acknowledged)
-		published++
-	}
-	equal(s, "published", s.awaitState(protocol.ExecutionSucceeded, 0).Published, published)
+	w.expectCompletion(protocol.ExecutionSucceeded).end(protocol.Acknowledged)
+	equal(s, "published", s.awaitState(protocol.ExecutionSucceeded, 0).Published, 3)
 }
 
 // completionAfterCancel checks that a completion job with Always reports a cancellation.

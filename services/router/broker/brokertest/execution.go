@@ -160,16 +160,11 @@ func (s *suite) executionAbandoned() {
 	w := s.failExecution(completionOn("r"))
 	s.awaitState(protocol.ExecutionFailed, 1)
 	s.applyToDeadLetter(wire.OpDLQDiscard.Subject)
-	if !s.tracksItems() {
-		s.awaitDeleted(s.execution)
-	}
 	equal(s, "abandoned", s.awaitState(protocol.ExecutionFailed, 0).Abandoned, true)
 	equal(s, "completion messages", len(w.deliveries), 0)
-	if s.tracksItems() {
-		s.skipItems("")
-		w.expectCompletion(protocol.ExecutionSucceeded).end(protocol.Acknowledged)
-		s.awaitState(protocol.ExecutionSucceeded, 0)
-	}
+	s.skipItems("")
+	w.expectCompletion(protocol.ExecutionSucceeded).end(protocol.Acknowledged)
+	s.awaitState(protocol.ExecutionSucceeded, 0)
 }
 
 // executionAbandonedWhileOpen checks that a dead letter counts even if it is discarded before the close.
@@ -198,10 +193,8 @@ func (s *suite) executionDelayCancelled() {
 	s.await("r", "the message to be delayed", func(q wire.QueueInfo) bool { return q.Delayed == 1 && q.InHandover == 0 })
 	equal(s, "state", s.closeExecution(nil).State, protocol.ExecutionClosed)
 	equal(s, "cancelled", mustRequest[wire.DelayedOpReply](s, wire.OpDelayedCancel.Subject, wire.DelayedOpRequest{Execution: s.execution}).Count, 1)
-	if s.tracksItems() {
-		equal(s, "failed items", s.awaitState(protocol.ExecutionFailed, 0).Failed, 1)
-		s.skipItems("")
-	}
+	equal(s, "failed items", s.awaitState(protocol.ExecutionFailed, 0).Failed, 1)
+	s.skipItems("")
 	s.awaitDeleted(s.execution)
 	equal(s, "discarded", s.awaitState(protocol.ExecutionSucceeded, 0).Discarded, 1)
 }

@@ -7,24 +7,10 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
-	"github.com/waybill-mq/waybill/services/router/broker/builtin"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
-
-// tracksItems reports whether executions on the target account for each failed item.
-func (s *suite) tracksItems() bool { return s.Broker == builtin.Name }
-
-// withItems runs test on the builtin broker. On any other, it checks that a skip is refused.
-func withItems(test func(*suite)) func(*suite) {
-	return func(s *suite) {
-		if s.tracksItems() {
-			test(s)
-			return
-		}
-		s.publish("r", nil)
-		s.skipItems(protocol.CodeUnsupported)
-	}
-}
 
 // skipItems skips the given failed items, or all if there are none, and checks the code of the reply.
 func (s *suite) skipItems(want protocol.Code, ids ...string) {
@@ -119,7 +105,7 @@ func (s *suite) skipRacesRedrive() {
 
 // budgetOnFIFO checks that the budget covers one item, whose group continues, but neither another nor the final stage.
 func budgetOnFIFO(policy protocol.OnDeadLetter) func(*suite) {
-	return withItems(func(s *suite) {
+	return func(s *suite) {
 		spec := s.fifo("r")
 		spec.OnDeadLetter = policy
 		w := s.worker(spec, s.on("final"))
@@ -134,7 +120,7 @@ func budgetOnFIFO(policy protocol.OnDeadLetter) func(*suite) {
 		equal(s, "skipped items", final.Header.Get(clientwire.HeaderSkipped), "2")
 		final.end(protocol.Acknowledged)
 		equal(s, "skipped", s.awaitState(protocol.ExecutionSucceeded, 0).Skipped, 2)
-	})
+	}
 }
 
 // finalIsNeverSkipped checks that only a redrive helps a final stage.
@@ -154,14 +140,29 @@ func (s *suite) finalIsNeverSkipped() {
 
 // droppedItemsFail checks that expired, cancelled and purged messages are failed items, and a replaced one is not.
 func (s *suite) droppedItemsFail() {
-	s.publish("expired", nil, protocol.HeaderTTL, "1")
-	mustRequest[wire.CancelReply](s, wire.OpCancel.Subject, wire.CancelRequest{MessageID: s.publish("cancelled", nil).MessageID})
+	if s.Broker != protocol.BrokerBuiltin {
+		s.worker(s.on("expired")) // a message on a remote broker expires when the router receives it
+	}
+	s.publish("expired", nil, protocol.HeaderExpiresAt, "1000")
+	cancel := wire.CancelRequest{MessageID: s.publish("cancelled", nil).MessageID, Queue: scope.ScopedName(s.execution, "cancelled")}
+	if s.Capabilities.Cancel == driver.ReadyNever {
+		running := s.worker(s.on("cancelled")).next()
+		mustRequest[wire.CancelReply](s, wire.OpCancel.Subject, cancel)
+		running.end(protocol.Cancelled)
+	} else {
+		s.wantReady(cancel.Queue, 1)
+		mustRequest[wire.CancelReply](s, wire.OpCancel.Subject, cancel)
+	}
 	s.publish("cancelled-by-purge", nil)
 	s.publish("cancelled-by-purge", nil, protocol.HeaderDelayMs, "3600000")
 	q := s.await("cancelled-by-purge", "the delay", func(q wire.QueueInfo) bool { return q.Delayed == 1 && q.InHandover == 0 })
 	mustRequest[wire.QueuePurgeReply](s, wire.OpQueuePurge.Subject, wire.QueuePurgeRequest{Queue: q.Queue, Delayed: true})
-	for _, payload := range []string{"old", "new"} {
-		s.publish("r", []byte(payload), protocol.HeaderUniqueKey, "k", protocol.HeaderUniqueReplace, "true")
+	if s.Capabilities.UniqueKeys {
+		for _, payload := range []string{"old", "new"} {
+			s.publish("r", []byte(payload), protocol.HeaderUniqueKey, "k", protocol.HeaderUniqueReplace, "true")
+		}
+	} else {
+		s.publish("r", []byte("new"))
 	}
 	s.closeExecution(completionOn("r"))
 	w := s.worker(s.on("r"))

@@ -10,7 +10,6 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/pkg/x/frame"
-	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 )
 
 // heldFollowUp returns the message of a new join, for the route "sum".
@@ -23,18 +22,12 @@ func memberFollowUp(join, payload string, headers ...string) frame.FollowUp {
 	return followUp("r", payload, append(headers, clientwire.HeaderJoin, join)...)
 }
 
-// emitJoins emits follow-ups from a message of the route "first", and returns that message's
-// id. On a remote broker, it checks that they are refused, and returns "".
+// emitJoins emits follow-ups from a message of the route "first", and returns that message's id.
 func (s *suite) emitJoins(all ...frame.FollowUp) string {
 	s.Helper()
 	id := s.publish("first", nil).MessageID
 	s.worker(s.on("first")).next().emit(all...)
-	if s.Broker == builtin.Name {
-		return id
-	}
-	s.wantRejection(s.awaitDeadLetters("first", 1)[0], "need the builtin broker")
-	equal(s, "published", s.awaitFinished(1).Published, 1)
-	return ""
+	return id
 }
 
 func (s *suite) wantRejection(l protocol.DeadLetter, text string) {
@@ -68,12 +61,10 @@ func (d delivery) wantJoined(want ...string) delivery {
 
 // joinNested checks that each result reaches only its nearest join, and that joins wait for all descendants.
 func (s *suite) joinNested() {
-	if s.emitJoins(
+	s.emitJoins(
 		heldFollowUp("1", "outer"), heldFollowUp("2", "inner", clientwire.HeaderJoin, "1"), heldFollowUp("3", "empty", clientwire.HeaderJoin, "2"),
 		memberFollowUp("2", "a", protocol.HeaderDedup, "a"), memberFollowUp("3", "a", protocol.HeaderDedup, "a"),
-	) == "" {
-		return
-	}
+	)
 	members, sums := s.worker(s.on("r")), s.worker(s.on("sum"))
 	s.closeExecution(nil)
 	sums.expect("empty").wantJoined().endWith(protocol.Acknowledged, "null")
@@ -97,9 +88,6 @@ func (s *suite) joinNested() {
 // joinOversizedResult checks that a join waits for the redrive of a member whose result was too large.
 func (s *suite) joinOversizedResult() {
 	parent := s.emitJoins(heldFollowUp("1", "total", protocol.HeaderGroup, "g"), memberFollowUp("1", "a"))
-	if parent == "" {
-		return
-	}
 	members, sums := s.worker(s.on("r")), s.worker(s.fifo("sum"))
 	members.next().endWith(protocol.Acknowledged, strings.Repeat("x", clientwire.MaxResultBytes+1))
 	letter := s.awaitDeadLetters("r", 1)[0]
@@ -121,9 +109,7 @@ func (s *suite) joinOversizedResult() {
 
 // joinImported checks that the exported message of a join can be imported, but cannot forge its headers.
 func (s *suite) joinImported() {
-	if s.emitJoins(heldFollowUp("1", "total"), memberFollowUp("1", "a")) == "" {
-		return
-	}
+	s.emitJoins(heldFollowUp("1", "total"), memberFollowUp("1", "a"))
 	s.worker(s.on("r")).next().endWith(protocol.Acknowledged, "1")
 	sums := s.worker(s.on("sum"))
 	sums.next().end(protocol.Rejected)
@@ -159,10 +145,8 @@ func (s *suite) joinInvalid() {
 
 // joinOverRestart checks that a waiting join keeps its results, its running member and the skips of an inner join.
 func (s *suite) joinOverRestart() {
-	if s.emitJoins(heldFollowUp("1", "outer"), heldFollowUp("2", "inner", clientwire.HeaderJoin, "1"),
-		memberFollowUp("2", "corrupt"), memberFollowUp("2", "a"), memberFollowUp("1", "running")) == "" {
-		return
-	}
+	s.emitJoins(heldFollowUp("1", "outer"), heldFollowUp("2", "inner", clientwire.HeaderJoin, "1"),
+		memberFollowUp("2", "corrupt"), memberFollowUp("2", "a"), memberFollowUp("1", "running"))
 	members, sums := s.worker(s.on("r")), s.worker(s.on("sum"))
 	members.expect("corrupt").end(protocol.Rejected)
 	a, running := members.expect("a"), members.expect("running")
@@ -176,6 +160,9 @@ func (s *suite) joinOverRestart() {
 	s.awaitEmpty("sum", 0)
 	s.closeExecution(nil)
 	s.Restart(s.T)
+	if !s.Capabilities.SurvivesFailover {
+		running = members.expect("running")
+	}
 	running.endWith(protocol.Acknowledged, "2")
 	outer := sums.expect("outer").wantJoined("r:2", "sum:1")
 	equal(s, "skipped", outer.Header.Get(clientwire.HeaderSkipped), "1")

@@ -7,19 +7,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
-	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 )
-
-// withOnceKeys runs test on the builtin broker. On any other, it checks that a once key is refused.
-func withOnceKeys(test func(*suite)) func(*suite) {
-	return func(s *suite) {
-		if s.Broker == builtin.Name {
-			test(s)
-			return
-		}
-		s.wantPublishError(protocol.CodeUnsupported, clientwire.PublishQueueSubject(s.execution, "r"), clientwire.HeaderOnceKey, "k")
-	}
-}
 
 func (s *suite) wantPublishError(want protocol.Code, subject string, headers ...string) {
 	s.Helper()

@@ -8,24 +8,17 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/pkg/x/frame"
-	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 )
 
 // largeBacklog exceeds the threshold of backpressure for a route with few workers.
 const largeBacklog = 4200
 
 // withWaitingRoute runs test with the worker of the route "first", whose message "second" waits for the backlog of the
-// route "r". On a remote broker, it checks that the option backpressure is refused.
+// route "r".
 func withWaitingRoute(test func(*suite, *worker)) func(*suite) {
 	return func(s *suite) {
 		spec := s.on("first")
 		spec.Backpressure = protocol.Some(true)
-		if s.Broker != builtin.Name {
-			if refused := s.unregistered().tryRegister(spec); refused == nil || refused.Code != protocol.CodeUnsupported {
-				s.Errorf("registering with backpressure: got %v, want UNSUPPORTED", refused)
-			}
-			return
-		}
 		w := s.worker(spec)
 		s.publish("first", nil)
 		w.next().emit(slices.Repeat([]frame.FollowUp{{Route: "r"}}, largeBacklog)...)

@@ -12,7 +12,6 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
-	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 )
 
 type startRequest = clientwire.ExecutionStartRequest
@@ -24,18 +23,6 @@ func inputOf(payload string, headers ...string) []protocol.StageMessage {
 		m.Headers[name] = values[0]
 	}
 	return []protocol.StageMessage{m}
-}
-
-// withStart runs test on the builtin broker. On any other, it checks that a start request is refused.
-func withStart(test func(*suite)) func(*suite) {
-	return func(s *suite) {
-		if s.Broker == builtin.Name {
-			test(s)
-			return
-		}
-		s.wantExecutionError(protocol.CodeUnsupported, clientwire.SubjectExecutionStart, startRequest{Input: inputOf("x")})
-		s.wantExecutionError(protocol.CodeNotFound, clientwire.SubjectExecutionStatus, protocol.Empty{})
-	}
 }
 
 func (s *suite) sendStart(q startRequest) protocol.ExecutionStatus {
