@@ -38,7 +38,7 @@ func (w *world) limitQueues() {
 }
 
 func withLimitedQueues(t *testing.T, scenario func(*fixture, *taskLog)) {
-	withQueue(t, func(f *fixture) {
+	withQueueOnEachBroker(t, func(f *fixture) {
 		f.limitQueues()
 		scenario(f, newTaskLog(f.world))
 	})

@@ -35,7 +35,7 @@ func (f *fixture) skipAllItems() {
 }
 
 func TestLostItem_NeedsOperator(t *testing.T) {
-	withQueue(t, func(f *fixture) {
+	withQueueOnEachBroker(t, func(f *fixture) {
 		f.startTolerant(map[string]string{protocol.HeaderDelayMs: "3600000"})
 		f.awaitQueue("the delay", func(q wire.QueueInfo) bool { return q.Delayed == 1 && q.InHandover == 0 })
 		purge := wire.HoldingsRequest{Execution: "e", Purge: true, Expires: time.Now().Add(time.Minute)}
@@ -76,7 +76,7 @@ func TestSkippedDeadLetter_ExpiryDeletesQueueDespiteLostHint(t *testing.T) {
 }
 
 func TestSkippedDeadLetter_StaysSkippedUntilRetentionEnds(t *testing.T) {
-	withQueue(t, func(f *fixture) {
+	withQueueOnEachBroker(t, func(f *fixture) {
 		k := f.work()
 		f.startTolerant(nil)
 		skipped := harness.Receive(f, "the input", k.deliveries)
@@ -113,7 +113,7 @@ func TestSkippedDeadLetter_StaysSkippedUntilRetentionEnds(t *testing.T) {
 
 func TestDiscardedDeadLetters_AreMergedIntoCount(t *testing.T) {
 	const n = wire.MaxNamedItems + 1
-	withQueue(t, func(f *fixture) {
+	withQueueOnEachBroker(t, func(f *fixture) {
 		_, err := f.producer.Work(f.Context(), "e", "r", func(context.Context, *client.Delivery) error { return client.Reject(errScripted) })
 		f.must(err)
 		for range n {

@@ -29,6 +29,11 @@ func withQueue(t *testing.T, scenario func(*fixture)) {
 	simulate(t, testseed.Seed(t), builtinBroker, func(w *world) { scenario(&fixture{w, w.connect(w.newHost("producer"))}) })
 }
 
+func withQueueOnEachBroker(t *testing.T, scenario func(*fixture)) {
+	t.Run(string(builtinBroker), func(t *testing.T) { withQueue(t, scenario) })
+	t.Run(string(remoteBroker), func(t *testing.T) { withRemoteQueue(t, scenario) })
+}
+
 // variants returns the variants of a case. The gate, which sets -short, runs only the first.
 func variants[T any](all ...T) []T {
 	if testing.Short() {

@@ -24,7 +24,7 @@ const (
 var (
 	deliveryTraffic = []string{clientwire.SubjectDeliver, clientwire.SubjectOutcome}
 
-	prefetchOperations = []operation{
+	flowOperations = []operation{
 		{"flood", deliveryTraffic, duringFlood(standardQueue, func(*workload) {})},
 		{"flood tenants", deliveryTraffic, duringFlood(tenantQueue, func(*workload) {})},
 		{"flood FIFO groups", deliveryTraffic, duringFlood(fifoQueue, func(*workload) {})},
@@ -32,14 +32,11 @@ var (
 		{"flood and purge", deliveryTraffic, duringFlood(scratchQueue, (*workload).startPurge)},
 		{"flood and pause", deliveryTraffic, duringFlood(standardQueue, func(l *workload) { l.startPauseOf(standardQueue.queues[0]) })},
 		{"flood and migrate", deliveryTraffic, duringFlood(standardQueue, (*workload).startMigration)},
-	}
-	// flowOperations need the builtin broker.
-	flowOperations = append([]operation{
 		{"fan out", deliveryTraffic, (*workload).startFanOut},
 		{"commit fan-out", []string{commitTraffic}, (*workload).startFanOut},
 		{"rate", deliveryTraffic, (*workload).startRatedExecutions},
 		{"request permits", []string{wire.VerbPermits}, (*workload).startRatedExecutions},
-	}, prefetchOperations...)
+	}
 )
 
 // startDistantWorkload is like startWorkload, but the workers have few slots and slow links, and also run tasks.

@@ -26,7 +26,6 @@ import (
 
 const pipelinePrefix = "pipeline-"
 
-// pipelineOperations need the builtin broker.
 var pipelineOperations = []operation{
 	{"start", []string{clientwire.SubjectExecutionStart, commitTraffic}, (*workload).startResentPipeline},
 	{"rerun", []string{`"rerun_of"`}, (*workload).startRerun},
@@ -40,17 +39,60 @@ var pipelineOperations = []operation{
 	{"deadline", []string{`"deadline"`, wire.SubjectHandover}, (*workload).startPipelineWithDeadline},
 }
 
-func TestPipelines_KeepGuaranteesAcrossCrashes(t *testing.T) {
-	simulate(t, testseed.Seed(t), builtinBroker, func(w *world) {
-		l := startWorkload(w, 2)
-		for _, op := range pipelineOperations {
-			op.start(l)
-		}
-		for _, f := range []fault{crashFault, meshCrashFault} {
-			time.Sleep(upTo(l.random, 2*backoff))
-			l.inject(f, l.workers[0].host, time.Second)
-		}
-		l.wantNoViolations()
+// movingOperations also change the broker of running pipelines.
+var movingOperations = append([]operation{
+	{"migrate pipeline", []string{wire.OpPrepare.Subject, wire.SubjectConfigChanged}, duringPipeline((*workload).startMigration)},
+	{"move pipeline", []string{wire.OpTaskMove.Subject, wire.SubjectRouterShard}, duringPipeline((*workload).startMove)},
+}, pipelineOperations...)
+
+func TestPipelines_KeepGuaranteesAcrossFaults(t *testing.T) {
+	crashes := []fault{crashFault, meshCrashFault}
+	for name, c := range map[string]struct {
+		backend    backend
+		operations []operation
+		faults     []fault
+	}{
+		"builtin":       {builtinBroker, pipelineOperations, crashes},
+		"remote":        {remoteBroker, pipelineOperations, crashes},
+		"broker faults": {remoteBroker, pipelineOperations, brokerFaults},
+		"mixed":         {mixedBrokers, pipelineOperations, slices.Concat(crashes, brokerFaults)},
+		"moving":        {mixedBrokers, movingOperations, crashes},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, testseed.Seed(t), c.backend, func(w *world) {
+				l := startWorkload(w, 2)
+				for _, op := range c.operations {
+					op.start(l)
+				}
+				for _, f := range c.faults {
+					time.Sleep(upTo(l.random, 2*backoff))
+					l.inject(f, l.workers[0].host, time.Second)
+				}
+				l.wantNoViolations()
+			})
+		})
+	}
+}
+
+// duringPipeline returns an operation that starts a pipeline, and calls action while it runs.
+func duringPipeline(action func(*workload)) func(*workload) {
+	return func(l *workload) {
+		l.startUnattendedPipeline()
+		time.Sleep(upTo(l.random, 100*time.Millisecond))
+		l.net.rearm()
+		action(l)
+	}
+}
+
+// startMove migrates all queues and moves the backlogs of the pipelines. Another migration can make the move fail.
+func (l *workload) startMove() {
+	to := pick(l.random, backends...)
+	l.pending.Go(func() {
+		l.migrate(to)
+		ctx, cancel := context.WithTimeout(l.Context(), requestTimeout)
+		defer cancel()
+		task, err := mesh.Call(ctx, l.operator, wire.OpTaskMove, wire.BrokerMoveRequest{Pattern: "/queue/" + pipelinePrefix + "*/**", To: string(to)})
+		l.trace.addf("move of %d messages to %s returned: %v", task.Total, to, err)
 	})
 }
 
@@ -83,12 +125,12 @@ func (l *workload) newPipeline(plan *plan) *pipeline {
 
 // startUnattendedPipeline requests no status, so that only the shard's own checks advance the pipeline.
 func (l *workload) startUnattendedPipeline() {
-	l.pending.Go(l.newPipeline(randomPlan(l.random, pick(l.random, true, false))).start)
+	l.pending.Go(l.newPipeline(l.randomPlan(pick(l.random, true, false))).start)
 }
 
 // startResentPipeline sends a start request twice at once, again later, and then with another budget.
 func (l *workload) startResentPipeline() {
-	p := l.newPipeline(randomPlan(l.random, true))
+	p := l.newPipeline(l.randomPlan(true))
 	l.pending.Go(p.start)
 	l.after(upTo(l.random, 2*latency), p.start)
 	l.after(upTo(l.random, longestFault), func() {
@@ -103,7 +145,7 @@ func (l *workload) startResentPipeline() {
 
 // startRerun reruns a pipeline that is still running or has ended.
 func (l *workload) startRerun() {
-	plan, pause := randomPlan(l.random, pick(l.random, true, false)), pick(l.random, 0, time.Second, longestFault)
+	plan, pause := l.randomPlan(pick(l.random, true, false)), pick(l.random, 0, time.Second, longestFault)
 	original, rerun := l.newPipeline(plan), l.newPipeline(plan)
 	l.pending.Go(func() {
 		original.start()
@@ -115,7 +157,7 @@ func (l *workload) startRerun() {
 }
 
 func (l *workload) startPipelineWithDeadline() {
-	plan := randomPlan(l.random, pick(l.random, true, false))
+	plan := l.randomPlan(pick(l.random, true, false))
 	plan.deadline = pick(l.random, 20*time.Millisecond, 200*time.Millisecond, time.Second, 3*time.Second, 8*time.Second)
 	p, action := l.newPipeline(plan), pick(l.random, func(*pipeline) {}, (*pipeline).skipAll, (*pipeline).redrive)
 	l.pending.Go(func() { p.supervise(action) })
@@ -124,7 +166,7 @@ func (l *workload) startPipelineWithDeadline() {
 // withOperator returns an operation that starts a pipeline with failing items, and applies random actions to it.
 func withOperator(actions ...func(*pipeline)) func(*workload) {
 	return func(l *workload) {
-		p := l.newPipeline(randomPlan(l.random, false))
+		p := l.newPipeline(l.randomPlan(false))
 		l.pending.Go(func() { p.supervise(actions...) })
 	}
 }

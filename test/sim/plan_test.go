@@ -73,10 +73,13 @@ type planner struct {
 	random    *rand.Rand
 	isHealthy bool // no step fails for good
 	hasLarge  bool
+	isRemote  bool // a remote broker has no unique keys, and its messages expire only if their route has a worker
 }
 
-func randomPlan(r *rand.Rand, isHealthy bool) *plan {
+func (l *workload) randomPlan(isHealthy bool) *plan {
+	r := l.random
 	p := planner{plan: &plan{steps: map[string]*step{}, maxFailed: pick(r, 0, 0, 1, 2, 100)}, random: r, isHealthy: isHealthy, hasLarge: r.IntN(20) == 0}
+	p.isRemote = l.history.Remote
 	if r.IntN(5) > 0 {
 		p.final = p.newStep("final", reduceRoute)
 		p.final.isHeld = true
@@ -152,11 +155,11 @@ func (p planner) newSiblings(prefix string, depth int) (all []*step) {
 				s.group = prefix
 				all = append(all, s)
 			}
-		case n == 7:
+		case n == 7 && !p.isRemote:
 			s := p.newStep(name, mapRoute)
 			s.replaces = true
 			all = append(all, s)
-		case n == 8 && !p.isHealthy:
+		case n == 8 && !p.isHealthy && !p.isRemote:
 			s := p.newStep(name, unservedRoute)
 			s.ttl = time.Second
 			all = append(all, s)

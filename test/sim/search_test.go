@@ -27,7 +27,9 @@ var searchAreas = []struct {
 	{"remote", remoteBroker, operations, startWorkload},
 	{"pipelines", builtinBroker, pipelineOperations, startWorkload},
 	{"flow", builtinBroker, flowOperations, startDistantWorkload},
-	{"remote-flow", remoteBroker, prefetchOperations, startDistantWorkload},
+	{"remote-flow", remoteBroker, flowOperations, startDistantWorkload},
+	{"remote-pipelines", remoteBroker, pipelineOperations, startWorkload},
+	{"mixed-pipelines", mixedBrokers, movingOperations, startWorkload},
 }
 
 // TestSearch runs random operations and faults until the search time is over.

@@ -115,7 +115,7 @@ func (g *taskLog) expand(execution, parent string, levels ...level) (payloads []
 	return payloads
 }
 
-// start starts an execution and returns its id. It needs the builtin broker.
+// start starts an execution and returns its id.
 func (g *taskLog) start(c *client.Client, levels ...level) string {
 	g.mu.Lock()
 	execution := fmt.Sprint("tasks-", len(g.executions))

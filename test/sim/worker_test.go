@@ -80,7 +80,7 @@ func (k *worker) start(ctx context.Context) (c *client.Client) {
 	if k.l.tasks != nil {
 		concurrency, common = distantConcurrency, []client.WorkOption{client.Concurrency(distantConcurrency)}
 	}
-	if k.l.tasks != nil && !k.l.history.Remote {
+	if k.l.tasks != nil {
 		k.serveTasks(ctx, step)
 	}
 	options := func(more ...client.WorkOption) []client.WorkOption {

@@ -43,12 +43,16 @@ type backend string
 const (
 	builtinBroker backend = "builtin"
 	remoteBroker  backend = "remote"
+	mixedBrokers  backend = "mixed" // mapRoute is on the remote broker, and all other queues are on builtin
 )
 
 var backends = []backend{builtinBroker, remoteBroker}
 
 // routes returns the value of the configuration key that places all queues on b.
 func (b backend) routes() []any {
+	if b == mixedBrokers {
+		return []any{map[string]any{"pattern": "/queue/*/" + mapRoute, "broker": string(remoteBroker)}}
+	}
 	return []any{map[string]any{"pattern": "/**", "broker": string(b)}}
 }
 
@@ -80,9 +84,9 @@ func simulate(t *testing.T, seed uint64, b backend, scenario func(*world)) {
 		if *printLogs {
 			w.log = slog.New(slog.NewTextHandler(&w.trace, &slog.HandlerOptions{Level: slog.LevelInfo}))
 		}
-		if b == remoteBroker {
+		if b != builtinBroker {
 			adapter := map[string]any{"name": "custom", "config": map[string]any{"driver": "memory", "url": "memory://broker"}}
-			w.config = config.Document{"brokers": map[string]any{string(b): adapter}, "routes": b.routes()}
+			w.config = config.Document{"brokers": map[string]any{string(remoteBroker): adapter}, "routes": b.routes()}
 		}
 		w.nats = &natsNode{w: w, host: w.newHost("nats"), dir: dataDir(t)}
 		for _, service := range services {

@@ -32,6 +32,7 @@ const (
 	RefusedHandler    Rule = "a closed execution refused the publish of a running handler"
 	FalseCompletion   Rule = "a completion message was early or had the wrong outcome"
 	FalseOutcome      Rule = "the outcome of an execution does not follow from its messages"
+	WrongTotals       Rule = "the totals of a successful execution differ from its messages"
 	RevertedState     Rule = "an execution was reopened or left a final state"
 )
 
@@ -188,11 +189,8 @@ func isRefusedButStored(m *Message) bool {
 func (h *History) isStoredTwice(m *Message) bool {
 	hasSecondID := firstRun(m, func(r *Run) bool { return r.MessageID != cmp.Or(m.ID, m.Runs[0].MessageID) }) != nil
 	hasSecondState := len(m.DeadLetters) > 1 || len(m.DeadLetters) == 1 && firstRun(m, isAcknowledged) != nil
-	storing := m.Publish
-	if m.Source == FollowUp {
-		storing = Since(storing.Start) // each copy of the parent emits it
-	}
-	return hasSecondID && !h.mayBeCopied(storing) || hasSecondState && !h.mayBeCopied(Since(m.Publish.Start))
+	mayHaveSecondID := m.Execution == "" && m.Source != Closing && h.mayBeCopied(m.Publish)
+	return hasSecondID && !mayHaveSecondID || hasSecondState && !h.mayBeCopied(Since(m.Publish.Start))
 }
 
 func (h *History) hasDuplicateRun(m *Message) bool {

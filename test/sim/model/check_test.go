@@ -82,7 +82,7 @@ func TestCheck_ReportsViolationsUnlessAnEventPermitsThem(t *testing.T) {
 
 func TestCheck_StatusDependsOnRunsWithItsID(t *testing.T) {
 	f := newFixture()
-	f.Remote = true
+	f.Remote, f.second.Execution = true, ""
 	f.add(event(MeshFault, "", 12))
 	copied := addRun(f.second, 50, 1, protocol.Acknowledged)
 	f.second.Observations = []Observation{{Interval: seconds(60, 60), State: protocol.MessageDead, IsLast: true}}
@@ -97,6 +97,11 @@ func TestCheck_ReportsViolationsOfExecutions(t *testing.T) {
 	const succeeded, failed, cancelled = protocol.ExecutionSucceeded, protocol.ExecutionFailed, protocol.ExecutionCancelled
 	checkCases(t, []violationCase{
 		{Lost, func(f *fixture) { f.child(FollowUp) }, event(CancelExecution, "e", 34)},
+		{StoredTwice, func(f *fixture) {
+			f.Remote, f.child(FollowUp, 50, 60).Runs[1].MessageID = true, "copy"
+			f.add(event(MeshFault, "", 35))
+		}, nil},
+		{WrongTotals, func(f *fixture) { f.Messages = f.Messages[:1]; f.status(succeeded, 50); f.add(event(Close, "e", 15)) }, nil},
 		{DroppedButStored, func(f *fixture) { f.child(Dropped, 50) }, nil},
 		{Reordered, func(f *fixture) { f.child(FollowUp, 60); f.child(FollowUp, 50) }, nil},
 		{IgnoredPause, func(f *fixture) { f.child(FollowUp, 50); f.add(event(Pause, "e", 34)) }, event(Resume, "e", 49)},

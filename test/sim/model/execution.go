@@ -101,8 +101,11 @@ func (h *History) checkStates() (all []Violation) {
 		if !e.State.HasEnded() {
 			continue
 		}
-		if reason := h.refute(e.Target, h.messagesOf(e.Target), e.State, e.End); reason != "" {
+		messages := h.messagesOf(e.Target)
+		if reason := h.refute(e.Target, messages, e.State, e.End); reason != "" {
 			report(FalseOutcome, reason)
+		} else if n := int64(len(messages)); e.State == protocol.ExecutionSucceeded && (e.Counts.Published != n || e.Counts.Acknowledged != n) {
+			report(WrongTotals, fmt.Sprintf("it reported %+v for %d messages", e.Counts, n))
 		}
 	}
 	return all
@@ -129,7 +132,7 @@ func (h *History) checkOutcomes() (all []Violation) {
 			all = append(all, Violation{Rule: FalseOutcome, Detail: execution + " is unknown, but had messages"})
 		}
 		completions := slices.DeleteFunc(h.messagesOf(execution), func(m *Message) bool { return m.Source != Closing })
-		if outcome == protocol.ExecutionSucceeded && !h.Remote && len(completions) == 1 && completions[0].ReportsFailure() {
+		if outcome == protocol.ExecutionSucceeded && len(completions) == 1 && completions[0].ReportsFailure() {
 			all = append(all, Violation{Rule: FalseCompletion, Messages: completions}) // it ran only on partial data
 		}
 	}

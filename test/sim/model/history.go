@@ -19,7 +19,8 @@ type History struct {
 	Backoff     time.Duration
 	// GroupConcurrency limits the running handlers of each Message.Tenant.
 	GroupConcurrency int
-	// Remote selects the weaker guarantees of a remote broker, on which a MeshFault can cause duplicates.
+	// Remote selects the weaker guarantees of a remote broker, on which a MeshFault can repeat a delivery or a dead
+	// letter, and can store a message twice unless it belongs to an execution.
 	Remote bool
 
 	Messages []*Message
@@ -151,8 +152,9 @@ type Event struct {
 
 	Kind      Kind
 	Target    string
-	Confirmed bool                    // the request succeeded
-	State     protocol.ExecutionState // of a Status event
+	Confirmed bool                     // the request succeeded
+	State     protocol.ExecutionState  // of a Status event
+	Counts    protocol.ExecutionCounts // of a Status event
 }
 
 // Occurred reports whether an event of the given kind may have affected one of the targets during i. Without

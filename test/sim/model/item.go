@@ -7,7 +7,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Pipeline is the history of an execution that a start request created on the builtin broker.
+// Pipeline is the history of an execution that a start request created.
 type Pipeline struct {
 	Execution string
 	Start     Interval      // from the first start request to the first confirmation

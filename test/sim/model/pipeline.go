@@ -194,6 +194,7 @@ func (c *pipelineCheck) possibleFailures(t time.Time) []*Item {
 func (c *pipelineCheck) checkSuccess(r Report) {
 	c.checkMembers(nil, r.End, int(r.Status.Skipped))
 	c.checkDeadline(r.Status.EndedAt)
+	c.checkAcknowledged(int(r.Status.Acknowledged))
 	want, accepted := "", no
 	if c.Output != nil {
 		want, accepted = c.Output.Result, c.wasAccepted(c.Output)
@@ -207,9 +208,20 @@ func (c *pipelineCheck) checkSuccess(r Report) {
 			c.reportf(Lost, "no message had the once key of %v", m)
 		}
 		isDead := c.mayRemainFailed(m, r.End) && !c.mayBeDropped(m, r.End) && !c.Occurred(Discard, until(endOfTime), c.Execution)
-		if isDead && (len(m.DeadLetters) != 1 || !m.DeadLetters[0].Skipped) {
+		if isDead && (len(m.DeadLetters) == 0 || slices.ContainsFunc(m.DeadLetters, func(d protocol.DeadLetter) bool { return !d.Skipped })) {
 			c.reportf(WrongDeadLetter, "got %+v, want a skipped one for %v", m.DeadLetters, m)
 		}
+	}
+}
+
+// checkAcknowledged checks that the total of a successful pipeline counts each accepted acknowledgment once.
+func (c *pipelineCheck) checkAcknowledged(got int) {
+	items := map[certainty]int{}
+	for _, m := range c.Items {
+		items[c.wasAccepted(m)]++
+	}
+	if got < items[yes] || got > items[yes]+items[maybe] {
+		c.reportf(WrongTotals, "got %d acknowledged, want %d to %d", got, items[yes], items[yes]+items[maybe])
 	}
 }
 

@@ -27,7 +27,7 @@ func newJoinHistory() joinHistory {
 	good, dead := item("good", final, 2, protocol.Acknowledged), item("dead", final, 3, protocol.Rejected)
 	dead.DeadLetters = []protocol.DeadLetter{{Skipped: true}}
 	status := protocol.ExecutionStatus{State: protocol.ExecutionSucceeded, Result: []byte("final"), EndedAt: time.Unix(5, 0)}
-	status.Skipped = 1
+	status.Acknowledged, status.Skipped = 2, 1
 	p := &Pipeline{Execution: "e", Start: atSecond(0), MaxFailed: 1, Items: []*Item{final, dead, good}, Output: final, Reports: []Report{{atSecond(9), status}}}
 	return joinHistory{pipelineHistory{&History{MaxAttempts: 3, Pipelines: []*Pipeline{p}}, p}, good, dead, final}
 }
@@ -45,16 +45,19 @@ func TestCheck_JudgesPipelines(t *testing.T) {
 		change func(joinHistory)
 		want   Rule
 	}{
-		"correct":              {func(joinHistory) {}, ""},
-		"skip by an operator":  {skipAt(4), ""},
-		"skip before failure":  {skipAt(1), ForbiddenSkip},
-		"join in the budget":   {func(h joinHistory) { h.dead.IsHeld = true }, ForbiddenSkip},
-		"early join":           {func(h joinHistory) { h.good.Runs[0].Interval = atSecond(6) }, EarlyJoin},
-		"missing result":       {func(h joinHistory) { h.final.Reads[0].Results = nil }, WrongResults},
-		"repeated result":      {func(h joinHistory) { h.final.Reads[0].Results = []string{"good", "good"} }, WrongResults},
-		"missing output":       {func(h joinHistory) { h.Reports[0].Status.Result = nil }, WrongResults},
-		"unreported skip":      {func(h joinHistory) { h.final.Reads[0].Skipped = 0 }, WrongSkipCount},
-		"unreported expiry":    {func(h joinHistory) { h.MaxFailed, h.good.Expiry, h.final.Reads[0].Results = 2, time.Unix(1, 0), nil }, WrongSkipCount},
+		"correct":             {func(joinHistory) {}, ""},
+		"skip by an operator": {skipAt(4), ""},
+		"skip before failure": {skipAt(1), ForbiddenSkip},
+		"join in the budget":  {func(h joinHistory) { h.dead.IsHeld = true }, ForbiddenSkip},
+		"early join":          {func(h joinHistory) { h.good.Runs[0].Interval = atSecond(6) }, EarlyJoin},
+		"missing result":      {func(h joinHistory) { h.final.Reads[0].Results = nil }, WrongResults},
+		"repeated result":     {func(h joinHistory) { h.final.Reads[0].Results = []string{"good", "good"} }, WrongResults},
+		"missing output":      {func(h joinHistory) { h.Reports[0].Status.Result = nil }, WrongResults},
+		"unreported skip":     {func(h joinHistory) { h.final.Reads[0].Skipped = 0 }, WrongSkipCount},
+		"wrong total":         {func(h joinHistory) { h.Reports[0].Status.Acknowledged++ }, WrongTotals},
+		"unreported expiry": {func(h joinHistory) {
+			h.MaxFailed, h.good.Expiry, h.final.Reads[0].Results, h.Reports[0].Status.Acknowledged = 2, time.Unix(1, 0), nil, 1
+		}, WrongSkipCount},
 		"repeated once key":    {func(h joinHistory) { h.good.OnceKey, h.dead.OnceKey = "k", "k" }, RepeatedOnceKey},
 		"overtaken in a group": {func(h joinHistory) { h.good.Group, h.dead.Group = "g", "g" }, Reordered},
 		"deleted dead letter":  {func(h joinHistory) { h.dead.DeadLetters = nil }, WrongDeadLetter},

@@ -41,6 +41,24 @@ func (b *Broker) SetCountLag(d time.Duration) { b.locked(func() { b.countLag = d
 // SetMaxBody makes the broker refuse a body above n bytes when it receives the write. Zero removes the limit.
 func (b *Broker) SetMaxBody(n int) { b.locked(func() { b.maxBody = n }) }
 
+// Put stores a message without headers, as a program other than Waybill would.
+func (b *Broker) Put(name string, body []byte) {
+	b.locked(func() { b.queue(name).add(record{body: body}) })
+}
+
+// Withdraw deletes the messages of a queue that has no consumer, and returns a function that stores them again.
+func (b *Broker) Withdraw(name string) (restore func()) {
+	var withdrawn []*record
+	b.locked(func() { withdrawn, b.queue(name).records = b.queue(name).records, nil })
+	return func() {
+		b.locked(func() {
+			for _, m := range withdrawn {
+				b.queue(name).add(*m)
+			}
+		})
+	}
+}
+
 func (b *Broker) locked(f func()) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -1,0 +1,206 @@
+//go:build sim
+
+package sim
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/test/harness"
+)
+
+// startJoined starts the execution with a message of the route r for each payload. Its final stage, and every other
+// join of the route "join", returns its sorted results in brackets.
+func (f *fixture) startJoined(payloads ...string) {
+	f.Helper()
+	start := client.Start{Final: &client.Message{To: client.Queue("e", "join")}}
+	for _, payload := range payloads {
+		start.Input = append(start.Input, client.Message{To: client.Queue("e", "r"), Data: []byte(payload)})
+	}
+	_, err := f.producer.StartExecution(f.Context(), "e", start)
+	f.must(err)
+	harness.Work(f, f.producer, "e", "join", harness.ListResults)
+	f.awaitQueue("the input", func(q wire.QueueInfo) bool { return q.Ready == int64(len(payloads)) && q.InHandover == 0 })
+}
+
+func echoPayload(_ context.Context, d *client.Delivery) error {
+	d.SetResult(d.Data)
+	return nil
+}
+
+func (f *fixture) wantJoined(want string) client.ExecutionStatus {
+	f.Helper()
+	f.wantOutcome(protocol.ExecutionSucceeded)
+	got, err := f.producer.ExecutionStatusWithResult(f.Context(), "e")
+	if err != nil || string(got.Result) != want {
+		f.Errorf("got the result %q (error %v), want %q", got.Result, err, want)
+	}
+	return got
+}
+
+func (f *fixture) wantCounts(got client.ExecutionStatus, want protocol.ExecutionCounts) {
+	f.Helper()
+	if got.ExecutionCounts != want {
+		f.Errorf("got %+v, want %+v", got.ExecutionCounts, want)
+	}
+}
+
+func TestRemoteItem_IsLostIfDeletedDuringCrash(t *testing.T) {
+	withRemoteQueue(t, func(f *fixture) {
+		const n = 50
+		for range n {
+			f.publish()
+		}
+		_, err := f.producer.CloseExecution(f.Context(), "e")
+		f.must(err)
+		time.Sleep(time.Second) // until the confirmations are committed, a new owner would write the messages again
+		f.crash()
+		f.broker.Withdraw(fixtureQueue)
+		f.start()
+		f.work()
+		harness.CheckLost(f, f.wantOutcome(protocol.ExecutionFailed), n)
+		f.skipAllItems()
+		if got := f.wantOutcome(protocol.ExecutionSucceeded); got.Skipped != n || got.Acknowledged != 0 {
+			f.Errorf("got %+v, want %d skipped items and no acknowledgment", got, n)
+		}
+	})
+}
+
+func TestRemoteItem_LateArrivalResumesLostItem(t *testing.T) {
+	withRemoteQueue(t, func(f *fixture) {
+		f.startJoined("a", "b")
+		restore := f.broker.Withdraw(fixtureQueue)
+		harness.Work(f, f.producer, "e", "r", echoPayload)
+		harness.CheckLost(f, f.wantOutcome(protocol.ExecutionFailed), 2)
+		f.crashAndRestart()
+		restore()
+		restore() // the second copies must have no effect
+		time.Sleep(aftermath)
+		f.wantCounts(f.wantJoined("[a b]"), protocol.ExecutionCounts{Published: 3, Acknowledged: 3})
+	})
+}
+
+func TestRemoteItem_EndedNumberIsNotDelivered(t *testing.T) {
+	withRemoteQueue(t, func(f *fixture) {
+		id := f.publish()
+		restore := f.broker.Withdraw(fixtureQueue)
+		restore()
+		k := f.work()
+		k.next(id, 1) <- nil
+		f.wantTotals(totals{acknowledged: 1})
+		f.crashAndRestart()
+		restore()
+		k.next(f.publish(), 1) <- nil
+		f.wantCounts(f.wantOutcome(protocol.ExecutionSucceeded), protocol.ExecutionCounts{Published: 2, Acknowledged: 2})
+	})
+}
+
+func TestRemoteItem_FinishedRunEndsPromptlyAfterCrash(t *testing.T) {
+	withRemoteQueue(t, func(f *fixture) {
+		k, id := f.work(), f.publish()
+		k.next(id, 1) <- errScripted
+		k.next(id, 2) <- nil
+		k.next(f.publish(), 1) <- nil
+		time.Sleep(250 * time.Millisecond)
+		f.crashAndRestart()
+		opened := time.Now()
+		f.wantCounts(f.wantOutcome(protocol.ExecutionSucceeded), protocol.ExecutionCounts{Published: 2, Acknowledged: 2, FailedAttempts: 1})
+		if took := time.Since(opened); took > 2*time.Second {
+			f.Errorf("got the outcome %v after the restart, want it within 2s", took)
+		}
+	})
+}
+
+func TestRemoteItem_RunningMessageOutlastsTTLAndRestart(t *testing.T) {
+	withRemoteQueue(t, func(f *fixture) {
+		const ttl = 5 * time.Second
+		harness.Work(f, f.producer, "e", "next", echoPayload)
+		harness.Work(f, f.producer, "e", "r", func(ctx context.Context, d *client.Delivery) error {
+			if !sleep(ctx, 4*ttl) {
+				return ctx.Err()
+			}
+			return d.Emit("next", nil)
+		})
+		harness.Publish(f, f.producer, client.Queue("e", "r"), "x", client.TTL(ttl))
+		time.Sleep(2 * ttl)
+		f.stop()
+		f.start()
+		f.wantCounts(f.wantOutcome(protocol.ExecutionSucceeded), protocol.ExecutionCounts{Published: 2, Acknowledged: 2})
+	})
+}
+
+func TestRemoteItem_ForeignMessageIsOutsideJoins(t *testing.T) {
+	withRemoteQueue(t, func(f *fixture) {
+		f.startJoined("own")
+		f.broker.Put(fixtureQueue, []byte("foreign"))
+		k := f.work(client.Concurrency(2))
+		running := map[string]chan<- error{}
+		for range 2 {
+			d := harness.Receive(f, "a delivery", k.deliveries)
+			d.SetResult(d.Data)
+			running[string(d.Data)] = d.End
+		}
+		running["foreign"] <- nil
+		time.Sleep(time.Second) // the join must keep waiting
+		running["own"] <- nil
+		f.wantJoined("[own]")
+	})
+}
+
+// moveAllTo routes all queues to b, and moves their n messages there.
+func (f *fixture) moveAllTo(b backend, n int64) {
+	f.Helper()
+	change, err := json.Marshal(map[string]any{"routes": b.routes()})
+	f.must(err)
+	_, err = mesh.Call(f.Context(), f.admin, wire.OpConfigEdit, wire.ConfigEdit{Change: change})
+	f.must(err)
+	time.Sleep(10 * time.Second)
+	task, err := mesh.Call(f.Context(), f.admin, wire.OpTaskMove, wire.BrokerMoveRequest{Pattern: "/queue/e/**", To: string(b)})
+	f.must(err)
+	f.await("the move", func() error {
+		got, err := mesh.Call(f.Context(), f.admin, wire.OpTaskShow, wire.TaskRequest{ID: task.ID})
+		if err == nil && (got.State != wire.TaskCompleted || got.Done != n || got.Kept != 0) {
+			return fmt.Errorf("got %+v, want %d messages on %s", got, n, b)
+		}
+		return err
+	})
+}
+
+func TestJoin_SurvivesMoveToRemoteBrokerAndBack(t *testing.T) {
+	withRemoteQueue(t, func(f *fixture) {
+		split := func(from, to string) {
+			harness.Work(f, f.producer, "e", from, harness.SplitInTwo(to, "join"))
+			time.Sleep(aftermath)
+		}
+		f.moveAllTo(builtinBroker, 0)
+		f.startJoined("a")
+		split("r", "middle")
+		f.moveAllTo(remoteBroker, 2)
+		f.crashAndRestart()
+		split("middle", "leaf")
+		f.moveAllTo(builtinBroker, 4)
+		f.crashAndRestart()
+		harness.Work(f, f.producer, "e", "leaf", echoPayload)
+		f.wantCounts(f.wantJoined("[[[a00 a01] [a10 a11]]]"), protocol.ExecutionCounts{Published: 11, Acknowledged: 11})
+	})
+}
+
+func TestOnceKey_OutlastsDeduplicationWindow(t *testing.T) {
+	withQueueOnEachBroker(t, func(f *fixture) {
+		links := map[string]string{"a": "b", "b": "c", "c": "a"}
+		harness.Work(f, f.producer, "e", "r", func(ctx context.Context, d *client.Delivery) error {
+			sleep(ctx, protocol.DedupWindow/2)
+			next := links[string(d.Data)]
+			return d.Emit("r", []byte(next), client.OnceKey(next))
+		}, client.Timeout(handlerTimeout))
+		harness.Publish(f, f.producer, client.Queue("e", "r"), "a", client.OnceKey("a"))
+		f.wantCounts(f.wantOutcome(protocol.ExecutionSucceeded), protocol.ExecutionCounts{Published: 3, Acknowledged: 3})
+	})
+}
