@@ -10,24 +10,37 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// After the router is killed, executions on a remote broker end only when its counts are reliable again.
-func TestPipeline_SurvivesRouterAndBrokerKills(t *testing.T) {
+// onPrivateBrokers runs test on a mesh for each durable broker. The builtin broker is killed with its mesh.
+func onPrivateBrokers(t *testing.T, test func(t *testing.T, m *harness.Mesh, killBroker func())) {
+	t.Helper()
+	onRemote := func(t *testing.T, server killableBroker, args []string) {
+		t.Helper()
+		m := harness.Start(t, args...)
+		test(t, m, brokerKill(t, m, server))
+		m.NothingMissing()
+	}
 	t.Run("builtin", func(t *testing.T) {
 		m := harness.Start(t)
-		harness.RunPipeline(t, m, meshKill(m), meshKill(m), meshKill(m)).CheckExactlyOnce()
+		test(t, m, meshKill(m))
 		m.Balanced()
 	})
 	t.Run("rabbitmq", func(t *testing.T) {
 		server := live.StartRabbitMQ(t)
-		checkRemotePipeline(t, server, harness.OnRabbitMQ(t, server.VirtualHost(t)))
+		onRemote(t, server, harness.OnRabbitMQ(t, server.VirtualHost(t)))
 	})
 	t.Run("artemis", func(t *testing.T) {
 		server := live.StartArtemis(t)
-		checkRemotePipeline(t, server, harness.OnArtemis(t, server.URL()))
+		onRemote(t, server, harness.OnArtemis(t, server.URL()))
 	})
 	t.Run("pulsar", func(t *testing.T) {
 		server := live.StartPulsar(t)
-		checkRemotePipeline(t, server, []string{"--config", harness.WriteConfig(t, "adapter: "+pulsarConfig(t, server))})
+		onRemote(t, server, []string{"--config", harness.WriteConfig(t, "adapter: "+pulsarConfig(t, server))})
+	})
+}
+
+func TestPipeline_SurvivesRouterAndBrokerKills(t *testing.T) {
+	onPrivateBrokers(t, func(t *testing.T, m *harness.Mesh, killBroker func()) {
+		harness.RunPipeline(t, m, meshKill(m), killBroker, meshKill(m))
 	})
 }
 
@@ -58,13 +71,6 @@ func meshKill(m *harness.Mesh) func() {
 		m.Kill()
 		m.Restart()
 	}
-}
-
-func checkRemotePipeline(t *testing.T, server killableBroker, args []string) {
-	t.Helper()
-	m := harness.Start(t, args...)
-	harness.RunPipeline(t, m, meshKill(m), brokerKill(t, m, server))
-	m.NothingMissing()
 }
 
 func brokerKill(t *testing.T, m *harness.Mesh, server killableBroker) func() {

@@ -44,8 +44,8 @@ func handleStage(ctx context.Context, d *client.Delivery) (failure error) {
 	return cmp.Or(pause(ctx, 100*time.Millisecond), failure) // the pause lets a fault find running handlers
 }
 
-// Pipeline runs executions of a three-stage fan-out with failing handlers in worker processes.
-type Pipeline struct {
+// pipeline runs executions of a three-stage fan-out with failing handlers in worker processes.
+type pipeline struct {
 	t          testing.TB
 	mesh       *Mesh
 	client     *client.Client
@@ -81,8 +81,9 @@ func (all occurrences) add(payload, id string, at time.Time) {
 
 // RunPipeline runs 100 executions, or 12 with -short, in one wave per fault. In each wave, it kills a busy worker and
 // calls the fault, which must return with the mesh ready. It fails the test unless every execution succeeds, no failed
-// attempt emits a message, and all leaves are acknowledged before the completion message and the end of the wait.
-func RunPipeline(t testing.TB, m *Mesh, faults ...func()) *Pipeline {
+// attempt emits a message, each message has one ID, and all leaves are acknowledged before the completion message
+// and the end of the wait.
+func RunPipeline(t testing.TB, m *Mesh, faults ...func()) {
 	t.Helper()
 	p := startPipeline(t, m)
 	total := 100
@@ -99,12 +100,12 @@ func RunPipeline(t testing.TB, m *Mesh, faults ...func()) *Pipeline {
 		p.startWorker(pipelineStages[stage])
 	}
 	p.finish()
-	return p
+	p.checkExactlyOnce()
 }
 
-func startPipeline(t testing.TB, m *Mesh) *Pipeline {
+func startPipeline(t testing.TB, m *Mesh) *pipeline {
 	t.Helper()
-	p := &Pipeline{
+	p := &pipeline{
 		t: t, mesh: m, client: m.Connect(),
 		startedBy: map[string]*Worker{}, acknowledged: occurrences{}, completions: occurrences{}, waitEnded: map[string]time.Time{},
 	}
@@ -122,14 +123,14 @@ func startPipeline(t testing.TB, m *Mesh) *Pipeline {
 	return p
 }
 
-func (p *Pipeline) handleCompletion(_ context.Context, d *client.Delivery) error {
+func (p *pipeline) handleCompletion(_ context.Context, d *client.Delivery) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.completions.add(d.Header(protocol.HeaderCompletedExecution), d.ID, time.Now())
 	return nil
 }
 
-func (p *Pipeline) startWorker(stage string) {
+func (p *pipeline) startWorker(stage string) {
 	p.t.Helper()
 	w := StartWorker(p.t, WorkerSpec{URL: p.mesh.URL, Route: stage, Concurrency: 16, Handler: stageHandler})
 	p.workers = append(p.workers, w)
@@ -146,7 +147,7 @@ func (p *Pipeline) startWorker(stage string) {
 }
 
 // awaitHandler returns the worker that has started to handle a payload.
-func (p *Pipeline) awaitHandler(payload string) (w *Worker) {
+func (p *pipeline) awaitHandler(payload string) (w *Worker) {
 	p.t.Helper()
 	Await(p.t, "a delivery of "+payload, func() bool {
 		p.mu.Lock()
@@ -158,7 +159,7 @@ func (p *Pipeline) awaitHandler(payload string) (w *Worker) {
 }
 
 // startExecution runs an execution in the background. Every second one completes on a named queue.
-func (p *Pipeline) startExecution() {
+func (p *pipeline) startExecution() {
 	execution := "run-" + strconv.Itoa(len(p.executions))
 	completion := client.Queue(execution, completionName)
 	if len(p.executions)%2 == 1 {
@@ -177,7 +178,7 @@ func (p *Pipeline) startExecution() {
 	})
 }
 
-func (p *Pipeline) run(ctx context.Context, execution string, completion client.Destination) (status client.ExecutionStatus, err error) {
+func (p *pipeline) run(ctx context.Context, execution string, completion client.Destination) (status client.ExecutionStatus, err error) {
 	poll(protocol.DedupWindow, func() bool { // a broker that was killed refuses publishes
 		_, err = p.client.Publish(ctx, client.Queue(execution, pipelineStages[0]), []byte(execution), client.DedupID(execution))
 		return !isUnavailable(err) || ctx.Err() != nil
@@ -196,7 +197,7 @@ func (p *Pipeline) run(ctx context.Context, execution string, completion client.
 }
 
 // finish waits for the executions, stops the workers and checks their records.
-func (p *Pipeline) finish() {
+func (p *pipeline) finish() {
 	p.t.Helper()
 	AwaitWithin(p.t, 4*Timeout, "all executions to end and their completion messages to arrive", func() bool {
 		p.mu.Lock()
@@ -221,7 +222,7 @@ func (p *Pipeline) finish() {
 	}
 }
 
-func (p *Pipeline) checkLeaves(execution string) {
+func (p *pipeline) checkLeaves(execution string) {
 	p.t.Helper()
 	completed, ended := p.completions[execution].first, p.waitEnded[execution]
 	for i := range pipelineFanOut * pipelineFanOut {
@@ -234,9 +235,9 @@ func (p *Pipeline) checkLeaves(execution string) {
 	}
 }
 
-// CheckExactlyOnce fails the test if a message of any stage, or a completion message, was acknowledged under several
-// IDs. Only the builtin broker guarantees this.
-func (p *Pipeline) CheckExactlyOnce() {
+// checkExactlyOnce fails the test if a message of any stage, or a completion message, was acknowledged under several
+// IDs.
+func (p *pipeline) checkExactlyOnce() {
 	p.t.Helper()
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -24,6 +24,7 @@ SOAK_PARTS := soak-sim soak-builtin soak-chaos soak-cluster soak-saturation soak
 	soak-race soak-race-chaos soak-race-programs $(SOAK_RACE_SUITES) soak-release soak-pipelines
 
 SOAKTEST = $(SEED_ENV) WAYBILL_SOAK=$(SOAK) $(GOTEST) $(REQUIRE_TESTS) -tags integration,uncached -p 1 -v
+SOAK_JOINS = WAYBILL_KILLS=50 $(SOAKTEST) ./test/brokers -run TestJoins_GiveExactSumsAcrossKills
 
 .PHONY: soak list-soak $(SOAK_PARTS)
 
@@ -94,13 +95,16 @@ soak-rabbitmq-3:
 
 soak-rabbitmq-cluster:
 	$(SOAKTEST) ./test/rabbitmq/cluster
+	$(SOAK_JOINS)/rabbitmq
 
 # The soak-kills parts run the skipped test.
 soak-artemis soak-pulsar: soak-%:
 	$(SOAKTEST) ./test/$* -skip TestBrokerKill
+	$(SOAK_JOINS)/$*
 
 soak-kills-builtin:
 	WAYBILL_KILLS=200 $(SOAKTEST) ./test/chaos -run TestMeshKill_NoLossOrDuplicates
+	$(SOAK_JOINS)/builtin
 
 $(SOAK_KILLS_RABBITMQ):
 	WAYBILL_KILLS=50 $(SOAKTEST) ./test/chaos -run TestRabbitMQ_BrokerKill
