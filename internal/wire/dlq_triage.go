@@ -125,7 +125,8 @@ type DLQApplyRequest struct {
 // below the limit although more dead letters match. The operation is complete when Next is empty.
 type DLQApplyReply struct {
 	Count int64 `json:"count"`
-	// Refused is the number of dead letters that were not redriven because pending messages hold their unique keys.
+	// Refused is the number of dead letters that were not redriven because they are skipped, or pending messages hold
+	// their unique keys.
 	Refused int64  `json:"refused,omitempty"`
 	Next    string `json:"next,omitempty"`
 	// UnavailableBrokers describes the brokers that the batch skipped. Count is then 0, so the caller can

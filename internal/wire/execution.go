@@ -140,10 +140,10 @@ type ExecutionRecord struct {
 	Ended   int64                   `json:"ended,omitempty"`
 	// Abandoned is protocol.ExecutionStatus.Abandoned.
 	Abandoned bool `json:"abandoned,omitempty"`
-	// Exact means that the execution began with format.Joins and has had no message on a remote broker. Pinned means that
-	// it relies on this, and must stay on the builtin broker.
-	Exact  bool `json:"exact,omitempty"`
-	Pinned bool `json:"pinned,omitempty"`
+	// Exact means that the execution began with format.Joins, so that the ledger accounts for each of its items.
+	Exact bool `json:"exact,omitempty"`
+	// HasForeign means that a remote broker may also have messages without a record, such as those of other programs.
+	HasForeign bool `json:"has_foreign,omitempty"`
 	// Elsewhere means that the retry or DLQ shard may have state of the execution, whatever the counters show.
 	Elsewhere bool `json:"elsewhere,omitempty"`
 	// Imports counts the dead letters whose import was admitted, most recently at ImportedAt.

@@ -67,6 +67,10 @@ type minimalStore struct {
 
 func (s *minimalStore) Publish(p broker.Publish) error {
 	s.queues[p.Queue] = nil
+	if p.Done != nil {
+		s.shard.Post(func() { p.Done(nil) })
+		return nil
+	}
 	s.shard.Post(func() { s.shard.Stored(p.Tag, broker.Receipt{ID: p.Message.ID}) })
 	return nil
 }

@@ -41,10 +41,22 @@ func (l *Ledger) Atomically(size int, stageAll func()) {
 	switch n := b.length(); {
 	case n == 0:
 		s.batches = s.batches[:len(s.batches)-1]
+		for _, done := range b.waiters {
+			l.AfterCommit(done)
+		}
 	case n > s.maxBatch:
 		s.seal(b)
 	}
+	postponed := s.postponed
+	s.postponed = nil
+	for _, stage := range postponed {
+		stage()
+	}
 }
+
+// AfterAtomic calls stage at the end of the outermost call of Atomically, within which it must be called. Its records
+// follow directly, but take no room in the atomic commit.
+func (l *Ledger) AfterAtomic(stage func()) { l.stage.postponed = append(l.stage.postponed, stage) }
 
 // Lazily lets the records that stageAll stages wait up to 50 ms for a commit that another record needs.
 func (l *Ledger) Lazily(stageAll func()) {
@@ -58,6 +70,20 @@ func (l *Ledger) Lazily(stageAll func()) {
 func (l *Ledger) Flush() {
 	if n := len(l.stage.batches); n > 0 {
 		l.stage.batches[n-1].eager = true
+	}
+}
+
+// AfterCommit commits the staged records without further delay, and then calls done. It calls done at once if all records
+// are committed, and never if the ledger closes first. Unlike a commit, it does not prove that the ledger is still owned.
+func (l *Ledger) AfterCommit(done func()) {
+	switch n := len(l.stage.batches); {
+	case n > 0:
+		b := l.stage.batches[n-1]
+		b.eager, b.waiters = true, append(b.waiters, done)
+	case l.pending != nil && l.pending.batch != nil:
+		l.pending.batch.waiters = append(l.pending.batch.waiters, done)
+	default:
+		done()
 	}
 }
 

@@ -99,6 +99,9 @@ type dedupState struct {
 	at     *frame
 }
 
+// isFreed reports whether the key was passed to Ledger.FreeDedupKey.
+func (s dedupState) isFreed() bool { return s.seq == 0 && s.id == protocol.MessageID{} }
+
 func (s dedupState) entry(name dedupName) dedupEntry {
 	return dedupEntry{DedupKey{name, s.number}, s.id, s.seq}
 }

@@ -23,6 +23,10 @@ type Record struct {
 	// Value and Generation stay in memory, as Entry.Due and Entry.Generation. Their meaning depends on Kind.
 	Value      int64
 	Generation uint32
+	// Dedup, if set, is stored as the key of a publish. Ledger.IsDuplicate must be false for it.
+	Dedup *DedupKey
+	// Tag is passed to Owner.Committed. A record with a tag is committed without delay.
+	Tag any
 }
 
 // RecordKind is the purpose of a Record. The values are stored on disk.
@@ -35,10 +39,13 @@ const (
 	RecordSkipCount                       // Value is the number of items that were skipped in an inner join
 	RecordAbsence                         // an item that another service holds for now
 	RecordFailure                         // an item that waits for a redrive or a skip
-	RecordSkip                            // a skipped item; in these three kinds, Value is the number of items
+	RecordSkip                            // a skipped item
 	RecordOnce                            // a once key
 	RecordInput                           // the request that started the execution
 	RecordOutput                          // the result of the execution
+	RecordPending                         // an item that a remote broker has or is about to get
+	RecordOutbox                          // a message that a remote broker has not confirmed yet; Value is its number
+	RecordNumbers                         // a range of the numbers that the execution has given to its messages
 )
 
 const (
@@ -52,15 +59,19 @@ const (
 	maxRecordDeletions = 4096
 )
 
-// IsItem reports whether a record of this kind stands for a message that has left the ledger unacknowledged.
-func (k RecordKind) IsItem() bool { return k == RecordAbsence || k == RecordFailure || k == RecordSkip }
+// IsItem reports whether a record of this kind stands for a message that is neither in the ledger nor acknowledged.
+func (k RecordKind) IsItem() bool {
+	return k == RecordAbsence || k == RecordPending || k == RecordFailure || k == RecordSkip
+}
 
 // EstimateUsage estimates the usage of one record whose headers and body have the given size.
 func (k RecordKind) EstimateUsage(bytes int64) wire.Usage {
 	usage := EstimateUsage(1, bytes)
-	if k.IsItem() {
+	switch k {
+	case RecordAbsence, RecordFailure, RecordSkip:
 		usage.Memory = memoryPerItem
-	} else if k != RecordHeld && k != RecordInput && k != RecordOutput { // these also pay for their join or their recordSet
+	case RecordHeld, RecordInput, RecordOutput, RecordOutbox, RecordNumbers: // these also pay for their owner's state
+	default:
 		usage.Memory = memoryPerRecord
 	}
 	return usage
@@ -101,7 +112,10 @@ func (l *Ledger) StoreRecord(r Record, m *message.Message) (err error) {
 		return err
 	}
 	meta := message.Meta{Queue: r.Queue, RecordKind: uint8(r.Kind), Owner: r.Owner, Due: r.Value, Generation: r.Generation}
-	l.Lazily(func() { err = l.stage.accept(m, []message.Meta{meta}, nil, nil, nil) })
+	l.Lazily(func() { err = l.acceptDeduplicated(m, []message.Meta{meta}, nil, r.Dedup, r.Tag) })
+	if r.Tag != nil {
+		l.Flush()
+	}
 	return err
 }
 

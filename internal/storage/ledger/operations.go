@@ -52,6 +52,14 @@ func (l *Ledger) IsDuplicate(k DedupKey) bool {
 	return isDuplicate
 }
 
+// FreeDedupKey stages that the committed publish with key k was withdrawn. After the commit, a repetition is stored.
+func (l *Ledger) FreeDedupKey(k DedupKey) {
+	_, isReused := l.deduplicator.staged[k.name]
+	if s, found := l.dedup.find(k.name, l.deduplicator.now()); found && s.number == k.number && !isReused {
+		l.stage.addRecord(new(s.record([]dedupEntry{{key: k}})), nil)
+	}
+}
+
 // IsDedupNearlyFull reports whether three quarters of the deduplication IDs are in use.
 func (l *Ledger) IsDedupNearlyFull() bool { return l.deduplicator.usedIDs() >= maxDedup/4*3 }
 

@@ -28,9 +28,10 @@ type stage struct {
 	countsSince  time.Time // when the oldest staged count was added; zero if there is none
 	serial       uint64    // number of batches created
 	deleteQueues []string
-	pinned       *batch // receives all records during Ledger.Atomically
-	isLazy       bool   // see Ledger.Lazily
-	scratch      []byte // reused by Ledger.CheckAccept
+	pinned       *batch   // receives all records during Ledger.Atomically
+	postponed    []func() // see Ledger.AfterAtomic
+	isLazy       bool     // see Ledger.Lazily
+	scratch      []byte   // reused by Ledger.CheckAccept
 	observers    []Observer
 }
 
@@ -42,7 +43,8 @@ type batch struct {
 	settled      [len(settleCounters)]settlementGroup
 	done         []*Entry
 	deltas       []counterDelta
-	extraBytes   int // This bounds the encoded size of the deltas and of the settling workers' details.
+	waiters      []func() // see Ledger.AfterCommit
+	extraBytes   int      // This bounds the encoded size of the deltas and of the settling workers' details.
 	serial       uint64
 	eager        bool      // commit immediately because a caller is waiting
 	since        time.Time // when the first lazily committed record was staged

@@ -240,6 +240,9 @@ func (l *Ledger) applyCommit(seq uint64) {
 	l.compaction.committed(&f.header, f.compacts)
 	if f.batch != nil {
 		l.stage.backlog.Add(-int64(f.batch.backlogBytes))
+		for _, done := range f.batch.waiters {
+			done()
+		}
 		f.batch.reuse()
 	}
 }

@@ -27,6 +27,9 @@ type Message struct {
 	Extra       []byte // encoded unknown fields, preserved for newer versions
 
 	Membership Membership
+	// Number identifies a message of an execution while it is on a remote broker, and is otherwise 0. It is not encoded:
+	// see docs/decisions/0080-commit-first.md.
+	Number uint64
 	// ParentID and ParentRoute identify the message of the same execution whose handler has sent this one, if any.
 	ParentID    protocol.MessageID
 	ParentRoute string

@@ -22,6 +22,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
@@ -64,6 +65,9 @@ type Publish struct {
 	Refusal error
 	// Tag is passed back to Shard.Stored or Shard.Rejected.
 	Tag any
+	// Done, if set, receives the result from a RemoteStore instead of the shard, and no counter changes. The error TIMEOUT
+	// means that the broker may have the message. Done is not called if the store is closed first.
+	Done func(err error)
 }
 
 // TailSegment is the Publish.Segment and Meta.Segment of a message in the ledger that has no position in its remote
@@ -73,6 +77,20 @@ const TailSegment ledger.Key = 1
 
 // IsDeduplicated reports whether p has a deduplication ID or a publish slot.
 func (p *Publish) IsDeduplicated() bool { return p.Dedup != "" || p.Slot.IsSlot() }
+
+// DedupKey returns the key under which a ledger recognizes a repetition of p, or nil if p is not deduplicated.
+func (p *Publish) DedupKey() *ledger.DedupKey {
+	switch {
+	case p.Slot.IsSlot():
+		return new(p.Slot)
+	case p.Dedup == "":
+		return nil
+	case p.Topic != "":
+		return new(ledger.NewDedupKey(scope.TopicPrefix+p.Topic, p.Dedup))
+	default:
+		return new(ledger.NewDedupKey(p.Queue, p.Dedup))
+	}
+}
 
 // Demand describes what the consumers of a queue need from its Store.
 type Demand struct {
@@ -143,6 +161,11 @@ type Store interface { //nolint:interfacebloat // every store implements the who
 	Load(entries []*Entry)
 	// Meta returns the entry's delivery state without reading the message.
 	Meta(e *Entry) Meta
+	// Membership returns the entry's relation to the joins of its execution.
+	Membership(e *Entry) message.Membership
+	// IsSuperseded reports whether another copy of the entry's message has taken effect. The entry must then be settled
+	// without any effect of its own.
+	IsSuperseded(e *Entry) bool
 	// Settle removes a message and increments counter, which is Acknowledged, Filtered or
 	// Discarded. The write may be deferred, because a lost settlement only causes a redelivery.
 	Settle(e *Entry, counter Counter)
@@ -211,9 +234,9 @@ type Shard interface { //nolint:interfacebloat // one callback for each result t
 	// BeforeDeadLetter calls write, at once or after a commit, when the store may write a message's dead letter
 	// to a remote broker.
 	BeforeDeadLetter(queue string, id protocol.MessageID, write func())
-	// HasUncommittedRedrive reports whether the ledger has yet to commit that a dead letter has returned. A store then
-	// delays its acknowledgments until that commit, or a crash would make a handled message look like a lost dead letter.
-	HasUncommittedRedrive() bool
+	// Items returns the shard's account of the executions' messages on remote brokers.
+	Items() Items
+
 	// Post schedules f on the shard's goroutine. It returns false if the shard is closed. It is
 	// safe to call from any goroutine.
 	Post(f func()) bool
@@ -236,6 +259,20 @@ type Shard interface { //nolint:interfacebloat // one callback for each result t
 	// MarkLeaving prevents delivery of an entry whose outcome is already known, until
 	// HandoverStarted or Lost is called for it.
 	MarkLeaving(e *Entry)
+}
+
+// Items knows which messages of an execution are pending on remote brokers (docs/decisions/0080-commit-first.md). A
+// store acknowledges a message of an execution only after the commit of the changes that these methods stage.
+type Items interface {
+	// Prepare reports whether Admit can decide on a delivery now. If not, it must be called again shortly.
+	Prepare(queue string, m *Message, meta *Meta) bool
+	// Admit reports whether a prepared delivery is still needed. If so, it restores the fields of m that no broker stores.
+	Admit(queue string, m *Message, meta *Meta) bool
+	// IsSuperseded reports whether another copy of the admitted message m has taken effect.
+	IsSuperseded(e *Entry, m *Message) bool
+	// Leave records that an admitted message has left its queue. outcome is the argument of Store.Settle, or else Retried
+	// or DeadLettered once the broker has confirmed the copy with meta.
+	Leave(e *Entry, m *Message, outcome Counter, meta *Meta)
 }
 
 // RemoteKey is the bit set in the keys of entries that are stored on a remote broker and not in the
@@ -279,6 +316,8 @@ type RemoteStore interface { //nolint:interfacebloat // the shard needs all of t
 	Segment(e *Entry) ledger.Key
 	// Requeue returns an entry that is not in flight to its queue without consuming an attempt.
 	Requeue(e *Entry)
+	// MarkStarted records that a handler has received the entry's message, so that its redelivery does not expire.
+	MarkStarted(e *Entry)
 	// MarkReleased records that the messages are due now, regardless of the due time they carry. It
 	// calls done on the shard's goroutine once the record is committed or has failed.
 	MarkReleased(all []driver.StoredMessage, actor string, done func(err error))

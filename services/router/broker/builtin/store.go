@@ -4,7 +4,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
@@ -56,25 +55,13 @@ func (s *Store) prepare(p *broker.Publish) (*ledger.DedupKey, error) {
 	if p.UniqueKey != nil {
 		s.metas[0].SetUniqueKey(*p.UniqueKey)
 	}
-	var dedup *ledger.DedupKey
-	if p.IsDeduplicated() {
-		dedup = new(dedupKey(p))
-	}
-	return dedup, nil
-}
-
-func dedupKey(p *broker.Publish) ledger.DedupKey {
-	if p.Slot.IsSlot() {
-		return p.Slot
-	}
-	if p.Topic != "" {
-		return ledger.NewDedupKey(scope.TopicPrefix+p.Topic, p.Dedup)
-	}
-	return ledger.NewDedupKey(p.Queue, p.Dedup)
+	return p.DedupKey(), nil
 }
 
 // IsDuplicate reports whether p repeats an earlier publish.
-func (s *Store) IsDuplicate(p broker.Publish) bool { return s.ledger.IsDuplicate(dedupKey(&p)) }
+func (s *Store) IsDuplicate(p broker.Publish) bool {
+	return p.IsDeduplicated() && s.ledger.IsDuplicate(*p.DedupKey())
+}
 
 // Demand does nothing, because all entries are already in memory.
 func (s *Store) Demand(string, broker.Demand) {}
@@ -87,6 +74,12 @@ func (s *Store) Load(entries []*broker.Entry) { s.ledger.Load(entries...) }
 
 // Meta returns the entry's delivery state without reading the message.
 func (s *Store) Meta(e *broker.Entry) broker.Meta { return s.ledger.Meta(e) }
+
+// Membership returns the entry's relation to the joins of its execution.
+func (s *Store) Membership(e *broker.Entry) message.Membership { return s.ledger.Membership(e) }
+
+// IsSuperseded returns false, because the ledger has one copy of each message.
+func (s *Store) IsSuperseded(*broker.Entry) bool { return false }
 
 // Settle records the settlement with the next commit.
 func (s *Store) Settle(e *broker.Entry, counter broker.Counter) { s.ledger.Settle(e, counter, nil) }

@@ -10,6 +10,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/waybill-mq/waybill/internal/meshtime"
+	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
@@ -35,6 +36,8 @@ const (
 	HeaderQueue        = "Waybill-Queue" // the source queue of a dead letter
 	HeaderCopy         = "Waybill-Copy"
 	HeaderSegment      = "Waybill-Segment"
+	HeaderNumber       = "Waybill-Number"
+	HeaderEmittedBy    = "Waybill-Emitted-By" // the ID of the parent message, a space and its route
 )
 
 // jobHeaders lists the Waybill headers that a client sets when it enqueues a job.
@@ -45,7 +48,7 @@ var meshHeaders = map[string]bool{
 	protocol.HeaderAttempt: true, protocol.HeaderGeneration: true, protocol.HeaderGroup: true, HeaderChecksum: true,
 	HeaderPublished: true, HeaderWorkerLost: true, HeaderIncomplete: true, HeaderDue: true, HeaderFirstFailure: true, HeaderLastFailure: true, HeaderReason: true,
 	HeaderError: true, HeaderSource: true, HeaderSpans: true, HeaderHistory: true, HeaderQueue: true, HeaderCopy: true, HeaderSegment: true, HeaderSnoozes: true,
-	HeaderIncompatible: true,
+	HeaderIncompatible: true, HeaderNumber: true, HeaderEmittedBy: true,
 }
 
 // IsMeshHeader reports whether only Waybill sets the named header.
@@ -129,4 +132,25 @@ func ParseCount(text string) uint32 {
 		return 0
 	}
 	return uint32(n)
+}
+
+// ItemHeaders returns the values of HeaderNumber and HeaderEmittedBy for m. An empty value means no header.
+func ItemHeaders(m *message.Message) (number, emittedBy string) {
+	if m.Number != 0 {
+		number = strconv.FormatUint(m.Number, 10)
+	}
+	if m.ParentRoute != "" {
+		emittedBy = m.ParentID.String() + " " + m.ParentRoute
+	}
+	return number, emittedBy
+}
+
+// ParseItemHeaders reverses ItemHeaders. It ignores an invalid value.
+func ParseItemHeaders(m *message.Message, number, emittedBy string) {
+	m.Number = ParseSegment(number)
+	if text, route, found := strings.Cut(emittedBy, " "); found {
+		if id, err := uuid.Parse(text); err == nil {
+			m.ParentID, m.ParentRoute = id, route
+		}
+	}
 }

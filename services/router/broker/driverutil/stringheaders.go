@@ -72,6 +72,7 @@ func (t *StringHeaders) AddMeshHeaders(w *driver.Outgoing) {
 	if w.Segment != 0 {
 		t.Put(HeaderSegment, strconv.FormatUint(w.Segment, 10))
 	}
+	number, emittedBy := ItemHeaders(m)
 	queue := ""
 	if w.Kind == driver.KindDeadLetter {
 		queue = w.Queue
@@ -79,6 +80,7 @@ func (t *StringHeaders) AddMeshHeaders(w *driver.Outgoing) {
 	for _, x := range []struct{ name, value string }{
 		{HeaderReason, string(meta.Reason)}, {HeaderError, meta.Error}, {HeaderSource, meta.Source}, {HeaderSpans, meta.Spans},
 		{protocol.HeaderGroup, m.Group}, {HeaderHistory, string(message.JoinHistories(m.History, meta.History))}, {HeaderQueue, queue},
+		{HeaderNumber, number}, {HeaderEmittedBy, emittedBy},
 	} {
 		if x.value != "" {
 			t.Add(x.name, x.value)
@@ -112,6 +114,7 @@ func DecodeHeaders(d *driver.Delivery, all map[string]string) bool {
 	m.Group, m.History = all[protocol.HeaderGroup], []byte(all[HeaderHistory])
 	m.Priority = uint8(min(ParseCount(all[protocol.HeaderPriority]), 255))
 	m.Headers = PublisherHeaders(all, true)
+	ParseItemHeaders(m, all[HeaderNumber], all[HeaderEmittedBy])
 	d.Copy, d.Segment = ParseCount(all[HeaderCopy]), ParseSegment(all[HeaderSegment])
 	meta.Attempt = max(1, ParseCount(all[protocol.HeaderAttempt]))
 	meta.Generation = ParseCount(all[protocol.HeaderGeneration])

@@ -57,7 +57,7 @@ func (l *layout) encodeOutgoing(w *driver.Outgoing) (amqp.Publishing, error) {
 
 // encodeMessage converts a message to its AMQP form.
 func encodeMessage(m *message.Message, meta *message.Meta) (amqp.Publishing, error) {
-	h := make(amqp.Table, len(m.Headers)+4)
+	h := make(amqp.Table, len(m.Headers)+6)
 	for name, values := range m.Headers {
 		if len(name) > 255 {
 			return amqp.Publishing{}, protocol.Errorf(protocol.CodeLimitExceeded, "header name is %d bytes long; RabbitMQ allows at most 255", len(name))
@@ -81,7 +81,9 @@ func encodeMessage(m *message.Message, meta *message.Meta) (amqp.Publishing, err
 			h[x.name] = x.n
 		}
 	}
+	number, emittedBy := driverutil.ItemHeaders(m)
 	for _, x := range [...]struct{ name, text string }{
+		{driverutil.HeaderNumber, number}, {driverutil.HeaderEmittedBy, emittedBy},
 		{driverutil.HeaderReason, string(meta.Reason)}, {driverutil.HeaderError, meta.Error}, {driverutil.HeaderSource, meta.Source}, {driverutil.HeaderSpans, meta.Spans},
 		{protocol.HeaderGroup, m.Group}, {driverutil.HeaderHistory, string(message.JoinHistories(m.History, meta.History))},
 	} {
@@ -181,6 +183,7 @@ func decodeMessage(d *amqp.Delivery) (m *message.Message, meta message.Meta, own
 		if n := headerCount(d.Headers[protocol.HeaderPriority]); n > 0 {
 			m.Priority = uint8(min(n, 255))
 		}
+		driverutil.ParseItemHeaders(m, headerString(d.Headers[driverutil.HeaderNumber]), headerString(d.Headers[driverutil.HeaderEmittedBy]))
 		readMeta(d.Headers, &meta)
 		return m, meta, true
 	}

@@ -46,10 +46,14 @@ func (s *topology) LiveCount(queue string) int {
 	if p == nil {
 		return 0
 	}
-	if p.consumer != nil {
-		return p.live + p.consumer.Buffered()
+	n := p.live
+	for _, a := range p.parked {
+		n += len(a.deliveries)
 	}
-	return p.live
+	if p.consumer != nil {
+		n += p.consumer.Buffered()
+	}
+	return n
 }
 
 // InTransit returns the number of delayed messages that the broker may be moving back to the queue,

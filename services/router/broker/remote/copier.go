@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/meshtime"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
@@ -222,14 +223,16 @@ func (s *copier) onCopyRefused(c *pendingCopy) {
 
 // finishCopy settles the original of a confirmed copy.
 func (s *copier) finishCopy(c *pendingCopy) {
-	v := c.original
+	v, outcome := c.original, ledger.DeadLettered
 	switch {
 	case c.out.Kind == driver.KindRetry:
+		outcome = ledger.Retried
 		v.queue.lastWrite = time.Now()
 		s.trackInTransit(v, time.Duration(c.out.Delay)*time.Millisecond)
 	case c.out.Failures > 0 || v.redelivered:
 		s.scheduleDLQDedup(v.queue)
 	}
+	s.live.reportLeaving(v, outcome, &c.meta)
 	s.settleOriginal(v)
 }
 

@@ -161,3 +161,17 @@ func (s *entryTable) Meta(e *broker.Entry) message.Meta {
 	meta.Due = e.Due
 	return meta
 }
+
+// Membership returns the entry's relation to the joins of its execution.
+func (s *entryTable) Membership(e *broker.Entry) message.Membership {
+	if m := s.Message(e); m != nil {
+		return m.Membership
+	}
+	return message.Membership{}
+}
+
+// IsSuperseded reports whether another copy of the entry's message has taken effect.
+func (s *entryTable) IsSuperseded(e *broker.Entry) bool {
+	m := s.Message(e)
+	return m != nil && m.Number != 0 && s.shard.Items().IsSuperseded(e, m)
+}

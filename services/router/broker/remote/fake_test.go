@@ -180,22 +180,21 @@ func (l *fakeLedger) commit() {
 type fakeShard struct {
 	broker.Shard
 
-	posted    chan func()
-	events    []string
-	key       ledger.Key
-	entry     *broker.Entry // the last entry that arrived
-	receipt   broker.Receipt
-	finished  bool // the result of HandlerFinished
-	redriving bool // the result of HasUncommittedRedrive
-	inFlight  *broker.Entry
-	transfer  func(e *broker.Entry) bool // implements CopyRefused
+	posted   chan func()
+	events   []string
+	key      ledger.Key
+	entry    *broker.Entry // the last entry that arrived
+	receipt  broker.Receipt
+	finished bool // the result of HandlerFinished
+	items    fakeItems
+	inFlight *broker.Entry
+	transfer func(e *broker.Entry) bool // implements CopyRefused
 }
 
 func (s *fakeShard) CopyRefused(e *broker.Entry, _ message.Meta) bool { return s.transfer(e) }
 
 func (s *fakeShard) record(event string)                                         { s.events = append(s.events, event) }
 func (*fakeShard) BeforeDeadLetter(_ string, _ protocol.MessageID, write func()) { write() }
-func (s *fakeShard) HasUncommittedRedrive() bool                                 { return s.redriving }
 
 func (s *fakeShard) Post(f func()) bool                          { s.posted <- f; return true }
 func (s *fakeShard) NextKey() ledger.Key                         { s.key++; return broker.RemoteKey | s.key }
@@ -344,3 +343,16 @@ func (s *fakeSession) Requeue(string) { s.requeued++ }
 func (s *fakeSession) Settle(_ string, done func(bool)) {
 	s.acknowledged, s.confirm = s.acknowledged+1, done
 }
+
+func (l *fakeLedger) CountWith(q *ledger.Queue, c ledger.Counter) { l.Count(q.Name, c, 1) }
+func (l *fakeLedger) AfterCommit(done func())                     { l.staged = append(l.staged, broker.OnCommit(done)) }
+
+func (s *fakeShard) Items() broker.Items { return &s.items }
+
+// fakeItems gives the same decisions for all messages.
+type fakeItems struct{ isCommitting, hasEnded bool }
+
+func (i *fakeItems) Prepare(string, *message.Message, *message.Meta) bool               { return !i.isCommitting }
+func (i *fakeItems) Admit(string, *message.Message, *message.Meta) bool                 { return !i.hasEnded }
+func (i *fakeItems) IsSuperseded(*broker.Entry, *message.Message) bool                  { return i.hasEnded }
+func (*fakeItems) Leave(*broker.Entry, *message.Message, broker.Counter, *message.Meta) {}

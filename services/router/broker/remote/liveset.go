@@ -33,7 +33,7 @@ func (s *liveSet) handleDuplicate(v *liveMessage) bool {
 		return false
 	case existing != nil || s.settled.Has(v.copyID):
 		s.settled.Redelivered(v.copyID)
-		v.session.Settle(v.tag, nil)
+		s.sendAck(v, nil)
 	default:
 		return false
 	}
@@ -56,6 +56,9 @@ func (s *liveSet) onSessionLost(session driver.Session) {
 			// broker's timeout.
 			v.expired = true
 		default:
+			if s.shard.IsInFlight(&v.entry) {
+				s.MarkStarted(&v.entry)
+			}
 			s.untrackRequeued(v)
 			s.shard.Lost(&v.entry)
 		}
@@ -119,9 +122,14 @@ func (s *liveSet) settle(e *broker.Entry, counter broker.Counter, then func()) {
 	if v == nil || v.leaving {
 		return
 	}
-	s.untrack(v)
 	s.retryStates.deleteRetryState(v)
-	s.countSettled(v, counter)
+	if s.IsSuperseded(e) {
+		s.ledger.Count(v.queue.queue, ledger.Superseded, 1)
+	} else {
+		s.reportLeaving(v, counter, nil)
+		s.countSettled(v, counter)
+	}
+	s.untrack(v)
 	if v.own && then == nil {
 		s.acknowledge(v, nil)
 		return
@@ -147,7 +155,7 @@ func (s *liveSet) countSettled(v *liveMessage, counter broker.Counter) {
 	if v.queue.deleted && counter == ledger.Discarded {
 		return
 	}
-	s.ledger.Count(v.queue.queue, counter, 1)
+	s.ledger.CountWith(v.entry.Queue, counter)
 	if !v.own || v.queue.deleted {
 		s.ledger.Count(v.queue.queue, ledger.Surplus, 1)
 	}
@@ -162,12 +170,36 @@ func (s *liveSet) acknowledge(v *liveMessage, done func(confirmed bool)) {
 	case v.own:
 		s.settled.Add(v.copyID)
 	}
+	s.sendAck(v, done)
+}
+
+// sendAck settles a delivery in its session. For a message of an execution, it first waits until the ledger has committed
+// the message's effects.
+func (s *liveSet) sendAck(v *liveMessage, done func(confirmed bool)) {
 	session, tag := v.session, v.tag
-	if s.shard.HasUncommittedRedrive() {
-		_ = s.ledger.PutMetadata("barrier", nil, broker.OnCommit(func() { session.Settle(tag, done) })) // a deletion cannot fail
+	if v.queue.inExecution {
+		s.ledger.AfterCommit(func() { session.Settle(tag, done) })
+	} else {
+		session.Settle(tag, done)
+	}
+}
+
+// reportLeaving calls broker.Items.Leave for a message of an execution.
+func (s *liveSet) reportLeaving(v *liveMessage, outcome broker.Counter, meta *message.Meta) {
+	if v.queue.inExecution {
+		s.shard.Items().Leave(&v.entry, v.message, outcome, meta)
+	}
+}
+
+// MarkStarted records the interrupted first delivery of a message with an expiry as a snooze, which repeats the attempt.
+func (s *liveSet) MarkStarted(e *broker.Entry) {
+	v := s.byKey[e.Key]
+	if v == nil || v.leaving || v.hasRetryState || v.message.Expiry() == 0 {
 		return
 	}
-	session.Settle(tag, done)
+	meta := v.meta
+	meta.Snoozes++
+	v.hasRetryState = s.retryStates.saveRetryState(v.retryStateID, &meta, nil) == nil
 }
 
 // Requeue returns an entry to its queue.

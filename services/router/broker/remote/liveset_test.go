@@ -216,13 +216,26 @@ func TestArrive_IgnoresRetryStateOfEarlierGeneration(t *testing.T) {
 	})
 }
 
-func TestSettle_WaitsForUncommittedRedrive(t *testing.T) {
+func TestSettle_WaitsForCommitInExecution(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.addQueue("q")
 		session := f.deliver(own(1))
-		f.shard.redriving = true
+		f.queues["q"].inExecution = true
 		f.Settle(f.shard.entry, ledger.Acknowledged)
 		want(f, "acknowledgments before the commit", session.acknowledged, 0)
+		f.ledger.commit()
+		want(f, "acknowledgments after the commit", session.acknowledged, 1)
+	})
+}
+
+func TestArrival_OfEndedItemIsSettledWithoutDelivery(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.addQueue("q")
+		f.queues["q"].inExecution, f.shard.items.hasEnded, f.ledger.stalled = true, true, true
+		session := f.deliver(own(1))
+		want(f, "live messages", f.LiveCount("q"), 0)
+		want(f, "acknowledgments before the commit", session.acknowledged, 0)
+		f.ledger.stalled = false
 		f.ledger.commit()
 		want(f, "acknowledgments after the commit", session.acknowledged, 1)
 	})

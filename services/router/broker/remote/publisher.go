@@ -29,12 +29,12 @@ var errOverload = protocol.Errorf(protocol.CodeUnavailable, "%d MiB of publishes
 // pendingPublish is a publish that the broker has not yet confirmed.
 type pendingPublish struct {
 	broker.Publish
-	queues  []*queueState // the destination queues, which must be ready first
-	out     driver.Outgoing
-	meta    message.Meta
-	done    func(err error) // replaces the reply to the shard for an imported message
-	retried bool
-	writing bool // a result is expected from the driver
+	queues   []*queueState // the destination queues, which must be ready first
+	out      driver.Outgoing
+	meta     message.Meta
+	isImport bool
+	retried  bool
+	writing  bool // a result is expected from the driver
 
 	unchecked int   // number of queues still being declared or verified
 	err       error // the failures of those checks
@@ -203,8 +203,8 @@ func (s *publisher) onWriteResult(x *pendingPublish, err error) {
 		}
 	}
 	switch {
-	case err == nil && x.done != nil:
-		x.done(nil)
+	case err == nil && x.Done != nil:
+		x.Done(nil)
 	case err == nil:
 		s.accept(x)
 	case errors.Is(err, driver.ErrFull) && !errors.Is(err, driver.ErrUnconfirmed):
@@ -215,9 +215,9 @@ func (s *publisher) onWriteResult(x *pendingPublish, err error) {
 		x.out.Failures++
 		s.invalidateDeclarations(x)
 		s.write(x)
-	case x.done != nil && protocol.CodeOf(err) != protocol.CodePayloadTooLarge:
+	case x.isImport && protocol.CodeOf(err) != protocol.CodePayloadTooLarge:
 		s.invalidateDeclarations(x)
-		x.done(s.owner.identity.Errorf(protocol.CodeUnavailable, "did not confirm a message for %s: %v", x.name(), err))
+		x.Done(s.owner.identity.Errorf(protocol.CodeUnavailable, "did not confirm a message for %s: %v", x.name(), err))
 	case errors.Is(err, driver.ErrUnroutable), errors.Is(err, driver.ErrRejected):
 		s.invalidateDeclarations(x)
 		s.reject(x, s.owner.identity.Errorf(protocol.CodeUnavailable, "did not store the message for %s: %v; check the destination on the broker and publish again", x.name(), err))
@@ -260,8 +260,8 @@ func (s *publisher) accept(x *pendingPublish) {
 }
 
 func (s *publisher) reject(x *pendingPublish, err error) {
-	if x.done != nil {
-		x.done(err)
+	if x.Done != nil {
+		x.Done(err)
 		return
 	}
 	s.reportRejected(&x.Publish, s.shard, err)

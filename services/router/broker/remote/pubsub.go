@@ -306,3 +306,6 @@ func (s *pubSubStore) MarkReleased(_ []driver.StoredMessage, _ string, done func
 
 // Delays returns nil, because the broker delays no messages.
 func (s *pubSubStore) Delays(string) []int64 { return nil }
+
+// MarkStarted does nothing, because no message is redelivered.
+func (s *pubSubStore) MarkStarted(*broker.Entry) {}

@@ -3,6 +3,7 @@ package remote
 import (
 	"cmp"
 	"context"
+	"slices"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/meshtime"
@@ -33,6 +34,9 @@ func (s *receiver) Demand(queue string, d broker.Demand) {
 		return
 	}
 	p.demand = d
+	for i := 0; i < len(p.parked) && d.Window == 0; i++ {
+		p.parked[i].isLate = true
+	}
 	if p.consumer == nil {
 		if d.Window == 0 {
 			return
@@ -72,12 +76,12 @@ func (s *receiver) Pause(queue string, done func(quiet bool)) {
 		return
 	}
 	s.Demand(queue, broker.Demand{FIFO: p.demand.FIFO, MaxPriority: p.demand.MaxPriority})
-	received, consumer := p.arrivals, p.consumer
+	received, consumer, wasParking := p.arrivals, p.consumer, len(p.parked) > 0
 	s.owner.running.Go(func() {
 		ctx, cancel := context.WithTimeout(s.ctx, pauseTimeout)
 		defer cancel()
 		quiet := consumer.WaitIdle(ctx)
-		s.post(func() { done(quiet && p.arrivals == received) })
+		s.post(func() { done(quiet && p.arrivals == received && !wasParking) })
 	})
 }
 
@@ -114,14 +118,55 @@ func (k sink) Arrived(session driver.Session, batch []driver.Delivery) {
 		}
 		k.p.arrivals += len(batch)
 		k.p.lastArrival = time.Now()
-		for i := range batch {
-			if k.p.demand.Window == 0 || k.p.isStopping { // the message was already on the wire when consumption stopped
-				k.s.requeue(k.p, session, batch[i].Tag)
-				continue
-			}
-			k.s.arrive(k.p, session, &batch[i])
+		k.p.parked = append(k.p.parked, arrival{session, batch, k.p.isStopped()})
+		if len(k.p.parked) == 1 {
+			k.s.admit(k.p)
 		}
 	})
+}
+
+// arrival is a batch of deliveries that the shard has not received yet.
+type arrival struct {
+	session    driver.Session
+	deliveries []driver.Delivery
+	isLate     bool // consumption has stopped since the broker sent them
+}
+
+// parkDelay is the pause before deliveries are offered to broker.Items.Prepare again.
+const parkDelay = 2 * time.Millisecond
+
+func (p *queueState) isStopped() bool { return p.demand.Window == 0 || p.isStopping }
+
+// admit passes a queue's parked deliveries to the shard, in order. They stay parked only while the ledger commits a change
+// of their items, such as a redrive.
+func (s *receiver) admit(p *queueState) {
+	if !s.prepareParked(p) {
+		s.after(parkDelay, func() { s.admit(p) })
+		return
+	}
+	parked := p.parked
+	p.parked = nil
+	for _, a := range parked {
+		for i := range a.deliveries {
+			if a.isLate || p.isStopped() {
+				s.requeue(p, a.session, a.deliveries[i].Tag)
+			} else {
+				s.arrive(p, a.session, &a.deliveries[i])
+			}
+		}
+	}
+}
+
+// prepareParked reports whether all parked deliveries can be admitted.
+func (s *receiver) prepareParked(p *queueState) bool {
+	p.parked = slices.DeleteFunc(p.parked, func(a arrival) bool { return a.session.Closed() })
+	isReady := true
+	for _, a := range p.parked {
+		for i := 0; i < len(a.deliveries) && p.inExecution && !a.isLate; i++ {
+			isReady = s.shard.Items().Prepare(p.queue, a.deliveries[i].Message, &a.deliveries[i].Meta) && isReady
+		}
+	}
+	return isReady
 }
 
 // Lost records, on the shard's goroutine, that the broker has requeued the session's unsettled
@@ -139,6 +184,10 @@ func (s *receiver) arrive(p *queueState, session driver.Session, d *driver.Deliv
 		return
 	}
 	s.owner.inTransit.remove(v.copyID)
+	if p.inExecution && !s.shard.Items().Admit(p.queue, m, &v.meta) {
+		s.live.sendAck(v, nil)
+		return
+	}
 	if v.retryStateID = cmp.Or(d.Fingerprint, m.ID); v.retryStateID == m.ID || d.Redelivered { // identical messages share a fingerprint, so on a first delivery any saved state is another message's
 		s.live.retryStates.loadRetryState(v)
 	}

@@ -97,6 +97,8 @@ func (b *Broker) attach(l shardLedger, shard broker.Shard) broker.RemoteStore {
 // shardLedger is the part of a shard's ledger that a store uses.
 type shardLedger interface {
 	Count(queue string, c ledger.Counter, n uint64)
+	CountWith(q *ledger.Queue, c ledger.Counter)
+	AfterCommit(done func())
 	Metadata(key string) []byte
 	AllMetadata() iter.Seq2[string, []byte]
 	PutMetadata(key string, value []byte, tag any) error

@@ -11,6 +11,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
@@ -34,6 +35,8 @@ type queueState struct {
 	topic       string       // the topic it is bound to
 	staleTopic  string       // a topic it must still be unbound from
 	live        int          // number of unsettled messages
+	inExecution bool         // the queue belongs to an execution
+	parked      []arrival    // see receiver.admit
 
 	declared   bool
 	persisted  bool              // its metadata is committed, so the next shard owner can find it
@@ -123,6 +126,7 @@ func (s *topology) newQueueState(queue string) (*queueState, error) {
 		return nil, err
 	}
 	p := &queueState{queue: queue, handle: handle, ledgerQueue: ledger.Queue{Name: queue}, holding: make(map[int64]struct{}), declaredAt: make(declaredCache)}
+	p.inExecution = scope.ExecutionOf(queue) != ""
 	s.queues[queue] = p
 	p.followsRemoval = s.removals[queue] != nil
 	delete(s.removals, queue)

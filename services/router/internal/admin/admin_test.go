@@ -430,3 +430,9 @@ func TestStats_OmitsDepthsUntilNewShardIsPolled(t *testing.T) {
 		f.polled.Store(new(f.Shards()))
 	}
 }
+
+func (*fakeShard) CancelledOnBroker(string, int64)        {}
+func (*fakeShard) Discarded(string, []protocol.MessageID) {}
+func (*fakeShard) SkippedItems(context.Context, string, []shardhost.ItemRef) ([]protocol.MessageID, error) {
+	return nil, nil
+}

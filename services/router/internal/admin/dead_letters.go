@@ -52,7 +52,7 @@ func (a *Messages) searchDirect(ctx context.Context, q wire.DLQSearchRequest) (p
 	var all []searchItem
 	unreachable := pendingBrokers(a.Brokers.Current())
 	err = unreachable.visit(queues, func(rq *brokerpool.Queue) error {
-		items, total, err := readHead(ctx, rq, &q, skip+q.Limit+1)
+		items, total, err := a.readHead(ctx, rq, &q, skip+q.Limit+1)
 		if all = append(all, items...); skip == 0 {
 			page.Total += total
 		}
@@ -74,7 +74,7 @@ func (a *Messages) searchDirect(ctx context.Context, q wire.DLQSearchRequest) (p
 // readHead returns the first n matching dead letters of a queue, and the number of all its dead letters. The times
 // in the items' cursors never decrease, so that sorting keeps the queue's order: a dead letter can be written some
 // time after its failure.
-func readHead(ctx context.Context, rq *brokerpool.Queue, q *wire.DLQSearchRequest, n int) (items []searchItem, total int64, err error) {
+func (a *Messages) readHead(ctx context.Context, rq *brokerpool.Queue, q *wire.DLQSearchRequest, n int) (items []searchItem, total int64, err error) {
 	id := onlyID(q.Selector)
 	if q.Recent && !rq.DeadLetterLocations.Has(id, rq.QueueName) {
 		return nil, 0, nil
@@ -88,10 +88,21 @@ func readHead(ctx context.Context, rq *brokerpool.Queue, q *wire.DLQSearchReques
 	for i := range found {
 		rq.DeadLetterLocations.Add(found[i].Message.ID, rq.QueueName)
 		item.letter = brokerpool.DescribeDeadLetter(&found[i], q.Full)
+		item.letter.Skipped = a.isSkipped(ctx, rq, &found[i])
 		item.cursor.at.FailedAt = max(item.cursor.at.FailedAt, item.letter.LastFailure.UnixNano())
 		items = append(items, item)
 	}
 	return items, depth.Dead, err
+}
+
+// isSkipped reports whether the execution of a dead letter is known to have skipped it. If such a message is redriven
+// nevertheless, its shard dead-letters it again.
+func (a *Messages) isSkipped(ctx context.Context, rq *brokerpool.Queue, m *driver.StoredMessage) bool {
+	if rq.SkippingRun == 0 {
+		return false
+	}
+	skipped, err := a.Shard.SkippedItems(ctx, rq.QueueName, []shardhost.ItemRef{{ID: m.Message.ID, Run: rq.SkippingRun}})
+	return err == nil && len(skipped) > 0
 }
 
 // onlyID returns the message id of a valid selector that has exactly one, and otherwise the zero id.
@@ -183,6 +194,9 @@ func (a *Messages) removeDeadLetters(ctx context.Context, rq *brokerpool.Queue, 
 	end := a.Shard.BeginAdminOp(rq.QueueName)
 	result, err := rq.VisitDeadLetters(ctx, rq.QueueName, v)
 	a.Shard.RecheckBlocks(rq.QueueName, action == driver.Discard, removed...)
+	if action == driver.Discard && err == nil {
+		a.Shard.Discarded(rq.QueueName, removed)
+	}
 	counter := ledger.Discarded
 	if action == driver.Redrive {
 		counter = ledger.Redriven

@@ -87,6 +87,9 @@ func (a *Messages) ApplyDelayedOp(ctx context.Context, q wire.BrokerDelayedOpReq
 			n = 0 // a released message stays in its queue
 		}
 		end(ledger.Discarded, n, err != nil && !release && rq.Capabilities().DelayedAdmin)
+		if n > 0 {
+			a.Shard.CancelledOnBroker(rq.QueueName, n)
+		}
 		return err
 	})
 	return reply, err

@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -38,8 +39,19 @@ type MessageShard interface {
 	BeginAdminOp(queue string) (end func(counter ledger.Counter, n int64, uncertain bool))
 }
 
+// ItemShard is the part of a MessageShard that accounts for the items of executions.
+type ItemShard interface {
+	// SkippedItems returns those of items that cannot be redriven.
+	SkippedItems(ctx context.Context, queue string, items []shardhost.ItemRef) ([]protocol.MessageID, error)
+	// CancelledOnBroker reports the removal of n delayed messages, and Discarded that of dead letters.
+	CancelledOnBroker(queue string, n int64)
+	Discarded(queue string, ids []protocol.MessageID)
+}
+
 // RemovalShard is the part of a MessageShard that admits and records the removal of dead letters.
 type RemovalShard interface {
+	ItemShard
+
 	// Abandon durably records that a dead letter of the queue is about to be discarded.
 	Abandon(ctx context.Context, queue string) error
 	// AdmitImport returns an error if the mesh has no room for n messages of the queue with size bytes in total.

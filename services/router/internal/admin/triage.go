@@ -213,9 +213,13 @@ func (t *Triage) Apply(ctx context.Context, q wire.DLQApplyRequest) (reply wire.
 		if selected > 0 || len(s.unreachable) > 0 { // an error in another queue would hide the count
 			return driver.VisitResult{More: true, Next: after}, nil
 		}
-		v := s.newVisit(after, func(*driver.StoredMessage) driver.Action {
+		v := s.newVisit(after, func(m *driver.StoredMessage) driver.Action {
 			if selected >= q.Limit {
 				return driver.Stop
+			}
+			if action == driver.Redrive && t.Messages.isSkipped(ctx, rq, m) {
+				reply.Refused++
+				return driver.Keep
 			}
 			selected++
 			return action
@@ -296,9 +300,10 @@ type searchItem struct {
 }
 
 // insert adds a dead letter at offset i, and reports whether the page is still within its limits.
-func (p *searchPage) insert(i int, rq *brokerpool.Queue, m *driver.StoredMessage, cursor scanCursor) bool {
+func (p *searchPage) insert(ctx context.Context, i int, rq *brokerpool.Queue, m *driver.StoredMessage, cursor scanCursor) bool {
 	rq.DeadLetterLocations.Add(m.Message.ID, rq.QueueName)
 	letters := []protocol.DeadLetter{brokerpool.DescribeDeadLetter(m, p.full)}
+	letters[0].Skipped = p.Messages.isSkipped(ctx, rq, m)
 	p.Messages.truncatePayloads(letters)
 	item := searchItem{letters[0], cursor, triage.EncodedSize(&letters[0]) + 2*len(cursor.String())}
 	p.items, p.bytes = slices.Insert(p.items, i, item), p.bytes+item.bytes
@@ -320,7 +325,7 @@ func (p *searchPage) removeLast() {
 func (p *searchPage) readInTurn(ctx context.Context) (next string, err error) {
 	return p.eachQueue(func(rq *brokerpool.Queue, after driver.Position) (driver.VisitResult, error) {
 		return rq.VisitDeadLetters(ctx, rq.QueueName, p.newVisit(after, func(m *driver.StoredMessage) driver.Action {
-			if !p.insert(len(p.items), rq, m, scanCursor{queueKey(rq), m.Position}) {
+			if !p.insert(ctx, len(p.items), rq, m, scanCursor{queueKey(rq), m.Position}) {
 				p.removeLast()
 				return driver.Stop
 			}
@@ -345,7 +350,7 @@ func (p *searchPage) readMerged(ctx context.Context) error {
 			return scanCursor{key, at}
 		}
 		v := p.newVisit(after, func(m *driver.StoredMessage) driver.Action {
-			p.merge(rq, m, cursorAt(m.Position))
+			p.merge(ctx, rq, m, cursorAt(m.Position))
 			return driver.Keep
 		})
 		decide, stopped := v.Decide, false
@@ -364,9 +369,9 @@ func (p *searchPage) readMerged(ctx context.Context) error {
 }
 
 // merge adds a dead letter in order, and ends the page earlier if it is then too large.
-func (p *searchPage) merge(rq *brokerpool.Queue, m *driver.StoredMessage, cursor scanCursor) {
+func (p *searchPage) merge(ctx context.Context, rq *brokerpool.Queue, m *driver.StoredMessage, cursor scanCursor) {
 	i, _ := slices.BinarySearchFunc(p.items, cursor, func(item searchItem, c scanCursor) int { return item.cursor.compare(c) })
-	for fits := p.insert(i, rq, m, cursor); !fits; fits = p.fits() {
+	for fits := p.insert(ctx, i, rq, m, cursor); !fits; fits = p.fits() {
 		p.removeLast()
 		p.end = new(p.last().cursor)
 	}

@@ -25,11 +25,27 @@ type Controller struct {
 	Executions shardenv.Executions
 	Admission  queue.Admission
 	Limits     Limits
+	Items      Items
 
 	graphs  map[string]*graph // of the executions that have dispatched a route with backpressure
 	stale   []*graph          // the graphs whose cycles may have changed
 	changed []*route          // the routes whose backlog may have changed
 	alarms  clock.Alarms[*route]
+}
+
+// Items is the part of item.Remote that a Controller uses.
+type Items interface {
+	// Undelayed estimates the number of a queue's messages on remote brokers that do not wait for a retry.
+	Undelayed(queueName string) int64
+}
+
+// backlogOf returns the number of q's messages that wait for a worker, in the shard or inside a remote broker.
+func (c *Controller) backlogOf(q *queue.Queue) int64 {
+	n := q.Backlog()
+	if pending := c.Items.Undelayed(q.Name); pending > 0 {
+		n += max(0, pending-q.Staged()-int64(q.RemoteEntryCount()))
+	}
+	return n
 }
 
 // Blocks reports whether q must deliver nothing now. If so, q is dispatched again when that may have changed.

@@ -28,7 +28,7 @@ type fixture struct {
 
 func newFixture(t *testing.T) *fixture {
 	f := &fixture{Fixture: shardtest.New(t), t: t}
-	f.c = Controller{Clock: &f.Clock, Queues: &f.Queues, Executions: &f.Fake.Executions, Admission: &f.Fake.Admission, Limits: f}
+	f.c = Controller{Clock: &f.Clock, Queues: &f.Queues, Executions: &f.Fake.Executions, Admission: &f.Fake.Admission, Limits: f, Items: shardtest.Items{}}
 	f.Queues.Stages.Replace(wire.Declarations{"*/a": {}, "*/b": {}, "*/c": {}})
 	f.Subscribe("a", wire.Subscription{Queue: f.queue("a").Name, Concurrency: 100})
 	f.fill("a", 1)

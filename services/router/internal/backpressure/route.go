@@ -92,7 +92,7 @@ func (r *route) addFullSuccessors(n int) {
 
 // exceedsThreshold reports whether r's backlog is large. Once it is, it stays so until half of the threshold remains.
 func (r *route) exceedsThreshold() bool {
-	backlog := r.queue.Backlog()
+	backlog := r.graph.backlogOf(r.queue)
 	if backlog == 0 || r.graph.Clock.Now < r.ignoredUntil {
 		return false
 	}

@@ -1,6 +1,7 @@
 package control
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -12,6 +13,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/outbox"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
@@ -32,6 +34,7 @@ type Purger struct {
 	*Shard
 
 	Accounts shardenv.Accounts
+	Outbox   *outbox.Outbox
 	// Discard settles e as discarded and reports whether it did.
 	Discard func(e *broker.Entry) bool
 }
@@ -74,7 +77,7 @@ func (p *purge) run(ctx context.Context, q *queue.Queue) error {
 	if err := p.Await(ctx, func() bool { return !p.mayBeRunning(q) }); err != nil {
 		return err
 	}
-	if err := p.awaitHandovers(ctx, q); err != nil {
+	if err := cmp.Or(p.awaitHandovers(ctx, q), p.emptyOutbox(ctx, q)); err != nil {
 		return err
 	}
 	var keys []ledger.Key
@@ -114,6 +117,26 @@ func (p *purge) run(ctx context.Context, q *queue.Queue) error {
 	}
 	// The brokers do not count deliveries on the wire, and the counters omit external messages.
 	return p.consume(ctx, q, max(received+purgeable, outstanding-other)-kept)
+}
+
+// emptyOutbox discards the committed messages that wait for the queue's broker, and waits for those that are being written.
+func (p *purge) emptyOutbox(ctx context.Context, q *queue.Queue) error {
+	var until ledger.Key
+	isDone, deadline := false, time.Now().Add(settleTimeout)
+	err := p.Await(ctx, func() bool {
+		var n int64
+		until = cmp.Or(until, p.Outbox.NewestKey())
+		n, isDone = p.Outbox.Discard(q, until)
+		p.deleted += n
+		return isDone || n == 0 && time.Now().After(deadline)
+	})
+	if err == nil && !isDone {
+		return protocol.Errorf(protocol.CodeUnavailable, "the broker has not confirmed messages for %v: check `waybill broker ls` and purge again", settleTimeout)
+	}
+	if err != nil || p.deleted == 0 {
+		return err
+	}
+	return p.Commit(ctx, func() error { return nil })
 }
 
 // awaitHandovers waits until the messages that are leaving the shard have arrived, if the purge includes delayed

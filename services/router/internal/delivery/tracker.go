@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
-	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
@@ -24,7 +23,6 @@ const maxIdleDeadlineLists = 16
 
 // Ledger is the part of ledger.Ledger that this package uses.
 type Ledger interface {
-	Membership(e *ledger.Entry) message.Membership
 	WorkerEpoch() uint64
 	SetSettledBy(e *ledger.Entry, worker *ledger.Worker, took time.Duration)
 }

@@ -15,10 +15,19 @@ import (
 // deleteRemoteQueues deletes the queues of r, which accepts no more messages, from the remote brokers.
 func (t *Table) deleteRemoteQueues(r *run) {
 	for _, name := range r.queues {
-		if t.Stores.IsOnRemote(name) && t.Queues.GetOrCreate(name).Staged() == 0 { // an unconfirmed publish could declare the queue again
+		switch {
+		case !t.Stores.IsOnRemote(name):
+		case t.keepsSkips(r, name):
+			t.Stores.StopConsuming(name)
+		case t.Queues.GetOrCreate(name).Staged() == 0: // an unconfirmed publish could declare the queue again
 			t.Accounts.DeleteRemoteQueue(name)
 		}
 	}
+}
+
+// keepsSkips reports whether a queue of r must stay on its broker, because skipped dead letters stay for r's retention.
+func (t *Table) keepsSkips(r *run, name string) bool {
+	return !r.purging && r.ItemCounts[scope.Template(name)][1] > 0 && t.summaries.isRetained(r.id) && t.Stores.IsOnRemote(name)
 }
 
 // cleanUp deletes all state of r except its summary. The queue of a worker that is still subscribed stays in memory.
@@ -55,6 +64,9 @@ func (t *Table) cleanUp(r *run) {
 		t.forgetHoldings(r)
 	case len(configured) > 0:
 		t.forgetOptions(r, configured)
+	case slices.ContainsFunc(r.queues, func(name string) bool { return t.keepsSkips(r, name) }):
+		r.notify()
+		t.checkLater(r, failedInterval)
 	case !t.isClean(r):
 		t.checkLater(r, pollInterval)
 	default:

@@ -28,12 +28,12 @@ func (t *Table) RunOf(queueName string) item.Run {
 
 // isTracked reports whether the outcome of r depends on the records of its items.
 func (t *Table) isTracked(r *run) bool {
-	return r.State != protocol.ExecutionCancelled && r.Summary == nil && len(r.marks) == 0 && t.isExact(r)
+	return r.State != protocol.ExecutionCancelled && r.Summary == nil && r.Exact
 }
 
-// BeforePurge must be called before an operator purges a queue. It abandons an execution that has no record of each item.
-func (t *Table) BeforePurge(queueName string) {
-	if r := t.of(queueName); r != nil && !t.isTracked(r) {
+// OnCancelledOnBroker abandons an execution if some of n delayed messages that an operator has cancelled had no record.
+func (t *Table) OnCancelledOnBroker(queueName string, n int64) {
+	if r := t.of(queueName); r != nil && r.HasForeign && n > t.Items.Counts(queueName).Pending {
 		t.Abandon(queueName)
 	}
 }
@@ -48,7 +48,7 @@ func (t *Table) auditItems() {
 	}
 	for at := range t.Ledger.Queues() {
 		r := t.of(at.Name)
-		if r == nil || !t.isTracked(r) || t.brokerOf(at.Name) != "" || !t.Items.Audit(at.Name, t.Queues.Counters(at.Name), messages[at]) {
+		if r == nil || !t.isTracked(r) || r.HasForeign || t.brokerOf(at.Name) != "" || !t.Items.Audit(at.Name, t.Queues.Counters(at.Name), messages[at]) {
 			continue
 		}
 		// The lost item could be the final stage, or a member of any join.
@@ -61,18 +61,15 @@ func (t *Table) auditItems() {
 // countItems adds the failed, skipped and absent items of r to c.
 func (t *Table) countItems(r *run, c *snapshot) {
 	items := t.Items.Status(r.id)
-	c.isTracked = t.isTracked(r)
-	if !c.isTracked && r.State != protocol.ExecutionCancelled { // it has moved to a remote broker, or has no records
-		for _, n := range items.Routes {
-			c.abandoned = c.abandoned || n.Failed > n.Dead
-		}
-		return
-	}
 	c.failures, c.isStale = items.Failures, c.isStale || items.IsIncomplete || r.skips > 0
 	for route, n := range items.Routes {
 		rc, name := c.route(route), scope.ScopedName(r.id, route)
 		rc.Failed, rc.Skipped, rc.deadItems, rc.blocked = n.Failed, n.Skipped, n.Dead, t.countBlocked(r, name)
-		c.absent, c.isPartial = c.absent+n.Absent, c.isPartial || n.Absent+n.Dead > 0
+		c.absent, c.isPartial = c.absent+n.Absent, c.isPartial || n.Absent+n.Dead+n.Pending > 0
+		if c.isTracked && rc.Pending() == 0 {
+			rc.onBrokers, c.expectsMore = n.Pending, c.expectsMore || n.Pending > 0
+		}
+		c.onBrokers += n.Pending
 		if q := t.Queues.Lookup(name); q != nil && q.IsRecovering() && rc.Ready > 0 && r.State == protocol.ExecutionFailed {
 			c.isStale = true // the messages may turn out to be blocked
 		}
@@ -96,7 +93,7 @@ func (t *Table) concludeTracked(r *run, c *snapshot) {
 			t.Items.MarkLost(r.id)
 		}
 	case r.State == protocol.ExecutionOpen:
-	case total.Failed+total.Held == 0 && total.Dead <= total.Skipped && !r.Abandoned:
+	case total.Failed+total.Held+c.onBrokers == 0 && total.Dead <= total.Skipped && !r.Abandoned:
 		t.end(r, c, protocol.ExecutionSucceeded)
 	case r.State != protocol.ExecutionFailed || !t.isResumable(r, c):
 		t.end(r, c, protocol.ExecutionFailed)

@@ -89,8 +89,8 @@ func (t *Table) conclude(r *run, c *snapshot) {
 		return
 	}
 	total := c.total()
-	if r.State != protocol.ExecutionCancelled && !c.isTracked {
-		r.Abandoned = r.Abandoned || c.abandoned
+	if r.State != protocol.ExecutionCancelled {
+		r.Abandoned = r.Abandoned || c.abandoned && !c.isTracked || c.hasLostForeign
 	}
 	switch {
 	case r.State == "":
@@ -108,15 +108,8 @@ func (t *Table) conclude(r *run, c *snapshot) {
 		if c.purge && total.Dead == 0 {
 			t.end(r, c, protocol.ExecutionCancelled)
 		}
-	case r.State == protocol.ExecutionFailed, c.hasLostDeadLetters():
-		if total.Dead == 0 { // they are gone without a redrive, which would have resumed r
-			r.Abandoned = true
-			t.end(r, c, protocol.ExecutionFailed)
-		}
-	case total.Dead > 0 || r.Abandoned:
-		t.end(r, c, protocol.ExecutionFailed)
 	default:
-		t.end(r, c, protocol.ExecutionSucceeded)
+		t.concludeCounted(r, c)
 	}
 }
 
@@ -268,6 +261,8 @@ func (t *Table) obstacle(name string, r *routeSnapshot) string {
 	switch q := t.Queues.Lookup(name); {
 	case r.isMissing:
 		return "is missing messages on its broker: run `waybill mesh reconcile`"
+	case t.Stager.Outbox.Err(q) != nil:
+		return t.Shard.Obstacle(q)
 	case r.Ready == 0:
 		return ""
 	case q != nil && q.IsPaused():

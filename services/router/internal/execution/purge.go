@@ -23,6 +23,11 @@ type purgeCursor struct {
 // purge discards the next batch of a cancelled execution's messages in the shard, and reports whether it has visited
 // all of them.
 func (t *Table) purge(r *run) (isDone bool) {
+	for _, name := range r.queues {
+		if n, _ := t.Stager.Outbox.Discard(t.Queues.Lookup(name), t.Stager.Outbox.NewestKey()); n == shardhost.StepSize {
+			return false
+		}
+	}
 	if len(r.unpurged) == 0 {
 		for _, name := range r.queues {
 			if q := t.Queues.Lookup(name); q != nil && t.held(name) > q.Staged()+q.InHandover()+int64(q.Deciding()) {

@@ -37,6 +37,11 @@ type Services struct {
 func (s Services) complete(ctx context.Context, c *snapshot) {
 	// A dead letter is removed from a broker only after the dlq service has stored it, so brokers come first.
 	remote := slices.DeleteFunc(slices.Collect(maps.Values(c.routes)), func(r *routeSnapshot) bool { return len(r.brokers) == 0 })
+	for _, r := range c.routes {
+		if len(r.brokers) == 0 { // its broker was retired
+			r.InHandover += r.onBrokers
+		}
+	}
 	brokerErr := brokerpool.QueryEach(remote, func(r *routeSnapshot) error {
 		select {
 		case s.DepthSlots <- struct{}{}:
@@ -104,7 +109,7 @@ func (r *routeSnapshot) addDepths(ctx context.Context) error {
 		seen, unacked = seen+d.Ready+d.Delayed+d.Dead, unacked+d.Unacked
 	}
 	// A broker omits a message from its depth while sending it to the shard or moving it between its own queues.
-	if unseen := max(unacked, r.expected.Messages-seen); isIdle && unseen > 0 {
+	if unseen := max(unacked, r.expected.Messages-seen, r.onBrokers-r.Ready-r.Delayed); isIdle && unseen > 0 {
 		r.InHandover, r.isMissing = unseen, r.expected.Missing > 0
 	}
 	return nil

@@ -81,7 +81,7 @@ func (s *skipper) selectFirst() ([]*ledger.Entry, error) {
 	case r.Summary != nil || r.State == protocol.ExecutionCancelled:
 		return nil, protocol.Errorf(protocol.CodeConflict, "execution %s has ended for good (%s), and nothing was skipped: rerun it, or use a new execution", r.id, r.State)
 	}
-	if err := t.requireExact(r, "skips"); err != nil {
+	if err := t.RequireExact(r.id, "skips"); err != nil {
 		return nil, err
 	}
 	if s.request.SkipAll {
@@ -99,7 +99,6 @@ func (s *skipper) step(batch []*ledger.Entry) {
 		t.awaitCommit(r, s.done)
 		return
 	}
-	t.Pin(r.id)
 	if r.State == protocol.ExecutionFailed {
 		t.resume(r)
 	}

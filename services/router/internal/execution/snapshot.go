@@ -39,12 +39,14 @@ type snapshot struct {
 	takenAt     time.Time
 	doubt       string // see protocol.ExecutionStatus.PartialReason
 
-	run         int64 // see wire.HoldingsRequest
-	isTracked   bool  // see Table.isTracked
-	isConfirmed bool  // see wire.HoldingsRequest.Confirm
-	absent      int64 // items that the retry service should have
-	deadBytes   int64 // of the dead letters in the DLQ shard
-	failures    []protocol.FailedItem
+	run            int64 // see wire.HoldingsRequest
+	isTracked      bool  // see Table.isTracked
+	isConfirmed    bool  // see wire.HoldingsRequest.Confirm
+	absent         int64 // items that the retry service should have
+	onBrokers      int64 // pending items of remote brokers
+	hasLostForeign bool  // an operator has accepted the loss of messages without records
+	deadBytes      int64 // of the dead letters in the DLQ shard
+	failures       []protocol.FailedItem
 }
 
 // routeSnapshot counts the messages of one queue.
@@ -54,6 +56,7 @@ type routeSnapshot struct {
 	expected  reconcile.Expectation // unset if the shard itself holds messages of the queue
 	imported  int64                 // dead letters that were never published
 	isMissing bool                  // its brokers have lost messages
+	onBrokers int64                 // its pending items; like expected, 0 if the shard holds any
 	deadItems int64                 // the part of Failed that was dead-lettered
 	blocked   int64                 // the part of Ready that waits for failed items
 }
@@ -95,9 +98,6 @@ func (c *snapshot) active() (n int64) {
 // isIdle reports whether the execution certainly has only failed items and messages that wait for them.
 func (c *snapshot) isIdle() bool { return !c.isStale && c.doubt == "" && c.active() == 0 }
 
-// hasLostDeadLetters reports whether the execution is empty although a dead letter was never redriven.
-func (c *snapshot) hasLostDeadLetters() bool { return c.hasMarks && c.isIdle() && c.total().Dead == 0 }
-
 // mayBeIdle reports whether the shard's own count leaves a good chance that the execution is idle.
 func (c *snapshot) mayBeIdle() bool { return !c.expectsMore && c.isIdle() }
 
@@ -125,12 +125,15 @@ func (t *Table) count(r *run) *snapshot {
 		return c
 	}
 	c.routes, c.isPartial = make(map[string]*routeSnapshot, len(r.queues)), r.Elsewhere
-	c.hasMarks = len(r.marks) > 0
+	c.hasMarks, c.isTracked = len(r.marks) > 0, t.isTracked(r)
 	if t.nowMs()-r.ImportedAt < importTimeout.Milliseconds() {
 		c.imports = r.Imports
 	}
 	for _, name := range r.queues {
 		t.countQueue(c, name)
+		if t.needsDepths(r) {
+			t.addBrokers(r, c, name)
+		}
 	}
 	for route, n := range t.Joins.Held(r.id) {
 		c.route(route).Held = n
@@ -147,6 +150,7 @@ func (t *Table) countQueue(c *snapshot, name string) {
 	rc.Ready = t.held(name)
 	if q := t.Queues.Lookup(name); q != nil {
 		rc.InFlight, rc.Delayed, rc.InHandover = int64(q.InFlight()), int64(q.Delayed), q.InHandover()+q.Staged()
+		rc.Published += t.Stager.Outbox.Len(q)
 		rc.Ready, rc.Consumers = max(0, rc.Ready-rc.InFlight-rc.Delayed-rc.InHandover), int64(q.ConsumerCount())
 	} else {
 		rc.Consumers = int64(t.Queues.Routes.ConsumerCount(name))
@@ -154,8 +158,29 @@ func (t *Table) countQueue(c *snapshot, name string) {
 	if at := t.Ledger.Queue(name); at != nil && at.Live > 0 {
 		c.isSettling = true
 	}
+	// On a remote broker, retries, dead letters and redrives are not handovers.
+	c.stamp += uint64(ledger.TotalIn(n)+ledger.TotalOut(n)) + n[ledger.Delivered] + n[ledger.Retried] + n[ledger.DeadLettered] + n[ledger.Redriven]
+	c.isPartial = c.isPartial || n[ledger.HandoversSent] > 0
+	c.abandoned = c.abandoned || n[ledger.WrittenOff] > 0
+}
+
+// needsDepths reports whether a snapshot must query r's remote brokers. An execution that a start request has
+// created was never open to other programs, so its records suffice once its items have finished.
+func (t *Table) needsDepths(r *run) bool {
+	return r.StartDigest == "" || r.HasForeign || !t.isTracked(r) || t.Items.HasRecords(r.id)
+}
+
+// addBrokers adds the remote brokers of a queue to c, with the messages that only the counters can show to be there.
+func (t *Table) addBrokers(r *run, c *snapshot, name string) {
+	rc := c.route(scope.Template(name))
 	if rc.brokers = t.Stores.BrokersOf(name); len(rc.brokers) > 0 && rc.Pending() == 0 {
 		rc.expected = t.Accounts.Expect(name)
+		if c.isTracked && !r.HasForeign && !t.Accounts.IsChanging(name) {
+			rc.expected = reconcile.Expectation{}
+		}
+		n, lost := t.Queues.Counters(name), t.Items.Counts(name).Lost
+		rc.expected.Messages -= lost
+		c.hasLostForeign = c.hasLostForeign || r.HasForeign && int64(n[ledger.WrittenOff]) > t.Items.Counts(name).Total()
 		c.expectsMore = c.expectsMore || rc.expected.Messages > int64(n[ledger.DeadLettered])-int64(n[ledger.Redriven]) && rc.expected.Messages > 0
 	}
 	if pending := t.Accounts.PendingBrokerOf(name); pending != "" {
@@ -163,10 +188,7 @@ func (t *Table) countQueue(c *snapshot, name string) {
 	} else if rc.expected.Unreliable != "" {
 		c.doubt = "queue " + name + " cannot be counted yet, because " + rc.expected.Unreliable
 	}
-	// On a remote broker, retries, dead letters and redrives are not handovers.
-	c.stamp += uint64(ledger.TotalIn(n)+ledger.TotalOut(n)) + n[ledger.Delivered] + n[ledger.Retried] + n[ledger.DeadLettered] + n[ledger.Redriven]
-	c.isPartial = c.isPartial || n[ledger.HandoversSent] > 0 || len(rc.brokers) > 0
-	c.abandoned = c.abandoned || n[ledger.WrittenOff] > 0
+	c.isPartial = c.isPartial || len(rc.brokers) > 0
 }
 
 // held returns the number of a queue's messages that the shard is storing, or has and is not settling.
@@ -195,7 +217,7 @@ func (t *Table) isBusy(r *run) bool {
 func (t *Table) revalidate(r *run, c *snapshot) {
 	now := t.count(r)
 	c.isStale = c.isStale || now.isStale || now.stamp != c.stamp || now.state != c.state || now.active() > 0 ||
-		now.absent != c.absent || now.total().Skipped != c.total().Skipped
+		now.absent != c.absent || now.onBrokers != c.onBrokers || now.total().Skipped != c.total().Skipped
 	c.doubt, c.hasMarks = cmp.Or(c.doubt, now.doubt), now.hasMarks
 }
 

@@ -194,8 +194,7 @@ func (t *Table) create(r *run, s *start) error {
 	case r.uncommitted > 0, t.Ledger.Backlog() > maxStartBacklog:
 		return protocol.Errorf(protocol.CodeUnavailable, "the shard of execution %s is busy; the execution was not started: send the request again", r.id)
 	}
-	queues := s.queues()
-	if err := cmp.Or(t.requireExact(r, "start requests", queues...), t.checkRoutes(r, queues...)); err != nil {
+	if err := t.checkRoutes(r, s.queues()...); err != nil {
 		return err
 	}
 	t.touch(t.activate(r)) // the check deletes the queues of a refused request
@@ -218,7 +217,7 @@ func (t *Table) stageStart(r *run, s *start, input []*staging.Publication) error
 	if err != nil {
 		return err
 	}
-	t.pin(r)
+	t.open(r)
 	s.fill(&r.ExecutionRecord)
 	if s.Final != nil {
 		final := s.messages[len(s.Input)]

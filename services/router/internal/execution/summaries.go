@@ -150,6 +150,11 @@ func (ss *summaries) evict(s *summary) {
 	ss.alarms.Set(s, s.freeableAt)
 }
 
+// isRetained reports whether an execution has a summary that is not evicted.
+func (ss *summaries) isRetained(id string) bool {
+	return ss.byID[id] != nil && ss.byID[id].share != nil
+}
+
 // hasExpiredSkips reports whether an execution is evicted, and its skipped dead letters have yet to be deleted.
 func (ss *summaries) hasExpiredSkips(id string) bool {
 	s := ss.byID[id]

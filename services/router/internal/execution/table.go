@@ -64,7 +64,6 @@ type Table struct {
 	active    map[string]*run
 	summaries summaries
 	checks    checks
-	unmarking int // uncommitted deletions of deadLetterMarks
 
 	deadlines, timingSaves clock.Alarms[string] // by execution
 	quietAt                int64                // see timingQuietDelay
@@ -147,6 +146,11 @@ func (t *Table) Open() {
 		}
 		if id, ok := strings.CutPrefix(key, wire.ExecutionKeyPrefix); ok {
 			t.restore(t.lookup(id), len(value))
+		}
+	}
+	for _, r := range t.active {
+		if r.State == "" && len(t.Ledger.RecordsOf(r.id, ledger.RecordOutbox)) > 0 {
+			t.Start(r.queues[0])
 		}
 	}
 	t.restoreMarks(marks)
@@ -256,7 +260,6 @@ func (t *Table) Start(queueName string) {
 	case r.State == protocol.ExecutionFailed && r.Summary == nil:
 		t.resume(r)
 	}
-	t.noteBroker(r, queueName)
 }
 
 // Published is like Start for a client's message m. The first one determines the execution's user and trace.

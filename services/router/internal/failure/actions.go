@@ -17,7 +17,7 @@ import (
 // Items is the part of item.Table that this package uses.
 type Items interface {
 	// IsTolerated reports whether e would be skipped if it failed. It then does not affect its FIFO group.
-	IsTolerated(e *broker.Entry) bool
+	IsTolerated(e *broker.Entry, m *broker.Message) bool
 }
 
 // Actions applies the retry service's decisions to failed deliveries.
@@ -43,7 +43,7 @@ func (ac *Actions) Apply(d *delivery.Delivery, v wire.Decision) {
 		return
 	}
 	q.EndDecision()
-	if ac.Executions.IsPurged(q.Name) {
+	if ac.Executions.IsPurged(q.Name) || ac.Stores.Of(e).IsSuperseded(e) {
 		ac.Tracker.Free(e)
 		ac.Tracker.Discard(e)
 		ac.countOutcome(e, outcome)
@@ -134,7 +134,7 @@ func (ac *Actions) supportedAction(e *broker.Entry, v wire.RetryAction) wire.Ret
 // deadLetterWithPolicy dead-letters e. In a FIFO queue, the queue's policy may also block e's
 // message group or dead-letter the group's later messages.
 func (ac *Actions) deadLetterWithPolicy(q *queue.Queue, e *broker.Entry, meta broker.Meta) bool {
-	if !q.IsFIFO() || ac.Items.IsTolerated(e) {
+	if !q.IsFIFO() || ac.Items.IsTolerated(e, ac.Stores.Of(e).Message(e)) {
 		return ac.Mover.DeadLetter(e, meta)
 	}
 	switch q.Policy.OnDeadLetter {

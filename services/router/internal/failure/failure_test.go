@@ -69,7 +69,7 @@ func newFixture(t *testing.T) *fixture {
 
 func (f *fixture) Current() *brokerpool.Placement { return f.placement }
 
-func (*fixture) IsTolerated(*broker.Entry) bool { return false }
+func (*fixture) IsTolerated(*broker.Entry, *broker.Message) bool { return false }
 
 // fail delivers the deliverable messages to w, declares w lost, and requests retry decisions for
 // the failed deliveries.

@@ -74,6 +74,9 @@ func transferDedupKey(r *stores.Remote, e *broker.Entry) ledger.DedupKey {
 	if n := e.Failures().Snoozes; n > 0 { // a snooze repeats an attempt
 		text += " snooze " + strconv.FormatUint(uint64(n), 10)
 	}
+	if m := r.Store.Message(e); m != nil && m.Number != 0 {
+		text += " number " + strconv.FormatUint(m.Number, 10)
+	}
 	return ledger.NewDedupKey(e.Queue.Name, text)
 }
 

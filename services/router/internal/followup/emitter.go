@@ -1,9 +1,8 @@
 // Package followup stores the messages that a handler emits, together with its acknowledgment.
 //
-// Follow-ups for remote brokers are written first. Once those are confirmed, the others are staged in one ledger
-// commit. That commit also settles the handler's message, or precedes its settlement on a remote broker. An
-// acknowledgment without follow-ups takes the same path if its result must be committed before such a settlement,
-// or is needed by a join.
+// One ledger commit holds the follow-ups and the end of the handler's message. Package outbox then writes those that are
+// for remote brokers. An acknowledgment without follow-ups takes the same path if its result is needed by a join, or must
+// be committed before a remote broker settles the message.
 package followup
 
 import (
@@ -223,7 +222,7 @@ func (em *Emitter) advance(b *batch) (isDone bool, err error) {
 	if b.unconfirmed > 0 {
 		return false, nil
 	}
-	if !b.IsValid() || em.Executions.IsPurged(b.Queue.Name) {
+	if !b.IsValid() || em.Executions.IsPurged(b.Queue.Name) || em.Queues.Stores.Of(b.Entry).IsSuperseded(b.Entry) {
 		b.Discard()
 		return true, nil
 	}
@@ -262,7 +261,7 @@ func (em *Emitter) store(b *batch) (isDone bool, err error) {
 			em.reject(b, err)
 			return true, nil
 		}
-		if err := em.checkBrokers(b); err != nil {
+		if err := em.checkFeatures(b); err != nil {
 			return false, err
 		}
 		if err := em.admit(b); err != nil {
@@ -282,16 +281,13 @@ func (em *Emitter) store(b *batch) (isDone bool, err error) {
 		b.Requeue()
 		return true, nil
 	}
-	if b.hasJoins || b.HasOnceKeys {
-		em.Executions.Pin(scope.ExecutionOf(b.Queue.Name))
-	}
 	if b.Count > 0 {
 		em.link(b)
 	}
 	if len(remote) > 0 {
 		return false, em.storeRemote(b, remote)
 	}
-	if b.Count == 0 && !stores.IsRemote(b.Entry) { // nothing waits for this commit, unless it also releases a join
+	if b.Count == 0 && em.Queues.Stores.SettlesWithCommit(b.Entry) { // nothing waits for this commit, unless it also releases a join
 		em.Ledger.Lazily(func() { em.storeInLedger(b, size) })
 		return true, nil
 	}
@@ -312,20 +308,15 @@ func (em *Emitter) link(b *batch) {
 	}
 }
 
-// checkBrokers returns UNSUPPORTED if b would combine joins or another exact feature with a remote broker.
-func (em *Emitter) checkBrokers(b *batch) error {
-	if b.hasJoins || b.HasOnceKeys {
-		return em.Executions.RequireExact(scope.ExecutionOf(b.Queue.Name), "joins and once keys", slices.Collect(maps.Keys(b.Targets))...)
+// checkFeatures returns UNSUPPORTED if b needs an exact execution and has none.
+func (em *Emitter) checkFeatures(b *batch) error {
+	if !b.hasJoins && !b.HasOnceKeys {
+		return nil
 	}
-	for name := range b.Targets {
-		if err := em.Executions.CheckBroker(name); err != nil {
-			return err
-		}
-	}
-	return nil
+	return em.Executions.RequireExact(scope.ExecutionOf(b.Queue.Name), "joins and once keys")
 }
 
-// check returns the size of b's follow-ups and result in the ledger, and the indexes of the follow-ups for remote brokers.
+// check returns the size of b's follow-ups and result in the ledger, and the indexes of the follow-ups for storeRemote.
 func (em *Emitter) check(b *batch) (size int, remote []int, _ error) {
 	size = b.joinResult.Size()
 	for i, p := range b.messages {
@@ -364,62 +355,6 @@ func (b *batch) omitParents() (hadParents bool) {
 	return hadParents
 }
 
-// storeRemote starts the writes of the given follow-ups. A broker can refuse one write and accept the next, so those of
-// one message group are written one at a time. A repeated write keeps its message id, by which a second copy is
-// recognized on delivery.
-func (em *Emitter) storeRemote(b *batch, indexes []int) (err error) {
-	var chains [][]int
-	byGroup := make(map[[2]string]int) // index of the chain, by queue and group
-	for _, i := range indexes {
-		p := b.messages[i]
-		q, key := em.Queues.GetOrCreate(p.Route.Queue), [2]string{p.Route.Queue, p.Message.Group}
-		if q.Policy.Serial.Value {
-			key[1] = ""
-		}
-		if n, found := byGroup[key]; found && (q.IsFIFO() || p.Message.Group != "") {
-			chains[n] = append(chains[n], i)
-		} else {
-			byGroup[key], chains = len(chains), append(chains, []int{i})
-		}
-	}
-	for _, chain := range chains {
-		if b.err == nil {
-			em.write(b, chain)
-		}
-	}
-	if b.unconfirmed == 0 {
-		err, b.err = b.err, nil
-	}
-	return err
-}
-
-// write writes the first follow-up of a chain, and the next one when that is confirmed.
-func (em *Emitter) write(b *batch, chain []int) {
-	done := func(err error) { // a store can call this before it returns
-		if b.err = cmp.Or(b.err, err); err == nil {
-			b.messages[chain[0]] = nil
-		}
-		if len(chain) > 1 && b.err == nil && em.canWrite(b, chain[1]) {
-			em.write(b, chain[1:])
-		}
-		em.confirmed(b)
-	}
-	b.unconfirmed++
-	if err := em.Stager.StoreFollowUp(b.messages[chain[0]], done); err != nil {
-		done(err)
-	}
-	b.hasStarted = b.hasStarted || b.err == nil
-}
-
-// canWrite reports whether a follow-up can still go straight to a remote broker. If not, advance takes over.
-func (em *Emitter) canWrite(b *batch, i int) bool {
-	if !b.IsValid() || em.Executions.IsPurged(b.Queue.Name) || em.Stager.MustWait(&b.FollowUps) {
-		return false
-	}
-	_, isRemote, err := em.Stager.CheckFollowUp(b.messages[i])
-	return isRemote && err == nil
-}
-
 func (em *Emitter) confirmed(b *batch) {
 	b.unconfirmed--
 	if b.unconfirmed == 0 {
@@ -429,7 +364,7 @@ func (em *Emitter) confirmed(b *batch) {
 
 // storeInLedger stages b's remaining follow-ups, and reports whether it has settled b's message with them.
 func (em *Emitter) storeInLedger(b *batch, size int) (isDone bool) {
-	isDone = !stores.IsRemote(b.Entry)
+	isDone = em.Queues.Stores.SettlesWithCommit(b.Entry)
 	if size+len(b.Result) > em.Ledger.MaxAtomicSize() {
 		b.Result, b.ResultSize = nil, max(b.ResultSize, len(b.Result))
 	}
@@ -452,7 +387,6 @@ func (em *Emitter) storeInLedger(b *batch, size int) (isDone bool) {
 			em.Executions.Abandon(b.Queue.Name)
 		}
 		if !isDone {
-			// The commit also holds the counts of the remote follow-ups, without which a later owner could miss them.
 			b.unconfirmed, b.hasStarted, b.isCommitted = 1, true, true
 			_ = stores.AfterCommit(em.Ledger, func() { em.confirmed(b) }) // it writes no value that could be too large
 		}
@@ -512,12 +446,12 @@ func (em *Emitter) Blocks(q *queue.Queue) bool {
 	return l != nil && (l.err != nil || len(l.batches) >= maxLineLength || em.waiting.isFull(l.user))
 }
 
-// Err returns the reason that follow-ups from q's handlers are refused for now, or nil.
+// Err returns the reason that follow-ups from q's handlers are refused for now, or that its broker refuses those for q.
 func (em *Emitter) Err(q *queue.Queue) error {
-	if l := em.lines[q]; l != nil && !errors.Is(l.err, errBusy) {
+	if l := em.lines[q]; l != nil && l.err != nil && !errors.Is(l.err, errBusy) {
 		return l.err
 	}
-	return nil
+	return em.Stager.Outbox.Err(q)
 }
 
 // Entries returns q's messages whose follow-ups are not stored yet.

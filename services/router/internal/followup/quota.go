@@ -151,6 +151,6 @@ func (em *Emitter) canProgress(execution string, patience time.Duration) bool {
 			return em.Clock.Now < l.outOfQuotaSince+int64(patience) || q.InFlight() > 0
 		}
 		messages, _ := q.StoredSize()
-		return messages > 0
+		return messages > 0 || em.Executions.Items.Counts(name).Pending > 0
 	})
 }

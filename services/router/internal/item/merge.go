@@ -56,9 +56,9 @@ func (t *Table) Tick() {
 func (t *Table) merge(records []*ledger.Entry) {
 	const deletionSize = 10
 	sum := t.recordOf(records[len(records)-1])
-	sum.flags, sum.id, sum.items = sum.flags&flagExpired|flagAnonymous, uuid.New(), 0
+	sum.flags, sum.id, sum.items, sum.number = sum.flags&flagExpired|flagAnonymous, uuid.New(), 0, 0
 	for _, e := range records {
-		sum.items += e.Due
+		sum.items += t.recordOf(e).items
 	}
 	t.Ledger.Atomically(maxRecordSize+deletionSize*len(records), func() {
 		t.store(sum)

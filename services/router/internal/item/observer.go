@@ -1,7 +1,6 @@
 package item
 
 import (
-	"cmp"
 	"slices"
 
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
@@ -15,15 +14,28 @@ import (
 // discarded message counts as cancelled.
 func (t *Table) NoteCause(e *ledger.Entry, cause ledger.Counter) { t.noted, t.notedCause = e, cause }
 
+func (t *Table) causeOf(e *ledger.Entry, outcome ledger.Counter) ledger.Counter {
+	if e == t.noted && outcome == ledger.Discarded {
+		return t.notedCause
+	}
+	return outcome
+}
+
+func isSuccess(outcome ledger.Counter) bool {
+	return outcome == ledger.Acknowledged || outcome == ledger.Filtered || outcome == ledger.Replaced
+}
+
 // Leaving implements ledger.Observer. Failure is the default, so a new way to remove a message cannot cause a success.
 func (t *Table) Leaving(e *ledger.Entry, d ledger.Departure) {
-	if e == t.noted && d.Outcome == ledger.Discarded {
-		d.Outcome = t.notedCause
-	}
+	d.Outcome = t.causeOf(e, d.Outcome)
 	switch {
+	case e.RecordKind() == ledger.RecordNumbers:
+		t.numbers.forget(e)
+	case d.Outcome == ledger.Moved:
+		t.Remote.finishExport(e)
 	case e.RecordKind().IsItem():
 		t.forget(e)
-	case e.IsRecord(), d.Outcome == ledger.Acknowledged, d.Outcome == ledger.Filtered, d.Outcome == ledger.Replaced:
+	case e.IsRecord(), isSuccess(d.Outcome):
 	default:
 		if run := t.Shard.RunOf(e.Queue.Name); run.IsTracked && !t.HasSkipped(e) {
 			t.recordDeparture(e, d, run)
@@ -38,30 +50,38 @@ func (t *Table) recordDeparture(e *ledger.Entry, d ledger.Departure, run Run) {
 		rec.flags |= flagExpired
 	case d.Meta == nil:
 	case shardmap.ServiceOf(d.Dest) == "dlq":
-		summary, _ := message.SplitError(d.Meta.Error)
-		rec.flags, rec.errorText = rec.flags|flagDead, message.Truncate(cmp.Or(summary, string(d.Meta.Reason)), maxErrorBytes)
+		rec.setDead(d.Meta)
 	default:
 		rec.kind = ledger.RecordAbsence
 	}
 	if d.Meta != nil {
 		d.Meta.SetRun(run.Started)
 	}
+	t.store(t.applyBudget(rec, run))
+}
+
+// applyBudget turns a failure into a skip if the failure budget covers it.
+func (t *Table) applyBudget(rec record, run Run) record {
 	if rec.kind == ledger.RecordFailure && t.isTolerated(rec, run) {
 		rec.kind, rec.flags = ledger.RecordSkip, rec.flags|flagTolerated
 	}
-	t.store(rec)
+	return rec
 }
 
-// IsTolerated reports whether the failure budget would cover a failure of the message e.
-func (t *Table) IsTolerated(e *ledger.Entry) bool {
+// IsTolerated reports whether the failure budget covers the message e, which is about to be dead-lettered. m is its
+// message, which only an entry of the ledger may omit.
+func (t *Table) IsTolerated(e *ledger.Entry, m *message.Message) bool {
 	run := t.Shard.RunOf(e.Queue.Name)
+	if pending := t.Remote.pendingOf(e, m); pending != nil && run.IsTracked {
+		return t.Remote.promiseBudget(pending, run)
+	}
 	return run.IsTracked && t.isTolerated(t.failureOf(e, run), run)
 }
 
 func (t *Table) isTolerated(rec record, run Run) bool {
 	remaining := run.MaxFailed
 	if g := t.groups[scope.ExecutionOf(rec.queue)]; g != nil {
-		remaining -= g.tolerated
+		remaining -= g.tolerated + int64(len(g.promised))
 	}
 	return remaining > 0 && !rec.has(flagFinal) && rec.membership.Consumes == 0
 }
@@ -85,6 +105,9 @@ func (t *Table) RestoreMembership(m *message.Message, meta *message.Meta) {
 
 // Entering implements ledger.Observer.
 func (t *Table) Entering(m *message.Message, meta *message.Meta) {
+	if m.Number != 0 && meta.RecordKind == 0 { // the ledger takes the message over from a remote broker
+		t.Remote.End(meta.Queue, m.Number)
+	}
 	if len(meta.Extra) > 0 {
 		t.endAbsence(meta.Queue, m.ID, meta.Run())
 	}
@@ -140,8 +163,23 @@ func (t *Table) Import(queueName string, id protocol.MessageID) bool {
 		return false
 	}
 	if e := t.find(queueName, id); e != nil {
-		return e.RecordKind() != ledger.RecordAbsence
+		return hasFailed(e)
 	}
 	t.store(record{flags: flagDead, kind: ledger.RecordFailure, queue: queueName, id: id, items: 1, errorText: "imported"})
 	return true
+}
+
+// hasFailed reports whether the record e is a failure or a skip.
+func hasFailed(e *ledger.Entry) bool {
+	return e.RecordKind() == ledger.RecordFailure || e.RecordKind() == ledger.RecordSkip
+}
+
+// RunOfFailure returns the value for message.Meta.SetRun of a dead letter that is leaving a remote broker, or 0 if its item
+// has no record.
+func (t *Table) RunOfFailure(queueName string, id protocol.MessageID) int64 {
+	run := t.Shard.RunOf(queueName)
+	if _, found := t.Remote.identify(queueName, &message.Message{ID: id}, &message.Meta{Generation: 1}); !found && !run.HasSummary {
+		return 0
+	}
+	return run.Started
 }

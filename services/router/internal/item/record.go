@@ -1,6 +1,8 @@
 package item
 
 import (
+	"cmp"
+
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -24,7 +26,13 @@ const (
 	flagFinal     // the item is the final stage
 	flagTolerated // the failure budget has covered the skip
 	flagAnonymous // the record has an id of its own, and may stand for several items
+	flagNumbered  // the record's Value is the message.Message.Number of one item, instead of a count of items
+	flagPresumed  // the cancellation was inferred from a broker's depth, so the message can still arrive
+	flagRedriven  // the pending item was a dead letter, which may have lost its number in the dlq service
 )
+
+// generationShift is the position of record.generation in ledger.Record.Generation, above the flags.
+const generationShift = 12
 
 func (f flags) has(all flags) bool { return f&all == all }
 
@@ -50,20 +58,46 @@ type record struct {
 	membership message.Membership
 	owner      uint32
 	items      int64
+	number     uint64 // see message.Message.Number; 0 unless a copy on a remote broker can still take effect
+	generation uint32 // of the message
 	errorText  string
 }
 
 // recordOf returns the content of the record e, without its error text.
 func (t *Table) recordOf(e *ledger.Entry) record {
-	return record{
-		flags: flags(e.Generation), kind: e.RecordKind(), queue: e.Queue.Name, id: e.ID,
+	rec := record{
+		flags: flags(e.Generation % (1 << generationShift)), generation: e.Generation >> generationShift, kind: e.RecordKind(), queue: e.Queue.Name, id: e.ID,
 		membership: t.Ledger.Membership(e), owner: e.Publisher(), items: e.Due,
 	}
+	if rec.has(flagNumbered) {
+		rec.flags, rec.number, rec.items = rec.flags&^flagNumbered, uint64(e.Due), 1
+	}
+	return rec
+}
+
+// stored reverses recordOf.
+func (rec *record) stored() ledger.Record {
+	r := ledger.Record{Kind: rec.kind, Queue: rec.queue, Owner: rec.owner, Value: rec.items, Generation: uint32(rec.flags) | rec.generation<<generationShift}
+	if rec.number != 0 {
+		r.Value, r.Generation = int64(rec.number), r.Generation|uint32(flagNumbered)
+	}
+	return r
+}
+
+// isFoundByID reports whether route.records holds the record. Most pending items need only their number.
+func (rec *record) isFoundByID() bool {
+	return rec.kind != ledger.RecordPending || rec.has(flagRedriven)
+}
+
+// setDead marks the failure of a message that is dead-lettered with meta.
+func (rec *record) setDead(meta *message.Meta) {
+	summary, _ := message.SplitError(meta.Error)
+	rec.flags, rec.errorText = rec.flags|flagDead, message.Truncate(cmp.Or(summary, string(meta.Reason)), maxErrorBytes)
 }
 
 // failureOf returns a record of the failure of the message e.
 func (t *Table) failureOf(e *ledger.Entry, run Run) record {
-	rec := record{kind: ledger.RecordFailure, queue: e.Queue.Name, id: e.ID, membership: t.Ledger.Membership(e), owner: e.Publisher(), items: 1}
+	rec := record{kind: ledger.RecordFailure, queue: e.Queue.Name, id: e.ID, membership: t.Ledger.Membership(e), owner: e.Publisher(), items: 1, generation: e.Generation}
 	if rec.membership.Consumes == message.OutermostJoin || e.ID == run.Completion {
 		rec.flags = flagFinal
 	}

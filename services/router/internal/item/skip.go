@@ -19,21 +19,21 @@ func (t *Table) Select(execution string, ids []protocol.MessageID) (selected []*
 		routes = g.routes
 	}
 	for _, id := range ids {
-		hasFailed := false
+		isKnown := false
 		for _, r := range routes {
 			_, isSkipping := r.skipping[id]
 			switch e := r.records[id]; {
-			case e == nil, e.RecordKind() == ledger.RecordAbsence:
-				hasFailed = hasFailed || isSkipping
+			case e == nil, !hasFailed(e):
+				isKnown = isKnown || isSkipping
 			case e.RecordKind() == ledger.RecordSkip:
-				hasFailed = true
+				isKnown = true
 			case flags(e.Generation).has(flagFinal):
 				return nil, protocol.Errorf(protocol.CodeConflict, "message %s is the final stage of execution %s, and nothing was skipped: redrive it, or rerun the execution", id, execution)
 			default:
-				hasFailed, selected = true, append(selected, e)
+				isKnown, selected = true, append(selected, e)
 			}
 		}
-		if !hasFailed {
+		if !isKnown {
 			return nil, protocol.Errorf(protocol.CodeConflict, "message %s is not a known failed item of execution %s, and nothing was skipped: check `waybill execution show`, or skip all failed items", id, execution)
 		}
 	}
@@ -96,7 +96,7 @@ func (t *Table) MarkLost(execution string) {
 func (t *Table) Audit(queueName string, n *[ledger.NumCounters]uint64, messages int64) (hasLoss bool) {
 	c := t.Counts(queueName)
 	finished := int64(n[ledger.Acknowledged] + n[ledger.Filtered] + n[ledger.Replaced])
-	missing := int64(n[ledger.Published]) - finished - messages - c.Absent - c.Failed - c.Skipped
+	missing := int64(n[ledger.Published]) - finished - messages - c.Absent - c.Pending - c.Failed - c.Skipped
 	if missing <= 0 {
 		return false
 	}

@@ -2,7 +2,8 @@
 // (docs/decisions/0067-failed-items.md).
 //
 // Such a message is replaced by a ledger record in the same commit. The record keeps the message's joins waiting, and
-// its execution from succeeding, until the message returns or is skipped.
+// its execution from succeeding, until the message returns or is skipped. A message on a remote broker has such a
+// record from its publish on (docs/decisions/0080-commit-first.md).
 package item
 
 import (
@@ -21,7 +22,11 @@ type Table struct {
 	Ledger *ledger.Ledger
 	Reader *shardhost.Reader
 	Shard  Shard
+	Losses Watcher
+	// Remote is set by Open.
+	Remote Remote
 
+	numbers  numbers
 	groups   map[string]*group // by execution
 	crowded  []*route          // see Tick
 	newSkips []*ledger.Entry   // see TakeNewSkips
@@ -37,7 +42,12 @@ type Shard interface {
 	RunOf(queueName string) Run
 	// Touch schedules a check of a queue's execution.
 	Touch(queueName string)
+	// NoteForeign records that a remote broker has a message of the queue for which the ledger has no record.
+	NoteForeign(queueName string)
 }
+
+// Watcher is notified when a queue gets its first pending item.
+type Watcher interface{ Watch(queueName string) }
 
 // Run describes an execution.
 type Run struct {
@@ -54,9 +64,10 @@ func (r Run) HasOutlived(started int64) bool { return r.Started != started || r.
 
 // group holds the items of one execution. Like route, it includes uncommitted changes.
 type group struct {
-	routes      map[string]*route // by queue name
-	tolerated   int64             // the part of the failure budget that is used
-	uncommitted int               // records
+	routes      map[string]*route       // by queue name
+	tolerated   int64                   // the part of the failure budget that is used
+	promised    map[ledger.Key]struct{} // see Remote.promiseBudget
+	uncommitted int                     // records, apart from those of pending items
 	errors      map[ledger.Key]string
 	loading     int // reads for errors
 }
@@ -71,6 +82,19 @@ type route struct {
 	// skipping holds the items whose uncommitted record is a skip.
 	skipping  map[protocol.MessageID]struct{}
 	mergeable []*ledger.Entry
+	// numbered is like records, by message.Message.Number.
+	numbered map[uint64]*ledger.Entry
+	delayed  int64 // estimates the part of Pending that waits for a retry
+}
+
+// index makes e, which is nil while it is uncommitted, the record of its item.
+func (r *route) index(rec *record, e *ledger.Entry) {
+	if rec.isFoundByID() {
+		r.put(rec.id, e)
+	}
+	if rec.number != 0 {
+		r.numbered[rec.number] = e
+	}
 }
 
 // put makes e, which is nil while it is uncommitted, the newest record of an id.
@@ -107,20 +131,29 @@ func (r *route) remove(e *ledger.Entry) {
 // Counts counts the items of a queue.
 type Counts struct {
 	Absent  int64 // in the retry service
+	Pending int64 // on remote brokers, including those that the shard is writing or has received
+	Lost    int64 // the part of Failed and Skipped that is missing
 	Failed  int64
 	Dead    int64 // the part of Failed that was dead-lettered
 	Skipped int64
 }
 
+// Total returns the number of items that have a record.
+func (c Counts) Total() int64 { return c.Absent + c.Pending + c.Failed + c.Skipped }
+
 // Open indexes the ledger's records. It must be called before any message is added or removed.
 func (t *Table) Open() {
 	t.groups = make(map[string]*group)
+	t.numbers.open(t.Ledger)
+	t.Remote = Remote{table: t, exports: make(map[*ledger.Entry]uint64), isExported: make(map[uint64]bool)}
 	for e := range t.Ledger.Records() {
 		if e.RecordKind().IsItem() {
 			t.count(t.recordOf(e), 1)
 			t.index(e)
+			t.numbers.restore(e.Queue.Name, t.recordOf(e).number)
 		}
 	}
+	t.Remote.completeAdds()
 	t.Ledger.Observe(t)
 }
 
@@ -131,6 +164,9 @@ func (t *Table) Counts(queueName string) Counts {
 	}
 	return Counts{}
 }
+
+// HasRecords reports whether an execution has an absent, pending, failed or skipped item.
+func (t *Table) HasRecords(execution string) bool { return t.groups[execution] != nil }
 
 // routeOf returns the state of a queue, or nil if it has no records.
 func (t *Table) routeOf(queueName string) *route {
@@ -158,10 +194,18 @@ func (t *Table) count(rec record, sign int64) (*group, *route) {
 	}
 	r := g.routes[rec.queue]
 	if r == nil {
-		r = &route{records: make(map[protocol.MessageID]*ledger.Entry), skipping: make(map[protocol.MessageID]struct{})}
+		r = &route{records: make(map[protocol.MessageID]*ledger.Entry), skipping: make(map[protocol.MessageID]struct{}), numbered: make(map[uint64]*ledger.Entry)}
 		g.routes[rec.queue] = r
 	}
+	if rec.has(flagLost) {
+		r.Lost += n
+	}
 	switch rec.kind {
+	case ledger.RecordPending:
+		if r.Pending == 0 {
+			t.Losses.Watch(rec.queue)
+		}
+		r.Pending += n
 	case ledger.RecordAbsence:
 		r.Absent += n
 	case ledger.RecordSkip:
@@ -180,14 +224,15 @@ func (t *Table) count(rec record, sign int64) (*group, *route) {
 
 // store stages a record.
 func (t *Table) store(rec record) {
-	stored := ledger.Record{Kind: rec.kind, Queue: rec.queue, Owner: rec.owner, Value: rec.items, Generation: uint32(rec.flags)}
-	if err := t.Ledger.StoreRecord(stored, &message.Message{ID: rec.id, Membership: rec.membership, Body: []byte(rec.errorText)}); err != nil {
+	if err := t.Ledger.StoreRecord(rec.stored(), &message.Message{ID: rec.id, Membership: rec.membership, Body: []byte(rec.errorText)}); err != nil {
 		t.Log.Error("failed to persist the state of an execution's item", "queue", rec.queue, "error", err)
 		return
 	}
 	g, r := t.count(rec, 1)
-	g.uncommitted++
-	r.put(rec.id, nil)
+	if rec.kind != ledger.RecordPending {
+		g.uncommitted++
+	}
+	r.index(&rec, nil)
 	if rec.kind == ledger.RecordSkip {
 		r.skipping[rec.id] = struct{}{}
 	}
@@ -204,12 +249,17 @@ func (t *Table) replace(e *ledger.Entry, rec record) {
 // Committed must be called for each commit that concerns a record.
 func (t *Table) Committed(c *ledger.Commit) {
 	e := c.Entries[0]
+	if c.Kind == ledger.KindAccept && e.RecordKind() == ledger.RecordNumbers {
+		t.numbers.committed(e)
+	}
 	if c.Kind != ledger.KindAccept || !e.RecordKind().IsItem() {
 		return
 	}
 	id := scope.ExecutionOf(e.Queue.Name)
 	g := t.groups[id]
-	g.uncommitted--
+	if e.RecordKind() != ledger.RecordPending {
+		g.uncommitted--
+	}
 	if e.Size > 0 && len(t.Ledger.RecordsOf(id, e.RecordKind())) <= protocol.MaxStatusItems {
 		g.errors[e.Key] = string(c.Message.Body)
 	}
@@ -218,20 +268,26 @@ func (t *Table) Committed(c *ledger.Commit) {
 
 // index adds a committed record that is already counted.
 func (t *Table) index(e *ledger.Entry) {
-	r := t.routeOf(e.Queue.Name)
-	r.put(e.ID, e)
+	r, rec := t.routeOf(e.Queue.Name), t.recordOf(e)
+	r.index(&rec, e)
 	delete(r.skipping, e.ID)
 	if e.RecordKind() == ledger.RecordSkip {
 		t.newSkips = append(t.newSkips, e)
 	}
-	if rec := t.recordOf(e); !rec.has(flagDead) {
+	if !rec.has(flagDead) {
 		t.offerForMerge(r, e)
 	}
 }
 
 // forget removes a record whose deletion is being staged.
 func (t *Table) forget(e *ledger.Entry) {
-	g, r := t.count(t.recordOf(e), -1)
+	rec := t.recordOf(e)
+	g, r := t.count(rec, -1)
+	if r.numbered[rec.number] == e {
+		delete(r.numbered, rec.number)
+		t.numbers.persist(rec.queue, rec.number, rec.owner)
+	}
+	delete(g.promised, e.Key)
 	delete(g.errors, e.Key)
 	r.remove(e)
 	if r.Counts == (Counts{}) {

@@ -17,7 +17,7 @@ import (
 func (t *Table) SetParent(m *message.Message, parent *ledger.Entry) {
 	m.ParentID, m.ParentRoute = parent.ID, scope.Template(parent.Queue.Name)
 	if m.Membership.Join == 0 {
-		m.Membership.Join = t.Ledger.Membership(parent).Join
+		m.Membership.Join = t.Stores.Membership(parent).Join
 	}
 }
 
@@ -53,7 +53,7 @@ func (r *Result) Size() int {
 // NewResult returns the result of e, for which user is charged, or nil if it is empty or not needed. output and size
 // are the fields of frame.Outcome. The error describes a needed result that cannot be stored.
 func (t *Table) NewResult(e *ledger.Entry, user string, output []byte, size int) (r *Result, _ error) {
-	m := t.Ledger.Membership(e)
+	m := t.Stores.Membership(e)
 	size = max(size, len(output))
 	switch limit := min(clientwire.MaxResultBytes, t.Ledger.MaxPayload()); {
 	case !m.NeedsResult():
@@ -87,7 +87,7 @@ func (t *Table) StoreResult(r *Result) error {
 // Consumed returns the usage of the results that the acknowledgment of e frees, and reports whether e is the message
 // of a join.
 func (t *Table) Consumed(e *ledger.Entry) (_ wire.Usage, isJoinMessage bool) {
-	if number := t.Ledger.Membership(e).Consumes; number != 0 {
+	if number := t.Stores.Membership(e).Consumes; number != 0 {
 		return t.getOrCreate(e.Queue.Name, number).resultUsage, true
 	}
 	return wire.Usage{}, false

@@ -32,10 +32,16 @@ type Table struct {
 	Log    *slog.Logger
 	Ledger *ledger.Ledger
 	Reader *shardhost.Reader
+	Stores Stores
 	Shard  Shard
 
 	groups   map[string]*group // by execution
 	schedule schedule
+}
+
+// Stores is the part of stores.Set that a Table uses.
+type Stores interface {
+	Membership(e *ledger.Entry) message.Membership
 }
 
 // Shard is the part of a router shard that a Table uses.
@@ -150,6 +156,9 @@ func (t *Table) count(e entry, sign int) {
 	if e.kind == ledger.RecordSkip && sign < 0 { // a skip is final, and its record can outlive the join
 		return
 	}
+	if e.kind == ledger.RecordOutbox { // its pending record stands for it
+		return
+	}
 	if e.Join != 0 {
 		j := t.getOrCreate(e.queue, e.Join)
 		j.countMember(e, sign)
@@ -177,7 +186,7 @@ func (j *join) countMember(e entry, sign int) {
 		j.skipped += int64(sign) * e.value
 		j.group.skipping[j] = struct{}{}
 	case ledger.RecordSkip:
-		j.skipped += e.value
+		j.skipped++
 		j.group.skipping[j] = struct{}{}
 	case ledger.RecordFailure:
 		j.failed += int64(sign)

@@ -21,8 +21,7 @@ var errDeleted = protocol.Errorf(protocol.CodeExecutionClosed, "the execution ha
 
 // Executions is the part of execution.Table that an Index uses.
 type Executions interface {
-	RequireExact(id, feature string, queueNames ...string) error
-	Pin(id string)
+	RequireExact(id, feature string) error
 }
 
 // Index holds the staged and committed keys. It must be used on the shard's goroutine.
@@ -75,7 +74,7 @@ func (x *Index) Committed(c *ledger.Commit) {
 
 // Check returns UNSUPPORTED unless a queue can have keys.
 func (x *Index) Check(queueName string) error {
-	return x.Executions.RequireExact(scope.ExecutionOf(queueName), "once keys", queueName)
+	return x.Executions.RequireExact(scope.ExecutionOf(queueName), "once keys")
 }
 
 // Has reports whether a queue has had a message with the key.
@@ -87,7 +86,6 @@ func (x *Index) Has(queueName, key string) bool {
 // Add calls store, which stages size bytes for m. If that succeeds, it stages m's new key in the same commit. Check must
 // have succeeded.
 func (x *Index) Add(queueName, key string, m *message.Message, size int, store func() error) (err error) {
-	x.Executions.Pin(scope.ExecutionOf(queueName))
 	holder := m.ID // a slice of m would keep its body in memory
 	content := &message.Message{ID: hash(queueName, key), Body: holder[:]}
 	record := ledger.Record{Kind: ledger.RecordOnce, Queue: queueName, Owner: m.Account()}

@@ -106,7 +106,7 @@ func (q *Queue) setPolicy(p Policy) {
 	}
 	requested := p
 	q.Policy = &requested
-	q.wantsBackpressure = q.requestedBackpressure(p.QueueOptions).Value
+	q.wantsBackpressure = q.Backpressure(p.QueueOptions).Value
 	q.backlogChanged()
 	q.table.updateLimiter(q)
 	q.table.Segments.Refresh(q) // a FIFO queue may have to wait for messages on a previous broker

@@ -21,12 +21,6 @@ func (q *Queue) SetPressure(p Pressure) { *q.pressure.Edit() = p }
 // Backpressure returns the effective option backpressure of q under the options o. It is unset for a queue that is no
 // stage, unless o sets it.
 func (q *Queue) Backpressure(o protocol.QueueOptions) protocol.Optional[bool] {
-	requested := q.requestedBackpressure(o)
-	requested.Value = requested.Value && !q.IsRemote()
-	return requested
-}
-
-func (q *Queue) requestedBackpressure(o protocol.QueueOptions) protocol.Optional[bool] {
 	if pattern, _ := q.table.Stages.find(q.Name); pattern != "" && !o.Backpressure.IsSet {
 		return protocol.Some(true)
 	}
@@ -34,7 +28,7 @@ func (q *Queue) requestedBackpressure(o protocol.QueueOptions) protocol.Optional
 }
 
 // HasBackpressure reports whether the option backpressure is in effect.
-func (q *Queue) HasBackpressure() bool { return q.wantsBackpressure && !q.IsRemote() }
+func (q *Queue) HasBackpressure() bool { return q.wantsBackpressure }
 
 // IsBackpressured reports whether q has ready messages that wait for the backlog of another queue.
 func (q *Queue) IsBackpressured() bool {
@@ -50,11 +44,8 @@ func (q *Queue) WaitsFor() []string {
 }
 
 // Backlog returns the number of q's messages that wait for a worker or are being stored. It omits delayed messages
-// and blocked or delayed FIFO groups. It returns 0 for a queue on a remote broker.
+// and blocked or delayed FIFO groups. It also omits the messages that are inside a remote broker.
 func (q *Queue) Backlog() int64 {
-	if q.IsRemote() {
-		return 0
-	}
 	recovering := q.recovering.Get()
 	n := q.ready.Len() + recovering.Len() + int(q.fifo.Get().backlog)
 	for _, list := range q.filtering.Get().deferred {

@@ -75,7 +75,7 @@ type Queue struct {
 	readyHasTurn bool
 	// prefetchesExtra is set once the demand on a remote broker reflects that the queue reorders its entries.
 	prefetchesExtra bool
-	// wantsBackpressure is the option backpressure with its default, regardless of the broker.
+	// wantsBackpressure is the option backpressure with its default.
 	wantsBackpressure bool
 
 	head lazy[headSample]

@@ -19,10 +19,10 @@ type transfer struct {
 // settle after the commit. If the router crashes in between, the broker redelivers the message, and
 // SettleIfTransferred recognizes it by key for protocol.DedupWindow.
 //
-// It returns false without an error if e is already leaving its broker.
+// It returns false without an error if e is superseded or already leaving its broker.
 func (tb *Table) StageTransfer(r *stores.Remote, e *broker.Entry, key ledger.DedupKey, adopt func(settle func()) error) (staged bool, err error) {
 	repeated := tb.Ledger.IsDuplicate(key)
-	staged = r.Store.Transfer(e, func(settle func()) bool {
+	staged = !r.Store.IsSuperseded(e) && r.Store.Transfer(e, func(settle func()) bool {
 		err = adopt(settle)
 		return err == nil
 	})

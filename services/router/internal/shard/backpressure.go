@@ -9,7 +9,7 @@ import (
 
 func (sh *shard) wireBackpressure() {
 	sh.pressure = backpressure.Controller{
-		Clock: &sh.clock, Queues: &sh.queues, Executions: &sh.executions, Admission: &sh.admission, Limits: sh.env.Limits,
+		Clock: &sh.clock, Queues: &sh.queues, Executions: &sh.executions, Admission: &sh.admission, Limits: sh.env.Limits, Items: &sh.items.Remote,
 	}
 }
 

@@ -40,7 +40,7 @@ func (o *Handle) Abandon(ctx context.Context, queueName string) error {
 		return nil
 	}
 	return o.Commit(ctx, func() error {
-		o.shard.executions.Abandon(queueName)
+		o.shard.executions.BeforePurge(queueName)
 		return nil
 	})
 }
@@ -68,9 +68,6 @@ func (sh *shard) BeforeDeadLetter(queueName string, id protocol.MessageID, write
 	sh.executions.MarkDeadLetter(queueName, id, write)
 }
 
-// HasUncommittedRedrive implements broker.Shard.
-func (sh *shard) HasUncommittedRedrive() bool { return sh.executions.HasUncommittedRedrive() }
-
 func (sh *shard) OnQueueCreated(name string) {
 	sh.executions.Track(name)
 	sh.controls.Pauses.Inherit(name)
@@ -97,8 +94,10 @@ func (sh *shard) discardForPurge(e *broker.Entry) bool {
 func (sh *shard) OnBrokerRetired(name, id string) {
 	before := sh.accounts.ExpectedOnBrokers(name)
 	sh.accounts.BrokerRetired(name, id)
-	if sh.accounts.ExpectedOnBrokers(name) < before { // the retirement was forced
-		sh.executions.Abandon(name)
+	if removed := before - sh.accounts.ExpectedOnBrokers(name); removed > 0 { // the retirement was forced
+		sh.executions.BeforePurge(name)
+		sh.executions.OnCancelledOnBroker(name, removed)
+		sh.losses.NoteCancelled(name, removed)
 	}
 }
 
@@ -111,7 +110,7 @@ func (sh *shard) checkOpen(r *publish.Request) error {
 			sh.joins.SetParent(&r.Message, parent)
 		}
 	}
-	return cmp.Or(sh.executions.CheckOpen(r.Route.Queue, from), sh.executions.CheckBroker(r.Route.Queue))
+	return sh.executions.CheckOpen(r.Route.Queue, from)
 }
 
 func (sh *shard) onStaged(r *publish.Request) {
@@ -194,6 +193,9 @@ func (sh executionShard) Cancel(e *broker.Entry, actor string) {
 func (sh executionShard) CancelAbsent(id string) bool {
 	const maxBatch = 4096
 	absent := sh.ledger.RecordsOf(id, ledger.RecordAbsence)
+	if len(absent) == 0 {
+		absent = sh.ledger.RecordsOf(id, ledger.RecordPending)
+	}
 	for _, e := range absent[:min(len(absent), maxBatch)] {
 		sh.results.CancelledWithExecution(e.Queue.Name, e.ID)
 		sh.ledger.DeleteRecord(e)
@@ -209,9 +211,6 @@ func (sh executionShard) SetEnded(q *queue.Queue, ended bool) {
 	sh.pressure.Forget(q)
 	if !ended {
 		sh.controls.Pauses.Forget(q.Name)
-		if q.Store() != sh.stores.ForQueue(q.Name, q.Kind) { // the previous execution with this id was pinned
-			sh.migrator.PlaceQueue(q)
-		}
 		sh.demand.Update(q)
 	}
 }

@@ -104,6 +104,7 @@ func (o *Handle) Stop(ctx context.Context, clean bool) error {
 			sh.queues.Rates.Save()
 			sh.issuer.Stop()
 			if hasBrokers {
+				sh.markStarted()
 				sh.accounts.Stop()
 			}
 		}))
@@ -123,7 +124,7 @@ func (o *Handle) awaitConfirmations(ctx context.Context) {
 	for {
 		isPending, err := queryShard(ctx, o, func(sh *shard) bool {
 			sh.queues.Draining = true
-			return slices.ContainsFunc(sh.stores.Remotes, func(r *stores.Remote) bool { return r.PendingPublishes > 0 })
+			return !sh.outbox.IsIdle() || slices.ContainsFunc(sh.stores.Remotes, func(r *stores.Remote) bool { return r.PendingPublishes > 0 })
 		})
 		if err != nil || !isPending || !mesh.Sleep(ctx, confirmationPoll) {
 			return

@@ -72,6 +72,11 @@ func (o *Handle) StoreDeadLetter(ctx context.Context, m *driver.StoredMessage) (
 	}
 	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 	defer cancel()
+	run, err := queryShard(ctx, o, func(sh *shard) int64 { return sh.items.RunOfFailure(m.Meta.Queue, m.Message.ID) })
+	if err != nil {
+		return false, err
+	}
+	m.Meta.SetRun(run)
 	reply, err := mesh.Request[shardhost.DLQStoreReply](ctx, o.env.Conn, wire.SubjectDLQShard+dlq+"."+shardhost.VerbDLQStore,
 		shardhost.DLQStoreRequest{DeadLetters: [][]byte{shardhost.EncodeDeadLetter(m.Message, &m.Meta)}, FromBroker: true})
 	return reply.Stored > 0, err

@@ -28,11 +28,12 @@ func (sh *shard) wireControls() {
 		Pauses:  control.Pauses{Shard: base, Log: sh.env.Log, Ledger: sh.ledger},
 		Peeker:  control.Peeker{Shard: base, Ledger: sh.ledger, Reader: &sh.reader, Conn: sh.env.Conn},
 		Running: control.Running{Shard: base, Tracker: &sh.tracker, Executions: &sh.executions},
-		Purger:  control.Purger{Shard: base, Discard: sh.discardForPurge, Accounts: &sh.accounts},
+		Purger:  control.Purger{Shard: base, Discard: sh.discardForPurge, Outbox: &sh.outbox, Accounts: &sh.accounts},
 		Canceler: control.Canceler{
 			Shard: base, Log: sh.env.Log, Ledger: sh.ledger, Tracker: &sh.tracker, Conn: sh.env.Conn,
 			OnRemoved: func(queueName string, id protocol.MessageID) {
 				sh.executions.UnmarkDeadLetter(queueName, id)
+				sh.losses.NoteCancelled(queueName, 1)
 				sh.blocks.Recheck(queueName, true, id)
 				sh.results.Cancelled(queueName, id)
 			},
@@ -41,7 +42,7 @@ func (sh *shard) wireControls() {
 		Mover: move.Mover{
 			Clock: &sh.clock, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog, Reader: &sh.reader,
 			Segments: &sh.segments, Transferrer: &sh.transferrer, Inspector: &sh.inspector, Executions: &sh.executions,
-			Accounts: &sh.accounts, Admission: &sh.admission, Blocks: &sh.blocks, Shard: sh, Handle: sh.handle,
+			Accounts: &sh.accounts, Admission: &sh.admission, Blocks: &sh.blocks, Shard: sh, Handle: sh.handle, Exports: &sh.items.Remote,
 		},
 	}
 }

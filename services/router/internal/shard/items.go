@@ -14,20 +14,54 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/item"
+	"github.com/waybill-mq/waybill/services/router/internal/loss"
+	"github.com/waybill-mq/waybill/services/router/internal/outbox"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
 func (sh *shard) wireItems() {
-	sh.items = item.Table{Log: sh.env.Log, Ledger: sh.ledger, Reader: &sh.reader, Shard: &sh.executions}
+	sh.items = item.Table{Log: sh.env.Log, Ledger: sh.ledger, Reader: &sh.reader, Shard: &sh.executions, Losses: &sh.losses}
+	sh.losses = loss.Detector{Clock: &sh.clock, Stores: &sh.stores, Queues: &sh.queues, Items: &sh.items, Accounts: &sh.accounts}
+	sh.outbox = outbox.Outbox{
+		Clock: &sh.clock, Ledger: sh.ledger, Reader: &sh.reader, Stores: &sh.stores, Queues: &sh.queues, Segments: &sh.segments,
+		Items: &sh.items.Remote, Lease: sh.handle,
+	}
+}
+
+// Items implements broker.Shard.
+func (sh *shard) Items() broker.Items { return &sh.items.Remote }
+
+// markStarted keeps the remote messages that handlers have received from expiring under the shard's next owner.
+func (sh *shard) markStarted() {
+	for _, r := range sh.stores.Remotes {
+		for e := range r.Store.Entries() {
+			if sh.IsInFlight(e) || sh.tracker.Requeues(e) > 0 {
+				r.Store.MarkStarted(e)
+			}
+		}
+	}
+}
+
+// CancelledOnBroker reports that an operator has removed n delayed messages of a queue from a remote broker.
+func (o *Handle) CancelledOnBroker(queueName string, n int64) {
+	o.send(funcEvent(func(sh *shard) {
+		sh.executions.OnCancelledOnBroker(queueName, n)
+		sh.losses.NoteCancelled(queueName, n)
+	}))
 }
 
 // HandleDiscarded passes a wire.VerbDiscarded hint to the shard.
 func (o *Handle) HandleDiscarded(m *nats.Msg) {
 	var hint wire.DiscardedHint
 	if json.Unmarshal(m.Data, &hint) == nil {
-		o.send(funcEvent(func(sh *shard) { sh.items.OnDiscarded(hint.Queue, hint.IDs) }))
+		o.Discarded(hint.Queue, hint.IDs)
 	}
+}
+
+// Discarded reports that dead letters of a queue were discarded.
+func (o *Handle) Discarded(queueName string, ids []protocol.MessageID) {
+	o.send(funcEvent(func(sh *shard) { sh.items.OnDiscarded(queueName, ids) }))
 }
 
 // discardReplaced discards an entry for which a newer one with the same unique key is stored.
@@ -44,6 +78,10 @@ func (sh *shard) discardReplaced(e *broker.Entry) bool {
 // removeIfEnded reports whether e has returned from another service although it is skipped or cancelled. If so, it
 // dead-letters or discards e, which is not in its queue yet. m may be nil.
 func (sh *shard) removeIfEnded(q *queue.Queue, e *broker.Entry, m *broker.Message) bool {
+	if stores.IsRemote(e) && sh.items.Remote.IsSkipped(e, m) {
+		sh.mover.RefuseSkipped(e, m)
+		return true
+	}
 	if stores.IsRemote(e) || e.Queue.Counters.Get(ledger.HandoversReceived) == 0 {
 		return false
 	}

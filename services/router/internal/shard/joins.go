@@ -11,7 +11,7 @@ import (
 func (o *Handle) Joins() *join.Table { return &o.shard.joins }
 
 func (sh *shard) wireJoins() {
-	sh.joins = join.Table{Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Reader: &sh.reader, Shard: joinShard{executionShard{sh}}}
+	sh.joins = join.Table{Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Reader: &sh.reader, Stores: &sh.stores, Shard: joinShard{executionShard{sh}}}
 }
 
 // recordCommitted passes the commit of a ledger.Record, or of its deletion, to the components that index records.
@@ -19,6 +19,7 @@ func (sh *shard) recordCommitted(c *ledger.Commit) {
 	sh.joins.Committed(c)
 	sh.onceKeys.Committed(c)
 	sh.items.Committed(c)
+	sh.outbox.Committed(c)
 	sh.executions.Touch(c.Entries[0].Queue.Name)
 }
 

@@ -45,6 +45,7 @@ func (sh *shard) Opened(led *ledger.Ledger) {
 			sh.restoreEntry(e)
 		}
 	}
+	sh.outbox.Open()
 	sh.executions.Open()
 	sh.migrator.PlaceAll() // queues may have been assigned to other brokers while the shard had no owner
 	sh.recovery.Begin()
@@ -88,6 +89,7 @@ func (sh *shard) Tick(now time.Time) time.Time {
 	sh.consumers.Tick()
 	sh.queues.Delayed.Tick()
 	sh.emitter.Tick()
+	sh.losses.Tick()
 	sh.items.Tick()
 	for _, skip := range sh.items.TakeNewSkips() {
 		sh.blocks.RemoveBlocker(skip.Queue.Name, skip.ID)
@@ -105,6 +107,7 @@ func (sh *shard) Tick(now time.Time) time.Time {
 	sh.blocks.Tick()
 	sh.decider.Tick()
 	sh.migrator.Tick()
+	sh.outbox.Tick()
 	sh.controls.Mover.Tick()
 	sh.quarantine.Tick()
 	sh.queues.Routes.ExpireOptions()
@@ -150,7 +153,7 @@ func (sh *shard) nextTick() int64 {
 		sh.queues.NextRateDeadline(), sh.queues.Routes.NextTrim(), sh.executions.NextDeadline(), sh.emitter.NextDeadline(),
 		sh.controls.Mover.NextDeadline(), sh.expirer.NextDeadline(), sh.queues.Delayed.NextDeadline(), sh.results.NextDeadline(),
 		sh.appender.NextDeadline(), sh.joins.NextDeadline(), sh.pressure.NextDeadline(),
-		sh.issuer.NextDeadline(), sh.queues.Permits.NextDeadline(),
+		sh.issuer.NextDeadline(), sh.queues.Permits.NextDeadline(), sh.outbox.NextDeadline(), sh.losses.NextDeadline(),
 	)
 	return max(0, next-sh.clock.Now)
 }

@@ -18,6 +18,9 @@ func (o *Handle) Redriven(queue string, generations map[protocol.MessageID]uint3
 	o.send(funcEvent(func(sh *shard) {
 		for id, generation := range generations {
 			sh.results.Resumed(queue, id, generation)
+			if !isPartial { // otherwise its arrival resumes the item
+				sh.items.Remote.Redriven(queue, id, generation)
+			}
 		}
 		if isPartial {
 			sh.results.MarkUncertain(queue)

@@ -23,7 +23,9 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/inspect"
 	"github.com/waybill-mq/waybill/services/router/internal/item"
 	"github.com/waybill-mq/waybill/services/router/internal/join"
+	"github.com/waybill-mq/waybill/services/router/internal/loss"
 	"github.com/waybill-mq/waybill/services/router/internal/once"
+	"github.com/waybill-mq/waybill/services/router/internal/outbox"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/migrate"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/reconcile"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/spill"
@@ -52,6 +54,8 @@ type shard struct {
 	joins        join.Table
 	onceKeys     once.Index
 	items        item.Table
+	outbox       outbox.Outbox
+	losses       loss.Detector
 	results      result.Table
 	finder       result.Finder
 
@@ -182,6 +186,7 @@ func (sh *shard) Arrived(e *broker.Entry, m *broker.Message) {
 			return
 		}
 		sh.spiller.OnArrived(q)
+		sh.joins.RestoreHeaders(q.Name, m)
 		sh.queues.ApplyArrivalOptions(q, e, m)
 	}
 	if sh.removeIfEnded(q, e, m) {
@@ -294,7 +299,7 @@ func (sh *shard) OnSettling(e *broker.Entry, q *queue.Queue, cause ledger.Counte
 	if cause == ledger.ExpiredUnstarted {
 		sh.items.NoteCause(e, cause)
 	}
-	if cause != ledger.Moved { // a moved message is still pending on its broker
+	if cause != ledger.Moved && !sh.stores.Of(e).IsSuperseded(e) { // a moved message is still pending on its broker
 		sh.results.Settling(e, q, cause)
 	}
 }

@@ -48,7 +48,7 @@ func (sh *shard) wire() {
 
 func (sh *shard) wireQueues() {
 	sh.stores = stores.Set{
-		ShardName: sh.handle.name, Ledger: sh.ledger, OpenStore: sh.openStore, Pins: sh.executions.IsPinned, Loop: sh.handle,
+		ShardName: sh.handle.name, Ledger: sh.ledger, OpenStore: sh.openStore, Loop: sh.handle,
 	}
 	sh.queues = queue.Table{
 		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Latencies: sh.env.Latencies,
@@ -166,6 +166,7 @@ func (sh *shard) wirePlacement() {
 		Clock: &sh.clock, Ledger: sh.ledger, Reader: &sh.reader, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog,
 		Segments: &sh.segments, Inserter: tail.Inserter{Clock: &sh.clock, Stores: &sh.stores, Accounts: &sh.accounts, Shard: sh},
 		Lease: sh.handle, Accounts: &sh.accounts, Blockers: &sh.blocks, Mover: &sh.mover, Spiller: &sh.spiller, Shard: sh,
+		Exports: &sh.items.Remote,
 	}
 	sh.demand = migrate.Demand{Stores: &sh.stores, Segments: &sh.segments, Tracker: &sh.tracker}
 	sh.drains = migrate.DrainChecker{
@@ -205,10 +206,11 @@ func (sh *shard) wireRequests() {
 		Queues: &sh.queues, Jobs: &sh.jobs, Bindings: &sh.bindings, Segments: &sh.segments, Admission: &sh.admission,
 		Receipts: &sh.receipts, LeaseState: sh.leaseState, CheckOpen: sh.checkOpen, OnStaged: sh.onStaged,
 		DeleteQueue: sh.DeleteQueue, HasOwnPause: sh.controls.Pauses.HasOwn, Keys: &sh.keys, Once: &sh.onceKeys, Feeds: sh.executions.Feeds,
+		Outbox: &sh.outbox, Exact: &sh.executions,
 	}
 	sh.admission = staging.Admission{
 		Clock: &sh.clock, Ledger: sh.ledger, Limits: sh.env.Limits, Usage: sh.env.Limits.Tracker.Own(sh.handle.name),
-		Stores: &sh.stores, Queues: &sh.queues, UserOf: sh.executions.UserOf,
+		Stores: &sh.stores, Queues: &sh.queues, UserOf: sh.executions.UserOf, Items: &sh.items, Exact: &sh.executions,
 	}
 	sh.receipts = staging.Receipts{
 		Log: sh.env.Log, Stores: &sh.stores, Send: sh.env.Conn.Publish, BuiltinDurability: sh.env.Builtin.Durability,

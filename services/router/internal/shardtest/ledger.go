@@ -186,5 +186,5 @@ func (l *Ledger) Find(queue string, id protocol.MessageID) (all []*ledger.Entry)
 	return all
 }
 
-// Membership reports that no message belongs to a join.
-func (l *Ledger) Membership(*ledger.Entry) message.Membership { return message.Membership{} }
+// MaxPayload returns a limit that no test reaches.
+func (*Ledger) MaxPayload() int { return 1 << 30 }

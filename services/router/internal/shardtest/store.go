@@ -10,11 +10,13 @@ import (
 	"strings"
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
 // Store is a builtin or remote store that records the operations on it. It never calls its shard.
@@ -264,3 +266,30 @@ func (*Broker) ValidateName(string) error { return nil }
 
 // Delays returns nil.
 func (s *Store) Delays(string) []int64 { return nil }
+
+// Membership reports that no message belongs to a join.
+func (*Store) Membership(*ledger.Entry) message.Membership { return message.Membership{} }
+
+// IsSuperseded reports that no message has a second copy.
+func (*Store) IsSuperseded(*broker.Entry) bool { return false }
+
+// Items stands for package item in a shard whose executions keep no records of remote messages.
+type Items struct{}
+
+// BeginExport calls write.
+func (Items) BeginExport(_ []*broker.Entry, _ *stores.Remote, write func()) { write() }
+
+// Stamp returns i.
+func (Items) Stamp(_ *broker.Entry, i broker.Import) broker.Import { return i }
+
+// EndExport does nothing.
+func (Items) EndExport(*broker.Entry) {}
+
+// Undelayed returns 0.
+func (Items) Undelayed(string) int64 { return 0 }
+
+// IsExact returns false.
+func (Items) IsExact(string) bool { return false }
+
+// NoteForeign does nothing.
+func (Items) NoteForeign(string) {}

@@ -11,6 +11,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/item"
 	"github.com/waybill-mq/waybill/services/router/internal/limits"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
@@ -28,6 +29,8 @@ type Admission struct {
 	Usage  *quota.Shard
 	Stores *stores.Set
 	Queues *queue.Table
+	Items  *item.Table
+	Exact  ExactExecutions
 	// UserOf returns the user who is charged for an execution, or "".
 	UserOf func(execution string) string
 
@@ -77,7 +80,11 @@ func (ad *Admission) checkQuotas(p *Publication, to []*queue.Queue) error {
 			stored, cost = stored.Add(ledger.EstimateUsage(q.StoredSize())), ledger.EstimateUsage(copies, p.Size)
 		}
 	}
-	if copies > 0 {
+	isTracked := copies == 0 && ad.Exact.IsExact(p.Route.Queue)
+	if isTracked { // the outbox holds its body only briefly
+		stored, cost = stored.Add(pendingUsage(ad.Items.Counts(p.Route.Queue).Pending)), pendingUsage(1)
+	}
+	if copies > 0 || isTracked {
 		if err := ad.checkDedupShare(p); err != nil {
 			return err
 		}
@@ -89,6 +96,12 @@ func (ad *Admission) checkQuotas(p *Publication, to []*queue.Queue) error {
 		return err
 	}
 	return ad.Limits.CheckMesh(int64(len(to)), p.Size, share)
+}
+
+// pendingUsage returns the usage of the records of n messages on a remote broker.
+func pendingUsage(n int64) wire.Usage {
+	one := ledger.RecordPending.EstimateUsage(0)
+	return wire.Usage{Memory: n * one.Memory, Storage: n * one.Storage}
 }
 
 // CheckImport returns QUOTA_EXCEEDED if the mesh has no room for n more dead letters of a queue, which

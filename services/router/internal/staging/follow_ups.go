@@ -8,6 +8,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/once"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
@@ -32,19 +33,23 @@ type FollowUps struct {
 // AdmitFollowUps returns QUOTA_EXCEEDED if the reserve for follow-ups is used up. That depends on the usage before
 // the follow-ups of an acknowledgment, which are admitted together.
 func (st *Stager) AdmitFollowUps(f *FollowUps) error {
-	ad, allowance, usesLedger := st.Admission, quota.IdleReserve, f.IsScheduled
+	ad, allowance, addsEntry, addsRecord := st.Admission, quota.IdleReserve, f.IsScheduled, f.ResultBytes > 0
 	if f.Count == 0 {
 		return ad.Limits.CheckStorageReserve(allowance, f.Retained, ad.ShareOf(f.User, wire.Usage{}), f.ResultBytes)
 	}
 	held := f.Retained
 	for name := range f.Targets {
 		q := st.Queues.GetOrTemporary(name)
-		usesLedger = usesLedger || !q.IsRemote()
+		addsEntry, addsRecord = addsEntry || !q.IsRemote(), addsRecord || st.commitsFirst(q)
 		messages, bytes := q.StoredSize()
 		if q.Stored == f.Parent.Queue {
 			messages, bytes = messages-1, bytes-int64(f.Parent.Size)
 		}
-		if held = held.Add(ledger.EstimateUsage(messages, bytes)); messages > 0 {
+		pending := ad.Items.Counts(name).Pending
+		if name == f.Parent.Queue.Name {
+			pending = max(0, pending-1)
+		}
+		if held = held.Add(ledger.EstimateUsage(messages, bytes)).Add(pendingUsage(pending)); messages+pending > 0 {
 			allowance = quota.Reserve
 		}
 		otherMessages, otherBytes := ad.sizeElsewhere(q)
@@ -54,7 +59,8 @@ func (st *Stager) AdmitFollowUps(f *FollowUps) error {
 		}
 	}
 	retainsMore := f.ResultBytes > 0 || f.HasOnceKeys
-	if !usesLedger || f.Count == 1 && f.Bytes <= int64(f.Parent.Size) && !retainsMore && !stores.IsRemote(f.Parent) {
+	fitsParent := !addsEntry || f.Bytes <= int64(f.Parent.Size) && !stores.IsRemote(f.Parent)
+	if !addsEntry && !addsRecord || f.Count == 1 && fitsParent && !retainsMore {
 		return nil // the backlog of the mesh does not grow
 	}
 	share := ad.ShareOf(f.User, wire.Usage{})
@@ -73,7 +79,7 @@ func (st *Stager) AdmitFollowUps(f *FollowUps) error {
 // no reserve, and would only take the room of other executions.
 func (st *Stager) canAwaitTarget(f *FollowUps) bool {
 	for name := range f.Targets {
-		backlog := ledger.EstimateUsage(st.Queues.GetOrTemporary(name).StoredSize())
+		backlog := ledger.EstimateUsage(st.Queues.GetOrTemporary(name).StoredSize()).Add(pendingUsage(st.Admission.Items.Counts(name).Pending))
 		if st.Admission.Limits.QuotaRatio(backlog) >= largeBacklogRatio && !st.Feeds(name, f.Parent.Queue.Name) {
 			return true
 		}
@@ -85,7 +91,7 @@ func (st *Stager) canAwaitTarget(f *FollowUps) bool {
 // or for a change of its ordering.
 func (st *Stager) MustWait(f *FollowUps) bool {
 	for name := range f.Targets {
-		if st.Queues.Fences.Blocks(name) {
+		if st.Queues.Fences.Blocks(name) || len(st.Stores.Remotes) > 0 && st.Outbox.IsFlushing(st.Queues.Lookup(name)) {
 			return true
 		}
 		st.Segments.BeforePublish(name)
@@ -93,27 +99,41 @@ func (st *Stager) MustWait(f *FollowUps) bool {
 	return st.Segments.HasUncommitted()
 }
 
+var errOriginalUnconfirmed = protocol.Errorf(protocol.CodeUnavailable, "the broker has not yet confirmed an earlier publish with the same deduplication id")
+
 // CheckFollowUp returns the error with which StoreFollowUp would refuse p now. Otherwise it returns the size that p
-// would have in the ledger, or reports that p goes to a remote broker.
-func (st *Stager) CheckFollowUp(p *Publication) (size int, isRemote bool, err error) {
+// would have in the ledger, or reports that p goes straight to a remote broker because its execution is not exact.
+func (st *Stager) CheckFollowUp(p *Publication) (size int, isDirect bool, err error) {
+	p.isFollowUp = true
+	return st.checkAtomic(p)
+}
+
+// checkAtomic is like CheckFollowUp for any publish that shares its commit with other changes.
+func (st *Stager) checkAtomic(p *Publication) (size int, isDirect bool, err error) {
 	q := st.Queues.GetOrCreate(p.Route.Queue)
 	if err := cmp.Or(checkPublishSupport(q.Remote(), p), checkKeyOrder(p, q)); err != nil {
 		return 0, false, err
 	}
 	out := st.prepare(p, q)
-	if isRemote = p.currentStore != st.Stores.Builtin; isRemote && st.LeaseState() != lease.Held {
+	usesOutbox := st.usesOutbox(p, q, &out)
+	if isDirect = p.currentStore != st.Stores.Builtin && !usesOutbox; isDirect && st.LeaseState() != lease.Held {
 		return 0, false, publish.ErrNoLease
 	}
-	if err := st.Admission.checkDedupShare(p); err != nil && !isRemote && !st.Admission.isRepeat(p) {
+	if err := st.Admission.checkDedupShare(p); err != nil && !isDirect && !st.Admission.isRepeat(p) {
 		return 0, false, err
 	}
-	if checker, ok := p.currentStore.(broker.Checker); ok {
-		size, err = checker.Check(out)
+	switch {
+	case st.revocableOriginal(&out) != nil:
+		err = errOriginalUnconfirmed
+	case usesOutbox:
+		size, err = st.checkOutbox(q, out)
+	default:
+		size, err = check(p.currentStore, out)
 	}
 	if p.OnceKey != "" {
 		size += once.Size(q.Name)
 	}
-	return size, isRemote, err
+	return size, isDirect, err
 }
 
 // StoreFollowUp passes p to its store without checking the quotas. done, unless nil, receives the store's result.

@@ -22,7 +22,7 @@ type Start struct {
 }
 
 // AdmitStart returns an error unless StoreFollowUp can now store all of the input in the ledger, within the quotas that
-// apply to publishes. Otherwise it returns the input's size there. The queues must be on the builtin broker.
+// apply to publishes. Otherwise it returns the input's size there.
 func (st *Stager) AdmitStart(s *Start) (size int, _ error) {
 	counts, bytes := make(map[string]int64), make(map[string]int64)
 	total := s.OtherBytes

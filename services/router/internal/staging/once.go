@@ -72,7 +72,7 @@ func (st *Stager) checkOnce(p *Publication) (isSuppressed bool, _ error) {
 
 // storeWithOnceKey stages an admitted publish together with its new key.
 func (st *Stager) storeWithOnceKey(p *Publication, q *queue.Queue) error {
-	size, _, err := st.CheckFollowUp(p)
+	size, _, err := st.checkAtomic(p)
 	if err != nil {
 		return err
 	}

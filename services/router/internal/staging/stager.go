@@ -14,6 +14,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/once"
+	"github.com/waybill-mq/waybill/services/router/internal/outbox"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/migrate"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
@@ -36,6 +37,7 @@ type Publication struct {
 	durability     string         // the weakest level among its stores; empty if nothing was stored
 	receiptOnly    bool           // see repeatReceipt
 	isRepeat       bool           // it is known to store nothing, so it does not add to the depth of a remote queue
+	isFollowUp     bool           // it is stored with an acknowledgment or a start request
 	done           func(error)    // receives the result of a follow-up instead of a publisher; may be nil
 }
 
@@ -44,6 +46,7 @@ type Ledger interface {
 	Count(queueName string, c ledger.Counter, n uint64)
 	Live() (messages, bytes int64)
 	RetainedBytes() int64
+	MaxPayload() int
 	Queue(name string) *ledger.Queue
 	AccountUsage(owner uint32, now int64) wire.Usage
 	CheckDedupShare(owner uint32) error
@@ -65,6 +68,8 @@ type Stager struct {
 	Segments  *migrate.Segments
 	Keys      *unique.Index
 	Once      *once.Index
+	Outbox    *outbox.Outbox
+	Exact     ExactExecutions
 	Admission *Admission
 	Receipts  *Receipts
 	// LeaseState returns the state of this router's lease on the shard.
@@ -81,6 +86,7 @@ type Stager struct {
 	DeleteQueue func(name string) bool
 
 	producers producerTable
+	revocable map[ledger.DedupKey]*outboxPublish // see revocableOriginal
 	shares    ledgerShares
 	held      heldPublishes
 	document  filter.Document // reused to parse payloads
@@ -112,9 +118,10 @@ func (st *Stager) IsHolding(r *publish.Route) bool { return st.held.has(r) }
 //     know in which order to drain the brokers.
 //   - p's destination has used up its share of the ledger's next commit.
 //   - The shard has just opened, and does not know yet how many delayed messages count toward the queue limits.
+//   - p would overtake the messages in its queue's outbox.
 func (st *Stager) trySubmit(p *Publication) bool {
 	st.Segments.BeforePublish(destinationOf(p.Route))
-	if st.Segments.HasUncommitted() || !st.Queues.Draining && (!st.shares.fits(p) || st.Queues.Delayed.IsLoading()) {
+	if st.Segments.HasUncommitted() || !st.Queues.Draining && (!st.shares.fits(p) || st.Queues.Delayed.IsLoading() || st.wouldOvertakeOutbox(p)) {
 		return false
 	}
 	st.Admission.Unreserve(p.Size)
@@ -146,6 +153,8 @@ func (st *Stager) RefuseAll(tags []any) {
 		switch p := tag.(type) {
 		case *Publication:
 			st.Replier.Refuse(&p.Request, publish.ErrShardMoving)
+		case *outboxPublish:
+			p.Finish(broker.Receipt{}, publish.ErrShardMoving)
 		case keptPublish:
 			st.Replier.Refuse(&p.Request, publish.ErrShardMoving)
 		}
@@ -281,8 +290,18 @@ func (st *Stager) segmentOf(p *Publication, queues ...*queue.Queue) (tag ledger.
 // store passes out, the result of prepare, to p's store.
 func (st *Stager) store(p *Publication, q *queue.Queue, out broker.Publish) error {
 	p.receiptStore = p.currentStore
+	if first := st.revocableOriginal(&out); first != nil {
+		p.Message.Body, first.repeats = nil, append(first.repeats, p)
+		return nil
+	}
+	if st.usesOutbox(p, q, &out) {
+		return st.storeInOutbox(p, q, out)
+	}
 	if err := p.receiptStore.Publish(out); err != nil {
 		return err
+	}
+	if st.isOversized(p) {
+		st.Exact.NoteForeign(q.Name)
 	}
 	if p.Unique != nil {
 		st.Keys.Reserve(q.Name, p.Unique.Key, p.Message.ID)
@@ -386,6 +405,15 @@ func (st *Stager) OnStored(tag any, r broker.Receipt) {
 	q := st.Queues.GetOrCreate(p.Route.Queue)
 	st.Admission.addStaged(p, -1, q)
 	st.Segments.OnPublishFinished(q, p.stagedAt)
+	if r.Duplicate && p.Due == 0 && st.commitsFirst(q) { // the ledger holds the keys of the broker's messages
+		p.currentStore, p.receiptStore = q.Store(), q.Store()
+		st.Receipts.recordDurability(p)
+	}
+	st.acknowledge(p, q, r)
+}
+
+// acknowledge sends the receipt of a publish to q.
+func (st *Stager) acknowledge(p *Publication, q *queue.Queue, r broker.Receipt) {
 	if r.Duplicate && !q.HasEnded() {
 		st.Queues.Count(q, ledger.Deduplicated)
 	}

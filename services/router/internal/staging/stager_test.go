@@ -15,7 +15,9 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/item"
 	"github.com/waybill-mq/waybill/services/router/internal/limits"
+	"github.com/waybill-mq/waybill/services/router/internal/outbox"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/migrate"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
@@ -36,10 +38,11 @@ func newFixture(t *testing.T, l limits.Limits) *fixture {
 	f := &fixture{Fixture: shardtest.New(t), lease: lease.Held}
 	f.segments = migrate.Segments{Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, OnCommitted: func() { f.stager.ReleaseHeld() }}
 	bindings := &topic.Bindings{Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Shard: &f.Fake.Shard}
-	admission := &Admission{Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues}
+	admission := &Admission{Items: new(item.Table), Exact: shardtest.Items{}, Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues}
 	admission.Limits = limits.NewEnforcer(l, 1<<30, admission.Load)
 	admission.Usage = admission.Limits.Tracker.Own("shard")
 	f.stager = Stager{
+		Outbox: new(outbox.Outbox), Exact: shardtest.Items{},
 		Clock: &f.Clock, Ledger: f.Ledger, Replier: publish.NewReplier(f, f.Log), Stores: &f.Stores, Queues: &f.Queues, Jobs: &f.Jobs,
 		Bindings: bindings, Segments: &f.segments, Admission: admission, LeaseState: func() lease.State { return f.lease },
 		CheckOpen: func(*publish.Request) error { return nil }, OnStaged: func(*publish.Request) {},

@@ -12,6 +12,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
@@ -88,9 +89,25 @@ func (ss *Set) FunctionOf(e *broker.Entry) string {
 	return ""
 }
 
+// Membership returns the relation of e's message to the joins of its execution.
+func (ss *Set) Membership(e *broker.Entry) message.Membership { return ss.Of(e).Membership(e) }
+
+// SettlesWithCommit reports whether e ends in the ledger commit that holds the other changes of its settlement. Any other
+// entry must be settled after that commit.
+func (ss *Set) SettlesWithCommit(e *broker.Entry) bool {
+	return !IsRemote(e) || scope.ExecutionOf(e.Queue.Name) != ""
+}
+
 // IsOnRemote reports whether a remote broker may hold messages of the queue.
 func (ss *Set) IsOnRemote(name string) bool {
 	return slices.ContainsFunc(ss.Remotes, func(r *Remote) bool { return r.Store.HasQueue(name) })
+}
+
+// StopConsuming sets a queue's demand on all remote brokers to zero.
+func (ss *Set) StopConsuming(name string) {
+	for _, r := range ss.Remotes {
+		r.Store.Demand(name, broker.Demand{})
+	}
 }
 
 // RequeueTimeout returns the longest driver.Info.RequeueTimeout of the remote brokers that have the queue.
@@ -225,3 +242,7 @@ func (detachedStore) Return(*broker.Entry, broker.Meta) bool { return false }
 func (detachedStore) Retry(*broker.Entry, broker.Meta) bool { return false }
 
 func (detachedStore) DeadLetter(*broker.Entry, broker.Meta) bool { return false }
+
+func (detachedStore) Membership(*broker.Entry) message.Membership { return message.Membership{} }
+
+func (detachedStore) IsSuperseded(*broker.Entry) bool { return false }

@@ -5,6 +5,7 @@ import (
 
 	"github.com/google/uuid"
 
+	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
@@ -28,7 +29,13 @@ type Remote struct {
 	// from it once no message from it is unsettled, or at DetachDeadline.
 	Detaching      bool
 	DetachDeadline int64
+
+	isShared bool // other programs consume its queues
 }
+
+// Tracks reports whether a message of an execution needs a pending record on the broker. If other programs consume its
+// queues, the shard may never see the message again, so only those that a join or a result depends on get one.
+func (r *Remote) Tracks(m message.Membership) bool { return !r.isShared || m != message.Membership{} }
 
 // IsMoving reports whether a queue's messages are being moved away from the broker. r may be nil.
 func (r *Remote) IsMoving(name string) bool {
@@ -70,4 +77,11 @@ func (w *AckTemplate) AppendAck(b []byte, r broker.Receipt, durability string, l
 	b = append(b, `","listeners":`...)
 	b = strconv.AppendInt(b, int64(listeners), 10)
 	return append(b, '}')
+}
+
+// Exports numbers the ledger entries of executions that are written to remote brokers. See item.Remote for its methods.
+type Exports interface {
+	BeginExport(entries []*broker.Entry, to *Remote, write func())
+	Stamp(e *broker.Entry, i broker.Import) broker.Import
+	EndExport(e *broker.Entry)
 }

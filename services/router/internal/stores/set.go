@@ -5,6 +5,7 @@ package stores
 import (
 	"iter"
 
+	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -31,8 +32,6 @@ type Set struct {
 	Ledger    Ledger
 	// OpenStore creates the shard's store on b.
 	OpenStore func(b *brokerpool.Broker) broker.RemoteStore
-	// Pins, if set, implements IsPinned.
-	Pins func(queueName string) bool
 
 	Builtin   broker.Store
 	Remotes   []*Remote
@@ -61,7 +60,7 @@ func (ss *Set) Attach() {
 		store := ss.OpenStore(b)
 		b.AttachedShards.Add(1)
 		ss.Remotes = append(ss.Remotes, &Remote{
-			Broker: b, Store: store, AckTemplate: newAckTemplate(name), Caps: b.Capabilities(),
+			Broker: b, Store: store, AckTemplate: newAckTemplate(name), Caps: b.Capabilities(), isShared: config.HasExternalConsumers(b.Adapter),
 			CheckingEmpty: make(map[string]bool), PausedQueues: make(map[string]bool), Moving: make(map[string]bool),
 		})
 	}
@@ -97,16 +96,13 @@ func (ss *Set) RemotesByID(id string) (all []*Remote) {
 	return all
 }
 
-// IsPinned reports whether a queue must stay on the builtin broker, whatever the placement assigns to it.
-func (ss *Set) IsPinned(name string) bool { return ss.Pins != nil && ss.Pins(name) }
-
-// ForQueue returns the store that the placement assigns to a queue, unless the queue is pinned.
+// ForQueue returns the store that the placement assigns to a queue.
 func (ss *Set) ForQueue(name string, kind scope.Kind) broker.Store {
 	if len(ss.Remotes) == 0 {
 		return ss.Builtin
 	}
 	r := ss.Active(ss.Placement.Routing.BrokerForQueue(name))
-	if r == nil || kind == scope.KindListener && !r.Caps.TopicsOnly || ss.IsPinned(name) {
+	if r == nil || kind == scope.KindListener && !r.Caps.TopicsOnly {
 		return ss.Builtin
 	}
 	return r.Store

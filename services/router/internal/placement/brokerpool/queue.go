@@ -28,6 +28,8 @@ type Queue struct {
 	Consumed bool
 	// FIFO is nil unless the queue is known to be FIFO.
 	FIFO *triage.FIFOQueue
+	// SkippingRun is the start time of the queue's execution if that has skipped items of the queue, and otherwise 0.
+	SkippingRun int64
 }
 
 // AdjustedDepth returns the queue's depth. It counts messages in transit between the broker's

@@ -257,6 +257,10 @@ func (b *batch) claim(entries []*broker.Entry) {
 		b.write()
 		return
 	}
+	b.Exports.BeginExport(entries, b.Stores.Active(b.target), func() { b.load(entries) })
+}
+
+func (b *batch) load(entries []*broker.Entry) {
 	b.Reader.Load(b.Ledger, entries, func(i int, e *broker.Entry, m *broker.Message, meta broker.Meta, err error) {
 		if b.items[i].message, b.items[i].meta = m, meta; m == nil {
 			b.fail(protocol.Errorf(protocol.CodeInternal, "failed to read message %s of %s: %v", e.ID, b.name, err))
@@ -281,9 +285,9 @@ func (b *batch) write() {
 	}
 	target := b.Stores.Active(b.target)
 	for i, it := range b.items {
-		err := target.Store.Import(broker.Import{
+		err := target.Store.Import(b.Exports.Stamp(it.entry, broker.Import{
 			Message: it.message, Meta: it.meta, Copy: b.copyNumberOf(it), Segment: tag, Done: func(err error) { b.finish(it, err == nil, err) },
-		})
+		}))
 		if err != nil {
 			for _, unwritten := range b.items[i:] {
 				b.finish(unwritten, false, refusal(b.name, it.message.ID, err))
@@ -346,6 +350,7 @@ func (b *batch) finish(it *item, stored bool, err error) {
 		b.queue.MarkFinished(e)
 		b.moved++
 	}
+	b.Exports.EndExport(e)
 	b.open--
 	if b.open == 0 {
 		close(b.done)

@@ -54,7 +54,8 @@ func newFixture(t *testing.T, sub wire.Subscription) *fixture {
 	f.Queues.Segments = &f.segments
 	f.segments.Restore()
 	f.mover = Mover{
-		Reader: new(shardhost.Reader), Clock: &f.Clock, Ledger: fakeLedger{f.Ledger, f}, Stores: &f.Stores, Queues: &f.Queues,
+		Exports: shardtest.Items{},
+		Reader:  new(shardhost.Reader), Clock: &f.Clock, Ledger: fakeLedger{f.Ledger, f}, Stores: &f.Stores, Queues: &f.Queues,
 		Backlog: &f.Backlog, Segments: &f.segments, Handle: f, Inspector: f, Shard: &f.Fake.Shard, Executions: &f.Fake.Executions,
 		Accounts: &f.Fake.Accounts, Admission: &f.Fake.Admission, Blocks: &f.Fake.Blocks,
 	}

@@ -62,6 +62,7 @@ type Handle interface {
 // Mover serves a shard's part of the move tasks. Its methods that take a context wait for the shard's
 // goroutine, and must not be called on it.
 type Mover struct {
+	Exports     stores.Exports
 	Clock       *clock.Tick
 	Ledger      Ledger
 	Reader      *shardhost.Reader

@@ -110,9 +110,6 @@ func (m *queueMove) begin() (sources []string, err error) {
 		return nil, m.session.stalled
 	}
 	m.session.expires = clock.Never
-	if m.Stores.IsPinned(m.name) {
-		return nil, nil
-	}
 	q.SetHeldForMove(m.ordered)
 	return slices.DeleteFunc(m.Segments.Brokers(q), func(id string) bool { return id == m.target }), nil
 }

@@ -331,6 +331,11 @@ func (as *Accounts) BeginAdminOp(name string) (end func(uncertain bool)) {
 	}
 }
 
+// IsChanging reports whether an operation that BeginAdminOp has started on a queue is still running.
+func (as *Accounts) IsChanging(name string) bool {
+	return as.byQueue[name] != nil && as.byQueue[name].adminOps > 0
+}
+
 // Stop makes RecordCleanStop record the stop as soon as all counters are committed.
 func (as *Accounts) Stop() { as.stopping = true }
 

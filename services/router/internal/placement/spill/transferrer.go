@@ -5,6 +5,7 @@ package spill
 
 import (
 	"fmt"
+	"strconv"
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
@@ -81,6 +82,9 @@ func (tr *Transferrer) Start(q *queue.Queue, entries []*broker.Entry, segment le
 	failedGroups := make(map[uint64]bool)
 	for _, e := range entries {
 		if q.IsFIFO() && failedGroups[q.GroupID(e)] {
+			continue
+		}
+		if tr.Stores.Of(e).IsSuperseded(e) && tr.Tracker.Discard(e) {
 			continue
 		}
 		ok, stageErr := tr.stage(b, e)
@@ -162,5 +166,9 @@ func (tr *Transferrer) SettleIfTransferred(q *queue.Queue, e *broker.Entry) bool
 // NUL prefix separates the key from publishers' ids.
 func dedupKey(r *stores.Remote, e *broker.Entry) (key ledger.DedupKey, own bool) {
 	id, own := r.Store.CopyID(e)
-	return ledger.NewDedupKey(e.Queue.Name, fmt.Sprintf("\x00spill %s %x %d %d", r.ID, id.ID[:], id.Generation, id.Copy)), own
+	text := fmt.Sprintf("\x00spill %s %x %d %d", r.ID, id.ID[:], id.Generation, id.Copy)
+	if m := r.Store.Message(e); m != nil && m.Number != 0 {
+		text += " " + strconv.FormatUint(m.Number, 10)
+	}
+	return ledger.NewDedupKey(e.Queue.Name, text), own
 }

@@ -56,6 +56,7 @@ type Appender struct {
 	Backlog  *queue.Backlog
 	Segments *migrate.Segments
 	Inserter Inserter
+	Exports  stores.Exports
 	Lease    shardenv.Lease
 	Accounts shardenv.Accounts
 	Blockers queue.Blocks
@@ -364,8 +365,15 @@ type batch struct {
 
 func (b *batch) run(entries []*broker.Entry) {
 	b.isReading, b.stagedAt = true, make(map[*broker.Entry]ledger.Key)
+	b.Exports.BeginExport(entries, b.queue.Remote(), func() { b.load(entries) })
+}
+
+func (b *batch) load(entries []*broker.Entry) {
 	b.Reader.Load(b.Ledger, entries, func(_ int, e *broker.Entry, m *broker.Message, meta broker.Meta, _ error) {
 		b.write(e, m, meta)
+		if b.open[e] == nil {
+			b.Exports.EndExport(e)
+		}
 	}, func() {
 		b.isReading = false
 		b.Queues.MarkDispatchable(b.queue)
@@ -390,10 +398,10 @@ func (b *batch) write(e *broker.Entry, m *broker.Message, meta broker.Meta) {
 	b.open[e], b.stagedAt[e] = r, b.Stores.LastKey()
 	q.AddStaged(1, 0)
 	r.PendingPublishes++
-	err := r.Store.Import(broker.Import{
+	err := r.Store.Import(b.Exports.Stamp(e, broker.Import{
 		Message: m, Meta: meta, Segment: b.Segments.PublishTag(q), Done: func(err error) { b.finish(e, err) },
 		Copy: broker.MinImportCopy + uint32(e.Key%(1<<30)), // the same in a repeated write, which the store then drops
-	})
+	}))
 	if err != nil {
 		b.finish(e, err)
 	}
@@ -436,6 +444,7 @@ func (b *batch) finish(e *broker.Entry, err error) {
 		b.list.isFailing, b.delay = true, retryDelay
 		b.hold(q, e)
 	}
+	b.Exports.EndExport(e)
 	b.endIfComplete()
 }
 

@@ -52,7 +52,8 @@ func newFixture(t *testing.T) *fixture {
 	f.segments = migrate.Segments{Log: f.Log, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, OnCommitted: func() {}}
 	f.segments.Restore()
 	f.appender = Appender{
-		Clock: &f.Clock, Ledger: fakeLedger{f.Ledger, f}, Reader: new(shardhost.Reader), Stores: &f.Stores, Queues: &f.Queues,
+		Exports: shardtest.Items{},
+		Clock:   &f.Clock, Ledger: fakeLedger{f.Ledger, f}, Reader: new(shardhost.Reader), Stores: &f.Stores, Queues: &f.Queues,
 		Backlog: &f.Backlog, Segments: &f.segments,
 		Inserter: Inserter{Clock: &f.Clock, Stores: &f.Stores, Accounts: &f.Fake.Accounts, Shard: f}, Lease: &f.Fake.Shard,
 		Accounts: &f.Fake.Accounts, Blockers: &f.Fake.Blocks, Shard: f,

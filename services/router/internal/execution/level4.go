@@ -4,10 +4,13 @@ import (
 	"strings"
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
+
+// An execution that began below format.Joins has no records of its items. Its outcome follows from counters and depths.
 
 // markPrefix starts the metadata key of a mark. A message id, a newline and a queue name follow.
 const markPrefix = "dead-letter/"
@@ -43,7 +46,7 @@ func (r *run) dropNeedlessMarks(l *ledger.Ledger) {
 // MarkDeadLetter durably records that a message is about to be dead-lettered on a remote broker, and then calls write.
 func (t *Table) MarkDeadLetter(queueName string, id protocol.MessageID, write func()) {
 	r := t.of(queueName)
-	if r == nil || r.State == protocol.ExecutionCancelled || r.isSealed() {
+	if r == nil || r.Exact || r.State == protocol.ExecutionCancelled || r.isSealed() {
 		write()
 		return
 	}
@@ -65,13 +68,9 @@ func (t *Table) UnmarkDeadLetter(queueName string, id protocol.MessageID) {
 	key := markKey(queueName, id)
 	if _, found := r.marks[key]; found {
 		delete(r.marks, key)
-		t.unmarking++
-		_ = t.Ledger.PutMetadata(key, nil, broker.OnCommit(func() { t.unmarking-- })) // a deletion cannot exceed the size limit
+		_ = t.Ledger.PutMetadata(key, nil, nil) // a deletion cannot exceed the size limit
 	}
 }
-
-// HasUncommittedRedrive reports whether the change of a call of UnmarkDeadLetter is still uncommitted.
-func (t *Table) HasUncommittedRedrive() bool { return t.unmarking > 0 }
 
 // restoreMarks loads the marks with the given keys.
 func (t *Table) restoreMarks(keys []string) {
@@ -87,5 +86,51 @@ func (t *Table) restoreMarks(keys []string) {
 	}
 	for e := range t.Ledger.Entries() { // a crash can separate a redrive by the dlq service from the mark's deletion
 		t.UnmarkDeadLetter(e.Queue.Name, e.ID)
+	}
+}
+
+// adoptJoinsLevel raises the level of a router that has not yet learned of a finalization which the shard's previous
+// owner has used. It would otherwise store follow-ups outside their joins, and refuse results.
+func (t *Table) adoptJoinsLevel() {
+	for _, f := range t.Gate.Build().Features {
+		if f.Feature == format.Joins && t.Gate.Level() < f.Level {
+			t.Gate.Set(f.Level)
+		}
+	}
+}
+
+// BeforePurge must be called before an operator purges a queue. It abandons an execution that has no record of each item.
+func (t *Table) BeforePurge(queueName string) {
+	if r := t.of(queueName); r != nil && !t.isTracked(r) {
+		t.Abandon(queueName)
+	}
+}
+
+// hasLostDeadLetters reports whether the execution is empty although a dead letter was never redriven.
+func (c *snapshot) hasLostDeadLetters() bool { return c.hasMarks && c.isIdle() && c.total().Dead == 0 }
+
+// RequireExact returns UNSUPPORTED unless an execution, which may be new, is exact. feature is a plural, such as "joins".
+func (t *Table) RequireExact(id, feature string) error {
+	if err := t.Gate.Require(format.Joins); err != nil {
+		return err
+	}
+	if r := t.lookup(id); r.State != "" && !r.Exact {
+		return protocol.Errorf(protocol.CodeUnsupported, "%s are not available in execution %s, which began before the upgrade of the mesh was finalized: use a new execution", feature, id)
+	}
+	return nil
+}
+
+// concludeCounted is the part of conclude for an idle, closed execution that is not exact.
+func (t *Table) concludeCounted(r *run, c *snapshot) {
+	switch dead := c.total().Dead; {
+	case r.State == protocol.ExecutionFailed, c.hasLostDeadLetters():
+		if dead == 0 { // they are gone without a redrive, which would have resumed r
+			r.Abandoned = true
+			t.end(r, c, protocol.ExecutionFailed)
+		}
+	case dead > 0 || r.Abandoned:
+		t.end(r, c, protocol.ExecutionFailed)
+	default:
+		t.end(r, c, protocol.ExecutionSucceeded)
 	}
 }

@@ -1,0 +1,186 @@
+// Package loss fails the pending items that their remote brokers no longer have (docs/decisions/0080-commit-first.md).
+//
+// This is the only conclusion that a shard draws about such items from depths and timers. It is safe even if it is wrong,
+// because an item that arrives later is resumed.
+package loss
+
+import (
+	"context"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/services/router/balance"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/item"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/reconcile"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
+)
+
+const (
+	// A quiet queue is sampled after minInterval. The interval doubles while its brokers have messages.
+	minInterval = time.Second
+	maxInterval = 16 * time.Second
+	// maxQueries limits a shard's concurrent samples, and queryPause their rate.
+	maxQueries = 4
+	queryPause = 20 * time.Millisecond
+)
+
+// Detector watches the queues of one shard that have pending items. It must be used on the shard's goroutine.
+type Detector struct {
+	Clock    *clock.Tick
+	Stores   *stores.Set
+	Queues   *queue.Table
+	Items    *item.Table
+	Accounts *reconcile.Accounts
+
+	watches   map[string]*watch
+	alarms    clock.Alarms[*watch]
+	queries   int
+	nextQuery int64
+}
+
+// watch is the state of one queue.
+type watch struct {
+	name       string
+	interval   time.Duration
+	activity   activity // at the latest check
+	emptySince int64    // since when all samples have found no message, or clock.Never
+	cancelled  int64    // see NoteCancelled
+	isQuerying bool
+}
+
+// activity changes whenever a message of a queue moves between the shard and a broker.
+type activity struct {
+	pending, arrivals int64
+	lastWrite         time.Time
+	isBusy            bool // the shard has a message, or an operator is changing the queue
+}
+
+// Watch implements item.Watcher.
+func (d *Detector) Watch(name string) {
+	if w := d.watches[name]; w != nil {
+		w.cancelled = 0
+		return
+	}
+	if d.watches == nil {
+		d.watches = make(map[string]*watch)
+	}
+	d.watches[name] = &watch{name: name}
+	d.restart(d.watches[name])
+}
+
+// NoteCancelled records that an operator has removed n delayed messages from a queue's broker, which does not identify
+// them. That many missing items count as cancelled, without a waiting period.
+func (d *Detector) NoteCancelled(name string, n int64) {
+	if w := d.watches[name]; w != nil {
+		w.cancelled += n
+		w.activity = d.activityOf(name)
+		d.alarms.Set(w, d.Clock.Now)
+	}
+}
+
+func (d *Detector) restart(w *watch) {
+	w.interval, w.emptySince = minInterval, clock.Never
+	d.alarms.Set(w, d.Clock.Now+int64(minInterval))
+}
+
+func (d *Detector) activityOf(name string) activity {
+	q := d.Queues.Lookup(name)
+	a := activity{pending: d.Items.Counts(name).Pending}
+	a.isBusy = d.Stores.LiveCount(name) > 0 || q != nil && q.Staged() > 0 || d.Accounts.IsChanging(name) || d.Accounts.PendingBrokerOf(name) != ""
+	for _, r := range d.Stores.Remotes {
+		on := r.Store.Activity(name)
+		if a.arrivals += on.Arrivals; on.LastWrite.After(a.lastWrite) {
+			a.lastWrite = on.LastWrite
+		}
+	}
+	return a
+}
+
+// isQuiet reports whether nothing has happened in w's queue since the last call. If not, it restarts or ends the watch.
+func (d *Detector) isQuiet(w *watch) bool {
+	before := w.activity
+	switch w.activity = d.activityOf(w.name); {
+	case w.activity.pending == 0:
+		delete(d.watches, w.name)
+		d.alarms.Remove(w)
+	case w.activity != before || before.isBusy:
+		d.restart(w)
+	default:
+		return true
+	}
+	return false
+}
+
+// Tick samples the quiet queues that are due.
+func (d *Detector) Tick() {
+	for n := 0; n < shardhost.StepSize && d.NextDeadline() <= d.Clock.Now; n++ {
+		if w, _ := d.alarms.TakeDue(d.Clock.Now); !w.isQuerying && d.isQuiet(w) {
+			d.sample(w)
+		}
+	}
+}
+
+// NextDeadline returns when Tick must run next.
+func (d *Detector) NextDeadline() int64 {
+	if d.queries == maxQueries {
+		return clock.Never
+	}
+	return max(d.alarms.Next(), d.nextQuery)
+}
+
+func (d *Detector) sample(w *watch) {
+	d.queries, d.nextQuery, w.isQuerying = d.queries+1, d.Clock.Now+int64(queryPause), true
+	brokers := d.Stores.BrokersOf(w.name)
+	d.Stores.Spawn(func() {
+		var sum driver.Depth
+		err := brokerpool.QueryDepths(context.Background(), brokers, func(_ *brokerpool.Queue, on driver.Depth, err error) error {
+			sum.Ready, sum.Delayed = sum.Ready+on.Ready+on.Unacked, sum.Delayed+on.Delayed
+			return err
+		})
+		d.Stores.Post(func() {
+			if d.queries, w.isQuerying = d.queries-1, false; d.isQuiet(w) {
+				d.observe(w, sum, err)
+			}
+		})
+	})
+}
+
+// observe applies a sample of a quiet queue. An outage of a broker restarts the waiting period.
+func (d *Detector) observe(w *watch, depth driver.Depth, err error) {
+	if err == nil {
+		d.Items.Remote.SetUndelayed(w.name, depth.Ready)
+		if q := d.Queues.Lookup(w.name); q != nil && q.Pressure() != nil {
+			q.Pressure().BacklogChanged()
+		}
+	}
+	if err != nil || depth.Ready+depth.Delayed > 0 {
+		w.interval, w.emptySince = min(2*w.interval, maxInterval), clock.Never
+		d.alarms.Set(w, d.Clock.Now+int64(w.interval))
+		return
+	}
+	w.emptySince = min(w.emptySince, d.Clock.Now)
+	wereCancelled := w.cancelled >= w.activity.pending
+	if !wereCancelled && d.Clock.Now < w.emptySince+int64(d.patience(w.name)) {
+		d.alarms.Set(w, d.Clock.Now+int64(minInterval))
+		return
+	}
+	if !wereCancelled {
+		d.Queues.Log.Error("items of an execution are missing from the broker", "queue", w.name, "messages", w.activity.pending)
+	}
+	d.Items.Remote.FailMissing(w.name, wereCancelled)
+	w.activity = d.activityOf(w.name)
+	d.alarms.Set(w, d.Clock.Now) // for the next batch
+}
+
+// patience returns how long the brokers of a queue can omit a message from their depths.
+func (d *Detector) patience(name string) time.Duration {
+	longest := max(balance.Window, d.Stores.RequeueTimeout(name))
+	for _, r := range d.Stores.Remotes {
+		longest = max(longest, r.Store.Activity(name).Transit)
+	}
+	return longest
+}
