@@ -220,7 +220,7 @@ func TestSettle_WaitsForCommitInExecution(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.addQueue("q")
 		session := f.deliver(own(1))
-		f.queues["q"].inExecution = true
+		f.RemoteStore.(*queueStore).queues["q"].inExecution = true
 		f.Settle(f.shard.entry, ledger.Acknowledged)
 		want(f, "acknowledgments before the commit", session.acknowledged, 0)
 		f.ledger.commit()
@@ -231,7 +231,7 @@ func TestSettle_WaitsForCommitInExecution(t *testing.T) {
 func TestArrival_OfEndedItemIsSettledWithoutDelivery(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.addQueue("q")
-		f.queues["q"].inExecution, f.shard.items.hasEnded, f.ledger.stalled = true, true, true
+		f.RemoteStore.(*queueStore).queues["q"].inExecution, f.shard.items.hasEnded, f.ledger.stalled = true, true, true
 		session := f.deliver(own(1))
 		want(f, "live messages", f.LiveCount("q"), 0)
 		want(f, "acknowledgments before the commit", session.acknowledged, 0)

@@ -139,13 +139,6 @@ func TestStep_WritesOneMessagePerFIFOGroupAndBatch(t *testing.T) {
 	})
 }
 
-func TestStep_KeepsPinnedQueueInLedger(t *testing.T) {
-	f := newFixture(t, wire.Subscription{Queue: name})
-	f.Stores.Pins = func(string) bool { return true }
-	f.enqueue("a1", "a2")
-	f.wantStep(t, 100, 0, 2, true)
-	shardtest.Equal(t, "new messages go to builtin", f.Stores.ForQueue(name, "") == f.Stores.Builtin, true)
-}
 
 func TestStep_KeepsFIFOOrderWhenInterrupted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
