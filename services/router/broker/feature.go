@@ -13,19 +13,17 @@ type Feature int
 
 // The features that CheckSupport can check.
 const (
-	FeatureQueue        Feature = iota // queues
-	FeatureFIFO                        // queues that preserve the order of each message group
-	FeatureRetries                     // more than one attempt
-	FeatureBackoff                     // a custom retry delay
-	FeatureScheduling                  // a publish with a due time
-	FeatureDedup                       // publish deduplication
-	FeatureDLQ                         // dead-letter operations
-	FeatureRetention                   // storing messages for a durable topic subscriber while it is offline
-	FeatureUniqueKeys                  // a publish with a unique key
-	FeatureRateLimit                   // rate and group limits, which need the broker to store the backlog
-	FeatureOnceKeys                    // once keys, which like unique keys are committed with their message
-	FeatureBackpressure                // backpressure, which like unique keys needs the backlog in the ledger
-	numFeatures                        // the number of features
+	FeatureQueue      Feature = iota // queues
+	FeatureFIFO                      // queues that preserve the order of each message group
+	FeatureRetries                   // more than one attempt
+	FeatureBackoff                   // a custom retry delay
+	FeatureScheduling                // a publish with a due time
+	FeatureDedup                     // publish deduplication
+	FeatureDLQ                       // dead-letter operations
+	FeatureRetention                 // storing messages for a durable topic subscriber while it is offline
+	FeatureUniqueKeys                // a publish with a unique key
+	FeatureRateLimit                 // rate and group limits, which need the broker to store the backlog
+	numFeatures                      // the number of features
 )
 
 // features holds the description, support check and suggested alternative of each Feature.
@@ -45,9 +43,6 @@ var features = [numFeatures]struct {
 	FeatureRetention:  {"retention for offline observers", func(c driver.Capabilities) bool { return !c.TopicsOnly }, "omit the retention"},
 	FeatureUniqueKeys: {"unique keys", func(c driver.Capabilities) bool { return c.UniqueKeys }, "omit the key"},
 	FeatureRateLimit:  {"rate limits and group limits", func(c driver.Capabilities) bool { return !c.TopicsOnly }, "omit the limit"},
-	FeatureOnceKeys:   {"once keys", func(c driver.Capabilities) bool { return c.UniqueKeys }, "omit the key and once_field"},
-
-	FeatureBackpressure: {"backpressure between routes", func(c driver.Capabilities) bool { return c.UniqueKeys }, "omit the option backpressure, place the route on the builtin broker"},
 }
 
 // CheckSupport returns an UNSUPPORTED error if b lacks a required feature. The error names the
@@ -83,12 +78,6 @@ func RequiredFeatures(sub *wire.Subscription) []Feature {
 	}
 	if sub.RateLimit.IsLimited() || sub.GroupRateLimit.IsLimited() || sub.RouteRateLimit.IsLimited() || sub.GroupConcurrency > 0 {
 		required = append(required, FeatureRateLimit)
-	}
-	if sub.Backpressure.Value {
-		required = append(required, FeatureBackpressure)
-	}
-	if sub.OnceField != "" {
-		required = append(required, FeatureOnceKeys)
 	}
 	if d, _ := sub.Retention.Duration(); d > 0 || sub.Retention == protocol.RetentionForever {
 		required = append(required, FeatureRetention)

@@ -19,6 +19,7 @@ func (t *Table) deleteRemoteQueues(r *run) {
 		case !t.Stores.IsOnRemote(name):
 		case t.keepsSkips(r, name):
 			t.Stores.StopConsuming(name)
+			t.Accounts.CleanUpRemoteQueue(name) // an operator may have discarded them
 		case t.Queues.GetOrCreate(name).Staged() == 0: // an unconfirmed publish could declare the queue again
 			t.Accounts.DeleteRemoteQueue(name)
 		}

@@ -52,6 +52,11 @@ func (s Services) complete(ctx context.Context, c *snapshot) {
 		}
 	})
 
+	for _, r := range remote {
+		if c.state == protocol.ExecutionFailed && r.deadItems > 0 { // they were blocked when it failed, and are back on the broker
+			r.blocked = max(r.blocked, min(r.onBrokers, r.Pending()))
+		}
+	}
 	q := wire.HoldingsRequest{Execution: c.id, Run: c.run, Purge: c.purge, Expires: c.takenAt.Add(requestValidity)}
 	delayed, dead, err := s.holdings(ctx, q)
 	mayEnd := c.absent > 0 || c.state == protocol.ExecutionClosed || c.state == protocol.ExecutionFailed && c.total().Dead == 0 && !hasStored(dead)

@@ -132,11 +132,12 @@ func (rm *Remote) resume(e *ledger.Entry, meta *message.Meta) bool {
 	if rec.kind, rec.flags, rec.generation = ledger.RecordPending, rec.flags&flagFinal, meta.Generation; meta.Generation > 0 {
 		rec.flags |= flagRedriven
 	}
-	t.Ledger.Atomically(maxRecordSize, func() {
+	t.Ledger.Atomically(maxRecordSize+ledger.MaxMetadataSize, func() {
 		if rec.number == 0 {
 			rec.number = t.numbers.issue(rec.queue, rec.owner)
 		}
 		t.replace(e, rec)
+		t.Shard.Start(rec.queue)
 	})
 	return true
 }

@@ -42,6 +42,8 @@ type Shard interface {
 	RunOf(queueName string) Run
 	// Touch schedules a check of a queue's execution.
 	Touch(queueName string)
+	// Start resumes a queue's execution if it has failed.
+	Start(queueName string)
 	// NoteForeign records that a remote broker has a message of the queue for which the ledger has no record.
 	NoteForeign(queueName string)
 }

@@ -192,7 +192,9 @@ func (sh *shard) Arrived(e *broker.Entry, m *broker.Message) {
 	if sh.removeIfEnded(q, e, m) {
 		return
 	}
-	sh.executions.Start(q.Name)
+	if m == nil || m.Number == 0 { // a numbered message was already pending
+		sh.executions.Start(q.Name)
+	}
 	sh.executions.UnmarkDeadLetter(q.Name, e.ID)
 	sh.results.Resumed(q.Name, e.ID, math.MaxUint32)
 	sh.controls.Canceler.OnArrived(e.ID)
