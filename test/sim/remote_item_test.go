@@ -154,14 +154,20 @@ func TestRemoteItem_ForeignMessageIsOutsideJoins(t *testing.T) {
 	})
 }
 
-// moveAllTo routes all queues to b, and moves their n messages there.
-func (f *fixture) moveAllTo(b backend, n int64) {
+// routeAllTo routes all queues to b.
+func (f *fixture) routeAllTo(b backend) {
 	f.Helper()
 	change, err := json.Marshal(map[string]any{"routes": b.routes()})
 	f.must(err)
 	_, err = mesh.Call(f.Context(), f.admin, wire.OpConfigEdit, wire.ConfigEdit{Change: change})
 	f.must(err)
 	time.Sleep(10 * time.Second)
+}
+
+// moveAllTo routes all queues to b, and moves their n messages there.
+func (f *fixture) moveAllTo(b backend, n int64) {
+	f.Helper()
+	f.routeAllTo(b)
 	task, err := mesh.Call(f.Context(), f.admin, wire.OpTaskMove, wire.BrokerMoveRequest{Pattern: "/queue/e/**", To: string(b)})
 	f.must(err)
 	f.await("the move", func() error {
@@ -179,7 +185,7 @@ func TestJoin_SurvivesMoveToRemoteBrokerAndBack(t *testing.T) {
 			harness.Work(f, f.producer, "e", from, harness.SplitInTwo(to, "join"))
 			time.Sleep(aftermath)
 		}
-		f.moveAllTo(builtinBroker, 0)
+		f.routeAllTo(builtinBroker)
 		f.startJoined("a")
 		split("r", "middle")
 		f.moveAllTo(remoteBroker, 2)
