@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"strconv"
 	"sync/atomic"
+	"time"
 
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
@@ -23,6 +24,9 @@ const (
 
 // pipelineScenario is the name of the scenario with 100 executions on one node.
 const pipelineScenario = "pipeline"
+
+// firstResultScenario is the name of the scenario that runs firstResult.
+const firstResultScenario = "first-result"
 
 // pipelineClient is the producer and the workers of a pipeline. Each stage has its own connection.
 type pipelineClient interface {
@@ -44,6 +48,54 @@ type pipelineBroker struct {
 
 // pipeline measures the items per second that pass through all stages, spread over the given number of executions.
 func pipeline(executions uint64) func(ctx context.Context, m *measurement) ([]float64, error) {
+	return onPipeline(executions, func(ctx context.Context, m *measurement, p *pipelineBroker) ([]float64, error) {
+		f := newFlow(p, 1, pipelinePayload)
+		f.publishBlocking = p.publishBlocking
+		if m.system.baseline != nil { // a remote broker creates queues slowly, so the warm-up must reach every execution
+			f.minMessages = int64(executions)
+		}
+		rate, err := throughput(ctx, m, f, pipelineStages, 1)
+		if mesh, ok := m.broker.(*meshBroker); ok && err == nil {
+			err = mesh.checkRouterLoad(ctx)
+		}
+		return []float64{rate}, err
+	})
+}
+
+// firstResultRuns is the number of executions that firstResult starts, one after another.
+const firstResultRuns = 3
+
+// firstResult measures the median milliseconds from the first publish of a new execution until the item reaches the last
+// stage. The workers are already running. A direct client creates no queues, because its executions share them.
+func firstResult(ctx context.Context, _ *measurement, p *pipelineBroker) ([]float64, error) {
+	calls := make(chan struct{}, firstResultRuns*pipelineStages)
+	err := p.work(ctx, work{handle: func([]byte) outcome {
+		calls <- struct{}{}
+		return done
+	}})
+	if err != nil {
+		return nil, err
+	}
+	times := make([]float64, firstResultRuns)
+	for i := range times {
+		start := time.Now()
+		if err := p.client.submit(ctx, "run-"+strconv.Itoa(i), make([]byte, pipelinePayload)); err != nil {
+			return nil, err
+		}
+		for range pipelineStages {
+			select {
+			case <-calls:
+			case <-ctx.Done():
+				return nil, context.Cause(ctx)
+			}
+		}
+		times[i] = float64(time.Since(start)) / float64(time.Millisecond)
+	}
+	return []float64{median(times)}, nil
+}
+
+// onPipeline returns a scenario that calls run with the pipeline of the measured system.
+func onPipeline(executions uint64, run func(context.Context, *measurement, *pipelineBroker) ([]float64, error)) func(context.Context, *measurement) ([]float64, error) {
 	return func(ctx context.Context, m *measurement) (_ []float64, err error) {
 		p := &pipelineBroker{broker: m.broker, executions: executions, unfinished: make(chan struct{}, pipelineItems)}
 		switch b := m.broker.(type) {
@@ -63,16 +115,7 @@ func pipeline(executions uint64) func(ctx context.Context, m *measurement) ([]fl
 		default:
 			return nil, fmt.Errorf("%T cannot run a pipeline", b)
 		}
-		f := newFlow(p, 1, pipelinePayload)
-		f.publishBlocking = p.publishBlocking
-		if m.system.baseline != nil { // a remote broker creates queues slowly, so the warm-up must reach every execution
-			f.minMessages = int64(executions)
-		}
-		rate, err := throughput(ctx, m, f, pipelineStages, 1)
-		if mesh, ok := m.broker.(*meshBroker); ok && err == nil {
-			err = mesh.checkRouterLoad(ctx)
-		}
-		return []float64{rate}, err
+		return run(ctx, m, p)
 	}
 }
 

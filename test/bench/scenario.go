@@ -133,6 +133,7 @@ func scenarios(s settings) []scenario {
 			systems: meshOnly, once: true, memoryMiB: largeRunMemory, extraTime: 3 * s.Timeout, run: onMesh(largeRun),
 		},
 		{name: "pipeline-1", title: "three-stage pipeline, one execution", rows: perSecond, systems: meshOnly, run: pipeline(1)},
+		{name: firstResultScenario, title: "three-stage pipeline, first result of a new execution", rows: []row{{"", "ms"}}, systems: meshOnly, run: onPipeline(firstResultRuns, firstResult)},
 		{name: "pipeline-1k", title: "three-stage pipeline, 1,000 executions", rows: perSecond, systems: meshOnly, run: pipeline(1000)},
 		{name: "pipeline-cluster", title: "three-stage pipeline, 100 executions, three nodes", rows: perSecond, systems: clusterSystems, run: pipeline(100)},
 		scalingScenario(3, 0),
@@ -240,7 +241,7 @@ var steadySystems = []string{meshAlways, meshCluster}
 var brokerSystems = []string{rawRabbit, meshRabbit, rawArtemis, meshArtemis, rawPulsar, meshPulsar}
 
 // brokerScenarios lists the scenarios that run on remote brokers.
-var brokerScenarios = []string{pipelineScenario, "pipeline-1", "jobs", "jobs-1k", "queues-10", "latency"}
+var brokerScenarios = []string{pipelineScenario, "pipeline-1", firstResultScenario, "jobs", "jobs-1k", "queues-10", "latency"}
 
 // meshSystems lists the single-node mesh with and without an fsync per commit.
 var meshSystems = []string{mesh2m, meshAlways}

@@ -32,6 +32,11 @@ func brokerPipeline(title, scenario, mesh, direct string) target {
 	return target{workload: "pipeline-broker", title: title + ": ratio to a raw client", of: on(scenario, mesh), per: on(scenario, direct), goal: goal{atLeast: 0.9}}
 }
 
+// brokerFirstResult returns the target for a new execution's first result. A belowMs of 0 sets no bound.
+func brokerFirstResult(title, system string, belowMs float64) target {
+	return target{workload: "pipeline-broker", title: title + ": first result of a new execution, ms", of: on(firstResultScenario, system), below: belowMs}
+}
+
 // withoutFsync is the title of a line that repeats the target above it with a mesh that does not wait for
 // the disk. No change to the scheduling of fsyncs can gain more.
 const withoutFsync = "bound: the same without fsync"
@@ -97,10 +102,16 @@ var targets = []target{
 	{workload: "executions", title: "idle CPU: ratio to a mesh with 10 executions", of: executionCell(idleManyRow), per: executionCell(idleFewRow), below: 1.5},
 	brokerPipeline("pipeline on RabbitMQ, 100 executions", pipelineScenario, meshRabbit, rawRabbit),
 	brokerPipeline("pipeline on RabbitMQ, one execution", "pipeline-1", meshRabbit, rawRabbit),
+	brokerFirstResult("pipeline on RabbitMQ", meshRabbit, 2500),
+	brokerFirstResult("raw client on RabbitMQ", rawRabbit, 0),
 	brokerPipeline("pipeline on Artemis, 100 executions", pipelineScenario, meshArtemis, rawArtemis),
 	brokerPipeline("pipeline on Artemis, one execution", "pipeline-1", meshArtemis, rawArtemis),
+	brokerFirstResult("pipeline on Artemis", meshArtemis, 0),
+	brokerFirstResult("raw client on Artemis", rawArtemis, 0),
 	brokerPipeline("pipeline on Pulsar, 100 executions", pipelineScenario, meshPulsar, rawPulsar),
 	brokerPipeline("pipeline on Pulsar, one execution", "pipeline-1", meshPulsar, rawPulsar),
+	brokerFirstResult("pipeline on Pulsar", meshPulsar, 0),
+	brokerFirstResult("raw client on Pulsar", rawPulsar, 0),
 	{workload: "broker", title: "one queue on RabbitMQ: ratio to a raw client", of: on("jobs", meshRabbit), per: on("jobs", rawRabbit), atLeast: 0.9},
 	{workload: "broker", title: "one queue on Artemis: ratio to a raw client", of: on("jobs", meshArtemis), per: on("jobs", rawArtemis), atLeast: 0.9},
 	{workload: "broker", title: "one queue on Pulsar: ratio to a raw client", of: on("jobs", meshPulsar), per: on("jobs", rawPulsar), atLeast: 0.75},
