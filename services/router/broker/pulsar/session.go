@@ -24,7 +24,8 @@ var (
 	errClosed       = errors.New("the consumer was closed")
 )
 
-// maxPrefetch limits the messages buffered in the client.
+// maxPrefetch limits the messages buffered in the client. It is also the number that the broker sends per round trip,
+// which cannot follow the window once the consumer exists.
 const maxPrefetch = 256
 
 // session is the lifetime of a queue's consumers. It ends when one of their connections is lost or
@@ -73,7 +74,7 @@ var (
 
 func newSession(c *consumer, receives bool) *session {
 	return &session{
-		c: c, receives: receives, consumers: make(map[pulsar.Consumer]bool), arriving: make(chan pulsar.ConsumerMessage, maxPrefetch),
+		c: c, receives: receives, consumers: make(map[pulsar.Consumer]bool), arriving: make(chan pulsar.ConsumerMessage, min(max(2*c.Window(), 16), maxPrefetch)),
 		wake: make(chan struct{}, 1), settled: make(chan struct{}, 1), urgent: make(chan struct{}, 1), done: make(chan struct{}), closing: make(chan struct{}),
 		deliveries: make(map[string]*heldDelivery),
 	}
@@ -168,7 +169,7 @@ func (x *session) ownTopicCount() (n int64) {
 func (x *session) options(at source, fifo bool) pulsar.ConsumerOptions {
 	o := pulsar.ConsumerOptions{
 		Topic: at.topic, SubscriptionName: at.subscription, Type: pulsar.Shared, SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest,
-		MessageChannel: x.arriving, ReceiverQueueSize: min(max(2*x.c.Window(), 16), maxPrefetch),
+		MessageChannel: x.arriving, ReceiverQueueSize: maxPrefetch,
 		AckWithResponse: true, EnableBatchIndexAcknowledgment: true, MaxReconnectToBroker: new(uint(0)), Decryption: passEncrypted(),
 		BackOffPolicyFunc: func() backoff.Policy {
 			x.finish(errLost)

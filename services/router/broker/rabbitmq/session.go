@@ -203,12 +203,14 @@ func (x *session) close() {
 func (x *session) unsettled() int { return int(x.highest-x.lowest) - len(x.settled) }
 
 // adjust matches the consumers to the requested window. A consumer's prefetch count cannot change,
-// so on a new window the existing consumers are canceled, and new ones start as the old deliveries
-// are settled. The number of unsettled messages never exceeds the larger of the two windows.
+// so unless another consumer can supply the difference, the existing ones are canceled, and new ones start as the old
+// deliveries are settled. The number of unsettled messages never exceeds the larger of the two windows.
 func (x *session) adjust() error {
 	if window := min(x.c.Window(), math.MaxUint16); window != x.window {
-		if err := x.cancelConsumers(); err != nil {
-			return err
+		if !x.canExtendTo(window) {
+			if err := x.cancelConsumers(); err != nil {
+				return err
+			}
 		}
 		if x.window == 0 {
 			x.flush() // buffers the requeues that were requested while consumption was stopped
@@ -230,6 +232,11 @@ func (x *session) adjust() error {
 		more = x.capacity()
 	}
 	return x.startConsumer(more)
+}
+
+// canExtendTo reports whether an additional consumer can provide the window, so that deliveries need not stop.
+func (x *session) canExtendTo(window int) bool {
+	return !x.fifo && window > x.window && len(x.consumers) < maxConsumers && !x.c.b.topology.traitsOf(x.c.handle.ledger).singleConsumer
 }
 
 // shouldAddConsumer reports whether the capacity for more messages justifies starting another
