@@ -161,5 +161,6 @@ func (t *Table) forgetOptions(r *run, queues []*queue.Queue) {
 func (t *Table) forget(r *run) {
 	t.Ledger.DeleteRecords(r.id, retainedRecords...)
 	r.ExecutionRecord, r.purging, r.reserved = wire.ExecutionRecord{}, false, nil
+	r.isPrepared = false
 	t.put(r)
 }

@@ -208,6 +208,9 @@ func (t *Table) create(r *run, s *start) error {
 		return protocol.Errorf(protocol.CodePayloadTooLarge, "the input and its stored copy have %d bytes, which do not fit into one commit: configure a blob store for large values, or raise the NATS max_payload", size)
 	}
 	t.Ledger.Atomically(size, func() { err = t.stageStart(r, s, b.Input) })
+	if err == nil && len(s.messages) > 0 {
+		t.preparePipeline(s.messages[0].Route.Queue)
+	}
 	return err
 }
 

@@ -122,6 +122,7 @@ type run struct {
 	unpurged    []purgeCursor // see Table.purge
 	skips       int           // requests in progress
 
+	isPrepared        bool // see Table.preparePipeline
 	hasUnsavedTimings bool
 	hasAllTimings     bool // the record can hold no timing of another route
 }
@@ -268,6 +269,7 @@ func (t *Table) Published(queueName, user string, m *message.Message) {
 		r.User, r.TraceID = user, traceOf(m)
 	}
 	t.Start(queueName)
+	t.preparePipeline(queueName)
 }
 
 // hasJoinsLevel reports whether a record may have the fields that need format.Joins.
