@@ -95,7 +95,7 @@ func (p *Publish) DedupKey() *ledger.DedupKey {
 // Demand describes what the consumers of a queue need from its Store.
 type Demand struct {
 	// Window is the number of messages the shard can accept. A push broker uses it as the prefetch
-	// count. Zero stops consumption.
+	// count, which the store raises while an unordered queue is fast. Zero stops consumption.
 	Window int
 	// FIFO requests ordered delivery. A nonzero MaxPriority requests priorities up to that value.
 	FIFO        bool

@@ -18,7 +18,7 @@ func (s *topology) Activity(queue string) broker.Activity {
 		return broker.Activity{}
 	}
 	a := broker.Activity{
-		Arrivals: int64(p.arrivals), Prefetch: int64(p.demand.Window),
+		Arrivals: int64(p.arrivals), Prefetch: int64(p.demand.Window + p.prefetch.Extra()),
 		Receiving:     time.Since(p.lastArrival) < receivingFor,
 		LastWrite:     p.lastWrite,
 		Unconfirmed:   time.Since(p.lastUnconfirmed) < protocol.DedupWindow,

@@ -84,6 +84,9 @@ func (s *liveSet) untrackRequeued(v *liveMessage) {
 // track adds a message to the live set.
 func (s *liveSet) track(v *liveMessage) {
 	s.link(v)
+	if v.queue.prefetch.Arrive(int(v.entry.Size) + messageOverhead) {
+		v.queue.applyPrefetch()
+	}
 	s.updateKept(v, true)
 	if v.own {
 		s.byCopyID[v.copyID] = v
@@ -130,6 +133,7 @@ func (s *liveSet) settle(e *broker.Entry, counter broker.Counter, then func()) {
 		s.countSettled(v, counter)
 	}
 	s.untrack(v)
+	s.recordProgress(v.queue)
 	if v.own && then == nil {
 		s.acknowledge(v, nil)
 		return

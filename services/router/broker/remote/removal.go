@@ -30,6 +30,7 @@ func (s *topology) DeleteQueue(queue string) {
 		return
 	}
 	p.deleted = true
+	p.prefetch.Reset()
 	s.owner.inTransit.deleteQueue(queue)
 	if p.consumer != nil {
 		p.consumer.Stop()

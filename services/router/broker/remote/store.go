@@ -161,6 +161,7 @@ func newQueueStore(env *shardEnv) *queueStore {
 func (s *queueStore) Close() {
 	s.stop()
 	for _, p := range s.queues {
+		p.prefetch.Reset()
 		s.SetSpillError(p.queue, nil)
 		if len(p.stuck.kept) > 0 { // the shard's next owner reports these messages
 			p.stuck.kept = nil

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 const (
@@ -29,21 +28,6 @@ type stuckMessages struct {
 	overdue    int                        // the number of copies that were older than overdueAfter at the latest check
 	isChecking bool
 	kept       map[*liveMessage]bool // see broker.DueKept
-}
-
-// applyPrefetch passes the queue's demand to its consumer. The window of a FIFO queue stays constant, because a
-// change can reorder messages.
-func (p *queueState) applyPrefetch() {
-	d := p.demand
-	if p.isStopping {
-		d.Window = 0
-	}
-	if d.Window > 0 && !d.FIFO {
-		d.Window += min(p.stuck.overdue+len(p.stuck.kept), maxExtraPrefetch)
-	}
-	if p.consumer != nil && !p.deleted {
-		p.consumer.SetPrefetch(d.Window, p.consumerSpec, driver.QueueSpec{FIFO: d.FIFO, MaxPriority: d.MaxPriority})
-	}
 }
 
 // watchCopy records that a copy of v is being written.

@@ -14,6 +14,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/broker/remote/prefetch"
 )
 
 // topology keeps a shard's queues and bindings on the broker in sync with their metadata in the
@@ -57,6 +58,9 @@ type queueState struct {
 	followsRemoval bool
 	// deleted means that DeleteQueue was called, and the shard has counted the remaining messages as discarded.
 	deleted bool
+
+	prefetch        prefetch.Window
+	isWindowWatched bool // see watchWindow
 
 	stuck   stuckMessages
 	copyErr error // the result of the latest write of a retry or dead letter
@@ -127,6 +131,7 @@ func (s *topology) newQueueState(queue string) (*queueState, error) {
 	}
 	p := &queueState{queue: queue, handle: handle, ledgerQueue: ledger.Queue{Name: queue}, holding: make(map[int64]struct{}), declaredAt: make(declaredCache)}
 	p.inExecution = scope.ExecutionOf(queue) != ""
+	p.prefetch.Budget = prefetchBudget
 	s.queues[queue] = p
 	p.followsRemoval = s.removals[queue] != nil
 	delete(s.removals, queue)

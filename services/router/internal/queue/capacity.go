@@ -184,8 +184,7 @@ func (c *Consumer) Release(e *broker.Entry, sample *allowance.Sample) {
 	}
 }
 
-// observe adjusts the allowances that belong to this shard. It raises the read-ahead only once, because some brokers
-// restart their consumer for that.
+// observe adjusts the allowances that belong to this shard, and starts the read-ahead once c has an allowance.
 func (c *Consumer) observe(e *broker.Entry, sample allowance.Sample, tb *Table) {
 	if c.shared == nil {
 		c.Observe(sample, c.Concurrency, tb.Clock.Now)
@@ -196,9 +195,7 @@ func (c *Consumer) observe(e *broker.Entry, sample allowance.Sample, tb *Table) 
 	if c.readAhead > 0 || c.Removed || 2*c.InFlight < c.Concurrency || c.currentAllowance(tb.Clock.Now) == 0 {
 		return
 	}
-	if c.readAhead = int16(min(RemotePrefetch, c.Source.maxDepth(e))); c.readAhead > 0 && c.Source.IsRemote() {
-		tb.Demand.Update(c.Source)
-	}
+	c.readAhead = int16(min(maxPrefetchEntries, c.Source.maxDepth(e)))
 }
 
 // HoldSlot keeps the slot of one of c's deliveries occupied after its outcome, because the worker is busy.

@@ -167,8 +167,6 @@ func (q *Queue) Demand() broker.Demand {
 		d.Window = q.FifoPrefetch()
 	case len(q.filtering.Get().filters) > 0, q.Jobs != nil, q.Policy.MaxPriority > 0, q.reorders():
 		d.Window += RemotePrefetch
-	default:
-		d.Window += q.readAhead()
 	}
 	return d
 }

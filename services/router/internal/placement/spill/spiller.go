@@ -161,12 +161,12 @@ func (s *Spiller) maySpill(r *stores.Remote, q *queue.Queue) bool {
 
 // check starts the transfer of q's blocked entries if they fill half of its window.
 func (s *Spiller) check(r *stores.Remote, q *queue.Queue, received []*broker.Entry) {
-	if !fillsWindow(q, received) {
+	if !fillsWindow(r, q, received) {
 		return
 	}
 	slices.SortFunc(received, func(a, b *broker.Entry) int { return cmp.Compare(a.Key, b.Key) })
 	blocked := s.Jobs.BlockedEntries(q, received, IsMovable)
-	if !fillsWindow(q, blocked) {
+	if !fillsWindow(r, q, blocked) {
 		return
 	}
 	batch, size := firstBatch(blocked)
@@ -250,8 +250,8 @@ func (s *Spiller) spillIfBacklog(r *stores.Remote, q *queue.Queue) {
 
 // fillsWindow reports whether entries occupy at least half of q's prefetch window. A driver may use only
 // that much of it.
-func fillsWindow(q *queue.Queue, entries []*broker.Entry) bool {
-	if 2*len(entries) >= q.Demand().Window {
+func fillsWindow(r *stores.Remote, q *queue.Queue, entries []*broker.Entry) bool {
+	if 2*len(entries) >= max(q.Demand().Window, int(r.Store.Activity(q.Name).Prefetch)) {
 		return true
 	}
 	_, size := firstBatch(entries)
