@@ -34,7 +34,7 @@ func brokerPipeline(title, scenario, mesh, direct string) target {
 
 // brokerFirstResult returns the target for a new execution's first result. A belowMs of 0 sets no bound.
 func brokerFirstResult(title, system string, belowMs float64) target {
-	return target{workload: "pipeline-broker", title: title + ": first result of a new execution, ms", of: on(firstResultScenario, system), below: belowMs}
+	return target{workload: firstResultScenario, title: title + ": first result of a new execution, ms", of: on(firstResultScenario, system), below: belowMs}
 }
 
 // withoutFsync is the title of a line that repeats the target above it with a mesh that does not wait for

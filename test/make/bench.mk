@@ -29,7 +29,7 @@ bin/bench-peers:
 	@cd $(PEERS) && GOWORK=off $(GO) build -o '$(CURDIR)/$@' .
 
 bench-brokers: ## Compare only the pipeline on RabbitMQ, Artemis and Pulsar with each broker's own client
-	@for broker in rabbitmq artemis pulsar; do $(MAKE) bench BROKER=$$broker BENCH='--workloads=pipeline-broker $(BENCH)' || exit; done
+	@for broker in rabbitmq artemis pulsar; do $(MAKE) bench BROKER=$$broker BENCH='--workloads=pipeline-broker,first-result $(BENCH)' || exit; done
 
 bench-peers: ## Compare with Asynq on Redis and River on PostgreSQL (needs both servers)
 	@$(MAKE) bench BENCH='--peers=bin/bench-peers --only=publish-64 $(if $(filter --quick,$(BENCH)),,--for=5s) $(BENCH)'
