@@ -168,6 +168,9 @@ func parseExported(l *protocol.DeadLetter, actor string, now time.Time) (storedM
 // maxImportedName limits the reason and the source of an imported dead letter, in bytes.
 const maxImportedName = 1024
 
+// maxImportedGeneration leaves room for further redrives in the 20 bits that a router keeps of an item's generation.
+const maxImportedGeneration = 500_000
+
 func checkExportedFields(l *protocol.DeadLetter) error {
 	outOfRange := func(t time.Time) bool { return !t.IsZero() && (t.Unix() <= 0 || !time.Unix(0, t.UnixNano()).Equal(t)) }
 	switch {
@@ -176,6 +179,8 @@ func checkExportedFields(l *protocol.DeadLetter) error {
 	case l.SizeBytes != 0 && l.SizeBytes != len(l.Payload):
 		return protocol.Errorf(protocol.CodeInvalidArgs,
 			"the payload has %d bytes, but size_bytes is %d: import the output of waybill dlq export, and remove size_bytes if you changed the payload", len(l.Payload), l.SizeBytes)
+	case l.Generation > maxImportedGeneration:
+		return protocol.Errorf(protocol.CodeLimitExceeded, "the generation %d exceeds the limit of %d: lower it", l.Generation, maxImportedGeneration)
 	case l.Edits == 0 && len(l.OriginalPayload) > 0:
 		return protocol.Errorf(protocol.CodeInvalidArgs, "original_payload is set, but edits is 0: set both or neither")
 	case len(l.Error)+len(l.Stack) > 3*protocol.MaxErrorText: // JSON replaces each invalid byte with three bytes

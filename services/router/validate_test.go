@@ -187,3 +187,5 @@ func TestCapabilities_UnsupportedFeaturesAreRefused(t *testing.T) {
 }
 
 func (s *minimalStore) Delays(string) []int64 { return nil }
+
+func (*minimalStore) IsIdle() bool { return true }

@@ -298,6 +298,8 @@ type RemoteStore interface { //nolint:interfacebloat // the shard needs all of t
 	// Entries iterates over the live entries, and LiveCount returns their number for one queue.
 	Entries() iter.Seq[*Entry]
 	LiveCount(queue string) int
+	// IsIdle reports whether the store has no live entry, and no acknowledgment that waits for a commit.
+	IsIdle() bool
 	// Transfer passes an entry to another store by calling persist, which must call persisted on
 	// the shard's goroutine once the message is durable there. The store then acknowledges the
 	// broker's copy and calls Shard.HandoverStarted and Shard.HandoverDone. No counter changes.

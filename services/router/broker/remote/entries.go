@@ -15,8 +15,9 @@ import (
 type entryTable struct {
 	*shardEnv
 
-	byKey  map[ledger.Key]*liveMessage
-	newest map[string]*liveMessage // by queue; the start of a list that liveMessage.older continues
+	byKey      map[ledger.Key]*liveMessage
+	newest     map[string]*liveMessage // by queue; the start of a list that liveMessage.older continues
+	unsentAcks int                     // see liveSet.sendAck
 }
 
 func newEntryTable(env *shardEnv) entryTable {
@@ -175,3 +176,6 @@ func (s *entryTable) IsSuperseded(e *broker.Entry) bool {
 	m := s.Message(e)
 	return m != nil && m.Number != 0 && s.shard.Items().IsSuperseded(e, m)
 }
+
+// IsIdle reports whether the store has no live entry, and no acknowledgment that waits for a commit.
+func (s *entryTable) IsIdle() bool { return len(s.byKey)+s.unsentAcks == 0 }

@@ -182,7 +182,11 @@ func (s *liveSet) acknowledge(v *liveMessage, done func(confirmed bool)) {
 func (s *liveSet) sendAck(v *liveMessage, done func(confirmed bool)) {
 	session, tag := v.session, v.tag
 	if v.queue.inExecution {
-		s.ledger.AfterCommit(func() { session.Settle(tag, done) })
+		s.unsentAcks++
+		s.ledger.AfterCommit(func() {
+			s.unsentAcks--
+			session.Settle(tag, done)
+		})
 	} else {
 		session.Settle(tag, done)
 	}

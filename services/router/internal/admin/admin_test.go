@@ -436,3 +436,5 @@ func (*fakeShard) Discarded(string, []protocol.MessageID) {}
 func (*fakeShard) SkippedItems(context.Context, string, []shardhost.ItemRef) ([]protocol.MessageID, error) {
 	return nil, nil
 }
+
+func (*fakeShard) IsRecorded(context.Context, string, *message.Message) bool { return false }

@@ -174,7 +174,7 @@ func (a *Messages) removeDeadLetters(ctx context.Context, rq *brokerpool.Queue, 
 	decide, prepare := v.Decide, sync.OnceFunc(func() { refusal = a.prepareRemoval(ctx, rq, action) })
 	v.Decide = func(m *driver.StoredMessage) driver.Action {
 		action := decide(m)
-		if action == driver.Discard || action == driver.Redrive {
+		if action == driver.Redrive || action == driver.Discard && !a.Shard.IsRecorded(ctx, rq.QueueName, m.Message) {
 			prepare()
 		}
 		if action == driver.Redrive && refusal == nil && redrivesThroughLedger(rq) {

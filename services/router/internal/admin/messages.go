@@ -10,6 +10,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
@@ -41,6 +42,8 @@ type MessageShard interface {
 
 // ItemShard is the part of a MessageShard that accounts for the items of executions.
 type ItemShard interface {
+	// IsRecorded reports whether the execution of a dead letter has a record of it.
+	IsRecorded(ctx context.Context, queue string, m *message.Message) bool
 	// SkippedItems returns those of items that cannot be redriven.
 	SkippedItems(ctx context.Context, queue string, items []shardhost.ItemRef) ([]protocol.MessageID, error)
 	// CancelledOnBroker reports the removal of n delayed messages, and Discarded that of dead letters.

@@ -100,7 +100,7 @@ type Canceler struct {
 	Tracker *delivery.Tracker
 	Conn    shardenv.Conn
 	// OnRemoved is called for a message that was canceled inside a remote broker.
-	OnRemoved func(queueName string, id protocol.MessageID)
+	OnRemoved func(queueName string, m *broker.Message)
 
 	versions    map[protocol.MessageID]uint64
 	historyKeys []string // of the stored histories, oldest first
@@ -133,7 +133,8 @@ func (c *Canceler) Cancel(ctx context.Context, step CancelStep) (CancelResult, e
 		return CancelResult{}, err
 	}
 	if len(entries) == 0 {
-		return result, nil
+		err = c.cancelInOutbox(ctx, &step, &result)
+		return result, err
 	}
 	signals := make(map[clientwire.CancelSignal]string)
 	err = c.Commit(ctx, func() error {
@@ -152,6 +153,19 @@ func (c *Canceler) Cancel(ctx context.Context, step CancelStep) (CancelResult, e
 		}
 	}
 	return result, nil
+}
+
+// cancelInOutbox cancels the message if it is committed and still waits for its remote broker.
+func (c *Canceler) cancelInOutbox(ctx context.Context, step *CancelStep, result *CancelResult) error {
+	var found CancelResult
+	if err := c.Exec(ctx, func() { found.Queue, found.Moving = c.Outbox.Cancel(step.ID, step.selects) }); err != nil {
+		return err
+	}
+	if result.Moving = result.Moving || found.Moving; found.Queue == "" {
+		return nil
+	}
+	result.Ready, result.Queue = result.Ready+1, found.Queue
+	return c.Commit(ctx, func() error { return nil })
 }
 
 // find returns the shard's entries of a message, and sets result.Version.
@@ -310,7 +324,7 @@ func (c *Canceler) cancelOnBroker(ctx context.Context, rq *remoteQueue, step *Ca
 	}
 	result.add(&CancelResult{Ready: ready, Delayed: delayed, Queue: rq.QueueName})
 	return c.Commit(ctx, func() error {
-		c.OnRemoved(rq.QueueName, step.ID)
+		c.OnRemoved(rq.QueueName, found[0].Message)
 		c.storeHistory(rq.QueueName, &found[0], step.Actor)
 		return nil
 	})

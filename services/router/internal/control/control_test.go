@@ -59,7 +59,7 @@ func (cancelLedger) SetCanceledBy(*ledger.Entry, string) {}
 
 func TestCanceler_KeepsNewestHistories(t *testing.T) {
 	f := shardtest.New(t)
-	c := &Canceler{Shard: newShard(f), Log: f.Log, Ledger: cancelLedger{f.Ledger}}
+	c := &Canceler{Outbox: new(outbox.Outbox), Shard: newShard(f), Log: f.Log, Ledger: cancelLedger{f.Ledger}}
 	id := func(i int) protocol.MessageID { return protocol.MessageID{byte(i >> 8), byte(i)} }
 	for i := range maxHistories + 1 {
 		f.Advance(time.Second)

@@ -119,7 +119,7 @@ func (a *Ack) Discard() {
 // Running returns the message of the delivery with the given token, or nil if that delivery has ended.
 func (au *Auditor) Running(deliveryToken string) *broker.Entry {
 	if t, ok := au.Tracker.signer.Verify(deliveryToken); ok && au.awaitsOutcome(t) {
-		if e := au.Stores.Entry(t.Key); !e.IsLeaving() {
+		if e := au.Stores.Entry(t.Key); !e.IsLeaving() && !au.Stores.Of(e).IsSuperseded(e) {
 			return e
 		}
 	}

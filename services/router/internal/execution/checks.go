@@ -42,13 +42,14 @@ type checks struct {
 
 // checkState is the part of a run that checks uses.
 type checkState struct {
-	isDue        bool // listed in checks.due or checks.overdue, or touched while it is querying
-	isQuerying   bool // or listed in checks.deferred
-	hasLeftovers bool // see Table.OnEmptied
-	busyQueue    int  // the index in run.queues at which Table.isBusy has last found a message
-	interval     time.Duration
-	quietSince   int64 // its last event or query, as a clock.Clock value
-	checkAt      int64 // of its current timer, or 0
+	isDue              bool  // listed in checks.due or checks.overdue, or touched while it is querying
+	isQuerying         bool  // or listed in checks.deferred
+	hasLeftovers       bool  // see Table.OnEmptied
+	checkedDeadLetters int64 // see run.hasUncheckedDeadLetters
+	busyQueue          int   // the index in run.queues at which Table.isBusy has last found a message
+	interval           time.Duration
+	quietSince         int64 // its last event or query, as a clock.Clock value
+	checkAt            int64 // of its current timer, or 0
 }
 
 type checkTimer struct {
@@ -226,6 +227,8 @@ func (t *Table) finishCheck(r *run, c *snapshot) {
 	isFailed := r.State == protocol.ExecutionFailed
 	switch {
 	case r.uncommitted > 0:
+	case r.Summary == nil && r.hasUncheckedDeadLetters(c):
+		t.deleteObsolete(r, c)
 	case c.isIdle() && isFailed:
 		r.interval = failedInterval
 		if window := t.skipWindow(r); window > 0 {

@@ -92,7 +92,7 @@ func (t *Table) concludeTracked(r *run, c *snapshot) {
 		if c.isStale = true; c.isConfirmed {
 			t.Items.MarkLost(r.id)
 		}
-	case r.State == protocol.ExecutionOpen:
+	case r.State == protocol.ExecutionOpen, r.hasUncheckedDeadLetters(c):
 	case total.Failed+total.Held+c.onBrokers == 0 && total.Dead <= total.Skipped && !r.Abandoned:
 		t.end(r, c, protocol.ExecutionSucceeded)
 	case r.State != protocol.ExecutionFailed || !t.isResumable(r, c):

@@ -2,6 +2,8 @@ package item
 
 import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
@@ -60,6 +62,24 @@ func (rm *Remote) finishExport(e *ledger.Entry) {
 	default:
 		rec := t.failureOf(e, run)
 		rec.kind, rec.number = ledger.RecordPending, number
+		if e.Generation > 0 {
+			rec.flags |= flagRedriven
+		}
 		t.store(rec)
 	}
+}
+
+// NumberDeadLetter sets the number of a dead letter that is moving from the dlq service to a remote broker. It must be
+// written only after the next commit.
+func (rm *Remote) NumberDeadLetter(queueName string, m *message.Message) {
+	t, e := rm.table, rm.table.find(queueName, m.ID)
+	if e == nil || e.RecordKind() != ledger.RecordFailure || len(t.routeOf(queueName).shadowed[m.ID]) > 0 {
+		return
+	}
+	rec := t.recordOf(e)
+	if rec.number == 0 {
+		rec.number, rec.errorText = t.numbers.issue(queueName, rec.owner), t.groups[scope.ExecutionOf(queueName)].errors[e.Key]
+		t.replace(e, rec)
+	}
+	m.Number = rec.number
 }

@@ -173,13 +173,3 @@ func (t *Table) Import(queueName string, id protocol.MessageID) bool {
 func hasFailed(e *ledger.Entry) bool {
 	return e.RecordKind() == ledger.RecordFailure || e.RecordKind() == ledger.RecordSkip
 }
-
-// RunOfFailure returns the value for message.Meta.SetRun of a dead letter that is leaving a remote broker, or 0 if its item
-// has no record.
-func (t *Table) RunOfFailure(queueName string, id protocol.MessageID) int64 {
-	run := t.Shard.RunOf(queueName)
-	if _, found := t.Remote.identify(queueName, &message.Message{ID: id}, &message.Meta{Generation: 1}); !found && !run.HasSummary {
-		return 0
-	}
-	return run.Started
-}

@@ -193,7 +193,7 @@ func (rm *Remote) Leave(e *ledger.Entry, m *message.Message, outcome ledger.Coun
 	}
 	switch {
 	case pending == nil:
-		if m.Number == 0 && outcome != ledger.Retried && !isSuccess(outcome) && !rm.IsSkipped(e, m) {
+		if m.Number == 0 && outcome != ledger.Retried && !isSuccess(outcome) && rm.table.find(e.Queue.Name, e.ID) == nil { // else it is a redelivery
 			rm.storeFailure(t.failureOf(e, Run{}), cause, meta)
 		}
 	case outcome == ledger.Retried:

@@ -73,7 +73,7 @@ func (d *Detector) Watch(name string) {
 }
 
 // NoteCancelled records that an operator has removed n delayed messages from a queue's broker, which does not identify
-// them. That many missing items count as cancelled, without a waiting period.
+// them. That many missing items count as cancelled, usually without a waiting period.
 func (d *Detector) NoteCancelled(name string, n int64) {
 	if w := d.watches[name]; w != nil {
 		w.cancelled += n
@@ -164,7 +164,8 @@ func (d *Detector) observe(w *watch, depth driver.Depth, err error) {
 	}
 	w.emptySince = min(w.emptySince, d.Clock.Now)
 	wereCancelled := w.cancelled >= w.activity.pending
-	if !wereCancelled && d.Clock.Now < w.emptySince+int64(d.patience(w.name)) {
+	isFinal := d.Items.Shard.RunOf(w.name).MaxFailed > 0 // the budget skips a cancelled item
+	if (!wereCancelled || isFinal) && d.Clock.Now < w.emptySince+int64(d.patience(w.name)) {
 		d.alarms.Set(w, d.Clock.Now+int64(minInterval))
 		return
 	}

@@ -128,7 +128,9 @@ func (l *line) isNeeded(out *outgoing) bool {
 // advance handles up to limit waiting messages, and returns their number.
 func (l *line) advance(limit int) (n int) {
 	if len(l.all)+l.withdrawals == 0 && !l.isLoading {
-		delete(l.lines, l.queue)
+		if l.lines[l.queue] == l { // a commit can schedule a line that was already replaced
+			delete(l.lines, l.queue)
+		}
 		return 0
 	}
 	if l.mustRewind && l.writing == 0 {
@@ -248,7 +250,8 @@ func (l *line) claimGroup(out *outgoing) bool {
 	return out.leads
 }
 
-// storeInLedger turns out into an entry, because its queue has migrated to the builtin broker. That ends its number.
+// storeInLedger turns out into an entry, which ends its number. Its queue has migrated to the builtin broker, or it is too
+// large for the remote one.
 func (l *line) storeInLedger(out *outgoing) {
 	l.Ledger.Atomically(int(out.record.Size)+ledger.MaxMetadataSize, func() {
 		if err := l.Stores.Builtin.Publish(broker.Publish{Message: out.message, Queue: l.queue.Name}); err != nil {
@@ -276,6 +279,8 @@ func (l *line) onWritten(out *outgoing, err error) {
 		l.fail(err)
 	case out.mayWithdraw():
 		l.withdraw(out, err)
+	case protocol.CodeOf(err) == protocol.CodePayloadTooLarge && !l.queue.IsFIFO():
+		l.storeInLedger(out)
 	default:
 		out.reply(nil)
 		l.fail(err)
@@ -290,6 +295,11 @@ func (l *line) confirm(out *outgoing) {
 func (l *line) discard(out *outgoing) {
 	l.Ledger.Atomically(recordRoom, func() {
 		l.Items.Cancel(l.queue.Name, out.number())
+		if l.queue.HasEnded() {
+			l.Results.CancelledWithExecution(l.queue.Name, out.record.ID)
+		} else {
+			l.Results.Cancelled(l.queue.Name, out.record.ID)
+		}
 		l.remove(out, ledger.Published, ledger.Discarded)
 	})
 	out.reply(nil)

@@ -17,6 +17,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/item"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/migrate"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/result"
 	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
@@ -47,6 +48,7 @@ type Outbox struct {
 	Queues   *queue.Table
 	Segments *migrate.Segments
 	Items    *item.Remote
+	Results  *result.Table
 	Lease    shardenv.Lease
 
 	lines       map[*queue.Queue]*line
@@ -184,6 +186,27 @@ func (o *Outbox) Discard(q *queue.Queue, until ledger.Key) (n int64, isDone bool
 		}
 	}
 	return n, isDone
+}
+
+// Cancel discards the message with the given id, and returns its queue or "". isMoving means that it is being written, so
+// that the caller must search again.
+func (o *Outbox) Cancel(id protocol.MessageID, selects func(queueName string) bool) (queueName string, isMoving bool) {
+	for q, l := range o.lines {
+		if !selects(q.Name) {
+			continue
+		}
+		for out := range l.all {
+			switch {
+			case out.record.ID != id:
+			case l.Items.IsCommitting(q.Name, out.number()), out.writingTo != nil && l.isNeeded(out):
+				return "", true
+			case l.isNeeded(out):
+				l.discard(out)
+				return q.Name, false
+			}
+		}
+	}
+	return "", false
 }
 
 // failDetached fails the writes to closed stores, which report no results.

@@ -40,7 +40,7 @@ func (o *Handle) Abandon(ctx context.Context, queueName string) error {
 		return nil
 	}
 	return o.Commit(ctx, func() error {
-		o.shard.executions.BeforePurge(queueName)
+		o.shard.executions.Abandon(queueName)
 		return nil
 	})
 }
@@ -96,8 +96,7 @@ func (sh *shard) OnBrokerRetired(name, id string) {
 	sh.accounts.BrokerRetired(name, id)
 	if removed := before - sh.accounts.ExpectedOnBrokers(name); removed > 0 { // the retirement was forced
 		sh.executions.BeforePurge(name)
-		sh.executions.OnCancelledOnBroker(name, removed)
-		sh.losses.NoteCancelled(name, removed)
+		sh.cancelledOnBroker(name, removed)
 	}
 }
 

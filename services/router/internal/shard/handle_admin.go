@@ -72,7 +72,9 @@ func (o *Handle) StoreDeadLetter(ctx context.Context, m *driver.StoredMessage) (
 	}
 	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 	defer cancel()
-	run, err := queryShard(ctx, o, func(sh *shard) int64 { return sh.items.RunOfFailure(m.Meta.Queue, m.Message.ID) })
+	run, err := callShard(ctx, o, func(sh *shard, done func(int64, error)) {
+		done(sh.items.Remote.RunOfDeadLetter(m.Meta.Queue, m.Message))
+	})
 	if err != nil {
 		return false, err
 	}

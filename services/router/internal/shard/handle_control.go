@@ -31,11 +31,16 @@ func (sh *shard) wireControls() {
 		Purger:  control.Purger{Shard: base, Discard: sh.discardForPurge, Outbox: &sh.outbox, Accounts: &sh.accounts},
 		Canceler: control.Canceler{
 			Shard: base, Log: sh.env.Log, Ledger: sh.ledger, Tracker: &sh.tracker, Conn: sh.env.Conn,
-			OnRemoved: func(queueName string, id protocol.MessageID) {
-				sh.executions.UnmarkDeadLetter(queueName, id)
-				sh.losses.NoteCancelled(queueName, 1)
-				sh.blocks.Recheck(queueName, true, id)
-				sh.results.Cancelled(queueName, id)
+			Outbox: &sh.outbox,
+			OnRemoved: func(queueName string, m *broker.Message) {
+				sh.executions.UnmarkDeadLetter(queueName, m.ID)
+				if m.Number != 0 {
+					sh.items.Remote.Cancel(queueName, m.Number)
+				} else { // a foreign message, or a listing without headers
+					sh.cancelledOnBroker(queueName, 1)
+				}
+				sh.blocks.Recheck(queueName, true, m.ID)
+				sh.results.Cancelled(queueName, m.ID)
 			},
 		},
 

@@ -25,7 +25,7 @@ func (sh *shard) wireItems() {
 	sh.losses = loss.Detector{Clock: &sh.clock, Stores: &sh.stores, Queues: &sh.queues, Items: &sh.items, Accounts: &sh.accounts}
 	sh.outbox = outbox.Outbox{
 		Clock: &sh.clock, Ledger: sh.ledger, Reader: &sh.reader, Stores: &sh.stores, Queues: &sh.queues, Segments: &sh.segments,
-		Items: &sh.items.Remote, Lease: sh.handle,
+		Items: &sh.items.Remote, Lease: sh.handle, Results: &sh.results,
 	}
 }
 
@@ -45,10 +45,12 @@ func (sh *shard) markStarted() {
 
 // CancelledOnBroker reports that an operator has removed n delayed messages of a queue from a remote broker.
 func (o *Handle) CancelledOnBroker(queueName string, n int64) {
-	o.send(funcEvent(func(sh *shard) {
-		sh.executions.OnCancelledOnBroker(queueName, n)
-		sh.losses.NoteCancelled(queueName, n)
-	}))
+	o.send(funcEvent(func(sh *shard) { sh.cancelledOnBroker(queueName, n) }))
+}
+
+func (sh *shard) cancelledOnBroker(queueName string, n int64) {
+	sh.executions.OnCancelledOnBroker(queueName, n)
+	sh.losses.NoteCancelled(queueName, n)
 }
 
 // HandleDiscarded passes a wire.VerbDiscarded hint to the shard.
@@ -137,4 +139,13 @@ func (o *Handle) ImportItems(ctx context.Context, queueName string, ids []protoc
 		return 0, nil, err
 	}
 	return started, pending, nil
+}
+
+// IsRecorded reports whether the execution of a dead letter has a record of it, and so cannot succeed through its removal.
+func (o *Handle) IsRecorded(ctx context.Context, queueName string, m *message.Message) bool {
+	if scope.ExecutionOf(queueName) == "" {
+		return false
+	}
+	state, err := queryShard(ctx, o, func(sh *shard) item.DeadLetterState { return sh.items.Remote.StateOf(queueName, m) })
+	return err == nil && state != item.DeadLetterUnknown
 }

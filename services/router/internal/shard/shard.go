@@ -277,9 +277,11 @@ func (sh *shard) dispatch() bool {
 	return sh.queues.HasRound()
 }
 
-// deliver (step 4) sends e to c's worker, unless e has expired.
+// deliver (step 4) sends e to c's worker, unless e is superseded or has expired.
 func (sh *shard) deliver(e *broker.Entry, c *queue.Consumer, m *broker.Message) {
-	if !sh.expirer.DiscardIfExpired(e, m) {
+	if m.Number != 0 && sh.stores.Of(e).IsSuperseded(e) {
+		sh.backlog.Settle(e, sh.queues.Of(e), ledger.Discarded)
+	} else if !sh.expirer.DiscardIfExpired(e, m) {
 		sh.sender.Deliver(e, c, m)
 	}
 }
@@ -309,7 +311,9 @@ func (sh *shard) OnSettling(e *broker.Entry, q *queue.Queue, cause ledger.Counte
 // Settled (step 6) advances e's group after e's settlement is committed.
 func (sh *shard) Settled(e *broker.Entry) {
 	sh.queues.Of(e).MarkFinished(e)
-	sh.blocks.OnSettled(e)
+	if !sh.items.IsDead(e.Queue.Name, e.ID) { // otherwise e was a superseded copy of that dead letter
+		sh.blocks.OnSettled(e)
+	}
 }
 
 // Returned (step 7) puts a requeued entry back in its queue, or pauses it until it is due.
@@ -344,6 +348,9 @@ func (sh *shard) HandoverAborted(e *broker.Entry) { sh.actions.AbortHandover(e) 
 
 // CopyRefused moves e to the retry or DLQ service because its broker has no space for a copy.
 func (sh *shard) CopyRefused(e *broker.Entry, meta broker.Meta) bool {
+	if r := sh.stores.RemoteOf(e); r != nil && r.Store.IsSuperseded(e) && !sh.items.Remote.IsSkipped(e, r.Store.Message(e)) {
+		return r.Store.Transfer(e, func(settle func()) bool { settle(); return true })
+	}
 	return sh.mover.TransferRefused(e, meta)
 }
 

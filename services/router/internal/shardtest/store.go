@@ -293,3 +293,9 @@ func (Items) IsExact(string) bool { return false }
 
 // NoteForeign does nothing.
 func (Items) NoteForeign(string) {}
+
+// IsIdle reports whether the store has no entry.
+func (s *Store) IsIdle() bool { return len(slices.Collect(s.Entries())) == 0 }
+
+// NumberDeadLetter does nothing.
+func (Items) NumberDeadLetter(string, *broker.Message) {}

@@ -84,4 +84,5 @@ type Exports interface {
 	BeginExport(entries []*broker.Entry, to *Remote, write func())
 	Stamp(e *broker.Entry, i broker.Import) broker.Import
 	EndExport(e *broker.Entry)
+	NumberDeadLetter(queueName string, m *broker.Message)
 }

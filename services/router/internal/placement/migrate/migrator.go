@@ -215,7 +215,7 @@ func (mg *Migrator) detachIdleRemotes() {
 		if !r.Detaching {
 			return false
 		}
-		if mg.Clock.Now < r.DetachDeadline && (r.PendingPublishes > 0 || !isIdle(r.Store)) {
+		if mg.Clock.Now < r.DetachDeadline && (r.PendingPublishes > 0 || !r.Store.IsIdle()) {
 			mg.detaching = true
 			return false
 		}
@@ -232,5 +232,3 @@ func (mg *Migrator) detachIdleRemotes() {
 		mg.cleanUpRetiredBrokers()
 	}
 }
-
-func isIdle(s broker.RemoteStore) bool { return len(slices.Collect(s.Entries())) == 0 }

@@ -197,10 +197,13 @@ func (mv *Mover) ImportDeadLetters(ctx context.Context, r shardhost.DLQMoveReque
 	}
 	var target string
 	var exists bool
-	err = mv.exec(ctx, func() (err error) {
+	err = mv.commit(ctx, func() (err error) {
 		exists = len(mv.Inspector.ListQueues(wire.QueuesRequest{Queue: r.Queue})) > 0 && !isListener(r.Queue) && !mv.Executions.IsPurged(r.Queue)
 		if target, err = mv.targetID(r.To); exists {
 			mv.Queues.GetOrCreate(r.Queue)
+			for i := range all {
+				mv.Exports.NumberDeadLetter(r.Queue, all[i].Message)
+			}
 		}
 		return err
 	})
