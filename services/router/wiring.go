@@ -95,8 +95,7 @@ func (s *Service) wire(context.Context) error {
 		CheckExecution: s.checkExecution, ProbeInbox: env.Inbox + "." + replyKindOwner + ".", Definitions: env.Definitions,
 		Leases: env.Leases,
 	})
-	env.ParseFollowUps, env.SummaryBytes = h.ingress.ParseFollowUps, execution.SummaryBytes(o.MemoryLimit)
-	env.ParseStart = h.ingress.ParseStart
+	env.Parser, env.SummaryBytes = h.ingress, execution.SummaryBytes(o.MemoryLimit)
 	h.reports = &admin.Reports{
 		Instance: o.Instance, Version: o.Version, Log: s.log, Clock: env.Clock, Pool: env.Brokers, Depths: env.Depths,
 		Limits: env.Limits, StallThreshold: o.StallThreshold, Host: h,
@@ -225,7 +224,7 @@ func (s *Service) serve(ctx context.Context) error {
 		mesh.Handle(s.mesh, wire.OpPrepare, reports.Prepare),
 		mesh.Handle(s.mesh, wire.OpBrokers, reports.ListBrokers),
 		mesh.Handle(s.mesh, wire.OpQueues, reports.ListQueues),
-		(&execution.API{Conn: s.conn, Leases: s.host.env.Leases, Users: s.users, Gate: s.gate, Local: s.host.executions, ParseCompletion: s.host.ingress.ParseCompletion}).Serve(s.mesh),
+		(&execution.API{Conn: s.conn, Leases: s.host.env.Leases, Users: s.users, Gate: s.gate, Local: s.host.executions, Parser: s.host.ingress}).Serve(s.mesh),
 		mesh.Endpoint(s.mesh, "history", wire.HistorySubject(serviceName), shardhost.NewHistorySearcher(s.conn, serviceName, s.host.ShardCount()).Find),
 		mesh.Handle(s.mesh, wire.OpStats, reports.Stats),
 		(&join.API{Conn: s.conn, Leases: s.host.env.Leases, Users: s.users, Local: s.host.joins}).Serve(s.mesh),

@@ -157,6 +157,13 @@ type Store interface { //nolint:interfacebloat // every store implements the who
 	Demand(queue string, d Demand)
 	// Message returns the entry's message, or nil if it is not in memory.
 	Message(e *Entry) *Message
+	// Expiry returns when the entry's message expires unless it starts, in Unix nanoseconds, or 0 if it has no expiry.
+	Expiry(e *Entry) int64
+	// TraceState returns the entry's span references and the time of its last failure.
+	TraceState(e *Entry) (spans string, lastFailure int64)
+	// ReturnedAt returns when the entry came back from a delay or a dead-letter queue, in Unix nanoseconds. It may return 0
+	// if that was no later than the entry's due time.
+	ReturnedAt(e *Entry) int64
 	// Load reads the messages of entries and calls Shard.Read for each.
 	Load(entries []*Entry)
 	// Meta returns the entry's delivery state without reading the message.

@@ -69,6 +69,17 @@ func (s *Store) Demand(string, broker.Demand) {}
 // Message returns the entry's message, or nil if its body is not in memory.
 func (s *Store) Message(e *broker.Entry) *broker.Message { return s.ledger.Message(e) }
 
+// Expiry returns the expiry of the entry's message in Unix nanoseconds, or 0.
+func (s *Store) Expiry(e *broker.Entry) int64 { return s.ledger.Expiry(e) }
+
+// TraceState returns the entry's span references and the time of its last failure.
+func (s *Store) TraceState(e *broker.Entry) (spans string, lastFailure int64) {
+	return s.ledger.TraceState(e)
+}
+
+// ReturnedAt returns when the entry came back to its queue in Unix nanoseconds, or 0.
+func (s *Store) ReturnedAt(e *broker.Entry) int64 { return s.ledger.ReturnedAt(e) }
+
 // Load reads the entries' messages from the log.
 func (s *Store) Load(entries []*broker.Entry) { s.ledger.Load(entries...) }
 

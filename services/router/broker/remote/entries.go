@@ -143,6 +143,23 @@ func (s *entryTable) Message(e *broker.Entry) *message.Message {
 	return nil
 }
 
+// Expiry returns the expiry of the entry's message in Unix nanoseconds, or 0.
+func (s *entryTable) Expiry(e *broker.Entry) int64 {
+	if m := s.Message(e); m != nil {
+		return m.Expiry()
+	}
+	return 0
+}
+
+// TraceState returns the entry's span references and the time of its last failure.
+func (s *entryTable) TraceState(e *broker.Entry) (spans string, lastFailure int64) {
+	meta := s.Meta(e)
+	return meta.Spans, meta.LastFailure
+}
+
+// ReturnedAt returns when the entry came back to its queue in Unix nanoseconds, or 0.
+func (s *entryTable) ReturnedAt(e *broker.Entry) int64 { return broker.ReturnedAtFromHistory(s, e) }
+
 // Load reports each entry's message without I/O, because live messages are in memory.
 func (s *entryTable) Load(entries []*broker.Entry) {
 	s.post(func() {

@@ -22,6 +22,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
+	"github.com/waybill-mq/waybill/services/router/internal/outbox"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
@@ -96,6 +97,7 @@ const maxVersions = 4096
 type Canceler struct {
 	*Shard
 	Log     *slog.Logger
+	Outbox  *outbox.Outbox
 	Ledger  CancelLedger
 	Tracker *delivery.Tracker
 	Conn    shardenv.Conn

@@ -13,6 +13,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/internal/outbox"
 	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
 )
 

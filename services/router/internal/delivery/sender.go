@@ -149,7 +149,7 @@ func (sn *Sender) startSpan(d *Delivery, m *broker.Message) map[string][]string 
 		return m.Headers
 	}
 	e := d.Entry
-	spans, _ := sn.Stores.TraceState(e)
+	spans, _ := sn.Stores.Of(e).TraceState(e)
 	d.span = sn.Tracer.Deliver(m.Headers, spans, d.Queue.Destination(), tracing.Message{
 		ID: e.ID.String(), Size: len(m.Body), Attempt: e.Attempt, Generation: e.Generation,
 	})

@@ -42,10 +42,9 @@ type API struct {
 	Leases *lease.Manager
 	Users  *users.Cache
 	Gate   *format.Gate
+	Parser publish.Parser
 	// Local returns the table of the shard with the given index, or nil if that is not open on this router.
 	Local func(index int) *Table
-	// ParseCompletion validates a completion message.
-	ParseCompletion func(execution string, c *clientwire.Completion) (*publish.Request, error)
 }
 
 // Serve adds the endpoints to s.
@@ -102,7 +101,7 @@ func (a *API) completion(ctx context.Context, id string, c *clientwire.Completio
 			return nil, err
 		}
 	}
-	p, err := a.ParseCompletion(id, c)
+	p, err := a.Parser.ParseCompletion(id, c)
 	if err != nil {
 		return nil, err
 	}

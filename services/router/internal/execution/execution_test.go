@@ -11,6 +11,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
 )
 
 func TestSummaries_EvictOldestOfFullShare(t *testing.T) {
@@ -77,7 +78,7 @@ func TestSnapshot_AddsHoldings(t *testing.T) {
 
 func TestSnapshot_IsNotIdleWithoutServices(t *testing.T) {
 	s := &snapshot{routes: map[string]*routeSnapshot{}, state: protocol.ExecutionClosed}
-	Services{Holders: func() (string, string) { return "", "" }}.complete(t.Context(), s)
+	Services{Targets: &shardtest.Targets{AreUnknown: true}}.complete(t.Context(), s)
 	if s.isIdle() {
 		t.Error("got an idle execution, want a reason that its counts are unknown")
 	}

@@ -49,7 +49,7 @@ func (t *Table) hasRoomForSummary(user string) bool {
 func (t *Table) expireSummaries() {
 	ss := &t.summaries
 	for n := 0; n < maxExpiriesPerTick && !ss.isPruned; n++ {
-		s := ss.firstExcess(wire.Usage{Memory: t.SummaryBytes, Storage: t.StorageQuota() / storageDivisor}, t.Clock.Now)
+		s := ss.firstExcess(wire.Usage{Memory: t.SummaryBytes, Storage: t.Quota.ShardQuota().Storage / storageDivisor}, t.Clock.Now)
 		if s == nil {
 			break
 		}

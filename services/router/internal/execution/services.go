@@ -14,6 +14,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 )
 
 // requestValidity is how long a request to remove an execution's messages stays valid. With
@@ -25,12 +26,12 @@ const MaxDepthQueries = 8
 
 // Services queries the other places that hold an execution's state. Its methods block.
 type Services struct {
-	Conn *nats.Conn
+	Conn      *nats.Conn
+	ShardName string
+	Targets   shardenv.Targets
 	// DepthSlots has an element for each running depth query of the router. Its capacity keeps many executions from
 	// overloading a broker.
 	DepthSlots chan struct{}
-	// Holders returns the shard's retry and DLQ shards, or empty names if they are not known yet.
-	Holders func() (retry, dlq string)
 }
 
 // complete adds the messages outside the shard to c. It sets c.doubt if they are not known when ctx ends.
@@ -122,7 +123,7 @@ func (r *routeSnapshot) addDepths(ctx context.Context) error {
 
 // holdings sends q to the retry shard and the DLQ shard.
 func (s Services) holdings(ctx context.Context, q wire.HoldingsRequest) (delayed, dead wire.HoldingsReply, err error) {
-	retry, dlq := s.Holders()
+	retry, dlq := s.Targets.Of(s.ShardName)
 	if retry == "" {
 		return delayed, dead, protocol.Errorf(protocol.CodeUnavailable, "the router has not found the retry and dlq services yet")
 	}

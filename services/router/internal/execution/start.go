@@ -94,7 +94,7 @@ func withoutTrace(headers map[string]string) map[string]string {
 func (t *Table) parseStart(q *wire.ExecutionRequest) *start {
 	stored, encodeErr := encodeStart(*q.Start)
 	sum := sha256.Sum256(stored)
-	messages, err := t.ParseStart(q.Execution, q.Start)
+	messages, err := t.Parser.ParseStart(q.Execution, q.Start)
 	for i := range messages {
 		messages[i].Message.Publisher = q.User
 		messages[i].Message.Membership = membershipOf(q.Start, i)

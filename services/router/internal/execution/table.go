@@ -20,7 +20,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/item"
@@ -28,6 +27,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/placement/reconcile"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/staging"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
@@ -51,14 +51,12 @@ type Table struct {
 	Gate     *format.Gate
 	Stager   *staging.Stager
 	Reader   *shardhost.Reader
-	// ParseStart validates the messages of a start request. It is safe for concurrent use.
-	ParseStart func(execution string, q *clientwire.ExecutionStartRequest) ([]publish.Request, error)
+	Parser   publish.Parser
+	Quota    shardenv.Quota
 	// MaxRoutes limits the routes of each execution.
 	MaxRoutes int
 	// SummaryBytes limits the memory of the summaries.
 	SummaryBytes int64
-	// StorageQuota returns the shard's part of the mesh's storage quota, or 0 if that is unknown.
-	StorageQuota func() int64
 
 	// active holds the executions that have queues or have not ended. Any other exists only as a record in the ledger.
 	active    map[string]*run

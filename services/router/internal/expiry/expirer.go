@@ -27,7 +27,6 @@ const (
 type Ledger interface {
 	stores.Metadata
 	Metadata(key string) []byte
-	Expiry(e *ledger.Entry) int64
 	SetSettledBy(e *ledger.Entry, worker *ledger.Worker, took time.Duration)
 }
 
@@ -48,12 +47,9 @@ type Expirer struct {
 	nextHistory int   // see storeHistory
 }
 
-// Track starts the timer of an entry that has joined the shard. m may be nil for an entry of the ledger.
-func (x *Expirer) Track(e *broker.Entry, m *broker.Message) {
-	at := x.Ledger.Expiry(e)
-	if stores.IsRemote(e) {
-		at = m.Expiry()
-	}
+// Track starts the timer of an entry that has joined the shard.
+func (x *Expirer) Track(e *broker.Entry) {
+	at := x.Stores.Of(e).Expiry(e)
 	if at == 0 || x.hasStarted(e) {
 		return
 	}
@@ -71,15 +67,11 @@ func (x *Expirer) hasStarted(e *broker.Entry) bool {
 }
 
 // Expiry returns when e expires unless it starts, in Unix nanoseconds, or 0 if it cannot expire.
-func (x *Expirer) Expiry(e *broker.Entry) (at int64) {
+func (x *Expirer) Expiry(e *broker.Entry) int64 {
 	if len(x.timers) == 0 {
 		return 0
 	}
-	if !stores.IsRemote(e) {
-		at = x.Ledger.Expiry(e)
-	} else if m := x.Stores.Of(e).Message(e); m != nil {
-		at = m.Expiry()
-	}
+	at := x.Stores.Of(e).Expiry(e)
 	if at == 0 || x.hasStarted(e) {
 		return 0
 	}
@@ -89,7 +81,7 @@ func (x *Expirer) Expiry(e *broker.Entry) (at int64) {
 // HasExpired reports whether the ledger entry e will never be delivered again because of its expiry. Such an
 // entry can stay in the shard for a while. If it is held for recovery, a worker may still be running it.
 func (x *Expirer) HasExpired(e *broker.Entry) bool {
-	at := x.Ledger.Expiry(e)
+	at := x.Stores.Builtin.Expiry(e)
 	return at != 0 && at <= x.Clock.Wall && queue.StateOf(e) != queue.StateInFlight && !x.hasStarted(e)
 }
 
@@ -148,14 +140,10 @@ func (x *Expirer) discard(e *broker.Entry) {
 	q := x.Queues.Of(e)
 	x.Backlog.Settle(e, q, ledger.ExpiredUnstarted)
 	q.MarkFinished(e)
-	if stores.IsRemote(e) {
-		x.Queues.Count(q, ledger.ExpiredUnstarted)
-		return
-	}
 	x.RecordExpiry(e)
 }
 
-// RecordExpiry counts a discarded ledger entry as expired, and marks it in its history.
+// RecordExpiry counts a discarded entry as expired, and marks it in the ledger's history if it has one.
 func (x *Expirer) RecordExpiry(e *broker.Entry) {
 	x.Ledger.SetSettledBy(e, ledger.ExpiryWorker, 0)
 	x.Queues.CountWith(e, ledger.ExpiredUnstarted)

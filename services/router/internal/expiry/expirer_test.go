@@ -15,18 +15,6 @@ import (
 
 const name = "/queue/e/r"
 
-type fakeLedger struct {
-	*shardtest.Ledger
-	builtin *shardtest.Store
-}
-
-func (l fakeLedger) Expiry(e *ledger.Entry) int64 {
-	if m := l.builtin.Messages[e]; m != nil {
-		return m.Expiry()
-	}
-	return 0
-}
-
 type fixture struct {
 	*shardtest.Fixture
 	expirer Expirer
@@ -36,7 +24,7 @@ func newFixture(t *testing.T) *fixture {
 	t.Helper()
 	f := &fixture{Fixture: shardtest.New(t)}
 	f.expirer = Expirer{
-		Clock: &f.Clock, Ledger: fakeLedger{f.Ledger, f.Builtin}, Stores: &f.Stores, Queues: &f.Queues, Backlog: &f.Backlog, Tracker: &delivery.Tracker{},
+		Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Backlog: &f.Backlog, Tracker: &delivery.Tracker{},
 	}
 	return f
 }
@@ -45,7 +33,7 @@ func newFixture(t *testing.T) *fixture {
 func (f *fixture) track(s *shardtest.Store, body string, ttl time.Duration) *broker.Entry {
 	e := f.NewEntry(s, name, 0, body)
 	s.Messages[e].SetExpiry(time.Unix(0, f.Clock.Wall).Add(ttl))
-	f.expirer.Track(e, s.Messages[e])
+	f.expirer.Track(e)
 	return e
 }
 

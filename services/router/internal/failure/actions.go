@@ -118,14 +118,11 @@ func (ac *Actions) applyAfterTransfer(d *delivery.Delivery, v wire.Decision) {
 // supportedAction downgrades an action to one that e's broker supports. Without retries a message
 // is dead-lettered, and without a DLQ it is settled.
 func (ac *Actions) supportedAction(e *broker.Entry, v wire.RetryAction) wire.RetryAction {
-	r := ac.Stores.RemoteOf(e)
-	if r == nil {
-		return v
-	}
-	if !r.Caps.Retries && (v == wire.ActionRetryAt || v == wire.ActionHold) {
+	caps := ac.Stores.Capabilities(ac.Stores.Of(e))
+	if !caps.Retries && (v == wire.ActionRetryAt || v == wire.ActionHold) {
 		v = wire.ActionDeadLetter
 	}
-	if !r.Caps.DeadLetters && v == wire.ActionDeadLetter {
+	if !caps.DeadLetters && v == wire.ActionDeadLetter {
 		v = wire.ActionSettle
 	}
 	return v

@@ -50,10 +50,10 @@ func (mv *Mover) DeadLetter(e *broker.Entry, meta broker.Meta) bool {
 		remote = mv.Stores.Of(e).Message(e)
 	}
 	isStaged := mv.Stores.Of(e).DeadLetter(e, meta)
-	if isStaged {
-		mv.traceRemoteDeadLetter(e, &meta)
+	if isStaged && remote != nil {
+		mv.traceRemoteDeadLetter(e, remote, &meta)
 	}
-	isStaged = mv.countIf(isStaged || mv.transferToLedger(mv.Stores.RemoteOf(e), e, meta), e, ledger.DeadLettered)
+	isStaged = mv.countIf(isStaged || mv.transferToLedger(e, meta), e, ledger.DeadLettered)
 	if isStaged && mv.OnDeadLettered != nil {
 		mv.OnDeadLettered(e, remote, &meta)
 	}
@@ -129,10 +129,10 @@ func (mv *Mover) delay(e *broker.Entry, meta broker.Meta) bool {
 	if e.Unique {
 		return store.Return(e, meta)
 	}
-	if r := mv.Stores.RemoteOf(e); r != nil && r.Caps.Delay == driver.DelayMesh {
-		return mv.transferToLedger(r, e, meta) || store.Retry(e, meta) || store.Return(e, meta)
+	if mv.Stores.Capabilities(store).Delay == driver.DelayMesh {
+		return mv.transferToLedger(e, meta) || store.Retry(e, meta) || store.Return(e, meta)
 	}
-	return store.Retry(e, meta) || mv.transferToLedger(mv.Stores.RemoteOf(e), e, meta) || store.Return(e, meta)
+	return store.Retry(e, meta) || mv.transferToLedger(e, meta) || store.Return(e, meta)
 }
 
 // DeferUntilDue hands e over to the retry service or pauses it in the shard.
@@ -155,8 +155,11 @@ func (mv *Mover) mustDelayInPlace(e *broker.Entry) bool {
 // WouldOvertake reports whether the new entry e must go through the retry service even if it is already due, because
 // that service may still hold earlier scheduled messages. The type of the queue is ignored, because a shard that has just
 // opened does not know it.
-func WouldOvertake(e *broker.Entry) bool {
-	return e.Due > 0 && queue.IsScheduled(e) && !stores.IsRemote(e) && !e.Unique
+func WouldOvertake(e *broker.Entry) bool { return e.Due > 0 && usesRetryService(e) }
+
+// usesRetryService reports whether e is an entry of the ledger whose scheduled delay is spent in the retry service.
+func usesRetryService(e *broker.Entry) bool {
+	return queue.IsScheduled(e) && !stores.IsRemote(e) && !e.Unique
 }
 
 // AwaitsHandover reports whether e is a scheduled message that has neither been handed over to the retry service nor
@@ -201,7 +204,7 @@ func (mv *Mover) Tick() {
 		refuse()
 	}
 	mv.skipped = nil
-	paused := mv.Backlog.ExtractPaused(mv.Backlog.PausedEntries(), func(e *broker.Entry) bool { return queue.IsScheduled(e) && !stores.IsRemote(e) && !e.Unique })
+	paused := mv.Backlog.ExtractPaused(mv.Backlog.PausedEntries(), usesRetryService)
 	// The retry service returns an entry that is already due without waiting for the others.
 	slices.SortStableFunc(paused, func(a, b *broker.Entry) int { return cmp.Compare(a.Due, b.Due) })
 	for _, e := range paused {

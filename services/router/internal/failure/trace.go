@@ -18,7 +18,7 @@ func (mv *Mover) TraceRemoteDelay(e *broker.Entry) {
 	if mv.Tracer == nil || !stores.IsRemote(e) {
 		return
 	}
-	spans, lastFailure := mv.Stores.TraceState(e)
+	spans, lastFailure := mv.Stores.Of(e).TraceState(e)
 	since, until := time.Unix(0, lastFailure), time.Unix(0, e.Due)
 	if lastFailure == 0 {
 		if id, _ := mv.Stores.RemoteOf(e).Store.CopyID(e); id.Copy >= broker.MinImportCopy {
@@ -31,12 +31,9 @@ func (mv *Mover) TraceRemoteDelay(e *broker.Entry) {
 	}
 }
 
-// traceRemoteDeadLetter records a span if e is being written to the DLQ of a remote broker.
-func (mv *Mover) traceRemoteDeadLetter(e *broker.Entry, meta *broker.Meta) {
-	if mv.Tracer == nil || meta.Spans == "" || !stores.IsRemote(e) {
-		return
-	}
-	if m := mv.Stores.RemoteOf(e).Store.Message(e); m != nil {
+// traceRemoteDeadLetter records a span for e, whose message m is being written to the DLQ of a remote broker.
+func (mv *Mover) traceRemoteDeadLetter(e *broker.Entry, m *broker.Message, meta *broker.Meta) {
+	if mv.Tracer != nil && meta.Spans != "" {
 		mv.Tracer.RecordDeadLetter(meta.Spans, mv.Queues.Of(e).Destination(),
 			tracing.Message{ID: e.ID.String(), Size: len(m.Body), Attempt: meta.Attempt, Generation: meta.Generation},
 			time.Unix(0, meta.LastFailure), meta.Reason)

@@ -24,13 +24,14 @@ type Transfer struct {
 // TransferRefused is like transferToLedger for a message whose copy a full broker has refused. It also
 // returns false if the shards of the retry and DLQ services are unknown.
 func (mv *Mover) TransferRefused(e *broker.Entry, meta broker.Meta) bool {
-	return mv.Targets.Known() && mv.transferToLedger(mv.Stores.RemoteOf(e), e, meta)
+	return mv.Targets.Known() && mv.transferToLedger(e, meta)
 }
 
-// transferToLedger moves a message from the remote broker r into the shard's ledger, to be delayed
-// or, if meta has a reason, dead-lettered. It returns false if r is nil, the shard no longer holds
+// transferToLedger moves a message from its remote broker into the shard's ledger, to be delayed
+// or, if meta has a reason, dead-lettered. It returns false if e is in the ledger, the shard no longer holds
 // e, or the ledger cannot store the whole message.
-func (mv *Mover) transferToLedger(r *stores.Remote, e *broker.Entry, meta broker.Meta) bool {
+func (mv *Mover) transferToLedger(e *broker.Entry, meta broker.Meta) bool {
+	r := mv.Stores.RemoteOf(e)
 	if r == nil || r.Store.Message(e) == nil {
 		return false
 	}

@@ -59,8 +59,7 @@ type Emitter struct {
 	Pressure   *backpressure.Controller
 	Gate       *format.Gate
 	Shards     int // the number of the mesh's router shards
-	// Parse validates a frame of follow-ups.
-	Parse func(execution string, frame []byte) ([]publish.Request, error)
+	Parser     publish.Parser
 
 	lines    map[*queue.Queue]*line
 	waiting  waitingMemory
@@ -165,7 +164,7 @@ func (em *Emitter) newBatch(a delivery.Ack, frame []byte) (*batch, error) {
 	if len(frame) == 0 {
 		return b, nil
 	}
-	requests, err := em.Parse(scope.ExecutionOf(a.Queue.Name), frame)
+	requests, err := em.Parser.ParseFollowUps(scope.ExecutionOf(a.Queue.Name), frame)
 	storesParents := em.Gate.Require(format.Joins) == nil
 	for i := range requests {
 		p := &staging.Publication{Request: requests[i]}

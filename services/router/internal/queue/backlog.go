@@ -263,7 +263,7 @@ func (bl *Backlog) RecordDelaySpan(e *broker.Entry) {
 	if bl.Tracer == nil {
 		return
 	}
-	spans, since := bl.Stores.TraceState(e)
+	spans, since := bl.Stores.Of(e).TraceState(e)
 	if since == 0 && e.Unique { // a scheduled message waits from the publish time in its id
 		since = time.Unix(e.ID.Time().UnixTime()).UnixNano()
 	}

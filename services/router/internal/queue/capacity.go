@@ -21,7 +21,7 @@ const expiryMargin = int64(time.Minute)
 func (q *Queue) allowsPrefetch() bool {
 	p := q.Policy
 	hasRateLimit := p.RateLimit.IsLimited() || p.GroupRateLimit.IsLimited() || p.RouteRateLimit.IsLimited()
-	return !hasRateLimit && q.ready.MaxPriority() == 0 && q.Refusals().Len() == 0 && (!q.IsRemote() || !q.IsEphemeral())
+	return !hasRateLimit && q.ready.MaxPriority() == 0 && q.Refusals().Len() == 0 && !q.IsEphemeral()
 }
 
 // maxDepth returns the largest depth at which e may be delivered. A message with a unique key stays in the shard, where

@@ -43,7 +43,7 @@ func (p Policy) LimitsConcurrency() bool { return p.QueueConcurrency > 0 || p.Gr
 // AdjustedForBroker returns p with the broker's retry delay if q's broker supports only a fixed
 // delay.
 func (p Policy) AdjustedForBroker(q *Queue) Policy {
-	if r := q.Remote(); r != nil && r.Capabilities().Delay == driver.DelayFixed {
+	if q.Capabilities().Delay == driver.DelayFixed {
 		p.BackoffMs, p.BackoffType = q.Defaults().RetryDelay.Milliseconds(), protocol.BackoffFixed
 		p.BackoffMaxMs, p.BackoffJitter = 0, ""
 	}

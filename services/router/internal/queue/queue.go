@@ -14,6 +14,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/builtin"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/ready"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
@@ -252,9 +254,14 @@ func (q *Queue) Unlink() { q.Stored = nil }
 func (q *Queue) IsRemote() bool { return q.table != nil && q.store != q.table.Stores.Builtin }
 
 // IsEphemeral reports whether the queue's broker drops messages when no consumer is connected.
-func (q *Queue) IsEphemeral() bool {
-	r := q.Remote()
-	return r != nil && r.Caps.TopicsOnly
+func (q *Queue) IsEphemeral() bool { return q.Capabilities().TopicsOnly }
+
+// Capabilities returns the features of the broker that receives the queue's publishes. The caller must not modify them.
+func (q *Queue) Capabilities() *driver.Capabilities {
+	if q.table == nil {
+		return &builtin.Capabilities
+	}
+	return q.table.Stores.Capabilities(q.store)
 }
 
 // RemoteEntryCount returns the number of unsettled messages of q that the shard has received from

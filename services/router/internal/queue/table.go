@@ -276,7 +276,7 @@ func (tb *Table) EntryLogger(e *broker.Entry) *slog.Logger {
 	sc := trace.SpanContext{}
 	if d, ok := InFlightOf[InFlight](e); ok && d.SpanContext().IsValid() {
 		sc = d.SpanContext()
-	} else if spans, _ := tb.Stores.TraceState(e); spans != "" {
+	} else if spans, _ := tb.Stores.Of(e).TraceState(e); spans != "" {
 		sc = tracing.Refs(spans)[0]
 	}
 	if !sc.IsValid() {

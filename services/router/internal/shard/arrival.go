@@ -26,9 +26,9 @@ type arrival struct {
 }
 
 // track starts the expiry timer of an entry that is new to the shard, and records its location for the FIFO group that
-// it may block. m may be nil for an entry of the ledger.
-func (sh *shard) track(e *broker.Entry, m *broker.Message) {
-	sh.expirer.Track(e, m)
+// it may block.
+func (sh *shard) track(e *broker.Entry) {
+	sh.expirer.Track(e)
 	sh.blocks.SetLocation(e, !e.Decided, e.Decided)
 }
 

@@ -13,7 +13,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
@@ -36,6 +35,7 @@ type Env struct {
 	Replier     *publish.Replier
 	Latencies   *latency.Recorder
 	Gate        *format.Gate
+	Parser      publish.Parser
 
 	Leases          *lease.Manager
 	Builtin         *builtin.Broker
@@ -47,10 +47,6 @@ type Env struct {
 	SummaryBytes    int64         // for the summaries of the executions in all shards
 	DepthSlots      chan struct{} // see execution.Services
 	PayloadLimit    int           // of a publish, in bytes
-	// ParseFollowUps validates a frame of follow-ups.
-	ParseFollowUps func(execution string, frame []byte) ([]publish.Request, error)
-	// ParseStart validates the messages of a start request.
-	ParseStart func(execution string, q *clientwire.ExecutionStartRequest) ([]publish.Request, error)
 
 	Workers      *workers.Cache
 	Presence     *workers.Presence

@@ -48,18 +48,16 @@ func (o *Handle) Abandon(ctx context.Context, queueName string) error {
 func (sh *shard) wireExecutions() {
 	sh.executions = execution.Table{
 		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, Accounts: &sh.accounts,
-		Shard: executionShard{sh}, SummaryBytes: sh.env.SummaryBytes / int64(sh.env.Leases.Total()),
-		Gate: sh.env.Gate, Joins: &sh.joins, Items: &sh.items, Stager: &sh.stager, Reader: &sh.reader, ParseStart: sh.env.ParseStart,
-		StorageQuota: func() int64 { return sh.env.Limits.Quotas().Storage / int64(sh.env.Leases.Total()) },
-		MaxRoutes:    int(cmp.Or(sh.env.Limits.Limits.ExecutionRoutes, limits.DefaultExecutionRoutes)),
-		Services: execution.Services{
-			Conn: sh.env.Conn, DepthSlots: sh.env.DepthSlots, Holders: func() (string, string) { return sh.env.HandoverTargets.Of(sh.handle.name) },
-		},
+		Shard: executionShard{sh}, SummaryBytes: sh.env.SummaryBytes / int64(sh.env.Leases.Total()), Gate: sh.env.Gate,
+		Joins: &sh.joins, Items: &sh.items, Stager: &sh.stager, Reader: &sh.reader,
+		MaxRoutes: int(cmp.Or(sh.env.Limits.Limits.ExecutionRoutes, limits.DefaultExecutionRoutes)),
+		Services:  execution.Services{Conn: sh.env.Conn, DepthSlots: sh.env.DepthSlots, ShardName: sh.handle.name, Targets: sh.env.HandoverTargets},
+		Parser:    sh.env.Parser, Quota: sh.env,
 	}
 	sh.onceKeys = once.Index{Ledger: sh.ledger, Reader: &sh.reader, Executions: &sh.executions}
 	sh.emitter = followup.Emitter{
-		Clock: &sh.clock, Ledger: sh.ledger, Queues: &sh.queues, Stager: &sh.stager, Executions: &sh.executions, Parse: sh.env.ParseFollowUps,
-		Joins: &sh.joins, Gate: sh.env.Gate, Shards: sh.env.Leases.Total(), Pressure: &sh.pressure,
+		Clock: &sh.clock, Ledger: sh.ledger, Queues: &sh.queues, Stager: &sh.stager, Executions: &sh.executions, Joins: &sh.joins,
+		Gate: sh.env.Gate, Shards: sh.env.Leases.Total(), Pressure: &sh.pressure, Parser: sh.env.Parser,
 	}
 }
 
@@ -100,8 +98,8 @@ func (sh *shard) OnBrokerRetired(name, id string) {
 	}
 }
 
-// checkOpen returns an error unless the execution of r accepts it. It also records the parent of a handler's publish.
-func (sh *shard) checkOpen(r *publish.Request) error {
+// CheckOpen returns an error unless the execution of r accepts it. It also records the parent of a handler's publish.
+func (sh *shard) CheckOpen(r *publish.Request) error {
 	var from string
 	if parent := sh.auditor.Running(r.Parent); parent != nil {
 		from = parent.Queue.Name
@@ -112,7 +110,7 @@ func (sh *shard) checkOpen(r *publish.Request) error {
 	return sh.executions.CheckOpen(r.Route.Queue, from)
 }
 
-func (sh *shard) onStaged(r *publish.Request) {
+func (sh *shard) OnStaged(r *publish.Request) {
 	var user string
 	if sh.env.Limits.PerUser { // otherwise a publisher chooses its own name
 		user = r.Message.Publisher

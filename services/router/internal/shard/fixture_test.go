@@ -20,6 +20,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
@@ -71,10 +72,8 @@ func (f *fixture) must(err error) {
 func (f *fixture) newEnv() *Env {
 	log := slog.New(slog.DiscardHandler)
 	env := &Env{
-		StallThreshold: time.Minute, SummaryBytes: 1 << 20, DepthSlots: make(chan struct{}, 1),
-		ParseFollowUps: func(string, []byte) ([]publish.Request, error) { return nil, errors.ErrUnsupported },
-		ParseStart:     parseKeyedInput,
-		Instance:       "test", Inbox: nats.NewInbox(), WorkerInbox: workers.Inbox(nats.NewInbox()), Log: log, Conn: f.conn, Clock: clock.New(), Tracer: f.tracer,
+		StallThreshold: time.Minute, SummaryBytes: 1 << 20, DepthSlots: make(chan struct{}, 1), Parser: fakeParser{},
+		Instance: "test", Inbox: nats.NewInbox(), WorkerInbox: workers.Inbox(nats.NewInbox()), Log: log, Conn: f.conn, Clock: clock.New(), Tracer: f.tracer,
 		Replier: publish.NewReplier(f.conn, log), Depths: new(brokerpool.DepthCache), HandoverTargets: new(Targets),
 		Limits:     limits.NewEnforcer(limits.Limits{}, 0, func() (int64, int64) { return 0, 0 }),
 		Superseded: new(atomic.Uint64), ShardTasks: new(sync.WaitGroup), Latencies: latency.NewRecorder(), Gate: f.gate,
@@ -200,4 +199,15 @@ func (f *fixture) wantCounts(when, queue string, want counts) {
 	if got != want {
 		f.t.Errorf("%s %s: got %+v, want %+v", queue, when, got, want)
 	}
+}
+
+// fakeParser refuses all follow-ups and completion messages.
+type fakeParser struct{}
+
+func (fakeParser) ParseFollowUps(string, []byte) ([]publish.Request, error) {
+	return nil, errors.ErrUnsupported
+}
+
+func (fakeParser) ParseCompletion(string, *clientwire.Completion) (*publish.Request, error) {
+	return nil, errors.ErrUnsupported
 }

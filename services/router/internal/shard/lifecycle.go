@@ -61,7 +61,7 @@ func (sh *shard) Opened(led *ledger.Ledger) {
 // reported their deliveries.
 func (sh *shard) restoreEntry(e *broker.Entry) {
 	q := sh.queues.Of(e)
-	sh.track(e, nil)
+	sh.track(e)
 	if e.Decided {
 		q.ResumeHandover()
 		return

@@ -198,7 +198,7 @@ func (sh *shard) Arrived(e *broker.Entry, m *broker.Message) {
 	sh.executions.UnmarkDeadLetter(q.Name, e.ID)
 	sh.results.Resumed(q.Name, e.ID, math.MaxUint32)
 	sh.controls.Canceler.OnArrived(e.ID)
-	sh.track(e, m)
+	sh.track(e)
 	sh.arrive(q, e, arrival{origin: fromStore, message: m})
 }
 
@@ -221,14 +221,14 @@ func (sh *shard) onTransferred(t *failure.Transfer, c *ledger.Commit) {
 	}
 	e := c.Entries[0]
 	q := sh.queues.Of(e)
-	sh.track(e, nil)
+	sh.track(e)
 	sh.arrive(q, e, arrival{origin: fromTransfer, transfer: t})
 }
 
 // onAdopted runs when e, the ledger's copy of a remote entry, has taken that entry's place in its queue.
 func (sh *shard) onAdopted(e *broker.Entry) {
 	q := sh.queues.Of(e)
-	sh.track(e, nil)
+	sh.track(e)
 	sh.arrive(q, e, arrival{origin: fromSpill})
 }
 

@@ -29,15 +29,20 @@ func newSecuredFixture(t *testing.T, l limits.Limits) *fixture {
 	f.configure = func(env *Env) {
 		env.Limits = limits.NewEnforcer(l, 2*testQuota, func() (int64, int64) { return f.Load() })
 		env.Limits.PerUser = true
-		env.ParseFollowUps = func(execution string, route []byte) (all []publish.Request, _ error) {
-			for range 100 {
-				all = append(all, publish.Request{Message: message.Message{ID: uuid.New()}, Route: &publish.Route{Queue: scope.ScopedName(execution, string(route))}})
-			}
-			return all, nil
-		}
+		env.Parser = fanOutParser{}
 	}
 	f.reopen()
 	return f
+}
+
+// fanOutParser reads a frame as the name of a route that gets 100 follow-ups.
+type fanOutParser struct{ fakeParser }
+
+func (fanOutParser) ParseFollowUps(execution string, route []byte) (all []publish.Request, _ error) {
+	for range 100 {
+		all = append(all, publish.Request{Message: message.Message{ID: uuid.New()}, Route: &publish.Route{Queue: scope.ScopedName(execution, string(route))}})
+	}
+	return all, nil
 }
 
 // publishAs publishes up to n messages of one byte, and returns how many were stored before a quota refused one.

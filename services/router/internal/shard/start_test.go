@@ -21,8 +21,8 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
 )
 
-// parseKeyedInput is the fixture's Env.ParseStart. The payload of each message is also its once key.
-func parseKeyedInput(execution string, q *clientwire.ExecutionStartRequest) (all []publish.Request, _ error) {
+// ParseStart uses the payload of each message as its once key.
+func (fakeParser) ParseStart(execution string, q *clientwire.ExecutionStartRequest) (all []publish.Request, _ error) {
 	for _, m := range q.Input {
 		all = append(all, publish.Request{
 			Message: message.Message{ID: uuid.New(), Body: m.Data}, OnceKey: string(m.Data), Route: &publish.Route{Queue: scope.ScopedName(execution, m.Route)},
@@ -128,7 +128,7 @@ func TestRetention_DeletesResultBeforeID(t *testing.T) {
 func TestRetention_EvictsOnlyOwnOldest(t *testing.T) {
 	t.Parallel()
 	f := newFinalizedFixture(t)
-	f.run(func(sh *shard) { sh.executions.StorageQuota = func() int64 { return 8 * 350_000 } }) // the room holds two inputs
+	f.run(func(sh *shard) { sh.executions.Quota = storageQuota(8 * 350_000) }) // the room holds two inputs
 	ids := []string{"b1", "a1", "a2", "a3", "a4"}
 	for _, id := range ids {
 		input := []protocol.StageMessage{{Route: "r", Data: make([]byte, 100_000)}}
@@ -184,3 +184,8 @@ func TestStart_ContinuesOnOwnerThatMissedTheFinalization(t *testing.T) {
 	got := f.wantState(wire.ExecutionRequest{WaitMs: awaitEnd.WaitMs, Result: true}, protocol.ExecutionSucceeded)
 	shardtest.Equal(t, "result", string(got.Result), "42")
 }
+
+// storageQuota is the fixed storage quota of a shard, in bytes.
+type storageQuota int64
+
+func (q storageQuota) ShardQuota() wire.Usage { return wire.Usage{Storage: int64(q)} }

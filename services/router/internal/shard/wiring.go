@@ -204,17 +204,16 @@ func (sh *shard) wireRequests() {
 	sh.stager = staging.Stager{
 		Clock: &sh.clock, Tracer: sh.env.Tracer, Ledger: sh.ledger, Replier: sh.env.Replier, Stores: &sh.stores,
 		Queues: &sh.queues, Jobs: &sh.jobs, Bindings: &sh.bindings, Segments: &sh.segments, Admission: &sh.admission,
-		Receipts: &sh.receipts, LeaseState: sh.leaseState, CheckOpen: sh.checkOpen, OnStaged: sh.onStaged,
-		DeleteQueue: sh.DeleteQueue, HasOwnPause: sh.controls.Pauses.HasOwn, Keys: &sh.keys, Once: &sh.onceKeys, Feeds: sh.executions.Feeds,
-		Outbox: &sh.outbox, Exact: &sh.executions,
+		Receipts: &sh.receipts, Keys: &sh.keys, Once: &sh.onceKeys, Outbox: &sh.outbox, Executions: &sh.executions, Shard: sh,
+		Pauses: &sh.controls.Pauses,
 	}
 	sh.admission = staging.Admission{
 		Clock: &sh.clock, Ledger: sh.ledger, Limits: sh.env.Limits, Usage: sh.env.Limits.Tracker.Own(sh.handle.name),
-		Stores: &sh.stores, Queues: &sh.queues, UserOf: sh.executions.UserOf, Items: &sh.items, Exact: &sh.executions,
+		Stores: &sh.stores, Queues: &sh.queues, Items: &sh.items, Executions: &sh.executions,
 	}
 	sh.receipts = staging.Receipts{
-		Log: sh.env.Log, Stores: &sh.stores, Send: sh.env.Conn.Publish, BuiltinDurability: sh.env.Builtin.Durability,
-		Latencies: sh.env.Latencies, Wake: sh.handle.Wake,
+		Log: sh.env.Log, Stores: &sh.stores, Latencies: sh.env.Latencies, Wake: sh.handle.Wake, Conn: sh.env.Conn,
+		Builtin: sh.env.Builtin,
 	}
 	sh.inspector = inspect.Inspector{
 		Clock: &sh.clock, Ledger: sh.ledger, Limits: sh.env.Limits, DepthCache: sh.env.Depths, Stores: &sh.stores,
@@ -239,7 +238,7 @@ func (sh *shard) requester(kind string) func(subject, detail string, body any) e
 	}
 }
 
-func (sh *shard) leaseState() lease.State { return sh.env.Leases.LeaseState(sh.handle.name) }
+func (sh *shard) LeaseState() lease.State { return sh.env.Leases.LeaseState(sh.handle.name) }
 
 func (sh *shard) openStore(b *brokerpool.Broker) broker.RemoteStore { return b.Attach(sh.ledger, sh) }
 

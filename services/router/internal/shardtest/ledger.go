@@ -164,12 +164,6 @@ func (*Ledger) AccountUsage(uint32, int64) wire.Usage { return wire.Usage{} }
 // Usage returns no usage.
 func (*Ledger) Usage(int64) wire.Usage { return wire.Usage{} }
 
-// ReturnedAt reports that no entry was transferred from another ledger.
-func (*Ledger) ReturnedAt(*ledger.Entry) int64 { return 0 }
-
-// TraceState reports that no entry is traced.
-func (*Ledger) TraceState(*ledger.Entry) (spans string, lastFailure int64) { return "", 0 }
-
 // SetSettledBy does nothing.
 func (*Ledger) SetSettledBy(*ledger.Entry, *ledger.Worker, time.Duration) {}
 

@@ -100,6 +100,23 @@ func (s *Store) Message(e *broker.Entry) *broker.Message { return s.Messages[e] 
 // Meta returns the metadata that was last recorded for e.
 func (s *Store) Meta(e *broker.Entry) broker.Meta { return s.Metas[e] }
 
+// Expiry returns the expiry of the entry's message in Unix nanoseconds, or 0.
+func (s *Store) Expiry(e *broker.Entry) int64 {
+	if m := s.Message(e); m != nil {
+		return m.Expiry()
+	}
+	return 0
+}
+
+// TraceState returns the entry's span references and the time of its last failure.
+func (s *Store) TraceState(e *broker.Entry) (spans string, lastFailure int64) {
+	meta := s.Meta(e)
+	return meta.Spans, meta.LastFailure
+}
+
+// ReturnedAt returns when e came back to its queue according to its history, or 0.
+func (s *Store) ReturnedAt(e *broker.Entry) int64 { return broker.ReturnedAtFromHistory(s, e) }
+
 // Load records "load" and the number of entries. It loads nothing.
 func (s *Store) Load(entries []*broker.Entry) {
 	s.ops = append(s.ops, "load "+strconv.Itoa(len(entries)))

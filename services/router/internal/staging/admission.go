@@ -23,16 +23,14 @@ const publicationOverhead = 512
 // Admission enforces the quotas and tracks the shard's size. The size includes staged publishes:
 // those that were passed to a store and are not confirmed yet.
 type Admission struct {
-	Clock  *clock.Tick
-	Ledger Ledger
-	Limits *limits.Enforcer
-	Usage  *quota.Shard
-	Stores *stores.Set
-	Queues *queue.Table
-	Items  *item.Table
-	Exact  ExactExecutions
-	// UserOf returns the user who is charged for an execution, or "".
-	UserOf func(execution string) string
+	Clock      *clock.Tick
+	Ledger     Ledger
+	Limits     *limits.Enforcer
+	Usage      *quota.Shard
+	Stores     *stores.Set
+	Queues     *queue.Table
+	Items      *item.Table
+	Executions Executions
 
 	depths        map[*queue.Queue]*depthEstimate // of remote queues with a message limit
 	stagedEntries int64                           // publishes being committed
@@ -80,7 +78,7 @@ func (ad *Admission) checkQuotas(p *Publication, to []*queue.Queue) error {
 			stored, cost = stored.Add(ledger.EstimateUsage(q.StoredSize())), ledger.EstimateUsage(copies, p.Size)
 		}
 	}
-	isTracked := copies == 0 && ad.Exact.IsExact(p.Route.Queue)
+	isTracked := copies == 0 && ad.Executions.IsExact(p.Route.Queue)
 	if isTracked { // the outbox holds its body only briefly
 		stored, cost = stored.Add(pendingUsage(ad.Items.Counts(p.Route.Queue).Pending)), pendingUsage(1)
 	}
@@ -132,7 +130,7 @@ func (ad *Admission) ShareOf(user string, cost wire.Usage) quota.Share {
 
 // Fullness returns how full the quotas and totals are for the user of an execution, whose publishes are refused at 1.
 func (ad *Admission) Fullness(execution string) float64 {
-	return ad.Limits.Fullness(ad.ShareOf(ad.UserOf(execution), wire.Usage{}))
+	return ad.Limits.Fullness(ad.ShareOf(ad.Executions.UserOf(execution), wire.Usage{}))
 }
 
 // checkDedupShare returns LIMIT_EXCEEDED if p has a deduplication id for which its user has no room.

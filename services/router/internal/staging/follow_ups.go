@@ -80,7 +80,7 @@ func (st *Stager) AdmitFollowUps(f *FollowUps) error {
 func (st *Stager) canAwaitTarget(f *FollowUps) bool {
 	for name := range f.Targets {
 		backlog := ledger.EstimateUsage(st.Queues.GetOrTemporary(name).StoredSize()).Add(pendingUsage(st.Admission.Items.Counts(name).Pending))
-		if st.Admission.Limits.QuotaRatio(backlog) >= largeBacklogRatio && !st.Feeds(name, f.Parent.Queue.Name) {
+		if st.Admission.Limits.QuotaRatio(backlog) >= largeBacklogRatio && !st.Executions.Feeds(name, f.Parent.Queue.Name) {
 			return true
 		}
 	}
@@ -116,7 +116,7 @@ func (st *Stager) checkAtomic(p *Publication) (size int, isDirect bool, err erro
 	}
 	out := st.prepare(p, q)
 	usesOutbox := st.usesOutbox(p, q, &out)
-	if isDirect = p.currentStore != st.Stores.Builtin && !usesOutbox; isDirect && st.LeaseState() != lease.Held {
+	if isDirect = p.currentStore != st.Stores.Builtin && !usesOutbox; isDirect && st.Shard.LeaseState() != lease.Held {
 		return 0, false, publish.ErrNoLease
 	}
 	if err := st.Admission.checkDedupShare(p); err != nil && !isDirect && !st.Admission.isRepeat(p) {

@@ -76,7 +76,7 @@ func (st *Stager) storeWithOnceKey(p *Publication, q *queue.Queue) error {
 	if err != nil {
 		return err
 	}
-	st.OnStaged(&p.Request) // before the key opens a new execution, which would then have no user
+	st.Shard.OnStaged(&p.Request) // before the key opens a new execution, which would then have no user
 	return st.Once.Add(q.Name, p.OnceKey, &p.Message, size, func() error { return st.store(p, q, st.prepare(p, q)) })
 }
 

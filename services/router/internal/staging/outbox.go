@@ -11,14 +11,6 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 )
 
-// ExactExecutions is the part of execution.Table that decides on the use of the outbox.
-type ExactExecutions interface {
-	// IsExact reports whether the ledger accounts for each item of a queue's execution, which may be new.
-	IsExact(queueName string) bool
-	// NoteForeign records that a remote broker has a message of the queue for which the ledger has no record.
-	NoteForeign(queueName string)
-}
-
 // outboxPublish is a publication whose message is committed before its remote broker gets it. It implements outbox.Publisher.
 type outboxPublish struct {
 	*Publication
@@ -31,7 +23,9 @@ type outboxPublish struct {
 }
 
 // commitsFirst reports whether the messages of q reach their store through the outbox.
-func (st *Stager) commitsFirst(q *queue.Queue) bool { return q.IsRemote() && st.Exact.IsExact(q.Name) }
+func (st *Stager) commitsFirst(q *queue.Queue) bool {
+	return q.IsRemote() && st.Executions.IsExact(q.Name)
+}
 
 // usesOutbox reports whether p, whose store is selected, goes through the outbox. A repetition stores nothing.
 func (st *Stager) usesOutbox(p *Publication, q *queue.Queue, out *broker.Publish) bool {

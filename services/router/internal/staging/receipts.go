@@ -14,18 +14,17 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
 // Receipts sends publishers the receipts that confirm that their messages were stored.
 type Receipts struct {
-	Log    *slog.Logger
-	Stores *stores.Set
-	// Send publishes data and does not retain it.
-	Send func(subject string, data []byte) error
-	// BuiltinDurability returns the durability level of messages on the builtin broker.
-	BuiltinDurability func(queue string) string
-	Latencies         *latency.Recorder
+	Log       *slog.Logger
+	Stores    *stores.Set
+	Latencies *latency.Recorder
+	Conn      shardenv.Conn
+	Builtin   shardenv.Builtin
 	// Wake makes the shard run another turn, in which it must call Flush.
 	Wake func()
 
@@ -92,7 +91,7 @@ func (rc *Receipts) Flush() {
 }
 
 func (rc *Receipts) send(subject string, data []byte) {
-	if err := rc.Send(subject, data); err != nil {
+	if err := rc.Conn.Publish(subject, data); err != nil {
 		rc.Log.Debug("failed to send publish receipt", "error", err)
 	}
 }
@@ -104,7 +103,7 @@ func (rc *Receipts) replyToCall(p *Publication, id uuid.UUID) {
 		body, err = json.Marshal(wire.EnqueueReply{ReceiptID: cmp.Or(p.ReceiptID, id.String())})
 	}
 	if err == nil {
-		err = rc.Send(p.Reply, body)
+		err = rc.Conn.Publish(p.Reply, body)
 	}
 	if err != nil {
 		rc.Log.Debug("failed to reply to call", "error", err)
@@ -162,7 +161,7 @@ func (rc *Receipts) recordDurability(p *Publication) {
 
 // limitDurability lowers p.durability to that of the ledger and, unless r is nil, to that of a queue on r.
 func (rc *Receipts) limitDurability(p *Publication, r *stores.Remote, queueName string) {
-	p.durability = weaker(p.durability, rc.BuiltinDurability(""))
+	p.durability = weaker(p.durability, rc.Builtin.Durability(""))
 	if r != nil {
 		p.durability = weaker(p.durability, r.Durability(queueName))
 	}

@@ -54,36 +54,56 @@ type Ledger interface {
 	Usage(now int64) wire.Usage
 }
 
+// Shard connects a publish to the components that this package cannot import.
+type Shard interface {
+	// LeaseState returns the state of this router's lease on the shard.
+	LeaseState() lease.State
+	// CheckOpen returns an error if the execution of a publish is closed to it.
+	CheckOpen(r *publish.Request) error
+	// OnStaged is called after a publish to a queue was passed to its store.
+	OnStaged(r *publish.Request)
+	// DeleteQueue deletes the shard's state for a queue.
+	DeleteQueue(name string) bool
+}
+
+// Executions is the part of execution.Table that this package uses.
+type Executions interface {
+	// IsExact reports whether the ledger accounts for each item of a queue's execution, which may be new.
+	IsExact(queueName string) bool
+	// NoteForeign records that a remote broker has a message of the queue for which the ledger has no record.
+	NoteForeign(queueName string)
+	// Feeds reports whether messages of one queue lead to messages in another, or the two are the same.
+	Feeds(from, to string) bool
+	// UserOf returns the user who is charged for an execution, or "".
+	UserOf(execution string) string
+}
+
+// Pauses is the part of control.Pauses that this package uses.
+type Pauses interface {
+	// HasOwn reports whether a queue is paused other than through its execution.
+	HasOwn(name string) bool
+}
+
 // Stager passes publishes to the stores of their queues and replies when they are stored.
 type Stager struct {
 	Clock *clock.Tick
 	// Tracer is nil if tracing is disabled.
-	Tracer    *tracing.Tracer
-	Ledger    Ledger
-	Replier   *publish.Replier
-	Stores    *stores.Set
-	Queues    *queue.Table
-	Jobs      *queue.JobRouter
-	Bindings  *topic.Bindings
-	Segments  *migrate.Segments
-	Keys      *unique.Index
-	Once      *once.Index
-	Outbox    *outbox.Outbox
-	Exact     ExactExecutions
-	Admission *Admission
-	Receipts  *Receipts
-	// LeaseState returns the state of this router's lease on the shard.
-	LeaseState func() lease.State
-	// CheckOpen returns an error if the execution of a publish is closed to it.
-	CheckOpen func(r *publish.Request) error
-	// OnStaged is called after a publish to a queue was passed to its store.
-	OnStaged func(r *publish.Request)
-	// Feeds reports whether messages of one queue lead to messages in another, or the two are the same.
-	Feeds func(from, to string) bool
-	// HasOwnPause reports whether a queue is paused other than through its execution.
-	HasOwnPause func(name string) bool
-	// DeleteQueue deletes the shard's state for a queue.
-	DeleteQueue func(name string) bool
+	Tracer     *tracing.Tracer
+	Ledger     Ledger
+	Replier    *publish.Replier
+	Stores     *stores.Set
+	Queues     *queue.Table
+	Jobs       *queue.JobRouter
+	Bindings   *topic.Bindings
+	Segments   *migrate.Segments
+	Keys       *unique.Index
+	Once       *once.Index
+	Outbox     *outbox.Outbox
+	Executions Executions
+	Admission  *Admission
+	Receipts   *Receipts
+	Shard      Shard
+	Pauses     Pauses
 
 	producers producerTable
 	revocable map[ledger.DedupKey]*outboxPublish // see revocableOriginal
@@ -173,7 +193,7 @@ func (st *Stager) stage(p *Publication) error {
 		return p.Rejection
 	case st.Queues.Draining:
 		return publish.ErrDraining
-	case len(st.Stores.Remotes) > 0 && st.LeaseState() != lease.Held:
+	case len(st.Stores.Remotes) > 0 && st.Shard.LeaseState() != lease.Held:
 		return publish.ErrNoLease // the log rejects a former owner's writes, but a remote broker does not
 	}
 	if p.Route.Topic != "" {
@@ -182,7 +202,7 @@ func (st *Stager) stage(p *Publication) error {
 	if st.Queues.Lookup(p.Route.Queue) == nil && st.isInSlot(p) {
 		return st.repeatReceipt(p)
 	}
-	if err := st.CheckOpen(&p.Request); err != nil {
+	if err := st.Shard.CheckOpen(&p.Request); err != nil {
 		return st.stageRepeat(p, err)
 	}
 	if st.Queues.Fences.Blocks(p.Route.Queue) {
@@ -207,7 +227,7 @@ func (st *Stager) stageInQueue(p *Publication, q *queue.Queue) error {
 	case isSuppressed:
 		return nil
 	}
-	if p.Unique != nil && !q.IsRemote() {
+	if p.Unique != nil && q.Capabilities().UniqueKeys {
 		if kept, err := st.checkKey(p); kept || err != nil {
 			return err
 		}
@@ -222,7 +242,7 @@ func (st *Stager) stageInQueue(p *Publication, q *queue.Queue) error {
 	if err := st.store(p, q, st.prepare(p, q)); err != nil {
 		return err
 	}
-	st.OnStaged(&p.Request)
+	st.Shard.OnStaged(&p.Request)
 	return nil
 }
 
@@ -257,8 +277,8 @@ func (st *Stager) stageRepeat(p *Publication, refusal error) error {
 // DeleteIfUnused deletes a queue that exists only because of a refused publish, which must not use up memory.
 func (st *Stager) DeleteIfUnused(name string) {
 	q := st.Queues.Lookup(name)
-	if q != nil && q.Stored == nil && q.Jobs == nil && !st.HasOwnPause(name) && !st.Segments.IsMigrating(q) && !q.HasOptions() && !st.Stores.IsOnRemote(name) {
-		st.DeleteQueue(name)
+	if q != nil && q.Stored == nil && q.Jobs == nil && !st.Pauses.HasOwn(name) && !st.Segments.IsMigrating(q) && !q.HasOptions() && !st.Stores.IsOnRemote(name) {
+		st.Shard.DeleteQueue(name)
 	}
 }
 
@@ -301,7 +321,7 @@ func (st *Stager) store(p *Publication, q *queue.Queue, out broker.Publish) erro
 		return err
 	}
 	if st.isOversized(p) {
-		st.Exact.NoteForeign(q.Name)
+		st.Executions.NoteForeign(q.Name)
 	}
 	if p.Unique != nil {
 		st.Keys.Reserve(q.Name, p.Unique.Key, p.Message.ID)
@@ -343,13 +363,11 @@ func checkPublishSupport(r *stores.Remote, p *Publication) error {
 // hasPriorities reports whether q is a remote queue with priorities. It also checks the broker's
 // queue, because the subscriber that requested priorities may not be registered.
 func (st *Stager) hasPriorities(q *queue.Queue) bool {
-	if !q.IsRemote() {
+	r := q.Remote()
+	if r == nil {
 		return false
 	}
-	var declared uint8
-	if r := q.Remote(); r != nil {
-		declared, _ = r.Store.MaxPriority(q.Name)
-	}
+	declared, _ := r.Store.MaxPriority(q.Name)
 	return q.Policy.MaxPriority > 0 || declared > 0
 }
 

@@ -26,6 +26,7 @@ import (
 
 type fixture struct {
 	*shardtest.Fixture
+	shardtest.Items
 	stager   Stager
 	segments migrate.Segments
 
@@ -38,18 +39,15 @@ func newFixture(t *testing.T, l limits.Limits) *fixture {
 	f := &fixture{Fixture: shardtest.New(t), lease: lease.Held}
 	f.segments = migrate.Segments{Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, OnCommitted: func() { f.stager.ReleaseHeld() }}
 	bindings := &topic.Bindings{Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Shard: &f.Fake.Shard}
-	admission := &Admission{Items: new(item.Table), Exact: shardtest.Items{}, Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues}
+	admission := &Admission{Items: new(item.Table), Executions: f, Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues}
 	admission.Limits = limits.NewEnforcer(l, 1<<30, admission.Load)
 	admission.Usage = admission.Limits.Tracker.Own("shard")
 	f.stager = Stager{
-		Outbox: new(outbox.Outbox), Exact: shardtest.Items{},
-		Clock: &f.Clock, Ledger: f.Ledger, Replier: publish.NewReplier(f, f.Log), Stores: &f.Stores, Queues: &f.Queues, Jobs: &f.Jobs,
-		Bindings: bindings, Segments: &f.segments, Admission: admission, LeaseState: func() lease.State { return f.lease },
-		CheckOpen: func(*publish.Request) error { return nil }, OnStaged: func(*publish.Request) {},
-		HasOwnPause: func(name string) bool { return f.Queues.Lookup(name).IsPaused() }, DeleteQueue: func(string) bool { return true },
+		Outbox: new(outbox.Outbox), Executions: f, Clock: &f.Clock, Ledger: f.Ledger,
+		Replier: publish.NewReplier(f, f.Log), Stores: &f.Stores, Queues: &f.Queues, Jobs: &f.Jobs, Bindings: bindings,
+		Segments: &f.segments, Admission: admission, Shard: f, Pauses: f,
 		Receipts: &Receipts{
-			Stores: &f.Stores, BuiltinDurability: func(string) string { return protocol.DurabilityFsync }, Latencies: f.Queues.Latencies,
-			Send: func(_ string, data []byte) error { return f.PublishMsg(&nats.Msg{Data: data}) },
+			Stores: &f.Stores, Latencies: f.Queues.Latencies, Builtin: &f.Fake.Builtin, Conn: &shardtest.Conn{OnPublish: f.PublishMsg},
 		},
 	}
 	f.Consumers.Listener = bindings
@@ -57,6 +55,14 @@ func newFixture(t *testing.T, l limits.Limits) *fixture {
 	bindings.Restore()
 	return f
 }
+
+func (f *fixture) LeaseState() lease.State        { return f.lease }
+func (*fixture) CheckOpen(*publish.Request) error { return nil }
+func (*fixture) OnStaged(*publish.Request)        {}
+func (*fixture) DeleteQueue(string) bool          { return true }
+func (f *fixture) HasOwn(name string) bool        { return f.Queues.Lookup(name).IsPaused() }
+func (*fixture) Feeds(_, _ string) bool           { return false }
+func (*fixture) UserOf(string) string             { return "" }
 
 func (f *fixture) PublishMsg(m *nats.Msg) error {
 	f.replies = append(f.replies, string(m.Data))
@@ -173,7 +179,7 @@ func TestReceipts_ReportWeakerOfBrokerAndMesh(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			f, b := newFixture(t, limits.Limits{}), shardtest.NewBroker("b")
 			f.UseBroker(b)
-			f.stager.Receipts.BuiltinDurability = func(string) string { return c.mesh }
+			f.Fake.Builtin.Level = c.mesh
 			f.Subscribe("observer", wire.Subscription{Queue: shardtest.Observer})
 			p := &Publication{Request: publish.Request{Route: &c.to, Reply: "reply", Due: c.due}}
 			f.stager.Submit(p)

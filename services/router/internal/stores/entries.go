@@ -129,31 +129,13 @@ func (ss *Set) LiveCount(name string) (n int) {
 	return n
 }
 
-// TraceState returns e's span references and the time of its last failure.
-func (ss *Set) TraceState(e *broker.Entry) (spans string, lastFailure int64) {
-	if !IsRemote(e) {
-		return ss.Ledger.TraceState(e)
-	}
-	meta := ss.Of(e).Meta(e)
-	return meta.Spans, meta.LastFailure
-}
-
 // ReadySince returns when e became deliverable, in Unix nanoseconds: when it was published, became due
 // or was redriven. m is e's message, or nil if the body is not in memory.
 func (ss *Set) ReadySince(e *broker.Entry, m *broker.Message) int64 {
 	if m == nil { // the id of a published message holds its publish time in milliseconds
-		return max(e.Due, cmp.Or(ss.Ledger.ReturnedAt(e), time.Unix(e.ID.Time().UnixTime()).UnixNano()))
+		return max(e.Due, cmp.Or(ss.Of(e).ReturnedAt(e), time.Unix(e.ID.Time().UnixTime()).UnixNano()))
 	}
-	since := max(e.Due, m.PublishedAt)
-	switch {
-	case !IsRemote(e):
-		return max(since, ss.Ledger.ReturnedAt(e))
-	case e.Due == 0 && (e.Generation > 0 || e.Attempt > 1): // redriven, or released before its due time
-		meta := ss.Of(e).Meta(e)
-		return max(since, message.LastEventTime(m, &meta))
-	default:
-		return since
-	}
+	return max(e.Due, m.PublishedAt, ss.Of(e).ReturnedAt(e))
 }
 
 // LiveHistories returns the histories of the received remote entries with the given id.
@@ -228,6 +210,12 @@ func (detachedStore) IsDuplicate(broker.Publish) bool { return false }
 func (detachedStore) Demand(string, broker.Demand) {}
 
 func (detachedStore) Message(*broker.Entry) *broker.Message { return nil }
+
+func (detachedStore) Expiry(*broker.Entry) int64 { return 0 }
+
+func (detachedStore) TraceState(*broker.Entry) (spans string, lastFailure int64) { return "", 0 }
+
+func (detachedStore) ReturnedAt(*broker.Entry) int64 { return 0 }
 
 func (detachedStore) Load([]*broker.Entry) {}
 

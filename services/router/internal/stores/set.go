@@ -11,6 +11,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 )
@@ -20,8 +21,6 @@ type Ledger interface {
 	EntriesOf(queue string, after ledger.Key) iter.Seq[*ledger.Entry]
 	Entry(k ledger.Key) *ledger.Entry
 	Find(queue string, id protocol.MessageID) []*ledger.Entry
-	ReturnedAt(e *ledger.Entry) int64
-	TraceState(e *ledger.Entry) (spans string, lastFailure int64)
 }
 
 // Set holds a shard's builtin store and its stores on remote brokers.
@@ -139,6 +138,15 @@ func (ss *Set) BrokerIDOf(s broker.Store) string {
 		return builtin.Name
 	}
 	return ""
+}
+
+// Capabilities returns the features of a store's broker, or those of the builtin broker if it was detached. The caller
+// must not modify them.
+func (ss *Set) Capabilities(s broker.Store) *driver.Capabilities {
+	if r := ss.RemoteOfStore(s); r != nil {
+		return &r.Caps
+	}
+	return &builtin.Capabilities
 }
 
 // RemoteOfStore returns the remote broker that s belongs to, or nil for builtin.

@@ -20,18 +20,6 @@ const name = "/queue/e/r"
 
 var key = message.UniqueKey{Key: "k"}
 
-type expiryLedger struct {
-	*shardtest.Ledger
-	builtin *shardtest.Store
-}
-
-func (l expiryLedger) Expiry(e *ledger.Entry) int64 {
-	if m := l.builtin.Messages[e]; m != nil {
-		return m.Expiry()
-	}
-	return 0
-}
-
 type fixture struct {
 	*shardtest.Fixture
 	index   Index
@@ -42,7 +30,7 @@ type fixture struct {
 func newFixture(t *testing.T, sub wire.Subscription) *fixture {
 	t.Helper()
 	f := &fixture{Fixture: shardtest.New(t)}
-	f.expirer = expiry.Expirer{Clock: &f.Clock, Ledger: expiryLedger{f.Ledger, f.Builtin}, Queues: &f.Queues, Tracker: new(delivery.Tracker)}
+	f.expirer = expiry.Expirer{Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Tracker: new(delivery.Tracker)}
 	f.index = Index{
 		Blocks: noBlocks{}, Ledger: f, Expirer: &f.expirer, Queues: &f.Queues, Backlog: &f.Backlog, Discard: f.discard,
 		Mover: &f.Fake.Mover,
