@@ -703,7 +703,7 @@ components:
         delay_ms: {type: integer, minimum: 0, description: "Minimum time between a publish and its first delivery."}
         priority_field: {type: string, description: "The payload field that holds the priority. Not for observers."}
         once_field: {type: string, description: "The payload field that holds the once key. Only for routes."}
-        backpressure: {type: boolean, description: "Pause deliveries while a route that this route feeds has a large backlog. Only for routes. The default is true for a stage on the builtin broker."}
+        backpressure: {type: boolean, description: "Pause deliveries while a route that this route feeds has a large backlog. Only for routes. The default is true for a stage."}
         draining: {type: boolean, default: false, description: "If true, the mesh sends no new deliveries."}
 
     FunctionSpec:

@@ -19,7 +19,7 @@ import (
 
 // Emit adds a follow-up: a message to a route of the delivery's execution that is stored if and only if the
 // delivery is acknowledged. An attempt that fails, times out or is revoked emits nothing, so retries do not
-// multiply a pipeline's work. If both routes use the builtin broker, each follow-up is stored exactly once.
+// multiply a pipeline's work. Each follow-up takes effect exactly once.
 //
 // Emit copies data and does not block. Follow-ups keep their order and continue the handler's trace. It is safe
 // for concurrent use until the handler returns, and returns INVALID_ARGS afterwards.

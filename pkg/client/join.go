@@ -34,7 +34,7 @@ const (
 //
 // After calls members once and returns its error. If members fails or panics, neither the held message nor any member is
 // emitted. After also returns the errors of Emit, and UNSUPPORTED for a delay, an expiry, a DedupID, a UniqueKey or a
-// OnceKey. If the execution uses a remote broker, the handler's message is dead-lettered.
+// OnceKey.
 func (d *Delivery) After(route string, data []byte, members func(*Join) error, opts ...PublishOption) error {
 	return (&Join{delivery: d}).fill(route, data, members, opts)
 }

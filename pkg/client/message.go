@@ -115,8 +115,8 @@ func DedupID(id string) PublishOption {
 }
 
 // OnceKey stores the message only if it is the first with this key, which can be any text, for its route of the execution.
-// The key lasts as long as the execution. A suppressed publish gets a Receipt with Duplicate. Jobs, topics and remote
-// brokers refuse the option.
+// The key lasts as long as the execution. A suppressed publish gets a Receipt with Duplicate. Jobs and topics
+// refuse the option.
 func OnceKey(key string) PublishOption {
 	return func(m *Message) { m.onceKey = clientwire.OnceKey(key) }
 }

@@ -139,7 +139,7 @@ func PriorityField(name string) QueueOption { return option("priority_field", na
 
 // OnceField makes a route store only the first message of an execution for each value of the named top-level field of
 // its JSON payload. The value must be a string or an integer, unless the message has a once key of its own. Named
-// queues, observers and remote brokers refuse the option.
+// queues and observers refuse the option.
 func OnceField(name string) QueueOption { return option("once_field", name) }
 
 // Backpressure sets whether a route's deliveries pause while a route that it feeds has a large backlog in the same

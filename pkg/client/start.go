@@ -29,8 +29,7 @@ type Start struct {
 }
 
 // StartExecution creates a closed execution with all of its input in one commit, and returns without waiting for the
-// outcome (see WaitExecutionResult). It returns CONFLICT if the execution exists and was not started by an equal call, and
-// UNSUPPORTED if a route is on a remote broker.
+// outcome (see WaitExecutionResult). It returns CONFLICT if the execution exists and was not started by an equal call.
 //
 // StartExecution is idempotent, and retries during an outage as Publish does. After TIMEOUT or UNAVAILABLE the execution
 // may have started, so repeat the call with the same id.

@@ -34,7 +34,7 @@ type QueueOptions struct { //nolint:recvcheck // a value type, of which only Set
 	PriorityField string `json:"priority_field,omitempty"`
 	// OnceField names the top-level field of a JSON payload that holds the once key of a message that has none: a
 	// string or an integer. Of the messages with one key, a route stores only the first in each execution. It refuses a
-	// message without a key. Only routes on the builtin broker can have the option.
+	// message without a key. Only routes can have the option.
 	OnceField string `json:"once_field,omitempty"`
 
 	// QueueConcurrency limits the deliveries in flight across all workers. Each worker has its own limit too. The

@@ -17,7 +17,7 @@ const (
 	// SubjectExecutionCancel takes an ExecutionCancelRequest. The reply is CONFLICT if the execution has succeeded.
 	SubjectExecutionCancel = Prefix + "execution.cancel."
 	// SubjectExecutionStart takes an ExecutionStartRequest. The reply is CONFLICT if the execution exists and was not
-	// started by an equal request, and UNSUPPORTED if a route is on a remote broker.
+	// started by an equal request.
 	SubjectExecutionStart = Prefix + "execution.start."
 	// SubjectExecutionSkip takes an ExecutionSkipRequest.
 	SubjectExecutionSkip = Prefix + "execution.skip."

@@ -72,7 +72,7 @@ func warnOfNeededSkip(a *app, selector wire.DLQSelector) {
 		return
 	}
 	warn := func(subject, id string) {
-		a.hintf("warning: discarding a dead letter does not skip it; %s then cannot succeed until you run %s (a final stage, or an item on a remote broker, cannot be skipped)",
+		a.hintf("warning: discarding a dead letter does not skip it; %s then cannot succeed until you run %s (a final stage cannot be skipped)",
 			subject, a.command("execution skip "+id+" --all"))
 	}
 	page, err := requestWithin(a, 3*time.Second, admin.SearchDeadLetters, wire.DLQSearchRequest{Selector: selector, Limit: 100})

@@ -203,8 +203,8 @@ export class App {
    * Starts a run with any number of inputs, which may have 512 KiB in total. The run is stored with all of them or not at
    * all, and needs no `closeExecution`. The request is repeated during an outage, for 25 s by default.
    *
-   * @throws CONFLICT if the id belongs to another run, UNSUPPORTED if a stage is on a remote broker, and the errors of
-   * `Stage.enqueue`. After a TIMEOUT the run may exist, so repeat the call only with the same `execution`.
+   * @throws CONFLICT if the id belongs to another run, and the errors of `Stage.enqueue`. After a TIMEOUT the run may
+   * exist, so repeat the call only with the same `execution`.
    */
   start<R = unknown>(inputs: readonly BoundStage[], options: StartOptions<R> = {}): Promise<Run<R>> {
     return startRun(this.#host, inputs, options);

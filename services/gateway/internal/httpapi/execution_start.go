@@ -50,7 +50,7 @@ func (s startAPI) register(api huma.API) {
 	addOperation(api, producer, huma.Operation{
 		OperationID: "start-execution", Method: http.MethodPost, Path: "/executions", Tags: tags, MaxBodyBytes: s.executions.nc.MaxPayload(),
 		Summary:     "Start an execution with its input, final stage, deadline and failure budget",
-		Description: "The start is atomic. It returns CONFLICT if a different request has used the id, and UNSUPPORTED if a route is on a remote broker.",
+		Description: "The start is atomic. It returns CONFLICT if a different request has used the id.",
 	}, s.start)
 	addOperation(api, producer, huma.Operation{
 		OperationID: "rerun-execution", Method: http.MethodPost, Path: "/executions/{execution}/rerun", Tags: tags,

@@ -212,8 +212,8 @@ class App:
         `then` is the final stage. It runs after all other messages, can take their `Results`, and returns the run's
         result. The inputs are limited to 512 KiB in total, so emit a larger fan-out from a first stage.
 
-        Raises UNAVAILABLE if nothing was started, and UNSUPPORTED if a stage is on a remote broker. After TIMEOUT the
-        run may have started, and repeating the call is safe if it sets `execution`.
+        Raises UNAVAILABLE if nothing was started. After TIMEOUT the run may have started, and repeating the call is
+        safe if it sets `execution`.
         """
         return run_inline(start_run(self, BlockingWaiter(), inputs, then, options))
 
