@@ -84,7 +84,9 @@ func (i *inventory) Opened(l *ledger.Ledger) {
 		add("the queue "+q.Name, false)
 	}
 	for key := range l.AllMetadata() {
-		add("the metadata "+key, strings.HasPrefix(key, wire.ExecutionKeyPrefix))
+		if !strings.HasPrefix(key, "cancelled/") { // a shard keeps a fixed number of these histories, in place of a log
+			add("the metadata "+key, strings.HasPrefix(key, wire.ExecutionKeyPrefix))
+		}
 	}
 	for e := range l.Records() {
 		kind := e.RecordKind()

@@ -9,6 +9,9 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/router/balance"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 )
 
@@ -19,7 +22,6 @@ func (t *Table) deleteRemoteQueues(r *run) {
 		case !t.Stores.IsOnRemote(name):
 		case t.keepsSkips(r, name):
 			t.Stores.StopConsuming(name)
-			t.Accounts.CleanUpRemoteQueue(name) // an operator may have discarded them
 		case t.Queues.GetOrCreate(name).Staged() == 0: // an unconfirmed publish could declare the queue again
 			t.Accounts.DeleteRemoteQueue(name)
 		}
@@ -29,6 +31,37 @@ func (t *Table) deleteRemoteQueues(r *run) {
 // keepsSkips reports whether a queue of r must stay on its broker, because skipped dead letters stay for r's retention.
 func (t *Table) keepsSkips(r *run, name string) bool {
 	return !r.purging && r.ItemCounts[scope.Template(name)][1] > 0 && t.summaries.isRetained(r.id) && t.Stores.IsOnRemote(name)
+}
+
+// deleteEmptied deletes the queues that r has kept for skipped items, if their brokers have no dead letters.
+func (t *Table) deleteEmptied(r *run) {
+	var kept []brokerpool.Queue
+	for _, name := range r.queues {
+		kept = append(kept, t.Stores.BrokersOf(name)...)
+	}
+	dead := make(map[string]int64)
+	var err error
+	t.query(r, func(ctx context.Context) {
+		err = brokerpool.QueryDepths(ctx, kept, func(rq *brokerpool.Queue, d driver.Depth, err error) error {
+			dead[rq.QueueName] += d.Dead
+			return err
+		})
+	}, func() {
+		if err != nil {
+			t.checkLater(r, hintInterval)
+			return
+		}
+		limit, isCounted := failedInterval, t.nowMs()-r.Ended >= balance.Window.Milliseconds() // a broker can omit a new dead letter
+		for name, n := range dead {
+			if n > 0 {
+				continue
+			}
+			if limit = pollInterval; isCounted || t.Accounts.ExpectedOnBrokers(name) <= 0 {
+				t.Accounts.DeleteRemoteQueue(name)
+			}
+		}
+		t.checkLater(r, limit)
+	})
 }
 
 // cleanUp deletes all state of r except its summary. The queue of a worker that is still subscribed stays in memory.
@@ -67,7 +100,7 @@ func (t *Table) cleanUp(r *run) {
 		t.forgetOptions(r, configured)
 	case slices.ContainsFunc(r.queues, func(name string) bool { return t.keepsSkips(r, name) }):
 		r.notify()
-		t.checkLater(r, failedInterval)
+		t.deleteEmptied(r)
 	case !t.isClean(r):
 		t.checkLater(r, pollInterval)
 	default:

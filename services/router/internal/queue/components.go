@@ -32,6 +32,8 @@ type Tracker interface {
 	Discard(e *broker.Entry) bool
 	// ForgetKey is called before e returns to its remote broker, from which it will arrive with a new key.
 	ForgetKey(e *broker.Entry)
+	// Requeues returns how often workers have returned e after starting it.
+	Requeues(e *broker.Entry) int
 }
 
 // Expirer removes the entries that have not started in time. *expiry.Expirer implements it.

@@ -200,6 +200,9 @@ func (t *Tracker) Discard(e *broker.Entry) bool {
 // ForgetKey does nothing.
 func (*Tracker) ForgetKey(*broker.Entry) {}
 
+// Requeues returns 0.
+func (*Tracker) Requeues(*broker.Entry) int { return 0 }
+
 // Expirer is a fake queue.Expirer.
 type Expirer struct{ At int64 }
 

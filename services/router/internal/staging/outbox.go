@@ -51,6 +51,9 @@ func (st *Stager) checkOutbox(q *queue.Queue, out broker.Publish) (int, error) {
 	if _, err := check(q.Store(), out); err != nil {
 		return 0, err
 	}
+	if size, limit := len(out.Message.Body), st.Ledger.MaxPayload(); size > limit {
+		return 0, protocol.Errorf(protocol.CodePayloadTooLarge, "the payload of %d bytes exceeds the limit of %d for a message that the mesh must commit: configure a blob store, or send a reference", size, limit)
+	}
 	size, err := check(st.Stores.Builtin, out)
 	return size + outbox.Overhead, cmp.Or(err, st.Outbox.Check(q))
 }

@@ -57,6 +57,9 @@ func (dm *Demand) requeueToBrokers(q *queue.Queue, match func(r *stores.Remote) 
 		for _, e := range requeued {
 			q.Remove(e)
 			q.MarkFinished(e)
+			if dm.Tracker.Requeues(e) > 0 {
+				r.Store.MarkStarted(e)
+			}
 			dm.Tracker.ForgetKey(e)
 			r.Store.Requeue(e)
 		}
