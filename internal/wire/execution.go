@@ -144,6 +144,8 @@ type ExecutionRecord struct {
 	Exact bool `json:"exact,omitempty"`
 	// HasForeign means that a remote broker may also have messages without a record, such as those of other programs.
 	HasForeign bool `json:"has_foreign,omitempty"`
+	// Removals counts the operator's requests that may have removed messages from a broker without identifying them.
+	Removals int `json:"removals,omitempty"`
 	// Elsewhere means that the retry or DLQ shard may have state of the execution, whatever the counters show.
 	Elsewhere bool `json:"elsewhere,omitempty"`
 	// Imports counts the dead letters whose import was admitted, most recently at ImportedAt.

@@ -431,10 +431,14 @@ func TestStats_OmitsDepthsUntilNewShardIsPolled(t *testing.T) {
 	}
 }
 
-func (*fakeShard) CancelledOnBroker(string, int64)        {}
 func (*fakeShard) Discarded(string, []protocol.MessageID) {}
 func (*fakeShard) SkippedItems(context.Context, string, []shardhost.ItemRef) ([]protocol.MessageID, error) {
 	return nil, nil
 }
 
 func (*fakeShard) IsRecorded(context.Context, string, *message.Message) bool { return false }
+
+func (*fakeShard) RemoveFromBroker(_ context.Context, _ string, remove func() (int64, error)) error {
+	_, err := remove()
+	return err
+}

@@ -81,25 +81,34 @@ func (a *Messages) ApplyDelayedOp(ctx context.Context, q wire.BrokerDelayedOpReq
 			return a.Shard.MarkReleased(ctx, rq.ID, q.Actor, all)
 		}
 		release, end := q.Action == shardhost.OpRelease, a.Shard.BeginAdminOp(rq.QueueName)
-		n, err := applyDelayedOp(ctx, rq, driver.AdminOp{Redrive: release, ID: id, Actor: q.Actor, MarkReleased: markReleased})
+		n, err := a.applyToQueue(ctx, rq, driver.AdminOp{Redrive: release, ID: id, Actor: q.Actor, MarkReleased: markReleased})
 		reply.Count += n
 		if release {
 			n = 0 // a released message stays in its queue
 		}
 		end(ledger.Discarded, n, err != nil && !release && rq.Capabilities().DelayedAdmin)
-		if n > 0 {
-			a.Shard.CancelledOnBroker(rq.QueueName, n)
-		}
 		return err
 	})
 	return reply, err
 }
 
-func applyDelayedOp(ctx context.Context, rq *brokerpool.Queue, op driver.AdminOp) (int64, error) {
+func (a *Messages) applyToQueue(ctx context.Context, rq *brokerpool.Queue, op driver.AdminOp) (int64, error) {
 	depth, err := rq.Depth(ctx, rq.QueueName, rq.Delays)
 	if err != nil || depth.Delayed == 0 {
 		return 0, err
 	}
+	if op.Redrive {
+		return applyDelayedOp(ctx, rq, op, depth)
+	}
+	var n int64
+	err = a.Shard.RemoveFromBroker(ctx, rq.QueueName, func() (_ int64, err error) {
+		n, err = applyDelayedOp(ctx, rq, op, depth)
+		return n, err
+	})
+	return n, err
+}
+
+func applyDelayedOp(ctx context.Context, rq *brokerpool.Queue, op driver.AdminOp, depth driver.Depth) (int64, error) {
 	n, err := rq.ApplyDelayedOp(ctx, rq.QueueName, rq.Delays, op)
 	switch {
 	case !errors.Is(err, errors.ErrUnsupported):

@@ -46,8 +46,9 @@ type ItemShard interface {
 	IsRecorded(ctx context.Context, queue string, m *message.Message) bool
 	// SkippedItems returns those of items that cannot be redriven.
 	SkippedItems(ctx context.Context, queue string, items []shardhost.ItemRef) ([]protocol.MessageID, error)
-	// CancelledOnBroker reports the removal of n delayed messages, and Discarded that of dead letters.
-	CancelledOnBroker(queue string, n int64)
+	// RemoveFromBroker calls remove, which cancels messages inside a broker, and accounts for them in their execution.
+	RemoveFromBroker(ctx context.Context, queue string, remove func() (unidentified int64, _ error)) error
+	// Discarded reports the removal of dead letters.
 	Discarded(queue string, ids []protocol.MessageID)
 }
 

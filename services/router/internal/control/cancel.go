@@ -286,9 +286,14 @@ func (c *Canceler) cancelOnBrokers(ctx context.Context, step *CancelStep, result
 
 func (c *Canceler) cancelOnBroker(ctx context.Context, rq *remoteQueue, step *CancelStep, result *CancelResult) error {
 	depth, err := rq.DepthWithTimeout(ctx)
-	if err != nil {
+	if err != nil || depth.Delayed+depth.Ready == 0 {
 		return err
 	}
+	return c.RemoveFromBroker(ctx, rq.QueueName, func() (int64, error) { return c.remove(ctx, rq, depth, step, result) })
+}
+
+// remove removes the message from a queue with the given depth. It returns the number of removed copies if they had no number.
+func (c *Canceler) remove(ctx context.Context, rq *remoteQueue, depth driver.Depth, step *CancelStep, result *CancelResult) (unidentified int64, err error) {
 	unchecked := func(state, reason string) {
 		result.Unchecked = append(result.Unchecked, Unchecked{rq.QueueName, fmt.Sprintf("cannot search the %s messages of %s inside broker %s: %s", state, rq.QueueName, rq.Name(), reason)})
 	}
@@ -314,7 +319,7 @@ func (c *Canceler) cancelOnBroker(ctx context.Context, rq *remoteQueue, step *Ca
 	if err == nil && delayed == 0 && depth.Ready > 0 {
 		if reason := obstacle(rq, depth.Ready, rq.Capabilities().Cancel != driver.ReadyNever); reason != "" {
 			unchecked(wire.StateReady, reason)
-			return nil
+			return 0, nil
 		}
 		ready, err = c.whileIdle(ctx, rq, true, func() (_ int64, err error) {
 			found, err = rq.RemoveReady(ctx, rq.QueueName, step.ID)
@@ -322,10 +327,13 @@ func (c *Canceler) cancelOnBroker(ctx context.Context, rq *remoteQueue, step *Ca
 		})
 	}
 	if delayed+ready == 0 {
-		return err
+		return 0, err
+	}
+	if found[0].Message.Number == 0 {
+		unidentified = delayed + ready
 	}
 	result.add(&CancelResult{Ready: ready, Delayed: delayed, Queue: rq.QueueName})
-	return c.Commit(ctx, func() error {
+	return unidentified, c.Commit(ctx, func() error {
 		c.OnRemoved(rq.QueueName, found[0].Message)
 		c.storeHistory(rq.QueueName, &found[0], step.Actor)
 		return nil

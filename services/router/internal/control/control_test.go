@@ -155,3 +155,8 @@ func TestCancel_RepeatsSearchThatMessageHasOvertaken(t *testing.T) {
 		t.Errorf("got %+v and %v, want one delayed copy", got, err)
 	}
 }
+
+func (fakeShard) RemoveFromBroker(_ context.Context, _ string, remove func() (int64, error)) error {
+	_, err := remove()
+	return err
+}

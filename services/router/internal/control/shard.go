@@ -42,6 +42,8 @@ type Handle interface {
 	// BeginAdminOp stops comparing a queue's counters with its brokers until end is called, which adds n
 	// to counter. Neither function may be called on the shard's goroutine.
 	BeginAdminOp(queue string) (end func(counter ledger.Counter, n int64, uncertain bool))
+	// RemoveFromBroker calls remove, which cancels messages inside a broker, and accounts for them in their execution.
+	RemoveFromBroker(ctx context.Context, queue string, remove func() (unidentified int64, _ error)) error
 }
 
 // Shard holds the parts of a shard that all controls use.

@@ -23,12 +23,20 @@ func (t *Table) RunOf(queueName string) item.Run {
 		return item.Run{}
 	}
 	r := t.lookup(id)
-	return item.Run{Started: r.Started, MaxFailed: r.MaxFailed, Completion: r.CompletionID, IsTracked: t.isTracked(r), HasSummary: r.Summary != nil}
+	return item.Run{Started: r.Started, MaxFailed: r.MaxFailed, Completion: r.CompletionID, IsTracked: t.isTracked(r), HasSummary: r.Summary != nil, HasRemovals: r.Removals > 0}
 }
 
 // isTracked reports whether the outcome of r depends on the records of its items.
 func (t *Table) isTracked(r *run) bool {
 	return r.State != protocol.ExecutionCancelled && r.Summary == nil && r.Exact
+}
+
+// AddRemovals stages a change of wire.ExecutionRecord.Removals for a queue's execution.
+func (t *Table) AddRemovals(queueName string, n int) {
+	if r := t.of(queueName); r != nil && t.isTracked(r) {
+		r.Removals = max(0, r.Removals+n)
+		t.put(r)
+	}
 }
 
 // OnCancelledOnBroker abandons an execution if some of n delayed messages that an operator has cancelled had no record.

@@ -53,11 +53,12 @@ type Watcher interface{ Watch(queueName string) }
 
 // Run describes an execution.
 type Run struct {
-	Started    int64 // see message.Meta.SetRun
-	MaxFailed  int64
-	Completion protocol.MessageID // of a close; it counts as the final stage
-	IsTracked  bool               // its items need records
-	HasSummary bool
+	Started     int64 // see message.Meta.SetRun
+	MaxFailed   int64
+	Completion  protocol.MessageID // of a close; it counts as the final stage
+	IsTracked   bool               // its items need records
+	HasSummary  bool
+	HasRemovals bool // see wire.ExecutionRecord.Removals
 }
 
 // HasOutlived reports whether a message with the given message.Meta.Run has outlived its run. A run gets its summary

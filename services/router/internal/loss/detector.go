@@ -163,12 +163,13 @@ func (d *Detector) observe(w *watch, depth driver.Depth, err error) {
 		return
 	}
 	w.emptySince = min(w.emptySince, d.Clock.Now)
-	wereCancelled := w.cancelled >= w.activity.pending
-	isFinal := d.Items.Shard.RunOf(w.name).MaxFailed > 0 // the budget skips a cancelled item
-	if (!wereCancelled || isFinal) && d.Clock.Now < w.emptySince+int64(d.patience(w.name)) {
+	run := d.Items.Shard.RunOf(w.name)
+	isExplained := w.cancelled >= w.activity.pending && run.MaxFailed == 0 // the budget would skip the items for good
+	if !isExplained && d.Clock.Now < w.emptySince+int64(d.patience(w.name)) {
 		d.alarms.Set(w, d.Clock.Now+int64(minInterval))
 		return
 	}
+	wereCancelled := run.HasRemovals || w.cancelled >= w.activity.pending
 	if !wereCancelled {
 		d.Queues.Log.Error("items of an execution are missing from the broker", "queue", w.name, "messages", w.activity.pending)
 	}

@@ -34,11 +34,7 @@ func (sh *shard) wireControls() {
 			Outbox: &sh.outbox,
 			OnRemoved: func(queueName string, m *broker.Message) {
 				sh.executions.UnmarkDeadLetter(queueName, m.ID)
-				if m.Number != 0 {
-					sh.items.Remote.Cancel(queueName, m.Number)
-				} else { // a foreign message, or a listing without headers
-					sh.cancelledOnBroker(queueName, 1)
-				}
+				sh.items.Remote.Cancel(queueName, m.Number)
 				sh.blocks.Recheck(queueName, true, m.ID)
 				sh.results.Cancelled(queueName, m.ID)
 			},

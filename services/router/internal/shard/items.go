@@ -45,9 +45,23 @@ func (sh *shard) markStarted() {
 	}
 }
 
-// CancelledOnBroker reports that an operator has removed n delayed messages of a queue from a remote broker.
-func (o *Handle) CancelledOnBroker(queueName string, n int64) {
-	o.send(funcEvent(func(sh *shard) { sh.cancelledOnBroker(queueName, n) }))
+// RemoveFromBroker calls remove, which cancels messages of a queue inside its broker. It returns how many of them it has not
+// identified to the shard. The request is committed first, so that a crash does not make those messages look lost.
+func (o *Handle) RemoveFromBroker(ctx context.Context, queueName string, remove func() (unidentified int64, _ error)) error {
+	if scope.ExecutionOf(queueName) != "" {
+		if err := o.Commit(ctx, func() error { o.shard.executions.AddRemovals(queueName, 1); return nil }); err != nil {
+			return err
+		}
+	}
+	n, err := remove()
+	o.send(funcEvent(func(sh *shard) {
+		if n > 0 {
+			sh.cancelledOnBroker(queueName, n)
+		} else if err == nil || protocol.CodeOf(err) == protocol.CodeUnsupported {
+			sh.executions.AddRemovals(queueName, -1)
+		}
+	}))
+	return err
 }
 
 func (sh *shard) cancelledOnBroker(queueName string, n int64) {
