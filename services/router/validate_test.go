@@ -38,8 +38,8 @@ func (minimalBroker) Durability(string) string  { return protocol.DurabilityFsyn
 func (minimalBroker) CheckAccess(context.Context, string) error { return nil }
 func (minimalBroker) Open(context.Context) error                { return nil }
 func (minimalBroker) Close(context.Context) error               { return nil }
-func (minimalBroker) Attach(_ *ledger.Ledger, shard broker.Shard) broker.RemoteStore {
-	return &minimalStore{shard: shard, queues: make(map[string][]int64)}
+func (b minimalBroker) Attach(_ *ledger.Ledger, shard broker.Shard) broker.RemoteStore {
+	return &minimalStore{shard: shard, info: b.Info(), queues: make(map[string][]int64)}
 }
 
 // Depth reports one delayed message in every queue.
@@ -62,6 +62,7 @@ func (minimalBroker) ApplyDelayedOp(context.Context, string, []int64, driver.Adm
 type minimalStore struct {
 	broker.RemoteStore
 	shard  broker.Shard
+	info   driver.Info
 	queues map[string][]int64
 }
 
@@ -189,3 +190,7 @@ func TestCapabilities_UnsupportedFeaturesAreRefused(t *testing.T) {
 func (s *minimalStore) Delays(string) []int64 { return nil }
 
 func (*minimalStore) IsIdle() bool { return true }
+
+func (s *minimalStore) CheckSupport(p broker.Publish) error {
+	return broker.CheckSupport(s.info, p.RequiredFeatures()...)
+}

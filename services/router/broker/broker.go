@@ -8,7 +8,7 @@
 // keep them on a remote broker, through the contract in package driver, and use the ledger for
 // counters and metadata.
 //
-// All stores follow the same state machine. After Shard.Arrived, the shard may deliver a message
+// All stores follow the same state machine. After Shard.Arrived or Shard.Received, the shard may deliver a message
 // until it is settled, handed over or reported Lost. A handover transfers a failed message to the
 // place that holds delayed retries or dead letters. It is recorded durably before the receiver is
 // notified, so a message is never delivered by this shard again after HandoverStarted.
@@ -150,6 +150,8 @@ type Store interface { //nolint:interfacebloat // every store implements the who
 	// Publish stores a message and calls Shard.Stored once it is durable. If Publish returns an
 	// error, nothing was stored.
 	Publish(p Publish) error
+	// CheckSupport returns UNSUPPORTED if p needs a feature that the broker lacks. It ignores p.Message.
+	CheckSupport(p Publish) error
 	// IsDuplicate reports whether p repeats a recent Publish.Dedup or Publish.Slot. The router checks it so that a
 	// duplicate is not stored on another broker after a queue migrates.
 	IsDuplicate(p Publish) bool
@@ -173,6 +175,14 @@ type Store interface { //nolint:interfacebloat // every store implements the who
 	// IsSuperseded reports whether another copy of the entry's message has taken effect. The entry must then be settled
 	// without any effect of its own.
 	IsSuperseded(e *Entry) bool
+	// CopyID identifies the broker's copy of the entry's message across redeliveries. own is false if a
+	// program other than Waybill wrote the message.
+	CopyID(e *Entry) (id driver.CopyID, own bool)
+	// IsBatched reports whether the broker counts the entry's message as one with the message that follows it.
+	IsBatched(e *Entry) bool
+	// SettlesWithCommit reports whether Settle takes effect with the ledger commit that holds the changes staged so far.
+	// Otherwise a caller whose changes must come first waits for that commit.
+	SettlesWithCommit(e *Entry) bool
 	// Settle removes a message and increments counter, which is Acknowledged, Filtered or
 	// Discarded. The write may be deferred, because a lost settlement only causes a redelivery.
 	Settle(e *Entry, counter Counter)
@@ -247,8 +257,10 @@ type Shard interface { //nolint:interfacebloat // one callback for each result t
 	// Post schedules f on the shard's goroutine. It returns false if the shard is closed. It is
 	// safe to call from any goroutine.
 	Post(f func()) bool
-	// Arrived passes the shard an entry to deliver. m may be nil.
+	// Arrived passes the shard a new entry of the ledger. m may be nil.
 	Arrived(e *Entry, m *Message)
+	// Received is like Arrived for the delivery of a remote broker.
+	Received(e *Entry, m *Message)
 	// Lost reports that the broker requeued the entry because its connection or consumer closed.
 	// The message arrives again as a new entry. A handler result that arrives later for the old
 	// entry is ignored and counted as superseded.
@@ -316,11 +328,6 @@ type RemoteStore interface { //nolint:interfacebloat // the shard needs all of t
 	// Import writes a message after all earlier publishes to its queue. No counter changes. If Import
 	// returns an error, nothing was stored and Done is not called.
 	Import(i Import) error
-	// CopyID identifies the broker's copy of the entry's message across redeliveries. own is false if a
-	// program other than Waybill wrote the message.
-	CopyID(e *Entry) (id driver.CopyID, own bool)
-	// IsBatched reports whether the broker counts the entry's message as one with the message that follows it.
-	IsBatched(e *Entry) bool
 	// Segment returns the Publish.Segment value with which the entry's message was published, or 0.
 	Segment(e *Entry) ledger.Key
 	// Requeue returns an entry that is not in flight to its queue without consuming an attempt.

@@ -99,3 +99,20 @@ func IgnoresBackoffType(c driver.Capabilities, sub *wire.Subscription) bool {
 	applies := c.Delay.IsArbitrary() || c.Delay == driver.DelayFixed && sub.BackoffType == protocol.BackoffFixed
 	return !applies && sub.BackoffType != "" && sub.MaxRetries != 1 && scope.SubscribedTopic(sub.Queue) != ""
 }
+
+// RequiredFeatures returns the features that a broker needs for p.
+func (p *Publish) RequiredFeatures() (features []Feature) {
+	if p.Topic == "" {
+		features = append(features, FeatureQueue)
+	}
+	if p.Due > 0 {
+		features = append(features, FeatureScheduling)
+	}
+	if p.IsDeduplicated() {
+		features = append(features, FeatureDedup)
+	}
+	if p.UniqueKey != nil {
+		features = append(features, FeatureUniqueKeys)
+	}
+	return features
+}

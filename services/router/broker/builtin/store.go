@@ -5,6 +5,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 // Store keeps the messages of a shard's queues in the shard's ledger (append-only log). It
@@ -88,6 +89,20 @@ func (s *Store) Meta(e *broker.Entry) broker.Meta { return s.ledger.Meta(e) }
 
 // Membership returns the entry's relation to the joins of its execution.
 func (s *Store) Membership(e *broker.Entry) message.Membership { return s.ledger.Membership(e) }
+
+// CheckSupport returns nil, because the builtin broker has all features.
+func (s *Store) CheckSupport(broker.Publish) error { return nil }
+
+// CopyID identifies the entry's only copy.
+func (s *Store) CopyID(e *broker.Entry) (id driver.CopyID, own bool) {
+	return driver.CopyID{Queue: e.Queue.Name, ID: e.ID, Generation: e.Generation}, true
+}
+
+// IsBatched returns false.
+func (s *Store) IsBatched(*broker.Entry) bool { return false }
+
+// SettlesWithCommit returns true.
+func (s *Store) SettlesWithCommit(*broker.Entry) bool { return true }
 
 // IsSuperseded returns false, because the ledger has one copy of each message.
 func (s *Store) IsSuperseded(*broker.Entry) bool { return false }

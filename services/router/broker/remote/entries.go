@@ -196,3 +196,14 @@ func (s *entryTable) IsSuperseded(e *broker.Entry) bool {
 
 // IsIdle reports whether the store has no live entry, and no acknowledgment that waits for a commit.
 func (s *entryTable) IsIdle() bool { return len(s.byKey)+s.unsentAcks == 0 }
+
+// SettlesWithCommit reports whether the entry belongs to an execution; see liveSet.sendAck.
+func (s *entryTable) SettlesWithCommit(e *broker.Entry) bool {
+	v := s.byKey[e.Key]
+	return v != nil && v.queue.inExecution
+}
+
+// CheckSupport returns UNSUPPORTED if p needs a feature that the broker lacks.
+func (s *entryTable) CheckSupport(p broker.Publish) error {
+	return broker.CheckSupport(s.owner.Info(), p.RequiredFeatures()...)
+}

@@ -196,20 +196,20 @@ func (s *fakeShard) CopyRefused(e *broker.Entry, _ message.Meta) bool { return s
 func (s *fakeShard) record(event string)                                         { s.events = append(s.events, event) }
 func (*fakeShard) BeforeDeadLetter(_ string, _ protocol.MessageID, write func()) { write() }
 
-func (s *fakeShard) Post(f func()) bool                          { s.posted <- f; return true }
-func (s *fakeShard) NextKey() ledger.Key                         { s.key++; return broker.RemoteKey | s.key }
-func (s *fakeShard) HandlerFinished(*broker.Entry) bool          { return s.finished }
-func (s *fakeShard) IsInFlight(e *broker.Entry) bool             { return e == s.inFlight }
-func (s *fakeShard) Arrived(e *broker.Entry, _ *message.Message) { s.entry = e; s.record("arrived") }
-func (s *fakeShard) Stored(_ any, r broker.Receipt)              { s.receipt = r; s.record("stored") }
-func (s *fakeShard) Rejected(_ any, err error)                   { s.record(string(protocol.CodeOf(err))) }
-func (s *fakeShard) Returned(*broker.Entry)                      { s.record("returned") }
-func (s *fakeShard) Settled(*broker.Entry)                       { s.record("settled") }
-func (s *fakeShard) HandoverStarted(*broker.Entry)               { s.record("started") }
-func (s *fakeShard) HandoverDone(*broker.Entry)                  { s.record("done") }
-func (s *fakeShard) HandoverAborted(*broker.Entry)               { s.record("aborted") }
-func (s *fakeShard) MarkLeaving(*broker.Entry)                   { s.record("leaving") }
-func (s *fakeShard) Lost(*broker.Entry)                          { s.record("lost") }
+func (s *fakeShard) Post(f func()) bool                           { s.posted <- f; return true }
+func (s *fakeShard) NextKey() ledger.Key                          { s.key++; return broker.RemoteKey | s.key }
+func (s *fakeShard) HandlerFinished(*broker.Entry) bool           { return s.finished }
+func (s *fakeShard) IsInFlight(e *broker.Entry) bool              { return e == s.inFlight }
+func (s *fakeShard) Received(e *broker.Entry, _ *message.Message) { s.entry = e; s.record("arrived") }
+func (s *fakeShard) Stored(_ any, r broker.Receipt)               { s.receipt = r; s.record("stored") }
+func (s *fakeShard) Rejected(_ any, err error)                    { s.record(string(protocol.CodeOf(err))) }
+func (s *fakeShard) Returned(*broker.Entry)                       { s.record("returned") }
+func (s *fakeShard) Settled(*broker.Entry)                        { s.record("settled") }
+func (s *fakeShard) HandoverStarted(*broker.Entry)                { s.record("started") }
+func (s *fakeShard) HandoverDone(*broker.Entry)                   { s.record("done") }
+func (s *fakeShard) HandoverAborted(*broker.Entry)                { s.record("aborted") }
+func (s *fakeShard) MarkLeaving(*broker.Entry)                    { s.record("leaving") }
+func (s *fakeShard) Lost(*broker.Entry)                           { s.record("lost") }
 
 type fakeDriver struct {
 	driver.Driver

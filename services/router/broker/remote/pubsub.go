@@ -110,7 +110,7 @@ func (s *pubSubStore) arrive(p *queueState, m *message.Message, meta message.Met
 	v.entry = broker.Entry{Key: s.shard.NextKey(), ID: m.ID, Queue: &p.ledgerQueue, Size: uint32(len(m.Body)), Priority: m.Priority, Group: message.GroupHash(m.Group)}
 	v.syncEntry()
 	s.link(v)
-	s.shard.Arrived(&v.entry, m)
+	s.shard.Received(&v.entry, m)
 }
 
 // dropArrival counts an arriving message as published and dropped.

@@ -203,6 +203,6 @@ func (s *receiver) arrive(p *queueState, session driver.Session, d *driver.Deliv
 		return // not yet due: the broker's clock is ahead or its maximum delay is too short
 	}
 	if !s.copier.resumeInterruptedCopy(v) {
-		s.shard.Arrived(&v.entry, m)
+		s.shard.Received(&v.entry, m)
 	}
 }

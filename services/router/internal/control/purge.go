@@ -96,7 +96,7 @@ func (p *purge) run(ctx context.Context, q *queue.Queue) error {
 		received, outstanding = int64(p.Stores.LiveCount(q.Name)), p.Accounts.Outstanding(q.Name)
 		for _, e := range p.Stores.RemoteEntriesOf(q.Name) {
 			switch ready := p.isReady(e); {
-			case p.isBatched(e) && len(p.remote) > 0:
+			case p.Stores.Of(e).IsBatched(e) && len(p.remote) > 0:
 				received--
 			case ready && len(p.remote) == 0:
 				keys = append(keys, e.Key)
@@ -264,7 +264,7 @@ func (p *purge) discardReceived(ctx context.Context, q *queue.Queue, limit int64
 		slices.Sort(keys)
 		for _, key := range keys {
 			e := p.Stores.Entry(key)
-			isBatched := p.isBatched(e)
+			isBatched := p.Stores.Of(e).IsBatched(e)
 			if counted == limit || !p.Discard(e) {
 				continue
 			}
@@ -278,10 +278,4 @@ func (p *purge) discardReceived(ctx context.Context, q *queue.Queue, limit int64
 		return 0, 0, publish.ErrShardMoving
 	}
 	return n, counted, err
-}
-
-// isBatched reports whether a remote broker counts e as one with the message that follows it.
-func (p *purge) isBatched(e *broker.Entry) bool {
-	r := p.Stores.RemoteOf(e)
-	return r != nil && r.Store.IsBatched(e)
 }

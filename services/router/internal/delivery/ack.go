@@ -7,7 +7,6 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
-	"github.com/waybill-mq/waybill/services/router/internal/stores"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
@@ -49,7 +48,7 @@ func (oc *Outcomes) acknowledge(e *broker.Entry, result deliveryResult) {
 	a := oc.acceptAck(e, result.worker)
 	a.Result, a.ResultSize = result.output, result.outputSize
 	hasNeededResult := len(a.Result)+a.ResultSize > 0 && oc.Stores.Membership(e).NeedsResult()
-	if len(result.followUps) == 0 && !hasNeededResult && (!a.Queue.KeepsResults() || !stores.IsRemote(e)) {
+	if len(result.followUps) == 0 && !hasNeededResult && (!a.Queue.KeepsResults() || oc.Stores.Of(e).SettlesWithCommit(e)) {
 		a.Settle()
 		return
 	}

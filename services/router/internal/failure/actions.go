@@ -82,7 +82,7 @@ func (ac *Actions) Apply(d *delivery.Delivery, v wire.Decision) {
 	default: // requeue; also used for unknown actions
 		done = ac.Stores.Of(e).Return(e, meta)
 	}
-	if !done && stores.IsRemote(e) && ac.Stores.Entry(e.Key) == nil {
+	if !done && ac.Stores.Entry(e.Key) == nil {
 		ac.AbortHandover(e) // the broker has requeued the message and will redeliver it
 		ac.Tracker.Free(e)
 		q.MarkFinished(e)

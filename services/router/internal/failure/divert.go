@@ -139,7 +139,7 @@ func (dv *Diversions) forget(match func(key groupKey, at int64) bool) {
 // ShouldDivert reports whether a remote entry joined its group before the group was diverted, and so
 // must be dead-lettered.
 func (dv *Diversions) ShouldDivert(q *queue.Queue, e *broker.Entry, m *broker.Message) bool {
-	return stores.IsRemote(e) && dv.Covers(q, e, max(m.PublishedAt, e.Due))
+	return dv.Covers(q, e, max(m.PublishedAt, e.Due))
 }
 
 // Covers reports whether a diversion applies to e, which joined its group at joinedAt in Unix nanoseconds.

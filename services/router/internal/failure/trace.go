@@ -5,7 +5,6 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
 // The retry and DLQ services record the spans of the messages that they store. The functions in this
@@ -15,13 +14,13 @@ import (
 // broker has delayed it. The span starts at the last failure or, for a scheduled message, at the publish
 // time encoded in its id. It ends at the due time, because the message may have been queued since.
 func (mv *Mover) TraceRemoteDelay(e *broker.Entry) {
-	if mv.Tracer == nil || !stores.IsRemote(e) {
+	if mv.Tracer == nil || e.Due == 0 {
 		return
 	}
 	spans, lastFailure := mv.Stores.Of(e).TraceState(e)
 	since, until := time.Unix(0, lastFailure), time.Unix(0, e.Due)
 	if lastFailure == 0 {
-		if id, _ := mv.Stores.RemoteOf(e).Store.CopyID(e); id.Copy >= broker.MinImportCopy {
+		if id, _ := mv.Stores.Of(e).CopyID(e); id.Copy >= broker.MinImportCopy {
 			return // the message has waited in the mesh, which has recorded the span
 		}
 		since = time.Unix(e.ID.Time().UnixTime())

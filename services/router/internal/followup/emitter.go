@@ -286,7 +286,7 @@ func (em *Emitter) store(b *batch) (isDone bool, err error) {
 	if len(remote) > 0 {
 		return false, em.storeRemote(b, remote)
 	}
-	if b.Count == 0 && em.Queues.Stores.SettlesWithCommit(b.Entry) { // nothing waits for this commit, unless it also releases a join
+	if b.Count == 0 && em.Queues.Stores.Of(b.Entry).SettlesWithCommit(b.Entry) { // nothing waits for this commit, unless it also releases a join
 		em.Ledger.Lazily(func() { em.storeInLedger(b, size) })
 		return true, nil
 	}
@@ -363,7 +363,7 @@ func (em *Emitter) confirmed(b *batch) {
 
 // storeInLedger stages b's remaining follow-ups, and reports whether it has settled b's message with them.
 func (em *Emitter) storeInLedger(b *batch, size int) (isDone bool) {
-	isDone = em.Queues.Stores.SettlesWithCommit(b.Entry)
+	isDone = em.Queues.Stores.Of(b.Entry).SettlesWithCommit(b.Entry)
 	if size+len(b.Result) > em.Ledger.MaxAtomicSize() {
 		b.Result, b.ResultSize = nil, max(b.ResultSize, len(b.Result))
 	}

@@ -1,6 +1,8 @@
 package shard
 
 import (
+	"math"
+
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/failure"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
@@ -11,7 +13,8 @@ import (
 type origin uint8
 
 const (
-	fromStore    origin = iota // a store has reported a new entry
+	fromLedger   origin = iota // the ledger has committed a new entry
+	fromBroker                 // a remote broker has delivered a message
 	fromReplay                 // a previous owner of the shard has left the entry in the ledger
 	fromReturn                 // a delivery or a move has ended without removing the entry
 	fromTransfer               // a remote message was copied to the ledger, to be delayed or dead-lettered
@@ -21,7 +24,7 @@ const (
 // arrival describes how an entry has reached its queue.
 type arrival struct {
 	origin   origin
-	message  *broker.Message   // set for fromStore
+	message  *broker.Message   // set for fromLedger and fromBroker
 	transfer *failure.Transfer // set for fromTransfer
 }
 
@@ -30,6 +33,15 @@ type arrival struct {
 func (sh *shard) track(e *broker.Entry) {
 	sh.expirer.Track(e)
 	sh.blocks.SetLocation(e, !e.Decided, e.Decided)
+}
+
+// arriveNew is like arrive for an entry that a store has just reported. It may be a dead letter that has returned.
+func (sh *shard) arriveNew(q *queue.Queue, e *broker.Entry, a arrival) {
+	sh.executions.UnmarkDeadLetter(q.Name, e.ID)
+	sh.results.Resumed(q.Name, e.ID, math.MaxUint32)
+	sh.controls.Canceler.OnArrived(e.ID)
+	sh.track(e)
+	sh.arrive(q, e, a)
 }
 
 // arrive discards, dead-letters, delays or enqueues an entry that has reached q. The first matching case applies.
@@ -48,13 +60,13 @@ func (sh *shard) arrive(q *queue.Queue, e *broker.Entry, a arrival) {
 		if queue.StateOf(e) == queue.StateReady {
 			sh.appender.Take(q, e)
 		}
-	case a.origin == fromStore && q.Jobs != nil && stores.IsRemote(e) && queue.FunctionOf(a.message).ID == "":
+	case a.origin == fromBroker && q.Jobs != nil && queue.FunctionOf(a.message).ID == "":
 		sh.mover.RejectNonJob(e)
-	case a.origin == fromStore && sh.diversions.ShouldDivert(q, e, a.message):
+	case a.origin == fromBroker && sh.diversions.ShouldDivert(q, e, a.message):
 		sh.diversions.DivertArrival(e)
 	case e.Due == broker.DueKept && stores.IsRemote(e):
 		sh.actions.PauseKept(q, e)
-	case e.Due > sh.clock.Wall, a.origin == fromStore && failure.WouldOvertake(e), a.origin == fromReplay && failure.AwaitsHandover(e):
+	case e.Due > sh.clock.Wall, a.origin == fromLedger && failure.WouldOvertake(e), a.origin == fromReplay && failure.AwaitsHandover(e):
 		sh.delay(q, e, a.origin)
 	default:
 		sh.enqueue(q, e, a.origin)
@@ -81,7 +93,7 @@ func (sh *shard) enqueue(q *queue.Queue, e *broker.Entry, from origin) {
 	case fromReturn: // e keeps its position
 		q.Add(e)
 	default:
-		if e.Due != 0 {
+		if from == fromBroker {
 			sh.mover.TraceRemoteDelay(e)
 		}
 		sh.appender.Join(q, e)

@@ -19,7 +19,6 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/loss"
 	"github.com/waybill-mq/waybill/services/router/internal/outbox"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
-	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
 func (sh *shard) wireItems() {
@@ -96,11 +95,7 @@ func (sh *shard) discardReplaced(e *broker.Entry) bool {
 // removeIfEnded reports whether e has returned from another service although it is skipped or cancelled. If so, it
 // dead-letters or discards e, which is not in its queue yet. m may be nil.
 func (sh *shard) removeIfEnded(q *queue.Queue, e *broker.Entry, m *broker.Message) bool {
-	if stores.IsRemote(e) && sh.items.Remote.IsSkipped(e, m) {
-		sh.mover.RefuseSkipped(e, m)
-		return true
-	}
-	if stores.IsRemote(e) || e.Queue.Counters.Get(ledger.HandoversReceived) == 0 {
+	if e.Queue.Counters.Get(ledger.HandoversReceived) == 0 {
 		return false
 	}
 	meta := sh.ledger.Meta(e)

@@ -3,7 +3,6 @@
 package shard
 
 import (
-	"math"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -121,7 +120,7 @@ type funcEvent func(sh *shard)
 //
 //  1. The stager admits the publish, expands a topic into its queues and passes it to their stores.
 //  2. A store confirms it (Stored), and the stager sends the receipt.
-//  3. The store reports each new entry (Arrived), which joins its queue (arrival.go).
+//  3. The store reports each new entry (Arrived, Received), which joins its queue (arrival.go).
 //  4. The selector picks an entry and a consumer (dispatch). The sender signs a token and sends
 //     the message, and the tracker starts its timeout.
 //  5. The worker's outcome arrives here and is matched to its delivery.
@@ -180,26 +179,29 @@ func (sh *shard) Rejected(tag any, err error) { sh.stager.OnRejected(tag, err) }
 // Arrived (step 3) adds a new entry to its queue, or delays, discards or dead-letters it as its
 // state requires.
 func (sh *shard) Arrived(e *broker.Entry, m *broker.Message) {
-	q := sh.queues.Of(e)
-	if stores.IsRemote(e) {
-		if sh.mover.SettleIfTransferred(e) || sh.transferrer.SettleIfTransferred(q, e) {
-			return
-		}
-		sh.spiller.OnArrived(q)
-		sh.joins.RestoreHeaders(q.Name, m)
-		sh.queues.ApplyArrivalOptions(q, e, m)
+	if q := sh.queues.Of(e); !sh.removeIfEnded(q, e, m) {
+		sh.executions.Start(q.Name)
+		sh.arriveNew(q, e, arrival{origin: fromLedger, message: m})
 	}
-	if sh.removeIfEnded(q, e, m) {
+}
+
+// Received (step 3) is like Arrived for the delivery of a remote broker.
+func (sh *shard) Received(e *broker.Entry, m *broker.Message) {
+	q := sh.queues.Of(e)
+	if sh.mover.SettleIfTransferred(e) || sh.transferrer.SettleIfTransferred(q, e) {
 		return
 	}
-	if m == nil || m.Number == 0 { // a numbered message was already pending
+	if sh.items.Remote.IsSkipped(e, m) {
+		sh.mover.RefuseSkipped(e, m)
+		return
+	}
+	if m.Number == 0 { // a numbered message was already pending
 		sh.executions.Start(q.Name)
 	}
-	sh.executions.UnmarkDeadLetter(q.Name, e.ID)
-	sh.results.Resumed(q.Name, e.ID, math.MaxUint32)
-	sh.controls.Canceler.OnArrived(e.ID)
-	sh.track(e)
-	sh.arrive(q, e, arrival{origin: fromStore, message: m})
+	sh.spiller.OnArrived(q)
+	sh.joins.RestoreHeaders(q.Name, m)
+	sh.queues.ApplyArrivalOptions(q, e, m)
+	sh.arriveNew(q, e, arrival{origin: fromBroker, message: m})
 }
 
 // ResumePaused adds a paused entry to its queue when it is due. A scheduled message gets here if the retry service has

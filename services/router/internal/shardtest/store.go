@@ -23,6 +23,8 @@ import (
 type Store struct {
 	broker.RemoteStore // nil; calling a method that Store does not define panics
 
+	info *driver.Info // nil for the builtin store
+
 	Messages  map[*broker.Entry]*broker.Message // the bodies that are in memory
 	Metas     map[*broker.Entry]broker.Meta     // as last recorded
 	Tags      map[*broker.Entry]ledger.Key      // the results of Segment
@@ -254,6 +256,7 @@ func NewBroker(id string) *Broker {
 		Defaults: driver.Defaults{MaxRetries: protocol.DefaultMaxRetries, Concurrency: protocol.DefaultConcurrency},
 	}}
 	b.pooled = &brokerpool.Broker{Remote: b, ID: id}
+	b.Store.info = &b.Config
 	return b
 }
 
@@ -316,3 +319,14 @@ func (s *Store) IsIdle() bool { return len(slices.Collect(s.Entries())) == 0 }
 
 // NumberDeadLetter does nothing.
 func (Items) NumberDeadLetter(string, *broker.Message) {}
+
+// CheckSupport checks p against the capabilities of the store's broker.
+func (s *Store) CheckSupport(p broker.Publish) error {
+	if s.info == nil {
+		return nil
+	}
+	return broker.CheckSupport(*s.info, p.RequiredFeatures()...)
+}
+
+// SettlesWithCommit reports whether s is the builtin store.
+func (s *Store) SettlesWithCommit(*broker.Entry) bool { return s.info == nil }

@@ -111,7 +111,7 @@ func (st *Stager) CheckFollowUp(p *Publication) (size int, isDirect bool, err er
 // checkAtomic is like CheckFollowUp for any publish that shares its commit with other changes.
 func (st *Stager) checkAtomic(p *Publication) (size int, isDirect bool, err error) {
 	q := st.Queues.GetOrCreate(p.Route.Queue)
-	if err := cmp.Or(checkPublishSupport(q.Remote(), p), checkKeyOrder(p, q)); err != nil {
+	if err := cmp.Or(q.Store().CheckSupport(p.requirements()), checkKeyOrder(p, q)); err != nil {
 		return 0, false, err
 	}
 	out := st.prepare(p, q)

@@ -232,7 +232,7 @@ func (st *Stager) stageInQueue(p *Publication, q *queue.Queue) error {
 			return err
 		}
 	}
-	if err := cmp.Or(checkPublishSupport(q.Remote(), p), st.Admission.admit(p, q)); err != nil {
+	if err := cmp.Or(q.Store().CheckSupport(p.requirements()), st.Admission.admit(p, q)); err != nil {
 		st.DeleteIfUnused(q.Name)
 		return err
 	}
@@ -339,25 +339,13 @@ func publishStore(set *stores.Set, q *queue.Queue, due int64) broker.Store {
 	return q.Store()
 }
 
-// checkPublishSupport returns an error if p needs a feature that the broker r lacks. r is nil for builtin.
-func checkPublishSupport(r *stores.Remote, p *Publication) error {
-	if r == nil {
-		return nil
-	}
-	var features []broker.Feature
-	if p.Route.Topic == "" {
-		features = append(features, broker.FeatureQueue)
-	}
-	if p.Due > 0 {
-		features = append(features, broker.FeatureScheduling)
-	}
-	if p.Dedup != "" || p.Slot.IsSlot() {
-		features = append(features, broker.FeatureDedup)
-	}
+// requirements returns the fields of p that decide which features its broker needs.
+func (p *Publication) requirements() broker.Publish {
+	out := broker.Publish{Topic: p.Route.Topic, Due: p.Due, Dedup: p.Dedup, Slot: p.Slot}
 	if p.Unique != nil {
-		features = append(features, broker.FeatureUniqueKeys)
+		out.UniqueKey = &p.Unique.Key
 	}
-	return broker.CheckSupport(r.Info(), features...)
+	return out
 }
 
 // hasPriorities reports whether q is a remote queue with priorities. It also checks the broker's

@@ -32,7 +32,7 @@ func (st *Stager) stageTopic(p *Publication) error {
 		return nil
 	}
 	for _, q := range p.targets {
-		if err := checkPublishSupport(q.Remote(), p); err != nil {
+		if err := q.Store().CheckSupport(p.requirements()); err != nil {
 			return err
 		}
 	}
@@ -79,7 +79,7 @@ func (st *Stager) resolveCopies(t *topic.Topic, p *Publication) []broker.Copy {
 // publishToPubSub publishes p on a pub/sub broker, which may have subscribers that do not use
 // Waybill.
 func (st *Stager) publishToPubSub(p *Publication, r *stores.Remote) error {
-	if err := checkPublishSupport(r, p); err != nil {
+	if err := r.Store.CheckSupport(p.requirements()); err != nil {
 		return err
 	}
 	p.receiptStore = r.Store

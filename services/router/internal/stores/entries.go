@@ -12,7 +12,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
@@ -91,12 +90,6 @@ func (ss *Set) FunctionOf(e *broker.Entry) string {
 
 // Membership returns the relation of e's message to the joins of its execution.
 func (ss *Set) Membership(e *broker.Entry) message.Membership { return ss.Of(e).Membership(e) }
-
-// SettlesWithCommit reports whether e ends in the ledger commit that holds the other changes of its settlement. Any other
-// entry must be settled after that commit.
-func (ss *Set) SettlesWithCommit(e *broker.Entry) bool {
-	return !IsRemote(e) || scope.ExecutionOf(e.Queue.Name) != ""
-}
 
 // IsOnRemote reports whether a remote broker may hold messages of the queue.
 func (ss *Set) IsOnRemote(name string) bool {
@@ -234,3 +227,11 @@ func (detachedStore) DeadLetter(*broker.Entry, broker.Meta) bool { return false 
 func (detachedStore) Membership(*broker.Entry) message.Membership { return message.Membership{} }
 
 func (detachedStore) IsSuperseded(*broker.Entry) bool { return false }
+
+func (detachedStore) CheckSupport(broker.Publish) error { return nil }
+
+func (detachedStore) CopyID(*broker.Entry) (driver.CopyID, bool) { return driver.CopyID{}, false }
+
+func (detachedStore) IsBatched(*broker.Entry) bool { return false }
+
+func (detachedStore) SettlesWithCommit(*broker.Entry) bool { return false }
