@@ -32,7 +32,8 @@ func startOn(t *testing.T, server *live.RabbitMQ) *fixture {
 func TestNewQueue_SurvivesBrokerCrash(t *testing.T) { //nolint:tparallel // each subtest kills the broker
 	t.Parallel()
 	server := live.StartRabbitMQ(t)
-	t.Run("Holding", func(t *testing.T) { startOn(t, server).crashAfterFirstRetry() })
+	t.Run("Holding", func(t *testing.T) { startOn(t, server).crashAfterFirstRetry(false) })
+	t.Run("HoldingWithRouter", func(t *testing.T) { startOn(t, server).crashAfterFirstRetry(true) })
 	t.Run("Main", func(t *testing.T) {
 		p := startOn(t, server)
 		id := p.publish("crash", "r", "x")
@@ -48,7 +49,7 @@ func TestNewQueue_SurvivesBrokerCrash(t *testing.T) { //nolint:tparallel // each
 }
 
 // crashAfterFirstRetry kills the broker as soon as the queue that holds delayed retries exists.
-func (p *fixture) crashAfterFirstRetry() {
+func (p *fixture) crashAfterFirstRetry(killsMesh bool) {
 	ids := p.mesh.PublishNumbers(p.client, client.Queue("crash", "r"), 100)
 	var handled sync.Map
 	conn := p.connection()
@@ -71,6 +72,10 @@ func (p *fixture) crashAfterFirstRetry() {
 	harness.Wait(p, 200*time.Millisecond) // RabbitMQ now confirms messages, but has not saved the queue
 	p.server.Kill(p)
 	p.server.Start(p)
+	if killsMesh { // before it has repaired the queue
+		p.mesh.Kill()
+		p.mesh.Restart()
+	}
 	harness.Await(p, "all 100 messages to be handled", func() bool {
 		return !slices.ContainsFunc(ids, func(id string) bool { _, ok := handled.Load(id); return !ok })
 	})

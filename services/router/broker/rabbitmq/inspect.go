@@ -22,6 +22,8 @@ type prober struct {
 	declaring  *driverutil.KeyedMutex // owned by topology
 	nackProbes singleflight.Group     // by queue name; see probeBacklog
 	consumers  sync.Map               // *consumeLoop by the queue's name on the broker
+
+	onUnresponsive func(queue string) // must not block
 }
 
 // probePoolSize is the number of queues that can be probed concurrently.
@@ -48,6 +50,9 @@ func (p *prober) probeDepth(ctx context.Context, queue string) (n int64, err err
 		if known || p.links.control.unreachable() != nil || !driverutil.Sleep(ctx, probeRetryDelay) {
 			break
 		}
+	}
+	if ctx.Err() != nil && p.Ctx.Err() == nil {
+		p.onUnresponsive(queue)
 	}
 	return n, err
 }

@@ -5,6 +5,7 @@ package rabbitmq
 import (
 	"context"
 	"errors"
+	"math"
 	"strings"
 	"sync"
 	"time"
@@ -26,7 +27,7 @@ const (
 
 var errRecovering = errors.New("the broker connection was lost just after the queue was created, and the queue is still being checked")
 
-// newQueues tracks the quorum queues that this router has created and that are not yet known
+// newQueues tracks the quorum queues that a router has created and that are not yet known
 // to be durable. The router writes no messages to them. It is safe for concurrent use.
 type newQueues struct {
 	byName sync.Map // string to *newQueue
@@ -35,8 +36,9 @@ type newQueues struct {
 // newQueue tracks one newly created queue. A queue that is deleted and created again gets another
 // newQueue.
 type newQueue struct {
-	suspect chan struct{} // closed if the broker may have crashed before durableAge
-	done    chan struct{} // closed when tracking ends
+	suspect   chan struct{} // closed if the broker may have crashed before durableAge
+	done      chan struct{} // closed when tracking ends
+	isAdopted bool          // another router has created the queue
 }
 
 // add starts tracking a queue, replacing an earlier creation with the same name.
@@ -104,15 +106,68 @@ func (t *topology) isAbsent(ctx context.Context, name string) (bool, error) {
 	return false, err
 }
 
+// markerSuffix completes the name of the exchange that marks a new queue. It exists from before the queue's creation until
+// before its first write, so that the next owner of the queue can continue watchNewQueue.
+const markerSuffix = ".new"
+
+func createMarker(ch *amqp.Channel, marker string) error {
+	return ch.ExchangeDeclare(marker, amqp.ExchangeFanout, true, false, true, false, nil)
+}
+
+func findMarker(ch *amqp.Channel, marker string) error {
+	return ch.ExchangeDeclarePassive(marker, amqp.ExchangeFanout, true, false, true, false, nil)
+}
+
+func deleteMarker(ch *amqp.Channel, marker string) error {
+	return ch.ExchangeDelete(marker, false, false)
+}
+
+// onMarker sends one of these requests for a queue, and reports whether it has succeeded. A queue has no marker if its
+// name is too long or the user's permissions do not cover it.
+func (t *topology) onMarker(ctx context.Context, queue string, request func(*amqp.Channel, string) error) (bool, error) {
+	if len(queue+markerSuffix) > math.MaxUint8 {
+		return false, nil
+	}
+	err := t.links.manage(ctx, func(ch *amqp.Channel) error { return request(ch, queue+markerSuffix) })
+	if isCode(err, amqp.NotFound) || isCode(err, amqp.AccessRefused) {
+		return false, nil
+	}
+	return err == nil, err
+}
+
+// adoptNewQueue starts tracking an existing queue if another router has left its marker. The caller must hold the queue's
+// lock in t.declaring.
+func (t *topology) adoptNewQueue(ctx context.Context, name string) error {
+	if t.newQueues.find(name) != nil {
+		return nil
+	}
+	epoch := t.links.control.Epoch.Load()
+	isMarked, err := t.onMarker(ctx, name, findMarker)
+	if isMarked {
+		q := t.newQueues.add(name)
+		q.isAdopted = true
+		t.Running.Go(func() { t.watchNewQueue(t.Ctx, name, q, epoch) })
+	}
+	return err
+}
+
+// onUnresponsive adopts a queue that has not replied to a probe, because nothing may declare it again.
+func (t *topology) onUnresponsive(name string) {
+	t.Running.Go(func() {
+		defer t.declaring.Lock(name)()
+		_ = t.adoptNewQueue(t.Ctx, name) // the next probe repeats it
+	})
+}
+
 // watchNewQueue tracks a new queue until it is durable or deleted. epoch identifies the connection
-// on which the queue was created. The owner context ends no later than this router's ownership of
-// the queue.
+// on which the queue was created or adopted. A queue that this router has created is left to its next owner when the
+// owner context ends.
 func (t *topology) watchNewQueue(owner context.Context, name string, q *newQueue, epoch uint64) {
 	defer t.newQueues.remove(name, q)
 	driverutil.Sleep(t.Ctx, durableAge)
 	// A reply on the same connection proves that the broker has been running throughout.
 	err := t.links.manage(t.Ctx, func(ch *amqp.Channel) error { return ch.Qos(0, 0, false) })
-	if err == nil && t.links.control.Epoch.Load() == epoch {
+	if err == nil && t.links.control.Epoch.Load() == epoch && t.releaseNewQueue(t.Ctx, name, q) == nil {
 		return
 	}
 	close(q.suspect)
@@ -120,7 +175,7 @@ func (t *topology) watchNewQueue(owner context.Context, name string, q *newQueue
 		if t.links.control.unreachable() != nil {
 			continue
 		}
-		if err = t.deleteIfLeaderless(owner, name, q); err == nil {
+		if err = t.releaseNewQueue(owner, name, q); err == nil {
 			return
 		}
 		t.Log.Warn("failed to check a new queue after a lost connection; retrying", "queue", name, "error", err)
@@ -128,9 +183,23 @@ func (t *topology) watchNewQueue(owner context.Context, name string, q *newQueue
 	}
 }
 
+// releaseNewQueue deletes a new queue if a crash has broken it, and then its marker.
+func (t *topology) releaseNewQueue(ctx context.Context, name string, q *newQueue) error {
+	if q.isAdopted || q.isSuspect() {
+		if err := t.deleteIfLeaderless(ctx, name, q); err != nil {
+			return err
+		}
+	}
+	defer t.declaring.Lock(name)()
+	if t.newQueues.find(name) != q { // the marker belongs to a later creation
+		return nil
+	}
+	_, err := t.onMarker(ctx, name, deleteMarker)
+	return err
+}
+
 // deleteIfLeaderless deletes a new queue that a broker crash has left empty and without a
-// leader. Its next use creates it again. No confirmed message is lost, because this router
-// has owned the queue since its creation and has not written to it.
+// leader. Its next use creates it again. No confirmed message is lost, because no router has written to it.
 func (t *topology) deleteIfLeaderless(owner context.Context, name string, q *newQueue) error {
 	if leaderless, err := t.isLeaderless(owner, name); err != nil || !leaderless {
 		return err
@@ -141,6 +210,11 @@ func (t *topology) deleteIfLeaderless(owner context.Context, name string, q *new
 		return err
 	case slow:
 		return errBusy
+	}
+	if q.isAdopted { // another router may have repaired it meanwhile
+		if isMarked, err := t.onMarker(owner, name, findMarker); !isMarked {
+			return err
+		}
 	}
 	t.Log.Warn("deleting a new, empty queue that has no leader after a broker crash", "queue", name)
 	defer t.links.out.Epoch.Add(1) // the queue's bindings are deleted with it

@@ -69,6 +69,7 @@ func New(c driver.Config) (driver.Driver, error) {
 	b.prober = &prober{Base: &b.Base, links: b.links}
 	b.topology = &topology{Base: &b.Base, layout: b.layout, links: b.links, prober: b.prober}
 	b.prober.newQueues, b.prober.declaring = &b.topology.newQueues, &b.topology.declaring
+	b.prober.onUnresponsive = b.topology.onUnresponsive
 	b.locks = &deadLetterLocks{Base: &b.Base, layout: b.layout, links: b.links, prober: b.prober}
 	b.browser = &browser{Base: &b.Base, layout: b.layout, links: b.links, prober: b.prober, topology: b.topology, locks: b.locks}
 	b.browser.moves = newWriter(b.links.out, b.prober)

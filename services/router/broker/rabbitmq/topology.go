@@ -86,6 +86,13 @@ func (t *topology) declareQueue(ctx context.Context, name string, args amqp.Tabl
 	defer t.declaring.Lock(name)()
 	epoch := t.links.control.Epoch.Load()
 	absent, err := t.isAbsent(ctx, name)
+	switch {
+	case err != nil, args[argumentType] != typeQuorum:
+	case absent:
+		_, err = t.onMarker(ctx, name, createMarker)
+	default:
+		err = t.adoptNewQueue(ctx, name)
+	}
 	if err != nil {
 		return t.Wrap("failed to declare queue "+name, err)
 	}
@@ -156,6 +163,9 @@ func (t *topology) remove(ctx context.Context, queues ...string) error {
 			_, err := ch.QueueDelete(name, false, false, false)
 			return err
 		})
+		if err == nil {
+			_, err = t.onMarker(ctx, name, deleteMarker)
+		}
 		unlock()
 		errs = append(errs, t.Wrap("failed to delete queue "+name, err))
 	}

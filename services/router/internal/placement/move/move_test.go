@@ -139,7 +139,6 @@ func TestStep_WritesOneMessagePerFIFOGroupAndBatch(t *testing.T) {
 	})
 }
 
-
 func TestStep_KeepsFIFOOrderWhenInterrupted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t, shardtest.FIFO(name, ""))
