@@ -144,8 +144,8 @@ type ExecutionRecord struct {
 	Exact bool `json:"exact,omitempty"`
 	// HasForeign means that a remote broker may also have messages without a record, such as those of other programs.
 	HasForeign bool `json:"has_foreign,omitempty"`
-	// Removals counts the operator's requests that may have removed messages from a broker without identifying them.
-	Removals int `json:"removals,omitempty"`
+	// Removals describes, by route, the messages that operators have removed from a broker that did not identify them.
+	Removals map[string]Removals `json:"removals,omitempty"`
 	// Elsewhere means that the retry or DLQ shard may have state of the execution, whatever the counters show.
 	Elsewhere bool `json:"elsewhere,omitempty"`
 	// Imports counts the dead letters whose import was admitted, most recently at ImportedAt.
@@ -203,4 +203,12 @@ func CheckWait(waitMs int64) error {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid wait_ms %d: must be from 0 to %d; repeat the request to wait longer", waitMs, limit)
 	}
 	return nil
+}
+
+// Removals explains items of one route that are missing from its broker.
+type Removals struct {
+	// Messages is the number of removed messages whose items have not failed yet.
+	Messages int64 `json:"messages,omitempty"`
+	// Requests is the number of requests whose result is unknown.
+	Requests int64 `json:"requests,omitempty"`
 }

@@ -210,3 +210,21 @@ func TestOnceKey_OutlastsDeduplicationWindow(t *testing.T) {
 		f.wantCounts(f.wantOutcome(protocol.ExecutionSucceeded), protocol.ExecutionCounts{Published: 3, Acknowledged: 3})
 	})
 }
+
+func TestRemoteItem_PurgeDoesNotLetBudgetSkipLostItems(t *testing.T) {
+	withRemoteQueue(t, func(f *fixture) {
+		input := []client.Message{{To: client.Queue("e", "r")}, {To: client.Queue("e", "unserved")}}
+		_, err := f.producer.StartExecution(f.Context(), "e", client.Start{Input: input, MaxFailed: 2})
+		f.must(err)
+		harness.Receive(f, "the input", f.work(client.Backoff(time.Hour)).deliveries).End <- errScripted
+		f.awaitQueue("the retry", func(q wire.QueueInfo) bool { return q.Delayed == 1 })
+		_, err = mesh.Call(f.Context(), f.admin, wire.OpQueuePurge, wire.QueuePurgeRequest{Queue: fixtureQueue, Delayed: true})
+		f.must(err)
+		time.Sleep(time.Second)
+		f.crashAndRestart()
+		f.broker.Withdraw("/queue/e/unserved")
+		if got := f.wantOutcome(protocol.ExecutionFailed); got.Failed != 1 || got.Skipped != 1 || got.Failures[0].Kind != protocol.FailureLost {
+			f.Errorf("got %+v, want one lost item and one skipped item", got)
+		}
+	})
+}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/internal/item"
@@ -23,7 +24,7 @@ func (t *Table) RunOf(queueName string) item.Run {
 		return item.Run{}
 	}
 	r := t.lookup(id)
-	return item.Run{Started: r.Started, MaxFailed: r.MaxFailed, Completion: r.CompletionID, IsTracked: t.isTracked(r), HasSummary: r.Summary != nil, HasRemovals: r.Removals > 0}
+	return item.Run{Started: r.Started, MaxFailed: r.MaxFailed, Completion: r.CompletionID, IsTracked: t.isTracked(r), HasSummary: r.Summary != nil}
 }
 
 // isTracked reports whether the outcome of r depends on the records of its items.
@@ -31,19 +32,30 @@ func (t *Table) isTracked(r *run) bool {
 	return r.State != protocol.ExecutionCancelled && r.Summary == nil && r.Exact
 }
 
-// AddRemovals stages a change of wire.ExecutionRecord.Removals for a queue's execution.
-func (t *Table) AddRemovals(queueName string, n int) {
-	if r := t.of(queueName); r != nil && t.isTracked(r) {
-		r.Removals = max(0, r.Removals+n)
-		t.put(r)
-	}
+// maxRemovalRoutes limits wire.ExecutionRecord.Removals. The removed items of further routes count as lost.
+const maxRemovalRoutes = 16
+
+// Removals returns the element of wire.ExecutionRecord.Removals for a queue.
+func (t *Table) Removals(queueName string) wire.Removals {
+	return t.lookup(scope.ExecutionOf(queueName)).Removals[scope.Template(queueName)]
 }
 
-// OnCancelledOnBroker abandons an execution if some of n delayed messages that an operator has cancelled had no record.
-func (t *Table) OnCancelledOnBroker(queueName string, n int64) {
-	if r := t.of(queueName); r != nil && r.HasForeign && n > t.Items.Counts(queueName).Pending {
-		t.Abandon(queueName)
+// AddRemovals stages a change of that element. It abandons an execution if some of the messages had no record.
+func (t *Table) AddRemovals(queueName string, change wire.Removals) {
+	r, route := t.of(queueName), scope.Template(queueName)
+	if r == nil || !t.isTracked(r) || change == (wire.Removals{}) {
+		return
 	}
+	n, pending := r.Removals[route], t.Items.Counts(queueName).Pending
+	r.Abandoned = r.Abandoned || r.HasForeign && change.Messages > pending
+	n.Messages, n.Requests = min(max(0, n.Messages+change.Messages), pending), max(0, n.Requests+change.Requests)
+	if r.Removals == nil {
+		r.Removals = make(map[string]wire.Removals)
+	}
+	if r.Removals[route] = n; n == (wire.Removals{}) || len(r.Removals) > maxRemovalRoutes {
+		delete(r.Removals, route)
+	}
+	t.put(r)
 }
 
 // auditItems finds the items that storage damage has removed. It must be called when the shard opens.

@@ -261,6 +261,8 @@ func (t *Table) obstacle(name string, r *routeSnapshot) string {
 	switch q := t.Queues.Lookup(name); {
 	case r.isMissing:
 		return "is missing messages on its broker: run `waybill mesh reconcile`"
+	case t.Items.Losses.Suspects(name):
+		return "has pending items that its broker does not report; they fail unless they arrive"
 	case t.Stager.Outbox.Err(q) != nil:
 		return t.Shard.Obstacle(q)
 	case r.Ready == 0:

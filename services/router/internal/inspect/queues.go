@@ -15,6 +15,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
 	"github.com/waybill-mq/waybill/services/router/internal/limits"
+	"github.com/waybill-mq/waybill/services/router/internal/outbox"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
@@ -48,6 +49,7 @@ type Inspector struct {
 	Stalls     *stall.Detector
 	Executions shardenv.Executions
 	Pauses     Pauses
+	Outbox     *outbox.Outbox
 	// LedgerCounts returns the sums of the ledger's counters.
 	LedgerCounts func() shardhost.Counts
 }
@@ -177,7 +179,7 @@ func (in *Inspector) info(q *queue.Queue) wire.QueueInfo {
 	i := wire.QueueInfo{
 		Queue: q.Name, InFlight: int64(q.InFlight()), Delayed: int64(q.Delayed), Consumers: q.ConsumerCount(),
 		PrefetchAllowance: q.PrefetchAllowance(),
-		InHandover:        q.InHandover() + int64(q.Scheduling), RateLimits: q.Limiter.Limits(), Incompatible: q.Refusals().Status(),
+		InHandover:        q.InHandover() + int64(q.Scheduling) + in.Outbox.Len(q), RateLimits: q.Limiter.Limits(), Incompatible: q.Refusals().Status(),
 	}
 	if q.Jobs != nil {
 		i.Named, i.Unserved = q.Jobs.Name, q.Jobs.Unserved()

@@ -23,12 +23,13 @@ const (
 	flagDead flags = 1 << iota
 	flagExpired
 	flagLost
-	flagFinal     // the item is the final stage
-	flagTolerated // the failure budget has covered the skip
-	flagAnonymous // the record has an id of its own, and may stand for several items
-	flagNumbered  // the record's Value is the message.Message.Number of one item, instead of a count of items
-	flagPresumed  // the cancellation was inferred from a broker's depth, so the message can still arrive
-	flagRedriven  // the pending item was a dead letter, which may have lost its number in the dlq service
+	flagFinal       // the item is the final stage
+	flagTolerated   // the failure budget has covered the skip
+	flagAnonymous   // the record has an id of its own, and may stand for several items
+	flagNumbered    // the record's Value is the message.Message.Number of one item, instead of a count of items
+	flagPresumed    // the cancellation was inferred from a broker's depth, so the message can still arrive
+	flagRedriven    // the pending item was a dead letter, which may have lost its number in the dlq service
+	flagUnexplained // the message may be lost, so the failure budget does not apply
 )
 
 // generationShift is the position of record.generation in ledger.Record.Generation, above the flags.

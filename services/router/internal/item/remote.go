@@ -222,7 +222,7 @@ func (rm *Remote) storeFailure(rec record, cause flags, deadLetter *message.Meta
 	}
 	switch {
 	case !run.IsTracked:
-	case cause == flagLost: // a skip would be final, but the message can still arrive
+	case cause.has(flagUnexplained): // a skip would be final, but the message can still arrive
 		t.store(rec)
 	default:
 		t.store(t.applyBudget(rec, run))
@@ -244,19 +244,25 @@ func (rm *Remote) promiseBudget(pending *ledger.Entry, run Run) bool {
 	return true
 }
 
-// FailMissing stages that a batch of a queue's pending items has failed, because no broker has them. They count as lost,
-// unless an operator has cancelled them. A late arrival resumes its item.
-func (rm *Remote) FailMissing(queueName string, wereCancelled bool) {
-	cause, room := flagLost, MaxBatch
-	if wereCancelled {
-		cause = flagPresumed
-	}
+// MissingCause is the reason that no broker has an item.
+type MissingCause flags
+
+// The causes of missing items.
+const (
+	MissingLost           = MissingCause(flagLost | flagUnexplained)
+	MissingCancelled      = MissingCause(flagPresumed)                   // an operator has removed that many messages
+	MissingMaybeCancelled = MissingCause(flagPresumed | flagUnexplained) // an operator has removed an unknown number
+)
+
+// FailMissing stages that a batch of a queue's pending items has failed. A late arrival resumes its item.
+func (rm *Remote) FailMissing(queueName string, cause MissingCause) {
+	room := MaxBatch
 	for _, e := range rm.table.routeOf(queueName).numbered {
 		if room == 0 {
 			return
 		}
 		if e != nil && e.RecordKind() == ledger.RecordPending {
-			rm.fail(e, cause, nil)
+			rm.fail(e, flags(cause), nil)
 			room--
 		}
 	}

@@ -48,17 +48,21 @@ type Shard interface {
 	NoteForeign(queueName string)
 }
 
-// Watcher is notified when a queue gets its first pending item.
-type Watcher interface{ Watch(queueName string) }
+// Watcher finds the pending items that their brokers no longer have.
+type Watcher interface {
+	// Watch is called when a queue gets its first pending item.
+	Watch(queueName string)
+	// Suspects reports whether the pending items of a queue have been missing for some seconds.
+	Suspects(queueName string) bool
+}
 
 // Run describes an execution.
 type Run struct {
-	Started     int64 // see message.Meta.SetRun
-	MaxFailed   int64
-	Completion  protocol.MessageID // of a close; it counts as the final stage
-	IsTracked   bool               // its items need records
-	HasSummary  bool
-	HasRemovals bool // see wire.ExecutionRecord.Removals
+	Started    int64 // see message.Meta.SetRun
+	MaxFailed  int64
+	Completion protocol.MessageID // of a close; it counts as the final stage
+	IsTracked  bool               // its items need records
+	HasSummary bool
 }
 
 // HasOutlived reports whether a message with the given message.Meta.Run has outlived its run. A run gets its summary

@@ -9,9 +9,11 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/services/router/balance"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/execution"
 	"github.com/waybill-mq/waybill/services/router/internal/item"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/reconcile"
@@ -30,11 +32,12 @@ const (
 
 // Detector watches the queues of one shard that have pending items. It must be used on the shard's goroutine.
 type Detector struct {
-	Clock    *clock.Tick
-	Stores   *stores.Set
-	Queues   *queue.Table
-	Items    *item.Table
-	Accounts *reconcile.Accounts
+	Clock      *clock.Tick
+	Stores     *stores.Set
+	Queues     *queue.Table
+	Items      *item.Table
+	Accounts   *reconcile.Accounts
+	Executions *execution.Table
 
 	watches   map[string]*watch
 	alarms    clock.Alarms[*watch]
@@ -48,7 +51,6 @@ type watch struct {
 	interval   time.Duration
 	activity   activity // at the latest check
 	emptySince int64    // since when all samples have found no message, or clock.Never
-	cancelled  int64    // see NoteCancelled
 	isQuerying bool
 }
 
@@ -61,8 +63,7 @@ type activity struct {
 
 // Watch implements item.Watcher.
 func (d *Detector) Watch(name string) {
-	if w := d.watches[name]; w != nil {
-		w.cancelled = 0
+	if d.watches[name] != nil {
 		return
 	}
 	if d.watches == nil {
@@ -72,12 +73,17 @@ func (d *Detector) Watch(name string) {
 	d.restart(d.watches[name])
 }
 
-// NoteCancelled records that an operator has removed n delayed messages from a queue's broker, which does not identify
-// them. That many missing items count as cancelled, usually without a waiting period.
-func (d *Detector) NoteCancelled(name string, n int64) {
-	if w := d.watches[name]; w != nil {
-		w.cancelled += n
-		w.activity = d.activityOf(name)
+// Suspects implements item.Watcher.
+func (d *Detector) Suspects(name string) bool {
+	const patience = 5 * time.Second
+	w := d.watches[name]
+	return w != nil && w.activity.pending > 0 && w.emptySince <= d.Clock.Now-int64(patience)
+}
+
+// CheckNow samples a queue without delay, because an operator has removed messages from its broker.
+func (d *Detector) CheckNow(name string) {
+	if w := d.watches[name]; w != nil && !w.isQuerying {
+		w.activity, w.emptySince = d.activityOf(name), clock.Never
 		d.alarms.Set(w, d.Clock.Now)
 	}
 }
@@ -163,18 +169,24 @@ func (d *Detector) observe(w *watch, depth driver.Depth, err error) {
 		return
 	}
 	w.emptySince = min(w.emptySince, d.Clock.Now)
-	run := d.Items.Shard.RunOf(w.name)
-	isExplained := w.cancelled >= w.activity.pending && run.MaxFailed == 0 // the budget would skip the items for good
-	if !isExplained && d.Clock.Now < w.emptySince+int64(d.patience(w.name)) {
+	removals, cause := d.Executions.Removals(w.name), item.MissingLost
+	if removals.Messages >= w.activity.pending {
+		cause = item.MissingCancelled
+	} else if removals.Requests > 0 {
+		cause = item.MissingMaybeCancelled
+	}
+	mayFailEarly := cause == item.MissingCancelled && d.Executions.RunOf(w.name).MaxFailed == 0 // a skip by the budget is final
+	if !mayFailEarly && d.Clock.Now < w.emptySince+int64(d.patience(w.name)) {
 		d.alarms.Set(w, d.Clock.Now+int64(minInterval))
 		return
 	}
-	wereCancelled := run.HasRemovals || w.cancelled >= w.activity.pending
-	if !wereCancelled {
+	if cause == item.MissingLost {
 		d.Queues.Log.Error("items of an execution are missing from the broker", "queue", w.name, "messages", w.activity.pending)
 	}
-	d.Items.Remote.FailMissing(w.name, wereCancelled)
-	w.activity = d.activityOf(w.name)
+	d.Items.Remote.FailMissing(w.name, cause)
+	if w.activity = d.activityOf(w.name); w.activity.pending == 0 {
+		d.Executions.AddRemovals(w.name, wire.Removals{Messages: -removals.Messages, Requests: -removals.Requests})
+	}
 	d.alarms.Set(w, d.Clock.Now) // for the next batch
 }
 

@@ -262,3 +262,5 @@ func TestOutbox_RestoresPendingRecordOfLaterCommit(t *testing.T) {
 	shardtest.Equal(t, "first copy is delivered", f.deliver(*f.writes["b"].Message), true)
 	shardtest.Equal(t, "second copy is delivered", f.deliver(*f.writes["b"].Message), false)
 }
+
+func (*fixture) Suspects(string) bool { return false }

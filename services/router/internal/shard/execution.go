@@ -94,7 +94,8 @@ func (sh *shard) OnBrokerRetired(name, id string) {
 	sh.accounts.BrokerRetired(name, id)
 	if removed := before - sh.accounts.ExpectedOnBrokers(name); removed > 0 { // the retirement was forced
 		sh.executions.BeforePurge(name)
-		sh.cancelledOnBroker(name, removed)
+		sh.executions.AddRemovals(name, wire.Removals{Messages: removed})
+		sh.losses.CheckNow(name)
 	}
 }
 

@@ -23,7 +23,7 @@ import (
 
 func (sh *shard) wireItems() {
 	sh.items = item.Table{Log: sh.env.Log, Ledger: sh.ledger, Reader: &sh.reader, Shard: &sh.executions, Losses: &sh.losses}
-	sh.losses = loss.Detector{Clock: &sh.clock, Stores: &sh.stores, Queues: &sh.queues, Items: &sh.items, Accounts: &sh.accounts}
+	sh.losses = loss.Detector{Clock: &sh.clock, Stores: &sh.stores, Queues: &sh.queues, Items: &sh.items, Accounts: &sh.accounts, Executions: &sh.executions}
 	sh.outbox = outbox.Outbox{
 		Clock: &sh.clock, Ledger: sh.ledger, Reader: &sh.reader, Stores: &sh.stores, Queues: &sh.queues, Segments: &sh.segments,
 		Items: &sh.items.Remote, Lease: sh.handle, Results: &sh.results,
@@ -48,24 +48,20 @@ func (sh *shard) markStarted() {
 // identified to the shard. The request is committed first, so that a crash does not make those messages look lost.
 func (o *Handle) RemoveFromBroker(ctx context.Context, queueName string, remove func() (unidentified int64, _ error)) error {
 	if scope.ExecutionOf(queueName) != "" {
-		if err := o.Commit(ctx, func() error { o.shard.executions.AddRemovals(queueName, 1); return nil }); err != nil {
+		if err := o.Commit(ctx, func() error { o.shard.executions.AddRemovals(queueName, wire.Removals{Requests: 1}); return nil }); err != nil {
 			return err
 		}
 	}
 	n, err := remove()
+	change := wire.Removals{Messages: n}
+	if err == nil || protocol.CodeOf(err) == protocol.CodeUnsupported {
+		change.Requests = -1
+	}
 	o.send(funcEvent(func(sh *shard) {
-		if n > 0 {
-			sh.cancelledOnBroker(queueName, n)
-		} else if err == nil || protocol.CodeOf(err) == protocol.CodeUnsupported {
-			sh.executions.AddRemovals(queueName, -1)
-		}
+		sh.executions.AddRemovals(queueName, change)
+		sh.losses.CheckNow(queueName)
 	}))
 	return err
-}
-
-func (sh *shard) cancelledOnBroker(queueName string, n int64) {
-	sh.executions.OnCancelledOnBroker(queueName, n)
-	sh.losses.NoteCancelled(queueName, n)
 }
 
 // HandleDiscarded passes a wire.VerbDiscarded hint to the shard.

@@ -216,7 +216,8 @@ func (sh *shard) wireRequests() {
 		Builtin: sh.env.Builtin,
 	}
 	sh.inspector = inspect.Inspector{
-		Clock: &sh.clock, Ledger: sh.ledger, Limits: sh.env.Limits, DepthCache: sh.env.Depths, Stores: &sh.stores,
+		Outbox: &sh.outbox,
+		Clock:  &sh.clock, Ledger: sh.ledger, Limits: sh.env.Limits, DepthCache: sh.env.Depths, Stores: &sh.stores,
 		Queues: &sh.queues, Tracker: &sh.tracker, Bindings: &sh.bindings, LedgerCounts: sh.ledgerCounts, Stalls: &sh.stalls,
 		Executions: &sh.executions, Pauses: &sh.controls.Pauses,
 	}
