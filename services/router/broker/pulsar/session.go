@@ -398,7 +398,7 @@ func (x *session) ackLoop() {
 
 // ackBatchDelay is how long to collect acknowledgments that no caller is waiting for. Batching them
 // reduces the broker's load, because a command costs much more than an additional message ID in it.
-const ackBatchDelay = 2 * time.Millisecond
+const ackBatchDelay = 10 * time.Millisecond
 
 // waitForMoreAcks pauses for ackBatchDelay, unless a caller is waiting for an acknowledgment or the
 // session is closing.

@@ -67,19 +67,34 @@ func (s *publisher) Publish(p broker.Publish) error {
 	return err
 }
 
-// Check implements broker.Checker.
+// Every broker can encode a message whose headers and body are within these sizes.
+const (
+	safeHeaderBytes = 255
+	safeBodyBytes   = 1 << 10
+)
+
+// Check implements broker.Checker. It does not encode a small message, which Publish would encode again.
 func (s *publisher) Check(p broker.Publish) (int, error) {
+	if m := p.Message; s.topology.HasQueue(p.Queue) && len(m.Body) <= safeBodyBytes && int(m.Size())-len(m.Body) <= safeHeaderBytes {
+		return 0, s.checkConnection()
+	}
 	_, err := s.prepare(p)
 	return 0, err
 }
 
+// checkConnection returns the reason that the broker can take no publish now, or nil.
+func (s *publisher) checkConnection() error {
+	err := s.conn.Unavailable()
+	if err == nil && s.conn.Backlog()+s.blockedBytes > maxBacklog {
+		return errOverload
+	}
+	return err
+}
+
 // prepare encodes a publish, or returns the reason that the broker cannot take it now.
 func (s *publisher) prepare(p broker.Publish) (*pendingPublish, error) {
-	if err := s.conn.Unavailable(); err != nil {
+	if err := s.checkConnection(); err != nil {
 		return nil, err
-	}
-	if s.conn.Backlog()+s.blockedBytes > maxBacklog {
-		return nil, errOverload
 	}
 	to, err := s.destinationQueues(&p)
 	if err != nil {
