@@ -29,7 +29,7 @@ var documents = []any{
 	protocol.StageMessage{}, protocol.StageResult{}, protocol.JoinStatus{}, protocol.FailedItem{},
 	wire.DelayedCountRequest{}, wire.DelayedCountReply{}, wire.DelayedCount{},
 	wire.HoldingsRequest{}, wire.HoldingsReply{}, wire.Holding{}, wire.DiscardedHint{}, wire.ForgetOptionsRequest{},
-	wire.ExecutionRequest{}, wire.ExecutionRecord{}, wire.RouteTiming{}, wire.ExecutionsPage{}, wire.ExecutionsRequest{},
+	wire.ExecutionRequest{}, wire.ExecutionRecord{}, wire.RouteTiming{}, wire.Removals{}, wire.ExecutionsPage{}, wire.ExecutionsRequest{},
 	clientwire.CompletedDelivery{}, wire.FunctionInfo{}, clientwire.FunctionSpec{}, wire.FunctionsPage{}, wire.FunctionsRequest{},
 	clientwire.RegisterRequest{}, clientwire.Application{}, clientwire.Keepalive{}, clientwire.KeepaliveReply{}, wire.Load{}, wire.DiskSpace{}, wire.Usage{}, wire.ShardLoad{}, protocol.PublishAck{},
 	wire.StorageRequest{}, wire.Storage{},

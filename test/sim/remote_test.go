@@ -172,7 +172,7 @@ func TestRelease_KeepsMessageThatBecomesDue(t *testing.T) {
 	})
 }
 
-func TestFollowUps_WaitIfBrokerRefusesOneOfThem(t *testing.T) {
+func TestFollowUps_StayInMeshIfTooLargeForBroker(t *testing.T) {
 	withRemoteQueue(t, func(f *fixture) {
 		f.broker.SetMaxBody(len("small"))
 		harness.Work(f, f.producer, "e", "next", func(context.Context, *client.Delivery) error { return nil })
@@ -181,12 +181,6 @@ func TestFollowUps_WaitIfBrokerRefusesOneOfThem(t *testing.T) {
 		f.must(d.Emit("next", []byte("small")))
 		f.must(d.Emit("next", []byte("too large")))
 		d.End <- nil
-		time.Sleep(15 * time.Second)
-		got, err := f.producer.ExecutionStatus(f.Context(), "e")
-		if err != nil || got.Dead > 0 || !strings.Contains(strings.Join(got.Warnings, " "), string(wire.StallFollowUpsRefused)) {
-			f.Fatalf("got %+v (error %v), want a stall and no dead letter", got, err)
-		}
-		f.broker.SetMaxBody(0)
 		want := protocol.ExecutionCounts{Published: 3, Acknowledged: 3}
 		if got := f.wantOutcome(protocol.ExecutionSucceeded).ExecutionCounts; got != want {
 			f.Errorf("got %+v, want %+v", got, want)

@@ -37,7 +37,10 @@ func (d *deduplicator) check(k DedupKey, needsRoom bool) (isDuplicate bool, err 
 	latest, known := d.staged[k.name]
 	if !known {
 		s, ok := d.state.dedup.find(k.name, now)
-		latest, known = s.number, ok && (!s.isFreed() || k.number < s.number)
+		if ok && s.isFreed() && k.number == s.number {
+			return false, nil
+		}
+		latest, known = s.number, ok
 	}
 	switch {
 	case known && k.number < latest:
