@@ -84,10 +84,7 @@ func (s *Service) handleMove(ctx context.Context, shard *shardhost.Shard[*dlqSha
 	if err != nil {
 		return reply, err
 	}
-	local := context.WithoutCancel(ctx) // claimed dead letters must always be released
-	b, err := shardhost.Await(local, shard, func(d *dlqShard, respond func(*moveBatch)) {
-		d.writes.whenIdle(func() { d.claim(d.nextToMove(matches, q.Cursor, min(q.Step.Limit, maxMoveCount)), respond) })
-	})
+	b, err := claimNext(ctx, shard, matches, q)
 	if err != nil {
 		return reply, err
 	}
@@ -98,7 +95,8 @@ func (s *Service) handleMove(ctx context.Context, shard *shardhost.Shard[*dlqSha
 		b.request.To, b.request.Repeated = q.Step.To, q.Step.Repeated
 		stored, refusal = requestRouter[shardhost.DLQMoveReply](ctx, s, router, shardhost.VerbDLQMove, b.request)
 	}
-	if _, err := shardhost.Await(local, shard, func(d *dlqShard, respond func(struct{})) {
+	// The release runs even if ctx has ended. Only the wait for its commit ends, which would block a shutdown.
+	if _, err := shardhost.Await(ctx, shard, func(d *dlqShard, respond func(struct{})) {
 		d.release(b.claimed, stored.Stored, func() { respond(struct{}{}) })
 	}); err != nil {
 		return reply, err
@@ -112,6 +110,29 @@ func (s *Service) handleMove(ctx context.Context, shard *shardhost.Shard[*dlqSha
 	}
 	reply.Result.Kept, reply.Result.Done, reply.Next = int64(b.visited)-reply.Result.Count, b.visited == 0, b.next
 	return reply, nil
+}
+
+// claimNext claims the next batch of a move. If it returns an error, the shard releases that batch.
+func claimNext(ctx context.Context, shard *shardhost.Shard[*dlqShard], matches func(string) bool, q moveRequest) (*moveBatch, error) {
+	var claimed []*deadLetter // only the shard's goroutine uses these variables
+	var isAbandoned bool
+	b, err := shardhost.Await(ctx, shard, func(d *dlqShard, respond func(*moveBatch)) {
+		d.writes.whenIdle(func() {
+			d.claim(d.nextToMove(matches, q.Cursor, min(q.Step.Limit, maxMoveCount)), func(b *moveBatch) {
+				if claimed = b.claimed; isAbandoned {
+					d.release(claimed, false, func() {})
+				}
+				respond(b)
+			})
+		})
+	})
+	if err != nil {
+		shard.Send(func(d *dlqShard) {
+			isAbandoned = true
+			d.release(claimed, false, func() {})
+		})
+	}
+	return b, err
 }
 
 // nextToMove returns up to limit dead letters after c, all from the first matching queue that has any.
