@@ -40,8 +40,9 @@ func TestJoins_GiveExactSumsAcrossKillsAndResharding(t *testing.T) {
 		f.StartWorker("split")
 		f.StartWorker("add")
 	}
+	c := nodes.Connect()
 	for run := range harness.SumVariants { // the backup must have runs with each outcome
-		if _, err := f.client.WaitExecution(meshtest.Context(t), harness.SumExecution(run)); err != nil {
+		if _, err := c.WaitExecution(meshtest.Context(t), harness.SumExecution(run)); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -76,6 +76,10 @@ func (d *deployment) finalizeDuringRuns(next *harness.Build) {
 	feed("closed-before", "always-open")
 	run(t, next, url, "execution", "close", "closed-before")
 	d.deploy("upgrade during runs", all(next))
+	d.mesh.Build = next // finalization requires every process to be upgraded
+	d.mesh.KillNATS()
+	d.mesh.RestartNATS()
+	d.workload.Exercise()
 	feed("begun-between", "always-open")
 	run(t, next, url, "mesh", "upgrade", "finalize")
 	feed("begun-after", "always-open")
