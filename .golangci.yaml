@@ -140,7 +140,7 @@ linters:
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/ingress, desc: this is a higher layer }
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/inspect, desc: this is a higher layer }
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/placement/migrate, desc: this is a higher layer }
-            - { pkg: github.com/waybill-mq/waybill/services/router/internal/shard, desc: this is a higher layer }
+            - { pkg: github.com/waybill-mq/waybill/services/router/internal/shard$, desc: this is a higher layer }
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/placement/move, desc: this is a higher layer }
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/placement/spill, desc: this is a higher layer }
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/placement/tail, desc: this is a higher layer }
@@ -151,7 +151,7 @@ linters:
           deny:
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/admin, desc: components never receive the shard }
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/ingress, desc: components never receive the shard }
-            - { pkg: github.com/waybill-mq/waybill/services/router/internal/shard, desc: components never receive the shard }
+            - { pkg: github.com/waybill-mq/waybill/services/router/internal/shard$, desc: components never receive the shard }
         router-drivers:
           list-mode: lax
           files: ["${base-path}/services/router/broker/{artemis,driver,driverutil,pulsar,rabbitmq,redis}/*.go", "!$test"]

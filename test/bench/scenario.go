@@ -117,7 +117,6 @@ const (
 func scenarios(s settings) []scenario {
 	withVariants := slices.Concat(defaultSystems, []string{meshSecured}, clusterSystems)
 	withFile, meshOnly := []string{raw, mesh2m, meshAlways, fileLog}, []string{meshAlways}
-	many := fmt.Sprintf("jobs of 128 B, %s queues", thousands(s.ManyQueues))
 	return []scenario{
 		{name: pipelineScenario, title: "three-stage pipeline, 100 executions", rows: perSecond, systems: []string{raw, rawAsync, meshAlways, asynqAlways}, run: pipeline(100)},
 		{
@@ -164,7 +163,7 @@ func scenarios(s settings) []scenario {
 			systems: []string{raw, meshAlways, rawEach}, once: true, run: jobs(s.Queues, 128, 1),
 		},
 		{name: "queues-2k", title: "jobs of 128 B, 2,000 queues", rows: perSecond, systems: meshSystems, run: jobs(2_000, 128, 1)},
-		{name: "queues-many", title: many, rows: perSecond, run: jobs(s.ManyQueues, 128, 1)},
+		{name: "queues-many", title: fmt.Sprintf("jobs of 128 B, %s queues", thousands(s.ManyQueues)), rows: perSecond, run: jobs(s.ManyQueues, 128, 1)},
 		{name: "topic-1", title: "a topic of 128 B, one observer", rows: topicRates, once: true, run: topic(1, "")},
 		{name: "topic-10", title: "a topic of 128 B, 10 observers", rows: topicRates, once: true, run: topic(10, "")},
 		{name: "topic-filtered", title: "a topic of 128 B, one observer with a filter", rows: topicRates, systems: meshSystems, once: true, run: topic(1, benchFilter)},

@@ -42,16 +42,26 @@ const SumVariants = int(termFates)
 func fateIn(run int) termFate { return termFate(run) % termFates }
 
 // span is the payload of both stages.
-type span struct{ Run, First, Count int }
+type span struct {
+	Run   int `json:"run"`
+	First int `json:"first"`
+	Count int `json:"count"`
+}
 
 // subtotal is the result of both stages.
-type subtotal struct{ Sum, Skipped int }
+type subtotal struct {
+	Sum     int `json:"sum"`
+	Skipped int `json:"skipped"`
+}
 
 // term gives each number of a run its own bit, so that a sum shows which are missing.
 func term(run, n int) int { return run<<32 + 1<<n }
 
 func encodeJSON(v any) []byte {
-	data, _ := json.Marshal(v)
+	data, err := json.Marshal(v)
+	if err != nil {
+		panic(err)
+	}
 	return data
 }
 

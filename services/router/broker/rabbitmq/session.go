@@ -207,18 +207,8 @@ func (x *session) unsettled() int { return int(x.highest-x.lowest) - len(x.settl
 // deliveries are settled. The number of unsettled messages never exceeds the larger of the two windows.
 func (x *session) adjust() error {
 	if window := min(x.c.Window(), math.MaxUint16); window != x.window {
-		if !x.canExtendTo(window) {
-			if err := x.cancelConsumers(); err != nil {
-				return err
-			}
-		}
-		if x.window == 0 {
-			x.flush() // buffers the requeues that were requested while consumption was stopped
-		}
-		x.window = window
-		x.redeliverBuffered()
-		if x.canceledUnsettled == 0 || x.maxUnsettled < window {
-			x.maxUnsettled = window
+		if err := x.setWindow(window); err != nil {
+			return err
 		}
 	}
 	more := x.capacity()
@@ -232,6 +222,24 @@ func (x *session) adjust() error {
 		more = x.capacity()
 	}
 	return x.startConsumer(more)
+}
+
+// setWindow adopts a new window and cancels the consumers that cannot be extended to it.
+func (x *session) setWindow(window int) error {
+	if !x.canExtendTo(window) {
+		if err := x.cancelConsumers(); err != nil {
+			return err
+		}
+	}
+	if x.window == 0 {
+		x.flush() // buffers the requeues that were requested while consumption was stopped
+	}
+	x.window = window
+	x.redeliverBuffered()
+	if x.canceledUnsettled == 0 || x.maxUnsettled < window {
+		x.maxUnsettled = window
+	}
+	return nil
 }
 
 // canExtendTo reports whether an additional consumer can provide the window, so that deliveries need not stop.

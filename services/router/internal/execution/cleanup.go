@@ -35,7 +35,7 @@ func (t *Table) keepsSkips(r *run, name string) bool {
 
 // deleteEmptied deletes the queues that r has kept for skipped items, if their brokers have no dead letters.
 func (t *Table) deleteEmptied(r *run) {
-	var kept []brokerpool.Queue
+	kept := make([]brokerpool.Queue, 0, len(r.queues))
 	for _, name := range r.queues {
 		kept = append(kept, t.Stores.BrokersOf(name)...)
 	}

@@ -84,7 +84,8 @@ func (ns *numbers) issue(queueName string, owner uint32) uint64 {
 // pickFirst returns the start of a range that overlaps no known one.
 func (ns *numbers) pickFirst(queueName string) uint64 {
 	for {
-		if first := 1 + rand.Uint64N(1<<62); ns.rangeOf(queueName, first) == nil && ns.rangeOf(queueName, first+maxRangeLength) == nil {
+		first := 1 + rand.Uint64N(1<<62) //nolint:gosec // item numbers are not secret
+		if ns.rangeOf(queueName, first) == nil && ns.rangeOf(queueName, first+maxRangeLength) == nil {
 			return first
 		}
 	}

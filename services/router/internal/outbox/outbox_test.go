@@ -216,6 +216,7 @@ func TestOutbox_NewOwnerWritesUnconfirmedMessagesWithTheirNumbers(t *testing.T) 
 }
 
 func TestOutbox_WithdrawsPublishOnlyIfRefused(t *testing.T) {
+	t.Parallel()
 	for _, result := range []error{errFull, errUnconfirmed} {
 		t.Run(string(protocol.CodeOf(result)), func(t *testing.T) {
 			f, client := newFixture(t), &publisher{key: new(ledger.NewDedupKey(name, "id"))}

@@ -150,23 +150,23 @@ func (f *fixture) receive(sub *nats.Subscription) *nats.Msg {
 }
 
 // publish submits a message and returns its id and the shard's reply.
-func (f *fixture) publish(queue, body string) (id protocol.MessageID, reply string) {
+func (f *fixture) publish(queueName, body string) (id protocol.MessageID, reply string) {
 	f.t.Helper()
 	f.lastID++
 	id, replies := protocol.MessageID{f.lastID}, f.newInbox()
 	f.must(f.Submit(&publish.Request{
 		Message: message.Message{ID: id, PublishedAt: time.Now().UnixNano(), Body: []byte(body)},
-		Route:   &publish.Route{Queue: queue}, Reply: replies.Subject, Size: int64(len(body)),
+		Route:   &publish.Route{Queue: queueName}, Reply: replies.Subject, Size: int64(len(body)),
 	}))
 	return id, string(f.receive(replies).Data)
 }
 
 // subscribe adds a worker with a concurrency of 1 and returns the subscription for its deliveries.
-func (f *fixture) subscribe(queue string) *nats.Subscription {
+func (f *fixture) subscribe(queueName string) *nats.Subscription {
 	f.t.Helper()
 	deliveries := f.newInbox()
 	f.SyncConsumers(&workers.Worker{ID: "w", Name: "w"}, "", []wire.Subscription{{
-		ID: "s", Worker: "w", Queue: queue, Deliver: deliveries.Subject, Concurrency: 1, QueueOptions: protocol.QueueOptions{TimeoutMs: longTimeout.Milliseconds()},
+		ID: "s", Worker: "w", Queue: queueName, Deliver: deliveries.Subject, Concurrency: 1, QueueOptions: protocol.QueueOptions{TimeoutMs: longTimeout.Milliseconds()},
 	}})
 	return deliveries
 }
@@ -184,12 +184,12 @@ type counts struct {
 	published, acknowledged, discarded uint64
 }
 
-func (f *fixture) wantCounts(when, queue string, want counts) {
+func (f *fixture) wantCounts(when, queueName string, want counts) {
 	f.t.Helper()
-	infos, err := f.ListQueues(meshtest.Context(f.t), wire.QueuesRequest{Queue: queue})
+	infos, err := f.ListQueues(meshtest.Context(f.t), wire.QueuesRequest{Queue: queueName})
 	f.must(err)
 	if len(infos) != 1 {
-		f.t.Fatalf("%s: got %d queues named %s, want 1", when, len(infos), queue)
+		f.t.Fatalf("%s: got %d queues named %s, want 1", when, len(infos), queueName)
 	}
 	q := infos[0]
 	got := counts{
@@ -197,7 +197,7 @@ func (f *fixture) wantCounts(when, queue string, want counts) {
 		acknowledged: q.Counters[ledger.Acknowledged.String()], discarded: q.Counters[ledger.Discarded.String()],
 	}
 	if got != want {
-		f.t.Errorf("%s %s: got %+v, want %+v", queue, when, got, want)
+		f.t.Errorf("%s %s: got %+v, want %+v", queueName, when, got, want)
 	}
 }
 

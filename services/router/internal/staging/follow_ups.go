@@ -63,6 +63,12 @@ func (st *Stager) AdmitFollowUps(f *FollowUps) error {
 	if !addsEntry && !addsRecord || f.Count == 1 && fitsParent && !retainsMore {
 		return nil // the backlog of the mesh does not grow
 	}
+	return st.checkReserve(f, allowance, held)
+}
+
+// checkReserve checks f against the memory and storage quotas. held is the current usage of its targets and execution.
+func (st *Stager) checkReserve(f *FollowUps, allowance quota.Allowance, held wire.Usage) error {
+	ad := st.Admission
 	share := ad.ShareOf(f.User, wire.Usage{})
 	if allowance == quota.Reserve {
 		if err := ad.Limits.CheckTotalsReserve(share); err != nil {
