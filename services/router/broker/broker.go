@@ -183,6 +183,9 @@ type Store interface { //nolint:interfacebloat // every store implements the who
 	// SettlesWithCommit reports whether Settle takes effect with the ledger commit that holds the changes staged so far.
 	// Otherwise a caller whose changes must come first waits for that commit.
 	SettlesWithCommit(e *Entry) bool
+	// KeepsHistory reports whether a message can still be looked up by its ID after it was settled or dead-lettered.
+	// Otherwise the caller must record how the message ended.
+	KeepsHistory() bool
 	// Settle removes a message and increments counter, which is Acknowledged, Filtered or
 	// Discarded. The write may be deferred, because a lost settlement only causes a redelivery.
 	Settle(e *Entry, counter Counter)

@@ -104,6 +104,9 @@ func (s *Store) IsBatched(*broker.Entry) bool { return false }
 // SettlesWithCommit returns true.
 func (s *Store) SettlesWithCommit(*broker.Entry) bool { return true }
 
+// KeepsHistory returns true, because the log records settlements and the DLQ service indexes dead letters.
+func (s *Store) KeepsHistory() bool { return true }
+
 // IsSuperseded returns false, because the ledger has one copy of each message.
 func (s *Store) IsSuperseded(*broker.Entry) bool { return false }
 

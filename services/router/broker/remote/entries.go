@@ -197,6 +197,9 @@ func (s *entryTable) IsSuperseded(e *broker.Entry) bool {
 // IsIdle reports whether the store has no live entry, and no acknowledgment that waits for a commit.
 func (s *entryTable) IsIdle() bool { return len(s.byKey)+s.unsentAcks == 0 }
 
+// KeepsHistory returns false, because a remote broker cannot look up a message by its ID.
+func (s *entryTable) KeepsHistory() bool { return false }
+
 // SettlesWithCommit reports whether the entry belongs to an execution; see liveSet.sendAck.
 func (s *entryTable) SettlesWithCommit(e *broker.Entry) bool {
 	v := s.byKey[e.Key]

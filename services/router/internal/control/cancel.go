@@ -246,10 +246,10 @@ func (c *Canceler) cancelEntry(e *broker.Entry, actor string, result *CancelResu
 		result.Ready++
 	}
 	result.Queue, result.Joining = q.Name, result.Joining || state == queue.StateJoining
-	if stores.IsRemote(e) {
-		c.storeHistory(q.Name, &stored, actor)
-	} else {
+	if store.KeepsHistory() {
 		c.Ledger.SetCanceledBy(e, actor)
+	} else {
+		c.storeHistory(q.Name, &stored, actor)
 	}
 }
 

@@ -134,9 +134,7 @@ func (x *Expirer) isRemovable(e *broker.Entry) bool {
 // A FIFO group continues without waiting for the commit, because an entry whose removal is lost expires
 // again. If it waited, a group whose messages expire faster than commits complete would deliver nothing.
 func (x *Expirer) discard(e *broker.Entry) {
-	if stores.IsRemote(e) {
-		x.storeHistory(e)
-	}
+	x.storeHistory(e)
 	q := x.Queues.Of(e)
 	x.Backlog.Settle(e, q, ledger.ExpiredUnstarted)
 	q.MarkFinished(e)

@@ -20,9 +20,13 @@ const (
 	historySlots     = 256 // per shard
 )
 
-// storeHistory stores the history of a remote entry in the next slot. Each owner of the shard starts at slot 0.
+// storeHistory stores the history of e in the next slot, unless e's store keeps it. Each owner of the shard starts at
+// slot 0.
 func (x *Expirer) storeHistory(e *broker.Entry) {
 	store := x.Stores.Of(e)
+	if store.KeepsHistory() {
+		return
+	}
 	m := store.Message(e)
 	if m == nil {
 		return

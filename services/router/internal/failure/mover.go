@@ -45,11 +45,12 @@ func (mv *Mover) DeadLetter(e *broker.Entry, meta broker.Meta) bool {
 	if meta.Reason != protocol.ReasonDiverted { // DeadLetterSuccessors records its own event
 		meta.AddEvent(message.Event{Kind: message.EventDeadLettered, At: mv.Clock.Wall, Generation: e.Generation, Attempt: e.Attempt, Reason: meta.Reason})
 	}
+	store := mv.Stores.Of(e)
 	var remote *broker.Message
-	if stores.IsRemote(e) {
-		remote = mv.Stores.Of(e).Message(e)
+	if !store.KeepsHistory() {
+		remote = store.Message(e)
 	}
-	isStaged := mv.Stores.Of(e).DeadLetter(e, meta)
+	isStaged := store.DeadLetter(e, meta)
 	if isStaged && remote != nil {
 		mv.traceRemoteDeadLetter(e, remote, &meta)
 	}

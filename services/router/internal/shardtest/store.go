@@ -330,3 +330,6 @@ func (s *Store) CheckSupport(p broker.Publish) error {
 
 // SettlesWithCommit reports whether s is the builtin store.
 func (s *Store) SettlesWithCommit(*broker.Entry) bool { return s.info == nil }
+
+// KeepsHistory reports whether s is the builtin store.
+func (s *Store) KeepsHistory() bool { return s.info == nil }

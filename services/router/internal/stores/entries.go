@@ -235,3 +235,5 @@ func (detachedStore) CopyID(*broker.Entry) (driver.CopyID, bool) { return driver
 func (detachedStore) IsBatched(*broker.Entry) bool { return false }
 
 func (detachedStore) SettlesWithCommit(*broker.Entry) bool { return false }
+
+func (detachedStore) KeepsHistory() bool { return false }
