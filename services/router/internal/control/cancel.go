@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"iter"
 	"log/slog"
 	"maps"
 	"math/rand/v2"
@@ -79,7 +78,6 @@ type CancelLedger interface {
 	stores.Metadata
 	Metadata(key string) []byte
 	PrepareFind(queue string) (isReady bool)
-	Scan() iter.Seq[*ledger.Entry]
 	SetCanceledBy(e *ledger.Entry, actor string)
 }
 
@@ -193,15 +191,9 @@ func (c *Canceler) find(ctx context.Context, step *CancelStep, result *CancelRes
 func (c *Canceler) findInAnyQueue(ctx context.Context, id protocol.MessageID, result *CancelResult) (found []*broker.Entry, _ error) {
 	all := func(yield func(*broker.Entry) bool) {
 		result.Version = c.version(id)
-		sources := make([]iter.Seq[*broker.Entry], 0, len(c.Stores.Remotes)+1)
-		for _, r := range c.Stores.Remotes {
-			sources = append(sources, r.Store.Entries())
-		}
-		for _, source := range append(sources, c.Ledger.Scan()) { // the ledger is last, because it can take over remote entries
-			for e := range source {
-				if !yield(e) {
-					return
-				}
+		for e := range c.Stores.Scan() {
+			if !yield(e) {
+				return
 			}
 		}
 		result.Moving = result.Moving || c.version(id) != result.Version

@@ -223,7 +223,7 @@ func (l *lookup) inspect(done func(protocol.MessageStatus, error)) {
 	}
 	switch {
 	case l.Payload && e != nil && e != l.loaded:
-		l.read(e, func(m *message.Message, _ *message.Meta) {
+		l.Stores.Read(e, func(m *message.Message, _ *message.Meta) {
 			l.loaded, l.payload = e, shardhost.StatusPayload(m)
 			l.inspect(done) // the state may have changed during the read
 		})
@@ -249,15 +249,6 @@ func discardsResults(q *queue.Queue) bool {
 
 func isLeaving(e *broker.Entry) bool {
 	return e.Decided || queue.StateOf(e) == queue.StateSettled || delivery.IsRecording(e)
-}
-
-// read calls done with the message and the Meta of an entry of the shard. m is nil if e was removed or is unreadable.
-func (l *lookup) read(e *broker.Entry, done func(m *message.Message, meta *message.Meta)) {
-	if store := l.Stores.Of(e); stores.IsRemote(e) {
-		done(store.Message(e), new(store.Meta(e)))
-	} else {
-		l.Reader.LoadOne(l.Ledger, e, done)
-	}
 }
 
 // load reads a result from the log.
@@ -306,7 +297,7 @@ func (l *lookup) describe(e *broker.Entry, done func(protocol.MessageStatus)) {
 	case e.Unique && queue.StateOf(e) == queue.StateSettled: // its replacement is not committed
 		s.State = protocol.MessagePending
 	case e.Due > now.Wall:
-		l.read(e, func(m *message.Message, meta *message.Meta) {
+		l.Stores.Read(e, func(m *message.Message, meta *message.Meta) {
 			done(shardhost.StatusOf(protocol.MessageDelayed, e, m, meta))
 		})
 		return

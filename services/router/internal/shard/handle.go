@@ -104,7 +104,7 @@ func (o *Handle) Stop(ctx context.Context, clean bool) error {
 			sh.queues.Rates.Save()
 			sh.issuer.Stop()
 			if hasBrokers {
-				sh.markStarted()
+				sh.stores.MarkStarted(sh.hasStarted)
 				sh.accounts.Stop()
 			}
 		}))

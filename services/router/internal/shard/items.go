@@ -33,15 +33,9 @@ func (sh *shard) wireItems() {
 // Items implements broker.Shard.
 func (sh *shard) Items() broker.Items { return &sh.items.Remote }
 
-// markStarted keeps the remote messages that handlers have received from expiring under the shard's next owner.
-func (sh *shard) markStarted() {
-	for _, r := range sh.stores.Remotes {
-		for e := range r.Store.Entries() {
-			if sh.IsInFlight(e) || sh.tracker.Requeues(e) > 0 {
-				r.Store.MarkStarted(e)
-			}
-		}
-	}
+// hasStarted reports whether a handler has received e's message.
+func (sh *shard) hasStarted(e *broker.Entry) bool {
+	return sh.IsInFlight(e) || sh.tracker.Requeues(e) > 0
 }
 
 // RemoveFromBroker calls remove, which cancels messages of a queue inside its broker. It returns how many of them it has not

@@ -48,7 +48,7 @@ func (sh *shard) wire() {
 
 func (sh *shard) wireQueues() {
 	sh.stores = stores.Set{
-		ShardName: sh.handle.name, Ledger: sh.ledger, OpenStore: sh.openStore, Loop: sh.handle,
+		ShardName: sh.handle.name, Ledger: sh.ledger, Reader: &sh.reader, OpenStore: sh.openStore, Loop: sh.handle,
 	}
 	sh.queues = queue.Table{
 		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Latencies: sh.env.Latencies,

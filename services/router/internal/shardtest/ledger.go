@@ -182,3 +182,6 @@ func (l *Ledger) Find(queue string, id protocol.MessageID) (all []*ledger.Entry)
 
 // MaxPayload returns a limit that no test reaches.
 func (*Ledger) MaxPayload() int { return 1 << 30 }
+
+// Load does nothing.
+func (*Ledger) Load(...*ledger.Entry) {}

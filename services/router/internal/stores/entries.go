@@ -77,6 +77,45 @@ func (ss *Set) EntriesOf(name string) iter.Seq[*broker.Entry] {
 	}
 }
 
+// Scan iterates over the live entries of all queues in all stores. The shard may run between two steps.
+func (ss *Set) Scan() iter.Seq[*broker.Entry] {
+	return func(yield func(*broker.Entry) bool) {
+		sources := make([]iter.Seq[*broker.Entry], 0, len(ss.Remotes)+1)
+		for _, r := range ss.Remotes {
+			sources = append(sources, r.Store.Entries())
+		}
+		for _, source := range append(sources, ss.Ledger.Scan()) { // the ledger is last, because it can take over remote entries
+			for e := range source {
+				if !yield(e) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// Read calls done on the shard's goroutine with e's message and its complete delivery state, which it may have to read
+// from the log. m is nil if e was removed or is unreadable.
+func (ss *Set) Read(e *broker.Entry, done func(m *broker.Message, meta *broker.Meta)) {
+	if !IsRemote(e) {
+		ss.Reader.LoadOne(ss.Ledger, e, done)
+		return
+	}
+	store := ss.Of(e)
+	done(store.Message(e), new(store.Meta(e)))
+}
+
+// MarkStarted keeps the entries that a handler has received from expiring under the shard's next owner.
+func (ss *Set) MarkStarted(hasStarted func(e *broker.Entry) bool) {
+	for _, r := range ss.Remotes {
+		for e := range r.Store.Entries() {
+			if hasStarted(e) {
+				r.Store.MarkStarted(e)
+			}
+		}
+	}
+}
+
 // FunctionOf returns the ID of the function that a job calls, or "" for any other entry. It does not read the log.
 func (ss *Set) FunctionOf(e *broker.Entry) string {
 	if name := e.Function(); name != "" {

@@ -6,6 +6,7 @@ import (
 	"iter"
 
 	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -21,6 +22,8 @@ type Ledger interface {
 	EntriesOf(queue string, after ledger.Key) iter.Seq[*ledger.Entry]
 	Entry(k ledger.Key) *ledger.Entry
 	Find(queue string, id protocol.MessageID) []*ledger.Entry
+	Load(entries ...*ledger.Entry)
+	Scan() iter.Seq[*ledger.Entry]
 }
 
 // Set holds a shard's builtin store and its stores on remote brokers.
@@ -29,6 +32,7 @@ type Set struct {
 
 	ShardName string
 	Ledger    Ledger
+	Reader    *shardhost.Reader
 	// OpenStore creates the shard's store on b.
 	OpenStore func(b *brokerpool.Broker) broker.RemoteStore
 
