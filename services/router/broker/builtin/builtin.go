@@ -21,6 +21,9 @@ var Capabilities = driver.Capabilities{
 	Dedup: protocol.DedupWindow, UniqueKeys: true, SurvivesFailover: true,
 }
 
+// Defaults holds the options of a queue on the builtin broker that no subscriber has set.
+var Defaults = driver.Defaults{MaxRetries: protocol.DefaultMaxRetries, Concurrency: protocol.DefaultConcurrency}
+
 // Broker stores queues in ledgers.
 type Broker struct {
 	durability atomic.Pointer[string]

@@ -8,6 +8,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 	"github.com/waybill-mq/waybill/services/router/broker/drivers"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
@@ -125,7 +126,7 @@ func TestResolvePolicy_UsesBrokerDefaultsOnlyWhenUnset(t *testing.T) {
 	if p := ResolvePolicy(explicit.QueueOptions, defaults); p.FIFO || p.QueueOptions != defaultPolicy.Merge(explicit.QueueOptions) {
 		t.Errorf("explicit options: got %+v, want %+v", p, defaultPolicy)
 	}
-	if p := ResolvePolicy(noOptions.QueueOptions, builtinDefaults); p != defaultPolicy {
+	if p := ResolvePolicy(noOptions.QueueOptions, builtin.Defaults); p != defaultPolicy {
 		t.Errorf("builtin: got %+v, want %+v", p, defaultPolicy)
 	}
 }

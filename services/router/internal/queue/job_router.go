@@ -9,6 +9,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
@@ -52,7 +53,7 @@ func (jr *JobRouter) ApplyDefinition(name string, config *protocol.QueueOptions)
 	for _, c := range q.Consumers {
 		c.update(q.Jobs.subscription(c.Worker, c.Subscription.ID, c.Deliver, c.requestedConcurrency))
 	}
-	q.setPolicy(ResolvePolicy(*config, builtinDefaults))
+	q.setPolicy(ResolvePolicy(*config, builtin.Defaults))
 	jr.Queues.Demand.Update(q)
 	jr.Queues.MarkDispatchable(q)
 }

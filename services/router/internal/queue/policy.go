@@ -9,6 +9,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
@@ -22,10 +23,7 @@ type Policy struct {
 
 // defaultPolicy is the policy of a queue without subscriptions. Policies are shared, so they are
 // replaced and never modified.
-var defaultPolicy = ResolvePolicy(protocol.QueueOptions{}, builtinDefaults)
-
-// builtinDefaults apply to queues on the builtin broker.
-var builtinDefaults = driver.Defaults{MaxRetries: protocol.DefaultMaxRetries, Concurrency: protocol.DefaultConcurrency}
+var defaultPolicy = ResolvePolicy(protocol.QueueOptions{}, builtin.Defaults)
 
 // ResolvePolicy returns the policy for the options o that subscribers have set. Unset options come
 // from d, the defaults of the queue's broker.
@@ -61,10 +59,10 @@ func (q *Queue) Defaults() driver.Defaults {
 
 // BrokerDefaults returns the defaults of the queue's current broker.
 func (q *Queue) BrokerDefaults() driver.Defaults {
-	if r := q.Remote(); r != nil {
-		return r.Info().Defaults
+	if q.table == nil {
+		return builtin.Defaults
 	}
-	return builtinDefaults
+	return q.table.Stores.Defaults(q.store)
 }
 
 // RefreshDefaults recomputes the options that subscribers left unset, for the queue and its

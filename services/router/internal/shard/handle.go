@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -23,7 +22,6 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/staging"
-	"github.com/waybill-mq/waybill/services/router/internal/stores"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
@@ -124,7 +122,7 @@ func (o *Handle) awaitConfirmations(ctx context.Context) {
 	for {
 		isPending, err := queryShard(ctx, o, func(sh *shard) bool {
 			sh.queues.Draining = true
-			return !sh.outbox.IsIdle() || slices.ContainsFunc(sh.stores.Remotes, func(r *stores.Remote) bool { return r.PendingPublishes > 0 })
+			return !sh.outbox.IsIdle() || sh.stores.HasPendingPublishes()
 		})
 		if err != nil || !isPending || !mesh.Sleep(ctx, confirmationPoll) {
 			return

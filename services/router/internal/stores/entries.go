@@ -142,6 +142,23 @@ func (ss *Set) StopConsuming(name string) {
 	}
 }
 
+// Unbind removes a queue's binding to a topic from all remote brokers.
+func (ss *Set) Unbind(name, topic string) {
+	for _, r := range ss.Remotes {
+		r.Store.Unbind(name, topic)
+	}
+}
+
+// IsMoving reports whether a queue's messages are being moved away from any remote broker.
+func (ss *Set) IsMoving(name string) bool {
+	return slices.ContainsFunc(ss.Remotes, func(r *Remote) bool { return r.IsMoving(name) })
+}
+
+// HasPendingPublishes reports whether a remote broker has yet to confirm a publish.
+func (ss *Set) HasPendingPublishes() bool {
+	return slices.ContainsFunc(ss.Remotes, func(r *Remote) bool { return r.PendingPublishes > 0 })
+}
+
 // RequeueTimeout returns the longest driver.Info.RequeueTimeout of the remote brokers that have the queue.
 func (ss *Set) RequeueTimeout(name string) (longest time.Duration) {
 	for _, r := range ss.Remotes {

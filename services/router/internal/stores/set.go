@@ -153,6 +153,14 @@ func (ss *Set) Capabilities(s broker.Store) *driver.Capabilities {
 	return &builtin.Capabilities
 }
 
+// Defaults returns the default options of a store's broker, or those of the builtin broker if it was detached.
+func (ss *Set) Defaults(s broker.Store) driver.Defaults {
+	if r := ss.RemoteOfStore(s); r != nil {
+		return r.Info().Defaults
+	}
+	return builtin.Defaults
+}
+
 // RemoteOfStore returns the remote broker that s belongs to, or nil for builtin.
 func (ss *Set) RemoteOfStore(s broker.Store) *Remote {
 	for _, r := range ss.Remotes {

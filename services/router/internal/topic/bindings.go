@@ -222,7 +222,7 @@ func (b *Bindings) unbind(q *queue.Queue) {
 	}
 	b.missed.remove(q.Topic, q.Name)
 	delete(b.byQueue, q)
-	b.unbindRemote(q)
+	b.Stores.Unbind(q.Name, q.Topic)
 	b.persist(q)
 }
 
@@ -247,12 +247,6 @@ func (b *Bindings) bindRemote(q *queue.Queue) {
 	}
 	b.Waiters.pendingBinds[key] = struct{}{}
 	r.Store.Bind(q.Name, q.Topic, func() { b.Waiters.finishBinds(func(x remoteBinding) bool { return x == key }) })
-}
-
-func (b *Bindings) unbindRemote(q *queue.Queue) {
-	for _, r := range b.Stores.Remotes {
-		r.Store.Unbind(q.Name, q.Topic)
-	}
 }
 
 // Tick expires unconfirmed bindings and retentions, deletes queues whose subscribers are gone for
