@@ -16,7 +16,6 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
-	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
 // Peeker reads the ready messages of a shard's queues without changing them.
@@ -172,10 +171,7 @@ func (pk *Peeker) begin(p *peek, q *queue.Queue) {
 			p.page.Messages[i] = describe(&driver.StoredMessage{Message: m, Meta: meta})
 			continue
 		}
-		if stores.IsRemote(e) {
-			continue // it cannot be read from the log
-		}
-		p.pending++
+		p.pending++ // e is in the ledger, because a remote store keeps the messages of its live entries in memory
 		pk.Reader.Load(pk.Ledger, entries[i:i+1], func(_ int, _ *broker.Entry, m *broker.Message, _ broker.Meta, err error) {
 			switch {
 			case err != nil:

@@ -184,15 +184,16 @@ func (b *Blocks) BlockerOf(e *broker.Entry) (id protocol.MessageID, found bool) 
 // SetLocation records where e is, if e blocks its group.
 func (b *Blocks) SetLocation(e *broker.Entry, inShard, inHandover bool) {
 	if block := b.blockFor(e); block != nil {
+		// A dead letter can be discarded before the broker's confirmation of it ends the handover.
+		absenceExpected := !inShard && block.absenceExpected
 		if !stores.IsRemote(e) {
 			if uint64(e.Key) < block.newestKey {
 				return // a redrive has returned the message before its handover to the DLQ service was complete
 			}
-			block.newestKey = uint64(e.Key)
+			block.newestKey, absenceExpected = uint64(e.Key), true
 		}
 		block.inShard, block.inHandover = inShard, inHandover
-		// A dead letter can be discarded before the broker's confirmation of it ends the handover.
-		block.invalidate(!stores.IsRemote(e) || !inShard && block.absenceExpected)
+		block.invalidate(absenceExpected)
 	}
 }
 

@@ -171,12 +171,12 @@ func AwaitsHandover(e *broker.Entry) bool { return WouldOvertake(e) && e.IsAsPub
 // handOverScheduled starts moving a scheduled message out of the shard until it is due. It returns
 // false if that fails, e has a unique key, or Tick has not handed over the earlier entries yet.
 func (mv *Mover) handOverScheduled(e *broker.Entry) bool {
-	store := mv.Stores.Of(e)
-	if e.Unique || !stores.IsRemote(e) && !mv.handedOver || !mv.delay(e, store.Meta(e)) {
+	isToRetryService := usesRetryService(e)
+	if e.Unique || isToRetryService && !mv.handedOver || !mv.delay(e, mv.Stores.Of(e).Meta(e)) {
 		return false
 	}
 	queue.MarkSettled(e)
-	if !stores.IsRemote(e) {
+	if isToRetryService {
 		if mv.scheduling == nil {
 			mv.scheduling = make(map[*broker.Entry]bool)
 		}

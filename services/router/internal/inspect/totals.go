@@ -47,7 +47,7 @@ func (in *Inspector) Totals() shardhost.Totals {
 func (in *Inspector) depths() shardhost.Depths {
 	all := shardhost.Depths{}
 	for name, q := range in.Queues.All() {
-		if q.Stored == nil && !in.isListed(q) && !in.Stores.IsOnRemote(name) {
+		if !q.IsInStore() && !in.isListed(q) {
 			continue // an unused queue, such as the default job queue, must not take up a route label
 		}
 		d := wire.RouteDepth{Ready: q.ReadyCount(), InFlight: int64(q.InFlight()), Delayed: int64(q.Delayed), Consumers: int64(q.ConsumerCount())}

@@ -244,6 +244,9 @@ func (q *Queue) IsPreviousBroker(r *stores.Remote) bool {
 	return at == nil || at.ID != r.ID
 }
 
+// IsInStore reports whether any store has the queue, even without messages. q must not have been removed from its table.
+func (q *Queue) IsInStore() bool { return q.Stored != nil || q.table.Stores.IsOnRemote(q.Name) }
+
 // Link associates q with its state in the ledger.
 func (q *Queue) Link(at *broker.Queue) { q.Stored, at.OwnerState = at, q }
 

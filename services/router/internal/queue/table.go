@@ -149,7 +149,7 @@ func (tb *Table) GetOrCreate(name string) *Queue {
 		if q.Stored != nil {
 			q.Stored.OwnerState = q
 		}
-		q.predatesOwner = q.Stored != nil || tb.Stores.IsOnRemote(name)
+		q.predatesOwner = q.IsInStore()
 		tb.byName[name] = q
 		tb.addToRoute(q)
 		if q.Jobs != nil {

@@ -277,7 +277,7 @@ func (st *Stager) stageRepeat(p *Publication, refusal error) error {
 // DeleteIfUnused deletes a queue that exists only because of a refused publish, which must not use up memory.
 func (st *Stager) DeleteIfUnused(name string) {
 	q := st.Queues.Lookup(name)
-	if q != nil && q.Stored == nil && q.Jobs == nil && !st.Pauses.HasOwn(name) && !st.Segments.IsMigrating(q) && !q.HasOptions() && !st.Stores.IsOnRemote(name) {
+	if q != nil && !q.IsInStore() && q.Jobs == nil && !st.Pauses.HasOwn(name) && !st.Segments.IsMigrating(q) && !q.HasOptions() {
 		st.Shard.DeleteQueue(name)
 	}
 }
