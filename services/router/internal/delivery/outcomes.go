@@ -167,18 +167,6 @@ func (oc *Outcomes) applyResult(t token.Token, result deliveryResult) {
 	}
 }
 
-// isSupported reports whether the mesh's format level allows an outcome.
-func (oc *Outcomes) isSupported(outcome protocol.Outcome) bool {
-	switch outcome {
-	case protocol.Snoozed:
-		return oc.Gate.Require(format.Snooze) == nil
-	case protocol.Incompatible:
-		return oc.Gate.Require(format.Applications) == nil
-	default:
-		return true
-	}
-}
-
 // applySignal applies value if it is a signal, and reports whether it is one. A stale signal has no effect.
 func (oc *Outcomes) applySignal(t token.Token, value protocol.Outcome, errorText string) bool {
 	switch value {

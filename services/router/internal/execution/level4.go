@@ -72,8 +72,14 @@ func (t *Table) UnmarkDeadLetter(queueName string, id protocol.MessageID) {
 	}
 }
 
-// restoreMarks loads the marks with the given keys.
-func (t *Table) restoreMarks(keys []string) {
+// restoreMarks loads the marks from the ledger's metadata.
+func (t *Table) restoreMarks() {
+	var keys []string
+	for key := range t.Ledger.AllMetadata() {
+		if strings.HasPrefix(key, markPrefix) {
+			keys = append(keys, key)
+		}
+	}
 	if len(keys) == 0 {
 		return
 	}
@@ -134,3 +140,6 @@ func (t *Table) concludeCounted(r *run, c *snapshot) {
 		t.end(r, c, protocol.ExecutionSucceeded)
 	}
 }
+
+// hasJoinsLevel reports whether a record may have the fields that need format.Joins.
+func (t *Table) hasJoinsLevel() bool { return t.Gate.Require(format.Joins) == nil }

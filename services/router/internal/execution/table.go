@@ -135,11 +135,7 @@ func (t *Table) Open() {
 			t.Start(at.Name) // a crash can separate a message from the change of the record
 		}
 	}
-	var marks []string
 	for key, value := range t.Ledger.AllMetadata() {
-		if strings.HasPrefix(key, markPrefix) {
-			marks = append(marks, key)
-		}
 		if name, ok := broker.ParseQueueMetadataKey(key); ok {
 			t.Track(name)
 		}
@@ -152,7 +148,7 @@ func (t *Table) Open() {
 			t.Start(r.queues[0])
 		}
 	}
-	t.restoreMarks(marks)
+	t.restoreMarks()
 	t.auditItems()
 	t.abandonDamagedJoins()
 	t.summaries.sort()
@@ -270,13 +266,10 @@ func (t *Table) Published(queueName, user string, m *message.Message) {
 	t.preparePipeline(queueName)
 }
 
-// hasJoinsLevel reports whether a record may have the fields that need format.Joins.
-func (t *Table) hasJoinsLevel() bool { return t.Gate.Require(format.Joins) == nil }
-
 func (t *Table) open(r *run) {
 	if r.State == "" {
 		r.State, r.Started = protocol.ExecutionOpen, t.nowMs()
-		r.Exact = t.Gate.Require(format.Joins) == nil
+		r.Exact = t.hasJoinsLevel()
 	}
 }
 

@@ -307,14 +307,6 @@ func (em *Emitter) link(b *batch) {
 	}
 }
 
-// checkFeatures returns UNSUPPORTED if b needs an exact execution and has none.
-func (em *Emitter) checkFeatures(b *batch) error {
-	if !b.hasJoins && !b.HasOnceKeys {
-		return nil
-	}
-	return em.Executions.RequireExact(scope.ExecutionOf(b.Queue.Name), "joins and once keys")
-}
-
 // check returns the size of b's follow-ups and result in the ledger, and the indexes of the follow-ups for storeRemote.
 func (em *Emitter) check(b *batch) (size int, remote []int, _ error) {
 	size = b.joinResult.Size()

@@ -2,6 +2,8 @@ package followup
 
 import (
 	"cmp"
+
+	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
 // An execution that began below format.Joins has no outbox. Its follow-ups for remote brokers are written and confirmed
@@ -61,4 +63,12 @@ func (em *Emitter) canWrite(b *batch, i int) bool {
 	}
 	_, isRemote, err := em.Stager.CheckFollowUp(b.messages[i])
 	return isRemote && err == nil
+}
+
+// checkFeatures returns UNSUPPORTED if b needs an exact execution and has none.
+func (em *Emitter) checkFeatures(b *batch) error {
+	if !b.hasJoins && !b.HasOnceKeys {
+		return nil
+	}
+	return em.Executions.RequireExact(scope.ExecutionOf(b.Queue.Name), "joins and once keys")
 }

@@ -61,11 +61,6 @@ func (sh *shard) wireExecutions() {
 	}
 }
 
-// BeforeDeadLetter delays a dead letter of an execution until the ledger has a record of it.
-func (sh *shard) BeforeDeadLetter(queueName string, id protocol.MessageID, write func()) {
-	sh.executions.MarkDeadLetter(queueName, id, write)
-}
-
 func (sh *shard) OnQueueCreated(name string) {
 	sh.executions.Track(name)
 	sh.controls.Pauses.Inherit(name)
