@@ -78,6 +78,7 @@ func (m *queueMove) moveBatch(ctx context.Context, source string) (moved int64, 
 	case b.done != nil:
 		select {
 		case <-b.done:
+		case <-m.Handle.Done(): // a closed store reports no results
 		case <-time.After(confirmTimeout):
 		}
 	}

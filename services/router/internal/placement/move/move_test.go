@@ -32,7 +32,8 @@ type fixture struct {
 	written []string // the bodies that the target has confirmed, with "|" after each commit that follows a write
 	imports []broker.Import
 	dlqErr  error
-	loop    sync.Mutex // held during Exec
+	loop    sync.Mutex    // held during Exec
+	closed  chan struct{} // the result of Done
 }
 
 type fakeLedger struct {
@@ -48,7 +49,7 @@ func (l fakeLedger) Load(entries ...*ledger.Entry) {
 
 func newFixture(t *testing.T, sub wire.Subscription) *fixture {
 	t.Helper()
-	f := &fixture{Fixture: shardtest.New(t), to: shardtest.NewBroker("to")}
+	f := &fixture{Fixture: shardtest.New(t), to: shardtest.NewBroker("to"), closed: make(chan struct{})}
 	f.UseBroker(f.to)
 	f.segments = migrate.Segments{Log: f.Log, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, OnCommitted: func() {}}
 	f.Queues.Segments = &f.segments
@@ -77,6 +78,8 @@ func (f *fixture) Commit(_ context.Context, run func() error) error {
 	f.written = append(f.written, "|")
 	return run()
 }
+
+func (f *fixture) Done() <-chan struct{} { return f.closed }
 
 func (*fixture) HoldsLease() bool { return true }
 
@@ -337,5 +340,43 @@ func TestStep_KeepsMessagesWithUniqueKeys(t *testing.T) {
 		f = newFixture(t, shardtest.FIFO(name, ""))
 		f.enqueue("a1", "a2")[0].Unique = true
 		f.wantStep(t, 100, 0, 2, true)
+	})
+}
+
+// hungRelease is a broker that never finishes an operation on its delayed messages.
+type hungRelease struct{ broker.Remote }
+
+func (hungRelease) ApplyDelayedOp(ctx context.Context, _ string, _ []int64, _ driver.AdminOp) (int64, error) {
+	<-ctx.Done()
+	return 0, ctx.Err()
+}
+
+// timeStepUntilClose runs a step whose request expires after one second and whose shard closes after closeAfter. It
+// returns the duration of the step.
+func (f *fixture) timeStepUntilClose(t *testing.T, to string, closeAfter time.Duration) time.Duration {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+	defer cancel()
+	defer time.AfterFunc(closeAfter, func() { close(f.closed) }).Stop()
+	start := time.Now()
+	f.mover.Step(ctx, shardhost.MoveStep{Pattern: "/queue/**", To: to, Task: "t", Limit: 100})
+	return time.Since(start).Truncate(time.Second)
+}
+
+func TestStep_EndsReleaseOfDelayedMessagesWhenShardCloses(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, wire.Subscription{Queue: name})
+		f.Stores.Placement = f.Placement(builtin.Name, f.to)
+		f.to.Remote, f.to.Held.Delayed, f.to.Store.Declared[name] = hungRelease{}, 1, true
+		shardtest.Equal(t, "duration of the step", f.timeStepUntilClose(t, builtin.Name, 5*time.Second), 5*time.Second)
+	})
+}
+
+func TestStep_StopsWaitingForConfirmationsWhenShardCloses(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, wire.Subscription{Queue: name})
+		f.enqueue("a")
+		f.to.Store.OnImport = func(broker.Import) error { return nil }
+		shardtest.Equal(t, "duration of the step", f.timeStepUntilClose(t, "to", 5*time.Second), 5*time.Second)
 	})
 }

@@ -55,6 +55,8 @@ type Shard interface {
 type Handle interface {
 	shardenv.Caller
 	shardenv.Lease
+	// Done returns a channel that is closed when the shard has closed.
+	Done() <-chan struct{}
 	// StoreDeadLetter stores a dead letter in the dlq service. It returns false if the service already has it.
 	StoreDeadLetter(ctx context.Context, m *driver.StoredMessage) (stored bool, err error)
 }
@@ -100,7 +102,8 @@ func (mv *Mover) exec(ctx context.Context, f func() error) (err error) {
 	return err
 }
 
-// commit is like exec, but also waits for the commit of the records that were staged so far.
+// commit is like exec, but also waits for the commit of the records that were staged so far. That cannot block
+// a shutdown, because the router closes its shards before it waits for its request handlers.
 func (mv *Mover) commit(ctx context.Context, f func() error) error {
 	return mv.Handle.Commit(context.WithoutCancel(ctx), f)
 }

@@ -258,10 +258,18 @@ func (m *queueMove) onSource(ctx context.Context, source string, consume bool, f
 }
 
 // releaseDelayed makes a source deliver its delayed messages now, with their due times. A broker that cannot do
-// so delivers them when they are due.
+// so delivers them when they are due. The release can outlast ctx, but it ends when the shard closes, because it would
+// otherwise delay the router's shutdown.
 func (m *queueMove) releaseDelayed(ctx context.Context, rq *brokerpool.Queue) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTimeout)
 	defer cancel()
+	go func() {
+		select {
+		case <-m.Handle.Done():
+			cancel()
+		case <-ctx.Done():
+		}
+	}()
 	err := m.uncounted(ctx, m.name, func() error {
 		_, err := rq.ApplyDelayedOp(ctx, m.name, rq.Delays, driver.AdminOp{
 			Redrive: true, KeepDue: true, MarkReleased: func(context.Context, []driver.StoredMessage) error { return nil },
