@@ -43,7 +43,7 @@ func rabbitMQBaseline(data string) (*baseline, error) {
 	}
 	return &baseline{key: "amqp_url", cpu: r.CPU, provision: r.MakeVirtualHost, systems: []system{
 		{name: rawRabbit, title: "raw RabbitMQ, quorum queues", durability: confirmedByBroker, connect: connectAMQP},
-		{name: meshRabbit, title: "mesh on RabbitMQ", durability: confirmedByBroker, serve: meshOnBrokerArgs, connect: connectMesh},
+		{name: meshRabbit, title: "mesh on RabbitMQ", durability: confirmedByBroker, serve: meshOnBrokerArgs, connect: connectRemoteMesh},
 	}}, nil
 }
 
@@ -55,7 +55,7 @@ func artemisBaseline(data string) (*baseline, error) {
 	provision := func() (string, func() error, error) { return a.URL(), a.Empty, nil }
 	return &baseline{key: "url", needsJITWarmup: true, cpu: a.CPU, provision: provision, systems: []system{
 		{name: rawArtemis, title: "raw Artemis over STOMP", durability: confirmedByBroker, connect: connectSTOMP(a.MessageCount)},
-		{name: meshArtemis, title: "mesh on Artemis", durability: confirmedByBroker, serve: meshOnBrokerArgs, connect: connectMesh},
+		{name: meshArtemis, title: "mesh on Artemis", durability: confirmedByBroker, serve: meshOnBrokerArgs, connect: connectRemoteMesh},
 	}}, nil
 }
 
@@ -67,7 +67,7 @@ func pulsarBaseline(data string) (*baseline, error) {
 	provision := func() (string, func() error, error) { return provisionPulsar(p) }
 	return &baseline{needsJITWarmup: true, cpu: p.CPU, provision: provision, systems: []system{
 		{name: rawPulsar, title: "raw Pulsar, unbatched", durability: confirmedByBroker, connect: connectPulsar(p)},
-		{name: meshPulsar, title: "mesh on Pulsar", durability: confirmedByBroker, serve: meshOnBrokerArgs, connect: connectMesh},
+		{name: meshPulsar, title: "mesh on Pulsar", durability: confirmedByBroker, serve: meshOnBrokerArgs, connect: connectRemoteMesh},
 	}}, nil
 }
 

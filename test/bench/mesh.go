@@ -42,6 +42,8 @@ type meshBroker struct {
 	workers      []*client.Client
 	destinations []client.Destination  // by queue number; queue 0 accepts publishes without a worker
 	failure      atomic.Pointer[error] // first asynchronous error
+	isRemote     bool                  // the queues are on a remote broker
+	published    atomic.Int64          // messages, including their expected follow-ups
 }
 
 // onMesh adapts a scenario that uses the SDK directly.
@@ -57,6 +59,14 @@ func onMesh(run func(context.Context, *measurement, *meshBroker) ([]float64, err
 
 func connectMesh(ctx context.Context, url string) (broker, error) {
 	return connectMeshAs(ctx, url, logins{})
+}
+
+func connectRemoteMesh(ctx context.Context, url string) (broker, error) {
+	b, err := connectMesh(ctx, url)
+	if mesh, ok := b.(*meshBroker); ok {
+		mesh.isRemote = true
+	}
+	return b, err
 }
 
 func connectMeshAs(ctx context.Context, url string, l logins) (broker, error) {
@@ -204,12 +214,14 @@ func (b *meshBroker) workOn(ctx context.Context, c *client.Client, w work, first
 }
 
 func (b *meshBroker) publish(ctx context.Context, queue int, payload []byte) error {
+	b.published.Add(1)
 	m := client.Message{To: b.destinations[queue], Data: payload}
 	return b.publisher.PublishFunc(ctx, m, func(_ *client.Receipt, err error) { b.fail(err) })
 }
 
 // publishBlocking sends a message to queue 0 and waits for its confirmation.
 func (b *meshBroker) publishBlocking(ctx context.Context, payload []byte) error {
+	b.published.Add(1)
 	_, err := b.producer.Publish(ctx, b.destinations[0], payload)
 	return err
 }
@@ -219,6 +231,9 @@ func (b *meshBroker) flush(ctx context.Context) error { return b.publisher.Flush
 // remaining sums the message counts of the services. A message that is being transferred from one
 // service to another is counted by both.
 func (b *meshBroker) remaining(ctx context.Context) (unsettled, dead int64, err error) {
+	if b.isRemote {
+		return b.unacknowledged(ctx)
+	}
 	stats, err := b.stats(ctx)
 	for _, s := range stats {
 		if s.Service == "dlq" {
@@ -226,6 +241,20 @@ func (b *meshBroker) remaining(ctx context.Context) (unsettled, dead int64, err 
 		}
 		for _, gauge := range []string{"messages_ready", "messages_in_flight", "messages_delayed", "messages_in_handover"} {
 			unsettled += int64(s.Gauges[gauge])
+		}
+	}
+	return unsettled, dead, err
+}
+
+// unacknowledged is like remaining, but subtracts the acknowledgments from the publishes. The gauges of a remote queue
+// come from a depth that the router polls every few seconds, so a measurement would include the wait for the next poll.
+func (b *meshBroker) unacknowledged(ctx context.Context) (unsettled, dead int64, err error) {
+	stats, err := b.stats(ctx)
+	unsettled = b.published.Load()
+	for _, s := range stats {
+		if s.Service == "router" {
+			unsettled -= int64(s.Counters[wire.CountAcknowledged])
+			dead += int64(s.Counters[wire.CountDeadLettered])
 		}
 	}
 	return unsettled, dead, err

@@ -6,10 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
-	"sync/atomic"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 )
 
@@ -101,9 +99,6 @@ func onPipeline(executions uint64, run func(context.Context, *measurement, *pipe
 		switch b := m.broker.(type) {
 		case *meshBroker:
 			p.client = meshPipeline{b}
-			if m.system.baseline != nil {
-				p.client = &remotePipeline{meshPipeline: meshPipeline{b}}
-			}
 		case *rawBroker:
 			stages := newRawPipeline(ctx, b, m.system.name == rawAsync)
 			defer func() { err = errors.Join(err, stages.close()) }()
@@ -164,31 +159,7 @@ func (p meshPipeline) startStage(ctx context.Context, stage int, handle func(pay
 }
 
 func (p meshPipeline) submit(ctx context.Context, execution string, payload []byte) error {
+	p.published.Add(pipelineStages)
 	_, err := p.producer.Publish(ctx, client.Queue(execution, stageName(0)), payload)
 	return err
-}
-
-// remotePipeline is a meshPipeline on a remote broker. It counts acknowledgments, because the router polls the depths of
-// remote queues only occasionally, and the measurement would include that wait.
-type remotePipeline struct {
-	meshPipeline
-
-	submitted atomic.Int64
-}
-
-func (p *remotePipeline) submit(ctx context.Context, execution string, payload []byte) error {
-	p.submitted.Add(1)
-	return p.meshPipeline.submit(ctx, execution, payload)
-}
-
-func (p *remotePipeline) remaining(ctx context.Context) (unsettled, dead int64, err error) {
-	stats, err := p.stats(ctx)
-	unsettled = pipelineStages * p.submitted.Load()
-	for _, s := range stats {
-		if s.Service == "router" {
-			unsettled -= int64(s.Counters[wire.CountAcknowledged])
-			dead += int64(s.Counters[wire.CountDeadLettered])
-		}
-	}
-	return unsettled, dead, err
 }
