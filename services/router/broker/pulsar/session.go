@@ -171,6 +171,7 @@ func (x *session) options(at source, fifo bool) pulsar.ConsumerOptions {
 		Topic: at.topic, SubscriptionName: at.subscription, Type: pulsar.Shared, SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest,
 		MessageChannel: x.arriving, ReceiverQueueSize: maxPrefetch,
 		AckWithResponse: true, EnableBatchIndexAcknowledgment: true, MaxReconnectToBroker: new(uint(0)), Decryption: passEncrypted(),
+		AckGroupingOptions: &pulsar.AckGroupingOptions{MaxSize: 1}, // ackLoop batches; the default runs a timer per consumer
 		BackOffPolicyFunc: func() backoff.Policy {
 			x.finish(errLost)
 			return newReconnectBackoff()
