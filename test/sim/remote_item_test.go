@@ -150,7 +150,7 @@ func TestRemoteItem_ForeignMessageIsOutsideJoins(t *testing.T) {
 		running["foreign"] <- nil
 		time.Sleep(time.Second) // the join must keep waiting
 		running["own"] <- nil
-		f.wantJoined("[own]")
+		f.wantCounts(f.wantJoined("[own]"), protocol.ExecutionCounts{Published: 3, Acknowledged: 3})
 	})
 }
 

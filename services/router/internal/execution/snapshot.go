@@ -130,7 +130,7 @@ func (t *Table) count(r *run) *snapshot {
 		c.imports = r.Imports
 	}
 	for _, name := range r.queues {
-		t.countQueue(c, name)
+		t.countQueue(r, c, name)
 		if t.needsDepths(r) {
 			t.addBrokers(r, c, name)
 		}
@@ -143,10 +143,13 @@ func (t *Table) count(r *run) *snapshot {
 	return c
 }
 
-func (t *Table) countQueue(c *snapshot, name string) {
+func (t *Table) countQueue(r *run, c *snapshot, name string) {
 	rc, n := c.route(scope.Template(name)), t.Queues.Counters(name)
 	rc.Published, rc.Acknowledged = int64(n[ledger.Published]), int64(n[ledger.Acknowledged])
 	rc.FailedAttempts, rc.Discarded = int64(n[ledger.Failed]+n[ledger.Rejected]), int64(n[ledger.Discarded])
+	if r.HasForeign {
+		rc.Published += int64(n[ledger.Surplus]) // a foreign message is counted when it is settled
+	}
 	rc.Ready = t.held(name)
 	if q := t.Queues.Lookup(name); q != nil {
 		rc.InFlight, rc.Delayed, rc.InHandover = int64(q.InFlight()), int64(q.Delayed), q.InHandover()+q.Staged()
