@@ -10,6 +10,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
 type reconcileCmd struct {
@@ -57,7 +58,7 @@ func reportBalance(a *app, r *admin.Reconciliation) {
 	if len(r.Brokers) > 0 {
 		g := newGrid("QUEUE", "BROKER", "IN", "OUT", "STORED", "DIFFERENCE", "STATUS")
 		for _, b := range r.Brokers {
-			g.row(b.Queue, orDash(b.Broker), b.In, b.Out, b.Stored, b.Difference, b.Status)
+			g.row(balanceName(b.Queue), orDash(b.Broker), b.In, b.Out, b.Stored, b.Difference, b.Status)
 		}
 		g.write(a.stdout)
 		a.printf("")
@@ -82,10 +83,18 @@ func reportBalance(a *app, r *admin.Reconciliation) {
 	}
 }
 
+// balanceName returns the name to print for a queue, or for the summed counters of a route's deleted queues.
+func balanceName(queue string) string {
+	if queue == scope.AggregateName(queue) {
+		return scope.Template(queue) + " (deleted queues)"
+	}
+	return queue
+}
+
 // explainStatus prints why the counters of a queue on a remote broker do not match its stored
 // messages, and the remedy.
 func explainStatus(a *app, b *admin.BrokerBalance) {
-	queue, accept := printable(b.Queue), a.command("mesh reconcile --accept-loss")
+	queue, accept := printable(balanceName(b.Queue)), a.command("mesh reconcile --accept-loss")
 	messages := func(n int64) string { return plural(n, "message", "messages") }
 	switch {
 	case b.Missing > 0:
