@@ -41,6 +41,11 @@ var frameHeaders = map[string]bool{
 	"version": true, "accept-version": true, "heart-beat": true, "server": true, "message": true,
 }
 
+// isFrameHeader reports whether name, in any case, is in frameHeaders.
+func isFrameHeader(name string) bool {
+	return !strings.HasPrefix(name, "Waybill-") && frameHeaders[strings.ToLower(name)] // the prefix saves an allocation
+}
+
 // Limits on the total length of a message's headers, in characters, which the broker stores as two
 // bytes each. maxLargeChars applies to bodies above largeBody.
 const (
@@ -135,7 +140,7 @@ func addMessageHeaders(w *driver.Outgoing, f *frame.Frame) error {
 // isSafeHeader reports whether the broker transmits a header unchanged. The library escapes a carriage return, which
 // STOMP 1.1 does not define and which would make the broker close the connection.
 func isSafeHeader(name, value string) bool {
-	return !frameHeaders[strings.ToLower(name)] && utf8.ValidString(value) && strings.TrimSpace(value) == value &&
+	return !isFrameHeader(name) && utf8.ValidString(value) && strings.TrimSpace(value) == value &&
 		!strings.ContainsAny(value, "\x00\r") && !strings.ContainsRune(name, '\r')
 }
 
@@ -170,14 +175,18 @@ func messageNumber(id string) string {
 	return id
 }
 
-// headersOf returns a frame's headers, excluding frameHeaders. If a name repeats, the first value
-// is used, because it is the broker's.
+// headersOf returns a frame's headers, excluding frameHeaders and those that the broker adds to every message. If a name
+// repeats, the first value is used, because it is the broker's.
 func headersOf(f *frame.Frame) map[string]string {
-	all := make(map[string]string, f.Header.Len())
-	for i := range f.Header.Len() {
-		name, value := f.Header.GetAt(i)
-		if _, has := all[name]; !has && !frameHeaders[strings.ToLower(name)] {
-			all[name] = value
+	all := make(map[string]string)
+	for i := f.Header.Len() - 1; i >= 0; i-- {
+		switch name, value := f.Header.GetAt(i); name {
+		case frame.Subscription, frame.MessageId, frame.Destination, frame.ContentLength, destinationType, headerPersistent, headerPriority,
+			"expires", "redelivered":
+		default:
+			if !isFrameHeader(name) {
+				all[name] = value
+			}
 		}
 	}
 	return all
@@ -194,7 +203,7 @@ func decodeExternal(f *frame.Frame, all map[string]string, d *driver.Delivery) {
 	if ms, err := strconv.ParseInt(f.Header.Get(headerTimestamp), 10, 64); err == nil && ms > 0 {
 		m.PublishedAt, d.Undated = ms*int64(time.Millisecond), false
 	}
-	if n := driverutil.ParseCount(all[headerPriority]); n != ordinaryPriority && n <= highestPriority {
+	if n := driverutil.ParseCount(f.Header.Get(headerPriority)); n != ordinaryPriority && n <= highestPriority {
 		m.Priority = uint8(n)
 	}
 	for _, name := range []string{"type", "version", "message", "host", "server"} { // in a MESSAGE frame, these are the producer's

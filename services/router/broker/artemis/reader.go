@@ -4,6 +4,7 @@ package artemis
 
 import (
 	"bufio"
+	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -18,6 +19,7 @@ import (
 // reserved ones, and would redeliver such a message on every new connection.
 type reader struct {
 	in      *bufio.Reader
+	lines   []byte   // the current frame's command and header lines
 	headers []string // names and values of the current frame
 	// frameStarts holds the beginnings of the frames that the broker sends on this connection. They include a secret
 	// that producers do not know.
@@ -38,26 +40,26 @@ var errNoFrame = errors.New("the broker sent an invalid STOMP frame")
 
 // Read returns the next frame, or nil for a heartbeat. Headers with an empty name are skipped.
 func (r *reader) Read() (*frame.Frame, error) {
-	command, err := r.line()
-	if err != nil || command == "" {
+	r.lines = r.lines[:0]
+	if isEmpty, err := r.appendLine(); err != nil || isEmpty {
 		return nil, err
 	}
-	switch command {
+	switch string(r.lines[:len(r.lines)-1]) {
 	case frame.CONNECTED, frame.MESSAGE, frame.RECEIPT, frame.ERROR:
 	default:
 		return nil, errNoFrame
 	}
-	var length bodyLength
-	r.headers = r.headers[:0]
-	for {
-		line, err := r.line()
-		if err != nil {
+	var err error
+	for isEmpty := false; !isEmpty; {
+		if isEmpty, err = r.appendLine(); err != nil {
 			return nil, err
 		}
-		if line == "" {
-			break
-		}
-		name, value, found := strings.Cut(line, ":")
+	}
+	command, lines, _ := strings.Cut(string(r.lines), "\n") // one allocation holds all names and values
+	var length bodyLength
+	r.headers = r.headers[:0]
+	for line := range strings.Lines(lines) {
+		name, value, found := strings.Cut(line[:len(line)-1], ":")
 		if !found {
 			return nil, errNoFrame
 		}
@@ -71,12 +73,22 @@ func (r *reader) Read() (*frame.Frame, error) {
 	return f, err
 }
 
-func (r *reader) line() (string, error) {
-	line, err := r.in.ReadString('\n')
-	if err != nil {
-		return "", err
+// appendLine reads a line. Unless the line is empty, it appends it to r.lines, ended by a single line feed.
+func (r *reader) appendLine() (isEmpty bool, err error) {
+	start := len(r.lines)
+	for err = bufio.ErrBufferFull; errors.Is(err, bufio.ErrBufferFull); {
+		var part []byte
+		part, err = r.in.ReadSlice('\n')
+		r.lines = append(r.lines, part...)
 	}
-	return strings.TrimSuffix(line[:len(line)-1], "\r"), nil
+	if err != nil {
+		return false, err
+	}
+	line := bytes.TrimSuffix(r.lines[start:len(r.lines)-1], []byte("\r"))
+	if r.lines = r.lines[:start+len(line)]; len(line) > 0 {
+		r.lines = append(r.lines, '\n')
+	}
+	return len(line) == 0, nil
 }
 
 // endOfFrame is what Artemis writes after every body.
@@ -84,7 +96,7 @@ const endOfFrame = "\x00\n"
 
 // body reads a frame's body and its terminating NUL.
 func (r *reader) body(length *bodyLength) ([]byte, error) {
-	n, err := strconv.ParseUint(length.text, 10, 31)
+	n, err := length.parse()
 	switch {
 	case length.beforeID && err != nil:
 		return nil, fmt.Errorf("%w: invalid content-length %q", errNoFrame, length.text)
@@ -174,6 +186,14 @@ func (l *bodyLength) observe(name, value string) {
 			l.text, l.beforeID = value, !l.hasID
 		}
 	}
+}
+
+// parse returns the value of the content-length header.
+func (l *bodyLength) parse() (uint64, error) {
+	if l.text == "" { // as in every receipt; a parse error would be allocated
+		return 0, strconv.ErrSyntax
+	}
+	return strconv.ParseUint(l.text, 10, 31)
 }
 
 var escapes = strings.NewReplacer(`\r`, "\r", `\n`, "\n", `\c`, ":", `\\`, `\`)

@@ -58,7 +58,7 @@ func IsMeshHeader(name string) bool { return meshHeaders[name] }
 // message, which may have only the headers that a publisher is allowed to set.
 func IsPublisherHeader(name, value string, own bool) bool {
 	switch {
-	case meshHeaders[name]:
+	case meshHeaders[name], name == protocol.HeaderMessageID:
 		return false
 	case own && (jobHeaders[name] || name == protocol.HeaderExpiresAt):
 		return true

@@ -128,8 +128,12 @@ func DecodeHeaders(d *driver.Delivery, all map[string]string) bool {
 
 // mergeEncodedHeaders adds the contents of HeaderEncoded to all.
 func mergeEncodedHeaders(all map[string]string) {
+	text := all[HeaderEncoded]
+	if text == "" {
+		return
+	}
 	var encoded map[string][]byte
-	if text := all[HeaderEncoded]; text == "" || json.Unmarshal([]byte(text), &encoded) != nil {
+	if json.Unmarshal([]byte(text), &encoded) != nil {
 		return
 	}
 	for name, value := range encoded {
