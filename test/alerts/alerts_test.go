@@ -18,11 +18,12 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/test/harness"
+	"github.com/waybill-mq/waybill/test/harness/repo"
 )
 
 func TestMain(m *testing.M) { harness.Main(m) }
 
-const rules = "../../deploy/alerts"
+var rules = repo.Path("deploy/alerts")
 
 func TestAlertRules_PassPromtool(t *testing.T) {
 	for _, args := range [][]string{{"check", "rules", "waybill.rules.yaml"}, {"test", "rules", "waybill.rules.test.yaml"}} {
@@ -60,7 +61,7 @@ func TestAlertRules_ReferenceExistingMetricsAndRunbooks(t *testing.T) {
 	get(t, m.HTTP+"/api/v1/system/reconcile")
 	metrics := get(t, m.HTTP+"/metrics")
 	// This mesh has neither TLS nor a repair. The reference is generated from a scrape that has both.
-	reference, err := os.ReadFile("../../docs/reference/metrics.md")
+	reference, err := os.ReadFile(repo.Path("docs/reference/metrics.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -82,7 +83,7 @@ func TestAlertRules_ReferenceExistingMetricsAndRunbooks(t *testing.T) {
 	if len(alerts) != len(expressions) || len(links) != len(alerts) {
 		t.Errorf("got %d alerts and %d runbook links, want one link per alert", len(alerts), len(links))
 	}
-	runbooks, err := os.ReadFile("../../docs/how-to/runbooks.md")
+	runbooks, err := os.ReadFile(repo.Path("docs/how-to/runbooks.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -94,7 +95,7 @@ func TestAlertRules_ReferenceExistingMetricsAndRunbooks(t *testing.T) {
 }
 
 func TestGuide_DocumentsEveryCounter(t *testing.T) {
-	page, err := os.ReadFile("../../docs/reference/metrics.md")
+	page, err := os.ReadFile(repo.Path("docs/reference/metrics.md"))
 	if err != nil {
 		t.Fatal(err)
 	}

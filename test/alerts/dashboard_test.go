@@ -19,6 +19,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/testkit/porttest"
 	"github.com/waybill-mq/waybill/test/harness"
+	"github.com/waybill-mq/waybill/test/harness/repo"
 )
 
 // dashboard is the part of a Grafana dashboard that holds queries.
@@ -47,13 +48,13 @@ var labelValues = regexp.MustCompile(`^label_values\((.+), (\w+)\)$`)
 
 func TestDashboard_QueriesReturnDataFromPrometheus(t *testing.T) {
 	t.Parallel()
-	source := readFile(t, "../../deploy/grafana/waybill.json")
+	source := readFile(t, repo.Path("deploy/grafana/waybill.json"))
 	var d dashboard
 	if err := json.Unmarshal([]byte(source), &d); err != nil || len(d.Panels) == 0 {
 		t.Fatalf("got %d panels: %v", len(d.Panels), err)
 	}
 	// A query can return data although one of its alternatives names an unknown metric.
-	reference := readFile(t, "../../docs/reference/metrics.md")
+	reference := readFile(t, repo.Path("docs/reference/metrics.md"))
 	for _, name := range metric.FindAllString(source, -1) {
 		if !strings.Contains(reference, "`"+strings.TrimSuffix(name, "_bucket")+"`") {
 			t.Errorf("the dashboard uses the unknown metric %s", name)
@@ -96,8 +97,8 @@ func TestDashboard_QueriesReturnDataFromPrometheus(t *testing.T) {
 			t.Errorf("variable %s has no values", v.Name)
 		}
 	}
-	example := strings.ReplaceAll(readFile(t, "../../examples/autoscale/scaler.yaml"), "wordcount.count", "parse")
-	recipes := regexp.MustCompile(`(?m)^ +query: (.+)$`).FindAllStringSubmatch(readFile(t, "../../docs/how-to/autoscale.md")+example, -1)
+	example := strings.ReplaceAll(readFile(t, repo.Path("examples/autoscale/scaler.yaml")), "wordcount.count", "parse")
+	recipes := regexp.MustCompile(`(?m)^ +query: (.+)$`).FindAllStringSubmatch(readFile(t, repo.Path("docs/how-to/autoscale.md"))+example, -1)
 	if len(recipes) == 0 {
 		t.Error("autoscale.md has no queries")
 	}

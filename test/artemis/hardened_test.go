@@ -19,6 +19,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
 	"github.com/waybill-mq/waybill/test/conformance"
 	"github.com/waybill-mq/waybill/test/harness"
+	"github.com/waybill-mq/waybill/test/harness/repo"
 )
 
 // permission is a permission type on the addresses that match a pattern.
@@ -27,7 +28,7 @@ type permission struct{ kind, match string }
 // documentedPermissions returns the permissions in the table of the Artemis guide.
 func documentedPermissions(t *testing.T) (all []permission) {
 	t.Helper()
-	guide, err := os.ReadFile("../../docs/how-to/brokers/artemis.md")
+	guide, err := os.ReadFile(repo.Path("docs/how-to/brokers/artemis.md"))
 	if err != nil {
 		t.Fatal(err)
 	}

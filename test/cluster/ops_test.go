@@ -27,6 +27,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
+	"github.com/waybill-mq/waybill/test/harness/repo"
 )
 
 // awaitClusterStatus polls the status through url until it satisfies want, and returns it.
@@ -259,7 +260,7 @@ func TestClusterRemove_FollowsGrowthToFiveNodes(t *testing.T) {
 // guide. routes lists the cluster addresses of all three servers.
 func documentedServer(t *testing.T, i int, routes []string) *server.Options {
 	t.Helper()
-	guide, err := os.ReadFile("../../docs/how-to/run-a-cluster.md")
+	guide, err := os.ReadFile(repo.Path("docs/how-to/run-a-cluster.md"))
 	if err != nil {
 		t.Fatal(err)
 	}

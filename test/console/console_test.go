@@ -13,7 +13,6 @@ import (
 	"net/url"
 	"os"
 	"os/signal"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -23,6 +22,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
+	"github.com/waybill-mq/waybill/test/harness/repo"
 	"github.com/waybill-mq/waybill/test/harness/secured"
 )
 
@@ -60,7 +60,7 @@ func serveFromDisk(t *testing.T, gateway string, s *shop) {
 			return
 		}
 		w.Header().Set("Cache-Control", "no-store")
-		http.ServeFileFS(w, r, os.DirFS(filepath.Join("..", "..", "services", "gateway", "internal", "console", "assets")), name)
+		http.ServeFileFS(w, r, os.DirFS(repo.Path("services/gateway/internal/console/assets")), name)
 	}))
 	defer server.Close()
 	t.Logf("open %s/", server.URL)

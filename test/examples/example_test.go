@@ -11,10 +11,11 @@ import (
 	"testing"
 
 	"github.com/waybill-mq/waybill/cmd/waybill/up"
+	"github.com/waybill-mq/waybill/test/harness/repo"
 )
 
 func TestSDKExamples_PrintDocumentedOutput(t *testing.T) {
-	const dir = "../../pkg/client"
+	dir := repo.Path("pkg/client")
 	source, err := os.ReadFile(dir + "/example_test.go")
 	if err != nil {
 		t.Fatal(err)

@@ -8,10 +8,10 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
-	"strings"
 	"sync"
 	"testing"
 
+	"github.com/waybill-mq/waybill/test/harness/repo"
 	"github.com/waybill-mq/waybill/test/toolcache"
 )
 
@@ -136,21 +136,10 @@ func (b *Build) build(flags, programs []string) (dir string, err error) {
 	return dir, nil
 }
 
-// repositoryRoot returns the root directory of the working tree.
-func repositoryRoot() (string, error) {
-	module, err := exec.Command("go", "env", "GOMOD").Output()
-	if err != nil {
-		return "", fmt.Errorf("failed to locate the test module: %w", err)
-	}
-	return filepath.Dir(filepath.Dir(strings.TrimSpace(string(module)))), nil
-}
-
 // sdkDir returns the directory of the Python or TypeScript SDK under test.
 func sdkDir(t testing.TB, language string) string {
 	t.Helper()
-	root, err := repositoryRoot()
-	must(t, err)
-	return filepath.Join(cmp.Or(os.Getenv(SDKsVariable), filepath.Join(root, "sdk")), language)
+	return filepath.Join(cmp.Or(os.Getenv(SDKsVariable), repo.Path("sdk")), language)
 }
 
 var (

@@ -7,6 +7,8 @@ import (
 	"strconv"
 	"testing"
 	"time"
+
+	"github.com/waybill-mq/waybill/test/harness/repo"
 )
 
 // ClockVariable names the environment variable that gives a program of WithSettableClock the File of its Clock.
@@ -19,8 +21,7 @@ func WithSettableClock(t testing.TB) *Build {
 	if platform := runtime.GOOS + "/" + runtime.GOARCH; platform != "linux/amd64" {
 		t.Fatalf("got %s, but a settable clock needs linux/amd64", platform)
 	}
-	root, err := repositoryRoot()
-	must(t, err)
+	root := repo.Root()
 	files := map[string]string{}
 	for _, name := range []string{"settable_clock.go", "settable_clock.s"} {
 		source := filepath.Join(root, "test", "harness", "testdata", "clock", name)

@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/waybill-mq/waybill/internal/testkit/porttest"
+	"github.com/waybill-mq/waybill/test/harness/repo"
 )
 
 // HAProxy is a load balancer with the documented configuration, in front of three nodes.
@@ -52,11 +53,7 @@ func StartBalancedNodes(t testing.TB) (*Nodes, *HAProxy) {
 
 func documentedHAProxyConfig(t testing.TB) string {
 	t.Helper()
-	root, err := repositoryRoot()
-	if err != nil {
-		t.Fatal(err)
-	}
-	page, err := os.ReadFile(filepath.Join(root, "docs", "reference", "connection.md"))
+	page, err := os.ReadFile(repo.Path("docs/reference/connection.md"))
 	config := regexp.MustCompile("(?m)^defaults\n[^`]+").Find(page)
 	if config == nil {
 		t.Fatalf("failed to find the HAProxy configuration in connection.md: %v", err)

@@ -17,6 +17,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/baseline"
+	"github.com/waybill-mq/waybill/test/harness/repo"
 	"github.com/waybill-mq/waybill/test/harness/sdkclient"
 )
 
@@ -52,8 +53,7 @@ type Edit struct {
 // applies fails the test.
 func Patched(t testing.TB, name string, edits ...Edit) *Build {
 	t.Helper()
-	root, err := repositoryRoot()
-	must(t, err)
+	root := repo.Root()
 	files := make(map[string]string)
 	for _, e := range edits {
 		original := filepath.Join(root, e.File)
@@ -86,8 +86,7 @@ const sdkClientDir = "test/harness/sdkclient"
 // and the directory of that SDK's source.
 func (b *Build) sdkProgram(t testing.TB) (path, sdk string) {
 	t.Helper()
-	root, err := repositoryRoot()
-	must(t, err)
+	root := repo.Root()
 	flags := []string{"-trimpath=false"} // the program reports the path of its SDK's source
 	if b.source != "" {
 		files := make(map[string]string)

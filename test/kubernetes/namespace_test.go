@@ -14,10 +14,11 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/waybill-mq/waybill/test/harness/repo"
 )
 
 const (
-	root = "../.."
 	// stepTimeout limits each command and each wait.
 	stepTimeout  = 10 * time.Minute
 	pollInterval = 500 * time.Millisecond
@@ -59,8 +60,7 @@ func newNamespace(t *testing.T) *namespace {
 			t.Fatalf("%s is not set; see make test-kubernetes in docs/development/testing.md", name)
 		}
 	}
-	repository, err := filepath.Abs(root)
-	must(t, err)
+	repository := repo.Root()
 	n := &namespace{name: "waybill-test-" + strings.ToLower(rand.Text()[:8]), dir: t.TempDir()}
 	n.run(t, `umask 077; kubectl config view --minify --flatten --context "$KUBE_CONTEXT" >kubeconfig`)
 	n.env = []string{
@@ -106,7 +106,7 @@ func (n *namespace) run(t *testing.T, script string) string {
 // runGuide runs the first code block under a heading of the guide.
 func (n *namespace) runGuide(t *testing.T, heading string) {
 	t.Helper()
-	guide, err := os.ReadFile(root + "/docs/how-to/deploy-on-kubernetes.md")
+	guide, err := os.ReadFile(repo.Path("docs/how-to/deploy-on-kubernetes.md"))
 	must(t, err)
 	block := regexp.MustCompile("(?s)## " + heading + "\n.*?```sh\n(.*?)```").FindStringSubmatch(string(guide))
 	if block == nil {

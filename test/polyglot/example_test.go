@@ -19,9 +19,10 @@ import (
 
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
 	"github.com/waybill-mq/waybill/test/harness"
+	"github.com/waybill-mq/waybill/test/harness/repo"
 )
 
-const exampleDir = "../../examples/orders/"
+const exampleDir = "examples/orders/"
 
 // example holds the README and the compiled workers of the example in exampleDir.
 type example struct {
@@ -45,7 +46,7 @@ func TestExample_FormsOneTrace(t *testing.T) {
 func buildExample(t *testing.T) *example {
 	t.Helper()
 	read := func(name string) []byte {
-		text, err := os.ReadFile(exampleDir + name)
+		text, err := os.ReadFile(repo.Path(exampleDir + name))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -61,9 +62,9 @@ func buildExample(t *testing.T) *example {
 	e := &example{
 		readme:    string(read("README.md")),
 		validator: filepath.Join(t.TempDir(), "validator"),
-		shipping:  harness.TypeScript(t, exampleDir+"ship.mts", packages...),
+		shipping:  harness.TypeScript(t, repo.Path(exampleDir+"ship.mts"), packages...),
 	}
-	runToEnd(t, exec.Command("go", "build", "-buildvcs=false", "-ldflags=-s -w", "-o", e.validator, exampleDir))
+	runToEnd(t, exec.Command("go", "build", "-buildvcs=false", "-ldflags=-s -w", "-o", e.validator, repo.Path(exampleDir)))
 	return e
 }
 
@@ -91,7 +92,7 @@ func (e *example) run(t *testing.T, broker string, meshArgs ...string) {
 	}
 	validator := harness.Program(t, "validator", withEnv(exec.Command(e.validator)))
 	python := harness.PythonSDK(t, "-m", "waybill", "worker", "charge:app")
-	python.Dir = exampleDir
+	python.Dir = repo.Path(exampleDir)
 	billing := harness.Program(t, "billing", withEnv(python))
 	shipTo := func(countries string) *harness.Process {
 		worker := filepath.Join(filepath.Dir(e.shipping), "..", "src", "worker-command.js")

@@ -11,12 +11,13 @@ import (
 	"testing"
 
 	"github.com/waybill-mq/waybill/test/harness"
+	"github.com/waybill-mq/waybill/test/harness/repo"
 )
 
 // goGuideBlocks returns the code blocks in a section of the Go SDK's guide. There must be want of them.
 func goGuideBlocks(t *testing.T, heading string, want int) (blocks []string) {
 	t.Helper()
-	guide, err := os.ReadFile("../../docs/how-to/go-sdk.md")
+	guide, err := os.ReadFile(repo.Path("docs/how-to/go-sdk.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -35,10 +36,7 @@ func goGuideBlocks(t *testing.T, heading string, want int) (blocks []string) {
 func TestGo_QuickStartRunsInNewModule(t *testing.T) {
 	t.Parallel()
 	quickStart, handlerTest := goGuideBlocks(t, "Quick start", 3), goGuideBlocks(t, "Test handlers", 2)
-	clone, err := filepath.Abs("../..")
-	if err != nil {
-		t.Fatal(err)
-	}
+	clone := repo.Root()
 	project := t.TempDir()
 	shell := func(script string) *exec.Cmd {
 		cmd := exec.Command("sh", "-ec", script)

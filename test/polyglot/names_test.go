@@ -9,6 +9,7 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
+	"github.com/waybill-mq/waybill/test/harness/repo"
 )
 
 // sharedNames is the file of valid and invalid names that the tests of all SDKs read.
@@ -19,7 +20,7 @@ type sharedNames struct {
 
 func readSharedNames(t *testing.T) (names sharedNames) {
 	t.Helper()
-	text, err := os.ReadFile("../../pkg/scope/testdata/names.json")
+	text, err := os.ReadFile(repo.Path("pkg/scope/testdata/names.json"))
 	if err != nil {
 		t.Fatal(err)
 	}

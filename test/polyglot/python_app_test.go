@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/waybill-mq/waybill/test/harness"
+	"github.com/waybill-mq/waybill/test/harness/repo"
 	"github.com/waybill-mq/waybill/test/harness/seaweed"
 )
 
@@ -39,7 +40,7 @@ func installPythonSDK(t *testing.T, packages []string, variables ...string) func
 	run := func(t *testing.T, args ...string) {
 		t.Helper()
 		cmd := exec.CommandContext(t.Context(), python, append([]string{"-m"}, args...)...)
-		cmd.Dir, cmd.Env = "../../sdk/python", env
+		cmd.Dir, cmd.Env = repo.Path("sdk/python"), env
 		if output, err := cmd.CombinedOutput(); err != nil {
 			t.Fatalf("%v: %v\n%s", args, err, output)
 		}
@@ -56,7 +57,7 @@ func TestPython_WorksInRealApplications(t *testing.T) { //nolint:tparallel // ea
 		"PGHOST="+host, "PGPORT="+port, "PGUSER=postgres", "PGDATABASE=postgres", "PGPASSWORD="+harness.PostgresPassword)
 
 	t.Run("types", func(t *testing.T) {
-		run(t, "mypy", "--python-version=3.12", "tests/typing_cases.py", "../../examples/tutorial/python/wordcount.py")
+		run(t, "mypy", "--python-version=3.12", "tests/typing_cases.py", repo.Path("examples/tutorial/python/wordcount.py"))
 		run(t, "mypy", "--python-version=3.12", "src/waybill")
 	})
 	for _, name := range []string{"app", "runs", "worker", "handlers", "hosts", "django", "shop"} {
@@ -70,6 +71,6 @@ func TestPython_WorksInRealApplications(t *testing.T) { //nolint:tparallel // ea
 func TestPython_CrawlsAndEmbedsSite(t *testing.T) {
 	t.Parallel()
 	run := installPythonSDK(t, crawlerPackages, append(seaweed.Start(t).Env(), "INGEST_BLOBS=s3://"+seaweed.Bucket+"/ingest")...)
-	run(t, "mypy", "--python-version=3.12", "../../examples/ingest")
+	run(t, "mypy", "--python-version=3.12", repo.Path("examples/ingest"))
 	run(t, "pytest", "tests/integration/test_ingest.py")
 }

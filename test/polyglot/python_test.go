@@ -19,6 +19,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/test/harness"
+	"github.com/waybill-mq/waybill/test/harness/repo"
 	"github.com/waybill-mq/waybill/test/harness/secured"
 	"github.com/waybill-mq/waybill/test/toolcache"
 )
@@ -45,7 +46,7 @@ func runToEnd(t *testing.T, cmd *exec.Cmd) {
 // pythonQuickStart returns the README's program, and the commands that install it, start its worker and run it.
 func pythonQuickStart(t *testing.T) (program string, commands [3]string) {
 	t.Helper()
-	readme, err := os.ReadFile("../../sdk/python/README.md")
+	readme, err := os.ReadFile(repo.Path("sdk/python/README.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -65,20 +66,20 @@ func TestPython_PassesStrictTypeCheck(t *testing.T) {
 	}
 	cmd := harness.PythonSDK(t, "-m", "mypy", "--config-file", "pyproject.toml", "src/waybill", "tests/typing_cases.py", quickStart,
 		"--exclude", "django|pytest") // TestPython_WorksInRealApplications has those libraries
-	cmd.Dir = "../../sdk/python"
+	cmd.Dir = repo.Path("sdk/python")
 	cmd.Env = append(cmd.Env, "PYTHONPATH=")
 	runToEnd(t, cmd)
 }
 
 func TestPython_PassesFormatterAndLinter(t *testing.T) {
 	t.Parallel()
-	runToEnd(t, harness.PythonSDK(t, "-m", "ruff", "format", "--check", "../../sdk/python", "../../examples"))
-	runToEnd(t, harness.PythonSDK(t, "-m", "ruff", "check", "../../sdk/python", "../../examples"))
+	runToEnd(t, harness.PythonSDK(t, "-m", "ruff", "format", "--check", repo.Path("sdk/python"), repo.Path("examples")))
+	runToEnd(t, harness.PythonSDK(t, "-m", "ruff", "check", repo.Path("sdk/python"), repo.Path("examples")))
 }
 
 func TestPython_PassesUnitTests(t *testing.T) {
 	t.Parallel()
-	runToEnd(t, harness.PythonSDK(t, "-m", "unittest", "discover", "../../sdk/python/tests"))
+	runToEnd(t, harness.PythonSDK(t, "-m", "unittest", "discover", repo.Path("sdk/python/tests")))
 }
 
 // A handler that is not a coroutine function must not fail after it has run, which would run it again.
@@ -166,10 +167,7 @@ func TestPython_QuickStartRunsInNewEnvironment(t *testing.T) {
 	t.Parallel()
 	program, commands := pythonQuickStart(t)
 	install, start, enqueue := commands[0], commands[1], commands[2]
-	clone, err := filepath.Abs("../..")
-	if err != nil {
-		t.Fatal(err)
-	}
+	clone := repo.Root()
 	project, wheels := t.TempDir(), pythonWheels(t)
 	if err := os.WriteFile(filepath.Join(project, "quickstart.py"), []byte(program), 0o600); err != nil {
 		t.Fatal(err)

@@ -16,6 +16,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/testkit/doctest"
 	"github.com/waybill-mq/waybill/test/harness"
+	"github.com/waybill-mq/waybill/test/harness/repo"
 )
 
 // commandTimeout allows for a command that installs packages or compiles the Go SDK.
@@ -25,9 +26,9 @@ const commandTimeout = 10 * time.Minute
 // listens on free ports.
 func TestTutorial_WorksAsWritten(t *testing.T) {
 	t.Parallel()
-	pages := readFiles(t, "../../docs/tutorial", "go.md", "python.md", "typescript.md")
+	pages := readFiles(t, repo.Path("docs/tutorial"), "go.md", "python.md", "typescript.md")
 	// The README's earlier commands run the demo and the tests.
-	_, pages["README.md"], _ = bytes.Cut(readFiles(t, "../..", "README.md")["README.md"], []byte("\n## A complete pipeline\n"))
+	_, pages["README.md"], _ = bytes.Cut(readFiles(t, repo.Root(), "README.md")["README.md"], []byte("\n## A complete pipeline\n"))
 	for name, page := range pages {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -72,10 +73,7 @@ type terminal struct {
 
 func startTerminal(t *testing.T) *terminal {
 	t.Helper()
-	root, err := filepath.Abs("../..")
-	if err != nil {
-		t.Fatal(err)
-	}
+	root := repo.Root()
 	clone := newNodeProject(t, ".", nil)
 	if err := os.Mkdir(filepath.Join(clone.dir, "bin"), 0o750); err != nil {
 		t.Fatal(err)

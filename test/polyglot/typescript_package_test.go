@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/waybill-mq/waybill/test/harness"
+	"github.com/waybill-mq/waybill/test/harness/repo"
 )
 
 // nodeProject is a directory in which a test runs shell commands, as a user of the TypeScript SDK would.
@@ -124,7 +125,7 @@ func checkNodeHosts(t *testing.T, p *nodeProject) {
 
 func TestExample_ExpressServiceFollowsReports(t *testing.T) {
 	t.Parallel()
-	files := readFiles(t, "../../examples/express", "README.md", "package.json", "jobs.js", "jobs.test.js", "server.js")
+	files := readFiles(t, repo.Path("examples/express"), "README.md", "package.json", "jobs.js", "jobs.test.js", "server.js")
 	blocks := codeBlocks(t, files["README.md"], 3)
 	p := newNodeProject(t, "examples/express", files)
 	runToEnd(t, p.shell(blocks[0]))

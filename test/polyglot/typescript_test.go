@@ -12,6 +12,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
+	"github.com/waybill-mq/waybill/test/harness/repo"
 	"github.com/waybill-mq/waybill/test/harness/secured"
 )
 
@@ -30,7 +31,7 @@ func TestTypeScript_PassesUnitTests(t *testing.T) {
 		t.Fatalf("got the test files %v and the error %v, want some files", files, err)
 	}
 	node := exec.CommandContext(t.Context(), "node", append([]string{"--test"}, files...)...)
-	node.Dir = "../../sdk/typescript"
+	node.Dir = repo.Path("sdk/typescript")
 	if out, err := node.CombinedOutput(); err != nil {
 		t.Errorf("node --test: %v\n%s", err, out)
 	}
@@ -40,7 +41,7 @@ func TestTypeScript_PassesUnitTests(t *testing.T) {
 func TestTypeScript_PassesFormatterAndLinter(t *testing.T) {
 	t.Parallel()
 	biome := exec.CommandContext(t.Context(), filepath.Join(harness.TypeScriptModules(t), "node_modules", ".bin", "biome"), "ci", "--error-on-warnings")
-	biome.Dir = "../.."
+	biome.Dir = repo.Root()
 	if out, err := biome.CombinedOutput(); err != nil {
 		t.Errorf("biome ci: %v; run `npm run format` in sdk/typescript\n%s", err, out)
 	}

@@ -25,13 +25,14 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/test/harness"
+	"github.com/waybill-mq/waybill/test/harness/repo"
 )
 
 func TestMain(m *testing.M) { harness.Main(m) }
 
-const (
-	docs     = "../../docs/reference/"
-	fixtures = "../../pkg/protocol/testdata/wire/v1/"
+var (
+	docs     = repo.Path("docs/reference") + "/"
+	fixtures = repo.Path("pkg/protocol/testdata/wire/v1") + "/"
 )
 
 // internalSubjects lists the subjects used only between services.
@@ -360,7 +361,7 @@ type errorBody struct {
 func sourceFiles(t *testing.T) (all []string) {
 	t.Helper()
 	for _, dir := range []string{"pkg/protocol", "pkg/x/clientwire", "internal/wire"} {
-		files, err := filepath.Glob("../../" + dir + "/*.go")
+		files, err := filepath.Glob(repo.Path(dir + "/*.go"))
 		if err != nil || len(files) == 0 {
 			t.Fatalf("%s: got %v and %v, want Go files", dir, files, err)
 		}

@@ -20,6 +20,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
 	"github.com/waybill-mq/waybill/services/router/broker/rabbitmq"
 	"github.com/waybill-mq/waybill/test/harness"
+	"github.com/waybill-mq/waybill/test/harness/repo"
 )
 
 // hardenedBroker has a TLS listener, and the user waybill without tags.
@@ -57,7 +58,7 @@ func TestHardened(t *testing.T) { //nolint:tparallel // the subtests share one b
 // documentedPermissions returns the patterns of the guide's set_permissions command.
 func documentedPermissions(t *testing.T) map[string]string {
 	t.Helper()
-	guide, err := os.ReadFile("../../docs/how-to/brokers/rabbitmq.md")
+	guide, err := os.ReadFile(repo.Path("docs/how-to/brokers/rabbitmq.md"))
 	found := regexp.MustCompile(`(?s)set_permissions [^']*'(.*?)'[^']*'(.*?)'[^']*'(.*?)'`).FindStringSubmatch(string(guide))
 	if found == nil {
 		t.Fatalf("the guide has no set_permissions command (%v)", err)

@@ -20,6 +20,7 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/test/harness"
+	"github.com/waybill-mq/waybill/test/harness/repo"
 )
 
 func TestMain(m *testing.M) { harness.Main(m) }
@@ -125,7 +126,7 @@ func (in inbox) want(t *testing.T, payloads ...string) {
 // guideSQL returns the statement in the guide that starts with prefix.
 func guideSQL(t *testing.T, prefix string) string {
 	t.Helper()
-	guide, err := os.ReadFile("../../docs/how-to/transactions.md")
+	guide, err := os.ReadFile(repo.Path("docs/how-to/transactions.md"))
 	statement := regexp.MustCompile(`(?m)^` + prefix + `[^;]*;`).Find(guide)
 	if statement == nil {
 		t.Fatalf("the guide has no statement that starts with %s (%v)", prefix, err)

@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/waybill-mq/waybill/test/harness"
+	"github.com/waybill-mq/waybill/test/harness/repo"
 )
 
 func TestSite_WorksInBrowser(t *testing.T) {
@@ -21,7 +22,7 @@ func TestSite_WorksInBrowser(t *testing.T) {
 	server := httptest.NewServer(http.FileServer(http.Dir(dir)))
 	defer server.Close()
 	env := []string{"CONSOLE_URL=" + server.URL, "CHROMIUM=" + harness.Chromium(t), "NODE_PATH=" + filepath.Join(modules, "node_modules")}
-	for _, args := range [][]string{{"make", "-C", "../..", "docs", "SITE=" + dir}, {"node", "testdata/site.mjs"}} {
+	for _, args := range [][]string{{"make", "-C", repo.Root(), "docs", "SITE=" + dir}, {"node", "testdata/site.mjs"}} {
 		cmd := exec.CommandContext(t.Context(), args[0], args[1:]...)
 		cmd.Env = append(os.Environ(), env...)
 		cmd.Stdout, cmd.Stderr = t.Output(), t.Output()

@@ -6,10 +6,10 @@ import (
 	"bytes"
 	"io/fs"
 	"os"
-	"path/filepath"
 	"testing"
 
 	"github.com/waybill-mq/waybill/test/baseline"
+	"github.com/waybill-mq/waybill/test/harness/repo"
 )
 
 // The tests that own these files check that the working tree still reads each of them without loss.
@@ -24,7 +24,7 @@ func TestFixtures_AreAppendOnly(t *testing.T) {
 			}
 			want, err := fs.ReadFile(released, name)
 			must(t, err)
-			if got, err := os.ReadFile(filepath.Join("..", "..", name)); err != nil {
+			if got, err := os.ReadFile(repo.Path(name)); err != nil {
 				t.Errorf("%s is part of the baseline and must not be removed: %v", name, err)
 			} else if !bytes.Equal(got, want) {
 				t.Errorf("%s is part of the baseline and must not change; add a new file instead. Got:\n%q\nwant:\n%q", name, got, want)

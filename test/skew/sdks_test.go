@@ -13,6 +13,7 @@ import (
 
 	"github.com/waybill-mq/waybill/test/baseline"
 	"github.com/waybill-mq/waybill/test/harness"
+	"github.com/waybill-mq/waybill/test/harness/repo"
 )
 
 // sdkScenarios are tests in the baseline's test/polyglot that run their mesh as a child process.
@@ -27,9 +28,7 @@ func sdkDirs(t *testing.T) (old, next string) {
 	t.Helper()
 	exported, err := baseline.Export(t.Context())
 	must(t, err)
-	next, err = filepath.Abs("../../sdk")
-	must(t, err)
-	return filepath.Join(exported, "sdk"), next
+	return filepath.Join(exported, "sdk"), repo.Path("sdk")
 }
 
 // scenarioChanges adapts the baseline's scenarios to the changes of behavior that the changelog lists.
@@ -44,8 +43,7 @@ var scenarioChanges = []struct{ file, from, to string }{
 // which cannot read sources in subdirectories.
 func baselineOverlay(t *testing.T, source string) string {
 	t.Helper()
-	newHarness, err := filepath.Abs("../harness/typescript.go")
-	must(t, err)
+	newHarness := repo.Path("test/harness/typescript.go")
 	dir, replacements := t.TempDir(), map[string]string{filepath.Join(source, "test", "harness", "typescript.go"): newHarness}
 	for _, change := range scenarioChanges {
 		original := filepath.Join(source, "test", "polyglot", change.file)
