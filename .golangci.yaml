@@ -349,7 +349,7 @@ linters:
           - prealloc
           - tagliatelle     # JSON formats of other systems
           - unparam
-      - path: (^|/)(brokertest|test)/ # test support code outside _test.go files
+      - path: (^|/)(brokertest|test|tools)/ # test support and release code outside _test.go files
         linters: [errcheck, forcetypeassert, gosec, goconst, noctx, prealloc]
       - path: (^|/)test/sim/ # sleeping is exact under fake time
         linters: [forbidigo]

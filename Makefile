@@ -18,7 +18,7 @@ export GOFLAGS := $(strip $(GOFLAGS) -buildvcs=false)
 export GORACE := $(strip $(GORACE) atexit_sleep_ms=0)
 
 SERVICES := $(patsubst %/go.mod,%,$(wildcard services/*/go.mod))
-MODULES  := test examples cmd/waybill internal $(SERVICES) pkg pkg/s3blob
+MODULES  := test tools examples cmd/waybill internal $(SERVICES) pkg pkg/s3blob
 # This module is outside the workspace, so that Asynq and River are not dependencies of Waybill.
 PEERS    := test/bench/peers
 PATTERNS := $(patsubst %,./%/...,$(MODULES))
@@ -58,7 +58,7 @@ install: ## Install every binary into GOBIN (by default ~/go/bin)
 
 # VERSION must be given: its default, which describes the commit, is not passed on.
 release: ## Build modules and archives into dist/ (VERSION=0.2.0, optionally SERVICE=router)
-	@$(GO) run ./test/release -version '$(if $(filter file,$(origin VERSION)),,$(VERSION))' -service '$(SERVICE)'
+	@$(GO) run ./tools/release -version '$(if $(filter file,$(origin VERSION)),,$(VERSION))' -service '$(SERVICE)'
 
 run: ## Build bin/waybill and run the demo (ARGS="dir1 dir2" selects its input)
 	$(GO) build -ldflags '$(LDFLAGS)' -o bin/ ./cmd/waybill

@@ -12,7 +12,7 @@ import (
 	"testing"
 
 	"github.com/waybill-mq/waybill/test/harness/repo"
-	"github.com/waybill-mq/waybill/test/toolcache"
+	"github.com/waybill-mq/waybill/tools/toolcache"
 )
 
 const (

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/waybill-mq/waybill/test/toolcache"
+	"github.com/waybill-mq/waybill/tools/toolcache"
 )
 
 // Python returns the interpreter of a virtual environment with the given packages (NAME==VERSION).

@@ -16,9 +16,9 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/test/baseline"
 	"github.com/waybill-mq/waybill/test/harness/repo"
 	"github.com/waybill-mq/waybill/test/harness/sdkclient"
+	"github.com/waybill-mq/waybill/tools/baseline"
 )
 
 // Baseline returns the build of the release that the file BASELINE names. It fails the test if the

@@ -49,7 +49,7 @@ gate-cluster:
 
 gate-upgrade:
 	$(GATETEST) -parallel 1 ./test/skew -run 'TestServices_WorkInEveryMix|TestSavedData|TestFixtures|TestPatches'
-	$(GATETEST) ./test/release -run TestAPI_
+	$(GATETEST) ./tools/release -run TestAPI_
 
 gate-sdks:
 	$(GATETEST) -parallel 1 ./test/polyglot -run 'TestPython_Passes|TestTypeScript_Passes'

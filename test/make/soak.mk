@@ -132,4 +132,4 @@ $(SOAK_RACE_SUITES): soak-race-%:
 	@$(MAKE) test-$* RACE=-race
 
 soak-release:
-	$(SOAKTEST) ./test/release -run TestMakeRelease
+	$(SOAKTEST) ./tools/release -run TestMakeRelease

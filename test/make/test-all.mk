@@ -14,8 +14,8 @@ TEST_ALL_PARTS := test lint test-other test-race test-sim test-chaos test-cluste
 	test-languages test-relay test-console test-contracts test-deploy test-release test-docs
 
 # Other targets name these packages and run all of their tests. test-other runs every other package.
-NAMED_PACKAGES := ./services/router/broker/brokertest/live $(addprefix ./test/,alerts artemis brokers chaos cluster \
-	conformance console deploy http kubernetes polyglot protocol pulsar rabbitmq rabbitmq/cluster redis relay release scale \
+NAMED_PACKAGES := ./services/router/broker/brokertest/live ./tools/release $(addprefix ./test/,alerts artemis brokers chaos cluster \
+	conformance console deploy http kubernetes polyglot protocol pulsar rabbitmq rabbitmq/cluster redis relay scale \
 	security site skew stocknats storage)
 ALL_PACKAGES   = $(patsubst github.com/waybill-mq/waybill/%,./%,$(shell $(GO) list -e -tags integration $(PATTERNS)))
 OTHER_PACKAGES = $(filter-out $(NAMED_PACKAGES),$(ALL_PACKAGES))
@@ -112,4 +112,4 @@ test-deploy:
 # These tests mostly compile code, which is faster with fewer garbage collections. soak-release runs the skipped tests.
 test-release: export GOGC = 400
 test-release:
-	$(SUITETEST) ./test/release -skip TestMakeRelease
+	$(SUITETEST) ./tools/release -skip TestMakeRelease

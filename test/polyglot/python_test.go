@@ -21,7 +21,7 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 	"github.com/waybill-mq/waybill/test/harness/repo"
 	"github.com/waybill-mq/waybill/test/harness/secured"
-	"github.com/waybill-mq/waybill/test/toolcache"
+	"github.com/waybill-mq/waybill/tools/toolcache"
 )
 
 func pythonDriver(t *testing.T) *exec.Cmd {

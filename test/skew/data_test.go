@@ -19,8 +19,8 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/natsauth"
-	"github.com/waybill-mq/waybill/test/baseline"
 	"github.com/waybill-mq/waybill/test/harness"
+	"github.com/waybill-mq/waybill/tools/baseline"
 )
 
 // savedData holds a data directory that the baseline wrote, and the throwaway keys of its users. The

@@ -8,8 +8,8 @@ import (
 	"os"
 	"testing"
 
-	"github.com/waybill-mq/waybill/test/baseline"
 	"github.com/waybill-mq/waybill/test/harness/repo"
+	"github.com/waybill-mq/waybill/tools/baseline"
 )
 
 // The tests that own these files check that the working tree still reads each of them without loss.

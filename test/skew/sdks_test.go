@@ -11,9 +11,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/waybill-mq/waybill/test/baseline"
 	"github.com/waybill-mq/waybill/test/harness"
 	"github.com/waybill-mq/waybill/test/harness/repo"
+	"github.com/waybill-mq/waybill/tools/baseline"
 )
 
 // sdkScenarios are tests in the baseline's test/polyglot that run their mesh as a child process.

@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/exp/apidiff"
 
-	"github.com/waybill-mq/waybill/test/baseline"
+	"github.com/waybill-mq/waybill/tools/baseline"
 )
 
 // publicPackages are the packages whose API is stable, except those in a directory named internal or x.

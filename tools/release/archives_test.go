@@ -16,7 +16,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/waybill-mq/waybill/test/toolcache"
+	"github.com/waybill-mq/waybill/tools/toolcache"
 )
 
 var actionlint = toolcache.Program{Command: "actionlint", Conda: "actionlint=1.7.12", Go: "github.com/rhysd/actionlint/cmd/actionlint@v1.7.12"}

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/waybill-mq/waybill/test/baseline"
+	"github.com/waybill-mq/waybill/tools/baseline"
 )
 
 func git(t *testing.T, args ...string) string {

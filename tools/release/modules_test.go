@@ -12,7 +12,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/waybill-mq/waybill/test/toolcache"
+	"github.com/waybill-mq/waybill/tools/toolcache"
 )
 
 // testVersion starts every version that the tests put into the user's module cache.
