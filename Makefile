@@ -70,7 +70,7 @@ run-cluster: ## Run the demo on three local nodes and kill one of them halfway
 
 # The slowest packages start first. Many tests wait for timers, so more packages run at once than there are cores.
 # GOGC saves CPU time. test/harness/cache_inputs.go explains the tag.
-test: SLOWEST := ./test/conformance ./cmd/waybill/internal/cli ./services/router ./test/sdk ./services/registry ./test/security
+test: SLOWEST := ./test/brokers/conformance ./cmd/waybill/internal/cli ./services/router ./test/api/sdk ./services/registry ./test/operations/security
 test: ## Run the tests that need only Go (under 150 s once compiled)
 	@start=$$(date +%s); result=PASS; \
 	GOGC=400 $(GOTEST) -tags uncached $(CACHE_LINK) -p 6 $(SLOWEST) $(PATTERNS) || result=FAIL; \
@@ -81,7 +81,7 @@ test: ## Run the tests that need only Go (under 150 s once compiled)
 baseline: ## Make a commit the release that later changes must stay compatible with (VERSION=0.2.0, COMMIT=HEAD)
 	@echo '$(if $(filter file,$(origin VERSION)),,$(VERSION))' | grep -Eqx '[0-9]+\.[0-9]+\.[0-9]+' || { echo 'name the release, as in: make baseline VERSION=0.2.0'; exit 2; }
 	@commit=$$(git rev-parse --verify '$(or $(COMMIT),HEAD)^{commit}') && echo "$(VERSION) $$commit" | tee BASELINE
-	$(GOTEST) -tags integration ./test/skew -run TestSavedData -update
+	$(GOTEST) -tags integration ./test/deploy/skew -run TestSavedData -update
 
 lint: fmt-check tidy-check $(LINT) ## Check formatting, module files and the rules in .golangci.yaml
 	@$(LINT) run --allow-parallel-runners $(PATTERNS)

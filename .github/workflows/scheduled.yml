@@ -81,7 +81,7 @@ jobs:
         with:
           go-version: "1.26"
           cache: false
-      - run: kind create cluster --name waybill --config test/kubernetes/kind.yaml --wait 5m
+      - run: kind create cluster --name waybill --config test/deploy/kubernetes/kind.yaml --wait 5m
       - name: Build and load the images
         shell: bash # enables pipefail
         run: |

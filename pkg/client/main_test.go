@@ -25,7 +25,7 @@ func TestMain(m *testing.M) {
 }
 
 // setUpExamples points the examples at the mesh given by -mesh, or excludes them if there is none.
-// This module cannot depend on the services, so the package test/examples starts the mesh and runs
+// This module cannot depend on the services, so the package test/api/examples starts the mesh and runs
 // the examples.
 func setUpExamples() error {
 	if *meshURL != "" {

@@ -9,7 +9,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/testkit/doctest"
 )
 
-// TestTutorial_WorksAsWritten in test/polyglot runs the files in examples/tutorial.
+// TestTutorial_WorksAsWritten in test/api/polyglot runs the files in examples/tutorial.
 func TestTutorials_ShowTestedCode(t *testing.T) {
 	var sources strings.Builder
 	for _, file := range findFiles(t, "examples/tutorial", "") {

@@ -25,35 +25,35 @@ gate-race:
 
 # Separate commands keep a broker's tests from running in parallel.
 gate-rabbitmq:
-	$(GATETEST) ./test/rabbitmq -run 'TestDriver$$'
-	$(GATETEST) ./test/rabbitmq -run 'TestConformance$$'
-	$(GATETEST) ./test/chaos -run TestRabbitMQ_BrokerKill
+	$(GATETEST) ./test/brokers/rabbitmq -run 'TestDriver$$'
+	$(GATETEST) ./test/brokers/rabbitmq -run 'TestConformance$$'
+	$(GATETEST) ./test/faults/chaos -run TestRabbitMQ_BrokerKill
 
 gate-artemis:
-	$(GATETEST) ./test/artemis -run 'TestDriver$$'
-	$(GATETEST) ./test/artemis -run 'TestConformance$$'
-	$(GATETEST) ./test/artemis -run TestBrokerKill
+	$(GATETEST) ./test/brokers/artemis -run 'TestDriver$$'
+	$(GATETEST) ./test/brokers/artemis -run 'TestConformance$$'
+	$(GATETEST) ./test/brokers/artemis -run TestBrokerKill
 
 gate-pulsar:
-	$(GATETEST) ./test/pulsar -run 'TestDriver$$'
-	$(GATETEST) ./test/pulsar -run 'TestConformance$$'
-	$(GATETEST) ./test/pulsar -run TestBrokerKill
+	$(GATETEST) ./test/brokers/pulsar -run 'TestDriver$$'
+	$(GATETEST) ./test/brokers/pulsar -run 'TestConformance$$'
+	$(GATETEST) ./test/brokers/pulsar -run TestBrokerKill
 
 # These tests are not parallel. The scenarios include a kill of Redis.
 gate-redis:
-	$(GATETEST) ./test/redis -run 'TestDriver$$|TestConformance$$|TestRedis_Scenarios'
+	$(GATETEST) ./test/brokers/redis -run 'TestDriver$$|TestConformance$$|TestRedis_Scenarios'
 
 gate-cluster:
-	$(GATETEST) -parallel 1 ./test/cluster -run 'TestLeaderKill|TestSecuredCluster_UsersApplyToAllNodes'
-	$(GATETEST) ./test/storage -run TestRunningLeader
+	$(GATETEST) -parallel 1 ./test/faults/cluster -run 'TestLeaderKill|TestSecuredCluster_UsersApplyToAllNodes'
+	$(GATETEST) ./test/faults/storage -run TestRunningLeader
 
 gate-upgrade:
-	$(GATETEST) -parallel 1 ./test/skew -run 'TestServices_WorkInEveryMix|TestSavedData|TestFixtures|TestPatches'
+	$(GATETEST) -parallel 1 ./test/deploy/skew -run 'TestServices_WorkInEveryMix|TestSavedData|TestFixtures|TestPatches'
 	$(GATETEST) ./tools/release -run TestAPI_
 
 gate-sdks:
-	$(GATETEST) -parallel 1 ./test/polyglot -run 'TestPython_Passes|TestTypeScript_Passes'
-	$(GATETEST) -parallel 1 ./test/polyglot -run 'TestPublish_AppliesOptions|TestPublishMany|TestWorker_ReportsOutcomes|TestTopic|TestFunction'
+	$(GATETEST) -parallel 1 ./test/api/polyglot -run 'TestPython_Passes|TestTypeScript_Passes'
+	$(GATETEST) -parallel 1 ./test/api/polyglot -run 'TestPublish_AppliesOptions|TestPublishMany|TestWorker_ReportsOutcomes|TestTopic|TestFunction'
 
 gate-console:
-	$(GATETEST) -parallel 1 ./test/console -run 'TestDrill|TestHostileMessages|TestLogin'
+	$(GATETEST) -parallel 1 ./test/operations/console -run 'TestDrill|TestHostileMessages|TestLogin'

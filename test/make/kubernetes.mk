@@ -6,4 +6,4 @@ test-kubernetes: TIMEOUT = 60m
 test-kubernetes: ## Install the Helm chart in a disposable cluster, and disrupt its nodes (KUBE_CONTEXT=NAME)
 	@test -n "$$KUBE_CONTEXT" || { echo 'KUBE_CONTEXT is not set: name a disposable cluster (see docs/development/testing.md)'; exit 2; }
 	$(GO) build -ldflags '$(LDFLAGS)' -o bin/ ./cmd/waybill
-	PATH="$(CURDIR)/bin:$$PATH" $(GOTEST) $(REQUIRE_TESTS) -tags integration -v ./test/kubernetes
+	PATH="$(CURDIR)/bin:$$PATH" $(GOTEST) $(REQUIRE_TESTS) -tags integration -v ./test/deploy/kubernetes

@@ -24,7 +24,7 @@ SOAK_PARTS := soak-sim soak-builtin soak-chaos soak-cluster soak-saturation soak
 	soak-race soak-race-chaos soak-race-programs $(SOAK_RACE_SUITES) soak-release soak-pipelines
 
 SOAKTEST = $(SEED_ENV) WAYBILL_SOAK=$(SOAK) $(GOTEST) $(REQUIRE_TESTS) -tags integration,uncached -p 1 -v
-SOAK_JOINS = WAYBILL_KILLS=50 $(SOAKTEST) ./test/brokers -run TestJoins_GiveExactSumsAcrossKills
+SOAK_JOINS = WAYBILL_KILLS=50 $(SOAKTEST) ./test/brokers/mixed -run TestJoins_GiveExactSumsAcrossKills
 
 .PHONY: soak list-soak $(SOAK_PARTS)
 
@@ -39,84 +39,84 @@ soak-sim:
 	@$(MAKE) sim-search SEARCH=25m
 
 soak-builtin:
-	$(SOAKTEST) ./internal/storage/ledger ./test/fault
+	$(SOAKTEST) ./internal/storage/ledger ./test/faults/single
 
 soak-pipelines:
 	$(GO) build -ldflags '$(LDFLAGS)' -o bin/bench ./test/bench
 	bin/bench soak --for=$(SOAK_PIPELINES)
 
 soak-chaos:
-	$(SOAKTEST) ./test/chaos -skip RabbitMQ
+	$(SOAKTEST) ./test/faults/chaos -skip RabbitMQ
 
 soak-cluster:
-	$(SOAKTEST) ./test/cluster -skip 'TestSoakClock|TestRandomFaults|CPUSaturation|TestSoakSlow|TestSoakOverload'
+	$(SOAKTEST) ./test/faults/cluster -skip 'TestSoakClock|TestRandomFaults|CPUSaturation|TestSoakSlow|TestSoakOverload'
 
 soak-saturation:
-	$(SOAKTEST) ./test/cluster -run CPUSaturation
+	$(SOAKTEST) ./test/faults/cluster -run CPUSaturation
 
 soak-slow:
-	$(SOAKTEST) ./test/cluster -run TestSoakSlow
+	$(SOAKTEST) ./test/faults/cluster -run TestSoakSlow
 
 soak-overload: override SOAK = $(SOAK_OVERLOAD)
 soak-overload:
-	$(SOAKTEST) ./test/cluster -run TestSoakOverload
+	$(SOAKTEST) ./test/faults/cluster -run TestSoakOverload
 
 $(SOAK_FAULTS):
-	$(SOAKTEST) ./test/cluster -run TestRandomFaults
+	$(SOAKTEST) ./test/faults/cluster -run TestRandomFaults
 
 # These tests mount file systems, which needs root.
 soak-power:
-	$(SOAKTEST) ./test/storage -run 'TestSoakPower|TestSoakFullDisk'
+	$(SOAKTEST) ./test/faults/storage -run 'TestSoakPower|TestSoakFullDisk'
 
 soak-clock:
-	$(SOAKTEST) ./test/cluster -run TestSoakClock
+	$(SOAKTEST) ./test/faults/cluster -run TestSoakClock
 
 soak-damage:
-	$(SOAKTEST) ./test/storage -parallel 4 -run TestSoakDamageMatrix
+	$(SOAKTEST) ./test/faults/storage -parallel 4 -run TestSoakDamageMatrix
 
 soak-skew:
-	$(SOAKTEST) ./test/skew
+	$(SOAKTEST) ./test/deploy/skew
 
 soak-scale:
-	$(SOAKTEST) ./test/scale
+	$(SOAKTEST) ./test/faults/scale
 
 soak-contracts:
-	$(SOAKTEST) ./test/alerts ./test/protocol ./test/http
+	$(SOAKTEST) ./test/operations/alerts ./test/api/protocol ./test/api/http
 
 soak-rabbitmq:
-	$(SOAKTEST) ./test/rabbitmq ./services/router/broker/brokertest/live -skip ^TestHardened
-	$(SOAKTEST) ./test/chaos -run RabbitMQ
+	$(SOAKTEST) ./test/brokers/rabbitmq ./services/router/broker/brokertest/live -skip ^TestHardened
+	$(SOAKTEST) ./test/faults/chaos -run RabbitMQ
 
 soak-rabbitmq-hardened:
-	$(SOAKTEST) ./test/rabbitmq -run ^TestHardened
+	$(SOAKTEST) ./test/brokers/rabbitmq -run ^TestHardened
 
 soak-rabbitmq-3:
 	@WAYBILL_RABBITMQ=3 $(MAKE) test-rabbitmq
 
 soak-rabbitmq-cluster:
-	$(SOAKTEST) ./test/rabbitmq/cluster
+	$(SOAKTEST) ./test/brokers/rabbitmq/cluster
 	$(SOAK_JOINS)/rabbitmq
 
 # The soak-kills parts run the skipped test.
 soak-artemis soak-pulsar: soak-%:
-	$(SOAKTEST) ./test/$* -skip TestBrokerKill
+	$(SOAKTEST) ./test/brokers/$* -skip TestBrokerKill
 	$(SOAK_JOINS)/$*
 
 soak-kills-builtin:
-	WAYBILL_KILLS=200 $(SOAKTEST) ./test/chaos -run TestMeshKill_NoLossOrDuplicates
+	WAYBILL_KILLS=200 $(SOAKTEST) ./test/faults/chaos -run TestMeshKill_NoLossOrDuplicates
 	$(SOAK_JOINS)/builtin
 
 $(SOAK_KILLS_RABBITMQ):
-	WAYBILL_KILLS=50 $(SOAKTEST) ./test/chaos -run TestRabbitMQ_BrokerKill
+	WAYBILL_KILLS=50 $(SOAKTEST) ./test/faults/chaos -run TestRabbitMQ_BrokerKill
 
 $(SOAK_KILLS_ARTEMIS):
-	WAYBILL_KILLS=60 $(SOAKTEST) ./test/artemis -run TestBrokerKill
+	WAYBILL_KILLS=60 $(SOAKTEST) ./test/brokers/artemis -run TestBrokerKill
 
 $(SOAK_KILLS_PULSAR):
-	WAYBILL_KILLS=50 $(SOAKTEST) ./test/pulsar -run TestBrokerKill
+	WAYBILL_KILLS=50 $(SOAKTEST) ./test/brokers/pulsar -run TestBrokerKill
 
 soak-race:
-	$(SUITETEST) ./test/conformance -run TestBuiltin_TwoInstances
+	$(SUITETEST) ./test/brokers/conformance -run TestBuiltin_TwoInstances
 	$(SUITETEST) ./internal/storage/ledger -run '^TestSimulation$$'
 	$(SUITETEST) ./test/bench -run TestClusterSystems
 

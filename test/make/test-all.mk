@@ -14,13 +14,16 @@ TEST_ALL_PARTS := test lint test-other test-race test-sim test-chaos test-cluste
 	test-languages test-relay test-console test-contracts test-deploy test-release test-docs
 
 # Other targets name these packages and run all of their tests. test-other runs every other package.
-NAMED_PACKAGES := ./services/router/broker/brokertest/live ./tools/release $(addprefix ./test/,alerts artemis brokers chaos cluster \
-	conformance console deploy http kubernetes polyglot protocol pulsar rabbitmq rabbitmq/cluster redis relay scale \
-	security site skew stocknats storage)
+NAMED_PACKAGES := ./services/router/broker/brokertest/live ./tools/release ./test/deploy ./test/docs/site \
+	$(addprefix ./test/api/,http polyglot protocol relay) \
+	$(addprefix ./test/brokers/,artemis conformance mixed pulsar rabbitmq rabbitmq/cluster redis) \
+	$(addprefix ./test/deploy/,kubernetes skew stocknats) \
+	$(addprefix ./test/faults/,chaos cluster scale storage) \
+	$(addprefix ./test/operations/,alerts console security)
 ALL_PACKAGES   = $(patsubst github.com/waybill-mq/waybill/%,./%,$(shell $(GO) list -e -tags integration $(PATTERNS)))
 OTHER_PACKAGES = $(filter-out $(NAMED_PACKAGES),$(ALL_PACKAGES))
 # The tests of these packages start hundreds of programs, so test-race leaves them to soak-race-programs.
-PROGRAM_PACKAGES := ./cmd/waybill/internal/cli ./test/bench ./test/diagnosis ./test/examples ./test/fault
+PROGRAM_PACKAGES := ./cmd/waybill/internal/cli ./test/bench ./test/operations/diagnosis ./test/api/examples ./test/faults/single
 
 SUITETEST = $(SEED_ENV) WAYBILL_RACE_PROGRAMS=$(RACE_PROGRAMS) $(GOTEST) $(REQUIRE_TESTS) -tags integration,uncached -p 1 $(RACE)
 
@@ -44,7 +47,7 @@ test-other:
 test-race: RACE_PROGRAMS = on
 test-race:
 	$(SUITETEST) -race -skip '^TestSimulation$$' $(filter-out $(PROGRAM_PACKAGES),$(OTHER_PACKAGES))
-	$(SEED_ENV) $(GOTEST) -tags uncached -p 1 -race ./test/conformance ./test/http ./test/protocol ./test/security
+	$(SEED_ENV) $(GOTEST) -tags uncached -p 1 -race ./test/brokers/conformance ./test/api/http ./test/api/protocol ./test/operations/security
 
 test-sim: ## Run the whole mesh under fake time, then search for faults (SEARCH=2m)
 	$(SEED_ENV) $(SIMTEST) -timeout $(TIMEOUT) -skip TestSearch
@@ -54,57 +57,57 @@ sim-search:
 	$(SEED_ENV) $(SIMTEST) $(REQUIRE_TESTS) -timeout 0 -v -run TestSearch -search $(SEARCH)
 
 test-chaos:
-	$(SUITETEST) ./test/chaos -skip RabbitMQ
+	$(SUITETEST) ./test/faults/chaos -skip RabbitMQ
 
 test-cluster:
-	$(SUITETEST) ./test/cluster -skip ^TestSoak
+	$(SUITETEST) ./test/faults/cluster -skip ^TestSoak
 
 test-storage:
-	$(SUITETEST) ./test/storage -parallel 2 -skip ^TestSoak
+	$(SUITETEST) ./test/faults/storage -parallel 2 -skip ^TestSoak
 
 test-skew:
-	$(SUITETEST) ./test/skew -skip ^TestSoak
+	$(SUITETEST) ./test/deploy/skew -skip ^TestSoak
 
 test-scale:
-	$(SUITETEST) ./test/scale -skip ^TestSoak
+	$(SUITETEST) ./test/faults/scale -skip ^TestSoak
 
 test-rabbitmq:
-	$(SUITETEST) ./test/rabbitmq ./services/router/broker/brokertest/live -skip ^TestSoak
-	$(SUITETEST) ./test/chaos -run RabbitMQ
+	$(SUITETEST) ./test/brokers/rabbitmq ./services/router/broker/brokertest/live -skip ^TestSoak
+	$(SUITETEST) ./test/faults/chaos -run RabbitMQ
 
 test-artemis:
-	$(SUITETEST) ./test/artemis -skip ^TestSoak
+	$(SUITETEST) ./test/brokers/artemis -skip ^TestSoak
 
 test-pulsar:
-	$(SUITETEST) ./test/pulsar -skip ^TestSoak
+	$(SUITETEST) ./test/brokers/pulsar -skip ^TestSoak
 
 test-redis:
-	$(SUITETEST) ./test/redis
+	$(SUITETEST) ./test/brokers/redis
 
 test-brokers:
-	$(SUITETEST) ./test/brokers
+	$(SUITETEST) ./test/brokers/mixed
 
 test-stocknats:
-	$(SUITETEST) ./test/stocknats
+	$(SUITETEST) ./test/deploy/stocknats
 
 # soak-race runs the skipped test.
 test-security:
-	$(SUITETEST) ./test/conformance ./test/security -skip TestBuiltin_TwoInstances
+	$(SUITETEST) ./test/brokers/conformance ./test/operations/security -skip TestBuiltin_TwoInstances
 
 test-languages:
-	$(SUITETEST) ./test/polyglot
+	$(SUITETEST) ./test/api/polyglot
 
 test-relay:
-	$(SUITETEST) ./test/relay
+	$(SUITETEST) ./test/api/relay
 
 test-console:
-	$(SUITETEST) ./test/console
+	$(SUITETEST) ./test/operations/console
 
 test-docs:
-	$(SUITETEST) ./test/site
+	$(SUITETEST) ./test/docs/site
 
 test-contracts:
-	$(SUITETEST) ./test/alerts ./test/protocol ./test/http
+	$(SUITETEST) ./test/operations/alerts ./test/api/protocol ./test/api/http
 
 test-deploy:
 	$(SUITETEST) ./test/deploy

@@ -83,7 +83,7 @@ func wantRoundTrip(t *testing.T, f *File) {
 func TestConvert_RoundTripKeepsLevel2Backups(t *testing.T) {
 	t.Parallel()
 	for _, name := range []string{"mesh", "remote-broker"} {
-		f, err := Open(t.Context(), "../../../test/skew/testdata/level2/"+name+".tar.zst", ignoreProgress)
+		f, err := Open(t.Context(), "../../../test/deploy/skew/testdata/level2/"+name+".tar.zst", ignoreProgress)
 		must(t, err)
 		must(t, f.Convert(t.Context(), 0, ignoreProgress))
 		wantRoundTrip(t, f)

@@ -1,4 +1,4 @@
-// These tests need the program `waybill`. test/polyglot provides it.
+// These tests need the program `waybill`. test/api/polyglot provides it.
 
 import assert from "node:assert/strict";
 import { after, type TestContext, test } from "node:test";

@@ -1,4 +1,4 @@
-// These tests run waybill-worker, and need the program `waybill`. test/polyglot provides it.
+// These tests run waybill-worker, and need the program `waybill`. test/api/polyglot provides it.
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";

@@ -1,4 +1,4 @@
-"""Tests of the installed package in real processes. `TestPython_WorksInRealApplications` in test/polyglot runs them."""
+"""Tests of the installed package in real processes. `TestPython_WorksInRealApplications` runs them."""
 
 import contextlib
 import os
