@@ -16,7 +16,7 @@ import (
 	"github.com/waybill-mq/waybill/tools/baseline"
 )
 
-// sdkScenarios are tests in the baseline's test/polyglot that run their mesh as a child process.
+// sdkScenarios are tests in the baseline's polyglot suite that run their mesh as a child process.
 var sdkScenarios = []string{
 	"TestPublish_AppliesOptions", "TestPublishMany_KeepsOrder", "TestWorker_ReportsOutcomes", "TestWorker_StopOrKillConsumesNoAttempt",
 	"TestObserver_RetriesAndResumesBacklog", "TestFunction_ServesJobsAndCalls", "TestExecution_EmitsClosesAndCancels",
@@ -29,6 +29,14 @@ func sdkDirs(t *testing.T) (old, next string) {
 	exported, err := baseline.Export(t.Context())
 	must(t, err)
 	return filepath.Join(exported, "sdk"), repo.Path("sdk")
+}
+
+// scenarioDir returns the directory of the polyglot suite, relative to source. Version 0.2.0 has it in test/polyglot.
+func scenarioDir(source string) string {
+	if _, err := os.Stat(filepath.Join(source, "test", "polyglot")); err == nil {
+		return "./test/polyglot"
+	}
+	return "./test/api/polyglot"
 }
 
 // scenarioChanges adapts the baseline's scenarios to the changes of behavior that the changelog lists.
@@ -46,7 +54,7 @@ func baselineOverlay(t *testing.T, source string) string {
 	newHarness := repo.Path("test/harness/typescript.go")
 	dir, replacements := t.TempDir(), map[string]string{filepath.Join(source, "test", "harness", "typescript.go"): newHarness}
 	for _, change := range scenarioChanges {
-		original := filepath.Join(source, "test", "polyglot", change.file)
+		original := filepath.Join(source, scenarioDir(source), change.file)
 		code, err := os.ReadFile(original)
 		must(t, err)
 		replacements[original] = filepath.Join(dir, change.file)
@@ -66,7 +74,7 @@ func TestSDKs_WorkWithOtherVersion(t *testing.T) {
 	source := filepath.Dir(old)
 	overlay := baselineOverlay(t, source)
 	check := func(t *testing.T, sdks string, mesh *harness.Build) {
-		cmd := exec.CommandContext(t.Context(), "go", "test", "-count=1", "-vet=off", "-v", "-tags=integration,uncached", "-overlay="+overlay, "./test/polyglot",
+		cmd := exec.CommandContext(t.Context(), "go", "test", "-count=1", "-vet=off", "-v", "-tags=integration,uncached", "-overlay="+overlay, scenarioDir(source),
 			"-run=^("+strings.Join(sdkScenarios, "|")+")$/^(python|typescript)$")
 		cmd.Dir = source
 		cmd.Env = append(cmd.Environ(), "GOWORK="+filepath.Join(source, "go.work"), harness.SDKsVariable+"="+sdks, harness.ProgramVariable+"="+mesh.Binary(t))
