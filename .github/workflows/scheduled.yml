@@ -1,5 +1,5 @@
-# Runs each part of `make test-all` or `make soak` on its own machine, with a fresh seed. The parts are listed in
-# test/make. Every run also tests the Helm chart in a kind cluster.
+# Runs each part of `make test-all` or `make soak` on its own machine, with a fresh seed, and each soak part four
+# times. The parts are listed in test/make. Every run also tests the Helm chart in a kind cluster.
 name: Scheduled tests
 
 on:
@@ -15,6 +15,9 @@ on:
       seed:
         description: Seed of an earlier run. Leave empty to give each part a fresh seed.
         type: string
+      repeat:
+        description: Runs of each part. Leave empty for four of soak and one of test-all.
+        type: string
   workflow_call:
     inputs:
       tier:
@@ -29,29 +32,35 @@ jobs:
     runs-on: ubuntu-24.04
     outputs:
       parts: ${{ steps.list.outputs.parts }}
+      repetitions: ${{ steps.list.outputs.repetitions }}
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
       - id: list
         shell: bash # enables pipefail
-        run: make "list-$TIER" | jq -Rr '"parts=\(split(" "))"' >>"$GITHUB_OUTPUT"
+        run: |
+          make "list-$TIER" | jq -Rr '"parts=\(split(" "))"' >>"$GITHUB_OUTPUT"
+          if [[ $TIER == soak ]]; then default=4; else default=1; fi
+          seq "${REPEAT:-$default}" | jq -sr '"repetitions=\(.)"' >>"$GITHUB_OUTPUT"
         env:
+          REPEAT: ${{ inputs.repeat }}
           TIER: ${{ inputs.tier || (github.event.schedule == '17 5 * * 6' && 'soak') || 'test-all' }}
 
   part:
-    name: ${{ matrix.part }}
+    name: ${{ matrix.part }} (${{ matrix.repetition }})
     needs: list
     strategy:
       fail-fast: false
       matrix:
         part: ${{ fromJSON(needs.list.outputs.parts) }}
+        repetition: ${{ fromJSON(needs.list.outputs.repetitions) }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 60 # 30 minutes for the part, plus installation and compilation
+    timeout-minutes: 75 # up to 45 minutes for a part with the sizes below, plus installation and compilation
     # The suites install brokers from Debian's packages, which requires root.
     container:
       image: golang:1.26-bookworm
-      options: --init ${{ matrix.part == 'soak-power' && '--privileged -v /dev:/dev' || '' }} # for loop devices
+      options: --init ${{ matrix.part == 'soak-storage' && '--privileged -v /dev:/dev' || '' }} # for loop devices
     steps:
       - uses: actions/checkout@v5
         with:
@@ -62,6 +71,10 @@ jobs:
         env:
           PART: ${{ matrix.part }}
           WAYBILL_SEED: ${{ inputs.seed }}
+          # Each job has its own machine, so these loads can exceed the defaults that fit into four hours.
+          SOAK_KILLS: 50
+          SOAK_OVERLOAD: 20m
+          SOAK_PIPELINES: 25m
 
   kubernetes:
     runs-on: ubuntu-24.04 # includes Docker, kind, kubectl and Helm

@@ -1,17 +1,17 @@
 # The parts of `make test-all`: every suite at its ordinary size, with a fresh seed. A part must take less than
 # 30 minutes on two cores.
 
-# Most suites use the race detector, which needs a C compiler. RACE= disables it for all parts except test-race, and
-# RACE=-race enables it for the suites that run without it by default.
+# Most suites use the race detector, which needs a C compiler. RACE= disables it for all parts except test-race and
+# test-race-suites. RACE=-race enables it for the suites that run without it by default.
 RACE ?= -race
 # Set to "on" to also race-check the programs that the suites start. That makes them much slower.
 RACE_PROGRAMS ?= off
 # The duration of `make sim-search`.
 SEARCH ?= 2m
 
-TEST_ALL_PARTS := test lint test-other test-race test-sim test-chaos test-cluster test-storage test-skew test-scale \
-	test-rabbitmq test-artemis test-pulsar test-redis test-brokers test-stocknats test-security \
-	test-languages test-relay test-console test-contracts test-deploy test-release test-docs
+TEST_ALL_PARTS := test lint test-other test-race test-race-suites test-sim test-chaos test-cluster test-storage \
+	test-skew test-scale test-rabbitmq test-artemis test-pulsar test-redis test-brokers test-stocknats test-security \
+	test-languages test-relay test-console test-contracts test-deploy test-release test-archives test-docs
 
 # Other targets name these packages and run all of their tests. test-other runs every other package.
 NAMED_PACKAGES := ./services/router/broker/brokertest/live ./tools/release ./test/deploy ./test/docs/site \
@@ -22,7 +22,7 @@ NAMED_PACKAGES := ./services/router/broker/brokertest/live ./tools/release ./tes
 	$(addprefix ./test/operations/,alerts console security)
 ALL_PACKAGES   = $(patsubst github.com/waybill-mq/waybill/%,./%,$(shell $(GO) list -e -tags integration $(PATTERNS)))
 OTHER_PACKAGES = $(filter-out $(NAMED_PACKAGES),$(ALL_PACKAGES))
-# The tests of these packages start hundreds of programs, so test-race leaves them to soak-race-programs.
+# The tests of these packages start hundreds of programs, so test-race omits them. test-race-suites covers the programs.
 PROGRAM_PACKAGES := ./cmd/waybill/internal/cli ./test/bench ./test/operations/diagnosis ./test/api/examples ./test/faults/single
 
 SUITETEST = $(SEED_ENV) WAYBILL_RACE_PROGRAMS=$(RACE_PROGRAMS) $(GOTEST) $(REQUIRE_TESTS) -tags integration,uncached -p 1 $(RACE)
@@ -36,10 +36,10 @@ test-all: ## Run every suite with fresh seeds, in parts of at most 30 minutes
 list-test-all:
 	@echo $(TEST_ALL_PARTS)
 
-# These suites are several times slower under the race detector. test-race and the soak-race parts race-check them.
+# These suites are several times slower under the race detector. test-race and test-race-suites race-check a selection.
 test-other test-rabbitmq test-pulsar test-brokers test-security: RACE =
 # The code under test runs in a browser or in other programs, so the race detector would find nothing.
-test-console test-docs test-release test-skew test-storage: RACE =
+test-console test-docs test-release test-archives test-skew test-storage: RACE =
 
 test-other:
 	$(SUITETEST) $(OTHER_PACKAGES)
@@ -48,6 +48,13 @@ test-race: RACE_PROGRAMS = on
 test-race:
 	$(SUITETEST) -race -skip '^TestSimulation$$' $(filter-out $(PROGRAM_PACKAGES),$(OTHER_PACKAGES))
 	$(SEED_ENV) $(GOTEST) -tags uncached -p 1 -race ./test/brokers/conformance ./test/api/http ./test/api/protocol ./test/operations/security
+
+# -short selects the core conformance cases.
+test-race-suites:
+	$(SUITETEST) -race ./test/brokers/conformance -run TestBuiltin_TwoInstances
+	$(SUITETEST) -race ./internal/storage/ledger -run '^TestSimulation$$'
+	$(SUITETEST) -race -short ./test/brokers/rabbitmq ./test/brokers/pulsar -run 'TestDriver$$|TestConformance$$'
+	@$(SEED_ENV) $(MAKE) test-chaos RACE=-race RACE_PROGRAMS=on
 
 test-sim: ## Run the whole mesh under fake time, then search for faults (SEARCH=2m)
 	$(SEED_ENV) $(SIMTEST) -timeout $(TIMEOUT) -skip TestSearch
@@ -90,7 +97,7 @@ test-brokers:
 test-stocknats:
 	$(SUITETEST) ./test/deploy/stocknats
 
-# soak-race runs the skipped test.
+# test-race-suites runs the skipped test.
 test-security:
 	$(SUITETEST) ./test/brokers/conformance ./test/operations/security -skip TestBuiltin_TwoInstances
 
@@ -112,7 +119,10 @@ test-contracts:
 test-deploy:
 	$(SUITETEST) ./test/deploy
 
-# These tests mostly compile code, which is faster with fewer garbage collections. soak-release runs the skipped tests.
-test-release: export GOGC = 400
+# These tests mostly compile code, which is faster with fewer garbage collections. test-archives runs the skipped tests.
+test-release test-archives: export GOGC = 400
 test-release:
 	$(SUITETEST) ./tools/release -skip TestMakeRelease
+
+test-archives:
+	$(SUITETEST) ./tools/release -run TestMakeRelease

@@ -35,7 +35,7 @@ func TestWorkflows_PassActionlint(t *testing.T) {
 	run(t, root, nil, path) // fails if it finds no workflow
 }
 
-// The tests named TestMakeRelease compile every dependency for other platforms, so only soak-release runs them.
+// The tests named TestMakeRelease compile every dependency for other platforms, so only test-archives runs them.
 func TestMakeRelease_BuildsArchives(t *testing.T) {
 	checkout := newCheckout(t)
 	before := repositoryState(t, checkout)

@@ -27,7 +27,7 @@ import (
 func TestServerVersion_IsReviewed(t *testing.T) {
 	if reviewed := "2.15.3"; server.VERSION != reviewed {
 		t.Fatalf("got nats-server %s, want %s: check the assumptions in docs/decisions/0042-storage-damage.md, "+
-			"run `make test-storage soak-power soak-damage`, and then update this test", server.VERSION, reviewed)
+			"run `make test-storage soak-storage`, and then update this test", server.VERSION, reviewed)
 	}
 }
 

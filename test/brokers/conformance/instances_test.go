@@ -19,7 +19,7 @@ func TestBuiltin_Secured(t *testing.T) {
 }
 
 // TestBuiltin_TwoInstances repeats TestBuiltin_Secured without TLS and authentication.
-// Only soak runs it.
+// Only `make test-race-suites` runs it.
 func TestBuiltin_TwoInstances(t *testing.T) {
 	t.Parallel()
 	b := builtin.New(protocol.DurabilityFsync, nil)

@@ -140,7 +140,7 @@ func startRedriveToPausedQueue(t *testing.T, nodes *harness.Nodes) (bystander *h
 	}
 }
 
-// This test keeps all cores busy for ten minutes, so only `make soak-saturation` runs it.
+// This test keeps all cores busy for ten minutes, so only `make soak-overload` runs it.
 func TestSoakFailover_NoneUnderCPUSaturation(t *testing.T) {
 	nodes := harness.StartNodes(t, harness.NodeOptions{})
 	meter := harness.StartStallMeter(t, nodes.URL, harness.Timeout)

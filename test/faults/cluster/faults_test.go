@@ -22,7 +22,7 @@ import (
 const (
 	// Rates in messages per second. Tests that run in parallel use the lower one.
 	workloadRate, lightRate = 150, 50
-	// soakFaults is the number of faults in one part of `make soak`.
+	// soakFaults is the number of faults in one run of `make soak-cluster`.
 	soakFaults = 50
 	// beyondDedupWindow is long enough for the ledgers to forget a deduplication ID. They expire IDs
 	// in steps of 10 s.
