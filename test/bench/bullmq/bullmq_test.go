@@ -53,11 +53,11 @@ func BenchmarkBullMQ(b *testing.B) {
 				ours, theirs, ratios = append(ours, waybill), append(theirs, bull), append(ratios, waybill/bull)
 			}
 			b.ReportMetric(0, "ns/op")
-			b.ReportMetric(median(ours), "waybill/s")
-			b.ReportMetric(median(theirs), "bullmq/s")
-			b.ReportMetric(median(ratios), "ratio")
-			if median(ratios) < targetRatio {
-				b.Logf("target missed: %.2f times BullMQ's rate, want at least %.1f", median(ratios), targetRatio)
+			b.ReportMetric(harness.Median(ours), "waybill/s")
+			b.ReportMetric(harness.Median(theirs), "bullmq/s")
+			b.ReportMetric(harness.Median(ratios), "ratio")
+			if harness.Median(ratios) < targetRatio {
+				b.Logf("target missed: %.2f times BullMQ's rate, want at least %.1f", harness.Median(ratios), targetRatio)
 			}
 		})
 	}
@@ -105,9 +105,4 @@ func measure(b *testing.B, program string, s scenario, worker []string, env ...s
 	p.Terminate()
 	p.Exit(harness.Timeout)
 	return rate
-}
-
-func median(values []float64) float64 {
-	sorted := slices.Sorted(slices.Values(values))
-	return (sorted[(len(sorted)-1)/2] + sorted[len(sorted)/2]) / 2
 }

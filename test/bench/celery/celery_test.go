@@ -9,7 +9,6 @@ import (
 	"bytes"
 	"flag"
 	"fmt"
-	"slices"
 	"strconv"
 	"testing"
 
@@ -43,11 +42,11 @@ func BenchmarkCelery(b *testing.B) {
 				ours, theirs, ratios = append(ours, waybill), append(theirs, celery), append(ratios, waybill/celery)
 			}
 			b.ReportMetric(0, "ns/op")
-			b.ReportMetric(median(ours), "waybill/s")
-			b.ReportMetric(median(theirs), "celery/s")
-			b.ReportMetric(median(ratios), "ratio")
-			if median(ratios) < targetRatio {
-				b.Logf("target missed: %.2f times Celery's rate, want at least %d", median(ratios), targetRatio)
+			b.ReportMetric(harness.Median(ours), "waybill/s")
+			b.ReportMetric(harness.Median(theirs), "celery/s")
+			b.ReportMetric(harness.Median(ratios), "ratio")
+			if harness.Median(ratios) < targetRatio {
+				b.Logf("target missed: %.2f times Celery's rate, want at least %d", harness.Median(ratios), targetRatio)
 			}
 		})
 	}
@@ -67,11 +66,11 @@ func BenchmarkProcesses(b *testing.B) {
 		pooledRates, localRates, ratios = append(pooledRates, pooled), append(localRates, local), append(ratios, pooled/local)
 	}
 	b.ReportMetric(0, "ns/op")
-	b.ReportMetric(median(pooledRates), "default/s")
-	b.ReportMetric(median(localRates), "in-process/s")
-	b.ReportMetric(median(ratios), "ratio")
-	if median(ratios) < targetInProcessRatio {
-		b.Logf("target missed: %.2f times the rate of --in-process, want at least %g", median(ratios), targetInProcessRatio)
+	b.ReportMetric(harness.Median(pooledRates), "default/s")
+	b.ReportMetric(harness.Median(localRates), "in-process/s")
+	b.ReportMetric(harness.Median(ratios), "ratio")
+	if harness.Median(ratios) < targetInProcessRatio {
+		b.Logf("target missed: %.2f times the rate of --in-process, want at least %g", harness.Median(ratios), targetInProcessRatio)
 	}
 }
 
@@ -89,9 +88,4 @@ func measure(b *testing.B, system, workload string, items int, server string, wo
 		b.Fatalf("failed to measure %s on %s: %v\n%s", workload, system, err, &log)
 	}
 	return rate
-}
-
-func median(values []float64) float64 {
-	sorted := slices.Sorted(slices.Values(values))
-	return (sorted[(len(sorted)-1)/2] + sorted[len(sorted)/2]) / 2
 }

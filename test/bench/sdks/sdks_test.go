@@ -79,10 +79,10 @@ func compare(b *testing.B, command func(arg string) *exec.Cmd) {
 	b.ReportMetric(0, "ns/op")
 	b.ReportMetric(targetRatio, "target-ratio")
 	for unit, values := range samples {
-		b.ReportMetric(median(values), unit)
+		b.ReportMetric(harness.Median(values), unit)
 	}
 	for _, operation := range []string{"publish", "consume"} {
-		if ratio := median(samples[operation+"-ratio"]); ratio < targetRatio {
+		if ratio := harness.Median(samples[operation+"-ratio"]); ratio < targetRatio {
 			b.Logf("target missed: %s reached %.2f times the raw client's rate, want at least %d", operation, ratio, targetRatio)
 		}
 	}
@@ -110,9 +110,4 @@ func measure(b *testing.B, m *harness.Mesh, command func(arg string) *exec.Cmd, 
 		})
 	}
 	return result
-}
-
-func median(values []float64) float64 {
-	sorted := slices.Sorted(slices.Values(values))
-	return (sorted[(len(sorted)-1)/2] + sorted[len(sorted)/2]) / 2
 }
