@@ -22,19 +22,21 @@ type Postgres struct {
 
 	t        testing.TB
 	bin, dir string
+	settings []string
 	owner    *syscall.Credential // nil unless the tests run as root
 	process  *Process
 }
 
 // StartPostgres starts a new server that requires passwords, and kills it when the test ends. It uses the programs
-// in PATH or else those of Debian's package, which it installs if necessary.
-func StartPostgres(t testing.TB) *Postgres {
+// in PATH or else those of Debian's package, which it installs if necessary. Each setting (NAME=VALUE) overrides
+// a server parameter.
+func StartPostgres(t testing.TB, settings ...string) *Postgres {
 	t.Helper()
 	// The user postgres cannot enter the directories of t.TempDir.
 	dir, err := os.MkdirTemp("", "waybill-postgres-") //nolint:usetesting // see above
 	must(t, err)
 	t.Cleanup(func() { must(t, os.RemoveAll(dir)) })
-	p := &Postgres{Address: porttest.Address(t), t: t, bin: postgresPrograms(t), dir: dir}
+	p := &Postgres{Address: porttest.Address(t), t: t, bin: postgresPrograms(t), dir: dir, settings: settings}
 	if os.Geteuid() == 0 { // PostgreSQL refuses to run as root
 		account, err := user.Lookup("postgres")
 		if err != nil {
@@ -80,12 +82,15 @@ func (p *Postgres) command(program string, args ...string) *exec.Cmd {
 
 var postgresReady = regexp.MustCompile("ready to accept connections")
 
-// Start starts the stopped server and waits until it accepts connections. It does not sync its files, because
-// the tests never crash the machine.
+// Start starts the stopped server and waits until it accepts connections. Unless it has the setting fsync=on,
+// it does not sync its files, because the tests never crash the machine.
 func (p *Postgres) Start() {
 	p.t.Helper()
 	port := p.Address[len("127.0.0.1:"):]
 	cmd := p.command("postgres", "-D", "data", "-h", "127.0.0.1", "-p", port, "-F", "-c", "unix_socket_directories=", "-c", "max_connections=200")
+	for _, setting := range p.settings {
+		cmd.Args = append(cmd.Args, "-c", setting)
+	}
 	p.process = spawn(p.t, "postgres", cmd, nil)
 	p.t.Cleanup(p.Crash)
 	p.process.AwaitOutput(postgresReady)

@@ -47,6 +47,11 @@ bench-peers: bench-celery
 bench-celery: ## Compare only the Python worker command with Celery on Redis
 	@$(GOTEST) -tags integration -bench Celery ./test/bench/celery -benchtime $(if $(filter --quick,$(BENCH)),1x -messages 1000,5x)
 
+.PHONY: bench-engines
+bench-peers: bench-engines
+bench-engines: ## Compare only a Python fan-out with Restate and DBOS
+	@$(GOTEST) -tags integration -bench Engines ./test/bench/engines -benchtime $(if $(filter --quick,$(BENCH)),1x -items 200,3x)
+
 .PHONY: bench-python
 bench-python: ## Compare only the default Python worker with --in-process
 	@$(GOTEST) -tags integration -bench Processes ./test/bench/celery -benchtime $(if $(filter --quick,$(BENCH)),1x -messages 1000,5x -messages 30000)
