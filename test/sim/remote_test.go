@@ -4,7 +4,9 @@ package sim
 
 import (
 	"context"
+	"errors"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -80,6 +82,33 @@ func TestExecution_FailsIfRemoteDeadLetterVanishes(t *testing.T) {
 			})
 		})
 	}
+}
+
+// After a crash, an execution with a foreign message waits until nothing has been written to its queues for a while.
+func TestExecution_EndsDuringRequestsThatChangeNothing(t *testing.T) {
+	all := admin.Selection{All: true}
+	withRemoteQueue(t, func(f *fixture) {
+		k := f.work()
+		k.next(f.publish(), 1) <- nil
+		f.wantTotals(totals{acknowledged: 1})
+		f.crashAndRestart()
+		f.broker.Put(fixtureQueue, []byte("foreign"))
+		harness.Receive(f, "the foreign message", k.deliveries).End <- nil
+		ctx, stop := context.WithCancel(f.Context())
+		var operator sync.WaitGroup
+		defer operator.Wait()
+		defer stop()
+		operator.Go(func() {
+			for sleep(ctx, time.Second) {
+				_, redriveErr := admin.Redrive(f.Context(), f.admin, all)
+				_, releaseErr := admin.ReleaseDelayed(f.Context(), f.admin, all)
+				if err := errors.Join(redriveErr, releaseErr); err != nil {
+					f.Errorf("got %v, want no error", err)
+				}
+			}
+		})
+		f.wantOutcome(protocol.ExecutionSucceeded)
+	})
 }
 
 // The crash loses the count of the only message, and the broker then omits its rewritten copy from the depth.

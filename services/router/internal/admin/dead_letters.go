@@ -171,6 +171,9 @@ func (a *Messages) removeDeadLetters(ctx context.Context, rq *brokerpool.Queue, 
 	var removed []protocol.MessageID
 	redriven := make(map[protocol.MessageID]uint32)
 	var refusal error
+	// An operation delays the outcome of the queue's execution, so it begins only when it removes a dead letter.
+	var end func(counter ledger.Counter, n int64, uncertain bool)
+	begin := sync.OnceFunc(func() { end = a.Shard.BeginAdminOp(rq.QueueName) })
 	decide, prepare := v.Decide, sync.OnceFunc(func() { refusal = a.prepareRemoval(ctx, rq, action) })
 	v.Decide = func(m *driver.StoredMessage) driver.Action {
 		action := decide(m)
@@ -187,11 +190,11 @@ func (a *Messages) removeDeadLetters(ctx context.Context, rq *brokerpool.Queue, 
 			redriven[m.Message.ID] = m.Meta.Generation
 		}
 		if action == driver.Discard || action == driver.Redrive {
+			begin()
 			removed = append(removed, m.Message.ID)
 		}
 		return action
 	}
-	end := a.Shard.BeginAdminOp(rq.QueueName)
 	result, err := rq.VisitDeadLetters(ctx, rq.QueueName, v)
 	a.Shard.RecheckBlocks(rq.QueueName, action == driver.Discard, removed...)
 	if action == driver.Discard && err == nil {
@@ -204,7 +207,9 @@ func (a *Messages) removeDeadLetters(ctx context.Context, rq *brokerpool.Queue, 
 	if len(redriven) > 0 && result.Changed > 0 {
 		a.Shard.Redriven(rq.QueueName, redriven, result.Changed < int64(len(redriven)))
 	}
-	end(counter, result.Changed, err != nil && action == driver.Discard)
+	if end != nil {
+		end(counter, result.Changed, err != nil && action == driver.Discard)
+	}
 	if err == nil && result.Changed == 0 { // otherwise an error would hide the count, so the next batch reports it
 		err = refusal
 	}

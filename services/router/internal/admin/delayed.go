@@ -80,13 +80,8 @@ func (a *Messages) ApplyDelayedOp(ctx context.Context, q wire.BrokerDelayedOpReq
 		markReleased := func(ctx context.Context, all []driver.StoredMessage) error {
 			return a.Shard.MarkReleased(ctx, rq.ID, q.Actor, all)
 		}
-		release, end := q.Action == shardhost.OpRelease, a.Shard.BeginAdminOp(rq.QueueName)
-		n, err := a.applyToQueue(ctx, rq, driver.AdminOp{Redrive: release, ID: id, Actor: q.Actor, MarkReleased: markReleased})
+		n, err := a.applyToQueue(ctx, rq, driver.AdminOp{Redrive: q.Action == shardhost.OpRelease, ID: id, Actor: q.Actor, MarkReleased: markReleased})
 		reply.Count += n
-		if release {
-			n = 0 // a released message stays in its queue
-		}
-		end(ledger.Discarded, n, err != nil && !release && rq.Capabilities().DelayedAdmin)
 		return err
 	})
 	return reply, err
@@ -97,7 +92,9 @@ func (a *Messages) applyToQueue(ctx context.Context, rq *brokerpool.Queue, op dr
 	if err != nil || depth.Delayed == 0 {
 		return 0, err
 	}
+	end := a.Shard.BeginAdminOp(rq.QueueName)
 	if op.Redrive {
+		defer end(ledger.Discarded, 0, false) // a released message stays in its queue
 		return applyDelayedOp(ctx, rq, op, depth)
 	}
 	var n int64
@@ -105,6 +102,7 @@ func (a *Messages) applyToQueue(ctx context.Context, rq *brokerpool.Queue, op dr
 		n, err = applyDelayedOp(ctx, rq, op, depth)
 		return n, err
 	})
+	end(ledger.Discarded, n, err != nil && rq.Capabilities().DelayedAdmin)
 	return n, err
 }
 
