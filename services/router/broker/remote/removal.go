@@ -75,6 +75,10 @@ func (s *topology) onRemoveResult(r *removal, err error) {
 	if s.removals[r.queue] != r {
 		return
 	}
+	if !s.retryStates.deleteStatesOf(r.queue) {
+		s.post(func() { s.onRemoveResult(r, nil) })
+		return
+	}
 	delete(s.removals, r.queue)
 	if err := s.ledger.PutMetadata(s.queueKey(r.queue), nil, nil); err != nil {
 		s.log.Error("failed to delete queue metadata", "queue", r.queue, "code", protocol.CodeOf(err), "error", err)

@@ -11,20 +11,31 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
-// retryStates reads and writes the retry states in a shard's ledger.
+// retryStates reads and writes the retry states in a shard's ledger. A state ends with its message or its queue.
 type retryStates struct {
 	*shardEnv
 
-	inUse bool // the ledger may contain retry state
+	existing map[string]*queueState         // the map topology.queues
+	keys     map[string]map[string]struct{} // the ledger keys of the states, by queue
 }
 
-func newRetryStates(env *shardEnv) *retryStates {
-	s := &retryStates{shardEnv: env}
+func newRetryStates(env *shardEnv, queues map[string]*queueState) *retryStates {
+	s := &retryStates{shardEnv: env, existing: queues, keys: make(map[string]map[string]struct{})}
 	prefix := broker.RetryStateKey(env.owner.identity.ID, "")
 	for key := range env.ledger.AllMetadata() {
-		s.inUse = s.inUse || strings.HasPrefix(key, prefix)
+		if messageKey, ok := strings.CutPrefix(key, prefix); ok {
+			_, queue, _ := strings.Cut(messageKey, "\n")
+			s.addKey(queue, key)
+		}
 	}
 	return s
+}
+
+func (s *retryStates) addKey(queue, key string) {
+	if s.keys[queue] == nil {
+		s.keys[queue] = make(map[string]struct{})
+	}
+	s.keys[queue][key] = struct{}{}
 }
 
 // retryState is the attempt count and last failure of a message, persisted in the shard's ledger
@@ -65,8 +76,12 @@ func (s *retryStates) saveRetryState(id protocol.MessageID, meta *message.Meta, 
 	if err != nil {
 		return err
 	}
-	s.inUse = true
-	return s.ledger.PutMetadata(s.retryStateKey(id, meta.Queue), value, tag)
+	key := s.retryStateKey(id, meta.Queue)
+	if s.existing[meta.Queue] == nil { // the queue was deleted while a handler ran, but the caller still awaits a commit
+		return s.ledger.PutMetadata(key, nil, tag)
+	}
+	s.addKey(meta.Queue, key)
+	return s.ledger.PutMetadata(key, value, tag)
 }
 
 // MarkReleased records that delayed messages are due now and calls done after the commit. The
@@ -90,7 +105,7 @@ func (s *retryStates) MarkReleased(all []driver.StoredMessage, actor string, don
 
 // loadRetryState restores the saved retry state of a redelivered message.
 func (s *retryStates) loadRetryState(v *liveMessage) {
-	if !s.inUse {
+	if len(s.keys[v.queue.queue]) == 0 {
 		return
 	}
 	value := s.ledger.Metadata(s.retryStateKey(v.retryStateID, v.queue.queue))
@@ -118,7 +133,29 @@ func (s *retryStates) deleteRetryState(v *liveMessage) {
 		return
 	}
 	v.hasRetryState = false
-	if err := s.ledger.PutMetadata(s.retryStateKey(v.retryStateID, v.queue.queue), nil, nil); err != nil {
-		s.log.Error("failed to delete retry state", "message_id", v.message.ID, "error", err)
+	s.deleteKey(v.queue.queue, s.retryStateKey(v.retryStateID, v.queue.queue))
+}
+
+// maxStateDeletions is the number of retry states that deleteStatesOf deletes in one call.
+const maxStateDeletions = 1024
+
+// deleteStatesOf deletes a batch of a queue's retry states, and reports whether none remain.
+func (s *retryStates) deleteStatesOf(queue string) (isDone bool) {
+	room := maxStateDeletions
+	for key := range s.keys[queue] {
+		if room--; room < 0 {
+			return false
+		}
+		s.deleteKey(queue, key)
+	}
+	return true
+}
+
+func (s *retryStates) deleteKey(queue, key string) {
+	if delete(s.keys[queue], key); len(s.keys[queue]) == 0 {
+		delete(s.keys, queue)
+	}
+	if err := s.ledger.PutMetadata(key, nil, nil); err != nil {
+		s.log.Error("failed to delete retry state", "queue", queue, "error", err)
 	}
 }

@@ -146,8 +146,11 @@ type queueStore struct {
 func newQueueStore(env *shardEnv) *queueStore {
 	env.setup = newKeyedExecutor(max(1, env.owner.info.SetupConcurrency))
 	env.owner.running.Go(func() { env.setup.Run(env.ctx) })
-	s := &queueStore{retryStates: newRetryStates(env), stop: env.cancel}
-	s.topology = &topology{shardEnv: env, queues: make(map[string]*queueState), removals: make(map[string]*removal), unbinding: make(map[string]*pendingUnbind)}
+	queues := make(map[string]*queueState)
+	s := &queueStore{retryStates: newRetryStates(env, queues), stop: env.cancel}
+	s.topology = &topology{
+		shardEnv: env, retryStates: s.retryStates, queues: queues, removals: make(map[string]*removal), unbinding: make(map[string]*pendingUnbind),
+	}
 	s.liveSet = &liveSet{entryTable: newEntryTable(env), retryStates: s.retryStates, byCopyID: make(map[driver.CopyID]*liveMessage)}
 	s.liveSet.settled.requeueTimeout = env.owner.info.RequeueTimeout
 	s.publisher = &publisher{shardEnv: env, topology: s.topology, blocked: make(map[destination][]*pendingPublish)}

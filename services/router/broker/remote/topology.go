@@ -22,6 +22,8 @@ import (
 type topology struct {
 	*shardEnv
 
+	retryStates *retryStates
+
 	queues    map[string]*queueState
 	removals  map[string]*removal       // by queue
 	unbinding map[string]*pendingUnbind // by topic

@@ -5,6 +5,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/uuid"
+
+	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
@@ -57,6 +60,27 @@ func TestDeleteQueue_RetriesAndResumesAfterFailover(t *testing.T) {
 		q.err = nil
 		f.advance(minRemoveBackoff)
 		want(f, "queue exists", q.exists, false)
+		want(f, "metadata entries", len(f.ledger.metadata), 0)
+	})
+}
+
+func TestDeleteQueue_DeletesRetryStates(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.addQueue("q")
+		released := make([]driver.StoredMessage, 2*maxStateDeletions+1)
+		for i := range released {
+			released[i] = driver.StoredMessage{Message: &message.Message{ID: uuid.New()}, Meta: message.Meta{Queue: "q"}}
+		}
+		f.MarkReleased(released, "operator", func(error) {})
+		f.advance(0)
+		f.failOver()
+		f.addQueue("q")
+		f.deliver(own(1))
+		f.DeleteQueue("q")
+		f.advance(0)
+		f.Return(f.shard.entry, message.Meta{Attempt: 2})
+		f.advance(0)
+		f.wantEvents("arrived", "returned")
 		want(f, "metadata entries", len(f.ledger.metadata), 0)
 	})
 }
