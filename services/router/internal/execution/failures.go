@@ -89,7 +89,9 @@ func (t *Table) countItems(r *run, c *snapshot) {
 		if c.isTracked && rc.Pending() == 0 {
 			rc.onBrokers, c.expectsMore = n.Pending, c.expectsMore || n.Pending > 0
 		}
-		c.onBrokers += n.Pending
+		if c.onBrokers += n.Pending; c.isTracked && n.Dead > 0 && r.State == protocol.ExecutionFailed {
+			rc.maybeBlocked = n.Pending
+		}
 		if q := t.Queues.Lookup(name); q != nil && q.IsRecovering() && rc.Ready > 0 && r.State == protocol.ExecutionFailed {
 			c.isStale = true // the messages may turn out to be blocked
 		}

@@ -94,6 +94,7 @@ func (c *snapshot) addHoldings(delayed, dead wire.HoldingsReply) {
 		c.abandoned, c.imports = c.abandoned || h.Discarded+h.Lost > 0, c.imports-h.Imported
 	}
 	for _, r := range c.routes {
+		r.blocked = max(r.blocked, min(r.Ready, r.maybeBlocked))
 		if r.Dead == 0 { // the blocking dead letters were discarded, so their groups are about to continue
 			r.blocked = 0
 		}

@@ -59,6 +59,9 @@ type routeSnapshot struct {
 	onBrokers int64                 // its pending items; like expected, 0 if the shard holds any
 	deadItems int64                 // the part of Failed that was dead-lettered
 	blocked   int64                 // the part of Ready that waits for failed items
+	// maybeBlocked counts the pending items of a failed execution that may wait on a broker behind a dead letter. The
+	// shard finds out only when a consumer receives them.
+	maybeBlocked int64
 }
 
 func (c *snapshot) route(name string) *routeSnapshot {
