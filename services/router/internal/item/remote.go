@@ -254,18 +254,27 @@ const (
 	MissingMaybeCancelled = MissingCause(flagPresumed | flagUnexplained) // an operator has removed an unknown number
 )
 
-// FailMissing stages that a batch of a queue's pending items has failed. A late arrival resumes its item.
-func (rm *Remote) FailMissing(queueName string, cause MissingCause) {
+// FailMissing stages that a batch of a queue's pending items has failed. A late arrival resumes its item. An item fails as
+// dead-lettered instead if its number is a key of deadLetters, as when the broker has applied its own policy.
+// FailMissing returns the number of the other items.
+func (rm *Remote) FailMissing(queueName string, cause MissingCause, deadLetters map[uint64]*message.Meta) (missing int) {
 	room := MaxBatch
-	for _, e := range rm.table.routeOf(queueName).numbered {
+	for number, e := range rm.table.routeOf(queueName).numbered {
 		if room == 0 {
-			return
+			break
 		}
-		if e != nil && e.RecordKind() == ledger.RecordPending {
-			rm.fail(e, flags(cause), nil)
-			room--
+		if e == nil || e.RecordKind() != ledger.RecordPending {
+			continue
 		}
+		room--
+		if meta := deadLetters[number]; meta != nil && meta.Generation >= rm.table.recordOf(e).generation {
+			rm.fail(e, 0, meta)
+			continue
+		}
+		rm.fail(e, flags(cause), nil)
+		missing++
 	}
+	return missing
 }
 
 // Undelayed estimates the number of a queue's pending items that do not wait for a retry.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/services/router/balance"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
@@ -125,7 +126,7 @@ func (d *Detector) isQuiet(w *watch) bool {
 func (d *Detector) Tick() {
 	for n := 0; n < shardhost.StepSize && d.NextDeadline() <= d.Clock.Now; n++ {
 		if w, _ := d.alarms.TakeDue(d.Clock.Now); !w.isQuerying && d.isQuiet(w) {
-			d.sample(w)
+			d.startSample(w)
 		}
 	}
 }
@@ -138,32 +139,62 @@ func (d *Detector) NextDeadline() int64 {
 	return max(d.alarms.Next(), d.nextQuery)
 }
 
-func (d *Detector) sample(w *watch) {
+func (d *Detector) startSample(w *watch) {
 	d.queries, d.nextQuery, w.isQuerying = d.queries+1, d.Clock.Now+int64(queryPause), true
 	brokers := d.Stores.BrokersOf(w.name)
+	s := &sample{isOverdue: w.emptySince <= d.Clock.Now-int64(d.patience(w.name))}
 	d.Stores.Spawn(func() {
-		var sum driver.Depth
-		err := brokerpool.QueryDepths(context.Background(), brokers, func(_ *brokerpool.Queue, on driver.Depth, err error) error {
-			sum.Ready, sum.Delayed = sum.Ready+on.Ready+on.Unacked, sum.Delayed+on.Delayed
-			return err
-		})
+		err := s.read(context.Background(), brokers)
 		d.Stores.Post(func() {
 			if d.queries, w.isQuerying = d.queries-1, false; d.isQuiet(w) {
-				d.observe(w, sum, err)
+				d.observe(w, s, err)
 			}
 		})
 	})
 }
 
+// sample is what the brokers of a queue report.
+type sample struct {
+	isOverdue   bool // the queue has been empty for longer than its brokers can omit a message
+	depth       driver.Depth
+	deadLetters map[uint64]*message.Meta // by item number; read only if the queue is overdue and still empty
+}
+
+// read queries the brokers. It blocks.
+func (s *sample) read(ctx context.Context, brokers []brokerpool.Queue) error {
+	var withDeadLetters []*brokerpool.Queue
+	err := brokerpool.QueryDepths(ctx, brokers, func(rq *brokerpool.Queue, on driver.Depth, err error) error {
+		s.depth.Ready, s.depth.Delayed = s.depth.Ready+on.Ready+on.Unacked, s.depth.Delayed+on.Delayed
+		if on.Dead > 0 {
+			withDeadLetters = append(withDeadLetters, rq)
+		}
+		return err
+	})
+	if err != nil || !s.isOverdue || s.depth.Ready+s.depth.Delayed > 0 {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, brokerpool.QueryTimeout)
+	defer cancel()
+	s.deadLetters = make(map[uint64]*message.Meta)
+	for _, rq := range withDeadLetters {
+		// After an error, the items of the unread dead letters count as lost, and a redrive still resumes them.
+		_, _ = rq.VisitDeadLetters(ctx, rq.QueueName, driver.Visit{Decide: func(m *driver.StoredMessage) driver.Action {
+			s.deadLetters[m.Message.Number] = &message.Meta{Generation: m.Meta.Generation, Reason: m.Meta.Reason, Error: m.Meta.Error}
+			return driver.Keep
+		}})
+	}
+	return nil
+}
+
 // observe applies a sample of a quiet queue. An outage of a broker restarts the waiting period.
-func (d *Detector) observe(w *watch, depth driver.Depth, err error) {
+func (d *Detector) observe(w *watch, s *sample, err error) {
 	if err == nil {
-		d.Items.Remote.SetUndelayed(w.name, depth.Ready)
+		d.Items.Remote.SetUndelayed(w.name, s.depth.Ready)
 		if q := d.Queues.Lookup(w.name); q != nil && q.Pressure() != nil {
 			q.Pressure().BacklogChanged()
 		}
 	}
-	if err != nil || depth.Ready+depth.Delayed > 0 {
+	if err != nil || s.depth.Ready+s.depth.Delayed > 0 {
 		w.interval, w.emptySince = min(2*w.interval, maxInterval), clock.Never
 		d.alarms.Set(w, d.Clock.Now+int64(w.interval))
 		return
@@ -176,14 +207,13 @@ func (d *Detector) observe(w *watch, depth driver.Depth, err error) {
 		cause = item.MissingMaybeCancelled
 	}
 	mayFailEarly := cause == item.MissingCancelled && d.Executions.RunOf(w.name).MaxFailed == 0 // a skip by the budget is final
-	if !mayFailEarly && d.Clock.Now < w.emptySince+int64(d.patience(w.name)) {
+	if !mayFailEarly && (!s.isOverdue || d.Clock.Now < w.emptySince+int64(d.patience(w.name))) {
 		d.alarms.Set(w, d.Clock.Now+int64(minInterval))
 		return
 	}
-	if cause == item.MissingLost {
-		d.Queues.Log.Error("items of an execution are missing from the broker", "queue", w.name, "messages", w.activity.pending)
+	if missing := d.Items.Remote.FailMissing(w.name, cause, s.deadLetters); missing > 0 && cause == item.MissingLost {
+		d.Queues.Log.Error("items of an execution are missing from the broker", "queue", w.name, "messages", missing)
 	}
-	d.Items.Remote.FailMissing(w.name, cause)
 	if w.activity = d.activityOf(w.name); w.activity.pending == 0 {
 		d.Executions.AddRemovals(w.name, wire.Removals{Messages: -removals.Messages, Requests: -removals.Requests})
 	}
