@@ -84,11 +84,14 @@ func (a *Ack) Settle() {
 	}
 	oc.Tracker.Free(e)
 	oc.Tracker.ForgetRequeues(e)
+	isSuperseded := oc.Stores.Of(e).IsSuperseded(e) // its store then counts no acknowledgment
 	oc.Backlog.Settle(e, a.Queue, ledger.Acknowledged)
 	if a.Worker != nil {
 		oc.Ledger.SetSettledBy(e, &a.Worker.LedgerRef, a.duration)
 	}
-	oc.Queues.CountWith(e, ledger.Delivered)
+	if !isSuperseded {
+		oc.Queues.CountWith(e, ledger.Delivered)
+	}
 	oc.OnAcknowledged(a.Queue, a.duration)
 }
 
