@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
@@ -270,13 +271,21 @@ func (sg *Segments) indexOf(q *queue.Queue, e *broker.Entry) int {
 }
 
 // holdsOnlyLaterSegments reports whether q is FIFO and all its messages on r belong to segments
-// after the one that is being delivered.
+// after the one that is being delivered. A redriven dead letter belongs to no segment.
 func (sg *Segments) holdsOnlyLaterSegments(q *queue.Queue, r *stores.Remote) bool {
 	if !q.Policy.FIFO {
 		return false
 	}
 	first := sg.of(q).activeIndex()
-	return sg.of(q).indexOnBroker(r.ID, 0) > first
+	return sg.of(q).indexOnBroker(r.ID, 0) > first && !sg.mayAwaitRedrive(q, first)
+}
+
+// mayAwaitRedrive reports whether segment i can wait for a dead letter that is redriven on a later segment's broker. That
+// happens if a move has put its blocked successors into the ledger. The broker must then be consumed, although its other
+// messages are parked.
+func (sg *Segments) mayAwaitRedrive(q *queue.Queue, i int) bool {
+	s := sg.of(q)[i]
+	return s.BrokerID == builtin.Name && s.Moved && !q.IsHeldForMove() && q.Policy.OnDeadLetter == protocol.DeadLetterBlock
 }
 
 // watchIfMigrating reports whether q is FIFO and is waiting for an earlier segment to drain. If so,
