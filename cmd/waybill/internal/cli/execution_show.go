@@ -32,7 +32,11 @@ func (c *executionShowCmd) print(a *app) error {
 			}
 		}
 		if max(len(s.Joins), len(s.Failures)) == protocol.MaxStatusItems {
-			a.hintf("at most %d joins and %[1]d failed items are shown; list all dead letters with %s", protocol.MaxStatusItems, a.command("dlq ls --execution "+s.Execution))
+			var remedy string
+			if s.Dead > 0 {
+				remedy = "; list all dead letters with " + a.command("dlq ls --execution "+s.Execution)
+			}
+			a.hintf("at most %d joins and %[1]d failed items are shown%s", protocol.MaxStatusItems, remedy)
 		}
 	})
 }
