@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -73,6 +74,42 @@ func TestRemoteItem_IsLostIfDeletedDuringCrash(t *testing.T) {
 	})
 }
 
+func TestRemoteItem_IsDeadIfBrokerDeadLettersIt(t *testing.T) {
+	withRemoteQueue(t, func(f *fixture) {
+		f.startJoined("a", "b")
+		f.broker.DeadLetterAll(fixtureQueue)
+		got := f.wantOutcome(protocol.ExecutionFailed)
+		if len(got.Failures) != 2 || got.Failures[0].Kind != protocol.FailureDead || got.Failures[1].Kind != protocol.FailureDead {
+			f.Errorf("got %+v, want two dead items", got.Failures)
+		}
+		harness.Work(f, f.producer, "e", "r", echoPayload)
+		_, err := admin.Redrive(f.Context(), f.admin, admin.Selection{All: true})
+		f.must(err)
+		time.Sleep(aftermath)
+		f.wantJoined("[a b]")
+	})
+}
+
+func TestRemoteItem_BlockedRunStaysFailedAfterRestart(t *testing.T) {
+	withRemoteQueue(t, func(f *fixture) {
+		k := f.work(client.FIFO(), client.OnDeadLetter(protocol.DeadLetterBlock))
+		id := f.publish()
+		f.publish()
+		k.next(id, 1) <- client.Reject(errScripted)
+		before := f.wantOutcome(protocol.ExecutionFailed)
+		f.must(k.client.Close(f.Context()))
+		f.stop()
+		f.start()
+		for range 2 { // the first request starts a check
+			time.Sleep(aftermath)
+			if got, err := f.producer.ExecutionStatus(f.Context(), "e"); err != nil || got.State != before.State || !got.EndedAt.Equal(before.EndedAt) {
+				f.Fatalf("got %+v (error %v), want the failure of %v", got, err, before.EndedAt)
+			}
+		}
+		f.wantOutcome(protocol.ExecutionFailed)
+	})
+}
+
 func TestRemoteItem_LateArrivalResumesLostItem(t *testing.T) {
 	withRemoteQueue(t, func(f *fixture) {
 		f.startJoined("a", "b")
@@ -99,6 +136,24 @@ func TestRemoteItem_EndedNumberIsNotDelivered(t *testing.T) {
 		restore()
 		k.next(f.publish(), 1) <- nil
 		f.wantCounts(f.wantOutcome(protocol.ExecutionSucceeded), protocol.ExecutionCounts{Published: 2, Acknowledged: 2})
+	})
+}
+
+func TestRemoteItem_AcknowledgmentOfSecondCopyKeepsCountersBalanced(t *testing.T) {
+	withRemoteQueue(t, func(f *fixture) {
+		id := f.publish()
+		restore := f.broker.Withdraw(fixtureQueue)
+		restore()
+		f.broker.SetCopy(fixtureQueue, 1) // the store would recognize an identical copy
+		restore()
+		k := f.work(client.Concurrency(2))
+		for _, end := range []chan<- error{k.next(id, 1), k.next(id, 1)} {
+			end <- nil
+			time.Sleep(time.Second)
+		}
+		if r, err := admin.Reconcile(f.Context(), f.admin); err != nil || len(r.Gaps) > 0 {
+			f.Errorf("got the gaps %+v (error %v), want none", r.Gaps, err)
+		}
 	})
 }
 
@@ -196,6 +251,42 @@ func TestJoin_SurvivesMoveToRemoteBrokerAndBack(t *testing.T) {
 		harness.Work(f, f.producer, "e", "leaf", echoPayload)
 		f.wantCounts(f.wantJoined("[[[a00 a01] [a10 a11]]]"), protocol.ExecutionCounts{Published: 11, Acknowledged: 11})
 	})
+}
+
+func TestBlockedGroup_ResumesAfterMoves(t *testing.T) {
+	for name, path := range map[string][]backend{
+		"to remote":      {builtinBroker, remoteBroker},
+		"to builtin":     {remoteBroker, builtinBroker},
+		"there and back": {remoteBroker, builtinBroker, remoteBroker},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withRemoteQueue(t, func(f *fixture) {
+				f.routeAllTo(path[0])
+				k := f.work(client.FIFO(), client.OnDeadLetter(protocol.DeadLetterBlock))
+				first, second := f.publish(), f.publish()
+				k.next(first, 1) <- client.Reject(errScripted)
+				var later []string
+				for _, b := range path[1:] {
+					f.routeAllTo(b)
+					later = append(later, f.publish())
+					_, err := mesh.Call(f.Context(), f.admin, wire.OpTaskMove, wire.BrokerMoveRequest{Pattern: "/queue/e/**", To: string(b)})
+					f.must(err)
+					time.Sleep(aftermath)
+				}
+				_, err := admin.Redrive(f.Context(), f.admin, admin.Selection{All: true})
+				f.must(err)
+				redriven := harness.Receive(f, "the redriven message", k.deliveries)
+				if redriven.ID != first {
+					f.Fatalf("got message %s, want %s", redriven.ID, first)
+				}
+				redriven.End <- nil
+				for _, id := range append([]string{second}, later...) {
+					k.next(id, 1) <- nil
+				}
+				f.wantOutcome(protocol.ExecutionSucceeded)
+			})
+		})
+	}
 }
 
 func TestOnceKey_OutlastsDeduplicationWindow(t *testing.T) {

@@ -4,10 +4,14 @@
 package memory
 
 import (
+	"maps"
 	"slices"
 	"strconv"
 	"sync"
 	"time"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 // Broker stores queues for any number of drivers, each of which uses a Link. It is safe for concurrent use.
@@ -57,6 +61,25 @@ func (b *Broker) Withdraw(name string) (restore func()) {
 			}
 		})
 	}
+}
+
+// DeadLetterAll dead-letters the messages of a queue, like a broker's own policy.
+func (b *Broker) DeadLetterAll(name string) {
+	b.locked(func() {
+		for _, m := range b.queue(name).records {
+			m.dead, m.headers[driverutil.HeaderReason] = true, string(protocol.ReasonBroker)
+		}
+	})
+}
+
+// SetCopy sets the copy number of a queue's messages, as if they had been written again for a retry.
+func (b *Broker) SetCopy(name string, n int) {
+	b.locked(func() {
+		for _, m := range b.queue(name).records {
+			m.headers = maps.Clone(m.headers)
+			m.headers[driverutil.HeaderCopy] = strconv.Itoa(n)
+		}
+	})
 }
 
 func (b *Broker) locked(f func()) {
