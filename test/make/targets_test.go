@@ -17,7 +17,7 @@ import (
 )
 
 var (
-	testFunc = regexp.MustCompile(`(?ms)^func (Test\w+)\(\w+ \*testing\.T\) \{(?:[^\n]*\}$|.*?^\})`)
+	testFunc = regexp.MustCompile(`(?ms)^func (Test\w+)\(\w+ \*testing\.T\) \{(?:[^\n]*\}$|.*?\n\})`)
 	// soakSized matches the calls that make a test larger or longer in a soak run.
 	soakSized = regexp.MustCompile(`\b(Soak|Rounds|Kills|soakOr|fuzzBudget|RunLargeHeadOfLine|RunMeshDelay|CheckRemoteRedrive)\(t\b`)
 )

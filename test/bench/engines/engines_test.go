@@ -74,7 +74,7 @@ func (r rates) measureWaybill(b *testing.B) {
 
 func (r rates) measureRestate(b *testing.B) {
 	// The package's command is a Node.js wrapper around this binary, which would outlive the wrapper if the test crashed.
-	pattern := filepath.Join(harness.NodeModules(b, restateServer), "node_modules/@restatedev/restate-server-*/bin/restate-server")
+	pattern := filepath.Join(harness.NodeModules(b, restateServer), "node_modules", "@restatedev", "restate-server-*", "bin", "restate-server")
 	binaries, _ := filepath.Glob(pattern)
 	if len(binaries) != 1 {
 		b.Fatalf("failed to find Restate's server for this platform: got %d matches of %s, want 1", len(binaries), pattern)

@@ -143,16 +143,18 @@ const maxStateDeletions = 1024
 func (s *retryStates) deleteStatesOf(queue string) (isDone bool) {
 	room := maxStateDeletions
 	for key := range s.keys[queue] {
-		if room--; room < 0 {
+		if room == 0 {
 			return false
 		}
+		room--
 		s.deleteKey(queue, key)
 	}
 	return true
 }
 
 func (s *retryStates) deleteKey(queue, key string) {
-	if delete(s.keys[queue], key); len(s.keys[queue]) == 0 {
+	delete(s.keys[queue], key)
+	if len(s.keys[queue]) == 0 {
 		delete(s.keys, queue)
 	}
 	if err := s.ledger.PutMetadata(key, nil, nil); err != nil {
