@@ -258,6 +258,7 @@ func TestBlockedGroup_ResumesAfterMoves(t *testing.T) {
 		"to remote":      {builtinBroker, remoteBroker},
 		"to builtin":     {remoteBroker, builtinBroker},
 		"there and back": {remoteBroker, builtinBroker, remoteBroker},
+		"twice":          {remoteBroker, builtinBroker, remoteBroker, builtinBroker, remoteBroker},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withRemoteQueue(t, func(f *fixture) {
@@ -272,6 +273,9 @@ func TestBlockedGroup_ResumesAfterMoves(t *testing.T) {
 					_, err := mesh.Call(f.Context(), f.admin, wire.OpTaskMove, wire.BrokerMoveRequest{Pattern: "/queue/e/**", To: string(b)})
 					f.must(err)
 					time.Sleep(aftermath)
+				}
+				for range 600 { // more than a prefetch window
+					later = append(later, f.publish())
 				}
 				_, err := admin.Redrive(f.Context(), f.admin, admin.Selection{All: true})
 				f.must(err)

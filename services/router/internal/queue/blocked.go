@@ -33,10 +33,10 @@ func (jr *JobRouter) BlockedEntries(q *Queue, received []*broker.Entry, movable 
 			continue
 		}
 		include := movable(e)
-		if g := q.groups[q.GroupID(e)]; g != nil {
-			open, seen := groups[g.id]
-			include = include && (open || !seen && g.isStalled(jr.Clock.Now, isBlocked))
-			groups[g.id] = include
+		if id := q.GroupID(e); q.groups[id] != nil || q.mustPark(e) {
+			open, seen := groups[id]
+			include = include && (open || !seen && (q.mustPark(e) || q.groups[id].isStalled(jr.Clock.Now, isBlocked)))
+			groups[id] = include
 		} else {
 			include = include && isBlocked(e)
 		}

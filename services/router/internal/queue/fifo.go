@@ -253,12 +253,16 @@ func (q *Queue) keepGroupPosition(e *broker.Entry) {
 // park holds e back if the queue is migrating and earlier messages on a previous broker must be
 // delivered first. It reports whether e was parked.
 func (q *Queue) park(e *broker.Entry) bool {
-	if !q.table.Segments.MustPark(q, e) || q.BlocksGroup(e) {
+	if !q.mustPark(e) {
 		return false
 	}
 	state := q.fifo.Edit()
 	state.parked = append(state.parked, e)
 	return true
+}
+
+func (q *Queue) mustPark(e *broker.Entry) bool {
+	return q.table.Segments.MustPark(q, e) && !q.BlocksGroup(e)
 }
 
 // Unpark adds the parked entries to the queue again. Those that must still wait for a previous

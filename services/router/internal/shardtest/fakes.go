@@ -283,6 +283,11 @@ func (s *Segments) MustPark(*queue.Queue, *broker.Entry) bool { return s.Awaited
 // HasPending reports whether Awaited is set.
 func (s *Segments) HasPending(*queue.Queue) bool { return s.Awaited != "" }
 
+// SpillTag allows spilling unless Awaited is set.
+func (s *Segments) SpillTag(*queue.Queue, []*broker.Entry) (ledger.Key, bool) {
+	return 0, s.Awaited == ""
+}
+
 // AwaitedBroker returns Awaited.
 func (s *Segments) AwaitedBroker(*queue.Queue) string { return s.Awaited }
 

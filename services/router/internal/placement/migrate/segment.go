@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 )
 
 // segment is a period in which a queue's publishes went to one broker.
@@ -76,6 +77,21 @@ func (s segments) publishTag() ledger.Key {
 		return current.Since
 	}
 	return 0
+}
+
+// spillTag returns the tag that moves a message of the current segment to the end of the previous one, which must be in the
+// ledger. No other remote broker may be waiting to drain. Earlier segments of the same broker are empty, because
+// it has sent the message. s must have a pending segment.
+func (s segments) spillTag() (tag ledger.Key, ok bool) {
+	earlier := s[s.activeIndex() : len(s)-1]
+	isElsewhere := func(seg segment) bool { return seg.BrokerID != builtin.Name && seg.BrokerID != s.current().BrokerID }
+	switch previous := earlier.current(); {
+	case previous.BrokerID != builtin.Name || slices.ContainsFunc(earlier, isElsewhere):
+		return 0, false
+	case previous.Moved:
+		return previous.Since, true
+	}
+	return 0, true
 }
 
 // indexOnBroker returns the segment index of a message with the given tag on a remote broker, or

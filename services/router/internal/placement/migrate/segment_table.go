@@ -71,6 +71,19 @@ func (sg *Segments) IsMigrating(q *queue.Queue) bool { return sg.states[q] != ni
 // HasPending reports whether some messages of q must wait for those on a previous broker.
 func (sg *Segments) HasPending(q *queue.Queue) bool { return sg.of(q).hasPending() }
 
+// SpillTag returns the tag with which the oldest entries of q on a remote broker keep their position in the ledger. It
+// returns false if they could overtake an earlier segment.
+func (sg *Segments) SpillTag(q *queue.Queue, oldest []*broker.Entry) (tag ledger.Key, ok bool) {
+	s := sg.of(q)
+	if !q.IsFIFO() || !s.hasPending() {
+		return 0, true
+	}
+	if slices.ContainsFunc(oldest, func(e *broker.Entry) bool { return sg.indexOf(q, e) != len(s)-1 }) {
+		return 0, false
+	}
+	return s.spillTag()
+}
+
 // PublishTag returns the tag that distinguishes a new message of q from those of an earlier segment
 // on the same broker, or 0 if none is needed.
 func (sg *Segments) PublishTag(q *queue.Queue) ledger.Key { return sg.of(q).publishTag() }
@@ -281,8 +294,8 @@ func (sg *Segments) holdsOnlyLaterSegments(q *queue.Queue, r *stores.Remote) boo
 }
 
 // mayAwaitRedrive reports whether segment i can wait for a dead letter that is redriven on a later segment's broker. That
-// happens if a move has put its blocked successors into the ledger. The broker must then be consumed, although its other
-// messages are parked.
+// happens if a move has put its blocked successors into the ledger. The broker must then be consumed, and its other
+// messages are parked or spilled.
 func (sg *Segments) mayAwaitRedrive(q *queue.Queue, i int) bool {
 	s := sg.of(q)[i]
 	return s.BrokerID == builtin.Name && s.Moved && !q.IsHeldForMove() && q.Policy.OnDeadLetter == protocol.DeadLetterBlock

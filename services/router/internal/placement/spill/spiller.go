@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
@@ -31,6 +32,11 @@ const (
 	fifoBlockedBytes = 4 << 20
 )
 
+// Segments is the part of migrate.Segments that a Spiller uses.
+type Segments interface {
+	SpillTag(q *queue.Queue, oldest []*broker.Entry) (tag ledger.Key, ok bool)
+}
+
 // Spiller prevents head-of-line blocking on remote brokers. A broker sends only a window of unsettled
 // messages, so messages that cannot be delivered would hide all later ones. The Spiller moves them to the
 // ledger while they fill at least half of the window, a worker is idle, and the broker has more messages.
@@ -41,7 +47,7 @@ type Spiller struct {
 	Queues      *queue.Table
 	Jobs        *queue.JobRouter
 	Transferrer *Transferrer
-	Segments    queue.Segments
+	Segments    Segments
 	Admission   queue.Admission
 	Builtin     shardenv.Builtin
 
@@ -153,7 +159,7 @@ func (s *Spiller) maySpill(r *stores.Remote, q *queue.Queue) bool {
 			return false
 		}
 	}
-	if q.IsFIFO() && (s.Segments.HasPending(q) || q.RemoteEntryCount() != r.Store.LiveCount(q.Name)) {
+	if q.IsFIFO() && q.RemoteEntryCount() != r.Store.LiveCount(q.Name) {
 		return false // order across two brokers is up to package migrate
 	}
 	return s.Queues.RegistryLoaded && !q.IsHeldForMove() && !r.IsMoving(q.Name) && q.Demand().Window > 0 && s.Jobs.IsStarved(q)
@@ -166,7 +172,8 @@ func (s *Spiller) check(r *stores.Remote, q *queue.Queue, received []*broker.Ent
 	}
 	slices.SortFunc(received, func(a, b *broker.Entry) int { return cmp.Compare(a.Key, b.Key) })
 	blocked := s.Jobs.BlockedEntries(q, received, IsMovable)
-	if !fillsWindow(r, q, blocked) {
+	tag, keepsOrder := s.Segments.SpillTag(q, received)
+	if !keepsOrder || !fillsWindow(r, q, blocked) {
 		return
 	}
 	batch, size := firstBatch(blocked)
@@ -175,7 +182,7 @@ func (s *Spiller) check(r *stores.Remote, q *queue.Queue, received []*broker.Ent
 	switch {
 	case err != nil:
 	case s.IsSpilling(q):
-		n, err = s.transfer(q, blocked)
+		n, err = s.transfer(q, blocked, tag)
 	default:
 		s.spillIfBacklog(r, q)
 	}
@@ -196,9 +203,9 @@ func (s *Spiller) check(r *stores.Remote, q *queue.Queue, received []*broker.Ent
 func isTooLarge(err error) bool { return protocol.CodeOf(err) == protocol.CodePayloadTooLarge }
 
 // transfer starts the first batch of blocked entries in which oversized messages do not hold back every entry.
-func (s *Spiller) transfer(q *queue.Queue, blocked []*broker.Entry) (n int, err error) {
+func (s *Spiller) transfer(q *queue.Queue, blocked []*broker.Entry, tag ledger.Key) (n int, err error) {
 	batch, _ := firstBatch(blocked)
-	n, err = s.Transferrer.Start(q, batch, 0)
+	n, err = s.Transferrer.Start(q, batch, tag)
 	if n > 0 || !isTooLarge(err) {
 		return n, err
 	}
@@ -208,7 +215,7 @@ func (s *Spiller) transfer(q *queue.Queue, blocked []*broker.Entry) (n int, err 
 	}
 	rest := slices.DeleteFunc(blocked[len(batch):], func(e *broker.Entry) bool { return failedGroups[q.GroupID(e)] })
 	if _, size := firstBatch(rest); len(rest) > 0 && s.admit(q, int64(min(len(rest), maxBatchMessages)), size) == nil {
-		n, _ = s.transfer(q, rest) // the first oversized message is the one to report
+		n, _ = s.transfer(q, rest, tag) // the first oversized message is the one to report
 	}
 	return n, err
 }
