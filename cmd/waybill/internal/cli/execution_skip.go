@@ -52,6 +52,8 @@ func hasOnlyFinalFailure(s *protocol.ExecutionStatus) bool {
 // failureRemedy returns the actions that are possible for the failed items of an execution.
 func failureRemedy(s *protocol.ExecutionStatus) string {
 	switch {
+	case !hasOnlyFinalFailure(s) && s.Failed > 0 && s.Dead == 0:
+		return "skip"
 	case !hasOnlyFinalFailure(s):
 		return "redrive or skip"
 	case s.Abandoned: // the item has no dead letter

@@ -46,9 +46,10 @@ export function failuresCard(e) {
   ];
   const hasOnlyFinalFailure = e.failed === 1 && failures.some((item) => item.final);
   const finalRemedy = e.abandoned ? 'rerun in a new execution' : 'redrive';
+  const remedy = e.failed > 0 && !e.dead ? 'skip' : 'redrive or skip';
   const header = {
     title: 'Failed items',
-    note: `${number(e.failed)} to ${hasOnlyFinalFailure ? finalRemedy : 'redrive or skip'} · ${number(e.skipped)} skipped · budget ${number(e.max_failed)}`,
+    note: `${number(e.failed)} to ${hasOnlyFinalFailure ? finalRemedy : remedy} · ${number(e.skipped)} skipped · budget ${number(e.max_failed)}`,
     actions: e.failed > 0 && [
       failures.some(canSkip) && action('Skip all', () => skip(e), { style: 'danger' }),
       failures.some(canRedrive) && e.dead > 0 && action('Redrive all', () => startTask('redrive', { execution }), { symbol: 'redrive', style: 'primary' }),
