@@ -83,6 +83,68 @@ func (p *fixture) crashAfterFirstRetry(killsMesh bool) {
 	p.Logf("leaderless queues replaced: %d", strings.Count(p.mesh.Process().Output(), "has no leader after a broker crash"))
 }
 
+// callRa calls a function of RabbitMQ's Raft library on a queue. After stop_server, the queue replies with noproc, as
+// it does after a crash during its creation.
+func (p *fixture) callRa(function, queue string) {
+	p.Helper()
+	p.server.Control(p, "eval", "ok = ra:"+function+"(quorum_queues, {'"+p.vhost()+"_"+queue+"', node()}).")
+}
+
+func TestNewQueue_IsReplacedIfItDoesNotStart(t *testing.T) {
+	t.Parallel()
+	p := startOn(t, live.SharedRabbitMQ(t))
+	const queue = "queue:e:r"
+	deliveries := p.work("e", "r")
+	p.awaitDepth(queue, 0)
+	p.mesh.Kill()
+	if err := p.channel().ExchangeDeclare(queue+".new", "fanout", true, false, true, false, nil); err != nil {
+		t.Fatal(err)
+	}
+	p.callRa("stop_server", queue)
+	p.mesh.Restart()
+	harness.Await(t, "the queue to be deleted", func() bool {
+		return strings.Contains(p.mesh.Process().Output(), "has no leader after a broker crash")
+	})
+	id := p.publish("e", "r", "x")
+	d := harness.Receive(t, "a message of the new queue", deliveries)
+	if d.End <- nil; d.ID != id {
+		t.Errorf("got message %s, want %s", d.ID, id)
+	}
+}
+
+func TestStoppedQueue_IsKeptAndDoesNotInterruptOthers(t *testing.T) {
+	t.Parallel()
+	p := startOn(t, live.SharedRabbitMQ(t))
+	id := p.publish("e", "stopped", "x")
+	p.callRa("stop_server", "queue:e:stopped")
+	closedConnections := func() int {
+		return strings.Count(p.server.Log(t), "failed consuming from quorum queue 'queue:e:stopped' in vhost '"+p.vhost())
+	}
+	stopped, healthy := p.work("e", "stopped"), p.work("e", "healthy")
+	harness.Await(t, "RabbitMQ to refuse the consumer", func() bool { return closedConnections() > 0 })
+	p.publish("e", "healthy", "x")
+	d := harness.Receive(t, "a message of the healthy queue", healthy)
+	before := closedConnections()
+	harness.Wait(t, 15*time.Second) // longer than a new queue may be broken
+	if d.End <- nil; closedConnections() != before {
+		t.Error("the consumers' connection was closed again")
+	}
+	p.callRa("restart_server", "queue:e:stopped")
+	d = harness.Receive(t, "the message of the restarted queue", stopped)
+	if d.End <- nil; d.ID != id {
+		t.Errorf("got message %s, want %s", d.ID, id)
+	}
+}
+
+func TestStoppedQueue_DoesNotCountAsEmpty(t *testing.T) {
+	t.Parallel()
+	p := startOn(t, live.SharedRabbitMQ(t))
+	p.publish("e", "r", "x")
+	p.callRa("stop_server", "queue:e:r")
+	harness.Wait(t, 31*time.Second) // on a newer connection, the router verifies every count
+	harness.Await(t, "the counts to be unknown", func() bool { return p.mesh.Queue("e", "r").PartialReason != "" })
+}
+
 func TestTopology_RestoredAfterVirtualHostIsRecreated(t *testing.T) {
 	t.Parallel()
 	p := startOn(t, live.SharedRabbitMQ(t))

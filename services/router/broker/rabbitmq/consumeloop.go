@@ -30,6 +30,7 @@ type consumeLoop struct {
 	connecting     atomic.Bool                      // the session waits for a connection
 	hasLeader      atomic.Bool                      // the queue has accepted a consumer of this session
 	requeuePending bool                             // a closed channel requeued messages that the broker may not count yet
+	hasStopped     bool                             // the last session found that the queue is not running
 	otherConsumers int                              // the number of consecutive attempts to consume that found another consumer
 }
 
@@ -115,12 +116,30 @@ func (c *consumeLoop) checkSoleConsumer(ctx context.Context) error {
 	return errOtherConsumer
 }
 
+// checkRunning returns an error until the queue responds to a probe. RabbitMQ closes the connection of a consumer whose
+// queue is not running, which would interrupt the consumers of all other queues at every attempt.
+func (c *consumeLoop) checkRunning(ctx context.Context) error {
+	if err := c.b.topology.newQueues.wait(ctx, c.handle.queue); err != nil {
+		return err
+	}
+	_, err := c.b.prober.probeDepth(ctx, c.handle.queue)
+	if isCode(err, amqp.ResourceLocked) || isCode(err, amqp.NotFound) {
+		return nil
+	}
+	return c.b.Wrap("failed to probe queue "+c.handle.queue, err)
+}
+
 // runSession consumes on one channel.
 func (c *consumeLoop) runSession(ctx context.Context) error {
 	spec, topic := c.Config()
 	fifo := spec.FIFO || c.wanted.Load().FIFO // the queue may have been declared before it was known to be FIFO
 	if err := c.handle.Declare(ctx, spec, topic); err != nil {
 		return err
+	}
+	if c.hasStopped {
+		if err := c.checkRunning(ctx); err != nil {
+			return err
+		}
 	}
 	if fifo {
 		if err := c.checkSoleConsumer(ctx); err != nil {
@@ -136,7 +155,7 @@ func (c *consumeLoop) runSession(ctx context.Context) error {
 	x := newSession(c, ch, fifo)
 	err = x.run(ctx)
 	c.hasLeader.Store(false)
-	x.expired = isConsumerTimeout(err)
+	x.expired, c.hasStopped = isConsumerTimeout(err), isNotRunning(err, c.handle.queue)
 	x.close()
 	c.requeuePending = c.requeuePending || x.unsettled() > 0 || x.rejected
 	c.sink.Lost(x)

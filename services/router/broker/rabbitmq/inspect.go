@@ -22,6 +22,7 @@ type prober struct {
 	declaring  *driverutil.KeyedMutex // owned by topology
 	nackProbes singleflight.Group     // by queue name; see probeBacklog
 	consumers  sync.Map               // *consumeLoop by the queue's name on the broker
+	running    runningQueues
 
 	onUnresponsive func(queue string) // must not block
 }
@@ -51,7 +52,7 @@ func (p *prober) probeDepth(ctx context.Context, queue string) (n int64, err err
 			break
 		}
 	}
-	if ctx.Err() != nil && p.Ctx.Err() == nil {
+	if (ctx.Err() != nil || isNotRunning(err, queue)) && p.Ctx.Err() == nil {
 		p.onUnresponsive(queue)
 	}
 	return n, err
@@ -169,14 +170,15 @@ func (p *prober) passive(ctx context.Context, queue string) (q amqp.Queue, exist
 }
 
 // reliableDepth returns a queue's message and consumer counts, reliably enough to decide that it is
-// empty and can be deleted. The broker reports zero for a queue that responds slowly or is still
-// starting, so such results are verified with a probe.
+// empty and can be deleted. The broker reports zero for a queue that responds slowly, is still
+// starting or has stopped, so such results are verified with a probe.
 func (p *prober) reliableDepth(ctx context.Context, queue string) (messages, consumers int64, err error) {
 	q, exists, slow, err := p.timedPassive(ctx, queue)
-	if err != nil || !exists || q.Messages+q.Consumers > 0 || !slow && p.links.control.age() > startupPeriod {
+	if err != nil || !exists || q.Messages+q.Consumers > 0 || !slow && p.links.control.age() > startupPeriod && p.running.has(queue) {
 		return int64(q.Messages), int64(q.Consumers), err
 	}
 	n, err := p.probeDepth(ctx, queue)
+	p.running.set(queue, err == nil || isCode(err, amqp.ResourceLocked))
 	switch {
 	case isCode(err, amqp.NotFound):
 		return 0, 0, nil

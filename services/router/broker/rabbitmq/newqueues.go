@@ -19,13 +19,21 @@ const (
 	// durableAge is the age from which a quorum queue survives a broker crash. RabbitMQ
 	// confirms publishes at once, but saves the mapping from the queue's name to its Raft log
 	// only after up to two 500 ms timer periods. After an earlier crash the queue restarts
-	// empty and never elects a leader. See docs/decisions/0017.
+	// empty and never elects a leader, or does not start at all. See docs/decisions/0017.
 	durableAge = 1600 * time.Millisecond
-	// leaderTimeout is how long a new queue may ignore a request before it counts as leaderless.
+	// leaderTimeout is how long a new queue may ignore a request, or not be running, before it counts as leaderless.
 	leaderTimeout = 10 * time.Second
 )
 
-var errRecovering = errors.New("the broker connection was lost just after the queue was created, and the queue is still being checked")
+var (
+	errRecovering = errors.New("the broker connection was lost just after the queue was created, and the queue is still being checked")
+	errNoReply    = errors.New("the queue has not replied")
+)
+
+// isNotRunning reports whether RabbitMQ has closed a connection because the process of the named queue does not exist.
+func isNotRunning(err error, queue string) bool {
+	return isCode(err, amqp.InternalError) && strings.Contains(err.Error(), "noproc") && strings.Contains(err.Error(), "'"+queue+"'")
+}
 
 // newQueues tracks the quorum queues that a router has created and that are not yet known
 // to be durable. The router writes no messages to them. It is safe for concurrent use.
@@ -221,17 +229,32 @@ func (t *topology) deleteIfLeaderless(owner context.Context, name string, q *new
 	return t.remove(owner, name)
 }
 
-// isLeaderless reports whether a queue leaves a request unanswered for leaderTimeout. It uses
-// a separate connection, because such a request blocks its channel and later ends the connection.
+// isLeaderless reports whether a queue ignores a request, or is not running, for leaderTimeout.
 func (t *topology) isLeaderless(ctx context.Context, name string) (bool, error) {
+	err := t.askLeader(ctx, name)
+	if isNotRunning(err, name) { // another router may still be creating it
+		if !driverutil.Sleep(ctx, leaderTimeout) {
+			return false, ctx.Err()
+		}
+		err = t.askLeader(ctx, name)
+	}
+	if errors.Is(err, errNoReply) || isNotRunning(err, name) {
+		return true, nil
+	}
+	return false, err
+}
+
+// askLeader sends a request to a queue, and returns errNoReply after leaderTimeout. It uses a separate
+// connection, because a request to a broken queue blocks its channel or ends the connection.
+func (t *topology) askLeader(ctx context.Context, name string) error {
 	conn, err := t.links.dial(ctx, roleProbe)
 	if err != nil {
-		return false, err
+		return err
 	}
 	defer func() { conn.CloseDeadline(time.Now().Add(time.Second)) }() //nolint:errcheck // the socket is closed in any case
 	ch, err := conn.Channel()
 	if err != nil {
-		return false, err
+		return err
 	}
 	reply := make(chan error, 1)
 	t.Running.Go(func() {
@@ -241,12 +264,12 @@ func (t *topology) isLeaderless(ctx context.Context, name string) (bool, error) 
 	select {
 	case err := <-reply:
 		if isCode(err, amqp.NotFound) || isCode(err, amqp.ResourceLocked) {
-			err = nil
+			return nil
 		}
-		return false, err
+		return err
 	case <-time.After(leaderTimeout):
-		return true, nil
+		return errNoReply
 	case <-ctx.Done():
-		return false, ctx.Err()
+		return ctx.Err()
 	}
 }

@@ -5,7 +5,9 @@ package rabbitmq
 import (
 	"context"
 	"errors"
+	"fmt"
 	"maps"
+	"strings"
 	"sync"
 
 	amqp "github.com/rabbitmq/amqp091-go"
@@ -119,6 +121,9 @@ func (t *topology) sendDeclaration(ctx context.Context, name string, args amqp.T
 	})
 	if d := parseMismatch(declareErr); d != nil {
 		return &ConflictError{Queue: name, Argument: d.argument, Text: declareErr.Error()}
+	}
+	if isCode(err, amqp.InternalError) && strings.Contains(err.Error(), "cluster_not_formed") {
+		err = fmt.Errorf("%w; if this persists after a crash of RabbitMQ, restart its node again", err)
 	}
 	return t.Wrap("failed to declare queue "+name, err)
 }

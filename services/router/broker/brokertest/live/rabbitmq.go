@@ -43,6 +43,22 @@ func StartRabbitMQ(t testing.TB, config ...string) *RabbitMQ {
 	return &RabbitMQ{rabbitMQ.start(t, config...)}
 }
 
+// Start starts the broker after Kill, and waits until it is ready.
+//
+// If RabbitMQ 4.2 was killed while it deleted a queue, it can start without the supervisor of its dead-letter workers.
+// It then runs no queue with at-least-once dead-lettering, whichever client uses it. Start applies the only remedy, a
+// second restart (docs/how-to/brokers/rabbitmq.md#queues-that-do-not-start).
+func (r *RabbitMQ) Start(t testing.TB) {
+	t.Helper()
+	r.server.Start(t)
+	const supervisor = "rabbit_fifo_dlx_sup"
+	if strings.Contains(r.Log(t), supervisor) && strings.Contains(r.Control(t, "eval", "whereis("+supervisor+")."), "undefined") {
+		t.Logf("RabbitMQ has started without %s; restarting it", supervisor)
+		r.Kill(t)
+		r.server.Start(t)
+	}
+}
+
 // VirtualHost creates an empty virtual host and returns its AMQP URL. The virtual host is deleted
 // when the test ends.
 func (r *RabbitMQ) VirtualHost(t testing.TB) string {
