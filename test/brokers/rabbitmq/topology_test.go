@@ -107,7 +107,8 @@ func TestNewQueue_IsReplacedIfItDoesNotStart(t *testing.T) {
 	})
 	id := p.publish("e", "r", "x")
 	d := harness.Receive(t, "a message of the new queue", deliveries)
-	if d.End <- nil; d.ID != id {
+	d.End <- nil
+	if d.ID != id {
 		t.Errorf("got message %s, want %s", d.ID, id)
 	}
 }
@@ -126,12 +127,14 @@ func TestStoppedQueue_IsKeptAndDoesNotInterruptOthers(t *testing.T) {
 	d := harness.Receive(t, "a message of the healthy queue", healthy)
 	before := closedConnections()
 	harness.Wait(t, 15*time.Second) // longer than a new queue may be broken
-	if d.End <- nil; closedConnections() != before {
+	d.End <- nil
+	if closedConnections() != before {
 		t.Error("the consumers' connection was closed again")
 	}
 	p.callRa("restart_server", "queue:e:stopped")
 	d = harness.Receive(t, "the message of the restarted queue", stopped)
-	if d.End <- nil; d.ID != id {
+	d.End <- nil
+	if d.ID != id {
 		t.Errorf("got message %s, want %s", d.ID, id)
 	}
 }

@@ -17,7 +17,7 @@ func TestRunningQueues_ForgetsAfterFailureOrPeriod(t *testing.T) {
 		if !r.has("idle") || r.has("stopped") || r.has("unknown") {
 			t.Errorf("got %v, want only the idle queue", r.names)
 		}
-		time.Sleep(runningPeriod)
+		<-time.After(runningPeriod)
 		if r.has("idle") || len(r.names) != 0 {
 			t.Errorf("got %v after the period, want no queue", r.names)
 		}
