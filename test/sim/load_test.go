@@ -173,7 +173,7 @@ func TestServiceOutage_FailedMessagesWaitAndOthersFlow(t *testing.T) {
 			for n := range 200 { // many more failures than the workers have capacity
 				l.publish(standardQueue, script{Failures: n % 2, Reject: n%2 == 0})
 			}
-			l.awaitRuns(l.publish(standardQueue, script{}), 1)
+			l.awaitRuns(l.publish(standardQueue, script{Portable: true}), 1) // a refusal also needs the retry service
 			l.start()
 		}
 	})

@@ -141,7 +141,9 @@ func (k *worker) handle(ctx context.Context, queue string, d *client.Delivery) e
 	if err := k.alive.Err(); err != nil {
 		return err
 	}
-	if k.refuses(d) {
+	var s script
+	json.Unmarshal(d.Data, &s) // prepare has encoded it
+	if !s.Portable && k.refuses(d) {
 		return errUnknownField
 	}
 	run := &model.Run{Interval: model.Since(time.Now()), Worker: k.host.name, MessageID: d.ID, Generation: d.Generation, Attempt: d.Attempt}
@@ -151,8 +153,6 @@ func (k *worker) handle(ctx context.Context, queue string, d *client.Delivery) e
 	if message == nil {
 		return nil // update has failed the test
 	}
-	var s script
-	json.Unmarshal(d.Data, &s) // prepare has encoded it
 	if s.Publishes {
 		k.l.publishFrom(ctx, k.client, message, route(d.Execution, stages[1]), script{Failures: 1})
 	}

@@ -88,7 +88,8 @@ type script struct {
 	Delay    time.Duration `json:"delay,omitempty"`
 	Duration time.Duration `json:"duration,omitempty"` // of each run
 	Failures int           `json:"failures,omitempty"`
-	Reject   bool          `json:"reject,omitempty"` // after the failures
+	Reject   bool          `json:"reject,omitempty"`   // after the failures
+	Portable bool          `json:"portable,omitempty"` // no worker refuses it as incompatible
 
 	Emits     int    `json:"emits,omitempty"`     // follow-ups from each run, whatever its outcome
 	Publishes bool   `json:"publishes,omitempty"` // each run also publishes a message immediately
