@@ -93,8 +93,9 @@ serve() {
 	children+=($!)
 }
 
-# RabbitMQ opens its ports before startup is complete, so check the log as well.
-ready() { listening "$amqp" && listening "$management" && grep -q 'Server startup complete' "$dir/log" 2>/dev/null; }
+# RabbitMQ opens its ports before startup is complete, so check the log as well. Its logger drops lines during a
+# burst of errors, but this line bypasses the logger.
+ready() { listening "$amqp" && listening "$management" && grep -q 'completed with [0-9]* plugins' "$dir/log" 2>/dev/null; }
 
 address() {
 	echo "amqp://guest:guest@127.0.0.1:$amqp"
