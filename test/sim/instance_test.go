@@ -147,7 +147,10 @@ func (i *instance) newService(p *process) (service, error) {
 	case "dlq":
 		return dlq.New(dlq.Options{Mesh: c, Instance: i.name, Logger: log})
 	case "router":
-		return router.New(router.Options{Mesh: c, Instance: i.name, Logger: log, Shards: routerShards, DrainTimeout: drainTimeout, NewBroker: p.newBroker, Limits: i.w.limits})
+		return router.New(router.Options{
+			Mesh: c, Instance: i.name, Logger: log, Shards: routerShards, DrainTimeout: drainTimeout, NewBroker: p.newBroker,
+			Limits: i.w.limits, MaxPayload: i.w.maxPayload,
+		})
 	default:
 		bind := func(_ context.Context, _, address string) (net.Listener, error) { return p.host.listen(address), nil }
 		return gateway.New(gateway.Options{Mesh: c, Instance: i.name, Logger: log, Listen: i.httpAddress, Bind: bind})

@@ -6,6 +6,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
@@ -207,6 +208,47 @@ func TestRemoteItem_ForeignMessageIsOutsideJoins(t *testing.T) {
 		running["own"] <- nil
 		f.wantCounts(f.wantJoined("[own]"), protocol.ExecutionCounts{Published: 3, Acknowledged: 3})
 	})
+}
+
+// A publish that is too large for the ledger bypasses the outbox, so only the remote store knows its deduplication id.
+func TestRemoteItem_FollowUpRepeatsOversizedPublish(t *testing.T) {
+	for fate, want := range map[string][]string{"confirmed": nil, "lost": {"follow-up"}} {
+		t.Run(fate, func(t *testing.T) {
+			withRemoteQueue(t, func(f *fixture) {
+				f.maxPayload = 2 << 20
+				f.crashAndRestart()
+				f.publish() // declares the queue
+				if fate == "lost" {
+					f.each("router", func(i *instance) { i.current.Load().link.Stall(time.Minute) })
+				}
+				ctx, cancel := context.WithTimeout(f.Context(), time.Second)
+				defer cancel()
+				if _, err := f.producer.Publish(ctx, client.Queue("e", "r"), make([]byte, f.maxPayload), client.DedupID("key")); (err != nil) != (fate == "lost") {
+					f.Fatalf("got the error %v, want a publish that is %s", err, fate)
+				}
+				f.each("router", func(i *instance) { i.current.Load().link.Cut(0, 0) })
+
+				harness.Work(f, f.producer, "e", "split", func(_ context.Context, d *client.Delivery) error {
+					return d.After("join", nil, func(j *client.Join) error { return j.Emit("r", d.Data, client.DedupID("key")) })
+				})
+				harness.Work(f, f.producer, "e", "r", echoPayload)
+				var got []string
+				harness.Work(f, f.producer, "e", "join", func(ctx context.Context, d *client.Delivery) error {
+					for result, err := range d.Results(ctx) {
+						if err != nil {
+							return err
+						}
+						got = append(got, string(result.Data))
+					}
+					return nil
+				})
+				harness.Publish(f, f.producer, client.Queue("e", "split"), "follow-up")
+				if status := f.wantOutcome(protocol.ExecutionSucceeded); status.Acknowledged != 4 || !slices.Equal(got, want) {
+					f.Errorf("got %d acknowledgments and the results %q, want 4 and %q", status.Acknowledged, got, want)
+				}
+			})
+		})
+	}
 }
 
 // routeAllTo routes all queues to b.

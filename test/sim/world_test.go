@@ -70,6 +70,8 @@ type world struct {
 	admin     *nats.Conn  // on a host that has no faults
 	trace     trace
 	log       *slog.Logger
+	// maxPayload applies to the routers that start later. Zero selects the default.
+	maxPayload int
 	// background owns the goroutines that end when the mesh stops.
 	background sync.WaitGroup
 }

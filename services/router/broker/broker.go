@@ -206,7 +206,7 @@ type Store interface { //nolint:interfacebloat // every store implements the who
 // Checker is a Store that can validate a publish without storing it.
 type Checker interface {
 	// Check returns the error that Publish would return now, or else the bytes that the message would take in
-	// the ledger's next commit.
+	// the ledger's next commit. It returns p.Refusal unless p repeats a publish that can no longer fail.
 	Check(p Publish) (size int, err error)
 }
 

@@ -203,6 +203,12 @@ func (d *dedupCache) ReuseID(p *broker.Publish) {
 // IsDuplicate reports whether p repeats an earlier publish.
 func (d *dedupCache) IsDuplicate(p *broker.Publish) bool { return d.find(p).isRecent() }
 
+// IsConfirmed reports whether p repeats a publish that the broker has confirmed.
+func (d *dedupCache) IsConfirmed(p *broker.Publish) bool {
+	first := d.find(p)
+	return first.isRecent() && first.stored
+}
+
 // Stored records the receipt of p and passes it to the waiting duplicates.
 func (d *dedupCache) Stored(p *broker.Publish, r broker.Receipt, shard broker.Shard) {
 	first := d.find(p)

@@ -75,6 +75,9 @@ const (
 
 // Check implements broker.Checker. It does not encode a small message, which Publish would encode again.
 func (s *publisher) Check(p broker.Publish) (int, error) {
+	if p.Refusal != nil && !s.dedups.IsConfirmed(&p) {
+		return 0, p.Refusal
+	}
 	if m := p.Message; s.topology.HasQueue(p.Queue) && len(m.Body) <= safeBodyBytes && int(m.Size())-len(m.Body) <= safeHeaderBytes {
 		return 0, s.checkConnection()
 	}

@@ -8,9 +8,6 @@ import (
 
 // An execution that began below format.Joins has no outbox. Its follow-ups for remote brokers are written and confirmed
 // before the commit, so a crash can duplicate them.
-//
-// An exact execution reaches storeRemote in one case, which needs a replacement before this file is deleted: a follow-up
-// repeats the deduplication id of a publish that has bypassed the outbox. The remote store then only reports the duplicate.
 
 // storeRemote starts the writes of the given follow-ups. A broker can refuse one write and accept the next, so those of
 // one message group are written one at a time. A repeated write keeps its message id, by which a second copy is

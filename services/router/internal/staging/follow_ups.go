@@ -128,6 +128,9 @@ func (st *Stager) checkAtomic(p *Publication) (size int, isDirect bool, err erro
 	if err := st.Admission.checkDedupShare(p); err != nil && !isDirect && !st.Admission.isRepeat(p) {
 		return 0, false, err
 	}
+	if isDirect && st.Executions.IsExact(q.Name) { // p repeats an oversized publish, and must not bypass the outbox too
+		isDirect, out.Refusal = false, errOriginalUnconfirmed
+	}
 	switch {
 	case st.revocableOriginal(&out) != nil:
 		err = errOriginalUnconfirmed
