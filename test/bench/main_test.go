@@ -102,7 +102,7 @@ func TestReport_RendersResultsAndCosts(t *testing.T) {
 	add(pipelineScenario, 3, 12)
 	out := r.String()
 	for _, want := range []string{
-		"50,000 (40,000–100,000)", "100,000 (90,000–110,000)", "2.00 of raw", "0.50",
+		"50,000 (40,000–100,000)", "100,000 (90,000–110,000)", "2.00 (1.10–2.25) of raw", "0.50",
 		"4,096 in flight: ratio to raw", "2.00 (1.10–2.25) | missed", "fsynced within 2 minutes", "1.00", "3.00", "4.00",
 		"at least 0.95", "reached | at least 1.50 | missed",
 	} {

@@ -115,7 +115,7 @@ func (r *report) compare(res *result) string {
 	var all []string
 	for _, baseline := range r.baselinesOf(res.System) {
 		if q := quotients(res, r.find(res.Scenario, res.Row, baseline)); len(q) > 0 {
-			all = append(all, figure(median(q))+" of "+baseline)
+			all = append(all, summarize(q)+" of "+baseline)
 		}
 	}
 	return strings.Join(all, ", ")

@@ -56,6 +56,7 @@ func BenchmarkBullMQ(b *testing.B) {
 			b.ReportMetric(harness.Median(ours), "waybill/s")
 			b.ReportMetric(harness.Median(theirs), "bullmq/s")
 			b.ReportMetric(harness.Median(ratios), "ratio")
+			b.Log("ratio", harness.Summarize(ratios))
 			if harness.Median(ratios) < targetRatio {
 				b.Logf("target missed: %.2f times BullMQ's rate, want at least %.1f", harness.Median(ratios), targetRatio)
 			}

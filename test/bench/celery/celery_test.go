@@ -45,6 +45,7 @@ func BenchmarkCelery(b *testing.B) {
 			b.ReportMetric(harness.Median(ours), "waybill/s")
 			b.ReportMetric(harness.Median(theirs), "celery/s")
 			b.ReportMetric(harness.Median(ratios), "ratio")
+			b.Log("ratio", harness.Summarize(ratios))
 			if harness.Median(ratios) < targetRatio {
 				b.Logf("target missed: %.2f times Celery's rate, want at least %d", harness.Median(ratios), targetRatio)
 			}
@@ -69,6 +70,7 @@ func BenchmarkProcesses(b *testing.B) {
 	b.ReportMetric(harness.Median(pooledRates), "default/s")
 	b.ReportMetric(harness.Median(localRates), "in-process/s")
 	b.ReportMetric(harness.Median(ratios), "ratio")
+	b.Log("ratio", harness.Summarize(ratios))
 	if harness.Median(ratios) < targetInProcessRatio {
 		b.Logf("target missed: %.2f times the rate of --in-process, want at least %g", harness.Median(ratios), targetInProcessRatio)
 	}

@@ -13,7 +13,6 @@ import (
 	"path/filepath"
 	"regexp"
 	"runtime"
-	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -47,19 +46,14 @@ func BenchmarkEngines(b *testing.B) {
 		r.measureDBOS(b)
 	}
 	b.ReportMetric(0, "ns/op")
-	b.Logf("%-13s %s items/s", "waybill", summarize(r["waybill"]))
+	b.Logf("%-13s %s items/s", "waybill", harness.Summarize(r["waybill"]))
 	for _, variant := range []string{"restate-calls", "restate-steps", "dbos-queue", "dbos-steps"} {
 		var ratios []float64
 		for round, rate := range r[variant] {
 			ratios = append(ratios, r["waybill"][round]/rate)
 		}
-		b.Logf("%-13s %s items/s; ratio %s", variant, summarize(r[variant]), summarize(ratios))
+		b.Logf("%-13s %s items/s; ratio %s", variant, harness.Summarize(r[variant]), harness.Summarize(ratios))
 	}
-}
-
-// summarize formats the median and the range of values.
-func summarize(values []float64) string {
-	return fmt.Sprintf("%.2f (%.2f–%.2f)", harness.Median(values), slices.Min(values), slices.Max(values))
 }
 
 func (r rates) measureWaybill(b *testing.B) {

@@ -82,6 +82,7 @@ func compare(b *testing.B, command func(arg string) *exec.Cmd) {
 		b.ReportMetric(harness.Median(values), unit)
 	}
 	for _, operation := range []string{"publish", "consume"} {
+		b.Log(operation, "ratio", harness.Summarize(samples[operation+"-ratio"]))
 		if ratio := harness.Median(samples[operation+"-ratio"]); ratio < targetRatio {
 			b.Logf("target missed: %s reached %.2f times the raw client's rate, want at least %d", operation, ratio, targetRatio)
 		}
