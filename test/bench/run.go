@@ -26,7 +26,6 @@ type runCommand struct {
 	Data      string        `default:"${tmp}"                                                       help:"Directory for server data; its disk affects the results." type:"existingdir"`
 	Profile   string        `help:"Directory for CPU and allocation profiles of clients and servers." placeholder:"DIR"`
 	JSON      bool          `help:"Print every value as JSON instead of the tables."`
-	Chart     string        `help:"Also write an SVG chart of the throughput scenarios to this file." placeholder:"FILE"`
 
 	baseline *baseline // the broker selected by --broker, or nil
 }
@@ -77,7 +76,7 @@ func (c *runCommand) Run(ctx context.Context) error {
 	if err := c.measureAll(ctx, r); err != nil {
 		return err
 	}
-	return errors.Join(c.print(os.Stdout, r), c.writeChart(r))
+	return c.print(os.Stdout, r)
 }
 
 // selectSystems returns the systems to measure. It starts the broker that --broker selects.
@@ -109,14 +108,6 @@ func (c *runCommand) selectSystems(ctx context.Context, chosen []scenario) (avai
 func (c *runCommand) needsAsynq(chosen []scenario) bool {
 	return c.Broker == "" && (len(c.Systems) == 0 || slices.Contains(c.Systems, asynqAlways)) &&
 		slices.ContainsFunc(chosen, func(sc scenario) bool { return slices.Contains(sc.systems, asynqAlways) })
-}
-
-// writeChart writes the chart to the --chart file, if one was given.
-func (c *runCommand) writeChart(r *report) error {
-	if c.Chart == "" {
-		return nil
-	}
-	return os.WriteFile(c.Chart, []byte(r.chart()), 0o644)
 }
 
 // warmUpJIT runs each system against a JVM broker so that JIT compilation finishes before the
