@@ -157,10 +157,11 @@ func TestResolve_KeepsExistingSources(t *testing.T) {
 	noError(t, err)
 	equal(t, "without services", sources, []Source{{Queue: "/jobs/mail"}, {Topic: "mail"}, {Execution: "mail"}})
 
-	serveMesh(t, c, wire.QueueInfo{Queue: "/jobs/mail"}, wire.QueueInfo{Queue: "orders::@billing", Topic: "orders"})
+	serveMesh(t, c, wire.QueueInfo{Queue: "/jobs/mail"}, wire.QueueInfo{Queue: "/jobs/shop.default"}, wire.QueueInfo{Queue: "orders::@billing", Topic: "orders"})
 	serveExecutions(t, c)
 	for name, want := range map[string]Source{
 		"mail": {Queue: "/jobs/mail"}, "orders": {Topic: "orders"}, "run": {Execution: "run"}, "default": {Queue: "/jobs/default"},
+		"shop.default": {Queue: "/jobs/shop.default"}, // not a valid execution id
 	} {
 		sources, err := Resolve(ctx, c, name)
 		noError(t, err)

@@ -23,10 +23,13 @@ const maxSuggestions = 5
 // is unavailable.
 func Resolve(ctx context.Context, nc *nats.Conn, name string) ([]Source, error) {
 	sources, err := Sources(name)
-	if err != nil || scope.CheckExecution(name) != nil {
+	if scope.CheckExecution(name) == nil {
+		sources = append(sources, Source{Execution: name})
+	}
+	if err != nil || len(sources) == 1 {
 		return sources, err
 	}
-	sources = slices.DeleteFunc(append(sources, Source{Execution: name}), func(s Source) bool { return s.isUnknown(ctx, nc) })
+	sources = slices.DeleteFunc(sources, func(s Source) bool { return s.isUnknown(ctx, nc) })
 	if len(sources) == 0 {
 		return nil, unknownName(ctx, nc, "execution, queue or topic", name)
 	}
