@@ -79,7 +79,7 @@ func reportBalance(a *app, r *admin.Reconciliation) {
 		a.printf("not checked, broker unavailable: %s", strings.Join(r.UnavailableBrokers, ", "))
 	}
 	if r.Balanced {
-		a.printf("balanced: %s of %s in %s", plural(r.Messages, "message", "messages"), plural(int64(r.Queues), "queue", "queues"), plural(int64(r.Ledgers), "shard", "shards"))
+		a.printf("balanced: %s, with %s stored in %s", plural(int64(r.Queues), "queue", "queues"), plural(r.Messages, "message", "messages"), plural(int64(r.Ledgers), "shard", "shards"))
 	}
 }
 

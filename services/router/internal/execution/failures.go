@@ -200,7 +200,7 @@ func causeOf(s *protocol.ExecutionStatus) string {
 	case protocol.FailureDead:
 		cause += " failed: " + first.Error
 	case protocol.FailureExpired:
-		cause += " expired before its first attempt"
+		cause += " expired" // an attempt may have started on a remote broker before a crash
 	default:
 		cause += " was " + string(first.Kind)
 	}
