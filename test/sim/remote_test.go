@@ -14,6 +14,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/testseed"
 	"github.com/waybill-mq/waybill/services/router/balance"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
@@ -172,6 +173,34 @@ func TestExecutionCancel_FinishesDeletionAfterOutageAndCrash(t *testing.T) {
 		for _, id := range executions {
 			if got, err := f.producer.ExecutionStatus(f.Context(), id); err != nil || got.DeletionPending {
 				f.Errorf("got %+v (error %v), want no pending deletion", got, err)
+			}
+		}
+	})
+}
+
+// No execution would own the queues of a refused request, so nothing would delete them.
+func TestRefusedRequest_CreatesNoRemoteQueue(t *testing.T) {
+	withRemoteQueue(t, func(f *fixture) {
+		const outage = time.Minute
+		_, err := f.producer.WorkAll(f.Context(), "r", echoPayload)
+		f.must(err)
+		f.each("router", func(i *instance) { i.current.Load().link.Cut(outage, latency) })
+		withTimeout := func() context.Context {
+			ctx, cancel := context.WithTimeout(f.Context(), time.Second)
+			f.Cleanup(cancel)
+			return ctx
+		}
+		_, publishErr := f.producer.Publish(withTimeout(), client.Queue("published", "r"), nil)
+		_, startErr := f.producer.StartExecution(withTimeout(), "started", client.Start{Input: []client.Message{{To: client.Queue("started", "r")}}})
+		if publishErr == nil || startErr == nil {
+			f.Fatalf("got the errors %v and %v, want two refusals", publishErr, startErr)
+		}
+		time.Sleep(outage + aftermath)
+		queues, err := f.queues()
+		f.must(err)
+		for _, q := range queues {
+			if scope.ExecutionOf(q.Queue) != "" {
+				f.Errorf("got the queue %s, want none", q.Queue)
 			}
 		}
 	})

@@ -210,6 +210,12 @@ type Checker interface {
 	Check(p Publish) (size int, err error)
 }
 
+// FirstChecker is a Store that creates a queue on its first use, which includes Checker.Check.
+type FirstChecker interface {
+	// CheckFirst returns the error that Publish would return now for a new queue, without creating the queue.
+	CheckFirst(p Publish) error
+}
+
 // QueueMetadataKey returns the key of the ledger metadata entry that records a queue on the broker
 // with the given ID. A Store writes the entry when it first uses the queue.
 func QueueMetadataKey(id, queue string) string { return "queue/" + id + "\n" + queue }

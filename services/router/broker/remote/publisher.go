@@ -1,6 +1,7 @@
 package remote
 
 import (
+	"cmp"
 	"errors"
 	"time"
 
@@ -83,6 +84,15 @@ func (s *publisher) Check(p broker.Publish) (int, error) {
 	}
 	_, err := s.prepare(p)
 	return 0, err
+}
+
+// CheckFirst implements broker.FirstChecker.
+func (s *publisher) CheckFirst(p broker.Publish) error {
+	handle, err := s.conn.Queue(p.Queue)
+	if err = cmp.Or(s.checkConnection(), err); err != nil {
+		return err
+	}
+	return s.conn.Encode(&driver.Outgoing{Kind: driver.KindPublish, Queue: p.Queue, Target: handle, Message: p.Message, Meta: &message.Meta{Attempt: 1}})
 }
 
 // checkConnection returns the reason that the broker can take no publish now, or nil.

@@ -232,7 +232,7 @@ func (st *Stager) stageInQueue(p *Publication, q *queue.Queue) error {
 			return err
 		}
 	}
-	if err := cmp.Or(q.Store().CheckSupport(p.requirements()), st.Admission.admit(p, q)); err != nil {
+	if err := cmp.Or(q.Store().CheckSupport(p.requirements()), st.Admission.admit(p, q), st.checkFirst(p, q)); err != nil {
 		st.DeleteIfUnused(q.Name)
 		return err
 	}
@@ -244,6 +244,16 @@ func (st *Stager) stageInQueue(p *Publication, q *queue.Queue) error {
 	}
 	st.Shard.OnStaged(&p.Request)
 	return nil
+}
+
+// checkFirst returns the error with which the store of a new queue would refuse p. It must precede prepare,
+// whose consumers declare the queue on its broker. After a refusal, no execution would own that queue and delete it.
+func (st *Stager) checkFirst(p *Publication, q *queue.Queue) error {
+	checker, ok := publishStore(st.Stores, q, p.Due).(broker.FirstChecker)
+	if !ok || q.IsInStore() || st.Admission.isRepeat(p) {
+		return nil
+	}
+	return checker.CheckFirst(broker.Publish{Message: &p.Message, Queue: q.Name})
 }
 
 // isInSlot reports whether p's publish slot in the ledger holds p or a later message.
