@@ -20,7 +20,7 @@ type runCommand struct {
 	Only      []string      `help:"Run only these scenarios (${scenarios})."                            placeholder:"NAME" xor:"selection"`
 	Peers     string        `help:"Also measure the job queues of this program, which make bench-peers builds." placeholder:"FILE" type:"existingfile"`
 	Systems   []string      `help:"Measure only these systems (${systems})."                                placeholder:"NAME"`
-	Rounds    int           `help:"Number of rounds (default 5, or 1 with --quick and for sustained)."`
+	Rounds    int           `help:"Number of rounds (default 5, or 1 with --quick and for slow scenarios)."`
 	For       time.Duration `help:"Publish duration of the throughput scenarios (default 2s, or 500ms with --quick), and each of the ten periods of sustained (default 1m). Longer runs give better profiles."`
 	Workers   int           `help:"Number of workers in idle-workers and reconnect (default 1,000, or 200 with --quick)."`
 	Data      string        `default:"${tmp}"                                                       help:"Directory for server data; its disk affects the results." type:"existingdir"`
@@ -37,7 +37,7 @@ func (c *runCommand) Run(ctx context.Context) error {
 		o = quick
 	}
 	if c.Rounds > 0 {
-		o.Rounds, o.RepeatSustained = c.Rounds, true
+		o.Rounds, o.RepeatSlow = c.Rounds, true
 	}
 	if c.Workers > 0 {
 		o.Workers = c.Workers
@@ -132,7 +132,7 @@ func (c *runCommand) measureAll(ctx context.Context, r *report) error {
 	for round := range tracingRoundFactor * r.Settings.Rounds {
 		for i := range r.scenarios {
 			for _, sys := range r.systems {
-				if !r.scenarios[i].runsOn(sys) || round >= r.scenarios[i].rounds(r.Settings.Rounds) {
+				if !r.scenarios[i].runsOn(sys) || round >= r.scenarios[i].rounds(&r.Settings) {
 					continue
 				}
 				if err := c.measureOne(ctx, r, &r.scenarios[i], sys, round); err != nil {

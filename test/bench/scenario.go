@@ -18,7 +18,7 @@ type scenario struct {
 	title   string
 	rows    []row    // in the order of the values that run returns
 	systems []string // nil means defaultSystems
-	once    bool     // run in the first round only, because it is slow
+	once    bool     // run in the first round only unless --rounds is given, because it is slow
 	nodes   int      // nodes of a cluster; 0 selects clusterNodes
 	shards  int      // router shards; 0 selects the default of waybill up
 	traced  string   // trace sampling ratio; empty disables tracing
@@ -77,7 +77,7 @@ type settings struct {
 	Workers     int           `json:"workers"`         // in the idle-workers and reconnect scenarios
 	FleetPeriod time.Duration `json:"fleet_period_ns"` // duration of the idle-workers scenario
 
-	RepeatSustained bool `json:"repeat_sustained"` // run the sustained scenario in every round
+	RepeatSlow bool `json:"repeat_slow"` // run the slow scenarios in every round
 }
 
 var (
@@ -145,7 +145,7 @@ func scenarios(s settings) []scenario {
 		{name: "bursts", title: "200/s between bursts:", rows: burstRows, systems: meshOnly, run: bursts},
 		{
 			name: sustainedScenario, title: fmt.Sprintf("64 blocking publishes for %v:", sustainedPeriods*s.Period), rows: sustainedRows,
-			systems: meshOnly, once: !s.RepeatSustained, extraTime: (sustainedPeriods + 1) * s.Period, run: onMesh(sustained),
+			systems: meshOnly, once: true, extraTime: (sustainedPeriods + 1) * s.Period, run: onMesh(sustained),
 		},
 		{name: "node-stop", title: fmt.Sprintf("node stop, backlog of %s:", thousands(s.StopBacklog)), rows: nodeStopRows, systems: []string{meshCluster}, run: nodeStop},
 		{name: "busy", title: "busy share of 12 workers", rows: []row{{"", "%"}}, systems: []string{meshCluster}, run: onMesh(busy)},
@@ -201,15 +201,15 @@ func scenarios(s settings) []scenario {
 // the variation between rounds.
 const tracingRoundFactor = 3
 
-// rounds returns how often the scenario runs in a run of n rounds.
-func (s *scenario) rounds(n int) int {
+// rounds returns how often the scenario runs.
+func (s *scenario) rounds(o *settings) int {
 	switch {
-	case s.once:
+	case s.once && !o.RepeatSlow:
 		return 1
 	case strings.HasPrefix(s.name, "traced-"):
-		return tracingRoundFactor * n
+		return tracingRoundFactor * o.Rounds
 	default:
-		return n
+		return o.Rounds
 	}
 }
 

@@ -11,6 +11,9 @@ SDK_MESSAGES ?= $(if $(filter --quick,$(BENCH)),20000,100000)
 
 .PHONY: bin/bench-peers bench bench-brokers bench-peers bench-incident bench-results bench-recovery bench-sdks
 
+COMPARED_SCENARIOS := pipeline,pipeline-delay,pipeline-cluster,jobs,publish-64,window-512,jobs-64k,queues-256,queues-many,topic-1,topic-10,fail-once,latency,redrive,lateness
+COMPARED_SYSTEMS   := mesh-always,mesh-cluster,raw,raw-async,raw-cluster,file,asynq-always,asynq-everysec,river
+
 # With these flags, `make bench` runs only bin/bench.
 BENCH_ALONE = $(filter --help -h --workloads% --only% --peers%,$(BENCH))
 
@@ -24,6 +27,16 @@ bench: ## Measure throughput, latency and recovery (BROKER=rabbitmq|artemis|puls
 	@$(if $(BROKER)$(BENCH_ALONE),,$(MAKE) bench-sdks >&2)
 	@$(if $(BROKER)$(BENCH_ALONE),,$(MAKE) bench-python >&2)
 	@$(if $(BENCH_ALONE),,$(MAKE) bench-recovery >&2)
+
+# The page of benchmarks publishes the output of this target, from one commit.
+.PHONY: bench-comparisons
+bench-comparisons: ## Measure every comparison with another system (about an hour; needs Redis and PostgreSQL)
+	@$(MAKE) bench BENCH='--peers=bin/bench-peers --only=$(COMPARED_SCENARIOS) --systems=$(COMPARED_SYSTEMS) --rounds=5'
+	@$(MAKE) bench BENCH='--only=jobs --systems=raw-always,mesh-always'
+	@for broker in rabbitmq artemis pulsar; do \
+		$(MAKE) bench BROKER=$$broker BENCH='--only=pipeline,pipeline-1,first-result,jobs,latency --rounds=3' || exit; \
+	done
+	@$(MAKE) bench-celery bench-bullmq bench-engines bench-sdks
 
 bin/bench-peers:
 	@cd $(PEERS) && GOWORK=off $(GO) build -o '$(CURDIR)/$@' .
