@@ -199,14 +199,15 @@ func isIdle(queues map[string]wire.QueueInfo) bool {
 func sameCounters(a, b wire.QueueInfo) bool { return maps.Equal(a.Counters, b.Counters) }
 
 // DeadLetters returns the dead letters of a queue, or of all queues if the name is empty, in the
-// mesh's order and without payloads. It waits until all brokers are available.
+// mesh's order and without payloads. It waits until all brokers are available. If a remote queue is long or slow
+// to read, the broker's own tools show its dead letters as unacknowledged for up to 30 s afterwards.
 func (m *Mesh) DeadLetters(queue string) (deadLetters []protocol.DeadLetter) {
 	m.t.Helper()
 	for {
 		page := requestUntil(m, mesh.Sender(wire.OpDLQList), wire.DLQListRequest{
 			Queue: queue, Offset: len(deadLetters), Limit: pageSize,
 		}, func(p wire.DLQPage) bool { return len(p.UnavailableBrokers) == 0 })
-		if page.Total > MaxListedDeadLetters {
+		if page.Total > maxListedDeadLetters {
 			return m.searchDeadLetters(queue)
 		}
 		deadLetters = append(deadLetters, page.DeadLetters...)
@@ -216,12 +217,11 @@ func (m *Mesh) DeadLetters(queue string) (deadLetters []protocol.DeadLetter) {
 	}
 }
 
-// MaxListedDeadLetters is the largest queue that DeadLetters reads by offset. A remote broker reads
+// maxListedDeadLetters is the largest queue that DeadLetters reads by offset. A remote broker reads
 // every such page from the head of the queue and rejects large offsets, so larger queues are searched.
-const MaxListedDeadLetters = 4 * pageSize
+const maxListedDeadLetters = 4 * pageSize
 
-// searchDeadLetters returns a queue's dead letters by paging with a cursor. A remote broker's own tools show the
-// dead letters as unacknowledged for up to 30 s afterwards.
+// searchDeadLetters returns a queue's dead letters by paging with a cursor.
 func (m *Mesh) searchDeadLetters(queue string) (deadLetters []protocol.DeadLetter) {
 	m.t.Helper()
 	for q := (wire.DLQSearchRequest{Selector: wire.DLQSelector{Queue: queue}, Limit: pageSize}); ; {

@@ -45,12 +45,10 @@ func finishOnRabbitMQ(l *load, amqpURL string) {
 			letters[fmt.Sprint(letter.MessageID, letter.Generation)] = true
 		}
 		for place, want := range map[string]int{name: 0, name + ".dlq": len(letters)} {
-			if want > harness.MaxListedDeadLetters {
-				harness.Await(l.t, "the audit's search to release the dead letters", func() bool {
-					got, err := harness.RabbitMQDepth(l.t, ch, place)
-					return err != nil || got >= want
-				})
-			}
+			harness.Await(l.t, "the router to close its scan of "+place, func() bool {
+				got, err := harness.RabbitMQDepth(l.t, ch, place)
+				return err != nil || got >= want
+			})
 			if got, err := harness.RabbitMQDepth(l.t, ch, place); err != nil || got != want {
 				l.t.Errorf("%s holds %d messages, want %d (%v)", place, got, want, err)
 			}
