@@ -89,7 +89,7 @@ func (s *publisher) Check(p broker.Publish) (int, error) {
 // CheckFirst implements broker.FirstChecker.
 func (s *publisher) CheckFirst(p broker.Publish) error {
 	handle, err := s.conn.Queue(p.Queue)
-	if err = cmp.Or(s.checkConnection(), err); err != nil {
+	if err := cmp.Or(s.checkConnection(), err); err != nil {
 		return err
 	}
 	return s.conn.Encode(&driver.Outgoing{Kind: driver.KindPublish, Queue: p.Queue, Target: handle, Message: p.Message, Meta: &message.Meta{Attempt: 1}})
