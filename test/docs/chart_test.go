@@ -17,31 +17,31 @@ var update = flag.Bool("update", false, "rewrite "+chartPath)
 
 const chartPath = "docs/images/throughput.svg"
 
-// bar is one comparison. The group of pattern selects its ratio on the benchmarks page.
+// bar is one comparison. row holds the first cells of the table row on the benchmarks page that ends with its ratio.
 type bar struct {
-	system, workload, pattern string
-	ratio                     float64
+	system, workload, row string
+	ratio                 float64
 }
 
 func TestChart_ShowsPublishedBenchmarks(t *testing.T) {
 	bars := []bar{
-		{system: "River", workload: "jobs, no batch inserts", pattern: `([\d.]+) times as many as River`},
-		{system: "Asynq", workload: "pipeline", pattern: "`pipeline-asynq` .*?\\| ([\\d.]+) \\("},
-		{system: "Celery", workload: "pipeline, Python", pattern: `\| Celery \| Three-stage pipeline .*?\| (\d+\.\d+) `},
-		{system: "BullMQ", workload: "pipeline, TypeScript", pattern: `\| BullMQ \| Pipeline in 8 processes .*?\| (\d+\.\d+) `},
-		{system: "JetStream*", workload: "4,096 publishes in flight", pattern: "`window-4096` .*?([\\d.]+) of raw"},
-		{system: "JetStream*", workload: "pipeline", pattern: "\\| `pipeline` .*?items/s; ([\\d.]+)"},
-		{system: "JetStream*", workload: "64 blocking publishers", pattern: "`publish-64` .*?([\\d.]+) of raw"},
-		{system: "JetStream*", workload: "64 KiB payloads", pattern: "`jobs-64k` .*?([\\d.]+) of raw"},
-		{system: "RabbitMQ†", workload: "pipeline", pattern: `\| RabbitMQ.*?items/s; ([\d.]+)`},
-		{system: "Artemis†", workload: "pipeline", pattern: `\| Artemis.*?items/s; ([\d.]+)`},
-		{system: "Pulsar†", workload: "pipeline", pattern: `\| Pulsar.*?items/s; ([\d.]+)`},
+		{system: "River", workload: "jobs, no batch inserts", row: "River | 64 blocking publishers"},
+		{system: "Asynq", workload: "pipeline", row: "Asynq | Pipeline"},
+		{system: "Celery", workload: "pipeline, Python", row: "Celery | Pipeline"},
+		{system: "BullMQ", workload: "pipeline, TypeScript", row: "BullMQ | Pipeline in 8 processes"},
+		{system: "JetStream*", workload: "4,096 publishes in flight", row: "`jobs` | 4,096 publishes in flight"},
+		{system: "JetStream*", workload: "pipeline", row: "`pipeline`"},
+		{system: "JetStream*", workload: "64 blocking publishers", row: "`publish-64`"},
+		{system: "JetStream*", workload: "64 KiB payloads", row: "`jobs-64k`"},
+		{system: "RabbitMQ†", workload: "pipeline", row: "RabbitMQ | Pipeline"},
+		{system: "Artemis†", workload: "pipeline", row: "Artemis | Pipeline"},
+		{system: "Pulsar†", workload: "pipeline", row: "Pulsar | Pipeline"},
 	}
 	page := readFile(t, "docs/reference/benchmarks.md")
 	for i, b := range bars {
-		match := regexp.MustCompile(b.pattern).FindStringSubmatch(page)
+		match := regexp.MustCompile(`(?m)^\| ` + regexp.QuoteMeta(b.row) + ` \|.*\| \**([\d.]+)\** \(.*\) \|$`).FindStringSubmatch(page)
 		if match == nil {
-			t.Fatalf("got no figure for %s on the benchmarks page, want a match of %s", b.system, b.pattern)
+			t.Fatalf("got no figure for %s on the benchmarks page, want a row that starts with %s", b.system, b.row)
 		}
 		if bars[i].ratio, _ = strconv.ParseFloat(match[1], 64); bars[i].ratio < 0.2 || bars[i].ratio > 15 {
 			t.Fatalf("got the ratio %s for %s, want one from 0.2 to 15, which fits the chart", match[1], b.system)
