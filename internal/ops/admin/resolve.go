@@ -23,15 +23,16 @@ const maxSuggestions = 5
 // is unavailable.
 func Resolve(ctx context.Context, nc *nats.Conn, name string) ([]Source, error) {
 	sources, err := Sources(name)
+	kind := "queue or topic"
 	if scope.CheckExecution(name) == nil {
-		sources = append(sources, Source{Execution: name})
+		sources, kind = append(sources, Source{Execution: name}), "execution, queue or topic"
 	}
 	if err != nil || len(sources) == 1 {
 		return sources, err
 	}
 	sources = slices.DeleteFunc(sources, func(s Source) bool { return s.isUnknown(ctx, nc) })
 	if len(sources) == 0 {
-		return nil, unknownName(ctx, nc, "execution, queue or topic", name)
+		return nil, unknownName(ctx, nc, kind, name)
 	}
 	return sources, nil
 }
