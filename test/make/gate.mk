@@ -18,7 +18,7 @@ list-gate:
 
 # The simulation uses one core and does not depend on timing, so the other core compiles the packages of gate-race.
 gate-sim:
-	GOGC=400 $(GO) build -tags uncached -race $(RACE_PACKAGES) & $(SIMTEST) -short -skip TestSearch; status=$$?; wait; exit $$status
+	GOGC=400 $(GO) build -tags uncached -race $(RACE_PACKAGES) & $(SIMTEST) -timeout $(TIMEOUT) -short -skip TestSearch; status=$$?; wait; exit $$status
 
 gate-race:
 	GOGC=400 $(GOTEST) -tags uncached -race -p 2 -skip '^TestSimulation$$' $(RACE_PACKAGES)
