@@ -179,12 +179,18 @@ func (c *Nodes) Roll(b *Build, restarted func()) {
 	b.Binary(c.t) // compile before a node is down
 	c.AwaitReplicated()
 	for _, n := range c.All {
-		n.Build = b
-		n.Restart()
-		c.AwaitReplicated()
-		c.RequireVersions()
+		n.Replace(b)
 		restarted()
 	}
+}
+
+// Replace restarts the node with the build b, and returns once the cluster can lose another node.
+func (n *Node) Replace(b *Build) {
+	n.cluster.t.Helper()
+	n.Build = b
+	n.Restart()
+	n.cluster.AwaitReplicated()
+	n.cluster.RequireVersions()
 }
 
 func must(t testing.TB, err error) {

@@ -5,6 +5,7 @@ package skew_test
 import (
 	"testing"
 
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -29,4 +30,29 @@ func TestCluster_UpgradesAndRollsBack(t *testing.T) {
 	t.Log("rollback")
 	nodes.Roll(old, check)
 	workload.Finish()
+}
+
+// Each step begins while executions have running handlers, ready messages and retries.
+func TestCluster_UpgradesRollsBackAndFinalizesUnderPipelines(t *testing.T) {
+	t.Parallel()
+	old, next := harness.Baseline(t), buildUnderTest(t)
+	next.Binary(t) // compile before the load starts
+	nodes := harness.StartNodes(t, harness.NodeOptions{Configure: func(n *harness.Node) { n.Build = old }})
+	nodes.AwaitReplicated()
+	var steps []func()
+	for _, b := range []*harness.Build{next, old, next} {
+		for _, n := range nodes.All {
+			steps = append(steps, func() { n.Replace(b) })
+		}
+	}
+	finalize := func() {
+		run(t, next, nodes.URL, "mesh", "upgrade", "finalize")
+		awaitLevel(t, nodes, int(format.Newest))
+	}
+	harness.RunPipeline(t, nodes.Mesh, append(steps, finalize, func() { nodes.All[0].Replace(next) })...)
+
+	sums := harness.StartSumFleet(t, nodes.Mesh)
+	sums.StartRuns(harness.SumVariants)
+	sums.CheckSums()
+	nodes.Balanced()
 }
