@@ -32,6 +32,8 @@ REQUIRE_TESTS := -exec '"$(CURDIR)/test/make/require-tests.sh"'
 CACHE_LINK := -toolexec '"$(CURDIR)/test/make/cache-link.sh"'
 # docs/development/simulation.md describes the simulation.
 SIMTEST = GOGC=400 $(GO) test -count=1 -vet=off -tags sim -ldflags=-checklinkname=0 -cpu 1 ./test/sim $(TESTFLAGS)
+# A simulation uses one core, so SIM_CASES runs the conformance and directed cases in several processes.
+SIM_CASES = $(SIMTEST) -exec '"$(CURDIR)/test/make/process-per-test.sh"' -timeout $(TIMEOUT) -skip TestSearch
 # Tests use a fixed seed by default. SEED_ENV gives a command the caller's WAYBILL_SEED, or else a fresh one.
 SEED_ENV := WAYBILL_SEED=$(or $(WAYBILL_SEED),$(strip $(shell od -An -N4 -tu4 /dev/urandom)))
 

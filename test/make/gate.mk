@@ -16,9 +16,8 @@ gate: ## Run the stages of CI (under 25 minutes once compiled)
 list-gate:
 	@echo $(GATE_STAGES)
 
-# The simulation uses one core and does not depend on timing, so the other core compiles the packages of gate-race.
 gate-sim:
-	GOGC=400 $(GO) build -tags uncached -race $(RACE_PACKAGES) & $(SIMTEST) -timeout $(TIMEOUT) -short -skip TestSearch; status=$$?; wait; exit $$status
+	$(SIM_CASES) -short
 
 gate-race:
 	GOGC=400 $(GOTEST) -tags uncached -race -p 2 -skip '^TestSimulation$$' $(RACE_PACKAGES)

@@ -57,7 +57,7 @@ test-race-suites:
 	@$(SEED_ENV) $(MAKE) test-chaos RACE=-race RACE_PROGRAMS=on
 
 test-sim: ## Run the whole mesh under fake time, then search for faults (SEARCH=2m)
-	$(SEED_ENV) $(SIMTEST) -timeout $(TIMEOUT) -skip TestSearch
+	$(SEED_ENV) $(SIM_CASES)
 	@$(SEED_ENV) $(MAKE) sim-search
 
 sim-search:
