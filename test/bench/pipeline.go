@@ -65,7 +65,7 @@ const firstResultRuns = 3
 
 // firstResult measures the median milliseconds from the first publish of a new execution until the item reaches the last
 // stage. The workers are already running. A direct client creates no queues, because its executions share them.
-func firstResult(ctx context.Context, _ *measurement, p *pipelineBroker) ([]float64, error) {
+func firstResult(ctx context.Context, m *measurement, p *pipelineBroker) ([]float64, error) {
 	calls := make(chan struct{}, firstResultRuns*pipelineStages)
 	err := p.work(ctx, work{handle: func([]byte) outcome {
 		calls <- struct{}{}
@@ -75,21 +75,24 @@ func firstResult(ctx context.Context, _ *measurement, p *pipelineBroker) ([]floa
 		return nil, err
 	}
 	times := make([]float64, firstResultRuns)
-	for i := range times {
-		start := time.Now()
-		if err := p.client.submit(ctx, "run-"+strconv.Itoa(i), make([]byte, pipelinePayload)); err != nil {
-			return nil, err
-		}
-		for range pipelineStages {
-			select {
-			case <-calls:
-			case <-ctx.Done():
-				return nil, context.Cause(ctx)
+	_, err = m.timed(ctx, func() (int, error) {
+		for i := range times {
+			start := time.Now()
+			if err := p.client.submit(ctx, "run-"+strconv.Itoa(i), make([]byte, pipelinePayload)); err != nil {
+				return 0, err
 			}
+			for range pipelineStages {
+				select {
+				case <-calls:
+				case <-ctx.Done():
+					return 0, context.Cause(ctx)
+				}
+			}
+			times[i] = float64(time.Since(start)) / float64(time.Millisecond)
 		}
-		times[i] = float64(time.Since(start)) / float64(time.Millisecond)
-	}
-	return []float64{median(times)}, nil
+		return firstResultRuns, nil
+	})
+	return []float64{median(times)}, err
 }
 
 // onPipeline returns a scenario that calls run with the pipeline of the measured system.
