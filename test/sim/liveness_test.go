@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats.go"
+
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
@@ -72,6 +74,25 @@ func TestLivenessTimeout_WorkerIsLostAfterwards(t *testing.T) {
 			f.Errorf("got a redelivery after %v, want about %v", took, livenessTimeout)
 		}
 		resume()
+		f.wantTotals(totals{acknowledged: 1, workerLost: 1})
+	})
+}
+
+// A router keeps sending to a lost worker until a registry removes it or NATS disconnects it.
+func TestLivenessTimeout_OneSilenceCountsAsOneLoss(t *testing.T) {
+	withQueue(t, func(f *fixture) {
+		k, id := f.work(), f.publish()
+		result := k.next(id, 1)
+		f.each("registry", (*instance).stop)
+		time.Sleep(longestFault)
+		// This subscriber hides the disconnect, as a NATS server with a long ping interval would.
+		_, err := f.admin.Subscribe("wb.v1.deliver.>", func(*nats.Msg) {})
+		f.must(err)
+		k.stall(both, forever)
+		time.Sleep(2 * time.Minute)
+		f.each("registry", (*instance).start)
+		f.work().next(id, 1) <- nil
+		result <- nil
 		f.wantTotals(totals{acknowledged: 1, workerLost: 1})
 	})
 }

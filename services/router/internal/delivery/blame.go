@@ -55,6 +55,9 @@ func (d *Delivery) mayBeWaiting() bool {
 
 // excuse reports whether d, whose worker was lost, returns to its queue uncounted, and records that.
 func (u *uncountedLosses) excuse(d *Delivery, now int64) bool {
+	if w := d.Consumer.Worker; d.Started-w.LastSeen.Load() > w.LivenessTimeout() {
+		return true // w had timed out before d was sent. Until a registry removes w, this repeats every few seconds.
+	}
 	if !d.mayBeWaiting() || u.byMessage[d.token.Message] >= maxUncountedLosses {
 		return false
 	}
