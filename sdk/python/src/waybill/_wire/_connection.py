@@ -41,6 +41,7 @@ class Exchange:
         self.subject = subject
         self.action = action
         self.reply: Msg | WaybillError | None = None
+        self.is_idempotent = False
         self._replied = Flag()
 
     def resolve(self, reply: Msg | WaybillError) -> None:
@@ -48,8 +49,11 @@ class Exchange:
             self.reply = reply
             self._replied.set()
 
+    def interrupt(self) -> None:
+        self._replied.set()
+
     async def take(self, timeout: float) -> Msg | None:
-        """Return the next reply, or None after the timeout."""
+        """Return the next reply, or None after the timeout or an interruption."""
         await self._replied.wait(timeout)
         reply, self.reply = self.reply, None
         self._replied.clear()
@@ -209,9 +213,10 @@ class Connection:
         *,
         repeats: bool = True,
     ) -> dict[str, Any]:
-        """Send an idempotent JSON request to a service, and repeat it during a failover if `repeats` is set.
+        """Send an idempotent JSON request to a service, and send it again after a reconnect.
 
-        `hold` is the number of seconds for which the service may hold back its reply.
+        If `repeats` is set, it is also repeated during a failover. `hold` is the number of seconds for which the
+        service may hold back its reply.
         """
         deadline = monotonic() + (timeout or self.default_timeout)
         data = b"" if body is None else json.dumps(body).encode()
@@ -219,6 +224,7 @@ class Connection:
         error, unanswered = self.not_connected(), 0
         # All copies share one reply subject, so that the reply of a slow service still counts.
         with self.exchange(self.prefix + operation, action) as (exchange, inbox):
+            exchange.is_idempotent = True
             while monotonic() < deadline:
                 if await self.wait_connected(deadline) and self.send(exchange.subject, data, inbox):
                     unanswered += 1
@@ -276,6 +282,9 @@ class Connection:
         for flushed in self._flushes:
             flushed.set()
         self._flushes = []
+        for exchange in self._exchanges.values():
+            if exchange.is_idempotent:  # the request or its reply may have been lost with the link
+                exchange.interrupt()
         return link
 
     async def _stay_connected(self, link: Link) -> None:

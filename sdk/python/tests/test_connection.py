@@ -1,0 +1,41 @@
+import asyncio
+import unittest
+
+import waybill
+from waybill._wire._auth import Login
+from waybill._wire._connection import Connection
+from waybill._wire._dialer import Dialer
+from waybill._wire._nats import parse_urls
+
+
+class ConnectionTest(unittest.IsolatedAsyncioTestCase):
+    async def test_request_is_sent_again_after_a_reconnect(self):
+        has_closed = False
+
+        async def serve(reader, writer):
+            """Close the connection at the first request, and reply to the second."""
+            nonlocal has_closed
+            writer.write(b'INFO {"max_payload": 99, "headers": true}\r\n')
+            async for line in reader:
+                match line.split():
+                    case [b"PING"]:
+                        writer.write(b"PONG\r\n")
+                    case [b"SUB", _, number]:
+                        subscription = number
+                    case [b"PUB", _, inbox, _] if has_closed:
+                        writer.write(b'MSG %s %s 12\r\n{"ok": true}\r\n' % (inbox, subscription))
+                    case [b"PUB", *_]:
+                        has_closed = True
+                        break
+            writer.close()
+
+        async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+            urls = parse_urls(f"nats://127.0.0.1:{server.sockets[0].getsockname()[1]}")
+            connection = Connection(Dialer(urls, Login(waybill.Auth(), None, urls), "test"), self.fail)
+            await connection.open()
+            try:
+                with self.assertLogs("waybill", "WARNING"):
+                    reply = await connection.request("operation", None, "test", 60, repeats=False)
+            finally:
+                await connection.close()
+        self.assertEqual(reply, {"ok": True})
