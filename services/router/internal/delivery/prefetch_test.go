@@ -59,6 +59,7 @@ func (f prefetchFixture) send(d frame.Delivery, o frame.Outcome) {
 func (f prefetchFixture) loseWorker() {
 	f.tracker.HandleWorkerLost(f.worker)
 	f.Advance(2 * time.Second)
+	f.worker.LastSeen.Store(f.Clock.Now) // the worker stands for its replacement
 	f.Consumers.Tick()
 }
 

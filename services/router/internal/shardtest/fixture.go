@@ -136,6 +136,7 @@ func (f *Fixture) UseBroker(b *Broker) {
 // ids and the delivery subject, and a concurrency of 1 if sub has none.
 func (f *Fixture) Subscribe(id string, sub wire.Subscription) *workers.Worker {
 	w := &workers.Worker{ID: id, Name: id}
+	w.LastSeen.Store(f.Clock.Now)
 	sub.ID, sub.Worker, sub.Deliver, sub.Concurrency = id, id, "deliver."+id, max(sub.Concurrency, 1)
 	f.Consumers.Sync(w, "", []wire.Subscription{sub})
 	return w
