@@ -63,6 +63,7 @@ type Delivery struct {
 	position        uint64 // in the line's order of arrival
 	meshConcurrency uint32 // see frame.Delivery.Concurrency
 	reportsStart    bool   // see frame.Delivery.ReportStart
+	isPrefetched    bool   // see frame.Delivery.Prefetched
 
 	assignment assignment
 
@@ -98,6 +99,7 @@ func newDelivery(w *Worker, f *frame.Delivery, j *deliveryRecord) *Delivery {
 		intake:          w.intake,
 		meshConcurrency: f.Concurrency,
 		reportsStart:    f.ReportStart,
+		isPrefetched:    f.Prefetched,
 	}
 }
 

@@ -46,7 +46,7 @@ func newLine(pool *workerPool, out outcomeSender, capacity int) *line {
 
 // addIntake adds a subscription. If concurrency is nil, the intake has the mesh's default, which deliveries carry.
 func (l *line) addIntake(concurrency *int, run func(*Delivery)) *intake {
-	n := &intake{run: run, ended: make(chan struct{}), limit: protocol.MaxConcurrency, usesMeshDefault: concurrency == nil}
+	n := &intake{run: run, ended: make(chan struct{}), limit: protocol.MaxConcurrency, usesMeshDefault: concurrency == nil, declinedFrom: map[string]bool{}}
 	if concurrency != nil {
 		n.limit, n.isLimitKnown = *concurrency, true
 	}
@@ -73,7 +73,10 @@ func (l *line) submit(d *Delivery) {
 	if hasSlot {
 		l.movedAt, n.movedAt = now, now
 	}
-	if l.isStalled(n, now) {
+	if !d.isPrefetched {
+		delete(n.declinedFrom, d.record.shard)
+	}
+	if l.isStalled(n, now) || n.declinedFrom[d.record.shard] {
 		l.decline(d, now)
 	} else {
 		d.arrivedAt = now
@@ -170,6 +173,7 @@ func (l *line) hold(d *Delivery, now time.Time) {
 }
 
 func (l *line) decline(d *Delivery, now time.Time) {
+	d.intake.declinedFrom[d.record.shard] = true
 	l.hold(d, now)
 	l.out.settle(d.record, settlement{outcome: protocol.Declined})
 }

@@ -36,6 +36,8 @@ type intake struct {
 	movedAt  time.Time // when a slot was last free
 	isClosed bool
 	expected int // released holds for which no delivery has arrived yet
+	// declinedFrom holds the shards that may still have deliveries in transit behind a declined one.
+	declinedFrom map[string]bool
 }
 
 func (n *intake) isBelowLimit() bool { return n.busy < n.limit }

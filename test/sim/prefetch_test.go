@@ -177,6 +177,16 @@ func (b *backlog) wantRestStarted(deadline time.Time) {
 	}
 }
 
+// wantOrder checks that the messages have started in the order of their publishes.
+func (b *backlog) wantOrder() {
+	b.Helper()
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if !slices.IsSortedFunc(b.ids, func(x, y string) int { return b.starts[x][0].Compare(b.starts[y][0]) }) {
+		b.Error("got messages that overtook earlier ones, want the order of the queue")
+	}
+}
+
 func blockFor(d time.Duration) func(context.Context) {
 	return func(ctx context.Context) { sleep(ctx, d) }
 }
@@ -200,9 +210,20 @@ func TestPrefetch_ResumesInOrderAfterSlowHandler(t *testing.T) {
 		if got := b.starts[b.ids[obstacleAt+1]][0].Sub(began) - time.Second; got > 2*roundTrip {
 			b.Errorf("the worker was idle for %v after the obstacle, want at most %v", got, 2*roundTrip)
 		}
-		if !slices.IsSortedFunc(b.ids, func(x, y string) int { return b.starts[x][0].Compare(b.starts[y][0]) }) {
-			b.Error("got messages that overtook earlier ones, want the order of the queue")
-		}
+		b.wantOrder()
+	})
+}
+
+// The worker declines its waiting deliveries after 100 ms. Later ones arrive only when its slot is free again.
+func TestPrefetch_DelayedDeliveriesDoNotOvertakeDeclinedOnes(t *testing.T) {
+	withBacklog(t, func(b *backlog) {
+		h := b.newDistantHost("worker")
+		b.serve(h, func(ctx context.Context) {
+			h.stall(both, 200*time.Millisecond)
+			sleep(ctx, 150*time.Millisecond)
+		})
+		b.wantTotals(totals{acknowledged: backlogSize})
+		b.wantOrder()
 	})
 }
 

@@ -34,6 +34,9 @@ type Delivery struct {
 	Concurrency uint32
 	// ReportStart requests protocol.SignalStarted, because a worker was lost while it held the message.
 	ReportStart bool
+	// Prefetched means that the delivery exceeds the subscription's concurrency. The router counts a declined delivery
+	// until its outcome arrives, so a delivery that was sent in the meantime has this flag.
+	Prefetched bool
 }
 
 // Bits of the optional flags that follow the body.
@@ -47,6 +50,7 @@ const (
 	flagCanSnooze
 	flagConcurrency // the concurrency follows the fields of the lower flags
 	flagReportStart
+	flagPrefetched
 )
 
 // BeginDeliveries appends the header of a delivery frame to b. All deliveries in the frame belong
@@ -125,6 +129,9 @@ func (d *Delivery) flags() uint64 {
 	if d.ReportStart {
 		flags |= flagReportStart
 	}
+	if d.Prefetched {
+		flags |= flagPrefetched
+	}
 	return flags
 }
 
@@ -199,6 +206,7 @@ func (d *Delivery) read(r *reader) error {
 		d.KeepsResult = flags&flagKeepsResult != 0
 		d.CanSnooze = flags&flagCanSnooze != 0
 		d.ReportStart = flags&flagReportStart != 0
+		d.Prefetched = flags&flagPrefetched != 0
 		if flags&flagExecution != 0 {
 			d.Execution = string(r.bytes())
 		}

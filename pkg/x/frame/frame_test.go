@@ -26,6 +26,7 @@ var deliveries = []frame.Delivery{
 	},
 	{Subscription: "s2", Token: []byte("t3"), ID: protocol.MessageID{5}, Attempt: 1, Body: bytes.Repeat([]byte("b"), 300), Unsampled: true},
 	{Subscription: "s2", Token: []byte("t4"), Body: []byte{}, Execution: "e", PayloadLimit: 1000, Concurrency: 300, ReportStart: true},
+	{Subscription: "s2", Token: []byte("t5"), Body: []byte{}, Prefetched: true},
 	{Subscription: "s2", Token: []byte("t5"), Body: []byte{}},
 }
 

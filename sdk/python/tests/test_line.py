@@ -12,7 +12,7 @@ from waybill._client._executor import BoundHandler
 from waybill._client._line import Line
 from waybill._client._tracker import Tracker
 from waybill._wire._concurrency import Mailbox
-from waybill._wire._frames import FLAG_REPORT_START
+from waybill._wire._frames import FLAG_PREFETCHED, FLAG_REPORT_START
 
 
 class LineTest(unittest.IsolatedAsyncioTestCase):
@@ -139,6 +139,21 @@ class LineTest(unittest.IsolatedAsyncioTestCase):
         await self.expect("acknowledged:a hold:c declined:c", after=0.05)
         self.deliver("d")
         await self.expect("hold:d declined:d")
+
+    async def test_prefetched_delivery_does_not_overtake_declined_one_at_free_slot(self):
+        self.subscribe(1)
+        self.deliver("ab")
+        self.runs["a"].begin()
+        await self.expect("hold:b declined:b", after=0.11)
+        self.handle("a")
+        self.deliver("c", FLAG_PREFETCHED)
+        self.expect_started("a")
+        await asyncio.sleep(0)
+        self.deliver("d")
+        self.deliver("e", FLAG_PREFETCHED)
+        self.handle("d")
+        await asyncio.sleep(0)
+        self.expect_started("ade")
 
     async def test_progress_is_throttled_and_ends_with_latest_value(self):
         self.subscribe(1)

@@ -398,6 +398,22 @@ test("a delivery in transit does not overtake a declined one", async (t) => {
   await expect("hold:d declined:d");
 });
 
+test("a prefetched delivery does not overtake a declined one at a free slot", async (t) => {
+  const { handler, started, finish } = gatedHandler();
+  const { deliver, deliverWith, expect } = setUpFlow(t, handler, 1);
+  for (const token of "ab") deliver(token);
+  await expect("");
+  await expect("hold:b declined:b", 100);
+  finish("a");
+  await expect("hold:a ready:b acknowledged:a");
+  deliverWith("c", { isPrefetched: true });
+  await expect("hold:c declined:c ready:a");
+  deliver("d");
+  deliverWith("e", { isPrefetched: true });
+  await expect("");
+  assert.equal(started(), "ad");
+});
+
 test("the holds of different subscriptions are released in turns", async (t) => {
   const { handler, finish } = gatedHandler();
   const { deliverWith, expect } = setUpFlow(t, handler, 1);

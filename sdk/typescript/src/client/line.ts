@@ -36,7 +36,8 @@ interface Entry {
 export class Line implements Startable {
   /** Whether the latest handler blocked the event loop. The line then accepts one delivery at a time. */
   isBlocking = false;
-  readonly #owners = new Set<LineOwner>();
+  /** For each owner, the shards that may still have deliveries in transit behind a declined one. */
+  readonly #owners = new Map<LineOwner, Set<string>>();
   readonly #waiting = new Map<LineOwner, Queue<Entry>>(); // the deliveries without a slot; no queue is empty
   readonly #starting = new Queue<Entry>(); // the deliveries with a slot, until their turn
   readonly #holds = new Map<Capacity, Holds>();
@@ -52,11 +53,11 @@ export class Line implements Startable {
 
   /** Whether hung handlers occupy all slots of some limit. */
   get isHung(): boolean {
-    return [...this.#owners].some(({ limits }) => limits.some((limit) => limit.isHung));
+    return [...this.#owners.keys()].some(({ limits }) => limits.some((limit) => limit.isHung));
   }
 
   add(owner: LineOwner): void {
-    this.#owners.add(owner);
+    this.#owners.set(owner, new Set());
     for (const limit of owner.limits) limit.onChange = () => this.#advance(performance.now());
   }
 
@@ -79,7 +80,10 @@ export class Line implements Startable {
     for (const limit of owner.limits) this.#holds.get(limit)?.recordArrival();
     const full = this.#fullLimit(owner);
     const queue = this.#waiting.get(owner);
-    if (full && (this.isBlocking || now - full.movedAt >= maxWaitMs)) this.#decline(entry, now);
+    const declinedFrom = this.#owners.get(owner);
+    if (!attempt.wire.isPrefetched) declinedFrom?.delete(attempt.shard);
+    const isStalled = full && (this.isBlocking || now - full.movedAt >= maxWaitMs);
+    if (isStalled || declinedFrom?.has(attempt.shard)) this.#decline(entry, now);
     else if (queue) queue.push(entry);
     else if (full) this.#waiting.set(owner, Queue.of(entry));
     else this.#assignSlot(entry, now);
@@ -244,6 +248,7 @@ export class Line implements Startable {
 
   #decline({ attempt, owner }: Entry, now: number): void {
     if (!owner.admit(attempt)) return;
+    this.#owners.get(owner)?.add(attempt.shard);
     const limit = this.#bottleneck(owner);
     const holds = this.#holds.get(limit) ?? new Holds(this.tracker, () => this.#freeSlots(limit));
     this.#holds.set(limit, holds);

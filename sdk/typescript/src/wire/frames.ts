@@ -13,6 +13,7 @@ const flags = {
   canSnooze: 64,
   concurrency: 128,
   reportStart: 256,
+  prefetched: 512,
 };
 const noHeaders = Object.freeze({});
 
@@ -43,6 +44,8 @@ export interface WireDelivery {
   readonly concurrency?: number | undefined;
   /** NATS must have received the signal `started` before the handler starts. */
   readonly reportsStart?: boolean;
+  /** The router has sent the delivery beyond the concurrency. */
+  readonly isPrefetched?: boolean;
 }
 
 type Outcome =
@@ -164,6 +167,7 @@ class Reader {
       payloadLimit: bits & flags.payloadLimit ? this.number() : undefined,
       concurrency: bits & flags.concurrency ? this.number() : undefined,
       reportsStart: (bits & flags.reportStart) !== 0,
+      isPrefetched: (bits & flags.prefetched) !== 0,
     };
   }
 }

@@ -35,7 +35,7 @@ func (d *Delivery) mayBeWaiting() bool {
 	switch {
 	case d.hasStarted:
 		return false
-	case d.isPrefetched:
+	case d.isPrefetched, d.exceedsWorker:
 		return true
 	case !w.ReportsStarts.Load():
 		return false

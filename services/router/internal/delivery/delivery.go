@@ -51,7 +51,8 @@ type Delivery struct {
 	duration     int64 // nanoseconds; after a failover, measured from the worker's report
 	retryAfterMs int64 // minimum retry delay that the worker requested
 
-	isPrefetched  bool // it has exceeded the concurrency of its consumer or worker
+	isPrefetched  bool // it has exceeded the concurrency of its consumer
+	exceedsWorker bool // it has exceeded the concurrency of its worker
 	requestsStart bool // see frame.Delivery.ReportStart
 	hasStarted    bool // the worker has sent protocol.SignalStarted
 

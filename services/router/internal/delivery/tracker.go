@@ -69,7 +69,7 @@ func (tr *Tracker) start(e *broker.Entry, q *queue.Queue, c *queue.Consumer) *De
 	d := tr.newDelivery(e, q)
 	d.Consumer, d.Started, d.token = c, tr.Clock.Now, tokenFor(e, token.WorkerHash(c.Worker.ID))
 	d.token.Requeues = tr.requeueCounts[e.Key][d.token.Worker].all + q.Refusals().CountOf(e)
-	d.isPrefetched = c.Occupy(e) || c.Worker.IsFull()
+	d.isPrefetched, d.exceedsWorker = c.Occupy(e), c.Worker.IsFull()
 	c.Worker.InFlight.Add(1)
 	q.BeginDelivery(e)
 	tr.inFlight.Add(1)

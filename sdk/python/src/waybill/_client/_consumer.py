@@ -32,6 +32,7 @@ from waybill._wire._frames import (
     FLAG_EXECUTION,
     FLAG_FIFO,
     FLAG_KEEPS_RESULTS,
+    FLAG_PREFETCHED,
     FLAG_REPORT_START,
     FLAG_TRACED,
     FLAG_UNSAMPLED,
@@ -177,6 +178,7 @@ class Attempt(DeliveryRun):
         Run.__init__(self, handler, argument, context, timeout_ms, math.inf)  # begin sets the deadline
         self.arrived_at = self.began_at = now
         self.was_blocked = False
+        self.is_prefetched = self._flags & FLAG_PREFETCHED
         self.reports_start = self._flags & FLAG_REPORT_START
         self.consumer = consumer
         self.shard = shard

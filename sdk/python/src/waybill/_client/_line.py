@@ -81,6 +81,7 @@ class Lane(Limiter[DeliveryRun]):
         self._concurrency = self.limit
         self._is_concurrency_unknown = limit is None  # a router of 0.2.0 does not send the mesh's default
         self._moved_at = 0.0  # when a slot was last taken
+        self._declined_from: set[str] = set()  # the shards that may have deliveries in transit behind a declined one
         # The attempts that have a slot but have not begun, with the time at which they got it. The thread that pops an
         # attempt decides whether it runs.
         self._unclaimed: dict[DeliveryRun, float] = {}
@@ -106,7 +107,11 @@ class Lane(Limiter[DeliveryRun]):
         line = self.line
         now = run.queued_at = monotonic()
         is_full = len(self.active) >= self.limit
-        if not is_full and line.running < line.capacity:
+        if not run.is_prefetched:
+            self._declined_from.discard(run.shard.name)
+        if run.shard.name in self._declined_from:
+            self._decline(run)
+        elif not is_full and line.running < line.capacity:
             self._start(run, now)
         elif now - (self._moved_at if is_full else line.moved_at) >= _MAX_WAIT:
             self._decline(run)
@@ -226,6 +231,8 @@ class Lane(Limiter[DeliveryRun]):
         super()._time_out(run)
 
     def _hold(self, run: DeliveryRun) -> None:
+        if not run.has_begun:
+            self._declined_from.add(run.shard.name)
         if not self.is_closed and not run.argument._reason and run.is_assigned(monotonic()):
             self._holds.add(self, run)
 

@@ -28,6 +28,7 @@ class DeliveryRun(Run):
     __slots__ = (
         "arrived_at",
         "began_at",
+        "is_prefetched",
         "position",
         "queued_at",
         "reports_start",
@@ -48,6 +49,8 @@ class DeliveryRun(Run):
     slot_taken_at: float
     began_at: float
     slot_freed_at: float
+    is_prefetched: int
+    """Not zero if the router has sent the delivery beyond the concurrency."""
     reports_start: int
     """Not zero if the router has requested the signal `started`."""
     was_blocked: bool
