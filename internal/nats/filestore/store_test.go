@@ -88,9 +88,16 @@ func startReplica(t *testing.T, config jetstream.StreamConfig) *replica {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second) // requests are dropped until a leader is elected
 		defer cancel()
 		r.stream, err = r.js.CreateStream(ctx, config)
-		return err
+		if err != nil {
+			return err
+		}
+		// The reply to a repeated request can precede the election of the stream's leader.
+		r.server = servers[r.stream.CachedInfo().Cluster.Leader]
+		if r.server == nil {
+			return errors.New("the stream has no leader")
+		}
+		return nil
 	})
-	r.server = servers[r.stream.CachedInfo().Cluster.Leader]
 	r.store = New(filepath.Dir(r.server.StoreDir()), 0)
 	return r
 }
