@@ -6,6 +6,5 @@
 //
 // The protocol is versioned by subject prefix (wb.v1.) and changes only by adding fields. Clients must
 // ignore unknown fields in replies, events and deliveries. The mesh refuses a client's request that has
-// an unknown field, so omit the fields that you do not use. The fixtures in testdata/wire are never
-// changed after a release, so tests verify that later versions can read what earlier ones wrote.
+// an unknown field, so omit the fields that you do not use.
 package protocol

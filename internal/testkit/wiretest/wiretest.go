@@ -1,11 +1,9 @@
 // Package wiretest checks JSON types that versions of Waybill exchange or store against fixtures, so that
 // renaming or removing a field fails a test.
 //
-// The fixtures are in pkg/protocol/testdata/wire, one document per file. A file that is part of the
-// baseline release must never be changed or removed.
-//   - <name>.json and <name>.<n>.json have every field that existed when they were written.
-//   - <name>.minimal.json has the fewest fields that a client may send.
-//   - <name>.future.json has fields and values that this version does not know.
+// The directory testdata has one file for each supported release, with one [Fixture] per line. Those files never
+// change. The file unreleased.jsonl covers every field of the working tree, and `make baseline` copies it. Each file
+// is therefore complete, and can be deleted when its release is no longer supported.
 package wiretest
 
 import (
@@ -13,8 +11,7 @@ import (
 	"flag"
 	"fmt"
 	"maps"
-	"os"
-	"path/filepath"
+	"path"
 	"reflect"
 	"slices"
 	"strings"
@@ -24,86 +21,54 @@ import (
 
 var newFixtures = flag.Bool("wire.new", false, "write a fixture for each type that has fields missing from its fixtures")
 
-// Check checks the fixtures in a subdirectory of pkg/protocol/testdata/wire. Documents maps each fixture
-// name to a value of its type. Every fixture must survive decoding and encoding without loss, and every
-// field must be in a fixture. With the flag -wire.new, Check writes the fixtures that are missing.
-func Check(t *testing.T, subdirectory string, documents map[string]any) {
+// Check checks the fixtures of a group, such as "v1". Documents maps each name in the group to a value of its type.
+// Every fixture must survive decoding and encoding without loss, and every field must be in an unreleased fixture.
+// With the flag -wire.new, Check adds the fixtures that are missing.
+func Check(t *testing.T, group string, documents map[string]any) {
 	t.Helper()
-	dir := filepath.Join(root(t), subdirectory)
+	fixtures := Load(t)
 	for name, document := range documents {
-		t.Run(name, func(t *testing.T) { checkType(t, filepath.Join(dir, name), reflect.TypeOf(document)) })
+		typeName := path.Join(group, name)
+		t.Run(name, func(t *testing.T) { checkType(t, typeName, reflect.TypeOf(document), fixtures[typeName]) })
 	}
-	files, err := os.ReadDir(dir)
-	must(t, err)
-	for _, file := range files {
-		if name, _, _ := strings.Cut(file.Name(), "."); documents[name] == nil {
-			t.Errorf("fixture %s has no type; released types must remain decodable", file.Name())
+	for typeName := range fixtures {
+		if path.Dir(typeName) == group && documents[path.Base(typeName)] == nil {
+			t.Errorf("fixture %s has no type; released types must remain decodable", typeName)
 		}
 	}
 }
 
-// root returns the directory of all fixtures.
-func root(t *testing.T) string {
-	t.Helper()
-	dir, err := os.Getwd()
-	must(t, err)
-	for ; dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
-		fixtures := filepath.Join(dir, "pkg", "protocol", "testdata", "wire")
-		if _, err := os.Stat(fixtures); err == nil {
-			return fixtures
-		}
-	}
-	t.Fatal("failed to find pkg/protocol/testdata/wire: run this test in a Waybill checkout")
-	return ""
-}
-
-// checkType checks the fixtures of one type, whose paths begin with prefix.
-func checkType(t *testing.T, prefix string, document reflect.Type) {
+func checkType(t *testing.T, typeName string, document reflect.Type, fixtures []Fixture) {
 	t.Helper()
 	value := reflect.New(document).Elem()
 	fill(value, "")
 	complete := encode(t, value.Interface())
-	missing := fieldPaths("", decodeGeneric(t, complete))
-	files, err := filepath.Glob(prefix + ".*")
-	must(t, err)
-	for _, file := range files {
-		wire, err := os.ReadFile(file)
-		must(t, err)
-		first := decode(t, document, wire)
+	missing, hasUnreleased := fieldPaths("", decodeGeneric(t, complete)), false
+	for _, f := range fixtures {
+		first := decode(t, document, f.Document)
 		again := encode(t, first)
 		if second := decode(t, document, again); !reflect.DeepEqual(first, second) {
-			t.Errorf("%s: got %+v after a round trip, want %+v", filepath.Base(file), second, first)
+			t.Errorf("%s: got %+v after a round trip, want %+v", f.Release, second, first)
 		}
-		if strings.HasSuffix(file, ".future.json") {
+		if f.Variant == "future" {
 			continue
 		}
-		requireSubset(t, filepath.Base(file)+": ", decodeGeneric(t, wire), decodeGeneric(t, again))
-		for field := range fieldPaths("", decodeGeneric(t, wire)) {
-			delete(missing, field)
+		want := decodeGeneric(t, f.Document)
+		requireSubset(t, f.Release+": ", want, decodeGeneric(t, again))
+		if f.Release == Unreleased {
+			hasUnreleased = true
+			for field := range fieldPaths("", want) {
+				delete(missing, field)
+			}
 		}
 	}
 	switch {
-	case len(missing) == 0 && len(files) > 0:
+	case len(missing) == 0 && hasUnreleased:
 	case *newFixtures:
-		writeFixture(t, prefix, complete)
+		add(t, Fixture{Type: typeName, Document: complete})
 	default:
 		t.Errorf("no fixture has the fields %v: run this package's tests with -run TestFixtures -wire.new and commit the result", slices.Sorted(maps.Keys(missing)))
 	}
-}
-
-func writeFixture(t *testing.T, prefix string, wire []byte) {
-	t.Helper()
-	pretty, err := json.MarshalIndent(json.RawMessage(wire), "", "  ")
-	must(t, err)
-	must(t, os.MkdirAll(filepath.Dir(prefix), 0o750))
-	path := prefix + ".json"
-	for n := 2; ; n++ {
-		if _, err := os.Stat(path); err != nil {
-			break
-		}
-		path = fmt.Sprintf("%s.%d.json", prefix, n)
-	}
-	must(t, os.WriteFile(path, append(pretty, '\n'), 0o600))
 }
 
 func must(t *testing.T, err error) {

@@ -16,11 +16,11 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-	"unicode"
 
 	"github.com/santhosh-tekuri/jsonschema/v6"
 	"go.yaml.in/yaml/v3"
 
+	"github.com/waybill-mq/waybill/internal/testkit/wiretest"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -30,10 +30,7 @@ import (
 
 func TestMain(m *testing.M) { harness.Main(m) }
 
-var (
-	docs     = repo.Path("docs/reference") + "/"
-	fixtures = repo.Path("pkg/protocol/testdata/wire/v1") + "/"
-)
+var docs = repo.Path("docs/reference") + "/"
 
 // internalSubjects lists the subjects used only between services.
 var internalSubjects = map[string]bool{
@@ -236,6 +233,7 @@ func TestDocs_MatchSchemas(t *testing.T) {
 	if err := compiler.AddResource("asyncapi.json", toJSONValue(t, document)); err != nil {
 		t.Fatal(err)
 	}
+	fixtures := wiretest.Load(t)
 	for _, example := range wireTypes {
 		name := reflect.TypeOf(example).Name()
 		t.Run(name, func(t *testing.T) {
@@ -263,7 +261,7 @@ func TestDocs_MatchSchemas(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			validateFixtures(t, compiled, name)
+			validateFixtures(t, compiled, fixtures["v1/"+fixtureName(example)])
 		})
 	}
 }
@@ -295,39 +293,19 @@ func fieldsOf(document reflect.Type) []string {
 	return names
 }
 
-func validateFixtures(t *testing.T, schema *jsonschema.Schema, name string) {
+func validateFixtures(t *testing.T, schema *jsonschema.Schema, fixtures []wiretest.Fixture) {
 	t.Helper()
-	files, err := filepath.Glob(fixtures + snake(name) + ".*json")
-	if err != nil {
-		t.Fatal(err)
+	if len(fixtures) == 0 {
+		t.Fatal("the type has no fixture")
 	}
-	if single, err := filepath.Glob(fixtures + snake(name) + ".json"); err != nil || len(files)+len(single) == 0 {
-		t.Fatalf("%s has no golden example (%v)", name, err)
-	}
-	for _, file := range files {
-		if strings.HasSuffix(file, ".empty.json") {
+	for _, f := range fixtures {
+		if f.Variant == "empty" {
 			continue
 		}
-		value, err := jsonschema.UnmarshalJSON(strings.NewReader(read(t, file)))
-		if err != nil {
-			t.Fatalf("%s: %v", file, err)
-		}
-		if err := schema.Validate(value); err != nil {
-			t.Errorf("%s: %v", file, err)
+		if err := schema.Validate(toJSONValue(t, f.Document)); err != nil {
+			t.Errorf("%s: %s: %v", f.Release, f.Document, err)
 		}
 	}
-}
-
-// snake converts a name such as PublishAck to publish_ack.
-func snake(name string) string {
-	var b strings.Builder
-	for i, r := range name {
-		if unicode.IsUpper(r) && i > 0 {
-			b.WriteByte('_')
-		}
-		b.WriteRune(unicode.ToLower(r))
-	}
-	return b.String()
 }
 
 // Every JSON example in protocol.md must decode into a wire type without unknown fields.

@@ -68,7 +68,7 @@ var documents = []any{
 	wire.Broker{}, wire.Route{}, wire.Placement{}, wire.PlacedBroker{}, wire.PrepareReply{}, wire.DuplicateBroker{}, wire.ShardCoverage{}, wire.BrokersRequest{}, wire.BrokersPage{}, wire.BrokerInfo{}, wire.BrokerStats{},
 }
 
-// fixtureName returns the file name prefix for a type, such as publish_ack for PublishAck.
+// fixtureName returns the name of a type's fixtures, such as publish_ack for PublishAck.
 func fixtureName(document any) string {
 	var b strings.Builder
 	for i, r := range strings.ReplaceAll(reflect.TypeOf(document).Name(), "DLQ", "Dlq") {
