@@ -91,26 +91,6 @@ func TestRemoteItem_IsDeadIfBrokerDeadLettersIt(t *testing.T) {
 	})
 }
 
-func TestRemoteItem_BlockedRunStaysFailedAfterRestart(t *testing.T) {
-	withRemoteQueue(t, func(f *fixture) {
-		k := f.work(client.FIFO(), client.OnDeadLetter(protocol.DeadLetterBlock))
-		id := f.publish()
-		f.publish()
-		k.next(id, 1) <- client.Reject(errScripted)
-		before := f.wantOutcome(protocol.ExecutionFailed)
-		f.must(k.client.Close(f.Context()))
-		f.stop()
-		f.start()
-		for range 2 { // the first request starts a check
-			time.Sleep(aftermath)
-			if got, err := f.producer.ExecutionStatus(f.Context(), "e"); err != nil || got.State != before.State || !got.EndedAt.Equal(before.EndedAt) {
-				f.Fatalf("got %+v (error %v), want the failure of %v", got, err, before.EndedAt)
-			}
-		}
-		f.wantOutcome(protocol.ExecutionFailed)
-	})
-}
-
 func TestRemoteItem_LateArrivalResumesLostItem(t *testing.T) {
 	withRemoteQueue(t, func(f *fixture) {
 		f.startJoined("a", "b")

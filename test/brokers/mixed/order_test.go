@@ -10,7 +10,9 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -169,5 +171,41 @@ func TestFIFO_KeepsOrderAcrossManyMigrations(t *testing.T) {
 	for _, drained := range []string{"stomp", "far"} {
 		harness.Await(t, drained+" to be empty", func() bool { return m.Run("broker", "retire", drained).Code == 0 })
 	}
+	m.NothingMissing()
+}
+
+// A dead letter blocks a group that has more than a prefetch window of messages on each broker.
+func TestFIFO_BlockedGroupDoesNotDelayMigration(t *testing.T) {
+	t.Parallel()
+	brokers := fmt.Sprintf("adapter: {name: builtin}\nbrokers: {rabbit: %s, stomp: %s, far: %s}\n", kinds[1].start(t), kinds[2].start(t), kinds[3].start(t))
+	at := func(place string) string { return brokers + "routes: [{pattern: /**, broker: " + place + "}]\n" }
+	m := harness.Start(t, "--config", harness.WriteConfig(t, at("rabbit")))
+	c, blocked := m.Connect(), &sequence{to: client.Queue("blocked", "r")}
+	places := []string{"rabbit", "stomp", "builtin", "far", "rabbit"}
+	for _, place := range places {
+		m.Apply(at(place))
+		blocked.publishMore(t, c, place, 600)
+		publish(t, c, blocked.to, place, client.MessageGroup("healthy"))
+	}
+	healthy := make(chan string, len(places))
+	harness.Work(t, c, "blocked", "r", func(ctx context.Context, d *client.Delivery) error {
+		switch {
+		case d.Group == "healthy":
+			healthy <- string(d.Data)
+			return nil
+		case string(d.Data) == "1" && d.Generation == 0:
+			return client.Reject(errFails)
+		}
+		return blocked.handle(ctx, d)
+	}, client.FIFO(), client.OnDeadLetter(protocol.DeadLetterBlock))
+	for _, want := range places {
+		if got := harness.Receive(t, "the healthy message on "+want, healthy); got != want {
+			t.Fatalf("got the message on %s, want the one on %s", got, want)
+		}
+	}
+	if n, err := m.Redrive(wire.DLQOpRequest{Queue: "/queue/blocked/r"}); n != 1 {
+		t.Fatalf("redrive: got %d and %v, want one message", n, err)
+	}
+	blocked.finish(t)
 	m.NothingMissing()
 }

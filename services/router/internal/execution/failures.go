@@ -89,10 +89,14 @@ func (t *Table) countItems(r *run, c *snapshot) {
 		if c.isTracked && rc.Pending() == 0 {
 			rc.onBrokers, c.expectsMore = n.Pending, c.expectsMore || n.Pending > 0
 		}
+		q := t.Queues.Lookup(name)
 		if c.onBrokers += n.Pending; c.isTracked && n.Dead > 0 && r.State == protocol.ExecutionFailed {
 			rc.maybeBlocked = n.Pending
+			if q != nil { // n.Pending includes the entries that a broker has sent, but not those in the ledger
+				rc.maybeBlocked += max(0, rc.blocked+int64(q.ParkedCount()-t.Stores.LiveCount(name)))
+			}
 		}
-		if q := t.Queues.Lookup(name); q != nil && q.IsRecovering() && rc.Ready > 0 && r.State == protocol.ExecutionFailed {
+		if q != nil && q.IsRecovering() && rc.Ready > 0 && r.State == protocol.ExecutionFailed {
 			c.isStale = true // the messages may turn out to be blocked
 		}
 	}

@@ -94,6 +94,8 @@ type Segments interface {
 	Refresh(q *Queue)
 	// MustPark reports whether e must wait because a previous broker of q still has earlier messages.
 	MustPark(q *Queue, e *broker.Entry) bool
+	// EndBypass is called before a group of q that a dead letter has blocked resumes.
+	EndBypass(q *Queue)
 	// HasPending reports whether some messages of q must wait for those on a previous broker.
 	HasPending(q *Queue) bool
 	// AwaitedBroker returns the ID of the broker that q must drain before it delivers its later segments,

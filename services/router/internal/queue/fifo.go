@@ -177,6 +177,7 @@ func (q *Queue) Block(group uint64, id protocol.MessageID) {
 
 // Unblock resumes a group that was blocked by a dead letter.
 func (q *Queue) Unblock(group uint64) {
+	q.table.Segments.EndBypass(q)
 	g := q.groups[group]
 	if g == nil {
 		return
@@ -299,6 +300,28 @@ func (q *Queue) Repark() {
 func (q *Queue) BlocksGroup(e *broker.Entry) bool {
 	g := q.groups[q.GroupID(e)]
 	return g != nil && g.isBlocked() && g.blockedBy == e.ID
+}
+
+// IsInBlockedGroup reports whether a dead letter blocks e's FIFO group.
+func (q *Queue) IsInBlockedGroup(e *broker.Entry) bool {
+	g := q.groups[q.GroupID(e)]
+	return g != nil && g.isBlocked()
+}
+
+// HasOnlyBlockedGroups reports whether q has FIFO groups, and each waits for a dead letter. It ignores the entries of
+// later migration segments: those that are parked, and those that started during an earlier bypass.
+func (q *Queue) HasOnlyBlockedGroups() bool {
+	isRelevant := func(e *broker.Entry) bool {
+		return StateOf(e) != StateInFlight && StateOf(e) != StatePaused || !q.mustPark(e)
+	}
+	hasBlocked := false
+	for _, g := range q.groups {
+		if g.next != nil || !g.isBlocked() && g.pending.Len() > 0 || slices.ContainsFunc(g.outstanding, isRelevant) {
+			return false
+		}
+		hasBlocked = hasBlocked || g.isBlocked()
+	}
+	return hasBlocked && q.hold == HoldNone && !q.IsRecovering()
 }
 
 // CountIfAllBlocked returns the number of the queue's entries if each waits behind a dead letter for which

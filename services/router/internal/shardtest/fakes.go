@@ -288,6 +288,18 @@ func (s *Segments) SpillTag(*queue.Queue, []*broker.Entry) (ledger.Key, bool) {
 	return 0, s.Awaited == ""
 }
 
+// EndBypass does nothing.
+func (*Segments) EndBypass(*queue.Queue) {}
+
+// IsBlocked returns false.
+func (*Segments) IsBlocked(*queue.Queue) bool { return false }
+
+// IsInOpenSegment returns true.
+func (*Segments) IsInOpenSegment(*queue.Queue, *broker.Entry) bool { return true }
+
+// PrecedeBlocked returns 0.
+func (*Segments) PrecedeBlocked(*queue.Queue) ledger.Key { return 0 }
+
 // AwaitedBroker returns Awaited.
 func (s *Segments) AwaitedBroker(*queue.Queue) string { return s.Awaited }
 

@@ -25,7 +25,7 @@ const (
 
 // DrainChecker detects when a segment of a migrating FIFO queue has drained, which requires
 // querying the segment's broker. A segment holds the messages published while the queue was on one
-// broker. Only the oldest undrained segment, the active one, is delivered.
+// broker. Only the oldest undrained segment is delivered, unless it is bypassed.
 type DrainChecker struct {
 	Clock *clock.Tick
 	// OpenedAt is the time at which this owner opened the shard.
@@ -52,20 +52,27 @@ func (dc *DrainChecker) checkAll() {
 	}
 }
 
-// check starts a check of whether the queue's active segment has drained. A segment
+// check starts a check of whether the queue's open segment has drained. A segment
 // has drained when the shard holds none of its messages and its broker reports an empty queue while
 // consumption is paused. If the queue has migrated back to that broker, the broker delivers the
-// later segment only after the active one, so the check waits for a quiet period instead.
+// later segment only after the open one, so the check waits for a quiet period instead.
 func (dc *DrainChecker) check(q *queue.Queue) {
-	i := dc.Segments.of(q).activeIndex()
-	seg, sources := dc.Segments.of(q)[i], dc.Stores.RemotesByID(dc.Segments.of(q)[i].BrokerID)
-	if len(sources) == 0 { // the broker is builtin, not connected yet, or detached
-		switch {
-		case seg.BrokerID != builtin.Name:
-			dc.Segments.Refresh(q)
-		case dc.Segments.isDrainedInLedger(q, i):
-			dc.finishCheck(q, seg, false) // Segments.Refresh marks it as drained
+	s := dc.Segments.of(q)
+	i := s.openIndex()
+	seg, sources := s[i], dc.Stores.RemotesByID(s[i].BrokerID)
+	switch {
+	case dc.Segments.isDrainedInLedger(q, s.activeIndex()):
+		dc.finishCheck(q, seg, false) // Segments.Refresh marks it as drained
+		return
+	case !s.hasWaiting():
+		return
+	case seg.BrokerID == builtin.Name:
+		if dc.Segments.bypassIfBlocked(q) {
+			dc.finishCheck(q, seg, false)
 		}
+		return
+	case len(sources) == 0: // the broker is detached or not connected yet
+		dc.Segments.Refresh(q)
 		return
 	}
 	later := dc.countLaterEntries(q, i, sources)
@@ -178,8 +185,8 @@ func (dc *DrainChecker) finishCheck(q *queue.Queue, seg segment, drained bool) {
 	if !dc.Queues.Owns(q) { // the queue was deleted during the check
 		return
 	}
-	i := dc.Segments.of(q).activeIndex()
-	if drained && dc.Segments.of(q).hasPending() && dc.Segments.of(q)[i].BrokerID == seg.BrokerID && dc.Segments.of(q)[i].Since == seg.Since {
+	i := dc.Segments.of(q).openIndex()
+	if drained && dc.Segments.of(q).hasWaiting() && dc.Segments.of(q)[i].BrokerID == seg.BrokerID && dc.Segments.of(q)[i].Since == seg.Since {
 		dc.Segments.set(q, dc.Segments.of(q).withDrained(i))
 	}
 	dc.Segments.Refresh(q)
@@ -221,7 +228,7 @@ func (dc *DrainChecker) queryBrokers(q *queue.Queue, sources []*stores.Remote, p
 		delays[i] = r.Store.Delays(q.Name)
 	}
 	all := slices.Clone(sources)
-	countersAgree := len(dc.Segments.of(q)) == 0 || dc.countersShowDrained(q, dc.Segments.of(q)[dc.Segments.of(q).activeIndex()])
+	countersAgree := len(dc.Segments.of(q)) == 0 || dc.countersShowDrained(q, dc.Segments.of(q)[dc.Segments.of(q).openIndex()])
 	dc.Stores.Spawn(func() {
 		// A message that the broker has not counted yet would be overtaken by the next segment.
 		ok := countersAgree || !dc.Accounts.HasPendingShortfall(q.Name)

@@ -54,6 +54,7 @@ func (s segments) precede(i int, to string, isEmpty bool, nextKey func() ledger.
 // q must be HeldForMove, and IsChecking must be false. The copy may be written only while HasUncommitted is
 // false, and without leaving the shard's goroutine after this call.
 func (sg *Segments) Precede(q *queue.Queue, e *broker.Entry, to string, isEmpty bool) (tag ledger.Key, ok bool) {
+	sg.EndBypass(q) // the copy can belong to any group
 	s, i := slices.Clone(sg.of(q)), sg.indexOf(q, e)
 	if len(s) == 0 {
 		s = segments{{BrokerID: sg.Stores.BrokerIDOf(q.Store())}}
@@ -155,7 +156,7 @@ func (sg *Segments) indexOfMoved(q *queue.Queue, e *broker.Entry) int {
 // however, have higher keys than those of a later segment in the ledger.
 func (sg *Segments) isDrainedInLedger(q *queue.Queue, i int) bool {
 	s := sg.of(q)
-	if s[i].BrokerID != builtin.Name || q.IsHeldForMove() {
+	if s[i].BrokerID != builtin.Name || q.IsHeldForMove() || q.Hold() == queue.HoldTransfer || s.awaitsSpill(i) {
 		return false
 	}
 	return !s[i].Moved || !s.brokerRecurs(i) || !sg.holdsMoved(q, i)

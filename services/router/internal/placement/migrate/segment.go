@@ -25,6 +25,9 @@ type segment struct {
 	Moved bool `json:"moved,omitempty"`
 	// Unused records that the segment has no messages yet, so that a move can write older ones to its broker.
 	Unused bool `json:"unused,omitempty"`
+
+	// bypassed marks a builtin segment that holds only the messages of blocked groups. It is not stored; see bypass.go.
+	bypassed bool
 }
 
 // segments lists a queue's migration segments, oldest first. New publishes go to the last one. To
@@ -45,8 +48,7 @@ func (s segments) current() segment {
 	return s[len(s)-1]
 }
 
-// activeIndex returns the index of the segment to deliver from, which is the first one that has not
-// drained.
+// activeIndex returns the index of the first segment that has not drained.
 func (s segments) activeIndex() int {
 	for i := range s {
 		if !s[i].Drained {
@@ -83,7 +85,7 @@ func (s segments) publishTag() ledger.Key {
 // ledger. No other remote broker may be waiting to drain. Earlier segments of the same broker are empty, because
 // it has sent the message. s must have a pending segment.
 func (s segments) spillTag() (tag ledger.Key, ok bool) {
-	earlier := s[s.activeIndex() : len(s)-1]
+	earlier := slices.DeleteFunc(slices.Clone(s[:len(s)-1]), func(seg segment) bool { return seg.Drained })
 	isElsewhere := func(seg segment) bool { return seg.BrokerID != builtin.Name && seg.BrokerID != s.current().BrokerID }
 	switch previous := earlier.current(); {
 	case previous.BrokerID != builtin.Name || slices.ContainsFunc(earlier, isElsewhere):

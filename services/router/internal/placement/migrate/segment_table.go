@@ -289,8 +289,8 @@ func (sg *Segments) holdsOnlyLaterSegments(q *queue.Queue, r *stores.Remote) boo
 	if !q.Policy.FIFO {
 		return false
 	}
-	first := sg.of(q).activeIndex()
-	return sg.of(q).indexOnBroker(r.ID, 0) > first && !sg.mayAwaitRedrive(q, first)
+	s := sg.of(q)
+	return s.indexOnBroker(r.ID, 0) > s.openIndex() && !sg.mayAwaitRedrive(q, s.openIndex())
 }
 
 // mayAwaitRedrive reports whether segment i can wait for a dead letter that is redriven on a later segment's broker. That
@@ -313,14 +313,14 @@ func (sg *Segments) watchIfMigrating(q *queue.Queue) bool {
 
 // MustPark reports whether e belongs to a migration segment after the one that q delivers from.
 func (sg *Segments) MustPark(q *queue.Queue, e *broker.Entry) bool {
-	return sg.watchIfMigrating(q) && sg.indexOf(q, e) > sg.of(q).activeIndex()
+	return sg.watchIfMigrating(q) && sg.indexOf(q, e) > sg.of(q).openIndex()
 }
 
 // AwaitedBroker returns the ID of the broker that q must drain before it delivers its later segments,
 // or "" if there is none.
 func (sg *Segments) AwaitedBroker(q *queue.Queue) string {
-	if s := sg.of(q); q.Policy.FIFO && s.hasPending() {
-		return s[s.activeIndex()].BrokerID
+	if s := sg.of(q); q.Policy.FIFO && s.hasWaiting() {
+		return s[s.openIndex()].BrokerID
 	}
 	return ""
 }

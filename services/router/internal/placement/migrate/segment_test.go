@@ -46,6 +46,7 @@ func TestSegments_SpillOnlyBehindTheLedger(t *testing.T) {
 		"behind the ledger":       {segments{moved, stored, a}, 0, true},
 		"behind moved messages":   {segments{moved, stored, moved, a}, 7, true},
 		"behind a drained broker": {segments{b, moved, stored, a}.withDrained(0), 0, true},
+		"past a drained broker":   {segments{moved, b, stored, a}.withDrained(1), 0, true},
 		"behind another broker":   {segments{moved, b, stored, a}, 0, false},
 		"behind the same broker":  {segments{moved, a, stored, a}, 0, true},
 		"not behind the ledger":   {segments{moved, b, a}, 0, false},

@@ -35,6 +35,9 @@ const (
 // Segments is the part of migrate.Segments that a Spiller uses.
 type Segments interface {
 	SpillTag(q *queue.Queue, oldest []*broker.Entry) (tag ledger.Key, ok bool)
+	IsBlocked(q *queue.Queue) bool
+	IsInOpenSegment(q *queue.Queue, e *broker.Entry) bool
+	PrecedeBlocked(q *queue.Queue) (tag ledger.Key)
 }
 
 // Spiller prevents head-of-line blocking on remote brokers. A broker sends only a window of unsettled
@@ -159,26 +162,30 @@ func (s *Spiller) maySpill(r *stores.Remote, q *queue.Queue) bool {
 			return false
 		}
 	}
-	if q.IsFIFO() && q.RemoteEntryCount() != r.Store.LiveCount(q.Name) {
+	if q.IsFIFO() && q.RemoteEntryCount() != r.Store.LiveCount(q.Name) && !s.Segments.IsBlocked(q) {
 		return false // order across two brokers is up to package migrate
 	}
 	return s.Queues.RegistryLoaded && !q.IsHeldForMove() && !r.IsMoving(q.Name) && q.Demand().Window > 0 && s.Jobs.IsStarved(q)
 }
 
-// check starts the transfer of q's blocked entries if they fill half of its window.
+// check starts the transfer of q's blocked entries if they fill half of its window or hold up its migration.
 func (s *Spiller) check(r *stores.Remote, q *queue.Queue, received []*broker.Entry) {
-	if !fillsWindow(r, q, received) {
+	blocksMigration := s.Segments.IsBlocked(q)
+	if !blocksMigration && !fillsWindow(r, q, received) {
 		return
 	}
 	slices.SortFunc(received, func(a, b *broker.Entry) int { return cmp.Compare(a.Key, b.Key) })
+	if blocksMigration {
+		s.unblockMigration(r, q, received)
+		return
+	}
 	blocked := s.Jobs.BlockedEntries(q, received, IsMovable)
 	tag, keepsOrder := s.Segments.SpillTag(q, received)
 	if !keepsOrder || !fillsWindow(r, q, blocked) {
 		return
 	}
-	batch, size := firstBatch(blocked)
 	var n int
-	err := s.admit(q, int64(len(batch)), size)
+	err := s.admit(q, blocked)
 	switch {
 	case err != nil:
 	case s.IsSpilling(q):
@@ -186,6 +193,27 @@ func (s *Spiller) check(r *stores.Remote, q *queue.Queue, received []*broker.Ent
 	default:
 		s.spillIfBacklog(r, q)
 	}
+	s.recordResult(r, q, n, err)
+}
+
+// unblockMigration starts the transfer of the entries that wait for a dead letter, so that their segment can drain.
+func (s *Spiller) unblockMigration(r *stores.Remote, q *queue.Queue, received []*broker.Entry) {
+	blocked := s.Jobs.BlockedEntries(q, received, func(e *broker.Entry) bool {
+		return IsMovable(e) && q.IsInBlockedGroup(e) && s.Segments.IsInOpenSegment(q, e)
+	})
+	if len(blocked) == 0 {
+		return
+	}
+	var n int
+	err := s.admit(q, blocked)
+	if err == nil {
+		n, err = s.transfer(q, blocked, s.Segments.PrecedeBlocked(q))
+	}
+	s.recordResult(r, q, n, err)
+}
+
+// recordResult records that a check has started to transfer n entries of q, and its error.
+func (s *Spiller) recordResult(r *stores.Remote, q *queue.Queue, n int, err error) {
 	if n > 0 {
 		s.spillingUntil[q] = s.Clock.Now + spillPeriod
 		s.checkWithin(batchInterval)
@@ -214,7 +242,7 @@ func (s *Spiller) transfer(q *queue.Queue, blocked []*broker.Entry, tag ledger.K
 		failedGroups[q.GroupID(e)] = q.IsFIFO()
 	}
 	rest := slices.DeleteFunc(blocked[len(batch):], func(e *broker.Entry) bool { return failedGroups[q.GroupID(e)] })
-	if _, size := firstBatch(rest); len(rest) > 0 && s.admit(q, int64(min(len(rest), maxBatchMessages)), size) == nil {
+	if len(rest) > 0 && s.admit(q, rest) == nil {
 		n, _ = s.transfer(q, rest, tag) // the first oversized message is the one to report
 	}
 	return n, err
@@ -230,12 +258,13 @@ func (s *Spiller) SpillToTail(q *queue.Queue, entries []*broker.Entry) {
 
 var errInMemory = protocol.Errorf(protocol.CodeUnsupported, "the mesh stores messages only in memory, so a restart would lose them: unblock the messages")
 
-// admit returns an error if the ledger must not take over n messages of q with size bytes in total.
-func (s *Spiller) admit(q *queue.Queue, n, size int64) error {
+// admit returns an error if the ledger must not take over the first batch of entries.
+func (s *Spiller) admit(q *queue.Queue, entries []*broker.Entry) error {
 	if s.Builtin.Durability(q.Name) == protocol.DurabilityMemory { // even a broker without a disk outlives a restart of NATS
 		return errInMemory
 	}
-	return s.Admission.CheckSpill(q, n, size)
+	batch, size := firstBatch(entries)
+	return s.Admission.CheckSpill(q, int64(len(batch)), size)
 }
 
 // spillIfBacklog lets q spill if the broker has messages behind the prefetched ones, or cannot report that.

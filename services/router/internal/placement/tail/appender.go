@@ -12,6 +12,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/migrate"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
@@ -246,8 +247,8 @@ func (a *Appender) Tick() {
 			continue
 		}
 		l.nextCheck = a.Clock.Now + pollInterval
-		if r := q.Remote(); a.mayInsert(q, l) {
-			a.Inserter.poll(q, &l.held, r, func() bool { return a.mayInsert(q, l) && q.Remote() == r })
+		if r := q.Remote(); a.mayPoll(q, l) {
+			a.Inserter.poll(q, &l.held, r, func() bool { return a.mayPoll(q, l) && q.Remote() == r })
 		}
 		switch {
 		case l.batch != nil:
@@ -263,10 +264,16 @@ func (a *Appender) Tick() {
 	}
 }
 
-// mayInsert reports whether l has held entries, and q's order depends only on its current broker and the ledger.
+// mayInsert reports whether l has held entries, and q delivers from its current broker or the ledger.
 func (a *Appender) mayInsert(q *queue.Queue, l *waitList) bool {
+	awaited := a.Segments.AwaitedBroker(q)
 	return len(l.held.groups) > 0 && a.lists[q] == l && q.IsFIFO() && q.Remote() != nil && !q.IsHeld() && !a.Shard.IsClosed(q) &&
-		!a.Segments.HasPending(q)
+		(awaited == "" || awaited == builtin.Name)
+}
+
+// mayPoll is like mayInsert for a group that appears to be empty. During a migration, it can have parked entries.
+func (a *Appender) mayPoll(q *queue.Queue, l *waitList) bool {
+	return a.mayInsert(q, l) && a.Segments.AwaitedBroker(q) == ""
 }
 
 // transferRedriven moves the redriven entries into the ledger, from where they return through Take.
@@ -277,7 +284,7 @@ func (a *Appender) transferRedriven(q *queue.Queue, l *waitList) {
 	entries := slices.DeleteFunc(l.redriven, func(e *broker.Entry) bool {
 		return queue.StateOf(e) != queue.StateReady || a.Stores.Entry(e.Key) != e
 	})
-	if l.redriven = nil; len(entries) > 0 && !a.Segments.HasPending(q) {
+	if l.redriven = nil; len(entries) > 0 && a.Segments.AwaitedBroker(q) == "" {
 		a.Spiller.SpillToTail(q, entries)
 	}
 }

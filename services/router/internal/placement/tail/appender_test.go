@@ -225,6 +225,20 @@ func TestInserter_DeliversBetweenEarlierAndLaterMessages(t *testing.T) {
 	}
 }
 
+// A segment in the ledger can hold spilled messages that are newer than a held one.
+func TestInserter_PrecedesLaterMessageDuringMigration(t *testing.T) {
+	f := newFixture(t)
+	f.Subscribe("w", shardtest.FIFO(name, ""))
+	segments := `[{"at":"builtin","since":1,"moved":true},{"at":"` + f.Stores.BrokerIDOf(f.remote.Store) + `","since":2}]`
+	shardtest.Equal(t, "error", f.Ledger.PutMetadata("migration/"+name, []byte(segments), nil), nil)
+	f.Ledger.Commit()
+	f.segments.Restore()
+	f.joinEdited(1)
+	f.wantDeliveries("while the group may have parked messages", "")
+	f.receive(1, "later")
+	f.wantDeliveries("before a later message", "edited>w")
+}
+
 func TestInserter_WaitsForRetryOfEarlierMessage(t *testing.T) {
 	f := newFixture(t)
 	f.Subscribe("w", shardtest.FIFO(name, ""))
