@@ -144,6 +144,32 @@ func (s *suite) fifoWorkerChurn() {
 	s.awaitEmpty("r", 0)
 }
 
+// fifoStopsDuringPublishes checks that a message keeps its position if it is on its way to the router when consumption
+// stops. In every second round, it resumes while a handler is still running.
+func (s *suite) fifoStopsDuringPublishes() {
+	spec := s.fifo("r")
+	w := s.worker(spec)
+	payloads := strings.Split("ABCDEFGH", "")
+	for round := 0; round < 20 && !s.Failed(); round++ {
+		s.publish("r", []byte("first"))
+		first, isRunning := w.next(), round%2 == 1
+		var stopping sync.WaitGroup
+		for i, payload := range payloads {
+			if i == 1 {
+				stopping.Go(func() { w.stopConsuming(spec) })
+			}
+			s.publish("r", []byte(payload))
+		}
+		stopping.Wait()
+		if isRunning {
+			w.register(spec)
+		}
+		first.end(protocol.Acknowledged)
+		w.register(spec)
+		w.expectInOrder(payloads...)
+	}
+}
+
 // fifoTimeout checks that a timed-out delivery blocks its group until the handler returns, and that
 // its late outcome is ignored.
 func (s *suite) fifoTimeout() {

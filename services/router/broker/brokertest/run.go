@@ -145,6 +145,7 @@ var parallelCases = []testCase{
 	{"FIFOBackoffAdmin", (*suite).fifoBackoffAdmin},
 	{"FIFOGroups", (*suite).fifoGroups},
 	{"FIFOKeepsPlace", (*suite).fifoKeepsPlace},
+	{"FIFOStopsDuringPublishes", (*suite).fifoStopsDuringPublishes},
 	{"FIFOWorkerChurn", (*suite).fifoWorkerChurn},
 	{"FIFOTimeout", (*suite).fifoTimeout},
 	{"FIFOWorkerLost", (*suite).fifoWorkerLost},

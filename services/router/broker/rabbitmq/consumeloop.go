@@ -49,9 +49,9 @@ func (c *consumeLoop) SetPrefetch(window int, spec, wanted driver.QueueSpec) {
 	c.ConsumeLoop.SetPrefetch(window, spec, wanted)
 }
 
-// hasUnguardedOrder reports whether FIFO workers consume a queue that has no single active consumer.
+// hasUnguardedOrder reports whether the loop may be consuming a FIFO queue that has no single active consumer.
 func (c *consumeLoop) hasUnguardedOrder() bool {
-	return c.Window() > 0 && c.wanted.Load().FIFO && !c.b.topology.traitsOf(c.handle.ledger).singleConsumer
+	return (c.Window() > 0 || c.hasLeader.Load()) && c.wanted.Load().FIFO && !c.b.topology.traitsOf(c.handle.ledger).singleConsumer
 }
 
 // Buffered returns the number of requeued messages that the consumer holds until it can return them

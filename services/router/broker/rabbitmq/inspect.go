@@ -204,11 +204,16 @@ var errBusy = errors.New("the queue did not report its depth in time")
 // awaitRequeued polls until a queue has at least n messages or no longer exists. It returns false
 // after that many polls, because another consumer has then taken the messages.
 func (p *prober) awaitRequeued(ctx context.Context, name string, n int64, polls int) (bool, error) {
+	return p.await(ctx, name, polls, func(q amqp.Queue) bool { return int64(q.Messages) >= n })
+}
+
+// await polls until a queue's counts satisfy ok or it no longer exists. It returns false after that many polls.
+func (p *prober) await(ctx context.Context, name string, polls int, ok func(amqp.Queue) bool) (bool, error) {
 	for range polls {
 		q, exists, err := p.passive(ctx, name)
-		requeued := err == nil && (!exists || int64(q.Messages) >= n)
-		if requeued || err != nil || !driverutil.Sleep(ctx, requeuePollInterval) {
-			return requeued, err
+		done := err == nil && (!exists || ok(q))
+		if done || err != nil || !driverutil.Sleep(ctx, requeuePollInterval) {
+			return done, err
 		}
 	}
 	return false, nil

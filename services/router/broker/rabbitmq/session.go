@@ -20,6 +20,9 @@ import (
 
 // session is the consumer state for the lifetime of one channel. Only the session's goroutine uses
 // the channel.
+//
+// A quorum queue puts a delivery that is in transit to a canceled consumer behind all other messages. The consumer of a
+// FIFO queue is therefore canceled only while it has no credit. Otherwise it ends with its channel, which keeps the order.
 type session struct {
 	c    *consumeLoop
 	ch   *amqp.Channel
@@ -111,14 +114,14 @@ func (x *session) settle(tag string, requeue bool, done func(written bool)) {
 }
 
 // run consumes and settles until the channel closes or ctx ends. It returns nil if it has closed the
-// channel to requeue the messages of a FIFO queue.
+// channel to stop or replace the consumer of a FIFO queue.
 func (x *session) run(ctx context.Context) error {
 	closed := x.ch.NotifyClose(make(chan *amqp.Error, 1))
 	for {
 		if err := x.adjust(); err != nil {
 			return closeReason(closed, err)
 		}
-		if x.holdsOnlyRequeues() {
+		if x.shouldClose() {
 			return x.requeueInOrder(ctx)
 		}
 		select {
@@ -135,9 +138,9 @@ func (x *session) run(ctx context.Context) error {
 		case reply := <-x.c.IdleChecks():
 			err := x.adjust()
 			x.flush()
-			if err == nil && x.holdsOnlyRequeues() {
+			if err == nil && x.shouldClose() {
 				err = x.requeueInOrder(ctx)
-				reply <- false
+				reply <- err == nil && len(x.requeueBuffer) == 0 && !x.rejected
 				return err
 			}
 			reply <- err == nil && len(x.consumers)+len(x.requeueBuffer) == 0 && !x.rejected
@@ -211,22 +214,26 @@ func (x *session) adjust() error {
 			return err
 		}
 	}
-	more := x.capacity()
-	if more <= 0 || !x.shouldAddConsumer(more) {
-		return nil
-	}
-	if x.fifo && len(x.consumers) > 0 {
+	x.redeliverBuffered()
+	if x.window > 0 && x.hasUnwantedFIFOConsumer() && x.canceledUnsettled == 0 && x.unsettled() >= x.consumers[0].prefetch {
 		if err := x.cancelConsumers(); err != nil {
 			return err
 		}
-		more = x.capacity()
 	}
-	return x.startConsumer(more)
+	if more := x.capacity(); more > 0 && x.shouldAddConsumer(more) {
+		return x.startConsumer(more)
+	}
+	return nil
+}
+
+// hasUnwantedFIFOConsumer reports whether a FIFO queue prefetches more than its window, or less than half of it.
+func (x *session) hasUnwantedFIFOConsumer() bool {
+	return x.fifo && len(x.consumers) > 0 && (x.consumers[0].prefetch > x.window || 2*x.consumers[0].prefetch < x.window)
 }
 
 // setWindow adopts a new window and cancels the consumers that cannot be extended to it.
 func (x *session) setWindow(window int) error {
-	if !x.canExtendTo(window) {
+	if !x.fifo && !x.canExtendTo(window) {
 		if err := x.cancelConsumers(); err != nil {
 			return err
 		}
@@ -235,7 +242,6 @@ func (x *session) setWindow(window int) error {
 		x.flush() // buffers the requeues that were requested while consumption was stopped
 	}
 	x.window = window
-	x.redeliverBuffered()
 	if x.canceledUnsettled == 0 || x.maxUnsettled < window {
 		x.maxUnsettled = window
 	}
@@ -244,33 +250,26 @@ func (x *session) setWindow(window int) error {
 
 // canExtendTo reports whether an additional consumer can provide the window, so that deliveries need not stop.
 func (x *session) canExtendTo(window int) bool {
-	return !x.fifo && window > x.window && len(x.consumers) < maxConsumers && !x.c.b.topology.traitsOf(x.c.handle.ledger).singleConsumer
+	return window > x.window && len(x.consumers) < maxConsumers && !x.c.b.topology.traitsOf(x.c.handle.ledger).singleConsumer
 }
 
 // shouldAddConsumer reports whether the capacity for more messages justifies starting another
 // consumer. It keeps the number of consumers low, and avoids a second one on a FIFO queue, where
 // only one consumer receives messages.
 func (x *session) shouldAddConsumer(more int) bool {
-	switch {
-	case len(x.consumers) == 0, x.canceledUnsettled == 0:
-		return true
-	case x.fifo:
-		return false
+	if x.fifo {
+		return len(x.consumers) == 0
 	}
-	return len(x.consumers) < maxConsumers || more >= x.window/4
+	return x.canceledUnsettled == 0 || len(x.consumers) < maxConsumers || more >= x.window/4
 }
 
 const maxConsumers = 16
 
-// capacity returns how many more messages can be prefetched. It returns 0 for a FIFO queue that
-// already prefetches at least half of its window.
+// capacity returns how many more messages can be prefetched.
 func (x *session) capacity() int {
 	present := 0
 	for _, t := range x.consumers {
 		present += t.prefetch
-	}
-	if x.fifo && 2*present >= x.window {
-		return 0
 	}
 	return min(x.window, x.maxUnsettled-x.canceledUnsettled) - present
 }
@@ -347,8 +346,15 @@ func (x *session) cancelConsumers() error {
 // maxArrivalBatch limits the deliveries passed to the shard at once.
 const maxArrivalBatch = 256
 
-// deliver passes d to the shard, together with any deliveries already received.
+// deliver passes d to the shard, together with any deliveries already received. It buffers the deliveries of a stopped
+// FIFO queue instead.
 func (x *session) deliver(d amqp.Delivery) {
+	if x.fifo && x.window == 0 {
+		x.track(&d)
+		x.requeueBuffer = append(x.requeueBuffer, d.DeliveryTag)
+		x.c.buffered.Add(1)
+		return
+	}
 	batch := make([]driver.Delivery, 0, 1+min(len(x.incoming), maxArrivalBatch))
 	batch = append(batch, x.track(&d))
 	if x.initialBatch > 1 {
@@ -405,7 +411,7 @@ func (x *session) flush() {
 // bufferRequeues holds the requeues of a paused FIFO queue for requeueInOrder, because a quorum queue
 // puts a rejected message behind all others. It returns the settlements to send now.
 func (x *session) bufferRequeues(all []settlement) []settlement {
-	if !x.fifo || x.window > 0 {
+	if !x.fifo || x.window > 0 && x.c.Window() > 0 { // the window may have closed since the last adjustment
 		return all
 	}
 	now := make([]settlement, 0, len(all))
@@ -420,19 +426,27 @@ func (x *session) bufferRequeues(all []settlement) []settlement {
 	return now
 }
 
-// holdsOnlyRequeues reports whether all unsettled deliveries are waiting in requeueBuffer.
-func (x *session) holdsOnlyRequeues() bool {
-	return len(x.requeueBuffer) > 0 && len(x.requeueBuffer) == x.unsettled()
+// shouldClose reports whether a FIFO queue has messages to requeue or a consumer to end, and no delivery to settle.
+func (x *session) shouldClose() bool {
+	return len(x.requeueBuffer) == x.unsettled() && (len(x.requeueBuffer) > 0 || x.hasUnwantedFIFOConsumer())
 }
 
 // requeueInOrder closes the channel, which returns its deliveries to the head of the queue. It waits until
-// the broker counts them, so that the next consumer cannot receive later messages first.
+// the broker counts them, so that the next consumer cannot receive later messages first. The number of deliveries in
+// transit is unknown, but the broker requeues them when it removes their consumer.
 func (x *session) requeueInOrder(ctx context.Context) error {
 	queue := x.c.handle.queue
 	before, err := x.ch.QueueDeclarePassive(queue, true, false, false, false, nil)
-	if err = errors.Join(err, x.shutdown()); err == nil {
-		_, err = x.c.b.prober.awaitRequeued(ctx, queue, int64(before.Messages+len(x.requeueBuffer)), maxDLQRequeuePolls)
+	if err = errors.Join(err, x.shutdown()); err != nil {
+		return err
 	}
+	isCounted, err := x.c.b.prober.await(ctx, queue, maxDLQRequeuePolls, func(q amqp.Queue) bool {
+		if len(x.consumers) > 0 {
+			return q.Consumers < max(1, before.Consumers)
+		}
+		return q.Messages >= before.Messages+len(x.requeueBuffer)
+	})
+	x.rejected = !isCounted
 	return err
 }
 
