@@ -437,7 +437,7 @@ func (x *session) shouldClose() bool {
 func (x *session) requeueInOrder(ctx context.Context) error {
 	queue := x.c.handle.queue
 	before, err := x.ch.QueueDeclarePassive(queue, true, false, false, false, nil)
-	if err = errors.Join(err, x.shutdown()); err != nil {
+	if err := errors.Join(err, x.shutdown()); err != nil {
 		return err
 	}
 	isCounted, err := x.c.b.prober.await(ctx, queue, maxDLQRequeuePolls, func(q amqp.Queue) bool {
