@@ -84,6 +84,26 @@ func TestSnapshot_IsNotIdleWithoutServices(t *testing.T) {
 	}
 }
 
+func TestSnapshot_HasNewWorkOnlyIfCertain(t *testing.T) {
+	for name, tt := range map[string]struct {
+		ready, reported, blocked int64
+		doubt                    string
+		want                     bool
+	}{
+		"blocked":                        {ready: 1, blocked: 1},
+		"blocked and still in the depth": {ready: 2, reported: 1, blocked: 1},
+		"dead letters unknown":           {ready: 1, doubt: "the broker is unavailable"},
+		"unblocked in the shard":         {ready: 3, reported: 1, blocked: 1, want: true},
+		"unblocked on the broker":        {ready: 1, reported: 1, want: true},
+	} {
+		route := &routeSnapshot{ExecutionCounts: protocol.ExecutionCounts{Ready: tt.ready}, reported: tt.reported, blocked: tt.blocked}
+		c := &snapshot{routes: map[string]*routeSnapshot{"r": route}, doubt: tt.doubt}
+		if got := c.hasNewWork(); got != tt.want {
+			t.Errorf("%s: got %t, want %t", name, got, tt.want)
+		}
+	}
+}
+
 func TestSnapshot_ShowsMessageInHandoverOnce(t *testing.T) {
 	s := &snapshot{routes: map[string]*routeSnapshot{"r": {ExecutionCounts: protocol.ExecutionCounts{Published: 2, Delayed: 1, InHandover: 3}}}}
 	s.dropDoubleCounts()

@@ -98,7 +98,7 @@ func (t *Table) conclude(r *run, c *snapshot) {
 			t.open(r)
 			t.put(r)
 		}
-	case r.State == protocol.ExecutionFailed && c.active() > total.InHandover:
+	case r.State == protocol.ExecutionFailed && c.hasNewWork():
 		t.resume(r)
 	case !c.isIdle():
 	case c.isTracked:

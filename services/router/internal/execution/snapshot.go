@@ -59,6 +59,7 @@ type routeSnapshot struct {
 	onBrokers int64                 // its pending items; like expected, 0 if the shard holds any
 	deadItems int64                 // the part of Failed that was dead-lettered
 	blocked   int64                 // the part of Ready that waits for failed items
+	reported  int64                 // the part of Ready that comes from the brokers' depths
 	// maybeBlocked counts the pending items of a failed execution that may wait on a broker behind a dead letter. The
 	// shard finds out only when a consumer receives them.
 	maybeBlocked int64
@@ -96,6 +97,20 @@ func (c *snapshot) active() (n int64) {
 		n += r.Pending() - r.blocked
 	}
 	return n
+}
+
+// hasNewWork reports whether a failed execution certainly has a message that can finish without a redrive or a skip.
+//
+// The depth of a queue with blocked messages is no proof, because it can still include those that the shard has received.
+// A foreign message in such a queue resumes the execution when it arrives.
+func (c *snapshot) hasNewWork() bool {
+	n := c.active() - c.total().InHandover
+	for _, r := range c.routes {
+		if r.blocked > 0 {
+			n -= min(r.reported, max(0, r.Ready-r.blocked))
+		}
+	}
+	return n > 0 && c.doubt == ""
 }
 
 // isIdle reports whether the execution certainly has only failed items and messages that wait for them.
