@@ -155,7 +155,7 @@ func (d *Directory) Workers(ctx context.Context) ([]wire.Worker, error) {
 func (d *Directory) Subscriptions(ctx context.Context) (all []wire.Subscription, err error) {
 	infos, err := d.subscriptionsOf(ctx, "", "")
 	for _, info := range infos {
-		all = append(all, info.Subscription)
+		all = append(all, *info.Subscription)
 	}
 	return all, err
 }

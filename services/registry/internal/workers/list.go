@@ -73,7 +73,9 @@ func (d *Directory) ListSubscriptions(ctx context.Context, q wire.SubscriptionsR
 	}
 	from := min(q.Offset, len(all))
 	to := min(from+min(limit, kv.MaxPageItems), len(all))
-	page.Subscriptions = append(page.Subscriptions, all[from:to]...)
+	for _, s := range all[from:to] {
+		page.Subscriptions = append(page.Subscriptions, wire.SubscriptionInfo{Subscription: *s.Subscription, WorkerName: s.worker.Name, Namespace: s.worker.Namespace})
+	}
 	page.More = to < len(all)
 	if !q.Effective {
 		return page, nil
@@ -85,18 +87,25 @@ func (d *Directory) ListSubscriptions(ctx context.Context, q wire.SubscriptionsR
 	return page, d.addEffective(ctx, listed)
 }
 
+// cachedSubscription points into the cache, so that sorting all subscriptions for one page copies none of them.
+type cachedSubscription struct {
+	*wire.Subscription
+
+	worker *workerDoc
+}
+
 // subscriptionsOf returns the subscriptions that match an execution and a topic. An empty argument
 // matches all.
-func (d *Directory) subscriptionsOf(ctx context.Context, execution, topic string) (all []wire.SubscriptionInfo, _ error) {
+func (d *Directory) subscriptionsOf(ctx context.Context, execution, topic string) (all []cachedSubscription, _ error) {
 	cache, err := d.synced(ctx)
 	for _, doc := range cache.all() {
-		for _, sub := range doc.Subscriptions {
-			if (execution == "" || sub.Execution == execution) && (topic == "" || sub.Topic == topic) {
-				all = append(all, wire.SubscriptionInfo{Subscription: sub, WorkerName: doc.Name, Namespace: doc.Namespace})
+		for i := range doc.Subscriptions {
+			if sub := &doc.Subscriptions[i]; (execution == "" || sub.Execution == execution) && (topic == "" || sub.Topic == topic) {
+				all = append(all, cachedSubscription{sub, doc})
 			}
 		}
 	}
-	slices.SortFunc(all, func(a, b wire.SubscriptionInfo) int {
+	slices.SortFunc(all, func(a, b cachedSubscription) int {
 		return cmp.Or(strings.Compare(a.Queue, b.Queue), strings.Compare(a.ID, b.ID))
 	})
 	return all, err
