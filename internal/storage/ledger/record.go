@@ -213,6 +213,13 @@ func appendCounters(b []byte, c *counters) []byte {
 
 // decodeRecord decodes one record. The raw fields of the record and its recipients alias b.
 func decodeRecord(b []byte, intern message.Interner) (r record, err error) {
+	err = r.decode(b, intern)
+	return r, err
+}
+
+// decode replaces r with the record in b. It reuses the memory of r.to.
+func (r *record) decode(b []byte, intern message.Interner) (err error) {
+	*r = record{to: r.to[:0]}
 	var slotNumbers []uint64
 	f := pbwire.NewReader(b)
 	for f.Next() {
@@ -237,7 +244,7 @@ func decodeRecord(b []byte, intern message.Interner) (r record, err error) {
 			r.decodePlain(&f, intern)
 		}
 		if err != nil {
-			return r, err
+			return err
 		}
 	}
 	if err = f.Err; err == nil {
@@ -246,7 +253,7 @@ func decodeRecord(b []byte, intern message.Interner) (r record, err error) {
 	if err == nil {
 		err = r.setSlotNumbers(slotNumbers)
 	}
-	return r, err
+	return err
 }
 
 // setSlotNumbers completes the deduplication keys of a decoded record. numbers belongs to r.dedupEntries.

@@ -233,15 +233,14 @@ func (t *recovery) applyFrame(s jslog.Frame) error {
 	return nil
 }
 
-// decodeRecords appends a frame's records to list.
+// decodeRecords appends a frame's records to list. It reuses the memory of the records beyond the length of list.
 func decodeRecords(list []record, records []byte, intern message.Interner) ([]record, error) {
 	count := 0
 	_ = eachRecord(records, func(uint32, []byte) error { count++; return nil }) // the second pass returns the error
 	list = slices.Grow(list, count)
 	err := eachRecord(records, func(_ uint32, raw []byte) error {
-		r, err := decodeRecord(raw, intern)
-		list = append(list, r)
-		return err
+		list = list[:len(list)+1]
+		return list[len(list)-1].decode(raw, intern)
 	})
 	return list, err
 }

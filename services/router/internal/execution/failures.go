@@ -60,15 +60,19 @@ func (t *Table) AddRemovals(queueName string, change wire.Removals) {
 
 // auditItems finds the items that storage damage has removed. It must be called when the shard opens.
 func (t *Table) auditItems() {
-	messages := make(map[*ledger.Queue]int64)
+	leaving := make(map[*ledger.Queue]int64)
 	for e := range t.Ledger.Scan() {
-		if !e.IsLeaving() {
-			messages[e.Queue]++
+		if e.IsLeaving() {
+			leaving[e.Queue]++
 		}
 	}
 	for at := range t.Ledger.Queues() {
+		messages := at.Live - leaving[at]
+		if item.Unfinished(at.Counters.All()) <= messages { // the usual case, which needs no lookup by name
+			continue
+		}
 		r := t.of(at.Name)
-		if r == nil || !t.isTracked(r) || r.HasForeign || t.brokerOf(at.Name) != "" || !t.Items.Audit(at.Name, t.Queues.Counters(at.Name), messages[at]) {
+		if r == nil || !t.isTracked(r) || r.HasForeign || t.brokerOf(at.Name) != "" || !t.Items.Audit(at.Name, t.Queues.Counters(at.Name), messages) {
 			continue
 		}
 		// The lost item could be the final stage, or a member of any join.

@@ -129,7 +129,9 @@ type run struct {
 func (t *Table) Open() {
 	t.checks.ctx, t.checks.cancel = context.WithCancel(context.Background()) //nolint:fatcontext // a table is opened once
 	for at := range t.Ledger.Queues() {
-		t.Track(at.Name)
+		if at.OwnerState == nil { // otherwise the shard has tracked the queue while restoring its messages
+			t.Track(at.Name)
+		}
 		isActive := at.Live > 0 && t.Items.Counts(at.Name).Dead == 0 // otherwise, dead letters may block the messages
 		if r := t.of(at.Name); r != nil && (isActive || r.State == "" && ledger.TotalIn(at.Counters.All()) > 0) {
 			t.Start(at.Name) // a crash can separate a message from the change of the record

@@ -58,7 +58,7 @@ func (ac *Actions) Apply(d *delivery.Delivery, v wire.Decision) {
 	if q.IsFIFO() && v.Action == wire.ActionRetryAt {
 		v.Action = wire.ActionHold // a FIFO retry must keep its position, even if the retry service ignores ordering
 	}
-	if isPostponement(outcome) && v.Action != wire.ActionDeadLetter && (q.IsEphemeral() || q.Kind == scope.KindListener) {
+	if isPostponement(outcome) && v.Action != wire.ActionDeadLetter && (q.IsEphemeral() || q.Kind() == scope.KindListener) {
 		v.Action = wire.ActionHold // the message waits in the shard, so that it ends with its subscriber
 	} else {
 		v.Action = ac.supportedAction(e, v.Action)

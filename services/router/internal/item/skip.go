@@ -91,12 +91,16 @@ func (t *Table) MarkLost(execution string) {
 	}
 }
 
+// Unfinished returns the number of a queue's published messages that were not acknowledged, filtered out or replaced.
+func Unfinished(n *[ledger.NumCounters]uint64) int64 {
+	return int64(n[ledger.Published]) - int64(n[ledger.Acknowledged]+n[ledger.Filtered]+n[ledger.Replaced])
+}
+
 // Audit compares a queue's counters with its records and the number of its messages that are not in a handover. It
 // stages a failure for the items that storage damage has removed without a trace, and reports whether there are any.
 func (t *Table) Audit(queueName string, n *[ledger.NumCounters]uint64, messages int64) (hasLoss bool) {
 	c := t.Counts(queueName)
-	finished := int64(n[ledger.Acknowledged] + n[ledger.Filtered] + n[ledger.Replaced])
-	missing := int64(n[ledger.Published]) - finished - messages - c.Absent - c.Pending - c.Failed - c.Skipped
+	missing := Unfinished(n) - messages - c.Absent - c.Pending - c.Failed - c.Skipped
 	if missing <= 0 {
 		return false
 	}

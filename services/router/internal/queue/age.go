@@ -61,10 +61,11 @@ func (q *Queue) RecordDispatch(e *broker.Entry, m *broker.Message) time.Duration
 
 // Latencies returns the histograms of the queue's route, which count toward the user of its first delivery e.
 func (q *Queue) Latencies(e *broker.Entry) *latency.Route {
-	if q.latencies == nil {
-		q.latencies = q.table.Latencies.Route(q.Name, e.Publisher())
+	t := q.telemetry.Edit()
+	if t.latencies == nil {
+		t.latencies = q.table.Latencies.Route(q.Name, e.Publisher())
 	}
-	return q.latencies
+	return t.latencies
 }
 
 // EstimateRemoteAge estimates how long the first message on a remote broker has been ready, because

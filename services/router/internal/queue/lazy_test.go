@@ -2,7 +2,15 @@ package queue
 
 import (
 	"testing"
+	"unsafe"
 )
+
+// A mesh can have hundreds of thousands of queues with one message each.
+func TestQueue_FitsSizeClass(t *testing.T) {
+	if size := unsafe.Sizeof(Queue{}); size > 352 {
+		t.Errorf("got %d bytes per queue, want at most 352 (its allocation size class): make a rarely used field lazy", size)
+	}
+}
 
 func TestLazy_AllocatesOnlyOnEdit(t *testing.T) {
 	var v lazy[int]

@@ -156,7 +156,7 @@ func (tb *Table) SetOptions(name string, o wire.StoredOptions) {
 
 // TimeoutMs returns the time limit of a delivery from q under the policy p.
 func (q *Queue) TimeoutMs(p Policy) int64 {
-	if p.TimeoutMs == 0 && q.Topic != "" && q.Kind != scope.KindListener {
+	if p.TimeoutMs == 0 && q.Topic() != "" && q.Kind() != scope.KindListener {
 		p.TimeoutMs = q.table.Settings.Current().Observers.ActivationTimeoutMs
 	}
 	return cmp.Or(p.TimeoutMs, protocol.DefaultTimeoutMs)
@@ -180,7 +180,7 @@ func (tb *Table) ClearOptions(q *Queue) {
 }
 
 func (tb *Table) persistOptions(q *Queue) {
-	if q.Kind == scope.KindListener { // a non-durable queue has one subscriber, which always carries the current options
+	if q.Kind() == scope.KindListener { // a non-durable queue has one subscriber, which always carries the current options
 		return
 	}
 	var own *wire.StoredOptions

@@ -51,7 +51,7 @@ func (q *Queue) Backlog() int64 {
 	for _, list := range q.filtering.Get().deferred {
 		n += list.Len()
 	}
-	return int64(n) + q.staged
+	return int64(n) + q.Staged()
 }
 
 // HasIdleHandler reports whether q's consumers have fewer of its deliveries than they can run at once.

@@ -57,13 +57,9 @@ type Queue struct {
 	unreadable  int32 // entries in StateUnreadable
 	awaitingKey int32 // entries in StateAwaitingKey
 
-	counts          *counterDeltas       // changes since the last flush; nil if there are none
-	spanDestination *tracing.Destination // created on first use
-	latencies       *latency.Route       // looked up on first use
-
-	// The following fields apply to the queue of a topic subscriber.
-	Topic string
-	Kind  scope.Kind
+	counts     *counterDeltas // changes since the last flush; nil if there are none
+	telemetry  lazy[telemetry]
+	subscriber lazy[subscriber] // unset unless this is the queue of a topic subscriber
 
 	awaitsLoad bool // listed in Backlog.waiting
 	isDormant  bool // see Routes.TrimIdle
@@ -86,6 +82,23 @@ type Queue struct {
 
 	nextInRound *Queue
 }
+
+// telemetry holds what a queue needs to report its deliveries.
+type telemetry struct {
+	spanDestination *tracing.Destination // created on first use
+	latencies       *latency.Route       // looked up on first use
+}
+
+type subscriber struct {
+	topic string
+	kind  scope.Kind
+}
+
+// Topic returns the topic of a subscriber's queue, or "" for any other queue.
+func (q *Queue) Topic() string { return q.subscriber.Get().topic }
+
+// Kind returns the kind of a subscriber's queue, or "" for any other queue.
+func (q *Queue) Kind() scope.Kind { return q.subscriber.Get().kind }
 
 // fifoState is the part of a queue that only FIFO order uses, apart from the groups.
 type fifoState struct {
@@ -200,9 +213,9 @@ func (q *Queue) FifoPrefetch() int {
 // being committed.
 func (q *Queue) StoredSize() (messages, bytes int64) {
 	if q.Stored == nil {
-		return q.staged, q.stagedBytes
+		return q.Staged(), q.stagedBytes
 	}
-	return q.Stored.Live + q.staged, q.Stored.Bytes + q.stagedBytes
+	return q.Stored.Live + q.Staged(), q.Stored.Bytes + q.stagedBytes
 }
 
 // IsIdle reports whether the queue has no operation in progress, and no consumer other than those that
@@ -294,8 +307,9 @@ func (q *Queue) StalledFor(now int64) time.Duration {
 // Destination returns the description of the queue that trace spans use as their messaging
 // destination.
 func (q *Queue) Destination() *tracing.Destination {
-	if q.spanDestination == nil {
-		q.spanDestination = tracing.NewDestination(q.Name)
+	t := q.telemetry.Edit()
+	if t.spanDestination == nil {
+		t.spanDestination = tracing.NewDestination(q.Name)
 	}
-	return q.spanDestination
+	return t.spanDestination
 }

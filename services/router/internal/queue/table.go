@@ -106,12 +106,12 @@ func (tb *Table) Open() {
 func (tb *Table) newQueue(name string) *Queue {
 	q := &Queue{Name: name, table: tb, Options: &noOptions, Policy: &defaultPolicy}
 	if n, ok := scope.ParseSubscriber(name); ok {
-		q.Topic, q.Kind = n.Topic, n.Kind
+		*q.subscriber.Edit() = subscriber{topic: n.Topic, kind: n.Kind}
 	}
 	if named, ok := scope.NamedQueue(name); ok {
 		q.Jobs = &JobState{Name: named, byFunction: make(map[clientwire.FunctionSpec]*functionQueue)}
 	}
-	q.store = tb.Stores.ForQueue(q.Name, q.Kind)
+	q.store = tb.Stores.ForQueue(q.Name, q.Kind())
 	return q
 }
 

@@ -2,20 +2,20 @@ package queue
 
 // transit counts the messages that are entering or leaving a queue.
 type transit struct {
-	staged, stagedBytes int64
-	inHandover          int64
-	inFlight, deciding  int32
-	handovers           uint32
+	stagedBytes        int64
+	staged, inHandover int32
+	inFlight, deciding int32
+	handovers          uint32
 	// Scheduling counts the scheduled entries whose handover to the retry service is being committed.
 	Scheduling int32
 }
 
 // Staged returns the number of publishes that are being committed.
-func (t *transit) Staged() int64 { return t.staged }
+func (t *transit) Staged() int64 { return int64(t.staged) }
 
 // AddStaged counts publishes that are being committed. Negative values remove finished ones.
 func (q *Queue) AddStaged(messages, bytes int64) {
-	q.staged += messages
+	q.staged += int32(messages)
 	q.stagedBytes += bytes
 	q.backlogChanged()
 }
@@ -33,7 +33,7 @@ func (t *transit) BeginDecision() { t.deciding++ }
 func (t *transit) EndDecision() { t.deciding-- }
 
 // InHandover returns the number of entries that are being transferred to the retry or DLQ service.
-func (t *transit) InHandover() int64 { return t.inHandover }
+func (t *transit) InHandover() int64 { return int64(t.inHandover) }
 
 // Handovers returns the number of calls of BeginHandover. It may wrap around.
 func (t *transit) Handovers() uint32 { return t.handovers }

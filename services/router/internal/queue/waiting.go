@@ -11,7 +11,7 @@ import (
 func (q *Queue) ReadyCount() int64 {
 	n := int64(q.RemoteEntryCount() - q.InFlight())
 	if q.Stored != nil {
-		n += q.Stored.Live - q.inHandover - int64(q.Delayed+q.Scheduling)
+		n += q.Stored.Live - int64(q.inHandover+q.Delayed+q.Scheduling)
 	}
 	return max(0, n)
 }

@@ -121,7 +121,7 @@ func (b *Bindings) Restore() {
 			b.Log.Warn("failed to decode topic binding; the queue stays bound", "queue", name, "error", err)
 		}
 		if b.byQueue[q].Ended {
-			b.missed.add(q.Topic, q.Name)
+			b.missed.add(q.Topic(), q.Name)
 			b.UnbindIfExpired(q) // the previous owner may have stopped before unbinding
 			continue
 		}
@@ -147,7 +147,7 @@ func (b *Bindings) IsBound(q *queue.Queue) bool { return b.byQueue[q] != nil }
 
 // OnConsumerAttached binds q to its topic and cancels its retention timer.
 func (b *Bindings) OnConsumerAttached(q *queue.Queue) {
-	if q.Topic == "" {
+	if q.Topic() == "" {
 		return
 	}
 	delete(b.unconfirmed, q)
@@ -157,7 +157,7 @@ func (b *Bindings) OnConsumerAttached(q *queue.Queue) {
 	switch {
 	case b.byQueue[q] == nil || b.byQueue[q].Ended:
 		b.byQueue[q] = &binding{BoundAt: time.Unix(0, b.Clock.Wall).UTC(), MissedBefore: missedBefore}
-		b.missed.remove(q.Topic, q.Name)
+		b.missed.remove(q.Topic(), q.Name)
 		b.addToTopic(q)
 	case !b.byQueue[q].DetachedAt.IsZero():
 		b.byQueue[q].DetachedAt, b.byQueue[q].Until = time.Time{}, time.Time{}
@@ -176,7 +176,7 @@ func (b *Bindings) OnConsumerDetached(q *queue.Queue) {
 	}
 	delete(b.unconfirmed, q)
 	switch {
-	case q.Kind == scope.KindListener:
+	case q.Kind() == scope.KindListener:
 		b.unbind(q)
 		for e := range b.Stores.EntriesOf(q.Name) {
 			b.Tracker.Discard(e)
@@ -220,9 +220,9 @@ func (b *Bindings) unbind(q *queue.Queue) {
 	if !b.byQueue[q].Ended {
 		b.removeFromTopic(q)
 	}
-	b.missed.remove(q.Topic, q.Name)
+	b.missed.remove(q.Topic(), q.Name)
 	delete(b.byQueue, q)
-	b.Stores.Unbind(q.Name, q.Topic)
+	b.Stores.Unbind(q.Name, q.Topic())
 	b.persist(q)
 }
 
@@ -246,7 +246,7 @@ func (b *Bindings) bindRemote(q *queue.Queue) {
 		b.Waiters.pendingBinds = make(map[remoteBinding]struct{})
 	}
 	b.Waiters.pendingBinds[key] = struct{}{}
-	r.Store.Bind(q.Name, q.Topic, func() { b.Waiters.finishBinds(func(x remoteBinding) bool { return x == key }) })
+	r.Store.Bind(q.Name, q.Topic(), func() { b.Waiters.finishBinds(func(x remoteBinding) bool { return x == key }) })
 }
 
 // Tick expires unconfirmed bindings and retentions, deletes queues whose subscribers are gone for
@@ -268,7 +268,7 @@ func (b *Bindings) expireUnconfirmed() {
 	settings := b.Queues.Settings.Current()
 	inGracePeriod := b.Clock.Now < b.openedAt+int64(settings.ObserverGrace())
 	for q := range b.unconfirmed {
-		if q.Kind == scope.KindListener || !inGracePeriod {
+		if q.Kind() == scope.KindListener || !inGracePeriod {
 			b.OnConsumerDetached(q)
 		}
 	}
@@ -301,7 +301,7 @@ func (b *Bindings) NextDeadline() int64 {
 func (b *Bindings) Describe(q *queue.Queue, info *wire.QueueInfo) {
 	if x := b.byQueue[q]; x != nil {
 		info.DetachedAt, info.Receiving = x.DetachedAt, !x.Ended
-		if q.Kind != scope.KindListener {
+		if q.Kind() != scope.KindListener {
 			info.Retention, info.RetentionDefault = b.retention(q), q.Options.Retention == ""
 		}
 		if info.Receiving {

@@ -14,7 +14,7 @@ const queueDeleteDelay = int64(5 * time.Second)
 
 // IsDefunct reports whether q belongs to a departed listener or was deleted by an operator.
 func (b *Bindings) IsDefunct(q *queue.Queue) bool {
-	return q.Topic != "" && (q.Kind == scope.KindListener || b.deleted[q]) && b.byQueue[q] == nil
+	return q.Topic() != "" && (q.Kind() == scope.KindListener || b.deleted[q]) && b.byQueue[q] == nil
 }
 
 // DeleteObserverQueue unbinds an observer's queue from its topic and discards its messages.

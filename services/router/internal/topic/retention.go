@@ -83,7 +83,7 @@ func (b *Bindings) endRetention(q *queue.Queue) {
 	delete(b.retained, q)
 	b.byQueue[q].Ended = true
 	b.removeFromTopic(q)
-	b.missed.add(q.Topic, q.Name)
+	b.missed.add(q.Topic(), q.Name)
 	b.UnbindIfExpired(q)
 	b.persist(q)
 }
@@ -93,7 +93,7 @@ func (b *Bindings) endRetention(q *queue.Queue) {
 // to route them.
 func (b *Bindings) UnbindIfExpired(q *queue.Queue) {
 	if r := q.Remote(); r != nil && q.Staged() == 0 && b.byQueue[q] != nil && b.byQueue[q].Ended {
-		r.Store.Unbind(q.Name, q.Topic)
+		r.Store.Unbind(q.Name, q.Topic())
 	}
 }
 

@@ -25,10 +25,10 @@ func (b *Bindings) Topics() iter.Seq[*Topic] { return maps.Values(b.byTopic) }
 
 // addToTopic adds q to its topic and binds it on its broker.
 func (b *Bindings) addToTopic(q *queue.Queue) {
-	t := b.byTopic[q.Topic]
+	t := b.byTopic[q.Topic()]
 	if t == nil {
 		t = &Topic{}
-		b.byTopic[q.Topic] = t
+		b.byTopic[q.Topic()] = t
 	}
 	t.Queues = append(slices.Clip(t.Queues), q)
 	t.Copies = append(slices.Clip(t.Copies), broker.Copy{Queue: q.Name})
@@ -38,11 +38,11 @@ func (b *Bindings) addToTopic(q *queue.Queue) {
 
 // removeFromTopic removes q from its topic's list of queues.
 func (b *Bindings) removeFromTopic(q *queue.Queue) {
-	t := b.byTopic[q.Topic]
+	t := b.byTopic[q.Topic()]
 	i := slices.Index(t.Queues, q)
 	t.Queues = slices.Delete(slices.Clone(t.Queues), i, i+1)
 	t.Copies = slices.Delete(slices.Clone(t.Copies), i, i+1)
 	if len(t.Queues) == 0 {
-		delete(b.byTopic, q.Topic)
+		delete(b.byTopic, q.Topic())
 	}
 }

@@ -116,7 +116,7 @@ func (mg *Migrator) PlaceAll() {
 
 // PlaceQueue directs q's publishes to the broker that the current placement specifies.
 func (mg *Migrator) PlaceQueue(q *queue.Queue) {
-	if to := mg.Stores.ForQueue(q.Name, q.Kind); to != q.Store() {
+	if to := mg.Stores.ForQueue(q.Name, q.Kind()); to != q.Store() {
 		if q.Hold() == queue.HoldTransfer { // the messages in transfer would become part of the new segment
 			mg.Queues.AfterTransfer(q, func() { mg.PlaceQueue(q) })
 			return
@@ -142,7 +142,7 @@ func (mg *Migrator) migrateQueue(q *queue.Queue, to broker.Store) {
 
 // ScheduleUnbinds schedules the removal of q's topic binding from its previous brokers.
 func (mg *Migrator) ScheduleUnbinds(q *queue.Queue) {
-	if !mg.Bindings.IsBound(q) || q.Topic == "" {
+	if !mg.Bindings.IsBound(q) || q.Topic() == "" {
 		return
 	}
 	for _, r := range mg.Stores.Remotes {
@@ -190,7 +190,7 @@ func (mg *Migrator) tryUnbind(u pendingUnbind, at int64) bool {
 	case mg.Clock.Now < at || u.remote.PendingPublishes > 0 && mg.Clock.Now < at+maxDetachWait:
 		return false
 	}
-	u.remote.Store.Unbind(u.queue.Name, u.queue.Topic)
+	u.remote.Store.Unbind(u.queue.Name, u.queue.Topic())
 	return true
 }
 

@@ -124,7 +124,7 @@ func (sg *Segments) BeforePublish(queueOrTopic string) {
 
 // trackUnused records whether q's current segment is unused.
 func (sg *Segments) trackUnused(q *queue.Queue, unused bool) {
-	key := cmp.Or(q.Topic, q.Name)
+	key := cmp.Or(q.Topic(), q.Name)
 	if !unused {
 		delete(sg.unused[key], q)
 		if len(sg.unused[key]) == 0 {

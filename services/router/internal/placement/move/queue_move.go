@@ -97,7 +97,7 @@ func (m *queueMove) begin() (sources []string, err error) {
 	q := m.Queues.GetOrCreate(m.name)
 	m.queue, m.ordered, m.emptyAt = q, q.MayBeFIFO(), -1
 	if r := m.Stores.Active(m.target); r != nil {
-		m.keep = m.ordered && q.Topic != "" && r.Info().SeparateTopicStorage
+		m.keep = m.ordered && q.Topic() != "" && r.Info().SeparateTopicStorage
 	}
 	if m.sessions == nil {
 		m.sessions = make(map[*queue.Queue]*session)

@@ -99,7 +99,7 @@ func isMarked(meta *broker.Meta) bool {
 // hasNoTail reports whether a message that is written to q would bypass the backlog of its topic.
 func hasNoTail(q *queue.Queue) bool {
 	r := q.Remote()
-	return q.Topic != "" && r != nil && r.Info().SeparateTopicStorage
+	return q.Topic() != "" && r != nil && r.Info().SeparateTopicStorage
 }
 
 func (a *Appender) isRemoteFIFO(q *queue.Queue) bool {
@@ -306,7 +306,7 @@ func (a *Appender) target(q *queue.Queue) *stores.Remote {
 	if q.IsHeld() || a.Queues.Draining || !a.Lease.HoldsLease() { // a remote broker accepts the writes of a former owner
 		return nil
 	}
-	a.Segments.BeforePublish(cmp.Or(q.Topic, q.Name))
+	a.Segments.BeforePublish(cmp.Or(q.Topic(), q.Name))
 	if a.Segments.HasUncommitted() {
 		return nil
 	}
