@@ -82,8 +82,8 @@ func TestTypeScript_ClientAndWorkerPassMeshTests(t *testing.T) {
 	runToEnd(t, node)
 }
 
+// The test is not parallel: it compiles the SDK, which takes minutes on cores that it shares with other tests.
 func TestTypeScript_QuickStartRunsInNewProject(t *testing.T) {
-	t.Parallel()
 	blocks := codeBlocks(t, harness.TypeScriptSources(t)["README.md"], 4)
 	files := readFiles(t, "testdata/hosts", "app.cts", "check.mjs")
 	files["package.json"], files["jobs.mts"], files["main.mts"] = []byte("{}"), []byte(blocks[1]), []byte(blocks[2])
@@ -123,8 +123,8 @@ func checkNodeHosts(t *testing.T, p *nodeProject) {
 	}
 }
 
+// Like the quick start, this test compiles the SDK and is not parallel.
 func TestExample_ExpressServiceFollowsReports(t *testing.T) {
-	t.Parallel()
 	files := readFiles(t, repo.Path("examples/express"), "README.md", "package.json", "jobs.js", "jobs.test.js", "server.js")
 	blocks := codeBlocks(t, files["README.md"], 3)
 	p := newNodeProject(t, "examples/express", files)
