@@ -70,7 +70,7 @@ test-cluster:
 	$(SUITETEST) ./test/faults/cluster -skip ^TestSoak
 
 test-storage:
-	$(SUITETEST) ./test/faults/storage -parallel 2 -skip ^TestSoak
+	$(SUITETEST) ./test/faults/storage -skip ^TestSoak
 
 test-skew:
 	$(SUITETEST) ./test/deploy/skew -skip ^TestSoak

@@ -2,7 +2,6 @@ package meshtest
 
 import (
 	"flag"
-	"runtime"
 	"strconv"
 	"testing"
 
@@ -23,8 +22,9 @@ func Main(m *testing.M) {
 // number of CPUs. Call it before m.Run.
 func SetParallelism() {
 	flag.Parse()
-	f := flag.Lookup("test.parallel")
-	if f.Value.String() == strconv.Itoa(runtime.GOMAXPROCS(0)) {
-		_ = f.Value.Set(strconv.Itoa(parallel)) // cannot fail for an integer
+	isSet := false
+	flag.Visit(func(f *flag.Flag) { isSet = isSet || f.Name == "test.parallel" })
+	if !isSet {
+		_ = flag.Set("test.parallel", strconv.Itoa(parallel)) // cannot fail for an integer
 	}
 }
