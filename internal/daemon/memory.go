@@ -3,10 +3,10 @@ package daemon
 import (
 	"context"
 	"os"
-	"runtime"
 	"runtime/debug"
 	"runtime/metrics"
 	"sync"
+	"time"
 
 	"github.com/waybill-mq/waybill/internal/shard/quota"
 )
@@ -21,6 +21,11 @@ const (
 	largeHeapPercent = 25
 
 	defaultGCPercent = 100 // the default GOGC
+	// The runtime does not collect a heap that is smaller than GOGC percent of runtimeMinHeap.
+	runtimeMinHeap = 4 << 20
+
+	// gcTuneInterval is shorter than the time that a busy service needs to allocate minGarbage.
+	gcTuneInterval = 50 * time.Millisecond
 )
 
 // TuneGC adjusts the GC target to the live heap until stop is called. It keeps garbage from
@@ -37,40 +42,30 @@ func TuneGC() (stop func()) {
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
-	wg.Go(func() { runGCTuner(ctx) })
+	wg.Go(func() { runGCTuner(ctx, liveHeap) })
 	return func() {
 		cancel()
 		wg.Wait()
 	}
 }
 
-// runGCTuner recomputes the GC percentage after every collection. With a stale percentage, a heap
-// that has since grown would accumulate too much garbage.
-func runGCTuner(ctx context.Context) {
+// runGCTuner keeps the GC percentage in line with the live heap until ctx ends. The percentage for
+// a small heap is in the thousands, so it must not stay in effect once the heap has grown. The
+// tuner polls, because a cleanup or finalizer can miss a collection when all cores are busy.
+func runGCTuner(ctx context.Context, live func() uint64) {
 	defer debug.SetGCPercent(defaultGCPercent)
-	collected := make(chan struct{}, 1)
+	tick := time.Tick(gcTuneInterval)
 	for percent := defaultGCPercent; ; {
-		if next := gcPercent(liveHeap()); next*10 < percent*9 || next*10 > percent*11 {
+		if next := gcPercent(live()); next*10 < percent*9 || next*10 > percent*11 {
 			debug.SetGCPercent(next)
 			percent = next
 		}
-		notifyCollected(collected)
 		select {
-		case <-collected:
+		case <-tick:
 		case <-ctx.Done():
 			return
 		}
 	}
-}
-
-// notifyCollected signals collected after the next garbage collection.
-func notifyCollected(collected chan<- struct{}) {
-	runtime.AddCleanup(new([64]byte), func(collected chan<- struct{}) {
-		select {
-		case collected <- struct{}{}:
-		default:
-		}
-	}, collected)
 }
 
 // gcPercent returns the GOGC value for a live heap of the given size in bytes.
@@ -78,6 +73,7 @@ func gcPercent(live uint64) int {
 	if live == 0 {
 		return defaultGCPercent // no collection has run yet
 	}
+	live = max(live, runtimeMinHeap)
 	limit := max(maxGarbage, live/100*largeHeapPercent)
 	return int(min(max(live, minGarbage), limit) * 100 / live)
 }

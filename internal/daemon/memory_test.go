@@ -1,13 +1,20 @@
 package daemon
 
-import "testing"
+import (
+	"context"
+	"runtime/metrics"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+)
 
 // The allowed garbage must not shrink as the heap grows, or a heap of that size would be collected
 // repeatedly.
 func TestGCPercent_GarbageGrowsWithHeap(t *testing.T) {
 	const mib, rounding = 1 << 20, 1.05 // GOGC is a whole percentage
 	for live, before := uint64(mib), 0.0; live < 4<<30; live += mib {
-		garbage := float64(live) / 100 * float64(gcPercent(live))
+		garbage := float64(max(live, runtimeMinHeap)) / 100 * float64(gcPercent(live))
 		if garbage*rounding < before {
 			t.Fatalf("%d MiB live allows %.0f MiB of garbage, but 1 MiB less allows %.0f", live/mib, garbage/mib, before/mib)
 		}
@@ -16,4 +23,24 @@ func TestGCPercent_GarbageGrowsWithHeap(t *testing.T) {
 			t.Fatalf("%d MiB live allows %.0f MiB of garbage, which is out of bounds", live/mib, garbage/mib)
 		}
 	}
+}
+
+// The percentage for a small heap would delay the next collection of a grown heap by gigabytes.
+func TestGCTuner_AdjustsBeforeNextCollection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		var live atomic.Uint64
+		go runGCTuner(ctx, live.Load)
+		for _, step := range []struct{ live, percent uint64 }{{4 << 20, 1600}, {64 << 20, 100}, {1000 << 20, 25}, {32 << 20, 200}} {
+			live.Store(step.live)
+			time.Sleep(gcTuneInterval)
+			synctest.Wait()
+			sample := []metrics.Sample{{Name: "/gc/gogc:percent"}}
+			metrics.Read(sample)
+			if got := sample[0].Value.Uint64(); got != step.percent {
+				t.Errorf("%d MiB live: got GOGC=%d, want %d", step.live>>20, got, step.percent)
+			}
+		}
+	})
 }
