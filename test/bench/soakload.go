@@ -27,6 +27,8 @@ const (
 	soakTimeout = 3 * time.Minute
 	// bulkyPayload makes the logs of delayed messages and dead letters reach their compaction thresholds within minutes.
 	bulkyPayload = 160 << 10
+	// failedRetention replaces the default of 24 hours, for which a failed execution keeps its queues for a skip.
+	failedRetention = 10 * time.Second
 )
 
 // Routes of the soak's pipelines.
@@ -130,8 +132,21 @@ func (l *soakLoad) hasExpiredSummary(ctx context.Context) bool {
 }
 
 func (s *soakShape) execute(ctx context.Context, c *client.Client, id string) (status client.ExecutionStatus, err error) {
-	if _, err := c.Publish(ctx, client.Queue(id, s.route), make([]byte, s.size), s.publish...); err != nil {
+	queue, data := client.Queue(id, s.route), make([]byte, s.size)
+	if s.state == protocol.ExecutionFailed {
+		_, err = c.StartExecution(ctx, id, client.Start{Input: []client.Message{{To: queue, Data: data}}, Retention: failedRetention})
+	} else {
+		err = s.publishAndEnd(ctx, c, id, queue, data)
+	}
+	if err != nil {
 		return status, err
+	}
+	return c.WaitExecution(ctx, id)
+}
+
+func (s *soakShape) publishAndEnd(ctx context.Context, c *client.Client, id string, queue client.Destination, data []byte) (err error) {
+	if _, err := c.Publish(ctx, queue, data, s.publish...); err != nil {
+		return err
 	}
 	switch {
 	case s.state == protocol.ExecutionCancelled:
@@ -141,10 +156,7 @@ func (s *soakShape) execute(ctx context.Context, c *client.Client, id string) (s
 	default:
 		_, err = c.CloseExecution(ctx, id)
 	}
-	if err != nil {
-		return status, err
-	}
-	return c.WaitExecution(ctx, id)
+	return err
 }
 
 // churn replaces the oldest worker at every churnInterval until isOver. Every fourth one loses its connection
