@@ -1,7 +1,7 @@
 package jswait
 
 import (
-	"cmp"
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -27,7 +27,11 @@ func DecodeReply(body []byte, reply any) error {
 	var status struct {
 		Error *jetstream.APIError `json:"error"`
 	}
-	if err := cmp.Or(json.Unmarshal(body, &status), json.Unmarshal(body, reply)); err != nil {
+	err := json.Unmarshal(body, reply)
+	if err == nil && mayHaveField(body, "error") {
+		err = json.Unmarshal(body, &status)
+	}
+	if err != nil {
 		return fmt.Errorf("malformed reply from JetStream: %w", err)
 	}
 	if status.Error != nil {
@@ -41,3 +45,7 @@ func HasCode(err error, codes ...jetstream.ErrorCode) bool {
 	refused, ok := errors.AsType[*jetstream.APIError](err)
 	return ok && slices.Contains(codes, refused.ErrorCode)
 }
+
+// mayHaveField reports whether a JetStream API reply may have the named field. It is far cheaper than parsing a reply
+// that holds a message of several megabytes.
+func mayHaveField(body []byte, name string) bool { return bytes.Contains(body, []byte(`"`+name+`"`)) }

@@ -104,6 +104,9 @@ func awaitLeader(ctx context.Context, next func(context.Context) (*nats.Msg, err
 // replicas reply with an error, or describe their own state, which may lag. A server that has lost its
 // disk also describes its own, empty copy while it names the leader.
 func isFromLeader(body []byte) bool {
+	if !mayHaveField(body, "error") && !mayHaveField(body, "cluster") {
+		return true
+	}
 	var reply struct {
 		Error   *jetstream.APIError    `json:"error"`
 		Cluster *jetstream.ClusterInfo `json:"cluster"`

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"strconv"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
@@ -69,6 +70,22 @@ func NewestOf(ctx context.Context, conn *nats.Conn, stream, subject string) (Fra
 	return Frame{m.Seq, m.Data}, err
 }
 
+// NewestOnReplica is like NewestOf, but asks any replica, preferably the one on the connected server. The frame may be
+// out of date, and a replica that has none causes an error. The reply is not encoded as JSON, so it is far cheaper.
+func NewestOnReplica(ctx context.Context, conn *nats.Conn, stream, subject string) (Frame, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	m, err := conn.RequestWithContext(ctx, directGetPrefix+stream, fmt.Appendf(nil, `{"last_by_subj":%q}`, subject))
+	if err != nil {
+		return Frame{}, err
+	}
+	seq, err := strconv.ParseUint(m.Header.Get(headerSequence), 10, 64)
+	if err != nil {
+		return Frame{}, fmt.Errorf("failed to read the log: %s %s", m.Header.Get(headerStatus), m.Header.Get("Description"))
+	}
+	return Frame{seq, m.Data}, nil
+}
+
 // getMessage requests the message that selector describes from the stream's leader. The sequence is 0 if
 // there is no such message.
 func getMessage(ctx context.Context, conn *nats.Conn, stream string, selector map[string]any) (Message, error) {
@@ -86,14 +103,21 @@ func getMessage(ctx context.Context, conn *nats.Conn, stream string, selector ma
 	return got.Message, nil
 }
 
-// OldestStored returns the stream sequence of the oldest frame in the named ledger, which is one
-// log within the stream. It returns 0 if there is no frame or no stream.
+// OldestStored returns a stream sequence below which the named ledger, one log within the stream, has no frames. It is
+// the sequence of the ledger's oldest frame, or that of the stream's if no later frame has been deleted, because reading
+// a large frame is expensive. It returns 0 if the ledger has no frame or there is no stream.
 func OldestStored(ctx context.Context, conn *nats.Conn, stream, name string) (uint64, error) {
 	subject := shardmap.Subject(shardmap.ServiceOf(name), name)
-	m, err := getMessage(ctx, conn, stream, map[string]any{"seq": 1, "next_by_subj": subject})
-	if errors.Is(err, jetstream.ErrStreamNotFound) {
+	state, err := StreamInfo(ctx, conn, stream, subject)
+	switch {
+	case errors.Is(err, jetstream.ErrStreamNotFound):
 		return 0, nil
+	case err != nil || len(state.Subjects) == 0:
+		return 0, err
+	case state.First+uint64(state.Messages) > state.Last:
+		return state.First, nil
 	}
+	m, err := getMessage(ctx, conn, stream, map[string]any{"seq": 1, "next_by_subj": subject})
 	return m.Seq, err
 }
 

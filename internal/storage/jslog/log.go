@@ -30,6 +30,8 @@ const (
 	headerSequence = "Nats-Sequence"
 	headerStatus   = "Status"
 
+	directGetPrefix = "$JS.API.DIRECT.GET."
+
 	errCodeFenced = 10071 // wrong last sequence; the description includes the actual one
 	errCodeBusy   = 10164 // an earlier write to the subject is still in progress
 
@@ -342,7 +344,7 @@ func (s *Log) readDirect(ctx context.Context, from uint64, n, maxBytes int, f fu
 	defer func() { _ = sub.Unsubscribe() }() // fails only if the connection is closed
 	_ = sub.SetPendingLimits(-1, -1)
 	request := fmt.Sprintf(`{"seq":%d,"batch":%d,"max_bytes":%d,"next_by_subj":%q}`, from, n, maxBytes, s.subject)
-	if err := s.conn.PublishRequest("$JS.API.DIRECT.GET."+s.stream, sub.Subject, []byte(request)); err != nil {
+	if err := s.conn.PublishRequest(directGetPrefix+s.stream, sub.Subject, []byte(request)); err != nil {
 		return err
 	}
 	for {

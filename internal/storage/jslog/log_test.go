@@ -110,7 +110,7 @@ func TestPurge_IsNotReportedAsLoss(t *testing.T) {
 	t.Parallel()
 	nc, _, even := twoLogs(t)
 	must(t, jslog.Purge(t.Context(), nc, jslogtest.StreamName, 3))
-	for name, want := range map[string]uint64{"test-00": 3, "test-01": 4, "test-02": 0, "absent-00": 0} {
+	for name, want := range map[string]uint64{"test-00": 3, "test-01": 3, "test-02": 0, "absent-00": 0} {
 		if got, err := jslog.OldestStored(t.Context(), nc, jslogtest.StreamName, name); err != nil || got != want {
 			t.Errorf("OldestStored(%s) = %d, %v, want %d", name, got, err, want)
 		}
@@ -185,5 +185,20 @@ func TestNewBackoff_DoublesWithJitter(t *testing.T) {
 	}
 	if !jittered {
 		t.Error("got exact delays, want jitter")
+	}
+}
+
+func TestOldestStored_DetectsPurgeOfOneLog(t *testing.T) {
+	t.Parallel()
+	nc, _, _ := twoLogs(t)
+	js, err := jetstream.New(nc)
+	must(t, err)
+	stream, err := js.Stream(t.Context(), jslogtest.StreamName)
+	must(t, err)
+	must(t, stream.Purge(t.Context(), jetstream.WithPurgeSubject("wb.log.test.test-01"), jetstream.WithPurgeKeep(1)))
+	for name, want := range map[string]uint64{"test-00": 1, "test-01": 4} {
+		if got, err := jslog.OldestStored(t.Context(), nc, jslogtest.StreamName, name); err != nil || got != want {
+			t.Errorf("OldestStored(%s) = %d, %v, want %d", name, got, err, want)
+		}
 	}
 }

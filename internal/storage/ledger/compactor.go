@@ -175,13 +175,18 @@ func (j *Compactor) Sweep(ctx context.Context) error {
 	}
 	// The low watermarks are read after the stream's last sequence, and the purge never goes beyond
 	// that sequence.
-	live, watermark, err := j.readWatermarks(ctx, s)
-	if err != nil {
-		return err
+	live, watermark, err := j.readWatermarks(ctx, s, jslog.NewestOnReplica)
+	oversized := func() bool { return j.exceedsSlack(s.Messages, s.Bytes, live) }
+	shouldPurge := func() bool { return watermark > s.First && (oversized() || s.First < j.target) }
+	// Only a purge needs the leader's frames. Reading them at every sweep would delay the leader's other API requests,
+	// such as those that renew leases.
+	if err != nil || shouldPurge() {
+		if live, watermark, err = j.readWatermarks(ctx, s, jslog.NewestOf); err != nil {
+			return err
+		}
 	}
 	// Truncating needs no free space and may make a rewrite unnecessary, so it comes first.
-	oversized := func() bool { return j.exceedsSlack(s.Messages, s.Bytes, live) }
-	if watermark > s.First && (oversized() || s.First < j.target) {
+	if shouldPurge() {
 		if err := j.purge(ctx, watermark); err != nil {
 			return err
 		}
@@ -244,12 +249,15 @@ func (j *Compactor) share(total int64) int64 { return total / int64(max(j.Stream
 
 func (j *Compactor) slack() int64 { return cmp.Or(j.Slack, DefaultSlack) }
 
+// newestReader returns the newest frame of a subject in a stream.
+type newestReader func(ctx context.Context, conn *nats.Conn, stream, subject string) (jslog.Frame, error)
+
 // readWatermarks reads the newest frame of each ledger in the stream and returns their total live
 // size and the lowest sequence that is still needed.
-func (j *Compactor) readWatermarks(ctx context.Context, s jslog.StreamState) (live int64, watermark uint64, err error) {
+func (j *Compactor) readWatermarks(ctx context.Context, s jslog.StreamState, read newestReader) (live int64, watermark uint64, err error) {
 	watermark = s.Last
 	for subject := range s.Subjects {
-		newest, err := jslog.NewestOf(ctx, j.Conn, j.Stream, subject)
+		newest, err := read(ctx, j.Conn, j.Stream, subject)
 		if err != nil {
 			return 0, 0, err
 		}

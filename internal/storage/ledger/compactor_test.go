@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats.go/jetstream"
+
 	"github.com/waybill-mq/waybill/internal/storage/jslog/jslogtest"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
@@ -322,5 +324,61 @@ func TestCompactor_SparesLiveDataBehindObsoletePrefix(t *testing.T) {
 	j := &ledger.Compactor{Conn: nc, Stream: jslogtest.StreamName, Slack: 1 << 10, LocalLedgers: func() []ledger.Compactable { return []ledger.Compactable{&got} }}
 	if err := j.Sweep(t.Context()); err != nil || len(got) != 1 || got[0] > frames/8 {
 		t.Errorf("got the targets %v and %v, want one below %d", got, err, frames/8)
+	}
+}
+
+func TestCompactor_ReadsFramesFromLeaderOnlyBeforePurge(t *testing.T) {
+	const size, slack = 400 << 10, 100 << 10
+	for _, c := range []struct {
+		name                        string
+		settle, hasReplica, wantAsk bool
+	}{
+		{"backlog", false, true, false},
+		{"backlog without a replica", false, false, true},
+		{"obsolete frames", true, true, true},
+	} {
+		nc := jslogtest.Connect(t, jslogtest.RunServer(t, t.TempDir()).ClientURL())
+		stream := jslogtest.MakeStream(t, nc)
+		l := openLedger(t, nc, "test-00")
+		l.do(func(l *ledger.Ledger) {
+			if err := l.Accept(newMessage(string(make([]byte, size))), []message.Meta{{Queue: "q"}}, nil, nil); err != nil {
+				t.Error(err)
+			}
+		})
+		l.until(t, "the publish", func() bool { return l.commits(ledger.KindAccept) == 1 })
+		if c.settle {
+			l.do(func(l *ledger.Ledger) {
+				for e := range l.Entries() {
+					l.Settle(e, ledger.Acknowledged, nil)
+				}
+			})
+			l.until(t, "the settlement", func() bool { return l.commits(ledger.KindSettle) == 1 })
+		}
+		l.publish(1, "next") // a frame reports the live size before it
+
+		config := stream.CachedInfo().Config
+		config.AllowDirect = c.hasReplica
+		js, errJS := jetstream.New(nc)
+		_, errUpdate := js.UpdateStream(t.Context(), config)
+		requests, errSubscribe := nc.SubscribeSync("$JS.API.STREAM.MSG.GET.*")
+		if err := errors.Join(errJS, errUpdate, errSubscribe); err != nil {
+			t.Fatal(err)
+		}
+		j := &ledger.Compactor{Conn: nc, Stream: jslogtest.StreamName, Slack: slack, LocalLedgers: func() []ledger.Compactable { return []ledger.Compactable{l} }}
+		limit := uint64(2 * size)
+		if c.settle {
+			limit = slack
+		}
+		awaitSize(t, func() uint64 {
+			err := j.Sweep(t.Context())
+			info, infoErr := stream.Info(t.Context())
+			if err := errors.Join(err, infoErr); err != nil {
+				t.Fatal(err)
+			}
+			return info.State.Bytes
+		}, limit)
+		if n, _, _ := requests.Pending(); (n > 0) != c.wantAsk {
+			t.Errorf("%s: got %d reads from the leader, want any: %t", c.name, n, c.wantAsk)
+		}
 	}
 }
