@@ -34,7 +34,7 @@ func TestGCTuner_AdjustsBeforeNextCollection(t *testing.T) {
 		go runGCTuner(ctx, live.Load)
 		for _, step := range []struct{ live, percent uint64 }{{4 << 20, 1600}, {64 << 20, 100}, {1000 << 20, 25}, {32 << 20, 200}} {
 			live.Store(step.live)
-			time.Sleep(gcTuneInterval)
+			time.Sleep(gcTuneInterval) //nolint:forbidigo // advances the fake clock of synctest
 			synctest.Wait()
 			sample := []metrics.Sample{{Name: "/gc/gogc:percent"}}
 			metrics.Read(sample)

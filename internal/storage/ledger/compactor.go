@@ -173,6 +173,12 @@ func (j *Compactor) Sweep(ctx context.Context) error {
 	if err != nil || !j.exceedsSlack(s.Messages, s.Bytes, 0) {
 		return err
 	}
+	return j.shrink(ctx, s, wasBehind)
+}
+
+// shrink truncates a stream that exceeds its slack, and starts a rewrite if it stays oversized. wasBehind reports
+// whether the previous sweep left it oversized.
+func (j *Compactor) shrink(ctx context.Context, s jslog.StreamState, wasBehind bool) error {
 	// The low watermarks are read after the stream's last sequence, and the purge never goes beyond
 	// that sequence.
 	live, watermark, err := j.readWatermarks(ctx, s, jslog.NewestOnReplica)
