@@ -59,7 +59,7 @@ install: ## Install every binary into GOBIN (by default ~/go/bin)
 	$(GO) install -ldflags '$(LDFLAGS)' $(MAINS)
 
 # VERSION must be given: its default, which describes the commit, is not passed on.
-release: ## Build modules and archives into dist/ (VERSION=0.2.0, optionally SERVICE=router)
+release: ## Build modules and archives into dist/ (VERSION=0.3.0, optionally SERVICE=router)
 	@$(GO) run ./tools/release -version '$(if $(filter file,$(origin VERSION)),,$(VERSION))' -service '$(SERVICE)'
 
 run: ## Build bin/waybill and run the demo (ARGS="dir1 dir2" selects its input)
@@ -81,8 +81,8 @@ test: ## Run the tests that need only Go (under 150 s once compiled)
 	[ $$result = PASS ]
 
 baseline: FIXTURES := internal/testkit/wiretest/testdata
-baseline: ## Make a commit the release that later changes must stay compatible with (VERSION=0.2.0, COMMIT=HEAD)
-	@echo '$(if $(filter file,$(origin VERSION)),,$(VERSION))' | grep -Eqx '[0-9]+\.[0-9]+\.[0-9]+' || { echo 'name the release, as in: make baseline VERSION=0.2.0'; exit 2; }
+baseline: ## Make a commit the release that later changes must stay compatible with (VERSION=0.3.0, COMMIT=HEAD)
+	@echo '$(if $(filter file,$(origin VERSION)),,$(VERSION))' | grep -Eqx '[0-9]+\.[0-9]+\.[0-9]+' || { echo 'name the release, as in: make baseline VERSION=0.3.0'; exit 2; }
 	@commit=$$(git rev-parse --verify '$(or $(COMMIT),HEAD)^{commit}') && fixtures=$$(git show $$commit:$(FIXTURES)/unreleased.jsonl) && \
 	printf '%s\n' "$$fixtures" >$(FIXTURES)/$(VERSION).jsonl && echo "$(VERSION) $$commit" | tee BASELINE
 	$(GOTEST) -tags integration ./test/deploy/skew -run TestSavedData -update

@@ -97,6 +97,7 @@ tests:
     interval: 1m
     input_series:
       - {series: 'waybill_messages_ready{service="router"}', values: '2000+100x40'}
+      - {series: 'waybill_messages_paused{service="router"}', values: '0x40'}
     alert_rule_test:
       - eval_time: 35m
         alertname: WaybillBacklogGrowing
@@ -110,6 +111,7 @@ tests:
     interval: 1m
     input_series:
       - {series: 'waybill_messages_ready{service="router"}', values: '2000-10x40'}
+      - {series: 'waybill_messages_paused{service="router"}', values: '0x40'}
     alert_rule_test:
       - eval_time: 35m
         alertname: WaybillBacklogGrowing

@@ -83,8 +83,7 @@ groups:
           description: 'Publishes to this broker are rejected, its messages are not delivered, and its queue depths are unknown. `waybill broker ls` shows its address and the error. Routers reconnect automatically.'
           runbook: docs/how-to/runbooks.md#waybillbrokerdown
       - alert: WaybillBacklogGrowing
-        # Routers of version 0.1.0 do not report the paused messages, which then default to 0.
-        expr: 'waybill_messages_ready{service="router"} - (waybill_messages_paused or 0 * waybill_messages_ready) > 1000 and deriv((waybill_messages_ready{service="router"} - (waybill_messages_paused or 0 * waybill_messages_ready))[15m:1m]) > 0'
+        expr: 'waybill_messages_ready{service="router"} - waybill_messages_paused > 1000 and deriv((waybill_messages_ready{service="router"} - waybill_messages_paused)[15m:1m]) > 0'
         for: 15m
         labels: {severity: warning}
         annotations:

@@ -140,7 +140,7 @@ type ExecutionRecord struct {
 	Ended   int64                   `json:"ended,omitempty"`
 	// Abandoned is protocol.ExecutionStatus.Abandoned.
 	Abandoned bool `json:"abandoned,omitempty"`
-	// Exact means that the execution began with format.Joins, so that the ledger accounts for each of its items.
+	// Exact means that the execution began at format level 5 or later, so that the ledger accounts for each of its items.
 	Exact bool `json:"exact,omitempty"`
 	// HasForeign means that a remote broker may also have messages without a record, such as those of other programs.
 	HasForeign bool `json:"has_foreign,omitempty"`
@@ -167,7 +167,7 @@ type ExecutionRecord struct {
 	// discarded counts by route, and their totals under "".
 	Summary map[string][4]int64 `json:"summary,omitempty"`
 
-	// The following fields need format.Joins.
+	// A record of format level 4 lacks the following fields.
 
 	// StartDigest identifies the start request that created the execution. It is empty if a publish did.
 	StartDigest string `json:"start_digest,omitempty"`

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -45,26 +44,6 @@ func TestRateLimit_InQueueDefinition(t *testing.T) {
 		}
 		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got %v, want %q", definition, err, want)
-		}
-	}
-}
-
-func TestRequireOptions_RefusesNewLimitsUntilFinalized(t *testing.T) {
-	finalized := format.NewGate(format.Current())
-	finalized.Set(format.Newest)
-	for o, isNew := range map[protocol.QueueOptions]bool{
-		{RateLimit: "9/1s", GroupField: "g", GroupRateLimit: protocol.RateLimitNone}: false,
-		{Type: protocol.TypeFIFO, GroupRateLimit: "9/1s"}:                            false,
-		{Type: protocol.TypeFIFO, GroupRateLimit: "9/1s,burst=2"}:                    true,
-		{GroupRateLimit: "9/1s"}:                                                     true,
-		{RateLimit: "9/1s,burst=2"}:                                                  true,
-		{GroupConcurrency: 1}:                                                        true,
-	} {
-		if err := wire.RequireOptions(nil, o); (protocol.CodeOf(err) == protocol.CodeUnsupported) != isNew {
-			t.Errorf("%s at the oldest level: got %v, want a refusal: %v", o.Describe(), err, isNew)
-		}
-		if err := wire.RequireOptions(finalized, o); err != nil {
-			t.Errorf("%s at the newest level: got %v, want nil", o.Describe(), err)
 		}
 	}
 }

@@ -98,7 +98,7 @@ type WorkersPage struct {
 	Workers  []Worker  `json:"workers"`
 	More     bool      `json:"more,omitempty"`
 	Settings *Settings `json:"settings,omitempty"`
-	// Digest is the WorkersDigest of the workers on all pages. Release 0.2.0 omits it.
+	// Digest is the WorkersDigest of the workers on all pages.
 	Digest string `json:"digest,omitempty"`
 }
 

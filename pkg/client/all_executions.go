@@ -15,7 +15,7 @@ import (
 //
 // Queue options, such as FIFO, apply to the route's queue in each execution, unless a worker of that
 // execution alone (see Work) has set them. A restricted user receives only the executions that it may
-// use. The errors are those of Work, and UNSUPPORTED if the mesh is too old for this feature.
+// use. The errors are those of Work.
 func (c *Client) WorkAll(ctx context.Context, route string, h Handler, opts ...WorkOption) (*Worker, error) {
 	spec, err := routeSpec(h, opts)
 	if err != nil {

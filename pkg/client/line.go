@@ -48,7 +48,7 @@ func newLine(pool *workerPool, out outcomeSender, capacity int) *line {
 func (l *line) addIntake(concurrency *int, run func(*Delivery)) *intake {
 	n := &intake{run: run, ended: make(chan struct{}), limit: protocol.MaxConcurrency, usesMeshDefault: concurrency == nil, declinedFrom: map[string]bool{}}
 	if concurrency != nil {
-		n.limit, n.isLimitKnown = *concurrency, true
+		n.limit = *concurrency
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -66,7 +66,7 @@ func (l *line) submit(d *Delivery) {
 		return
 	}
 	if n.usesMeshDefault && d.meshConcurrency > 0 {
-		n.limit, n.isLimitKnown = int(d.meshConcurrency), true
+		n.limit = int(d.meshConcurrency)
 	}
 	n.expected = max(0, n.expected-1)
 	hasSlot := l.free(n, (*intake).demand) > 0
@@ -114,9 +114,6 @@ func (l *line) expire(d *Delivery) {
 		return
 	}
 	n.overdue++
-	if n.overdue == 1 && !n.isLimitKnown { // the router no longer counts this handler
-		n.limit = max(protocol.DefaultConcurrency, n.busy)
-	}
 	d.isReported = true
 	l.out.signalOverdue(d.record, text)
 }
@@ -143,9 +140,6 @@ func (l *line) finish(d *Delivery, now time.Time) {
 	switch {
 	case d.isReported:
 		n.overdue--
-		if n.overdue == 0 && !n.isLimitKnown {
-			n.limit = protocol.MaxConcurrency
-		}
 	case d.isOverdue(now):
 		l.out.signalOverdue(d.record, d.timeoutText())
 	case n.isClosed, !l.holds.hasUsable():

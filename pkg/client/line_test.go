@@ -140,26 +140,6 @@ func TestLine_OverdueHandlerKeepsSlotUntilItEnds(t *testing.T) {
 	})
 }
 
-func TestLine_OverdueHandlersCountAgainstDefaultConcurrency(t *testing.T) {
-	withLine(t, func(f *lineFixture) {
-		f.intake.isLimitKnown, f.intake.limit = false, protocol.MaxConcurrency
-		f.line.expire(f.deliveries["a"])
-		f.want(0, "overdue a")
-		for name := range strings.SplitSeq("123456789", "") {
-			f.submit(name)
-			f.want(0, "start "+name)
-		}
-		f.submit("b")
-		f.want(maxLineWait, "hold b, declined b")
-		f.finish("a")
-		f.want(0, "ready b")
-		for _, name := range []string{"b", "c"} { // the broker's default may be higher
-			f.submit(name)
-			f.want(0, "start "+name)
-		}
-	})
-}
-
 func TestLine_WaitingDoesNotUseTimeout(t *testing.T) {
 	withLine(t, func(f *lineFixture) {
 		f.deliveries["a"].deadline = time.Now().Add(maxLineWait / 2)

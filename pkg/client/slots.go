@@ -27,7 +27,6 @@ type intake struct {
 
 	limit           int
 	usesMeshDefault bool // the subscription has no concurrency of its own
-	isLimitKnown    bool // if not, only the router enforces the concurrency
 
 	waiting  queue[*Delivery]
 	busy     int       // slots in use

@@ -189,9 +189,8 @@ func (s *Service) start(ctx context.Context) error {
 	if err := s.o.checkAuth(nc, s.log); err != nil {
 		return err
 	}
-	gate := format.NewGate(format.Current())
 	member, err := upgrade.Join(ctx, nc, upgrade.Options{
-		Service: serviceName, Instance: s.o.Instance, Version: s.o.Version, Gate: gate, OnUnsupported: s.stop.End, Logger: s.log,
+		Service: serviceName, Instance: s.o.Instance, Version: s.o.Version, Gate: format.NewGate(format.Current()), OnUnsupported: s.stop.End, Logger: s.log,
 	})
 	if err != nil {
 		return err
@@ -215,7 +214,7 @@ func (s *Service) start(ctx context.Context) error {
 		return err
 	}
 	s.stop.Add("endpoints", endpoints.Stop)
-	webhooks, err := webhook.Open(ctx, nc, webhook.Options{SecretsDir: s.o.WebhookSecrets, Targets: s.targets, Gate: gate, Logger: s.log})
+	webhooks, err := webhook.Open(ctx, nc, webhook.Options{SecretsDir: s.o.WebhookSecrets, Targets: s.targets, Logger: s.log})
 	if err != nil {
 		return err
 	}

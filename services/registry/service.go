@@ -178,14 +178,14 @@ func (s *Service) createComponents(ctx context.Context, nc *nats.Conn) error {
 	s.cluster = cluster.NewInspector(js)
 	s.upgrades = upgrade.NewCoordinator(js, format.Newest, lease.Instances)
 	shards := fanout.New(js)
-	s.declared = declarations.New(shards, s.gate, s.log)
+	s.declared = declarations.New(shards, s.log)
 	s.config = meshconfig.New(meshconfig.Options{
 		Conn: nc, Bucket: bucket, Shards: shards, Users: userStore, Logger: s.log, Startup: s.o.Config, Offline: s.o.Offline, Gate: s.gate,
 		Subscriptions: func(ctx context.Context) ([]wire.Subscription, error) { return s.workers.Subscriptions(ctx) }, // s.workers is set below
 		OnChange:      s.declared.Notify,
 	})
 	s.workers = workers.New(workers.Options{
-		Conn: nc, Bucket: bucket, Shards: shards, Config: s.config, Users: userStore, Logger: s.log, KeepaliveTimeout: s.o.KeepaliveTimeout, Gate: s.gate,
+		Conn: nc, Bucket: bucket, Shards: shards, Config: s.config, Users: userStore, Logger: s.log, KeepaliveTimeout: s.o.KeepaliveTimeout,
 		Applications: s.declared,
 	})
 	s.declared.Config, s.declared.Workers = s.config, s.workers
@@ -193,7 +193,7 @@ func (s *Service) createComponents(ctx context.Context, nc *nats.Conn) error {
 	s.conn = nc
 	s.functions = functions.New(nc, s.config, s.workers.Workers, s.log)
 	s.schedules = &schedules.Store{
-		Bucket: bucket, Gate: s.gate, CheckJob: s.config.CheckJob,
+		Bucket: bucket, CheckJob: s.config.CheckJob,
 		CheckOpen:  func(ctx context.Context, id string) error { return admin.CheckExecutionOpen(ctx, nc, id) },
 		BrokerKind: func(queue string) string { return s.config.Current().BrokerKind(queue) },
 	}

@@ -14,7 +14,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -186,9 +185,6 @@ func (s *Service) list(ctx context.Context, q wire.DelayedListRequest) (wire.Del
 		return page, protocol.Errorf(protocol.CodeInvalidArgs, "invalid limit %d: must be between 0 and %d", q.Limit, maxLimit)
 	}
 	after, err := parseCursor(q.After)
-	if err == nil && q.Function != "" {
-		err = s.host.Gate().Require(format.MessageList)
-	}
 	if err != nil {
 		return page, err
 	}

@@ -67,7 +67,7 @@ func (s *Service) wire(context.Context) error {
 	env := &shard.Env{
 		Instance: o.Instance, Inbox: nats.NewInbox(), WorkerInbox: workers.Inbox(nats.NewInbox()), Log: s.log, Conn: s.conn, Clock: clock.New(),
 		Tracer: tracing.New(otel.GetTracerProvider(), instrumentationName, o.Version), Replier: publish.NewReplier(s.conn, s.log),
-		Depths: new(brokerpool.DepthCache), HandoverTargets: new(shard.Targets), Latencies: latency.NewRecorder(), Gate: s.gate,
+		Depths: new(brokerpool.DepthCache), HandoverTargets: new(shard.Targets), Latencies: latency.NewRecorder(),
 		Superseded: new(atomic.Uint64), ShardTasks: new(sync.WaitGroup), StallThreshold: o.StallThreshold,
 		DepthSlots: make(chan struct{}, execution.MaxDepthQueries), PayloadLimit: s.maxPayload.Any,
 	}
@@ -218,13 +218,13 @@ func (s *Service) serve(ctx context.Context) error {
 		}
 		s.lifecycle.Add(e.Name, sub.Drain) // after this subscription is drained at shutdown, the other routers receive the publishes
 	}
-	reports, coordinator := s.host.reports, &control.Coordinator{Conn: s.conn, ShardCount: s.host.ShardCount(), Gate: s.gate}
+	reports, coordinator := s.host.reports, &control.Coordinator{Conn: s.conn, ShardCount: s.host.ShardCount()}
 	err := errors.Join(
 		mesh.Handle(s.mesh, wire.OpShardInfo, reports.ShardInfo),
 		mesh.Handle(s.mesh, wire.OpPrepare, reports.Prepare),
 		mesh.Handle(s.mesh, wire.OpBrokers, reports.ListBrokers),
 		mesh.Handle(s.mesh, wire.OpQueues, reports.ListQueues),
-		(&execution.API{Conn: s.conn, Leases: s.host.env.Leases, Users: s.users, Gate: s.gate, Local: s.host.executions, Parser: s.host.ingress}).Serve(s.mesh),
+		(&execution.API{Conn: s.conn, Leases: s.host.env.Leases, Users: s.users, Local: s.host.executions, Parser: s.host.ingress}).Serve(s.mesh),
 		mesh.Endpoint(s.mesh, "history", wire.HistorySubject(serviceName), shardhost.NewHistorySearcher(s.conn, serviceName, s.host.ShardCount()).Find),
 		mesh.Handle(s.mesh, wire.OpStats, reports.Stats),
 		(&join.API{Conn: s.conn, Leases: s.host.env.Leases, Users: s.users, Local: s.host.joins}).Serve(s.mesh),
@@ -234,7 +234,7 @@ func (s *Service) serve(ctx context.Context) error {
 			return report, nil
 		}),
 		coordinator.Serve(s.mesh),
-		(&result.API{Conn: s.conn, Leases: s.host.env.Leases, Users: s.users, Gate: s.gate, Local: s.host.finder, Cancel: coordinator.Cancel}).Serve(s.mesh),
+		(&result.API{Conn: s.conn, Leases: s.host.env.Leases, Users: s.users, Local: s.host.finder, Cancel: coordinator.Cancel}).Serve(s.mesh),
 	)
 	if err != nil {
 		return err

@@ -15,7 +15,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/sim/model"
 )
@@ -56,8 +55,7 @@ func (w *world) inspectLedgers() *inventory {
 	contents := &inventory{}
 	for service, s := range record.Services {
 		for _, name := range shardmap.Names(service, s.Shards) {
-			o := ledger.Options{Conn: w.admin, Stream: shardmap.StreamOf(name, s.Shards), Name: name, Gate: format.NewGate(format.Current())}
-			o.Gate.Set(format.Newest)
+			o := ledger.Options{Conn: w.admin, Stream: shardmap.StreamOf(name, s.Shards), Name: name}
 			running, err := ledger.Open[struct{}](w.Context(), o, contents)
 			w.must(err)
 			w.must(running.Stop(w.Context()))

@@ -35,7 +35,7 @@ const (
 	checkInterval = time.Second
 	// driftInterval is the longest time between two rounds. Drift affects both local clocks, so only a round shows it.
 	driftInterval = 30 * time.Second
-	// syncRounds limits Sync, because nodes of version 0.2.0 never reply.
+	// syncRounds limits Sync, so that silent nodes cannot block the start of a process.
 	syncRounds = 3
 )
 

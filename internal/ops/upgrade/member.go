@@ -56,8 +56,8 @@ type Options struct {
 	// instance finds the mesh at a level that it does not support. It must make the instance stop,
 	// without waiting for that.
 	OnUnsupported func(error)
-	// OnLevel, if not nil, is called with the mesh's level after each read, even if the level is not
-	// supported. Calls do not overlap.
+	// OnLevel, if not nil, is called with the mesh's level after each read, even if the level is too high.
+	// A level that is too low is omitted, so that its refusal changes nothing. Calls do not overlap.
 	OnLevel func(format.Level)
 	// Peers, if not nil, returns the instances of Service that belong to the mesh even while they are
 	// offline. An upgrade cannot be finalized without them.
@@ -182,7 +182,7 @@ func (m *Member) apply(r *layout.Record) error {
 		return err
 	}
 	m.storage, m.revision = r.StorageID, r.Revision
-	if m.o.OnLevel != nil {
+	if m.o.OnLevel != nil && r.Level >= m.o.Gate.Build().Oldest {
 		m.o.OnLevel(r.Level)
 	}
 	if err == nil {

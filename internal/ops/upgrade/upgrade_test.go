@@ -3,6 +3,7 @@ package upgrade_test
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -147,6 +148,19 @@ func TestFinalize_WaitsForOlderInstanceAndIsIdempotent(t *testing.T) {
 	before := f.record().Revision
 	if _, err := f.tryJoin("b", oldBuild); protocol.CodeOf(err) != protocol.CodeUnsupported || f.record().Revision != before {
 		t.Errorf("older instance: got %v, want UNSUPPORTED and an unchanged record", err)
+	}
+}
+
+func TestJoin_RefusesOlderMeshWithoutReportingItsLevel(t *testing.T) {
+	f := newFixture(t)
+	f.join("a", oldBuild)
+	_, err := upgrade.Join(t.Context(), f.js.Conn(), upgrade.Options{
+		Service: "router", Instance: "b", Gate: format.NewGate(format.Build{Oldest: next, Newest: next}), Logger: slog.New(slog.DiscardHandler),
+		OnLevel:       func(level format.Level) { t.Errorf("got OnLevel(%d), want no call", level) },
+		OnUnsupported: func(error) {},
+	})
+	if protocol.CodeOf(err) != protocol.CodeUnsupported {
+		t.Errorf("got %v, want UNSUPPORTED", err)
 	}
 }
 

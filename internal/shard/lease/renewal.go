@@ -14,7 +14,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/storage/jslog"
 	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
-	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -79,9 +78,6 @@ func (m *Manager) renew(ctx context.Context) error {
 // nextExtension returns the extension of the heartbeat that is about to be written. It also shortens the current lease
 // to end no later than the new one, because the write may be stored without a confirmation.
 func (m *Manager) nextExtension(now time.Time) time.Duration {
-	if m.o.Gate.Require(format.LongLeases) != nil {
-		return 0
-	}
 	extension := (m.pace.lease(now) - m.o.Lease).Truncate(time.Millisecond)
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -227,9 +227,6 @@ func (h *Host[O]) Err() error { return h.stop.Err() }
 // Total returns the number of the service's shards across all instances.
 func (h *Host[O]) Total() int { return h.leases.Total() }
 
-// Gate returns the format level of the mesh, as the instance knows it.
-func (h *Host[O]) Gate() *format.Gate { return h.gate }
-
 // Go calls run in a goroutine, with a context that ends when the host stops. Stop waits for run to
 // return. Go must only be called from the function that is passed to Start.
 func (h *Host[O]) Go(name string, run func(ctx context.Context, log *slog.Logger)) {

@@ -16,21 +16,19 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/jslog"
 	"github.com/waybill-mq/waybill/internal/storage/layout"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
-	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
 const routerService = "router"
 
-// Convert replaces the content of f with a temporary copy that has the given number of router shards and at least the
-// level format.Oldest. It does nothing if f already has both. If shards is 0, the count stays the same. The backup on
-// disk is not changed.
+// Convert replaces the content of f with a temporary copy that has the given number of router shards. It does nothing
+// if shards is 0 or the count of f. The backup on disk is not changed.
 //
 // Convert returns CONFLICT, naming the queues, if the mesh had messages on remote brokers or an unfinished move or task.
 func (f *File) Convert(ctx context.Context, shards int, progress Progress) error {
 	old := f.Manifest.Mesh.Services[routerService].Shards
-	if err := layout.CheckShards(shards); err != nil || cmp.Or(shards, old) == old && f.Manifest.Mesh.Level >= format.Oldest {
+	if err := layout.CheckShards(shards); err != nil || cmp.Or(shards, old) == old {
 		return err
 	}
 	scratch, err := createTemp()
@@ -42,7 +40,7 @@ func (f *File) Convert(ctx context.Context, shards int, progress Progress) error
 	if err != nil {
 		return err
 	}
-	c := newConverter(&f.Manifest, cmp.Or(shards, old, 1), scratch.content)
+	c := newConverter(&f.Manifest, shards, scratch.content)
 	if err = c.run(ctx, f, out.content, progress); err == nil {
 		err = out.verify(ctx, func(int64, int64) {})
 	}
@@ -69,7 +67,6 @@ type converter struct {
 	file    *fileWriter
 	streams map[string]Stream // what file holds so far
 
-	executions   *oldExecutions // nil unless the backup predates execution records
 	routeOptions map[string]time.Time
 	expirySlots  map[string]int
 	obstacles    []string
@@ -77,7 +74,7 @@ type converter struct {
 
 func newConverter(old *Manifest, shards int, scratch *os.File) *converter {
 	c := &converter{old: old, record: *old.Mesh, streams: map[string]Stream{}, routeOptions: map[string]time.Time{}, expirySlots: map[string]int{}}
-	c.record.Level, c.record.Services = max(old.Mesh.Level, format.Oldest), map[string]layout.Service{}
+	c.record.Services = map[string]layout.Service{}
 	maps.Copy(c.record.Services, old.Mesh.Services)
 	c.record.Services[routerService] = layout.Service{Shards: shards}
 	counts := map[string]int{}
@@ -85,9 +82,6 @@ func newConverter(old *Manifest, shards int, scratch *os.File) *converter {
 		counts[name] = s.Shards
 	}
 	c.ledgers = ledger.NewResharder(scratch, counts, old.MaxPayload)
-	if old.Mesh.Level < executionRecordLevel {
-		c.executions = &oldExecutions{began: old.Began, byID: map[string]oldExecution{}}
-	}
 	return c
 }
 
@@ -105,7 +99,7 @@ func (c *converter) run(ctx context.Context, f *File, out io.Writer, progress Pr
 			}
 		}
 	}
-	if err := cmp.Or(c.refusal(), c.executions.store(c.ledgers), c.ledgers.Finish()); err != nil {
+	if err := cmp.Or(c.refusal(), c.ledgers.Finish()); err != nil {
 		return err
 	}
 	return c.finish(ctx)
@@ -116,12 +110,10 @@ func (c *converter) addBatch(stream string, batch []jslog.Message) (err error) {
 	var kept []jslog.Message
 	last := c.old.stream(stream).Last
 	for _, m := range batch {
-		switch id, isExecution := strings.CutPrefix(m.Subject, oldExecutionPrefix); {
+		switch {
 		case m.Seq > last:
 		case strings.HasPrefix(m.Subject, shardmap.SubjectPrefix):
 			err = cmp.Or(err, c.ledgers.Add(&m))
-		case isExecution && c.executions != nil:
-			err = cmp.Or(err, c.executions.addRecord(id, m.Data))
 		default:
 			kept = append(kept, m)
 		}
@@ -156,7 +148,7 @@ func (c *converter) moveLedger(ctx context.Context, service string, index int) e
 		}
 	}
 	for _, q := range rest.Queues {
-		c.ledgers.Count(service, c.executions.addQueue(&q), q.Counters)
+		c.ledgers.Count(service, q.Name, q.Counters)
 	}
 	return nil
 }

@@ -22,14 +22,10 @@ var errUnknownKey = errors.New("unknown key")
 // moveMetadata stores a metadata entry of an old ledger in the new ledgers that need it. A service that adds a kind of
 // key must add it here. queues holds the queues of the old ledger.
 func (c *converter) moveMetadata(service, key string, value []byte, queues map[string]ledger.QueueAudit) error {
-	switch kind, rest, _ := strings.Cut(key, "/"); {
-	case kind == "closed" && c.executions != nil:
-		return c.executions.addTombstone(rest, value)
-	case kind == "reopened" && c.executions != nil: // it only fenced late requests
-		return nil
-	case kind == "task" && service == "dlq":
+	switch {
+	case service == "dlq" && strings.HasPrefix(key, "task/"):
 		return c.moveTask(key, value)
-	case service != routerService, kind == "execution" && c.executions != nil:
+	case service != routerService:
 		return errUnknownKey
 	default:
 		return c.moveRouterMetadata(key, value, queues)

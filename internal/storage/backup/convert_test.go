@@ -7,13 +7,12 @@ import (
 	"io"
 	"maps"
 	"os"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
-	"github.com/waybill-mq/waybill/internal/storage/jslog"
 	"github.com/waybill-mq/waybill/internal/storage/layout"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -30,14 +29,14 @@ func scratchFile(t *testing.T) *os.File {
 }
 
 // craftBackup returns a backup of 16 router shards with the state that fill stores.
-func craftBackup(t *testing.T, level format.Level, fill func(*converter)) *File {
+func craftBackup(t *testing.T, fill func(*converter)) *File {
 	t.Helper()
 	m := &Manifest{Format: formatVersion, Began: time.UnixMilli(5000), MaxPayload: maxPayload, Mesh: &layout.Record{Services: map[string]layout.Service{"dlq": {Shards: 4}}}}
 	c := newConverter(m, 16, scratchFile(t))
 	var content bytes.Buffer
 	w, err := newFileWriter(&content)
 	must(t, err)
-	c.file, c.record.Level = w, level
+	c.file, c.record.Level = w, format.Newest
 	fill(c)
 	must(t, errors.Join(c.ledgers.Finish(), c.finish(t.Context())))
 	f, err := openContent(t, t.TempDir(), content.Bytes())
@@ -45,6 +44,10 @@ func craftBackup(t *testing.T, level format.Level, fill func(*converter)) *File 
 	t.Cleanup(func() { f.Close() })
 	return f
 }
+
+// unusedSince matches the time at which one shard found a route unused. A conversion gives all shards the same copy of a
+// route's options, and a shard that uses the route resets the time.
+var unusedSince = regexp.MustCompile(`,"unused_since":\d+`)
 
 // stateOf returns the metadata and the queues' counts, by shard and name.
 func stateOf(t *testing.T, f *File) map[string]string {
@@ -57,7 +60,7 @@ func stateOf(t *testing.T, f *File) map[string]string {
 			rest, err := c.ledgers.Move(t.Context(), shard, func(string) bool { return false })
 			must(t, err)
 			for key, value := range rest.Metadata {
-				all[shard+" "+key] = string(value)
+				all[shard+" "+key] = unusedSince.ReplaceAllString(string(value), "")
 			}
 			for _, q := range rest.Queues {
 				all[shard+" "+q.Name] = fmt.Sprint(q.Owned, ledger.CountersByName(&q.Counters))
@@ -80,12 +83,11 @@ func wantRoundTrip(t *testing.T, f *File) {
 	}
 }
 
-func TestConvert_RoundTripKeepsLevel2Backups(t *testing.T) {
+func TestConvert_RoundTripKeepsSavedBackups(t *testing.T) {
 	t.Parallel()
 	for _, name := range []string{"mesh", "remote-broker"} {
-		f, err := Open(t.Context(), "../../../test/deploy/skew/testdata/level2/"+name+".tar.zst", ignoreProgress)
+		f, err := Open(t.Context(), "../../../test/deploy/skew/testdata/upgraded/"+name+".tar.zst", ignoreProgress)
 		must(t, err)
-		must(t, f.Convert(t.Context(), 0, ignoreProgress))
 		wantRoundTrip(t, f)
 		must(t, f.Close())
 	}
@@ -93,7 +95,7 @@ func TestConvert_RoundTripKeepsLevel2Backups(t *testing.T) {
 
 func TestConvert_MetadataFollowsItsQueue(t *testing.T) {
 	t.Parallel()
-	wantRoundTrip(t, craftBackup(t, format.Newest, func(c *converter) {
+	wantRoundTrip(t, craftBackup(t, func(c *converter) {
 		const queue = "/queue/run/parse"
 		shard := c.ledgers.Target(routerService, queue)
 		for _, prefix := range []string{
@@ -109,10 +111,10 @@ func TestConvert_MetadataFollowsItsQueue(t *testing.T) {
 	}))
 }
 
-func TestConvert_RefusesBeforeChangingTarget(t *testing.T) {
+func TestConvert_RefusesUnmovableState(t *testing.T) {
 	t.Parallel()
 	const queue = "/queue/run/parse"
-	owner, target := shardmap.Name(routerService, shardmap.Index(queue, 16)), startJetStream(t)
+	owner := shardmap.Name(routerService, shardmap.Index(queue, 16))
 	for _, c := range []struct{ shard, key, value, want string }{
 		{owner, "queue/broker\n" + queue, "{}", queue + " had messages"},
 		{owner, "divert/0123456789abcdef" + queue, "keys", queue + " was dead-lettering"},
@@ -120,16 +122,13 @@ func TestConvert_RefusesBeforeChangingTarget(t *testing.T) {
 		{"dlq-01", "options/" + queue, "{}", "unknown key"},
 		{"dlq-00", "task/t", `{"task":{"kind":"move","state":"paused","pattern":"/jobs/*"}}`, "move of /jobs/* was unfinished"},
 	} {
-		f := craftBackup(t, format.OldestBackup, func(old *converter) {
+		f := craftBackup(t, func(old *converter) {
 			old.ledgers.Count(routerService, queue, [ledger.NumCounters]uint64{ledger.Published: 1})
 			old.ledgers.PutMetadata(c.shard, c.key, []byte(c.value))
 		})
-		if err := restore(meshtest.Context(t), f, target, ignoreProgress); protocol.CodeOf(err) == "" || !strings.Contains(err.Error(), c.want) {
+		if err := f.Convert(t.Context(), 2, ignoreProgress); protocol.CodeOf(err) == "" || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("got %v, want a coded error with %q", err, c.want)
 		}
-	}
-	if names, err := layout.StreamNames(meshtest.Context(t), target); err != nil || len(names) > 0 {
-		t.Errorf("got streams %v, %v; want none", names, err)
 	}
 }
 
@@ -139,35 +138,5 @@ func TestConvert_RefusesUndrainedMigration(t *testing.T) {
 		var c converter
 		must(t, c.moveMetadata(routerService, "migration//jobs/a", []byte(segments), map[string]ledger.QueueAudit{"/jobs/a": {Owned: 1}}))
 		wantCode(t, c.refusal(), want)
-	}
-}
-
-func TestConvert_DerivesExecutionRecords(t *testing.T) {
-	t.Parallel()
-	f := craftBackup(t, format.OldestBackup, func(c *converter) {
-		for i, state := range []string{stateClosed, statePurged, stateDeleted, "reopened"} {
-			record := fmt.Appendf(nil, `{"state":%q,"closed_at":"1970-01-01T00:00:01Z"}`, state)
-			must(t, c.write(registryStream, jslog.Message{Seq: uint64(i + 1), Subject: oldExecutionPrefix + state, Data: record}))
-		}
-		must(t, c.write(registryStream, jslog.Message{Seq: 5, Subject: oldExecutionPrefix + "reopened"}))
-		c.ledgers.PutMetadata("router-03", "reopened/reopened", []byte("{}"))
-		c.ledgers.PutMetadata("dlq-02", "closed/copy", []byte("{}"))
-		c.ledgers.Count("dlq", "/queue/imported/a", [ledger.NumCounters]uint64{ledger.Published: 1})
-		c.ledgers.Count(routerService, "/queue/deleted/a", [ledger.NumCounters]uint64{ledger.Published: 2})
-	})
-	must(t, f.Convert(t.Context(), 1, ignoreProgress))
-	want := map[string]string{
-		"router-00 execution/closed":   `{"state":"closed","started":1000,"closed":1000,"elsewhere":true}`,
-		"router-00 execution/purged":   `{"state":"cancelled","started":1000,"closed":1000,"ended":1000,"elsewhere":true}`,
-		"router-00 execution/copy":     `{"state":"closed","started":5000,"closed":5000,"elsewhere":true}`,
-		"router-00 execution/imported": `{"state":"open","started":5000,"elsewhere":true}`,
-		"router-00 /queue//a":          "0 map[published:2]",
-		"dlq-00 /queue/imported/a":     "0 map[published:1]",
-	}
-	if got := stateOf(t, f); !maps.Equal(got, want) {
-		t.Errorf("got %q, want %q", got, want)
-	}
-	if m := &f.Manifest; m.stream(registryStream).Last != 0 || m.Mesh.Level != format.Oldest {
-		t.Errorf("got streams %v at level %d, want an empty registry at level %d", m.Streams, m.Mesh.Level, format.Oldest)
 	}
 }

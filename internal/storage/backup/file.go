@@ -3,7 +3,7 @@
 // The registry serves the stores' contents (source.go), because users cannot reach JetStream. The
 // client reads them, determines where each ledger stream must end (create.go), and writes the file
 // (file.go). Restore recreates the streams with their original sequences (restore.go, upload.go).
-// A backup of an older format level, or for another shard count, is first rewritten (convert.go).
+// A backup for another shard count is first rewritten (convert.go).
 package backup
 
 import (
@@ -195,7 +195,7 @@ func (m *Manifest) checkLevel(subject string) error {
 	if m.Mesh == nil {
 		return nil // the inventory reports this
 	}
-	return format.Build{Oldest: format.OldestBackup, Newest: format.Newest}.Check(subject, m.Mesh.Level)
+	return format.Current().Check(subject, m.Mesh.Level)
 }
 
 func (f *File) invalid(cause error) error {

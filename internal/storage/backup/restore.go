@@ -36,8 +36,7 @@ type RestoreOptions struct {
 }
 
 // Restore restores the backup into the JetStream account of nc, which needs full access, and returns
-// the new mesh record. It waits until ctx ends while JetStream has no leader. It converts a backup of an older
-// level first; see Convert.
+// the new mesh record. It waits until ctx ends while JetStream has no leader.
 //
 // It returns CONFLICT if the account holds a mesh, FORBIDDEN if the backup is of a secured mesh but
 // NATS requires no authentication, and UNSUPPORTED if NATS is too old or its max_payload too small.
@@ -49,9 +48,6 @@ func (f *File) Restore(ctx context.Context, nc *nats.Conn, o RestoreOptions) (*l
 			"start it with the mesh's --config, or accept the risk with --insecure")
 	}
 	if err := f.Manifest.checkServer(nc.ConnectedServerVersion(), nc.MaxPayload()); err != nil {
-		return nil, err
-	}
-	if err := f.Convert(ctx, 0, o.Progress); err != nil {
 		return nil, err
 	}
 	js, err := jetstream.New(nc)

@@ -7,7 +7,6 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
@@ -103,14 +102,8 @@ type recordSet struct {
 // StoreRecord stages a record with the content m, which must not be modified afterwards. The commit may be deferred like
 // that of Settle. Owner.Committed reports the new entry with KindAccept.
 //
-// StoreRecord returns UNSUPPORTED if the mesh's format level is too low, and PAYLOAD_TOO_LARGE if m does not fit into a
-// commit. Nothing is staged on error.
+// StoreRecord returns PAYLOAD_TOO_LARGE if m does not fit into a commit. Nothing is staged on error.
 func (l *Ledger) StoreRecord(r Record, m *message.Message) (err error) {
-	// The record of an item must not be refused. Its execution began with format.Joins, even if the shard's new owner has
-	// not learned of that level yet.
-	if err := l.gate.Require(format.Joins); err != nil && !r.Kind.IsItem() {
-		return err
-	}
 	meta := message.Meta{Queue: r.Queue, RecordKind: uint8(r.Kind), Owner: r.Owner, Due: r.Value, Generation: r.Generation}
 	l.Lazily(func() { err = l.acceptDeduplicated(m, []message.Meta{meta}, nil, r.Dedup, r.Tag) })
 	if r.Tag != nil {

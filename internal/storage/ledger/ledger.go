@@ -153,7 +153,7 @@ const (
 type kindInfo struct {
 	known bool
 	// feature must be enabled before Ledger.stageRecord accepts the kind. Every kind that was added after
-	// format.First needs one, because earlier builds cannot open a log that contains it.
+	// format.Oldest needs one, because earlier builds cannot open a log that contains it.
 	feature format.Feature
 }
 

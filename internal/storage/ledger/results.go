@@ -6,7 +6,6 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
@@ -28,12 +27,8 @@ type results struct {
 // and includes a settlement that directly follows. Owner.Committed reports the result with KindAccept. The caller
 // may reuse m at once, and must then ignore Commit.Message.
 //
-// StoreResult returns UNSUPPORTED if the mesh's format level is too low, and PAYLOAD_TOO_LARGE if m does not fit into a
-// commit. Nothing is staged on error.
+// StoreResult returns PAYLOAD_TOO_LARGE if m does not fit into a commit. Nothing is staged on error.
 func (l *Ledger) StoreResult(m *message.Message, meta message.Meta) error {
-	if err := l.gate.Require(format.Results); err != nil {
-		return err
-	}
 	wasLazy := l.stage.isLazy
 	l.stage.isLazy = true
 	err := l.stage.accept(m, []message.Meta{meta}, nil, nil, nil) // its size estimate leaves room for the settlement

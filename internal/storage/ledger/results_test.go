@@ -11,23 +11,15 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/jslog/jslogtest"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
-	"github.com/waybill-mq/waybill/internal/wire/format"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 func TestResults_SurviveCompactionAndAreNotMessages(t *testing.T) {
 	nc := jslogtest.Connect(t, jslogtest.RunServer(t, t.TempDir()).ClientURL())
 	jslogtest.MakeStream(t, nc)
-	gate := format.NewGate(format.Current())
-	withGate := func(o *ledger.Options) { o.Gate = gate }
-	l := openLedger(t, nc, "test-00", withGate)
+	l := openLedger(t, nc, "test-00")
 	entries := l.publish(3, "q")
 	l.do(func(led *ledger.Ledger) {
 		meta := message.Meta{Queue: "q", FinalState: uint8(ledger.Acknowledged), Due: 7}
-		if err := led.StoreResult(&message.Message{}, meta); protocol.CodeOf(err) != protocol.CodeUnsupported {
-			t.Errorf("before finalizing: got %v, want UNSUPPORTED", err)
-		}
-		gate.Set(format.Newest)
 		for _, e := range entries[:2] {
 			if got := led.Find("q", e.ID); len(got) != 1 || got[0] != e {
 				t.Errorf("got entry %+v, want %+v", got, e)
@@ -47,7 +39,7 @@ func TestResults_SurviveCompactionAndAreNotMessages(t *testing.T) {
 	})
 	compactWholeLog(t, nc, l)
 	l.stop()
-	openLedger(t, nc, "test-00", withGate).do(func(led *ledger.Ledger) {
+	openLedger(t, nc, "test-00").do(func(led *ledger.Ledger) {
 		all := slices.Collect(led.Results())
 		if len(all) != 1 || all[0].ID != entries[1].ID || all[0].FinalState() != ledger.Acknowledged || all[0].Due != 7 || all[0].Size != 6 {
 			t.Errorf("got the results %+v, want only that of the second message", all)
@@ -122,8 +114,7 @@ func TestRecords_SurviveCompactionAndAreChargedUntilDeleted(t *testing.T) {
 	const n, owner = 5000, 42
 	nc := jslogtest.Connect(t, jslogtest.RunServer(t, t.TempDir()).ClientURL())
 	jslogtest.MakeStream(t, nc)
-	withGate := func(o *ledger.Options) { o.Gate = format.NewGate(format.Current()); o.Gate.Set(format.Newest) }
-	l := openLedger(t, nc, "test-00", withGate)
+	l := openLedger(t, nc, "test-00")
 	l.do(func(led *ledger.Ledger) {
 		for range n {
 			if err := led.StoreRecord(ledger.Record{Kind: ledger.RecordResult, Queue: "/queue/run/r", Owner: owner}, &message.Message{Body: []byte("7")}); err != nil {
@@ -134,7 +125,7 @@ func TestRecords_SurviveCompactionAndAreChargedUntilDeleted(t *testing.T) {
 	l.until(t, "the records", func() bool { return l.commits(ledger.KindAccept) == n })
 	compactWholeLog(t, nc, l)
 	l.stop()
-	l = openLedger(t, nc, "test-00", withGate)
+	l = openLedger(t, nc, "test-00")
 	for _, left := range []int64{n, n - 4096, 0} {
 		l.do(func(led *ledger.Ledger) {
 			want := ledger.RecordResult.EstimateUsage(1)
@@ -154,8 +145,7 @@ func TestAccounts_CoverAllStateAfterCompaction(t *testing.T) {
 	const queue = "/queue/run/r"
 	nc := jslogtest.Connect(t, jslogtest.RunServer(t, t.TempDir()).ClientURL())
 	jslogtest.MakeStream(t, nc)
-	withGate := func(o *ledger.Options) { o.Gate = format.NewGate(format.Current()); o.Gate.Set(format.Newest) }
-	l, owner := openLedger(t, nc, "test-00", withGate), message.PublisherHash("alice")
+	l, owner := openLedger(t, nc, "test-00"), message.PublisherHash("alice")
 	m := &message.Message{Publisher: "worker", Owner: owner}
 	for i, step := range []func(*ledger.Ledger) error{
 		func(led *ledger.Ledger) error { return led.PutOwnedMetadata(owner, "execution/run", []byte("{}"), nil) },
@@ -193,5 +183,5 @@ func TestAccounts_CoverAllStateAfterCompaction(t *testing.T) {
 	l.do(check)
 	compactWholeLog(t, nc, l)
 	l.stop()
-	openLedger(t, nc, "test-00", withGate).do(check)
+	openLedger(t, nc, "test-00").do(check)
 }

@@ -13,7 +13,6 @@ import (
 	"github.com/cenkalti/backoff/v5"
 
 	"github.com/waybill-mq/waybill/internal/storage/jslog"
-	"github.com/waybill-mq/waybill/internal/wire/format"
 )
 
 // world is a deterministic simulation of a log with JetStream semantics, a network that delays and
@@ -340,9 +339,7 @@ func (p *proc) tookOver(t *recovery, err error) {
 	}
 	p.w.tracef("%s#%d owns epoch %d", p.ledger, p.id, t.state.epoch)
 	p.owner = &simOwner{p: p}
-	gate := format.NewGate(format.Current())
-	gate.Set(format.Newest)
-	p.l = newLedger(&Options{Name: p.ledger, BodyCache: p.bodies, Gate: gate, Logger: slog.New(slog.DiscardHandler)}, t.state, p, p, p.owner)
+	p.l = newLedger(&Options{Name: p.ledger, BodyCache: p.bodies, Logger: slog.New(slog.DiscardHandler)}, t.state, p, p, p.owner)
 	p.l.start()
 }
 

@@ -45,13 +45,10 @@ func (b Build) Check(subject string, level Level) error {
 	case level > b.Newest:
 		return protocol.Errorf(protocol.CodeUnsupported, "%s was written by a newer version of Waybill (format level %d, but this version supports at most level %d): "+
 			"run the newer version; a finalized upgrade cannot be rolled back", subject, level, b.Newest)
-	case level < b.Oldest && level < OldestBackup:
-		return protocol.Errorf(protocol.CodeUnsupported, "%s has format level %d, which this version cannot use, and was not changed: "+
-			"run `waybill mesh upgrade finalize` and `waybill backup` with a version of level %d, then `waybill restore` with this version", subject, level, OldestBackup)
 	case level < b.Oldest:
 		return protocol.Errorf(protocol.CodeUnsupported, "%s has format level %d, but this version needs at least level %d, and nothing was changed: "+
-			"stop the publishers and workers, run `waybill backup FILE` with the version that wrote the data, "+
-			"then `waybill restore FILE --data NEW_DIR` with this version", subject, level, b.Oldest)
+			"upgrade it with Waybill %s, run `waybill mesh upgrade finalize`, and then start this version or take a new backup "+
+			"(see docs/how-to/upgrade.md#migrate-from-an-older-format)", subject, level, b.Oldest, upgradeRelease)
 	default:
 		return nil
 	}

@@ -36,9 +36,9 @@ func TestBuild_ChecksRange(t *testing.T) {
 
 func TestCurrent_HasValidTable(t *testing.T) {
 	b := format.Current()
-	const firstCompatible = 4 // earlier levels are upgraded through a backup
-	if b.Oldest < firstCompatible || b.Oldest > max(b.Newest-1, firstCompatible) {
-		t.Errorf("got levels %d to %d, want a range that includes the previous level", b.Oldest, b.Newest)
+	const released = 5 // the level of the previous release
+	if b.Oldest != released || b.Newest < released || b.Newest > released+1 {
+		t.Errorf("got levels %d to %d, want the previous release's level, %d, and at most one more", b.Oldest, b.Newest, released)
 	}
 	seen := map[format.Feature]bool{"": true}
 	for _, r := range b.Features {
@@ -52,8 +52,8 @@ func TestCurrent_HasValidTable(t *testing.T) {
 func TestCurrent_RefusesOlderDataWithInstructions(t *testing.T) {
 	for level := format.First; level < format.Oldest; level++ {
 		err := format.Current().Check("the data", level)
-		if err == nil || !strings.Contains(err.Error(), "waybill backup") || !strings.Contains(err.Error(), "waybill restore") {
-			t.Errorf("level %d: got %v, want an error that names waybill backup and waybill restore", level, err)
+		if protocol.CodeOf(err) != protocol.CodeUnsupported || !strings.Contains(err.Error(), "0.3.0 (commit ") || !strings.Contains(err.Error(), "waybill mesh upgrade finalize") {
+			t.Errorf("level %d: got %v, want UNSUPPORTED with the commit of 0.3.0 and waybill mesh upgrade finalize", level, err)
 		}
 	}
 }

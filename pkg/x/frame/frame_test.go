@@ -187,7 +187,7 @@ func TestDeliveries_TruncatedFrame(t *testing.T) {
 	}
 }
 
-// A router of version 0.2.0 stores the error text, and ignores the last field unless the outcome is an acknowledgment.
+// The layout of an outcome is frozen, so the stack takes the place of the follow-ups, which a failure does not have.
 func TestOutcome_EncodesStackAfterErrorText(t *testing.T) {
 	want := frame.Outcome{Token: "t", Outcome: protocol.Failed, Text: "bad" + clientwire.StackSeparator + "at f"}
 	b := frame.AppendOutcome(nil, &want)

@@ -67,18 +67,14 @@ class LineTest(unittest.IsolatedAsyncioTestCase):
         self.assertEqual("".join(self.frames).strip(), sent)
         self.frames.clear()
 
-    async def test_snooze_waits_in_the_worker_if_the_mesh_cannot_snooze(self):
-        self.subscribe(2)
-        self.deliver("ab")
-        with self.assertLogs("waybill", "WARNING"):
-            for token, delay in ("a", 1), ("b", 60):
-                run = self.runs[token]
-                run.begin()
-                run.end(None, Snooze(delay))
-                run.on_finished(run)
-        await self.expect("", after=0.9)
-        await self.expect("cancelled:a", after=0.2)
-        await self.expect("cancelled:b", after=0.5)  # half of the timeout
+    async def test_snooze_is_reported_at_once(self):
+        self.subscribe(1)
+        self.deliver("a")
+        run = self.runs["a"]
+        run.begin()
+        run.end(None, Snooze(60))
+        run.on_finished(run)
+        await self.expect("snoozed:a")
 
     async def test_timeout_counts_only_time_in_handler_process(self):
         self.subscribe(2)
@@ -198,19 +194,6 @@ class LineTest(unittest.IsolatedAsyncioTestCase):
         await self.expect("hold:b declined:b", after=0.2)
         self.handle("a")
         await self.expect("timeout:a ready:b")
-
-    async def test_overdue_handlers_count_against_default_concurrency(self):
-        self.subscribe(None)
-        self.deliver("0123456789")
-        for run in self.runs.values():
-            run.begin()
-        await self.expect(" ".join(f"overdue:{token}" for token in self.runs), after=3.1)
-        self.deliver("a")
-        await self.expect("hold:a declined:a")
-        for token in "0123456789":
-            self.handle(token)
-        self.deliver("abcdefghijk")  # the broker's default may be higher
-        self.assertEqual(len(self.runs), 21)
 
     async def test_any_error_after_cancellation_at_shutdown_requeues(self):
         self.subscribe(1)

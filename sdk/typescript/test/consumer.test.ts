@@ -63,6 +63,7 @@ test("what a handler throws decides the outcome", async () => {
     error: new TypeError("bad"),
     reject: new RejectError("never"),
     later: new RetryAfterError("busy", 1.5),
+    snooze: new SnoozeError(3600_000),
     value: { status: 7 },
     long: new Error(`x${"ä".repeat(5000)}`),
   };
@@ -78,23 +79,10 @@ test("what a handler throws decides the outcome", async () => {
     error: { outcome: "failed", error: "TypeError: bad" },
     reject: { outcome: "rejected", error: "never" },
     later: { outcome: "failed", error: "busy", retry_after_ms: 2 },
+    snooze: { outcome: "snoozed", error: "snoozed for 3600000ms", retry_after_ms: 3600_000 },
     value: { outcome: "failed", error: '{"status":7}' },
     long: { outcome: "failed", error: `x${"ä".repeat(4095)}` },
   });
-});
-
-test("a snooze waits in the worker if the mesh cannot snooze", async () => {
-  const { consumer, tracker, deliver, outcomes } = setUp(() => {
-    throw new SnoozeError(3600_000);
-  }, 2);
-  consumer.receive(tracker.begin("s0", { ...wire("new"), canSnooze: true })!);
-  deliver("old");
-  await setImmediate();
-  assert.deepEqual(JSON.parse(JSON.stringify(outcomes())), {
-    new: { outcome: "snoozed", error: "snoozed for 3600000ms", retry_after_ms: 3600_000 },
-  });
-  await consumer.drain(undefined);
-  assert.equal(outcomes().old?.outcome, "cancelled");
 });
 
 test("a returned error or outcome decides the outcome, and a string does not", async () => {
@@ -323,28 +311,6 @@ test("a handler that ignores its timeout keeps its slot until it ends", async (t
   await expect("hold:b declined:b");
   end.resolve();
   await expect("ready:b timeout:a");
-});
-
-test("overdue handlers count against the default concurrency", async (t) => {
-  const end = deferred();
-  const started: string[] = [];
-  const handler: Handler = ({ id }) => {
-    started.push(id);
-    return id === "a" ? end.promise : new Promise(() => {});
-  };
-  const { deliver, expect } = setUpFlow(t, handler, "unset");
-  deliver("a", 500);
-  await expect("");
-  await expect("", 400);
-  await expect("overdue:a", 100);
-  for (const token of "123456789b") deliver(token);
-  await expect("");
-  await expect("hold:b declined:b", 100);
-  end.resolve();
-  await expect("ready:b timeout:a");
-  for (const token of "bc") deliver(token); // the broker's default may be higher
-  await expect("");
-  assert.equal(started.join(""), "a123456789bc");
 });
 
 test("a delivery that may have been reassigned is not declined", async (t) => {

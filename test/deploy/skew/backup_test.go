@@ -3,6 +3,7 @@
 package skew_test
 
 import (
+	"fmt"
 	"maps"
 	"os"
 	"path/filepath"
@@ -11,26 +12,49 @@ import (
 	"testing"
 
 	"github.com/waybill-mq/waybill/test/harness"
+	"github.com/waybill-mq/waybill/tools/baseline"
 )
 
-func TestSavedData_OfAnUnsupportedLevelIsRefusedUnchanged(t *testing.T) {
-	dir, _ := unpack(t, "testdata/level1-data.tar.gz")
-	data := filepath.Join(dir, "data")
+// Version 0.2.0 wrote the directory with createSavedData. The test follows the upgrade path that the refusal names.
+func TestSavedData_OfLevel4IsRefusedUntilFinalized(t *testing.T) {
+	dir, _ := unpack(t, "testdata/level4-data.tar.gz")
+	data, backup := filepath.Join(dir, "data"), filepath.Join(t.TempDir(), "level4.tar.zst")
+	release, err := baseline.Read()
+	must(t, err)
+	requireUpgradePath := func(code int, output string) {
+		t.Helper()
+		if want := fmt.Sprintf("%s (commit %.8s)", release.Version, release.Commit); code <= 0 || !strings.Contains(output, want) {
+			t.Errorf("got exit code %d, want a refusal that names %s:\n%s", code, want, output)
+		}
+	}
 	before := describeFiles(t, data)
 	p := harness.Current.Up(t, data, "--config", filepath.Join(dir, "waybill.yaml"))
-	if code := p.Exit(harness.Timeout); code <= 0 || !strings.Contains(p.Output(), "waybill restore") {
-		t.Errorf("got exit code %d, want a refusal that points to waybill restore:\n%s", code, p.Output())
-	}
+	requireUpgradePath(p.Exit(harness.Timeout), p.Output())
 	if after := describeFiles(t, data); !maps.Equal(after, before) {
 		t.Errorf("the refused start changed the data directory: got %v, want %v", after, before)
 	}
+
+	old := harness.Baseline(t)
+	url, process := startSecured(t, old, dir, "--audit-retention", "876000h")
+	run(t, old, url, "backup", backup)
+	target := t.TempDir()
+	result := harness.Current.Run(t, "", "restore", backup, "--data", target)
+	requireUpgradePath(result.Code, result.Stderr)
+	if files, err := os.ReadDir(target); err != nil || len(files) > 0 {
+		t.Errorf("got %v and %v after the refused restore, want an empty directory", files, err)
+	}
+
+	run(t, old, url, "mesh", "upgrade", "finalize")
+	terminate(t, process)
+	checkSavedData(t, dir)
 }
 
-// restoreLevel2 restores a backup that testdata/level2.sh has written, for startSecured.
-func restoreLevel2(t *testing.T, backup string, flags ...string) (dir string) {
+// restoreUpgraded restores the backup of a finalized mesh that holds records of format level 2, for startSecured.
+// testdata/upgraded.sh lists them.
+func restoreUpgraded(t *testing.T, backup string, flags ...string) (dir string) {
 	t.Helper()
 	dir = t.TempDir()
-	must(t, os.CopyFS(dir, os.DirFS("testdata/level2")))
+	must(t, os.CopyFS(dir, os.DirFS("testdata/upgraded")))
 	for _, name := range []string{"admin.nk", "worker.nk", "users.json"} {
 		must(t, os.Chmod(filepath.Join(dir, name), 0o600))
 	}
@@ -38,24 +62,24 @@ func restoreLevel2(t *testing.T, backup string, flags ...string) (dir string) {
 	return dir
 }
 
-func TestSavedData_RestoresLevel2Backup(t *testing.T) {
-	dir := restoreLevel2(t, "mesh.tar.zst")
+func TestSavedData_RestoresUpgradedBackup(t *testing.T) {
+	dir := restoreUpgraded(t, "mesh.tar.zst")
 	url, _ := startSecured(t, harness.Current, dir)
-	checkLevel2(t, url, dir)
+	checkUpgraded(t, url, dir)
 }
 
 // The backup's Redis server held no messages. It does not run, so the test retires it.
-func TestSavedData_ReshardsLevel2BackupWithRemoteBroker(t *testing.T) {
-	dir := restoreLevel2(t, "remote-broker.tar.zst", "--shards", "2")
+func TestSavedData_ReshardsUpgradedBackupWithRemoteBroker(t *testing.T) {
+	dir := restoreUpgraded(t, "remote-broker.tar.zst", "--shards", "2")
 	change := filepath.Join(dir, "change.yaml")
 	must(t, os.WriteFile(change, []byte("brokers: {events: {state: draining}}\nroutes: []\n"), 0o600))
 	expect(t, harness.Current, "", "/topic/live.**", "config", "apply", change, "--data", filepath.Join(dir, "data"))
 	url, _ := startSecured(t, harness.Current, dir)
 	run(t, harness.Current, url, "broker", "retire", "events", "--force")
-	checkLevel2(t, url, dir)
+	checkUpgraded(t, url, dir)
 }
 
-func checkLevel2(t *testing.T, url, dir string) {
+func checkUpgraded(t *testing.T, url, dir string) {
 	t.Helper()
 	output := func(command string) string {
 		result := harness.Current.Run(t, url, strings.Fields(command)...)

@@ -3,6 +3,7 @@
 package skew_test
 
 import (
+	"slices"
 	"testing"
 
 	"github.com/waybill-mq/waybill/internal/wire/format"
@@ -32,24 +33,28 @@ func TestCluster_UpgradesAndRollsBack(t *testing.T) {
 	workload.Finish()
 }
 
+// The cluster goes from 0.2.0 through the baseline to the working tree, and rolls back each of the two upgrades once.
 // Each step begins while executions have running handlers, ready messages and retries.
 func TestCluster_UpgradesRollsBackAndFinalizesUnderPipelines(t *testing.T) {
 	t.Parallel()
-	old, next := harness.Baseline(t), buildUnderTest(t)
-	next.Binary(t) // compile before the load starts
-	nodes := harness.StartNodes(t, harness.NodeOptions{Configure: func(n *harness.Node) { n.Build = old }})
+	level4, old, next := level4Build(t), harness.Baseline(t), buildUnderTest(t)
+	old.Binary(t) // compile before the load starts
+	next.Binary(t)
+	nodes := harness.StartNodes(t, harness.NodeOptions{Configure: func(n *harness.Node) { n.Build = level4 }})
 	nodes.AwaitReplicated()
-	var steps []func()
-	for _, b := range []*harness.Build{next, old, next} {
-		for _, n := range nodes.All {
-			steps = append(steps, func() { n.Replace(b) })
+	roll := func(builds ...*harness.Build) (steps []func()) {
+		for _, b := range builds {
+			for _, n := range nodes.All {
+				steps = append(steps, func() { n.Replace(b) })
+			}
 		}
+		return steps
 	}
 	finalize := func() {
-		run(t, next, nodes.URL, "mesh", "upgrade", "finalize")
-		awaitLevel(t, nodes, int(format.Newest))
+		run(t, old, nodes.URL, "mesh", "upgrade", "finalize")
+		awaitLevel(t, nodes, int(format.Oldest))
 	}
-	harness.RunPipeline(t, nodes.Mesh, append(steps, finalize, func() { nodes.All[0].Replace(next) })...)
+	harness.RunPipeline(t, nodes.Mesh, slices.Concat(roll(old, level4, old), []func(){finalize}, roll(next, old, next))...)
 
 	sums := harness.StartSumFleet(t, nodes.Mesh)
 	sums.StartRuns(harness.SumVariants)

@@ -42,6 +42,12 @@ func TestSavedData_OpensAndYieldsMessages(t *testing.T) {
 	if commit != release.Commit {
 		t.Fatalf("got saved data of commit %s, want that of the baseline, %s: move the baseline with `make baseline`", commit, release.Commit)
 	}
+	checkSavedData(t, dir)
+}
+
+// checkSavedData opens a directory of createSavedData with the working tree, and consumes its messages.
+func checkSavedData(t *testing.T, dir string) {
+	t.Helper()
 	b := harness.Current
 	url, _ := startSecured(t, b, dir)
 
@@ -155,13 +161,18 @@ func createSavedData(t *testing.T, b *harness.Build) (dir string) {
 	do("pub topic orders event-1")
 	do("pub topic orders event-2")
 	harness.Await(t, "the dead letter is stored", func() bool { return strings.Contains(run(t, b, url, "dlq", "ls", "--json"), "rejected") })
-	for _, p := range append(subscribers, process) {
+	terminate(t, append(subscribers, process)...)
+	return dir
+}
+
+func terminate(t *testing.T, processes ...*harness.Process) {
+	t.Helper()
+	for _, p := range processes {
 		p.Terminate()
 		if code := p.Exit(harness.Timeout); code != 0 {
 			t.Fatalf("got exit code %d after SIGTERM, want 0:\n%s", code, p.Output())
 		}
 	}
-	return dir
 }
 
 // startSecured starts the mesh in dir and makes the test's CLI commands log in as its administrator.

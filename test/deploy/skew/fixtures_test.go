@@ -4,11 +4,8 @@ package skew_test
 
 import (
 	"bytes"
-	"encoding/json"
 	"io/fs"
 	"os"
-	"slices"
-	"strings"
 	"testing"
 
 	"github.com/waybill-mq/waybill/internal/testkit/wiretest"
@@ -23,30 +20,8 @@ func TestFixtures_AreAppendOnly(t *testing.T) {
 	for name, want := range baselineFiles(t, "internal/storage/ledger/testdata/v1") {
 		requireFixtureFile(t, name, want)
 	}
-	if release.Version == "0.2.0" {
-		requireFixturesOf020(t)
-		return
-	}
 	source := wiretest.File(wiretest.Unreleased)
 	requireFixtureFile(t, wiretest.File(release.Version), baselineFiles(t, source)[source])
-}
-
-// requireFixturesOf020 checks the wire fixtures of version 0.2.0, whose commit has a file for each of them.
-func requireFixturesOf020(t *testing.T) {
-	t.Helper()
-	const dir = "pkg/protocol/testdata/wire"
-	fixtures := wiretest.Load(t)
-	for name, text := range baselineFiles(t, dir) {
-		var want bytes.Buffer
-		must(t, json.Compact(&want, text))
-		typeName, _, _ := strings.Cut(strings.TrimPrefix(name, dir+"/"), ".")
-		if !slices.ContainsFunc(fixtures[typeName], func(f wiretest.Fixture) bool {
-			return f.Release == "0.2.0" && bytes.Equal(f.Document, want.Bytes()) &&
-				(f.Variant == "" || strings.HasSuffix(name, "."+f.Variant+".json"))
-		}) {
-			t.Errorf("%s lacks the baseline's fixture %s: %s", wiretest.File("0.2.0"), name, &want)
-		}
-	}
 }
 
 func requireFixtureFile(t *testing.T, name string, want []byte) {

@@ -18,10 +18,12 @@ import (
 
 // The test is not parallel, because a broker that is starved of CPU misses its heartbeats.
 func TestRabbitMQ_UpgradesRollsBackAndFinalizes(t *testing.T) {
-	old, next := harness.Baseline(t), buildUnderTest(t)
+	level4, old, next := level4Build(t), harness.Baseline(t), buildUnderTest(t)
+	next.Binary(t) // compile before the load starts
+	next.ServiceBinary(t, "router")
 	rabbit := live.StartRabbitMQ(t)
 	amqp := rabbit.VirtualHost(t)
-	d := startDeployment(t, old, next, "adapter: {name: rabbitmq, config: {amqp_url: '"+amqp+"'}}\n")
+	d := startDeployment(t, level4, old, "adapter: {name: rabbitmq, config: {amqp_url: '"+amqp+"'}}\n")
 	url := d.mesh.URL
 	replace := func(step string, from, to *harness.Build) {
 		run(t, from, url, "pub", "queue", step+"/ready", "ready-payload")
@@ -32,9 +34,11 @@ func TestRabbitMQ_UpgradesRollsBackAndFinalizes(t *testing.T) {
 			expect(t, to, url, route+"-payload", "work", step+"/"+route, "--count", "1")
 		}
 	}
-	replace("upgrade", old, next)
-	replace("rollback", next, old)
-	d.finalizeDuringRuns(next)
+	d.finalizeDuringRuns(old, func() {
+		replace("upgrade", old, next)
+		replace("rollback", next, old)
+		replace("second-upgrade", old, next)
+	})
 	d.workload.Finish()
 	sums := harness.StartSumFleet(t, d.mesh.Mesh)
 	sums.StartRuns(harness.SumVariants)
@@ -44,9 +48,9 @@ func TestRabbitMQ_UpgradesRollsBackAndFinalizes(t *testing.T) {
 	}
 }
 
-// finalizeDuringRuns upgrades and finalizes while executions have ready, running and delayed messages. Each execution
-// must succeed, but only after all of its input has reached the last stage.
-func (d *deployment) finalizeDuringRuns(next *harness.Build) {
+// finalizeDuringRuns upgrades to next, finalizes and calls then, while executions have ready, running and delayed
+// messages. Each execution must succeed, but only after all of its input has reached the last stage.
+func (d *deployment) finalizeDuringRuns(next *harness.Build, then func()) {
 	t, c, url := d.t, d.mesh.Connect(), d.mesh.URL
 	finalized, inputs := make(chan struct{}), map[string][]string{}
 	var finished sync.Map
@@ -83,7 +87,8 @@ func (d *deployment) finalizeDuringRuns(next *harness.Build) {
 	feed("begun-between", "always-open")
 	run(t, next, url, "mesh", "upgrade", "finalize")
 	feed("begun-after", "always-open")
-	d.workload.Exercise()
+	then()
+	feed("always-open")
 	close(finalized)
 	ctx, cancel := context.WithTimeout(t.Context(), harness.Timeout)
 	defer cancel()

@@ -3,7 +3,6 @@
 package skew_test
 
 import (
-	"encoding/json"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -31,50 +30,13 @@ func sdkDirs(t *testing.T) (old, next string) {
 	return filepath.Join(exported, "sdk"), repo.Path("sdk")
 }
 
-// scenarioDir returns the directory of the polyglot suite, relative to source. Version 0.2.0 has it in test/polyglot.
-func scenarioDir(source string) string {
-	if _, err := os.Stat(filepath.Join(source, "test", "polyglot")); err == nil {
-		return "./test/polyglot"
-	}
-	return "./test/api/polyglot"
-}
-
-// scenarioChanges adapts the baseline's scenarios to the changes of behavior that the changelog lists.
-var scenarioChanges = []struct{ file, from, to string }{
-	// A handler keeps its slot after its timeout, so the retry needs another.
-	{"worker_test.go", `5000, "concurrency": 1}`, `5000, "concurrency": 2}`},
-	// An unknown execution cannot be closed.
-	{"publish_test.go", `d.must("close", `, `d.must("publish", object{"to": queue(l.name+"-closed", "jobs"), "data": "x"}); d.must("close", `},
-}
-
-// baselineOverlay returns a build overlay with the scenarioChanges. It also replaces the baseline's TypeScript harness,
-// which cannot read sources in subdirectories.
-func baselineOverlay(t *testing.T, source string) string {
-	t.Helper()
-	newHarness := repo.Path("test/harness/typescript.go")
-	dir, replacements := t.TempDir(), map[string]string{filepath.Join(source, "test", "harness", "typescript.go"): newHarness}
-	for _, change := range scenarioChanges {
-		original := filepath.Join(source, scenarioDir(source), change.file)
-		code, err := os.ReadFile(original)
-		must(t, err)
-		replacements[original] = filepath.Join(dir, change.file)
-		must(t, os.WriteFile(replacements[original], []byte(strings.Replace(string(code), change.from, change.to, 1)), 0o600))
-	}
-	encoded, err := json.Marshal(map[string]any{"Replace": replacements})
-	must(t, err)
-	overlay := filepath.Join(dir, "overlay.json")
-	must(t, os.WriteFile(overlay, encoded, 0o600))
-	return overlay
-}
-
 // The scenarios and their driver programs are always the baseline's. They therefore use no newer feature,
 // and also show that a program written for the old SDKs works with the new ones.
 func TestSDKs_WorkWithOtherVersion(t *testing.T) {
 	old, next := sdkDirs(t)
 	source := filepath.Dir(old)
-	overlay := baselineOverlay(t, source)
 	check := func(t *testing.T, sdks string, mesh *harness.Build) {
-		cmd := exec.CommandContext(t.Context(), "go", "test", "-count=1", "-vet=off", "-v", "-tags=integration,uncached", "-overlay="+overlay, scenarioDir(source),
+		cmd := exec.CommandContext(t.Context(), "go", "test", "-count=1", "-vet=off", "-v", "-tags=integration,uncached", "./test/api/polyglot",
 			"-run=^("+strings.Join(sdkScenarios, "|")+")$/^(python|typescript)$")
 		cmd.Dir = source
 		cmd.Env = append(cmd.Environ(), "GOWORK="+filepath.Join(source, "go.work"), harness.SDKsVariable+"="+sdks, harness.ProgramVariable+"="+mesh.Binary(t))

@@ -23,9 +23,7 @@ func TestServices_WorkInEveryMix(t *testing.T) {
 	checkCLI(t, old, d.mesh.URL)
 	for _, service := range harness.Services {
 		d.deploy("only "+service+" is old", all(next).with(service, old))
-		if r := next.Run(t, d.mesh.URL, "message", "ls"); r.Code == 0 {
-			t.Errorf("with an old %s, message ls printed %q, want it to fail", service, r.Stdout)
-		}
+		run(t, next, d.mesh.URL, "message", "ls")
 	}
 	d.deploy("all services are rolled back", all(old))
 	d.workload.Finish()

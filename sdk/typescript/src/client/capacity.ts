@@ -1,5 +1,3 @@
-import { defaultConcurrency } from "./options.js";
-
 const hungMs = 5000; // after a handler's timeout
 
 interface Occupant {
@@ -15,7 +13,6 @@ export class Capacity {
   #available: number;
   #used = 0;
   readonly #overdue = new Set<Occupant>();
-  #limitWhileOverdue = 0;
 
   /** A size of Infinity leaves the limit to the routers, until setAvailable is called. */
   constructor(readonly size: number) {
@@ -23,9 +20,7 @@ export class Capacity {
   }
 
   get freeSlots(): number {
-    // A router no longer counts an overdue handler toward its default limit.
-    const isUnenforced = this.#available === Infinity && this.#overdue.size > 0;
-    return (isUnenforced ? this.#limitWhileOverdue : this.#available) - this.#used;
+    return this.#available - this.#used;
   }
 
   /** Whether every slot belongs to a handler that has long outlasted its timeout. */
@@ -47,7 +42,7 @@ export class Capacity {
 
   /** Records that a handler has timed out. It keeps its slot, so that hung handlers cannot accumulate. */
   markOverdue(occupant: Occupant): void {
-    if (this.#overdue.add(occupant).size === 1) this.#limitWhileOverdue = Math.max(defaultConcurrency, this.#used);
+    this.#overdue.add(occupant);
   }
 
   release(occupant: Occupant, now: number): void {

@@ -365,7 +365,7 @@ export class Client {
    * executions take turns, and `concurrency` (default 10) applies to all of them together. Send messages to the next
    * stage with `Delivery.emit`.
    *
-   * @throws UNSUPPORTED if the mesh is too old, and the errors of `work`.
+   * @throws The errors of `work`.
    */
   async workAll(route: string, handler: ExecutionHandler, options: WorkOptions = {}): Promise<Worker> {
     checkOptions("workAll", options, rules.work);

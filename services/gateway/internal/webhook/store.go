@@ -14,7 +14,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/security/secretref"
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/redact"
@@ -28,7 +27,6 @@ type Options struct {
 	// SecretsDir is the directory of secret files. If it is empty, webhooks cannot use secret files.
 	SecretsDir string
 	Targets    *egress.Policy // decides which hosts webhooks may call
-	Gate       *format.Gate   // decides which queue options the mesh's format level allows
 	Logger     *slog.Logger
 }
 
@@ -38,7 +36,6 @@ type Store struct {
 	bucket  bucket
 	secrets keyring
 	targets *egress.Policy
-	gate    *format.Gate
 	nc      *nats.Conn
 	log     *slog.Logger
 }
@@ -49,16 +46,13 @@ func Open(ctx context.Context, nc *nats.Conn, o Options) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Store{bucket: b, secrets: keyring{secretref.ForWebhooks(o.SecretsDir)}, targets: o.Targets, gate: o.Gate, nc: nc, log: o.Logger}, nil
+	return &Store{bucket: b, secrets: keyring{secretref.ForWebhooks(o.SecretsDir)}, targets: o.Targets, nc: nc, log: o.Logger}, nil
 }
 
 // Set creates or replaces a webhook.
 func (s *Store) Set(ctx context.Context, q wire.WebhookSetRequest) (wire.Webhook, error) {
 	none := wire.Webhook{}
 	if err := checkWebhook(q.Name, &q.WebhookSpec); err != nil {
-		return none, err
-	}
-	if err := wire.RequireOptions(s.gate, q.QueueOptions); err != nil {
 		return none, err
 	}
 	if err := s.checkTarget(ctx, q.URL); err != nil {

@@ -19,7 +19,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry/internal/fanout"
 	"github.com/waybill-mq/waybill/services/registry/internal/meshconfig"
@@ -50,15 +49,14 @@ type Manager struct {
 	Workers Workers
 
 	shards    *fanout.Client
-	gate      *format.Gate
 	log       *slog.Logger
 	changed   chan struct{}
 	confirmed atomic.Pointer[meshconfig.State] // a revision that all router shards have applied
 }
 
 // New returns a manager. The caller must set its fields, whose values notify it, and then call Run.
-func New(shards *fanout.Client, gate *format.Gate, log *slog.Logger) *Manager {
-	return &Manager{shards: shards, gate: gate, log: log, changed: make(chan struct{}, 1)}
+func New(shards *fanout.Client, log *slog.Logger) *Manager {
+	return &Manager{shards: shards, log: log, changed: make(chan struct{}, 1)}
 }
 
 // Notify reports that the cached workers or the cached configuration have changed.

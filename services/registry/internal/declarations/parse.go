@@ -8,7 +8,6 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/security/access"
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -20,9 +19,9 @@ const (
 )
 
 // Parse validates a declaration and limits its stages to the executions that user may use. It returns INVALID_NAME,
-// INVALID_ARGS, FORBIDDEN, LIMIT_EXCEEDED, or UNSUPPORTED if the mesh's format level is too low. The caller sets StartedAt.
+// INVALID_ARGS, FORBIDDEN or LIMIT_EXCEEDED. The caller sets StartedAt.
 func (m *Manager) Parse(a *clientwire.Application, worker string, user *wire.User) (*wire.Declarer, error) {
-	if err := cmp.Or(m.gate.Require(format.Applications), scope.CheckApplication(a.Name)); err != nil {
+	if err := scope.CheckApplication(a.Name); err != nil {
 		return nil, err
 	}
 	if a.UptimeMs < 0 || a.UptimeMs > maxUptimeMs {
@@ -35,7 +34,7 @@ func (m *Manager) Parse(a *clientwire.Application, worker string, user *wire.Use
 	for _, queue := range slices.Sorted(maps.Keys(a.Queues)) {
 		keys, nameErr := keysOf(a.Name, queue, user)
 		options, optionsErr := normalize(queue, a.Queues[queue])
-		if err := cmp.Or(nameErr, optionsErr, wire.RequireOptions(m.gate, options)); err != nil {
+		if err := cmp.Or(nameErr, optionsErr); err != nil {
 			e := protocol.AsError(err)
 			return nil, protocol.Errorf(e.Code, "application %s cannot declare %.200q: %s", a.Name, queue, e.Message)
 		}

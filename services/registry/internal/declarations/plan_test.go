@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/registry/internal/registrytest"
@@ -13,16 +12,9 @@ import (
 
 type options = protocol.QueueOptions
 
-func TestParse_RequiresFormatLevel(t *testing.T) {
-	_, err := New(nil, nil, nil).Parse(&clientwire.Application{Name: "shop"}, "w", &wire.User{})
-	registrytest.WantError(t, err, protocol.CodeUnsupported, "level")
-}
-
 func TestParse_RefusesInvalidConcurrency(t *testing.T) {
-	gate := format.NewGate(format.Current())
-	gate.Set(format.Newest)
 	for _, n := range []int{-1, protocol.MaxConcurrency + 1} {
-		_, err := New(nil, gate, nil).Parse(&clientwire.Application{Name: "shop", Concurrency: n}, "w", &wire.User{})
+		_, err := New(nil, nil).Parse(&clientwire.Application{Name: "shop", Concurrency: n}, "w", &wire.User{})
 		registrytest.WantError(t, err, protocol.CodeInvalidArgs, "concurrency")
 	}
 }

@@ -12,7 +12,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/security/access"
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -110,7 +109,7 @@ func (m *Manager) Declare(ctx context.Context, before *State, all wire.Declarati
 	doc := *before.doc // a declaration is not an edit, so a seed file still applies, and History omits the revision
 	doc.Declarations, doc.LastEdit = all, new(doc.editRevision())
 	edit := editResult{before: before, after: newState(&doc)}
-	if err := cmp.Or(doc.Require(m.o.Gate, format.Applications), edit.recordCreators(creator)); err != nil {
+	if err := edit.recordCreators(creator); err != nil {
 		return err
 	}
 	if before.doc.LastEdit == nil {

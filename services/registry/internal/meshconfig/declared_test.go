@@ -5,20 +5,13 @@ import (
 	"testing"
 
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry/internal/kv"
 	"github.com/waybill-mq/waybill/services/registry/internal/registrytest"
 )
 
-func newDeclaringManager(t *testing.T) *Manager {
-	gate := format.NewGate(format.Current())
-	gate.Set(format.Newest)
-	return newManager(t, registrytest.New(t), Options{Gate: gate})
-}
-
 func TestDeclare_KeepsHistoryAndExpectedRevision(t *testing.T) {
-	m := newDeclaringManager(t)
+	m := newManager(t, registrytest.New(t), Options{})
 	var revisions []uint64
 	for i, deployments := range []int{0, 1, kv.MaxRevisions} {
 		reply, err := edit(t, m, fmt.Sprintf(`{"subscriber_retention_ms":%d}`, i+1))
@@ -42,19 +35,8 @@ func TestDeclare_KeepsHistoryAndExpectedRevision(t *testing.T) {
 	registrytest.Equal(t, "history", listed, []uint64{restored.Revision, revisions[2], revisions[1], revisions[0]})
 }
 
-func TestDeclare_StoresNothingBelowItsLevel(t *testing.T) {
-	m := newManager(t, registrytest.New(t), Options{})
-	_, err := edit(t, m, `{"subscriber_retention_ms":1}`)
-	registrytest.NoError(t, err)
-	registrytest.WantError(t, m.Declare(t.Context(), m.Current(), wire.Declarations{"a.q": {}}, nil), protocol.CodeUnsupported, "level")
-	h, err := m.readHistory(t.Context())
-	if err != nil || len(h.archived) != 0 || len(h.recent) != 1 || h.recent[0].LastEdit != nil {
-		t.Errorf("got the history %+v and %v, want only the edit", h, err)
-	}
-}
-
 func TestCheckRoom_LimitsEachUserAndTotal(t *testing.T) {
-	m := newDeclaringManager(t)
+	m := newManager(t, registrytest.New(t), Options{})
 	doc := &configDoc{Declarations: wire.Declarations{}, Creators: map[string]string{}}
 	fill := func(user string, bytes int64) {
 		for bytes > 0 {
@@ -82,7 +64,7 @@ func TestCheckRoom_LimitsEachUserAndTotal(t *testing.T) {
 }
 
 func TestDeclaredRoutes_UseMetricLabels(t *testing.T) {
-	m := newDeclaringManager(t)
+	m := newManager(t, registrytest.New(t), Options{})
 	registrytest.NoError(t, m.Declare(t.Context(), m.Current(), wire.Declarations{"*/a.s": {}, "x-*/a.s": {}, "a.q": {}}, nil))
 	registrytest.Equal(t, "routes", m.Current().DeclaredRoutes(), map[string]wire.RouteDepth{"a.s": {}, "/jobs/a.q": {}})
 }

@@ -131,17 +131,11 @@ func (m *Manager) prepareEdit(ctx context.Context, e configEdit, first *State) (
 	return edit, err
 }
 
-// checkKeys returns an error if after has an invalid key, adds an unknown key, or sets a key or queue option that
-// needs a higher format level than the mesh has.
+// checkKeys returns an error if after has an invalid key, adds an unknown key, or sets a key that needs a higher
+// format level than the mesh has.
 func (m *Manager) checkKeys(before, after *State) error {
 	if err := after.result.Err(before.result.Unknown()...); err != nil {
 		return err
-	}
-	for name, d := range after.Config().QueueConfigs {
-		if err := wire.RequireOptions(m.o.Gate, d.QueueOptions); err != nil {
-			e := protocol.AsError(err)
-			return protocol.Errorf(e.Code, "cannot define queue %s: %s", name, e.Message)
-		}
 	}
 	return cmp.Or(after.result.RequireFeatures(m.o.Gate, before.result), after.checkDeclaredBrokers())
 }

@@ -16,7 +16,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
@@ -156,8 +155,7 @@ func inBubble(t *testing.T, test func(t *testing.T, f *fixture)) {
 		bucket := &fakeBucket{entries: map[string]fakeEntry{}}
 		checkJob := func(context.Context, string, []byte) error { return nil }
 		checkOpen := func(context.Context, string) error { return nil }
-		store := &Store{Bucket: bucket, CheckJob: checkJob, CheckOpen: checkOpen, Gate: format.NewGate(format.Current())}
-		store.Gate.Set(format.Newest)
+		store := &Store{Bucket: bucket, CheckJob: checkJob, CheckOpen: checkOpen}
 		test(t, &fixture{t, bucket, &fakeRouter{seen: map[string]time.Time{}}, store})
 	})
 }

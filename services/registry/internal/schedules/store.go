@@ -19,7 +19,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -52,8 +51,8 @@ type record struct {
 	User string `json:"user,omitempty"`
 	// Salt is a random value that no reply reveals. It lasts until the schedule is removed.
 	Salt string `json:"salt,omitempty"`
-	// StandardCron is set if the expression needs format.StandardCron. Without it, the two day fields keep the
-	// meaning that they had in 0.2.0.
+	// StandardCron is set if version 0.2.0 would have refused or misread the expression. Without it, the two day fields
+	// keep the meaning that they had in that version.
 	StandardCron bool `json:"standard_cron,omitempty"`
 	// Cursor is the time up to which all ticks have been published, refused or skipped.
 	Cursor time.Time `json:"cursor,omitzero"`
@@ -135,7 +134,6 @@ type Store struct {
 	CheckOpen func(ctx context.Context, execution string) error
 	// BrokerKind returns the adapter name of the broker that stores a queue.
 	BrokerKind func(queue string) string
-	Gate       *format.Gate
 
 	adding sync.Mutex // keeps concurrent requests to this registry from exceeding wire.MaxSchedules
 }
@@ -205,14 +203,6 @@ func (s *Store) define(ctx context.Context, r *record, q *wire.ScheduleAddReques
 	}
 	if !r.exists() || r.Cron != q.Cron { // a deployment that repeats an expression must not change its meaning
 		r.StandardCron = c.wall.isExtended
-	}
-	for feature, isUsed := range map[format.Feature]bool{format.StandardCron: r.StandardCron, format.SkipIfPending: q.SkipIfPending} {
-		if !isUsed {
-			continue
-		}
-		if err := r.Require(s.Gate, feature); err != nil {
-			return false, err
-		}
 	}
 	if !keepsTicks { // otherwise a tick that is due during a deployment would be lost
 		r.Cursor, r.RewoundFrom, r.NotBefore = now, time.Time{}, time.Time{}

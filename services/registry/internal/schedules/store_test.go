@@ -9,7 +9,6 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
@@ -57,17 +56,13 @@ func TestAdd_ErrorNamesFlag(t *testing.T) {
 	}
 }
 
-func TestAdd_NewFeaturesNeedFormatLevel(t *testing.T) {
+func TestAdd_AcceptsStandardCronWithoutWarning(t *testing.T) {
 	for _, spec := range []wire.ScheduleSpec{{Cron: "0 0 * * 7"}, {Cron: "0 0 L * *"}, {Cron: "0 0 */2 * 1"}, {Cron: "@daily", SkipIfPending: true}} {
 		inBubble(t, func(t *testing.T, f *fixture) {
 			spec.Name, spec.Start = "s", "first"
-			f.store.Gate.Set(format.Oldest)
-			_, before := f.store.add(t.Context(), wire.ScheduleAddRequest{ScheduleSpec: spec})
-			f.store.Gate.Set(format.Newest)
-			reply, after := f.store.add(t.Context(), wire.ScheduleAddRequest{ScheduleSpec: spec})
-			r, _ := load(t.Context(), f.bucket, "s")
-			if protocol.CodeOf(before) != protocol.CodeUnsupported || after != nil || !reply.Changed || reply.Schedule.Warning != "" || r.MinWriter != format.Newest {
-				t.Errorf("%+v: got %v, then %+v and %v with the level %d; want UNSUPPORTED, then a record of the newest level", spec, before, reply, after, r.MinWriter)
+			reply, err := f.store.add(t.Context(), wire.ScheduleAddRequest{ScheduleSpec: spec})
+			if err != nil || !reply.Changed || reply.Schedule.Warning != "" {
+				t.Errorf("%+v: got %+v and %v, want a new schedule without a warning", spec, reply, err)
 			}
 		})
 	}

@@ -49,9 +49,6 @@ func (d *Directory) tryDefine(ctx context.Context, queue string, patch wire.Opti
 	if err != nil {
 		return reply, err
 	}
-	if err := wire.RequireOptions(d.gate, protocol.QueueOptions{Type: route.Options.Type}.Merge(next)); err != nil {
-		return reply, err
-	}
 	overrides, err := checkSubscribers(cache, queue, next, doc.Reservations)
 	if err != nil {
 		return reply, err

@@ -17,7 +17,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/liveness"
 	"github.com/waybill-mq/waybill/internal/security/users"
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/registry/internal/fanout"
 	"github.com/waybill-mq/waybill/services/registry/internal/kv"
@@ -41,8 +40,6 @@ type Options struct {
 	Logger *slog.Logger
 	// Applications applies the workers' declarations.
 	Applications Applications
-	// Gate decides which queue options the mesh's format level allows. If it is nil, the level is format.Oldest.
-	Gate *format.Gate
 	// KeepaliveTimeout is the time without keepalives after which a worker is removed.
 	KeepaliveTimeout time.Duration
 }
@@ -54,7 +51,6 @@ type Directory struct {
 	shards *fanout.Client
 	config *meshconfig.Manager
 	users  *users.Store
-	gate   *format.Gate
 	log    *slog.Logger
 
 	applications Applications
@@ -78,7 +74,7 @@ type Directory struct {
 // New returns a directory that is ready to start.
 func New(o Options) *Directory {
 	d := &Directory{
-		nc: o.Conn, store: &store{bucket: o.Bucket}, shards: o.Shards, config: o.Config, users: o.Users, gate: o.Gate, log: o.Logger,
+		nc: o.Conn, store: &store{bucket: o.Bucket}, shards: o.Shards, config: o.Config, users: o.Users, log: o.Logger,
 		cache: newWorkerCache(), cursor: o.Bucket.NewCursor(workerKey + ">"), presence: newPresence(o.KeepaliveTimeout),
 		confirmed: confirmedRevisions{revisions: map[string]uint64{}},
 		feed:      &feed{nc: o.Conn, log: o.Logger, events: make(chan event, maxPendingEvents)},

@@ -148,11 +148,6 @@ func (d *Directory) buildRecord(ctx context.Context, h *clientwire.RegisterReque
 	if err := spec.Restrict(&next.Worker, user); err != nil { // before any other record is read or written
 		return nil, nil, err
 	}
-	for i := range next.Subscriptions {
-		if err := wire.RequireOptions(d.gate, next.Subscriptions[i].QueueOptions); err != nil {
-			return nil, nil, err
-		}
-	}
 	if err := d.checkLivenessTimeout(ctx, h.LivenessTimeoutMs, worker); err != nil {
 		return nil, nil, err
 	}

@@ -15,7 +15,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -34,7 +33,6 @@ type Coordinator struct {
 	Conn *nats.Conn
 	// ShardCount is the number of router shards.
 	ShardCount int
-	Gate       *format.Gate
 }
 
 // Serve adds the coordinator's endpoints to s.

@@ -16,7 +16,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -68,9 +67,6 @@ func (c *Coordinator) checkList(r *wire.MessagesRequest) (err error) {
 	if err == nil && selectorOf(r) != (wire.QueuesRequest{}) {
 		err = checkSelector(selectorOf(r))
 	}
-	if err == nil && (r.State == wire.StateRunning || r.Function != "" || r.State == wire.StateReady && r.After != "") {
-		err = c.Gate.Require(format.MessageList)
-	}
 	return err
 }
 
@@ -82,18 +78,13 @@ func (c *Coordinator) listReady(ctx context.Context, r *wire.MessagesRequest) (p
 	results, err := send[PeekResult](ctx, c, selectorOf(r), VerbPeek, step)
 	result := &results[0]
 	for _, m := range result.Messages {
-		if !r.Payloads { // an older shard ignores Brief
-			m.Headers, m.HeadersBase64, m.Payload, m.Truncated = nil, nil, nil, false
-		}
 		page.Messages = append(page.Messages, wire.ListedMessage{ReadyMessage: m, Queue: r.Queue, State: wire.StateReady})
 	}
-	switch paging := c.Gate.Require(format.MessageList); {
-	case result.Next != ReadyCursor{} && paging == nil:
+	switch {
+	case result.Next != ReadyCursor{}:
 		page.Next = encodeCursor(result.Next)
 	case result.PartialReason != "":
 		page.Incomplete = []string{result.PartialReason}
-	case result.More && paging != nil:
-		page.Incomplete = []string{"more messages are ready, but paging is unavailable: " + protocol.AsError(paging).Message}
 	}
 	return page, err
 }

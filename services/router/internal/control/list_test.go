@@ -8,26 +8,8 @@ import (
 	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/internal/wire/format"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
 )
-
-func TestList_IsNeverSilentlyShortWithOlderShards(t *testing.T) {
-	nc := meshtest.Connect(t, meshtest.Server(t))
-	meshtest.Reply(t, nc, wire.SubjectRouterShard+"*."+VerbPeek, wire.PeekPage{Messages: []wire.ReadyMessage{{Payload: []byte("x")}}, More: true})
-	c := &Coordinator{Conn: nc, ShardCount: 1, Gate: format.NewGate(format.Current())}
-	for _, r := range []wire.MessagesRequest{
-		{State: wire.StateRunning}, {State: wire.StateDelayed, Function: "f"}, {State: wire.StateReady, Queue: "/jobs/q", Function: "f"},
-	} {
-		_, err := c.list(t.Context(), r)
-		shardtest.Equal(t, fmt.Sprintf("error of %+v", r), protocol.CodeOf(err), protocol.CodeUnsupported)
-	}
-	page, err := c.list(t.Context(), wire.MessagesRequest{State: wire.StateReady, Queue: "/jobs/q"})
-	if err != nil || len(page.Messages) != 1 || page.Messages[0].Payload != nil || len(page.Incomplete) != 1 {
-		t.Errorf("got %+v and %v, want one message without its payload in an incomplete list", page, err)
-	}
-}
 
 // The first shard has more messages, which may have started before the second shard's last one.
 func TestList_MergesRunningMessagesUpToTruncatedShard(t *testing.T) {
@@ -39,8 +21,7 @@ func TestList_MergesRunningMessagesUpToTruncatedShard(t *testing.T) {
 		}
 		meshtest.Reply(t, nc, wire.OwnerSubject(shardmap.Name("router", i), VerbRunning), page)
 	}
-	c := &Coordinator{Conn: nc, ShardCount: 2, Gate: format.NewGate(format.Current())}
-	c.Gate.Set(format.Newest)
+	c := &Coordinator{Conn: nc, ShardCount: 2}
 	page, err := c.list(t.Context(), wire.MessagesRequest{State: wire.StateRunning, Load: true})
 	var next RunningCursor
 	if err != nil || decodeCursor(page.Next, &next) != nil {

@@ -6,7 +6,6 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/x/frame"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/token"
@@ -33,7 +32,6 @@ type openFrame struct {
 	number     uint64
 	buf        []byte
 	deliveries []*Delivery
-	canSnooze  bool
 }
 
 // addToFrame appends d to its worker's frame.
@@ -47,7 +45,7 @@ func (sn *Sender) addToFrame(d *Delivery, m *broker.Message) {
 		MaxRetries: c.MaxAttempts, TimeoutMs: c.Timeout / int64(time.Millisecond),
 		Priority: m.Priority, Group: m.Group, Headers: headers, Body: m.Body, Unsampled: sn.isUnsampled(m),
 		FIFO: d.Queue.IsFIFO(), Traced: d.span != nil, KeepsResult: d.Queue.KeepsResults() || sn.Stores.Membership(e).NeedsResult(),
-		Concurrency: c.DefaultConcurrency(), ReportStart: d.requestsStart, Prefetched: d.isPrefetched,
+		Concurrency: c.DefaultConcurrency(), ReportStart: d.requestsStart, Prefetched: d.isPrefetched, CanSnooze: true,
 	}
 	if c.ServesAllExecutions() {
 		item.Execution = c.Execution
@@ -56,7 +54,6 @@ func (sn *Sender) addToFrame(d *Delivery, m *broker.Message) {
 		item.PayloadLimit = min(sn.PayloadLimit, sn.BuiltinPayloadLimit)
 	}
 	fr := sn.frameFor(c.FrameSubject, item.Size())
-	item.CanSnooze = fr.canSnooze
 	fr.buf = frame.AppendDelivery(fr.buf, &item)
 	fr.deliveries = append(fr.deliveries, d)
 	d.frame = fr.number
@@ -73,7 +70,7 @@ func (sn *Sender) frameFor(subject string, size int) *openFrame {
 	}
 	fr = sn.frames.free.Get()
 	sn.frames.lastNumber++
-	fr.subject, fr.number, fr.canSnooze = subject, sn.frames.lastNumber, sn.Gate.Require(format.Snooze) == nil
+	fr.subject, fr.number = subject, sn.frames.lastNumber
 	fr.buf = frame.BeginDeliveries(fr.buf[:0], sn.Ledger.WorkerEpoch())
 	sn.frames.open[subject] = fr
 	sn.frames.pending = append(sn.frames.pending, fr)

@@ -10,7 +10,6 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
-	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/pkg/x/frame"
@@ -39,7 +38,6 @@ type Outcomes struct {
 	Clock     *clock.Tick
 	Log       *slog.Logger
 	Ledger    Ledger
-	Gate      *format.Gate
 	// OutcomePrefix starts the reply subject of each delivery.
 	OutcomePrefix string
 	// Superseded counts outcomes for messages that are no longer stored.
@@ -123,9 +121,6 @@ func (oc *Outcomes) applyResult(t token.Token, result deliveryResult) {
 	}
 	if oc.applySignal(t, result.outcome, result.errorText) {
 		return
-	}
-	if !oc.isSupported(result.outcome) {
-		result.outcome = protocol.Cancelled // an older retry service would finally dead-letter the message
 	}
 	e := oc.Stores.Entry(t.Key)
 	if e == nil || e.Decided || e.Generation != t.Generation || e.Attempt != t.Attempt || token.MessageHash(e) != t.Message {

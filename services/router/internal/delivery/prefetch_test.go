@@ -63,6 +63,13 @@ func (f prefetchFixture) loseWorker() {
 	f.Consumers.Tick()
 }
 
+// Without the flag, an SDK of version 0.3.0 would keep a snoozed message in its worker.
+func TestFrame_AnnouncesSnooze(t *testing.T) {
+	f := newPrefetchFixture(t)
+	f.enqueue(1)
+	shardtest.Equal(t, "CanSnooze", f.receive()[0].CanSnooze, true)
+}
+
 func TestPrefetch_KeepsQueueGuarantees(t *testing.T) {
 	for options, want := range map[protocol.QueueOptions]int{
 		{}: 4, {QueueConcurrency: 2}: 2, {Type: protocol.TypeFIFO, Serial: protocol.Some(true)}: 1,

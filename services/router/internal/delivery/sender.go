@@ -9,7 +9,6 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker"
@@ -32,7 +31,6 @@ type Sender struct {
 	// Tracer is nil if tracing is disabled.
 	Tracer *tracing.Tracer
 	Ledger Ledger
-	Gate   *format.Gate
 	// OutcomePrefix starts the reply subject of each delivery.
 	OutcomePrefix string
 	Stores        *stores.Set

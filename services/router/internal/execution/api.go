@@ -20,7 +20,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -41,7 +40,6 @@ type API struct {
 	Conn   *nats.Conn
 	Leases *lease.Manager
 	Users  *users.Cache
-	Gate   *format.Gate
 	Parser publish.Parser
 	// Local returns the table of the shard with the given index, or nil if that is not open on this router.
 	Local func(index int) *Table
@@ -67,7 +65,7 @@ func (a *API) status(ctx context.Context, id string, q clientwire.ExecutionStatu
 }
 
 func (a *API) start(ctx context.Context, id string, q clientwire.ExecutionStartRequest) (protocol.ExecutionStatus, error) {
-	if err := cmp.Or(a.authorize(ctx, id), a.Gate.Require(format.Joins), checkStart(&q)); err != nil {
+	if err := cmp.Or(a.authorize(ctx, id), checkStart(&q)); err != nil {
 		return protocol.ExecutionStatus{}, err
 	}
 	if q.RerunOf != "" {

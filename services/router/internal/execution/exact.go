@@ -8,7 +8,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// An execution is exact if the shard's ledger accounts for each of its items, which needs format.Joins from its start.
+// An execution is exact if the shard's ledger accounts for each of its items. Every new execution is exact.
 
 // workingRecords lists the kinds of records that an execution no longer needs once it has a summary.
 var workingRecords = []ledger.RecordKind{
@@ -23,7 +23,7 @@ func (t *Table) IsExact(queueName string) bool {
 		return false
 	}
 	r := t.lookup(id)
-	return r.Exact || r.State == "" && t.hasJoinsLevel()
+	return r.Exact || r.State == ""
 }
 
 // NoteForeign implements item.Shard.

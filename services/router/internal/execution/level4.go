@@ -4,13 +4,13 @@ import (
 	"strings"
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
-	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
-// An execution that began below format.Joins has no records of its items. Its outcome follows from counters and depths.
+// An execution that began at format level 4 has no records of its items. Its outcome follows from counters and depths.
+// It can stay open indefinitely, so an upgraded mesh can still hold one.
 
 // markPrefix starts the metadata key of a mark. A message id, a newline and a queue name follow.
 const markPrefix = "dead-letter/"
@@ -95,16 +95,6 @@ func (t *Table) restoreMarks() {
 	}
 }
 
-// adoptJoinsLevel raises the level of a router that has not yet learned of a finalization which the shard's previous
-// owner has used. It would otherwise store follow-ups outside their joins, and refuse results.
-func (t *Table) adoptJoinsLevel() {
-	for _, f := range t.Gate.Build().Features {
-		if f.Feature == format.Joins && t.Gate.Level() < f.Level {
-			t.Gate.Set(f.Level)
-		}
-	}
-}
-
 // BeforePurge must be called before an operator purges a queue. It abandons an execution that has no record of each item.
 func (t *Table) BeforePurge(queueName string) {
 	if r := t.of(queueName); r != nil && !t.isTracked(r) {
@@ -117,9 +107,6 @@ func (c *snapshot) hasLostDeadLetters() bool { return c.hasMarks && c.isIdle() &
 
 // RequireExact returns UNSUPPORTED unless an execution, which may be new, is exact. feature is a plural, such as "joins".
 func (t *Table) RequireExact(id, feature string) error {
-	if err := t.Gate.Require(format.Joins); err != nil {
-		return err
-	}
 	if r := t.lookup(id); r.State != "" && !r.Exact {
 		return protocol.Errorf(protocol.CodeUnsupported, "%s are not available in execution %s, which began before the upgrade of the mesh was finalized: use a new execution", feature, id)
 	}
@@ -140,6 +127,3 @@ func (t *Table) concludeCounted(r *run, c *snapshot) {
 		t.end(r, c, protocol.ExecutionSucceeded)
 	}
 }
-
-// hasJoinsLevel reports whether a record may have the fields that need format.Joins.
-func (t *Table) hasJoinsLevel() bool { return t.Gate.Require(format.Joins) == nil }

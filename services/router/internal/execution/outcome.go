@@ -36,9 +36,7 @@ func (t *Table) close(r *run, user string, completion *wire.Completion) error {
 			return err
 		}
 	}
-	if t.hasJoinsLevel() {
-		r.User = user
-	}
+	r.User = user
 	r.State, r.Closed = protocol.ExecutionClosed, t.nowMs()
 	if completion != nil {
 		r.Completion, r.Digest = completion, completion.Digest
@@ -60,9 +58,7 @@ func (t *Table) cancel(r *run, user, actor string) error {
 			return protocol.Errorf(protocol.CodeLimitExceeded, "too many executions have ended recently, and execution %s, which has no messages, was not created: try again in %v", r.id, minRetention)
 		}
 		t.open(r)
-		if t.hasJoinsLevel() {
-			r.User = user
-		}
+		r.User = user
 	default:
 	}
 	t.stageCancel(r, actor, protocol.EndRequested, cmp.Or(actor, "a client")+" requested the cancellation")
@@ -71,9 +67,7 @@ func (t *Table) cancel(r *run, user, actor string) error {
 
 // stageCancel stages the cancellation of r. Its messages are discarded after the commit.
 func (t *Table) stageCancel(r *run, actor string, reason protocol.EndReason, cause string) {
-	if t.hasJoinsLevel() {
-		r.Reason, r.Cause = reason, cause
-	}
+	r.Reason, r.Cause = reason, cause
 	r.State, r.Closed, r.Ended, r.cancelledBy = protocol.ExecutionCancelled, cmp.Or(r.Closed, t.nowMs()), t.nowMs(), actor
 	if c := r.Completion; c != nil && (!c.Always || scope.ExecutionOf(c.Queue) != "") {
 		r.Completion = nil

@@ -1,7 +1,6 @@
 package execution
 
 import (
-	"cmp"
 	"context"
 	"slices"
 
@@ -10,7 +9,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/internal/item"
@@ -20,7 +18,7 @@ func (a *API) skip(ctx context.Context, id string, q clientwire.ExecutionSkipReq
 	if q.All == (len(q.MessageIDs) > 0) || len(q.MessageIDs) > item.MaxBatch {
 		return none, protocol.Errorf(protocol.CodeInvalidArgs, "nothing or too much selected to skip: set either all, or 1 to %d message_ids", item.MaxBatch)
 	}
-	if err := cmp.Or(shardhost.CheckActor(q.Actor), a.Gate.Require(format.Joins)); err != nil { // an older owner would ignore the skip
+	if err := shardhost.CheckActor(q.Actor); err != nil {
 		return none, err
 	}
 	request := wire.ExecutionRequest{Execution: id, SkipAll: q.All}

@@ -15,7 +15,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -101,7 +100,7 @@ func (t *Table) parseStart(q *wire.ExecutionRequest) *start {
 	}
 	return &start{
 		ExecutionStartRequest: q.Start, user: q.User, digest: hex.EncodeToString(sum[:16]), stored: stored, messages: messages,
-		refusal: cmp.Or(t.Gate.Require(format.Joins), encodeErr, err),
+		refusal: cmp.Or(encodeErr, err),
 	}
 }
 

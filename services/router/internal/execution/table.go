@@ -17,7 +17,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
@@ -48,7 +47,6 @@ type Table struct {
 	Items    *item.Table
 	Shard    Shard
 	Services Services
-	Gate     *format.Gate
 	Stager   *staging.Stager
 	Reader   *shardhost.Reader
 	Parser   publish.Parser
@@ -157,9 +155,6 @@ func (t *Table) Open() {
 }
 
 func (t *Table) restore(r *run, size int) {
-	if r.Exact {
-		t.adoptJoinsLevel()
-	}
 	if r.isOutOfQuota() { // its waiting acknowledgments were only in memory
 		t.resume(r)
 	}
@@ -261,7 +256,7 @@ func (t *Table) Start(queueName string) {
 
 // Published is like Start for a client's message m. The first one determines the execution's user and trace.
 func (t *Table) Published(queueName, user string, m *message.Message) {
-	if r := t.of(queueName); r != nil && r.State == "" && t.hasJoinsLevel() {
+	if r := t.of(queueName); r != nil && r.State == "" {
 		r.User, r.TraceID = user, traceOf(m)
 	}
 	t.Start(queueName)
@@ -270,8 +265,7 @@ func (t *Table) Published(queueName, user string, m *message.Message) {
 
 func (t *Table) open(r *run) {
 	if r.State == "" {
-		r.State, r.Started = protocol.ExecutionOpen, t.nowMs()
-		r.Exact = t.hasJoinsLevel()
+		r.State, r.Started, r.Exact = protocol.ExecutionOpen, t.nowMs(), true
 	}
 }
 

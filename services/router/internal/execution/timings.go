@@ -29,7 +29,7 @@ func (t *Table) AddAttempt(queueName string, duration time.Duration) {
 	route, now := scope.Template(queueName), t.nowMs()
 	timing := r.Timings[route]
 	if timing == nil {
-		r.hasAllTimings = r.hasAllTimings || !t.hasJoinsLevel() || r.timingBytes() >= maxTimingBytes
+		r.hasAllTimings = r.hasAllTimings || r.timingBytes() >= maxTimingBytes
 		if r.hasAllTimings {
 			return
 		}

@@ -4,7 +4,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
@@ -29,7 +28,6 @@ type Actions struct {
 	Mover      *Mover
 	Blocks     *Blocks
 	Diversions *Diversions
-	Gate       *format.Gate
 	Executions shardenv.Executions
 	Items      Items
 }
@@ -98,16 +96,11 @@ func (ac *Actions) Apply(d *delivery.Delivery, v wire.Decision) {
 	ac.Queues.MarkDispatchable(q)
 }
 
-// recordFailure stores the failure of d in meta, and marks an error whose cause depends on the mark. It omits the
-// stack while an older version may read the error.
+// recordFailure stores the failure of d in meta, and marks an error whose cause depends on the mark.
 func (ac *Actions) recordFailure(d *delivery.Delivery, meta *broker.Meta) {
 	d.RecordFailure(meta)
-	switch summary, stack := message.SplitError(meta.Error); {
-	case d.Queue.Jobs == nil && stack == "":
-	case ac.Gate.Require(format.FunctionCauses) == nil:
+	if _, stack := message.SplitError(meta.Error); d.Queue.Jobs != nil || stack != "" {
 		meta.Error = message.MarkError(meta.Error)
-	default:
-		meta.Error = summary
 	}
 }
 

@@ -11,7 +11,6 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
-	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
@@ -42,7 +41,6 @@ type Diversions struct {
 	Queues  *queue.Table
 	Backlog *queue.Backlog
 	Mover   *Mover
-	Gate    *format.Gate
 	Targets shardenv.Targets
 
 	// until holds, for each FIFO group on a remote broker, the time of its last diversion in Unix
@@ -100,9 +98,6 @@ func (dv *Diversions) divertArrivals(q *queue.Queue, e *broker.Entry) {
 	}
 	key := groupKey{q.Name, q.GroupID(e)}
 	dv.until[key], dv.queues[q.Name] = dv.Clock.Wall, true
-	if dv.Gate.Require(format.Diversions) != nil {
-		return
-	}
 	if err := dv.Ledger.PutMetadata(key.withPrefix(divertedKeyPrefix), strconv.AppendInt(nil, dv.Clock.Wall, 10), nil); err != nil {
 		dv.Log.Error("failed to persist that a FIFO group is diverted", "queue", q.Name, "error", err)
 	}

@@ -12,7 +12,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
@@ -265,8 +264,6 @@ func TestDiversions_DeadLetterSuccessorsOfTheSameGroup(t *testing.T) {
 func TestDiversions_ApplyToRemoteBacklogAfterFailover(t *testing.T) {
 	f, b := newFixture(t), shardtest.NewBroker("b")
 	f.UseBroker(b)
-	f.diversions.Gate = format.NewGate(format.Current())
-	f.diversions.Gate.Set(format.Newest)
 	w, first := f.Subscribe("w", shardtest.FIFO("q", protocol.DeadLetterDivert)), f.NewEntry(b.Store, "q", 1, "dead")
 	q, earlier := f.Queues.Of(first), f.NewEntry(b.Store, "q", 1, "earlier")
 	q.Add(first)

@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
-	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
@@ -57,7 +56,6 @@ type Emitter struct {
 	Executions *execution.Table
 	Joins      *join.Table
 	Pressure   *backpressure.Controller
-	Gate       *format.Gate
 	Shards     int // the number of the mesh's router shards
 	Parser     publish.Parser
 
@@ -165,13 +163,10 @@ func (em *Emitter) newBatch(a delivery.Ack, frame []byte) (*batch, error) {
 		return b, nil
 	}
 	requests, err := em.Parser.ParseFollowUps(scope.ExecutionOf(a.Queue.Name), frame)
-	storesParents := em.Gate.Require(format.Joins) == nil
 	for i := range requests {
 		p := &staging.Publication{Request: requests[i]}
 		p.Message.Publisher, p.Message.Owner = publisher, owner
-		if storesParents {
-			em.Joins.SetParent(&p.Message, a.Entry)
-		}
+		em.Joins.SetParent(&p.Message, a.Entry)
 		b.hasJoins = b.hasJoins || isHeld(p)
 		if err == nil && !isHeld(p) {
 			err = em.Stager.ApplyOnceField(p)

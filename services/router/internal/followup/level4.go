@@ -6,7 +6,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// An execution that began below format.Joins has no outbox. Its follow-ups for remote brokers are written and confirmed
+// An execution that began at format level 4 has no outbox. Its follow-ups for remote brokers are written and confirmed
 // before the commit, so a crash can duplicate them.
 
 // storeRemote starts the writes of the given follow-ups. A broker can refuse one write and accept the next, so those of

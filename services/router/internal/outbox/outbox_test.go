@@ -15,7 +15,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
-	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/item"
@@ -65,12 +64,10 @@ func (f *fixture) must(err error) {
 }
 
 func (f *fixture) open() {
-	gate := format.NewGate(format.Current())
-	gate.Set(format.Newest)
 	f.leases = lease.NewManager(lease.Options{
 		Conn: f.conn, Service: "router", Ledgers: 1, Instance: "test", Lease: time.Hour, Memory: true,
 		Open: func(ctx context.Context, shard string) (_ lease.Handle, err error) {
-			f.running, err = ledger.Open[func()](ctx, ledger.Options{Conn: f.conn, Stream: shardmap.StreamName("router", 0), Name: shard, Gate: gate}, f)
+			f.running, err = ledger.Open[func()](ctx, ledger.Options{Conn: f.conn, Stream: shardmap.StreamName("router", 0), Name: shard}, f)
 			return f.running, err
 		},
 	})

@@ -15,7 +15,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -35,7 +34,6 @@ type API struct {
 	Conn   *nats.Conn
 	Leases *lease.Manager
 	Users  *users.Cache
-	Gate   *format.Gate
 	// Local returns the finder of the shard with the given index, or nil if that is not open on this router.
 	Local func(index int) *Finder
 	// Cancel deletes a message that has not finished, or returns NOT_FOUND.
@@ -90,8 +88,7 @@ func (a *API) parse(ctx context.Context, handle string) (Request, error) {
 		return Request{}, err
 	}
 	kind, restricted := access.RestrictionOf(name)
-	return Request{FindRequest: shardhost.FindRequest{Queue: name, MessageID: id}},
-		cmp.Or(a.Users.CheckName(ctx, mesh.UserOf(ctx), kind, restricted), a.Gate.Require(format.Results))
+	return Request{FindRequest: shardhost.FindRequest{Queue: name, MessageID: id}}, a.Users.CheckName(ctx, mesh.UserOf(ctx), kind, restricted)
 }
 
 // send passes q to the owner of its queue, and waits while there is none.

@@ -11,7 +11,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/shard/lease"
 	"github.com/waybill-mq/waybill/internal/telemetry/latency"
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
@@ -34,7 +33,6 @@ type Env struct {
 	Tracer      *tracing.Tracer // nil if tracing is disabled
 	Replier     *publish.Replier
 	Latencies   *latency.Recorder
-	Gate        *format.Gate
 	Parser      publish.Parser
 
 	Leases          *lease.Manager

@@ -12,7 +12,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -48,7 +47,7 @@ func (o *Handle) Abandon(ctx context.Context, queueName string) error {
 func (sh *shard) wireExecutions() {
 	sh.executions = execution.Table{
 		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, Accounts: &sh.accounts,
-		Shard: executionShard{sh}, SummaryBytes: sh.env.SummaryBytes / int64(sh.env.Leases.Total()), Gate: sh.env.Gate,
+		Shard: executionShard{sh}, SummaryBytes: sh.env.SummaryBytes / int64(sh.env.Leases.Total()),
 		Joins: &sh.joins, Items: &sh.items, Stager: &sh.stager, Reader: &sh.reader,
 		MaxRoutes: int(cmp.Or(sh.env.Limits.Limits.ExecutionRoutes, limits.DefaultExecutionRoutes)),
 		Services:  execution.Services{Conn: sh.env.Conn, DepthSlots: sh.env.DepthSlots, ShardName: sh.handle.name, Targets: sh.env.HandoverTargets},
@@ -57,7 +56,7 @@ func (sh *shard) wireExecutions() {
 	sh.onceKeys = once.Index{Ledger: sh.ledger, Reader: &sh.reader, Executions: &sh.executions}
 	sh.emitter = followup.Emitter{
 		Clock: &sh.clock, Ledger: sh.ledger, Queues: &sh.queues, Stager: &sh.stager, Executions: &sh.executions, Joins: &sh.joins,
-		Gate: sh.env.Gate, Shards: sh.env.Leases.Total(), Pressure: &sh.pressure, Parser: sh.env.Parser,
+		Shards: sh.env.Leases.Total(), Pressure: &sh.pressure, Parser: sh.env.Parser,
 	}
 }
 
@@ -99,7 +98,7 @@ func (sh *shard) CheckOpen(r *publish.Request) error {
 	var from string
 	if parent := sh.auditor.Running(r.Parent); parent != nil {
 		from = parent.Queue.Name
-		if id := scope.ExecutionOf(from); id != "" && id == scope.ExecutionOf(r.Route.Queue) && sh.env.Gate.Require(format.Joins) == nil {
+		if id := scope.ExecutionOf(from); id != "" && id == scope.ExecutionOf(r.Route.Queue) {
 			sh.joins.SetParent(&r.Message, parent)
 		}
 	}

@@ -69,7 +69,12 @@ func TestExecution_FreesUnusedRoutesWhileOpen(t *testing.T) {
 
 func TestExecution_SurvivesReopenInEachState(t *testing.T) {
 	t.Parallel()
-	f, report := newFixture(t, nil), scope.ScopedName(runID, "report")
+	checkReopenInEachState(t, newFixture(t, nil))
+}
+
+func checkReopenInEachState(t *testing.T, f *fixture) {
+	t.Helper()
+	report := scope.ScopedName(runID, "report")
 	f.publish(orders, "order")
 	started := f.wantState(getStatus, protocol.ExecutionOpen).StartedAt
 	f.reopen()
@@ -97,7 +102,12 @@ func TestExecution_SurvivesReopenInEachState(t *testing.T) {
 
 func TestCancel_DiscardsOnlyItsExecution(t *testing.T) {
 	t.Parallel()
-	f, other := newFixture(t, nil), scope.ScopedName("run2", "orders")
+	checkCancel(t, newFixture(t, nil))
+}
+
+func checkCancel(t *testing.T, f *fixture) {
+	t.Helper()
+	other := scope.ScopedName("run2", "orders")
 	f.publish(orders, "in flight")
 	f.publish(orders, "ready")
 	f.publish(other, "kept")

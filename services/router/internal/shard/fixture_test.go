@@ -18,7 +18,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/telemetry/latency"
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
@@ -46,7 +45,6 @@ type fixture struct {
 	t      *testing.T
 	conn   *nats.Conn
 	tracer *tracing.Tracer
-	gate   *format.Gate // at the oldest level, unless the test raises it
 	lastID byte
 
 	configure func(*Env) // applies from the next call of open; may be nil
@@ -55,7 +53,7 @@ type fixture struct {
 // newFixture opens an empty shard that closes when the test ends. tracer may be nil.
 func newFixture(t *testing.T, tracer *tracing.Tracer) *fixture {
 	t.Helper()
-	f := &fixture{t: t, conn: meshtest.Connect(t, meshtest.Server(t)), tracer: tracer, gate: format.NewGate(format.Current())}
+	f := &fixture{t: t, conn: meshtest.Connect(t, meshtest.Server(t)), tracer: tracer}
 	f.open()
 	t.Cleanup(f.stop)
 	return f
@@ -76,7 +74,7 @@ func (f *fixture) newEnv() *Env {
 		Instance: "test", Inbox: nats.NewInbox(), WorkerInbox: workers.Inbox(nats.NewInbox()), Log: log, Conn: f.conn, Clock: clock.New(), Tracer: f.tracer,
 		Replier: publish.NewReplier(f.conn, log), Depths: new(brokerpool.DepthCache), HandoverTargets: new(Targets),
 		Limits:     limits.NewEnforcer(limits.Limits{}, 0, func() (int64, int64) { return 0, 0 }),
-		Superseded: new(atomic.Uint64), ShardTasks: new(sync.WaitGroup), Latencies: latency.NewRecorder(), Gate: f.gate,
+		Superseded: new(atomic.Uint64), ShardTasks: new(sync.WaitGroup), Latencies: latency.NewRecorder(),
 	}
 	env.Builtin = builtin.New(protocol.DurabilityMemory, env.HandoverTargets.Of)
 	env.Brokers = brokerpool.New(brokerpool.Options{
@@ -103,7 +101,7 @@ func (f *fixture) open() {
 	env.Leases = lease.NewManager(lease.Options{
 		Conn: f.conn, Service: service, Ledgers: 1, Instance: env.Instance, Lease: longTimeout, Memory: true,
 		Open: func(ctx context.Context, name string) (lease.Handle, error) {
-			return leasedHandle{h}, h.Open(ctx, ledger.Options{Conn: f.conn, Stream: shardmap.StreamName(service, 0), Name: name, Gate: f.gate})
+			return leasedHandle{h}, h.Open(ctx, ledger.Options{Conn: f.conn, Stream: shardmap.StreamName(service, 0), Name: name})
 		},
 	})
 	f.must(env.Leases.Start(meshtest.Context(f.t)))

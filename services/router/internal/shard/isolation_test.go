@@ -61,7 +61,7 @@ func (f *fixture) cancelCounting() []int {
 
 func TestCancel_DiscardsOneBatchPerCommitWithoutDeliveries(t *testing.T) {
 	t.Parallel()
-	f := newFinalizedFixture(t)
+	f := newFixture(t, nil)
 	deliveries := f.subscribe(orders)
 	f.fill(orders, largeBacklog)
 	f.fill("/queue/other/r", 100)
@@ -77,7 +77,7 @@ func TestCancel_DiscardsOneBatchPerCommitWithoutDeliveries(t *testing.T) {
 
 func TestCancel_ContinuesAfterReopen(t *testing.T) {
 	t.Parallel()
-	f := newFinalizedFixture(t)
+	f := newFixture(t, nil)
 	f.fill(orders, largeBacklog)
 	f.run(func(sh *shard) { sh.executions.Shard = stuckShard{executionShard{sh}} })
 	f.wantState(wire.ExecutionRequest{Cancel: true}, protocol.ExecutionCancelled)
@@ -147,7 +147,7 @@ func (f *fixture) isOverLimit(route string) bool {
 
 func TestRouteLimit_RefusesOnlyNewRoutes(t *testing.T) {
 	t.Parallel()
-	f, ctx, extra := newFinalizedFixture(t), meshtest.Context(t), scope.ScopedName(runID, "c")
+	f, ctx, extra := newFixture(t, nil), meshtest.Context(t), scope.ScopedName(runID, "c")
 	f.limitRoutes(2)
 	shardtest.Equal(t, "refusals", [3]bool{f.isOverLimit("a"), f.isOverLimit("b"), f.isOverLimit("c")}, [3]bool{false, false, true})
 	f.reopen()
@@ -164,7 +164,7 @@ func TestRouteLimit_RefusesOnlyNewRoutes(t *testing.T) {
 
 func TestRouteLimit_RefusesWholeStart(t *testing.T) {
 	t.Parallel()
-	f := newFinalizedFixture(t)
+	f := newFixture(t, nil)
 	q := startOrder(clientwire.ExecutionStartRequest{Input: []protocol.StageMessage{{Route: "a"}, {Route: "a"}}})
 	f.limitRoutes(1)
 	f.wantCode(q, protocol.CodeLimitExceeded)

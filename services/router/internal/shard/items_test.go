@@ -41,7 +41,7 @@ func TestPurge_KeepsCountOfFailedItems(t *testing.T) {
 	t.Parallel()
 	const n = 5000
 	for join, maxRecords := range map[uint64]int{0: 1300, message.OutermostJoin: n} {
-		f := newFinalizedFixture(t)
+		f := newFixture(t, nil)
 		f.purgeNew(n, join)
 		f.wantState(closeAndAwaitEnd, protocol.ExecutionFailed)
 		f.reopen()
@@ -58,7 +58,7 @@ func TestPurge_KeepsCountOfFailedItems(t *testing.T) {
 
 func TestFailedExecution_IsSummarizedAfterRetention(t *testing.T) {
 	t.Parallel()
-	f := newFinalizedFixture(t)
+	f := newFixture(t, nil)
 	f.purgeNew(1, 0)
 	cause := f.wantState(closeAndAwaitEnd, protocol.ExecutionFailed).Cause
 	f.tickAfter(25 * time.Hour)
@@ -118,7 +118,7 @@ func TestSkippedDeadLetters_AreEvictedBySizeAfterReopen(t *testing.T) {
 
 func TestLostMessage_FailsExecution(t *testing.T) {
 	t.Parallel()
-	f := newFinalizedFixture(t)
+	f := newFixture(t, nil)
 	f.publish(orders, "order")
 	f.acknowledge(f.receive(f.subscribe(orders)))
 	f.run(func(sh *shard) { sh.ledger.Count(orders, ledger.Published, 2) }) // as if their commits were unreadable
@@ -164,7 +164,7 @@ func (f *fixture) takeBack(m message.Message, meta message.Meta) {
 // Storage damage in the retry or dlq service can bring back a message that has already returned.
 func TestReturn_SecondCopyOfMemberIsSkipped(t *testing.T) {
 	t.Parallel()
-	f := newFinalizedFixture(t)
+	f := newFixture(t, nil)
 	m := message.Message{ID: uuid.New(), Membership: message.Membership{Join: message.OutermostJoin}}
 	meta := f.handOver(m)
 	f.takeBack(m, meta)
@@ -178,7 +178,7 @@ func TestReturn_SecondCopyOfMemberIsSkipped(t *testing.T) {
 // A publisher can choose a message id, and repeat it after the deduplication window.
 func TestReturn_EndsAbsenceOfEachMessageWithOneID(t *testing.T) {
 	t.Parallel()
-	f, m := newFinalizedFixture(t), message.Message{ID: uuid.New()}
+	f, m := newFixture(t, nil), message.Message{ID: uuid.New()}
 	for _, meta := range []message.Meta{f.handOver(m), f.handOver(m), f.handOver(m)} {
 		f.takeBack(m, meta)
 	}

@@ -25,7 +25,7 @@ const testQuota = 1 << 20
 // newSecuredFixture returns a shard with users. A frame of follow-ups names a route, which gets 100 messages.
 func newSecuredFixture(t *testing.T, l limits.Limits) *fixture {
 	t.Helper()
-	f := newFinalizedFixture(t)
+	f := newFixture(t, nil)
 	f.configure = func(env *Env) {
 		env.Limits = limits.NewEnforcer(l, 2*testQuota, func() (int64, int64) { return f.Load() })
 		env.Limits.PerUser = true

@@ -12,7 +12,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -29,13 +28,6 @@ func (fakeParser) ParseStart(execution string, q *clientwire.ExecutionStartReque
 		})
 	}
 	return all, nil
-}
-
-func newFinalizedFixture(t *testing.T) *fixture {
-	t.Helper()
-	f := newFixture(t, nil)
-	f.gate.Set(format.Newest)
-	return f
 }
 
 func startOrder(q clientwire.ExecutionStartRequest) wire.ExecutionRequest {
@@ -58,16 +50,9 @@ func (f *fixture) awaitRecords(want int) {
 	})
 }
 
-func TestStart_NeedsFormatLevel(t *testing.T) {
-	t.Parallel()
-	f := newFixture(t, nil)
-	f.wantCode(startOrder(clientwire.ExecutionStartRequest{}), protocol.CodeUnsupported)
-	f.wantState(getStatus, "")
-}
-
 func TestDeadline_SurvivesReopen(t *testing.T) {
 	t.Parallel()
-	f := newFinalizedFixture(t)
+	f := newFixture(t, nil)
 	f.wantState(startOrder(clientwire.ExecutionStartRequest{DeadlineMs: time.Hour.Milliseconds()}), protocol.ExecutionClosed)
 	f.reopen()
 	f.tickAfter(59 * time.Minute)
@@ -79,7 +64,7 @@ func TestDeadline_SurvivesReopen(t *testing.T) {
 
 func TestDeadline_SparesFailedExecution(t *testing.T) {
 	t.Parallel()
-	f := newFinalizedFixture(t)
+	f := newFixture(t, nil)
 	f.wantState(startOrder(clientwire.ExecutionStartRequest{DeadlineMs: time.Hour.Milliseconds()}), protocol.ExecutionClosed)
 	f.run(func(sh *shard) { sh.executions.FailForQuota(runID, wire.Usage{}) })
 	f.tickAfter(2 * time.Hour)
@@ -90,7 +75,7 @@ func TestDeadline_SparesFailedExecution(t *testing.T) {
 
 func TestStart_StoresNothingBeyondLimit(t *testing.T) {
 	t.Parallel()
-	f := newFinalizedFixture(t)
+	f := newFixture(t, nil)
 	q := startOrder(*startOrder(clientwire.ExecutionStartRequest{}).Start)
 	for _, limit := range []*int64{&f.env.Limits.Limits.QueueMessages, &f.env.Limits.Limits.TotalMessages} {
 		f.run(func(*shard) { *limit = 1 })
@@ -105,7 +90,7 @@ func TestStart_StoresNothingBeyondLimit(t *testing.T) {
 
 func TestRetention_DeletesResultBeforeID(t *testing.T) {
 	t.Parallel()
-	f := newFinalizedFixture(t)
+	f := newFixture(t, nil)
 	start, getResult := startOrder(clientwire.ExecutionStartRequest{RetentionMs: time.Minute.Milliseconds()}), wire.ExecutionRequest{Execution: runID, Result: true}
 	deliveries := f.subscribe(orders)
 	f.wantState(start, protocol.ExecutionClosed)
@@ -127,7 +112,7 @@ func TestRetention_DeletesResultBeforeID(t *testing.T) {
 
 func TestRetention_EvictsOnlyOwnOldest(t *testing.T) {
 	t.Parallel()
-	f := newFinalizedFixture(t)
+	f := newFixture(t, nil)
 	f.run(func(sh *shard) { sh.executions.Quota = storageQuota(8 * 350_000) }) // the room holds two inputs
 	ids := []string{"b1", "a1", "a2", "a3", "a4"}
 	for _, id := range ids {
@@ -146,7 +131,7 @@ func TestRetention_EvictsOnlyOwnOldest(t *testing.T) {
 
 func TestOnceKey_OutlastsDedupWindowAndChargesUser(t *testing.T) {
 	t.Parallel()
-	f, start := newFinalizedFixture(t), startOrder(clientwire.ExecutionStartRequest{})
+	f, start := newFixture(t, nil), startOrder(clientwire.ExecutionStartRequest{})
 	start.User = "alice"
 	f.wantState(start, protocol.ExecutionClosed)
 	f.reopen()
@@ -164,25 +149,13 @@ func TestOnceKey_OutlastsDedupWindowAndChargesUser(t *testing.T) {
 
 func TestDeadline_SparesExecutionThatOnlyAwaitsItsOutcome(t *testing.T) {
 	t.Parallel()
-	f := newFinalizedFixture(t)
+	f := newFixture(t, nil)
 	deliveries := f.subscribe(orders)
 	f.wantState(startOrder(clientwire.ExecutionStartRequest{DeadlineMs: time.Hour.Milliseconds()}), protocol.ExecutionClosed)
 	f.run(func(sh *shard) { sh.ledger.Count(orders, ledger.HandoversSent, 1) }) // the outcome now needs the absent retry service
 	f.acknowledge(f.receive(deliveries))
 	f.tickAfter(2 * time.Hour)
 	f.wantState(getStatus, protocol.ExecutionClosed)
-}
-
-func TestStart_ContinuesOnOwnerThatMissedTheFinalization(t *testing.T) {
-	t.Parallel()
-	f := newFinalizedFixture(t)
-	f.wantState(startOrder(clientwire.ExecutionStartRequest{}), protocol.ExecutionClosed)
-	f.stop()
-	f.gate.Set(format.Oldest)
-	f.open()
-	f.HandleOutcome(&nats.Msg{Subject: f.receiveRecovered(orders).Reply, Data: []byte("42")})
-	got := f.wantState(wire.ExecutionRequest{WaitMs: awaitEnd.WaitMs, Result: true}, protocol.ExecutionSucceeded)
-	shardtest.Equal(t, "result", string(got.Result), "42")
 }
 
 // storageQuota is the fixed storage quota of a shard, in bytes.

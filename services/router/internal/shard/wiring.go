@@ -78,11 +78,11 @@ func (sh *shard) wireDelivery() {
 	sh.sender = delivery.Sender{
 		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Tracer: sh.env.Tracer, Ledger: sh.ledger,
 		OutcomePrefix: sh.handle.outcomePrefix, Stores: &sh.stores, Queues: &sh.queues, Tracker: &sh.tracker,
-		Quarantine: &sh.quarantine, Gate: sh.env.Gate, PayloadLimit: uint32(sh.env.PayloadLimit),
+		Quarantine: &sh.quarantine, PayloadLimit: uint32(sh.env.PayloadLimit),
 		BuiltinPayloadLimit: uint32(sh.ledger.MaxPayload()), Conn: sh.env.Conn,
 	}
 	sh.outcomes = delivery.Outcomes{
-		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Gate: sh.env.Gate,
+		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger,
 		OutcomePrefix: sh.handle.outcomePrefix, Superseded: sh.env.Superseded, Stores: &sh.stores, Queues: &sh.queues,
 		Backlog: &sh.backlog, Consumers: &sh.consumers, Tracker: &sh.tracker, OnAcknowledged: sh.onAcknowledged,
 		Emitter: &sh.emitter, Results: &sh.results,
@@ -114,7 +114,7 @@ func (sh *shard) wireFailure() {
 	}
 	sh.actions = failure.Actions{
 		Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog, Tracker: &sh.tracker, Mover: &sh.mover, Blocks: &sh.blocks,
-		Diversions: &sh.diversions, Gate: sh.env.Gate, Executions: &sh.executions, Items: &sh.items,
+		Diversions: &sh.diversions, Executions: &sh.executions, Items: &sh.items,
 	}
 	sh.mover = failure.Mover{
 		Clock: &sh.clock, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog, Tracer: sh.env.Tracer,
@@ -127,7 +127,7 @@ func (sh *shard) wireFailure() {
 	}
 	sh.diversions = failure.Diversions{
 		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog,
-		Mover: &sh.mover, Gate: sh.env.Gate, Targets: sh.env.HandoverTargets,
+		Mover: &sh.mover, Targets: sh.env.HandoverTargets,
 	}
 	sh.pausedAdmin = failure.PausedAdmin{
 		Clock: &sh.clock, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog, Tracker: &sh.tracker,

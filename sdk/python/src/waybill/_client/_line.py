@@ -12,7 +12,7 @@ from waybill._client._holds import Holds
 from waybill._client._limiter import Limiter
 from waybill._client._tracker import DeliveryRun, Tracker
 from waybill._wire._concurrency import Tasks
-from waybill._wire._options import DEFAULT_CONCURRENCY, MAX_CONCURRENCY
+from waybill._wire._options import MAX_CONCURRENCY
 
 _MAX_WAIT = 0.1  # after which a delivery that cannot start is declined
 _MAX_LOOP_WAIT = 1  # replaces _MAX_WAIT while other code blocks the event loop
@@ -79,7 +79,6 @@ class Lane(Limiter[DeliveryRun]):
         self._holds = line.holds
         self._tracker = tracker
         self._concurrency = self.limit
-        self._is_concurrency_unknown = limit is None  # a router of 0.2.0 does not send the mesh's default
         self._moved_at = 0.0  # when a slot was last taken
         self._declined_from: set[str] = set()  # the shards that may have deliveries in transit behind a declined one
         # The attempts that have a slot but have not begun, with the time at which they got it. The thread that pops an
@@ -92,7 +91,6 @@ class Lane(Limiter[DeliveryRun]):
 
     def set_concurrency(self, concurrency: int) -> None:
         """Apply the mesh's default to a subscription that has no concurrency of its own."""
-        self._is_concurrency_unknown = False
         if concurrency != self._concurrency:
             self.limit = self._concurrency = concurrency
             self.line.advance(monotonic())
@@ -214,19 +212,15 @@ class Lane(Limiter[DeliveryRun]):
             holds.release()
 
     def _finish_irregular(self, run: DeliveryRun) -> None:
-        """Adjust the limit after a run that has not begun, or has timed out."""
+        """Adjust the limit after a run that has not begun, or has blocked its event loop."""
         self._unclaimed.pop(run, None)
         if run.was_blocked:
             run.was_blocked, self.limit = False, 1
             self._tracker.suspend_timings()
             self._hold(run)
             self._decline_queue()
-        elif run.has_begun and self._is_concurrency_unknown and len(self._overdue) == 1:
-            self.limit = self._concurrency = MAX_CONCURRENCY
 
     def _time_out(self, run: DeliveryRun) -> None:
-        if self._is_concurrency_unknown and not self._overdue:  # the router's own count ignores overdue runs
-            self.limit = self._concurrency = max(DEFAULT_CONCURRENCY, len(self.active))
         run.signal_overdue()
         super()._time_out(run)
 

@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
-# This script wrote the directory level2 with the program of commit 97a17848, the last one of format level 2. It
-# records what the backups contain; later versions cannot run it. The keys are throwaway keys.
+# This script records what the backups in the directory upgraded contain. It ran with the program of commit 97a17848,
+# the last one of format level 2, and later versions cannot run it. Version 0.3.0 then restored each backup, finalized
+# the upgrade and wrote it again. The keys are throwaway keys.
 #
-# Usage: level2.sh OUTPUT_DIR, with waybill and redis-server on PATH.
+# Usage: upgraded.sh OUTPUT_DIR, with waybill and redis-server on PATH.
 set -euo pipefail
 out=$(realpath "$1")
 cd "$(mktemp -d)"
