@@ -48,7 +48,7 @@ func (b Build) Check(subject string, level Level) error {
 	case level < b.Oldest:
 		return protocol.Errorf(protocol.CodeUnsupported, "%s has format level %d, but this version needs at least level %d, and nothing was changed: "+
 			"upgrade it with Waybill %s, run `waybill mesh upgrade finalize`, and then start this version or take a new backup "+
-			"(see docs/how-to/upgrade.md#migrate-from-an-older-format)", subject, level, b.Oldest, upgradeRelease)
+			"(see docs/how-to/upgrade.md#migrate-from-an-older-format)", subject, level, b.Oldest, UpgradeRelease)
 	default:
 		return nil
 	}

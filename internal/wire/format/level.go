@@ -9,8 +9,8 @@ const (
 	Oldest Level = 5
 )
 
-// upgradeRelease is the release that raises older data to the level Oldest.
-const upgradeRelease = "0.3.0 (commit e5b608dd)"
+// UpgradeRelease is the release that raises older data to the level Oldest.
+const UpgradeRelease = "0.3.0 (commit e5b608dd)"
 
 // features lists every feature that needs a level above Oldest. Declare a Feature constant for each row.
 var features = []Requirement{}

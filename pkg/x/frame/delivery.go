@@ -24,7 +24,7 @@ type Delivery struct {
 	Unsampled    bool // the message has no traceparent and must not be sampled
 	FIFO         bool // the queue is FIFO, whether or not this subscriber requested it
 	KeepsResult  bool // the queue keeps results, so the acknowledgment should include the handler's output
-	CanSnooze    bool // routers always set it; without it, an SDK of version 0.3.0 sends neither protocol.Snoozed nor protocol.Incompatible
+	CanSnooze    bool // the mesh supports the outcomes protocol.Snoozed and protocol.Incompatible
 	// Execution is set only for a subscription to all executions.
 	Execution string
 	// PayloadLimit is the maximum payload size of a follow-up in bytes. Zero means protocol.DefaultMaxPayload.

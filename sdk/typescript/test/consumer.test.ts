@@ -63,7 +63,6 @@ test("what a handler throws decides the outcome", async () => {
     error: new TypeError("bad"),
     reject: new RejectError("never"),
     later: new RetryAfterError("busy", 1.5),
-    snooze: new SnoozeError(3600_000),
     value: { status: 7 },
     long: new Error(`x${"ä".repeat(5000)}`),
   };
@@ -79,10 +78,23 @@ test("what a handler throws decides the outcome", async () => {
     error: { outcome: "failed", error: "TypeError: bad" },
     reject: { outcome: "rejected", error: "never" },
     later: { outcome: "failed", error: "busy", retry_after_ms: 2 },
-    snooze: { outcome: "snoozed", error: "snoozed for 3600000ms", retry_after_ms: 3600_000 },
     value: { outcome: "failed", error: '{"status":7}' },
     long: { outcome: "failed", error: `x${"ä".repeat(4095)}` },
   });
+});
+
+test("a snooze waits in the worker if the mesh cannot snooze", async () => {
+  const { consumer, tracker, deliver, outcomes } = setUp(() => {
+    throw new SnoozeError(3600_000);
+  }, 2);
+  consumer.receive(tracker.begin("s0", { ...wire("new"), canSnooze: true })!);
+  deliver("old");
+  await setImmediate();
+  assert.deepEqual(JSON.parse(JSON.stringify(outcomes())), {
+    new: { outcome: "snoozed", error: "snoozed for 3600000ms", retry_after_ms: 3600_000 },
+  });
+  await consumer.drain(undefined);
+  assert.equal(outcomes().old?.outcome, "cancelled");
 });
 
 test("a returned error or outcome decides the outcome, and a string does not", async () => {

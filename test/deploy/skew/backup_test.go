@@ -15,9 +15,9 @@ import (
 	"github.com/waybill-mq/waybill/tools/baseline"
 )
 
-// Version 0.2.0 wrote the directory with createSavedData. The test follows the upgrade path that the refusal names.
+// The test follows the upgrade path that the refusal names.
 func TestSavedData_OfLevel4IsRefusedUntilFinalized(t *testing.T) {
-	dir, _ := unpack(t, "testdata/level4-data.tar.gz")
+	dir, _ := unpack(t, level4Data)
 	data, backup := filepath.Join(dir, "data"), filepath.Join(t.TempDir(), "level4.tar.zst")
 	release, err := baseline.Read()
 	must(t, err)

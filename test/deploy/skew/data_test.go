@@ -27,6 +27,9 @@ import (
 // comment in its gzip header is the baseline's commit.
 const savedData = "testdata/saved-data.tar.gz"
 
+// level4Data is like savedData, but version 0.2.0 wrote it.
+const level4Data = "testdata/level4-data.tar.gz"
+
 var update = flag.Bool("update", false, "write "+savedData+" with the baseline's program")
 
 // Nothing in the saved data may expire. The mesh has no certificates, its users and subscribers have no

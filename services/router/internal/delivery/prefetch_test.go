@@ -63,7 +63,7 @@ func (f prefetchFixture) loseWorker() {
 	f.Consumers.Tick()
 }
 
-// Without the flag, an SDK of version 0.3.0 would keep a snoozed message in its worker.
+// Without the flag, an SDK would keep a snoozed message in its worker.
 func TestFrame_AnnouncesSnooze(t *testing.T) {
 	f := newPrefetchFixture(t)
 	f.enqueue(1)

@@ -35,7 +35,8 @@ async function skipWarning(selector, signal) {
   const page = await get('/dead-letters/search', { ...selector, limit: 100 }, signal).catch(() => null);
   const mayWait = !page || page.next || page.dead_letters?.some((l) => executionOf(l.queue) && !l.skipped);
   return mayWait && notice('warn', 'Discarding does not skip an item',
-    "An execution whose dead letter is discarded cannot succeed until you skip that item on the execution's page. A final stage cannot be skipped.");
+    "An execution whose dead letter is discarded cannot succeed until you skip that item on the execution's page. " +
+    'A skip is refused for a final stage, and in an execution that began before the upgrade to 0.3.0 was finalized.');
 }
 
 /** Opens the dialog that counts the selected dead letters and then starts a redrive or discard task. */
