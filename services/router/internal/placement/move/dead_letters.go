@@ -105,6 +105,9 @@ func (m *queueMove) storeDeadLetter(ctx context.Context, source string, letter d
 	}
 	var counted bool
 	err = m.commit(ctx, func() (err error) {
+		if !m.Stores.IsOnRemote(m.name) { // the deletion has counted this one as discarded
+			return protocol.Errorf(protocol.CodeUnavailable, "queue %s has just been deleted", m.name)
+		}
 		if err = retryable(m.Admission.CheckImport(m.name, 1, int64(letter.Message.Size()))); err == nil {
 			counted, err = m.countOnce(m.name, ref, ledger.HandoversSent)
 		}
@@ -215,8 +218,12 @@ func (mv *Mover) ImportDeadLetters(ctx context.Context, r shardhost.DLQMoveReque
 	}
 	err = mv.commit(ctx, func() error {
 		for _, ref := range r.Refs {
-			if _, err := mv.countOnce(r.Queue, ref, ledger.HandoversReceived); err != nil {
+			counted, err := mv.countOnce(r.Queue, ref, ledger.HandoversReceived)
+			if err != nil {
 				return err
+			}
+			if counted && !mv.Stores.IsOnRemote(r.Queue) { // deleted during the import, before its counters included this one
+				mv.Ledger.CountWith(&ledger.Queue{Name: r.Queue}, ledger.Discarded)
 			}
 		}
 		return nil

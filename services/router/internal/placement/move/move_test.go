@@ -234,7 +234,24 @@ func TestImportDeadLetters_CountsRepetitionOnce(t *testing.T) {
 		}
 	}
 	shardtest.Equal(t, "received", f.Count(name, ledger.HandoversReceived), 1)
+	shardtest.Equal(t, "discarded", f.Count(name, ledger.Discarded), 0)
 	shardtest.Equal(t, "the repetition is a duplicate", f.imports[0].Dead && f.imports[0].Copy == f.imports[1].Copy, true)
+}
+
+// The cancellation of an execution deletes its queues, even while a slow broker has not confirmed an import.
+func TestImportDeadLetters_CountsDiscardIfQueueWasDeleted(t *testing.T) {
+	f := newFixture(t, wire.Subscription{Queue: name})
+	f.to.Store.OnImport = func(i broker.Import) error {
+		f.to.Store.DeleteQueue(name)
+		return f.confirm(i)
+	}
+	r := shardhost.DLQMoveRequest{Queue: name, To: "to", Refs: []string{"ref"}}
+	r.DeadLetters = [][]byte{shardhost.EncodeDeadLetter(&broker.Message{ID: protocol.MessageID{1}}, &broker.Meta{Queue: name})}
+	if reply, err := f.mover.ImportDeadLetters(t.Context(), r); err != nil || !reply.Stored {
+		t.Fatalf("got %+v and %v, want the dlq service to give up the dead letter", reply, err)
+	}
+	shardtest.Equal(t, "received", f.Count(name, ledger.HandoversReceived), 1)
+	shardtest.Equal(t, "discarded", f.Count(name, ledger.Discarded), 1)
 }
 
 // lateLedger reports loads on another goroutine, as the shard does after the request has returned.
@@ -317,6 +334,29 @@ func TestStep_ReleasesEmptiedSource(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := failToMoveDeadLetter(t, protocol.CodeUnavailable)
 		shardtest.Equal(t, "the source is reserved for the move", f.Stores.Active("to").IsMoving(name), false)
+	})
+}
+
+// deletedDuringVisit is a oneDeadLetter whose queue the shard deletes before the visit reports the dead letter.
+type deletedDuringVisit struct {
+	oneDeadLetter
+	store *shardtest.Store
+}
+
+func (d deletedDuringVisit) VisitDeadLetters(ctx context.Context, name string, v driver.Visit) (driver.VisitResult, error) {
+	d.store.DeleteQueue(name)
+	return d.oneDeadLetter.VisitDeadLetters(ctx, name, v)
+}
+
+func TestStep_CountsNoHandoverFromDeletedQueue(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, wire.Subscription{Queue: name})
+		f.Stores.Placement = f.Placement(builtin.Name, f.to)
+		f.to.Remote, f.to.Held.Dead, f.to.Store.Declared[name] = deletedDuringVisit{store: f.to.Store}, 1, true
+		if _, err := f.mover.Step(t.Context(), shardhost.MoveStep{Pattern: "/queue/**", To: builtin.Name, Task: "t", Limit: 100}); err != nil {
+			t.Fatal(err)
+		}
+		shardtest.Equal(t, "sent", f.Count(name, ledger.HandoversSent), 0)
 	})
 }
 
