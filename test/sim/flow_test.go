@@ -200,3 +200,28 @@ func TestFlow_UnreadDeliveryKeepsItsTimeout(t *testing.T) {
 		f.wantTotals(totals{acknowledged: 1})
 	})
 }
+
+// The worker's keepalives arrive, but it starts no handler while a round trip takes longer than its lease.
+func TestFlow_SlowNetworkConsumesNoAttempt(t *testing.T) {
+	for name, tc := range map[string]struct {
+		order client.WorkOption
+		want  totals
+	}{
+		"standard": {client.Concurrency(1), totals{acknowledged: 1}},
+		"fifo":     {client.Serial(), totals{acknowledged: 1, workerLost: 1}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withQueueOnEachBroker(t, func(f *fixture) {
+				k := f.work(tc.order, client.Timeout(time.Second), client.MaxRetries(1))
+				f.net.locked(func() { k.delay = 4 * time.Second })
+				time.Sleep(10 * time.Second)
+				id := f.publish()
+				time.Sleep(10 * time.Minute)
+				k.wantNone()
+				f.net.locked(func() { k.delay = 0 })
+				k.next(id, 1) <- nil
+				f.wantTotals(tc.want)
+			})
+		})
+	}
+}

@@ -19,7 +19,7 @@ var counterHelp = map[string]string{
 	wire.CountDiscarded:         "Messages discarded by an operator, with a cancelled execution, because they expired, or because their non-durable topic subscriber disconnected.",
 	wire.CountSuperseded:        "Delivery outcomes ignored because the delivery had already timed out or been reassigned.",
 	wire.CountLost:              "Delivery outcomes that could not be recorded, and corrupt records that were dropped.",
-	wire.CountWorkerLost:        "Deliveries interrupted because the worker disconnected.",
+	wire.CountWorkerLost:        "Deliveries interrupted because the worker disconnected or did not respond.",
 	wire.CountMissed:            "Topic messages not stored for a durable subscriber because it had been offline for longer than its retention period.",
 	wire.CountRefused:           "Publishes that were refused.",
 	wire.CountRequeued:          "Deliveries that were snoozed or incompatible, or requeued by a worker that was shutting down.",

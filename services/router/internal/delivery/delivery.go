@@ -59,6 +59,7 @@ type Delivery struct {
 	timings allowance.Sample
 	sample  *allowance.Sample // adjusts the consumer's prefetch allowance when the delivery ends; may be nil
 
+	isUnconfirmed  bool // it is overdue only because of the backstop; see Tracker.handleDeadline
 	isPlaceholder  bool // see Tracker.addPlaceholder
 	isRival        bool // the placeholder counts as in flight; see Auditor.trackRival
 	isFinalRefusal bool // see queue.RefusalFinal

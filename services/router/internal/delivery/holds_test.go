@@ -70,22 +70,50 @@ func TestTimeout_RouterIsBackstopForWorkerThatEnforcesIt(t *testing.T) {
 	f := newFixture(t, wire.Subscription{})
 	f.worker.TimeoutGrace.Store(int64(time.Minute))
 	f.Enqueue("q", 0, "m")
-	f.dispatch()
-	for want := range 2 {
+	for range 2 * maxUncountedLosses {
+		f.dispatch()
+		for _, want := range []int64{1, 0} {
+			f.Advance(time.Minute)
+			f.tracker.Expire()
+			shardtest.Equal(t, "in flight", f.tracker.InFlightCount(), want)
+		}
 		f.Advance(time.Minute)
+		f.Consumers.Tick()
+	}
+	shardtest.Equal(t, "failures", len(f.failed), 0)
+}
+
+func TestTimeout_FIFOBackstopCountsOnlyIfWorkerConfirmsIt(t *testing.T) {
+	for reply, want := range map[protocol.Outcome]string{
+		protocol.Revoked: "[worker_lost]", protocol.Timeout: "[timeout]", protocol.SignalOverdue: "[timeout]",
+	} {
+		f := newFixture(t, shardtest.FIFO("q", ""))
+		f.worker.TimeoutGrace.Store(int64(time.Minute))
+		f.Enqueue("q", 1, "m")
+		sent := f.dispatch()[0]
+		f.Advance(time.Hour)
 		f.tracker.Expire()
-		shardtest.Equal(t, "timeouts", len(f.failed), want)
+		f.Enqueue("q", 2, "another group")
+		other := f.dispatch()[0]
+		shardtest.Equal(t, "next delivery", string(other.Data), "another group")
+		f.reply(&other, protocol.Acknowledged)
+		shardtest.Equal(t, "deliveries while it may run", len(f.dispatch()), 0)
+		f.reply(&sent, reply)
+		f.tracker.HandleWorkerLost(f.worker)
+		shardtest.Equal(t, "failures", fmt.Sprint(f.failed), want)
+		shardtest.Equal(t, "unsettled", f.tracker.UnsettledCount(), int64(len(f.failed)))
+		shardtest.Equal(t, "in flight at the worker", f.worker.InFlight.Load(), 0)
 	}
 }
 
 func TestTimeout_RevalidationPostponesBackstop(t *testing.T) {
-	for grace, want := range map[time.Duration]string{0: "[1 1 1 1]", 20 * time.Second: "[0 0 0 1]"} {
+	for grace, want := range map[time.Duration]string{0: "[0 0 0 0]", 20 * time.Second: "[1 1 1 0]"} {
 		f := newFixture(t, wire.Subscription{})
 		f.worker.TimeoutGrace.Store(int64(grace))
 		e := f.Enqueue("q", 0, "m")
 		f.dispatch()
 		rv, token := Revalidator{Clock: &f.Clock, Stores: &f.Stores, Tracker: &f.tracker}, f.tokenOf(e)
-		var timeouts []int
+		var inFlight []int64
 		f.Advance(65 * time.Second)
 		for i := range 4 {
 			if i < 3 {
@@ -93,9 +121,9 @@ func TestTimeout_RevalidationPostponesBackstop(t *testing.T) {
 			}
 			f.Advance(16 * time.Second)
 			f.tracker.Expire()
-			timeouts = append(timeouts, len(f.failed))
+			inFlight = append(inFlight, f.tracker.InFlightCount())
 		}
-		shardtest.Equal(t, "timeouts", fmt.Sprint(timeouts), want)
+		shardtest.Equal(t, "in flight", fmt.Sprint(inFlight), want)
 	}
 }
 

@@ -119,6 +119,9 @@ func (oc *Outcomes) applyResult(t token.Token, result deliveryResult) {
 	if t.IsFrame() {
 		return // its key is a frame number, which may equal the key of another worker's message
 	}
+	if result.outcome == protocol.SignalOverdue || result.outcome == protocol.Timeout {
+		oc.Tracker.confirmTimeout(t)
+	}
 	if oc.applySignal(t, result.outcome, result.errorText) {
 		return
 	}

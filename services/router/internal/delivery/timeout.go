@@ -8,6 +8,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/services/router/internal/token"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
@@ -22,15 +23,41 @@ func (tr *Tracker) Expire() {
 	}
 	for _, list := range tr.deadlines {
 		for d := list.first; d != nil && d.Started+list.timeout <= tr.Clock.Now; d = list.first {
-			if tr.Clock.Now >= d.graceUntil && !d.Consumer.Worker.DefersTimeouts() {
-				tr.timeOut(d, "")
-				continue
-			}
-			// The worker measures the timeout and still revalidates d, so d may have waited behind blocking handlers.
-			// Or the mesh may have cut the worker off.
-			// The extra nanosecond keeps d out of the list of another subscription, which must stay in start order.
-			tr.cancelDeadline(d)
-			tr.setDeadline(d, list.timeout+d.Consumer.Worker.TimeoutGrace.Load()+1)
+			tr.handleDeadline(d)
+		}
+	}
+}
+
+// handleDeadline ends d or postpones its deadline. If its worker enforces timeouts, the deadline is only a backstop and
+// consumes no attempt, because a worker on a slow network may never have started the handler.
+func (tr *Tracker) handleDeadline(d *Delivery) {
+	w := d.Consumer.Worker
+	switch grace := w.TimeoutGrace.Load(); {
+	case grace == 0:
+		tr.timeOut(d, "")
+	case tr.Clock.Now < d.graceUntil, w.DefersTimeouts():
+		// The worker still revalidates d, so d may have waited behind blocking handlers. Or the mesh may have cut it off.
+		// The extra nanosecond keeps d out of the list of another subscription, which must stay in start order.
+		next := d.deadlines.timeout + grace + 1
+		tr.cancelDeadline(d)
+		tr.setDeadline(d, next)
+	case d.Queue.IsFIFO():
+		d.isUnconfirmed = true
+		tr.timeOut(d, "")
+	default:
+		tr.Queues.EntryLogger(d.Entry).Warn("worker reported no outcome or timeout in time; redelivering", "worker", w.ID)
+		if !d.Consumer.Removed {
+			tr.Consumers.BackOff(d.Consumer)
+		}
+		tr.requeueUncounted(d)
+	}
+}
+
+// confirmTimeout records that the worker has reported the timeout of the delivery t, in case t is already overdue.
+func (tr *Tracker) confirmTimeout(t token.Token) {
+	for _, d := range tr.overdue {
+		if d.token == t {
+			d.isUnconfirmed = false
 		}
 	}
 }
@@ -77,8 +104,8 @@ func (tr *Tracker) PlanWakeup(at int64) { tr.stallDetector.plannedWakeup = at }
 // markOverdue tracks a FIFO delivery that has timed out but may still be running. It no longer
 // counts against its consumer's concurrency. In a concurrent queue, a retry may overlap the
 // timed-out handler. A FIFO group must not run twice at once, so it waits until the handler
-// replies, the worker no longer reports the delivery, or the worker is lost. The result is always a
-// timeout.
+// replies, the worker no longer reports the delivery, or the worker is lost. The result is a
+// timeout, unless the delivery is unconfirmed.
 func (tr *Tracker) markOverdue(d *Delivery) {
 	d.stage = stageOverdue
 	tr.cancelDeadline(d)
@@ -88,7 +115,7 @@ func (tr *Tracker) markOverdue(d *Delivery) {
 	tr.Queues.MarkDispatchable(d.Queue)
 }
 
-// finishOverdue records that d's handler has stopped, and reports the timeout to the retry service
+// finishOverdue records that d's handler has stopped, and reports the failure to the retry service
 // unless d is a placeholder.
 func (tr *Tracker) finishOverdue(d *Delivery) {
 	tr.overdue = slices.DeleteFunc(tr.overdue, func(x *Delivery) bool { return x == d })
@@ -103,6 +130,10 @@ func (tr *Tracker) finishOverdue(d *Delivery) {
 	}
 	d.Queue.EndDelivery(d.Entry)
 	tr.inFlight.Add(-1)
+	if w := d.Consumer.Worker; d.isUnconfirmed { // a requeue would miss a purge or a broker's redelivery since the backstop
+		tr.fail(d, protocol.WorkerLost, fmt.Sprintf("worker %s (%s) reported no outcome or timeout in time", w.ID, w.Name))
+		return
+	}
 	tr.fail(d, protocol.Timeout, d.errorText)
 }
 

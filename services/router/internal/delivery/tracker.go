@@ -330,8 +330,8 @@ func (tr *Tracker) failLost(w *workers.Worker, match func(q *queue.Queue) bool) 
 	}
 }
 
-// requeueUncounted treats a delivery of a lost worker like a declined one. If the worker returns, its next delivery of
-// the message has another token.
+// requeueUncounted treats a delivery of a lost or unresponsive worker like a declined one. If the worker returns, its
+// next delivery of the message has another token.
 func (tr *Tracker) requeueUncounted(d *Delivery) {
 	q, isRemoved := d.Queue, d.Consumer.Removed
 	d.dropSpan()
