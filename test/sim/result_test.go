@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"testing"
 	"time"
 
@@ -163,5 +164,32 @@ func TestResult_CancelsSnoozingJobs(t *testing.T) {
 				w.Errorf("after %v: got %+v and %v, want one job cancelled by its ID", age, r, err)
 			}
 		}
+	})
+}
+
+// The owner's queries reach the retry service only after the message has moved on to the shard's next owner.
+func TestStatus_FormerOwnerDoesNotMissMessage(t *testing.T) {
+	withQueue(t, func(f *fixture) {
+		k := f.work(keepResults)
+		receipt := harness.Publish(f, f.producer, client.Queue("e", "r"), "x", client.Delay(time.Minute))
+		time.Sleep(time.Minute - time.Second)
+		f.awaitOwner(fixtureQueue, nil).current.Load().host.stall(outbound, 7*time.Second)
+		var requests sync.WaitGroup
+		for range 20 { // either router can receive a request
+			requests.Go(func() {
+				if _, err := f.producer.MessageStatus(f.Context(), receipt.Handle); err != nil && !isTransient(err) {
+					f.Errorf("got %v, want the status of the message", err)
+				}
+			})
+			requests.Go(func() {
+				if s, err := f.producer.ExecutionStatus(f.Context(), "e"); s.Finished || err != nil && !isTransient(err) {
+					f.Errorf("got %+v and %v, want an unfinished execution", s, err)
+				}
+			})
+		}
+		end := k.next(receipt.MessageID, 1)
+		requests.Wait()
+		end <- nil
+		f.wantTotals(totals{acknowledged: 1})
 	})
 }

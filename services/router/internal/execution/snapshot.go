@@ -239,6 +239,7 @@ func (t *Table) revalidate(r *run, c *snapshot) {
 	now := t.count(r)
 	c.isStale = c.isStale || now.isStale || now.stamp != c.stamp || now.state != c.state || now.active() > 0 ||
 		now.absent != c.absent || now.onBrokers != c.onBrokers || now.total().Skipped != c.total().Skipped
+	c.isStale = c.isStale || !t.Lease.HoldsLease() // a message may have arrived at the shard's next owner
 	c.doubt, c.hasMarks = cmp.Or(c.doubt, now.doubt), now.hasMarks
 }
 

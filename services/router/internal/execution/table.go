@@ -46,6 +46,7 @@ type Table struct {
 	Joins    *join.Table
 	Items    *item.Table
 	Shard    Shard
+	Lease    shardenv.Lease
 	Services Services
 	Stager   *staging.Stager
 	Reader   *shardhost.Reader

@@ -40,6 +40,8 @@ type Handle interface {
 	Post(f func()) bool
 	// Done returns a channel that is closed when the shard has closed.
 	Done() <-chan struct{}
+	// HoldsLease reports whether no other router can own the shard now.
+	HoldsLease() bool
 	// FindElsewhere queries the shard's dlq shard or else its retry shard.
 	FindElsewhere(ctx context.Context, inDLQ bool, q shardhost.FindRequest) (protocol.MessageStatus, error)
 }
@@ -163,6 +165,9 @@ func (l *lookup) search(ctx context.Context) (_ protocol.MessageStatus, isCertai
 
 // confirm completes a search that has found the message in no other service. local is its status in the shard.
 func (l *lookup) confirm(ctx context.Context, local protocol.MessageStatus) (_ protocol.MessageStatus, isCertain bool, _ error) {
+	if !l.Handle.HoldsLease() { // the message may have arrived at the shard's next owner
+		return local, false, publish.ErrShardMoving
+	}
 	absent := make(chan protocol.MessageState, 1)
 	err := l.Handle.Call(ctx, func(done func()) {
 		if l.Cancelled && local.State == "" && len(l.changed) == 0 {

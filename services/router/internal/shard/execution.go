@@ -47,7 +47,7 @@ func (o *Handle) Abandon(ctx context.Context, queueName string) error {
 func (sh *shard) wireExecutions() {
 	sh.executions = execution.Table{
 		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, Accounts: &sh.accounts,
-		Shard: executionShard{sh}, SummaryBytes: sh.env.SummaryBytes / int64(sh.env.Leases.Total()),
+		Shard: executionShard{sh}, Lease: sh.handle, SummaryBytes: sh.env.SummaryBytes / int64(sh.env.Leases.Total()),
 		Joins: &sh.joins, Items: &sh.items, Stager: &sh.stager, Reader: &sh.reader,
 		MaxRoutes: int(cmp.Or(sh.env.Limits.Limits.ExecutionRoutes, limits.DefaultExecutionRoutes)),
 		Services:  execution.Services{Conn: sh.env.Conn, DepthSlots: sh.env.DepthSlots, ShardName: sh.handle.name, Targets: sh.env.HandoverTargets},
