@@ -61,12 +61,11 @@ type DiscardedHint struct {
 	IDs   []protocol.MessageID `json:"ids"`
 }
 
-// ExecutionRequest changes the state of an execution, if Close, Cancel or Abandon is set, and requests its status.
+// ExecutionRequest changes the state of an execution, if Close or Cancel is set, and requests its status.
 type ExecutionRequest struct {
 	Execution   string      `json:"execution" audit:"execution"`
 	Close       bool        `json:"close,omitempty"`
 	Completion  *Completion `json:"completion,omitempty"`
-	Abandon     bool        `json:"abandon,omitempty"` // announces a purge
 	Cancel      bool        `json:"cancel,omitempty"`
 	CancelledBy string      `json:"cancelled_by,omitempty"`
 	WaitMs      int64       `json:"wait_ms,omitempty"`
@@ -119,7 +118,6 @@ type Holding struct {
 	Returning int64 `json:"returning,omitempty"` // in handover to the router shard
 	Imported  int64 `json:"imported,omitempty"`  // this and the following fields are totals
 	Discarded int64 `json:"discarded,omitempty"`
-	Lost      int64 `json:"lost,omitempty"`
 }
 
 // ForgetOptionsRequest deletes the registry's queue options of an execution that has ended. Options that were changed
@@ -140,8 +138,6 @@ type ExecutionRecord struct {
 	Ended   int64                   `json:"ended,omitempty"`
 	// Abandoned is protocol.ExecutionStatus.Abandoned.
 	Abandoned bool `json:"abandoned,omitempty"`
-	// Exact means that the execution began at format level 5 or later, so that the ledger accounts for each of its items.
-	Exact bool `json:"exact,omitempty"`
 	// HasForeign means that a remote broker may also have messages without a record, such as those of other programs.
 	HasForeign bool `json:"has_foreign,omitempty"`
 	// Removals describes, by route, the messages that operators have removed from a broker that did not identify them.
@@ -166,9 +162,6 @@ type ExecutionRecord struct {
 	// Summary is set once no message remains or can arrive. It holds the published, acknowledged, failed and
 	// discarded counts by route, and their totals under "".
 	Summary map[string][4]int64 `json:"summary,omitempty"`
-
-	// A record of format level 4 lacks the following fields.
-
 	// StartDigest identifies the start request that created the execution. It is empty if a publish did.
 	StartDigest string `json:"start_digest,omitempty"`
 	// User is the user whose share holds the execution, its follow-ups and its results.

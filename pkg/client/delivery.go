@@ -50,7 +50,6 @@ type Delivery struct {
 	header     nats.Header
 	unsampled  bool // the router marked the message as not sampled for tracing
 	traced     bool // the traceparent header names the router's span for this delivery
-	canSnooze  bool // the mesh supports protocol.Snoozed and protocol.Incompatible
 	record     *deliveryRecord
 	arrivedAt  time.Time // when it joined the line
 	startedAt  time.Time // when its handler started
@@ -90,7 +89,6 @@ func newDelivery(w *Worker, f *frame.Delivery, j *deliveryRecord) *Delivery {
 		header:     f.Headers,
 		unsampled:  f.Unsampled,
 		traced:     f.Traced,
-		canSnooze:  f.CanSnooze,
 		record:     j,
 		limit:      time.Duration(f.TimeoutMs) * time.Millisecond,
 		emitted:    followUpBuffer{payloadLimit: f.PayloadLimit},

@@ -1,20 +1,11 @@
 package client
 
-import (
-	"errors"
-	"time"
-)
-
-// incompatibleHold is how long a worker keeps an incompatible message if the mesh does not support that outcome.
-const incompatibleHold = time.Second
+import "errors"
 
 // Incompatible marks err as the reason that this worker cannot decode a message that another version may. When a
 // Handler or a job's function returns the result, the mesh offers the message to the queue's other workers. That
 // consumes no attempt, and the message keeps its position in a FIFO group. If every worker still refuses it after
 // IncompatibleGrace, it is dead-lettered with err's text. The queue's status shows that text, so omit payload values.
-//
-// If the mesh is too old for this outcome, the worker logs a warning, keeps the message for up to one second and then
-// requeues it. The grace period does not apply there.
 func Incompatible(err error) error { return &incompatibleError{err} }
 
 type incompatibleError struct{ err error }

@@ -244,9 +244,6 @@ func (w *Worker) run(d *Delivery) {
 	if w.c.application.isInterrupted(ctx, end) {
 		end = requeued(errorText(err.Error()))
 	}
-	if (end.outcome == protocol.Snoozed || end.outcome == protocol.Incompatible) && !d.canSnooze {
-		end = w.snoozeLocally(ctx, d, end)
-	}
 	if end.outcome != protocol.Acknowledged {
 		w.logFailure(ctx, d, end)
 	}

@@ -148,7 +148,9 @@ func parseExported(l *protocol.DeadLetter, actor string, now time.Time) (storedM
 			Reason: cmp.Or(l.Reason, protocol.ReasonRejected), Source: l.Source,
 		},
 	}
-	m.meta.Error = triage.StoredError(*l, m.Function())
+	joined := *l
+	triage.JoinStack(&joined)
+	m.meta.Error = joined.Error
 	if !l.FirstFailure.IsZero() {
 		m.meta.FirstFailure = l.FirstFailure.UnixNano()
 	}

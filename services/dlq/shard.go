@@ -172,8 +172,7 @@ func (d *dlqShard) Tick(now time.Time) time.Time {
 // Closed does nothing. Pending callers detect the shutdown through the ledger's Done channel.
 func (d *dlqShard) Closed(error, []any) {}
 
-// Classify implements ledger.Classifier. Causes are derived from the stored errors instead of being
-// stored, so they also cover the dead letters of older versions.
+// Classify implements ledger.Classifier. Causes are not stored, but derived from the stored errors.
 func (*dlqShard) Classify(meta *message.Meta, function string) any {
 	return triage.CauseOf(meta.Reason, meta.Error, function)
 }

@@ -11,7 +11,6 @@ import (
 	"github.com/google/uuid"
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/ops/triage"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -78,7 +77,6 @@ func encodePage(w io.Writer, page *wire.DLQSearchPage) error {
 		if l.Truncated {
 			return protocol.Errorf(protocol.CodePayloadTooLarge, "the %d-byte payload of dead letter %s exceeds the NATS max_payload: read it with the broker's own tools, and exclude or discard it", l.SizeBytes, l.MessageID)
 		}
-		triage.JoinStack(l)
 		if err := encoder.Encode(l); err != nil {
 			return err
 		}

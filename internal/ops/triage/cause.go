@@ -34,45 +34,22 @@ const causeIDDigits = 12
 type CauseID uint64
 
 // CauseOf returns the id of the cause of a dead letter with the given reason, message.Meta.Error and function. The
-// function counts, and the stack does not, only if the error is marked; see message.MarkError.
+// error's stack does not count.
 func CauseOf(reason protocol.Reason, errorText, function string) CauseID {
-	if !message.IsErrorMarked(errorText) {
-		return causeOfPattern(reason, Normalize(errorText), "")
-	}
 	summary, _ := message.SplitError(errorText)
-	return causeOfPattern(reason, markedPattern(summary), function)
-}
-
-// markedPattern is like Normalize for the summary of a marked error, which may have been truncated to fit the mark.
-func markedPattern(summary string) string {
-	const margin = 64
-	return normalize(summary, len(summary) > protocol.MaxErrorText-margin)
-}
-
-func causeOfPattern(reason protocol.Reason, pattern, function string) CauseID {
+	pattern := Normalize(summary)
 	if function != "" {
 		pattern += "\n" + function
 	}
 	return CauseID(max(xxhash.Sum64String(string(reason)+"\n"+pattern)>>(64-4*causeIDDigits), 1))
 }
 
-// JoinStack moves the stack of l into its error, and clears the function, which its headers also name. Every version
-// can import the result.
+// JoinStack moves the stack of l into its error, and clears the function, which its headers also name.
 func JoinStack(l *protocol.DeadLetter) {
 	if l.Stack != "" {
 		l.Error += clientwire.StackSeparator + l.Stack
 	}
 	l.Stack, l.Function = "", ""
-}
-
-// StoredError returns the message.Meta.Error with which an imported dead letter keeps its stack and its cause.
-func StoredError(l protocol.DeadLetter, function string) string {
-	JoinStack(&l)
-	marked := message.MarkError(l.Error)
-	if l.Cause != CauseOf(l.Reason, l.Error, function).String() && l.Cause == CauseOf(l.Reason, marked, function).String() {
-		return marked
-	}
-	return l.Error
 }
 
 // String returns the id as 12 hexadecimal digits.
@@ -89,11 +66,8 @@ func parseCauseID(text string) (CauseID, error) {
 // NewCause returns the cause that consists of l alone. l.Cause must be set.
 func NewCause(l *protocol.DeadLetter) wire.DLQCause {
 	c := wire.DLQCause{
-		ID: l.Cause, Reason: l.Reason, Pattern: markedPattern(l.Error),
+		ID: l.Cause, Reason: l.Reason, Function: l.Function, Pattern: Normalize(l.Error),
 		Count: 1, FirstSeen: l.LastFailure, LastSeen: l.LastFailure, Queues: []string{l.Queue}, Sample: *l,
-	}
-	if l.Function != "" && causeOfPattern(l.Reason, c.Pattern, l.Function).String() == l.Cause {
-		c.Function = l.Function
 	}
 	c.Sample.Error, c.Sample.Stack = message.Truncate(l.Error, maxSampleError), ""
 	c.Sample.Headers, c.Sample.HeadersBase64, c.Sample.Payload, c.Sample.OriginalPayload, c.Sample.Truncated = nil, nil, nil, nil, false

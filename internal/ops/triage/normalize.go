@@ -30,11 +30,8 @@ const (
 // Cause ids are derived from patterns, and tasks store cause ids. A change to the rules therefore
 // needs a format level.
 func Normalize(text string) string {
-	return normalize(text, len(text) > protocol.MaxErrorText-utf8.UTFMax)
-}
-
-// normalize omits the end of an error that was truncated, because that depends on the lengths of its variable parts.
-func normalize(text string, truncated bool) string {
+	// The end of a truncated error is omitted, because it depends on the lengths of its variable parts.
+	truncated := len(text) > protocol.MaxErrorText-utf8.UTFMax
 	n := normalizer{out: make([]byte, 0, min(len(text)+len(Placeholder), MaxPattern))}
 	for rest := text[:min(len(text), protocol.MaxErrorText)]; rest != ""; {
 		var gap, word string

@@ -71,7 +71,7 @@ func holdingsOf[O Owner[O]](owner O, q wire.HoldingsRequest, leftovers func(*led
 		}
 		reply.Routes[scope.Template(at.Name)] = wire.Holding{
 			Stored: at.Live - returning, Returning: returning,
-			Imported: int64(c[ledger.Published]), Discarded: int64(c[ledger.Discarded]), Lost: int64(c[ledger.WrittenOff]),
+			Imported: int64(c[ledger.Published]), Discarded: int64(c[ledger.Discarded]),
 		}
 	}
 	return reply

@@ -24,7 +24,6 @@ type Delivery struct {
 	Unsampled    bool // the message has no traceparent and must not be sampled
 	FIFO         bool // the queue is FIFO, whether or not this subscriber requested it
 	KeepsResult  bool // the queue keeps results, so the acknowledgment should include the handler's output
-	CanSnooze    bool // the mesh supports the outcomes protocol.Snoozed and protocol.Incompatible
 	// Execution is set only for a subscription to all executions.
 	Execution string
 	// PayloadLimit is the maximum payload size of a follow-up in bytes. Zero means protocol.DefaultMaxPayload.
@@ -47,8 +46,7 @@ const (
 	flagExecution // the execution follows the flags
 	flagKeepsResult
 	flagPayloadLimit // the payload limit follows the fields of the lower flags
-	flagCanSnooze
-	flagConcurrency // the concurrency follows the fields of the lower flags
+	flagConcurrency  // the concurrency follows the fields of the lower flags
 	flagReportStart
 	flagPrefetched
 )
@@ -119,9 +117,6 @@ func (d *Delivery) flags() uint64 {
 	}
 	if d.PayloadLimit != 0 && d.PayloadLimit != protocol.DefaultMaxPayload {
 		flags |= flagPayloadLimit
-	}
-	if d.CanSnooze {
-		flags |= flagCanSnooze
 	}
 	if d.Concurrency != 0 {
 		flags |= flagConcurrency
@@ -204,7 +199,6 @@ func (d *Delivery) read(r *reader) error {
 		flags := r.number()
 		d.Unsampled, d.FIFO, d.Traced = flags&flagUnsampled != 0, flags&flagFIFO != 0, flags&flagTraced != 0
 		d.KeepsResult = flags&flagKeepsResult != 0
-		d.CanSnooze = flags&flagCanSnooze != 0
 		d.ReportStart = flags&flagReportStart != 0
 		d.Prefetched = flags&flagPrefetched != 0
 		if flags&flagExecution != 0 {

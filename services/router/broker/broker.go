@@ -21,7 +21,6 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
@@ -257,9 +256,6 @@ type Shard interface { //nolint:interfacebloat // one callback for each result t
 	// by a program other than Waybill: the broker has requeued it, and its redelivery will be
 	// treated as a new message.
 	HandoverAborted(e *Entry)
-	// BeforeDeadLetter calls write, at once or after a commit, when the store may write a message's dead letter
-	// to a remote broker.
-	BeforeDeadLetter(queue string, id protocol.MessageID, write func())
 	// Items returns the shard's account of the executions' messages on remote brokers.
 	Items() Items
 

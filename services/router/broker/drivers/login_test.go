@@ -52,22 +52,3 @@ func TestNew_RefusesLoginOptionsThatHaveNoEffect(t *testing.T) {
 		}
 	}
 }
-
-// Version 0.1.0 accepted these parameters, so they must not keep an upgraded router from starting.
-func TestNew_WarnsOfUnusedTuningParameters(t *testing.T) {
-	t.Parallel()
-	for parameter, adapter := range map[string]string{
-		"connection_timeout": "{name: rabbitmq, config: {amqp_url: 'amqp://h?connection_timeout=1&server_name_indication=disable'}}",
-		"read_timeout":       "{name: redis, config: {redis_url: 'redis://h?read_timeout=1'}}",
-	} {
-		var log strings.Builder
-		b, err := drivers.New(wire.PlacedBroker{ID: "id", Adapter: adapterOf(t, adapter)}, slog.New(slog.NewTextHandler(&log, nil)))
-		if err != nil {
-			t.Fatal(err)
-		}
-		b.Close(t.Context())
-		if want := "parameter=" + parameter; !strings.Contains(log.String(), want) {
-			t.Errorf("got the log %q, want %s", log.String(), want)
-		}
-	}
-}

@@ -30,8 +30,6 @@ type URLSpec struct {
 	TLSScheme, TLSPort string
 	// Parameters lists the query parameters that the driver applies.
 	Parameters []string
-	// Unused lists tuning parameters of other clients, which cause a warning. All others are refused.
-	Unused []string
 }
 
 // Endpoints holds the addresses that a broker's URL lists, selects the one to use, and supplies the
@@ -59,11 +57,6 @@ func (b *Base) NewEndpoints(c driver.Config, spec URLSpec) (*Endpoints, error) {
 	urls, err := spec.parse(c.Options)
 	if err != nil {
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "%s of broker %s %v", spec.Key, b.DisplayName, err)
-	}
-	for _, name := range spec.Unused {
-		if urls[0].Query().Has(name) {
-			b.Log.Warn("broker URL parameter has no effect; remove it", "key", spec.Key, "parameter", name)
-		}
 	}
 	return &Endpoints{base: b, config: c, spec: spec, urls: urls, user: urls[0].User}, nil
 }
@@ -99,7 +92,7 @@ var keyByParameter = map[string]string{"cacertfile": "ca_file", "certfile": "cer
 func (s URLSpec) checkParameters(query string) error {
 	for parameter := range strings.SplitSeq(query, "&") {
 		name, value, _ := strings.Cut(parameter, "=")
-		if _, err := url.ParseQuery(parameter); parameter == "" || err == nil && slices.Contains(slices.Concat(s.Parameters, s.Unused), name) {
+		if _, err := url.ParseQuery(parameter); parameter == "" || err == nil && slices.Contains(s.Parameters, name) {
 			continue
 		}
 		remedy := "remove it"

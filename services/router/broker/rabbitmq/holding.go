@@ -57,8 +57,8 @@ func (l *layout) holdingArgs(n names, ms int64) amqp.Table {
 
 // declareHolding ensures that a holding queue exists. It returns a
 // ConflictError for an existing queue with different arguments, because that queue's TTL and
-// dead-letter target are unknown. That includes the queues of version 0.2.0, which have x-expires. RabbitMQ counts its
-// own downtime as unused, and deletes such a queue with its messages.
+// dead-letter target are unknown. That includes a queue with x-expires: RabbitMQ counts its own downtime as
+// unused, and deletes such a queue with its messages.
 func (t *topology) declareHolding(ctx context.Context, n names, queue string, ms int64) error {
 	err := t.declareQueue(ctx, queue, t.layout.holdingArgs(n, ms))
 	if c, ok := errors.AsType[*ConflictError](err); ok {

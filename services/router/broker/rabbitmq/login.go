@@ -25,7 +25,6 @@ const (
 var urlSpec = driverutil.URLSpec{
 	Key: "amqp_url", Default: "amqp://localhost:5672", Scheme: "amqp", Port: "5672", TLSScheme: "amqps", TLSPort: "5671",
 	Parameters: []string{mechanismParameter, "channel_max", "heartbeat", serverNameParameter},
-	Unused:     []string{"connection_timeout", "frame_max"},
 }
 
 // initLogin applies the options that select the broker and the login. It returns INVALID_ARGS for a

@@ -49,7 +49,6 @@ var urlSpec = driverutil.URLSpec{
 		"max_concurrent_dials", "max_conn_age", "max_idle_conns", "min_idle_conns", "pipeline_pool_size", "pipeline_read_buffer_size",
 		"pipeline_write_buffer_size", "pool_fifo", "pool_size", "pool_timeout", "protocol", "skip_verify",
 	},
-	Unused: []string{"dial_timeout", "max_retries", "max_retry_backoff", "min_retry_backoff", "read_timeout", "write_timeout"},
 }
 
 // New validates the options and returns a broker. It does not connect until Open.

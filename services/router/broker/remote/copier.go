@@ -129,20 +129,13 @@ func (s *copier) prepare(c *pendingCopy) { s.prepareAndWrite(c.original.queue, &
 
 // prepareAndWrite writes w once its holding queue or dead-letter queue exists.
 func (s *shardEnv) prepareAndWrite(p *queueState, w *driver.Outgoing) {
-	write := func() {
-		s.setup.Do(p.queue, func(ctx context.Context) {
-			if err := p.prepare(ctx, w); err != nil {
-				w.Done(err)
-				return
-			}
-			s.conn.Write(w)
-		})
-	}
-	if w.Kind == driver.KindDeadLetter {
-		s.shard.BeforeDeadLetter(p.queue, w.Message.ID, write)
-	} else {
-		write()
-	}
+	s.setup.Do(p.queue, func(ctx context.Context) {
+		if err := p.prepare(ctx, w); err != nil {
+			w.Done(err)
+			return
+		}
+		s.conn.Write(w)
+	})
 }
 
 // declaredCache holds the time at which each of a queue's holding queues, keyed by delay, and its

@@ -193,8 +193,7 @@ type fakeShard struct {
 
 func (s *fakeShard) CopyRefused(e *broker.Entry, _ message.Meta) bool { return s.transfer(e) }
 
-func (s *fakeShard) record(event string)                                         { s.events = append(s.events, event) }
-func (*fakeShard) BeforeDeadLetter(_ string, _ protocol.MessageID, write func()) { write() }
+func (s *fakeShard) record(event string) { s.events = append(s.events, event) }
 
 func (s *fakeShard) Post(f func()) bool                           { s.posted <- f; return true }
 func (s *fakeShard) NextKey() ledger.Key                          { s.key++; return broker.RemoteKey | s.key }

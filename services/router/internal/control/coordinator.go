@@ -101,9 +101,6 @@ func (c *Coordinator) purge(ctx context.Context, r wire.QueuePurgeRequest) (sum 
 		return sum, unknownQueues(selector)
 	}
 	if err == nil && r.Delayed {
-		err = c.abandonIfDelayed(ctx, selector)
-	}
-	if err == nil && r.Delayed {
 		var delayed wire.DelayedOpReply
 		delayed, err = mesh.Call(ctx, c.Conn, wire.OpDelayedCancel, wire.DelayedOpRequest{Queue: r.Queue, Topic: r.Topic, Execution: r.Execution, Actor: r.Actor})
 		sum.Delayed = delayed.Count
@@ -115,19 +112,6 @@ func (c *Coordinator) purge(ctx context.Context, r wire.QueuePurgeRequest) (sum 
 		err = incomplete(err, "the purge stopped after at least %d messages", n)
 	}
 	return sum, err
-}
-
-// abandonIfDelayed keeps an execution from succeeding because a purge deletes its delayed messages.
-func (c *Coordinator) abandonIfDelayed(ctx context.Context, selector wire.QueuesRequest) error {
-	id := cmp.Or(selector.Execution, scope.ExecutionOf(selector.Queue))
-	if id == "" {
-		return nil
-	}
-	page, err := mesh.Call(ctx, c.Conn, wire.OpDelayedList, wire.DelayedListRequest{Queue: selector.Queue, Execution: selector.Execution, Limit: 1})
-	if err == nil && page.Total > 0 {
-		_, err = send[protocol.ExecutionStatus](ctx, c, selector, wire.VerbExecution, wire.ExecutionRequest{Execution: id, Abandon: true})
-	}
-	return err
 }
 
 func (c *Coordinator) peek(ctx context.Context, r wire.PeekRequest) (wire.PeekPage, error) {

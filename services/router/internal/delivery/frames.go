@@ -45,7 +45,7 @@ func (sn *Sender) addToFrame(d *Delivery, m *broker.Message) {
 		MaxRetries: c.MaxAttempts, TimeoutMs: c.Timeout / int64(time.Millisecond),
 		Priority: m.Priority, Group: m.Group, Headers: headers, Body: m.Body, Unsampled: sn.isUnsampled(m),
 		FIFO: d.Queue.IsFIFO(), Traced: d.span != nil, KeepsResult: d.Queue.KeepsResults() || sn.Stores.Membership(e).NeedsResult(),
-		Concurrency: c.DefaultConcurrency(), ReportStart: d.requestsStart, Prefetched: d.isPrefetched, CanSnooze: true,
+		Concurrency: c.DefaultConcurrency(), ReportStart: d.requestsStart, Prefetched: d.isPrefetched,
 	}
 	if c.ServesAllExecutions() {
 		item.Execution = c.Execution

@@ -44,7 +44,7 @@ func (t *Table) enforceDeadlines() {
 	}
 }
 
-// hasWork reports whether r, which is exact, has a message that can run without a redrive or a skip.
+// hasWork reports whether r has a message that can run without a redrive or a skip.
 func (t *Table) hasWork(r *run) bool {
 	return t.isBusy(r) || t.Joins.IsReleasing(r.id) || t.Ledger.RecordUsage(r.id, ledger.RecordAbsence, ledger.RecordPending).Memory > 0
 }

@@ -8,28 +8,16 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// An execution is exact if the shard's ledger accounts for each of its items. Every new execution is exact.
-
 // workingRecords lists the kinds of records that an execution no longer needs once it has a summary.
 var workingRecords = []ledger.RecordKind{
 	ledger.RecordNumbers, ledger.RecordPending, ledger.RecordHeld, ledger.RecordResult, ledger.RecordSkipCount,
 	ledger.RecordAbsence, ledger.RecordFailure, ledger.RecordSkip, ledger.RecordOnce,
 }
 
-// IsExact reports whether a queue belongs to an execution that is exact, or will be once it starts.
-func (t *Table) IsExact(queueName string) bool {
-	id := scope.ExecutionOf(queueName)
-	if id == "" {
-		return false
-	}
-	r := t.lookup(id)
-	return r.Exact || r.State == ""
-}
-
 // NoteForeign implements item.Shard.
 func (t *Table) NoteForeign(queueName string) {
 	t.Track(queueName)
-	if r := t.of(queueName); r != nil && !r.HasForeign && !r.isSealed() && t.IsExact(queueName) {
+	if r := t.of(queueName); r != nil && !r.HasForeign && !r.isSealed() {
 		if r.HasForeign = true; r.State != "" { // otherwise the message is about to open it
 			t.put(r)
 		}

@@ -29,7 +29,7 @@ func (t *Table) RunOf(queueName string) item.Run {
 
 // isTracked reports whether the outcome of r depends on the records of its items.
 func (t *Table) isTracked(r *run) bool {
-	return r.State != protocol.ExecutionCancelled && r.Summary == nil && r.Exact
+	return r.State != "" && r.State != protocol.ExecutionCancelled && r.Summary == nil
 }
 
 // maxRemovalRoutes limits wire.ExecutionRecord.Removals. The removed items of further routes count as lost.
@@ -132,9 +132,6 @@ func (t *Table) concludeTracked(r *run, c *snapshot) {
 
 // isResumable reports whether r, which has ended, must keep its queues for a redrive or a skip.
 func (t *Table) isResumable(r *run, c *snapshot) bool {
-	if !c.isTracked {
-		return c.total().Dead > 0
-	}
 	return r.State == protocol.ExecutionFailed && (c.hasRedrivable() || !r.Abandoned && t.skipWindow(r) > 0)
 }
 

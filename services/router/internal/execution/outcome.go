@@ -84,7 +84,7 @@ func (t *Table) conclude(r *run, c *snapshot) {
 	}
 	total := c.total()
 	if r.State != protocol.ExecutionCancelled {
-		r.Abandoned = r.Abandoned || c.abandoned && !c.isTracked || c.hasLostForeign
+		r.Abandoned = r.Abandoned || c.hasLostForeign
 	}
 	switch {
 	case r.State == "":
@@ -97,13 +97,8 @@ func (t *Table) conclude(r *run, c *snapshot) {
 	case !c.isIdle():
 	case c.isTracked:
 		t.concludeTracked(r, c)
-	case r.State == protocol.ExecutionOpen:
-	case r.State == protocol.ExecutionCancelled:
-		if c.purge && total.Dead == 0 {
-			t.end(r, c, protocol.ExecutionCancelled)
-		}
-	default:
-		t.concludeCounted(r, c)
+	case r.State == protocol.ExecutionCancelled && c.purge && total.Dead == 0:
+		t.end(r, c, protocol.ExecutionCancelled)
 	}
 }
 
@@ -123,7 +118,7 @@ func (t *Table) end(r *run, c *snapshot, outcome protocol.ExecutionState) {
 				return
 			}
 			r.publishing = scope.ExecutionOf(completion.Queue) != ""
-			if r.ReportedFailure = r.publishing && c.isTracked && outcome == protocol.ExecutionFailed; !r.ReportedFailure {
+			if r.ReportedFailure = r.publishing && outcome == protocol.ExecutionFailed; !r.ReportedFailure {
 				r.Completion = nil
 			}
 			if r.publishing {
@@ -156,7 +151,7 @@ func (t *Table) publishCompletion(r *run, c *snapshot, outcome protocol.Executio
 	if skipped := c.total().Skipped; skipped > 0 {
 		m.Headers[clientwire.HeaderSkipped] = []string{strconv.FormatInt(skipped, 10)}
 	}
-	if c.isTracked && outcome == protocol.ExecutionSucceeded {
+	if outcome == protocol.ExecutionSucceeded {
 		r.CompletionID = m.ID
 	}
 	return t.Shard.PublishCompletion(r.Completion.Queue, m)
@@ -175,7 +170,7 @@ func (t *Table) summarize(r *run, c *snapshot) {
 	if c.isTracked && c.total().Skipped > 0 {
 		r.SkippedUsage = ledger.EstimateUsage(c.total().Dead, c.deadBytes)
 	}
-	r.Abandoned = r.Abandoned || c.isTracked && r.State == protocol.ExecutionFailed
+	r.Abandoned = r.Abandoned || r.State == protocol.ExecutionFailed
 	r.Completion, r.Elsewhere = nil, c.isPartial
 	t.retain(r, t.put(r))
 	t.Shard.ForgetPause(r.id)
@@ -231,7 +226,7 @@ func (r *run) addSummary(s *protocol.ExecutionStatus) {
 
 func (t *Table) addSnapshot(s *protocol.ExecutionStatus, c *snapshot) {
 	s.PartialReason, s.Finished = c.doubt, c.isIdle() && s.State != protocol.ExecutionClosed
-	s.Abandoned = s.Abandoned || s.State == protocol.ExecutionOpen && c.hasLostDeadLetters() || c.isTracked && c.needsSkip()
+	s.Abandoned = s.Abandoned || c.isTracked && c.needsSkip()
 	s.Failures = c.failures
 	c.dropDoubleCounts()
 	s.ExecutionCounts = c.total()

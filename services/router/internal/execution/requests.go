@@ -132,10 +132,9 @@ func (t *Table) apply(r *run, q *wire.ExecutionRequest) error {
 		return t.cancel(r, q.User, q.CancelledBy)
 	case q.Close:
 		return t.close(r, q.User, q.Completion)
-	case q.Abandon:
-		t.BeforePurge(scope.ScopedName(r.id, ""))
+	default:
+		return nil
 	}
-	return nil
 }
 
 func (t *Table) view(r *run, c *snapshot, q *wire.ExecutionRequest) (view, error) {

@@ -84,14 +84,13 @@ func (c *snapshot) addHoldings(delayed, dead wire.HoldingsReply) {
 	for name, h := range delayed.Routes {
 		r := c.route(name)
 		r.Delayed, r.InHandover, r.Discarded = r.Delayed+h.Stored, r.InHandover+h.Returning, r.Discarded+h.Discarded
-		c.abandoned = c.abandoned || h.Lost > 0
 	}
 	c.deadBytes = dead.Bytes
 	for name, h := range dead.Routes {
 		r := c.route(name)
 		r.Dead, r.InHandover, r.Discarded = r.Dead+h.Stored, r.InHandover+h.Returning, r.Discarded+h.Discarded
 		r.imported = h.Imported
-		c.abandoned, c.imports = c.abandoned || h.Discarded+h.Lost > 0, c.imports-h.Imported
+		c.imports -= h.Imported
 	}
 	for _, r := range c.routes {
 		r.blocked = max(r.blocked, min(r.Ready, r.maybeBlocked))

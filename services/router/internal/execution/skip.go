@@ -79,9 +79,6 @@ func (s *skipper) selectFirst() ([]*ledger.Entry, error) {
 	case r.Summary != nil || r.State == protocol.ExecutionCancelled:
 		return nil, protocol.Errorf(protocol.CodeConflict, "execution %s has ended for good (%s), and nothing was skipped: rerun it, or use a new execution", r.id, r.State)
 	}
-	if err := t.RequireExact(r.id, "skips"); err != nil {
-		return nil, err
-	}
 	if s.request.SkipAll {
 		return t.Items.Next(r.id, &s.selection), nil
 	}

@@ -33,8 +33,6 @@ type snapshot struct {
 	isSettling  bool // a settlement that the count relies on is not committed
 	expectsMore bool // the counters place pending messages on a broker
 	purge       bool
-	abandoned   bool
-	hasMarks    bool  // see deadLetterMarks
 	imports     int64 // admitted imports that may still arrive
 	takenAt     time.Time
 	doubt       string // see protocol.ExecutionStatus.PartialReason
@@ -143,7 +141,7 @@ func (t *Table) count(r *run) *snapshot {
 		return c
 	}
 	c.routes, c.isPartial = make(map[string]*routeSnapshot, len(r.queues)), r.Elsewhere
-	c.hasMarks, c.isTracked = len(r.marks) > 0, t.isTracked(r)
+	c.isTracked = t.isTracked(r)
 	if t.nowMs()-r.ImportedAt < importTimeout.Milliseconds() {
 		c.imports = r.Imports
 	}
@@ -182,7 +180,6 @@ func (t *Table) countQueue(r *run, c *snapshot, name string) {
 	// On a remote broker, retries, dead letters and redrives are not handovers.
 	c.stamp += uint64(ledger.TotalIn(n)+ledger.TotalOut(n)) + n[ledger.Delivered] + n[ledger.Retried] + n[ledger.DeadLettered] + n[ledger.Redriven]
 	c.isPartial = c.isPartial || n[ledger.HandoversSent] > 0
-	c.abandoned = c.abandoned || n[ledger.WrittenOff] > 0
 }
 
 // needsDepths reports whether a snapshot must query r's remote brokers. An execution that a start request has
@@ -240,7 +237,7 @@ func (t *Table) revalidate(r *run, c *snapshot) {
 	c.isStale = c.isStale || now.isStale || now.stamp != c.stamp || now.state != c.state || now.active() > 0 ||
 		now.absent != c.absent || now.onBrokers != c.onBrokers || now.total().Skipped != c.total().Skipped
 	c.isStale = c.isStale || !t.Lease.HoldsLease() // a message may have arrived at the shard's next owner
-	c.doubt, c.hasMarks = cmp.Or(c.doubt, now.doubt), now.hasMarks
+	c.doubt = cmp.Or(c.doubt, now.doubt)
 }
 
 // brokerOf returns the name of a remote broker that has the queue or has not confirmed its deletion, or "".

@@ -227,7 +227,7 @@ func (t *Table) stageStart(r *run, s *start, input []*staging.Publication) error
 		err = t.Joins.Hold(final.Route.Queue, &final.Message)
 	}
 	for _, p := range input {
-		err = cmp.Or(err, t.Stager.StoreFollowUp(p, nil))
+		err = cmp.Or(err, t.Stager.StoreFollowUp(p))
 	}
 	if err != nil { // the checks of create rule this out
 		t.Log.Error("failed to store a message of a start request", "execution", r.id, "error", err)

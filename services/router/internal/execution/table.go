@@ -105,7 +105,6 @@ type run struct {
 	id       string
 	queues   nameSet // they have state in the shard, in its ledger or on a remote broker
 	reserved nameSet // other queues that count as its routes; see Table.ReserveRoute
-	marks    deadLetterMarks
 
 	version     uint64 // increases with each write of the record
 	uncommitted int
@@ -149,7 +148,6 @@ func (t *Table) Open() {
 			t.Start(r.queues[0])
 		}
 	}
-	t.restoreMarks()
 	t.auditItems()
 	t.abandonDamagedJoins()
 	t.summaries.sort()
@@ -266,7 +264,7 @@ func (t *Table) Published(queueName, user string, m *message.Message) {
 
 func (t *Table) open(r *run) {
 	if r.State == "" {
-		r.State, r.Started, r.Exact = protocol.ExecutionOpen, t.nowMs(), true
+		r.State, r.Started = protocol.ExecutionOpen, t.nowMs()
 	}
 }
 
@@ -380,7 +378,6 @@ func (t *Table) committed(r *run) {
 		return
 	}
 	r.publishing, r.purging = false, r.State == protocol.ExecutionCancelled
-	r.dropNeedlessMarks(t.Ledger)
 	for _, name := range r.queues {
 		if q := t.Queues.Lookup(name); q != nil {
 			t.Shard.SetEnded(q, r.isSealed())

@@ -2,7 +2,6 @@ package failure
 
 import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
-	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -68,13 +67,13 @@ func (ac *Actions) Apply(d *delivery.Delivery, v wire.Decision) {
 		ac.Backlog.Settle(e, q, ledger.Discarded)
 		done = true
 	case wire.ActionHold:
-		ac.recordFailure(d, &meta)
+		d.RecordFailure(&meta)
 		done = ac.countRetry(ac.Stores.Of(e).Return(e, meta), e, outcome)
 	case wire.ActionRetryAt:
-		ac.recordFailure(d, &meta)
+		d.RecordFailure(&meta)
 		done = ac.countRetry(ac.Mover.delay(e, meta), e, outcome)
 	case wire.ActionDeadLetter:
-		ac.recordFailure(d, &meta)
+		d.RecordFailure(&meta)
 		meta.Reason, meta.Due = v.Reason, 0
 		done = ac.deadLetterWithPolicy(q, e, meta)
 	default: // requeue; also used for unknown actions
@@ -94,14 +93,6 @@ func (ac *Actions) Apply(d *delivery.Delivery, v wire.Decision) {
 	}
 	ac.countOutcome(e, outcome)
 	ac.Queues.MarkDispatchable(q)
-}
-
-// recordFailure stores the failure of d in meta, and marks an error whose cause depends on the mark.
-func (ac *Actions) recordFailure(d *delivery.Delivery, meta *broker.Meta) {
-	d.RecordFailure(meta)
-	if _, stack := message.SplitError(meta.Error); d.Queue.Jobs != nil || stack != "" {
-		meta.Error = message.MarkError(meta.Error)
-	}
 }
 
 func (ac *Actions) applyAfterTransfer(d *delivery.Delivery, v wire.Decision) {

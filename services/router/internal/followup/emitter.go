@@ -81,15 +81,13 @@ type line struct {
 type batch struct {
 	delivery.Ack
 	staging.FollowUps
-	messages    []*staging.Publication // those that are not stored yet; an element is nil once it is confirmed
-	joinResult  *join.Result           // nil unless a result is needed and not empty
-	hasJoins    bool                   // a follow-up is the message of a new join
-	unconfirmed int                    // writes in progress
-	err         error                  // the first error of those writes
-	memory      int64                  // its part of Emitter.waiting
-	hasStarted  bool                   // a follow-up was passed to a store
-	isCommitted bool                   // only the settlement on a remote broker remains
-	isDropped   bool                   // see maxWaitingBytes
+	messages    []*staging.Publication
+	joinResult  *join.Result // nil unless a result is needed and not empty
+	hasJoins    bool         // a follow-up is the message of a new join
+	memory      int64        // its part of Emitter.waiting
+	isStaged    bool         // the ledger has the follow-ups, and the settlement on a remote broker remains
+	isCommitted bool         // that settlement can begin
+	isDropped   bool         // see maxWaitingBytes
 }
 
 // Emit stores the follow-ups in frame and then settles a's message. It rejects that message instead, and stores
@@ -124,7 +122,7 @@ func (em *Emitter) Emit(a delivery.Ack, frame []byte) {
 		}
 		em.lines[a.Queue] = l
 	}
-	if b.isDropped = b.addsEntries() && !b.hasStarted && em.waiting.isFull(b.User); b.isDropped {
+	if b.isDropped = b.addsEntries() && !b.isStaged && em.waiting.isFull(b.User); b.isDropped {
 		b.messages, b.Result, b.joinResult = nil, nil, nil
 		for name := range b.Targets { // empty stand-ins show when the brokers accept messages again
 			b.messages = append(b.messages, &staging.Publication{Request: publish.Request{Route: &publish.Route{Queue: name}}})
@@ -213,7 +211,7 @@ func (em *Emitter) block(l *line, err error) {
 
 // advance takes b's next step. It returns an error if that must be repeated later.
 func (em *Emitter) advance(b *batch) (isDone bool, err error) {
-	if b.unconfirmed > 0 {
+	if b.isStaged && !b.isCommitted {
 		return false, nil
 	}
 	if !b.IsValid() || em.Executions.IsPurged(b.Queue.Name) || em.Queues.Stores.Of(b.Entry).IsSuperseded(b.Entry) {
@@ -224,12 +222,7 @@ func (em *Emitter) advance(b *batch) (isDone bool, err error) {
 		b.Settle()
 		return true, nil
 	}
-	b.messages = slices.DeleteFunc(b.messages, func(p *staging.Publication) bool { return p == nil })
-	if err, b.err = b.err, nil; err == nil {
-		isDone, err = em.store(b)
-	}
-	// A write to a remote broker cannot be undone, so after the first one the acknowledgment can only wait.
-	if isInvalid(err) && !b.hasStarted {
+	if isDone, err = em.store(b); isInvalid(err) {
 		em.reject(b, err)
 		return true, nil
 	}
@@ -248,15 +241,12 @@ func isInvalid(err error) bool {
 	}
 }
 
-// store writes b's follow-ups to remote brokers or, if none remains for them, to the ledger.
+// store stages b's follow-ups in the ledger, unless it must refuse them.
 func (em *Emitter) store(b *batch) (isDone bool, err error) {
-	if !b.hasStarted && b.addsEntries() {
+	if b.addsEntries() {
 		if err := em.Executions.CheckFollowUps(b.Queue.Name, b.Targets); err != nil {
 			em.reject(b, err)
 			return true, nil
-		}
-		if err := em.checkFeatures(b); err != nil {
-			return false, err
 		}
 		if err := em.admit(b); err != nil {
 			// Without these edges, the stages of a cycle that has not run yet would wait for each other to drain.
@@ -267,7 +257,7 @@ func (em *Emitter) store(b *batch) (isDone bool, err error) {
 	if em.Ledger.Backlog() > maxBacklog || em.Stager.MustWait(&b.FollowUps) {
 		return false, errBusy
 	}
-	size, remote, err := em.check(b)
+	size, err := em.check(b)
 	if err != nil {
 		return false, err
 	}
@@ -277,9 +267,6 @@ func (em *Emitter) store(b *batch) (isDone bool, err error) {
 	}
 	if b.Count > 0 {
 		em.link(b)
-	}
-	if len(remote) > 0 {
-		return false, em.storeRemote(b, remote)
 	}
 	if b.Count == 0 && em.Queues.Stores.Of(b.Entry).SettlesWithCommit(b.Entry) { // nothing waits for this commit, unless it also releases a join
 		em.Ledger.Lazily(func() { em.storeInLedger(b, size) })
@@ -302,31 +289,28 @@ func (em *Emitter) link(b *batch) {
 	}
 }
 
-// check returns the size of b's follow-ups and result in the ledger, and the indexes of the follow-ups for storeRemote.
-func (em *Emitter) check(b *batch) (size int, remote []int, _ error) {
-	size = b.joinResult.Size()
-	for i, p := range b.messages {
-		n, isRemote, err := em.checkFollowUp(p)
+// check returns the size of b's follow-ups and result in the ledger.
+func (em *Emitter) check(b *batch) (int, error) {
+	size := b.joinResult.Size()
+	for _, p := range b.messages {
+		n, err := em.checkFollowUp(p)
 		if err != nil {
-			return 0, nil, err
+			return 0, err
 		}
-		if size += n; isRemote {
-			remote = append(remote, i)
-		}
+		size += n
 	}
 	if limit := em.Ledger.MaxAtomicSize(); size > limit {
 		if b.omitParents() {
 			return em.check(b)
 		}
-		return 0, nil, protocol.Errorf(protocol.CodePayloadTooLarge, "%d follow-ups and the result have %d bytes, and exceed the limit of %d bytes: emit a part, and a message that continues with the rest", b.Count, size, limit)
+		return 0, protocol.Errorf(protocol.CodePayloadTooLarge, "%d follow-ups and the result have %d bytes, and exceed the limit of %d bytes: emit a part, and a message that continues with the rest", b.Count, size, limit)
 	}
-	return size, remote, nil
+	return size, nil
 }
 
-func (em *Emitter) checkFollowUp(p *staging.Publication) (size int, isRemote bool, err error) {
+func (em *Emitter) checkFollowUp(p *staging.Publication) (size int, err error) {
 	if isHeld(p) {
-		size, err = em.Joins.CheckHold(p.Route.Queue, &p.Message)
-		return size, false, err
+		return em.Joins.CheckHold(p.Route.Queue, &p.Message)
 	}
 	return em.Stager.CheckFollowUp(p)
 }
@@ -341,14 +325,9 @@ func (b *batch) omitParents() (hadParents bool) {
 	return hadParents
 }
 
-func (em *Emitter) confirmed(b *batch) {
-	b.unconfirmed--
-	if b.unconfirmed == 0 {
-		em.nextTick = 0
-	}
-}
+func (em *Emitter) committed(b *batch) { b.isCommitted, em.nextTick = true, 0 }
 
-// storeInLedger stages b's remaining follow-ups, and reports whether it has settled b's message with them.
+// storeInLedger stages b's follow-ups, and reports whether it has settled b's message with them.
 func (em *Emitter) storeInLedger(b *batch, size int) (isDone bool) {
 	isDone = em.Queues.Stores.Of(b.Entry).SettlesWithCommit(b.Entry)
 	if size+len(b.Result) > em.Ledger.MaxAtomicSize() {
@@ -365,7 +344,7 @@ func (em *Emitter) storeInLedger(b *batch, size int) (isDone bool) {
 				em.Executions.ReserveRoute(p.Route.Queue)
 				err = cmp.Or(err, em.Joins.Hold(p.Route.Queue, &p.Message))
 			} else {
-				err = cmp.Or(err, em.Stager.StoreFollowUp(p, nil))
+				err = cmp.Or(err, em.Stager.StoreFollowUp(p))
 			}
 		}
 		if err != nil { // check rules this out
@@ -373,14 +352,14 @@ func (em *Emitter) storeInLedger(b *batch, size int) (isDone bool) {
 			em.Executions.Abandon(b.Queue.Name)
 		}
 		if !isDone {
-			b.unconfirmed, b.hasStarted, b.isCommitted = 1, true, true
-			_ = stores.AfterCommit(em.Ledger, func() { em.confirmed(b) }) // it writes no value that could be too large
+			b.isStaged = true
+			_ = stores.AfterCommit(em.Ledger, func() { em.committed(b) }) // it writes no value that could be too large
 		}
 	})
 	return isDone
 }
 
-// Tick continues the acknowledgments whose writes have finished or whose pause has ended.
+// Tick continues the acknowledgments whose commit has finished or whose pause has ended.
 func (em *Emitter) Tick() {
 	if em.Clock.Now < em.NextDeadline() {
 		return

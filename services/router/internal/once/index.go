@@ -11,7 +11,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
 // recordOverhead is the most that a key takes in a commit, apart from the name of its queue.
@@ -19,16 +18,10 @@ const recordOverhead = 80
 
 var errDeleted = protocol.Errorf(protocol.CodeExecutionClosed, "the execution has ended and accepts no messages: use another execution id")
 
-// Executions is the part of execution.Table that an Index uses.
-type Executions interface {
-	RequireExact(id, feature string) error
-}
-
 // Index holds the staged and committed keys. It must be used on the shard's goroutine.
 type Index struct {
-	Ledger     *ledger.Ledger
-	Reader     *shardhost.Reader
-	Executions Executions
+	Ledger *ledger.Ledger
+	Reader *shardhost.Reader
 
 	// records maps the hashes of each queue to their records, or to 0 until those are committed. A queue has its own map,
 	// because a map does not shrink.
@@ -70,11 +63,6 @@ func (x *Index) Committed(c *ledger.Commit) {
 	case c.Kind == ledger.KindSettle: // keys are deleted only after their execution has ended
 		delete(x.records, e.Queue.Name)
 	}
-}
-
-// Check returns UNSUPPORTED unless a queue can have keys.
-func (x *Index) Check(queueName string) error {
-	return x.Executions.RequireExact(scope.ExecutionOf(queueName), "once keys")
 }
 
 // Has reports whether a queue has had a message with the key.

@@ -53,7 +53,7 @@ func (sh *shard) wireExecutions() {
 		Services:  execution.Services{Conn: sh.env.Conn, DepthSlots: sh.env.DepthSlots, ShardName: sh.handle.name, Targets: sh.env.HandoverTargets},
 		Parser:    sh.env.Parser, Quota: sh.env,
 	}
-	sh.onceKeys = once.Index{Ledger: sh.ledger, Reader: &sh.reader, Executions: &sh.executions}
+	sh.onceKeys = once.Index{Ledger: sh.ledger, Reader: &sh.reader}
 	sh.emitter = followup.Emitter{
 		Clock: &sh.clock, Ledger: sh.ledger, Queues: &sh.queues, Stager: &sh.stager, Executions: &sh.executions, Joins: &sh.joins,
 		Shards: sh.env.Leases.Total(), Pressure: &sh.pressure, Parser: sh.env.Parser,
@@ -77,17 +77,10 @@ func (sh *shard) OnConsumerDetached(q *queue.Queue) {
 	}
 }
 
-// discardForPurge discards a message of a queue that an operator is purging.
-func (sh *shard) discardForPurge(e *broker.Entry) bool {
-	sh.executions.BeforePurge(e.Queue.Name)
-	return sh.tracker.Discard(e)
-}
-
 func (sh *shard) OnBrokerRetired(name, id string) {
 	before := sh.accounts.ExpectedOnBrokers(name)
 	sh.accounts.BrokerRetired(name, id)
 	if removed := before - sh.accounts.ExpectedOnBrokers(name); removed > 0 { // the retirement was forced
-		sh.executions.BeforePurge(name)
 		sh.executions.AddRemovals(name, wire.Removals{Messages: removed})
 		sh.losses.CheckNow(name)
 	}

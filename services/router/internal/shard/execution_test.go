@@ -69,11 +69,7 @@ func TestExecution_FreesUnusedRoutesWhileOpen(t *testing.T) {
 
 func TestExecution_SurvivesReopenInEachState(t *testing.T) {
 	t.Parallel()
-	checkReopenInEachState(t, newFixture(t, nil))
-}
-
-func checkReopenInEachState(t *testing.T, f *fixture) {
-	t.Helper()
+	f := newFixture(t, nil)
 	report := scope.ScopedName(runID, "report")
 	f.publish(orders, "order")
 	started := f.wantState(getStatus, protocol.ExecutionOpen).StartedAt
@@ -102,11 +98,7 @@ func checkReopenInEachState(t *testing.T, f *fixture) {
 
 func TestCancel_DiscardsOnlyItsExecution(t *testing.T) {
 	t.Parallel()
-	checkCancel(t, newFixture(t, nil))
-}
-
-func checkCancel(t *testing.T, f *fixture) {
-	t.Helper()
+	f := newFixture(t, nil)
 	other := scope.ScopedName("run2", "orders")
 	f.publish(orders, "in flight")
 	f.publish(orders, "ready")

@@ -28,12 +28,11 @@ func (sh *shard) wireControls() {
 		Pauses:  control.Pauses{Shard: base, Log: sh.env.Log, Ledger: sh.ledger},
 		Peeker:  control.Peeker{Shard: base, Ledger: sh.ledger, Reader: &sh.reader, Conn: sh.env.Conn},
 		Running: control.Running{Shard: base, Tracker: &sh.tracker, Executions: &sh.executions},
-		Purger:  control.Purger{Shard: base, Discard: sh.discardForPurge, Outbox: &sh.outbox, Accounts: &sh.accounts},
+		Purger:  control.Purger{Shard: base, Discard: sh.tracker.Discard, Outbox: &sh.outbox, Accounts: &sh.accounts},
 		Canceler: control.Canceler{
 			Shard: base, Log: sh.env.Log, Ledger: sh.ledger, Tracker: &sh.tracker, Conn: sh.env.Conn,
 			Outbox: &sh.outbox,
 			OnRemoved: func(queueName string, m *broker.Message) {
-				sh.executions.UnmarkDeadLetter(queueName, m.ID)
 				sh.items.Remote.Cancel(queueName, m.Number)
 				sh.blocks.Recheck(queueName, true, m.ID)
 				sh.results.Cancelled(queueName, m.ID)

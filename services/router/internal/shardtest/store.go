@@ -308,9 +308,6 @@ func (Items) EndExport(*broker.Entry) {}
 // Undelayed returns 0.
 func (Items) Undelayed(string) int64 { return 0 }
 
-// IsExact returns false.
-func (Items) IsExact(string) bool { return false }
-
 // NoteForeign does nothing.
 func (Items) NoteForeign(string) {}
 

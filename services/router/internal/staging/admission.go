@@ -8,6 +8,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/clock"
@@ -78,7 +79,7 @@ func (ad *Admission) checkQuotas(p *Publication, to []*queue.Queue) error {
 			stored, cost = stored.Add(ledger.EstimateUsage(q.StoredSize())), ledger.EstimateUsage(copies, p.Size)
 		}
 	}
-	isTracked := copies == 0 && ad.Executions.IsExact(p.Route.Queue)
+	isTracked := copies == 0 && scope.ExecutionOf(p.Route.Queue) != ""
 	if isTracked { // the outbox holds its body only briefly
 		stored, cost = stored.Add(pendingUsage(ad.Items.Counts(p.Route.Queue).Pending)), pendingUsage(1)
 	}

@@ -40,7 +40,7 @@ func (st *Stager) AdmitFollowUps(f *FollowUps) error {
 	held := f.Retained
 	for name := range f.Targets {
 		q := st.Queues.GetOrTemporary(name)
-		addsEntry, addsRecord = addsEntry || !q.IsRemote(), addsRecord || st.commitsFirst(q)
+		addsEntry, addsRecord = addsEntry || !q.IsRemote(), addsRecord || commitsFirst(q)
 		messages, bytes := q.StoredSize()
 		if q.Stored == f.Parent.Queue {
 			messages, bytes = messages-1, bytes-int64(f.Parent.Size)
@@ -108,28 +108,27 @@ func (st *Stager) MustWait(f *FollowUps) bool {
 var errOriginalUnconfirmed = protocol.Errorf(protocol.CodeUnavailable, "the broker has not yet confirmed an earlier publish with the same deduplication id")
 
 // CheckFollowUp returns the error with which StoreFollowUp would refuse p now. Otherwise it returns the size that p
-// would have in the ledger, or reports that p goes straight to a remote broker because its execution is not exact.
-func (st *Stager) CheckFollowUp(p *Publication) (size int, isDirect bool, err error) {
+// would have in the ledger.
+func (st *Stager) CheckFollowUp(p *Publication) (size int, err error) {
 	p.isFollowUp = true
 	return st.checkAtomic(p)
 }
 
 // checkAtomic is like CheckFollowUp for any publish that shares its commit with other changes.
-func (st *Stager) checkAtomic(p *Publication) (size int, isDirect bool, err error) {
+func (st *Stager) checkAtomic(p *Publication) (size int, err error) {
 	q := st.Queues.GetOrCreate(p.Route.Queue)
 	if err := cmp.Or(q.Store().CheckSupport(p.requirements()), checkKeyOrder(p, q)); err != nil {
-		return 0, false, err
+		return 0, err
 	}
 	out := st.prepare(p, q)
 	usesOutbox := st.usesOutbox(p, q, &out)
-	if isDirect = p.currentStore != st.Stores.Builtin && !usesOutbox; isDirect && st.Shard.LeaseState() != lease.Held {
-		return 0, false, publish.ErrNoLease
-	}
-	if err := st.Admission.checkDedupShare(p); err != nil && !isDirect && !st.Admission.isRepeat(p) {
-		return 0, false, err
-	}
-	if isDirect && st.Executions.IsExact(q.Name) { // p repeats an oversized publish, and must not bypass the outbox too
-		isDirect, out.Refusal = false, errOriginalUnconfirmed
+	if p.currentStore != st.Stores.Builtin && !usesOutbox { // p repeats an oversized publish, and must not bypass the outbox too
+		if st.Shard.LeaseState() != lease.Held {
+			return 0, publish.ErrNoLease
+		}
+		out.Refusal = errOriginalUnconfirmed
+	} else if err := st.Admission.checkDedupShare(p); err != nil && !st.Admission.isRepeat(p) {
+		return 0, err
 	}
 	switch {
 	case st.revocableOriginal(&out) != nil:
@@ -142,11 +141,11 @@ func (st *Stager) checkAtomic(p *Publication) (size int, isDirect bool, err erro
 	if p.OnceKey != "" {
 		size += once.Size(q.Name)
 	}
-	return size, isDirect, err
+	return size, err
 }
 
-// StoreFollowUp passes p to its store without checking the quotas. done, unless nil, receives the store's result.
-func (st *Stager) StoreFollowUp(p *Publication, done func(error)) error {
+// StoreFollowUp passes p to its store without checking the quotas.
+func (st *Stager) StoreFollowUp(p *Publication) error {
 	q := st.Queues.GetOrCreate(p.Route.Queue)
 	if st.isSuppressed(p) {
 		st.Queues.Count(q, ledger.Deduplicated)
@@ -157,7 +156,6 @@ func (st *Stager) StoreFollowUp(p *Publication, done func(error)) error {
 			return err
 		}
 	}
-	p.done = done
 	if p.OnceKey != "" { // the caller's commit has room for both
 		return st.Once.Add(q.Name, p.OnceKey, &p.Message, 0, func() error { return st.store(p, q, st.prepare(p, q)) })
 	}

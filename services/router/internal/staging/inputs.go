@@ -50,7 +50,7 @@ func (st *Stager) AdmitStart(s *Start) (size int, _ error) {
 		return 0, err
 	}
 	for _, p := range s.Input {
-		n, _, err := st.CheckFollowUp(p)
+		n, err := st.CheckFollowUp(p)
 		if err != nil {
 			return 0, err
 		}

@@ -58,21 +58,17 @@ func (st *Stager) checkOnce(p *Publication) (isSuppressed bool, _ error) {
 	if err := st.ApplyOnceField(p); err != nil && !st.Admission.isRepeat(p) {
 		return false, err
 	}
-	switch {
-	case st.isSuppressed(p):
-		// As for a unique key, the receipt waits for a commit, which proves that the earlier message is stored.
-		p.Message.Body, p.Message.Headers, p.Unique = nil, nil, nil
-		return true, st.Ledger.PutMetadata("barrier", nil, keptPublish{st, p})
-	case p.OnceKey != "":
-		return false, st.Once.Check(p.Route.Queue)
-	default:
+	if !st.isSuppressed(p) {
 		return false, nil
 	}
+	// As for a unique key, the receipt waits for a commit, which proves that the earlier message is stored.
+	p.Message.Body, p.Message.Headers, p.Unique = nil, nil, nil
+	return true, st.Ledger.PutMetadata("barrier", nil, keptPublish{st, p})
 }
 
 // storeWithOnceKey stages an admitted publish together with its new key.
 func (st *Stager) storeWithOnceKey(p *Publication, q *queue.Queue) error {
-	size, _, err := st.checkAtomic(p)
+	size, err := st.checkAtomic(p)
 	if err != nil {
 		return err
 	}

@@ -6,6 +6,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/outbox"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
@@ -23,13 +24,13 @@ type outboxPublish struct {
 }
 
 // commitsFirst reports whether the messages of q reach their store through the outbox.
-func (st *Stager) commitsFirst(q *queue.Queue) bool {
-	return q.IsRemote() && st.Executions.IsExact(q.Name)
+func commitsFirst(q *queue.Queue) bool {
+	return q.IsRemote() && scope.ExecutionOf(q.Name) != ""
 }
 
 // usesOutbox reports whether p, whose store is selected, goes through the outbox. A repetition stores nothing.
 func (st *Stager) usesOutbox(p *Publication, q *queue.Queue, out *broker.Publish) bool {
-	return p.currentStore == q.Store() && st.commitsFirst(q) && !st.isOversized(p) && out.Refusal == nil && !p.currentStore.IsDuplicate(*out)
+	return p.currentStore == q.Store() && commitsFirst(q) && !st.isOversized(p) && out.Refusal == nil && !p.currentStore.IsDuplicate(*out)
 }
 
 // isOversized reports whether p is a plain publish that only a remote broker can store. It counts as a foreign message.
@@ -43,7 +44,7 @@ func (st *Stager) wouldOvertakeOutbox(p *Publication) bool {
 		return false
 	}
 	q := st.Queues.Lookup(p.Route.Queue)
-	return q != nil && (st.Outbox.IsFlushing(q) || st.isOversized(p) && q.Staged() > 0 && st.commitsFirst(q))
+	return q != nil && (st.Outbox.IsFlushing(q) || st.isOversized(p) && q.Staged() > 0 && commitsFirst(q))
 }
 
 // checkOutbox returns the size that out would have in the outbox, or the error with which q would refuse it now.

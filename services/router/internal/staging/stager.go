@@ -38,7 +38,6 @@ type Publication struct {
 	receiptOnly    bool           // see repeatReceipt
 	isRepeat       bool           // it is known to store nothing, so it does not add to the depth of a remote queue
 	isFollowUp     bool           // it is stored with an acknowledgment or a start request
-	done           func(error)    // receives the result of a follow-up instead of a publisher; may be nil
 }
 
 // Ledger is the part of ledger.Ledger that this package uses.
@@ -68,8 +67,6 @@ type Shard interface {
 
 // Executions is the part of execution.Table that this package uses.
 type Executions interface {
-	// IsExact reports whether the ledger accounts for each item of a queue's execution, which may be new.
-	IsExact(queueName string) bool
 	// NoteForeign records that a remote broker has a message of the queue for which the ledger has no record.
 	NoteForeign(queueName string)
 	// Feeds reports whether messages of one queue lead to messages in another, or the two are the same.
@@ -421,7 +418,7 @@ func (st *Stager) OnStored(tag any, r broker.Receipt) {
 	q := st.Queues.GetOrCreate(p.Route.Queue)
 	st.Admission.addStaged(p, -1, q)
 	st.Segments.OnPublishFinished(q, p.stagedAt)
-	if r.Duplicate && p.Due == 0 && st.commitsFirst(q) { // the ledger holds the keys of the broker's messages
+	if r.Duplicate && p.Due == 0 && commitsFirst(q) { // the ledger holds the keys of the broker's messages
 		p.currentStore, p.receiptStore = q.Store(), q.Store()
 		st.Receipts.recordDurability(p)
 	}
@@ -434,9 +431,6 @@ func (st *Stager) acknowledge(p *Publication, q *queue.Queue, r broker.Receipt) 
 		st.Queues.Count(q, ledger.Deduplicated)
 	}
 	st.Receipts.ack(p, r, q.ConsumerCount())
-	if p.done != nil {
-		p.done(nil)
-	}
 }
 
 // OnRejected replies with an error to a publish that a store did not accept.
@@ -454,10 +448,6 @@ func (st *Stager) OnRejected(tag any, err error) {
 		st.Admission.retract(p, q)
 		st.Admission.addStaged(p, -1, q)
 		st.Segments.OnPublishFinished(q, p.stagedAt)
-	}
-	if p.done != nil {
-		p.done(err)
-		return
 	}
 	st.producers.fail(p.Stamp, p.Route, err)
 	st.Replier.Refuse(&p.Request, err)
