@@ -63,8 +63,6 @@ type Schedule struct {
 	// Skipped counts the ticks that SkipIfPending has skipped. The last one was LastSkipped.
 	Skipped     int64     `json:"skipped,omitempty"`
 	LastSkipped time.Time `json:"last_skipped,omitzero"`
-	// Warning is set if the schedule was stored by a version that read its expression differently.
-	Warning string `json:"warning,omitempty"`
 	// Failing reports whether the most recent attempt to publish failed.
 	Failing bool `json:"failing,omitempty"`
 	// LastError describes the last failed attempt or skipped ticks. It remains after later successes only

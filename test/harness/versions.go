@@ -41,14 +41,6 @@ var baselineBuild = sync.OnceValues(func() (*Build, error) {
 	return &Build{Version: release.Version, source: source}, err
 })
 
-// Release returns the build of a release that precedes the baseline. It fails the test if the checkout lacks the commit.
-func Release(t testing.TB, version, commit string) *Build {
-	t.Helper()
-	source, err := baseline.Release{Version: version, Commit: commit, Root: repo.Root()}.Export(t.Context())
-	must(t, err)
-	return &Build{Version: version, source: source}
-}
-
 // Edit is a change to a source file of the working tree.
 type Edit struct {
 	File    string // relative to the repository root

@@ -17,11 +17,11 @@ import (
 
 const fileName = "BASELINE"
 
-var fileFormat = regexp.MustCompile(`^(\d+\.\d+\.\d+) ([0-9a-f]{40})\r?\n?$`)
+var fileFormat = regexp.MustCompile(`^(\d+\.\d+\.\d+(?:-[0-9A-Za-z.-]+)?) ([0-9a-f]{40})\r?\n?$`)
 
 // Release is a released commit in the history of a checkout.
 type Release struct {
-	Version string // such as 0.3.0
+	Version string // such as 1.0.0 or 1.0.0-dev.1
 	Commit  string // the full hash
 	Root    string // the absolute path of the checkout, which contains the file BASELINE
 }
@@ -58,11 +58,6 @@ func Export(ctx context.Context) (dir string, err error) {
 	if err != nil {
 		return "", err
 	}
-	return r.Export(ctx)
-}
-
-// Export is like the function Export, for the commit of r.
-func (r Release) Export(ctx context.Context) (dir string, err error) {
 	return toolcache.Install("baseline", []string{r.Commit}, func(dir string) error {
 		files, err := r.archive(ctx)
 		if err != nil {

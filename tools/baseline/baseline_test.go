@@ -40,7 +40,7 @@ func enterRepository(t *testing.T) (dir string) {
 	git(t, "add", ".")
 	git(t, "commit", "-m", "old")
 	write(t, "file", "new")
-	write(t, "BASELINE", "0.1.0 "+git(t, "rev-parse", "HEAD")+"\n")
+	write(t, "BASELINE", "0.1.0-dev.1 "+git(t, "rev-parse", "HEAD")+"\n")
 	git(t, "add", ".")
 	git(t, "commit", "-m", "new")
 	return dir

@@ -35,15 +35,21 @@ func requireNil(t *testing.T, err error) {
 	}
 }
 
-func wantTooOld(t *testing.T, what string, err error) {
+// These texts identify the refusals of data above and below the supported levels.
+const (
+	newerRefusal = "written by a newer version"
+	olderRefusal = "commit e5b608dd"
+)
+
+func wantRefusal(t *testing.T, what string, err error, text string) {
 	t.Helper()
-	if protocol.CodeOf(err) != protocol.CodeUnsupported || !strings.Contains(err.Error(), "written by a newer version") {
-		t.Errorf("%s: got %v, want UNSUPPORTED because a newer version wrote the data", what, err)
+	if protocol.CodeOf(err) != protocol.CodeUnsupported || !strings.Contains(err.Error(), text) {
+		t.Errorf("%s: got %v, want UNSUPPORTED with %q", what, err, text)
 	}
 }
 
-// raiseLevel stores the next format level, as the finalization of a newer version does.
-func raiseLevel(t *testing.T, url string) jetstream.JetStream {
+// setLevel stores a format level in the mesh record, as another version would.
+func setLevel(t *testing.T, url string, level format.Level) jetstream.JetStream {
 	t.Helper()
 	nc, err := nats.Connect(url, nats.Timeout(meshtest.Timeout))
 	requireNil(t, err)
@@ -52,7 +58,7 @@ func raiseLevel(t *testing.T, url string) jetstream.JetStream {
 	requireNil(t, err)
 	r, err := layout.Open(meshtest.Context(t), js, layout.Options{})
 	requireNil(t, err)
-	r.Level = format.Newest + 1
+	r.Level = level
 	requireNil(t, layout.Write(meshtest.Context(t), js, r))
 	return js
 }
@@ -76,7 +82,7 @@ func hashTree(t *testing.T, dir string) map[string]string {
 
 func TestMesh_StopsAtNewerLevelAndThenChangesNoFile(t *testing.T) {
 	m := mustStart(t, up.Options{Shards: 1})
-	js := raiseLevel(t, m.NATS())
+	js := setLevel(t, m.NATS(), format.Newest+1)
 	// The request makes every instance read the level now, instead of within 10 s.
 	_, err := mesh.Request[wire.UpgradeStatus](meshtest.Context(t), js.Conn(), wire.OpUpgradeStatus.Subject, protocol.Empty{})
 	requireNil(t, err)
@@ -85,25 +91,45 @@ func TestMesh_StopsAtNewerLevelAndThenChangesNoFile(t *testing.T) {
 		return string(text) == fmt.Sprintln(format.Newest+1)
 	})
 	<-m.Failed()
-	wantTooOld(t, "running mesh", m.Err())
+	wantRefusal(t, "running mesh", m.Err(), newerRefusal)
 	requireNil(t, m.Stop(context.Background()))
+	checkRefusesData(t, m.Data(), newerRefusal)
+}
 
-	before := hashTree(t, m.Data())
-	o := up.Options{Data: m.Data(), Listen: "127.0.0.1:0", HTTP: ":0", AcceptLoss: true}
-	_, err = up.Start(t.Context(), o)
-	wantTooOld(t, "Start", err)
+func TestStart_RefusesOlderLevelAndChangesNoFile(t *testing.T) {
+	m := mustStart(t, up.Options{Shards: 1})
+	requireNil(t, m.Stop(context.Background()))
+	requireNil(t, os.WriteFile(filepath.Join(m.Data(), "format-level"), fmt.Appendln(nil, format.Oldest-1), 0o600))
+	checkRefusesData(t, m.Data(), olderRefusal)
+}
+
+func checkRefusesData(t *testing.T, dir, text string) {
+	t.Helper()
+	before := hashTree(t, dir)
+	o := up.Options{Data: dir, Listen: "127.0.0.1:0", HTTP: ":0", AcceptLoss: true}
+	_, err := up.Start(t.Context(), o)
+	wantRefusal(t, "Start", err, text)
 	_, err = up.StartNATS(t.Context(), o)
-	wantTooOld(t, "StartNATS", err)
+	wantRefusal(t, "StartNATS", err, text)
 	_, err = up.StartConfiguration(t.Context(), o)
-	wantTooOld(t, "StartConfiguration", err)
-	if after := hashTree(t, m.Data()); !maps.Equal(before, after) {
+	wantRefusal(t, "StartConfiguration", err, text)
+	if after := hashTree(t, dir); !maps.Equal(before, after) {
 		t.Errorf("got the files %v, want %v", after, before)
 	}
 }
 
 func TestServices_RefuseNewerLevelWithoutWriting(t *testing.T) {
+	checkServicesRefuse(t, format.Newest+1, newerRefusal)
+}
+
+func TestServices_RefuseOlderLevelWithoutWriting(t *testing.T) {
+	checkServicesRefuse(t, format.Oldest-1, olderRefusal)
+}
+
+func checkServicesRefuse(t *testing.T, level format.Level, text string) {
+	t.Helper()
 	url := meshtest.Server(t).URL()
-	js := raiseLevel(t, url)
+	js := setLevel(t, url, level)
 	sequences := func() map[string]uint64 {
 		all, list := map[string]uint64{}, js.ListStreams(meshtest.Context(t))
 		for info := range list.Info() {
@@ -123,7 +149,7 @@ func TestServices_RefuseNewerLevelWithoutWriting(t *testing.T) {
 	} {
 		s, err := create()
 		requireNil(t, err)
-		wantTooOld(t, name, s.Start(meshtest.Context(t)))
+		wantRefusal(t, name, s.Start(meshtest.Context(t)), text)
 	}
 	if after := sequences(); !maps.Equal(before, after) {
 		t.Errorf("got the last sequences %v, want %v", after, before)

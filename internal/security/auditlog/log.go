@@ -162,6 +162,6 @@ func nextEntry(ctx context.Context, messages jetstream.MessagesContext) (e wire.
 	if json.Unmarshal(m.Data(), &e) != nil {
 		e = wire.AuditLogEntry{Result: string(protocol.CodeInternal), Detail: "the stored entry is not valid JSON"}
 	}
-	e.Sequence, e.At = meta.Sequence.Stream, cmp.Or(e.At, meta.Timestamp.UTC()) // version 0.2.0 stores no time
+	e.Sequence, e.At = meta.Sequence.Stream, cmp.Or(e.At, meta.Timestamp.UTC()) // an invalid entry has no time
 	return e, meta.NumPending == 0, nil
 }

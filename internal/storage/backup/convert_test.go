@@ -83,16 +83,6 @@ func wantRoundTrip(t *testing.T, f *File) {
 	}
 }
 
-func TestConvert_RoundTripKeepsSavedBackups(t *testing.T) {
-	t.Parallel()
-	for _, name := range []string{"mesh", "remote-broker"} {
-		f, err := Open(t.Context(), "../../../test/deploy/skew/testdata/upgraded/"+name+".tar.zst", ignoreProgress)
-		must(t, err)
-		wantRoundTrip(t, f)
-		must(t, f.Close())
-	}
-}
-
 func TestConvert_MetadataFollowsItsQueue(t *testing.T) {
 	t.Parallel()
 	wantRoundTrip(t, craftBackup(t, func(c *converter) {

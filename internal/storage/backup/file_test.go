@@ -87,6 +87,12 @@ func TestOpen_RefusesNewerLevel(t *testing.T) {
 	wantCode(t, err, protocol.CodeUnsupported)
 }
 
+func TestOpen_RefusesOlderLevel(t *testing.T) {
+	t.Parallel()
+	_, err := openContent(t, t.TempDir(), sampleFile(t, func(_ *fileWriter, m *Manifest) { m.Mesh.Level = format.Oldest - 1 }))
+	wantCode(t, err, protocol.CodeUnsupported)
+}
+
 // Each file has a correct checksum.
 func TestOpen_RefusesCraftedContent(t *testing.T) {
 	t.Parallel()

@@ -37,7 +37,7 @@ var (
 func goldenRecords() map[string][]byte {
 	of := func(r record) []byte { return appendRecord(nil, &r) }
 	var all counters
-	for i := range Refused + 1 { // the counters of the first format version
+	for i := range Refused + 1 { // "counts-later" has further counters
 		all[i] = uint64(i) * 100
 	}
 	var failed message.Meta
@@ -129,8 +129,7 @@ func TestGolden_EncodingUnchanged(t *testing.T) {
 	}
 }
 
-// TestGolden_RecordsRoundTrip decodes and re-encodes every golden record, including those written
-// by earlier builds.
+// TestGolden_RecordsRoundTrip decodes and re-encodes every golden record.
 func TestGolden_RecordsRoundTrip(t *testing.T) {
 	files, err := filepath.Glob(filepath.Join("testdata", "v1", "record-*.bin"))
 	if err != nil || len(files) < 19 {

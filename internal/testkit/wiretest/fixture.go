@@ -15,7 +15,7 @@ const Unreleased = "unreleased"
 
 // Fixture is one line of a fixture file.
 type Fixture struct {
-	// Release is the name of the file without its extension: a version such as "0.3.0", or Unreleased.
+	// Release is the name of the file without its extension: a version such as "1.0.0", or Unreleased.
 	Release string `json:"-"`
 	// Type is a group and a name, such as "v1/publish_ack".
 	Type string `json:"type"`

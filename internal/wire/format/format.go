@@ -46,9 +46,8 @@ func (b Build) Check(subject string, level Level) error {
 		return protocol.Errorf(protocol.CodeUnsupported, "%s was written by a newer version of Waybill (format level %d, but this version supports at most level %d): "+
 			"run the newer version; a finalized upgrade cannot be rolled back", subject, level, b.Newest)
 	case level < b.Oldest:
-		return protocol.Errorf(protocol.CodeUnsupported, "%s has format level %d, but this version needs at least level %d, and nothing was changed: "+
-			"upgrade it with Waybill %s, run `waybill mesh upgrade finalize`, and then start this version or take a new backup "+
-			"(see docs/how-to/upgrade.md#migrate-from-an-older-format)", subject, level, b.Oldest, UpgradeRelease)
+		return protocol.Errorf(protocol.CodeUnsupported, "%s has format level %d, but this version needs at least level %d, and nothing was changed: %s",
+			subject, level, b.Oldest, olderDataRemedy)
 	default:
 		return nil
 	}

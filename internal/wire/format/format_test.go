@@ -36,9 +36,9 @@ func TestBuild_ChecksRange(t *testing.T) {
 
 func TestCurrent_HasValidTable(t *testing.T) {
 	b := format.Current()
-	const released = 5 // the level of the previous release
+	const released = 6 // the level of the baseline
 	if b.Oldest != released || b.Newest < released || b.Newest > released+1 {
-		t.Errorf("got levels %d to %d, want the previous release's level, %d, and at most one more", b.Oldest, b.Newest, released)
+		t.Errorf("got levels %d to %d, want the baseline's level, %d, and at most one more", b.Oldest, b.Newest, released)
 	}
 	seen := map[format.Feature]bool{"": true}
 	for _, r := range b.Features {
@@ -52,8 +52,8 @@ func TestCurrent_HasValidTable(t *testing.T) {
 func TestCurrent_RefusesOlderDataWithInstructions(t *testing.T) {
 	for level := format.First; level < format.Oldest; level++ {
 		err := format.Current().Check("the data", level)
-		if protocol.CodeOf(err) != protocol.CodeUnsupported || !strings.Contains(err.Error(), "0.3.0 (commit ") || !strings.Contains(err.Error(), "waybill mesh upgrade finalize") {
-			t.Errorf("level %d: got %v, want UNSUPPORTED with the commit of 0.3.0 and waybill mesh upgrade finalize", level, err)
+		if protocol.CodeOf(err) != protocol.CodeUnsupported || !strings.Contains(err.Error(), "0.3.0 (commit e5b608dd)") || !strings.Contains(err.Error(), "drain") {
+			t.Errorf("level %d: got %v, want UNSUPPORTED with the commit of 0.3.0 and the advice to drain the mesh", level, err)
 		}
 	}
 }

@@ -67,18 +67,14 @@ class LineTest(unittest.IsolatedAsyncioTestCase):
         self.assertEqual("".join(self.frames).strip(), sent)
         self.frames.clear()
 
-    async def test_snooze_waits_in_the_worker_if_the_mesh_cannot_snooze(self):
-        self.subscribe(2)
-        self.deliver("ab")
-        with self.assertLogs("waybill", "WARNING"):
-            for token, delay in ("a", 1), ("b", 60):
-                run = self.runs[token]
-                run.begin()
-                run.end(None, Snooze(delay))
-                run.on_finished(run)
-        await self.expect("", after=0.9)
-        await self.expect("cancelled:a", after=0.2)
-        await self.expect("cancelled:b", after=0.5)  # half of the timeout
+    async def test_snooze_is_reported_at_once(self):
+        self.subscribe(1)
+        self.deliver("a")
+        run = self.runs["a"]
+        run.begin()
+        run.end(None, Snooze(60))
+        run.on_finished(run)
+        await self.expect("snoozed:a")
 
     async def test_timeout_counts_only_time_in_handler_process(self):
         self.subscribe(2)

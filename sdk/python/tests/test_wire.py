@@ -37,9 +37,9 @@ class FrameTest(unittest.TestCase):
             self.assertRaises(ValueError, _frames.decode_deliveries, frame[:size])
 
     def test_prefetch_fields_are_decoded(self):
-        _, items = _frames.decode_deliveries(self.frame(self.ITEM + b"\xa8\x03\x01E\x09\x05", self.ITEM))
+        _, items = _frames.decode_deliveries(self.frame(self.ITEM + b"\xe8\x01\x01E\x09\x05", self.ITEM))
         got = [(flags, d.execution, d._payload_limit, concurrency) for *_, flags, d, concurrency in items]
-        self.assertEqual(got, [(8 + 32 + 128 + 256, "E", 9, 5), (0, "", 1 << 20, 0)])
+        self.assertEqual(got, [(8 + 32 + 64 + 128, "E", 9, 5), (0, "", 1 << 20, 0)])
 
     def test_timings_follow_empty_fields(self):
         self.assertEqual(_frames.encode_outcome(b"t", _frames.ACKNOWLEDGED, 300, 1), b"\x09\x01t\0\0\0\0\xac\x02\x01")

@@ -83,18 +83,15 @@ test("what a handler throws decides the outcome", async () => {
   });
 });
 
-test("a snooze waits in the worker if the mesh cannot snooze", async () => {
-  const { consumer, tracker, deliver, outcomes } = setUp(() => {
+test("a snooze is reported with its delay", async () => {
+  const { deliver, outcomes } = setUp(() => {
     throw new SnoozeError(3600_000);
-  }, 2);
-  consumer.receive(tracker.begin("s0", { ...wire("new"), canSnooze: true })!);
-  deliver("old");
+  });
+  deliver("a");
   await setImmediate();
   assert.deepEqual(JSON.parse(JSON.stringify(outcomes())), {
-    new: { outcome: "snoozed", error: "snoozed for 3600000ms", retry_after_ms: 3600_000 },
+    a: { outcome: "snoozed", error: "snoozed for 3600000ms", retry_after_ms: 3600_000 },
   });
-  await consumer.drain(undefined);
-  assert.equal(outcomes().old?.outcome, "cancelled");
 });
 
 test("a returned error or outcome decides the outcome, and a string does not", async () => {

@@ -32,7 +32,7 @@ func TestHandler_ReturnValueDeterminesOutcome(t *testing.T) {
 		"reject0": func(context.Context) error { return client.Reject(nil) },
 		"panic":   func(context.Context) error { panic("boom") },
 		"after":   func(context.Context) error { return client.RetryAfter(errors.New("busy"), 1500*time.Microsecond) },
-		"snooze":  func(context.Context) error { return client.Snooze(time.Millisecond) }, // The fake mesh cannot snooze.
+		"snooze":  func(context.Context) error { return client.Snooze(time.Millisecond) },
 		"refuse":  func(context.Context) error { return client.Incompatible(errors.New("no field")) },
 		"exit":    func(context.Context) error { runtime.Goexit(); return nil },
 		"late":    func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() },
@@ -50,8 +50,8 @@ func TestHandler_ReturnValueDeterminesOutcome(t *testing.T) {
 		"panic":   {protocol.Failed, "panic: boom" + clientwire.StackSeparator + "goroutine"},
 		"exit":    {protocol.Failed, "Goexit"},
 		"after":   {protocol.Failed, "busy"},
-		"snooze":  {protocol.Cancelled, "snoozed for 1ms"},
-		"refuse":  {protocol.Cancelled, "no field"},
+		"snooze":  {protocol.Snoozed, "snoozed for 1ms"},
+		"refuse":  {protocol.Incompatible, "no field"},
 		"late":    {protocol.Timeout, "timeout_ms"},
 		"cancel":  {protocol.Failed, "context canceled"},
 	} {
@@ -68,7 +68,7 @@ func TestHandler_ReturnValueDeterminesOutcome(t *testing.T) {
 		if !strings.Contains(string(got.Data), want.text) {
 			t.Errorf("%s: error text %q, want %q in it", name, got.Data, want.text)
 		}
-		if after := got.Header.Get(protocol.HeaderRetryAfter); (after == "2") != (name == "after") {
+		if after := got.Header.Get(protocol.HeaderRetryAfter); after != map[string]string{"after": "2", "snooze": "1"}[name] {
 			t.Errorf("%s: unexpected retry-after of %q ms", name, after)
 		}
 	}

@@ -52,7 +52,7 @@ func (p *fixture) holdingQueue() {
 	}
 }
 
-// expiringHoldingQueue checks that retries avoid a holding queue of version 0.2.0, which expires with its messages.
+// expiringHoldingQueue checks that retries avoid an existing holding queue that would expire with its messages.
 func (p *fixture) expiringHoldingQueue() {
 	const queue, delay = "queue:expiring:r", int64(3_600_000)
 	args := amqp.Table{

@@ -3,7 +3,6 @@
 package skew_test
 
 import (
-	"slices"
 	"testing"
 
 	"github.com/waybill-mq/waybill/internal/wire/format"
@@ -33,14 +32,14 @@ func TestCluster_UpgradesAndRollsBack(t *testing.T) {
 	workload.Finish()
 }
 
-// The cluster goes from 0.2.0 through the baseline to the working tree, and rolls back each of the two upgrades once.
+// The cluster is upgraded, rolled back, upgraded again and finalized.
 // Each step begins while executions have running handlers, ready messages and retries.
 func TestCluster_UpgradesRollsBackAndFinalizesUnderPipelines(t *testing.T) {
 	t.Parallel()
-	level4, old, next := level4Build(t), harness.Baseline(t), buildUnderTest(t)
+	old, next := harness.Baseline(t), buildUnderTest(t)
 	old.Binary(t) // compile before the load starts
 	next.Binary(t)
-	nodes := harness.StartNodes(t, harness.NodeOptions{Configure: func(n *harness.Node) { n.Build = level4 }})
+	nodes := harness.StartNodes(t, harness.NodeOptions{Configure: func(n *harness.Node) { n.Build = old }})
 	nodes.AwaitReplicated()
 	roll := func(builds ...*harness.Build) (steps []func()) {
 		for _, b := range builds {
@@ -51,10 +50,10 @@ func TestCluster_UpgradesRollsBackAndFinalizesUnderPipelines(t *testing.T) {
 		return steps
 	}
 	finalize := func() {
-		run(t, old, nodes.URL, "mesh", "upgrade", "finalize")
-		awaitLevel(t, nodes, int(format.Oldest))
+		run(t, next, nodes.URL, "mesh", "upgrade", "finalize")
+		awaitLevel(t, nodes, int(format.Newest))
 	}
-	harness.RunPipeline(t, nodes.Mesh, slices.Concat(roll(old, level4, old), []func(){finalize}, roll(next, old, next))...)
+	harness.RunPipeline(t, nodes.Mesh, append(roll(next, old, next), finalize)...)
 
 	sums := harness.StartSumFleet(t, nodes.Mesh)
 	sums.StartRuns(harness.SumVariants)

@@ -27,9 +27,6 @@ import (
 // comment in its gzip header is the baseline's commit.
 const savedData = "testdata/saved-data.tar.gz"
 
-// level4Data is like savedData, but version 0.2.0 wrote it.
-const level4Data = "testdata/level4-data.tar.gz"
-
 var update = flag.Bool("update", false, "write "+savedData+" with the baseline's program")
 
 // Nothing in the saved data may expire. The mesh has no certificates, its users and subscribers have no
@@ -41,7 +38,7 @@ func TestSavedData_OpensAndYieldsMessages(t *testing.T) {
 	if *update {
 		pack(t, createSavedData(t, harness.Baseline(t)), release.Commit)
 	}
-	dir, commit := unpack(t, savedData)
+	dir, commit := unpack(t)
 	if commit != release.Commit {
 		t.Fatalf("got saved data of commit %s, want that of the baseline, %s: move the baseline with `make baseline`", commit, release.Commit)
 	}
@@ -68,13 +65,13 @@ func checkSavedData(t *testing.T, dir string) {
 	if strings.Contains(run(t, b, url, "message", "delayed", "ls", "--json"), "/queue/saved/delayed") {
 		run(t, b, url, "message", "delayed", "release", "saved/delayed")
 	}
-	consumeSavedData(t, url, dir, map[string][]string{"dead": {"dead"}})
+	consumeSavedData(t, url, dir)
 	run(t, b, url, "mesh", "reconcile")
 	run(t, b, url, "mesh", "upgrade", "finalize")
 }
 
-// consumeSavedData receives the saved messages as the saved user "worker". more has those of further routes.
-func consumeSavedData(t *testing.T, url, dir string, more map[string][]string) {
+// consumeSavedData receives the saved messages as the saved user "worker".
+func consumeSavedData(t *testing.T, url, dir string) {
 	t.Helper()
 	c := harness.Connect(t, url, client.Auth(natsauth.Options{NKey: filepath.Join(dir, "worker.nk")}), client.Name("saved"))
 	ctx, serial := t.Context(), client.Concurrency(1)
@@ -107,9 +104,7 @@ func consumeSavedData(t *testing.T, url, dir string, more map[string][]string) {
 	expectMessages(work("saved", "ready"), "ready-1 header", "ready-2")
 	expectMessages(work("saved", "fifo"), "fifo-1 g", "fifo-2 g", "fifo-3 g")
 	expectMessages(work("saved", "delayed"), "delayed")
-	for route, want := range more {
-		expectMessages(work("saved", route), want...)
-	}
+	expectMessages(work("saved", "dead"), "dead")
 	expectMessages(work("closed", "ready"), "closed")
 	expectMessages(observe(client.ObserverID("billing")), "event-1", "event-2", "event-3")
 	expectMessages(observe(client.ConsumerGroup("mailers")), "event-1", "event-2", "event-3")
@@ -199,10 +194,10 @@ func pack(t *testing.T, dir, commit string) {
 	must(t, os.WriteFile(savedData, packed.Bytes(), 0o644))
 }
 
-// unpack extracts saved data into a temporary directory.
-func unpack(t *testing.T, file string) (dir, commit string) {
+// unpack extracts savedData into a temporary directory.
+func unpack(t *testing.T) (dir, commit string) {
 	t.Helper()
-	packed, err := os.ReadFile(file)
+	packed, err := os.ReadFile(savedData)
 	must(t, err)
 	decompressor, err := gzip.NewReader(bytes.NewReader(packed))
 	must(t, err)

@@ -14,13 +14,6 @@ const rate = 150 // messages per second in each workload
 
 func TestMain(m *testing.M) { harness.Main(m) }
 
-// level4Build returns version 0.2.0, whose meshes have format level 4. The baseline must finalize such a mesh before
-// the working tree can join it.
-func level4Build(t *testing.T) *harness.Build {
-	t.Helper()
-	return harness.Release(t, "0.2.0", "9b215d242759e6a96e80f06234e27174134b5af2")
-}
-
 // run runs a command of b's CLI and returns its output. It fails the test unless the command succeeds.
 func run(t *testing.T, b *harness.Build, url string, args ...string) string {
 	t.Helper()

@@ -18,12 +18,10 @@ import (
 
 // The test is not parallel, because a broker that is starved of CPU misses its heartbeats.
 func TestRabbitMQ_UpgradesRollsBackAndFinalizes(t *testing.T) {
-	level4, old, next := level4Build(t), harness.Baseline(t), buildUnderTest(t)
-	next.Binary(t) // compile before the load starts
-	next.ServiceBinary(t, "router")
+	old, next := harness.Baseline(t), buildUnderTest(t)
 	rabbit := live.StartRabbitMQ(t)
 	amqp := rabbit.VirtualHost(t)
-	d := startDeployment(t, level4, old, "adapter: {name: rabbitmq, config: {amqp_url: '"+amqp+"'}}\n")
+	d := startDeployment(t, old, next, "adapter: {name: rabbitmq, config: {amqp_url: '"+amqp+"'}}\n")
 	url := d.mesh.URL
 	replace := func(step string, from, to *harness.Build) {
 		run(t, from, url, "pub", "queue", step+"/ready", "ready-payload")
@@ -34,7 +32,7 @@ func TestRabbitMQ_UpgradesRollsBackAndFinalizes(t *testing.T) {
 			expect(t, to, url, route+"-payload", "work", step+"/"+route, "--count", "1")
 		}
 	}
-	d.finalizeDuringRuns(old, func() {
+	d.finalizeDuringRuns(next, func() {
 		replace("upgrade", old, next)
 		replace("rollback", next, old)
 		replace("second-upgrade", old, next)
@@ -48,9 +46,10 @@ func TestRabbitMQ_UpgradesRollsBackAndFinalizes(t *testing.T) {
 	}
 }
 
-// finalizeDuringRuns upgrades to next, finalizes and calls then, while executions have ready, running and delayed
-// messages. Each execution must succeed, but only after all of its input has reached the last stage.
-func (d *deployment) finalizeDuringRuns(next *harness.Build, then func()) {
+// finalizeDuringRuns calls upgrade, which must leave the services on next, and finalizes, while executions have ready,
+// running and delayed messages. Each execution must succeed, but only after all of its input has reached the last
+// stage.
+func (d *deployment) finalizeDuringRuns(next *harness.Build, upgrade func()) {
 	t, c, url := d.t, d.mesh.Connect(), d.mesh.URL
 	finalized, inputs := make(chan struct{}), map[string][]string{}
 	var finished sync.Map
@@ -79,7 +78,7 @@ func (d *deployment) finalizeDuringRuns(next *harness.Build, then func()) {
 	}
 	feed("closed-before", "always-open")
 	run(t, next, url, "execution", "close", "closed-before")
-	d.deploy("upgrade during runs", all(next))
+	upgrade()
 	d.mesh.Build = next // finalization requires every process to be upgraded
 	d.mesh.KillNATS()
 	d.mesh.RestartNATS()
@@ -87,8 +86,6 @@ func (d *deployment) finalizeDuringRuns(next *harness.Build, then func()) {
 	feed("begun-between", "always-open")
 	run(t, next, url, "mesh", "upgrade", "finalize")
 	feed("begun-after", "always-open")
-	then()
-	feed("always-open")
 	close(finalized)
 	ctx, cancel := context.WithTimeout(t.Context(), harness.Timeout)
 	defer cancel()

@@ -75,7 +75,7 @@ func warnOfNeededSkip(a *app, selector wire.DLQSelector) {
 	}
 	warn := func(subject, id string) {
 		a.hintf("warning: discarding a dead letter does not skip it; %s then cannot succeed until you run %s "+
-			"(a skip is refused for a final stage, and in an execution that began before the upgrade to 0.3.0 was finalized)",
+			"(a skip is refused for a final stage)",
 			subject, a.command("execution skip "+id+" --all"))
 	}
 	page, err := requestWithin(a, 3*time.Second, admin.SearchDeadLetters, wire.DLQSearchRequest{Selector: selector, Limit: 100})

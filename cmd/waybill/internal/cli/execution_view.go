@@ -49,8 +49,7 @@ func describeExecution(s *protocol.ExecutionStatus) string {
 	}
 }
 
-// describeFailures counts the messages that keep an execution from succeeding. One that began below format level 5
-// reports only dead letters.
+// describeFailures counts the messages that keep an execution from succeeding.
 func describeFailures(s *protocol.ExecutionStatus) string {
 	switch {
 	case s.Skipped > 0:

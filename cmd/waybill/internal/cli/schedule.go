@@ -54,7 +54,6 @@ func (c *scheduleAddCmd) Run(a *app) error {
 			state = "publishes to " + scheduleDestination(s)
 		}
 		a.printf("schedule %s %s; next run at %s", s.Name, state, formatTick(s, s.NextRun))
-		warnOfSchedule(a, s)
 	})
 }
 
@@ -70,7 +69,6 @@ func listSchedules(a *app) error {
 	g := newGrid("NAME", "CRON", "TIME ZONE", "DESTINATION", "STATE", "NEXT RUN", "LAST RUN", "SKIPPED", "LAST ERROR")
 	for i := range schedules {
 		s, state, lastError := &schedules[i], "ok", "-"
-		warnOfSchedule(a, s)
 		if s.Failing {
 			state = "failing"
 		} else if s.LastSkipped.After(s.LastRun) {
@@ -94,12 +92,6 @@ func (c *scheduleRmCmd) Run(a *app) error {
 		return err
 	}
 	return a.show(reply, func() { a.printf("removed schedule %s", c.Name) })
-}
-
-func warnOfSchedule(a *app, s *wire.Schedule) {
-	if s.Warning != "" {
-		a.hintf("warning: schedule %s: %s", s.Name, s.Warning)
-	}
 }
 
 func scheduleDestination(s *wire.Schedule) string {

@@ -6,7 +6,6 @@ import (
 	"strconv"
 
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -21,9 +20,6 @@ func (*upgradeStatusCmd) Run(a *app) error {
 	s, err := call(a, wire.OpUpgradeStatus, protocol.Empty{})
 	if err != nil {
 		return err
-	}
-	if format.Level(s.TargetLevel) < format.Oldest { // the mesh does not know the later releases
-		s.Next = "upgrade to Waybill " + format.UpgradeRelease + " and finalize, before you install this version"
 	}
 	return a.show(s, func() { printUpgrade(a, &s) })
 }

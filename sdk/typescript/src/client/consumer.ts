@@ -1,4 +1,3 @@
-import { setTimeout as sleep } from "node:timers/promises";
 import type { Connection } from "../wire/connection.js";
 import { WaybillError } from "../wire/errors.js";
 import { joinStack, splitStack } from "../wire/failure.js";
@@ -194,10 +193,7 @@ export class Consumer {
       if (settlement.outcome !== "acknowledged") this.#logFailure(attempt, settlement);
     };
     // The consumer owns this promise: drain waits until the attempt has finished.
-    void ended.then((settlement) => {
-      if (settlement.outcome !== "snoozed" || wire.canSnooze) return finish(settlement);
-      return this.#snoozeLocally(attempt, settlement).then(finish);
-    });
+    void ended.then(finish);
   }
 
   /** Frees the slot of a handler that has ended, and sends its outcome. */
@@ -229,17 +225,6 @@ export class Consumer {
   #startTimeout(attempt: Attempt, control: Control, now: number): void {
     if (attempt.wire.timeoutMs > 0) attempt.deadline = now + attempt.wire.timeoutMs;
     if (!attempt.timer) this.#watch(attempt, control, now, false);
-  }
-
-  /** Replaces a snooze that the mesh would count as an incomplete delivery, and finally dead-letter. */
-  async #snoozeLocally(attempt: Attempt, { text, retryAfterMs = 0 }: Settlement): Promise<Settlement> {
-    this.runtime.connection.log.warn(
-      "the mesh cannot snooze until its upgrade is finalized; keeping the message in this worker, and then requeuing it",
-      attempt.logFields(),
-    );
-    const delayMs = Math.max(Math.min(retryAfterMs, (attempt.deadline - performance.now()) / 2, maxTimerMs), 0);
-    await sleep(delayMs, undefined, { signal: attempt.signal }).catch(() => {}); // an abort only ends the wait
-    return { outcome: "cancelled", text };
   }
 
   /** Leaves the timer running, because that is cheaper. It checks the deadline again when it fires. */

@@ -78,9 +78,7 @@ export class RetryAfterError extends Error {
 
 /**
  * Throw a SnoozeError from a handler to deliver the message again after `delayMs` milliseconds, without consuming an
- * attempt. The mesh uses at least 100 ms and at most one year. The message keeps its position in a FIFO group. If the
- * mesh is too old to snooze, the worker logs a warning, keeps the message for the delay or half of its remaining
- * timeout, whichever is shorter, and then requeues it.
+ * attempt. The mesh uses at least 100 ms and at most one year. The message keeps its position in a FIFO group.
  */
 export class SnoozeError extends Error {
   static {

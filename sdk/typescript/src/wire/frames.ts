@@ -10,10 +10,9 @@ const flags = {
   execution: 8,
   keepsResult: 16,
   payloadLimit: 32,
-  canSnooze: 64,
-  concurrency: 128,
-  reportStart: 256,
-  prefetched: 512,
+  concurrency: 64,
+  reportStart: 128,
+  prefetched: 256,
 };
 const noHeaders = Object.freeze({});
 
@@ -34,8 +33,6 @@ export interface WireDelivery {
   /** The traceparent header names the router's span for this delivery. */
   readonly isTraced: boolean;
   readonly keepsResult?: boolean;
-  /** The mesh supports the outcome `snoozed`. */
-  readonly canSnooze?: boolean;
   /** Set only for a subscription to all executions. */
   readonly execution?: string | undefined;
   /** The maximum payload size of a follow-up in bytes, unless it is the default. */
@@ -162,7 +159,6 @@ class Reader {
       isFifo: (bits & flags.fifo) !== 0,
       isTraced: (bits & flags.traced) !== 0,
       keepsResult: (bits & flags.keepsResult) !== 0,
-      canSnooze: (bits & flags.canSnooze) !== 0,
       execution: bits & flags.execution ? this.text() : undefined,
       payloadLimit: bits & flags.payloadLimit ? this.number() : undefined,
       concurrency: bits & flags.concurrency ? this.number() : undefined,

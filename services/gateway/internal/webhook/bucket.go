@@ -72,10 +72,6 @@ func decodeRecord(entry jetstream.KeyValueEntry) (*record, error) {
 		return nil, err
 	}
 	d.Revision = entry.Revision()
-	if d.Topic != "" && d.Type == protocol.TypeFIFO && d.GroupField == "" {
-		// checkWebhook stores the default, so only a record of version 0.1.0 lacks Serial. It means the publishers' groups.
-		d.Serial.IsSet = true
-	}
 	return d, nil
 }
 

@@ -187,20 +187,14 @@ func TestStore_ComparesAllOrderingOptions(t *testing.T) {
 	mustSet(t, s, q)
 }
 
-func TestStore_OldFIFOTopicWebhookKeepsPublisherGroups(t *testing.T) {
+func TestStore_FIFOTopicWebhookIsSerialByDefault(t *testing.T) {
 	s, nc := openStore(t)
 	meshtest.Reply(t, nc, wire.OpSubscription.Subject, wire.SubscriptionsPage{})
 	q := definition("new")
 	q.Type = protocol.TypeFIFO
 	mustSet(t, s, q)
-	old := &record{Webhook: wire.Webhook{Name: "old", WebhookSpec: q.WebhookSpec}} // version 0.1.0 stored no serial field
-	if err := s.bucket.write(t.Context(), old); err != nil {
-		t.Fatal(err)
-	}
-	for name, want := range map[string]bool{"new": true, "old": false} {
-		got, err := s.Show(t.Context(), wire.WebhookRequest{Name: name})
-		if err != nil || got.Serial != protocol.Some(want) {
-			t.Errorf("webhook %s: got serial %+v and error %v, want an explicit %v", name, got.Serial, err, want)
-		}
+	got, err := s.Show(t.Context(), wire.WebhookRequest{Name: "new"})
+	if err != nil || got.Serial != protocol.Some(true) {
+		t.Errorf("got serial %+v and error %v, want an explicit true", got.Serial, err)
 	}
 }

@@ -26,13 +26,13 @@ type calendar struct {
 	zone *time.Location
 }
 
-// parseCalendar returns INVALID_ARGS if the expression or the IANA zone name is invalid. See parseExpression for isStandard.
-func parseCalendar(text, zoneName string, isStandard bool) (*calendar, error) {
+// parseCalendar returns INVALID_ARGS if the expression or the IANA zone name is invalid.
+func parseCalendar(text, zoneName string) (*calendar, error) {
 	zone, err := time.LoadLocation(zoneName)
 	if err != nil || zoneName == "Local" || zoneName == "localtime" { // the local zone can differ between registries
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid time zone %.64q (--time-zone): use an IANA name such as Europe/Berlin or UTC", zoneName)
 	}
-	wall, err := parseExpression(text, isStandard)
+	wall, err := parseExpression(text)
 	if err != nil {
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid cron expression %.100q: %v; use [SECOND] MINUTE HOUR DAY MONTH WEEKDAY, such as \"30 2 * * mon-fri\", "+
 			"or @hourly, @daily, @weekly, @monthly or @yearly", text, err)

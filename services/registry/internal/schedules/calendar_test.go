@@ -40,7 +40,7 @@ func TestCalendar_FollowsZoneChanges(t *testing.T) {
 		}},
 		"leap day": {"0 0 29 2 *", "Europe/Berlin", []string{"2028-03-01T00:00:00Z", "2032-02-29T00:00:00+01:00"}},
 	} {
-		cal, err := parseCalendar(c.cron, c.zone, true)
+		cal, err := parseCalendar(c.cron, c.zone)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -19,8 +19,6 @@ const (
 
 	allDays     = 1<<32 - 2
 	allWeekdays = 1<<7 - 1
-	// starBit is set by the library in a field that has * or ? without a step.
-	starBit = 1 << 63
 )
 
 // toSunday matches a weekday range that ends with Sunday as the seventh day.
@@ -33,13 +31,10 @@ type expression struct {
 	lastDay bool // the day field has L
 	// needsBothDays is set if a date must match the day and the weekday, instead of either.
 	needsBothDays bool
-	// isExtended is set if the library alone would refuse the expression or match other dates.
-	isExtended bool
 }
 
-// parseExpression parses a cron expression. Unless isStandard is set, it combines the two day fields as the library
-// does, which does not treat a field like */2 as a star.
-func parseExpression(text string, isStandard bool) (*expression, error) {
+// parseExpression parses a cron expression.
+func parseExpression(text string) (*expression, error) {
 	if len(text) > maxExpressionBytes {
 		return nil, errors.New("it is too long")
 	}
@@ -53,7 +48,6 @@ func parseExpression(text string, isStandard bool) (*expression, error) {
 		days := slices.DeleteFunc(strings.Split(dayText, ","), func(part string) bool { return strings.EqualFold(part, "L") })
 		texts[n-3], texts[n-1] = strings.Join(days, ","), rewriteSunday(weekdayText)
 		e.lastDay = texts[n-3] != dayText
-		e.isExtended = e.lastDay || texts[n-1] != weekdayText
 		texts[n-3] = cmp.Or(texts[n-3], ",") // an empty list
 	}
 	parsed, err := cron.NewParser(cron.SecondOptional | cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.Dow | cron.Descriptor).Parse(strings.Join(texts, " "))
@@ -70,11 +64,7 @@ func parseExpression(text string, isStandard bool) (*expression, error) {
 	if min(f.Second, f.Minute, f.Hour, f.Month, f.Dow) == 0 || f.Dom == 0 && !e.lastDay { // Next would test every second of five years
 		return nil, errors.New("a field has no value")
 	}
-	e.fields, e.needsBothDays = f, (f.Dom|f.Dow)&starBit != 0
-	hasStar := strings.ContainsAny(dayText[:1]+weekdayText[:1], "*?")
-	if matchesAll := f.Dom&allDays == allDays && f.Dow&allWeekdays == allWeekdays; isStandard && hasStar != e.needsBothDays && !matchesAll {
-		e.needsBothDays, e.isExtended = hasStar, true
-	}
+	e.fields, e.needsBothDays = f, strings.ContainsAny(dayText[:1]+weekdayText[:1], "*?")
 	if e.next(time.Unix(0, 0).UTC()).IsZero() {
 		return nil, errors.New("no date matches it")
 	}

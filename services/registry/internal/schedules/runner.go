@@ -205,7 +205,7 @@ func (r *Runner) step(ctx context.Context, l *loop) (time.Duration, error) {
 	if !rec.exists() {
 		return 0, errRemoved
 	}
-	c, err := parseCalendar(rec.Cron, rec.TimeZone, rec.StandardCron)
+	c, err := parseCalendar(rec.Cron, rec.TimeZone)
 	if err != nil {
 		// The record stays unchanged, because a registry with newer zone data can still run the schedule.
 		l.failing.Store(true)

@@ -28,11 +28,11 @@ func checkName(name string) error {
 	return nil
 }
 
-// normalize validates a definition and rewrites it with its defaults and full names. It returns its calendar.
-func normalize(s *wire.ScheduleSpec) (*calendar, error) {
+// normalize validates a definition and rewrites it with its defaults and full names.
+func normalize(s *wire.ScheduleSpec) error {
 	s.Cron, s.TimeZone = strings.Join(strings.Fields(s.Cron), " "), cmp.Or(s.TimeZone, "UTC")
-	c, err := parseCalendar(s.Cron, s.TimeZone, true)
-	return c, cmp.Or(checkName(s.Name), err, checkSteps(s.Cron), normalizeDestination(s), checkSize(s), inFlag("--header", checkHeaders(s)))
+	_, err := parseCalendar(s.Cron, s.TimeZone)
+	return cmp.Or(checkName(s.Name), err, checkSteps(s.Cron), normalizeDestination(s), checkSize(s), inFlag("--header", checkHeaders(s)))
 }
 
 // inFlag adds the CLI flag that has caused err to its message. It returns nil if err is nil.

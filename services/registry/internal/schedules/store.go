@@ -42,7 +42,7 @@ type Bucket interface {
 	Watch(ctx context.Context, w mesh.Watcher)
 }
 
-// record is a stored schedule. Its NextRun and Warning are not stored.
+// record is a stored schedule. Its NextRun is not stored.
 type record struct {
 	kvdoc.Header
 	wire.Schedule
@@ -51,9 +51,6 @@ type record struct {
 	User string `json:"user,omitempty"`
 	// Salt is a random value that no reply reveals. It lasts until the schedule is removed.
 	Salt string `json:"salt,omitempty"`
-	// StandardCron is set if version 0.2.0 would have refused or misread the expression. Without it, the two day fields
-	// keep the meaning that they had in that version.
-	StandardCron bool `json:"standard_cron,omitempty"`
 	// Cursor is the time up to which all ticks have been published, refused or skipped.
 	Cursor time.Time `json:"cursor,omitzero"`
 	// RewoundFrom is the Cursor before the mesh time went back. It is zero once the time has reached it again.
@@ -77,7 +74,7 @@ func (r *record) exists() bool { return r.revision > 0 && !r.Removed }
 // view returns the schedule as replies show it.
 func (r *record) view() wire.Schedule {
 	s := r.Schedule
-	c, err := parseCalendar(s.Cron, s.TimeZone, r.StandardCron)
+	c, err := parseCalendar(s.Cron, s.TimeZone)
 	if err != nil { // only a registry with older zone data can fail
 		s.Failing, s.LastErrorAt = true, meshtime.Now()
 		s.LastError = "a registry lacks the time zone " + s.TimeZone + ": update its time zone database, or replace the schedule"
@@ -86,9 +83,6 @@ func (r *record) view() wire.Schedule {
 	now := meshtime.Now()
 	r.followClock(now, 0)
 	s.NextRun = c.pending(r.Cursor, now)
-	if standard, err := parseExpression(s.Cron, true); err != nil || standard.needsBothDays != c.wall.needsBothDays {
-		s.Warning = "the expression combines its day and weekday as in version 0.2.0, unlike standard cron: to adopt the standard rule, remove the schedule and add it again"
-	}
 	return s
 }
 
@@ -150,8 +144,7 @@ func (s *Store) Serve(service *mesh.Service) error {
 // add does not check the destination against the sender's restrictions, because only operators may add
 // schedules and they cannot be restricted.
 func (s *Store) add(ctx context.Context, q wire.ScheduleAddRequest) (reply wire.ScheduleAddReply, err error) {
-	c, err := normalize(&q.ScheduleSpec)
-	if err != nil {
+	if err := normalize(&q.ScheduleSpec); err != nil {
 		return reply, err
 	}
 	if q.SkipIfPending && q.Queue != "" && s.BrokerKind(q.Queue) != protocol.BrokerBuiltin {
@@ -165,7 +158,7 @@ func (s *Store) add(ctx context.Context, q wire.ScheduleAddRequest) (reply wire.
 	s.adding.Lock()
 	defer s.adding.Unlock()
 	r, err := update(ctx, s.Bucket, q.Name, func(r *record) (changed bool, err error) {
-		reply.Changed, err = s.define(ctx, r, &q, c)
+		reply.Changed, err = s.define(ctx, r, &q)
 		return reply.Changed, err
 	})
 	if err != nil {
@@ -187,8 +180,8 @@ func (s *Store) checkQueue(ctx context.Context, queue string, payload []byte) er
 	return nil
 }
 
-// define applies a request to a record and reports whether the record has changed. c is the request's calendar.
-func (s *Store) define(ctx context.Context, r *record, q *wire.ScheduleAddRequest, c *calendar) (bool, error) {
+// define applies a request to a record and reports whether the record has changed.
+func (s *Store) define(ctx context.Context, r *record, q *wire.ScheduleAddRequest) (bool, error) {
 	now, keepsTicks := meshtime.Now(), r.exists() && haveSameTicks(&r.ScheduleSpec, &q.ScheduleSpec)
 	switch {
 	case !r.exists():
@@ -200,9 +193,6 @@ func (s *Store) define(ctx context.Context, r *record, q *wire.ScheduleAddReques
 		return false, nil
 	case !q.Replace:
 		return false, protocol.Errorf(protocol.CodeConflict, "schedule %s exists with a different definition: replace it (--replace), or choose another name", q.Name)
-	}
-	if !r.exists() || r.Cron != q.Cron { // a deployment that repeats an expression must not change its meaning
-		r.StandardCron = c.wall.isExtended
 	}
 	if !keepsTicks { // otherwise a tick that is due during a deployment would be lost
 		r.Cursor, r.RewoundFrom, r.NotBefore = now, time.Time{}, time.Time{}

@@ -50,42 +50,22 @@ func TestAdd_ErrorNamesFlag(t *testing.T) {
 	} {
 		s := wire.ScheduleSpec{Name: "s", Cron: "@daily"}
 		json.Unmarshal([]byte(spec), &s)
-		if _, err := normalize(&s); err == nil || !strings.Contains(err.Error(), "("+flag+")") {
+		if err := normalize(&s); err == nil || !strings.Contains(err.Error(), "("+flag+")") {
 			t.Errorf("%s: got %v, want an error that names %s", spec, err, flag)
 		}
 	}
 }
 
-func TestAdd_AcceptsStandardCronWithoutWarning(t *testing.T) {
+func TestAdd_AcceptsStandardCron(t *testing.T) {
 	for _, spec := range []wire.ScheduleSpec{{Cron: "0 0 * * 7"}, {Cron: "0 0 L * *"}, {Cron: "0 0 */2 * 1"}, {Cron: "@daily", SkipIfPending: true}} {
 		inBubble(t, func(t *testing.T, f *fixture) {
 			spec.Name, spec.Start = "s", "first"
 			reply, err := f.store.add(t.Context(), wire.ScheduleAddRequest{ScheduleSpec: spec})
-			if err != nil || !reply.Changed || reply.Schedule.Warning != "" {
-				t.Errorf("%+v: got %+v and %v, want a new schedule without a warning", spec, reply, err)
+			if err != nil || !reply.Changed {
+				t.Errorf("%+v: got %+v and %v, want a new schedule", spec, reply, err)
 			}
 		})
 	}
-}
-
-func TestAdd_KeepsDayRuleOfOldScheduleUntilRemoved(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fixture) {
-		const text = "0 0 */2 * 2" // January 3 is odd, January 4 is a Tuesday, and January 11 is both
-		old := &record{Cursor: time.Now()}
-		old.ScheduleSpec = wire.ScheduleSpec{Name: "s", Cron: text, TimeZone: "UTC", Queue: "/queue/run/route"}
-		save(t.Context(), f.bucket, old)
-		f.put(text, "", "replaced")
-		f.startRunner()
-		advance(3 * day)
-		f.wantTicks("2000-01-03T00:00:00Z", "2000-01-04T00:00:00Z")
-		if s := f.schedule(); s.Warning == "" {
-			t.Errorf("got %+v, want a warning", s)
-		}
-		f.store.remove(t.Context(), wire.ScheduleRemoveRequest{Name: "s"})
-		f.put(text, "", "")
-		advance(7 * day)
-		f.wantTicks("2000-01-03T00:00:00Z", "2000-01-04T00:00:00Z", "2000-01-11T00:00:00Z")
-	})
 }
 
 func TestAdd_IsIdempotent(t *testing.T) {

@@ -1,7 +1,6 @@
 package workers
 
 import (
-	"cmp"
 	"context"
 	"encoding/base64"
 	"strings"
@@ -55,12 +54,12 @@ type policyDoc struct {
 	Definition *protocol.QueueOptions `json:"definition,omitempty"`
 }
 
-// defined returns the options that definitions have set. A record from release 0.2.0 does not distinguish them.
+// defined returns the options that definitions have set.
 func (d *policyDoc) defined() protocol.QueueOptions {
-	if !d.Options.Defined {
+	if !d.Options.Defined || d.Definition == nil {
 		return protocol.QueueOptions{}
 	}
-	return *cmp.Or(d.Definition, &d.Options.QueueOptions)
+	return *d.Definition
 }
 
 // update replaces the options and reports whether they have changed.

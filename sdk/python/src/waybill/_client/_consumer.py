@@ -28,7 +28,6 @@ from waybill._wire._failure import Failure, with_stack
 from waybill._wire._frames import (
     ACKNOWLEDGED,
     DECLINED,
-    FLAG_CAN_SNOOZE,
     FLAG_EXECUTION,
     FLAG_FIFO,
     FLAG_KEEPS_RESULTS,
@@ -103,8 +102,6 @@ class Consumer:
         self._execution: str = spec.get("execution", "")
         self._origin = spec.get("route", ""), spec.get("topic", "")
         self.calls_function = "target" in spec
-        self.snoozing: dict[Attempt, asyncio.TimerHandle] = {}
-        """The attempts that wait in this worker, because the mesh cannot snooze."""
         self._incompatible_logged_at = -math.inf
 
     def receive(self, shard: Shard[Attempt], item: Item, now: float) -> None:
@@ -140,8 +137,6 @@ class Consumer:
     async def drain(self, timeout: float) -> int:
         """Finish or hand back all deliveries. Returns the number of handlers that ignored their cancellation."""
         self.limiter.close()
-        for attempt in list(self.snoozing):
-            attempt.end_snooze()
         for shard in self.runtime.tracker.shards.values():
             for attempt in [a for a in shard.running.values() if a.consumer is self and a.is_parked]:
                 self.runtime.tracker.discard(attempt)
@@ -335,8 +330,6 @@ class Attempt(DeliveryRun):
             runtime.tracker.discard(self)
         elif reason == "cancelled":
             runtime.tracker.settle(self, REVOKED)
-        elif self._outcome.name == "snoozed" and not self._flags & FLAG_CAN_SNOOZE and self.ended_at < self.deadline:
-            self._snooze_locally()
         elif self._may_be_interrupted and self.consumer.limiter.is_closed and self.ended_at < self.deadline:
             text = "requeuing a message whose handler failed at shutdown: message_id=%s"
             log.info(text, self.delivery.id, extra=self.log_fields())
@@ -350,26 +343,6 @@ class Attempt(DeliveryRun):
         else:
             self.is_parked = True
             runtime.needs_revalidation.set()
-
-    def _snooze_locally(self) -> None:
-        """Replace a snooze that the mesh would count as an incomplete delivery, and finally dead-letter."""
-        log.warning(
-            "the mesh cannot snooze until its upgrade is finalized; keeping the message in this worker, and then "
-            "requeuing it: %s message_id=%s",
-            self.consumer.label,
-            self.delivery.id,
-            extra=self.log_fields(),
-        )
-        if self.consumer.limiter.is_closed:
-            self.hand_back()
-            return
-        delay = min(self._outcome.retry_after_ms / 1000, (self.deadline - monotonic()) / 2)
-        self.consumer.snoozing[self] = asyncio.get_running_loop().call_later(delay, self.end_snooze)
-
-    def end_snooze(self) -> None:
-        """Requeue a message that this worker has kept."""
-        self.consumer.snoozing.pop(self).cancel()
-        self.hand_back()
 
     def abandon(self) -> None:
         # Requeuing a message of a FIFO queue would let it run twice concurrently.

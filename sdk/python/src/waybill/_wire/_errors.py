@@ -97,9 +97,7 @@ class RetryAfter(Exception):
 class Snooze(Exception):
     """Raised by a handler to deliver its message again after `delay` seconds, without consuming an attempt.
 
-    The mesh uses at least 0.1 s and at most one year. The message keeps its position in a FIFO group. If the mesh is
-    too old to snooze, the worker logs a warning, keeps the message for the delay or half of its remaining timeout,
-    whichever is shorter, and then requeues it.
+    The mesh uses at least 0.1 s and at most one year. The message keeps its position in a FIFO group.
     """
 
     def __init__(self, delay: float) -> None:

@@ -36,7 +36,7 @@ async function skipWarning(selector, signal) {
   const mayWait = !page || page.next || page.dead_letters?.some((l) => executionOf(l.queue) && !l.skipped);
   return mayWait && notice('warn', 'Discarding does not skip an item',
     "An execution whose dead letter is discarded cannot succeed until you skip that item on the execution's page. " +
-    'A skip is refused for a final stage, and in an execution that began before the upgrade to 0.3.0 was finalized.');
+    'A skip is refused for a final stage.');
 }
 
 /** Opens the dialog that counts the selected dead letters and then starts a redrive or discard task. */

@@ -66,7 +66,6 @@ function lastRun(s) {
 const status = (s) => [
   s.failing ? badge('Failing', 'bad') : badge('OK', 'good'),
   s.skip_if_pending && h('small', 'Skips while pending', s.last_skipped && [`: ${number(s.skipped)} skipped, last `, time(s.last_skipped)]),
-  s.warning && h('small.clamp', { title: s.warning }, `Warning: ${s.warning}`),
   s.last_error && h('small.clamp', { title: s.last_error }, time(s.last_error_at), `: ${s.last_error}`),
 ];
 
