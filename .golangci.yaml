@@ -141,13 +141,12 @@ linters:
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/inspect, desc: this is a higher layer }
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/placement/migrate, desc: this is a higher layer }
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/shard$, desc: this is a higher layer }
-            - { pkg: github.com/waybill-mq/waybill/services/router/internal/placement/move, desc: this is a higher layer }
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/placement/spill, desc: this is a higher layer }
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/placement/tail, desc: this is a higher layer }
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/staging, desc: this is a higher layer }
         router-components:
           list-mode: lax
-          files: ["${base-path}/services/router/internal/{control,failure,inspect,placement/migrate,placement/move,placement/spill,placement/tail,staging}/*.go", "!$test"]
+          files: ["${base-path}/services/router/internal/{control,failure,inspect,placement/migrate,placement/spill,placement/tail,staging}/*.go", "!$test"]
           deny:
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/admin, desc: components never receive the shard }
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/ingress, desc: components never receive the shard }

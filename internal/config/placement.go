@@ -148,21 +148,6 @@ func NewRouting(p *wire.Placement) (*Routing, error) {
 	return r, nil
 }
 
-// MatchQueues returns a predicate that reports whether a route with the given pattern would apply to a
-// queue. It returns INVALID_ARGS for an invalid pattern.
-func MatchQueues(pattern string) (func(queue string) bool, error) {
-	if err := checkPattern(pattern); err != nil {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid pattern %.64q: %v", pattern, err)
-	}
-	compiled := compilePattern(pattern)
-	return func(queue string) bool {
-		if topic := scope.SubscribedTopic(queue); topic != "" {
-			return !scope.IsDiagnostic(queue) && compiled.MatchString("/topic/"+topic)
-		}
-		return !scope.IsDiagnostic(queue) && compiled.MatchString(queue)
-	}, nil
-}
-
 // compilePattern converts a route pattern to a regular expression.
 func compilePattern(pattern string) *regexp.Regexp {
 	const many, one = `.*`, `[^/.]*`

@@ -144,10 +144,9 @@ var (
 	OpTaskCancel  = change[TaskRequest, Task](clientwire.Prefix+"task.cancel", RoleOperator, "task.cancel")
 	OpTasks       = query[TasksRequest, TasksPage](clientwire.Prefix+"task.list", RoleViewer)
 	OpTaskPause   = change[TaskRequest, Task](clientwire.Prefix+"task.pause", RoleOperator, "task.pause")
-	OpTaskResume  = change[TaskResumeRequest, Task](clientwire.Prefix+"task.resume", RoleOperator, "task.resume") // the endpoint requires admin for a move
+	OpTaskResume  = change[TaskResumeRequest, Task](clientwire.Prefix+"task.resume", RoleOperator, "task.resume")
 	OpTaskShow    = query[TaskRequest, Task](clientwire.Prefix+"task.show", RoleViewer)
 	OpTaskDiscard = change[TaskStartRequest, Task](clientwire.Prefix+"task.start.discard", RoleOperator, "dlq.discard")
-	OpTaskMove    = change[BrokerMoveRequest, Task](clientwire.Prefix+"task.start.move", RoleAdmin, "broker.move")
 	OpTaskRedrive = change[TaskStartRequest, Task](clientwire.Prefix+"task.start.redrive", RoleOperator, "dlq.redrive")
 )
 

@@ -6,7 +6,6 @@ import "time"
 const (
 	TaskRedrive = "redrive"
 	TaskDiscard = "discard"
-	TaskMove    = "move"
 )
 
 // DefaultMaxFailedPercent is the default of TaskStartRequest.MaxFailedPercent.
@@ -31,17 +30,14 @@ func (s TaskState) IsFinal() bool { return s == TaskCompleted || s == TaskCancel
 // that survives restarts.
 type Task struct {
 	ID    string    `json:"id" audit:"task"`
-	Kind  string    `json:"kind"` // "redrive", "discard" or "move"
+	Kind  string    `json:"kind"` // "redrive" or "discard"
 	State TaskState `json:"state" audit:"state"`
 	// Reason explains why the task is paused or failed, or why a running task makes no progress.
 	Reason string `json:"reason,omitempty"`
-	// Selector selects the dead letters of a redrive or discard.
+	// Selector selects the dead letters to process.
 	Selector DLQSelector `json:"selector,omitzero"`
-	// Pattern selects the queues of a move, and To is the name of its target broker.
-	Pattern string  `json:"pattern,omitempty"`
-	To      string  `json:"to,omitempty"`
-	Limit   int64   `json:"limit,omitempty"` // maximum number of messages; 0 is unlimited
-	Rate    float64 `json:"rate,omitempty"`  // messages per second; 0 is unlimited
+	Limit    int64       `json:"limit,omitempty"` // maximum number of messages; 0 is unlimited
+	Rate     float64     `json:"rate,omitempty"`  // messages per second; 0 is unlimited
 	// MaxFailedPercent is the percentage of redriven messages that may fail again before the task
 	// pauses. With 100, the task never pauses.
 	MaxFailedPercent int `json:"max_failed_percent,omitempty"`
@@ -54,9 +50,6 @@ type Task struct {
 	Unconfirmed int64 `json:"unconfirmed,omitempty"`
 	// Refused is the number of dead letters that were not redriven because pending messages hold their unique keys.
 	Refused int64 `json:"refused,omitempty"`
-	// Kept is the number of messages that a move has stored or left in the mesh, because its target could
-	// not preserve their order, due times or edits. Done includes those that came from another broker.
-	Kept int64 `json:"kept,omitempty"`
 	// FailedAgain is the number of redriven messages that have become dead letters again. It is
 	// no longer updated after the task has ended.
 	FailedAgain int64     `json:"failed_again,omitempty"`
@@ -81,20 +74,6 @@ type TaskStartRequest struct {
 	DryRun bool `json:"dry_run,omitempty"`
 	// Actor identifies the requester in the task and in the history of redriven messages. It is
 	// limited to 100 bytes.
-	Actor string `json:"actor,omitempty"`
-}
-
-// BrokerMoveRequest starts a task that moves the messages of queues from all other brokers to the broker
-// to which the queues are routed.
-type BrokerMoveRequest struct {
-	// Pattern selects the queues. It has the syntax of Route.Pattern.
-	Pattern string `json:"pattern" audit:"pattern"`
-	// To is the name of the target broker. The routes must send all selected queues to it.
-	To   string  `json:"to" audit:"to"`
-	Rate float64 `json:"rate,omitempty" audit:"rate"` // messages per second; 0 is unlimited
-	// DryRun only counts the messages. The reply is a completed Task without an ID.
-	DryRun bool `json:"dry_run,omitempty"`
-	// Actor identifies the requester in the task. It is limited to 100 bytes.
 	Actor string `json:"actor,omitempty"`
 }
 

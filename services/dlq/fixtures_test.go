@@ -12,9 +12,6 @@ func TestFixtures_StayCompatible(t *testing.T) {
 		"locate_request":  locateRequest{},
 		"locate_reply":    locateReply{},
 		"edit_request":    editRequest{},
-		"move_request":    moveRequest{},
-		"move_reply":      moveReply{},
-		"move_cursor":     moveCursor{},
 		"search_page":     triage.Page{},
 		"fifo_queue_page": triage.FIFOQueuePage{},
 	})

@@ -47,7 +47,7 @@ func New(o Options) (*Service, error) {
 	}
 	s.host = host
 	s.tasks = newTaskHost(host, map[string]task.Kind{
-		wire.TaskRedrive: deadLetterTasks{s}, wire.TaskDiscard: deadLetterTasks{s}, wire.TaskMove: moveTasks{s},
+		wire.TaskRedrive: deadLetterTasks{s}, wire.TaskDiscard: deadLetterTasks{s},
 	}, o.Logger)
 	return s, nil
 }
@@ -63,7 +63,6 @@ func (s *Service) Start(ctx context.Context) error {
 			s.tasks.addEndpoints(),
 			mesh.Handle(m, wire.OpTaskRedrive, deadLetterTasks{s}.starter(wire.TaskRedrive)),
 			mesh.Handle(m, wire.OpTaskDiscard, deadLetterTasks{s}.starter(wire.TaskDiscard)),
-			mesh.Handle(m, wire.OpTaskMove, moveTasks{s}.start),
 			mesh.Handle(m, wire.OpDLQList, s.list),
 			mesh.Handle(m, wire.OpDLQShow, s.show),
 			mesh.Handle(m, wire.OpDLQSearch, s.searchDeadLetters),
@@ -85,7 +84,7 @@ func (s *Service) requests() []shardhost.Endpoint[*dlqShard] {
 	return []shardhost.Endpoint[*dlqShard]{
 		boundsRPC, searchRPC, causesRPC, applyRPC, existsRPC, shardhost.FindEndpoint[*dlqShard](protocol.MessageDead),
 		locateRPC, editRPC, storeRPC, expireRPC,
-		holdingsRPC, moveCountRPC, s.moveRPC(),
+		holdingsRPC,
 		s.tasks.add, s.tasks.list, s.tasks.show, s.tasks.pause, s.tasks.resume, s.tasks.cancel,
 	}
 }

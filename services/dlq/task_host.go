@@ -9,11 +9,8 @@ import (
 	"strings"
 	"sync/atomic"
 
-	"github.com/nats-io/nats.go/jetstream"
-
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/ops/task"
-	"github.com/waybill-mq/waybill/internal/security/users"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -74,38 +71,9 @@ func (h *taskHost) addEndpoints() error {
 		mesh.Handle(m, wire.OpTasks, forward(h, h.list)),
 		mesh.Handle(m, wire.OpTaskShow, forward(h, h.show)),
 		mesh.Handle(m, wire.OpTaskPause, forward(h, h.pause)),
-		mesh.Handle(m, wire.OpTaskResume, h.resumeTask),
+		mesh.Handle(m, wire.OpTaskResume, forward(h, h.resume)),
 		mesh.Handle(m, wire.OpTaskCancel, forward(h, h.cancel)),
 	)
-}
-
-// resumeTask resumes a task or changes its settings. For a move, it requires the role that starting one requires.
-// The subject's access rule cannot do so, because it does not depend on the task.
-func (h *taskHost) resumeTask(ctx context.Context, q wire.TaskResumeRequest) (wire.Task, error) {
-	if mesh.UserOf(ctx) != "" {
-		t, err := forward(h, h.show)(ctx, wire.TaskRequest{ID: q.ID})
-		if err == nil && t.Kind == wire.TaskMove {
-			err = h.requireAdmin(ctx)
-		}
-		if err != nil {
-			return wire.Task{}, err
-		}
-	}
-	return forward(h, h.resume)(ctx, q)
-}
-
-// requireAdmin returns FORBIDDEN unless the request's user is an admin.
-func (h *taskHost) requireAdmin(ctx context.Context) error {
-	js, err := jetstream.New(h.host.Conn)
-	if err != nil {
-		return err
-	}
-	store, err := users.Open(ctx, js, h.log)
-	if err != nil {
-		return err
-	}
-	_, err = store.Sender(ctx, wire.RoleAdmin)
-	return err
 }
 
 // attach starts a task manager if shard holds the tasks. It implements shardhost.HostOptions.Attach.

@@ -27,16 +27,14 @@ func TestBlockedGroup_FailsRunAcrossMigrations(t *testing.T) {
 		"there and back": {remoteBroker, builtinBroker, remoteBroker},
 	} {
 		for _, backlog := range variants(600, 1) { // 600 is more than a prefetch window
-			for _, isMoved := range variants(false, true) {
-				t.Run(fmt.Sprintf("%s/backlog=%d/moved=%t", name, backlog, isMoved), func(t *testing.T) {
-					withRemoteQueue(t, func(f *fixture) { checkBlockedRun(f, path, backlog, isMoved) })
-				})
-			}
+			t.Run(fmt.Sprintf("%s/backlog=%d", name, backlog), func(t *testing.T) {
+				withRemoteQueue(t, func(f *fixture) { checkBlockedRun(f, path, backlog) })
+			})
 		}
 	}
 }
 
-func checkBlockedRun(f *fixture, path []backend, backlog int, isMoved bool) {
+func checkBlockedRun(f *fixture, path []backend, backlog int) {
 	options := []client.WorkOption{client.FIFO(), client.OnDeadLetter(protocol.DeadLetterBlock)}
 	f.routeAllTo(path[0])
 	k := f.work(options...)
@@ -51,10 +49,6 @@ func checkBlockedRun(f *fixture, path []backend, backlog int, isMoved bool) {
 	}
 	other := f.publishInGroup("other")
 	outcome <- client.Reject(errScripted)
-	if isMoved {
-		_, err := mesh.Call(f.Context(), f.admin, wire.OpTaskMove, wire.BrokerMoveRequest{Pattern: "/queue/e/**", To: string(path[len(path)-1])})
-		f.must(err)
-	}
 	k.next(other, 1) <- nil
 	time.Sleep(aftermath)
 	failed := f.wantOutcome(protocol.ExecutionFailed)

@@ -39,10 +39,9 @@ var pipelineOperations = []operation{
 	{"deadline", []string{`"deadline"`, wire.SubjectHandover}, (*workload).startPipelineWithDeadline},
 }
 
-// movingOperations also change the broker of running pipelines.
-var movingOperations = append([]operation{
-	{"migrate pipeline", []string{wire.OpPrepare.Subject, wire.SubjectConfigChanged}, duringPipeline((*workload).startMigration)},
-	{"move pipeline", []string{wire.OpTaskMove.Subject, wire.SubjectRouterShard}, duringPipeline((*workload).startMove)},
+// migratingOperations also change the broker of running pipelines.
+var migratingOperations = append([]operation{
+	{"migrate pipeline", []string{wire.OpPrepare.Subject, wire.SubjectConfigChanged}, (*workload).startMigratingPipeline},
 }, pipelineOperations...)
 
 func TestPipelines_KeepGuaranteesAcrossFaults(t *testing.T) {
@@ -56,7 +55,7 @@ func TestPipelines_KeepGuaranteesAcrossFaults(t *testing.T) {
 		"remote":        {remoteBroker, pipelineOperations, crashes},
 		"broker faults": {remoteBroker, pipelineOperations, brokerFaults},
 		"mixed":         {mixedBrokers, pipelineOperations, slices.Concat(crashes, brokerFaults)},
-		"moving":        {mixedBrokers, movingOperations, crashes},
+		"migrating":     {mixedBrokers, migratingOperations, crashes},
 	} {
 		t.Run(name, func(t *testing.T) {
 			simulate(t, testseed.Seed(t), c.backend, func(w *world) {
@@ -74,26 +73,12 @@ func TestPipelines_KeepGuaranteesAcrossFaults(t *testing.T) {
 	}
 }
 
-// duringPipeline returns an operation that starts a pipeline, and calls action while it runs.
-func duringPipeline(action func(*workload)) func(*workload) {
-	return func(l *workload) {
-		l.startUnattendedPipeline()
-		time.Sleep(upTo(l.random, 100*time.Millisecond))
-		l.net.rearm()
-		action(l)
-	}
-}
-
-// startMove migrates all queues and moves the backlogs of the pipelines. Another migration can make the move fail.
-func (l *workload) startMove() {
-	to := pick(l.random, backends...)
-	l.pending.Go(func() {
-		l.migrate(to)
-		ctx, cancel := context.WithTimeout(l.Context(), requestTimeout)
-		defer cancel()
-		task, err := mesh.Call(ctx, l.operator, wire.OpTaskMove, wire.BrokerMoveRequest{Pattern: "/queue/" + pipelinePrefix + "*/**", To: string(to)})
-		l.trace.addf("move of %d messages to %s returned: %v", task.Total, to, err)
-	})
+// startMigratingPipeline starts a pipeline, and migrates its queues while it runs.
+func (l *workload) startMigratingPipeline() {
+	l.startUnattendedPipeline()
+	time.Sleep(upTo(l.random, 100*time.Millisecond))
+	l.net.rearm()
+	l.startMigration()
 }
 
 // pipeline is an execution of a plan, with its starter and operator. The workload's mutex guards its history and items.

@@ -241,22 +241,7 @@ func (f *fixture) routeAllTo(b backend) {
 	time.Sleep(10 * time.Second)
 }
 
-// moveAllTo routes all queues to b, and moves their n messages there.
-func (f *fixture) moveAllTo(b backend, n int64) {
-	f.Helper()
-	f.routeAllTo(b)
-	task, err := mesh.Call(f.Context(), f.admin, wire.OpTaskMove, wire.BrokerMoveRequest{Pattern: "/queue/e/**", To: string(b)})
-	f.must(err)
-	f.await("the move", func() error {
-		got, err := mesh.Call(f.Context(), f.admin, wire.OpTaskShow, wire.TaskRequest{ID: task.ID})
-		if err == nil && (got.State != wire.TaskCompleted || got.Done != n || got.Kept != 0) {
-			return fmt.Errorf("got %+v, want %d messages on %s", got, n, b)
-		}
-		return err
-	})
-}
-
-func TestJoin_SurvivesMoveToRemoteBrokerAndBack(t *testing.T) {
+func TestJoin_SurvivesMigrationToRemoteBrokerAndBack(t *testing.T) {
 	withRemoteQueue(t, func(f *fixture) {
 		split := func(from, to string) {
 			harness.Work(f, f.producer, "e", from, harness.SplitInTwo(to, "join"))
@@ -265,17 +250,17 @@ func TestJoin_SurvivesMoveToRemoteBrokerAndBack(t *testing.T) {
 		f.routeAllTo(builtinBroker)
 		f.startJoined("a")
 		split("r", "middle")
-		f.moveAllTo(remoteBroker, 2)
+		f.routeAllTo(remoteBroker)
 		f.crashAndRestart()
 		split("middle", "leaf")
-		f.moveAllTo(builtinBroker, 4)
+		f.routeAllTo(builtinBroker)
 		f.crashAndRestart()
 		harness.Work(f, f.producer, "e", "leaf", echoPayload)
 		f.wantCounts(f.wantJoined("[[[a00 a01] [a10 a11]]]"), protocol.ExecutionCounts{Published: 11, Acknowledged: 11})
 	})
 }
 
-func TestBlockedGroup_ResumesAfterMoves(t *testing.T) {
+func TestBlockedGroup_ResumesAfterMigrations(t *testing.T) {
 	for name, path := range map[string][]backend{
 		"to remote":      {builtinBroker, remoteBroker},
 		"to builtin":     {remoteBroker, builtinBroker},
@@ -292,8 +277,6 @@ func TestBlockedGroup_ResumesAfterMoves(t *testing.T) {
 				for _, b := range path[1:] {
 					f.routeAllTo(b)
 					later = append(later, f.publish())
-					_, err := mesh.Call(f.Context(), f.admin, wire.OpTaskMove, wire.BrokerMoveRequest{Pattern: "/queue/e/**", To: string(b)})
-					f.must(err)
 					time.Sleep(aftermath)
 				}
 				for range 600 { // more than a prefetch window

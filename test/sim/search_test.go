@@ -29,7 +29,7 @@ var searchAreas = []struct {
 	{"flow", builtinBroker, flowOperations, startDistantWorkload},
 	{"remote-flow", remoteBroker, flowOperations, startDistantWorkload},
 	{"remote-pipelines", remoteBroker, pipelineOperations, startWorkload},
-	{"mixed-pipelines", mixedBrokers, movingOperations, startWorkload},
+	{"mixed-pipelines", mixedBrokers, migratingOperations, startWorkload},
 }
 
 // TestSearch runs random operations and faults until the search time is over.

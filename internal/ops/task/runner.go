@@ -156,7 +156,6 @@ func (rec *Record) record(result Result, err error) {
 	t.Done += result.Count
 	if err == nil {
 		t.Refused += result.Refused
-		t.Kept += result.Kept
 		rec.Cursor = result.Next
 	} else if !result.Exact {
 		t.Unconfirmed += max(rec.Reserved-result.Count, 0)

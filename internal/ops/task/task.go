@@ -38,7 +38,6 @@ type Kind interface {
 type Result struct {
 	Count   int64  // messages that were processed
 	Refused int64  // messages that were passed over because the operation is not allowed on them
-	Kept    int64  // see wire.Task.Kept
 	Next    string // cursor of the next step; empty if the task is complete
 	// Exact reports that a step that failed has processed no more than Count messages. Otherwise the
 	// rest of its limit is added to Task.Unconfirmed.

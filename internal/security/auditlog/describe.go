@@ -110,8 +110,6 @@ func isExempt(request any) bool {
 		return q.Check
 	case wire.TaskStartRequest:
 		return q.DryRun
-	case wire.BrokerMoveRequest:
-		return q.DryRun
 	case wire.DLQEditRequest:
 		return q.DryRun
 	case wire.ExecutionRequest:

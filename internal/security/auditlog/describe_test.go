@@ -51,7 +51,6 @@ var samples = map[string]struct {
 		"cause=c since=1970-01-01T00:00:00Z search=true filter=true limit=5 rate=0.5", "task=t state=running total=5",
 	},
 	wire.OpTaskDiscard.Subject:    {wire.TaskStartRequest{All: true}, wire.Task{ID: "t"}, "all=true", "task=t total=0"},
-	wire.OpTaskMove.Subject:       {wire.BrokerMoveRequest{Pattern: "/jobs/a", To: "b", Rate: 5}, wire.Task{ID: "t"}, "pattern=/jobs/a to=b rate=5", "task=t total=0"},
 	wire.OpTaskPause.Subject:      {wire.TaskRequest{ID: "t"}, wire.Task{Total: 5, Done: 2}, "task=t", "total=5 done=2"},
 	wire.OpTaskResume.Subject:     {wire.TaskResumeRequest{ID: "t", Rate: 10}, wire.Task{}, "task=t rate=10", "total=0"},
 	wire.OpTaskCancel.Subject:     {wire.TaskRequest{ID: "t"}, wire.Task{}, "task=t", "total=0"},

@@ -19,8 +19,8 @@ const (
 	// EquationDelivered states that every delivery has exactly one outcome.
 	EquationDelivered = "delivered = acknowledged + failed + rejected + incomplete + worker_lost + requeued"
 	// EquationRedriven states that messages are transferred out of a dead-letter shard only by a
-	// redrive or a move. It does not apply to other shards.
-	EquationRedriven = "redriven + moved = handovers_sent"
+	// redrive. It does not apply to other shards.
+	EquationRedriven = "redriven = handovers_sent"
 )
 
 // auditRequest returns the request that checks a shard's counters against the messages that it
@@ -73,7 +73,7 @@ func gaps(name string, q *ledger.QueueAudit) (found []wire.AuditGap) {
 	check(EquationDelivered, int64(c[ledger.Delivered]), int64(c[ledger.Acknowledged]+c[ledger.Failed]+c[ledger.Rejected]+
 		c[ledger.Incomplete]+c[ledger.WorkerLost]+c[ledger.Requeued]))
 	if c[ledger.Redriven] > 0 && strings.HasPrefix(name, "dlq-") { // Router shards also count redrives, but those happen on an external broker without a transfer between ledgers.
-		check(EquationRedriven, int64(c[ledger.Redriven]+c[ledger.Moved]), int64(c[ledger.HandoversSent]))
+		check(EquationRedriven, int64(c[ledger.Redriven]), int64(c[ledger.HandoversSent]))
 	}
 	return found
 }

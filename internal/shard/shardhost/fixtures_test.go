@@ -17,10 +17,6 @@ func TestFixtures_StayCompatible(t *testing.T) {
 		"dlq_store_reply":     DLQStoreReply{},
 		"dlq_expire_request":  DLQExpireRequest{},
 		"dlq_expire_reply":    DLQExpireReply{},
-		"move_step":           MoveStep{},
-		"move_result":         MoveResult{},
-		"dlq_move_request":    DLQMoveRequest{},
-		"dlq_move_reply":      DLQMoveReply{},
 		"find_request":        FindRequest{},
 		"paused_page":         PausedPage{},
 	})

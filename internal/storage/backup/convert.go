@@ -25,7 +25,7 @@ const routerService = "router"
 // Convert replaces the content of f with a temporary copy that has the given number of router shards. It does nothing
 // if shards is 0 or the count of f. The backup on disk is not changed.
 //
-// Convert returns CONFLICT, naming the queues, if the mesh had messages on remote brokers or an unfinished move or task.
+// Convert returns CONFLICT, naming the queues, if the mesh had messages on remote brokers or an unfinished migration or task.
 func (f *File) Convert(ctx context.Context, shards int, progress Progress) error {
 	old := f.Manifest.Mesh.Services[routerService].Shards
 	if err := layout.CheckShards(shards); err != nil || cmp.Or(shards, old) == old {

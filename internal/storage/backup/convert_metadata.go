@@ -45,7 +45,7 @@ func (c *converter) moveRouterMetadata(key string, value []byte, queues map[stri
 		queue = rest[min(groupDigits, len(rest)):]
 	case "queue":
 		if n := ledger.TotalIn(&q.Counters) - ledger.TotalOut(&q.Counters) - q.Owned; n > 0 {
-			c.refuse("queue %s had messages or dead letters on a remote broker (%d): drain it, or move it to builtin with `waybill broker move`", queue, n)
+			c.refuse("queue %s had messages or dead letters on a remote broker (%d): let its workers drain it, and redrive or discard its dead letters", queue, n)
 		}
 	case "divert": // the value holds keys of the old ledger
 		c.refuse("queue %s was dead-lettering a FIFO group: wait a few seconds", rest[min(groupDigits, len(rest)):])
@@ -55,7 +55,7 @@ func (c *converter) moveRouterMetadata(key string, value []byte, queues map[stri
 		return c.moveExpiryHistory(value)
 	case "route-options":
 		return c.moveRouteOptions(key, value)
-	case "moved-dead-letter", "stage", "fences":
+	case "stage", "fences":
 		c.putInAllRouters(key, value)
 		return nil
 	case "clean-stop", "rate-limits": // they name an earlier epoch
@@ -81,7 +81,7 @@ func (c *converter) checkMigration(q *ledger.QueueAudit, value []byte) error {
 	err := json.Unmarshal(value, &segments)
 	for i := range len(segments) - 1 {
 		if !segments[i].Drained && q.Owned > 0 {
-			c.refuse("queue %s had an unfinished move between brokers: let its workers drain it", q.Name)
+			c.refuse("queue %s had an unfinished migration between brokers: let its workers drain it", q.Name)
 		}
 	}
 	return err
@@ -122,7 +122,7 @@ func (c *converter) moveTask(key string, value []byte) error {
 		return err
 	}
 	if t := &record.Task; !t.State.IsFinal() {
-		c.refuse("the %s of %s was unfinished: let it finish, or run `waybill task cancel %s`", t.Kind, cmp.Or(t.Pattern, t.Selector.Queue, "dead letters"), t.ID)
+		c.refuse("the %s of %s was unfinished: let it finish, or run `waybill task cancel %s`", t.Kind, cmp.Or(t.Selector.Queue, "dead letters"), t.ID)
 	}
 	c.ledgers.PutMetadata(shardmap.Name("dlq", 0), key, value)
 	return nil

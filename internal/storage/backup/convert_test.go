@@ -110,7 +110,7 @@ func TestConvert_RefusesUnmovableState(t *testing.T) {
 		{owner, "divert/0123456789abcdef" + queue, "keys", queue + " was dead-lettering"},
 		{owner, "future/key", "{}", `"future/key"`},
 		{"dlq-01", "options/" + queue, "{}", "unknown key"},
-		{"dlq-00", "task/t", `{"task":{"kind":"move","state":"paused","pattern":"/jobs/*"}}`, "move of /jobs/* was unfinished"},
+		{"dlq-00", "task/t", `{"task":{"kind":"redrive","state":"paused","selector":{"queue":"/jobs/a"}}}`, "redrive of /jobs/a was unfinished"},
 	} {
 		f := craftBackup(t, func(old *converter) {
 			old.ledgers.Count(routerService, queue, [ledger.NumCounters]uint64{ledger.Published: 1})

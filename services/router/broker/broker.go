@@ -99,18 +99,12 @@ type Demand struct {
 	// FIFO requests ordered delivery. A nonzero MaxPriority requests priorities up to that value.
 	FIFO        bool
 	MaxPriority uint8
-	// Move is set while the queue's messages are being moved to another broker. The store then passes on
-	// messages that are not due yet, and does not change the queue's specification.
-	Move bool
 }
 
-// Import is a request to store a message from another broker, with its delivery state.
+// Import is a request to store a message from the ledger, with its delivery state.
 type Import struct {
 	Message *Message
 	Meta    Meta // Queue selects the destination
-	Dead    bool // store the message as a dead letter
-	// Repeated reports that an interrupted attempt may already have stored the dead letter.
-	Repeated bool
 	// Copy distinguishes the message from the copies that the broker has held before. It is at least
 	// MinImportCopy. The store treats a repetition with the same value as a duplicate.
 	Copy    uint32

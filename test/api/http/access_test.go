@@ -162,7 +162,6 @@ var operationAccess = map[string]string{
 	"list-tasks": "viewer", "show-task": "viewer",
 	"edit-dead-letter": "operator", "import-dead-letters": "operator",
 	"start-task": "operator", "pause-task": "operator", "resume-task": "operator", "cancel-task": "operator",
-	"start-move":     "admin",
 	"list-schedules": "viewer", "add-schedule": "operator", "remove-schedule": "operator",
 
 	"remove-job-queue":     "operator",

@@ -57,7 +57,7 @@ var documents = []any{
 	wire.Config{}, wire.Adapter{}, wire.ConfigRequest{}, wire.StoredConfig{}, wire.ConfigRevision{}, wire.ConfigDifference{}, wire.ConfigEdit{}, wire.ConfigEditReply{},
 	wire.User{}, wire.Restrictions{}, wire.Credential{}, wire.UserList{}, wire.UserAddRequest{}, wire.UserRotateRequest{}, wire.UserLimitsRequest{}, wire.UserRemoveRequest{},
 	wire.ConfigHistoryRequest{}, wire.ConfigHistory{},
-	wire.Task{}, wire.TaskStartRequest{}, wire.TaskRequest{}, wire.TaskResumeRequest{}, wire.TasksRequest{}, wire.TasksPage{}, wire.BrokerMoveRequest{},
+	wire.Task{}, wire.TaskStartRequest{}, wire.TaskRequest{}, wire.TaskResumeRequest{}, wire.TasksRequest{}, wire.TasksPage{},
 	wire.ScheduleSpec{}, wire.Schedule{}, wire.ScheduleAddRequest{}, wire.ScheduleAddReply{}, wire.ScheduleRemoveRequest{}, wire.SchedulesRequest{}, wire.SchedulesPage{},
 	wire.AuditLogRequest{}, wire.AuditLogPage{}, wire.AuditLogEntry{},
 	protocol.MessageStatus{}, clientwire.MessageStatusRequest{}, clientwire.MessageCancelRequest{}, clientwire.Progress{},

@@ -71,13 +71,11 @@ var endpoints = map[audience][]string{
 	admins: {
 		"wb.v1.registry.config.change", "wb.v1.registry.backup.begin", "wb.v1.registry.backup.read", "wb.v1.cluster.remove",
 		"wb.v1.registry.users", "wb.v1.registry.user.add", "wb.v1.registry.user.rotate", "wb.v1.registry.user.remove",
-		"wb.v1.registry.user.limits", "wb.v1.upgrade.finalize", "wb.v1.task.start.move",
+		"wb.v1.registry.user.limits", "wb.v1.upgrade.finalize",
 	},
 	internal: {
 		"wb.v1.router.shard.*.execution", "wb.v1.router.shard.*.emptied", "wb.v1.retry.shard.*.holdings", "wb.v1.dlq.shard.*.holdings",
 		"wb.v1.router.shard.*.stored-start", "wb.v1.router.shard.*.join-results", "wb.v1.router.shard.*.discarded",
-		"wb.v1.router.shard.*.move", "wb.v1.router.shard.*.move-count", "wb.v1.router.shard.*.dlq-move",
-		"wb.v1.dlq.shard.*.move", "wb.v1.dlq.shard.*.move-count",
 		"wb.v1.router.prepare", "wb.v1.router.latencies", "wb.v1.retry.decide", "wb.v1.nats.space", "wb.v1.handover.*", "wb.v1.event.>",
 		"wb.v1.cluster.node.report", "wb.v1.cluster.node.evict", "wb.v1.cluster.node.digest", "wb.v1.cluster.node.compared", "wb.v1.upgrade.report",
 		"wb.v1.router.shard.*.pub.>", "wb.v1.router.shard.*.topic.>", "wb.v1.router.shard.*.job.>",

@@ -15,7 +15,6 @@ import (
 type brokerCmd struct {
 	Ls           brokerLsCmd           `cmd:"" help:"List brokers with their state and message counts."`
 	Drain        brokerDrainCmd        `cmd:"" help:"Stop sending new messages to a broker."`
-	Move         brokerMoveCmd         `cmd:"" help:"Transfer the backlog of queues to their new broker."`
 	Retire       brokerRetireCmd       `cmd:"" help:"Stop using a broker that has been drained and is empty."`
 	Capabilities brokerCapabilitiesCmd `cmd:"" help:"List the features that each broker supports."`
 }

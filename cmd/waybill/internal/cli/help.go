@@ -177,7 +177,6 @@ var examples = map[string]string{
 	"mesh diagnose":       "waybill mesh diagnose\nwaybill mesh diagnose --json",
 	"broker ls":           "waybill broker ls\nwaybill broker ls --json",
 	"broker drain":        "waybill broker drain orders",
-	"broker move":         "waybill broker move '/queue/orders-*/**' --to orders --dry-run\nwaybill broker move '**' --to builtin --rate 500",
 	"broker retire":       "waybill broker retire orders\nwaybill broker retire orders --force",
 	"broker capabilities": "waybill broker capabilities\nwaybill broker capabilities builtin --json",
 

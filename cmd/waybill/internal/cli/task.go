@@ -32,7 +32,7 @@ func listTasks(a *app) error {
 	}
 	g := newGrid("ID", "KIND", "STATE", "DONE", "TOTAL", "FAILED AGAIN", "STARTED", "SELECTOR", "REASON")
 	for _, t := range tasks {
-		g.row(t.ID, t.Kind, string(t.State), t.Done, t.Total, t.FailedAgain, ago(t.CreatedAt), abbreviate(describeSelection(&t), 50), abbreviate(t.Reason, 60))
+		g.row(t.ID, t.Kind, string(t.State), t.Done, t.Total, t.FailedAgain, ago(t.CreatedAt), abbreviate(describeSelector(&t.Selector), 50), abbreviate(t.Reason, 60))
 	}
 	return a.showGrid(wire.TasksPage{Tasks: tasks}, g, "no tasks")
 }
@@ -136,25 +136,16 @@ func printTask(a *app, t *wire.Task) {
 	line(true, "kind", "%s", t.Kind)
 	line(true, "state", "%s", t.State)
 	line(t.Reason != "", "reason", "%s", t.Reason)
-	line(true, "selector", "%s", describeSelection(t))
+	line(true, "selector", "%s", describeSelector(&t.Selector))
 	line(true, "done", "%v of %v", count(t.Done), count(t.Total))
 	line(t.Unconfirmed > 0, "unconfirmed", "up to %v more, in batches that a crash or timeout interrupted", count(t.Unconfirmed))
 	line(t.Refused > 0, "refused", "%v, because they are skipped or pending messages hold their unique keys", count(t.Refused))
-	line(t.Kept > 0, "kept", "%v in the mesh, %s", count(t.Kept), keptReason)
 	line(t.Kind == wire.TaskRedrive, "failed again", "%v", count(t.FailedAgain))
 	line(t.MaxFailedPercent > 0, "max failed", "%d%%", t.MaxFailedPercent)
 	line(t.Limit > 0, "limit", "%v", count(t.Limit))
 	line(t.Rate > 0, "rate", "%v per second", t.Rate)
 	line(true, "started", "%s by %s", t.CreatedAt.Format(time.RFC3339), cmp.Or(t.Actor, unknown))
 	line(true, "updated", "%s", t.UpdatedAt.Format(time.RFC3339))
-}
-
-// describeSelection returns the command-line arguments that select the messages of t.
-func describeSelection(t *wire.Task) string {
-	if t.Kind == wire.TaskMove {
-		return shellQuote(t.Pattern) + " --to " + shellQuote(t.To)
-	}
-	return describeSelector(&t.Selector)
 }
 
 // describeSelector returns the command-line arguments that select the same dead letters as s.
@@ -229,7 +220,7 @@ func checkCompleted(a *app, t *wire.Task) error {
 	}
 }
 
-// showDetached prints the id of a task that the command does not follow. work describes it, such as "move 3 messages".
+// showDetached prints the id of a task that the command does not follow. work describes it, such as "redrive 3 dead letters".
 func showDetached(a *app, t *wire.Task, work string) error {
 	return a.show(t, func() {
 		a.printf("%s", t.ID)

@@ -32,17 +32,7 @@ type TaskSettings struct {
 	MaxFailedPercent int     `json:"max_failed_percent,omitempty" minimum:"0" maximum:"100" doc:"New percentage of messages that may fail again. 0 keeps the current one, and 100 never pauses."`
 }
 
-// NewMove is the body of a request that starts a move.
-type NewMove struct {
-	Pattern string  `json:"pattern" doc:"The queues to move, in the syntax of a route, such as /queue/orders-*/**."`
-	To      string  `json:"to" doc:"The name of the broker to which the routes send these queues."`
-	Rate    float64 `json:"rate,omitempty" minimum:"0" doc:"Messages per second. 0 is unlimited."`
-	DryRun  bool    `json:"dry_run,omitempty" doc:"Only count the messages. The response has total but no id."`
-}
-
 type startTaskInput struct{ Body NewTask }
-
-type startMoveInput struct{ Body NewMove }
 
 type taskInput struct {
 	ID string `path:"id" doc:"The task's id."`
@@ -60,11 +50,6 @@ func registerTasks(api huma.API, nc *nats.Conn) {
 		Summary:     "Start a task that redrives or discards dead letters",
 		Description: "The task runs in the mesh and survives restarts. It affects only dead letters that exist when it starts.",
 	}, s.start)
-	addOperation(api, wire.RoleAdmin, huma.Operation{
-		OperationID: "start-move", Method: http.MethodPost, Path: "/brokers/move", Tags: tags,
-		Summary:     "Start a task that moves the backlog of queues to their new broker",
-		Description: "A queue that is not routed to the broker returns CONFLICT.",
-	}, s.startMove)
 	addOperation(api, viewer, huma.Operation{
 		OperationID: "list-tasks", Method: http.MethodGet, Path: "/tasks", Tags: tags,
 		Summary: "List the active tasks and the last 100 that ended, newest first",
@@ -82,7 +67,7 @@ func registerTasks(api huma.API, nc *nats.Conn) {
 	}, byTaskID)
 	addOperation(api, operator, huma.Operation{
 		OperationID: "resume-task", Method: http.MethodPost, Path: "/tasks/{id}/resume", Tags: tags,
-		Summary: "Resume a paused task, or change a task's settings", Description: "A task that has ended returns CONFLICT. A move needs the role admin.",
+		Summary: "Resume a paused task, or change a task's settings", Description: "A task that has ended returns CONFLICT.",
 	}, s.resume)
 	addCall(api, nc, wire.OpTaskCancel, huma.Operation{
 		OperationID: "cancel-task", Method: http.MethodPost, Path: "/tasks/{id}/cancel", Tags: tags,
@@ -103,11 +88,6 @@ func (s *taskAPI) start(ctx context.Context, in *startTaskInput) (*response[wire
 	return respond(admin.StartTask(ctx, s.nc, b.Kind, wire.TaskStartRequest{
 		Selector: selector, All: b.All, Limit: b.Limit, Rate: b.Rate, MaxFailedPercent: b.MaxFailedPercent, DryRun: b.DryRun, Actor: actorHTTP,
 	}))
-}
-
-func (s *taskAPI) startMove(ctx context.Context, in *startMoveInput) (*response[wire.Task], error) {
-	b := &in.Body
-	return respond(mesh.Call(ctx, s.nc, wire.OpTaskMove, wire.BrokerMoveRequest{Pattern: b.Pattern, To: b.To, Rate: b.Rate, DryRun: b.DryRun, Actor: actorHTTP}))
 }
 
 func (s *taskAPI) resume(ctx context.Context, in *resumeTaskInput) (*response[wire.Task], error) {

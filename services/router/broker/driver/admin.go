@@ -61,10 +61,6 @@ type StoredMessage struct {
 	Position Position
 	// Undated is Delivery.Undated. It is set only in a Visit.
 	Undated bool
-	// Copy is Delivery.Copy, and SharesID reports that identical external messages have the same Message.ID.
-	// They are set only in a Visit.
-	Copy     uint32
-	SharesID bool
 }
 
 // SizeBytes returns the size of the message body.
@@ -73,9 +69,6 @@ func (l *StoredMessage) SizeBytes() int { return max(l.Size, len(l.Message.Body)
 // AdminOp describes an operation on delayed messages.
 type AdminOp struct {
 	Redrive bool // release if true, discard if false
-	// KeepDue releases messages to their queue with their delivery state unchanged, so that the router
-	// receives them before they are due. MarkReleased must then do nothing.
-	KeepDue bool
 	// ID selects one message. The zero value selects all.
 	ID protocol.MessageID
 	// Actor identifies who requested the operation.

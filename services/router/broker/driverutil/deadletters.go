@@ -92,7 +92,7 @@ func ApplyOp(ctx context.Context, r Reader, op driver.AdminOp) (int64, error) {
 		d, err := r.Next(ctx)
 		if d != nil && (op.ID == noID || op.ID == d.Message.ID) {
 			if op.Redrive {
-				changes.writes = append(changes.writes, released(d, &op))
+				changes.writes = append(changes.writes, released(d, op.Actor))
 			}
 			changes.removals = append(changes.removals, d)
 		}
@@ -126,12 +126,10 @@ func redriven(d *driver.Delivery, actor, spans string) *driver.Outgoing {
 // released returns a copy of a delayed message for immediate delivery. It keeps the Copy number, so
 // that if the broker also delivers the original when its delay ends, the router detects the
 // duplicate.
-func released(d *driver.Delivery, op *driver.AdminOp) *driver.Outgoing {
+func released(d *driver.Delivery, actor string) *driver.Outgoing {
 	meta := d.Meta
-	if !op.KeepDue {
-		meta.Due, meta.Reason = 0, ""
-		meta.AddEvent(message.Event{Kind: message.EventReleased, At: meshtime.Now().UnixNano(), Generation: meta.Generation, Attempt: meta.Attempt, Actor: op.Actor})
-	}
+	meta.Due, meta.Reason = 0, ""
+	meta.AddEvent(message.Event{Kind: message.EventReleased, At: meshtime.Now().UnixNano(), Generation: meta.Generation, Attempt: meta.Attempt, Actor: actor})
 	return &driver.Outgoing{Kind: driver.KindRetry, Message: republished(d), Meta: &meta, Copy: d.Copy}
 }
 

@@ -239,7 +239,7 @@ type changeBatch struct {
 
 // decide passes a dead letter to the visitor and adds the resulting changes to the batch.
 func (c *changeBatch) decide(d *driver.Delivery, brokerQueue string, at driver.Position) driver.Action {
-	m := driver.StoredMessage{Message: d.Message, Meta: d.Meta, BrokerQueue: brokerQueue, Position: at, Undated: d.Undated, Copy: d.Copy, SharesID: d.Fingerprint != noID}
+	m := driver.StoredMessage{Message: d.Message, Meta: d.Meta, BrokerQueue: brokerQueue, Position: at, Undated: d.Undated}
 	m.Meta.Queue = c.queue
 	action := c.visit.Decide(&m)
 	switch action {

@@ -6,7 +6,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
-// Import writes a message from another broker to its queue or dead-letter queue.
+// Import writes a message from the ledger to its queue.
 func (s *queueStore) Import(i broker.Import) error {
 	pub := s.publisher
 	if err := pub.conn.Unavailable(); err != nil {
@@ -23,17 +23,11 @@ func (s *queueStore) Import(i broker.Import) error {
 		Message: i.Message, Meta: &x.meta, Copy: i.Copy, Segment: uint64(i.Segment),
 		Done: func(err error) { pub.post(func() { pub.onWriteResult(x, err) }) },
 	}
-	if i.Dead {
-		x.out.Kind = driver.KindDeadLetter
-	}
 	if err := pub.conn.Encode(&x.out); err != nil {
 		return err
 	}
 	if err := pub.owner.pressure.admit(&x.out); err != nil {
 		return err
-	}
-	if i.Dead && i.Repeated {
-		s.scheduleDLQDedup(q)
 	}
 	pub.write(x)
 	return nil

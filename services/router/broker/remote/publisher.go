@@ -210,10 +210,6 @@ func (s *publisher) unblock(to destination) {
 
 func (s *publisher) send(x *pendingPublish) {
 	x.writing = true
-	if x.out.Kind == driver.KindDeadLetter {
-		s.prepareAndWrite(x.queues[0], &x.out)
-		return
-	}
 	s.conn.Write(&x.out)
 }
 

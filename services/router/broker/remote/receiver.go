@@ -198,7 +198,7 @@ func (s *receiver) arrive(p *queueState, session driver.Session, d *driver.Deliv
 	v.entry.SetPublisher(m.Account())
 	v.syncEntry()
 	s.live.track(v)
-	keepsPosition := v.hasRetryState || p.demand.Move || p.demand.FIFO && d.Copy >= broker.MinImportCopy
+	keepsPosition := v.hasRetryState || p.demand.FIFO && d.Copy >= broker.MinImportCopy
 	if !keepsPosition && v.meta.Due > meshtime.Now().Add(time.Second).UnixNano() && s.copier.Retry(&v.entry, v.meta) {
 		return // not yet due: the broker's clock is ahead or its maximum delay is too short
 	}

@@ -250,7 +250,7 @@ func (s *topology) proceed(p *queueState) {
 // request, and keeps the last specification while there are none. On brokers with immutable queues,
 // it returns the original specification.
 func (s *topology) resolveSpec(p *queueState) driver.QueueSpec {
-	if (s.owner.info.ImmutableQueues || p.demand.Move) && p.spec.Known {
+	if s.owner.info.ImmutableQueues && p.spec.Known {
 		return p.spec
 	}
 	wanted := p.spec

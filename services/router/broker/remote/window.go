@@ -43,7 +43,7 @@ func (p *queueState) applyPrefetch() {
 
 // recordProgress counts a settlement, and widens the queue's window if its messages are settled quickly.
 func (s *liveSet) recordProgress(p *queueState) {
-	if p.hasFixedWindow() || p.demand.Move || s.ctx.Err() != nil || !p.prefetch.Settle(p.demand.Window, time.Now()) {
+	if p.hasFixedWindow() || s.ctx.Err() != nil || !p.prefetch.Settle(p.demand.Window, time.Now()) {
 		return
 	}
 	p.applyPrefetch()
@@ -69,7 +69,7 @@ func (s *liveSet) watchWindow(p *queueState) {
 
 // requeueSurplus returns the newest waiting messages beyond the queue's window, if the broker has a consumer timeout.
 func (s *liveSet) requeueSurplus(p *queueState) {
-	if p.hasFixedWindow() || p.demand.Move {
+	if p.hasFixedWindow() {
 		return
 	}
 	entries := s.EntriesOf(p.queue)

@@ -73,9 +73,9 @@ func TestTick_WaitsForRecoveryAndHolds(t *testing.T) {
 	q.HoldForRecovery(e)
 	shardtest.Equal(t, "expired while it may be running", f.expiredAfter(time.Minute), 0)
 	q.FinishRecovery()
-	q.SetHeldForMove(true)
-	shardtest.Equal(t, "expired during a move", f.expiredAfter(recheckInterval), 0)
-	q.SetHeldForMove(false)
+	q.SetHold(queue.HoldDeliveries)
+	shardtest.Equal(t, "expired during a hold", f.expiredAfter(recheckInterval), 0)
+	q.SetHold(queue.HoldNone)
 	shardtest.Equal(t, "expired", f.expiredAfter(recheckInterval), 1)
 	shardtest.Equal(t, "deadline", f.expirer.NextDeadline(), clock.Never)
 }

@@ -376,7 +376,7 @@ func (b *Blocks) checkRemote(name groupKey, x *groupBlock) bool {
 // canReceiveMore reports whether q's ready messages on the remote brokers can still reach the shard. If they cannot,
 // a group whose dead letter was discarded must not wait for them.
 func (b *Blocks) canReceiveMore(q *queue.Queue) bool {
-	return q.RemoteEntryCount() < q.FifoPrefetch() || b.Spiller.IsSpilling(q) || q.IsHeldForMove() || b.Stores.IsMoving(q.Name)
+	return q.RemoteEntryCount() < q.FifoPrefetch() || b.Spiller.IsSpilling(q)
 }
 
 // searchResult is the result of a search for a blocking dead letter on the remote brokers.

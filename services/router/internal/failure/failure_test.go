@@ -195,7 +195,6 @@ func (noDeadLetters) VisitDeadLetters(context.Context, string, driver.Visit) (dr
 	return driver.VisitResult{}, nil
 }
 
-// A move advances a full prefetch window, so a redriven dead letter behind that window will still arrive.
 func TestBlocks_OutlastRedriveThatOvertakesItsHandover(t *testing.T) {
 	f := newFixture(t)
 	w, dead := f.Subscribe("w", shardtest.FIFO("q", protocol.DeadLetterBlock)), f.Enqueue("q", 1, "dead")
@@ -216,7 +215,8 @@ func TestBlocks_OutlastRedriveThatOvertakesItsHandover(t *testing.T) {
 	shardtest.Equal(t, "deliveries", f.Deliveries(), "")
 }
 
-func TestBlocks_WaitForRedrivenMessageDuringMove(t *testing.T) {
+// A spill advances a full prefetch window, so a redriven dead letter behind that window will still arrive.
+func TestBlocks_WaitForRedrivenMessageDuringSpill(t *testing.T) {
 	f, b := newFixture(t), shardtest.NewBroker("b")
 	b.Remote = noDeadLetters{}
 	f.UseBroker(b)
@@ -232,7 +232,7 @@ func TestBlocks_WaitForRedrivenMessageDuringMove(t *testing.T) {
 		e.ID[1] = 1 // the fixture's ids repeat
 		q.Add(e)
 	}
-	f.Stores.Active("b").Moving["q"] = true
+	f.Fake.Spiller.HasSpilled = true
 	for _, poll := range []struct {
 		ready int64
 		want  string

@@ -138,7 +138,7 @@ func (mv *Mover) delay(e *broker.Entry, meta broker.Meta) bool {
 
 // DeferUntilDue hands e over to the retry service or pauses it in the shard.
 func (mv *Mover) DeferUntilDue(e *broker.Entry) {
-	if queue.IsScheduled(e) && !mv.mustDelayInPlace(e) && !mv.Stores.RemoteOf(e).IsMoving(e.Queue.Name) && mv.handOverScheduled(e) {
+	if queue.IsScheduled(e) && !mv.mustDelayInPlace(e) && mv.handOverScheduled(e) {
 		return
 	}
 	if mv.mustDelayInPlace(e) {

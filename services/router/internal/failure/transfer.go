@@ -69,7 +69,7 @@ func (mv *Mover) FinishTransfer(t *Transfer, e *broker.Entry) {
 // prefix separates it from publishers' ids, which cannot contain NUL.
 func transferDedupKey(r *stores.Remote, e *broker.Entry) ledger.DedupKey {
 	text := fmt.Sprintf("\x00%x %d %d", e.ID, e.Generation, e.Attempt)
-	if id, _ := r.Store.CopyID(e); id.Copy >= broker.MinImportCopy { // a move can return a transferred attempt to a broker
+	if id, _ := r.Store.CopyID(e); id.Copy >= broker.MinImportCopy { // an import can return a transferred attempt to a broker
 		text += " " + strconv.FormatUint(uint64(id.Copy), 10)
 	}
 	if n := e.Failures().Snoozes; n > 0 { // a snooze repeats an attempt

@@ -2,13 +2,11 @@ package item
 
 import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
-	"github.com/waybill-mq/waybill/internal/storage/message"
-	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
-// An export writes a message of the ledger to a remote broker, for a move or to the end of a FIFO queue. Its number is
+// An export writes a message of the ledger to the end of a FIFO queue on a remote broker. Its number is
 // committed first, without a record, and so counts as ended. It gets its record in the commit that settles the entry as
 // ledger.Moved. After a failure or a crash, the entry therefore stays valid, and the broker's copy is dropped.
 
@@ -33,9 +31,6 @@ func (rm *Remote) BeginExport(entries []*ledger.Entry, to *stores.Remote, write 
 
 // Stamp adds the number of e's export, if it has one, to the request that writes it.
 func (rm *Remote) Stamp(e *ledger.Entry, i broker.Import) broker.Import {
-	if stores.IsRemote(e) { // a message keeps its number between two brokers
-		return i
-	}
 	m := *i.Message
 	m.Number, i.Message = rm.exports[e], &m
 	if m.Number != 0 { // the store must not mistake the copy for that of a failed export
@@ -67,19 +62,4 @@ func (rm *Remote) finishExport(e *ledger.Entry) {
 		}
 		t.store(rec)
 	}
-}
-
-// NumberDeadLetter sets the number of a dead letter that is moving from the dlq service to a remote broker. It must be
-// written only after the next commit.
-func (rm *Remote) NumberDeadLetter(queueName string, m *message.Message) {
-	t, e := rm.table, rm.table.find(queueName, m.ID)
-	if e == nil || e.RecordKind() != ledger.RecordFailure || len(t.routeOf(queueName).shadowed[m.ID]) > 0 {
-		return
-	}
-	rec := t.recordOf(e)
-	if rec.number == 0 {
-		rec.number, rec.errorText = t.numbers.issue(queueName, rec.owner), t.groups[scope.ExecutionOf(queueName)].errors[e.Key]
-		t.replace(e, rec)
-	}
-	m.Number = rec.number
 }

@@ -161,7 +161,6 @@ func (l *line) advance(limit int) (n int) {
 }
 
 func (l *line) mayWrite() bool {
-	l.Segments.BeforePublish(l.queue.Name)
 	return !l.Segments.HasUncommitted() && l.Lease.HoldsLease() // a remote broker accepts the writes of a former owner
 }
 

@@ -2,7 +2,6 @@ package queue
 
 import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
@@ -58,22 +57,12 @@ type Blocks interface {
 	ApplyToQueue(q *Queue)
 	// RemoveAll resumes all blocked groups of a queue.
 	RemoveAll(queue string)
-	// HasAny reports whether a dead letter blocks a group of the queue.
-	HasAny(queueName string) bool
 	// IsBlocker reports whether e is the dead letter that blocks its group.
 	IsBlocker(e *broker.Entry) bool
-	// Recheck discards the results of the searches for the given dead letters of a queue. It must be called while a dead
-	// letter that is being moved is in both places, because a search could miss it in each, and after a dead letter is
-	// removed from a remote broker. hasLeftBrokers means that the messages were discarded or moved to the DLQ service,
-	// so that their groups need not wait for a redriven copy.
-	Recheck(queueName string, hasLeftBrokers bool, ids ...protocol.MessageID)
 }
 
 // Admission enforces the limits and quotas of the ledger. *staging.Admission implements it.
 type Admission interface {
-	// CheckImport returns QUOTA_EXCEEDED if the mesh has no room for n more dead letters of a queue, which
-	// have size bytes in total.
-	CheckImport(queueName string, n, size int64) error
 	// CheckSpill returns QUOTA_EXCEEDED unless the mesh has ample room to take over n messages of q, which
 	// have size bytes in total, from a remote broker.
 	CheckSpill(q *Queue, n, size int64) error

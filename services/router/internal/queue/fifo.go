@@ -234,7 +234,7 @@ func (q *Queue) Remove(e *broker.Entry) {
 		q.recount(g)
 	default:
 		parked := q.fifo.Get().parked
-		if i := slices.Index(parked, e); i >= 0 { // shift the earlier entries, because a move removes the oldest
+		if i := slices.Index(parked, e); i >= 0 { // shift the earlier entries, because the oldest are usually removed first
 			copy(parked[1:], parked[:i])
 			parked[0], q.fifo.Edit().parked = nil, parked[1:]
 		}
@@ -263,7 +263,7 @@ func (q *Queue) park(e *broker.Entry) bool {
 }
 
 func (q *Queue) mustPark(e *broker.Entry) bool {
-	return q.table.Segments.MustPark(q, e) && !q.BlocksGroup(e)
+	return q.table.Segments.MustPark(q, e) && !q.blocksGroup(e)
 }
 
 // Unpark adds the parked entries to the queue again. Those that must still wait for a previous
@@ -296,8 +296,8 @@ func (q *Queue) Repark() {
 	}
 }
 
-// BlocksGroup reports whether e is the redriven dead letter for which its FIFO group is waiting.
-func (q *Queue) BlocksGroup(e *broker.Entry) bool {
+// blocksGroup reports whether e is the redriven dead letter for which its FIFO group is waiting.
+func (q *Queue) blocksGroup(e *broker.Entry) bool {
 	g := q.groups[q.GroupID(e)]
 	return g != nil && g.isBlocked() && g.blockedBy == e.ID
 }

@@ -189,16 +189,6 @@ func (q *Queue) Demand() broker.Demand {
 // reorders reports whether entries can pass each other because of groups or refusals.
 func (q *Queue) reorders() bool { return q.ready.HasGroups() || q.Refusals() != nil }
 
-// MoveDemand is like Demand for a broker whose messages are being moved to another one. It does not depend
-// on the consumers. If ordered is set, messages that are not moved return to the broker in order.
-func (q *Queue) MoveDemand(ordered bool) broker.Demand {
-	d := broker.Demand{Window: q.FifoPrefetch(), FIFO: ordered, MaxPriority: q.Policy.MaxPriority, Move: true}
-	if q.table.Draining || q.hold == HoldIdle {
-		d.Window = 0
-	}
-	return d
-}
-
 // FifoPrefetch returns how many unacknowledged messages of a FIFO queue the shard takes from a
 // remote broker at a time. It is 1 for a serial queue, which delivers all its messages one at a
 // time.

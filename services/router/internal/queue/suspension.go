@@ -15,10 +15,9 @@ const (
 // suspension holds the independent reasons for which a queue delivers nothing. A caller that removes
 // one must schedule the queue with Table.MarkDispatchable.
 type suspension struct {
-	paused      bool
-	hold        Hold
-	heldForMove bool
-	ended       bool
+	paused bool
+	hold   Hold
+	ended  bool
 }
 
 // HasEnded reports whether the queue's execution accepts no more messages. Its consumers then use no remote broker.
@@ -39,16 +38,10 @@ func (s *suspension) Hold() Hold { return s.hold }
 // SetHold begins a hold, or ends it if h is HoldNone.
 func (s *suspension) SetHold(h Hold) { s.hold = h }
 
-// IsHeldForMove reports whether a move is rearranging the queue's segments.
-func (s *suspension) IsHeldForMove() bool { return s.heldForMove }
-
-// SetHeldForMove stops or resumes the deliveries and the drain checks for a move.
-func (s *suspension) SetHeldForMove(held bool) { s.heldForMove = held }
-
-// IsHeld reports whether an operation, a transfer or a move needs the queue's entries to stay in place.
-func (s *suspension) IsHeld() bool { return s.hold != HoldNone || s.heldForMove }
+// IsHeld reports whether an operation or a transfer needs the queue's entries to stay in place.
+func (s *suspension) IsHeld() bool { return s.hold != HoldNone }
 
 // IsSuspended reports whether the queue delivers nothing at an operator's request.
 func (s *suspension) IsSuspended() bool {
-	return s.paused || s.heldForMove || s.hold != HoldNone && s.hold != HoldTransfer
+	return s.paused || s.hold != HoldNone && s.hold != HoldTransfer
 }

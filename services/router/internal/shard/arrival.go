@@ -16,7 +16,7 @@ const (
 	fromLedger   origin = iota // the ledger has committed a new entry
 	fromBroker                 // a remote broker has delivered a message
 	fromReplay                 // a previous owner of the shard has left the entry in the ledger
-	fromReturn                 // a delivery or a move has ended without removing the entry
+	fromReturn                 // a delivery or a transfer has ended without removing the entry
 	fromTransfer               // a remote message was copied to the ledger, to be delayed or dead-lettered
 	fromSpill                  // a remote message was copied to the ledger, and the copy has taken its place in the queue
 )

@@ -3,7 +3,6 @@ package shard
 import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/control"
-	"github.com/waybill-mq/waybill/services/router/internal/placement/move"
 )
 
 // Controls holds the components that serve operators' requests for a shard's queues and messages.
@@ -13,7 +12,6 @@ type Controls struct {
 	Running  control.Running
 	Purger   control.Purger
 	Canceler control.Canceler
-	Mover    move.Mover
 }
 
 // Controls returns the controls of the open shard.
@@ -37,12 +35,6 @@ func (sh *shard) wireControls() {
 				sh.blocks.Recheck(queueName, true, m.ID)
 				sh.results.Cancelled(queueName, m.ID)
 			},
-		},
-
-		Mover: move.Mover{
-			Clock: &sh.clock, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog, Reader: &sh.reader,
-			Segments: &sh.segments, Transferrer: &sh.transferrer, Inspector: &sh.inspector, Executions: &sh.executions,
-			Accounts: &sh.accounts, Admission: &sh.admission, Blocks: &sh.blocks, Shard: sh, Handle: sh.handle, Exports: &sh.items.Remote,
 		},
 	}
 }

@@ -108,7 +108,6 @@ func (sh *shard) Tick(now time.Time) time.Time {
 	sh.decider.Tick()
 	sh.migrator.Tick()
 	sh.outbox.Tick()
-	sh.controls.Mover.Tick()
 	sh.quarantine.Tick()
 	sh.queues.Routes.ExpireOptions()
 	sh.queues.Routes.TrimIdle()
@@ -151,7 +150,7 @@ func (sh *shard) nextTick() int64 {
 		sh.jobs.NextDeadline(), sh.blocks.NextDeadline(), sh.decider.NextDeadline(), sh.migrator.NextDeadline(),
 		sh.quarantine.NextDeadline(), sh.sender.NextDeadline(), sh.spiller.NextDeadline(), sh.stalls.NextDeadline(),
 		sh.queues.NextRateDeadline(), sh.queues.Routes.NextTrim(), sh.executions.NextDeadline(), sh.emitter.NextDeadline(),
-		sh.controls.Mover.NextDeadline(), sh.expirer.NextDeadline(), sh.queues.Delayed.NextDeadline(), sh.results.NextDeadline(),
+		sh.expirer.NextDeadline(), sh.queues.Delayed.NextDeadline(), sh.results.NextDeadline(),
 		sh.appender.NextDeadline(), sh.joins.NextDeadline(), sh.pressure.NextDeadline(),
 		sh.issuer.NextDeadline(), sh.queues.Permits.NextDeadline(), sh.outbox.NextDeadline(), sh.losses.NextDeadline(),
 	)

@@ -105,7 +105,7 @@ type shard struct {
 	stalls    stall.Detector
 	inspector inspect.Inspector
 	controls  Controls
-	reader    shardhost.Reader // loads messages for peeks, moves and recovery
+	reader    shardhost.Reader // loads messages for peeks, exports and recovery
 }
 
 // event is a unit of work for a shard's goroutine: a *staging.Publication, a *nats.Msg with an
@@ -288,7 +288,7 @@ func (sh *shard) deliver(e *broker.Entry, c *queue.Consumer, m *broker.Message) 
 	}
 }
 
-// Loaded passes a loaded body to the peeks and moves that wait for it, or else to the builtin store. If the
+// Loaded passes a loaded body to the peeks and exports that wait for it, or else to the builtin store. If the
 // entry is also being loaded for delivery, that load has a result of its own.
 func (sh *shard) Loaded(e *ledger.Entry, m *message.Message, meta message.Meta, err error) {
 	if !sh.reader.Deliver(e, m, meta, err) && e.IsMessage() {

@@ -231,7 +231,7 @@ func (m *Mover) RefuseRedrive(e *broker.Entry) bool {
 }
 
 // Blocks is a fake queue.Blocks.
-type Blocks struct{ IsBlocked bool }
+type Blocks struct{}
 
 // ApplyToQueue does nothing.
 func (*Blocks) ApplyToQueue(*queue.Queue) {}
@@ -239,23 +239,14 @@ func (*Blocks) ApplyToQueue(*queue.Queue) {}
 // RemoveAll does nothing.
 func (*Blocks) RemoveAll(string) {}
 
-// HasAny returns IsBlocked.
-func (b *Blocks) HasAny(string) bool { return b.IsBlocked }
-
 // IsBlocker returns false.
 func (*Blocks) IsBlocker(*broker.Entry) bool { return false }
-
-// Recheck does nothing.
-func (*Blocks) Recheck(string, bool, ...protocol.MessageID) {}
 
 // Admission is a fake queue.Admission.
 type Admission struct {
 	Refusal   error
 	UsedShare float64
 }
-
-// CheckImport returns Refusal.
-func (a *Admission) CheckImport(string, int64, int64) error { return a.Refusal }
 
 // CheckSpill returns Refusal.
 func (a *Admission) CheckSpill(*queue.Queue, int64, int64) error { return a.Refusal }
@@ -319,10 +310,13 @@ func (t *Tail) TakeRecovered(*queue.Queue) { t.Recovered++ }
 func (t *Tail) HeldCount(*queue.Queue) int64 { return t.Held }
 
 // Spiller is a fake queue.Spiller.
-type Spiller struct{ Refusal error }
+type Spiller struct {
+	Refusal    error
+	HasSpilled bool
+}
 
-// IsSpilling returns false.
-func (*Spiller) IsSpilling(*queue.Queue) bool { return false }
+// IsSpilling returns HasSpilled.
+func (s *Spiller) IsSpilling(*queue.Queue) bool { return s.HasSpilled }
 
 // SpillToTail does nothing.
 func (*Spiller) SpillToTail(*queue.Queue, []*broker.Entry) {}

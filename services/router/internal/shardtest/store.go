@@ -314,9 +314,6 @@ func (Items) NoteForeign(string) {}
 // IsIdle reports whether the store has no entry.
 func (s *Store) IsIdle() bool { return len(slices.Collect(s.Entries())) == 0 }
 
-// NumberDeadLetter does nothing.
-func (Items) NumberDeadLetter(string, *broker.Message) {}
-
 // CheckSupport checks p against the capabilities of the store's broker.
 func (s *Store) CheckSupport(p broker.Publish) error {
 	if s.info == nil {

@@ -100,7 +100,6 @@ func (st *Stager) MustWait(f *FollowUps) bool {
 		if st.Queues.Fences.Blocks(name) || len(st.Stores.Remotes) > 0 && st.Outbox.IsFlushing(st.Queues.Lookup(name)) {
 			return true
 		}
-		st.Segments.BeforePublish(name)
 	}
 	return st.Segments.HasUncommitted()
 }

@@ -137,7 +137,6 @@ func (st *Stager) IsHolding(r *publish.Route) bool { return st.held.has(r) }
 //   - The shard has just opened, and does not know yet how many delayed messages count toward the queue limits.
 //   - p would overtake the messages in its queue's outbox.
 func (st *Stager) trySubmit(p *Publication) bool {
-	st.Segments.BeforePublish(destinationOf(p.Route))
 	if st.Segments.HasUncommitted() || !st.Queues.Draining && (!st.shares.fits(p) || st.Queues.Delayed.IsLoading() || st.wouldOvertakeOutbox(p)) {
 		return false
 	}

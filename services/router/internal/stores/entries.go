@@ -149,11 +149,6 @@ func (ss *Set) Unbind(name, topic string) {
 	}
 }
 
-// IsMoving reports whether a queue's messages are being moved away from any remote broker.
-func (ss *Set) IsMoving(name string) bool {
-	return slices.ContainsFunc(ss.Remotes, func(r *Remote) bool { return r.IsMoving(name) })
-}
-
 // HasPendingPublishes reports whether a remote broker has yet to confirm a publish.
 func (ss *Set) HasPendingPublishes() bool {
 	return slices.ContainsFunc(ss.Remotes, func(r *Remote) bool { return r.PendingPublishes > 0 })

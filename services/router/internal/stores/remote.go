@@ -21,10 +21,7 @@ type Remote struct {
 	// CheckingEmpty holds the queues that are being checked for deletion. PausedQueues holds those
 	// whose consumption is paused while a migration checks that they are empty.
 	CheckingEmpty, PausedQueues map[string]bool
-	// Moving holds the queues whose messages are being moved away from this broker. The value reports whether
-	// the queue is consumed for that purpose; otherwise it is not consumed at all.
-	Moving           map[string]bool
-	PendingPublishes int // sent but not confirmed
+	PendingPublishes            int // sent but not confirmed
 	// Detaching is set when the configuration no longer uses this connection. The shard detaches
 	// from it once no message from it is unsettled, or at DetachDeadline.
 	Detaching      bool
@@ -36,15 +33,6 @@ type Remote struct {
 // Tracks reports whether a message of an execution needs a pending record on the broker. If other programs consume its
 // queues, the shard may never see the message again, so only those that a join or a result depends on get one.
 func (r *Remote) Tracks(m message.Membership) bool { return !r.isShared || m != message.Membership{} }
-
-// IsMoving reports whether a queue's messages are being moved away from the broker. r may be nil.
-func (r *Remote) IsMoving(name string) bool {
-	if r == nil {
-		return false
-	}
-	_, moving := r.Moving[name]
-	return moving
-}
 
 // AckTemplate holds the pre-encoded, broker-specific parts of a publish receipt.
 type AckTemplate struct {
@@ -84,5 +72,4 @@ type Exports interface {
 	BeginExport(entries []*broker.Entry, to *Remote, write func())
 	Stamp(e *broker.Entry, i broker.Import) broker.Import
 	EndExport(e *broker.Entry)
-	NumberDeadLetter(queueName string, m *broker.Message)
 }

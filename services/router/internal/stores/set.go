@@ -64,7 +64,7 @@ func (ss *Set) Attach() {
 		b.AttachedShards.Add(1)
 		ss.Remotes = append(ss.Remotes, &Remote{
 			Broker: b, Store: store, AckTemplate: newAckTemplate(name), Caps: b.Capabilities(), isShared: config.HasExternalConsumers(b.Adapter),
-			CheckingEmpty: make(map[string]bool), PausedQueues: make(map[string]bool), Moving: make(map[string]bool),
+			CheckingEmpty: make(map[string]bool), PausedQueues: make(map[string]bool),
 		})
 	}
 }

@@ -35,17 +35,6 @@ await run(async (page) => {
   await click(page, 'Pause');
   await see(page, 'This queue is paused');
 
-  // The move is simulated, because a real one needs a second broker.
-  const now = new Date().toISOString();
-  const task = { id: 't1', kind: 'move', state: 'paused', pattern: '*', to: 'rabbit', done: 1, total: 2, created_at: now, updated_at: now };
-  await page.route('**/api/v1/tasks/t1', (route) => route.fulfill({ json: task }));
-  for (const [kind, state, name, disabled] of [['move', 'paused', 'Resume', true], ['move', 'running', 'Change rate', true], ['move', 'running', 'Pause', false], ['discard', 'paused', 'Resume', false]]) {
-    Object.assign(task, { kind, state, selector: {} });
-    await open(page, 'tasks');
-    await open(page, 'tasks/t1');
-    await page.getByRole('button', { name, disabled }).waitFor();
-  }
-
   const tab = await context.newPage();
   await tab.goto(`${origin}/#/audit`);
   await see(tab.getByRole('row', { name: 'queue.pause' }), 'otto');

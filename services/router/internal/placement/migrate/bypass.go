@@ -59,7 +59,7 @@ func (sg *Segments) EndBypass(q *queue.Queue) {
 
 // IsBlocked reports whether q is migrating, and cannot advance until its blocked entries are spilled.
 func (sg *Segments) IsBlocked(q *queue.Queue) bool {
-	return sg.HasPending(q) && !sg.IsChecking(q) && q.HasOnlyBlockedGroups()
+	return sg.HasPending(q) && !sg.draining[q] && q.HasOnlyBlockedGroups()
 }
 
 // IsInOpenSegment reports whether e belongs to the newest segment that q delivers from.
@@ -67,14 +67,69 @@ func (sg *Segments) IsInOpenSegment(q *queue.Queue, e *broker.Entry) bool {
 	return sg.indexOf(q, e) == sg.of(q).openIndex()
 }
 
-// PrecedeBlocked is like Precede for blocked entries of the open segment that are about to be spilled. IsBlocked must be
-// true, and their transfer must start before the shard does anything else.
+// precede returns a copy of s in which a segment in the ledger directly precedes segment i, and that segment's tag.
+// Appending the oldest messages of segment i to it leaves the queue's order unchanged, so a spill can stop at any point.
+func (s segments) precede(i int, nextKey func() ledger.Key) (_ segments, tag ledger.Key) {
+	s = slices.Clone(s)
+	for j := range s {
+		s[j].EndCount = 0 // the counters treat a spilled message as one that has left
+	}
+	if i <= s.activeIndex() && !slices.ContainsFunc(s[i:], func(seg segment) bool { return seg.BrokerID == builtin.Name }) {
+		return s, 0 // ledger entries are delivered before remote ones
+	}
+	if i > 0 && s[i-1].Spilled && !s[i-1].Drained {
+		return s, s[i-1].Since
+	}
+	tag = nextKey()
+	return slices.Insert(s, i, segment{BrokerID: builtin.Name, Since: tag, Spilled: true}), tag
+}
+
+// PrecedeBlocked returns the tag with which blocked entries of q's open segment are delivered directly before that segment
+// once they are spilled. IsBlocked must be true, and their transfer must start before the shard does anything else.
 func (sg *Segments) PrecedeBlocked(q *queue.Queue) (tag ledger.Key) {
-	s, tag, _ := sg.of(q).precede(sg.of(q).openIndex(), builtin.Name, false, sg.Stores.NextKey) // never refused for the ledger
-	if open := &s[s.openIndex()]; open.isMovedToLedger() {
+	s, tag := sg.of(q).precede(sg.of(q).openIndex(), sg.Stores.NextKey)
+	if open := &s[s.openIndex()]; open.Spilled {
 		open.bypassed = true
 	}
 	delete(sg.quietSince, q)
 	sg.set(q, s)
 	return tag
+}
+
+// indexOfSpilled returns the index of the segment into which the ledger entry e was spilled, or -1.
+func (sg *Segments) indexOfSpilled(q *queue.Queue, e *broker.Entry) int {
+	if !slices.ContainsFunc(sg.of(q), func(seg segment) bool { return seg.Spilled }) {
+		return -1
+	}
+	meta := sg.Stores.Builtin.Meta(e)
+	tag := ledger.Key(meta.Segment())
+	return slices.IndexFunc(sg.of(q), func(seg segment) bool { return seg.Spilled && seg.Since == tag })
+}
+
+// isDrainedInLedger reports whether segment i is in the ledger and need not delay later segments. That is
+// normally so at once, because all ledger entries are in memory and their keys sort first. Spilled entries,
+// however, have higher keys than those of a later segment in the ledger.
+func (sg *Segments) isDrainedInLedger(q *queue.Queue, i int) bool {
+	s := sg.of(q)
+	if s[i].BrokerID != builtin.Name || q.Hold() == queue.HoldTransfer || s.awaitsSpill(i) {
+		return false
+	}
+	return !s[i].Spilled || !s.brokerRecurs(i) || !sg.holdsSpilled(q, i)
+}
+
+// holdsSpilled reports whether the ledger has an entry that was spilled into segment i. It remembers the entry,
+// so that most calls need no search.
+func (sg *Segments) holdsSpilled(q *queue.Queue, i int) bool {
+	belongs := func(e *broker.Entry) bool { return e != nil && !e.Decided && sg.indexOfSpilled(q, e) == i }
+	state := sg.states[q]
+	if belongs(sg.Stores.Entry(state.witness)) {
+		return true
+	}
+	for e := range sg.Ledger.EntriesOf(q.Name, 0) {
+		if belongs(e) {
+			state.witness = e.Key
+			return true
+		}
+	}
+	return false
 }

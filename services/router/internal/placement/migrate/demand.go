@@ -26,9 +26,7 @@ func (dm *Demand) Update(q *queue.Queue) {
 	dm.Segments.watchIfMigrating(q)
 	for _, r := range dm.Stores.Remotes {
 		switch {
-		case isConsumedForMove(q, r):
-			r.Store.Demand(q.Name, q.MoveDemand(q.MayBeFIFO()))
-		case r.Detaching, dm.Segments.holdsOnlyLaterSegments(q, r), r.PausedQueues[q.Name], r.IsMoving(q.Name):
+		case r.Detaching, dm.Segments.holdsOnlyLaterSegments(q, r), r.PausedQueues[q.Name]:
 			r.Store.Demand(q.Name, broker.Demand{FIFO: d.FIFO, MaxPriority: d.MaxPriority})
 		case r.Store == q.Store() || r.Store.HasQueue(q.Name):
 			r.Store.Demand(q.Name, d)
@@ -37,13 +35,8 @@ func (dm *Demand) Update(q *queue.Queue) {
 	// Requeue only after consumption has stopped, or the messages would be redelivered behind later
 	// ones.
 	dm.requeueToBrokers(q, func(r *stores.Remote) bool {
-		return !isConsumedForMove(q, r) && (d.Window == 0 || r.Detaching || dm.Segments.holdsOnlyLaterSegments(q, r))
+		return d.Window == 0 || r.Detaching || dm.Segments.holdsOnlyLaterSegments(q, r)
 	})
-}
-
-// isConsumedForMove reports whether a move needs q's messages from r, whether or not they can be delivered.
-func isConsumedForMove(q *queue.Queue, r *stores.Remote) bool {
-	return r.Moving[q.Name] && !r.Detaching && !r.PausedQueues[q.Name] && q.MoveDemand(false).Window > 0
 }
 
 // requeueToBrokers returns q's prefetched messages that are not in flight to the matching brokers.

@@ -42,7 +42,7 @@ type DrainChecker struct {
 func (dc *DrainChecker) checkAll() {
 	for q, checking := range dc.Segments.draining {
 		switch {
-		case checking, q.IsHeldForMove():
+		case checking:
 		case dc.Segments.watchIfMigrating(q):
 			dc.check(q)
 		default:

@@ -21,10 +21,9 @@ type segment struct {
 	Drained  bool  `json:"drained,omitempty"` // none of its messages remain
 	// FIFO records that the broker's default type was FIFO when the queue migrated away.
 	FIFO bool `json:"fifo,omitempty"`
-	// Moved marks a segment that a move has inserted. Its messages are tagged with Since, even in the ledger.
-	Moved bool `json:"moved,omitempty"`
-	// Unused records that the segment has no messages yet, so that a move can write older ones to its broker.
-	Unused bool `json:"unused,omitempty"`
+	// Spilled marks a segment in the ledger that was inserted for the blocked messages of a later segment. Its entries are
+	// tagged with Since.
+	Spilled bool `json:"spilled,omitempty"`
 
 	// bypassed marks a builtin segment that holds only the messages of blocked groups. It is not stored; see bypass.go.
 	bypassed bool
@@ -90,7 +89,7 @@ func (s segments) spillTag() (tag ledger.Key, ok bool) {
 	switch previous := earlier.current(); {
 	case previous.BrokerID != builtin.Name || slices.ContainsFunc(earlier, isElsewhere):
 		return 0, false
-	case previous.Moved:
+	case previous.Spilled:
 		return previous.Since, true
 	}
 	return 0, true
@@ -112,7 +111,7 @@ func (s segments) indexOnBroker(id string, tag ledger.Key) int {
 func (s segments) indexOnBuiltin(builtinID string, k ledger.Key) int {
 	at := -1
 	for i := range s {
-		if s[i].BrokerID == builtinID && !s[i].Moved && s[i].FirstKey <= k {
+		if s[i].BrokerID == builtinID && !s[i].Spilled && s[i].FirstKey <= k {
 			at = i
 		}
 	}
@@ -136,8 +135,8 @@ func (s segments) compact(relevant func(seg segment) bool) segments {
 		switch last := kept.current(); {
 		case !isCurrent && (!relevant(seg) || seg.Drained && s.brokerRecurs(i)):
 			continue
-		case len(kept) > 0 && last.BrokerID == seg.BrokerID && !last.Drained && !last.isMovedToLedger() && !seg.isMovedToLedger():
-			seg.Since, seg.FirstKey, seg.Unused = last.Since, last.FirstKey, last.Unused && seg.Unused // merge adjacent segments
+		case len(kept) > 0 && last.BrokerID == seg.BrokerID && !last.Drained && !last.Spilled && !seg.Spilled:
+			seg.Since, seg.FirstKey = last.Since, last.FirstKey // merge adjacent segments
 			kept = kept[:len(kept)-1]
 		}
 		kept = append(kept, seg)

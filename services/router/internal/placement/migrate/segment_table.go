@@ -28,11 +28,10 @@ type Segments struct {
 	OnCommitted func()
 
 	states      map[*queue.Queue]*migrationState
-	draining    map[*queue.Queue]bool            // FIFO queues with an undrained earlier segment; true while a check runs
-	quietSince  map[*queue.Queue]int64           // start of the active segment's quiet period; see segmentQuietPeriod
-	unused      map[string]map[*queue.Queue]bool // queues whose current segment is unused, by topic or else by name
-	uncommitted int                              // metadata entries that are being committed
-	opening     bool                             // the shard has not placed its queues yet
+	draining    map[*queue.Queue]bool  // FIFO queues with an undrained earlier segment; true while a check runs
+	quietSince  map[*queue.Queue]int64 // start of the active segment's quiet period; see segmentQuietPeriod
+	uncommitted int                    // metadata entries that are being committed
+	opening     bool                   // the shard has not placed its queues yet
 }
 
 // migrationState is the state of a queue that has segments.
@@ -40,7 +39,7 @@ type migrationState struct {
 	segments         segments
 	stagedToPrevious int64      // unconfirmed publishes that go to the previous broker
 	segmentStart     ledger.Key // the Since field of the newest segment
-	witness          ledger.Key // a ledger entry that was last seen in the active segment; see holdsMoved
+	witness          ledger.Key // a ledger entry that was last seen in the active segment; see holdsSpilled
 }
 
 // of returns q's segments, or nil if it is on one broker.
@@ -54,7 +53,6 @@ func (sg *Segments) of(q *queue.Queue) segments {
 // replace sets q's segments without persisting them.
 func (sg *Segments) replace(q *queue.Queue, s segments) {
 	q.SetInheritsFIFO(s.hasFIFOBacklog())
-	sg.trackUnused(q, s.current().Unused)
 	switch m := sg.states[q]; {
 	case len(s) == 0:
 		delete(sg.states, q)
@@ -191,12 +189,11 @@ func (sg *Segments) keyAfterEntries(q *queue.Queue) (k ledger.Key) {
 
 // set compacts s and, if the result differs, stores and persists it as q's segments.
 func (sg *Segments) set(q *queue.Queue, s segments) {
-	current := s.current().BrokerID
 	s = s.compact(func(seg segment) bool {
 		if seg.BrokerID == builtin.Name {
 			return !seg.Drained
 		}
-		return seg.Moved && seg.BrokerID == current || sg.brokerMayHold(q, seg.BrokerID)
+		return sg.brokerMayHold(q, seg.BrokerID)
 	})
 	changed := !slices.Equal(s, sg.of(q))
 	sg.replace(q, s)
@@ -271,7 +268,7 @@ func (sg *Segments) unrecorded(q *queue.Queue) (s segments) {
 // indexOf returns the index of e's segment, or -1 if e belongs to none.
 func (sg *Segments) indexOf(q *queue.Queue, e *broker.Entry) int {
 	if !stores.IsRemote(e) {
-		if i := sg.indexOfMoved(q, e); i >= 0 {
+		if i := sg.indexOfSpilled(q, e); i >= 0 {
 			return i
 		}
 		return sg.of(q).indexOnBuiltin(builtin.Name, e.Key)
@@ -294,11 +291,10 @@ func (sg *Segments) holdsOnlyLaterSegments(q *queue.Queue, r *stores.Remote) boo
 }
 
 // mayAwaitRedrive reports whether segment i can wait for a dead letter that is redriven on a later segment's broker. That
-// happens if a move has put its blocked successors into the ledger. The broker must then be consumed, and its other
+// happens if its blocked successors were spilled into the ledger. The broker must then be consumed, and its other
 // messages are parked or spilled.
 func (sg *Segments) mayAwaitRedrive(q *queue.Queue, i int) bool {
-	s := sg.of(q)[i]
-	return s.BrokerID == builtin.Name && s.Moved && !q.IsHeldForMove() && q.Policy.OnDeadLetter == protocol.DeadLetterBlock
+	return sg.of(q)[i].Spilled && q.Policy.OnDeadLetter == protocol.DeadLetterBlock
 }
 
 // watchIfMigrating reports whether q is FIFO and is waiting for an earlier segment to drain. If so,

@@ -37,19 +37,19 @@ func TestSegments_LocateMessages(t *testing.T) {
 
 func TestSegments_SpillOnlyBehindTheLedger(t *testing.T) {
 	a, b := segment{BrokerID: "a"}, segment{BrokerID: "b"}
-	stored, moved := segment{BrokerID: builtin.Name, Since: 3}, segment{BrokerID: builtin.Name, Since: 7, Moved: true}
+	stored, spilled := segment{BrokerID: builtin.Name, Since: 3}, segment{BrokerID: builtin.Name, Since: 7, Spilled: true}
 	for name, c := range map[string]struct {
 		have segments
 		tag  ledger.Key
 		ok   bool
 	}{
-		"behind the ledger":       {segments{moved, stored, a}, 0, true},
-		"behind moved messages":   {segments{moved, stored, moved, a}, 7, true},
-		"behind a drained broker": {segments{b, moved, stored, a}.withDrained(0), 0, true},
-		"past a drained broker":   {segments{moved, b, stored, a}.withDrained(1), 0, true},
-		"behind another broker":   {segments{moved, b, stored, a}, 0, false},
-		"behind the same broker":  {segments{moved, a, stored, a}, 0, true},
-		"not behind the ledger":   {segments{moved, b, a}, 0, false},
+		"behind the ledger":       {segments{spilled, stored, a}, 0, true},
+		"behind spilled messages": {segments{spilled, stored, spilled, a}, 7, true},
+		"behind a drained broker": {segments{b, spilled, stored, a}.withDrained(0), 0, true},
+		"past a drained broker":   {segments{spilled, b, stored, a}.withDrained(1), 0, true},
+		"behind another broker":   {segments{spilled, b, stored, a}, 0, false},
+		"behind the same broker":  {segments{spilled, a, stored, a}, 0, true},
+		"not behind the ledger":   {segments{spilled, b, a}, 0, false},
 	} {
 		if tag, ok := c.have.spillTag(); tag != c.tag || ok != c.ok {
 			t.Errorf("%s: got tag %d and %v, want %d and %v", name, tag, ok, c.tag, c.ok)

@@ -165,7 +165,7 @@ func (s *Spiller) maySpill(r *stores.Remote, q *queue.Queue) bool {
 	if q.IsFIFO() && q.RemoteEntryCount() != r.Store.LiveCount(q.Name) && !s.Segments.IsBlocked(q) {
 		return false // order across two brokers is up to package migrate
 	}
-	return s.Queues.RegistryLoaded && !q.IsHeldForMove() && !r.IsMoving(q.Name) && q.Demand().Window > 0 && s.Jobs.IsStarved(q)
+	return s.Queues.RegistryLoaded && q.Demand().Window > 0 && s.Jobs.IsStarved(q)
 }
 
 // check starts the transfer of q's blocked entries if they fill half of its window or hold up its migration.

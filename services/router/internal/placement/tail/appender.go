@@ -4,7 +4,6 @@
 package tail
 
 import (
-	"cmp"
 	"slices"
 	"time"
 
@@ -306,7 +305,6 @@ func (a *Appender) target(q *queue.Queue) *stores.Remote {
 	if q.IsHeld() || a.Queues.Draining || !a.Lease.HoldsLease() { // a remote broker accepts the writes of a former owner
 		return nil
 	}
-	a.Segments.BeforePublish(cmp.Or(q.Topic(), q.Name))
 	if a.Segments.HasUncommitted() {
 		return nil
 	}

@@ -35,10 +35,9 @@ export const stateBadge = (state) => badge(label(state), toneOf(state));
 export const button = (text, onclick, { symbol, style = 'secondary', ...attributes } = {}) =>
   h(`button.button.${style}`, { type: 'button', onclick, ...attributes }, symbol && icon(symbol), text);
 
-/** Returns a button that changes the mesh. It is disabled unless the user is at least an operator, or an admin if adminOnly is set. */
-export function action(text, onclick, { adminOnly, ...options } = {}) {
-  const allowed = session.can_modify && (!adminOnly || !session.role || session.role === 'admin'); // without a login, there is no role
-  return button(text, onclick, { ...options, ...(!allowed && { disabled: true, title: `Requires the ${adminOnly ? 'admin' : 'operator'} role` }) });
+/** Returns a button that changes the mesh. It is disabled unless the user is at least an operator. */
+export function action(text, onclick, options = {}) {
+  return button(text, onclick, { ...options, ...(!session.can_modify && { disabled: true, title: 'Requires the operator role' }) });
 }
 
 export const time = (at) => h('time', { datetime: at, title: localTime(at) }, relativeTime(at));

@@ -16,9 +16,7 @@ const fractionDone = (task) => (task.total > 0 ? Math.min(task.done / task.total
 const progressBar = (task) =>
   bar(fractionDone(task), toneOf(task.state), { role: 'progressbar', 'aria-label': 'Progress', 'aria-valuenow': Math.floor(100 * fractionDone(task)) });
 
-const describeSelection = (task) => (task.kind === 'move' ? [['Queues', task.pattern], ['To', task.to]] : describeSelector(task.selector));
-
-const doneLabels = { redrive: 'Redriven', discard: 'Discarded', move: 'Moved' };
+const doneLabels = { redrive: 'Redriven', discard: 'Discarded' };
 
 export const taskTable = (tasks) => table({
   rows: tasks,
@@ -30,7 +28,7 @@ export const taskTable = (tasks) => table({
       style: 'main',
       cell: (t) => [
         h('a', { href: href('tasks', {}, t.id) }, `${label(t.kind)} ${t.id}`),
-        h('small.clamp', describeSelection(t).map(([name, value], i) => [i > 0 && ' · ', `${name}: `, value])),
+        h('small.clamp', describeSelector(t.selector).map(([name, value], i) => [i > 0 && ' · ', `${name}: `, value])),
       ],
     },
     { name: 'State', cell: (t) => stateBadge(t.state) },
@@ -49,7 +47,7 @@ function liveWithCauses(signal, options) {
 }
 
 export const tasksPage = ({ signal }) => [
-  pageHeader({ title: 'Tasks', description: 'Bulk redrives, discards and moves between brokers. They run in the mesh and survive restarts.' }),
+  pageHeader({ title: 'Tasks', description: 'Bulk redrives and discards. They run in the mesh and survive restarts.' }),
   liveWithCauses(signal, {
     interval: 2000,
     load: () => get('/tasks', {}, signal),
@@ -78,7 +76,6 @@ export function taskPage({ id, signal }) {
 function taskActions(task) {
   const change = (verb, body) => post(`/tasks/${encodeURIComponent(task.id)}/${verb}`, body);
   const isPaused = task.state === 'paused';
-  const adminOnly = task.kind === 'move'; // resuming a move requires the role that starting one does
   const resume = () => openDialog({
     title: isPaused ? 'Resume the task' : 'Change the rate',
     content: [
@@ -96,14 +93,14 @@ function taskActions(task) {
     submit: () => change('cancel').then(() => 'Cancelled the task'),
   });
   return [
-    isPaused ? action('Resume', resume, { symbol: 'play', style: 'primary', adminOnly }) : action('Pause', () => perform(() => change('pause').then(() => 'Paused the task')), { symbol: 'pause' }),
+    isPaused ? action('Resume', resume, { symbol: 'play', style: 'primary' }) : action('Pause', () => perform(() => change('pause').then(() => 'Paused the task')), { symbol: 'pause' }),
     action('Cancel', cancel, { symbol: 'close', style: 'danger' }),
-    !isPaused && action('Change rate', resume, { adminOnly }),
+    !isPaused && action('Change rate', resume),
   ];
 }
 
 function render(task) {
-  const remaining = task.kind === 'move' && task.state === 'completed' ? 0 : Math.max(task.total - task.done - (task.refused ?? 0) - (task.unconfirmed ?? 0), 0);
+  const remaining = Math.max(task.total - task.done - (task.refused ?? 0) - (task.unconfirmed ?? 0), 0);
   const { message_ids: ids, filter, ...selector } = task.selector ?? {};
   const matching = href('dead-letters', { ...selector, filter: filter && JSON.stringify(filter) });
   const estimate = task.state === 'running' && task.rate > 0 && `About ${duration(Math.max((1000 * remaining) / task.rate, 1000))} left`;
@@ -115,13 +112,12 @@ function render(task) {
       { name: 'Remaining', value: number(remaining), note: estimate },
       task.kind === 'redrive' && { name: 'Failed again', value: count(task.failed_again, 'bad'), note: task.max_failed_percent < 100 && `Pauses above ${task.max_failed_percent}%` },
       task.refused > 0 && { name: 'Refused', value: count(task.refused, 'warn'), note: 'Skipped, or their unique keys are held' },
-      task.kept > 0 && { name: 'Kept in the mesh', value: number(task.kept), note: 'To preserve their order, due times, edits or joins' },
       task.unconfirmed > 0 && { name: 'Unconfirmed', value: count(task.unconfirmed, 'warn'), note: 'May have been processed' },
       { name: 'Rate', value: task.rate ? number(task.rate) : 'Unlimited', note: task.rate > 0 && 'messages per second' },
     ].filter(Boolean)),
     h('div.columns',
-      card({ title: 'Selection', actions: task.kind !== 'move' && h('a', { href: matching }, 'Show dead letters') },
-        facts([...describeSelection(task), ['Limit', task.limit && number(task.limit)], ['Timeline', ids?.length === 1 && messageLink(ids[0])]])),
+      card({ title: 'Selection', actions: h('a', { href: matching }, 'Show dead letters') },
+        facts([...describeSelector(task.selector), ['Limit', task.limit && number(task.limit)], ['Timeline', ids?.length === 1 && messageLink(ids[0])]])),
       card({ title: 'Details' }, facts([['Started by', task.actor], ['Started', timestamp(task.created_at)], ['Updated', timestamp(task.updated_at)]]))),
   ];
 }
