@@ -357,5 +357,5 @@ func (d *dlqShard) replace(old editSnapshot, edited *message.Message, q *editReq
 	}
 	d.remove(old.letter)
 	d.pendingRemoval[e.ID]++ // keeps the dead letter's FIFO group blocked until the commit
-	d.writes.busy, d.writes.editing = true, e.ID
+	d.writes.busy = true
 }

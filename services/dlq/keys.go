@@ -113,8 +113,7 @@ func (c *redriveCheck) query(ctx context.Context) error {
 		}
 	}
 	clear(c.unchecked)
-	_, err := c.skips.query(ctx, c.admit)
-	return err
+	return c.skips.query(ctx, c.admit)
 }
 
 // run calls apply on the shard's goroutine. While apply responds with collected keys instead of a result, run

@@ -33,19 +33,19 @@ func (c *skipCheck) add(at location, run int64) {
 	c.unchecked[at.Queue] = append(c.unchecked[at.Queue], shardhost.ItemRef{ID: at.ID, Run: run})
 }
 
-// query requests the state of the added dead letters from the routers, and reports whether any of them is skipped.
-func (c *skipCheck) query(ctx context.Context, admit admitFunc) (found bool, err error) {
+// query requests the state of the added dead letters from the routers.
+func (c *skipCheck) query(ctx context.Context, admit admitFunc) error {
 	defer clear(c.unchecked)
 	for queue, items := range c.unchecked {
 		reply, err := admit(ctx, shardhost.DLQAdmitRequest{Queue: queue, Items: items})
 		if err != nil {
-			return found, err
+			return err
 		}
 		for _, id := range reply.Skipped {
-			c.skipped[location{id, queue}], found = true, true
+			c.skipped[location{id, queue}] = true
 		}
 	}
-	return found, nil
+	return nil
 }
 
 // annotate sets the field Skipped of letters, which were added. Dead letters stay readable without a router, so it
@@ -57,7 +57,7 @@ func (c *skipCheck) annotate(ctx context.Context, shard *shardhost.Shard[*dlqSha
 	ctx, cancel := context.WithTimeout(ctx, skipQueryTimeout)
 	defer cancel()
 	if admit, err := shardhost.Query(ctx, shard, func(d *dlqShard) admitFunc { return d.admit }); err == nil {
-		_, _ = c.query(ctx, admit)
+		_ = c.query(ctx, admit)
 	}
 	for i := range letters {
 		id, _ := uuid.Parse(letters[i].MessageID) // the shard has formatted it

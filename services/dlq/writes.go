@@ -34,7 +34,6 @@ type location struct {
 // it is being written, so a concurrent write could not find it or recognize its duplicate.
 type writeQueue struct {
 	busy    bool
-	editing protocol.MessageID // zero unless the write in progress is an edit
 	waiting []func()
 }
 
