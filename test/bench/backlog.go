@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Rows that targets refer to.
+// Rows that indicators refer to.
 const (
 	residentRow = "peak RSS per message"
 	peakRow     = "peak RSS"

@@ -36,14 +36,14 @@ func TestLeaderShares_CountCommittedWrites(t *testing.T) {
 	}
 }
 
-func TestReport_JudgesLeastBalancedRound(t *testing.T) {
+func TestReport_ShowsLeastBalancedRound(t *testing.T) {
 	r := &report{scenarios: scenarios(full), systems: systems}
 	sc := &r.scenarios[slices.IndexFunc(r.scenarios, func(s scenario) bool { return s.name == "queues-256" })]
 	for _, shares := range [][]float64{{40, 30, 30}, {50, 30, 20}, {34, 33, 33}} {
 		r.add(sc, system{name: meshCluster}, []float64{1}, cost{Messages: 10, Writes: 2, LeaderShares: shares})
 	}
 	out := strings.Join(strings.Fields(r.String()), " ")
-	for _, want := range []string{"| 5.00 | 50.0, 30.0, 20.0 |", "| below 45.0% | 50.0 | missed |"} {
+	for _, want := range []string{"| 5.00 | 50.0, 30.0, 20.0 |", "largest share of leader writes | 50.0% |"} {
 		if !strings.Contains(out, want) {
 			t.Errorf("report does not contain %q:\n%s", want, r)
 		}

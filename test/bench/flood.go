@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// Rows of the flood scenario that its target compares.
+// Rows of the flood scenario that its indicator compares.
 const (
 	sameShardRow  = "p50, same shard"
 	otherShardRow = "p50, other shard"

@@ -103,15 +103,15 @@ func TestReport_RendersResultsAndCosts(t *testing.T) {
 	out := r.String()
 	for _, want := range []string{
 		"50,000 (40,000–100,000)", "100,000 (90,000–110,000)", "2.00 (1.10–2.25) of raw", "0.50",
-		"4,096 in flight: ratio to raw", "2.00 (1.10–2.25) | missed", "fsynced within 2 minutes", "1.00", "3.00", "4.00",
-		"at least 0.95", "reached | at least 1.50 | missed",
+		"4,096 in flight: ratio to raw", "| 2.00 (1.10–2.25) ", "fsynced within 2 minutes", "1.00", "3.00", "4.00",
+		"pipeline: ratio to raw JetStream", "| 1.20 ",
 	} {
 		if !strings.Contains(out, want) {
 			t.Errorf("report does not contain %q:\n%s", want, out)
 		}
 	}
-	if strings.Contains(out, "at least 30,000/s") {
-		t.Error("report lists a target that was not measured")
+	if strings.Contains(out, "| redrive ") {
+		t.Error("report lists an indicator that was not measured")
 	}
 
 	const ofBroker = "broker µs"
@@ -125,21 +125,8 @@ func TestReport_RendersResultsAndCosts(t *testing.T) {
 	}
 }
 
-func TestTarget_JudgesBounds(t *testing.T) {
-	for _, c := range []struct {
-		target target
-		want   string
-	}{
-		{target{atLeast: 2}, "reached"}, {target{atLeast: 3}, "missed"}, {target{below: 3}, "reached"}, {target{below: 2}, "missed"}, {target{}, noValue},
-	} {
-		if bound, got := c.target.evaluate(2); got != c.want {
-			t.Errorf("2 against the bound %q: got %s, want %s", bound, got, c.want)
-		}
-	}
-}
-
-func TestWorkloads_MeasureTheirTargets(t *testing.T) {
-	for _, a := range targets {
+func TestWorkloads_MeasureTheirIndicators(t *testing.T) {
+	for _, a := range indicators {
 		if a.workload == "" {
 			continue
 		}

@@ -57,7 +57,7 @@ func (r *report) String() string {
 	fmt.Fprintf(&s, "\nRounds: %d, and %d for tracing. Values are median (min–max); ratios are the median of the per-round ratios.\n\n",
 		r.Settings.Rounds, tracingRoundFactor*r.Settings.Rounds)
 	r.durabilities().writeTo(&s)
-	for _, t := range []table{r.costs(), r.leaderTable(), r.targetTable()} {
+	for _, t := range []table{r.costs(), r.leaderTable(), r.indicatorTable()} {
 		if len(t) > 1 {
 			s.WriteString("\n")
 			t.writeTo(&s)

@@ -16,7 +16,7 @@ import (
 type runCommand struct {
 	Broker    string        `help:"Compare Waybill with direct use of this broker (${brokers}), started from deploy/brokers." placeholder:"NAME"`
 	Quick     bool          `help:"Run one short round with fewer queues and messages."`
-	Workloads []string      `help:"Measure only what the targets of these workloads need (all, or ${workloads})." placeholder:"NAME" xor:"selection"`
+	Workloads []string      `help:"Measure only what these workloads need (all, or ${workloads})." placeholder:"NAME" xor:"selection"`
 	Only      []string      `help:"Run only these scenarios (${scenarios})."                            placeholder:"NAME" xor:"selection"`
 	Peers     string        `help:"Also measure the job queues of this program, which make bench-peers builds." placeholder:"FILE" type:"existingfile"`
 	Systems   []string      `help:"Measure only these systems (${systems})."                                placeholder:"NAME"`

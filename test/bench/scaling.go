@@ -37,9 +37,9 @@ func scalingScenario(nodes, shards int) scenario {
 	return sc
 }
 
-// scalingTarget compares one row of two scaling scenarios.
-func scalingTarget(workload, scenario, base, load string) target {
-	return target{
+// scalingIndicator compares one row of two scaling scenarios.
+func scalingIndicator(workload, scenario, base, load string) indicator {
+	return indicator{
 		workload: workload, title: fmt.Sprintf("%s, %s: ratio to %s", scenario, load, base),
 		of: cell{scenario, meshCluster, load}, per: cell{base, meshCluster, load},
 	}

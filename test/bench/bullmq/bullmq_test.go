@@ -1,7 +1,6 @@
 //go:build integration
 
-// Package bullmq_test compares waybill-worker with BullMQ on Redis. Run it with `make bench-bullmq`. A missed target is
-// reported but does not fail the run, because the rates depend on the machine.
+// Package bullmq_test compares waybill-worker with BullMQ on Redis. Run it with `make bench-bullmq`.
 package bullmq_test
 
 import (
@@ -21,8 +20,6 @@ import (
 )
 
 var messages = flag.Int("messages", 20_000, "number of jobs in each measurement; the pipeline has a third as many items")
-
-const targetRatio = 2.0
 
 func TestMain(m *testing.M) { harness.Main(m) }
 
@@ -57,9 +54,6 @@ func BenchmarkBullMQ(b *testing.B) {
 			b.ReportMetric(harness.Median(theirs), "bullmq/s")
 			b.ReportMetric(harness.Median(ratios), "ratio")
 			b.Log("ratio", harness.Summarize(ratios))
-			if harness.Median(ratios) < targetRatio {
-				b.Logf("target missed: %.2f times BullMQ's rate, want at least %.1f", harness.Median(ratios), targetRatio)
-			}
 		})
 	}
 }

@@ -1,8 +1,7 @@
 //go:build integration
 
 // Package celery_test compares the Python worker command with Celery on Redis (`make bench-celery`), and with its own
-// --in-process mode (`make bench-python`). A missed target is reported but does not fail the run, because the rates depend
-// on the machine.
+// --in-process mode (`make bench-python`).
 package celery_test
 
 import (
@@ -17,11 +16,6 @@ import (
 )
 
 var messages = flag.Int("messages", 10_000, "number of handler runs in each measurement")
-
-const (
-	targetRatio          = 5
-	targetInProcessRatio = 0.6
-)
 
 func TestMain(m *testing.M) { harness.Main(m) }
 
@@ -46,9 +40,6 @@ func BenchmarkCelery(b *testing.B) {
 			b.ReportMetric(harness.Median(theirs), "celery/s")
 			b.ReportMetric(harness.Median(ratios), "ratio")
 			b.Log("ratio", harness.Summarize(ratios))
-			if harness.Median(ratios) < targetRatio {
-				b.Logf("target missed: %.2f times Celery's rate, want at least %d", harness.Median(ratios), targetRatio)
-			}
 		})
 	}
 }
@@ -71,9 +62,6 @@ func BenchmarkProcesses(b *testing.B) {
 	b.ReportMetric(harness.Median(localRates), "in-process/s")
 	b.ReportMetric(harness.Median(ratios), "ratio")
 	b.Log("ratio", harness.Summarize(ratios))
-	if harness.Median(ratios) < targetInProcessRatio {
-		b.Logf("target missed: %.2f times the rate of --in-process, want at least %g", harness.Median(ratios), targetInProcessRatio)
-	}
 }
 
 // measure returns the items per second with which a system's worker finishes a backlog.

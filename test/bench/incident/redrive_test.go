@@ -5,7 +5,6 @@ package incident_test
 import (
 	"context"
 	"fmt"
-	"math"
 	"slices"
 	"strconv"
 	"sync"
@@ -18,13 +17,11 @@ import (
 )
 
 const (
-	targetRateError = 0.1
-	targetSlowdown  = 2
 	probeInterval   = 5 * time.Millisecond
 	redriveDuration = 10 * time.Second // of a throttled redrive, if there are enough dead letters
 )
 
-// redriveRates are in messages per second. The last redrive is unthrottled and has no target.
+// redriveRates are in messages per second. The last redrive is unthrottled.
 var redriveRates = []int{1_000, 10_000, 0}
 
 // measureRedrives runs a task at each rate. It reports the rate at which workers receive the messages,
@@ -69,12 +66,6 @@ func (in *incident) measureRedrives(b *testing.B) {
 			b.ReportMetric(idle, "ms-p99-idle")
 			b.ReportMetric(busy, "ms-p99-during")
 			b.ReportMetric(busy/idle, "ratio")
-			if rate > 0 && math.Abs(achieved/float64(rate)-1) > targetRateError {
-				b.Logf("target missed: redrove %.0f messages per second, want %d within 10%%", achieved, rate)
-			}
-			if rate > 0 && busy/idle > targetSlowdown {
-				b.Logf("target missed: the p99 latency of another queue is %.1f times as high, want at most %d", busy/idle, targetSlowdown)
-			}
 		})
 	}
 }

@@ -1,8 +1,7 @@
 //go:build integration
 
-// Package recovery_test measures how long the mesh takes to recover from a fault, and
-// compares each time with its target. Run it with `make bench-recovery`. A missed target
-// is reported but does not fail the run, because the times depend on the machine.
+// Package recovery_test measures how long the mesh takes to recover from a fault.
+// Run it with `make bench-recovery`.
 package recovery_test
 
 import (
@@ -17,10 +16,7 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-const (
-	target = 10 * time.Second // until every shard stores and delivers messages again
-	shards = 16
-)
+const shards = 16
 
 func TestMain(m *testing.M) { harness.Main(m) }
 
@@ -90,10 +86,6 @@ func measure(b *testing.B, m *harness.Mesh, round func(*probe) time.Duration) {
 	}
 	b.ReportMetric(0, "ns/op")
 	b.ReportMetric(worst.Seconds(), "s-measured")
-	b.ReportMetric(target.Seconds(), "s-target")
-	if worst > target {
-		b.Logf("target missed: recovery took %v, want at most %v", worst.Round(time.Millisecond), target)
-	}
 }
 
 // probe checks that every shard stores and delivers messages. It runs a worker on one queue of each

@@ -21,7 +21,6 @@ func BenchmarkScrub(b *testing.B) {
 	const (
 		rounds, turn = 30, time.Second
 		backlogMiB   = 320
-		target       = 0.95
 	)
 	var sides [2]*scrubSide
 	for i, env := range [][]string{{"WAYBILL_SCRUB_RATE=0"}, nil} {
@@ -41,9 +40,6 @@ func BenchmarkScrub(b *testing.B) {
 	b.ReportMetric(0, "ns/op")
 	b.ReportMetric(float64(sides[0].handled.Load())/(rounds*turn).Seconds(), "msgs/s-without")
 	b.ReportMetric(ratio, "ratio")
-	if ratio < target {
-		b.Logf("target missed: scrubbing leaves %.3f of the throughput, want at least %v", ratio, target)
-	}
 }
 
 // scrubSide is a mesh with a worker in each of scrubExecutions executions.

@@ -10,14 +10,6 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// Targets for the longest publish or delivery stall.
-const (
-	plannedTarget = 2 * time.Second
-	serviceTarget = 7 * time.Second
-	nodeTarget    = 15 * time.Second
-	linkTarget    = 30 * time.Second
-)
-
 // BenchmarkStall measures the longest stall that SDK clients with default settings see when one part of
 // a three-node cluster fails. The victim leads the meta group and the lease and registry buckets, and
 // both clients are connected to it. With "embedded" it also owns a third of the shards. With "external",
@@ -26,21 +18,20 @@ const (
 func BenchmarkStall(b *testing.B) {
 	type node = harness.Node
 	for _, c := range []struct {
-		name   string
-		target time.Duration
-		fail   func(*node)
+		name string
+		fail func(*node)
 	}{
-		{"planned-restart", plannedTarget, (*node).Restart},
-		{"node-crash", nodeTarget, (*node).Kill},
-		{"node-hang", nodeTarget, (*node).Freeze},
-		{"partition", nodeTarget, (*node).Isolate},
-		{"broken-link", linkTarget, func(n *node) {
+		{"planned-restart", (*node).Restart},
+		{"node-crash", (*node).Kill},
+		{"node-hang", (*node).Freeze},
+		{"partition", (*node).Isolate},
+		{"broken-link", func(n *node) {
 			peer := n.Others()[0]
 			n.Block(peer)
 			peer.Block(n)
 		}},
-		{"partition-outbound", nodeTarget, func(n *node) { n.Block(n.Others()...) }},
-		{"partition-inbound", nodeTarget, func(n *node) {
+		{"partition-outbound", func(n *node) { n.Block(n.Others()...) }},
+		{"partition-inbound", func(n *node) {
 			for _, peer := range n.Others() {
 				peer.Block(n)
 			}
@@ -48,7 +39,7 @@ func BenchmarkStall(b *testing.B) {
 	} {
 		for _, deployment := range []string{"embedded", "external"} {
 			b.Run(deployment+"/"+c.name, func(b *testing.B) {
-				measureStall(b, c.target, func(t testing.TB) (string, func()) {
+				measureStall(b, func(t testing.TB) (string, func()) {
 					nodes := harness.StartNodes(t, harness.NodeOptions{Proxied: true, NATSOnly: deployment == "external"})
 					if deployment == "external" {
 						harness.StartExternal(t, nodes.URL, map[string]int{"router": 2, "retry": 2, "dlq": 2, "registry": 2})
@@ -60,14 +51,14 @@ func BenchmarkStall(b *testing.B) {
 		}
 	}
 	b.Run("embedded/rolling-upgrade", func(b *testing.B) {
-		measureStall(b, plannedTarget, func(t testing.TB) (string, func()) {
+		measureStall(b, func(t testing.TB) (string, func()) {
 			harness.Binary(t) // compiling during the measurement would distort it
 			nodes := harness.StartNodes(t, harness.NodeOptions{Configure: func(n *node) { n.Build = harness.Baseline(t) }})
 			return nodes.URL, func() { nodes.Roll(harness.Current, func() {}) }
 		})
 	})
 	b.Run("external/service-crash", func(b *testing.B) {
-		measureStall(b, serviceTarget, func(t testing.TB) (string, func()) {
+		measureStall(b, func(t testing.TB) (string, func()) {
 			nodes := harness.StartNodes(t, harness.NodeOptions{NATSOnly: true})
 			return nodes.URL, harness.StartExternal(t, nodes.URL, map[string]int{"router": 2}).Instance("router-1").Kill
 		})
@@ -76,8 +67,8 @@ func BenchmarkStall(b *testing.B) {
 
 // BenchmarkStallBehindBalancer is like BenchmarkStall for clients that reach the nodes only through HAProxy.
 func BenchmarkStallBehindBalancer(b *testing.B) {
-	measure := func(b *testing.B, target time.Duration, fail func(*harness.Node)) {
-		measureStall(b, target, func(t testing.TB) (string, func()) {
+	measure := func(b *testing.B, fail func(*harness.Node)) {
+		measureStall(b, func(t testing.TB) (string, func()) {
 			nodes, balancer := harness.StartBalancedNodes(t)
 			victim := nodes.ConcentrateLeaders()
 			unpin := balancer.Pin(victim)
@@ -87,13 +78,13 @@ func BenchmarkStallBehindBalancer(b *testing.B) {
 			}
 		})
 	}
-	b.Run("planned-restart", func(b *testing.B) { measure(b, plannedTarget, (*harness.Node).Restart) })
-	b.Run("partition", func(b *testing.B) { measure(b, nodeTarget, (*harness.Node).Isolate) })
+	b.Run("planned-restart", func(b *testing.B) { measure(b, (*harness.Node).Restart) })
+	b.Run("partition", func(b *testing.B) { measure(b, (*harness.Node).Isolate) })
 }
 
 // measureStall injects one fault into a new cluster. Use -count to repeat it. start returns the URL for
 // the clients and the function that injects the fault.
-func measureStall(b *testing.B, target time.Duration, start func(testing.TB) (url string, fail func())) {
+func measureStall(b *testing.B, start func(testing.TB) (url string, fail func())) {
 	url, fail := start(b)
 	meter := harness.StartStallMeter(b, url, 0)
 	fail()
@@ -102,10 +93,6 @@ func measureStall(b *testing.B, target time.Duration, start func(testing.TB) (ur
 	b.ReportMetric(0, "ns/op")
 	b.ReportMetric(stalls.Publish.Seconds(), "s-publish")
 	b.ReportMetric(stalls.Delivery.Seconds(), "s-delivery")
-	b.ReportMetric(target.Seconds(), "s-target")
-	if worst := max(stalls.Publish, stalls.Delivery); worst > target {
-		b.Logf("target missed: the longest stall was %v, want at most %v", worst.Round(time.Millisecond), target)
-	}
 	if len(stalls.Problems) > 0 || stalls.Repeats > 0 {
 		b.Logf("the clients noticed the fault: %d repeated deliveries, problems: %q", stalls.Repeats, stalls.Problems)
 	}

@@ -1,7 +1,6 @@
 //go:build integration
 
-// Package results_test measures the cost of keeping and looking up results. Run it with `make bench-results`. A missed
-// target is reported but does not fail the run, because the times depend on the machine.
+// Package results_test measures the cost of keeping and looking up results. Run it with `make bench-results`.
 package results_test
 
 import (
@@ -105,7 +104,7 @@ func BenchmarkResults(b *testing.B) {
 		plain.run(b, *manyResults/turns)
 		many.run(b, *manyResults/turns)
 	}
-	report("throughput with results", plain.took.Seconds()/many.took.Seconds(), "at least 0.7",
+	report("throughput with results", plain.took.Seconds()/many.took.Seconds(),
 		fmt.Sprintf("%.0f against %.0f jobs/s", float64(*manyResults)/many.took.Seconds(), float64(*manyResults)/plain.took.Seconds()))
 
 	_, err := many.client.WaitMessage(b.Context(), many.handles[len(many.handles)-1])
@@ -117,17 +116,17 @@ func BenchmarkResults(b *testing.B) {
 	slices.Sort(times[0])
 	slices.Sort(times[1])
 	slow, fast := times[0][lookups/2], times[1][lookups/2]
-	report(fmt.Sprintf("median lookup among %d results", *manyResults), slow.Seconds()/fast.Seconds(), "at most 2", fmt.Sprintf("%v against %v among %d", slow, fast, fewResults))
+	report(fmt.Sprintf("median lookup among %d results", *manyResults), slow.Seconds()/fast.Seconds(), fmt.Sprintf("%v against %v among %d", slow, fast, fewResults))
 
 	plain.took, many.took = 0, 0
 	for range turns { // the queue now reaches its byte limit, and each new result evicts one
 		plain.run(b, *manyResults/turns)
 		many.run(b, *manyResults/turns)
 	}
-	report("throughput with results, second half", plain.took.Seconds()/many.took.Seconds(), "at least 0.7",
+	report("throughput with results, second half", plain.took.Seconds()/many.took.Seconds(),
 		fmt.Sprintf("%.0f against %.0f jobs/s", float64(*manyResults)/many.took.Seconds(), float64(*manyResults)/plain.took.Seconds()))
 }
 
-func report(row string, ratio float64, target, details string) {
-	fmt.Fprintf(os.Stdout, "%-40s %.2f (target: %s; %s)\n", row, ratio, target, details)
+func report(row string, ratio float64, details string) {
+	fmt.Fprintf(os.Stdout, "%-40s %.2f (%s)\n", row, ratio, details)
 }

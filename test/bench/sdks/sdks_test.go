@@ -1,8 +1,7 @@
 //go:build integration
 
 // Package sdks_test compares the Python and TypeScript SDKs with their language's raw JetStream client.
-// Run it with `make bench-sdks`. A missed target is reported but does not fail the run, because the rates
-// depend on the machine.
+// Run it with `make bench-sdks`.
 package sdks_test
 
 import (
@@ -20,7 +19,6 @@ import (
 var messages = flag.Int("messages", 100_000, "number of messages in each measurement")
 
 const (
-	targetRatio  = 1
 	inFlight     = 1000 // unconfirmed publishes, and unacknowledged deliveries
 	payloadBytes = 128
 )
@@ -77,15 +75,11 @@ func compare(b *testing.B, command func(arg string) *exec.Cmd) {
 		}
 	}
 	b.ReportMetric(0, "ns/op")
-	b.ReportMetric(targetRatio, "target-ratio")
 	for unit, values := range samples {
 		b.ReportMetric(harness.Median(values), unit)
 	}
 	for _, operation := range []string{"publish", "consume"} {
 		b.Log(operation, "ratio", harness.Summarize(samples[operation+"-ratio"]))
-		if ratio := harness.Median(samples[operation+"-ratio"]); ratio < targetRatio {
-			b.Logf("target missed: %s reached %.2f times the raw client's rate, want at least %d", operation, ratio, targetRatio)
-		}
 	}
 }
 
