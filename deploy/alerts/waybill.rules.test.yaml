@@ -527,9 +527,7 @@ tests:
     interval: 1m
     input_series:
       - {series: 'waybill_queue_messages_ratio{service="router"}', values: '0.9x20'}
-      - {series: 'waybill_queue_bytes_ratio{service="router"}', values: '0.2x20'}
-      - {series: 'waybill_total_messages_ratio{service="router"}', values: '0x20'}
-      - {series: 'waybill_total_bytes_ratio{service="router"}', values: '0.85x20'}
+      - {series: 'waybill_queue_bytes_ratio{service="router"}', values: '0.85x20'}
     alert_rule_test:
       - eval_time: 15m
         alertname: WaybillQuotaNearlyFull
@@ -539,9 +537,9 @@ tests:
               summary: '90% of limits.queue_messages are used.'
               description: 'At the limit, publishes are rejected with QUOTA_EXCEEDED. Find the full queue with `waybill queue ls`, then start workers, redrive or discard dead letters, or raise the limit.'
               runbook: docs/how-to/runbooks.md#waybillquotanearlyfull
-          - exp_labels: {severity: warning, limit: total_bytes}
+          - exp_labels: {severity: warning, limit: queue_bytes}
             exp_annotations:
-              summary: '85% of limits.total_bytes are used.'
+              summary: '85% of limits.queue_bytes are used.'
               description: 'At the limit, publishes are rejected with QUOTA_EXCEEDED. Find the full queue with `waybill queue ls`, then start workers, redrive or discard dead letters, or raise the limit.'
               runbook: docs/how-to/runbooks.md#waybillquotanearlyfull
   - name: WaybillQuotaNearlyFull does not fire
@@ -549,8 +547,6 @@ tests:
     input_series:
       - {series: 'waybill_queue_messages_ratio{service="router"}', values: '0.8x20'}
       - {series: 'waybill_queue_bytes_ratio{service="router"}', values: '0x20'}
-      - {series: 'waybill_total_messages_ratio{service="router"}', values: '0.5x20'}
-      - {series: 'waybill_total_bytes_ratio{service="router"}', values: '0x20'}
     alert_rule_test:
       - eval_time: 15m
         alertname: WaybillQuotaNearlyFull

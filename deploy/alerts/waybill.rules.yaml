@@ -213,7 +213,7 @@ groups:
           description: 'Free disk space, or reduce the backlog by starting workers and by redriving or discarding dead letters. When the space runs out, publishes are rejected but other operations continue.'
           runbook: docs/how-to/runbooks.md#waybilldisknearlyfull
       - alert: WaybillQuotaNearlyFull
-        expr: 'max by (limit) (label_replace(waybill_queue_messages_ratio, "limit", "queue_messages", "", "") or label_replace(waybill_queue_bytes_ratio, "limit", "queue_bytes", "", "") or label_replace(waybill_total_messages_ratio, "limit", "total_messages", "", "") or label_replace(waybill_total_bytes_ratio, "limit", "total_bytes", "", "")) > 0.8'
+        expr: 'max by (limit) (label_replace(waybill_queue_messages_ratio, "limit", "queue_messages", "", "") or label_replace(waybill_queue_bytes_ratio, "limit", "queue_bytes", "", "")) > 0.8'
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -263,12 +263,10 @@ type ShardLoad struct {
 	Publishers map[uint32]Usage `json:"publishers,omitempty"`
 }
 
-// Load gives the live messages and bytes in the shards that an instance owns.
+// Load gives the memory and storage usage of the shards that an instance owns.
 type Load struct {
 	Service  string `json:"service"`
 	Instance string `json:"instance"`
-	Messages int64  `json:"messages"`
-	Bytes    int64  `json:"bytes"`
 	// MemoryLimit is the instance's memory limit in bytes, or 0 if it is unknown.
 	MemoryLimit int64 `json:"memory_limit,omitempty"`
 	// Shards holds the shards that the instance owns, by name.

@@ -19,6 +19,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/shard/shardhost/shardhosttest"
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/internal/storage/layout"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -256,7 +257,15 @@ func TestService_ReportsQueuesAndStats(t *testing.T) {
 		t.Fatal(err)
 	}
 	m.HandOver(newDelayedMessage("retry-00", queueOf(1), time.Hour), newDelayedMessage("retry-01", queueOf(1), time.Hour), newDelayedMessage("retry-01", queueOf(2), time.Hour))
-	meshtest.Eventually(t, "a load of three messages", func() bool { return nextLoad(t, loads).Messages == 3 })
+	meshtest.Eventually(t, "a load of three messages", func() bool {
+		var memory int64
+		for _, shard := range nextLoad(t, loads).Shards {
+			for _, usage := range shard.Queues {
+				memory += usage.Memory
+			}
+		}
+		return memory == ledger.EstimateUsage(3, 0).Memory
+	})
 
 	page := request[wire.QueuesPage](t, m, wire.OpDelayedQueues.Subject, wire.QueuesRequest{Execution: "e1"})
 	if page.Instance != "one" || len(page.Queues) != 1 || page.More {

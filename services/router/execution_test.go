@@ -53,9 +53,9 @@ func ackWithFollowUps(m *nats.Msg, n int) *nats.Msg {
 
 // stallFollowUps fills a limit of 8 messages and its reserve. Of the 14 messages of the execution e1, two are
 // follow-ups that the router then cannot store.
-func (f *fixture) stallFollowUps(limits router.Limits) {
+func (f *fixture) stallFollowUps() {
 	f.Helper()
-	f.startRouter("a", func(o *router.Options) { o.Limits = limits })
+	f.startRouter("a", func(o *router.Options) { o.Limits.QueueMessages = 8 })
 	p := f.startWorker(queueOf("r"), nil)
 	p.setReport(nil)
 	f.mustPublish("r")
@@ -74,21 +74,16 @@ func (f *fixture) stallFollowUps(limits router.Limits) {
 
 func TestFollowUps_StallBeyondReserveWithoutAttempts(t *testing.T) {
 	t.Parallel()
-	for name, limits := range map[string]router.Limits{"queue": {QueueMessages: 8}, "mesh": {TotalMessages: 8}} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			f := newFixture(t)
-			f.stallFollowUps(limits)
-			f.startWorker(queueOf("next"), nil).acknowledgeAll()
-			f.awaitSuccess(14)
-		})
-	}
+	f := newFixture(t)
+	f.stallFollowUps()
+	f.startWorker(queueOf("next"), nil).acknowledgeAll()
+	f.awaitSuccess(14)
 }
 
 func TestCancel_DiscardsStalledFollowUps(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	f.stallFollowUps(router.Limits{QueueMessages: 8})
+	f.stallFollowUps()
 	got := f.execution(wire.ExecutionRequest{Cancel: true, WaitMs: testTimeout.Milliseconds()})
 	if want := (protocol.ExecutionCounts{Published: 12, Acknowledged: 1, Discarded: 11}); got.ExecutionCounts != want {
 		t.Errorf("got %+v, want %+v", got, want)

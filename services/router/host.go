@@ -194,32 +194,11 @@ func (h *host) routeWorkerReply(m *nats.Msg) {
 	}
 }
 
-// load returns the messages and bytes in this router's shards.
-func (h *host) load() (messages, bytes int64) {
-	for sh := range h.owned {
-		shardMessages, shardBytes := sh.Load()
-		messages, bytes = messages+shardMessages, bytes+shardBytes
-	}
-	return messages, bytes
-}
-
-func (h *host) loadReport() wire.Load {
-	load := wire.Load{Service: serviceName, Instance: h.env.Instance, MemoryLimit: h.memoryLimit, Shards: map[string]wire.ShardLoad{}}
-	load.Messages, load.Bytes = h.load()
-	for sh := range h.owned {
-		load.Shards[sh.Name()] = wire.ShardLoad{Usage: sh.Usage()}
-	}
-	return load
-}
-
 // publishLoad publishes this router's load report.
 func (h *host) publishLoad() {
-	load := h.loadReport()
+	load := wire.Load{Service: serviceName, Instance: h.env.Instance, MemoryLimit: h.memoryLimit, Shards: map[string]wire.ShardLoad{}}
 	for sh := range h.owned {
-		if reported, ok := load.Shards[sh.Name()]; ok {
-			reported.Publishers = sh.LargestPublishers()
-			load.Shards[sh.Name()] = reported
-		}
+		load.Shards[sh.Name()] = wire.ShardLoad{Usage: sh.Usage(), Publishers: sh.LargestPublishers()}
 	}
 	h.env.Limits.Tracker.ReportPublishers(load)
 	if err := h.env.PublishJSON(wire.SubjectLoad, "", load); err != nil {
@@ -231,7 +210,7 @@ func (h *host) publishLoad() {
 func (h *host) receiveLoad(m *nats.Msg) {
 	var load wire.Load
 	if json.Unmarshal(m.Data, &load) == nil && (load.Service != serviceName || load.Instance != h.env.Instance) {
-		h.env.Limits.RecordPeer(load)
+		h.env.Limits.Tracker.Report(load)
 	}
 }
 
@@ -251,7 +230,13 @@ func (h *host) Outage() string { return h.env.Leases.Outage() }
 func (h *host) AcceptsFrames() bool { return h.env.Conn.MaxPayload() >= frame.MaxPublishesSize }
 
 func (h *host) ProcessStats() admin.ProcessStats {
-	return admin.ProcessStats{Load: h.loadReport(), Workers: len(h.view.Workers.All()), Superseded: h.env.Superseded.Load(), Refused: h.env.Replier.Refused()}
+	stats := admin.ProcessStats{Service: serviceName, Workers: len(h.view.Workers.All()), Superseded: h.env.Superseded.Load(), Refused: h.env.Replier.Refused()}
+	for sh := range h.owned {
+		messages, bytes := sh.Load()
+		stats.Messages += messages
+		stats.Bytes += bytes
+	}
+	return stats
 }
 
 // ready replies to a readiness request with the reasons, if any, why this router is not ready.

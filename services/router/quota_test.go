@@ -2,6 +2,7 @@ package router_test
 
 import (
 	"encoding/json"
+	"strings"
 	"testing"
 
 	"github.com/nats-io/nats.go"
@@ -93,4 +94,29 @@ func TestDefaultQuota_CountsDeadLettersAgainstTheirQueue(t *testing.T) {
 		t.Errorf("got %v, want QUOTA_EXCEEDED", refused)
 	}
 	f.mustPublish("other")
+}
+
+func TestStorageLimit_CountsOtherServices(t *testing.T) {
+	t.Parallel()
+	const quota = 1 << 20
+	f := newFixture(t)
+	f.startRouter("a", func(o *router.Options) { o.Limits.StorageBytes = 3 * quota })
+	reportDeadLetters := func(quotas int64) {
+		load, err := json.Marshal(wire.Load{Service: "dlq", Instance: "a", Shards: map[string]wire.ShardLoad{
+			"dlq-00": {Usage: wire.Usage{Storage: quotas * quota}},
+		}})
+		f.must(err)
+		f.must(f.nc.Publish(wire.SubjectLoad, load))
+		f.await("the load report", func() bool {
+			stats, err := mesh.Request[wire.Stats](f.timeoutContext(), f.nc, wire.OpStats.Subject, protocol.Empty{})
+			f.must(err)
+			return int64(stats.Gauges["storage_quota_ratio"]) == quotas
+		})
+	}
+	reportDeadLetters(2)
+	if _, refused := f.publish("r"); refused == nil || refused.Code != protocol.CodeQuotaExceeded || !strings.Contains(refused.Message, "limits.storage_bytes") {
+		t.Fatalf("got %v, want QUOTA_EXCEEDED that names limits.storage_bytes", refused)
+	}
+	reportDeadLetters(0)
+	f.mustPublish("r")
 }

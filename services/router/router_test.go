@@ -41,31 +41,6 @@ func TestQueueLimit_RefusesOnlyPublishes(t *testing.T) {
 	f.mustPublish("r") // the queue is below its limit again
 }
 
-func TestTotalLimit_CountsOtherServices(t *testing.T) {
-	t.Parallel()
-	f := newFixture(t)
-	f.startRouter("a", func(o *router.Options) { o.Limits = router.Limits{TotalMessages: 10} })
-	for i := range 6 {
-		f.mustPublish(spreadRoute(i))
-	}
-	body := []byte(`{"service":"dlq","instance":"dlq-a","messages":4}`)
-	f.must(f.nc.Publish(wire.SubjectLoad, body))
-	f.await("the dead letters to be counted", func() bool {
-		stats, err := mesh.Request[wire.Stats](f.timeoutContext(), f.nc, wire.OpStats.Subject, protocol.Empty{})
-		f.must(err)
-		return stats.Gauges["total_messages_ratio"] == 1
-	})
-	if _, refused := f.publish("full"); refused == nil || refused.Code != protocol.CodeQuotaExceeded {
-		t.Fatalf("got %v, want QUOTA_EXCEEDED", refused)
-	}
-	p := f.startWorker(queueOf(spreadRoute(0)), nil)
-	p.reply(p.next(), protocol.Acknowledged)
-	f.await("the quota to be freed", func() bool {
-		_, refused := f.publish(spreadRoute(0))
-		return refused == nil
-	})
-}
-
 func TestByteLimit_CountsStagedPublishes(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)

@@ -141,7 +141,7 @@ func New(o Options) (*Service, error) {
 	if o.StallThreshold < stall.MinThreshold {
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid stall threshold %v: must be at least %v", o.StallThreshold, stall.MinThreshold)
 	}
-	if err := cmp.Or(layout.CheckShards(o.Shards), layout.CheckShards(o.DefaultShards), scope.CheckToken(o.Instance)); err != nil {
+	if err := cmp.Or(o.Limits.Validate(), layout.CheckShards(o.Shards), layout.CheckShards(o.DefaultShards), scope.CheckToken(o.Instance)); err != nil {
 		return nil, err
 	}
 	if o.NewBroker == nil {

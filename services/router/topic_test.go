@@ -98,12 +98,12 @@ func TestTopic_PublishThroughEitherRouter(t *testing.T) {
 }
 
 // One full queue refuses the publish for all subscribers, so that none misses a message. A body
-// that several queues share counts once toward the byte limit.
+// that several queues share counts once toward the storage quota.
 func TestTopic_EnforcesLimits(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	const size = 1000
-	f.startRouter("a", func(o *router.Options) { o.Limits = router.Limits{QueueMessages: 5, TotalBytes: 10 * size} })
+	const size, quota = 40_000, 1 << 20
+	f.startRouter("a", func(o *router.Options) { o.Limits = router.Limits{QueueMessages: 5, StorageBytes: 3 * quota} })
 	for i := range 10 {
 		queue := "news::observer:" + strconv.Itoa(i)
 		f.subscriber("news", queue, protocol.KindObserve).deregister()
@@ -123,8 +123,8 @@ func TestTopic_EnforcesLimits(t *testing.T) {
 			t.Fatal(refused)
 		}
 	}
-	if _, refused := f.publishTopic("other", make([]byte, 2*size)); refused == nil || refused.Code != protocol.CodeQuotaExceeded {
-		t.Errorf("above the mesh limit: got %v, want QUOTA_EXCEEDED", refused)
+	if _, refused := f.publishTopic("other", make([]byte, quota-9*size)); refused == nil || refused.Code != protocol.CodeQuotaExceeded {
+		t.Errorf("above the storage quota: got %v, want QUOTA_EXCEEDED", refused)
 	}
 	for i := range 10 {
 		if q := f.queueNamed("news::observer:" + strconv.Itoa(i)); q.Ready != 5 || q.Bytes != 5*size {

@@ -74,7 +74,7 @@ func (s *Service) wire(context.Context) error {
 	h := &host{env: env, version: o.Version, loads: ledger.NewLoadReporter(), memoryLimit: o.MemoryLimit}
 	s.host = h
 	env.Builtin = builtin.New(protocol.DurabilityMemory, env.HandoverTargets.Of) // publish receipts report the weakest durability until the storage has been inspected
-	env.Limits = limits.NewEnforcer(o.Limits, o.MemoryLimit, h.load)
+	env.Limits = limits.NewEnforcer(o.Limits, o.MemoryLimit)
 	env.Limits.PerUser = natsauth.Required(s.conn)
 	env.Leases = lease.NewManager(lease.Options{
 		Conn: s.ledgerConn, Service: serviceName, Ledgers: o.Shards, DefaultLedgers: o.DefaultShards, Instance: o.Instance,

@@ -139,8 +139,10 @@ func limitKeys(o *Options) []config.Key {
 	return []config.Key{
 		limit("queue_messages", "Maximum number of messages per queue", &o.Limits.QueueMessages),
 		limit("queue_bytes", "Maximum number of bytes per queue", &o.Limits.QueueBytes),
-		limit("total_messages", "Maximum number of ready, delayed and dead messages in the mesh", &o.Limits.TotalMessages),
-		limit("total_bytes", "Maximum number of bytes in the mesh", &o.Limits.TotalBytes),
+		{
+			Name: "storage_bytes", Kind: config.Number, Default: int64(0), Max: math.MaxInt64, Set: into(&o.Limits.StorageBytes),
+			Doc: "Lowers the storage limit to this many bytes, at least 1048576. A third of that limit is the storage quota. With 0, the limit is derived from the storage of NATS.",
+		},
 		{
 			Name: "execution_routes", Kind: config.Number, Default: int64(router.DefaultExecutionRoutes), Min: 1, Max: math.MaxInt32,
 			Doc: "Maximum number of routes per execution. An execution that already has more keeps them.", Set: into(&o.Limits.ExecutionRoutes),

@@ -35,13 +35,12 @@ max_payload: 4
 limits:
   queue_messages: 5
   queue_bytes: 6
-  total_messages: 7
-  total_bytes: 8
+  storage_bytes: 7000000
   execution_routes: 9
 `, &o)
 	want := up.Options{
 		Data: "kept", Listen: "127.0.0.1:1", HTTP: "localhost:0", Sync: up.Sync(2 * time.Minute), Drain: 3 * time.Second,
-		MaxPayload: 4, Limits: router.Limits{QueueMessages: 5, QueueBytes: 6, TotalMessages: 7, TotalBytes: 8, ExecutionRoutes: 9},
+		MaxPayload: 4, Limits: router.Limits{QueueMessages: 5, QueueBytes: 6, StorageBytes: 7_000_000, ExecutionRoutes: 9},
 		Seed: config.Document{},
 	}
 	if o.Change = nil; err != nil || !reflect.DeepEqual(o, want) {
@@ -91,6 +90,7 @@ func TestReadConfig_ErrorNamesFileLineAndKey(t *testing.T) {
 		"data: x\n\nfrob: 1\n":                            "line 3, key frob: unknown key",
 		"limits:\n  queue_bytes: many\n":                  "line 2, key limits.queue_bytes: ",
 		"limits:\n  queue_bytes: -1\n":                    "line 2, key limits.queue_bytes: invalid value -1: must be an integer from 0",
+		"limits:\n  storage_bytes: 10\n":                  "line 2, key limits.storage_bytes: invalid storage limit 10: must be at least 1048576 bytes",
 		"limits: 3\n":                                     "line 1, key limits: must be a mapping",
 		"limits:\n  queue_bytes: 1\n  more: 2":            "line 3, key limits.more: unknown key",
 		"sync: never\n":                                   "line 1, key sync: ",

@@ -133,7 +133,7 @@ func (o Options) withDefaults() Options {
 
 // check returns INVALID_ARGS if a process setting of o is invalid, whatever the settings that o omits. It reads no file.
 func (o Options) check() error {
-	_, routerErr := router.New(router.Options{Shards: o.Shards, StallThreshold: o.StallThreshold})
+	_, routerErr := router.New(router.Options{Shards: o.Shards, StallThreshold: o.StallThreshold, Limits: o.Limits})
 	_, gatewayErr := gateway.New(gateway.Options{AllowedHosts: o.AllowedHosts, TraceURL: o.TraceURL, WebhookAllow: o.WebhookAllow, WebhookDeny: o.WebhookDeny})
 	return cmp.Or(layout.CheckReplicas(o.Replicas), daemon.CheckShutdownDelay(o.ShutdownDelay), routerErr, gatewayErr, natsserver.CheckNode(o.Name, o.clusterAddresses()))
 }

@@ -60,7 +60,7 @@ func (b *budget) fits(held, cost, user int64) bool {
 // stopped service still counts. It is safe for concurrent use.
 type Tracker struct {
 	memory, storage budget
-	storageNode     atomic.Value // a string; see SetStorageNode
+	storageRemedy   atomic.Pointer[string]
 	// reported is the usage of the delayed messages and dead letters of the largest queues, as
 	// reported by other instances.
 	reported   atomic.Pointer[map[string]wire.Usage]
@@ -75,6 +75,7 @@ type Tracker struct {
 // A limit of 0 means unknown.
 func NewTracker(memoryLimit int64) *Tracker {
 	t := &Tracker{memoryLimit: memoryLimit, shards: map[string]*Shard{}}
+	t.SetStorageRemedy("raise the storage limit")
 	t.summarize()
 	return t
 }
@@ -82,15 +83,8 @@ func NewTracker(memoryLimit int64) *Tracker {
 // SetStorage sets the number of bytes that the logs may occupy in total.
 func (t *Tracker) SetStorage(capacity int64) { t.storage.limit.Store(max(1, capacity/storageDivisor)) }
 
-// SetStorageNode sets the cluster node whose disk determines the storage quota, for errors. It may be empty.
-func (t *Tracker) SetStorageNode(name string) { t.storageNode.Store(name) }
-
-func (t *Tracker) storageRemedy() string {
-	if node, _ := t.storageNode.Load().(string); node != "" {
-		return "give NATS more storage on node " + node
-	}
-	return "give NATS more storage"
-}
+// SetStorageRemedy sets the text with which a refusal explains how to raise the storage quota.
+func (t *Tracker) SetStorageRemedy(remedy string) { t.storageRemedy.Store(&remedy) }
 
 // Quotas returns the memory quota and the storage quota of the mesh, in bytes. Zero means unknown.
 func (t *Tracker) Quotas() wire.Usage {
@@ -189,7 +183,7 @@ func (s *Shard) Admit(destination string, held, cost wire.Usage, share Share) er
 	}
 	mayOverdraw := share.User == "" && t.storage.fitsOverdraft(held.Storage, cost.Storage) // a user has its minimum share instead
 	if !mayOverdraw && !t.storage.fits(held.Storage, cost.Storage, user.Storage) {
-		return t.storage.exceeded("storage", destination, held.Storage, share.User, user.Storage, t.storageRemedy())
+		return t.storage.exceeded("storage", destination, held.Storage, share.User, user.Storage, *t.storageRemedy.Load())
 	}
 	s.memory.Add(cost.Memory)
 	s.storage.Add(cost.Storage)

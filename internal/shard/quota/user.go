@@ -66,7 +66,6 @@ func MinimumShareRatio(user, used, limit int64) float64 {
 
 // publisherReports is an immutable copy of the publishers' usage in the latest load reports.
 type publisherReports struct {
-	sum     wire.Usage
 	total   map[uint32]wire.Usage
 	byShard map[*Shard]map[uint32]wire.Usage
 }
@@ -86,18 +85,10 @@ func (t *Tracker) summarizePublishers() {
 	for _, s := range t.shards {
 		reports.byShard[s] = s.publishers
 		for publisher, usage := range s.publishers {
-			reports.sum = reports.sum.Add(usage)
 			reports.total[publisher] = reports.total[publisher].Add(usage)
 		}
 	}
 	t.publishers.Store(reports)
-}
-
-// UsageOfOthers returns the reported usage of all publishers except the given one.
-func (t *Tracker) UsageOfOthers(publisher uint32) wire.Usage {
-	reports := t.publishers.Load()
-	own := reports.total[publisher]
-	return wire.Usage{Memory: reports.sum.Memory - own.Memory, Storage: reports.sum.Storage - own.Storage}
 }
 
 // UsageElsewhere returns the reported usage of a publisher in all shards of the mesh except s.

@@ -196,23 +196,19 @@ func (h *Host[O]) totalsOf(owner O) totals {
 // enforce quotas.
 func reportLoad[O Owner[O]](ctx context.Context, b *Set[O], nc *nats.Conn, load wire.Load) error {
 	type shard struct {
-		name            string
-		messages, bytes int64
-		load            wire.ShardLoad
+		name string
+		load wire.ShardLoad
 	}
 	shards, _, err := queryAll(ctx, b.All(), func(owner O) shard {
 		l := owner.Ledger()
-		messages, bytes := l.Live()
 		now := meshtime.Now().UnixNano()
-		return shard{l.Name(), messages, bytes, wire.ShardLoad{Usage: l.Usage(now), Queues: l.LargestQueues(), Publishers: l.LargestAccounts(now)}}
+		return shard{l.Name(), wire.ShardLoad{Usage: l.Usage(now), Queues: l.LargestQueues(), Publishers: l.LargestAccounts(now)}}
 	})
 	if err != nil {
 		return err
 	}
 	load.Shards = make(map[string]wire.ShardLoad, len(shards))
 	for _, s := range shards {
-		load.Messages += s.messages
-		load.Bytes += s.bytes
 		load.Shards[s.name] = s.load
 	}
 	body, err := json.Marshal(load)

@@ -119,13 +119,19 @@ func TestQueueQuota_CountsDelayedMessages(t *testing.T) {
 	}
 }
 
-func TestTotalQuota_CountsDelayedAndDeadMessages(t *testing.T) {
+func TestStorageLimit_CountsDelayedAndDeadMessages(t *testing.T) {
 	t.Parallel()
-	m := startWith(t, "limits: {total_messages: 4}")
+	m := startWith(t, "limits: {storage_bytes: 3145728}") // one queue may fill three quarters of a quota of 1 MiB
 	c := m.Connect()
 	h := newManualHandler()
 	for range 4 { // before any fails, because two services count a message while it moves between them
-		publish(t, c, "e", "r", []byte("x"))
+		publish(t, c, "e", "r", make([]byte, 200_000))
+	}
+	if _, err := c.Publish(t.Context(), client.Queue("e", "r"), nil); protocol.CodeOf(err) != protocol.CodeQuotaExceeded || !strings.Contains(err.Error(), "raise limits.storage_bytes") {
+		t.Fatalf("got %v, want QUOTA_EXCEEDED that names limits.storage_bytes", err)
+	}
+	if got := m.Metric("waybill_storage_quota_ratio"); got < 1 {
+		t.Errorf("got a storage quota ratio of %v, want at least 1", got)
 	}
 	work(t, c, "e", "r", h.run, client.Backoff(time.Hour))
 	for _, end := range []error{errOnPurpose, errOnPurpose, client.Reject(errOnPurpose), client.Reject(errOnPurpose)} {
@@ -136,7 +142,7 @@ func TestTotalQuota_CountsDelayedAndDeadMessages(t *testing.T) {
 		q := m.Queue("e", "r")
 		return q.Delayed == 2 && q.Dead == 2
 	})
-	harness.Await(t, "the mesh is full", func() bool {
+	harness.Await(t, "the queue to be full", func() bool {
 		full := overQuota(t, c, "r")
 		if !full { // the router's view may lag, because services exchange their usage once per second
 			h.next(t)
@@ -151,7 +157,7 @@ func TestTotalQuota_CountsDelayedAndDeadMessages(t *testing.T) {
 		h.next(t)
 		h.results <- nil
 	}
-	harness.Await(t, "the quota to be free", func() bool { return !overQuota(t, c, "other") })
+	harness.Await(t, "the quota to be free", func() bool { return !overQuota(t, c, "r") })
 }
 
 func TestRouteLimit_RefusesSubscriptionAndDeadLettersEmitter(t *testing.T) {

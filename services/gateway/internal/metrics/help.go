@@ -63,8 +63,6 @@ var gaugeHelp = map[string]string{
 	"disk_available_bytes":     "Disk space available for new messages, in bytes. It is the least that any router reports.",
 	"queue_messages_ratio":     "Fraction of limits.queue_messages used by the fullest queue; 0 if the limit is not set.",
 	"queue_bytes_ratio":        "Fraction of limits.queue_bytes used by the fullest queue; 0 if the limit is not set.",
-	"total_messages_ratio":     "Fraction of limits.total_messages used by the mesh; 0 if the limit is not set.",
-	"total_bytes_ratio":        "Fraction of limits.total_bytes used by the mesh; 0 if the limit is not set.",
 	"memory_quota_ratio":       "Fraction of the memory quota used by the fullest queue or topic. Publishes to it are refused at 1.",
 	"storage_quota_ratio":      "Fraction of the storage quota used by the fullest queue or topic. Publishes to it are refused at 1.",
 }

@@ -45,7 +45,6 @@ func (f *flags) service(log *slog.Logger) (daemon.Service, error) {
 type limits struct {
 	QueueMessages   int64 `help:"Maximum messages in one queue; further publishes are refused. The default is unlimited." placeholder:"N"`
 	QueueBytes      int64 `help:"Maximum bytes of messages in one queue. The default is unlimited." placeholder:"N"`
-	TotalMessages   int64 `help:"Maximum messages in all queues together. The default is unlimited." placeholder:"N"`
-	TotalBytes      int64 `help:"Maximum bytes of messages in all queues together. The default is unlimited." placeholder:"N"`
+	StorageBytes    int64 `help:"Storage limit in bytes, at least 1048576, if it is lower than the storage of NATS. A third of it is the storage quota. The default is the storage of NATS." placeholder:"N"`
 	ExecutionRoutes int64 `help:"Maximum routes in one execution. The default is 2000." placeholder:"N"`
 }

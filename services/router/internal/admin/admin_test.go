@@ -193,7 +193,7 @@ func newFixture(t *testing.T) *fixture {
 	f.Messages = &Messages{Shard: f.shard, Brokers: pool, Conn: new(shardtest.Conn)}
 	f.owned = []ReportShard{&fakeShard{err: publish.ErrShardMoving}, f.shard}
 	f.held = f.owned
-	f.Reports = &Reports{Pool: pool, Host: f, Limits: limits.NewEnforcer(limits.Limits{}, 1<<30, func() (int64, int64) { return 0, 0 })}
+	f.Reports = &Reports{Pool: pool, Host: f, Limits: limits.NewEnforcer(limits.Limits{}, 1<<30)}
 	return f
 }
 
@@ -204,7 +204,7 @@ func (*fixture) Outage() string                             { return "" }
 func (*fixture) AcceptsFrames() bool                        { return true }
 
 func (*fixture) ProcessStats() ProcessStats {
-	return ProcessStats{Load: wire.Load{Messages: 100}, Refused: 7}
+	return ProcessStats{Messages: 100, Refused: 7}
 }
 
 // stored returns a message that failed and is due at the given time.

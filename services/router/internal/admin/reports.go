@@ -86,7 +86,8 @@ type Reports struct {
 
 // ProcessStats holds the statistics of a router as a whole.
 type ProcessStats struct {
-	Load                wire.Load
+	Service             string
+	Messages, Bytes     int64 // in the ledgers of its shards
 	Workers             int
 	Superseded, Refused uint64
 }

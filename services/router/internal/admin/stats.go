@@ -35,19 +35,19 @@ func (r *Reports) Stats(ctx context.Context, _ protocol.Empty) (wire.Stats, erro
 	sum.Counters.All[ledger.Refused] += process.Refused
 	stats := wire.Stats{
 		ShardCoverage: r.coverage(s),
-		Service:       process.Load.Service, Instance: r.Instance, Version: r.Version,
+		Service:       process.Service, Instance: r.Instance, Version: r.Version,
 		Counters: namedCounters(&sum.Counters), Routes: sum.Counters.ByRoute(),
 		Depths: sum.Depths.ByRoute(sum.Counters.Owners), RouteOwners: sum.Counters.RouteOwners(),
 		Gauges: map[string]float64{
 			"shards":                   float64(len(found)),
 			"queues":                   float64(sum.Queues),
 			"workers":                  float64(process.Workers),
-			"messages_ready":           float64(process.Load.Messages + sum.Remote.Live + sum.Remote.Ready - sum.InHandover - sum.InFlight - sum.Delayed),
+			"messages_ready":           float64(process.Messages + sum.Remote.Live + sum.Remote.Ready - sum.InHandover - sum.InFlight - sum.Delayed),
 			"messages_paused":          float64(pausedReady),
 			"messages_incompatible":    float64(incompatible),
 			"messages_in_flight":       float64(sum.InFlight),
 			"messages_in_handover":     float64(sum.InHandover),
-			"stored_bytes":             float64(process.Load.Bytes),
+			"stored_bytes":             float64(process.Bytes),
 			"queues_without_consumers": float64(sum.WithoutConsumers),
 			"queues_paused":            float64(sum.Paused),
 			"stalled_seconds":          sum.Stalled.Seconds(),

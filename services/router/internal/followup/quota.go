@@ -31,7 +31,7 @@ const (
 	failedDelay = time.Second
 )
 
-var errRetainedLimit = protocol.Errorf(protocol.CodeQuotaExceeded, "the results and once keys of the execution fill three quarters of the memory quota, the storage quota or limits.total_bytes")
+var errRetainedLimit = protocol.Errorf(protocol.CodeQuotaExceeded, "the results and once keys of the execution fill three quarters of the memory quota or the storage quota")
 
 // assignUser sets the user who is charged for b, and returns the Publisher and Owner of its follow-ups. That is the user
 // of the execution, because a worker can serve several tenants.

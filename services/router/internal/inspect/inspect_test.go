@@ -23,7 +23,7 @@ import (
 func newInspector(f *shardtest.Fixture) *Inspector {
 	return &Inspector{
 		Outbox: new(outbox.Outbox),
-		Clock:  &f.Clock, Ledger: f.Ledger, Limits: limits.NewEnforcer(limits.Limits{QueueMessages: 4}, 1<<30, nil),
+		Clock:  &f.Clock, Ledger: f.Ledger, Limits: limits.NewEnforcer(limits.Limits{QueueMessages: 4}, 1<<30),
 		Stores: &f.Stores, Queues: &f.Queues, Tracker: new(delivery.Tracker), Bindings: new(topic.Bindings), DepthCache: new(brokerpool.DepthCache),
 		Stalls:       new(stall.Detector),
 		LedgerCounts: func() shardhost.Counts { return shardhost.Counts{} },

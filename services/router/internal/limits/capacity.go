@@ -9,8 +9,8 @@ import (
 // QueueCapacity returns the lowest of the quotas and limits on the backlog of a queue, or math.MaxInt64 if none applies.
 func (e *Enforcer) QueueCapacity() (messages, bytes int64) {
 	quotas, l := e.Tracker.Quotas(), e.Limits
-	return lowestLimit(quotas.Memory/ledger.EstimateUsage(1, 0).Memory, l.QueueMessages, l.TotalMessages),
-		lowestLimit(quotas.Storage, l.QueueBytes, l.TotalBytes)
+	return lowestLimit(quotas.Memory/ledger.EstimateUsage(1, 0).Memory, l.QueueMessages),
+		lowestLimit(quotas.Storage, l.QueueBytes)
 }
 
 func lowestLimit(limits ...int64) int64 {

@@ -4,15 +4,12 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"strings"
 	"testing"
-	"testing/synctest"
-	"time"
 
 	"github.com/waybill-mq/waybill/internal/shard/lease"
 	"github.com/waybill-mq/waybill/internal/shard/quota"
 	"github.com/waybill-mq/waybill/internal/storage/jslog"
-	"github.com/waybill-mq/waybill/internal/storage/ledger"
-	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -37,51 +34,36 @@ func TestCheckQueue_RefusesAtLimit(t *testing.T) {
 
 func isRefusal(err error) bool { return protocol.CodeOf(err) == protocol.CodeQuotaExceeded }
 
-func TestCheckMesh_CountsLatestReportOfLivePeers(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		e := NewEnforcer(Limits{TotalMessages: 10, TotalBytes: 100}, 1<<30, func() (int64, int64) { return 2, 20 })
-		expect := func(messages, size int64, refused bool) {
-			t.Helper()
-			if err := e.CheckMesh(messages, size, quota.Share{}); isRefusal(err) != refused {
-				t.Errorf("%d messages of %d bytes: got %v, want refused = %t", messages, size, err, refused)
-			}
+func TestValidate_RefusesTinyStorageLimit(t *testing.T) {
+	for bytes, want := range map[int64]protocol.Code{0: "", minStorageBytes: "", minStorageBytes - 1: protocol.CodeInvalidArgs, -1: protocol.CodeInvalidArgs} {
+		if got := protocol.CodeOf(Limits{StorageBytes: bytes}.Validate()); got != want {
+			t.Errorf("%d bytes: got the code %q, want %q", bytes, got, want)
 		}
-		e.RecordPeer(wire.Load{Service: "dlq", Instance: "a", Messages: 9, Bytes: 90})
-		e.RecordPeer(wire.Load{Service: "dlq", Instance: "a", Messages: 3, Bytes: 30})
-		e.RecordPeer(wire.Load{Service: "retry", Instance: "a", Messages: 3, Bytes: 30})
-		expect(2, 20, false)
-		expect(3, 20, true)
-		expect(2, 21, true)
-		if got := e.Gauges(wire.Usage{})["total_bytes_ratio"]; got != 0.8 {
-			t.Errorf("got total_bytes_ratio %v, want 0.8", got)
-		}
-		<-time.After(peerLoadTTL + 1)
-		expect(8, 80, false)
-	})
+	}
 }
 
-func TestCheckMesh_ExceedsTotalOnlyAsFarAsOtherUsersDo(t *testing.T) {
+func TestStorageBytes_OnlyLowersStorageLimit(t *testing.T) {
+	const disk = 300 << 20
 	for name, c := range map[string]struct {
-		user                 string
-		used, ofOthers, want int64
+		configured, wantQuota int64
+		measureErr            error
+		wantRemedy            string
 	}{
-		"without users":           {"", 990, 0, 10},
-		"one user":                {"a", 990, 0, 10},
-		"own unreported reserve":  {"a", 1200, 0, 0},
-		"publishes of another":    {"a", 990, 990, 10},
-		"outdated report":         {"a", 1000, 1200, 0},
-		"small excess of another": {"a", 1010, 1010, 9},
-		"minimum share":           {"a", 1250, 1250, 27},
+		"not set":        {0, disk / 3, nil, "more storage on node b"},
+		"lower":          {30 << 20, 10 << 20, nil, "raise limits.storage_bytes"},
+		"higher":         {2 * disk, disk / 3, nil, "more storage on node b"},
+		"never measured": {30 << 20, 10 << 20, errors.New("timeout"), "raise limits.storage_bytes"},
 	} {
-		var got int64
-		e := NewEnforcer(Limits{TotalMessages: 1000}, 0, func() (int64, int64) { return c.used + got, 0 })
-		accounts := map[uint32]wire.Usage{message.PublisherHash("b"): ledger.EstimateUsage(c.ofOthers, 0)}
-		e.Tracker.ReportPublishers(wire.Load{Shards: map[string]wire.ShardLoad{"router-00": {Publishers: accounts}}})
-		for e.CheckMesh(1, 0, quota.Share{User: c.user, Usage: ledger.EstimateUsage(got+1, 0)}) == nil {
-			got++
+		f := newStorageFixture("")
+		f.enforcer = NewEnforcer(Limits{StorageBytes: c.configured}, 1<<30)
+		f.space.Capacity, f.space.CapacityNode, f.err = disk, "b", c.measureErr
+		f.Prime(t.Context())
+		if got := f.enforcer.Tracker.Quotas().Storage; got != c.wantQuota {
+			t.Errorf("%s: got a storage quota of %d, want %d", name, got, c.wantQuota)
 		}
-		if got != c.want {
-			t.Errorf("%s: got %d publishes, want %d", name, got, c.want)
+		err := f.enforcer.Tracker.Own("shard").Admit("q", wire.Usage{}, wire.Usage{Storage: disk}, quota.Share{})
+		if !isRefusal(err) || !strings.Contains(err.Error(), c.wantRemedy) {
+			t.Errorf("%s: got %v, want a refusal with the remedy %q", name, err, c.wantRemedy)
 		}
 	}
 }
@@ -98,7 +80,7 @@ type storageFixture struct {
 
 func newStorageFixture(declaredSync string) *storageFixture {
 	f := &storageFixture{space: wire.DiskSpace{Free: 1 << 30, Total: 1 << 30}}
-	f.StorageMonitor = NewStorageMonitor(NewEnforcer(Limits{}, 1<<30, nil), StorageOptions{
+	f.StorageMonitor = NewStorageMonitor(NewEnforcer(Limits{}, 1<<30), StorageOptions{
 		Measure:       func(context.Context) (wire.DiskSpace, error) { return f.space, f.err },
 		Stream:        func() lease.StreamStorage { return f.stream },
 		SetDurability: func(d string) { f.durability = d },
@@ -112,7 +94,7 @@ func TestStorageMonitor_KeepsReserveFree(t *testing.T) {
 	half := jslog.Headroom(f.space) / 2
 	expect := func(when string, refused bool) {
 		t.Helper()
-		if err := f.enforcer.CheckMesh(1, half, quota.Share{}); isRefusal(err) != refused {
+		if err := f.enforcer.CheckDisk(half); isRefusal(err) != refused {
 			t.Errorf("%s: got %v, want refused = %t", when, err, refused)
 		}
 	}
@@ -153,13 +135,10 @@ func TestStorageMonitor_ReportsDurability(t *testing.T) {
 }
 
 func TestCheckSpare_LeavesHalfOfEachLimit(t *testing.T) {
-	for _, l := range []Limits{{QueueBytes: 100}, {TotalMessages: 100}, {TotalBytes: 100}} {
-		e := NewEnforcer(l, 0, func() (int64, int64) { return 40, 40 })
-		if fits, exceeds := e.CheckSpare(wire.Usage{}, 40, 10, 10), e.CheckSpare(wire.Usage{}, 40, 11, 11); fits != nil || !isRefusal(exceeds) {
-			t.Errorf("%+v: got %v and %v, want only the second to be refused", l, fits, exceeds)
-		}
+	e := NewEnforcer(Limits{QueueBytes: 100}, 1<<20)
+	if fits, exceeds := e.CheckSpare(wire.Usage{}, 40, 10, 10), e.CheckSpare(wire.Usage{}, 40, 11, 11); fits != nil || !isRefusal(exceeds) {
+		t.Errorf("got %v and %v, want only the second to be refused", fits, exceeds)
 	}
-	e := NewEnforcer(Limits{}, 1<<20, func() (int64, int64) { return 0, 0 })
 	if err := e.CheckSpare(wire.Usage{Memory: 1 << 20}, 0, 1, 1); !isRefusal(err) {
 		t.Errorf("above half of the memory quota: got %v, want a refusal", err)
 	}

@@ -108,8 +108,7 @@ func (m *StorageMonitor) apply(measured wire.DiskSpace) {
 	if m.opts.Stream().Memory {
 		capacity = quota.MemoryStoreSize(m.enforcer.memoryLimit)
 	}
-	m.enforcer.Tracker.SetStorage(capacity)
-	m.enforcer.Tracker.SetStorageNode(measured.CapacityNode)
+	m.enforcer.setStorageLimit(capacity, measured.CapacityNode)
 	m.enforcer.reserve.free.Store(measured.Free)
 	hadHeadroom := m.enforcer.reserve.headroom.Swap(headroom) > 0
 	if first := !m.enforcer.reserve.measured.Swap(true); headroom <= 0 && (first || hadHeadroom) {

@@ -66,7 +66,7 @@ type Admission interface {
 	// CheckSpill returns QUOTA_EXCEEDED unless the mesh has ample room to take over n messages of q, which
 	// have size bytes in total, from a remote broker.
 	CheckSpill(q *Queue, n, size int64) error
-	// Fullness returns how full the quotas and totals are for the user of an execution, whose publishes are refused at 1.
+	// Fullness returns how full the quotas are for the user of an execution, whose publishes are refused at 1.
 	Fullness(execution string) float64
 }
 

@@ -77,6 +77,6 @@ func (s *Env) PublishJSON(subject, reply string, body any) error {
 
 // ShardQuota returns the memory and storage that one shard may use.
 func (s *Env) ShardQuota() wire.Usage {
-	quota, shards := s.Limits.Quotas(), int64(s.Leases.Total())
+	quota, shards := s.Limits.Tracker.Quotas(), int64(s.Leases.Total())
 	return wire.Usage{Memory: quota.Memory / shards, Storage: quota.Storage / shards}
 }

@@ -73,7 +73,7 @@ func (f *fixture) newEnv() *Env {
 		StallThreshold: time.Minute, SummaryBytes: 1 << 20, DepthSlots: make(chan struct{}, 1), Parser: fakeParser{},
 		Instance: "test", Inbox: nats.NewInbox(), WorkerInbox: workers.Inbox(nats.NewInbox()), Log: log, Conn: f.conn, Clock: clock.New(), Tracer: f.tracer,
 		Replier: publish.NewReplier(f.conn, log), Depths: new(brokerpool.DepthCache), HandoverTargets: new(Targets),
-		Limits:     limits.NewEnforcer(limits.Limits{}, 0, func() (int64, int64) { return 0, 0 }),
+		Limits:     limits.NewEnforcer(limits.Limits{}, 0),
 		Superseded: new(atomic.Uint64), ShardTasks: new(sync.WaitGroup), Latencies: latency.NewRecorder(),
 	}
 	env.Builtin = builtin.New(protocol.DurabilityMemory, env.HandoverTargets.Of)

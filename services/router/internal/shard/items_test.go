@@ -95,7 +95,7 @@ func TestSkippedDeadLetters_AreEvictedBySizeAfterReopen(t *testing.T) {
 	t.Parallel()
 	const room = 10_000
 	for size, isKept := range map[int64]bool{room / 2: true, room: false} {
-		f := newSecuredFixture(t, limits.Limits{TotalBytes: 8 * room})
+		f := newSecuredFixture(t, limits.Limits{StorageBytes: 3 * 8 * room})
 		purges := f.holdDeadLetter(size)
 		findServices := func(sh *shard) {
 			sh.env.HandoverTargets.retry.Store(1)

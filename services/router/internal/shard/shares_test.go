@@ -27,7 +27,7 @@ func newSecuredFixture(t *testing.T, l limits.Limits) *fixture {
 	t.Helper()
 	f := newFixture(t, nil)
 	f.configure = func(env *Env) {
-		env.Limits = limits.NewEnforcer(l, 2*testQuota, func() (int64, int64) { return f.Load() })
+		env.Limits = limits.NewEnforcer(l, 2*testQuota)
 		env.Limits.PerUser = true
 		env.Parser = fanOutParser{}
 	}
@@ -164,10 +164,10 @@ func TestShares_CompletionMessagesRefuseOnlyTheirUser(t *testing.T) {
 	shardtest.Equal(t, "publishes of another user", f.publishAs("b", orders, 40), 40)
 }
 
-func TestTotalBytes_CountResultsAndRefuseOnlyTheirUser(t *testing.T) {
+func TestStorageQuota_CountsResultsAndRefusesOnlyTheirUser(t *testing.T) {
 	t.Parallel()
 	const limit = 100_000
-	f := newSecuredFixture(t, limits.Limits{TotalBytes: limit})
+	f := newSecuredFixture(t, limits.Limits{StorageBytes: 3 * limit})
 	deliveries, start := f.subscribe(orders), startOrder(clientwire.ExecutionStartRequest{})
 	start.User = "a"
 	f.wantState(start, protocol.ExecutionClosed)

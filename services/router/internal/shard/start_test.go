@@ -77,12 +77,16 @@ func TestStart_StoresNothingBeyondLimit(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t, nil)
 	q := startOrder(*startOrder(clientwire.ExecutionStartRequest{}).Start)
-	for _, limit := range []*int64{&f.env.Limits.Limits.QueueMessages, &f.env.Limits.Limits.TotalMessages} {
-		f.run(func(*shard) { *limit = 1 })
-		f.wantCode(q, protocol.CodeQuotaExceeded)
-		f.wantState(getStatus, "")
-		f.run(func(*shard) { *limit = 2 })
-	}
+	f.run(func(sh *shard) { sh.env.Limits.Limits.QueueMessages = 1 })
+	f.wantCode(q, protocol.CodeQuotaExceeded)
+	f.wantState(getStatus, "")
+	f.run(func(sh *shard) {
+		sh.env.Limits.Limits.QueueMessages = 2
+		sh.env.Limits.Tracker.SetStorage(1)
+	})
+	f.wantCode(q, protocol.CodeQuotaExceeded)
+	f.wantState(getStatus, "")
+	f.env.Limits.Tracker.SetStorage(1 << 30)
 	f.wantState(q, protocol.ExecutionClosed)
 	f.run(func(sh *shard) { sh.env.Limits.Limits.QueueMessages = 1 })
 	f.wantState(q, protocol.ExecutionClosed) // a repetition needs no room

@@ -94,7 +94,7 @@ func (ad *Admission) checkQuotas(p *Publication, to []*queue.Queue) error {
 	if err := ad.Usage.Admit(cmp.Or(p.Route.Queue, p.Route.Topic), stored, cost, share); err != nil {
 		return err
 	}
-	return ad.Limits.CheckMesh(int64(len(to)), p.Size, share)
+	return ad.Limits.CheckDisk(p.Size)
 }
 
 // pendingUsage returns the usage of the records of n messages on a remote broker.
@@ -106,7 +106,7 @@ func pendingUsage(n int64) wire.Usage {
 // CheckImport returns QUOTA_EXCEEDED if the mesh has no room for n more dead letters of a queue, which
 // have size bytes in total.
 func (ad *Admission) CheckImport(queueName string, n, size int64) error {
-	if err := ad.Limits.CheckMesh(n, size, quota.Share{}); err != nil {
+	if err := ad.Limits.CheckDisk(size); err != nil {
 		return err
 	}
 	return ad.Usage.Admit(queueName, ad.Limits.Tracker.Reported(queueName), ledger.EstimateUsage(n, size), quota.Share{})
@@ -129,7 +129,7 @@ func (ad *Admission) ShareOf(user string, cost wire.Usage) quota.Share {
 	return quota.Share{User: user, Usage: ad.Usage.UsageElsewhere(owner).Add(inShard).Add(cost)}
 }
 
-// Fullness returns how full the quotas and totals are for the user of an execution, whose publishes are refused at 1.
+// Fullness returns how full the quotas are for the user of an execution, whose publishes are refused at 1.
 func (ad *Admission) Fullness(execution string) float64 {
 	return ad.Limits.Fullness(ad.ShareOf(ad.Executions.UserOf(execution), wire.Usage{}))
 }
@@ -212,8 +212,6 @@ func (ad *Admission) addStaged(p *Publication, sign int64, to ...*queue.Queue) {
 	}
 	n := sign * int64(len(to))
 	ad.addStagedForUser(p, n)
-	ad.liveEntries.Add(n)
-	ad.liveBytes.Add(sign * p.Size)
 	ad.stagedEntries += n
 	ad.stagedBytes += sign * p.Size
 }

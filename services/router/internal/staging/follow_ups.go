@@ -71,9 +71,6 @@ func (st *Stager) checkReserve(f *FollowUps, allowance quota.Allowance, held wir
 	ad := st.Admission
 	share := ad.ShareOf(f.User, wire.Usage{})
 	if allowance == quota.Reserve {
-		if err := ad.Limits.CheckTotalsReserve(share); err != nil {
-			return err
-		}
 		if memory, storage := ad.Limits.Tracker.RatiosFor(held, share); max(memory, storage) >= 1 && st.canAwaitTarget(f) {
 			allowance = quota.NoReserve
 		}

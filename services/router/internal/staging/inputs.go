@@ -65,5 +65,5 @@ func (ad *Admission) checkStart(s *Start, size int64) error {
 	messages := int64(len(s.Input))
 	cost := ledger.EstimateUsage(messages+ownEntries, size)
 	share := ad.ShareOf(s.User, cost)
-	return cmp.Or(ad.Usage.Admit(scope.ScopedName(s.Execution, "*"), wire.Usage{}, cost, share), ad.Limits.CheckMesh(max(messages, 1), size, share))
+	return cmp.Or(ad.Usage.Admit(scope.ScopedName(s.Execution, "*"), wire.Usage{}, cost, share), ad.Limits.CheckDisk(size))
 }

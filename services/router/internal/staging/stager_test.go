@@ -40,7 +40,7 @@ func newFixture(t *testing.T, l limits.Limits) *fixture {
 	f.segments = migrate.Segments{Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, OnCommitted: func() { f.stager.ReleaseHeld() }}
 	bindings := &topic.Bindings{Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Shard: &f.Fake.Shard}
 	admission := &Admission{Items: new(item.Table), Executions: f, Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues}
-	admission.Limits = limits.NewEnforcer(l, 1<<30, admission.Load)
+	admission.Limits = limits.NewEnforcer(l, 1<<30)
 	admission.Usage = admission.Limits.Tracker.Own("shard")
 	f.stager = Stager{
 		Outbox: new(outbox.Outbox), Executions: f, Clock: &f.Clock, Ledger: f.Ledger,

@@ -21,7 +21,7 @@ func main() {
 	defer cancel()
 	mesh, err := up.Start(ctx, up.Options{
 		Listen: "127.0.0.1:0", HTTP: "127.0.0.1:0", Shards: 1,
-		Limits: router.Limits{QueueMessages: 10, QueueBytes: 1 << 20, TotalMessages: 10, TotalBytes: 1 << 20},
+		Limits: router.Limits{QueueMessages: 10, QueueBytes: 1 << 20, StorageBytes: 1 << 30},
 	})
 	if err != nil {
 		log.Fatal(err)
