@@ -2,8 +2,6 @@ package wire
 
 import (
 	"encoding/json"
-
-	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // DLQEditRequest changes the payload of one dead letter. The message keeps its ID, headers, history
@@ -28,27 +26,6 @@ type DLQEditRequest struct {
 	Redrive bool `json:"redrive,omitempty"`
 	// Actor identifies the requester in the message's history. It is limited to 128 bytes.
 	Actor string `json:"actor,omitempty"`
-}
-
-// MaxDLQImport is the maximum number of dead letters in a DLQImportRequest.
-const MaxDLQImport = 1000
-
-// DLQImportRequest stores exported dead letters, which must have their headers and payloads. A dead
-// letter is skipped if its queue already has one with the same message ID, so the request may be
-// repeated.
-type DLQImportRequest struct {
-	DeadLetters []protocol.DeadLetter `json:"dead_letters"`
-	// Actor identifies the requester in the messages' histories. It is limited to 128 bytes.
-	Actor string `json:"actor,omitempty"`
-}
-
-// DLQImportReply is the reply to DLQImportRequest.
-type DLQImportReply struct {
-	Imported int64 `json:"imported"`
-	Skipped  int64 `json:"skipped"` // already in the dead-letter queue
-	// Refusal, if set, is the reason why the dead letter at index Imported + Skipped was refused.
-	// Neither that dead letter nor a later one was stored.
-	Refusal *protocol.Error `json:"refusal,omitempty"`
 }
 
 // DLQRetention limits the dead letters of each queue. A value of 0 means no limit.

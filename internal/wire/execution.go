@@ -116,8 +116,7 @@ type HoldingsReply struct {
 type Holding struct {
 	Stored    int64 `json:"stored,omitempty"`    // delayed messages or dead letters
 	Returning int64 `json:"returning,omitempty"` // in handover to the router shard
-	Imported  int64 `json:"imported,omitempty"`  // this and the following fields are totals
-	Discarded int64 `json:"discarded,omitempty"`
+	Discarded int64 `json:"discarded,omitempty"` // this field and Lost are totals
 }
 
 // ForgetOptionsRequest deletes the registry's queue options of an execution that has ended. Options that were changed
@@ -144,9 +143,6 @@ type ExecutionRecord struct {
 	Removals map[string]Removals `json:"removals,omitempty"`
 	// Elsewhere means that the retry or DLQ shard may have state of the execution, whatever the counters show.
 	Elsewhere bool `json:"elsewhere,omitempty"`
-	// Imports counts the dead letters whose import was admitted, most recently at ImportedAt.
-	Imports    int64 `json:"imports,omitempty"`
-	ImportedAt int64 `json:"imported_at,omitempty"`
 	// Completion is nil once it is published or cannot be anymore. Digest then still holds its digest.
 	Completion *Completion `json:"completion,omitempty"`
 	Digest     uint64      `json:"digest,omitempty"`

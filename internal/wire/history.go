@@ -87,7 +87,6 @@ const (
 	EventReleased = "released" // released before its due time
 	EventDiverted = "diverted" // dead-lettered along with another message of its FIFO group
 	EventEdited   = "edited"   // the payload of the dead letter was edited
-	EventImported = "imported" // imported into the dead-letter queue
 
 	EventCancelled    = "cancelled"     // deleted by HistoryEvent.Actor before it was handled
 	EventReplaced     = "replaced"      // deleted because the message HistoryEvent.ReplacedBy has the same unique key

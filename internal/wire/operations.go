@@ -135,7 +135,6 @@ var (
 	OpDLQCauses   = query[DLQCausesRequest, DLQCausesReply](clientwire.Prefix+"dlq.causes", RoleViewer)
 	OpDLQDiscard  = change[DLQOpRequest, DLQOpReply](clientwire.Prefix+"dlq.discard", RoleOperator, "dlq.discard")
 	OpDLQEdit     = change[DLQEditRequest, protocol.DeadLetter](clientwire.Prefix+"dlq.edit", RoleOperator, "dlq.edit")
-	OpDLQImport   = change[DLQImportRequest, DLQImportReply](clientwire.Prefix+"dlq.import", RoleOperator, "dlq.import")
 	OpDLQList     = query[DLQListRequest, DLQPage](clientwire.Prefix+"dlq.list", RoleViewer)
 	OpDLQQueues   = broadcast[QueuesRequest, QueuesPage](clientwire.Prefix+"dlq.queues", RoleViewer)
 	OpDLQRedrive  = change[DLQOpRequest, DLQOpReply](clientwire.Prefix+"dlq.redrive", RoleOperator, "dlq.redrive")

@@ -13,6 +13,7 @@ import (
 
 	jsonpatch "github.com/evanphx/json-patch/v5"
 	"github.com/google/uuid"
+	"github.com/nats-io/nats.go"
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/waybill-mq/waybill/internal/meshtime"
@@ -25,6 +26,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 var editRPC = rpc[editRequest, protocol.DeadLetter]{Verb: "edit", Handle: handleEdit}
@@ -35,7 +37,7 @@ type editRequest struct {
 	Limits sizeLimits `json:"limits"`
 }
 
-// sizeLimits holds the limits of an edited or imported message, in bytes.
+// sizeLimits holds the limits of an edited message, in bytes.
 type sizeLimits struct {
 	Payload int `json:"payload"` // the router's limit for publishes
 	Stored  int `json:"stored"`  // the ledger's limit for message.Message.Size
@@ -358,4 +360,16 @@ func (d *dlqShard) replace(old editSnapshot, edited *message.Message, q *editReq
 	d.remove(old.letter)
 	d.pendingRemoval[e.ID]++ // keeps the dead letter's FIFO group blocked until the commit
 	d.writes.busy = true
+}
+
+// checkJobFunction returns an error unless the headers of a job name a function that a worker can run.
+func checkJobFunction(h nats.Header) error {
+	f := clientwire.FunctionSpec{ID: h.Get(protocol.HeaderFunction), Namespace: cmp.Or(h.Get(protocol.HeaderNamespace), protocol.DefaultNamespace)}
+	switch {
+	case f.ID == "":
+		return protocol.Errorf(protocol.CodeInvalidArgs, "the message is in a job queue but has no function in the header %s: enqueue a new job instead", protocol.HeaderFunction)
+	case f.IsReserved():
+		return protocol.Errorf(protocol.CodeForbidden, "%s is a built-in function and does not accept jobs: call it directly", f.ID)
+	}
+	return cmp.Or(scope.CheckFunction(f.ID), scope.CheckNamespace(f.Namespace))
 }

@@ -74,7 +74,6 @@ func (s *Service) Start(ctx context.Context) error {
 				return s.applyOp(ctx, discard, q)
 			}),
 			mesh.Handle(m, wire.OpDLQEdit, s.edit),
-			mesh.Handle(m, wire.OpDLQImport, s.importDeadLetters),
 		)
 	})
 }

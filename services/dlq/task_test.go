@@ -41,7 +41,7 @@ func TestTasks_OverlapWithoutDuplicates(t *testing.T) {
 	}
 }
 
-// The later dead letters have older failure times, as after an import or with a slow clock. Some reach
+// The later dead letters have older failure times, as with a slow clock. Some reach
 // shards that the task has not visited yet, or that were empty at its start.
 func TestTask_IgnoresLaterArrivalsAfterFailover(t *testing.T) {
 	m := shardhosttest.Start(t)

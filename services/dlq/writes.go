@@ -14,9 +14,9 @@ var (
 	storeRPC  = rpc[shardhost.DLQStoreRequest, shardhost.DLQStoreReply]{Verb: shardhost.VerbDLQStore, Handle: handleStore}
 )
 
-// locateRequest finds the dead letters of messages.
+// locateRequest finds the dead letters of a message.
 type locateRequest struct {
-	IDs []protocol.MessageID `json:"ids"`
+	ID protocol.MessageID `json:"id"`
 }
 
 // locateReply lists the requested dead letters that a shard holds.
@@ -30,7 +30,7 @@ type location struct {
 	Queue string             `json:"queue"`
 }
 
-// writeQueue lets a shard stage one edit or import at a time. The indexes lack a dead letter while
+// writeQueue lets a shard stage one edit or transfer at a time. The indexes lack a dead letter while
 // it is being written, so a concurrent write could not find it or recognize its duplicate.
 type writeQueue struct {
 	busy    bool
@@ -71,10 +71,8 @@ func handleLocate(ctx context.Context, shard *shardhost.Shard[*dlqShard], q loca
 	return shardhost.Await(ctx, shard, func(d *dlqShard, respond func(locateReply)) {
 		d.writes.whenIdle(func() {
 			var reply locateReply
-			for _, id := range q.IDs {
-				for l := d.byID[id]; l != nil; l = l.next {
-					reply.Found = append(reply.Found, location{id, l.entry.Queue.Name})
-				}
+			for l := d.byID[q.ID]; l != nil; l = l.next {
+				reply.Found = append(reply.Found, location{q.ID, l.entry.Queue.Name})
 			}
 			respond(reply)
 		})
@@ -88,46 +86,35 @@ type storedMessage struct {
 }
 
 func handleStore(ctx context.Context, shard *shardhost.Shard[*dlqShard], q shardhost.DLQStoreRequest) (reply shardhost.DLQStoreReply, err error) {
-	all := make([]storedMessage, len(q.DeadLetters))
-	for i, encoded := range q.DeadLetters {
-		if all[i].Message, all[i].meta, err = shardhost.DecodeDeadLetter(encoded); err != nil {
-			return reply, err
-		}
+	var m storedMessage
+	if m.Message, m.meta, err = shardhost.DecodeDeadLetter(q.DeadLetter); err != nil {
+		return reply, err
 	}
-	reply.Stored, err = shardhost.AwaitResult(ctx, shard, func(d *dlqShard, respond func(int64, error)) {
-		d.writes.whenIdle(func() { d.store(all, q.FromBroker, respond) })
+	reply.Stored, err = shardhost.AwaitResult(ctx, shard, func(d *dlqShard, respond func(bool, error)) {
+		d.writes.whenIdle(func() { d.store(m, respond) })
 	})
 	return reply, err
 }
 
-// store adds the dead letters that the shard does not have yet, stopping at the first error. It calls
-// done after the commit. No other write may be in progress.
-func (d *dlqShard) store(all []storedMessage, fromBroker bool, done func(stored int64, err error)) {
-	var err error
-	staged, committed := map[location]bool{}, 0
-	tag := onCommit(func() {
-		committed++
-		if committed == len(staged) {
-			done(int64(committed), err)
-			d.writes.finish()
-		}
+// store adds a dead letter from a remote broker, unless the shard already has it. It calls done after the commit. No
+// other write may be in progress.
+func (d *dlqShard) store(m storedMessage, done func(stored bool, err error)) {
+	if d.find(location{m.ID, m.meta.Queue}) != nil {
+		done(false, nil)
+		return
+	}
+	err := d.adopt(m, func() {
+		done(true, nil)
+		d.writes.finish()
 	})
-	for _, m := range all {
-		at := location{m.ID, m.meta.Queue}
-		if staged[at] || d.find(at) != nil {
-			continue
-		}
-		if err = d.accept(m, fromBroker, tag); err != nil {
-			break
-		}
-		staged[at] = true
+	if err != nil {
+		done(false, err)
+		return
 	}
-	if d.writes.busy = len(staged) > 0; !d.writes.busy {
-		done(0, err)
-	}
+	d.writes.busy = true
 }
 
-func (d *dlqShard) accept(m storedMessage, fromBroker bool, tag onCommit) error {
+func (d *dlqShard) adopt(m storedMessage, tag onCommit) error {
 	spans := m.meta.Spans
 	m.meta.Spans = "" // the message was dead-lettered earlier, so Incoming must not record a span
 	if err := d.Incoming(m.Message, &m.meta); err != nil {
@@ -135,10 +122,7 @@ func (d *dlqShard) accept(m storedMessage, fromBroker bool, tag onCommit) error 
 	}
 	m.meta.Spans = spans
 	foldHistory(m.Message, &m.meta)
-	if fromBroker {
-		return d.ledger.Adopt(m.Message, m.meta, nil, tag)
-	}
-	return d.ledger.Accept(m.Message, []message.Meta{m.meta}, nil, tag)
+	return d.ledger.Adopt(m.Message, m.meta, nil, tag)
 }
 
 // foldHistory moves the events of meta to m, as a handover does. A redrive replaces a dead letter's Meta.
@@ -152,9 +136,9 @@ func (s *Service) shardOf(queue string) string {
 	return s.host.Name(shardmap.Index(queue, len(s.host.Routers.All())) % s.host.Total())
 }
 
-// locate returns the dead letters of the messages in all DLQ shards, each with the name of its shard.
-func (s *Service) locate(ctx context.Context, ids ...protocol.MessageID) (map[location]string, error) {
-	replies, err := shardhost.Broadcast(ctx, s.host, locateRPC, locateRequest{IDs: ids})
+// locate returns the dead letters of a message in all DLQ shards, each with the name of its shard.
+func (s *Service) locate(ctx context.Context, id protocol.MessageID) (map[location]string, error) {
+	replies, err := shardhost.Broadcast(ctx, s.host, locateRPC, locateRequest{ID: id})
 	found := map[location]string{}
 	for i, reply := range replies {
 		for _, at := range reply.Found {
@@ -165,7 +149,7 @@ func (s *Service) locate(ctx context.Context, ids ...protocol.MessageID) (map[lo
 }
 
 // admit sends q to the router shard of its queue. It returns the router's refusal, or UNAVAILABLE if
-// that shard or one of the queue's brokers cannot be queried.
+// that shard cannot be queried.
 func (s *Service) admit(ctx context.Context, q shardhost.DLQAdmitRequest) (shardhost.DLQAdmitReply, error) {
 	replies, missing, err := shardhost.QueryRouterShards[shardhost.DLQAdmitReply](ctx, s.host.Conn, &s.host.Routers, q.Queue, shardhost.VerbDLQAdmit, q)
 	if err == nil && (len(replies) == 0 || len(missing) > 0) {
@@ -174,5 +158,5 @@ func (s *Service) admit(ctx context.Context, q shardhost.DLQAdmitRequest) (shard
 	if err != nil {
 		return shardhost.DLQAdmitReply{}, err
 	}
-	return replies[0], shardhost.BrokersUnavailableError(replies[0].UnavailableBrokers)
+	return replies[0], nil
 }

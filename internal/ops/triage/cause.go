@@ -13,7 +13,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // Limits of a wire.DLQCausesReply. Together they keep a typical reply well below 1 MiB.
@@ -42,14 +41,6 @@ func CauseOf(reason protocol.Reason, errorText, function string) CauseID {
 		pattern += "\n" + function
 	}
 	return CauseID(max(xxhash.Sum64String(string(reason)+"\n"+pattern)>>(64-4*causeIDDigits), 1))
-}
-
-// JoinStack moves the stack of l into its error, and clears the function, which its headers also name.
-func JoinStack(l *protocol.DeadLetter) {
-	if l.Stack != "" {
-		l.Error += clientwire.StackSeparator + l.Stack
-	}
-	l.Stack, l.Function = "", ""
 }
 
 // String returns the id as 12 hexadecimal digits.

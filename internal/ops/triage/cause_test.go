@@ -29,3 +29,14 @@ func TestCauseOf_UsesFunctionAndIgnoresStackOfMarkedError(t *testing.T) {
 		}
 	}
 }
+
+func TestNewCause_NamesFunctionOnlyOfMarkedError(t *testing.T) {
+	stack := "HTTP 503" + clientwire.StackSeparator + "at send"
+	for _, stored := range []string{"HTTP 503", stack, message.MarkError("HTTP 503"), message.MarkError(stack)} {
+		l := protocol.DeadLetter{Reason: protocol.ReasonFailed, Function: "f", Cause: CauseOf(protocol.ReasonFailed, stored, "f").String()}
+		l.Error, l.Stack = message.SplitError(stored)
+		if got, want := NewCause(&l).Function == "f", message.IsErrorMarked(stored); got != want {
+			t.Errorf("%q: got a cause with a function = %t, want %t", stored, got, want)
+		}
+	}
+}

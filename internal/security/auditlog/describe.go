@@ -34,8 +34,6 @@ func targetOf(request any) string {
 	switch q := request.(type) {
 	case wire.DLQEditRequest:
 		return pairs("message", q.MessageID, "queue", q.Queue, "patch", len(q.Patch) > 0, "redrive", q.Redrive)
-	case wire.DLQImportRequest:
-		return pairs("dead_letters", strconv.Itoa(len(q.DeadLetters)))
 	case wire.TaskStartRequest:
 		return describeTaskStart(&q)
 	case wire.MessageRequest:
@@ -89,8 +87,6 @@ func describeLimits(limits wire.Limits) string {
 // outcomeOf summarizes a successful reply. It returns "" if the reply adds nothing to the target.
 func outcomeOf(reply any) string {
 	switch r := reply.(type) {
-	case wire.DLQImportReply:
-		return pairs("imported", strconv.FormatInt(r.Imported, 10), "skipped", r.Skipped, "refused", r.Refusal != nil)
 	case wire.ConfigEditReply:
 		keys := make([]string, len(r.Differences))
 		for i := range r.Differences {

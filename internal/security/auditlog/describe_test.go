@@ -32,7 +32,6 @@ var samples = map[string]struct {
 	function(clientwire.FunctionRedriveMessage): {wire.MessageRequest{MessageID: "m"}, wire.MessageReply{Redriven: 1}, "message=m", "count=1"},
 	function(clientwire.FunctionDiscardMessage): {wire.MessageRequest{MessageID: "m"}, wire.MessageReply{}, "message=m", "count=0"},
 	wire.OpDLQEdit.Subject:                      {wire.DLQEditRequest{MessageID: "m", Payload: []byte("secret"), Redrive: true}, protocol.DeadLetter{Queue: "q", Edits: 2, Payload: []byte("secret")}, "message=m redrive=true", "queue=q edits=2"},
-	wire.OpDLQImport.Subject:                    {wire.DLQImportRequest{DeadLetters: make([]protocol.DeadLetter, 3)}, wire.DLQImportReply{Imported: 2, Skipped: 1}, "dead_letters=3", "imported=2 skipped=1"},
 	wire.OpDLQRedrive.Subject:                   {wire.DLQOpRequest{All: true}, wire.DLQOpReply{Count: 3, Refused: 1}, "all=true", "count=3 refused=1"},
 	wire.OpDLQDiscard.Subject:                   {wire.DLQOpRequest{Queue: "a b=c\n"}, wire.DLQOpReply{}, `queue="a b=c\n"`, "count=0"},
 	wire.OpDelayedRelease.Subject:               {wire.DelayedOpRequest{Execution: "e"}, wire.DelayedOpReply{Count: 1}, "execution=e", "count=1"},

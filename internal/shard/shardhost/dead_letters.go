@@ -6,7 +6,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Verbs of the requests with which the dlq service and the routers edit, import and expire dead
+// Verbs of the requests with which the dlq service and the routers edit, redrive and expire dead
 // letters.
 const (
 	// VerbDLQAdmit is served by a router shard: DLQAdmitRequest → DLQAdmitReply.
@@ -20,12 +20,9 @@ const (
 	VerbDLQStore = "store"
 )
 
-// DLQAdmitRequest checks whether the dlq service may store dead letters for a queue.
+// DLQAdmitRequest requests the limits and conflicts that apply to an edit or redrive of a queue's dead letters.
 type DLQAdmitRequest struct {
 	Queue string `json:"queue"`
-	// Sizes maps the IDs of the messages to import to their sizes in bytes. It is empty for an edit,
-	// to which quotas do not apply.
-	Sizes map[string]int64 `json:"sizes,omitempty"`
 	// Keys lists the unique keys of dead letters that are about to be redriven.
 	Keys []message.UniqueKey `json:"keys,omitempty"`
 	// Items lists dead letters that their execution may have skipped.
@@ -42,15 +39,8 @@ type ItemRef struct {
 type DLQAdmitReply struct {
 	// MaxPayload is the router's payload limit in bytes.
 	MaxPayload int `json:"max_payload"`
-	// OnBroker lists the requested messages that are dead letters of the queue on a remote broker, or that
-	// are pending items of its execution.
-	OnBroker []protocol.MessageID `json:"on_broker,omitempty"`
-	// UnavailableBrokers lists the brokers that could not be queried, each with the reason.
-	UnavailableBrokers []string `json:"unavailable_brokers,omitempty"`
 	// Skipped lists the requested items that cannot be redriven.
 	Skipped []protocol.MessageID `json:"skipped,omitempty"`
-	// Run is the value for message.Meta.SetRun of the imported dead letters.
-	Run int64 `json:"run,omitempty"`
 	KeyStates
 }
 
@@ -62,17 +52,15 @@ type KeyStates struct {
 	Blockers []protocol.MessageID `json:"blockers,omitempty"`
 }
 
-// DLQStoreRequest adds dead letters to a DLQ shard. It skips those whose queue already has a dead
-// letter with the same message ID.
+// DLQStoreRequest adds a dead letter from a remote broker to a DLQ shard, unless its queue already has
+// one with the same message ID.
 type DLQStoreRequest struct {
-	DeadLetters [][]byte `json:"dead_letters"` // see EncodeDeadLetter
-	// FromBroker counts the dead letters as received from a router, not as published.
-	FromBroker bool `json:"from_broker,omitempty"`
+	DeadLetter []byte `json:"dead_letter"` // see EncodeDeadLetter
 }
 
 // DLQStoreReply is the reply to DLQStoreRequest. It is sent after the commit.
 type DLQStoreReply struct {
-	Stored int64 `json:"stored"`
+	Stored bool `json:"stored"`
 }
 
 // DLQExpireRequest deletes the dead letters that exceed the retention limits.

@@ -102,7 +102,7 @@ func HistoryOf(t *ledger.EntryHistory) wire.History {
 var eventKinds = map[message.EventKind]string{
 	message.EventAttempt: wire.EventAttempt, message.EventRedriven: wire.EventRedriven,
 	message.EventReleased: wire.EventReleased, message.EventDiverted: wire.EventDiverted,
-	message.EventDeadLettered: wire.EventDeadLettered, message.EventEdited: wire.EventEdited, message.EventImported: wire.EventImported,
+	message.EventDeadLettered: wire.EventDeadLettered, message.EventEdited: wire.EventEdited,
 }
 
 func eventOf(e *message.Event) wire.HistoryEvent {

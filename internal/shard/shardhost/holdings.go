@@ -65,13 +65,13 @@ func holdingsOf[O Owner[O]](owner O, q wire.HoldingsRequest, leftovers func(*led
 		returning, c := owner.InHandover(at), at.Counters.All()
 		if n := leftovers(at, q.Run); n > 0 { // the totals include the other runs
 			if at.Live > n {
-				reply.Routes[scope.Template(at.Name)] = wire.Holding{Stored: at.Live - returning - n, Returning: returning, Imported: int64(c[ledger.Published])}
+				reply.Routes[scope.Template(at.Name)] = wire.Holding{Stored: at.Live - returning - n, Returning: returning}
 			}
 			continue
 		}
 		reply.Routes[scope.Template(at.Name)] = wire.Holding{
 			Stored: at.Live - returning, Returning: returning,
-			Imported: int64(c[ledger.Published]), Discarded: int64(c[ledger.Discarded]),
+			Discarded: int64(c[ledger.Discarded]),
 		}
 	}
 	return reply

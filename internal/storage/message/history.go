@@ -42,7 +42,6 @@ const (
 	EventDiverted     EventKind = 4 // dead-lettered because it follows a dead letter in its FIFO group
 	EventDeadLettered EventKind = 5 // dead-lettered for Event.Reason
 	EventEdited       EventKind = 6 // the payload of a dead letter was edited
-	EventImported     EventKind = 7 // imported into the dead-letter queue
 )
 
 const (

@@ -160,8 +160,8 @@ var operationAccess = map[string]string{
 	"show-queue-options": "viewer", "show-cluster": "viewer", "show-upgrade": "viewer",
 
 	"list-tasks": "viewer", "show-task": "viewer",
-	"edit-dead-letter": "operator", "import-dead-letters": "operator",
-	"start-task": "operator", "pause-task": "operator", "resume-task": "operator", "cancel-task": "operator",
+	"edit-dead-letter": "operator",
+	"start-task":       "operator", "pause-task": "operator", "resume-task": "operator", "cancel-task": "operator",
 	"list-schedules": "viewer", "add-schedule": "operator", "remove-schedule": "operator",
 
 	"remove-job-queue":     "operator",

@@ -51,7 +51,7 @@ var documents = []any{
 	wire.ShardDefineReply{}, wire.UnservedFunction{}, clientwire.ServedFunction{}, clientwire.DeclaredFunction{},
 	wire.WebhooksPage{}, wire.WebhooksRequest{},
 	wire.TargetRequest{}, wire.DataRequest{}, wire.RedriveReply{}, wire.MessageRequest{}, wire.MessageReply{}, wire.TopicSummary{}, wire.TopicStats{},
-	wire.DLQEditRequest{}, wire.DLQImportRequest{}, wire.DLQImportReply{}, wire.DLQRetention{},
+	wire.DLQEditRequest{}, wire.DLQRetention{},
 	wire.DLQTopicsRequest{}, wire.DLQTopic{}, wire.DLQMessagesRequest{}, wire.DLQMessage{}, wire.FunctionInfoRequest{}, wire.FunctionDetail{},
 	wire.WorkersListRequest{}, wire.WorkersList{}, wire.ListedWorker{}, wire.WorkerName{}, wire.WorkersEvent{}, wire.FunctionsEvent{},
 	wire.Config{}, wire.Adapter{}, wire.ConfigRequest{}, wire.StoredConfig{}, wire.ConfigRevision{}, wire.ConfigDifference{}, wire.ConfigEdit{}, wire.ConfigEditReply{},

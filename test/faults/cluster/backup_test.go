@@ -16,7 +16,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/google/uuid"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/cmd/waybill/setup"
@@ -242,19 +241,18 @@ func TestStart_RefusesSnapshotsFromDifferentTimes(t *testing.T) {
 	harness.Await(t, "all new messages are handled", func() bool { return len(load.unhandled(load.confirmedIDs())) == 0 })
 }
 
-// importDeadLetters imports n dead letters into a queue, and returns the id of the last one.
-func importDeadLetters(t *testing.T, m *harness.Mesh, queue string, n int) (id string) {
+// createDeadLetters creates n dead letters in a queue that then has no worker, and returns the id of the last one.
+func createDeadLetters(t *testing.T, m *harness.Mesh, execution, route string, n int64) (id string) {
 	t.Helper()
-	var lines []byte
+	c := m.Connect()
+	w := harness.Work(t, c, execution, route, func(context.Context, *client.Delivery) error { return client.Reject(errors.New("invalid")) })
 	for range n {
-		id = uuid.NewString()
-		lines = fmt.Appendf(lines, `{"message_id":%q,"queue":%q,"payload":"e30="}`+"\n", id, queue)
+		id = harness.Publish(t, c, client.Queue(execution, route), "{}").MessageID
 	}
-	file := filepath.Join(t.TempDir(), "dead-letters.jsonl")
-	if err := os.WriteFile(file, lines, 0o600); err != nil {
+	m.AwaitDead(execution, route, n)
+	if err := errors.Join(w.Stop(t.Context()), c.Close(t.Context())); err != nil {
 		t.Fatal(err)
 	}
-	awaitCommand(t, m, harness.ExitOK, "imported", "dlq", "import", file) // the shards of a new cluster may still be moving
 	return id
 }
 
@@ -262,11 +260,11 @@ func importDeadLetters(t *testing.T, m *harness.Mesh, queue string, n int) (id s
 // returned function checks their state in a mesh that was restored from a later backup.
 func startIncident(t *testing.T, m *harness.Mesh) (check func(restored *harness.Mesh)) {
 	t.Helper()
-	edited := importDeadLetters(t, m, "/queue/incident/edited", 1)
+	edited := createDeadLetters(t, m, "incident", "edited", 1)
 	runOK(t, m, "dlq", "edit", edited, "--patch", `[{"op":"add","path":"/fixed","value":true}]`)
 	runOK(t, m, "queue", "pause", "incident/edited")
 	runOK(t, m, "schedule", "add", "probe", "* * * * * *", "--topic", "probes")
-	importDeadLetters(t, m, "/queue/incident/discarded", 3)
+	createDeadLetters(t, m, "incident", "discarded", 3)
 	task := m.StartTask(wire.TaskDiscard, wire.TaskStartRequest{Selector: wire.DLQSelector{Queue: "/queue/incident/discarded"}, Rate: 0.001})
 	m.AwaitTask(task.ID, func(now wire.Task) bool { return now.Done == 1 })
 	return func(restored *harness.Mesh) {

@@ -116,7 +116,7 @@ func TestFailover_WithoutQuorumPublishNamesCauseAndMeshRecovers(t *testing.T) {
 func startRedriveToPausedQueue(t *testing.T, nodes *harness.Nodes) (bystander *harness.Node, check func()) {
 	t.Helper()
 	const queue, n = "/queue/run/paused", 10
-	importDeadLetters(t, nodes.Mesh, queue, n)
+	createDeadLetters(t, nodes.Mesh, "run", "paused", n)
 	awaitCommand(t, nodes.Mesh, harness.ExitOK, "paused", "queue", "pause", queue)
 	shards := []string{"dlq-00", shardhost.NewRouterShards(16).ForQueue(queue)}
 	others := slices.Clone(nodes.All)

@@ -45,7 +45,7 @@ func TestRestore_ReshardsUnderSurvivingClient(t *testing.T) {
 		}
 	}
 	wantResults()
-	importDeadLetters(t, m, "/queue/run-0/dead", 3)
+	createDeadLetters(t, m, "run-0", "dead", 3)
 	for _, shards := range []string{"2", "16"} {
 		runOK(t, m, "backup", file, "--overwrite")
 		m.Kill()

@@ -61,7 +61,7 @@ var endpoints = map[audience][]string{
 		"wb.v1.registry.audit", "wb.v1.cluster.verify", "wb.v1.registry.queue.remove", "wb.v1.registry.observer.remove",
 		"wb.v1.router.shard.*.accept-loss",
 		"wb.v1.retry.release", "wb.v1.retry.cancel", "wb.v1.dlq.redrive", "wb.v1.dlq.discard",
-		"wb.v1.dlq.edit", "wb.v1.dlq.import",
+		"wb.v1.dlq.edit",
 		"wb.v1.router.queue.pause", "wb.v1.router.queue.resume", "wb.v1.router.queue.purge", "wb.v1.router.cancel",
 		"wb.v1.gateway.webhook.set", "wb.v1.gateway.webhook.rotate", "wb.v1.gateway.webhook.remove",
 		"wb.v1.registry.schedule.add", "wb.v1.registry.schedule.remove",

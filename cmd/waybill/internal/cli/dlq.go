@@ -27,7 +27,6 @@ type dlqCmd struct {
 	Redrive dlqRedriveCmd `cmd:"" help:"Return dead letters to their queues."`
 	Discard dlqDiscardCmd `cmd:"" help:"Delete dead letters permanently."`
 	Edit    dlqEditCmd    `cmd:"" help:"Change the payload of a dead letter."`
-	Import  dlqImportCmd  `cmd:"" help:"Store dead letters from a file that dlq export wrote."`
 }
 
 type dlqLsCmd struct {

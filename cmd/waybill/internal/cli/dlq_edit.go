@@ -72,55 +72,15 @@ func (c *dlqEditCmd) request(a *app) (q wire.DLQEditRequest, err error) {
 	return q, err
 }
 
-// openInput opens a file, or stdin if name is "-".
-func openInput(a *app, name string) (io.ReadCloser, error) {
+// readInput returns the contents of a file, or of stdin if name is "-". They are never nil.
+func readInput(a *app, name string) (contents []byte, err error) {
 	if name == "-" {
-		return io.NopCloser(a.stdin), nil
+		contents, err = io.ReadAll(a.stdin)
+	} else {
+		contents, err = os.ReadFile(name)
 	}
-	f, err := os.Open(name)
 	if err != nil {
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "failed to read the input: %v; specify a file, or - for stdin", err)
 	}
-	return f, nil
-}
-
-// readInput returns the contents of a file, or of stdin if name is "-". They are never nil.
-func readInput(a *app, name string) ([]byte, error) {
-	r, err := openInput(a, name)
-	if err != nil {
-		return nil, err
-	}
-	defer r.Close() //nolint:errcheck // the file is only read
-	contents, err := io.ReadAll(r)
-	if err != nil {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "failed to read the input: %v", err)
-	}
 	return contents, nil
-}
-
-type dlqImportCmd struct {
-	File string `arg:"" help:"File with one dead letter per line, as JSON; - reads it from stdin."`
-}
-
-func (c *dlqImportCmd) Run(a *app) error {
-	r, err := openInput(a, c.File)
-	if err != nil {
-		return err
-	}
-	defer r.Close() //nolint:errcheck // the file is only read
-	nc, err := a.connect()
-	if err != nil {
-		return err
-	}
-	defer nc.Close()
-	result, err := admin.ImportDeadLetters(a.ctx, nc, r, actorName())
-	if err != nil {
-		return a.withServiceHint(err)
-	}
-	return a.show(result, func() {
-		a.printf("imported %s", plural(result.Imported, "dead letter", "dead letters"))
-		if result.Skipped > 0 {
-			a.printf("skipped %s", plural(result.Skipped, "dead letter that already exists", "dead letters that already exist"))
-		}
-	})
 }

@@ -120,7 +120,6 @@ var examples = map[string]string{
 	"dlq export":  "waybill dlq export --cause 6d10ee7ef918 --output incident.jsonl\nwaybill dlq export run-1/parse --since 2h",
 	"dlq show":    "waybill dlq show 01a22903-c22f-72ef-812a-e20f3ee053c3",
 	"dlq edit":    "waybill dlq edit 01a22903-c22f-72ef-812a-e20f3ee053c3 --payload fixed.json --dry-run\nwaybill dlq edit 01a22903-c22f-72ef-812a-e20f3ee053c3 --patch '[{\"op\":\"replace\",\"path\":\"/amount\",\"value\":5}]' --redrive",
-	"dlq import":  "waybill dlq import dead-letters.jsonl\ngunzip -c dead-letters.jsonl.gz | waybill dlq import -",
 	"dlq redrive": "waybill dlq redrive 01a22903-c22f-72ef-812a-e20f3ee053c3\nwaybill dlq redrive run-1/parse\nwaybill dlq redrive --all\nwaybill dlq redrive --cause 3f9a1c07be52 --dry-run\nwaybill dlq redrive --cause 3f9a1c07be52 --rate 200 --limit 1000 --detach",
 	"dlq discard": "waybill dlq discard run-1/parse\nwaybill dlq discard --all --yes\nwaybill dlq discard --error 'invalid address' --until 24h",
 
@@ -211,7 +210,6 @@ var details = map[string]string{
 	"dlq export":              "Exports all dead letters unless you select some, and removes none. Payloads are in base64. Fails if any selected dead letter cannot be read in full.",
 	"mesh diagnose":           "Tests every named queue that you have defined, and every subscribed route and topic. Exits with 1 if a test message is not delivered.",
 	"dlq edit":                "The message keeps its id, headers, history and original payload. Only the dead letter of one queue changes, so other subscribers of a topic are not affected.",
-	"dlq import":              "A dead letter is skipped if its queue already has one with the same message id, so an import can be repeated. One that was redriven since the export is imported again. The import stops at the first invalid line, after storing the earlier ones.",
 	"dlq redrive":             "A redriven message starts again at attempt 1. A bulk redrive runs in the mesh as a task, which survives restarts and affects only the dead letters that exist at its start. The command shows the task's progress, and exits with 1 if the task is paused, is cancelled or fails. Ctrl-C leaves the task running.",
 	"dlq discard":             "A bulk discard runs in the mesh as a task, in the same way as a bulk redrive. An execution whose dead letter is discarded cannot succeed until you skip that item with execution skip.",
 	"pub job":                 "Returns when the job is stored.",

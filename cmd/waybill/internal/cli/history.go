@@ -93,8 +93,6 @@ func describeEvent(e *wire.HistoryEvent) string {
 		return "redriven" + byActor(e.Actor) + traceSuffix(e)
 	case wire.EventEdited:
 		return "payload edited" + byActor(e.Actor)
-	case wire.EventImported:
-		return "imported as a dead letter" + byActor(e.Actor)
 	case wire.EventReleased:
 		return "released early" + byActor(e.Actor)
 	case wire.EventCancelled:

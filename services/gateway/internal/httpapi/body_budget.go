@@ -39,7 +39,7 @@ func limitBodies(size int64) func(huma.Context, func(huma.Context)) {
 	general, calls := newBodyBudget(size), newBodyBudget(size)
 	return func(ctx huma.Context, next func(huma.Context)) {
 		r, w := humago.Unwrap(ctx)
-		size := ctx.Operation().MaxBodyBytes // 0 if the operation streams its body or has none
+		size := ctx.Operation().MaxBodyBytes // 0 if the operation has no body
 		if r.ContentLength >= 0 {
 			size = min(size, r.ContentLength)
 		}

@@ -1,16 +1,12 @@
 package httpapi
 
 import (
-	"cmp"
 	"context"
 	"encoding/base64"
 	"encoding/json"
-	"io"
 	"net/http"
-	"time"
 
 	"github.com/danielgtaylor/huma/v2"
-	"github.com/danielgtaylor/huma/v2/adapters/humago"
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
@@ -19,7 +15,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// editAPI handles the operations that edit and import dead letters.
+// editAPI handles the operation that edits a dead letter.
 type editAPI struct {
 	nc      *nats.Conn
 	maxBody int64
@@ -41,21 +37,11 @@ type editInput struct {
 }
 
 func (s editAPI) register(api huma.API) {
-	tags := []string{"dead letters"}
 	addOperation(api, operator, huma.Operation{
-		OperationID: "edit-dead-letter", Method: http.MethodPost, Path: "/dead-letters/{id}/edit", Tags: tags, MaxBodyBytes: s.maxBody,
+		OperationID: "edit-dead-letter", Method: http.MethodPost, Path: "/dead-letters/{id}/edit", Tags: []string{"dead letters"}, MaxBodyBytes: s.maxBody,
 		Summary:     "Change the payload of a dead letter",
 		Description: "Set either `payload` or `patch`. The message keeps its id, headers, history and original payload. The response is the edited dead letter.",
 	}, s.edit)
-	addOperation(api, operator, huma.Operation{
-		OperationID: "import-dead-letters", Method: http.MethodPost, Path: "/dead-letters/import", Tags: tags,
-		Summary: "Store exported dead letters",
-		Description: "The body has one dead letter per line and may have any length. A dead letter is skipped if its queue already has one with the same message id. " +
-			"The import stops at the first invalid line, after storing the earlier ones.",
-		RequestBody: &huma.RequestBody{Content: map[string]*huma.MediaType{
-			"application/jsonl": {Schema: &huma.Schema{Type: huma.TypeString, Format: "binary"}},
-		}},
-	}, s.importLines)
 }
 
 func (s editAPI) edit(ctx context.Context, in *editInput) (_ *response[protocol.DeadLetter], err error) {
@@ -72,37 +58,4 @@ func (s editAPI) edit(ctx context.Context, in *editInput) (_ *response[protocol.
 		}
 	}
 	return respond(mesh.Call(ctx, s.nc, wire.OpDLQEdit, q))
-}
-
-// importInput streams the body of an import, which huma would otherwise read into memory.
-type importInput struct {
-	ctx        context.Context // of the request, without operationTimeout
-	body       io.Reader
-	controller *http.ResponseController
-}
-
-// Resolve implements huma.Resolver.
-func (in *importInput) Resolve(ctx huma.Context) []error {
-	_, w := humago.Unwrap(ctx)
-	in.ctx, in.body, in.controller = ctx.Context(), ctx.BodyReader(), http.NewResponseController(w)
-	return nil
-}
-
-// Read applies the server's read timeout to each read instead of the whole body.
-func (in *importInput) Read(p []byte) (int, error) {
-	if err := in.controller.SetReadDeadline(time.Now().Add(readTimeout)); err != nil {
-		return 0, err
-	}
-	n, err := in.body.Read(p)
-	// A deadline that passes while a batch is being stored would cancel the request.
-	return n, cmp.Or(err, in.controller.SetReadDeadline(time.Time{}))
-}
-
-func (s editAPI) importLines(_ context.Context, in *importInput) (*response[admin.ImportResult], error) {
-	if err := in.controller.SetWriteDeadline(time.Time{}); err != nil {
-		return nil, err
-	}
-	result, err := admin.ImportDeadLetters(in.ctx, s.nc, in, actorHTTP)
-	now := time.Now()
-	return respond(result, cmp.Or(err, in.controller.SetReadDeadline(now.Add(readTimeout)), in.controller.SetWriteDeadline(now.Add(writeTimeout))))
 }

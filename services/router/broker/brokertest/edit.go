@@ -2,7 +2,6 @@ package brokertest
 
 import (
 	"bytes"
-	"encoding/json"
 	"fmt"
 	"math/rand/v2"
 	"reflect"
@@ -12,10 +11,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/google/uuid"
-
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
-	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -215,7 +211,7 @@ func (s *suite) editSubscriber() {
 	s.settled(otherQueue, 0)
 }
 
-// editJob checks that an edited job stays JSON, and keeps its function through an export and import.
+// editJob checks that an edited job stays JSON, and keeps its function.
 func (s *suite) editJob() {
 	s.define(`{}`)
 	w := s.jobWorker("f")
@@ -224,57 +220,13 @@ func (s *suite) editJob() {
 	d.end(protocol.Rejected)
 	s.awaitDone(1)
 	s.wantEditError(protocol.CodeInvalidArgs, wire.DLQEditRequest{MessageID: d.id(), Payload: []byte("no JSON")})
-	edited := s.editDeadLetter(wire.DLQEditRequest{MessageID: d.id(), Payload: []byte(`{"to":"ada"}`)})
-	equal(s, "discarded", s.deadLetterOp(wire.OpDLQDiscard.Subject, wire.DLQOpRequest{MessageID: d.id()}), 1)
-	s.wantImport([]protocol.DeadLetter{edited}, 1, 0)
+	s.editDeadLetter(wire.DLQEditRequest{MessageID: d.id(), Payload: []byte(`{"to":"ada"}`)})
 	s.wantEdited(d.id(), `{"to":"ada"}`, `{"to":""}`, 1)
 	equal(s, "redriven", s.deadLetterOp(wire.OpDLQRedrive.Subject, wire.DLQOpRequest{MessageID: d.id()}), 1)
 	d = w.next()
 	equal(s, "job", string(d.Data), `{"to":"ada"}`)
 	d.end(protocol.Acknowledged)
 	s.wantCounted(s.awaitDone(0), 0)
-}
-
-// wantImport imports dead letters as JSON Lines.
-func (s *suite) wantImport(letters []protocol.DeadLetter, imported, skipped int64) {
-	s.Helper()
-	var lines bytes.Buffer
-	for i := range letters {
-		if err := json.NewEncoder(&lines).Encode(&letters[i]); err != nil {
-			s.Fatal(err)
-		}
-	}
-	got, err := admin.ImportDeadLetters(s.callContext(), s.operator.nc, &lines, "ada")
-	if want := (admin.ImportResult{Imported: imported, Skipped: skipped}); err != nil || got != want {
-		s.Fatalf("import: got %+v and %v, want %+v", got, err, want)
-	}
-}
-
-// importDeadLetters checks that an import restores dead letters exactly and skips those that exist.
-func (s *suite) importDeadLetters() {
-	w := s.worker(s.on("r"))
-	payloads := [][]byte{{0, 255, 13, 10}, nil, []byte(`{"a": 1}`)}
-	for i, payload := range payloads {
-		s.rejectOne(w, int64(i+1), payload, append([]string{protocol.HeaderGroup, "g", protocol.HeaderPriority, "3", protocol.HeaderTTL, "3600000"}, trickyHeaders...)...)
-	}
-	exported := s.awaitDeadLetters("r", 3)
-	s.wantImport(exported, 0, 3)
-	for _, l := range exported[:2] {
-		equal(s, "discarded", s.deadLetterOp(wire.OpDLQDiscard.Subject, wire.DLQOpRequest{MessageID: l.MessageID}), 1)
-	}
-	s.wantImport(slices.Concat(exported, exported), 2, 4)
-	s.wantImport(exported, 0, 3)
-	if got := s.awaitDeadLetters("r", 3); !reflect.DeepEqual(got, exported) {
-		s.Errorf("after the import:\ngot  %+v\nwant %+v", got, exported)
-	}
-	for i, l := range exported {
-		equal(s, "redriven", s.deadLetterOp(wire.OpDLQRedrive.Subject, wire.DLQOpRequest{MessageID: l.MessageID}), 1)
-		d := w.next()
-		equal(s, "message id", d.id(), l.MessageID)
-		s.checkUnchanged("imported", d.Data, d.Header, payloads[i])
-		d.end(protocol.Acknowledged)
-	}
-	s.wantCounted(s.awaitEmpty("r", 0), 0)
 }
 
 // awaitExpired waits until route "r" has counted at least the given number of expired dead letters, and
@@ -304,9 +256,6 @@ func (s *suite) deadLetterRetention() {
 		ids = append(ids, s.rejectOne(w, int64(i+1), make([]byte, 1000), protocol.HeaderGroup, strconv.Itoa(i)))
 	}
 	s.publish("r", []byte("blocked"), protocol.HeaderGroup, "0")
-	old := protocol.DeadLetter{MessageID: uuid.NewString(), Queue: scope.ScopedName(s.execution, "old"), LastFailure: time.Now().Add(-48 * time.Hour)}
-	recent := protocol.DeadLetter{MessageID: uuid.NewString(), Queue: old.Queue, LastFailure: time.Now().Add(-time.Hour)}
-	s.wantImport([]protocol.DeadLetter{old, recent}, 2, 0)
 
 	configure(`{"max_bytes":2500,"max_age_ms":86400000}`)
 	d := w.next()
@@ -316,26 +265,12 @@ func (s *suite) deadLetterRetention() {
 	equal(s, "expired by size", left.Counters[wire.CountExpired], 1)
 	s.wantCounted(left, 2)
 	equal(s, "oldest that is kept", s.awaitDeadLetters("r", 2)[0].MessageID, ids[1])
-	equal(s, "expired by age", s.awaitEmpty("old", 1).Counters[wire.CountExpired], 1)
-	equal(s, "kept", s.awaitDeadLetters("old", 1)[0].MessageID, recent.MessageID)
 
-	if s.Capabilities.ExternalProducers { // the imported dead letters were not on the broker
-		configure(`{"max_bytes":null,"max_age_ms":1}`)
-		left = s.awaitExpired(3, 0)
-		equal(s, "expired by age on the broker", left.Counters[wire.CountExpired], 3)
-		s.wantCounted(left, 0)
-	}
+	// The edit moves one dead letter from a remote broker to the dlq service, so that both must expire one.
+	s.editDeadLetter(wire.DLQEditRequest{MessageID: ids[2], Payload: []byte("edited")})
+	configure(`{"max_bytes":null,"max_age_ms":1}`)
+	left = s.awaitExpired(3, 0)
+	equal(s, "expired by age", left.Counters[wire.CountExpired], 3)
+	s.wantCounted(left, 0)
 	configure(`null`)
-}
-
-// importJoinsEnd checks that an imported dead letter joins the end of its FIFO group when it is redriven.
-func (s *suite) importJoinsEnd() {
-	l := protocol.DeadLetter{MessageID: uuid.NewString(), Queue: scope.ScopedName(s.execution, "r"), Payload: []byte("imported"), LastFailure: time.Now()}
-	s.publish("r", []byte("A"))
-	s.wantImport([]protocol.DeadLetter{l}, 1, 0)
-	equal(s, "redriven", s.deadLetterOp(wire.OpDLQRedrive.Subject, wire.DLQOpRequest{MessageID: l.MessageID}), 1)
-	s.awaitJoined("r", 2)
-	s.publish("r", []byte("B"))
-	s.worker(s.fifo("r")).expectInOrder("A", "imported", "B")
-	s.wantCounted(s.awaitEmpty("r", 0), 0)
 }

@@ -4,7 +4,6 @@ import (
 	"reflect"
 	"time"
 
-	"github.com/google/uuid"
 	"github.com/nats-io/nuid"
 
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -173,18 +172,6 @@ func (s *suite) executionAbandonedWhileOpen() {
 	s.applyToDeadLetter(wire.OpDLQDiscard.Subject)
 	s.closeExecution(nil)
 	s.awaitState(protocol.ExecutionFailed, 0)
-}
-
-// executionImported checks that an imported dead letter, which has never passed through the router, fails an execution.
-func (s *suite) executionImported() {
-	letter := protocol.DeadLetter{MessageID: uuid.NewString(), Queue: scope.ScopedName(s.execution, "r"), LastFailure: time.Now()}
-	s.wantImport([]protocol.DeadLetter{letter}, 1, 0)
-	s.wantImport([]protocol.DeadLetter{letter}, 0, 1)
-	equal(s, "state after closing", s.closeExecution(nil).State, protocol.ExecutionFailed)
-	s.applyToDeadLetter(wire.OpDLQRedrive.Subject)
-	s.worker(s.on("r")).next().end(protocol.Acknowledged)
-	s.awaitState(protocol.ExecutionSucceeded, 0)
-	s.awaitDeleted(s.execution)
 }
 
 // executionDelayCancelled checks that a closed execution ends when the retry service discards its last message.

@@ -107,20 +107,6 @@ func (s *suite) joinOversizedResult() {
 	equal(s, "code after the cancellation", protocol.CodeOf(err), protocol.CodeNotFound)
 }
 
-// joinImported checks that the exported message of a join can be imported, but cannot forge its headers.
-func (s *suite) joinImported() {
-	s.emitJoins(heldFollowUp("1", "total"), memberFollowUp("1", "a"))
-	s.worker(s.on("r")).next().endWith(protocol.Acknowledged, "1")
-	sums := s.worker(s.on("sum"))
-	sums.next().end(protocol.Rejected)
-	letters := s.awaitDeadLetters("sum", 1)
-	s.applyToDeadLetter(wire.OpDLQDiscard.Subject)
-	letters[0].Headers[clientwire.HeaderResultCount] = []string{"0"}
-	s.wantImport(letters, 1, 0)
-	s.applyToDeadLetter(wire.OpDLQRedrive.Subject)
-	sums.expect("total").wantJoined("r:1").end(protocol.Acknowledged)
-}
-
 // joinInvalid checks that a malformed join rejects the handler's message.
 func (s *suite) joinInvalid() {
 	w := s.worker(s.on("first"))

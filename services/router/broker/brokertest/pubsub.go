@@ -187,7 +187,6 @@ func (s *suite) topicNoDLQ() {
 		"unknown": expectError[wire.DLQPage](s, wire.OpDLQList.Subject, wire.DLQListRequest{Topic: s.topic()}),
 		"redrive": expectError[wire.DLQOpReply](s, wire.OpDLQRedrive.Subject, wire.DLQOpRequest{Topic: topic}),
 		"edit":    expectError[protocol.DeadLetter](s, wire.OpDLQEdit.Subject, wire.DLQEditRequest{MessageID: letter.MessageID, Queue: letter.Queue, Payload: []byte("x")}),
-		"import":  mustRequest[wire.DLQImportReply](s, wire.OpDLQImport.Subject, wire.DLQImportRequest{DeadLetters: []protocol.DeadLetter{letter}}).Refusal,
 		"discard": expectError[wire.DLQOpReply](s, wire.OpDLQDiscard.Subject, wire.DLQOpRequest{Queue: s.observerQueue(topic, "a")}),
 	} {
 		s.unsupported(what, protocol.AsError(err))

@@ -130,9 +130,6 @@ func (s *suite) uniqueRedrive() {
 		w.next().end(protocol.Rejected)
 		s.awaitEmpty("r", int64(i+1))
 	}
-	exported := mustRequest[protocol.DeadLetter](s, wire.OpDLQShow.Subject, wire.DLQShowRequest{MessageID: ids[1]})
-	mustRequest[wire.DLQOpReply](s, wire.OpDLQDiscard.Subject, wire.DLQOpRequest{MessageID: ids[1]})
-	mustRequest[wire.DLQImportReply](s, wire.OpDLQImport.Subject, wire.DLQImportRequest{DeadLetters: []protocol.DeadLetter{exported}})
 	for i, id := range ids[:2] {
 		dead := int64(len(ids) - i - 1)
 		reply := mustRequest[wire.DLQOpReply](s, wire.OpDLQRedrive.Subject, all)

@@ -184,7 +184,7 @@ func (r *deadLetterReader) Next(ctx context.Context) (*driver.Delivery, error) {
 }
 
 // isDuplicate reports whether d repeats an earlier dead letter, and records it otherwise. Once the first
-// copy has been removed, a message with the same key can fail anew, for example after an import.
+// copy has been removed, a message with the same key can fail anew.
 func (r *deadLetterReader) isDuplicate(d *driver.Delivery) bool {
 	key := seenKey{d.Message.ID, d.Meta.Generation}
 	first, seen := r.seen[key]

@@ -128,13 +128,13 @@ func (s *fakeShard) IsBlocker(_ context.Context, _ string, id protocol.MessageID
 func (s *fakeShard) MarkReleased(context.Context, string, string, []driver.StoredMessage) error {
 	return s.err
 }
-func (s *fakeShard) Abandon(context.Context, string) error                   { return s.abandonErr }
-func (s *fakeShard) AdmitImport(context.Context, string, int64, int64) error { return s.admitErr }
-func (*fakeShard) Redriven(string, map[protocol.MessageID]uint32, bool)      {}
-func (*fakeShard) RecheckBlocks(string, bool, ...protocol.MessageID)         {}
-func (*fakeShard) Name() string                                              { return "router-00" }
-func (s *fakeShard) Totals(context.Context) (shardhost.Totals, error)        { return s.totals, s.err }
-func (s *fakeShard) PendingOps(context.Context, string) (int64, error)       { return 1, s.err }
+func (s *fakeShard) Abandon(context.Context, string) error              { return s.abandonErr }
+func (s *fakeShard) AdmitRedrive(context.Context, string) error         { return s.admitErr }
+func (*fakeShard) Redriven(string, map[protocol.MessageID]uint32, bool) {}
+func (*fakeShard) RecheckBlocks(string, bool, ...protocol.MessageID)    {}
+func (*fakeShard) Name() string                                         { return "router-00" }
+func (s *fakeShard) Totals(context.Context) (shardhost.Totals, error)   { return s.totals, s.err }
+func (s *fakeShard) PendingOps(context.Context, string) (int64, error)  { return 1, s.err }
 func (s *fakeShard) BrokerWithoutDLQ(context.Context, string, string) (*brokerpool.Broker, error) {
 	return nil, s.err
 }

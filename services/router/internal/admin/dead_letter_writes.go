@@ -14,11 +14,8 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 )
 
-// WriteShard is the shard whose dead letters are edited or imported.
+// WriteShard is the shard whose dead letters are edited or redriven.
 type WriteShard interface {
-	// ImportItems returns an error if the queue's execution is closed or the mesh has no room for the given dead letters,
-	// of size bytes in total. Otherwise it returns DLQAdmitReply.Run, and those that are pending in their execution.
-	ImportItems(ctx context.Context, queue string, ids []protocol.MessageID, size int64) (run int64, pending []protocol.MessageID, err error)
 	// SkippedItems returns those of items that cannot be redriven.
 	SkippedItems(ctx context.Context, queue string, items []shardhost.ItemRef) ([]protocol.MessageID, error)
 	// HeldKeys returns those of keys that a pending message of the queue holds.
@@ -28,7 +25,7 @@ type WriteShard interface {
 	StoreDeadLetter(ctx context.Context, m *driver.StoredMessage) (stored bool, err error)
 }
 
-// DeadLetterWrites serves a router shard's part of editing, importing and expiring dead letters. All
+// DeadLetterWrites serves a router shard's part of editing, redriving and expiring dead letters. All
 // fields are required.
 type DeadLetterWrites struct {
 	Messages *Messages
@@ -54,7 +51,7 @@ func (w *DeadLetterWrites) eachQueue(ctx context.Context, name string, f func(rq
 	return unreachable.messages(), err
 }
 
-// Admit checks whether the dlq service may store dead letters for a queue.
+// Admit returns the limits and conflicts that apply to an edit or redrive of a queue's dead letters.
 func (w *DeadLetterWrites) Admit(ctx context.Context, q shardhost.DLQAdmitRequest) (reply shardhost.DLQAdmitReply, err error) {
 	reply.MaxPayload = w.PayloadLimit
 	if len(q.Keys) > 0 {
@@ -63,37 +60,6 @@ func (w *DeadLetterWrites) Admit(ctx context.Context, q shardhost.DLQAdmitReques
 	if err == nil && len(q.Items) > 0 {
 		reply.Skipped, err = w.Shard.SkippedItems(ctx, q.Queue, q.Items)
 	}
-	if err != nil || len(q.Sizes) == 0 {
-		return reply, err
-	}
-	reply.UnavailableBrokers, err = w.eachQueue(ctx, q.Queue, func(rq *brokerpool.Queue) error {
-		_, err := rq.VisitDeadLetters(ctx, rq.QueueName, driver.Visit{Decide: func(m *driver.StoredMessage) driver.Action {
-			id := m.Message.ID.String()
-			if _, requested := q.Sizes[id]; requested {
-				reply.OnBroker = append(reply.OnBroker, m.Message.ID)
-				delete(q.Sizes, id)
-			}
-			if len(q.Sizes) == 0 {
-				return driver.Stop
-			}
-			return driver.Keep
-		}})
-		return err
-	})
-	if err != nil || len(q.Sizes) == 0 {
-		return reply, err
-	}
-	var size int64
-	ids := make([]protocol.MessageID, 0, len(q.Sizes))
-	for text, n := range q.Sizes {
-		id, err := parseMessageID("dead letter", text)
-		if err != nil {
-			return reply, err
-		}
-		ids, size = append(ids, id), size+n
-	}
-	run, pending, err := w.Shard.ImportItems(ctx, q.Queue, ids, size)
-	reply.Run, reply.OnBroker = run, append(reply.OnBroker, pending...)
 	return reply, err
 }
 

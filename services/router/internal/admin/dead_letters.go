@@ -222,7 +222,7 @@ func (a *Messages) prepareRemoval(ctx context.Context, rq *brokerpool.Queue, act
 	case action == driver.Discard: // the queue's execution must not succeed afterwards, even if the router crashes
 		return a.Shard.Abandon(ctx, rq.QueueName)
 	case redrivesThroughLedger(rq):
-		return a.Shard.AdmitImport(ctx, rq.QueueName, 1, 0)
+		return a.Shard.AdmitRedrive(ctx, rq.QueueName)
 	default:
 		return nil
 	}

@@ -58,8 +58,8 @@ type RemovalShard interface {
 
 	// Abandon durably records that a dead letter of the queue is about to be discarded.
 	Abandon(ctx context.Context, queue string) error
-	// AdmitImport returns an error if the mesh has no room for n messages of the queue with size bytes in total.
-	AdmitImport(ctx context.Context, queue string, n, size int64) error
+	// AdmitRedrive returns QUOTA_EXCEEDED if the ledger has no room for a redriven message of the queue.
+	AdmitRedrive(ctx context.Context, queue string) error
 	// IsBlocker reports whether the dead letter id blocks a FIFO group of the queue.
 	IsBlocker(ctx context.Context, queue string, id protocol.MessageID) (bool, error)
 	// Redriven reports the IDs and generations of redriven dead letters. If isPartial is set, some may still be dead.

@@ -41,7 +41,7 @@ func TestPauses_PausedQueueIsNotStalledAndRemovalEndsPause(t *testing.T) {
 	f.Subscribe("w", wire.Subscription{Queue: "q"})
 	q := f.Queues.Of(f.Enqueue("q", 0, "m"))
 	q.StalledFor(f.Clock.Now)
-	if _, err := pauses.Pause(t.Context(), PauseStep{QueuePauseRequest: wire.QueuePauseRequest{Queue: "q"}}); err != nil {
+	if _, err := pauses.Pause(t.Context(), wire.QueuePauseRequest{Queue: "q"}); err != nil {
 		t.Fatal(err)
 	}
 	f.Advance(time.Hour)

@@ -55,31 +55,18 @@ func (c *Coordinator) pauseWith(verb string) func(context.Context, wire.QueuePau
 		}
 		ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 		defer cancel()
-		replies, err := send[wire.QueuePauseReply](ctx, c, selector, verb, PauseStep{QueuePauseRequest: r})
-		// No router shard knows a queue whose only messages are imported dead letters.
-		if err == nil && r.Queue != "" && replies[0].Queues == 0 && c.hasDeadLetters(ctx, r.Queue) {
-			replies, err = send[wire.QueuePauseReply](ctx, c, selector, verb, PauseStep{QueuePauseRequest: r, HasDeadLetters: true})
-		}
+		replies, err := send[wire.QueuePauseReply](ctx, c, selector, verb, r)
 		for _, reply := range replies {
 			sum.Queues, sum.Changed = sum.Queues+reply.Queues, sum.Changed+reply.Changed
 		}
 		switch {
 		case err != nil && sum.Changed > 0:
 			return sum, incomplete(err, "changed only %d queues", int64(sum.Changed))
-		case err == nil && sum.Queues == 0 && r.Queue == "":
-			return sum, protocol.Errorf(protocol.CodeNotFound, "%s, and select a queue that has only imported dead letters by its own name",
-				protocol.AsError(unknownQueues(selector)).Message)
 		case err == nil && sum.Queues == 0:
 			return sum, unknownQueues(selector)
 		}
 		return sum, err
 	}
-}
-
-// hasDeadLetters reports whether the dlq service replies that it has dead letters of the queue.
-func (c *Coordinator) hasDeadLetters(ctx context.Context, queue string) bool {
-	page, err := mesh.Call(ctx, c.Conn, wire.OpDLQList, wire.DLQListRequest{Queue: queue, Limit: 1})
-	return err == nil && page.Total > 0
 }
 
 func (c *Coordinator) purge(ctx context.Context, r wire.QueuePurgeRequest) (sum wire.QueuePurgeReply, err error) {

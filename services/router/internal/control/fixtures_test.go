@@ -8,7 +8,7 @@ import (
 
 func TestFixtures_StayCompatible(t *testing.T) {
 	wiretest.Check(t, "internal/control", map[string]any{
-		"pause_record": pauseRecord{}, "pause_step": PauseStep{}, "cancel_step": CancelStep{}, "cancel_result": CancelResult{},
+		"pause_record": pauseRecord{}, "cancel_step": CancelStep{}, "cancel_result": CancelResult{},
 		"peek_step": PeekStep{}, "peek_result": PeekResult{}, "running_step": RunningStep{},
 	})
 }

@@ -25,15 +25,6 @@ type pauseRecord struct {
 	isInherited bool // from the execution, and not stored
 }
 
-// PauseStep asks a shard to pause or resume queues.
-type PauseStep struct {
-	wire.QueuePauseRequest
-
-	// HasDeadLetters reports that Queue exists in the dlq service, so the shard selects it even if it
-	// has no state for it.
-	HasDeadLetters bool `json:"has_dead_letters,omitempty"`
-}
-
 // Pauses stores which of a shard's queues are paused. A paused queue accepts publishes and outcomes,
 // but delivers nothing and leaves its messages on their remote broker.
 type Pauses struct {
@@ -106,25 +97,22 @@ func (p *Pauses) store(records map[string]pauseRecord, key, name string, paused 
 
 // Pause pauses the selected queues and returns once that is committed. It returns UNSUPPORTED if their
 // broker would drop the messages.
-func (p *Pauses) Pause(ctx context.Context, r PauseStep) (wire.QueuePauseReply, error) {
+func (p *Pauses) Pause(ctx context.Context, r wire.QueuePauseRequest) (wire.QueuePauseReply, error) {
 	return p.apply(ctx, r, true)
 }
 
 // Resume resumes the selected queues and returns once that is committed.
-func (p *Pauses) Resume(ctx context.Context, r PauseStep) (wire.QueuePauseReply, error) {
+func (p *Pauses) Resume(ctx context.Context, r wire.QueuePauseRequest) (wire.QueuePauseReply, error) {
 	return p.apply(ctx, r, false)
 }
 
-func (p *Pauses) apply(ctx context.Context, r PauseStep, paused bool) (wire.QueuePauseReply, error) {
+func (p *Pauses) apply(ctx context.Context, r wire.QueuePauseRequest, paused bool) (wire.QueuePauseReply, error) {
 	var reply wire.QueuePauseReply
 	err := p.Commit(ctx, func() error {
 		if execution := scope.ExecutionOf(r.Queue); !paused && p.HasExecution(execution) {
 			return protocol.Errorf(protocol.CodeConflict, "cannot resume %s while execution %s is paused: resume the execution, and pause single queues instead", r.Queue, execution)
 		}
 		selected := p.selectQueues(wire.QueuesRequest{Queue: r.Queue, Topic: r.Topic, Execution: r.Execution})
-		if r.HasDeadLetters {
-			selected = []*queue.Queue{p.Queues.GetOrCreate(r.Queue)}
-		}
 		for _, q := range selected {
 			if paused && q.IsEphemeral() {
 				return protocol.Errorf(protocol.CodeUnsupported, "cannot pause %s: broker %s stores no messages and would drop them; move the topic to a durable broker", q.Name, q.Remote().Name())

@@ -25,8 +25,8 @@ import (
 
 // Verbs that a shard's owner serves under wire.SubjectRouterShard, for the Coordinator.
 const (
-	VerbPause   = "pause"   // PauseStep → wire.QueuePauseReply
-	VerbResume  = "resume"  // PauseStep → wire.QueuePauseReply
+	VerbPause   = "pause"   // wire.QueuePauseRequest → wire.QueuePauseReply
+	VerbResume  = "resume"  // wire.QueuePauseRequest → wire.QueuePauseReply
 	VerbPurge   = "purge"   // wire.QueuePurgeRequest → wire.QueuePurgeReply
 	VerbPeek    = "peek"    // PeekStep → PeekResult
 	VerbRunning = "running" // RunningStep → wire.MessagesPage

@@ -54,7 +54,6 @@ func TestMinRetention_OutlastsLateRequests(t *testing.T) {
 func TestSnapshot_AddsHoldings(t *testing.T) {
 	for name, c := range map[string]struct {
 		delayed, dead wire.Holding
-		imports       int64
 		idle          bool
 	}{
 		"nothing":                   {idle: true},
@@ -64,10 +63,8 @@ func TestSnapshot_AddsHoldings(t *testing.T) {
 		"dead letter":               {dead: wire.Holding{Stored: 1}, idle: true},
 		"redrive":                   {dead: wire.Holding{Returning: 1}},
 		"discarded dead letter":     {dead: wire.Holding{Discarded: 1}, idle: true},
-		"unfinished import":         {dead: wire.Holding{Stored: 1, Imported: 1}, imports: 2},
-		"finished import":           {dead: wire.Holding{Stored: 2, Imported: 2}, imports: 2, idle: true},
 	} {
-		s := &snapshot{routes: map[string]*routeSnapshot{}, imports: c.imports}
+		s := &snapshot{routes: map[string]*routeSnapshot{}}
 		s.addHoldings(wire.HoldingsReply{Routes: map[string]wire.Holding{"r": c.delayed}}, wire.HoldingsReply{Routes: map[string]wire.Holding{"r": c.dead}})
 		if s.isIdle() != c.idle {
 			t.Errorf("%s: got idle %v, want %v", name, s.isIdle(), c.idle)

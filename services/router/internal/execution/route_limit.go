@@ -63,7 +63,7 @@ func (t *Table) checkRoutes(r *run, queueNames ...string) error {
 }
 
 // ReserveRoute counts a route toward MaxRoutes because it has a message that is not in its queue yet: that of a join or
-// a completion, or an imported dead letter. The later creation of the queue cannot be refused.
+// a completion. The later creation of the queue cannot be refused.
 func (t *Table) ReserveRoute(queueName string) {
 	if r := t.of(queueName); r != nil && !r.hasRoute(queueName) {
 		r.reserved.add(queueName)

@@ -89,17 +89,12 @@ func (c *snapshot) addHoldings(delayed, dead wire.HoldingsReply) {
 	for name, h := range dead.Routes {
 		r := c.route(name)
 		r.Dead, r.InHandover, r.Discarded = r.Dead+h.Stored, r.InHandover+h.Returning, r.Discarded+h.Discarded
-		r.imported = h.Imported
-		c.imports -= h.Imported
 	}
 	for _, r := range c.routes {
 		r.blocked = max(r.blocked, min(r.Ready, r.maybeBlocked))
 		if r.Dead == 0 { // the blocking dead letters were discarded, so their groups are about to continue
 			r.blocked = 0
 		}
-	}
-	if c.imports > 0 {
-		c.doubt = "an import of dead letters has not finished"
 	}
 }
 

@@ -14,9 +14,6 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/placement/reconcile"
 )
 
-// importTimeout is how long after its admission an import can still arrive in the DLQ shard.
-const importTimeout = 2 * time.Minute
-
 // snapshot counts the messages of an execution. Table.count adds those in the shard. If the snapshot is partial,
 // Services.complete then adds the others, outside the shard's goroutine.
 //
@@ -33,7 +30,6 @@ type snapshot struct {
 	isSettling  bool // a settlement that the count relies on is not committed
 	expectsMore bool // the counters place pending messages on a broker
 	purge       bool
-	imports     int64 // admitted imports that may still arrive
 	takenAt     time.Time
 	doubt       string // see protocol.ExecutionStatus.PartialReason
 
@@ -52,7 +48,6 @@ type routeSnapshot struct {
 	protocol.ExecutionCounts
 	brokers   []brokerpool.Queue
 	expected  reconcile.Expectation // unset if the shard itself holds messages of the queue
-	imported  int64                 // dead letters that were never published
 	isMissing bool                  // its brokers have lost messages
 	onBrokers int64                 // its pending items; like expected, 0 if the shard holds any
 	deadItems int64                 // the part of Failed that was dead-lettered
@@ -120,7 +115,7 @@ func (c *snapshot) mayBeIdle() bool { return !c.expectsMore && c.isIdle() }
 // dropDoubleCounts prepares c for display. A message in handover is briefly counted by both its sender and its receiver.
 func (c *snapshot) dropDoubleCounts() {
 	for _, r := range c.routes {
-		if excess := r.Pending() + r.Dead + r.Acknowledged + r.Discarded - r.Published - r.imported; excess > 0 && len(r.brokers) == 0 {
+		if excess := r.Pending() + r.Dead + r.Acknowledged + r.Discarded - r.Published; excess > 0 && len(r.brokers) == 0 {
 			r.InHandover -= min(excess, r.InHandover)
 		}
 	}
@@ -142,9 +137,6 @@ func (t *Table) count(r *run) *snapshot {
 	}
 	c.routes, c.isPartial = make(map[string]*routeSnapshot, len(r.queues)), r.Elsewhere
 	c.isTracked = t.isTracked(r)
-	if t.nowMs()-r.ImportedAt < importTimeout.Milliseconds() {
-		c.imports = r.Imports
-	}
 	for _, name := range r.queues {
 		t.countQueue(r, c, name)
 		if t.needsDepths(r) {

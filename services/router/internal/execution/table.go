@@ -326,17 +326,6 @@ func (r *run) edgeBytes() (size int) {
 // EdgesOf returns the stored pairs of routes that Link has recorded. The caller must not modify the slice.
 func (t *Table) EdgesOf(id string) [][2]string { return t.lookup(id).Edges }
 
-// ExpectImport stages that the dlq service is about to store n imported dead letters of a queue.
-func (t *Table) ExpectImport(queueName string, n int64) {
-	if id := scope.ExecutionOf(queueName); id != "" {
-		r := t.lookup(id)
-		t.open(r)
-		r.Elsewhere, r.Imports, r.ImportedAt = true, r.Imports+n, t.nowMs()
-		t.put(r)
-		t.ReserveRoute(queueName)
-	}
-}
-
 // Abandon stages that a queue's execution cannot succeed, because messages are about to be removed unhandled.
 func (t *Table) Abandon(queueName string) {
 	if r := t.of(queueName); r != nil && !r.isSealed() && !r.Abandoned {

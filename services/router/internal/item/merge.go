@@ -44,7 +44,7 @@ func (t *Table) Tick() {
 	for _, r := range t.crowded {
 		records := slices.DeleteFunc(r.mergeable, (*ledger.Entry).IsLeaving)
 		slices.SortFunc(records, func(a, b *ledger.Entry) int { return cmp.Compare(a.Key, b.Key) })
-		for batch := range slices.Chunk(slices.Compact(records), MaxBatch) { // an import allows a second discard
+		for batch := range slices.Chunk(slices.Compact(records), MaxBatch) { // a dead letter with two copies can be discarded twice
 			t.merge(batch)
 		}
 		r.mergeable = nil

@@ -1,8 +1,6 @@
 package item
 
 import (
-	"slices"
-
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
@@ -89,8 +87,8 @@ func (t *Table) isTolerated(rec record, run Run) bool {
 // noRun is a message.Meta.Run that no execution has, so a message with it counts as skipped.
 const noRun = 1
 
-// RestoreMembership prepares a message that returns from the retry or dlq service. An imported message has lost its
-// joins, and a skipped one no longer has any.
+// RestoreMembership prepares a message that returns from the retry or dlq service. It takes the message's joins
+// from the record of its item. A skipped message no longer has any.
 func (t *Table) RestoreMembership(m *message.Message, meta *message.Meta) {
 	if t.IsSkipped(meta.Queue, m.ID, meta.Run()) {
 		m.Membership = message.Membership{}
@@ -153,20 +151,6 @@ func (t *Table) HasSkipped(e *ledger.Entry) bool {
 func (t *Table) HasSkipRecord(queueName string, id protocol.MessageID) bool {
 	e := t.find(queueName, id)
 	return e != nil && e.RecordKind() == ledger.RecordSkip
-}
-
-// Import stages a failure for a dead letter that is about to be imported, unless its item has already failed. It returns
-// false if the item is pending, so that the dead letter would duplicate it.
-func (t *Table) Import(queueName string, id protocol.MessageID) bool {
-	isQueued := func(e *ledger.Entry) bool { return !e.Decided } // the copy of a dead letter outlasts its handover briefly
-	if t.CheckReturn(queueName, id) != nil || slices.ContainsFunc(t.Ledger.Find(queueName, id), isQueued) {
-		return false
-	}
-	if e := t.find(queueName, id); e != nil {
-		return hasFailed(e)
-	}
-	t.store(record{flags: flagDead, kind: ledger.RecordFailure, queue: queueName, id: id, items: 1, errorText: "imported"})
-	return true
 }
 
 // hasFailed reports whether the record e is a failure or a skip.

@@ -174,7 +174,8 @@ func (j *join) setHeaders(m *message.Message) {
 	m.Headers = headers
 }
 
-// RestoreHeaders must be called for a message that returns to its queue. An import removes the headers of a join.
+// RestoreHeaders must be called for a message that returns to its queue. It adds the headers of the message's
+// join if they are missing.
 func (t *Table) RestoreHeaders(queueName string, m *message.Message) {
 	if j := t.lookup(scope.ExecutionOf(queueName), m.Membership.Consumes); j != nil && m.Headers[clientwire.HeaderResults] == nil {
 		j.setHeaders(m)

@@ -20,7 +20,7 @@ type fifoGroup struct {
 	backlog     int32           // the part of pending that Queue.Backlog counts
 	recovering  int32           // number of its entries that are held back after a failover
 	// blockedBy is the id of the dead letter that blocks the group, or zero; see failure.Blocks.
-	// redriven holds that message's entries after a redrive. Imports can create several.
+	// redriven holds that message's entries after a redrive. A duplicated dead letter has several.
 	blockedBy protocol.MessageID
 	redriven  []*broker.Entry
 	// unchangedSince is when Queue.BlockedEntries first examined the group after its latest advance, or 0.

@@ -215,7 +215,7 @@ func (tb *Table) RestoreOptions() []*Queue {
 }
 
 // RestoreGroup takes the message group of a redriven message from its queue's configured payload field,
-// unless meta has a group. A dead letter has none if it was imported or came from a remote broker.
+// unless meta has a group. A dead letter has none if it came from a remote broker.
 func (tb *Table) RestoreGroup(m *broker.Message, meta *broker.Meta) {
 	if meta.Generation == 0 || meta.Group != 0 {
 		return

@@ -13,7 +13,6 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
-	"github.com/waybill-mq/waybill/services/router/internal/control"
 	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
@@ -148,7 +147,7 @@ func TestPause_CoversFutureRoutesAfterReopen(t *testing.T) {
 	t.Parallel()
 	f, later := newFixture(t, nil), scope.ScopedName(runID, "later")
 	f.publish(orders, "order")
-	_, err := f.Controls().Pauses.Pause(meshtest.Context(t), control.PauseStep{QueuePauseRequest: wire.QueuePauseRequest{Execution: runID}})
+	_, err := f.Controls().Pauses.Pause(meshtest.Context(t), wire.QueuePauseRequest{Execution: runID})
 	f.must(err)
 	for range 2 { // the second owner restores the queue from its ledger
 		f.reopen()

@@ -32,17 +32,9 @@ func (o *Handle) BrokerWithoutDLQ(ctx context.Context, queue, topic string) (*br
 	})
 }
 
-// AdmitImport returns an error if the queue's execution is closed or the mesh has no room for n dead
-// letters of size bytes in total.
-func (o *Handle) AdmitImport(ctx context.Context, queue string, n, size int64) error {
-	return o.Commit(ctx, func() error {
-		sh := o.shard
-		if err := cmp.Or(sh.executions.CheckOpen(queue, ""), sh.admission.CheckImport(queue, n, size)); err != nil {
-			return err
-		}
-		sh.executions.ExpectImport(queue, n)
-		return nil
-	})
+// AdmitRedrive returns QUOTA_EXCEEDED if the ledger has no room for a redriven message of the queue.
+func (o *Handle) AdmitRedrive(ctx context.Context, queue string) error {
+	return o.Commit(ctx, func() error { return o.shard.admission.CheckImport(queue, 1, 0) })
 }
 
 // HeldKeys returns those of keys that a pending message of the queue holds.
@@ -80,8 +72,8 @@ func (o *Handle) StoreDeadLetter(ctx context.Context, m *driver.StoredMessage) (
 	}
 	m.Meta.SetRun(run)
 	reply, err := mesh.Request[shardhost.DLQStoreReply](ctx, o.env.Conn, wire.SubjectDLQShard+dlq+"."+shardhost.VerbDLQStore,
-		shardhost.DLQStoreRequest{DeadLetters: [][]byte{shardhost.EncodeDeadLetter(m.Message, &m.Meta)}, FromBroker: true})
-	return reply.Stored > 0, err
+		shardhost.DLQStoreRequest{DeadLetter: shardhost.EncodeDeadLetter(m.Message, &m.Meta)})
+	return reply.Stored, err
 }
 
 // Histories returns the histories of a remote message that was canceled or has expired, followed by those

@@ -153,7 +153,6 @@ func TestRouteLimit_RefusesOnlyNewRoutes(t *testing.T) {
 	f.reopen()
 	f.limitRoutes(1)
 	shardtest.Equal(t, "refusals above a lowered limit", [2]bool{f.isOverLimit("b"), f.isOverLimit("c")}, [2]bool{false, true})
-	shardtest.Equal(t, "import", protocol.CodeOf(f.AdmitImport(ctx, extra, 1, 1)), protocol.CodeLimitExceeded)
 	_, err := f.Validate(ctx, wire.ValidateRequest{Subscriptions: []wire.Subscription{{Queue: extra}}})
 	shardtest.Equal(t, "subscription", protocol.CodeOf(err), protocol.CodeLimitExceeded)
 	_, err = f.Validate(ctx, wire.ValidateRequest{Subscriptions: []wire.Subscription{{Queue: "/queue/*/a"}, {Queue: "/queue/*/b"}, {Queue: "/queue/other/c"}}})

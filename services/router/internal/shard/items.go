@@ -1,10 +1,8 @@
 package shard
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
-	"slices"
 
 	"github.com/nats-io/nats.go"
 
@@ -116,30 +114,6 @@ func (o *Handle) SkippedItems(ctx context.Context, queueName string, items []sha
 		}
 		return skipped
 	})
-}
-
-// ImportItems is like AdmitImport, and also stores that the messages are failed items if their execution tracks those.
-// It returns the value for message.Meta.SetRun, and the messages that are pending and must not be imported.
-func (o *Handle) ImportItems(ctx context.Context, queueName string, ids []protocol.MessageID, size int64) (int64, []protocol.MessageID, error) {
-	var started int64
-	var pending []protocol.MessageID
-	err := o.Commit(ctx, func() error {
-		sh := o.shard
-		if err := cmp.Or(sh.executions.CheckOpen(queueName, ""), sh.admission.CheckImport(queueName, int64(len(ids)), size)); err != nil {
-			return err
-		}
-		sh.executions.ExpectImport(queueName, 0) // opens the execution
-		if run := sh.executions.RunOf(queueName); run.IsTracked {
-			started = run.Started
-			pending = slices.DeleteFunc(slices.Clone(ids), func(id protocol.MessageID) bool { return sh.items.Import(queueName, id) })
-		}
-		sh.executions.ExpectImport(queueName, int64(len(ids)-len(pending)))
-		return nil
-	})
-	if err != nil {
-		return 0, nil, err
-	}
-	return started, pending, nil
 }
 
 // IsRecorded reports whether the execution of a dead letter has a record of it, and so cannot succeed through its removal.

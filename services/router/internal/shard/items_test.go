@@ -103,7 +103,10 @@ func TestSkippedDeadLetters_AreEvictedBySizeAfterReopen(t *testing.T) {
 		}
 		f.run(findServices)
 		f.purgeNew(1, 0)
-		f.run(func(sh *shard) { sh.executions.ExpectImport(orders, 0) }) // the shard then queries the DLQ shard
+		f.run(func(sh *shard) { // after a handover, the shard queries the DLQ shard
+			sh.ledger.Count(orders, ledger.HandoversSent, 1)
+			sh.ledger.Count(orders, ledger.HandoversReceived, 1)
+		})
 		f.wantState(closeAndAwaitEnd, protocol.ExecutionFailed)
 		f.wantState(skipAndAwaitEnd, protocol.ExecutionSucceeded)
 		f.reopen()

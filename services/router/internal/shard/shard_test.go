@@ -17,7 +17,6 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
-	"github.com/waybill-mq/waybill/services/router/internal/control"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
 	"github.com/waybill-mq/waybill/services/router/internal/staging"
@@ -148,7 +147,7 @@ func TestSubmit_RefusesFloodedQueueFirst(t *testing.T) {
 func TestDefine_RemovalKeepsPauseOfDefaultQueue(t *testing.T) {
 	f := newFixture(t, nil)
 	ctx, name := meshtest.Context(t), scope.JobsQueue(protocol.DefaultQueue)
-	_, err := f.Controls().Pauses.Pause(ctx, control.PauseStep{QueuePauseRequest: wire.QueuePauseRequest{Queue: name}})
+	_, err := f.Controls().Pauses.Pause(ctx, wire.QueuePauseRequest{Queue: name})
 	f.must(err)
 	_, err = f.Define(ctx, wire.ShardDefineRequest{Queue: protocol.DefaultQueue, Revision: 1})
 	f.must(err)

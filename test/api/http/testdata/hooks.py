@@ -18,10 +18,3 @@ def is_problem_document(ctx, response, case):
     expected = 405 if response.status_code == 405 else STATUS[problem["code"]]
     assert response.status_code == problem["status"] == expected, problem
     assert problem["detail"] and problem["title"], problem
-
-
-@schemathesis.serializer("application/jsonl")
-def serialize_lines(ctx, value):
-    """Sends the generated body unchanged, because its schema describes it as binary data."""
-    data = getattr(value, "data", value)
-    return data if isinstance(data, bytes) else str(data).encode(errors="replace")

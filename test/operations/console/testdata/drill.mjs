@@ -65,7 +65,7 @@ await run(async (page) => {
   await state('Completed');
   assert.equal(await main.getByRole('progressbar').getAttribute('aria-valuenow'), '100');
 
-  // Export a cause, discard some of it, and import the export again.
+  // Export a cause, and discard some of it.
   await deadLetters('423 dead letters from 4 causes');
   await chooseCause('unexpected EOF');
   const [download] = await Promise.all([page.waitForEvent('download'), click(main, 'Export all matching')]);
@@ -78,17 +78,13 @@ await run(async (page) => {
   await confirm(page, 'Discard 2 messages');
   await state('Completed');
   await deadLetters('421 dead letters from 4 causes');
-  await click(main, 'Import');
-  await dialog.getByLabel('Export file').setInputFiles(await download.path());
-  await confirm(page, 'Import file');
-  await see(page, 'Imported 2 dead letters and skipped 22');
 
   // Discard a whole cause.
   await chooseCause('i/o timeout');
   await click(main, 'Discard all matching');
   await confirm(page, 'Discard 130 messages');
   await state('Completed');
-  await deadLetters('293 dead letters from 3 causes');
+  await deadLetters('291 dead letters from 3 causes');
 
   // Cancel a task.
   await chooseCause('HTTP 429');
@@ -142,5 +138,5 @@ await run(async (page) => {
   await see(main, 'catalog-import-0412');
 
   await click(page, 'Audit log', 'link');
-  for (const action of ['dlq.edit', 'dlq.import', 'queue.purge', 'execution.cancel']) await see(main, action);
+  for (const action of ['dlq.edit', 'queue.purge', 'execution.cancel']) await see(main, action);
 });

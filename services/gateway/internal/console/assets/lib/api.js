@@ -39,7 +39,7 @@ async function send(method, url, { body, signal, headers } = {}) {
 /** Sends a request to the HTTP API and returns the Response. It throws an APIError for an error status. */
 export const request = (method, path, query, options) => send(method, `api/v1${path}${queryString(query)}`, options);
 
-export const readJSON = (response) => response.json().catch(() => {
+const readJSON = (response) => response.json().catch(() => {
   throw new APIError('NETWORK', 'The response was interrupted or is not JSON. Check the connection and any proxy.');
 });
 

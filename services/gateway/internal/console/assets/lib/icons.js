@@ -22,7 +22,6 @@ const paths = {
   trash: 'M2.5 4h11M6 4V2h4v2M4 4l.5 10h7L12 4',
   edit: 'M2.5 13.5l.75-3L11 2.75L13.25 5L5.5 12.75z',
   download: 'M8 2v8M4.5 7L8 10.5L11.5 7M2.5 13.5h11',
-  upload: 'M8 10.5V2.5M4.5 5.5L8 2l3.5 3.5M2.5 13.5h11',
   pause: 'M5.5 3v10M10.5 3v10',
   play: 'M4.5 2.75v10.5L13 8z',
   close: 'M4 4l8 8M12 4l-8 8',

@@ -1,10 +1,10 @@
-// The dialogs that redrive, discard, export and import dead letters.
+// The dialogs that redrive, discard and export dead letters.
 
-import { APIError, get, post, readJSON, request } from '../lib/api.js';
+import { APIError, get, post, request } from '../lib/api.js';
 import { causeName } from '../lib/causes.js';
 import { openDialog, perform, toast } from '../lib/dialog.js';
 import { download, h, update } from '../lib/dom.js';
-import { duration, executionOf, label, number, plural, queueName } from '../lib/format.js';
+import { duration, executionOf, label, plural, queueName } from '../lib/format.js';
 import { isJSON } from '../lib/payload.js';
 import { navigate } from '../lib/route.js';
 import { errorNotice, facts, field, notice } from '../lib/ui.js';
@@ -101,19 +101,5 @@ export function exportDeadLetters(selector) {
     });
     download('dead-letters.jsonl', content);
     return 'Exported to dead-letters.jsonl';
-  });
-}
-
-export function importDeadLetters() {
-  openDialog({
-    title: 'Import dead letters',
-    content: field('Export file', h('input', { type: 'file', name: 'file', required: true }),
-      'A JSON Lines file from an export. The messages become dead letters of their original queues. Existing ones are skipped.'),
-    confirm: 'Import file',
-    submit: async ({ file }) => {
-      const response = await request('POST', '/dead-letters/import', {}, { body: file, headers: { 'Content-Type': 'application/jsonl' } });
-      const { imported, skipped } = await readJSON(response);
-      return `Imported ${plural(imported, 'dead letter')} and skipped ${number(skipped)}`;
-    },
   });
 }

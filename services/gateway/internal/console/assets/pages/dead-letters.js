@@ -9,7 +9,7 @@ import { live, refresh } from '../lib/live.js';
 import { href, setQuery } from '../lib/route.js';
 import { table } from '../lib/table.js';
 import { action, badge, bar, button, card, emptyState, errorNotice, filterForm, incompleteNotice, messageLink, pageHeader, pager, queueLink, select, time } from '../lib/ui.js';
-import { exportDeadLetters, importDeadLetters, startTask } from './dead-letter-actions.js';
+import { exportDeadLetters, startTask } from './dead-letter-actions.js';
 
 const selectorFields = ['queue', 'topic', 'execution', 'cause', 'error', 'search', 'since', 'until', 'filter'];
 const pageSize = 25;
@@ -48,7 +48,7 @@ export function deadLettersPage({ query, signal }) {
     pageHeader({
       title: 'Dead letters',
       description: 'Messages that were rejected or ran out of attempts, grouped by cause.',
-      actions: [button('Refresh', refresh, { symbol: 'redrive' }), action('Import', importDeadLetters, { symbol: 'upload' })],
+      actions: [button('Refresh', refresh, { symbol: 'redrive' })],
     }),
     filters(query),
     chips(selector),

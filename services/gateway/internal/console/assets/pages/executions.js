@@ -13,7 +13,7 @@ const tones = { open: 'info', closed: 'info', succeeded: 'good', failed: 'bad', 
 /** Returns the number of messages of an execution or route that are neither finished nor dead letters. */
 export const pending = (c) => c.ready + c.in_flight + c.delayed + c.in_handover;
 
-/** Returns the number of messages of an execution or route. Held, imported and foreign messages do not count as published. */
+/** Returns the number of messages of an execution or route. Held and foreign messages do not count as published. */
 export const total = (c) => Math.max(c.published, c.acknowledged + c.dead + pending(c)) + (c.held ?? 0);
 
 /** Returns the milliseconds from the start of an execution until its end, or until now. */
