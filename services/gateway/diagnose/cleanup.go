@@ -50,7 +50,7 @@ func (r *run) cleanup(ctx context.Context, executions map[string]bool) {
 	group.SetLimit(cleanupConcurrency)
 	for id := range executions {
 		group.Go(func() error {
-			if err := Remove(ctx, r.o.NC, id); err != nil {
+			if err := removeExecution(ctx, r.o.NC, id); err != nil {
 				r.o.Logger.Warn("failed to remove diagnostic execution; a later run will retry", "execution", id, "error", err)
 			}
 			return nil
@@ -59,8 +59,8 @@ func (r *run) cleanup(ctx context.Context, executions map[string]bool) {
 	_ = group.Wait() // failures were logged
 }
 
-// Remove cancels a diagnostic execution and waits for the deletion of its queues. It leaves no summary.
-func Remove(ctx context.Context, nc *nats.Conn, id string) error {
+// removeExecution cancels a diagnostic execution and waits for the deletion of its queues. It leaves no summary.
+func removeExecution(ctx context.Context, nc *nats.Conn, id string) error {
 	for {
 		status, err := admin.CancelExecution(ctx, nc, id, clientwire.ExecutionCancelRequest{})
 		if err != nil || !status.DeletionPending {

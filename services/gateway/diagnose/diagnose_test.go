@@ -48,7 +48,7 @@ func TestRun_ReportsEverySubjectWhenProbesFail(t *testing.T) {
 		wire.Subscription{Queue: "/queue/a/parse", Route: "parse"},
 		wire.Subscription{Queue: "/queue/a/parse", Route: "parse"},
 		wire.Subscription{Queue: "/queue/b/parse", Route: "parse"},
-		wire.Subscription{Queue: scope.ScopedName(NewExecution(), "probe"), Route: "probe"},
+		wire.Subscription{Queue: scope.ScopedName(newExecution(), "probe"), Route: "probe"},
 	)
 	report, err := Run(t.Context(), Options{NC: nc, Connect: func(context.Context) (*client.Client, error) {
 		return nil, protocol.Errorf(protocol.CodeUnavailable, "down")
@@ -101,8 +101,8 @@ func TestPlan_HashesProbesToTheirShards(t *testing.T) {
 
 func TestCleanup_RemovesOnlyOwnAndAbandonedExecutions(t *testing.T) {
 	nc := fakeMesh(t, `{}`)
-	abandoned, running, own := newName(time.Now().Add(-2*abandonedAge))+"-0", NewExecution(), NewExecution()
-	shardDown, brokerDown := NewExecution(), NewExecution()
+	abandoned, running, own := newName(time.Now().Add(-2*abandonedAge))+"-0", newExecution(), newExecution()
+	shardDown, brokerDown := newExecution(), newExecution()
 	meshtest.Reply(t, nc, wire.OpExecutions.Subject, wire.ExecutionsPage{
 		ShardCoverage: wire.ShardCoverage{Shards: []string{"router-00"}, Total: 1},
 		Executions:    []protocol.ExecutionStatus{{Execution: abandoned}, {Execution: running}, {Execution: "weekly-run"}},
@@ -155,3 +155,5 @@ unavailable broker old  redis at y  draining  refused
 		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}
 }
+
+func newExecution() string { return newName(time.Now()) + "-0" }

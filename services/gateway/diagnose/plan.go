@@ -14,7 +14,6 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/config"
-	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
@@ -226,9 +225,6 @@ func (r *run) probe(s *subject, to probeTarget) *probe {
 func newName(at time.Time) string {
 	return fmt.Sprintf("%s%x-%s", scope.DiagnosisPrefix, at.Unix(), rand.Text()[:10])
 }
-
-// NewExecution returns the id of a temporary diagnostic execution. Use Remove to delete it.
-func NewExecution() string { return newName(meshtime.Now()) + "-0" }
 
 // parseStartTime returns the start time encoded in the name of a diagnostic execution. It reports
 // false for any other name.

@@ -178,8 +178,6 @@ var examples = map[string]string{
 	"broker drain":        "waybill broker drain orders",
 	"broker retire":       "waybill broker retire orders\nwaybill broker retire orders --force",
 	"broker capabilities": "waybill broker capabilities\nwaybill broker capabilities builtin --json",
-
-	"mesh bench": "waybill mesh bench\nwaybill mesh bench --duration 10s --size 1024",
 }
 
 // details holds the long help of the commands that need more than their summary line.

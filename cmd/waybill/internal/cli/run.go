@@ -94,7 +94,6 @@ type meshCmd struct {
 	Ready     readyCmd     `cmd:"" help:"Check whether the mesh or one node is ready."`
 	Diagnose  diagnoseCmd  `cmd:"" help:"Send test messages to check delivery."`
 	Reconcile reconcileCmd `cmd:"" help:"Detect loss by comparing counters with stored messages."`
-	Bench     benchCmd     `cmd:"" help:"Measure latency and throughput with test messages."`
 	Audit     auditCmd     `cmd:"" help:"List administrative changes, newest first."`
 	Upgrade   upgradeCmd   `cmd:"" help:"Show the running versions and finalize an upgrade."`
 }
