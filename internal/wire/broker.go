@@ -141,46 +141,27 @@ func (b BrokerStats) Add(o BrokerStats) BrokerStats {
 // Verbs under SubjectRouterShard that inspect and change messages on remote brokers. They have no
 // responders if the mesh has no remote broker.
 const (
-	// VerbDelayedList lists messages that await a retry on remote brokers: DelayedListRequest →
-	// BrokerDelayedPage. The reply is a single page with at most Limit messages per queue.
-	VerbDelayedList = "delayed-list"
-	// VerbDelayedOp releases or cancels delayed messages: BrokerDelayedOpRequest →
-	// DelayedOpReply.
-	VerbDelayedOp = "delayed-op"
+	// VerbDelayedCount counts the messages that await a retry on remote brokers: QueuesRequest → BrokerDelayedReply.
+	VerbDelayedCount = "delayed-count"
+	// VerbDelayedPurge deletes all of those messages: QueuesRequest → BrokerDelayedReply.
+	VerbDelayedPurge = "delayed-purge"
 	// VerbBrokerHistory searches remote brokers for a message: HistoryRequest → BrokerHistory.
 	VerbBrokerHistory = "broker-history"
 )
 
-// BrokerDelayedPage lists a shard's first delayed messages on remote brokers, by Position and then by ID.
-type BrokerDelayedPage struct {
-	Messages []BrokerDelayedMessage `json:"messages"`
-	Total    int64                  `json:"total"` // includes the messages that are not listed
+// BrokerDelayedReply gives the number of a shard's delayed messages on remote brokers that were counted or deleted.
+type BrokerDelayedReply struct {
+	Count int64 `json:"count"`
+	// Unpurgeable is the part of a count that the brokers cannot delete before it is due.
+	Unpurgeable int64 `json:"unpurgeable,omitempty"`
 	// UnavailableBrokers lists the brokers that could not be queried, each with the reason.
 	UnavailableBrokers []string `json:"unavailable_brokers,omitempty"`
-}
-
-// BrokerDelayedMessage describes a delayed message on a remote broker.
-type BrokerDelayedMessage struct {
-	DelayedMessage
-
-	// LagNs is the time after Due for which the message stays behind earlier messages of its broker queue.
-	LagNs int64 `json:"lag_ns,omitempty"`
-}
-
-// Position returns the time in Unix nanoseconds by which the message is ordered in a list.
-func (m *BrokerDelayedMessage) Position() int64 { return m.Due.UnixNano() + m.LagNs }
-
-// BrokerDelayedOpRequest releases or cancels delayed messages on remote brokers.
-type BrokerDelayedOpRequest struct {
-	Action string `json:"action"` // release or cancel
-	DelayedOpRequest
 }
 
 // BrokerHistory is the reply to a HistoryRequest for messages on remote brokers.
 type BrokerHistory struct {
 	Histories []History `json:"histories"`
-	// UncheckedQueues holds the broker-side names of queues whose messages were not searched
-	// because they are being consumed, or because the broker cannot list the delayed ones.
+	// UncheckedQueues lists the queues that have ready or delayed messages inside a broker, which cannot be searched.
 	UncheckedQueues []string `json:"unchecked_queues,omitempty"`
 	// UnavailableBrokers lists the brokers that could not be queried, each with the reason.
 	UnavailableBrokers []string `json:"unavailable_brokers,omitempty"`

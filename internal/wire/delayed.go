@@ -1,6 +1,10 @@
 package wire
 
-import "time"
+import (
+	"time"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
 
 // DelayedListRequest lists delayed messages in order of due time. It selects one queue, the
 // subscribers of a topic or one execution. Without a selector it lists all delayed messages.
@@ -20,10 +24,16 @@ type DelayedPage struct {
 	Messages []DelayedMessage `json:"messages"`
 	Total    int64            `json:"total"` // delayed messages on all pages, of any function
 	Next     string           `json:"next,omitempty"`
-	// Unlisted is set on the last page. It counts the messages inside remote brokers that no page could include.
+	// Unlisted is set on the last page. It is the part of Total that is inside remote brokers, which no page includes.
 	Unlisted int64 `json:"unlisted,omitempty"`
 	// UnavailableBrokers lists the brokers that could not be queried, each with the reason.
 	UnavailableBrokers []string `json:"unavailable_brokers,omitempty"`
+}
+
+// UnlistedError returns the UNSUPPORTED error that explains p.Unlisted.
+func (p *DelayedPage) UnlistedError() *protocol.Error {
+	return protocol.Errorf(protocol.CodeUnsupported, "cannot list the %d delayed messages inside remote brokers: "+
+		"set `delay: mesh` on the broker to store later retries in the mesh", p.Unlisted)
 }
 
 // DelayReason is the cause of a message's delay.
@@ -56,7 +66,7 @@ type DelayedMessage struct {
 
 // DelayedOpRequest selects delayed messages to release or cancel: one message, a queue, the
 // subscribers of a topic, an execution, or all. Exactly one selector must be set. Messages that
-// arrive after the request are not affected.
+// arrive after the request are not affected. Delayed messages inside a remote broker can only be cancelled in bulk.
 type DelayedOpRequest struct {
 	MessageID string `json:"message_id,omitempty" audit:"message"`
 	Queue     string `json:"queue,omitempty" audit:"queue"`
@@ -73,6 +83,4 @@ type DelayedOpReply struct {
 	// InHandover is set when a single message is cancelled. It counts the copies that were skipped
 	// because they are being transferred back to their queues.
 	InHandover int64 `json:"in_handover,omitempty"`
-	// UnavailableBrokers lists the brokers that could not be queried, each with the reason.
-	UnavailableBrokers []string `json:"unavailable_brokers,omitempty"`
 }

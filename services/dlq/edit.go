@@ -17,7 +17,6 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/waybill-mq/waybill/internal/meshtime"
-	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/ops/blobref"
 	"github.com/waybill-mq/waybill/internal/ops/triage"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
@@ -59,14 +58,13 @@ func (l sizeLimits) check(m *message.Message) error {
 	return nil
 }
 
-// edit changes the payload of a dead letter. A dead letter on a remote broker is first moved to a
-// DLQ shard, because a broker can neither replace a message atomically nor hold its original payload
-// in a header.
+// edit changes the payload of a dead letter in a DLQ shard. It returns UNSUPPORTED for one inside a remote broker,
+// which can neither replace a message atomically nor hold its original payload in a header.
 func (s *Service) edit(ctx context.Context, q wire.DLQEditRequest) (none protocol.DeadLetter, err error) {
 	if err := checkEdit(&q); err != nil {
 		return none, err
 	}
-	shard, remote, err := s.findEditTarget(ctx, &q)
+	shard, err := s.findEditTarget(ctx, &q)
 	if err != nil {
 		return none, err
 	}
@@ -74,20 +72,7 @@ func (s *Service) edit(ctx context.Context, q wire.DLQEditRequest) (none protoco
 	if err != nil {
 		return none, err
 	}
-	request := editRequest{q, s.sizeLimits(admitted)}
-	if shard == "" {
-		preview, changed, err := request.preview(*remote)
-		if err != nil || q.DryRun || !changed && !q.Redrive {
-			return preview, err
-		}
-		shard = s.shardOf(q.Queue)
-	}
-	if remote != nil && !q.DryRun { // if the shard has the dead letter too, this completes an interrupted move
-		if err := s.transfer(ctx, wire.DeadLetterRef{Queue: q.Queue, MessageID: q.MessageID}); err != nil {
-			return none, err
-		}
-	}
-	return shardhost.SendRequest(ctx, s.host, shard, editRPC, request)
+	return shardhost.SendRequest(ctx, s.host, shard, editRPC, editRequest{q, s.sizeLimits(admitted)})
 }
 
 func checkEdit(q *wire.DLQEditRequest) error {
@@ -98,65 +83,41 @@ func checkEdit(q *wire.DLQEditRequest) error {
 }
 
 // findEditTarget finds the dead letter that q selects and sets q.Queue. It returns the DLQ shard that
-// holds the dead letter, its copy on a remote broker, or both.
-func (s *Service) findEditTarget(ctx context.Context, q *wire.DLQEditRequest) (shard string, remote *protocol.DeadLetter, err error) {
+// holds the dead letter.
+func (s *Service) findEditTarget(ctx context.Context, q *wire.DLQEditRequest) (shard string, err error) {
 	id, err := uuid.Parse(q.MessageID)
 	if err != nil || id == uuid.Nil {
-		return "", nil, notFoundError(q.MessageID)
+		return "", notFoundError(q.MessageID)
 	}
-	// Brokers are searched first, so that a dead letter that is moving to a shard is not missed.
 	selector := wire.DLQSelector{MessageIDs: []string{q.MessageID}, Queue: q.Queue}
-	found, remoteErr := find(ctx, s.routerSources(selector), selector, true)
+	found, remoteErr := find(ctx, s.routerSources(selector), selector, false)
 	shards, err := s.locate(ctx, id)
 	if err != nil {
-		return "", nil, err
+		return "", err
 	}
-	queues := map[string]*protocol.DeadLetter{}
+	queues := map[string]bool{}
 	for at := range shards {
-		queues[at.Queue] = nil
+		queues[at.Queue] = true
 	}
 	for i := range found {
-		queues[found[i].Queue] = &found[i]
+		queues[found[i].Queue] = true
 	}
-	maps.DeleteFunc(queues, func(queue string, _ *protocol.DeadLetter) bool { return q.Queue != "" && queue != q.Queue })
+	maps.DeleteFunc(queues, func(queue string, _ bool) bool { return q.Queue != "" && queue != q.Queue })
 	names := slices.Sorted(maps.Keys(queues))
 	switch total := len(names); {
 	case total == 0:
-		return "", nil, cmp.Or(remoteErr, s.checkHasDLQ(ctx, q.Queue, ""), notFoundError(q.MessageID))
+		return "", cmp.Or(remoteErr, s.checkHasDLQ(ctx, q.Queue, ""), notFoundError(q.MessageID))
 	case total > 1:
-		return "", nil, protocol.Errorf(protocol.CodeInvalidArgs, "message %s is dead-lettered in %d queues, and nothing was changed: specify one of the queues %s", id, total, strings.Join(names, ", "))
+		return "", protocol.Errorf(protocol.CodeInvalidArgs, "message %s is dead-lettered in %d queues, and nothing was changed: specify one of the queues %s", id, total, strings.Join(names, ", "))
 	case remoteErr != nil && q.Queue == "" && scope.SubscribedTopic(names[0]) != "": // another subscriber may have failed too
-		return "", nil, remoteErr
+		return "", remoteErr
 	}
 	q.Queue = names[0]
-	return shards[location{id, q.Queue}], queues[q.Queue], nil
-}
-
-// transfer moves a dead letter from its remote broker to its DLQ shard, unless it is gone.
-func (s *Service) transfer(ctx context.Context, ref wire.DeadLetterRef) error {
-	ctx, cancel := context.WithTimeout(ctx, shardhost.BrokerRequestTimeout)
-	defer cancel()
-	reply, err := mesh.RequestOwner[wire.DLQOpReply](ctx, s.host.Conn, s.host.Routers.ForQueue(ref.Queue), shardhost.VerbDLQTransfer, ref)
-	err = cmp.Or(err, shardhost.BrokersUnavailableError(reply.UnavailableBrokers))
-	if e := shardhost.CauseOf(err); e != nil {
-		return protocol.Errorf(e.Code, "failed to move the dead letter from its broker, and its payload was not changed: %s", e.Message)
+	if shard = shards[location{id, q.Queue}]; shard == "" {
+		return "", protocol.Errorf(protocol.CodeUnsupported, "cannot edit dead letter %s of %s inside a remote broker, and nothing was changed: "+
+			"publish the corrected payload as a new message, and discard the dead letter", id, q.Queue)
 	}
-	return nil
-}
-
-// preview returns the result of editing a dead letter that is on a remote broker, and reports
-// whether the payload would change.
-func (q *editRequest) preview(letter protocol.DeadLetter) (_ protocol.DeadLetter, changed bool, err error) {
-	if letter.Truncated {
-		return letter, false, protocol.Errorf(protocol.CodePayloadTooLarge, "the dead letter of %d bytes is too large to edit: discard it and publish a new message", letter.SizeBytes)
-	}
-	m := &message.Message{Headers: letter.Headers, Body: letter.Payload}
-	edited, err := q.apply(m)
-	if err != nil || edited == m {
-		return letter, false, err
-	}
-	letter.Payload, letter.SizeBytes, letter.OriginalPayload, letter.Edits = edited.Body, len(edited.Body), m.Body, edited.Edits
-	return letter, true, nil
+	return shard, nil
 }
 
 // apply returns an edited copy of m, or m itself if the edit does not change its payload.

@@ -198,18 +198,18 @@ func (s *Service) list(ctx context.Context, q wire.DelayedListRequest) (wire.Del
 	if err != nil {
 		return page, err
 	}
-	page.UnavailableBrokers = missing
-	remote, err := s.listRemote(ctx, request, &page)
+	remote, err := s.queryRemote(ctx, wire.VerbDelayedCount, wire.QueuesRequest{Queue: q.Queue, Topic: q.Topic, Execution: q.Execution})
 	if err != nil {
 		return page, err
 	}
-	rows = slices.Concat(rows, paused, remote)
+	page.Total, page.UnavailableBrokers = remote.Count, slices.Compact(slices.Sorted(slices.Values(append(remote.UnavailableBrokers, missing...))))
+	rows = append(rows, paused...)
 	for _, row := range rows {
 		page.Total += row.Total
 	}
 	merge(&page, rows, limit)
-	if page.Next != "" {
-		page.Unlisted = 0
+	if page.Next == "" {
+		page.Unlisted = remote.Count
 	}
 	return page, nil
 }

@@ -127,23 +127,35 @@ func (s *delayQueue) take(e *ledger.Entry) bool {
 	return s.later.remove(e)
 }
 
-// applyOp releases (makes due now) or cancels (deletes) the selected delayed messages on all shards
-// and remote brokers.
+// applyOp releases (makes due now) or cancels (deletes) the selected delayed messages on all shards.
+// It changes nothing if the selection includes messages inside remote brokers that it cannot change.
 func (s *Service) applyOp(ctx context.Context, op string, q wire.DelayedOpRequest) (wire.DelayedOpReply, error) {
 	target := shardhost.Target{MessageID: q.MessageID, Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, All: q.All}
 	first, known, err := target.FirstBatch(op, q.Actor, batchSize)
 	if err != nil || !known {
 		return wire.DelayedOpReply{}, err
 	}
+	var remoteErr error
+	if q.MessageID == "" {
+		if remoteErr = s.checkRemote(ctx, op, q); protocol.CodeOf(remoteErr) == protocol.CodeUnsupported {
+			return wire.DelayedOpReply{}, remoteErr
+		}
+	}
 	// Router shards hold failed FIFO messages during their backoff, so apply the operation there
 	// first. Otherwise a FIFO message released by a retry shard could fail, be held by a router
 	// shard, and be released again by this same operation.
 	paused, pausedErr := s.applyToPaused(ctx, first)
 	done, err := shardhost.RunAdminOp(ctx, s.host, opRPC, first)
-	done.Count += paused
-	if err != nil || q.MessageID != "" && done.Count > 0 {
-		return wire.DelayedOpReply{Count: done.Count, InHandover: done.Refused}, err
+	reply := wire.DelayedOpReply{Count: done.Count + paused, InHandover: done.Refused}
+	switch {
+	case err != nil, q.MessageID != "" && reply.Count+reply.InHandover > 0:
+		return reply, err
+	case q.MessageID != "":
+		remoteErr = s.checkRemote(ctx, op, q)
+	case op == shardhost.OpCancel:
+		remote, err := s.queryRemote(ctx, wire.VerbDelayedPurge, queuesOf(q))
+		reply.Count += remote.Count
+		remoteErr = cmp.Or(err, shardhost.BrokersUnavailableError(remote.UnavailableBrokers))
 	}
-	remote, err := s.applyRemote(ctx, op, q)
-	return wire.DelayedOpReply{Count: done.Count + remote, InHandover: done.Refused}, cmp.Or(pausedErr, err)
+	return reply, cmp.Or(pausedErr, remoteErr)
 }

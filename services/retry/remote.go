@@ -1,61 +1,46 @@
 package retry
 
 import (
+	"cmp"
 	"context"
-	"slices"
-
-	"github.com/google/uuid"
 
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// The delayed messages of a queue on a remote broker, such as RabbitMQ, stay on that broker. The
-// router shard that owns the queue reads and modifies them, so requests go to the router shards as
-// well as to the retry shards.
+// The retries of a queue on a remote broker, such as RabbitMQ, stay on that broker. The router shard that owns the
+// queue can count them and purge all of them, but cannot reach a single one.
 
-// listRemote returns the matching delayed messages on the remote brokers of each router shard, and adds those that it
-// cannot read to page.Unlisted and page.UnavailableBrokers. A broker is always read from its first message, so the pages
-// cover at most maxLimit messages per shard.
-func (s *Service) listRemote(ctx context.Context, q listRequest, page *wire.DelayedPage) ([]listReply, error) {
-	request := wire.DelayedListRequest{Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, Limit: maxLimit}
-	isFirstPage := q.After == cursor{}
-	if isFirstPage && q.Function == "" {
-		request.Limit = min(q.Limit+1, maxLimit) // the extra message makes merge return a cursor
+// queryRemote sends wire.VerbDelayedCount or wire.VerbDelayedPurge to the router shards, and adds up their replies.
+func (s *Service) queryRemote(ctx context.Context, verb string, q wire.QueuesRequest) (sum wire.BrokerDelayedReply, err error) {
+	replies, unavailable, err := shardhost.QueryRouterShards[wire.BrokerDelayedReply](ctx, s.host.Conn, &s.host.Routers, q.Queue, verb, q)
+	for _, reply := range replies {
+		sum.Count, sum.Unpurgeable = sum.Count+reply.Count, sum.Unpurgeable+reply.Unpurgeable
+		unavailable = append(unavailable, reply.UnavailableBrokers...)
 	}
-	replies, missing, err := shardhost.QueryRouterShards[wire.BrokerDelayedPage](ctx, s.host.Conn, &s.host.Routers, q.Queue, wire.VerbDelayedList, request)
-	if err != nil {
-		return nil, err
-	}
-	rows := make([]listReply, len(replies))
-	for i, reply := range replies {
-		rows[i].Total, missing = reply.Total, append(missing, reply.UnavailableBrokers...)
-		page.Unlisted += max(reply.Total-int64(len(reply.Messages)), 0)
-		for _, m := range reply.Messages {
-			id, err := uuid.Parse(m.MessageID)
-			if err != nil {
-				return nil, err
-			}
-			at := cursor{max(m.Position(), 1), id}
-			if at.compare(q.After) > 0 && (q.Function == "" || q.Function == m.Function) {
-				rows[i].Messages = append(rows[i].Messages, listItem{at, m.DelayedMessage})
-			}
-		}
-	}
-	page.UnavailableBrokers = slices.Compact(slices.Sorted(slices.Values(append(page.UnavailableBrokers, missing...))))
-	return rows, nil
+	sum.UnavailableBrokers = unavailable
+	return sum, err
 }
 
-// applyRemote releases (makes due now) or cancels delayed messages on remote brokers and returns
-// their number. It returns UNAVAILABLE if an unavailable broker may hold matching messages.
-func (s *Service) applyRemote(ctx context.Context, op string, q wire.DelayedOpRequest) (sum int64, err error) {
-	request := wire.BrokerDelayedOpRequest{Action: op, DelayedOpRequest: q}
-	replies, unavailable, err := shardhost.QueryRouterShards[wire.DelayedOpReply](ctx, s.host.Conn, &s.host.Routers, q.Queue, wire.VerbDelayedOp, request)
-	for _, a := range replies {
-		sum, unavailable = sum+a.Count, append(unavailable, a.UnavailableBrokers...)
+// checkRemote returns UNSUPPORTED if q selects delayed messages inside remote brokers to which op cannot be applied.
+// Otherwise it returns UNAVAILABLE if a broker that may hold such messages cannot be queried.
+func (s *Service) checkRemote(ctx context.Context, op string, q wire.DelayedOpRequest) error {
+	remote, err := s.queryRemote(ctx, wire.VerbDelayedCount, queuesOf(q))
+	switch {
+	case remote.Count > 0 && q.MessageID != "":
+		return protocol.Errorf(protocol.CodeUnsupported, "cannot %s message %s, which is not delayed in the mesh and may be one of %d inside remote brokers: "+
+			"wait until it is due, or set `delay: mesh` on the broker to store later retries in the mesh", op, q.MessageID, remote.Count)
+	case remote.Count > 0 && op == shardhost.OpRelease:
+		return protocol.Errorf(protocol.CodeUnsupported, "cannot release the %d delayed messages inside remote brokers, and nothing was released: "+
+			"release the others by id, or set `delay: mesh` on the broker to store later retries in the mesh", remote.Count)
+	case remote.Unpurgeable > 0:
+		return protocol.Errorf(protocol.CodeUnsupported, "cannot cancel the %d delayed messages inside a broker with a fixed delay, and nothing was cancelled: "+
+			"use `waybill queue purge --delayed`, or cancel the execution", remote.Unpurgeable)
 	}
-	if err == nil && (q.MessageID == "" || sum == 0) {
-		err = shardhost.BrokersUnavailableError(unavailable)
-	}
-	return sum, err
+	return cmp.Or(err, shardhost.BrokersUnavailableError(remote.UnavailableBrokers))
+}
+
+func queuesOf(q wire.DelayedOpRequest) wire.QueuesRequest {
+	return wire.QueuesRequest{Queue: q.Queue, Topic: q.Topic, Execution: q.Execution}
 }

@@ -37,7 +37,7 @@ func appendDelayed(ctx context.Context, nc *nats.Conn, req wire.DelayedListReque
 		if pageSize == 0 {
 			return nil
 		}
-		all.Messages = append(all.Messages, page.Messages...)
+		all.Messages, all.Unlisted = append(all.Messages, page.Messages...), all.Unlisted+page.Unlisted
 		req.After = page.Next
 		if page.Next == "" {
 			return nil

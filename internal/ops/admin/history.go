@@ -30,8 +30,7 @@ type MessageHistory struct {
 	// Unchecked lists the services whose logs could not be searched. If it is not empty, the
 	// history may be incomplete.
 	Unchecked []string `json:"unchecked"`
-	// UncheckedQueues lists the remote queues that could not be searched completely because they
-	// are being consumed, or because the broker cannot list their delayed messages.
+	// UncheckedQueues lists the queues that have ready or delayed messages inside a broker, which cannot be searched.
 	UncheckedQueues []string `json:"unchecked_queues,omitempty"`
 	// UnavailableBrokers lists the brokers that could not be searched, with the reason.
 	UnavailableBrokers []string `json:"unavailable_brokers,omitempty"`
@@ -55,8 +54,8 @@ type QueueHistory struct {
 var logServices = []string{routerService, retryService, dlqService}
 
 // History searches all logs and brokers for a message. It returns NOT_FOUND if there is no record
-// of the message, UNAVAILABLE if there is none but a broker could not be searched, and INVALID_ARGS
-// if id is not a message ID.
+// of the message, UNAVAILABLE if there is none but a broker could not be searched, UNSUPPORTED if it may be
+// inside a remote broker, and INVALID_ARGS if id is not a message ID.
 func History(ctx context.Context, nc *nats.Conn, id string) (MessageHistory, error) {
 	parsed, err := uuid.Parse(id)
 	if err != nil {
@@ -141,7 +140,8 @@ func (s *MessageHistory) notFoundError(id uuid.UUID, since time.Time) error {
 		return protocol.Errorf(protocol.CodeUnavailable, "message %s was not found in Waybill's own storage, and some brokers are unavailable: %s", id, strings.Join(s.UnavailableBrokers, "; "))
 	}
 	if len(s.UncheckedQueues) > 0 {
-		return protocol.Errorf(protocol.CodeNotFound, "message %s not found in any log or broker: it has been settled, or is in a queue that cannot be searched now: %s", id, strings.Join(s.UncheckedQueues, ", "))
+		return protocol.Errorf(protocol.CodeUnsupported, "message %s has been settled or is inside a remote broker, which cannot be searched (%s): "+
+			"try again when it is running or dead-lettered, or use the broker's own tools", id, strings.Join(s.UncheckedQueues, ", "))
 	}
 	return unknownMessage(id, since)
 }

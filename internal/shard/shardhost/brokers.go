@@ -22,7 +22,7 @@ const BrokerRequestTimeout = time.Hour
 var ErrShardMoving = protocol.Errorf(protocol.CodeUnavailable, "the queue's shard is moving to another router: publish again")
 
 // readVerbs lists the verbs of router shards that change nothing.
-var readVerbs = []string{VerbDLQSearch, VerbDLQCauses, VerbDLQFIFOQueues, VerbPausedList, wire.VerbDelayedList, wire.VerbBrokerHistory}
+var readVerbs = []string{VerbDLQSearch, VerbDLQCauses, VerbDLQFIFOQueues, VerbPausedList, wire.VerbDelayedCount, wire.VerbBrokerHistory}
 
 // requestRouterShard sends a request to the owner of a router shard. It repeats a read while that owner is closing the
 // shard. Any other request may have been applied in part, so its requester must decide.

@@ -14,7 +14,7 @@ import (
 
 func TestQueryRouterShards_RepeatsOnlyReadsOfMovingShard(t *testing.T) {
 	nc := meshtest.Connect(t, meshtest.Server(t))
-	for verb, want := range map[string]protocol.Code{wire.VerbDelayedList: "", wire.VerbDelayedOp: protocol.CodeUnavailable} {
+	for verb, want := range map[string]protocol.Code{wire.VerbDelayedCount: "", wire.VerbDelayedPurge: protocol.CodeUnavailable} {
 		next := mesh.ErrorReply(shardhost.ErrShardMoving)
 		_, err := nc.Subscribe(wire.OwnerSubject("router-00", verb), func(m *nats.Msg) {
 			m.RespondMsg(next)

@@ -11,9 +11,6 @@ import (
 const (
 	// VerbDLQAdmit is served by a router shard: DLQAdmitRequest → DLQAdmitReply.
 	VerbDLQAdmit = "dlq-admit"
-	// VerbDLQTransfer makes a router shard move a dead letter from a remote broker to the dlq
-	// service: wire.DeadLetterRef → wire.DLQOpReply.
-	VerbDLQTransfer = "dlq-transfer"
 	// VerbDLQExpire is served by a router shard: DLQExpireRequest → DLQExpireReply.
 	VerbDLQExpire = "dlq-expire"
 	// VerbDLQStore is served by a DLQ shard: DLQStoreRequest → DLQStoreReply.

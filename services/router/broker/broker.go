@@ -333,9 +333,6 @@ type RemoteStore interface { //nolint:interfacebloat // the shard needs all of t
 	Requeue(e *Entry)
 	// MarkStarted records that a handler has received the entry's message, so that its redelivery does not expire.
 	MarkStarted(e *Entry)
-	// MarkReleased records that the messages are due now, regardless of the due time they carry. It
-	// calls done on the shard's goroutine once the record is committed or has failed.
-	MarkReleased(all []driver.StoredMessage, actor string, done func(err error))
 	// Queues iterates over the queues that the shard has used and not deleted, each with the retry
 	// delays used for it, in milliseconds.
 	Queues() iter.Seq2[string, []int64]

@@ -44,6 +44,9 @@ func (c *delayedLsCmd) list(a *app) error {
 	if err != nil {
 		return err
 	}
+	if len(page.Messages) == 0 && page.Unlisted > 0 && len(page.UnavailableBrokers) == 0 {
+		return page.UnlistedError()
+	}
 	return a.show(page, func() { c.report(a, &page) })
 }
 
@@ -62,10 +65,11 @@ func listDelayed(a *app, sources []admin.Source, limit int) (wire.DelayedPage, e
 
 func (c *delayedLsCmd) report(a *app, page *wire.DelayedPage) {
 	defer printUnavailableBrokers(a, page.UnavailableBrokers)
+	if page.Unlisted > 0 {
+		defer a.hintf("%s", page.UnlistedError().Message)
+	}
 	if len(page.Messages) == 0 {
-		if page.Total > 0 {
-			a.printf("%s inside remote brokers cannot be listed; see %s", plural(page.Total, "delayed message", "delayed messages"), a.command("broker capabilities"))
-		} else if len(page.UnavailableBrokers) == 0 {
+		if len(page.UnavailableBrokers) == 0 {
 			a.printf("no delayed messages")
 		}
 		return
@@ -81,7 +85,7 @@ func (c *delayedLsCmd) report(a *app, page *wire.DelayedPage) {
 		g.row(w.MessageID, w.Queue, strconv.FormatUint(uint64(w.Attempt), 10)+of, until(w.Due), delayReason(&w))
 	}
 	g.write(a.stdout)
-	if shown := int64(len(page.Messages)); shown < page.Total {
+	if shown := int64(len(page.Messages)); shown < page.Total-page.Unlisted {
 		a.hintf("showing %v of %v; raise --limit to see more", count(shown), count(page.Total))
 	}
 	a.hintf("release: %s; cancel: %s", a.command("message delayed release ID"), a.command("message delayed cancel ID"))

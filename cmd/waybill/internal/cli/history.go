@@ -43,7 +43,7 @@ func printHistory(a *app, s *admin.MessageHistory) {
 	}
 	printUnavailableBrokers(a, s.UnavailableBrokers)
 	if len(s.UncheckedQueues) > 0 {
-		a.hintf("the message may also be in a queue that cannot be searched now: %s", strings.Join(s.UncheckedQueues, ", "))
+		a.hintf("the message may also be inside a remote broker, which cannot be searched: %s", strings.Join(s.UncheckedQueues, ", "))
 	}
 	if len(s.Unchecked) > 0 {
 		a.hintf("the history may be incomplete: failed to read the logs of %s", strings.Join(s.Unchecked, ", "))

@@ -140,9 +140,6 @@ func (c *queuePeekCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	if len(page.Messages) == 0 && page.PartialReason != "" {
-		return protocol.Errorf(protocol.CodeUnsupported, "%s", page.PartialReason)
-	}
 	return a.show(page, func() { c.report(a, &page) })
 }
 

@@ -72,7 +72,7 @@ func Start(t testing.TB) *Mesh {
 // StartRouter starts a fake router with n shards.
 func (m *Mesh) StartRouter(n int) {
 	m.t.Helper()
-	for _, verb := range []string{shardhost.VerbPausedList, shardhost.VerbPausedOp, wire.VerbDelayedList, wire.VerbDelayedOp} {
+	for _, verb := range []string{shardhost.VerbPausedList, shardhost.VerbPausedOp, wire.VerbDelayedCount, wire.VerbDelayedPurge} {
 		meshtest.Reply(m.t, m.Conn, wire.SubjectRouterShard+"*."+verb, protocol.Empty{}) // the router holds no delayed messages
 	}
 	ctx := meshtest.Context(m.t)

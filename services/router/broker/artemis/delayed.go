@@ -9,7 +9,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/go-stomp/stomp/v3/frame"
@@ -36,7 +35,7 @@ type listedMessage struct {
 	message driver.StoredMessage
 }
 
-// parseListing decodes a management listing, sorted by due time and ID. It skips messages written by
+// parseListing decodes a management listing. It skips messages written by
 // programs other than Waybill, because the listing has too little data to identify them.
 func parseListing(queue, address, text string) ([]listedMessage, error) {
 	var listing []map[string]any
@@ -57,20 +56,18 @@ func parseListing(queue, address, text string) ([]listedMessage, error) {
 		if !own.Own {
 			continue
 		}
-		size, _ := strconv.Atoi(f.Header.Get(frame.ContentLength))
 		own.Meta.Queue = queue
 		all = append(all, listedMessage{
 			number:  fmt.Sprint(properties["messageID"]),
-			message: driver.StoredMessage{Message: own.Message, Meta: own.Meta, Size: size, BrokerQueue: address},
+			message: driver.StoredMessage{Message: own.Message, Meta: own.Meta, BrokerQueue: address},
 		})
 	}
-	slices.SortFunc(all, func(a, b listedMessage) int { return driverutil.CompareDue(a.message, b.message) })
 	return all, nil
 }
 
-// listScheduled returns a queue's scheduled messages, or only the one with the given ID. It returns
+// listScheduled returns a queue's scheduled messages. It returns
 // LIMIT_EXCEEDED if there are more than maxScheduledListed.
-func (b *Broker) listScheduled(ctx context.Context, s *queueHandle, queue string, id protocol.MessageID) ([]listedMessage, error) {
+func (b *Broker) listScheduled(ctx context.Context, s *queueHandle, queue string) (all []listedMessage, err error) {
 	replies, err := b.call(ctx, barrierRequest(s.address), request{resource: onQueue(s.address), attribute: scheduledCount})
 	if err != nil {
 		return nil, err
@@ -82,12 +79,7 @@ func (b *Broker) listScheduled(ctx context.Context, s *queueHandle, queue string
 	if err != nil || n == 0 {
 		return nil, b.Wrap("failed to count delayed messages in "+s.address, err)
 	}
-	return b.list(ctx, s, queue, id, request{resource: onQueue(s.address), operation: "listScheduledMessagesAsJSON"})
-}
-
-// list runs a listing request and returns its messages, or only the one with the given ID.
-func (b *Broker) list(ctx context.Context, s *queueHandle, queue string, id protocol.MessageID, r request) (all []listedMessage, err error) {
-	replies, err := b.call(ctx, r)
+	replies, err = b.call(ctx, request{resource: onQueue(s.address), operation: "listScheduledMessagesAsJSON"})
 	if err != nil {
 		return nil, err
 	}
@@ -97,9 +89,6 @@ func (b *Broker) list(ctx context.Context, s *queueHandle, queue string, id prot
 	}
 	if err == nil {
 		all, err = parseListing(queue, s.address, text)
-	}
-	if id != noID {
-		all = slices.DeleteFunc(all, func(m listedMessage) bool { return m.message.Message.ID != id })
 	}
 	return all, b.Wrap("failed to inspect messages in "+s.address, err)
 }
@@ -112,35 +101,13 @@ func storedMessages(all []listedMessage) []driver.StoredMessage {
 	return messages
 }
 
-// BrowseDelayed returns the messages that the broker has scheduled. It returns LIMIT_EXCEEDED if the queue
-// has too many to list.
-func (b *Broker) BrowseDelayed(ctx context.Context, queue string, _ []int64, n int, id protocol.MessageID) ([]driver.StoredMessage, error) {
-	s, err := b.queueHandle(queue)
-	if err != nil {
-		return nil, err
-	}
-	all, err := b.listScheduled(ctx, s, queue, id)
-	return storedMessages(all[:min(n, len(all))]), err
-}
-
-// FindReady searches the queue for the message with the given ID, using the management API. The
-// result has no body.
-func (b *Broker) FindReady(ctx context.Context, queue string, id protocol.MessageID) ([]driver.StoredMessage, error) {
-	s, err := b.queueHandle(queue)
-	if err != nil {
-		return nil, err
-	}
-	all, err := b.list(ctx, s, queue, id, request{resource: onQueue(s.address), operation: "listMessagesAsJSON", arguments: []any{withID(id)}})
-	return storedMessages(all), err
-}
-
 // ApplyDelayedOp releases or removes scheduled messages.
 func (b *Broker) ApplyDelayedOp(ctx context.Context, queue string, _ []int64, a driver.AdminOp) (int64, error) {
 	s, err := b.queueHandle(queue)
 	if err != nil {
 		return 0, err
 	}
-	all, err := b.listScheduled(ctx, s, queue, a.ID)
+	all, err := b.listScheduled(ctx, s, queue)
 	total := int64(0)
 	for batch := range slices.Chunk(all, driverutil.AdminBatchSize) {
 		var n int64

@@ -25,8 +25,8 @@ var Adapter = driver.Adapter{Name: Name, Capabilities: Capabilities, New: New}
 // keeps its owner. Messages published with a due time are held by Waybill, not by the broker, until
 // they are due.
 var Capabilities = driver.Capabilities{
-	Durable: true, Retries: true, Delay: driver.DelayExact, DeadLetters: true, DelayedAdmin: true,
-	FIFO: true, Priorities: true, MaxPriority: highestPriority, Scheduling: true, Cancel: driver.ReadyWhenIdle,
+	Durable: true, Retries: true, Delay: driver.DelayExact, DeadLetters: true,
+	FIFO: true, Priorities: true, MaxPriority: highestPriority, Scheduling: true,
 	ExternalProducers: true, Dedup: protocol.DedupWindow,
 }
 

@@ -17,7 +17,7 @@ const Name = "builtin"
 // Capabilities lists the features of the builtin broker.
 var Capabilities = driver.Capabilities{
 	Durable: true, Retries: true, Delay: driver.DelayExact, DeadLetters: true, DelayedAdmin: true,
-	FIFO: true, Priorities: true, Scheduling: true, Peek: driver.ReadyAlways, Cancel: driver.ReadyAlways,
+	FIFO: true, Priorities: true, Scheduling: true, ReadyAdmin: true,
 	Dedup: protocol.DedupWindow, UniqueKeys: true, SurvivesFailover: true,
 }
 

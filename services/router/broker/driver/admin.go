@@ -4,7 +4,6 @@ import (
 	"context"
 
 	"github.com/waybill-mq/waybill/internal/storage/message"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // Admin inspects a broker's queues and manages their delayed messages and dead letters. queue is
@@ -23,14 +22,9 @@ type Admin interface {
 	OtherConsumers(ctx context.Context, queue string) (int64, error)
 	// VisitDeadLetters passes the queue's current dead letters to v.Decide and applies its actions.
 	VisitDeadLetters(ctx context.Context, queue string, v Visit) (VisitResult, error)
-	// BrowseDelayed returns at most n of a queue's delayed messages for each of the delays: the first
-	// by Meta.Due + Lag and then by ID, because a listing continues after the last message of a page. If id is
-	// nonzero, it returns only that message. It returns LIMIT_EXCEEDED if the queue has too many to search.
-	BrowseDelayed(ctx context.Context, queue string, delays []int64, n int, id protocol.MessageID) ([]StoredMessage, error)
-	// ApplyDelayedOp releases or discards delayed messages and returns the number affected.
+	// ApplyDelayedOp applies op to all delayed messages of a queue and returns the number affected. A broker with
+	// DelayExact must support it.
 	ApplyDelayedOp(ctx context.Context, queue string, delays []int64, op AdminOp) (int64, error)
-	// FindReady searches for a message in a queue that has no consumer.
-	FindReady(ctx context.Context, queue string, id protocol.MessageID) ([]StoredMessage, error)
 }
 
 // Depth holds the broker's message counts for a queue.
@@ -51,11 +45,6 @@ type StoredMessage struct {
 	Message     *message.Message
 	Meta        message.Meta
 	BrokerQueue string // the name on the broker of the queue that holds the message
-	// Size is the body size in bytes when Message does not include the body.
-	Size int
-	// Lag is the time in nanoseconds after Meta.Due for which a delayed message stays behind earlier
-	// messages of its broker queue. It is set only by BrowseDelayed.
-	Lag int64
 	// Position is the Page.After that continues after a dead letter that is kept. It is set only in
 	// a Visit with a Page.
 	Position Position
@@ -63,16 +52,9 @@ type StoredMessage struct {
 	Undated bool
 }
 
-// SizeBytes returns the size of the message body.
-func (l *StoredMessage) SizeBytes() int { return max(l.Size, len(l.Message.Body)) }
-
 // AdminOp describes an operation on delayed messages.
 type AdminOp struct {
 	Redrive bool // release if true, discard if false
-	// ID selects one message. The zero value selects all.
-	ID protocol.MessageID
-	// Actor identifies who requested the operation.
-	Actor string
 	// MarkReleased makes the shard's owner treat released messages as due, although they still
 	// carry their original due time. It returns once that is durable.
 	MarkReleased func(ctx context.Context, all []StoredMessage) error

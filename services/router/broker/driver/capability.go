@@ -31,13 +31,13 @@ type Capabilities struct {
 	// DeadLetters means that exhausted messages are kept and can be listed, redriven and discarded.
 	DeadLetters bool
 	// DelayedAdmin means that delayed messages can be listed, released and canceled, and not just
-	// counted.
+	// counted. That requires the mesh to store them.
 	DelayedAdmin bool
 	FIFO         bool // queues can preserve the order of each message group
 	Priorities   bool // queues can deliver the highest priority first
 	Scheduling   bool // a publish can set a due time
-	// Peek and Cancel state when ready messages inside the broker can be read, and removed by ID.
-	Peek, Cancel ReadyAccess
+	// ReadyAdmin means that every ready message can be read, listed and canceled. Only the builtin broker supports it.
+	ReadyAdmin bool
 	// MaxPriority is the highest distinct priority, or 0 if the broker has no limit of its own.
 	MaxPriority uint8
 	// Dedup is the deduplication window for publisher IDs, or 0 if the broker has none.
@@ -79,7 +79,7 @@ func (c Capabilities) List() []Capability {
 		boolCapability("retries", c.Retries, "failed messages are redelivered until their attempts are exhausted", "messages are delivered once and never retried"),
 		{"delay", string(c.Delay), delayDescriptions[c.Delay]},
 		boolCapability("dead_letters", c.DeadLetters, "exhausted messages are kept and can be listed, redriven and discarded", "exhausted messages are dropped"),
-		boolCapability("delayed", c.DelayedAdmin, "delayed messages can be listed, released and canceled", "delayed messages can only be counted"),
+		boolCapability("delayed", c.DelayedAdmin, "delayed messages can be listed, released and canceled", "delayed messages inside the broker can only be counted and purged"),
 		boolCapability("fifo", c.FIFO, "queues can preserve the order of each message group, even across failures", "order is not preserved across failures"),
 		c.priorities(),
 		boolCapability("scheduling", c.Scheduling, "a publish can set a due time", "messages are due as soon as they are published"),
@@ -87,8 +87,7 @@ func (c Capabilities) List() []Capability {
 		boolCapability("survives_failover", c.SurvivesFailover, "the outcome of a running handler is applied after a router failover", "messages are redelivered after a router failover; the first handler's outcome is superseded"),
 		boolCapability("external_producers", c.ExternalProducers, "messages that other programs write directly to a queue or topic channel are also handled", "only Waybill can write to queues"),
 		c.maxName(),
-		c.Peek.capability("peek", "read"),
-		c.Cancel.capability("cancel", "cancelled"),
+		boolCapability("ready", c.ReadyAdmin, "ready messages can be read, listed and canceled", "ready messages inside the broker can only be counted and purged"),
 		boolCapability("unique_keys", c.UniqueKeys, "a queue keeps at most one pending message for each unique key", "a publish with a unique key is refused"),
 	}
 }

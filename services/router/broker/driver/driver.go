@@ -73,7 +73,6 @@ type Driver interface {
 	// owner, and always before Close is called.
 	Connect(ctx context.Context) Conn
 	Admin
-	ReadyAdmin
 }
 
 // Info holds the constant properties of a configured broker.

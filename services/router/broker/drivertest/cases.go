@@ -2,7 +2,6 @@ package drivertest
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -13,7 +12,6 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
-	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 func (s *suite) properties() {
@@ -210,62 +208,23 @@ func (s *suite) wantStored(q *queue, got []driver.StoredMessage, want ...*driver
 	}
 }
 
-// delayedOrder writes messages with one due time in descending ID order. A short listing must be a prefix of a long one.
-func (s *suite) delayedOrder() {
+// discardDelayed checks that the delayed messages of a queue can be discarded, and that the ready ones remain.
+func (s *suite) discardDelayed() {
 	q := s.newQueue()
-	first := q.failed(driver.KindRetry, "delayed", time.Hour)
-	const total = 3
-	for i := range byte(total) {
-		w, m := *first, *first.Message
-		m.ID[len(m.ID)-1], w.Message = total-i, &m
-		s.write(&w)
-	}
-	q.wantDepth(0, total, 0)
-	all, err := s.driver.BrowseDelayed(s.ctx, q.name, q.delays, total, protocol.MessageID{})
-	s.must("BrowseDelayed", err)
-	if len(all) != total || !slices.IsSortedFunc(all, driverutil.CompareDue) {
-		s.Fatalf("got %d messages, want %d in the order of due time and ID", len(all), total)
-	}
-	for i := range all {
-		if all[i].Meta.Due != first.Meta.Due {
-			s.Errorf("message %d: got the due time %d, want %d", i, all[i].Meta.Due, first.Meta.Due)
-		}
-	}
-	page, err := s.driver.BrowseDelayed(s.ctx, q.name, q.delays, 1, protocol.MessageID{})
-	s.must("BrowseDelayed", err)
-	if len(page) != 1 || driverutil.CompareDue(page[0], all[0]) != 0 {
-		s.Errorf("got a page of %d messages, want only the first of the full listing", len(page))
-	}
-}
-
-func (s *suite) delayedAdmin() {
-	q := s.newQueue()
-	released, discarded := q.failed(driver.KindRetry, "released", time.Hour), q.failed(driver.KindRetry, "discarded", time.Hour)
-	s.write(released, discarded)
-	q.wantDepth(0, 2, 0)
-	delays := slices.Compact(slices.Clone(q.delays))
-	found, err := s.driver.BrowseDelayed(s.ctx, q.name, delays, 1, discarded.Message.ID)
-	s.must("BrowseDelayed", err)
-	s.wantStored(q, found, discarded)
+	discarded := q.failed(driver.KindRetry, "discarded", time.Hour)
+	s.write(q.publish("ready"), discarded)
+	q.wantDepth(1, 1, 0)
 	var reported []driver.CopyID
-	for _, op := range []driver.AdminOp{{ID: released.Message.ID, Redrive: true}, {}} {
-		op.MarkReleased = func(context.Context, []driver.StoredMessage) error { return nil }
-		op.Discarded = func(id driver.CopyID) { reported = append(reported, id) }
-		if n, err := s.driver.ApplyDelayedOp(s.ctx, q.name, delays, op); n != 1 || err != nil {
-			s.Fatalf("ApplyDelayedOp with Redrive = %v: got %d, %v, want 1, nil", op.Redrive, n, err)
-		}
+	op := driver.AdminOp{Discarded: func(id driver.CopyID) { reported = append(reported, id) }}
+	if n, err := s.driver.ApplyDelayedOp(s.ctx, q.name, q.delays, op); n != 1 || err != nil {
+		s.Fatalf("discarding the delayed messages: got %d, %v, want 1, nil", n, err)
 	}
 	want := []driver.CopyID{{Queue: q.name, ID: discarded.Message.ID, Published: discarded.Message.PublishedAt, Generation: discarded.Meta.Generation, Copy: discarded.Copy}}
 	if s.driver.Info().MaxTransit > 0 && !slices.Equal(reported, want) {
 		s.Errorf("got discarded copies %v, want %v", reported, want)
 	}
 	q.wantDepth(1, 0, 0)
-	found, err = s.driver.FindReady(s.ctx, q.name, released.Message.ID)
-	s.must("FindReady", err)
-	s.wantStored(q, found, released)
-	if d := q.consume(1).receive("released"); d.Copy != released.Copy {
-		s.Errorf("got copy number %d after the release, want %d", d.Copy, released.Copy)
-	}
+	q.consume(1).receive("ready")
 }
 
 // disconnect checks that consuming and publishing resume by themselves.

@@ -110,29 +110,9 @@ func (*Base) CheckAccess(context.Context, string) error { return nil }
 // OtherConsumers returns 0, meaning that no consumer outside the driver can block a FIFO queue.
 func (*Base) OtherConsumers(context.Context, string) (int64, error) { return 0, nil }
 
-// BrowseDelayed returns errors.ErrUnsupported.
-func (*Base) BrowseDelayed(context.Context, string, []int64, int, protocol.MessageID) ([]driver.StoredMessage, error) {
-	return nil, errors.ErrUnsupported
-}
-
 // ApplyDelayedOp returns errors.ErrUnsupported.
 func (*Base) ApplyDelayedOp(context.Context, string, []int64, driver.AdminOp) (int64, error) {
 	return 0, errors.ErrUnsupported
-}
-
-// FindReady returns errors.ErrUnsupported.
-func (*Base) FindReady(context.Context, string, protocol.MessageID) ([]driver.StoredMessage, error) {
-	return nil, errors.ErrUnsupported
-}
-
-// BrowseReady returns errors.ErrUnsupported.
-func (*Base) BrowseReady(context.Context, string, int) ([]driver.StoredMessage, error) {
-	return nil, errors.ErrUnsupported
-}
-
-// RemoveReady returns errors.ErrUnsupported.
-func (*Base) RemoveReady(context.Context, string, protocol.MessageID) ([]driver.StoredMessage, error) {
-	return nil, errors.ErrUnsupported
 }
 
 // BaseConn supplies the methods of driver.Conn that a broker with queues does not use.

@@ -1,8 +1,6 @@
 package driverutil
 
 import (
-	"bytes"
-	"cmp"
 	"context"
 	"time"
 
@@ -46,38 +44,6 @@ func ReceiveExpected[M any](ctx context.Context, arriving <-chan M, idleTimeout 
 
 var noID protocol.MessageID
 
-// Browse returns the oldest limit messages of a queue, or only the one with the given ID.
-// brokerQueue is the name on the broker of the queue that r reads.
-func Browse(ctx context.Context, r Reader, queue, brokerQueue string, limit int, id protocol.MessageID) (found []driver.StoredMessage, err error) {
-	for id != noID || len(found) < limit {
-		d, err := r.Next(ctx)
-		if err != nil || d == nil {
-			return found, err
-		}
-		if id != noID && d.Message.ID != id {
-			continue
-		}
-		d.Meta.Queue = queue
-		found = append(found, driver.StoredMessage{Message: d.Message, Meta: d.Meta, BrokerQueue: brokerQueue})
-		if id != noID {
-			break
-		}
-	}
-	return found, nil
-}
-
-// CompareDue orders delayed messages by due time, including their lag, and then by ID, as BrowseDelayed must.
-func CompareDue(a, b driver.StoredMessage) int {
-	return cmp.Or(cmp.Compare(a.Meta.Due+a.Lag, b.Meta.Due+b.Lag), bytes.Compare(a.Message.ID[:], b.Message.ID[:]))
-}
-
-// SetLags sets the Lag of delayed messages that a broker releases in the given order, so that CompareDue keeps that order.
-func SetLags(all []driver.StoredMessage) {
-	for i := 1; i < len(all); i++ {
-		all[i].Lag = max(0, all[i-1].Meta.Due+all[i-1].Lag+1-all[i].Meta.Due)
-	}
-}
-
 // AdminBatchSize is the number of messages that an admin operation processes at a time.
 const AdminBatchSize = 256
 
@@ -90,9 +56,9 @@ func ApplyOp(ctx context.Context, r Reader, op driver.AdminOp) (int64, error) {
 	var changes changeBatch
 	for {
 		d, err := r.Next(ctx)
-		if d != nil && (op.ID == noID || op.ID == d.Message.ID) {
+		if d != nil {
 			if op.Redrive {
-				changes.writes = append(changes.writes, released(d, op.Actor))
+				changes.writes = append(changes.writes, released(d))
 			}
 			changes.removals = append(changes.removals, d)
 		}
@@ -123,14 +89,11 @@ func redriven(d *driver.Delivery, actor, spans string) *driver.Outgoing {
 	return &driver.Outgoing{Kind: driver.KindPublish, Message: republished(d), Meta: &meta}
 }
 
-// released returns a copy of a delayed message for immediate delivery. It keeps the Copy number, so
+// released returns a copy of a delayed message for its queue. It keeps the Copy number, so
 // that if the broker also delivers the original when its delay ends, the router detects the
 // duplicate.
-func released(d *driver.Delivery, actor string) *driver.Outgoing {
-	meta := d.Meta
-	meta.Due, meta.Reason = 0, ""
-	meta.AddEvent(message.Event{Kind: message.EventReleased, At: meshtime.Now().UnixNano(), Generation: meta.Generation, Attempt: meta.Attempt, Actor: actor})
-	return &driver.Outgoing{Kind: driver.KindRetry, Message: republished(d), Meta: &meta, Copy: d.Copy}
+func released(d *driver.Delivery) *driver.Outgoing {
+	return &driver.Outgoing{Kind: driver.KindRetry, Message: republished(d), Meta: new(d.Meta), Copy: d.Copy}
 }
 
 // AwaitConfirms waits for n write results and returns the first error.

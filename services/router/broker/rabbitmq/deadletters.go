@@ -4,11 +4,8 @@ package rabbitmq
 
 import (
 	"context"
-	"errors"
 
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
-	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 // Depth returns the message counts of a queue. It waits for running browse and admin operations, so
@@ -43,26 +40,3 @@ func (b *browser) lockedDepth(ctx context.Context, queue string) (int64, error) 
 	n, _, err := b.prober.reliableDepth(ctx, queue)
 	return n, err
 }
-
-// browseAttempts limits how often one request reads a queue.
-const browseAttempts = 3
-
-// browse returns the oldest messages of a queue, or the one with the given id. It repeats a
-// read that a reset of the inspection connection has interrupted (see inspect).
-func (b *browser) browse(ctx context.Context, name string, n names, limit int, id protocol.MessageID) (messages []driver.StoredMessage, err error) {
-	for range browseAttempts {
-		messages = nil
-		err = b.read(ctx, name, n, maxRequeuePolls, func(r *reader) (err error) {
-			messages, err = driverutil.Browse(ctx, r, n.ledger, name, limit, id)
-			return err
-		})
-		if !errors.Is(err, errInterrupted) {
-			break
-		}
-	}
-	return messages, err
-}
-
-// errInterrupted marks a read that lost its channel and whose messages are all back in the
-// queue, so that a second read will not miss any.
-var errInterrupted = errors.New("the read was interrupted because it has no open AMQP channel")

@@ -27,7 +27,7 @@ const maxName = 255 - len(".retry.") - 19
 // keeps its owner. Messages published with a due time are held by Waybill, not by the broker, until
 // they are due.
 var Capabilities = driver.Capabilities{
-	Durable: true, Retries: true, Delay: driver.DelayExact, DeadLetters: true, DelayedAdmin: true,
-	FIFO: true, Priorities: true, Scheduling: true, Peek: driver.ReadyWhenIdle, Cancel: driver.ReadyWhenIdle,
+	Durable: true, Retries: true, Delay: driver.DelayExact, DeadLetters: true,
+	FIFO: true, Priorities: true, Scheduling: true,
 	ExternalProducers: true, Dedup: protocol.DedupWindow, MaxName: maxName,
 }

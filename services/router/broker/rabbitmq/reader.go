@@ -28,7 +28,7 @@ type browser struct {
 	browsing driverutil.KeyedMutex // serializes reads of a queue, since one reader would miss messages held by another
 }
 
-// reader reads, republishes and removes the messages of a main queue or holding queue, on a
+// reader reads, republishes and removes the messages of a holding queue, on a
 // dedicated channel. It implements driverutil.Reader.
 type reader struct {
 	republisher
@@ -42,8 +42,8 @@ type reader struct {
 }
 
 // read calls f with a reader of the messages that are in a queue now. It then requeues those that f
-// did not settle, and polls at most requeuePolls times for the broker to count them again.
-func (b *browser) read(ctx context.Context, name string, n names, requeuePolls int, f func(r *reader) error) error {
+// did not settle, and waits for the broker to count them again.
+func (b *browser) read(ctx context.Context, name string, n names, f func(r *reader) error) error {
 	defer b.browsing.Lock(name)()
 	count, _, err := b.prober.reliableDepth(ctx, name)
 	if err != nil || count == 0 {
@@ -51,14 +51,14 @@ func (b *browser) read(ctx context.Context, name string, n names, requeuePolls i
 	}
 	r := &reader{republisher: republisher{b: b, n: n}, name: name, unread: count, unsettled: count}
 	if r.ch, err = b.links.inspection.channel(ctx); err != nil {
-		return errors.Join(b.Wrap("failed to open a channel", err), errInterrupted)
+		return b.Wrap("failed to open a channel", err)
 	}
 	// Consume every message. Requeued messages go behind those requeued earlier, so requeuing only
 	// some of them would change the order.
 	if r.deliveries, err = b.startBrowsing(r.ch, name, count); err == nil {
 		err = f(r)
 	}
-	return errors.Join(err, b.requeueBrowsed(ctx, r.ch, name, r.unsettled, requeuePolls))
+	return errors.Join(err, b.requeueBrowsed(ctx, r.ch, name, r.unsettled, maxRequeuePolls))
 }
 
 // Next returns the next message.
@@ -207,10 +207,7 @@ func (b *browser) requeueBrowsed(ctx context.Context, ch *amqp.Channel, name str
 		_, err := b.prober.awaitRequeued(ctx, name, left, polls)
 		return err
 	}
-	requeued, err := b.prober.awaitRequeued(ctx, name, left, maxDLQRequeuePolls)
-	if requeued {
-		err = errInterrupted
-	}
+	_, err := b.prober.awaitRequeued(ctx, name, left, maxDLQRequeuePolls)
 	return errors.Join(b.Wrap("failed to read queue "+name, amqp.ErrClosed), err)
 }
 

@@ -301,9 +301,6 @@ func (s *pubSubStore) Requeue(e *broker.Entry) {
 // MaxPriority returns 0, because there is no queue to declare with priorities.
 func (s *pubSubStore) MaxPriority(string) (uint8, bool) { return 0, false }
 
-// MarkReleased does nothing, because no message is ever delayed.
-func (s *pubSubStore) MarkReleased(_ []driver.StoredMessage, _ string, done func(error)) { done(nil) }
-
 // Delays returns nil, because the broker delays no messages.
 func (s *pubSubStore) Delays(string) []int64 { return nil }
 

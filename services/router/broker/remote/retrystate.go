@@ -4,11 +4,9 @@ import (
 	"encoding/json"
 	"strings"
 
-	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 // retryStates reads and writes the retry states in a shard's ledger. A state ends with its message or its queue.
@@ -82,25 +80,6 @@ func (s *retryStates) saveRetryState(id protocol.MessageID, meta *message.Meta, 
 	}
 	s.addKey(meta.Queue, key)
 	return s.ledger.PutMetadata(key, value, tag)
-}
-
-// MarkReleased records that delayed messages are due now and calls done after the commit. The
-// messages carry their original due time, so without this record the store would delay them again
-// on arrival.
-func (s *retryStates) MarkReleased(all []driver.StoredMessage, actor string, done func(err error)) {
-	for i := range all {
-		meta := all[i].Meta
-		meta.Due = 0
-		meta.AddEvent(message.Event{Kind: message.EventReleased, At: meshtime.Now().UnixNano(), Generation: meta.Generation, Attempt: meta.Attempt, Actor: actor})
-		var last any
-		if i == len(all)-1 {
-			last = broker.OnCommit(func() { done(nil) })
-		}
-		if err := s.saveRetryState(all[i].Message.ID, &meta, last); err != nil {
-			done(err)
-			return
-		}
-	}
 }
 
 // loadRetryState restores the saved retry state of a redelivered message.

@@ -8,7 +8,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
-	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
@@ -20,9 +19,6 @@ type WriteShard interface {
 	SkippedItems(ctx context.Context, queue string, items []shardhost.ItemRef) ([]protocol.MessageID, error)
 	// HeldKeys returns those of keys that a pending message of the queue holds.
 	HeldKeys(ctx context.Context, queue string, keys []message.UniqueKey) (shardhost.KeyStates, error)
-	// StoreDeadLetter stores a dead letter from a remote broker in the dlq service. It returns false
-	// if the service already has a dead letter of that message and queue.
-	StoreDeadLetter(ctx context.Context, m *driver.StoredMessage) (stored bool, err error)
 }
 
 // DeadLetterWrites serves a router shard's part of editing, redriving and expiring dead letters. All
@@ -61,43 +57,6 @@ func (w *DeadLetterWrites) Admit(ctx context.Context, q shardhost.DLQAdmitReques
 		reply.Skipped, err = w.Shard.SkippedItems(ctx, q.Queue, q.Items)
 	}
 	return reply, err
-}
-
-// Transfer moves a dead letter from a remote broker to the dlq service. The service stores it during
-// the visit, so no other operation can take the broker's copy meanwhile. A failure can leave both
-// copies, and a repeated request then removes the broker's.
-func (w *DeadLetterWrites) Transfer(ctx context.Context, q wire.DeadLetterRef) (reply wire.DLQOpReply, err error) {
-	id, err := parseMessageID("dead letter", q.MessageID)
-	if err != nil || id == (protocol.MessageID{}) || q.Queue == "" {
-		return reply, protocol.Errorf(protocol.CodeInvalidArgs, "a dead letter transfer needs a queue and a message id")
-	}
-	var storeErr error // not returned to eachQueue, which would attribute it to the broker
-	reply.UnavailableBrokers, err = w.eachQueue(ctx, q.Queue, func(rq *brokerpool.Queue) error {
-		var sent int64
-		decided := false
-		end := w.Messages.Shard.BeginAdminOp(rq.QueueName)
-		result, err := rq.VisitDeadLetters(ctx, rq.QueueName, driver.Visit{ID: id, Decide: func(m *driver.StoredMessage) driver.Action {
-			if decided || storeErr != nil {
-				return driver.Stop
-			}
-			decided, m.Meta.LastFailure = true, cmp.Or(m.Meta.LastFailure, m.Message.PublishedAt)
-			var stored bool
-			switch stored, storeErr = w.Shard.StoreDeadLetter(ctx, m); {
-			case stored:
-				sent++
-			case storeErr != nil, id.Version() == driver.ExternalIDVersion: // identical external messages share an ID but are not duplicates
-				return driver.Stop
-			}
-			return driver.Discard
-		}})
-		if sent+result.Changed > 0 { // the dlq service can discard the dead letter before a poll finds it there
-			w.Messages.Shard.RecheckBlocks(rq.QueueName, true, id)
-		}
-		end(ledger.HandoversSent, sent, result.Changed > sent)
-		reply.Count += result.Changed
-		return err
-	})
-	return reply, cmp.Or(storeErr, err)
 }
 
 // Expire discards the dead letters on remote brokers that exceed the retention limits.

@@ -14,7 +14,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
-	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 )
@@ -32,8 +31,6 @@ type MessageShard interface {
 	// Histories returns the histories of a remote message that was canceled or has expired, followed by those
 	// of its unsettled copies that the shard has received.
 	Histories(ctx context.Context, id protocol.MessageID) ([]wire.History, error)
-	// MarkReleased durably records that delayed messages on a broker are due now.
-	MarkReleased(ctx context.Context, brokerID, actor string, all []driver.StoredMessage) error
 	// BeginAdminOp stops comparing a queue's counters with its stored messages until end is called,
 	// because an operator is changing the queue. end adds n to counter. uncertain means that the
 	// broker may have removed more than n messages.
@@ -46,8 +43,8 @@ type ItemShard interface {
 	IsRecorded(ctx context.Context, queue string, m *message.Message) bool
 	// SkippedItems returns those of items that cannot be redriven.
 	SkippedItems(ctx context.Context, queue string, items []shardhost.ItemRef) ([]protocol.MessageID, error)
-	// RemoveFromBroker calls remove, which cancels messages inside a broker, and accounts for them in their execution.
-	RemoveFromBroker(ctx context.Context, queue string, remove func() (unidentified int64, _ error)) error
+	// RemoveFromBroker calls remove, which deletes messages inside a broker, and accounts for them in their execution.
+	RemoveFromBroker(ctx context.Context, queue string, remove func() (n int64, _ error)) error
 	// Discarded reports the removal of dead letters.
 	Discarded(queue string, ids []protocol.MessageID)
 }
@@ -68,8 +65,8 @@ type RemovalShard interface {
 	RecheckBlocks(queue string, hasLeftBrokers bool, ids ...protocol.MessageID)
 }
 
-// Messages lists and changes the dead letters and delayed messages that one shard has on remote
-// brokers. All fields except Tracer are required.
+// Messages lists and changes the dead letters that one shard has on remote brokers, and counts and purges the
+// delayed messages there. All fields except Tracer are required.
 type Messages struct {
 	Shard   MessageShard
 	Brokers *brokerpool.Pool

@@ -22,6 +22,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
 	"github.com/waybill-mq/waybill/services/router/internal/outbox"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
@@ -33,7 +34,7 @@ type CancelStep struct {
 	Queue string             `json:"queue,omitempty"` // empty selects all queues
 	Topic string             `json:"topic,omitempty"` // selects the queues of a topic's subscribers
 	Actor string             `json:"actor"`
-	// Brokers extends the search to the messages inside remote brokers, which is slow.
+	// Brokers requests CancelResult.Unchecked, which needs a query of each remote queue.
 	Brokers bool `json:"brokers,omitempty"`
 }
 
@@ -59,7 +60,7 @@ type CancelResult struct {
 	Version uint64 `json:"version,omitempty"`
 }
 
-// Unchecked is a queue inside a remote broker that could not be searched.
+// Unchecked is a queue inside a remote broker that may hold the message.
 type Unchecked struct {
 	Queue  string `json:"queue,omitempty"` // empty if the whole broker is unavailable
 	Reason string `json:"reason"`
@@ -99,8 +100,6 @@ type Canceler struct {
 	Ledger  CancelLedger
 	Tracker *delivery.Tracker
 	Conn    shardenv.Conn
-	// OnRemoved is called for a message that was canceled inside a remote broker.
-	OnRemoved func(queueName string, m *broker.Message)
 
 	versions    map[protocol.MessageID]uint64
 	historyKeys []string // of the stored histories, oldest first
@@ -124,7 +123,7 @@ func (c *Canceler) version(id protocol.MessageID) uint64 {
 func (c *Canceler) Cancel(ctx context.Context, step CancelStep) (CancelResult, error) {
 	var result CancelResult
 	if step.Brokers {
-		if err := c.cancelOnBrokers(ctx, &step, &result); err != nil {
+		if err := c.addUnchecked(ctx, &step, &result); err != nil {
 			return CancelResult{}, err
 		}
 	}
@@ -245,10 +244,10 @@ func (c *Canceler) cancelEntry(e *broker.Entry, actor string, result *CancelResu
 	}
 }
 
-// cancelOnBrokers removes the message from the queues inside remote brokers. It adds those that cannot
-// be searched to result.Unchecked.
-func (c *Canceler) cancelOnBrokers(ctx context.Context, step *CancelStep, result *CancelResult) error {
-	var queues []remoteQueue
+// addUnchecked adds to result.Unchecked the queues that have messages inside a remote broker, and the brokers that
+// cannot be queried.
+func (c *Canceler) addUnchecked(ctx context.Context, step *CancelStep, result *CancelResult) error {
+	var queues []brokerpool.Queue
 	down := make(map[string]string) // errors by broker ID
 	err := c.Exec(ctx, func() {
 		if step.Queue != "" {
@@ -264,72 +263,22 @@ func (c *Canceler) cancelOnBrokers(ctx context.Context, step *CancelStep, result
 		return err
 	}
 	for i := range queues {
-		if rq := &queues[i]; down[rq.ID] == "" {
-			if err := c.cancelOnBroker(ctx, rq, step, result); err != nil {
-				down[rq.ID] = protocol.AsError(err).Message
-			}
+		rq := &queues[i]
+		if down[rq.ID] != "" {
+			continue
+		}
+		switch depth, err := rq.DepthWithTimeout(ctx); {
+		case err != nil:
+			down[rq.ID] = protocol.AsError(err).Message
+		case depth.Ready+depth.Delayed > 0:
+			reason := fmt.Sprintf("cannot search the %d messages of %s inside broker %s", depth.Ready+depth.Delayed, rq.QueueName, rq.Name())
+			result.Unchecked = append(result.Unchecked, Unchecked{rq.QueueName, reason})
 		}
 	}
 	for _, reason := range down {
 		result.Unchecked = append(result.Unchecked, Unchecked{Reason: reason})
 	}
 	return nil
-}
-
-func (c *Canceler) cancelOnBroker(ctx context.Context, rq *remoteQueue, step *CancelStep, result *CancelResult) error {
-	depth, err := rq.DepthWithTimeout(ctx)
-	if err != nil || depth.Delayed+depth.Ready == 0 {
-		return err
-	}
-	return c.RemoveFromBroker(ctx, rq.QueueName, func() (int64, error) { return c.remove(ctx, rq, depth, step, result) })
-}
-
-// remove removes the message from a queue with the given depth. It returns the number of removed copies if they had no number.
-func (c *Canceler) remove(ctx context.Context, rq *remoteQueue, depth driver.Depth, step *CancelStep, result *CancelResult) (unidentified int64, err error) {
-	unchecked := func(state, reason string) {
-		result.Unchecked = append(result.Unchecked, Unchecked{rq.QueueName, fmt.Sprintf("cannot search the %s messages of %s inside broker %s: %s", state, rq.QueueName, rq.Name(), reason)})
-	}
-	reportRefusal := func(state string, err error) error {
-		if code := protocol.CodeOf(err); code != protocol.CodeLimitExceeded && code != protocol.CodeUnsupported {
-			return err
-		}
-		unchecked(state, protocol.AsError(err).Message)
-		return nil
-	}
-	var found []driver.StoredMessage
-	var delayed, ready int64
-	if depth.Delayed > 0 {
-		if !rq.Capabilities().DelayedAdmin {
-			unchecked(wire.StateDelayed, obstacle(rq, 0, false))
-		} else if found, err = rq.BrowseDelayed(ctx, rq.QueueName, rq.Delays, 1, step.ID); err == nil && len(found) > 0 {
-			end := c.BeginAdminOp(rq.QueueName)
-			delayed, err = rq.ApplyDelayedOp(ctx, rq.QueueName, rq.Delays, driver.AdminOp{ID: step.ID, Actor: step.Actor})
-			end(ledger.Discarded, delayed, err != nil)
-		}
-		err = reportRefusal(wire.StateDelayed, err)
-	}
-	if err == nil && delayed == 0 && depth.Ready > 0 {
-		if reason := obstacle(rq, depth.Ready, rq.Capabilities().Cancel != driver.ReadyNever); reason != "" {
-			unchecked(wire.StateReady, reason)
-			return 0, nil
-		}
-		ready, err = c.whileIdle(ctx, rq, true, func() (_ int64, err error) {
-			found, err = rq.RemoveReady(ctx, rq.QueueName, step.ID)
-			return int64(len(found)), reportRefusal(wire.StateReady, err)
-		})
-	}
-	if delayed+ready == 0 {
-		return 0, err
-	}
-	if found[0].Message.Number == 0 {
-		unidentified = delayed + ready
-	}
-	result.add(&CancelResult{Ready: ready, Delayed: delayed, Queue: rq.QueueName})
-	return unidentified, c.Commit(ctx, func() error {
-		c.OnRemoved(rq.QueueName, found[0].Message)
-		c.storeHistory(rq.QueueName, &found[0], step.Actor)
-		return nil
-	})
 }
 
 // storeHistory stores the history of a canceled remote message, and deletes the oldest one if the
@@ -339,7 +288,6 @@ func (c *Canceler) storeHistory(queueName string, stored *driver.StoredMessage, 
 	history := shardhost.HistoryOf(&ledger.EntryHistory{
 		Ledger: c.Name, Message: stored.Message, Meta: stored.Meta, EndedAt: c.Clock.Wall, FinalState: ledger.Discarded, SettledBy: ledger.Worker{Name: actor},
 	})
-	history.SizeBytes = stored.SizeBytes()
 	key := historyKeyPrefix + stored.Message.ID.String() + "\n" + queueName
 	if err := errors.Join(c.addHistoryKey(key), stores.PutJSON(c.Ledger, key, &history, nil)); err != nil {
 		c.Log.Error("failed to store the history of a cancelled message", "queue", queueName, "message_id", stored.Message.ID, "error", err)

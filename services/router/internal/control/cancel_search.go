@@ -11,7 +11,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// cancelSearch cancels the copies of one message in the router shards, the remote brokers and the retry service.
+// cancelSearch cancels the copies of one message in the router shards and the retry service. It reports the remote
+// queues that may hold another copy.
 //
 // A message moves between a broker and the retry service only through its shard. The search therefore queries the shards
 // before and after the other places, and repeats itself until the message has not passed through a shard in between.
@@ -52,7 +53,7 @@ func (s *cancelSearch) round(ctx context.Context) error {
 	if s.isComplete() {
 		return nil
 	}
-	// The search of the brokers is slow, so only a round that can be the last includes it.
+	// The queries of the brokers are slow, so only a round that can be the last includes them.
 	if err := s.inShards(ctx, !s.sum.Moving); err != nil || s.isComplete() {
 		return err
 	}
@@ -69,10 +70,13 @@ func (s *cancelSearch) inRetryService(ctx context.Context) error {
 		MessageID: s.step.ID.String(), Queue: s.step.Queue, Topic: s.step.Topic, Actor: s.step.Actor,
 	})
 	s.sum.add(&CancelResult{Delayed: reply.Count, Moving: reply.InHandover > 0})
+	if protocol.CodeOf(err) == protocol.CodeUnsupported { // the shards name the remote queues that may hold the message
+		return nil
+	}
 	return err
 }
 
-// inShards searches the shards, after their remote brokers if brokers is set.
+// inShards searches the shards, after querying their remote brokers if brokers is set.
 func (s *cancelSearch) inShards(ctx context.Context, brokers bool) error {
 	s.step.Brokers = brokers
 	results, err := send[CancelResult](ctx, s.Coordinator, wire.QueuesRequest{Queue: s.step.Queue, Topic: s.step.Topic}, VerbCancel, s.step)

@@ -138,8 +138,10 @@ func (c *Coordinator) Cancel(ctx context.Context, r wire.CancelRequest) (wire.Ca
 	case err != nil:
 		sum.Unchecked = append(sum.Unchecked, Unchecked{Reason: protocol.AsError(err).Message})
 	}
-	// Only the queue of a topic subscriber can hold another copy.
-	others := slices.DeleteFunc(sum.Unchecked, func(u Unchecked) bool { return u.Queue != "" && scope.SubscribedTopic(u.Queue) == "" })
+	// Only the queue of a topic subscriber can hold another copy, unless a write to the broker was unconfirmed.
+	others := slices.DeleteFunc(sum.Unchecked, func(u Unchecked) bool {
+		return u.Queue != "" && scope.SubscribedTopic(u.Queue) == "" && !sum.Joining
+	})
 	return wire.CancelReply{Ready: sum.Ready, Delayed: sum.Delayed, Running: sum.Running, Unchecked: reasonsOf(others)}, nil
 }
 
@@ -161,11 +163,12 @@ func notCanceled(id uuid.UUID, unchecked []Unchecked) error {
 	if len(unchecked) == 0 {
 		return protocol.Errorf(protocol.CodeNotFound, "message %s is not ready, delayed or running: see `waybill message history %[1]s`, and use `waybill dlq discard` for a dead letter", id)
 	}
-	code := protocol.CodeUnsupported
+	reasons := strings.Join(reasonsOf(unchecked), "; ")
 	if slices.ContainsFunc(unchecked, func(u Unchecked) bool { return u.Queue == "" }) {
-		code = protocol.CodeUnavailable
+		return protocol.Errorf(protocol.CodeUnavailable, "message %s was not found and may be inside a remote broker: %s", id, reasons)
 	}
-	return protocol.Errorf(code, "message %s was not found and may be inside a remote broker: %s", id, strings.Join(reasonsOf(unchecked), "; "))
+	return protocol.Errorf(protocol.CodeUnsupported, "message %s was not cancelled and may be inside a remote broker (%s): "+
+		"cancel it once it is running, purge its queue, cancel its execution, or route the queue to builtin", id, reasons)
 }
 
 // send sends a request to the shard of the selected queue or topic, or else to all shards. It returns

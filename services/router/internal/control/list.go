@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/base64"
 	"encoding/json"
-	"fmt"
 	"slices"
 	"strings"
 
@@ -132,7 +131,11 @@ func (c *Coordinator) listDelayed(ctx context.Context, r *wire.MessagesRequest) 
 	})
 	page := wire.MessagesPage{Next: found.Next, Incomplete: found.UnavailableBrokers}
 	if found.Unlisted > 0 {
-		page.Incomplete = append(page.Incomplete, fmt.Sprintf("cannot read %d delayed messages inside remote brokers (see `waybill broker capabilities`)", found.Unlisted))
+		refusal := found.UnlistedError()
+		if r.Queue != "" && r.After == "" && len(found.Messages) == 0 {
+			return page, refusal
+		}
+		page.Incomplete = append(page.Incomplete, refusal.Message)
 	}
 	for _, m := range found.Messages {
 		page.Messages = append(page.Messages, wire.ListedMessage{

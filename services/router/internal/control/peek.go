@@ -4,13 +4,13 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"fmt"
 	"slices"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
@@ -46,12 +46,10 @@ type PeekResult struct {
 type ReadyCursor struct {
 	Rank int        `json:"rank,omitempty"` // higher ranks come first
 	Key  ledger.Key `json:"key,omitempty"`
-	// Offset is the 1-based position among the messages inside remote brokers, which follow those in the shard.
-	Offset int `json:"offset,omitempty"`
 }
 
 func (c ReadyCursor) compare(other ReadyCursor) int {
-	return cmp.Or(cmp.Compare(c.Offset, other.Offset), cmp.Compare(other.Rank, c.Rank), cmp.Compare(c.Key, other.Key))
+	return cmp.Or(cmp.Compare(other.Rank, c.Rank), cmp.Compare(c.Key, other.Key))
 }
 
 // readyEntry is an entry with its position at the time of the scan.
@@ -68,10 +66,11 @@ type peek struct {
 	cursors map[string]ReadyCursor // of the messages in page, by ID
 	last    ReadyCursor            // of the last message that was examined for page
 	pending int                    // messages that are being read from the log
-	remote  []remoteQueue
+	remote  []brokerpool.Queue
 }
 
-// Peek returns the next ready messages of a queue in delivery order, or NOT_FOUND for an unknown queue.
+// Peek returns the next ready messages of a queue in delivery order, or NOT_FOUND for an unknown queue. It reads only
+// the messages that the shard holds, and returns UNSUPPORTED if the first page is empty although a remote broker has some.
 func (pk *Peeker) Peek(ctx context.Context, step PeekStep) (PeekResult, error) {
 	p := &peek{PeekStep: step, page: wire.PeekPage{Queue: step.Queue}, cursors: map[string]ReadyCursor{}, last: step.After}
 	if err := pk.scan(ctx, p); err != nil {
@@ -81,12 +80,10 @@ func (pk *Peeker) Peek(ctx context.Context, step PeekStep) (PeekResult, error) {
 		return PeekResult{}, err
 	}
 	p.page.Messages = slices.DeleteFunc(p.page.Messages, func(m wire.ReadyMessage) bool { return m.MessageID == "" })
-	for i, passed := 0, 0; i < len(p.remote) && !p.page.More; i++ {
-		n, err := pk.appendFromBroker(ctx, &p.remote[i], passed, p)
-		if err != nil {
+	if !p.page.More {
+		if err := p.reportRemote(ctx); err != nil {
 			return PeekResult{}, err
 		}
-		passed += n
 	}
 	found := len(p.page.Messages)
 	err := trimToReply(&p.page, int(pk.Conn.MaxPayload()))
@@ -102,17 +99,15 @@ func (pk *Peeker) Peek(ctx context.Context, step PeekStep) (PeekResult, error) {
 // scan examines the queue's entries in short steps, so that a large backlog does not delay deliveries. The last step
 // calls begin.
 func (pk *Peeker) scan(ctx context.Context, p *peek) error {
-	if p.After.Offset == 0 {
-		err := shardhost.Scan(ctx, pk.Exec, pk.Ledger.EntriesOf(p.Queue, 0), func(e *broker.Entry) bool {
-			pk.collect(p, e)
-			return true
-		})
-		if err != nil {
-			return err
-		}
+	err := shardhost.Scan(ctx, pk.Exec, pk.Ledger.EntriesOf(p.Queue, 0), func(e *broker.Entry) bool {
+		pk.collect(p, e)
+		return true
+	})
+	if err != nil {
+		return err
 	}
 	var selected []*queue.Queue
-	err := pk.Exec(ctx, func() {
+	err = pk.Exec(ctx, func() {
 		if selected = pk.selectQueues(wire.QueuesRequest{Queue: p.Queue}); len(selected) == 0 {
 			return
 		}
@@ -183,57 +178,26 @@ func (pk *Peeker) begin(p *peek, q *queue.Queue) {
 	}
 }
 
-// appendFromBroker adds the ready messages inside a broker to the page, or the reason why it cannot. passed is the
-// number of messages on the queue's earlier brokers. It returns that number for this broker.
-func (pk *Peeker) appendFromBroker(ctx context.Context, rq *remoteQueue, passed int, p *peek) (int, error) {
-	depth, err := rq.DepthWithTimeout(ctx)
-	if err != nil || depth.Ready == 0 {
-		return 0, err
-	}
-	wanted := p.Limit - len(p.page.Messages)
-	if p.page.More = true; wanted == 0 {
-		return 0, nil
-	}
-	if reason := obstacle(rq, depth.Ready, rq.Capabilities().Peek != driver.ReadyNever); reason != "" {
-		p.page.PartialReason = fmt.Sprintf("cannot read the %d ready messages inside broker %s: %s", depth.Ready, rq.Name(), reason)
-		return 0, nil
-	}
-	n := wire.MaxPeekLimit // every step reads from the head of the queue, with the payloads
-	if p.Function == "" {
-		n = min(n, min(max(p.After.Offset, passed)-passed, n)+wanted)
-	}
-	var found []driver.StoredMessage
-	_, err = pk.whileIdle(ctx, rq, false, func() (_ int64, err error) {
-		found, err = rq.BrowseReady(ctx, rq.QueueName, n+1)
-		return 0, err
-	})
-	if p.appendStored(found[:min(len(found), n)], passed) {
-		return 0, err
-	}
-	if p.page.More = len(found) > n; p.page.More && len(p.page.Messages) < p.Limit {
-		p.page.PartialReason = fmt.Sprintf("only the first %d of the %d ready messages inside broker %s can be read", n, depth.Ready, rq.Name())
-	}
-	return len(found), err
-}
-
-// appendStored adds the matching ones of the messages that follow the offset passed. It reports whether the page was
-// full before their end.
-func (p *peek) appendStored(found []driver.StoredMessage, passed int) (isFull bool) {
-	for i := range found {
-		at := ReadyCursor{Offset: passed + i + 1}
-		if at.Offset <= p.After.Offset || p.Function != "" && p.Function != found[i].Message.Function() {
+// reportRemote marks the last page as partial if a remote broker has further ready messages.
+func (p *peek) reportRemote(ctx context.Context) error {
+	for i := range p.remote {
+		rq := &p.remote[i]
+		depth, err := rq.DepthWithTimeout(ctx)
+		if err != nil {
+			return err
+		}
+		if depth.Ready == 0 {
 			continue
 		}
-		if len(p.page.Messages) == p.Limit {
-			return true
+		refusal := protocol.Errorf(protocol.CodeUnsupported, "cannot read the %d ready messages of %s inside broker %s: "+
+			"use the broker's own tools, or route the queue to builtin", depth.Ready, p.Queue, rq.Name())
+		if len(p.page.Messages) == 0 && p.After == (ReadyCursor{}) {
+			return refusal
 		}
-		m := describe(&found[i])
-		if p.Brief {
-			m.Headers, m.HeadersBase64, m.Payload = nil, nil, nil
-		}
-		p.page.Messages, p.cursors[m.MessageID], p.last = append(p.page.Messages, m), at, at
+		p.page.More, p.page.PartialReason = true, refusal.Message
+		break
 	}
-	return false
+	return nil
 }
 
 // describeBriefly describes e without reading the log. If the body is not in memory, the publish time comes from the

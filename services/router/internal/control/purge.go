@@ -14,6 +14,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/outbox"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
@@ -53,7 +54,7 @@ func (pg *Purger) Purge(ctx context.Context, r wire.QueuePurgeRequest) (wire.Que
 	reply := wire.QueuePurgeReply{Queues: len(selected)}
 	for _, q := range selected {
 		p := &purge{Purger: pg, delayed: r.Delayed}
-		err := pg.whileHeld(ctx, q.Name, queue.HoldDeliveries, func(held *queue.Queue) error { return p.run(ctx, held) })
+		err := pg.whileHeld(ctx, q.Name, func(held *queue.Queue) error { return p.run(ctx, held) })
 		reply.Ready += p.deleted
 		if err != nil {
 			e := shardhost.CauseOf(err)
@@ -68,7 +69,7 @@ type purge struct {
 	*Purger
 	delayed bool
 	deleted int64
-	remote  []remoteQueue
+	remote  []brokerpool.Queue
 }
 
 func (p *purge) run(ctx context.Context, q *queue.Queue) error {
@@ -201,7 +202,7 @@ func (p *purge) countOnBrokers(ctx context.Context) (purgeable, other int64, err
 		if err != nil {
 			return 0, 0, err
 		}
-		if p.delayed && depth.Delayed > 0 && !rq.Capabilities().DelayedAdmin {
+		if p.delayed && depth.Delayed > 0 && !rq.Capabilities().Delay.IsArbitrary() {
 			if delay := rq.Info().Defaults.RetryDelay; delay > stallTimeout-quietPeriod {
 				return 0, 0, protocol.Errorf(protocol.CodeUnsupported, "broker %s cannot remove delayed messages before they are due, which takes up to %v: pause the queue, and purge it after that time", rq.Name(), delay)
 			}

@@ -7,11 +7,10 @@ package control
 
 import (
 	"context"
-	"fmt"
+	"slices"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
-	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -36,19 +35,9 @@ const (
 // pollInterval is the time between two checks of a condition on a shard.
 const pollInterval = 5 * time.Millisecond
 
-// Handle is the part of shard.Handle that this package uses.
-type Handle interface {
-	shardenv.Caller
-	// BeginAdminOp stops comparing a queue's counters with its brokers until end is called, which adds n
-	// to counter. Neither function may be called on the shard's goroutine.
-	BeginAdminOp(queue string) (end func(counter ledger.Counter, n int64, uncertain bool))
-	// RemoveFromBroker calls remove, which cancels messages inside a broker, and accounts for them in their execution.
-	RemoveFromBroker(ctx context.Context, queue string, remove func() (unidentified int64, _ error)) error
-}
-
 // Shard holds the parts of a shard that all controls use.
 type Shard struct {
-	Handle
+	shardenv.Caller
 
 	Name      string
 	Clock     *clock.Tick
@@ -86,32 +75,12 @@ func (s *Shard) mayBeRunning(q *queue.Queue) bool {
 	return q.IsRecovering() && (!s.Queues.RegistryLoaded || len(s.Jobs.WorkersOf(q)) > 0)
 }
 
-// remoteQueue is a snapshot of a queue on a remote broker.
-type remoteQueue struct {
-	brokerpool.Queue
-	// searchLimit is the number of ready messages up to which the queue may be read inside its broker. A
-	// read can requeue all of them, and RabbitMQ puts a message that is requeued later behind those. A FIFO
-	// queue therefore keeps its order only if its next consumer prefetches them all.
-	searchLimit int64
-}
-
 // storingQueues returns those of the queues whose brokers store messages.
-func (s *Shard) storingQueues(queues []brokerpool.Queue) (all []remoteQueue) {
-	for _, rq := range queues {
+func (s *Shard) storingQueues(queues []brokerpool.Queue) []brokerpool.Queue {
+	return slices.DeleteFunc(queues, func(rq brokerpool.Queue) bool {
 		r := s.Stores.Active(rq.ID)
-		if r == nil || r.Broker != rq.Broker || r.Caps.TopicsOnly {
-			continue
-		}
-		q := s.Queues.Lookup(rq.QueueName)
-		// Live also includes messages that are being returned to the broker.
-		rq.Consumed = q != nil && q.Demand().Window > 0 || rq.Live > 0 && len(r.Store.EntriesOf(rq.QueueName)) > 0
-		limit := maxSearchDepth
-		if q != nil && q.IsFIFO() {
-			limit = q.FifoPrefetch()
-		}
-		all = append(all, remoteQueue{rq, int64(limit)})
-	}
-	return all
+		return r == nil || r.Broker != rq.Broker || r.Caps.TopicsOnly
+	})
 }
 
 // Await polls condition on the shard's goroutine until it returns true. It checks ctx only between polls, so
@@ -128,13 +97,13 @@ func (s *Shard) Await(ctx context.Context, condition func() bool) error {
 	}
 }
 
-// whileHeld calls f while the queue has the given hold. It first waits for the end of any other hold.
-func (s *Shard) whileHeld(ctx context.Context, name string, hold queue.Hold, f func(q *queue.Queue) error) error {
+// whileHeld calls f while the queue has queue.HoldDeliveries. It first waits for the end of any other hold.
+func (s *Shard) whileHeld(ctx context.Context, name string, f func(q *queue.Queue) error) error {
 	var held *queue.Queue
 	err := s.Await(ctx, func() bool {
 		if q := s.Queues.GetOrCreate(name); q.Hold() == queue.HoldNone {
 			held = q
-			s.setHold(q, hold)
+			s.setHold(q, queue.HoldDeliveries)
 		}
 		return held != nil
 	})
@@ -157,65 +126,5 @@ func (s *Shard) refresh(q *queue.Queue) {
 	if s.Queues.Owns(q) {
 		s.Queues.Demand.Update(q)
 		s.Queues.MarkDispatchable(q)
-	}
-}
-
-// maxSearchDepth is the number of ready messages up to which a queue is read inside its broker. A
-// broker may have to send all of them, so that they keep their order.
-const maxSearchDepth = 10_000
-
-// obstacle returns why the given number of ready messages inside rq's broker cannot be read or
-// removed, or "" if they can. supported is the broker's capability.
-func obstacle(rq *remoteQueue, ready int64, supported bool) string {
-	switch {
-	case !supported:
-		return "the broker does not support this (see `waybill broker capabilities`)"
-	case rq.Consumed:
-		return "the queue is being consumed; run `waybill queue pause` and wait for its running handlers"
-	case ready > rq.searchLimit:
-		return fmt.Sprintf("this queue can be searched only while it has at most %d ready messages", rq.searchLimit)
-	default:
-		return ""
-	}
-}
-
-// whileIdle calls f while the shard does not consume rq, and returns the number of messages that f
-// reports as removed. They are counted as discarded. If removes is set, a failure of f makes the
-// queue's counters uncertain.
-func (s *Shard) whileIdle(ctx context.Context, rq *remoteQueue, removes bool, f func() (removed int64, err error)) (removed int64, err error) {
-	err = s.whileHeld(ctx, rq.QueueName, queue.HoldIdle, func(*queue.Queue) error {
-		for range 2 { // the first round receives the deliveries on the wire, and the second returns them
-			if err := s.awaitIdle(ctx, rq); err != nil {
-				return err
-			}
-		}
-		end := s.BeginAdminOp(rq.QueueName)
-		removed, err = f()
-		end(ledger.Discarded, removed, err != nil && removes)
-		return err
-	})
-	return removed, err
-}
-
-// awaitIdle waits until the shard's consumer has returned its prefetched messages to the broker.
-func (s *Shard) awaitIdle(ctx context.Context, rq *remoteQueue) error {
-	idle := make(chan struct{})
-	err := s.Exec(ctx, func() {
-		if r := s.Stores.Active(rq.ID); r != nil {
-			r.Store.Pause(rq.QueueName, func(bool) { close(idle) })
-		} else {
-			close(idle)
-		}
-	})
-	if err != nil {
-		return err
-	}
-	select {
-	case <-idle:
-		return nil
-	case <-time.After(2 * brokerpool.QueryTimeout): // the callback is dropped if the shard closes
-		return protocol.Errorf(protocol.CodeUnavailable, "the consumer of %s on broker %s did not stop: try again", rq.QueueName, rq.Name())
-	case <-ctx.Done():
-		return ctx.Err()
 	}
 }

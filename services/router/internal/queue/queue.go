@@ -170,7 +170,7 @@ const RemotePrefetch = 256
 func (q *Queue) Demand() broker.Demand {
 	d := broker.Demand{Window: q.TotalConcurrency(), FIFO: q.Policy.FIFO, MaxPriority: q.Policy.MaxPriority}
 	switch {
-	case q.table.Draining, q.hold == HoldIdle:
+	case q.table.Draining:
 		d.Window = 0
 	case q.hold == HoldPurge && q.Policy.FIFO:
 		d.Window = 2 * RemotePrefetch

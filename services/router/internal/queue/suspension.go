@@ -7,7 +7,6 @@ type Hold uint8
 const (
 	HoldNone       Hold = iota
 	HoldDeliveries      // consumed as without a hold
-	HoldIdle            // not consumed
 	HoldPurge           // consumed even if it is paused or has no consumer
 	HoldTransfer        // consumed as without a hold; see Backlog.BeginTransfer
 )

@@ -14,7 +14,6 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
-	"github.com/waybill-mq/waybill/services/router/internal/publish"
 )
 
 // RemoteQueues returns snapshots of the shard's matching queues on remote brokers.
@@ -82,18 +81,6 @@ func (o *Handle) Histories(ctx context.Context, id protocol.MessageID) ([]wire.H
 	return queryShard(ctx, o, func(sh *shard) []wire.History {
 		return slices.Concat(sh.controls.Canceler.Histories(id), sh.expirer.Histories(id), sh.stores.LiveHistories(id))
 	})
-}
-
-// MarkReleased durably records that delayed messages on a broker are due now.
-func (o *Handle) MarkReleased(ctx context.Context, brokerID, actor string, all []driver.StoredMessage) error {
-	_, err := callShard(ctx, o, func(sh *shard, done func(struct{}, error)) {
-		if r := sh.stores.Active(brokerID); r != nil {
-			r.Store.MarkReleased(all, actor, func(err error) { done(struct{}{}, err) })
-			return
-		}
-		done(struct{}{}, publish.ErrShardMoving)
-	})
-	return err
 }
 
 // BeginAdminOp stops comparing a queue's counters with its stored messages until end is called. end

@@ -1,7 +1,6 @@
 package shard
 
 import (
-	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/control"
 )
 
@@ -20,7 +19,7 @@ func (o *Handle) Controls() *Controls { return &o.shard.controls }
 func (sh *shard) wireControls() {
 	base := &control.Shard{
 		Name: sh.handle.name, Clock: &sh.clock, Stores: &sh.stores, Queues: &sh.queues, Jobs: &sh.jobs, Inspector: &sh.inspector,
-		Handle: sh.handle,
+		Caller: sh.handle,
 	}
 	sh.controls = Controls{
 		Pauses:  control.Pauses{Shard: base, Log: sh.env.Log, Ledger: sh.ledger},
@@ -30,11 +29,6 @@ func (sh *shard) wireControls() {
 		Canceler: control.Canceler{
 			Shard: base, Log: sh.env.Log, Ledger: sh.ledger, Tracker: &sh.tracker, Conn: sh.env.Conn,
 			Outbox: &sh.outbox,
-			OnRemoved: func(queueName string, m *broker.Message) {
-				sh.items.Remote.Cancel(queueName, m.Number)
-				sh.blocks.Recheck(queueName, true, m.ID)
-				sh.results.Cancelled(queueName, m.ID)
-			},
 		},
 	}
 }

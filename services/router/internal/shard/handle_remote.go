@@ -16,7 +16,6 @@ func (sh *shard) snapshotRemoteQueues(match func(queue string) bool) []brokerpoo
 	for i := range all {
 		rq := &all[i]
 		q := sh.queues.Lookup(rq.QueueName)
-		rq.Consumed = q != nil && (q.Demand().Window > 0 || q.IsPaused() && rq.Live > 0)
 		if run := sh.executions.RunOf(rq.QueueName); run.HasSummary || sh.items.Counts(rq.QueueName).Skipped > 0 {
 			rq.SkippingRun = run.Started
 		}

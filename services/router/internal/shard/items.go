@@ -36,9 +36,9 @@ func (sh *shard) hasStarted(e *broker.Entry) bool {
 	return sh.IsInFlight(e) || sh.tracker.Requeues(e) > 0
 }
 
-// RemoveFromBroker calls remove, which cancels messages of a queue inside its broker. It returns how many of them it has not
-// identified to the shard. The request is committed first, so that a crash does not make those messages look lost.
-func (o *Handle) RemoveFromBroker(ctx context.Context, queueName string, remove func() (unidentified int64, _ error)) error {
+// RemoveFromBroker calls remove, which deletes messages of a queue inside its broker and returns their number.
+// The request is committed first, so that a crash does not make those messages look lost.
+func (o *Handle) RemoveFromBroker(ctx context.Context, queueName string, remove func() (n int64, _ error)) error {
 	if scope.ExecutionOf(queueName) != "" {
 		if err := o.Commit(ctx, func() error { o.shard.executions.AddRemovals(queueName, wire.Removals{Requests: 1}); return nil }); err != nil {
 			return err

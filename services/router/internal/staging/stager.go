@@ -228,7 +228,7 @@ func (st *Stager) stageInQueue(p *Publication, q *queue.Queue) error {
 			return err
 		}
 	}
-	if err := cmp.Or(q.Store().CheckSupport(p.requirements()), st.Admission.admit(p, q), st.checkFirst(p, q)); err != nil {
+	if err := cmp.Or(st.checkSupport(p, q), st.Admission.admit(p, q), st.checkFirst(p, q)); err != nil {
 		st.DeleteIfUnused(q.Name)
 		return err
 	}
@@ -239,6 +239,19 @@ func (st *Stager) stageInQueue(p *Publication, q *queue.Queue) error {
 		return err
 	}
 	st.Shard.OnStaged(&p.Request)
+	return nil
+}
+
+// checkSupport returns UNSUPPORTED if the broker of q cannot take p. It accepts a scheduled message while the type of q is
+// unknown. If q then turns out to be FIFO, package tail gives the message its position.
+func (st *Stager) checkSupport(p *Publication, q *queue.Queue) error {
+	if err := q.Store().CheckSupport(p.requirements()); err != nil {
+		return err
+	}
+	if p.Due > 0 && q.IsRemote() && q.IsFIFO() && !st.Admission.isRepeat(p) {
+		return protocol.Errorf(protocol.CodeUnsupported, "cannot schedule a message for the FIFO queue %s on broker %s, and nothing was stored: "+
+			"publish it when it is due, use the queue type concurrent, or route the queue to builtin", q.Name, q.Remote().Name())
+	}
 	return nil
 }
 

@@ -32,7 +32,7 @@ func (st *Stager) stageTopic(p *Publication) error {
 		return nil
 	}
 	for _, q := range p.targets {
-		if err := q.Store().CheckSupport(p.requirements()); err != nil {
+		if err := st.checkSupport(p, q); err != nil {
 			return err
 		}
 	}

@@ -195,7 +195,7 @@ func (ss *Set) LiveHistories(id protocol.MessageID) (all []wire.History) {
 	return all
 }
 
-// RemoteQueues returns snapshots of the shard's matching remote queues. It leaves Consumed unset.
+// RemoteQueues returns snapshots of the shard's matching remote queues.
 func (ss *Set) RemoteQueues(match func(queue string) bool) (all []brokerpool.Queue) {
 	for _, r := range ss.Remotes {
 		for queue := range r.Store.Queues() {

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"maps"
-	"math"
 	"net"
 	"slices"
 	"sync/atomic"
@@ -19,7 +18,7 @@ import (
 
 // Capabilities describes the broker. It counts as durable because it never restarts.
 var Capabilities = driver.Capabilities{
-	Durable: true, Retries: true, Delay: driver.DelayExact, DeadLetters: true, DelayedAdmin: true, FIFO: true, Scheduling: true,
+	Durable: true, Retries: true, Delay: driver.DelayExact, DeadLetters: true, FIFO: true, Scheduling: true,
 	Dedup: protocol.DedupWindow,
 }
 
@@ -340,13 +339,6 @@ func (d *memoryDriver) OtherConsumers(ctx context.Context, name string) (int64, 
 	})
 }
 
-func (d *memoryDriver) BrowseDelayed(ctx context.Context, name string, _ []int64, n int, id protocol.MessageID) ([]driver.StoredMessage, error) {
-	all, err := driverutil.Browse(ctx, d.read(name, (*record).isDelayed), name, name, math.MaxInt, id)
-	slices.SortStableFunc(all, func(a, b driver.StoredMessage) int { return cmp.Compare(a.Meta.Due, b.Meta.Due) })
-	driverutil.SetLags(all) // messages with one due time stay in the order of their writes
-	return all[:min(n, len(all))], err
-}
-
 // ApplyDelayedOp holds the messages that it reads, so that no consumer receives one that becomes due meanwhile.
 func (d *memoryDriver) ApplyDelayedOp(ctx context.Context, name string, _ []int64, op driver.AdminOp) (int64, error) {
 	holder := new(subscription)
@@ -361,8 +353,4 @@ func (d *memoryDriver) ApplyDelayedOp(ctx context.Context, name string, _ []int6
 		r.connection.broker.queue(name).requeue(func(m *record) bool { return m.owner == holder })
 	}, func(error) {})
 	return driverutil.ApplyOp(ctx, r, op)
-}
-
-func (d *memoryDriver) FindReady(ctx context.Context, name string, id protocol.MessageID) ([]driver.StoredMessage, error) {
-	return driverutil.Browse(ctx, d.read(name, (*record).isReady), name, name, 1, id)
 }

@@ -208,6 +208,6 @@ func (c *circuitBreaker) close(ctx context.Context) error {
 // DescribeDeadLetter returns the wire form of a dead letter on a remote broker. full adds the headers and payload.
 func DescribeDeadLetter(m *driver.StoredMessage, full bool) protocol.DeadLetter {
 	l := shardhost.DescribeDeadLetter(m.Message, &m.Meta, triage.CauseOf(m.Meta.Reason, m.Meta.Error, m.Message.Function()), full)
-	l.SizeBytes, l.LastFailure = m.SizeBytes(), cmp.Or(l.LastFailure, l.PublishedAt) // other programs record no failure
+	l.SizeBytes, l.LastFailure = len(m.Message.Body), cmp.Or(l.LastFailure, l.PublishedAt) // other programs record no failure
 	return l
 }

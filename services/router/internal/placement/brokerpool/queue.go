@@ -24,8 +24,6 @@ type Queue struct {
 	Delays    []int64
 	Live      int64 // received by the shard and not settled
 	InTransit int64 // delayed messages that the broker may be moving back into the queue
-	// Consumed is set if the shard is consuming from the queue.
-	Consumed bool
 	// FIFO is nil unless the queue is known to be FIFO.
 	FIFO *triage.FIFOQueue
 	// SkippingRun is the start time of the queue's execution if that has skipped items of the queue, and otherwise 0.
