@@ -51,10 +51,6 @@ func (minimalBroker) VisitDeadLetters(context.Context, string, driver.Visit) (dr
 	panic("minimalBroker has no DLQ")
 }
 
-func (minimalBroker) BrowseDelayed(context.Context, string, []int64, int, protocol.MessageID) ([]driver.StoredMessage, error) {
-	return nil, errors.ErrUnsupported
-}
-
 func (minimalBroker) ApplyDelayedOp(context.Context, string, []int64, driver.AdminOp) (int64, error) {
 	return 0, errors.ErrUnsupported
 }
@@ -168,9 +164,8 @@ func TestCapabilities_UnsupportedFeaturesAreRefused(t *testing.T) {
 		t.Errorf("max_priority: got %v, %v, want one warning", warnings, err)
 	}
 
-	_, err := mesh.Request[protocol.Empty](f.timeoutContext(), f.nc, shard+wire.VerbDelayedOp,
-		wire.BrokerDelayedOpRequest{Action: "release", DelayedOpRequest: wire.DelayedOpRequest{Queue: "/queue/run/r"}})
-	refused("release", err)
+	_, err := mesh.Request[protocol.Empty](f.timeoutContext(), f.nc, shard+wire.VerbDelayedPurge, wire.QueuesRequest{Queue: "/queue/run/r"})
+	refused("purge of delayed messages", err)
 	search := wire.DLQSearchRequest{Selector: wire.DLQSelector{Queue: "/queue/run/r"}, Limit: 1, Direct: true}
 	page, err := mesh.Request[triage.Page](f.timeoutContext(), f.nc, shard+shardhost.VerbDLQSearch, search)
 	if err != nil || page.Unsupported == nil {
@@ -181,9 +176,9 @@ func TestCapabilities_UnsupportedFeaturesAreRefused(t *testing.T) {
 	if err != nil || page.Total != 0 {
 		t.Errorf("listing all dead letters: got %+v, %v, want an empty page", page, err)
 	}
-	waiting, err := mesh.Request[wire.BrokerDelayedPage](f.timeoutContext(), f.nc, shard+wire.VerbDelayedList, wire.DelayedListRequest{Limit: 1})
-	if err != nil || waiting.Total != 1 || len(waiting.Messages) != 0 {
-		t.Errorf("listing delayed messages: got %+v, %v, want a total of 1 and no messages", waiting, err)
+	waiting, err := mesh.Request[wire.BrokerDelayedReply](f.timeoutContext(), f.nc, shard+wire.VerbDelayedCount, wire.QueuesRequest{})
+	if err != nil || waiting.Count != 1 || waiting.Unpurgeable != 1 {
+		t.Errorf("counting delayed messages: got %+v, %v, want 1 that cannot be purged", waiting, err)
 	}
 }
 

@@ -112,46 +112,30 @@ func TestExecution_EndsDuringRequestsThatChangeNothing(t *testing.T) {
 	})
 }
 
-// The crash loses the count of the only message, and the broker then omits its rewritten copy from the depth.
+// The crash loses the count of the only message, and the broker then omits its redriven copy from the depth.
 func TestExecution_KeepsRewrittenMessageThatNoCountIncludes(t *testing.T) {
 	const lag = 5 * time.Second
-	all := admin.Selection{Sources: []admin.Source{{Queue: fixtureQueue}}}
-	for name, c := range map[string]struct {
-		result  error
-		rewrite func(f *fixture) error
-	}{
-		"release": {client.RetryAfter(errScripted, time.Hour), func(f *fixture) error {
-			_, err := admin.ReleaseDelayed(f.Context(), f.admin, all)
-			return err
-		}},
-		"redrive": {client.Reject(errScripted), func(f *fixture) error {
-			_, err := admin.Redrive(f.Context(), f.admin, all)
-			return err
-		}},
-	} {
-		t.Run(name, func(t *testing.T) {
-			withRemoteQueue(t, func(f *fixture) {
-				id := f.publish()
-				f.crashAndRestart()
-				k := f.work()
-				k.next(id, 1) <- c.result
-				f.awaitQueue("the copy", func(q wire.QueueInfo) bool { return q.Delayed+q.Dead == 1 })
-				f.must(k.client.Close(f.Context()))
-				_, err := f.producer.CloseExecution(f.Context(), "e")
-				f.must(err)
-				time.Sleep(2 * balance.Window)
-				f.broker.SetCountLag(lag)
-				f.must(c.rewrite(f))
-				for end := time.Now().Add(2 * lag); time.Now().Before(end); time.Sleep(time.Second) {
-					if got, err := f.producer.ExecutionStatus(f.Context(), "e"); err != nil || got.State == protocol.ExecutionSucceeded {
-						f.Fatalf("got %+v (error %v), want no success yet", got, err)
-					}
-				}
-				harness.Receive(f, "the copy", f.work().deliveries).End <- nil
-				f.wantOutcome(protocol.ExecutionSucceeded)
-			})
-		})
-	}
+	withRemoteQueue(t, func(f *fixture) {
+		id := f.publish()
+		f.crashAndRestart()
+		k := f.work()
+		k.next(id, 1) <- client.Reject(errScripted)
+		f.awaitQueue("the dead letter", func(q wire.QueueInfo) bool { return q.Dead == 1 })
+		f.must(k.client.Close(f.Context()))
+		_, err := f.producer.CloseExecution(f.Context(), "e")
+		f.must(err)
+		time.Sleep(2 * balance.Window)
+		f.broker.SetCountLag(lag)
+		_, err = admin.Redrive(f.Context(), f.admin, admin.Selection{Sources: []admin.Source{{Queue: fixtureQueue}}})
+		f.must(err)
+		for end := time.Now().Add(2 * lag); time.Now().Before(end); time.Sleep(time.Second) {
+			if got, err := f.producer.ExecutionStatus(f.Context(), "e"); err != nil || got.State == protocol.ExecutionSucceeded {
+				f.Fatalf("got %+v (error %v), want no success yet", got, err)
+			}
+		}
+		harness.Receive(f, "the copy", f.work().deliveries).End <- nil
+		f.wantOutcome(protocol.ExecutionSucceeded)
+	})
 }
 
 // A shard restores an execution and its queues in any order, so the test uses many executions.
@@ -202,30 +186,6 @@ func TestRefusedRequest_CreatesNoRemoteQueue(t *testing.T) {
 			if scope.ExecutionOf(q.Queue) != "" {
 				f.Errorf("got the queue %s, want none", q.Queue)
 			}
-		}
-	})
-}
-
-// A release rewrites a message and removes the original. The router drops one of the two if it receives both.
-func TestRelease_KeepsMessageThatBecomesDue(t *testing.T) {
-	withRemoteQueue(t, func(f *fixture) {
-		const count = 80 // they become due faster than the release rewrites them
-		k, due := f.work(client.Concurrency(2*count)), time.Now().Add(10*time.Second)
-		for i := range count {
-			k.next(f.publish(), 1) <- client.RetryAfter(errScripted, time.Until(due)+time.Duration(i)*latency/8)
-		}
-		time.Sleep(time.Until(due))
-		_, err := admin.ReleaseDelayed(f.Context(), f.admin, admin.Selection{Sources: []admin.Source{{Queue: fixtureQueue}}})
-		f.must(err)
-		for range count {
-			harness.Receive(f, "a delivery", k.deliveries)
-		}
-		time.Sleep(time.Second)
-		k.cut(forever)
-		f.crashAndRestart()
-		time.Sleep(time.Minute)
-		if q := f.awaitQueue("the queue", func(wire.QueueInfo) bool { return true }); q.Ready != count {
-			f.Errorf("got %d ready messages, want %d", q.Ready, count)
 		}
 	})
 }

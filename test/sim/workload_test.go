@@ -280,7 +280,7 @@ func request[Q, R any](l *workload, kind model.Kind, target string, send func(co
 		}
 	}
 	refusals := []protocol.Code{protocol.CodeNotFound, protocol.CodeConflict}
-	if kind == model.Cancel && l.history.Remote {
+	if (kind == model.Cancel || kind == model.Release) && l.history.Remote {
 		refusals = append(refusals, protocol.CodeUnsupported)
 	}
 	if err != nil && !isTransient(err) && !slices.Contains(refusals, protocol.CodeOf(err)) {

@@ -97,43 +97,32 @@ func testShardMovesToNewRouter(t *testing.T, server *live.Artemis) {
 	p.checkNoErrorFrames()
 }
 
-// A message scheduled on the broker keeps its due time when the router is killed. A message that an
-// operator made due early (released) before the kill is delivered immediately.
+// A message scheduled on the broker keeps its due time when the router is killed.
 func TestDelayedMessages_SurviveRouterKill(t *testing.T) {
 	t.Parallel()
 	server := shared(t)
 	p := newFixture(t, server, server.URL())
 	const delay = 2 * time.Second
-	delays := map[string]time.Duration{"waits": delay, "hurried": time.Hour}
-	failed, ids := map[string]time.Time{}, map[string]string{}
-	for route, backoff := range delays {
-		deliveries, w := p.work("killed", route, client.Backoff(backoff))
-		ids[route] = p.publish(client.Queue("killed", route), route).MessageID
-		d := harness.Receive(t, "the first attempt", deliveries)
-		failed[route] = time.Now()
-		d.End <- errFails
-		p.awaitScheduled(route, func(waiting int64) bool { return waiting == 1 || time.Since(failed[route]) > backoff })
-		if err := w.Stop(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+	const route = "waits"
+	deliveries, w := p.work("killed", route, client.Backoff(delay))
+	id := p.publish(client.Queue("killed", route), route).MessageID
+	d := harness.Receive(t, "the first attempt", deliveries)
+	failed := time.Now()
+	d.End <- errFails
+	p.awaitScheduled(route, func(waiting int64) bool { return waiting == 1 || time.Since(failed) > delay })
+	if err := w.Stop(t.Context()); err != nil {
+		t.Fatal(err)
 	}
-	p.release(ids["hurried"])
-	p.awaitScheduled("hurried", func(waiting int64) bool { return waiting == 0 })
 	p.mesh.Kill()
 	p.mesh.Restart()
 	p.client = p.mesh.Connect()
-	for route := range delays {
-		deliveries, _ := p.work("killed", route)
-		d := harness.Receive(t, "the second attempt", deliveries)
-		if waited := time.Since(failed[route]); d.ID != ids[route] || d.Attempt != 2 || route == "waits" && waited < delay {
-			t.Errorf("%s: unexpected attempt %d after %v", d.Data, d.Attempt, waited)
-		}
-		if result := p.mesh.Run("message", "history", d.ID); strings.Contains(result.Stdout, "released early") != (route == "hurried") {
-			t.Errorf("history has the wrong release state: %+v", result)
-		}
-		d.End <- nil
-		p.awaitSettled("killed", route, 0)
+	deliveries, _ = p.work("killed", route)
+	d = harness.Receive(t, "the second attempt", deliveries)
+	if waited := time.Since(failed); d.ID != id || d.Attempt != 2 || waited < delay {
+		t.Errorf("%s: unexpected attempt %d after %v", d.Data, d.Attempt, waited)
 	}
+	d.End <- nil
+	p.awaitSettled("killed", route, 0)
 }
 
 // awaitScheduled waits until the broker's count of scheduled messages for a route satisfies is.

@@ -6,17 +6,14 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/go-stomp/stomp/v3"
-
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// A command must not report a message as settled if it may be among those that Artemis cannot search.
+// A command must not report a message as settled if it may be inside Artemis.
 func TestSearch_ReportsUnsearchableMessages(t *testing.T) {
 	t.Parallel()
-	const externalID, delayed = "018f0000-0000-8000-8000-000000000001", 10_001
 	server := live.StartArtemis(t)
 	p := newFixture(t, server, server.URL())
 	wantError := func(want string, args ...string) {
@@ -26,17 +23,11 @@ func TestSearch_ReportsUnsearchableMessages(t *testing.T) {
 		}
 	}
 	id := p.publish(client.Queue("e", "r"), "x").MessageID
-	wantError("an external message has no id", "message", "cancel", externalID)
-
-	conn, delay := p.externalConn(), stomp.SendOpt.Header("AMQ_SCHEDULED_DELAY", "3600000")
-	for range delayed {
-		if err := conn.Send("/queue/e/r", "", nil, delay); err != nil {
-			t.Fatal(err)
-		}
+	harness.Await(t, "the ready message", func() bool { return p.mesh.Queue("e", "r").Ready == 1 })
+	for _, command := range [][]string{{"message", "cancel", id}, {"message", "history", id}, {"queue", "peek", "e/r"}} {
+		wantError("/queue/e/r", command...)
 	}
-	harness.Await(t, "the delayed messages", func() bool { return p.mesh.Queue("e", "r").Delayed == delayed })
-	wantError("cannot be searched now: /queue/e/r", "message", "history", externalID)
-	if r := p.mesh.Run("message", "cancel", id); r.Code != 0 {
-		t.Errorf("got %+v, want the ready message to be cancelled", r)
+	if got := p.server.Depth(t, "e/r"); got != 1 {
+		t.Errorf("got %d messages on the broker, want 1", got)
 	}
 }

@@ -74,7 +74,7 @@ func (p *fixture) orphans() {
 	})
 }
 
-// history checks that a message's history includes its location on the broker at each stage.
+// history checks that a message's history is available while it runs and when it is dead, and refused while it is ready.
 func (p *fixture) history() {
 	history := func(id string) string {
 		r := p.mesh.Run("message", "history", id)
@@ -94,20 +94,17 @@ func (p *fixture) history() {
 	}
 	ready := p.publish("lives", "idle", "x")
 	p.awaitDepth("queue:lives:idle", 1)
-	wantHistory("is ready", ready, "/queue/lives/idle", "ready", "in queue:lives:idle on rabbitmq")
-	deliveries := p.work("lives", "r", client.Backoff(time.Hour), client.MaxRetries(2))
+	if r := p.mesh.Run("message", "history", ready); r.Code == 0 || !strings.Contains(r.Stderr, "inside a remote broker") {
+		p.Errorf("history of a ready message: got %+v, want a refusal", r)
+	}
+	deliveries := p.work("lives", "r", client.Backoff(time.Millisecond), client.MaxRetries(2))
 	id := p.publish("lives", "r", "x")
 	d := harness.Receive(p, "a delivery", deliveries)
 	wantHistory("is in flight", id, "in flight at")
 	d.End <- errFails
-	p.awaitDepth("queue:lives:r.retry.3600000", 1)
-	wantHistory("is delayed", id, "attempt 1: failed", "it fails", "delayed for attempt 2", "in queue:lives:r.retry.3600000 on rabbitmq")
-	if r := p.mesh.Run("message", "delayed", "release", id); r.Code != 0 {
-		p.Errorf("message delayed release: %+v", r)
-	}
 	harness.Receive(p, "the second attempt", deliveries).End <- errFails
 	p.awaitDepth("queue:lives:r.dlq", 1)
-	wantHistory("is dead", id, "attempt 2: failed", "released early", "dead letter (failed): it fails", "in queue:lives:r.dlq on rabbitmq")
+	wantHistory("is dead", id, "attempt 1: failed", "attempt 2: failed", "dead letter (failed): it fails", "in queue:lives:r.dlq on rabbitmq")
 }
 
 // topicStats checks that a topic's statistics, dead letter list and redrive cover all subscribers

@@ -21,7 +21,7 @@ func TestSoakAlarm_RefusesOnlyPublishes(t *testing.T) {
 	t.Parallel()
 	p := startOn(t, live.StartRabbitMQ(t))
 	failing := p.work("alarm", "failing", client.Backoff(time.Hour))
-	ready := p.publish("alarm", "ready", "x")
+	p.publish("alarm", "ready", "x")
 	p.publish("closed", "r", "x")
 	for _, outcome := range []error{client.Reject(errFails), errFails} {
 		p.publish("alarm", "failing", "x")
@@ -50,9 +50,6 @@ func TestSoakAlarm_RefusesOnlyPublishes(t *testing.T) {
 
 	if b := p.mesh.Brokers()["rabbitmq"]; !b.Counted || b.Dead != 1 || !strings.Contains(b.UnavailableReason, "low on disk") {
 		t.Errorf("got %+v, want the alarm and 1 dead letter", b)
-	}
-	if got := p.mesh.Run("queue", "peek", "alarm/ready"); !strings.Contains(got.Stdout, ready) {
-		t.Errorf("peek: got %+v, want message %s", got, ready)
 	}
 	if got := p.mesh.DeadLetters(deadLetters.Queue); len(got) != 1 {
 		t.Errorf("got dead letters %+v, want 1", got)

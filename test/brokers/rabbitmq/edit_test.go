@@ -9,9 +9,11 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"time"
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
+	"github.com/waybill-mq/waybill/test/harness"
 )
 
 func TestDeadLetters_BalanceAfterEdit(t *testing.T) {
@@ -25,7 +27,9 @@ func TestDeadLetters_BalanceAfterEdit(t *testing.T) {
 	if _, err := c.Work(t.Context(), "e", "r", func(context.Context, *client.Delivery) error { return client.Reject(errors.New("no")) }); err != nil {
 		t.Fatal(err)
 	}
-	ids := m.PublishNumbers(c, client.Queue("e", "r"), 3)
+	harness.Await(t, "the consumer", func() bool { return m.Queue("e", "r").Consumers == 1 })
+	inMesh := harness.Publish(t, c, client.Queue("e", "r"), "x", client.Delay(time.Millisecond)) // it never enters the broker
+	ids := append([]string{inMesh.MessageID}, m.PublishNumbers(c, client.Queue("e", "r"), 2)...)
 	m.AwaitDead("e", "r", 3)
 	original := m.DeadLetter(ids[0]).Payload
 	if r := m.Run("dlq", "edit", ids[0], "--payload", file); r.Code != 0 {

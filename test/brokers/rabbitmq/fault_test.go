@@ -112,15 +112,12 @@ func (p *fixture) orderOfDelays(execution string, backoff time.Duration, long, s
 // does not overflow.
 func (p *fixture) longestDelay() {
 	deliveries := p.work("longest", "r", client.Backoff(365*24*time.Hour))
-	id := p.publish("longest", "r", "x")
+	p.publish("longest", "r", "x")
 	first := harness.Receive(p, "the first attempt", deliveries)
 	first.End <- errFails
 	p.awaitDepth("queue:longest:r.retry."+strconv.FormatInt((20*24*time.Hour).Milliseconds(), 10), 1)
-	harness.Await(p, "the message to be released", func() bool { return p.mesh.Run("message", "delayed", "release", id).Code == 0 })
-	if again := harness.Receive(p, "the second attempt", deliveries); again.ID != id || again.Attempt != 2 {
-		p.Errorf("got attempt %d of %s, want attempt 2 of %s", again.Attempt, again.ID, id)
-	} else {
-		again.End <- nil
+	if q := p.mesh.Queue("longest", "r"); q.Delayed != 1 || q.Counters[wire.CountDelivered] != 1 {
+		p.Errorf("got %+v, want one delayed message after one delivery", q)
 	}
 }
 

@@ -74,18 +74,19 @@ func TestTopology_MessageLocationAtEachStage(t *testing.T) {
 		t.Errorf("got %d messages before the first worker, want 1", n)
 	}
 	attempts := make(chan int, 10)
-	harness.Work(t, c, "e1", "tasks", func(_ context.Context, d *client.Delivery) error {
+	fail := func(_ context.Context, d *client.Delivery) error {
 		attempts <- d.Attempt
 		return errors.New("no luck")
-	}, client.MaxRetries(2), client.Backoff(time.Hour))
+	}
+	harness.Publish(t, c, client.Queue("e1", "slow"), "x")
+	harness.Work(t, c, "e1", "slow", fail, client.MaxRetries(2), client.Backoff(time.Hour))
 	harness.Receive(t, "the first attempt", attempts)
-	harness.Await(t, "the delayed retry copy", func() bool { return m.Queue("e1", "tasks").Delayed == 1 })
-	if n := depth(t, ch, "queue:e1:tasks.retry.3600000"); n != 1 {
+	harness.Await(t, "the delayed retry copy", func() bool { return m.Queue("e1", "slow").Delayed == 1 })
+	if n := depth(t, ch, "queue:e1:slow.retry.3600000"); n != 1 {
 		t.Errorf("got %d messages in the holding queue, want 1", n)
 	}
-	if out := m.Run("message", "delayed", "release", r.MessageID); out.Code != 0 {
-		t.Errorf("releasing the message: %+v", out)
-	}
+	harness.Work(t, c, "e1", "tasks", fail, client.MaxRetries(2), client.Backoff(time.Millisecond))
+	harness.Receive(t, "the first attempt", attempts)
 	harness.Receive(t, "the second attempt", attempts)
 	harness.Await(t, "the dead letter", func() bool { return m.Queue("e1", "tasks").Dead == 1 })
 	if err := ch.ExchangeDeclarePassive("iii.dlx", amqp.ExchangeDirect, true, false, false, false, nil); err != nil {

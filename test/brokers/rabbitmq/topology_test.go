@@ -200,14 +200,12 @@ func TestHistory_SurvivesInspectionConnectionReset(t *testing.T) {
 	at.Host = harness.NewWiretap(t, at.Host, resetOn(&trigger), func() noHook { return noHook{} }).Address()
 	m := startMesh(t, at.String())
 	id := harness.Publish(t, m.Connect(), client.Queue("reset", "r"), "x").MessageID
-	for step, text := range map[string]string{"counting": "queue:reset:r.dlq", "subscribing": "waybill-browser"} {
-		trigger.Store(&text)
-		if got := m.Run("message", "history", id); got.Code != 0 || !strings.Contains(got.Stdout, "in queue:reset:r on rabbitmq") {
-			t.Errorf("reset while %s: got %+v, want the message's location", step, got)
-		}
-		if trigger.Load() != nil {
-			t.Errorf("no connection was reset while %s", step)
-		}
+	trigger.Store(new("queue:reset:r.dlq"))
+	if got := m.Run("message", "history", id); !strings.Contains(got.Stderr, "cannot be searched (/queue/reset/r on rabbitmq") {
+		t.Errorf("got %+v, want the queue that holds the message", got)
+	}
+	if trigger.Load() != nil {
+		t.Error("no connection was reset while counting")
 	}
 	if log := m.Process().Output(); strings.Count(log, "connection=publish") > 1 {
 		t.Errorf("the publish connection was interrupted:\n%s", log)

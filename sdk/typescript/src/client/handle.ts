@@ -133,7 +133,7 @@ export class MessageHandle<R = Uint8Array> {
    * Deletes the message, and aborts the signal of its running handler. It is idempotent while the queue keeps the
    * result. The default timeout is 25 s.
    *
-   * @throws CONFLICT if the message has succeeded or is dead, and UNSUPPORTED if a remote broker cannot remove it.
+   * @throws CONFLICT if the message has succeeded or is dead, and UNSUPPORTED if it may be inside a remote broker.
    */
   async cancel(options: RequestOptions = {}): Promise<MessageStatus> {
     checkOptions("cancel", options, rules.request);

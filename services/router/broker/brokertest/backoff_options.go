@@ -33,13 +33,14 @@ func (s *suite) backoffOptions() {
 		s.eventually("the retries of "+queue, func() bool {
 			var err error
 			page, err = request[wire.DelayedPage](s, wire.OpDelayedList.Subject, wire.DelayedListRequest{Queue: queue, Limit: messages})
-			return err == nil && len(page.Messages) == messages
+			return err == nil && int64(len(page.Messages))+page.Unlisted == messages
 		})
 		delays := map[time.Duration]bool{}
 		for _, m := range page.Messages {
 			delays[time.Until(m.Due).Round(time.Hour)] = true
 		}
-		if len(delays) < 2 || len(delays) > wire.JitterSteps {
+		// A remote broker does not report the due times of its retries.
+		if s.Capabilities.DelayedAdmin && (len(delays) < 2 || len(delays) > wire.JitterSteps) {
 			s.Errorf("%s: got the delays %v, want 2 to %d different ones", queue, delays, wire.JitterSteps)
 		}
 		mustRequest[wire.DelayedOpReply](s, wire.OpDelayedCancel.Subject, wire.DelayedOpRequest{Queue: queue})

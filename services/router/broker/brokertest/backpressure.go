@@ -13,7 +13,6 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
-	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 // Limit is a condition under which a broker refuses writes.
@@ -149,12 +148,8 @@ func (s *pressure) publishToNeighbor() {
 	s.wantReady(scope.ScopedName(neighbor.execution, "r"), published)
 }
 
-// inspect peeks at, lists and purges messages.
+// inspect lists dead letters and purges a queue.
 func (s *pressure) inspect() {
-	if s.Capabilities.Peek != driver.ReadyNever {
-		page, _ := s.peek(s.fullQueue(), 0)
-		equal(s.suite, "peeked", len(page.Messages), 3)
-	}
 	equal(s.suite, "dead letters", len(s.deadLetters(s.execution, "r")), 1)
 	purge := wire.QueuePurgeRequest{Queue: scope.ScopedName(s.execution, "purged")}
 	equal(s.suite, "purged", mustRequest[wire.QueuePurgeReply](s.suite, wire.OpQueuePurge.Subject, purge).Ready, 1)

@@ -45,7 +45,7 @@ func (s *suite) capabilities() {
 }
 
 // delayedAdmin checks that delayed retries are listed with their due time and reason, and can be
-// released or canceled, wherever they are stored.
+// released or canceled, unless they are inside a remote broker.
 func (s *suite) delayedAdmin() {
 	queue := scope.ScopedName(s.execution, "r")
 	spec := s.on("r")
@@ -63,7 +63,7 @@ func (s *suite) delayedAdmin() {
 		return mustRequest[wire.DelayedOpReply](s, subject, q).Count
 	}
 	if !s.Capabilities.DelayedAdmin {
-		s.checkDelayedCountOnly(queue)
+		s.checkDelayedCountOnly(queue, first)
 		return
 	}
 	for range 2 { // listing has no side effects
@@ -89,17 +89,30 @@ func (s *suite) delayedAdmin() {
 	equal(s, "canceled from an empty queue", act(wire.OpDelayedCancel.Subject, wire.DelayedOpRequest{Queue: queue}), 0)
 }
 
-// checkDelayedCountOnly checks a broker that cannot list delayed messages. They are still counted,
-// and release and cancel fail with UNSUPPORTED.
-func (s *suite) checkDelayedCountOnly(queue string) {
+// checkDelayedCountOnly checks a queue with two retries inside a remote broker, of which id is one. Requests that need to
+// reach a single retry fail with UNSUPPORTED and change nothing. The mesh's own delayed messages keep their operations.
+func (s *suite) checkDelayedCountOnly(queue, id string) {
 	s.Helper()
+	_, err := request[wire.MessagesPage](s, wire.OpMessages.Subject, wire.MessagesRequest{Queue: queue, State: wire.StateDelayed})
+	s.unsupported("a list", protocol.AsError(err))
+	scheduled := s.publish("r", []byte("3"), protocol.HeaderDelayMs, anHour).MessageID
+	s.await("r", "the scheduled message", func(q wire.QueueInfo) bool { return q.Delayed == 3 && q.Ready+q.InHandover == 0 })
+	for what, c := range map[string]struct {
+		subject string
+		q       wire.DelayedOpRequest
+	}{
+		"a release of the queue":      {wire.OpDelayedRelease.Subject, wire.DelayedOpRequest{Queue: queue}},
+		"a release of one retry":      {wire.OpDelayedRelease.Subject, wire.DelayedOpRequest{Queue: queue, MessageID: id}},
+		"a cancellation of one retry": {wire.OpDelayedCancel.Subject, wire.DelayedOpRequest{Queue: queue, MessageID: id}},
+	} {
+		_, err := request[wire.DelayedOpReply](s, c.subject, c.q)
+		s.unsupported(what, protocol.AsError(err))
+	}
 	list := mustRequest[wire.DelayedPage](s, wire.OpDelayedList.Subject, wire.DelayedListRequest{Queue: queue})
-	if len(list.Messages) != 0 || list.Total != 2 {
-		s.Errorf("got %+v, want a total of 2 and no listed messages", list)
+	if len(list.Messages) != 1 || list.Messages[0].MessageID != scheduled || list.Total != 3 || list.Unlisted != 2 {
+		s.Errorf("got %+v, want the scheduled message and 2 unlisted ones", list)
 	}
-	for _, subject := range []string{wire.OpDelayedRelease.Subject, wire.OpDelayedCancel.Subject} {
-		if _, err := request[wire.DelayedOpReply](s, subject, wire.DelayedOpRequest{Queue: queue}); protocol.CodeOf(err) != protocol.CodeUnsupported {
-			s.Errorf("%s: %v, want %s", subject, err, protocol.CodeUnsupported)
-		}
-	}
+	equal(s, "cancelled by id", mustRequest[wire.DelayedOpReply](s, wire.OpDelayedCancel.Subject, wire.DelayedOpRequest{MessageID: scheduled}).Count, 1)
+	equal(s, "cancelled in bulk", mustRequest[wire.DelayedOpReply](s, wire.OpDelayedCancel.Subject, wire.DelayedOpRequest{Queue: queue}).Count, 2)
+	equal(s, "discarded", s.awaitEmpty("r", 0).Counters[wire.CountDiscarded], 3)
 }

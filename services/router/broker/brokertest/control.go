@@ -15,7 +15,6 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
-	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 // pausedWorker starts a FIFO worker and pauses its empty queue. The queue exists only once the router
@@ -160,7 +159,7 @@ func (s *suite) pausedOverRestart() {
 	s.Restart(s.T)
 	q := s.await("r", "the consumer", func(q wire.QueueInfo) bool { return q.Consumers == 1 && q.Ready == 2 })
 	equal(s, "paused", q.Paused, true)
-	if s.Capabilities.Peek != driver.ReadyNever {
+	if s.Capabilities.ReadyAdmin {
 		_, payloads := s.peek(selected.Queue, 0)
 		equal(s, "peeked", payloads, "0 1")
 	}
@@ -176,12 +175,14 @@ func (s *suite) peekChangesNothing() {
 	ids := s.publishNumbered(5, protocol.HeaderGroup, "g", "x-own", "kept")
 	before := fmt.Sprint(s.wantReady(queue, 5).Counters)
 	for range 2 {
-		page, payloads := s.peek(queue, 3)
-		equal(s, "more", page.More, true)
-		equal(s, "partial", page.PartialReason != "", s.Capabilities.Peek == driver.ReadyNever)
-		if s.Capabilities.Peek == driver.ReadyNever {
+		if !s.Capabilities.ReadyAdmin {
+			_, err := request[wire.PeekPage](s, wire.OpQueuePeek.Subject, wire.PeekRequest{Queue: queue, Limit: 3})
+			s.unsupported("a peek inside the broker", protocol.AsError(err))
 			continue
 		}
+		page, payloads := s.peek(queue, 3)
+		equal(s, "more", page.More, true)
+		equal(s, "partial reason", page.PartialReason, "")
 		if payloads != "0 1 2" {
 			s.Fatalf("peeked: got %q, want %q", payloads, "0 1 2")
 		}
@@ -193,9 +194,11 @@ func (s *suite) peekChangesNothing() {
 	s.setPaused(wire.OpQueueResume.Subject, wire.QueuePauseRequest{Queue: queue}, 1)
 	running := w.next()
 	s.eventually("the prefetched messages to be listed on every broker", func() bool {
-		_, payloads := s.peek(queue, 0)
-		return payloads == "1 2 3 4"
+		page, err := request[wire.PeekPage](s, wire.OpQueuePeek.Subject, wire.PeekRequest{Queue: queue})
+		return err == nil && len(page.Messages) == 4
 	})
+	_, payloads := s.peek(queue, 0)
+	equal(s, "peeked", payloads, "1 2 3 4")
 	running.end(protocol.Acknowledged)
 	w.expectInOrder("1", "2", "3", "4")
 }
@@ -295,7 +298,7 @@ func (s *suite) cancelStored() {
 	s.expectCanceledInHistory("later", scheduled)
 	remaining := []string{"0", "2"}
 	switch reply, err := cancel(ids[1], queue); {
-	case s.Capabilities.Cancel == driver.ReadyNever:
+	case !s.Capabilities.ReadyAdmin:
 		equal(s, "cancellation inside the broker", protocol.CodeOf(err), protocol.CodeUnsupported)
 		remaining = []string{"0", "1", "2"}
 	case err != nil || reply.Ready != 1:
@@ -309,10 +312,10 @@ func (s *suite) cancelStored() {
 	equal(s, "discarded", s.awaitEmpty("r", 0).Counters[wire.CountDiscarded], uint64(3-len(remaining)))
 }
 
-// cancelRetry cancels a message that is waiting for its retry, wherever the broker delays it.
+// cancelRetry cancels a message that is waiting for its retry, or expects UNSUPPORTED if it waits inside a remote broker.
 func (s *suite) cancelRetry() {
-	if !s.Capabilities.DelayedAdmin {
-		return // cancelStored checks that a message inside such a broker is refused
+	if s.hasFixedDelay() {
+		return // the retry would be due before the request
 	}
 	spec := s.on("r")
 	spec.BackoffMs = time.Hour.Milliseconds()
@@ -320,7 +323,14 @@ func (s *suite) cancelRetry() {
 	id := s.publish("r", []byte("x")).MessageID
 	w.next().end(protocol.Failed)
 	s.await("r", "the retry", func(q wire.QueueInfo) bool { return q.Delayed == 1 && q.InFlight+q.InHandover == 0 })
-	reply := mustRequest[wire.CancelReply](s, wire.OpCancel.Subject, wire.CancelRequest{MessageID: id, Queue: scope.ScopedName(s.execution, "r"), Actor: "alice"})
+	cancel := wire.CancelRequest{MessageID: id, Queue: scope.ScopedName(s.execution, "r"), Actor: "alice"}
+	if !s.Capabilities.DelayedAdmin {
+		_, err := request[wire.CancelReply](s, wire.OpCancel.Subject, cancel)
+		s.unsupported("a cancellation inside the broker", protocol.AsError(err))
+		equal(s, "delayed", s.queue(s.execution, "r").Delayed, 1)
+		return
+	}
+	reply := mustRequest[wire.CancelReply](s, wire.OpCancel.Subject, cancel)
 	equal(s, "cancelled", reply.Delayed, 1)
 	equal(s, "discarded", s.awaitEmpty("r", 0).Counters[wire.CountDiscarded], 1)
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // rejectOne publishes a message to route "r", which w rejects, and returns its ID once it is the route's
@@ -25,6 +26,14 @@ func (s *suite) rejectOne(w *worker, n int64, payload []byte, headers ...string)
 	w.next().endWith(protocol.Rejected, "invalid order")
 	s.awaitEmpty("r", n)
 	return ack.MessageID
+}
+
+// rejectInMesh is like rejectOne for a dead letter that the dlq service stores, whatever the broker. A scheduled message
+// does not enter a remote broker if its queue is concurrent, so w must not be FIFO.
+func (s *suite) rejectInMesh(w *worker, n int64, payload []byte, headers ...string) string {
+	s.Helper()
+	s.await("r", "the consumer", func(q wire.QueueInfo) bool { return q.Consumers == 1 })
+	return s.rejectOne(w, n, payload, slices.Concat(headers, []string{protocol.HeaderDelayMs, "1"})...)
 }
 
 func (s *suite) editDeadLetter(q wire.DLQEditRequest) protocol.DeadLetter {
@@ -62,7 +71,7 @@ func (s *suite) wantCounted(q wire.QueueInfo, n uint64) {
 func (s *suite) edit() {
 	const original, patched = `{ "sku": "<a>", "n": 12345678901234567890 }`, `{"sku":"<a>","n":12345678901234567890,"ok":true}`
 	w := s.worker(s.on("r"))
-	id := s.rejectOne(w, 1, []byte(original), trickyHeaders...)
+	id := s.rejectInMesh(w, 1, []byte(original), trickyHeaders...)
 	patch := wire.DLQEditRequest{MessageID: id, Patch: []byte(`[{"op":"add","path":"/ok","value":true}]`), DryRun: true, Actor: "ada"}
 	equal(s, "dry run", string(s.editDeadLetter(patch).Payload), patched)
 	s.wantEditError(protocol.CodeInvalidArgs, wire.DLQEditRequest{MessageID: id, Patch: []byte(`[{"op":"remove","path":"/sku"},{"op":"remove","path":"/x"}]`)})
@@ -96,6 +105,22 @@ func (s *suite) edit() {
 	s.wantEditError(protocol.CodeNotFound, patch)
 }
 
+// editInsideBroker checks that an edit of a dead letter inside a remote broker is refused and changes nothing.
+func (s *suite) editInsideBroker() {
+	if s.Broker == protocol.BrokerBuiltin {
+		return
+	}
+	w := s.worker(s.on("r"))
+	id := s.rejectOne(w, 1, []byte("broken"))
+	for _, isDryRun := range []bool{true, false} {
+		s.wantEditError(protocol.CodeUnsupported, wire.DLQEditRequest{MessageID: id, Payload: []byte("fixed"), DryRun: isDryRun, Redrive: !isDryRun})
+	}
+	s.wantEdited(id, "broken", "", 0)
+	s.wantCounted(s.awaitEmpty("r", 1), 1)
+	equal(s, "redriven", s.deadLetterOp(wire.OpDLQRedrive.Subject, wire.DLQOpRequest{MessageID: id}), 1)
+	w.expectInOrder("broken")
+}
+
 // eventKinds returns the history of the message's live dead letter in the dlq service.
 func (s *suite) eventKinds(id string) string {
 	s.Helper()
@@ -119,7 +144,7 @@ func (s *suite) editLargest() {
 	rand.NewChaCha8([32]byte{}).Read(original)
 	fixed := slices.Concat([]byte("fixed"), original[9:])
 	w := s.worker(s.on("r"))
-	id := s.rejectOne(w, 1, original)
+	id := s.rejectInMesh(w, 1, original)
 	s.editDeadLetter(wire.DLQEditRequest{MessageID: id, Payload: fixed, Redrive: true})
 	d := w.next()
 	equal(s, "the delivery is the edited payload", bytes.Equal(d.Data, fixed), true)
@@ -132,7 +157,7 @@ func (s *suite) editLargest() {
 // delivers the message once, with exactly the edits that succeeded.
 func (s *suite) editConcurrently() {
 	w := s.worker(s.on("r"))
-	id := s.rejectOne(w, 1, []byte(`[]`))
+	id := s.rejectInMesh(w, 1, []byte(`[]`))
 	appendOne := wire.DLQEditRequest{MessageID: id, Queue: scope.ScopedName(s.execution, "r"), Patch: []byte(`[{"op":"add","path":"/-","value":1}]`)}
 	errs := make([]error, 8)
 	var editing sync.WaitGroup
@@ -171,7 +196,8 @@ func (s *suite) editSubscriber() {
 	spec.OnDeadLetter = protocol.DeadLetterBlock
 	strict, other := s.worker(spec), s.worker(observe(topic, "other"))
 	strictQueue, otherQueue := s.observerQueue(topic, "strict"), s.observerQueue(topic, "other")
-	const first, fixed, second = `{"g":"x","n":1}`, `{"g":"x","n":"fixed"}`, `{"g":"x","n":2}`
+	const first, second = `{"g":"x","n":1}`, `{"g":"x","n":2}`
+	fixed := `{"g":"x","n":"fixed"}`
 	id := s.publishTopic(topic, []byte(first)).MessageID
 	other.next().end(protocol.Rejected)
 	s.publishTopic(topic, []byte(second))
@@ -188,7 +214,12 @@ func (s *suite) editSubscriber() {
 		s.Errorf("got %q, want the names of both queues", text)
 	}
 	edit.Queue = strictQueue
-	s.editDeadLetter(edit)
+	if s.Broker == protocol.BrokerBuiltin {
+		s.editDeadLetter(edit)
+	} else {
+		s.wantEditError(protocol.CodeUnsupported, edit)
+		fixed = first
+	}
 	// The router polls for the dead letter, first on the broker and then in the dlq service.
 	select {
 	case d := <-strict.deliveries:
@@ -202,7 +233,7 @@ func (s *suite) editSubscriber() {
 	}{{other, first}, {strict, fixed}, {strict, second}} {
 		d := want.w.next()
 		equal(s, "payload", string(d.Data), want.payload)
-		if want.payload == fixed {
+		if want.w == strict && want.payload == fixed {
 			s.consistently("the group waits for its redriven message", func() bool { return len(strict.deliveries) == 0 })
 		}
 		d.end(protocol.Acknowledged)
@@ -215,7 +246,11 @@ func (s *suite) editSubscriber() {
 func (s *suite) editJob() {
 	s.define(`{}`)
 	w := s.jobWorker("f")
-	s.enqueue("f", `{"to":""}`)
+	headers := jobHeader("f")
+	headers.Set(protocol.HeaderDelayMs, "1") // keeps the job and its dead letter in the mesh
+	if _, refused := s.tryPublish(clientwire.PublishJobSubject(s.execution, s.execution), []byte(`{"to":""}`), headers); refused != nil {
+		s.Fatal(refused)
+	}
 	d := w.next()
 	d.end(protocol.Rejected)
 	s.awaitDone(1)

@@ -58,12 +58,12 @@ func (s *suite) expiryOfEveryKind() {
 	})
 
 	due := time.Now().Add(time.Hour).UnixMilli()
-	id := publish(0, "3", protocol.HeaderDeliverAt, strconv.FormatInt(due, 10), protocol.HeaderTTL, "1")
+	id := publish(1, "3", protocol.HeaderDeliverAt, strconv.FormatInt(due, 10), protocol.HeaderTTL, "1")
 	s.eventually("the release", func() bool {
 		reply, err := request[wire.DelayedOpReply](s, wire.OpDelayedRelease.Subject, wire.DelayedOpRequest{MessageID: id})
 		return err == nil && reply.Count == 1
 	})
-	d := workers[0].next()
+	d := workers[1].next()
 	equal(s, "expiry of a scheduled message", d.Header.Get(protocol.HeaderExpiresAt), strconv.FormatInt(due+1, 10))
 	d.end(protocol.Acknowledged)
 

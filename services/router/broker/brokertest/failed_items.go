@@ -9,7 +9,6 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
-	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 // skipItems skips the given failed items, or all if there are none, and checks the code of the reply.
@@ -145,7 +144,7 @@ func (s *suite) droppedItemsFail() {
 	}
 	s.publish("expired", nil, protocol.HeaderExpiresAt, "1000")
 	cancel := wire.CancelRequest{MessageID: s.publish("cancelled", nil).MessageID, Queue: scope.ScopedName(s.execution, "cancelled")}
-	if s.Capabilities.Cancel == driver.ReadyNever {
+	if !s.Capabilities.ReadyAdmin {
 		running := s.worker(s.on("cancelled")).next()
 		mustRequest[wire.CancelReply](s, wire.OpCancel.Subject, cancel)
 		running.end(protocol.Cancelled)

@@ -11,7 +11,6 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
-	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 // list reads a message list of the test's named queue in pages of two, and returns it with the IDs in list order.
@@ -28,6 +27,12 @@ func (s *suite) list(state, function string) (all wire.MessagesPage, ids string)
 			return all, strings.Join(found, " ")
 		}
 	}
+}
+
+// isListRefused reports whether a message list of the test's named queue fails with UNSUPPORTED.
+func (s *suite) isListRefused(state string) bool {
+	_, err := request[wire.MessagesPage](s, wire.OpMessages.Subject, wire.MessagesRequest{Queue: scope.JobsQueue(s.execution), State: state})
+	return protocol.CodeOf(err) == protocol.CodeUnsupported
 }
 
 // enqueueAlternating enqueues five jobs that call f, g, f, g and f, and returns their IDs.
@@ -61,9 +66,8 @@ func (s *suite) listReadyAndRunning() {
 	s.define(`{}`)
 	ids := s.enqueueAlternating()
 	s.wantReady(scope.JobsQueue(s.execution), 5)
-	if s.Capabilities.Peek == driver.ReadyNever {
-		page, _ := s.list(wire.StateReady, "")
-		equal(s, "the list is marked as incomplete", len(page.Incomplete) > 0 || len(page.Messages) == len(ids), true)
+	if !s.Capabilities.ReadyAdmin {
+		equal(s, "the list is refused", s.isListRefused(wire.StateReady), true)
 	} else {
 		s.eventually("the ready jobs in order", func() bool { _, got := s.list(wire.StateReady, ""); return got == strings.Join(ids, " ") })
 		s.expectListed(wire.StateReady, ids)
@@ -99,11 +103,8 @@ func (s *suite) listDelayed() {
 	for _, d := range first {
 		d.endWith(protocol.Failed, "refused"+clientwire.StackSeparator+"at connect")
 	}
-	if s.hasFixedDelay() { // the broker hides its retries, and soon delivers them again
-		s.eventually("the list to report the hidden retries", func() bool {
-			page, _ := s.list(wire.StateDelayed, "")
-			return len(page.Incomplete) > 0 || len(w.deliveries) == len(ids)
-		})
+	if !s.Capabilities.DelayedAdmin { // a broker with a fixed delay soon delivers the retries again
+		s.eventually("the list to be refused", func() bool { return s.isListRefused(wire.StateDelayed) || len(w.deliveries) == len(ids) })
 		return
 	}
 	m := s.expectListed(wire.StateDelayed, ids).Messages[0]

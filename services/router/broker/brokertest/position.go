@@ -25,26 +25,51 @@ func (w *worker) stopConsuming(spec clientwire.SubscriptionSpec) {
 	w.register(spec)
 }
 
-// publishAroundEdit leaves the messages A, B, edited and C, in that order, in a FIFO route without a worker.
-func (s *suite) publishAroundEdit() {
-	w := s.worker(s.fifo("r"))
-	id := s.rejectOne(w, 1, []byte("broken"))
+// leaveRoute deregisters w, the only worker of route "r", and waits until the router has noticed.
+func (w *worker) leaveRoute() {
+	w.s.Helper()
 	w.deregister()
-	s.await("r", "no consumers", func(q wire.QueueInfo) bool { return q.Consumers == 0 })
+	w.s.await("r", "no consumers", func(q wire.QueueInfo) bool { return q.Consumers == 0 })
+}
+
+// switchToFIFO replaces w, the concurrent worker of route "r", by a FIFO worker.
+func (w *worker) switchToFIFO() *worker {
+	w.s.Helper()
+	w.leaveRoute()
+	fifo := w.s.worker(w.s.fifo("r"))
+	w.s.await("r", "the FIFO consumer", func(q wire.QueueInfo) bool { return q.Consumers == 1 })
+	return fifo
+}
+
+// release makes a scheduled message due.
+func (s *suite) release(id string) {
+	s.Helper()
+	equal(s, "released", mustRequest[wire.DelayedOpReply](s, wire.OpDelayedRelease.Subject, wire.DelayedOpRequest{MessageID: id}).Count, 1)
+}
+
+// publishAroundEdit leaves the messages A, B, edited and C, in that order, in a FIFO route without a worker. It returns
+// the ID of the edited message.
+func (s *suite) publishAroundEdit() string {
+	w := s.worker(s.on("r"))
+	id := s.rejectInMesh(w, 1, []byte("broken"))
+	w.switchToFIFO().leaveRoute()
 	s.publish("r", []byte("A"))
 	s.publish("r", []byte("B"))
 	s.editDeadLetter(wire.DLQEditRequest{MessageID: id, Payload: []byte("edited"), Redrive: true})
 	s.await("r", "the redrive", func(q wire.QueueInfo) bool { return q.Ready == 3 && q.Dead+q.InHandover == 0 })
 	s.publish("r", []byte("C"))
+	return id
 }
 
 // editJoinsEnd checks that an edited dead letter joins the end of its FIFO group when it is redriven, whether or not a
 // later message follows it.
 func (s *suite) editJoinsEnd() {
-	s.publishAroundEdit()
+	id := s.publishAroundEdit()
 	w := s.worker(s.fifo("r"))
-	w.expectInOrder("A", "B", "edited", "C")
-	id := s.rejectOne(w, 1, []byte("broken"))
+	w.expectInOrder("A", "B")
+	w.expect("edited").end(protocol.Rejected)
+	w.expectInOrder("C")
+	s.awaitEmpty("r", 1)
 	s.publish("r", []byte("D"))
 	s.publish("r", []byte("E"))
 	running := w.next()
@@ -66,15 +91,16 @@ func (s *suite) editPositionOverRestart() {
 // scheduledBehindEditOverRestart checks that a restart does not move a due message that had to wait behind an edited
 // dead letter.
 func (s *suite) scheduledBehindEditOverRestart() {
-	spec := s.fifo("r")
-	w := s.worker(spec)
-	id := s.rejectOne(w, 1, []byte("broken"))
+	spec, w := s.fifo("r"), s.worker(s.on("r"))
+	id := s.rejectInMesh(w, 1, []byte("broken"))
+	scheduled := s.publish("r", []byte("S"), protocol.HeaderDelayMs, anHour).MessageID
+	w = w.switchToFIFO()
 	w.stopConsuming(spec)
 	queue := scope.ScopedName(s.execution, "r")
 	s.publish("r", []byte("A"))
 	s.editDeadLetter(wire.DLQEditRequest{MessageID: id, Payload: []byte("edited"), Redrive: true})
-	s.awaitReady(queue, 2)
-	s.publish("r", []byte("S"), protocol.HeaderDelayMs, "200")
+	s.await("r", "the redrive", func(q wire.QueueInfo) bool { return q.Ready == 2 && q.Delayed == 1 && q.Dead+q.InHandover == 0 })
+	s.release(scheduled)
 	s.awaitReady(queue, 3)
 	s.publish("r", []byte("D"))
 	w.register(spec)
@@ -93,10 +119,10 @@ func (s *suite) scheduledBehindEditOverRestart() {
 // redriveKeepsOrderOrIsRefused checks that a bulk redrive does not reorder a FIFO group whose dead letters are partly
 // in the mesh and partly on a remote broker, and that the remedy in its refusal works.
 func (s *suite) redriveKeepsOrderOrIsRefused() {
-	w := s.worker(s.fifo("r"))
+	w := s.worker(s.on("r"))
 	s.rejectOne(w, 1, []byte("A"))
-	s.editDeadLetter(wire.DLQEditRequest{MessageID: s.rejectOne(w, 2, []byte("broken")), Payload: []byte("B")})
-	w.deregister()
+	s.rejectInMesh(w, 2, []byte("B"))
+	w.switchToFIFO().deregister()
 	all := wire.TaskStartRequest{Selector: wire.DLQSelector{Execution: s.execution}}
 	if s.Broker == "builtin" {
 		s.awaitTask(mustRequest[wire.Task](s, wire.OpTaskRedrive.Subject, all))
@@ -121,34 +147,35 @@ func (s *suite) redriveKeepsOrderOrIsRefused() {
 	w.expectInOrder("B")
 }
 
-// fifoObserver returns a new topic, the subscription of a serial observer of it, and the observer's queue.
-func (s *suite) fifoObserver() (topic string, spec clientwire.SubscriptionSpec, queue string) {
+// scheduleForFIFOObserver schedules the message S for an observer of a new topic, which then becomes serial. It returns
+// the topic, the observer's serial subscription and its queue, and the ID of S.
+func (s *suite) scheduleForFIFOObserver() (topic string, spec clientwire.SubscriptionSpec, queue, id string) {
 	topic = s.topic()
-	spec = observe(topic, "o")
+	spec, queue = observe(topic, "o"), s.observerQueue(topic, "o")
+	w := s.worker(spec)
+	id = s.publishTopic(topic, []byte("S"), protocol.HeaderDelayMs, anHour).MessageID
+	w.deregister()
+	s.eventually("a delayed message and no consumers", func() bool {
+		q := s.queueNamed(queue)
+		return q.Delayed == 1 && q.InHandover == 0 && q.Consumers == 0
+	})
 	spec.Type = protocol.TypeFIFO
-	return topic, spec, s.observerQueue(topic, "o")
+	return topic, spec, queue, id
 }
 
 // scheduledJoinsSubscriberEnd checks that a scheduled message of a topic joins the end of a FIFO subscriber's backlog.
 func (s *suite) scheduledJoinsSubscriberEnd() {
-	topic, spec, queue := s.fifoObserver()
+	topic, spec, queue, id := s.scheduleForFIFOObserver()
 	w := s.worker(spec)
 	w.stopConsuming(spec)
 	for _, payload := range []string{"A", "B", "C"} {
 		s.publishTopic(topic, []byte(payload))
 	}
-	id := s.publishTopic(topic, []byte("S"), protocol.HeaderDelayMs, "3600000").MessageID
-	s.eventually("the message to be delayed", func() bool {
-		q := s.queueNamed(queue)
-		return q.Delayed == 1 && q.InHandover == 0
-	})
-	equal(s, "released", mustRequest[wire.DelayedOpReply](s, wire.OpDelayedRelease.Subject, wire.DelayedOpRequest{MessageID: id}).Count, 1)
+	s.release(id)
 	s.awaitSubscriberJoined(queue, 4)
 	s.publishTopic(topic, []byte("D"))
 	w.register(spec)
 	w.expectInOrder("A", "B", "C", "S", "D")
-	s.publishTopic(topic, []byte("last"), protocol.HeaderDelayMs, "1")
-	w.expectInOrder("last")
 	s.settled(queue, 0)
 }
 
@@ -165,18 +192,25 @@ func (s *suite) awaitSubscriberJoined(queue string, n int64) {
 // redriveJoinsSubscriberEnd checks that a redriven dead letter joins the end of a FIFO subscriber's backlog, and stays
 // ahead of a scheduled message that joins later.
 func (s *suite) redriveJoinsSubscriberEnd() {
-	topic, spec, queue := s.fifoObserver()
+	topic, spec, queue, scheduled := s.scheduleForFIFOObserver()
 	w := s.worker(spec)
+	await := func(ready, dead int64) {
+		s.Helper()
+		s.eventually("the messages to settle", func() bool {
+			q := s.queueNamed(queue)
+			return q.Ready == ready && q.Dead == dead && q.Delayed == 1 && q.InFlight+q.InHandover == 0
+		})
+	}
 	id := s.publishTopic(topic, []byte("redriven")).MessageID
 	w.next().end(protocol.Rejected)
-	s.settled(queue, 1)
+	await(0, 1)
 	w.stopConsuming(spec)
 	s.publishTopic(topic, []byte("A"))
 	s.publishTopic(topic, []byte("B"))
 	equal(s, "redriven", s.deadLetterOp(wire.OpDLQRedrive.Subject, wire.DLQOpRequest{MessageID: id}), 1)
-	s.awaitReady(queue, 3)
+	await(3, 0)
 	s.publishTopic(topic, []byte("C"))
-	s.publishTopic(topic, []byte("S"), protocol.HeaderDelayMs, "200")
+	s.release(scheduled)
 	s.awaitReady(queue, 5)
 	w.register(spec)
 	w.expectInOrder("A", "B", "redriven", "C", "S")

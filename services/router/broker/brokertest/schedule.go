@@ -132,6 +132,37 @@ func (s *suite) scheduledOverRestart() {
 	s.awaitEmpty("r", 0)
 }
 
+// scheduledInFIFO checks that builtin delivers a message that is scheduled for a FIFO route, subscriber or named queue,
+// and that a remote broker refuses it and stores it in no queue.
+func (s *suite) scheduledInFIFO() {
+	topic := s.topic()
+	observer := observe(topic, "o")
+	observer.Type = protocol.TypeFIFO
+	s.define(`{"type":"fifo"}`)
+	workers := []*worker{s.worker(s.fifo("r")), s.worker(observer), s.jobWorker("f")}
+	s.worker(observe(topic, "concurrent"))
+	s.await("r", "the consumer", func(q wire.QueueInfo) bool { return q.Consumers == 1 })
+	subjects := []string{clientwire.PublishQueueSubject(s.execution, "r"), clientwire.PublishTopicSubject(topic), clientwire.PublishJobSubject(s.execution, s.execution)}
+	headers := []nats.Header{{}, {}, jobHeader("f")}
+	for i, subject := range subjects {
+		headers[i].Set(protocol.HeaderDelayMs, "1")
+		switch _, refused := s.tryPublish(subject, []byte("1"), headers[i]); {
+		case s.Broker != protocol.BrokerBuiltin:
+			s.unsupported(subject, refused)
+		case refused != nil:
+			s.Fatalf("%s: %v", subject, refused)
+		default:
+			workers[i].expectInOrder("1")
+		}
+	}
+	if s.Broker == protocol.BrokerBuiltin {
+		return
+	}
+	for _, queue := range []string{scope.ScopedName(s.execution, "r"), s.observerQueue(topic, "o"), s.observerQueue(topic, "concurrent"), scope.JobsQueue(s.execution)} {
+		equal(s, "stored in "+queue, s.queueNamed(queue).Counters[wire.CountPublished], 0)
+	}
+}
+
 // publishAroundScheduled publishes a backlog and two scheduled messages to a route without a worker, and one more
 // message when those are due. It returns the payloads in the order in which a FIFO queue must deliver them.
 func (s *suite) publishAroundScheduled(backlog int) (want []string) {
@@ -177,8 +208,8 @@ func (s *suite) scheduledPositionOverRestart() {
 func (s *suite) scheduledNotDiverted() {
 	spec := s.fifo("r")
 	spec.OnDeadLetter = protocol.DeadLetterDivert
+	id := s.publish("r", []byte("S"), protocol.HeaderDelayMs, "3600000").MessageID // before the queue is known to be FIFO
 	w := s.worker(spec)
-	id := s.publish("r", []byte("S"), protocol.HeaderDelayMs, "3600000").MessageID
 	s.publish("r", []byte("A"))
 	w.next().end(protocol.Rejected)
 	s.await("r", "a dead letter and a scheduled message", func(q wire.QueueInfo) bool { return q.Dead == 1 && q.Delayed == 1 && q.InHandover == 0 })

@@ -9,7 +9,7 @@ import (
 
 // Every capability has a value and a description, whether or not it is supported.
 func TestCapabilities_ListDescribesEachCapability(t *testing.T) {
-	all := driver.Capabilities{Durable: true, Retries: true, Delay: driver.DelayExact, DeadLetters: true, DelayedAdmin: true, FIFO: true, Priorities: true, Scheduling: true, Dedup: 1, UniqueKeys: true, SurvivesFailover: true, ExternalProducers: true, MaxName: 255, Peek: driver.ReadyAlways, Cancel: driver.ReadyAlways}
+	all := driver.Capabilities{Durable: true, Retries: true, Delay: driver.DelayExact, DeadLetters: true, DelayedAdmin: true, FIFO: true, Priorities: true, Scheduling: true, Dedup: 1, UniqueKeys: true, SurvivesFailover: true, ExternalProducers: true, MaxName: 255, ReadyAdmin: true}
 	none := driver.Capabilities{TopicsOnly: true, Delay: driver.DelayNone}.List()
 	for i, has := range all.List() {
 		if has.Name == "" || has.Value == "" || has.Text == "" || none[i].Value == has.Value || none[i].Text == "" || none[i].Name != has.Name {

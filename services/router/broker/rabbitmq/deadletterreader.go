@@ -346,7 +346,7 @@ func (r *deadLetterReader) Close(ctx context.Context) error {
 		hung.Reset(replyTimeout)
 		requeued += w.unsettled
 		if err = cmp.Or(err, w.ch.Close()); err == nil {
-			_, err = r.b.prober.awaitRequeued(ctx, r.n.dead, requeued, maxDLQRequeuePolls)
+			err = r.b.prober.awaitRequeued(ctx, r.n.dead, requeued, maxDLQRequeuePolls)
 		}
 	}
 	if err == nil && r.hasLock {

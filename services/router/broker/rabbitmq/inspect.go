@@ -201,10 +201,11 @@ func (p *prober) timedPassive(ctx context.Context, queue string) (q amqp.Queue, 
 
 var errBusy = errors.New("the queue did not report its depth in time")
 
-// awaitRequeued polls until a queue has at least n messages or no longer exists. It returns false
+// awaitRequeued polls until a queue has at least n messages or no longer exists. It gives up
 // after that many polls, because another consumer has then taken the messages.
-func (p *prober) awaitRequeued(ctx context.Context, name string, n int64, polls int) (bool, error) {
-	return p.await(ctx, name, polls, func(q amqp.Queue) bool { return int64(q.Messages) >= n })
+func (p *prober) awaitRequeued(ctx context.Context, name string, n int64, polls int) error {
+	_, err := p.await(ctx, name, polls, func(q amqp.Queue) bool { return int64(q.Messages) >= n })
+	return err
 }
 
 // await polls until a queue's counts satisfy ok or it no longer exists. It returns false after that many polls.

@@ -58,7 +58,7 @@ func (b *browser) read(ctx context.Context, name string, n names, f func(r *read
 	if r.deliveries, err = b.startBrowsing(r.ch, name, count); err == nil {
 		err = f(r)
 	}
-	return errors.Join(err, b.requeueBrowsed(ctx, r.ch, name, r.unsettled, maxRequeuePolls))
+	return errors.Join(err, b.requeueBrowsed(ctx, r.ch, name, r.unsettled))
 }
 
 // Next returns the next message.
@@ -202,12 +202,11 @@ const deliveryWait = 5 * time.Second
 
 // requeueBrowsed requeues the unsettled messages and waits until the broker counts them again,
 // because other readers would miss them until then.
-func (b *browser) requeueBrowsed(ctx context.Context, ch *amqp.Channel, name string, left int64, polls int) error {
+func (b *browser) requeueBrowsed(ctx context.Context, ch *amqp.Channel, name string, left int64) error {
 	if !ch.IsClosed() && ch.Close() == nil {
-		_, err := b.prober.awaitRequeued(ctx, name, left, polls)
-		return err
+		return b.prober.awaitRequeued(ctx, name, left, maxRequeuePolls)
 	}
-	_, err := b.prober.awaitRequeued(ctx, name, left, maxDLQRequeuePolls)
+	err := b.prober.awaitRequeued(ctx, name, left, maxDLQRequeuePolls)
 	return errors.Join(b.Wrap("failed to read queue "+name, amqp.ErrClosed), err)
 }
 

@@ -78,12 +78,6 @@ func TestArrive_DelaysMessageThatIsNotDue(t *testing.T) {
 		d.Meta.Due = time.Now().Add(time.Hour).UnixNano()
 		f.wantCopies(f.deliver(d), 1, 0)
 		f.wantEvents()
-		d.Copy = 1
-		d.Meta.Queue = "q"
-		f.MarkReleased([]driver.StoredMessage{{Message: d.Message, Meta: d.Meta}}, "operator", func(err error) { f.shard.record(fmt.Sprint(err)) })
-		f.deliver(d)
-		f.wantEvents("<nil>", "arrived")
-		want(f, "due time after the release", f.shard.entry.Due, 0)
 	})
 }
 

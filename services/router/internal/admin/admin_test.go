@@ -29,7 +29,6 @@ type fakeRemote struct {
 
 	down          bool
 	opErr         error // returned by operations after they have been applied
-	browseErr     error // returned by BrowseDelayed
 	perVisit      int   // if not 0, the number of dead letters after which a visit has spent its budget
 	ready         int64
 	dead, delayed map[string][]driver.StoredMessage
@@ -38,7 +37,7 @@ type fakeRemote struct {
 func (*fakeRemote) Open(context.Context) error                              { return nil }
 func (*fakeRemote) SameBroker(context.Context, driver.Driver) (bool, error) { return false, nil }
 func (*fakeRemote) Info() driver.Info {
-	return driver.Info{Capabilities: driver.Capabilities{DeadLetters: true, DelayedAdmin: true}, SeparateTopicStorage: true}
+	return driver.Info{Capabilities: driver.Capabilities{DeadLetters: true, Delay: driver.DelayExact}, SeparateTopicStorage: true}
 }
 
 func (r *fakeRemote) Health() driver.Health {
@@ -50,13 +49,6 @@ func (r *fakeRemote) Health() driver.Health {
 
 func (r *fakeRemote) Depth(_ context.Context, queue string, _ []int64) (driver.Depth, error) {
 	return driver.Depth{Ready: r.ready, Dead: int64(len(r.dead[queue])), Delayed: int64(len(r.delayed[queue]))}, nil
-}
-
-func browse(all []driver.StoredMessage, n int, id protocol.MessageID) ([]driver.StoredMessage, error) {
-	if id == (protocol.MessageID{}) {
-		return all[:min(n, len(all))], nil
-	}
-	return slices.DeleteFunc(slices.Clone(all), func(m driver.StoredMessage) bool { return m.Message.ID != id }), nil
 }
 
 // VisitDeadLetters does not remove dead letters. Pages require them to be sorted.
@@ -86,13 +78,6 @@ func (r *fakeRemote) VisitDeadLetters(_ context.Context, queue string, v driver.
 		result.Next = m.Position
 	}
 	return result, r.opErr
-}
-
-func (r *fakeRemote) BrowseDelayed(_ context.Context, queue string, _ []int64, n int, id protocol.MessageID) ([]driver.StoredMessage, error) {
-	if r.browseErr != nil {
-		return nil, r.browseErr
-	}
-	return browse(r.delayed[queue], n, id)
 }
 
 func (r *fakeRemote) ApplyDelayedOp(_ context.Context, queue string, _ []int64, _ driver.AdminOp) (int64, error) {
@@ -125,9 +110,6 @@ func (s *fakeShard) IsBlocker(_ context.Context, _ string, id protocol.MessageID
 	return id == s.blocker, s.err
 }
 
-func (s *fakeShard) MarkReleased(context.Context, string, string, []driver.StoredMessage) error {
-	return s.err
-}
 func (s *fakeShard) Abandon(context.Context, string) error              { return s.abandonErr }
 func (s *fakeShard) AdmitRedrive(context.Context, string) error         { return s.admitErr }
 func (*fakeShard) Redriven(string, map[protocol.MessageID]uint32, bool) {}
@@ -266,7 +248,6 @@ func TestApplyOp_CountsMessagesThatLeaveTheQueue(t *testing.T) {
 		{opRedrive, failure, adminOp{ledger.Redriven, 1, false}},
 		{opDiscard, nil, adminOp{ledger.Discarded, 1, false}},
 		{opDiscard, failure, adminOp{ledger.Discarded, 1, true}},
-		{shardhost.OpRelease, failure, adminOp{ledger.Discarded, 0, false}},
 		{shardhost.OpCancel, nil, adminOp{ledger.Discarded, 2, false}},
 		{shardhost.OpCancel, failure, adminOp{ledger.Discarded, 2, true}},
 	} {
@@ -276,9 +257,7 @@ func TestApplyOp_CountsMessagesThatLeaveTheQueue(t *testing.T) {
 		if c.action == opRedrive || c.action == opDiscard {
 			_, err = (&Triage{Messages: f.Messages}).Apply(t.Context(), wire.DLQApplyRequest{Action: c.action, Selector: wire.DLQSelector{Queue: "b"}, Limit: 1})
 		} else {
-			q := wire.BrokerDelayedOpRequest{Action: c.action}
-			q.Queue = "b"
-			_, err = f.ApplyDelayedOp(t.Context(), q)
+			_, err = f.PurgeDelayed(t.Context(), wire.QueuesRequest{Queue: "b"})
 		}
 		if !errors.Is(err, c.err) || !slices.Equal(f.shard.ops, []adminOp{c.want}) {
 			t.Errorf("%s: got %v and %v, want %v and %v", c.action, f.shard.ops, err, c.want, c.err)
@@ -286,42 +265,19 @@ func TestApplyOp_CountsMessagesThatLeaveTheQueue(t *testing.T) {
 	}
 }
 
-func TestListDelayed_ReturnsEarliestFirst(t *testing.T) {
-	f := newFixture(t)
-	for limit, want := range map[int][]string{2: {idOf(5), idOf(4)}, 0: nil, -1: nil} {
-		page, err := f.ListDelayed(t.Context(), wire.DelayedListRequest{Limit: limit})
-		var got []string
-		for _, m := range page.Messages {
-			got = append(got, m.MessageID)
-		}
-		if err != nil || page.Total != 3 || !slices.Equal(got, want) {
-			t.Errorf("limit %d: got %v of %d and %v, want %v of 3", limit, got, page.Total, err, want)
-		}
+func TestCountDelayed_ReportsUnavailableBroker(t *testing.T) {
+	got, err := newFixture(t).CountDelayed(t.Context(), wire.QueuesRequest{})
+	if err != nil || got.Count != 3 || got.Unpurgeable != 0 || len(got.UnavailableBrokers) != 1 {
+		t.Errorf("got %+v and %v, want 3 messages and one unavailable broker", got, err)
 	}
 }
 
 func TestHistory_ReportsQueuesThatCannotBeSearched(t *testing.T) {
 	f := newFixture(t)
-	f.up.ready, f.shard.queues[1].Consumed, f.shard.queues[2].Consumed = 1, true, true
-	for number, want := range map[byte]string{3: wire.StateDead, 4: wire.StateDelayed} {
+	for number, want := range map[byte]int{3: 1, 4: 0} { // a dead letter and a delayed message
 		got, err := f.History(t.Context(), wire.HistoryRequest{MessageID: idOf(number)})
-		if err != nil || len(got.Histories) != 1 || got.Histories[0].State != want || len(got.UncheckedQueues) != 2 || len(got.UnavailableBrokers) != 1 {
-			t.Errorf("got %+v and %v, want one %s message, two unchecked queues and one unavailable broker", got, err, want)
-		}
-	}
-}
-
-func TestDelayed_UnlistableMessagesAreCountedAndReported(t *testing.T) {
-	for _, cause := range []error{errors.ErrUnsupported, protocol.Errorf(protocol.CodeLimitExceeded, "too many")} {
-		f := newFixture(t)
-		f.up.browseErr = cause
-		history, err := f.History(t.Context(), wire.HistoryRequest{MessageID: idOf(4)})
-		if err != nil || len(history.UncheckedQueues) == 0 || len(history.UnavailableBrokers) != 1 {
-			t.Errorf("%v: got %+v and %v, want an unchecked queue and one unavailable broker", cause, history, err)
-		}
-		page, err := f.ListDelayed(t.Context(), wire.DelayedListRequest{Limit: 1})
-		if err != nil || page.Total == 0 || len(page.UnavailableBrokers) != 1 {
-			t.Errorf("%v: got %+v and %v, want a total and one unavailable broker", cause, page, err)
+		if err != nil || len(got.Histories) != want || len(got.UncheckedQueues) != len(f.up.delayed) || len(got.UnavailableBrokers) != 1 {
+			t.Errorf("got %+v and %v, want %d histories, the queues with delayed messages and one unavailable broker", got, err, want)
 		}
 	}
 }

@@ -1,7 +1,6 @@
 package control
 
 import (
-	"context"
 	"encoding/json"
 	"fmt"
 	"sync/atomic"
@@ -20,7 +19,7 @@ import (
 
 func newShard(f *shardtest.Fixture) *Shard {
 	fake := fakeShard{&f.Fake.Shard}
-	return &Shard{Clock: &f.Clock, Stores: &f.Stores, Queues: &f.Queues, Handle: fake, Inspector: fake}
+	return &Shard{Clock: &f.Clock, Stores: &f.Stores, Queues: &f.Queues, Caller: fake, Inspector: fake}
 }
 
 // fakeShard is a shard in which every queue exists.
@@ -28,10 +27,6 @@ type fakeShard struct{ *shardtest.Shard }
 
 func (fakeShard) ListQueues(r wire.QueuesRequest) []wire.QueueInfo {
 	return []wire.QueueInfo{{Queue: r.Queue}}
-}
-
-func (fakeShard) BeginAdminOp(string) func(ledger.Counter, int64, bool) {
-	return func(ledger.Counter, int64, bool) {}
 }
 
 func TestPauses_PausedQueueIsNotStalledAndRemovalEndsPause(t *testing.T) {
@@ -109,7 +104,7 @@ func TestCancel_WaitsForHandoverFromRetryService(t *testing.T) {
 	}
 }
 
-func TestCancel_FollowsDueMessageIntoItsBroker(t *testing.T) {
+func TestCancel_ReportsDueMessageThatHasEnteredItsBroker(t *testing.T) {
 	for name, first := range map[string]CancelResult{
 		"written during the search": {},
 		"written unconfirmed":       {Ready: 1, Queue: "/queue/e/r", Joining: true},
@@ -127,15 +122,15 @@ func TestCancel_FollowsDueMessageIntoItsBroker(t *testing.T) {
 				switch {
 				case steps.Add(1) == 1:
 					return first, nil
-				case step.Brokers && isOnBroker.Swap(false):
-					return CancelResult{Ready: 1, Queue: "/queue/e/r"}, nil
+				case step.Brokers && isOnBroker.Load():
+					return CancelResult{Unchecked: []Unchecked{{"/queue/e/r", "inside the broker"}}}, nil
 				}
 				return CancelResult{}, nil
 			})
 			c := &Coordinator{Conn: nc, ShardCount: 1}
 			got, err := c.cancelEverywhere(meshtest.Context(t), CancelStep{ID: protocol.MessageID{1}})
-			if err != nil || got.Ready != first.Ready+1 {
-				t.Errorf("got %+v and %v, want the copy inside the broker to be canceled", got, err)
+			if err != nil || got.Ready != first.Ready || len(got.Unchecked) != 1 {
+				t.Errorf("got %+v and %v, want the queue to be reported as unchecked", got, err)
 			}
 		})
 	}
@@ -155,9 +150,4 @@ func TestCancel_RepeatsSearchThatMessageHasOvertaken(t *testing.T) {
 	if err != nil || got.Delayed != 1 {
 		t.Errorf("got %+v and %v, want one delayed copy", got, err)
 	}
-}
-
-func (fakeShard) RemoveFromBroker(_ context.Context, _ string, remove func() (int64, error)) error {
-	_, err := remove()
-	return err
 }

@@ -138,7 +138,7 @@ func setStart(result *message.Meta, at int64) {
 	result.AddEvent(message.Event{Kind: message.EventAttempt, At: at})
 }
 
-// Cancelled records that a message was deleted inside a remote broker or the retry service.
+// Cancelled records that a message was deleted from an outbox or the retry service.
 func (t *Table) Cancelled(name string, id protocol.MessageID) {
 	q := t.Queues.GetOrTemporary(name)
 	t.finish(id, q, nil, t.metaOf(&broker.Entry{}, q, ledger.Discarded))

@@ -51,7 +51,7 @@ export function live(signal, { load, render, interval = 3000, renderError = erro
       update(problem);
     } catch (error) {
       if (signal.aborted) return;
-      if (error.code === 'NOT_FOUND') loadedAt = undefined;
+      if (error.code === 'NOT_FOUND' || error.code === 'UNSUPPORTED') loadedAt = undefined;
       if (!loadedAt) update(content);
       update(problem, renderError(error, loadedAt && `The data below is from ${clockTime(loadedAt)}.`));
     }

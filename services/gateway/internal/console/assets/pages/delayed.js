@@ -4,7 +4,7 @@ import { h } from '../lib/dom.js';
 import { label, plural, queueName } from '../lib/format.js';
 import { live } from '../lib/live.js';
 import { table } from '../lib/table.js';
-import { action, badge, card, emptyState, incompleteNotice, messageLink, pageHeader, pager, queueLink, time } from '../lib/ui.js';
+import { action, badge, card, emptyState, incompleteNotice, messageLink, notice, pageHeader, pager, queueLink, time } from '../lib/ui.js';
 import { cancelMessage } from './message.js';
 
 export const delayedPage = ({ query, signal }) => [
@@ -25,14 +25,14 @@ export const releaseAll = (queue) => openDialog({
 function delayedCard(after, signal) {
   return live(signal, {
     load: () => get('/delayed', { after, limit: 50 }, signal),
-    render: (page) => card({ title: 'Delayed messages', note: plural(page.total, 'message'), actions: page.total > 0 && action('Release all', () => releaseAll(), { symbol: 'play' }) },
+    render: (page) => card({ title: 'Delayed messages', note: plural(page.total, 'message'), actions: page.messages.length > 0 && !page.unlisted && action('Release all', () => releaseAll(), { symbol: 'play' }) },
       incompleteNotice(page),
+      page.unlisted > 0 && notice('warn', `Remote brokers hold ${plural(page.unlisted, 'delayed message')}`,
+        'These cannot be listed or released. Set `delay: mesh` on the broker to store later retries in the mesh.'),
       table({
         rows: page.messages,
         key: (m) => `${m.queue} ${m.message_id}`,
-        empty: page.unlisted > 0
-          ? emptyState('No messages can be listed', `Remote brokers hold ${plural(page.unlisted, 'delayed message')} that they cannot list.`, 'clock')
-          : emptyState('No delayed messages', 'Retries and scheduled messages wait here until they are due.', 'clock'),
+        empty: !page.unlisted && emptyState('No delayed messages', 'Retries and scheduled messages wait here until they are due.', 'clock'),
         columns: [
           { name: 'Message', cell: (m) => messageLink(m.message_id) },
           { name: 'Queue', cell: (m) => queueLink(m.queue) },
