@@ -353,7 +353,7 @@ linters:
       - path: (^|/)test/sim/ # sleeping is exact under fake time
         linters: [forbidigo]
         text: time\.Sleep
-      - path: (^|/)examples/|(^|/)pkg/(app|client|typed)/example(_auth)?_test\.go$ # examples use log.Fatal for brevity and need no cleanup
+      - path: (^|/)examples/|(^|/)pkg/(app|client)/example(_auth)?_test\.go$ # examples use log.Fatal for brevity and need no cleanup
         linters: [depguard, gocritic]
         text: import 'log'|exitAfterDefer
       - path: (^|/)examples/tutorial/ # these programs read the files that their user names

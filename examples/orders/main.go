@@ -5,6 +5,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"log"
 	"os"
@@ -18,7 +19,6 @@ import (
 	"go.opentelemetry.io/otel/sdk/trace"
 
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/typed"
 )
 
 type order struct {
@@ -29,8 +29,8 @@ type order struct {
 
 // The Python and TypeScript workers belong to the application "orders", whose name prefixes their routes.
 const (
-	validate typed.Route[order] = "orders.validate"
-	charge   typed.Route[order] = "orders.charge"
+	validate = "orders.validate"
+	charge   = "orders.charge"
 )
 
 func main() {
@@ -60,13 +60,21 @@ func run(ctx context.Context) (err error) {
 	}
 	defer func() { err = errors.Join(err, c.Close(context.WithoutCancel(ctx))) }()
 
-	_, err = validate.Work(ctx, c, "shop", func(ctx context.Context, d *client.Delivery, o order) error {
+	_, err = c.Work(ctx, "shop", validate, func(ctx context.Context, d *client.Delivery) error {
+		var o order
+		if err := json.Unmarshal(d.Data, &o); err != nil {
+			return client.Reject(err)
+		}
 		if o.Quantity < 1 {
 			return client.Reject(errors.New("the quantity must be at least 1"))
 		}
 		log.Printf("order %d is valid", o.ID)
+		payload, err := json.Marshal(o)
+		if err != nil {
+			return err
+		}
 		// The handler's context carries the trace. The deduplication id makes a redelivery harmless.
-		_, err := charge.Publish(ctx, c, "shop", o, client.DedupID(d.ID))
+		_, err = c.Publish(ctx, client.Queue("shop", charge), payload, client.DedupID(d.ID))
 		return err
 	})
 	if err != nil {

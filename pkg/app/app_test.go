@@ -32,6 +32,10 @@ func TestDeclaration_ErrorFailsRunAndEnqueue(t *testing.T) {
 		"use a struct":          func(a *app.App) { app.NewStage[string](a, "parse") },
 		"the handler is nil":    func(a *app.App) { app.NewStage[Invoice](a, "parse").Work(nil) },
 		"invalid concurrency 0": func(a *app.App) { app.NewStage[Invoice](a, "parse").Work(ignore, app.Concurrency(0)) },
+		"declare each observer once": func(a *app.App) {
+			app.NewTopic[Invoice](a, "paid").Observer("receipt")
+			app.NewTopic[Invoice](a, "refunded").Observer("receipt")
+		},
 		"the same option": func(a *app.App) {
 			app.NewStage[Invoice](a, "parse", client.RateLimit("1/1s"), client.RouteRateLimit("2/1s"))
 		},

@@ -105,16 +105,16 @@ func (c *catalog) acquire(only []string) (plan, error) {
 		if t.handler == nil {
 			continue
 		}
-		isServed := len(only) == 0 || slices.Contains(only, t.name)
+		isServed := len(only) == 0 || slices.ContainsFunc(only, t.isSelectedBy)
 		if isServed {
 			p.targets = append(p.targets, t)
 		}
-		if isServed || t.kind == kindStage { // a stage needs its options before another one emits to it
+		if isServed && t.kind == kindJob || t.kind == kindStage { // a stage needs its options before another one emits to it
 			p.queues[t.queue] = c.queues[t.queue]
 		}
 	}
 	for _, name := range only {
-		if !slices.ContainsFunc(p.targets, func(t *target) bool { return t.name == name }) {
+		if !slices.ContainsFunc(p.targets, func(t *target) bool { return t.isSelectedBy(name) }) {
 			return p, invalidf("the program has no handler for %.200q: pass the short name of a job or stage to Only", name)
 		}
 	}

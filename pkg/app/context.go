@@ -13,7 +13,7 @@ import (
 // attempt is one run of a handler, and the value of attemptKey in its context.
 type attempt struct {
 	app        *App
-	delivery   *client.Delivery
+	delivery   *client.Delivery // nil in the direct call of a function
 	uploads    uploads
 	resultsErr atomic.Pointer[error] // the first error of an iteration over Results
 }
@@ -30,7 +30,7 @@ func (at *attempt) outcome(err error) error {
 }
 
 // Delivery returns the delivery of the handler whose context is ctx, with its execution, attempt number, headers and
-// SetProgress. It returns nil for any other context.
+// SetProgress. It returns nil in the direct call of a Function, and for any other context.
 func Delivery(ctx context.Context) *client.Delivery {
 	if at, ok := ctx.Value(attemptKey{}).(*attempt); ok {
 		return at.delivery
@@ -41,10 +41,14 @@ func Delivery(ctx context.Context) *client.Delivery {
 // Logger returns App.Logger with the fields of the handler whose context is ctx: stage or job, message_id, attempt and,
 // if there is one, execution and trace_id. It returns slog.Default() for any other context.
 func Logger(ctx context.Context) *slog.Logger {
-	if at, ok := ctx.Value(attemptKey{}).(*attempt); ok {
+	switch at, ok := ctx.Value(attemptKey{}).(*attempt); {
+	case !ok:
+		return slog.Default()
+	case at.delivery == nil:
+		return at.app.logger()
+	default:
 		return at.app.logger().With(at.delivery.LogFields(ctx)...)
 	}
-	return slog.Default()
 }
 
 // LogHandler wraps h to add the fields of Logger to each record that is logged with a handler's context, as by

@@ -26,6 +26,13 @@
 // The handler of a stage sends messages to other stages with [ResultStage.Emit]. A [JoinStage] waits for messages and reads
 // their [Results]. [JoinStage.StartAfter] starts one run of the pipeline, an [Execution], and returns its handle.
 //
+// # Topics and functions
+//
+// A [Topic] sends each payload to all of its subscribers, and a [Function] replies to direct calls. Applications share
+// both, so their names have no prefix, and their values differ from the arguments below. A value can have any type, and
+// is not stored in [App.Blobs]. The receiver decodes it with encoding/json, which ignores unknown fields. If that or
+// [Validator] fails, the message is dead-lettered, or the call returns INVALID_ARGS.
+//
 // # Values
 //
 // Arguments are a struct or map, and travel as one JSON object with the tags and marshalers of encoding/json. An argument

@@ -151,3 +151,28 @@ func ExampleLogHandler() {
 		return nil
 	})
 }
+
+func ExampleTopic() {
+	paid := app.NewTopic[Invoice](shop, "invoices.paid")
+	paid.Observer("receipt", client.MaxRetries(5)).Work(func(ctx context.Context, in Invoice) error {
+		_, err := send.Enqueue(ctx, in)
+		return err
+	})
+
+	// Once a worker has called shop.Run, any program can publish.
+	if _, err := paid.Publish(context.Background(), Invoice{Order: 7}); err != nil {
+		log.Fatal(err)
+	}
+}
+
+func ExampleFunction() {
+	price := app.NewFunction[Invoice, int](shop, "invoices::price")
+	price.Work(func(_ context.Context, in Invoice) (int, error) { return 100 * in.Order, nil })
+
+	// While a worker is in shop.Run, any program can call the function.
+	cents, err := price.Call(context.Background(), Invoice{Order: 7})
+	if err != nil {
+		log.Fatal(err)
+	}
+	log.Print(cents)
+}

@@ -18,7 +18,7 @@ type handler struct {
 	setups       []*func(context.Context) error // pointers identify the hooks that handlers share
 }
 
-// WorkOption configures the handler of a job or stage.
+// WorkOption configures the handler of a job, stage, function or subscriber.
 type WorkOption func(*handler) error
 
 // Concurrency limits how many runs of the handler one worker has at once, from 1 to 65,536. The default is the
@@ -49,7 +49,7 @@ func Setup(f func(context.Context) error) WorkOption {
 
 // Invocation is one run of a handler, as middleware sees it.
 type Invocation struct {
-	// Name is the full name of the job or stage, such as shop.send.
+	// Name is the full name of the job, stage, function or subscriber, such as shop.send.
 	Name string
 	// Args has the decoded arguments.
 	Args any
@@ -59,7 +59,7 @@ type Invocation struct {
 // It runs within the handler's timeout, and not for a message whose arguments cannot be decoded.
 type Middleware func(ctx context.Context, call Invocation, next func(context.Context) error) error
 
-// Use adds middleware to all jobs and stages. The first that is added is the outermost. Use panics during Run.
+// Use adds middleware to all handlers. The first that is added is the outermost. Use panics during Run.
 func (a *App) Use(m Middleware) {
 	if m == nil {
 		a.catalog.report("a middleware", invalidf("the function is nil"))
@@ -162,11 +162,14 @@ func (at *attempt) setResult(encodeResult func() ([]byte, error)) *blobref.Objec
 	return object
 }
 
-// serveFunction is a client.FunctionHandler, which refuses direct calls because they would bypass the queue's options
-// and access restrictions.
-func (t *target) serveFunction(ctx context.Context, _ []byte) ([]byte, error) {
+// serveFunction is a client.FunctionHandler, which refuses direct calls of a job because they would bypass the queue's
+// options and access restrictions.
+func (t *target) serveFunction(ctx context.Context, input []byte) ([]byte, error) {
 	if d := client.JobFromContext(ctx); d != nil {
 		return nil, t.serveDelivery(ctx, d)
+	}
+	if t.kind == kindFunction {
+		return t.serveCall(ctx, input)
 	}
 	return nil, protocol.Errorf(protocol.CodeUnsupported, "%s is a job: enqueue it instead of calling it", t.name)
 }

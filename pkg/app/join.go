@@ -71,7 +71,7 @@ type joinKey struct{}
 // emit encodes a message from the handler whose context is ctx, and calls send to emit it.
 func emit[A any](ctx context.Context, t *target, as role, args A, opts []client.PublishOption, send func(emitter, *outgoing, *followUp) error) error {
 	at, ok := ctx.Value(attemptKey{}).(*attempt)
-	if !ok || at.delivery.Route == "" {
+	if !ok || at.delivery == nil || at.delivery.Route == "" {
 		return protocol.Errorf(protocol.CodeUnsupported, "cannot emit to %v: pass the context of a stage's handler, or use Enqueue", t)
 	}
 	m, err := encode(t, as, args, opts)

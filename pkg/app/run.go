@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"os/signal"
+	"slices"
 	"syscall"
 	"time"
 
@@ -18,8 +19,8 @@ import (
 // RunOption configures App.Run.
 type RunOption func(*worker)
 
-// Only limits the worker to the jobs and stages with these names, which lack the application's prefix. Without names, it
-// serves all that have a handler.
+// Only limits the worker to the jobs, stages, functions and subscribers with these names, which lack the application's
+// prefix. Without names, it serves all that have a handler.
 func Only(names ...string) RunOption {
 	return func(w *worker) {
 		for _, name := range names {
@@ -155,9 +156,14 @@ func (w *worker) setUp(ctx context.Context) error {
 func (w *worker) serve(ctx context.Context, c *client.Client) (err error) {
 	for _, t := range w.plan.targets {
 		limit := client.Concurrency(cmp.Or(t.handler.concurrency, w.capacity, protocol.DefaultConcurrency))
-		if t.kind == kindJob {
+		switch t.kind {
+		case kindJob, kindFunction:
 			_, err = c.Handle(ctx, c.Namespace(), t.name, t.serveFunction, limit)
-		} else {
+		case kindObserver:
+			_, err = c.Observe(ctx, t.topic, t.serveDelivery, append(slices.Clip(t.subscription), limit)...)
+		case kindListener:
+			_, err = c.Listen(ctx, t.topic, t.serveDelivery, append(slices.Clip(t.subscription), limit)...)
+		default:
 			_, err = c.WorkAll(ctx, t.name, t.serveDelivery, limit)
 		}
 		if err != nil {

@@ -3,6 +3,7 @@ package app
 import (
 	"bytes"
 	"cmp"
+	"encoding/json"
 	"errors"
 	"reflect"
 
@@ -11,8 +12,11 @@ import (
 )
 
 const (
-	kindJob   = "job"
-	kindStage = "stage"
+	kindJob      = "job"
+	kindStage    = "stage"
+	kindFunction = "function"
+	kindObserver = "observer"
+	kindListener = "listener"
 )
 
 // Validator is implemented by arguments that have required fields or other rules. If Validate fails, the sender returns
@@ -22,13 +26,16 @@ type Validator interface {
 	Validate() error
 }
 
-// target is the untyped part of a job or stage.
+// target is the untyped part of a job, stage, function or topic subscriber.
 type target struct {
 	app     *App
 	kind    string
-	name    string   // the function id or route, which starts with the application's name
+	name    string   // starts with the application's name, unless it is the id of a Function
 	queue   string   // the name of a named queue, or */ROUTE
 	handler *handler // nil if another program handles the messages; guarded by the catalog
+
+	topic        string // of a subscriber
+	subscription []client.WorkOption
 }
 
 // declare adds t, whose arguments have type A, to its application. err is the result of checking its name and options.
@@ -41,6 +48,14 @@ func declare[A any](t *target, err error) {
 
 func (t *target) String() string { return "the " + t.kind + " " + t.name }
 
+// isSelectedBy reports whether Only selects t with a name that has the application's prefix.
+func (t *target) isSelectedBy(name string) bool {
+	if t.kind == kindFunction {
+		return t.app.qualify(t.name) == name
+	}
+	return t.name == name
+}
+
 // destination returns where the messages go. A job ignores the execution.
 func (t *target) destination(execution string) client.Destination {
 	if t.kind == kindJob {
@@ -51,6 +66,9 @@ func (t *target) destination(execution string) client.Destination {
 
 // decodeArgs returns an error that rejects a malformed payload, and hands back any other that does not fit A.
 func decodeArgs[A any](t *target, data []byte) (A, error) {
+	if t.kind != kindJob && t.kind != kindStage {
+		return decodeShared[A](t, data)
+	}
 	if data = bytes.TrimSpace(data); len(data) == 0 || string(data) == "null" {
 		data = []byte("{}") // a schedule or completion message without data
 	}
@@ -65,6 +83,31 @@ func decodeArgs[A any](t *target, data []byte) (A, error) {
 		return args, client.Incompatible(invalidf("cannot decode the arguments of %v: %v", t, err))
 	}
 	return args, nil
+}
+
+// encodeShared validates and encodes the payload of a topic or the input of a function, which subject names.
+func encodeShared[T any](a *App, subject string, value T) ([]byte, error) {
+	if err := a.catalog.err(); err != nil {
+		return nil, err
+	}
+	data, err := marshal(value)
+	if err = cmp.Or(err, validate(&value)); err != nil {
+		return nil, invalidf("invalid value for %s; nothing was sent: %v", subject, err)
+	}
+	return data, nil
+}
+
+// decodeShared decodes the payload of a topic or the input of a function. It ignores unknown fields, because the sender
+// may be another application. Its error dead-letters a message, and reaches a caller as INVALID_ARGS.
+func decodeShared[T any](t *target, data []byte) (value T, _ error) {
+	err := json.Unmarshal(data, &value)
+	if err == nil {
+		err = validate(&value)
+	}
+	if err != nil {
+		return value, client.Reject(invalidf("cannot decode the value for %v: %v", t, err))
+	}
+	return value, nil
 }
 
 func validate(args any) error {

@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/typed"
 )
 
 // The pipeline's routes.
@@ -38,7 +37,7 @@ type worker struct {
 // work registers the handlers.
 func (w *worker) work(ctx context.Context) error {
 	for route, handler := range map[string]client.Handler{
-		routeFind: typed.Decode(find), routeParse: w.parse, routeStore: w.save, routeReport: report,
+		routeFind: find, routeParse: w.parse, routeStore: w.save, routeReport: report,
 	} {
 		if _, err := w.client.WorkAll(ctx, route, handler, client.Backoff(100*time.Millisecond), client.Concurrency(32)); err != nil {
 			return err
@@ -67,7 +66,11 @@ type page struct {
 }
 
 // find emits the path of each file of a page, and a continuation if more files follow.
-func find(_ context.Context, d *client.Delivery, at page) error {
+func find(_ context.Context, d *client.Delivery) error {
+	var at page
+	if err := json.Unmarshal(d.Data, &at); err != nil {
+		return client.Reject(err)
+	}
 	n, end := 0, at.Skip+filesPerPage
 	return goFiles(at.Dir, func(path string) error {
 		n++
@@ -77,7 +80,11 @@ func find(_ context.Context, d *client.Delivery, at page) error {
 		case n <= end:
 			return d.Emit(routeParse, []byte(path))
 		default:
-			return cmp.Or(typed.Route[page](routeFind).Emit(d, page{Dir: at.Dir, Skip: end}), filepath.SkipAll)
+			next, err := json.Marshal(page{Dir: at.Dir, Skip: end})
+			if err != nil {
+				return err
+			}
+			return cmp.Or(d.Emit(routeFind, next), filepath.SkipAll)
 		}
 	})
 }

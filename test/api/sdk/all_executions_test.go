@@ -7,17 +7,16 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/typed"
 )
 
 func (m *securedMesh) workAllServesPermittedExecutions(t *testing.T) {
-	const first, last typed.Route[string] = "all.first", "all.second"
+	const first, last = "all.first", "all.second"
 	ctx, restricted := testContext(t), m.client(t, m.alice)
 	unrestricted := m.client(t, m.AddUser(t, "stages", wire.RoleWorker, wire.Restrictions{}))
 	received := make(chan string, 4)
-	record := func(who string) typed.Handler[string] {
-		return func(_ context.Context, d *client.Delivery, payload string) error {
-			received <- who + " " + d.Execution + " " + payload
+	record := func(who string) client.Handler {
+		return func(_ context.Context, d *client.Delivery) error {
+			received <- who + " " + d.Execution + " " + string(d.Data)
 			return nil
 		}
 	}
@@ -28,24 +27,24 @@ func (m *securedMesh) workAllServesPermittedExecutions(t *testing.T) {
 		}
 	}
 
-	_, err := last.WorkAll(ctx, restricted, record("alice"), client.FIFO())
+	_, err := restricted.WorkAll(ctx, last, record("alice"), client.FIFO())
 	wantForbidden(t, err, "alice", "queue options")
-	_, err = last.WorkAll(ctx, m.client(t, m.AddUser(t, "topical", wire.RoleWorker, wire.Restrictions{Topics: []string{"t"}})), record("topical"))
+	_, err = m.client(t, m.AddUser(t, "topical", wire.RoleWorker, wire.Restrictions{Topics: []string{"t"}})).WorkAll(ctx, last, record("topical"))
 	wantForbidden(t, err, "topical", "execution")
 
-	_, err = last.Publish(ctx, unrestricted, "theirs", "hidden")
+	_, err = unrestricted.Publish(ctx, client.Queue("theirs", last), []byte("hidden"))
 	wantNoError(t, err)
-	_, err = last.WorkAll(ctx, restricted, record("alice"), client.MaxRetries(5))
+	_, err = restricted.WorkAll(ctx, last, record("alice"), client.MaxRetries(5))
 	wantNoError(t, err)
-	_, err = first.WorkAll(ctx, unrestricted, func(ctx context.Context, d *client.Delivery, payload string) error {
-		_, err := last.PublishFrom(ctx, d, payload+"!")
+	_, err = unrestricted.WorkAll(ctx, first, func(ctx context.Context, d *client.Delivery) error {
+		_, err := d.Publish(ctx, last, []byte(string(d.Data)+"!"))
 		return err
 	})
 	wantNoError(t, err)
-	_, err = first.Publish(ctx, restricted, "mine", "hello")
+	_, err = restricted.Publish(ctx, client.Queue("mine", first), []byte("hello"))
 	wantNoError(t, err)
 	expect("alice mine hello!")
-	_, err = last.WorkAll(ctx, unrestricted, record("stages"))
+	_, err = unrestricted.WorkAll(ctx, last, record("stages"))
 	wantNoError(t, err)
 	expect("stages theirs hidden")
 }

@@ -22,7 +22,6 @@ GO_PACKAGES = [
     "pkg/blob",
     "pkg/s3blob",
     "pkg/client",
-    "pkg/typed",
     "pkg/protocol",
     "pkg/filter",
     "pkg/natsauth",
