@@ -9,6 +9,7 @@ import (
 	"reflect"
 	"runtime"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -68,7 +69,7 @@ func TestHandler_ReturnValueDeterminesOutcome(t *testing.T) {
 		if !strings.Contains(string(got.Data), want.text) {
 			t.Errorf("%s: error text %q, want %q in it", name, got.Data, want.text)
 		}
-		if after := got.Header.Get(protocol.HeaderRetryAfter); after != map[string]string{"after": "2", "snooze": "1"}[name] {
+		if after := got.Header.Get(protocol.HeaderRetryAfter); after != strconv.Itoa(map[string]int{"after": 2, "snooze": 1}[name]) {
 			t.Errorf("%s: unexpected retry-after of %q ms", name, after)
 		}
 	}

@@ -119,7 +119,7 @@ func TestAdmission_CountsStagedPublishesButAdmitsRepeats(t *testing.T) {
 
 // No depth poll finishes, because the test does not call RunPosted.
 func TestAdmission_DoesNotCountResendsToStalledBroker(t *testing.T) {
-	for _, to := range []publish.Route{{Queue: "/queue/e/r"}, {Topic: "t"}} {
+	for _, to := range []publish.Route{{Queue: "q"}, {Topic: "t"}} {
 		f, b := newFixture(t, limits.Limits{QueueMessages: 2}), shardtest.NewBroker("b")
 		f.UseBroker(b)
 		f.Subscribe("observer", wire.Subscription{Queue: shardtest.Observer})
@@ -170,10 +170,10 @@ func TestReceipts_ReportWeakerOfBrokerAndMesh(t *testing.T) {
 		due        int64
 		mesh, want string
 	}{
-		"queue":             {publish.Route{Queue: "/queue/e/r"}, 0, memory, memory},
+		"queue":             {publish.Route{Queue: "q"}, 0, memory, memory},
 		"topic":             {publish.Route{Topic: "t"}, 0, memory, memory},
-		"stronger mesh":     {publish.Route{Queue: "/queue/e/r"}, 0, fsync, interval},
-		"scheduled":         {publish.Route{Queue: "/queue/e/r"}, 1, fsync, interval},
+		"stronger mesh":     {publish.Route{Queue: "q"}, 0, fsync, interval},
+		"scheduled":         {publish.Route{Queue: "q"}, 1, fsync, interval},
 		"scheduled (topic)": {publish.Route{Topic: "t"}, 1, fsync, interval},
 	} {
 		t.Run(name, func(t *testing.T) {
