@@ -93,8 +93,8 @@ func (c *Client) WaitResult(ctx context.Context, handle string) ([]byte, error) 
 // CancelMessage deletes the message with the given Receipt.Handle, and cancels the context of its running handler. It
 // retries during an outage as Publish does, and is idempotent while the queue keeps the result.
 //
-// CancelMessage returns CONFLICT if the message has succeeded or is dead, UNSUPPORTED if it is inside a remote broker that
-// cannot remove it, and the errors of MessageStatus.
+// CancelMessage returns CONFLICT if the message has succeeded or is dead, UNSUPPORTED if it may be inside a remote
+// broker, and the errors of MessageStatus.
 func (c *Client) CancelMessage(ctx context.Context, handle string) (MessageStatus, error) {
 	return c.requestMessage(ctx, handle, statusRequest{
 		action: "cancel", subject: clientwire.SubjectMessageCancel, wait: cancelWait, body: clientwire.MessageCancelRequest{Handle: handle, Actor: c.name},

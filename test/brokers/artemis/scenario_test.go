@@ -75,12 +75,13 @@ func (p *fixture) messageLifecycle() {
 	if stored := p.server.Browse(p, "stages/tasks"); len(stored) != 1 || !stored[0].Durable || stored[0].Body != "x" || stored[0].Properties["x-tenant"] != "acme" {
 		p.Errorf("unexpected stored messages %+v", stored)
 	}
-	deliveries, _ := p.work("stages", "tasks", client.MaxRetries(2), client.Backoff(backoff))
-	first := harness.Receive(p, "the first attempt", deliveries)
+	p.publish(client.Queue("stages", "slow"), "x")
+	slow, _ := p.work("stages", "slow", client.MaxRetries(2), client.Backoff(backoff))
+	first := harness.Receive(p, "the first attempt", slow)
 	failed := time.Now()
 	first.End <- errFails
-	harness.Await(p, "the delayed retry copy", func() bool { return p.mesh.Queue("stages", "tasks").Delayed == 1 })
-	waiting := p.server.Scheduled(p, "stages/tasks")
+	harness.Await(p, "the delayed retry copy", func() bool { return p.mesh.Queue("stages", "slow").Delayed == 1 })
+	waiting := p.server.Scheduled(p, "stages/slow")
 	if len(waiting) != 1 || waiting[0]["x-delivery-attempt"] != "2" {
 		p.Fatalf("got scheduled messages %+v, want one at attempt 2", waiting)
 	}
@@ -88,8 +89,9 @@ func (p *fixture) messageLifecycle() {
 	if early := failed.Add(backoff).Sub(time.UnixMilli(int64(due))); early > time.Millisecond {
 		p.Errorf("retry is scheduled %v early", early)
 	}
-	harness.Await(p, "the original to be gone", func() bool { return p.server.Depth(p, "stages/tasks") == 1 })
-	p.release(r.MessageID)
+	harness.Await(p, "the original to be gone", func() bool { return p.server.Depth(p, "stages/slow") == 1 })
+	deliveries, _ := p.work("stages", "tasks", client.MaxRetries(2), client.Backoff(time.Millisecond))
+	harness.Receive(p, "the first attempt", deliveries).End <- errFails
 	second := harness.Receive(p, "the second attempt", deliveries)
 	if second.Attempt != 2 {
 		p.Errorf("got attempt %d, want 2", second.Attempt)
@@ -97,14 +99,6 @@ func (p *fixture) messageLifecycle() {
 	second.End <- errFails
 	p.awaitSettled("stages", "tasks", 1)
 	p.checkDeadLetter(r.MessageID)
-}
-
-// release makes a delayed message due now.
-func (p *fixture) release(id string) {
-	p.Helper()
-	if c := p.mesh.Run("message", "delayed", "release", id); c.Code != 0 {
-		p.Fatalf("releasing the message: %+v", c)
-	}
 }
 
 // checkDeadLetter checks that the message is in the queue's DLQ with its failure headers.
@@ -135,14 +129,14 @@ func (p *fixture) externalConsumer() {
 	for name, value := range headers {
 		opts = append(opts, client.Header(name, value))
 	}
-	r := p.publish(client.Queue("plain", "tasks"), "\x00\xff{}", opts...)
+	p.publish(client.Queue("plain", "tasks"), "\x00\xff{}", opts...)
 	deliveries, w := p.work("plain", "tasks", client.Backoff(time.Hour))
 	harness.Receive(p, "the first attempt", deliveries).End <- errFails
 	harness.Await(p, "the delayed retry copy", func() bool { return p.mesh.Queue("plain", "tasks").Delayed == 1 })
 	if err := w.Stop(p.Context()); err != nil {
 		p.Fatal(err)
 	}
-	p.release(r.MessageID)
+	p.server.DeliverScheduled(p, "plain/tasks")
 	conn := p.externalConn()
 	sub, err := conn.Subscribe("/queue/plain/tasks", stomp.AckClientIndividual, stomp.SubscribeOpt.Header("destination-type", "ANYCAST"))
 	if err != nil {

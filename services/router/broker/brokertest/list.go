@@ -29,12 +29,6 @@ func (s *suite) list(state, function string) (all wire.MessagesPage, ids string)
 	}
 }
 
-// isListRefused reports whether a message list of the test's named queue fails with UNSUPPORTED.
-func (s *suite) isListRefused(state string) bool {
-	_, err := request[wire.MessagesPage](s, wire.OpMessages.Subject, wire.MessagesRequest{Queue: scope.JobsQueue(s.execution), State: state})
-	return protocol.CodeOf(err) == protocol.CodeUnsupported
-}
-
 // enqueueAlternating enqueues five jobs that call f, g, f, g and f, and returns their IDs.
 func (s *suite) enqueueAlternating() []string {
 	s.Helper()
@@ -67,7 +61,11 @@ func (s *suite) listReadyAndRunning() {
 	ids := s.enqueueAlternating()
 	s.wantReady(scope.JobsQueue(s.execution), 5)
 	if !s.Capabilities.ReadyAdmin {
-		equal(s, "the list is refused", s.isListRefused(wire.StateReady), true)
+		page, err := request[wire.MessagesPage](s, wire.OpMessages.Subject, wire.MessagesRequest{Queue: scope.JobsQueue(s.execution), State: wire.StateReady})
+		isRefused := protocol.CodeOf(err) == protocol.CodeUnsupported
+		if !isRefused && len(page.Incomplete) == 0 && len(page.Messages) != len(ids) { // the router may have prefetched some jobs
+			s.Errorf("got %+v, %v; want UNSUPPORTED, a list that is marked as incomplete, or all jobs", page, err)
+		}
 	} else {
 		s.eventually("the ready jobs in order", func() bool { _, got := s.list(wire.StateReady, ""); return got == strings.Join(ids, " ") })
 		s.expectListed(wire.StateReady, ids)
@@ -104,7 +102,10 @@ func (s *suite) listDelayed() {
 		d.endWith(protocol.Failed, "refused"+clientwire.StackSeparator+"at connect")
 	}
 	if !s.Capabilities.DelayedAdmin { // a broker with a fixed delay soon delivers the retries again
-		s.eventually("the list to be refused", func() bool { return s.isListRefused(wire.StateDelayed) || len(w.deliveries) == len(ids) })
+		s.eventually("the list to be refused", func() bool {
+			_, err := request[wire.MessagesPage](s, wire.OpMessages.Subject, wire.MessagesRequest{Queue: scope.JobsQueue(s.execution), State: wire.StateDelayed})
+			return protocol.CodeOf(err) == protocol.CodeUnsupported || len(w.deliveries) == len(ids)
+		})
 		return
 	}
 	m := s.expectListed(wire.StateDelayed, ids).Messages[0]

@@ -138,21 +138,22 @@ func (s *suite) scheduledInFIFO() {
 	topic := s.topic()
 	observer := observe(topic, "o")
 	observer.Type = protocol.TypeFIFO
-	s.define(`{"type":"fifo"}`)
+	s.define(`{"type":"fifo","message_group_field":"g"}`)
 	workers := []*worker{s.worker(s.fifo("r")), s.worker(observer), s.jobWorker("f")}
 	s.worker(observe(topic, "concurrent"))
 	s.await("r", "the consumer", func(q wire.QueueInfo) bool { return q.Consumers == 1 })
 	subjects := []string{clientwire.PublishQueueSubject(s.execution, "r"), clientwire.PublishTopicSubject(topic), clientwire.PublishJobSubject(s.execution, s.execution)}
+	const payload = `{"g":"x"}`
 	headers := []nats.Header{{}, {}, jobHeader("f")}
 	for i, subject := range subjects {
 		headers[i].Set(protocol.HeaderDelayMs, "1")
-		switch _, refused := s.tryPublish(subject, []byte("1"), headers[i]); {
+		switch _, refused := s.tryPublish(subject, []byte(payload), headers[i]); {
 		case s.Broker != protocol.BrokerBuiltin:
 			s.unsupported(subject, refused)
 		case refused != nil:
 			s.Fatalf("%s: %v", subject, refused)
 		default:
-			workers[i].expectInOrder("1")
+			workers[i].expectInOrder(payload)
 		}
 	}
 	if s.Broker == protocol.BrokerBuiltin {

@@ -291,3 +291,12 @@ func (a *Artemis) manage(into any, bean, operation string, arguments ...any) err
 	}
 	return json.Unmarshal(response.Value, into)
 }
+
+// DeliverScheduled makes the scheduled messages of a queue due now.
+func (a *Artemis) DeliverScheduled(t testing.TB, queue string) {
+	t.Helper()
+	for _, m := range a.Scheduled(t, queue) {
+		number, _ := m["messageID"].(float64)
+		a.Manage(t, nil, a.bean(t, queue), "deliverScheduledMessage(long)", int64(number))
+	}
+}
