@@ -86,7 +86,7 @@ baseline: ## Make a commit the release that later changes must stay compatible w
 	@echo '$(if $(filter file,$(origin VERSION)),,$(VERSION))' | grep -Eqx '[0-9]+\.[0-9]+\.[0-9]+(-[0-9A-Za-z.-]+)?' || { echo 'name the release, as in: make baseline VERSION=0.4.0 or VERSION=0.4.0-dev.1'; exit 2; }
 	@commit=$$(git rev-parse --verify '$(or $(COMMIT),HEAD)^{commit}') && fixtures=$$(git show $$commit:$(FIXTURES)/unreleased.jsonl) && \
 	rm -f $(FIXTURES)/*-*.jsonl && printf '%s\n' "$$fixtures" >$(FIXTURES)/$(VERSION).jsonl && echo "$(VERSION) $$commit" | tee BASELINE
-	$(GOTEST) -tags integration ./test/deploy/skew -run TestSavedData -update
+	$(GOTEST) -tags integration ./test/deploy/skew -run TestSavedData_OpensAndYieldsMessages -update
 
 lint: fmt-check tidy-check $(LINT) ## Check formatting, module files and the rules in .golangci.yaml
 	@$(LINT) run --allow-parallel-runners $(PATTERNS)
