@@ -18,13 +18,13 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/frame"
 	"github.com/waybill-mq/waybill/services/router/internal/admin"
+	"github.com/waybill-mq/waybill/services/router/internal/delivery/result"
 	"github.com/waybill-mq/waybill/services/router/internal/execution"
+	"github.com/waybill-mq/waybill/services/router/internal/execution/join"
 	"github.com/waybill-mq/waybill/services/router/internal/ingress"
-	"github.com/waybill-mq/waybill/services/router/internal/join"
-	"github.com/waybill-mq/waybill/services/router/internal/limits"
-	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
-	"github.com/waybill-mq/waybill/services/router/internal/result"
+	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/shard"
+	"github.com/waybill-mq/waybill/services/router/internal/staging/limits"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 

@@ -10,9 +10,9 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/internal/admin"
-	"github.com/waybill-mq/waybill/services/router/internal/control"
-	"github.com/waybill-mq/waybill/services/router/internal/join"
-	"github.com/waybill-mq/waybill/services/router/internal/result"
+	"github.com/waybill-mq/waybill/services/router/internal/admin/control"
+	"github.com/waybill-mq/waybill/services/router/internal/delivery/result"
+	"github.com/waybill-mq/waybill/services/router/internal/execution/join"
 	"github.com/waybill-mq/waybill/services/router/internal/shard"
 )
 

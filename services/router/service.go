@@ -27,9 +27,9 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/drivers"
+	"github.com/waybill-mq/waybill/services/router/internal/admin/stall"
 	"github.com/waybill-mq/waybill/services/router/internal/ingress"
-	"github.com/waybill-mq/waybill/services/router/internal/limits"
-	"github.com/waybill-mq/waybill/services/router/internal/stall"
+	"github.com/waybill-mq/waybill/services/router/internal/staging/limits"
 )
 
 const (

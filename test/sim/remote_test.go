@@ -16,7 +16,6 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/testseed"
-	"github.com/waybill-mq/waybill/services/router/balance"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/broker/drivertest/memory"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -124,7 +123,7 @@ func TestExecution_KeepsRewrittenMessageThatNoCountIncludes(t *testing.T) {
 		f.must(k.client.Close(f.Context()))
 		_, err := f.producer.CloseExecution(f.Context(), "e")
 		f.must(err)
-		time.Sleep(2 * balance.Window)
+		time.Sleep(2 * driver.MaxDepthLag)
 		f.broker.SetCountLag(lag)
 		_, err = admin.Redrive(f.Context(), f.admin, admin.Selection{Sources: []admin.Source{{Queue: fixtureQueue}}})
 		f.must(err)

@@ -2,6 +2,7 @@ package driver
 
 import (
 	"context"
+	"time"
 
 	"github.com/waybill-mq/waybill/internal/storage/message"
 )
@@ -26,6 +27,10 @@ type Admin interface {
 	// DelayExact must support it.
 	ApplyDelayedOp(ctx context.Context, queue string, delays []int64, op AdminOp) (int64, error)
 }
+
+// MaxDepthLag is how long a broker may leave a stored message out of its Depth. It exceeds the 10 s for which Artemis
+// can block after a connection drops. Info.MaxTransit and Info.RequeueTimeout can extend it.
+const MaxDepthLag = 15 * time.Second
 
 // Depth holds the broker's message counts for a queue.
 type Depth struct {

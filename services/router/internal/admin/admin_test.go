@@ -15,10 +15,10 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
-	"github.com/waybill-mq/waybill/services/router/internal/limits"
-	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
-	"github.com/waybill-mq/waybill/services/router/internal/publish"
-	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
+	"github.com/waybill-mq/waybill/services/router/internal/ingress/publish"
+	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/shard/shardtest"
+	"github.com/waybill-mq/waybill/services/router/internal/staging/limits"
 )
 
 var errDown = protocol.Errorf(protocol.CodeUnavailable, "broker is down")

@@ -14,8 +14,8 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
-	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
-	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
+	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/shard/shardenv"
 )
 
 // MessageShard is the shard whose remote messages are inspected. Methods that take a context return

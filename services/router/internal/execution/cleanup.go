@@ -9,10 +9,9 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/services/router/balance"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
-	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
 )
 
 // deleteRemoteQueues deletes the queues of r, which accepts no more messages, from the remote brokers.
@@ -51,7 +50,7 @@ func (t *Table) deleteEmptied(r *run) {
 			t.checkLater(r, hintInterval)
 			return
 		}
-		limit, isCounted := failedInterval, t.nowMs()-r.Ended >= balance.Window.Milliseconds() // a broker can omit a new dead letter
+		limit, isCounted := failedInterval, t.nowMs()-r.Ended >= driver.MaxDepthLag.Milliseconds() // a broker can omit a new dead letter
 		for name, n := range dead {
 			if n > 0 {
 				continue

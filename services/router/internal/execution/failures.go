@@ -11,7 +11,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/services/router/internal/item"
+	"github.com/waybill-mq/waybill/services/router/internal/execution/item"
 )
 
 // maxFailureBytes limits the encoded failures of a summary, which must fit into one metadata entry.

@@ -6,8 +6,8 @@ import (
 	"errors"
 
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
-	"github.com/waybill-mq/waybill/services/router/internal/item"
-	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/execution/item"
+	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
 )
 
 // A crash between the write of a dead letter and the commit of its failure repeats the attempt. If that succeeds or is

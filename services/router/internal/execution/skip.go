@@ -11,7 +11,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
-	"github.com/waybill-mq/waybill/services/router/internal/item"
+	"github.com/waybill-mq/waybill/services/router/internal/execution/item"
 )
 
 func (a *API) skip(ctx context.Context, id string, q clientwire.ExecutionSkipRequest) (none protocol.ExecutionStatus, _ error) {

@@ -10,8 +10,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
-	"github.com/waybill-mq/waybill/services/router/internal/placement/reconcile"
+	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/remote/reconcile"
 )
 
 // snapshot counts the messages of an execution. Table.count adds those in the shard. If the snapshot is partial,

@@ -12,8 +12,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
-	"github.com/waybill-mq/waybill/services/router/internal/publish"
-	"github.com/waybill-mq/waybill/services/router/internal/shardenv"
+	"github.com/waybill-mq/waybill/services/router/internal/ingress/publish"
+	"github.com/waybill-mq/waybill/services/router/internal/shard/shardenv"
 )
 
 // Subject tokens of the publishes that are forwarded to a shard's owner.

@@ -5,7 +5,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/router/internal/publish"
+	"github.com/waybill-mq/waybill/services/router/internal/ingress/publish"
 )
 
 // extractUnique moves the unique key headers from h into p and validates them. They must be removed before

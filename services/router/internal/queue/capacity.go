@@ -5,8 +5,8 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/internal/allowance"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
+	"github.com/waybill-mq/waybill/services/router/internal/workers/allowance"
 )
 
 // The depth of a delivery is its distance beyond the concurrency of its consumer. A delivery with a positive depth is

@@ -10,8 +10,8 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/filter"
 	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/internal/allowance"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
+	"github.com/waybill-mq/waybill/services/router/internal/workers/allowance"
 )
 
 // Consumer is a shard's dispatch state for one subscription.

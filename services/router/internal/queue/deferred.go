@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/internal/ready"
+	"github.com/waybill-mq/waybill/services/router/internal/queue/ready"
 )
 
 // deferredList holds entries (stored messages) that were set aside because all consumers whose

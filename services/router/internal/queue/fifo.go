@@ -6,7 +6,7 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/internal/ready"
+	"github.com/waybill-mq/waybill/services/router/internal/queue/ready"
 )
 
 // fifoGroup is a message group of a FIFO queue. Its entries (stored messages) are delivered in

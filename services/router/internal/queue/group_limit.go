@@ -2,7 +2,7 @@ package queue
 
 import (
 	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/internal/pace"
+	"github.com/waybill-mq/waybill/services/router/internal/queue/pace"
 )
 
 // groupLimiter enforces group_concurrency and group_rate_limit in concurrent and FIFO queues. It holds the entries of

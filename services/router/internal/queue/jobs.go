@@ -9,7 +9,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/internal/ready"
+	"github.com/waybill-mq/waybill/services/router/internal/queue/ready"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
+	"github.com/waybill-mq/waybill/services/router/internal/shard/shardtest"
 )
 
 func TestPipelineOf_SelectsRelatedRoutesWithinLimits(t *testing.T) {

@@ -16,7 +16,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
-	"github.com/waybill-mq/waybill/services/router/internal/ready"
+	"github.com/waybill-mq/waybill/services/router/internal/queue/ready"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 

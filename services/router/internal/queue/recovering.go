@@ -4,7 +4,7 @@ import (
 	"iter"
 
 	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/internal/ready"
+	"github.com/waybill-mq/waybill/services/router/internal/queue/ready"
 )
 
 // recovery holds the entries that were replayed after a failover, until the workers have reported which of

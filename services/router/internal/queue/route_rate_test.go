@@ -7,8 +7,8 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/router/internal/routerate"
-	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
+	"github.com/waybill-mq/waybill/services/router/internal/queue/routerate"
+	"github.com/waybill-mq/waybill/services/router/internal/shard/shardtest"
 )
 
 // permitShard is a shard for which the test issues the permits.

@@ -5,7 +5,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
+	"github.com/waybill-mq/waybill/services/router/internal/shard/shardtest"
 )
 
 func TestStages_MostSpecificAppliesAndIsPersisted(t *testing.T) {

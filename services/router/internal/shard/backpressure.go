@@ -3,7 +3,7 @@ package shard
 import (
 	"time"
 
-	"github.com/waybill-mq/waybill/services/router/internal/backpressure"
+	"github.com/waybill-mq/waybill/services/router/internal/execution/backpressure"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 )
 

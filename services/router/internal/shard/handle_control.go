@@ -1,7 +1,7 @@
 package shard
 
 import (
-	"github.com/waybill-mq/waybill/services/router/internal/control"
+	"github.com/waybill-mq/waybill/services/router/internal/admin/control"
 )
 
 // Controls holds the components that serve operators' requests for a shard's queues and messages.

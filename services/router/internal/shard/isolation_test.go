@@ -18,8 +18,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/internal/control"
-	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
+	"github.com/waybill-mq/waybill/services/router/internal/admin/control"
+	"github.com/waybill-mq/waybill/services/router/internal/shard/shardtest"
 )
 
 const largeBacklog = 5 * shardhost.StepSize

@@ -13,10 +13,10 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/internal/item"
-	"github.com/waybill-mq/waybill/services/router/internal/loss"
-	"github.com/waybill-mq/waybill/services/router/internal/outbox"
+	"github.com/waybill-mq/waybill/services/router/internal/execution/item"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/remote/loss"
+	"github.com/waybill-mq/waybill/services/router/internal/remote/outbox"
 )
 
 func (sh *shard) wireItems() {

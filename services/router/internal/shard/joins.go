@@ -3,7 +3,7 @@ package shard
 import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
-	"github.com/waybill-mq/waybill/services/router/internal/join"
+	"github.com/waybill-mq/waybill/services/router/internal/execution/join"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 )
 

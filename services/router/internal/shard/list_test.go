@@ -10,7 +10,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/router/internal/control"
+	"github.com/waybill-mq/waybill/services/router/internal/admin/control"
 )
 
 func TestPeek_PagesThroughReplayedBacklogInShortSteps(t *testing.T) {

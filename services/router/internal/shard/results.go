@@ -7,7 +7,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/router/internal/result"
+	"github.com/waybill-mq/waybill/services/router/internal/delivery/result"
 )
 
 // Finder returns the component that reports the status of the open shard's messages.

@@ -7,7 +7,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/services/router/internal/routerate"
+	"github.com/waybill-mq/waybill/services/router/internal/queue/routerate"
 )
 
 // wireRouteRates connects both sides of route_rate_limit to NATS. A message that cannot be sent counts as lost, and the

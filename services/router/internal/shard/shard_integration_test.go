@@ -8,7 +8,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/router/internal/publish"
+	"github.com/waybill-mq/waybill/services/router/internal/ingress/publish"
 )
 
 func TestSubmit_ReleasesPublishesBehindDuplicatesWithoutCommit(t *testing.T) {

@@ -15,9 +15,9 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/services/router/internal/ingress/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/once"
-	"github.com/waybill-mq/waybill/services/router/internal/publish"
-	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
+	"github.com/waybill-mq/waybill/services/router/internal/shard/shardtest"
 )
 
 // ParseStart uses the payload of each message as its once key.

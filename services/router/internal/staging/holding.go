@@ -5,7 +5,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/waybill-mq/waybill/services/router/internal/publish"
+	"github.com/waybill-mq/waybill/services/router/internal/ingress/publish"
 )
 
 // maxStagedBytes limits the uncommitted bytes of one destination in the ledger, to about one commit.

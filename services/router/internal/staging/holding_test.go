@@ -12,9 +12,9 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/internal/limits"
-	"github.com/waybill-mq/waybill/services/router/internal/publish"
-	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
+	"github.com/waybill-mq/waybill/services/router/internal/ingress/publish"
+	"github.com/waybill-mq/waybill/services/router/internal/shard/shardtest"
+	"github.com/waybill-mq/waybill/services/router/internal/staging/limits"
 )
 
 var flooded = &publish.Route{Queue: "flooded"}

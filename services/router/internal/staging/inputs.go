@@ -9,7 +9,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/services/router/internal/publish"
+	"github.com/waybill-mq/waybill/services/router/internal/ingress/publish"
 )
 
 var errStartMustWait = protocol.Errorf(protocol.CodeUnavailable, "a queue of the execution's shard is being reconfigured; the execution was not started: send the request again")

@@ -15,12 +15,12 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/internal/item"
-	"github.com/waybill-mq/waybill/services/router/internal/limits"
-	"github.com/waybill-mq/waybill/services/router/internal/outbox"
-	"github.com/waybill-mq/waybill/services/router/internal/placement/migrate"
-	"github.com/waybill-mq/waybill/services/router/internal/publish"
-	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
+	"github.com/waybill-mq/waybill/services/router/internal/execution/item"
+	"github.com/waybill-mq/waybill/services/router/internal/ingress/publish"
+	"github.com/waybill-mq/waybill/services/router/internal/remote/migrate"
+	"github.com/waybill-mq/waybill/services/router/internal/remote/outbox"
+	"github.com/waybill-mq/waybill/services/router/internal/shard/shardtest"
+	"github.com/waybill-mq/waybill/services/router/internal/staging/limits"
 	"github.com/waybill-mq/waybill/services/router/internal/topic"
 )
 

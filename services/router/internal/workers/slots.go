@@ -5,8 +5,8 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/waybill-mq/waybill/services/router/internal/allowance"
-	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/workers/allowance"
 )
 
 // Slots is the concurrency limit and the prefetch allowance of one subscription to all executions. Its queues are

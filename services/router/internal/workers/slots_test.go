@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/services/router/internal/allowance"
-	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/workers/allowance"
 )
 
 func TestSlots_GrantsInOrderAcrossShards(t *testing.T) {

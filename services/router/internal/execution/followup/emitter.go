@@ -1,0 +1,432 @@
+// Package followup stores the messages that a handler emits, together with its acknowledgment.
+//
+// One ledger commit holds the follow-ups and the end of the handler's message. Package outbox then writes those that are
+// for remote brokers. An acknowledgment without follow-ups takes the same path if its result is needed by a join, or must
+// be committed before a remote broker settles the message.
+package followup
+
+import (
+	"cmp"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/delivery"
+	"github.com/waybill-mq/waybill/services/router/internal/execution"
+	"github.com/waybill-mq/waybill/services/router/internal/execution/backpressure"
+	"github.com/waybill-mq/waybill/services/router/internal/execution/join"
+	"github.com/waybill-mq/waybill/services/router/internal/ingress/publish"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/staging"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
+)
+
+const (
+	// refusalDelay is the pause before follow-ups are offered again to a full quota or a failing broker.
+	refusalDelay = 100 * time.Millisecond
+	// invalidDelay is the pause after a refusal that only an operator can resolve. Each such write can close a channel
+	// that other publishes share.
+	invalidDelay = 10 * time.Second
+	// busyDelay is the pause while the ledger has more than maxBacklog uncommitted bytes, or commits a migration.
+	busyDelay  = 5 * time.Millisecond
+	maxBacklog = 16 << 20
+	// maxLineLength is the number of unfinished acknowledgments at which a queue stops dispatching.
+	maxLineLength = 1024
+	// maxWaitingBytes limits the memory of a shard's waiting follow-ups. Further ones are dropped, and their
+	// message is delivered again once there is room for them.
+	maxWaitingBytes = 16 << 20
+	// messageOverhead approximates the memory of a follow-up, excluding its headers and body.
+	messageOverhead = 512
+)
+
+var errBusy = errors.New("the ledger is busy")
+
+// Emitter stores the follow-ups of one shard.
+type Emitter struct {
+	Clock      *clock.Tick
+	Ledger     *ledger.Ledger
+	Queues     *queue.Table
+	Stager     *staging.Stager
+	Executions *execution.Table
+	Joins      *join.Table
+	Pressure   *backpressure.Controller
+	Shards     int // the number of the mesh's router shards
+	Parser     publish.Parser
+
+	lines    map[*queue.Queue]*line
+	waiting  waitingMemory
+	nextTick int64
+	blocked  blockedUsers
+	spare    *batch // an empty batch for reuse, or nil
+}
+
+// line holds the unfinished acknowledgments of one queue, oldest first.
+type line struct {
+	batches []*batch
+	user    string // of the newest one
+	err     error  // why one of them cannot continue before retryAt, or nil
+	retryAt int64
+
+	isOutOfQuota    bool // a quota has refused one of them, and none has finished since
+	outOfQuotaSince int64
+}
+
+// batch is an acknowledgment with its follow-ups.
+type batch struct {
+	delivery.Ack
+	staging.FollowUps
+	messages    []*staging.Publication
+	joinResult  *join.Result // nil unless a result is needed and not empty
+	hasJoins    bool         // a follow-up is the message of a new join
+	memory      int64        // its part of Emitter.waiting
+	isStaged    bool         // the ledger has the follow-ups, and the settlement on a remote broker remains
+	isCommitted bool         // that settlement can begin
+	isDropped   bool         // see maxWaitingBytes
+}
+
+// Emit stores the follow-ups in frame and then settles a's message. It rejects that message instead, and stores
+// nothing, if a follow-up or a needed result is invalid.
+func (em *Emitter) Emit(a delivery.Ack, frame []byte) {
+	b, err := em.newBatch(a, frame)
+	if err != nil {
+		em.reject(b, err)
+		return
+	}
+	if b.joinResult, err = em.Joins.NewResult(a.Entry, b.User, a.Result, a.ResultSize); err != nil {
+		b.Reject("the handler's result was refused: " + protocol.AsError(err).Error())
+		return
+	}
+	if b.joinResult != nil {
+		b.ResultBytes = int64(len(a.Result))
+	}
+	if !a.Queue.KeepsResults() {
+		b.Result, b.ResultSize = nil, max(b.ResultSize, len(b.Result))
+	}
+	l := em.lines[a.Queue]
+	if l == nil || l.err == nil {
+		var isDone bool
+		if isDone, err = em.advance(b); isDone {
+			em.recycle(b)
+			return
+		}
+	}
+	if l == nil {
+		if l = new(line); em.lines == nil {
+			em.lines = make(map[*queue.Queue]*line)
+		}
+		em.lines[a.Queue] = l
+	}
+	if b.isDropped = b.addsEntries() && !b.isStaged && em.waiting.isFull(b.User); b.isDropped {
+		b.messages, b.Result, b.joinResult = nil, nil, nil
+		for name := range b.Targets { // empty stand-ins show when the brokers accept messages again
+			b.messages = append(b.messages, &staging.Publication{Request: publish.Request{Route: &publish.Route{Queue: name}}})
+		}
+	} else {
+		b.memory = b.Bytes + b.Count*messageOverhead + int64(len(b.Result)) + b.ResultBytes
+	}
+	l.batches, l.user = append(l.batches, b), b.User
+	em.waiting.add(b.User, b.memory)
+	if err != nil {
+		em.block(l, err)
+	}
+}
+
+// recycle keeps b, which has finished without waiting, for the next acknowledgment. It drops a large batch, whose map
+// would slow down every later one.
+func (em *Emitter) recycle(b *batch) {
+	const maxFollowUps = 8
+	if b.Count > maxFollowUps {
+		return
+	}
+	clear(b.Targets)
+	clear(b.messages)
+	*b = batch{FollowUps: staging.FollowUps{Targets: b.Targets}, messages: b.messages[:0]}
+	em.spare = b
+}
+
+func (em *Emitter) newBatch(a delivery.Ack, frame []byte) (*batch, error) {
+	b := em.spare
+	if em.spare = nil; b == nil {
+		b = &batch{FollowUps: staging.FollowUps{Targets: map[string]int64{}}}
+	}
+	b.Ack, b.Parent = a, a.Entry
+	publisher, owner := em.assignUser(b)
+	if len(frame) == 0 {
+		return b, nil
+	}
+	requests, err := em.Parser.ParseFollowUps(scope.ExecutionOf(a.Queue.Name), frame)
+	for i := range requests {
+		p := &staging.Publication{Request: requests[i]}
+		p.Message.Publisher, p.Message.Owner = publisher, owner
+		em.Joins.SetParent(&p.Message, a.Entry)
+		b.hasJoins = b.hasJoins || isHeld(p)
+		if err == nil && !isHeld(p) {
+			err = em.Stager.ApplyOnceField(p)
+		}
+		if em.Stager.SuppressFollowUp(p) {
+			continue
+		}
+		b.HasOnceKeys = b.HasOnceKeys || p.OnceKey != ""
+		b.messages, b.Count, b.Bytes = append(b.messages, p), b.Count+1, b.Bytes+p.Size
+		b.Targets[p.Route.Queue]++
+		b.IsScheduled = b.IsScheduled || p.Due > 0
+	}
+	return b, err
+}
+
+// isHeld reports whether p is the message of a new join.
+func isHeld(p *staging.Publication) bool { return p.Message.Membership.Consumes != 0 }
+
+// addsEntries reports whether b stores anything that the quotas limit.
+func (b *batch) addsEntries() bool { return b.Count > 0 || b.ResultBytes > 0 }
+
+func (em *Emitter) reject(b *batch, err error) {
+	b.Reject("the handler's follow-ups were refused: " + protocol.AsError(err).Error())
+	for name := range b.Targets {
+		em.Stager.DeleteIfUnused(name)
+	}
+}
+
+func (em *Emitter) block(l *line, err error) {
+	l.err, l.retryAt = err, em.Clock.Now+int64(refusalDelay)
+	switch {
+	case errors.Is(err, errBusy):
+		l.retryAt = em.Clock.Now + int64(busyDelay)
+	case isInvalid(err):
+		l.retryAt = em.Clock.Now + int64(invalidDelay)
+	case protocol.CodeOf(err) == protocol.CodeQuotaExceeded:
+		em.onQuotaExceeded(l, scope.ExecutionOf(l.batches[0].Queue.Name))
+		if em.Clock.Now >= l.outOfQuotaSince+int64(ownLimitPatience) { // only an earlier stage may be able to free the quota
+			em.Pressure.Ignore(l.batches[0].Queue, 2*failedDelay)
+		}
+	}
+	em.nextTick = min(em.nextTick, l.retryAt)
+}
+
+// advance takes b's next step. It returns an error if that must be repeated later.
+func (em *Emitter) advance(b *batch) (isDone bool, err error) {
+	if b.isStaged && !b.isCommitted {
+		return false, nil
+	}
+	if !b.IsValid() || em.Executions.IsPurged(b.Queue.Name) || em.Queues.Stores.Of(b.Entry).IsSuperseded(b.Entry) {
+		b.Discard()
+		return true, nil
+	}
+	if b.isCommitted {
+		b.Settle()
+		return true, nil
+	}
+	if isDone, err = em.store(b); isInvalid(err) {
+		em.reject(b, err)
+		return true, nil
+	}
+	return isDone, err
+}
+
+// isInvalid reports whether err refuses a follow-up for as long as the configuration stays the same.
+func isInvalid(err error) bool {
+	switch protocol.CodeOf(err) {
+	case protocol.CodePayloadTooLarge, protocol.CodeUnsupported, protocol.CodeInvalidName, protocol.CodeInvalidArgs, protocol.CodeReservedHeader, protocol.CodeExecutionClosed:
+		return true
+	case protocol.CodeLimitExceeded: // such as a broker's limit on headers
+		return !errors.Is(err, ledger.ErrDedupFull)
+	default:
+		return false
+	}
+}
+
+// store stages b's follow-ups in the ledger, unless it must refuse them.
+func (em *Emitter) store(b *batch) (isDone bool, err error) {
+	if b.addsEntries() {
+		if err := em.Executions.CheckFollowUps(b.Queue.Name, b.Targets); err != nil {
+			em.reject(b, err)
+			return true, nil
+		}
+		if err := em.admit(b); err != nil {
+			// Without these edges, the stages of a cycle that has not run yet would wait for each other to drain.
+			em.Executions.Link(b.Queue.Name, slices.Sorted(maps.Keys(b.Targets))...)
+			return false, err
+		}
+	}
+	if em.Ledger.Backlog() > maxBacklog || em.Stager.MustWait(&b.FollowUps) {
+		return false, errBusy
+	}
+	size, err := em.check(b)
+	if err != nil {
+		return false, err
+	}
+	if b.isDropped {
+		b.Requeue()
+		return true, nil
+	}
+	if b.Count > 0 {
+		em.link(b)
+	}
+	if b.Count == 0 && em.Queues.Stores.Of(b.Entry).SettlesWithCommit(b.Entry) { // nothing waits for this commit, unless it also releases a join
+		em.Ledger.Lazily(func() { em.storeInLedger(b, size) })
+		return true, nil
+	}
+	return em.storeInLedger(b, size), nil
+}
+
+// link records the edges from b's queue to the queues of its follow-ups.
+func (em *Emitter) link(b *batch) {
+	targets := make([]string, 0, len(b.Targets))
+	for name := range b.Targets { // slices.Sorted would allocate an iterator for each acknowledgment
+		targets = append(targets, name)
+	}
+	slices.Sort(targets)
+	em.Executions.Link(b.Queue.Name, targets...)
+	for _, name := range targets {
+		n := b.Targets[name]
+		em.Pressure.Sent(b.Queue, name, n, b.Bytes*n/b.Count)
+	}
+}
+
+// check returns the size of b's follow-ups and result in the ledger.
+func (em *Emitter) check(b *batch) (int, error) {
+	size := b.joinResult.Size()
+	for _, p := range b.messages {
+		n, err := em.checkFollowUp(p)
+		if err != nil {
+			return 0, err
+		}
+		size += n
+	}
+	if limit := em.Ledger.MaxAtomicSize(); size > limit {
+		if b.omitParents() {
+			return em.check(b)
+		}
+		return 0, protocol.Errorf(protocol.CodePayloadTooLarge, "%d follow-ups and the result have %d bytes, and exceed the limit of %d bytes: emit a part, and a message that continues with the rest", b.Count, size, limit)
+	}
+	return size, nil
+}
+
+func (em *Emitter) checkFollowUp(p *staging.Publication) (size int, err error) {
+	if isHeld(p) {
+		return em.Joins.CheckHold(p.Route.Queue, &p.Message)
+	}
+	return em.Stager.CheckFollowUp(p)
+}
+
+// omitParents removes the name of the parent from b's follow-ups, and reports whether they had it. The name only helps
+// with debugging, and frame.MaxFollowUpsSize reserves no room for it.
+func (b *batch) omitParents() (hadParents bool) {
+	for _, p := range b.messages {
+		hadParents = hadParents || p.Message.ParentRoute != ""
+		p.Message.ParentID, p.Message.ParentRoute = protocol.MessageID{}, ""
+	}
+	return hadParents
+}
+
+func (em *Emitter) committed(b *batch) { b.isCommitted, em.nextTick = true, 0 }
+
+// storeInLedger stages b's follow-ups, and reports whether it has settled b's message with them.
+func (em *Emitter) storeInLedger(b *batch, size int) (isDone bool) {
+	isDone = em.Queues.Stores.Of(b.Entry).SettlesWithCommit(b.Entry)
+	if size+len(b.Result) > em.Ledger.MaxAtomicSize() {
+		b.Result, b.ResultSize = nil, max(b.ResultSize, len(b.Result))
+	}
+	em.Ledger.Atomically(size+len(b.Result), func() {
+		b.StoreResult()
+		if isDone {
+			b.Settle() // first, which frees the message's unique key for a follow-up
+		}
+		err := em.Joins.StoreResult(b.joinResult)
+		for _, p := range b.messages {
+			if isHeld(p) {
+				em.Executions.ReserveRoute(p.Route.Queue)
+				err = cmp.Or(err, em.Joins.Hold(p.Route.Queue, &p.Message))
+			} else {
+				err = cmp.Or(err, em.Stager.StoreFollowUp(p))
+			}
+		}
+		if err != nil { // check rules this out
+			em.Queues.EntryLogger(b.Entry).Error("failed to store a follow-up or a result", "error", err)
+			em.Executions.Abandon(b.Queue.Name)
+		}
+		if !isDone {
+			b.isStaged = true
+			_ = stores.AfterCommit(em.Ledger, func() { em.committed(b) }) // it writes no value that could be too large
+		}
+	})
+	return isDone
+}
+
+// Tick continues the acknowledgments whose commit has finished or whose pause has ended.
+func (em *Emitter) Tick() {
+	if em.Clock.Now < em.NextDeadline() {
+		return
+	}
+	em.nextTick = clock.Never
+	for q, l := range em.lines {
+		if l.err != nil && em.Clock.Now < l.retryAt {
+			em.nextTick = min(em.nextTick, l.retryAt)
+			continue
+		}
+		l.err = nil
+		var kept []*batch // a step can call Entries, so the line must stay intact
+		for _, b := range l.batches {
+			if l.err != nil || !em.resume(l, b) {
+				kept = append(kept, b)
+			}
+		}
+		l.batches = kept
+		if len(l.batches) == 0 {
+			delete(em.lines, q)
+		}
+		em.Queues.MarkDispatchable(q)
+	}
+}
+
+func (em *Emitter) resume(l *line, b *batch) (isDone bool) {
+	isDone, err := em.advance(b)
+	if isDone {
+		em.waiting.add(b.User, -b.memory)
+		l.isOutOfQuota = false
+		em.Executions.ResumeAfterQuota(b.Queue.Name)
+	} else if err != nil {
+		em.block(l, err)
+	}
+	return isDone
+}
+
+// NextDeadline returns when Tick must run next.
+func (em *Emitter) NextDeadline() int64 {
+	if len(em.lines) == 0 {
+		return clock.Never
+	}
+	return em.nextTick
+}
+
+// Blocks reports whether q must deliver nothing until earlier follow-ups are stored.
+func (em *Emitter) Blocks(q *queue.Queue) bool {
+	l := em.lines[q]
+	return l != nil && (l.err != nil || len(l.batches) >= maxLineLength || em.waiting.isFull(l.user))
+}
+
+// Err returns the reason that follow-ups from q's handlers are refused for now, or that its broker refuses those for q.
+func (em *Emitter) Err(q *queue.Queue) error {
+	if l := em.lines[q]; l != nil && l.err != nil && !errors.Is(l.err, errBusy) {
+		return l.err
+	}
+	return em.Stager.Outbox.Err(q)
+}
+
+// Entries returns q's messages whose follow-ups are not stored yet.
+func (em *Emitter) Entries(q *queue.Queue) (all []*broker.Entry) {
+	if l := em.lines[q]; l != nil {
+		for _, b := range l.batches {
+			if b.IsValid() {
+				all = append(all, b.Entry)
+			}
+		}
+	}
+	return all
+}
