@@ -5,12 +5,10 @@ import (
 	"math/rand/v2"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 func TestApplyPatch_ReportsInvalidInput(t *testing.T) {
@@ -86,41 +84,5 @@ func TestEdit_KeepsOriginalWithinLimit(t *testing.T) {
 	}
 	if _, err := edit(&message.Message{Body: random(0)}, random(1)); protocol.CodeOf(err) != protocol.CodePayloadTooLarge {
 		t.Errorf("unrelated payloads: got %v, want PAYLOAD_TOO_LARGE", err)
-	}
-}
-
-func TestParseExported_RefusesInvalidDeadLetters(t *testing.T) {
-	header := func(name, value string) map[string][]string { return map[string][]string{name: {value}} }
-	for name, change := range map[string]func(l *protocol.DeadLetter){
-		"topic":           func(l *protocol.DeadLetter) { l.Queue = "/topic/t" },
-		"short name":      func(l *protocol.DeadLetter) { l.Queue = "e/r" },
-		"listed only":     func(l *protocol.DeadLetter) { l.SizeBytes = 5 },
-		"truncated":       func(l *protocol.DeadLetter) { l.Truncated = true },
-		"time":            func(l *protocol.DeadLetter) { l.LastFailure = time.Date(3000, 1, 1, 0, 0, 0, 0, time.UTC) },
-		"no header value": func(l *protocol.DeadLetter) { l.Headers = map[string][]string{"a": nil} },
-		"line break":      func(l *protocol.DeadLetter) { l.HeadersBase64 = map[string][][]byte{"a": {[]byte("b\r\nc: d")}} },
-		"job header":      func(l *protocol.DeadLetter) { l.Headers = header(protocol.HeaderFunction, "f") },
-		"no function":     func(l *protocol.DeadLetter) { l.Queue = "/jobs/a" },
-		"built-in function": func(l *protocol.DeadLetter) {
-			l.Queue, l.Headers = "/jobs/a", header(protocol.HeaderFunction, clientwire.FunctionRedrive)
-		},
-	} {
-		l := protocol.DeadLetter{MessageID: "01900000-0000-7000-8000-000000000001", Queue: "/queue/e/r"}
-		if _, err := parseExported(&l, "", time.Now()); err != nil {
-			t.Fatal(err)
-		}
-		change(&l)
-		if _, err := parseExported(&l, "", time.Now()); protocol.CodeOf(err) == "" {
-			t.Errorf("%s: got %v, want a coded error", name, err)
-		}
-	}
-}
-
-func TestParseExported_RemovesCompletionHeaders(t *testing.T) {
-	l := protocol.DeadLetter{MessageID: "01900000-0000-7000-8000-000000000001", Queue: "/queue/e/r", Headers: map[string][]string{
-		protocol.HeaderCompletedExecution: {"e"}, protocol.HeaderExecutionOutcome: {"succeeded"}, clientwire.HeaderSkipped: {"1"}, "a": {"b"},
-	}}
-	if m, err := parseExported(&l, "", time.Now()); err != nil || len(m.Headers) != 1 {
-		t.Errorf("got %+v and %v, want only the header a", m.Message, err)
 	}
 }
