@@ -9,10 +9,10 @@ import (
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
-	"github.com/waybill-mq/waybill/services/router/internal/admin"
 	"github.com/waybill-mq/waybill/services/router/internal/admin/control"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery/result"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/join"
+	"github.com/waybill-mq/waybill/services/router/internal/remote/brokeradmin"
 	"github.com/waybill-mq/waybill/services/router/internal/shard"
 )
 
@@ -51,9 +51,9 @@ func (o *ownedShard) serve(index int) error {
 	for _, e := range o.host.ingress.ShardEndpoints(index, o) {
 		o.publishes.Raw(e.Name, e.Subject, e.Handle)
 	}
-	remote := &admin.Messages{Shard: o, Tracer: o.host.env.Tracer, Brokers: o.host.env.Brokers, Conn: o.host.env.Conn}
-	writes := &admin.DeadLetterWrites{Messages: remote, Shard: o, PayloadLimit: o.host.ingress.PayloadLimit()}
-	triage := &admin.Triage{Messages: remote, Done: o.Done()}
+	remote := &brokeradmin.Messages{Shard: o, Tracer: o.host.env.Tracer, Brokers: o.host.env.Brokers, Conn: o.host.env.Conn}
+	writes := &brokeradmin.DeadLetterWrites{Messages: remote, Shard: o, PayloadLimit: o.host.ingress.PayloadLimit()}
+	triage := &brokeradmin.Triage{Messages: remote, Done: o.Done()}
 	probe := o.host.ingress.ProbeEndpoint(index)
 	controls := o.Controls()
 	e := &o.requests

@@ -75,7 +75,7 @@ func (r *Reports) addRemoteDepths(ctx context.Context, s *survey, queues []wire.
 	if err != nil {
 		return err
 	}
-	storing := slices.DeleteFunc(slices.Concat(found...), storesNoMessages)
+	storing := slices.DeleteFunc(slices.Concat(found...), brokerpool.StoresNoMessages)
 	return brokerpool.QueryDepths(ctx, storing, func(rq *brokerpool.Queue, depth driver.Depth, err error) error {
 		q := at[rq.QueueName]
 		if err != nil {
@@ -88,3 +88,5 @@ func (r *Reports) addRemoteDepths(ctx context.Context, s *survey, queues []wire.
 		return nil
 	})
 }
+
+func anyQueue(string) bool { return true }

@@ -1,3 +1,5 @@
+// Package admin serves the requests that concern all shards of a router, such as listings and statistics. Its
+// subdirectories hold the parts of a shard that serve operators.
 package admin
 
 import (

@@ -14,7 +14,6 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
-	"github.com/waybill-mq/waybill/services/router/internal/token"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
@@ -191,7 +190,7 @@ func (au *Auditor) applyReport(id string, requested int64, m *nats.Msg) *workers
 	if last, ok := au.audited[w]; ok {
 		au.audited[w] = max(last, requested)
 	}
-	reported := make(map[token.Token]bool, len(inFlight.Running)+len(inFlight.Completed))
+	reported := make(map[Token]bool, len(inFlight.Running)+len(inFlight.Completed))
 	if missed := au.applyCompleted(w, inFlight.Completed, reported); len(missed) > 0 {
 		// The next report repeats the request if it is lost.
 		_ = shardenv.PublishJSON(au.Conn, clientwire.WorkerSubject(w.ID, clientwire.VerbResend), "", clientwire.ResendRequest{Shard: au.ShardName, Tokens: missed})
@@ -209,7 +208,7 @@ func (au *Auditor) applyReport(id string, requested int64, m *nats.Msg) *workers
 
 // applyCompleted applies the outcomes that the shard has missed, and adds their tokens to reported. It returns the
 // tokens of the missed acknowledgments that have follow-ups, which a report does not contain.
-func (au *Auditor) applyCompleted(w *workers.Worker, completed []clientwire.CompletedDelivery, reported map[token.Token]bool) (missed []string) {
+func (au *Auditor) applyCompleted(w *workers.Worker, completed []clientwire.CompletedDelivery, reported map[Token]bool) (missed []string) {
 	for _, f := range completed {
 		t, ok := au.Tracker.signer.Verify(f.Token)
 		// After a failover, w may receive the token of a requeued delivery again, so that counts only as an omission.
@@ -231,7 +230,7 @@ func (au *Auditor) applyCompleted(w *workers.Worker, completed []clientwire.Comp
 }
 
 // awaitResend treats a delivery as running until w has sent its acknowledgment again.
-func (au *Auditor) awaitResend(w *workers.Worker, t token.Token) {
+func (au *Auditor) awaitResend(w *workers.Worker, t Token) {
 	resume := func() { au.resumeDelivery(w, t) }
 	if e := au.Stores.Entry(t.Key); au.Outcomes.mayBeContested(e) {
 		au.Outcomes.claims.add(au.Queues.Of(e), claim{t, au.Clock.Now, resume})
@@ -242,7 +241,7 @@ func (au *Auditor) awaitResend(w *workers.Worker, t token.Token) {
 
 // awaitsOutcome reports whether the delivery that t identifies has no outcome yet. Workers report
 // the same completed delivery repeatedly.
-func (au *Auditor) awaitsOutcome(t token.Token) bool {
+func (au *Auditor) awaitsOutcome(t Token) bool {
 	e := au.Stores.Entry(t.Key)
 	if e == nil || e.Decided || queue.StateOf(e) == queue.StateSettled || !isCurrent(t, e) || au.Outcomes.claims.contains(t) {
 		return false
@@ -253,7 +252,7 @@ func (au *Auditor) awaitsOutcome(t token.Token) bool {
 
 // resumeDelivery records that w is running a delivery that the shard's previous owner sent. Its
 // timeout restarts, because the original start time is unknown.
-func (au *Auditor) resumeDelivery(w *workers.Worker, t token.Token) {
+func (au *Auditor) resumeDelivery(w *workers.Worker, t Token) {
 	e := au.Stores.Entry(t.Key)
 	if e == nil || e.Decided || !isCurrent(t, e) {
 		return
@@ -268,7 +267,7 @@ func (au *Auditor) resumeDelivery(w *workers.Worker, t token.Token) {
 
 // trackRival records that w runs an attempt that another worker is running too; see claimTable. Revalidation stops w's
 // handler. Until then, the handler occupies its FIFO group and counts toward the concurrency limits.
-func (au *Auditor) trackRival(w *workers.Worker, t token.Token) {
+func (au *Auditor) trackRival(w *workers.Worker, t Token) {
 	e := au.Stores.Entry(t.Key)
 	if e == nil || !au.Outcomes.holdsBack(e) {
 		return
@@ -283,7 +282,7 @@ func (au *Auditor) trackRival(w *workers.Worker, t token.Token) {
 }
 
 // requeueUnreported requeues the deliveries to w that are missing from its report.
-func (au *Auditor) requeueUnreported(w *workers.Worker, requested int64, reported map[token.Token]bool) {
+func (au *Auditor) requeueUnreported(w *workers.Worker, requested int64, reported map[Token]bool) {
 	arrived := requested - int64(auditMargin) // an earlier delivery has reached w or never will
 	if r, ok := au.reconnects[w]; ok && requested >= r.at+int64(reconnectMargin) {
 		arrived = max(arrived, r.at)
@@ -310,7 +309,7 @@ func (au *Auditor) confirmOmission(d *Delivery, requested int64) bool {
 }
 
 // finishUnreported finishes w's overdue deliveries that are missing from its report.
-func (au *Auditor) finishUnreported(w *workers.Worker, requested int64, reported map[token.Token]bool) {
+func (au *Auditor) finishUnreported(w *workers.Worker, requested int64, reported map[Token]bool) {
 	for _, d := range au.Tracker.overdueByWorker(w) {
 		if d.Started < requested-overdueReportMargin && !reported[d.token] && au.confirmOmission(d, requested) {
 			au.Tracker.finishOverdue(d)

@@ -4,7 +4,6 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/internal/token"
 )
 
 const (
@@ -20,7 +19,7 @@ const (
 // uncountedLosses counts the workers that were lost while a message may only have been waiting in them. It is not
 // stored, so a failover costs a poison message one more crash. The zero value is empty.
 type uncountedLosses struct {
-	byMessage map[uint64]int // by token.MessageHash, because an entry that returns to a remote broker gets a new key
+	byMessage map[uint64]int // by messageHash, because an entry that returns to a remote broker gets a new key
 	expiresAt int64
 }
 
@@ -71,7 +70,7 @@ func (u *uncountedLosses) excuse(d *Delivery, now int64) bool {
 
 func (u *uncountedLosses) forget(e *broker.Entry) {
 	if len(u.byMessage) > 0 {
-		delete(u.byMessage, token.MessageHash(e))
+		delete(u.byMessage, messageHash(e))
 	}
 }
 

@@ -5,7 +5,6 @@ import (
 
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
-	"github.com/waybill-mq/waybill/services/router/internal/token"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
@@ -33,7 +32,7 @@ func (tr *Tracker) Cancel(e *broker.Entry) (w *workers.Worker, deliveryToken str
 }
 
 // addPlaceholder tracks a handler of e whose outcome will have no effect. The FIFO group of e waits until it has stopped.
-func (tr *Tracker) addPlaceholder(e *broker.Entry, c *queue.Consumer, t token.Token, started int64) *Delivery {
+func (tr *Tracker) addPlaceholder(e *broker.Entry, c *queue.Consumer, t Token, started int64) *Delivery {
 	placeholder := &broker.Entry{Key: e.Key, ID: e.ID, Queue: e.Queue, Group: e.Group}
 	d := &Delivery{Entry: placeholder, Queue: tr.Queues.Of(e), Consumer: c, Started: started, stage: stageOverdue, token: t, isPlaceholder: true}
 	d.Queue.MarkOutstanding(placeholder)
@@ -44,7 +43,7 @@ func (tr *Tracker) addPlaceholder(e *broker.Entry, c *queue.Consumer, t token.To
 }
 
 // findPlaceholder returns the placeholder for the delivery t, or nil.
-func (tr *Tracker) findPlaceholder(t token.Token) *Delivery {
+func (tr *Tracker) findPlaceholder(t Token) *Delivery {
 	for _, d := range tr.overdue {
 		if d.isPlaceholder && d.token == t {
 			return d
@@ -54,7 +53,7 @@ func (tr *Tracker) findPlaceholder(t token.Token) *Delivery {
 }
 
 // finishPlaceholder releases the messages that wait for the placeholder of the delivery t, if there is one.
-func (tr *Tracker) finishPlaceholder(t token.Token) {
+func (tr *Tracker) finishPlaceholder(t Token) {
 	if d := tr.findPlaceholder(t); d != nil {
 		tr.finishOverdue(d)
 	}

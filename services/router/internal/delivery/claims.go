@@ -4,7 +4,6 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
-	"github.com/waybill-mq/waybill/services/router/internal/token"
 )
 
 // maxClaimDelay is the longest time for which a claim waits for the reports of other workers. Without a limit, one dead
@@ -18,24 +17,24 @@ const maxClaimDelay = int64(time.Second)
 // second delivery holds back. The zero value is empty.
 type claimTable struct {
 	byQueue map[*queue.Queue][]claim // oldest first
-	tokens  map[token.Token]bool
+	tokens  map[Token]bool
 }
 
 // claim is a worker's statement that it has finished a delivery of a previous shard owner.
 type claim struct {
-	token      token.Token
+	token      Token
 	receivedAt int64
 	apply      func()
 }
 
 func (ct *claimTable) add(q *queue.Queue, c claim) {
 	if ct.byQueue == nil {
-		ct.byQueue, ct.tokens = make(map[*queue.Queue][]claim), make(map[token.Token]bool)
+		ct.byQueue, ct.tokens = make(map[*queue.Queue][]claim), make(map[Token]bool)
 	}
 	ct.byQueue[q], ct.tokens[c.token] = append(ct.byQueue[q], c), true
 }
 
-func (ct *claimTable) contains(t token.Token) bool { return ct.tokens[t] }
+func (ct *claimTable) contains(t Token) bool { return ct.tokens[t] }
 
 // applyUntil applies and removes the claims on the messages of q that were received no later than the given time.
 func (ct *claimTable) applyUntil(q *queue.Queue, until int64) {

@@ -17,7 +17,6 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
-	"github.com/waybill-mq/waybill/services/router/internal/token"
 	"github.com/waybill-mq/waybill/services/router/internal/workers/allowance"
 )
 
@@ -30,7 +29,7 @@ type Delivery struct {
 	Consumer *queue.Consumer // nil if the consumer is unknown
 	Progress []byte          // the handler's latest report, a JSON value
 
-	token     token.Token // zero without a consumer
+	token     Token // zero without a consumer
 	stage     Stage
 	Started   int64
 	startedAt int64  // Started in Unix nanoseconds

@@ -22,7 +22,6 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/shardtest"
-	"github.com/waybill-mq/waybill/services/router/internal/token"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
@@ -107,7 +106,7 @@ func (f *fixture) reply(to *nats.Msg, outcome protocol.Outcome) {
 }
 
 func (f *fixture) tokenOf(e *broker.Entry) string {
-	return string(f.tracker.signer.Append(nil, tokenFor(e, token.WorkerHash(f.worker.ID))))
+	return string(f.tracker.signer.Append(nil, tokenFor(e, workerHash(f.worker.ID))))
 }
 
 func reportOf(t *testing.T, running ...string) *nats.Msg {
@@ -141,7 +140,7 @@ func TestOutcomes_OtherWorkerCannotEndFIFODelivery(t *testing.T) {
 	f := newFixture(t, shardtest.FIFO("q", ""))
 	e := f.Enqueue("q", 1, "m")
 	f.dispatch()
-	late := &nats.Msg{Reply: string(f.tracker.signer.Append(nil, tokenFor(e, token.WorkerHash("other"))))}
+	late := &nats.Msg{Reply: string(f.tracker.signer.Append(nil, tokenFor(e, workerHash("other"))))}
 	for _, outcome := range []protocol.Outcome{protocol.Cancelled, protocol.Failed, protocol.Acknowledged} {
 		f.reply(late, outcome)
 		shardtest.Equal(t, "in flight after "+string(outcome), f.tracker.InFlightCount(), 1)
@@ -338,7 +337,7 @@ func TestRecovery_SilentWorkerDelaysOutcomeBriefly(t *testing.T) {
 	rec.Hold(f.Queues.Of(e), e)
 	f.Queues.MarkRegistryLoaded()
 	rec.Begin()
-	f.reply(&nats.Msg{Reply: string(f.tracker.signer.Append(nil, tokenFor(e, token.WorkerHash("other"))))}, protocol.Acknowledged)
+	f.reply(&nats.Msg{Reply: string(f.tracker.signer.Append(nil, tokenFor(e, workerHash("other"))))}, protocol.Acknowledged)
 	for _, want := range []string{"", "sync acknowledged m"} {
 		f.Advance(time.Duration(maxClaimDelay / 2))
 		rec.Tick()
@@ -455,7 +454,7 @@ func TestQuarantine_CountsRecoveredSuspect(t *testing.T) {
 }
 
 func TestRevalidator_KeepsDeliveryFromErasedMemoryStore(t *testing.T) {
-	old := string(token.NewSigner([16]byte{9}).Append(nil, token.Token{Key: 1}))
+	old := string(newTokenSigner([16]byte{9}).Append(nil, Token{Key: 1}))
 	for durability, want := range map[string]assignment{
 		protocol.DurabilityMemory: assignmentValid,
 		protocol.DurabilityFsync:  assignmentRevoked,
@@ -499,8 +498,8 @@ func TestOutcomes_ForgedAndMalformedHaveNoEffect(t *testing.T) {
 	f.outcomes.Log = slog.New(slog.NewTextHandler(&log, nil))
 	e := f.Enqueue("q", 0, "m")
 	f.dispatch()
-	forged := string(token.NewSigner([16]byte{2}).Append(nil, tokenFor(e, token.WorkerHash(f.worker.ID))))
-	ownFrame := string(f.tracker.signer.Append(nil, token.ForFrame(uint64(e.Key), f.Ledger.Epoch())))
+	forged := string(newTokenSigner([16]byte{2}).Append(nil, tokenFor(e, workerHash(f.worker.ID))))
+	ownFrame := string(f.tracker.signer.Append(nil, frameToken(uint64(e.Key), f.Ledger.Epoch())))
 	f.outcomes.Handle(&nats.Msg{Subject: forged})
 	f.outcomes.Handle(&nats.Msg{Subject: forged, Header: nats.Header{protocol.HeaderStatus: {"503"}}})
 	f.outcomes.Handle(&nats.Msg{Subject: ownFrame})

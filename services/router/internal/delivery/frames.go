@@ -8,7 +8,6 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/x/frame"
 	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/internal/token"
 )
 
 // maxFrameBytes limits the size of a frame (a batch of deliveries in one NATS message), because a
@@ -96,7 +95,7 @@ func (sn *Sender) Flush() {
 // sendFrame sends a frame. If that fails, its deliveries are requeued, except that a single oversized
 // delivery is rejected.
 func (sn *Sender) sendFrame(fr *openFrame) {
-	sn.frames.token = sn.Tracker.signer.Append(append(sn.frames.token[:0], sn.OutcomePrefix...), token.ForFrame(fr.number, sn.Ledger.WorkerEpoch()))
+	sn.frames.token = sn.Tracker.signer.Append(append(sn.frames.token[:0], sn.OutcomePrefix...), frameToken(fr.number, sn.Ledger.WorkerEpoch()))
 	sn.buffer.msg = nats.Msg{Subject: fr.subject, Reply: string(sn.frames.token), Data: fr.buf}
 	err := sn.Conn.PublishMsg(&sn.buffer.msg)
 	switch {

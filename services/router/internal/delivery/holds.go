@@ -4,18 +4,17 @@ import (
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
-	"github.com/waybill-mq/waybill/services/router/internal/token"
 )
 
 // holdTable records the concurrency slots that busy workers keep occupied after a delivery has ended. A hold expires,
 // because the signal that releases it can be lost. See docs/decisions/0047-flow-control.md.
 type holdTable struct {
-	byToken  map[token.Token]*queue.Consumer
+	byToken  map[Token]*queue.Consumer
 	expiries []holdExpiry // oldest first; includes released holds
 }
 
 type holdExpiry struct {
-	token token.Token
+	token Token
 	at    int64
 }
 
@@ -25,7 +24,7 @@ func (h *holdTable) add(d *Delivery, now int64) {
 		return
 	}
 	if h.byToken == nil {
-		h.byToken = make(map[token.Token]*queue.Consumer)
+		h.byToken = make(map[Token]*queue.Consumer)
 	}
 	d.held, h.byToken[d.token] = true, d.Consumer
 	h.expiries = append(h.expiries, holdExpiry{d.token, now + int64(clientwire.HoldTimeout)})
@@ -33,7 +32,7 @@ func (h *holdTable) add(d *Delivery, now int64) {
 }
 
 // release frees the slot that is held for t, if there is one.
-func (h *holdTable) release(t token.Token) {
+func (h *holdTable) release(t Token) {
 	if c := h.byToken[t]; c != nil {
 		delete(h.byToken, t)
 		c.ReleaseHeldSlot()

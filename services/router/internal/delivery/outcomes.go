@@ -17,7 +17,6 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
-	"github.com/waybill-mq/waybill/services/router/internal/token"
 )
 
 // Emitter is the part of followup.Emitter that this package uses.
@@ -115,7 +114,7 @@ func (oc *Outcomes) applyProgress(data []byte) {
 // applyResult applies a result to the delivery that t identifies. Only the first outcome of the
 // current attempt has an effect. Later outcomes and those of earlier attempts are ignored and
 // counted as superseded.
-func (oc *Outcomes) applyResult(t token.Token, result deliveryResult) {
+func (oc *Outcomes) applyResult(t Token, result deliveryResult) {
 	if t.IsFrame() {
 		return // its key is a frame number, which may equal the key of another worker's message
 	}
@@ -126,7 +125,7 @@ func (oc *Outcomes) applyResult(t token.Token, result deliveryResult) {
 		return
 	}
 	e := oc.Stores.Entry(t.Key)
-	if e == nil || e.Decided || e.Generation != t.Generation || e.Attempt != t.Attempt || token.MessageHash(e) != t.Message {
+	if e == nil || e.Decided || e.Generation != t.Generation || e.Attempt != t.Attempt || messageHash(e) != t.Message {
 		oc.Tracker.finishPlaceholder(t)
 		oc.countSuperseded(e)
 		return
@@ -166,7 +165,7 @@ func (oc *Outcomes) applyResult(t token.Token, result deliveryResult) {
 }
 
 // applySignal applies value if it is a signal, and reports whether it is one. A stale signal has no effect.
-func (oc *Outcomes) applySignal(t token.Token, value protocol.Outcome, errorText string) bool {
+func (oc *Outcomes) applySignal(t Token, value protocol.Outcome, errorText string) bool {
 	switch value {
 	case protocol.SignalReady:
 		oc.Tracker.holds.release(t)
@@ -215,14 +214,14 @@ func (oc *Outcomes) mayBeContested(e *broker.Entry) bool {
 }
 
 // delayResult adds a result to the claims. It is a separate function for the same reason as applyAfterTransfer.
-func (oc *Outcomes) delayResult(e *broker.Entry, t token.Token, result deliveryResult) {
+func (oc *Outcomes) delayResult(e *broker.Entry, t Token, result deliveryResult) {
 	result.wasDelayed = true
 	oc.claims.add(oc.Queues.Of(e), claim{t, oc.Clock.Now, func() { oc.applyResult(t, result) }})
 }
 
 // applyAfterTransfer applies a result once its message is in the ledger. It is a separate function so
 // that the closure does not move the arguments of every applyResult call to the heap.
-func (oc *Outcomes) applyAfterTransfer(q *queue.Queue, t token.Token, result deliveryResult) {
+func (oc *Outcomes) applyAfterTransfer(q *queue.Queue, t Token, result deliveryResult) {
 	oc.Queues.AfterTransfer(q, func() { oc.applyResult(t, result) })
 }
 
@@ -296,7 +295,7 @@ func (oc *Outcomes) fail(d *Delivery, result deliveryResult) {
 }
 
 // handleNoResponders requeues a delivery or frame that had no subscriber.
-func (oc *Outcomes) handleNoResponders(t token.Token) {
+func (oc *Outcomes) handleNoResponders(t Token) {
 	for _, d := range oc.runningDeliveries(t) {
 		oc.Consumers.BackOff(d.Consumer)
 		d.dropSpan()
@@ -306,9 +305,9 @@ func (oc *Outcomes) handleNoResponders(t token.Token) {
 }
 
 // runningDeliveries returns the running deliveries that a frame token or delivery token identifies.
-func (oc *Outcomes) runningDeliveries(t token.Token) []*Delivery {
+func (oc *Outcomes) runningDeliveries(t Token) []*Delivery {
 	if t.IsFrame() {
-		if t != token.ForFrame(uint64(t.Key), oc.Ledger.WorkerEpoch()) {
+		if t != frameToken(uint64(t.Key), oc.Ledger.WorkerEpoch()) {
 			return nil
 		}
 		return collectIf(oc.Tracker.running(), func(d *Delivery) bool { return d.frame == uint64(t.Key) && d.stage == stageRunning })

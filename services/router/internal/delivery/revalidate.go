@@ -7,7 +7,6 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
-	"github.com/waybill-mq/waybill/services/router/internal/token"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
@@ -87,6 +86,6 @@ func (rv *Revalidator) assignmentOf(w *workers.Worker, text string) assignment {
 // isOnlyCopy reports whether a previous shard owner may have delivered t from a
 // broker that stores no messages. Such a message is never redelivered, so
 // revoking the delivery would lose it.
-func (rv *Revalidator) isOnlyCopy(w *workers.Worker, t token.Token) bool {
+func (rv *Revalidator) isOnlyCopy(w *workers.Worker, t Token) bool {
 	return rv.Stores.IsFromPreviousOwner(t.Key) && rv.Consumers.ConsumesEphemeral(w)
 }

@@ -8,7 +8,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
-	"github.com/waybill-mq/waybill/services/router/internal/token"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
@@ -54,7 +53,7 @@ func (tr *Tracker) handleDeadline(d *Delivery) {
 }
 
 // confirmTimeout records that the worker has reported the timeout of the delivery t, in case t is already overdue.
-func (tr *Tracker) confirmTimeout(t token.Token) {
+func (tr *Tracker) confirmTimeout(t Token) {
 	for _, d := range tr.overdue {
 		if d.token == t {
 			d.isUnconfirmed = false

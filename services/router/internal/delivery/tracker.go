@@ -14,7 +14,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
-	"github.com/waybill-mq/waybill/services/router/internal/token"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
@@ -23,6 +23,8 @@ const maxIdleDeadlineLists = 16
 
 // Ledger is the part of ledger.Ledger that this package uses.
 type Ledger interface {
+	stores.Metadata
+	Metadata(key string) []byte
 	WorkerEpoch() uint64
 	SetSettledBy(e *ledger.Entry, worker *ledger.Worker, took time.Duration)
 }
@@ -38,13 +40,13 @@ type Tracker struct {
 	// OnFailed receives each delivery that ends without an acknowledgement.
 	OnFailed func(d *Delivery)
 
-	signer    token.Signer
+	signer    tokenSigner
 	deadlines map[int64]*deadlineList // running deliveries by timeout
 	// overdue holds FIFO deliveries that have timed out but may still be running; see markOverdue.
 	overdue         []*Delivery
 	nextOverduePoll int64
 	stallDetector   stallDetector
-	requeueCounts   map[ledger.Key]map[uint32]requeueCount // by entry and token.WorkerHash
+	requeueCounts   map[ledger.Key]map[uint32]requeueCount // by entry and workerHash
 	holds           holdTable
 	losses          uncountedLosses
 	freeDeliveries  freeList[Delivery]
@@ -60,14 +62,14 @@ type requeueCount struct {
 
 // Open prepares the tracker for use. secret signs the delivery tokens.
 func (tr *Tracker) Open(secret [16]byte) {
-	tr.signer = token.NewSigner(secret)
+	tr.signer = newTokenSigner(secret)
 	tr.deadlines, tr.requeueCounts = make(map[int64]*deadlineList), make(map[ledger.Key]map[uint32]requeueCount)
 }
 
 // start records a delivery of e to c and starts its timeout.
 func (tr *Tracker) start(e *broker.Entry, q *queue.Queue, c *queue.Consumer) *Delivery {
 	d := tr.newDelivery(e, q)
-	d.Consumer, d.Started, d.token = c, tr.Clock.Now, tokenFor(e, token.WorkerHash(c.Worker.ID))
+	d.Consumer, d.Started, d.token = c, tr.Clock.Now, tokenFor(e, workerHash(c.Worker.ID))
 	d.token.Requeues = tr.requeueCounts[e.Key][d.token.Worker].all + q.Refusals().CountOf(e)
 	d.isPrefetched, d.exceedsWorker = c.Occupy(e), c.Worker.IsFull()
 	c.Worker.InFlight.Add(1)
@@ -106,17 +108,17 @@ func (tr *Tracker) HoldUntilRecorded(e *broker.Entry) {
 	tr.unrecorded.Add(1)
 }
 
-// tokenFor returns the token of a delivery of e to the worker with the given token.WorkerHash.
-func tokenFor(e *broker.Entry, worker uint32) token.Token {
-	return token.Token{
-		Key: e.Key, Message: token.MessageHash(e), Generation: e.Generation, Attempt: e.Attempt, Worker: worker,
+// tokenFor returns the token of a delivery of e to the worker with the given workerHash.
+func tokenFor(e *broker.Entry, worker uint32) Token {
+	return Token{
+		Key: e.Key, Message: messageHash(e), Generation: e.Generation, Attempt: e.Attempt, Worker: worker,
 		Redelivery: e.Failures().WorkerLost + e.Failures().Incomplete + uint16(e.Failures().Snoozes), // wraps around only after hours
 	}
 }
 
 // isCurrent reports whether t identifies e's delivery. If e is not in flight, the shard's previous owner
 // may have sent it to any worker.
-func isCurrent(t token.Token, e *broker.Entry) bool {
+func isCurrent(t Token, e *broker.Entry) bool {
 	if d, inFlight := DeliveryOf(e); inFlight {
 		return t == d.token
 	}
@@ -124,7 +126,7 @@ func isCurrent(t token.Token, e *broker.Entry) bool {
 }
 
 // isSameAttempt reports whether t identifies a delivery of e in its logged state, to any worker.
-func isSameAttempt(t token.Token, e *broker.Entry) bool {
+func isSameAttempt(t Token, e *broker.Entry) bool {
 	t.Requeues = 0
 	return t == tokenFor(e, t.Worker)
 }

@@ -2,6 +2,7 @@ package queue
 
 import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
@@ -35,7 +36,7 @@ type Tracker interface {
 	Requeues(e *broker.Entry) int
 }
 
-// Expirer removes the entries that have not started in time. *expiry.Expirer implements it.
+// Expirer removes the entries that have not started in time. *delivery.Expirer implements it.
 type Expirer interface {
 	// Expiry returns when e expires unless it starts, in Unix nanoseconds, or 0 if it cannot expire.
 	Expiry(e *broker.Entry) int64
@@ -57,6 +58,8 @@ type Blocks interface {
 	ApplyToQueue(q *Queue)
 	// RemoveAll resumes all blocked groups of a queue.
 	RemoveAll(queue string)
+	// BlockerOf returns the dead letter that blocks the group of e.
+	BlockerOf(e *broker.Entry) (id protocol.MessageID, found bool)
 	// IsBlocker reports whether e is the dead letter that blocks its group.
 	IsBlocker(e *broker.Entry) bool
 }

@@ -20,8 +20,8 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/execution"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/followup"
 	"github.com/waybill-mq/waybill/services/router/internal/ingress/publish"
-	"github.com/waybill-mq/waybill/services/router/internal/once"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/staging"
 	"github.com/waybill-mq/waybill/services/router/internal/staging/limits"
 )
 
@@ -53,7 +53,7 @@ func (sh *shard) wireExecutions() {
 		Services:  execution.Services{Conn: sh.env.Conn, DepthSlots: sh.env.DepthSlots, ShardName: sh.handle.name, Targets: sh.env.HandoverTargets},
 		Parser:    sh.env.Parser, Quota: sh.env,
 	}
-	sh.onceKeys = once.Index{Ledger: sh.ledger, Reader: &sh.reader}
+	sh.onceKeys = staging.OnceKeys{Ledger: sh.ledger, Reader: &sh.reader}
 	sh.emitter = followup.Emitter{
 		Clock: &sh.clock, Ledger: sh.ledger, Queues: &sh.queues, Stager: &sh.stager, Executions: &sh.executions, Joins: &sh.joins,
 		Shards: sh.env.Leases.Total(), Pressure: &sh.pressure, Parser: sh.env.Parser,

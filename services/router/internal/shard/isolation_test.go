@@ -114,7 +114,7 @@ func TestControls_TakeStepsOnlyForOwnQueue(t *testing.T) {
 	const large = "/queue/other/r"
 	others, own := f.fill(large, largeBacklog), f.fill(orders, 100)
 	c, steps := f.Controls(), 0
-	c.Canceler.Handle = stepCounter{f.Handle, &steps} // all controls share it
+	c.Peeker.Caller = stepCounter{f.Handle, &steps} // all controls share it
 	for _, tc := range []struct {
 		step control.CancelStep
 		want int

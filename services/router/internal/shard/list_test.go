@@ -34,7 +34,7 @@ func TestPeek_PagesThroughReplayedBacklogInShortSteps(t *testing.T) {
 
 	peeker, base, steps := f.Controls().Peeker, *f.Controls().Peeker.Shard, 0
 	peeker.Shard = &base
-	base.Handle = stepCounter{f.Handle, &steps}
+	base.Caller = stepCounter{f.Handle, &steps}
 	var got []string
 	pages := 0
 	for step := (control.PeekStep{PeekRequest: wire.PeekRequest{Queue: queue, Limit: 2}, Function: "f0", Brief: true}); pages == 0 || step.After != (control.ReadyCursor{}); pages++ {

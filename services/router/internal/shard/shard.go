@@ -21,9 +21,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/execution/followup"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/item"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/join"
-	"github.com/waybill-mq/waybill/services/router/internal/expiry"
 	"github.com/waybill-mq/waybill/services/router/internal/failure"
-	"github.com/waybill-mq/waybill/services/router/internal/once"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/queue/routerate"
 	"github.com/waybill-mq/waybill/services/router/internal/remote/loss"
@@ -36,7 +34,6 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/staging"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 	"github.com/waybill-mq/waybill/services/router/internal/topic"
-	"github.com/waybill-mq/waybill/services/router/internal/unique"
 )
 
 // shard owns one ledger and connects the components that serve its queues. It runs on the ledger's
@@ -51,7 +48,7 @@ type shard struct {
 	emitter      followup.Emitter
 	pressure     backpressure.Controller
 	joins        join.Table
-	onceKeys     once.Index
+	onceKeys     staging.OnceKeys
 	items        item.Table
 	outbox       outbox.Outbox
 	losses       loss.Detector
@@ -65,7 +62,7 @@ type shard struct {
 	consumers queue.Consumers
 	jobs      queue.JobRouter
 	selector  queue.Selector
-	keys      unique.Index
+	keys      staging.UniqueKeys
 	issuer    routerate.Issuer
 
 	tracker     delivery.Tracker
@@ -75,7 +72,7 @@ type shard struct {
 	recovery    delivery.Recovery
 	quarantine  delivery.Quarantine
 	revalidator delivery.Revalidator
-	expirer     expiry.Expirer
+	expirer     delivery.Expirer
 
 	decider     failure.Decider
 	actions     failure.Actions

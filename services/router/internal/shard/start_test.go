@@ -16,8 +16,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/internal/ingress/publish"
-	"github.com/waybill-mq/waybill/services/router/internal/once"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/shardtest"
+	"github.com/waybill-mq/waybill/services/router/internal/staging"
 )
 
 // ParseStart uses the payload of each message as its once key.
@@ -145,8 +145,8 @@ func TestOnceKey_OutlastsDedupWindowAndChargesUser(t *testing.T) {
 		e := sh.ledger.RecordsOf(runID, ledger.RecordOnce)[0]
 		shardtest.Equal(t, "owner", e.Publisher(), message.PublisherHash("alice"))
 		meta := message.Meta{Queue: orders, RecordKind: uint8(ledger.RecordOnce), Owner: e.Publisher()}
-		if size, err := sh.ledger.CheckAccept(&message.Message{ID: e.ID, Body: e.ID[:]}, []message.Meta{meta}, nil); err != nil || size > once.Size(orders) {
-			t.Errorf("got a record of %d bytes and %v, want at most %d", size, err, once.Size(orders))
+		if size, err := sh.ledger.CheckAccept(&message.Message{ID: e.ID, Body: e.ID[:]}, []message.Meta{meta}, nil); err != nil || size > staging.OnceKeySize(orders) {
+			t.Errorf("got a record of %d bytes and %v, want at most %d", size, err, staging.OnceKeySize(orders))
 		}
 	})
 }

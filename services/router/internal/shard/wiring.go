@@ -11,7 +11,6 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/admin/inspect"
 	"github.com/waybill-mq/waybill/services/router/internal/admin/stall"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
-	"github.com/waybill-mq/waybill/services/router/internal/expiry"
 	"github.com/waybill-mq/waybill/services/router/internal/failure"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
@@ -22,7 +21,6 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/staging"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 	"github.com/waybill-mq/waybill/services/router/internal/topic"
-	"github.com/waybill-mq/waybill/services/router/internal/unique"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
@@ -56,7 +54,7 @@ func (sh *shard) wireQueues() {
 		Blocks: &sh.blocks, Demand: &sh.demand, Segments: &sh.segments, Tail: &sh.appender,
 	}
 	sh.backlog = queue.Backlog{Clock: &sh.clock, Tracer: sh.env.Tracer, Stores: &sh.stores, Queues: &sh.queues}
-	sh.keys = unique.Index{
+	sh.keys = staging.UniqueKeys{
 		Ledger: sh.ledger, Blocks: &sh.blocks, Expirer: &sh.expirer, Queues: &sh.queues, Backlog: &sh.backlog,
 		Discard: sh.discardReplaced, Mover: &sh.mover,
 	}
@@ -97,7 +95,7 @@ func (sh *shard) wireDelivery() {
 		Loader: sh.ledger, Tail: &sh.appender,
 	}
 	sh.quarantine = delivery.Quarantine{Clock: &sh.clock, Log: sh.env.Log, Instance: sh.env.Instance, Queues: &sh.queues, Conn: sh.env.Conn}
-	sh.expirer = expiry.Expirer{
+	sh.expirer = delivery.Expirer{
 		ShardName: sh.handle.name, Clock: &sh.clock, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues,
 		Backlog: &sh.backlog, Tracker: &sh.tracker,
 	}

@@ -11,7 +11,6 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/ingress/publish"
-	"github.com/waybill-mq/waybill/services/router/internal/once"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
@@ -135,7 +134,7 @@ func (st *Stager) checkAtomic(p *Publication) (size int, err error) {
 		size, err = check(p.currentStore, out)
 	}
 	if p.OnceKey != "" {
-		size += once.Size(q.Name)
+		size += OnceKeySize(q.Name)
 	}
 	return size, err
 }

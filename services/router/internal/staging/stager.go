@@ -7,20 +7,19 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/shard/lease"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/filter"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/ingress/publish"
-	"github.com/waybill-mq/waybill/services/router/internal/once"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/remote/migrate"
 	"github.com/waybill-mq/waybill/services/router/internal/remote/outbox"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 	"github.com/waybill-mq/waybill/services/router/internal/topic"
-	"github.com/waybill-mq/waybill/services/router/internal/unique"
 )
 
 // Publication is the state of one publish from its submission until it is stored or refused.
@@ -46,6 +45,8 @@ type Ledger interface {
 	Live() (messages, bytes int64)
 	RetainedBytes() int64
 	MaxPayload() int
+	Meta(e *ledger.Entry) message.Meta
+	SetReplacedBy(e *ledger.Entry, successor protocol.MessageID)
 	Queue(name string) *ledger.Queue
 	AccountUsage(owner uint32, now int64) wire.Usage
 	CheckDedupShare(owner uint32) error
@@ -93,8 +94,8 @@ type Stager struct {
 	Jobs       *queue.JobRouter
 	Bindings   *topic.Bindings
 	Segments   *migrate.Segments
-	Keys       *unique.Index
-	Once       *once.Index
+	Keys       *UniqueKeys
+	Once       *OnceKeys
 	Outbox     *outbox.Outbox
 	Executions Executions
 	Admission  *Admission

@@ -9,12 +9,11 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/shardtest"
 	"github.com/waybill-mq/waybill/services/router/internal/staging/limits"
-	"github.com/waybill-mq/waybill/services/router/internal/unique"
 )
 
 func (f *fixture) submitKeyed(id byte) *Publication {
 	if f.stager.Keys == nil {
-		f.stager.Keys = &unique.Index{Backlog: new(queue.Backlog)}
+		f.stager.Keys = &UniqueKeys{Backlog: new(queue.Backlog)}
 		f.stager.Keys.Open()
 	}
 	p := &Publication{Request: publish.Request{

@@ -251,7 +251,7 @@ func TestObserver_DoesNotAllocateForHealthyQueues(t *testing.T) {
 }
 
 func TestCauses_HaveRunbookSections(t *testing.T) {
-	page, err := os.ReadFile("../../../../docs/how-to/stalled-queues.md")
+	page, err := os.ReadFile("../../../../../docs/how-to/stalled-queues.md")
 	if err != nil {
 		t.Fatal(err)
 	}

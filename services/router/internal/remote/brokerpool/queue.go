@@ -66,3 +66,6 @@ func QueryDepths(ctx context.Context, queues []Queue, add func(rq *Queue, d driv
 		return add(&rq, d, err)
 	})
 }
+
+// StoresNoMessages reports whether rq is on a pub/sub broker.
+func StoresNoMessages(rq Queue) bool { return rq.Capabilities().TopicsOnly }

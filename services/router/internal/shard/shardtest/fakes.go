@@ -239,6 +239,9 @@ func (*Blocks) ApplyToQueue(*queue.Queue) {}
 // RemoveAll does nothing.
 func (*Blocks) RemoveAll(string) {}
 
+// BlockerOf finds no blocker.
+func (*Blocks) BlockerOf(*broker.Entry) (id protocol.MessageID, found bool) { return id, false }
+
 // IsBlocker returns false.
 func (*Blocks) IsBlocker(*broker.Entry) bool { return false }
 

@@ -185,3 +185,9 @@ func (*Ledger) MaxPayload() int { return 1 << 30 }
 
 // Load does nothing.
 func (*Ledger) Load(...*ledger.Entry) {}
+
+// Meta returns no delivery state.
+func (*Ledger) Meta(*ledger.Entry) message.Meta { return message.Meta{} }
+
+// SetReplacedBy does nothing.
+func (*Ledger) SetReplacedBy(*ledger.Entry, protocol.MessageID) {}

@@ -1,4 +1,4 @@
-package expiry
+package delivery
 
 import (
 	"testing"
@@ -7,7 +7,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/internal/delivery"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/shardtest"
@@ -15,44 +14,44 @@ import (
 
 const name = "/queue/e/r"
 
-type fixture struct {
+type expiryFixture struct {
 	*shardtest.Fixture
 	expirer Expirer
 }
 
-func newFixture(t *testing.T) *fixture {
+func newExpiryFixture(t *testing.T) *expiryFixture {
 	t.Helper()
-	f := &fixture{Fixture: shardtest.New(t)}
+	f := &expiryFixture{Fixture: shardtest.New(t)}
 	f.expirer = Expirer{
-		Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Backlog: &f.Backlog, Tracker: &delivery.Tracker{},
+		Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Backlog: &f.Backlog, Tracker: &Tracker{},
 	}
 	return f
 }
 
 // track stores a message that expires after ttl. Its entry has not joined its queue.
-func (f *fixture) track(s *shardtest.Store, body string, ttl time.Duration) *broker.Entry {
+func (f *expiryFixture) track(s *shardtest.Store, body string, ttl time.Duration) *broker.Entry {
 	e := f.NewEntry(s, name, 0, body)
 	s.Messages[e].SetExpiry(time.Unix(0, f.Clock.Wall).Add(ttl))
 	f.expirer.Track(e)
 	return e
 }
 
-func (f *fixture) publish(body string, ttl time.Duration) *broker.Entry {
+func (f *expiryFixture) publish(body string, ttl time.Duration) *broker.Entry {
 	e := f.track(f.Builtin, body, ttl)
 	f.Queues.Of(e).Add(e)
 	return e
 }
 
 // expiredAfter advances the clock, runs the expirer and returns the total of expired messages.
-func (f *fixture) expiredAfter(d time.Duration) uint64 {
+func (f *expiryFixture) expiredAfter(d time.Duration) uint64 {
 	f.Advance(d)
 	f.expirer.Tick()
 	return f.Count(name, ledger.ExpiredUnstarted)
 }
 
-func TestTick_RemovesOnlyUnstartedMessages(t *testing.T) {
+func TestExpirer_RemovesOnlyUnstartedMessages(t *testing.T) {
 	t.Parallel()
-	f := newFixture(t)
+	f := newExpiryFixture(t)
 	f.publish("expired", time.Minute)
 	f.publish("failed", time.Minute).Attempt = 2
 	f.publish("lost", time.Minute).SetFailures(&broker.Meta{WorkerLost: 1})
@@ -65,9 +64,9 @@ func TestTick_RemovesOnlyUnstartedMessages(t *testing.T) {
 	shardtest.Equal(t, "deliveries", f.Deliveries(), "failed>w lost>w redriven>w later>w")
 }
 
-func TestTick_WaitsForRecoveryAndHolds(t *testing.T) {
+func TestExpirer_WaitsForRecoveryAndHolds(t *testing.T) {
 	t.Parallel()
-	f := newFixture(t)
+	f := newExpiryFixture(t)
 	e := f.track(f.Builtin, "a", time.Second)
 	q := f.Queues.Of(e)
 	q.HoldForRecovery(e)
@@ -83,7 +82,7 @@ func TestTick_WaitsForRecoveryAndHolds(t *testing.T) {
 // In an overloaded group, the next message expires before the removal of the previous one is committed.
 func TestExpirer_AdvancesFIFOGroupBeforeCommit(t *testing.T) {
 	t.Parallel()
-	f := newFixture(t)
+	f := newExpiryFixture(t)
 	f.Subscribe("w", shardtest.FIFO(name, ""))
 	swept := f.publish("swept", time.Second)
 	skipped := f.publish("skipped", 2*time.Second)
@@ -108,7 +107,7 @@ func TestExpirer_AdvancesFIFOGroupBeforeCommit(t *testing.T) {
 
 func TestDiscardIfExpired_CoversWhatTheSweepHasNotReached(t *testing.T) {
 	t.Parallel()
-	f := newFixture(t)
+	f := newExpiryFixture(t)
 	f.publish("kept", time.Hour)
 	for range 2 * maxPerSweep {
 		f.publish("expired", time.Second)
@@ -127,7 +126,7 @@ func TestDiscardIfExpired_CoversWhatTheSweepHasNotReached(t *testing.T) {
 
 func TestTrack_DropsTimersOfSettledMessages(t *testing.T) {
 	t.Parallel()
-	f := newFixture(t)
+	f := newExpiryFixture(t)
 	for range 3 * minPruneSize {
 		f.Builtin.Settle(f.track(f.Builtin, "a", time.Hour), ledger.Acknowledged)
 	}
@@ -138,7 +137,7 @@ func TestTrack_DropsTimersOfSettledMessages(t *testing.T) {
 
 func TestHistories_KeepTheLatestRemoteMessages(t *testing.T) {
 	t.Parallel()
-	f := newFixture(t)
+	f := newExpiryFixture(t)
 	b := shardtest.NewBroker("b")
 	f.UseBroker(b)
 	entries := make([]*broker.Entry, historySlots+1)
@@ -157,7 +156,7 @@ func TestHistories_KeepTheLatestRemoteMessages(t *testing.T) {
 
 func TestExpiry_EndsWithFirstAttempt(t *testing.T) {
 	t.Parallel()
-	f := newFixture(t)
+	f := newExpiryFixture(t)
 	e := f.publish("m", time.Minute)
 	shardtest.Equal(t, "expiry", f.expirer.Expiry(e), f.Clock.Wall+int64(time.Minute))
 	e.Attempt = 2

@@ -1,5 +1,4 @@
-// Package token signs and verifies the tokens that identify deliveries.
-package token
+package delivery
 
 import (
 	"encoding/base64"
@@ -15,13 +14,13 @@ import (
 // worker, so every owner of the shard recognizes it, and an outcome remains valid after a failover.
 type Token struct {
 	Key ledger.Key
-	// Message is the MessageHash. A log that has lost its end assigns the same keys to other messages.
+	// Message is the messageHash. A log that has lost its end assigns the same keys to other messages.
 	Message             uint64
 	Generation, Attempt uint32
 	// Redelivery counts the lost workers, incomplete outcomes and snoozes of the message. Without it, a worker
 	// would treat a redelivery as a duplicate of one that it has finished.
 	Redelivery uint16
-	// Worker is the WorkerHash. It distinguishes the deliveries of a message that was requeued, which the
+	// Worker is the workerHash. It distinguishes the deliveries of a message that was requeued, which the
 	// log does not record.
 	Worker uint32
 	// Requeues counts how often that worker has requeued the message, and how often any has refused it, so that the worker
@@ -29,32 +28,32 @@ type Token struct {
 	Requeues uint16
 }
 
-// MessageHash identifies one queue's copy of a message.
-func MessageHash(e *ledger.Entry) uint64 {
+// messageHash identifies one queue's copy of a message.
+func messageHash(e *ledger.Entry) uint64 {
 	return xxhash.Sum64(e.ID[:]) ^ xxhash.Sum64String(e.Queue.Name)
 }
 
-// WorkerHash identifies the worker with the given id.
-func WorkerHash(id string) uint32 { return uint32(xxhash.Sum64String(id)) }
+// workerHash identifies the worker with the given id.
+func workerHash(id string) uint32 { return uint32(xxhash.Sum64String(id)) }
 
 const (
 	tokenBodySize = 8 + 4 + 4 + 2 + 8 + 4 + 2
 	tokenSize     = tokenBodySize + 8 // including the signature
 )
 
-// Signer signs tokens with the shard's secret, so that a client cannot forge the outcome of a
+// tokenSigner signs tokens with the shard's secret, so that a client cannot forge the outcome of a
 // delivery that it did not receive.
-type Signer struct{ k0, k1 uint64 }
+type tokenSigner struct{ k0, k1 uint64 }
 
-// NewSigner returns a signer that uses secret as its key.
-func NewSigner(secret [16]byte) Signer {
-	return Signer{binary.LittleEndian.Uint64(secret[:8]), binary.LittleEndian.Uint64(secret[8:])}
+// newTokenSigner returns a signer that uses secret as its key.
+func newTokenSigner(secret [16]byte) tokenSigner {
+	return tokenSigner{binary.LittleEndian.Uint64(secret[:8]), binary.LittleEndian.Uint64(secret[8:])}
 }
 
-// ForFrame returns the token of a frame, which is a batch of deliveries in one NATS message. Its
+// frameToken returns the token of a frame, which is a batch of deliveries in one NATS message. Its
 // attempt is 0, which no delivery token has. The epoch distinguishes it from the frames of the
 // shard's previous owners.
-func ForFrame(number, epoch uint64) Token {
+func frameToken(number, epoch uint64) Token {
 	return Token{Key: ledger.Key(number), Generation: uint32(epoch)}
 }
 
@@ -62,7 +61,7 @@ func ForFrame(number, epoch uint64) Token {
 func (t Token) IsFrame() bool { return t.Attempt == 0 }
 
 // Append appends the signed encoding of t, which is a valid NATS subject token.
-func (s Signer) Append(to []byte, t Token) []byte {
+func (s tokenSigner) Append(to []byte, t Token) []byte {
 	var b [tokenSize]byte
 	binary.BigEndian.PutUint64(b[:], uint64(t.Key))
 	binary.BigEndian.PutUint32(b[8:], t.Generation)
@@ -76,7 +75,7 @@ func (s Signer) Append(to []byte, t Token) []byte {
 }
 
 // Verify decodes a token and reports whether it has this shard's signature.
-func (s Signer) Verify(text string) (Token, bool) {
+func (s tokenSigner) Verify(text string) (Token, bool) {
 	var b [tokenSize]byte
 	if len(text) != base64.RawURLEncoding.EncodedLen(tokenSize) {
 		return Token{}, false

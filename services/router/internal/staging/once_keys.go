@@ -1,8 +1,4 @@
-// Package once keeps the once keys of a shard's executions.
-//
-// A key is a ledger record that is committed with the first message that has it, and deleted with its execution. Only a
-// 128-bit hash of the key and its queue is stored.
-package once
+package staging
 
 import (
 	"crypto/sha256"
@@ -13,13 +9,16 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// recordOverhead is the most that a key takes in a commit, apart from the name of its queue.
-const recordOverhead = 80
+// onceKeyOverhead is the most that a key takes in a commit, apart from the name of its queue.
+const onceKeyOverhead = 80
 
-var errDeleted = protocol.Errorf(protocol.CodeExecutionClosed, "the execution has ended and accepts no messages: use another execution id")
+var errOnceKeyDeleted = protocol.Errorf(protocol.CodeExecutionClosed, "the execution has ended and accepts no messages: use another execution id")
 
-// Index holds the staged and committed keys. It must be used on the shard's goroutine.
-type Index struct {
+// OnceKeys holds the staged and committed once keys of a shard's executions. It must be used on the shard's goroutine.
+//
+// A key is a ledger record that is committed with the first message that has it, and deleted with its execution. Only a
+// 128-bit hash of the key and its queue is stored.
+type OnceKeys struct {
 	Ledger *ledger.Ledger
 	Reader *shardhost.Reader
 
@@ -28,17 +27,17 @@ type Index struct {
 	records map[string]map[protocol.MessageID]ledger.Key
 }
 
-// hash returns the id of a key's record. It is stored, so it must not change.
-func hash(queueName, key string) protocol.MessageID {
+// onceKeyHash returns the id of a key's record. It is stored, so it must not change.
+func onceKeyHash(queueName, key string) protocol.MessageID {
 	sum := sha256.Sum256([]byte(queueName + "\x00" + key))
 	return protocol.MessageID(sum[:16])
 }
 
-// Size returns the bytes that a key of the queue adds to a commit.
-func Size(queueName string) int { return recordOverhead + len(queueName) }
+// OnceKeySize returns the bytes that a key of the queue adds to a commit.
+func OnceKeySize(queueName string) int { return onceKeyOverhead + len(queueName) }
 
 // Open indexes the keys that the ledger holds.
-func (x *Index) Open() {
+func (x *OnceKeys) Open() {
 	x.records = make(map[string]map[protocol.MessageID]ledger.Key)
 	for e := range x.Ledger.Records() {
 		if e.RecordKind() == ledger.RecordOnce {
@@ -47,7 +46,7 @@ func (x *Index) Open() {
 	}
 }
 
-func (x *Index) set(queueName string, id protocol.MessageID, record ledger.Key) {
+func (x *OnceKeys) set(queueName string, id protocol.MessageID, record ledger.Key) {
 	if x.records[queueName] == nil {
 		x.records[queueName] = make(map[protocol.MessageID]ledger.Key)
 	}
@@ -55,7 +54,7 @@ func (x *Index) set(queueName string, id protocol.MessageID, record ledger.Key) 
 }
 
 // Committed must be called for each commit of a record or of its deletion.
-func (x *Index) Committed(c *ledger.Commit) {
+func (x *OnceKeys) Committed(c *ledger.Commit) {
 	switch e := c.Entries[0]; {
 	case e.RecordKind() != ledger.RecordOnce:
 	case c.Kind == ledger.KindAccept:
@@ -66,18 +65,18 @@ func (x *Index) Committed(c *ledger.Commit) {
 }
 
 // Has reports whether a queue has had a message with the key.
-func (x *Index) Has(queueName, key string) bool {
-	_, ok := x.records[queueName][hash(queueName, key)]
+func (x *OnceKeys) Has(queueName, key string) bool {
+	_, ok := x.records[queueName][onceKeyHash(queueName, key)]
 	return ok
 }
 
 // Add calls store, which stages size bytes for m. If that succeeds, it stages m's new key in the same commit. Check must
 // have succeeded.
-func (x *Index) Add(queueName, key string, m *message.Message, size int, store func() error) (err error) {
+func (x *OnceKeys) Add(queueName, key string, m *message.Message, size int, store func() error) (err error) {
 	holder := m.ID // a slice of m would keep its body in memory
-	content := &message.Message{ID: hash(queueName, key), Body: holder[:]}
+	content := &message.Message{ID: onceKeyHash(queueName, key), Body: holder[:]}
 	record := ledger.Record{Kind: ledger.RecordOnce, Queue: queueName, Owner: m.Account()}
-	x.Ledger.Atomically(size+Size(queueName), func() {
+	x.Ledger.Atomically(size+OnceKeySize(queueName), func() {
 		if err = store(); err == nil {
 			err = x.Ledger.StoreRecord(record, content)
 		}
@@ -89,18 +88,18 @@ func (x *Index) Add(queueName, key string, m *message.Message, size int, store f
 }
 
 // LoadHolder reads the id of the message that was stored with a committed key, and passes it to done.
-func (x *Index) LoadHolder(queueName, key string, done func(protocol.MessageID, error)) {
+func (x *OnceKeys) LoadHolder(queueName, key string, done func(protocol.MessageID, error)) {
 	var holder protocol.MessageID
-	record, ok := x.records[queueName][hash(queueName, key)]
+	record, ok := x.records[queueName][onceKeyHash(queueName, key)]
 	if !ok {
-		done(holder, errDeleted)
+		done(holder, errOnceKeyDeleted)
 		return
 	}
 	x.Reader.Load(x.Ledger, []*ledger.Entry{x.Ledger.Record(record)}, func(_ int, _ *ledger.Entry, m *message.Message, _ message.Meta, err error) {
 		if m != nil {
 			copy(holder[:], m.Body)
 		} else if err == nil {
-			err = errDeleted
+			err = errOnceKeyDeleted
 		}
 		done(holder, err)
 	}, func() {})

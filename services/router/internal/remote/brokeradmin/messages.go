@@ -1,5 +1,5 @@
-// Package admin serves the operator and registry requests that span shards or query remote brokers.
-package admin
+// Package brokeradmin serves the operators' requests for the dead letters and delayed messages inside remote brokers.
+package brokeradmin
 
 import (
 	"cmp"
@@ -74,8 +74,6 @@ type Messages struct {
 	// Tracer is nil if tracing is disabled.
 	Tracer *tracing.Tracer
 }
-
-func anyQueue(string) bool { return true }
 
 // unreachableBrokers maps the ids of brokers that could not be queried to their error messages.
 // Replies include them so that a partial result is not mistaken for an empty one.

@@ -1,13 +1,10 @@
-// Package expiry discards the messages of a shard whose first attempt has not started by their expiry
-// (docs/decisions/0038-backoff-and-expiry.md).
-package expiry
+package delivery
 
 import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/internal/delivery"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
@@ -23,15 +20,9 @@ const (
 	minPruneSize = 1024
 )
 
-// Ledger is the part of ledger.Ledger that this package uses.
-type Ledger interface {
-	stores.Metadata
-	Metadata(key string) []byte
-	SetSettledBy(e *ledger.Entry, worker *ledger.Worker, took time.Duration)
-}
-
 // Expirer removes expired entries (stored messages) from their queues, and keeps them from being delivered
 // until then. It stores no timers, because a shard's new owner tracks every entry again.
+// See docs/decisions/0038-backoff-and-expiry.md.
 type Expirer struct {
 	ShardName string
 	Clock     *clock.Tick
@@ -39,9 +30,9 @@ type Expirer struct {
 	Stores    *stores.Set
 	Queues    *queue.Table
 	Backlog   *queue.Backlog
-	Tracker   *delivery.Tracker
+	Tracker   *Tracker
 
-	timers      clock.Timers[timer] // has a timer for each unstarted entry with an expiry, and for some former ones
+	timers      clock.Timers[expiryTimer] // has a expiryTimer for each unstarted entry with an expiry, and for some former ones
 	pruneSize   int
 	nextSweep   int64 // a clock.Clock value
 	nextHistory int   // see storeHistory
@@ -54,10 +45,10 @@ func (x *Expirer) Track(e *broker.Entry) {
 		return
 	}
 	if len(x.timers) >= max(x.pruneSize, minPruneSize) { // most messages are settled long before their expiry
-		x.timers.RemoveFunc(func(t timer) bool { return x.Stores.Entry(t.key) == nil })
+		x.timers.RemoveFunc(func(t expiryTimer) bool { return x.Stores.Entry(t.key) == nil })
 		x.pruneSize = 2 * len(x.timers)
 	}
-	x.timers.Add(timer{at: at, key: e.Key})
+	x.timers.Add(expiryTimer{at: at, key: e.Key})
 }
 
 // hasStarted reports whether e had a delivery that has ended, or was redriven. Refusals do not count.
@@ -112,7 +103,7 @@ func (x *Expirer) Tick() {
 			x.Backlog.Unlink(e)
 			x.discard(e)
 		default:
-			x.timers.Add(timer{at: max(e.Due, x.Clock.Wall+int64(recheckInterval)), key: key})
+			x.timers.Add(expiryTimer{at: max(e.Due, x.Clock.Wall+int64(recheckInterval)), key: key})
 		}
 	}
 }
@@ -155,13 +146,13 @@ func (x *Expirer) NextDeadline() int64 {
 	return max(x.nextSweep, x.Clock.Now+x.timers[0].at-x.Clock.Wall)
 }
 
-// timer refers to its entry by key, so that it does not keep a settled entry in memory.
-type timer struct {
+// expiryTimer refers to its entry by key, so that it does not keep a settled entry in memory.
+type expiryTimer struct {
 	at  int64 // Unix nanoseconds
 	key ledger.Key
 }
 
 // Before orders timers by time and then by key.
-func (t timer) Before(other timer) bool {
+func (t expiryTimer) Before(other expiryTimer) bool {
 	return t.at < other.at || t.at == other.at && t.key < other.key
 }

@@ -1,4 +1,4 @@
-package admin
+package brokeradmin
 
 import (
 	"context"
@@ -21,12 +21,9 @@ func (a *Messages) visitStoring(ctx context.Context, queue, topic, execution str
 		return nil, err
 	}
 	unreachable := pendingBrokers(a.Brokers.Current())
-	err = unreachable.visit(slices.DeleteFunc(queues, storesNoMessages), f)
+	err = unreachable.visit(slices.DeleteFunc(queues, brokerpool.StoresNoMessages), f)
 	return unreachable.messages(), err
 }
-
-// storesNoMessages reports whether rq is on a pub/sub broker.
-func storesNoMessages(rq brokerpool.Queue) bool { return rq.Capabilities().TopicsOnly }
 
 // CountDelayed counts the selected delayed messages inside remote brokers.
 func (a *Messages) CountDelayed(ctx context.Context, q wire.QueuesRequest) (reply wire.BrokerDelayedReply, err error) {

@@ -1,4 +1,4 @@
-package token
+package delivery
 
 import (
 	"slices"
@@ -19,20 +19,20 @@ func TestToken_RoundTrip(t *testing.T) {
 			Attempt:    rapid.Uint32().Draw(t, "attempt"),
 			Redelivery: rapid.Uint16().Draw(t, "turn"),
 		}
-		text := string(NewSigner(secret).Append(nil, want))
-		got, ok := NewSigner(secret).Verify(text)
+		text := string(newTokenSigner(secret).Append(nil, want))
+		got, ok := newTokenSigner(secret).Verify(text)
 		if !ok || got != want {
 			t.Fatalf("round trip of %v: got %v, ok %v", want, got, ok)
 		}
 		secret[rapid.IntRange(0, 15).Draw(t, "byte")] ^= 1
-		if _, ok := NewSigner(secret).Verify(text); ok {
+		if _, ok := newTokenSigner(secret).Verify(text); ok {
 			t.Fatal("token was accepted with a different secret")
 		}
 	})
 }
 
 func FuzzTokenVerify(f *testing.F) {
-	s := NewSigner([16]byte{1, 2, 3})
+	s := newTokenSigner([16]byte{1, 2, 3})
 	f.Add(string(s.Append(nil, Token{Key: 1, Attempt: 1})))
 	f.Add("")
 	f.Add("AAAA.AAAA")
@@ -45,7 +45,7 @@ func FuzzTokenVerify(f *testing.F) {
 }
 
 func TestVerify_RejectsAlteredTokens(t *testing.T) {
-	s := NewSigner([16]byte{7})
+	s := newTokenSigner([16]byte{7})
 	text := s.Append(nil, Token{Key: 9, Generation: 1, Attempt: 2, Redelivery: 3})
 	for i := range len(text) - 1 { // the last character has unused bits
 		altered := slices.Clone(text)
@@ -60,7 +60,7 @@ func TestVerify_RejectsAlteredTokens(t *testing.T) {
 }
 
 func TestForFrame_DiffersFromDeliveriesAndOtherEpochs(t *testing.T) {
-	if frame := ForFrame(1, 2); !frame.IsFrame() || frame == ForFrame(1, 3) || frame == ForFrame(2, 2) {
+	if frame := frameToken(1, 2); !frame.IsFrame() || frame == frameToken(1, 3) || frame == frameToken(2, 2) {
 		t.Errorf("got %v, want a frame token that is unique to its number and epoch", frame)
 	}
 	if (Token{Key: 1, Attempt: 1}).IsFrame() {

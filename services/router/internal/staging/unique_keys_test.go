@@ -1,4 +1,4 @@
-package unique
+package staging
 
 import (
 	"slices"
@@ -11,7 +11,6 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
-	"github.com/waybill-mq/waybill/services/router/internal/expiry"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/shardtest"
 )
@@ -20,19 +19,19 @@ const name = "/queue/e/r"
 
 var key = message.UniqueKey{Key: "k"}
 
-type fixture struct {
+type keysFixture struct {
 	*shardtest.Fixture
-	index   Index
+	index   UniqueKeys
 	queue   *queue.Queue
-	expirer expiry.Expirer
+	expirer delivery.Expirer
 }
 
-func newFixture(t *testing.T, sub wire.Subscription) *fixture {
+func newKeysFixture(t *testing.T, sub wire.Subscription) *keysFixture {
 	t.Helper()
-	f := &fixture{Fixture: shardtest.New(t)}
-	f.expirer = expiry.Expirer{Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Tracker: new(delivery.Tracker)}
-	f.index = Index{
-		Blocks: noBlocks{}, Ledger: f, Expirer: &f.expirer, Queues: &f.Queues, Backlog: &f.Backlog, Discard: f.discard,
+	f := &keysFixture{Fixture: shardtest.New(t)}
+	f.expirer = delivery.Expirer{Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Tracker: new(delivery.Tracker)}
+	f.index = UniqueKeys{
+		Blocks: &f.Fake.Blocks, Ledger: keyedLedger{f.Ledger}, Expirer: &f.expirer, Queues: &f.Queues, Backlog: &f.Backlog, Discard: f.discard,
 		Mover: &f.Fake.Mover,
 	}
 	f.index.Open()
@@ -44,19 +43,20 @@ func newFixture(t *testing.T, sub wire.Subscription) *fixture {
 // awaitingShard reports the entries that await a key as outstanding.
 type awaitingShard struct {
 	*shardtest.Shard
-	index *Index
+	index *UniqueKeys
 }
 
 func (s awaitingShard) OutstandingEntries(q *queue.Queue) []*broker.Entry { return s.index.Awaiting(q) }
 
-func (*fixture) Meta(*ledger.Entry) (meta message.Meta) {
+// keyedLedger reports the same unique key for every entry.
+type keyedLedger struct{ *shardtest.Ledger }
+
+func (keyedLedger) Meta(*ledger.Entry) (meta message.Meta) {
 	meta.SetUniqueKey(key)
 	return meta
 }
 
-func (*fixture) SetReplacedBy(*ledger.Entry, protocol.MessageID) {}
-
-func (f *fixture) discard(e *broker.Entry) bool {
+func (f *keysFixture) discard(e *broker.Entry) bool {
 	if queue.StateOf(e) == queue.StateSettled {
 		return false
 	}
@@ -66,7 +66,7 @@ func (f *fixture) discard(e *broker.Entry) bool {
 }
 
 // store commits a message with the key. The message has not joined its queue.
-func (f *fixture) store(group uint64, body string) *broker.Entry {
+func (f *keysFixture) store(group uint64, body string) *broker.Entry {
 	e := f.NewEntry(f.Builtin, name, group, body)
 	e.Unique = true
 	f.commit(ledger.KindAccept, e)
@@ -74,34 +74,34 @@ func (f *fixture) store(group uint64, body string) *broker.Entry {
 }
 
 // restoreExpiring stores a message that expires in a second, and holds it for recovery.
-func (f *fixture) restoreExpiring(body string) *broker.Entry {
+func (f *keysFixture) restoreExpiring(body string) *broker.Entry {
 	e := f.store(0, body)
 	f.Builtin.Messages[e].SetExpiry(time.Unix(0, f.Clock.Wall).Add(time.Second))
 	f.queue.HoldForRecovery(e)
 	return e
 }
 
-func (f *fixture) commit(kind ledger.Kind, e *broker.Entry) {
+func (f *keysFixture) commit(kind ledger.Kind, e *broker.Entry) {
 	f.index.Committed(&ledger.Commit{Kind: kind, Entries: []*broker.Entry{e}})
 }
 
-func (f *fixture) holder() protocol.MessageID {
+func (f *keysFixture) holder() protocol.MessageID {
 	id, _ := f.index.Holder(name, key)
 	return id
 }
 
-func (f *fixture) deliveries() string {
+func (f *keysFixture) deliveries() string {
 	f.index.Tick()
 	return f.Deliveries()
 }
 
-func (f *fixture) start(e *broker.Entry) {
+func (f *keysFixture) start(e *broker.Entry) {
 	f.queue.MarkOutstanding(e)
 	queue.MarkInFlight(e, nil)
 }
 
 func TestHolder_FollowsMessageAndLeavesNoState(t *testing.T) {
-	f := newFixture(t, wire.Subscription{Queue: name})
+	f := newKeysFixture(t, wire.Subscription{Queue: name})
 	first := f.store(0, "1")
 	shardtest.Equal(t, "stored", f.holder(), first.ID)
 	queue.MarkSettled(first)
@@ -114,8 +114,8 @@ func TestHolder_FollowsMessageAndLeavesNoState(t *testing.T) {
 	shardtest.Equal(t, "size", len(f.index.byKey)+len(f.index.byEntry)+len(f.index.contested), 0)
 }
 
-func TestTick_DiscardsReplacedMessages(t *testing.T) {
-	f := newFixture(t, wire.Subscription{Queue: name, Concurrency: 5})
+func TestUniqueKeys_DiscardsReplacedMessages(t *testing.T) {
+	f := newKeysFixture(t, wire.Subscription{Queue: name, Concurrency: 5})
 	delayed := f.store(0, "1")
 	delayed.Due = f.Clock.Wall + int64(time.Hour)
 	f.Backlog.Pause(delayed)
@@ -128,8 +128,8 @@ func TestTick_DiscardsReplacedMessages(t *testing.T) {
 	shardtest.Equal(t, "delayed", f.queue.Delayed, 0)
 }
 
-func TestTick_SuccessorKeepsFIFOPositionWhileItWaits(t *testing.T) {
-	f := newFixture(t, shardtest.FIFO(name, ""))
+func TestUniqueKeys_SuccessorKeepsFIFOPositionWhileItWaits(t *testing.T) {
+	f := newKeysFixture(t, shardtest.FIFO(name, ""))
 	running := f.store(1, "1")
 	f.start(running)
 	f.queue.Add(f.store(2, "2"))
@@ -141,8 +141,8 @@ func TestTick_SuccessorKeepsFIFOPositionWhileItWaits(t *testing.T) {
 	shardtest.Equal(t, "deliveries", f.deliveries(), "2>w")
 }
 
-func TestTick_RunningMessageRegainsKeyOfCancelledSuccessor(t *testing.T) {
-	f := newFixture(t, wire.Subscription{Queue: name})
+func TestUniqueKeys_RunningMessageRegainsKeyOfCancelledSuccessor(t *testing.T) {
+	f := newKeysFixture(t, wire.Subscription{Queue: name})
 	running := f.store(0, "1")
 	f.start(running)
 	successor := f.store(0, "2")
@@ -156,8 +156,8 @@ func TestTick_RunningMessageRegainsKeyOfCancelledSuccessor(t *testing.T) {
 	shardtest.Equal(t, "deliveries", f.deliveries(), "1>w")
 }
 
-func TestTick_WaitsForRecovery(t *testing.T) {
-	f := newFixture(t, wire.Subscription{Queue: name, Concurrency: 5})
+func TestUniqueKeys_WaitsForRecovery(t *testing.T) {
+	f := newKeysFixture(t, wire.Subscription{Queue: name, Concurrency: 5})
 	f.queue.HoldForRecovery(f.store(0, "1"))
 	f.queue.Add(f.store(0, "2"))
 	shardtest.Equal(t, "deliveries while the first one may be running", f.deliveries(), "")
@@ -166,8 +166,8 @@ func TestTick_WaitsForRecovery(t *testing.T) {
 }
 
 // A crash has lost the removal of the first message, and a worker reports that it has finished the second.
-func TestTick_DiscardsStaleMessageAfterCrash(t *testing.T) {
-	f := newFixture(t, wire.Subscription{Queue: name})
+func TestUniqueKeys_DiscardsStaleMessageAfterCrash(t *testing.T) {
+	f := newKeysFixture(t, wire.Subscription{Queue: name})
 	f.queue.HoldForRecovery(f.store(0, "1"))
 	finished := f.store(0, "2")
 	f.Backlog.Settle(finished, f.queue, ledger.Acknowledged)
@@ -177,8 +177,8 @@ func TestTick_DiscardsStaleMessageAfterCrash(t *testing.T) {
 	shardtest.Equal(t, "deliveries", f.deliveries(), "")
 }
 
-func TestTick_DiscardsRecoveringMessageOnceANewerOneRuns(t *testing.T) {
-	f := newFixture(t, wire.Subscription{Queue: name})
+func TestUniqueKeys_DiscardsRecoveringMessageOnceANewerOneRuns(t *testing.T) {
+	f := newKeysFixture(t, wire.Subscription{Queue: name})
 	f.queue.HoldForRecovery(f.store(0, "1"))
 	f.start(f.store(0, "2"))
 	f.queue.Add(f.store(0, "3"))
@@ -187,8 +187,8 @@ func TestTick_DiscardsRecoveringMessageOnceANewerOneRuns(t *testing.T) {
 }
 
 // Expiry and purging settle the successor in the same way as a cancellation.
-func TestTick_RecoveringMessageSurvivesReleaseAndCancellationOfSuccessor(t *testing.T) {
-	f := newFixture(t, wire.Subscription{Queue: name})
+func TestUniqueKeys_RecoveringMessageSurvivesReleaseAndCancellationOfSuccessor(t *testing.T) {
+	f := newKeysFixture(t, wire.Subscription{Queue: name})
 	recovering := f.store(0, "1")
 	f.queue.HoldForRecovery(recovering)
 	successor, tracker := f.store(0, "2"), delivery.Tracker{Queues: &f.Queues}
@@ -205,7 +205,7 @@ func TestTick_RecoveringMessageSurvivesReleaseAndCancellationOfSuccessor(t *test
 }
 
 func TestSuccessors_IncludeMessageThatAwaitsKey(t *testing.T) {
-	f := newFixture(t, shardtest.FIFO(name, protocol.DeadLetterDivert))
+	f := newKeysFixture(t, shardtest.FIFO(name, protocol.DeadLetterDivert))
 	running := f.store(1, "1")
 	f.start(running)
 	successor, later := f.store(1, "2"), f.NewEntry(f.Builtin, name, 1, "3")
@@ -219,7 +219,7 @@ func TestSuccessors_IncludeMessageThatAwaitsKey(t *testing.T) {
 
 // After a failover, a shard may learn only from a worker's subscription that a queue is FIFO.
 func TestAwaiting_KeepsPositionWhenQueueBecomesFIFO(t *testing.T) {
-	f := newFixture(t, wire.Subscription{Queue: name})
+	f := newKeysFixture(t, wire.Subscription{Queue: name})
 	f.Queues.Shard = awaitingShard{&f.Fake.Shard, &f.index}
 	f.start(f.store(1, "1"))
 	f.queue.Add(f.store(2, "2"))
@@ -230,7 +230,7 @@ func TestAwaiting_KeepsPositionWhenQueueBecomesFIFO(t *testing.T) {
 }
 
 func TestHolder_IgnoresExpiredMessageDuringRecovery(t *testing.T) {
-	f := newFixture(t, wire.Subscription{Queue: name, Concurrency: 5})
+	f := newKeysFixture(t, wire.Subscription{Queue: name, Concurrency: 5})
 	expired := f.restoreExpiring("1")
 	shardtest.Equal(t, "holder before the expiry", f.holder(), expired.ID)
 	f.Advance(time.Second)
@@ -246,7 +246,7 @@ func TestHolder_IgnoresExpiredMessageDuringRecovery(t *testing.T) {
 }
 
 func TestHolder_StartedMessageKeepsKeyAfterExpiry(t *testing.T) {
-	f := newFixture(t, wire.Subscription{Queue: name})
+	f := newKeysFixture(t, wire.Subscription{Queue: name})
 	e := f.restoreExpiring("1")
 	f.Advance(time.Second)
 	f.queue.RemoveRecovering(e)
@@ -258,7 +258,7 @@ func TestHolder_StartedMessageKeepsKeyAfterExpiry(t *testing.T) {
 }
 
 func TestAdd_RedrivenMessageNeverReplacesHolder(t *testing.T) {
-	f := newFixture(t, wire.Subscription{})
+	f := newKeysFixture(t, wire.Subscription{})
 	holder, redriven := f.store(0, "new"), f.NewEntry(f.Builtin, name, 0, "old")
 	redriven.Unique, redriven.Generation = true, 1
 	f.commit(ledger.KindAccept, redriven)
@@ -268,7 +268,3 @@ func TestAdd_RedrivenMessageNeverReplacesHolder(t *testing.T) {
 	shardtest.Equal(t, "refused", f.Fake.Mover.Refused, redriven)
 	shardtest.Equal(t, "holder", f.holder(), holder.ID)
 }
-
-type noBlocks struct{}
-
-func (noBlocks) BlockerOf(*broker.Entry) (id protocol.MessageID, found bool) { return id, false }

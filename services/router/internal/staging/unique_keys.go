@@ -1,9 +1,4 @@
-// Package unique tracks which pending message holds each unique key, and replaces such messages.
-//
-// A key is stored in its message's ledger entry and nowhere else. That entry stays in the router's ledger
-// even while it is delayed, so the key is held until the entry is removed or expires. The Index is rebuilt
-// from the entries after a failover. See docs/decisions/0039-unique-keys.md.
-package unique
+package staging
 
 import (
 	"slices"
@@ -13,27 +8,19 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
-	"github.com/waybill-mq/waybill/services/router/internal/expiry"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 )
 
-// Ledger is the part of ledger.Ledger that this package uses.
-type Ledger interface {
-	Meta(e *ledger.Entry) message.Meta
-	SetReplacedBy(e *ledger.Entry, successor protocol.MessageID)
-}
-
-// Blocks is the part of failure.Blocks that this package uses.
-type Blocks interface {
-	BlockerOf(e *broker.Entry) (id protocol.MessageID, found bool)
-}
-
-// Index holds the unique keys of one shard. If several entries have the same key, the newest one replaces
+// UniqueKeys holds the unique keys of one shard. If several entries have the same key, the newest one replaces
 // the others, and is not delivered while one of them may be running.
-type Index struct {
+//
+// A key is stored in its message's ledger entry and nowhere else. That entry stays in the router's ledger
+// even while it is delayed, so the key is held until the entry is removed or expires. The index is rebuilt
+// from the entries after a failover. See docs/decisions/0039-unique-keys.md.
+type UniqueKeys struct {
 	Ledger  Ledger
-	Blocks  Blocks
-	Expirer *expiry.Expirer
+	Blocks  queue.Blocks
+	Expirer *delivery.Expirer
 	Queues  *queue.Table
 	Backlog *queue.Backlog
 	Mover   queue.Mover
@@ -61,19 +48,19 @@ type claim struct {
 }
 
 // Open prepares the index for use.
-func (ix *Index) Open() {
+func (ix *UniqueKeys) Open() {
 	ix.byKey, ix.byEntry, ix.contested = make(map[queueKey]*claim), make(map[*broker.Entry]*claim), make(map[*claim]struct{})
 	ix.Backlog.OnUniqueAcknowledged = ix.markStarted
 }
 
-func (ix *Index) markStarted(e *broker.Entry) {
+func (ix *UniqueKeys) markStarted(e *broker.Entry) {
 	if c := ix.byEntry[e]; c != nil {
 		c.started = max(c.started, e.Key)
 	}
 }
 
 // Awaiting returns the entries of q that wait for the messages that they replace.
-func (ix *Index) Awaiting(q *queue.Queue) (all []*broker.Entry) {
+func (ix *UniqueKeys) Awaiting(q *queue.Queue) (all []*broker.Entry) {
 	for c := range ix.contested {
 		for _, e := range c.entries {
 			if c.key.queue == q.Name && queue.StateOf(e) == queue.StateAwaitingKey {
@@ -89,7 +76,7 @@ func (ix *Index) Awaiting(q *queue.Queue) (all []*broker.Entry) {
 //
 // An expired message holds no key, even if it is not removed yet. After a failover it may still turn out to be
 // running, in which case the next message with its key waits for it as a replacement does.
-func (ix *Index) Holder(queueName string, key message.UniqueKey) (id protocol.MessageID, held bool) {
+func (ix *UniqueKeys) Holder(queueName string, key message.UniqueKey) (id protocol.MessageID, held bool) {
 	c := ix.byKey[queueKey{queueName, key}]
 	if c == nil {
 		return id, false
@@ -108,7 +95,7 @@ func (ix *Index) Holder(queueName string, key message.UniqueKey) (id protocol.Me
 
 // Blocker returns the dead letter for which the holder of a key waits in its FIFO group, and reports whether there is
 // one. That dead letter is redriven without its key, because each message would otherwise wait for the other.
-func (ix *Index) Blocker(queueName string, key message.UniqueKey) (id protocol.MessageID, found bool) {
+func (ix *UniqueKeys) Blocker(queueName string, key message.UniqueKey) (id protocol.MessageID, found bool) {
 	c := ix.byKey[queueKey{queueName, key}]
 	if c == nil || len(c.entries) == 0 {
 		return id, false
@@ -117,11 +104,11 @@ func (ix *Index) Blocker(queueName string, key message.UniqueKey) (id protocol.M
 }
 
 // Reserve makes a message that is being committed the holder of a key.
-func (ix *Index) Reserve(queueName string, key message.UniqueKey, id protocol.MessageID) {
+func (ix *UniqueKeys) Reserve(queueName string, key message.UniqueKey, id protocol.MessageID) {
 	ix.claimOf(queueKey{queueName, key}).staged = id
 }
 
-func (ix *Index) claimOf(key queueKey) *claim {
+func (ix *UniqueKeys) claimOf(key queueKey) *claim {
 	c := ix.byKey[key]
 	if c == nil {
 		c = &claim{key: key}
@@ -131,7 +118,7 @@ func (ix *Index) claimOf(key queueKey) *claim {
 }
 
 // Add adds an entry that has a unique key. Entries must be added in the order in which they were stored.
-func (ix *Index) Add(e *broker.Entry) {
+func (ix *UniqueKeys) Add(e *broker.Entry) {
 	meta := ix.Ledger.Meta(e)
 	c := ix.claimOf(queueKey{e.Queue.Name, meta.UniqueKey()})
 	if e.Generation > 0 { // a redriven message may be older than the holder, so it never replaces one
@@ -152,7 +139,7 @@ func (ix *Index) Add(e *broker.Entry) {
 }
 
 // Committed updates the index for a committed record whose entry has a unique key.
-func (ix *Index) Committed(c *ledger.Commit) {
+func (ix *UniqueKeys) Committed(c *ledger.Commit) {
 	switch c.Kind {
 	case ledger.KindAccept:
 		ix.Add(c.Entries[0])
@@ -162,7 +149,7 @@ func (ix *Index) Committed(c *ledger.Commit) {
 	}
 }
 
-func (ix *Index) remove(e *broker.Entry) {
+func (ix *UniqueKeys) remove(e *broker.Entry) {
 	c := ix.byEntry[e]
 	if c == nil {
 		ix.refused = slices.DeleteFunc(ix.refused, func(other *broker.Entry) bool { return other == e })
@@ -177,7 +164,7 @@ func (ix *Index) remove(e *broker.Entry) {
 
 // Tick discards replaced entries, and holds back or releases their successors. It must run directly before
 // each dispatch, because an entry can become deliverable in many ways.
-func (ix *Index) Tick() {
+func (ix *UniqueKeys) Tick() {
 	for _, e := range ix.refused {
 		if isDeliverable(queue.StateOf(e)) {
 			ix.Backlog.AwaitKey(e)
@@ -195,7 +182,7 @@ func (ix *Index) Tick() {
 }
 
 // resolve discards the older entries of c that are not running, and reports whether any other remains.
-func (ix *Index) resolve(c *claim) (waiting bool) {
+func (ix *UniqueKeys) resolve(c *claim) (waiting bool) {
 	if len(c.entries) == 0 {
 		return false
 	}

@@ -1,4 +1,4 @@
-package expiry
+package delivery
 
 import (
 	"bytes"
