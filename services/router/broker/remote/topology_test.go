@@ -67,11 +67,11 @@ func TestDeleteQueue_RetriesAndResumesAfterFailover(t *testing.T) {
 func TestDeleteQueue_DeletesRetryStates(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.addQueue("q")
-		released := make([]driver.StoredMessage, 2*maxStateDeletions+1)
-		for i := range released {
-			released[i] = driver.StoredMessage{Message: &message.Message{ID: uuid.New()}, Meta: message.Meta{Queue: "q"}}
+		for range 2*maxStateDeletions + 1 {
+			if err := f.saveRetryState(uuid.New(), &message.Meta{Queue: "q"}, nil); err != nil {
+				t.Fatal(err)
+			}
 		}
-		f.MarkReleased(released, "operator", func(error) {})
 		f.advance(0)
 		f.failOver()
 		f.addQueue("q")
