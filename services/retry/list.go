@@ -175,7 +175,7 @@ func describe(e *ledger.Entry, m *message.Message, meta message.Meta, err error)
 		meta.Error = "failed to read message from the log: " + err.Error()
 	}
 	meta.Queue, meta.Attempt, meta.Generation, meta.Due, meta.FirstFailure = e.Queue.Name, e.Attempt, e.Generation, e.Due, e.Failures().FirstFailure
-	return shardhost.DescribeDelayed(m, &meta, len(m.Body))
+	return shardhost.DescribeDelayed(m, &meta)
 }
 
 // list returns one page of delayed messages from all shards, ordered by due time and id.

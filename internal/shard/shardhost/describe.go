@@ -63,12 +63,12 @@ func binaryHeaders(headers map[string][]string) (found map[string][][]byte) {
 	return found
 }
 
-// DescribeDelayed returns the wire form of a delayed message from any store. Its payload has size bytes.
-func DescribeDelayed(m *message.Message, meta *message.Meta, size int) wire.DelayedMessage {
+// DescribeDelayed returns the wire form of a delayed message from any store.
+func DescribeDelayed(m *message.Message, meta *message.Meta) wire.DelayedMessage {
 	d := wire.DelayedMessage{
 		MessageID: m.ID.String(), Queue: meta.Queue, Topic: scope.SubscribedTopic(meta.Queue), Attempt: meta.Attempt, Generation: meta.Generation,
 		Reason: wire.DelayRetry, Due: TimeOf(meta.Due), Function: m.Function(), Source: meta.Source,
-		PublishedAt: TimeOf(m.PublishedAt), LastFailure: TimeOf(meta.LastFailure), SizeBytes: size,
+		PublishedAt: TimeOf(m.PublishedAt), LastFailure: TimeOf(meta.LastFailure), SizeBytes: len(m.Body),
 	}
 	d.Error, _ = message.SplitError(meta.Error)
 	d.Execution, d.Route, _ = scope.ParseScoped(meta.Queue)

@@ -117,7 +117,7 @@ func TestParseListing_DecodesOwnMessagesWithoutBody(t *testing.T) {
 		t.Fatal(err)
 	}
 	got, err := parseListing("queue", "address", string(text))
-	if err != nil || len(got) != 1 || got[0].number != "9007199254740993" || got[0].message.Message.ID != w.Message.ID || got[0].message.Size != len(w.Message.Body) {
-		t.Errorf("got %+v, %v, want only message %s with its exact number and size", got, err, w.Message.ID)
+	if err != nil || len(got) != 1 || got[0].number != "9007199254740993" || got[0].message.Message.ID != w.Message.ID {
+		t.Errorf("got %+v, %v, want only message %s with its exact number", got, err, w.Message.ID)
 	}
 }

@@ -132,7 +132,7 @@ func describePaused(store broker.Store, e *broker.Entry) wire.DelayedMessage {
 		meta.Error, meta.Source, meta.LastFailure = cmp.Or(last.Error, string(last.Outcome)), last.Subscription, last.At
 	}
 	meta.Queue = e.Queue.Name
-	described := shardhost.DescribeDelayed(m, &meta, len(m.Body))
+	described := shardhost.DescribeDelayed(m, &meta)
 	described.SizeBytes, described.Function = size, cmp.Or(described.Function, e.Function())
 	return described
 }
