@@ -51,7 +51,7 @@ func (minimalBroker) VisitDeadLetters(context.Context, string, driver.Visit) (dr
 	panic("minimalBroker has no DLQ")
 }
 
-func (minimalBroker) ApplyDelayedOp(context.Context, string, []int64, driver.AdminOp) (int64, error) {
+func (minimalBroker) PurgeDelayed(context.Context, string, []int64, func(driver.CopyID)) (int64, error) {
 	return 0, errors.ErrUnsupported
 }
 

@@ -9,7 +9,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/go-stomp/stomp/v3/frame"
 
@@ -28,23 +27,16 @@ var managementProperties = map[string]bool{
 	"type": true, "largeMessage": true, "persistentSize": true, "protocol": true,
 }
 
-// listedMessage is an undelivered message as listed by the management API. It has no body, and its
-// values are truncated to the limit in the address settings.
-type listedMessage struct {
-	number  string // the broker's message number
-	message driver.StoredMessage
-}
-
-// parseListing decodes a management listing. It skips messages written by
-// programs other than Waybill, because the listing has too little data to identify them.
-func parseListing(queue, address, text string) ([]listedMessage, error) {
+// parseListing returns the broker's numbers of the messages in a management listing. It skips messages written by
+// programs other than Waybill.
+func parseListing(text string) ([]json.Number, error) {
 	var listing []map[string]any
 	d := json.NewDecoder(bytes.NewReader([]byte(text)))
 	d.UseNumber() // message numbers exceed the precision of float64
 	if err := d.Decode(&listing); err != nil {
 		return nil, fmt.Errorf("message listing is not valid JSON: %w", err)
 	}
-	all := make([]listedMessage, 0, len(listing))
+	all := make([]json.Number, 0, len(listing))
 	for _, properties := range listing {
 		f := frame.New(frame.MESSAGE)
 		for name, value := range properties {
@@ -52,22 +44,16 @@ func parseListing(queue, address, text string) ([]listedMessage, error) {
 				f.Header.Add(name, fmt.Sprint(value))
 			}
 		}
-		own := decode(f)
-		if !own.Own {
-			continue
+		if decode(f).Own {
+			all = append(all, json.Number(fmt.Sprint(properties["messageID"])))
 		}
-		own.Meta.Queue = queue
-		all = append(all, listedMessage{
-			number:  fmt.Sprint(properties["messageID"]),
-			message: driver.StoredMessage{Message: own.Message, Meta: own.Meta, BrokerQueue: address},
-		})
 	}
 	return all, nil
 }
 
-// listScheduled returns a queue's scheduled messages. It returns
+// listScheduled returns the numbers of a queue's scheduled messages. It returns
 // LIMIT_EXCEEDED if there are more than maxScheduledListed.
-func (b *Broker) listScheduled(ctx context.Context, s *queueHandle, queue string) (all []listedMessage, err error) {
+func (b *Broker) listScheduled(ctx context.Context, s *queueHandle) (all []json.Number, err error) {
 	replies, err := b.call(ctx, barrierRequest(s.address), request{resource: onQueue(s.address), attribute: scheduledCount})
 	if err != nil {
 		return nil, err
@@ -88,34 +74,22 @@ func (b *Broker) listScheduled(ctx context.Context, s *queueHandle, queue string
 		return nil, nil
 	}
 	if err == nil {
-		all, err = parseListing(queue, s.address, text)
+		all, err = parseListing(text)
 	}
 	return all, b.Wrap("failed to inspect messages in "+s.address, err)
 }
 
-func storedMessages(all []listedMessage) []driver.StoredMessage {
-	messages := make([]driver.StoredMessage, len(all))
-	for i := range all {
-		messages[i] = all[i].message
-	}
-	return messages
-}
-
-// ApplyDelayedOp releases or removes scheduled messages.
-func (b *Broker) ApplyDelayedOp(ctx context.Context, queue string, _ []int64, a driver.AdminOp) (int64, error) {
+// PurgeDelayed removes a queue's scheduled messages.
+func (b *Broker) PurgeDelayed(ctx context.Context, queue string, _ []int64, _ func(driver.CopyID)) (int64, error) {
 	s, err := b.queueHandle(queue)
 	if err != nil {
 		return 0, err
 	}
-	all, err := b.listScheduled(ctx, s, queue)
+	all, err := b.listScheduled(ctx, s)
 	total := int64(0)
 	for batch := range slices.Chunk(all, driverutil.AdminBatchSize) {
 		var n int64
-		if a.Redrive {
-			n, err = b.release(ctx, s, batch, a.MarkReleased)
-		} else {
-			n, err = b.remove(ctx, s, batch)
-		}
+		n, err = b.remove(ctx, s, batch)
 		total += n
 		if err != nil {
 			break
@@ -124,35 +98,11 @@ func (b *Broker) ApplyDelayedOp(ctx context.Context, queue string, _ []int64, a 
 	return total, err
 }
 
-const deliverNow = "deliverScheduledMessage"
-
-// release makes the broker deliver scheduled messages now.
-func (b *Broker) release(ctx context.Context, s *queueHandle, all []listedMessage, markReleased func(context.Context, []driver.StoredMessage) error) (int64, error) {
-	if err := markReleased(ctx, storedMessages(all)); err != nil {
-		return 0, err
-	}
-	requests := make([]request, len(all))
-	for i := range all {
-		requests[i] = request{resource: onQueue(s.address), operation: deliverNow, arguments: []any{json.Number(all[i].number)}}
-	}
-	replies, err := b.call(ctx, requests...)
-	n := int64(0)
-	for _, a := range replies {
-		if err = errors.Join(err, a.err); a.err == nil {
-			n++
-		}
-	}
-	if isManagementError(err) && strings.Contains(err.Error(), deliverNow) {
-		return n, protocol.Errorf(protocol.CodeUnsupported, "broker %s cannot release delayed messages early (%v); upgrade Artemis", b.DisplayName, err)
-	}
-	return n, b.Wrap("failed to release delayed messages in "+s.address, err)
-}
-
 // remove deletes messages and returns the number deleted.
-func (b *Broker) remove(ctx context.Context, s *queueHandle, all []listedMessage) (n int64, err error) {
+func (b *Broker) remove(ctx context.Context, s *queueHandle, all []json.Number) (n int64, err error) {
 	requests := make([]request, len(all))
 	for i := range all {
-		requests[i] = request{resource: onQueue(s.address), operation: "removeMessage", arguments: []any{json.Number(all[i].number)}}
+		requests[i] = request{resource: onQueue(s.address), operation: "removeMessage", arguments: []any{all[i]}}
 	}
 	replies, err := b.call(ctx, requests...)
 	for _, a := range replies {

@@ -104,7 +104,7 @@ func TestDecode_ExternalIDDependsOnBrokerNumber(t *testing.T) {
 	}
 }
 
-func TestParseListing_DecodesOwnMessagesWithoutBody(t *testing.T) {
+func TestParseListing_ReturnsExactNumbersOfOwnMessages(t *testing.T) {
 	t.Parallel()
 	w := sample(driver.KindRetry)
 	f, own := mustEncode(t, w), map[string]any{"messageID": int64(1<<53 + 1)}
@@ -116,8 +116,8 @@ func TestParseListing_DecodesOwnMessagesWithoutBody(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	got, err := parseListing("queue", "address", string(text))
-	if err != nil || len(got) != 1 || got[0].number != "9007199254740993" || got[0].message.Message.ID != w.Message.ID {
-		t.Errorf("got %+v, %v, want only message %s with its exact number", got, err, w.Message.ID)
+	got, err := parseListing(string(text))
+	if want := []json.Number{"9007199254740993"}; err != nil || !slices.Equal(got, want) {
+		t.Errorf("got %v, %v, want %v", got, err, want)
 	}
 }

@@ -23,9 +23,10 @@ type Admin interface {
 	OtherConsumers(ctx context.Context, queue string) (int64, error)
 	// VisitDeadLetters passes the queue's current dead letters to v.Decide and applies its actions.
 	VisitDeadLetters(ctx context.Context, queue string, v Visit) (VisitResult, error)
-	// ApplyDelayedOp applies op to all delayed messages of a queue and returns the number affected. A broker with
-	// DelayExact must support it.
-	ApplyDelayedOp(ctx context.Context, queue string, delays []int64, op AdminOp) (int64, error)
+	// PurgeDelayed deletes all delayed messages of a queue and returns their number. A broker with DelayExact must
+	// support it. A driver with a nonzero Info.MaxTransit must call discarded for each deleted message, so that the
+	// router stops expecting the message to return to its queue.
+	PurgeDelayed(ctx context.Context, queue string, delays []int64, discarded func(CopyID)) (int64, error)
 }
 
 // MaxDepthLag is how long a broker may leave a stored message out of its Depth. It exceeds the 10 s for which Artemis
@@ -45,7 +46,7 @@ type Depth struct {
 	Unacked int64
 }
 
-// StoredMessage is a dead letter or another message read from a broker.
+// StoredMessage is a dead letter that a Visit has read from a broker.
 type StoredMessage struct {
 	Message     *message.Message
 	Meta        message.Meta
@@ -53,18 +54,6 @@ type StoredMessage struct {
 	// Position is the Page.After that continues after a dead letter that is kept. It is set only in
 	// a Visit with a Page.
 	Position Position
-	// Undated is Delivery.Undated. It is set only in a Visit.
+	// Undated is Delivery.Undated.
 	Undated bool
-}
-
-// AdminOp describes an operation on delayed messages.
-type AdminOp struct {
-	Redrive bool // release if true, discard if false
-	// MarkReleased makes the shard's owner treat released messages as due, although they still
-	// carry their original due time. It returns once that is durable.
-	MarkReleased func(ctx context.Context, all []StoredMessage) error
-	// Discarded is called for each discarded delayed message. A driver with a nonzero
-	// Info.MaxTransit must call it, so that the router stops expecting the message to return to its
-	// queue.
-	Discarded func(id CopyID)
 }

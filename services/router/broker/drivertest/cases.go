@@ -215,8 +215,8 @@ func (s *suite) discardDelayed() {
 	s.write(q.publish("ready"), discarded)
 	q.wantDepth(1, 1, 0)
 	var reported []driver.CopyID
-	op := driver.AdminOp{Discarded: func(id driver.CopyID) { reported = append(reported, id) }}
-	if n, err := s.driver.ApplyDelayedOp(s.ctx, q.name, q.delays, op); n != 1 || err != nil {
+	report := func(id driver.CopyID) { reported = append(reported, id) }
+	if n, err := s.driver.PurgeDelayed(s.ctx, q.name, q.delays, report); n != 1 || err != nil {
 		s.Fatalf("discarding the delayed messages: got %d, %v, want 1, nil", n, err)
 	}
 	want := []driver.CopyID{{Queue: q.name, ID: discarded.Message.ID, Published: discarded.Message.PublishedAt, Generation: discarded.Meta.Generation, Copy: discarded.Copy}}

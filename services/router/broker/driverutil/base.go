@@ -110,8 +110,8 @@ func (*Base) CheckAccess(context.Context, string) error { return nil }
 // OtherConsumers returns 0, meaning that no consumer outside the driver can block a FIFO queue.
 func (*Base) OtherConsumers(context.Context, string) (int64, error) { return 0, nil }
 
-// ApplyDelayedOp returns errors.ErrUnsupported.
-func (*Base) ApplyDelayedOp(context.Context, string, []int64, driver.AdminOp) (int64, error) {
+// PurgeDelayed returns errors.ErrUnsupported.
+func (*Base) PurgeDelayed(context.Context, string, []int64, func(driver.CopyID)) (int64, error) {
 	return 0, errors.ErrUnsupported
 }
 

@@ -11,11 +11,17 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
-// DeadLetterReader is a Reader of one dead-letter queue. The broker withholds the dead letters that
+// DeadLetterReader reads one dead-letter queue, oldest first. The broker withholds the dead letters that
 // it has read from other consumers until they are settled or the reader is closed. It must buffer
 // only a bounded number of bytes, and must not retain the messages that it has returned.
 type DeadLetterReader interface {
-	Reader
+	// Next returns the next dead letter, or nil at the end.
+	Next(ctx context.Context) (*driver.Delivery, error)
+	// Write writes at most AdminBatchSize messages to the main queue, which it creates if necessary,
+	// and returns once the broker has confirmed all of them.
+	Write(ctx context.Context, all []*driver.Outgoing) error
+	// Settle removes dead letters that Next has returned.
+	Settle(ctx context.Context, all []*driver.Delivery) error
 	// Name returns the name of the dead-letter queue on the broker.
 	Name() string
 	// Unread returns the number of dead letters that Next has not returned yet, and makes Next
@@ -263,7 +269,7 @@ const commitTimeout = 30 * time.Second
 
 // commit writes the new copies and then removes the originals. It continues if ctx ends in between,
 // because a copy whose original stays is a duplicate.
-func (c *changeBatch) commit(ctx context.Context, r Reader) error {
+func (c *changeBatch) commit(ctx context.Context, r DeadLetterReader) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), commitTimeout)
 	defer cancel()
 	if len(c.writes) > 0 {

@@ -24,79 +24,8 @@ type browser struct {
 	topology *topology
 	locks    *deadLetterLocks
 
-	moves    *writer               // writes redriven and released messages
+	moves    *writer               // writes redriven messages
 	browsing driverutil.KeyedMutex // serializes reads of a queue, since one reader would miss messages held by another
-}
-
-// reader reads, republishes and removes the messages of a holding queue, on a
-// dedicated channel. It implements driverutil.Reader.
-type reader struct {
-	republisher
-
-	name       string // of the queue on the broker
-	deliveries <-chan amqp.Delivery
-
-	unread, unsettled int64
-	missing           int64               // messages that were counted but did not arrive
-	discarded         func(driver.CopyID) // receives each settled message, if not nil
-}
-
-// read calls f with a reader of the messages that are in a queue now. It then requeues those that f
-// did not settle, and waits for the broker to count them again.
-func (b *browser) read(ctx context.Context, name string, n names, f func(r *reader) error) error {
-	defer b.browsing.Lock(name)()
-	count, _, err := b.prober.reliableDepth(ctx, name)
-	if err != nil || count == 0 {
-		return err
-	}
-	r := &reader{republisher: republisher{b: b, n: n}, name: name, unread: count, unsettled: count}
-	if r.ch, err = b.links.inspection.channel(ctx); err != nil {
-		return b.Wrap("failed to open a channel", err)
-	}
-	// Consume every message. Requeued messages go behind those requeued earlier, so requeuing only
-	// some of them would change the order.
-	if r.deliveries, err = b.startBrowsing(r.ch, name, count); err == nil {
-		err = f(r)
-	}
-	return errors.Join(err, b.requeueBrowsed(ctx, r.ch, name, r.unsettled))
-}
-
-// Next returns the next message.
-func (r *reader) Next(ctx context.Context) (*driver.Delivery, error) {
-	if r.unread == 0 {
-		return nil, nil //nolint:nilnil // the end of the queue
-	}
-	d, received, err := nextDelivery(ctx, r.ch, r.deliveries)
-	if !received {
-		r.unread, r.missing = 0, r.missing+r.unread
-		return nil, r.b.Wrap("failed to read messages in "+r.name, err)
-	}
-	r.unread--
-	return decodeBrowsed(&d, r.n.ledger), nil
-}
-
-// Settle acknowledges messages, with one frame if no message that was read must stay. A channel holds
-// back separate acknowledgments while 32 commands to a quorum queue are pending, and drops them when it
-// closes.
-func (r *reader) Settle(_ context.Context, all []*driver.Delivery) error {
-	acks, multiple := all, int64(len(all)) == r.unsettled-r.unread-r.missing
-	if multiple {
-		acks = all[len(all)-1:]
-	}
-	for _, d := range acks {
-		tag, err := strconv.ParseUint(d.Tag, 10, 64)
-		if err == nil {
-			err = r.ch.Ack(tag, multiple)
-		}
-		if err != nil {
-			return r.b.Wrap("failed to remove messages from "+r.name, err)
-		}
-	}
-	r.unsettled -= int64(len(all))
-	for i := 0; i < len(all) && r.discarded != nil; i++ {
-		r.discarded(driver.CopyID{Queue: r.n.ledger, ID: all[i].Message.ID, Published: all[i].Message.PublishedAt, Generation: all[i].Meta.Generation, Copy: all[i].Copy})
-	}
-	return nil
 }
 
 // republisher writes the copies of browsed messages to their main queue.

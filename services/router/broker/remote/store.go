@@ -71,11 +71,10 @@ func (b *Broker) SameBroker(ctx context.Context, other driver.Driver) (bool, err
 	return b.Driver.SameBroker(ctx, other)
 }
 
-// ApplyDelayedOp releases or discards delayed messages, and stops expecting the discarded ones to
-// return to their queue.
-func (b *Broker) ApplyDelayedOp(ctx context.Context, queue string, delays []int64, op driver.AdminOp) (int64, error) {
-	op.Discarded = b.inTransit.remove
-	return b.Driver.ApplyDelayedOp(ctx, queue, delays, op)
+// PurgeDelayed deletes the delayed messages of a queue, and stops expecting them to return to it. It replaces the
+// caller's callback with its own.
+func (b *Broker) PurgeDelayed(ctx context.Context, queue string, delays []int64, _ func(driver.CopyID)) (int64, error) {
+	return b.Driver.PurgeDelayed(ctx, queue, delays, b.inTransit.remove)
 }
 
 // Attach creates the store of a shard.

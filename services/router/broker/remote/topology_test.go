@@ -67,11 +67,8 @@ func TestDeleteQueue_RetriesAndResumesAfterFailover(t *testing.T) {
 func TestDeleteQueue_DeletesRetryStates(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.addQueue("q")
-		store, _ := f.RemoteStore.(*queueStore)
 		for range 2*maxStateDeletions + 1 {
-			if err := store.saveRetryState(uuid.New(), &message.Meta{Queue: "q"}, nil); err != nil {
-				t.Fatal(err)
-			}
+			f.ledger.metadata[broker.RetryStateKey("fake", uuid.NewString()+"\nq")] = []byte(`{"attempt":2}`)
 		}
 		f.advance(0)
 		f.failOver()

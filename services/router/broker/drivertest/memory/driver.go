@@ -27,7 +27,7 @@ func Adapter(link *Link) driver.Adapter {
 	return driver.Adapter{Name: "memory", Capabilities: Capabilities, New: func(c driver.Config) (driver.Driver, error) {
 		d := &memoryDriver{link: link}
 		d.DeadLetters.Open = func(name string, _ protocol.MessageID) (driverutil.DeadLetterReader, error) {
-			return d.read(name, (*record).isDead), nil
+			return &reader{handle: handle{d: d, name: name}, connection: d.link.connection()}, nil
 		}
 		err := d.Init(c, "memory://")
 		return d, err
@@ -243,18 +243,13 @@ func (x *session) Settle(tag string, done func(confirmed bool)) {
 	x.connection.send(func() { x.queue().remove(tag) }, func(err error) { done(err == nil) })
 }
 
-// reader implements driverutil.DeadLetterReader on the messages of a queue that match.
+// reader implements driverutil.DeadLetterReader.
 type reader struct {
 	handle
 
-	connection *connection // a reader ends with its connection
-	match      func(*record) bool
+	connection *connection     // a reader ends with its connection
 	seen       map[string]bool // the tags that are or were in unread; nil before the first request
 	unread     []driver.Delivery
-}
-
-func (d *memoryDriver) read(name string, match func(*record) bool) *reader {
-	return &reader{handle: handle{d: d, name: name}, connection: d.link.connection(), match: match}
 }
 
 func (r *reader) call(ctx context.Context, f func(*queue)) error {
@@ -267,7 +262,7 @@ func (r *reader) Unread(ctx context.Context) (int64, error) {
 	var records []record
 	err := r.call(ctx, func(q *queue) {
 		for _, m := range q.records {
-			if r.match(m) {
+			if m.isDead() {
 				records = append(records, *m)
 			}
 		}
@@ -319,7 +314,7 @@ func (r *reader) Settle(ctx context.Context, all []*driver.Delivery) error {
 
 func (d *memoryDriver) Depth(ctx context.Context, name string, _ []int64) (driver.Depth, error) {
 	return query(ctx, d, name, func(q *queue) driver.Depth {
-		now, unacked := time.Now(), q.count(func(m *record) bool { return m.owner != nil && !m.isDelayed() })
+		now, unacked := time.Now(), q.count(func(m *record) bool { return m.owner != nil })
 		return driver.Depth{
 			Ready:   q.count(func(m *record) bool { return m.isReady() && !m.countAt.After(now) }),
 			Delayed: q.count(func(m *record) bool { return m.isDelayed() && !m.countAt.After(now) }),
@@ -339,18 +334,14 @@ func (d *memoryDriver) OtherConsumers(ctx context.Context, name string) (int64, 
 	})
 }
 
-// ApplyDelayedOp holds the messages that it reads, so that no consumer receives one that becomes due meanwhile.
-func (d *memoryDriver) ApplyDelayedOp(ctx context.Context, name string, _ []int64, op driver.AdminOp) (int64, error) {
-	holder := new(subscription)
-	r := d.read(name, func(m *record) bool {
-		if m.isDelayed() && m.owner == nil {
-			m.owner = holder
+func (d *memoryDriver) PurgeDelayed(ctx context.Context, name string, _ []int64, _ func(driver.CopyID)) (int64, error) {
+	return query(ctx, d, name, func(q *queue) (n int64) {
+		for _, m := range slices.Clone(q.records) {
+			if m.isDelayed() {
+				q.remove(m.id)
+				n++
+			}
 		}
-		return m.owner == holder
+		return n
 	})
-	holder.connection = r.connection
-	defer r.connection.send(func() {
-		r.connection.broker.queue(name).requeue(func(m *record) bool { return m.owner == holder })
-	}, func(error) {})
-	return driverutil.ApplyOp(ctx, r, op)
 }

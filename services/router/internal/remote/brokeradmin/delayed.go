@@ -9,8 +9,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/router/broker/driver"
-	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
 )
 
 // visitStoring calls f for the matching remote queues on brokers that store messages. It returns the brokers that
@@ -55,7 +54,7 @@ func (a *Messages) purgeDelayedOf(ctx context.Context, rq *brokerpool.Queue) (n 
 	}
 	end := a.Shard.BeginAdminOp(rq.QueueName)
 	err = a.Shard.RemoveFromBroker(ctx, rq.QueueName, func() (_ int64, err error) {
-		if n, err = rq.ApplyDelayedOp(ctx, rq.QueueName, rq.Delays, driver.AdminOp{}); errors.Is(err, errors.ErrUnsupported) {
+		if n, err = rq.PurgeDelayed(ctx, rq.QueueName, rq.Delays, nil); errors.Is(err, errors.ErrUnsupported) {
 			err = protocol.Errorf(protocol.CodeUnsupported, "broker %s cannot delete the %d delayed messages of %s: purge the queue when they are due", rq.Name(), depth.Delayed, rq.QueueName)
 		}
 		return n, err
