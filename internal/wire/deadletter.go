@@ -70,7 +70,4 @@ type DLQOpReply struct {
 	Count int64 `json:"count" audit:"count,always"`
 	// Refused is the number of dead letters that were not redriven because pending messages hold their unique keys.
 	Refused int64 `json:"refused,omitempty" audit:"refused"`
-	// UnavailableBrokers lists the brokers that could not be queried, each with the reason. Only
-	// router shards set it.
-	UnavailableBrokers []string `json:"unavailable_brokers,omitempty"`
 }

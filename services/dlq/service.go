@@ -82,7 +82,7 @@ func (s *Service) Start(ctx context.Context) error {
 func (s *Service) requests() []shardhost.Endpoint[*dlqShard] {
 	return []shardhost.Endpoint[*dlqShard]{
 		boundsRPC, searchRPC, causesRPC, applyRPC, existsRPC, shardhost.FindEndpoint[*dlqShard](protocol.MessageDead),
-		locateRPC, editRPC, storeRPC, expireRPC,
+		locateRPC, editRPC, expireRPC,
 		holdingsRPC,
 		s.tasks.add, s.tasks.list, s.tasks.show, s.tasks.pause, s.tasks.resume, s.tasks.cancel,
 	}

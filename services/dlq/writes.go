@@ -4,15 +4,11 @@ import (
 	"context"
 
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
-	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-var (
-	locateRPC = rpc[locateRequest, locateReply]{Verb: "locate", Handle: handleLocate}
-	storeRPC  = rpc[shardhost.DLQStoreRequest, shardhost.DLQStoreReply]{Verb: shardhost.VerbDLQStore, Handle: handleStore}
-)
+var locateRPC = rpc[locateRequest, locateReply]{Verb: "locate", Handle: handleLocate}
 
 // locateRequest finds the dead letters of a message.
 type locateRequest struct {
@@ -30,8 +26,8 @@ type location struct {
 	Queue string             `json:"queue"`
 }
 
-// writeQueue lets a shard stage one edit or transfer at a time. The indexes lack a dead letter while
-// it is being written, so a concurrent write could not find it or recognize its duplicate.
+// writeQueue lets a shard stage one edit at a time. The indexes lack a dead letter while it is being
+// written, so a concurrent edit could not find it.
 type writeQueue struct {
 	busy    bool
 	waiting []func()
@@ -85,55 +81,9 @@ type storedMessage struct {
 	meta message.Meta
 }
 
-func handleStore(ctx context.Context, shard *shardhost.Shard[*dlqShard], q shardhost.DLQStoreRequest) (reply shardhost.DLQStoreReply, err error) {
-	var m storedMessage
-	if m.Message, m.meta, err = shardhost.DecodeDeadLetter(q.DeadLetter); err != nil {
-		return reply, err
-	}
-	reply.Stored, err = shardhost.AwaitResult(ctx, shard, func(d *dlqShard, respond func(bool, error)) {
-		d.writes.whenIdle(func() { d.store(m, respond) })
-	})
-	return reply, err
-}
-
-// store adds a dead letter from a remote broker, unless the shard already has it. It calls done after the commit. No
-// other write may be in progress.
-func (d *dlqShard) store(m storedMessage, done func(stored bool, err error)) {
-	if d.find(location{m.ID, m.meta.Queue}) != nil {
-		done(false, nil)
-		return
-	}
-	err := d.adopt(m, func() {
-		done(true, nil)
-		d.writes.finish()
-	})
-	if err != nil {
-		done(false, err)
-		return
-	}
-	d.writes.busy = true
-}
-
-func (d *dlqShard) adopt(m storedMessage, tag onCommit) error {
-	spans := m.meta.Spans
-	m.meta.Spans = "" // the message was dead-lettered earlier, so Incoming must not record a span
-	if err := d.Incoming(m.Message, &m.meta); err != nil {
-		return err
-	}
-	m.meta.Spans = spans
-	foldHistory(m.Message, &m.meta)
-	return d.ledger.Adopt(m.Message, m.meta, nil, tag)
-}
-
 // foldHistory moves the events of meta to m, as a handover does. A redrive replaces a dead letter's Meta.
 func foldHistory(m *message.Message, meta *message.Meta) {
 	m.History, meta.History = message.JoinHistories(m.History, meta.History), nil
-}
-
-// shardOf returns the name of the DLQ shard to which the router sends the queue's dead letters. The
-// number of router shards must be known.
-func (s *Service) shardOf(queue string) string {
-	return s.host.Name(shardmap.Index(queue, len(s.host.Routers.All())) % s.host.Total())
 }
 
 // locate returns the dead letters of a message in all DLQ shards, each with the name of its shard.

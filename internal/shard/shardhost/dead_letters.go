@@ -2,7 +2,6 @@ package shardhost
 
 import (
 	"github.com/waybill-mq/waybill/internal/storage/message"
-	"github.com/waybill-mq/waybill/internal/storage/pbwire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -85,21 +84,4 @@ const (
 // EncodeDeadLetter encodes a dead letter for a DLQStoreRequest.
 func EncodeDeadLetter(m *message.Message, meta *message.Meta) []byte {
 	return message.AppendMeta(message.Append(nil, m), fieldMeta, meta)
-}
-
-// DecodeDeadLetter decodes the result of EncodeDeadLetter. It returns INVALID_ARGS if b is malformed.
-func DecodeDeadLetter(b []byte) (m *message.Message, meta message.Meta, err error) {
-	f := pbwire.NewReader(b)
-	for err == nil && f.Next() {
-		switch f.Num {
-		case fieldMessage:
-			m, err = message.Decode(f.Slice())
-		case fieldMeta:
-			meta, err = message.DecodeMeta(f.Slice(), message.NoIntern)
-		}
-	}
-	if err != nil || f.Err != nil || m == nil || meta.Queue == "" {
-		return nil, meta, protocol.Errorf(protocol.CodeInvalidArgs, "malformed dead letter in a request between services")
-	}
-	return m, meta, nil
 }

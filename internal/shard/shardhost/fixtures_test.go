@@ -13,8 +13,6 @@ func TestFixtures_StayCompatible(t *testing.T) {
 		"paused_list_request": PausedListRequest{},
 		"dlq_admit_request":   DLQAdmitRequest{},
 		"dlq_admit_reply":     DLQAdmitReply{},
-		"dlq_store_request":   DLQStoreRequest{},
-		"dlq_store_reply":     DLQStoreReply{},
 		"dlq_expire_request":  DLQExpireRequest{},
 		"dlq_expire_reply":    DLQExpireReply{},
 		"find_request":        FindRequest{},
