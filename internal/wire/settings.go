@@ -40,9 +40,6 @@ func DefaultSettings() Settings {
 	}
 }
 
-// ActivationTimeout returns ActivationTimeoutMs as a duration.
-func (s *Settings) ActivationTimeout() time.Duration { return ms(s.Observers.ActivationTimeoutMs) }
-
 // ObserverGrace returns ObserverGraceMs as a duration.
 func (s *Settings) ObserverGrace() time.Duration { return ms(s.Observers.ObserverGraceMs) }
 

@@ -121,9 +121,6 @@ func (r *report) compare(res *result) string {
 	return strings.Join(all, ", ")
 }
 
-// noValue marks a cell that does not apply.
-const noValue = "–"
-
 // summarize formats the median and the range of values.
 func summarize(values []float64) string {
 	least, most := figure(slices.Min(values)), figure(slices.Max(values))

@@ -31,9 +31,6 @@ type EntryHistory struct {
 	Duration   time.Duration
 }
 
-// Live reports whether the entry is still in its ledger.
-func (t *EntryHistory) Live() bool { return t.EndedAt == 0 }
-
 // Search scans a service's streams for a message while the service's instances keep writing. It
 // also returns the time since which the log is complete; entries that ended earlier may have been
 // purged. The scan is sequential and can be slow.

@@ -108,7 +108,7 @@ function render(task) {
     h('div.notices', task.reason && notice(task.state === 'failed' ? 'bad' : 'warn', `The task is ${task.state}`, label(task.reason))),
     card({ title: 'Progress', note: `${Math.floor(100 * fractionDone(task))}%`, actions: stateBadge(task.state) }, h('div.body', progressBar(task))),
     tiles([
-      { name: doneLabels[task.kind] ?? 'Done', value: number(task.done), note: `of ${number(task.total)}` },
+      { name: doneLabels[task.kind], value: number(task.done), note: `of ${number(task.total)}` },
       { name: 'Remaining', value: number(remaining), note: estimate },
       task.kind === 'redrive' && { name: 'Failed again', value: count(task.failed_again, 'bad'), note: task.max_failed_percent < 100 && `Pauses above ${task.max_failed_percent}%` },
       task.refused > 0 && { name: 'Refused', value: count(task.refused, 'warn'), note: 'Skipped, or their unique keys are held' },
