@@ -47,46 +47,6 @@ func (r *fakeRemote) Depth(_ context.Context, queue string, _ []int64) (driver.D
 	return driver.Depth{Ready: r.ready, Dead: int64(len(r.dead[queue])), Delayed: int64(len(r.delayed[queue]))}, nil
 }
 
-// VisitDeadLetters does not remove dead letters. Pages require them to be sorted.
-func (r *fakeRemote) VisitDeadLetters(_ context.Context, queue string, v driver.Visit) (result driver.VisitResult, err error) {
-	if v.Page != nil {
-		result.Next = v.Page.After
-	}
-	visited := 0
-	for _, m := range r.dead[queue] {
-		m.Position = driver.Position{FailedAt: m.Meta.LastFailure, ID: m.Message.ID, Kept: 1}
-		if v.Page != nil && cmp.Or(m.Position.Compare(v.Page.After), 1-v.Page.After.Kept) <= 0 || v.ID != (protocol.MessageID{}) && v.ID != m.Message.ID {
-			continue
-		}
-		if result.More = r.perVisit > 0 && visited == r.perVisit; result.More {
-			return result, nil
-		}
-		visited++
-		m.Meta.Queue = queue
-		switch v.Decide(&m) {
-		case driver.Keep:
-		case driver.Stop:
-			result.More = true
-			return result, nil
-		default:
-			result.Changed++
-		}
-		result.Next = m.Position
-	}
-	return result, r.opErr
-}
-
-func (r *fakeRemote) PurgeDelayed(_ context.Context, queue string, _ []int64, _ func(driver.CopyID)) (int64, error) {
-	return int64(len(r.delayed[queue])), r.opErr
-}
-
-// adminOp records the arguments of one call of the function that BeginAdminOp returns.
-type adminOp struct {
-	counter   ledger.Counter
-	n         int64
-	uncertain bool
-}
-
 // fakeShard serves fixed queues. Its methods return err.
 type fakeShard struct {
 	ReportShard

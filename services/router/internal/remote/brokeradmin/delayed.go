@@ -9,7 +9,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
 )
 
 // visitStoring calls f for the matching remote queues on brokers that store messages. It returns the brokers that

@@ -77,7 +77,7 @@ func (r *fakeRemote) VisitDeadLetters(_ context.Context, queue string, v driver.
 	return result, r.opErr
 }
 
-func (r *fakeRemote) ApplyDelayedOp(_ context.Context, queue string, _ []int64, _ driver.AdminOp) (int64, error) {
+func (r *fakeRemote) PurgeDelayed(_ context.Context, queue string, _ []int64, _ func(driver.CopyID)) (int64, error) {
 	return int64(len(r.delayed[queue])), r.opErr
 }
 
