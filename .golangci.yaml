@@ -99,57 +99,35 @@ linters:
           allow: [github.com/waybill-mq/waybill/services/gateway]
           deny: [{ pkg: github.com/waybill-mq/waybill/services, desc: services communicate only over NATS }]
         # Imports go one way. Each rule names a layer and the packages that it may import.
-        router-leaves:
+        router-common: # every broker needs these packages, so none may depend on what only remote brokers need
           list-mode: lax
-          files: ["${base-path}/services/router/internal/{allowance,clock,limits,pace,publish,ready,shardenv,token}/*.go", "!$test"]
-          deny:
-            - { pkg: github.com/waybill-mq/waybill/services/router/internal, desc: these are the lowest layer of the router }
-        router-services:
-          list-mode: lax
-          files: ["${base-path}/services/router/internal/{admin,placement/brokerpool,ingress,stores,workers}/*.go", "!$test"]
+          files:
+            - "${base-path}/services/router/internal/{delivery,execution,failure,ingress,queue,staging,stores,topic,workers}/**"
+            - "${base-path}/services/router/internal/shard/{clock,shardenv}/*.go"
+            - "!$test"
           allow:
-            - github.com/waybill-mq/waybill/services/router/internal/placement/brokerpool$
-            - github.com/waybill-mq/waybill/services/router/internal/allowance$
-            - github.com/waybill-mq/waybill/services/router/internal/clock$
-            - github.com/waybill-mq/waybill/services/router/internal/shardenv$
-            - github.com/waybill-mq/waybill/services/router/internal/limits$
-            - github.com/waybill-mq/waybill/services/router/internal/publish$
+            - github.com/waybill-mq/waybill/services/router/broker$
+            - github.com/waybill-mq/waybill/services/router/broker/builtin$
+            - github.com/waybill-mq/waybill/services/router/broker/driver$
           deny:
-            - { pkg: github.com/waybill-mq/waybill/services/router/internal, desc: only the shard components may use its queues }
+            - { pkg: github.com/waybill-mq/waybill/services/router/internal/remote, desc: call the remote component through queue.Remote }
+            - { pkg: github.com/waybill-mq/waybill/services/router/broker, desc: use only the store and driver contracts }
+            - { pkg: github.com/waybill-mq/waybill/services/router/internal/admin, desc: this is a higher layer }
+            - { pkg: github.com/waybill-mq/waybill/services/router/internal/shard$, desc: components never receive the shard }
         router-queue:
           list-mode: lax
-          files: ["${base-path}/services/router/internal/queue/*.go", "!$test"]
-          allow:
-            - github.com/waybill-mq/waybill/services/router/internal/allowance$
-            - github.com/waybill-mq/waybill/services/router/internal/clock$
-            - github.com/waybill-mq/waybill/services/router/internal/shardenv$
-            - github.com/waybill-mq/waybill/services/router/internal/pace$
-            - github.com/waybill-mq/waybill/services/router/internal/ready$
-            - github.com/waybill-mq/waybill/services/router/internal/routerate$
-            - github.com/waybill-mq/waybill/services/router/internal/stores$
-            - github.com/waybill-mq/waybill/services/router/internal/workers$
+          files: ["${base-path}/services/router/internal/{ingress,queue,stores,workers}/**", "!$test"]
           deny:
-            - { pkg: github.com/waybill-mq/waybill/services/router/internal, desc: queue is the lowest shard component }
-        router-delivery:
-          list-mode: lax
-          files: ["${base-path}/services/router/internal/{delivery,placement/reconcile,stall,topic}/*.go", "!$test"]
-          deny:
-            - { pkg: github.com/waybill-mq/waybill/services/router/internal/admin, desc: this is a higher layer }
-            - { pkg: github.com/waybill-mq/waybill/services/router/internal/control, desc: this is a higher layer }
+            - { pkg: github.com/waybill-mq/waybill/services/router/internal/delivery, desc: this is a higher layer }
+            - { pkg: github.com/waybill-mq/waybill/services/router/internal/execution, desc: this is a higher layer }
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/failure, desc: this is a higher layer }
-            - { pkg: github.com/waybill-mq/waybill/services/router/internal/ingress, desc: this is a higher layer }
-            - { pkg: github.com/waybill-mq/waybill/services/router/internal/inspect, desc: this is a higher layer }
-            - { pkg: github.com/waybill-mq/waybill/services/router/internal/placement/migrate, desc: this is a higher layer }
-            - { pkg: github.com/waybill-mq/waybill/services/router/internal/shard$, desc: this is a higher layer }
-            - { pkg: github.com/waybill-mq/waybill/services/router/internal/placement/spill, desc: this is a higher layer }
-            - { pkg: github.com/waybill-mq/waybill/services/router/internal/placement/tail, desc: this is a higher layer }
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/staging, desc: this is a higher layer }
+            - { pkg: github.com/waybill-mq/waybill/services/router/internal/topic, desc: this is a higher layer }
         router-components:
           list-mode: lax
-          files: ["${base-path}/services/router/internal/{control,failure,inspect,placement/migrate,placement/spill,placement/tail,staging}/*.go", "!$test"]
+          files: ["${base-path}/services/router/internal/{admin,remote}/**", "!$test"]
           deny:
-            - { pkg: github.com/waybill-mq/waybill/services/router/internal/admin, desc: components never receive the shard }
-            - { pkg: github.com/waybill-mq/waybill/services/router/internal/ingress, desc: components never receive the shard }
+            - { pkg: github.com/waybill-mq/waybill/services/router/internal/ingress$, desc: components never receive the shard }
             - { pkg: github.com/waybill-mq/waybill/services/router/internal/shard$, desc: components never receive the shard }
         router-drivers:
           list-mode: lax

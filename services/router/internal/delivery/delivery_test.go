@@ -85,7 +85,7 @@ type anyWorker struct{}
 func (anyWorker) Worker(id string) *workers.Worker { return &workers.Worker{ID: id} }
 
 func (f *fixture) newRecovery() *Recovery {
-	return &Recovery{Clock: &f.Clock, Queues: &f.Queues, Jobs: &f.Jobs, Auditor: &f.auditor, Conn: &f.Fake.Conn, Tail: &f.Fake.Tail}
+	return &Recovery{Clock: &f.Clock, Queues: &f.Queues, Jobs: &f.Jobs, Auditor: &f.auditor, Conn: &f.Fake.Conn}
 }
 
 // dispatch returns the NATS messages that one dispatch sends.
@@ -371,7 +371,7 @@ func TestRecovery_PollsLargeShardInBatches(t *testing.T) {
 	shardtest.Equal(t, "deliveries after the report", f.Deliveries(), "served>w")
 	f.Advance(time.Duration(workers.Timeout))
 	shardtest.Equal(t, "ticks of the last pass", runPass(), batches)
-	shardtest.Equal(t, "released queues", f.Fake.Tail.Recovered, batches*pollBatch+1)
+	shardtest.Equal(t, "released queues", f.Fake.Remote.Recovered, batches*pollBatch+1)
 	shardtest.Equal(t, "deadline", rec.NextDeadline(), clock.Never)
 }
 

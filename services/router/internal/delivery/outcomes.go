@@ -282,7 +282,7 @@ func (oc *Outcomes) returnToQueue(d *Delivery) {
 		// The worker's deregistration arrived before this outcome. If the queue has no
 		// consumers left, updating the demand returns its prefetched messages to their remote
 		// broker.
-		oc.Queues.Demand.Update(q)
+		oc.Queues.Remote.UpdateDemand(q)
 	}
 }
 

@@ -34,7 +34,6 @@ type Recovery struct {
 	Conn    shardenv.Conn
 	Reader  *shardhost.Reader
 	Loader  shardhost.Loader
-	Tail    queue.Tail
 
 	began        int64
 	waitingSince int64          // start of the period in which workers could report
@@ -80,7 +79,7 @@ func (rec *Recovery) Tick() {
 			continue
 		}
 		claims.applyUntil(q, rec.Clock.Now)
-		rec.Tail.TakeRecovered(q)
+		rec.Queues.Remote.TakeRecovered(q)
 		q.FinishRecovery()
 	}
 	if !rec.isActive() {

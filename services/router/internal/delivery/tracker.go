@@ -341,7 +341,7 @@ func (tr *Tracker) requeueUncounted(d *Delivery) {
 	tr.countRequeue(d, protocol.Declined)
 	tr.requeue(d)
 	if isRemoved && q.InFlight() == 0 {
-		tr.Queues.Demand.Update(q) // see Outcomes.returnToQueue
+		tr.Queues.Remote.UpdateDemand(q) // see Outcomes.returnToQueue
 	}
 }
 

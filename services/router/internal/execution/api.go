@@ -24,14 +24,14 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/internal/ingress/publish"
-	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/shard/shardenv"
 )
 
 const (
 	// cancelWait is how long the reply to a cancellation waits for the deletion of the messages.
 	cancelWait = 5 * time.Second
 	// replyTimeout limits a request to another router, in addition to the time for which it may wait.
-	replyTimeout = 2*brokerpool.QueryTimeout + 2*time.Second
+	replyTimeout = 2*shardenv.QueryTimeout + 2*time.Second
 	maxPage      = 1000
 )
 
@@ -170,7 +170,7 @@ func (a *API) list(ctx context.Context, q wire.ExecutionsRequest) (wire.Executio
 		rows, page.More = rows[:limit], true
 	}
 	began := time.Now()
-	_ = brokerpool.QueryEach(rows, func(r *row) error { // the coverage omits a shard that has closed
+	_ = shardenv.QueryEach(rows, func(r *row) error { // the coverage omits a shard that has closed
 		v, err := r.table.observe(ctx, &wire.ExecutionRequest{Execution: r.id}, nil, began)
 		if v.status.Routes, v.status.Warnings, v.status.Joins, v.status.Failures = nil, nil, nil, nil; err == nil {
 			r.status = &v.status

@@ -7,8 +7,8 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/shard/shardenv"
 )
 
 // An execution is checked when one of its messages finishes. Timers cover the changes that cause no event, or whose
@@ -152,7 +152,7 @@ func (t *Table) query(r *run, work func(ctx context.Context), done func()) {
 	}
 	c.queries++
 	t.Stores.Spawn(func() {
-		ctx, cancel := context.WithTimeout(c.ctx, brokerpool.QueryTimeout)
+		ctx, cancel := context.WithTimeout(c.ctx, shardenv.QueryTimeout)
 		defer cancel()
 		work(ctx)
 		t.Stores.Post(func() {

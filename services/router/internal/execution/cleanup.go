@@ -11,7 +11,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
-	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/shard/shardenv"
 )
 
 // deleteRemoteQueues deletes the queues of r, which accepts no more messages, from the remote brokers.
@@ -22,7 +22,7 @@ func (t *Table) deleteRemoteQueues(r *run) {
 		case t.keepsSkips(r, name):
 			t.Stores.StopConsuming(name)
 		case t.Queues.GetOrCreate(name).Staged() == 0: // an unconfirmed publish could declare the queue again
-			t.Accounts.DeleteRemoteQueue(name)
+			t.Queues.Remote.DeleteQueue(name)
 		}
 	}
 }
@@ -34,15 +34,22 @@ func (t *Table) keepsSkips(r *run, name string) bool {
 
 // deleteEmptied deletes the queues that r has kept for skipped items, if their brokers have no dead letters.
 func (t *Table) deleteEmptied(r *run) {
-	kept := make([]brokerpool.Queue, 0, len(r.queues))
-	for _, name := range r.queues {
-		kept = append(kept, t.Stores.BrokersOf(name)...)
+	type keptQueue struct {
+		queue.RemoteQueue
+		name string
+		dead int64
 	}
-	dead := make(map[string]int64)
+	var kept []*keptQueue
+	for _, name := range r.queues {
+		for _, rq := range t.Queues.Remote.BrokersOf(name) {
+			kept = append(kept, &keptQueue{RemoteQueue: rq, name: name})
+		}
+	}
 	var err error
 	t.query(r, func(ctx context.Context) {
-		err = brokerpool.QueryDepths(ctx, kept, func(rq *brokerpool.Queue, d driver.Depth, err error) error {
-			dead[rq.QueueName] += d.Dead
+		err = shardenv.QueryEach(kept, func(k *keptQueue) error {
+			depth, err := k.AdjustedDepth(ctx)
+			k.dead = depth.Dead
 			return err
 		})
 	}, func() {
@@ -50,13 +57,17 @@ func (t *Table) deleteEmptied(r *run) {
 			t.checkLater(r, hintInterval)
 			return
 		}
+		dead := make(map[string]int64)
+		for _, k := range kept {
+			dead[k.name] += k.dead
+		}
 		limit, isCounted := failedInterval, t.nowMs()-r.Ended >= driver.MaxDepthLag.Milliseconds() // a broker can omit a new dead letter
 		for name, n := range dead {
 			if n > 0 {
 				continue
 			}
-			if limit = pollInterval; isCounted || t.Accounts.ExpectedOnBrokers(name) <= 0 {
-				t.Accounts.DeleteRemoteQueue(name)
+			if limit = pollInterval; isCounted || t.Queues.Remote.ExpectedOnBrokers(name) <= 0 {
+				t.Queues.Remote.DeleteQueue(name)
 			}
 		}
 		t.checkLater(r, limit)

@@ -7,7 +7,7 @@ import (
 
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/item"
-	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
 )
 
 // A crash between the write of a dead letter and the commit of its failure repeats the attempt. If that succeeds or is
@@ -27,7 +27,7 @@ func (t *Table) deleteObsolete(r *run, c *snapshot) {
 	t.query(r, func(ctx context.Context) {
 		for _, route := range c.routes {
 			for i := 0; i < len(route.brokers) && route.Dead > route.Skipped; i++ {
-				result, visitErr := t.visitObsolete(ctx, &route.brokers[i])
+				result, visitErr := t.visitObsolete(ctx, route.brokers[i], route.name)
 				deleted, err = deleted+result.Changed, cmp.Or(err, visitErr)
 			}
 		}
@@ -39,12 +39,12 @@ func (t *Table) deleteObsolete(r *run, c *snapshot) {
 	})
 }
 
-func (t *Table) visitObsolete(ctx context.Context, rq *brokerpool.Queue) (driver.VisitResult, error) {
+func (t *Table) visitObsolete(ctx context.Context, rq queue.RemoteQueue, name string) (driver.VisitResult, error) {
 	seen := make(map[uint64]bool)
-	return rq.VisitDeadLetters(ctx, rq.QueueName, driver.Visit{Decide: func(letter *driver.StoredMessage) driver.Action {
+	return rq.Visit(ctx, driver.Visit{Decide: func(letter *driver.StoredMessage) driver.Action {
 		m, state := letter.Message, item.DeadLetterUnknown
 		err := t.Shard.Call(ctx, func(done func()) {
-			state = t.Items.Remote.StateOf(rq.QueueName, m)
+			state = t.Items.Remote.StateOf(name, m)
 			t.Ledger.AfterCommit(done)
 		})
 		if err == nil && (state == item.DeadLetterObsolete || state == item.DeadLetterCurrent && seen[m.Number]) {

@@ -252,7 +252,7 @@ func (t *Table) obstacle(name string, r *routeSnapshot) string {
 		return "is missing messages on its broker: run `waybill mesh reconcile`"
 	case t.Items.Losses.Suspects(name):
 		return "has pending items that its broker does not report; they fail unless they arrive"
-	case t.Stager.Outbox.Err(q) != nil:
+	case t.Queues.Remote.OutboxErr(q) != nil:
 		return t.Shard.Obstacle(q)
 	case r.Ready == 0:
 		return ""

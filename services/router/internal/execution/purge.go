@@ -24,7 +24,7 @@ type purgeCursor struct {
 // all of them.
 func (t *Table) purge(r *run) (isDone bool) {
 	for _, name := range r.queues {
-		if n, _ := t.Stager.Outbox.Discard(t.Queues.Lookup(name), t.Stager.Outbox.NewestKey()); n == shardhost.StepSize {
+		if t.Queues.Remote.DiscardOutbox(t.Queues.Lookup(name)) == shardhost.StepSize {
 			return false
 		}
 	}

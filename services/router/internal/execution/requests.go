@@ -13,7 +13,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/internal/ingress/publish"
-	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/shard/shardenv"
 )
 
 // view is the result of Table.observe.
@@ -81,7 +81,7 @@ func (t *Table) await(ctx context.Context, q wire.ExecutionRequest) (protocol.Ex
 }
 
 // observe takes a snapshot and returns the resulting status. It first calls change, unless that is nil.
-// Its queries end brokerpool.QueryTimeout after began.
+// Its queries end shardenv.QueryTimeout after began.
 func (t *Table) observe(ctx context.Context, q *wire.ExecutionRequest, change func(*run) error, began time.Time) (view, error) {
 	var (
 		c       *snapshot
@@ -102,7 +102,7 @@ func (t *Table) observe(ctx context.Context, q *wire.ExecutionRequest, change fu
 		t.awaitCommit(r, done)
 	})
 	if err == nil && refusal == nil && c.isPartial {
-		querying, cancel := context.WithDeadline(ctx, began.Add(brokerpool.QueryTimeout))
+		querying, cancel := context.WithDeadline(ctx, began.Add(shardenv.QueryTimeout))
 		defer cancel()
 		t.Services.complete(querying, c)
 		err = t.Shard.Call(ctx, func(done func()) {

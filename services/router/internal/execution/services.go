@@ -13,7 +13,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/shardenv"
 )
 
@@ -43,7 +42,7 @@ func (s Services) complete(ctx context.Context, c *snapshot) {
 			r.InHandover += r.onBrokers
 		}
 	}
-	brokerErr := brokerpool.QueryEach(remote, func(r *routeSnapshot) error {
+	brokerErr := shardenv.QueryEach(remote, func(r *routeSnapshot) error {
 		select {
 		case s.DepthSlots <- struct{}{}:
 			defer func() { <-s.DepthSlots }()

@@ -10,8 +10,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
-	"github.com/waybill-mq/waybill/services/router/internal/remote/reconcile"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
 )
 
 // snapshot counts the messages of an execution. Table.count adds those in the shard. If the snapshot is partial,
@@ -46,13 +45,14 @@ type snapshot struct {
 // routeSnapshot counts the messages of one queue.
 type routeSnapshot struct {
 	protocol.ExecutionCounts
-	brokers   []brokerpool.Queue
-	expected  reconcile.Expectation // unset if the shard itself holds messages of the queue
-	isMissing bool                  // its brokers have lost messages
-	onBrokers int64                 // its pending items; like expected, 0 if the shard holds any
-	deadItems int64                 // the part of Failed that was dead-lettered
-	blocked   int64                 // the part of Ready that waits for failed items
-	reported  int64                 // the part of Ready that comes from the brokers' depths
+	name      string // of the queue; set with brokers
+	brokers   []queue.RemoteQueue
+	expected  queue.Expectation // unset if the shard itself holds messages of the queue
+	isMissing bool              // its brokers have lost messages
+	onBrokers int64             // its pending items; like expected, 0 if the shard holds any
+	deadItems int64             // the part of Failed that was dead-lettered
+	blocked   int64             // the part of Ready that waits for failed items
+	reported  int64             // the part of Ready that comes from the brokers' depths
 	// maybeBlocked counts the pending items of a failed execution that may wait on a broker behind a dead letter. The
 	// shard finds out only when a consumer receives them.
 	maybeBlocked int64
@@ -161,7 +161,7 @@ func (t *Table) countQueue(r *run, c *snapshot, name string) {
 	rc.Ready = t.held(name)
 	if q := t.Queues.Lookup(name); q != nil {
 		rc.InFlight, rc.Delayed, rc.InHandover = int64(q.InFlight()), int64(q.Delayed), q.InHandover()+q.Staged()
-		rc.Published += t.Stager.Outbox.Len(q)
+		rc.Published += t.Queues.Remote.OutboxLen(q)
 		rc.Ready, rc.Consumers = max(0, rc.Ready-rc.InFlight-rc.Delayed-rc.InHandover), int64(q.ConsumerCount())
 	} else {
 		rc.Consumers = int64(t.Queues.Routes.ConsumerCount(name))
@@ -183,17 +183,17 @@ func (t *Table) needsDepths(r *run) bool {
 // addBrokers adds the remote brokers of a queue to c, with the messages that only the counters can show to be there.
 func (t *Table) addBrokers(r *run, c *snapshot, name string) {
 	rc := c.route(scope.Template(name))
-	if rc.brokers = t.Stores.BrokersOf(name); len(rc.brokers) > 0 && rc.Pending() == 0 {
-		rc.expected = t.Accounts.Expect(name)
-		if c.isTracked && !r.HasForeign && !t.Accounts.IsChanging(name) {
-			rc.expected = reconcile.Expectation{}
+	if rc.name, rc.brokers = name, t.Queues.Remote.BrokersOf(name); len(rc.brokers) > 0 && rc.Pending() == 0 {
+		rc.expected = t.Queues.Remote.Expect(name)
+		if c.isTracked && !r.HasForeign && !t.Queues.Remote.IsChanging(name) {
+			rc.expected = queue.Expectation{}
 		}
 		n, lost := t.Queues.Counters(name), t.Items.Counts(name).Lost
 		rc.expected.Messages -= lost
 		c.hasLostForeign = c.hasLostForeign || r.HasForeign && int64(n[ledger.WrittenOff]) > t.Items.Counts(name).Total()
 		c.expectsMore = c.expectsMore || rc.expected.Messages > int64(n[ledger.DeadLettered])-int64(n[ledger.Redriven]) && rc.expected.Messages > 0
 	}
-	if pending := t.Accounts.PendingBrokerOf(name); pending != "" {
+	if pending := t.Queues.Remote.PendingBrokerOf(name); pending != "" {
 		c.doubt = "broker " + pending + " is not connected (check `waybill broker ls`)"
 	} else if rc.expected.Unreliable != "" {
 		c.doubt = "queue " + name + " cannot be counted yet, because " + rc.expected.Unreliable
@@ -236,8 +236,8 @@ func (t *Table) revalidate(r *run, c *snapshot) {
 func (t *Table) brokerOf(name string) string {
 	for _, r := range t.Stores.Remotes {
 		if r.Store.HasQueue(name) || t.Ledger.Metadata(broker.QueueMetadataKey(r.ID, name)) != nil {
-			return r.Name()
+			return r.ID
 		}
 	}
-	return t.Accounts.PendingBrokerOf(name)
+	return t.Queues.Remote.PendingBrokerOf(name)
 }

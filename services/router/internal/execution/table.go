@@ -24,7 +24,6 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/execution/join"
 	"github.com/waybill-mq/waybill/services/router/internal/ingress/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
-	"github.com/waybill-mq/waybill/services/router/internal/remote/reconcile"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/staging"
@@ -42,7 +41,6 @@ type Table struct {
 	Ledger   *ledger.Ledger
 	Stores   *stores.Set
 	Queues   *queue.Table
-	Accounts *reconcile.Accounts
 	Joins    *join.Table
 	Items    *item.Table
 	Shard    Shard

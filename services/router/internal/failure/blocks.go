@@ -15,7 +15,6 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
-	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
@@ -32,13 +31,6 @@ const (
 	unexpectedAbsenceWait = int64(2 * time.Minute)
 )
 
-// Brokers is the part of brokerpool.Pool that this package uses.
-type Brokers interface {
-	// Current returns the router's mapping of queues to brokers. It is called from other
-	// goroutines.
-	Current() *brokerpool.Placement
-}
-
 // Blocks tracks the FIFO groups that are blocked by a dead letter
 // (protocol.DeadLetterBlock). A blocked group delivers only that dead letter, after it is redriven.
 // Each block is written to the ledger's metadata before the message is dead-lettered, so a restart
@@ -52,8 +44,6 @@ type Blocks struct {
 	Stores    *stores.Set
 	Queues    *queue.Table
 	Targets   shardenv.Targets
-	Spiller   queue.Spiller
-	Brokers   Brokers
 	// Request sends body as JSON without waiting for the reply. detail is passed back with the
 	// reply to identify the request.
 	Request func(subject, detail string, body any) error
@@ -354,16 +344,13 @@ func (b *Blocks) checkRemote(name groupKey, x *groupBlock) bool {
 	}
 	x.checking = true
 	step := x.version
-	var queues []brokerpool.Queue
 	q := b.Queues.Lookup(name.queue)
 	isWindowStuck := q != nil && !b.canReceiveMore(q)
-	if !isWindowStuck || !x.absenceExpected {
-		queues = b.Stores.RemoteQueuesNamed(name.queue)
-	}
+	search := b.Queues.Remote.DeadLetterSearch(name.queue, x.deadLetterID, !isWindowStuck || !x.absenceExpected)
 	b.Stores.Spawn(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), brokerpool.QueryTimeout)
+		ctx, cancel := context.WithTimeout(context.Background(), shardenv.QueryTimeout)
 		defer cancel()
-		result := searchBrokers(ctx, b.Brokers.Current().Connected, queues, name.queue, x.deadLetterID)
+		result := search(ctx)
 		b.Stores.Post(func() {
 			if x.checking = false; x.version == step {
 				x.recordSearch(result, isWindowStuck, b.Clock.Now)
@@ -376,49 +363,20 @@ func (b *Blocks) checkRemote(name groupKey, x *groupBlock) bool {
 // canReceiveMore reports whether q's ready messages on the remote brokers can still reach the shard. If they cannot,
 // a group whose dead letter was discarded must not wait for them.
 func (b *Blocks) canReceiveMore(q *queue.Queue) bool {
-	return q.RemoteEntryCount() < q.FifoPrefetch() || b.Spiller.IsSpilling(q)
-}
-
-// searchResult is the result of a search for a blocking dead letter on the remote brokers.
-type searchResult int
-
-const (
-	searchFailed     searchResult = iota
-	searchFound                   // a broker has the dead letter
-	searchMayBeReady              // no broker has the dead letter, but the queue has messages that the shard has not received
-	searchAbsent
-)
-
-// searchBrokers searches the brokers for a dead letter of the named queue, and then queues for ready messages.
-func searchBrokers(ctx context.Context, brokers []*brokerpool.Broker, queues []brokerpool.Queue, name string, id protocol.MessageID) searchResult {
-	for _, r := range brokers {
-		if found, err := r.BrowseDeadLetters(ctx, name, 1, id); len(found) > 0 {
-			return searchFound
-		} else if err != nil {
-			return searchFailed
-		}
-	}
-	for i := range queues {
-		if depth, err := queues[i].AdjustedDepth(ctx); err != nil {
-			return searchFailed
-		} else if depth.Ready > 0 || depth.Unacked > queues[i].Live {
-			return searchMayBeReady
-		}
-	}
-	return searchAbsent
+	return q.RemoteEntryCount() < q.FifoPrefetch() || b.Queues.Remote.IsSpilling(q)
 }
 
 // recordSearch applies the result of a search that ended at now.
-func (x *groupBlock) recordSearch(result searchResult, isWindowStuck bool, now int64) {
+func (x *groupBlock) recordSearch(result queue.SearchResult, isWindowStuck bool, now int64) {
 	switch {
-	case result == searchFound:
+	case result == queue.SearchFound:
 		x.absenceExpected, x.missing = false, false
-	case result == searchFailed, result == searchMayBeReady && isWindowStuck:
+	case result == queue.SearchFailed, result == queue.SearchMayBeReady && isWindowStuck:
 		x.missing = false
 	case !x.missing:
 		x.missing, x.missingSince = true, now
 	}
-	x.offBroker = result == searchAbsent
+	x.offBroker = result == queue.SearchAbsent
 }
 
 // invalidate discards the results of earlier and running searches.

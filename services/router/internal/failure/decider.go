@@ -13,7 +13,6 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
-	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
@@ -46,7 +45,6 @@ var supportedActions = []wire.RetryAction{
 // Ledger is the part of ledger.Ledger that this package uses.
 type Ledger interface {
 	stores.Metadata
-	Adopt(m *message.Message, meta message.Meta, dedup *ledger.DedupKey, tag any) error
 	Entry(k ledger.Key) *ledger.Entry
 }
 

@@ -17,7 +17,6 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
-	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/shardtest"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
@@ -31,13 +30,12 @@ type fixture struct {
 	blocks     Blocks
 	diversions Diversions
 
-	requests  []any
-	placement *brokerpool.Placement // by default, no broker has dead letters
+	requests []any
 }
 
 func newFixture(t *testing.T) *fixture {
 	t.Helper()
-	f := &fixture{Fixture: shardtest.New(t), placement: new(brokerpool.Placement)}
+	f := &fixture{Fixture: shardtest.New(t)}
 	f.Queues.MarkRegistryLoaded()
 	f.Fake.Executions.Purged = "purged"
 	request := func(_, _ string, body any) error {
@@ -49,7 +47,6 @@ func newFixture(t *testing.T) *fixture {
 	f.mover = Mover{Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Backlog: &f.Backlog, Targets: &f.Fake.Targets}
 	f.blocks = Blocks{
 		Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Request: request, Targets: &f.Fake.Targets,
-		Spiller: &f.Fake.Spiller, Brokers: f,
 	}
 	f.diversions = Diversions{
 		Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Backlog: &f.Backlog, Mover: &f.mover,
@@ -65,8 +62,6 @@ func newFixture(t *testing.T) *fixture {
 	f.diversions.Restore()
 	return f
 }
-
-func (f *fixture) Current() *brokerpool.Placement { return f.placement }
 
 func (*fixture) IsTolerated(*broker.Entry, *broker.Message) bool { return false }
 
@@ -220,7 +215,7 @@ func TestBlocks_WaitForRedrivenMessageDuringSpill(t *testing.T) {
 	f, b := newFixture(t), shardtest.NewBroker("b")
 	b.Remote = noDeadLetters{}
 	f.UseBroker(b)
-	f.placement = f.Stores.Placement
+	f.Fake.Remote.Searched = *f.Brokers.Placement
 	f.Subscribe("w", shardtest.FIFO("q", protocol.DeadLetterBlock))
 	dead := f.NewEntry(b.Store, "q", 1, "dead")
 	q := f.Queues.Of(dead)
@@ -232,7 +227,7 @@ func TestBlocks_WaitForRedrivenMessageDuringSpill(t *testing.T) {
 		e.ID[1] = 1 // the fixture's ids repeat
 		q.Add(e)
 	}
-	f.Fake.Spiller.HasSpilled = true
+	f.Fake.Remote.HasSpilled = true
 	for _, poll := range []struct {
 		ready int64
 		want  string
@@ -368,34 +363,6 @@ func TestMover_ScheduledEntryIsNotReadyDuringCommit(t *testing.T) {
 	shardtest.Equal(t, "scheduling before the commit", q.Scheduling, 1)
 	f.mover.OnHandoverStarted(e)
 	shardtest.Equal(t, "scheduling after the commit", q.Scheduling, 0)
-}
-
-func TestMover_RecognizesRedeliveryAfterRefusedCopy(t *testing.T) {
-	f, b := newFixture(t), shardtest.NewBroker("b")
-	b.Config.Capabilities.Delay = driver.DelayExact
-	f.UseBroker(b)
-	e, other := f.NewEntry(b.Store, "q", 0, "m"), f.NewEntry(b.Store, "q", 0, "other")
-	shardtest.Equal(t, "transferred", f.mover.TransferRefused(e, f.Stores.Of(e).Meta(e)), true)
-	f.NewEntry(f.Builtin, "q", 0, "m").Queue.Counters.Add(ledger.HandoversReceived, 1) // as the commit does
-	shardtest.Equal(t, "redelivery is recognized", f.mover.SettleIfTransferred(e), true)
-	shardtest.Equal(t, "another message is recognized", f.mover.SettleIfTransferred(other), false)
-}
-
-func TestMover_SettlesTransferredMessageOnlyAfterCommit(t *testing.T) {
-	f, b := newFixture(t), shardtest.NewBroker("b")
-	b.Config.Capabilities.Delay = driver.DelayMesh
-	f.UseBroker(b)
-	e := f.NewEntry(b.Store, "q", 0, "m")
-	shardtest.Equal(t, "known before the transfer", f.mover.SettleIfTransferred(e), false)
-	f.mover.DeferUntilDue(e)
-	shardtest.Equal(t, "broker before the commit", b.Store.Ops(), "")
-	shardtest.Equal(t, "redelivery is recognized", f.mover.SettleIfTransferred(e), true)
-	transfer, ok := f.Ledger.Adopted[0].(*Transfer)
-	if !ok {
-		t.Fatalf("got the tag %T, want a transfer", f.Ledger.Adopted[0])
-	}
-	transfer.OnStored()
-	shardtest.Equal(t, "broker after the commit", b.Store.Ops(), "transferred m")
 }
 
 func TestPausedAdmin_RepliesAfterCommit(t *testing.T) {

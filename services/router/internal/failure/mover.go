@@ -54,7 +54,7 @@ func (mv *Mover) DeadLetter(e *broker.Entry, meta broker.Meta) bool {
 	if isStaged && remote != nil {
 		mv.traceRemoteDeadLetter(e, remote, &meta)
 	}
-	isStaged = mv.countIf(isStaged || mv.transferToLedger(e, meta), e, ledger.DeadLettered)
+	isStaged = mv.countIf(isStaged || mv.Queues.Remote.HandOver(e, meta), e, ledger.DeadLettered)
 	if isStaged && mv.OnDeadLettered != nil {
 		mv.OnDeadLettered(e, remote, &meta)
 	}
@@ -131,9 +131,9 @@ func (mv *Mover) delay(e *broker.Entry, meta broker.Meta) bool {
 		return store.Return(e, meta)
 	}
 	if mv.Stores.Capabilities(store).Delay == driver.DelayMesh {
-		return mv.transferToLedger(e, meta) || store.Retry(e, meta) || store.Return(e, meta)
+		return mv.Queues.Remote.HandOver(e, meta) || store.Retry(e, meta) || store.Return(e, meta)
 	}
-	return store.Retry(e, meta) || mv.transferToLedger(e, meta) || store.Return(e, meta)
+	return store.Retry(e, meta) || mv.Queues.Remote.HandOver(e, meta) || store.Return(e, meta)
 }
 
 // DeferUntilDue hands e over to the retry service or pauses it in the shard.

@@ -15,18 +15,16 @@ import (
 )
 
 func testQueue() *Queue {
-	table := &Table{Stores: new(stores.Set), Blocks: inert{}, Segments: inert{}, Expirer: inert{}}
+	table := &Table{Stores: new(stores.Set), Blocks: inert{}, Remote: NoRemote, Expirer: inert{}}
 	return table.newQueue("q")
 }
 
 // inert replaces the components that a lone queue calls. Package shardtest would cause an import cycle here.
 type inert struct {
 	Blocks
-	Segments
 }
 
 func (inert) RemoveAll(string)           {}
-func (inert) Refresh(*Queue)             {}
 func (inert) Expiry(*broker.Entry) int64 { return 0 }
 
 func testConsumer(n int) *Consumer {

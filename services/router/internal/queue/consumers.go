@@ -48,7 +48,7 @@ func (cs *Consumers) Sync(w *workers.Worker, frames string, subs []wire.Subscrip
 		// queue must have both its own options and those of its route.
 		cs.Queues.Routes.ServeNewQueues()
 		c.Source.attach(c)
-		cs.Queues.Demand.Update(c.Source)
+		cs.Queues.Remote.UpdateDemand(c.Source)
 		cs.Listener.OnConsumerAttached(c.Source)
 		cs.Queues.MarkDispatchable(c.Source)
 	}
@@ -56,7 +56,7 @@ func (cs *Consumers) Sync(w *workers.Worker, frames string, subs []wire.Subscrip
 		if now[id] != c {
 			c.Source.detach(c)
 			cs.Queues.Routes.replaceConsumer(c.Source)
-			cs.Queues.Demand.Update(c.Source)
+			cs.Queues.Remote.UpdateDemand(c.Source)
 			cs.Listener.OnConsumerDetached(c.Source)
 		}
 	}
@@ -76,7 +76,7 @@ func (cs *Consumers) Sync(w *workers.Worker, frames string, subs []wire.Subscrip
 func (cs *Consumers) ApplySettings() {
 	for _, q := range cs.Queues.All() {
 		if q.RefreshDefaults() {
-			cs.Queues.Demand.Update(q)
+			cs.Queues.Remote.UpdateDemand(q)
 			cs.Queues.MarkDispatchable(q)
 		}
 	}

@@ -146,7 +146,7 @@ func (q *Queue) advanceGroup(g *fifoGroup) {
 	if !g.isIdle() {
 		return
 	}
-	q.table.Tail.OnGroupAdvanced(q, g.id)
+	q.table.Remote.OnGroupAdvanced(q, g.id)
 	if e := g.popNext(); e != nil {
 		g.next = e
 		q.ready.Push(e)
@@ -177,7 +177,7 @@ func (q *Queue) Block(group uint64, id protocol.MessageID) {
 
 // Unblock resumes a group that was blocked by a dead letter.
 func (q *Queue) Unblock(group uint64) {
-	q.table.Segments.EndBypass(q)
+	q.table.Remote.EndBypass(q)
 	g := q.groups[group]
 	if g == nil {
 		return
@@ -263,7 +263,7 @@ func (q *Queue) park(e *broker.Entry) bool {
 }
 
 func (q *Queue) mustPark(e *broker.Entry) bool {
-	return q.table.Segments.MustPark(q, e) && !q.blocksGroup(e)
+	return q.table.Remote.MustPark(q, e) && !q.blocksGroup(e)
 }
 
 // Unpark adds the parked entries to the queue again. Those that must still wait for a previous

@@ -54,7 +54,7 @@ func (jr *JobRouter) ApplyDefinition(name string, config *protocol.QueueOptions)
 		c.update(q.Jobs.subscription(c.Worker, c.Subscription.ID, c.Deliver, c.requestedConcurrency))
 	}
 	q.setPolicy(ResolvePolicy(*config, builtin.Defaults))
-	jr.Queues.Demand.Update(q)
+	jr.Queues.Remote.UpdateDemand(q)
 	jr.Queues.MarkDispatchable(q)
 }
 
@@ -105,7 +105,7 @@ func (jr *JobRouter) SyncWorker(current workers.JobWorker) {
 	jr.unserved.workersChanged = true
 	for _, q := range jr.Queues.namedQueues {
 		q.Jobs.hasWorkers = jr.hasWorkers(q)
-		jr.Queues.Demand.Update(q)
+		jr.Queues.Remote.UpdateDemand(q)
 		jr.Queues.MarkDispatchable(q)
 	}
 }

@@ -107,7 +107,7 @@ func (q *Queue) setPolicy(p Policy) {
 	q.wantsBackpressure = q.Backpressure(p.QueueOptions).Value
 	q.backlogChanged()
 	q.table.updateLimiter(q)
-	q.table.Segments.Refresh(q) // a FIFO queue may have to wait for messages on a previous broker
+	q.table.Remote.RefreshSegments(q) // a FIFO queue may have to wait for messages on a previous broker
 	if p.FIFO {
 		p.MaxPriority = 0
 	}

@@ -31,6 +31,8 @@ type Queue struct {
 	// retry service, so the shard reports them as delayed.
 	Delayed int32
 
+	hasRemoteState bool // see MarkRemoteState
+
 	Name   string
 	table  *Table        // nil once the queue is deleted
 	Stored *broker.Queue // the queue's state in the ledger (the shard's durable log); nil before the first message

@@ -168,7 +168,7 @@ func (rs *Routes) apply(q *Queue, execution string, subscriptions []*routeSubscr
 	q.setOwnOptions(q.OwnOptions()) // the route's options may have changed
 	q.ApplyOptions()
 	if hadConsumers || len(q.Consumers) > 0 || q.Options.Defined && q.Topic() == "" { // a broker must learn the options before the first publish
-		rs.table.Demand.Update(q)
+		rs.table.Remote.UpdateDemand(q)
 	}
 	rs.table.MarkDispatchable(q)
 }

@@ -157,11 +157,11 @@ func TestRoutes_FirstDemandHasQueueAndRouteOptions(t *testing.T) {
 	priorities := wire.StoredOptions{QueueOptions: protocol.QueueOptions{MaxPriority: 5}, UpdatedAt: time.Unix(1, 0)}
 	for name, options := range map[string]struct{ route, own wire.StoredOptions }{"route": {route: priorities}, "queue": {own: priorities}} {
 		s := newRouteShard(t)
-		var demands demandLog
-		s.Queues.Demand = &demands
+		log := demandLog{Remote: s.Queues.Remote}
+		s.Queues.Remote = &log
 		s.Queues.Routes.SyncWorker(allExecutions(1, options.route))
 		s.Subscribe("own", wire.Subscription{Queue: "/queue/e/r", Stored: options.own})
-		shardtest.Equal(t, "max priority set for the "+name, demands[0].MaxPriority, 5)
+		shardtest.Equal(t, "max priority set for the "+name, log.demands[0].MaxPriority, 5)
 	}
 }
 
@@ -201,6 +201,9 @@ func TestRoutes_OptionsOfUnusedRouteExpire(t *testing.T) {
 }
 
 // demandLog records the demand of each updated queue.
-type demandLog []broker.Demand
+type demandLog struct {
+	queue.Remote
+	demands []broker.Demand
+}
 
-func (l *demandLog) Update(q *queue.Queue) { *l = append(*l, q.Demand()) }
+func (l *demandLog) UpdateDemand(q *queue.Queue) { l.demands = append(l.demands, q.Demand()) }

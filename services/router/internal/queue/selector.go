@@ -42,7 +42,7 @@ func (sel *Selector) DeliverNext(q *Queue) bool {
 	}
 	if q.reorders() && !q.prefetchesExtra && !q.IsFIFO() {
 		q.prefetchesExtra = true
-		sel.Queues.Demand.Update(q)
+		sel.Queues.Remote.UpdateDemand(q)
 	}
 	if q.Jobs != nil && q.Jobs.Definition == nil || q.Limiter.lacksPermit() {
 		return false

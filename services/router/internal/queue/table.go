@@ -47,9 +47,8 @@ type Table struct {
 	Tracker  Tracker
 	Expirer  Expirer
 	Blocks   Blocks
-	Demand   Demand
-	Segments Segments
-	Tail     Tail
+	// Remote is NoRemote while the shard has no remote broker.
+	Remote Remote
 	// Latencies holds the histograms of all shards of the router.
 	Latencies *latency.Recorder
 
@@ -70,6 +69,9 @@ type Table struct {
 	Draining bool
 	// RegistryLoaded is set once the shard knows all registered workers and the definitions of its named queues.
 	RegistryLoaded bool
+	// UncommittedMigrations counts the records of migrations between brokers that are being committed. Nothing may be
+	// published meanwhile.
+	UncommittedMigrations int
 
 	staleRateTimers int // an estimate; see removeRateTimers
 

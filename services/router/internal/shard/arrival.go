@@ -6,6 +6,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/failure"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/remote/spill"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
@@ -24,8 +25,8 @@ const (
 // arrival describes how an entry has reached its queue.
 type arrival struct {
 	origin   origin
-	message  *broker.Message   // set for fromLedger and fromBroker
-	transfer *failure.Transfer // set for fromTransfer
+	message  *broker.Message // set for fromLedger and fromBroker
+	transfer *spill.Handover // set for fromTransfer
 }
 
 // track starts the expiry timer of an entry that is new to the shard, and records its location for the FIFO group that
@@ -54,10 +55,10 @@ func (sh *shard) arrive(q *queue.Queue, e *broker.Entry, a arrival) {
 		}
 		sh.orphans.Add(e, q)
 	case a.origin == fromTransfer:
-		sh.mover.FinishTransfer(a.transfer, e)
+		sh.remote.Handovers.Finish(a.transfer, e)
 	case a.origin == fromSpill:
 		if queue.StateOf(e) == queue.StateReady {
-			sh.appender.Take(q, e)
+			sh.remote.Appender.Take(q, e)
 		}
 	case a.origin == fromBroker && q.Jobs != nil && queue.FunctionOf(a.message).ID == "":
 		sh.mover.RejectNonJob(e)
@@ -95,8 +96,16 @@ func (sh *shard) enqueue(q *queue.Queue, e *broker.Entry, from origin) {
 		if from == fromBroker {
 			sh.mover.TraceRemoteDelay(e)
 		}
-		sh.appender.Join(q, e)
+		sh.remoteFor(q, e).Enqueue(q, e)
 	}
+}
+
+// remoteFor is like queue.Table.RemoteFor for an entry, which may come from a previous broker of q.
+func (sh *shard) remoteFor(q *queue.Queue, e *broker.Entry) queue.Remote {
+	if stores.IsRemote(e) {
+		return sh.queues.Remote
+	}
+	return sh.queues.RemoteFor(q)
 }
 
 // IsClosed reports whether q accepts no more entries, because its execution is purged or its subscriber has left.

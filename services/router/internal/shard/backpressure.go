@@ -23,5 +23,5 @@ func (sh *shard) isBlocked(q *queue.Queue) bool {
 	if q.HasEnded() && sh.executions.IsPurged(q.Name) { // its messages are being discarded in batches
 		return true
 	}
-	return q.Deciding() >= sh.decider.QueueLimit() || sh.emitter.Blocks(q) || sh.appender.Blocks(q) || sh.pressure.Blocks(q)
+	return q.Deciding() >= sh.decider.QueueLimit() || sh.emitter.Blocks(q) || sh.queues.Remote.Blocks(q) || sh.pressure.Blocks(q)
 }

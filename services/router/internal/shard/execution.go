@@ -46,7 +46,7 @@ func (o *Handle) Abandon(ctx context.Context, queueName string) error {
 
 func (sh *shard) wireExecutions() {
 	sh.executions = execution.Table{
-		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, Accounts: &sh.accounts,
+		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues,
 		Shard: executionShard{sh}, Lease: sh.handle, SummaryBytes: sh.env.SummaryBytes / int64(sh.env.Leases.Total()),
 		Joins: &sh.joins, Items: &sh.items, Stager: &sh.stager, Reader: &sh.reader,
 		MaxRoutes: int(cmp.Or(sh.env.Limits.Limits.ExecutionRoutes, limits.DefaultExecutionRoutes)),
@@ -65,7 +65,7 @@ func (sh *shard) OnQueueCreated(name string) {
 	sh.controls.Pauses.Inherit(name)
 }
 
-func (sh *shard) OnBound(q *queue.Queue) { sh.migrator.ScheduleUnbinds(q) }
+func (sh *shard) OnBound(q *queue.Queue) { sh.remote.Migrator.ScheduleUnbinds(q) }
 
 func (sh *shard) OnConsumerAttached(q *queue.Queue) { sh.bindings.OnConsumerAttached(q) }
 
@@ -74,15 +74,6 @@ func (sh *shard) OnConsumerDetached(q *queue.Queue) {
 	sh.executions.Touch(q.Name)
 	if queue.RouteOf(q.Name) != "" { // otherwise an open execution would keep every route that ever had a worker
 		sh.stager.DeleteIfUnused(q.Name)
-	}
-}
-
-func (sh *shard) OnBrokerRetired(name, id string) {
-	before := sh.accounts.ExpectedOnBrokers(name)
-	sh.accounts.BrokerRetired(name, id)
-	if removed := before - sh.accounts.ExpectedOnBrokers(name); removed > 0 { // the retirement was forced
-		sh.executions.AddRemovals(name, wire.Removals{Messages: removed})
-		sh.losses.CheckNow(name)
 	}
 }
 
@@ -196,7 +187,7 @@ func (sh executionShard) SetEnded(q *queue.Queue, ended bool) {
 	sh.pressure.Forget(q)
 	if !ended {
 		sh.controls.Pauses.Forget(q.Name)
-		sh.demand.Update(q)
+		sh.queues.Remote.UpdateDemand(q)
 	}
 }
 

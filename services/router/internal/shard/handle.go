@@ -102,8 +102,8 @@ func (o *Handle) Stop(ctx context.Context, clean bool) error {
 			sh.queues.Rates.Save()
 			sh.issuer.Stop()
 			if hasBrokers {
-				sh.stores.MarkStarted(sh.hasStarted)
-				sh.accounts.Stop()
+				sh.remote.Stores.MarkStarted(sh.hasStarted)
+				sh.remote.Accounts.Stop()
 			}
 		}))
 	}
@@ -122,7 +122,7 @@ func (o *Handle) awaitConfirmations(ctx context.Context) {
 	for {
 		isPending, err := queryShard(ctx, o, func(sh *shard) bool {
 			sh.queues.Draining = true
-			return !sh.outbox.IsIdle() || sh.stores.HasPendingPublishes()
+			return !sh.remote.Outbox.IsIdle() || sh.remote.Stores.HasPendingPublishes()
 		})
 		if err != nil || !isPending || !mesh.Sleep(ctx, confirmationPoll) {
 			return
@@ -225,7 +225,7 @@ func (o *Handle) Wake() { o.send(funcEvent(func(*shard) {})) }
 // ApplyPlacement moves the shard's queues to the brokers that p assigns to them. It does nothing if
 // the shard already uses a newer placement (mapping of queues to brokers).
 func (o *Handle) ApplyPlacement(p *brokerpool.Placement) {
-	o.send(funcEvent(func(sh *shard) { sh.migrator.ApplyPlacement(p) }))
+	o.send(funcEvent(func(sh *shard) { sh.remote.ApplyPlacement(p) }))
 }
 
 // Load returns the messages and bytes in the shard's ledger, including publishes that are being
@@ -421,7 +421,7 @@ func (o *Handle) Configure(ctx context.Context, settings wire.Settings) (protoco
 		return protocol.Empty{}, err
 	}
 	return callShard(ctx, o, func(sh *shard, done func(protocol.Empty, error)) {
-		sh.migrator.ApplyPlacement(o.env.Brokers.Current())
+		sh.remote.ApplyPlacement(o.env.Brokers.Current())
 		sh.bindings.Waiters.AfterCommit(func(err error) { done(protocol.Empty{}, err) })
 	})
 }
@@ -436,7 +436,7 @@ func (o *Handle) Validate(ctx context.Context, q wire.ValidateRequest) (wire.Val
 		for i := 0; i < len(q.Subscriptions) && !q.Effective; i++ {
 			names = append(names, q.Subscriptions[i].Queue)
 			if r := sh.queues.GetOrTemporary(q.Subscriptions[i].Queue).Remote(); r != nil {
-				brokers[q.Subscriptions[i].Queue] = r.Broker
+				brokers[q.Subscriptions[i].Queue] = brokerpool.Of(r)
 			}
 		}
 		reply, err := sh.inspector.Validate(q)

@@ -24,8 +24,8 @@ func (o *Handle) RemoteQueues(ctx context.Context, match func(queue string) bool
 // BrokerWithoutDLQ returns the broker of the queue or topic if it has no DLQ, and nil otherwise.
 func (o *Handle) BrokerWithoutDLQ(ctx context.Context, queue, topic string) (*brokerpool.Broker, error) {
 	return queryShard(ctx, o, func(sh *shard) *brokerpool.Broker {
-		if r := sh.stores.RemoteWithoutDLQ(queue, topic); r != nil {
-			return r.Broker
+		if r := sh.remote.Stores.RemoteWithoutDLQ(queue, topic); r != nil {
+			return brokerpool.Of(r)
 		}
 		return nil
 	})
@@ -79,7 +79,7 @@ func (o *Handle) StoreDeadLetter(ctx context.Context, m *driver.StoredMessage) (
 // of its unsettled copies that the shard has received.
 func (o *Handle) Histories(ctx context.Context, id protocol.MessageID) ([]wire.History, error) {
 	return queryShard(ctx, o, func(sh *shard) []wire.History {
-		return slices.Concat(sh.controls.Canceler.Histories(id), sh.expirer.Histories(id), sh.stores.LiveHistories(id))
+		return slices.Concat(sh.controls.Canceler.Histories(id), sh.expirer.Histories(id), sh.remote.Stores.LiveHistories(id))
 	})
 }
 
@@ -87,7 +87,7 @@ func (o *Handle) Histories(ctx context.Context, id protocol.MessageID) ([]wire.H
 // adds n to counter. uncertain means that the broker may have removed more than n messages.
 func (o *Handle) BeginAdminOp(queue string) (end func(counter ledger.Counter, n int64, uncertain bool)) {
 	var resume func(uncertain bool)
-	o.send(funcEvent(func(sh *shard) { resume = sh.accounts.BeginAdminOp(queue) }))
+	o.send(funcEvent(func(sh *shard) { resume = sh.remote.Accounts.BeginAdminOp(queue) }))
 	return func(counter ledger.Counter, n int64, uncertain bool) {
 		o.send(funcEvent(func(sh *shard) {
 			if n > 0 {
@@ -140,7 +140,7 @@ func (o *Handle) DepthTargets(ctx context.Context) ([]brokerpool.DepthTarget, er
 // PendingOps returns the number of unconfirmed publishes to a broker, plus the queues that still
 // have to be unbound from their topics on it.
 func (o *Handle) PendingOps(ctx context.Context, brokerID string) (int64, error) {
-	return queryShard(ctx, o, func(sh *shard) int64 { return sh.migrator.PendingOps(brokerID) })
+	return queryShard(ctx, o, func(sh *shard) int64 { return sh.remote.Migrator.PendingOps(brokerID) })
 }
 
 // CheckNames returns an error if p moves a subscriber's queue to a broker that cannot represent its
@@ -154,18 +154,18 @@ func (o *Handle) CheckNames(ctx context.Context, p *brokerpool.Placement) error 
 // CheckUnresolved compares counters with broker depths again for the queues that appeared to be
 // missing messages or whose counters are uncertain.
 func (o *Handle) CheckUnresolved(ctx context.Context) error {
-	return o.shard.accounts.CheckUnresolved(ctx)
+	return o.shard.remote.Accounts.CheckUnresolved(ctx)
 }
 
 // CheckDrained adds to info the queues whose message counters indicate that the broker still holds
 // messages, although it reports none.
 func (o *Handle) CheckDrained(ctx context.Context, info *wire.BrokerInfo) error {
-	return o.shard.accounts.CheckDrained(ctx, info)
+	return o.shard.remote.Accounts.CheckDrained(ctx, info)
 }
 
 // Audit compares the shard's counters with the messages in its ledger and on remote brokers.
 func (o *Handle) Audit(ctx context.Context, _ protocol.Empty) (wire.LedgerAudit, error) {
-	return o.shard.accounts.Audit(ctx)
+	return o.shard.remote.Accounts.Audit(ctx)
 }
 
 // AcceptLoss writes off the messages that are known or suspected to be lost from remote brokers. It
@@ -173,7 +173,7 @@ func (o *Handle) Audit(ctx context.Context, _ protocol.Empty) (wire.LedgerAudit,
 func (o *Handle) AcceptLoss(ctx context.Context, q wire.AcceptLossRequest) (wire.AcceptLossReply, error) {
 	return callShard(ctx, o, func(sh *shard, done func(wire.AcceptLossReply, error)) {
 		sh.results.MarkAllUncertain()
-		sh.accounts.AcceptLosses(q, done)
+		sh.remote.Accounts.AcceptLosses(q, done)
 	})
 }
 

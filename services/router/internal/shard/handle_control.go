@@ -18,17 +18,17 @@ func (o *Handle) Controls() *Controls { return &o.shard.controls }
 
 func (sh *shard) wireControls() {
 	base := &control.Shard{
-		Name: sh.handle.name, Clock: &sh.clock, Stores: &sh.stores, Queues: &sh.queues, Jobs: &sh.jobs, Inspector: &sh.inspector,
+		Name: sh.handle.name, Clock: &sh.clock, Stores: &sh.remote.Stores, Queues: &sh.queues, Jobs: &sh.jobs, Inspector: &sh.inspector,
 		Caller: sh.handle,
 	}
 	sh.controls = Controls{
 		Pauses:  control.Pauses{Shard: base, Log: sh.env.Log, Ledger: sh.ledger},
 		Peeker:  control.Peeker{Shard: base, Ledger: sh.ledger, Reader: &sh.reader, Conn: sh.env.Conn},
 		Running: control.Running{Shard: base, Tracker: &sh.tracker, Executions: &sh.executions},
-		Purger:  control.Purger{Shard: base, Discard: sh.tracker.Discard, Outbox: &sh.outbox, Accounts: &sh.accounts},
+		Purger:  control.Purger{Shard: base, Discard: sh.tracker.Discard, Outbox: &sh.remote.Outbox, Accounts: &sh.remote.Accounts},
 		Canceler: control.Canceler{
 			Shard: base, Log: sh.env.Log, Ledger: sh.ledger, Tracker: &sh.tracker, Conn: sh.env.Conn,
-			Outbox: &sh.outbox,
+			Outbox: &sh.remote.Outbox,
 		},
 	}
 }

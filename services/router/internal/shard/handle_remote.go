@@ -12,7 +12,7 @@ import (
 
 // snapshotRemoteQueues returns snapshots of the shard's matching remote queues.
 func (sh *shard) snapshotRemoteQueues(match func(queue string) bool) []brokerpool.Queue {
-	all := sh.stores.RemoteQueues(match)
+	all := sh.remote.Stores.RemoteQueues(match)
 	for i := range all {
 		rq := &all[i]
 		q := sh.queues.Lookup(rq.QueueName)
@@ -40,7 +40,7 @@ const maxDepthAttempts = 5
 // message that it receives would be missed. The query is therefore repeated if the number of
 // messages that the shard holds changes.
 func (o *Handle) stableDepths(ctx context.Context, match func(queue string) bool) (all []remoteQueueDepth, err error) {
-	list := func(sh *shard) []brokerpool.Queue { return sh.stores.RemoteQueues(match) }
+	list := func(sh *shard) []brokerpool.Queue { return sh.remote.Stores.RemoteQueues(match) }
 	before, err := queryShard(ctx, o, list)
 	for range maxDepthAttempts {
 		all = all[:0]
@@ -84,7 +84,7 @@ func outstanding(ctx context.Context, o *Handle, queues []remoteQueueDepth) (int
 	}
 	return queryShard(ctx, o, func(sh *shard) (n int64) {
 		for name := range names {
-			n += sh.accounts.Outstanding(name)
+			n += sh.remote.Accounts.Outstanding(name)
 		}
 		return n
 	})

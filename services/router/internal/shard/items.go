@@ -15,17 +15,10 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/item"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
-	"github.com/waybill-mq/waybill/services/router/internal/remote/loss"
-	"github.com/waybill-mq/waybill/services/router/internal/remote/outbox"
 )
 
 func (sh *shard) wireItems() {
-	sh.items = item.Table{Log: sh.env.Log, Ledger: sh.ledger, Reader: &sh.reader, Shard: &sh.executions, Losses: &sh.losses}
-	sh.losses = loss.Detector{Clock: &sh.clock, Stores: &sh.stores, Queues: &sh.queues, Items: &sh.items, Accounts: &sh.accounts, Executions: &sh.executions}
-	sh.outbox = outbox.Outbox{
-		Clock: &sh.clock, Ledger: sh.ledger, Reader: &sh.reader, Stores: &sh.stores, Queues: &sh.queues, Segments: &sh.segments,
-		Items: &sh.items.Remote, Lease: sh.handle, Results: &sh.results,
-	}
+	sh.items = item.Table{Log: sh.env.Log, Ledger: sh.ledger, Reader: &sh.reader, Shard: &sh.executions, Losses: &sh.remote.Losses}
 }
 
 // Items implements broker.Shard.
@@ -51,7 +44,7 @@ func (o *Handle) RemoveFromBroker(ctx context.Context, queueName string, remove 
 	}
 	o.send(funcEvent(func(sh *shard) {
 		sh.executions.AddRemovals(queueName, change)
-		sh.losses.CheckNow(queueName)
+		sh.remote.Losses.CheckNow(queueName)
 	}))
 	return err
 }

@@ -19,7 +19,9 @@ func (sh *shard) recordCommitted(c *ledger.Commit) {
 	sh.joins.Committed(c)
 	sh.onceKeys.Committed(c)
 	sh.items.Committed(c)
-	sh.outbox.Committed(c)
+	if c.Entries[0].RecordKind() == ledger.RecordOutbox {
+		sh.remote.Outbox.Committed(c)
+	}
 	sh.executions.Touch(c.Entries[0].Queue.Name)
 }
 

@@ -17,7 +17,7 @@ func (sh *shard) Opened(led *ledger.Ledger) {
 	sh.joins.Open()
 	sh.onceKeys.Open()
 	sh.items.Open()
-	sh.stores.Open(sh.builtinStore, sh.env.Brokers.Current(), led.Epoch())
+	sh.stores.Open(sh.builtinStore, led.Epoch())
 	sh.queues.Open()
 	sh.issuer.Open()
 	sh.queues.Draining = sh.handle.opensDraining
@@ -30,9 +30,7 @@ func (sh *shard) Opened(led *ledger.Ledger) {
 	sh.jobs.Open()
 	sh.tracker.Open(led.Secret())
 	sh.sender.Open()
-	sh.accounts.Open()
-	sh.migrator.AttachBrokers()
-	sh.segments.Restore()
+	sh.remote.Open()
 	sh.queues.Fences.Restore(sh.env.Definitions.LoadedRevision())
 	sh.blocks.Restore()
 	sh.diversions.Restore()
@@ -45,14 +43,15 @@ func (sh *shard) Opened(led *ledger.Ledger) {
 			sh.restoreEntry(e)
 		}
 	}
-	sh.outbox.Open()
+	sh.remote.Outbox.Open()
 	sh.executions.Open()
-	sh.migrator.PlaceAll() // queues may have been assigned to other brokers while the shard had no owner
+	sh.remote.Migrator.PlaceAll() // queues may have been assigned to other brokers while the shard had no owner
 	sh.recovery.Begin()
 	for _, q := range configured {
 		q.ApplyOptions()
 	}
 	sh.queues.Routes.ServeNewQueues()
+	sh.remote.DeactivateIfUnused()
 	sh.admission.PublishGauges()
 }
 
@@ -89,7 +88,7 @@ func (sh *shard) Tick(now time.Time) time.Time {
 	sh.consumers.Tick()
 	sh.queues.Delayed.Tick()
 	sh.emitter.Tick()
-	sh.losses.Tick()
+	sh.remote.Losses.Tick()
 	sh.items.Tick()
 	for _, skip := range sh.items.TakeNewSkips() {
 		sh.blocks.RemoveBlocker(skip.Queue.Name, skip.ID)
@@ -106,8 +105,8 @@ func (sh *shard) Tick(now time.Time) time.Time {
 	sh.jobs.Tick()
 	sh.blocks.Tick()
 	sh.decider.Tick()
-	sh.migrator.Tick()
-	sh.outbox.Tick()
+	sh.remote.Migrator.Tick()
+	sh.remote.Outbox.Tick()
 	sh.quarantine.Tick()
 	sh.queues.Routes.ExpireOptions()
 	sh.queues.Routes.TrimIdle()
@@ -116,16 +115,16 @@ func (sh *shard) Tick(now time.Time) time.Time {
 	sh.results.Tick()
 	sh.pressure.Tick()
 	sh.queues.Routes.ServeNewQueues()
-	sh.appender.Tick()
+	sh.remote.Appender.Tick()
 	sh.issuer.Tick()
 	sh.queues.Permits.Tick()
 	more := sh.dispatch()
 	more = sh.queues.Permits.Flush() || more
 	sh.queues.Routes.ReleaseUnusedSlots(more)
-	sh.spiller.Tick()
+	sh.remote.Spiller.Tick()
 	sh.queues.FlushCounts()
 	sh.stalls.Tick()
-	sh.accounts.RecordCleanStop()
+	sh.remote.Accounts.RecordCleanStop()
 	sh.admission.PublishGauges()
 	pause := int64(0)
 	if !more && !released { // a released duplicate needs no commit, so nothing else would release its successors
@@ -147,12 +146,12 @@ func (sh *shard) nextTick() int64 {
 	next := min(
 		sh.clock.Now+int64(idleInterval), sh.tracker.NextDeadline(), sh.backlog.NextDeadline(), sh.consumers.NextDeadline(),
 		sh.recovery.NextDeadline(), sh.bindings.NextDeadline(), sh.auditor.NextDeadline(),
-		sh.jobs.NextDeadline(), sh.blocks.NextDeadline(), sh.decider.NextDeadline(), sh.migrator.NextDeadline(),
-		sh.quarantine.NextDeadline(), sh.sender.NextDeadline(), sh.spiller.NextDeadline(), sh.stalls.NextDeadline(),
+		sh.jobs.NextDeadline(), sh.blocks.NextDeadline(), sh.decider.NextDeadline(), sh.remote.Migrator.NextDeadline(),
+		sh.quarantine.NextDeadline(), sh.sender.NextDeadline(), sh.remote.Spiller.NextDeadline(), sh.stalls.NextDeadline(),
 		sh.queues.NextRateDeadline(), sh.queues.Routes.NextTrim(), sh.executions.NextDeadline(), sh.emitter.NextDeadline(),
 		sh.expirer.NextDeadline(), sh.queues.Delayed.NextDeadline(), sh.results.NextDeadline(),
-		sh.appender.NextDeadline(), sh.joins.NextDeadline(), sh.pressure.NextDeadline(),
-		sh.issuer.NextDeadline(), sh.queues.Permits.NextDeadline(), sh.outbox.NextDeadline(), sh.losses.NextDeadline(),
+		sh.remote.Appender.NextDeadline(), sh.joins.NextDeadline(), sh.pressure.NextDeadline(),
+		sh.issuer.NextDeadline(), sh.queues.Permits.NextDeadline(), sh.remote.Outbox.NextDeadline(), sh.remote.Losses.NextDeadline(),
 	)
 	return max(0, next-sh.clock.Now)
 }
@@ -161,7 +160,7 @@ func (sh *shard) nextTick() int64 {
 func (sh *shard) drain() {
 	sh.queues.Draining = true
 	for _, q := range sh.queues.All() {
-		sh.demand.Update(q)
+		sh.queues.Remote.UpdateDemand(q)
 	}
 }
 
@@ -172,7 +171,7 @@ func (sh *shard) Closed(_ error, tags []any) {
 	sh.stager.RefuseAll(tags)
 	sh.bindings.Waiters.FailWaiters()
 	sh.executions.Close()
-	sh.stores.Close()
+	sh.remote.Stores.Close()
 	sh.receipts.Flush()
 	sh.tracker.Close()
 	sh.queues.Routes.Close()

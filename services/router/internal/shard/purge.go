@@ -16,19 +16,19 @@ func (sh *shard) DeleteQueue(name string) bool {
 	if q == nil {
 		return true
 	}
-	if sh.accounts.CleanUpRemoteQueue(name) {
+	if sh.stores.IsOnRemote(name) {
+		sh.remote.Accounts.CleanUpRemoteQueue(name)
 		return false
 	}
 	if !q.IsIdle() {
 		return false
 	}
 	sh.controls.Pauses.Forget(name)
-	sh.segments.Forget(q)
+	sh.remote.Forget(q)
 	sh.diversions.Forget(name)
 	sh.pressure.Forget(q)
 	sh.queues.Remove(q)
 	sh.admission.Forget(q)
-	sh.accounts.Forget(name)
 	sh.executions.Untrack(name)
 	return true
 }
@@ -73,5 +73,5 @@ func (sh *shard) purgeRemoteQueue(name string) {
 	for _, e := range sh.stores.RemoteEntriesOf(name) {
 		sh.tracker.Discard(e)
 	}
-	sh.accounts.DeleteRemoteQueue(name)
+	sh.remote.Accounts.DeleteRemoteQueue(name)
 }

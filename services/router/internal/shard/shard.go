@@ -24,12 +24,8 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/failure"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/queue/routerate"
-	"github.com/waybill-mq/waybill/services/router/internal/remote/loss"
-	"github.com/waybill-mq/waybill/services/router/internal/remote/migrate"
-	"github.com/waybill-mq/waybill/services/router/internal/remote/outbox"
-	"github.com/waybill-mq/waybill/services/router/internal/remote/reconcile"
+	"github.com/waybill-mq/waybill/services/router/internal/remote"
 	"github.com/waybill-mq/waybill/services/router/internal/remote/spill"
-	"github.com/waybill-mq/waybill/services/router/internal/remote/tail"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/staging"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
@@ -50,12 +46,11 @@ type shard struct {
 	joins        join.Table
 	onceKeys     staging.OnceKeys
 	items        item.Table
-	outbox       outbox.Outbox
-	losses       loss.Detector
 	results      result.Table
 	finder       result.Finder
 
 	stores stores.Set
+	remote remote.Component
 
 	queues    queue.Table
 	backlog   queue.Backlog
@@ -81,19 +76,8 @@ type shard struct {
 	diversions  failure.Diversions
 	pausedAdmin failure.PausedAdmin
 
-	transferrer spill.Transferrer
-	spiller     spill.Spiller
-	appender    tail.Appender
-
-	accounts reconcile.Accounts
-
 	bindings topic.Bindings
 	orphans  topic.Orphans
-
-	segments migrate.Segments
-	demand   migrate.Demand
-	drains   migrate.DrainChecker
-	migrator migrate.Migrator
 
 	stager    staging.Stager
 	admission staging.Admission
@@ -154,10 +138,10 @@ func (sh *shard) Committed(c *ledger.Commit) {
 		sh.keys.Committed(c)
 	}
 	switch tag := c.Tag.(type) {
-	case *failure.Transfer:
+	case *spill.Handover:
 		sh.onTransferred(tag, c)
 	case *spill.Transfer:
-		sh.transferrer.Committed(tag, c)
+		sh.remote.Transferrer.Committed(tag, c)
 	case broker.CommitNotifier:
 		tag.Committed()
 	default:
@@ -185,7 +169,7 @@ func (sh *shard) Arrived(e *broker.Entry, m *broker.Message) {
 // Received (step 3) is like Arrived for the delivery of a remote broker.
 func (sh *shard) Received(e *broker.Entry, m *broker.Message) {
 	q := sh.queues.Of(e)
-	if sh.mover.SettleIfTransferred(e) || sh.transferrer.SettleIfTransferred(q, e) {
+	if sh.remote.SettleIfTransferred(q, e) {
 		return
 	}
 	if sh.items.Remote.IsSkipped(e, m) {
@@ -195,7 +179,7 @@ func (sh *shard) Received(e *broker.Entry, m *broker.Message) {
 	if m.Number == 0 { // a numbered message was already pending
 		sh.executions.Start(q.Name)
 	}
-	sh.spiller.OnArrived(q)
+	sh.remote.Spiller.OnArrived(q)
 	sh.joins.RestoreHeaders(q.Name, m)
 	sh.queues.ApplyArrivalOptions(q, e, m)
 	sh.arriveNew(q, e, arrival{origin: fromBroker, message: m})
@@ -208,12 +192,12 @@ func (sh *shard) ResumePaused(q *queue.Queue, e *broker.Entry) {
 		sh.tracker.HoldUntilRecorded(e)
 		return
 	}
-	sh.appender.Join(q, e)
+	sh.remoteFor(q, e).Enqueue(q, e)
 }
 
 // onTransferred runs when a message from a remote broker has been committed to the ledger. It
 // settles the original on the broker and passes the ledger's copy to the retry or DLQ service.
-func (sh *shard) onTransferred(t *failure.Transfer, c *ledger.Commit) {
+func (sh *shard) onTransferred(t *spill.Handover, c *ledger.Commit) {
 	t.OnStored()
 	if c.Duplicate {
 		return
@@ -224,8 +208,8 @@ func (sh *shard) onTransferred(t *failure.Transfer, c *ledger.Commit) {
 	sh.arrive(q, e, arrival{origin: fromTransfer, transfer: t})
 }
 
-// onAdopted runs when e, the ledger's copy of a remote entry, has taken that entry's place in its queue.
-func (sh *shard) onAdopted(e *broker.Entry) {
+// OnSpilled runs when e, the ledger's copy of a remote entry, has taken that entry's place in its queue.
+func (sh *shard) OnSpilled(e *broker.Entry) {
 	q := sh.queues.Of(e)
 	sh.track(e)
 	sh.arrive(q, e, arrival{origin: fromSpill})
@@ -350,7 +334,7 @@ func (sh *shard) CopyRefused(e *broker.Entry, meta broker.Meta) bool {
 	if r := sh.stores.RemoteOf(e); r != nil && r.Store.IsSuperseded(e) && !sh.items.Remote.IsSkipped(e, r.Store.Message(e)) {
 		return r.Store.Transfer(e, func(settle func()) bool { settle(); return true })
 	}
-	return sh.mover.TransferRefused(e, meta)
+	return sh.env.HandoverTargets.Known() && sh.remote.Handovers.Start(e, meta)
 }
 
 // Lost drops an entry that can no longer be settled on its broker.
@@ -382,7 +366,7 @@ func (sh *shard) Incoming(m *message.Message, meta *message.Meta) error {
 	sh.items.RestoreMembership(m, meta)
 	sh.joins.RestoreHeaders(meta.Queue, m)
 	sh.queues.RestoreGroup(m, meta)
-	sh.appender.Mark(meta)
+	sh.queues.Remote.MarkIncoming(meta)
 	return nil
 }
 

@@ -13,11 +13,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
 	"github.com/waybill-mq/waybill/services/router/internal/failure"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
-	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
-	"github.com/waybill-mq/waybill/services/router/internal/remote/migrate"
-	"github.com/waybill-mq/waybill/services/router/internal/remote/reconcile"
-	"github.com/waybill-mq/waybill/services/router/internal/remote/spill"
-	"github.com/waybill-mq/waybill/services/router/internal/remote/tail"
+	"github.com/waybill-mq/waybill/services/router/internal/remote"
 	"github.com/waybill-mq/waybill/services/router/internal/staging"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 	"github.com/waybill-mq/waybill/services/router/internal/topic"
@@ -32,8 +28,7 @@ func (sh *shard) wire() {
 	sh.wireRouteRates()
 	sh.wireDelivery()
 	sh.wireFailure()
-	sh.wireSpill()
-	sh.wirePlacement()
+	sh.wireTopics()
 	sh.wireStalls()
 	sh.wireRequests()
 	sh.wireControls()
@@ -42,16 +37,17 @@ func (sh *shard) wire() {
 	sh.wireJoins()
 	sh.wireItems()
 	sh.wireResults()
+	sh.wireRemote()
 }
 
 func (sh *shard) wireQueues() {
 	sh.stores = stores.Set{
-		ShardName: sh.handle.name, Ledger: sh.ledger, Reader: &sh.reader, OpenStore: sh.openStore, Loop: sh.handle,
+		ShardName: sh.handle.name, Ledger: sh.ledger, Reader: &sh.reader, Loop: sh.handle,
 	}
 	sh.queues = queue.Table{
 		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Latencies: sh.env.Latencies,
 		Conn: sh.env.Conn, Settings: sh.env.Settings, Shard: sh, Tracker: &sh.tracker, Expirer: &sh.expirer,
-		Blocks: &sh.blocks, Demand: &sh.demand, Segments: &sh.segments, Tail: &sh.appender,
+		Blocks: &sh.blocks,
 	}
 	sh.backlog = queue.Backlog{Clock: &sh.clock, Tracer: sh.env.Tracer, Stores: &sh.stores, Queues: &sh.queues}
 	sh.keys = staging.UniqueKeys{
@@ -92,7 +88,7 @@ func (sh *shard) wireDelivery() {
 	}
 	sh.recovery = delivery.Recovery{
 		Clock: &sh.clock, Queues: &sh.queues, Jobs: &sh.jobs, Auditor: &sh.auditor, Conn: sh.env.Conn, Reader: &sh.reader,
-		Loader: sh.ledger, Tail: &sh.appender,
+		Loader: sh.ledger,
 	}
 	sh.quarantine = delivery.Quarantine{Clock: &sh.clock, Log: sh.env.Log, Instance: sh.env.Instance, Queues: &sh.queues, Conn: sh.env.Conn}
 	sh.expirer = delivery.Expirer{
@@ -120,8 +116,7 @@ func (sh *shard) wireFailure() {
 	}
 	sh.blocks = failure.Blocks{
 		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues,
-		Request: sh.requester(replyKindDeadLetters), Targets: sh.env.HandoverTargets, Spiller: &sh.spiller,
-		Brokers: sh.env.Brokers,
+		Request: sh.requester(replyKindDeadLetters), Targets: sh.env.HandoverTargets,
 	}
 	sh.diversions = failure.Diversions{
 		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog,
@@ -133,55 +128,31 @@ func (sh *shard) wireFailure() {
 	}
 }
 
-func (sh *shard) wireSpill() {
-	sh.transferrer = spill.Transferrer{
-		Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog,
-		Tracker: &sh.tracker, OnAdopted: sh.onAdopted,
-	}
-	sh.spiller = spill.Spiller{
-		Clock: &sh.clock, Log: sh.env.Log, Stores: &sh.stores, Queues: &sh.queues, Jobs: &sh.jobs, Transferrer: &sh.transferrer,
-		Segments: &sh.segments, Admission: &sh.admission, Builtin: sh.env.Builtin,
-	}
-}
-
-func (sh *shard) wirePlacement() {
-	sh.accounts = reconcile.Accounts{
-		ShardName: sh.handle.name, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, Caller: sh.handle,
-	}
+func (sh *shard) wireTopics() {
 	sh.bindings = topic.Bindings{
 		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, Tracker: &sh.tracker,
-		Accounts: &sh.accounts, Shard: sh, Workers: sh.env.Workers, Presence: sh.env.Presence,
+		Shard: sh, Workers: sh.env.Workers, Presence: sh.env.Presence,
 	}
 	sh.orphans = topic.Orphans{
 		Clock: &sh.clock, Stores: &sh.stores, Queues: &sh.queues, Bindings: &sh.bindings, Targets: sh.env.HandoverTargets,
 		Tracker: &sh.tracker, Mover: &sh.mover,
 	}
-	sh.segments = migrate.Segments{
-		Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues,
-		OnCommitted: func() { sh.stager.ReleaseHeld() },
-	}
-	sh.appender = tail.Appender{
-		Clock: &sh.clock, Ledger: sh.ledger, Reader: &sh.reader, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog,
-		Segments: &sh.segments, Inserter: tail.Inserter{Clock: &sh.clock, Stores: &sh.stores, Accounts: &sh.accounts, Shard: sh},
-		Lease: sh.handle, Accounts: &sh.accounts, Blockers: &sh.blocks, Mover: &sh.mover, Spiller: &sh.spiller, Shard: sh,
-		Exports: &sh.items.Remote,
-	}
-	sh.demand = migrate.Demand{Stores: &sh.stores, Segments: &sh.segments, Tracker: &sh.tracker}
-	sh.drains = migrate.DrainChecker{
-		Clock: &sh.clock, OpenedAt: sh.clock.Now, Stores: &sh.stores, Queues: &sh.queues, Segments: &sh.segments,
-		Demand: &sh.demand, Accounts: &sh.accounts,
-	}
-	sh.migrator = migrate.Migrator{
-		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, Bindings: &sh.bindings,
-		Segments: &sh.segments, Demand: &sh.demand, Drains: &sh.drains, Shard: sh,
-	}
+}
+
+func (sh *shard) wireRemote() {
+	sh.remote.Wire(remote.Dependencies{
+		Shard: sh, Caller: sh.handle, Lease: sh.handle, Builtin: sh.env.Builtin, Pool: sh.env.Brokers, Clock: &sh.clock,
+		Log: sh.env.Log, Ledger: sh.ledger, Reader: &sh.reader, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog,
+		Jobs: &sh.jobs, Bindings: &sh.bindings, Stager: &sh.stager, Admission: &sh.admission, Tracker: &sh.tracker,
+		Results: &sh.results, Blocks: &sh.blocks, Mover: &sh.mover, Executions: &sh.executions, Items: &sh.items,
+	})
 }
 
 func (sh *shard) wireStalls() {
 	observer := &stall.Observer{
-		Clock: &sh.clock, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog, IsOverdue: delivery.IsOverdue,
-		Storage: sh.storageState, Depths: sh.env.Depths, Accounts: &sh.accounts, Segments: &sh.segments, Tail: &sh.appender,
-		Spiller: &sh.spiller, Emitter: &sh.emitter,
+		Clock: &sh.clock, Stores: &sh.remote.Stores, Queues: &sh.queues, Backlog: &sh.backlog, IsOverdue: delivery.IsOverdue,
+		Storage: sh.storageState, Depths: sh.env.Depths,
+		Emitter: &sh.emitter,
 	}
 	sh.stalls = stall.Detector{Clock: &sh.clock, Log: sh.env.Log, Threshold: sh.env.StallThreshold, Symptoms: observer.Symptoms}
 }
@@ -201,8 +172,8 @@ func (sh *shard) storageState() (s stall.Storage) {
 func (sh *shard) wireRequests() {
 	sh.stager = staging.Stager{
 		Clock: &sh.clock, Tracer: sh.env.Tracer, Ledger: sh.ledger, Replier: sh.env.Replier, Stores: &sh.stores,
-		Queues: &sh.queues, Jobs: &sh.jobs, Bindings: &sh.bindings, Segments: &sh.segments, Admission: &sh.admission,
-		Receipts: &sh.receipts, Keys: &sh.keys, Once: &sh.onceKeys, Outbox: &sh.outbox, Executions: &sh.executions, Shard: sh,
+		Queues: &sh.queues, Jobs: &sh.jobs, Bindings: &sh.bindings, Admission: &sh.admission,
+		Receipts: &sh.receipts, Keys: &sh.keys, Once: &sh.onceKeys, Executions: &sh.executions, Shard: sh,
 		Pauses: &sh.controls.Pauses,
 	}
 	sh.admission = staging.Admission{
@@ -214,8 +185,7 @@ func (sh *shard) wireRequests() {
 		Builtin: sh.env.Builtin,
 	}
 	sh.inspector = inspect.Inspector{
-		Outbox: &sh.outbox,
-		Clock:  &sh.clock, Ledger: sh.ledger, Limits: sh.env.Limits, DepthCache: sh.env.Depths, Stores: &sh.stores,
+		Clock: &sh.clock, Ledger: sh.ledger, Limits: sh.env.Limits, DepthCache: sh.env.Depths, Stores: &sh.remote.Stores,
 		Queues: &sh.queues, Tracker: &sh.tracker, Bindings: &sh.bindings, LedgerCounts: sh.ledgerCounts, Stalls: &sh.stalls,
 		Executions: &sh.executions, Pauses: &sh.controls.Pauses,
 	}
@@ -238,8 +208,6 @@ func (sh *shard) requester(kind string) func(subject, detail string, body any) e
 }
 
 func (sh *shard) LeaseState() lease.State { return sh.env.Leases.LeaseState(sh.handle.name) }
-
-func (sh *shard) openStore(b *brokerpool.Broker) broker.RemoteStore { return b.Attach(sh.ledger, sh) }
 
 func (sh *shard) ledgerCounts() shardhost.Counts { return shardhost.LedgerCounts(sh.ledger) }
 

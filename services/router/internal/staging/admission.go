@@ -187,7 +187,7 @@ func (ad *Admission) remoteDepth(q *queue.Queue) int64 {
 	}
 	unconfirmed := q.Staged() - e.scheduled
 	if e.startPoll(ad.Clock.Now, unconfirmed) {
-		ad.Stores.QueryDepth(q.Remote(), q.Name, func(d driver.Depth, err error) {
+		ad.Queues.Remote.QueryDepth(q, func(d driver.Depth, err error) {
 			e.finishPoll(ad.Clock.Now, d.Ready+d.Delayed+int64(q.RemoteEntryCount()), err)
 		})
 	}

@@ -93,11 +93,11 @@ func (st *Stager) canAwaitTarget(f *FollowUps) bool {
 // or for a change of its ordering.
 func (st *Stager) MustWait(f *FollowUps) bool {
 	for name := range f.Targets {
-		if st.Queues.Fences.Blocks(name) || len(st.Stores.Remotes) > 0 && st.Outbox.IsFlushing(st.Queues.Lookup(name)) {
+		if st.Queues.Fences.Blocks(name) || len(st.Stores.Remotes) > 0 && st.isFlushingOutbox(st.Queues.Lookup(name)) {
 			return true
 		}
 	}
-	return st.Segments.HasUncommitted()
+	return st.Queues.UncommittedMigrations > 0
 }
 
 var errOriginalUnconfirmed = protocol.Errorf(protocol.CodeUnavailable, "the broker has not yet confirmed an earlier publish with the same deduplication id")

@@ -9,10 +9,9 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
-	"github.com/waybill-mq/waybill/services/router/internal/remote/outbox"
 )
 
-// outboxPublish is a publication whose message is committed before its remote broker gets it. It implements outbox.Publisher.
+// outboxPublish is a publication whose message is committed before its remote broker gets it. It implements queue.OutboxPublisher.
 type outboxPublish struct {
 	*Publication
 	stager *Stager
@@ -44,7 +43,11 @@ func (st *Stager) wouldOvertakeOutbox(p *Publication) bool {
 		return false
 	}
 	q := st.Queues.Lookup(p.Route.Queue)
-	return q != nil && (st.Outbox.IsFlushing(q) || st.isOversized(p) && q.Staged() > 0 && commitsFirst(q))
+	return q != nil && (st.isFlushingOutbox(q) || st.isOversized(p) && q.Staged() > 0 && commitsFirst(q))
+}
+
+func (st *Stager) isFlushingOutbox(q *queue.Queue) bool {
+	return st.Queues.RemoteFor(q).IsFlushingOutbox(q)
 }
 
 // checkOutbox returns the size that out would have in the outbox, or the error with which q would refuse it now.
@@ -56,7 +59,7 @@ func (st *Stager) checkOutbox(q *queue.Queue, out broker.Publish) (int, error) {
 		return 0, protocol.Errorf(protocol.CodePayloadTooLarge, "the payload of %d bytes exceeds the limit of %d for a message that the mesh must commit: configure a blob store, or send a reference", size, limit)
 	}
 	size, err := check(st.Stores.Builtin, out)
-	return size + outbox.Overhead, cmp.Or(err, st.Outbox.Check(q))
+	return size + queue.OutboxOverhead, cmp.Or(err, st.Queues.Remote.CheckOutbox(q))
 }
 
 func check(store broker.Store, out broker.Publish) (size int, _ error) {
@@ -74,7 +77,7 @@ func (st *Stager) storeInOutbox(p *Publication, q *queue.Queue, out broker.Publi
 			return err
 		}
 	}
-	if err := st.Outbox.Add(q, &p.Message, size, x.key, x); err != nil {
+	if err := st.Queues.Remote.AddToOutbox(q, &p.Message, size, x.key, x); err != nil {
 		return err
 	}
 	if x.key != nil && !x.isFinal {
@@ -96,17 +99,17 @@ func (st *Stager) revocableOriginal(out *broker.Publish) *outboxPublish {
 	return st.revocable[*out.DedupKey()]
 }
 
-// Accepted implements outbox.Publisher. From now on the ledger and the outbox account for the message.
+// Accepted implements queue.OutboxPublisher. From now on the ledger and the outbox account for the message.
 func (x *outboxPublish) Accepted() ledger.Key {
 	x.stager.Admission.addStaged(x.Publication, -1, x.queue)
 	x.stager.shares.add(x.Publication, -1)
 	return x.stagedAt
 }
 
-// MayWithdraw implements outbox.Publisher.
+// MayWithdraw implements queue.OutboxPublisher.
 func (x *outboxPublish) MayWithdraw() (*ledger.DedupKey, bool) { return x.key, !x.isFinal }
 
-// Finish implements outbox.Publisher.
+// Finish implements queue.OutboxPublisher.
 func (x *outboxPublish) Finish(r broker.Receipt, err error) {
 	st := x.stager
 	if x.key != nil && st.revocable[*x.key] == x {

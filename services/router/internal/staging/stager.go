@@ -15,8 +15,6 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/ingress/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
-	"github.com/waybill-mq/waybill/services/router/internal/remote/migrate"
-	"github.com/waybill-mq/waybill/services/router/internal/remote/outbox"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 	"github.com/waybill-mq/waybill/services/router/internal/topic"
@@ -93,10 +91,8 @@ type Stager struct {
 	Queues     *queue.Table
 	Jobs       *queue.JobRouter
 	Bindings   *topic.Bindings
-	Segments   *migrate.Segments
 	Keys       *UniqueKeys
 	Once       *OnceKeys
-	Outbox     *outbox.Outbox
 	Executions Executions
 	Admission  *Admission
 	Receipts   *Receipts
@@ -138,7 +134,7 @@ func (st *Stager) IsHolding(r *publish.Route) bool { return st.held.has(r) }
 //   - The shard has just opened, and does not know yet how many delayed messages count toward the queue limits.
 //   - p would overtake the messages in its queue's outbox.
 func (st *Stager) trySubmit(p *Publication) bool {
-	if st.Segments.HasUncommitted() || !st.Queues.Draining && (!st.shares.fits(p) || st.Queues.Delayed.IsLoading() || st.wouldOvertakeOutbox(p)) {
+	if st.Queues.UncommittedMigrations > 0 || !st.Queues.Draining && (!st.shares.fits(p) || st.Queues.Delayed.IsLoading() || st.wouldOvertakeOutbox(p)) {
 		return false
 	}
 	st.Admission.Unreserve(p.Size)
@@ -251,7 +247,7 @@ func (st *Stager) checkSupport(p *Publication, q *queue.Queue) error {
 	}
 	if p.Due > 0 && q.IsRemote() && q.IsFIFO() && !st.Admission.isRepeat(p) {
 		return protocol.Errorf(protocol.CodeUnsupported, "cannot schedule a message for the FIFO queue %s on broker %s, and nothing was stored: "+
-			"publish it when it is due, use the queue type concurrent, or route the queue to builtin", q.Name, q.Remote().Name())
+			"publish it when it is due, use the queue type concurrent, or route the queue to builtin", q.Name, q.Remote().ID)
 	}
 	return nil
 }
@@ -297,7 +293,7 @@ func (st *Stager) stageRepeat(p *Publication, refusal error) error {
 // DeleteIfUnused deletes a queue that exists only because of a refused publish, which must not use up memory.
 func (st *Stager) DeleteIfUnused(name string) {
 	q := st.Queues.Lookup(name)
-	if q != nil && !q.IsInStore() && q.Jobs == nil && !st.Pauses.HasOwn(name) && !st.Segments.IsMigrating(q) && !q.HasOptions() {
+	if q != nil && !q.IsInStore() && q.Jobs == nil && !st.Pauses.HasOwn(name) && !st.Queues.RemoteFor(q).IsMigrating(q) && !q.HasOptions() {
 		st.Shard.DeleteQueue(name)
 	}
 }
@@ -322,7 +318,7 @@ func (st *Stager) segmentOf(p *Publication, queues ...*queue.Queue) (tag ledger.
 		if p.Due > 0 && q.IsRemote() && q.MayBeFIFO() {
 			return broker.TailSegment
 		}
-		tag = max(tag, st.Segments.PublishTag(q))
+		tag = max(tag, st.Queues.RemoteFor(q).PublishTag(q))
 	}
 	return tag
 }
@@ -430,7 +426,7 @@ func (st *Stager) OnStored(tag any, r broker.Receipt) {
 	}
 	q := st.Queues.GetOrCreate(p.Route.Queue)
 	st.Admission.addStaged(p, -1, q)
-	st.Segments.OnPublishFinished(q, p.stagedAt)
+	st.Queues.RemoteFor(q).OnPublishFinished(q, p.stagedAt)
 	if r.Duplicate && p.Due == 0 && commitsFirst(q) { // the ledger holds the keys of the broker's messages
 		p.currentStore, p.receiptStore = q.Store(), q.Store()
 		st.Receipts.recordDurability(p)
@@ -460,7 +456,7 @@ func (st *Stager) OnRejected(tag any, err error) {
 		q := st.Queues.GetOrCreate(p.Route.Queue)
 		st.Admission.retract(p, q)
 		st.Admission.addStaged(p, -1, q)
-		st.Segments.OnPublishFinished(q, p.stagedAt)
+		st.Queues.RemoteFor(q).OnPublishFinished(q, p.stagedAt)
 	}
 	st.producers.fail(p.Stamp, p.Route, err)
 	st.Replier.Refuse(&p.Request, err)

@@ -17,8 +17,8 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/item"
 	"github.com/waybill-mq/waybill/services/router/internal/ingress/publish"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/remote/migrate"
-	"github.com/waybill-mq/waybill/services/router/internal/remote/outbox"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/shardtest"
 	"github.com/waybill-mq/waybill/services/router/internal/staging/limits"
 	"github.com/waybill-mq/waybill/services/router/internal/topic"
@@ -34,23 +34,38 @@ type fixture struct {
 	lease   lease.State
 }
 
+// migratingRemote connects publishes to real migration segments.
+type migratingRemote struct {
+	queue.Remote
+	segments *migrate.Segments
+}
+
+func (r migratingRemote) IsMigrating(q *queue.Queue) bool      { return r.segments.IsMigrating(q) }
+func (r migratingRemote) PublishTag(q *queue.Queue) ledger.Key { return r.segments.PublishTag(q) }
+func (migratingRemote) CheckOutbox(*queue.Queue) error         { return nil }
+
+func (r migratingRemote) OnPublishFinished(q *queue.Queue, stagedAt ledger.Key) {
+	r.segments.OnPublishFinished(q, stagedAt)
+}
+
 func newFixture(t *testing.T, l limits.Limits) *fixture {
 	t.Helper()
 	f := &fixture{Fixture: shardtest.New(t), lease: lease.Held}
-	f.segments = migrate.Segments{Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, OnCommitted: func() { f.stager.ReleaseHeld() }}
+	f.segments = migrate.Segments{Ledger: f.Ledger, Stores: &f.Brokers, Queues: &f.Queues, OnCommitted: func() { f.stager.ReleaseHeld() }}
 	bindings := &topic.Bindings{Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Shard: &f.Fake.Shard}
 	admission := &Admission{Items: new(item.Table), Executions: f, Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues}
 	admission.Limits = limits.NewEnforcer(l, 1<<30)
 	admission.Usage = admission.Limits.Tracker.Own("shard")
 	f.stager = Stager{
-		Outbox: new(outbox.Outbox), Executions: f, Clock: &f.Clock, Ledger: f.Ledger,
+		Executions: f, Clock: &f.Clock, Ledger: f.Ledger,
 		Replier: publish.NewReplier(f, f.Log), Stores: &f.Stores, Queues: &f.Queues, Jobs: &f.Jobs, Bindings: bindings,
-		Segments: &f.segments, Admission: admission, Shard: f, Pauses: f,
+		Admission: admission, Shard: f, Pauses: f,
 		Receipts: &Receipts{
 			Stores: &f.Stores, Latencies: f.Queues.Latencies, Builtin: &f.Fake.Builtin, Conn: &shardtest.Conn{OnPublish: f.PublishMsg},
 		},
 	}
 	f.Consumers.Listener = bindings
+	f.Queues.Remote = migratingRemote{f.Queues.Remote, &f.segments}
 	f.segments.Restore()
 	bindings.Restore()
 	return f
@@ -230,4 +245,15 @@ func TestStager_RefusesJobWithOutdatedGroup(t *testing.T) {
 		Route: &publish.Route{Queue: "/jobs/q"}, Reply: "reply", Definition: &protocol.QueueOptions{GroupField: "old"},
 	}})
 	f.wantReply(t, "ordering is being changed")
+}
+
+func TestSubmit_BuiltinQueueNeverCallsRemote(t *testing.T) {
+	f := newFixture(t, limits.Limits{QueueMessages: 10})
+	q := f.Queues.GetOrCreate("q")
+	f.UseBroker(shardtest.NewBroker("b")) // for other queues
+	f.Queues.Remote = nil
+	p := &Publication{Request: publish.Request{Route: &publish.Route{Queue: q.Name}}}
+	f.stager.Submit(p)
+	shardtest.Equal(t, "stored publishes", len(f.Builtin.Published), 1)
+	f.stager.OnStored(p, broker.Receipt{})
 }

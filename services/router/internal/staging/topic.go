@@ -174,7 +174,7 @@ func (st *Stager) onTopicStored(p *Publication, r broker.Receipt) {
 func (st *Stager) finishTopicPublish(p *Publication) {
 	st.Admission.addStaged(p, -1, p.targets...)
 	for _, q := range p.targets {
-		st.Segments.OnPublishFinished(q, p.stagedAt)
+		st.Queues.RemoteFor(q).OnPublishFinished(q, p.stagedAt)
 		st.Bindings.UnbindIfExpired(q)
 	}
 }

@@ -2,20 +2,16 @@ package stores
 
 import (
 	"cmp"
-	"context"
 	"iter"
 	"slices"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
-	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/ingress/publish"
-	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
 )
 
 // IsRemote reports whether e is stored on a remote broker.
@@ -105,17 +101,6 @@ func (ss *Set) Read(e *broker.Entry, done func(m *broker.Message, meta *broker.M
 	done(store.Message(e), new(store.Meta(e)))
 }
 
-// MarkStarted keeps the entries that a handler has received from expiring under the shard's next owner.
-func (ss *Set) MarkStarted(hasStarted func(e *broker.Entry) bool) {
-	for _, r := range ss.Remotes {
-		for e := range r.Store.Entries() {
-			if hasStarted(e) {
-				r.Store.MarkStarted(e)
-			}
-		}
-	}
-}
-
 // FunctionOf returns the ID of the function that a job calls, or "" for any other entry. It does not read the log.
 func (ss *Set) FunctionOf(e *broker.Entry) string {
 	if name := e.Function(); name != "" {
@@ -149,11 +134,6 @@ func (ss *Set) Unbind(name, topic string) {
 	}
 }
 
-// HasPendingPublishes reports whether a remote broker has yet to confirm a publish.
-func (ss *Set) HasPendingPublishes() bool {
-	return slices.ContainsFunc(ss.Remotes, func(r *Remote) bool { return r.PendingPublishes > 0 })
-}
-
 // RequeueTimeout returns the longest driver.Info.RequeueTimeout of the remote brokers that have the queue.
 func (ss *Set) RequeueTimeout(name string) (longest time.Duration) {
 	for _, r := range ss.Remotes {
@@ -180,68 +160,6 @@ func (ss *Set) ReadySince(e *broker.Entry, m *broker.Message) int64 {
 		return max(e.Due, cmp.Or(ss.Of(e).ReturnedAt(e), time.Unix(e.ID.Time().UnixTime()).UnixNano()))
 	}
 	return max(e.Due, m.PublishedAt, ss.Of(e).ReturnedAt(e))
-}
-
-// LiveHistories returns the histories of the received remote entries with the given id.
-func (ss *Set) LiveHistories(id protocol.MessageID) (all []wire.History) {
-	for _, r := range ss.Remotes {
-		s := r.Store
-		for e := range s.Entries() {
-			if m := s.Message(e); e.ID == id && m != nil {
-				all = append(all, shardhost.HistoryOf(&ledger.EntryHistory{Ledger: ss.ShardName, Key: e.Key, Message: m, Meta: s.Meta(e)}))
-			}
-		}
-	}
-	return all
-}
-
-// RemoteQueues returns snapshots of the shard's matching remote queues.
-func (ss *Set) RemoteQueues(match func(queue string) bool) (all []brokerpool.Queue) {
-	for _, r := range ss.Remotes {
-		for queue := range r.Store.Queues() {
-			if match(queue) {
-				all = append(all, r.snapshot(queue))
-			}
-		}
-	}
-	return all
-}
-
-// RemoteQueuesNamed is like RemoteQueues for one name, and visits no other queue.
-func (ss *Set) RemoteQueuesNamed(queue string) (all []brokerpool.Queue) {
-	for _, r := range ss.Remotes {
-		if r.Store.HasQueue(queue) {
-			all = append(all, r.snapshot(queue))
-		}
-	}
-	return all
-}
-
-// BrokersOf returns a snapshot of a queue for each remote broker that has it.
-func (ss *Set) BrokersOf(queue string) (all []brokerpool.Queue) {
-	for _, r := range slices.Backward(ss.Remotes) { // a reconfigured broker has two connections for a while, of which the last is current
-		if r.Store.HasQueue(queue) && !slices.ContainsFunc(all, func(other brokerpool.Queue) bool { return other.ID == r.ID }) {
-			all = append(all, r.snapshot(queue))
-		}
-	}
-	return all
-}
-
-func (r *Remote) snapshot(queue string) brokerpool.Queue {
-	return brokerpool.Queue{
-		Broker: r.Broker, QueueName: queue, Delays: r.Store.Delays(queue), Live: int64(r.Store.LiveCount(queue)), InTransit: int64(r.Store.InTransit(queue)),
-	}
-}
-
-// QueryDepth queries a queue's depth in the background and calls done on the shard's goroutine.
-func (ss *Set) QueryDepth(r *Remote, name string, done func(driver.Depth, error)) {
-	delays := r.Store.Delays(name)
-	ss.Spawn(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), brokerpool.QueryTimeout)
-		defer cancel()
-		depth, err := r.Depth(ctx, name, delays)
-		ss.Post(func() { done(depth, err) })
-	})
 }
 
 // detachedStore is a no-op store for an entry that has been returned to its broker.

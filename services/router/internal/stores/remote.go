@@ -9,12 +9,16 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
-	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
 )
 
 // Remote is a shard's attachment to a remote broker.
 type Remote struct {
-	*brokerpool.Broker
+	broker.Remote
+
+	// QueryError returns an error if the broker is unreachable or has stopped responding.
+	QueryError func() error
+
+	ID          string
 	Store       broker.RemoteStore
 	AckTemplate AckTemplate
 	Caps        driver.Capabilities
@@ -27,12 +31,12 @@ type Remote struct {
 	Detaching      bool
 	DetachDeadline int64
 
-	isShared bool // other programs consume its queues
+	IsShared bool // other programs consume its queues
 }
 
 // Tracks reports whether a message of an execution needs a pending record on the broker. If other programs consume its
 // queues, the shard may never see the message again, so only those that a join or a result depends on get one.
-func (r *Remote) Tracks(m message.Membership) bool { return !r.isShared || m != message.Membership{} }
+func (r *Remote) Tracks(m message.Membership) bool { return !r.IsShared || m != message.Membership{} }
 
 // AckTemplate holds the pre-encoded, broker-specific parts of a publish receipt.
 type AckTemplate struct {
@@ -41,9 +45,10 @@ type AckTemplate struct {
 }
 
 // BuiltinAckTemplate is the template for publishes to the builtin broker.
-var BuiltinAckTemplate = newAckTemplate(builtin.Name)
+var BuiltinAckTemplate = NewAckTemplate(builtin.Name)
 
-func newAckTemplate(name string) AckTemplate {
+// NewAckTemplate returns the template for publishes to the named broker.
+func NewAckTemplate(name string) AckTemplate {
 	return AckTemplate{
 		stream: `{"stream":"WAYBILL_` + name + `","seq":`,
 		broker: `","broker":"` + name + `","durability":"`,
@@ -65,11 +70,4 @@ func (w *AckTemplate) AppendAck(b []byte, r broker.Receipt, durability string, l
 	b = append(b, `","listeners":`...)
 	b = strconv.AppendInt(b, int64(listeners), 10)
 	return append(b, '}')
-}
-
-// Exports numbers the ledger entries of executions that are written to remote brokers. See item.Remote for its methods.
-type Exports interface {
-	BeginExport(entries []*broker.Entry, to *Remote, write func())
-	Stamp(e *broker.Entry, i broker.Import) broker.Import
-	EndExport(e *broker.Entry)
 }

@@ -13,7 +13,6 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
-	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/shardenv"
 )
 
@@ -33,49 +32,20 @@ type Set struct {
 	ShardName string
 	Ledger    Ledger
 	Reader    *shardhost.Reader
-	// OpenStore creates the shard's store on b.
-	OpenStore func(b *brokerpool.Broker) broker.RemoteStore
 
-	Builtin   broker.Store
-	Remotes   []*Remote
-	Placement *brokerpool.Placement
+	Builtin broker.Store
+	Remotes []*Remote
+	// Routing assigns queues and topics to brokers.
+	Routing *config.Routing
 
 	lastRemoteKey ledger.Key                // the last key that NextKey allocated
 	aliases       map[ledger.Key]ledger.Key // ledger keys by former remote key; see AddAlias
 }
 
-// Open sets the builtin store and the first placement (mapping of queues to brokers). epoch is that
-// of the shard's ledger.
-func (ss *Set) Open(store broker.Store, p *brokerpool.Placement, epoch uint64) {
-	ss.Builtin, ss.Placement = store, p
+// Open sets the builtin store. epoch is that of the shard's ledger.
+func (ss *Set) Open(store broker.Store, epoch uint64) {
+	ss.Builtin = store
 	ss.lastRemoteKey = broker.RemoteKey | ledger.Key(epoch&(1<<(63-keyEpochShift)-1))<<keyEpochShift
-}
-
-// Attach opens a store on each broker of the placement that the shard is not attached to
-// yet.
-func (ss *Set) Attach() {
-	for _, b := range ss.Placement.Connected {
-		name := ss.Placement.NameOf(b.ID)
-		if r := ss.Active(b.ID); r != nil && r.Broker == b {
-			r.AckTemplate = newAckTemplate(name)
-			continue
-		}
-		store := ss.OpenStore(b)
-		b.AttachedShards.Add(1)
-		ss.Remotes = append(ss.Remotes, &Remote{
-			Broker: b, Store: store, AckTemplate: newAckTemplate(name), Caps: b.Capabilities(), isShared: config.HasExternalConsumers(b.Adapter),
-			CheckingEmpty: make(map[string]bool), PausedQueues: make(map[string]bool),
-		})
-	}
-}
-
-// Close closes all remote stores.
-func (ss *Set) Close() {
-	for _, r := range ss.Remotes {
-		r.Store.Close()
-		r.AttachedShards.Add(-1)
-	}
-	ss.Remotes = nil
 }
 
 // Active returns the attachment to a broker, or nil if there is none or it is being detached.
@@ -88,23 +58,12 @@ func (ss *Set) Active(id string) *Remote {
 	return nil
 }
 
-// RemotesByID returns the shard's attachments to a broker. There are two while a reconfigured
-// broker's old connection is being replaced.
-func (ss *Set) RemotesByID(id string) (all []*Remote) {
-	for _, r := range ss.Remotes {
-		if r.ID == id {
-			all = append(all, r)
-		}
-	}
-	return all
-}
-
 // ForQueue returns the store that the placement assigns to a queue.
 func (ss *Set) ForQueue(name string, kind scope.Kind) broker.Store {
 	if len(ss.Remotes) == 0 {
 		return ss.Builtin
 	}
-	r := ss.Active(ss.Placement.Routing.BrokerForQueue(name))
+	r := ss.Active(ss.Routing.BrokerForQueue(name))
 	if r == nil || kind == scope.KindListener && !r.Caps.TopicsOnly {
 		return ss.Builtin
 	}
@@ -120,28 +79,6 @@ func (ss *Set) Of(e *broker.Entry) broker.Store {
 		return r.Store
 	}
 	return detachedStore{}
-}
-
-// ByID returns the shard's store on a broker, or nil.
-func (ss *Set) ByID(id string) broker.Store {
-	if r := ss.Active(id); r != nil {
-		return r.Store
-	}
-	if id == builtin.Name {
-		return ss.Builtin
-	}
-	return nil
-}
-
-// BrokerIDOf returns the id of a store's broker, or "" if the broker was detached.
-func (ss *Set) BrokerIDOf(s broker.Store) string {
-	if r := ss.RemoteOfStore(s); r != nil {
-		return r.ID
-	}
-	if s == ss.Builtin {
-		return builtin.Name
-	}
-	return ""
 }
 
 // Capabilities returns the features of a store's broker, or those of the builtin broker if it was detached. The caller
@@ -189,22 +126,7 @@ func (ss *Set) TopicRemote(topic string) *Remote {
 	if len(ss.Remotes) == 0 {
 		return nil
 	}
-	return ss.Active(ss.Placement.Routing.BrokerForTopic(topic))
-}
-
-// RemoteWithoutDLQ returns the broker of the queue or topic if it has no DLQ, and nil otherwise.
-func (ss *Set) RemoteWithoutDLQ(queue, topic string) *Remote {
-	if len(ss.Remotes) == 0 || queue == "" && topic == "" {
-		return nil
-	}
-	id := ss.Placement.Routing.BrokerForTopic(topic)
-	if queue != "" {
-		id = ss.Placement.Routing.BrokerForQueue(queue)
-	}
-	if r := ss.Active(id); r != nil && !r.Caps.DeadLetters {
-		return r
-	}
-	return nil
+	return ss.Active(ss.Routing.BrokerForTopic(topic))
 }
 
 // DedupStore returns the store that has already accepted p's deduplication id, so that it can

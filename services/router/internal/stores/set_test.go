@@ -41,8 +41,8 @@ func TestSet_DedupStoreIsTheOneThatSawTheID(t *testing.T) {
 
 func TestSet_KeysIncreaseAcrossOwners(t *testing.T) {
 	var first, second stores.Set
-	first.Open(nil, nil, 1)
-	second.Open(nil, nil, 2)
+	first.Open(nil, 1)
+	second.Open(nil, 2)
 	first.NextKey()
 	earlier, later := first.NextKey(), second.NextKey()
 	shardtest.Equal(t, "later key is higher", later > earlier, true)

@@ -19,7 +19,6 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
@@ -81,7 +80,6 @@ type Bindings struct {
 	Stores   *stores.Set
 	Queues   *queue.Table
 	Tracker  queue.Tracker
-	Accounts shardenv.Accounts
 	Shard    Shard
 	Workers  Workers
 	Presence Presence

@@ -21,7 +21,7 @@ var (
 func newBindings(f *shardtest.Fixture) *Bindings {
 	b := &Bindings{
 		Clock: &f.Clock, Log: f.Log, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Tracker: &f.Fake.Tracker,
-		Accounts: &f.Fake.Accounts, Shard: &f.Fake.Shard, Workers: registry{}, Presence: registry{},
+		Shard: &f.Fake.Shard, Workers: registry{}, Presence: registry{},
 	}
 	f.Consumers.Listener = b
 	b.Restore()

@@ -42,7 +42,7 @@ func (b *Bindings) DeleteObserverQueue(name string) (wire.DeleteQueueReply, erro
 			reply.Discarded++
 		}
 	}
-	b.Accounts.DeleteRemoteQueue(q.Name)
+	b.Queues.Remote.DeleteQueue(q.Name)
 	if q.Stored != nil {
 		reply.Remaining = q.Stored.Live
 	}

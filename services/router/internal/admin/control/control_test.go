@@ -19,7 +19,7 @@ import (
 
 func newShard(f *shardtest.Fixture) *Shard {
 	fake := fakeShard{&f.Fake.Shard}
-	return &Shard{Clock: &f.Clock, Stores: &f.Stores, Queues: &f.Queues, Caller: fake, Inspector: fake}
+	return &Shard{Clock: &f.Clock, Stores: &f.Brokers, Queues: &f.Queues, Caller: fake, Inspector: fake}
 }
 
 // fakeShard is a shard in which every queue exists.

@@ -115,7 +115,7 @@ func (p *Pauses) apply(ctx context.Context, r wire.QueuePauseRequest, paused boo
 		selected := p.selectQueues(wire.QueuesRequest{Queue: r.Queue, Topic: r.Topic, Execution: r.Execution})
 		for _, q := range selected {
 			if paused && q.IsEphemeral() {
-				return protocol.Errorf(protocol.CodeUnsupported, "cannot pause %s: broker %s stores no messages and would drop them; move the topic to a durable broker", q.Name, q.Remote().Name())
+				return protocol.Errorf(protocol.CodeUnsupported, "cannot pause %s: broker %s stores no messages and would drop them; move the topic to a durable broker", q.Name, q.Remote().ID)
 			}
 		}
 		for _, q := range selected {

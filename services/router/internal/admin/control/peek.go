@@ -128,7 +128,7 @@ func (pk *Peeker) collect(p *peek, e *broker.Entry) {
 		return
 	}
 	q, at := pk.Queues.Of(e), ReadyCursor{Key: e.Key}
-	if q.ParkedCount() > 0 && pk.Queues.Segments.MustPark(q, e) {
+	if q.ParkedCount() > 0 && pk.Queues.Remote.MustPark(q, e) {
 		at.Rank = -1
 	} else if !q.IsFIFO() {
 		at.Rank = int(min(e.Priority, q.Policy.MaxPriority))

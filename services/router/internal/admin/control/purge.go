@@ -17,7 +17,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/remote/outbox"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/shardenv"
+	"github.com/waybill-mq/waybill/services/router/internal/remote/reconcile"
 )
 
 const (
@@ -34,7 +34,7 @@ const (
 type Purger struct {
 	*Shard
 
-	Accounts shardenv.Accounts
+	Accounts *reconcile.Accounts
 	Outbox   *outbox.Outbox
 	// Discard settles e as discarded and reports whether it did.
 	Discard func(e *broker.Entry) bool

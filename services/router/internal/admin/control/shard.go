@@ -19,7 +19,6 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/shardenv"
-	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
 // Verbs that a shard's owner serves under wire.SubjectRouterShard, for the Coordinator.
@@ -41,7 +40,7 @@ type Shard struct {
 
 	Name      string
 	Clock     *clock.Tick
-	Stores    *stores.Set
+	Stores    *brokerpool.Stores
 	Queues    *queue.Table
 	Jobs      *queue.JobRouter
 	Inspector shardenv.Inspector
@@ -79,7 +78,7 @@ func (s *Shard) mayBeRunning(q *queue.Queue) bool {
 func (s *Shard) storingQueues(queues []brokerpool.Queue) []brokerpool.Queue {
 	return slices.DeleteFunc(queues, func(rq brokerpool.Queue) bool {
 		r := s.Stores.Active(rq.ID)
-		return r == nil || r.Broker != rq.Broker || r.Caps.TopicsOnly
+		return r == nil || brokerpool.Of(r) != rq.Broker || r.Caps.TopicsOnly
 	})
 }
 
@@ -124,7 +123,7 @@ func (s *Shard) setHold(q *queue.Queue, hold queue.Hold) {
 // refresh stops or restarts the deliveries of q, and its consumption from remote brokers.
 func (s *Shard) refresh(q *queue.Queue) {
 	if s.Queues.Owns(q) {
-		s.Queues.Demand.Update(q)
+		s.Queues.Remote.UpdateDemand(q)
 		s.Queues.MarkDispatchable(q)
 	}
 }

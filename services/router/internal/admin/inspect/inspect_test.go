@@ -14,7 +14,6 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
-	"github.com/waybill-mq/waybill/services/router/internal/remote/outbox"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/shardtest"
 	"github.com/waybill-mq/waybill/services/router/internal/staging/limits"
 	"github.com/waybill-mq/waybill/services/router/internal/topic"
@@ -22,9 +21,8 @@ import (
 
 func newInspector(f *shardtest.Fixture) *Inspector {
 	return &Inspector{
-		Outbox: new(outbox.Outbox),
-		Clock:  &f.Clock, Ledger: f.Ledger, Limits: limits.NewEnforcer(limits.Limits{QueueMessages: 4}, 1<<30),
-		Stores: &f.Stores, Queues: &f.Queues, Tracker: new(delivery.Tracker), Bindings: new(topic.Bindings), DepthCache: new(brokerpool.DepthCache),
+		Clock: &f.Clock, Ledger: f.Ledger, Limits: limits.NewEnforcer(limits.Limits{QueueMessages: 4}, 1<<30),
+		Stores: &f.Brokers, Queues: &f.Queues, Tracker: new(delivery.Tracker), Bindings: new(topic.Bindings), DepthCache: new(brokerpool.DepthCache),
 		Stalls:       new(stall.Detector),
 		LedgerCounts: func() shardhost.Counts { return shardhost.Counts{} },
 	}

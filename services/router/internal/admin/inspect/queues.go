@@ -16,11 +16,9 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
-	"github.com/waybill-mq/waybill/services/router/internal/remote/outbox"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/staging/limits"
-	"github.com/waybill-mq/waybill/services/router/internal/stores"
 	"github.com/waybill-mq/waybill/services/router/internal/topic"
 )
 
@@ -42,14 +40,13 @@ type Inspector struct {
 	Ledger     Ledger
 	Limits     *limits.Enforcer
 	DepthCache *brokerpool.DepthCache
-	Stores     *stores.Set
+	Stores     *brokerpool.Stores
 	Queues     *queue.Table
 	Tracker    *delivery.Tracker
 	Bindings   *topic.Bindings
 	Stalls     *stall.Detector
 	Executions shardenv.Executions
 	Pauses     Pauses
-	Outbox     *outbox.Outbox
 	// LedgerCounts returns the sums of the ledger's counters.
 	LedgerCounts func() shardhost.Counts
 }
@@ -179,7 +176,7 @@ func (in *Inspector) info(q *queue.Queue) wire.QueueInfo {
 	i := wire.QueueInfo{
 		Queue: q.Name, InFlight: int64(q.InFlight()), Delayed: int64(q.Delayed), Consumers: q.ConsumerCount(),
 		PrefetchAllowance: q.PrefetchAllowance(),
-		InHandover:        q.InHandover() + int64(q.Scheduling) + in.Outbox.Len(q), RateLimits: q.Limiter.Limits(), Incompatible: q.Refusals().Status(),
+		InHandover:        q.InHandover() + int64(q.Scheduling) + in.Queues.Remote.OutboxLen(q), RateLimits: q.Limiter.Limits(), Incompatible: q.Refusals().Status(),
 	}
 	if q.Jobs != nil {
 		i.Named, i.Unserved = q.Jobs.Name, q.Jobs.Unserved()

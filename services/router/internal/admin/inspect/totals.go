@@ -88,7 +88,7 @@ func (in *Inspector) addQueueTotals(t *shardhost.Totals, q *queue.Queue, live in
 	if q == nil {
 		return
 	}
-	t.InHandover += q.InHandover() + in.Outbox.Len(q)
+	t.InHandover += q.InHandover() + in.Queues.Remote.OutboxLen(q)
 	t.Delayed += int64(q.Delayed)
 	if len(q.Consumers) == 0 && !q.IsPaused() && live+t.Remote.Backlog[q.Name] > q.InHandover()+int64(q.Delayed) {
 		t.WithoutConsumers++

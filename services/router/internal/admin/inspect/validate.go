@@ -78,7 +78,7 @@ func (in *Inspector) routePriorityWarnings(route string, sub *wire.Subscription)
 			}
 			if r.Info().ImmutableQueues || limit == 0 && q.Policy.MaxPriority == 0 && in.remoteBacklog(r, name) > queue.RemotePrefetch {
 				warnings = append(warnings, fmt.Sprintf("max_priority %d on %s applies only among the next %d messages in some executions: broker %s already has their queues with a lower max_priority or none; %s",
-					sub.MaxPriority, sub.Queue, queue.RemotePrefetch, r.Name(), priorityRemedy))
+					sub.MaxPriority, sub.Queue, queue.RemotePrefetch, r.ID, priorityRemedy))
 				break
 			}
 		}
@@ -97,11 +97,11 @@ func (in *Inspector) checkLatePriorities(r *stores.Remote, q *queue.Queue, sub *
 	}
 	if backlog := in.remoteBacklog(r, sub.Queue); limit == 0 && q.Policy.MaxPriority == 0 && backlog > queue.RemotePrefetch {
 		return protocol.Errorf(protocol.CodeUnsupported, "%s: cannot enable max_priority: broker %s has stored %d messages without priorities, and only the next %d can be reordered; drain the queue without max_priority first, or run `waybill mesh reconcile --accept-loss --queue %s` if the messages were deleted on the broker; %s",
-			sub.Queue, r.Name(), backlog, queue.RemotePrefetch, sub.Queue, priorityRemedy)
+			sub.Queue, r.ID, backlog, queue.RemotePrefetch, sub.Queue, priorityRemedy)
 	}
 	if r.Info().ImmutableQueues {
 		reply.Warnings = append(reply.Warnings, fmt.Sprintf("max_priority %d on %s applies only among the next %d messages: broker %s created the queue with max_priority %d and cannot change it; %s",
-			sub.MaxPriority, sub.Queue, queue.RemotePrefetch, r.Name(), limit, priorityRemedy))
+			sub.MaxPriority, sub.Queue, queue.RemotePrefetch, r.ID, limit, priorityRemedy))
 	}
 	return nil
 }
@@ -139,13 +139,13 @@ func checkSubscription(r *stores.Remote, sub *wire.Subscription) error {
 func subscriptionWarnings(r *stores.Remote, sub *wire.Subscription) (warnings []string) {
 	if broker.IgnoresBackoffType(r.Caps, sub) {
 		warnings = append(warnings, fmt.Sprintf("backoff_type %s on %s has no effect: broker %s does not support custom retry delays; omit it, or use a broker that does (see `waybill broker capabilities`)",
-			sub.BackoffType, sub.Queue, r.Name()))
+			sub.BackoffType, sub.Queue, r.ID))
 	}
 	switch limit := r.Caps.MaxPriority; {
 	case sub.MaxPriority > 0 && !r.Caps.Priorities:
-		warnings = append(warnings, fmt.Sprintf("max_priority %d on %s has no effect: broker %s does not support priorities", sub.MaxPriority, sub.Queue, r.Name()))
+		warnings = append(warnings, fmt.Sprintf("max_priority %d on %s has no effect: broker %s does not support priorities", sub.MaxPriority, sub.Queue, r.ID))
 	case limit > 0 && int(sub.MaxPriority) > int(limit):
-		warnings = append(warnings, fmt.Sprintf("max_priority %d on %s is too high: broker %s caps priorities at %d", sub.MaxPriority, sub.Queue, r.Name(), limit))
+		warnings = append(warnings, fmt.Sprintf("max_priority %d on %s is too high: broker %s caps priorities at %d", sub.MaxPriority, sub.Queue, r.ID, limit))
 	}
 	return warnings
 }

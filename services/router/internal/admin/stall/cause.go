@@ -33,7 +33,7 @@ func (c *check) explain(e *evidence) (cause wire.StallCause, detail string) {
 	if cause, detail = e.explainQueue(); cause != "" {
 		return cause, detail
 	}
-	if awaited := c.Segments.AwaitedBroker(e.queue); awaited != "" {
+	if awaited := c.Queues.Remote.AwaitedBroker(e.queue); awaited != "" {
 		return wire.StallMigrationWaiting, "later messages wait until broker " + c.Stores.Placement.NameOf(awaited) + " has drained"
 	}
 	for i := range e.remotes {

@@ -10,7 +10,6 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
-	"github.com/waybill-mq/waybill/services/router/internal/shard/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
@@ -29,16 +28,12 @@ type Emitter interface {
 // Observer finds the symptoms of a stall in a shard's queues. It counts all ready messages and subtracts
 // those that wait by design, so it also finds stalls whose cause it does not know.
 type Observer struct {
-	Clock    *clock.Tick
-	Stores   *stores.Set
-	Queues   *queue.Table
-	Backlog  *queue.Backlog
-	Depths   Depths
-	Accounts shardenv.Accounts
-	Segments queue.Segments
-	Tail     queue.Tail
-	Spiller  queue.Spiller
-	Emitter  Emitter
+	Clock   *clock.Tick
+	Stores  *brokerpool.Stores
+	Queues  *queue.Table
+	Backlog *queue.Backlog
+	Depths  Depths
+	Emitter Emitter
 	// IsOverdue reports whether an entry's delivery has timed out while its handler may still be running.
 	IsOverdue func(e *broker.Entry) bool
 	// Storage returns the state of the shard's ledger.
@@ -113,11 +108,11 @@ func (c *check) observe(q *queue.Queue, lastCheck int64) (Symptom, bool) {
 	if !e.idle.Any || hasDelivered && !e.idle.Refusing || !hasDelivered && q.Limiter.IsThrottled() {
 		return Symptom{}, false
 	}
-	e.waiting, e.spillErr = q.Waiting(c.IsOverdue), c.Spiller.Err(q)
+	e.waiting, e.spillErr = q.Waiting(c.IsOverdue), c.Queues.Remote.SpillErr(q)
 	var byDesign int64
 	if ready := q.ReadyCount(); ready > 0 {
 		byDesign = int64(e.waiting.Busy) + c.delayedCount(q)
-		e.local = ready - byDesign - c.Tail.HeldCount(q)
+		e.local = ready - byDesign - c.Queues.Remote.HeldCount(q)
 	}
 	seenAt, found := c.addRemotes(&e, byDesign > 0 || q.IsFIFO() && q.InFlight() > e.waiting.Overdue)
 	if e.local > 0 {
@@ -186,7 +181,7 @@ func (c *check) addRemotes(e *evidence, isBusy bool) (seenAt int64, found bool) 
 // queue's counters, because the last depth lacks later publishes and the deliveries that the broker has
 // requeued.
 func (c *check) estimateReady(q *queue.Queue, unavailable *stores.Remote) int64 {
-	n := c.Accounts.ExpectedOnBrokers(q.Name) - int64(q.RemoteEntryCount())
+	n := c.Queues.Remote.ExpectedOnBrokers(q.Name) - int64(q.RemoteEntryCount())
 	for r := range c.health {
 		sample := c.Depths.Get(r.ID, q.Name)
 		n -= sample.Delayed + sample.Dead

@@ -36,8 +36,7 @@ func newFixture(t *testing.T) *fixture {
 	t.Helper()
 	f := &fixture{Fixture: shardtest.New(t)}
 	f.observer = Observer{
-		Clock: &f.Clock, Stores: &f.Stores, Queues: &f.Queues, Backlog: &f.Backlog, Depths: f, Emitter: f,
-		Accounts: &f.Fake.Accounts, Segments: &f.Fake.Segments, Tail: &f.Fake.Tail, Spiller: &f.Fake.Spiller,
+		Clock: &f.Clock, Stores: &f.Brokers, Queues: &f.Queues, Backlog: &f.Backlog, Depths: f, Emitter: f,
 		IsOverdue: func(e *broker.Entry) bool { return e == f.overdue },
 		Storage:   func() Storage { return f.storage },
 	}
@@ -138,13 +137,13 @@ func TestObserver_ReportsMostSpecificCause(t *testing.T) {
 		}},
 		{"overdue handler", wire.StallHandlerOverdue, func(f *fixture) { f.overdue = f.fifo(); f.Deliveries() }},
 		{"parked message", wire.StallMigrationWaiting, func(f *fixture) {
-			f.Fake.Segments.Awaited = "old"
+			f.Fake.Remote.Awaited = "old"
 			f.fifo()
 		}},
 		{"function without worker", wire.StallFunctionUnserved, func(f *fixture) { f.jobs("served", "other") }},
 		{"removed definition", wire.StallQueueUndefined, func(f *fixture) { f.jobs("other"); f.Jobs.ApplyDefinition("j", nil) }},
 		{"broker sends nothing", wire.StallUnknown, func(f *fixture) { f.remote(plain) }},
-		{"later segment on broker", wire.StallMigrationWaiting, func(f *fixture) { f.remote(plain).Traffic.Prefetch, f.Fake.Segments.Awaited = 0, "old" }},
+		{"later segment on broker", wire.StallMigrationWaiting, func(f *fixture) { f.remote(plain).Traffic.Prefetch, f.Fake.Remote.Awaited = 0, "old" }},
 		{"unreachable broker", wire.StallBrokerUnavailable, func(f *fixture) {
 			f.remote(plain)
 			f.broker.State.QueryErr, f.sample, f.Fake.Accounts.Expected = os.ErrClosed, brokerpool.DepthSample{}, 1
@@ -160,7 +159,7 @@ func TestObserver_ReportsMostSpecificCause(t *testing.T) {
 			f.remote(shardtest.FIFO("q", ""))
 			f.receive(1)
 			f.Deliveries()
-			f.Fake.Spiller.Refusal = os.ErrInvalid
+			f.Fake.Remote.Refusal = os.ErrInvalid
 		}},
 		{"unconfirmed copy", wire.StallCopyRefused, func(f *fixture) {
 			store := f.remote(plain)
@@ -198,7 +197,7 @@ func TestObserver_IgnoresIntentionalStates(t *testing.T) {
 		"migration behind busy group": func(f *fixture) {
 			f.fifo()
 			f.Deliveries()
-			f.Fake.Segments.Awaited = "old"
+			f.Fake.Remote.Awaited = "old"
 			f.Enqueue("q", 2, "c")
 		},
 		"busy function":  func(f *fixture) { f.jobs("served", "served") },
@@ -269,6 +268,6 @@ func TestObserver_IgnoresMessageThatWaitsOutsideItsGroup(t *testing.T) {
 	f.Advance(time.Minute)
 	f.NewEntry(f.Builtin, "q", 1, "edited")
 	shardtest.Equal(t, "stalled while the message is unaccounted for", f.cause() != "", true)
-	f.Fake.Tail.Held = 1
+	f.Fake.Remote.Held = 1
 	shardtest.Equal(t, "cause", f.cause(), "")
 }

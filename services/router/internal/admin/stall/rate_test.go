@@ -32,9 +32,9 @@ func TestRateLimit_IsNoStall(t *testing.T) {
 		shardtest.Equal(t, "cause during the wait", f.cause(), "")
 		shardtest.Equal(t, "time at the head", q.StalledFor(f.Clock.Now), 0)
 		if limits.GroupRateLimit != "" {
-			f.Fake.Spiller.Refusal = errors.New("no space")
+			f.Fake.Remote.Refusal = errors.New("no space")
 			shardtest.Equal(t, "cause if the group cannot be spilled", f.cause(), wire.StallPrefetchFull)
-			f.Fake.Spiller.Refusal = nil
+			f.Fake.Remote.Refusal = nil
 		}
 		f.Advance(time.Minute)
 		f.Queues.ReleaseThrottled()

@@ -197,7 +197,7 @@ func (l *lookup) confirm(ctx context.Context, local protocol.MessageStatus) (_ p
 // stateIfAbsent returns the state of a message that no ledger holds, or "" if it does not exist.
 func (l *lookup) stateIfAbsent() protocol.MessageState {
 	switch isRemote := l.Stores.IsOnRemote(l.Queue); {
-	case len(l.Stores.Placement.Pending) > 0: // a broker that has not connected yet may hold the message
+	case l.Table.Queues.Remote.HasPendingBrokers(): // a broker that has not connected yet may hold the message
 		return protocol.MessageUnknown
 	case !isRemote && l.WaitMs > 0 && time.Duration(l.Table.Clock.Wall-publishTime(l.MessageID)).Abs() < publishWait:
 		return protocol.MessageUnknown

@@ -416,7 +416,7 @@ func (em *Emitter) Err(q *queue.Queue) error {
 	if l := em.lines[q]; l != nil && l.err != nil && !errors.Is(l.err, errBusy) {
 		return l.err
 	}
-	return em.Stager.Outbox.Err(q)
+	return em.Queues.Remote.OutboxErr(q)
 }
 
 // Entries returns q's messages whose follow-ups are not stored yet.

@@ -13,6 +13,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/shard/shardenv"
 )
 
 // hungBroker is connected but never replies to a depth request.
@@ -26,7 +27,7 @@ func (hungBroker) Depth(ctx context.Context, _ string, _ []int64) (driver.Depth,
 }
 
 func TestCircuitBreaker_IgnoresNearlyExpiredRequests(t *testing.T) {
-	for timeout, wantOpen := range map[time.Duration]bool{10 * time.Millisecond: false, QueryTimeout: true} {
+	for timeout, wantOpen := range map[time.Duration]bool{10 * time.Millisecond: false, shardenv.QueryTimeout: true} {
 		synctest.Test(t, func(t *testing.T) {
 			r := &Broker{Remote: hungBroker{}}
 			ctx, cancel := context.WithTimeout(t.Context(), timeout)
@@ -61,7 +62,7 @@ func (b slowQueues) Depth(ctx context.Context, queue string, delays []int64) (dr
 
 func TestDepthCache_SlowQueuesDoNotStopOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const slow = 3 * maxConcurrentQueries
+		const slow = 3 * shardenv.MaxConcurrentQueries
 		var cache DepthCache
 		b, now := &Broker{Remote: slowQueues{queries: new(atomic.Int64)}}, clock.New()
 		targets := []DepthTarget{{Queue: Queue{Broker: b, QueueName: "healthy"}}}
@@ -76,8 +77,8 @@ func TestDepthCache_SlowQueuesDoNotStopOthers(t *testing.T) {
 			if got := cache.Get("", "healthy"); !got.Fresh || got.PolledAt < began || b.QueryError() != nil {
 				t.Errorf("round %d: got %+v and the broker error %v, want a new sample", round, got, b.QueryError())
 			}
-			if took := time.Duration(now.Now() - began); round > 0 && took > QueryTimeout+time.Second {
-				t.Errorf("round %d: took %v, want about %v", round, took, QueryTimeout)
+			if took := time.Duration(now.Now() - began); round > 0 && took > shardenv.QueryTimeout+time.Second {
+				t.Errorf("round %d: took %v, want about %v", round, took, shardenv.QueryTimeout)
 			}
 			if round == 1 {
 				second = began

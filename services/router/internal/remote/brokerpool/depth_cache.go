@@ -10,6 +10,7 @@ import (
 
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/shard/shardenv"
 )
 
 // DepthCache holds the last polled depths of this router's remote queues. Gauges are computed from
@@ -66,7 +67,7 @@ type DepthTarget struct {
 }
 
 // Refresh polls the targets and replaces all samples. The queues whose previous poll failed come last and share one
-// QueryTimeout, so that they cannot delay the others for longer. The least recently polled one is first.
+// shardenv.QueryTimeout, so that they cannot delay the others for longer. The least recently polled one is first.
 func (c *DepthCache) Refresh(ctx context.Context, now clock.Clock, targets []DepthTarget) {
 	previous, samples := c.all(), make(map[queueKey]DepthSample, len(targets))
 	var healthy, failed []DepthTarget
@@ -80,7 +81,7 @@ func (c *DepthCache) Refresh(ctx context.Context, now clock.Clock, targets []Dep
 	c.pollAll(ctx, now, samples, healthy, clock.Never)
 	if len(failed) > 0 {
 		slices.SortFunc(failed, func(a, b DepthTarget) int { return cmp.Compare(previous[a.key()].PolledAt, previous[b.key()].PolledAt) })
-		c.pollAll(ctx, now, maps.Clone(samples), failed, now.Now()+int64(QueryTimeout))
+		c.pollAll(ctx, now, maps.Clone(samples), failed, now.Now()+int64(shardenv.QueryTimeout))
 	}
 }
 
@@ -89,7 +90,7 @@ func (q *DepthTarget) key() queueKey { return queueKey{q.ID, q.QueueName} }
 // pollAll updates the samples of targets and then stores samples in the cache. It starts no query from deadline on.
 func (c *DepthCache) pollAll(ctx context.Context, now clock.Clock, samples map[queueKey]DepthSample, targets []DepthTarget, deadline int64) {
 	var mu sync.Mutex
-	err := QueryEach(targets, func(q DepthTarget) error {
+	err := shardenv.QueryEach(targets, func(q DepthTarget) error {
 		sample := c.Get(q.ID, q.QueueName)
 		if now.Now() < deadline {
 			sample = q.poll(ctx, now, sample)
@@ -118,7 +119,7 @@ func (q *DepthTarget) poll(ctx context.Context, now clock.Clock, previous DepthS
 	sample := previous.advance(depth, q.Settled, now.Now())
 	sample.PolledAt = began
 	if q.CountConsumers && depth.Ready > 0 {
-		ctx, cancel := context.WithTimeout(ctx, QueryTimeout)
+		ctx, cancel := context.WithTimeout(ctx, shardenv.QueryTimeout)
 		defer cancel()
 		if n, err := q.OtherConsumers(ctx, q.QueueName); err == nil {
 			sample.OtherConsumers = n

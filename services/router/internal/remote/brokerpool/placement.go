@@ -8,6 +8,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
 )
 
 // Placement is the mapping of queues to brokers, with this router's connections to them. It is
@@ -118,4 +119,26 @@ func (p *Placement) UnavailableBrokers() (warnings []string) {
 		}
 	}
 	return warnings
+}
+
+// HasRemotes reports whether p has any remote broker, even one that is not connected yet.
+func (p *Placement) HasRemotes() bool { return len(p.Connected)+len(p.Pending) > 0 }
+
+// SearchDeadLetter searches the connected brokers for a dead letter of the named queue, and then queues for ready messages.
+func (p *Placement) SearchDeadLetter(ctx context.Context, queues []Queue, name string, id protocol.MessageID) queue.SearchResult {
+	for _, r := range p.Connected {
+		if found, err := r.BrowseDeadLetters(ctx, name, 1, id); len(found) > 0 {
+			return queue.SearchFound
+		} else if err != nil {
+			return queue.SearchFailed
+		}
+	}
+	for i := range queues {
+		if depth, err := queues[i].AdjustedDepth(ctx); err != nil {
+			return queue.SearchFailed
+		} else if depth.Ready > 0 || depth.Unacked > queues[i].Live {
+			return queue.SearchMayBeReady
+		}
+	}
+	return queue.SearchAbsent
 }

@@ -3,19 +3,11 @@ package brokerpool
 import (
 	"context"
 	"sync"
-	"time"
-
-	"golang.org/x/sync/errgroup"
 
 	"github.com/waybill-mq/waybill/internal/ops/triage"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/internal/shard/shardenv"
 )
-
-// QueryTimeout limits one query to a broker.
-const QueryTimeout = 5 * time.Second
-
-// maxConcurrentQueries limits the concurrent depth queries of one operation.
-const maxConcurrentQueries = 8
 
 // Queue is a snapshot of a shard's queue on one remote broker.
 type Queue struct {
@@ -38,28 +30,23 @@ func (rq *Queue) AdjustedDepth(ctx context.Context) (driver.Depth, error) {
 	return d, err
 }
 
-// DepthWithTimeout calls AdjustedDepth with a timeout of QueryTimeout.
-func (rq *Queue) DepthWithTimeout(ctx context.Context) (driver.Depth, error) {
-	ctx, cancel := context.WithTimeout(ctx, QueryTimeout)
-	defer cancel()
-	return rq.AdjustedDepth(ctx)
+// Visit passes the dead letters of the queue to v.Decide and applies its actions.
+func (rq *Queue) Visit(ctx context.Context, v driver.Visit) (driver.VisitResult, error) {
+	return rq.VisitDeadLetters(ctx, rq.QueueName, v)
 }
 
-// QueryEach calls query for all items with limited concurrency. It waits for all calls and returns the first error.
-func QueryEach[T any](items []T, query func(T) error) error {
-	var group errgroup.Group
-	group.SetLimit(maxConcurrentQueries)
-	for _, item := range items {
-		group.Go(func() error { return query(item) })
-	}
-	return group.Wait()
+// DepthWithTimeout calls AdjustedDepth with a timeout of shardenv.QueryTimeout.
+func (rq *Queue) DepthWithTimeout(ctx context.Context) (driver.Depth, error) {
+	ctx, cancel := context.WithTimeout(ctx, shardenv.QueryTimeout)
+	defer cancel()
+	return rq.AdjustedDepth(ctx)
 }
 
 // QueryDepths calls DepthWithTimeout for all queues concurrently, and passes one result at a time to add. It
 // returns the first error that add returns.
 func QueryDepths(ctx context.Context, queues []Queue, add func(rq *Queue, d driver.Depth, err error) error) error {
 	var mu sync.Mutex
-	return QueryEach(queues, func(rq Queue) error {
+	return shardenv.QueryEach(queues, func(rq Queue) error {
 		d, err := rq.DepthWithTimeout(ctx)
 		mu.Lock()
 		defer mu.Unlock()

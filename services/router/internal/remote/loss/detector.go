@@ -18,7 +18,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/remote/reconcile"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
-	"github.com/waybill-mq/waybill/services/router/internal/stores"
+	"github.com/waybill-mq/waybill/services/router/internal/shard/shardenv"
 )
 
 const (
@@ -33,7 +33,7 @@ const (
 // Detector watches the queues of one shard that have pending items. It must be used on the shard's goroutine.
 type Detector struct {
 	Clock      *clock.Tick
-	Stores     *stores.Set
+	Stores     *brokerpool.Stores
 	Queues     *queue.Table
 	Items      *item.Table
 	Accounts   *reconcile.Accounts
@@ -72,6 +72,9 @@ func (d *Detector) Watch(name string) {
 	d.watches[name] = &watch{name: name}
 	d.restart(d.watches[name])
 }
+
+// IsEmpty reports whether no queue has pending items.
+func (d *Detector) IsEmpty() bool { return len(d.watches) == 0 }
 
 // Suspects implements item.Watcher.
 func (d *Detector) Suspects(name string) bool {
@@ -172,7 +175,7 @@ func (s *sample) read(ctx context.Context, brokers []brokerpool.Queue) error {
 	if err != nil || !s.isOverdue || s.depth.Ready+s.depth.Delayed > 0 {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, brokerpool.QueryTimeout)
+	ctx, cancel := context.WithTimeout(ctx, shardenv.QueryTimeout)
 	defer cancel()
 	s.deadLetters = make(map[uint64]*message.Meta)
 	for _, rq := range withDeadLetters {

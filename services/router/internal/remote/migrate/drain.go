@@ -30,11 +30,11 @@ type DrainChecker struct {
 	Clock *clock.Tick
 	// OpenedAt is the time at which this owner opened the shard.
 	OpenedAt int64
-	Stores   *stores.Set
+	Stores   *brokerpool.Stores
 	Queues   *queue.Table
 	Segments *Segments
 	Demand   *Demand
-	Accounts shardenv.Accounts
+	Accounts Accounts
 }
 
 // checkAll starts a check for each queue that waits for a segment to drain, unless one is
@@ -232,7 +232,7 @@ func (dc *DrainChecker) queryBrokers(q *queue.Queue, sources []*stores.Remote, p
 	dc.Stores.Spawn(func() {
 		// A message that the broker has not counted yet would be overtaken by the next segment.
 		ok := countersAgree || !dc.Accounts.HasPendingShortfall(q.Name)
-		ctx, cancel := context.WithTimeout(context.Background(), brokerpool.QueryTimeout)
+		ctx, cancel := context.WithTimeout(context.Background(), shardenv.QueryTimeout)
 		defer cancel()
 		for i, r := range all {
 			depth, err := r.Depth(ctx, q.Name, delays[i])
@@ -240,4 +240,21 @@ func (dc *DrainChecker) queryBrokers(q *queue.Queue, sources []*stores.Remote, p
 		}
 		dc.Stores.Post(func() { done(ok) })
 	})
+}
+
+// Accounts compares the counters of the shard's queues with their remote brokers. *reconcile.Accounts implements it.
+type Accounts interface {
+	// BeginAdminOp suspends the checks of a queue until end is called. uncertain reports that the
+	// broker may have removed messages that were never counted.
+	BeginAdminOp(name string) (end func(uncertain bool))
+	// ExpectedOnBrokers returns the number of messages that the counters place on remote brokers,
+	// including those in flight.
+	ExpectedOnBrokers(queueName string) int64
+	// HasPendingShortfall reports whether the brokers report fewer messages of the queue than its
+	// counters expect, and the difference may still turn up. It also returns true if the check fails.
+	// It blocks, and must not be called on the shard's goroutine.
+	HasPendingShortfall(queue string) bool
+	// CheckShortfall is like HasPendingShortfall. isExact is false if the check could have missed a shortfall, because
+	// messages moved, an admin operation ran or a broker did not reply.
+	CheckShortfall(queue string) (isPending, isExact bool)
 }

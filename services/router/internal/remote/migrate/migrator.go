@@ -38,27 +38,22 @@ type Ledger interface {
 	Metadata(key string) []byte
 }
 
-// Shard receives the consequences of detaching a broker.
-type Shard interface {
-	// Lost drops an entry that can no longer be settled on its broker.
-	Lost(e *broker.Entry)
-	// OnBrokerRetired corrects the message counters of a queue that was on the retired broker.
-	OnBrokerRetired(queueName, id string)
-}
-
 // Migrator moves a shard's queues to the brokers that the placement (the configured mapping of
 // queues to brokers) assigns, and detaches unused brokers.
 type Migrator struct {
 	Clock    *clock.Tick
 	Log      *slog.Logger
 	Ledger   Ledger
-	Stores   *stores.Set
+	Stores   *brokerpool.Stores
 	Queues   *queue.Table
 	Bindings *topic.Bindings
 	Segments *Segments
 	Demand   *Demand
 	Drains   *DrainChecker
-	Shard    Shard
+	// OnLost drops an entry that can no longer be settled on its broker.
+	OnLost func(e *broker.Entry)
+	// OnBrokerRetired corrects the message counters of a queue that was on the retired broker.
+	OnBrokerRetired func(queueName, id string)
 
 	pendingUnbinds map[pendingUnbind]int64 // due time
 	detaching      bool                    // at least one broker is being detached
@@ -90,9 +85,9 @@ func (mg *Migrator) ApplyPlacement(p *brokerpool.Placement) {
 		return
 	}
 	mg.recordRetired(mg.Stores.Placement, p)
-	mg.Stores.Placement = p
+	mg.Stores.SetPlacement(p)
 	for _, r := range mg.Stores.Remotes {
-		r.Detaching = !slices.Contains(p.Connected, r.Broker)
+		r.Detaching = !slices.Contains(p.Connected, brokerpool.Of(r))
 		switch {
 		case !r.Detaching:
 			r.DetachDeadline = 0
@@ -220,10 +215,10 @@ func (mg *Migrator) detachIdleRemotes() {
 			return false
 		}
 		for _, e := range slices.Collect(r.Store.Entries()) {
-			mg.Shard.Lost(e)
+			mg.OnLost(e)
 		}
 		r.Store.Close()
-		r.AttachedShards.Add(-1)
+		brokerpool.Of(r).AttachedShards.Add(-1)
 		mg.Bindings.Waiters.OnDetached(r)
 		return true
 	})

@@ -29,24 +29,35 @@ func newFixture(t *testing.T, from *shardtest.Broker) *fixture {
 	t.Helper()
 	f := &fixture{Fixture: shardtest.New(t)}
 	f.UseBroker(from)
-	f.segments = Segments{Log: f.Log, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, OnCommitted: func() { f.commits++ }}
+	f.segments = Segments{Log: f.Log, Ledger: f.Ledger, Stores: &f.Brokers, Queues: &f.Queues, OnCommitted: func() { f.commits++ }}
 	demand := &Demand{Stores: &f.Stores, Segments: &f.segments, Tracker: &f.Fake.Tracker}
 	f.migrator = Migrator{
-		Clock: &f.Clock, Log: f.Log, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Bindings: new(topic.Bindings),
-		Segments: &f.segments, Demand: demand, Shard: f,
+		Clock: &f.Clock, Log: f.Log, Ledger: f.Ledger, Stores: &f.Brokers, Queues: &f.Queues, Bindings: new(topic.Bindings),
+		Segments: &f.segments, Demand: demand, OnLost: f.Backlog.Unlink,
+		OnBrokerRetired: func(name, _ string) { f.retired = append(f.retired, name) },
 		Drains: &DrainChecker{
-			Clock: &f.Clock, Stores: &f.Stores, Queues: &f.Queues, Segments: &f.segments, Demand: demand, Accounts: &f.Fake.Accounts,
+			Clock: &f.Clock, Stores: &f.Brokers, Queues: &f.Queues, Segments: &f.segments, Demand: demand, Accounts: &f.Fake.Accounts,
 		},
 	}
-	f.Queues.Segments, f.Queues.Demand = &f.segments, demand
+	f.Queues.Remote = migratingRemote{f.Queues.Remote, &f.segments, demand}
 	f.segments.Restore()
 	from.Store.Declared["q"] = true
 	return f
 }
 
-func (f *fixture) Lost(e *broker.Entry) { f.Backlog.Unlink(e) }
+// migratingRemote connects the queues to the components of this package.
+type migratingRemote struct {
+	queue.Remote
+	segments *Segments
+	demand   *Demand
+}
 
-func (f *fixture) OnBrokerRetired(name, _ string) { f.retired = append(f.retired, name) }
+func (r migratingRemote) UpdateDemand(q *queue.Queue)    { r.demand.Update(q) }
+func (r migratingRemote) RefreshSegments(q *queue.Queue) { r.segments.Refresh(q) }
+func (r migratingRemote) EndBypass(q *queue.Queue)       { r.segments.EndBypass(q) }
+func (r migratingRemote) MustPark(q *queue.Queue, e *broker.Entry) bool {
+	return r.segments.MustPark(q, e)
+}
 
 func (f *fixture) tick(after time.Duration) {
 	f.Advance(after)

@@ -50,6 +50,6 @@ func (mg *Migrator) deleteBrokerMetadata(id string) {
 		}
 	}
 	for _, name := range queues {
-		mg.Shard.OnBrokerRetired(name, id)
+		mg.OnBrokerRetired(name, id)
 	}
 }

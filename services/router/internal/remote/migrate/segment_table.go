@@ -22,16 +22,15 @@ const segmentsKeyPrefix = "migration/" // followed by the queue name
 type Segments struct {
 	Log    *slog.Logger
 	Ledger Ledger
-	Stores *stores.Set
+	Stores *brokerpool.Stores
 	Queues *queue.Table
 	// OnCommitted is called when all segment metadata is committed.
 	OnCommitted func()
 
-	states      map[*queue.Queue]*migrationState
-	draining    map[*queue.Queue]bool  // FIFO queues with an undrained earlier segment; true while a check runs
-	quietSince  map[*queue.Queue]int64 // start of the active segment's quiet period; see segmentQuietPeriod
-	uncommitted int                    // metadata entries that are being committed
-	opening     bool                   // the shard has not placed its queues yet
+	states     map[*queue.Queue]*migrationState
+	draining   map[*queue.Queue]bool  // FIFO queues with an undrained earlier segment; true while a check runs
+	quietSince map[*queue.Queue]int64 // start of the active segment's quiet period; see segmentQuietPeriod
+	opening    bool                   // the shard has not placed its queues yet
 }
 
 // migrationState is the state of a queue that has segments.
@@ -53,6 +52,9 @@ func (sg *Segments) of(q *queue.Queue) segments {
 // replace sets q's segments without persisting them.
 func (sg *Segments) replace(q *queue.Queue, s segments) {
 	q.SetInheritsFIFO(s.hasFIFOBacklog())
+	if len(s) > 0 {
+		q.MarkRemoteState()
+	}
 	switch m := sg.states[q]; {
 	case len(s) == 0:
 		delete(sg.states, q)
@@ -65,6 +67,9 @@ func (sg *Segments) replace(q *queue.Queue, s segments) {
 
 // IsMigrating reports whether q may have messages on more than one broker whose order matters.
 func (sg *Segments) IsMigrating(q *queue.Queue) bool { return sg.states[q] != nil }
+
+// IsEmpty reports whether no queue has segments.
+func (sg *Segments) IsEmpty() bool { return len(sg.states) == 0 }
 
 // HasPending reports whether some messages of q must wait for those on a previous broker.
 func (sg *Segments) HasPending(q *queue.Queue) bool { return sg.of(q).hasPending() }
@@ -88,13 +93,13 @@ func (sg *Segments) PublishTag(q *queue.Queue) ledger.Key { return sg.of(q).publ
 
 // HasUncommitted reports whether segment metadata is being committed. Nothing may be published
 // meanwhile.
-func (sg *Segments) HasUncommitted() bool { return sg.uncommitted > 0 }
+func (sg *Segments) HasUncommitted() bool { return sg.Queues.UncommittedMigrations > 0 }
 
 // Committed is called when one write of segment metadata has been committed. After the last one, it
 // calls OnCommitted.
 func (sg *Segments) Committed() {
-	sg.uncommitted--
-	if sg.uncommitted == 0 {
+	sg.Queues.UncommittedMigrations--
+	if sg.Queues.UncommittedMigrations == 0 {
 		sg.OnCommitted()
 	}
 }
@@ -132,7 +137,7 @@ func (sg *Segments) persist(q *queue.Queue) {
 		sg.Log.Error("failed to persist the order of a migrating queue's brokers", "queue", q.Name, "error", err)
 		return
 	}
-	sg.uncommitted++
+	sg.Queues.UncommittedMigrations++
 }
 
 // Restore loads the segments that the previous owner persisted and restores each queue's
@@ -175,6 +180,7 @@ func (sg *Segments) start(q *queue.Queue, to broker.Store) {
 	if to == sg.Stores.Builtin {
 		next.FirstKey = sg.keyAfterEntries(q)
 	}
+	q.MarkRemoteState()
 	sg.states[q] = &migrationState{segments: sg.of(q), stagedToPrevious: q.Staged(), segmentStart: next.Since}
 	sg.set(q, append(s, next))
 }

@@ -41,8 +41,8 @@ type line struct {
 // outgoing is a committed message.
 type outgoing struct {
 	record    *ledger.Entry
-	message   *message.Message // nil unless it is in memory
-	publisher Publisher        // nil once it has its result
+	message   *message.Message      // nil unless it is in memory
+	publisher queue.OutboxPublisher // nil once it has its result
 	seq       uint64
 	stagedAt  ledger.Key
 	writingTo *stores.Remote // nil unless a write is in progress

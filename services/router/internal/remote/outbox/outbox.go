@@ -12,7 +12,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery/result"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/item"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
@@ -36,9 +35,6 @@ const (
 	recordRoom = 1 << 10
 )
 
-// Overhead is the number of bytes that a message needs in a commit beyond those of an entry.
-const Overhead = 10
-
 // Outbox holds the unconfirmed messages of one shard. It must be used on the shard's goroutine.
 type Outbox struct {
 	Clock    *clock.Tick
@@ -57,17 +53,6 @@ type Outbox struct {
 	uncommitted int
 	newest      ledger.Key
 	attached    []*stores.Remote // at the last Tick
-}
-
-// Publisher is the publish of a message that was added by this owner of the shard.
-type Publisher interface {
-	// Accepted is called when the message is committed. It returns the value of stores.Set.LastKey before Add.
-	Accepted() (stagedAt ledger.Key)
-	// MayWithdraw reports whether the message must be deleted if the broker refuses it, because its client will get that
-	// error. key is the argument of Add.
-	MayWithdraw() (key *ledger.DedupKey, ok bool)
-	// Finish is called once, with the result of the first write. After TIMEOUT, the outbox keeps writing the message.
-	Finish(r broker.Receipt, err error)
 }
 
 // Open resumes the writes of the shard's previous owner.
@@ -117,7 +102,7 @@ func (o *Outbox) IsFlushing(q *queue.Queue) bool {
 }
 
 // Add stages m for the remote queue q. It must have passed Ledger.CheckAccept and must not be a duplicate. key may be nil.
-func (o *Outbox) Add(q *queue.Queue, m *message.Message, size int, key *ledger.DedupKey, from Publisher) (err error) {
+func (o *Outbox) Add(q *queue.Queue, m *message.Message, size int, key *ledger.DedupKey, from queue.OutboxPublisher) (err error) {
 	o.Ledger.Atomically(size+recordRoom, func() {
 		o.Items.Add(q.Name, m, q.Remote())
 		err = o.Ledger.StoreRecord(ledger.Record{Kind: ledger.RecordOutbox, Queue: q.Name, Value: int64(m.Number), Dedup: key, Tag: from}, m)
@@ -128,9 +113,9 @@ func (o *Outbox) Add(q *queue.Queue, m *message.Message, size int, key *ledger.D
 	return err
 }
 
-// Committed must be called for each commit that concerns a record.
+// Committed must be called for each commit of a ledger.RecordOutbox.
 func (o *Outbox) Committed(c *ledger.Commit) {
-	from, isAdded := c.Tag.(Publisher)
+	from, isAdded := c.Tag.(queue.OutboxPublisher)
 	if !isAdded {
 		return
 	}
@@ -148,6 +133,7 @@ func (o *Outbox) Committed(c *ledger.Commit) {
 func (o *Outbox) lineOf(record *ledger.Entry) *line {
 	q := o.Queues.GetOrCreate(record.Queue.Name)
 	if o.lines[q] == nil {
+		q.MarkRemoteState()
 		o.lines[q] = &line{Outbox: o, queue: q, all: make(map[*outgoing]struct{}), behind: make(map[string][]*outgoing)}
 	}
 	return o.lines[q]
@@ -239,6 +225,9 @@ func (o *Outbox) Tick() {
 
 // NextDeadline returns when Tick must run next.
 func (o *Outbox) NextDeadline() int64 { return o.due.Next() }
+
+// IsEmpty reports whether no queue has a committed message in the outbox.
+func (o *Outbox) IsEmpty() bool { return len(o.lines) == 0 }
 
 // IsIdle reports whether each message is confirmed or waits after a failed write.
 func (o *Outbox) IsIdle() bool {

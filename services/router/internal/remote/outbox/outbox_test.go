@@ -85,7 +85,7 @@ func (f *fixture) Opened(l *ledger.Ledger) {
 	b := shardtest.NewBroker("remote")
 	f.Fixture, f.store = shardtest.New(f.t), b.Store
 	f.UseBroker(b)
-	segments := &migrate.Segments{Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues}
+	segments := &migrate.Segments{Ledger: f.Ledger, Stores: &f.Brokers, Queues: &f.Queues}
 	f.items = item.Table{Log: f.Log, Ledger: l, Reader: &f.reader, Shard: f, Losses: f}
 	f.outbox = Outbox{Clock: &f.Clock, Ledger: l, Reader: &f.reader, Stores: &f.Stores, Queues: &f.Queues, Segments: segments, Items: &f.items.Remote, Lease: f}
 	f.items.Open()

@@ -20,6 +20,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/remote/balance"
+	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
@@ -49,7 +50,7 @@ type Accounts struct {
 	ShardName string
 	Log       *slog.Logger
 	Ledger    Ledger
-	Stores    *stores.Set
+	Stores    *brokerpool.Stores
 	Queues    *queue.Table
 	Caller    shardenv.Caller
 

@@ -20,7 +20,7 @@ func newAccounts(t *testing.T) (*Accounts, *shardtest.Fixture, *shardtest.Broker
 	f.UseBroker(b)
 	b.Store.Declared["q"] = true
 	f.Ledger.Count("q", ledger.Published, 5)
-	as := &Accounts{Log: f.Log, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Caller: &f.Fake.Shard}
+	as := &Accounts{Log: f.Log, Ledger: f.Ledger, Stores: &f.Brokers, Queues: &f.Queues, Caller: &f.Fake.Shard}
 	as.Open()
 	return as, f, b
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/remote/balance"
 	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/shard/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
@@ -54,7 +55,7 @@ func (as *Accounts) checkQueues(ctx context.Context, match func(queue string) bo
 		}
 		byQueue[rq.QueueName].brokers = append(byQueue[rq.QueueName].brokers, rq)
 	}
-	if err := brokerpool.QueryEach(checks, func(c *queueCheck) error { return as.runCheck(ctx, c) }); err != nil {
+	if err := shardenv.QueryEach(checks, func(c *queueCheck) error { return as.runCheck(ctx, c) }); err != nil {
 		return nil, err
 	}
 	return checks, nil
@@ -84,7 +85,7 @@ func (as *Accounts) runCheck(ctx context.Context, c *queueCheck) error {
 }
 
 func (c *queueCheck) readDepths(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, brokerpool.QueryTimeout)
+	ctx, cancel := context.WithTimeout(ctx, shardenv.QueryTimeout)
 	defer cancel()
 	var names []string
 	for _, rq := range slices.Backward(c.brokers) {
@@ -167,7 +168,7 @@ func (as *Accounts) HasPendingShortfall(queue string) bool {
 // CheckShortfall is like HasPendingShortfall. isExact is false if the check could have missed a shortfall, because
 // messages moved, an admin operation ran or a broker did not reply.
 func (as *Accounts) CheckShortfall(queue string) (isPending, isExact bool) {
-	ctx, cancel := context.WithTimeout(context.Background(), 2*brokerpool.QueryTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), 2*shardenv.QueryTimeout)
 	defer cancel()
 	checks, err := as.checkQueues(ctx, func(name string) bool { return name == queue })
 	if err != nil || len(checks) == 0 {

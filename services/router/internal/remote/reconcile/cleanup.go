@@ -16,17 +16,14 @@ func (as *Accounts) DeleteRemoteQueue(name string) {
 	}
 }
 
-// CleanUpRemoteQueue reports whether a remote broker still has the queue. If so, it starts a
-// background check that deletes the queue if it is empty.
-func (as *Accounts) CleanUpRemoteQueue(name string) bool {
-	remote := as.Stores.IsOnRemote(name)
+// CleanUpRemoteQueue starts a background check on each broker that has the queue, which deletes it there if it is empty.
+func (as *Accounts) CleanUpRemoteQueue(name string) {
 	for _, r := range as.Stores.Remotes {
 		if r.Store.HasQueue(name) && !r.CheckingEmpty[name] {
 			r.CheckingEmpty[name] = true
 			as.removeIfEmpty(r, name)
 		}
 	}
-	return remote
 }
 
 func (as *Accounts) removeIfEmpty(r *stores.Remote, name string) {

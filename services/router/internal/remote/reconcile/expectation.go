@@ -4,21 +4,13 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
 )
-
-// Expectation is what a queue's counters imply about its remote brokers.
-type Expectation struct {
-	// Messages is the number of messages on the brokers, including dead letters. Missing is the part of it
-	// whose loss is confirmed.
-	Messages, Missing int64
-	// Unreliable, if set, explains why Messages may be too low.
-	Unreliable string
-}
 
 // Expect returns the expectation for a queue of which the shard holds no messages. If it expects any, the
 // background check samples the queue, which eventually corrects counters that are too high.
-func (as *Accounts) Expect(queueName string) Expectation {
-	e := Expectation{Messages: as.Outstanding(queueName)}
+func (as *Accounts) Expect(queueName string) queue.Expectation {
+	e := queue.Expectation{Messages: as.Outstanding(queueName)}
 	if !as.tracks(queueName) {
 		return e
 	}

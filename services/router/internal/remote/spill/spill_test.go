@@ -91,8 +91,8 @@ func newFixture(t *testing.T) *fixture {
 		OnAdopted: func(*broker.Entry) {},
 	}
 	f.spiller = Spiller{
-		Clock: &f.Clock, Log: f.Log, Stores: &f.Stores, Queues: &f.Queues, Jobs: &f.Jobs, Transferrer: &f.transferrer,
-		Segments: &f.Fake.Segments, Admission: &f.Fake.Admission, Builtin: &f.Fake.Builtin,
+		Clock: &f.Clock, Log: f.Log, Stores: &f.Brokers, Queues: &f.Queues, Jobs: &f.Jobs, Transferrer: &f.transferrer,
+		Segments: fakeSegments{&f.Fake.Remote}, Admission: &f.Fake.Admission, Builtin: &f.Fake.Builtin,
 	}
 	f.Fake.Builtin.Level = protocol.DurabilityInterval
 	f.tracker.Open([16]byte{1})
@@ -241,7 +241,7 @@ func TestSpiller_MovesOnlyBlockedMessages(t *testing.T) {
 		}, 9, 0},
 		"empty broker": {func(f *fixture) { f.fillFIFO(); f.broker.Held.Ready = 0 }, 9, 0},
 		"paused queue": {func(f *fixture) { f.backOff(f.fillFIFO()); f.Queues.Lookup("q").SetPaused(true) }, 9, 0},
-		"migration":    {func(f *fixture) { f.fillFIFO(); f.Fake.Segments.Awaited = "old" }, 9, 0},
+		"migration":    {func(f *fixture) { f.fillFIFO(); f.Fake.Remote.Awaited = "old" }, 9, 0},
 		"in-memory mesh": {func(f *fixture) {
 			f.fillFIFO()
 			f.Fake.Builtin.Level = protocol.DurabilityMemory
@@ -448,3 +448,13 @@ func TestTransferrer_SettlesRedeliveryOfTransferredMessage(t *testing.T) {
 	f.Ledger.Commit()
 	shardtest.Equal(t, "broker after the commit", f.broker.Store.Ops(), "transferred a")
 }
+
+// fakeSegments allows a spill unless the queue awaits another broker.
+type fakeSegments struct{ remote *shardtest.Remote }
+
+func (s fakeSegments) SpillTag(*queue.Queue, []*broker.Entry) (ledger.Key, bool) {
+	return 0, s.remote.Awaited == ""
+}
+func (fakeSegments) IsBlocked(*queue.Queue) bool                      { return false }
+func (fakeSegments) IsInOpenSegment(*queue.Queue, *broker.Entry) bool { return true }
+func (fakeSegments) PrecedeBlocked(*queue.Queue) ledger.Key           { return 0 }

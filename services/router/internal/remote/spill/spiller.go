@@ -11,6 +11,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
@@ -46,7 +47,7 @@ type Segments interface {
 type Spiller struct {
 	Clock       *clock.Tick
 	Log         *slog.Logger
-	Stores      *stores.Set
+	Stores      *brokerpool.Stores
 	Queues      *queue.Table
 	Jobs        *queue.JobRouter
 	Transferrer *Transferrer
@@ -224,7 +225,7 @@ func (s *Spiller) recordResult(r *stores.Remote, q *queue.Queue, n int, err erro
 	s.failed[q] = err
 	if err != nil && s.Clock.Now >= s.nextWarning {
 		s.nextWarning = s.Clock.Now + warnInterval
-		s.Log.Warn("failed to move blocked messages into the mesh; later messages of the queue wait behind them", "queue", q.Name, "broker", r.Name(), "error", err)
+		s.Log.Warn("failed to move blocked messages into the mesh; later messages of the queue wait behind them", "queue", q.Name, "broker", r.ID, "error", err)
 	}
 }
 
@@ -278,7 +279,7 @@ func (s *Spiller) spillIfBacklog(r *stores.Remote, q *queue.Queue) {
 		if err == nil && d.Ready == 0 {
 			return
 		}
-		s.Log.Info("blocked messages fill the prefetch window; moving them from the broker into the mesh", "queue", q.Name, "broker", r.Name())
+		s.Log.Info("blocked messages fill the prefetch window; moving them from the broker into the mesh", "queue", q.Name, "broker", r.ID)
 		s.spillingUntil[q] = s.Clock.Now + spillPeriod
 		s.checkWithin(0)
 	})

@@ -14,6 +14,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/remote/migrate"
+	"github.com/waybill-mq/waybill/services/router/internal/remote/spill"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
@@ -45,6 +46,13 @@ type Shard interface {
 	Insert(q *queue.Queue, e *broker.Entry, joinedAt int64)
 }
 
+// Exports numbers the ledger entries of executions that are written to remote brokers. See item.Remote for its methods.
+type Exports interface {
+	BeginExport(entries []*broker.Entry, to *stores.Remote, write func())
+	Stamp(e *broker.Entry, i broker.Import) broker.Import
+	EndExport(e *broker.Entry)
+}
+
 // Appender holds ledger entries that have no position in their remote FIFO queue yet, and writes them to the
 // queue's broker. It removes an entry from the ledger only after the broker has confirmed the message.
 type Appender struct {
@@ -56,12 +64,12 @@ type Appender struct {
 	Backlog  *queue.Backlog
 	Segments *migrate.Segments
 	Inserter Inserter
-	Exports  stores.Exports
+	Exports  Exports
 	Lease    shardenv.Lease
-	Accounts shardenv.Accounts
+	Accounts migrate.Accounts
 	Blockers queue.Blocks
 	Mover    queue.Mover
-	Spiller  queue.Spiller
+	Spiller  *spill.Spiller
 	Shard    Shard
 
 	lists map[*queue.Queue]*waitList

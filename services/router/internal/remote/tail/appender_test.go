@@ -49,7 +49,7 @@ func newFixture(t *testing.T) *fixture {
 	f.remote = remote
 	f.UseBroker(remote)
 	f.Queues.MarkRegistryLoaded()
-	f.segments = migrate.Segments{Log: f.Log, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, OnCommitted: func() {}}
+	f.segments = migrate.Segments{Log: f.Log, Ledger: f.Ledger, Stores: &f.Brokers, Queues: &f.Queues, OnCommitted: func() {}}
 	f.segments.Restore()
 	f.appender = Appender{
 		Exports: shardtest.Items{},
@@ -58,7 +58,7 @@ func newFixture(t *testing.T) *fixture {
 		Inserter: Inserter{Clock: &f.Clock, Stores: &f.Stores, Accounts: &f.Fake.Accounts, Shard: f}, Lease: &f.Fake.Shard,
 		Accounts: &f.Fake.Accounts, Blockers: &f.Fake.Blocks, Shard: f,
 	}
-	f.Queues.Tail = &f.appender
+	f.Queues.Remote = appendingRemote{f.Queues.Remote, &f.appender}
 	return f
 }
 
@@ -229,7 +229,7 @@ func TestInserter_DeliversBetweenEarlierAndLaterMessages(t *testing.T) {
 func TestInserter_PrecedesLaterMessageDuringMigration(t *testing.T) {
 	f := newFixture(t)
 	f.Subscribe("w", shardtest.FIFO(name, ""))
-	segments := `[{"at":"builtin","since":1,"moved":true},{"at":"` + f.Stores.BrokerIDOf(f.remote.Store) + `","since":2}]`
+	segments := `[{"at":"builtin","since":1,"moved":true},{"at":"` + f.Brokers.BrokerIDOf(f.remote.Store) + `","since":2}]`
 	shardtest.Equal(t, "error", f.Ledger.PutMetadata("migration/"+name, []byte(segments), nil), nil)
 	f.Ledger.Commit()
 	f.segments.Restore()
@@ -345,4 +345,14 @@ func TestInserter_PlacesReplayedMessageBeforeLaterOnes(t *testing.T) {
 	f.appender.TakeRecovered(q)
 	q.FinishRecovery()
 	f.wantDeliveries("after the recovery", "replayed>w")
+}
+
+// appendingRemote connects the queues to an Appender.
+type appendingRemote struct {
+	queue.Remote
+	appender *Appender
+}
+
+func (r appendingRemote) OnGroupAdvanced(q *queue.Queue, group uint64) {
+	r.appender.OnGroupAdvanced(q, group)
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
-	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/remote/migrate"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/shardenv"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
@@ -22,7 +22,7 @@ import (
 type Inserter struct {
 	Clock    *clock.Tick
 	Stores   *stores.Set
-	Accounts shardenv.Accounts
+	Accounts migrate.Accounts
 	Shard    Shard
 }
 
@@ -191,7 +191,7 @@ var errOtherConsumer = protocol.Errorf(protocol.CodeUnavailable, "another consum
 // query returns the depth of a queue. isComplete reports that the broker has no ready message, and that the counters
 // appear to expect none. isExact is the result of CheckShortfall.
 func (in *Inserter) query(r *stores.Remote, name string, delays []int64) (depth driver.Depth, isComplete, isExact bool, err error) {
-	ctx, cancel := context.WithTimeout(context.Background(), brokerpool.QueryTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), shardenv.QueryTimeout)
 	defer cancel()
 	if n, err := r.OtherConsumers(ctx, name); err != nil || n > 0 {
 		return depth, false, false, cmp.Or[error](err, errOtherConsumer)

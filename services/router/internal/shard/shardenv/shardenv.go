@@ -92,28 +92,6 @@ type Executions interface {
 	EdgesOf(execution string) [][2]string
 }
 
-// Accounts compares the counters of the shard's queues with their remote brokers. *reconcile.Accounts implements it.
-type Accounts interface {
-	// BeginAdminOp suspends the checks of a queue until end is called. uncertain reports that the
-	// broker may have removed messages that were never counted.
-	BeginAdminOp(name string) (end func(uncertain bool))
-	// ExpectedOnBrokers returns the number of messages that the counters place on remote brokers,
-	// including those in flight.
-	ExpectedOnBrokers(queueName string) int64
-	// Outstanding returns the number of messages that the counters still expect in a queue that its
-	// broker reports as empty. The queue must not be deleted until that number is zero.
-	Outstanding(queueName string) int64
-	// HasPendingShortfall reports whether the brokers report fewer messages of the queue than its
-	// counters expect, and the difference may still turn up. It also returns true if the check fails.
-	// It blocks, and must not be called on the shard's goroutine.
-	HasPendingShortfall(queue string) bool
-	// CheckShortfall is like HasPendingShortfall. isExact is false if the check could have missed a shortfall, because
-	// messages moved, an admin operation ran or a broker did not reply.
-	CheckShortfall(queue string) (isPending, isExact bool)
-	// DeleteRemoteQueue deletes a queue and its messages from all remote brokers.
-	DeleteRemoteQueue(name string)
-}
-
 // Inspector describes the shard's queues. *inspect.Inspector implements it.
 type Inspector interface {
 	ListQueues(r wire.QueuesRequest) []wire.QueueInfo

@@ -10,7 +10,9 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
 )
 
 // Fakes holds a fake of each shared interface in the packages shardenv and queue. Their fields supply their results.
@@ -27,10 +29,7 @@ type Fakes struct {
 	Mover      Mover
 	Blocks     Blocks
 	Admission  Admission
-	Demand     Demand
-	Segments   Segments
-	Tail       Tail
-	Spiller    Spiller
+	Remote     Remote
 }
 
 // Shard is a shard that holds its lease, runs calls immediately and ignores events.
@@ -149,7 +148,7 @@ func (*Executions) QueuesOf(string) []string { return nil }
 // EdgesOf returns Edges.
 func (x *Executions) EdgesOf(string) [][2]string { return x.Edges }
 
-// Accounts is a fake shardenv.Accounts.
+// Accounts is a fake migrate.Accounts.
 type Accounts struct {
 	Expected                int64
 	HasShortfall, IsInexact bool
@@ -161,9 +160,6 @@ func (*Accounts) BeginAdminOp(string) func(bool) { return func(bool) {} }
 // ExpectedOnBrokers returns Expected.
 func (a *Accounts) ExpectedOnBrokers(string) int64 { return a.Expected }
 
-// Outstanding returns Expected.
-func (a *Accounts) Outstanding(string) int64 { return a.Expected }
-
 // HasPendingShortfall returns HasShortfall.
 func (a *Accounts) HasPendingShortfall(string) bool { return a.HasShortfall }
 
@@ -171,9 +167,6 @@ func (a *Accounts) HasPendingShortfall(string) bool { return a.HasShortfall }
 func (a *Accounts) CheckShortfall(string) (isPending, isExact bool) {
 	return a.HasShortfall, !a.IsInexact
 }
-
-// DeleteRemoteQueue does nothing.
-func (*Accounts) DeleteRemoteQueue(string) {}
 
 // Tracker is a fake queue.Tracker.
 type Tracker struct {
@@ -257,72 +250,57 @@ func (a *Admission) CheckSpill(*queue.Queue, int64, int64) error { return a.Refu
 // Fullness returns UsedShare.
 func (a *Admission) Fullness(string) float64 { return a.UsedShare }
 
-// Demand is a fake queue.Demand.
-type Demand struct{}
+// Remote is a fake queue.Remote. It behaves like queue.NoRemote, except as its fields specify.
+type Remote struct {
+	queue.Remote
 
-// Update does nothing.
-func (*Demand) Update(*queue.Queue) {}
-
-// Segments is a fake queue.Segments.
-type Segments struct {
-	Awaited string // the broker for which all queues wait, or ""
-}
-
-// Refresh does nothing.
-func (*Segments) Refresh(*queue.Queue) {}
-
-// MustPark reports whether Awaited is set.
-func (s *Segments) MustPark(*queue.Queue, *broker.Entry) bool { return s.Awaited != "" }
-
-// HasPending reports whether Awaited is set.
-func (s *Segments) HasPending(*queue.Queue) bool { return s.Awaited != "" }
-
-// SpillTag allows spilling unless Awaited is set.
-func (s *Segments) SpillTag(*queue.Queue, []*broker.Entry) (ledger.Key, bool) {
-	return 0, s.Awaited == ""
-}
-
-// EndBypass does nothing.
-func (*Segments) EndBypass(*queue.Queue) {}
-
-// IsBlocked returns false.
-func (*Segments) IsBlocked(*queue.Queue) bool { return false }
-
-// IsInOpenSegment returns true.
-func (*Segments) IsInOpenSegment(*queue.Queue, *broker.Entry) bool { return true }
-
-// PrecedeBlocked returns 0.
-func (*Segments) PrecedeBlocked(*queue.Queue) ledger.Key { return 0 }
-
-// AwaitedBroker returns Awaited.
-func (s *Segments) AwaitedBroker(*queue.Queue) string { return s.Awaited }
-
-// Tail is a fake queue.Tail.
-type Tail struct {
-	Held      int64
-	Recovered int
-}
-
-// OnGroupAdvanced does nothing.
-func (*Tail) OnGroupAdvanced(*queue.Queue, uint64) {}
-
-// TakeRecovered increments Recovered.
-func (t *Tail) TakeRecovered(*queue.Queue) { t.Recovered++ }
-
-// HeldCount returns Held.
-func (t *Tail) HeldCount(*queue.Queue) int64 { return t.Held }
-
-// Spiller is a fake queue.Spiller.
-type Spiller struct {
+	Awaited    string // the broker for which all queues wait, or ""
+	Held       int64
+	Recovered  int // counts the calls of TakeRecovered
 	Refusal    error
 	HasSpilled bool
+	// Searched holds the brokers whose dead letters are searched. The default is none.
+	Searched brokerpool.Placement
+
+	f *Fixture
 }
 
-// IsSpilling returns HasSpilled.
-func (s *Spiller) IsSpilling(*queue.Queue) bool { return s.HasSpilled }
+// AwaitedBroker returns r.Awaited.
+func (r *Remote) AwaitedBroker(*queue.Queue) string { return r.Awaited }
 
-// SpillToTail does nothing.
-func (*Spiller) SpillToTail(*queue.Queue, []*broker.Entry) {}
+// MustPark reports whether r.Awaited is set.
+func (r *Remote) MustPark(*queue.Queue, *broker.Entry) bool { return r.Awaited != "" }
 
-// Err returns Refusal.
-func (s *Spiller) Err(*queue.Queue) error { return s.Refusal }
+// TakeRecovered increments r.Recovered.
+func (r *Remote) TakeRecovered(*queue.Queue) { r.Recovered++ }
+
+// HeldCount returns r.Held.
+func (r *Remote) HeldCount(*queue.Queue) int64 { return r.Held }
+
+// IsSpilling returns r.HasSpilled.
+func (r *Remote) IsSpilling(*queue.Queue) bool { return r.HasSpilled }
+
+// SpillErr returns r.Refusal.
+func (r *Remote) SpillErr(*queue.Queue) error { return r.Refusal }
+
+// ExpectedOnBrokers returns the value of the fake Accounts.
+func (r *Remote) ExpectedOnBrokers(string) int64 { return r.f.Fake.Accounts.Expected }
+
+// HasPendingBrokers reports whether the fixture's placement has any.
+func (r *Remote) HasPendingBrokers() bool { return len(r.f.Brokers.Placement.Pending) > 0 }
+
+// QueryDepth queries the fixture's broker.
+func (r *Remote) QueryDepth(q *queue.Queue, done func(driver.Depth, error)) {
+	r.f.Brokers.QueryDepth(q.Remote(), q.Name, done)
+}
+
+// DeadLetterSearch searches the brokers of r.Searched.
+func (r *Remote) DeadLetterSearch(name string, id protocol.MessageID, checksReady bool) func(context.Context) queue.SearchResult {
+	var queues []brokerpool.Queue
+	if checksReady {
+		queues = r.f.Brokers.RemoteQueuesNamed(name)
+	}
+	return func(ctx context.Context) queue.SearchResult {
+		return r.Searched.SearchDeadLetter(ctx, queues, name, id)
+	}
+}

@@ -49,6 +49,7 @@ type Fixture struct {
 	Fake     Fakes
 
 	Stores    stores.Set
+	Brokers   brokerpool.Stores // attaches Stores to remote brokers
 	Queues    queue.Table
 	Backlog   queue.Backlog
 	Consumers queue.Consumers
@@ -70,16 +71,19 @@ func New(t *testing.T) *Fixture {
 	}
 	f.Ledger.builtin = f.Builtin
 	f.Fake.Shard.f, f.Fake.Tracker.f, f.Fake.Mover.f = f, f, f
-	f.Stores = stores.Set{Ledger: f.Ledger, Loop: f, OpenStore: func(b *brokerpool.Broker) broker.RemoteStore { return b.Attach(nil, nil) }}
+	f.Stores = stores.Set{Ledger: f.Ledger, Loop: f}
+	f.Brokers = brokerpool.Stores{Set: &f.Stores, OpenStore: func(b *brokerpool.Broker) broker.RemoteStore { return b.Attach(nil, nil) }}
+	f.Fake.Remote = Remote{Remote: queue.NoRemote, f: f}
 	f.Queues = queue.Table{
 		Clock: &f.Clock, Log: f.Log, Ledger: f.Ledger, Stores: &f.Stores, Latencies: latency.NewRecorder(), Conn: &f.Fake.Conn,
 		Settings: &f.Fake.Shard, Shard: &f.Fake.Shard, Tracker: &f.Fake.Tracker, Expirer: &f.Fake.Expirer, Blocks: &f.Fake.Blocks,
-		Demand: &f.Fake.Demand, Segments: &f.Fake.Segments, Tail: &f.Fake.Tail,
+		Remote: &f.Fake.Remote,
 	}
 	f.Backlog = queue.Backlog{Clock: &f.Clock, Stores: &f.Stores, Queues: &f.Queues}
 	f.Consumers = queue.Consumers{Clock: &f.Clock, Queues: &f.Queues, Listener: &f.Fake.Shard}
 	f.Jobs = queue.JobRouter{Clock: &f.Clock, Stores: &f.Stores, Queues: &f.Queues}
-	f.Stores.Open(f.Builtin, f.Placement(builtin.Name), f.Ledger.Epoch())
+	f.Brokers.SetPlacement(f.Placement(builtin.Name))
+	f.Stores.Open(f.Builtin, f.Ledger.Epoch())
 	f.Queues.Open()
 	f.Backlog.Open()
 	f.Jobs.Open()
@@ -128,8 +132,8 @@ func (f *Fixture) Placement(adapter string, brokers ...*Broker) *brokerpool.Plac
 
 // UseBroker attaches b and places all new queues on it.
 func (f *Fixture) UseBroker(b *Broker) {
-	f.Stores.Placement = f.Placement(b.pooled.ID, b)
-	f.Stores.Attach()
+	f.Brokers.SetPlacement(f.Placement(b.pooled.ID, b))
+	f.Brokers.Attach()
 }
 
 // Subscribe registers a new worker with one subscription and returns the worker. It fills in the
