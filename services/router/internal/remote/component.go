@@ -159,10 +159,8 @@ func (c *Component) DeactivateIfUnused() {
 	}
 }
 
-// IsActive reports whether the shard uses the component. An active component stays so until the shard closes.
-func (c *Component) IsActive() bool { return c.deps.Queues.Remote != queue.NoRemote }
-
-// ApplyPlacement moves the shard's queues to the brokers that p specifies. A remote broker in p activates the component.
+// ApplyPlacement moves the shard's queues to the brokers that p specifies. A remote broker in p activates the
+// component, which then stays active until the shard closes.
 func (c *Component) ApplyPlacement(p *brokerpool.Placement) {
 	if p.HasRemotes() {
 		c.deps.Queues.Remote = adapter{c}

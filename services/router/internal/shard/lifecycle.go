@@ -75,85 +75,8 @@ func (sh *shard) restoreEntry(e *broker.Entry) {
 	}
 }
 
-// Tick runs the shard's timers, dispatches messages and returns the time of the next tick.
-func (sh *shard) Tick(now time.Time) time.Time {
-	sh.setTime(now)
-	sh.receipts.Flush()
-	sh.receipts.ObserveLatencies(sh.clock.Wall)
-	released := sh.stager.ReleaseHeld()
-	sh.tracker.Expire()
-	sh.mover.Tick()
-	sh.backlog.ResumeDue()
-	sh.queues.ReleaseThrottled()
-	sh.consumers.Tick()
-	sh.queues.Delayed.Tick()
-	sh.emitter.Tick()
-	sh.remote.Losses.Tick()
-	sh.items.Tick()
-	for _, skip := range sh.items.TakeNewSkips() {
-		sh.blocks.RemoveBlocker(skip.Queue.Name, skip.ID)
-	}
-	sh.joins.Tick()
-	sh.queues.FlushCounts()
-	sh.executions.Tick()
-	if sh.diversions.Resume() {
-		sh.recovery.Tick()
-	}
-	sh.bindings.Tick()
-	sh.orphans.Tick()
-	sh.auditor.Tick()
-	sh.jobs.Tick()
-	sh.blocks.Tick()
-	sh.decider.Tick()
-	sh.remote.Migrator.Tick()
-	sh.remote.Outbox.Tick()
-	sh.quarantine.Tick()
-	sh.queues.Routes.ExpireOptions()
-	sh.queues.Routes.TrimIdle()
-	sh.expirer.Tick()
-	sh.keys.Tick()
-	sh.results.Tick()
-	sh.pressure.Tick()
-	sh.queues.Routes.ServeNewQueues()
-	sh.remote.Appender.Tick()
-	sh.issuer.Tick()
-	sh.queues.Permits.Tick()
-	more := sh.dispatch()
-	more = sh.queues.Permits.Flush() || more
-	sh.queues.Routes.ReleaseUnusedSlots(more)
-	sh.remote.Spiller.Tick()
-	sh.queues.FlushCounts()
-	sh.stalls.Tick()
-	sh.remote.Accounts.RecordCleanStop()
-	sh.admission.PublishGauges()
-	pause := int64(0)
-	if !more && !released { // a released duplicate needs no commit, so nothing else would release its successors
-		pause = sh.nextTick()
-	}
-	sh.tracker.PlanWakeup(sh.clock.Now + pause)
-	return now.Add(time.Duration(pause))
-}
-
 func (sh *shard) setTime(now time.Time) {
 	sh.clock.Now, sh.clock.Wall = sh.env.Clock.At(now), meshtime.At(now).UnixNano()
-}
-
-// idleInterval is the longest time between two ticks.
-const idleInterval = 10 * time.Second
-
-// nextTick returns the nanoseconds until the earliest deadline.
-func (sh *shard) nextTick() int64 {
-	next := min(
-		sh.clock.Now+int64(idleInterval), sh.tracker.NextDeadline(), sh.backlog.NextDeadline(), sh.consumers.NextDeadline(),
-		sh.recovery.NextDeadline(), sh.bindings.NextDeadline(), sh.auditor.NextDeadline(),
-		sh.jobs.NextDeadline(), sh.blocks.NextDeadline(), sh.decider.NextDeadline(), sh.remote.Migrator.NextDeadline(),
-		sh.quarantine.NextDeadline(), sh.sender.NextDeadline(), sh.remote.Spiller.NextDeadline(), sh.stalls.NextDeadline(),
-		sh.queues.NextRateDeadline(), sh.queues.Routes.NextTrim(), sh.executions.NextDeadline(), sh.emitter.NextDeadline(),
-		sh.expirer.NextDeadline(), sh.queues.Delayed.NextDeadline(), sh.results.NextDeadline(),
-		sh.remote.Appender.NextDeadline(), sh.joins.NextDeadline(), sh.pressure.NextDeadline(),
-		sh.issuer.NextDeadline(), sh.queues.Permits.NextDeadline(), sh.remote.Outbox.NextDeadline(), sh.remote.Losses.NextDeadline(),
-	)
-	return max(0, next-sh.clock.Now)
 }
 
 // drain stops the shard from accepting publishes, dispatching, and consuming from brokers.

@@ -87,6 +87,9 @@ type shard struct {
 	inspector inspect.Inspector
 	controls  Controls
 	reader    shardhost.Reader // loads messages for peeks, exports and recovery
+
+	steps       []step
+	hasMoreWork bool // the next tick must follow immediately
 }
 
 // event is a unit of work for a shard's goroutine: a *staging.Publication, a *nats.Msg with an

@@ -18,6 +18,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/router/internal/ingress/publish"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/remote"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/shardtest"
 	"github.com/waybill-mq/waybill/services/router/internal/staging"
 )
@@ -168,4 +170,20 @@ func TestDefine_RemovalWaitsForTransfer(t *testing.T) {
 	f.run(func(sh *shard) { sh.queues.EndTransfer(sh.queues.Lookup(name)) })
 	_, err := f.Define(meshtest.Context(t), removal)
 	f.must(err)
+}
+
+func TestRemote_IsUnusedWithoutBrokers(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t, nil)
+	f.run(func(sh *shard) {
+		shardtest.Equal(t, "remote component", sh.queues.Remote, queue.NoRemote)
+		saved := sh.remote
+		sh.remote = remote.Component{} // its parts now panic when they use the shard
+		t.Cleanup(func() { f.run(func(sh *shard) { sh.remote = saved }) })
+	})
+	deliveries := f.subscribe(orders)
+	id, _ := f.publish(orders, "m")
+	m := f.receive(deliveries)
+	wantDelivery(t, m, id, "m")
+	f.acknowledge(m)
 }

@@ -38,6 +38,7 @@ func (sh *shard) wire() {
 	sh.wireItems()
 	sh.wireResults()
 	sh.wireRemote()
+	sh.steps = sh.newSteps()
 }
 
 func (sh *shard) wireQueues() {
