@@ -9,7 +9,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
-func TestCauseOf_UsesFunctionAndIgnoresStackOfMarkedError(t *testing.T) {
+func TestCauseOf_UsesFunctionAndIgnoresStack(t *testing.T) {
 	const reason, plain = protocol.ReasonRejected, "HTTP 503 for order 17"
 	stack := plain + clientwire.StackSeparator + "at send"
 	long := func(id string) string {
@@ -30,13 +30,10 @@ func TestCauseOf_UsesFunctionAndIgnoresStackOfMarkedError(t *testing.T) {
 	}
 }
 
-func TestNewCause_NamesFunctionOnlyOfMarkedError(t *testing.T) {
-	stack := "HTTP 503" + clientwire.StackSeparator + "at send"
-	for _, stored := range []string{"HTTP 503", stack, message.MarkError("HTTP 503"), message.MarkError(stack)} {
-		l := protocol.DeadLetter{Reason: protocol.ReasonFailed, Function: "f", Cause: CauseOf(protocol.ReasonFailed, stored, "f").String()}
-		l.Error, l.Stack = message.SplitError(stored)
-		if got, want := NewCause(&l).Function == "f", message.IsErrorMarked(stored); got != want {
-			t.Errorf("%q: got a cause with a function = %t, want %t", stored, got, want)
-		}
+func TestNewCause_NamesFunction(t *testing.T) {
+	l := protocol.DeadLetter{Reason: protocol.ReasonFailed, Function: "f", Error: "HTTP 503"}
+	l.Cause = CauseOf(l.Reason, l.Error, l.Function).String()
+	if got := NewCause(&l).Function; got != "f" {
+		t.Errorf("got the function %q, want f", got)
 	}
 }

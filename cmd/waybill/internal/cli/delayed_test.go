@@ -10,7 +10,8 @@ import (
 func TestDelayedLs_ReportsMessagesThatBrokerCannotList(t *testing.T) {
 	t.Parallel()
 	var out strings.Builder
-	new(delayedLsCmd).report(&app{stdout: &out, stderr: &out, flags: &globals{}}, &wire.DelayedPage{Total: 3})
+	page := wire.DelayedPage{Total: 3, Unlisted: 3, UnavailableBrokers: []string{"other"}}
+	new(delayedLsCmd).report(&app{stdout: &out, stderr: &out, flags: &globals{}}, &page)
 	if want := "3 delayed messages"; !strings.Contains(out.String(), want) {
 		t.Errorf("got %q, want %q", out.String(), want)
 	}
