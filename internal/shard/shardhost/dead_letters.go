@@ -12,8 +12,6 @@ const (
 	VerbDLQAdmit = "dlq-admit"
 	// VerbDLQExpire is served by a router shard: DLQExpireRequest → DLQExpireReply.
 	VerbDLQExpire = "dlq-expire"
-	// VerbDLQStore is served by a DLQ shard: DLQStoreRequest → DLQStoreReply.
-	VerbDLQStore = "store"
 )
 
 // DLQAdmitRequest requests the limits and conflicts that apply to an edit or redrive of a queue's dead letters.
@@ -48,17 +46,6 @@ type KeyStates struct {
 	Blockers []protocol.MessageID `json:"blockers,omitempty"`
 }
 
-// DLQStoreRequest adds a dead letter from a remote broker to a DLQ shard, unless its queue already has
-// one with the same message ID.
-type DLQStoreRequest struct {
-	DeadLetter []byte `json:"dead_letter"` // see EncodeDeadLetter
-}
-
-// DLQStoreReply is the reply to DLQStoreRequest. It is sent after the commit.
-type DLQStoreReply struct {
-	Stored bool `json:"stored"`
-}
-
 // DLQExpireRequest deletes the dead letters that exceed the retention limits.
 type DLQExpireRequest struct {
 	// Before expires the dead letters whose last failure is earlier, in Unix nanoseconds.
@@ -73,15 +60,4 @@ type DLQExpireReply struct {
 	More    bool             `json:"more,omitempty"`    // the request must be repeated
 	// UnavailableBrokers lists the brokers that could not be queried, each with the reason.
 	UnavailableBrokers []string `json:"unavailable_brokers,omitempty"`
-}
-
-// Field numbers of an encoded dead letter, which is an Item of internal/storage/ledger/format.proto.
-const (
-	fieldMessage = 2
-	fieldMeta    = 3
-)
-
-// EncodeDeadLetter encodes a dead letter for a DLQStoreRequest.
-func EncodeDeadLetter(m *message.Message, meta *message.Meta) []byte {
-	return message.AppendMeta(message.Append(nil, m), fieldMeta, meta)
 }

@@ -4,15 +4,12 @@ import (
 	"cmp"
 	"context"
 	"slices"
-	"time"
 
-	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
 )
 
@@ -33,7 +30,7 @@ func (o *Handle) BrokerWithoutDLQ(ctx context.Context, queue, topic string) (*br
 
 // AdmitRedrive returns QUOTA_EXCEEDED if the ledger has no room for a redriven message of the queue.
 func (o *Handle) AdmitRedrive(ctx context.Context, queue string) error {
-	return o.Commit(ctx, func() error { return o.shard.admission.CheckImport(queue, 1, 0) })
+	return o.Commit(ctx, func() error { return o.shard.admission.CheckRedrive(queue) })
 }
 
 // HeldKeys returns those of keys that a pending message of the queue holds.
@@ -49,30 +46,6 @@ func (o *Handle) HeldKeys(ctx context.Context, queue string, keys []message.Uniq
 		}
 		return held
 	})
-}
-
-// storeTimeout limits how long a queue's dead letters stay locked while the dlq service stores one.
-const storeTimeout = 15 * time.Second
-
-// StoreDeadLetter stores a dead letter from a remote broker in the dlq service. It returns false if
-// the service already has a dead letter of that message and queue.
-func (o *Handle) StoreDeadLetter(ctx context.Context, m *driver.StoredMessage) (stored bool, err error) {
-	_, dlq := o.env.HandoverTargets.Of(o.name)
-	if dlq == "" {
-		return false, protocol.Errorf(protocol.CodeUnavailable, "the router has not found the retry and dlq services yet: start them and try again")
-	}
-	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
-	defer cancel()
-	run, err := callShard(ctx, o, func(sh *shard, done func(int64, error)) {
-		done(sh.items.Remote.RunOfDeadLetter(m.Meta.Queue, m.Message))
-	})
-	if err != nil {
-		return false, err
-	}
-	m.Meta.SetRun(run)
-	reply, err := mesh.Request[shardhost.DLQStoreReply](ctx, o.env.Conn, wire.SubjectDLQShard+dlq+"."+shardhost.VerbDLQStore,
-		shardhost.DLQStoreRequest{DeadLetter: shardhost.EncodeDeadLetter(m.Message, &m.Meta)})
-	return reply.Stored, err
 }
 
 // Histories returns the histories of a remote message that was canceled or has expired, followed by those

@@ -103,13 +103,12 @@ func pendingUsage(n int64) wire.Usage {
 	return wire.Usage{Memory: n * one.Memory, Storage: n * one.Storage}
 }
 
-// CheckImport returns QUOTA_EXCEEDED if the mesh has no room for n more dead letters of a queue, which
-// have size bytes in total.
-func (ad *Admission) CheckImport(queueName string, n, size int64) error {
-	if err := ad.Limits.CheckDisk(size); err != nil {
+// CheckRedrive returns QUOTA_EXCEEDED if the ledger has no room for a redriven message of a queue.
+func (ad *Admission) CheckRedrive(queueName string) error {
+	if err := ad.Limits.CheckDisk(0); err != nil {
 		return err
 	}
-	return ad.Usage.Admit(queueName, ad.Limits.Tracker.Reported(queueName), ledger.EstimateUsage(n, size), quota.Share{})
+	return ad.Usage.Admit(queueName, ad.Limits.Tracker.Reported(queueName), ledger.EstimateUsage(1, 0), quota.Share{})
 }
 
 // CheckSpill returns QUOTA_EXCEEDED unless the mesh has ample room to take over n messages of q, which

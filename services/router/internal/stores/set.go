@@ -21,7 +21,7 @@ type Ledger interface {
 	EntriesOf(queue string, after ledger.Key) iter.Seq[*ledger.Entry]
 	Entry(k ledger.Key) *ledger.Entry
 	Find(queue string, id protocol.MessageID) []*ledger.Entry
-	Load(entries ...*ledger.Entry)
+	shardhost.Loader
 	Scan() iter.Seq[*ledger.Entry]
 }
 

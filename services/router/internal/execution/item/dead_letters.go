@@ -31,21 +31,6 @@ func (rm *Remote) StateOf(queueName string, m *message.Message) DeadLetterState 
 	}
 }
 
-// RunOfDeadLetter returns the value for message.Meta.SetRun of a dead letter that is moving to the dlq service. The run of an
-// obsolete one prevents its redrive. It returns UNAVAILABLE while that is undecided.
-func (rm *Remote) RunOfDeadLetter(queueName string, m *message.Message) (int64, error) {
-	switch rm.StateOf(queueName, m) {
-	case DeadLetterCurrent:
-		return rm.table.Shard.RunOf(queueName).Started, nil
-	case DeadLetterPending:
-		return 0, protocol.Errorf(protocol.CodeUnavailable, "another copy of dead letter %s is still pending: try again when it has finished", m.ID)
-	case DeadLetterObsolete:
-		return noRun, nil
-	default:
-		return 0, nil
-	}
-}
-
 // IsDead reports whether the item with the given id has a committed dead letter that is not skipped.
 func (t *Table) IsDead(queueName string, id protocol.MessageID) bool {
 	e := t.find(queueName, id)
