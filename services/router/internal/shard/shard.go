@@ -1,5 +1,5 @@
-// Package shard runs the event loop that connects the components of one shard. shard.go shows the
-// path of a message through them.
+// Package shard runs the event loop that connects the components of one shard. shard.go shows the path of a message
+// through them, and tick.go lists their periodic work.
 package shard
 
 import (

@@ -23,6 +23,7 @@ import (
 // wire connects the components to each other and to the open ledger. A component calls those in the
 // packages that it imports directly, and the others through interfaces. The shared ones are in package
 // shardenv and in queue/components.go. The shard implements those that involve several components.
+// Only the shard and the operators' components use the remote component directly; the others use queue.Remote.
 func (sh *shard) wire() {
 	sh.wireQueues()
 	sh.wireRouteRates()
