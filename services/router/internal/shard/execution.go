@@ -147,7 +147,7 @@ func (sh executionShard) DeleteIfUnused(name string) { sh.stager.DeleteIfUnused(
 func (sh executionShard) PublishCompletion(name string, m *message.Message) error {
 	named, isNamed := scope.NamedQueue(name)
 	if !isNamed {
-		return sh.stager.StoreCompletion(name, m)
+		return sh.stager.StoreInLedger(name, m)
 	}
 	meta := message.Meta{Queue: name, Attempt: 1}
 	if d, err := sh.env.Definitions.Get(named); err == nil && d.DelayMs.Value > 0 {

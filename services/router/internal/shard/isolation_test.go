@@ -30,7 +30,7 @@ func (f *fixture) fill(queue string, n int) (ids []protocol.MessageID) {
 	f.must(f.Commit(meshtest.Context(f.t), func() (err error) {
 		for i := range n {
 			ids = append(ids, uuid.New())
-			err = cmp.Or(err, f.shard.stager.StoreCompletion(queue, &message.Message{ID: ids[i]}))
+			err = cmp.Or(err, f.shard.stager.StoreInLedger(queue, &message.Message{ID: ids[i]}))
 		}
 		return err
 	}))

@@ -34,5 +34,5 @@ func (sh joinShard) Release(queueName string, m *message.Message) error {
 	if sh.queues.Fences.Blocks(queueName) {
 		return queue.ErrFenced
 	}
-	return sh.stager.StoreCompletion(queueName, m)
+	return sh.stager.StoreInLedger(queueName, m)
 }

@@ -100,24 +100,15 @@ type event any
 // allocates.
 type funcEvent func(sh *shard)
 
-// Handle applies events in order. A message passes through the shard in these steps:
-//
-//  1. The stager admits the publish, expands a topic into its queues and passes it to their stores.
-//  2. A store confirms it (Stored), and the stager sends the receipt.
-//  3. The store reports each new entry (Arrived, Received), which joins its queue (arrival.go).
-//  4. The selector picks an entry and a consumer (dispatch). The sender signs a token and sends
-//     the message, and the tracker starts its timeout.
-//  5. The worker's outcome arrives here and is matched to its delivery.
-//  6. An acknowledged entry is settled in its store, with its follow-ups. Its FIFO group then advances (Settled).
-//  7. For any other outcome, the decider requests an action from the retry service. The entry then
-//     returns to its queue (Returned), or is delayed or dead-lettered (HandoverStarted).
+// Handle applies events in order. The methods below it follow the path of a message, which
+// docs/concepts/architecture.md traces from its publish to its join.
 func (sh *shard) Handle(events []event) {
 	sh.setTime(time.Now())
 	for _, e := range events {
 		switch e := e.(type) {
-		case *staging.Publication: // step 1
+		case *staging.Publication:
 			sh.stager.Submit(e)
-		case *nats.Msg: // step 5
+		case *nats.Msg:
 			sh.outcomes.Handle(e)
 		case funcEvent:
 			e(sh)
@@ -154,13 +145,13 @@ func (sh *shard) Committed(c *ledger.Commit) {
 	}
 }
 
-// Stored (step 2) acknowledges a publish that a store has confirmed.
+// Stored acknowledges a publish that a store has confirmed.
 func (sh *shard) Stored(tag any, r broker.Receipt) { sh.stager.OnStored(tag, r) }
 
 // Rejected refuses a publish that a store did not accept.
 func (sh *shard) Rejected(tag any, err error) { sh.stager.OnRejected(tag, err) }
 
-// Arrived (step 3) adds a new entry to its queue, or delays, discards or dead-letters it as its
+// Arrived adds a new entry to its queue, or delays, discards or dead-letters it as its
 // state requires.
 func (sh *shard) Arrived(e *broker.Entry, m *broker.Message) {
 	if q := sh.queues.Of(e); !sh.removeIfEnded(q, e, m) {
@@ -169,7 +160,7 @@ func (sh *shard) Arrived(e *broker.Entry, m *broker.Message) {
 	}
 }
 
-// Received (step 3) is like Arrived for the delivery of a remote broker.
+// Received is like Arrived for the delivery of a remote broker.
 func (sh *shard) Received(e *broker.Entry, m *broker.Message) {
 	q := sh.queues.Of(e)
 	if sh.remote.SettleIfTransferred(q, e) {
@@ -233,7 +224,7 @@ const (
 	maxDeliveryBytesPerTick = 4 << 20
 )
 
-// dispatch (step 4) delivers messages round robin, one per queue, so that a backlog does not delay
+// dispatch delivers messages round robin, one per queue, so that a backlog does not delay
 // other queues. The selector picks each entry and its consumer and passes them to the sender.
 // It reports whether more work is ready immediately.
 func (sh *shard) dispatch() bool {
@@ -263,7 +254,7 @@ func (sh *shard) dispatch() bool {
 	return sh.queues.HasRound()
 }
 
-// deliver (step 4) sends e to c's worker, unless e is superseded or has expired.
+// deliver sends e to c's worker, unless e is superseded or has expired.
 func (sh *shard) deliver(e *broker.Entry, c *queue.Consumer, m *broker.Message) {
 	if m.Number != 0 && sh.stores.Of(e).IsSuperseded(e) {
 		sh.backlog.Settle(e, sh.queues.Of(e), ledger.Discarded)
@@ -283,7 +274,7 @@ func (sh *shard) Loaded(e *ledger.Entry, m *message.Message, meta message.Meta, 
 // Read receives a body that dispatch has requested.
 func (sh *shard) Read(e *broker.Entry, m *broker.Message, err error) { sh.backlog.OnLoaded(e, m, err) }
 
-// OnSettling (step 6) runs before a settlement is staged.
+// OnSettling runs before a settlement is staged.
 func (sh *shard) OnSettling(e *broker.Entry, q *queue.Queue, cause ledger.Counter) {
 	sh.executions.Touch(q.Name)
 	if cause == ledger.ExpiredUnstarted {
@@ -294,7 +285,7 @@ func (sh *shard) OnSettling(e *broker.Entry, q *queue.Queue, cause ledger.Counte
 	}
 }
 
-// Settled (step 6) advances e's group after e's settlement is committed.
+// Settled advances e's group after e's settlement is committed.
 func (sh *shard) Settled(e *broker.Entry) {
 	sh.queues.Of(e).MarkFinished(e)
 	if !sh.items.IsDead(e.Queue.Name, e.ID) { // otherwise e was a superseded copy of that dead letter
@@ -302,14 +293,14 @@ func (sh *shard) Settled(e *broker.Entry) {
 	}
 }
 
-// Returned (step 7) puts a requeued entry back in its queue, or pauses it until it is due.
+// Returned puts a requeued entry back in its queue, or pauses it until it is due.
 func (sh *shard) Returned(e *broker.Entry) {
 	q := sh.queues.Of(e)
 	sh.tracker.Free(e)
 	sh.arrive(q, e, arrival{origin: fromReturn})
 }
 
-// HandoverStarted (step 7) removes an entry from its queue because its handover, the transfer to
+// HandoverStarted removes an entry from its queue because its handover, the transfer to
 // the retry or DLQ service, has started.
 func (sh *shard) HandoverStarted(e *broker.Entry) {
 	q := sh.queues.Of(e)

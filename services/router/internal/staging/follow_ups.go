@@ -157,8 +157,9 @@ func (st *Stager) StoreFollowUp(p *Publication) error {
 	return st.store(p, q, st.prepare(p, q))
 }
 
-// StoreCompletion stages the completion message of an execution in the ledger, whichever broker its queue uses.
-func (st *Stager) StoreCompletion(queueName string, m *message.Message) error {
+// StoreInLedger stages a message that the shard has held back, such as that of a join, in the ledger. It does so whichever
+// broker the queue uses.
+func (st *Stager) StoreInLedger(queueName string, m *message.Message) error {
 	p := &Publication{Request: publish.Request{Message: *m, Route: &publish.Route{Queue: queueName}, Size: int64(m.Size())}}
 	q := st.Queues.GetOrCreate(queueName)
 	out := st.prepare(p, q)

@@ -1,5 +1,6 @@
 // Package staging admits a shard's publishes, passes them to their stores and sends their receipts.
-// A publish is staged from when it is passed to a store until that store confirms it.
+// A publish is staged from when it is passed to a store until that store confirms it. The package also
+// holds the unique keys and once keys, which can suppress or replace a publish.
 package staging
 
 import (
@@ -38,7 +39,7 @@ type Publication struct {
 }
 
 // Ledger is the part of ledger.Ledger that this package uses.
-type Ledger interface {
+type Ledger interface { //nolint:interfacebloat // admission, keys and receipts share one fake
 	Count(queueName string, c ledger.Counter, n uint64)
 	Live() (messages, bytes int64)
 	RetainedBytes() int64

@@ -27,7 +27,7 @@ type Stores struct {
 }
 
 // Of returns the broker of an attachment that Stores.Attach has created.
-func Of(r *stores.Remote) *Broker { return r.Remote.(*Broker) } //nolint:forcetypeassert // only Attach creates attachments
+func Of(r *stores.Remote) *Broker { return r.Remote.(*Broker) } //nolint:errcheck,forcetypeassert // only Attach creates attachments
 
 // SetPlacement makes p decide the stores of queues and topics. Attach must follow.
 func (ss *Stores) SetPlacement(p *Placement) { ss.Placement, ss.Routing = p, p.Routing }
