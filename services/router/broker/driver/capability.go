@@ -53,6 +53,8 @@ type Capabilities struct {
 	// MaxName is the maximum length in bytes of a queue's full name on the broker, or 0 if the
 	// broker has no limit of its own.
 	MaxName int
+
+	hadExactDelay bool // see CanPurgeDelayed
 }
 
 // Capability is one field of Capabilities in displayable form.
@@ -65,9 +67,14 @@ type Capability struct {
 // WithMeshDelay returns c adjusted for a broker whose delayed messages are held by Waybill instead
 // of by the broker itself.
 func (c Capabilities) WithMeshDelay() Capabilities {
+	c.hadExactDelay = c.CanPurgeDelayed()
 	c.Delay, c.DelayedAdmin = DelayMesh, true
 	return c
 }
+
+// CanPurgeDelayed reports whether Admin.PurgeDelayed can delete the delayed messages inside the broker. With DelayMesh,
+// those are the retries from before that option was set.
+func (c Capabilities) CanPurgeDelayed() bool { return c.Delay == DelayExact || c.hadExactDelay }
 
 const yes, no = "yes", "no"
 

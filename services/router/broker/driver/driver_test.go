@@ -32,3 +32,11 @@ func TestConfig_DecodeKeepsDefaults(t *testing.T) {
 		}
 	}
 }
+
+func TestCanPurgeDelayed_IgnoresMeshDelay(t *testing.T) {
+	for delay, want := range map[driver.Delay]bool{driver.DelayExact: true, driver.DelayFixed: false} {
+		if got := (driver.Capabilities{Delay: delay}).WithMeshDelay().CanPurgeDelayed(); got != want {
+			t.Errorf("%v: got %t, want %t", delay, got, want)
+		}
+	}
+}

@@ -129,12 +129,26 @@ func (rs *Routes) ServeNewQueues() {
 		q := rs.created[0]
 		rs.created[0], rs.created = nil, rs.created[1:]
 		execution, route := splitRouteQueue(q.Name)
-		if _, hasOptions := rs.options[route]; !rs.table.Owns(q) || !hasOptions && rs.byRoute[route] == nil && rs.table.Stages.byRoute[route] == nil {
+		if !rs.table.Owns(q) || !rs.isKnown(route) {
 			continue
 		}
 		// The order is random, so that the queues start with different workers.
 		rs.apply(q, execution, slices.Collect(maps.Keys(rs.byRoute[route])))
 	}
+}
+
+// isKnown reports whether a route has options, a stage or a subscription to all executions.
+func (rs *Routes) isKnown(route string) bool {
+	_, hasOptions := rs.options[route]
+	return hasOptions || rs.byRoute[route] != nil || rs.table.Stages.byRoute[route] != nil
+}
+
+// WillBeFIFO reports whether q is FIFO, or becomes so when ServeNewQueues gives it the options of its route.
+func (rs *Routes) WillBeFIFO(q *Queue) bool {
+	if q.IsFIFO() || !rs.isKnown(RouteOf(q.Name)) || !slices.Contains(rs.created, q) {
+		return q.IsFIFO()
+	}
+	return ResolvePolicy(rs.table.WithRouteOptions(q.Name, q.OwnOptions()).QueueOptions, q.Defaults()).FIFO
 }
 
 // apply adds, updates or removes q's consumer for each of the subscriptions.

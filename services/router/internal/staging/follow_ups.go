@@ -115,6 +115,7 @@ func (st *Stager) checkAtomic(p *Publication) (size int, err error) {
 	if err := cmp.Or(st.checkSupport(p, q), checkKeyOrder(p, q)); err != nil {
 		return 0, err
 	}
+	defer func(due int64) { p.Due = due }(p.Due) // a repeated check must not mistake the option delay_ms for a scheduled message
 	out := st.prepare(p, q)
 	usesOutbox := st.usesOutbox(p, q, &out)
 	if p.currentStore != st.Stores.Builtin && !usesOutbox { // p repeats an oversized publish, and must not bypass the outbox too

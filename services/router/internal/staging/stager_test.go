@@ -22,6 +22,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/shard/shardtest"
 	"github.com/waybill-mq/waybill/services/router/internal/staging/limits"
 	"github.com/waybill-mq/waybill/services/router/internal/topic"
+	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
 type fixture struct {
@@ -256,4 +257,35 @@ func TestSubmit_BuiltinQueueNeverCallsRemote(t *testing.T) {
 	f.stager.Submit(p)
 	shardtest.Equal(t, "stored publishes", len(f.Builtin.Published), 1)
 	f.stager.OnStored(p, broker.Receipt{})
+}
+
+// scheduledTo returns a publish to the named queue that is due in an hour.
+func (f *fixture) scheduledTo(name string) *Publication {
+	return &Publication{Request: publish.Request{Route: &publish.Route{Queue: name}, Due: f.Clock.Wall + int64(time.Hour)}}
+}
+
+func TestCheckFollowUp_RefusesFirstScheduledMessageOfRemoteFIFORoute(t *testing.T) {
+	f, b := newFixture(t, limits.Limits{}), shardtest.NewBroker("b")
+	f.UseBroker(b)
+	sub := shardtest.FIFO("", "")
+	sub.Route = "ordered"
+	f.Queues.Routes.SyncWorker(workers.RouteWorker{Worker: &workers.Worker{ID: "w"}, Subscriptions: map[string]workers.RouteSubscription{
+		"s": {Subscription: sub, Slots: new(workers.Slots)},
+	}})
+	_, err := f.stager.CheckFollowUp(f.scheduledTo("/queue/e/ordered"))
+	shardtest.Equal(t, "FIFO route", protocol.CodeOf(err), protocol.CodeUnsupported)
+	shardtest.Equal(t, "consumers of the refused queue", len(f.Queues.Lookup("/queue/e/ordered").Consumers), 0)
+	_, err = f.stager.CheckFollowUp(f.scheduledTo("/queue/e/unknown"))
+	shardtest.Equal(t, "route of unknown type", err, nil)
+}
+
+func TestCheckFollowUp_DoesNotScheduleForQueueDelay(t *testing.T) {
+	f := newFixture(t, limits.Limits{})
+	sub := shardtest.FIFO("/queue/e/r", "")
+	sub.Stored.DelayMs.Value = 1000
+	f.Subscribe("w", sub)
+	p := &Publication{Request: publish.Request{Route: &publish.Route{Queue: sub.Queue}}}
+	_, err := f.stager.CheckFollowUp(p)
+	shardtest.Equal(t, "error", err, nil)
+	shardtest.Equal(t, "due time after the check", p.Due, 0)
 }

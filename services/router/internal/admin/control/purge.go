@@ -202,7 +202,7 @@ func (p *purge) countOnBrokers(ctx context.Context) (purgeable, other int64, err
 		if err != nil {
 			return 0, 0, err
 		}
-		if p.delayed && depth.Delayed > 0 && !rq.Capabilities().Delay.IsArbitrary() {
+		if p.delayed && depth.Delayed > 0 && !rq.Capabilities().CanPurgeDelayed() {
 			if delay := rq.Info().Defaults.RetryDelay; delay > stallTimeout-quietPeriod {
 				return 0, 0, protocol.Errorf(protocol.CodeUnsupported, "broker %s cannot remove delayed messages before they are due, which takes up to %v: pause the queue, and purge it after that time", rq.Name(), delay)
 			}

@@ -29,7 +29,7 @@ func (a *Messages) CountDelayed(ctx context.Context, q wire.QueuesRequest) (repl
 	reply.UnavailableBrokers, err = a.visitStoring(ctx, q.Queue, q.Topic, q.Execution, func(rq *brokerpool.Queue) error {
 		depth, err := rq.Depth(ctx, rq.QueueName, rq.Delays)
 		reply.Count += depth.Delayed
-		if !rq.Capabilities().Delay.IsArbitrary() {
+		if !rq.Capabilities().CanPurgeDelayed() {
 			reply.Unpurgeable += depth.Delayed
 		}
 		return err
