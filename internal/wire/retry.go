@@ -5,13 +5,11 @@ import "github.com/waybill-mq/waybill/pkg/protocol"
 // DecideRequest requests an action from the retry service for each unacknowledged delivery. The
 // reply lists decisions in the order of Items. The request has no side effects and can be repeated.
 type DecideRequest struct {
-	Actions []RetryAction `json:"actions"` // actions that the router supports
-	Items   []DecideItem  `json:"items"`
+	Items []DecideItem `json:"items"`
 }
 
 // DecideItem describes one unacknowledged delivery.
 type DecideItem struct {
-	MessageID  string           `json:"message_id,omitempty"`
 	Outcome    protocol.Outcome `json:"outcome"`
 	At         int64            `json:"at"` // end of the delivery, in Unix nanoseconds
 	Attempt    uint32           `json:"attempt"`
@@ -50,8 +48,8 @@ type Decision struct {
 	Reason     protocol.Reason `json:"reason,omitempty"` // set for dead_letter
 }
 
-// RetryAction is the retry service's decision on an unacknowledged delivery. The set of actions is
-// fixed. A router lists those that it supports in DecideRequest.Actions.
+// RetryAction is the retry service's decision on an unacknowledged delivery. A new action needs a
+// format level, because an older router would requeue the message instead.
 type RetryAction string
 
 // Retry actions.

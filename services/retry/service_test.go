@@ -91,7 +91,6 @@ func TestDecide_RepliesInRequestOrder(t *testing.T) {
 	start(t, m, "one")
 	at := time.Now().UnixNano()
 	q := wire.DecideRequest{
-		Actions: []wire.RetryAction{wire.ActionRetryAt, wire.ActionDeadLetter, wire.ActionReturn},
 		Items: []wire.DecideItem{
 			{Outcome: protocol.Failed, At: at, Attempt: 1, MaxRetries: 2, BackoffMs: 100},
 			{Outcome: protocol.Failed, At: at, Attempt: 2, MaxRetries: 2, BackoffMs: 100},
@@ -109,11 +108,6 @@ func TestDecide_RepliesInRequestOrder(t *testing.T) {
 	}
 	if again := request[wire.DecideReply](t, m, wire.OpDecide.Subject, q); !slices.Equal(again.Items, want) {
 		t.Errorf("repeated request: got %+v, want %+v", again.Items, want)
-	}
-	q.Actions = []wire.RetryAction{wire.ActionSettle}
-	_, err := mesh.Request[wire.DecideReply](meshtest.Context(t), m.Conn, wire.OpDecide.Subject, q)
-	if protocol.CodeOf(err) != protocol.CodeInvalidArgs {
-		t.Errorf("request without the return action: got %v, want INVALID_ARGS", err)
 	}
 }
 

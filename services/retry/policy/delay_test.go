@@ -10,10 +10,9 @@ import (
 	"github.com/waybill-mq/waybill/services/retry/policy"
 )
 
-func delayMs(t *testing.T, item wire.DecideItem) int64 {
-	t.Helper()
+func delayMs(item wire.DecideItem) int64 {
 	item.Outcome, item.MaxRetries = protocol.Failed, 100
-	return time.Duration(policy.Decide(item, actionSet(t, wire.ActionReturn, wire.ActionRetryAt)).Due).Milliseconds()
+	return time.Duration(policy.Decide(item).Due).Milliseconds()
 }
 
 func TestDecide_CapsBackoff(t *testing.T) {
@@ -31,7 +30,7 @@ func TestDecide_CapsBackoff(t *testing.T) {
 		"requested delay": {wire.DecideItem{BackoffMaxMs: 250, RetryAfterMs: 9 * hour}, hour},
 		"long request":    {wire.DecideItem{BackoffMaxMs: 5 * hour, RetryAfterMs: 9 * hour}, 5 * hour},
 	} {
-		if got := delayMs(t, c.item); got != c.want {
+		if got := delayMs(c.item); got != c.want {
 			t.Errorf("%s: got %d ms, want %d", name, got, c.want)
 		}
 	}
@@ -46,7 +45,7 @@ func TestDecide_JittersInSteps(t *testing.T) {
 	} {
 		got := make([]int64, 256)
 		for step := range got {
-			got[step] = delayMs(t, wire.DecideItem{Attempt: 5, BackoffMaxMs: 1600, BackoffJitter: mode, JitterStep: uint8(step), RetryAfterMs: 300})
+			got[step] = delayMs(wire.DecideItem{Attempt: 5, BackoffMaxMs: 1600, BackoffJitter: mode, JitterStep: uint8(step), RetryAfterMs: 300})
 		}
 		slices.Sort(got)
 		if got = slices.Compact(got); !slices.Equal(got, want) {

@@ -12,23 +12,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Decide returns the action for one delivery. If the caller does not support that action, Decide
-// substitutes the closest supported one. A zero or negative MaxRetries or BackoffMs selects the
-// default.
-func Decide(item wire.DecideItem, supported ActionSet) wire.Decision {
-	decision := decide(item)
-	action := supported.closest(decision.Action)
-	if action != decision.Action && decision.Action == wire.ActionDeadLetter {
-		// The caller cannot dead-letter the message. Redelivering it after a long pause neither
-		// loses the message nor causes a busy loop.
-		decision.Reason = ""
-		decision.Due = addSaturating(item.At, maxPause)
-	}
-	decision.Action = action
-	return decision
-}
-
-func decide(item wire.DecideItem) wire.Decision {
+// Decide returns the action for one delivery. A zero or negative MaxRetries or BackoffMs selects the default.
+func Decide(item wire.DecideItem) wire.Decision {
 	decision := wire.Decision{
 		Action:     wire.ActionReturn,
 		Attempt:    max(item.Attempt, 1),

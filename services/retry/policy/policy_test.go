@@ -2,6 +2,7 @@ package policy_test
 
 import (
 	"math"
+	"slices"
 	"testing"
 	"time"
 
@@ -15,14 +16,6 @@ import (
 var allActions = []wire.RetryAction{
 	wire.ActionSettle, wire.ActionRetryAt, wire.ActionHold,
 	wire.ActionDeadLetter, wire.ActionReturn,
-}
-
-func actionSet(t interface{ Fatal(...any) }, actions ...wire.RetryAction) policy.ActionSet {
-	set, err := policy.ParseActions(actions)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return set
 }
 
 const at = int64(1_700_000_000_000_000_000)
@@ -76,7 +69,7 @@ func TestDecide_Outcomes(t *testing.T) {
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			if got := policy.Decide(test.item, actionSet(t, allActions...)); got != test.want {
+			if got := policy.Decide(test.item); got != test.want {
 				t.Errorf("got %+v, want %+v", got, test.want)
 			}
 		})
@@ -87,55 +80,21 @@ func TestDecide_AppliesDefaults(t *testing.T) {
 	for _, unset := range []int{0, -1, math.MinInt} {
 		item := wire.DecideItem{Outcome: protocol.Failed, At: at, MaxRetries: unset, BackoffMs: int64(unset)}
 		want := wire.Decision{Action: wire.ActionRetryAt, Attempt: 2, Due: after(time.Second)}
-		if got := policy.Decide(item, actionSet(t, allActions...)); got != want {
+		if got := policy.Decide(item); got != want {
 			t.Errorf("with %d: got %+v, want %+v", unset, got, want)
 		}
 		item.Attempt = protocol.DefaultMaxRetries
-		if got := policy.Decide(item, actionSet(t, allActions...)); got.Action != wire.ActionDeadLetter {
+		if got := policy.Decide(item); got.Action != wire.ActionDeadLetter {
 			t.Errorf("with %d: attempt 3 got %+v, want a dead letter", unset, got)
 		}
 	}
 }
 
-func TestDecide_FallsBackToSupportedAction(t *testing.T) {
-	failed := wire.DecideItem{Outcome: protocol.Failed, At: at, Attempt: 1, MaxRetries: 2, BackoffMs: 100}
-	exhausted := wire.DecideItem{Outcome: protocol.Failed, At: at, Attempt: 2, MaxRetries: 2, BackoffMs: 100}
-	done := wire.DecideItem{Outcome: protocol.Acknowledged, At: at, Attempt: 1}
-	tests := []struct {
-		name string
-		can  []wire.RetryAction
-		item wire.DecideItem
-		want wire.Decision
-	}{
-		{"retry_at falls back to hold", []wire.RetryAction{"hold", "return"}, failed,
-			wire.Decision{Action: wire.ActionHold, Attempt: 2, Due: after(100 * time.Millisecond)}},
-		{"retry_at falls back to a delayed return", []wire.RetryAction{"return"}, failed,
-			wire.Decision{Action: wire.ActionReturn, Attempt: 2, Due: after(100 * time.Millisecond)}},
-		{"dead_letter falls back to a slow retry", []wire.RetryAction{"retry_at", "return"}, exhausted,
-			wire.Decision{Action: wire.ActionReturn, Attempt: 2, Due: after(30 * time.Second)}},
-		{"settle falls back to return", []wire.RetryAction{"return", "hold"}, done,
-			wire.Decision{Action: wire.ActionReturn, Attempt: 1}},
-		{"unknown action is ignored", []wire.RetryAction{"return", "teleport"}, failed,
-			wire.Decision{Action: wire.ActionReturn, Attempt: 2, Due: after(100 * time.Millisecond)}},
-	}
-	for _, test := range tests {
-		t.Run(test.name, func(t *testing.T) {
-			if got := policy.Decide(test.item, actionSet(t, test.can...)); got != test.want {
-				t.Errorf("got %+v, want %+v", got, test.want)
-			}
-		})
-	}
-	if _, err := policy.ParseActions([]wire.RetryAction{"settle", "retry_at"}); protocol.CodeOf(err) != protocol.CodeInvalidArgs {
-		t.Errorf("a set without return: got %v, want INVALID_ARGS", err)
-	}
-}
-
 func TestDecide_SnoozeConsumesNothing(t *testing.T) {
-	supported := actionSet(t, wire.ActionReturn, wire.ActionRetryAt, wire.ActionHold, wire.ActionDeadLetter)
 	for ms, delay := range map[int64]time.Duration{-1: 100 * time.Millisecond, 250: 250 * time.Millisecond, 7_200_000: 2 * time.Hour, 1 << 62: 365 * 24 * time.Hour} {
 		for fifo, action := range map[bool]wire.RetryAction{false: wire.ActionRetryAt, true: wire.ActionHold} {
 			item := wire.DecideItem{Outcome: protocol.Snoozed, At: at, Attempt: 3, MaxRetries: 3, Incomplete: 19, BackoffMs: 9000, FIFO: fifo, RetryAfterMs: ms}
-			if got, want := policy.Decide(item, supported), (wire.Decision{Action: action, Due: at + int64(delay), Attempt: 3, Incomplete: 19}); got != want {
+			if got, want := policy.Decide(item), (wire.Decision{Action: action, Due: at + int64(delay), Attempt: 3, Incomplete: 19}); got != want {
 				t.Errorf("%+v: got %+v, want %+v", item, got, want)
 			}
 		}
@@ -158,7 +117,7 @@ func TestDecide_HonorsRetryAfter(t *testing.T) {
 		for fifo, action := range map[bool]wire.RetryAction{false: wire.ActionRetryAt, true: wire.ActionHold} {
 			item := wire.DecideItem{Outcome: protocol.Failed, At: at, Attempt: 1, MaxRetries: 3, BackoffMs: test.backoff, RetryAfterMs: test.afterMs, FIFO: fifo}
 			want := wire.Decision{Action: action, Attempt: 2, Due: after(test.want)}
-			if got := policy.Decide(item, actionSet(t, allActions...)); got != want {
+			if got := policy.Decide(item); got != want {
 				t.Errorf("%s: got %+v, want %+v", test.name, got, want)
 			}
 		}
@@ -188,18 +147,12 @@ func anyItem() *rapid.Generator[wire.DecideItem] {
 func TestDecide_Invariants(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		item := anyItem().Draw(t, "item")
-		supported := rapid.SliceOfDistinct(rapid.SampledFrom(allActions[:4]), rapid.ID).Draw(t, "can")
-		set := actionSet(t, append(supported, wire.ActionReturn)...)
-		got := policy.Decide(item, set)
-		if again := policy.Decide(item, set); got != again {
+		got := policy.Decide(item)
+		if again := policy.Decide(item); got != again {
 			t.Fatalf("decision is not deterministic: %+v, then %+v", got, again)
 		}
-		known := false
-		for _, v := range append(supported, wire.ActionReturn) {
-			known = known || v == got.Action
-		}
-		if !known {
-			t.Fatalf("%q is not one of %q", got.Action, supported)
+		if !slices.Contains(allActions, got.Action) {
+			t.Fatalf("%q is not one of %q", got.Action, allActions)
 		}
 		if got.Due != 0 && got.Due < item.At {
 			t.Fatalf("due %d is before the failure at %d", got.Due, item.At)
@@ -242,10 +195,9 @@ func TestDecide_EventuallyDeadLetters(t *testing.T) {
 		outcomes := rapid.SliceOfN(rapid.SampledFrom([]protocol.Outcome{
 			protocol.Failed, protocol.Timeout, protocol.WorkerLost, protocol.Pending,
 		}), 100, 100).Draw(t, "outcomes")
-		set := actionSet(t, allActions...)
 		for n, outcome := range outcomes {
 			item.Outcome = outcome
-			got := policy.Decide(item, set)
+			got := policy.Decide(item)
 			if got.Action == wire.ActionDeadLetter {
 				if (got.Reason == protocol.ReasonFailed || got.Reason == protocol.ReasonTimeout) && got.Attempt != uint32(budget) {
 					t.Fatalf("dead-lettered after %d failed deliveries, want %d", got.Attempt, budget)
@@ -270,7 +222,7 @@ func TestDelay_BackoffTypes(t *testing.T) {
 	} {
 		for i, n := range want {
 			item := wire.DecideItem{Outcome: protocol.Failed, At: at, Attempt: uint32(i + 1), MaxRetries: 9, BackoffMs: 50, BackoffType: kind}
-			if got := policy.Decide(item, actionSet(t, allActions...)); got.Due != at+int64(n)*int64(50*time.Millisecond) {
+			if got := policy.Decide(item); got.Due != at+int64(n)*int64(50*time.Millisecond) {
 				t.Errorf("%s backoff, failure %d: %v", kind, i+1, time.Duration(got.Due-at))
 			}
 		}

@@ -36,12 +36,6 @@ const (
 	maxDecidingWhileUnavailable = 1024
 )
 
-// supportedActions lists the retry actions that this router can apply.
-var supportedActions = []wire.RetryAction{
-	wire.ActionSettle, wire.ActionRetryAt, wire.ActionHold,
-	wire.ActionDeadLetter, wire.ActionReturn,
-}
-
 // Ledger is the part of ledger.Ledger that this package uses.
 type Ledger interface {
 	stores.Metadata
@@ -148,7 +142,7 @@ func (dc *Decider) NextDeadline() int64 {
 }
 
 func (q *decideBatch) buildRequest() wire.DecideRequest {
-	r := wire.DecideRequest{Actions: supportedActions}
+	var r wire.DecideRequest
 	indexes := make(map[wire.DecideItem]int)
 	q.itemIndex = make([]int, len(q.deliveries))
 	for i, d := range q.deliveries {
