@@ -42,10 +42,6 @@ type sizeLimits struct {
 	Stored  int `json:"stored"`  // the ledger's limit for message.Message.Size
 }
 
-func (s *Service) sizeLimits(admitted shardhost.DLQAdmitReply) sizeLimits {
-	return sizeLimits{Payload: admitted.MaxPayload, Stored: ledger.MaxPayloadSize(s.host.Conn.MaxPayload())}
-}
-
 // check returns PAYLOAD_TOO_LARGE if m exceeds a limit.
 func (l sizeLimits) check(m *message.Message) error {
 	if len(m.Body) > l.Payload {
@@ -72,7 +68,8 @@ func (s *Service) edit(ctx context.Context, q wire.DLQEditRequest) (none protoco
 	if err != nil {
 		return none, err
 	}
-	return shardhost.SendRequest(ctx, s.host, shard, editRPC, editRequest{q, s.sizeLimits(admitted)})
+	limits := sizeLimits{Payload: admitted.MaxPayload, Stored: ledger.MaxPayloadSize(s.host.Conn.MaxPayload())}
+	return shardhost.SendRequest(ctx, s.host, shard, editRPC, editRequest{q, limits})
 }
 
 func checkEdit(q *wire.DLQEditRequest) error {
@@ -95,15 +92,13 @@ func (s *Service) findEditTarget(ctx context.Context, q *wire.DLQEditRequest) (s
 	if err != nil {
 		return "", err
 	}
-	queues := map[string]bool{}
-	for at := range shards {
-		queues[at.Queue] = true
-	}
+	names := slices.Collect(maps.Keys(shards))
 	for i := range found {
-		queues[found[i].Queue] = true
+		names = append(names, found[i].Queue)
 	}
-	maps.DeleteFunc(queues, func(queue string, _ bool) bool { return q.Queue != "" && queue != q.Queue })
-	names := slices.Sorted(maps.Keys(queues))
+	names = slices.DeleteFunc(names, func(queue string) bool { return q.Queue != "" && queue != q.Queue })
+	slices.Sort(names)
+	names = slices.Compact(names)
 	switch total := len(names); {
 	case total == 0:
 		return "", cmp.Or(remoteErr, s.checkHasDLQ(ctx, q.Queue, ""), notFoundError(q.MessageID))
@@ -113,7 +108,7 @@ func (s *Service) findEditTarget(ctx context.Context, q *wire.DLQEditRequest) (s
 		return "", remoteErr
 	}
 	q.Queue = names[0]
-	if shard = shards[location{id, q.Queue}]; shard == "" {
+	if shard = shards[q.Queue]; shard == "" {
 		return "", protocol.Errorf(protocol.CodeUnsupported, "cannot edit dead letter %s of %s inside a remote broker, and nothing was changed: "+
 			"publish the corrected payload as a new message, and discard the dead letter", id, q.Queue)
 	}
@@ -197,7 +192,8 @@ func applyPatch(text, payload []byte, maxGrowth int) ([]byte, error) {
 
 // editSnapshot is a dead letter at the start of an edit.
 type editSnapshot struct {
-	storedMessage
+	*message.Message
+	meta   message.Meta
 	letter *deadLetter
 	keys   *redriveCheck
 }
@@ -265,7 +261,7 @@ func (d *dlqShard) snapshot(q *editRequest, respond func(editSnapshot, error)) {
 		if item.message == nil && item.err == nil {
 			item.err = errEditRace
 		}
-		respond(editSnapshot{storedMessage{item.message, item.meta}, l, keys}, item.err)
+		respond(editSnapshot{item.message, item.meta, l, keys}, item.err)
 	})
 }
 
@@ -308,7 +304,8 @@ func (d *dlqShard) replace(old editSnapshot, edited *message.Message, q *editReq
 	}
 	e, meta := old.letter.entry, old.meta
 	meta.AddEvent(message.Event{Kind: message.EventEdited, At: meshtime.Now().UnixNano(), Generation: meta.Generation, Attempt: meta.Attempt, Actor: q.Actor})
-	foldHistory(edited, &meta)
+	// The events move to the message, as in a handover, because a redrive replaces a dead letter's Meta.
+	edited.History, meta.History = message.JoinHistories(edited.History, meta.History), nil
 	err := d.ledger.Replace(e, edited, meta, onCommit(func() {
 		d.finishRemoval(e)
 		finish()

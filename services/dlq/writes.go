@@ -4,7 +4,6 @@ import (
 	"context"
 
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
-	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -15,15 +14,15 @@ type locateRequest struct {
 	ID protocol.MessageID `json:"id"`
 }
 
-// locateReply lists the requested dead letters that a shard holds.
+// locateReply lists the queues in which a shard holds a dead letter of the message.
 type locateReply struct {
-	Found []location `json:"found,omitempty"`
+	Queues []string `json:"queues,omitempty"`
 }
 
 // location identifies a dead letter.
 type location struct {
-	ID    protocol.MessageID `json:"id"`
-	Queue string             `json:"queue"`
+	ID    protocol.MessageID
+	Queue string
 }
 
 // writeQueue lets a shard stage one edit at a time. The indexes lack a dead letter while it is being
@@ -68,34 +67,23 @@ func handleLocate(ctx context.Context, shard *shardhost.Shard[*dlqShard], q loca
 		d.writes.whenIdle(func() {
 			var reply locateReply
 			for l := d.byID[q.ID]; l != nil; l = l.next {
-				reply.Found = append(reply.Found, location{q.ID, l.entry.Queue.Name})
+				reply.Queues = append(reply.Queues, l.entry.Queue.Name)
 			}
 			respond(reply)
 		})
 	})
 }
 
-// storedMessage is a dead letter as a ledger stores it.
-type storedMessage struct {
-	*message.Message
-	meta message.Meta
-}
-
-// foldHistory moves the events of meta to m, as a handover does. A redrive replaces a dead letter's Meta.
-func foldHistory(m *message.Message, meta *message.Meta) {
-	m.History, meta.History = message.JoinHistories(m.History, meta.History), nil
-}
-
-// locate returns the dead letters of a message in all DLQ shards, each with the name of its shard.
-func (s *Service) locate(ctx context.Context, id protocol.MessageID) (map[location]string, error) {
+// locate maps each queue in which a DLQ shard holds a dead letter of a message to the name of that shard.
+func (s *Service) locate(ctx context.Context, id protocol.MessageID) (map[string]string, error) {
 	replies, err := shardhost.Broadcast(ctx, s.host, locateRPC, locateRequest{ID: id})
-	found := map[location]string{}
+	shards := map[string]string{}
 	for i, reply := range replies {
-		for _, at := range reply.Found {
-			found[at] = s.host.Name(i)
+		for _, queue := range reply.Queues {
+			shards[queue] = s.host.Name(i)
 		}
 	}
-	return found, err
+	return shards, err
 }
 
 // admit sends q to the router shard of its queue. It returns the router's refusal, or UNAVAILABLE if
