@@ -92,7 +92,10 @@ func (f *dlqApplyFlags) run(a *app, action *dlqAction) error {
 	case f.DryRun:
 		return a.show(t, func() { a.printf("would %s %s; nothing was changed", action.kind, deadLetterCount(t.Total)) })
 	case f.Detach:
-		return showDetached(a, &t, action.kind+" "+deadLetterCount(t.Total))
+		return a.show(t, func() {
+			a.printf("%s", t.ID)
+			a.hintf("started a task to %s %s; follow it with %s", action.kind, deadLetterCount(t.Total), a.command("task show --follow "+t.ID))
+		})
 	default:
 		return action.follow(a, &t)
 	}

@@ -219,11 +219,3 @@ func checkCompleted(a *app, t *wire.Task) error {
 		return fmt.Errorf("task %s ended as %s: %s", t.ID, t.State, t.Reason)
 	}
 }
-
-// showDetached prints the id of a task that the command does not follow. work describes it, such as "redrive 3 dead letters".
-func showDetached(a *app, t *wire.Task, work string) error {
-	return a.show(t, func() {
-		a.printf("%s", t.ID)
-		a.hintf("started a task to %s; follow it with %s", work, a.command("task show --follow "+t.ID))
-	})
-}
