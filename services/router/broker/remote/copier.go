@@ -125,10 +125,9 @@ func (s *copier) beginCopy(c *pendingCopy) {
 	}
 }
 
-func (s *copier) prepare(c *pendingCopy) { s.prepareAndWrite(c.original.queue, &c.out) }
-
-// prepareAndWrite writes w once its holding queue or dead-letter queue exists.
-func (s *shardEnv) prepareAndWrite(p *queueState, w *driver.Outgoing) {
+// prepare writes c once its holding queue or dead-letter queue exists.
+func (s *copier) prepare(c *pendingCopy) {
+	p, w := c.original.queue, &c.out
 	s.setup.Do(p.queue, func(ctx context.Context) {
 		if err := p.prepare(ctx, w); err != nil {
 			w.Done(err)

@@ -195,10 +195,9 @@ func (b *Blocks) abortHandover(e *broker.Entry) {
 	}
 }
 
-// Recheck discards the results of the searches for the given dead letters of a queue. It must be called while a dead
-// letter that is being moved is in both places, because a search could miss it in each, and after a dead letter is
-// removed from a remote broker. hasLeftBrokers means that the messages were discarded or moved to the DLQ service,
-// so that their groups need not wait for a redriven copy.
+// Recheck discards the results of the searches for the given dead letters of a queue. It must be called after they are
+// removed from a remote broker. hasLeftBrokers means that they were discarded, so that their groups need not wait for a
+// redriven copy.
 func (b *Blocks) Recheck(queueName string, hasLeftBrokers bool, ids ...protocol.MessageID) {
 	for _, id := range ids {
 		for _, key := range b.byQueue[queueName][id] {

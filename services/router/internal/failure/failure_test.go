@@ -44,7 +44,7 @@ func newFixture(t *testing.T) *fixture {
 	}
 	f.tracker = delivery.Tracker{Clock: &f.Clock, Queues: &f.Queues, Backlog: &f.Backlog, Consumers: &f.Consumers, OnFailed: f.decider.Add}
 	f.decider = Decider{Clock: &f.Clock, Log: f.Log, Queues: &f.Queues, Request: request, Targets: &f.Fake.Targets, Actions: &f.actions}
-	f.mover = Mover{Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Backlog: &f.Backlog, Targets: &f.Fake.Targets}
+	f.mover = Mover{Clock: &f.Clock, Stores: &f.Stores, Queues: &f.Queues, Backlog: &f.Backlog, Targets: &f.Fake.Targets}
 	f.blocks = Blocks{
 		Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Request: request, Targets: &f.Fake.Targets,
 	}

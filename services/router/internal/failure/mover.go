@@ -22,7 +22,6 @@ import (
 // router's shard.
 type Mover struct {
 	Clock   *clock.Tick
-	Ledger  Ledger
 	Stores  *stores.Set
 	Queues  *queue.Table
 	Backlog *queue.Backlog

@@ -113,7 +113,7 @@ func (sh *shard) wireFailure() {
 		Diversions: &sh.diversions, Executions: &sh.executions, Items: &sh.items,
 	}
 	sh.mover = failure.Mover{
-		Clock: &sh.clock, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog, Tracer: sh.env.Tracer,
+		Clock: &sh.clock, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog, Tracer: sh.env.Tracer,
 		OnDeadLettered: sh.results.DeadLettered, Targets: sh.env.HandoverTargets,
 	}
 	sh.blocks = failure.Blocks{

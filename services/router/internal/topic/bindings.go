@@ -26,7 +26,6 @@ import (
 // binding records that a queue receives its topic. It is stored as ledger metadata, so it survives
 // a failover.
 type binding struct {
-	BoundAt time.Time `json:"bound_at"`
 	// DetachedAt is when the queue lost its last consumer. It is zero while the queue has one.
 	DetachedAt time.Time `json:"detached_at,omitzero"`
 	// Until is when a queue without consumers stops receiving its topic. It is zero if the
@@ -154,7 +153,7 @@ func (b *Bindings) OnConsumerAttached(q *queue.Queue) {
 	delete(b.deleted, q)
 	switch {
 	case b.byQueue[q] == nil || b.byQueue[q].Ended:
-		b.byQueue[q] = &binding{BoundAt: time.Unix(0, b.Clock.Wall).UTC(), MissedBefore: missedBefore}
+		b.byQueue[q] = &binding{MissedBefore: missedBefore}
 		b.missed.remove(q.Topic(), q.Name)
 		b.addToTopic(q)
 	case !b.byQueue[q].DetachedAt.IsZero():

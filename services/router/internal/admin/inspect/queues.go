@@ -12,6 +12,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/router/internal/admin/control"
 	"github.com/waybill-mq/waybill/services/router/internal/admin/stall"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
@@ -28,12 +29,6 @@ type Ledger interface {
 	Queues() iter.Seq[*ledger.Queue]
 }
 
-// Pauses is the part of control.Pauses that this package uses.
-type Pauses interface {
-	// Describe adds the time and the actor of a paused queue to info.
-	Describe(info *wire.QueueInfo)
-}
-
 // Inspector describes a shard's queues and messages for operators and the registry.
 type Inspector struct {
 	Clock      *clock.Tick
@@ -46,7 +41,7 @@ type Inspector struct {
 	Bindings   *topic.Bindings
 	Stalls     *stall.Detector
 	Executions shardenv.Executions
-	Pauses     Pauses
+	Pauses     *control.Pauses
 	// LedgerCounts returns the sums of the ledger's counters.
 	LedgerCounts func() shardhost.Counts
 }

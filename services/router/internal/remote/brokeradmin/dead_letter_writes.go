@@ -30,11 +30,11 @@ type DeadLetterWrites struct {
 	PayloadLimit int
 }
 
-// eachQueue calls f for the named queue, or for all queues if name is empty, on each remote broker
-// that has dead letters for it. It returns the brokers that could not be queried.
-func (w *DeadLetterWrites) eachQueue(ctx context.Context, name string, f func(rq *brokerpool.Queue) error) (unavailable []string, err error) {
+// eachQueue calls f for each queue that has dead letters on a remote broker.
+// It returns the brokers that could not be queried.
+func (w *DeadLetterWrites) eachQueue(ctx context.Context, f func(rq *brokerpool.Queue) error) (unavailable []string, err error) {
 	unreachable := pendingBrokers(w.Messages.Brokers.Current())
-	queues, err := w.Messages.deadLetterQueues(ctx, name, "", "")
+	queues, err := w.Messages.deadLetterQueues(ctx, "", "", "")
 	if err != nil {
 		return nil, err
 	}
@@ -62,7 +62,7 @@ func (w *DeadLetterWrites) Admit(ctx context.Context, q shardhost.DLQAdmitReques
 // Expire discards the dead letters on remote brokers that exceed the retention limits.
 func (w *DeadLetterWrites) Expire(ctx context.Context, q shardhost.DLQExpireRequest) (reply shardhost.DLQExpireReply, err error) {
 	reply.Expired = map[string]int64{}
-	reply.UnavailableBrokers, err = w.eachQueue(ctx, "", func(rq *brokerpool.Queue) error {
+	reply.UnavailableBrokers, err = w.eachQueue(ctx, func(rq *brokerpool.Queue) error {
 		if reply.More = len(reply.Expired) == maxExpiredQueues; reply.More {
 			return nil
 		}

@@ -135,19 +135,6 @@ func (a *Messages) deadLetterQueues(ctx context.Context, queue, topic, execution
 	return queues, nil
 }
 
-// parseMessageID parses a message id. It returns the zero id for an empty string, and NOT_FOUND
-// for an invalid id. noun names what was requested, such as "dead letter".
-func parseMessageID(noun, text string) (protocol.MessageID, error) {
-	if text == "" {
-		return protocol.MessageID{}, nil
-	}
-	id, err := uuid.Parse(text)
-	if err != nil {
-		return protocol.MessageID{}, protocol.Errorf(protocol.CodeNotFound, "no %s has the id %.64q", noun, text)
-	}
-	return id, nil
-}
-
 // replyOverheadBytes exceeds the size of a reply with one dead letter, excluding the payload. It
 // covers the error text and both encodings of the headers.
 const replyOverheadBytes = 512 << 10

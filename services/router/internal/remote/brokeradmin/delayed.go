@@ -5,6 +5,8 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/google/uuid"
+
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -67,9 +69,12 @@ func (a *Messages) purgeDelayedOf(ctx context.Context, rq *brokerpool.Queue) (n 
 // unsettled messages that the shard has received from them.
 func (a *Messages) History(ctx context.Context, q wire.HistoryRequest) (wire.BrokerHistory, error) {
 	reply := wire.BrokerHistory{Histories: []wire.History{}}
-	id, err := parseMessageID("message", q.MessageID)
-	if err != nil || id == (protocol.MessageID{}) {
-		return reply, err
+	id, err := uuid.Parse(q.MessageID)
+	if err != nil && q.MessageID != "" {
+		return reply, protocol.Errorf(protocol.CodeNotFound, "no message has the id %.64q", q.MessageID)
+	}
+	if id == uuid.Nil {
+		return reply, nil
 	}
 	known, err := a.Shard.Histories(ctx, id)
 	if err != nil {

@@ -65,7 +65,7 @@ type account struct {
 	// adminOps is the number of running admin operations, which remove messages from the
 	// broker before they are counted.
 	adminOps int
-	// lastAdminOp is when the last admin operation ended. A release or a redrive writes messages to the broker.
+	// lastAdminOp is when the last admin operation ended. A redrive writes messages to the broker.
 	lastAdminOp time.Time
 	// version changes whenever the samples in progress become invalid.
 	version int

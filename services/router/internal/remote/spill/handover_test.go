@@ -24,7 +24,7 @@ func (r handoverRemote) HandOver(e *broker.Entry, meta broker.Meta) bool {
 func newHandovers(f *shardtest.Fixture) (*Handovers, *failure.Mover) {
 	h := &Handovers{Ledger: handoverLedger{f.Ledger}, Stores: &f.Stores, Queues: &f.Queues, Backlog: &f.Backlog}
 	f.Queues.Remote = handoverRemote{f.Queues.Remote, h}
-	return h, &failure.Mover{Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Backlog: &f.Backlog, Targets: &f.Fake.Targets}
+	return h, &failure.Mover{Clock: &f.Clock, Stores: &f.Stores, Queues: &f.Queues, Backlog: &f.Backlog, Targets: &f.Fake.Targets}
 }
 
 type handoverLedger struct{ *shardtest.Ledger }
