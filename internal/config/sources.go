@@ -13,17 +13,17 @@ type Sources struct {
 }
 
 // Read reads the file at path (unless path is empty), the environment and the flags, in increasing
-// order of precedence. The process's own extraKeys are set in the same order.
-func Read(path string, extraKeys []Key, flags Document) (*Sources, error) {
+// order of precedence.
+func Read(path string, flags Document) (*Sources, error) {
 	s := &Sources{}
 	if path != "" {
-		file, err := ReadFile(path, extraKeys)
+		file, err := ReadFile(path, nil)
 		if err != nil {
 			return nil, err
 		}
 		s.Seed, s.Warnings = file.Document, file.Warnings
 	}
-	environment, err := ReadEnv(os.LookupEnv, extraKeys)
+	environment, err := ReadEnv(os.LookupEnv, nil)
 	s.Change = environment.Merge(flags)
 	return s, err
 }

@@ -35,7 +35,7 @@ func main() {
 }
 
 func (f *flags) service(log *slog.Logger) (daemon.Service, error) {
-	sources, err := config.Read(f.Config, nil, config.Overrides{
+	sources, err := config.Read(f.Config, config.Overrides{
 		ActivationTimeoutMs: (*int64)(f.ActivationTimeout), ObserverGraceMs: (*int64)(f.ObserverGrace),
 		SubscriberRetentionMs: (*int64)(f.SubscriberRetention),
 	}.Document())

@@ -22,6 +22,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry/internal/fanout"
 	"github.com/waybill-mq/waybill/services/registry/internal/meshconfig"
+	"github.com/waybill-mq/waybill/services/registry/internal/workers"
 )
 
 const (
@@ -34,19 +35,10 @@ const (
 	retryInterval = 2 * time.Second
 )
 
-// Workers is the directory of the registered workers.
-type Workers interface {
-	// Declarers returns what the workers declare in a new slice, ordered by worker id. CachedDeclarers may lag behind.
-	Declarers(ctx context.Context) ([]*wire.Declarer, error)
-	CachedDeclarers() []*wire.Declarer
-	// StoredOptions returns the options of a route or an observer's queue, and those among them that a definition has set.
-	StoredOptions(ctx context.Context, queue string) (all wire.StoredOptions, defined protocol.QueueOptions, err error)
-}
-
 // Manager stores, applies and reports declarations. It is safe for concurrent use once its fields are set.
 type Manager struct {
 	Config  *meshconfig.Manager
-	Workers Workers
+	Workers *workers.Directory
 
 	shards    *fanout.Client
 	log       *slog.Logger
@@ -105,11 +97,11 @@ func (m *Manager) reconcile(ctx context.Context, application string) (*meshconfi
 	defer cancel()
 	return m.update(ctx, nil, func(now *meshconfig.State, next wire.Declarations) error {
 		// The workers are read after the configuration, so a write never replaces one that is based on newer workers.
-		workers, err := m.Workers.Declarers(ctx)
+		declarers, err := m.Workers.Declarers(ctx)
 		if err != nil {
 			return err
 		}
-		wanted := newElection(workers).outstanding(next)
+		wanted := newElection(declarers).outstanding(next)
 		maps.DeleteFunc(wanted, func(_ string, d wire.Declaration) bool { return d.Application != application })
 		m.applyPossible(ctx, now, wanted, next)
 		return nil

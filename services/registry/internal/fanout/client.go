@@ -6,7 +6,7 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -31,13 +31,12 @@ type Client struct {
 	nc *nats.Conn
 	js jetstream.JetStream
 
-	mu          sync.Mutex
-	shardCounts map[string]int // by service; a count never changes once the service has started
+	routerShards atomic.Int64 // 0 until a router has started; it never changes afterwards
 }
 
 // New returns a client that uses the connection of js.
 func New(js jetstream.JetStream) *Client {
-	return &Client{nc: js.Conn(), js: js, shardCounts: map[string]int{}}
+	return &Client{nc: js.Conn(), js: js}
 }
 
 // RouterStream returns the configuration of the routers' first stream, or nil if no router has ever
@@ -62,36 +61,31 @@ func routerShard(queue string, total int) string {
 	return shardmap.Name("router", shardmap.Index(queue, total))
 }
 
-// shardCount returns the number of shards of a service, or 0 if the service has never started.
-func (c *Client) shardCount(ctx context.Context, service string) (int, error) {
-	c.mu.Lock()
-	n := c.shardCounts[service]
-	c.mu.Unlock()
-	if n > 0 {
-		return n, nil
+// shardCount returns the number of router shards, or 0 if no router has ever started.
+func (c *Client) shardCount(ctx context.Context) (int, error) {
+	if n := c.routerShards.Load(); n > 0 {
+		return int(n), nil
 	}
-	n, err := layout.ShardCount(ctx, c.js, service)
+	n, err := layout.ShardCount(ctx, c.js, "router")
 	if protocol.CodeOf(err) == protocol.CodeNotFound {
 		return 0, nil
 	}
 	if err != nil {
 		return 0, unavailable(err)
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.shardCounts[service] = n
+	c.routerShards.Store(int64(n))
 	return n, nil
 }
 
 // awaitShardCount returns the number of router shards. It waits for the first router to start if
 // necessary.
 func (c *Client) awaitShardCount(ctx context.Context) (int, error) {
-	total, err := c.shardCount(ctx, "router")
+	total, err := c.shardCount(ctx)
 	for total == 0 && err == nil {
 		if !mesh.Sleep(ctx, retryInterval) {
 			return 0, protocol.Errorf(protocol.CodeUnavailable, "no router has started yet: topics, named queues and priorities require a router")
 		}
-		total, err = c.shardCount(ctx, "router")
+		total, err = c.shardCount(ctx)
 	}
 	return total, err
 }
@@ -116,18 +110,6 @@ func (c *Client) shardsOf(ctx context.Context, queues ...string) (shards []strin
 	}
 	slices.Sort(shards)
 	return slices.Compact(shards), nil
-}
-
-// allShards returns the shards of those of the services that have ever started.
-func (c *Client) allShards(ctx context.Context, services ...string) (shards []string, err error) {
-	for _, service := range services {
-		total, err := c.shardCount(ctx, service)
-		if err != nil {
-			return nil, err
-		}
-		shards = append(shards, shardmap.Names(service, total)...)
-	}
-	return shards, nil
 }
 
 // confirm sends an idempotent request to a shard until its owner replies. It calls request for each attempt. It returns

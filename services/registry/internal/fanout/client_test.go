@@ -120,7 +120,7 @@ func TestClient_BeforeFirstRouter(t *testing.T) {
 		t.Errorf("RouterStream = %v, %v; want nil, nil", stream, err)
 	}
 	env.AddShards(t, "router", shards)
-	n, err := c.shardCount(t.Context(), "router")
+	n, err := c.shardCount(t.Context())
 	registrytest.NoError(t, err)
 	registrytest.Equal(t, "shards after the first start", n, shards)
 }

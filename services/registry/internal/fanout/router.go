@@ -21,8 +21,11 @@ func (c *Client) SyncWorker(ctx context.Context, event func() wire.WorkerChanged
 // Configure waits until every router shard has applied the settings. The error names a shard
 // that has not.
 func (c *Client) Configure(ctx context.Context, settings wire.Settings) error {
-	shards, err := c.allShards(ctx, "router")
-	return cmp.Or(err, c.confirmAll(ctx, shards, wire.VerbConfigure, func() any { return settings }))
+	total, err := c.shardCount(ctx)
+	if err != nil {
+		return err
+	}
+	return c.confirmAll(ctx, shardmap.Names("router", total), wire.VerbConfigure, func() any { return settings })
 }
 
 // SetOptions waits until the shards of a route or an observer's queue have stored its options.
@@ -57,7 +60,7 @@ func (c *Client) Define(ctx context.Context, q wire.ShardDefineRequest) (reply w
 // DeleteQueue discards a queue and its messages on its router shard. It returns UNAVAILABLE if no
 // router has ever started.
 func (c *Client) DeleteQueue(ctx context.Context, queue string) (wire.DeleteQueueReply, error) {
-	total, err := c.shardCount(ctx, "router")
+	total, err := c.shardCount(ctx)
 	if err != nil {
 		return wire.DeleteQueueReply{}, err
 	}

@@ -49,7 +49,7 @@ func (c *Client) CheckRoutes(ctx context.Context, subs []wire.Subscription) erro
 		if _, isInAll := scope.RouteOfAllExecutions(queue); isInAll || scope.ExecutionOf(queue) == "" {
 			continue
 		}
-		total, err := c.shardCount(ctx, "router")
+		total, err := c.shardCount(ctx)
 		if total == 0 {
 			return err
 		}
@@ -76,7 +76,7 @@ const maxEffectiveBatch = 1024
 // respond.
 func (c *Client) EffectivePolicies(ctx context.Context, subs []wire.Subscription) ([]*wire.EffectivePolicy, error) {
 	all := make([]*wire.EffectivePolicy, len(subs))
-	total, err := c.shardCount(ctx, "router")
+	total, err := c.shardCount(ctx)
 	if total == 0 || err != nil {
 		return all, err
 	}
