@@ -25,10 +25,3 @@ func MissingShards[R ShardReply](replies []R) (missing, total int) {
 	}
 	return max(0, total-len(covered)), total
 }
-
-// AllShards reports whether there is a reply and the replies together cover every shard of their
-// service.
-func AllShards[R ShardReply](replies []R) bool {
-	missing, _ := MissingShards(replies)
-	return len(replies) > 0 && missing == 0
-}

@@ -37,8 +37,7 @@ const (
 	SubjectDeliver = Prefix + "deliver."
 	// SubjectOutcome is followed by <shard>.<token> and is the reply subject of a delivery. The
 	// shard's current owner receives the outcome, even if another router sent the delivery. A frame
-	// of outcomes uses OutcomeFrame as the token, and may be sent only to an owner that supports
-	// frames.
+	// of outcomes uses OutcomeFrame as the token.
 	SubjectOutcome = Prefix + "outcome."
 	OutcomeFrame   = "frame"
 	// SubjectRevalidate is followed by <shard>. Workers use it to check that deliveries are still

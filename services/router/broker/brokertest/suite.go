@@ -200,7 +200,8 @@ func coverAllShards(pages []wire.QueuesPage) bool {
 	for _, page := range pages {
 		shards += len(page.Shards)
 	}
-	return wire.AllShards(pages) && shards == pages[0].Total
+	missing, _ := wire.MissingShards(pages)
+	return len(pages) > 0 && missing == 0 && shards == pages[0].Total
 }
 
 func add(sum *wire.QueueInfo, q wire.QueueInfo) {
