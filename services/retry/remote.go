@@ -29,8 +29,12 @@ func (s *Service) checkRemote(ctx context.Context, op string, q wire.DelayedOpRe
 	remote, err := s.queryRemote(ctx, wire.VerbDelayedCount, queuesOf(q))
 	switch {
 	case remote.Count > 0 && q.MessageID != "":
+		remedy := "wait until it is due"
+		if op == shardhost.OpCancel {
+			remedy = "cancel it once it is running, purge its queue with --delayed"
+		}
 		return protocol.Errorf(protocol.CodeUnsupported, "cannot %s message %s, which is not delayed in the mesh and may be one of %d inside remote brokers: "+
-			"wait until it is due, or set `delay: mesh` on the broker to store later retries in the mesh", op, q.MessageID, remote.Count)
+			"%s, or set `delay: mesh` on the broker to store later retries in the mesh", op, q.MessageID, remote.Count, remedy)
 	case remote.Count > 0 && op == shardhost.OpRelease:
 		return protocol.Errorf(protocol.CodeUnsupported, "cannot release the %d delayed messages inside remote brokers, and nothing was released: "+
 			"release the others by id, or set `delay: mesh` on the broker to store later retries in the mesh", remote.Count)

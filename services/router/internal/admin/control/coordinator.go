@@ -168,7 +168,7 @@ func notCanceled(id uuid.UUID, unchecked []Unchecked) error {
 		return protocol.Errorf(protocol.CodeUnavailable, "message %s was not found and may be inside a remote broker: %s", id, reasons)
 	}
 	return protocol.Errorf(protocol.CodeUnsupported, "message %s was not cancelled and may be inside a remote broker (%s): "+
-		"cancel it once it is running, purge its queue, cancel its execution, or route the queue to builtin", id, reasons)
+		"cancel it once it is running, purge its queue, or cancel its execution", id, reasons)
 }
 
 // send sends a request to the shard of the selected queue or topic, or else to all shards. It returns

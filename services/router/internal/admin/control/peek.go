@@ -190,7 +190,7 @@ func (p *peek) reportRemote(ctx context.Context) error {
 			continue
 		}
 		refusal := protocol.Errorf(protocol.CodeUnsupported, "cannot read the %d ready messages of %s inside broker %s: "+
-			"use the broker's own tools, or route the queue to builtin", depth.Ready, p.Queue, rq.Name())
+			"use the broker's own tools, or route the queue to builtin to read later messages", depth.Ready, p.Queue, rq.Name())
 		if len(p.page.Messages) == 0 && p.After == (ReadyCursor{}) {
 			return refusal
 		}
