@@ -301,11 +301,15 @@ func (s *suite) deadLetterRetention() {
 	s.wantCounted(left, 2)
 	equal(s, "oldest that is kept", s.awaitDeadLetters("r", 2)[0].MessageID, ids[1])
 
-	// The edit moves one dead letter from a remote broker to the dlq service, so that both must expire one.
-	s.editDeadLetter(wire.DLQEditRequest{MessageID: ids[2], Payload: []byte("edited")})
+	// The dlq service stores the dead letter of a scheduled message, so that both it and a remote broker must expire one.
+	other := s.worker(s.on("scheduled"))
+	s.publish("scheduled", []byte("in the mesh"), protocol.HeaderDelayMs, "1")
+	other.next().end(protocol.Rejected)
+	s.awaitEmpty("scheduled", 1)
 	configure(`{"max_bytes":null,"max_age_ms":1}`)
 	left = s.awaitExpired(3, 0)
 	equal(s, "expired by age", left.Counters[wire.CountExpired], 3)
 	s.wantCounted(left, 0)
+	s.await("scheduled", "the expiry in the mesh", func(q wire.QueueInfo) bool { return q.Counters[wire.CountExpired] == 1 && q.Dead == 0 })
 	configure(`null`)
 }
