@@ -193,12 +193,7 @@ func (s *suite) peekChangesNothing() {
 	equal(s, "counters", fmt.Sprint(s.wantReady(queue, 5).Counters), before)
 	s.setPaused(wire.OpQueueResume.Subject, wire.QueuePauseRequest{Queue: queue}, 1)
 	running := w.next()
-	s.eventually("the prefetched messages to be listed on every broker", func() bool {
-		page, err := request[wire.PeekPage](s, wire.OpQueuePeek.Subject, wire.PeekRequest{Queue: queue})
-		return err == nil && len(page.Messages) == 4
-	})
-	_, payloads := s.peek(queue, 0)
-	equal(s, "peeked", payloads, "1 2 3 4")
+	s.awaitPrefetched(queue, "1", "2", "3", "4")
 	running.end(protocol.Acknowledged)
 	w.expectInOrder("1", "2", "3", "4")
 }
@@ -246,6 +241,21 @@ func (s *suite) purgeRetries() {
 	equal(s, "discarded", s.awaitEmpty("r", 0).Counters[wire.CountDiscarded], 1)
 }
 
+// awaitPrefetched waits until the router holds the ready messages of a queue, and checks their payloads. A peek is refused
+// while all of them are still inside a remote broker.
+func (s *suite) awaitPrefetched(queue string, want ...string) {
+	s.Helper()
+	s.eventually("the messages to be prefetched", func() bool {
+		page, err := request[wire.PeekPage](s, wire.OpQueuePeek.Subject, wire.PeekRequest{Queue: queue})
+		if err != nil && protocol.CodeOf(err) != protocol.CodeUnsupported {
+			s.Fatal(err)
+		}
+		return len(page.Messages) == len(want)
+	})
+	_, payloads := s.peek(queue, 0)
+	equal(s, "peeked", payloads, strings.Join(want, " "))
+}
+
 // cancelRunning checks the signal to the worker, and that the FIFO group waits for a handler that
 // ignores it, whose outcome then has no effect.
 func (s *suite) cancelRunning() {
@@ -261,10 +271,7 @@ func (s *suite) cancelRunning() {
 	w.register(s.fifo("r"))
 	ids := s.publishNumbered(3, protocol.HeaderGroup, "g")
 	d := w.next()
-	s.eventually("the successors to be prefetched", func() bool {
-		_, payloads := s.peek(scope.ScopedName(s.execution, "r"), 0)
-		return payloads == "1 2"
-	})
+	s.awaitPrefetched(scope.ScopedName(s.execution, "r"), "1", "2")
 	s.cancel(ids[1], 1, 0)
 	s.cancel(ids[0], 0, 1)
 	s.eventually("the signal", func() bool { return len(signals) == 1 })
