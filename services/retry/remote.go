@@ -27,7 +27,10 @@ func (s *Service) queryRemote(ctx context.Context, verb string, q wire.QueuesReq
 // Otherwise it returns UNAVAILABLE if a broker that may hold such messages cannot be queried.
 func (s *Service) checkRemote(ctx context.Context, op string, q wire.DelayedOpRequest) error {
 	remote, err := s.queryRemote(ctx, wire.VerbDelayedCount, queuesOf(q))
+	err = cmp.Or(err, shardhost.BrokersUnavailableError(remote.UnavailableBrokers))
 	switch {
+	case err != nil && q.MessageID != "": // the other brokers' counts are no evidence of where the message is
+		return err
 	case remote.Count > 0 && q.MessageID != "":
 		remedy := "wait until it is due"
 		if op == shardhost.OpCancel {
@@ -42,7 +45,7 @@ func (s *Service) checkRemote(ctx context.Context, op string, q wire.DelayedOpRe
 		return protocol.Errorf(protocol.CodeUnsupported, "cannot cancel the %d delayed messages inside a broker with a fixed delay, and nothing was cancelled: "+
 			"use `waybill queue purge --delayed`, or cancel the execution", remote.Unpurgeable)
 	}
-	return cmp.Or(err, shardhost.BrokersUnavailableError(remote.UnavailableBrokers))
+	return err
 }
 
 func queuesOf(q wire.DelayedOpRequest) wire.QueuesRequest {

@@ -26,7 +26,7 @@ type OutageFixture struct {
 }
 
 // NewOutageFixture stores the fixture's messages in an execution. Set withDelayed if the broker can
-// list delayed messages.
+// delay a retry for an hour.
 func (m *Mesh) NewOutageFixture(broker, execution string, withDelayed bool) *OutageFixture {
 	m.t.Helper()
 	l := &OutageFixture{mesh: m, broker: broker, execution: execution}

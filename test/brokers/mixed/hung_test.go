@@ -45,7 +45,7 @@ routes:
 `, rabbit.VirtualHost(t), artemis.URL(), pulsar.URL(), pulsar.AdminURL(), live.Tenant, pulsar.Namespace(t), redis.URL())))
 	for _, at := range []struct {
 		name   string
-		waits  bool // the broker can list delayed messages
+		waits  bool // the broker can delay a retry for an hour
 		server pausable
 	}{{"rabbit", true, rabbit}, {"stomp", true, artemis}, {"log", false, pulsar}} {
 		t.Run(at.name, func(t *testing.T) {
@@ -91,6 +91,9 @@ routes:
 func checkListingsBeforeDetection(t *testing.T, m *harness.Mesh, name string) {
 	t.Helper()
 	harness.Publish(t, m.Connect(), client.Queue("here", name), "x")
+	if r := m.Run("pub", "queue", "later/"+name, "x", "--delay", "1h"); r.Code != 0 { // a listing of only remote retries would be refused
+		t.Fatalf("scheduled publish: %+v", r)
+	}
 	for _, args := range [][]string{{"queue", "ls"}, {"execution", "ls"}, {"broker", "ls"}, {"dlq", "ls"}, {"message", "delayed", "ls"}, {"mesh", "stats"}} {
 		if r := m.Run(args...); r.Code != 0 || strings.Contains(r.Stdout, "missing") {
 			t.Errorf("%v exited with code %d: %s%s", args, r.Code, r.Stdout, r.Stderr)
