@@ -193,7 +193,7 @@ func (s *suite) peekChangesNothing() {
 	equal(s, "counters", fmt.Sprint(s.wantReady(queue, 5).Counters), before)
 	s.setPaused(wire.OpQueueResume.Subject, wire.QueuePauseRequest{Queue: queue}, 1)
 	running := w.next()
-	s.awaitPrefetched(queue, "1", "2", "3", "4")
+	equal(s, "peeked", s.awaitPrefetched(queue, 4), "1 2 3 4")
 	running.end(protocol.Acknowledged)
 	w.expectInOrder("1", "2", "3", "4")
 }
@@ -241,19 +241,19 @@ func (s *suite) purgeRetries() {
 	equal(s, "discarded", s.awaitEmpty("r", 0).Counters[wire.CountDiscarded], 1)
 }
 
-// awaitPrefetched waits until the router holds the ready messages of a queue, and checks their payloads. A peek is refused
+// awaitPrefetched waits until the router holds n ready messages of a queue, and returns their payloads. A peek is refused
 // while all of them are still inside a remote broker.
-func (s *suite) awaitPrefetched(queue string, want ...string) {
+func (s *suite) awaitPrefetched(queue string, n int) (payloads string) {
 	s.Helper()
 	s.eventually("the messages to be prefetched", func() bool {
-		page, err := request[wire.PeekPage](s, wire.OpQueuePeek.Subject, wire.PeekRequest{Queue: queue})
+		page, err := request[wire.PeekPage](s, wire.OpQueuePeek.Subject, wire.PeekRequest{Queue: queue, Limit: n + 1})
 		if err != nil && protocol.CodeOf(err) != protocol.CodeUnsupported {
 			s.Fatal(err)
 		}
-		return len(page.Messages) == len(want)
+		return len(page.Messages) == n
 	})
-	_, payloads := s.peek(queue, 0)
-	equal(s, "peeked", payloads, strings.Join(want, " "))
+	_, payloads = s.peek(queue, n+1)
+	return payloads
 }
 
 // cancelRunning checks the signal to the worker, and that the FIFO group waits for a handler that
@@ -271,7 +271,7 @@ func (s *suite) cancelRunning() {
 	w.register(s.fifo("r"))
 	ids := s.publishNumbered(3, protocol.HeaderGroup, "g")
 	d := w.next()
-	s.awaitPrefetched(scope.ScopedName(s.execution, "r"), "1", "2")
+	equal(s, "successors", s.awaitPrefetched(scope.ScopedName(s.execution, "r"), 2), "1 2")
 	s.cancel(ids[1], 1, 0)
 	s.cancel(ids[0], 0, 1)
 	s.eventually("the signal", func() bool { return len(signals) == 1 })

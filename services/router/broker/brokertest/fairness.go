@@ -35,6 +35,7 @@ func (s *suite) groupsTakeTurns() {
 		}
 		late, position := kind.publish("late").MessageID, 0
 		s.wantReady(kind.queue, backlog)
+		s.awaitPrefetched(kind.queue, backlog)
 		for n := range backlog + 1 {
 			d := kind.worker.next()
 			if d.id() == late {
@@ -42,10 +43,7 @@ func (s *suite) groupsTakeTurns() {
 			}
 			d.end(protocol.Acknowledged)
 		}
-		limit := 3 // the running message and one turn of each busy group
-		if s.Broker != "builtin" {
-			limit = backlog / 2 // the router may not have received the message yet
-		}
+		const limit = 3 // the running message and one turn of each busy group
 		if position > limit {
 			s.Errorf("%s: got %d deliveries before that of a new group, want at most %d", kind.queue, position, limit)
 		}
