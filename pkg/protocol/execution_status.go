@@ -9,12 +9,12 @@ type ExecutionState string
 const (
 	// ExecutionOpen is the state from the first message until the execution is closed or cancelled.
 	ExecutionOpen ExecutionState = "open"
-	// ExecutionClosed means that the remaining messages are being handled, with their retries and follow-ups.
-	ExecutionClosed ExecutionState = "closed"
+	// ExecutionRunning means that the execution has all of its input, and has messages or awaited signals left.
+	ExecutionRunning ExecutionState = "running"
 	// ExecutionSucceeded means that every message was acknowledged, replaced or skipped. It is final.
 	ExecutionSucceeded ExecutionState = "succeeded"
 	// ExecutionFailed means that only failed items and messages that wait for them remain, or that the execution is
-	// Abandoned. A redrive or a skip returns it to ExecutionClosed.
+	// Abandoned. A redrive or a skip returns it to ExecutionRunning.
 	ExecutionFailed ExecutionState = "failed"
 	// ExecutionCancelled means that all messages are discarded. It is final.
 	ExecutionCancelled ExecutionState = "cancelled"
@@ -31,16 +31,53 @@ type EndReason string
 // The values of ExecutionStatus.Reason.
 const (
 	EndFailedItems EndReason = "failed_items" // failed items were not skipped
-	EndQuota       EndReason = "quota"        // its retained results and keys prevent all progress
+	EndQuota       EndReason = "quota"        // its own size prevents all progress
 	EndDeadline    EndReason = "deadline"     // it was cancelled at its deadline
 	EndRequested   EndReason = "requested"    // a client cancelled it
 )
 
-// Headers that the mesh adds to the completion message of an execution.
+// RunEnd is the JSON payload of an execution's on_end job, which the mesh stores each time the execution reaches an
+// outcome. A failed execution that is resumed reaches another one. Clients must accept unknown fields.
+type RunEnd struct {
+	ID      string         `json:"id"`      // of the execution
+	Outcome ExecutionState `json:"outcome"` // succeeded, failed or cancelled
+	// Reason and Cause are those of ExecutionStatus. They are empty for a success.
+	Reason EndReason `json:"reason,omitempty"`
+	Cause  string    `json:"cause,omitempty"`
+	// Sequence is 1 for the execution's first outcome, 2 for the second, and so on. Jobs can run in any order, so a
+	// handler should ignore a number below the highest that it has recorded.
+	Sequence int64 `json:"sequence"`
+}
+
+// EndJob names the job that receives a RunEnd.
+type EndJob struct {
+	Queue     string `json:"queue"` // a named queue, which must be defined
+	Function  string `json:"function"`
+	Namespace string `json:"namespace,omitempty"` // of Function; the default is DefaultNamespace
+	// Headers are those of a publish. A delay, an expiry, a deduplication id and a unique key are refused.
+	Headers map[string]string `json:"headers,omitempty"`
+}
+
+// WaitReason is what an execution waits for. Clients must accept unknown values.
+type WaitReason string
+
+// The values of ExecutionStatus.WaitsFor.
 const (
-	HeaderCompletedExecution = "x-execution-id"
-	HeaderExecutionOutcome   = "x-execution-outcome" // the ExecutionState that all other messages amount to
+	WaitWorker WaitReason = "worker" // a route has ready messages and no worker
+	WaitBroker WaitReason = "broker" // a remote broker is unavailable or refuses messages
+	WaitPause  WaitReason = "pause"  // an operator has paused a route
+	WaitRate   WaitReason = "rate"   // a rate limit delays a route
+	WaitSignal WaitReason = "signal" // see ExecutionStatus.Signals
+	WaitRoom   WaitReason = "room"   // other executions hold the memory or storage that it needs
 )
+
+// AwaitedSignal describes a message that is held until a signal.
+type AwaitedSignal struct {
+	Name  string `json:"name"`
+	Route string `json:"route"` // of the held message
+	// Deadline is when the message is released without the signal. It is zero if the wait has no timeout.
+	Deadline time.Time `json:"deadline,omitzero"`
+}
 
 // MaxStatusRoutes is the maximum length of ExecutionStatus.Routes.
 const MaxStatusRoutes = 64
@@ -60,8 +97,6 @@ type ExecutionStatus struct {
 	// Abandoned reports that redrives alone cannot make the execution succeed, for example because a dead letter was
 	// discarded or a queue was purged. If Failed is not 0, a skip may still resume it.
 	Abandoned bool `json:"abandoned,omitempty"`
-	// CompletionPending reports that the execution has a completion message that is not published yet.
-	CompletionPending bool `json:"completion_pending,omitempty"`
 	// DeletionPending reports that a service or broker may still hold messages of a cancelled execution.
 	DeletionPending bool `json:"deletion_pending,omitempty" audit:"deletion_pending"`
 
@@ -73,8 +108,18 @@ type ExecutionStatus struct {
 	// KeptUntil is when the id, input and result of an ended execution expire, unless its user's share fills first.
 	KeptUntil time.Time `json:"kept_until,omitzero"`
 
-	// MaxFailed is the failure budget: the number of failed items that are skipped without an operator.
-	MaxFailed int64 `json:"max_failed,omitempty"`
+	// ResumableUntil is when a failed execution loses its results and waiting messages. Until then, a redrive or a skip
+	// resumes it. It is zero if the execution cannot be resumed.
+	ResumableUntil time.Time `json:"resumable_until,omitzero"`
+
+	// WaitsFor lists what delays an execution that has not ended, apart from its handlers and retries.
+	WaitsFor []WaitReason `json:"waits_for,omitempty"`
+	// MemoryBytes and StorageBytes estimate the parts of the two quotas that the execution holds until it ends for good.
+	MemoryBytes  int64 `json:"memory_bytes,omitempty"`
+	StorageBytes int64 `json:"storage_bytes,omitempty"`
+	// User is the user whose share holds the execution. It is empty on a mesh without authentication.
+	User string `json:"user,omitempty"`
+
 	// CanRerun reports that the execution was created by a start request, whose input is stored.
 	CanRerun bool `json:"can_rerun,omitempty"`
 	// RerunOf is the execution from whose input this one was started.
@@ -94,6 +139,8 @@ type ExecutionStatus struct {
 	Routes []RouteStatus `json:"routes,omitempty"`
 	// Joins describes up to MaxStatusItems waiting joins, first those with failed items. Listings omit it.
 	Joins []JoinStatus `json:"joins,omitempty"`
+	// Signals describes up to MaxStatusItems messages that wait for a signal. Listings omit it.
+	Signals []AwaitedSignal `json:"signals,omitempty"`
 	// Failures holds up to MaxStatusItems failed items, first those that are not skipped. Listings omit it.
 	Failures []FailedItem `json:"failures,omitempty"`
 
@@ -112,6 +159,8 @@ type RouteStatus struct {
 	Next []string `json:"next,omitempty"`
 	// WaitsFor lists the routes whose backlog pauses this route's deliveries; see QueueOptions.Backpressure.
 	WaitsFor []string `json:"waits_for,omitempty"`
+	// MaxFailed is the route's failure budget; see QueueOptions.MaxFailed. A summary omits it.
+	MaxFailed int64 `json:"max_failed,omitempty"`
 	// FirstStartedAt and LastFinishedAt enclose the route's acknowledged attempts, and HandlerMs is the sum of their
 	// durations in milliseconds. They can omit the attempts of the last seconds before a failover.
 	FirstStartedAt time.Time `json:"first_started_at,omitzero"`

@@ -115,7 +115,7 @@ func ReservedHeader(name string) bool {
 }
 
 // CheckHeaders validates the headers of a publish. It returns:
-//   - RESERVED_HEADER for a reserved name, HeaderCompletedExecution and HeaderExecutionOutcome
+//   - RESERVED_HEADER for a reserved name
 //   - INVALID_ARGS for a repeated or malformed name, or a value that NATS would alter
 //   - LIMIT_EXCEEDED if the headers exceed MaxHeaderBytes
 func CheckHeaders(headers map[string][]string) error {
@@ -123,9 +123,6 @@ func CheckHeaders(headers map[string][]string) error {
 	for name, values := range headers {
 		if ReservedHeader(name) {
 			return Errorf(CodeReservedHeader, "header %q is reserved: rename it (names that start with Nats- or Waybill-, and broker control headers, cannot be published)", name)
-		}
-		if strings.EqualFold(name, HeaderCompletedExecution) || strings.EqualFold(name, HeaderExecutionOutcome) {
-			return Errorf(CodeReservedHeader, "header %q is set only by the mesh, on the completion message of an execution: remove or rename it", name)
 		}
 		if name == "" || strings.ContainsFunc(name, invalidNameRune) {
 			return Errorf(CodeInvalidArgs, "header name %q is malformed: use only letters, digits and !#$%%&'*+-.^_`|~", name)

@@ -52,6 +52,10 @@ type QueueOptions struct { //nolint:recvcheck // a value type, of which only Set
 	// Backpressure pauses a route's deliveries while a route that it feeds has a large backlog in the same execution.
 	// The default is true for the stage of an application, and otherwise false. Only routes can have the option.
 	Backpressure Optional[bool] `json:"backpressure,omitzero"`
+	// MaxFailed is a route's failure budget: the number of its items that each execution may skip without an operator. The
+	// execution skips them once it has all of its input and nothing else to run, provided that every failing route has had
+	// a success and fits its budget. The default is 0. Only routes can have the option.
+	MaxFailed Optional[int64] `json:"max_failed,omitzero"`
 	// DelayMs is the minimum time between a publish and its first delivery.
 	DelayMs Optional[int64] `json:"delay_ms,omitzero"`
 	// TimeoutMs limits one attempt. The default is the mesh's activation_timeout_ms for an observer, and otherwise
@@ -99,6 +103,7 @@ func (o *QueueOptions) fields() []optionField {
 		rateField("group_rate_limit", &o.GroupRateLimit),
 		rateField("route_rate_limit", &o.RouteRateLimit),
 		{"backpressure", &o.Backpressure, "true or false", func() bool { return true }},
+		numberField("max_failed", &o.MaxFailed.Value, 0, math.MaxInt32).storedIn(&o.MaxFailed),
 		numberField("delay_ms", &o.DelayMs.Value, 0, MaxDurationMs).storedIn(&o.DelayMs),
 		numberField("timeout_ms", &o.TimeoutMs, 1, MaxDurationMs),
 		numberField("max_retries", &o.MaxRetries, 1, MaxMaxRetries),
@@ -128,6 +133,7 @@ func (o QueueOptions) Merge(other QueueOptions) QueueOptions {
 	o.GroupRateLimit = cmp.Or(other.GroupRateLimit, o.GroupRateLimit)
 	o.RouteRateLimit = cmp.Or(other.RouteRateLimit, o.RouteRateLimit)
 	o.Backpressure = cmp.Or(other.Backpressure, o.Backpressure)
+	o.MaxFailed = cmp.Or(other.MaxFailed, o.MaxFailed)
 	o.DelayMs = cmp.Or(other.DelayMs, o.DelayMs)
 	o.TimeoutMs = cmp.Or(other.TimeoutMs, o.TimeoutMs)
 	o.MaxRetries = cmp.Or(other.MaxRetries, o.MaxRetries)
@@ -177,6 +183,8 @@ func (o QueueOptions) Validate(kind Kind) error {
 		return Errorf(CodeInvalidArgs, "route_rate_limit does not apply to an observer, because a topic belongs to no execution: use rate_limit")
 	case kind == KindObserve && o.Backpressure.IsSet:
 		return Errorf(CodeInvalidArgs, "backpressure does not apply to an observer, because a topic belongs to no execution: omit it")
+	case kind == KindObserve && o.MaxFailed.IsSet:
+		return Errorf(CodeInvalidArgs, "max_failed does not apply to an observer, because a topic belongs to no execution: omit it")
 	case kind == KindObserve && o.ResultTTLMs != 0:
 		return Errorf(CodeInvalidArgs, "result_ttl_ms does not apply to an observer, because a topic message has no single result: omit it")
 	case o.ResultMaxBytes != 0 && o.ResultTTLMs == 0:

@@ -27,7 +27,7 @@ func TestBackpressure_YieldsWhileResultsFillTheQuota(t *testing.T) {
 	last := items.next()
 	items.finish(last, padded(last.Data, 100))
 	m := first.next()
-	if got := f.execution(wire.ExecutionRequest{Close: true}); got.State != protocol.ExecutionClosed || got.Finished {
+	if got := f.execution(wire.ExecutionRequest{Close: true}); got.State != protocol.ExecutionRunning || got.Finished {
 		t.Errorf("got %+v, want a running execution while the first stage has work", got)
 	}
 	first.finish(m, nil)

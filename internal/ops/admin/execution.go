@@ -22,8 +22,8 @@ type ExecutionPage struct {
 
 // Executions returns a page of executions. It returns UNAVAILABLE if no router replies.
 func Executions(ctx context.Context, nc *nats.Conn, q wire.ExecutionsRequest) (ExecutionPage, error) {
-	if s := q.State; s != "" && s != protocol.ExecutionOpen && s != protocol.ExecutionClosed && !s.HasEnded() {
-		return ExecutionPage{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid execution state %.64q: must be open, closed, succeeded, failed or cancelled", s)
+	if s := q.State; s != "" && s != protocol.ExecutionOpen && s != protocol.ExecutionRunning && !s.HasEnded() {
+		return ExecutionPage{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid execution state %.64q: must be open, running, succeeded, failed or cancelled", s)
 	}
 	q.Limit = pageLimit(q.Limit)
 	parts, missing, err := gatherSource(nc, routerService, wire.OpExecutions.Subject, q, func(p wire.ExecutionsPage) part[protocol.ExecutionStatus] {
@@ -69,6 +69,11 @@ func CancelExecution(ctx context.Context, nc *nats.Conn, id string, q clientwire
 // StartExecution sends a request to clientwire.SubjectExecutionStart.
 func StartExecution(ctx context.Context, nc *nats.Conn, id string, q clientwire.ExecutionStartRequest) (protocol.ExecutionStatus, error) {
 	return requestExecution(ctx, nc, clientwire.SubjectExecutionStart, id, q, true)
+}
+
+// SendSignal sends a request to clientwire.SubjectExecutionSignal.
+func SendSignal(ctx context.Context, nc *nats.Conn, id string, q clientwire.ExecutionSignalRequest) (protocol.ExecutionStatus, error) {
+	return requestExecution(ctx, nc, clientwire.SubjectExecutionSignal, id, q, true)
 }
 
 // SkipItems sends a request to clientwire.SubjectExecutionSkip. It never repeats it, because more items may have failed.

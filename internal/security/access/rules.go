@@ -76,6 +76,7 @@ var patternRules = []Rule{
 	{Subject: clientwire.SubjectExecutionSkip + "*", Role: operator, Action: "execution.skip"},
 	{Subject: clientwire.SubjectExecutionClose + "*", Role: producer, confine: toExecutionIDs},
 	{Subject: clientwire.SubjectExecutionCancel + "*", Role: producer, Action: "execution.cancel", confine: toExecutionIDs},
+	{Subject: clientwire.SubjectExecutionSignal + "*", Role: producer, Action: "execution.signal", confine: toExecutionIDs},
 	{Subject: clientwire.SubjectExecutionStart + "*", Role: producer, confine: toExecutionIDs},
 	// These two functions take their target from the body, where NATS cannot check it.
 	{Subject: inDefaultNamespace(protocol.FunctionEnqueue), Role: producer, confine: toNothing},

@@ -1,6 +1,7 @@
 package clientwire
 
 import (
+	"encoding/json"
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -21,6 +22,8 @@ const (
 	SubjectExecutionStart = Prefix + "execution.start."
 	// SubjectExecutionSkip takes an ExecutionSkipRequest.
 	SubjectExecutionSkip = Prefix + "execution.skip."
+	// SubjectExecutionSignal takes an ExecutionSignalRequest. The reply is NOT_FOUND for an unknown execution.
+	SubjectExecutionSignal = Prefix + "execution.signal."
 )
 
 // MaxExecutionWait is the longest time for which a router holds back a status.
@@ -40,17 +43,29 @@ type ExecutionStatusRequest struct {
 // MaxInputBytes limits ExecutionStartRequest.Input. Each message counts like a follow-up; see frame.FollowUp.Size.
 const MaxInputBytes = 512 << 10
 
-// ExecutionStartRequest creates a closed execution with all of its input, in one commit. Two requests are equal if they
+// MaxEndingBytes limits the data and headers of each message of an Ending.
+const MaxEndingBytes = 32 << 10
+
+// Ending holds the messages with which an execution ends. Neither can have a delay, an expiry, a deduplication id, a
+// unique key or a once key.
+type Ending struct {
+	// Final is the final stage. It runs after all other messages have succeeded or were skipped, and reads their results.
+	// Its own result is that of the execution.
+	Final *protocol.StageMessage `json:"final,omitempty"`
+	// OnEnd is stored once for each outcome of the execution, even if the quotas are full.
+	OnEnd *protocol.EndJob `json:"on_end,omitempty"`
+}
+
+// ExecutionStartRequest creates a running execution with all of its input, in one commit. Two requests are equal if they
 // differ only in their trace context.
 type ExecutionStartRequest struct {
+	Ending
 	// Input may be empty.
 	Input []protocol.StageMessage `json:"input,omitempty"`
-	// Final is the final stage: the message of the outermost join. It has the limits of a Completion.
-	Final *protocol.StageMessage `json:"final,omitempty"`
 	// DeadlineMs is the time from the start after which a running execution is cancelled. The default is no limit.
 	DeadlineMs int64 `json:"deadline_ms,omitempty"`
-	// MaxFailed is the number of failed items that are skipped without an operator. The default is 0.
-	MaxFailed int64 `json:"max_failed,omitempty"`
+	// ResumableMs is how long a redrive or a skip can resume the execution after each failure. The default is seven days.
+	ResumableMs int64 `json:"resumable_ms,omitempty"`
 	// RetentionMs is how long the id, input and result are kept after the end. The default is 24 hours.
 	RetentionMs int64 `json:"retention_ms,omitempty"`
 	// RerunOf names an execution whose stored request is used instead. No other field may then be set.
@@ -67,29 +82,31 @@ type ExecutionSkipRequest struct {
 	Actor string `json:"actor,omitempty"` // self-reported; replaced by the authenticated user
 }
 
-// ExecutionCloseRequest closes an execution. The reply is CONFLICT if the request has a completion message and the
-// execution was already closed without that message, or cancelled.
+// ExecutionCloseRequest declares that an open execution has all of its input. The reply is CONFLICT if the request has an
+// Ending, and the execution is not open and was not closed with an equal one.
+//
+// An open execution keeps results only for the stages of applications. If another route has acknowledged a message, the
+// final stage therefore gets no HeaderResults.
 type ExecutionCloseRequest struct {
-	Completion *Completion `json:"completion,omitempty"`
+	Ending
 	// WaitMs is as in ExecutionStatusRequest.
 	WaitMs int64 `json:"wait_ms,omitempty"`
 }
 
-// MaxCompletionBytes limits the data and headers of a Completion.
-const MaxCompletionBytes = 32 << 10
+// MaxSignalBytes limits the value of a signal.
+const MaxSignalBytes = 16 << 10
 
-// Completion is a message that is published once, when all other messages of a closed execution have succeeded.
-// Either Route, or Queue and Function, must be set.
-type Completion struct {
-	Route     string `json:"route,omitempty"` // of the execution, which ends only after this message
-	Queue     string `json:"queue,omitempty"` // a named queue
-	Function  string `json:"function,omitempty"`
-	Namespace string `json:"namespace,omitempty"` // of Function; the default is protocol.DefaultNamespace
-	Data      []byte `json:"data,omitempty"`      // must be JSON for a named queue
-	// Headers are those of a publish. A schedule, an expiry, a deduplication id and a unique key are refused.
-	Headers map[string]string `json:"headers,omitempty"`
-	// Always also publishes the message if the execution fails and, for a named queue, if it is cancelled.
-	Always bool `json:"always,omitempty"`
+// ExecutionSignalRequest sends a signal, which releases every message of the execution that waits for it now or later; see
+// HeaderSignal. The request is idempotent for as long as the execution's summary is kept.
+//
+// The reply is CONFLICT if the signal has another value, if the execution has ended for good, or if a wait for the signal
+// has timed out and no other has begun.
+type ExecutionSignalRequest struct {
+	// Name has 1 to 128 bytes of printable ASCII, without spaces.
+	Name string `json:"name"`
+	// Value is any JSON value except null. The default is true.
+	Value json.RawMessage `json:"value,omitempty"`
+	Actor string          `json:"actor,omitempty"` // self-reported; replaced by the authenticated user
 }
 
 // ExecutionCancelRequest cancels an execution and discards its messages. The reply waits a few seconds for their
@@ -104,7 +121,7 @@ const (
 	// (see frame.AppendFollowUp).
 	HeaderFollowUps = "Waybill-Follow-Ups"
 	// HeaderParent holds the token of a running delivery, in a publish to the execution of that delivery. A
-	// closed execution accepts only such publishes. The header is not stored.
+	// running execution accepts only such publishes. The header is not stored.
 	HeaderParent = "Waybill-Parent"
 )
 

@@ -11,7 +11,17 @@ const (
 	HeaderJoin = "Waybill-Join"
 )
 
-// Headers that the mesh adds to the message of a join, including the final stage of a start request.
+// Headers of a follow-up with HeaderAfter that add a signal to the members of its join. The signal's value is that member's
+// result, and has the join's own route. Neither header is stored.
+const (
+	// HeaderSignal holds ExecutionSignalRequest.Name.
+	HeaderSignal = "Waybill-Signal"
+	// HeaderSignalTimeout is the time in milliseconds, from 1 to one year, after which the member finishes without a result.
+	// The default is no limit.
+	HeaderSignalTimeout = "Waybill-Signal-Timeout-Ms"
+)
+
+// Headers that the mesh adds to the message of a join, including a final stage.
 const (
 	HeaderResults     = "Waybill-Results"      // an opaque value for ResultsRequest.Join
 	HeaderResultCount = "Waybill-Result-Count" // the number of results

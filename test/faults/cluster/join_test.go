@@ -80,7 +80,7 @@ func wantRunsInEachState(t *testing.T, c *client.Client) {
 		states[status.State]++
 	}
 	t.Logf("restored runs: %v", states)
-	if states[protocol.ExecutionClosed] == 0 || states[protocol.ExecutionFailed] == 0 || states[protocol.ExecutionSucceeded] == 0 {
+	if states[protocol.ExecutionRunning] == 0 || states[protocol.ExecutionFailed] == 0 || states[protocol.ExecutionSucceeded] == 0 {
 		t.Errorf("got the restored runs %v, want closed, failed and succeeded ones", states)
 	}
 }

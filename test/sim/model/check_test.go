@@ -111,7 +111,7 @@ func TestCheck_ReportsViolationsOfExecutions(t *testing.T) {
 		{FalseOutcome, func(f *fixture) { f.status(succeeded, 50); f.add(event(Close, "e", 15)) }, nil},
 		{FalseOutcome, func(f *fixture) { f.status(cancelled, 50) }, event(CancelExecution, "e", 49)},
 		{FalseOutcome, func(f *fixture) { f.Outcomes = map[string]protocol.ExecutionState{"e": succeeded} }, nil},
-		{RevertedState, func(f *fixture) { f.status(protocol.ExecutionClosed, 50); f.status(protocol.ExecutionOpen, 51) }, nil},
+		{RevertedState, func(f *fixture) { f.status(protocol.ExecutionRunning, 50); f.status(protocol.ExecutionOpen, 51) }, nil},
 		{Lost, func(f *fixture) { f.completion(50).Runs = nil }, nil},
 		{FalseCompletion, func(f *fixture) { f.completion(44) }, nil},
 		{FalseCompletion, func(f *fixture) { f.completion(50).Completion.Always = false }, nil},

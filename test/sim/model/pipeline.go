@@ -155,7 +155,7 @@ func (c *pipelineCheck) checkReport(r Report) {
 		c.checkFailedItem(f, r.Interval)
 	}
 	switch r.Status.State {
-	case protocol.ExecutionClosed:
+	case protocol.ExecutionRunning:
 		c.checkDeadline(r.Start)
 	case protocol.ExecutionSucceeded:
 		c.checkSuccess(r)

@@ -44,7 +44,7 @@ func (s *suite) completionOwnRoute() {
 	running.end(protocol.Acknowledged)
 	w.expectCompletion(protocol.ExecutionSucceeded).end(protocol.Failed)
 	retry := w.expectCompletion(protocol.ExecutionSucceeded)
-	equal(s, "state during the completion", s.closeExecution(completionOn("report")).State, protocol.ExecutionClosed)
+	equal(s, "state during the completion", s.closeExecution(completionOn("report")).State, protocol.ExecutionRunning)
 	retry.end(protocol.Acknowledged)
 	equal(s, "published", s.awaitState(protocol.ExecutionSucceeded, 0).Published, 3)
 }

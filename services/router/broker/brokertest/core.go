@@ -24,7 +24,7 @@ var coreCases = []string{
 	// Inspection and purging.
 	"Capabilities", "Counters", "Control_PeekChangesNothing", "Control_PurgeKeepsRunningAndDelayed",
 	// Executions.
-	"ExecutionClosed", "ExecutionCancelled", "ExecutionSimilarIDs", "ExecutionRedriven", "ExecutionAbandoned", "ExecutionRepeatsReceipt",
+	"ExecutionRunning", "ExecutionCancelled", "ExecutionSimilarIDs", "ExecutionRedriven", "ExecutionAbandoned", "ExecutionRepeatsReceipt",
 	"FollowUps_Once", "FollowUps_KeepOrderAndOptions", "Join_Nested", "Completion_OwnRoute", "Completion_NamedQueue",
 	// Disconnects and restarts.
 	"Disconnect", "DisconnectInFlight", "RetryLimitOverRestart", "BacklogOverRestart", "AcknowledgedOverRestart", "FIFOOverRestart",

@@ -79,7 +79,7 @@ func (s *suite) executionClosed() {
 	s.publish("r", []byte("parent"))
 	first := w.next()
 	closed := s.closeExecution(nil)
-	if closed.State != protocol.ExecutionClosed || closed.Finished || closed.InFlight != 1 {
+	if closed.State != protocol.ExecutionRunning || closed.Finished || closed.InFlight != 1 {
 		s.Errorf("got %+v, want a closed execution with one message in flight", closed)
 	}
 	s.expectClosed(s.execution, "r")
@@ -145,7 +145,7 @@ func (s *suite) executionRedriven() {
 	s.expectClosed(s.execution, "r")
 	s.applyToDeadLetter(wire.OpDLQRedrive.Subject)
 	d := w.expect("work")
-	if status := s.status(); status.State != protocol.ExecutionClosed || status.Finished || !status.EndedAt.IsZero() {
+	if status := s.status(); status.State != protocol.ExecutionRunning || status.Finished || !status.EndedAt.IsZero() {
 		s.Errorf("after the redrive: got %+v, want a closed execution that has not ended", status)
 	}
 	d.emit(followUp("r", "next"))
@@ -178,7 +178,7 @@ func (s *suite) executionAbandonedWhileOpen() {
 func (s *suite) executionDelayCancelled() {
 	s.publish("r", nil, protocol.HeaderDelayMs, "3600000")
 	s.await("r", "the message to be delayed", func(q wire.QueueInfo) bool { return q.Delayed == 1 && q.InHandover == 0 })
-	equal(s, "state", s.closeExecution(nil).State, protocol.ExecutionClosed)
+	equal(s, "state", s.closeExecution(nil).State, protocol.ExecutionRunning)
 	equal(s, "cancelled", mustRequest[wire.DelayedOpReply](s, wire.OpDelayedCancel.Subject, wire.DelayedOpRequest{Execution: s.execution}).Count, 1)
 	equal(s, "failed items", s.awaitState(protocol.ExecutionFailed, 0).Failed, 1)
 	s.skipItems("")

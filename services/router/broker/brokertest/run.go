@@ -237,7 +237,7 @@ var parallelCases = []testCase{
 	{"Control_PurgeRetries", (*suite).purgeRetries},
 	{"Control_CancelRetry", (*suite).cancelRetry},
 	{"Capabilities", (*suite).capabilities},
-	{"ExecutionClosed", (*suite).executionClosed},
+	{"ExecutionRunning", (*suite).executionClosed},
 	{"ExecutionCancelled", (*suite).executionCancelled},
 	{"ExecutionRepeatsReceipt", (*suite).executionRepeatsReceipt},
 	{"ExecutionRedriven", (*suite).executionRedriven},
@@ -376,7 +376,7 @@ func run(t *testing.T, target Target, together, alone []testCase) {
 // delayCases names the cases that involve delayed messages.
 var delayCases = []string{
 	"Failed", "RetryLimit", "Backoff", "Redrive", "Headers", "Counters", "Largest", "ShortDelayOvertakesLong", "FreshFlowPastFailing", "FIFOKeepsPlace",
-	"ObserverRetries", "FiltersRetry", "InitialDelay", "DelayedOrder", "JobRetryLimit", "DelayedAdmin", "Capabilities", "ExecutionClosed", "ExecutionCancelled",
+	"ObserverRetries", "FiltersRetry", "InitialDelay", "DelayedOrder", "JobRetryLimit", "DelayedAdmin", "Capabilities", "ExecutionRunning", "ExecutionCancelled",
 	"Disconnect", "RetryLimitOverRestart", "ExternalMessages", "ExternalIdentical", "ExternalLargeDelayed", "BackoffTypes", "BackoffOptions", "Snooze",
 }
 

@@ -55,7 +55,7 @@ func (s *suite) startOverRestart() {
 	traced := q
 	traced.Input = inputOf("work", "x-item", "1", protocol.HeaderTraceparent, "00-"+traceID+"-b7ad6b7169203331-01")
 	first := s.sendStart(traced)
-	equal(s, "state", first.State, protocol.ExecutionClosed)
+	equal(s, "state", first.State, protocol.ExecutionRunning)
 	equal(s, "published in the reply", first.Published, 1)
 	equal(s, "published after a repetition", s.sendStart(q).Published, 1)
 	w := s.worker(s.on("r"), s.on("total"))

@@ -158,7 +158,7 @@ func (s *suite) waitWithoutShards() {
 	s.awaitEmpty("r", 0)
 	resume := s.SuspendRetry(s.T)
 	s.awaitWarning("retry service is unavailable")
-	equal(s, "state", s.closeExecution(nil).State, protocol.ExecutionClosed)
+	equal(s, "state", s.closeExecution(nil).State, protocol.ExecutionRunning)
 	resume()
 	s.awaitState(protocol.ExecutionSucceeded, 0)
 }

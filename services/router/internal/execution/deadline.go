@@ -29,7 +29,7 @@ func (t *Table) enforceDeadlines() {
 			return
 		}
 		switch r := t.lookup(id); r.State {
-		case protocol.ExecutionClosed:
+		case protocol.ExecutionRunning:
 			if !t.hasWork(r) { // its outcome may wait for a query
 				t.deadlines.Set(id, t.Clock.Now+int64(pollInterval))
 				continue

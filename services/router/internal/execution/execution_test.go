@@ -73,7 +73,7 @@ func TestSnapshot_AddsHoldings(t *testing.T) {
 }
 
 func TestSnapshot_IsNotIdleWithoutServices(t *testing.T) {
-	s := &snapshot{routes: map[string]*routeSnapshot{}, state: protocol.ExecutionClosed}
+	s := &snapshot{routes: map[string]*routeSnapshot{}, state: protocol.ExecutionRunning}
 	Services{Targets: &shardtest.Targets{AreUnknown: true}}.complete(t.Context(), s)
 	if s.isIdle() {
 		t.Error("got an idle execution, want a reason that its counts are unknown")

@@ -37,7 +37,7 @@ func (t *Table) close(r *run, user string, completion *wire.Completion) error {
 		}
 	}
 	r.User = user
-	r.State, r.Closed = protocol.ExecutionClosed, t.nowMs()
+	r.State, r.Closed = protocol.ExecutionRunning, t.nowMs()
 	if completion != nil {
 		r.Completion, r.Digest = completion, completion.Digest
 		t.ReserveRoute(completion.Queue)
@@ -104,7 +104,7 @@ func (t *Table) conclude(r *run, c *snapshot) {
 
 // resume stages that a failed execution has messages again.
 func (t *Table) resume(r *run) {
-	r.State, r.Ended, r.Reason, r.Cause = protocol.ExecutionClosed, 0, "", ""
+	r.State, r.Ended, r.Reason, r.Cause = protocol.ExecutionRunning, 0, "", ""
 	t.put(r)
 }
 
@@ -225,7 +225,7 @@ func (r *run) addSummary(s *protocol.ExecutionStatus) {
 }
 
 func (t *Table) addSnapshot(s *protocol.ExecutionStatus, c *snapshot) {
-	s.PartialReason, s.Finished = c.doubt, c.isIdle() && s.State != protocol.ExecutionClosed
+	s.PartialReason, s.Finished = c.doubt, c.isIdle() && s.State != protocol.ExecutionRunning
 	s.Abandoned = s.Abandoned || c.isTracked && c.needsSkip()
 	s.Failures = c.failures
 	c.dropDoubleCounts()

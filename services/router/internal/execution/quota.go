@@ -42,7 +42,7 @@ func (t *Table) FailForQuota(id string, retained wire.Usage) bool {
 	const mib = 1 << 20
 	r := t.lookup(id)
 	switch {
-	case r.State == protocol.ExecutionClosed:
+	case r.State == protocol.ExecutionRunning:
 		r.State, r.Ended, r.Reason = protocol.ExecutionFailed, t.nowMs(), protocol.EndQuota
 		r.Cause = fmt.Sprintf("its results and once keys use %.1f MiB of memory and %.1f MiB of storage, and the quotas have no room for its next step: "+
 			"give the mesh more of either to resume it, or cancel it and use inner joins or smaller results", float64(retained.Memory)/mib, float64(retained.Storage)/mib)

@@ -59,7 +59,7 @@ func (s Services) complete(ctx context.Context, c *snapshot) {
 	}
 	q := wire.HoldingsRequest{Execution: c.id, Run: c.run, Purge: c.purge, Expires: c.takenAt.Add(requestValidity)}
 	delayed, dead, err := s.holdings(ctx, q)
-	mayEnd := c.absent > 0 || c.state == protocol.ExecutionClosed || c.state == protocol.ExecutionFailed && c.total().Dead == 0 && !hasStored(dead)
+	mayEnd := c.absent > 0 || c.state == protocol.ExecutionRunning || c.state == protocol.ExecutionFailed && c.total().Dead == 0 && !hasStored(dead)
 	if q.Confirm = cmp.Or(brokerErr, err) == nil && mayEnd && c.isIdle() && !hasStored(delayed); q.Confirm {
 		delayed, dead, err = s.holdings(ctx, q)
 	}

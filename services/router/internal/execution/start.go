@@ -148,7 +148,7 @@ func (s *start) batch(id string) *staging.Start {
 
 // fill completes the record of an execution that has just been opened.
 func (s *start) fill(r *wire.ExecutionRecord) {
-	r.State, r.Closed = protocol.ExecutionClosed, r.Started
+	r.State, r.Closed = protocol.ExecutionRunning, r.Started
 	r.StartDigest, r.User, r.RerunOf = s.digest, s.user, s.RerunOf
 	r.MaxFailed, r.RetentionMs, r.HasFinal = s.MaxFailed, s.RetentionMs, s.Final != nil
 	if s.DeadlineMs > 0 {

@@ -283,7 +283,7 @@ func (t *Table) CheckOpen(queueName, parent string) error {
 	switch r := t.lookup(id); {
 	case !r.isClosed(), scope.ExecutionOf(parent) == id && !r.isSealed():
 		return t.checkRoutes(r, queueName)
-	case r.State == protocol.ExecutionClosed:
+	case r.State == protocol.ExecutionRunning:
 		return protocol.Errorf(protocol.CodeExecutionClosed, "execution %s is closed and accepts messages only from its running handlers: emit the message from a handler, or use another execution id", id)
 	default:
 		return protocol.Errorf(protocol.CodeExecutionClosed, "execution %s is closed (%s) and accepts no messages: use another execution id", id, r.State)

@@ -77,12 +77,12 @@ func TestExecution_SurvivesReopenInEachState(t *testing.T) {
 
 	completion := &wire.Completion{Queue: report, Message: message.Encode(&message.Message{Body: []byte("done")}), Digest: 1}
 	closeRun := wire.ExecutionRequest{Close: true, Completion: completion}
-	f.wantState(closeRun, protocol.ExecutionClosed)
+	f.wantState(closeRun, protocol.ExecutionRunning)
 	f.reopen()
 	f.wantClosed()
 
 	f.acknowledge(f.receiveRecovered(orders))
-	shardtest.Equal(t, "completion pending", f.wantState(closeRun, protocol.ExecutionClosed).CompletionPending, false)
+	shardtest.Equal(t, "completion pending", f.wantState(closeRun, protocol.ExecutionRunning).CompletionPending, false)
 	f.reopen()
 	f.wantCounts("with the completion message", report, counts{ready: 1, published: 1})
 

@@ -169,5 +169,5 @@ func TestRouteLimit_RefusesWholeStart(t *testing.T) {
 	f.wantCode(q, protocol.CodeLimitExceeded)
 	f.wantState(getStatus, "")
 	f.limitRoutes(2)
-	f.wantState(q, protocol.ExecutionClosed)
+	f.wantState(q, protocol.ExecutionRunning)
 }

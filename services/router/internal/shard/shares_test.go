@@ -170,7 +170,7 @@ func TestStorageQuota_CountsResultsAndRefusesOnlyTheirUser(t *testing.T) {
 	f := newSecuredFixture(t, limits.Limits{StorageBytes: 3 * limit})
 	deliveries, start := f.subscribe(orders), startOrder(clientwire.ExecutionStartRequest{})
 	start.User = "a"
-	f.wantState(start, protocol.ExecutionClosed)
+	f.wantState(start, protocol.ExecutionRunning)
 	f.HandleOutcome(&nats.Msg{Subject: f.receive(deliveries).Reply, Data: make([]byte, limit+limit/8)})
 	f.wantState(awaitEnd, protocol.ExecutionSucceeded)
 	f.env.Limits.Tracker.ReportPublishers(wire.Load{Shards: map[string]wire.ShardLoad{f.name: {Publishers: f.LargestPublishers()}}})

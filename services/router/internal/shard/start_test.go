@@ -53,10 +53,10 @@ func (f *fixture) awaitRecords(want int) {
 func TestDeadline_SurvivesReopen(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t, nil)
-	f.wantState(startOrder(clientwire.ExecutionStartRequest{DeadlineMs: time.Hour.Milliseconds()}), protocol.ExecutionClosed)
+	f.wantState(startOrder(clientwire.ExecutionStartRequest{DeadlineMs: time.Hour.Milliseconds()}), protocol.ExecutionRunning)
 	f.reopen()
 	f.tickAfter(59 * time.Minute)
-	f.wantState(getStatus, protocol.ExecutionClosed)
+	f.wantState(getStatus, protocol.ExecutionRunning)
 	f.tickAfter(61 * time.Minute)
 	f.reopen()
 	shardtest.Equal(t, "reason", f.wantState(cancelAndWait, protocol.ExecutionCancelled).Reason, protocol.EndDeadline)
@@ -65,12 +65,12 @@ func TestDeadline_SurvivesReopen(t *testing.T) {
 func TestDeadline_SparesFailedExecution(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t, nil)
-	f.wantState(startOrder(clientwire.ExecutionStartRequest{DeadlineMs: time.Hour.Milliseconds()}), protocol.ExecutionClosed)
+	f.wantState(startOrder(clientwire.ExecutionStartRequest{DeadlineMs: time.Hour.Milliseconds()}), protocol.ExecutionRunning)
 	f.run(func(sh *shard) { sh.executions.FailForQuota(runID, wire.Usage{}) })
 	f.tickAfter(2 * time.Hour)
 	f.run(func(sh *shard) { sh.executions.ResumeAfterQuota(orders) })
 	f.tickAfter(3 * time.Hour)
-	shardtest.Equal(t, "deadline", f.wantState(getStatus, protocol.ExecutionClosed).Deadline, time.Time{})
+	shardtest.Equal(t, "deadline", f.wantState(getStatus, protocol.ExecutionRunning).Deadline, time.Time{})
 }
 
 func TestStart_StoresNothingBeyondLimit(t *testing.T) {
@@ -87,9 +87,9 @@ func TestStart_StoresNothingBeyondLimit(t *testing.T) {
 	f.wantCode(q, protocol.CodeQuotaExceeded)
 	f.wantState(getStatus, "")
 	f.env.Limits.Tracker.SetStorage(1 << 30)
-	f.wantState(q, protocol.ExecutionClosed)
+	f.wantState(q, protocol.ExecutionRunning)
 	f.run(func(sh *shard) { sh.env.Limits.Limits.QueueMessages = 1 })
-	f.wantState(q, protocol.ExecutionClosed) // a repetition needs no room
+	f.wantState(q, protocol.ExecutionRunning) // a repetition needs no room
 }
 
 func TestRetention_DeletesResultBeforeID(t *testing.T) {
@@ -97,7 +97,7 @@ func TestRetention_DeletesResultBeforeID(t *testing.T) {
 	f := newFixture(t, nil)
 	start, getResult := startOrder(clientwire.ExecutionStartRequest{RetentionMs: time.Minute.Milliseconds()}), wire.ExecutionRequest{Execution: runID, Result: true}
 	deliveries := f.subscribe(orders)
-	f.wantState(start, protocol.ExecutionClosed)
+	f.wantState(start, protocol.ExecutionRunning)
 	f.HandleOutcome(&nats.Msg{Subject: f.receive(deliveries).Reply, Data: []byte("42")})
 	f.wantState(awaitEnd, protocol.ExecutionSucceeded)
 	f.awaitRecords(2)
@@ -110,7 +110,7 @@ func TestRetention_DeletesResultBeforeID(t *testing.T) {
 
 	f.tickAfter(time.Hour)
 	f.wantCode(wire.ExecutionRequest{Execution: runID, Close: true}, protocol.CodeNotFound)
-	f.wantState(start, protocol.ExecutionClosed)
+	f.wantState(start, protocol.ExecutionRunning)
 	shardtest.Equal(t, "input with the old once key", string(f.receive(deliveries).Data), "order")
 }
 
@@ -137,7 +137,7 @@ func TestOnceKey_OutlastsDedupWindowAndChargesUser(t *testing.T) {
 	t.Parallel()
 	f, start := newFixture(t, nil), startOrder(clientwire.ExecutionStartRequest{})
 	start.User = "alice"
-	f.wantState(start, protocol.ExecutionClosed)
+	f.wantState(start, protocol.ExecutionRunning)
 	f.reopen()
 	f.tickAfter(100 * protocol.DedupWindow)
 	f.run(func(sh *shard) {
@@ -155,11 +155,11 @@ func TestDeadline_SparesExecutionThatOnlyAwaitsItsOutcome(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t, nil)
 	deliveries := f.subscribe(orders)
-	f.wantState(startOrder(clientwire.ExecutionStartRequest{DeadlineMs: time.Hour.Milliseconds()}), protocol.ExecutionClosed)
+	f.wantState(startOrder(clientwire.ExecutionStartRequest{DeadlineMs: time.Hour.Milliseconds()}), protocol.ExecutionRunning)
 	f.run(func(sh *shard) { sh.ledger.Count(orders, ledger.HandoversSent, 1) }) // the outcome now needs the absent retry service
 	f.acknowledge(f.receive(deliveries))
 	f.tickAfter(2 * time.Hour)
-	f.wantState(getStatus, protocol.ExecutionClosed)
+	f.wantState(getStatus, protocol.ExecutionRunning)
 }
 
 // storageQuota is the fixed storage quota of a shard, in bytes.
