@@ -32,9 +32,9 @@ type App struct {
 	Namespace string
 	// Logger receives the records of the SDK and of the function Logger. The default is slog.Default().
 	Logger *slog.Logger
-	// Blobs holds the arguments and results whose JSON exceeds 64 KiB, or 16 KiB for the arguments of a final stage or
-	// completion message. All programs of the application need the same store. While it is unavailable, a sender gets
-	// UNAVAILABLE and a worker snoozes its message. By default there is none, and the mesh's size limits apply.
+	// Blobs holds the arguments and results whose JSON exceeds 64 KiB, or 16 KiB for the arguments of a final stage.
+	// All programs of the application need the same store. While it is unavailable, a sender gets UNAVAILABLE and a
+	// worker snoozes its message. By default there is none, and the mesh's size limits apply.
 	//
 	// Once a handler or a start has used half of its size limit, values above 2 KiB go to the store too.
 	Blobs blob.Store

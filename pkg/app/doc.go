@@ -25,6 +25,7 @@
 //
 // The handler of a stage sends messages to other stages with [ResultStage.Emit]. A [JoinStage] waits for messages and reads
 // their [Results]. [JoinStage.StartAfter] starts one run of the pipeline, an [Execution], and returns its handle.
+// [OnEnd] names a job that receives each outcome of the run, and [JoinStage.EmitOn] holds a message until a signal.
 //
 // # Topics and functions
 //

@@ -34,7 +34,7 @@ type Page struct {
 var (
 	shop  = app.New("shop")
 	send  = app.NewJob[Invoice](shop.Queue("mail", client.MaxRetries(5)), "send")
-	crawl = app.NewStage[Page](shop, "crawl", client.Timeout(time.Minute))
+	crawl = app.NewStage[Page](shop, "crawl", client.Timeout(time.Minute), client.MaxFailed(10))
 )
 
 func ExampleApp_Run() {
@@ -95,7 +95,7 @@ func ExampleJoinStage_StartAfter() {
 	ctx := context.Background()
 	report := app.NewJoinStage[struct{}, int, string](shop, "report")
 	inputs := []app.Input{crawl.Input(Page{URL: "https://example.com"})}
-	run, err := report.StartAfter(ctx, struct{}{}, inputs, app.Deadline(time.Hour), app.MaxFailed(10))
+	run, err := report.StartAfter(ctx, struct{}{}, inputs, app.Deadline(time.Hour), app.Resumable(24*time.Hour))
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -106,16 +106,48 @@ func ExampleJoinStage_StartAfter() {
 	log.Println(text, err)
 }
 
-func ExampleApp_CloseExecution() {
+// The execution receives its input over time.
+func ExampleJoinStage_CloseAfter() {
 	ctx := context.Background()
+	report := app.NewJoinStage[struct{}, int, string](shop, "report")
 	if _, err := crawl.Enqueue(ctx, "run-1", Page{URL: "https://example.com"}); err != nil {
 		log.Fatal(err)
 	}
-	if err := shop.CloseExecution(ctx, "run-1", send.OnSuccess(Invoice{Order: 7})); err != nil {
+	run, err := report.CloseAfter(ctx, "run-1", struct{}{})
+	if err != nil {
 		log.Fatal(err)
 	}
-	status, err := shop.Execution("run-1").Wait(ctx)
-	log.Println(status.State, err)
+	log.Println(run.Result(ctx))
+}
+
+func ExampleOnEnd() {
+	finished := app.NewJob[app.RunEnd](shop.Queue("default"), "finished")
+	finished.Work(func(ctx context.Context, end app.RunEnd) error {
+		app.Logger(ctx).Info("a run has ended", "id", end.ID, "outcome", end.Outcome, "cause", end.Cause)
+		return nil
+	})
+	if _, err := crawl.Start(context.Background(), Page{URL: "https://example.com"}, app.OnEnd(finished)); err != nil {
+		log.Fatal(err)
+	}
+}
+
+// Each page waits up to a day for an approval.
+func ExampleJoinStage_EmitOn() {
+	publish := app.NewJoinStage[Page, bool, bool](shop, "publish")
+	crawl.Work(func(ctx context.Context, page Page) error {
+		return publish.EmitOn(ctx, client.Signal{Name: "approval", Timeout: 24 * time.Hour}, page)
+	})
+	publish.Work(func(ctx context.Context, _ Page, approval app.Results[bool]) (bool, error) {
+		for isApproved, err := range approval.All(ctx) {
+			return isApproved, err
+		}
+		return false, nil // the wait has timed out
+	})
+
+	// Any process can send the signal, before or during the wait.
+	if err := shop.Execution("run-1").Signal(context.Background(), "approval", true); err != nil {
+		log.Fatal(err)
+	}
 }
 
 func ExampleSetup() {

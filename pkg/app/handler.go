@@ -123,7 +123,8 @@ func invoke(ctx context.Context, middleware []Middleware, call Invocation, f fun
 // serveDelivery is a client.Handler.
 func (t *target) serveDelivery(ctx context.Context, d *client.Delivery) error {
 	if t.handler.readsResults && !d.HasResults() {
-		return client.Reject(invalidf("%v reads results, but the message has none: send it with After, or as the final stage of a start", t))
+		return client.Reject(invalidf("%v reads results, but the message has none: send it with After or EmitOn, or as a final stage; "+
+			"the final stage of a close has results only if all other routes are stages of applications", t))
 	}
 	return t.app.snoozeOnOutage(ctx, d, t.runAttempt(ctx, &attempt{app: t.app, delivery: d}))
 }

@@ -71,15 +71,7 @@ func (j *ResultJob[A, R]) Message(ctx context.Context, args A, opts ...client.Pu
 	return newMessage(ctx, j.target, "", args, opts)
 }
 
-// OnSuccess makes App.CloseExecution enqueue the job once the execution has succeeded. See [client.OnSuccess].
-func (j *ResultJob[A, R]) OnSuccess(args A, opts ...client.PublishOption) Completion {
-	return newCompletion(j.target, client.OnSuccess, args, opts)
-}
-
-// OnEnd is like OnSuccess, but also enqueues the job if the execution fails or is cancelled.
-func (j *ResultJob[A, R]) OnEnd(args A, opts ...client.PublishOption) Completion {
-	return newCompletion(j.target, client.OnEnd, args, opts)
-}
+func (j *ResultJob[A, R]) targetFor(A) *target { return j.target }
 
 // Handle returns the handle with this Handle.ID. Its methods return INVALID_ARGS if id is malformed.
 func (j *ResultJob[A, R]) Handle(id string) *Handle[R] { return &Handle[R]{ID: id, target: j.target} }

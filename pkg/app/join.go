@@ -10,7 +10,7 @@ import (
 )
 
 // JoinStage is a step of a pipeline that reads the results, of type T, of the messages for which it has waited. It has
-// arguments of type A and a result of type R, which can be NoResult. Only After and StartAfter send messages to it. A
+// arguments of type A and a result of type R, which can be NoResult. Only its own methods send messages to it. A
 // message from any other source has no results, and is dead-lettered.
 type JoinStage[A, T, R any] struct{ stage *ResultStage[A, R] }
 
@@ -39,9 +39,25 @@ func (s *JoinStage[A, T, R]) After(ctx context.Context, args A, members func(con
 	return s.stage.After(ctx, args, members, opts...)
 }
 
+// EmitOn is like [ResultStage.EmitOn]. The handler's only result is the signal's value. After a timeout, it has none.
+func (s *JoinStage[A, T, R]) EmitOn(ctx context.Context, signal client.Signal, args A, opts ...client.PublishOption) error {
+	return s.stage.EmitOn(ctx, signal, args, opts...)
+}
+
 // StartAfter is like [ResultStage.StartAfter]. The handler reads the results of all messages outside inner joins.
 func (s *JoinStage[A, T, R]) StartAfter(ctx context.Context, args A, inputs []Input, opts ...StartOption) (*Execution[R], error) {
 	return s.stage.StartAfter(ctx, args, inputs, opts...)
+}
+
+// StartAfterTx is like StartAfter in a database transaction. See [App.StartTx].
+func (s *JoinStage[A, T, R]) StartAfterTx(ctx context.Context, tx Transaction, args A, inputs []Input, opts ...StartOption) (*Execution[R], error) {
+	return s.stage.StartAfterTx(ctx, tx, args, inputs, opts...)
+}
+
+// CloseAfter is like [ResultStage.CloseAfter]. The handler reads the results of all messages outside inner joins. If a
+// route that is not the stage of an application has handled messages, they are unknown, and the message is dead-lettered.
+func (s *JoinStage[A, T, R]) CloseAfter(ctx context.Context, execution string, args A, opts ...EndOption) (*Execution[R], error) {
+	return s.stage.CloseAfter(ctx, execution, args, opts...)
 }
 
 // Execution returns the handle of the execution with this id, whose result comes from this stage.
@@ -52,6 +68,7 @@ func (s *JoinStage[A, T, R]) declaration() *target { return s.stage.target }
 // emitter is a *client.Delivery or a *client.Join.
 type emitter interface {
 	Emit(route string, data []byte, opts ...client.PublishOption) error
+	EmitOn(signal client.Signal, route string, data []byte, opts ...client.PublishOption) error
 	After(route string, data []byte, members func(*client.Join) error, opts ...client.PublishOption) error
 }
 

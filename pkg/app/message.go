@@ -28,7 +28,7 @@ type role int
 const (
 	roleItem  role = iota
 	roleHeld       // the message of a join
-	roleFinal      // a final stage or completion message
+	roleFinal      // a final stage
 )
 
 // encode validates and encodes a message. It does not access the blob store.

@@ -79,7 +79,7 @@ func newMessage[A any](ctx context.Context, t *target, execution string, args A,
 // Transaction runs a statement in a PostgreSQL transaction. Create one with Tx.
 type Transaction func(ctx context.Context, query string, args ...any) (any, error)
 
-// Tx adapts a transaction for EnqueueTx. Pass tx.ExecContext for database/sql, or tx.Exec for pgx.
+// Tx adapts a transaction for EnqueueTx and StartTx. Pass tx.ExecContext for database/sql, or tx.Exec for pgx.
 func Tx[T any](exec func(context.Context, string, ...any) (T, error)) Transaction {
 	return func(ctx context.Context, query string, args ...any) (any, error) { return exec(ctx, query, args...) }
 }

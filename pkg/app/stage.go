@@ -17,7 +17,8 @@ type Stage[A any] struct{ *ResultStage[A, NoResult] }
 //
 // The exception is client.RateLimit, which limits all executions together. The mesh reports it as route_rate_limit.
 //
-// With client.OnceField, each execution stores only the first message for each value of that field.
+// With client.OnceField, each execution stores only the first message for each value of that field. With
+// client.MaxFailed, each execution may skip that many failed items of the stage.
 func NewStage[A any](a *App, name string, opts ...client.QueueOption) *Stage[A] {
 	return &Stage[A]{NewResultStage[A, NoResult](a, name, opts...)}
 }
@@ -68,6 +69,14 @@ func (s *ResultStage[A, R]) After(ctx context.Context, args A, members func(cont
 	})
 }
 
+// EmitOn is like Emit, but the message is held until the execution has received the signal (see Execution.Signal), or
+// until the timeout. To read the signal's value, use a JoinStage. See [client.Delivery.EmitOn].
+func (s *ResultStage[A, R]) EmitOn(ctx context.Context, signal client.Signal, args A, opts ...client.PublishOption) error {
+	return emit(ctx, s.target, roleHeld, args, opts, func(to emitter, m *outgoing, _ *followUp) error {
+		return to.EmitOn(signal, s.target.name, m.data, m.opts...)
+	})
+}
+
 // Input returns a message to this stage for App.Start or StartAfter, which report invalid arguments.
 func (s *ResultStage[A, R]) Input(args A, opts ...client.PublishOption) Input {
 	m, err := encode(s.target, roleItem, args, opts)
@@ -87,6 +96,32 @@ func (s *ResultStage[A, R]) StartAfter(ctx context.Context, args A, inputs []Inp
 		return nil, err
 	}
 	return start[R](ctx, s.target.app, inputs, final, opts)
+}
+
+// StartTx is like Start in a database transaction. See [App.StartTx].
+func (s *ResultStage[A, R]) StartTx(ctx context.Context, tx Transaction, args A, opts ...StartOption) (*Execution[R], error) {
+	return startTx[R](ctx, tx, s.target.app, []Input{s.Input(args)}, nil, opts)
+}
+
+// StartAfterTx is like StartAfter in a database transaction. See [App.StartTx].
+func (s *ResultStage[A, R]) StartAfterTx(ctx context.Context, tx Transaction, args A, inputs []Input, opts ...StartOption) (*Execution[R], error) {
+	final, err := encode(s.target, roleFinal, args, nil)
+	if err != nil {
+		return nil, err
+	}
+	return startTx[R](ctx, tx, s.target.app, inputs, final, opts)
+}
+
+// CloseAfter is like App.CloseExecution, and makes this the final stage, as StartAfter does.
+func (s *ResultStage[A, R]) CloseAfter(ctx context.Context, execution string, args A, opts ...EndOption) (*Execution[R], error) {
+	final, err := encode(s.target, roleFinal, args, nil)
+	if err == nil {
+		err = s.target.app.closeExecution(ctx, execution, final, opts)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return s.Execution(execution), nil
 }
 
 // Execution returns the handle of the execution with this id, whose result comes from this stage.
@@ -112,16 +147,6 @@ func (s *ResultStage[A, R]) EnqueueTx(ctx context.Context, tx Transaction, execu
 // large arguments in App.Blobs.
 func (s *ResultStage[A, R]) Message(ctx context.Context, execution string, args A, opts ...client.PublishOption) (client.Message, error) {
 	return newMessage(ctx, s.target, execution, args, opts)
-}
-
-// OnSuccess makes App.CloseExecution run this stage once all other messages have succeeded. See [client.OnSuccess].
-func (s *ResultStage[A, R]) OnSuccess(args A, opts ...client.PublishOption) Completion {
-	return newCompletion(s.target, client.OnSuccess, args, opts)
-}
-
-// OnEnd is like OnSuccess, but also runs the stage if the execution fails.
-func (s *ResultStage[A, R]) OnEnd(args A, opts ...client.PublishOption) Completion {
-	return newCompletion(s.target, client.OnEnd, args, opts)
 }
 
 // Handle returns the handle with this Handle.ID. Its methods return INVALID_ARGS if id is malformed.

@@ -21,34 +21,36 @@ type Input struct {
 	err     error
 }
 
-// StartOption configures the start of an execution.
-type StartOption func(*startSettings)
-
-type startSettings struct {
-	id string
-	client.Start
+// StartOption configures the start of an execution. An EndOption is also a StartOption.
+type StartOption interface {
+	apply(s *settings)
 }
+
+type startFunc func(*settings)
+
+func (f startFunc) apply(s *settings) { f(s) }
 
 // ExecutionID sets the id of the execution, so that any process can repeat the start without starting a second one. The
 // default is the application's name and a UUID.
 func ExecutionID(id string) StartOption {
-	return func(s *startSettings) { s.id = id }
+	return startFunc(func(s *settings) { s.id = id })
 }
 
 // Deadline cancels the execution if it is still running d after its start. The default is no limit.
 func Deadline(d time.Duration) StartOption {
-	return func(s *startSettings) { s.Deadline = d }
+	return startFunc(func(s *settings) { s.Deadline = d })
 }
 
-// MaxFailed sets the failure budget: the number of failed items that are skipped without an operator. The default is 0.
-func MaxFailed(n int) StartOption {
-	return func(s *startSettings) { s.MaxFailed = int64(n) }
+// Resumable sets how long a redrive or a skip can resume the execution after each failure, at least one second. The
+// execution then loses its results and waiting messages. The default is seven days.
+func Resumable(d time.Duration) StartOption {
+	return startFunc(func(s *settings) { s.Resumable = d })
 }
 
 // Retention sets how long the id, input and result are kept after the execution has ended, from one second to one year.
 // The default is 24 hours.
 func Retention(d time.Duration) StartOption {
-	return func(s *startSettings) { s.Retention = d }
+	return startFunc(func(s *settings) { s.Retention = d })
 }
 
 // Start starts an execution (one run of a pipeline) with any number of inputs, atomically, and returns without waiting for
@@ -61,16 +63,49 @@ func (a *App) Start(ctx context.Context, inputs []Input, opts ...StartOption) (*
 	return start[NoResult](ctx, a, inputs, nil, opts)
 }
 
+// StartTx is like Start, but inserts the start in a database transaction, without connecting to the mesh. The handle's
+// methods return NOT_FOUND until the relay has sent the start. See [client.StartTx].
+func (a *App) StartTx(ctx context.Context, tx Transaction, inputs []Input, opts ...StartOption) (*Execution[NoResult], error) {
+	return startTx[NoResult](ctx, tx, a, inputs, nil, opts)
+}
+
 // start starts an execution. final may be nil.
 func start[R any](ctx context.Context, a *App, inputs []Input, final *outgoing, opts []StartOption) (*Execution[R], error) {
-	s := startSettings{id: a.newExecutionID()}
-	for _, opt := range opts {
-		opt(&s)
+	s, err := a.planStart(inputs, final, opts)
+	if err == nil {
+		err = s.prepare(ctx, a)
 	}
-	if err := cmp.Or(a.catalog.err(), scope.CheckExecution(s.id)); err != nil {
+	if err != nil {
 		return nil, err
 	}
-	messages := make([]*outgoing, 0, len(inputs)+1)
+	err = s.send(ctx, a, func(c *client.Client) (client.ExecutionStatus, error) { return c.StartExecution(ctx, s.id, s.Start) })
+	return handleUnlessRefused[R](a, s.id, err)
+}
+
+// startTx inserts the start of an execution in a transaction. final may be nil.
+func startTx[R any](ctx context.Context, tx Transaction, a *App, inputs []Input, final *outgoing, opts []StartOption) (*Execution[R], error) {
+	s, err := a.planStart(inputs, final, opts)
+	if err == nil {
+		err = s.storeBlobs(ctx)
+	}
+	if err == nil {
+		err = client.StartTx(ctx, tx, s.id, s.Start)
+	}
+	if err != nil {
+		return nil, a.withSizeRemedy(err)
+	}
+	return &Execution[R]{ID: s.id, app: a}, nil
+}
+
+// planStart validates a start, without accessing the mesh or the blob store.
+func (a *App) planStart(inputs []Input, final *outgoing, opts []StartOption) (*settings, error) {
+	s := &settings{id: a.newExecutionID()}
+	for _, opt := range opts {
+		opt.apply(s)
+	}
+	if err := s.complete(a, final); err != nil {
+		return nil, err
+	}
 	used := 0 // omits the headers, so that a start that is repeated in another trace is equal
 	for _, in := range inputs {
 		if in.message == nil || in.message.target.app != a {
@@ -78,39 +113,14 @@ func start[R any](ctx context.Context, a *App, inputs []Input, final *outgoing, 
 		}
 		m := in.message.offload(blobref.MaxInlineAfter(used, clientwire.MaxInputBytes))
 		used += len(m.data)
-		messages = append(messages, m)
-		s.Input = append(s.Input, m.message(s.id))
+		s.messages, s.Input = append(s.messages, m), append(s.Input, m.message(s.id))
 	}
-	if final != nil {
-		messages = append(messages, final)
-		s.Final = new(final.message(s.id))
-	}
-	c, err := a.prepareStart(ctx, messages)
-	if err != nil {
-		return nil, err
-	}
-	_, err = c.StartExecution(ctx, s.id, s.Start)
-	return handleUnlessRefused[R](a, s.id, a.withSizeRemedy(err))
+	return s, nil
 }
 
 func (a *App) newExecutionID() string {
 	suffix := "-" + uuid.Must(uuid.NewV7()).String() // crypto/rand does not fail
 	return a.name[:min(len(a.name), scope.MaxToken-len(suffix))] + suffix
-}
-
-// prepareStart declares the stages of the messages and stores their blobs.
-func (a *App) prepareStart(ctx context.Context, messages []*outgoing) (*client.Client, error) {
-	p, err := a.openProducer(ctx)
-	if err != nil {
-		return nil, err
-	}
-	var blobs uploads
-	for _, m := range messages {
-		if err := cmp.Or(p.ensureStage(ctx, m.target), blobs.add(m.target, m.object, nil)); err != nil {
-			return nil, err
-		}
-	}
-	return p.client, blobs.flush(ctx)
 }
 
 // handleUnlessRefused returns the error of a start request, and the handle if the execution may have started.

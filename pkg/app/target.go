@@ -66,11 +66,12 @@ func (t *target) destination(execution string) client.Destination {
 
 // decodeArgs returns an error that rejects a malformed payload, and hands back any other that does not fit A.
 func decodeArgs[A any](t *target, data []byte) (A, error) {
-	if t.kind != kindJob && t.kind != kindStage {
+	_, isRunEnd := any((*A)(nil)).(*RunEnd) // a newer mesh may add fields to it
+	if isRunEnd || t.kind != kindJob && t.kind != kindStage {
 		return decodeShared[A](t, data)
 	}
 	if data = bytes.TrimSpace(data); len(data) == 0 || string(data) == "null" {
-		data = []byte("{}") // a schedule or completion message without data
+		data = []byte("{}") // a schedule or final stage without data
 	}
 	args, err := exactjson.Unmarshal[A](data)
 	if data[0] != '{' || errors.Is(err, exactjson.ErrMalformed) {

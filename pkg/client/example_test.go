@@ -294,7 +294,8 @@ func ExampleDelivery_Emit() {
 	if _, err := c.Publish(ctx, queue, []byte("two one")); err != nil {
 		log.Fatal(err)
 	}
-	if _, err := c.CloseExecution(ctx, execution, client.OnSuccess(queue, []byte("liftoff"))); err != nil {
+	ending := client.Ending{Final: &client.Message{To: queue, Data: []byte("liftoff")}}
+	if _, err := c.CloseExecutionWith(ctx, execution, ending); err != nil {
 		log.Fatal(err)
 	}
 	status, err := c.WaitExecution(ctx, execution)

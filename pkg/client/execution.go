@@ -45,63 +45,24 @@ func (c *Client) fetchStatus(ctx context.Context, execution string, q clientwire
 	})
 }
 
-// CloseOption adds a completion message to CloseExecution. Create one with OnSuccess or OnEnd.
-type CloseOption struct {
-	message Message
-	always  bool
-}
-
-// OnSuccess publishes a completion message once all other messages of the execution have succeeded. to is a Job,
-// or a Queue of the same execution, which then ends only after this message. The data and headers are limited to
-// 32 KiB. A delay, an expiry, a DedupID and a UniqueKey are UNSUPPORTED.
-func OnSuccess(to Destination, data []byte, opts ...PublishOption) CloseOption {
-	return CloseOption{message: newMessage(to, data, opts)}
-}
-
-// OnEnd is like OnSuccess, but also publishes the message if the execution fails and, for a Job, if it is
-// cancelled. The header protocol.HeaderExecutionOutcome holds the outcome.
-func OnEnd(to Destination, data []byte, opts ...PublishOption) CloseOption {
-	return CloseOption{message: newMessage(to, data, opts), always: true}
-}
-
-// completion validates o and returns its wire form.
-func (o *CloseOption) completion(ctx context.Context, execution string) (*clientwire.Completion, error) {
-	msg, err := o.message.encode(ctx)
-	if err != nil {
-		return nil, err
-	}
-	to := o.message.To
-	c := &clientwire.Completion{Route: to.routeIn(execution), Data: msg.Data, Headers: map[string]string{}, Always: o.always}
-	switch {
-	case o.message.JobReceipt != "":
-		return nil, protocol.Errorf(protocol.CodeUnsupported, "a completion message cannot have a JobReceipt; the execution was not closed: use a header")
-	case to.function != "":
-		c.Queue, c.Namespace, c.Function = strings.TrimPrefix(to.shardKey, scope.JobsPrefix), to.namespace, to.function
-		delete(msg.Header, protocol.HeaderFunction)
-	case c.Route == "":
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid destination of the completion message: use a client.Queue of execution %.200q, or a client.Job", execution)
-	}
-	for name, values := range msg.Header {
-		c.Headers[name] = values[0]
-	}
-	return c, nil
-}
-
 // CloseExecution declares that an execution has received all of its input, and returns without waiting for the
 // outcome (see WaitExecution). Publishes from outside its handlers then fail with EXECUTION_CLOSED, while
 // follow-ups, retries and redrives continue. Closing cannot be undone. An unknown execution is NOT_FOUND.
 //
-// CloseExecution accepts at most one option. It is idempotent, and retries during an outage as Publish does. It
-// returns CONFLICT if the execution was already closed without the given completion message.
-func (c *Client) CloseExecution(ctx context.Context, execution string, opts ...CloseOption) (status ExecutionStatus, err error) {
-	if len(opts) > 1 {
-		return status, protocol.Errorf(protocol.CodeInvalidArgs, "an execution has at most one completion message: pass one OnSuccess or one OnEnd")
-	}
+// CloseExecution is idempotent, and retries during an outage as Publish does.
+func (c *Client) CloseExecution(ctx context.Context, execution string) (ExecutionStatus, error) {
+	return c.CloseExecutionWith(ctx, execution, Ending{})
+}
+
+// CloseExecutionWith is like CloseExecution, and gives the execution a final stage, an OnEnd job or both. It returns
+// CONFLICT if the execution is not open and was not closed with an equal ending.
+//
+// An open execution keeps results only for the stages of applications. If another route has acknowledged a message,
+// Delivery.Results therefore returns an error in the final stage.
+func (c *Client) CloseExecutionWith(ctx context.Context, execution string, ending Ending) (status ExecutionStatus, err error) {
 	var q clientwire.ExecutionCloseRequest
-	if len(opts) == 1 {
-		if q.Completion, err = opts[0].completion(ctx, execution); err != nil {
-			return status, err
-		}
+	if q.Ending, err = ending.encode(ctx, execution); err != nil {
+		return status, err
 	}
 	return c.requestExecution(ctx, execution, statusRequest{action: "close", subject: clientwire.SubjectExecutionClose, body: q})
 }

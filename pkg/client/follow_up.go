@@ -93,7 +93,7 @@ func (m membership) isWithin(state joinState) bool {
 	return cmp.Or(m.heldBy, m.memberOf).isWithin(state)
 }
 
-// setHeaders adds the headers with the numbers of the joins to f.
+// setHeaders adds the headers with the numbers of the joins, and any awaited signal, to f.
 func (m membership) setHeaders(f *frame.FollowUp) {
 	const placeholder = "99999" // reserves space for the number, which is assigned when the buffer is sealed
 	if m != (membership{}) && f.Headers == nil {
@@ -104,6 +104,7 @@ func (m membership) setHeaders(f *frame.FollowUp) {
 	}
 	if m.heldBy != nil {
 		f.Headers[clientwire.HeaderAfter] = []string{cmp.Or(m.heldBy.number, placeholder)}
+		m.heldBy.signal.setHeaders(f.Headers)
 	}
 }
 

@@ -14,7 +14,8 @@ import (
 // one. Its methods are safe for concurrent use until the handler returns.
 type Join struct {
 	delivery *Delivery
-	outer    *Join // nil for a join in the delivery's own join
+	outer    *Join  // nil for a join in the delivery's own join
+	signal   Signal // zero unless EmitOn has created the join
 
 	// The delivery's followUpBuffer guards these fields.
 	state  joinState
@@ -69,7 +70,7 @@ func (j *Join) isWithin(state joinState) bool {
 func (m *Message) checkHoldable(route string) error {
 	isTimed := m.Delay != 0 || m.TTL != 0 || !m.DeliverAt.IsZero() || !m.ExpiresAt.IsZero()
 	if isTimed || m.DedupID != "" || m.UniqueKey != "" || m.onceKey != "" {
-		return protocol.Errorf(protocol.CodeUnsupported, "cannot emit to %q: the message of a join cannot have a delay, expiry, deduplication id, unique key or once key; remove the option", route)
+		return protocol.Errorf(protocol.CodeUnsupported, "cannot emit to %q: a held message cannot have a delay, expiry, deduplication id, unique key or once key; remove the option", route)
 	}
 	return nil
 }
@@ -77,7 +78,8 @@ func (m *Message) checkHoldable(route string) error {
 // StageResult is the output of one member of a join.
 type StageResult = protocol.StageResult
 
-// HasResults reports whether the message is that of a join or the final stage of a Start, even if its ResultCount is 0.
+// HasResults reports whether the message can read results, even if its ResultCount is 0. It is true for the message of
+// After or EmitOn, and for a final stage, with the exception that Client.CloseExecutionWith describes.
 func (d *Delivery) HasResults() bool { return d.Header(clientwire.HeaderResults) != "" }
 
 // ResultCount returns the number of values that Results yields.
@@ -99,7 +101,8 @@ func (d *Delivery) countHeader(name string) int {
 func (d *Delivery) Results(ctx context.Context) iter.Seq2[StageResult, error] {
 	return func(yield func(StageResult, error) bool) {
 		if !d.HasResults() {
-			yield(StageResult{}, Reject(protocol.Errorf(protocol.CodeInvalidArgs, "the message has no results: send it with After, or as the final stage of a run")))
+			yield(StageResult{}, Reject(protocol.Errorf(protocol.CodeInvalidArgs, "the message has no results: send it with After or EmitOn, or as a final stage; "+
+				"the final stage of a close has results only if all other routes are stages of applications")))
 			return
 		}
 		ctx, cancel := context.WithCancel(ctx)

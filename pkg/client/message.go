@@ -143,11 +143,6 @@ func Priority(n uint8) PublishOption {
 
 // checkHeaders validates Message.Headers.
 func checkHeaders(h nats.Header) error {
-	if h[protocol.HeaderCompletedExecution] != nil && h[protocol.HeaderExecutionOutcome] != nil { // the mesh removes a forwarded pair
-		h = maps.Clone(h)
-		delete(h, protocol.HeaderCompletedExecution)
-		delete(h, protocol.HeaderExecutionOutcome)
-	}
 	key := h[clientwire.HeaderOnceKey]
 	if key == nil {
 		return protocol.CheckHeaders(h)

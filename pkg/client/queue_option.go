@@ -147,6 +147,11 @@ func OnceField(name string) QueueOption { return option("once_field", name) }
 // refuse the option.
 func Backpressure(enabled bool) QueueOption { return option("backpressure", enabled) }
 
+// MaxFailed sets a route's failure budget: the number of its items that each execution may skip without an operator. The
+// execution skips them once it has all of its input and nothing else to run, provided that every failing route has had a
+// success and fits its budget. The default is 0. Named queues and observers refuse the option.
+func MaxFailed(n int) QueueOption { return option("max_failed", n) }
+
 // QueueConcurrency limits the queue's deliveries in flight across all workers, whereas Concurrency limits one worker.
 // A worker logs a warning if n is below its own limit. The default is 10 for a named queue, and otherwise no limit.
 func QueueConcurrency(n int) QueueOption { return option("queue_concurrency", n) }

@@ -1,8 +1,10 @@
 package client
 
 import (
+	"bytes"
 	"cmp"
 	"context"
+	"encoding/json"
 	"time"
 
 	"go.opentelemetry.io/otel/trace"
@@ -12,23 +14,24 @@ import (
 	"github.com/waybill-mq/waybill/pkg/x/frame"
 )
 
-// Start describes a run for StartExecution. The destination of each message must be a Queue of that execution.
+// Start describes a run for StartExecution and StartTx.
 type Start struct {
-	// Input holds the first messages. It may be empty, and is limited to 512 KiB, counting about 150 bytes of overhead each.
+	// Input holds the first messages, each to a Queue of the execution. It may be empty, and is limited to 512 KiB,
+	// counting about 150 bytes of overhead each.
 	Input []Message
-	// Final, if set, is delivered once all other messages have finished, and reads their results with Delivery.Results.
-	// It has the limits of OnSuccess.
-	Final *Message
+	// Final and OnEnd are optional, and are those of an Ending.
+	Final, OnEnd *Message
 	// Deadline is the time from the start after which a running execution is cancelled. The default is no limit.
 	Deadline time.Duration
-	// MaxFailed is the number of failed items that are skipped without an operator. The default is 0.
-	MaxFailed int64
+	// Resumable is how long a redrive or a skip can resume the execution after each failure, at least one second. The
+	// execution then loses its results and waiting messages. The default is seven days.
+	Resumable time.Duration
 	// Retention is how long the id, input and result are kept after the end, from one second to one year. The
 	// default is 24 hours.
 	Retention time.Duration
 }
 
-// StartExecution creates a closed execution with all of its input in one commit, and returns without waiting for the
+// StartExecution creates a running execution with all of its input in one commit, and returns without waiting for the
 // outcome (see WaitExecutionResult). It returns CONFLICT if the execution exists and was not started by an equal call.
 //
 // StartExecution is idempotent, and retries during an outage as Publish does. After TIMEOUT or UNAVAILABLE the execution
@@ -47,10 +50,16 @@ func (c *Client) StartExecution(ctx context.Context, execution string, start Sta
 }
 
 func (s *Start) encode(ctx context.Context, execution string) (*clientwire.ExecutionStartRequest, error) {
-	if s.Deadline < 0 || s.Retention < 0 || s.MaxFailed < 0 {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid deadline %v, retention %v or failure budget %d: none may be negative", s.Deadline, s.Retention, s.MaxFailed)
+	if s.Deadline < 0 || s.Retention < 0 || s.Resumable < 0 {
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid deadline %v, retention %v or resumable time %v: none may be negative", s.Deadline, s.Retention, s.Resumable)
 	}
-	q := &clientwire.ExecutionStartRequest{DeadlineMs: ceilMilliseconds(s.Deadline), RetentionMs: ceilMilliseconds(s.Retention), MaxFailed: s.MaxFailed}
+	ending, err := Ending{Final: s.Final, OnEnd: s.OnEnd}.encode(ctx, execution)
+	if err != nil {
+		return nil, err
+	}
+	q := &clientwire.ExecutionStartRequest{
+		Ending: ending, DeadlineMs: ceilMilliseconds(s.Deadline), RetentionMs: ceilMilliseconds(s.Retention), ResumableMs: ceilMilliseconds(s.Resumable),
+	}
 	size := 0
 	for i := range s.Input {
 		f, err := s.Input[i].encodeIn(ctx, execution)
@@ -63,13 +72,6 @@ func (s *Start) encode(ctx context.Context, execution string) (*clientwire.Execu
 		}
 		q.Input = append(q.Input, newStageMessage(f))
 	}
-	if s.Final != nil {
-		f, err := s.Final.encodeIn(ctx, execution)
-		if err != nil {
-			return nil, err
-		}
-		q.Final = new(newStageMessage(f))
-	}
 	return q, nil
 }
 
@@ -81,11 +83,23 @@ func ceilMilliseconds(d time.Duration) int64 {
 }
 
 func newStageMessage(f frame.FollowUp) protocol.StageMessage {
-	m := protocol.StageMessage{Route: f.Route, Data: f.Body, Headers: make(map[string]string, len(f.Headers))}
-	for name, values := range f.Headers {
-		m.Headers[name] = values[0]
+	return protocol.StageMessage{Route: f.Route, Data: f.Body, Headers: firstValues(f.Headers)}
+}
+
+func firstValues(headers map[string][]string) map[string]string {
+	first := make(map[string]string, len(headers))
+	for name, values := range headers {
+		first[name] = values[0]
 	}
-	return m
+	return first
+}
+
+// StartEncodedExecution is like StartExecution for a request that is already encoded as JSON, as in an outbox row.
+func (c *Client) StartEncodedExecution(ctx context.Context, execution string, request []byte) (ExecutionStatus, error) {
+	if !json.Valid(request) || bytes.TrimSpace(request)[0] != '{' {
+		return ExecutionStatus{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid start request; the execution was not started: send one JSON object")
+	}
+	return c.requestExecution(ctx, execution, statusRequest{action: "start", subject: clientwire.SubjectExecutionStart, body: json.RawMessage(request)})
 }
 
 // RerunExecution is like StartExecution, but starts execution with the stored input and settings of original. It returns

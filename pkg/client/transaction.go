@@ -18,6 +18,11 @@ import (
 const insertOutboxRow = `INSERT INTO waybill_outbox (destination, namespace, function, payload, message_group, dedup_id, headers)
 VALUES ($1, NULLIF($2, ''), NULLIF($3, ''), $4, NULLIF($5, ''), $6, $7::text::jsonb)`
 
+const insertStartRow = `INSERT INTO waybill_outbox (destination, payload) VALUES ($1, $2)`
+
+// OutboxStartPrefix and an execution id form the destination of an outbox row that starts the execution; see StartTx.
+const OutboxStartPrefix = "/start/"
+
 // PublishTx inserts a message into the PostgreSQL table waybill_outbox, in the caller's transaction.
 // `waybill relay` publishes it if the transaction commits. PublishTx needs no connection to the mesh.
 //
@@ -75,4 +80,27 @@ func PublishTx[R any](
 		return "", fmt.Errorf("failed to insert the message into waybill_outbox: %w", err)
 	}
 	return handle, nil
+}
+
+// StartTx is like PublishTx for the start of an execution, which `waybill relay` sends if the transaction commits. The
+// execution is NOT_FOUND until then, and its Deadline and the delays of its input count from that time.
+//
+// StartTx returns the errors that StartExecution detects without the mesh. Others, such as CONFLICT, are later stored in
+// the row.
+func StartTx[R any](ctx context.Context, exec func(context.Context, string, ...any) (R, error), execution string, start Start) error {
+	if err := scope.CheckExecution(execution); err != nil {
+		return err
+	}
+	q, err := start.encode(ctx, execution)
+	if err != nil {
+		return err
+	}
+	payload, err := json.Marshal(q)
+	if err != nil {
+		return protocol.AsError(err)
+	}
+	if _, err := exec(ctx, insertStartRow, OutboxStartPrefix+execution, payload); err != nil {
+		return fmt.Errorf("failed to insert the start into waybill_outbox: %w", err)
+	}
+	return nil
 }
