@@ -57,8 +57,8 @@ type command struct {
 	LivenessTimeout                           *milliseconds `json:"liveness_timeout_ms"`
 	DrainTimeout                              *milliseconds `json:"drain_timeout_ms"`
 	Timeout                                   milliseconds  `json:"timeout_ms"`
-	OnSuccess                                 *message      `json:"on_success"`
-	OnEnd                                     *message      `json:"on_end"`
+	Then                                      *message
+	OnEnd                                     *message `json:"on_end"`
 }
 
 type milliseconds int64
@@ -137,6 +137,7 @@ type commandOptions struct {
 	InitialDelay     *milliseconds          `json:"delay_ms"`
 	QueueConcurrency *int                   `json:"queue_concurrency"`
 	GroupConcurrency *int                   `json:"group_concurrency"`
+	MaxFailed        *int                   `json:"max_failed"`
 	PriorityField    *string                `json:"priority_field"`
 	Retention        *milliseconds          `json:"retention_ms"`
 }
@@ -173,6 +174,7 @@ func (o *commandOptions) forSubscription() (opts []client.WorkOption) {
 	opts = appendOption(opts, o.InitialDelay, inMilliseconds(client.InitialDelay))
 	opts = appendOption(opts, o.QueueConcurrency, client.QueueConcurrency)
 	opts = appendOption(opts, o.GroupConcurrency, client.GroupConcurrency)
+	opts = appendOption(opts, o.MaxFailed, client.MaxFailed)
 	opts = appendOption(opts, o.PriorityField, client.PriorityField)
 	opts = appendOption(opts, o.Type, func(t protocol.QueueType) client.WorkOption {
 		return client.Options(protocol.QueueOptions{Type: t})
@@ -394,14 +396,14 @@ func (r *commandRunner) requestExecution(ctx context.Context, c *command) (proto
 	case "cancel":
 		return r.client().CancelExecution(ctx, c.Execution)
 	}
-	var opts []client.CloseOption
-	if m := c.OnSuccess; m != nil {
-		opts = append(opts, client.OnSuccess(m.convert().To, []byte(m.Data), m.apply))
+	var ending client.Ending
+	if c.Then != nil {
+		ending.Final = new(c.Then.convert())
 	}
-	if m := c.OnEnd; m != nil {
-		opts = append(opts, client.OnEnd(m.convert().To, []byte(m.Data), m.apply))
+	if c.OnEnd != nil {
+		ending.OnEnd = new(c.OnEnd.convert())
 	}
-	return r.client().CloseExecution(ctx, c.Execution, opts...)
+	return r.client().CloseExecutionWith(ctx, c.Execution, ending)
 }
 
 func statusReply(status protocol.ExecutionStatus, err error) (event, error) {
@@ -445,6 +447,9 @@ func (r *commandRunner) obey(ctx context.Context, ref string, payload []byte, d 
 	var i instruction
 	if err := json.Unmarshal(payload, &i); err != nil {
 		return err
+	}
+	if end := new(client.RunEnd); json.Unmarshal(payload, end) == nil && end.Outcome != "" {
+		i.Name = fmt.Sprintf("%s/%s/%d", end.ID, end.Outcome, end.Sequence)
 	}
 	e := event{Event: "start", Ref: ref, Name: i.Name}
 	if sc := trace.SpanContextFromContext(ctx); sc.IsValid() {
