@@ -1,6 +1,10 @@
 package wire
 
-import "time"
+import (
+	"time"
+
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+)
 
 // Headers of the messages that a cron schedule publishes. They are not reserved, so any publisher can
 // set them.
@@ -15,12 +19,24 @@ const (
 const (
 	// MaxSchedules is the maximum number of schedules in a mesh.
 	MaxSchedules = 500
-	// MaxScheduleBytes limits the combined size of a schedule's payload and headers.
+	// MaxScheduleBytes limits the combined size of a schedule's payloads and headers.
 	MaxScheduleBytes = 16 << 10
 )
 
+// RunSettings are the fields of clientwire.ExecutionStartRequest that a schedule sets for each of its executions.
+type RunSettings struct {
+	clientwire.Ending
+
+	DeadlineMs  int64 `json:"deadline_ms,omitempty"`
+	ResumableMs int64 `json:"resumable_ms,omitempty"`
+	RetentionMs int64 `json:"retention_ms,omitempty"`
+}
+
 // ScheduleSpec defines a cron schedule, which publishes one message at each tick of its expression.
 type ScheduleSpec struct {
+	// RunSettings apply only with Start.
+	RunSettings
+
 	// Name identifies the schedule and matches [A-Za-z0-9_-]{1,64}.
 	Name string `json:"name"`
 	// Cron has five fields, or six of which the first is the second. It may also be @hourly, @daily,
@@ -32,11 +48,8 @@ type ScheduleSpec struct {
 	// a named queue. Replies have its full name.
 	Queue string `json:"queue,omitempty"`
 	Topic string `json:"topic,omitempty"`
-	// Start is a route. Each tick publishes to it in a new execution, such as <Name>-20270328T010000Z, and then
-	// closes that execution.
+	// Start is a route. Each tick starts a new execution, such as <Name>-20270328T010000Z, with one message for it.
 	Start string `json:"start,omitempty"`
-	// OnSuccess, with Start, is the route that receives an empty completion message.
-	OnSuccess string `json:"on_success,omitempty"`
 	// Function is required for a named queue, and Namespace then defaults to DefaultNamespace.
 	Function  string `json:"function,omitempty"`
 	Namespace string `json:"namespace,omitempty"`
@@ -57,7 +70,7 @@ type Schedule struct {
 	UpdatedAt time.Time `json:"updated_at"`
 	// NextRun is the next tick to publish. It is in the past while that tick is being retried.
 	NextRun time.Time `json:"next_run,omitzero"`
-	// LastRun is the last tick that was published, as the message LastMessageID.
+	// LastRun is the last tick that was published, as the message LastMessageID. With Start, there is no id.
 	LastRun       time.Time `json:"last_run,omitzero"`
 	LastMessageID string    `json:"last_message_id,omitempty"`
 	// Skipped counts the ticks that SkipIfPending has skipped. The last one was LastSkipped.

@@ -64,6 +64,9 @@ func (d QueueDefinition) Validate() error {
 	if d.Backpressure.IsSet {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "backpressure does not apply to a named queue, because its jobs belong to no execution: omit it")
 	}
+	if d.MaxFailed.IsSet {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "max_failed does not apply to a named queue, because its jobs belong to no execution: omit it")
+	}
 	if d.OnceField != "" {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "once_field does not apply to a named queue, because its jobs belong to no execution: enqueue with a unique key or a deduplication id instead")
 	}

@@ -45,6 +45,9 @@ func handleAndRecord[Q, R any](ctx context.Context, s *Service, action string, m
 	if skip, ok := op.Request.(clientwire.ExecutionSkipRequest); ok {
 		op.Request = auditlog.Skip{Execution: strings.TrimPrefix(m.Subject, clientwire.SubjectExecutionSkip), All: skip.All, Messages: strings.Join(skip.MessageIDs, ",")}
 	}
+	if signal, ok := op.Request.(clientwire.ExecutionSignalRequest); ok {
+		op.Request = auditlog.Signal{Execution: strings.TrimPrefix(m.Subject, clientwire.SubjectExecutionSignal), Name: signal.Name}
+	}
 	if actor, ok := actorField(&q); ok {
 		op.SelfReported = actor.String()
 	}

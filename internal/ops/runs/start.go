@@ -17,19 +17,40 @@ import (
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
+// Ending holds the final stage and the on_end job, which a start and a close both accept.
+type Ending struct {
+	Final *emit.Message    `json:"final,omitempty" doc:"The final stage, at most 32 KiB. It runs after all other messages and reads their results. Its output is the execution's result."`
+	OnEnd *protocol.EndJob `json:"on_end,omitempty" doc:"A job that is stored each time the execution succeeds, fails or is cancelled. Its payload has id, outcome, reason, cause and sequence."`
+}
+
+// Encode returns the wire form of e, in the trace of ctx. It returns INVALID_ARGS if the final stage has several payloads.
+func (e *Ending) Encode(ctx context.Context) (encoded clientwire.Ending, _ error) {
+	if e.OnEnd != nil {
+		encoded.OnEnd = new(*e.OnEnd)
+		encoded.OnEnd.Headers = emit.WithTrace(ctx, e.OnEnd.Headers)
+	}
+	if e.Final == nil {
+		return encoded, nil
+	}
+	final, err := e.Final.Encode(ctx)
+	encoded.Final = &final
+	return encoded, err
+}
+
 // Plan holds the input and the settings of a new execution.
 type Plan struct {
+	Ending
+
 	Input       []emit.Message `json:"input" nullable:"false" doc:"The first messages, at most 512 KiB in total. Send [] to start without input."`
-	Final       *emit.Message  `json:"final,omitempty" doc:"The final stage, at most 32 KiB. It runs after all other messages, and its output is the execution's result."`
 	DeadlineMs  int64          `json:"deadline_ms,omitempty" minimum:"1" doc:"Cancels the execution if it is still running after this many milliseconds, at most one year. The default is no limit."`
-	MaxFailed   int64          `json:"max_failed,omitempty" minimum:"0" doc:"The number of failed items that are skipped without an operator. The default is 0."`
+	ResumableMs int64          `json:"resumable_ms,omitempty" minimum:"1" doc:"How long a redrive or a skip can resume the execution after a failure, in milliseconds, from one second to one year. The default is seven days."`
 	RetentionMs int64          `json:"retention_ms,omitempty" minimum:"1" doc:"How long the id, input and result are kept after the end, in milliseconds, from one second to one year. The default is 24 hours."`
 }
 
 // Request returns the start request for p. Its messages continue the trace of ctx. It returns INVALID_ARGS if Input is
 // nil instead of empty, or if a message has several payloads. The router validates the rest.
-func (p *Plan) Request(ctx context.Context) (clientwire.ExecutionStartRequest, error) {
-	q := clientwire.ExecutionStartRequest{DeadlineMs: p.DeadlineMs, MaxFailed: p.MaxFailed, RetentionMs: p.RetentionMs}
+func (p *Plan) Request(ctx context.Context) (q clientwire.ExecutionStartRequest, err error) {
+	q = clientwire.ExecutionStartRequest{DeadlineMs: p.DeadlineMs, ResumableMs: p.ResumableMs, RetentionMs: p.RetentionMs}
 	if p.Input == nil {
 		return q, protocol.Errorf(protocol.CodeInvalidArgs, "input is missing, and nothing was started: list the first messages, or send [] for none")
 	}
@@ -40,11 +61,7 @@ func (p *Plan) Request(ctx context.Context) (clientwire.ExecutionStartRequest, e
 		}
 		q.Input = append(q.Input, m)
 	}
-	if p.Final == nil {
-		return q, nil
-	}
-	final, err := p.Final.Encode(ctx)
-	q.Final = &final
+	q.Ending, err = p.Encode(ctx)
 	return q, err
 }
 

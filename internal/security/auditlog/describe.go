@@ -1,6 +1,7 @@
 package auditlog
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"reflect"
@@ -28,6 +29,12 @@ type Skip struct {
 	Messages  string `audit:"message"`
 }
 
+// Signal is the Operation.Request of a signal. It omits the value, which is application data.
+type Signal struct {
+	Execution string `audit:"execution"`
+	Name      string `audit:"signal"`
+}
+
 // targetOf describes what a request selects. It records only tagged or listed fields, because other
 // fields hold secrets: configuration values, webhook URLs, signing secrets and token hashes.
 func targetOf(request any) string {
@@ -43,8 +50,7 @@ func targetOf(request any) string {
 	case wire.WebhookSetRequest:
 		return pairs("webhook", q.Name, "execution", q.Execution, "route", q.Route, "topic", q.Topic, "replace", q.Replace)
 	case wire.ScheduleAddRequest:
-		return pairs("schedule", q.Name, "queue", q.Queue, "topic", q.Topic, "function", q.Function, "namespace", q.Namespace,
-			"start", q.Start, "on_success", q.OnSuccess, "cron", q.Cron, "time_zone", q.TimeZone, "skip_if_pending", q.SkipIfPending, "replace", q.Replace)
+		return describeSchedule(&q)
 	case wire.ConfigEdit:
 		return pairs("config", "mesh", "restore", q.Restore, "replace", q.Replace, "purge", q.Purge, "abandon", strings.Join(q.Abandon, ","))
 	case wire.BackupRequest:
@@ -73,6 +79,14 @@ func describeTaskStart(q *wire.TaskStartRequest) string {
 	return pairs("queue", s.Queue, "topic", s.Topic, "execution", s.Execution, "all", q.All, "cause", s.Cause, "task", s.Task,
 		"since", s.Since, "until", s.Until, "search", s.Search != "", "filter", len(s.Filter) > 0,
 		"limit", q.Limit, "rate", q.Rate, "max_failed_percent", q.MaxFailedPercent, "error", s.Error, "message", strings.Join(s.MessageIDs, ","))
+}
+
+// describeSchedule omits payloads and headers.
+func describeSchedule(q *wire.ScheduleAddRequest) string {
+	final, onEnd := cmp.Or(q.Final, &protocol.StageMessage{}), cmp.Or(q.OnEnd, &protocol.EndJob{})
+	return pairs("schedule", q.Name, "queue", q.Queue, "topic", q.Topic, "function", q.Function, "namespace", q.Namespace,
+		"start", q.Start, "final", final.Route, "on_end", onEnd.Function, "on_end_queue", onEnd.Queue,
+		"cron", q.Cron, "time_zone", q.TimeZone, "skip_if_pending", q.SkipIfPending, "replace", q.Replace)
 }
 
 // describeLimits returns a sorted list such as "queues:5,workers:10".

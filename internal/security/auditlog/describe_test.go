@@ -55,7 +55,10 @@ var samples = map[string]struct {
 	wire.OpTaskCancel.Subject:     {wire.TaskRequest{ID: "t"}, wire.Task{}, "task=t", "total=0"},
 	wire.OpObserverRemove.Subject: {wire.ObserverRemoveRequest{Queue: "t::@g"}, wire.ObserverRemoveReply{DeadLetters: 1}, "queue=t::@g", "dead_letters=1"},
 	clientwire.SubjectExecutionSkip + "*": {
-		Skip{Execution: "e", All: true}, protocol.ExecutionStatus{State: protocol.ExecutionRunning}, "execution=e all=true", "state=closed",
+		Skip{Execution: "e", All: true}, protocol.ExecutionStatus{State: protocol.ExecutionRunning}, "execution=e all=true", "state=running",
+	},
+	clientwire.SubjectExecutionSignal + "*": {
+		Signal{Execution: "e", Name: "go"}, protocol.ExecutionStatus{State: protocol.ExecutionRunning}, "execution=e signal=go", "state=running",
 	},
 	clientwire.SubjectExecutionCancel + "*": {
 		wire.ExecutionRequest{Execution: "e"}, protocol.ExecutionStatus{State: protocol.ExecutionCancelled}, "execution=e", "state=cancelled",

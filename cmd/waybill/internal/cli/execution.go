@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 
 	"github.com/nats-io/nats.go"
 
@@ -21,6 +22,7 @@ type executionCmd struct {
 	Result executionResultCmd `cmd:"" help:"Wait for a pipeline run and print its result."`
 	Input  executionInputCmd  `cmd:"" help:"Print the input with which a pipeline run was started."`
 	Skip   executionSkipCmd   `cmd:"" help:"Let a pipeline run continue without failed items."`
+	Signal executionSignalCmd `cmd:"" help:"Send a signal, such as an approval, to a pipeline run."`
 	Rerun  executionRerunCmd  `cmd:"" help:"Start a new pipeline run from the input of another."`
 	Close  executionCloseCmd  `cmd:"" help:"End the input of a pipeline run, so that it can finish."`
 	Cancel executionCancelCmd `cmd:"" help:"Stop a pipeline run and discard its messages."`
@@ -53,7 +55,7 @@ func requestExecution[Q, R any](a *app, send func(context.Context, *nats.Conn, s
 }
 
 type executionLsCmd struct {
-	State protocol.ExecutionState `help:"List only the executions in this state: open, closed, succeeded, failed or cancelled." placeholder:"STATE"`
+	State protocol.ExecutionState `help:"List only the executions in this state: open, running, succeeded, failed or cancelled." placeholder:"STATE"`
 
 	watchFlags
 }
@@ -74,11 +76,12 @@ func (c *executionLsCmd) list(a *app) error {
 		empty = "no " + string(c.State) + " executions"
 	}
 	return a.show(all, func() {
-		g := newGrid("EXECUTION", "STATE", "DONE", "READY", "IN FLIGHT", "DELAYED", "DEAD", "STARTED")
+		g := newGrid("EXECUTION", "STATE", "DONE", "READY", "IN FLIGHT", "DELAYED", "DEAD", "STARTED", "MEMORY", "STORAGE", "USER")
 		for i := range all {
 			e := &all[i]
 			ready, delayed, dead := executionCounts(e, &e.ExecutionCounts)
-			g.row(e.Execution, describeExecutionState(e), describeDone(&e.ExecutionCounts), ready, e.InFlight, delayed, dead, ago(e.StartedAt))
+			g.row(e.Execution, describeExecutionState(e), describeDone(&e.ExecutionCounts), ready, e.InFlight, delayed, dead, ago(e.StartedAt),
+				byteSize(e.MemoryBytes), byteSize(e.StorageBytes), cmp.Or(e.User, "-"))
 		}
 		a.printGrid(g, empty)
 		printPartialReasons(a, all, func(e *protocol.ExecutionStatus) string { return e.PartialReason })
@@ -87,27 +90,22 @@ func (c *executionLsCmd) list(a *app) error {
 
 type executionCloseCmd struct {
 	executionArg
+	endingFlags
 
-	Then      string   `help:"Publish a completion message to this route of the execution when all other messages have succeeded. With --function, it names a job queue instead." placeholder:"ROUTE"`
-	Function  string   `help:"Make the completion message a job for this function." placeholder:"FUNCTION"`
-	Namespace string   `help:"Namespace of --function. Default: default." placeholder:"NAMESPACE"`
-	Payload   string   `help:"Payload of the completion message, at most 32 KiB. For a job it must be JSON. Default: empty, or null for a job." placeholder:"PAYLOAD"`
-	Header    []string `short:"H" sep:"none" help:"Add a header to the completion message. May be repeated." placeholder:"NAME=VALUE"`
-	Always    bool     `help:"Also publish the completion message if the execution fails or, for a job, is cancelled."`
-	Force     bool     `help:"If the execution has never had a message, start it without input. That excludes --function."`
+	Force bool `help:"If the execution has never had a message, start it without input."`
 }
 
 func (c *executionCloseCmd) Run(a *app) error {
-	q, err := c.request()
+	ending, err := c.ending(a.ctx)
 	if err != nil {
 		return err
 	}
 	if err := c.checkKnown(a, c.Force); err != nil {
 		return err
 	}
-	s, err := requestExecution(a, admin.CloseExecution, c.Execution, q)
-	if c.Force && protocol.CodeOf(err) == protocol.CodeNotFound && c.Function == "" {
-		s, err = c.startEmpty(a, q.Completion)
+	s, err := requestExecution(a, admin.CloseExecution, c.Execution, clientwire.ExecutionCloseRequest{Ending: ending})
+	if c.Force && protocol.CodeOf(err) == protocol.CodeNotFound {
+		s, err = requestExecution(a, admin.StartExecution, c.Execution, clientwire.ExecutionStartRequest{Ending: ending})
 	}
 	if err != nil {
 		return err
@@ -120,34 +118,26 @@ func (c *executionCloseCmd) Run(a *app) error {
 	})
 }
 
-// startEmpty starts the execution without input. The completion message, if any, becomes its final stage.
-func (c *executionCloseCmd) startEmpty(a *app, completion *clientwire.Completion) (protocol.ExecutionStatus, error) {
-	var q clientwire.ExecutionStartRequest
-	if completion != nil {
-		q.Final = &protocol.StageMessage{Route: completion.Route, Data: completion.Data, Headers: completion.Headers}
-	}
-	return requestExecution(a, admin.StartExecution, c.Execution, q)
+type executionSignalCmd struct {
+	executionArg
+
+	Name  string `arg:"" help:"Name of the signal, as execution show lists it."`
+	Value string `arg:"" optional:"" name:"json" default:"true" help:"Value of the signal as JSON, except null, at most 16 KiB; - reads it from stdin. Default true."`
 }
 
-func (c *executionCloseCmd) request() (q clientwire.ExecutionCloseRequest, _ error) {
-	headers, err := parseHeaders(c.Header)
+func (c *executionSignalCmd) Run(a *app) error {
+	value, err := payload(a, c.Value)
 	if err != nil {
-		return q, err
+		return err
 	}
-	if c.Then == "" {
-		if c.Function+c.Namespace+c.Payload != "" || len(headers) > 0 || c.Always {
-			err = protocol.Errorf(protocol.CodeInvalidArgs, "the completion message has no destination; the execution was not closed: add --then")
-		}
-		return q, err
+	if !json.Valid(value) {
+		return protocol.Errorf(protocol.CodeInvalidArgs, `the value %.64q is not valid JSON, and no signal was sent: quote a string, as in '"yes"'`, value)
 	}
-	q.Completion = &clientwire.Completion{Function: c.Function, Namespace: c.Namespace, Data: []byte(c.Payload), Headers: headers, Always: c.Always}
-	if c.Function == "" {
-		q.Completion.Route, err = scope.Route(c.Execution, c.Then)
-		return q, err
+	s, err := requestExecution(a, admin.SendSignal, c.Execution, clientwire.ExecutionSignalRequest{Name: c.Name, Value: value, Actor: actorName()})
+	if err != nil {
+		return err
 	}
-	q.Completion.Data = []byte(cmp.Or(c.Payload, "null"))
-	q.Completion.Queue, err = parseNamedQueue(c.Then)
-	return q, err
+	return a.show(s, func() { a.printf("%s has received the signal %s", s.Execution, c.Name) })
 }
 
 type executionCancelCmd struct {

@@ -25,18 +25,18 @@ func (c *executionShowCmd) print(a *app) error {
 	return a.show(s, func() {
 		printExecutionFields(a, &s)
 		writeRoutes(a.stdout, &s)
-		for _, g := range []*grid{durationsGrid(s.Routes), joinsGrid(s.Joins), failuresGrid(s.Failures)} {
+		for _, g := range []*grid{durationsGrid(s.Routes), budgetsGrid(s.Routes), signalsGrid(s.Signals), joinsGrid(s.Joins), failuresGrid(s.Failures)} {
 			if g.t.Length() > 0 {
 				a.printf("")
 				g.write(a.stdout)
 			}
 		}
-		if max(len(s.Joins), len(s.Failures)) == protocol.MaxStatusItems {
+		if max(len(s.Signals), len(s.Joins), len(s.Failures)) == protocol.MaxStatusItems {
 			var remedy string
 			if s.Dead > 0 {
 				remedy = "; list all dead letters with " + a.command("dlq ls --execution "+s.Execution)
 			}
-			a.hintf("at most %d joins and %[1]d failed items are shown%s", protocol.MaxStatusItems, remedy)
+			a.hintf("at most %d signals, %[1]d joins and %[1]d failed items are shown%s", protocol.MaxStatusItems, remedy)
 		}
 	})
 }
@@ -46,19 +46,22 @@ func printExecutionFields(a *app, s *protocol.ExecutionStatus) {
 	a.printField("state", describeExecutionState(s))
 	a.printField("reason", string(s.Reason))
 	a.printField("cause", abbreviate(s.Cause, 1000))
+	a.printField("waits for", describeWaits(s.WaitsFor))
+	a.printField("user", s.User)
 	a.printField("rerun of", s.RerunOf)
 	a.printTime("started", s.StartedAt)
 	a.printTime("closed", s.ClosedAt)
 	a.printTime("ended", s.EndedAt)
 	a.printTime("deadline", s.Deadline)
+	a.printTime("resumable until", s.ResumableUntil)
 	a.printTime("kept until", s.KeptUntil)
 	a.printField("trace", s.TraceID)
 	a.printField("messages", fmt.Sprintf("%v published, %v acknowledged, %v discarded", count(s.Published), count(s.Acknowledged), count(s.Discarded)))
-	if s.Failed+s.Skipped+s.MaxFailed > 0 {
-		a.printField("failed items", fmt.Sprintf("%v to %s, %v skipped, budget %v", count(s.Failed), failureRemedy(s), count(s.Skipped), count(s.MaxFailed)))
+	if s.Failed+s.Skipped > 0 {
+		a.printField("failed items", fmt.Sprintf("%v to %s, %v skipped", count(s.Failed), failureRemedy(s), count(s.Skipped)))
 	}
-	if s.CompletionPending {
-		a.printField("completion", "not published yet")
+	if s.MemoryBytes+s.StorageBytes > 0 {
+		a.printField("holds", byteSize(s.MemoryBytes)+" of memory, "+byteSize(s.StorageBytes)+" of storage")
 	}
 	if cannotSucceed(s) {
 		a.printField("cannot succeed", abandonedReason)
@@ -74,6 +77,28 @@ func durationsGrid(routes []protocol.RouteStatus) *grid {
 		if !r.LastFinishedAt.IsZero() {
 			g.row(r.Route, formatDuration(r.LastFinishedAt.Sub(r.FirstStartedAt).Round(time.Millisecond)), milliseconds(r.HandlerMs))
 		}
+	}
+	return g
+}
+
+func budgetsGrid(routes []protocol.RouteStatus) *grid {
+	g := newGrid("ROUTE", "FAILED", "SKIPPED", "MAX FAILED")
+	for i := range routes {
+		if r := &routes[i]; r.MaxFailed > 0 {
+			g.row(r.Route, r.Failed, r.Skipped, r.MaxFailed)
+		}
+	}
+	return g
+}
+
+func signalsGrid(signals []protocol.AwaitedSignal) *grid {
+	g := newGrid("AWAITED SIGNAL", "ROUTE", "TIMEOUT")
+	for _, s := range signals {
+		timeout := "-"
+		if !s.Deadline.IsZero() {
+			timeout = s.Deadline.Local().Format(time.DateTime)
+		}
+		g.row(s.Name, s.Route, timeout)
 	}
 	return g
 }

@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"encoding/json"
 	"slices"
-	"time"
 
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/ops/emit"
@@ -47,48 +46,29 @@ type executionStartCmd struct {
 	Route    string   `arg:"" optional:"" help:"Route of the first stage."`
 	Payloads []string `arg:"" optional:"" name:"payload" sep:"none" help:"Payload of each input message; - reads one from stdin."`
 
-	Input       string         `help:"Read the input from a file with lines such as {\"route\":\"parse\",\"data\":{\"n\":1}}; - reads stdin. A line can have text or data_base64 instead of data, and headers." placeholder:"FILE"`
-	NoInput     bool           `help:"Start the execution without input messages."`
-	Then        string         `help:"Route of the final stage, which runs after all other messages and returns the result." placeholder:"ROUTE"`
-	ThenPayload string         `help:"Payload of the final stage, at most 32 KiB. Default empty." placeholder:"PAYLOAD"`
-	Deadline    *time.Duration `help:"Cancel the execution if it is still running after this duration, such as 1h; at most one year. Default: no limit." placeholder:"TIME"`
-	MaxFailed   int64          `help:"Number of failed items to skip without an operator. Default 0." placeholder:"N"`
-	Retention   *time.Duration `help:"Keep the id, input and result for this duration after the end, from 1s to one year. The id stays in use for at least 130s. Default 24h." placeholder:"TIME"`
+	Input   string `help:"Read the input from a file with lines such as {\"route\":\"parse\",\"data\":{\"n\":1}}; - reads stdin. A line can have text or data_base64 instead of data, and headers." placeholder:"FILE"`
+	NoInput bool   `help:"Start the execution without input messages."`
+	runFlags
 	startFlags
 }
 
-func (c *executionStartCmd) Run(a *app) (err error) {
-	plan := runs.Plan{MaxFailed: c.MaxFailed}
-	if c.Then != "" {
-		plan.Final = &emit.Message{Route: c.Then, Text: &c.ThenPayload}
-	} else if c.ThenPayload != "" {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "--then-payload has no final stage, and nothing was started: add --then")
-	}
-	if plan.DeadlineMs, err = optionalMilliseconds("--deadline", c.Deadline); err != nil {
-		return err
-	}
-	if plan.RetentionMs, err = optionalMilliseconds("--retention", c.Retention); err != nil {
-		return err
-	}
-	if plan.Input, err = c.input(a); err != nil {
-		return err
-	}
-	q, err := plan.Request(a.ctx)
+func (c *executionStartCmd) Run(a *app) error {
+	q, err := c.request(a.ctx)
 	if err != nil {
 		return err
 	}
+	input, err := c.input(a)
+	if err != nil {
+		return err
+	}
+	for i := range input {
+		m, err := input[i].Encode(a.ctx)
+		if err != nil {
+			return err
+		}
+		q.Input = append(q.Input, m)
+	}
 	return c.start(a, q)
-}
-
-// optionalMilliseconds returns 0, which selects the default, only if the flag is omitted.
-func optionalMilliseconds(flag string, d *time.Duration) (int64, error) {
-	if d == nil {
-		return 0, nil
-	}
-	if *d < time.Millisecond {
-		return 0, protocol.Errorf(protocol.CodeInvalidArgs, "invalid %s %v: must be at least 1ms; omit the flag for the default", flag, *d)
-	}
-	return d.Milliseconds(), nil
 }
 
 // input returns no messages only with --no-input, so that an empty file or variable cannot make an execution succeed.

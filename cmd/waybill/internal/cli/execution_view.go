@@ -44,6 +44,8 @@ func describeExecution(s *protocol.ExecutionStatus) string {
 		return s.Execution + " is open and idle, and cannot succeed: " + abandonedReason
 	case s.Finished:
 		return s.Execution + " is open and idle with " + describeFailures(s)
+	case len(s.Signals) > 0:
+		return s.Execution + " is " + describeExecutionState(s) + " and waits for the signal " + s.Signals[0].Name
 	default:
 		return s.Execution + " is " + describeExecutionState(s) + " with " + plural(s.Pending(), "pending message", "pending messages")
 	}
@@ -78,6 +80,15 @@ func describeExecutionState(s *protocol.ExecutionStatus) string {
 		return string(s.State)
 	}
 	return string(s.State) + " (" + strings.Join(notes, ", ") + ")"
+}
+
+// describeWaits returns a list such as "worker, signal".
+func describeWaits(reasons []protocol.WaitReason) string {
+	names := make([]string, len(reasons))
+	for i, reason := range reasons {
+		names[i] = string(reason)
+	}
+	return strings.Join(names, ", ")
 }
 
 // describeDone returns the acknowledged and the published messages as a fraction.

@@ -129,15 +129,16 @@ var examples = map[string]string{
 	"task resume": "waybill task resume k7c2mq4xne\nwaybill task resume k7c2mq4xne --rate 500 --max-failed 100",
 	"task cancel": "waybill task cancel k7c2mq4xne",
 
-	"execution start":  "waybill execution start parse a.txt b.txt --then report --result\nwaybill execution start rag.fetch '{\"url\": \"https://example.com/\"}' --then rag.report --deadline 1h --max-failed 10\nwaybill execution start --input files.jsonl --id nightly-0412",
+	"execution start":  "waybill execution start parse a.txt b.txt --then report --result\nwaybill execution start rag.fetch '{\"url\": \"https://example.com/\"}' --then rag.report --deadline 1h\nwaybill execution start --input files.jsonl --id nightly-0412",
 	"execution result": "waybill execution result run-1 --max-wait 10m",
 	"execution input":  "waybill execution input run-1 > input.jsonl",
 	"execution skip":   "waybill execution skip run-1 01a22903-c22f-72ef-812a-e20f3ee053c3\nwaybill execution skip run-1 --all",
+	"execution signal": "waybill execution signal run-1 approval\nwaybill execution signal run-1 review '{\"approved\": false}'",
 	"execution rerun":  "waybill execution rerun run-1 --id run-2 --result",
 	"execution ls":     "waybill execution ls --watch\nwaybill execution ls --state failed",
 	"execution show":   "waybill execution show run-1",
 	"execution wait":   "waybill execution wait run-1 --max-wait 10m",
-	"execution close":  "waybill execution close run-1\nwaybill execution close run-1 --then report\nwaybill execution close run-1 --then default --function runs::notify --always",
+	"execution close":  "waybill execution close run-1\nwaybill execution close run-1 --then report\nwaybill execution close run-1 --on-end runs::notify --on-end-queue default",
 	"execution cancel": "waybill execution cancel run-1",
 
 	"queue pause":             "waybill queue pause run-1/parse\nwaybill queue pause --execution run-1",

@@ -29,6 +29,7 @@ type optionFlags struct {
 	GroupRateLimit    string             `json:"group_rate_limit,omitempty" placeholder:"N/TIME" help:"Like --rate-limit, for each message group."`
 	RouteRateLimit    string             `json:"route_rate_limit,omitempty" placeholder:"N/TIME" help:"Like --rate-limit, for all executions of a route together instead of each one. This is the rate limit that an application's stage declares. Only for a route in all executions."`
 	Backpressure      *bool              `json:"backpressure,omitempty" negatable:"" help:"Pause deliveries while a route that this route feeds has a large backlog in the same execution. Only for routes. Default: on for the stages of an application."`
+	MaxFailed         *int64             `json:"max_failed,omitempty" placeholder:"N" help:"Failure budget: the number of this route's failed items that each execution may skip, once it has nothing else to run. Only for routes. Default 0."`
 	Delay             *config.DurationMs `json:"delay_ms,omitempty" placeholder:"TIME" help:"Delay the first delivery of each message by this long after its publish. Default 0s."`
 	Timeout           *config.DurationMs `json:"timeout_ms,omitempty" placeholder:"TIME" help:"Timeout of one attempt. A worker's or webhook's value applies only to its own deliveries. Default 30s for observers and webhooks, and otherwise 30m."`
 	MaxRetries        *int               `json:"max_retries,omitempty" placeholder:"N" help:"Failed attempts before a message is dead-lettered. Default 3, or the broker's configured default."`

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"cmp"
+	"context"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/ops/admin"
@@ -21,8 +22,7 @@ type scheduleAddCmd struct {
 	Payload   string   `arg:"" optional:"" help:"Message payload; - reads it from stdin. Default empty, or null for a job."`
 	Queue     string   `help:"Publish to this queue: EXECUTION/ROUTE, or a named queue with --function." placeholder:"QUEUE" xor:"destination"`
 	Topic     string   `help:"Publish to this topic." placeholder:"TOPIC" xor:"destination"`
-	Start     string   `help:"Start a new execution NAME-TIME at each tick: publish to this route of it, then close it." placeholder:"ROUTE" xor:"destination"`
-	OnSuccess string   `help:"With --start: publish an empty message to this route when all other messages of the execution have succeeded." placeholder:"ROUTE"`
+	Start     string   `help:"Start a new execution NAME-TIME at each tick, with the payload as input for this route." placeholder:"ROUTE" xor:"destination"`
 	Function  string   `help:"With a named queue: id of the function that runs the jobs." placeholder:"FUNCTION"`
 	Namespace string   `help:"With --function: namespace of the function. Default: the namespace named default." placeholder:"NAMESPACE"`
 	TimeZone  string   `help:"IANA time zone of the expression, such as Europe/Berlin. Default UTC." placeholder:"ZONE"`
@@ -30,6 +30,8 @@ type scheduleAddCmd struct {
 	Replace   bool     `help:"Replace an existing schedule of this name that has a different definition."`
 
 	SkipIfPending bool `help:"Skip a tick while the previous message is ready, delayed or running, or the previous execution has not ended. Needs --start, or a queue on the builtin broker."`
+
+	runFlags
 }
 
 func (c *scheduleAddCmd) Run(a *app) error {
@@ -41,9 +43,14 @@ func (c *scheduleAddCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
+	run, err := c.request(context.Background()) // the ticks do not continue the trace of this command
+	if err != nil {
+		return err
+	}
 	reply, err := call(a, wire.OpScheduleAdd, wire.ScheduleAddRequest{Replace: c.Replace, Actor: actorName(), ScheduleSpec: wire.ScheduleSpec{
 		Name: c.Name, Cron: c.Cron, TimeZone: c.TimeZone, Queue: c.Queue, Topic: c.Topic, Function: c.Function, Namespace: c.Namespace,
-		Start: c.Start, OnSuccess: c.OnSuccess, Payload: data, Headers: headers, SkipIfPending: c.SkipIfPending,
+		Start: c.Start, Payload: data, Headers: headers, SkipIfPending: c.SkipIfPending,
+		RunSettings: wire.RunSettings{Ending: run.Ending, DeadlineMs: run.DeadlineMs, ResumableMs: run.ResumableMs, RetentionMs: run.RetentionMs},
 	}})
 	if err != nil {
 		return err

@@ -49,7 +49,7 @@ func (s startAPI) register(api huma.API) {
 	tags := []string{"executions"}
 	addOperation(api, producer, huma.Operation{
 		OperationID: "start-execution", Method: http.MethodPost, Path: "/executions", Tags: tags, MaxBodyBytes: s.executions.nc.MaxPayload(),
-		Summary:     "Start an execution with its input, final stage, deadline and failure budget",
+		Summary:     "Start an execution with its input, final stage, on_end job and deadline",
 		Description: "The start is atomic. It returns CONFLICT if a different request has used the id.",
 	}, s.start)
 	addOperation(api, producer, huma.Operation{

@@ -3,6 +3,7 @@ package httpapi
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"net/http"
 	"time"
 
@@ -10,7 +11,6 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/ops/admin"
-	"github.com/waybill-mq/waybill/internal/ops/emit"
 	"github.com/waybill-mq/waybill/internal/ops/runs"
 	"github.com/waybill-mq/waybill/internal/security/access"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -32,25 +32,8 @@ type ExecutionID struct {
 	Execution string `path:"execution" doc:"The execution's id."`
 }
 
-// CloseSettings is the optional body of a request that closes an execution.
-type CloseSettings struct {
-	Completion *CompletionMessage `json:"completion,omitempty" doc:"A message to publish once, when all other messages have succeeded."`
-}
-
-// CompletionMessage is the HTTP form of clientwire.Completion.
-type CompletionMessage struct {
-	Route         string            `json:"route,omitempty" doc:"A route of the execution, which ends only after this message. Excludes queue."`
-	Queue         string            `json:"queue,omitempty" doc:"A named queue. Requires function."`
-	Function      string            `json:"function,omitempty" doc:"The id of the job's function."`
-	Namespace     string            `json:"namespace,omitempty" doc:"The function's namespace, if it is not the default."`
-	Payload       string            `json:"payload,omitempty" doc:"The payload, if it is text. It must be JSON for a named queue."`
-	PayloadBase64 []byte            `json:"payload_base64,omitempty" doc:"A binary payload. Excludes payload."`
-	Headers       map[string]string `json:"headers,omitempty" doc:"Message headers, and optionally Waybill-Group or Waybill-Priority."`
-	Always        bool              `json:"always,omitempty" doc:"Also publish the message if the execution fails and, for a named queue, if it is cancelled."`
-}
-
 type executionsInput struct {
-	State  string `query:"state" enum:"open,closed,succeeded,failed,cancelled" doc:"Filter by state."`
+	State  string `query:"state" enum:"open,running,succeeded,failed,cancelled" doc:"Filter by state."`
 	Newest bool   `query:"newest" doc:"Order by start time, newest first, instead of by id."`
 	After  string `query:"after" maxLength:"600" doc:"The field next of the previous page. Omit it for the first page."`
 	Limit  int    `query:"limit" minimum:"1" maximum:"1000" default:"1000" doc:"Maximum number of results."`
@@ -78,7 +61,19 @@ type skipInput struct {
 type closeInput struct {
 	ExecutionID
 
-	Body *CloseSettings
+	Body *runs.Ending
+}
+
+// Signal is the body of a request that sends a signal.
+type Signal struct {
+	Name  string          `json:"name" minLength:"1" maxLength:"128" doc:"The signal's name: printable ASCII without spaces."`
+	Value json.RawMessage `json:"value,omitempty" doc:"Any JSON value except null, at most 16 KiB. The default is true."`
+}
+
+type signalInput struct {
+	ExecutionID
+
+	Body Signal
 }
 
 func (s executionAPI) register(api huma.API) {
@@ -94,8 +89,13 @@ func (s executionAPI) register(api huma.API) {
 	addOperation(api, producer, huma.Operation{
 		OperationID: "close-execution", Method: http.MethodPost, Path: "/executions/{execution}/close", Tags: tags,
 		Summary:     "Close an execution: refuse outside publishes and finish its messages",
-		Description: "The request is idempotent. An unknown execution returns NOT_FOUND. A completion message returns CONFLICT if the execution was closed without that message, or cancelled.",
+		Description: "The request is idempotent. An unknown execution returns NOT_FOUND. A final stage or an on_end job returns CONFLICT unless the execution is open or was closed with the same ones.",
 	}, s.close)
+	addOperation(api, producer, huma.Operation{
+		OperationID: "signal-execution", Method: http.MethodPost, Path: "/executions/{execution}/signal", Tags: tags,
+		Summary:     "Send a signal, which releases the messages that wait for it now or later",
+		Description: "The request is idempotent. It returns CONFLICT if the signal has another value, its wait has timed out, or the execution has ended for good.",
+	}, s.signal)
 	addOperation(api, producer, huma.Operation{
 		OperationID: "cancel-execution", Method: http.MethodPost, Path: "/executions/{execution}/cancel", Tags: tags,
 		Summary:     "Cancel an execution and permanently delete its messages, including dead letters",
@@ -161,32 +161,23 @@ func longPoll[S any](ctx context.Context, onShutdown func(func()) func() bool, w
 }
 
 func (s executionAPI) close(ctx context.Context, in *closeInput) (*response[protocol.ExecutionStatus], error) {
-	var q clientwire.ExecutionCloseRequest
-	err := checkName(ctx, access.Execution, in.Execution)
-	if err == nil && in.Body != nil && in.Body.Completion != nil {
-		q.Completion, err = in.Body.Completion.request(ctx)
+	if err := checkName(ctx, access.Execution, in.Execution); err != nil {
+		return nil, err
 	}
+	ending, err := cmp.Or(in.Body, &runs.Ending{}).Encode(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return respond(admin.CloseExecution(ctx, s.nc, in.Execution, q))
+	// The router checks that the request's user may use the queue and namespace of the on_end job.
+	return respond(admin.CloseExecution(ctx, s.nc, in.Execution, clientwire.ExecutionCloseRequest{Ending: ending}))
 }
 
-// request checks that the user may publish m, and returns it with the trace context of ctx. The router validates it.
-func (m *CompletionMessage) request(ctx context.Context) (*clientwire.Completion, error) {
-	if m.Queue != "" {
-		namespace := cmp.Or(m.Namespace, protocol.DefaultNamespace)
-		if err := cmp.Or(checkName(ctx, access.Queue, m.Queue), checkName(ctx, access.Namespace, namespace)); err != nil {
-			return nil, err
-		}
-	}
-	data, err := payloadOf(m.Payload, m.PayloadBase64)
-	if err != nil {
+func (s executionAPI) signal(ctx context.Context, in *signalInput) (*response[protocol.ExecutionStatus], error) {
+	if err := checkName(ctx, access.Execution, in.Execution); err != nil {
 		return nil, err
 	}
-	return &clientwire.Completion{
-		Route: m.Route, Queue: m.Queue, Function: m.Function, Namespace: m.Namespace, Data: data, Headers: emit.WithTrace(ctx, m.Headers), Always: m.Always,
-	}, nil
+	q := clientwire.ExecutionSignalRequest{Name: in.Body.Name, Value: in.Body.Value, Actor: actorHTTP}
+	return respond(admin.SendSignal(ctx, s.nc, in.Execution, q))
 }
 
 func (s executionAPI) cancel(ctx context.Context, in *ExecutionID) (*response[protocol.ExecutionStatus], error) {

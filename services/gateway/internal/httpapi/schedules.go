@@ -35,7 +35,8 @@ func registerSchedules(api huma.API, nc *nats.Conn) {
 		OperationID: "add-schedule", Method: http.MethodPost, Path: "/schedules", Tags: tags,
 		Summary: "Add a cron schedule that publishes one message at each tick",
 		Description: "Set `topic`, `queue`, or `start` for the first route of a new execution at each tick. " +
-			"A named queue also needs `function`. The payload is in base64. " +
+			"Only `start` takes `final`, `on_end`, `deadline_ms`, `resumable_ms` and `retention_ms`. " +
+			"A named queue also needs `function`. Payloads are in base64. " +
 			"Repeating a request changes nothing, and `changed` is then false.",
 	}, func(in *addScheduleInput) wire.ScheduleAddRequest {
 		return wire.ScheduleAddRequest{ScheduleSpec: in.Body, Replace: in.Replace, Actor: actorHTTP}

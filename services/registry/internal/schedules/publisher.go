@@ -8,7 +8,6 @@ import (
 	"encoding/json"
 	"errors"
 	"strconv"
-	"time"
 
 	"github.com/nats-io/nats.go"
 
@@ -70,9 +69,13 @@ func (p ShardPublisher) Status(ctx context.Context, execution string) (protocol.
 	return status, err
 }
 
-// Close implements Publisher.
-func (p ShardPublisher) Close(ctx context.Context, execution string, completion *clientwire.Completion) error {
-	_, err := admin.CloseExecution(ctx, p.Conn, execution, clientwire.ExecutionCloseRequest{Completion: completion})
+// Start implements Publisher. All its errors have a code.
+func (p ShardPublisher) Start(ctx context.Context, t Tick) error {
+	id, q := executionID(t.Spec.Name, t.Time), startRequest(t)
+	_, err := admin.StartExecution(mesh.WithUser(ctx, t.User), p.Conn, id, q)
+	if protocol.CodeOf(err) == protocol.CodeForbidden { // a schedule outlasts the operator who added it
+		_, err = admin.StartExecution(ctx, p.Conn, id, q)
+	}
 	return err
 }
 
@@ -104,13 +107,11 @@ func withHash(id, salt string) string {
 func encode(inbox string, info clientwire.ShardInfo, t Tick) (*nats.Msg, error) {
 	s := t.Spec
 	msg := &nats.Msg{Data: s.Payload, Header: nats.Header{}}
-	for name, value := range s.Headers {
+	for name, value := range t.headers() {
 		msg.Header.Set(name, value)
 	}
-	msg.Header.Set(wire.HeaderScheduleName, s.Name)
-	msg.Header.Set(wire.HeaderScheduleTick, t.Time.UTC().Format(time.RFC3339))
 	msg.Header.Set(protocol.HeaderDedup, dedupID(t))
-	if s.SkipIfPending && s.Start == "" {
+	if s.SkipIfPending {
 		msg.Header.Set(protocol.HeaderUniqueKey, withHash("schedule/"+s.Name, t.Salt))
 	}
 
@@ -118,9 +119,6 @@ func encode(inbox string, info clientwire.ShardInfo, t Tick) (*nats.Msg, error) 
 	if queue, isNamed := scope.NamedQueue(s.Queue); isNamed {
 		subject, shardKey = clientwire.PublishJobSubject(s.Namespace, queue), s.Queue
 		msg.Header.Set(protocol.HeaderFunction, s.Function)
-	} else if s.Start != "" {
-		id := executionID(s.Name, t.Time)
-		subject, shardKey = clientwire.PublishQueueSubject(id, s.Start), scope.ScopedName(id, s.Start)
 	} else if s.Queue != "" {
 		execution, route, err := scope.ParseScoped(s.Queue)
 		if err != nil {

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"slices"
+	"maps"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -55,8 +55,8 @@ type Publisher interface {
 	Publish(ctx context.Context, info clientwire.ShardInfo, t Tick) (string, error)
 	// Status returns the status of an execution, which is zero if the execution is unknown.
 	Status(ctx context.Context, execution string) (protocol.ExecutionStatus, error)
-	// Close closes an execution. completion may be nil.
-	Close(ctx context.Context, execution string, completion *clientwire.Completion) error
+	// Start starts the execution of a tick. The routers must ignore a repetition while the execution is known.
+	Start(ctx context.Context, t Tick) error
 }
 
 // Tick is one run of a schedule.
@@ -67,6 +67,13 @@ type Tick struct {
 	User string
 	// Salt makes the deduplication id unpredictable.
 	Salt string
+}
+
+// headers returns the headers that the handler of the tick's message receives.
+func (t Tick) headers() map[string]string {
+	headers := map[string]string{wire.HeaderScheduleName: t.Spec.Name, wire.HeaderScheduleTick: t.Time.UTC().Format(time.RFC3339)}
+	maps.Copy(headers, t.Spec.Headers)
+	return headers
 }
 
 // Runner publishes the ticks of all schedules, with one goroutine for each schedule. Any number of
@@ -180,8 +187,7 @@ func (r *Runner) runLoop(ctx context.Context, l *loop, stop <-chan struct{}) {
 	}
 }
 
-// step closes the execution of a finished tick, or else attempts the pending tick if it is due and unclaimed.
-// It returns the time until the next step.
+// step attempts the pending tick if it is due and unclaimed. It returns the time until the next step.
 func (r *Runner) step(ctx context.Context, l *loop) (time.Duration, error) {
 	reading, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
@@ -193,13 +199,7 @@ func (r *Runner) step(ctx context.Context, l *loop) (time.Duration, error) {
 	local := time.Now()
 	now := meshtime.At(local)
 	rec.followClock(now, local.Sub(l.idleAt))
-	if i := slices.IndexFunc(rec.Unclosed, rec.canClose); i >= 0 {
-		return r.closeStep(ctx, rec, i)
-	}
 	if rec.Removed {
-		if len(rec.Unclosed) > 0 {
-			return maxSleep, nil
-		}
 		_ = r.bucket.PurgeThrough(reading, keyPrefix+l.name, rec.revision) // the watch reports a remaining record again
 	}
 	if !rec.exists() {
@@ -231,12 +231,8 @@ func (r *Runner) attempt(ctx context.Context, rec *record, first, tick time.Time
 	querying, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
 	info, err := r.publisher.ShardInfo(querying)
-	isRepeat := rec.unclosedAt(tick) != nil
-	if err == nil && rec.Start != "" && rec.SkipIfPending && !isRepeat {
+	if err == nil && rec.Start != "" && rec.SkipIfPending {
 		err = r.checkLastRun(querying, rec)
-	}
-	if err == nil && rec.Start != "" {
-		rec.expectExecution(tick)
 	}
 	if claimErr := r.claim(ctx, rec, first, tick); claimErr != nil {
 		return claimErr
@@ -249,15 +245,12 @@ func (r *Runner) attempt(ctx context.Context, rec *record, first, tick time.Time
 	}
 	publishing, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
-	if isRepeat { // an execution outlasts the deduplication id of its message
-		switch status, err := r.publisher.Status(publishing, executionID(rec.Name, tick)); {
-		case err != nil:
-			return r.recordFailure(ctx, rec, tick, protocol.Errorf(protocol.CodeUnavailable, "failed to check whether the tick has started its execution (%v)", err))
-		case status.Published > 0:
-			return r.recordSuccess(ctx, rec.Name, tick, "")
-		}
+	var id string
+	if t := (Tick{Spec: &rec.ScheduleSpec, Time: tick, User: rec.User, Salt: rec.Salt}); rec.Start != "" {
+		err = r.publisher.Start(publishing, t)
+	} else {
+		id, err = r.publisher.Publish(publishing, info, t)
 	}
-	id, err := r.publisher.Publish(publishing, info, Tick{Spec: &rec.ScheduleSpec, Time: tick, User: rec.User, Salt: rec.Salt})
 	if errors.Is(err, errPending) {
 		return r.recordSkip(ctx, rec.Name, tick)
 	}
@@ -290,12 +283,7 @@ func (r *Runner) claim(ctx context.Context, rec *record, first, tick time.Time) 
 }
 
 func (r *Runner) recordSuccess(ctx context.Context, name string, tick time.Time, messageID string) error {
-	return r.finish(ctx, name, tick, func(rec *record) {
-		if u := rec.unclosedAt(tick); u != nil {
-			u.UncertainUntil = time.Time{}
-		}
-		rec.LastRun, rec.LastMessageID = tick, messageID
-	})
+	return r.finish(ctx, name, tick, func(rec *record) { rec.LastRun, rec.LastMessageID = tick, messageID })
 }
 
 func (r *Runner) recordSkip(ctx context.Context, name string, tick time.Time) error {

@@ -3,7 +3,7 @@ package schedules
 import (
 	"bytes"
 	"cmp"
-	"maps"
+	"encoding/json"
 	"regexp"
 	"slices"
 	"strings"
@@ -14,6 +14,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 var validName = regexp.MustCompile(`^[A-Za-z0-9_-]{1,64}$`)
@@ -32,7 +33,7 @@ func checkName(name string) error {
 func normalize(s *wire.ScheduleSpec) error {
 	s.Cron, s.TimeZone = strings.Join(strings.Fields(s.Cron), " "), cmp.Or(s.TimeZone, "UTC")
 	_, err := parseCalendar(s.Cron, s.TimeZone)
-	return cmp.Or(checkName(s.Name), err, checkSteps(s.Cron), normalizeDestination(s), checkSize(s), inFlag("--header", checkHeaders(s)))
+	return cmp.Or(checkName(s.Name), err, checkSteps(s.Cron), normalizeDestination(s), checkSize(s), inFlag("--header", checkHeaders(s.Headers)))
 }
 
 // inFlag adds the CLI flag that has caused err to its message. It returns nil if err is nil.
@@ -45,8 +46,8 @@ func inFlag(flag string, err error) error {
 
 // normalizeStart validates the destination of a schedule that starts executions.
 func normalizeStart(s *wire.ScheduleSpec) (err error) {
-	if s.Start == "" || s.Queue+s.Topic+s.Function+s.Namespace != "" {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "a schedule that starts executions or has a completion route needs a start route (--start), and no queue, topic, function or namespace (--queue, --topic, --function, --namespace)")
+	if s.Queue+s.Topic+s.Function+s.Namespace != "" {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "a schedule that starts executions (--start) has no queue, topic, function or namespace: remove them (--queue, --topic, --function, --namespace)")
 	}
 	if limit := scope.MaxToken - len(executionID("", time.Time{})); len(s.Name) > limit {
 		return protocol.Errorf(protocol.CodeInvalidName, "the schedule name %.100q is too long to begin an execution id: use at most %d characters", s.Name, limit)
@@ -54,16 +55,39 @@ func normalizeStart(s *wire.ScheduleSpec) (err error) {
 	if s.Start, err = scope.BareRoute(s.Start); err != nil {
 		return inFlag("--start", err)
 	}
-	if s.OnSuccess != "" {
-		s.OnSuccess, err = scope.BareRoute(s.OnSuccess)
+	return cmp.Or(scope.CheckReserved(executionID(s.Name, time.Time{})), normalizeEnding(&s.Ending),
+		checkDuration("--deadline", s.DeadlineMs, time.Millisecond),
+		checkDuration("--resumable", s.ResumableMs, time.Second),
+		checkDuration("--retention", s.RetentionMs, time.Second))
+}
+
+// normalizeEnding validates the final stage and the on_end job, so that the router does not refuse every tick.
+func normalizeEnding(e *clientwire.Ending) (err error) {
+	if final := e.Final; final != nil {
+		final.Route, err = scope.BareRoute(final.Route)
+		err = inFlag("--then", cmp.Or(err, checkHeaders(final.Headers)))
 	}
-	return cmp.Or(inFlag("--on-success", err), scope.CheckReserved(executionID(s.Name, time.Time{})))
+	if job := e.OnEnd; job != nil {
+		job.Namespace = cmp.Or(job.Namespace, protocol.DefaultNamespace)
+		err = cmp.Or(err, inFlag("--on-end", cmp.Or(scope.CheckFunction(job.Function), scope.CheckNamespace(job.Namespace), checkHeaders(job.Headers))))
+	}
+	return err
+}
+
+// checkDuration validates a setting of a start request, for which 0 selects the default.
+func checkDuration(flag string, ms int64, least time.Duration) error {
+	if ms != 0 && (ms < least.Milliseconds() || ms > protocol.MaxDurationMs) {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid duration of %d ms: must be from %v to one year (%s)", ms, least, flag)
+	}
+	return nil
 }
 
 func normalizeDestination(s *wire.ScheduleSpec) (err error) {
 	switch {
-	case s.Start+s.OnSuccess != "":
+	case s.Start != "":
 		return normalizeStart(s)
+	case s.RunSettings != wire.RunSettings{}:
+		return protocol.Errorf(protocol.CodeInvalidArgs, "the settings of an execution (--then, --on-end, --deadline, --resumable, --retention) need a start route: set one (--start), or remove them")
 	case (s.Queue == "") == (s.Topic == ""):
 		return protocol.Errorf(protocol.CodeInvalidArgs, "a schedule needs exactly one destination: set a queue (--queue), a topic (--topic) or a start route (--start)")
 	case s.Topic != "" && s.SkipIfPending:
@@ -98,19 +122,22 @@ func normalizeDestination(s *wire.ScheduleSpec) (err error) {
 }
 
 func checkSize(s *wire.ScheduleSpec) error {
-	size := len(s.Payload)
-	for name, value := range s.Headers {
-		size += len(name) + len(value)
+	final, onEnd := cmp.Or(s.Final, &protocol.StageMessage{}), cmp.Or(s.OnEnd, &protocol.EndJob{})
+	size := len(s.Payload) + len(final.Data)
+	for _, headers := range []map[string]string{s.Headers, final.Headers, onEnd.Headers} {
+		for name, value := range headers {
+			size += len(name) + len(value)
+		}
 	}
 	if size > wire.MaxScheduleBytes {
-		return protocol.Errorf(protocol.CodeLimitExceeded, "the payload and headers have %d bytes, exceeding a schedule's limit of %d: send a reference to the data instead", size, wire.MaxScheduleBytes)
+		return protocol.Errorf(protocol.CodeLimitExceeded, "the payloads and headers have %d bytes, exceeding a schedule's limit of %d: send a reference to the data instead", size, wire.MaxScheduleBytes)
 	}
 	return nil
 }
 
-func checkHeaders(s *wire.ScheduleSpec) error {
-	headers := make(map[string][]string, len(s.Headers))
-	for name, value := range s.Headers {
+func checkHeaders(given map[string]string) error {
+	headers := make(map[string][]string, len(given))
+	for name, value := range given {
 		if slices.ContainsFunc(ownHeaders, func(own string) bool { return strings.EqualFold(own, name) }) {
 			return protocol.Errorf(protocol.CodeReservedHeader, "a schedule cannot have the header %q, because each tick determines its own id and time: remove it", name)
 		}
@@ -134,9 +161,10 @@ func haveSameTicks(a, b *wire.ScheduleSpec) bool {
 	return a.Cron == b.Cron && a.TimeZone == b.TimeZone
 }
 
-// haveSameMessage reports whether two normalized definitions have the same destination, content and options.
-func haveSameMessage(a, b *wire.ScheduleSpec) bool {
-	return a.Queue == b.Queue && a.Topic == b.Topic && a.Function == b.Function && a.Namespace == b.Namespace &&
-		a.Start == b.Start && a.OnSuccess == b.OnSuccess && a.SkipIfPending == b.SkipIfPending &&
-		bytes.Equal(a.Payload, b.Payload) && maps.Equal(a.Headers, b.Headers)
+// haveSameDefinition reports whether two normalized definitions are equal. It compares their stored forms, in which an
+// empty payload or map equals a missing one.
+func haveSameDefinition(a, b *wire.ScheduleSpec) bool {
+	first, firstErr := json.Marshal(a)
+	second, secondErr := json.Marshal(b)
+	return firstErr == nil && secondErr == nil && bytes.Equal(first, second)
 }

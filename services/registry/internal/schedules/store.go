@@ -6,6 +6,7 @@
 package schedules
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/json"
@@ -61,9 +62,7 @@ type record struct {
 	// tick is published, so an error that a retry has overcome disappears.
 	LossError string    `json:"loss_error,omitempty"`
 	LossAt    time.Time `json:"loss_at,omitzero"`
-	// Unclosed lists the executions that ticks may have started and that are not known to be closed.
-	Unclosed []unclosed `json:"unclosed,omitempty"`
-	// Removed marks a record that is purged once Unclosed is empty.
+	// Removed marks a record that is about to be purged.
 	Removed bool `json:"removed,omitempty"`
 
 	revision uint64 // 0 if the key does not exist
@@ -152,7 +151,7 @@ func (s *Store) add(ctx context.Context, q wire.ScheduleAddRequest) (reply wire.
 	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	if err := s.checkQueue(ctx, q.Queue, q.Payload); err != nil {
+	if err := s.checkQueue(ctx, &q.ScheduleSpec); err != nil {
 		return reply, err
 	}
 	s.adding.Lock()
@@ -168,13 +167,16 @@ func (s *Store) add(ctx context.Context, q wire.ScheduleAddRequest) (reply wire.
 	return reply, nil
 }
 
-// checkQueue returns an error if the queue with this full name would refuse every tick. The name is empty
-// for a topic or a start route.
-func (s *Store) checkQueue(ctx context.Context, queue string, payload []byte) error {
-	if name, isNamed := scope.NamedQueue(queue); isNamed {
-		return s.CheckJob(ctx, name, payload)
+// checkQueue returns an error if the queue of a schedule's message, or of its on_end job, would refuse every tick.
+func (s *Store) checkQueue(ctx context.Context, spec *wire.ScheduleSpec) error {
+	if spec.OnEnd != nil {
+		sample, err := json.Marshal(protocol.RunEnd{ID: spec.Name, Outcome: protocol.ExecutionSucceeded, Sequence: 1})
+		return cmp.Or(err, inFlag("--on-end-queue", s.CheckJob(ctx, spec.OnEnd.Queue, sample)))
 	}
-	if execution, _, err := scope.ParseScoped(queue); err == nil {
+	if name, isNamed := scope.NamedQueue(spec.Queue); isNamed {
+		return s.CheckJob(ctx, name, spec.Payload)
+	}
+	if execution, _, err := scope.ParseScoped(spec.Queue); err == nil {
 		return s.CheckOpen(ctx, execution)
 	}
 	return nil
@@ -189,7 +191,7 @@ func (s *Store) define(ctx context.Context, r *record, q *wire.ScheduleAddReques
 			return false, err
 		}
 		r.Salt = rand.Text()
-	case keepsTicks && haveSameMessage(&r.ScheduleSpec, &q.ScheduleSpec):
+	case r.exists() && haveSameDefinition(&r.ScheduleSpec, &q.ScheduleSpec):
 		return false, nil
 	case !q.Replace:
 		return false, protocol.Errorf(protocol.CodeConflict, "schedule %s exists with a different definition: replace it (--replace), or choose another name", q.Name)
@@ -253,11 +255,11 @@ func (s *Store) remove(ctx context.Context, q wire.ScheduleRemoveRequest) (proto
 		if !r.exists() {
 			return false, protocol.Errorf(protocol.CodeNotFound, "schedule %s does not exist: see `waybill schedule ls`", q.Name)
 		}
-		*r = record{Header: r.Header, Removed: true, Unclosed: r.Unclosed, revision: r.revision}
+		*r = record{Header: r.Header, Removed: true, revision: r.revision}
 		r.Name = q.Name
 		return true, nil
 	})
-	if err == nil && len(r.Unclosed) == 0 {
+	if err == nil {
 		_ = s.Bucket.PurgeThrough(ctx, keyPrefix+q.Name, r.revision) // if this fails, a Runner purges the record
 	}
 	return protocol.Empty{}, err

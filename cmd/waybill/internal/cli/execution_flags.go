@@ -1,0 +1,73 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/ops/emit"
+	"github.com/waybill-mq/waybill/internal/ops/runs"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+)
+
+// endingFlags name the final stage and the on_end job of an execution.
+type endingFlags struct {
+	Then           string `help:"Route of the final stage, which runs after all other messages and returns the result." placeholder:"ROUTE"`
+	ThenPayload    string `help:"Payload of the final stage, at most 32 KiB. Default empty." placeholder:"PAYLOAD"`
+	OnEnd          string `help:"Enqueue a job for this function each time the execution succeeds, fails or is cancelled. Needs --on-end-queue." placeholder:"FUNCTION"`
+	OnEndQueue     string `help:"Job queue of --on-end, such as default or shop.default." placeholder:"QUEUE"`
+	OnEndNamespace string `help:"Namespace of --on-end. Default: the namespace named default." placeholder:"NAMESPACE"`
+}
+
+// ending returns the messages that the flags name, in the trace of ctx.
+func (f *endingFlags) ending(ctx context.Context) (clientwire.Ending, error) {
+	var e runs.Ending
+	if f.Then != "" {
+		e.Final = &emit.Message{Route: f.Then, Text: &f.ThenPayload}
+	} else if f.ThenPayload != "" {
+		return clientwire.Ending{}, protocol.Errorf(protocol.CodeInvalidArgs, "--then-payload has no final stage, and nothing was changed: add --then")
+	}
+	if f.OnEnd+f.OnEndQueue+f.OnEndNamespace == "" {
+		return e.Encode(ctx)
+	}
+	if f.OnEnd == "" || f.OnEndQueue == "" {
+		return clientwire.Ending{}, protocol.Errorf(protocol.CodeInvalidArgs, "the on_end job is incomplete, and nothing was changed: specify both --on-end and --on-end-queue")
+	}
+	queue, err := parseNamedQueue(f.OnEndQueue)
+	if err != nil {
+		return clientwire.Ending{}, err
+	}
+	e.OnEnd = &protocol.EndJob{Queue: queue, Function: f.OnEnd, Namespace: f.OnEndNamespace}
+	return e.Encode(ctx)
+}
+
+// runFlags are the settings of a start request, which execution start and schedule add share.
+type runFlags struct {
+	endingFlags
+
+	Deadline  *time.Duration `help:"Cancel the execution if it is still running after this duration, such as 1h; at most one year. Default: no limit." placeholder:"TIME"`
+	Resumable *time.Duration `help:"Let a redrive or a skip resume the execution for this duration after a failure, from 1s to one year. Default 168h (seven days)." placeholder:"TIME"`
+	Retention *time.Duration `help:"Keep the id, input and result for this duration after the end, from 1s to one year. The id stays in use for at least 130s. Default 24h." placeholder:"TIME"`
+}
+
+// request returns a start request without input.
+func (f *runFlags) request(ctx context.Context) (clientwire.ExecutionStartRequest, error) {
+	ending, err := f.ending(ctx)
+	deadline, deadlineErr := optionalMilliseconds("--deadline", f.Deadline)
+	resumable, resumableErr := optionalMilliseconds("--resumable", f.Resumable)
+	retention, retentionErr := optionalMilliseconds("--retention", f.Retention)
+	q := clientwire.ExecutionStartRequest{Ending: ending, DeadlineMs: deadline, ResumableMs: resumable, RetentionMs: retention}
+	return q, cmp.Or(err, deadlineErr, resumableErr, retentionErr)
+}
+
+// optionalMilliseconds returns 0, which selects the default, only if the flag is omitted.
+func optionalMilliseconds(flag string, d *time.Duration) (int64, error) {
+	if d == nil {
+		return 0, nil
+	}
+	if *d < time.Millisecond {
+		return 0, protocol.Errorf(protocol.CodeInvalidArgs, "invalid %s %v: must be at least 1ms; omit the flag for the default", flag, *d)
+	}
+	return d.Milliseconds(), nil
+}
