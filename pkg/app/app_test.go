@@ -6,6 +6,7 @@ import (
 	"maps"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/waybill-mq/waybill/pkg/app"
 	"github.com/waybill-mq/waybill/pkg/client"
@@ -68,7 +69,9 @@ func TestSend_RefusesInvalidArgumentsWithoutConnecting(t *testing.T) {
 	wantError(t, err, protocol.CodeInvalidArgs, "order is required")
 	_, err = crawl.Message(t.Context(), "run", Page{URL: "\xff"})
 	wantError(t, err, protocol.CodeInvalidArgs, "url: the string is not valid UTF-8")
-	wantError(t, shop.CloseExecution(t.Context(), "run", send.OnEnd(Invoice{})), protocol.CodeInvalidArgs, "order is required")
+	_, err = app.NewStage[Invoice](app.New("shop"), "report").CloseAfter(t.Context(), "run", Invoice{})
+	wantError(t, err, protocol.CodeInvalidArgs, "order is required")
+	wantError(t, shop.Execution("run").Signal(t.Context(), "approval", Page{URL: "\xff"}), protocol.CodeInvalidArgs, "url: the string is not valid UTF-8")
 	wantError(t, crawl.Emit(t.Context(), Page{}), protocol.CodeUnsupported, "use Enqueue")
 }
 
@@ -86,6 +89,34 @@ func TestEnqueueTx_InsertsQualifiedRow(t *testing.T) {
 	if want := `[/queue/run/shop.crawl   {"url":"a","depth":0} ]`; err != nil || row != want {
 		t.Errorf("got the row %s and %v, want %s", row, err, want)
 	}
+}
+
+func TestOnEnd_RefusesInvalidJobWithoutConnecting(t *testing.T) {
+	a := app.New("shop")
+	onEnd := app.OnEnd(app.NewJob[app.RunEnd](a.Queue("default"), "finished"))
+	wantError(t, a.CloseExecution(t.Context(), "run", onEnd, onEnd), protocol.CodeInvalidArgs, "pass the option once")
+	wantError(t, a.CloseExecution(t.Context(), "run", app.OnEnd(nil)), protocol.CodeInvalidArgs, "with a job")
+	_, err := app.New("other").Start(t.Context(), nil, onEnd)
+	wantError(t, err, protocol.CodeInvalidArgs, "pass a job of other")
+}
+
+func TestStartTx_InsertsStartRequest(t *testing.T) {
+	var row string
+	tx := app.Tx(func(_ context.Context, _ string, columns ...any) (int, error) {
+		row = fmt.Sprintf("%s", columns)
+		return 1, nil
+	})
+	a := app.New("shop")
+	report, finished := app.NewJoinStage[struct{}, int, int](a, "report"), app.NewJob[app.RunEnd](a.Queue("events"), "finished")
+	inputs := []app.Input{app.NewStage[struct{}](a, "split").Input(struct{}{})}
+	run, err := report.StartAfterTx(t.Context(), tx, struct{}{}, inputs, app.ExecutionID("run"), app.OnEnd(finished), app.Resumable(time.Minute))
+	const want = `[/start/run {"final":{"route":"shop.report","data":"e30="},"on_end":{"queue":"shop.events","function":"shop.finished","namespace":"default"},` +
+		`"input":[{"route":"shop.split","data":"e30="}],"resumable_ms":60000}]`
+	if err != nil || row != want || run.ID != "run" {
+		t.Errorf("got the row %s, %+v and %v; want %s and a handle", row, run, err, want)
+	}
+	_, err = a.StartTx(t.Context(), tx, inputs, app.Resumable(-time.Second))
+	wantError(t, err, protocol.CodeInvalidArgs, "negative")
 }
 
 func TestRun_StopWhileConnectingIsNoFailure(t *testing.T) {

@@ -3,10 +3,10 @@ package app
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/internal/blobref"
+	"github.com/waybill-mq/waybill/pkg/internal/exactjson"
 )
 
 // Execution follows one run of a pipeline, whose result has type R. Its methods return NOT_FOUND after its Retention.
@@ -51,10 +51,10 @@ func (e *Execution[R]) Cancel(ctx context.Context) error {
 	return err
 }
 
-// Signal releases the messages that wait for this signal now or later (see ResultStage.EmitOn). value is encoded with
-// encoding/json, must not be nil, and is never stored in App.Blobs. See [client.Client.SignalExecution].
+// Signal releases the messages that wait for this signal now or later (see ResultStage.EmitOn). value is encoded like
+// a result, must not be nil, and is never stored in App.Blobs. See [client.Client.SignalExecution].
 func (e *Execution[R]) Signal(ctx context.Context, name string, value any) error {
-	data, err := json.Marshal(value)
+	data, err := exactjson.MarshalAny(value)
 	if err = cmp.Or(err, blobref.CheckValue(data)); err != nil {
 		return invalidf("invalid value for the signal %.200q; nothing was sent: %v", name, err)
 	}

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -98,10 +99,13 @@ func (c *Client) requestExecution(ctx context.Context, execution string, q statu
 
 // requestStatus sends q and decodes the reply into status.
 func (c *Client) requestStatus(ctx context.Context, q statusRequest, status any) error {
-	body, err := json.Marshal(q.body)
-	if err != nil {
+	var encoded bytes.Buffer
+	encoder := json.NewEncoder(&encoded)
+	encoder.SetEscapeHTML(false) // it could push the value of a signal over its size limit
+	if err := encoder.Encode(q.body); err != nil {
 		return protocol.AsError(err)
 	}
+	body := bytes.TrimSpace(encoded.Bytes())
 	ctx, cancel := c.withFailoverTimeout(ctx)
 	defer cancel()
 	retries := func(err error) bool { return !q.failsFast && isTransient(err) }

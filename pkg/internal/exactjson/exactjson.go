@@ -37,6 +37,16 @@ func Marshal[T any](value T) ([]byte, error) {
 	return encode(nil, reflect.ValueOf(&value).Elem(), 0)
 }
 
+// MarshalAny is like Marshal for the dynamic type of value.
+func MarshalAny(value any) ([]byte, error) {
+	if value == nil {
+		return []byte(null), nil
+	}
+	addressable := reflect.New(reflect.TypeOf(value)).Elem()
+	addressable.Set(reflect.ValueOf(value))
+	return encode(nil, addressable, 0)
+}
+
 // Unmarshal returns the value in data, unless T cannot hold all of it. A missing field has its zero value.
 func Unmarshal[T any](data []byte) (T, error) {
 	var value, zero T
