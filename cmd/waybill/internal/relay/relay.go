@@ -48,6 +48,7 @@ type store interface {
 // publisher is the part of Mesh that a Relay uses.
 type publisher interface {
 	PublishMany(ctx context.Context, messages []client.Message) ([]client.Result, error)
+	StartEncodedExecution(ctx context.Context, execution string, request []byte) (client.ExecutionStatus, error)
 	Err() error
 	isConnected() bool
 }
@@ -192,7 +193,11 @@ func (r *Relay) forward(ctx, publishing context.Context, destination string, lim
 	err = r.table.claim(claiming, destination, limit, func(rows []row) outcome {
 		starting, cancel := context.WithTimeout(ctx, batchDuration)
 		defer cancel()
-		result = r.publish(starting, publishing, destination, rows)
+		if execution, isStart := strings.CutPrefix(destination, client.OutboxStartPrefix); isStart {
+			result = r.start(publishing, execution, &rows[0])
+		} else {
+			result = r.publish(starting, publishing, destination, rows)
+		}
 		return result
 	})
 	if err == nil {
@@ -201,6 +206,19 @@ func (r *Relay) forward(ctx, publishing context.Context, destination string, lim
 		}
 	}
 	return result, cmp.Or(err, result.failure)
+}
+
+// start sends the start request in a row. Repeating it is harmless, because an equal request for the same id succeeds.
+// One row forms a batch, because an execution rarely has more.
+func (r *Relay) start(ctx context.Context, execution string, request *row) outcome {
+	switch _, err := r.mesh.StartEncodedExecution(ctx, execution, request.payload); {
+	case err == nil:
+		return outcome{published: []int64{request.id}}
+	case (isRefusal(err) || protocol.CodeOf(err) == protocol.CodeConflict) && r.mesh.Err() == nil:
+		return outcome{refused: map[int64]error{request.id: err}}
+	default:
+		return outcome{failure: err}
+	}
 }
 
 // publish publishes rows in order, until one has a temporary failure or starting ends. It skips the rows that

@@ -71,6 +71,9 @@ func (f *fake) claim(_ context.Context, destination string, limit int, publish f
 			}
 		}
 	})
+	if len(rows) == 0 {
+		return nil
+	}
 	result := publish(rows)
 	f.change(func() {
 		maps.Copy(f.refused, result.refused)
@@ -100,6 +103,15 @@ func (f *fake) PublishMany(ctx context.Context, messages []client.Message) (resu
 		})
 	}
 	return results, nil
+}
+
+func (f *fake) StartEncodedExecution(_ context.Context, execution string, request []byte) (_ client.ExecutionStatus, err error) {
+	f.change(func() {
+		if err = f.errors[string(request)]; err == nil {
+			f.stored = append(f.stored, execution+":"+string(request))
+		}
+	})
+	return client.ExecutionStatus{}, err
 }
 
 func (f *fake) Err() error { return f.revoked }
@@ -134,6 +146,19 @@ func TestRelay_RefusalBlocksOnlyItsGroup(t *testing.T) {
 		f.errors["4"] = protocol.Errorf(protocol.CodeLimitExceeded, "headers exceed the broker's limit")
 		f.run(t, time.Minute)
 		f.want(t, "1@a 3@b 6 7@b", 2)
+	})
+}
+
+func TestRelay_RefusesConflictingStartAndRetriesUnknownQueue(t *testing.T) {
+	inBubble(t, func(t *testing.T, f *fake) {
+		f.add("/start/e", "1", "2", "3", "4")
+		f.errors["2"] = protocol.Errorf(protocol.CodeConflict, "another start")
+		f.errors["3"] = protocol.Errorf(protocol.CodeNotFound, "unknown queue")
+		f.run(t, time.Minute)
+		f.want(t, "e:1", 1)
+		delete(f.errors, "3")
+		f.run(t, time.Minute)
+		f.want(t, "e:1 e:3 e:4", 1)
 	})
 }
 

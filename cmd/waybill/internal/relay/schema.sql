@@ -1,8 +1,8 @@
 -- The messages that `waybill relay` has not published yet. Needs PostgreSQL 14 or later.
 CREATE TABLE IF NOT EXISTS waybill_outbox (
     id            bigint GENERATED ALWAYS AS IDENTITY,
-    -- /jobs/QUEUE, /queue/EXECUTION/ROUTE or /topic/TOPIC
-    destination   text NOT NULL CHECK (destination ~ '^/(jobs|queue|topic)/.'),
+    -- /jobs/QUEUE, /queue/EXECUTION/ROUTE, /topic/TOPIC, or /start/EXECUTION with a start request as the payload
+    destination   text NOT NULL CHECK (destination ~ '^/(jobs|queue|topic|start)/.'),
     -- A job needs a function. Its namespace is "default" if null.
     function      text CHECK ((function IS NOT NULL) = (destination LIKE '/jobs/%')),
     namespace     text CHECK (namespace IS NULL OR function IS NOT NULL),
@@ -15,6 +15,7 @@ CREATE TABLE IF NOT EXISTS waybill_outbox (
     created_at    timestamptz NOT NULL DEFAULT clock_timestamp() CHECK (isfinite(created_at)),
     -- Why the row was refused. Set it to null to retry the row.
     error         text,
+    CONSTRAINT start_has_only_a_payload CHECK (destination NOT LIKE '/start/%' OR headers = '{}' AND message_group IS NULL),
     PRIMARY KEY (destination, id)
 );
 
