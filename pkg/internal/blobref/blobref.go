@@ -25,7 +25,7 @@ import (
 // The sizes in bytes above which a value goes to the store.
 const (
 	MaxInline      = 64 << 10
-	MaxInlineFinal = 16 << 10 // for a final stage or completion message
+	MaxInlineFinal = 16 << 10 // for a final stage
 
 	maxInlineNearLimit = 2 << 10
 )

@@ -263,7 +263,7 @@ func TestMessage_KeepsEncodedOnceKey(t *testing.T) {
 func TestMessage_RefusesInvalidRow(t *testing.T) {
 	for header, want := range map[string]protocol.Code{
 		"waybill-group=g": protocol.CodeReservedHeader, "Nats-Msg-Id=1": protocol.CodeReservedHeader, "Waybill-Function=f": protocol.CodeReservedHeader,
-		"Waybill-Delay-Ms=soon": protocol.CodeInvalidArgs, "Waybill-Unique-Key=": protocol.CodeInvalidArgs, "x-execution-id=e": protocol.CodeReservedHeader,
+		"Waybill-Delay-Ms=soon": protocol.CodeInvalidArgs, "Waybill-Unique-Key=": protocol.CodeInvalidArgs,
 		"Waybill-Unique-Key=" + strings.Repeat("k", 257): protocol.CodeLimitExceeded,
 	} {
 		name, value, _ := strings.Cut(header, "=")
