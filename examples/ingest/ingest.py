@@ -11,12 +11,12 @@ import waybill
 app = waybill.App("ingest", blobs=os.environ["INGEST_BLOBS"])
 
 
-@app.stage(once="url", rate_limit="20/1s")  # each URL once per run
+@app.stage(once="url", rate_limit="20/1s", max_failed=10)  # each URL once per run
 def fetch(url: str) -> None:
     parse.emit(url, download(url))  # a large page goes to the blob store
 
 
-@app.stage()
+@app.stage(max_failed=10)
 def parse(url: str, html: bytes) -> None:
     links, batches = split(url, html)
     for link in links:
@@ -42,5 +42,5 @@ def report(pages: waybill.Results[Page]) -> Report:
 
 
 if __name__ == "__main__":
-    run = fetch.using(then=report, deadline=3600, max_failed=10).start(sys.argv[1])
+    run = fetch.using(then=report, deadline=3600).start(sys.argv[1])
     print(run.result().model_dump_json())

@@ -5,6 +5,7 @@ import http.server
 import json
 import runpy
 import shutil
+import socket
 import subprocess
 import sys
 import threading
@@ -50,6 +51,17 @@ def site():
 def test_crawler_has_at_most_35_lines_of_queue_code():
     files = [file for file in INGEST.glob("*.py") if "waybill" in file.read_text()]
     assert sum(1 for file in files for line in file.read_text().splitlines() if line.strip()) <= 35
+
+
+def test_crawler_fails_for_unreachable_site(worker):
+    worker("ingest:app", "--concurrency=1", "--only=fetch", cwd=INGEST)
+    with socket.socket() as unused:  # bound, but not listening
+        unused.bind(("127.0.0.1", 0))
+        command = [sys.executable, INGEST / "ingest.py", f"http://127.0.0.1:{unused.getsockname()[1]}/"]
+        crawl = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=False)
+    assert (crawl.returncode, crawl.stdout) == (1, "")
+    assert "RunFailed" in crawl.stderr
+    assert "Connection refused" in crawl.stderr
 
 
 def test_crawler_embeds_each_page_once_and_skips_corrupt_one(site, worker, tmp_path):
