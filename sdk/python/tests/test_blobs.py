@@ -119,7 +119,7 @@ class BlobsTest(unittest.TestCase):
         client = mock.AsyncMock(**{"_open.return_value": mock.Mock(**{"tracing.start_publish.return_value": None})})
         with mock.patch("waybill._client._run.Client", return_value=client):
             self.app.start([self.repeat.bind(LARGE[:60_000])] * 20)
-        inputs = client._request_execution.call_args.args[2]["input"]
+        inputs = client._request_with_job.call_args.args[2]["input"]
         self.assertEqual([b"$waybill_blob" in base64.b64decode(m["data"]) for m in inputs], [False] * 5 + [True] * 15)
 
     def test_dropped_join_stores_nothing(self):

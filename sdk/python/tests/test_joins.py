@@ -93,7 +93,7 @@ class AfterTest(unittest.TestCase):
             ("deadline", lambda: app.start([], deadline=0)),
             ("from 1 to one year", lambda: app.start([], retention=366 * 86_400)),
             ("max_failures", lambda: item.using(max_failures=1)),
-            ("skip_all", app.run("E").skip),
+            ("skip_all", app.execution("E").skip),
             ("name a parameter", lambda: stage(lambda url: None, once="uri")),
             ("string or an integer", lambda: stage(lambda url: None, once="url").bind(True)),
         ):

@@ -10,15 +10,17 @@ from waybill._application._declared import Invocation, Middleware
 from waybill._application._job import JobHandler
 from waybill._application._results import Results, ResultView
 from waybill._application._scope import current_delivery
-from waybill._application._stage import BoundStage, StageHandler, Starter, StartOptions
+from waybill._application._stage import BoundStage, StageHandler, Starter, StartOptions, WaitingStage
 from waybill._client._client import Client, Scoped, SyncClient, SyncScoped, SyncWorker, Worker, connect, connect_sync
 from waybill._client._execution import (
+    AwaitedSignal,
     ExecutionCounts,
     ExecutionState,
     ExecutionStatus,
     FailedItem,
     JoinStatus,
     RouteStatus,
+    RunEnd,
     StageMessage,
 )
 from waybill._client._handle import (
@@ -53,6 +55,7 @@ __all__ = [
     "App",
     "AppOptions",
     "Auth",
+    "AwaitedSignal",
     "BatchError",
     "BoundStage",
     "Call",
@@ -100,6 +103,7 @@ __all__ = [
     "RouteStatus",
     "Run",
     "RunCancelled",
+    "RunEnd",
     "RunError",
     "RunFailed",
     "RunOptions",
@@ -114,6 +118,7 @@ __all__ = [
     "SyncScoped",
     "SyncWorker",
     "Topic",
+    "WaitingStage",
     "WaybillError",
     "WorkOptions",
     "Worker",

@@ -30,7 +30,7 @@ from waybill._client._client import connect_sync
 from waybill._client._consumer import Unencodable
 from waybill._wire._delivery import Delivery
 from waybill._wire._errors import Code, WaybillError, invalid
-from waybill._wire._message import Message, PublishOptions, Queue
+from waybill._wire._message import Message, PublishOptions, Queue, Signal
 from waybill._worker import _groups, _logging
 
 __all__ = ["Mesh", "Recording", "call", "call_async", "override_setup"]
@@ -115,7 +115,8 @@ class Recording(Generic[R]):
     result: R
     emitted: list[tuple[Any, ...]]
     """The stage's name and the decoded arguments of each follow-up, or the route and the bytes if it is not a stage.
-    The message of an `after` block has a third element, which lists the follow-ups of the block in the same way."""
+    The message of an `after` block has a third element, which lists the follow-ups of the block in the same way.
+    For a message that waits for a signal, the third element is the tuple `(name, timeout)`."""
     progress: list[Any]
 
 
@@ -142,14 +143,14 @@ class _RecordingDelivery(Delivery):
         self._block.get().append(self._describe(route, data, options))
 
     @contextlib.contextmanager
-    def _join(self, route: str, data: bytes, options: PublishOptions) -> Iterator[None]:
+    def _join(self, route: str, data: bytes, options: PublishOptions, signal: Signal | None = None) -> Iterator[None]:
         members: list[tuple[Any, ...]] = []
         held, entered = self._describe(route, data, options), self._block.set(members)
         try:
             yield
         finally:
             self._block.reset(entered)
-        self._block.get().append((*held, members))
+        self._block.get().append((*held, tuple(signal) if signal else members))
 
     def _describe(self, route: str, data: bytes | str, options: PublishOptions) -> tuple[str, Any]:
         if not self.route:

@@ -28,7 +28,7 @@ def visit(page: int, padding: str) -> int:
     return 1
 
 
-@app.stage()
+@app.stage(max_failed=2)
 def fill(size: int) -> str:
     if size < 0:
         raise waybill.Reject("negative size")
@@ -39,6 +39,16 @@ def fill(size: int) -> str:
 def concatenate(prefix: str, parts: waybill.Results[str]) -> tuple[str, int]:
     assert [name for name, _ in parts.items()] == ["fill"] * len(parts)
     return prefix + "".join(parts), parts.skipped
+
+
+@app.stage()
+def ask(timeout: float | None, padding: str = "") -> None:
+    answer.on("approval", timeout=timeout).emit(padding)
+
+
+@app.stage()
+async def answer(padding: str, approval: waybill.Results[int]) -> int:
+    return len(padding) + sum([value async for value in approval])
 
 
 @app.job(group_field="tenant", result_ttl=600)

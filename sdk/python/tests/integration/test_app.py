@@ -155,15 +155,9 @@ def test_only_stages_have_backpressure_and_one_spelling_of_their_rate(app):
 
 
 def test_every_way_to_enqueue_creates_the_queue(waybill_mesh):
-    def close(client, handler, *run):
-        execution = run[0] if run else "J"
-        client.publish(waybill.Queue(execution, "first"), b"")
-        client.close_execution(execution, on_end=handler.message(*run))
-
     ways = {
         "enqueue": lambda client, handler, *run: handler.enqueue(*run),
         "batch": lambda client, handler, *run: client.publish_many([handler.message(*run)]),
-        "completion": close,
     }
     for name, send in ways.items():
         app, job, stage = declare_version(name, max_priority=5)
@@ -173,12 +167,20 @@ def test_every_way_to_enqueue_creates_the_queue(waybill_mesh):
             assert declared_options(waybill_mesh, queue) == {"max_priority": 5}
 
 
-def test_start_declares_input_and_final_stage(waybill_mesh):
-    app = waybill.App("started")
-    first, final = (app.stage(name, max_priority=5)(lambda: None) for name in ("first", "final"))
-    first.using(then=final).start()
-    for queue in "*/started.first", "*/started.final":
-        assert declared_options(waybill_mesh, queue) == {"max_priority": 5}
+def test_start_and_close_declare_their_stages_and_job(waybill_mesh):
+    def finished(end: waybill.RunEnd): ...
+
+    for name in "started", "closed":
+        app = waybill.App(name)
+        first, final = (app.stage(stage, max_priority=5)(lambda: None) for stage in ("first", "final"))
+        ending = {"then": final, "on_end": app.job(max_priority=5)(finished)}
+        if name == "started":
+            first.using(**ending).start()
+        else:
+            first.enqueue("E")
+            app.close_execution("E", **ending)
+        for queue in f"*/{name}.first", f"*/{name}.final", f"{name}.default":
+            assert declared_options(waybill_mesh, queue) == {"max_priority": 5}
 
 
 def test_applications_keep_their_own_messages(waybill_mesh):

@@ -1,9 +1,10 @@
-"""Runs, joins, once keys and blobs on a real mesh."""
+"""Runs, joins, signals, once keys and blobs on a real mesh."""
 
 import asyncio
 import contextvars
 import gc
 import pickle
+import queue
 import runpy
 import weakref
 from types import SimpleNamespace
@@ -28,14 +29,14 @@ def p(waybill_mesh, tmp_path, monkeypatch):
 def test_run_returns_exact_result(p, worker, flag):
     tree = p.branch.using(then=p.add).start(3)
     worker("pipeline:app", flag)
-    assert tree.result(TIMEOUT) == p.app.run(tree.id).result(0) == tree.rerun().result(TIMEOUT) == 27
+    assert tree.result(TIMEOUT) == p.app.execution(tree.id).result(0) == tree.rerun().result(TIMEOUT) == 27
     assert p.app.start([], then=p.add).result(TIMEOUT) == 0
     assert p.app.start([]).result(TIMEOUT) is None
     assert p.visit.using(then=p.add).start(0, LARGE).result(TIMEOUT) == 3
 
     sizes = [60_000] * 150 + [2_000_000]  # several pages, and a blob
     run = p.app.start(map(p.fill.bind, sizes), then=p.concatenate.bind("x" * 40_000))
-    text, skipped = p.concatenate.run(run.id).result(TIMEOUT)
+    text, skipped = p.concatenate.execution(run.id).result(TIMEOUT)
     assert (len(text), skipped) == (11_040_000, 0)
 
     async def fill():
@@ -43,19 +44,88 @@ def test_run_returns_exact_result(p, worker, flag):
 
     assert len(asyncio.run(fill())) == 300_000
 
+    run = p.ask.using(then=p.add).start(600, LARGE)
+    [signal] = until(lambda: run.status().signals)
+    assert (signal.name, signal.route, signal.deadline > run.status().started_at) == (
+        "approval",
+        "pipeline.answer",
+        True,
+    )
+    until(lambda: run.status().waits_for == ("signal",))
+    asyncio.run(run.signal_async("approval", 7))
+    assert run.result(TIMEOUT) == len(LARGE) + 7
 
-def test_start_is_idempotent_and_traced(p):
-    starter = p.fill.using(execution="E", then=p.concatenate.bind(""), retention=600, max_failed=2, deadline=600)
+
+@pytest.fixture
+def ends(p):
+    """A job for on_end, and a queue of its arguments."""
+    received = queue.Queue()
+
+    @p.app.job()
+    def finished(end: waybill.RunEnd) -> None:
+        received.put(end)
+
+    return SimpleNamespace(job=finished, next=lambda: received.get(timeout=TIMEOUT))
+
+
+def test_signal_is_kept_if_early_and_refused_after_timeout(p, waybill_mesh):
+    early, late = (p.ask.using(then=p.add).start(timeout) for timeout in (None, 0.05))
+    early.signal("approval", 3)
+    p.app.client.signal_execution(early.id, "approval", 3)
+    pytest.raises(waybill.WaybillError, early.signal, "approval", 4).match("CONFLICT")
+    pytest.raises(waybill.WaybillError, p.app.execution("unknown").signal, "approval").match("NOT_FOUND")
+    waybill_mesh.serve(p.app)
+    assert (early.result(TIMEOUT), late.result(TIMEOUT)) == (3, 0)
+    pytest.raises(waybill.WaybillError, late.signal, "approval", 3).match("CONFLICT")
+
+
+def test_end_job_receives_each_outcome(p, ends, waybill_mesh):
+    waybill_mesh.serve(p.app)
+    run = p.fill.using(then=p.concatenate.bind(""), on_end=ends.job, resumable=600).start(-1)
+    end, status = ends.next(), run.status()  # the stage has had no success, so its budget does not apply
+    assert end == waybill.RunEnd(run.id, "failed", 1, "failed_items", status.cause)
+    assert round((status.resumable_until - status.ended_at).total_seconds()) == 600
+    run.skip_all()
+    assert ends.next() == waybill.RunEnd(run.id, "succeeded", 2)
+    p.ask.using(on_end=ends.job).start(None).cancel()
+    assert ends.next().outcome == "cancelled"
+
+
+def test_close_takes_final_stage_and_end_job(p, ends, waybill_mesh):
+    waybill_mesh.serve(p.app)
+    p.fill.enqueue("E", 2)
+    pytest.raises(waybill.RunError, p.app.execution("E").result, TIMEOUT).match("is open")
+    ending = {"then": p.concatenate.bind("a"), "on_end": ends.job}
+    assert p.app.close_execution("E", **ending).result(TIMEOUT) == ("axx", 0)
+    assert asyncio.run(p.app.close_execution_async("E", **ending)).result(0) == ("axx", 0)
+    assert ends.next() == waybill.RunEnd("E", "succeeded", 1)
+    pytest.raises(waybill.WaybillError, p.app.close_execution, "E", then=p.add).match("CONFLICT")
+
+    with waybill.connect_sync(waybill_mesh.url) as client:
+        client.work("F", "plain", lambda delivery: b"1")
+        client.publish(waybill.Queue("F", "plain"), b"")
+        client.wait_execution("F", timeout=TIMEOUT)
+    run = p.app.close_execution("F", then=p.add)
+    pytest.raises(waybill.RunFailed, run.result, TIMEOUT).match("takes Results, but the message has none")
+
+
+def test_start_is_idempotent_and_traced(p, ends):
+    starter = p.fill.using(execution="E", then=p.concatenate.bind(""), retention=600, on_end=ends.job, deadline=600)
     with TracerProvider().get_tracer("test").start_as_current_span("request") as span:
         starter.start(1)
     status = starter.start(1).status(input=True)
-    assert (status.published, status.held, status.max_failed, status.can_rerun) == (1, 1, 2, True)
+    assert (status.published, status.held, status.state, status.can_rerun) == (1, 1, "running", True)
+    assert (status.routes["pipeline.fill"].max_failed, status.memory_bytes > 0, status.storage_bytes > 0) == (
+        2,
+        True,
+        True,
+    )
     assert (status.input[0].data, status.final.route) == (b'{"size":1}', "pipeline.concatenate")
     assert [(join.final, join.pending) for join in status.joins] == [(True, {"pipeline.fill": 1})]
     assert status.trace_id == f"{span.get_span_context().trace_id:032x}"
     assert round((status.deadline - status.started_at).total_seconds()) == 600
     pytest.raises(waybill.WaybillError, starter.start, 2).match("CONFLICT")
-    pytest.raises(waybill.WaybillError, p.app.run("unknown").result).match("NOT_FOUND")
+    pytest.raises(waybill.WaybillError, p.app.execution("unknown").result).match("NOT_FOUND")
     pytest.raises(waybill.WaybillError, p.app.client.close_execution, "unknown").match("NOT_FOUND")
 
 
@@ -70,17 +140,17 @@ def test_cancelled_run_raises_with_reason(p):
 def test_failed_items_are_skipped_by_budget_or_on_request(p, waybill_mesh):
     waybill_mesh.serve(p.app)
     inputs, final = [p.fill.bind(size) for size in (2, -1, -2)], p.concatenate.bind("")
-    assert p.app.start(inputs, then=final, max_failed=2).result(TIMEOUT) == ("xx", 2)
+    assert p.app.start(inputs, then=final).result(TIMEOUT) == ("xx", 2)
 
-    run = p.app.start(inputs, then=final)
+    run = p.app.start([*inputs, p.fill.bind(-3)], then=final)
     error = pickle.loads(pickle.dumps(pytest.raises(waybill.RunFailed, run.result, TIMEOUT).value))
-    assert (error.code, error.reason, error.status.failed) == ("FUNCTION_FAILED", "failed_items", 2)
+    assert (error.code, error.reason, error.status.failed) == ("FUNCTION_FAILED", "failed_items", 3)
     assert "negative size" in error.cause
-    assert run.skip(error.status.failures[0].message_id).skipped == 1
+    assert (error.status.skipped, run.skip(error.status.failures[0].message_id).skipped) == (0, 1)
     run.skip_all()
-    assert run.result(TIMEOUT) == ("xx", 2)
+    assert run.result(TIMEOUT) == ("xx", 3)
     route = run.status().routes["pipeline.fill"]
-    assert (route.skipped, route.first_started_at <= route.last_finished_at) == (2, True)
+    assert (route.skipped, route.first_started_at <= route.last_finished_at) == (3, True)
 
 
 def test_every_send_path_uses_blobs(p, waybill_mesh):
@@ -90,9 +160,7 @@ def test_every_send_path_uses_blobs(p, waybill_mesh):
         text, group = handle.result(TIMEOUT)
         assert (len(text), group) == (len(LARGE), "t")
     p.visit.enqueue("E", 0, LARGE)
-    p.app.client.close_execution("E", on_success=p.echo.message("z" * 40_000, "t"))
-    status = p.app.client.wait_execution("E", timeout=TIMEOUT)
-    assert (status.state, status.acknowledged) == ("succeeded", 3)
+    assert p.app.close_execution("E", then=p.answer.bind("z" * 40_000)).result(TIMEOUT) == 40_003
 
 
 def test_size_errors_name_blob_store(p, waybill_mesh):

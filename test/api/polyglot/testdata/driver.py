@@ -76,7 +76,7 @@ def destination(to):
 
 
 def message_of(fields):
-    return waybill.Message(destination(fields["to"]), fields["data"], **publish_options(fields))
+    return waybill.Message(destination(fields["to"]), fields.get("data", ""), **publish_options(fields))
 
 
 def reply_of(result):
@@ -183,7 +183,7 @@ async def wait(command):
 
 
 async def close(command):
-    options = {name: message_of(fields) for name, fields in pick(command, "on_success", "on_end").items()}
+    options = {name: message_of(fields) for name, fields in pick(command, "then", "on_end").items()}
     return await status_reply(client.close_execution(command["execution"], **options))
 
 
@@ -222,6 +222,8 @@ async def wait_for_release(name, argument):
 
 async def obey(ref, argument):
     instruction = argument.json()
+    if "outcome" in instruction:
+        instruction = {"do": "ok", "name": "{id}/{outcome}/{sequence}".format(**instruction)}
     name, fields = instruction["name"], {"ref": ref, "name": instruction["name"]}
     if (span := trace.get_current_span().get_span_context()).is_valid:
         fields["trace_id"] = f"{span.trace_id:032x}"

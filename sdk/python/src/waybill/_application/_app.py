@@ -21,12 +21,14 @@ from waybill._application._stage import (
     StageDecorator,
     StageHandler,
     StageSetupDecorator,
-    start_run,
+    close_run,
+    prepare_start,
     untyped_run,
 )
 from waybill._client._client import DEFAULT_URL, SyncClient
 from waybill._client._core import BlockingWaiter, Connector, Waiter
-from waybill._client._run import Run, RunOptions
+from waybill._client._run import EndHandler, Run, RunOptions
+from waybill._client._transaction import Executor
 from waybill._wire import _names, _options
 from waybill._wire._auth import Auth
 from waybill._wire._concurrency import run_inline
@@ -126,6 +128,8 @@ class App:
         omit. The handlers that name one hook share their own processes: as many as the highest `concurrency` that one
         of them sets, and at most `--concurrency`. If the hook fails at the start, the worker exits with status 1.
 
+        A job whose only parameter is a `RunEnd` receives the whole payload in it, and can be the `on_end` of a run.
+
         With `external`, another program of the application handles the job and declares its options. The function then
         provides only the signature.
 
@@ -178,6 +182,8 @@ class App:
         each value. The stage's return value goes to its nearest join; see `StageHandler.after` and `Results`. If a join
         or run needs a result that is too large or cannot be encoded, the message is dead-lettered.
 
+        `max_failed` is the number of this stage's failed items that each run may skip; see `StageOptions`.
+
         `rate_limit` applies to all runs together, which take turns. Unless `backpressure` is False, the stage waits
         while a stage that it feeds has a large backlog in the same run.
         """
@@ -215,7 +221,7 @@ class App:
         Raises UNAVAILABLE if nothing was started. After TIMEOUT the run may have started, and repeating the call is
         safe if it sets `execution`.
         """
-        return run_inline(start_run(self, BlockingWaiter(), inputs, then, options))
+        return run_inline(prepare_start(self, inputs, then, options).send(BlockingWaiter()))
 
     @overload
     async def start_async(
@@ -231,10 +237,87 @@ class App:
         self, inputs: Iterable[BoundStage[object]], *, then: object = None, **options: Unpack[RunOptions]
     ) -> Run[Any]:
         """The awaitable form of `start`."""
-        return await start_run(self, Waiter(), inputs, then, options)
+        return await prepare_start(self, inputs, then, options).send(Waiter())
 
-    def run(self, id: str) -> Run[Any]:
-        """Return the handle of the run with this `id`. For a typed result, use `run` of the final stage instead."""
+    @overload
+    def start_tx(
+        self,
+        cursor: Executor,
+        inputs: Iterable[BoundStage[object]],
+        *,
+        then: StageHandler[..., Any, R] | BoundStage[R],
+        **options: Unpack[RunOptions],
+    ) -> Run[R]: ...
+    @overload
+    def start_tx(
+        self, cursor: Executor, inputs: Iterable[BoundStage[object]], **options: Unpack[RunOptions]
+    ) -> Run[Any]: ...
+    def start_tx(
+        self,
+        cursor: Executor,
+        inputs: Iterable[BoundStage[object]],
+        *,
+        then: object = None,
+        **options: Unpack[RunOptions],
+    ) -> Run[Any]:
+        """Insert a start into the table `waybill_outbox`. `waybill relay` starts the run if the transaction commits.
+
+        It needs no mesh. `cursor` is as in `publish_tx`. The handle raises NOT_FOUND until the relay has started the
+        run, and `deadline` counts from then. The row waits until a worker has declared the queue of the `on_end` job.
+        """
+        return run_inline(prepare_start(self, inputs, then, options).insert(cursor, BlockingWaiter()))
+
+    @overload
+    async def start_tx_async(
+        self,
+        cursor: Executor,
+        inputs: Iterable[BoundStage[object]],
+        *,
+        then: StageHandler[..., Any, R] | BoundStage[R],
+        **options: Unpack[RunOptions],
+    ) -> Run[R]: ...
+    @overload
+    async def start_tx_async(
+        self, cursor: Executor, inputs: Iterable[BoundStage[object]], **options: Unpack[RunOptions]
+    ) -> Run[Any]: ...
+    async def start_tx_async(
+        self,
+        cursor: Executor,
+        inputs: Iterable[BoundStage[object]],
+        *,
+        then: object = None,
+        **options: Unpack[RunOptions],
+    ) -> Run[Any]:
+        """Like `start_tx`, for the cursors of `publish_tx_async`."""
+        return await prepare_start(self, inputs, then, options).insert(cursor, Waiter())
+
+    @overload
+    def close_execution(
+        self, id: str, *, then: StageHandler[..., Any, R] | BoundStage[R], on_end: EndHandler | None = None
+    ) -> Run[R]: ...
+    @overload
+    def close_execution(self, id: str, *, on_end: EndHandler | None = None) -> Run[Any]: ...
+    def close_execution(self, id: str, *, then: object = None, on_end: EndHandler | None = None) -> Run[Any]:
+        """Declare that an execution has all of its input from `StageHandler.enqueue`, and return its handle.
+
+        `then` and `on_end` are as in `start`. The errors are those of `Client.close_execution`.
+        """
+        return run_inline(close_run(self, BlockingWaiter(), id, then, on_end))
+
+    @overload
+    async def close_execution_async(
+        self, id: str, *, then: StageHandler[..., Any, R] | BoundStage[R], on_end: EndHandler | None = None
+    ) -> Run[R]: ...
+    @overload
+    async def close_execution_async(self, id: str, *, on_end: EndHandler | None = None) -> Run[Any]: ...
+    async def close_execution_async(
+        self, id: str, *, then: object = None, on_end: EndHandler | None = None
+    ) -> Run[Any]:
+        """The awaitable form of `close_execution`."""
+        return await close_run(self, Waiter(), id, then, on_end)
+
+    def execution(self, id: str) -> Run[Any]:
+        """Return the handle of a run, without a request. For a typed result, use `execution` of the final stage."""
         return untyped_run(self, id)
 
     def use(self, middleware: M) -> M:

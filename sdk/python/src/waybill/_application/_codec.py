@@ -78,7 +78,7 @@ def decode_json_arguments(codec: Codec, data: bytes, annotation: Any) -> Any:
     try:
         return codec.decode(data, annotation)
     except Exception:
-        if data.strip() in (b"", b"null"):  # a schedule or a completion message can have no data
+        if data.strip() in (b"", b"null"):  # a schedule or a final stage can have no data
             return codec.decode(b"{}", annotation)
         if (arguments := _parse_object(data)) is None:
             raise Reject("the payload is not a JSON object") from None

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import dataclasses
+import json
 from collections.abc import Callable, Coroutine, Mapping
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, Protocol, overload
 
@@ -9,6 +11,7 @@ from waybill._application import _codec
 from waybill._application._declared import C, Declared, P, R, S
 from waybill._client._client import SyncClient
 from waybill._client._core import BlockingWaiter, Waiter
+from waybill._client._execution import RunEnd, decode_end
 from waybill._client._handle import Handle
 from waybill._client._transaction import Executor, publish_tx, publish_tx_async
 from waybill._wire._concurrency import run_inline
@@ -48,13 +51,15 @@ class JobHandler(Declared[P, C, R]):
         return self.handle(id) if id else None
 
     def message(self, /, *args: P.args, **kwargs: P.kwargs) -> Message:
-        """Return a job for `publish_many` or `close_execution`, which create the queue if necessary."""
+        """Return a job for `publish_many`, which creates the queue if necessary."""
         return Message(self._to(), self._encode(args, kwargs), **self._publish_options)
 
     def _to(self) -> Job:
         return self._app._job_destination(self._queue, self._full_name)
 
     def _encode(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> bytes:
+        if self._types().end_parameter:
+            return self._encode_end(args, kwargs)
         data = super()._encode(args, kwargs)
         if self._app._has_default_codec or (payload := _codec.to_job_payload(data)) is data:
             return data
@@ -62,7 +67,17 @@ class JobHandler(Declared[P, C, R]):
             raise invalid(f"{min(fields)} needs a codec that returns a JSON object; nothing was sent")
         return payload
 
+    def _encode_end(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> bytes:
+        """Return the payload that the mesh would store, which is JSON with any codec."""
+        if len(args) + len(kwargs) == 1:
+            end = args[0] if args else kwargs.get(self._types().end_parameter)
+            if isinstance(end, RunEnd):
+                return json.dumps(dataclasses.asdict(end)).encode()
+        raise invalid(f"invalid arguments for the {self._key}; nothing was sent: pass one waybill.RunEnd")
+
     def _decode(self, data: bytes) -> Any:
+        if name := self._types().end_parameter:
+            return {name: decode_end(data)}
         if data in (b"", b"null"):  # the mesh stores null for a schedule without data
             return super()._decode(self._app._codec.encode({}, self._annotations()[0]))
         return super()._decode(data if self._app._has_default_codec else _codec.from_job_payload(data))

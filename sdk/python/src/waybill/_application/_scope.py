@@ -20,7 +20,7 @@ from waybill._client._offload import MAX_INLINE_BYTES, max_inline_after
 from waybill._wire._concurrency import log
 from waybill._wire._delivery import Call, Delivery
 from waybill._wire._errors import Code, Incompatible, Reject, Snooze, WaybillError
-from waybill._wire._message import PublishOptions
+from waybill._wire._message import PublishOptions, Signal
 
 _SNOOZE = 5
 _WARNING_INTERVAL = 60
@@ -94,11 +94,14 @@ class Scope:
         except BlobInvalid as error:
             raise Reject(error.message) from None
 
-    def emit(self, route: str, data: bytes, options: PublishOptions) -> None:
+    def emit(self, route: str, data: bytes, options: PublishOptions, signal: Signal | None = None) -> None:
         """Emit a payload from `offload`, unless `finish` has already selected the blobs to upload."""
         with self._lock:
             if self.has_ended:
                 raise handler_ended()
+            if signal:
+                with self.delivery._join(route, data, options, signal):
+                    return
             self.delivery.emit(route, data, **options)
 
     def offload(self, data: bytes, blobs: Blobs, queue_options: Mapping[str, Any]) -> bytes:

@@ -3,24 +3,26 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Iterable, Mapping
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, cast, overload
 
 from typing_extensions import Self, Unpack
 
 from waybill._application._blobs import fields_of
 from waybill._application._declared import C, Declared, Owner, P, R, S, decode_result
+from waybill._application._job import JobHandler
 from waybill._application._results import Results
-from waybill._application._scope import current_scope
-from waybill._client._client import SyncClient
+from waybill._application._scope import Scope, current_scope
+from waybill._client._client import Client, SyncClient
 from waybill._client._consumer import Unencodable
 from waybill._client._core import BlockingWaiter, Waiter
 from waybill._client._handle import Handle
-from waybill._client._run import Run, RunOptions, new_id
+from waybill._client._run import Run, RunOptions, Start, new_id
+from waybill._client._transaction import Executor
 from waybill._wire import _options
 from waybill._wire._concurrency import run_inline
 from waybill._wire._errors import invalid
-from waybill._wire._message import Message, PublishOptions, Queue
+from waybill._wire._message import Message, PublishOptions, Queue, Signal
 
 A = TypeVar("A")
 B = TypeVar("B")
@@ -76,14 +78,51 @@ class StageHandler(Declared[P, C, R]):
         """The awaitable form of `start`."""
         return await self.using(then=None).start_async(*args, **kwargs)
 
-    def run(self, id: str) -> Run[R]:
+    def start_tx(self, cursor: Executor, /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
+        """Like `start`, in a database transaction. See `App.start_tx`."""
+        return self.using(then=None).start_tx(cursor, *args, **kwargs)
+
+    async def start_tx_async(self, cursor: Executor, /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
+        """Like `start_tx`, for the cursors of `publish_tx_async`."""
+        return await self.using(then=None).start_tx_async(cursor, *args, **kwargs)
+
+    def execution(self, id: str) -> Run[R]:
         """Return the handle of the run with this `id`, whose result is one of this stage. It sends no request."""
         return Run(id, self._app.name, self._app._connector, self._read_result)
 
     def emit(self, /, *args: P.args, **kwargs: P.kwargs) -> None:
         """Send a message to this stage from a running stage, if and only if that succeeds. See `Delivery.emit`."""
-        scope, bound = current_scope(), self._bind_unheld(args, kwargs)
-        scope.emit(self._full_name, scope.offload(bound._data, self._app._blobs, self._queue_options), bound._options)
+        scope = current_scope()
+        self._bind_unheld(args, kwargs)._emit(scope)
+
+    @overload
+    def on(
+        self: _Takes[Callable[Concatenate[A, Results[Any], Q], None]], signal: str, *, timeout: float | None = None
+    ) -> WaitingStage[Concatenate[A, Q]]: ...
+    @overload
+    def on(
+        self: _Takes[Callable[Concatenate[A, B, Results[Any], Q], None]], signal: str, *, timeout: float | None = None
+    ) -> WaitingStage[Concatenate[A, B, Q]]: ...
+    @overload
+    def on(
+        self: _Takes[Callable[Concatenate[Results[Any], Q], None]], signal: str, *, timeout: float | None = None
+    ) -> WaitingStage[Q]: ...
+    @overload
+    def on(self, signal: str, *, timeout: float | None = None) -> WaitingStage[P]: ...
+    def on(self, signal: str, *, timeout: float | None = None) -> WaitingStage[...]:
+        """Return this stage with an `emit` whose message is held until the run has a signal. See `Run.signal`.
+
+        The stage's `Results` parameter receives the signal's value as its only result. After `timeout` seconds (at most
+        one year; default: no limit), the message runs without a result. A held message uses no worker.
+
+        Raises INVALID_ARGS for an invalid name or timeout, and if the stage's codec does not use JSON, as signals do.
+        """
+        wait = Signal(signal, timeout)
+        wait.headers()
+        if self._types().results_parameter and not _uses_json(self._app):
+            remedy = "use a JSON codec, or remove the Results parameter"
+            raise invalid(f"the {self._key} cannot decode the JSON value of a signal with its codec: {remedy}")
+        return WaitingStage(self, wait)
 
     @overload
     def after(
@@ -158,7 +197,7 @@ class StageHandler(Declared[P, C, R]):
         return await self._enqueue(Waiter(), self._to(execution), bound._data, bound._options)
 
     def message(self, execution: str, /, *args: P.args, **kwargs: P.kwargs) -> Message:
-        """Return a message for `publish_many` or `close_execution`."""
+        """Return a message for `publish_many`."""
         return self._bind_unheld(args, kwargs)._message(execution)
 
     def _to(self, execution: str) -> Queue:
@@ -191,7 +230,7 @@ class StageHandler(Declared[P, C, R]):
 
     def _refuse_results(self) -> None:
         if self._types().results_parameter:
-            remedy = f"use `with {self.name}.after(...)`, or start the run with then={self.name}"
+            remedy = f"use {self.name}.after or {self.name}.on, or start the run with then={self.name}"
             raise invalid(f"the {self._key} takes Results, which only a join has; nothing was sent: {remedy}")
 
     def _decode(self, data: bytes) -> Any:
@@ -222,31 +261,72 @@ class BoundStage(Generic[T_co]):
     def _message(self, execution: str) -> Message:
         return Message(self._stage._to(execution), self._data, **self._options)
 
+    def _emit(self, scope: Scope, signal: Signal | None = None) -> None:
+        stage = self._stage
+        data = scope.offload(self._data, stage._app._blobs, stage._queue_options)
+        scope.emit(stage._full_name, data, self._options, signal)
+
     def _check_held(self) -> None:
-        for option in _NOT_FOR_HELD_MESSAGES:
-            if self._options.get(option) is not None:
-                raise invalid(f"the {self._stage._key} cannot wait for a join with a {option}: remove that option")
+        _check_held(self._stage._key, self._options, "wait for a join or a signal")
+
+
+def _check_held(key: str, options: PublishOptions, purpose: str) -> None:
+    for option in _NOT_FOR_HELD_MESSAGES:
+        if options.get(option) is not None:
+            raise invalid(f"the {key} cannot {purpose} with a {option}: remove that option")
+
+
+def _uses_json(app: Owner) -> bool:
+    with suppress(Exception):
+        return app._has_default_codec or app._codec.decode(b"true", bool) is True
+    return False
+
+
+class WaitingStage(Generic[P]):
+    """A stage whose messages wait for a signal, from `StageHandler.on`."""
+
+    def __init__(self, stage: StageHandler[..., Any, Any], signal: Signal) -> None:
+        self._stage = stage
+        self._signal = signal
+
+    @overload
+    def emit(self, /, *args: P.args, **kwargs: P.kwargs) -> None: ...
+    @overload
+    def emit(self, /, **kwargs: object) -> None: ...
+    def emit(self, /, *args: Any, **kwargs: Any) -> None:
+        """Emit the held message. Omit the stage's `Results` parameter. The errors are those of `StageHandler.after`."""
+        scope, bound = current_scope(), self._stage._bind_message(args, kwargs)
+        bound._check_held()
+        bound._emit(scope, self._signal)
 
 
 class Starter(Generic[P, R]):
     """A first stage with the options of its runs, from `StageHandler.using`. It can start any number of runs."""
 
     def __init__(self, stage: StageHandler[P, Any, Any], then: object, options: RunOptions) -> None:
+        _end_message(options.get("on_end"))  # refuses an unsuitable job where it is named
         self._stage = stage
         self._then = then
         self._options = options
 
     def start(self, /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
         """Start a run with one message for the stage. See `App.start`."""
-        return run_inline(self._start(BlockingWaiter(), args, kwargs))
+        return run_inline(self._prepare(args, kwargs).send(BlockingWaiter()))
 
     async def start_async(self, /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
         """The awaitable form of `start`."""
-        return await self._start(Waiter(), args, kwargs)
+        return await self._prepare(args, kwargs).send(Waiter())
 
-    async def _start(self, waiter: Waiter, args: tuple[object, ...], kwargs: Mapping[str, object]) -> Run[R]:
-        inputs = [self._stage._bind_unheld(args, kwargs)]
-        return await start_run(self._stage._app, waiter, inputs, self._then, self._options)
+    def start_tx(self, cursor: Executor, /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
+        """Like `start`, in a database transaction. See `App.start_tx`."""
+        return run_inline(self._prepare(args, kwargs).insert(cursor, BlockingWaiter()))
+
+    async def start_tx_async(self, cursor: Executor, /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
+        """Like `start_tx`, for the cursors of `publish_tx_async`."""
+        return await self._prepare(args, kwargs).insert(cursor, Waiter())
+
+    def _prepare(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> Start[R]:
+        return prepare_start(self._stage._app, [self._stage._bind_unheld(args, kwargs)], self._then, self._options)
 
 
 def untyped_run(app: Owner, id: str) -> Run[Any]:
@@ -258,25 +338,50 @@ def untyped_run(app: Owner, id: str) -> Run[Any]:
     return Run(id, app.name, app._connector, read)
 
 
-async def start_run(
-    app: Owner, waiter: Waiter, inputs: Iterable[BoundStage[object]], then: object, options: RunOptions
-) -> Run[Any]:
-    """Validate and start a run."""
+def prepare_start(app: Owner, inputs: Iterable[BoundStage[object]], then: object, options: RunOptions) -> Start[Any]:
+    """Validate a start, and give its run an id."""
     if not isinstance(inputs, Iterable):
         raise invalid(f"invalid inputs of type {type(inputs).__name__}: pass a list of stage.bind(...)")
     stages = [_check_bound("input", bound) for bound in inputs]
     for bound in stages:
         bound._stage._refuse_results()
-    final = None
-    if then is not None:
-        final = _check_bound("then", then._bind_message((), {}) if isinstance(then, StageHandler) else then)
-        final._check_held()
+    final = _final_stage(then)
     run = untyped_run(app, new_id(app.name, options.get("execution")))
     if final or len(stages) == 1:
         run._read = (final or stages[0])._stage._read_result
     messages = [bound._message(run.id) for bound in stages]
-    await run._start(waiter, messages, final._message(run.id) if final else None, options)
+    return Start(run, messages, final._message(run.id) if final else None, _end_message(options.get("on_end")), options)
+
+
+async def close_run(app: Owner, waiter: Waiter, execution: str, then: object, on_end: object) -> Run[Any]:
+    """Close an open execution, and return its handle."""
+    final = _final_stage(then)
+    message = final._message(execution) if final else None
+    await Client(app._connector, waiter).close_execution(execution, then=message, on_end=_end_message(on_end))
+    run = untyped_run(app, execution)
+    if final:
+        run._read = final._stage._read_result
     return run
+
+
+def _final_stage(then: object) -> BoundStage[Any] | None:
+    if then is None:
+        return None
+    final = _check_bound("then", then._bind_message((), {}) if isinstance(then, StageHandler) else then)
+    final._check_held()
+    return final
+
+
+def _end_message(job: object) -> Message | None:
+    """Return the destination and the options of an `on_end` job. The mesh adds the payload."""
+    if job is None:
+        return None
+    if not isinstance(job, JobHandler):
+        raise invalid(f"invalid on_end of type {type(job).__name__}: pass a function that App.job has declared")
+    if not job._types().end_parameter:
+        raise invalid(f"the {job._key} cannot be on_end: give it exactly one parameter, annotated with waybill.RunEnd")
+    _check_held(job._key, job._publish_options, "be on_end")
+    return Message(job._to(), b"", **job._publish_options)
 
 
 def _check_bound(what: str, value: object) -> BoundStage[Any]:

@@ -9,6 +9,7 @@ from typing import Annotated, Any, NamedTuple
 
 from waybill._application import _codec
 from waybill._application._results import Results
+from waybill._client._execution import RunEnd
 from waybill._wire._errors import invalid
 
 
@@ -24,6 +25,8 @@ class Types(NamedTuple):
     """The name of the parameter with the annotation `Results[T]`, if there is one."""
     member_result: Any = Any
     """That `T`."""
+    end_parameter: str = ""
+    """The name of a job's only parameter, if its annotation is `RunEnd`. Its value is the whole payload."""
 
 
 def resolve(function: Callable[..., object], signature: inspect.Signature, *, is_stage: bool) -> Types:
@@ -32,6 +35,8 @@ def resolve(function: Callable[..., object], signature: inspect.Signature, *, is
     names = [name for name in signature.parameters if _mentions_results(hints.get(name))]
     sent = signature.replace(parameters=[p for name, p in signature.parameters.items() if name not in names])
     types = Types(sent, _codec.arguments_type(sent, hints), hints.get("return", Any))
+    if not is_stage and [hints.get(name) for name in signature.parameters] == [RunEnd]:
+        return types._replace(end_parameter=next(iter(signature.parameters)))
     if not names:
         return types
     if typing.get_origin(hint := hints[names[0]]) is Annotated:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import functools
 import math
 import threading
@@ -17,7 +16,7 @@ from waybill._client._core import BlockingWaiter, Connector, Core, Waiter
 from waybill._client._execution import ExecutionStatus
 from waybill._client._executor import BoundHandler
 from waybill._client._handle import Handle, read_bytes
-from waybill._client._offload import MAX_INLINE_COMPLETION_BYTES, offload
+from waybill._client._offload import MAX_INLINE_FINAL_BYTES, offload
 from waybill._client._publisher import Batch, Outgoing
 from waybill._client._receipt import BatchError, Receipt
 from waybill._wire import _names, _options
@@ -208,7 +207,7 @@ class Client:
         The handler acknowledges its message by returning. It raises `Reject` to dead-letter the message, and
         `Snooze` to postpone it, or `RetryAfter` or any other exception to fail the attempt. A returned
         exception counts as raised. Keep per-delivery state in context variables, because deliveries can share a task.
-        To publish to a closed execution from another thread, copy the context, as `asyncio.to_thread` does.
+        To publish to a running execution from another thread, copy the context, as `asyncio.to_thread` does.
 
         Raises UNAVAILABLE or TIMEOUT if the registry cannot be reached, FORBIDDEN if the client's user may not
         consume the route, and CONFLICT if another worker has requested a different ordering.
@@ -295,22 +294,34 @@ class Client:
         return await self._request_execution("status", execution, {})
 
     async def close_execution(
-        self, execution: str, *, on_success: Message | None = None, on_end: Message | None = None
+        self, execution: str, *, then: Message | None = None, on_end: Job | Message | None = None
     ) -> ExecutionStatus:
         """Make an execution refuse publishes from outside its handlers, so that it ends after its remaining messages.
 
-        `on_success` is published once all other messages have succeeded. `on_end` is also published if the execution
-        fails and, if it is a job, if the execution is cancelled. Set at most one, to a route of the execution or a job.
+        `then` is the final stage: a message to a route of the execution, which runs after all other messages have
+        succeeded or were skipped. `on_end` is a job that is stored for each outcome, with the JSON of a `RunEnd` as its
+        payload. To give it options, pass a `Message` with an empty payload. See also `App.close_execution`.
 
-        The call is idempotent and does not wait. Raises CONFLICT if the execution was closed without that message, and
-        NOT_FOUND if it has never had a message or its summary has expired.
+        The call is idempotent and does not wait. Raises CONFLICT if the execution was closed with another ending, and
+        NOT_FOUND if it has never had a message, its summary has expired, or the job's queue is not defined.
         """
-        body = _execution.close_request(_names.EXECUTION.check(execution), on_success, on_end)
-        if completion := on_success or on_end:
-            completion = await offload(completion, self._waiter, MAX_INLINE_COMPLETION_BYTES)
-            body["completion"]["data"] = base64.b64encode(completion.data).decode()
-            await self._declare(completion.to, again=True)
-        return await self._request_execution("close", execution, body)
+        job = Message(on_end, b"") if isinstance(on_end, Job) else on_end
+        _execution.check_ending(_names.EXECUTION.check(execution), then, job)
+        if then:
+            then = await offload(then, self._waiter, MAX_INLINE_FINAL_BYTES)
+            await self._declare(then.to)
+        body = _execution.encode_ending(then, job, _tracing.propagate({}))
+        return await self._request_with_job("close", execution, body, job)
+
+    async def signal_execution(self, execution: str, name: str, value: object = True) -> ExecutionStatus:
+        """Send a signal, which releases the execution's messages that wait for it now or later. See `StageHandler.on`.
+
+        `name` has 1 to 128 printable ASCII characters, without spaces. `value` is any JSON value except None, of at
+        most 16 KiB. Repeating a signal is harmless. Raises CONFLICT if the signal has another value, its wait has timed
+        out, or the execution has ended for good. Raises NOT_FOUND for an unknown execution.
+        """
+        body = _execution.encode_signal(name, value)
+        return await self._request_execution("signal", execution, {**body, "actor": (await self._open()).name})
 
     async def cancel_execution(self, execution: str) -> ExecutionStatus:
         """End an execution and discard its messages and dead letters. Raises CONFLICT if it has succeeded."""
@@ -319,6 +330,16 @@ class Client:
     async def _request_execution(self, verb: str, execution: str, body: object) -> ExecutionStatus:
         id, core = _names.EXECUTION.check(execution), await self._open()
         return await self._waiter.result(core.submit(lambda: _execution.request(core.connection, verb, id, body)))
+
+    async def _request_with_job(self, verb: str, execution: str, body: object, job: Message | None) -> ExecutionStatus:
+        """Send a start or close request, and create the queue of its `on_end` job if the mesh lacks it."""
+        try:
+            return await self._request_execution(verb, execution, body)
+        except WaybillError as error:
+            if error.code is not Code.NOT_FOUND or not job or not job.to._declaration:
+                raise
+        await self._declare(job.to, again=True)
+        return await self._request_execution(verb, execution, body)
 
     async def wait_execution(self, execution: str, *, timeout: float | None = None) -> ExecutionStatus:
         """Wait until an execution has ended or, if it is open, is idle. Check `state`: a failure does not raise.
@@ -529,6 +550,7 @@ class SyncClient:
     call = _blocking(Client.call)
     execution_status = _blocking(Client.execution_status)
     close_execution = _blocking(Client.close_execution)
+    signal_execution = _blocking(Client.signal_execution)
     cancel_execution = _blocking(Client.cancel_execution)
     wait_execution = _blocking(Client.wait_execution)
     work = _subscribing(Client.work)

@@ -1,10 +1,11 @@
-"""Reading, closing, cancelling and waiting for an execution."""
+"""Reading, closing, signalling, cancelling and waiting for an execution."""
 
 from __future__ import annotations
 
 import asyncio
 import base64
 import dataclasses
+import json
 import math
 import re
 from collections.abc import Mapping
@@ -12,18 +13,19 @@ from datetime import datetime
 from time import monotonic
 from typing import Any, Literal
 
-from waybill._client._tracing import propagate
+from waybill._wire import _names
 from waybill._wire._concurrency import log
 from waybill._wire._connection import Connection
 from waybill._wire._errors import Code, WaybillError, invalid, is_transient
-from waybill._wire._message import Message
+from waybill._wire._message import Job, Message, Queue
 
 _REQUEST_TIMEOUT = 25
 _HOLD = 5  # how long a router holds back a status; a request that a failover has lost is noticed only after that
 _REPLY_MARGIN = 1  # lets the status that is due at the deadline arrive
 _PAUSE = 0.05
+_MAX_SIGNAL_BYTES = 16 << 10
 
-ExecutionState = Literal["open", "closed", "succeeded", "failed", "cancelled"]
+ExecutionState = Literal["open", "running", "succeeded", "failed", "cancelled"]
 """The state of an execution. `succeeded` and `cancelled` are final, and a redrive or skip resumes `failed`."""
 
 
@@ -62,6 +64,8 @@ class RouteStatus(ExecutionCounts):
     """The total duration of the acknowledged attempts."""
     waits_for: tuple[str, ...] = ()
     """The routes whose backlog pauses this route's deliveries. See the option `backpressure`."""
+    max_failed: int = 0
+    """The route's failure budget. The summary of an ended execution omits it."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -91,6 +95,31 @@ class JoinStatus:
 
 
 @dataclasses.dataclass(frozen=True)
+class AwaitedSignal:
+    """A message that is held until a signal."""
+
+    name: str
+    route: str
+    deadline: datetime | None = None
+    """When the message is released without the signal, or None if the wait has no timeout."""
+
+
+@dataclasses.dataclass(frozen=True)
+class RunEnd:
+    """An outcome of a run. The run's `on_end` job receives it in its only parameter, which has this annotation."""
+
+    id: str
+    """The id of the execution."""
+    outcome: Literal["succeeded", "failed", "cancelled"]
+    sequence: int
+    """1 for the run's first outcome. A failed run that is resumed reaches another one. Jobs can run in any order, so
+    ignore a number below the highest that you have recorded."""
+    reason: str = ""
+    """As in `ExecutionStatus`, like `cause`. Both are empty for a success."""
+    cause: str = ""
+
+
+@dataclasses.dataclass(frozen=True)
 class FailedItem:
     """A message of an execution that has ended without an acknowledgment or a replacement."""
 
@@ -117,8 +146,6 @@ class ExecutionStatus(ExecutionCounts):
     paused: bool
     abandoned: bool
     """Whether redrives cannot make the execution succeed, as after a discard. A skip still may."""
-    completion_pending: bool
-    """Whether the execution has a completion message that is not published yet."""
     deletion_pending: bool
     """Whether a service or broker may still hold messages of the cancelled execution."""
     started_at: datetime
@@ -137,13 +164,24 @@ class ExecutionStatus(ExecutionCounts):
     deadline: datetime | None = None
     kept_until: datetime | None = None
     """When the id, input and result of an ended execution expire."""
-    max_failed: int = 0
+    resumable_until: datetime | None = None
+    """When a failed execution loses its results and waiting messages. None if a redrive or skip cannot resume it."""
+    waits_for: tuple[str, ...] = ()
+    """What delays the execution: `worker`, `broker`, `pause`, `rate`, `signal` or `room`. More may be added."""
+    memory_bytes: int = 0
+    """The estimated part of the memory quota that the execution holds."""
+    storage_bytes: int = 0
+    """The estimated part of the storage quota that the execution holds."""
+    user: str = ""
+    """The user whose share holds the execution. It is empty on a mesh without authentication."""
     can_rerun: bool = False
     """Whether the execution was created by a start, whose input is stored."""
     rerun_of: str = ""
     trace_id: str = ""
     joins: tuple[JoinStatus, ...] = ()
     """Up to 20 waiting joins, first those with failed items."""
+    signals: tuple[AwaitedSignal, ...] = ()
+    """Up to 20 messages that wait for a signal."""
     failures: tuple[FailedItem, ...] = ()
     """Up to 20 failed items, first those that are not skipped."""
     input: tuple[StageMessage, ...] = ()
@@ -162,55 +200,102 @@ def _fields(kind: Any, reply: dict[str, Any]) -> dict[str, Any]:
     """Return the fields of a reply that a dataclass has, with times and payloads decoded."""
     fields = {field.name: reply[field.name] for field in dataclasses.fields(kind) if field.name in reply}
     for name, value in fields.items():
-        if name.endswith("_at") or name in ("deadline", "kept_until"):
+        if name.endswith(("_at", "_until")) or name == "deadline":
             fields[name] = parse_time(value)
         elif name == "data":
             fields[name] = base64.b64decode(value)
+        elif name in ("next", "waits_for", "warnings"):
+            fields[name] = tuple(value)
     return fields
 
 
 def _decode_route(reply: dict[str, Any]) -> RouteStatus:
-    fields = _fields(RouteStatus, reply)
-    fields["next"] = tuple(reply.get("next", ()))
-    fields["waits_for"] = tuple(reply.get("waits_for", ()))
+    fields = {"next": (), **_fields(RouteStatus, reply)}
     return RouteStatus(**fields, handler_seconds=reply.get("handler_ms", 0) / 1000)
 
 
 def _decode(reply: dict[str, Any]) -> ExecutionStatus:
-    fields: dict[str, Any] = dict.fromkeys(("paused", "abandoned", "completion_pending", "deletion_pending"), False)
-    fields |= {"closed_at": None, "ended_at": None, "partial_reason": "", **_fields(ExecutionStatus, reply)}
+    fields: dict[str, Any] = dict.fromkeys(("paused", "abandoned", "deletion_pending"), False)
+    fields |= {
+        "closed_at": None,
+        "ended_at": None,
+        "partial_reason": "",
+        "warnings": (),
+        **_fields(ExecutionStatus, reply),
+    }
     fields["routes"] = {route["route"]: _decode_route(route) for route in reply.get("routes", ())}
-    fields["warnings"] = tuple(reply.get("warnings", ()))
-    for name, kind in ("joins", JoinStatus), ("failures", FailedItem), ("input", StageMessage):
+    for name, kind in (
+        ("joins", JoinStatus),
+        ("signals", AwaitedSignal),
+        ("failures", FailedItem),
+        ("input", StageMessage),
+    ):
         fields[name] = tuple(kind(**_fields(kind, item)) for item in reply.get(name, ()))
     if final := reply.get("final"):
         fields["final"] = StageMessage(**_fields(StageMessage, final))
     return ExecutionStatus(**fields, _result=base64.b64decode(reply.get("result", "")))
 
 
-def close_request(execution: str, on_success: Message | None, on_end: Message | None) -> dict[str, Any]:
-    """Validate the completion message, and return the body of a close request without the message's data."""
-    if on_success is not None and on_end is not None:
-        raise invalid("both on_success and on_end are set: use only one")
-    if (message := on_success if on_end is None else on_end) is None:
-        return {}
-    if not isinstance(message, Message):
-        raise invalid(f"invalid completion message of type {type(message).__name__}: use waybill.Message")
-    headers = propagate(dict(message._headers))
-    match message.to._subject.split(".", 2):
-        case ["queue", owner, route] if owner == execution:
-            to = {"route": route}
-        case ["job", namespace, queue]:
-            to = {"queue": queue, "namespace": namespace, "function": headers.pop("Waybill-Function")}
-        case _:
-            raise invalid(f"invalid completion destination {message.to.name}: use a route of {execution}, or a job")
-    return {"completion": {**to, "headers": headers, "always": on_end is not None}}
+def decode_end(data: bytes) -> RunEnd:
+    """Decode the payload of an `on_end` job, and ignore the fields that later releases add."""
+    return RunEnd(**_fields(RunEnd, json.loads(data)))
+
+
+def check_ending(execution: str, then: object, on_end: object) -> None:
+    """Validate the final stage and the `on_end` job that a caller of the plain client has passed."""
+    if then is not None:
+        if not isinstance(then, Message):
+            raise invalid(
+                f"invalid then of type {type(then).__name__}: pass a waybill.Message, or use App.close_execution"
+            )
+        if not isinstance(then.to, Queue) or then.to._shard_key != execution:
+            raise invalid(f"invalid destination {then.to.name} of the final stage: use a route of {execution}")
+    if on_end is not None and not (isinstance(on_end, Message) and isinstance(on_end.to, Job) and not on_end.data):
+        raise invalid(
+            "invalid on_end: pass a waybill.Job, or a Message to one with an empty payload; it receives a RunEnd"
+        )
+
+
+def _traced(message: Message, trace: Mapping[str, str]) -> dict[str, str]:
+    return dict(message._headers) if "traceparent" in message._headers else {**trace, **message._headers}
+
+
+def encode_stage(message: Message, trace: Mapping[str, str]) -> dict[str, object]:
+    """Return the wire form of an input or a final stage."""
+    route = message.to.name.rpartition("/")[2]
+    return {"route": route, "data": base64.b64encode(message.data).decode(), "headers": _traced(message, trace)}
+
+
+def encode_ending(final: Message | None, on_end: Message | None, trace: Mapping[str, str]) -> dict[str, object]:
+    """Return the fields that a start request and a close request have in common."""
+    fields: dict[str, object] = {"final": encode_stage(final, trace)} if final else {}
+    if on_end:
+        _, namespace, queue = on_end.to._subject.split(".", 2)
+        headers = _traced(on_end, trace)
+        function = headers.pop("Waybill-Function")
+        fields["on_end"] = {"queue": queue, "namespace": namespace, "function": function, "headers": headers}
+    return fields
+
+
+def encode_signal(name: str, value: object) -> dict[str, object]:
+    """Validate a signal, and return the fields of its request."""
+    _names.signal(name)
+    if value is None:
+        raise invalid(f"invalid value None of the signal {name!r}: pass another JSON value, or omit it to send True")
+    try:
+        size = len(json.dumps(value, allow_nan=False, separators=(",", ":")))
+    except (TypeError, ValueError) as error:
+        raise invalid(f"invalid value of the signal {name!r}: {error}; convert it to JSON's own types") from None
+    if size > _MAX_SIGNAL_BYTES:
+        text = f"the signal's value of {size} bytes exceeds the limit of {_MAX_SIGNAL_BYTES}: send a reference to it"
+        raise WaybillError(Code.PAYLOAD_TOO_LARGE, text)
+    return {"name": name, "value": value}
 
 
 async def request(
     connection: Connection, verb: str, execution: str, body: object, timeout: float = _REQUEST_TIMEOUT, hold: float = 0
 ) -> ExecutionStatus:
-    """Send a `start`, `status`, `close` or `cancel` request."""
+    """Send a `start`, `status`, `close`, `signal` or `cancel` request."""
     action = f"{'read the status of' if verb == 'status' else verb} execution {execution}"
     return _decode(await connection.request(f"execution.{verb}.{execution}", body, action, timeout, hold))
 

@@ -12,7 +12,7 @@ from waybill._client import _tracing
 from waybill._client._publisher import Outgoing
 from waybill._wire._errors import Code, WaybillError, invalid
 from waybill._wire._frames import ACKNOWLEDGED, VERSION, Outcome, encode_follow_up
-from waybill._wire._message import Message, PublishOptions, Queue
+from waybill._wire._message import Message, PublishOptions, Queue, Signal
 
 _MAX_COMMIT_BYTES = 4 << 20
 _MESSAGE_OVERHEAD, _HEADER_OVERHEAD, _ONCE_KEY_OVERHEAD = 128, 16, 64
@@ -95,12 +95,17 @@ class FollowUps:
         self._adopted = frame
 
     def add(self, route: str, data: bytes | str, options: PublishOptions, payload_limit: int) -> None:
-        self._add(route, data, options, payload_limit, is_held=False)
+        self._add(Message(Queue(self._execution, route), data, **options), payload_limit, is_held=False)
 
     @contextlib.contextmanager
-    def join(self, route: str, data: bytes, options: PublishOptions, payload_limit: int) -> Iterator[None]:
-        """Add a held message. Its members are the follow-ups of the block, and of the tasks that the block starts."""
-        held = self._add(route, data, options, payload_limit, is_held=True)
+    def join(
+        self, route: str, data: bytes, options: PublishOptions, payload_limit: int, signal: Signal | None
+    ) -> Iterator[None]:
+        """Add a held message. Its members are the signal, and the follow-ups of the block and of the block's tasks."""
+        message = Message(Queue(self._execution, route), data, **options)
+        if signal:
+            message._headers |= signal.headers()
+        held = self._add(message, payload_limit, is_held=True)
         entered = _JOIN.set((self, held))
         try:
             yield
@@ -121,10 +126,7 @@ class FollowUps:
             self._items = [item for item in self._items if not item.is_dropped]
             self._size = sum(item.size for item in self._items)
 
-    def _add(
-        self, route: str, data: bytes | str, options: PublishOptions, payload_limit: int, *, is_held: bool
-    ) -> _FollowUp:
-        message = Message(Queue(self._execution, route), data, **options)
+    def _add(self, message: Message, payload_limit: int, *, is_held: bool) -> _FollowUp:
         if len(message.data) > payload_limit:
             raise WaybillError(
                 Code.PAYLOAD_TOO_LARGE,

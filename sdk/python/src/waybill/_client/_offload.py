@@ -9,9 +9,9 @@ from waybill._client._core import Waiter
 from waybill._wire._message import Message
 
 MAX_INLINE_BYTES = 64 << 10
-MAX_INLINE_COMPLETION_BYTES = 16 << 10
+MAX_INLINE_FINAL_BYTES = 16 << 10
 _MAX_INLINE_NEAR_LIMIT = 2 << 10
-_MAX_INPUT_BYTES = 512 << 10
+MAX_INPUT_BYTES = 512 << 10
 
 
 def max_inline_after(used: int, limit: int) -> int:
@@ -31,6 +31,6 @@ async def offload_inputs(inputs: Iterable[Message], waiter: Waiter) -> list[Mess
     """Offload the input of a start. Headers do not count, so that a repetition in another trace is equal."""
     messages, used = [], 0
     for message in inputs:
-        messages.append(await offload(message, waiter, max_inline_after(used, _MAX_INPUT_BYTES)))
+        messages.append(await offload(message, waiter, max_inline_after(used, MAX_INPUT_BYTES)))
         used += len(messages[-1].data)
     return messages

@@ -2,27 +2,33 @@
 
 from __future__ import annotations
 
-import base64
+import dataclasses
 import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Any, Generic, TypedDict, TypeVar
+from typing import Any, Generic, Protocol, TypedDict, TypeVar
 
 from waybill._client import _execution, _tracing
 from waybill._client._client import Client
 from waybill._client._core import BlockingWaiter, Connector, Waiter
-from waybill._client._execution import ExecutionStatus
-from waybill._client._offload import MAX_INLINE_COMPLETION_BYTES, offload, offload_inputs
+from waybill._client._execution import ExecutionStatus, RunEnd
+from waybill._client._offload import MAX_INLINE_FINAL_BYTES, MAX_INPUT_BYTES, offload, offload_inputs
 from waybill._client._publisher import Outgoing
-from waybill._client._transaction import new_message_id
+from waybill._client._transaction import Executor, insert_start, new_message_id
 from waybill._wire import _names, _options
 from waybill._wire._concurrency import run_inline
-from waybill._wire._errors import Code, WaybillError, check_seconds, invalid, milliseconds
+from waybill._wire._errors import Code, WaybillError, check_seconds, invalid
 from waybill._wire._message import Message
 
 T_co = TypeVar("T_co", covariant=True)
 
 _MAX_ID_PREFIX = 27  # leaves room for a dash and a UUID
-_YEAR = 365 * 86_400
+_MAX_FINAL_BYTES = 32 << 10
+
+
+class EndHandler(Protocol):
+    """Matches a job from `App.job` whose parameter is a `RunEnd`."""
+
+    def enqueue(self, end: RunEnd, /) -> object: ...
 
 
 class RunOptions(TypedDict, total=False):
@@ -33,8 +39,10 @@ class RunOptions(TypedDict, total=False):
     the same run, and a different start raises CONFLICT."""
     deadline: float | None
     """The seconds after which the run is cancelled if it is still running. The default is no limit."""
-    max_failed: int | None
-    """The number of failed items that are skipped without an operator. The default is 0."""
+    on_end: EndHandler | None
+    """A job whose only parameter is a `RunEnd`. It is stored once each time the run succeeds, fails or is cancelled."""
+    resumable: float | None
+    """The seconds for which a redrive or a skip can resume the run after each failure. The default is seven days."""
     retention: float | None
     """The seconds for which the id, input and result are kept after the end. The default is 86,400."""
 
@@ -67,27 +75,15 @@ def new_id(application: str, chosen: str | None) -> str:
 
 def _encode_options(options: RunOptions) -> dict[str, object]:
     _options.check_known("a start", options, RunOptions.__optional_keys__)
-    fields: dict[str, object] = {}
-    for option, minimum in ("deadline", 0.001), ("retention", 1):
-        if (seconds := options.get(option)) is not None:
-            if not isinstance(seconds, (int, float)) or not minimum <= seconds <= _YEAR:
-                raise invalid(f"invalid {option} {seconds!r}: must be a number of seconds from {minimum} to one year")
-            fields[f"{option}_ms"] = milliseconds(option, seconds)
-    if (max_failed := options.get("max_failed")) is not None:
-        fields["max_failed"] = _options.integer("max_failed", max_failed, 0, (1 << 63) - 1)
-    return fields
-
-
-def _encode_message(message: Message, trace: Mapping[str, str]) -> dict[str, object]:
     return {
-        "route": message.to.name.rpartition("/")[2],
-        "data": base64.b64encode(message.data).decode(),
-        "headers": message._headers if "traceparent" in message._headers else {**trace, **message._headers},
+        f"{option}_ms": _options.milliseconds_in_year(option, seconds, minimum)
+        for option, minimum in (("deadline", 0.001), ("resumable", 1), ("retention", 1))
+        if (seconds := options.get(option)) is not None
     }
 
 
 class Run(Generic[T_co]):
-    """A started execution. Another process can follow it by passing `id` to `App.run` or `StageHandler.run`.
+    """The handle of an execution. Another process gets one from `App.execution` or `StageHandler.execution`.
 
     The methods block, and each has an awaitable form that ends in `_async`. They raise NOT_FOUND for an unknown id, and
     once the run's `retention` has ended.
@@ -136,6 +132,14 @@ class Run(Generic[T_co]):
         """The awaitable form of `status`."""
         return await self._request(Waiter(), "status", {"input": True} if input else {})
 
+    def signal(self, name: str, value: object = True) -> ExecutionStatus:
+        """Release the run's messages that wait for this signal, now or later. See `Client.signal_execution`."""
+        return run_inline(Client(self._connector, BlockingWaiter()).signal_execution(self.id, name, value))
+
+    async def signal_async(self, name: str, value: object = True) -> ExecutionStatus:
+        """The awaitable form of `signal`."""
+        return await Client(self._connector, Waiter()).signal_execution(self.id, name, value)
+
     def cancel(self) -> ExecutionStatus:
         """End the run, and discard its messages and dead letters. Raises CONFLICT if it has succeeded."""
         return run_inline(Client(self._connector, BlockingWaiter()).cancel_execution(self.id))
@@ -171,26 +175,6 @@ class Run(Generic[T_co]):
         """The awaitable form of `rerun`."""
         return await self._rerun(Waiter(), execution)
 
-    async def _start(
-        self, waiter: Waiter, inputs: Sequence[Message], final: Message | None, options: RunOptions
-    ) -> None:
-        body, client = _encode_options(options), Client(self._connector, waiter)
-        inputs = await offload_inputs(inputs, waiter)
-        final = final and await offload(final, waiter, MAX_INLINE_COMPLETION_BYTES)
-        messages = [*inputs, final] if final else inputs
-        for message in messages:
-            await client._declare(message.to)
-        span, trace = None, {}
-        if messages:  # one span puts all messages into the same trace
-            first = Outgoing(Message(messages[0].to, messages[0].data))
-            span = (await client._open()).tracing.start_publish(first)
-            trace = first.headers
-        body["input"] = [_encode_message(message, trace) for message in inputs]
-        if final:
-            body["final"] = _encode_message(final, trace)
-        with _tracing.ending(span):
-            await self._request(waiter, "start", body)
-
     async def _rerun(self, waiter: Waiter, execution: str | None) -> Run[T_co]:
         run = Run(new_id(self._application, execution), self._application, self._connector, self._read)
         await run._request(waiter, "start", {"rerun_of": self.id})
@@ -219,7 +203,56 @@ class Run(Generic[T_co]):
             raise RunFailed(Code.FUNCTION_FAILED, f"run {self.id} has failed{cause}", status)
         if status.state == "cancelled":
             raise RunCancelled(Code.CONFLICT, f"run {self.id} was cancelled{cause}", status)
-        if not status.can_rerun:
-            text = f"execution {self.id} has no result: it was not created by start, or its retention has ended"
+        if status.state == "open":
+            text = f"execution {self.id} has no result, because it is open: call close_execution after its last input"
             raise RunError(Code.NOT_FOUND, text, status)
         return await self._read(status._result, waiter)
+
+
+@dataclasses.dataclass
+class Start(Generic[T_co]):
+    """A start request, which goes to the mesh or into the outbox."""
+
+    run: Run[T_co]
+    inputs: Sequence[Message]
+    final: Message | None
+    on_end: Message | None
+    options: RunOptions
+
+    async def send(self, waiter: Waiter) -> Run[T_co]:
+        body, client = _encode_options(self.options), Client(self.run._connector, waiter)
+        await self._offload(waiter)
+        messages = [*self.inputs, self.final] if self.final else self.inputs
+        for message in messages:
+            await client._declare(message.to)
+        span, trace = None, _tracing.propagate({})
+        if messages:  # one span puts all messages into the same trace
+            first = Outgoing(Message(messages[0].to, messages[0].data))
+            span = (await client._open()).tracing.start_publish(first)
+            trace = first.headers
+        with _tracing.ending(span):
+            await client._request_with_job("start", self.run.id, body | self._encode(trace), self.on_end)
+        return self.run
+
+    async def insert(self, cursor: Executor, waiter: Waiter) -> Run[T_co]:
+        body = _encode_options(self.options)
+        await self._offload(waiter)
+        # The mesh would refuse these only after the transaction has committed.
+        _check_size("input", sum(len(message.data) for message in self.inputs), MAX_INPUT_BYTES)
+        _check_size("final stage", len(self.final.data) if self.final else 0, _MAX_FINAL_BYTES)
+        await insert_start(cursor, self.run.id, body | self._encode(_tracing.propagate({})), waiter)
+        return self.run
+
+    async def _offload(self, waiter: Waiter) -> None:
+        self.inputs = await offload_inputs(self.inputs, waiter)
+        self.final = self.final and await offload(self.final, waiter, MAX_INLINE_FINAL_BYTES)
+
+    def _encode(self, trace: Mapping[str, str]) -> dict[str, object]:
+        inputs = [_execution.encode_stage(message, trace) for message in self.inputs]
+        return {"input": inputs, **_execution.encode_ending(self.final, self.on_end, trace)}
+
+
+def _check_size(what: str, size: int, limit: int) -> None:
+    if size > limit:
+        text = f"the {what} of {size} bytes exceeds the limit of {limit}, so nothing was inserted"
+        raise WaybillError(Code.PAYLOAD_TOO_LARGE, f"{text}: configure a blob store, or pass a reference")

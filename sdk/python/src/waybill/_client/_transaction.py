@@ -22,7 +22,7 @@ _INSERT = (
     "INSERT INTO waybill_outbox (destination, namespace, function, payload, message_group, dedup_id, headers) "
     "VALUES (%s, %s, %s, %s, %s, %s, %s::text::jsonb)"
 )
-_INSERT_NUMBERED = _INSERT % tuple(f"${number}" for number in range(1, 8))
+_INSERT_START = "INSERT INTO waybill_outbox (destination, payload) VALUES (%s, %s)"
 
 
 class Executor(Protocol):
@@ -43,11 +43,7 @@ def publish_tx(cursor: Executor, to: Destination, data: bytes | str, **options: 
     unchanged. The driver's exceptions pass through. Errors that only the mesh can detect are later stored in the row.
     """
     handle, values = _row(run_inline(offload(Message(to, data, **options), BlockingWaiter())))
-    result = cursor.execute(_INSERT, values)
-    if inspect.isawaitable(result):
-        if inspect.iscoroutine(result):
-            result.close()
-        raise invalid("the cursor is asynchronous, so the message was not inserted: await publish_tx_async instead")
+    run_inline(_insert(cursor, _INSERT, values, BlockingWaiter()))
     return handle
 
 
@@ -56,11 +52,29 @@ async def publish_tx_async(
 ) -> str:
     """Like `publish_tx`, for an asynchronous cursor or connection of psycopg, or a connection of asyncpg."""
     handle, values = _row(await offload(Message(to, data, **options), Waiter()))
-    is_asyncpg = hasattr(cursor, "fetchval")
-    result = cursor.execute(*((_INSERT_NUMBERED, *values) if is_asyncpg else (_INSERT, values)))
-    if inspect.isawaitable(result):
-        await result
+    await _insert(cursor, _INSERT, values, Waiter())
     return handle
+
+
+async def insert_start(cursor: Executor, execution: str, request: object, waiter: Waiter) -> None:
+    """Insert a row that starts a run."""
+    await _insert(cursor, _INSERT_START, (f"/start/{execution}", json.dumps(request).encode()), waiter)
+
+
+async def _insert(cursor: Executor, statement: str, values: tuple[Any, ...], waiter: Waiter) -> None:
+    """Execute a statement. With a `BlockingWaiter`, it refuses an asynchronous cursor."""
+    if hasattr(cursor, "fetchval") and not isinstance(waiter, BlockingWaiter):  # asyncpg numbers its placeholders
+        result = cursor.execute(statement % tuple(f"${n + 1}" for n in range(len(values))), *values)
+    else:
+        result = cursor.execute(statement, values)
+    if not inspect.isawaitable(result):
+        return
+    if isinstance(waiter, BlockingWaiter):
+        if inspect.iscoroutine(result):
+            result.close()
+        remedy = "await publish_tx_async, enqueue_tx_async or start_tx_async instead"
+        raise invalid(f"the cursor is asynchronous, so nothing was inserted: {remedy}")
+    await result
 
 
 def _row(message: Message) -> tuple[str, tuple[Any, ...]]:

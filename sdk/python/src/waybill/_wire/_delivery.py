@@ -12,7 +12,7 @@ from typing import Any, Literal, Protocol
 from typing_extensions import Unpack
 
 from waybill._wire._errors import Cancelled, Code, Outcome, WaybillError, invalid
-from waybill._wire._message import PublishOptions
+from waybill._wire._message import PublishOptions, Signal
 
 CancelReason = Literal["timeout", "shutdown", "revoked", "cancelled"]
 """Why a handler was cancelled: its timeout expired, the drain timeout expired, its delivery was reassigned, or an
@@ -37,7 +37,7 @@ class FollowUpBuffer(Protocol):
 
     def add(self, route: str, data: bytes | str, options: PublishOptions, payload_limit: int) -> None: ...
     def join(
-        self, route: str, data: bytes, options: PublishOptions, payload_limit: int
+        self, route: str, data: bytes, options: PublishOptions, payload_limit: int, signal: Signal | None
     ) -> AbstractContextManager[None]: ...
     def arguments(self) -> tuple[str, bytes, int]: ...
     def usage(self) -> tuple[int, int]: ...
@@ -158,8 +158,10 @@ class Delivery(Input):
         """
         self._buffer().add(route, data, options, self._payload_limit)
 
-    def _join(self, route: str, data: bytes, options: PublishOptions) -> AbstractContextManager[None]:
-        return self._buffer().join(route, data, options, self._payload_limit)
+    def _join(
+        self, route: str, data: bytes, options: PublishOptions, signal: Signal | None = None
+    ) -> AbstractContextManager[None]:
+        return self._buffer().join(route, data, options, self._payload_limit, signal)
 
     def _buffer(self) -> FollowUpBuffer:
         if self._follow_ups is None:

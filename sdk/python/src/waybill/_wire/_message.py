@@ -12,7 +12,7 @@ from typing_extensions import Unpack
 
 from waybill._wire import _names
 from waybill._wire._errors import Code, WaybillError, invalid, milliseconds
-from waybill._wire._options import check_known, integer
+from waybill._wire._options import check_known, integer, milliseconds_in_year
 
 _MAX_HEADER_BYTES = 64 << 10
 _HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
@@ -109,6 +109,20 @@ class PublishOptions(TypedDict, total=False):
     """0 (the default) to 255. A queue with `max_priority` delivers higher values first."""
     receipt: str | None
     """An id that is delivered with a job. At most 256 bytes."""
+
+
+class Signal(NamedTuple):
+    """The signal for which a follow-up waits, and the limit of that wait in seconds."""
+
+    name: str
+    timeout: float | None
+
+    def headers(self) -> dict[str, str]:
+        """Return the follow-up's headers. Raises INVALID_ARGS."""
+        headers = {"Waybill-Signal": _names.signal(self.name)}
+        if self.timeout is not None:
+            headers["Waybill-Signal-Timeout-Ms"] = str(milliseconds_in_year("timeout", self.timeout))
+        return headers
 
 
 class Confirmation(NamedTuple):

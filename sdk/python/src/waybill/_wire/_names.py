@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from waybill._wire._errors import Code, WaybillError
+from waybill._wire._errors import Code, WaybillError, invalid
 
 QUEUE_PREFIX = "/queue/"
 TOPIC_PREFIX = "/topic/"
@@ -87,6 +87,13 @@ def topic(name: object) -> str:
     if ".observer:" in "." + checked:
         raise _TOPIC.error(name, "has a token that begins with observer:, which is reserved for observer queues")
     return checked
+
+
+def signal(name: object) -> str:
+    """Return the name of a signal, or raise INVALID_ARGS."""
+    if not isinstance(name, str) or not re.fullmatch("[!-~]{1,128}", name):
+        raise invalid(f"invalid signal name {name!r:.80}: use 1 to 128 printable ASCII characters, without spaces")
+    return name
 
 
 def is_topic(name: object) -> bool:

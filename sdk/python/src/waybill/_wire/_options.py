@@ -16,6 +16,7 @@ from waybill._wire._errors import Code, WaybillError, invalid, milliseconds
 
 DEFAULT_CONCURRENCY = 10
 MAX_CONCURRENCY = 65536
+_YEAR = 365 * 86_400
 
 OnDeadLetter = Literal["continue", "block", "divert"]
 
@@ -107,13 +108,17 @@ class _CommonOptions(_DeliveryOptions, total=False):
     """Limits the total size of the kept results, from 1 MiB. The default is 256 MiB. It requires `result_ttl`."""
 
 
-class _BackpressureOption(TypedDict, total=False):
+class _RouteOptions(TypedDict, total=False):
     backpressure: bool
     """Pauses a route's deliveries while a route that it feeds has a large backlog in the same execution. The default is
     True for the stage of an `App`, and otherwise False. Only routes can have it."""
+    max_failed: int
+    """The failure budget: how many of this route's failed items each run may skip without an operator. A run skips them
+    once it has all of its input and nothing else to run, if every failing route has had a success and fits its budget.
+    Otherwise the run fails and skips nothing. The default is 0. Only routes can have it."""
 
 
-class QueueOptions(_CommonOptions, _BackpressureOption, total=False):
+class QueueOptions(_CommonOptions, _RouteOptions, total=False):
     """The options of any kind of queue, for `define`, `work` and `observe`. See docs/reference/queue-options.md.
 
     An omitted option keeps the value that the queue has stored.
@@ -148,7 +153,7 @@ class HandlerOptions(_CommonOptions, total=False):
     """The most runs of this handler at once in one worker. All handlers also share the worker's `--concurrency`."""
 
 
-class StageOptions(HandlerOptions, _BackpressureOption, total=False):
+class StageOptions(HandlerOptions, _RouteOptions, total=False):
     """The options of `App.stage`."""
 
 
@@ -186,6 +191,13 @@ def text(option: str, value: object) -> str:
     if not isinstance(value, str) or not value:
         raise invalid(f"invalid {option} {value!r:.80}: must be a non-empty string")
     return value
+
+
+def milliseconds_in_year(option: str, seconds: object, minimum: float = 0.001) -> int:
+    """Convert a duration in seconds that may not exceed one year."""
+    if not isinstance(seconds, (int, float)) or not minimum <= seconds <= _YEAR:
+        raise invalid(f"invalid {option} {seconds!r:.80}: must be a number of seconds from {minimum} to one year")
+    return milliseconds(option, seconds)
 
 
 def _boolean(option: str, value: object) -> bool:
@@ -242,6 +254,8 @@ def _encode(options: Mapping[str, object]) -> dict[str, Any]:  # noqa: C901, PLR
                 fields[option] = integer(option, value, 1, MAX_CONCURRENCY)
             case "max_retries":
                 fields[option] = integer(option, value, 1, 1_000_000)
+            case "max_failed":
+                fields[option] = integer(option, value, 0, (1 << 31) - 1)
             case "result_max_bytes":
                 fields[option] = integer(option, value, 1 << 20, (1 << 53) - 1)
             case "max_priority":
