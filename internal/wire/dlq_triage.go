@@ -70,6 +70,8 @@ type DLQCausesRequest struct {
 	Selector DLQSelector `json:"selector,omitzero"`
 	Limit    int         `json:"limit,omitempty"` // maximum number of causes; default 50, at most 200
 	After    string      `json:"after,omitempty"` // DLQCausesReply.Next of the previous reply
+	// CountSkipped requests DLQCausesReply.Skipped, which visits each dead letter. The reply may then lack its causes.
+	CountSkipped bool `json:"count_skipped,omitempty"`
 }
 
 // DLQCausesReply is the reply to DLQCausesRequest.
@@ -77,6 +79,8 @@ type DLQCausesReply struct {
 	Causes []DLQCause `json:"causes"` // most frequent first
 	// Total is the number of matching dead letters, including those of omitted causes.
 	Total int64 `json:"total"`
+	// Skipped is the part of Total that executions have skipped; see DLQCausesRequest.CountSkipped.
+	Skipped int64 `json:"skipped,omitempty"`
 	// OmittedCauses is the number of causes that exceeded the limit. It is an estimate if a shard has
 	// more than 200 causes.
 	OmittedCauses int64 `json:"omitted_causes,omitempty"`

@@ -41,14 +41,16 @@ type Task struct {
 	// MaxFailedPercent is the percentage of redriven messages that may fail again before the task
 	// pauses. With 100, the task never pauses.
 	MaxFailedPercent int `json:"max_failed_percent,omitempty"`
-	// Total is the number of messages that matched when the task started, at most Limit.
+	// Total is the number of messages that matched when the task started, at most Limit. A redrive does not count the
+	// dead letters of skipped items.
 	Total int64 `json:"total" audit:"total,always"`
 	// Done is the number of messages processed so far.
 	Done int64 `json:"done" audit:"done"`
 	// Unconfirmed is the number of further messages that may have been processed, in batches whose
 	// results were lost in a crash or timeout. They count against Limit.
 	Unconfirmed int64 `json:"unconfirmed,omitempty"`
-	// Refused is the number of dead letters that were not redriven because pending messages hold their unique keys.
+	// Refused is the number of dead letters that were not redriven because they are skipped, or pending messages hold
+	// their unique keys. A dry run counts only the former.
 	Refused int64 `json:"refused,omitempty"`
 	// FailedAgain is the number of redriven messages that have become dead letters again. It is
 	// no longer updated after the task has ended.

@@ -37,6 +37,15 @@ func handleCauses(ctx context.Context, shard *shardhost.Shard[*dlqShard], q wire
 	if err != nil {
 		return wire.DLQCausesReply{}, err
 	}
+	if q.CountSkipped {
+		hasItems, err := shardhost.Query(ctx, shard, (*dlqShard).hasItems)
+		if err != nil {
+			return wire.DLQCausesReply{}, err
+		}
+		if hasItems {
+			return s.countSkipped(ctx)
+		}
+	}
 	if s.needsLog() {
 		var causes triage.Causes
 		next, err := s.run(ctx, math.MaxInt, func(item *scanItem) bool {

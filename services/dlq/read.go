@@ -14,7 +14,7 @@ func (d *dlqShard) load(letters []*deadLetter, done func([]scanItem)) {
 		entries[i] = l.entry
 	}
 	d.Load(d.ledger, entries, func(i int, _ *ledger.Entry, m *message.Message, meta message.Meta, err error) {
-		items[i] = scanItem{letters[i], m, meta, err}
+		items[i] = scanItem{letter: letters[i], message: m, meta: meta, err: err}
 	}, func() { done(items) })
 }
 

@@ -82,6 +82,9 @@ type scanItem struct {
 	message *message.Message // nil if the dead letter was not read
 	meta    message.Meta
 	err     error
+	// queue and run are set only if the dead letter was not read.
+	queue string
+	run   int64
 }
 
 // scanStep is the result of one step.
@@ -196,7 +199,7 @@ func (s *scan) step(d *dlqShard, size int, respond func(scanStep)) {
 	}
 	result.items = make([]scanItem, len(letters))
 	for i, l := range letters {
-		result.items[i].letter = l
+		result.items[i] = scanItem{letter: l, queue: l.entry.Queue.Name, run: d.runOf(l.entry)}
 	}
 	respond(result)
 }

@@ -6,8 +6,10 @@ import (
 
 	"github.com/google/uuid"
 
+	"github.com/waybill-mq/waybill/internal/ops/triage"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -48,9 +50,9 @@ func (c *skipCheck) query(ctx context.Context, admit admitFunc) error {
 	return nil
 }
 
-// annotate sets the field Skipped of letters, which were added. Dead letters stay readable without a router, so it
-// leaves the field unset if the query fails.
-func (c *skipCheck) annotate(ctx context.Context, shard *shardhost.Shard[*dlqShard], letters []protocol.DeadLetter) {
+// tryQuery is like query, but gives up after an error or skipQueryTimeout, because dead letters stay readable without a
+// router. The remaining dead letters count as not skipped.
+func (c *skipCheck) tryQuery(ctx context.Context, shard *shardhost.Shard[*dlqShard]) {
 	if len(c.unchecked) == 0 {
 		return
 	}
@@ -59,10 +61,46 @@ func (c *skipCheck) annotate(ctx context.Context, shard *shardhost.Shard[*dlqSha
 	if admit, err := shardhost.Query(ctx, shard, func(d *dlqShard) admitFunc { return d.admit }); err == nil {
 		_ = c.query(ctx, admit)
 	}
+}
+
+// annotate sets the field Skipped of letters, which were added.
+func (c *skipCheck) annotate(ctx context.Context, shard *shardhost.Shard[*dlqShard], letters []protocol.DeadLetter) {
+	c.tryQuery(ctx, shard)
 	for i := range letters {
 		id, _ := uuid.Parse(letters[i].MessageID) // the shard has formatted it
 		letters[i].Skipped = c.skipped[location{id, letters[i].Queue}]
 	}
+}
+
+// countSkipped counts the next matching dead letters, and those of them that are skipped.
+func (s *scan) countSkipped(ctx context.Context) (reply wire.DLQCausesReply, err error) {
+	var skips skipCheck
+	reply.Next, err = s.run(ctx, triage.MaxPage, func(item *scanItem) bool {
+		reply.Total++
+		if item.message != nil {
+			skips.add(location{item.letter.id, item.listEntry().Queue}, item.meta.Run())
+		} else {
+			skips.add(location{item.letter.id, item.queue}, item.run)
+		}
+		return true
+	})
+	skips.tryQuery(ctx, s.shard)
+	for _, isSkipped := range skips.skipped {
+		if isSkipped {
+			reply.Skipped++
+		}
+	}
+	return reply, err
+}
+
+// hasItems reports whether the shard has a dead letter that an execution could have skipped.
+func (d *dlqShard) hasItems() bool {
+	for q := range d.ledger.Queues() {
+		if len(stateOf(q).byRun) > 0 {
+			return true
+		}
+	}
+	return false
 }
 
 func (d *dlqShard) runOf(e *ledger.Entry) int64 {

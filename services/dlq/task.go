@@ -30,9 +30,10 @@ func (k deadLetterTasks) starter(kind string) func(context.Context, wire.TaskSta
 			r.Task.MaxFailedPercent = cmp.Or(q.MaxFailedPercent, wire.DefaultMaxFailedPercent)
 		}
 		// The cursor comes first, so that the total is never less than what the task can affect.
+		var counted wire.DLQCausesReply
 		var err error
 		if r.Cursor, err = k.firstCursor(ctx, q.Selector); err == nil {
-			r.Task.Total, err = k.count(ctx, q.Selector)
+			counted, err = k.count(ctx, wire.DLQCausesRequest{Selector: q.Selector, CountSkipped: kind == wire.TaskRedrive})
 		}
 		if err == nil {
 			err = k.s.checkOrder(ctx, kind, q.Selector)
@@ -40,8 +41,12 @@ func (k deadLetterTasks) starter(kind string) func(context.Context, wire.TaskSta
 		if err != nil {
 			return wire.Task{}, err
 		}
+		r.Task.Total = counted.Total - counted.Skipped
 		if q.Limit > 0 {
 			r.Task.Total = min(r.Task.Total, q.Limit)
+		}
+		if q.DryRun {
+			r.Task.Refused = counted.Skipped
 		}
 		return k.s.startTask(ctx, &r, q.DryRun)
 	}
@@ -87,11 +92,12 @@ func (k deadLetterTasks) firstCursor(ctx context.Context, selector wire.DLQSelec
 	return k.s.sources(selector).Cursor(cursors), nil
 }
 
-// count returns the number of dead letters that match selector, or UNAVAILABLE if a shard or broker
+// count returns the totals of the dead letters that q selects, or UNAVAILABLE if a shard or broker
 // that may hold some does not reply.
-func (k deadLetterTasks) count(ctx context.Context, selector wire.DLQSelector) (int64, error) {
-	reply, err := triage.CollectCauses(ctx, wire.DLQCausesRequest{Selector: selector, Limit: 1}, k.s.causes)
-	return reply.Total, cmp.Or(err, shardhost.BrokersUnavailableError(reply.UnavailableBrokers))
+func (k deadLetterTasks) count(ctx context.Context, q wire.DLQCausesRequest) (wire.DLQCausesReply, error) {
+	q.Limit = 1
+	reply, err := triage.CollectCauses(ctx, q, k.s.causes)
+	return reply, cmp.Or(err, shardhost.BrokersUnavailableError(reply.UnavailableBrokers))
 }
 
 // Step redrives or discards one batch.
@@ -112,5 +118,7 @@ func (k deadLetterTasks) Step(ctx context.Context, t *wire.Task, cursor string, 
 // Check counts the dead letters that t has redriven and that have failed again.
 func (k deadLetterTasks) Check(ctx context.Context, t *wire.Task) (int64, error) {
 	s := &t.Selector
-	return k.count(ctx, wire.DLQSelector{MessageIDs: s.MessageIDs, Queue: s.Queue, Topic: s.Topic, Execution: s.Execution, Since: t.CreatedAt, Task: t.ID})
+	failed := wire.DLQSelector{MessageIDs: s.MessageIDs, Queue: s.Queue, Topic: s.Topic, Execution: s.Execution, Since: t.CreatedAt, Task: t.ID}
+	reply, err := k.count(ctx, wire.DLQCausesRequest{Selector: failed})
+	return reply.Total, err
 }

@@ -71,6 +71,7 @@ func NewCause(l *protocol.DeadLetter) wire.DLQCause {
 type Causes struct {
 	byID        map[string]*wire.DLQCause
 	total       int64
+	skipped     int64
 	omitted     int64 // lower bound of the number of causes that are not in byID
 	unavailable []string
 }
@@ -78,12 +79,16 @@ type Causes struct {
 // Add counts one dead letter.
 func (c *Causes) Add(l *protocol.DeadLetter) {
 	c.total++
+	if l.Skipped {
+		c.skipped++
+	}
 	c.merge(NewCause(l))
 }
 
 // Merge adds a reply that covers other dead letters than those counted so far.
 func (c *Causes) Merge(reply wire.DLQCausesReply) {
 	c.total += reply.Total
+	c.skipped += reply.Skipped
 	c.omitted = max(c.omitted, reply.OmittedCauses) // replies may omit the same causes
 	c.unavailable = union(c.unavailable, reply.UnavailableBrokers)
 	for _, one := range reply.Causes {
@@ -132,7 +137,7 @@ func (c *Causes) Reply(limit int) wire.DLQCausesReply {
 	all := c.sorted()
 	limit = min(limit, len(all))
 	reply := wire.DLQCausesReply{
-		Causes: make([]wire.DLQCause, limit), Total: c.total,
+		Causes: make([]wire.DLQCause, limit), Total: c.total, Skipped: c.skipped,
 		OmittedCauses: c.omitted + int64(len(all)-limit), UnavailableBrokers: c.unavailable,
 	}
 	for i := range reply.Causes {

@@ -182,7 +182,7 @@ func (s Sources) Causes(ctx context.Context, q wire.DLQCausesRequest) (wire.DLQC
 	}
 	names := at.names()
 	parts, err := mesh.FanOut(names, func(name string) (wire.DLQCausesReply, error) {
-		return s[name].Causes(ctx, wire.DLQCausesRequest{Selector: q.Selector, After: at[name], Limit: MaxCauses})
+		return s[name].Causes(ctx, wire.DLQCausesRequest{Selector: q.Selector, After: at[name], Limit: MaxCauses, CountSkipped: q.CountSkipped})
 	})
 	if err != nil {
 		return wire.DLQCausesReply{}, err

@@ -90,7 +90,12 @@ func (f *dlqApplyFlags) run(a *app, action *dlqAction) error {
 	case err != nil:
 		return err
 	case f.DryRun:
-		return a.show(t, func() { a.printf("would %s %s; nothing was changed", action.kind, deadLetterCount(t.Total)) })
+		return a.show(t, func() {
+			a.printf("would %s %s; nothing was changed", action.kind, deadLetterCount(t.Total))
+			if t.Refused > 0 {
+				a.hintf("the count excludes %s, which cannot be redriven", skippedCount(t.Refused))
+			}
+		})
 	case f.Detach:
 		return a.show(t, func() {
 			a.printf("%s", t.ID)
@@ -198,7 +203,7 @@ func (action *dlqAction) follow(a *app, t *wire.Task) error {
 		if t.FailedAgain > 0 && t.State == wire.TaskCompleted {
 			a.hintf("%v failed again while the task ran; see %s", count(t.FailedAgain), a.command("dlq causes --task "+t.ID))
 		}
-		if t.Total == 0 {
+		if t.Total+t.Refused == 0 {
 			a.hintf("no dead letters match %s; see %s", describeSelector(&t.Selector), a.command("dlq causes"))
 		}
 	}), checkCompleted(a, t))

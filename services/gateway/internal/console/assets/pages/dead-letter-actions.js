@@ -76,7 +76,8 @@ export async function startTask(kind, selector) {
   dialog.addEventListener('close', () => closed.abort());
   try {
     const dryRun = await post('/tasks', taskRequest(kind, selector, { dry_run: true }), closed.signal);
-    if (!isRedrive) update(warning, await skipWarning(selector, closed.signal));
+    const excluded = dryRun.refused > 0 && notice('warn', `${plural(dryRun.refused, 'skipped item')} cannot be redriven`, 'The count excludes skipped items.');
+    update(warning, isRedrive ? excluded : await skipWarning(selector, closed.signal));
     matching = dryRun.total;
     // A discard must not delete dead letters that arrive while the dialog is open.
     if (!isRedrive && !selector.message_ids) selector = { until: dryRun.created_at, ...selector };

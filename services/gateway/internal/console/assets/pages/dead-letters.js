@@ -132,13 +132,16 @@ function messagesCard({ selector, after, signal }) {
   const start = (kind) => () => startTask(kind, chosen());
   const render = ({ letters, next }) => {
     const scope = checked.size ? `${checked.size} selected` : Object.keys(selector).length ? 'all matching' : 'all';
+    // The other pages are unknown, so the dialog decides for them.
+    const candidates = checked.size ? letters.filter((l) => checked.has(l.message_id)) : !next && !after && letters;
+    const areAllSkipped = candidates.length > 0 && candidates.every((l) => l.skipped);
     return card({
       title: selector.cause ? 'Messages with this cause' : 'Messages',
       note: selector.cause ? button('Show all causes', () => setQuery({ cause: '', after: '' }), { style: 'quiet', symbol: 'close' }) : 'Oldest first',
       actions: [
         button(`Export ${scope}`, () => exportDeadLetters(chosen()), { symbol: 'download' }),
         action(`Discard ${scope}`, start('discard'), { symbol: 'trash', style: 'danger' }),
-        action(`Redrive ${scope}`, start('redrive'), { symbol: 'redrive', style: 'primary' }),
+        action(`Redrive ${scope}`, start('redrive'), { symbol: 'redrive', style: 'primary', disabled: areAllSkipped }),
       ],
     },
     table({

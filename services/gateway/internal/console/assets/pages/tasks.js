@@ -100,7 +100,7 @@ function taskActions(task) {
 }
 
 function render(task) {
-  const remaining = Math.max(task.total - task.done - (task.refused ?? 0) - (task.unconfirmed ?? 0), 0);
+  const remaining = Math.max(task.total - task.done - (task.unconfirmed ?? 0), 0);
   const { message_ids: ids, filter, ...selector } = task.selector ?? {};
   const matching = href('dead-letters', { ...selector, filter: filter && JSON.stringify(filter) });
   const estimate = task.state === 'running' && task.rate > 0 && `About ${duration(Math.max((1000 * remaining) / task.rate, 1000))} left`;
