@@ -6,7 +6,9 @@ import (
 	"context"
 	"encoding/json"
 	"maps"
+	"strconv"
 	"strings"
+	"time"
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -72,6 +74,22 @@ func (m *Message) header(wanted string) (value string, found bool) {
 	return "", false
 }
 
+// signal returns the signal for which m waits, or nil.
+func (m *Message) signal() (*client.Signal, error) {
+	name, waits := m.header(clientwire.HeaderSignal)
+	timeout, hasTimeout := m.header(clientwire.HeaderSignalTimeout)
+	ms, err := strconv.ParseInt(timeout, 10, 64)
+	switch {
+	case hasTimeout && (!waits || err != nil || ms < 1 || ms > protocol.MaxDurationMs):
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid %s %.64q: must be from 1 to %d (one year), and needs the header %s",
+			clientwire.HeaderSignalTimeout, timeout, protocol.MaxDurationMs, clientwire.HeaderSignal)
+	case !waits:
+		return nil, nil //nolint:nilnil // the message does not wait
+	default:
+		return &client.Signal{Name: name, Timeout: time.Duration(ms) * time.Millisecond}, nil
+	}
+}
+
 // options converts the headers. The SDK accepts those of unique and once keys only as options.
 func (m *Message) options() (opts []client.PublishOption, _ error) {
 	for name, value := range m.Headers {
@@ -80,7 +98,8 @@ func (m *Message) options() (opts []client.PublishOption, _ error) {
 			opts = append(opts, client.UniqueKey(value))
 		case strings.EqualFold(name, clientwire.HeaderOnceKey):
 			opts = append(opts, client.OnceKey(value))
-		case strings.EqualFold(name, clientwire.HeaderAfter), strings.EqualFold(name, clientwire.HeaderJoin): // see Emitter
+		case strings.EqualFold(name, clientwire.HeaderAfter), strings.EqualFold(name, clientwire.HeaderJoin),
+			strings.EqualFold(name, clientwire.HeaderSignal), strings.EqualFold(name, clientwire.HeaderSignalTimeout): // see Emitter
 		case !strings.EqualFold(name, protocol.HeaderUniqueReplace):
 			opts = append(opts, client.Header(name, value))
 		case value == "true":

@@ -9,11 +9,13 @@ import (
 // target is a *client.Delivery or a *client.Join.
 type target interface {
 	Emit(route string, data []byte, opts ...client.PublishOption) error
+	EmitOn(signal client.Signal, route string, data []byte, opts ...client.PublishOption) error
 	After(route string, data []byte, members func(*client.Join) error, opts ...client.PublishOption) error
 }
 
 // Emitter adds messages to the follow-ups of one delivery. A message with the header Waybill-After creates the join that
-// the value names, and is held by it. Later messages become its members with the same value in Waybill-Join.
+// the value names, and is held by it. Later messages become its members with the same value in Waybill-Join. A
+// message with the header Waybill-Signal is held until that signal instead, and has no members.
 type Emitter struct {
 	delivery *client.Delivery
 	joins    map[string]target
@@ -40,6 +42,13 @@ func (e *Emitter) Emit(m *Message) error {
 		if to = e.joins[name]; to == nil {
 			return protocol.Errorf(protocol.CodeInvalidArgs, "unknown join %.64q: first emit the message that has this value in %s", name, clientwire.HeaderAfter)
 		}
+	}
+	signal, err := m.signal()
+	if err != nil {
+		return err
+	}
+	if signal != nil {
+		return to.EmitOn(*signal, m.Route, data, opts...)
 	}
 	name, isHeld := m.header(clientwire.HeaderAfter)
 	if !isHeld {

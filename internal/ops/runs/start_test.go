@@ -14,7 +14,7 @@ func TestNewID_KeepsPrefixOfTenant(t *testing.T) {
 	for want, q := range map[string]clientwire.ExecutionStartRequest{
 		"run":                   {Input: []protocol.StageMessage{{Route: "parse"}}},
 		"shop":                  {Input: []protocol.StageMessage{{Route: "shop.parse"}}},
-		"rag":                   {Final: &protocol.StageMessage{Route: "rag.report"}},
+		"rag":                   {Ending: clientwire.Ending{Final: &protocol.StageMessage{Route: "rag.report"}}},
 		"shop-1":                {RerunOf: "shop-1"},
 		"my-shop":               {RerunOf: "my-shop-" + uuid.NewString()},
 		strings.Repeat("a", 27): {RerunOf: strings.Repeat("a", 64)},

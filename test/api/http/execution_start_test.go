@@ -6,11 +6,22 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/waybill-mq/waybill/internal/ops/runs"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
+
+func returnLastResult(ctx context.Context, d *client.Delivery) error {
+	for result, err := range d.Results(ctx) {
+		if err != nil {
+			return err
+		}
+		d.SetResult(result.Data)
+	}
+	return nil
+}
 
 func TestExecutionStart_FailsSkipsAndReruns(t *testing.T) {
 	g := startSecured(t)
@@ -27,21 +38,16 @@ func TestExecutionStart_FailsSkipsAndReruns(t *testing.T) {
 		return nil
 	})
 	mustSucceed(t, err)
-	_, err = g.sdk.Work(t.Context(), "A", "report", func(ctx context.Context, d *client.Delivery) error {
-		for result, err := range d.Results(ctx) {
-			if err != nil {
-				return err
-			}
-			d.SetResult(result.Data)
-		}
-		return nil
-	})
+	_, err = g.sdk.Work(t.Context(), "A", "report", returnLastResult)
 	mustSucceed(t, err)
 
-	const start = `{"execution": "A", "deadline_ms": 3600000, ` + messages + `}`
+	const start = `{"execution": "A", "deadline_ms": 3600000, "resumable_ms": 7200000, ` + messages + `}`
 	failed := read[runs.ExecutionReport](t, g.as("producer-a", post+"?wait_ms=25000", start), http.StatusOK)
 	if failed.Reason != protocol.EndFailedItems || len(failed.Failures) != 1 || len(failed.Joins) != 1 || failed.Deadline.IsZero() {
 		t.Fatalf("got %+v, want a failed execution with a deadline, a failed item and a waiting join", failed)
+	}
+	if got := failed.ResumableUntil.Sub(failed.EndedAt); got != 2*time.Hour {
+		t.Errorf("got an execution that is resumable for %v, want 2h", got)
 	}
 	g.expect("producer-a", post, `{"execution": "A", "input": []}`, http.StatusConflict, "")
 	g.expect("viewer", status+"?include=input", "", http.StatusOK, messages)
@@ -72,6 +78,15 @@ func TestExecutionStart_RefusesMissingInputAndOtherExecutions(t *testing.T) {
 	g.expect("producer-a", post+"/A/rerun", `{"execution": "B"}`, http.StatusForbidden, "may not use")
 	g.expect("producer-a", post+"/A/skip", `{"all": true}`, http.StatusForbidden, "requires operator")
 	g.expect("producer-a", post+"/A/close", "", http.StatusNotFound, "")
+}
+
+func TestExecutionStart_NeedsAccessToOnEndJob(t *testing.T) {
+	g := startSecured(t)
+	const post, job = "POST " + api + "/executions", `"input": [], "on_end": {"queue": "b", "namespace": "a", "function": "f"}}`
+	g.expect("operator", "PUT "+api+"/job-queues/b", `{}`, http.StatusOK, "")
+	g.expect("producer-a", post, `{"execution": "A", `+job, http.StatusForbidden, "may not use")
+	g.expect("producer", post, `{"execution": "A", `+job, http.StatusOK, "")
+	g.expect("producer-a", post+"/A/rerun", `{"execution": "A"}`, http.StatusForbidden, "may not use")
 }
 
 func TestOnceKey_IsSharedByPublishBatchAndSDK(t *testing.T) {

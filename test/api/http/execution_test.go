@@ -5,11 +5,13 @@ import (
 	"errors"
 	"io"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -38,15 +40,15 @@ func TestExecution_ProducerClosesAndCancelsOnlyItsOwn(t *testing.T) {
 	g.expect("producer-a", post+"B/close", "", http.StatusForbidden, "may not use")
 	g.expect("producer-a", post+"B/cancel", "", http.StatusForbidden, "may not use")
 	for _, job := range []string{`"queue": "b", "namespace": "a"`, `"queue": "a", "namespace": "b"`, `"queue": "a"`} {
-		g.expect("producer-a", post+"A/close", `{"completion": {"function": "f", `+job+`}}`, http.StatusForbidden, "may not use")
+		g.expect("producer-a", post+"A/close", `{"on_end": {"function": "f", `+job+`}}`, http.StatusForbidden, "may not use")
 	}
 	g.expect("worker-a", "PUT "+api+"/job-queues/a", `{}`, http.StatusOK, "")
 	g.expect("producer-a", "POST "+api+"/queues/A/r/messages", "x", http.StatusOK, "")
 	for range 2 {
-		const body = `{"completion": {"queue": "a", "namespace": "a", "function": "f", "payload": "{}"}}`
-		g.expect("producer-a", post+"A/close", body, http.StatusOK, `"completion_pending":true`)
+		const body = `{"on_end": {"queue": "a", "namespace": "a", "function": "f"}}`
+		g.expect("producer-a", post+"A/close", body, http.StatusOK, `"state":"running"`)
 	}
-	g.expect("producer-a", post+"A/close", `{"completion": {"route": "other"}}`, http.StatusConflict, "")
+	g.expect("producer-a", post+"A/close", `{"final": {"route": "other"}}`, http.StatusConflict, "")
 	g.expect("producer-a", "POST "+api+"/queues/A/r/messages", "x", http.StatusGone, "EXECUTION_CLOSED")
 	g.expect("producer-a", post+"A/cancel", "", http.StatusOK, `"state":"cancelled"`)
 	g.expect("producer", post+"a.b/close", "", http.StatusBadRequest, "INVALID_NAME")
@@ -89,16 +91,13 @@ func TestWebhook_EmitsAllFollowUpsOrNone(t *testing.T) {
 	next := deliveries(t, m, "e", "next")
 	publish(t, m, "r", `{"emit": [{"route": "next", "text": "dropped"}, {"route": "no such route!"}]}`)
 	publish(t, m, "r", `{"emit": [{"route": "next", "text": "kept"}]}`)
-	completion := document{"route": "next", "payload": "completion", "always": true}
-	read[protocol.ExecutionStatus](t, send(t, m.HTTP, "POST", api+"/executions/e/close", document{"completion": completion}), http.StatusOK)
-	for _, want := range []string{"kept", "completion"} {
-		if got := harness.Receive(t, want, next).Data; string(got) != want {
-			t.Errorf("got %q, want %q", got, want)
-		}
+	read[protocol.ExecutionStatus](t, call(t, m.HTTP, "POST", api+"/executions/e/close", ""), http.StatusOK)
+	if got := harness.Receive(t, "a follow-up", next).Data; string(got) != "kept" {
+		t.Errorf("got %q, want kept", got)
 	}
 	got := read[protocol.ExecutionStatus](t, call(t, m.HTTP, "GET", api+"/executions/e/status?wait_ms=25000", ""), http.StatusOK)
-	if got.State != protocol.ExecutionFailed || got.Acknowledged != 3 || got.Dead != 1 {
-		t.Errorf("got %+v, want failed with 3 acknowledged messages and 1 dead letter", got)
+	if got.State != protocol.ExecutionFailed || got.Acknowledged != 2 || got.Dead != 1 {
+		t.Errorf("got %+v, want failed with 2 acknowledged messages and 1 dead letter", got)
 	}
 	if n := m.Metric(`waybill_webhook_calls_total{result="rejected",webhook="w"}`); n != 1 {
 		t.Errorf("got %v rejected calls, want 1", n)
@@ -120,10 +119,42 @@ func TestWebhook_EmitsJoinAndReturnsResults(t *testing.T) {
 			_, _ = io.WriteString(w, c.Header.Get("Waybill-Result-Count")+" results, skipped "+c.Header.Get("Waybill-Skipped"))
 		}
 	})
-	addWebhook(t, m, document{"name": "w", "url": hook.URL, "execution": "e", "route": "r"})
-	start := document{"execution": "e", "input": []document{{"route": "r", "text": "split"}}, "final": document{"route": "r"}, "max_failed": 1}
+	addWebhook(t, m, document{"name": "w", "url": hook.URL, "execution": "e", "route": "r", "max_failed": 1})
+	start := document{"execution": "e", "input": []document{{"route": "r", "text": "split"}}, "final": document{"route": "r"}}
 	got := read[protocol.ExecutionStatus](t, send(t, m.HTTP, "POST", api+"/executions?wait_ms=25000", start), http.StatusOK)
 	if want := "2 results, skipped 1"; string(got.Result) != want {
 		t.Errorf("got the result %q in %+v, want %q", got.Result, got, want)
 	}
+}
+
+func TestExecutionSignal_ReleasesMessageAndIsAuditedWithoutValue(t *testing.T) {
+	g := startSecured(t)
+	const post, value = "POST " + api + "/executions", `{"reviewer":9007199254740993}`
+	_, err := g.sdk.Work(t.Context(), "A", "review", func(_ context.Context, d *client.Delivery) error {
+		return d.EmitOn(client.Signal{Name: "approval"}, "publish", nil)
+	})
+	mustSucceed(t, err)
+	_, err = g.sdk.Work(t.Context(), "A", "publish", returnLastResult)
+	mustSucceed(t, err)
+	g.expect("producer-a", post+"/A/signal", `{"name": "approval"}`, http.StatusNotFound, "")
+	g.expect("producer-a", post, `{"execution": "A", "input": [{"route": "review"}], "final": {"route": "publish"}}`, http.StatusOK, "")
+	harness.Await(t, "the execution waits for the signal", func() bool {
+		return len(read[protocol.ExecutionStatus](t, g.as("viewer", "GET "+api+"/executions/A/status", ""), http.StatusOK).Signals) == 1
+	})
+	g.expect("viewer", post+"/A/signal", `{"name": "approval"}`, http.StatusForbidden, "")
+	g.expect("producer-a", post+"/B/signal", `{"name": "approval"}`, http.StatusForbidden, "may not use")
+	for _, body := range []string{`{}`, `{"name": "a b"}`, `{"name": "approval", "value": null}`} {
+		g.expect("producer-a", post+"/A/signal", body, http.StatusBadRequest, "")
+	}
+	for range 2 {
+		g.expect("producer-a", post+"/A/signal", `{"name": "approval", "value": `+value+`}`, http.StatusOK, "")
+	}
+	g.expect("producer-a", post+"/A/signal", `{"name": "approval"}`, http.StatusConflict, "")
+	g.expect("viewer", "GET "+api+"/executions/A/status?wait_ms=25000&include=result", "", http.StatusOK, `"result_json":`+value)
+	harness.Await(t, "the audit log has the signal", func() bool {
+		page := read[wire.AuditLogPage](t, g.as("operator", "GET "+api+"/audit", ""), http.StatusOK)
+		return slices.ContainsFunc(page.Entries, func(e wire.AuditLogEntry) bool {
+			return e.Action == "execution.signal" && e.Actor == "producer-a" && e.Target == "execution=A signal=approval" && e.Result == wire.AuditLogOK
+		})
+	})
 }

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"testing"
+	"time"
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -39,4 +40,24 @@ func TestRunPage_RedrivesSkipsAndReruns(t *testing.T) {
 		must(t, err)
 	}
 	browse(t, "run.mjs", m.HTTP())
+}
+
+func TestRunPage_SendsAwaitedSignal(t *testing.T) {
+	m := startMesh(t)
+	c := harness.Connect(t, m.NATS(), client.Name("importer"))
+	_, err := c.Work(t.Context(), "import", "review", func(_ context.Context, d *client.Delivery) error {
+		return d.EmitOn(client.Signal{Name: "approval", Timeout: 24 * time.Hour}, "publish", nil)
+	}, client.MaxFailed(10))
+	must(t, err)
+	_, err = c.Work(t.Context(), "import", "publish", func(ctx context.Context, d *client.Delivery) error {
+		for result, err := range d.Results(ctx) {
+			if err != nil {
+				return err
+			}
+			d.SetResult(result.Data)
+		}
+		return nil
+	})
+	must(t, err)
+	browse(t, "signal.mjs", m.HTTP())
 }

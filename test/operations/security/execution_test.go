@@ -31,7 +31,7 @@ func TestExecutionPrefix_ConfinesUser(t *testing.T) { //nolint:tparallel // the 
 	t.Run("Handles", m.attackWithHandles)
 	t.Run("Payloads", m.attackWithPayloadRequests)
 	t.Run("AllExecutions", m.attackWithAllExecutions)
-	t.Run("Completions", m.attackWithCompletions)
+	t.Run("Endings", m.attackWithEndings)
 	t.Run("Starts", m.attackWithStarts)
 	t.Run("Parent", m.attackWithParent)
 	t.Run("FollowUps", m.attackWithFollowUps)
@@ -58,6 +58,7 @@ func (m *tenants) attackWithExecutionRequests(t *testing.T) {
 		}
 		alice.wantCode(t, clientwire.PublishQueueSubject(id, "r"), nil, "x", want)
 		alice.wantCode(t, clientwire.SubjectExecutionResults+id, nil, `{"join":"1"}`, cmp.Or(want, protocol.CodeNotFound))
+		alice.wantCode(t, clientwire.SubjectExecutionSignal+id, nats.Header{wire.HeaderUser: {"bob"}}, `{"name": "go"}`, want)
 		for _, prefix := range []string{clientwire.SubjectExecutionStatus, clientwire.SubjectExecutionClose, clientwire.SubjectExecutionCancel} {
 			alice.wantCode(t, prefix+id, nats.Header{wire.HeaderUser: {"bob"}}, "{}", want)
 		}
@@ -111,7 +112,7 @@ func (m *tenants) attackWithAllExecutions(t *testing.T) {
 	}
 }
 
-func (m *tenants) attackWithCompletions(t *testing.T) {
+func (m *tenants) attackWithEndings(t *testing.T) {
 	alice := connect(t, m.Mesh, m.alice)
 	alice.wantCode(t, clientwire.SubjectDefine, nil, `{"queue": "a", "config": {}}`, "")
 	alice.wantCode(t, clientwire.PublishQueueSubject("a-completed", "r"), nil, "x", "")
@@ -122,10 +123,13 @@ func (m *tenants) attackWithCompletions(t *testing.T) {
 		`"queue": "a", "function": "f"`:                                                          protocol.CodeForbidden,
 		`"queue": "a", "namespace": "a", "function": "iii::durable::publish"`:                    protocol.CodeForbidden,
 		`"queue": "a", "namespace": "a", "function": "f", "headers": {"Waybill-Namespace": "b"}`: protocol.CodeReservedHeader,
-		`"route": "/queue/b-1/r"`:                                                                protocol.CodeInvalidName,
 	} {
-		alice.wantCode(t, clientwire.SubjectExecutionClose+"a-completed", nil, `{"completion": {"data": "e30=", `+fields+`}}`, want)
+		body := `{"on_end": {` + fields + `}}`
+		alice.wantCode(t, clientwire.SubjectExecutionClose+"a-completed", nil, body, want)
+		alice.wantCode(t, clientwire.SubjectExecutionStart+"a-ending"+string(want), nil, body, want)
 	}
+	alice.wantCode(t, clientwire.PublishQueueSubject("a-open", "r"), nil, "x", "")
+	alice.wantCode(t, clientwire.SubjectExecutionClose+"a-open", nil, `{"final": {"route": "/queue/b-1/r"}}`, protocol.CodeInvalidName)
 }
 
 // A rerun reveals the original's input, so it needs access to both executions.

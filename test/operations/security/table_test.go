@@ -112,7 +112,7 @@ const executionResults = "wb.v1.execution.results.*"
 var destinations = []string{
 	"wb.v1.pub.queue.>", "wb.v1.pub.topic.>", "wb.v1.pub.job.>",
 	"wb.v1.shard.*.queue.>", "wb.v1.shard.*.topic.>", "wb.v1.shard.*.job.>",
-	"wb.v1.execution.start.*", "wb.v1.execution.close.*", "wb.v1.execution.cancel.*",
+	"wb.v1.execution.start.*", "wb.v1.execution.close.*", "wb.v1.execution.cancel.*", "wb.v1.execution.signal.*",
 }
 
 // clientSubjects are the patterns of the mesh's subscriptions that depend on its clients. The table

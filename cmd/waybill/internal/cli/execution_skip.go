@@ -49,9 +49,16 @@ func hasOnlyFinalFailure(s *protocol.ExecutionStatus) bool {
 	return s.Failed == 1 && slices.ContainsFunc(s.Failures, func(item protocol.FailedItem) bool { return item.Final })
 }
 
+// hasExpired reports whether an execution has failed, and neither a redrive nor a skip can resume it.
+func hasExpired(s *protocol.ExecutionStatus) bool {
+	return s.State == protocol.ExecutionFailed && s.ResumableUntil.IsZero()
+}
+
 // failureRemedy returns the actions that are possible for the failed items of an execution.
 func failureRemedy(s *protocol.ExecutionStatus) string {
 	switch {
+	case hasExpired(s):
+		return "rerun in a new execution"
 	case !hasOnlyFinalFailure(s) && s.Failed > 0 && s.Dead == 0:
 		return "skip"
 	case !hasOnlyFinalFailure(s):

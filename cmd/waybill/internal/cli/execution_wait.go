@@ -133,7 +133,7 @@ func checkOutcome(a *app, s *protocol.ExecutionStatus) error {
 	if s.Dead > 0 {
 		details += "\n  next: list its dead letters with " + a.command("dlq ls --execution "+s.Execution)
 	}
-	if len(s.Failures) > 0 && !s.Failures[0].Skipped && !s.Failures[0].Final {
+	if len(s.Failures) > 0 && !s.Failures[0].Skipped && !s.Failures[0].Final && !hasExpired(s) {
 		details += "\n  next: to continue without the failed items, run " + a.command("execution skip "+s.Execution+" --all")
 	}
 	return fmt.Errorf("%w%s", errExecutionFailed, details)

@@ -58,13 +58,13 @@ func (p *page) restrictions() {
 		"A user with any restriction can use only the listed names, so a kind that is not listed is denied entirely. " +
 		"The name `*` permits all names of its kind. Each list holds at most 64 names.")
 	p.table([][]string{
-		{"`--execution`", "Publishing to and consuming the execution's queues, and closing, cancelling and waiting for it", "A prefix, such as `acme-*`"},
+		{"`--execution`", "Publishing to and consuming the execution's queues, and closing, signalling, cancelling and waiting for it", "A prefix, such as `acme-*`"},
 		{"`--topic`", "Publishing to, observing and listening to the topic", "Yes"},
 		{"`--queue`", "Enqueuing to, receiving jobs from and defining the named queue", "Yes"},
 		{"`--namespace`", "Calling, serving and enqueuing jobs for the namespace's functions. With `--queue`, the default is `default`", "No"},
 	}, "Flag of `waybill user add`", "Permits", "Patterns")
 	p.text("In a pattern of topics or queues, `*` matches one dot-separated token, and a final `>` matches one or more, as in `orders.>`. " +
-		"A job needs both its named queue and its namespace, even as the completion message of an execution. " +
+		"A job needs both its named queue and its namespace, even as the `on_end` job of an execution or of its rerun. " +
 		"A restricted user cannot call the built-in functions that publish or enqueue, because NATS cannot check a destination in the body.")
 }
 

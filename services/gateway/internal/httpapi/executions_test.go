@@ -24,17 +24,21 @@ func TestExecutionStatus_RenewsLongRequests(t *testing.T) {
 	}
 }
 
-func TestExecutionClose_PassesCompletionWithTrace(t *testing.T) {
+func TestExecutionClose_PassesEndingWithTrace(t *testing.T) {
 	const request, traceparent = "POST /executions/run/close", "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
 	a := newTestAPI(t)
 	requests := meshtest.Record[clientwire.ExecutionCloseRequest](t, a.nc, clientwire.SubjectExecutionClose+"run", protocol.ExecutionStatus{})
-	a.expect(request, `{"completion": {"route": "r", "payload": "x", "payload_base64": "eA=="}}`, http.StatusBadRequest, "mutually exclusive")
-	a.expect(request, `{"completon": {"route": "r"}}`, http.StatusBadRequest, "completon")
+	a.expect(request, `{"final": {"route": "r", "text": "x", "data_base64": "eA=="}}`, http.StatusBadRequest, "several payloads")
+	a.expect(request, `{"then": {"route": "r"}}`, http.StatusBadRequest, "then")
 	a.expect(request, "", http.StatusOK, "")
 	wantRequest(t, requests, clientwire.ExecutionCloseRequest{})
-	a.expect(request, `{"completion": {"route": "r", "payload": "x", "headers": {"k": "v"}, "always": true}}`, http.StatusOK, "", "Traceparent", traceparent)
-	want := &clientwire.Completion{Route: "r", Data: []byte("x"), Headers: map[string]string{"k": "v", protocol.HeaderTraceparent: traceparent}, Always: true}
-	if got := (<-requests).Completion; !reflect.DeepEqual(got, want) {
+	const body = `{"final": {"route": "r", "text": "x"}, "on_end": {"queue": "q", "function": "f", "headers": {"k": "v"}}}`
+	a.expect(request, body, http.StatusOK, "", "Traceparent", traceparent)
+	want := clientwire.Ending{
+		Final: &protocol.StageMessage{Route: "r", Data: []byte("x"), Headers: map[string]string{protocol.HeaderTraceparent: traceparent}},
+		OnEnd: &protocol.EndJob{Queue: "q", Function: "f", Headers: map[string]string{"k": "v", protocol.HeaderTraceparent: traceparent}},
+	}
+	if got := (<-requests).Ending; !reflect.DeepEqual(got, want) {
 		t.Errorf("got %+v, want %+v", got, want)
 	}
 }

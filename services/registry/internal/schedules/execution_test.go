@@ -2,11 +2,16 @@ package schedules
 
 import (
 	"context"
+	"encoding/json"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -15,52 +20,55 @@ import (
 func (f *fakeRouter) Status(_ context.Context, id string) (status protocol.ExecutionStatus, _ error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	for _, subject := range f.subjects {
-		if strings.HasSuffix(subject, ".queue."+id+".first") {
-			status.State, status.Finished = protocol.ExecutionOpen, f.finished
-			status.Published++
-		}
+	if slices.Contains(f.started, id+"/last") {
+		status.State, status.Finished = protocol.ExecutionRunning, f.finished
 	}
 	return status, nil
 }
 
-func (f *fakeRouter) Close(_ context.Context, id string, c *clientwire.Completion) error {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if f.closeErr == nil && !slices.Contains(f.closed, id+"/"+c.Route) {
-		f.closed = append(f.closed, id+"/"+c.Route)
-	}
-	return f.closeErr
+func (f *fakeRouter) Start(ctx context.Context, t Tick) error {
+	q := startRequest(t)
+	run := executionID(t.Spec.Name, t.Time) + "/" + q.Final.Route
+	return f.send(ctx, func() error {
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		if f.refusal == nil && !slices.Contains(f.started, run) {
+			f.started, f.ticks = append(f.started, run), append(f.ticks, q.Input[0].Headers[wire.HeaderScheduleTick])
+		}
+		return f.refusal
+	})
 }
+
+var endsWithLast = wire.RunSettings{Ending: clientwire.Ending{Final: &protocol.StageMessage{Route: "last"}}}
 
 // putStarter adds the schedule s, which starts an execution every hour.
 func (f *fixture) putStarter() {
 	f.t.Helper()
-	spec := wire.ScheduleSpec{Name: "s", Cron: "@hourly", Start: "first", OnSuccess: "last"}
+	spec := wire.ScheduleSpec{Name: "s", Cron: "@hourly", Start: "first", RunSettings: endsWithLast}
 	if _, err := f.store.add(f.t.Context(), wire.ScheduleAddRequest{ScheduleSpec: spec}); err != nil {
 		f.t.Fatal(err)
 	}
 }
 
-// wantExecutions checks that exactly the ticks at the given hours have one message and a closed execution.
+// wantExecutions checks that exactly the ticks at the given hours have started an execution.
 func (f *fixture) wantExecutions(hours ...string) {
 	f.t.Helper()
-	ticks, closed := make([]string, len(hours)), make([]string, len(hours))
+	ticks, started := make([]string, len(hours)), make([]string, len(hours))
 	for i, hour := range hours {
-		ticks[i], closed[i] = hour+":00:00", "s-20000101T"+hour+"0000Z/last"
+		ticks[i], started[i] = hour+":00:00", "s-20000101T"+hour+"0000Z/last"
 	}
 	f.wantTicks(ticks...)
-	if r, err := load(f.t.Context(), f.bucket, "s"); err != nil || len(r.Unclosed) > 0 || r.Failing || r.Removed {
-		f.t.Errorf("got the record %+v and %v, want no remaining work", r, err)
+	if s := f.schedule(); s.Failing {
+		f.t.Errorf("got %+v, want a schedule that is not failing", s)
 	}
 	f.router.mu.Lock()
 	defer f.router.mu.Unlock()
-	if !slices.Equal(f.router.closed, closed) {
-		f.t.Errorf("got the closed executions %q, want %q", f.router.closed, closed)
+	if !slices.Equal(f.router.started, started) {
+		f.t.Errorf("got the executions %q, want %q", f.router.started, started)
 	}
 }
 
-func TestStart_ClosesOneExecutionPerTickAcrossCrash(t *testing.T) {
+func TestStart_CreatesOneExecutionPerTickAcrossCrash(t *testing.T) {
 	for name, c := range map[string]struct {
 		wasStored bool
 		outage    time.Duration
@@ -95,44 +103,49 @@ func TestStart_ClosesOneExecutionPerTickAcrossCrash(t *testing.T) {
 	}
 }
 
-func TestStart_ClosesLatePublishOfRemovedSchedule(t *testing.T) {
+func TestStart_ReportsAndRetriesRefusal(t *testing.T) {
 	inBubble(t, func(t *testing.T, f *fixture) {
-		f.router.intercept = func(_ context.Context, store func() error) error {
-			<-time.After(20 * time.Second)
-			return store()
-		}
-		f.startRunner()
-		f.startRunner()
-		f.putStarter()
-		advance(time.Hour)
-		if _, err := f.store.remove(t.Context(), wire.ScheduleRemoveRequest{Name: "s"}); err != nil {
-			t.Fatal(err)
-		}
-		advance(5 * time.Minute)
-		f.wantExecutions("01")
-	})
-}
-
-func TestStart_ReportsAndRetriesFailedClose(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *fixture) {
-		f.router.closeErr = protocol.Errorf(protocol.CodeUnavailable, "refused")
+		f.refuse(protocol.Errorf(protocol.CodeQuotaExceeded, "full"))
 		f.startRunner()
 		f.putStarter()
 		advance(70 * time.Minute)
-		if s := f.schedule(); !s.Failing || !strings.Contains(s.LastError, "s-20000101T010000Z") {
-			t.Errorf("got %+v, want a failing schedule whose error names the execution", s)
+		if s := f.schedule(); !s.Failing || !strings.Contains(s.LastError, "full") {
+			t.Errorf("got %+v, want a failing schedule with the router's error", s)
 		}
-		f.router.mu.Lock()
-		f.router.closeErr = nil
-		f.router.mu.Unlock()
+		f.refuse(nil)
 		advance(time.Minute)
 		f.wantExecutions("01")
 	})
 }
 
+func TestStart_SendsSettingsAsCreatorUntilRemoved(t *testing.T) {
+	nc := meshtest.Connect(t, meshtest.Server(t))
+	settings := wire.RunSettings{Ending: endsWithLast.Ending, DeadlineMs: 1, ResumableMs: 2000, RetentionMs: 3000}
+	settings.OnEnd = &protocol.EndJob{Queue: "q", Function: "f"}
+	users := make(chan string, 2)
+	_, err := nc.Subscribe(clientwire.SubjectExecutionStart+"s-19700101T000000Z", func(m *nats.Msg) {
+		var got wire.RunSettings
+		if err := json.Unmarshal(m.Data, &got); err != nil || !reflect.DeepEqual(got, settings) {
+			t.Errorf("got %s and %v, want the settings %+v", m.Data, err, settings)
+		}
+		reply, user := []byte("{}"), m.Header.Get(wire.HeaderUser)
+		if users <- user; user != "" {
+			reply = protocol.MarshalErrorBody(protocol.Errorf(protocol.CodeForbidden, "removed"))
+		}
+		_ = m.Respond(reply)
+	})
+	if err == nil {
+		tick := Tick{Spec: &wire.ScheduleSpec{Name: "s", Start: "first", RunSettings: settings}, Time: time.Unix(0, 0), User: "otto"}
+		err = ShardPublisher{Conn: nc}.Start(t.Context(), tick)
+	}
+	if err != nil || len(users) != 2 || <-users != "otto" {
+		t.Errorf("got %v, want a request as otto and a successful one without a user", err)
+	}
+}
+
 func TestSkipIfPending_WaitsForPreviousExecution(t *testing.T) {
 	inBubble(t, func(t *testing.T, f *fixture) {
-		spec := wire.ScheduleSpec{Name: "s", Cron: "@hourly", Start: "first", OnSuccess: "last", SkipIfPending: true}
+		spec := wire.ScheduleSpec{Name: "s", Cron: "@hourly", Start: "first", RunSettings: endsWithLast, SkipIfPending: true}
 		if _, err := f.store.add(t.Context(), wire.ScheduleAddRequest{ScheduleSpec: spec}); err != nil {
 			t.Fatal(err)
 		}

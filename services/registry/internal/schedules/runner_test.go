@@ -100,9 +100,8 @@ type fakeRouter struct {
 	ticks    []string             // of the stored messages
 	payloads []string
 	subjects []string
-	closed   []string // the executions, each with its completion route
-	closeErr error
-	finished bool // the result of Status for every execution
+	started  []string // the executions, each with its final stage
+	finished bool     // the result of Status for every execution
 	// intercept, if set, handles the next publish. It calls store to pass the publish on.
 	intercept func(ctx context.Context, store func() error) error
 }
@@ -130,15 +129,20 @@ func (f *fakeRouter) Publish(ctx context.Context, info clientwire.ShardInfo, t T
 		}
 		return f.refusal
 	}
+	return id, f.send(ctx, store)
+}
+
+// send passes a request to store, or to the interceptor.
+func (f *fakeRouter) send(ctx context.Context, store func() error) error {
 	f.mu.Lock()
 	intercept := f.intercept
 	f.intercept = nil
 	f.requests++
 	f.mu.Unlock()
 	if intercept != nil {
-		return id, intercept(ctx, store)
+		return intercept(ctx, store)
 	}
-	return id, store()
+	return store()
 }
 
 // fixture is a mesh inside a synctest bubble, whose clock starts at 2000-01-01T00:00:00Z.

@@ -18,15 +18,16 @@ func TestAdd_RefusesInvalidDefinitions(t *testing.T) {
 		for code, changes := range map[protocol.Code][]string{
 			protocol.CodeInvalidName: {
 				`"name": "a.b"`, `"name": ""`, `"queue": "a b/c"`, `"queue": "jobs", "function": "a b"`,
-				`"queue": "", "start": "a b"`, `"queue": "", "start": "r", "on_success": "a b"`, `"queue": "", "start": "r", "name": "` + strings.Repeat("x", 48) + `"`,
+				`"queue": "", "start": "a b"`, `"queue": "", "start": "r", "final": {"route": "a b"}`, `"queue": "", "start": "r", "name": "` + strings.Repeat("x", 48) + `"`,
 			},
 			protocol.CodeInvalidArgs: {
 				`"cron": ""`, `"cron": "* * * *"`, `"cron": "TZ=UTC"`, `"cron": "@every 5s"`, `"cron": "0 0 30 2 *"`, `"cron": ", * * * * *"`,
 				`"cron": "0 0 * * 8"`, `"cron": "0 0 * * L"`, `"cron": "0 0 L-2 * *"`, `"cron": "0 0 * * 1-7/0"`, `"queue": "", "topic": "t", "skip_if_pending": true`,
-				`"time_zone": "Local"`, `"time_zone": "Mars/Olympus"`, `"start": "r"`, `"on_success": "r"`,
+				`"time_zone": "Local"`, `"time_zone": "Mars/Olympus"`, `"start": "r"`, `"final": {"route": "r"}`, `"deadline_ms": 1`,
+				`"queue": "", "start": "r", "resumable_ms": 999`, `"queue": "", "start": "r", "retention_ms": 999`, `"queue": "", "start": "r", "deadline_ms": -1`,
 				`"queue": ""`, `"topic": "t"`, `"queue": "jobs"`, `"queue": "t::@group"`, `"function": "f"`, `"headers": {"Waybill-Priority": "high"}`,
 			},
-			protocol.CodeReservedHeader: {`"headers": {"nats-msg-id": "x"}`, `"headers": {"X-Schedule-Tick": "x"}`, `"headers": {"Waybill-User": "x"}`, `"headers": {"x-execution-id": "x"}`},
+			protocol.CodeReservedHeader: {`"headers": {"nats-msg-id": "x"}`, `"headers": {"X-Schedule-Tick": "x"}`, `"headers": {"Waybill-User": "x"}`},
 			protocol.CodeLimitExceeded:  {`"headers": {"a": "` + strings.Repeat("x", wire.MaxScheduleBytes) + `"}`},
 		} {
 			for _, change := range changes {
@@ -45,8 +46,9 @@ func TestAdd_RefusesInvalidDefinitions(t *testing.T) {
 func TestAdd_ErrorNamesFlag(t *testing.T) {
 	for spec, flag := range map[string]string{
 		`{}`: "--queue", `{"queue": "a b/c"}`: "--queue", `{"topic": "a b"}`: "--topic", `{"queue": "jobs"}`: "--function", `{"start": "a b"}`: "--start",
-		`{"queue": "jobs", "function": "f", "namespace": "a b"}`: "--namespace", `{"start": "r", "on_success": "a b"}`: "--on-success",
-		`{"topic": "t", "time_zone": "Mars"}`: "--time-zone", `{"topic": "t", "headers": {"Status": "1"}}`: "--header",
+		`{"queue": "jobs", "function": "f", "namespace": "a b"}`: "--namespace", `{"start": "r", "final": {"route": "a b"}}`: "--then",
+		`{"start": "r", "on_end": {"queue": "q", "function": "a b"}}`: "--on-end",
+		`{"topic": "t", "time_zone": "Mars"}`:                         "--time-zone", `{"topic": "t", "headers": {"Status": "1"}}`: "--header",
 	} {
 		s := wire.ScheduleSpec{Name: "s", Cron: "@daily"}
 		json.Unmarshal([]byte(spec), &s)

@@ -128,7 +128,7 @@ await run(async (page) => {
   await click(main, 'Resume');
   await click(main, 'Close');
   await confirm(page, 'Close execution');
-  await state('Closed');
+  await state('Running');
   await click(main, 'Cancel');
   await confirm(page, 'Cancel execution');
   await state('Cancelled');

@@ -23,6 +23,7 @@ await run(async (page) => {
   await open(page, 'executions/handbook');
   await see(main, 'This execution has failed');
   await see(main, 'Deadline');
+  await see(main, 'Resumable until');
   await see(card('Waiting joins').getByRole('row', { name: 'Final stage' }), '2 in summarize');
   await see(card('Waiting joins'), '1 failed item');
   await see(card('Input'), '<b>travel</b>');
@@ -56,6 +57,13 @@ await run(async (page) => {
   await see(main, 'This item was skipped');
   assert.ok(await main.getByRole('button', { name: 'Redrive' }).isDisabled());
   await inspect(page, 'run-skipped-letter');
+
+  await open(page, 'dead-letters?execution=handbook');
+  assert.ok(await main.getByRole('button', { name: 'Redrive all matching' }).isDisabled());
+  await click(card('Causes'), 'Redrive');
+  await see(page.getByRole('dialog'), '1 skipped item cannot be redriven');
+  assert.ok(await page.getByRole('button', { name: 'Redrive 0 messages' }).isDisabled());
+  await confirm(page, 'Back');
 
   await open(page, 'executions');
   await see(main.getByRole('row', { name: 'handbook' }), '1 skipped');

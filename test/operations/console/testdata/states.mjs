@@ -61,7 +61,7 @@ await run(async (page) => {
   const counts = { published: 1200, acknowledged: 1200, failed_attempts: 0, discarded: 0, ready: 0, in_flight: 0, delayed: 0, in_handover: 0, dead: 0, consumers: 1 };
   let acknowledged = 300;
   const pipeline = () => ({
-    ...counts, execution: 'crawl', state: 'closed', started_at: stall.since, closed_at: stall.since, warnings: ['queue /queue/crawl/index has no consumer'],
+    ...counts, execution: 'crawl', state: 'running', started_at: stall.since, closed_at: stall.since, warnings: ['queue /queue/crawl/index has no consumer'],
     routes: [
       { route: 'fetch', next: ['parse', 'thumbnails.generate.large'] },
       { route: 'index', acknowledged: 0, ready: 1200, consumers: 0 },

@@ -1,19 +1,54 @@
-// The failed items and the waiting joins of an execution.
+// The awaited signals, the failed items and the waiting joins of an execution.
 
-import { post } from '../lib/api.js';
+import { APIError, post } from '../lib/api.js';
 import { openDialog } from '../lib/dialog.js';
 import { h } from '../lib/dom.js';
 import { label, number, plural } from '../lib/format.js';
+import { isJSON } from '../lib/payload.js';
 import { href } from '../lib/route.js';
 import { table } from '../lib/table.js';
-import { action, badge, card, count, messageLink } from '../lib/ui.js';
+import { action, badge, card, count, field, messageLink, time } from '../lib/ui.js';
 import { startTask } from './dead-letter-actions.js';
+import { hasExpired } from './executions.js';
 
 const maxItems = 20; // protocol.MaxStatusItems
 
 const stageName = (item) => h('span.badges', item.route, item.final && badge('Final stage'));
 const canSkip = (item) => !item.skipped && !item.final;
 const canRedrive = (item) => !item.skipped && item.kind === 'dead';
+
+/** Opens the dialog that sends a signal. A signal that no message awaits yet is kept. */
+export function signalDialog({ execution }, awaited = '') {
+  openDialog({
+    title: `Send a signal to ${execution}`,
+    content: [
+      field('Name', h('input', { name: 'name', value: awaited, required: true, autocomplete: 'off', spellcheck: 'false' })),
+      field('Value', h('textarea.short', { name: 'value', required: true, spellcheck: 'false' }, 'true'), 'Any JSON except null. It cannot be changed later.'),
+    ],
+    confirm: 'Send signal',
+    submit: async ({ name, value }) => {
+      // The value is passed as text, because parsing it would round large numbers.
+      if (!isJSON(value)) throw new APIError('INVALID_ARGS', 'The value is not valid JSON. Put a string in double quotes.');
+      await post(`/executions/${encodeURIComponent(execution)}/signal`, `{"name":${JSON.stringify(name)},"value":${value}}`);
+      return `Sent the signal ${name}`;
+    },
+  });
+}
+
+export function signalsCard(e) {
+  if (!e.signals) return null;
+  const note = e.signals.length < maxItems ? 'Each holds a message until it arrives or times out.' : `Only ${maxItems} waiting messages are shown.`;
+  return card({ title: 'Awaited signals', note }, table({
+    rows: e.signals,
+    key: (s) => `${s.name} ${s.route} ${s.deadline}`,
+    columns: [
+      { name: 'Signal', style: 'name', cell: (s) => h('span.mono', s.name) },
+      { name: 'Releases', style: 'main', cell: (s) => s.route },
+      { name: 'Timeout', cell: (s) => (s.deadline ? time(s.deadline) : h('span.muted', 'None')) },
+      { name: 'Actions', style: 'buttons', cell: (s) => action('Send', () => signalDialog(e, s.name), { style: 'primary' }) },
+    ],
+  }));
+}
 
 /** Opens the dialog that skips one failed item or, without an id, all of them. */
 function skip(e, id) {
@@ -47,10 +82,12 @@ export function failuresCard(e) {
   const hasOnlyFinalFailure = e.failed === 1 && failures.some((item) => item.final);
   const finalRemedy = e.abandoned ? 'rerun in a new execution' : 'redrive';
   const remedy = e.failed > 0 && !e.dead ? 'skip' : 'redrive or skip';
+  const canResume = e.failed > 0 && !hasExpired(e);
+  const next = hasExpired(e) ? 'failed' : `to ${hasOnlyFinalFailure ? finalRemedy : remedy}`;
   const header = {
     title: 'Failed items',
-    note: `${number(e.failed)} to ${hasOnlyFinalFailure ? finalRemedy : remedy} · ${number(e.skipped)} skipped · budget ${number(e.max_failed)}`,
-    actions: e.failed > 0 && [
+    note: `${number(e.failed)} ${next} · ${number(e.skipped)} skipped`,
+    actions: canResume && [
       failures.some(canSkip) && action('Skip all', () => skip(e), { style: 'danger' }),
       failures.some(canRedrive) && e.dead > 0 && action('Redrive all', () => startTask('redrive', { execution }), { symbol: 'redrive', style: 'primary' }),
     ],
@@ -64,7 +101,7 @@ export function failuresCard(e) {
         { name: 'Route', cell: stageName },
         { name: 'State', cell: (item) => [badge(label(item.kind), item.skipped ? 'neutral' : 'bad'), item.skipped && [' ', badge('Skipped', 'warn')]] },
         { name: 'Error', style: 'main', cell: (item) => item.error && h('span.clamp', item.error) },
-        e.failed > 0 && { name: 'Actions', style: 'buttons', cell: itemActions },
+        canResume && { name: 'Actions', style: 'buttons', cell: itemActions },
       ],
     }),
     failures.length >= maxItems && h('footer', h('a', { href: href('dead-letters', { execution }) }, `Only ${maxItems} items are shown. List all dead letters`)));

@@ -2,21 +2,25 @@ import { get, post } from '../lib/api.js';
 import { addSample, rate } from '../lib/chart.js';
 import { openDialog, perform } from '../lib/dialog.js';
 import { h, update } from '../lib/dom.js';
-import { compact, duration, label, number, plural } from '../lib/format.js';
+import { bytes, compact, duration, label, number, plural } from '../lib/format.js';
 import { graph } from '../lib/graph.js';
 import { live } from '../lib/live.js';
 import { href, navigate } from '../lib/route.js';
 import { numberColumn, table } from '../lib/table.js';
 import { action, bar, card, count, emptyState, executionLink, field, notice, pageHeader, tiles, time, timestamp } from '../lib/ui.js';
-import { failuresCard, joinsCard } from './execution-items.js';
+import { failuresCard, joinsCard, signalDialog, signalsCard } from './execution-items.js';
 import { payloadsView } from './execution-payloads.js';
-import { elapsed, executionBadges, pending, total } from './executions.js';
+import { elapsed, executionBadges, hasExpired, pending, total } from './executions.js';
 import { traceLink } from './message.js';
 import { depthColumns } from './queues.js';
 
 const maxRoutes = 64; // protocol.MaxStatusRoutes
 
-const isRunning = (e) => e.state === 'open' || e.state === 'closed';
+const waitNames = {
+  worker: 'a worker', broker: 'a broker', pause: 'the end of a pause', rate: 'a rate limit', signal: 'a signal', room: 'space that other executions hold',
+};
+
+const isRunning = (e) => e.state === 'open' || e.state === 'running';
 const queueOf = (e, r) => `/queue/${e.execution}/${r.route}`;
 
 export function executionPage({ id, signal }) {
@@ -44,7 +48,7 @@ export function executionPage({ id, signal }) {
     return [
       h('div.notices', executionNotices(e)),
       executionTiles(e, speed('')),
-      h('div.stack', failuresCard(e), joinsCard(e)),
+      h('div.stack', signalsCard(e), failuresCard(e), joinsCard(e)),
       payloads.element,
       stagesCard(e, speed, view.clientWidth - 2),
     ];
@@ -58,7 +62,10 @@ export function executionPage({ id, signal }) {
 const executionFacts = (e) => [
   ['Started', timestamp(e.started_at)],
   ['Deadline', e.deadline && (e.kept_until ? `after ${duration(new Date(e.deadline) - new Date(e.started_at))}` : timestamp(e.deadline))],
+  ['Resumable until', e.resumable_until && timestamp(e.resumable_until)],
   ['Expires', e.kept_until && time(e.kept_until)],
+  ['Holds', (e.memory_bytes > 0 || e.storage_bytes > 0) && `${bytes(e.memory_bytes)} of memory, ${bytes(e.storage_bytes)} of storage`],
+  ['User', e.user],
   ['Rerun of', e.rerun_of && executionLink(e.rerun_of)],
   ['Trace', traceLink(e.trace_id)],
 ].map(([name, value]) => value && h('span.fact', `${name} `, value));
@@ -88,9 +95,10 @@ function executionActions(e) {
     style,
     submit: () => post(`/executions/${encodeURIComponent(execution)}/${verb}`).then(() => `${done} ${execution}`),
   });
-  const close = end('close', 'Closed', 'primary', 'The execution refuses outside publishes, and ends when its messages and their follow-ups are done. It cannot be reopened or get a completion message later.');
+  const close = end('close', 'Closed', 'primary', 'The execution refuses outside publishes, and ends when its messages and their follow-ups are done. It cannot be reopened or get a final stage later.');
   const cancel = end('cancel', 'Cancelled', 'destructive', 'This ends the execution and permanently deletes its messages, including dead letters.');
-  return (isRunning(e) || e.state === 'failed' && (e.dead > 0 || e.failed > 0 || e.reason === 'quota')) && [
+  return (isRunning(e) || e.resumable_until) && [
+    action('Signal', () => signalDialog(e), { 'data-key': 'signal' }),
     e.paused ? action('Resume', change('resume', 'Resumed'), { symbol: 'play', style: 'primary' }) : action('Pause', change('pause', 'Paused'), { symbol: 'pause' }),
     e.state === 'open' && action('Close', close, { symbol: 'check', 'data-key': 'close' }),
     action('Cancel', cancel, { symbol: 'trash', style: 'danger' }),
@@ -99,13 +107,13 @@ function executionActions(e) {
 
 const executionNotices = (e) => [
   e.state === 'failed' && notice('bad', 'This execution has failed', e.cause,
-    e.dead > 0 && !e.failures && h('a', { href: href('dead-letters', { execution: e.execution }) }, `Redrive its ${plural(e.dead, 'dead letter')} to resume it`)),
+    hasExpired(e) ? 'It can no longer be resumed.' : e.dead > (e.skipped ?? 0) && !e.failures && h('a', { href: href('dead-letters', { execution: e.execution }) }, `Redrive its ${plural(e.dead - (e.skipped ?? 0), 'dead letter')} to resume it`)),
   e.state === 'cancelled' && e.cause && notice(e.reason === 'deadline' ? 'bad' : 'info', 'This execution was cancelled', e.cause),
   e.skipped > 0 && notice('warn', `This execution has skipped ${plural(e.skipped, 'item')}`, 'Its result does not include skipped items or the work that they would have emitted.'),
   e.abandoned && !e.failed && e.state !== 'cancelled' && notice('bad', 'This execution can no longer succeed', 'A dead letter was discarded or has expired, messages were purged, or the loss of a message was accepted.'),
   e.warnings && notice('warn', 'This execution needs attention', e.warnings),
   e.state === 'open' && e.finished && notice('info', 'This execution is idle', 'It has no pending messages. It gets an outcome once it is closed.'),
-  e.completion_pending && !e.joins && notice('info', 'The completion message is not published yet'),
+  e.waits_for && notice('info', `This execution waits for ${e.waits_for.map((reason) => waitNames[reason] ?? reason).join(', ')}`),
   e.deletion_pending && notice('info', 'The messages are still being deleted'),
 ];
 
@@ -154,6 +162,8 @@ const successors = (e, r) => r.next ?? (e.finalRoute && e.finalRoute !== r.route
 
 const backpressureNote = (r) => r.waits_for && h('small', `Backpressure: waits for ${r.waits_for.join(', ')}`);
 
+const budgetNote = (r) => r.max_failed > 0 && h('small', `Failure budget: ${number((r.failed ?? 0) + (r.skipped ?? 0))} of ${number(r.max_failed)}`);
+
 function stagesCard(e, speed, room) {
   if (e.routes.length === 0) return h('section.card', emptyState('No stages', 'This execution has had no messages.', 'executions'));
   const note = e.routes.length < maxRoutes ? `Arrows show where handlers have sent messages${e.finalRoute ? ', and end at the final stage' : ''}.` : `Only the first ${maxRoutes} routes, by name, are shown.`;
@@ -163,7 +173,7 @@ function stagesCard(e, speed, room) {
       rows: e.routes,
       key: (r) => r.route,
       columns: [
-        { name: 'Route', style: 'name', sort: (r) => r.route, cell: (r) => [routeName(e, r), r.next && h('small', `Sends to ${r.next.join(', ')}`), backpressureNote(r)] },
+        { name: 'Route', style: 'name', sort: (r) => r.route, cell: (r) => [routeName(e, r), r.next && h('small', `Sends to ${r.next.join(', ')}`), backpressureNote(r), budgetNote(r)] },
         ...['published', 'acknowledged', 'failed_attempts'].map((name) => numberColumn(label(name), (r) => r[name], (r) => count(r[name]))),
         numberColumn('Duration', stageDuration, (r) => r.last_finished_at && [duration(stageDuration(r)), h('small', `${duration(r.handler_ms ?? 0)} in handlers`)]),
         ...depthColumns((r) => ({ queue: queueOf(e, r) })),

@@ -1,6 +1,6 @@
 import { get } from '../lib/api.js';
 import { h } from '../lib/dom.js';
-import { duration, label, number, plural } from '../lib/format.js';
+import { bytes, duration, label, number, plural } from '../lib/format.js';
 import { icon } from '../lib/icons.js';
 import { live } from '../lib/live.js';
 import { href, navigate } from '../lib/route.js';
@@ -8,7 +8,7 @@ import { table } from '../lib/table.js';
 import { badge, bar, count, deadLetterCount, emptyState, executionLink, incompleteNotice, pageHeader, pager, time } from '../lib/ui.js';
 
 const pageSize = 50;
-const tones = { open: 'info', closed: 'info', succeeded: 'good', failed: 'bad', cancelled: 'neutral' };
+const tones = { open: 'info', running: 'info', succeeded: 'good', failed: 'bad', cancelled: 'neutral' };
 
 /** Returns the number of messages of an execution or route that are neither finished nor dead letters. */
 export const pending = (c) => c.ready + c.in_flight + c.delayed + c.in_handover;
@@ -18,6 +18,9 @@ export const total = (c) => Math.max(c.published, c.acknowledged + c.dead + pend
 
 /** Returns the milliseconds from the start of an execution until its end, or until now. */
 export const elapsed = (e) => Math.max(0, new Date(e.ended_at ?? Date.now()) - new Date(e.started_at));
+
+/** Reports whether an execution has failed, and neither a redrive nor a skip can resume it. */
+export const hasExpired = (e) => e.state === 'failed' && !e.resumable_until;
 
 // An execution that has skipped items must not look complete.
 const executionTone = (e) => (e.state === 'succeeded' && e.skipped > 0 ? 'warn' : tones[e.state]);
@@ -36,6 +39,7 @@ const columns = [
   { name: 'Acknowledged', cell: (e) => h('div.task-progress', `${number(e.acknowledged)} of ${number(total(e))}`, bar(e.acknowledged / total(e), executionTone(e))) },
   { name: 'Pending', style: 'number', cell: (e) => count(pending(e)) },
   { name: 'Dead', style: 'number', cell: (e) => deadLetterCount(e.dead, { execution: e.execution }) },
+  { name: 'Memory', style: 'number', cell: (e) => e.memory_bytes > 0 && [bytes(e.memory_bytes), e.user && h('small', e.user)] },
   { name: 'Started', cell: (e) => time(e.started_at) },
   { name: 'Duration', style: 'number', cell: (e) => duration(elapsed(e)) },
 ];

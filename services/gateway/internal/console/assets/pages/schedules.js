@@ -54,7 +54,7 @@ const removeSchedule = ({ name }) => openDialog({
 });
 
 function destination(s) {
-  if (s.start) return [s.start, h('small', `New execution per tick${s.on_success ? `, then ${s.on_success}` : ''}`)];
+  if (s.start) return [s.start, h('small', `New execution per tick${s.final ? `, then ${s.final.route}` : ''}`), s.on_end && h('small', `On end: ${s.on_end.function}`)];
   return s.topic ? [s.topic, h('small', 'Topic')] : [queueLink(s.queue), s.function && h('small', `${s.namespace}/${s.function}`)];
 }
 
