@@ -3,6 +3,7 @@ package wire
 import (
 	"math"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -61,14 +62,16 @@ type DiscardedHint struct {
 	IDs   []protocol.MessageID `json:"ids"`
 }
 
-// ExecutionRequest changes the state of an execution, if Close or Cancel is set, and requests its status.
+// ExecutionRequest changes the state of an execution, if one of the fields for that is set, and requests its status.
 type ExecutionRequest struct {
-	Execution   string      `json:"execution" audit:"execution"`
-	Close       bool        `json:"close,omitempty"`
-	Completion  *Completion `json:"completion,omitempty"`
-	Cancel      bool        `json:"cancel,omitempty"`
-	CancelledBy string      `json:"cancelled_by,omitempty"`
-	WaitMs      int64       `json:"wait_ms,omitempty"`
+	Execution string `json:"execution" audit:"execution"`
+	// Close closes the execution with an ending, which may be empty.
+	Close       *clientwire.Ending `json:"close,omitempty"`
+	Cancel      bool               `json:"cancel,omitempty"`
+	CancelledBy string             `json:"cancelled_by,omitempty"`
+	WaitMs      int64              `json:"wait_ms,omitempty"`
+	// Signal is a valid request whose value is in canonical form.
+	Signal *clientwire.ExecutionSignalRequest `json:"signal,omitempty"`
 	// Skip and SkipAll are the selection of a clientwire.ExecutionSkipRequest.
 	Skip    []protocol.MessageID `json:"skip,omitempty"`
 	SkipAll bool                 `json:"skip_all,omitempty"`
@@ -81,13 +84,10 @@ type ExecutionRequest struct {
 	Result bool `json:"result,omitempty"`
 }
 
-// Completion is a validated clientwire.Completion.
-type Completion struct {
+// EndingMessage is a validated message of a clientwire.Ending.
+type EndingMessage struct {
 	Queue   string `json:"queue"`   // full name
 	Message []byte `json:"message"` // as message.Decode reads it
-	Always  bool   `json:"always,omitempty"`
-	// Digest identifies the request without its trace context, to recognize a repetition.
-	Digest uint64 `json:"digest"`
 }
 
 // HoldingsRequest counts the messages of an execution in a retry or DLQ shard.
@@ -143,13 +143,22 @@ type ExecutionRecord struct {
 	Removals map[string]Removals `json:"removals,omitempty"`
 	// Elsewhere means that the retry or DLQ shard may have state of the execution, whatever the counters show.
 	Elsewhere bool `json:"elsewhere,omitempty"`
-	// Completion is nil once it is published or cannot be anymore. Digest then still holds its digest.
-	Completion *Completion `json:"completion,omitempty"`
-	Digest     uint64      `json:"digest,omitempty"`
-	// ReportedFailure means that Completion was published for a failure, and is published again before a success.
-	// CompletionID identifies the message that was published for the success.
-	ReportedFailure bool               `json:"reported_failure,omitempty"`
-	CompletionID    protocol.MessageID `json:"completion_id,omitzero"`
+	// Final is the final stage of a close, until all other messages have finished. It then becomes a held message.
+	Final *EndingMessage `json:"final,omitempty"`
+	// CloseDigest identifies the ending of a close, if it had one.
+	CloseDigest string `json:"close_digest,omitempty"`
+	// OmitsResults means that results for that final stage were not kept.
+	OmitsResults bool `json:"omits_results,omitempty"`
+	// OnEnd is the on_end job without its id and payload. Outcomes counts the outcomes so far.
+	OnEnd    *EndingMessage `json:"on_end,omitempty"`
+	Outcomes int64          `json:"outcomes,omitempty"`
+	// OverBudget holds, by route, the key of the newest failure record that has exceeded the route's failure budget.
+	OverBudget map[string]uint64 `json:"over_budget,omitempty"`
+	// ResumableMs is how long a failure can be resumed, or 0 for the default. Expired is when that has ceased.
+	ResumableMs int64 `json:"resumable_ms,omitempty"`
+	Expired     int64 `json:"expired,omitempty"`
+	// KeepsDeadLetters means that dead letters which were not skipped have outlived the execution.
+	KeepsDeadLetters bool `json:"keeps_dead_letters,omitempty"`
 	// ItemCounts and Failures are part of the summary. ItemCounts is like Summary, for the failed and skipped counts.
 	ItemCounts map[string][2]int64   `json:"item_counts,omitempty"`
 	Failures   []protocol.FailedItem `json:"failures,omitempty"`
@@ -164,19 +173,18 @@ type ExecutionRecord struct {
 	User string `json:"user,omitempty"`
 	// SkippedUsage is the usage of the dead letters that are kept with the summary.
 	SkippedUsage Usage `json:"skipped_usage,omitzero"`
-	// HasFinal means that the start request had a final stage.
+	// HasFinal means that the start or the close had a final stage.
 	HasFinal bool `json:"has_final,omitempty"`
 	// RetentionMs is how long the summary is kept, or 0 for the default.
 	RetentionMs int64 `json:"retention_ms,omitempty"`
 	// Timings holds the durations of the acknowledged attempts, by route.
 	Timings map[string]*RouteTiming `json:"timings,omitempty"`
 	// These fields are those of protocol.ExecutionStatus.
-	Deadline  int64              `json:"deadline,omitempty"`
-	MaxFailed int64              `json:"max_failed,omitempty"`
-	RerunOf   string             `json:"rerun_of,omitempty"`
-	TraceID   string             `json:"trace_id,omitempty"`
-	Reason    protocol.EndReason `json:"reason,omitempty"`
-	Cause     string             `json:"cause,omitempty"`
+	Deadline int64              `json:"deadline,omitempty"`
+	RerunOf  string             `json:"rerun_of,omitempty"`
+	TraceID  string             `json:"trace_id,omitempty"`
+	Reason   protocol.EndReason `json:"reason,omitempty"`
+	Cause    string             `json:"cause,omitempty"`
 }
 
 // RouteTiming summarizes the acknowledged attempts of one route of an execution.
@@ -190,6 +198,15 @@ type RouteTiming struct {
 func CheckWait(waitMs int64) error {
 	if limit := clientwire.MaxExecutionWait.Milliseconds(); waitMs < 0 || waitMs > limit {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid wait_ms %d: must be from 0 to %d; repeat the request to wait longer", waitMs, limit)
+	}
+	return nil
+}
+
+// CheckSignalName returns INVALID_NAME unless name is valid for a signal.
+func CheckSignalName(name string) error {
+	const maxBytes = 128
+	if name == "" || len(name) > maxBytes || strings.ContainsFunc(name, func(r rune) bool { return r <= ' ' || r > '~' }) {
+		return protocol.Errorf(protocol.CodeInvalidName, "invalid signal name %.200q: use 1 to %d printable ASCII characters, without spaces", name, maxBytes)
 	}
 	return nil
 }

@@ -130,7 +130,7 @@ func (c *converter) write(stream string, batch ...jslog.Message) error {
 
 func (c *converter) moveLedger(ctx context.Context, service string, index int) error {
 	name := shardmap.Name(service, index)
-	rest, err := c.ledgers.Move(ctx, name, func(queue string) bool { // a completion message
+	rest, err := c.ledgers.Move(ctx, name, func(queue string) bool { // an on_end job
 		_, isNamed := scope.NamedQueue(queue)
 		return isNamed && service == routerService && shardmap.Index(queue, c.old.Mesh.Services[service].Shards) != index
 	})

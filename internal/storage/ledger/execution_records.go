@@ -45,6 +45,9 @@ const (
 	RecordPending                         // an item that a remote broker has or is about to get
 	RecordOutbox                          // a message that a remote broker has not confirmed yet; Value is its number
 	RecordNumbers                         // a range of the numbers that the execution has given to its messages
+	RecordReserved                        // the room of the execution's next on_end job
+	RecordSignal                          // the value of a signal, or the timeout of a wait for it
+	RecordWait                            // the member of a join that waits for a signal
 )
 
 const (
@@ -69,7 +72,8 @@ func (k RecordKind) EstimateUsage(bytes int64) wire.Usage {
 	switch k {
 	case RecordAbsence, RecordFailure, RecordSkip:
 		usage.Memory = memoryPerItem
-	case RecordHeld, RecordInput, RecordOutput, RecordOutbox, RecordNumbers: // these also pay for their owner's state
+	case RecordHeld, RecordInput, RecordOutput, RecordOutbox, RecordNumbers, RecordReserved, RecordSignal, RecordWait:
+		// These also pay for their owner's state.
 	default:
 		usage.Memory = memoryPerRecord
 	}

@@ -43,7 +43,7 @@ type ExecutionStatusRequest struct {
 // MaxInputBytes limits ExecutionStartRequest.Input. Each message counts like a follow-up; see frame.FollowUp.Size.
 const MaxInputBytes = 512 << 10
 
-// MaxEndingBytes limits the data and headers of each message of an Ending.
+// MaxEndingBytes limits the data and headers of an Ending's two messages together.
 const MaxEndingBytes = 32 << 10
 
 // Ending holds the messages with which an execution ends. Neither can have a delay, an expiry, a deduplication id, a

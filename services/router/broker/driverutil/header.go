@@ -62,7 +62,7 @@ func IsPublisherHeader(name, value string, own bool) bool {
 		return false
 	case own && (jobHeaders[name] || name == protocol.HeaderExpiresAt):
 		return true
-	case own && (name == protocol.HeaderCompletedExecution || name == protocol.HeaderExecutionOutcome || name == clientwire.HeaderSkipped):
+	case own && name == clientwire.HeaderSkipped:
 		return protocol.CheckHeaderValue(name, value) == nil
 	}
 	lower := strings.ToLower(name)

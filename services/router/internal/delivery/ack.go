@@ -47,7 +47,7 @@ func (oc *Outcomes) acceptAck(e *broker.Entry, w *workers.Worker) Ack {
 func (oc *Outcomes) acknowledge(e *broker.Entry, result deliveryResult) {
 	a := oc.acceptAck(e, result.worker)
 	a.Result, a.ResultSize = result.output, result.outputSize
-	hasNeededResult := len(a.Result)+a.ResultSize > 0 && oc.Stores.Membership(e).NeedsResult()
+	hasNeededResult := len(a.Result)+a.ResultSize > 0 && a.Queue.Membership(e).NeedsResult()
 	if len(result.followUps) == 0 && !hasNeededResult && (!a.Queue.KeepsResults() || oc.Stores.Of(e).SettlesWithCommit(e)) {
 		a.Settle()
 		return

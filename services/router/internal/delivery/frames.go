@@ -43,7 +43,7 @@ func (sn *Sender) addToFrame(d *Delivery, m *broker.Message) {
 		Subscription: c.ID, Token: sn.frames.token, ID: e.ID, Attempt: e.Attempt, Generation: e.Generation,
 		MaxRetries: c.MaxAttempts, TimeoutMs: c.Timeout / int64(time.Millisecond),
 		Priority: m.Priority, Group: m.Group, Headers: headers, Body: m.Body, Unsampled: sn.isUnsampled(m),
-		FIFO: d.Queue.IsFIFO(), Traced: d.span != nil, KeepsResult: d.Queue.KeepsResults() || sn.Stores.Membership(e).NeedsResult(),
+		FIFO: d.Queue.IsFIFO(), Traced: d.span != nil, KeepsResult: d.Queue.KeepsResults() || d.Queue.Membership(e).NeedsResult(),
 		Concurrency: c.DefaultConcurrency(), ReportStart: d.requestsStart, Prefetched: d.isPrefetched,
 	}
 	if c.ServesAllExecutions() {

@@ -3,13 +3,11 @@ package execution
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/cespare/xxhash/v2"
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
@@ -18,12 +16,10 @@ import (
 	"github.com/waybill-mq/waybill/internal/shard/lease"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
-	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
-	"github.com/waybill-mq/waybill/services/router/internal/ingress/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/shardenv"
 )
 
@@ -40,7 +36,6 @@ type API struct {
 	Conn   *nats.Conn
 	Leases *lease.Manager
 	Users  *users.Cache
-	Parser publish.Parser
 	// Local returns the table of the shard with the given index, or nil if that is not open on this router.
 	Local func(index int) *Table
 }
@@ -53,6 +48,7 @@ func (a *API) Serve(s *mesh.Service) error {
 		mesh.NamedEndpoint(s, "execution-close", clientwire.SubjectExecutionClose, a.close),
 		mesh.NamedEndpoint(s, "execution-cancel", clientwire.SubjectExecutionCancel, a.cancel),
 		mesh.NamedEndpoint(s, "execution-skip", clientwire.SubjectExecutionSkip, a.skip),
+		mesh.NamedEndpoint(s, "execution-signal", clientwire.SubjectExecutionSignal, a.signal),
 		mesh.Handle(s, wire.OpExecutions, a.list),
 	)
 }
@@ -65,7 +61,7 @@ func (a *API) status(ctx context.Context, id string, q clientwire.ExecutionStatu
 }
 
 func (a *API) start(ctx context.Context, id string, q clientwire.ExecutionStartRequest) (protocol.ExecutionStatus, error) {
-	if err := cmp.Or(a.authorize(ctx, id), checkStart(&q)); err != nil {
+	if err := cmp.Or(a.authorize(ctx, id), a.authorizeJob(ctx, q.OnEnd), checkStart(&q)); err != nil {
 		return protocol.ExecutionStatus{}, err
 	}
 	if q.RerunOf != "" {
@@ -81,32 +77,20 @@ func (a *API) cancel(ctx context.Context, id string, q clientwire.ExecutionCance
 	return a.send(ctx, wire.ExecutionRequest{Execution: id, Cancel: true, CancelledBy: q.Actor, WaitMs: cancelWait.Milliseconds()})
 }
 
-func (a *API) close(ctx context.Context, id string, q clientwire.ExecutionCloseRequest) (_ protocol.ExecutionStatus, err error) {
-	request := wire.ExecutionRequest{Execution: id, Close: true, WaitMs: q.WaitMs}
-	if q.Completion != nil {
-		if request.Completion, err = a.completion(ctx, id, q.Completion); err != nil {
-			return protocol.ExecutionStatus{}, err
-		}
+func (a *API) close(ctx context.Context, id string, q clientwire.ExecutionCloseRequest) (protocol.ExecutionStatus, error) {
+	if err := a.authorizeJob(ctx, q.OnEnd); err != nil {
+		return protocol.ExecutionStatus{}, err
 	}
-	return a.send(ctx, request)
+	return a.send(ctx, wire.ExecutionRequest{Execution: id, Close: &q.Ending, WaitMs: q.WaitMs})
 }
 
-// completion validates c and returns its stored form.
-func (a *API) completion(ctx context.Context, id string, c *clientwire.Completion) (*wire.Completion, error) {
-	if user := mesh.UserOf(ctx); c.Queue != "" { // before parsing, which reveals whether the queue is defined
-		namespace := cmp.Or(c.Namespace, protocol.DefaultNamespace)
-		if err := cmp.Or(a.Users.CheckName(ctx, user, access.Queue, c.Queue), a.Users.CheckName(ctx, user, access.Namespace, namespace)); err != nil {
-			return nil, err
-		}
+// authorizeJob returns an error unless job is nil, or the request's user may enqueue it.
+func (a *API) authorizeJob(ctx context.Context, job *protocol.EndJob) error {
+	if job == nil {
+		return nil
 	}
-	p, err := a.Parser.ParseCompletion(id, c)
-	if err != nil {
-		return nil, err
-	}
-	p.Message.Publisher = mesh.UserOf(ctx)
-	c.Headers = withoutTrace(c.Headers)
-	canonical, err := json.Marshal(c)
-	return &wire.Completion{Queue: p.Route.Queue, Message: message.Encode(&p.Message), Always: c.Always, Digest: xxhash.Sum64(canonical)}, err
+	user, namespace := mesh.UserOf(ctx), cmp.Or(job.Namespace, protocol.DefaultNamespace)
+	return cmp.Or(a.Users.CheckName(ctx, user, access.Queue, job.Queue), a.Users.CheckName(ctx, user, access.Namespace, namespace))
 }
 
 // authorize returns an error unless id is valid and the request's user may use it.

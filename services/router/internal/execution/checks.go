@@ -115,7 +115,7 @@ func (t *Table) Tick() {
 		r.isDue, r.isQuerying = false, false
 		switch {
 		case t.active[r.id] != r || r.uncommitted > 0: // a commit schedules another check
-		case r.changed == nil && r.Completion == nil: // no client waits for the result
+		case r.changed == nil && r.OnEnd == nil && r.Final == nil: // no client waits for the result
 			t.Ledger.Lazily(func() { t.check(r) })
 		default:
 			t.check(r)
@@ -170,7 +170,7 @@ func (t *Table) check(r *run) {
 	if r.waitedUntil < t.Clock.Now {
 		r.notify() // an open execution is checked only while a request waits
 	}
-	if r.purging && !t.purge(r) {
+	if r.discardsMessages() && !t.purge(r) {
 		t.flush(r) // its commit starts the next batch
 		t.Ledger.Flush()
 		return
@@ -199,6 +199,9 @@ func (t *Table) check(r *run) {
 }
 
 func (t *Table) checkLimit(r *run) time.Duration {
+	if t.Signals.Waits(r.id) > 0 && !t.Items.HasRecords(r.id) { // the end of a wait causes a check
+		return failedInterval
+	}
 	if len(t.Stores.Remotes) > 0 && slices.ContainsFunc(r.queues, t.Stores.IsOnRemote) {
 		return pollInterval
 	}
@@ -231,7 +234,7 @@ func (t *Table) finishCheck(r *run, c *snapshot) {
 		t.deleteObsolete(r, c)
 	case c.isIdle() && isFailed:
 		r.interval = failedInterval
-		if window := t.skipWindow(r); window > 0 {
+		if window := t.resumeWindow(r); window > 0 {
 			r.interval = min(window, failedInterval)
 		}
 		t.checkLater(r, r.interval)

@@ -19,7 +19,7 @@ func (t *Table) deleteRemoteQueues(r *run) {
 	for _, name := range r.queues {
 		switch {
 		case !t.Stores.IsOnRemote(name):
-		case t.keepsSkips(r, name):
+		case t.keepsDeadLetters(r, name):
 			t.Stores.StopConsuming(name)
 		case t.Queues.GetOrCreate(name).Staged() == 0: // an unconfirmed publish could declare the queue again
 			t.Queues.Remote.DeleteQueue(name)
@@ -27,12 +27,14 @@ func (t *Table) deleteRemoteQueues(r *run) {
 	}
 }
 
-// keepsSkips reports whether a queue of r must stay on its broker, because skipped dead letters stay for r's retention.
-func (t *Table) keepsSkips(r *run, name string) bool {
-	return !r.purging && r.ItemCounts[scope.Template(name)][1] > 0 && t.summaries.isRetained(r.id) && t.Stores.IsOnRemote(name)
+// keepsDeadLetters reports whether a queue of r must stay on its broker for its dead letters. Skipped ones stay for r's
+// retention, and others until they are discarded.
+func (t *Table) keepsDeadLetters(r *run, name string) bool {
+	hasSkips := r.ItemCounts[scope.Template(name)][1] > 0 && t.summaries.keepsSkips(r.id)
+	return !r.purging && (hasSkips || r.KeepsDeadLetters) && t.Stores.IsOnRemote(name)
 }
 
-// deleteEmptied deletes the queues that r has kept for skipped items, if their brokers have no dead letters.
+// deleteEmptied deletes the queues that r has kept for dead letters, if their brokers have none.
 func (t *Table) deleteEmptied(r *run) {
 	type keptQueue struct {
 		queue.RemoteQueue
@@ -108,7 +110,7 @@ func (t *Table) cleanUp(r *run) {
 		t.forgetHoldings(r)
 	case len(configured) > 0:
 		t.forgetOptions(r, configured)
-	case slices.ContainsFunc(r.queues, func(name string) bool { return t.keepsSkips(r, name) }):
+	case slices.ContainsFunc(r.queues, func(name string) bool { return t.keepsDeadLetters(r, name) }):
 		r.notify()
 		t.deleteEmptied(r)
 	case !t.isClean(r):
@@ -159,6 +161,7 @@ func (t *Table) forgetHoldings(r *run) {
 		}
 		if purgesSkips {
 			t.summaries.clearSkips(r.id, t.Clock.Now)
+			r.SkippedUsage = wire.Usage{}
 		}
 		r.Elsewhere = false
 		t.put(r)

@@ -46,5 +46,5 @@ func (t *Table) enforceDeadlines() {
 
 // hasWork reports whether r has a message that can run without a redrive or a skip.
 func (t *Table) hasWork(r *run) bool {
-	return t.isBusy(r) || t.Joins.IsReleasing(r.id) || t.Ledger.RecordUsage(r.id, ledger.RecordAbsence, ledger.RecordPending).Memory > 0
+	return t.isBusy(r) || t.Joins.IsReleasing(r.id) || t.Signals.Waits(r.id) > 0 || t.Ledger.RecordUsage(r.id, ledger.RecordAbsence, ledger.RecordPending).Memory > 0
 }

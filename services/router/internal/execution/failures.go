@@ -17,6 +17,9 @@ import (
 // maxFailureBytes limits the encoded failures of a summary, which must fit into one metadata entry.
 const maxFailureBytes = 8 << 10
 
+// defaultResumableMs is how long a failed execution can be resumed.
+const defaultResumableMs = int64(7 * 24 * time.Hour / time.Millisecond)
+
 // RunOf implements item.Shard.
 func (t *Table) RunOf(queueName string) item.Run {
 	id := scope.ExecutionOf(queueName)
@@ -24,7 +27,7 @@ func (t *Table) RunOf(queueName string) item.Run {
 		return item.Run{}
 	}
 	r := t.lookup(id)
-	return item.Run{Started: r.Started, MaxFailed: r.MaxFailed, Completion: r.CompletionID, IsTracked: t.isTracked(r), HasSummary: r.Summary != nil}
+	return item.Run{Started: r.Started, IsTracked: t.isTracked(r), HasSummary: r.Summary != nil}
 }
 
 // isTracked reports whether the outcome of r depends on the records of its items.
@@ -76,7 +79,7 @@ func (t *Table) auditItems() {
 			continue
 		}
 		// The lost item could be the final stage, or a member of any join.
-		if r.HasFinal || r.CompletionID != (protocol.MessageID{}) || len(t.Joins.Held(r.id)) > 0 {
+		if r.HasFinal || len(t.Joins.Held(r.id)) > 0 {
 			t.Abandon(at.Name)
 		}
 	}
@@ -89,7 +92,7 @@ func (t *Table) countItems(r *run, c *snapshot) {
 	for route, n := range items.Routes {
 		rc, name := c.route(route), scope.ScopedName(r.id, route)
 		rc.Failed, rc.Skipped, rc.deadItems, rc.blocked = n.Failed, n.Skipped, n.Dead, t.countBlocked(r, name)
-		c.absent, c.isPartial = c.absent+n.Absent, c.isPartial || n.Absent+n.Dead+n.Pending > 0
+		c.absent, c.scheduled, c.isPartial = c.absent+n.Absent, c.scheduled+n.Scheduled, c.isPartial || n.Absent+n.Dead+n.Pending > 0
 		if c.isTracked && rc.Pending() == 0 {
 			rc.onBrokers, c.expectsMore = n.Pending, c.expectsMore || n.Pending > 0
 		}
@@ -124,7 +127,11 @@ func (t *Table) concludeTracked(r *run, c *snapshot) {
 		}
 	case r.State == protocol.ExecutionOpen, r.hasUncheckedDeadLetters(c):
 	case total.Failed+total.Held+c.onBrokers == 0 && total.Dead <= total.Skipped && !r.Abandoned:
-		t.end(r, c, protocol.ExecutionSucceeded)
+		if r.Final != nil {
+			t.holdFinal(r, c)
+		} else {
+			t.end(r, c, protocol.ExecutionSucceeded)
+		}
 	case r.State != protocol.ExecutionFailed || !t.isResumable(r, c):
 		t.end(r, c, protocol.ExecutionFailed)
 	}
@@ -132,13 +139,15 @@ func (t *Table) concludeTracked(r *run, c *snapshot) {
 
 // isResumable reports whether r, which has ended, must keep its queues for a redrive or a skip.
 func (t *Table) isResumable(r *run, c *snapshot) bool {
-	return r.State == protocol.ExecutionFailed && (c.hasRedrivable() || !r.Abandoned && t.skipWindow(r) > 0)
+	return r.State == protocol.ExecutionFailed && t.resumeWindow(r) > 0 && (c.hasRedrivable() || !r.Abandoned)
 }
 
-// skipWindow returns the time for which r, which has failed, still waits for a skip even without dead letters.
-func (t *Table) skipWindow(r *run) time.Duration {
-	return r.retention() - time.Duration(t.nowMs()-r.Ended)*time.Millisecond
+// resumeWindow returns the time for which r, which has failed, can still be resumed.
+func (t *Table) resumeWindow(r *run) time.Duration {
+	return time.Duration(r.resumableUntil()-t.nowMs()) * time.Millisecond
 }
+
+func (r *run) resumableUntil() int64 { return r.Ended + cmp.Or(r.ResumableMs, defaultResumableMs) }
 
 // hasRedrivable reports whether the execution may have a dead letter that is not skipped.
 func (c *snapshot) hasRedrivable() bool {

@@ -4,47 +4,14 @@ import (
 	"cmp"
 	"maps"
 	"slices"
-	"strconv"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
-	"github.com/waybill-mq/waybill/internal/storage/message"
-	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 const maxWarnings = 10
-
-// close stages the closing of r.
-func (t *Table) close(r *run, user string, completion *wire.Completion) error {
-	if r.State == "" {
-		return protocol.Errorf(protocol.CodeNotFound, "cannot close execution %s, which has never had a message or whose summary has expired: "+
-			"check the id, close it only after its first publish is confirmed, or start it without input (`waybill execution start`)", r.id)
-	}
-	if r.isClosed() {
-		if completion != nil && completion.Digest != r.Digest {
-			return protocol.Errorf(protocol.CodeConflict, "execution %s is already closed (%s) without this completion message, which was not stored: name it in the first close of an execution", r.id, r.State)
-		}
-		return nil
-	}
-	user = cmp.Or(r.User, user)
-	if completion != nil {
-		if err := cmp.Or(t.CheckRoutes([]string{completion.Queue}), t.Shard.AdmitCompletion(user)); err != nil {
-			return err
-		}
-	}
-	r.User = user
-	r.State, r.Closed = protocol.ExecutionRunning, t.nowMs()
-	if completion != nil {
-		r.Completion, r.Digest = completion, completion.Digest
-		t.ReserveRoute(completion.Queue)
-	}
-	t.put(r)
-	return nil
-}
 
 // cancel applies a user's request to cancel r.
 func (t *Table) cancel(r *run, user, actor string) error {
@@ -69,17 +36,18 @@ func (t *Table) cancel(r *run, user, actor string) error {
 func (t *Table) stageCancel(r *run, actor string, reason protocol.EndReason, cause string) {
 	r.Reason, r.Cause = reason, cause
 	r.State, r.Closed, r.Ended, r.cancelledBy = protocol.ExecutionCancelled, cmp.Or(r.Closed, t.nowMs()), t.nowMs(), actor
-	if c := r.Completion; c != nil && (!c.Always || scope.ExecutionOf(c.Queue) != "") {
-		r.Completion = nil
-	}
+	r.Final, r.Elsewhere = nil, r.Elsewhere || r.KeepsDeadLetters
 	t.summaries.update(r, t.Clock)
-	t.put(r)
+	t.Ledger.Atomically(outcomeSize, func() {
+		t.reportOutcome(r, reason, cause)
+		t.put(r)
+	})
 	r.notify()
 }
 
 // conclude stages the change of state, if any, that follows from a snapshot.
 func (t *Table) conclude(r *run, c *snapshot) {
-	if r.Summary != nil || r.publishing || r.isOutOfQuota() || c.isStale {
+	if r.Summary != nil || r.isOutOfQuota() || c.isStale {
 		return
 	}
 	total := c.total()
@@ -94,6 +62,8 @@ func (t *Table) conclude(r *run, c *snapshot) {
 		}
 	case r.State == protocol.ExecutionFailed && c.hasNewWork():
 		t.resume(r)
+	case t.fitsBudgets(r, c):
+		t.skipAll(r)
 	case !c.isIdle():
 	case c.isTracked:
 		t.concludeTracked(r, c)
@@ -108,26 +78,20 @@ func (t *Table) resume(r *run) {
 	t.put(r)
 }
 
-// end stages the outcome of r, in one commit with its completion message. If that message is for r itself, the outcome
-// waits until it has been handled.
+// end stages the outcome of r, unless it already has that one, and its summary unless it can be resumed.
 func (t *Table) end(r *run, c *snapshot, outcome protocol.ExecutionState) {
-	t.Ledger.Atomically(2*ledger.MaxMetadataSize, func() {
-		if completion := r.Completion; completion != nil && (completion.Always && !r.ReportedFailure || outcome == protocol.ExecutionSucceeded) {
-			if err := t.publishCompletion(r, c, outcome); err != nil {
-				c.doubt = "failed to store the completion message: " + protocol.AsError(err).Message
-				return
-			}
-			r.publishing = scope.ExecutionOf(completion.Queue) != ""
-			if r.ReportedFailure = r.publishing && outcome == protocol.ExecutionFailed; !r.ReportedFailure {
-				r.Completion = nil
-			}
-			if r.publishing {
-				t.resume(r)
-				return
-			}
-		}
-		if r.State != outcome {
+	t.Ledger.Atomically(outcomeSize, func() {
+		switch {
+		case r.State != outcome:
 			r.State, r.Ended = outcome, t.nowMs()
+			var s protocol.ExecutionStatus
+			if outcome == protocol.ExecutionFailed {
+				t.noteExceededBudgets(r, c)
+				s = t.status(r, c)
+			}
+			t.reportOutcome(r, s.Reason, s.Cause)
+		case outcome == protocol.ExecutionFailed:
+			r.Expired = t.nowMs()
 		}
 		if t.isResumable(r, c) {
 			t.put(r)
@@ -136,25 +100,6 @@ func (t *Table) end(r *run, c *snapshot, outcome protocol.ExecutionState) {
 		}
 		r.afterCommit(r.notify)
 	})
-}
-
-func (t *Table) publishCompletion(r *run, c *snapshot, outcome protocol.ExecutionState) error {
-	m, err := message.Decode(r.Completion.Message)
-	if err != nil {
-		return err
-	}
-	m.ID = meshtime.NewID(meshtime.Now())
-	if m.PublishedAt = t.Clock.Wall; m.Headers == nil {
-		m.Headers = make(map[string][]string)
-	}
-	m.Headers[protocol.HeaderCompletedExecution], m.Headers[protocol.HeaderExecutionOutcome] = []string{r.id}, []string{string(outcome)}
-	if skipped := c.total().Skipped; skipped > 0 {
-		m.Headers[clientwire.HeaderSkipped] = []string{strconv.FormatInt(skipped, 10)}
-	}
-	if outcome == protocol.ExecutionSucceeded {
-		r.CompletionID = m.ID
-	}
-	return t.Shard.PublishCompletion(r.Completion.Queue, m)
 }
 
 // summarize stages r's final counts, after which its queues can be deleted.
@@ -167,11 +112,15 @@ func (t *Table) summarize(r *run, c *snapshot) {
 		r.Summary[name] = totals(c.routes[name].ExecutionCounts)
 	}
 	r.summarizeItems(c)
-	if c.isTracked && c.total().Skipped > 0 {
+	r.KeepsDeadLetters = c.isTracked && c.hasRedrivable()
+	if c.isTracked && c.total().Skipped > 0 && !r.KeepsDeadLetters {
 		r.SkippedUsage = ledger.EstimateUsage(c.total().Dead, c.deadBytes)
 	}
 	r.Abandoned = r.Abandoned || r.State == protocol.ExecutionFailed
-	r.Completion, r.Elsewhere = nil, c.isPartial
+	r.Final, r.OverBudget, r.Elsewhere = nil, nil, c.isPartial
+	if r.State != protocol.ExecutionFailed { // a cancellation can follow a failure
+		r.OnEnd = nil
+	}
 	t.retain(r, t.put(r))
 	t.Shard.ForgetPause(r.id)
 }
@@ -179,7 +128,7 @@ func (t *Table) summarize(r *run, c *snapshot) {
 // status describes r, with the counts of c unless r has a summary.
 func (t *Table) status(r *run, c *snapshot) protocol.ExecutionStatus {
 	s := protocol.ExecutionStatus{
-		Execution: r.id, State: r.State, Paused: t.Shard.IsPaused(r.id), Abandoned: r.Abandoned, CompletionPending: r.Completion != nil && !r.ReportedFailure,
+		Execution: r.id, State: r.State, Paused: t.Shard.IsPaused(r.id), Abandoned: r.Abandoned, User: r.User,
 		StartedAt: timeOf(r.Started), ClosedAt: timeOf(r.Closed), EndedAt: timeOf(r.Ended),
 	}
 	if r.Summary != nil {
@@ -188,6 +137,9 @@ func (t *Table) status(r *run, c *snapshot) protocol.ExecutionStatus {
 		t.addSnapshot(&s, c)
 	}
 	r.explainFailure(&s)
+	if r.State == protocol.ExecutionFailed && r.Summary == nil {
+		s.ResumableUntil = timeOf(r.resumableUntil())
+	}
 	for i := range s.Routes {
 		for _, edge := range r.Edges {
 			if edge[0] == s.Routes[i].Route {
@@ -231,11 +183,15 @@ func (t *Table) addSnapshot(s *protocol.ExecutionStatus, c *snapshot) {
 	c.dropDoubleCounts()
 	s.ExecutionCounts = c.total()
 	s.Joins = t.Joins.Describe(c.id)
+	if c.waits > 0 {
+		s.WaitsFor = append(s.WaitsFor, protocol.WaitSignal)
+	}
 	for _, name := range c.usedRoutes() {
 		route := protocol.RouteStatus{Route: name, ExecutionCounts: c.routes[name].ExecutionCounts}
 		if q := t.Queues.Lookup(scope.ScopedName(c.id, name)); q != nil {
 			route.WaitsFor = q.WaitsFor()
 		}
+		route.MaxFailed = t.budgetOf(scope.ScopedName(c.id, name))
 		s.Routes = append(s.Routes, route)
 	}
 	for _, route := range slices.Sorted(maps.Keys(c.routes)) {

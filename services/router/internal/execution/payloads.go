@@ -20,7 +20,7 @@ func (t *Table) StoredStart(ctx context.Context, q wire.ExecutionRequest) (store
 	if err != nil {
 		return stored, err
 	}
-	if body == nil {
+	if len(body) == 0 {
 		return stored, protocol.Errorf(protocol.CodeConflict, "execution %s has no stored input, because no start request created it: publish its input to a new execution", q.Execution)
 	}
 	err = json.Unmarshal(body, &stored)
@@ -48,7 +48,7 @@ func (t *Table) readPayload(ctx context.Context, id string, kind ledger.RecordKi
 	err := t.Shard.Call(ctx, func(done func()) {
 		r := t.lookup(id)
 		t.awaitCommit(r, func() {
-			if r.State == "" || r.StartDigest != "" && len(t.Ledger.RecordsOf(id, ledger.RecordInput)) == 0 {
+			if r.State == "" || r.keepsPayloads() && len(t.Ledger.RecordsOf(id, ledger.RecordInput)) == 0 {
 				refusal = payloadsExpired(id)
 			} else if kind == ledger.RecordOutput && r.Cause == causeDoubtfulResult {
 				refusal = protocol.Errorf(protocol.CodeNotFound, "execution %s has succeeded, but %s: rerun it", id, r.Cause)
@@ -75,12 +75,15 @@ func (t *Table) readPayload(ctx context.Context, id string, kind ledger.RecordKi
 	return body, refusal
 }
 
+// keepsPayloads reports whether r can have a result. It then has a record of its input, which is empty after a close.
+func (r *run) keepsPayloads() bool { return r.StartDigest != "" || r.HasFinal }
+
 // causeDoubtfulResult is stored as the Cause of a succeeded execution, so it must not change.
 const causeDoubtfulResult = "storage damage may have removed its result"
 
 // markDoubtfulResult stages that the missing result of r, which has a summary, may be lost rather than empty.
 func (t *Table) markDoubtfulResult(r *run) {
-	mayHaveResult := r.State == protocol.ExecutionSucceeded && r.StartDigest != ""
+	mayHaveResult := r.State == protocol.ExecutionSucceeded && r.keepsPayloads()
 	if t.Ledger.HasAcceptedLoss() && mayHaveResult && len(t.Ledger.RecordsOf(r.id, ledger.RecordOutput)) == 0 {
 		r.Cause = causeDoubtfulResult
 		t.put(r)
@@ -103,6 +106,9 @@ func (a *API) rerun(ctx context.Context, id, original string) (protocol.Executio
 	}
 	q, err := callOwner(ctx, a, wire.VerbStoredStart, (*Table).StoredStart, wire.ExecutionRequest{Execution: original})
 	if err != nil {
+		return protocol.ExecutionStatus{}, err
+	}
+	if err := a.authorizeJob(ctx, q.OnEnd); err != nil {
 		return protocol.ExecutionStatus{}, err
 	}
 	q.RerunOf = original

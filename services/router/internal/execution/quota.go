@@ -47,7 +47,10 @@ func (t *Table) FailForQuota(id string, retained wire.Usage) bool {
 		r.Cause = fmt.Sprintf("its results and once keys use %.1f MiB of memory and %.1f MiB of storage, and the quotas have no room for its next step: "+
 			"give the mesh more of either to resume it, or cancel it and use inner joins or smaller results", float64(retained.Memory)/mib, float64(retained.Storage)/mib)
 		t.Log.Warn("execution failed because its results and keys fill a quota", "execution", id)
-		t.put(r)
+		t.Ledger.Atomically(outcomeSize, func() {
+			t.reportOutcome(r, r.Reason, r.Cause)
+			t.put(r)
+		})
 		r.afterCommit(r.notify)
 	case r.isOutOfQuota() && t.nowMs()-r.Ended >= r.retention().Milliseconds():
 		t.stageCancel(r, "", protocol.EndQuota, "its results and once keys filled a quota until its retention ended")

@@ -11,7 +11,7 @@ import (
 // workingRecords lists the kinds of records that an execution no longer needs once it has a summary.
 var workingRecords = []ledger.RecordKind{
 	ledger.RecordNumbers, ledger.RecordPending, ledger.RecordHeld, ledger.RecordResult, ledger.RecordSkipCount,
-	ledger.RecordAbsence, ledger.RecordFailure, ledger.RecordSkip, ledger.RecordOnce,
+	ledger.RecordAbsence, ledger.RecordFailure, ledger.RecordSkip, ledger.RecordOnce, ledger.RecordWait, ledger.RecordReserved,
 }
 
 // NoteForeign implements item.Shard.
@@ -30,6 +30,9 @@ func (t *Table) IsDiscarding(id string) bool {
 	return r.State == protocol.ExecutionCancelled || r.Abandoned || r.Summary != nil
 }
 
+// OmitsResults implements join.Shard.
+func (t *Table) OmitsResults(id string) bool { return t.lookup(id).OmitsResults }
+
 // abandonDamagedJoins abandons the executions with joins if the ledger has lost commits, which could have held any of
 // their results.
 func (t *Table) abandonDamagedJoins() {
@@ -43,6 +46,9 @@ func (t *Table) abandonDamagedJoins() {
 		}
 		if r.HasFinal {
 			ids = append(ids, id)
+		} else if r.State == protocol.ExecutionOpen {
+			r.OmitsResults = true
+			t.put(r)
 		}
 	}
 	for _, id := range ids {

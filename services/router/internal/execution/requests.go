@@ -39,14 +39,14 @@ func (t *Table) Handle(ctx context.Context, q wire.ExecutionRequest) (protocol.E
 		return protocol.ExecutionStatus{}, err
 	}
 	status, err := t.await(ctx, q)
-	if q.Close && protocol.CodeOf(err) == protocol.CodeNotFound {
+	if q.Close != nil && protocol.CodeOf(err) == protocol.CodeNotFound {
 		// Another program may have written messages to a remote broker. Counting them opens the execution.
 		if _, err := t.await(ctx, wire.ExecutionRequest{Execution: q.Execution}); err == nil {
 			return t.await(ctx, q)
 		}
 	}
 	if err == nil {
-		err = t.addPayloads(ctx, &status, &q)
+		err = cmp.Or(t.addSignals(ctx, &status), t.addPayloads(ctx, &status, &q))
 	}
 	return status, err
 }
@@ -54,7 +54,7 @@ func (t *Table) Handle(ctx context.Context, q wire.ExecutionRequest) (protocol.E
 // await applies q, and returns the status once the execution has finished or q's wait has ended.
 func (t *Table) await(ctx context.Context, q wire.ExecutionRequest) (protocol.ExecutionStatus, error) {
 	deadline := time.Now().Add(time.Duration(q.WaitMs) * time.Millisecond)
-	v, err := t.observe(ctx, &q, func(r *run) error { return t.apply(r, &q) }, time.Now())
+	v, err := t.observe(ctx, &q, t.changeOf(&q), time.Now())
 	if err != nil || v.changed == nil {
 		return v.status, err
 	}
@@ -126,12 +126,16 @@ func (t *Table) awaitCommit(r *run, done func()) {
 	r.afterCommit(done)
 }
 
-func (t *Table) apply(r *run, q *wire.ExecutionRequest) error {
+// changeOf returns the function that applies q on the shard's goroutine, or nil if q changes nothing.
+func (t *Table) changeOf(q *wire.ExecutionRequest) func(*run) error {
 	switch {
 	case q.Cancel:
-		return t.cancel(r, q.User, q.CancelledBy)
-	case q.Close:
-		return t.close(r, q.User, q.Completion)
+		return func(r *run) error { return t.cancel(r, q.User, q.CancelledBy) }
+	case q.Close != nil:
+		e := t.parseClose(q)
+		return func(r *run) error { return t.close(r, e) }
+	case q.Signal != nil:
+		return func(r *run) error { return t.signal(r, q.Signal) }
 	default:
 		return nil
 	}
@@ -166,7 +170,7 @@ func (t *Table) view(r *run, c *snapshot, q *wire.ExecutionRequest) (view, error
 // addDetails adds r's settings, trace and timings to its status.
 func (t *Table) addDetails(s *protocol.ExecutionStatus, r *run) {
 	t.describeRetention(s, r)
-	s.Deadline, s.MaxFailed, s.RerunOf, s.TraceID = timeOf(r.Deadline), r.MaxFailed, r.RerunOf, r.TraceID
+	s.Deadline, s.RerunOf, s.TraceID = timeOf(r.Deadline), r.RerunOf, r.TraceID
 	if r.State == protocol.ExecutionCancelled {
 		s.Reason, s.Cause = cmp.Or(r.Reason, protocol.EndRequested), r.Cause
 	}

@@ -21,7 +21,7 @@ const (
 
 // retainedRecords lists the kinds of records that are kept with a summary. The input is deleted first, so that a
 // missing result means an empty one for as long as the input exists.
-var retainedRecords = []ledger.RecordKind{ledger.RecordInput, ledger.RecordOutput}
+var retainedRecords = []ledger.RecordKind{ledger.RecordInput, ledger.RecordOutput, ledger.RecordSignal}
 
 // retain starts the retention of r, whose summary is a record of the given size. It waits for the commit, because the
 // result may be part of it.
@@ -52,6 +52,10 @@ func (t *Table) expireSummaries() {
 		s := ss.firstExcess(wire.Usage{Memory: t.SummaryBytes, Storage: t.Quota.ShardQuota().Storage / storageDivisor}, t.Clock.Now)
 		if s == nil {
 			break
+		}
+		if ss.evictSkips(s) {
+			t.touch(t.activate(t.lookup(s.Execution)))
+			continue
 		}
 		t.warnOfEviction(s)
 		t.evict(s)
@@ -88,7 +92,7 @@ func (t *Table) warnOfEviction(s *summary) {
 // expire frees the id of an evicted execution, or tries again later if some of its state remains.
 func (t *Table) expire(s *summary) {
 	r := t.lookup(s.Execution)
-	if !t.isClean(r) || r.isQuerying {
+	if t.Ledger.DeleteRecords(r.id, retainedRecords...) || !t.isClean(r) || r.isQuerying {
 		t.summaries.alarms.Set(s, t.Clock.Now+int64(minRetention))
 		t.touch(t.activate(r))
 		return
@@ -107,7 +111,7 @@ func (t *Table) describeRetention(status *protocol.ExecutionStatus, r *run) {
 	if s != nil && (s.share == nil || r.StartDigest != "" && len(t.Ledger.RecordsOf(r.id, ledger.RecordInput)) == 0) {
 		return
 	}
-	status.CanRerun, status.KeptUntil = r.StartDigest != "", timeOf(r.Ended).Add(r.retention())
+	status.CanRerun, status.KeptUntil = r.StartDigest != "", timeOf(r.keptSince()).Add(r.retention())
 	if s != nil && t.Clock.Now < s.share.nextWarning && status.CanRerun {
 		status.Warnings = append(status.Warnings, "its user's ended executions fill their share, so its input and result may be deleted early")
 	}

@@ -63,20 +63,20 @@ func (t *Table) checkRoutes(r *run, queueNames ...string) error {
 }
 
 // ReserveRoute counts a route toward MaxRoutes because it has a message that is not in its queue yet: that of a join or
-// a completion. The later creation of the queue cannot be refused.
+// the final stage. The later creation of the queue cannot be refused.
 func (t *Table) ReserveRoute(queueName string) {
 	if r := t.of(queueName); r != nil && !r.hasRoute(queueName) {
 		r.reserved.add(queueName)
 	}
 }
 
-// restoreReservations reserves the routes of r's joins and completion message.
+// restoreReservations reserves the routes of r's joins and final stage.
 func (t *Table) restoreReservations(r *run) {
 	for route := range t.Joins.Held(r.id) {
 		t.ReserveRoute(scope.ScopedName(r.id, route))
 	}
-	if r.Completion != nil {
-		t.ReserveRoute(r.Completion.Queue)
+	if r.Final != nil {
+		t.ReserveRoute(r.Final.Queue)
 	}
 }
 

@@ -68,6 +68,13 @@ func (t *Table) skip(ctx context.Context, q *wire.ExecutionRequest) error {
 	return refusal
 }
 
+// skipAll starts to skip all failed items of r.
+func (t *Table) skipAll(r *run) {
+	s := &skipper{table: t, run: r, request: &wire.ExecutionRequest{SkipAll: true}, done: func() {}}
+	r.skips++
+	s.step(t.Items.Next(r.id, &s.selection))
+}
+
 // selectFirst validates the request and returns its first batch.
 func (s *skipper) selectFirst() ([]*ledger.Entry, error) {
 	t, r := s.table, s.run

@@ -36,6 +36,8 @@ type snapshot struct {
 	isTracked      bool  // see Table.isTracked
 	isConfirmed    bool  // see wire.HoldingsRequest.Confirm
 	absent         int64 // items that the retry service should have
+	scheduled      int64 // the part of absent that has had no attempt
+	waits          int64 // messages that are held until a signal
 	onBrokers      int64 // pending items of remote brokers
 	hasLostForeign bool  // an operator has accepted the loss of messages without records
 	deadBytes      int64 // of the dead letters in the DLQ shard
@@ -107,10 +109,16 @@ func (c *snapshot) hasNewWork() bool {
 }
 
 // isIdle reports whether the execution certainly has only failed items and messages that wait for them.
-func (c *snapshot) isIdle() bool { return !c.isStale && c.doubt == "" && c.active() == 0 }
+func (c *snapshot) isIdle() bool { return c.isQuiet() && c.active()+c.waits == 0 }
 
-// mayBeIdle reports whether the shard's own count leaves a good chance that the execution is idle.
-func (c *snapshot) mayBeIdle() bool { return !c.expectsMore && c.isIdle() }
+// isQuiet is like isIdle, but also permits scheduled messages and awaited signals.
+func (c *snapshot) isQuiet() bool { return !c.isStale && c.doubt == "" && c.active() <= c.scheduled }
+
+// mayBeIdle reports whether the shard's own count leaves a good chance that the execution is idle, or that it can skip
+// its failed items.
+func (c *snapshot) mayBeIdle() bool {
+	return !c.expectsMore && c.isQuiet() && c.active() == 0 && (c.waits == 0 || c.total().Failed > 0)
+}
 
 // dropDoubleCounts prepares c for display. A message in handover is briefly counted by both its sender and its receiver.
 func (c *snapshot) dropDoubleCounts() {
@@ -145,6 +153,9 @@ func (t *Table) count(r *run) *snapshot {
 	}
 	for route, n := range t.Joins.Held(r.id) {
 		c.route(route).Held = n
+	}
+	if c.isTracked && !r.Abandoned {
+		c.waits = t.Signals.Waits(r.id)
 	}
 	c.isStale = t.Joins.IsReleasing(r.id)
 	t.countItems(r, c)
@@ -227,7 +238,7 @@ func (t *Table) isBusy(r *run) bool {
 func (t *Table) revalidate(r *run, c *snapshot) {
 	now := t.count(r)
 	c.isStale = c.isStale || now.isStale || now.stamp != c.stamp || now.state != c.state || now.active() > 0 ||
-		now.absent != c.absent || now.onBrokers != c.onBrokers || now.total().Skipped != c.total().Skipped
+		now.absent != c.absent || now.waits != c.waits || now.onBrokers != c.onBrokers || now.total().Skipped != c.total().Skipped
 	c.isStale = c.isStale || !t.Lease.HoldsLease() // a message may have arrived at the shard's next owner
 	c.doubt = cmp.Or(c.doubt, now.doubt)
 }

@@ -3,8 +3,6 @@ package execution
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
-	"encoding/hex"
 	"encoding/json"
 	"maps"
 	"slices"
@@ -30,31 +28,28 @@ const (
 	minRetentionMs   = int64(time.Second / time.Millisecond)
 	// maxStartBacklog is the size of the ledger's uncommitted records above which start requests wait.
 	maxStartBacklog = 8 << 20
-	// inputRoute completes the name under which a start request is stored. It does not affect a queue of that name.
+	// inputRoute completes the name under which the records of a whole execution are stored. It does not affect a queue of that name.
 	inputRoute = "input"
 )
 
 // start is a parsed start request.
 type start struct {
-	*clientwire.ExecutionStartRequest
+	ending
 
-	user     string
-	digest   string
-	stored   []byte            // the request as JSON, without its trace context
-	messages []publish.Request // the input, and then any final stage
-	// refusal applies only if the request is no repetition, because an expiry can pass between two attempts.
-	refusal error
+	request *clientwire.ExecutionStartRequest
+	stored  []byte // the request as JSON, without its trace context
+	input   []publish.Request
 }
 
 // checkStart validates the settings of a client's start request.
 func checkStart(q *clientwire.ExecutionStartRequest) error {
 	switch {
-	case q.RerunOf != "" && (len(q.Input) > 0 || q.Final != nil || q.DeadlineMs != 0 || q.MaxFailed != 0 || q.RetentionMs != 0):
+	case q.RerunOf != "" && (len(q.Input) > 0 || q.Ending != clientwire.Ending{} || q.DeadlineMs != 0 || q.ResumableMs != 0 || q.RetentionMs != 0):
 		return protocol.Errorf(protocol.CodeInvalidArgs, "rerun_of cannot be combined with other fields, because a rerun uses the stored request: omit them")
 	case q.DeadlineMs < 0 || q.DeadlineMs > protocol.MaxDurationMs:
 		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid deadline_ms %d: must be from 1 to %d (one year), or omitted", q.DeadlineMs, protocol.MaxDurationMs)
-	case q.MaxFailed < 0:
-		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid max_failed %d: must not be negative", q.MaxFailed)
+	case q.ResumableMs != 0 && (q.ResumableMs < minRetentionMs || q.ResumableMs > protocol.MaxDurationMs):
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid resumable_ms %d: must be from %d to %d (one year), or omitted", q.ResumableMs, minRetentionMs, protocol.MaxDurationMs)
 	case q.RetentionMs != 0 && (q.RetentionMs < minRetentionMs || q.RetentionMs > protocol.MaxDurationMs):
 		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid retention_ms %d: must be from %d to %d (one year), or omitted", q.RetentionMs, minRetentionMs, protocol.MaxDurationMs)
 	case q.Final != nil && q.Final.Route == "":
@@ -72,6 +67,9 @@ func encodeStart(q clientwire.ExecutionStartRequest) ([]byte, error) {
 	}
 	if m := q.Final; m != nil {
 		q.Final = &protocol.StageMessage{Route: m.Route, Data: m.Data, Headers: withoutTrace(m.Headers)}
+	}
+	if job := q.OnEnd; job != nil {
+		q.OnEnd = &protocol.EndJob{Queue: job.Queue, Function: job.Function, Namespace: job.Namespace, Headers: withoutTrace(job.Headers)}
 	}
 	encoded, err := json.Marshal(q)
 	if len(encoded) > maxStoredRequest {
@@ -92,56 +90,67 @@ func withoutTrace(headers map[string]string) map[string]string {
 // parseStart prepares q.Start. It is safe for concurrent use.
 func (t *Table) parseStart(q *wire.ExecutionRequest) *start {
 	stored, encodeErr := encodeStart(*q.Start)
-	sum := sha256.Sum256(stored)
-	messages, err := t.Parser.ParseStart(q.Execution, q.Start)
-	for i := range messages {
-		messages[i].Message.Publisher = q.User
-		messages[i].Message.Membership = membershipOf(q.Start, i)
+	s := &start{ending: t.parseEnding(q, q.Start.Ending, stored), request: q.Start, stored: stored}
+	var err error
+	s.input, err = t.Parser.ParseStart(q.Execution, q.Start)
+	s.refusal = cmp.Or(encodeErr, err, s.refusal)
+	membership := message.Membership{IsOutput: len(s.input) == 1}
+	if s.Final != nil {
+		membership = message.Membership{Join: message.OutermostJoin}
 	}
-	return &start{
-		ExecutionStartRequest: q.Start, user: q.User, digest: hex.EncodeToString(sum[:16]), stored: stored, messages: messages,
-		refusal: cmp.Or(encodeErr, err),
+	for i := range s.input {
+		s.input[i].Message.Publisher, s.input[i].Message.Membership = q.User, membership
+		shareTrace(&s.input[0], &s.input[i])
 	}
+	if len(s.input) > 0 {
+		shareTrace(&s.input[0], s.Final)
+		shareTrace(&s.input[0], s.OnEnd)
+	}
+	return s
 }
 
-// membershipOf returns the membership of an input message of q or, for the index after those, of its final stage.
-func membershipOf(q *clientwire.ExecutionStartRequest, index int) message.Membership {
+// shareTrace adds a message to the trace of the first one, unless it is nil or has a trace context.
+func shareTrace(first, other *publish.Request) {
+	parent := first.Message.Headers[protocol.HeaderTraceparent]
 	switch {
-	case q.Final == nil:
-		return message.Membership{IsOutput: len(q.Input) == 1}
-	case index < len(q.Input):
-		return message.Membership{Join: message.OutermostJoin}
-	default:
-		return message.Membership{Consumes: message.OutermostJoin, IsOutput: true}
+	case parent == nil, other == nil:
+	case other.Message.Headers == nil:
+		other.Message.Headers = map[string][]string{protocol.HeaderTraceparent: parent}
+	case other.Message.Headers[protocol.HeaderTraceparent] == nil:
+		other.Message.Headers[protocol.HeaderTraceparent] = parent
 	}
 }
 
-// queues returns the names of the queues of s's messages.
+// queues returns the names of the execution's queues for which s has messages.
 func (s *start) queues() []string {
-	names := make([]string, len(s.messages))
-	for i := range s.messages {
-		names[i] = s.messages[i].Route.Queue
+	names := make([]string, len(s.input), len(s.input)+1)
+	for i := range s.input {
+		names[i] = s.input[i].Route.Queue
+	}
+	if s.Final != nil {
+		names = append(names, s.Final.Route.Queue)
 	}
 	slices.Sort(names)
 	return slices.Compact(names)
 }
 
 func (s *start) endSpan(err error) {
-	if len(s.messages) > 0 {
-		tracing.EndPublish(s.messages[0].Span, s.messages[0].Message.ID.String(), err)
+	if len(s.input) > 0 {
+		tracing.EndPublish(s.input[0].Span, s.input[0].Message.ID.String(), err)
 	}
 }
 
 // batch returns what s stores.
 func (s *start) batch(id string) *staging.Start {
-	b := &staging.Start{Execution: id, User: s.user, OtherBytes: int64(len(s.stored))}
-	for i := range s.Input {
-		p := &staging.Publication{Request: s.messages[i]}
+	const ownEntries = 2 // the execution's record and its stored request
+	b := &staging.Start{Execution: id, User: s.user, OtherEntries: ownEntries, OtherBytes: int64(len(s.stored)) + s.Size()}
+	for i := range s.input {
+		p := &staging.Publication{Request: s.input[i]}
 		p.Span = nil // see endSpan
 		b.Input = append(b.Input, p)
 	}
-	if s.Final != nil {
-		b.OtherBytes += s.messages[len(s.Input)].Size
+	if s.OnEnd != nil {
+		b.OtherEntries++
 	}
 	return b
 }
@@ -149,13 +158,13 @@ func (s *start) batch(id string) *staging.Start {
 // fill completes the record of an execution that has just been opened.
 func (s *start) fill(r *wire.ExecutionRecord) {
 	r.State, r.Closed = protocol.ExecutionRunning, r.Started
-	r.StartDigest, r.User, r.RerunOf = s.digest, s.user, s.RerunOf
-	r.MaxFailed, r.RetentionMs, r.HasFinal = s.MaxFailed, s.RetentionMs, s.Final != nil
-	if s.DeadlineMs > 0 {
-		r.Deadline = r.Started + s.DeadlineMs
+	r.StartDigest, r.User, r.RerunOf = s.digest, s.user, s.request.RerunOf
+	r.ResumableMs, r.RetentionMs, r.HasFinal = s.request.ResumableMs, s.request.RetentionMs, s.Final != nil
+	if s.request.DeadlineMs > 0 {
+		r.Deadline = r.Started + s.request.DeadlineMs
 	}
-	if len(s.messages) > 0 {
-		r.TraceID = traceOf(&s.messages[0].Message)
+	if len(s.input) > 0 {
+		r.TraceID = traceOf(&s.input[0].Message)
 	}
 }
 
@@ -181,10 +190,10 @@ func (t *Table) commitStart(ctx context.Context, id string, s *start) error {
 	return refusal
 }
 
-// create stages a closed execution with its input in one commit, unless s has already created it.
+// create stages a running execution with its input in one commit, unless s has already created it.
 func (t *Table) create(r *run, s *start) error {
 	switch {
-	case r.StartDigest == s.digest, r.RerunOf != "" && r.RerunOf == s.RerunOf:
+	case r.StartDigest == s.digest, r.RerunOf != "" && r.RerunOf == s.request.RerunOf:
 		return nil
 	case s.refusal != nil:
 		return s.refusal
@@ -202,29 +211,27 @@ func (t *Table) create(r *run, s *start) error {
 	if err != nil {
 		return err
 	}
-	size += len(s.stored) + ledger.MaxMetadataSize // the latter covers the record and the final stage
+	size += len(s.stored) + ledger.MaxMetadataSize // the latter covers the record and the ending
 	if size > t.Ledger.MaxAtomicSize() || len(s.stored) > t.Ledger.MaxPayload() {
 		return protocol.Errorf(protocol.CodePayloadTooLarge, "the input and its stored copy have %d bytes, which do not fit into one commit: configure a blob store for large values, or raise the NATS max_payload", size)
 	}
 	t.Ledger.Atomically(size, func() { err = t.stageStart(r, s, b.Input) })
-	if err == nil && len(s.messages) > 0 {
-		t.preparePipeline(s.messages[0].Route.Queue)
+	if err == nil && len(s.input) > 0 {
+		t.preparePipeline(s.input[0].Route.Queue)
 	}
 	return err
 }
 
 func (t *Table) stageStart(r *run, s *start, input []*staging.Publication) error {
-	request := &message.Message{ID: uuid.New(), PublishedAt: t.Clock.Wall, Publisher: s.user, Body: s.stored}
-	err := t.Ledger.StoreRecord(ledger.Record{Kind: ledger.RecordInput, Queue: scope.ScopedName(r.id, inputRoute)}, request)
+	err := t.storeInput(r, s.user, s.stored)
 	if err != nil {
 		return err
 	}
 	t.open(r)
 	s.fill(&r.ExecutionRecord)
-	if s.Final != nil {
-		final := s.messages[len(s.Input)]
-		t.ReserveRoute(final.Route.Queue)
-		err = t.Joins.Hold(final.Route.Queue, &final.Message)
+	if err = t.setOnEnd(r, s.OnEnd); s.Final != nil {
+		t.ReserveRoute(s.Final.Route.Queue)
+		err = cmp.Or(err, t.Joins.Hold(s.Final.Route.Queue, &s.Final.Message))
 	}
 	for _, p := range input {
 		err = cmp.Or(err, t.Stager.StoreFollowUp(p))
@@ -235,4 +242,10 @@ func (t *Table) stageStart(r *run, s *start, input []*staging.Publication) error
 	}
 	t.put(r)
 	return nil
+}
+
+// storeInput stages r's ledger.RecordInput.
+func (t *Table) storeInput(r *run, user string, request []byte) error {
+	m := &message.Message{ID: uuid.New(), PublishedAt: t.Clock.Wall, Publisher: user, Body: request}
+	return t.Ledger.StoreRecord(ledger.Record{Kind: ledger.RecordInput, Queue: scope.ScopedName(r.id, inputRoute)}, m)
 }

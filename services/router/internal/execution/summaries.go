@@ -44,9 +44,13 @@ func (r *run) retention() time.Duration {
 	return cmp.Or(time.Duration(r.RetentionMs)*time.Millisecond, defaultRetention)
 }
 
+// keptSince returns when the retention of r, which has a summary, has begun, in Unix milliseconds.
+func (r *run) keptSince() int64 { return max(r.Ended, r.Expired) }
+
 // summaries decides how long the executions that have a summary are kept. An execution counts toward its user's share
 // until it is evicted, because its retention has passed or the share is full. It then loses its input, result and
-// skipped dead letters, and its id as soon as minRetention allows. Times are clock.Clock values.
+// skipped dead letters, and its id as soon as minRetention allows. A full share loses all skipped dead letters first.
+// Times are clock.Clock values.
 type summaries struct {
 	byID     map[string]*summary
 	shares   map[string]*share // by user; none is empty
@@ -60,7 +64,8 @@ type summaries struct {
 type share struct {
 	user        string
 	order       list.List
-	nextWarning int64 // the earliest time for the next warning about an eviction
+	withSkips   list.List // those whose skipped dead letters are kept
+	nextWarning int64     // the earliest time for the next warning about an eviction
 	usage       wire.Usage
 }
 
@@ -69,10 +74,13 @@ type summary struct {
 
 	ended      int64 // Unix milliseconds
 	usage      wire.Usage
+	memory     int64  // its part of summaries.bytes once it is evicted
 	freeableAt int64  // when the id may be used again
 	share      *share // nil once it is evicted
 	position   *list.Element
-	hasSkips   bool // the DLQ shard may still hold the dead letters of skipped items
+	skips      *list.Element // in share.withSkips, or nil
+	skipUsage  wire.Usage    // the part of usage that the skipped dead letters take
+	hasSkips   bool          // the DLQ shard may still hold the dead letters of skipped items
 }
 
 // add adds r as its user's newest summary.
@@ -83,9 +91,11 @@ func (ss *summaries) add(r *run, usage wire.Usage, now *clock.Tick) {
 	if ss.shares[r.User] == nil {
 		ss.shares[r.User] = &share{user: r.User}
 	}
-	s := &summary{listing: r.listed(), ended: r.Ended, usage: usage, freeableAt: now.Now + int64(minRetention), share: ss.shares[r.User]}
+	s := &summary{listing: r.listed(), ended: r.keptSince(), usage: usage, freeableAt: now.Now + int64(minRetention), share: ss.shares[r.User]}
 	s.position, s.share.usage = s.share.order.PushBack(s), s.share.usage.Add(usage)
-	s.hasSkips = r.ItemCounts[""][1] > 0
+	if s.hasSkips = r.ItemCounts[""][1] > 0 && !r.KeepsDeadLetters; s.hasSkips {
+		s.skips, s.skipUsage = s.share.withSkips.PushBack(s), r.SkippedUsage
+	}
 	ss.byID[r.id], ss.isPruned = s, false
 	ss.usage, ss.bytes = ss.usage.Add(usage), ss.bytes+usage.Memory
 	ss.update(r, now)
@@ -94,7 +104,9 @@ func (ss *summaries) add(r *run, usage wire.Usage, now *clock.Tick) {
 // sort orders the shares after their summaries were restored.
 func (ss *summaries) sort() {
 	for _, s := range slices.SortedFunc(maps.Values(ss.byID), func(a, b *summary) int { return cmp.Compare(a.ended, b.ended) }) {
-		s.share.order.MoveToBack(s.position)
+		if s.share.order.MoveToBack(s.position); s.skips != nil {
+			s.share.withSkips.MoveToBack(s.skips)
+		}
 	}
 }
 
@@ -105,12 +117,13 @@ func (ss *summaries) update(r *run, now *clock.Tick) {
 		return
 	}
 	if s.listing = r.listed(); s.share != nil {
-		age := now.Wall - r.Ended*int64(time.Millisecond)
+		age := now.Wall - r.keptSince()*int64(time.Millisecond)
 		ss.alarms.Set(s, now.Now+int64(r.retention())-age)
 	}
 }
 
-// firstExcess returns the oldest summary of the user that holds most, or nil if the summaries fit into room.
+// firstExcess returns the oldest summary of the user that holds most, preferring those with skipped dead letters. It returns
+// nil if the summaries fit into room.
 func (ss *summaries) firstExcess(room wire.Usage, now int64) *summary {
 	_, isFull := quota.Exceeded(ss.usage, room)
 	if ss.isPruned = !isFull; ss.isPruned {
@@ -120,7 +133,7 @@ func (ss *summaries) firstExcess(room wire.Usage, now int64) *summary {
 	var total wire.Usage
 	for _, sh := range ss.shares {
 		// The newest result stays long enough to be read, however large it is, and displaces no other.
-		if sh.order.Len() > 1 || sh.oldest().freeableAt <= now {
+		if sh.order.Len() > 1 || sh.withSkips.Len() > 0 || sh.oldest().freeableAt <= now {
 			evictable, total = append(evictable, sh), total.Add(sh.usage)
 		}
 	}
@@ -134,14 +147,32 @@ func (ss *summaries) firstExcess(room wire.Usage, now int64) *summary {
 }
 
 func (sh *share) oldest() *summary {
-	s, _ := sh.order.Front().Value.(*summary)
+	s, _ := cmp.Or(sh.withSkips.Front(), sh.order.Front()).Value.(*summary)
 	return s
+}
+
+// free subtracts a part of s's usage.
+func (ss *summaries) free(s *summary, usage wire.Usage) {
+	freed := wire.Usage{Memory: -usage.Memory, Storage: -usage.Storage}
+	s.usage, s.share.usage, ss.usage = s.usage.Add(freed), s.share.usage.Add(freed), ss.usage.Add(freed)
+}
+
+// evictSkips ends the retention of s's skipped dead letters, and reports whether it had any.
+func (ss *summaries) evictSkips(s *summary) bool {
+	if s.skips == nil {
+		return false
+	}
+	s.share.withSkips.Remove(s.skips)
+	s.skips, ss.bytes = nil, ss.bytes-s.skipUsage.Memory
+	ss.free(s, s.skipUsage)
+	return true
 }
 
 // evict removes s from its share, and sets its alarm to when its id may be freed.
 func (ss *summaries) evict(s *summary) {
-	freed := wire.Usage{Memory: -s.usage.Memory, Storage: -s.usage.Storage}
-	s.share.usage, ss.usage = s.share.usage.Add(freed), ss.usage.Add(freed)
+	ss.evictSkips(s)
+	s.memory = s.usage.Memory
+	ss.free(s, s.usage)
 	s.share.order.Remove(s.position)
 	if s.share.order.Len() == 0 {
 		delete(ss.shares, s.share.user)
@@ -150,27 +181,28 @@ func (ss *summaries) evict(s *summary) {
 	ss.alarms.Set(s, s.freeableAt)
 }
 
-// isRetained reports whether an execution has a summary that is not evicted.
-func (ss *summaries) isRetained(id string) bool {
-	return ss.byID[id] != nil && ss.byID[id].share != nil
+// keepsSkips reports whether an execution has a summary whose skipped dead letters are not evicted.
+func (ss *summaries) keepsSkips(id string) bool {
+	return ss.byID[id] != nil && ss.byID[id].skips != nil
 }
 
-// hasExpiredSkips reports whether an execution is evicted, and its skipped dead letters have yet to be deleted.
+// hasExpiredSkips reports whether an execution's skipped dead letters are evicted, and have yet to be deleted.
 func (ss *summaries) hasExpiredSkips(id string) bool {
 	s := ss.byID[id]
-	return s != nil && s.share == nil && s.hasSkips
+	return s != nil && s.skips == nil && s.hasSkips
 }
 
 // clearSkips records that deletion. The id stays in use until a delayed copy of the request has expired.
 func (ss *summaries) clearSkips(id string, now int64) {
 	s := ss.byID[id]
-	s.hasSkips = false
-	ss.alarms.Set(s, now+int64(minRetention))
+	if s.hasSkips, s.freeableAt = false, now+int64(minRetention); s.share == nil {
+		ss.alarms.Set(s, s.freeableAt)
+	}
 }
 
 // remove deletes an evicted summary whose alarm was taken.
 func (ss *summaries) remove(s *summary) {
-	ss.bytes -= s.usage.Memory
+	ss.bytes -= s.memory
 	delete(ss.byID, s.Execution)
 	if len(ss.byID) == 0 {
 		*ss = summaries{}

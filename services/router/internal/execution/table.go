@@ -22,6 +22,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/item"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/join"
+	"github.com/waybill-mq/waybill/services/router/internal/execution/signal"
 	"github.com/waybill-mq/waybill/services/router/internal/ingress/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
@@ -43,6 +44,7 @@ type Table struct {
 	Queues   *queue.Table
 	Joins    *join.Table
 	Items    *item.Table
+	Signals  *signal.Table
 	Shard    Shard
 	Lease    shardenv.Lease
 	Services Services
@@ -69,10 +71,8 @@ type Shard interface {
 	QueueControl
 	// Call runs f on the shard's goroutine and waits until done is called.
 	Call(ctx context.Context, f func(done func())) error
-	// AdmitCompletion returns an error if there is no room for a user's completion message.
-	AdmitCompletion(user string) error
-	// PublishCompletion stages m in the ledger, for a queue of any shard.
-	PublishCompletion(queueName string, m *message.Message) error
+	// StoreJob stages m in the ledger, for a named queue of any shard.
+	StoreJob(queueName string, m *message.Message) error
 	// Cancel discards a message of a cancelled execution, if it can be discarded now.
 	Cancel(e *broker.Entry, actor string)
 	// CancelAbsent stages the result "cancelled" for a batch of the messages that the retry service has discarded with
@@ -110,7 +110,6 @@ type run struct {
 	changed     chan struct{} // closed when a waiting request should look again; nil if none waits
 	waitedUntil int64         // when the last waiting request ends, as a clock.Clock value
 
-	publishing  bool // its completion message is being committed
 	purging     bool // its cancellation is committed
 	cancelledBy string
 	unpurged    []purgeCursor // see Table.purge
@@ -207,13 +206,18 @@ func (t *Table) Track(queueName string) {
 	r := t.activate(t.lookup(id))
 	r.queues.add(queueName)
 	r.reserved.remove(queueName)
-	if !r.isSealed() {
-		return
+	t.updateQueue(r, queueName)
+	if r.isSealed() {
+		t.touch(r)
 	}
-	if q := t.Queues.Lookup(queueName); q != nil {
-		t.Shard.SetEnded(q, true)
+}
+
+// updateQueue copies the state of r that deliveries depend on to one of its queues.
+func (t *Table) updateQueue(r *run, name string) {
+	if q := t.Queues.Lookup(name); q != nil {
+		q.SetMayGetFinal(!r.isClosed() || r.Final != nil)
+		t.Shard.SetEnded(q, r.isSealed())
 	}
-	t.touch(r)
 }
 
 // Untrack removes a queue from its execution, unless it still has state.
@@ -284,7 +288,7 @@ func (t *Table) CheckOpen(queueName, parent string) error {
 	case !r.isClosed(), scope.ExecutionOf(parent) == id && !r.isSealed():
 		return t.checkRoutes(r, queueName)
 	case r.State == protocol.ExecutionRunning:
-		return protocol.Errorf(protocol.CodeExecutionClosed, "execution %s is closed and accepts messages only from its running handlers: emit the message from a handler, or use another execution id", id)
+		return protocol.Errorf(protocol.CodeExecutionClosed, "execution %s has all of its input, and accepts messages only from its running handlers: emit the message from a handler, or use another execution id", id)
 	default:
 		return protocol.Errorf(protocol.CodeExecutionClosed, "execution %s is closed (%s) and accepts no messages: use another execution id", id, r.State)
 	}
@@ -294,6 +298,16 @@ func (t *Table) CheckOpen(queueName, parent string) error {
 func (t *Table) IsPurged(queueName string) bool {
 	r := t.of(queueName)
 	return r != nil && r.purging
+}
+
+// DiscardsMessages reports whether a queue's execution is cancelled, or has failed and cannot be resumed anymore.
+func (t *Table) DiscardsMessages(queueName string) bool {
+	r := t.of(queueName)
+	return r != nil && r.discardsMessages()
+}
+
+func (r *run) discardsMessages() bool {
+	return r.purging || r.Summary != nil && r.State == protocol.ExecutionFailed
 }
 
 // Link records that a handler of one queue has published to other queues of its execution.
@@ -364,11 +378,9 @@ func (t *Table) committed(r *run) {
 	if r.uncommitted > 0 {
 		return
 	}
-	r.publishing, r.purging = false, r.State == protocol.ExecutionCancelled
+	r.purging = r.State == protocol.ExecutionCancelled
 	for _, name := range r.queues {
-		if q := t.Queues.Lookup(name); q != nil {
-			t.Shard.SetEnded(q, r.isSealed())
-		}
+		t.updateQueue(r, name)
 	}
 	waiting := r.onCommit
 	r.onCommit = nil // a callback may wait for the next commit

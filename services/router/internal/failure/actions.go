@@ -12,12 +12,6 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
-// Items is the part of item.Table that this package uses.
-type Items interface {
-	// IsTolerated reports whether e would be skipped if it failed. It then does not affect its FIFO group.
-	IsTolerated(e *broker.Entry, m *broker.Message) bool
-}
-
 // Actions applies the retry service's decisions to failed deliveries.
 type Actions struct {
 	Stores     *stores.Set
@@ -28,7 +22,6 @@ type Actions struct {
 	Blocks     *Blocks
 	Diversions *Diversions
 	Executions shardenv.Executions
-	Items      Items
 }
 
 // Apply carries out the retry service's decision for a failed delivery. The resulting write to the
@@ -115,7 +108,7 @@ func (ac *Actions) supportedAction(e *broker.Entry, v wire.RetryAction) wire.Ret
 // deadLetterWithPolicy dead-letters e. In a FIFO queue, the queue's policy may also block e's
 // message group or dead-letter the group's later messages.
 func (ac *Actions) deadLetterWithPolicy(q *queue.Queue, e *broker.Entry, meta broker.Meta) bool {
-	if !q.IsFIFO() || ac.Items.IsTolerated(e, ac.Stores.Of(e).Message(e)) {
+	if !q.IsFIFO() {
 		return ac.Mover.DeadLetter(e, meta)
 	}
 	switch q.Policy.OnDeadLetter {

@@ -101,10 +101,6 @@ func (p *request) parseHeaders(h nats.Header, now time.Time) error {
 	if err := cmp.Or(p.extractUnique(h), p.extractOnceKey(h)); err != nil {
 		return err
 	}
-	if h[protocol.HeaderCompletedExecution] != nil && h[protocol.HeaderExecutionOutcome] != nil { // a completion's handler forwards both
-		delete(h, protocol.HeaderCompletedExecution)
-		delete(h, protocol.HeaderExecutionOutcome)
-	}
 	if err := protocol.CheckHeaders(h); err != nil {
 		return err
 	}

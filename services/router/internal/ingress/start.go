@@ -1,25 +1,25 @@
 package ingress
 
 import (
+	"cmp"
+	"encoding/json"
 	"fmt"
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/pkg/filter"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/pkg/x/frame"
 	"github.com/waybill-mq/waybill/services/router/internal/ingress/publish"
 )
 
-// ParseStart validates the messages of a start request, as if each were a publish. It returns the input, followed by
-// the final stage if there is one. The caller must end the Span of the first message.
+// ParseStart validates the input of a start request, as if each message were a publish. The caller must end the Span of
+// the first message.
 func (in *Ingress) ParseStart(execution string, q *clientwire.ExecutionStartRequest) ([]publish.Request, error) {
-	all, room := make([]publish.Request, 0, len(q.Input)+1), clientwire.MaxInputBytes
+	all, room := make([]publish.Request, 0, len(q.Input)), clientwire.MaxInputBytes
 	for i, m := range q.Input {
-		f := frame.FollowUp{Route: m.Route, Body: m.Data, Headers: make(nats.Header, len(m.Headers))}
-		for name, value := range m.Headers {
-			f.Headers[name] = []string{value}
-		}
+		f := frame.FollowUp{Route: m.Route, Body: m.Data, Headers: headerOf(m.Headers)}
 		if room -= f.Size(execution); room < 0 {
 			return nil, protocol.Errorf(protocol.CodePayloadTooLarge, "only %d of %d input messages fit into the limit of %d bytes: "+
 				"configure a blob store for large values, or start with one message whose handler emits the others", i, len(q.Input), clientwire.MaxInputBytes)
@@ -30,38 +30,75 @@ func (in *Ingress) ParseStart(execution string, q *clientwire.ExecutionStartRequ
 		}
 		all = append(all, p.Request)
 	}
-	if m := q.Final; m != nil {
-		p, err := in.ParseCompletion(execution, &clientwire.Completion{Route: m.Route, Data: m.Data, Headers: m.Headers})
-		if err != nil {
-			return nil, invalidPart("final stage", err)
-		}
-		all = append(all, *p)
+	if len(all) > 0 {
+		first := request{Request: all[0]}
+		first.startSpan(in.opts.Tracer)
+		all[0] = first.Request
 	}
-	in.shareTrace(all)
 	return all, nil
+}
+
+// ParseEnding validates the messages with which an execution ends.
+func (in *Ingress) ParseEnding(execution string, e clientwire.Ending) (parsed publish.Ending, _ error) {
+	if m := e.Final; m != nil {
+		p := new(request)
+		err := p.fill(in.resolveQueue(execution+"."+m.Route), &nats.Msg{Header: headerOf(m.Headers), Data: m.Data}, in.opts.MaxPayload)
+		if err = cmp.Or(err, p.checkDeferrable()); err != nil {
+			return publish.Ending{}, invalidPart("final stage", err)
+		}
+		parsed.Final = &p.Request
+	}
+	if e.OnEnd != nil {
+		p := new(request)
+		if err := in.fillEndJob(p, execution, e.OnEnd); err != nil {
+			return publish.Ending{}, invalidPart("on_end job", err)
+		}
+		parsed.OnEnd = &p.Request
+	}
+	if size := parsed.Size(); size > clientwire.MaxEndingBytes {
+		return publish.Ending{}, protocol.Errorf(protocol.CodePayloadTooLarge, "the final stage and the on_end job have %d bytes, which exceeds the limit of %d: "+
+			"configure a blob store, or pass a reference", size, clientwire.MaxEndingBytes)
+	}
+	return parsed, nil
+}
+
+// fillEndJob validates a job with the only part of a protocol.RunEnd that is known in advance, so that a queue can group by it.
+func (in *Ingress) fillEndJob(p *request, execution string, job *protocol.EndJob) error {
+	if job.Queue == "" || job.Function == "" {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "it needs a named queue and a function: set both")
+	}
+	p.jobHeaders = &jobHeaders{function: []string{job.Function}}
+	if job.Namespace != "" && job.Namespace != protocol.DefaultNamespace {
+		p.namespace = []string{job.Namespace}
+	}
+	data, _ := json.Marshal(map[string]string{"id": execution}) //nolint:errchkjson // it has only strings
+	m := &nats.Msg{Header: headerOf(job.Headers), Data: data}
+	if err := cmp.Or(p.validate(), p.fill(in.resolveNamedQueue(job.Queue), m, in.opts.MaxPayload), p.checkDeferrable()); err != nil {
+		return err
+	}
+	definition, err := in.opts.Definitions.Get(job.Queue)
+	if err != nil {
+		return err
+	}
+	return p.setJobOrdering(definition, new(filter.Document))
+}
+
+// checkDeferrable returns UNSUPPORTED if p has an option that cannot apply to a message which the shard stores later.
+func (p *request) checkDeferrable() error {
+	if p.Due != 0 || p.Dedup != "" || p.Unique != nil || p.OnceKey != "" || p.Message.Expiry() != 0 {
+		return protocol.Errorf(protocol.CodeUnsupported, "a message that waits for others cannot have a delay, an expiry, a deduplication id, a unique key or a once key: remove the option")
+	}
+	return nil
+}
+
+func headerOf(headers map[string]string) nats.Header {
+	h := make(nats.Header, len(headers))
+	for name, value := range headers {
+		h[name] = []string{value}
+	}
+	return h
 }
 
 func invalidPart(part string, err error) error {
 	return protocol.Errorf(protocol.CodeOf(err), "invalid %s: %s", part, protocol.AsError(err).Message)
-}
-
-// shareTrace adds the messages that have no trace context to the trace of the first one, which it starts if necessary.
-func (in *Ingress) shareTrace(all []publish.Request) {
-	if len(all) == 0 {
-		return
-	}
-	first := request{Request: all[0]}
-	first.startSpan(in.opts.Tracer)
-	all[0] = first.Request
-	parent := first.Message.Headers[protocol.HeaderTraceparent]
-	if parent == nil {
-		return
-	}
-	for i := range all {
-		if m := &all[i].Message; m.Headers == nil {
-			m.Headers = map[string][]string{protocol.HeaderTraceparent: parent}
-		} else if m.Headers[protocol.HeaderTraceparent] == nil {
-			m.Headers[protocol.HeaderTraceparent] = parent
-		}
-	}
 }

@@ -104,6 +104,7 @@ func (q *Queue) setPolicy(p Policy) {
 	}
 	requested := p
 	q.Policy = &requested
+	q.isStage = q.table.Stages.Declares(q.Name)
 	q.wantsBackpressure = q.Backpressure(p.QueueOptions).Value
 	q.backlogChanged()
 	q.table.updateLimiter(q)
@@ -164,6 +165,19 @@ func (q *Queue) TimeoutMs(p Policy) int64 {
 
 // KeepsResults reports whether the queue has the option result_ttl_ms.
 func (q *Queue) KeepsResults() bool { return q.Policy.ResultTTLMs > 0 }
+
+// SetMayGetFinal records whether a close can still add a final stage to the queue's execution.
+func (q *Queue) SetMayGetFinal(may bool) { q.mayGetFinal = may }
+
+// Membership is like stores.Set.Membership for the purpose of e's result. The messages of an open execution belong to no
+// join, because it may never be closed. Only those of stages keep their results for a final stage.
+func (q *Queue) Membership(e *broker.Entry) message.Membership {
+	m := q.table.Stores.Membership(e)
+	if q.isStage && q.mayGetFinal && !m.NeedsResult() {
+		m.Join = message.OutermostJoin
+	}
+	return m
+}
 
 // atConcurrencyLimit reports whether the option queue_concurrency prevents another delivery.
 func (q *Queue) atConcurrencyLimit() bool {

@@ -21,7 +21,7 @@ func (q *Queue) SetPressure(p Pressure) { *q.pressure.Edit() = p }
 // Backpressure returns the effective option backpressure of q under the options o. It is unset for a queue that is no
 // stage, unless o sets it.
 func (q *Queue) Backpressure(o protocol.QueueOptions) protocol.Optional[bool] {
-	if pattern, _ := q.table.Stages.find(q.Name); pattern != "" && !o.Backpressure.IsSet {
+	if q.table.Stages.Declares(q.Name) && !o.Backpressure.IsSet {
 		return protocol.Some(true)
 	}
 	return o.Backpressure

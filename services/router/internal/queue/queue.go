@@ -77,6 +77,10 @@ type Queue struct {
 	prefetchesExtra bool
 	// wantsBackpressure is the option backpressure with its default.
 	wantsBackpressure bool
+	// isStage is set if an application has declared the queue's route.
+	isStage bool
+	// mayGetFinal is set while a close can name, or has named, a final stage that is not held yet.
+	mayGetFinal bool
 
 	head lazy[headSample]
 

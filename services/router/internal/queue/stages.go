@@ -47,6 +47,12 @@ func (s *Stages) Replace(all wire.Declarations) {
 	}
 }
 
+// Declares reports whether the named queue is that of a stage.
+func (s *Stages) Declares(name string) bool {
+	pattern, _ := s.find(name)
+	return pattern != ""
+}
+
 // find returns the pattern of executions and the options of the most specific declaration for the named queue. It is like
 // wire.Declarations.Find, but does not allocate. The pattern is empty if there is no declaration.
 func (s *Stages) find(name string) (executions string, o protocol.QueueOptions) {

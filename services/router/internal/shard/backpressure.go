@@ -20,7 +20,7 @@ func (sh *shard) onAcknowledged(q *queue.Queue, duration time.Duration) {
 
 // isBlocked reports whether q must deliver nothing now, whichever consumers it has.
 func (sh *shard) isBlocked(q *queue.Queue) bool {
-	if q.HasEnded() && sh.executions.IsPurged(q.Name) { // its messages are being discarded in batches
+	if q.HasEnded() && sh.executions.DiscardsMessages(q.Name) { // its messages are being discarded in batches
 		return true
 	}
 	return q.Deciding() >= sh.decider.QueueLimit() || sh.emitter.Blocks(q) || sh.queues.Remote.Blocks(q) || sh.pressure.Blocks(q)

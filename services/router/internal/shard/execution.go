@@ -19,6 +19,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/execution"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/followup"
+	"github.com/waybill-mq/waybill/services/router/internal/execution/signal"
 	"github.com/waybill-mq/waybill/services/router/internal/ingress/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/staging"
@@ -48,11 +49,12 @@ func (sh *shard) wireExecutions() {
 	sh.executions = execution.Table{
 		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues,
 		Shard: executionShard{sh}, Lease: sh.handle, SummaryBytes: sh.env.SummaryBytes / int64(sh.env.Leases.Total()),
-		Joins: &sh.joins, Items: &sh.items, Stager: &sh.stager, Reader: &sh.reader,
+		Joins: &sh.joins, Items: &sh.items, Signals: &sh.signals, Stager: &sh.stager, Reader: &sh.reader,
 		MaxRoutes: int(cmp.Or(sh.env.Limits.Limits.ExecutionRoutes, limits.DefaultExecutionRoutes)),
 		Services:  execution.Services{Conn: sh.env.Conn, DepthSlots: sh.env.DepthSlots, ShardName: sh.handle.name, Targets: sh.env.HandoverTargets},
 		Parser:    sh.env.Parser, Quota: sh.env,
 	}
+	sh.signals = signal.Table{Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Reader: &sh.reader, Quotas: &sh.admission, Executions: &sh.executions}
 	sh.onceKeys = staging.OnceKeys{Ledger: sh.ledger, Reader: &sh.reader}
 	sh.emitter = followup.Emitter{
 		Clock: &sh.clock, Ledger: sh.ledger, Queues: &sh.queues, Stager: &sh.stager, Executions: &sh.executions, Joins: &sh.joins,
@@ -114,9 +116,9 @@ func (sh *shard) ownerOf(name string) string {
 	return ""
 }
 
-// forwardCompletion reports whether e is a completion message for another shard. If so, it starts e's handover, or
+// forwardEndJob reports whether e is an on_end job for another shard. If so, it starts e's handover, or
 // deletes e's queue from this ledger once that is done.
-func (sh *shard) forwardCompletion(e *ledger.Entry) bool {
+func (sh *shard) forwardEndJob(e *ledger.Entry) bool {
 	if e.Queue.OwnerState != nil {
 		return false
 	}
@@ -138,17 +140,10 @@ func (sh executionShard) Call(ctx context.Context, f func(done func())) error {
 	return sh.handle.Call(ctx, f)
 }
 
-func (sh executionShard) AdmitCompletion(user string) error {
-	return sh.admission.CheckCompletion(user)
-}
-
 func (sh executionShard) DeleteIfUnused(name string) { sh.stager.DeleteIfUnused(name) }
 
-func (sh executionShard) PublishCompletion(name string, m *message.Message) error {
-	named, isNamed := scope.NamedQueue(name)
-	if !isNamed {
-		return sh.stager.StoreInLedger(name, m)
-	}
+func (sh executionShard) StoreJob(name string, m *message.Message) error {
+	named, _ := scope.NamedQueue(name)
 	meta := message.Meta{Queue: name, Attempt: 1}
 	if d, err := sh.env.Definitions.Get(named); err == nil && d.DelayMs.Value > 0 {
 		meta.Due = sh.clock.Wall + d.DelayMs.Value*int64(time.Millisecond)

@@ -17,6 +17,7 @@ func (sh *shard) wireJoins() {
 // recordCommitted passes the commit of a ledger.Record, or of its deletion, to the components that index records.
 func (sh *shard) recordCommitted(c *ledger.Commit) {
 	sh.joins.Committed(c)
+	sh.signals.Committed(c)
 	sh.onceKeys.Committed(c)
 	sh.items.Committed(c)
 	if c.Entries[0].RecordKind() == ledger.RecordOutbox {
@@ -29,6 +30,8 @@ func (sh *shard) recordCommitted(c *ledger.Commit) {
 type joinShard struct{ executionShard }
 
 func (sh joinShard) IsDiscarding(id string) bool { return sh.executions.IsDiscarding(id) }
+
+func (sh joinShard) OmitsResults(id string) bool { return sh.executions.OmitsResults(id) }
 
 func (sh joinShard) Release(queueName string, m *message.Message) error {
 	if sh.queues.Fences.Blocks(queueName) {

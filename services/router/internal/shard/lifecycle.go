@@ -15,6 +15,7 @@ func (sh *shard) Opened(led *ledger.Ledger) {
 	sh.setTime(time.Now())
 	sh.wire()
 	sh.joins.Open()
+	sh.signals.Open()
 	sh.onceKeys.Open()
 	sh.items.Open()
 	sh.stores.Open(sh.builtinStore, led.Epoch())
@@ -39,7 +40,7 @@ func (sh *shard) Opened(led *ledger.Ledger) {
 	configured := sh.queues.RestoreOptions()
 	sh.bindings.Restore()
 	for e := range led.Entries() {
-		if !sh.forwardCompletion(e) {
+		if !sh.forwardEndJob(e) {
 			sh.restoreEntry(e)
 		}
 	}

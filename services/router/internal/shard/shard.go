@@ -21,6 +21,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/execution/followup"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/item"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/join"
+	"github.com/waybill-mq/waybill/services/router/internal/execution/signal"
 	"github.com/waybill-mq/waybill/services/router/internal/failure"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/queue/routerate"
@@ -44,6 +45,7 @@ type shard struct {
 	emitter      followup.Emitter
 	pressure     backpressure.Controller
 	joins        join.Table
+	signals      signal.Table
 	onceKeys     staging.OnceKeys
 	items        item.Table
 	results      result.Table
@@ -139,7 +141,7 @@ func (sh *shard) Committed(c *ledger.Commit) {
 	case broker.CommitNotifier:
 		tag.Committed()
 	default:
-		if len(c.Entries) == 0 || !sh.forwardCompletion(c.Entries[0]) {
+		if len(c.Entries) == 0 || !sh.forwardEndJob(c.Entries[0]) {
 			sh.builtinStore.Committed(c)
 		}
 	}

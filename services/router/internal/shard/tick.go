@@ -35,11 +35,12 @@ func (sh *shard) newSteps() []step {
 		{run: sh.consumers.Tick, deadline: sh.consumers.NextDeadline},
 		{run: sh.queues.Delayed.Tick, deadline: sh.queues.Delayed.NextDeadline},
 
-		// Advance the executions: store follow-ups, account for items, release joins and decide outcomes.
+		// Advance the executions: store follow-ups, account for items and signals, release joins and decide outcomes.
 		{run: sh.emitter.Tick, deadline: sh.emitter.NextDeadline},
 		{run: sh.remote.Losses.Tick, deadline: sh.remote.Losses.NextDeadline, isRemote: true},
 		{run: sh.items.Tick},
 		{run: sh.unblockSkipped},
+		{run: sh.signals.Tick, deadline: sh.signals.NextDeadline},
 		{run: sh.joins.Tick, deadline: sh.joins.NextDeadline},
 		{run: sh.queues.FlushCounts}, // the executions read the counters
 		{run: sh.executions.Tick, deadline: sh.executions.NextDeadline},

@@ -110,7 +110,7 @@ func (sh *shard) wireFailure() {
 	}
 	sh.actions = failure.Actions{
 		Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog, Tracker: &sh.tracker, Mover: &sh.mover, Blocks: &sh.blocks,
-		Diversions: &sh.diversions, Executions: &sh.executions, Items: &sh.items,
+		Diversions: &sh.diversions, Executions: &sh.executions,
 	}
 	sh.mover = failure.Mover{
 		Clock: &sh.clock, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog, Tracer: sh.env.Tracer,

@@ -168,8 +168,8 @@ func (st *Stager) StoreInLedger(queueName string, m *message.Message) error {
 	return st.store(p, q, out)
 }
 
-// CheckCompletion returns QUOTA_EXCEEDED if the mesh has no room for a user's completion message. It uses the reserve,
-// so that a publisher that has filled a quota can still close the execution.
-func (ad *Admission) CheckCompletion(user string) error {
-	return ad.Limits.CheckReserve(quota.IdleReserve, wire.Usage{}, ad.ShareOf(user, wire.Usage{}), 0)
+// CheckRecord returns QUOTA_EXCEEDED if the mesh has no room for size bytes with which a user's execution can finish. It
+// uses the reserve, so that a full quota does not prevent a close or an awaited signal.
+func (ad *Admission) CheckRecord(user string, size int64) error {
+	return ad.Limits.CheckReserve(quota.IdleReserve, wire.Usage{}, ad.ShareOf(user, wire.Usage{}), size)
 }

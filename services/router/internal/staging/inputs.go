@@ -18,7 +18,8 @@ var errStartMustWait = protocol.Errorf(protocol.CodeUnavailable, "a queue of the
 type Start struct {
 	Execution, User string
 	Input           []*Publication
-	OtherBytes      int64 // the size of everything but the Input
+	// OtherEntries and OtherBytes describe everything but the Input.
+	OtherEntries, OtherBytes int64
 }
 
 // AdmitStart returns an error unless StoreFollowUp can now store all of the input in the ledger, within the quotas that
@@ -46,7 +47,7 @@ func (st *Stager) AdmitStart(s *Start) (size int, _ error) {
 	if st.MustWait(&FollowUps{Targets: counts}) {
 		return 0, errStartMustWait
 	}
-	if err := st.Admission.checkStart(s, total); err != nil {
+	if err := st.Admission.AdmitEntries(s.Execution, s.User, int64(len(s.Input))+s.OtherEntries, total); err != nil {
 		return 0, err
 	}
 	for _, p := range s.Input {
@@ -59,11 +60,9 @@ func (st *Stager) AdmitStart(s *Start) (size int, _ error) {
 	return size, nil
 }
 
-// checkStart returns QUOTA_EXCEEDED unless the mesh and the user's share have room for a start of size bytes.
-func (ad *Admission) checkStart(s *Start, size int64) error {
-	const ownEntries = 2 // the execution's record and its stored request
-	messages := int64(len(s.Input))
-	cost := ledger.EstimateUsage(messages+ownEntries, size)
-	share := ad.ShareOf(s.User, cost)
-	return cmp.Or(ad.Usage.Admit(scope.ScopedName(s.Execution, "*"), wire.Usage{}, cost, share), ad.Limits.CheckDisk(size))
+// AdmitEntries returns QUOTA_EXCEEDED unless the mesh and the user's share have room for n entries of an execution, of size
+// bytes in total, as for a publish.
+func (ad *Admission) AdmitEntries(execution, user string, n, size int64) error {
+	cost := ledger.EstimateUsage(n, size)
+	return cmp.Or(ad.Usage.Admit(scope.ScopedName(execution, "*"), wire.Usage{}, cost, ad.ShareOf(user, cost)), ad.Limits.CheckDisk(size))
 }

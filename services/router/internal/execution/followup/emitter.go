@@ -20,6 +20,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/execution"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/backpressure"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/join"
+	"github.com/waybill-mq/waybill/services/router/internal/execution/signal"
 	"github.com/waybill-mq/waybill/services/router/internal/ingress/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
@@ -98,7 +99,7 @@ func (em *Emitter) Emit(a delivery.Ack, frame []byte) {
 		em.reject(b, err)
 		return
 	}
-	if b.joinResult, err = em.Joins.NewResult(a.Entry, b.User, a.Result, a.ResultSize); err != nil {
+	if b.joinResult, err = em.Joins.NewResult(a.Entry, a.Queue.Membership(a.Entry), b.User, a.Result, a.ResultSize); err != nil {
 		b.Reject("the handler's result was refused: " + protocol.AsError(err).Error())
 		return
 	}
@@ -310,7 +311,8 @@ func (em *Emitter) check(b *batch) (int, error) {
 
 func (em *Emitter) checkFollowUp(p *staging.Publication) (size int, err error) {
 	if isHeld(p) {
-		return em.Joins.CheckHold(p.Route.Queue, &p.Message)
+		size, err = em.Joins.CheckHold(p.Route.Queue, &p.Message)
+		return size + signal.WaitSize(&p.Request), err
 	}
 	return em.Stager.CheckFollowUp(p)
 }
@@ -342,7 +344,7 @@ func (em *Emitter) storeInLedger(b *batch, size int) (isDone bool) {
 		for _, p := range b.messages {
 			if isHeld(p) {
 				em.Executions.ReserveRoute(p.Route.Queue)
-				err = cmp.Or(err, em.Joins.Hold(p.Route.Queue, &p.Message))
+				err = cmp.Or(err, em.Joins.Hold(p.Route.Queue, &p.Message), em.Executions.Signals.Await(&p.Request))
 			} else {
 				err = cmp.Or(err, em.Stager.StoreFollowUp(p))
 			}

@@ -15,7 +15,7 @@ import (
 )
 
 // retainedKinds lists the records that only the progress of their own execution can free.
-var retainedKinds = []ledger.RecordKind{ledger.RecordResult, ledger.RecordOnce, ledger.RecordHeld}
+var retainedKinds = []ledger.RecordKind{ledger.RecordResult, ledger.RecordOnce, ledger.RecordHeld, ledger.RecordWait}
 
 // maxRetainedRatio is the part of each quota that those records of one execution may fill, as for one queue.
 const maxRetainedRatio = 0.75

@@ -50,12 +50,12 @@ func (rm *Remote) EndExport(e *ledger.Entry) {
 func (rm *Remote) finishExport(e *ledger.Entry) {
 	t, number := rm.table, rm.exports[e]
 	rm.EndExport(e)
-	switch run := t.Shard.RunOf(e.Queue.Name); {
-	case !run.IsTracked:
+	switch {
+	case !t.Shard.RunOf(e.Queue.Name).IsTracked:
 	case number == 0:
 		t.Shard.NoteForeign(e.Queue.Name)
 	default:
-		rec := t.failureOf(e, run)
+		rec := t.failureOf(e)
 		rec.kind, rec.number = ledger.RecordPending, number
 		if e.Generation > 0 {
 			rec.flags |= flagRedriven

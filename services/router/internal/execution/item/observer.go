@@ -5,7 +5,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
 // NoteCause records that e is about to be discarded because of ledger.Replaced or ledger.ExpiredUnstarted. Any other
@@ -42,46 +41,22 @@ func (t *Table) Leaving(e *ledger.Entry, d ledger.Departure) {
 }
 
 func (t *Table) recordDeparture(e *ledger.Entry, d ledger.Departure, run Run) {
-	rec := t.failureOf(e, run)
+	rec := t.failureOf(e)
 	switch {
 	case d.Outcome == ledger.ExpiredUnstarted:
 		rec.flags |= flagExpired
 	case d.Meta == nil:
 	case shardmap.ServiceOf(d.Dest) == "dlq":
 		rec.setDead(d.Meta)
+	case d.Meta.FirstFailure == 0 && d.Meta.Snoozes == 0 && d.Meta.IncompatibleSince == 0:
+		rec.kind, rec.flags = ledger.RecordAbsence, rec.flags|flagScheduled
 	default:
 		rec.kind = ledger.RecordAbsence
 	}
 	if d.Meta != nil {
 		d.Meta.SetRun(run.Started)
 	}
-	t.store(t.applyBudget(rec, run))
-}
-
-// applyBudget turns a failure into a skip if the failure budget covers it.
-func (t *Table) applyBudget(rec record, run Run) record {
-	if rec.kind == ledger.RecordFailure && t.isTolerated(rec, run) {
-		rec.kind, rec.flags = ledger.RecordSkip, rec.flags|flagTolerated
-	}
-	return rec
-}
-
-// IsTolerated reports whether the failure budget covers the message e, which is about to be dead-lettered. m is its
-// message, which only an entry of the ledger may omit.
-func (t *Table) IsTolerated(e *ledger.Entry, m *message.Message) bool {
-	run := t.Shard.RunOf(e.Queue.Name)
-	if pending := t.Remote.pendingOf(e, m); pending != nil && run.IsTracked {
-		return t.Remote.promiseBudget(pending, run)
-	}
-	return run.IsTracked && t.isTolerated(t.failureOf(e, run), run)
-}
-
-func (t *Table) isTolerated(rec record, run Run) bool {
-	remaining := run.MaxFailed
-	if g := t.groups[scope.ExecutionOf(rec.queue)]; g != nil {
-		remaining -= g.tolerated + int64(len(g.promised))
-	}
-	return remaining > 0 && !rec.has(flagFinal) && rec.membership.Consumes == 0
+	t.store(rec)
 }
 
 // noRun is a message.Meta.Run that no execution has, so a message with it counts as skipped.

@@ -24,7 +24,7 @@ const (
 	flagExpired
 	flagLost
 	flagFinal       // the item is the final stage
-	flagTolerated   // the failure budget has covered the skip
+	flagScheduled   // the absent item has had no attempt
 	flagAnonymous   // the record has an id of its own, and may stand for several items
 	flagNumbered    // the record's Value is the message.Message.Number of one item, instead of a count of items
 	flagPresumed    // the cancellation was inferred from a broker's depth, so the message can still arrive
@@ -97,9 +97,9 @@ func (rec *record) setDead(meta *message.Meta) {
 }
 
 // failureOf returns a record of the failure of the message e.
-func (t *Table) failureOf(e *ledger.Entry, run Run) record {
+func (t *Table) failureOf(e *ledger.Entry) record {
 	rec := record{kind: ledger.RecordFailure, queue: e.Queue.Name, id: e.ID, membership: t.Ledger.Membership(e), owner: e.Publisher(), items: 1, generation: e.Generation}
-	if rec.membership.Consumes == message.OutermostJoin || e.ID == run.Completion {
+	if rec.membership.Consumes == message.OutermostJoin {
 		rec.flags = flagFinal
 	}
 	return rec

@@ -4,7 +4,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
@@ -194,7 +193,7 @@ func (rm *Remote) Leave(e *ledger.Entry, m *message.Message, outcome ledger.Coun
 	switch {
 	case pending == nil:
 		if m.Number == 0 && outcome != ledger.Retried && !isSuccess(outcome) && rm.table.find(e.Queue.Name, e.ID) == nil { // else it is a redelivery
-			rm.storeFailure(t.failureOf(e, Run{}), cause, meta)
+			rm.storeFailure(t.failureOf(e), cause, meta)
 		}
 	case outcome == ledger.Retried:
 		t.routeOf(e.Queue.Name).delayed++
@@ -208,7 +207,6 @@ func (rm *Remote) Leave(e *ledger.Entry, m *message.Message, outcome ledger.Coun
 // fail replaces a pending record with a failure. deadLetter is nil unless the message was dead-lettered.
 func (rm *Remote) fail(pending *ledger.Entry, cause flags, deadLetter *message.Meta) {
 	t := rm.table
-	delete(t.groups[scope.ExecutionOf(pending.Queue.Name)].promised, pending.Key)
 	t.Ledger.Atomically(maxRecordSize, func() {
 		rm.storeFailure(t.recordOf(pending), cause, deadLetter)
 		t.Ledger.DeleteRecord(pending)
@@ -216,32 +214,12 @@ func (rm *Remote) fail(pending *ledger.Entry, cause flags, deadLetter *message.M
 }
 
 func (rm *Remote) storeFailure(rec record, cause flags, deadLetter *message.Meta) {
-	t, run := rm.table, rm.table.Shard.RunOf(rec.queue)
 	if rec.kind, rec.flags = ledger.RecordFailure, rec.flags&flagFinal|cause; deadLetter != nil {
 		rec.setDead(deadLetter)
 	}
-	switch {
-	case !run.IsTracked:
-	case cause.has(flagUnexplained): // a skip would be final, but the message can still arrive
-		t.store(rec)
-	default:
-		t.store(t.applyBudget(rec, run))
+	if rm.table.Shard.RunOf(rec.queue).IsTracked {
+		rm.table.store(rec)
 	}
-}
-
-// promiseBudget reports whether the failure budget covers a pending item. If so, it reserves that part of the budget until
-// the broker has confirmed the dead letter.
-func (rm *Remote) promiseBudget(pending *ledger.Entry, run Run) bool {
-	g := rm.table.groups[scope.ExecutionOf(pending.Queue.Name)]
-	delete(g.promised, pending.Key)
-	if !rm.table.isTolerated(rm.table.recordOf(pending), run) {
-		return false
-	}
-	if g.promised == nil {
-		g.promised = make(map[ledger.Key]struct{})
-	}
-	g.promised[pending.Key] = struct{}{}
-	return true
 }
 
 // MissingCause is the reason that no broker has an item.

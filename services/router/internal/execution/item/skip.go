@@ -1,6 +1,8 @@
 package item
 
 import (
+	"cmp"
+
 	"github.com/google/uuid"
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
@@ -62,7 +64,7 @@ func (t *Table) Next(execution string, s *Selection) (selected []*ledger.Entry) 
 	return selected
 }
 
-// Skip stages an operator's skip of the items that Select or Next has just returned.
+// Skip stages the skip of the items that Select or Next has just returned.
 func (t *Table) Skip(selected []*ledger.Entry) {
 	for _, e := range selected {
 		if !e.IsLeaving() { // a request can repeat an id
@@ -71,6 +73,22 @@ func (t *Table) Skip(selected []*ledger.Entry) {
 			t.replace(e, rec)
 		}
 	}
+}
+
+// KeyRange holds the keys of the oldest and the newest failure record of a route.
+type KeyRange struct{ Oldest, Newest ledger.Key }
+
+// FailureKeys returns the ranges of an execution's failure records, by route. It also reports whether a failure budget
+// may cover all of them, which rules out the final stage and items that may be lost.
+func (t *Table) FailureKeys(execution string) (keys map[string]KeyRange, areSkippable bool) {
+	keys, areSkippable = make(map[string]KeyRange), true
+	for _, e := range t.Ledger.RecordsOf(execution, ledger.RecordFailure) {
+		if route := scope.Template(e.Queue.Name); !e.IsLeaving() {
+			keys[route] = KeyRange{min(cmp.Or(keys[route].Oldest, e.Key), e.Key), max(keys[route].Newest, e.Key)}
+			areSkippable = areSkippable && flags(e.Generation)&(flagFinal|flagLost|flagUnexplained) == 0
+		}
+	}
+	return keys, areSkippable
 }
 
 // TakeNewSkips returns the records of the skips that were committed or restored since its last call.

@@ -59,22 +59,18 @@ type Watcher interface {
 // Run describes an execution.
 type Run struct {
 	Started    int64 // see message.Meta.SetRun
-	MaxFailed  int64
-	Completion protocol.MessageID // of a close; it counts as the final stage
-	IsTracked  bool               // its items need records
+	IsTracked  bool  // its items need records
 	HasSummary bool
 }
 
-// HasOutlived reports whether a message with the given message.Meta.Run has outlived its run. A run gets its summary
-// only when all of its remaining dead letters are skipped, so such a message needs no record to count as skipped.
+// HasOutlived reports whether a message with the given message.Meta.Run has outlived its run. Such a message can
+// never run again, and so counts as skipped without a record.
 func (r Run) HasOutlived(started int64) bool { return r.Started != started || r.HasSummary }
 
 // group holds the items of one execution. Like route, it includes uncommitted changes.
 type group struct {
-	routes      map[string]*route       // by queue name
-	tolerated   int64                   // the part of the failure budget that is used
-	promised    map[ledger.Key]struct{} // see Remote.promiseBudget
-	uncommitted int                     // records, apart from those of pending items
+	routes      map[string]*route // by queue name
+	uncommitted int               // records, apart from those of pending items
 	errors      map[ledger.Key]string
 	loading     int // reads for errors
 }
@@ -137,12 +133,13 @@ func (r *route) remove(e *ledger.Entry) {
 
 // Counts counts the items of a queue.
 type Counts struct {
-	Absent  int64 // in the retry service
-	Pending int64 // on remote brokers, including those that the shard is writing or has received
-	Lost    int64 // the part of Failed and Skipped that is missing
-	Failed  int64
-	Dead    int64 // the part of Failed that was dead-lettered
-	Skipped int64
+	Absent    int64 // in the retry service
+	Scheduled int64 // the part of Absent that has had no attempt
+	Pending   int64 // on remote brokers, including those that the shard is writing or has received
+	Lost      int64 // the part of Failed and Skipped that is missing
+	Failed    int64
+	Dead      int64 // the part of Failed that was dead-lettered
+	Skipped   int64
 }
 
 // Total returns the number of items that have a record.
@@ -215,11 +212,11 @@ func (t *Table) count(rec record, sign int64) (*group, *route) {
 		r.Pending += n
 	case ledger.RecordAbsence:
 		r.Absent += n
+		if rec.has(flagScheduled) {
+			r.Scheduled += n
+		}
 	case ledger.RecordSkip:
 		r.Skipped += n
-		if rec.has(flagTolerated) {
-			g.tolerated += n
-		}
 	default:
 		r.Failed += n
 		if rec.has(flagDead) {
@@ -294,7 +291,6 @@ func (t *Table) forget(e *ledger.Entry) {
 		delete(r.numbered, rec.number)
 		t.numbers.persist(rec.queue, rec.number, rec.owner)
 	}
-	delete(g.promised, e.Key)
 	delete(g.errors, e.Key)
 	r.remove(e)
 	if r.Counts == (Counts{}) {

@@ -50,10 +50,9 @@ func (r *Result) Size() int {
 	return overhead + len(r.record.Queue) + len(r.content.Body)
 }
 
-// NewResult returns the result of e, for which user is charged, or nil if it is empty or not needed. output and size
+// NewResult returns the result of e, which has the membership m, for which user is charged, or nil if it is empty or not needed. output and size
 // are the fields of frame.Outcome. The error describes a needed result that cannot be stored.
-func (t *Table) NewResult(e *ledger.Entry, user string, output []byte, size int) (r *Result, _ error) {
-	m := t.Stores.Membership(e)
+func (t *Table) NewResult(e *ledger.Entry, m message.Membership, user string, output []byte, size int) (r *Result, _ error) {
 	size = max(size, len(output))
 	switch limit := min(clientwire.MaxResultBytes, t.Ledger.MaxPayload()); {
 	case !m.NeedsResult():

@@ -53,7 +53,7 @@ func (t *Table) review(j *join) {
 	case j.isScheduled:
 	case j.canRelease():
 		j.isScheduled, s.ready = true, append(s.ready, j)
-	case j.consumers == 0 && (len(j.results)+len(j.skipCounts) > 0 || j.isEmpty()):
+	case j.hasEnded() && (len(j.results)+len(j.skipCounts) > 0 || j.isEmpty()):
 		j.isScheduled, s.ended = true, append(s.ended, j)
 	}
 }
@@ -147,7 +147,7 @@ func (t *Table) onLoaded(j *join, m *message.Message, err error) {
 
 // release replaces j's held message with m, a copy, in one commit.
 func (t *Table) release(j *join, m message.Message) (err error) {
-	j.setHeaders(&m)
+	t.setHeaders(j, &m)
 	m.PublishedAt = t.Clock.Wall
 	t.Ledger.Atomically(int(m.Size())+releaseOverhead, func() {
 		if err = t.Shard.Release(j.queue, &m); err != nil {
@@ -155,19 +155,26 @@ func (t *Table) release(j *join, m message.Message) (err error) {
 		}
 		t.Ledger.DeleteRecord(j.held)
 		if outer := m.Membership.Join; outer != 0 && j.skipped > 0 {
-			count := ledger.Record{Kind: ledger.RecordSkipCount, Queue: j.queue, Value: j.skipped}
-			err = t.Ledger.StoreRecord(count, &message.Message{Owner: m.Account(), Membership: message.Membership{Join: outer}})
+			err = t.AddSkipped(j.queue, outer, m.Account(), j.skipped)
 		}
 	})
 	return err
 }
 
+// AddSkipped stages that a join counts n skipped items which are not its own members. owner is charged for the record.
+func (t *Table) AddSkipped(queueName string, number uint64, owner uint32, n int64) error {
+	count := ledger.Record{Kind: ledger.RecordSkipCount, Queue: queueName, Value: n}
+	return t.Ledger.StoreRecord(count, &message.Message{Owner: owner, Membership: message.Membership{Join: number}})
+}
+
 // setHeaders adds the headers that describe j's results to a copy of m's headers.
-func (j *join) setHeaders(m *message.Message) {
+func (t *Table) setHeaders(j *join, m *message.Message) {
 	headers := make(map[string][]string, len(m.Headers)+3)
 	maps.Copy(headers, m.Headers)
-	headers[clientwire.HeaderResults] = []string{j.handle()}
-	headers[clientwire.HeaderResultCount] = []string{strconv.Itoa(j.resultCount)}
+	if j.number != message.OutermostJoin || !t.Shard.OmitsResults(j.group.execution) {
+		headers[clientwire.HeaderResults] = []string{j.handle()}
+		headers[clientwire.HeaderResultCount] = []string{strconv.Itoa(j.resultCount)}
+	}
 	if j.skipped > 0 {
 		headers[clientwire.HeaderSkipped] = []string{strconv.FormatInt(j.skipped, 10)}
 	}
@@ -178,13 +185,13 @@ func (j *join) setHeaders(m *message.Message) {
 // join if they are missing.
 func (t *Table) RestoreHeaders(queueName string, m *message.Message) {
 	if j := t.lookup(scope.ExecutionOf(queueName), m.Membership.Consumes); j != nil && m.Headers[clientwire.HeaderResults] == nil {
-		j.setHeaders(m)
+		t.setHeaders(j, m)
 	}
 }
 
 // delete deletes some records of a join that has ended, or else the join itself.
 func (t *Table) delete(j *join) {
-	if j.consumers == 0 {
+	if j.hasEnded() {
 		j.results, j.skipCounts = t.deleteLast(j.results), t.deleteLast(j.skipCounts)
 	}
 	if !j.isEmpty() {

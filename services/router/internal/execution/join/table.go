@@ -50,6 +50,8 @@ type Shard interface {
 	Call(ctx context.Context, f func(done func())) error
 	// IsDiscarding reports whether an execution has ended for good or cannot succeed.
 	IsDiscarding(execution string) bool
+	// OmitsResults reports whether results for an execution's final stage were not kept.
+	OmitsResults(execution string) bool
 	// Release stages the message of a join in the ledger.
 	Release(queueName string, m *message.Message) error
 }
@@ -70,11 +72,13 @@ type join struct {
 	number uint64
 
 	queue     string        // of the join's message
-	consumers int           // entries that are or stand for that message; without any, the join has ended
+	consumers int           // entries that are or stand for that message
+	isCreated bool          // it has had a consumer since the shard opened
 	isWaiting bool          // that message is held
 	held      *ledger.Entry // nil unless it is held and committed
 
 	pending queueCounts // members that have neither finished nor failed
+	waits   int         // awaited signals
 	failed  int64
 	skipped int64 // includes the inner joins that were released
 
@@ -166,7 +170,7 @@ func (t *Table) count(e entry, sign int) {
 	}
 	if e.Consumes != 0 && e.kind != ledger.RecordSkip {
 		j := t.getOrCreate(e.queue, e.Consumes)
-		j.queue = e.queue
+		j.queue, j.isCreated = e.queue, true
 		j.consumers += sign
 		if e.kind == ledger.RecordHeld {
 			j.isWaiting, j.held = sign > 0, nil
@@ -188,6 +192,8 @@ func (j *join) countMember(e entry, sign int) {
 	case ledger.RecordSkip:
 		j.skipped++
 		j.group.skipping[j] = struct{}{}
+	case ledger.RecordWait:
+		j.waits += sign
 	case ledger.RecordFailure:
 		j.failed += int64(sign)
 		if j.failed > 0 {
@@ -200,7 +206,12 @@ func (j *join) countMember(e entry, sign int) {
 	}
 }
 
-func (j *join) hasMembers() bool { return len(j.pending) > 0 || j.failed > 0 }
+func (j *join) hasMembers() bool { return len(j.pending) > 0 || j.waits > 0 || j.failed > 0 }
+
+// hasEnded reports whether j's results are no longer needed. Those of an open execution precede its final stage.
+func (j *join) hasEnded() bool {
+	return j.consumers == 0 && (j.isCreated || j.number != message.OutermostJoin || j.records == 0)
+}
 
 // Committed must be called for each commit that concerns a record.
 func (t *Table) Committed(c *ledger.Commit) {

@@ -7,10 +7,29 @@ import (
 // Parser validates the messages that reach an execution inside other requests, as if each were a publish.
 // *ingress.Ingress implements it. It is safe for concurrent use.
 type Parser interface {
-	// ParseStart validates the messages of a start request.
+	// ParseStart validates the input of a start request.
 	ParseStart(execution string, q *clientwire.ExecutionStartRequest) ([]Request, error)
 	// ParseFollowUps validates a frame of follow-ups.
 	ParseFollowUps(execution string, frame []byte) ([]Request, error)
-	// ParseCompletion validates a completion message.
-	ParseCompletion(execution string, c *clientwire.Completion) (*Request, error)
+	// ParseEnding validates the ending of a start or a close.
+	ParseEnding(execution string, e clientwire.Ending) (Ending, error)
+}
+
+// Ending is a valid clientwire.Ending. Either message may be nil.
+type Ending struct{ Final, OnEnd *Request }
+
+// Size returns the bytes of the messages' headers and bodies.
+func (e Ending) Size() (size int64) {
+	for _, r := range []*Request{e.Final, e.OnEnd} {
+		if r != nil {
+			size += r.Size
+		}
+	}
+	return size
+}
+
+// Wait describes the signal for which the message of a join waits.
+type Wait struct {
+	Signal    string
+	TimeoutMs int64 // 0 means no limit
 }

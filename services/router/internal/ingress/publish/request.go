@@ -37,6 +37,7 @@ type Request struct {
 	Parent  string          // see clientwire.HeaderParent
 	Reply   string
 	Size    int64      // bytes of headers and body
+	Wait    *Wait      // nil unless the message of a join waits for a signal
 	Span    trace.Span // nil if the publisher supplied a span or tracing is off
 
 	// Definition is the definition of the named queue that decided a job's group. It is nil for other messages.
