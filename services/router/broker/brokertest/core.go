@@ -24,8 +24,9 @@ var coreCases = []string{
 	// Inspection and purging.
 	"Capabilities", "Counters", "Control_PeekChangesNothing", "Control_PurgeKeepsRunningAndDelayed",
 	// Executions.
-	"ExecutionRunning", "ExecutionCancelled", "ExecutionSimilarIDs", "ExecutionRedriven", "ExecutionAbandoned", "ExecutionRepeatsReceipt",
-	"FollowUps_Once", "FollowUps_KeepOrderAndOptions", "Join_Nested", "Completion_OwnRoute", "Completion_NamedQueue",
+	"ExecutionClosed", "ExecutionCancelled", "ExecutionSimilarIDs", "ExecutionRedriven", "ExecutionAbandoned", "ExecutionRepeatsReceipt",
+	"FollowUps_Once", "FollowUps_KeepOrderAndOptions", "Join_Nested", "Ending_FinalOfClose", "OnEnd_InEachShard", "OnEnd_PerOutcome",
+	"Budget_SkipsLast", "Budget_SurvivesOutage", "Signal_Late", "Signal_Timeout", "Items_FailedRunExpires",
 	// Disconnects and restarts.
 	"Disconnect", "DisconnectInFlight", "RetryLimitOverRestart", "BacklogOverRestart", "AcknowledgedOverRestart", "FIFOOverRestart",
 }

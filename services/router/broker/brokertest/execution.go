@@ -12,10 +12,10 @@ import (
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
-// closeExecution closes the test's execution. completion may be nil.
-func (s *suite) closeExecution(completion *clientwire.Completion) protocol.ExecutionStatus {
+// closeExecution closes the test's execution. final may be nil.
+func (s *suite) closeExecution(final *protocol.StageMessage) protocol.ExecutionStatus {
 	s.Helper()
-	return registryRequest[protocol.ExecutionStatus](s, clientwire.SubjectExecutionClose+s.execution, clientwire.ExecutionCloseRequest{Completion: completion})
+	return s.closeWith(clientwire.Ending{Final: final})
 }
 
 func (s *suite) cancelExecution(execution string) {
@@ -80,7 +80,7 @@ func (s *suite) executionClosed() {
 	first := w.next()
 	closed := s.closeExecution(nil)
 	if closed.State != protocol.ExecutionRunning || closed.Finished || closed.InFlight != 1 {
-		s.Errorf("got %+v, want a closed execution with one message in flight", closed)
+		s.Errorf("got %+v, want a running execution with one message in flight", closed)
 	}
 	s.expectClosed(s.execution, "r")
 	s.expectClosed(s.execution, "new")
@@ -129,11 +129,11 @@ func (s *suite) executionRepeatsReceipt() {
 }
 
 // failExecution closes the test's execution, rejects its only message, and returns the worker of route "r".
-func (s *suite) failExecution(completion *clientwire.Completion) *worker {
+func (s *suite) failExecution(final *protocol.StageMessage) *worker {
 	s.Helper()
 	w := s.worker(s.on("r"))
 	s.publish("r", []byte("work"))
-	s.closeExecution(completion)
+	s.closeExecution(final)
 	w.expect("work").end(protocol.Rejected)
 	return w
 }
@@ -146,7 +146,7 @@ func (s *suite) executionRedriven() {
 	s.applyToDeadLetter(wire.OpDLQRedrive.Subject)
 	d := w.expect("work")
 	if status := s.status(); status.State != protocol.ExecutionRunning || status.Finished || !status.EndedAt.IsZero() {
-		s.Errorf("after the redrive: got %+v, want a closed execution that has not ended", status)
+		s.Errorf("after the redrive: got %+v, want a running execution", status)
 	}
 	d.emit(followUp("r", "next"))
 	w.expect("next").end(protocol.Acknowledged)
@@ -156,13 +156,13 @@ func (s *suite) executionRedriven() {
 
 // executionAbandoned checks that discarding the dead letters of a failed execution does not make it succeed.
 func (s *suite) executionAbandoned() {
-	w := s.failExecution(completionOn("r"))
+	w := s.failExecution(finalOn("r"))
 	s.awaitState(protocol.ExecutionFailed, 1)
 	s.applyToDeadLetter(wire.OpDLQDiscard.Subject)
 	equal(s, "abandoned", s.awaitState(protocol.ExecutionFailed, 0).Abandoned, true)
-	equal(s, "completion messages", len(w.deliveries), 0)
+	equal(s, "deliveries of the final stage", len(w.deliveries), 0)
 	s.skipItems("")
-	w.expectCompletion(protocol.ExecutionSucceeded).end(protocol.Acknowledged)
+	w.expect(finalPayload).end(protocol.Acknowledged)
 	s.awaitState(protocol.ExecutionSucceeded, 0)
 }
 
@@ -285,10 +285,10 @@ func (s *suite) executionSimilarIDs() {
 	}
 }
 
-// closedOverRestart checks that a failed execution keeps its state and its completion message over a restart, and
+// closedOverRestart checks that a failed execution keeps its state and its final stage over a restart, and
 // that a cancelled one stays closed.
 func (s *suite) closedOverRestart() {
-	w := s.failExecution(completionOn("r"))
+	w := s.failExecution(finalOn("r"))
 	failed := s.awaitState(protocol.ExecutionFailed, 1)
 	s.publishTo(s.execution+"p", "r", []byte("y"))
 	s.cancelExecution(s.execution + "p")
@@ -299,7 +299,7 @@ func (s *suite) closedOverRestart() {
 	equal(s, "end", s.awaitState(protocol.ExecutionFailed, 1).EndedAt, failed.EndedAt)
 	s.applyToDeadLetter(wire.OpDLQRedrive.Subject)
 	w.expect("work").end(protocol.Acknowledged)
-	w.expectCompletion(protocol.ExecutionSucceeded).end(protocol.Acknowledged)
+	w.expect(finalPayload).end(protocol.Acknowledged)
 	s.awaitDeleted(s.execution)
 	s.awaitDeleted(s.execution + "p")
 	s.awaitState(protocol.ExecutionSucceeded, 0)

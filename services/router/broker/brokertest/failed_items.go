@@ -1,7 +1,9 @@
 package brokertest
 
 import (
+	"slices"
 	"strings"
+	"time"
 
 	"github.com/google/uuid"
 
@@ -36,36 +38,37 @@ func (s *suite) wantRedriveRefused(id string) {
 	}
 }
 
-// startWithBudget starts the test's execution with one message of the group "g" for each payload.
-func (s *suite) startWithBudget(maxFailed int64, payloads ...string) {
+// startWithFinal starts the test's execution with one message of the group "g" for each payload, and the final stage "final".
+func (s *suite) startWithFinal(payloads ...string) {
 	s.Helper()
-	q := clientwire.ExecutionStartRequest{MaxFailed: maxFailed, Final: &protocol.StageMessage{Route: "final", Data: []byte("final")}}
+	q := startRequest{Ending: clientwire.Ending{Final: finalOn("final")}}
 	for _, payload := range payloads {
 		q.Input = append(q.Input, protocol.StageMessage{Route: "r", Data: []byte(payload), Headers: map[string]string{protocol.HeaderGroup: "g"}})
 	}
-	registryRequest[protocol.ExecutionStatus](s, clientwire.SubjectExecutionStart+s.execution, q)
+	s.sendStart(q)
 }
 
 // skipIsFinal checks a skipped dead letter before and after the success of its execution.
 func (s *suite) skipIsFinal() {
 	w := s.worker(s.on("r"))
 	id := s.publish("r", nil).MessageID
-	s.closeExecution(completionOn("r"))
+	s.closeExecution(finalOn("r"))
 	s.skipItems(protocol.CodeConflict, id)
 	w.next().endWith(protocol.Rejected, "corrupt page")
 	item := protocol.FailedItem{MessageID: id, Route: "r", Kind: protocol.FailureDead, Error: "corrupt page"}
 	failed := s.awaitState(protocol.ExecutionFailed, 1)
+	equal(s, "time to resume", failed.ResumableUntil.Sub(failed.EndedAt), 7*24*time.Hour)
 	equal(s, "reason", failed.Reason, protocol.EndFailedItems)
 	equal(s, "cause", failed.Cause, "an item of stage r failed: corrupt page")
 	s.skipItems(protocol.CodeConflict, id, uuid.NewString())
 	s.wantItems(s.status(), 1, 0, item)
 
 	s.skipItems("", id, id)
-	completion := w.expectCompletion(protocol.ExecutionSucceeded)
-	equal(s, "skipped items", completion.Header.Get(clientwire.HeaderSkipped), "1")
+	final := w.expect(finalPayload)
+	equal(s, "skipped items", final.Header.Get(clientwire.HeaderSkipped), "1")
 	s.skipItems("", id)
 	s.wantRedriveRefused(id)
-	completion.end(protocol.Acknowledged)
+	final.end(protocol.Acknowledged)
 	item.Skipped = true
 	s.wantItems(s.awaitState(protocol.ExecutionSucceeded, 0), 0, 1, item)
 	s.skipItems("", id)
@@ -102,38 +105,19 @@ func (s *suite) skipRacesRedrive() {
 	}
 }
 
-// budgetOnFIFO checks that the budget covers one item, whose group continues, but neither another nor the final stage.
-func budgetOnFIFO(policy protocol.OnDeadLetter) func(*suite) {
-	return func(s *suite) {
-		spec := s.fifo("r")
-		spec.OnDeadLetter = policy
-		w := s.worker(spec, s.on("final"))
-		s.startWithBudget(1, "a", "b", "c")
-		w.expect("a").end(protocol.Rejected)
-		w.expect("b").end(protocol.Acknowledged)
-		c := w.expect("c")
-		c.endWith(protocol.Rejected, "second")
-		s.wantItems(s.awaitState(protocol.ExecutionFailed, 2), 1, 1, protocol.FailedItem{MessageID: c.id(), Route: "r", Kind: protocol.FailureDead, Error: "second"})
-		s.skipItems("")
-		final := w.expect("final")
-		equal(s, "skipped items", final.Header.Get(clientwire.HeaderSkipped), "2")
-		final.end(protocol.Acknowledged)
-		equal(s, "skipped", s.awaitState(protocol.ExecutionSucceeded, 0).Skipped, 2)
-	}
-}
-
-// finalIsNeverSkipped checks that only a redrive helps a final stage.
+// finalIsNeverSkipped checks that only a redrive helps a final stage, even if its route has a budget and a success.
 func (s *suite) finalIsNeverSkipped() {
-	w := s.worker(s.on("final"))
-	s.startWithBudget(5)
-	final := w.expect("final")
+	w := s.worker(withBudget(s.on("r"), 5))
+	s.sendStart(startRequest{Input: inputOf("work"), Ending: clientwire.Ending{Final: finalOn("r")}})
+	w.expect("work").end(protocol.Acknowledged)
+	final := w.expect(finalPayload)
 	final.endWith(protocol.Rejected, "broken")
 	s.awaitState(protocol.ExecutionFailed, 1)
 	s.skipItems(protocol.CodeConflict, final.id())
 	s.skipItems("")
-	equal(s, "cause", s.awaitState(protocol.ExecutionFailed, 1).Cause, "the final stage final failed: broken")
+	equal(s, "cause", s.awaitState(protocol.ExecutionFailed, 1).Cause, "the final stage r failed: broken")
 	s.applyToDeadLetter(wire.OpDLQRedrive.Subject)
-	w.expect("final").end(protocol.Acknowledged)
+	w.expect(finalPayload).end(protocol.Acknowledged)
 	s.awaitState(protocol.ExecutionSucceeded, 0)
 }
 
@@ -163,7 +147,7 @@ func (s *suite) droppedItemsFail() {
 	} else {
 		s.publish("r", []byte("new"))
 	}
-	s.closeExecution(completionOn("r"))
+	s.closeExecution(finalOn("r"))
 	w := s.worker(s.on("r"))
 	w.expect("new").end(protocol.Acknowledged)
 	status := s.awaitState(protocol.ExecutionFailed, 0)
@@ -172,7 +156,7 @@ func (s *suite) droppedItemsFail() {
 		equal(s, "kind of the failure", string(f.Kind), strings.TrimSuffix(f.Route, "-by-purge"))
 	}
 	s.skipItems("")
-	w.expectCompletion(protocol.ExecutionSucceeded).end(protocol.Acknowledged)
+	w.expect(finalPayload).end(protocol.Acknowledged)
 	equal(s, "skipped", s.awaitState(protocol.ExecutionSucceeded, 0).Skipped, 4)
 }
 
@@ -194,4 +178,35 @@ func (s *suite) blockedExecutionOverRestart() {
 	s.skipItems("", id)
 	w.expect("b").end(protocol.Acknowledged)
 	s.awaitState(protocol.ExecutionSucceeded, 0)
+}
+
+// failedRunExpires checks that a failed execution loses its results and waiting messages after resumable_ms, but keeps its
+// outcome and its dead letter.
+func (s *suite) failedRunExpires() {
+	ending, jobs := s.endingWithJob()
+	ending.Final = finalOn("r")
+	w := s.worker(s.on("r"))
+	s.sendStart(startRequest{Ending: ending, Input: slices.Repeat(inputOf("work"), 2), ResumableMs: 1000})
+	w.next().endWith(protocol.Acknowledged, "1")
+	w.next().endWith(protocol.Rejected, "corrupt page")
+	const cause = "an item of stage r failed: corrupt page"
+	jobs.expectEnd(1, protocol.ExecutionFailed, protocol.EndFailedItems, cause).end(protocol.Acknowledged)
+	var got protocol.ExecutionStatus
+	s.eventually("the execution to expire", func() bool {
+		got = s.status()
+		return got.ResumableUntil.IsZero()
+	})
+	if got.State != protocol.ExecutionFailed || !got.Finished || got.Cause != cause || got.Failed != 1 || got.Held+got.MemoryBytes+got.StorageBytes != 0 {
+		s.Errorf("got %+v, want a failed execution that holds nothing", got)
+	}
+	letter := s.awaitDeadLetters("r", 1)[0]
+	equal(s, "dead letter", string(letter.Payload)+": "+letter.Error, "work: corrupt page")
+	_, err := request[wire.DLQOpReply](s, wire.OpDLQRedrive.Subject, wire.DLQOpRequest{MessageID: letter.MessageID})
+	equal(s, "error of the redrive", protocol.CodeOf(err), protocol.CodeConflict)
+	s.skipItems(protocol.CodeConflict, letter.MessageID)
+	w.expectNothing("after the expiry")
+	s.applyToDeadLetter(wire.OpDLQDiscard.Subject)
+	s.awaitDeleted(s.execution)
+	s.awaitState(protocol.ExecutionFailed, 0)
+	s.wantEndJobs(1)
 }

@@ -50,7 +50,7 @@ func (s *suite) followUpsOnce() {
 	}
 	leaves := s.worker(s.on("leaf"))
 	s.publishNumbered(items)
-	s.closeExecution(completionOn("leaf"))
+	s.closeExecution(finalOn("leaf"))
 	seen := map[string]bool{}
 	for range items {
 		d := leaves.next()
@@ -58,7 +58,7 @@ func (s *suite) followUpsOnce() {
 		d.end(protocol.Acknowledged)
 	}
 	equal(s, "different leaves", len(seen), items)
-	leaves.expectCompletion(protocol.ExecutionSucceeded).end(protocol.Acknowledged)
+	leaves.expect(finalPayload).end(protocol.Acknowledged)
 	want := protocol.ExecutionCounts{Published: 3*items + 1, Acknowledged: 3*items + 1, FailedAttempts: 2 * items}
 	equal(s, "totals", s.awaitState(protocol.ExecutionSucceeded, 0).ExecutionCounts, want)
 }

@@ -17,18 +17,23 @@ const largeBacklog = 4200
 // route "r".
 func withWaitingRoute(test func(*suite, *worker)) func(*suite) {
 	return func(s *suite) {
-		spec := s.on("first")
-		spec.Backpressure = protocol.Some(true)
-		w := s.worker(spec)
-		s.publish("first", nil)
-		w.next().emit(slices.Repeat([]frame.FollowUp{{Route: "r"}}, largeBacklog)...)
-		s.awaitEmpty("first", 0)
-		s.publish("first", []byte("second"))
-		s.awaitBackpressure(w)
+		w := s.startWaitingRoute()
 		test(s, w)
 		s.cancelExecution(s.execution)
 		s.awaitDeleted(s.execution)
 	}
+}
+
+func (s *suite) startWaitingRoute() *worker {
+	spec := s.on("first")
+	spec.Backpressure = protocol.Some(true)
+	w := s.worker(spec)
+	s.publish("first", nil)
+	w.next().emit(slices.Repeat([]frame.FollowUp{{Route: "r", Body: []byte("bad")}}, largeBacklog)...)
+	s.awaitEmpty("first", 0)
+	s.publish("first", []byte("second"))
+	s.awaitBackpressure(w)
+	return w
 }
 
 func (s *suite) awaitBackpressure(w *worker) {
@@ -50,4 +55,18 @@ func (s *suite) backpressureOverRestart(w *worker) {
 func (s *suite) backpressureInCycle(w *worker) {
 	s.publish("first", []byte("third"), clientwire.HeaderParent, s.worker(s.on("r")).next().token())
 	w.expectInOrder("second", "third")
+}
+
+// backpressureOfFailingStage checks that dead letters keep the route that feeds them waiting, that the execution then
+// fails, and that one redrive finishes it.
+func (s *suite) backpressureOfFailingStage() {
+	w := s.startWaitingRoute()
+	s.closeExecution(nil)
+	repair := s.serveWithOutage(s.on("r"))
+	s.eventually("the execution to fail", func() bool { return len(w.deliveries) > 0 || s.status().Finished })
+	w.expectNothing("while the dead letters remain")
+	s.awaitFailure(largeBacklog)
+	repair()
+	w.each(func(delivery) protocol.Outcome { return protocol.Acknowledged })
+	s.redriveToSuccess(largeBacklog, largeBacklog+2)
 }

@@ -41,7 +41,7 @@ var unrestrictedCases = []string{
 	// These call the built-in enqueue function, which restricted users may not call.
 	"JobRuns", "JobRefused", "JobNamespaces",
 	// These make up further names.
-	"Isolation", "ExecutionSimilarIDs", "Completion_NamedQueue", "Result_PerNamespace", "Start_Rerun",
+	"Isolation", "ExecutionSimilarIDs", "OnEnd_InEachShard", "Result_PerNamespace", "Start_Rerun",
 	// These set the options of a route in all executions.
 	"Once_CoversFirstMessageOfQueue",
 	"RouteRateLimit_SpansExecutions", "RouteRateLimit_BurstAndChange",
