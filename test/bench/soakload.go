@@ -46,7 +46,7 @@ type soakShape struct {
 	route        string // receives the only input message
 	size         int
 	publish      []client.PublishOption
-	hasFanIn     bool // the close adds a completion message
+	hasFanIn     bool // the close adds a final stage
 	state        protocol.ExecutionState
 	acknowledged int64
 }
@@ -152,7 +152,7 @@ func (s *soakShape) publishAndEnd(ctx context.Context, c *client.Client, id stri
 	case s.state == protocol.ExecutionCancelled:
 		_, err = c.CancelExecution(ctx, id)
 	case s.hasFanIn:
-		_, err = c.CloseExecution(ctx, id, client.OnSuccess(client.Queue(id, routeStore), nil))
+		_, err = c.CloseExecutionWith(ctx, id, client.Ending{Final: &client.Message{To: client.Queue(id, routeStore)}})
 	default:
 		_, err = c.CloseExecution(ctx, id)
 	}

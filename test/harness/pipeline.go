@@ -3,6 +3,7 @@ package harness
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"hash/crc32"
@@ -19,7 +20,7 @@ import (
 
 const (
 	pipelineFanOut = 4
-	completionName = "done" // of the route and the function that receive the completion messages
+	endingName     = "done" // of the final stage and of the on_end function
 )
 
 var (
@@ -56,7 +57,7 @@ type pipeline struct {
 	mu           sync.Mutex
 	startedBy    map[string]*Worker   // by payload
 	acknowledged occurrences          // by payload
-	completions  occurrences          // by execution
+	endings      occurrences          // by execution
 	waitEnded    map[string]time.Time // by execution
 }
 
@@ -81,8 +82,8 @@ func (all occurrences) add(payload, id string, at time.Time) {
 
 // RunPipeline runs 100 executions, or 12 with -short, in one wave per fault. In each wave, it kills a busy worker and
 // calls the fault, which must return with the mesh ready. It fails the test unless every execution succeeds, no failed
-// attempt emits a message, each message has one ID, and all leaves are acknowledged before the completion message
-// and the end of the wait.
+// attempt emits a message, each message has one ID, and all leaves are acknowledged before the final stage or
+// on_end job, and before the end of the wait.
 func RunPipeline(t testing.TB, m *Mesh, faults ...func()) {
 	t.Helper()
 	p := startPipeline(t, m)
@@ -107,12 +108,18 @@ func startPipeline(t testing.TB, m *Mesh) *pipeline {
 	t.Helper()
 	p := &pipeline{
 		t: t, mesh: m, client: m.Connect(),
-		startedBy: map[string]*Worker{}, acknowledged: occurrences{}, completions: occurrences{}, waitEnded: map[string]time.Time{},
+		startedBy: map[string]*Worker{}, acknowledged: occurrences{}, endings: occurrences{}, waitEnded: map[string]time.Time{},
 	}
 	t.Cleanup(p.running.Wait) // the workers' own cleanups have killed them by then
-	_, routeErr := p.client.WorkAll(t.Context(), completionName, p.handleCompletion)
-	_, jobErr := p.client.Handle(t.Context(), protocol.DefaultNamespace, completionName, func(ctx context.Context, _ []byte) ([]byte, error) {
-		return nil, p.handleCompletion(ctx, client.JobFromContext(ctx))
+	_, routeErr := p.client.WorkAll(t.Context(), endingName, func(_ context.Context, d *client.Delivery) error {
+		p.recordEnding(d.Execution, d.ID)
+		return nil
+	})
+	_, jobErr := p.client.Handle(t.Context(), protocol.DefaultNamespace, endingName, func(ctx context.Context, payload []byte) ([]byte, error) {
+		var end protocol.RunEnd
+		err := json.Unmarshal(payload, &end)
+		p.recordEnding(end.ID, client.JobFromContext(ctx).ID)
+		return nil, err
 	})
 	if err := errors.Join(routeErr, jobErr); err != nil {
 		t.Fatal(err)
@@ -123,11 +130,10 @@ func startPipeline(t testing.TB, m *Mesh) *pipeline {
 	return p
 }
 
-func (p *pipeline) handleCompletion(_ context.Context, d *client.Delivery) error {
+func (p *pipeline) recordEnding(execution, messageID string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.completions.add(d.Header(protocol.HeaderCompletedExecution), d.ID, time.Now())
-	return nil
+	p.endings.add(execution, messageID, time.Now())
 }
 
 func (p *pipeline) startWorker(stage string) {
@@ -158,18 +164,18 @@ func (p *pipeline) awaitHandler(payload string) (w *Worker) {
 	return w
 }
 
-// startExecution runs an execution in the background. Every second one completes on a named queue.
+// startExecution runs an execution in the background. It has either a final stage or an on_end job.
 func (p *pipeline) startExecution() {
 	execution := "run-" + strconv.Itoa(len(p.executions))
-	completion := client.Queue(execution, completionName)
+	ending := client.Ending{Final: &client.Message{To: client.Queue(execution, endingName)}}
 	if len(p.executions)%2 == 1 {
-		completion = client.Job("default", protocol.DefaultNamespace, completionName)
+		ending = client.Ending{OnEnd: &client.Message{To: client.Job("default", protocol.DefaultNamespace, endingName)}}
 	}
 	p.executions = append(p.executions, execution)
 	p.running.Go(func() {
 		ctx, cancel := context.WithTimeout(p.t.Context(), 3*Timeout)
 		defer cancel()
-		if status, err := p.run(ctx, execution, completion); p.t.Context().Err() == nil && (err != nil || status.State != protocol.ExecutionSucceeded) {
+		if status, err := p.run(ctx, execution, ending); p.t.Context().Err() == nil && (err != nil || status.State != protocol.ExecutionSucceeded) {
 			p.t.Errorf("%s: got %+v and error %v, want success", execution, status, err)
 		}
 		p.mu.Lock()
@@ -178,7 +184,7 @@ func (p *pipeline) startExecution() {
 	})
 }
 
-func (p *pipeline) run(ctx context.Context, execution string, completion client.Destination) (status client.ExecutionStatus, err error) {
+func (p *pipeline) run(ctx context.Context, execution string, ending client.Ending) (status client.ExecutionStatus, err error) {
 	poll(protocol.DedupWindow, func() bool { // a broker that was killed refuses publishes
 		_, err = p.client.Publish(ctx, client.Queue(execution, pipelineStages[0]), []byte(execution), client.DedupID(execution))
 		return !isUnavailable(err) || ctx.Err() != nil
@@ -186,7 +192,7 @@ func (p *pipeline) run(ctx context.Context, execution string, completion client.
 	if err != nil {
 		return status, err
 	}
-	if status, err = p.client.CloseExecution(ctx, execution, client.OnSuccess(completion, []byte("{}"))); err != nil {
+	if status, err = p.client.CloseExecutionWith(ctx, execution, ending); err != nil {
 		return status, err
 	}
 	poll(Timeout, func() bool { // a wait outlasts only the outages that begin after its first reply
@@ -199,12 +205,12 @@ func (p *pipeline) run(ctx context.Context, execution string, completion client.
 // finish waits for the executions, stops the workers and checks their records.
 func (p *pipeline) finish() {
 	p.t.Helper()
-	AwaitWithin(p.t, 4*Timeout, "all executions to end and their completion messages to arrive", func() bool {
+	AwaitWithin(p.t, 4*Timeout, "all executions to end and their endings to arrive", func() bool {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		return len(p.waitEnded) == len(p.executions) && (len(p.completions) == len(p.executions) || p.t.Failed())
+		return len(p.waitEnded) == len(p.executions) && (len(p.endings) == len(p.executions) || p.t.Failed())
 	})
-	p.mesh.AwaitIdle("", Timeout) // a second completion message could still be queued
+	p.mesh.AwaitIdle("", Timeout) // a second on_end job could still be queued
 	p.client.Close(p.t.Context())
 	for _, w := range p.workers {
 		w.Kill()
@@ -224,24 +230,24 @@ func (p *pipeline) finish() {
 
 func (p *pipeline) checkLeaves(execution string) {
 	p.t.Helper()
-	completed, ended := p.completions[execution].first, p.waitEnded[execution]
+	ending, ended := p.endings[execution].first, p.waitEnded[execution]
 	for i := range pipelineFanOut * pipelineFanOut {
 		leaf := fmt.Sprintf("%s/%d/%d", execution, i/pipelineFanOut, i%pipelineFanOut)
 		if s, ok := p.acknowledged[leaf]; !ok {
 			p.t.Errorf("%s: got no acknowledgment, want one", leaf)
-		} else if s.first.After(completed) || s.first.After(ended) {
-			p.t.Errorf("%s: got its acknowledgment at %v, want it before the completion at %v and the outcome at %v", leaf, s.first, completed, ended)
+		} else if s.first.After(ending) || s.first.After(ended) {
+			p.t.Errorf("%s: got its acknowledgment at %v, want it before the ending at %v and the outcome at %v", leaf, s.first, ending, ended)
 		}
 	}
 }
 
-// checkExactlyOnce fails the test if a message of any stage, or a completion message, was acknowledged under several
+// checkExactlyOnce fails the test if a message of any stage, or an on_end job, was acknowledged under several
 // IDs.
 func (p *pipeline) checkExactlyOnce() {
 	p.t.Helper()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for kind, all := range map[string]occurrences{"message": p.acknowledged, "completion of": p.completions} {
+	for kind, all := range map[string]occurrences{"message": p.acknowledged, "ending of": p.endings} {
 		for payload, s := range all {
 			if len(s.ids) != 1 {
 				p.t.Errorf("%s %s: got the IDs %v, want one", kind, payload, s.ids)

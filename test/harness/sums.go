@@ -23,9 +23,10 @@ const (
 	sumTerms    = sumFanOut * sumFanOut * sumFanOut
 	sumMessages = sumTerms + 2*(1+sumFanOut+sumFanOut*sumFanOut) + 1
 	corruptTerm = 13 // is rejected in some runs; see termFate
+	splitBudget = 1  // the max_failed of the stage "split"
 )
 
-// termFate is what happens to the corruptTerm of a run.
+// termFate is what happens to the corrupt terms of a run.
 type termFate int
 
 const (
@@ -40,6 +41,11 @@ const (
 const SumVariants = int(termFates)
 
 func fateIn(run int) termFate { return termFate(run) % termFates }
+
+// corruptTerms returns the number of terms, from corruptTerm on, that are rejected until they are redriven.
+func (f termFate) corruptTerms() int {
+	return [termFates]int{termIsInBudget: splitBudget, termIsSkipped: splitBudget + 1, termIsRedriven: splitBudget + 1}[f]
+}
 
 // span is the payload of both stages.
 type span struct {
@@ -91,7 +97,7 @@ var sumHandler = RegisterHandler("sum", func(ctx context.Context, d *client.Deli
 func splitSpan(_ context.Context, d *client.Delivery, s span) error {
 	if s.Count == 1 {
 		d.SetResult(encodeJSON(subtotal{Sum: term(s.Run, s.First)}))
-		if s.First == corruptTerm && fateIn(s.Run) != termSucceeds && d.Generation == 0 {
+		if s.First >= corruptTerm && s.First < corruptTerm+fateIn(s.Run).corruptTerms() && d.Generation == 0 {
 			return client.Reject(ErrReject)
 		}
 		return nil
@@ -153,7 +159,11 @@ func StartSumFleet(t *testing.T, m *Mesh) *SumFleet {
 
 // StartWorker adds a worker process for a route.
 func (f *SumFleet) StartWorker(route string) {
-	w := StartWorker(f.t, WorkerSpec{URL: f.mesh.URL, Route: route, Concurrency: 8, Handler: sumHandler})
+	spec := WorkerSpec{URL: f.mesh.URL, Route: route, Concurrency: 8, Handler: sumHandler}
+	if route == "split" {
+		spec.MaxFailed = splitBudget
+	}
+	w := StartWorker(f.t, spec)
 	f.Workers = append(f.Workers, w)
 	f.reading.Go(func() {
 		for e := range w.Events {
@@ -196,9 +206,6 @@ func (f *SumFleet) StartRuns(n int) {
 			Final: &client.Message{To: client.Queue(id, "add"), Data: encodeJSON(span{Run: run})},
 		}
 		whole.onceKey()(&start.Input[0])
-		if fateIn(run) == termIsInBudget {
-			start.MaxFailed = 1
-		}
 		starts.Go(func() {
 			if _, err := f.client.StartExecution(f.t.Context(), id, start); err != nil {
 				f.t.Errorf("starting %s: %v", id, err)
@@ -216,12 +223,12 @@ func (f *SumFleet) wantSum(run int) {
 	id, fate := SumExecution(run), fateIn(run)
 	if fate == termIsSkipped || fate == termIsRedriven {
 		status, err := f.client.WaitExecution(ctx, id)
-		if err != nil || status.State != protocol.ExecutionFailed || len(status.Failures) != 1 {
-			f.t.Errorf("%s: got %+v and %v, want one failed item", id, status, err)
+		if err != nil || status.State != protocol.ExecutionFailed || len(status.Failures) != 2 {
+			f.t.Errorf("%s: got %+v and %v, want two failed items", id, status, err)
 			return
 		}
-		if item := status.Failures[0].MessageID; fate == termIsSkipped {
-			_, err = f.client.SkipItems(ctx, id, item)
+		if fate == termIsSkipped {
+			_, err = f.client.SkipItems(ctx, id, status.Failures[0].MessageID, status.Failures[1].MessageID)
 		} else {
 			_, err = f.mesh.Redrive(wire.DLQOpRequest{Execution: id})
 		}
@@ -234,7 +241,9 @@ func (f *SumFleet) wantSum(run int) {
 		want.Sum += term(run, n)
 	}
 	if fate == termIsInBudget || fate == termIsSkipped {
-		want = subtotal{Sum: want.Sum - term(run, corruptTerm), Skipped: 1}
+		for ; want.Skipped < fate.corruptTerms(); want.Skipped++ {
+			want.Sum -= term(run, corruptTerm+want.Skipped)
+		}
 	}
 	if got, err := f.client.WaitExecutionResult(ctx, id); !bytes.Equal(got, encodeJSON(want)) || err != nil {
 		f.t.Errorf("%s: got %s and %v, want %+v", id, got, err, want)

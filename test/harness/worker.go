@@ -33,6 +33,7 @@ type WorkerSpec struct {
 	Name        string        `json:"name,omitempty"`  // the program name; default: the client's default
 	Concurrency int           `json:"concurrency"`     // default: 1
 	MaxRetries  int           `json:"max_retries"`     // default: the mesh's
+	MaxFailed   int           `json:"max_failed"`      // default: 0
 	Backoff     time.Duration `json:"backoff"`         // default: the mesh's
 	Window      time.Duration `json:"window"`          // the drain timeout after SIGTERM; default: 0
 	FIFO        bool          `json:"fifo"`
@@ -261,6 +262,9 @@ func (s WorkerSpec) options() []client.WorkOption {
 	}
 	if s.Backoff > 0 {
 		opts = append(opts, client.Backoff(s.Backoff))
+	}
+	if s.MaxFailed > 0 {
+		opts = append(opts, client.MaxFailed(s.MaxFailed))
 	}
 	if s.FIFO {
 		opts = append(opts, client.FIFO())

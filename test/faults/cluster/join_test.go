@@ -3,7 +3,9 @@
 package cluster_test
 
 import (
+	"context"
 	"path/filepath"
+	"strconv"
 	"testing"
 	"time"
 
@@ -25,7 +27,7 @@ func startSumFleet(t *testing.T, nodes *harness.Nodes) *harness.SumFleet {
 }
 
 // All runs finish twice: on the original cluster, and on one that is restored from a backup of runs that have succeeded,
-// have failed or are in progress.
+// have failed, are in progress or wait for a signal.
 func TestJoins_GiveExactSumsAcrossKillsAndResharding(t *testing.T) {
 	nodes, file := harness.StartNodes(t, harness.NodeOptions{Proxied: true}), filepath.Join(t.TempDir(), "backup")
 	f := startSumFleet(t, nodes)
@@ -46,6 +48,7 @@ func TestJoins_GiveExactSumsAcrossKillsAndResharding(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+	startSignalRuns(t, c)
 	f.StartRuns(sumWave)
 	f.AwaitHandler("add")
 	runOK(t, nodes.Mesh, "backup", file)
@@ -64,6 +67,7 @@ func TestJoins_GiveExactSumsAcrossKillsAndResharding(t *testing.T) {
 	wantRunsInEachState(t, nodes.Connect())
 	deregisterWorkers(t, nodes.Mesh)
 	f = startSumFleet(t, nodes)
+	finishSignalRuns(t, nodes.Connect())
 	f.StartRuns(sumRuns) // must have no effect
 	f.CheckSums()
 	nodes.Balanced()
@@ -81,6 +85,50 @@ func wantRunsInEachState(t *testing.T, c *client.Client) {
 	}
 	t.Logf("restored runs: %v", states)
 	if states[protocol.ExecutionRunning] == 0 || states[protocol.ExecutionFailed] == 0 || states[protocol.ExecutionSucceeded] == 0 {
-		t.Errorf("got the restored runs %v, want closed, failed and succeeded ones", states)
+		t.Errorf("got the restored runs %v, want running, failed and succeeded ones", states)
+	}
+}
+
+func emitApproval(_ context.Context, d *client.Delivery) error {
+	return d.EmitOn(client.Signal{Name: "approval", Timeout: time.Hour}, "publish", nil)
+}
+
+// startSignalRuns starts the run "early", which gets its signal before it waits, and "late", which waits for its signal.
+func startSignalRuns(t *testing.T, c *client.Client) {
+	for _, id := range []string{"early", "late"} {
+		start := client.Start{Input: []client.Message{{To: client.Queue(id, "review")}}, Final: &client.Message{To: client.Queue(id, "publish")}}
+		if _, err := c.StartExecution(t.Context(), id, start); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if _, err := c.SignalExecution(t.Context(), "early", "approval", []byte(`"early"`)); err != nil {
+		t.Fatal(err)
+	}
+	harness.Work(t, c, "late", "review", emitApproval)
+	harness.Await(t, "the wait for the signal", func() bool {
+		status, err := c.ExecutionStatus(t.Context(), "late")
+		return err == nil && len(status.Signals) == 1
+	})
+}
+
+// finishSignalRuns checks that each run of startSignalRuns returns the value of its signal.
+func finishSignalRuns(t *testing.T, c *client.Client) {
+	harness.Work(t, c, "early", "review", emitApproval)
+	if _, err := c.SignalExecution(t.Context(), "late", "approval", []byte(`"late"`)); err != nil {
+		t.Fatal(err)
+	}
+	for _, id := range []string{"early", "late"} {
+		harness.Work(t, c, id, "publish", func(ctx context.Context, d *client.Delivery) error {
+			for result, err := range d.Results(ctx) {
+				if err != nil {
+					return err
+				}
+				d.SetResult(result.Data)
+			}
+			return nil
+		})
+		if got, err := c.WaitExecutionResult(meshtest.Context(t), id); string(got) != strconv.Quote(id) || err != nil {
+			t.Errorf("%s: got %s and %v, want the value of its signal", id, got, err)
+		}
 	}
 }
