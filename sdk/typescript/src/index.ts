@@ -8,6 +8,7 @@
  */
 
 export { type App, type AppOptions, createApp } from "./application/app.js";
+export type { BoundStage } from "./application/bound-stage.js";
 export type {
   Declaration,
   ExternalOptions,
@@ -21,15 +22,23 @@ export type {
   StageContext,
   StageOptions,
 } from "./application/declaration.js";
+export { type EndingOptions, RunEnd } from "./application/ending.js";
 export { type HandlerLogger, logFields } from "./application/handler-log.js";
 export type { ResultSource, Results, ResultsOf } from "./application/results.js";
-export { type RerunOptions, type Run, RunError, type RunStatusOptions } from "./application/run.js";
+export {
+  type CloseRunOptions,
+  type RerunOptions,
+  type Run,
+  RunError,
+  type RunStatusOptions,
+} from "./application/run.js";
 export type { Schema } from "./application/schema.js";
 export type { SetupHook, WorkerOptions } from "./application/setup.js";
-export type { BoundStage, StartOptions } from "./application/start.js";
+export type { StartOptions, StartTxOptions } from "./application/start.js";
 export { BatchError, type Client, connect } from "./client/client.js";
 export type { Delivery, ExecutionHandler, Handler } from "./client/delivery.js";
 export type {
+  AwaitedSignal,
   EndReason,
   ExecutionCounts,
   ExecutionState,
@@ -38,6 +47,7 @@ export type {
   JoinStatus,
   RouteStatus,
   StageMessage,
+  WaitReason,
 } from "./client/execution-status.js";
 export type { FunctionContext, FunctionHandler, ServedFunction } from "./client/functions.js";
 export {
@@ -80,6 +90,6 @@ export {
   WaybillError,
 } from "./wire/errors.js";
 export type { Logger } from "./wire/logger.js";
-export type { Destination, HeldOptions, Message, MessageOptions, Payload } from "./wire/message.js";
+export type { Destination, HeldOptions, Message, MessageOptions, Payload, SignalWaitOptions } from "./wire/message.js";
 export { job, queue, topic } from "./wire/message.js";
 export { activeContext, withContext } from "./wire/tracing.js";

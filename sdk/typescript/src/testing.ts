@@ -15,7 +15,7 @@ import { deliveryFields, LazyAbort, ReceivedDelivery } from "./client/delivery.j
 import { limitOf, within } from "./wire/async.js";
 import { encodeWith } from "./wire/codec.js";
 import { errorText, invalidArgs, WaybillError } from "./wire/errors.js";
-import { type FollowUp, FollowUps } from "./wire/follow-ups.js";
+import { type FollowUp, FollowUps, type SignalWait } from "./wire/follow-ups.js";
 import type { MessageOptions } from "./wire/message.js";
 import * as is from "./wire/validate.js";
 import { LocalExecutor } from "./worker/local-executor.js";
@@ -112,7 +112,10 @@ function addressesOf(child: ChildProcess, program: string): Promise<{ nats: stri
   return within(addresses, limitOf(startTimeoutMs), () => failure(`timed out: ${log}`)).then(JSON.parse);
 }
 
-/** Returns results for a unit test. Pass the values by the names of their stages, as in `{ count: [3, 2] }`. */
+/**
+ * Returns results for a unit test. Pass the values by the names of their stages, as in `{ count: [3, 2] }`. The value of
+ * a signal belongs to the stage that waits for it.
+ */
 export function resultsOf<T>(values: Readonly<Record<string, readonly T[]>>, { skipped = 0 } = {}): Results<T> {
   is.record(values, "values");
   const page = Object.entries(values).flatMap(([stage, all]) => all.map((value) => ({ stage, read: () => value })));
@@ -142,6 +145,8 @@ export interface Emitted {
   readonly options: MessageOptions;
   /** Set for a call of `after`: the messages that its callback has emitted. */
   readonly members?: readonly Emitted[];
+  /** Set for a call of `emitOn`: the signal for which the message waits. */
+  readonly signal?: SignalWait;
 }
 
 /** The effects of a handler that has succeeded. */
@@ -208,8 +213,9 @@ function emittedInto(join: FollowUp | undefined, all: readonly FollowUp[], host:
   return all
     .filter((followUp) => followUp.join === join)
     .map((followUp) => {
-      const { route, options, block, blob, data } = followUp;
+      const { route, options, block, signal, blob, data } = followUp;
       const input = host.stage(route)?.input.decode(blob?.data ?? data);
+      if (signal) return { route, input, options, signal };
       return { route, input, options, ...(block && { members: emittedInto(followUp, all, host) }) };
     });
 }

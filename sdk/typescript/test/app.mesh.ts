@@ -155,15 +155,15 @@ test("applications do not take each other's messages", async (t) => {
   for (const handle of handles) assert.equal(await handle.result(limit), "own");
 });
 
-test("a batch, a completion and an unawaited job create their queues", async (t) => {
+test("a batch, an end job and an unawaited job create their queues", async (t) => {
   const app = newApp(t, "early");
-  const ran = Object.entries({ batch: deferred(), completion: deferred(), unawaited: deferred() });
-  const [batch, completion, unawaited] = ran.map(([queue, run]) => app.job(queue, { queue }, () => run.resolve()));
+  const ran = Object.entries({ batch: deferred(), end: deferred(), unawaited: deferred() });
+  const [batch, end, unawaited] = ran.map(([queue, run]) => app.job(queue, { queue }, () => run.resolve()));
   const client = await app.client();
   await client.publishMany([batch!.message({})]);
   await client.work("early", "early.item", () => {});
   await app.externalStage("item").enqueue("early", {});
-  await client.closeExecution("early", { onSuccess: completion!.message({}) });
+  await app.run("early").close({ onEnd: end! });
   assert.equal((await client.waitExecution("early", limit)).state, "succeeded");
   await Promise.all([unawaited!.enqueue({}), app.close()]);
   await startWorker(t, app);

@@ -66,21 +66,23 @@ test("an invalid declaration, input or handle is refused without a connection", 
   assert.throws(() => stage.handle(`job.shop.r.s.${id}`), /does not belong/);
 });
 
-test("a stage's rate limit spans all runs, and backpressure is sent only if it is set", () => {
+test("a stage's rate limit spans all runs, and the options of routes are sent only if they are set", () => {
   const app = createApp("shop");
   const declarations = [
     app.stage("a", { rateLimit: "5/1s" }, () => {}),
-    app.stage("b", { backpressure: false }, () => {}),
+    app.stage("b", { backpressure: false, maxFailed: 0 }, () => {}),
     app.job("c", { rateLimit: "5/1s" }, () => {}),
   ];
   assert.deepEqual(
     declarations.map(({ spec }) => JSON.stringify(encodeQueueOptions(spec.queue.options))),
-    ['{"route_rate_limit":"5/1s"}', '{"backpressure":false}', '{"rate_limit":"5/1s"}'],
+    ['{"route_rate_limit":"5/1s"}', '{"backpressure":false,"max_failed":0}', '{"rate_limit":"5/1s"}'],
   );
   // @ts-expect-error A stage has only rateLimit.
   assert.throws(() => app.stage("d", { routeRateLimit: "5/1s" }, () => {}), /no option "routeRateLimit"/);
   // @ts-expect-error A job feeds no route.
   assert.throws(() => app.job("d", { backpressure: true }, () => {}), /no option "backpressure"/);
+  // @ts-expect-error A job belongs to no run.
+  assert.throws(() => app.job("d", { maxFailed: 1 }, () => {}), /no option "maxFailed"/);
 });
 
 test("startMesh explains a missing program", async () => {

@@ -82,6 +82,39 @@ test("a stage that reads results never runs without a join", async () => {
   assert.deepEqual((await runHandler(sum, { n: 1 }, { results })).result, [6, 3, 4]);
 });
 
+test("a message that waits for a signal is a join without members", async () => {
+  const stage = stageOf(({ after, emitOn }) => {
+    after(sum, { n: 1 }, () => emitOn("approval", sum, { n: 2 }, { timeoutMs: 5, group: "g" }));
+  });
+  const signal = { name: "approval", timeoutMs: 5 };
+  assert.deepEqual((await runHandler(stage, {})).emitted[0]?.members, [
+    { route: "joins.sum", input: { n: 2 }, options: { group: "g" }, signal },
+  ]);
+  assert.deepEqual((await deliver(stage)).followUps?.match(/Waybill-(After|Join|Signal)[\w-]*.\w+/g), [
+    "Waybill-After\x011",
+    "Waybill-Signal\x08approval",
+    "Waybill-Signal-Timeout-Ms\x015",
+    "Waybill-Join\x011",
+    "Waybill-After\x012",
+  ]);
+});
+
+test("a wait for a signal is validated when it is emitted", async () => {
+  const codec = { encode: JSON.stringify, decode: (data: Uint8Array) => JSON.parse(String(data)) };
+  const encoded = app.stage("encoded", { codec, results: z.boolean() }, () => {});
+  const typed = app.stage("typed", { results: true, resultSchema: z.number() }, () => 1);
+  const stage = stageOf(({ emitOn }) => {
+    assert.throws(() => emitOn("a b", sum, { n: 1 }), /INVALID_ARGS: invalid signal name/);
+    assert.throws(() => emitOn("a", sum, { n: 1 }, { timeoutMs: 0 }), /invalid timeoutMs/);
+    assert.throws(() => emitOn("a", sum, { n: 1 }, { delayMs: 1 } as never), /no option "delayMs"/);
+    for (const next of [encoded, typed])
+      assert.throws(() => emitOn("a", next, {}), /cannot read the value of a signal/);
+  });
+  assert.deepEqual((await runHandler(stage, {})).emitted, []);
+  await assert.rejects(app.run("E").signal("a", { n: Number.NaN }), /INVALID_ARGS.*n is not a finite number/);
+  await assert.rejects(app.run("E").signal("a", { $waybill_blob: {} }), /INVALID_ARGS.*is reserved/);
+});
+
 test("an empty join needs no connection", async () => {
   const headers = { "Waybill-Results": "7", "Waybill-Result-Count": "0", "Waybill-Skipped": "2" };
   assert.equal((await deliver(sum, { data: Buffer.from('{"n":1}'), headers })).result, "[1,0,2]");

@@ -7,7 +7,7 @@ export const app = createApp("runs");
 
 const schema = z.object({ n: z.number() });
 
-export const leaf = app.stage("leaf", { schema }, ({ n }) => (n < 0 ? new RejectError("negative") : n));
+export const leaf = app.stage("leaf", { schema, maxFailed: 1 }, ({ n }) => (n < 0 ? new RejectError("negative") : n));
 
 export const sum = app.stage("sum", { schema: z.object({}), results: z.number() }, async (_, { results }) => {
   let total = 0;
@@ -42,4 +42,15 @@ export const report = app.stage("report", { schema: z.object({}), results: true 
   const values: string[] = [];
   for await (const [stage, value] of results.entries()) values.push(`${stage} ${value}`);
   return { values: values.sort(), skipped: results.skipped };
+});
+
+/** Holds a report until the signal `approval`, or for n milliseconds if n is not 0. */
+export const review = app.stage("review", { schema }, ({ n }, { emitOn }) => {
+  emitOn("approval", report, {}, { timeoutMs: n || undefined });
+});
+
+/** Returns the first result of the stage `report`. */
+export const first = app.stage("first", { schema: z.object({}), results: true }, async (_, { results }) => {
+  for await (const value of results.of(report)) return value;
+  return undefined;
 });

@@ -1,14 +1,15 @@
 // These tests need the program `waybill`. test/api/polyglot provides it.
 
 import assert from "node:assert/strict";
+import { EventEmitter, once } from "node:events";
 import { readdirSync, rmSync, writeFileSync } from "node:fs";
 import { test } from "node:test";
 import { fileURLToPath } from "node:url";
 import { z } from "zod";
-import { createApp, type Run, RunError } from "../src/index.js";
+import { createApp, RejectError, type Run, RunEnd, RunError } from "../src/index.js";
 import { startMesh } from "../src/testing.js";
-import { app, leaf, length, report, ring, sum, text, tree } from "./runs-app.js";
-import { temporaryPath, workerStarter } from "./worker-process.js";
+import { app, first, leaf, length, report, review, ring, sum, text, tree } from "./runs-app.js";
+import { temporaryPath, until, workerStarter } from "./worker-process.js";
 
 const limit = { timeoutMs: 60_000 };
 
@@ -53,19 +54,73 @@ test("runs in handler processes", async (t) => {
     assert.deepEqual([receipts[0]?.duplicate, receipts[1]?.duplicate], [false, true]);
   });
 
-  await t.test("failed items are skipped by the budget or on request", async () => {
+  await t.test("a stage's budget skips its failed items only if it has had a success", async () => {
+    const run = await app.start([leaf.with({ n: 5 }), leaf.with({ n: -1 })], { final: report });
+    assert.deepEqual(await run.result(limit), { values: ["leaf 5"], skipped: 1 });
+    const { status } = await errorOf(await leaf.start({ n: -1 }, { final: report }));
+    assert.deepEqual([status.skipped, status.failed], [0, 1]);
+  });
+
+  await t.test("failed items beyond the budget are skipped only on request", async () => {
     const inputs = [5, -1, -2, -3].map((n) => leaf.with({ n }));
-    const run = await app.start(inputs, { final: report, maxFailed: 1 });
+    const run = await app.start(inputs, { final: report, resumableMs: 3600_000 });
     const { code, reason, cause, status } = await errorOf(run);
     assert.deepEqual(
       [code, reason, status.skipped, status.failed, status.held],
-      ["FUNCTION_FAILED", "failed_items", 1, 2, 1],
+      ["FUNCTION_FAILED", "failed_items", 0, 3, 1],
     );
+    assert.equal(+status.resumableUntil! - +status.endedAt!, 3600_000);
+    assert.equal(status.routes["runs.leaf"]?.maxFailed, 1);
     assert.deepEqual([status.joins[0]?.final, status.joins[0]?.results, status.failures[0]?.kind], [true, 1, "dead"]);
     assert.match(cause!, /negative/);
     await run.skip([status.failures[0]!.messageId!]);
     await run.skip("all");
     assert.deepEqual(await run.result(limit), { values: ["leaf 5"], skipped: 3 });
+  });
+
+  await t.test("a close names the final stage of a run that gets its input over time", async () => {
+    for (const n of [1, 2]) await leaf.enqueue("gradual", { n });
+    const run: Run<number> = await app.run("gradual").close({ final: sum });
+    assert.equal(await run.result(limit), 3);
+    await run.close({ final: sum });
+    await assert.rejects(run.close({ final: report }), { code: "CONFLICT" });
+  });
+
+  await t.test("the final stage of a close fails if a plain route has kept no results", async () => {
+    const client = await app.client();
+    const worker = await client.work("plain", "item", () => 1);
+    await client.scoped("plain").publish("item", "");
+    await client.waitExecution("plain", limit);
+    await worker.stop();
+    assert.match((await errorOf(await app.run("plain").close({ final: sum }))).message, /sum reads results/);
+  });
+
+  await t.test("a signal releases a held message with its value", async () => {
+    const run = await review.start({ n: 0 }, { final: first });
+    await until(async () => (await run.status()).signals.length > 0);
+    const { state, signals, waitsFor } = await run.status();
+    assert.deepEqual(signals, [{ name: "approval", route: "runs.report", deadline: undefined }]);
+    assert.deepEqual([state, waitsFor], ["running", ["signal"]]);
+    await assert.rejects(run.signal("approval", null), { code: "INVALID_ARGS" });
+    await assert.rejects(run.signal("approval", "x".repeat(16 << 10)), { code: "PAYLOAD_TOO_LARGE" });
+    await run.signal("approval", 2n ** 60n);
+    assert.deepEqual(await run.result(limit), { values: [`report ${2n ** 60n}`], skipped: 0 });
+    await run.signal("approval", 2n ** 60n);
+    await assert.rejects(run.signal("approval", false), { code: "CONFLICT" });
+  });
+
+  await t.test("an early signal is kept", async () => {
+    await leaf.enqueue("early", { n: 1 });
+    await (await app.client()).signalExecution("early", "approval");
+    await review.enqueue("early", { n: 0 });
+    const run = await app.run("early").close({ final: first });
+    assert.deepEqual(await run.result(limit), { values: ["report true"], skipped: 0 });
+  });
+
+  await t.test("a wait that times out has no result, and refuses its signal", async () => {
+    const run = await review.start({ n: 1 }, { final: first });
+    assert.deepEqual(await run.result(limit), { values: [], skipped: 0 });
+    await assert.rejects(run.signal("approval"), { code: "CONFLICT" });
   });
 
   await t.test("an oversized result fails its item with the remedy", async () => {
@@ -84,8 +139,32 @@ test("runs in handler processes", async (t) => {
 
   await t.test("an unknown run is not found", async () => {
     await assert.rejects(app.run("unknown").result(limit), { code: "NOT_FOUND" });
+    await assert.rejects(app.run("unknown").signal("approval"), { code: "NOT_FOUND" });
     await assert.rejects((await app.client()).closeExecution("unknown"), { code: "NOT_FOUND" });
   });
+});
+
+test("an end job receives each outcome of a run", async (t) => {
+  const ends = new EventEmitter();
+  const ending = createApp("ending");
+  const onEnd = ending.job("finished", { schema: RunEnd }, (end) => void ends.emit(end.id, end));
+  const broken = ending.stage("broken", { schema: z.object({}) }, () => new RejectError("broken"));
+  const unserved = ending.externalStage("unserved");
+  t.after((await startMesh({ app: ending })).stop);
+  const endAfter = async (id: string, action: () => Promise<unknown>): Promise<RunEnd> => {
+    const [[end]] = await Promise.all([once(ends, id, { signal: AbortSignal.timeout(limit.timeoutMs) }), action()]);
+    return end;
+  };
+
+  const { cause, ...failure } = await endAfter("A", () => broken.start({}, { execution: "A", onEnd }));
+  assert.deepEqual(failure, { id: "A", outcome: "failed", reason: "failed_items", sequence: 1 });
+  assert.match(cause!, /broken/);
+  const success = await endAfter("A", () => ending.run("A").skip("all"));
+  assert.deepEqual(success, { id: "A", outcome: "succeeded", sequence: 2 });
+
+  await unserved.enqueue("B", {});
+  const run = await ending.run("B").close({ onEnd });
+  assert.equal((await endAfter("B", () => run.cancel())).outcome, "cancelled");
 });
 
 test("runs on the event loop", async (t) => {
@@ -130,7 +209,7 @@ test("runs on the event loop", async (t) => {
     assert.equal((await run.result(limit)).length, (2 << 20) + 40_000);
     const client = await large.client();
     await client.publishMany([echo.message("E", input("d"))]);
-    await client.closeExecution("E", { onSuccess: echo.message("E", input("e", 40_000)) });
+    await client.closeExecution("E", { final: echo.message("E", input("e", 40_000)) });
     assert.equal((await client.waitExecution("E", limit)).acknowledged, 2);
     assert.equal(readdirSync(blobs).length, 9); // five inputs, and the results of all but the last
   });

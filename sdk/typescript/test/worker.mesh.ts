@@ -28,7 +28,7 @@ for (const flags of ["--concurrency 2", "--in-process"]) {
     const client = await app.client();
     const invalid = (await client.enqueue("test.act", "test.act", [7])).handle;
     await split.enqueue("E", { count: 20 });
-    await client.closeExecution("E", { onSuccess: square.message("E", { n: 0 }) });
+    await client.closeExecution("E", { final: square.message("E", { n: 0 }) });
     await startWorker(flags);
     assert.equal((await act.handle(early.id).result()).traceId, traceId);
     await assert.rejects(invalid.result(), /rejected\): the payload is not an object/);

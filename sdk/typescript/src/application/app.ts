@@ -2,6 +2,7 @@ import { type Client, type Link, open } from "../client/client.js";
 import type { Executor } from "../client/consumer.js";
 import { type Control, type Invocation, invoke } from "../client/invoke.js";
 import { type ConnectOptions, encodeQueueOptions, type QueueOptions, rules } from "../client/options.js";
+import type { Transaction } from "../client/transaction.js";
 import { authFromEnv } from "../wire/auth.js";
 import { type Codec, jsonCodec } from "../wire/codec.js";
 import { invalidArgs, quote, WaybillError } from "../wire/errors.js";
@@ -12,6 +13,7 @@ import { brand } from "../wire/shared.js";
 import { flushSpans, Tracing } from "../wire/tracing.js";
 import * as is from "../wire/validate.js";
 import { Blobs } from "./blobs.js";
+import type { BoundStage } from "./bound-stage.js";
 import {
   type AnyHandler,
   type Declaration,
@@ -31,7 +33,7 @@ import type { ResultSource, ResultsOf } from "./results.js";
 import { Run } from "./run.js";
 import type { Schema } from "./schema.js";
 import type { Host, Spec } from "./spec.js";
-import { type BoundStage, type StartOptions, startRun } from "./start.js";
+import { type StartOptions, type StartTxOptions, startRun, startRunTx } from "./start.js";
 
 /** The options of {@link createApp}. `namespace` is also that of the app's jobs. */
 export interface AppOptions extends Omit<ConnectOptions, "signal" | "auth" | "codec"> {
@@ -59,10 +61,10 @@ const appRules: is.Rules<AppOptions> = {
 };
 const schemaRule = is.rule("a Standard Schema", (v) => typeof (v as Schema)?.["~standard"]?.validate === "function");
 const valueRules = { codec: rules.connect.codec, schema: schemaRule, resultSchema: schemaRule };
-const { onceField: once, backpressure, routeRateLimit: _routeRateLimit, ...queueRules } = rules.queue;
+const { onceField: once, backpressure, maxFailed, routeRateLimit: _routeRateLimit, ...queueRules } = rules.queue;
 const handlerRules = { ...queueRules, ...valueRules, setup: is.handler, concurrency: is.integer(1, 65_536) };
 const resultsRule: is.Rule = (value, option) => value === true || schemaRule(value, option);
-const stageRules = { ...handlerRules, once, backpressure, results: resultsRule };
+const stageRules = { ...handlerRules, once, backpressure, maxFailed, results: resultsRule };
 const jobRules = { ...handlerRules, queue: is.name("queue") };
 
 type ResultsOption = Schema | true | undefined;
@@ -150,7 +152,8 @@ export class App {
    * to other stages.
    *
    * With the option `results`, the handler reads the results of a join, and the stage can be used only with `after` or
-   * as a run's `final` stage. The option is the schema of each result, or `true` to use the `resultSchema` of its stage.
+   * `emitOn`, or as a run's `final` stage. The option is the schema of each result, or `true` to use the `resultSchema`
+   * of its stage.
    *
    * @throws INVALID_ARGS or INVALID_NAME for an invalid option or a repeated name.
    */
@@ -201,13 +204,28 @@ export class App {
 
   /**
    * Starts a run with any number of inputs, which may have 512 KiB in total. The run is stored with all of them or not at
-   * all, and needs no `closeExecution`. The request is repeated during an outage, for 25 s by default.
+   * all, and needs no `close`. The request is repeated during an outage, for 25 s by default.
    *
    * @throws CONFLICT if the id belongs to another run, and the errors of `Stage.enqueue`. After a TIMEOUT the run may
    * exist, so repeat the call only with the same `execution`.
    */
   start<R = unknown>(inputs: readonly BoundStage[], options: StartOptions<R> = {}): Promise<Run<R>> {
     return startRun(this.#host, inputs, options);
+  }
+
+  /**
+   * Inserts a start into the table `waybill_outbox`, without a connection to the mesh. `waybill relay` starts the run if
+   * the transaction commits. Until then, the methods of the handle reject with NOT_FOUND. The driver's errors pass
+   * through, and errors that only the mesh can detect are later stored in the row.
+   *
+   * @throws INVALID_ARGS or PAYLOAD_TOO_LARGE for an invalid input or option. The transaction is unchanged.
+   */
+  startTx<R = unknown>(
+    tx: Transaction,
+    inputs: readonly BoundStage[],
+    options: StartTxOptions<R> = {},
+  ): Promise<Run<R>> {
+    return startRunTx(this.#host, tx, inputs, options);
   }
 
   /**
@@ -226,7 +244,7 @@ export class App {
     return this;
   }
 
-  /** Resolves with the app's client, for example to close an execution. It throws as `connect` does. */
+  /** Resolves with the app's client, for example to publish to a topic. It throws as `connect` does. */
   async client(): Promise<Client> {
     return (await this.#connect()).client;
   }
@@ -320,6 +338,7 @@ export class App {
       queue: this.#declareQueue(queueName, name, queueOptions),
       input: new ExactCodec("input", codec, schema),
       result: new ExactCodec("result", codec, resultSchema),
+      isExternal,
       once,
       results,
       setup,

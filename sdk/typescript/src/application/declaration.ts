@@ -4,6 +4,7 @@ import { type Delivery, IncompatibleError, type ReceivedDelivery } from "../clie
 import { checkHandle, MessageHandle } from "../client/handle.js";
 import { type Outcome, resultOf, type Target } from "../client/invoke.js";
 import { type PublishOptions, type QueueOptions, rules } from "../client/options.js";
+import type { Transaction } from "../client/transaction.js";
 import { type Codec, fromJobPayload, toJobPayload } from "../wire/codec.js";
 import { invalidArgs, quote } from "../wire/errors.js";
 import {
@@ -13,17 +14,19 @@ import {
   type Message,
   type MessageOptions,
   messageRules,
+  type SignalWaitOptions,
 } from "../wire/message.js";
 import { checkOptions } from "../wire/validate.js";
 import { isReference } from "./blobs.js";
+import { BoundStage, stageDestination } from "./bound-stage.js";
 import { type HandlerLogger, handlerLogger } from "./handler-log.js";
-import { packInput, readResult, withResults } from "./payloads.js";
+import { checkReadsSignals, packInput, readResult, withResults } from "./payloads.js";
 import type { Results } from "./results.js";
 import type { Run } from "./run.js";
 import type { Schema } from "./schema.js";
 import { setupValue, type WorkerOptions } from "./setup.js";
 import type { Spec } from "./spec.js";
-import { BoundStage, type StartOptions, stageDestination, startRun } from "./start.js";
+import { type StartOptions, type StartTxOptions, startRun, startRunTx } from "./start.js";
 import { explain, ValueError } from "./values.js";
 
 const nullPayload = Buffer.from("null");
@@ -56,7 +59,7 @@ export interface StageOptions<S = unknown>
 }
 
 /** The options of a job. Its queue options apply to all jobs of its queue. */
-export interface JobOptions<S = unknown> extends Omit<StageOptions<S>, "once" | "backpressure"> {
+export interface JobOptions<S = unknown> extends Omit<StageOptions<S>, "once" | "backpressure" | "maxFailed"> {
   /** The named queue, without the app's name. The default is `default`. */
   queue?: string | undefined;
 }
@@ -106,6 +109,17 @@ export interface StageContext<S = unknown, T = Results | undefined> extends JobC
     emitMembers: () => V,
     options?: HeldOptions,
   ) => V;
+  /**
+   * Emits a message that is held, without using a worker, until `Run.signal` sends the named signal or `timeoutMs` has
+   * passed. The signal may arrive first. The stage reads its value as the only result, and has none after a timeout.
+   * A name has 1 to 128 printable ASCII characters without spaces.
+   */
+  readonly emitOn: <I>(
+    signalName: string,
+    stage: Stage<I, unknown>,
+    input: NoInference<I>,
+    options?: SignalWaitOptions,
+  ) => void;
   /** The results of this message's join, if the stage has the option `results`. */
   readonly results: T;
 }
@@ -236,6 +250,11 @@ export abstract class Declaration<I, R> {
         const packed = packInput(stage.spec, stage.encode(next), "join", delivery.followUps.maxInlineBytes);
         return delivery.followUps.after(stage.spec.fullName, packed, options, emitMembers);
       },
+      emitOn: (signalName, stage, next, options = {}) => {
+        checkReadsSignals(stage.spec);
+        const packed = packInput(stage.spec, stage.encode(next), "join", delivery.followUps.maxInlineBytes);
+        delivery.followUps.afterSignal(signalName, stage.spec.fullName, packed, options);
+      },
       results,
     };
     const context = Object.defineProperty(fields, "signal", lazySignal) as StageContext;
@@ -266,7 +285,7 @@ export class Job<I, R> extends Declaration<I, R> {
     return this.publish(this.#destination(), input, options);
   }
 
-  /** Returns a job for `closeExecution`, `publishMany` or `publishTx`. It throws as `encode` does. */
+  /** Returns a job for `publishMany` or `publishTx`. It throws as `encode` does. */
   message(input: I): Message {
     return { to: this.#destination(), data: this.encode(input) };
   }
@@ -315,6 +334,11 @@ export class Stage<I, R> extends Declaration<I, R> {
   /** Starts a run with one message for this stage; see `App.start`. */
   async start<F = R>(input: I, options: StartOptions<F> = {}): Promise<Run<NoInference<F>>> {
     return startRun(this.spec.host, [this.with(input)], options);
+  }
+
+  /** Starts a run with one message for this stage, if a transaction commits; see `App.startTx`. */
+  async startTx<F = R>(tx: Transaction, input: I, options: StartTxOptions<F> = {}): Promise<Run<NoInference<F>>> {
+    return startRunTx(this.spec.host, tx, [this.with(input)], options);
   }
 
   /** Binds an input to this stage, for `App.start` or the option `final`. It throws as `encode` does. */

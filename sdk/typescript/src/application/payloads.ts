@@ -12,7 +12,7 @@ import type { Host, Spec } from "./spec.js";
 import { explain } from "./values.js";
 
 const maxInlineFinalBytes = 16 << 10;
-const joinRemedy = "pass it to after(), or as the option final of start()";
+const joinRemedy = "pass it to after() or emitOn(), or as the option final of start() or close()";
 
 /** @internal Adds the once key, and replaces a large input. It throws INVALID_ARGS if the stage cannot have the role. */
 export function packInput(spec: Spec, data: Uint8Array, role: Role, maxInline = maxInlineBytes): Packed {
@@ -23,7 +23,7 @@ export function packInput(spec: Spec, data: Uint8Array, role: Role, maxInline = 
   if (once && role !== "item") {
     throw invalidArgs(`${name} has the option once, so it cannot wait for other messages: use another stage`);
   }
-  const maxBytes = role === "final" || role === "completion" ? maxInlineFinalBytes : maxInline;
+  const maxBytes = role === "final" ? maxInlineFinalBytes : maxInline;
   const packed = host.blobs.pack(data, maxBytes, [once, queue.options.groupField, queue.options.priorityField]);
   if (!once) return packed;
   const key = (spec.input.decode(data) as Record<string, unknown>)[once];
@@ -32,6 +32,16 @@ export function packInput(spec: Spec, data: Uint8Array, role: Role, maxInline = 
     throw invalidArgs(`invalid input for ${name}: ${fault}; nothing was stored`);
   }
   return { ...packed, onceKey: onceKeyOf(String(key)) };
+}
+
+/**
+ * @internal Throws INVALID_ARGS if a stage cannot read a signal. The mesh reports the JSON value as a result of that stage,
+ * so the stage's codec decodes it, and its resultSchema applies unless the option results is a schema.
+ */
+export function checkReadsSignals({ name, results, result, isExternal }: Spec): void {
+  if (isExternal || !results || (result.isJson && !(results === true && result.schema))) return;
+  const remedy = "declare it with jsonCodec, and with the schema of the value as the option results";
+  throw invalidArgs(`${name} cannot read the value of a signal: ${remedy}`);
 }
 
 /** @internal Decodes the result that a handle has received. owner names the job, stage or run in errors. */
@@ -56,7 +66,8 @@ export async function withResults(
 ): Promise<unknown> {
   const pages = new ResultPages(delivery, spec.host.link);
   if (pages.join === undefined) {
-    throw new RejectError(`${spec.name} reads results, but this message has no join: ${joinRemedy}`);
+    const causes = "it is not the message of a join, or it ends a closed run in which a plain route kept no results";
+    throw new RejectError(`${spec.name} reads results, but this message has none, because ${causes}: ${joinRemedy}`);
   }
   let failure: unknown;
   const fail = (error: unknown) => {

@@ -1,14 +1,17 @@
-import { awaitFinished, requestExecution } from "../client/execution.js";
+import { awaitFinished, requestExecution, sendSignal } from "../client/execution.js";
 import type { EndReason, ExecutionStatus } from "../client/execution-status.js";
 import { explicitLimit, type RequestOptions, rules } from "../client/options.js";
-import { WaybillError } from "../wire/errors.js";
+import { invalidArgs, WaybillError } from "../wire/errors.js";
 import { checkName } from "../wire/names.js";
 import { brand } from "../wire/shared.js";
 import { uuidV7 } from "../wire/uuid.js";
 import * as is from "../wire/validate.js";
+import { isReference, referenceField } from "./blobs.js";
+import { type EndingOptions, endingOf, endingRules } from "./ending.js";
 import type { ExactCodec } from "./exact-codec.js";
 import { readResult } from "./payloads.js";
 import type { Host } from "./spec.js";
+import { checkJson, explain, ValueError, writeJson } from "./values.js";
 
 const maxExecutionLength = 64;
 const itemsRule = is.rule(
@@ -21,6 +24,9 @@ export interface RunStatusOptions extends RequestOptions {
   /** Requests the status's `input` and `final`. The default is false. */
   input?: boolean | undefined;
 }
+
+/** The options of `Run.close`, for a run whose result has the type R. The default timeout is 25 s. */
+export interface CloseRunOptions<R = unknown> extends EndingOptions<R>, RequestOptions {}
 
 /** The options of `Run.rerun`. The default timeout is 25 s. */
 export interface RerunOptions extends RequestOptions {
@@ -38,6 +44,17 @@ export const rerunRules: is.Rules<RerunOptions> = { ...rules.request, execution:
 export function newRunId({ name }: Host): string {
   const suffix = `-${uuidV7()}`;
   return name.slice(0, maxExecutionLength - suffix.length) + suffix;
+}
+
+function encodeSignal(name: string, value: unknown): string {
+  try {
+    checkJson(value);
+    const json = writeJson(value);
+    if (!isReference(Buffer.from(json))) return json;
+    throw new ValueError([referenceField], "is reserved for references to blobs: rename it");
+  } catch (error) {
+    throw invalidArgs(`invalid value for the signal ${name}: ${explain(error)}; nothing was sent`);
+  }
 }
 
 /** The error of a run without a result. Its code is FUNCTION_FAILED if the run has failed, and otherwise CONFLICT. */
@@ -89,7 +106,7 @@ export class Run<R = unknown> {
     const { connection } = await this.#host.link();
     const status = await awaitFinished(connection, this.id, limit, { result: true });
     if (status.state === "open") {
-      throw new WaybillError("CONFLICT", `execution ${this.id} is open, so it has no result: use start() for a run`);
+      throw new WaybillError("CONFLICT", `execution ${this.id} is open, so it has no result: call close() first`);
     }
     if (status.state !== "succeeded") throw new RunError(status);
     const data = status.result ?? new Uint8Array();
@@ -106,6 +123,28 @@ export class Run<R = unknown> {
   /** Resolves when the run has ended, even if it has failed; see `Client.waitExecution`. */
   async wait(options?: RequestOptions): Promise<ExecutionStatus> {
     return (await this.#host.link()).client.waitExecution(this.id, options);
+  }
+
+  /**
+   * Declares that a run has all of its input, after `Stage.enqueue` has sent it. Resolves with a handle for the result of
+   * the final stage. It throws as `Client.closeExecution` does.
+   */
+  async close<F = R>(options: CloseRunOptions<F> = {}): Promise<Run<F>> {
+    is.checkOptions("close", options, { ...rules.request, ...endingRules });
+    const { ending, finalSpec } = endingOf(this.id, options);
+    const { client } = await this.#host.link();
+    await client.closeExecution(this.id, { ...ending, timeoutMs: options.timeoutMs, signal: options.signal });
+    return new Run(this.#host, this.id, finalSpec?.result ?? this.#codec);
+  }
+
+  /**
+   * Releases the messages that `emitOn` holds for this signal, now or later; see `Client.signalExecution`. The value is
+   * JSON, whatever the app's codec, and never uses the blob store.
+   */
+  async signal(name: string, value: unknown = true, options: RequestOptions = {}): Promise<ExecutionStatus> {
+    is.checkOptions("signal", options, rules.request);
+    const json = encodeSignal(name, value);
+    return sendSignal(await this.#host.link(), this.id, name, json, options);
   }
 
   /** Ends the run, and discards its messages; see `Client.cancelExecution`. */

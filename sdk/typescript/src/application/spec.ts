@@ -34,6 +34,8 @@ export interface Spec extends WorkerOptions {
   readonly queue: DeclaredQueue & { readonly options: QueueOptions };
   readonly input: ExactCodec;
   readonly result: ExactCodec;
+  /** Whether another program has the handler. */
+  readonly isExternal: boolean;
   readonly once: string | undefined;
   readonly results: Schema | true | undefined;
 }

@@ -1,117 +1,124 @@
-import { requestExecution } from "../client/execution.js";
-import { explicitLimit } from "../client/options.js";
-import { invalidArgs } from "../wire/errors.js";
-import { checkHeldOptions, type Destination, headerRecord, type MessageOptions, queue } from "../wire/message.js";
+import { packEnding, requestExecution } from "../client/execution.js";
+import { explicitLimit, type RequestOptions } from "../client/options.js";
+import type { Transaction } from "../client/transaction.js";
+import { limitOf } from "../wire/async.js";
+import { invalidArgs, WaybillError } from "../wire/errors.js";
+import { sizeOf } from "../wire/follow-ups.js";
+import { headerRecord } from "../wire/message.js";
 import { queuePrefix } from "../wire/names.js";
-import { maxInlineAfter, type Role, uploadBlobs } from "../wire/packed.js";
+import { maxInlineAfter, sizeRemedy, uploadBlobs } from "../wire/packed.js";
 import { endFailed, withContext } from "../wire/tracing.js";
 import * as is from "../wire/validate.js";
+import { BoundStage, stageDestination } from "./bound-stage.js";
+import { type EndingOptions, endingOf, endingRules } from "./ending.js";
 import { packInput } from "./payloads.js";
-import type { ResultSource } from "./results.js";
 import { newRunId, type RerunOptions, Run, rerunRules } from "./run.js";
-import type { Host, Spec } from "./spec.js";
+import type { Host } from "./spec.js";
 
 const maxInputBytes = 512 << 10;
+const insert = "INSERT INTO waybill_outbox (destination, payload) VALUES ($1, $2)";
 
-/** A stage with its input. Create one with `Stage.with`. */
-export class BoundStage<R = unknown> {
-  readonly stage: ResultSource<R>;
-  /** @internal */
-  readonly message: { spec: Spec; data: Uint8Array; options: MessageOptions };
-
-  /** @internal */
-  constructor(stage: ResultSource<R> & { spec: Spec }, data: Uint8Array, options: MessageOptions) {
-    this.stage = stage;
-    this.message = { spec: stage.spec, data, options };
-  }
-}
-
-/** The options of a new run, whose result has the type R. `timeoutMs` limits only the request. */
-export interface StartOptions<R = unknown> extends RerunOptions {
-  /**
-   * The stage that runs when all other messages have finished, and reads their results. Its result is that of the run.
-   * If it needs an input, pass `stage.with(input)`.
-   */
-  final?: BoundStage<R> | { with: (input: Record<string, never>) => BoundStage<R> } | undefined;
+/** The options of a run that a transaction starts. Its result has the type R. */
+export interface StartTxOptions<R = unknown> extends EndingOptions<R>, Pick<RerunOptions, "execution"> {
   /** Cancels the run if it is still running after this many milliseconds. The default is no limit. */
   deadlineMs?: number | undefined;
-  /** The number of failed items that are skipped without an operator. The default is 0. */
-  maxFailed?: number | undefined;
+  /** How long a redrive or a skip can resume the run after each failure, from 1,000 ms. The default is seven days. */
+  resumableMs?: number | undefined;
   /** How long the id, input and result are kept after the end, in milliseconds. The default is 24 hours. */
   retentionMs?: number | undefined;
 }
 
-const startRules: is.Rules<StartOptions> = {
-  ...rerunRules,
-  final: is.rule("a stage, or the result of stage.with()", (v) => v instanceof BoundStage || "start" in Object(v)),
+/** The options of a new run, whose result has the type R. `timeoutMs` limits only the request. */
+export interface StartOptions<R = unknown> extends StartTxOptions<R>, RequestOptions {}
+
+const startTxRules: is.Rules<StartTxOptions> = {
+  ...endingRules,
+  execution: rerunRules.execution,
   deadlineMs: is.duration,
-  maxFailed: is.integer(0, Number.MAX_SAFE_INTEGER),
+  resumableMs: is.integer(1000, is.maxScheduleMs),
   retentionMs: is.duration,
 };
 
-/** @internal Returns the destination of a stage in an execution. */
-export function stageDestination(spec: Spec, execution: string): Destination {
-  const to = queue(execution, spec.fullName);
-  if (Object.keys(spec.queue.options).length > 0) to.declaredQueue = spec.queue;
-  to.pack = (data, role) => packInput(spec, data, role);
-  return to;
-}
-
 /** @internal Implements `App.start`. */
 export async function startRun<R>(host: Host, inputs: readonly BoundStage[], options: StartOptions): Promise<Run<R>> {
-  is.checkOptions("start", options, startRules);
-  if (!Array.isArray(inputs) || !inputs.every((input) => input instanceof BoundStage)) {
-    throw invalidArgs("invalid inputs for start: pass an array of the results of stage.with()");
-  }
-  const { execution = newRunId(host) } = options;
-  const final = options.final instanceof BoundStage ? options.final : options.final?.with({});
-  if (final) checkHeldOptions(final.message.options);
-  const route = (inputs[0] ?? final)?.message.spec.fullName ?? host.name;
+  is.checkOptions("start", options, { ...rerunRules, ...startTxRules });
+  const { run, route, encode } = planStart<R>(host, inputs, options);
   const size = inputs.reduce((sum, { message }) => sum + message.data.length, 0);
-  const { ctx, span } = host.tracing.startPublish(`${queuePrefix}${execution}/${route}`, size);
+  const { ctx, span } = host.tracing.startPublish(`${queuePrefix}${run.id}/${route}`, size);
   try {
-    await withContext(ctx, () => sendStart(host, execution, inputs, final, options));
+    const { request, messages } = withContext(ctx, encode);
+    const { client, connection } = await host.link();
+    const limit = explicitLimit(options);
+    await withContext(ctx, () => uploadBlobs(messages, () => limit));
+    await client.declareQueues(messages, options);
+    await requestExecution(connection, "start", run.id, request, options);
   } catch (error) {
     endFailed(span, error);
     throw error;
   }
   span?.end();
-  const last = final ?? (inputs.length === 1 ? inputs[0] : undefined);
-  return new Run(host, execution, last?.message.spec.result);
+  return run;
 }
 
-async function sendStart(
+/** @internal Implements `App.startTx`. */
+export async function startRunTx<R>(
   host: Host,
-  execution: string,
+  tx: Transaction,
   inputs: readonly BoundStage[],
-  finalStage: BoundStage | undefined,
-  options: StartOptions,
-): Promise<void> {
-  let used = 0; // omits the headers, so that a start that is repeated in another trace is equal
-  const items = inputs.map((input) => {
-    const item = prepare(execution, input, "item", maxInlineAfter(used, maxInputBytes));
-    used += item.data.length;
-    return item;
-  });
-  const final = finalStage && prepare(execution, finalStage, "final");
-  const messages = final ? [...items, final] : items;
-  const { client, connection } = await host.link();
-  const limit = explicitLimit(options);
-  await uploadBlobs(messages, () => limit);
-  await client.declareQueues(messages, options);
-  const request = {
-    input: items.map(({ wire }) => wire),
-    final: final?.wire,
-    deadline_ms: options.deadlineMs,
-    max_failed: options.maxFailed,
-    retention_ms: options.retentionMs,
-  };
-  await requestExecution(connection, "start", execution, request, options);
+  options: StartTxOptions,
+): Promise<Run<R>> {
+  is.withMethods("query")(tx, "transaction");
+  is.checkOptions("startTx", options, startTxRules);
+  const { run, encode } = planStart<R>(host, inputs, options);
+  const { request, messages, items } = encode();
+  // The mesh would refuse the start only after the commit.
+  let size = 0;
+  for (const { data, wire } of items) size += sizeOf(run.id, wire.route, data, Object.entries(wire.headers));
+  if (size > maxInputBytes) {
+    const fault = `the inputs of ${size} bytes exceed the limit of ${maxInputBytes} and were not stored`;
+    throw new WaybillError("PAYLOAD_TOO_LARGE", `${fault}: ${sizeRemedy}`);
+  }
+  await uploadBlobs(messages, () => limitOf(Infinity));
+  await tx.query(insert, [`/start/${run.id}`, Buffer.from(JSON.stringify(request))]);
+  return run;
 }
 
-function prepare(execution: string, { message: { spec, data, options } }: BoundStage, role: Role, maxInline?: number) {
-  const to = stageDestination(spec, execution);
-  const packed = packInput(spec, data, role, maxInline);
-  const headers = headerRecord(to, options, packed.onceKey);
-  return { ...packed, to, wire: { route: spec.fullName, data: Buffer.from(packed.data).toString("base64"), headers } };
+/** Returns the handle of a new run and its first route. encode returns the request, with the current trace context. */
+function planStart<R>(host: Host, inputs: readonly BoundStage[], options: StartTxOptions) {
+  if (!Array.isArray(inputs) || !inputs.every((input) => input instanceof BoundStage)) {
+    throw invalidArgs("invalid inputs for start: pass an array of the results of stage.with()");
+  }
+  const { execution = newRunId(host) } = options;
+  const { ending, finalSpec } = endingOf(execution, options);
+  const firstSpec = inputs[0]?.message.spec;
+  const encode = () => {
+    const items = packItems(execution, inputs);
+    const { wire, messages } = packEnding(execution, ending);
+    const request = {
+      input: items.map((item) => item.wire),
+      ...wire,
+      deadline_ms: options.deadlineMs,
+      resumable_ms: options.resumableMs,
+      retention_ms: options.retentionMs,
+    };
+    return { request, items, messages: [...items, ...messages] };
+  };
+  const lastSpec = finalSpec ?? (inputs.length === 1 ? firstSpec : undefined);
+  const route = (firstSpec ?? finalSpec)?.fullName ?? host.name;
+  return { run: new Run<R>(host, execution, lastSpec?.result), route, encode };
+}
+
+function packItems(execution: string, inputs: readonly BoundStage[]) {
+  let used = 0; // omits the headers, so that a start that is repeated in another trace is equal
+  return inputs.map(({ message: { spec, data, options } }) => {
+    const to = stageDestination(spec, execution);
+    const packed = packInput(spec, data, "item", maxInlineAfter(used, maxInputBytes));
+    used += packed.data.length;
+    const headers = headerRecord(to, options, packed.onceKey);
+    return {
+      ...packed,
+      to,
+      wire: { route: spec.fullName, data: Buffer.from(packed.data).toString("base64"), headers },
+    };
+  });
 }

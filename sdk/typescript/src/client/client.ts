@@ -21,7 +21,7 @@ import { checkOptions } from "../wire/validate.js";
 import type { Executor } from "./consumer.js";
 import { Declarer } from "./declarer.js";
 import { type ExecutionHandler, type Handler, RequeueError } from "./delivery.js";
-import { awaitFinished, packCompletion, requestExecution } from "./execution.js";
+import { awaitFinished, packEnding, requestExecution, sendSignal } from "./execution.js";
 import type { ExecutionStatus } from "./execution-status.js";
 import {
   callFunction,
@@ -307,16 +307,34 @@ export class Client {
    * Makes an execution refuse publishes from outside its handlers, so that it ends after its remaining messages. It is
    * idempotent and does not wait for the end. The default timeout is 25 s.
    *
-   * @throws NOT_FOUND for an unknown execution, and CONFLICT if it was closed without the given completion message.
+   * @throws NOT_FOUND for an unknown execution, and CONFLICT if it was closed without the given `final` and `onEnd`.
    */
   async closeExecution(execution: string, options: CloseExecutionOptions = {}): Promise<ExecutionStatus> {
     checkOptions("closeExecution", options, rules.closeExecution);
-    const completion = packCompletion(checkName("execution", execution), options);
-    if (completion) {
-      await completion.blob?.upload(explicitLimit(options));
-      await this.declareQueues([completion], options);
-    }
-    return requestExecution(this.#connection, "close", execution, { completion: completion?.wire }, options);
+    const { wire, messages } = packEnding(checkName("execution", execution), options);
+    const limit = explicitLimit(options);
+    await uploadBlobs(messages, () => limit);
+    await this.declareQueues(messages, options);
+    return requestExecution(this.#connection, "close", execution, wire, options);
+  }
+
+  /**
+   * Sends a signal, which releases the messages of an execution that wait for it now or later. The value is any JSON
+   * value of at most 16 KiB, except null. Repeating the call is harmless. The default timeout is 25 s.
+   *
+   * @throws NOT_FOUND for an unknown execution. CONFLICT if the signal has another value, its wait has timed out, or the
+   * execution has ended for good.
+   */
+  async signalExecution(
+    execution: string,
+    name: string,
+    value: unknown = true,
+    options: RequestOptions = {},
+  ): Promise<ExecutionStatus> {
+    checkOptions("signalExecution", options, rules.request);
+    const json = Buffer.from(encodeWith(this.#session.codec, "the signal's value", value)).toString();
+    const link = { connection: this.#connection, name: this.#name };
+    return sendSignal(link, checkName("execution", execution), name, json, options);
   }
 
   /**

@@ -1,8 +1,20 @@
 /** The state of an execution. `succeeded` and `cancelled` are final, and a redrive or skip resumes `failed`. */
-export type ExecutionState = "open" | "closed" | "succeeded" | "failed" | "cancelled";
+export type ExecutionState = "open" | "running" | "succeeded" | "failed" | "cancelled";
 
 /** Why an execution has failed or was cancelled. Later versions can add values. */
 export type EndReason = "failed_items" | "quota" | "deadline" | "requested";
+
+/** What delays an execution. `room` is memory or storage that other executions hold. Later versions can add values. */
+export type WaitReason = "worker" | "broker" | "pause" | "rate" | "signal" | "room";
+
+/** A message that is held until a signal. */
+export interface AwaitedSignal {
+  readonly name: string;
+  /** The route of the held message. */
+  readonly route: string;
+  /** When the message is released without the signal. It is undefined if the wait has no timeout. */
+  readonly deadline: Date | undefined;
+}
 
 /** Message counts. The first five are totals since the start, and the others describe the present. */
 export interface ExecutionCounts {
@@ -30,6 +42,8 @@ export interface RouteStatus extends ExecutionCounts {
   readonly next: readonly string[];
   /** The routes whose backlog pauses this route's deliveries; see the option `backpressure`. */
   readonly waitsFor: readonly string[];
+  /** The route's failure budget; see the option `maxFailed`. It is 0 in the summary of an ended execution. */
+  readonly maxFailed: number;
   /** The start of the first acknowledged attempt. */
   readonly firstStartedAt: Date | undefined;
   /** The end of the last acknowledged attempt. */
@@ -89,8 +103,6 @@ export interface ExecutionStatus extends ExecutionCounts {
   readonly paused: boolean;
   /** Whether redrives cannot make the execution succeed, as after a discard. A skip still may. */
   readonly abandoned: boolean;
-  /** Whether the execution has a completion message that is not published yet. */
-  readonly completionPending: boolean;
   /** Whether a service or broker may still hold messages of the cancelled execution. */
   readonly deletionPending: boolean;
   readonly startedAt: Date;
@@ -100,8 +112,16 @@ export interface ExecutionStatus extends ExecutionCounts {
   readonly deadline: Date | undefined;
   /** When the id, input and result of an ended execution expire, unless its user's share fills first. */
   readonly keptUntil: Date | undefined;
-  /** The number of failed items that are skipped without an operator. */
-  readonly maxFailed: number;
+  /** Until when a redrive or a skip resumes a failed execution. It then loses its results and waiting messages. */
+  readonly resumableUntil: Date | undefined;
+  /** What delays an execution that has not ended, apart from its handlers and retries. */
+  readonly waitsFor: readonly WaitReason[];
+  /** An estimate of the part of the memory quota that the execution holds. */
+  readonly memoryBytes: number;
+  /** An estimate of the part of the storage quota that the execution holds. */
+  readonly storageBytes: number;
+  /** The user whose share holds the execution. It is undefined on a mesh without authentication. */
+  readonly user: string | undefined;
   /** Whether the execution was created by `start`, so that its input is stored. */
   readonly canRerun: boolean;
   /** The execution from whose input this one was started. */
@@ -116,6 +136,8 @@ export interface ExecutionStatus extends ExecutionCounts {
   readonly result?: Uint8Array;
   /** Up to 20 waiting joins, first those with failed items. */
   readonly joins: readonly JoinStatus[];
+  /** Up to 20 messages that wait for a signal. */
+  readonly signals: readonly AwaitedSignal[];
   /** Up to 20 failed items, first those that are not skipped. */
   readonly failures: readonly FailedItem[];
   /** Up to 64 routes that have had a message, by name. */
@@ -134,6 +156,7 @@ interface WireRoute extends WireCounts {
   route: string;
   next?: string[];
   waits_for?: string[];
+  max_failed?: number;
   first_started_at?: string;
   last_finished_at?: string;
   handler_ms?: number;
@@ -150,7 +173,6 @@ type WireItem<T> = Partial<T> & { route: string; message_id?: string };
 interface WireStatus extends WireCounts, Pick<ExecutionStatus, "execution" | "state" | "finished"> {
   paused?: boolean;
   abandoned?: boolean;
-  completion_pending?: boolean;
   deletion_pending?: boolean;
   started_at: string;
   closed_at?: string;
@@ -159,7 +181,11 @@ interface WireStatus extends WireCounts, Pick<ExecutionStatus, "execution" | "st
   cause?: string;
   deadline?: string;
   kept_until?: string;
-  max_failed?: number;
+  resumable_until?: string;
+  waits_for?: WaitReason[];
+  memory_bytes?: number;
+  storage_bytes?: number;
+  user?: string;
   can_rerun?: boolean;
   rerun_of?: string;
   trace_id?: string;
@@ -168,6 +194,7 @@ interface WireStatus extends WireCounts, Pick<ExecutionStatus, "execution" | "st
   result?: string;
   routes?: WireRoute[];
   joins?: WireItem<JoinStatus>[];
+  signals?: { name: string; route: string; deadline?: string }[];
   failures?: (WireItem<FailedItem> & Pick<FailedItem, "kind">)[];
   partial_reason?: string;
   warnings?: string[];
@@ -200,6 +227,7 @@ function decodeRoute(wire: WireRoute): RouteStatus {
     ...decodeCounts(wire),
     next: wire.next ?? [],
     waitsFor: wire.waits_for ?? [],
+    maxFailed: wire.max_failed ?? 0,
     firstStartedAt: decodeDate(wire.first_started_at),
     lastFinishedAt: decodeDate(wire.last_finished_at),
     handlerMs: wire.handler_ms ?? 0,
@@ -228,7 +256,6 @@ export function decodeStatus(wire: WireStatus): ExecutionStatus {
     finished: wire.finished,
     paused: wire.paused ?? false,
     abandoned: wire.abandoned ?? false,
-    completionPending: wire.completion_pending ?? false,
     deletionPending: wire.deletion_pending ?? false,
     startedAt: new Date(wire.started_at),
     closedAt: decodeDate(wire.closed_at),
@@ -237,7 +264,11 @@ export function decodeStatus(wire: WireStatus): ExecutionStatus {
     cause: wire.cause,
     deadline: decodeDate(wire.deadline),
     keptUntil: decodeDate(wire.kept_until),
-    maxFailed: wire.max_failed ?? 0,
+    resumableUntil: decodeDate(wire.resumable_until),
+    waitsFor: wire.waits_for ?? [],
+    memoryBytes: wire.memory_bytes ?? 0,
+    storageBytes: wire.storage_bytes ?? 0,
+    user: wire.user,
     canRerun: wire.can_rerun ?? false,
     rerunOf: wire.rerun_of,
     traceId: wire.trace_id,
@@ -247,6 +278,7 @@ export function decodeStatus(wire: WireStatus): ExecutionStatus {
     ...decodeCounts(wire),
     routes: Object.fromEntries((wire.routes ?? []).map((route) => [route.route, decodeRoute(route)])),
     joins: (wire.joins ?? []).map(decodeJoin),
+    signals: (wire.signals ?? []).map(({ name, route, deadline }) => ({ name, route, deadline: decodeDate(deadline) })),
     failures: (wire.failures ?? []).map(decodeFailure),
     partialReason: wire.partial_reason,
     warnings: wire.warnings ?? [],

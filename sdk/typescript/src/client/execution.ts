@@ -1,37 +1,61 @@
 import { type Limit, limitOf, sleep } from "../wire/async.js";
 import type { Connection } from "../wire/connection.js";
 import { invalidArgs, isTransient, WaybillError } from "../wire/errors.js";
-import { headerRecord, type Message, packPayload } from "../wire/message.js";
-import type { Packed } from "../wire/packed.js";
+import { destinationRule, headerRecord, heldRules, packPayload } from "../wire/message.js";
+import { queuePrefix } from "../wire/names.js";
 import { decodeReply, exchange, requestService } from "../wire/request.js";
-import { checkOptions } from "../wire/validate.js";
+import { checkOptions, signalName } from "../wire/validate.js";
 import { decodeStatus, type ExecutionStatus } from "./execution-status.js";
-import { type CloseExecutionOptions, type RequestOptions, rules } from "./options.js";
+import type { CloseExecutionOptions, RequestOptions } from "./options.js";
 
 const requestTimeoutMs = 25_000;
 const maxHoldMs = 5000; // how long a router holds back a status; a lost request is noticed only after that
 const replyMarginMs = 1000; // lets the status that is due at the deadline arrive
 const pauseMs = 50;
 
-/** @internal Validates the completion message of a close. The field wire is its form in the request. */
-export function packCompletion(execution: string, { onSuccess, onEnd }: CloseExecutionOptions) {
-  if (onSuccess && onEnd) throw invalidArgs("both onSuccess and onEnd are set: use only one");
-  const message = onSuccess ?? onEnd;
-  if (!message) return undefined;
-  checkOptions("the completion message", message, rules.message);
-  const packed = packPayload(message.to, message.data, "completion");
-  return { ...packed, to: message.to, wire: encodeCompletion(execution, message, packed, onEnd !== undefined) };
+/**
+ * @internal Validates the final stage and the end job of a start or close. It returns their fields of the request, and
+ * the messages whose blobs and queues must exist before it is sent.
+ */
+export function packEnding(execution: string, options: CloseExecutionOptions) {
+  const final = options.final && packFinal(execution, options.final);
+  const onEnd = options.onEnd && packEndJob(options.onEnd);
+  return { wire: { final: final?.wire, on_end: onEnd?.wire }, messages: [final ?? [], onEnd ?? []].flat() };
 }
 
-function encodeCompletion(execution: string, message: Message, packed: Packed, always: boolean): object {
+function packFinal(execution: string, message: NonNullable<CloseExecutionOptions["final"]>) {
+  checkOptions("the final stage", message, { ...heldRules, to: destinationRule, data: () => {} });
   const { to } = message;
-  const { "Waybill-Function": functionId, ...headers } = headerRecord(to, message);
+  const packed = packPayload(to, message.data, "final");
+  const prefix = `${queuePrefix}${execution}/`;
+  if (!to.name.startsWith(prefix)) throw invalidArgs(`invalid final stage ${to.name}: use a route of ${execution}`);
   const data = Buffer.from(packed.data).toString("base64");
-  const content = { data, headers, always };
-  const [kind, owner, ...name] = to.path.split(".");
-  if (kind === "job") return { ...content, queue: name.join("."), namespace: owner, function: functionId };
-  if (kind === "queue" && owner === execution) return { ...content, route: name.join(".") };
-  throw invalidArgs(`invalid completion destination ${to.name}: use a route of ${execution}, or a job`);
+  return { ...packed, to, wire: { route: to.name.slice(prefix.length), data, headers: headerRecord(to, message) } };
+}
+
+function packEndJob(message: NonNullable<CloseExecutionOptions["onEnd"]>) {
+  checkOptions("onEnd", message, { ...heldRules, to: destinationRule });
+  const { to } = message;
+  if (!to?.functionId) throw invalidArgs("invalid destination for onEnd: pass { to: job(queue, namespace, function) }");
+  const { "Waybill-Function": functionId, ...headers } = headerRecord(to, message);
+  const [, namespace, ...name] = to.path.split(".");
+  return { to, data: new Uint8Array(), wire: { queue: name.join("."), namespace, function: functionId, headers } };
+}
+
+/** @internal Sends a signal whose value is encoded as JSON, and repeats the request during an outage. */
+export async function sendSignal(
+  { connection, name: actor }: { connection: Connection; name: string },
+  execution: string,
+  name: string,
+  json: string,
+  { timeoutMs = requestTimeoutMs, signal }: RequestOptions,
+): Promise<ExecutionStatus> {
+  signalName(name, "signal name");
+  const body = `{"name":${JSON.stringify(name)},"actor":${JSON.stringify(actor)},"value":${json}}`;
+  const [verb, action] = [`execution.signal.${execution}`, `signal execution ${execution}`];
+  return decodeStatus(
+    await requestService(connection, verb, body, action, limitOf(timeoutMs, signal), { repeats: true }),
+  );
 }
 
 /** @internal Sends a request about an execution, and repeats it during an outage. */
@@ -74,6 +98,7 @@ export async function awaitFinished(
       if (status.finished) return status;
       const { ready, inFlight, delayed, inHandover } = status;
       counts = `${ready} ready, ${inFlight} in flight, ${delayed} delayed, ${inHandover} in handover`;
+      if (status.waitsFor.length > 0) counts += ` (waits for: ${status.waitsFor.join(", ")})`;
       warnings = status.warnings;
     } catch (error) {
       if (connection.endError || !isTransient(error)) throw error;

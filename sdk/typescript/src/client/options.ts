@@ -4,7 +4,14 @@ import { type AuthOptions, checkAuth } from "../wire/auth.js";
 import type { Codec } from "../wire/codec.js";
 import { invalidArgs, quote, WaybillError } from "../wire/errors.js";
 import type { Logger } from "../wire/logger.js";
-import { destinationRule, type Message, type MessageOptions, messageRules } from "../wire/message.js";
+import {
+  type Destination,
+  destinationRule,
+  type HeldOptions,
+  type MessageOptions,
+  messageRules,
+  type Payload,
+} from "../wire/message.js";
 import * as is from "../wire/validate.js";
 
 export interface AbortOptions {
@@ -17,12 +24,12 @@ export interface RequestOptions extends AbortOptions {
   timeoutMs?: number | undefined;
 }
 
-/** Set at most one completion message. Its destination must be a route of the execution, or a job. */
+/** The messages with which an execution ends. The data and headers of each have at most 32 KiB. */
 export interface CloseExecutionOptions extends RequestOptions {
-  /** Published once all other messages of the execution have succeeded. */
-  onSuccess?: Message | undefined;
-  /** Like `onSuccess`, but also published if the execution fails and, for a job, if it is cancelled. */
-  onEnd?: Message | undefined;
+  /** The final stage: a message for a route of the execution. It runs when all others have succeeded or were skipped. */
+  final?: (HeldOptions & { to: Destination; data: Payload }) | undefined;
+  /** A job that the mesh stores each time the execution succeeds, fails or is cancelled. Its payload is a `RunEnd`. */
+  onEnd?: (HeldOptions & { to: Destination }) | undefined;
 }
 
 export interface StopOptions {
@@ -124,6 +131,12 @@ export interface QueueOptions {
    * stage of an app, and otherwise false. Only routes can have this option.
    */
   backpressure?: boolean | undefined;
+  /**
+   * The failure budget: the number of a route's failed items that each execution may skip without an operator. An
+   * execution skips them once it has all of its input and nothing else to run. It fails instead, and skips nothing, if a
+   * failing route exceeds its budget or has had no success. The default is 0. Only routes can have this option.
+   */
+  maxFailed?: number | undefined;
   /** Delays the first delivery of each message until this many milliseconds after its publish. The default is 0. */
   delayMs?: number | undefined;
   /**
@@ -209,7 +222,6 @@ export interface HandleOptions {
 /** @internal */
 export const defaultConcurrency = 10;
 const maxConcurrency = 65_536;
-const maxRetentionMs = 365 * 24 * 3600_000;
 
 const abort: is.Rules<AbortOptions> = { signal: is.signal };
 const request: is.Rules<RequestOptions> = { ...abort, timeoutMs: is.timeout };
@@ -232,13 +244,14 @@ const queue: is.Rules<QueueOptions> = {
   groupRateLimit: is.rateLimit,
   routeRateLimit: is.rateLimit,
   backpressure: is.flag,
+  maxFailed: is.integer(0, 2 ** 31 - 1),
   delayMs: is.integer(0, is.maxScheduleMs),
   maxRetries: is.integer(1, 1_000_000),
   backoffMs: is.duration,
   backoffType: is.oneOf("exponential", "linear", "fixed"),
   backoffMaxMs: is.duration,
   backoffJitter: is.oneOf("none", "equal", "full"),
-  retentionMs: (value, option) => value === Infinity || is.integer(0, maxRetentionMs)(value, option),
+  retentionMs: (value, option) => value === Infinity || is.integer(0, is.yearMs)(value, option),
   resultTtlMs: is.duration,
   resultMaxBytes: is.integer(1 << 20, 2 ** 50),
   incompatibleGraceMs: is.duration,
@@ -262,7 +275,7 @@ export const rules = {
   publish,
   listen,
   observe,
-  closeExecution: { ...request, onSuccess: is.record, onEnd: is.record } satisfies is.Rules<CloseExecutionOptions>,
+  closeExecution: { ...request, final: is.record, onEnd: is.record } satisfies is.Rules<CloseExecutionOptions>,
   connect: {
     ...abort,
     name: is.text,

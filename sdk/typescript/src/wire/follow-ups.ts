@@ -2,12 +2,12 @@
 
 import { invalidArgs, WaybillError } from "./errors.js";
 import { appendFollowUp } from "./frames.js";
-import type { Destination, HeldOptions, MessageOptions } from "./message.js";
-import { checkHeldOptions, headerRecord, messageRules, queue } from "./message.js";
+import type { Destination, HeldOptions, MessageOptions, SignalWaitOptions } from "./message.js";
+import { checkHeldOptions, headerRecord, heldRules, messageRules, queue } from "./message.js";
 import { queuePrefix } from "./names.js";
 import { maxInlineAfter, type Packed, sizeRemedy } from "./packed.js";
 import { sharedStorage } from "./shared.js";
-import { checkOptions } from "./validate.js";
+import { checkOptions, integer, signalName, yearMs } from "./validate.js";
 
 const defaultPayloadLimit = 1 << 20;
 const maxCommitBytes = 4 << 20;
@@ -16,19 +16,38 @@ const headerOverhead = 16;
 const onceKeyOverhead = 64;
 const maxJoinHeaderBytes = headerOverhead + "Waybill-After".length + 5; // a frame has fewer than 100,000 joins
 
+type Headers = readonly [string, string][];
+
 /** Returns the bytes that the follow-ups and the result of one acknowledgment may have together. */
 export function maxAttachedBytes(maxPayload: number): number {
   return Math.floor(Math.min(maxPayload, maxCommitBytes) / 16) * 15;
 }
 
+/** Returns the bytes that a message counts toward the limit of an acknowledgment or a start. */
+export function sizeOf(execution: string, route: string, data: Uint8Array, headers: Headers): number {
+  let size = messageOverhead + execution.length + route.length + data.length;
+  for (const [header, value] of headers) {
+    size += headerOverhead + header.length + Buffer.byteLength(value);
+    if (header === "Waybill-Once-Key") size += onceKeyOverhead + execution.length + route.length;
+  }
+  return size;
+}
+
 const current = sharedStorage<Pick<FollowUps, "tokenFor">>("parent");
 const currentBlock = sharedStorage<{ owner: FollowUps; held: FollowUp }>("join");
+
+/** The signal for which a held message waits. */
+export interface SignalWait {
+  readonly name: string;
+  readonly timeoutMs?: number;
+}
 
 /** A buffered message. */
 export interface FollowUp extends Packed {
   readonly route: string;
   readonly options: MessageOptions;
-  readonly headers: readonly [string, string][];
+  readonly headers: Headers;
+  readonly signal: SignalWait | undefined;
   readonly size: number;
   /** The held message of the join into which it was emitted. */
   readonly join: FollowUp | undefined;
@@ -118,7 +137,21 @@ export class FollowUps {
     }
   }
 
-  add(name: string, { data, blob, onceKey }: Packed, options: MessageOptions, block?: "running"): FollowUp {
+  /** Adds a held message whose only member is a signal. */
+  afterSignal(signal: string, name: string, payload: Packed, options: SignalWaitOptions): void {
+    signalName(signal, "signal name");
+    checkOptions("emitOn", options, { ...heldRules, timeoutMs: integer(1, yearMs) });
+    const { timeoutMs, ...held } = options;
+    this.add(name, payload, held, "returned", { name: signal, ...(timeoutMs && { timeoutMs }) });
+  }
+
+  add(
+    name: string,
+    { data, blob, onceKey }: Packed,
+    options: MessageOptions,
+    block?: FollowUp["block"],
+    signal?: SignalWait,
+  ): FollowUp {
     if (this.#hasEnded) {
       throw invalidArgs("the handler has ended, so the message was not emitted: emit before the handler returns");
     }
@@ -133,12 +166,11 @@ export class FollowUps {
       );
     }
     const headers = Object.entries(headerRecord(to, options, onceKey));
+    if (signal) headers.push(["Waybill-Signal", signal.name]);
+    if (signal?.timeoutMs) headers.push(["Waybill-Signal-Timeout-Ms", String(signal.timeoutMs)]);
     const enclosing = currentBlock.getStore();
     const join = enclosing?.owner === this ? enclosing.held : undefined;
-    let size = messageOverhead + this.execution.length + route.length + data.length;
-    for (const [header, value] of headers) size += headerOverhead + header.length + Buffer.byteLength(value);
-    const hasOnceKey = headers.some(([header]) => header === "Waybill-Once-Key");
-    if (hasOnceKey) size += onceKeyOverhead + this.execution.length + route.length;
+    let size = sizeOf(this.execution, route, data, headers);
     if (join) size += maxJoinHeaderBytes;
     if (block) size += maxJoinHeaderBytes;
     if (this.#size + size > this.#limit) {
@@ -148,7 +180,7 @@ export class FollowUps {
           "emit a part, and a continuation message for the rest",
       );
     }
-    const followUp = { route, data: Buffer.from(data), blob, options, headers, size, join, block };
+    const followUp = { route, data: Buffer.from(data), blob, options, headers, size, join, block, signal };
     // The other tasks of a failed callback can still be running.
     if (isDropped(join)) return followUp;
     this.#accepted.push(followUp);

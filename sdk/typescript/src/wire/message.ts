@@ -109,7 +109,7 @@ export interface MessageOptions {
   jobReceipt?: string | undefined;
 }
 
-/** A message for `Client.publishMany` or `Client.closeExecution`. */
+/** A message for `Client.publishMany`. */
 export interface Message extends MessageOptions {
   to: Destination;
   data: Payload;
@@ -156,9 +156,20 @@ export function packPayload(to: Destination, payload: Payload, role: Role = "ite
 /** The options of a message that waits for other messages. */
 export type HeldOptions = Pick<MessageOptions, "headers" | "group" | "priority">;
 
+export const heldRules: is.Rules<HeldOptions> = {
+  headers: messageRules.headers,
+  group: messageRules.group,
+  priority: messageRules.priority,
+};
+
+/** The options of a message that waits for a signal. */
+export interface SignalWaitOptions extends HeldOptions {
+  /** Releases the message without a value after this many milliseconds, at most one year. The default is no limit. */
+  timeoutMs?: number | undefined;
+}
+
 export function checkHeldOptions(options: HeldOptions): void {
-  const { headers, group, priority } = messageRules;
-  is.checkOptions("a stage that waits for other messages", options, { headers, group, priority });
+  is.checkOptions("a stage that waits for other messages", options, heldRules);
 }
 
 /** @internal Returns the headers of a message whose options have passed messageRules, or undefined if it needs none. */

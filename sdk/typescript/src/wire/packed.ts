@@ -28,7 +28,7 @@ export interface Packed {
 }
 
 /** The purpose of a message. All but an item are held until other messages have finished. */
-export type Role = "item" | "join" | "final" | "completion";
+export type Role = "item" | "join" | "final";
 
 /** A blob store is unreachable or refuses the credentials. A handler that fails with it is snoozed. */
 export class BlobStoreError extends WaybillError {

@@ -79,7 +79,8 @@ export function decodeReply<T>(msg: Msg, subject: string): T {
 
 /**
  * Sends an idempotent JSON request to a service. If repeats is set, as it is by default on a cluster, it repeats the
- * request until a failover is over. holdMs is the time for which the service may hold back its reply.
+ * request until a failover is over. holdMs is the time for which the service may hold back its reply. A string body is
+ * already JSON.
  */
 export async function requestService<T>(
   connection: Connection,
@@ -91,7 +92,7 @@ export async function requestService<T>(
 ): Promise<T> {
   const subject = connection.prefix + verb;
   const repeatMs = repeats ? holdMs + repeatIntervalMs : Infinity;
-  const request = { subject, data: JSON.stringify(body), action, repeatMs };
+  const request = { subject, data: typeof body === "string" ? body : JSON.stringify(body), action, repeatMs };
   for (;;) {
     try {
       return decodeReply<T>(await exchange(connection, request, limit), subject);

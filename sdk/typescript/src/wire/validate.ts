@@ -48,6 +48,7 @@ export function withMethods(...methods: string[]): Rule {
 
 /** The longest delay that setTimeout supports, about 25 days. */
 export const maxTimerMs = 2 ** 31 - 1;
+export const yearMs = 365 * 24 * 3600_000;
 export const maxScheduleMs = 3653 * 24 * 3600_000;
 
 export const text = rule("a non-empty string", (v) => typeof v === "string" && v !== "");
@@ -56,6 +57,10 @@ export const record = rule("a plain object", (v) => Object.prototype.toString.ca
 export const signal = rule("an AbortSignal", (v) => v instanceof AbortSignal);
 export const timeout = integer(1, maxTimerMs);
 export const duration = integer(1, maxScheduleMs);
+export const signalName = rule(
+  "1 to 128 printable ASCII characters without spaces",
+  (v) => typeof v === "string" && /^[!-~]{1,128}$/.test(v),
+);
 export const handler = rule("a function", (v) => typeof v === "function");
 
 export const rateLimit = rule(

@@ -37,7 +37,7 @@ async function obey(
   signal: AbortSignal,
   delivery?: waybill.Delivery,
 ): Promise<Fields> {
-  const { name } = instruction;
+  const name = instruction.outcome ? `${instruction.id}/${instruction.outcome}/${instruction.sequence}` : instruction.name;
   const attempt = delivery?.attempt ?? 0;
   const fields = {
     ref,
@@ -231,8 +231,8 @@ async function execute(c: Fields): Promise<Fields> {
     case "status":
       return statusReply(await client.executionStatus(c.execution));
     case "close": {
-      const [onSuccess, onEnd] = [c.on_success, c.on_end].map((m) => m && messageOf(m));
-      return statusReply(await client.closeExecution(c.execution, { onSuccess, onEnd }));
+      const [final, onEnd] = [c.then, c.on_end].map((m) => m && messageOf(m));
+      return statusReply(await client.closeExecution(c.execution, { final, onEnd }));
     }
     case "cancel":
       return statusReply(await client.cancelExecution(c.execution));
