@@ -121,7 +121,7 @@ channels:
       error: {$ref: "#/components/messages/error"}
   executionStart:
     address: wb.v1.execution.start.{execution}
-    description: Creates a closed execution with its input, in one commit. It is idempotent.
+    description: Creates a running execution with its input, in one commit. It is idempotent.
     parameters:
       execution: {$ref: "#/components/parameters/execution"}
     messages:
@@ -135,6 +135,15 @@ channels:
       execution: {$ref: "#/components/parameters/execution"}
     messages:
       request: {$ref: "#/components/messages/executionSkipRequest"}
+      status: {$ref: "#/components/messages/executionStatus"}
+      error: {$ref: "#/components/messages/error"}
+  executionSignal:
+    address: wb.v1.execution.signal.{execution}
+    description: Releases the messages that wait for a signal, now or later. It is idempotent.
+    parameters:
+      execution: {$ref: "#/components/parameters/execution"}
+    messages:
+      request: {$ref: "#/components/messages/executionSignalRequest"}
       status: {$ref: "#/components/messages/executionStatus"}
       error: {$ref: "#/components/messages/error"}
   executionResults:
@@ -337,6 +346,15 @@ operations:
       messages:
         - {$ref: "#/channels/executionSkip/messages/status"}
         - {$ref: "#/channels/executionSkip/messages/error"}
+  executionSignal:
+    action: send
+    channel: {$ref: "#/channels/executionSignal"}
+    messages: [{$ref: "#/channels/executionSignal/messages/request"}]
+    reply:
+      channel: {$ref: "#/channels/executionSignal"}
+      messages:
+        - {$ref: "#/channels/executionSignal/messages/status"}
+        - {$ref: "#/channels/executionSignal/messages/error"}
   executionResults:
     action: send
     channel: {$ref: "#/channels/executionResults"}
@@ -497,6 +515,8 @@ components:
       payload: {$ref: "#/components/schemas/ExecutionStartRequest"}
     executionSkipRequest:
       payload: {$ref: "#/components/schemas/ExecutionSkipRequest"}
+    executionSignalRequest:
+      payload: {$ref: "#/components/schemas/ExecutionSignalRequest"}
     resultsRequest:
       payload: {$ref: "#/components/schemas/ResultsRequest"}
     resultsPage:
@@ -620,9 +640,9 @@ components:
         Waybill-Once-Key: {type: string, minLength: 1, maxLength: 256, description: "A route of an execution stores only the first message with this key."}
         Waybill-After: {type: string, pattern: "^[1-9][0-9]*$", description: "In a follow-up: creates a join, which holds this message."}
         Waybill-Join: {type: string, pattern: "^[1-9][0-9]*$", description: "In a follow-up: the join of which it is a member."}
+        Waybill-Signal: {type: string, minLength: 1, maxLength: 128, description: "In a follow-up with Waybill-After: adds the signal of this name to the members of the join."}
+        Waybill-Signal-Timeout-Ms: {type: string, pattern: "^[1-9][0-9]*$", description: "The time after which the signal's member finishes without a result. At most one year."}
         Waybill-Parent: {type: string, description: "The token of the running delivery whose handler publishes to its own execution. It is not stored."}
-        x-execution-id: {type: string, description: "Set by the mesh in a completion message."}
-        x-execution-outcome: {type: string, description: "Set by the mesh in a completion message: succeeded, failed or cancelled."}
         x-schedule-name: {type: string, description: "Set by a cron schedule to its name. The mesh does not interpret it."}
         x-schedule-tick: {type: string, description: "Set by a cron schedule to the time of the tick, in RFC 3339 and UTC."}
 
@@ -704,6 +724,7 @@ components:
         priority_field: {type: string, description: "The payload field that holds the priority. Not for observers."}
         once_field: {type: string, description: "The payload field that holds the once key. Only for routes."}
         backpressure: {type: boolean, description: "Pause deliveries while a route that this route feeds has a large backlog. Only for routes. The default is true for a stage."}
+        max_failed: {type: integer, minimum: 0, description: "The failed items that each execution may skip without an operator. Only for routes. The default is 0."}
         draining: {type: boolean, default: false, description: "If true, the mesh sends no new deliveries."}
 
     FunctionSpec:
@@ -874,8 +895,9 @@ components:
       properties:
         input: {type: array, items: {$ref: "#/components/schemas/StageMessage"}}
         final: {$ref: "#/components/schemas/StageMessage"}
+        on_end: {$ref: "#/components/schemas/EndJob"}
         deadline_ms: {type: integer, minimum: 0, description: "The time from the start after which the execution is cancelled."}
-        max_failed: {type: integer, minimum: 0, default: 0, description: "The failed items that are skipped without an operator."}
+        resumable_ms: {type: integer, minimum: 0, default: 604800000, description: "How long a redrive or a skip can resume the execution after each failure. At least 1000."}
         retention_ms: {type: integer, minimum: 0, default: 86400000, description: "How long the id, input and result are kept after the end."}
         rerun_of: {type: string, description: "An execution whose stored request is used instead of the other fields."}
 
@@ -893,6 +915,22 @@ components:
         message_ids: {type: array, maxItems: 1000, items: {type: string}}
         all: {type: boolean, description: "Selects every failed item except the final stage."}
         actor: {type: string, description: "Who skips. The authenticated user replaces it."}
+
+    ExecutionSignalRequest:
+      type: object
+      required: [name]
+      properties:
+        name: {type: string, minLength: 1, maxLength: 128, description: "Printable ASCII without spaces."}
+        value: {default: true, description: "Any JSON value of at most 16 KiB, except null."}
+        actor: {type: string, description: "Who sends the signal. The authenticated user replaces it."}
+
+    AwaitedSignal:
+      type: object
+      required: [name, route]
+      properties:
+        name: {type: string}
+        route: {type: string, description: "The route of the held message."}
+        deadline: {type: string, format: date-time, description: "When the message is released without the signal."}
 
     ResultsRequest:
       type: object
@@ -940,20 +978,29 @@ components:
     ExecutionCloseRequest:
       type: object
       properties:
-        completion: {$ref: "#/components/schemas/Completion"}
+        final: {$ref: "#/components/schemas/StageMessage"}
+        on_end: {$ref: "#/components/schemas/EndJob"}
         wait_ms: {type: integer, minimum: 0, description: "As in ExecutionStatusRequest."}
 
-    Completion:
+    EndJob:
       type: object
-      description: A message that is published when all others have succeeded. Set route, or queue and function.
+      description: A job that the mesh stores once for each outcome of an execution. Its payload is a RunEnd.
+      required: [queue, function]
       properties:
-        route: {type: string}
-        queue: {type: string}
+        queue: {type: string, description: "A named queue, which must be defined."}
         function: {type: string}
         namespace: {type: string, default: default}
-        data: {type: string, description: "The payload in base64."}
         headers: {type: object, additionalProperties: {type: string}}
-        always: {type: boolean, description: "Also publishes the message if the execution fails and, for a job, if it is cancelled."}
+
+    RunEnd:
+      type: object
+      required: [id, outcome, sequence]
+      properties:
+        id: {type: string, description: "The id of the execution."}
+        outcome: {type: string, examples: [succeeded, failed, cancelled]}
+        reason: {type: string, examples: [failed_items, quota, deadline, requested]}
+        cause: {type: string, description: "Describes `reason` for people."}
+        sequence: {type: integer, description: "1 for the execution's first outcome, 2 for the second, and so on."}
 
     MessageStatusRequest:
       type: object
@@ -1020,17 +1067,17 @@ components:
         handler_ms: {type: integer, description: "The total duration of the acknowledged attempts."}
         next: {type: array, items: {type: string}, description: "The routes to which this route's handlers have sent messages."}
         waits_for: {type: array, items: {type: string}, description: "The routes whose backlog pauses this route's deliveries."}
+        max_failed: {type: integer, description: "The route's failure budget. A summary omits it."}
 
     ExecutionStatus:
       type: object
       required: [execution, state, finished, started_at, published, acknowledged, failed_attempts, discarded, ready, in_flight, delayed, in_handover, dead, consumers]
       properties:
         execution: {type: string}
-        state: {type: string, examples: [open, closed, succeeded, failed, cancelled]}
+        state: {type: string, examples: [open, running, succeeded, failed, cancelled]}
         finished: {type: boolean, description: "The execution has ended, or is open and idle. Counts of zero do not imply this."}
         paused: {type: boolean}
         abandoned: {type: boolean, description: "No redrive can make the execution succeed, for example because a dead letter was discarded. A skip still may."}
-        completion_pending: {type: boolean, description: "The completion message is not published yet."}
         deletion_pending: {type: boolean, description: "Messages of the cancelled execution may still be stored."}
         started_at: {type: string, format: date-time}
         closed_at: {type: string, format: date-time}
@@ -1052,7 +1099,11 @@ components:
         cause: {type: string, description: "Describes `reason` for people."}
         deadline: {type: string, format: date-time}
         kept_until: {type: string, format: date-time}
-        max_failed: {type: integer}
+        resumable_until: {type: string, format: date-time, description: "When a failed execution loses its results and waiting messages."}
+        waits_for: {type: array, items: {type: string, examples: [worker, broker, pause, rate, signal, room]}, description: "What delays the execution, apart from its handlers and retries."}
+        memory_bytes: {type: integer, description: "An estimate of what the execution holds of the memory quota."}
+        storage_bytes: {type: integer, description: "An estimate of what the execution holds of the storage quota."}
+        user: {type: string, description: "The user whose share holds the execution."}
         can_rerun: {type: boolean}
         rerun_of: {type: string}
         trace_id: {type: string}
@@ -1060,6 +1111,7 @@ components:
         final: {$ref: "#/components/schemas/StageMessage"}
         result: {type: string, contentEncoding: base64}
         joins: {type: array, maxItems: 20, items: {$ref: "#/components/schemas/JoinStatus"}}
+        signals: {type: array, maxItems: 20, items: {$ref: "#/components/schemas/AwaitedSignal"}}
         failures: {type: array, maxItems: 20, items: {$ref: "#/components/schemas/FailedItem"}}
         routes: {type: array, maxItems: 64, items: {$ref: "#/components/schemas/RouteStatus"}}
         partial_reason: {type: string, description: "Why the counts may be wrong."}

@@ -43,8 +43,9 @@ var internalSubjects = map[string]bool{
 var wireTypes = []any{
 	protocol.MessageStatus{}, clientwire.MessageStatusRequest{}, clientwire.MessageCancelRequest{},
 	clientwire.RevalidateRequest{}, clientwire.RevalidateReply{}, clientwire.CancelSignal{}, protocol.ExecutionStatus{},
-	protocol.RouteStatus{}, clientwire.ExecutionStatusRequest{}, clientwire.ExecutionCloseRequest{}, clientwire.ExecutionCancelRequest{}, clientwire.Completion{}, clientwire.ResendRequest{},
+	protocol.RouteStatus{}, clientwire.ExecutionStatusRequest{}, clientwire.ExecutionCloseRequest{}, clientwire.ExecutionCancelRequest{}, clientwire.ResendRequest{},
 	clientwire.ExecutionStartRequest{}, clientwire.ExecutionSkipRequest{}, clientwire.ResultsRequest{}, clientwire.ResultsPage{},
+	clientwire.ExecutionSignalRequest{}, protocol.AwaitedSignal{}, protocol.EndJob{}, protocol.RunEnd{},
 	protocol.StageMessage{}, protocol.StageResult{}, protocol.JoinStatus{}, protocol.FailedItem{},
 	clientwire.DeregisterRequest{}, clientwire.InFlightReport{}, clientwire.InFlightRequest{}, protocol.Empty{}, protocol.Error{}, clientwire.CompletedDelivery{}, clientwire.FunctionSpec{},
 	clientwire.RegisterRequest{}, clientwire.Keepalive{}, clientwire.KeepaliveReply{}, protocol.PublishAck{}, clientwire.RefusedSubscription{},
@@ -149,6 +150,7 @@ func TestDocs_MatchSubjects(t *testing.T) {
 		"SubjectPublishQueue", "SubjectPublishTopic", "SubjectPublishJob", "SubjectDefine", "SubjectFunction", "SubjectDeliver", "SubjectOutcome", "SubjectKeepalive", "SubjectWorker", "SubjectRegister", "SubjectDeregister",
 		"SubjectRevalidate", "SubjectExecutionStatus", "SubjectExecutionClose", "SubjectExecutionCancel",
 		"SubjectMessageStatus", "SubjectMessageCancel", "SubjectExecutionStart", "SubjectExecutionSkip", "SubjectExecutionResults",
+		"SubjectExecutionSignal",
 	}
 	used := map[string]bool{}
 	for _, channel := range object(t, asyncAPI(t), "channels") {
@@ -247,7 +249,7 @@ func TestDocs_MatchSchemas(t *testing.T) {
 			want := fieldsOf(reflect.TypeOf(example))
 			if name == "QueueDefinition" {
 				want = slices.DeleteFunc(want, func(field string) bool {
-					return slices.Contains([]string{"retention", "once_field", "route_rate_limit", "backpressure"}, field)
+					return slices.Contains([]string{"retention", "once_field", "route_rate_limit", "backpressure", "max_failed"}, field)
 				})
 				for i, field := range want {
 					want[i] = cmp.Or(wire.ConfigNames[field], field)
