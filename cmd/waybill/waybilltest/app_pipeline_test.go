@@ -91,7 +91,6 @@ func TestExecution_ReportsCauseAndResumesAfterSkip(t *testing.T) {
 		t.Fatal(err)
 	}
 	wantResult(t, must(report.StartAfter(ctx, order{}, inputs, app.ExecutionID(run.ID))), "{leaf 4} 1 1")
-	wantResult(t, must(report.StartAfter(ctx, order{}, inputs, app.MaxFailed(1))), "{leaf 4} 1 1")
 	_, err = shop.Start(ctx, nil, app.ExecutionID(run.ID))
 	wantText(t, err, "CONFLICT")
 	_, err = must(idle.Start(ctx, order{}, app.Deadline(time.Microsecond))).Result(ctx)

@@ -60,7 +60,7 @@ func wantText(t *testing.T, got any, parts ...string) {
 
 func maxRetries(ctx context.Context, _ order) (int, error) { return app.Delivery(ctx).MaxRetries, nil }
 
-func TestApp_RunsCyclicPipelineWithCompletion(t *testing.T) {
+func TestApp_RunsCyclicPipelineWithFinalStage(t *testing.T) {
 	t.Parallel()
 	mesh, ctx := waybilltest.Start(t), testContext(t)
 	shop, calls := app.New("shop"), make(chan string, 20)
@@ -80,10 +80,7 @@ func TestApp_RunsCyclicPipelineWithCompletion(t *testing.T) {
 	}
 	mesh.Serve(shop)
 	must(countdown.Enqueue(ctx, "run", order{ID: 1}))
-	if err := shop.CloseExecution(ctx, "run", report.OnSuccess(order{ID: 9})); err != nil {
-		t.Fatal(err)
-	}
-	wantText(t, must(shop.Execution("run").Wait(ctx)).State, "succeeded")
+	wantText(t, must(must(report.CloseAfter(ctx, "run", order{ID: 9})).Wait(ctx)).State, "succeeded")
 	for _, call := range []string{"{shop.countdown {1}}", "{shop.countdown {0}}", "{shop.report {9}}"} {
 		wantText(t, <-calls+<-calls, "outer"+call+"inner"+call)
 	}
@@ -117,23 +114,23 @@ func TestApp_ProducerNeedsNoWorker(t *testing.T) {
 	shop := app.New("shop")
 	shop.Namespace = "eu"
 	send := app.NewResultJob[order, int](shop.Queue("mail", keepResults, client.MaxRetries(4)), "send")
-	notify := app.NewJob[order](shop.Queue("events"), "notify")
+	notify := app.NewJob[app.RunEnd](shop.Queue("events"), "notify")
 	first, second := must(send.Enqueue(ctx, order{}, client.UniqueKey("a"))), must(send.Enqueue(ctx, order{}, client.UniqueKey("a")))
 	if first.Duplicate || !second.Duplicate || first.ID != second.ID {
 		t.Errorf("got %+v and %+v, want a message and its duplicate", first, second)
 	}
 	cancelled := must(app.NewStage[order](shop, "parse", keepResults).Enqueue(ctx, "run", order{}))
-	if err := errors.Join(cancelled.Cancel(ctx), shop.CloseExecution(ctx, "run", notify.OnEnd(order{ID: 5}))); err != nil {
+	if err := errors.Join(cancelled.Cancel(ctx), shop.CloseExecution(ctx, "run", app.OnEnd(notify))); err != nil {
 		t.Fatal(err)
 	}
 	wantText(t, must(cancelled.Status(ctx)).State, "cancelled")
 
-	notified := make(chan order, 1)
-	notify.Work(func(_ context.Context, o order) error { notified <- o; return nil })
+	notified := make(chan app.RunEnd, 1)
+	notify.Work(func(_ context.Context, end app.RunEnd) error { notified <- end; return nil })
 	send.Work(maxRetries)
 	mesh.Serve(shop)
 	wantResult(t, send.Handle(first.ID), 4)
-	wantText(t, <-notified, "{5}")
+	wantText(t, <-notified, "{run failed failed_items")
 	_, err := must(shop.Client(ctx)).Call(ctx, "eu", "shop.send", nil)
 	wantText(t, err, "UNSUPPORTED", "shop.send is a job")
 }

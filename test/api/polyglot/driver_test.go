@@ -26,6 +26,9 @@ func TestMain(m *testing.M) {
 	if os.Getenv(goShopEnv) != "" {
 		os.Exit(goShopMain())
 	}
+	if os.Getenv(goRunsEnv) != "" {
+		os.Exit(goRunsMain())
+	}
 	harness.Main(m)
 }
 

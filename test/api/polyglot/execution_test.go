@@ -25,14 +25,15 @@ func TestExecution_EmitsClosesAndCancels(t *testing.T) {
 	m := harness.Start(t)
 	forEachLanguage(t, func(t *testing.T, l *language) {
 		d := l.start(t, m.URL, nil)
-		checkEmitAndCompletion(t, d, l.name+"-succeeded")
-		checkCompletionAfterFailure(t, d, l.name+"-failed")
+		checkEmitAndFinalStage(t, d, l.name+"-succeeded")
+		checkEndJobAfterFailure(t, d, l.name+"-failed")
+		checkFailureBudget(t, d, l.name+"-skipped")
 		checkFanOutAndCancel(t, d, l.name+"-cancelled")
 	})
 }
 
 // The execution is closed before any handler runs. The first stage emits and fails once, and the second publishes.
-func checkEmitAndCompletion(t *testing.T, d *driver, id string) {
+func checkEmitAndFinalStage(t *testing.T, d *driver, id string) {
 	const traceID = "4bf92f3577b34da6a3ce929d0e0e4736"
 	execution := object{"execution": id}
 	relay := instruction{Do: "command", Name: "relay", Command: encode(object{"op": "publish", "to": queue(id, "c"), "data": ok("leaf")})}
@@ -40,7 +41,7 @@ func checkEmitAndCompletion(t *testing.T, d *driver, id string) {
 	root := instruction{Do: "fail", Name: "root", Times: 1, Emit: encode([]object{followUp})}
 	d.must("publish", object{"to": queue(id, "a"), "data": root.String(), "traceparent": "00-" + traceID + "-00f067aa0ba902b7-01"})
 
-	closing := with(execution, object{"on_success": object{"to": queue(id, "done"), "data": ok("done")}})
+	closing := with(execution, object{"then": object{"to": queue(id, "done"), "data": ok("done")}})
 	for range 2 {
 		checkStatus(t, d.must("close", closing), protocol.ExecutionRunning, routeCounts{"a": {1, 0, 0}})
 	}
@@ -57,18 +58,35 @@ func checkEmitAndCompletion(t *testing.T, d *driver, id string) {
 	d.mustFail(protocol.CodeConflict, "cancel", execution)
 }
 
-func checkCompletionAfterFailure(t *testing.T, d *driver, id string) {
+func checkEndJobAfterFailure(t *testing.T, d *driver, id string) {
 	execution, followUps := object{"execution": id}, encode([]object{{"route": "b", "data": "x"}})
 	d.must("handle", object{"ref": "report", "namespace": id, "function": "report"})
 	d.work(id, "a", nil)
 	d.must("publish", object{"to": queue(id, "a"), "data": instruction{Do: "reject", Name: "bad", Emit: followUps}.String()})
-	d.must("close", with(execution, object{"on_end": object{
-		"to":   object{"queue": "default", "namespace": id, "function": "report"},
-		"data": instruction{Do: "ok", Name: "report", Emit: followUps}.String(),
-	}}))
+	report := object{"to": object{"queue": "default", "namespace": id, "function": "report"}, "headers": object{"x-test": "ä"}}
+	d.must("close", with(execution, object{"on_end": report}))
 	checkStatus(t, d.must("wait", execution), protocol.ExecutionFailed, routeCounts{"a": {1, 0, 1}})
+	if got := d.awaitEnd(id+"/failed/1", 1); got.Header != "ä" {
+		t.Errorf("got %s, want the header of the on_end job", got)
+	}
+	d.must("cancel", execution)
+	d.awaitEnd(id+"/cancelled/2", 1)
+
+	d.must("publish", with(report, object{"data": instruction{Do: "ok", Name: "report", Emit: followUps}.String()}))
 	if got := d.awaitEnd("report", 1).Result; got == nil || got.Code != protocol.CodeUnsupported {
 		t.Errorf("got %v for an emit from a job, want UNSUPPORTED", got)
+	}
+}
+
+func checkFailureBudget(t *testing.T, d *driver, id string) {
+	execution := object{"execution": id}
+	d.work(id, "a", object{"max_failed": 1})
+	for _, do := range []string{"ok", "reject"} {
+		d.must("publish", object{"to": queue(id, "a"), "data": instruction{Do: do, Name: "item"}.String()})
+	}
+	d.must("close", execution)
+	if got := d.must("wait", execution); got.State != protocol.ExecutionSucceeded {
+		t.Errorf("got %s, want a success without the failed item", got)
 	}
 }
 

@@ -95,10 +95,14 @@ func runGoShop[A any](ctx context.Context, parse func(string) (A, error), option
 }
 
 func recordOrder[A any](ctx context.Context, order A) error {
+	return appendToJournal(order, app.Delivery(ctx).Attempt)
+}
+
+func appendToJournal(fields ...any) error {
 	journal, err := os.OpenFile(os.Getenv("JOURNAL"), os.O_WRONLY|os.O_APPEND, 0)
 	if err != nil {
 		return err
 	}
-	_, err = fmt.Fprintln(journal, order, app.Delivery(ctx).Attempt)
+	_, err = fmt.Fprintln(journal, fields...)
 	return errors.Join(err, journal.Close())
 }

@@ -89,7 +89,7 @@ func TestPublish_RetriesAfterWrongShard(t *testing.T) {
 	wantNoError(t, second(s.connect().Publish(t.Context(), client.Queue("run", "step"), nil)))
 }
 
-func TestCloseExecution_RepeatsCompletionAfterOutage(t *testing.T) {
+func TestCloseExecution_RepeatsEndingAfterOutage(t *testing.T) {
 	s := startFakeMesh(t)
 	requests := make(chan clientwire.ExecutionCloseRequest, 64)
 	s.on(clientwire.SubjectExecutionClose+"run", func(m *nats.Msg) {
@@ -104,12 +104,26 @@ func TestCloseExecution_RepeatsCompletionAfterOutage(t *testing.T) {
 	})
 	s.flush()
 	c := s.connect()
-	wantCode(t, second(c.CloseExecution(t.Context(), "run", client.OnSuccess(client.Queue("run2", "r"), nil))), protocol.CodeInvalidArgs)
-	wantNoError(t, second(c.CloseExecution(t.Context(), "run", client.OnEnd(client.Job("q", "ns", "f"), []byte("1")))))
-	want := &clientwire.Completion{Queue: "q", Namespace: "ns", Function: "f", Data: []byte("1"), Always: true}
+	job := client.Job("q", "ns", "f")
+	for invalid, want := range map[client.Ending]protocol.Code{
+		{Final: &client.Message{To: client.Queue("run2", "r")}}: protocol.CodeInvalidArgs,
+		{Final: &client.Message{To: job}}:                       protocol.CodeInvalidArgs,
+		{OnEnd: &client.Message{To: client.Queue("run", "r")}}:  protocol.CodeInvalidArgs,
+		{OnEnd: &client.Message{To: job, Data: []byte("1")}}:    protocol.CodeInvalidArgs,
+		{OnEnd: &client.Message{To: job, JobReceipt: "r"}}:      protocol.CodeUnsupported,
+	} {
+		wantCode(t, second(c.CloseExecutionWith(t.Context(), "run", invalid)), want)
+	}
+	wantNoError(t, second(c.CloseExecutionWith(t.Context(), "run", client.Ending{
+		Final: &client.Message{To: client.Queue("run", "r"), Data: []byte("1")}, OnEnd: &client.Message{To: job, Group: "g"},
+	})))
+	want := clientwire.Ending{
+		Final: &protocol.StageMessage{Route: "r", Data: []byte("1")},
+		OnEnd: &protocol.EndJob{Queue: "q", Namespace: "ns", Function: "f", Headers: map[string]string{protocol.HeaderGroup: "g"}},
+	}
 	for range 2 {
-		if got := receive(t, requests).Completion; !reflect.DeepEqual(got, want) {
-			t.Errorf("got %+v, want %+v", got, want)
+		if got := receive(t, requests).Ending; !reflect.DeepEqual(got, want) {
+			t.Errorf("got %+v and %+v, want %+v and %+v", got.Final, got.OnEnd, want.Final, want.OnEnd)
 		}
 	}
 }
