@@ -98,6 +98,7 @@ class EndingsTest(unittest.TestCase):
         for text, call in (
             ("exactly one parameter", lambda: ask.using(on_end=other.job()(extra))),
             ("exactly one parameter", lambda: app.start([], on_end=other.job(name="f")(lambda: None))),
+            ("lacks the group_field", lambda: ask.using(on_end=other.job(group_field="t")(finished.__wrapped__))),
             ("App.job", lambda: app.close_execution("E", on_end=ask)),
             ("on_end with a delay", lambda: ask.using(on_end=finished.using(delay=1))),
             ("one waybill.RunEnd", lambda: finished.enqueue("E")),

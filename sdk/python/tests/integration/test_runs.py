@@ -61,7 +61,7 @@ def ends(p):
     """A job for on_end, and a queue of its arguments."""
     received = queue.Queue()
 
-    @p.app.job()
+    @p.app.job(queue="ends")
     def finished(end: waybill.RunEnd) -> None:
         received.put(end)
 
@@ -115,11 +115,7 @@ def test_start_is_idempotent_and_traced(p, ends):
         starter.start(1)
     status = starter.start(1).status(input=True)
     assert (status.published, status.held, status.state, status.can_rerun) == (1, 1, "running", True)
-    assert (status.routes["pipeline.fill"].max_failed, status.memory_bytes > 0, status.storage_bytes > 0) == (
-        2,
-        True,
-        True,
-    )
+    assert status.routes["pipeline.fill"].max_failed == 2
     assert (status.input[0].data, status.final.route) == (b'{"size":1}', "pipeline.concatenate")
     assert [(join.final, join.pending) for join in status.joins] == [(True, {"pipeline.fill": 1})]
     assert status.trace_id == f"{span.get_span_context().trace_id:032x}"
@@ -127,6 +123,11 @@ def test_start_is_idempotent_and_traced(p, ends):
     pytest.raises(waybill.WaybillError, starter.start, 2).match("CONFLICT")
     pytest.raises(waybill.WaybillError, p.app.execution("unknown").result).match("NOT_FOUND")
     pytest.raises(waybill.WaybillError, p.app.client.close_execution, "unknown").match("NOT_FOUND")
+
+
+def test_status_has_size_of_run(p):
+    status = p.fill.start(1).status()
+    assert (status.memory_bytes > 0, status.storage_bytes > 0, status.user) == (True, True, "")
 
 
 def test_cancelled_run_raises_with_reason(p):
