@@ -17,6 +17,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/pkg/x/testseed"
+	"github.com/waybill-mq/waybill/test/harness"
 )
 
 const shopQueue, shopStage = "shop.q", "*/shop.s"
@@ -172,5 +173,37 @@ func TestDeclarations_FleetStartsAndStopsAtOnce(t *testing.T) {
 		s.crashAndRestart()
 		s.settle("b")
 		s.send(1)
+	})
+}
+
+func TestClose_FinalStageReadsResultsOfStages(t *testing.T) {
+	withQueueOnEachBroker(t, func(f *fixture) {
+		c := f.connect(f.newHost("worker"), client.Application("shop", map[string]protocol.QueueOptions{shopStage: {}}))
+		_, err := c.WorkAll(f.Context(), "shop.s", func(ctx context.Context, d *client.Delivery) error {
+			total := len(d.Data)
+			if total == 0 {
+				for result, err := range d.Results(ctx) {
+					if err != nil {
+						return err
+					}
+					total += len(result.Data)
+				}
+			}
+			d.SetResult(make([]byte, total))
+			return nil
+		})
+		f.must(err)
+		stage := client.Queue("e", "shop.s")
+		for _, payload := range []string{"a", "bb", "cccc"} {
+			harness.Publish(f, f.producer, stage, payload)
+		}
+		_, err = f.producer.WaitExecution(f.Context(), "e")
+		f.must(err)
+		f.crashAndRestart()
+		_, err = f.producer.CloseExecutionWith(f.Context(), "e", client.Ending{Final: &client.Message{To: stage}})
+		f.must(err)
+		if got, err := f.producer.WaitExecutionResult(f.Context(), "e"); len(got) != 7 || err != nil {
+			f.Errorf("got %d bytes and %v, want the 7 bytes of all results", len(got), err)
+		}
 	})
 }

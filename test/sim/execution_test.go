@@ -4,6 +4,7 @@ package sim
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/test/sim/model"
@@ -64,7 +66,7 @@ func (l *workload) startClose() {
 	}
 }
 
-// startShortExecution runs an execution that ends soon enough for a fault to be aimed at its completion message.
+// startShortExecution runs an execution that ends soon enough for a fault to be aimed at its ending.
 func (l *workload) startShortExecution() {
 	execution := l.newExecution()
 	s, closeIt := script{Failures: l.random.IntN(2)}, l.randomClose(execution)
@@ -113,45 +115,46 @@ func (l *workload) startTriage() {
 	})
 }
 
-// randomClose returns a function that closes an execution, usually with a completion message.
+// randomClose returns a function that closes an execution, usually with a final stage, an on_end job or both.
 func (l *workload) randomClose(execution string) func() {
-	s := script{Serial: l.serial.Add(1), Failures: l.random.IntN(2), Reject: l.random.IntN(8) == 0}
-	d, c := route(execution, stages[0]), &clientwire.Completion{Route: stages[0]}
-	switch l.random.IntN(5) {
-	case 0:
-		return func() { l.closeExecution(execution, nil) }
-	case 1, 2:
-		d, c, s.Group = namedQueue, &clientwire.Completion{Queue: jobQueue, Function: jobQueue}, execution
+	var ending clientwire.Ending
+	d := route(execution, stages[0])
+	if l.random.IntN(2) == 0 {
+		m, _ := prepare(d, script{Serial: l.serial.Add(1), Failures: l.random.IntN(2), Reject: l.random.IntN(8) == 0})
+		m.Source, ending.Final = model.Closing, &protocol.StageMessage{Route: stages[0], Data: []byte(m.Payload)}
+		l.expect(d, m)
 	}
-	m, _ := prepare(d, s)
-	c.Data, c.Always = []byte(m.Payload), pick(l.random, true, false)
-	m.Source, m.Completion = model.Closing, model.Completion{Execution: execution, Always: c.Always}
-	l.expect(d, m)
+	if l.random.IntN(3) > 0 {
+		ending.OnEnd = &protocol.EndJob{Queue: endQueue, Function: endQueue}
+	}
 	return func() {
-		err := l.closeExecution(execution, c)
-		l.update(d.queues[0], c.Data, func(m *model.Message) { m.Completion.Confirmed = err == nil })
-	}
-}
-
-// identify returns the key under which update finds a message, given its header protocol.HeaderExecutionOutcome. The key
-// is the payload, unless a route's completion message is repeated because its failed execution was redriven.
-func (l *workload) identify(queue string, payload []byte, outcome protocol.ExecutionState) []byte {
-	var repetition *model.Message
-	l.update(queue, payload, func(m *model.Message) {
-		if outcome == protocol.ExecutionSucceeded && m.Execution != "" && m.ReportsFailure() {
-			repetition = &model.Message{Payload: m.Payload + " again", Execution: m.Execution, Source: m.Source, Completion: m.Completion, Publish: m.Publish}
+		err := l.closeExecution(execution, ending)
+		if err == nil && ending.Final != nil {
+			l.update(d.queues[0], ending.Final.Data, func(m *model.Message) { m.IsNamed = true })
 		}
-	})
-	if repetition == nil {
-		return payload
+		if err == nil && ending.OnEnd != nil {
+			l.record(model.NameEndJob, execution, time.Now(), 0)
+		}
 	}
-	l.expect(destination{queues: []string{queue}}, *repetition)
-	return []byte(repetition.Payload)
 }
 
-func (l *workload) closeExecution(execution string, c *clientwire.Completion) error {
+// handleEndJob records an on_end job. It fails the first attempt of every second outcome.
+func (k *worker) handleEndJob(ctx context.Context, payload []byte) ([]byte, error) {
+	d := client.JobFromContext(ctx)
+	job := model.EndJob{At: time.Now(), MessageID: d.ID}
+	if err := json.Unmarshal(payload, &job.RunEnd); err != nil {
+		k.l.Errorf("got the on_end job %q: %v", payload, err)
+	}
+	k.l.locked(func() { k.l.history.EndJobs = append(k.l.history.EndJobs, job) })
+	if d.Attempt == 1 && job.Sequence%2 == 1 {
+		return nil, errScripted
+	}
+	return nil, nil
+}
+
+func (l *workload) closeExecution(execution string, ending clientwire.Ending) error {
 	return l.endExecution(model.Close, execution, func(ctx context.Context, id string) (protocol.ExecutionStatus, error) {
-		return admin.CloseExecution(ctx, l.operator, id, clientwire.ExecutionCloseRequest{Completion: c})
+		return admin.CloseExecution(ctx, l.operator, id, clientwire.ExecutionCloseRequest{Ending: ending})
 	})
 }
 
@@ -195,7 +198,7 @@ func (l *workload) checkEnded(execution string) error {
 	case status.Paused: // a pause that timed out can take effect after the resume
 		err = request(l, model.Resume, execution, admin.ResumeQueues, wire.QueuePauseRequest{Execution: execution})
 	case status.State == protocol.ExecutionOpen:
-		if err = l.closeExecution(execution, nil); protocol.CodeOf(err) == protocol.CodeNotFound {
+		if err = l.closeExecution(execution, clientwire.Ending{}); protocol.CodeOf(err) == protocol.CodeNotFound {
 			l.locked(func() { l.history.Outcomes[execution] = model.Unknown })
 			return nil
 		}

@@ -19,13 +19,17 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// startTolerant starts the execution with one message, a failure budget of 1 and a retention of five minutes.
-func (f *fixture) startTolerant(headers map[string]string) {
+// startTolerant starts the execution with a retention of five minutes. Its route has a failure budget of 1, and two
+// messages. startTolerant acknowledges the first. The second has the given headers.
+func (f *fixture) startTolerant(headers map[string]string) *manualWorker {
 	f.Helper()
+	k := f.work(client.MaxFailed(1))
 	_, err := admin.StartExecution(f.Context(), f.admin, "e", clientwire.ExecutionStartRequest{
-		Input: []protocol.StageMessage{{Route: "r", Headers: headers}}, MaxFailed: 1, RetentionMs: 300_000,
+		Input: []protocol.StageMessage{{Route: "r"}, {Route: "r", Headers: headers}}, RetentionMs: 300_000,
 	})
 	f.must(err)
+	harness.Receive(f, "the first input", k.deliveries).End <- nil
+	return k
 }
 
 func (f *fixture) skipAllItems() {
@@ -54,8 +58,7 @@ func TestLostItem_NeedsOperator(t *testing.T) {
 
 func TestSkippedDeadLetter_ExpiryDeletesQueueDespiteLostHint(t *testing.T) {
 	withQueue(t, func(f *fixture) {
-		k := f.work()
-		f.startTolerant(nil)
+		k := f.startTolerant(nil)
 		harness.Receive(f, "the input", k.deliveries).End <- client.Reject(errScripted)
 		f.wantOutcome(protocol.ExecutionSucceeded)
 		time.Sleep(time.Second)
@@ -77,8 +80,7 @@ func TestSkippedDeadLetter_ExpiryDeletesQueueDespiteLostHint(t *testing.T) {
 
 func TestSkippedDeadLetter_StaysSkippedUntilRetentionEnds(t *testing.T) {
 	withQueueOnEachBroker(t, func(f *fixture) {
-		k := f.work()
-		f.startTolerant(nil)
+		k := f.startTolerant(nil)
 		skipped := harness.Receive(f, "the input", k.deliveries)
 		skipped.End <- client.Reject(errScripted)
 		f.wantOutcome(protocol.ExecutionSucceeded)

@@ -20,7 +20,7 @@ import (
 )
 
 // checkPipelinesDeleted discards the dead letters of the ended pipelines. The ledgers must then hold only their summaries,
-// inputs and results, and nothing after their retention. It leaves the services stopped.
+// inputs, results and signals, and nothing after their retention. It leaves the services stopped.
 func (l *workload) checkPipelinesDeleted() (violations []model.Violation) {
 	for _, p := range l.pipelines {
 		p.discard()
@@ -66,7 +66,7 @@ func (w *world) inspectLedgers() *inventory {
 
 // inventory is a ledger.Owner that describes the contents of ledgers.
 type inventory struct {
-	retained []string // the summaries, inputs and results of executions
+	retained []string // the summaries, inputs, results and signals of executions
 	working  []string // everything else
 }
 
@@ -88,7 +88,7 @@ func (i *inventory) Opened(l *ledger.Ledger) {
 	}
 	for e := range l.Records() {
 		kind := e.RecordKind()
-		add(fmt.Sprintf("a record of kind %d in %s", kind, e.Queue.Name), kind == ledger.RecordInput || kind == ledger.RecordOutput)
+		add(fmt.Sprintf("a record of kind %d in %s", kind, e.Queue.Name), slices.Contains([]ledger.RecordKind{ledger.RecordInput, ledger.RecordOutput, ledger.RecordSignal}, kind))
 	}
 }
 

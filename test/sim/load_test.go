@@ -11,6 +11,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/pkg/x/testseed"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/broker/drivertest/memory"
@@ -146,7 +147,7 @@ func TestExecutionClose_SurvivesMeshKill(t *testing.T) {
 				l.after(upTo(l.random, 4*latency<<i), func() { l.publish(route(execution, stages[i%2]), script{}) })
 			}
 			if n%2 == 0 {
-				l.pending.Go(func() { l.closeExecution(execution, nil) })
+				l.pending.Go(func() { l.closeExecution(execution, clientwire.Ending{}) })
 			} else {
 				l.pending.Go(func() { l.cancelExecution(execution) })
 			}

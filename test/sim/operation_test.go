@@ -10,7 +10,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/test/sim/model"
 )
@@ -26,6 +25,7 @@ type operation struct {
 
 const (
 	commitTraffic    = shardmap.SubjectPrefix
+	endJobTraffic    = `"sequence":`
 	executionTraffic = `"execution":"run-`
 )
 
@@ -44,7 +44,7 @@ var operations = []operation{
 	{"wait", []string{clientwire.SubjectExecutionStatus, wire.SubjectHandover}, (*workload).startWait},
 	{"emit", []string{clientwire.SubjectOutcome, commitTraffic}, (*workload).startClose},
 	{"close", []string{clientwire.SubjectExecutionClose, executionTraffic}, (*workload).startClose},
-	{"complete", []string{protocol.HeaderExecutionOutcome}, (*workload).startShortExecution},
+	{"end", []string{endJobTraffic}, (*workload).startShortExecution},
 	{"cancel execution", []string{clientwire.SubjectExecutionCancel, executionTraffic}, (*workload).startExecutionCancel},
 	{"pause execution", []string{executionTraffic, commitTraffic}, (*workload).startExecutionPause},
 	{"triage", []string{executionTraffic, wire.SubjectHandover}, (*workload).startTriage},

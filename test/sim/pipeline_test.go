@@ -36,6 +36,8 @@ var pipelineOperations = []operation{
 	{"skip and redrive", []string{clientwire.SubjectExecutionSkip, wire.OpDLQRedrive.Subject, wire.SubjectHandover}, withOperator((*pipeline).raceSkipAndRedrive)},
 	{"remove items", []string{wire.OpQueuePurge.Subject, wire.OpCancel.Subject, wire.SubjectRetryShard}, withOperator((*pipeline).purge, (*pipeline).cancelItem, (*pipeline).skipOne)},
 	{"cancel pipeline", []string{clientwire.SubjectExecutionCancel, commitTraffic}, withOperator((*pipeline).cancel, (*pipeline).redrive, (*pipeline).skipAll)},
+	{"signal", []string{clientwire.SubjectExecutionSignal, clientwire.HeaderSignal}, (*workload).startWaitingPipeline},
+	{"report end", []string{endJobTraffic}, withOperator((*pipeline).redrive, (*pipeline).skipAll)},
 	{"deadline", []string{`"deadline"`, wire.SubjectHandover}, (*workload).startPipelineWithDeadline},
 }
 
@@ -94,7 +96,11 @@ type pipeline struct {
 func (l *workload) newPipeline(plan *plan) *pipeline {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	history := &model.Pipeline{Execution: fmt.Sprint(pipelinePrefix, len(l.pipelines)), Deadline: plan.deadline, MaxFailed: plan.maxFailed, Start: model.Since(time.Now())}
+	history := &model.Pipeline{Execution: fmt.Sprint(pipelinePrefix, len(l.pipelines)), Deadline: plan.deadline, HasEndJob: plan.hasEndJob, Start: model.Since(time.Now())}
+	history.Budgets = map[string]int{}
+	for route, budget := range l.budgets {
+		history.Budgets[scope.ScopedName(history.Execution, route)] = budget
+	}
 	p := &pipeline{Pipeline: history, l: l, plan: plan, random: rand.New(rand.NewPCG(l.random.Uint64(), 0)), items: map[string]*model.Item{}}
 	l.pipelines[p.Execution], l.history.Pipelines = p, append(l.history.Pipelines, history)
 	if plan.final != nil {
@@ -113,7 +119,16 @@ func (l *workload) startUnattendedPipeline() {
 	l.pending.Go(l.newPipeline(l.randomPlan(pick(l.random, true, false))).start)
 }
 
-// startResentPipeline sends a start request twice at once, again later, and then with another budget.
+// startWaitingPipeline starts a pipeline that gets a signal.
+func (l *workload) startWaitingPipeline() {
+	plan := &plan{}
+	for len(plan.signals) == 0 {
+		plan = l.randomPlan(pick(l.random, true, false))
+	}
+	l.pending.Go(l.newPipeline(plan).start)
+}
+
+// startResentPipeline sends a start request twice at once, again later, and then with another setting.
 func (l *workload) startResentPipeline() {
 	p := l.newPipeline(l.randomPlan(true))
 	l.pending.Go(p.start)
@@ -121,9 +136,9 @@ func (l *workload) startResentPipeline() {
 	l.after(upTo(l.random, longestFault), func() {
 		p.start()
 		other := p.plan.request(p.Execution)
-		other.MaxFailed++
+		other.Resumable = time.Hour
 		if _, err := l.producer.StartExecution(l.Context(), p.Execution, other); !isTransient(err) && protocol.CodeOf(err) != protocol.CodeConflict {
-			l.Errorf("starting %s with another budget: got %v, want CONFLICT", p.Execution, err)
+			l.Errorf("starting %s with another setting: got %v, want CONFLICT", p.Execution, err)
 		}
 	})
 }
@@ -174,7 +189,7 @@ func (p *pipeline) start() {
 	})
 }
 
-// startWith repeats a start request until it is confirmed.
+// startWith repeats a start request until it is confirmed, and then schedules the signals of the plan.
 func (p *pipeline) startWith(send statusRequest) {
 	_, err := send(p.l.Context(), p.Execution)
 	for isTransient(err) && time.Since(p.Start.Start) < pipelineRetention/4 && sleep(p.l.Context(), backoff) {
@@ -189,6 +204,21 @@ func (p *pipeline) startWith(send statusRequest) {
 			p.Start.End = time.Now()
 		}
 	})
+	for _, s := range p.plan.signals {
+		p.l.after(s.after, func() { p.signal(s.name, s.value) })
+	}
+}
+
+// signal sends a signal and records the request.
+func (p *pipeline) signal(name, value string) {
+	start := time.Now()
+	_, err := p.l.producer.SignalExecution(p.l.Context(), p.Execution, name, []byte(value))
+	s := model.Signal{Interval: model.Interval{Start: start, End: time.Now()}, Name: name, Value: value, Code: protocol.CodeOf(err)}
+	if err != nil && !isTransient(err) && s.Code != protocol.CodeConflict {
+		p.l.Errorf("signalling %s: %v", p.Execution, err)
+	}
+	p.l.trace.addf("signal %s=%s to %s returned: %v", name, value, p.Execution, err)
+	p.l.locked(func() { p.Signals = append(p.Signals, s) })
 }
 
 // observe requests and records the status.
@@ -284,12 +314,16 @@ func (p *pipeline) pickUnfinished() string {
 	return pick(p.random, ids...)
 }
 
-// finish resumes the pipeline whenever it has failed, until it has succeeded or is cancelled.
+// finish resumes the pipeline whenever it has failed or waits for a signal without a timeout, until it has succeeded or is cancelled.
 func (p *pipeline) finish() error {
 	for range 4 * planSize {
 		var status protocol.ExecutionStatus
 		err := poll(func() (err error) {
-			if status, err = p.observe(); !status.Finished || status.DeletionPending {
+			status, err = p.observe()
+			if i := slices.IndexFunc(status.Signals, func(s protocol.AwaitedSignal) bool { return s.Deadline.IsZero() }); i >= 0 && !status.Finished {
+				p.signal(status.Signals[i].Name, "3")
+			}
+			if !status.Finished || status.DeletionPending {
 				return errors.Join(fmt.Errorf("%s: got %+v", p.Execution, status), err)
 			}
 			return nil

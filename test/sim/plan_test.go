@@ -34,8 +34,15 @@ type plan struct {
 	input     []*step
 	final     *step // may be nil
 	deadline  time.Duration
-	maxFailed int
+	hasEndJob bool
+	signals   []plannedSignal
 	steps     map[string]*step // by name
+}
+
+// plannedSignal is a signal that is sent some time after the start.
+type plannedSignal struct {
+	name, value string
+	after       time.Duration
 }
 
 // step is a message of a plan, and the behavior of its handler. Its name is its payload.
@@ -44,8 +51,9 @@ type step struct {
 	group, onceKey string
 	delay, ttl     time.Duration
 	isHeld         bool
-	isPublished    bool // it is published immediately instead of emitted; its once key makes that idempotent
-	replaces       bool // it replaces a delayed sibling through a unique key
+	signal         client.Signal // for which it is held, in place of members
+	isPublished    bool          // it is published immediately instead of emitted; its once key makes that idempotent
+	replaces       bool          // it replaces a delayed sibling through a unique key
 
 	duration   time.Duration
 	failures   int // failed attempts in each generation
@@ -78,7 +86,7 @@ type planner struct {
 
 func (l *workload) randomPlan(isHealthy bool) *plan {
 	r := l.random
-	p := planner{plan: &plan{steps: map[string]*step{}, maxFailed: pick(r, 0, 0, 1, 2, 100)}, random: r, isHealthy: isHealthy, hasLarge: r.IntN(20) == 0}
+	p := planner{plan: &plan{steps: map[string]*step{}, hasEndJob: r.IntN(3) > 0}, random: r, isHealthy: isHealthy, hasLarge: r.IntN(20) == 0}
 	p.isRemote = l.history.Remote
 	if r.IntN(5) > 0 {
 		p.final = p.newStep("final", reduceRoute)
@@ -141,6 +149,17 @@ func (p planner) newJoin(name string, depth int) *step {
 	return s
 }
 
+// newWait returns a step that waits for a signal. There are few names and values, so waits share signals and signals conflict.
+func (p planner) newWait(name string, depth int) *step {
+	r, s := p.random, p.newStep(name, reduceRoute)
+	s.isHeld, s.signal = true, client.Signal{Name: pick(r, "a", "b"), Timeout: pick(r, 0, 0, 50*time.Millisecond, 3*time.Second)}
+	for range r.IntN(3) {
+		p.signals = append(p.signals, plannedSignal{s.signal.Name, pick(r, "1", "2"), upTo(r, pick(r, 10*latency, time.Second, 10*time.Second))})
+	}
+	s.children = p.newSiblings(name+".", depth-1)
+	return s
+}
+
 func (p planner) newSiblings(prefix string, depth int) (all []*step) {
 	if depth <= 0 || len(p.steps) > planSize {
 		return nil
@@ -163,6 +182,8 @@ func (p planner) newSiblings(prefix string, depth int) (all []*step) {
 			s := p.newStep(name, unservedRoute)
 			s.ttl = time.Second
 			all = append(all, s)
+		case n == 9:
+			all = append(all, p.newWait(name, depth))
 		default:
 			all = append(all, p.newBranch(name, depth))
 		}
@@ -179,12 +200,15 @@ func (p *plan) request(execution string) client.Start {
 		}
 		return m
 	}
-	start := client.Start{Deadline: p.deadline, MaxFailed: int64(p.maxFailed), Retention: pipelineRetention}
+	start := client.Start{Deadline: p.deadline, Retention: pipelineRetention}
 	for _, s := range p.input {
 		start.Input = append(start.Input, message(s))
 	}
 	if p.final != nil {
 		start.Final = new(message(p.final))
+	}
+	if p.hasEndJob {
+		start.OnEnd = &client.Message{To: client.Job(endQueue, protocol.DefaultNamespace, endQueue)}
 	}
 	return start
 }

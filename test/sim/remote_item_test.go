@@ -312,18 +312,21 @@ func TestOnceKey_OutlastsDeduplicationWindow(t *testing.T) {
 
 func TestRemoteItem_PurgeDoesNotLetBudgetSkipLostItems(t *testing.T) {
 	withRemoteQueue(t, func(f *fixture) {
-		input := []client.Message{{To: client.Queue("e", "r")}, {To: client.Queue("e", "unserved")}}
-		_, err := f.producer.StartExecution(f.Context(), "e", client.Start{Input: input, MaxFailed: 2})
+		k := f.work(client.Backoff(time.Hour), client.MaxFailed(2))
+		input := slices.Repeat([]client.Message{{To: client.Queue("e", "r")}}, 2)
+		_, err := f.producer.StartExecution(f.Context(), "e", client.Start{Input: append(input, client.Message{To: client.Queue("e", "unserved")})})
 		f.must(err)
-		harness.Receive(f, "the input", f.work(client.Backoff(time.Hour)).deliveries).End <- errScripted
+		harness.Receive(f, "the first input", k.deliveries).End <- nil
+		harness.Receive(f, "the second input", k.deliveries).End <- errScripted
 		f.awaitQueue("the retry", func(q wire.QueueInfo) bool { return q.Delayed == 1 })
 		_, err = mesh.Call(f.Context(), f.admin, wire.OpQueuePurge, wire.QueuePurgeRequest{Queue: fixtureQueue, Delayed: true})
 		f.must(err)
 		time.Sleep(time.Second)
 		f.crashAndRestart()
 		f.broker.Withdraw("/queue/e/unserved")
-		if got := f.wantOutcome(protocol.ExecutionFailed); got.Failed != 1 || got.Skipped != 1 || got.Failures[0].Kind != protocol.FailureLost {
-			f.Errorf("got %+v, want one lost item and one skipped item", got)
+		isLost := func(i protocol.FailedItem) bool { return i.Kind == protocol.FailureLost && i.Route == "unserved" }
+		if got := f.wantOutcome(protocol.ExecutionFailed); got.Failed != 2 || got.Skipped != 0 || !slices.ContainsFunc(got.Failures, isLost) {
+			f.Errorf("got %+v, want one lost item and one purged item, neither skipped", got)
 		}
 	})
 }

@@ -80,6 +80,7 @@ func (p *pipeline) expectLocked(sender, join *model.Item, steps ...*step) {
 			Payload: s.name, Execution: p.Execution, Queue: scope.ScopedName(p.Execution, s.route), Group: s.group,
 			Source: model.FollowUp, Publish: model.Interval{Start: now, End: now}, Due: now.Add(s.delay - time.Millisecond),
 		}
+		item.Signal, item.SignalTimeout = s.signal.Name, s.signal.Timeout
 		if s.isPublished {
 			item.Source = model.Handler
 		}
@@ -101,7 +102,9 @@ func (p *pipeline) readResults(ctx context.Context, d *client.Delivery, item *mo
 	}
 	read := model.Read{Interval: model.Since(time.Now()), Skipped: d.Skipped()}
 	for result, err := range d.Results(ctx) {
-		if read.Err = err; err == nil {
+		if read.Err = err; err == nil && item.Signal != "" {
+			read.Results = append(read.Results, string(result.Data))
+		} else if err == nil {
 			_, name, _ := strings.Cut(strings.TrimSpace(string(result.Data)), ":")
 			read.Results = append(read.Results, result.Route+":"+name)
 		}
@@ -133,6 +136,7 @@ func (p *pipeline) publishChildren(ctx context.Context, c *client.Client, item *
 // emitter is a client.Delivery or a client.Join.
 type emitter interface {
 	Emit(route string, data []byte, opts ...client.PublishOption) error
+	EmitOn(signal client.Signal, route string, data []byte, opts ...client.PublishOption) error
 	After(route string, data []byte, members func(*client.Join) error, opts ...client.PublishOption) error
 }
 
@@ -141,9 +145,12 @@ func emitSteps(to emitter, steps []*step) (err error) {
 		if s.replaces {
 			err = errors.Join(err, to.Emit(s.route, []byte("replaced"), client.UniqueKey(s.name), client.Delay(pipelineRetention)))
 		}
-		if s.isHeld {
+		switch {
+		case s.signal.Name != "":
+			err = errors.Join(err, to.EmitOn(s.signal, s.route, []byte(s.name)))
+		case s.isHeld:
 			err = errors.Join(err, to.After(s.route, []byte(s.name), func(j *client.Join) error { return emitSteps(j, s.members) }))
-		} else if !s.isPublished {
+		case !s.isPublished:
 			err = errors.Join(err, to.Emit(s.route, []byte(s.name), s.options()...))
 		}
 	}

@@ -103,11 +103,14 @@ func (k *worker) start(ctx context.Context) (c *client.Client) {
 		return c.Work(ctx, mainExecution, "tenants", handleRoute, options(client.Concurrent(), client.GroupField("tenant"), client.GroupConcurrency(tenantLimit))...)
 	})
 	step(func() (any, error) { return c.WorkAll(ctx, fifoStage, handleRoute, options(client.FIFO())...) })
-	step(func() (any, error) { return c.WorkAll(ctx, mapRoute, k.handleStep, options()...) })
-	step(func() (any, error) { return c.WorkAll(ctx, reduceRoute, k.handleStep, options()...) })
-	step(func() (any, error) {
-		return c.WorkAll(ctx, orderedRoute, k.handleStep, options(client.FIFO(), client.OnDeadLetter(protocol.DeadLetterBlock))...)
-	})
+	serveSteps := func(route string, more ...client.WorkOption) {
+		more = append(more, client.MaxFailed(k.l.budgets[route]))
+		step(func() (any, error) { return c.WorkAll(ctx, route, k.handleStep, options(more...)...) })
+	}
+	serveSteps(mapRoute)
+	serveSteps(reduceRoute)
+	serveSteps(orderedRoute, client.FIFO(), client.OnDeadLetter(protocol.DeadLetterBlock))
+	step(func() (any, error) { return c.Handle(ctx, protocol.DefaultNamespace, endQueue, k.handleEndJob) })
 	for _, group := range consumerGroups {
 		handle := func(ctx context.Context, d *client.Delivery) error { return k.handle(ctx, groupQueue(group), d) }
 		step(func() (any, error) {
@@ -147,9 +150,8 @@ func (k *worker) handle(ctx context.Context, queue string, d *client.Delivery) e
 		return errUnknownField
 	}
 	run := &model.Run{Interval: model.Since(time.Now()), Worker: k.host.name, MessageID: d.ID, Generation: d.Generation, Attempt: d.Attempt}
-	run.ExecutionOutcome = protocol.ExecutionState(d.Header(protocol.HeaderExecutionOutcome))
 	var message *model.Message
-	k.l.update(queue, k.l.identify(queue, d.Data, run.ExecutionOutcome), func(m *model.Message) { message, m.Runs = m, append(m.Runs, run) })
+	k.l.update(queue, d.Data, func(m *model.Message) { message, m.Runs = m, append(m.Runs, run) })
 	if message == nil {
 		return nil // update has failed the test
 	}

@@ -15,7 +15,6 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -37,6 +36,7 @@ const (
 	mainExecution = "main" // is never closed
 	topic         = "events"
 	jobQueue      = "jobs"
+	endQueue      = "ends"  // the named queue and function of the on_end jobs
 	fifoStage     = "store" // follows the stages, and receives only follow-ups
 )
 
@@ -143,6 +143,7 @@ type workload struct {
 	serial     atomic.Uint64  // of the latest script
 	pending    sync.WaitGroup // the requests and faults in progress
 	tasks      *taskLog       // nil unless the workers are distant
+	budgets    map[string]int // the max_failed of the routes of plans
 	fanOuts    int            // calls of startFanOut
 
 	mu        sync.Mutex
@@ -160,6 +161,9 @@ func startWorkload(w *world, workers int) *workload {
 	w.Cleanup(l.pending.Wait)
 	_, err := l.producer.Define(w.Context(), jobQueue, keepResults, client.GroupField("group"), client.MaxRetries(maxAttempts), client.Backoff(backoff), client.Timeout(handlerTimeout))
 	w.must(err)
+	_, err = l.producer.Define(w.Context(), endQueue, client.Backoff(backoff), client.Timeout(handlerTimeout))
+	w.must(err)
+	l.budgets = map[string]int{mapRoute: pick(l.random, 0, 1, 2, 100), reduceRoute: pick(l.random, 0, 1, 100), orderedRoute: pick(l.random, 0, 1, 100)}
 	for range workers {
 		l.deploy()
 	}
@@ -361,25 +365,11 @@ func (l *workload) collectDeadLetters() {
 	l.must(err)
 	for _, d := range page.DeadLetters {
 		if l.pipelines[d.Execution] == nil {
-			outcome := l.reportedOutcome(&d)
-			l.update(d.Queue, l.identify(d.Queue, d.Payload, outcome), func(m *model.Message) { m.DeadLetters = append(m.DeadLetters, d) })
+			l.update(d.Queue, d.Payload, func(m *model.Message) { m.DeadLetters = append(m.DeadLetters, d) })
 		} else if _, item := l.findItem(d.Execution, d.Route, d.Payload); item != nil {
 			item.DeadLetters = append(item.DeadLetters, d)
 		}
 	}
-}
-
-// reportedOutcome returns the execution outcome in a dead letter that may be a repeated completion message, and ""
-// for any other. A listing has no headers.
-func (l *workload) reportedOutcome(d *protocol.DeadLetter) protocol.ExecutionState {
-	var mayBeRepeated bool
-	l.update(d.Queue, d.Payload, func(m *model.Message) { mayBeRepeated = m.ReportsFailure() })
-	if !mayBeRepeated {
-		return ""
-	}
-	full, err := mesh.Call(meshtest.Context(l), l.admin, wire.OpDLQShow, wire.DLQShowRequest{MessageID: d.MessageID})
-	l.must(err)
-	return protocol.ExecutionState(nats.Header(full.Headers).Get(protocol.HeaderExecutionOutcome))
 }
 
 // update changes the history of a message. It fails the test if the message was misrouted or corrupted.

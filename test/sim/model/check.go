@@ -30,7 +30,7 @@ const (
 	FalseFinish       Rule = "an execution with a pending message was reported as finished"
 	DroppedButStored  Rule = "a follow-up was stored without an acknowledgment"
 	RefusedHandler    Rule = "a closed execution refused the publish of a running handler"
-	FalseCompletion   Rule = "a completion message was early or had the wrong outcome"
+	EarlyFinal        Rule = "the final stage of a close ran before all other messages had succeeded"
 	FalseOutcome      Rule = "the outcome of an execution does not follow from its messages"
 	WrongTotals       Rule = "the totals of a successful execution differ from its messages"
 	RevertedState     Rule = "an execution was reopened or left a final state"
@@ -73,7 +73,7 @@ func (h *History) Check() (all []Violation) {
 		{FalseFinish, h.outlastsFinish},
 		{DroppedButStored, isDroppedButStored},
 		{RefusedHandler, h.refusesHandler},
-		{FalseCompletion, h.isFalseCompletion},
+		{EarlyFinal, h.isEarlyFinal},
 		{FalseStatus, h.hasFalseStatus},
 		{LostResult, h.hasLostResult},
 	}
@@ -96,7 +96,7 @@ func (h *History) Check() (all []Violation) {
 			}
 		}
 	}
-	return slices.Concat(all, h.checkStates(), h.checkOutcomes(), h.checkPipelines())
+	return slices.Concat(all, h.checkStates(), h.checkOutcomes(), h.checkEndJobs(), h.checkPipelines())
 }
 
 func isAcknowledged(r *Run) bool { return r.Outcome == protocol.Acknowledged }
@@ -136,7 +136,7 @@ func (h *History) mayBeRemoved(m *Message, i Interval) bool {
 
 // isConfirmed reports whether the mesh must deliver m, unless an operator removes it.
 func (h *History) isConfirmed(m *Message) bool {
-	return m.ID != "" || m.Source == FollowUp || h.isCompletionDue(m)
+	return m.ID != "" || m.Source == FollowUp || m.IsNamed && h.Outcomes[m.Execution] == protocol.ExecutionSucceeded
 }
 
 // isFinishedBy reports whether a handler had acknowledged or dead-lettered m by the time t.
@@ -189,7 +189,7 @@ func isRefusedButStored(m *Message) bool {
 func (h *History) isStoredTwice(m *Message) bool {
 	hasSecondID := firstRun(m, func(r *Run) bool { return r.MessageID != cmp.Or(m.ID, m.Runs[0].MessageID) }) != nil
 	hasSecondState := len(m.DeadLetters) > 1 || len(m.DeadLetters) == 1 && firstRun(m, isAcknowledged) != nil
-	mayHaveSecondID := m.Execution == "" && m.Source != Closing && h.mayBeCopied(m.Publish)
+	mayHaveSecondID := m.Execution == "" && h.mayBeCopied(m.Publish)
 	return hasSecondID && !mayHaveSecondID || hasSecondState && !h.mayBeCopied(Since(m.Publish.Start))
 }
 

@@ -2,6 +2,7 @@ package model
 
 import (
 	"slices"
+	"strconv"
 	"testing"
 	"time"
 
@@ -112,9 +113,12 @@ func TestCheck_ReportsViolationsOfExecutions(t *testing.T) {
 		{FalseOutcome, func(f *fixture) { f.status(cancelled, 50) }, event(CancelExecution, "e", 49)},
 		{FalseOutcome, func(f *fixture) { f.Outcomes = map[string]protocol.ExecutionState{"e": succeeded} }, nil},
 		{RevertedState, func(f *fixture) { f.status(protocol.ExecutionRunning, 50); f.status(protocol.ExecutionOpen, 51) }, nil},
-		{Lost, func(f *fixture) { f.completion(50).Runs = nil }, nil},
-		{FalseCompletion, func(f *fixture) { f.completion(44) }, nil},
-		{FalseCompletion, func(f *fixture) { f.completion(50).Completion.Always = false }, nil},
+		{Lost, func(f *fixture) { f.final(50).Runs = nil }, nil},
+		{EarlyFinal, func(f *fixture) { f.final(34) }, nil},
+		{WrongEndJobs, func(f *fixture) { f.failWithJobs() }, nil},
+		{WrongEndJobs, func(f *fixture) { f.failWithJobs(50, 51) }, event(Redrive, "e", 49)},
+		{WrongEndJobs, func(f *fixture) { f.failWithJobs(50, 51); f.EndJobs[1].Sequence = 1; f.add(event(Redrive, "e", 49)) }, nil},
+		{FalseOutcome, func(f *fixture) { f.failWithJobs(44) }, nil},
 	})
 }
 
@@ -128,13 +132,24 @@ func (f *fixture) child(source Source, starts ...int64) *Message {
 	return m
 }
 
-// completion ends the execution as failed, with a completion message that runs at the given time.
-func (f *fixture) completion(start int64) *Message {
+// final lets the execution succeed without f.second, with a final stage that runs at the given time.
+func (f *fixture) final(start int64) *Message {
 	f.add(event(Close, "e", 15))
-	f.Outcomes = map[string]protocol.ExecutionState{"e": protocol.ExecutionFailed}
+	f.Messages, f.Outcomes = f.Messages[:1], map[string]protocol.ExecutionState{"e": protocol.ExecutionSucceeded}
 	m := f.child(Closing, start)
-	m.Completion, m.Runs[0].ExecutionOutcome = Completion{Execution: "e", Always: true, Confirmed: true}, protocol.ExecutionFailed
+	m.IsNamed = true
 	return m
+}
+
+// failWithJobs ends the execution as failed, with an on_end job at each of the times.
+func (f *fixture) failWithJobs(times ...int64) {
+	f.add(event(Close, "e", 15))
+	f.add(event(NameEndJob, "e", 15))
+	f.Outcomes = map[string]protocol.ExecutionState{"e": protocol.ExecutionFailed}
+	for i, at := range times {
+		end := protocol.RunEnd{ID: "e", Outcome: protocol.ExecutionFailed, Reason: protocol.EndFailedItems, Sequence: int64(i + 1)}
+		f.EndJobs = append(f.EndJobs, EndJob{RunEnd: end, At: time.Unix(at, 0), MessageID: strconv.Itoa(i)})
+	}
 }
 
 func (f *fixture) status(state protocol.ExecutionState, at int64) {

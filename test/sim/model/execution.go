@@ -31,17 +31,10 @@ func (h *History) refusesHandler(m *Message) bool {
 	return !h.mayBeRemoved(m.Parent, i) && !h.mayBeCopied(i) && firstRun(m.Parent, isDisturbed) == nil
 }
 
-// isCompletionDue reports whether m is a completion message that the outcome of its execution requires.
-func (h *History) isCompletionDue(m *Message) bool {
-	outcome := h.Outcomes[m.Completion.Execution]
-	return m.Completion.Confirmed && (outcome == protocol.ExecutionSucceeded || outcome.HasEnded() && m.Completion.Always)
-}
-
-func (h *History) isFalseCompletion(m *Message) bool {
+func (h *History) isEarlyFinal(m *Message) bool {
 	return m.Source == Closing && slices.ContainsFunc(m.Runs, func(r *Run) bool {
-		others := slices.DeleteFunc(h.messagesOf(m.Completion.Execution), func(other *Message) bool { return other == m })
-		isRequested := m.Completion.Always || r.ExecutionOutcome == protocol.ExecutionSucceeded
-		return !isRequested || h.refute(m.Completion.Execution, others, r.ExecutionOutcome, r.Start) != ""
+		others := slices.DeleteFunc(h.messagesOf(m.Execution), func(other *Message) bool { return other == m })
+		return h.refute(m.Execution, others, protocol.ExecutionSucceeded, r.Start) != ""
 	})
 }
 
@@ -130,10 +123,6 @@ func (h *History) checkOutcomes() (all []Violation) {
 		}
 		if outcome == Unknown && len(h.messagesOf(execution)) > 0 {
 			all = append(all, Violation{Rule: FalseOutcome, Detail: execution + " is unknown, but had messages"})
-		}
-		completions := slices.DeleteFunc(h.messagesOf(execution), func(m *Message) bool { return m.Source != Closing })
-		if outcome == protocol.ExecutionSucceeded && len(completions) == 1 && completions[0].ReportsFailure() {
-			all = append(all, Violation{Rule: FalseCompletion, Messages: completions}) // it ran only on partial data
 		}
 	}
 	return all

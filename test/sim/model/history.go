@@ -29,6 +29,8 @@ type History struct {
 	Outcomes map[string]protocol.ExecutionState
 	// Pipelines holds the executions that were started with one request. Messages and Outcomes omit them.
 	Pipelines []*Pipeline
+	// EndJobs holds the deliveries of the on_end jobs of all executions and pipelines.
+	EndJobs []EndJob
 }
 
 // Unknown is the outcome of an execution whose close request got NOT_FOUND.
@@ -57,15 +59,8 @@ const (
 	// to the first such acknowledgment. Its Group holds only its siblings, which are recorded in order.
 	FollowUp
 	Dropped // emitted by a handler of the Parent that did not acknowledge
-	Closing // the completion message of an execution
+	Closing // the final stage that a close request names
 )
-
-// Completion describes the close request that named a completion message.
-type Completion struct {
-	Execution string
-	Always    bool
-	Confirmed bool
-}
 
 // Message is the history of one publish in one queue. A topic publish has a Message for each subscriber.
 type Message struct {
@@ -76,9 +71,9 @@ type Message struct {
 	Tenant    string    // the group in a concurrent queue that has a group limit
 	Due       time.Time // zero unless the message is scheduled
 
-	Source     Source
-	Parent     *Message
-	Completion Completion // if the Source is Closing
+	Source  Source
+	Parent  *Message
+	IsNamed bool // the Source is Closing, and the close request succeeded
 
 	Publish Interval
 	ID      string        // from the receipt; empty if the publish failed
@@ -104,11 +99,6 @@ func (m *Message) String() string {
 	return text.String()
 }
 
-// ReportsFailure reports whether m was delivered as the completion message of a failed execution.
-func (m *Message) ReportsFailure() bool {
-	return len(m.Runs) > 0 && m.Runs[0].ExecutionOutcome == protocol.ExecutionFailed
-}
-
 // Run is one call of a handler.
 type Run struct {
 	Interval
@@ -118,8 +108,6 @@ type Run struct {
 	Generation, Attempt int
 	// Outcome is Cancelled if the handler's context ended or its worker was killed.
 	Outcome protocol.Outcome
-	// ExecutionOutcome is the header of a completion message.
-	ExecutionOutcome protocol.ExecutionState
 }
 
 // Kind is the type of an Event.
@@ -136,6 +124,7 @@ const (
 	Pause           Kind = "pause"            // a queue or execution
 	Resume          Kind = "resume"           // a queue or execution
 	Close           Kind = "close"            // an execution
+	NameEndJob      Kind = "name end job"     // an execution whose close request with an on_end job succeeded
 	CancelExecution Kind = "cancel execution" // an execution
 	Status          Kind = "status"           // an execution whose State was reported
 	Finished        Kind = "finished"         // an execution that a status request reported as finished

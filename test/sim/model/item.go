@@ -12,7 +12,9 @@ type Pipeline struct {
 	Execution string
 	Start     Interval      // from the first start request to the first confirmation
 	Deadline  time.Duration // 0 for none
-	MaxFailed int
+	HasEndJob bool
+	// Budgets holds the max_failed of each queue, by its full name.
+	Budgets map[string]int
 
 	// Items holds the input, the final stage, and the messages that handlers have sent, in the order of sending.
 	Items []*Item
@@ -20,6 +22,8 @@ type Pipeline struct {
 	Output *Item
 	// Reports holds the replies to status requests that included the result.
 	Reports []Report
+	// Signals holds the requests that have sent signals.
+	Signals []Signal
 }
 
 // Report is a status of a Pipeline.
@@ -38,6 +42,9 @@ type Item struct {
 	Result  string // identifies the route and output of its handler; empty if there is no output
 	OnceKey string
 	Expiry  time.Time // the earliest time at which it can expire; zero for never
+
+	Signal        string        // for which it is held; its join then has no other member
+	SignalTimeout time.Duration // 0 for none
 
 	IsHeld, IsFinal bool
 	Reads           []Read // one for each delivery of a held message

@@ -39,13 +39,15 @@ func (h *History) checkPipelines() (all []Violation) {
 		for _, r := range p.Reports {
 			c.checkReport(r)
 		}
+		c.checkSignalValues()
+		c.checkPipelineEndJobs()
 		all = append(all, c.violations...)
 	}
 	return all
 }
 
 func (c *pipelineCheck) reportf(rule Rule, format string, args ...any) {
-	detail := fmt.Sprintf("%s (budget %d): %s", c.Execution, c.MaxFailed, fmt.Sprintf(format, args...))
+	detail := fmt.Sprintf("%s (budgets %v): %s", c.Execution, c.Budgets, fmt.Sprintf(format, args...))
 	c.violations = append(c.violations, Violation{Rule: rule, Detail: detail})
 }
 
@@ -86,7 +88,7 @@ func (c *pipelineCheck) ignoresBlock(m *Item) bool {
 		if earlier.isAcknowledgedBy(t) || c.mayBeDropped(earlier, t) {
 			return false
 		}
-		mayUnblock := c.MaxFailed > 0 || c.mayBeSkippedByOperator(earlier, t) || c.Occurred(Discard, until(t), c.Execution)
+		mayUnblock := c.Budgets[m.Queue] > 0 || c.mayBeSkippedByOperator(earlier, t) || c.Occurred(Discard, until(t), c.Execution)
 		return !mayUnblock || !c.mayRemainFailed(earlier, t)
 	})
 }
@@ -97,6 +99,10 @@ func (c *pipelineCheck) checkRead(join *Item, r Read) {
 		if protocol.CodeOf(r.Err) != protocol.CodeNotFound || !mayBeDeleted {
 			c.reportf(WrongResults, "got %v at %v for %v", r.Err, r.Interval, join)
 		}
+		return
+	}
+	if join.Signal != "" {
+		c.checkWait(join, r)
 		return
 	}
 	c.checkMembers(join, r.Start, r.Skipped)
@@ -115,12 +121,10 @@ func (c *pipelineCheck) checkRead(join *Item, r Read) {
 // checkMembers checks the claim that by the time t, the given number of the items within a join were skipped, and all
 // others were acknowledged. A nil join stands for the whole pipeline.
 func (c *pipelineCheck) checkMembers(join *Item, t time.Time, skipped int) {
+	c.checkFinished(join, t)
 	var certain, possible, budgeted []*Item
 	for _, m := range c.filter(func(m *Item) bool { return m.isWithin(join) }) {
 		wasSkipped := min(c.wasStored(m), yes-c.wasAccepted(m))
-		if c.wasStored(m) == yes && !m.isAcknowledgedBy(t) && !c.mayRemainFailed(m, t) {
-			c.reportf(EarlyJoin, "%v\nwas pending at %v for %v", m, Interval{t, t}, join)
-		}
 		if wasSkipped != no {
 			possible = append(possible, m)
 		}
@@ -134,13 +138,18 @@ func (c *pipelineCheck) checkMembers(join *Item, t time.Time, skipped int) {
 	if skipped < len(certain) || skipped > len(possible) {
 		c.reportf(WrongSkipCount, "got %d, want %d to %d for %v\nof %v", skipped, len(certain), len(possible), join, possible)
 	}
-	if !c.fitsBudget(budgeted) {
+	if !c.maySkip(budgeted, t) {
 		c.reportf(ForbiddenSkip, "%v", budgeted)
 	}
 }
 
-func (c *pipelineCheck) fitsBudget(failed []*Item) bool {
-	return len(failed) <= c.MaxFailed && !slices.ContainsFunc(failed, func(m *Item) bool { return m.IsHeld })
+// checkFinished checks the claim that no item within a join was pending at the time t.
+func (c *pipelineCheck) checkFinished(join *Item, t time.Time) {
+	for _, m := range c.Items {
+		if m.isWithin(join) && c.wasStored(m) == yes && !m.isAcknowledgedBy(t) && !c.mayRemainFailed(m, t) {
+			c.reportf(EarlyJoin, "%v\nwas pending at %v for %v", m, Interval{t, t}, join)
+		}
+	}
 }
 
 func (c *pipelineCheck) checkReport(r Report) {
@@ -182,13 +191,9 @@ func (c *pipelineCheck) checkFailedItem(f protocol.FailedItem, i Interval) {
 // checkDeadline checks that the pipeline was allowed to run at the time t. One that had failed at its deadline has none.
 func (c *pipelineCheck) checkDeadline(t time.Time) {
 	overdue := Interval{c.Start.End.Add(c.Deadline + commitTime), t}
-	if c.Deadline > 0 && overdue.Start.Before(t) && !c.Occurred(MeshFault, Interval{t, t}) && c.fitsBudget(c.possibleFailures(t)) {
+	if c.Deadline > 0 && overdue.Start.Before(t) && !c.Occurred(MeshFault, Interval{t, t}) && !c.mayFail(t) {
 		c.reportf(MissedDeadline, "it ran during %v", overdue)
 	}
-}
-
-func (c *pipelineCheck) possibleFailures(t time.Time) []*Item {
-	return c.filter(func(m *Item) bool { return c.mayHaveFailed(m, t) })
 }
 
 func (c *pipelineCheck) checkSuccess(r Report) {
@@ -225,10 +230,10 @@ func (c *pipelineCheck) checkAcknowledged(got int) {
 	}
 }
 
-// checkFailure checks that the budget was exceeded, and that only failed items and items that wait for them remained.
+// checkFailure checks that the budgets did not apply, and that only failed items and items that wait for them remained.
 func (c *pipelineCheck) checkFailure(r Report) {
 	failed := c.possibleFailures(r.End)
-	if c.fitsBudget(failed) || r.Status.Reason != protocol.EndFailedItems {
+	if !c.mayFail(r.End) || r.Status.Reason != protocol.EndFailedItems {
 		c.reportf(FalseOutcome, "got %+v at %v, with the failed items %v", r.Status, r.Interval, failed)
 	}
 	for _, m := range c.Items {

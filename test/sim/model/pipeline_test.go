@@ -28,35 +28,56 @@ func newJoinHistory() joinHistory {
 	dead.DeadLetters = []protocol.DeadLetter{{Skipped: true}}
 	status := protocol.ExecutionStatus{State: protocol.ExecutionSucceeded, Result: []byte("final"), EndedAt: time.Unix(5, 0)}
 	status.Acknowledged, status.Skipped = 2, 1
-	p := &Pipeline{Execution: "e", Start: atSecond(0), MaxFailed: 1, Items: []*Item{final, dead, good}, Output: final, Reports: []Report{{atSecond(9), status}}}
+	p := &Pipeline{Execution: "e", Start: atSecond(0), Budgets: map[string]int{"": 1}, Items: []*Item{final, dead, good}, Output: final, Reports: []Report{{atSecond(9), status}}}
 	return joinHistory{pipelineHistory{&History{MaxAttempts: 3, Pipelines: []*Pipeline{p}}, p}, good, dead, final}
 }
 
 func TestCheck_JudgesPipelines(t *testing.T) {
 	skipAt := func(second int64) func(joinHistory) {
 		return func(h joinHistory) {
-			h.MaxFailed, h.Events = 0, []*Event{{Kind: Skip, Target: "e", Interval: atSecond(second)}}
+			h.Budgets, h.Events = nil, []*Event{{Kind: Skip, Target: "e", Interval: atSecond(second)}}
 		}
 	}
 	report := func(state protocol.ExecutionState, reason protocol.EndReason) func(joinHistory) {
 		return func(h joinHistory) { h.Reports[0].Status = protocol.ExecutionStatus{State: state, Reason: reason} }
 	}
+	endAt := func(second int64) func(joinHistory) {
+		end := protocol.RunEnd{ID: "e", Outcome: protocol.ExecutionSucceeded, Sequence: 1}
+		return func(h joinHistory) { h.HasEndJob, h.EndJobs = true, []EndJob{{RunEnd: end, At: time.Unix(second, 0)}} }
+	}
+	wait := func(timeout time.Duration, sentAt int64, read ...string) func(joinHistory) {
+		return func(h joinHistory) {
+			h.good.Signal, h.good.SignalTimeout, h.good.Publish, h.good.Reads = "s", timeout, atSecond(0), []Read{{Interval: atSecond(2), Results: read}}
+			h.Signals = []Signal{{Interval: atSecond(sentAt), Name: "s", Value: "1"}}
+		}
+	}
 	for name, c := range map[string]struct {
 		change func(joinHistory)
 		want   Rule
 	}{
-		"correct":             {func(joinHistory) {}, ""},
-		"skip by an operator": {skipAt(4), ""},
-		"skip before failure": {skipAt(1), ForbiddenSkip},
-		"join in the budget":  {func(h joinHistory) { h.dead.IsHeld = true }, ForbiddenSkip},
-		"early join":          {func(h joinHistory) { h.good.Runs[0].Interval = atSecond(6) }, EarlyJoin},
-		"missing result":      {func(h joinHistory) { h.final.Reads[0].Results = nil }, WrongResults},
-		"repeated result":     {func(h joinHistory) { h.final.Reads[0].Results = []string{"good", "good"} }, WrongResults},
-		"missing output":      {func(h joinHistory) { h.Reports[0].Status.Result = nil }, WrongResults},
-		"unreported skip":     {func(h joinHistory) { h.final.Reads[0].Skipped = 0 }, WrongSkipCount},
-		"wrong total":         {func(h joinHistory) { h.Reports[0].Status.Acknowledged++ }, WrongTotals},
+		"correct":                 {func(joinHistory) {}, ""},
+		"skip by an operator":     {skipAt(4), ""},
+		"skip before failure":     {skipAt(1), ForbiddenSkip},
+		"budget of another stage": {func(h joinHistory) { h.Budgets = map[string]int{"other": 1} }, ForbiddenSkip},
+		"stage without a success": {func(h joinHistory) { h.dead.Queue, h.Budgets["q"] = "q", 1 }, ForbiddenSkip},
+		"final stage in a budget": {func(h joinHistory) { h.dead.IsFinal = true }, ForbiddenSkip},
+		"missing on_end job":      {func(h joinHistory) { h.HasEndJob = true }, WrongEndJobs},
+		"on_end job":              {endAt(6), ""},
+		"early on_end job":        {endAt(4), EarlyJoin},
+		"signal":                  {wait(0, 1, "1"), ""},
+		"imaginary signal":        {wait(0, 3, "1"), WrongSignal},
+		"other value":             {wait(0, 1, "2"), WrongSignal},
+		"timeout":                 {wait(time.Second, 3), ""},
+		"early timeout":           {wait(3*time.Second, 5), WrongSignal},
+		"lost signal":             {wait(2*time.Second, 1), WrongSignal},
+		"early join":              {func(h joinHistory) { h.good.Runs[0].Interval = atSecond(6) }, EarlyJoin},
+		"missing result":          {func(h joinHistory) { h.final.Reads[0].Results = nil }, WrongResults},
+		"repeated result":         {func(h joinHistory) { h.final.Reads[0].Results = []string{"good", "good"} }, WrongResults},
+		"missing output":          {func(h joinHistory) { h.Reports[0].Status.Result = nil }, WrongResults},
+		"unreported skip":         {func(h joinHistory) { h.final.Reads[0].Skipped = 0 }, WrongSkipCount},
+		"wrong total":             {func(h joinHistory) { h.Reports[0].Status.Acknowledged++ }, WrongTotals},
 		"unreported expiry": {func(h joinHistory) {
-			h.MaxFailed, h.good.Expiry, h.final.Reads[0].Results, h.Reports[0].Status.Acknowledged = 2, time.Unix(1, 0), nil, 1
+			h.Budgets[""], h.good.Expiry, h.final.Reads[0].Results, h.Reports[0].Status.Acknowledged = 2, time.Unix(1, 0), nil, 1
 		}, WrongSkipCount},
 		"repeated once key":    {func(h joinHistory) { h.good.OnceKey, h.dead.OnceKey = "k", "k" }, RepeatedOnceKey},
 		"overtaken in a group": {func(h joinHistory) { h.good.Group, h.dead.Group = "g", "g" }, Reordered},
