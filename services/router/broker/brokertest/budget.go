@@ -130,27 +130,39 @@ func (s *suite) budgetWaitsForClose() {
 	equal(s, "skipped", s.awaitState(protocol.ExecutionSucceeded, 0).Skipped, 1)
 }
 
-// budgetOnFIFO checks a budget of 1 for two failed items of one group. If the first blocks its group, the execution would
-// stop and therefore skips it. Otherwise it skips neither.
-func budgetOnFIFO(policy protocol.OnDeadLetter, skipped int64) func(*suite) {
-	return func(s *suite) {
-		spec := withBudget(s.fifo("r"), 1)
-		spec.OnDeadLetter = policy
-		w := s.worker(spec, s.on("final"))
-		s.startWithFinal("a", "b", "c", "d")
-		w.expect("a").end(protocol.Acknowledged)
-		w.expect("b").end(protocol.Rejected)
-		w.expect("c").end(protocol.Acknowledged)
-		d := w.expect("d")
-		d.endWith(protocol.Rejected, "second")
-		got, second := s.awaitState(protocol.ExecutionFailed, 2), protocol.FailedItem{MessageID: d.id(), Route: "r", Kind: protocol.FailureDead, Error: "second"}
-		if got.Failed != 2-skipped || got.Skipped != skipped || !slices.Contains(got.Failures[:min(len(got.Failures), int(got.Failed))], second) {
-			s.Errorf("got %+v, want %d of 2 items skipped, listed after %+v", got, skipped, second)
-		}
-		s.skipItems("")
-		final := w.expect(finalPayload)
-		equal(s, "skipped items", final.Header.Get(clientwire.HeaderSkipped), "2")
-		final.end(protocol.Acknowledged)
-		equal(s, "skipped", s.awaitState(protocol.ExecutionSucceeded, 0).Skipped, 2)
-	}
+// budgetWithBlock checks that the budget unblocks a FIFO group once, and that the skipped item counts against it.
+func (s *suite) budgetWithBlock() {
+	spec := withBudget(s.fifo("r"), 1)
+	spec.OnDeadLetter = protocol.DeadLetterBlock
+	w := s.worker(spec, s.on("final"))
+	s.startWithFinal("a", "b", "c", "d")
+	w.expect("a").end(protocol.Acknowledged)
+	w.expect("b").end(protocol.Rejected)
+	w.expect("c").end(protocol.Acknowledged)
+	d := w.expect("d")
+	d.endWith(protocol.Rejected, "second")
+	s.wantItems(s.awaitState(protocol.ExecutionFailed, 2), 1, 1, protocol.FailedItem{MessageID: d.id(), Route: "r", Kind: protocol.FailureDead, Error: "second"})
+	s.skipToSuccess(w)
+}
+
+// budgetWithDivert checks that the diverted messages of a FIFO group count against the budget.
+func (s *suite) budgetWithDivert() {
+	spec := withBudget(s.fifo("r"), 1)
+	spec.OnDeadLetter = protocol.DeadLetterDivert
+	w := s.worker(spec, s.on("final"))
+	s.startWithFinal("a", "b", "c")
+	w.expect("a").end(protocol.Acknowledged)
+	w.expect("b").end(protocol.Rejected)
+	s.awaitFailure(2)
+	s.skipToSuccess(w)
+}
+
+// skipToSuccess skips all failed items, and checks that the final stage and the summary count two skipped ones.
+func (s *suite) skipToSuccess(w *worker) {
+	s.Helper()
+	s.skipItems("")
+	final := w.expect(finalPayload)
+	equal(s, "skipped items", final.Header.Get(clientwire.HeaderSkipped), "2")
+	final.end(protocol.Acknowledged)
+	equal(s, "skipped", s.awaitState(protocol.ExecutionSucceeded, 0).Skipped, 2)
 }

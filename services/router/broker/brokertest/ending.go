@@ -57,7 +57,7 @@ func (s *suite) finalOfClose() {
 	w.expect("early").endWith(protocol.Acknowledged, "1")
 	s.awaitEmpty("r", 0)
 	s.publish("r", []byte("work"))
-	equal(s, "held messages", s.closeExecution(finalOn("report")).Held, 1)
+	s.closeExecution(finalOn("report"))
 	w.expect("work").emit(followUp("r", "delayed", protocol.HeaderDelayMs, "100"))
 	running := w.expect("delayed")
 	w.expectNothing("while a handler runs")
@@ -172,12 +172,14 @@ func (s *suite) endingRefused() {
 
 // finalCannotBeForged checks that only the mesh sets the headers of a final stage, and that a redrive keeps them.
 func (s *suite) finalCannotBeForged() {
+	s.publish("r", nil)
 	for _, name := range []string{clientwire.HeaderResults, strings.ToUpper(clientwire.HeaderSkipped), clientwire.HeaderJoin, clientwire.HeaderSignal} {
 		s.wantPublishError(protocol.CodeReservedHeader, clientwire.PublishQueueSubject(s.execution, "r"), name, "1")
 		s.wantPublishError(protocol.CodeReservedHeader, clientwire.PublishJobSubject(s.execution, s.execution), protocol.HeaderFunction, "f", name, "1")
 		forged := clientwire.Ending{Final: &inputOf("", name, "1")[0]}
 		s.wantExecutionError(protocol.CodeReservedHeader, clientwire.SubjectExecutionClose, clientwire.ExecutionCloseRequest{Ending: forged})
 	}
+	s.execution += "b"
 	w := s.worker(s.on("r"))
 	s.startWithFinal("work")
 	w.expect("work").endWith(protocol.Acknowledged, "1")

@@ -12,7 +12,6 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/natsauth"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
@@ -255,8 +254,8 @@ var parallelCases = []testCase{
 	{"Budget_SurvivesOutage", (*suite).budgetSurvivesOutage},
 	{"Budget_AfterPartialRedrive", (*suite).budgetAfterPartialRedrive},
 	{"Budget_WaitsForClose", (*suite).budgetWaitsForClose},
-	{"Budget_WithBlock", budgetOnFIFO(protocol.DeadLetterBlock, 1)},
-	{"Budget_WithDivert", budgetOnFIFO(protocol.DeadLetterDivert, 0)},
+	{"Budget_WithBlock", (*suite).budgetWithBlock},
+	{"Budget_WithDivert", (*suite).budgetWithDivert},
 	{"ExecutionDelayCancelled", (*suite).executionDelayCancelled},
 	{"ExecutionPaused", (*suite).executionPaused},
 	{"ExecutionSummary", (*suite).executionSummary},
