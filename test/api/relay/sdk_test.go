@@ -29,6 +29,11 @@ const (
 	traceparent = "00-" + traceID + "-00f067aa0ba902b7-01"
 )
 
+var (
+	pythonDrivers = []string{"psycopg[binary]==3.3.11", "psycopg2-binary==2.9.13", "asyncpg==0.32.0", "django==5.2.20"}
+	pgPackages    = []string{"pg@8.23.1", "@types/pg@8.23.1"}
+)
+
 type publishFunc func(ctx context.Context, to client.Destination, data []byte, opts ...client.PublishOption) (string, error)
 
 func bind[R any](execute func(context.Context, string, ...any) (R, error)) publishFunc {
@@ -91,12 +96,11 @@ func (s *site) runPgx(t *testing.T, driver string) string {
 }
 
 func (s *site) runPython(t *testing.T, driver string) string {
-	drivers := []string{"psycopg[binary]==3.3.11", "psycopg2-binary==2.9.13", "asyncpg==0.32.0", "django==5.2.20"}
-	return output(t, harness.PythonSDKWith(t, drivers, "testdata/publish.py", driver, s.url, traceparent))
+	return output(t, harness.PythonSDKWith(t, pythonDrivers, "testdata/publish.py", driver, s.url, traceparent))
 }
 
 func (s *site) runTypeScript(t *testing.T, driver string) string {
-	return output(t, exec.Command("node", harness.TypeScript(t, "testdata/publish.ts", "pg@8.23.1", "@types/pg@8.23.1"), driver, s.url, traceparent))
+	return output(t, exec.Command("node", harness.TypeScript(t, "testdata/publish.ts", pgPackages...), driver, s.url, traceparent))
 }
 
 func output(t *testing.T, cmd *exec.Cmd) string {
