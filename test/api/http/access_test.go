@@ -144,7 +144,7 @@ var operationAccess = map[string]string{
 	"publish-to-queue": "producer", "publish-to-topic": "producer", "publish-batch": "producer",
 	"enqueue-job": "producer", "call-function": "producer",
 
-	"show-execution-status": "any", "close-execution": "producer", "cancel-execution": "producer",
+	"show-execution-status": "any", "close-execution": "producer", "cancel-execution": "producer", "signal-execution": "producer",
 	"start-execution": "producer", "rerun-execution": "producer", "skip-failed-items": "operator",
 	"show-message-status": "any", "cancel-by-handle": "producer",
 

@@ -11,6 +11,7 @@ await run(async (page) => {
   await open(page, 'executions/import');
   await see(main, 'This execution waits for a signal');
   await see(main, /of memory, .* of storage/);
+  await see(card('Waiting joins'), 'A signal');
   await see(card('Stages'), 'Failure budget: 0 of 10');
   await inspect(page, 'run-signal');
 

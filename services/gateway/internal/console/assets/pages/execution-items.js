@@ -107,11 +107,12 @@ export function failuresCard(e) {
     failures.length >= maxItems && h('footer', h('a', { href: href('dead-letters', { execution }) }, `Only ${maxItems} items are shown. List all dead letters`)));
 }
 
-const missingMembers = (join) => h('span.badges',
+const missingMembers = (join, signals = []) => h('span.badges',
+  !join.pending && !join.failed && signals.some((s) => s.route === join.route) && h('span.fact', 'A signal'),
   Object.entries(join.pending ?? {}).map(([route, n]) => h('span.fact', `${number(n)} in ${route}`)),
   join.failed > 0 && badge(plural(join.failed, 'failed item'), 'bad'));
 
-export function joinsCard({ joins }) {
+export function joinsCard({ joins, signals }) {
   if (!joins) return null;
   const note = joins.length < maxItems ? 'Each runs when its members have finished or are skipped.' : `Only ${maxItems} joins are shown, first those with failed items.`;
   return card({ title: 'Waiting joins', note }, table({
@@ -119,7 +120,7 @@ export function joinsCard({ joins }) {
     key: (join) => join.message_id,
     columns: [
       { name: 'Route', style: 'name', cell: (join) => [stageName(join), join.message_id && h('small.mono', join.message_id)] },
-      { name: 'Waits for', style: 'main', cell: missingMembers },
+      { name: 'Waits for', style: 'main', cell: (join) => missingMembers(join, signals) },
       { name: 'Results', style: 'number', cell: (join) => count(join.results) },
       { name: 'Skipped', style: 'number', cell: (join) => count(join.skipped, 'warn') },
     ],
