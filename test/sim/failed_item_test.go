@@ -135,3 +135,23 @@ func TestDiscardedDeadLetters_AreMergedIntoCount(t *testing.T) {
 		}
 	})
 }
+
+// After the restart, the route has no message that would make the router load its options.
+func TestBudget_AppliesToIdleRouteAfterRestart(t *testing.T) {
+	withQueueOnEachBroker(t, func(f *fixture) {
+		_, err := f.connect(f.newHost("worker")).WorkAll(f.Context(), "r", func(_ context.Context, d *client.Delivery) error {
+			if string(d.Data) == "bad" {
+				return client.Reject(errScripted)
+			}
+			return nil
+		}, client.MaxFailed(1))
+		f.must(err)
+		f.publish()
+		harness.Publish(f, f.producer, client.Queue("e", "r"), "bad")
+		f.awaitQueue("the dead letter", func(q wire.QueueInfo) bool { return q.Dead == 1 && !isBusy(q) })
+		f.crashAndRestart()
+		if got := f.wantOutcome(protocol.ExecutionSucceeded).Skipped; got != 1 {
+			f.Errorf("got %d skipped items, want 1", got)
+		}
+	})
+}
