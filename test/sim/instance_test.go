@@ -149,7 +149,7 @@ func (i *instance) newService(p *process) (service, error) {
 	case "router":
 		return router.New(router.Options{
 			Mesh: c, Instance: i.name, Logger: log, Shards: routerShards, DrainTimeout: drainTimeout, NewBroker: p.newBroker,
-			Limits: i.w.limits, MaxPayload: i.w.maxPayload,
+			Limits: i.w.limits, MaxPayload: i.w.maxPayload, MemoryLimit: i.w.memoryLimit,
 		})
 	default:
 		bind := func(_ context.Context, _, address string) (net.Listener, error) { return p.host.listen(address), nil }

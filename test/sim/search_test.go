@@ -18,18 +18,19 @@ const stepsPerRun = 25
 
 // searchAreas lists the kinds of run. A seed selects one by its remainder.
 var searchAreas = []struct {
-	name       string
-	backend    backend
-	operations []operation
-	start      func(w *world, workers int) *workload
+	name    string
+	backend backend
+	run     func(*world) (faults int)
 }{
-	{"builtin", builtinBroker, operations, startWorkload},
-	{"remote", remoteBroker, operations, startWorkload},
-	{"pipelines", builtinBroker, pipelineOperations, startWorkload},
-	{"flow", builtinBroker, flowOperations, startDistantWorkload},
-	{"remote-flow", remoteBroker, flowOperations, startDistantWorkload},
-	{"remote-pipelines", remoteBroker, pipelineOperations, startWorkload},
-	{"mixed-pipelines", mixedBrokers, migratingOperations, startWorkload},
+	{"builtin", builtinBroker, withRandomSteps(operations, startWorkload)},
+	{"remote", remoteBroker, withRandomSteps(operations, startWorkload)},
+	{"pipelines", builtinBroker, withRandomSteps(pipelineOperations, startWorkload)},
+	{"flow", builtinBroker, withRandomSteps(flowOperations, startDistantWorkload)},
+	{"remote-flow", remoteBroker, withRandomSteps(flowOperations, startDistantWorkload)},
+	{"remote-pipelines", remoteBroker, withRandomSteps(pipelineOperations, startWorkload)},
+	{"mixed-pipelines", mixedBrokers, withRandomSteps(migratingOperations, startWorkload)},
+	{"containment", builtinBroker, runRandomShapes},
+	{"remote-containment", remoteBroker, runRandomShapes},
 }
 
 // TestSearch runs random operations and faults until the search time is over.
@@ -40,14 +41,20 @@ func TestSearch(t *testing.T) {
 		area := searchAreas[seed%uint64(len(searchAreas))]
 		t.Run(fmt.Sprint(area.name, "/", seed), func(t *testing.T) {
 			runs++
-			simulate(t, seed, area.backend, func(w *world) {
-				l := area.start(w, 3)
-				l.withTraffic(func() { faults += l.runRandomSteps(area.operations) })
-				l.wantNoViolations()
-			})
+			simulate(t, seed, area.backend, func(w *world) { faults += area.run(w) })
 		})
 	}
 	t.Logf("%d runs with %d faults", runs, faults)
+}
+
+// withRandomSteps returns a run that the model judges.
+func withRandomSteps(operations []operation, start func(w *world, workers int) *workload) func(*world) int {
+	return func(w *world) (faults int) {
+		l := start(w, 3)
+		l.withTraffic(func() { faults = l.runRandomSteps(operations) })
+		l.wantNoViolations()
+		return faults
+	}
 }
 
 // runRandomSteps aims random faults at random operations and returns the number of faults. Each run uses only

@@ -72,6 +72,8 @@ type world struct {
 	log       *slog.Logger
 	// maxPayload applies to the routers that start later. Zero selects the default.
 	maxPayload int
+	// memoryLimit applies to the routers that start later. Zero selects that of the process.
+	memoryLimit int64
 	// background owns the goroutines that end when the mesh stops.
 	background sync.WaitGroup
 }

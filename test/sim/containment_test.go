@@ -1,0 +1,116 @@
+//go:build sim
+
+package sim
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/testseed"
+)
+
+// withTenants runs a scenario on each broker. The gate runs it only on builtin.
+func withTenants(t *testing.T, scenario func(*tenants)) {
+	for _, b := range variants(backends...) {
+		t.Run(string(b), func(t *testing.T) {
+			simulate(t, testseed.Seed(t), b, func(w *world) { scenario(startTenants(w)) })
+		})
+	}
+}
+
+// The run's messages add up to three times the quota.
+func TestContainment_TroubledStageKeepsBoundedBacklog(t *testing.T) {
+	for _, trouble := range variants(rejecting, exhausting, snoozing, unserved, healthy) {
+		t.Run(string(trouble), func(t *testing.T) {
+			withTenants(t, func(s *tenants) {
+				s.wantPromisesKept(s.start("a", 1, fanOutShape(150, 20, 4<<10, 0), trouble)...)
+			})
+		})
+	}
+}
+
+func TestContainment_RunsThatEachFitAllSucceed(t *testing.T) {
+	type load struct{ runs, percent int }
+	for _, c := range variants(load{32, 9}, load{8, 28}, load{120, 2}) {
+		t.Run(fmt.Sprint(c.runs, " runs"), func(t *testing.T) {
+			withTenants(t, func(s *tenants) {
+				runs := s.start("a", c.runs, resultsShape(c.percent, 2<<10), healthy)
+				if s.wantPromisesKept(runs...); len(runs) < c.runs/2 {
+					s.Errorf("got %d accepted runs, want most of %d", len(runs), c.runs)
+				}
+			})
+		})
+	}
+}
+
+func TestContainment_CrawlerSucceeds(t *testing.T) {
+	withTenants(t, func(s *tenants) { s.wantPromisesKept(s.start("a", 1, crawlerShape(800, 30, 16<<10), healthy)...) })
+}
+
+func TestContainment_RecursionSucceeds(t *testing.T) {
+	withTenants(t, func(s *tenants) { s.wantPromisesKept(s.start("a", 1, treeShape(10, 4<<10), healthy)...) })
+}
+
+func TestContainment_OversizedRunFailsAlone(t *testing.T) {
+	withTenants(t, func(s *tenants) {
+		s.wantFailure(s.start("a", 1, resultsShape(200, 2<<10), healthy)[0], protocol.EndQuota)
+		s.wantAccepted("a", resultsShape(3, 2<<10))
+	})
+}
+
+func TestContainment_WaitingRunsReserveNothing(t *testing.T) {
+	withTenants(t, func(s *tenants) {
+		var runs []*shapedRun
+		for _, trouble := range []trouble{unapproved, paused, unserved} {
+			runs = append(runs, s.start("a", 1, resultsShape(9, 2<<10), trouble)...)
+		}
+		s.wantPromisesKept(slices.Concat(runs, s.start("a", 6, resultsShape(20, 2<<10), healthy))...)
+	})
+}
+
+func TestContainment_FailedRunsLeaveRoomForOtherApplication(t *testing.T) {
+	withTenants(t, func(s *tenants) {
+		s.start("a", 40, fanOutShape(10, 10, 4<<10, 0), rejecting)
+		time.Sleep(3 * failureDelay)
+		s.wantAccepted("b", resultsShape(3, 2<<10))
+	})
+}
+
+// wantAccepted checks that a run can start, and that it succeeds.
+func (s *tenants) wantAccepted(application string, sh shape) {
+	s.Helper()
+	runs := s.start(application, 1, sh, healthy)
+	if len(runs) == 0 {
+		s.Errorf("got a refusal for the %s, want it accepted", sh.name)
+	}
+	s.wantPromisesKept(runs...)
+}
+
+// runRandomShapes starts runs of random shapes, of which up to two have a trouble. It may crash a router meanwhile, and
+// returns the number of such faults.
+func runRandomShapes(w *world) (faults int) {
+	s, r := startTenants(w), w.random
+	var runs []*shapedRun
+	troubled, total := r.IntN(3), pick(r, 3, 6, 12)
+	for _, i := range r.Perm(total) {
+		sh, t := randomShape(r), healthy
+		if i < troubled {
+			sh, t = randomBacklogShape(r), pick(r, rejecting, exhausting, snoozing, unserved, paused, unapproved)
+		}
+		runs = append(runs, s.start(pick(r, "a", "b"), 1, sh, t)...)
+		time.Sleep(pick(r, 0, 0, upTo(r, 3*time.Second)))
+	}
+	if faults = r.IntN(2); faults > 0 {
+		router := s.instance(pick(r, "router-a", "router-b"))
+		time.Sleep(upTo(r, 5*time.Second))
+		s.touch(aftermath)
+		router.crash()
+		time.Sleep(upTo(r, longestFault))
+		router.start()
+	}
+	s.wantPromisesKept(runs...)
+	return faults
+}
