@@ -152,6 +152,8 @@ type ExecutionRecord struct {
 	// OnEnd is the on_end job without its id and payload. Outcomes counts the outcomes so far.
 	OnEnd    *EndingMessage `json:"on_end,omitempty"`
 	Outcomes int64          `json:"outcomes,omitempty"`
+	// FailedItems is the number of failed items with which the execution has failed.
+	FailedItems int64 `json:"failed_items,omitempty"`
 	// OverBudget holds, by route, the key of the newest failure record that has exceeded the route's failure budget.
 	OverBudget map[string]uint64 `json:"over_budget,omitempty"`
 	// ResumableMs is how long a failure can be resumed, or 0 for the default. Expired is when that has ceased.

@@ -261,6 +261,42 @@ type ShardLoad struct {
 	Queues map[string]Usage `json:"queues,omitempty"`
 	// Publishers holds the backlogs of the shard's largest publishers, by a hash of their names.
 	Publishers map[uint32]Usage `json:"publishers,omitempty"`
+	// Runs describes the largest groups of a router shard's runs.
+	Runs []RunLoad `json:"runs,omitempty"`
+}
+
+// RunLoad sums the runs of one user and application in a router shard.
+type RunLoad struct {
+	User        string `json:"user,omitempty"`
+	Application string `json:"application,omitempty"`
+	Failed      Usage  `json:"failed,omitzero"`
+	Waiting     Usage  `json:"waiting,omitzero"`
+	// Queued is the usage of the runs that have not failed, and have no acknowledged message yet.
+	Queued    Usage    `json:"queued,omitzero"`
+	Running   RunClass `json:"running,omitzero"`
+	Throttled RunClass `json:"throttled,omitzero"` // by a rate limit
+	// IsMoving reports that a running or throttled run has work that needs no further room.
+	IsMoving bool `json:"is_moving,omitempty"`
+}
+
+// Total returns the usage of all runs of l.
+func (l *RunLoad) Total() Usage {
+	return l.Failed.Add(l.Waiting).Add(l.Queued).Add(l.Running.Usage).Add(l.Throttled.Usage)
+}
+
+// RunClass describes runs that compete for room.
+type RunClass struct {
+	Usage Usage `json:"usage,omitzero"`
+	// First holds the two runs with the highest rank.
+	First []RankedRun `json:"first,omitempty"`
+}
+
+// RankedRun identifies a run for which the others may have to leave room.
+type RankedRun struct {
+	ID      string `json:"id"`
+	Started int64  `json:"started"` // Unix milliseconds
+	IsSmall bool   `json:"is_small,omitempty"`
+	Usage   Usage  `json:"usage,omitzero"`
 }
 
 // Load gives the memory and storage usage of the shards that an instance owns.

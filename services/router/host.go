@@ -198,7 +198,7 @@ func (h *host) routeWorkerReply(m *nats.Msg) {
 func (h *host) publishLoad() {
 	load := wire.Load{Service: serviceName, Instance: h.env.Instance, MemoryLimit: h.memoryLimit, Shards: map[string]wire.ShardLoad{}}
 	for sh := range h.owned {
-		load.Shards[sh.Name()] = wire.ShardLoad{Usage: sh.Usage(), Publishers: sh.LargestPublishers()}
+		load.Shards[sh.Name()] = wire.ShardLoad{Usage: sh.Usage(), Publishers: sh.LargestPublishers(), Runs: sh.LargestRuns()}
 	}
 	h.env.Limits.Tracker.ReportPublishers(load)
 	if err := h.env.PublishJSON(wire.SubjectLoad, "", load); err != nil {

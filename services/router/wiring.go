@@ -72,6 +72,7 @@ func (s *Service) wire(context.Context) error {
 		DepthSlots: make(chan struct{}, execution.MaxDepthQueries), PayloadLimit: s.maxPayload.Any,
 	}
 	h := &host{env: env, version: o.Version, loads: ledger.NewLoadReporter(), memoryLimit: o.MemoryLimit}
+	env.Loads = h.loads
 	s.host = h
 	env.Builtin = builtin.New(protocol.DurabilityMemory, env.HandoverTargets.Of) // publish receipts report the weakest durability until the storage has been inspected
 	env.Limits = limits.NewEnforcer(o.Limits, o.MemoryLimit)

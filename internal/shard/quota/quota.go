@@ -3,7 +3,6 @@
 package quota
 
 import (
-	"fmt"
 	"sync"
 	"sync/atomic"
 
@@ -108,7 +107,7 @@ func (t *Tracker) Report(load wire.Load) {
 	for name, reported := range load.Shards {
 		s := t.shard(name)
 		s.Set(reported.Usage)
-		s.memoryLimit, s.queues, s.publishers = load.MemoryLimit, reported.Queues, reported.Publishers
+		s.memoryLimit, s.queues, s.publishers, s.runs = load.MemoryLimit, reported.Queues, reported.Publishers, reported.Runs
 	}
 	t.summarize()
 }
@@ -160,6 +159,7 @@ type Shard struct {
 	memoryLimit int64
 	queues      map[string]wire.Usage
 	publishers  map[uint32]wire.Usage // replaced, never modified
+	runs        []wire.RunLoad        // likewise
 }
 
 // Usage returns the shard's usage.
@@ -179,11 +179,11 @@ func (s *Shard) Set(u wire.Usage) {
 func (s *Shard) Admit(destination string, held, cost wire.Usage, share Share) error {
 	t, user := s.tracker, share.usage()
 	if !t.memory.fits(held.Memory, cost.Memory, user.Memory) {
-		return t.memory.exceeded("memory", destination, held.Memory, share.User, user.Memory, "raise the memory limit (GOMEMLIMIT, cgroup or rlimit)")
+		return t.memory.exceeded("memory", destination, held.Memory, t.holders(share, memoryOf), "raise the memory limit (GOMEMLIMIT, cgroup or rlimit)")
 	}
 	mayOverdraw := share.User == "" && t.storage.fitsOverdraft(held.Storage, cost.Storage) // a user has its minimum share instead
 	if !mayOverdraw && !t.storage.fits(held.Storage, cost.Storage, user.Storage) {
-		return t.storage.exceeded("storage", destination, held.Storage, share.User, user.Storage, *t.storageRemedy.Load())
+		return t.storage.exceeded("storage", destination, held.Storage, t.holders(share, storageOf), *t.storageRemedy.Load())
 	}
 	s.memory.Add(cost.Memory)
 	s.storage.Add(cost.Storage)
@@ -192,16 +192,13 @@ func (s *Shard) Admit(destination string, held, cost wire.Usage, share Share) er
 	return nil
 }
 
-func (b *budget) exceeded(resource, destination string, held int64, user string, userHeld int64, remedy string) error {
-	const mib = 1 << 20
-	var share string
-	if user != "" {
-		share = fmt.Sprintf(", the data of user %s %.1f MiB", user, float64(userHeld)/mib)
-	}
+const mib = 1 << 20
+
+func (b *budget) exceeded(resource, destination string, held int64, holders, remedy string) error {
 	return protocol.Errorf(protocol.CodeQuotaExceeded,
 		"%s quota reached for %q: its backlog uses %.1f MiB%s and the mesh %.1f of %.1f MiB; the message was not stored "+
-			"(start workers, discard dead letters, purge unused executions, or %s)",
-		resource, destination, float64(held)/mib, share, float64(b.used.Load())/mib, float64(b.limit.Load())/mib, remedy)
+			"(start workers, discard dead letters, cancel executions (see `waybill execution ls`), or %s)",
+		resource, destination, float64(held)/mib, holders, float64(b.used.Load())/mib, float64(b.limit.Load())/mib, remedy)
 }
 
 // lowest returns the lowest positive limit, or 0 if there is none.

@@ -103,10 +103,13 @@ func (s *Shard) UsageElsewhere(publisher uint32) wire.Usage {
 func Exceeded(usage, room wire.Usage) (size func(wire.Usage) int64, ok bool) {
 	switch {
 	case room.Memory > 0 && usage.Memory > room.Memory:
-		return func(u wire.Usage) int64 { return u.Memory }, true
+		return memoryOf, true
 	case room.Storage > 0 && usage.Storage > room.Storage:
-		return func(u wire.Usage) int64 { return u.Storage }, true
+		return storageOf, true
 	default:
 		return nil, false
 	}
 }
+
+func memoryOf(u wire.Usage) int64  { return u.Memory }
+func storageOf(u wire.Usage) int64 { return u.Storage }

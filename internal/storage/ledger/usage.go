@@ -80,7 +80,11 @@ type LoadReporter struct{ changed chan struct{} }
 // NewLoadReporter returns a reporter for Options.Reporter.
 func NewLoadReporter() *LoadReporter { return &LoadReporter{changed: make(chan struct{}, 1)} }
 
-func (r *LoadReporter) trigger() {
+// Trigger requests an early report. r may be nil.
+func (r *LoadReporter) Trigger() {
+	if r == nil {
+		return
+	}
 	select {
 	case r.changed <- struct{}{}:
 	default:
@@ -91,13 +95,13 @@ func (r *LoadReporter) trigger() {
 func (r *LoadReporter) observe(live int64, reported *int64) {
 	if r != nil && max(live-*reported, *reported-live) >= reportThreshold {
 		*reported = live
-		r.trigger()
+		r.Trigger()
 	}
 }
 
 // Run calls report at least every wire.LoadInterval until ctx ends.
 func (r *LoadReporter) Run(ctx context.Context, nc *nats.Conn, log *slog.Logger, report func()) {
-	if sub, err := nc.Subscribe(subjectOpened, func(*nats.Msg) { r.trigger() }); err != nil {
+	if sub, err := nc.Subscribe(subjectOpened, func(*nats.Msg) { r.Trigger() }); err != nil {
 		log.Warn("failed to subscribe to ledger events", "error", err)
 	} else {
 		defer func() { _ = sub.Unsubscribe() }() // fails only if the connection is closed

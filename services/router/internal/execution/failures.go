@@ -30,6 +30,13 @@ func (t *Table) RunOf(queueName string) item.Run {
 	return item.Run{Started: r.Started, IsTracked: t.isTracked(r), HasSummary: r.Summary != nil}
 }
 
+// BacklogChanged implements item.Shard.
+func (t *Table) BacklogChanged(queueName string) {
+	if q := t.Queues.Lookup(queueName); q != nil && q.Pressure() != nil {
+		q.Pressure().BacklogChanged()
+	}
+}
+
 // isTracked reports whether the outcome of r depends on the records of its items.
 func (t *Table) isTracked(r *run) bool {
 	return r.State != "" && r.State != protocol.ExecutionCancelled && r.Summary == nil
@@ -93,7 +100,7 @@ func (t *Table) countItems(r *run, c *snapshot) {
 		rc, name := c.route(route), scope.ScopedName(r.id, route)
 		rc.Failed, rc.Skipped, rc.deadItems, rc.blocked = n.Failed, n.Skipped, n.Dead, t.countBlocked(r, name)
 		c.absent, c.scheduled, c.isPartial = c.absent+n.Absent, c.scheduled+n.Scheduled, c.isPartial || n.Absent+n.Dead+n.Pending > 0
-		if c.isTracked && rc.Pending() == 0 {
+		if c.isTracked && rc.Pending() == 0 && !rc.isHeldBack {
 			rc.onBrokers, c.expectsMore = n.Pending, c.expectsMore || n.Pending > 0
 		}
 		q := t.Queues.Lookup(name)
@@ -126,7 +133,7 @@ func (t *Table) concludeTracked(r *run, c *snapshot) {
 			t.Items.MarkLost(r.id)
 		}
 	case r.State == protocol.ExecutionOpen, r.hasUncheckedDeadLetters(c):
-	case total.Failed+total.Held+c.onBrokers == 0 && total.Dead <= total.Skipped && !r.Abandoned:
+	case total.Failed+total.Held+total.Pending()+c.onBrokers == 0 && total.Dead <= total.Skipped && !r.Abandoned:
 		if r.Final != nil {
 			t.holdFinal(r, c)
 		} else {

@@ -47,7 +47,7 @@ func (t *Table) stageCancel(r *run, actor string, reason protocol.EndReason, cau
 
 // conclude stages the change of state, if any, that follows from a snapshot.
 func (t *Table) conclude(r *run, c *snapshot) {
-	if r.Summary != nil || r.isOutOfQuota() || c.isStale {
+	if r.Summary != nil || c.isStale {
 		return
 	}
 	total := c.total()
@@ -60,7 +60,7 @@ func (t *Table) conclude(r *run, c *snapshot) {
 			t.open(r)
 			t.put(r)
 		}
-	case r.State == protocol.ExecutionFailed && c.hasNewWork():
+	case r.State == protocol.ExecutionFailed && !r.isOutOfQuota() && c.hasNewWork():
 		t.resume(r)
 	case t.fitsBudgets(r, c):
 		t.skipAll(r)
@@ -74,7 +74,7 @@ func (t *Table) conclude(r *run, c *snapshot) {
 
 // resume stages that a failed execution has messages again.
 func (t *Table) resume(r *run) {
-	r.State, r.Ended, r.Reason, r.Cause = protocol.ExecutionRunning, 0, "", ""
+	r.State, r.Ended, r.Reason, r.Cause, r.FailedItems = protocol.ExecutionRunning, 0, "", "", 0
 	t.put(r)
 }
 
@@ -86,6 +86,7 @@ func (t *Table) end(r *run, c *snapshot, outcome protocol.ExecutionState) {
 			r.State, r.Ended = outcome, t.nowMs()
 			var s protocol.ExecutionStatus
 			if outcome == protocol.ExecutionFailed {
+				r.FailedItems = c.total().Failed
 				t.noteExceededBudgets(r, c)
 				s = t.status(r, c)
 			}
@@ -135,6 +136,11 @@ func (t *Table) status(r *run, c *snapshot) protocol.ExecutionStatus {
 		r.addSummary(&s)
 	} else {
 		t.addSnapshot(&s, c)
+		usage := t.usageOf(r)
+		s.MemoryBytes, s.StorageBytes = usage.Memory, usage.Storage
+		if s.WaitsFor, _ = t.waitsOf(r); c.isBrokerDown && !r.State.HasEnded() && !slices.Contains(s.WaitsFor, protocol.WaitBroker) {
+			s.WaitsFor = append(s.WaitsFor, protocol.WaitBroker)
+		}
 	}
 	r.explainFailure(&s)
 	if r.State == protocol.ExecutionFailed && r.Summary == nil {
@@ -155,7 +161,7 @@ func (t *Table) status(r *run, c *snapshot) protocol.ExecutionStatus {
 			}
 		}
 	}
-	s.Finished = s.Finished || r.isOutOfQuota()
+	s.Finished = s.Finished || r.isOutOfQuota() // its retries may still be returning
 	if s.PartialReason != "" {
 		s.Warnings = slices.Insert(s.Warnings, 0, s.PartialReason)
 	}
@@ -183,9 +189,6 @@ func (t *Table) addSnapshot(s *protocol.ExecutionStatus, c *snapshot) {
 	c.dropDoubleCounts()
 	s.ExecutionCounts = c.total()
 	s.Joins = t.Joins.Describe(c.id)
-	if c.waits > 0 {
-		s.WaitsFor = append(s.WaitsFor, protocol.WaitSignal)
-	}
 	for _, name := range c.usedRoutes() {
 		route := protocol.RouteStatus{Route: name, ExecutionCounts: c.routes[name].ExecutionCounts}
 		if q := t.Queues.Lookup(scope.ScopedName(c.id, name)); q != nil {
@@ -210,12 +213,14 @@ func (t *Table) obstacle(name string, r *routeSnapshot) string {
 		return "has pending items that its broker does not report; they fail unless they arrive"
 	case t.Queues.Remote.OutboxErr(q) != nil:
 		return t.Shard.Obstacle(q)
-	case r.Ready == 0:
+	case r.Ready == 0, r.isHeldBack:
 		return ""
 	case q != nil && q.IsPaused():
 		return "is paused: run `waybill queue resume`, with --execution if the whole execution is paused"
 	case r.Consumers == 0 || q == nil:
 		return "has no consumer: start a worker for its route"
+	case q.AwaitsRoom:
+		return "waits for room in the quotas: see `waybill execution ls` for the executions that hold it"
 	default:
 		return t.Shard.Obstacle(q)
 	}

@@ -1,10 +1,8 @@
 package execution
 
 import (
-	"fmt"
 	"slices"
 
-	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -35,32 +33,24 @@ func (t *Table) Feeds(from, to string) bool {
 	return slices.Contains(reached, scope.Template(to))
 }
 
-// FailForQuota stages that a closed execution has failed, because its retained results and keys prevent all progress.
-// It must be repeated while that lasts, and cancels the execution after its retention. It reports whether the execution
-// has failed for this reason.
-func (t *Table) FailForQuota(id string, retained wire.Usage) bool {
-	const mib = 1 << 20
+// FailForQuota implements room.Executions.
+func (t *Table) FailForQuota(id, cause string) {
 	r := t.lookup(id)
-	switch {
-	case r.State == protocol.ExecutionRunning:
-		r.State, r.Ended, r.Reason = protocol.ExecutionFailed, t.nowMs(), protocol.EndQuota
-		r.Cause = fmt.Sprintf("its results and once keys use %.1f MiB of memory and %.1f MiB of storage, and the quotas have no room for its next step: "+
-			"give the mesh more of either to resume it, or cancel it and use inner joins or smaller results", float64(retained.Memory)/mib, float64(retained.Storage)/mib)
-		t.Log.Warn("execution failed because its results and keys fill a quota", "execution", id)
-		t.Ledger.Atomically(outcomeSize, func() {
-			t.reportOutcome(r, r.Reason, r.Cause)
-			t.put(r)
-		})
-		r.afterCommit(r.notify)
-	case r.isOutOfQuota() && t.nowMs()-r.Ended >= r.retention().Milliseconds():
-		t.stageCancel(r, "", protocol.EndQuota, "its results and once keys filled a quota until its retention ended")
+	if r.State != protocol.ExecutionRunning {
+		return
 	}
-	return r.isOutOfQuota()
+	r.State, r.Ended, r.Reason, r.Cause = protocol.ExecutionFailed, t.nowMs(), protocol.EndQuota, cause
+	t.Log.Warn("execution failed because it does not fit into the quotas", "execution", id)
+	t.Ledger.Atomically(outcomeSize, func() {
+		t.reportOutcome(r, r.Reason, r.Cause)
+		t.put(r)
+	})
+	r.afterCommit(r.notify)
 }
 
-// ResumeAfterQuota reverses FailForQuota for a queue's execution, because a waiting acknowledgment has finished.
-func (t *Table) ResumeAfterQuota(queueName string) {
-	if r := t.of(queueName); r != nil && r.isOutOfQuota() {
+// ResumeAfterQuota implements room.Executions.
+func (t *Table) ResumeAfterQuota(id string) {
+	if r := t.lookup(id); r.isOutOfQuota() && r.Summary == nil {
 		t.resume(r)
 	}
 }

@@ -63,7 +63,7 @@ func (s Services) complete(ctx context.Context, c *snapshot) {
 	if q.Confirm = cmp.Or(brokerErr, err) == nil && mayEnd && c.isIdle() && !hasStored(delayed); q.Confirm {
 		delayed, dead, err = s.holdings(ctx, q)
 	}
-	c.isConfirmed = q.Confirm
+	c.isConfirmed, c.isBrokerDown = q.Confirm, brokerErr != nil
 	c.addHoldings(delayed, dead)
 	if err = cmp.Or(brokerErr, err); err != nil {
 		c.doubt = protocol.AsError(err).Message

@@ -35,6 +35,7 @@ type snapshot struct {
 	run            int64 // see wire.HoldingsRequest
 	isTracked      bool  // see Table.isTracked
 	isConfirmed    bool  // see wire.HoldingsRequest.Confirm
+	isBrokerDown   bool
 	absent         int64 // items that the retry service should have
 	scheduled      int64 // the part of absent that has had no attempt
 	waits          int64 // messages that are held until a signal
@@ -47,14 +48,15 @@ type snapshot struct {
 // routeSnapshot counts the messages of one queue.
 type routeSnapshot struct {
 	protocol.ExecutionCounts
-	name      string // of the queue; set with brokers
-	brokers   []queue.RemoteQueue
-	expected  queue.Expectation // unset if the shard itself holds messages of the queue
-	isMissing bool              // its brokers have lost messages
-	onBrokers int64             // its pending items; like expected, 0 if the shard holds any
-	deadItems int64             // the part of Failed that was dead-lettered
-	blocked   int64             // the part of Ready that waits for failed items
-	reported  int64             // the part of Ready that comes from the brokers' depths
+	name       string // of the queue; set with brokers
+	brokers    []queue.RemoteQueue
+	expected   queue.Expectation // unset if the shard itself holds messages of the queue
+	isMissing  bool              // its brokers have lost messages
+	isHeldBack bool              // see Table.isHeldBack
+	onBrokers  int64             // its pending items; like expected, 0 if the shard holds any
+	deadItems  int64             // the part of Failed that was dead-lettered
+	blocked    int64             // the part of Ready that waits for failed items
+	reported   int64             // the part of Ready that comes from the brokers' depths
 	// maybeBlocked counts the pending items of a failed execution that may wait on a broker behind a dead letter. The
 	// shard finds out only when a consumer receives them.
 	maybeBlocked int64
@@ -89,7 +91,9 @@ func (c *snapshot) total() (sum protocol.ExecutionCounts) {
 // active returns the number of messages that can finish without a redrive or a skip.
 func (c *snapshot) active() (n int64) {
 	for _, r := range c.routes {
-		n += r.Pending() - r.blocked
+		if !r.isHeldBack {
+			n += r.Pending() - r.blocked
+		}
 	}
 	return n
 }
@@ -99,9 +103,12 @@ func (c *snapshot) active() (n int64) {
 // The depth of a queue with blocked messages is no proof, because it can still include those that the shard has received.
 // A foreign message in such a queue resumes the execution when it arrives.
 func (c *snapshot) hasNewWork() bool {
-	n := c.active() - c.total().InHandover
+	n := c.active()
 	for _, r := range c.routes {
-		if r.blocked > 0 {
+		if r.isHeldBack {
+			continue
+		}
+		if n -= r.InHandover; r.blocked > 0 {
 			n -= min(r.reported, max(0, r.Ready-r.blocked))
 		}
 	}
@@ -154,7 +161,7 @@ func (t *Table) count(r *run) *snapshot {
 	for route, n := range t.Joins.Held(r.id) {
 		c.route(route).Held = n
 	}
-	if c.isTracked && !r.Abandoned {
+	if c.isTracked && !r.Abandoned && !r.isOutOfQuota() {
 		c.waits = t.Signals.Waits(r.id)
 	}
 	c.isStale = t.Joins.IsReleasing(r.id)
@@ -173,6 +180,7 @@ func (t *Table) countQueue(r *run, c *snapshot, name string) {
 	if q := t.Queues.Lookup(name); q != nil {
 		rc.InFlight, rc.Delayed, rc.InHandover = int64(q.InFlight()), int64(q.Delayed), q.InHandover()+q.Staged()
 		rc.Published += t.Queues.Remote.OutboxLen(q)
+		rc.isHeldBack = t.isHeldBack(r, q)
 		rc.Ready, rc.Consumers = max(0, rc.Ready-rc.InFlight-rc.Delayed-rc.InHandover), int64(q.ConsumerCount())
 	} else {
 		rc.Consumers = int64(t.Queues.Routes.ConsumerCount(name))
@@ -194,7 +202,7 @@ func (t *Table) needsDepths(r *run) bool {
 // addBrokers adds the remote brokers of a queue to c, with the messages that only the counters can show to be there.
 func (t *Table) addBrokers(r *run, c *snapshot, name string) {
 	rc := c.route(scope.Template(name))
-	if rc.name, rc.brokers = name, t.Queues.Remote.BrokersOf(name); len(rc.brokers) > 0 && rc.Pending() == 0 {
+	if rc.name, rc.brokers = name, t.Queues.Remote.BrokersOf(name); len(rc.brokers) > 0 && rc.Pending() == 0 && !rc.isHeldBack {
 		rc.expected = t.Queues.Remote.Expect(name)
 		if c.isTracked && !r.HasForeign && !t.Queues.Remote.IsChanging(name) {
 			rc.expected = queue.Expectation{}
@@ -226,12 +234,25 @@ func (t *Table) isBusy(r *run) bool {
 	for range r.queues {
 		r.busyQueue %= len(r.queues)
 		name := r.queues[r.busyQueue]
-		if q := t.Queues.Lookup(name); q != nil && (q.InFlight() > 0 || q.Staged() > 0) || t.held(name) > t.countBlocked(r, name) {
+		q := t.Queues.Lookup(name)
+		if q != nil && (q.InFlight() > 0 || q.Staged() > 0) || t.held(name) > t.countBlocked(r, name) && (q == nil || !t.isHeldBack(r, q)) {
 			return true
 		}
 		r.busyQueue++
 	}
 	return false
+}
+
+// isHeldBack reports whether all messages of q wait for r to be resumed, or for the backlog of a later route. That route is
+// active, held back itself, or has only failed items.
+func (t *Table) isHeldBack(r *run, q *queue.Queue) bool {
+	if !r.isClosed() || !t.isTracked(r) || q.InFlight()+q.Deciding() > 0 || q.Staged()+q.InHandover() > 0 {
+		return false
+	}
+	if n := t.Items.Counts(q.Name); n.Absent > 0 || n.Pending+t.held(q.Name) == 0 {
+		return false
+	}
+	return q.IsHaltedBy(r.halt()) || q.Pressure() != nil && q.Pressure().IsWaiting() && len(t.Ledger.RecordsOf(r.id, ledger.RecordFailure)) > 0
 }
 
 // revalidate compares a completed snapshot with the shard's present state.

@@ -22,6 +22,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/item"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/join"
+	"github.com/waybill-mq/waybill/services/router/internal/execution/room"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/signal"
 	"github.com/waybill-mq/waybill/services/router/internal/ingress/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
@@ -45,6 +46,7 @@ type Table struct {
 	Joins    *join.Table
 	Items    *item.Table
 	Signals  *signal.Table
+	Room     *room.Scheduler
 	Shard    Shard
 	Lease    shardenv.Lease
 	Services Services
@@ -91,6 +93,8 @@ type QueueControl interface {
 	// IsPaused reports whether an execution is paused, and ForgetPause ends that pause.
 	IsPaused(execution string) bool
 	ForgetPause(execution string)
+	// IsOutOfRoom reports whether acknowledgments of q wait for a quota.
+	IsOutOfRoom(q *queue.Queue) bool
 	// Obstacle returns a predicate that explains why the ready messages of q are not handled, or "".
 	Obstacle(q *queue.Queue) string
 }
@@ -127,8 +131,7 @@ func (t *Table) Open() {
 		if at.OwnerState == nil { // otherwise the shard has tracked the queue while restoring its messages
 			t.Track(at.Name)
 		}
-		isActive := at.Live > 0 && t.Items.Counts(at.Name).Dead == 0 // otherwise, dead letters may block the messages
-		if r := t.of(at.Name); r != nil && (isActive || r.State == "" && ledger.TotalIn(at.Counters.All()) > 0) {
+		if r := t.of(at.Name); r != nil && r.State == "" && (at.Live > 0 || ledger.TotalIn(at.Counters.All()) > 0) {
 			t.Start(at.Name) // a crash can separate a message from the change of the record
 		}
 	}
@@ -151,8 +154,8 @@ func (t *Table) Open() {
 }
 
 func (t *Table) restore(r *run, size int) {
-	if r.isOutOfQuota() { // its waiting acknowledgments were only in memory
-		t.resume(r)
+	if r.State == protocol.ExecutionFailed && r.Summary == nil && t.Items.Failed(r.id) < r.FailedItems {
+		t.resume(r) // a crash has separated a redrive from the change of the record
 	}
 	t.watchDeadline(r)
 	if r.Summary != nil {
@@ -162,6 +165,7 @@ func (t *Table) restore(r *run, size int) {
 	if r.Summary == nil || r.Elsewhere || len(r.queues) > 0 || t.hasWorkingRecords(r) || isDiagnostic(r.id) {
 		t.touch(t.activate(r))
 		t.restoreReservations(r)
+		t.restoreSchedule(r)
 	}
 }
 
@@ -216,7 +220,21 @@ func (t *Table) Track(queueName string) {
 func (t *Table) updateQueue(r *run, name string) {
 	if q := t.Queues.Lookup(name); q != nil {
 		q.SetMayGetFinal(!r.isClosed() || r.Final != nil)
+		q.SetHalt(r.halt())
 		t.Shard.SetEnded(q, r.isSealed())
+	}
+}
+
+// halt returns which of r's queues deliver nothing. The thresholds of backpressure vary, and a failed execution would otherwise
+// resume whenever they rise.
+func (r *run) halt() queue.Halt {
+	switch {
+	case r.discardsMessages(), r.isOutOfQuota():
+		return queue.HaltAll
+	case r.State == protocol.ExecutionFailed:
+		return queue.HaltFeeders
+	default:
+		return queue.HaltNone
 	}
 }
 
@@ -250,7 +268,7 @@ func (t *Table) Start(queueName string) {
 	case r.State == "":
 		t.open(r)
 		t.put(r)
-	case r.State == protocol.ExecutionFailed && r.Summary == nil:
+	case r.State == protocol.ExecutionFailed && r.Summary == nil && !r.isOutOfQuota():
 		t.resume(r)
 	}
 }
@@ -357,6 +375,9 @@ func (t *Table) put(r *run) int {
 	r.hasUnsavedTimings = false
 	t.timingSaves.Remove(r.id)
 	t.watchDeadline(r)
+	if !t.isTracked(r) {
+		t.Room.Forget(r.id)
+	}
 	t.stage(r, wire.ExecutionKeyPrefix+r.id, value)
 	return len(value)
 }

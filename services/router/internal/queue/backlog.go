@@ -177,10 +177,6 @@ func (bl *Backlog) Pause(e *broker.Entry) {
 	markPaused(e)
 	bl.paused.Add(e)
 	bl.countDelayed(e, 1)
-	q := bl.Queues.Of(e)
-	if g := q.groups[q.GroupID(e)]; g != nil {
-		q.recount(g)
-	}
 }
 
 // countDelayed updates Queue.Delayed after e was added to (1) or removed from (-1) the paused entries.

@@ -18,6 +18,7 @@ type fifoGroup struct {
 	next        *broker.Entry   // the group's entry in Queue.ready
 	outstanding []*broker.Entry // in flight, awaiting a retry decision, delayed, or being removed from storage
 	backlog     int32           // the part of pending that Queue.Backlog counts
+	blocked     int32           // the part that Queue.BlockedCount counts
 	recovering  int32           // number of its entries that are held back after a failover
 	// blockedBy is the id of the dead letter that blocks the group, or zero; see failure.Blocks.
 	// redriven holds that message's entries after a redrive. A duplicated dead letter has several.
@@ -360,7 +361,7 @@ func (q *Queue) enableGroups() {
 // disableGroups converts a FIFO queue to a concurrent one.
 func (q *Queue) disableGroups() {
 	groups := q.groups
-	q.groups, q.fifo.Edit().backlog = nil, 0
+	q.groups, q.fifo.Edit().backlog, q.fifo.Edit().blocked = nil, 0, 0
 	for _, g := range groups {
 		g.unblock()
 		for e := g.pending.Pop(); e != nil; e = g.pending.Pop() {

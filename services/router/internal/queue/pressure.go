@@ -30,21 +30,22 @@ func (q *Queue) Backpressure(o protocol.QueueOptions) protocol.Optional[bool] {
 // HasBackpressure reports whether the option backpressure is in effect.
 func (q *Queue) HasBackpressure() bool { return q.wantsBackpressure }
 
-// IsBackpressured reports whether q has ready messages that wait for the backlog of another queue.
+// IsBackpressured reports whether q has ready messages that wait for the backlog of another queue, or for their
+// execution to be resumed.
 func (q *Queue) IsBackpressured() bool {
-	return q.Pressure() != nil && q.deliverableCount() > 0 && q.Pressure().IsWaiting()
+	return q.deliverableCount() > 0 && (q.IsHalted() || q.Pressure() != nil && q.Pressure().IsWaiting())
 }
 
 // WaitsFor returns the sorted routes whose backlog pauses the deliveries of q's ready messages.
 func (q *Queue) WaitsFor() []string {
-	if !q.IsBackpressured() {
+	if q.Pressure() == nil || !q.IsBackpressured() {
 		return nil
 	}
 	return q.Pressure().WaitsFor()
 }
 
-// Backlog returns the number of q's messages that wait for a worker or are being stored. It omits delayed messages
-// and blocked or delayed FIFO groups. It also omits the messages that are inside a remote broker.
+// Backlog returns the number of q's messages that wait for a worker or are being stored. It omits scheduled messages
+// and blocked FIFO groups. It also omits the messages that are inside a remote broker.
 func (q *Queue) Backlog() int64 {
 	recovering := q.recovering.Get()
 	n := q.ready.Len() + recovering.Len() + int(q.fifo.Get().backlog)
@@ -52,6 +53,39 @@ func (q *Queue) Backlog() int64 {
 		n += list.Len()
 	}
 	return int64(n) + q.Staged()
+}
+
+// BlockedCount returns the number of q's messages whose FIFO groups are blocked by dead letters.
+func (q *Queue) BlockedCount() int64 { return int64(q.fifo.Get().blocked) }
+
+// SetNewestFirst makes q deliver its newest ready message first, unless it has groups, priorities or filters, or that message is
+// on a remote broker. A recursion then proceeds depth first.
+func (q *Queue) SetNewestFirst(isNewestFirst bool) { q.isNewestFirst = isNewestFirst }
+
+// Halt selects the queues of an execution that deliver nothing.
+type Halt uint8
+
+// The values of Halt.
+const (
+	HaltNone    Halt = iota
+	HaltFeeders      // those with backpressure
+	HaltAll
+)
+
+// SetHalt applies the state of q's execution.
+func (q *Queue) SetHalt(h Halt) {
+	if h < q.halt {
+		q.table.MarkDispatchable(q)
+	}
+	q.halt = h
+}
+
+// IsHalted reports whether the state of q's execution prevents deliveries.
+func (q *Queue) IsHalted() bool { return q.IsHaltedBy(q.halt) }
+
+// IsHaltedBy reports whether h selects q.
+func (q *Queue) IsHaltedBy(h Halt) bool {
+	return h == HaltAll || h == HaltFeeders && q.wantsBackpressure
 }
 
 // HasIdleHandler reports whether q's consumers have fewer of its deliveries than they can run at once.
@@ -71,13 +105,17 @@ func (q *Queue) backlogChanged() {
 	}
 }
 
-// recount updates fifoState.backlog after a change of g.
+// recount updates fifoState.backlog and fifoState.blocked after a change of g.
 func (q *Queue) recount(g *fifoGroup) {
-	n := int32(g.pending.Len())
-	if g.isBlocked() || g.isDelayed() || n > 0 && StateOf(g.pending.Peek()) == StateUnreadable {
-		n = 0
+	var backlog, blocked int32
+	switch n := int32(g.pending.Len()); {
+	case g.isBlocked():
+		blocked = n
+	case n > 0 && StateOf(g.pending.Peek()) != StateUnreadable:
+		backlog = n
 	}
-	q.fifo.Edit().backlog += n - g.backlog
-	g.backlog = n
+	state := q.fifo.Edit()
+	state.backlog, state.blocked = state.backlog+backlog-g.backlog, state.blocked+blocked-g.blocked
+	g.backlog, g.blocked = backlog, blocked
 	q.backlogChanged()
 }

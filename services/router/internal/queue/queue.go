@@ -80,7 +80,11 @@ type Queue struct {
 	// isStage is set if an application has declared the queue's route.
 	isStage bool
 	// mayGetFinal is set while a close can name, or has named, a final stage that is not held yet.
-	mayGetFinal bool
+	mayGetFinal   bool
+	isNewestFirst bool // see SetNewestFirst
+	halt          Halt
+	// AwaitsRoom is set while the queue delivers nothing, because its execution has no room to grow.
+	AwaitsRoom bool
 
 	head lazy[headSample]
 
@@ -110,6 +114,7 @@ func (q *Queue) Kind() scope.Kind { return q.subscriber.Get().kind }
 type fifoState struct {
 	parked  []*broker.Entry // the entries of a migrating queue that wait for a previous broker to drain
 	backlog int32           // the sum of fifoGroup.backlog
+	blocked int32           // the sum of fifoGroup.blocked
 }
 
 // headSample identifies the entry that was next to be delivered when StalledFor last ran.
@@ -287,10 +292,10 @@ func (q *Queue) RemoteEntryCount() int {
 
 // StalledFor returns how long the same entry has been at the head of the queue, measured from the
 // first call that observed it. A paused queue is not stalled, nor one that waits for its rate limit
-// or for backpressure.
+// or for backpressure or room.
 func (q *Queue) StalledFor(now int64) time.Duration {
 	e := q.ready.Peek()
-	if e == nil || q.IsBackpressured() || q.paused || q.Limiter.IsThrottled() {
+	if e == nil || q.IsBackpressured() || q.AwaitsRoom || q.paused || q.Limiter.IsThrottled() {
 		q.head = lazy[headSample]{}
 		return 0
 	}

@@ -61,6 +61,9 @@ func (sel *Selector) deliverUnrefused(q *Queue) bool {
 	if len(q.filtering.Get().filters) > 0 {
 		return sel.deliverFiltered(q)
 	}
+	if q.isNewestFirst && !q.IsFIFO() && q.ready.Newest() != nil {
+		return sel.deliverNewest(q)
+	}
 	e := q.ready.Peek()
 	if e == nil {
 		return false
@@ -74,6 +77,24 @@ func (sel *Selector) deliverUnrefused(q *Queue) bool {
 		return false
 	}
 	sel.Backlog.popReady(q, e)
+	sel.deliver(e, c, m)
+	return true
+}
+
+// deliverNewest delivers the newest ready message, and reports whether it did.
+func (sel *Selector) deliverNewest(q *Queue) bool {
+	e := q.ready.Newest()
+	c := q.pickConsumer(e, sel.Clock.Now)
+	if c == nil {
+		return false
+	}
+	m := sel.Backlog.cachedOrLoad(q, e, q.ready.ScanNewest)
+	if m == nil {
+		return false
+	}
+	if q.ready.Remove(e); prefetchedBody(e) != nil {
+		sel.Backlog.releasePrefetched(q, e)
+	}
 	sel.deliver(e, c, m)
 	return true
 }

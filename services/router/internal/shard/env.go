@@ -9,6 +9,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/shard/lease"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/telemetry/latency"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -41,10 +42,11 @@ type Env struct {
 	Depths          *brokerpool.DepthCache
 	HandoverTargets *Targets
 	Limits          *limits.Enforcer
-	StallThreshold  time.Duration // see stall.Detector
-	SummaryBytes    int64         // for the summaries of the executions in all shards
-	DepthSlots      chan struct{} // see execution.Services
-	PayloadLimit    int           // of a publish, in bytes
+	Loads           *ledger.LoadReporter // may be nil
+	StallThreshold  time.Duration        // see stall.Detector
+	SummaryBytes    int64                // for the summaries of the executions in all shards
+	DepthSlots      chan struct{}        // see execution.Services
+	PayloadLimit    int                  // of a publish, in bytes
 
 	Workers      *workers.Cache
 	Presence     *workers.Presence

@@ -49,7 +49,7 @@ func (sh *shard) wireExecutions() {
 	sh.executions = execution.Table{
 		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues,
 		Shard: executionShard{sh}, Lease: sh.handle, SummaryBytes: sh.env.SummaryBytes / int64(sh.env.Leases.Total()),
-		Joins: &sh.joins, Items: &sh.items, Signals: &sh.signals, Stager: &sh.stager, Reader: &sh.reader,
+		Joins: &sh.joins, Items: &sh.items, Signals: &sh.signals, Room: &sh.room, Stager: &sh.stager, Reader: &sh.reader,
 		MaxRoutes: int(cmp.Or(sh.env.Limits.Limits.ExecutionRoutes, limits.DefaultExecutionRoutes)),
 		Services:  execution.Services{Conn: sh.env.Conn, DepthSlots: sh.env.DepthSlots, ShardName: sh.handle.name, Targets: sh.env.HandoverTargets},
 		Parser:    sh.env.Parser, Quota: sh.env,
@@ -58,7 +58,7 @@ func (sh *shard) wireExecutions() {
 	sh.onceKeys = staging.OnceKeys{Ledger: sh.ledger, Reader: &sh.reader}
 	sh.emitter = followup.Emitter{
 		Clock: &sh.clock, Ledger: sh.ledger, Queues: &sh.queues, Stager: &sh.stager, Executions: &sh.executions, Joins: &sh.joins,
-		Shards: sh.env.Leases.Total(), Pressure: &sh.pressure, Parser: sh.env.Parser,
+		Pressure: &sh.pressure, Parser: sh.env.Parser,
 	}
 }
 
@@ -190,6 +190,10 @@ func (sh executionShard) IsPaused(id string) bool { return sh.controls.Pauses.Ha
 
 func (sh executionShard) ForgetPause(id string) {
 	_ = sh.controls.Pauses.SetExecution(id, false, "") // a deletion cannot exceed the size limit
+}
+
+func (sh executionShard) IsOutOfRoom(q *queue.Queue) bool {
+	return protocol.CodeOf(sh.emitter.Err(q)) == protocol.CodeQuotaExceeded
 }
 
 func (sh executionShard) Obstacle(q *queue.Queue) string {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -236,6 +237,16 @@ func (o *Handle) Load() (messages, bytes int64) {
 
 // Usage returns the memory and storage that the shard uses.
 func (o *Handle) Usage() wire.Usage { return o.shard.admission.Usage.Usage() }
+
+// LargestRuns returns the largest groups of the shard's runs. Their number keeps a load report within a NATS message.
+func (o *Handle) LargestRuns() []wire.RunLoad {
+	const maxGroups = 32
+	all := slices.Clone(o.shard.admission.Usage.Runs())
+	slices.SortFunc(all, func(a, b wire.RunLoad) int {
+		return cmp.Compare(o.env.Limits.QuotaRatio(b.Total()), o.env.Limits.QuotaRatio(a.Total()))
+	})
+	return all[:min(len(all), maxGroups)]
+}
 
 // LargestPublishers returns the usage of the shard's largest publishers, or nil on a mesh without
 // authentication. If the shard is busy, it returns the previous result instead of delaying a load report.

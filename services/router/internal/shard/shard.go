@@ -21,6 +21,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/execution/followup"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/item"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/join"
+	"github.com/waybill-mq/waybill/services/router/internal/execution/room"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/signal"
 	"github.com/waybill-mq/waybill/services/router/internal/failure"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
@@ -45,6 +46,7 @@ type shard struct {
 	emitter      followup.Emitter
 	pressure     backpressure.Controller
 	joins        join.Table
+	room         room.Scheduler
 	signals      signal.Table
 	onceKeys     staging.OnceKeys
 	items        item.Table

@@ -65,6 +65,7 @@ func (sh *shard) newSteps() []step {
 		{run: sh.results.Tick, deadline: sh.results.NextDeadline},
 
 		// Decide which queues may deliver, and deliver.
+		{run: sh.room.Tick, deadline: sh.room.NextDeadline},
 		{run: sh.pressure.Tick, deadline: sh.pressure.NextDeadline},
 		{run: sh.queues.Routes.ServeNewQueues},
 		{run: sh.remote.Appender.Tick, deadline: sh.remote.Appender.NextDeadline, isRemote: true},

@@ -180,7 +180,7 @@ func (sh *shard) wireRequests() {
 	}
 	sh.admission = staging.Admission{
 		Clock: &sh.clock, Ledger: sh.ledger, Limits: sh.env.Limits, Usage: sh.env.Limits.Tracker.Own(sh.handle.name),
-		Stores: &sh.stores, Queues: &sh.queues, Items: &sh.items, Executions: &sh.executions,
+		Stores: &sh.stores, Queues: &sh.queues, Items: &sh.items, Executions: &sh.executions, Loads: sh.env.Loads,
 	}
 	sh.receipts = staging.Receipts{
 		Log: sh.env.Log, Stores: &sh.stores, Latencies: sh.env.Latencies, Wake: sh.handle.Wake, Conn: sh.env.Conn,

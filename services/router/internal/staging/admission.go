@@ -32,10 +32,13 @@ type Admission struct {
 	Queues     *queue.Table
 	Items      *item.Table
 	Executions Executions
+	// Loads may be nil.
+	Loads *ledger.LoadReporter
 
 	depths        map[*queue.Queue]*depthEstimate // of remote queues with a message limit
 	stagedEntries int64                           // publishes being committed
 	stagedBytes   int64
+	hadLargeRuns  bool
 	stagedByUser  map[uint32]wire.Usage
 	queuedBytes   atomic.Int64 // size of the publishes submitted but not staged yet
 	liveEntries   atomic.Int64
@@ -131,6 +134,26 @@ func (ad *Admission) ShareOf(user string, cost wire.Usage) quota.Share {
 // Fullness returns how full the quotas are for the user of an execution, whose publishes are refused at 1.
 func (ad *Admission) Fullness(execution string) float64 {
 	return ad.Limits.Fullness(ad.ShareOf(ad.Executions.UserOf(execution), wire.Usage{}))
+}
+
+// RoomForRuns implements room.Quotas.
+func (ad *Admission) RoomForRuns(user string, held wire.Usage) (now, most wire.Usage) {
+	return ad.Limits.Tracker.RoomForRuns(ad.ShareOf(user, wire.Usage{}), held)
+}
+
+// ExchangeRuns implements room.Quotas. Other routers learn of the runs without delay once they hold a noticeable part of a quota.
+func (ad *Admission) ExchangeRuns(own []wire.RunLoad) []*wire.RunLoad {
+	const largeRatio = 1.0 / 128
+	var total wire.Usage
+	for i := range own {
+		total = total.Add(own[i].Total())
+	}
+	all, isLarge := ad.Usage.ExchangeRuns(own), ad.Limits.QuotaRatio(total) >= largeRatio
+	if isLarge || ad.hadLargeRuns {
+		ad.Loads.Trigger()
+	}
+	ad.hadLargeRuns = isLarge
+	return all
 }
 
 // checkDedupShare returns LIMIT_EXCEEDED if p has a deduplication id for which its user has no room.

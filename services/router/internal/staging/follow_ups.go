@@ -25,8 +25,7 @@ type FollowUps struct {
 	Count, Bytes int64
 	IsScheduled  bool // one of them has a due time, so the mesh stores it for any broker
 	HasOnceKeys  bool
-	ResultBytes  int64      // of the parent's result, if a join or the execution keeps it
-	Retained     wire.Usage // the results and keys of the execution, which count like the backlog of a target
+	ResultBytes  int64 // of the parent's result, if a join or the execution keeps it
 }
 
 // AdmitFollowUps returns QUOTA_EXCEEDED if the reserve for follow-ups is used up. That depends on the usage before
@@ -34,9 +33,9 @@ type FollowUps struct {
 func (st *Stager) AdmitFollowUps(f *FollowUps) error {
 	ad, allowance, addsEntry, addsRecord := st.Admission, quota.IdleReserve, f.IsScheduled, f.ResultBytes > 0
 	if f.Count == 0 {
-		return ad.Limits.CheckStorageReserve(allowance, f.Retained, ad.ShareOf(f.User, wire.Usage{}), f.ResultBytes)
+		return ad.Limits.CheckStorageReserve(allowance, wire.Usage{}, ad.ShareOf(f.User, wire.Usage{}), f.ResultBytes)
 	}
-	held := f.Retained
+	var held wire.Usage
 	for name := range f.Targets {
 		q := st.Queues.GetOrTemporary(name)
 		addsEntry, addsRecord = addsEntry || !q.IsRemote(), addsRecord || commitsFirst(q)
@@ -65,7 +64,7 @@ func (st *Stager) AdmitFollowUps(f *FollowUps) error {
 	return st.checkReserve(f, allowance, held)
 }
 
-// checkReserve checks f against the memory and storage quotas. held is the current usage of its targets and execution.
+// checkReserve checks f against the memory and storage quotas. held is the current usage of its targets.
 func (st *Stager) checkReserve(f *FollowUps, allowance quota.Allowance, held wire.Usage) error {
 	ad := st.Admission
 	share := ad.ShareOf(f.User, wire.Usage{})

@@ -100,7 +100,7 @@ func (o *Observer) Symptoms(lastCheck int64) iter.Seq[Symptom] {
 
 // observe returns the symptom of q and reports whether it has one.
 func (c *check) observe(q *queue.Queue, lastCheck int64) (Symptom, bool) {
-	if q.IsSuspended() || q.IsBackpressured() && c.Emitter.Err(q) == nil || scope.IsDiagnostic(q.Name) {
+	if q.IsSuspended() || (q.IsBackpressured() || q.AwaitsRoom) && c.Emitter.Err(q) == nil || scope.IsDiagnostic(q.Name) {
 		return Symptom{}, false
 	}
 	e := evidence{queue: q, idle: q.IdleConsumers()}

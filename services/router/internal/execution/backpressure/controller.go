@@ -7,6 +7,7 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/execution/item"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/shardenv"
@@ -33,17 +34,18 @@ type Controller struct {
 	alarms  clock.Alarms[*route]
 }
 
-// Items is the part of item.Remote that a Controller uses.
+// Items is the part of item.Table that a Controller uses.
 type Items interface {
-	// Undelayed estimates the number of a queue's messages on remote brokers that do not wait for a retry.
-	Undelayed(queueName string) int64
+	Counts(queueName string) item.Counts
 }
 
-// backlogOf returns the number of q's messages that wait for a worker, in the shard or inside a remote broker.
+// backlogOf returns the number of q's messages that wait for a worker or a retry, in any place. It includes the failed items,
+// and the messages behind them, unless the failure budget covers those items.
 func (c *Controller) backlogOf(q *queue.Queue) int64 {
-	n := q.Backlog()
-	if pending := c.Items.Undelayed(q.Name); pending > 0 {
-		n += max(0, pending-q.Staged()-int64(q.RemoteEntryCount()))
+	items := c.Items.Counts(q.Name)
+	n := q.Backlog() + items.Absent - items.Scheduled + max(0, items.Pending-q.Staged()-int64(q.RemoteEntryCount()))
+	if items.Failed > 0 && items.Failed+items.Skipped > q.Policy.MaxFailed.Value {
+		n += items.Failed + q.BlockedCount()
 	}
 	return n
 }
@@ -67,6 +69,7 @@ func (c *Controller) Blocks(q *queue.Queue) bool {
 		}
 		return true
 	}
+	q.SetNewestFirst(r.isInCycle && c.backlogOf(q) > r.graph.budget().messages/2)
 	return r.isWindowFull()
 }
 
@@ -121,8 +124,8 @@ func (c *Controller) Sent(from *queue.Queue, to string, messages, bytes int64) {
 		source.graph.link(source, target)
 		source.latestTarget = target
 	}
-	if source.feeds(target) {
-		source.window.addOutput(messages, bytes)
+	source.window.addOutput(messages, bytes)
+	if target.addInput(messages, bytes); source.cycle != target.cycle {
 		target.refillTime = source.window.duration
 	}
 }
@@ -130,7 +133,9 @@ func (c *Controller) Sent(from *queue.Queue, to string, messages, bytes int64) {
 // Acknowledged records a successful attempt of q's handler. The duration is 0 if it is unknown.
 func (c *Controller) Acknowledged(q *queue.Queue, duration time.Duration) {
 	if r := routeOf(q); r != nil {
-		r.window.addAttempt(duration, c.Clock.Now)
+		if r.window.addAttempt(duration, c.Clock.Now); r.isFull && r.isInCycle { // its growth has changed
+			r.wakePredecessors()
+		}
 	}
 }
 

@@ -70,6 +70,7 @@ func (g *graph) add(q *queue.Queue) *route {
 
 // remove deletes r and its edges.
 func (g *graph) remove(r *route) {
+	r.setFull(false)
 	for from := range r.predecessors {
 		delete(from.successors, r)
 	}
@@ -85,19 +86,20 @@ func (g *graph) remove(r *route) {
 
 // link adds an edge, unless it exists.
 func (g *graph) link(from, to *route) {
-	if _, exists := from.successors[to]; exists || from == to || g.edges >= baseEdges+edgesPerRoute*len(g.routes) {
+	if from == to {
+		from.feedsItself, from.isInCycle = true, true
+		return
+	}
+	if _, exists := from.successors[to]; exists || g.edges >= baseEdges+edgesPerRoute*len(g.routes) {
 		return
 	}
 	from.successors[to], to.predecessors[from] = struct{}{}, struct{}{}
 	g.edges++
 	to.BacklogChanged()
-	if !from.feeds(to) {
-		return
-	}
 	if to.isFull {
 		from.fullSuccessors++
 	}
-	if len(from.predecessors) > 0 && len(to.successors) > 0 { // otherwise the edge cannot close a cycle
+	if from.cycle != to.cycle && len(from.predecessors) > 0 && len(to.successors) > 0 { // otherwise the edge cannot close a cycle
 		g.markStale()
 	}
 }
@@ -108,7 +110,7 @@ func (g *graph) markStale() {
 	}
 }
 
-// findCycles sets route.cycle with Kosaraju's algorithm, and resumes the routes that then no longer wait.
+// findCycles sets route.cycle with Kosaraju's algorithm, and dispatches the routes that may then no longer wait.
 func (g *graph) findCycles() {
 	g.isStale = false
 	var finished []*route
@@ -121,11 +123,13 @@ func (g *graph) findCycles() {
 	}
 	for r := range g.routes {
 		r.latestTarget = nil // it may have been removed
-		full := 0
-		for range r.blockers {
-			full++
+		r.isInCycle = r.feedsItself
+		for to := range r.successors {
+			r.isInCycle = r.isInCycle || to.cycle == r.cycle
 		}
-		r.addFullSuccessors(full - r.fullSuccessors)
+		if r.fullSuccessors > 0 {
+			g.Queues.MarkDispatchable(r.queue)
+		}
 	}
 }
 

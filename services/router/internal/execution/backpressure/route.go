@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
@@ -27,6 +28,7 @@ type route struct {
 
 	successors, predecessors routeSet
 	cycle                    *route // the same for all routes that reach each other
+	isInCycle, feedsItself   bool
 	latestTarget             *route // spares most follow-ups the lookup of their edge
 
 	isFull       bool          // its backlog pauses its predecessors
@@ -34,7 +36,8 @@ type route struct {
 	refillTime   time.Duration // the duration of the handler that has fed it last
 	ignoredUntil int64         // see Controller.Ignore
 
-	fullSuccessors int // the number of blockers
+	input          size // recent messages that its predecessors have sent
+	fullSuccessors int
 	window         window
 	awaited        *broker.Entry // the newest message that was passed to Controller.Await
 	awaitedUntil   int64
@@ -48,13 +51,33 @@ func routeOf(q *queue.Queue) *route {
 	return nil
 }
 
-// feeds reports whether an edge from r to the given route applies, because it is not part of a cycle.
-func (r *route) feeds(to *route) bool { return r.cycle != to.cycle }
+// addInput records messages for r. It halves the sums from time to time, so that recent messages weigh most.
+func (r *route) addInput(messages, bytes int64) {
+	if r.input.messages > maxBudgetMessages {
+		r.input = size{r.input.messages / 2, r.input.bytes / 2}
+	}
+	r.input = size{r.input.messages + messages, r.input.bytes + bytes}
+}
 
-// blockers iterates over the full routes that r feeds.
+// meanSize estimates the bytes of one of r's messages. Those that are retried or dead are in other services.
+func (r *route) meanSize() int64 {
+	messages, bytes := r.queue.StoredSize()
+	return (bytes + r.input.bytes) / max(1, messages+r.input.messages)
+}
+
+// growth estimates the bytes of memory and storage that one acknowledgment of r adds to its execution.
+func (r *route) growth() int64 {
+	w := &r.window
+	attempts := max(1, w.attempts-1) // see newWindow
+	added := ledger.EstimateUsage(w.output.messages-attempts, w.output.bytes-attempts*r.meanSize())
+	return (added.Memory + added.Storage) / attempts
+}
+
+// blockers iterates over the full routes for which r waits. Inside a cycle, those are the ones that grow the execution less, so
+// the backlog gathers where it is smallest, and one route never waits.
 func (r *route) blockers(yield func(*route) bool) {
 	for to := range r.successors {
-		if to.isFull && r.feeds(to) && !yield(to) {
+		if to.isFull && (r.cycle != to.cycle || r.growth() > to.growth()) && to.exceedsThreshold() && !yield(to) {
 			return
 		}
 	}
@@ -70,23 +93,26 @@ func (r *route) BacklogChanged() {
 // update pauses or resumes r's predecessors if its backlog has crossed the threshold.
 func (r *route) update() {
 	r.hasChanged = false
-	if r.isFull == r.exceedsThreshold() {
+	r.setFull(r.exceedsThreshold())
+}
+
+func (r *route) setFull(isFull bool) {
+	if r.isFull == isFull {
 		return
 	}
 	change := 1
-	if r.isFull = !r.isFull; !r.isFull {
+	if r.isFull = isFull; !isFull {
 		change = -1
+		r.wakePredecessors()
 	}
 	for from := range r.predecessors {
-		if from.feeds(r) {
-			from.addFullSuccessors(change)
-		}
+		from.fullSuccessors += change
 	}
 }
 
-func (r *route) addFullSuccessors(n int) {
-	if r.fullSuccessors += n; n < 0 && r.fullSuccessors == 0 {
-		r.graph.Queues.MarkDispatchable(r.queue)
+func (r *route) wakePredecessors() {
+	for from := range r.predecessors {
+		r.graph.Queues.MarkDispatchable(from.queue)
 	}
 }
 
@@ -106,8 +132,8 @@ func (r *route) exceedsThreshold() bool {
 func (r *route) threshold() int64 {
 	budget, inFlight := r.graph.budget(), int64(r.queue.InFlight())
 	limit := budget.messages
-	if messages, bytes := r.queue.StoredSize(); bytes > 0 {
-		limit = min(limit, budget.bytes*messages/bytes)
+	if mean := r.meanSize(); mean > 0 {
+		limit = min(limit, budget.bytes/mean)
 	}
 	if duration := r.window.duration; duration > 0 { // half of the threshold should last until a resumed predecessor emits
 		limit += min(2*inFlight*int64(r.refillTime/duration), maxRefillBudgets*limit)
@@ -117,7 +143,12 @@ func (r *route) threshold() int64 {
 
 // IsWaiting reports whether a full successor pauses r.
 func (r *route) IsWaiting() bool {
-	return r.fullSuccessors > 0 && r.queue.HasBackpressure() && !r.mayBeDeadlocked()
+	if r.fullSuccessors > 0 && r.queue.HasBackpressure() {
+		for range r.blockers {
+			return !r.mayBeDeadlocked()
+		}
+	}
+	return false
 }
 
 // WaitsFor returns the first routes, by name, that are full and that r feeds.

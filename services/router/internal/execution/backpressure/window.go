@@ -20,7 +20,7 @@ const (
 // window estimates the fan-out and the duration of a route's handler, in order to limit its deliveries in flight.
 type window struct {
 	attempts int64
-	output   size          // of those attempts, without the messages that stay in a cycle
+	output   size          // of those attempts
 	assumed  int64         // the remainder of assumedFanOut
 	duration time.Duration // a moving average, or 0 if unknown
 	endedAt  int64         // when the latest attempt ended

@@ -20,6 +20,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/execution"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/backpressure"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/join"
+	"github.com/waybill-mq/waybill/services/router/internal/execution/room"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/signal"
 	"github.com/waybill-mq/waybill/services/router/internal/ingress/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
@@ -31,6 +32,9 @@ import (
 const (
 	// refusalDelay is the pause before follow-ups are offered again to a full quota or a failing broker.
 	refusalDelay = 100 * time.Millisecond
+	// quotaPatience is how long a full quota refuses follow-ups before earlier stages ignore their backlog. Only those may be
+	// able to free the quota.
+	quotaPatience = time.Second
 	// invalidDelay is the pause after a refusal that only an operator can resolve. Each such write can close a channel
 	// that other publishes share.
 	invalidDelay = 10 * time.Second
@@ -57,13 +61,11 @@ type Emitter struct {
 	Executions *execution.Table
 	Joins      *join.Table
 	Pressure   *backpressure.Controller
-	Shards     int // the number of the mesh's router shards
 	Parser     publish.Parser
 
 	lines    map[*queue.Queue]*line
 	waiting  waitingMemory
 	nextTick int64
-	blocked  blockedUsers
 	spare    *batch // an empty batch for reuse, or nil
 }
 
@@ -74,8 +76,7 @@ type line struct {
 	err     error  // why one of them cannot continue before retryAt, or nil
 	retryAt int64
 
-	isOutOfQuota    bool // a quota has refused one of them, and none has finished since
-	outOfQuotaSince int64
+	outOfQuotaSince int64 // since when a quota has refused them, or 0
 }
 
 // batch is an acknowledgment with its follow-ups.
@@ -84,11 +85,11 @@ type batch struct {
 	staging.FollowUps
 	messages    []*staging.Publication
 	joinResult  *join.Result // nil unless a result is needed and not empty
-	hasJoins    bool         // a follow-up is the message of a new join
-	memory      int64        // its part of Emitter.waiting
-	isStaged    bool         // the ledger has the follow-ups, and the settlement on a remote broker remains
-	isCommitted bool         // that settlement can begin
-	isDropped   bool         // see maxWaitingBytes
+	change      room.Change
+	memory      int64 // its part of Emitter.waiting
+	isStaged    bool  // the ledger has the follow-ups, and the settlement on a remote broker remains
+	isCommitted bool  // that settlement can begin
+	isDropped   bool  // see maxWaitingBytes
 }
 
 // Emit stores the follow-ups in frame and then settles a's message. It rejects that message instead, and stores
@@ -106,6 +107,7 @@ func (em *Emitter) Emit(a delivery.Ack, frame []byte) {
 	if b.joinResult != nil {
 		b.ResultBytes = int64(len(a.Result))
 	}
+	b.change = em.changeOf(b)
 	if !a.Queue.KeepsResults() {
 		b.Result, b.ResultSize = nil, max(b.ResultSize, len(b.Result))
 	}
@@ -166,7 +168,6 @@ func (em *Emitter) newBatch(a delivery.Ack, frame []byte) (*batch, error) {
 		p := &staging.Publication{Request: requests[i]}
 		p.Message.Publisher, p.Message.Owner = publisher, owner
 		em.Joins.SetParent(&p.Message, a.Entry)
-		b.hasJoins = b.hasJoins || isHeld(p)
 		if err == nil && !isHeld(p) {
 			err = em.Stager.ApplyOnceField(p)
 		}
@@ -202,9 +203,8 @@ func (em *Emitter) block(l *line, err error) {
 	case isInvalid(err):
 		l.retryAt = em.Clock.Now + int64(invalidDelay)
 	case protocol.CodeOf(err) == protocol.CodeQuotaExceeded:
-		em.onQuotaExceeded(l, scope.ExecutionOf(l.batches[0].Queue.Name))
-		if em.Clock.Now >= l.outOfQuotaSince+int64(ownLimitPatience) { // only an earlier stage may be able to free the quota
-			em.Pressure.Ignore(l.batches[0].Queue, 2*failedDelay)
+		if l.outOfQuotaSince = cmp.Or(l.outOfQuotaSince, em.Clock.Now); em.Clock.Now >= l.outOfQuotaSince+int64(quotaPatience) {
+			em.Pressure.Ignore(l.batches[0].Queue, 2*refusalDelay)
 		}
 	}
 	em.nextTick = min(em.nextTick, l.retryAt)
@@ -215,7 +215,7 @@ func (em *Emitter) advance(b *batch) (isDone bool, err error) {
 	if b.isStaged && !b.isCommitted {
 		return false, nil
 	}
-	if !b.IsValid() || em.Executions.IsPurged(b.Queue.Name) || em.Queues.Stores.Of(b.Entry).IsSuperseded(b.Entry) {
+	if !b.IsValid() || em.Executions.DiscardsMessages(b.Queue.Name) || em.Queues.Stores.Of(b.Entry).IsSuperseded(b.Entry) {
 		b.Discard()
 		return true, nil
 	}
@@ -266,7 +266,7 @@ func (em *Emitter) store(b *batch) (isDone bool, err error) {
 		b.Requeue()
 		return true, nil
 	}
-	if b.Count > 0 {
+	if em.Executions.Room.Stored(b.Queue, b.change); b.Count > 0 {
 		em.link(b)
 	}
 	if b.Count == 0 && em.Queues.Stores.Of(b.Entry).SettlesWithCommit(b.Entry) { // nothing waits for this commit, unless it also releases a join
@@ -391,8 +391,7 @@ func (em *Emitter) resume(l *line, b *batch) (isDone bool) {
 	isDone, err := em.advance(b)
 	if isDone {
 		em.waiting.add(b.User, -b.memory)
-		l.isOutOfQuota = false
-		em.Executions.ResumeAfterQuota(b.Queue.Name)
+		l.outOfQuotaSince = 0
 	} else if err != nil {
 		em.block(l, err)
 	}

@@ -165,9 +165,6 @@ func (rm *Remote) Admit(queueName string, m *message.Message, meta *message.Meta
 	if rec.kind != ledger.RecordPending {
 		return rec.kind == ledger.RecordSkip && rec.isResumedBy(meta)
 	}
-	if r := t.routeOf(queueName); meta.Due != 0 {
-		r.delayed = max(0, r.delayed-1)
-	}
 	m.Number, m.Membership, m.Owner = rec.number, rec.membership, rec.owner
 	return meta.Generation >= rec.generation
 }
@@ -196,7 +193,6 @@ func (rm *Remote) Leave(e *ledger.Entry, m *message.Message, outcome ledger.Coun
 			rm.storeFailure(t.failureOf(e), cause, meta)
 		}
 	case outcome == ledger.Retried:
-		t.routeOf(e.Queue.Name).delayed++
 	case isSuccess(outcome):
 		t.Ledger.DeleteRecord(pending)
 	default:
@@ -253,19 +249,4 @@ func (rm *Remote) FailMissing(queueName string, cause MissingCause, deadLetters 
 		missing++
 	}
 	return missing
-}
-
-// Undelayed estimates the number of a queue's pending items that do not wait for a retry.
-func (rm *Remote) Undelayed(queueName string) int64 {
-	if r := rm.table.routeOf(queueName); r != nil {
-		return max(0, r.Pending-r.delayed)
-	}
-	return 0
-}
-
-// SetUndelayed corrects that estimate, which is not stored.
-func (rm *Remote) SetUndelayed(queueName string, n int64) {
-	if r := rm.table.routeOf(queueName); r != nil {
-		r.delayed = max(0, r.Pending-n)
-	}
 }

@@ -42,6 +42,8 @@ type Shard interface {
 	RunOf(queueName string) Run
 	// Touch schedules a check of a queue's execution.
 	Touch(queueName string)
+	// BacklogChanged is called when the Counts of a queue change.
+	BacklogChanged(queueName string)
 	// Start resumes a queue's execution if it has failed.
 	Start(queueName string)
 	// NoteForeign records that a remote broker has a message of the queue for which the ledger has no record.
@@ -87,7 +89,6 @@ type route struct {
 	mergeable []*ledger.Entry
 	// numbered is like records, by message.Message.Number.
 	numbered map[uint64]*ledger.Entry
-	delayed  int64 // estimates the part of Pending that waits for a retry
 }
 
 // index makes e, which is nil while it is uncommitted, the record of its item.
@@ -172,6 +173,16 @@ func (t *Table) Counts(queueName string) Counts {
 // HasRecords reports whether an execution has an absent, pending, failed or skipped item.
 func (t *Table) HasRecords(execution string) bool { return t.groups[execution] != nil }
 
+// Failed returns the number of an execution's failed items.
+func (t *Table) Failed(execution string) (n int64) {
+	if g := t.groups[execution]; g != nil {
+		for _, r := range g.routes {
+			n += r.Failed
+		}
+	}
+	return n
+}
+
 // routeOf returns the state of a queue, or nil if it has no records.
 func (t *Table) routeOf(queueName string) *route {
 	if g := t.groups[scope.ExecutionOf(queueName)]; g != nil {
@@ -233,6 +244,7 @@ func (t *Table) store(rec record) {
 		return
 	}
 	g, r := t.count(rec, 1)
+	t.Shard.BacklogChanged(rec.queue)
 	if rec.kind != ledger.RecordPending {
 		g.uncommitted++
 	}
@@ -287,6 +299,7 @@ func (t *Table) index(e *ledger.Entry) {
 func (t *Table) forget(e *ledger.Entry) {
 	rec := t.recordOf(e)
 	g, r := t.count(rec, -1)
+	t.Shard.BacklogChanged(rec.queue)
 	if r.numbered[rec.number] == e {
 		delete(r.numbered, rec.number)
 		t.numbers.persist(rec.queue, rec.number, rec.owner)

@@ -21,11 +21,6 @@ func (t *Table) IsReleasing(execution string) bool {
 // Executions iterates over the executions that have joins.
 func (t *Table) Executions() iter.Seq[string] { return maps.Keys(t.groups) }
 
-// IsDeleting reports whether the execution has consumed results whose deletion has not been staged yet.
-func (t *Table) IsDeleting(execution string) bool {
-	return slices.ContainsFunc(t.schedule.ended, func(j *join) bool { return j.group.execution == execution })
-}
-
 // Held returns the number of an execution's waiting joins, by the route of their message.
 func (t *Table) Held(execution string) map[string]int64 {
 	if g := t.groups[execution]; g != nil {

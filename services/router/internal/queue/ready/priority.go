@@ -97,6 +97,24 @@ func (pq *PriorityQueue) Peek() *broker.Entry {
 	return pq.plain.Peek()
 }
 
+// Newest returns the latest entry that was pushed in key order. It returns nil if there is none, if it is on a remote broker, or
+// if the queue has priorities or groups.
+func (pq *PriorityQueue) Newest() *broker.Entry {
+	if e := pq.plain.last(); e != nil && e.Key < broker.RemoteKey {
+		return e
+	}
+	return nil
+}
+
+// ScanNewest yields Newest and the entries before it.
+func (pq *PriorityQueue) ScanNewest(yield func(*broker.Entry) bool) {
+	for _, e := range slices.Backward(pq.plain.fifo[pq.plain.head:]) {
+		if e != nil && !yield(e) {
+			return
+		}
+	}
+}
+
 // Pop removes and returns the next entry, or nil. That ends the turn of the entry's group.
 func (pq *PriorityQueue) Pop() *broker.Entry {
 	for i, lv := range pq.levels() {

@@ -161,7 +161,9 @@ func (t *Triage) Causes(ctx context.Context, q wire.DLQCausesRequest) (wire.DLQC
 	var causes triage.Causes
 	next, err := s.eachQueue(func(rq *brokerpool.Queue, after driver.Position) (driver.VisitResult, error) {
 		return rq.VisitDeadLetters(ctx, rq.QueueName, s.newVisit(after, func(m *driver.StoredMessage) driver.Action {
-			causes.Add(new(brokerpool.DescribeDeadLetter(m, false)))
+			letter := brokerpool.DescribeDeadLetter(m, false)
+			letter.Skipped = q.CountSkipped && t.Messages.isSkipped(ctx, rq, m)
+			causes.Add(&letter)
 			return driver.Keep
 		}))
 	})

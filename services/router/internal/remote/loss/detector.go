@@ -190,12 +190,6 @@ func (s *sample) read(ctx context.Context, brokers []brokerpool.Queue) error {
 
 // observe applies a sample of a quiet queue. An outage of a broker restarts the waiting period.
 func (d *Detector) observe(w *watch, s *sample, err error) {
-	if err == nil {
-		d.Items.Remote.SetUndelayed(w.name, s.depth.Ready)
-		if q := d.Queues.Lookup(w.name); q != nil && q.Pressure() != nil {
-			q.Pressure().BacklogChanged()
-		}
-	}
 	if err != nil || s.depth.Ready+s.depth.Delayed > 0 {
 		w.interval, w.emptySince = min(2*w.interval, maxInterval), clock.Never
 		d.alarms.Set(w, d.Clock.Now+int64(w.interval))

@@ -305,9 +305,6 @@ func (Items) Stamp(_ *broker.Entry, i broker.Import) broker.Import { return i }
 // EndExport does nothing.
 func (Items) EndExport(*broker.Entry) {}
 
-// Undelayed returns 0.
-func (Items) Undelayed(string) int64 { return 0 }
-
 // NoteForeign does nothing.
 func (Items) NoteForeign(string) {}
 

@@ -1,0 +1,151 @@
+package execution
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/router/internal/execution/room"
+)
+
+// growingRecords lists the records that handlers add, and that only the progress of their own execution can free.
+var growingRecords = []ledger.RecordKind{ledger.RecordResult, ledger.RecordOnce, ledger.RecordHeld, ledger.RecordWait}
+
+// otherRecords lists the remaining records of an execution without a summary.
+var otherRecords = slices.DeleteFunc(slices.Concat(workingRecords, retainedRecords, []ledger.RecordKind{ledger.RecordOutbox}),
+	func(kind ledger.RecordKind) bool { return slices.Contains(growingRecords, kind) })
+
+// applicationOf returns the name of the application that a queue's route belongs to, which precedes its first dot.
+func applicationOf(queueName string) string {
+	if application, _, found := strings.Cut(scope.Template(queueName), "."); found {
+		return application
+	}
+	return ""
+}
+
+// Schedule passes a queue's execution to the scheduler, because it is about to keep results, keys or held messages.
+func (t *Table) Schedule(queueName string) {
+	if r := t.of(queueName); r != nil && !t.Room.Has(r.id) {
+		t.schedule(r, applicationOf(queueName), wire.Usage{})
+	}
+}
+
+func (t *Table) schedule(r *run, application string, size wire.Usage) {
+	if t.isTracked(r) {
+		t.Room.Track(&room.Run{
+			ID: r.id, Started: r.Started, CountsMessages: r.StartDigest != "",
+			Measurement: room.Measurement{User: r.User, Application: application, Size: size, IsOversized: r.isOutOfQuota()},
+		})
+	}
+}
+
+// restoreSchedule passes r to the scheduler when the shard opens.
+func (t *Table) restoreSchedule(r *run) {
+	if r.StartDigest == "" && !r.isOutOfQuota() && t.Ledger.RecordUsage(r.id, growingRecords...).Memory == 0 {
+		return
+	}
+	var application string
+	if routes := slices.Concat(r.queues, r.reserved); len(routes) > 0 {
+		application = applicationOf(routes[0])
+	}
+	t.schedule(r, application, wire.Usage{})
+}
+
+// Measure implements room.Executions.
+func (t *Table) Measure(m *room.Run) bool {
+	r := t.active[m.ID]
+	if r == nil || !t.isTracked(r) {
+		return false
+	}
+	if m.User, m.Size = r.User, t.Ledger.RecordUsage(r.id, growingRecords...); m.CountsMessages {
+		m.Size = t.usageOf(r)
+	}
+	m.HasBegun = m.HasBegun || !m.CountsMessages || slices.ContainsFunc(r.queues, func(name string) bool {
+		return t.Queues.Counters(name)[ledger.Acknowledged] > 0
+	})
+	reasons, isMoving := t.waitsOf(r)
+	m.IsMoving, m.IsBlocked = isMoving, slices.Contains(reasons, protocol.WaitRoom)
+	m.IsOversized = r.isOutOfQuota() || m.IsOversized && r.State == protocol.ExecutionOpen
+	reasons = slices.DeleteFunc(reasons, func(w protocol.WaitReason) bool { return w == protocol.WaitRoom || w == protocol.WaitSignal })
+	switch {
+	case r.State == protocol.ExecutionFailed:
+		m.Class = room.Failed
+	case slices.Equal(reasons, []protocol.WaitReason{protocol.WaitRate}):
+		m.Class = room.Throttled
+	case len(reasons) == 0 && (m.IsMoving || m.IsBlocked):
+		m.Class = room.Running
+	default:
+		m.Class = room.Waiting
+	}
+	return true
+}
+
+// usageOf estimates the usage of r, which has no summary, in all services.
+func (t *Table) usageOf(r *run) wire.Usage {
+	sum := t.Ledger.RecordUsage(r.id, growingRecords...).Add(t.Ledger.RecordUsage(r.id, otherRecords...))
+	sum.Memory += int64(len(r.queues)+1) * ledger.MemoryPerQueue // and as much for its own record
+	for _, name := range r.queues {
+		n, elsewhere := t.Items.Counts(name), t.Stager.Admission.Limits.Tracker.Reported(name)
+		if t.Stores.IsOnRemote(name) {
+			n.Dead = 0
+		}
+		counted := ledger.EstimateUsage(n.Absent+n.Dead, 0)
+		if counted.Memory > 0 { // only the largest queues are reported, and their reports can be out of date
+			sum = sum.Add(wire.Usage{Memory: counted.Memory, Storage: max(counted.Storage, elsewhere.Storage)})
+		}
+		if q := t.Queues.Lookup(name); q != nil {
+			sum = sum.Add(ledger.EstimateUsage(q.StoredSize()))
+		}
+	}
+	return sum
+}
+
+// waitsOf returns protocol.ExecutionStatus.WaitsFor, and reports whether r has work that waits for nothing but a free handler.
+func (t *Table) waitsOf(r *run) (reasons []protocol.WaitReason, isMoving bool) {
+	if r.State.HasEnded() {
+		return nil, false
+	}
+	isMoving = t.Joins.IsReleasing(r.id)
+	for _, name := range r.queues {
+		reason, hasWork := t.waitOf(r, name)
+		if isMoving = isMoving || hasWork; reason != "" && !slices.Contains(reasons, reason) {
+			reasons = append(reasons, reason)
+		}
+	}
+	if t.Signals.Waits(r.id) > 0 {
+		reasons = append(reasons, protocol.WaitSignal)
+	}
+	return reasons, isMoving
+}
+
+// waitOf is like waitsOf for one queue.
+func (t *Table) waitOf(r *run, name string) (_ protocol.WaitReason, isMoving bool) {
+	q := t.Queues.Lookup(name)
+	if q == nil {
+		return "", false
+	}
+	isMoving = q.InFlight()+q.Deciding() > 0 || q.Staged() > 0
+	switch waiting := max(t.held(name), t.Items.Counts(name).Pending) - int64(q.InFlight()); {
+	case t.Queues.Remote.OutboxErr(q) != nil, t.Queues.Remote.PendingBrokerOf(name) != "":
+		return protocol.WaitBroker, isMoving
+	case t.Shard.IsOutOfRoom(q):
+		return protocol.WaitRoom, isMoving
+	case waiting <= t.countBlocked(r, name):
+		return "", isMoving
+	case q.IsPaused():
+		return protocol.WaitPause, isMoving
+	case q.ConsumerCount() == 0:
+		return protocol.WaitWorker, isMoving
+	case q.IsBackpressured():
+		return "", isMoving
+	case q.AwaitsRoom:
+		return protocol.WaitRoom, isMoving
+	case q.Limiter.HasThrottledMessages():
+		return protocol.WaitRate, true
+	default:
+		return "", true
+	}
+}

@@ -1,0 +1,147 @@
+package room
+
+import (
+	"slices"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
+)
+
+// The pause between two censuses is the longer of an interval and a time per run, which limits their share of the CPU.
+const (
+	busyInterval, busyTimePerRun       = int64(100 * time.Millisecond), int64(50 * time.Microsecond)
+	blockedInterval, blockedTimePerRun = int64(25 * time.Millisecond), int64(10 * time.Microsecond)
+	// quietFactor lengthens the busy pause while nothing happens. A run can still begin to wait, as when its worker leaves.
+	quietFactor = 10
+)
+
+type groupID struct{ user, application string }
+
+// census measures the runs of a shard in steps, and then reviews those that wait for room.
+type census struct {
+	isNeeded   bool  // a run may have changed since the latest census began
+	hasStarted bool  // the shard has begun a census since it opened
+	hasBlocked bool  // the latest census has found a blocked run
+	endedAt    int64 // of the latest census
+
+	loads       map[groupID]*wire.RunLoad // nil unless runs are being measured
+	next, kept  int                       // indexes in Scheduler.order
+	unreviewed  []*Run
+	reviewsNext []*Run
+
+	byUser map[string][]*wire.RunLoad // the result of the latest census, for all shards
+}
+
+// NextDeadline returns when Tick must run next.
+func (s *Scheduler) NextDeadline() int64 {
+	c, runs := &s.census, int64(len(s.order))
+	switch {
+	case c.loads != nil, len(c.unreviewed) > 0, !c.hasStarted:
+		return s.Clock.Now
+	case c.hasBlocked:
+		return c.endedAt + max(blockedInterval, runs*blockedTimePerRun)
+	case c.isNeeded:
+		return c.endedAt + max(busyInterval, runs*busyTimePerRun)
+	case runs > 0:
+		return c.endedAt + quietFactor*max(busyInterval, runs*busyTimePerRun)
+	default:
+		return clock.Never
+	}
+}
+
+// Tick takes the next step of a census, if one is due.
+func (s *Scheduler) Tick() {
+	c := &s.census
+	if s.Clock.Now < s.NextDeadline() {
+		return
+	}
+	if c.loads == nil && len(c.unreviewed) == 0 {
+		c.loads, c.next, c.kept, c.isNeeded, c.hasStarted, c.hasBlocked = make(map[groupID]*wire.RunLoad), 0, 0, false, true, false
+	}
+	work := 0
+	for ; c.loads != nil && work < shardhost.StepSize; work++ {
+		if c.next == len(s.order) {
+			s.publish()
+			break
+		}
+		work += s.measureNext()
+	}
+	for ; c.loads == nil && len(c.unreviewed) > 0 && work < shardhost.StepSize; work++ {
+		if r := c.unreviewed[0]; !r.hasEnded {
+			s.review(r)
+		}
+		c.unreviewed = c.unreviewed[1:]
+	}
+	c.endedAt = s.Clock.Now
+}
+
+// measureNext measures one run, or drops it if it has ended. It returns the number of its routes.
+func (s *Scheduler) measureNext() int {
+	c := &s.census
+	r := s.order[c.next]
+	c.next++
+	if !r.hasEnded && !s.Executions.Measure(r) {
+		s.Forget(r.ID)
+	}
+	if r.hasEnded {
+		return 0
+	}
+	s.order[c.kept] = r
+	c.kept++
+	id := groupID{r.User, r.Application}
+	if c.loads[id] == nil {
+		c.loads[id] = &wire.RunLoad{User: r.User, Application: r.Application}
+	}
+	s.count(r, c.loads[id])
+	c.hasBlocked = c.hasBlocked || r.IsBlocked && !r.IsOversized
+	if r.IsOversized || r.IsBlocked || r.isProbe || r.stuckSince != 0 || slices.ContainsFunc(r.routes, func(rt route) bool { return rt.queue.AwaitsRoom }) {
+		c.reviewsNext = append(c.reviewsNext, r)
+	}
+	return len(r.routes)
+}
+
+// count adds r to the load of its application.
+func (s *Scheduler) count(r *Run, l *wire.RunLoad) {
+	class, size := &l.Running, r.Size
+	switch {
+	case r.Class == Failed, r.IsOversized:
+		l.Failed = l.Failed.Add(size)
+		return
+	case !r.HasBegun:
+		l.Queued, size = l.Queued.Add(size), wire.Usage{}
+	case r.Class == Waiting:
+		l.Waiting = l.Waiting.Add(size)
+	}
+	if r.Class == Waiting {
+		return
+	}
+	if r.Class == Throttled {
+		class = &l.Throttled
+	}
+	class.Usage, l.IsMoving = class.Usage.Add(size), l.IsMoving || r.IsMoving
+	if isSmall := s.shareOf(r.User).isSmall(r, smallRun); !isSmall || r.IsBlocked {
+		class.First = append(class.First, wire.RankedRun{ID: r.ID, Started: r.Started, IsSmall: isSmall || !r.HasBegun, Usage: size})
+		slices.SortFunc(class.First, compareRanks)
+		class.First = class.First[:min(len(class.First), len(pool{}.ranked))]
+	}
+}
+
+// publish ends the measuring of a census.
+func (s *Scheduler) publish() {
+	c := &s.census
+	own := make([]wire.RunLoad, 0, len(c.loads))
+	for _, l := range c.loads {
+		own = append(own, *l)
+	}
+	clear(s.order[c.kept:])
+	if s.order = s.order[:c.kept]; c.kept == 0 {
+		s.order, s.runs = nil, nil
+	}
+	c.loads, c.unreviewed, c.reviewsNext, s.shares = nil, c.reviewsNext, nil, nil
+	c.byUser = make(map[string][]*wire.RunLoad)
+	for _, l := range s.Quotas.ExchangeRuns(own) {
+		c.byUser[l.User] = append(c.byUser[l.User], l)
+	}
+}

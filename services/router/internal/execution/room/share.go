@@ -1,0 +1,146 @@
+package room
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// share describes the runs of one user in the whole mesh, as of the latest census and the shard's changes since.
+type share struct {
+	user   string
+	loads  []*wire.RunLoad
+	size   wire.Usage // the part of the quotas that the user's runs can use; 0 means unknown
+	limit  wire.Usage // the same if the mesh held nothing else
+	pools  map[poolID]*[len(resources)]pool
+	total  wire.Usage
+	probes int // the small blocked runs that the current census has let continue; see maxProbes
+}
+
+// poolID identifies a view of a share.
+type poolID struct {
+	withThrottled bool
+	// isMinimum selects the minimum share of an application.
+	isMinimum   bool
+	application string
+}
+
+func totalOf(loads []*wire.RunLoad) (sum wire.Usage) {
+	for _, l := range loads {
+		sum = sum.Add(l.Total())
+	}
+	return sum
+}
+
+// view returns the pools of both resources.
+func (s *share) view(id poolID) *[len(resources)]pool {
+	if pools := s.pools[id]; pools != nil {
+		return pools
+	}
+	pools, loads := new([len(resources)]pool), s.loads
+	if id.isMinimum {
+		loads = slices.DeleteFunc(slices.Clone(loads), func(l *wire.RunLoad) bool { return l.Application != id.application })
+	}
+	for i, of := range resources {
+		size := float64(of(s.size))
+		if id.isMinimum {
+			others := float64(of(totalOf(s.loads)) - of(totalOf(loads)))
+			size = min(minimumShare*size, (totalLimit+minimumShare)*size-others)
+		}
+		pools[i] = newPool(size, loads, of, id.withThrottled)
+	}
+	if s.pools == nil {
+		s.pools = make(map[poolID]*[len(resources)]pool)
+	}
+	s.pools[id] = pools
+	return pools
+}
+
+// isRoomy reports whether the runs hold so little of a resource that no rule can limit them.
+func (s *share) isRoomy(of resource) bool { return of(s.size) == 0 || of(s.total) < of(s.size)/16 }
+
+// permits reports whether r may grow in each resource in which growth is positive.
+func (s *share) permits(r *Run, growth wire.Usage, slack float64) bool {
+	for i, of := range resources {
+		if of(growth) <= 0 || s.isRoomy(of) {
+			continue
+		}
+		c := claim{id: r.ID, size: float64(of(r.Size)), isQueued: !r.HasBegun, isIdle: r.Class == Waiting, slack: slack}
+		p := &s.view(poolID{withThrottled: r.Class != Running})[i]
+		if !p.permits(c) && (!p.isCrowded() || !s.view(poolID{r.Class != Running, true, r.Application})[i].permits(c)) {
+			return false
+		}
+	}
+	return true
+}
+
+// add records that r has grown.
+func (s *share) add(r *Run, growth wire.Usage) {
+	if s.total = s.total.Add(growth); len(s.pools) == 0 && s.isRoomy(resources[0]) && s.isRoomy(resources[1]) {
+		return // the next census counts it in time
+	}
+	for _, id := range r.pools() {
+		for i, of := range resources {
+			if p := &s.view(id)[i]; r.HasBegun {
+				p.add(r.ID, float64(of(growth)))
+			} else {
+				p.queued += float64(of(growth))
+			}
+		}
+	}
+}
+
+// pools returns the views that include r.
+func (r *Run) pools() [4]poolID {
+	return [...]poolID{{}, {withThrottled: true}, {false, true, r.Application}, {true, true, r.Application}}
+}
+
+// checkStart returns QUOTA_EXCEEDED unless an application may start another run.
+func (s *share) checkStart(application string) error {
+	for i, of := range resources {
+		if !s.isRoomy(of) && !s.view(poolID{})[i].admitsStart() && !s.view(poolID{false, true, application})[i].admitsStart() {
+			return protocol.Errorf(protocol.CodeQuotaExceeded, "the execution was not started, because %s: "+
+				"start it again when others have finished, start their workers, or redrive or cancel the failed ones (see `waybill execution ls`)", s.describe(i))
+		}
+	}
+	return nil
+}
+
+// describe returns a clause that explains how the runs use a resource.
+func (s *share) describe(index int) string {
+	const mib = 1 << 20
+	p, name := &s.view(poolID{})[index], [...]string{"memory", "storage"}[index]
+	return fmt.Sprintf("of the %.1f MiB of %s that executions can use, failed ones hold %.1f MiB, waiting ones %.1f, queued ones %.1f and running ones %.1f",
+		totalLimit*p.share/mib, name, p.failed/mib, (p.idle-p.failed)/mib, p.queued/mib, p.active/mib)
+}
+
+// isSmall reports whether a run holds less than a part of the share.
+func (s *share) isSmall(r *Run, part float64) bool {
+	return !slices.ContainsFunc(resources[:], func(of resource) bool {
+		return of(s.size) > 0 && float64(of(r.Size)) >= part*float64(of(s.size))
+	})
+}
+
+// oversize returns the index of a resource of which r, which is stuck, holds too much to wait for other runs, or -1. That is so
+// if it would hardly fit alone, or if it is the first of runs that are all stuck, and exceeds the third that is promised to it.
+func (s *share) oversize(r *Run) int {
+	for i, of := range resources {
+		p := &s.view(poolID{withThrottled: r.Class != Running})[i]
+		part := float64(of(r.Size)) / (float64(of(s.limit)) - p.failed)
+		if of(s.size) > 0 && (part >= 2.0/3 || part >= 1.0/3 && p.ranked[0] == r.ID && !p.isMoving) {
+			return i
+		}
+	}
+	return -1
+}
+
+// hasRoomAgain reports whether r, which counts as failed for its size, could now grow by a fair amount.
+func (s *share) hasRoomAgain(r *Run) bool {
+	return !slices.ContainsFunc(resources[:], func(of resource) bool {
+		size, share := float64(of(r.Size)), float64(of(s.size))
+		others := float64(of(s.total)) - size
+		return share > 0 && (size >= (share-others)/2 || others+size >= activeLimit*share)
+	})
+}
