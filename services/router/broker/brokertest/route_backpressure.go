@@ -51,9 +51,17 @@ func (s *suite) backpressureOverRestart(w *worker) {
 	w.expect("second").end(protocol.Acknowledged)
 }
 
-// backpressureInCycle checks that a handler's publish ends the wait if it closes a cycle.
+// backpressureInCycle checks that the route that grows a cycle keeps waiting after a handler's publish has closed the cycle,
+// until the other route drains.
 func (s *suite) backpressureInCycle(w *worker) {
-	s.publish("first", []byte("third"), clientwire.HeaderParent, s.worker(s.on("r")).next().token())
+	spec := s.on("r")
+	spec.Backpressure = protocol.Some(true)
+	other := s.worker(spec)
+	d := other.next()
+	s.publish("first", []byte("third"), clientwire.HeaderParent, d.token())
+	d.end(protocol.Acknowledged)
+	w.expectNothing("while the cycle has its backlog")
+	other.each(func(delivery) protocol.Outcome { return protocol.Acknowledged })
 	w.expectInOrder("second", "third")
 }
 

@@ -287,7 +287,7 @@ var parallelCases = []testCase{
 	{"Once_Ring", (*suite).onceRing},
 	{"Once_CoversFirstMessageOfQueue", (*suite).onceInNewQueue},
 	{"Once_Refused", (*suite).onceRefused},
-	{"Backpressure_EndsInCycle", withWaitingRoute((*suite).backpressureInCycle)},
+	{"Backpressure_InCycle", withWaitingRoute((*suite).backpressureInCycle)},
 	{"Backpressure_OfFailingStage", (*suite).backpressureOfFailingStage},
 	{"Result_Job", (*suite).resultOfJob},
 	{"Result_Details", (*suite).resultDetails},
