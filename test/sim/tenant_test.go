@@ -251,8 +251,17 @@ func (s *tenants) awaitEnd(r *shapedRun, sequence int64) protocol.RunEnd {
 		}
 		if isStuck {
 			s.wantBounded(r)
-			status, err := s.producer.ExecutionStatus(s.Context(), r.id)
-			s.Fatalf("%v hangs: got %s with %+v, the waits %v, the warnings %q and %v, want an outcome", r, status.State, status.ExecutionCounts, status.WaitsFor, status.Warnings, err)
+			s.logUnfinished()
+			s.Fatalf("%v: got no handler for a minute, want an outcome", r)
+		}
+	}
+}
+
+func (s *tenants) logUnfinished() {
+	for _, r := range s.runs {
+		if got, err := s.producer.ExecutionStatus(s.Context(), r.id); err == nil && got.State != protocol.ExecutionSucceeded {
+			s.Logf("%v is %s, waits for %v, and holds %d bytes of memory and %d of storage: %+v %q",
+				r, got.State, got.WaitsFor, got.MemoryBytes, got.StorageBytes, got.ExecutionCounts, got.Warnings)
 		}
 	}
 }
