@@ -6,10 +6,11 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router"
 )
 
-func TestBackpressure_YieldsWhileResultsFillTheQuota(t *testing.T) {
+func TestBackpressure_DoesNotDelayFailureForQuota(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	f.startRouter("a", func(o *router.Options) {
@@ -24,14 +25,7 @@ func TestBackpressure_YieldsWhileResultsFillTheQuota(t *testing.T) {
 	f.await("backpressure", func() bool { return slices.Equal(f.queue("first").WaitsFor, []string{"item"}) })
 	items := f.startWorker(queueOf("item"), func(s *wire.Subscription) { s.Concurrency = 1 })
 	f.fillQuotaWithResults(items)
-	last := items.next()
-	items.finish(last, padded(last.Data, 100))
-	m := first.next()
-	if got := f.execution(wire.ExecutionRequest{Close: true}); got.State != protocol.ExecutionRunning || got.Finished {
-		t.Errorf("got %+v, want a running execution while the first stage has work", got)
-	}
-	first.finish(m, nil)
-	if got := f.execution(wire.ExecutionRequest{WaitMs: testTimeout.Milliseconds()}); got.Reason != protocol.EndQuota {
+	if got := f.execution(wire.ExecutionRequest{Close: new(clientwire.Ending), WaitMs: testTimeout.Milliseconds()}); got.Reason != protocol.EndQuota {
 		t.Errorf("got %+v, want a failure for the quota", got)
 	}
 }

@@ -36,7 +36,7 @@ func (f *fixture) status() protocol.ExecutionStatus {
 // awaitSuccess closes the execution e1, and checks that it succeeds with n messages and no failed attempt.
 func (f *fixture) awaitSuccess(n int64) {
 	f.Helper()
-	got := f.execution(wire.ExecutionRequest{Close: true, WaitMs: testTimeout.Milliseconds()})
+	got := f.execution(wire.ExecutionRequest{Close: new(clientwire.Ending), WaitMs: testTimeout.Milliseconds()})
 	if got.State != protocol.ExecutionSucceeded || got.ExecutionCounts != (protocol.ExecutionCounts{Published: n, Acknowledged: n}) {
 		f.Errorf("got %+v, want a success with %d messages", got, n)
 	}

@@ -20,7 +20,7 @@ import (
 
 // closeOnOneShard closes the execution e1 and waits for its outcome.
 func (f *fixture) closeOnOneShard() protocol.ExecutionStatus {
-	q := wire.ExecutionRequest{Execution: "e1", Close: true, WaitMs: testTimeout.Milliseconds()}
+	q := wire.ExecutionRequest{Execution: "e1", Close: new(clientwire.Ending), WaitMs: testTimeout.Milliseconds()}
 	status, err := mesh.RequestOwner[protocol.ExecutionStatus](f.timeoutContext(), f.nc, "router-00", wire.VerbExecution, q)
 	f.must(err)
 	return status

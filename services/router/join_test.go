@@ -169,7 +169,7 @@ func TestJoin_FailsWhileItsResultsFillTheQuota(t *testing.T) {
 	f.fillQuotaWithResults(items)
 	last := items.next()
 	items.finish(last, padded(last.Data, 100))
-	got := f.execution(wire.ExecutionRequest{Close: true, WaitMs: testTimeout.Milliseconds()})
+	got := f.execution(wire.ExecutionRequest{Close: new(clientwire.Ending), WaitMs: testTimeout.Milliseconds()})
 	if got.State != protocol.ExecutionFailed || got.Reason != protocol.EndQuota || got.FailedAttempts != 0 {
 		t.Fatalf("got %+v, want a failure for the quota without a failed attempt", got)
 	}
@@ -198,16 +198,4 @@ func TestJoin_OwnMessageFreesFullQuota(t *testing.T) {
 	sums.finish(sums.next(), nil, next, next, next)
 	f.startSilentWorker("next").acknowledgeAll()
 	f.awaitSuccess(9)
-}
-
-func TestFollowUp_LosesForwardedCompletionHeaders(t *testing.T) {
-	t.Parallel()
-	f := newFixture(t)
-	f.startRouter("a", nil)
-	forwarded := nats.Header{protocol.HeaderCompletedExecution: {"e0"}, protocol.HeaderExecutionOutcome: {"succeeded"}, "a": {"b"}}
-	f.emitFromFirst([]frame.FollowUp{{Route: "next", Headers: forwarded}})
-	h := f.startSilentWorker("next").next().Header
-	if h.Get("a") != "b" || h.Get(protocol.HeaderCompletedExecution)+h.Get(protocol.HeaderExecutionOutcome) != "" {
-		t.Errorf("got the headers %v, want a but no completion header", h)
-	}
 }

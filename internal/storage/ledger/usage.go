@@ -80,11 +80,8 @@ type LoadReporter struct{ changed chan struct{} }
 // NewLoadReporter returns a reporter for Options.Reporter.
 func NewLoadReporter() *LoadReporter { return &LoadReporter{changed: make(chan struct{}, 1)} }
 
-// Trigger requests an early report. r may be nil.
+// Trigger requests an early report.
 func (r *LoadReporter) Trigger() {
-	if r == nil {
-		return
-	}
 	select {
 	case r.changed <- struct{}{}:
 	default:

@@ -8,11 +8,6 @@ import (
 // maxOverBudgetRoutes limits wire.ExecutionRecord.OverBudget.
 const maxOverBudgetRoutes = 16
 
-// budgetOf returns the option max_failed of a queue.
-func (t *Table) budgetOf(queueName string) int64 {
-	return t.Queues.GetOrTemporary(queueName).Policy.MaxFailed.Value
-}
-
 // fitsBudgets reports whether r would stop now, and may skip all of its failed items instead.
 func (t *Table) fitsBudgets(r *run, c *snapshot) bool {
 	if r.State != protocol.ExecutionRunning || r.Abandoned || !c.isQuiet() || c.total().Failed == 0 {
@@ -35,7 +30,7 @@ func (t *Table) fitsBudgets(r *run, c *snapshot) bool {
 // exceedsBudget reports whether a queue with failed items has too many, or no success. Without a success, the cause is more
 // likely the stage than its items.
 func (t *Table) exceedsBudget(queueName string, n *routeSnapshot) bool {
-	return n.Acknowledged == 0 || n.Failed+n.Skipped > t.budgetOf(queueName)
+	return n.Acknowledged == 0 || n.Failed+n.Skipped > t.Queues.MaxFailed(queueName)
 }
 
 // noteExceededBudgets records, for an execution that fails, the failed items that no budget may skip later. A slow redrive
@@ -46,7 +41,7 @@ func (t *Table) noteExceededBudgets(r *run, c *snapshot) {
 	keys, _ := t.Items.FailureKeys(r.id)
 	for route, k := range keys {
 		switch name := scope.ScopedName(r.id, route); {
-		case t.budgetOf(name) == 0, len(r.OverBudget) == maxOverBudgetRoutes:
+		case t.Queues.MaxFailed(name) == 0, len(r.OverBudget) == maxOverBudgetRoutes:
 		case t.exceedsBudget(name, c.route(route)):
 			r.OverBudget[route] = uint64(k.Newest)
 		case uint64(k.Oldest) <= previous[route]:

@@ -135,6 +135,9 @@ func (t *Table) status(r *run, c *snapshot) protocol.ExecutionStatus {
 	if r.Summary != nil {
 		r.addSummary(&s)
 	} else {
+		if r.Final != nil {
+			c.route(scope.Template(r.Final.Queue)).Held++
+		}
 		t.addSnapshot(&s, c)
 		usage := t.usageOf(r)
 		s.MemoryBytes, s.StorageBytes = usage.Memory, usage.Storage
@@ -194,7 +197,7 @@ func (t *Table) addSnapshot(s *protocol.ExecutionStatus, c *snapshot) {
 		if q := t.Queues.Lookup(scope.ScopedName(c.id, name)); q != nil {
 			route.WaitsFor = q.WaitsFor()
 		}
-		route.MaxFailed = t.budgetOf(scope.ScopedName(c.id, name))
+		route.MaxFailed = t.Queues.MaxFailed(scope.ScopedName(c.id, name))
 		s.Routes = append(s.Routes, route)
 	}
 	for _, route := range slices.Sorted(maps.Keys(c.routes)) {

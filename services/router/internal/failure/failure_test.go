@@ -54,7 +54,7 @@ func newFixture(t *testing.T) *fixture {
 	}
 	f.actions = Actions{
 		Stores: &f.Stores, Queues: &f.Queues, Backlog: &f.Backlog, Tracker: &f.tracker, Mover: &f.mover, Blocks: &f.blocks,
-		Diversions: &f.diversions, Executions: &f.Fake.Executions, Items: f,
+		Diversions: &f.diversions, Executions: &f.Fake.Executions,
 	}
 	f.Queues.Blocks = &f.blocks
 	f.tracker.Open([16]byte{})
@@ -62,8 +62,6 @@ func newFixture(t *testing.T) *fixture {
 	f.diversions.Restore()
 	return f
 }
-
-func (*fixture) IsTolerated(*broker.Entry, *broker.Message) bool { return false }
 
 // fail delivers the deliverable messages to w, declares w lost, and requests retry decisions for
 // the failed deliveries.

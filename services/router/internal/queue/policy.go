@@ -104,7 +104,6 @@ func (q *Queue) setPolicy(p Policy) {
 	}
 	requested := p
 	q.Policy = &requested
-	q.isStage = q.table.Stages.Declares(q.Name)
 	q.wantsBackpressure = q.Backpressure(p.QueueOptions).Value
 	q.backlogChanged()
 	q.table.updateLimiter(q)
@@ -173,7 +172,7 @@ func (q *Queue) SetMayGetFinal(may bool) { q.mayGetFinal = may }
 // join, because it may never be closed. Only those of stages keep their results for a final stage.
 func (q *Queue) Membership(e *broker.Entry) message.Membership {
 	m := q.table.Stores.Membership(e)
-	if q.isStage && q.mayGetFinal && !m.NeedsResult() {
+	if q.mayGetFinal && !m.NeedsResult() && q.table.Stages.Declares(q.Name) {
 		m.Join = message.OutermostJoin
 	}
 	return m

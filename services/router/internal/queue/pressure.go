@@ -10,6 +10,8 @@ type Pressure interface {
 	IsWaiting() bool
 	// WaitsFor returns the sorted routes of those queues.
 	WaitsFor() []string
+	// PrefersNewest reports whether the queue should deliver its newest message first, so that a recursion proceeds depth first.
+	PrefersNewest() bool
 }
 
 // Pressure returns the value of SetPressure, or nil.
@@ -57,10 +59,6 @@ func (q *Queue) Backlog() int64 {
 
 // BlockedCount returns the number of q's messages whose FIFO groups are blocked by dead letters.
 func (q *Queue) BlockedCount() int64 { return int64(q.fifo.Get().blocked) }
-
-// SetNewestFirst makes q deliver its newest ready message first, unless it has groups, priorities or filters, or that message is
-// on a remote broker. A recursion then proceeds depth first.
-func (q *Queue) SetNewestFirst(isNewestFirst bool) { q.isNewestFirst = isNewestFirst }
 
 // Halt selects the queues of an execution that deliver nothing.
 type Halt uint8

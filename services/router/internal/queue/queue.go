@@ -32,6 +32,10 @@ type Queue struct {
 	Delayed int32
 
 	hasRemoteState bool // see MarkRemoteState
+	mayGetFinal    bool // see SetMayGetFinal
+	halt           Halt
+	// AwaitsRoom is set while the queue delivers nothing, because its execution has no room to grow.
+	AwaitsRoom bool
 
 	Name   string
 	table  *Table        // nil once the queue is deleted
@@ -77,14 +81,6 @@ type Queue struct {
 	prefetchesExtra bool
 	// wantsBackpressure is the option backpressure with its default.
 	wantsBackpressure bool
-	// isStage is set if an application has declared the queue's route.
-	isStage bool
-	// mayGetFinal is set while a close can name, or has named, a final stage that is not held yet.
-	mayGetFinal   bool
-	isNewestFirst bool // see SetNewestFirst
-	halt          Halt
-	// AwaitsRoom is set while the queue delivers nothing, because its execution has no room to grow.
-	AwaitsRoom bool
 
 	head lazy[headSample]
 

@@ -125,6 +125,11 @@ func (tb *Table) OnceField(name string) string {
 	}
 }
 
+// MaxFailed is like OnceField for the option max_failed.
+func (tb *Table) MaxFailed(name string) int64 {
+	return tb.WithRouteOptions(name, tb.GetOrTemporary(name).OwnOptions()).MaxFailed.Value
+}
+
 // OwnOptions returns the options that the subscribers of this queue alone have set. The caller must not
 // modify them.
 func (q *Queue) OwnOptions() *wire.StoredOptions {

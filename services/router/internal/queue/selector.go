@@ -61,7 +61,7 @@ func (sel *Selector) deliverUnrefused(q *Queue) bool {
 	if len(q.filtering.Get().filters) > 0 {
 		return sel.deliverFiltered(q)
 	}
-	if q.isNewestFirst && !q.IsFIFO() && q.ready.Newest() != nil {
+	if q.wantsBackpressure && q.Pressure() != nil && q.Pressure().PrefersNewest() && !q.IsFIFO() && q.ready.Newest() != nil {
 		return sel.deliverNewest(q)
 	}
 	e := q.ready.Peek()

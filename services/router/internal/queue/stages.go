@@ -49,6 +49,9 @@ func (s *Stages) Replace(all wire.Declarations) {
 
 // Declares reports whether the named queue is that of a stage.
 func (s *Stages) Declares(name string) bool {
+	if len(s.byRoute) == 0 {
+		return false
+	}
 	pattern, _ := s.find(name)
 	return pattern != ""
 }

@@ -42,11 +42,11 @@ type Env struct {
 	Depths          *brokerpool.DepthCache
 	HandoverTargets *Targets
 	Limits          *limits.Enforcer
-	Loads           *ledger.LoadReporter // may be nil
-	StallThreshold  time.Duration        // see stall.Detector
-	SummaryBytes    int64                // for the summaries of the executions in all shards
-	DepthSlots      chan struct{}        // see execution.Services
-	PayloadLimit    int                  // of a publish, in bytes
+	Loads           *ledger.LoadReporter
+	StallThreshold  time.Duration // see stall.Detector
+	SummaryBytes    int64         // for the summaries of the executions in all shards
+	DepthSlots      chan struct{} // see execution.Services
+	PayloadLimit    int           // of a publish, in bytes
 
 	Workers      *workers.Cache
 	Presence     *workers.Presence

@@ -8,7 +8,6 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
-	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -66,6 +65,10 @@ func TestExecution_FreesUnusedRoutesWhileOpen(t *testing.T) {
 	f.run(func(sh *shard) { shardtest.Equal(t, "queues", len(sh.executions.QueuesOf(runID)), 2) })
 }
 
+func closeWithFinal(execution, route string, data []byte) wire.ExecutionRequest {
+	return wire.ExecutionRequest{Execution: execution, Close: &clientwire.Ending{Final: &protocol.StageMessage{Route: route, Data: data}}}
+}
+
 func TestExecution_SurvivesReopenInEachState(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t, nil)
@@ -75,16 +78,15 @@ func TestExecution_SurvivesReopenInEachState(t *testing.T) {
 	f.reopen()
 	f.wantState(getStatus, protocol.ExecutionOpen)
 
-	completion := &wire.Completion{Queue: report, Message: message.Encode(&message.Message{Body: []byte("done")}), Digest: 1}
-	closeRun := wire.ExecutionRequest{Close: true, Completion: completion}
+	closeRun := closeWithFinal(runID, "report", []byte("done"))
 	f.wantState(closeRun, protocol.ExecutionRunning)
 	f.reopen()
 	f.wantClosed()
 
 	f.acknowledge(f.receiveRecovered(orders))
-	shardtest.Equal(t, "completion pending", f.wantState(closeRun, protocol.ExecutionRunning).CompletionPending, false)
+	meshtest.Eventually(t, "the final stage is released", func() bool { return f.wantState(closeRun, protocol.ExecutionRunning).Published == 2 })
 	f.reopen()
-	f.wantCounts("with the completion message", report, counts{ready: 1, published: 1})
+	f.wantCounts("with the final stage", report, counts{ready: 1, published: 1})
 
 	f.acknowledge(f.receiveRecovered(report))
 	f.wantState(awaitEnd, protocol.ExecutionSucceeded)

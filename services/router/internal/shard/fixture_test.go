@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/uuid"
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
@@ -19,6 +20,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/telemetry/latency"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
@@ -70,7 +72,7 @@ func (f *fixture) must(err error) {
 func (f *fixture) newEnv() *Env {
 	log := slog.New(slog.DiscardHandler)
 	env := &Env{
-		StallThreshold: time.Minute, SummaryBytes: 1 << 20, DepthSlots: make(chan struct{}, 1), Parser: fakeParser{},
+		StallThreshold: time.Minute, SummaryBytes: 1 << 20, DepthSlots: make(chan struct{}, 1), Parser: fakeParser{}, Loads: ledger.NewLoadReporter(),
 		Instance: "test", Inbox: nats.NewInbox(), WorkerInbox: workers.Inbox(nats.NewInbox()), Log: log, Conn: f.conn, Clock: clock.New(), Tracer: f.tracer,
 		Replier: publish.NewReplier(f.conn, log), Depths: new(brokerpool.DepthCache), HandoverTargets: new(Targets),
 		Limits:     limits.NewEnforcer(limits.Limits{}, 0),
@@ -199,13 +201,16 @@ func (f *fixture) wantCounts(when, queueName string, want counts) {
 	}
 }
 
-// fakeParser refuses all follow-ups and completion messages.
+// fakeParser refuses all follow-ups.
 type fakeParser struct{}
 
 func (fakeParser) ParseFollowUps(string, []byte) ([]publish.Request, error) {
 	return nil, errors.ErrUnsupported
 }
 
-func (fakeParser) ParseCompletion(string, *clientwire.Completion) (*publish.Request, error) {
-	return nil, errors.ErrUnsupported
+func (fakeParser) ParseEnding(execution string, e clientwire.Ending) (parsed publish.Ending, _ error) {
+	if m := e.Final; m != nil {
+		parsed.Final = &publish.Request{Message: message.Message{ID: uuid.New(), Body: m.Data}, Route: &publish.Route{Queue: scope.ScopedName(execution, m.Route)}}
+	}
+	return parsed, nil
 }

@@ -157,7 +157,7 @@ func TestRouteLimit_RefusesOnlyNewRoutes(t *testing.T) {
 	shardtest.Equal(t, "subscription", protocol.CodeOf(err), protocol.CodeLimitExceeded)
 	_, err = f.Validate(ctx, wire.ValidateRequest{Subscriptions: []wire.Subscription{{Queue: "/queue/*/a"}, {Queue: "/queue/*/b"}, {Queue: "/queue/other/c"}}})
 	f.must(err)
-	f.wantCode(wire.ExecutionRequest{Execution: runID, Close: true, Completion: &wire.Completion{Queue: extra}}, protocol.CodeLimitExceeded)
+	f.wantCode(closeWithFinal(runID, "c", nil), protocol.CodeLimitExceeded)
 	shardtest.Equal(t, "routes", len(f.wantState(getStatus, protocol.ExecutionOpen).Routes), 2)
 }
 

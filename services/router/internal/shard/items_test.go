@@ -14,12 +14,13 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/shardtest"
 	"github.com/waybill-mq/waybill/services/router/internal/staging/limits"
 )
 
 var (
-	closeAndAwaitEnd = wire.ExecutionRequest{Close: true, WaitMs: awaitEnd.WaitMs}
+	closeAndAwaitEnd = wire.ExecutionRequest{Close: new(clientwire.Ending), WaitMs: awaitEnd.WaitMs}
 	skipAndAwaitEnd  = wire.ExecutionRequest{SkipAll: true, WaitMs: awaitEnd.WaitMs}
 )
 
@@ -56,14 +57,18 @@ func TestPurge_KeepsCountOfFailedItems(t *testing.T) {
 	}
 }
 
-func TestFailedExecution_IsSummarizedAfterRetention(t *testing.T) {
+func TestFailedExecution_IsSummarizedWhenItExpires(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t, nil)
 	f.purgeNew(1, 0)
 	cause := f.wantState(closeAndAwaitEnd, protocol.ExecutionFailed).Cause
-	f.tickAfter(25 * time.Hour)
+	f.tickAfter(6 * 24 * time.Hour)
+	shardtest.Equal(t, "is resumable", !f.wantState(getStatus, protocol.ExecutionFailed).ResumableUntil.IsZero(), true)
+	f.tickAfter(8 * 24 * time.Hour)
 	f.awaitRecords(0)
-	shardtest.Equal(t, "cause in the summary", f.wantState(getStatus, protocol.ExecutionFailed).Cause, cause)
+	summary := f.wantState(getStatus, protocol.ExecutionFailed)
+	shardtest.Equal(t, "cause in the summary", summary.Cause, cause)
+	shardtest.Equal(t, "is resumable after its expiry", !summary.ResumableUntil.IsZero(), false)
 	f.wantCode(wire.ExecutionRequest{Execution: runID, SkipAll: true}, protocol.CodeConflict)
 }
 
@@ -91,7 +96,7 @@ func (f *fixture) holdDeadLetter(size int64) (purges *nats.Subscription) {
 	return purges
 }
 
-func TestSkippedDeadLetters_AreEvictedBySizeAfterReopen(t *testing.T) {
+func TestSkippedDeadLetters_AreEvictedBeforeSummaryAfterReopen(t *testing.T) {
 	t.Parallel()
 	const room = 10_000
 	for size, isKept := range map[int64]bool{room / 2: true, room: false} {
@@ -112,7 +117,7 @@ func TestSkippedDeadLetters_AreEvictedBySizeAfterReopen(t *testing.T) {
 		f.reopen()
 		f.run(findServices)
 		f.tickAfter(time.Hour)
-		shardtest.Equal(t, "is kept", !f.wantState(getStatus, protocol.ExecutionSucceeded).KeptUntil.IsZero(), isKept)
+		shardtest.Equal(t, "is kept", !f.wantState(getStatus, protocol.ExecutionSucceeded).KeptUntil.IsZero(), true)
 		if !isKept {
 			f.receive(purges)
 		}

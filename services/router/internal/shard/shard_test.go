@@ -111,7 +111,7 @@ func TestHandle_RefusesWorkAfterClose(t *testing.T) {
 
 	submitErr := f.Submit(&publish.Request{Route: &publish.Route{Queue: orders}, Size: 1})
 	_, listErr := f.ListQueues(ctx, wire.QueuesRequest{})
-	_, closeErr := f.Executions().Handle(ctx, wire.ExecutionRequest{Execution: runID, Close: true})
+	_, closeErr := f.Executions().Handle(ctx, wire.ExecutionRequest{Execution: runID, Close: new(clientwire.Ending)})
 	for name, err := range map[string]error{"Submit": submitErr, "ListQueues": listErr, "Close": closeErr} {
 		if !errors.Is(err, publish.ErrShardMoving) {
 			t.Errorf("%s: got %v, want %v", name, err, publish.ErrShardMoving)

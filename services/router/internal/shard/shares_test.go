@@ -143,22 +143,22 @@ func TestShares_FollowUpsCountTowardUserOfRunAfterReopen(t *testing.T) {
 	shardtest.Equal(t, "memory", f.accountOf("a").Memory, want)
 }
 
-func TestShares_CompletionMessagesRefuseOnlyTheirUser(t *testing.T) {
+func TestShares_FinalStagesOfClosesRefuseOnlyTheirUser(t *testing.T) {
 	t.Parallel()
 	const runs = 40
 	f, closed := newSecuredFixture(t, limits.Limits{}), 0
 	for i := range runs {
 		f.publishAs("a", scope.ScopedName(strconv.Itoa(i), "r"), 1)
 	}
-	completion := &wire.Completion{Queue: "/jobs/done", Message: message.Encode(&message.Message{Body: make([]byte, 32_000)})}
 	for i := range runs {
-		q := wire.ExecutionRequest{Execution: strconv.Itoa(i), User: "a", Close: true, Completion: completion}
+		q := closeWithFinal(strconv.Itoa(i), "done", make([]byte, 32_000))
+		q.User = "a"
 		if _, err := f.Executions().Handle(meshtest.Context(t), q); protocol.CodeOf(err) != protocol.CodeQuotaExceeded {
 			f.must(err)
 			closed++
 		}
 	}
-	shardtest.Equal(t, "completion messages", closed, 28)
+	shardtest.Equal(t, "final stages", closed, 28)
 	f.reopen()
 	shardtest.Equal(t, "publishes of their user", f.publishAs("a", orders, 1), 0)
 	shardtest.Equal(t, "publishes of another user", f.publishAs("b", orders, 40), 40)

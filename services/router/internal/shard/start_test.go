@@ -66,9 +66,9 @@ func TestDeadline_SparesFailedExecution(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t, nil)
 	f.wantState(startOrder(clientwire.ExecutionStartRequest{DeadlineMs: time.Hour.Milliseconds()}), protocol.ExecutionRunning)
-	f.run(func(sh *shard) { sh.executions.FailForQuota(runID, wire.Usage{}) })
+	f.run(func(sh *shard) { sh.executions.FailForQuota(runID, "no room") })
 	f.tickAfter(2 * time.Hour)
-	f.run(func(sh *shard) { sh.executions.ResumeAfterQuota(orders) })
+	f.run(func(sh *shard) { sh.executions.ResumeAfterQuota(runID) })
 	f.tickAfter(3 * time.Hour)
 	shardtest.Equal(t, "deadline", f.wantState(getStatus, protocol.ExecutionRunning).Deadline, time.Time{})
 }
@@ -109,7 +109,7 @@ func TestRetention_DeletesResultBeforeID(t *testing.T) {
 	shardtest.Equal(t, "can rerun", f.wantState(start, protocol.ExecutionSucceeded).CanRerun, false)
 
 	f.tickAfter(time.Hour)
-	f.wantCode(wire.ExecutionRequest{Execution: runID, Close: true}, protocol.CodeNotFound)
+	f.wantCode(wire.ExecutionRequest{Execution: runID, Close: new(clientwire.Ending)}, protocol.CodeNotFound)
 	f.wantState(start, protocol.ExecutionRunning)
 	shardtest.Equal(t, "input with the old once key", string(f.receive(deliveries).Data), "order")
 }

@@ -32,8 +32,7 @@ type Admission struct {
 	Queues     *queue.Table
 	Items      *item.Table
 	Executions Executions
-	// Loads may be nil.
-	Loads *ledger.LoadReporter
+	Loads      *ledger.LoadReporter
 
 	depths        map[*queue.Queue]*depthEstimate // of remote queues with a message limit
 	stagedEntries int64                           // publishes being committed

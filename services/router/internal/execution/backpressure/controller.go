@@ -69,7 +69,6 @@ func (c *Controller) Blocks(q *queue.Queue) bool {
 		}
 		return true
 	}
-	q.SetNewestFirst(r.isInCycle && c.backlogOf(q) > r.graph.budget().messages/2)
 	return r.isWindowFull()
 }
 

@@ -1,6 +1,7 @@
 package backpressure
 
 import (
+	"cmp"
 	"math"
 	"strconv"
 	"strings"
@@ -11,6 +12,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/execution/item"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/shardtest"
@@ -22,13 +24,14 @@ const large = maxBudgetMessages + 1
 type fixture struct {
 	*shardtest.Fixture
 
-	t *testing.T
-	c Controller
+	t     *testing.T
+	c     Controller
+	items map[string]item.Counts // by route
 }
 
 func newFixture(t *testing.T) *fixture {
 	f := &fixture{Fixture: shardtest.New(t), t: t}
-	f.c = Controller{Clock: &f.Clock, Queues: &f.Queues, Executions: &f.Fake.Executions, Admission: &f.Fake.Admission, Limits: f, Items: shardtest.Items{}}
+	f.c = Controller{Clock: &f.Clock, Queues: &f.Queues, Executions: &f.Fake.Executions, Admission: &f.Fake.Admission, Limits: f, Items: f}
 	f.Queues.Stages.Replace(wire.Declarations{"*/a": {}, "*/b": {}, "*/c": {}})
 	f.Subscribe("a", wire.Subscription{Queue: f.queue("a").Name, Concurrency: 100})
 	f.fill("a", 1)
@@ -36,6 +39,13 @@ func newFixture(t *testing.T) *fixture {
 }
 
 func (*fixture) QueueCapacity() (messages, bytes int64) { return math.MaxInt64, math.MaxInt64 }
+
+func (f *fixture) Counts(queueName string) item.Counts { return f.items[scope.Template(queueName)] }
+
+func (f *fixture) setItems(route string, n item.Counts) {
+	f.items = map[string]item.Counts{route: n}
+	f.queue(route).Pressure().BacklogChanged()
+}
 
 func (f *fixture) queue(route string) *queue.Queue {
 	defer f.Queues.Routes.ServeNewQueues()
@@ -139,38 +149,73 @@ func TestController_Threshold(t *testing.T) {
 	}
 }
 
-func TestController_IgnoresOnlyEdgesInsideACycle(t *testing.T) {
+func TestController_KeepsBacklogOfCycleWhereItIsSmallest(t *testing.T) {
+	const pageSize = 40_000
 	f := newFixture(t)
-	f.emit("a", "a", large)
-	f.wantWait("a", "")
-	f.emit("a", "b", large)
-	f.emit("b", "plain", large)
+	f.emit("b", "a", large) // links
+	f.c.Sent(f.queue("a"), f.queue("b").Name, large, large*pageSize)
+	pages := f.fill("b", large)
+	for range maxAttempts - 2 {
+		f.c.Acknowledged(f.queue("b"), 0)
+	}
 	f.wantWait("a", "b")
-	f.emit("plain", "a", 0)
-	f.wantResumed()
 	f.wantWait("b", "")
 	f.emit("b", "exit", large)
-	f.emit("plain", "exit", 1)
-	f.fill("c", 1)
-	f.emit("c", "a", 1)
 	f.wantWait("b", "exit")
-	f.wantWait("c", "a")
-	f.wantWait("plain", "")
+	f.remove(pages)
+	f.wantWait("a", "")
 }
 
-func TestController_IgnoresBlockedFIFOGroups(t *testing.T) {
+func TestController_DeliversNewestOfLargeRecursion(t *testing.T) {
+	for backlog, isNewest := range map[int]bool{10: false, large: true} {
+		f := newFixture(t)
+		newest := f.emit("a", "a", backlog)[backlog-1]
+		f.wantWait("a", "")
+		f.Queues.MarkDispatchable(f.queue("a"))
+		var first *broker.Entry
+		f.Dispatch(func(e *broker.Entry, _ *queue.Consumer, _ *broker.Message) { first = cmp.Or(first, e) })
+		shardtest.Equal(t, "the newest of "+strconv.Itoa(backlog)+" is first", first == newest, isNewest)
+	}
+}
+
+func TestController_CountsItemsElsewhere(t *testing.T) {
+	for name, tc := range map[string]struct {
+		items  item.Counts
+		budget int64
+		want   string
+	}{
+		"retries":                {items: item.Counts{Absent: large}, want: "b"},
+		"scheduled":              {items: item.Counts{Absent: large, Scheduled: large}},
+		"on a broker":            {items: item.Counts{Pending: large}, want: "b"},
+		"failed":                 {items: item.Counts{Failed: large}, want: "b"},
+		"within the budget":      {items: item.Counts{Failed: large}, budget: large},
+		"budget spent by a skip": {items: item.Counts{Failed: large, Skipped: 1}, budget: large, want: "b"},
+		"skipped":                {items: item.Counts{Skipped: large}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newFixture(t)
+			f.Queues.Stages.Replace(wire.Declarations{"*/a": {}, "*/b": {Applied: protocol.QueueOptions{MaxFailed: protocol.Some(tc.budget)}}})
+			f.emit("a", "b", 0)
+			f.setItems("b", tc.items)
+			f.wantWait("a", tc.want)
+		})
+	}
+}
+
+func TestController_CountsBlockedFIFOGroupsWithTheirDeadLetters(t *testing.T) {
 	f := newFixture(t)
 	f.Subscribe("b", shardtest.FIFO(f.queue("b").Name, protocol.DeadLetterBlock))
 	f.emit("a", "b", large)
 	f.wantWait("a", "b")
 	f.queue("b").Block(0, protocol.MessageID{1, 1})
 	f.wantResumed()
+	f.setItems("b", item.Counts{Failed: 1})
+	f.wantWait("a", "b")
 	f.queue("b").Unblock(0)
 	f.wantWait("a", "b")
 }
 
-// The first message may snooze until the earlier route has made progress.
-func TestController_IgnoresDelayedFIFOGroups(t *testing.T) {
+func TestController_CountsDelayedFIFOGroups(t *testing.T) {
 	f := newFixture(t)
 	q := f.queue("b")
 	f.Subscribe("b", shardtest.FIFO(q.Name, protocol.DeadLetterBlock))
@@ -179,8 +224,6 @@ func TestController_IgnoresDelayedFIFOGroups(t *testing.T) {
 	f.Backlog.Unlink(first)
 	q.MarkOutstanding(first)
 	f.Backlog.Pause(first)
-	f.wantResumed()
-	f.Backlog.ResumeDue()
 	f.wantWait("a", "b")
 }
 

@@ -151,6 +151,11 @@ func (r *route) IsWaiting() bool {
 	return false
 }
 
+// PrefersNewest reports whether r is part of a cycle and has a large backlog.
+func (r *route) PrefersNewest() bool {
+	return r.isInCycle && r.graph.backlogOf(r.queue) > r.threshold()/2
+}
+
 // WaitsFor returns the first routes, by name, that are full and that r feeds.
 func (r *route) WaitsFor() (names []string) {
 	for to := range r.blockers {

@@ -202,7 +202,7 @@ func (d *Detector) observe(w *watch, s *sample, err error) {
 	} else if removals.Requests > 0 {
 		cause = item.MissingMaybeCancelled
 	}
-	mayFailEarly := cause == item.MissingCancelled && d.Queues.GetOrTemporary(w.name).Policy.MaxFailed.Value == 0 // a skip by the budget is final
+	mayFailEarly := cause == item.MissingCancelled && d.Queues.MaxFailed(w.name) == 0 // a skip by the budget is final
 	if !mayFailEarly && (!s.isOverdue || d.Clock.Now < w.emptySince+int64(d.patience(w.name))) {
 		d.alarms.Set(w, d.Clock.Now+int64(minInterval))
 		return

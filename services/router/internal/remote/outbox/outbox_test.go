@@ -119,6 +119,7 @@ func (*fixture) RunOf(string) item.Run                          { return item.Ru
 func (*fixture) Touch(string)                                   {}
 func (*fixture) Start(string)                                   {}
 func (*fixture) Watch(string)                                   {}
+func (*fixture) BacklogChanged(string)                          {}
 func (f *fixture) NoteForeign(string)                           { f.foreign++ }
 
 // commit runs do on the ledger's goroutine, and waits for the commit of its changes.
