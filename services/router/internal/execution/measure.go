@@ -92,7 +92,7 @@ func (t *Table) usageOf(r *run) wire.Usage {
 		if t.Stores.IsOnRemote(name) {
 			n.Dead = 0
 		}
-		counted := ledger.EstimateUsage(n.Absent+n.Dead, 0)
+		counted := ledger.EstimateUsage(n.Absent+n.Dead, (n.Absent+n.Dead)*t.Items.MeanSize(name))
 		if counted.Memory > 0 { // only the largest queues are reported, and their reports can be out of date
 			sum = sum.Add(wire.Usage{Memory: counted.Memory, Storage: max(counted.Storage, elsewhere.Storage)})
 		}

@@ -18,6 +18,7 @@ func (sh *shard) wireJoins() {
 func (sh *shard) recordCommitted(c *ledger.Commit) {
 	sh.joins.Committed(c)
 	sh.signals.Committed(c)
+	sh.room.Committed(c)
 	sh.onceKeys.Committed(c)
 	sh.items.Committed(c)
 	if c.Entries[0].RecordKind() == ledger.RecordOutbox {

@@ -1,6 +1,8 @@
 package item
 
 import (
+	"cmp"
+
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
@@ -57,6 +59,11 @@ func (t *Table) recordDeparture(e *ledger.Entry, d ledger.Departure, run Run) {
 		d.Meta.SetRun(run.Started)
 	}
 	t.store(rec)
+	if r := t.routeOf(rec.queue); r != nil && d.Meta != nil {
+		const inverseWeight = 16
+		r.meanSize = cmp.Or(r.meanSize, int64(e.Size))
+		r.meanSize += (int64(e.Size) - r.meanSize) / inverseWeight
+	}
 }
 
 // noRun is a message.Meta.Run that no execution has, so a message with it counts as skipped.

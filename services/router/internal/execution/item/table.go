@@ -89,6 +89,7 @@ type route struct {
 	mergeable []*ledger.Entry
 	// numbered is like records, by message.Message.Number.
 	numbered map[uint64]*ledger.Entry
+	meanSize int64 // see Table.MeanSize
 }
 
 // index makes e, which is nil while it is uncommitted, the record of its item.
@@ -172,6 +173,15 @@ func (t *Table) Counts(queueName string) Counts {
 
 // HasRecords reports whether an execution has an absent, pending, failed or skipped item.
 func (t *Table) HasRecords(execution string) bool { return t.groups[execution] != nil }
+
+// MeanSize estimates the bytes of one of a queue's messages in the retry and dlq services. It is 0 until the shard's owner has
+// handed one over.
+func (t *Table) MeanSize(queueName string) int64 {
+	if r := t.routeOf(queueName); r != nil {
+		return r.meanSize
+	}
+	return 0
+}
 
 // Failed returns the number of an execution's failed items.
 func (t *Table) Failed(execution string) (n int64) {

@@ -88,7 +88,7 @@ func (s *Scheduler) measureNext() int {
 	if r.hasEnded {
 		return 0
 	}
-	s.order[c.kept] = r
+	s.order[c.kept], r.Size = r, r.Size.Add(r.staged)
 	c.kept++
 	id := groupID{r.User, r.Application}
 	if c.loads[id] == nil {

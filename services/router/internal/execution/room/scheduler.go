@@ -75,8 +75,9 @@ type Run struct {
 	CountsMessages bool
 
 	routes     []route
-	stuckSince int64 // 0 unless it is blocked and not moving
-	isProbe    bool  // see maxProbes
+	staged     wire.Usage // of the records that a census cannot measure yet
+	stuckSince int64      // 0 unless it is blocked and not moving
+	isProbe    bool       // see maxProbes
 	hasEnded   bool
 }
 
@@ -216,6 +217,14 @@ func (s *Scheduler) Admit(q *queue.Queue, c Change) error {
 func (s *Scheduler) Stored(q *queue.Queue, c Change) {
 	if r := s.runOf(q); r != nil {
 		s.grow(r, r.routeOf(q), r.sizeOf(c))
+		r.staged = r.staged.Add(wire.Usage{Memory: max(0, c.Records.Memory), Storage: max(0, c.Records.Storage)})
+	}
+}
+
+// Committed must be called for each commit that concerns a record.
+func (s *Scheduler) Committed(c *ledger.Commit) {
+	if r := s.runs[scope.ExecutionOf(c.Entries[0].Queue.Name)]; r != nil {
+		r.staged = wire.Usage{}
 	}
 }
 
