@@ -12,7 +12,7 @@ import (
 )
 
 // growingRecords lists the records that handlers add, and that only the progress of their own execution can free.
-var growingRecords = []ledger.RecordKind{ledger.RecordResult, ledger.RecordOnce, ledger.RecordHeld, ledger.RecordWait}
+var growingRecords = []ledger.RecordKind{ledger.RecordResult, ledger.RecordOnce, ledger.RecordHeld, ledger.RecordWait, ledger.RecordSignal, ledger.RecordValue}
 
 // otherRecords lists the remaining records of an execution without a summary.
 var otherRecords = slices.DeleteFunc(slices.Concat(workingRecords, retainedRecords, []ledger.RecordKind{ledger.RecordOutbox}),
@@ -31,6 +31,12 @@ func (t *Table) Schedule(queueName string) {
 	if r := t.of(queueName); r != nil && !t.Room.Has(r.id) {
 		t.schedule(r, applicationOf(queueName), wire.Usage{})
 	}
+}
+
+// AdmitRecords implements signal.Executions.
+func (t *Table) AdmitRecords(queueName string, growth wire.Usage) error {
+	t.Schedule(queueName)
+	return t.Room.AdmitRecords(scope.ExecutionOf(queueName), growth)
 }
 
 func (t *Table) schedule(r *run, application string, size wire.Usage) {
@@ -63,11 +69,14 @@ func (t *Table) Measure(m *room.Run) bool {
 	if m.User, m.Size = r.User, t.Ledger.RecordUsage(r.id, growingRecords...); m.CountsMessages {
 		m.Size = t.usageOf(r)
 	}
-	m.HasBegun = m.HasBegun || !m.CountsMessages || slices.ContainsFunc(r.queues, func(name string) bool {
-		return t.Queues.Counters(name)[ledger.Acknowledged] > 0
-	})
+	var successes, setbacks uint64
+	for _, name := range r.queues {
+		n := t.Queues.Counters(name)
+		successes, setbacks = successes+n[ledger.Acknowledged], setbacks+n[ledger.Failed]+n[ledger.Requeued]
+	}
+	m.HasBegun = m.HasBegun || !m.CountsMessages || successes > 0
 	reasons, isMoving := t.waitsOf(r)
-	m.IsMoving, m.IsBlocked = isMoving, slices.Contains(reasons, protocol.WaitRoom)
+	m.IsMoving, m.IsBlocked = m.Progress.Observe(successes, setbacks, t.Clock.Now) && isMoving, slices.Contains(reasons, protocol.WaitRoom)
 	m.IsOversized = r.isOutOfQuota() || m.IsOversized && r.State == protocol.ExecutionOpen
 	reasons = slices.DeleteFunc(reasons, func(w protocol.WaitReason) bool { return w == protocol.WaitRoom || w == protocol.WaitSignal })
 	switch {
@@ -115,6 +124,9 @@ func (t *Table) waitsOf(r *run) (reasons []protocol.WaitReason, isMoving bool) {
 			reasons = append(reasons, reason)
 		}
 	}
+	if t.Signals.AwaitsRoom(r.id) && !slices.Contains(reasons, protocol.WaitRoom) {
+		reasons = append(reasons, protocol.WaitRoom)
+	}
 	if t.Signals.Waits(r.id) > 0 {
 		reasons = append(reasons, protocol.WaitSignal)
 	}
@@ -145,7 +157,7 @@ func (t *Table) waitOf(r *run, name string) (_ protocol.WaitReason, isMoving boo
 		return protocol.WaitRoom, isMoving
 	case q.Limiter.HasThrottledMessages():
 		return protocol.WaitRate, true
-	default:
-		return "", true
+	default: // a broker sends the messages that are due, and keeps those that are delayed
+		return "", isMoving || t.held(name) > 0
 	}
 }

@@ -11,7 +11,7 @@ import (
 // workingRecords lists the kinds of records that an execution no longer needs once it has a summary.
 var workingRecords = []ledger.RecordKind{
 	ledger.RecordNumbers, ledger.RecordPending, ledger.RecordHeld, ledger.RecordResult, ledger.RecordSkipCount,
-	ledger.RecordAbsence, ledger.RecordFailure, ledger.RecordSkip, ledger.RecordOnce, ledger.RecordWait, ledger.RecordReserved,
+	ledger.RecordAbsence, ledger.RecordFailure, ledger.RecordSkip, ledger.RecordOnce, ledger.RecordWait, ledger.RecordValue, ledger.RecordReserved,
 }
 
 // NoteForeign implements item.Shard.

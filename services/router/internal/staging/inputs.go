@@ -47,7 +47,7 @@ func (st *Stager) AdmitStart(s *Start) (size int, _ error) {
 	if st.MustWait(&FollowUps{Targets: counts}) {
 		return 0, errStartMustWait
 	}
-	if err := st.Admission.AdmitEntries(s.Execution, s.User, int64(len(s.Input))+s.OtherEntries, total); err != nil {
+	if err := st.Admission.checkStart(s, total); err != nil {
 		return 0, err
 	}
 	for _, p := range s.Input {
@@ -60,9 +60,9 @@ func (st *Stager) AdmitStart(s *Start) (size int, _ error) {
 	return size, nil
 }
 
-// AdmitEntries returns QUOTA_EXCEEDED unless the mesh and the user's share have room for n entries of an execution, of size
-// bytes in total, as for a publish.
-func (ad *Admission) AdmitEntries(execution, user string, n, size int64) error {
-	cost := ledger.EstimateUsage(n, size)
-	return cmp.Or(ad.Usage.Admit(scope.ScopedName(execution, "*"), wire.Usage{}, cost, ad.ShareOf(user, cost)), ad.Limits.CheckDisk(size))
+// checkStart returns QUOTA_EXCEEDED unless the mesh and the user's share have room for a start of size bytes.
+func (ad *Admission) checkStart(s *Start, size int64) error {
+	cost := ledger.EstimateUsage(int64(len(s.Input))+s.OtherEntries, size)
+	share := ad.ShareOf(s.User, cost)
+	return cmp.Or(ad.Usage.Admit(scope.ScopedName(s.Execution, "*"), wire.Usage{}, cost, share), ad.Limits.CheckDisk(size))
 }

@@ -73,6 +73,7 @@ type Run struct {
 	// CountsMessages is set if a start request has created the run. Publishers decide the size of any other execution's
 	// messages, which therefore count like jobs.
 	CountsMessages bool
+	Progress       Progress
 
 	routes     []route
 	staged     wire.Usage // of the records that a census cannot measure yet
@@ -90,6 +91,24 @@ type Measurement struct {
 	IsMoving          bool // it has work that needs no further room
 	IsBlocked         bool // it has work that waits for room
 	IsOversized       bool // it has failed for its size, or would have if it were not open
+}
+
+// retryPatience is how long a run may only retry or snooze before it counts as waiting.
+const retryPatience = int64(5 * time.Second)
+
+// Progress recognizes a run whose handlers are busy without finishing anything.
+type Progress struct {
+	successes, setbacks uint64 // as of the latest success
+	succeededAt         int64
+}
+
+// Observe takes the totals of a run's acknowledgments, and of its failed and snoozed attempts. It reports whether the run has
+// succeeded recently, or has had no setback since.
+func (p *Progress) Observe(successes, setbacks uint64, now int64) bool {
+	if successes != p.successes || p.succeededAt == 0 {
+		*p = Progress{successes, setbacks, now}
+	}
+	return setbacks == p.setbacks || now < p.succeededAt+retryPatience
 }
 
 // route estimates how the acknowledgments of one queue change the size of its run.
@@ -202,7 +221,7 @@ func (s *Scheduler) blocks(r *Run, rt *route) bool {
 	}
 }
 
-var errNoRoom = protocol.Errorf(protocol.CodeQuotaExceeded, "the execution waits for room in the quotas: see `waybill execution ls` for the executions that hold it")
+var errNoRoom = protocol.Errorf(protocol.CodeQuotaExceeded, "the execution has no room in the quotas for now: see `waybill execution ls` for the executions that hold it")
 
 // Admit returns QUOTA_EXCEEDED if an acknowledgment of q must wait, because the estimates have let too many handlers start.
 func (s *Scheduler) Admit(q *queue.Queue, c Change) error {
@@ -210,6 +229,20 @@ func (s *Scheduler) Admit(q *queue.Queue, c Change) error {
 		s.census.isNeeded = true
 		return errNoRoom
 	}
+	return nil
+}
+
+// AdmitRecords is like Admit followed by Stored, for records that no acknowledgment adds.
+func (s *Scheduler) AdmitRecords(execution string, growth wire.Usage) error {
+	r := s.runs[execution]
+	if r == nil {
+		return nil
+	}
+	if s.census.isNeeded = true; !s.permits(r, growth, 0) {
+		return errNoRoom
+	}
+	r.Size, r.staged = r.Size.Add(growth), r.staged.Add(growth)
+	s.shareOf(r.User).add(r, growth)
 	return nil
 }
 

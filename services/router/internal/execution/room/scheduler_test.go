@@ -195,3 +195,24 @@ func TestScheduler_HasNoTimerWithoutRuns(t *testing.T) {
 	f.census()
 	shardtest.Equal(t, "deadline", f.s.NextDeadline(), clock.Never)
 }
+
+func TestProgress_EndsWhenRunOnlyRetries(t *testing.T) {
+	var p Progress
+	shardtest.Equal(t, "at first", p.Observe(0, 0, 1), true)
+	shardtest.Equal(t, "with a slow handler", p.Observe(0, 0, 2*retryPatience), true)
+	shardtest.Equal(t, "after a snooze", p.Observe(0, 1, 2*retryPatience), false)
+	shardtest.Equal(t, "after a success", p.Observe(1, 2, 3*retryPatience), true)
+}
+
+func TestScheduler_LimitsRecordsWithoutAcknowledgment(t *testing.T) {
+	f := newFixture(t)
+	id := f.add("", Waiting, 1)
+	f.census()
+	admitted := 0
+	for admitted < 100 && f.s.AdmitRecords(id, memory(1)) == nil {
+		admitted++
+	}
+	if admitted == 0 || admitted > 75 {
+		t.Errorf("got %d%% of the share, want some, and at most 75%%", admitted)
+	}
+}

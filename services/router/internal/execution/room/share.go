@@ -67,7 +67,7 @@ func (s *share) permits(r *Run, growth wire.Usage, slack float64) bool {
 		if of(growth) <= 0 || s.isRoomy(of) {
 			continue
 		}
-		c := claim{id: r.ID, size: float64(of(r.Size)), isQueued: !r.HasBegun, isIdle: r.Class == Waiting, slack: slack}
+		c := claim{id: r.ID, size: float64(of(r.Size)), isQueued: !r.HasBegun, isIdle: r.Class >= Waiting, slack: slack}
 		p := &s.view(poolID{withThrottled: r.Class != Running})[i]
 		if !p.permits(c) && (!p.isCrowded() || !s.view(poolID{r.Class != Running, true, r.Application})[i].permits(c)) {
 			return false

@@ -8,6 +8,7 @@ package signal
 import (
 	"cmp"
 	"crypto/sha256"
+	"errors"
 	"log/slog"
 	"slices"
 	"time"
@@ -15,6 +16,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/internal/ingress/publish"
@@ -43,19 +45,27 @@ type Table struct {
 	Executions Executions
 
 	signals map[key]*state
-	waits   map[string]int64 // by execution
+	waiters map[string]*waiter // by execution
 	alarms  clock.Alarms[*ledger.Entry]
 }
 
 // Quotas is the part of staging.Admission that a Table uses.
 type Quotas interface {
-	AdmitEntries(execution, user string, n, size int64) error
 	CheckRecord(user string, size int64) error
 }
 
 // Executions is the part of execution.Table that a Table uses.
 type Executions interface {
 	UserOf(execution string) string
+	// AdmitRecords returns QUOTA_EXCEEDED unless a queue's execution may grow by the given amount.
+	AdmitRecords(queueName string, growth wire.Usage) error
+}
+
+// waiter describes an execution that has waits.
+type waiter struct {
+	waits int64
+	// refusedUntil is when a copy of a value is tried again, after the quotas have refused one.
+	refusedUntil int64
 }
 
 type key struct {
@@ -82,7 +92,7 @@ type state struct {
 
 // Open indexes the ledger's records. It must be called before any is added or removed.
 func (t *Table) Open() {
-	t.signals, t.waits = make(map[key]*state), make(map[string]int64)
+	t.signals, t.waiters = make(map[key]*state), make(map[string]*waiter)
 	for e := range t.Ledger.Records() {
 		t.count(e.RecordKind(), e.Queue.Name, e.ID, e.Due, 1)
 		t.index(e)
@@ -100,6 +110,8 @@ func (t *Table) Leaving(e *ledger.Entry, _ ledger.Departure) {
 	if e.RecordKind() == ledger.RecordWait {
 		delete(t.signals[keyOfRecord(e)].waiting, e)
 		t.alarms.Remove(e)
+	} else if e.RecordKind() == ledger.RecordValue && t.signals[keyOfRecord(e)] != nil {
+		t.signals[keyOfRecord(e)].value = nil
 	}
 	t.count(e.RecordKind(), e.Queue.Name, e.ID, e.Due, -1)
 }
@@ -118,15 +130,17 @@ func (t *Table) count(kind ledger.RecordKind, queueName string, id protocol.Mess
 	switch {
 	case kind == ledger.RecordWait:
 		s.waits += sign
-		if t.waits[k.execution] += int64(sign); t.waits[k.execution] == 0 {
-			delete(t.waits, k.execution)
+		w := cmp.Or(t.waiters[k.execution], new(waiter))
+		t.waiters[k.execution] = w
+		if w.waits += int64(sign); w.waits == 0 {
+			delete(t.waiters, k.execution)
 		}
 	case value == 0:
 		s.timeouts += sign
 	case sign > 0:
 		s.digest = value
 	default:
-		s.digest, s.value = 0, nil
+		s.digest = 0
 	}
 	if s.digest == 0 && s.timeouts+s.waits == 0 {
 		delete(t.signals, k)
@@ -153,7 +167,7 @@ func (t *Table) index(e *ledger.Entry) bool {
 		} else if e.Due > 0 {
 			t.alarms.Set(e, t.Clock.Now+e.Due-t.Clock.Wall)
 		}
-	case kind == ledger.RecordSignal && e.Due != 0:
+	case kind == ledger.RecordValue && t.signals[keyOfRecord(e)] != nil:
 		s := t.signals[keyOfRecord(e)]
 		s.value = e
 		for wait := range s.waiting {
@@ -166,7 +180,18 @@ func (t *Table) index(e *ledger.Entry) bool {
 }
 
 // Waits returns the number of an execution's messages that wait for a signal.
-func (t *Table) Waits(execution string) int64 { return t.waits[execution] }
+func (t *Table) Waits(execution string) int64 {
+	if w := t.waiters[execution]; w != nil {
+		return w.waits
+	}
+	return 0
+}
+
+// AwaitsRoom reports whether the quotas keep an execution's messages waiting for a signal that has arrived.
+func (t *Table) AwaitsRoom(execution string) bool {
+	w := t.waiters[execution]
+	return w != nil && w.refusedUntil != 0 && t.Clock.Now < w.refusedUntil+retryDelay
+}
 
 // WaitSize returns an upper bound on the bytes that Await stages for p.
 func WaitSize(p *publish.Request) int {
@@ -205,20 +230,23 @@ func (t *Table) IsSent(execution, name string, value []byte) (bool, error) {
 	}
 }
 
-// Send stages a signal for which IsSent has returned false. An awaited one may use the reserve of the quotas, because it
-// lets its execution finish.
+// Send stages a signal for which IsSent has returned false. An awaited one needs no room of its execution, which it lets finish.
+// The value is a record of its own, because only its hash is kept with the execution's summary.
 func (t *Table) Send(execution, name string, value []byte) (err error) {
 	k, user, size := keyOf(execution, name), t.Executions.UserOf(execution), int64(len(value))
-	if t.signals[k] != nil {
-		err = t.Quotas.CheckRecord(user, size)
-	} else {
-		err = t.Quotas.AdmitEntries(execution, user, 1, size)
+	queueName := scope.ScopedName(execution, signalRoute)
+	if err = t.Quotas.CheckRecord(user, size); err == nil && t.signals[k] == nil {
+		err = t.Executions.AdmitRecords(queueName, ledger.RecordSignal.EstimateUsage(0).Add(ledger.RecordValue.EstimateUsage(size)))
 	}
 	if err != nil {
-		return err
+		return protocol.Errorf(protocol.CodeQuotaExceeded, "signal %q was not stored: %s", name, protocol.AsError(err).Message)
 	}
-	record := ledger.Record{Kind: ledger.RecordSignal, Queue: scope.ScopedName(execution, signalRoute), Value: digestOf(value)}
-	return t.Ledger.StoreRecord(record, &message.Message{ID: k.id, Body: value, Publisher: user})
+	t.Ledger.Atomically(2*(recordOverhead+len(queueName))+len(value), func() {
+		err = errors.Join(
+			t.Ledger.StoreRecord(ledger.Record{Kind: ledger.RecordSignal, Queue: queueName, Value: digestOf(value)}, &message.Message{ID: k.id, Publisher: user}),
+			t.Ledger.StoreRecord(ledger.Record{Kind: ledger.RecordValue, Queue: queueName}, &message.Message{ID: k.id, Body: value, Publisher: user}))
+	})
+	return err
 }
 
 // Tick finishes the waits whose signal has arrived or whose timeout has passed.
@@ -229,6 +257,8 @@ func (t *Table) Tick() {
 			return
 		}
 		switch s := t.signals[keyOfRecord(wait)]; {
+		case s.value != nil && t.Clock.Now < t.waiterOf(wait).refusedUntil:
+			t.alarms.Set(wait, t.waiterOf(wait).refusedUntil)
 		case s.value != nil:
 			t.Reader.LoadOne(t.Ledger, s.value, func(m *message.Message, _ *message.Meta) { t.deliver(wait, m) })
 		case s.digest != 0: // the commit of the value sets another alarm
@@ -248,11 +278,24 @@ func (t *Table) NextDeadline() int64 { return t.alarms.Next() }
 func (t *Table) deliver(wait *ledger.Entry, value *message.Message) {
 	switch {
 	case wait.IsLeaving():
-	case value == nil, t.Ledger.Backlog() > maxBacklog, t.Quotas.CheckRecord(value.Publisher, int64(len(value.Body))) != nil:
+	case value == nil, t.Ledger.Backlog() > maxBacklog:
+		t.alarms.Set(wait, t.Clock.Now+retryDelay)
+	case !t.hasRoom(wait, value):
+		t.waiterOf(wait).refusedUntil = t.Clock.Now + retryDelay
 		t.alarms.Set(wait, t.Clock.Now+retryDelay)
 	default:
 		t.replace(wait, ledger.RecordResult, &message.Message{ID: wait.ID, Body: value.Body, Membership: t.Ledger.Membership(wait)})
 	}
+}
+
+func (t *Table) waiterOf(wait *ledger.Entry) *waiter {
+	return t.waiters[scope.ExecutionOf(wait.Queue.Name)]
+}
+
+// hasRoom reports whether a copy of a value may replace a wait. The copy needs less memory, and a small one no more storage.
+func (t *Table) hasRoom(wait *ledger.Entry, value *message.Message) bool {
+	growth := int64(len(value.Body)) - int64(wait.Size)
+	return growth <= 0 || t.Quotas.CheckRecord(value.Publisher, growth) == nil && t.Executions.AdmitRecords(wait.Queue.Name, wire.Usage{Storage: growth}) == nil
 }
 
 // replace stages a record with the content m in place of a wait, in one commit.
