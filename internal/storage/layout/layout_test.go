@@ -13,6 +13,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/internal/storage/jslog/jslogtest"
 	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
 	"github.com/waybill-mq/waybill/internal/storage/layout"
@@ -212,12 +213,12 @@ func TestOpen_RecreatesMemoryStreams(t *testing.T) {
 	}
 }
 
-func TestOpen_RefusesSingleStreamLayout(t *testing.T) {
+func TestOpen_RefusesOlderStreamsWithoutRecord(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	_, err := f.js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "WAYBILL_ROUTER", Subjects: []string{"wb.log.router.*"}})
+	_, err := f.js.CreateStream(t.Context(), jetstream.StreamConfig{Name: shardmap.StreamName("router", 0), Metadata: map[string]string{"waybill.shards": "1"}})
 	f.must(err)
-	f.wantRefusal(layout.Options{AcceptLoss: true}, protocol.CodeUnsupported, "earlier Waybill version")
+	f.wantRefusal(layout.Options{AcceptLoss: true}, protocol.CodeUnsupported, "commit e5b608dd")
 }
 
 func TestOpen_ReservesStorageIfAccountRequiresMaxBytes(t *testing.T) {

@@ -178,22 +178,12 @@ func checkNoOrphans(ctx context.Context, js jetstream.JetStream) error {
 // adoptStreams handles streams that exist without a record. It refuses them unless the loss of the
 // record is accepted, in which case it copies their settings into r.
 func (o *opener) adoptStreams(ctx context.Context, r *Record, existing []string) error {
-	for _, old := range []string{"WAYBILL_ROUTER", "WAYBILL_RETRY", "WAYBILL_DLQ"} {
-		if slices.Contains(existing, old) {
-			return protocol.Errorf(protocol.CodeUnsupported, "stream %s has the single-stream layout of an earlier Waybill version, which this version cannot read: "+
-				"drain the mesh with the version that created it, then start with an empty data directory or NATS account", old)
-		}
-	}
 	for _, service := range ShardedServices() {
 		i := slices.IndexFunc(shardmap.Streams(service, MaxShards), func(name string) bool { return slices.Contains(existing, name) })
 		if i < 0 {
 			continue
 		}
 		name := shardmap.StreamName(service, i)
-		if !o.AcceptLoss {
-			return protocol.Errorf(protocol.CodeConflict, "stream %s exists, but the mesh record in the bucket %s is missing: "+
-				"restore a backup, or start with --accept-loss to rebuild the record from the streams", name, MeshBucket)
-		}
 		stream, err := o.js.Stream(ctx, name)
 		if err != nil {
 			return err
@@ -202,6 +192,13 @@ func (o *opener) adoptStreams(ctx context.Context, r *Record, existing []string)
 		shards, err := strconv.Atoi(config.Metadata[metaShards])
 		if err != nil || shards < 1 || shards > MaxShards {
 			return protocol.Errorf(protocol.CodeConflict, "stream %s was not created by Waybill: its metadata %s is %q, want a number of shards", name, metaShards, config.Metadata[metaShards])
+		}
+		if config.Metadata[metaLevel] == "" {
+			return format.OlderData("stream " + name)
+		}
+		if !o.AcceptLoss {
+			return protocol.Errorf(protocol.CodeConflict, "stream %s exists, but the mesh record in the bucket %s is missing: "+
+				"restore a backup, or start with --accept-loss to rebuild the record from the streams", name, MeshBucket)
 		}
 		o.Logger.Warn("rebuilding the lost mesh record because the loss was accepted", "stream", name, "shards", shards, "replicas", config.Replicas)
 		r.Level = format.Oldest // the lost level is unknown, and a rebuild must not finalize an upgrade

@@ -13,6 +13,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/nats/jswait"
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
+	"github.com/waybill-mq/waybill/internal/wire/format"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -52,6 +53,8 @@ const (
 	metaShards = "waybill.shards"
 	metaHash   = "waybill.hash"
 	hashXXH64  = "xxh64"
+	// metaLevel is a lower bound on the format level of the stream's data. It matters only if the mesh record is lost.
+	metaLevel = "waybill.level"
 )
 
 // JetStream error codes.
@@ -168,7 +171,7 @@ func (r *Record) ledgerStores(service string) []Store {
 		store := Store{Name: name, Kind: KindLedger, Service: service, share: share / float64(len(stores)), Config: jetstream.StreamConfig{
 			Name: name, Description: "Waybill: message logs of the " + service + " service", Replicas: r.Replicas, Storage: storage,
 			Discard: jetstream.DiscardNew, AllowDirect: true, DenyDelete: true, Duplicates: minDuplicates,
-			Metadata: map[string]string{metaShards: strconv.Itoa(s.Shards), metaHash: hashXXH64},
+			Metadata: map[string]string{metaShards: strconv.Itoa(s.Shards), metaHash: hashXXH64, metaLevel: strconv.Itoa(int(format.Oldest))},
 		}}
 		for index := range s.Shards {
 			if shard := shardmap.Name(service, index); shardmap.StreamOf(shard, s.Shards) == name {

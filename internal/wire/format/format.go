@@ -53,6 +53,11 @@ func (b Build) Check(subject string, level Level) error {
 	}
 }
 
+// OlderData returns the UNSUPPORTED error for data whose level is unknown, but below Oldest.
+func OlderData(subject string) error {
+	return protocol.Errorf(protocol.CodeUnsupported, "%s has a format level below %d, and nothing was changed: %s", subject, Oldest, olderDataRemedy)
+}
+
 // Gate holds the mesh's level as one instance knows it, and decides which features the instance may
 // use. It is safe for concurrent use and takes no lock. A nil *Gate stays at the level Oldest.
 type Gate struct {
