@@ -132,9 +132,7 @@ func (c *Controller) Sent(from *queue.Queue, to string, messages, bytes int64) {
 // Acknowledged records a successful attempt of q's handler. The duration is 0 if it is unknown.
 func (c *Controller) Acknowledged(q *queue.Queue, duration time.Duration) {
 	if r := routeOf(q); r != nil {
-		if r.window.addAttempt(duration, c.Clock.Now); r.isFull && r.isInCycle { // its growth has changed
-			r.wakePredecessors()
-		}
+		r.window.addAttempt(duration, c.Clock.Now)
 	}
 }
 
@@ -194,7 +192,7 @@ func (c *Controller) Tick() {
 // NextDeadline returns when Tick must run next.
 func (c *Controller) NextDeadline() int64 {
 	for _, r := range c.changed {
-		if r.isFull && !r.exceedsThreshold() { // a dispatch has drained it since Tick
+		if r.isFull && (r.isInCycle || !r.exceedsThreshold()) { // a dispatch has drained it since Tick
 			return c.Clock.Now
 		}
 	}

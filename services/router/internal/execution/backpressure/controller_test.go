@@ -149,15 +149,12 @@ func TestController_Threshold(t *testing.T) {
 	}
 }
 
-func TestController_KeepsBacklogOfCycleWhereItIsSmallest(t *testing.T) {
+func TestController_WaitsInsideCycleForHeavierBacklog(t *testing.T) {
 	const pageSize = 40_000
 	f := newFixture(t)
 	f.emit("b", "a", large) // links
 	f.c.Sent(f.queue("a"), f.queue("b").Name, large, large*pageSize)
 	pages := f.fill("b", large)
-	for range maxAttempts - 2 {
-		f.c.Acknowledged(f.queue("b"), 0)
-	}
 	f.wantWait("a", "b")
 	f.wantWait("b", "")
 	f.emit("b", "exit", large)

@@ -65,19 +65,20 @@ func (r *route) meanSize() int64 {
 	return (bytes + r.input.bytes) / max(1, messages+r.input.messages)
 }
 
-// growth estimates the bytes of memory and storage that one acknowledgment of r adds to its execution.
-func (r *route) growth() int64 {
-	w := &r.window
-	attempts := max(1, w.attempts-1) // see newWindow
-	added := ledger.EstimateUsage(w.output.messages-attempts, w.output.bytes-attempts*r.meanSize())
-	return (added.Memory + added.Storage) / attempts
+// weight estimates the bytes of memory and storage of r's backlog. Storage weighs more if its quota is the smaller one.
+func (r *route) weight() float64 {
+	n := r.graph.backlogOf(r.queue)
+	usage := ledger.EstimateUsage(n, n*r.meanSize())
+	messages, bytes := r.graph.Limits.QueueCapacity()
+	scarcity := float64(messages) * float64(ledger.EstimateUsage(1, 0).Memory) / float64(bytes)
+	return float64(usage.Memory) + float64(usage.Storage)*max(1, scarcity)
 }
 
-// blockers iterates over the full routes for which r waits. Inside a cycle, those are the ones that grow the execution less, so
-// the backlog gathers where it is smallest, and one route never waits.
+// blockers iterates over the full routes for which r waits. Inside a cycle, those are the ones whose backlog is heavier than
+// its own, so the heaviest never waits.
 func (r *route) blockers(yield func(*route) bool) {
 	for to := range r.successors {
-		if to.isFull && (r.cycle != to.cycle || r.growth() > to.growth()) && to.exceedsThreshold() && !yield(to) {
+		if to.isFull && (r.cycle != to.cycle || r.weight() < to.weight()) && to.exceedsThreshold() && !yield(to) {
 			return
 		}
 	}
@@ -93,7 +94,9 @@ func (r *route) BacklogChanged() {
 // update pauses or resumes r's predecessors if its backlog has crossed the threshold.
 func (r *route) update() {
 	r.hasChanged = false
-	r.setFull(r.exceedsThreshold())
+	if r.setFull(r.exceedsThreshold()); r.isFull && r.isInCycle { // its weight has changed
+		r.wakePredecessors()
+	}
 }
 
 func (r *route) setFull(isFull bool) {

@@ -88,7 +88,8 @@ func (s *Scheduler) measureNext() int {
 	if r.hasEnded {
 		return 0
 	}
-	s.order[c.kept], r.Size = r, r.Size.Add(r.staged)
+	r.Size, r.staged = r.Size.Add(r.staged), half(r.staged) // the errors of the estimate must not add up
+	s.order[c.kept] = r
 	c.kept++
 	id := groupID{r.User, r.Application}
 	if c.loads[id] == nil {

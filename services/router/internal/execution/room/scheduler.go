@@ -76,8 +76,8 @@ type Run struct {
 	Progress       Progress
 
 	routes     []route
-	staged     wire.Usage // of the records that a census cannot measure yet
-	stuckSince int64      // 0 unless it is blocked and not moving
+	staged     wire.Usage // estimates the uncommitted records, which a census cannot measure
+	stuckSince int64      // 0 unless it is blocked, not moving and too large
 	isProbe    bool       // see maxProbes
 	hasEnded   bool
 }
@@ -256,8 +256,10 @@ func (s *Scheduler) Stored(q *queue.Queue, c Change) {
 
 // Committed must be called for each commit that concerns a record.
 func (s *Scheduler) Committed(c *ledger.Commit) {
-	if r := s.runs[scope.ExecutionOf(c.Entries[0].Queue.Name)]; r != nil {
-		r.staged = wire.Usage{}
+	e := c.Entries[0]
+	if r := s.runs[scope.ExecutionOf(e.Queue.Name)]; r != nil && c.Kind == ledger.KindAccept {
+		usage := e.RecordKind().EstimateUsage(int64(e.Size))
+		r.staged = wire.Usage{Memory: max(0, r.staged.Memory-usage.Memory), Storage: max(0, r.staged.Storage-usage.Storage)}
 	}
 }
 
@@ -270,31 +272,35 @@ func (s *Scheduler) Acknowledged(q *queue.Queue) {
 	rt := r.routeOf(q)
 	s.grow(r, rt, r.ownMessage())
 	if rt.attempts++; rt.attempts == maxAttempts {
-		rt.attempts, rt.growth = maxAttempts/2, wire.Usage{Memory: rt.growth.Memory / 2, Storage: rt.growth.Storage / 2}
+		rt.attempts, rt.growth = maxAttempts/2, half(rt.growth)
 	}
 }
+
+func half(u wire.Usage) wire.Usage { return wire.Usage{Memory: u.Memory / 2, Storage: u.Storage / 2} }
 
 func (s *Scheduler) grow(r *Run, rt *route, growth wire.Usage) {
 	r.HasBegun, r.Size, rt.growth = true, r.Size.Add(growth), rt.growth.Add(growth)
 	s.shareOf(r.User).add(r, growth)
 }
 
-// patience is how long a run is stuck before it fails for its size.
+// patience is how long a run is both stuck and too large before it fails. It lets a run resume that has just become the first.
 const patience = int64(time.Second)
 
 // review fails or resumes r after a census, and dispatches its routes that may continue.
 func (s *Scheduler) review(r *Run) {
 	sh := s.shareOf(r.User)
-	switch {
+	switch oversized := sh.oversize(r); {
 	case r.IsOversized && sh.hasRoomAgain(r):
 		r.IsOversized = false
 		s.Executions.ResumeAfterQuota(r.ID)
-	case r.IsOversized || !r.IsBlocked || r.IsMoving || r.Class == Waiting:
+	case r.IsOversized || !r.IsBlocked || r.IsMoving || r.Class == Waiting || oversized < 0:
 		r.stuckSince = 0
 	case r.stuckSince == 0:
 		r.stuckSince = s.Clock.Now
 	case s.Clock.Now-r.stuckSince >= patience:
-		s.failIfOversized(r, sh)
+		r.IsOversized = true
+		s.Executions.FailForQuota(r.ID, fmt.Sprintf("it holds %.1f MiB and has no room for its next step; %s. It resumes if the mesh gets more room; "+
+			"otherwise cancel it, and use inner joins, smaller results or several executions", float64(resources[oversized](r.Size))/mib, sh.describe(oversized)))
 	}
 	if r.isProbe = r.IsBlocked && sh.probes < maxProbes && s.isProbeSize(r); r.isProbe {
 		sh.probes++
@@ -304,15 +310,6 @@ func (s *Scheduler) review(r *Run) {
 			rt.queue.AwaitsRoom = false
 			s.Queues.MarkDispatchable(rt.queue)
 		}
-	}
-}
-
-func (s *Scheduler) failIfOversized(r *Run, sh *share) {
-	const mib = 1 << 20
-	if i := sh.oversize(r); i >= 0 {
-		r.IsOversized = true
-		s.Executions.FailForQuota(r.ID, fmt.Sprintf("it holds %.1f MiB and has no room for its next step; %s. "+
-			"It resumes if the mesh gets more room; otherwise cancel it, and use inner joins, smaller results or several executions", float64(resources[i](r.Size))/mib, sh.describe(i)))
 	}
 }
 

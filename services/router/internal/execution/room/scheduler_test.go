@@ -216,3 +216,16 @@ func TestScheduler_LimitsRecordsWithoutAcknowledgment(t *testing.T) {
 		t.Errorf("got %d%% of the share, want some, and at most 75%%", admitted)
 	}
 }
+
+func TestScheduler_DoesNotFailRunThatBecomesFirst(t *testing.T) {
+	f := newFixture(t)
+	first, second := f.add("", Running, 10), f.add("", Running, 34)
+	f.runs[first].IsMoving = true
+	f.census()
+	shardtest.Equal(t, "is blocked", f.s.Blocks(f.queue(second)), true)
+	f.census()
+	delete(f.runs, first)
+	f.census()
+	f.census()
+	shardtest.Equal(t, "has failed", f.failed[second], false)
+}

@@ -8,6 +8,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
+const mib = 1 << 20
+
 // share describes the runs of one user in the whole mesh, as of the latest census and the shard's changes since.
 type share struct {
 	user   string
@@ -110,7 +112,6 @@ func (s *share) checkStart(application string) error {
 
 // describe returns a clause that explains how the runs use a resource.
 func (s *share) describe(index int) string {
-	const mib = 1 << 20
 	p, name := &s.view(poolID{})[index], [...]string{"memory", "storage"}[index]
 	return fmt.Sprintf("of the %.1f MiB of %s that executions can use, failed ones hold %.1f MiB, waiting ones %.1f, queued ones %.1f and running ones %.1f",
 		totalLimit*p.share/mib, name, p.failed/mib, (p.idle-p.failed)/mib, p.queued/mib, p.active/mib)
