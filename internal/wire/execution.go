@@ -110,6 +110,8 @@ type HoldingsReply struct {
 	// Bytes is the size of the headers and payloads of all messages.
 	Bytes  int64              `json:"bytes,omitempty"`
 	Routes map[string]Holding `json:"routes,omitempty"`
+	// IsRedriving reports that a redrive is between two batches, and may select further dead letters of the execution.
+	IsRedriving bool `json:"is_redriving,omitempty"`
 }
 
 // Holding counts the messages of one queue in a retry or DLQ shard.

@@ -83,6 +83,9 @@ func handleApply(ctx context.Context, shard *shardhost.Shard[*dlqShard], q wire.
 			respond(shardhost.AdminBatchResult{})
 			return
 		}
+		if q.Action == redrive && next != "" {
+			d.redrives.note(q.Selector)
+		}
 		d.writes.whenIdle(func() {
 			d.followEdits(letters)
 			d.applyTo(letters, &q, &keys, by, respond)

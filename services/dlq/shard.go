@@ -38,6 +38,7 @@ type dlqShard struct {
 	pendingRemoval map[protocol.MessageID]int
 	writes         writeQueue
 	inTransit      keysInTransit
+	redrives       redrives
 	admit          admitFunc
 	discarded      map[string][]protocol.MessageID // by queue, for wire.VerbDiscarded
 	hintedAt       time.Time

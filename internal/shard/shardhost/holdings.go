@@ -15,8 +15,10 @@ import (
 // HoldingsRequest returns the request with which the owner of an execution counts or removes its messages in a retry
 // or DLQ shard. purge discards up to StepSize of an execution's messages that are not in a handover, and reports
 // whether more may remain. leftovers counts the messages of a queue that other runs than the given one have left
-// behind; see wire.HoldingsRequest.Run.
-func HoldingsRequest[O Owner[O]](purge func(owner O, execution string, run int64) bool, leftovers func(q *ledger.Queue, run int64) int64) Request[O, wire.HoldingsRequest, wire.HoldingsReply] {
+// behind; see wire.HoldingsRequest.Run. isRedriving returns wire.HoldingsReply.IsRedriving.
+func HoldingsRequest[O Owner[O]](
+	purge func(owner O, execution string, run int64) bool, leftovers func(q *ledger.Queue, run int64) int64, isRedriving func(owner O, execution string) bool,
+) Request[O, wire.HoldingsRequest, wire.HoldingsReply] {
 	handle := func(ctx context.Context, shard *Shard[O], q wire.HoldingsRequest) (wire.HoldingsReply, error) {
 		if err := scope.CheckExecution(q.Execution); err != nil {
 			return wire.HoldingsReply{}, err
@@ -37,7 +39,11 @@ func HoldingsRequest[O Owner[O]](purge func(owner O, execution string, run int64
 			}
 			mustCommit = result.More
 		}
-		return Query(ctx, shard, func(owner O) wire.HoldingsReply { return holdingsOf(owner, q, leftovers) })
+		return Query(ctx, shard, func(owner O) wire.HoldingsReply {
+			reply := holdingsOf(owner, q, leftovers)
+			reply.IsRedriving = isRedriving(owner, q.Execution)
+			return reply
+		})
 	}
 	return Request[O, wire.HoldingsRequest, wire.HoldingsReply]{Verb: wire.VerbHoldings, Handle: handle}
 }

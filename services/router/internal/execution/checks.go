@@ -243,7 +243,7 @@ func (t *Table) finishCheck(r *run, c *snapshot) {
 		r.notify()
 	case isFailed && r.changed == nil:
 		t.checkLater(r, hintInterval)
-	case c.doubt != "" || c.total().InHandover > 0:
+	case c.doubt != "" || c.isRedriving || c.total().InHandover > 0:
 		t.checkLater(r, pollInterval)
 	default:
 		t.checkLater(r, t.checkLimit(r))

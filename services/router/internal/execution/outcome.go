@@ -74,6 +74,7 @@ func (t *Table) conclude(r *run, c *snapshot) {
 
 // resume stages that a failed execution has messages again.
 func (t *Table) resume(r *run) {
+	r.isResumed = r.State == protocol.ExecutionFailed
 	r.State, r.Ended, r.Reason, r.Cause, r.FailedItems = protocol.ExecutionRunning, 0, "", "", 0
 	t.put(r)
 }
@@ -83,11 +84,12 @@ func (t *Table) end(r *run, c *snapshot, outcome protocol.ExecutionState) {
 	t.Ledger.Atomically(outcomeSize, func() {
 		switch {
 		case r.State != outcome:
-			r.State, r.Ended = outcome, t.nowMs()
+			r.State, r.Ended, r.isResumed = outcome, t.nowMs(), false
 			var s protocol.ExecutionStatus
 			if outcome == protocol.ExecutionFailed {
 				r.FailedItems = c.total().Failed
 				t.noteExceededBudgets(r, c)
+				t.halt(r)
 				s = t.status(r, c)
 			}
 			t.reportOutcome(r, s.Reason, s.Cause)

@@ -40,6 +40,7 @@ func (t *Table) FailForQuota(id, cause string) {
 		return
 	}
 	r.State, r.Ended, r.Reason, r.Cause = protocol.ExecutionFailed, t.nowMs(), protocol.EndQuota, cause
+	t.halt(r)
 	t.Log.Warn("execution failed because it does not fit into the quotas", "execution", id)
 	t.Ledger.Atomically(outcomeSize, func() {
 		t.reportOutcome(r, r.Reason, r.Cause)

@@ -84,7 +84,7 @@ func (c *snapshot) addHoldings(delayed, dead wire.HoldingsReply) {
 		r := c.route(name)
 		r.Delayed, r.InHandover, r.Discarded = r.Delayed+h.Stored, r.InHandover+h.Returning, r.Discarded+h.Discarded
 	}
-	c.deadBytes = dead.Bytes
+	c.deadBytes, c.isRedriving = dead.Bytes, dead.IsRedriving
 	for name, h := range dead.Routes {
 		r := c.route(name)
 		r.Dead, r.InHandover, r.Discarded = r.Dead+h.Stored, r.InHandover+h.Returning, r.Discarded+h.Discarded

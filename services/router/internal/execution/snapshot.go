@@ -35,6 +35,7 @@ type snapshot struct {
 	run            int64 // see wire.HoldingsRequest
 	isTracked      bool  // see Table.isTracked
 	isConfirmed    bool  // see wire.HoldingsRequest.Confirm
+	isRedriving    bool  // see wire.HoldingsReply
 	isBrokerDown   bool
 	absent         int64 // items that the retry service should have
 	scheduled      int64 // the part of absent that has had no attempt
@@ -252,7 +253,11 @@ func (t *Table) isHeldBack(r *run, q *queue.Queue) bool {
 	if n := t.Items.Counts(q.Name); n.Absent > 0 || n.Pending+t.held(q.Name) == 0 {
 		return false
 	}
-	return q.IsHaltedBy(r.halt()) || q.Pressure() != nil && q.Pressure().IsWaiting() && len(t.Ledger.RecordsOf(r.id, ledger.RecordFailure)) > 0
+	if q.IsHaltedBy(r.halt()) {
+		return true
+	}
+	// An acknowledgment that waits would resume a failed execution later.
+	return q.Pressure() != nil && q.Pressure().IsWaiting() && len(t.Ledger.RecordsOf(r.id, ledger.RecordFailure)) > 0 && !t.Shard.HasUnstoredAcks(q)
 }
 
 // revalidate compares a completed snapshot with the shard's present state.
@@ -262,6 +267,9 @@ func (t *Table) revalidate(r *run, c *snapshot) {
 		now.absent != c.absent || now.waits != c.waits || now.onBrokers != c.onBrokers || now.total().Skipped != c.total().Skipped
 	c.isStale = c.isStale || !t.Lease.HoldsLease() // a message may have arrived at the shard's next owner
 	c.doubt = cmp.Or(c.doubt, now.doubt)
+	if c.isRedriving = c.isRedriving && r.isResumed && c.total().Failed > 0; c.isRedriving {
+		c.isStale = true // it would otherwise fail again between any two batches
+	}
 }
 
 // brokerOf returns the name of a remote broker that has the queue or has not confirmed its deletion, or "".

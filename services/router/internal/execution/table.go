@@ -95,6 +95,8 @@ type QueueControl interface {
 	ForgetPause(execution string)
 	// IsOutOfRoom reports whether acknowledgments of q wait for a quota.
 	IsOutOfRoom(q *queue.Queue) bool
+	// HasUnstoredAcks reports whether acknowledgments of q wait for any reason.
+	HasUnstoredAcks(q *queue.Queue) bool
 	// Obstacle returns a predicate that explains why the ready messages of q are not handled, or "".
 	Obstacle(q *queue.Queue) string
 }
@@ -115,6 +117,7 @@ type run struct {
 	waitedUntil int64         // when the last waiting request ends, as a clock.Clock value
 
 	purging     bool // its cancellation is committed
+	isResumed   bool // it is running again after a failure
 	cancelledBy string
 	unpurged    []purgeCursor // see Table.purge
 	skips       int           // requests in progress
@@ -235,6 +238,15 @@ func (r *run) halt() queue.Halt {
 		return queue.HaltFeeders
 	default:
 		return queue.HaltNone
+	}
+}
+
+// halt stops the queues of r, which has just failed, without waiting for the commit.
+func (t *Table) halt(r *run) {
+	for _, name := range r.queues {
+		if q := t.Queues.Lookup(name); q != nil {
+			q.SetHalt(r.halt())
+		}
 	}
 }
 

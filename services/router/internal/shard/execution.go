@@ -196,6 +196,8 @@ func (sh executionShard) IsOutOfRoom(q *queue.Queue) bool {
 	return protocol.CodeOf(sh.emitter.Err(q)) == protocol.CodeQuotaExceeded
 }
 
+func (sh executionShard) HasUnstoredAcks(q *queue.Queue) bool { return sh.emitter.HasWaiting(q) }
+
 func (sh executionShard) Obstacle(q *queue.Queue) string {
 	if err := sh.emitter.Err(q); err != nil {
 		return fmt.Sprintf("is stalled (%s): %s", wire.StallFollowUpsRefused, redact.Text(protocol.AsError(err).Message))

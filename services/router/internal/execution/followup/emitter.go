@@ -412,6 +412,9 @@ func (em *Emitter) Blocks(q *queue.Queue) bool {
 	return l != nil && (l.err != nil || len(l.batches) >= maxLineLength || em.waiting.isFull(l.user))
 }
 
+// HasWaiting reports whether q has unfinished acknowledgments.
+func (em *Emitter) HasWaiting(q *queue.Queue) bool { return em.lines[q] != nil }
+
 // Err returns the reason that follow-ups from q's handlers are refused for now, or that its broker refuses those for q.
 func (em *Emitter) Err(q *queue.Queue) error {
 	if l := em.lines[q]; l != nil && l.err != nil && !errors.Is(l.err, errBusy) {

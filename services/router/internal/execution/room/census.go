@@ -88,7 +88,11 @@ func (s *Scheduler) measureNext() int {
 	if r.hasEnded {
 		return 0
 	}
-	r.Size, r.staged = r.Size.Add(r.staged), half(r.staged) // the errors of the estimate must not add up
+	// The errors of the estimate must not add up. No record costs more memory than this multiple of its size in the log.
+	const maxMemoryPerByte = 16
+	backlog := int64(s.Ledger.Backlog())
+	r.staged = wire.Usage{Memory: min(r.staged.Memory, maxMemoryPerByte*backlog), Storage: min(r.staged.Storage, backlog)}
+	r.Size = r.Size.Add(r.staged)
 	s.order[c.kept] = r
 	c.kept++
 	id := groupID{r.User, r.Application}

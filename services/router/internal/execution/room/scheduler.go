@@ -24,6 +24,7 @@ const maxAttempts = 32
 // Scheduler schedules the runs of one shard. It must be used on the shard's goroutine.
 type Scheduler struct {
 	Clock      *clock.Tick
+	Ledger     Ledger
 	Queues     *queue.Table
 	Executions Executions
 	Quotas     Quotas
@@ -34,6 +35,9 @@ type Scheduler struct {
 	shares map[string]*share
 	census census
 }
+
+// Ledger is the part of ledger.Ledger that a Scheduler uses.
+type Ledger interface{ Backlog() int }
 
 // Executions is the part of execution.Table that a Scheduler uses.
 type Executions interface {
@@ -272,11 +276,9 @@ func (s *Scheduler) Acknowledged(q *queue.Queue) {
 	rt := r.routeOf(q)
 	s.grow(r, rt, r.ownMessage())
 	if rt.attempts++; rt.attempts == maxAttempts {
-		rt.attempts, rt.growth = maxAttempts/2, half(rt.growth)
+		rt.attempts, rt.growth = maxAttempts/2, wire.Usage{Memory: rt.growth.Memory / 2, Storage: rt.growth.Storage / 2}
 	}
 }
-
-func half(u wire.Usage) wire.Usage { return wire.Usage{Memory: u.Memory / 2, Storage: u.Storage / 2} }
 
 func (s *Scheduler) grow(r *Run, rt *route, growth wire.Usage) {
 	r.HasBegun, r.Size, rt.growth = true, r.Size.Add(growth), rt.growth.Add(growth)

@@ -20,16 +20,21 @@ const percent = 1 << 20
 type fixture struct {
 	*shardtest.Fixture
 
-	t         *testing.T
-	s         Scheduler
-	runs      map[string]*Measurement
-	elsewhere []*wire.RunLoad
-	failed    map[string]bool
+	t           *testing.T
+	s           Scheduler
+	runs        map[string]*Measurement
+	elsewhere   []*wire.RunLoad
+	failed      map[string]bool
+	uncommitted backlog
 }
+
+type backlog int
+
+func (b *backlog) Backlog() int { return int(*b) }
 
 func newFixture(t *testing.T) *fixture {
 	f := &fixture{Fixture: shardtest.New(t), t: t, runs: map[string]*Measurement{}, failed: map[string]bool{}}
-	f.s = Scheduler{Clock: &f.Clock, Queues: &f.Queues, Executions: f, Quotas: f, Shards: 1}
+	f.s = Scheduler{Clock: &f.Clock, Ledger: &f.uncommitted, Queues: &f.Queues, Executions: f, Quotas: f, Shards: 1}
 	return f
 }
 
@@ -228,4 +233,15 @@ func TestScheduler_DoesNotFailRunThatBecomesFirst(t *testing.T) {
 	f.census()
 	f.census()
 	shardtest.Equal(t, "has failed", f.failed[second], false)
+}
+
+func TestScheduler_CountsResultsUntilTheirCommit(t *testing.T) {
+	f := newFixture(t)
+	q := f.queue(f.add("", Running, 60))
+	f.uncommitted = 16 * percent
+	f.s.Stored(q, Change{Records: memory(16)})
+	for range 3 {
+		f.census()
+		shardtest.Equal(t, "is blocked", f.s.Blocks(q), true)
+	}
 }
