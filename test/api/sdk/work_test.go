@@ -84,7 +84,7 @@ func TestDelivery_HasNoSettleMethods(t *testing.T) {
 		methods = append(methods, method.Name)
 	}
 	want := []string{
-		"After", "Emit", "EmittedBytes", "ExpiresAt", "HasResults", "Header", "Headers", "KeepsResult", "LogFields", "Publish",
+		"After", "Emit", "EmitOn", "EmittedBytes", "ExpiresAt", "HasResults", "Header", "Headers", "KeepsResult", "LogFields", "Publish",
 		"ResultCount", "Results", "SetProgress", "SetResult", "SetResultError", "Skipped",
 	}
 	if !slices.Equal(methods, want) {
