@@ -103,7 +103,7 @@ type claim struct {
 	size     float64
 	isQueued bool
 	isIdle   bool    // its size is part of pool.idle
-	slack    float64 // the part of the share by which it may exceed a limit
+	slack    float64 // the part of the share by which an acknowledgment may exceed a limit, or 0 for a delivery
 }
 
 // permits reports whether a run may grow. The other runs leave the first one enough to finish, and share the rest with the
@@ -124,6 +124,8 @@ func (p *pool) permits(c claim) bool {
 	}
 	limit := left * 3 / 4
 	switch {
+	case c.slack > 0: // a run that changes its rank or ceases to be small must not lose its running handlers
+		limit = left
 	case c.id == p.ranked[1]:
 	case c.isQueued:
 		limit = left * 7 / 8

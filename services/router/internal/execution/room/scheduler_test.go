@@ -245,3 +245,13 @@ func TestScheduler_CountsResultsUntilTheirCommit(t *testing.T) {
 		shardtest.Equal(t, "is blocked", f.s.Blocks(q), true)
 	}
 }
+
+func TestScheduler_AdmitsRunningHandlersOfBlockedRun(t *testing.T) {
+	f := newFixture(t)
+	f.add("", Running, 10)
+	f.add("", Running, 1)
+	q := f.queue(f.add("", Running, 30))
+	f.census()
+	shardtest.Equal(t, "is blocked", f.s.Blocks(q), true)
+	shardtest.Equal(t, "refusal", f.s.Admit(q, Change{Records: memory(1)}), nil)
+}
