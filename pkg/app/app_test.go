@@ -94,7 +94,7 @@ func TestEnqueueTx_InsertsQualifiedRow(t *testing.T) {
 func TestOnEnd_RefusesInvalidJobWithoutConnecting(t *testing.T) {
 	a := app.New("shop")
 	onEnd := app.OnEnd(app.NewJob[app.RunEnd](a.Queue("default"), "finished"))
-	wantError(t, a.CloseExecution(t.Context(), "run", onEnd, onEnd), protocol.CodeInvalidArgs, "pass the option once")
+	wantError(t, a.CloseExecution(t.Context(), "run", onEnd, onEnd), protocol.CodeInvalidArgs, "pass the option once") //nolint:gocritic // the repetition is the subject
 	wantError(t, a.CloseExecution(t.Context(), "run", app.OnEnd(nil)), protocol.CodeInvalidArgs, "with a job")
 	_, err := app.New("other").Start(t.Context(), nil, onEnd)
 	wantError(t, err, protocol.CodeInvalidArgs, "pass a job of other")

@@ -21,10 +21,12 @@ func TestRedrives_CoverSelectedExecutionsBetweenBatches(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			var rs redrives
-			if rs.note(tc.selector); rs.covers("e") != tc.want {
+			rs.note(tc.selector)
+			if rs.covers("e") != tc.want {
 				t.Errorf("%s: got %v, want %v", name, !tc.want, tc.want)
 			}
-			if time.Sleep(2 * redriveGap); rs.covers("e") {
+			time.Sleep(2 * redriveGap) //nolint:forbidigo // advances the fake clock of synctest
+			if rs.covers("e") {
 				t.Errorf("%s: got a redrive after its last batch, want none", name)
 			}
 		})

@@ -38,7 +38,8 @@ func TestContainment_RunsThatEachFitAllSucceed(t *testing.T) {
 		t.Run(fmt.Sprint(c.runs, " runs"), func(t *testing.T) {
 			withTenants(t, func(s *tenants) {
 				runs := s.start("a", c.runs, resultsShape(c.percent, 2<<10), healthy)
-				if s.wantPromisesKept(runs...); len(runs) < c.runs/2 {
+				s.wantPromisesKept(runs...)
+				if len(runs) < c.runs/2 {
 					s.Errorf("got %d accepted runs, want most of %d", len(runs), c.runs)
 				}
 			})

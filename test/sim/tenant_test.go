@@ -272,7 +272,7 @@ func (s *tenants) wantBounded(r *shapedRun) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	isRemote := s.config != nil
-	if r.backlog.peak > maxRunMessages && !(isRemote && r.isRecursive) || r.weight.peak > maxRunBytes && !isRemote {
+	if r.backlog.peak > maxRunMessages && (!isRemote || !r.isRecursive) || r.weight.peak > maxRunBytes && !isRemote {
 		s.Errorf("%v: got a backlog of %d messages and %d bytes, want at most %d and %d", r, r.backlog.peak, r.weight.peak, maxRunMessages, maxRunBytes)
 	}
 }

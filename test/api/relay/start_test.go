@@ -7,6 +7,7 @@ import (
 	"errors"
 	"os/exec"
 	"regexp"
+	"strings"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
@@ -29,11 +30,12 @@ func TestSDKs_StartOnlyOnCommit(t *testing.T) {
 	split, report := app.NewResultStage[upload, string](shop, "split"), app.NewJoinStage[struct{}, string, string](shop, "report")
 	finished := app.NewJob[app.RunEnd](shop.Queue("default"), "finished")
 	split.Work(func(_ context.Context, u upload) (string, error) { return u.Name, nil })
-	report.Work(func(ctx context.Context, _ struct{}, names app.Results[string]) (all string, _ error) {
+	report.Work(func(ctx context.Context, _ struct{}, names app.Results[string]) (string, error) {
+		var all strings.Builder
 		for name := range names.All(ctx) {
-			all += name
+			all.WriteString(name)
 		}
-		return all, nil
+		return all.String(), nil
 	})
 	finished.Work(func(_ context.Context, end app.RunEnd) error { ends <- end; return nil })
 

@@ -129,7 +129,8 @@ func TestStart_SendsSettingsAsCreatorUntilRemoved(t *testing.T) {
 			t.Errorf("got %s and %v, want the settings %+v", m.Data, err, settings)
 		}
 		reply, user := []byte("{}"), m.Header.Get(wire.HeaderUser)
-		if users <- user; user != "" {
+		users <- user
+		if user != "" {
 			reply = protocol.MarshalErrorBody(protocol.Errorf(protocol.CodeForbidden, "removed"))
 		}
 		_ = m.Respond(reply)

@@ -34,7 +34,8 @@ func (s *suite) startForSignals() (delivery, *worker) {
 	s.Helper()
 	w := s.worker(s.on("r"), s.on("sum"))
 	s.sendStart(startRequest{Input: inputOf("work")})
-	return w.expect("work"), w
+	d := w.expect("work")
+	return d, w
 }
 
 // awaitSignals waits until the execution runs no handler and has n messages that wait for a signal.

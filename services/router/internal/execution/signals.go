@@ -14,7 +14,7 @@ import (
 
 func (a *API) signal(ctx context.Context, id string, q clientwire.ExecutionSignalRequest) (protocol.ExecutionStatus, error) {
 	value, err := signal.Canonical(q.Value)
-	if err = cmp.Or(wire.CheckSignalName(q.Name), err, shardhost.CheckActor(q.Actor)); err != nil {
+	if err := cmp.Or(wire.CheckSignalName(q.Name), err, shardhost.CheckActor(q.Actor)); err != nil {
 		return protocol.ExecutionStatus{}, err
 	}
 	return a.send(ctx, wire.ExecutionRequest{Execution: id, Signal: &clientwire.ExecutionSignalRequest{Name: q.Name, Value: value}})

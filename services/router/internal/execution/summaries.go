@@ -104,7 +104,8 @@ func (ss *summaries) add(r *run, usage wire.Usage, now *clock.Tick) {
 // sort orders the shares after their summaries were restored.
 func (ss *summaries) sort() {
 	for _, s := range slices.SortedFunc(maps.Values(ss.byID), func(a, b *summary) int { return cmp.Compare(a.ended, b.ended) }) {
-		if s.share.order.MoveToBack(s.position); s.skips != nil {
+		s.share.order.MoveToBack(s.position)
+		if s.skips != nil {
 			s.share.withSkips.MoveToBack(s.skips)
 		}
 	}

@@ -92,7 +92,8 @@ func (sel *Selector) deliverNewest(q *Queue) bool {
 	if m == nil {
 		return false
 	}
-	if q.ready.Remove(e); prefetchedBody(e) != nil {
+	q.ready.Remove(e)
+	if prefetchedBody(e) != nil {
 		sel.Backlog.releasePrefetched(q, e)
 	}
 	sel.deliver(e, c, m)

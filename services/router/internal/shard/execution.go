@@ -156,8 +156,8 @@ func (sh executionShard) StoreJob(name string, m *message.Message) error {
 func (sh executionShard) Cancel(e *broker.Entry, actor string) {
 	sh.results.MarkAllUncertain()
 	if w, token, canceled := sh.tracker.Cancel(e); canceled && w != nil {
-		signal := clientwire.CancelSignal{Shard: sh.handle.name, Token: token, MessageID: e.ID.String(), Actor: cmp.Or(actor, protocol.LocalUser)}
-		_ = sh.env.PublishJSON(clientwire.WorkerSubject(w.ID, clientwire.VerbCancel), "", signal) // the outcome is ignored anyway
+		cancel := clientwire.CancelSignal{Shard: sh.handle.name, Token: token, MessageID: e.ID.String(), Actor: cmp.Or(actor, protocol.LocalUser)}
+		_ = sh.env.PublishJSON(clientwire.WorkerSubject(w.ID, clientwire.VerbCancel), "", cancel) // the outcome is ignored anyway
 	}
 }
 

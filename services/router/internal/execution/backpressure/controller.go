@@ -124,7 +124,8 @@ func (c *Controller) Sent(from *queue.Queue, to string, messages, bytes int64) {
 		source.latestTarget = target
 	}
 	source.window.addOutput(messages, bytes)
-	if target.addInput(messages, bytes); source.cycle != target.cycle {
+	target.addInput(messages, bytes)
+	if source.cycle != target.cycle {
 		target.refillTime = source.window.duration
 	}
 }

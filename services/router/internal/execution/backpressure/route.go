@@ -94,7 +94,8 @@ func (r *route) BacklogChanged() {
 // update pauses or resumes r's predecessors if its backlog has crossed the threshold.
 func (r *route) update() {
 	r.hasChanged = false
-	if r.setFull(r.exceedsThreshold()); r.isFull && r.isInCycle { // its weight has changed
+	r.setFull(r.exceedsThreshold())
+	if r.isFull && r.isInCycle { // its weight has changed
 		r.wakePredecessors()
 	}
 }

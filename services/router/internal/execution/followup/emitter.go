@@ -266,7 +266,8 @@ func (em *Emitter) store(b *batch) (isDone bool, err error) {
 		b.Requeue()
 		return true, nil
 	}
-	if em.Executions.Room.Stored(b.Queue, b.change); b.Count > 0 {
+	em.Executions.Room.Stored(b.Queue, b.change)
+	if b.Count > 0 {
 		em.link(b)
 	}
 	if b.Count == 0 && em.Queues.Stores.Of(b.Entry).SettlesWithCommit(b.Entry) { // nothing waits for this commit, unless it also releases a join

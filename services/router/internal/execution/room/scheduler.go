@@ -275,7 +275,8 @@ func (s *Scheduler) Acknowledged(q *queue.Queue) {
 	}
 	rt := r.routeOf(q)
 	s.grow(r, rt, r.ownMessage())
-	if rt.attempts++; rt.attempts == maxAttempts {
+	rt.attempts++
+	if rt.attempts == maxAttempts {
 		rt.attempts, rt.growth = maxAttempts/2, wire.Usage{Memory: rt.growth.Memory / 2, Storage: rt.growth.Storage / 2}
 	}
 }
