@@ -39,7 +39,7 @@ func (c *dlqEditCmd) Run(a *app) error {
 			a.printf("edited and redrove %s in %s", edited.MessageID, printable(edited.Queue))
 		case edited.Skipped:
 			a.printf("edited %s in %s", edited.MessageID, printable(edited.Queue))
-			a.hintf("warning: its execution has skipped it, so it cannot be redriven; use the payload in a new execution")
+			a.hintf("warning: its execution has skipped it or has expired, so it cannot be redriven; use the payload in a new execution")
 		default:
 			a.printf("edited %s in %s", edited.MessageID, printable(edited.Queue))
 			a.hintf("it is still a dead letter; redrive it with %s", a.command("dlq redrive "+edited.MessageID+" "+shellQuote(printable(edited.Queue))))

@@ -1,7 +1,7 @@
 // Package room divides a user's share of the quotas among its runs, so that they finish one after another instead of filling
 // it together (docs/decisions/0082-room-for-runs.md).
 //
-// Each shard measures its runs in a periodic census, and reports their sums to the other shards. A run that is beyond its room
+// Each shard measures its runs in a periodic survey, and reports their sums to the other shards. A run that is beyond its room
 // delivers only from the routes whose acknowledgments do not grow it.
 package room
 
@@ -31,9 +31,9 @@ type Scheduler struct {
 	Shards     int // the number of the mesh's router shards
 
 	runs   map[string]*Run
-	order  []*Run // includes ended runs until the next census
+	order  []*Run // includes ended runs until the next survey
 	shares map[string]*share
-	census census
+	survey survey
 }
 
 // Ledger is the part of ledger.Ledger that a Scheduler uses.
@@ -80,13 +80,13 @@ type Run struct {
 	Progress       Progress
 
 	routes     []route
-	staged     wire.Usage // estimates the uncommitted records, which a census cannot measure
+	staged     wire.Usage // estimates the uncommitted records, which a survey cannot measure
 	stuckSince int64      // 0 unless it is blocked, not moving and too large
 	isProbe    bool       // see maxProbes
 	hasEnded   bool
 }
 
-// Measurement is the state of a run at a census.
+// Measurement is the state of a run at a survey.
 type Measurement struct {
 	User, Application string
 	Size              wire.Usage // including the changes since
@@ -144,7 +144,7 @@ func (r *Run) routeOf(q *queue.Queue) *route {
 	return &r.routes[i]
 }
 
-// Track adds a run, unless the scheduler has it. It counts as queued with the given size until the next census.
+// Track adds a run, unless the scheduler has it. It counts as queued with the given size until the next survey.
 func (s *Scheduler) Track(r *Run) {
 	if known := s.runs[r.ID]; known != nil && known.Started == r.Started {
 		return
@@ -154,7 +154,7 @@ func (s *Scheduler) Track(r *Run) {
 	}
 	s.runs[r.ID], s.order = r, append(s.order, r)
 	s.shareOf(r.User).add(r, r.Size)
-	s.census.isNeeded = true
+	s.survey.isNeeded = true
 }
 
 // Has reports whether an execution is tracked.
@@ -163,7 +163,7 @@ func (s *Scheduler) Has(execution string) bool { return s.runs[execution] != nil
 // Forget removes an execution that has ended for good.
 func (s *Scheduler) Forget(execution string) {
 	if r := s.runs[execution]; r != nil {
-		r.hasEnded, s.census.isNeeded = true, true
+		r.hasEnded, s.survey.isNeeded = true, true
 		delete(s.runs, execution)
 	}
 }
@@ -181,7 +181,7 @@ func (s *Scheduler) shareOf(user string) *share {
 		if s.shares == nil {
 			s.shares = make(map[string]*share)
 		}
-		sh = &share{user: user, loads: s.census.byUser[user]}
+		sh = &share{user: user, loads: s.survey.byUser[user]}
 		sh.total = totalOf(sh.loads)
 		sh.size, sh.limit = s.Quotas.RoomForRuns(user, sh.total)
 		s.shares[user] = sh
@@ -191,7 +191,7 @@ func (s *Scheduler) shareOf(user string) *share {
 
 // CheckStart returns QUOTA_EXCEEDED unless a user may start another run of an application.
 func (s *Scheduler) CheckStart(user, application string) error {
-	s.census.isNeeded = true
+	s.survey.isNeeded = true
 	return s.shareOf(user).checkStart(application)
 }
 
@@ -209,7 +209,7 @@ func (s *Scheduler) Blocks(q *queue.Queue) bool {
 		q.AwaitsRoom = false
 		return false
 	}
-	s.census.isNeeded = true
+	s.survey.isNeeded = true
 	q.AwaitsRoom = s.blocks(r, r.routeOf(q))
 	return q.AwaitsRoom
 }
@@ -230,7 +230,7 @@ var errNoRoom = protocol.Errorf(protocol.CodeQuotaExceeded, "the execution has n
 // Admit returns QUOTA_EXCEEDED if an acknowledgment of q must wait, because the estimates have let too many handlers start.
 func (s *Scheduler) Admit(q *queue.Queue, c Change) error {
 	if r := s.runOf(q); r != nil && !s.permits(r, r.sizeOf(c).Add(r.ownMessage()), overshoot) {
-		s.census.isNeeded = true
+		s.survey.isNeeded = true
 		return errNoRoom
 	}
 	return nil
@@ -242,7 +242,7 @@ func (s *Scheduler) AdmitRecords(execution string, growth wire.Usage) error {
 	if r == nil {
 		return nil
 	}
-	if s.census.isNeeded = true; !s.permits(r, growth, 0) {
+	if s.survey.isNeeded = true; !s.permits(r, growth, 0) {
 		return errNoRoom
 	}
 	r.Size, r.staged = r.Size.Add(growth), r.staged.Add(growth)
@@ -289,7 +289,7 @@ func (s *Scheduler) grow(r *Run, rt *route, growth wire.Usage) {
 // patience is how long a run is both stuck and too large before it fails. It lets a run resume that has just become the first.
 const patience = int64(time.Second)
 
-// review fails or resumes r after a census, and dispatches its routes that may continue.
+// review fails or resumes r after a survey, and dispatches its routes that may continue.
 func (s *Scheduler) review(r *Run) {
 	sh := s.shareOf(r.User)
 	switch oversized := sh.oversize(r); {
@@ -317,7 +317,7 @@ func (s *Scheduler) review(r *Run) {
 }
 
 // maxProbes is the number of a user's oldest blocked runs that each shard lets grow while they are tiny. Very many tiny runs
-// would otherwise finish at the rate of one per census, if they have filled the share while they waited.
+// would otherwise finish at the rate of one per survey, if they have filled the share while they waited.
 const maxProbes = 64
 
 func (s *Scheduler) isProbeSize(r *Run) bool {

@@ -77,7 +77,7 @@ func (f *fixture) add(application string, class Class, size float64) string {
 	return id
 }
 
-func (f *fixture) census() {
+func (f *fixture) survey() {
 	f.Advance(2 * time.Second)
 	f.s.Tick()
 }
@@ -108,7 +108,7 @@ func TestScheduler_DecidesWhichRunsGrow(t *testing.T) {
 			for _, r := range runs {
 				f.add(r.application, r.class, r.size)
 			}
-			f.census()
+			f.survey()
 			for i, r := range runs {
 				if id := strconv.Itoa(i); r.class != Failed {
 					shardtest.Equal(t, "run "+id+" may grow", !f.s.Blocks(f.queue(id)), r.mayGrow)
@@ -122,17 +122,17 @@ func TestScheduler_YieldsToOlderRunOfOtherShard(t *testing.T) {
 	f := newFixture(t)
 	q := f.queue(f.add("", Running, 30))
 	f.elsewhere = []*wire.RunLoad{{Running: wire.RunClass{Usage: memory(5), First: []wire.RankedRun{{ID: "older", Usage: memory(5)}}}}}
-	f.census()
+	f.survey()
 	shardtest.Equal(t, "is blocked", f.s.Blocks(q), true)
 	f.elsewhere = nil
-	f.census()
+	f.survey()
 	shardtest.Equal(t, "waits after the end of the other", q.AwaitsRoom, false)
 }
 
 func TestScheduler_BlockedRunDeliversFromOtherRoutes(t *testing.T) {
 	f := newFixture(t)
 	id := f.add("", Running, 80)
-	f.census()
+	f.survey()
 	other := f.Queues.GetOrCreate(scope.ScopedName(id, "shrink"))
 	shardtest.Equal(t, "the first delivery is blocked", f.s.Blocks(other), false)
 	other.BeginDelivery(nil)
@@ -161,10 +161,10 @@ func TestScheduler_FailsOnlyRunThatItsOwnSizeBlocks(t *testing.T) {
 			f := newFixture(t)
 			id := f.add("", Running, tc.size)
 			f.runs[f.add("", tc.otherClass, tc.other)].IsMoving = tc.isOtherMoving
-			f.census()
+			f.survey()
 			shardtest.Equal(t, "is blocked", f.s.Blocks(f.queue(id)), true)
-			f.census()
-			f.census()
+			f.survey()
+			f.survey()
 			shardtest.Equal(t, "has failed", f.failed[id], tc.wantFailure)
 		})
 	}
@@ -174,10 +174,10 @@ func TestScheduler_ResumesRunWhenThereIsRoom(t *testing.T) {
 	f := newFixture(t)
 	id, other := f.add("", Failed, 40), f.add("", Waiting, 45)
 	f.failed[id] = true
-	f.census()
+	f.survey()
 	shardtest.Equal(t, "has failed beside the other", f.failed[id], true)
 	delete(f.runs, other)
-	f.census()
+	f.survey()
 	shardtest.Equal(t, "has failed alone", f.failed[id], false)
 }
 
@@ -188,7 +188,7 @@ func TestScheduler_RefusesStartsOfFullApplication(t *testing.T) {
 	} {
 		f := newFixture(t)
 		f.runs[f.add("a", Running, 0)] = &m
-		f.census()
+		f.survey()
 		shardtest.Equal(t, name+": its own", protocol.CodeOf(f.s.CheckStart("", "a")), protocol.CodeQuotaExceeded)
 		shardtest.Equal(t, name+": another's", f.s.CheckStart("", "b"), nil)
 	}
@@ -197,7 +197,7 @@ func TestScheduler_RefusesStartsOfFullApplication(t *testing.T) {
 func TestScheduler_HasNoTimerWithoutRuns(t *testing.T) {
 	f := newFixture(t)
 	f.s.Forget(f.add("", Running, 1))
-	f.census()
+	f.survey()
 	shardtest.Equal(t, "deadline", f.s.NextDeadline(), clock.Never)
 }
 
@@ -212,7 +212,7 @@ func TestProgress_EndsWhenRunOnlyRetries(t *testing.T) {
 func TestScheduler_LimitsRecordsWithoutAcknowledgment(t *testing.T) {
 	f := newFixture(t)
 	id := f.add("", Waiting, 1)
-	f.census()
+	f.survey()
 	admitted := 0
 	for admitted < 100 && f.s.AdmitRecords(id, memory(1)) == nil {
 		admitted++
@@ -226,12 +226,12 @@ func TestScheduler_DoesNotFailRunThatBecomesFirst(t *testing.T) {
 	f := newFixture(t)
 	first, second := f.add("", Running, 10), f.add("", Running, 34)
 	f.runs[first].IsMoving = true
-	f.census()
+	f.survey()
 	shardtest.Equal(t, "is blocked", f.s.Blocks(f.queue(second)), true)
-	f.census()
+	f.survey()
 	delete(f.runs, first)
-	f.census()
-	f.census()
+	f.survey()
+	f.survey()
 	shardtest.Equal(t, "has failed", f.failed[second], false)
 }
 
@@ -241,7 +241,7 @@ func TestScheduler_CountsResultsUntilTheirCommit(t *testing.T) {
 	f.uncommitted = 16 * percent
 	f.s.Stored(q, Change{Records: memory(16)})
 	for range 3 {
-		f.census()
+		f.survey()
 		shardtest.Equal(t, "is blocked", f.s.Blocks(q), true)
 	}
 }
@@ -251,7 +251,7 @@ func TestScheduler_AdmitsRunningHandlersOfBlockedRun(t *testing.T) {
 	f.add("", Running, 10)
 	f.add("", Running, 1)
 	q := f.queue(f.add("", Running, 30))
-	f.census()
+	f.survey()
 	shardtest.Equal(t, "is blocked", f.s.Blocks(q), true)
 	shardtest.Equal(t, "refusal", f.s.Admit(q, Change{Records: memory(1)}), nil)
 }

@@ -10,7 +10,7 @@ import (
 
 const mib = 1 << 20
 
-// share describes the runs of one user in the whole mesh, as of the latest census and the shard's changes since.
+// share describes the runs of one user in the whole mesh, as of the latest survey and the shard's changes since.
 type share struct {
 	user   string
 	loads  []*wire.RunLoad
@@ -18,7 +18,7 @@ type share struct {
 	limit  wire.Usage // the same if the mesh held nothing else
 	pools  map[poolID]*[len(resources)]pool
 	total  wire.Usage
-	probes int // the small blocked runs that the current census has let continue; see maxProbes
+	probes int // the small blocked runs that the current survey has let continue; see maxProbes
 }
 
 // poolID identifies a view of a share.
@@ -81,7 +81,7 @@ func (s *share) permits(r *Run, growth wire.Usage, slack float64) bool {
 // add records that r has grown.
 func (s *share) add(r *Run, growth wire.Usage) {
 	if s.total = s.total.Add(growth); len(s.pools) == 0 && s.isRoomy(resources[0]) && s.isRoomy(resources[1]) {
-		return // the next census counts it in time
+		return // the next survey counts it in time
 	}
 	for _, id := range r.pools() {
 		for i, of := range resources {

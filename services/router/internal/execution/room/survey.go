@@ -9,7 +9,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
 )
 
-// The pause between two censuses is the longer of an interval and a time per run, which limits their share of the CPU.
+// The pause between two surveys is the longer of an interval and a time per run, which limits their share of the CPU.
 const (
 	busyInterval, busyTimePerRun       = int64(100 * time.Millisecond), int64(50 * time.Microsecond)
 	blockedInterval, blockedTimePerRun = int64(25 * time.Millisecond), int64(10 * time.Microsecond)
@@ -19,24 +19,24 @@ const (
 
 type groupID struct{ user, application string }
 
-// census measures the runs of a shard in steps, and then reviews those that wait for room.
-type census struct {
-	isNeeded   bool  // a run may have changed since the latest census began
-	hasStarted bool  // the shard has begun a census since it opened
-	hasBlocked bool  // the latest census has found a blocked run
-	endedAt    int64 // of the latest census
+// survey measures the runs of a shard in steps, and then reviews those that wait for room.
+type survey struct {
+	isNeeded   bool  // a run may have changed since the latest survey began
+	hasStarted bool  // the shard has begun a survey since it opened
+	hasBlocked bool  // the latest survey has found a blocked run
+	endedAt    int64 // of the latest survey
 
 	loads       map[groupID]*wire.RunLoad // nil unless runs are being measured
 	next, kept  int                       // indexes in Scheduler.order
 	unreviewed  []*Run
 	reviewsNext []*Run
 
-	byUser map[string][]*wire.RunLoad // the result of the latest census, for all shards
+	byUser map[string][]*wire.RunLoad // the result of the latest survey, for all shards
 }
 
 // NextDeadline returns when Tick must run next.
 func (s *Scheduler) NextDeadline() int64 {
-	c, runs := &s.census, int64(len(s.order))
+	c, runs := &s.survey, int64(len(s.order))
 	switch {
 	case c.loads != nil, len(c.unreviewed) > 0, !c.hasStarted:
 		return s.Clock.Now
@@ -51,9 +51,9 @@ func (s *Scheduler) NextDeadline() int64 {
 	}
 }
 
-// Tick takes the next step of a census, if one is due.
+// Tick takes the next step of a survey, if one is due.
 func (s *Scheduler) Tick() {
-	c := &s.census
+	c := &s.survey
 	if s.Clock.Now < s.NextDeadline() {
 		return
 	}
@@ -79,7 +79,7 @@ func (s *Scheduler) Tick() {
 
 // measureNext measures one run, or drops it if it has ended. It returns the number of its routes.
 func (s *Scheduler) measureNext() int {
-	c := &s.census
+	c := &s.survey
 	r := s.order[c.next]
 	c.next++
 	if !r.hasEnded && !s.Executions.Measure(r) {
@@ -133,9 +133,9 @@ func (s *Scheduler) count(r *Run, l *wire.RunLoad) {
 	}
 }
 
-// publish ends the measuring of a census.
+// publish ends the measuring of a survey.
 func (s *Scheduler) publish() {
-	c := &s.census
+	c := &s.survey
 	own := make([]wire.RunLoad, 0, len(c.loads))
 	for _, l := range c.loads {
 		own = append(own, *l)
