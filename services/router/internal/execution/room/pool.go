@@ -101,6 +101,7 @@ func (p *pool) add(id string, bytes float64) {
 type claim struct {
 	id       string
 	size     float64
+	expected float64 // the growth of all runs from the deliveries in flight
 	isQueued bool
 	isIdle   bool    // its size is part of pool.idle
 	slack    float64 // the part of the share by which an acknowledgment may exceed a limit, or 0 for a delivery
@@ -118,7 +119,7 @@ func (p *pool) permits(c claim) bool {
 	room := min(activeLimit*available, totalLimit*p.share-p.idle)
 	left := room - max(p.first, min(firstReserve*available, room*3/4))
 	left = max(left-p.queued, left/3)
-	others := p.active - p.first
+	others := p.active - p.first + c.expected
 	if c.isIdle {
 		others += c.size
 	}

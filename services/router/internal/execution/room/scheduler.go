@@ -6,6 +6,7 @@
 package room
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -34,6 +35,11 @@ type Scheduler struct {
 	order  []*Run // includes ended runs until the next survey
 	shares map[string]*share
 	survey survey
+
+	expected map[string]*wire.Usage // by user: the sum of route.expected
+	// latest is the run and queue of the latest call of Blocks. A delivery may have followed.
+	latest      *Run
+	latestQueue *queue.Queue
 }
 
 // Ledger is the part of ledger.Ledger that a Scheduler uses.
@@ -80,9 +86,10 @@ type Run struct {
 	Progress       Progress
 
 	routes     []route
-	staged     wire.Usage // estimates the uncommitted records, which a survey cannot measure
-	stuckSince int64      // 0 unless it is blocked, not moving and too large
-	isProbe    bool       // see maxProbes
+	expected   *wire.Usage // of its user
+	staged     wire.Usage  // estimates the uncommitted records, which a survey cannot measure
+	stuckSince int64       // 0 unless it is blocked, not moving and too large
+	isProbe    bool        // see maxProbes
 	hasEnded   bool
 }
 
@@ -120,6 +127,23 @@ type route struct {
 	queue    *queue.Queue
 	growth   wire.Usage // the sum of the recent ones
 	attempts int
+	expected wire.Usage // from its deliveries in flight
+}
+
+// expect updates the growth that r's deliveries in flight from a route are expected to cause. Without it, all runs would deliver
+// as soon as there is room for one, and their acknowledgments would have to wait.
+func (r *Run) expect(rt *route) {
+	const assumedFanOut = 16
+	mean, n := ledger.EstimateUsage(assumedFanOut, 0), int64(rt.queue.InFlight())
+	if rt.attempts > 0 {
+		mean = wire.Usage{Memory: max(0, rt.growth.Memory) / int64(rt.attempts), Storage: max(0, rt.growth.Storage) / int64(rt.attempts)}
+	}
+	if r.hasEnded {
+		n = 0
+	}
+	now := wire.Usage{Memory: n * mean.Memory, Storage: n * mean.Storage}
+	*r.expected = r.expected.Add(wire.Usage{Memory: now.Memory - rt.expected.Memory, Storage: now.Storage - rt.expected.Storage})
+	rt.expected = now
 }
 
 // Change is the effect of an acknowledgment on the usage of its execution, apart from the memory of its own message.
@@ -150,8 +174,10 @@ func (s *Scheduler) Track(r *Run) {
 		return
 	}
 	if s.runs == nil {
-		s.runs = make(map[string]*Run)
+		s.runs, s.expected = make(map[string]*Run), make(map[string]*wire.Usage)
 	}
+	r.expected = cmp.Or(s.expected[r.User], new(wire.Usage))
+	s.expected[r.User] = r.expected
 	s.runs[r.ID], s.order = r, append(s.order, r)
 	s.shareOf(r.User).add(r, r.Size)
 	s.survey.isNeeded = true
@@ -210,6 +236,10 @@ func (s *Scheduler) Blocks(q *queue.Queue) bool {
 		return false
 	}
 	s.survey.isNeeded = true
+	if s.latest != nil {
+		s.latest.expect(s.latest.routeOf(s.latestQueue))
+	}
+	s.latest, s.latestQueue = r, q
 	q.AwaitsRoom = s.blocks(r, r.routeOf(q))
 	return q.AwaitsRoom
 }
@@ -279,6 +309,7 @@ func (s *Scheduler) Acknowledged(q *queue.Queue) {
 	if rt.attempts == maxAttempts {
 		rt.attempts, rt.growth = maxAttempts/2, wire.Usage{Memory: rt.growth.Memory / 2, Storage: rt.growth.Storage / 2}
 	}
+	r.expect(rt)
 }
 
 func (s *Scheduler) grow(r *Run, rt *route, growth wire.Usage) {

@@ -255,3 +255,16 @@ func TestScheduler_AdmitsRunningHandlersOfBlockedRun(t *testing.T) {
 	shardtest.Equal(t, "is blocked", f.s.Blocks(q), true)
 	shardtest.Equal(t, "refusal", f.s.Admit(q, Change{Records: memory(1)}), nil)
 }
+
+func TestScheduler_CountsDeliveriesInFlight(t *testing.T) {
+	f := newFixture(t)
+	f.add("", Running, 30)
+	q := f.queue(f.add("", Running, 10))
+	f.s.Stored(q, Change{Records: memory(2)}) // a mean of 1% with the next
+	f.s.Acknowledged(q)
+	f.survey()
+	for q.InFlight() < 100 && !f.s.Blocks(q) {
+		q.BeginDelivery(nil)
+	}
+	shardtest.Equal(t, "deliveries", q.InFlight(), 19)
+}

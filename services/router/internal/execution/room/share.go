@@ -60,16 +60,22 @@ func (s *share) view(id poolID) *[len(resources)]pool {
 	return pools
 }
 
-// isRoomy reports whether the runs hold so little of a resource that no rule can limit them.
-func (s *share) isRoomy(of resource) bool { return of(s.size) == 0 || of(s.total) < of(s.size)/16 }
+// isRoomy reports whether the runs hold so little of a resource, after the expected growth, that no rule can limit them.
+func (s *share) isRoomy(of resource, expected int64) bool {
+	return of(s.size) == 0 || of(s.total)+expected < of(s.size)/16
+}
 
 // permits reports whether r may grow in each resource in which growth is positive.
 func (s *share) permits(r *Run, growth wire.Usage, slack float64) bool {
 	for i, of := range resources {
-		if of(growth) <= 0 || s.isRoomy(of) {
+		var expected int64
+		if slack == 0 {
+			expected = of(*r.expected)
+		}
+		if of(growth) <= 0 || s.isRoomy(of, expected) {
 			continue
 		}
-		c := claim{id: r.ID, size: float64(of(r.Size)), isQueued: !r.HasBegun, isIdle: r.Class >= Waiting, slack: slack}
+		c := claim{id: r.ID, size: float64(of(r.Size)), isQueued: !r.HasBegun, isIdle: r.Class >= Waiting, slack: slack, expected: float64(expected)}
 		p := &s.view(poolID{withThrottled: r.Class != Running})[i]
 		if !p.permits(c) && (!p.isCrowded() || !s.view(poolID{r.Class != Running, true, r.Application})[i].permits(c)) {
 			return false
@@ -80,7 +86,7 @@ func (s *share) permits(r *Run, growth wire.Usage, slack float64) bool {
 
 // add records that r has grown.
 func (s *share) add(r *Run, growth wire.Usage) {
-	if s.total = s.total.Add(growth); len(s.pools) == 0 && s.isRoomy(resources[0]) && s.isRoomy(resources[1]) {
+	if s.total = s.total.Add(growth); len(s.pools) == 0 && s.isRoomy(resources[0], 0) && s.isRoomy(resources[1], 0) {
 		return // the next survey counts it in time
 	}
 	for _, id := range r.pools() {
@@ -102,7 +108,7 @@ func (r *Run) pools() [4]poolID {
 // checkStart returns QUOTA_EXCEEDED unless an application may start another run.
 func (s *share) checkStart(application string) error {
 	for i, of := range resources {
-		if !s.isRoomy(of) && !s.view(poolID{})[i].admitsStart() && !s.view(poolID{false, true, application})[i].admitsStart() {
+		if !s.isRoomy(of, 0) && !s.view(poolID{})[i].admitsStart() && !s.view(poolID{false, true, application})[i].admitsStart() {
 			return protocol.Errorf(protocol.CodeQuotaExceeded, "the execution was not started, because %s: "+
 				"start it again when others have finished, start their workers, or redrive or cancel the failed ones (see `waybill execution ls`)", s.describe(i))
 		}

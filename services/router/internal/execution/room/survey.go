@@ -85,6 +85,9 @@ func (s *Scheduler) measureNext() int {
 	if !r.hasEnded && !s.Executions.Measure(r) {
 		s.Forget(r.ID)
 	}
+	for i := range r.routes {
+		r.expect(&r.routes[i])
+	}
 	if r.hasEnded {
 		return 0
 	}
@@ -142,7 +145,7 @@ func (s *Scheduler) publish() {
 	}
 	clear(s.order[c.kept:])
 	if s.order = s.order[:c.kept]; c.kept == 0 {
-		s.order, s.runs = nil, nil
+		s.order, s.runs, s.expected, s.latest, s.latestQueue = nil, nil, nil, nil, nil
 	}
 	c.loads, c.unreviewed, c.reviewsNext, s.shares = nil, c.reviewsNext, nil, nil
 	c.byUser = make(map[string][]*wire.RunLoad)
