@@ -142,7 +142,7 @@ func (r *Run) expect(rt *route) {
 		n = 0
 	}
 	now := wire.Usage{Memory: n * mean.Memory, Storage: n * mean.Storage}
-	*r.expected = r.expected.Add(wire.Usage{Memory: now.Memory - rt.expected.Memory, Storage: now.Storage - rt.expected.Storage})
+	*r.expected = r.expected.Add(now).Add(negated(rt.expected))
 	rt.expected = now
 }
 
@@ -189,6 +189,9 @@ func (s *Scheduler) Has(execution string) bool { return s.runs[execution] != nil
 // Forget removes an execution that has ended for good.
 func (s *Scheduler) Forget(execution string) {
 	if r := s.runs[execution]; r != nil {
+		if r.Class == Running && !r.IsOversized { // many short runs can end between two surveys
+			s.shareOf(r.User).add(r, negated(r.Size))
+		}
 		r.hasEnded, s.survey.isNeeded = true, true
 		delete(s.runs, execution)
 	}
@@ -217,6 +220,9 @@ func (s *Scheduler) shareOf(user string) *share {
 
 // CheckStart returns QUOTA_EXCEEDED unless a user may start another run of an application.
 func (s *Scheduler) CheckStart(user, application string) error {
+	if !s.survey.isNeeded { // the shard has been quiet, but others may have changed
+		s.exchange()
+	}
 	s.survey.isNeeded = true
 	return s.shareOf(user).checkStart(application)
 }
@@ -313,9 +319,17 @@ func (s *Scheduler) Acknowledged(q *queue.Queue) {
 }
 
 func (s *Scheduler) grow(r *Run, rt *route, growth wire.Usage) {
-	r.HasBegun, r.Size, rt.growth = true, r.Size.Add(growth), rt.growth.Add(growth)
-	s.shareOf(r.User).add(r, growth)
+	sh := s.shareOf(r.User)
+	if !r.HasBegun {
+		sh.add(r, negated(r.Size))
+		r.HasBegun = true
+		sh.add(r, r.Size)
+	}
+	r.Size, rt.growth = r.Size.Add(growth), rt.growth.Add(growth)
+	sh.add(r, growth)
 }
+
+func negated(u wire.Usage) wire.Usage { return wire.Usage{Memory: -u.Memory, Storage: -u.Storage} }
 
 // patience is how long a run is both stuck and too large before it fails. It lets a run resume that has just become the first.
 const patience = int64(time.Second)

@@ -268,3 +268,24 @@ func TestScheduler_CountsDeliveriesInFlight(t *testing.T) {
 	}
 	shardtest.Equal(t, "deliveries", q.InFlight(), 19)
 }
+
+func TestScheduler_AcceptsStartAfterOtherShardHasFreedRoom(t *testing.T) {
+	f := newFixture(t)
+	f.elsewhere = []*wire.RunLoad{{Failed: memory(90)}}
+	f.survey()
+	f.elsewhere = nil
+	shardtest.Equal(t, "refusal", f.s.CheckStart("", ""), nil)
+}
+
+func TestScheduler_AcceptsManyShortRunsBetweenSurveys(t *testing.T) {
+	f := newFixture(t)
+	f.add("", Running, 10)
+	f.survey()
+	for i := range 100 {
+		id := "short" + strconv.Itoa(i)
+		shardtest.Equal(t, "refusal of "+id, f.s.CheckStart("", ""), nil)
+		f.s.Track(&Run{ID: id, Measurement: Measurement{Size: memory(1)}})
+		f.s.Acknowledged(f.queue(id))
+		f.s.Forget(id)
+	}
+}

@@ -31,7 +31,8 @@ type survey struct {
 	unreviewed  []*Run
 	reviewsNext []*Run
 
-	byUser map[string][]*wire.RunLoad // the result of the latest survey, for all shards
+	own    []wire.RunLoad             // the result of the latest survey
+	byUser map[string][]*wire.RunLoad // the same for all shards
 }
 
 // NextDeadline returns when Tick must run next.
@@ -139,17 +140,23 @@ func (s *Scheduler) count(r *Run, l *wire.RunLoad) {
 // publish ends the measuring of a survey.
 func (s *Scheduler) publish() {
 	c := &s.survey
-	own := make([]wire.RunLoad, 0, len(c.loads))
+	c.own = make([]wire.RunLoad, 0, len(c.loads))
 	for _, l := range c.loads {
-		own = append(own, *l)
+		c.own = append(c.own, *l)
 	}
 	clear(s.order[c.kept:])
 	if s.order = s.order[:c.kept]; c.kept == 0 {
 		s.order, s.runs, s.expected, s.latest, s.latestQueue = nil, nil, nil, nil, nil
 	}
-	c.loads, c.unreviewed, c.reviewsNext, s.shares = nil, c.reviewsNext, nil, nil
-	c.byUser = make(map[string][]*wire.RunLoad)
-	for _, l := range s.Quotas.ExchangeRuns(own) {
+	c.loads, c.unreviewed, c.reviewsNext = nil, c.reviewsNext, nil
+	s.exchange()
+}
+
+// exchange publishes the result of the latest survey, and reads those of the other shards.
+func (s *Scheduler) exchange() {
+	c := &s.survey
+	c.byUser, s.shares = make(map[string][]*wire.RunLoad), nil
+	for _, l := range s.Quotas.ExchangeRuns(c.own) {
 		c.byUser[l.User] = append(c.byUser[l.User], l)
 	}
 }
