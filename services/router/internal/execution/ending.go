@@ -63,6 +63,8 @@ func (t *Table) close(r *run, e ending) (err error) {
 			"check the id, close it only after its first publish is confirmed, or start it without input (`waybill execution start`)", r.id)
 	case r.isClosed() && (e.digest == "" || e.digest == r.CloseDigest):
 		return nil
+	case e.refusal != nil:
+		return e.refusal
 	case r.isClosed():
 		return protocol.Errorf(protocol.CodeConflict, "execution %s is not open (%s), and was not closed with this final stage and on_end job, which were not stored: "+
 			"name them in the start or the first close", r.id, r.State)
@@ -84,8 +86,8 @@ func (t *Table) close(r *run, e ending) (err error) {
 }
 
 func (t *Table) admitEnding(r *run, user string, e *ending) error {
-	if e.digest == "" || e.refusal != nil {
-		return e.refusal
+	if e.digest == "" {
+		return nil
 	}
 	if e.Final != nil {
 		if err := t.checkRoutes(r, e.Final.Route.Queue); err != nil {
