@@ -43,7 +43,7 @@ func checkEmitAndFinalStage(t *testing.T, d *driver, id string) {
 
 	closing := with(execution, object{"then": object{"to": queue(id, "done"), "data": ok("done")}})
 	for range 2 {
-		checkStatus(t, d.must("close", closing), protocol.ExecutionRunning, routeCounts{"a": {1, 0, 0}})
+		checkStatus(t, d.must("close", closing), protocol.ExecutionRunning, routeCounts{"a": {1, 0, 0}, "done": {0, 0, 0}})
 	}
 	d.mustFail(protocol.CodeExecutionClosed, "publish", object{"to": queue(id, "a"), "data": "x"})
 	for _, route := range []string{"done", "a", "b"} {
