@@ -159,8 +159,9 @@ func (s *suite) endingRefused() {
 	withJob, _ := s.endingWithJob()
 	wantRefusal(protocol.CodeUnsupported, clientwire.Ending{OnEnd: &protocol.EndJob{Queue: s.execution, Namespace: s.execution, Function: "report", Headers: delay}})
 	largest := strings.Repeat("x", clientwire.MaxEndingBytes)
-	withJob.Final = &protocol.StageMessage{Route: "r", Data: []byte(largest)}
-	s.closeExecution(withJob.Final)
+	final := &protocol.StageMessage{Route: "r", Data: []byte(largest)}
+	wantRefusal(protocol.CodePayloadTooLarge, clientwire.Ending{Final: final, OnEnd: withJob.OnEnd})
+	s.closeExecution(final)
 	wantRefusal(protocol.CodeConflict, valid)
 	wantRefusal(protocol.CodeConflict, withJob)
 	w := s.worker(s.on("r"))
