@@ -137,6 +137,8 @@ type ExecutionRecord struct {
 	Started int64                   `json:"started"`
 	Closed  int64                   `json:"closed,omitempty"`
 	Ended   int64                   `json:"ended,omitempty"`
+	// Application is protocol.ExecutionStatus.Application. It is set with Started and never changes.
+	Application string `json:"application,omitempty"`
 	// Abandoned is protocol.ExecutionStatus.Abandoned.
 	Abandoned bool `json:"abandoned,omitempty"`
 	// HasForeign means that a remote broker may also have messages without a record, such as those of other programs.

@@ -44,11 +44,15 @@ const (
 	RoleService Role = "service"
 )
 
-// Restrictions confines a producer or worker to the listed names. The zero value permits
+// Restrictions confines a producer, worker or operator to the listed names. The zero value permits
 // everything. Otherwise an empty list permits nothing of its kind, and the entry "*" permits all of
-// its kind. Topics and Queues can also use the wildcards of NATS subjects, as in "orders.>". An entry of
+// its kind, except in Applications. Topics and Queues can also use the wildcards of NATS subjects, as in "orders.>". An entry of
 // Executions that ends in "*", such as "acme-*", permits every id with that prefix.
 type Restrictions struct {
+	// Applications permits, for each application APP, the routes and named queues APP.*, the namespace APP and the
+	// application's executions. An operator can have no other restriction.
+	Applications []string `json:"applications,omitempty"`
+	// Executions permits only executions and routes that belong to no application.
 	Executions []string `json:"executions,omitempty"`
 	Topics     []string `json:"topics,omitempty"`
 	Queues     []string `json:"queues,omitempty"`     // named queues
@@ -57,7 +61,7 @@ type Restrictions struct {
 
 // IsZero reports whether r permits everything.
 func (r Restrictions) IsZero() bool {
-	return len(r.Executions)+len(r.Topics)+len(r.Queues)+len(r.Namespaces) == 0
+	return len(r.Applications)+len(r.Executions)+len(r.Topics)+len(r.Queues)+len(r.Namespaces) == 0
 }
 
 // Limit names a resource of which each user may use only a certain amount.

@@ -86,6 +86,8 @@ const MaxStatusRoutes = 64
 type ExecutionStatus struct {
 	Execution string         `json:"execution"`
 	State     ExecutionState `json:"state" audit:"state"`
+	// Application owns the execution. It is the text before the first dot of the execution's first route, or empty.
+	Application string `json:"application,omitempty"`
 	// Finished reports that there is nothing to wait for: the execution has ended, or it is open and had no
 	// messages other than dead letters at one instant during the request. Counts of zero do not imply it.
 	Finished bool `json:"finished"`

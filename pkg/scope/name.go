@@ -49,8 +49,14 @@ func CheckToken(token string) error { return tokenGrammar.check(token) }
 // CheckNamespace returns INVALID_NAME unless namespace matches [A-Za-z0-9_-]{1,64}.
 func CheckNamespace(namespace string) error { return namespaceGrammar.check(namespace) }
 
-// CheckApplication returns INVALID_NAME unless name matches [A-Za-z0-9_-]{1,64}.
-func CheckApplication(name string) error { return applicationGrammar.check(name) }
+// CheckApplication returns INVALID_NAME unless name matches [A-Za-z0-9_-]{1,64} and is not "default". An application
+// owns the namespace with its name, and the default namespace is shared.
+func CheckApplication(name string) error {
+	if name == protocol.DefaultNamespace {
+		return applicationGrammar.invalid(name, "is reserved for the default namespace: choose another name")
+	}
+	return applicationGrammar.check(name)
+}
 
 // CheckRoute returns INVALID_NAME unless route consists of dot-separated tokens of [A-Za-z0-9_-],
 // has at most MaxName bytes, and does not end in .dlq, -dlq or .retry.<number>. To accept prefixed

@@ -85,3 +85,17 @@ func ExecutionOf(queue string) string {
 	execution, _, _ := strings.Cut(rest, "/")
 	return execution
 }
+
+// ApplicationOf returns the application that owns a route or a named queue, which is the text before the first dot:
+// "shop" for shop.parse, /queue/run-1/shop.parse and /jobs/shop.mails. It returns "" for a name without a dot, and for the
+// full name of a topic or of its queues. It does not validate the name.
+func ApplicationOf(name string) string {
+	if strings.HasPrefix(name, TopicPrefix) {
+		return ""
+	}
+	application, _, found := strings.Cut(name[strings.LastIndexByte(name, '/')+1:], ".")
+	if !found {
+		return ""
+	}
+	return application
+}

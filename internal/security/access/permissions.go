@@ -39,7 +39,7 @@ func PermissionsOf(u *wire.User) Permissions {
 		Publish:   Subjects{Allow: endpointSubjects(u)},
 		Subscribe: Subjects{Allow: []string{clientwire.InboxPrefix + u.Name + ".>"}},
 	}
-	namespaces := u.Restrictions.Namespaces
+	namespaces := Namespace.permitted(u.Restrictions)
 	if u.Restrictions.IsZero() {
 		namespaces = []string{"*"}
 	}

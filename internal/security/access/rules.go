@@ -128,9 +128,9 @@ func toExecutionIDs(subject string, r wire.Restrictions) []string {
 }
 
 // executionTokens returns the subject tokens that cover the permitted executions. NATS cannot match a part of a
-// token, so a prefix takes a wildcard, and only the router enforces it.
+// token, and does not know an execution's owner. A prefix or an application takes a wildcard, and only the router enforces it.
 func executionTokens(r wire.Restrictions) []string {
-	if slices.ContainsFunc(r.Executions, func(pattern string) bool { return strings.HasSuffix(pattern, "*") }) {
+	if len(r.Applications) > 0 || slices.ContainsFunc(r.Executions, func(pattern string) bool { return strings.HasSuffix(pattern, "*") }) {
 		return []string{"*"}
 	}
 	return r.Executions
@@ -141,10 +141,10 @@ func toTopics(subject string, r wire.Restrictions) []string {
 }
 
 func toJobs(subject string, r wire.Restrictions) []string {
-	queues := dottedPatterns(r.Queues)
-	subjects := make([]string, 0, len(queues)*len(r.Namespaces))
+	queues, namespaces := dottedPatterns(Queue.permitted(r)), Namespace.permitted(r)
+	subjects := make([]string, 0, len(queues)*len(namespaces))
 	for _, queue := range queues {
-		subjects = append(subjects, expand(subject, r.Namespaces, "."+queue)...)
+		subjects = append(subjects, expand(subject, namespaces, "."+queue)...)
 	}
 	return subjects
 }

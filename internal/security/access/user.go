@@ -30,14 +30,18 @@ type Kind string
 
 // Kinds of restricted names.
 const (
-	Execution Kind = "execution"
-	Topic     Kind = "topic"
-	Queue     Kind = "named queue"
-	Namespace Kind = "namespace"
+	Application Kind = "application"
+	Execution   Kind = "execution"
+	Topic       Kind = "topic"
+	Queue       Kind = "named queue"
+	Namespace   Kind = "namespace"
 )
 
-func (k Kind) permitted(r wire.Restrictions) []string {
+// listed returns the entries of r for names of kind k.
+func (k Kind) listed(r wire.Restrictions) []string {
 	switch k {
+	case Application:
+		return r.Applications
 	case Execution:
 		return r.Executions
 	case Topic:
@@ -51,14 +55,55 @@ func (k Kind) permitted(r wire.Restrictions) []string {
 	}
 }
 
-// Permits reports whether r permits a name of the given kind.
+// permitted is like listed, but includes the patterns that r's applications imply.
+func (k Kind) permitted(r wire.Restrictions) []string {
+	if k == Queue {
+		return slices.Concat(r.Queues, expand("", r.Applications, ".>"))
+	}
+	if k == Namespace {
+		return slices.Concat(r.Namespaces, r.Applications)
+	}
+	return k.listed(r)
+}
+
+// Permits reports whether r permits a name of the given kind. For an execution, it applies only if the execution belongs
+// to no application; see PermitsRun.
 func Permits(r wire.Restrictions, kind Kind, name string) bool {
-	return r.IsZero() || slices.ContainsFunc(kind.permitted(r), func(pattern string) bool {
+	if r.IsZero() || kind == Queue && PermitsApplication(r, scope.ApplicationOf(name)) || kind == Namespace && PermitsApplication(r, name) {
+		return true
+	}
+	return slices.ContainsFunc(kind.listed(r), func(pattern string) bool {
 		if prefix, isPrefix := strings.CutSuffix(pattern, "*"); isPrefix && (kind == Execution || prefix == "") {
 			return name != "" && strings.HasPrefix(name, prefix)
 		}
 		return matches(pattern, name)
 	})
+}
+
+// PermitsApplication reports whether r is zero or lists the application.
+func PermitsApplication(r wire.Restrictions, name string) bool {
+	return r.IsZero() || slices.Contains(r.Applications, name)
+}
+
+// PermitsQueue reports whether r permits a queue, given its full name. It decides by the name alone, so it does not check
+// who owns a route's execution. A restricted user may use no queue of a topic by its name.
+func PermitsQueue(r wire.Restrictions, queue string) bool {
+	kind, name := RestrictionOf(queue)
+	return Permits(r, kind, name)
+}
+
+// CheckQueue returns FORBIDDEN unless PermitsQueue holds for the user.
+func CheckQueue(u *wire.User, queue string) error {
+	kind, name := RestrictionOf(queue)
+	return CheckName(u, kind, name)
+}
+
+// PermitsRun reports whether r permits the execution with the given id and application, which is "" if it has none.
+func PermitsRun(r wire.Restrictions, id, application string) bool {
+	if application != "" {
+		return PermitsApplication(r, application)
+	}
+	return Permits(r, Execution, id)
 }
 
 // CheckName returns FORBIDDEN unless the user's restrictions permit a name of the given kind.
@@ -118,27 +163,28 @@ func Validate(u *wire.User) error {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid role %.64q: must be producer, worker, viewer, operator, admin or service", u.Role)
 	}
 	r := u.Restrictions
-	if !r.IsZero() && u.Role != producer && u.Role != worker {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "the role %s cannot be restricted to particular queues, topics or namespaces: only producers and workers can", u.Role)
+	if isPlain := len(r.Executions)+len(r.Topics)+len(r.Queues)+len(r.Namespaces) > 0; !r.IsZero() && u.Role != producer && u.Role != worker && (isPlain || u.Role != operator) {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "the role %s cannot be restricted in this way: producers and workers can have any restriction, and operators only applications", u.Role)
 	}
 	if len(r.Queues) > 0 && len(r.Namespaces) == 0 {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "a job addresses a function in a namespace, so a user with named queues also needs a namespace, such as %q", protocol.DefaultNamespace)
 	}
 	return cmp.Or(
 		validateLimits(u),
-		validateList(Execution, r.Executions, checkExecutionPattern),
-		validateList(Namespace, r.Namespaces, scope.CheckNamespace),
-		validateList(Topic, r.Topics, withWildcards(scope.CheckTopic)),
-		validateList(Queue, r.Queues, withWildcards(scope.CheckQueue)),
+		validateList(Application, r, scope.CheckApplication),
+		validateList(Execution, r, checkExecutionPattern),
+		validateList(Namespace, r, scope.CheckNamespace),
+		validateList(Topic, r, withWildcards(scope.CheckTopic)),
+		validateList(Queue, r, withWildcards(scope.CheckQueue)),
 	)
 }
 
-func validateList(kind Kind, names []string, check func(string) error) error {
-	if len(names) > maxRestrictions {
+func validateList(kind Kind, r wire.Restrictions, check func(string) error) error {
+	if names := kind.permitted(r); len(names) > maxRestrictions {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "%d %s restrictions exceed the limit of %d: use several users", len(names), kind, maxRestrictions)
 	}
-	for _, name := range names {
-		if err := check(name); err != nil && name != "*" {
+	for _, name := range kind.listed(r) {
+		if err := check(name); err != nil && (name != "*" || kind == Application) {
 			return err
 		}
 	}
@@ -169,6 +215,9 @@ func withWildcards(check func(string) error) func(string) error {
 func RestrictionOf(queue string) (kind Kind, name string) {
 	if name, isNamed := scope.NamedQueue(queue); isNamed {
 		return Queue, name
+	}
+	if application := scope.ApplicationOf(queue); application != "" && strings.HasPrefix(queue, scope.QueuePrefix) {
+		return Application, application
 	}
 	return Execution, scope.ExecutionOf(queue)
 }

@@ -61,7 +61,7 @@ func targetOf(request any) string {
 		return pairs("config", "mesh", "startup", true)
 	case wire.UserAddRequest:
 		r := q.Restrictions
-		return pairs("user", q.Name, "role", q.Role, "executions", strings.Join(r.Executions, ","), "topics", strings.Join(r.Topics, ","),
+		return pairs("user", q.Name, "role", q.Role, "applications", strings.Join(r.Applications, ","), "executions", strings.Join(r.Executions, ","), "topics", strings.Join(r.Topics, ","),
 			"queues", strings.Join(r.Queues, ","), "namespaces", strings.Join(r.Namespaces, ","), "limits", describeLimits(q.Limits))
 	case wire.UserLimitsRequest:
 		return pairs("user", q.Name, "limits", describeLimits(q.Limits))

@@ -133,3 +133,16 @@ type ResendRequest struct {
 	Shard  string   `json:"shard"`
 	Tokens []string `json:"tokens"`
 }
+
+// FirstRoute returns the route that determines the execution's application: that of the first input message, or else
+// that of the final stage. It returns "" if q has neither.
+func (q *ExecutionStartRequest) FirstRoute() string {
+	switch {
+	case len(q.Input) > 0:
+		return q.Input[0].Route
+	case q.Final != nil:
+		return q.Final.Route
+	default:
+		return ""
+	}
+}

@@ -31,14 +31,15 @@ type userCmd struct {
 // restrictionFlags are not split at commas, because that would drop an empty value and leave the
 // user unrestricted.
 type restrictionFlags struct {
-	Execution []string `sep:"none" help:"Let the user use the queues of this execution (one run of a pipeline), or of those with a prefix such as 'acme-*'. Repeatable." placeholder:"ID"`
-	Topic     []string `sep:"none" help:"Let the user use this topic, or those matching a pattern such as 'orders.>'. Repeatable." placeholder:"TOPIC"`
-	Queue     []string `sep:"none" help:"Let the user use this job queue, or those matching a pattern such as 'mails.>'. Repeatable." placeholder:"QUEUE"`
-	Namespace []string `sep:"none" help:"Let the user use the functions in this namespace. Repeatable. With --queue, it defaults to the namespace named default." placeholder:"NAMESPACE"`
+	Application []string `sep:"none" help:"Let the user use the stages, jobs, functions and executions of this application. Repeatable." placeholder:"NAME"`
+	Execution   []string `sep:"none" help:"Let the user use this execution (one run of a pipeline), or those with a prefix such as 'acme-*', unless an application owns them. Repeatable." placeholder:"ID"`
+	Topic       []string `sep:"none" help:"Let the user use this topic, or those matching a pattern such as 'orders.>'. Repeatable." placeholder:"TOPIC"`
+	Queue       []string `sep:"none" help:"Let the user use this job queue, or those matching a pattern such as 'mails.>'. Repeatable." placeholder:"QUEUE"`
+	Namespace   []string `sep:"none" help:"Let the user use the functions in this namespace. Repeatable. With --queue, it defaults to the namespace named default." placeholder:"NAMESPACE"`
 }
 
 func (f *restrictionFlags) restrictions() wire.Restrictions {
-	r := wire.Restrictions{Executions: f.Execution, Topics: f.Topic, Queues: f.Queue, Namespaces: f.Namespace}
+	r := wire.Restrictions{Applications: f.Application, Executions: f.Execution, Topics: f.Topic, Queues: f.Queue, Namespaces: f.Namespace}
 	if len(r.Queues) > 0 && len(r.Namespaces) == 0 {
 		r.Namespaces = []string{protocol.DefaultNamespace}
 	}
@@ -183,6 +184,7 @@ func describeRestrictions(r wire.Restrictions) string {
 			parts = append(parts, kind+"="+joinAbbreviated(names, ","))
 		}
 	}
+	add("application", r.Applications)
 	add("execution", r.Executions)
 	add("topic", r.Topics)
 	add("queue", r.Queues)
@@ -294,7 +296,7 @@ func (c *userRmCmd) reportObservers(a *app) {
 
 type userPermissionsCmd struct {
 	Name string    `arg:"" help:"Name of the user."`
-	Role wire.Role `help:"Print the permissions for this role, restricted by --execution, --topic, --queue and --namespace, instead of those of the stored user." placeholder:"ROLE"`
+	Role wire.Role `help:"Print the permissions for this role, with the given restrictions, instead of those of the stored user." placeholder:"ROLE"`
 	restrictionFlags
 }
 
@@ -304,7 +306,7 @@ func (c *userPermissionsCmd) Run(a *app) (err error) {
 	case c.Role != "":
 		err = access.Validate(u)
 	case !u.Restrictions.IsZero():
-		err = protocol.Errorf(protocol.CodeInvalidArgs, "--execution, --topic, --queue and --namespace require --role: add it, or omit them to use the stored user")
+		err = protocol.Errorf(protocol.CodeInvalidArgs, "--application, --execution, --topic, --queue and --namespace require --role: add it, or omit them to use the stored user")
 	default:
 		u, err = a.findUser(c.Name)
 	}

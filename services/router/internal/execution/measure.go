@@ -2,7 +2,6 @@ package execution
 
 import (
 	"slices"
-	"strings"
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -18,18 +17,10 @@ var growingRecords = []ledger.RecordKind{ledger.RecordResult, ledger.RecordOnce,
 var otherRecords = slices.DeleteFunc(slices.Concat(workingRecords, retainedRecords, []ledger.RecordKind{ledger.RecordOutbox}),
 	func(kind ledger.RecordKind) bool { return slices.Contains(growingRecords, kind) })
 
-// applicationOf returns the name of the application that a queue's route belongs to, which precedes its first dot.
-func applicationOf(queueName string) string {
-	if application, _, found := strings.Cut(scope.Template(queueName), "."); found {
-		return application
-	}
-	return ""
-}
-
 // Schedule passes a queue's execution to the scheduler, because it is about to keep results, keys or held messages.
 func (t *Table) Schedule(queueName string) {
 	if r := t.of(queueName); r != nil && !t.Room.Has(r.id) {
-		t.schedule(r, applicationOf(queueName), wire.Usage{})
+		t.schedule(r, wire.Usage{})
 	}
 }
 
@@ -39,11 +30,11 @@ func (t *Table) AdmitRecords(queueName string, growth wire.Usage) error {
 	return t.Room.AdmitRecords(scope.ExecutionOf(queueName), growth)
 }
 
-func (t *Table) schedule(r *run, application string, size wire.Usage) {
+func (t *Table) schedule(r *run, size wire.Usage) {
 	if t.isTracked(r) {
 		t.Room.Track(&room.Run{
 			ID: r.id, Started: r.Started, CountsMessages: r.StartDigest != "",
-			Measurement: room.Measurement{User: r.User, Application: application, Size: size, IsOversized: r.isOutOfQuota()},
+			Measurement: room.Measurement{User: r.User, Application: r.Application, Size: size, IsOversized: r.isOutOfQuota()},
 		})
 	}
 }
@@ -53,11 +44,7 @@ func (t *Table) restoreSchedule(r *run) {
 	if r.StartDigest == "" && !r.isOutOfQuota() && t.Ledger.RecordUsage(r.id, growingRecords...).Memory == 0 {
 		return
 	}
-	var application string
-	if routes := slices.Concat(r.queues, r.reserved); len(routes) > 0 {
-		application = applicationOf(routes[0])
-	}
-	t.schedule(r, application, wire.Usage{})
+	t.schedule(r, wire.Usage{})
 }
 
 // Measure implements room.Executions.

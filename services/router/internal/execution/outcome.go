@@ -24,7 +24,7 @@ func (t *Table) cancel(r *run, user, actor string) error {
 		if !t.hasRoomForSummary(user) && !isDiagnostic(r.id) {
 			return protocol.Errorf(protocol.CodeLimitExceeded, "too many executions have ended recently, and execution %s, which has no messages, was not created: try again in %v", r.id, minRetention)
 		}
-		t.open(r)
+		t.open(r, "")
 		r.User = user
 	default:
 	}
@@ -57,7 +57,7 @@ func (t *Table) conclude(r *run, c *snapshot) {
 	switch {
 	case r.State == "":
 		if total.Pending()+total.Dead > 0 { // only a broker knows of them
-			t.open(r)
+			t.open(r, c.usedRoutes()[0])
 			t.put(r)
 		}
 	case r.State == protocol.ExecutionFailed && !r.isOutOfQuota() && c.hasNewWork():
@@ -131,7 +131,7 @@ func (t *Table) summarize(r *run, c *snapshot) {
 // status describes r, with the counts of c unless r has a summary.
 func (t *Table) status(r *run, c *snapshot) protocol.ExecutionStatus {
 	s := protocol.ExecutionStatus{
-		Execution: r.id, State: r.State, Paused: t.Shard.IsPaused(r.id), Abandoned: r.Abandoned, User: r.User,
+		Execution: r.id, Application: r.Application, State: r.State, Paused: t.Shard.IsPaused(r.id), Abandoned: r.Abandoned, User: r.User,
 		StartedAt: timeOf(r.Started), ClosedAt: timeOf(r.Closed), EndedAt: timeOf(r.Ended),
 	}
 	if r.Summary != nil {

@@ -205,11 +205,7 @@ func (t *Table) create(r *run, s *start) error {
 	if err := t.checkRoutes(r, s.queues()...); err != nil {
 		return err
 	}
-	var application string
-	if len(s.input) > 0 {
-		application = applicationOf(s.input[0].Route.Queue)
-	}
-	if err := t.Room.CheckStart(s.user, application); err != nil {
+	if err := t.Room.CheckStart(s.user, scope.ApplicationOf(s.request.FirstRoute())); err != nil {
 		return err
 	}
 	t.touch(t.activate(r)) // the check deletes the queues of a refused request
@@ -223,7 +219,7 @@ func (t *Table) create(r *run, s *start) error {
 		return protocol.Errorf(protocol.CodePayloadTooLarge, "the input and its stored copy have %d bytes, which do not fit into one commit: configure a blob store for large values, or raise the NATS max_payload", size)
 	}
 	t.Ledger.Atomically(size, func() { err = t.stageStart(r, s, b.Input) })
-	t.schedule(r, application, t.usageOf(r).Add(ledger.EstimateUsage(b.OtherEntries, b.OtherBytes)))
+	t.schedule(r, t.usageOf(r).Add(ledger.EstimateUsage(b.OtherEntries, b.OtherBytes)))
 	if err == nil && len(s.input) > 0 {
 		t.preparePipeline(s.input[0].Route.Queue)
 	}
@@ -235,7 +231,7 @@ func (t *Table) stageStart(r *run, s *start, input []*staging.Publication) error
 	if err != nil {
 		return err
 	}
-	t.open(r)
+	t.open(r, s.request.FirstRoute())
 	s.fill(&r.ExecutionRecord)
 	if err = t.setOnEnd(r, s.OnEnd); s.Final != nil {
 		t.ReserveRoute(s.Final.Route.Queue)

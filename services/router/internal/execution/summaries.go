@@ -32,12 +32,13 @@ func SummaryBytes(memoryLimit int64) int64 {
 
 // listing holds the fields of an execution by which listings select and sort.
 type listing struct {
-	Execution string
-	State     protocol.ExecutionState
-	started   int64
+	Execution   string
+	Application string
+	State       protocol.ExecutionState
+	started     int64
 }
 
-func (r *run) listed() listing { return listing{r.id, r.State, r.Started} }
+func (r *run) listed() listing { return listing{r.id, r.Application, r.State, r.Started} }
 
 // retention returns how long r is kept after its end.
 func (r *run) retention() time.Duration {

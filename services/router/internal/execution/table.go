@@ -278,7 +278,7 @@ func (t *Table) Start(queueName string) {
 	switch {
 	case r == nil:
 	case r.State == "":
-		t.open(r)
+		t.open(r, queueName)
 		t.put(r)
 	case r.State == protocol.ExecutionFailed && r.Summary == nil && !r.isOutOfQuota():
 		t.resume(r)
@@ -294,9 +294,10 @@ func (t *Table) Published(queueName, user string, m *message.Message) {
 	t.preparePipeline(queueName)
 }
 
-func (t *Table) open(r *run) {
+// open starts r unless it has started. first is the route or queue that determines its application.
+func (t *Table) open(r *run, first string) {
 	if r.State == "" {
-		r.State, r.Started = protocol.ExecutionOpen, t.nowMs()
+		r.State, r.Started, r.Application = protocol.ExecutionOpen, t.nowMs(), scope.ApplicationOf(first)
 	}
 }
 
@@ -371,7 +372,7 @@ func (t *Table) EdgesOf(id string) [][2]string { return t.lookup(id).Edges }
 // Abandon stages that a queue's execution cannot succeed, because messages are about to be removed unhandled.
 func (t *Table) Abandon(queueName string) {
 	if r := t.of(queueName); r != nil && !r.isSealed() && !r.Abandoned {
-		t.open(r)
+		t.open(r, queueName)
 		r.Abandoned = true
 		t.put(r)
 	}
