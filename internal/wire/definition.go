@@ -58,9 +58,6 @@ func (d QueueDefinition) Validate() error {
 	if d.Type == protocol.TypeFIFO && d.GroupField == "" && !d.Serial.IsSet {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "message_group_field is missing: a %s named queue requires the name of the job data field that holds the group (group_field), or the option serial", protocol.TypeFIFO)
 	}
-	if d.RouteRateLimit != "" {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "route_rate_limit does not apply to a named queue, because its jobs belong to no execution: use rate_limit")
-	}
 	if d.Backpressure.IsSet {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "backpressure does not apply to a named queue, because its jobs belong to no execution: omit it")
 	}

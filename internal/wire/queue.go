@@ -356,15 +356,23 @@ func (sum *QueueInfo) Add(q *QueueInfo) {
 	sum.Counters = counters
 }
 
+// VerbPermits is the verb with which one router shard requests the permits of SharedRates from another.
+const VerbPermits = "permits"
+
+// SharedRates holds the rate limits of a stage or of */ROUTE, which apply to all executions together.
+type SharedRates struct {
+	RateLimit      protocol.RateLimit `json:"rate_limit,omitempty"`
+	GroupRateLimit protocol.RateLimit `json:"group_rate_limit,omitempty"`
+}
+
 // RateLimits holds the rate limits and group limits of a queue. They apply across all of its workers, and every
 // attempt counts.
 type RateLimits struct {
-	// RateLimit limits the deliveries of the whole queue.
-	RateLimit protocol.RateLimit `json:"rate_limit,omitempty"`
-	// GroupRateLimit limits the deliveries of each message group.
+	// RateLimit limits the deliveries of this queue alone, and GroupRateLimit those of each of its message groups.
+	RateLimit      protocol.RateLimit `json:"rate_limit,omitempty"`
 	GroupRateLimit protocol.RateLimit `json:"group_rate_limit,omitempty"`
-	// RouteRateLimit limits the deliveries of the queue's route in all executions together.
-	RouteRateLimit protocol.RateLimit `json:"route_rate_limit,omitempty"`
+	// AllExecutions holds the rate limits that the queue shares with its route in the other executions.
+	AllExecutions SharedRates `json:"all_executions,omitzero"`
 	// GroupConcurrency limits the deliveries in flight of each message group.
 	GroupConcurrency int `json:"group_concurrency,omitempty"`
 }

@@ -37,9 +37,6 @@ func TestDeclaration_ErrorFailsRunAndEnqueue(t *testing.T) {
 			app.NewTopic[Invoice](a, "paid").Observer("receipt")
 			app.NewTopic[Invoice](a, "refunded").Observer("receipt")
 		},
-		"the same option": func(a *app.App) {
-			app.NewStage[Invoice](a, "parse", client.RateLimit("1/1s"), client.RouteRateLimit("2/1s"))
-		},
 	} {
 		a := app.New("shop")
 		job := app.NewJob[Invoice](a.Queue("mail", client.MaxRetries(5)), "send")

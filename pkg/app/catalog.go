@@ -3,13 +3,11 @@ package app
 import (
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
 // catalog holds the declarations, handlers and middleware of an application.
@@ -41,12 +39,6 @@ func (c *catalog) addQueue(name string, opts []client.QueueOption) error {
 	options, err := client.ResolveOptions(opts...)
 	if err != nil || len(opts) == 0 {
 		return err
-	}
-	if isStage := strings.HasPrefix(name, scope.AllExecutions+"/"); isStage && options.RateLimit != "" {
-		if options.RouteRateLimit != "" {
-			return invalidf("it has both RateLimit and RouteRateLimit, which are the same option on a stage: remove one")
-		}
-		options.RateLimit, options.RouteRateLimit = "", options.RateLimit
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()

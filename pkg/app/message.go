@@ -109,7 +109,7 @@ func onceKey(args []byte, field string) (key string, _ error) {
 func (m *outgoing) message(execution string) client.Message {
 	message := client.Message{To: m.target.destination(execution), Data: m.data}
 	for _, opt := range m.opts {
-		opt(&message)
+		opt.Apply(&message)
 	}
 	return message
 }

@@ -15,7 +15,7 @@ type Stage[A any] struct{ *ResultStage[A, NoResult] }
 // NewStage declares a stage, which is the route APPLICATION.NAME in every execution (run of the pipeline). A must be a
 // struct or map. The options apply to each execution's queue separately, with the precedence that App.Queue describes.
 //
-// The exception is client.RateLimit, which limits all executions together. The mesh reports it as route_rate_limit.
+// The exceptions are client.RateLimit and client.GroupRateLimit, which limit all executions together.
 //
 // With client.OnceField, each execution stores only the first message for each value of that field. With
 // client.MaxFailed, each execution may skip that many failed items of the stage.

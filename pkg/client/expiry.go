@@ -12,12 +12,12 @@ import (
 // TTL sets Message.TTL, the time after the message is due within which its first attempt must start.
 // It is rounded up to whole milliseconds.
 func TTL(d time.Duration) PublishOption {
-	return func(m *Message) { m.TTL = d }
+	return publishOption(func(m *Message) { m.TTL = d })
 }
 
 // ExpiresAt sets Message.ExpiresAt. With a time in the past, the message is stored and never delivered.
 func ExpiresAt(t time.Time) PublishOption {
-	return func(m *Message) { m.ExpiresAt = t }
+	return publishOption(func(m *Message) { m.ExpiresAt = t })
 }
 
 // ExpiresAt returns the time by which the message's first attempt had to start, or the zero time if it

@@ -38,7 +38,7 @@ func (c *Client) Enqueue(ctx context.Context, queue, function string, data []byt
 
 // JobReceipt sets Message.JobReceipt, a caller-defined identifier that is delivered with the job.
 func JobReceipt(receipt string) PublishOption {
-	return func(m *Message) { m.JobReceipt = receipt }
+	return publishOption(func(m *Message) { m.JobReceipt = receipt })
 }
 
 // setJobHeaders sets the function and receipt headers of a job.

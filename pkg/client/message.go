@@ -89,56 +89,58 @@ type Message struct {
 }
 
 // PublishOption sets a field of the Message being published.
-type PublishOption func(m *Message)
+type PublishOption interface {
+	// Apply sets the option in m.
+	Apply(m *Message)
+}
+
+type publishOption func(m *Message)
+
+func (f publishOption) Apply(m *Message) { f(m) }
 
 func newMessage(to Destination, data []byte, opts []PublishOption) Message {
 	m := Message{To: to, Data: data}
 	for _, opt := range opts {
-		opt(&m)
+		opt.Apply(&m)
 	}
 	return m
 }
 
 // Header sets an entry of Message.Headers.
 func Header(name, value string) PublishOption {
-	return func(m *Message) {
+	return publishOption(func(m *Message) {
 		if m.Headers == nil {
 			m.Headers = make(map[string]string)
 		}
 		m.Headers[name] = value
-	}
+	})
 }
 
 // DedupID sets Message.DedupID.
 func DedupID(id string) PublishOption {
-	return func(m *Message) { m.DedupID = id }
+	return publishOption(func(m *Message) { m.DedupID = id })
 }
 
 // OnceKey stores the message only if it is the first with this key, which can be any text, for its route of the execution.
 // The key lasts as long as the execution. A suppressed publish gets a Receipt with Duplicate. Jobs and topics
 // refuse the option.
 func OnceKey(key string) PublishOption {
-	return func(m *Message) { m.onceKey = clientwire.OnceKey(key) }
+	return publishOption(func(m *Message) { m.onceKey = clientwire.OnceKey(key) })
 }
 
 // DeliverAt sets Message.DeliverAt. A time in the past means immediate delivery.
 func DeliverAt(t time.Time) PublishOption {
-	return func(m *Message) { m.DeliverAt = t }
-}
-
-// Delay sets Message.Delay.
-func Delay(d time.Duration) PublishOption {
-	return func(m *Message) { m.Delay = d }
+	return publishOption(func(m *Message) { m.DeliverAt = t })
 }
 
 // MessageGroup sets Message.Group, the ordering key in a FIFO queue.
 func MessageGroup(group string) PublishOption {
-	return func(m *Message) { m.Group = group }
+	return publishOption(func(m *Message) { m.Group = group })
 }
 
 // Priority sets Message.Priority.
 func Priority(n uint8) PublishOption {
-	return func(m *Message) { m.Priority = n }
+	return publishOption(func(m *Message) { m.Priority = n })
 }
 
 // checkHeaders validates Message.Headers.

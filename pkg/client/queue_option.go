@@ -14,31 +14,50 @@ import (
 
 // QueueOption sets one of the protocol.QueueOptions. It has the same meaning in Define and as the WorkOption of a
 // subscription. The queue stores the value, and an omitted option never changes the queue.
-type QueueOption struct {
+type QueueOption interface {
+	WorkOption
+	queue() queueOption
+}
+
+type queueOption struct {
 	values      any  // encodes as a JSON object of options
 	impliesFIFO bool // unless another option sets the type
 }
 
-func option(name string, value any) QueueOption {
-	return QueueOption{values: map[string]any{name: value}}
+func option(name string, value any) queueOption {
+	return queueOption{values: map[string]any{name: value}}
 }
 
-func fifoWith(name string, value any) QueueOption {
-	return QueueOption{values: map[string]any{"type": protocol.TypeFIFO, name: value}}
-}
+func (q queueOption) queue() queueOption { return q }
 
-func (q QueueOption) work(o *workOptions) error { //nolint:unparam // implements WorkOption
+func (q queueOption) work(o *workOptions) error {
 	o.queue = append(o.queue, q)
 	return nil
 }
+
+// DelayOption is the result of Delay. It is both a PublishOption and a QueueOption.
+type DelayOption time.Duration
+
+// Delay postpones the first delivery until d after the publish. As a PublishOption, it sets Message.Delay. As a
+// QueueOption, it applies to each message of the queue, with a resolution of one millisecond. The default is 0.
+func Delay(d time.Duration) DelayOption { return DelayOption(d) }
+
+// Apply implements PublishOption.
+func (d DelayOption) Apply(m *Message) { m.Delay = time.Duration(d) }
+
+func (d DelayOption) queue() queueOption {
+	return option("delay_ms", min(time.Duration(d).Milliseconds(), int64(d))) // a negative fraction must stay invalid
+}
+
+func (d DelayOption) work(o *workOptions) error { return d.queue().work(o) }
 
 // encodeOptions returns the JSON value of each option. The last of several values applies, except for the type.
 func encodeOptions(opts []QueueOption) (map[string]json.RawMessage, error) {
 	values := map[string]json.RawMessage{}
 	for _, opt := range opts {
 		before := string(values["type"])
-		encoded, err := json.Marshal(opt.values)
-		if err == nil && opt.values != nil {
+		encoded, err := json.Marshal(opt.queue().values)
+		if err == nil {
 			err = json.Unmarshal(encoded, &values)
 		}
 		if err != nil {
@@ -48,7 +67,7 @@ func encodeOptions(opts []QueueOption) (map[string]json.RawMessage, error) {
 			return nil, protocol.Errorf(protocol.CodeInvalidArgs, "the options request both concurrent and FIFO delivery: remove one of them")
 		}
 	}
-	if values["type"] == nil && slices.ContainsFunc(opts, func(opt QueueOption) bool { return opt.impliesFIFO }) {
+	if values["type"] == nil && slices.ContainsFunc(opts, func(opt QueueOption) bool { return opt.queue().impliesFIFO }) {
 		values["type"] = json.RawMessage(`"` + protocol.TypeFIFO + `"`)
 	}
 	return values, nil
@@ -96,28 +115,29 @@ func (c *Client) define(ctx context.Context, q protocol.DefineRequest, opts []Qu
 }
 
 // Options sets all options that o sets. It suits options that come from a configuration file.
-func Options(o protocol.QueueOptions) QueueOption { return QueueOption{values: o} }
+func Options(o protocol.QueueOptions) QueueOption { return queueOption{values: o} }
 
 // FIFO delivers the messages of each group (see MessageGroup) in order, one at a time. Messages
 // without a group form a single group. A failed message blocks its group until it is retried, so
 // later messages never overtake it. Different groups are handled concurrently, up to the
-// Concurrency limit. An observer is Serial unless it also has Grouped or GroupField.
+// Concurrency limit. An observer is serial unless it also has Serial(false) or GroupField. A route is ordered within
+// each execution.
 //
 // A handler that runs past its Timeout blocks its group until it returns, so handlers should honor
 // their context.
 func FIFO() QueueOption { return option("type", protocol.TypeFIFO) }
 
-// Serial is like FIFO, but delivers all messages one at a time, regardless of their groups.
-func Serial() QueueOption { return fifoWith("serial", true) }
-
-// Grouped is like FIFO, but uses the publishers' groups in every kind of queue.
-func Grouped() QueueOption { return fifoWith("serial", false) }
+// Serial is like FIFO, and sets how groups are formed. If enabled, all messages are delivered one at a time, regardless
+// of their groups. Otherwise the publishers' groups apply, in every kind of queue.
+func Serial(enabled bool) QueueOption {
+	return queueOption{values: map[string]any{"type": protocol.TypeFIFO, "serial": enabled}}
+}
 
 // GroupField takes each message's group from the named field of its JSON payload. It implies FIFO unless Concurrent is
 // also given. If the field is not a number or a non-empty string, a named FIFO queue refuses the job, and other queues
 // use the publisher's group.
 func GroupField(name string) QueueOption {
-	return QueueOption{values: map[string]any{"group_field": name}, impliesFIFO: true}
+	return queueOption{values: map[string]any{"group_field": name}, impliesFIFO: true}
 }
 
 // Concurrent turns FIFO order off for the queue. Message groups still take turns. Merely omitting the FIFO option is
@@ -153,32 +173,26 @@ func Backpressure(enabled bool) QueueOption { return option("backpressure", enab
 func MaxFailed(n int) QueueOption { return option("max_failed", n) }
 
 // QueueConcurrency limits the queue's deliveries in flight across all workers, whereas Concurrency limits one worker.
-// A worker logs a warning if n is below its own limit. The default is 10 for a named queue, and otherwise no limit.
+// For a route, it applies to each execution separately. A worker logs a warning if n is below its own limit. The default
+// is no limit, or 10 for a named queue that no application declares.
 func QueueConcurrency(n int) QueueOption { return option("queue_concurrency", n) }
 
-// GroupConcurrency limits the deliveries in flight of each message group to n, from 1 to 65,536, across all workers. A
-// group that has reached its limit does not delay the others. The messages without a group form one group. The default
-// is no limit. A FIFO group always has one delivery at a time.
+// GroupConcurrency limits the deliveries in flight of each message group to n, from 1 to 65,536, across all workers. For
+// a route, it applies to each execution separately. A group that has reached its limit does not delay the others. The
+// messages without a group form one group. The default is no limit. A FIFO group always has one delivery at a time.
 func GroupConcurrency(n int) QueueOption { return option("group_concurrency", n) }
 
 // RateLimit limits the deliveries of the queue across all of its workers. With "100/1m", at most 100
 // deliveries, including retries, start in any minute, and they are spread evenly. With "100/1m,burst=20", 20 of
 // them can start at once. The queue stores the limit, and protocol.RateLimitNone removes it. Listen does not accept this option.
+//
+// For a stage, for */ROUTE and in a subscription to all executions, it limits all executions together, which take turns.
+// For the route of one execution, it applies in addition to that limit.
 func RateLimit(limit protocol.RateLimit) QueueOption { return option("rate_limit", limit) }
 
-// GroupRateLimit is like RateLimit, but limits each message group separately. A group that has reached
-// its limit does not delay the others.
+// GroupRateLimit is like RateLimit and has the same scope, but limits each message group separately. A group that has
+// reached its limit does not delay the others.
 func GroupRateLimit(limit protocol.RateLimit) QueueOption { return option("group_rate_limit", limit) }
-
-// RouteRateLimit is like RateLimit, but limits a route in all executions together. The executions take turns. Pass it to
-// Define with */ROUTE, or to a subscription to all executions. Any other queue refuses it with INVALID_ARGS.
-func RouteRateLimit(limit protocol.RateLimit) QueueOption { return option("route_rate_limit", limit) }
-
-// InitialDelay delays the first delivery of each message until d after it was published. The resolution is one
-// millisecond. The default is 0.
-func InitialDelay(d time.Duration) QueueOption {
-	return option("delay_ms", min(d.Milliseconds(), d.Nanoseconds())) // a negative fraction must stay invalid
-}
 
 // Timeout limits the duration of an attempt, measured from the start of its handler. On
 // expiry, the handler's context is canceled and the attempt fails. The resolution and minimum are

@@ -9,12 +9,12 @@ import (
 // UniqueKey sets Message.UniqueKey, so that the queue has at most one pending message with this key.
 // With an empty key, the publish returns INVALID_ARGS.
 func UniqueKey(key string) PublishOption {
-	return func(m *Message) { m.UniqueKey, m.needsUniqueKey = key, true }
+	return publishOption(func(m *Message) { m.UniqueKey, m.needsUniqueKey = key, true })
 }
 
 // Replace sets Message.Replace. Together with UniqueKey and Delay, it debounces publishes.
 func Replace() PublishOption {
-	return func(m *Message) { m.Replace = true }
+	return publishOption(func(m *Message) { m.Replace = true })
 }
 
 // setUniqueHeaders validates UniqueKey and Replace and sets their headers.

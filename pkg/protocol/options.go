@@ -37,18 +37,19 @@ type QueueOptions struct { //nolint:recvcheck // a value type, of which only Set
 	// message without a key. Only routes can have the option.
 	OnceField string `json:"once_field,omitempty"`
 
-	// QueueConcurrency limits the deliveries in flight across all workers. Each worker has its own limit too. The
-	// default is DefaultConcurrency for a named queue, and otherwise no limit.
+	// QueueConcurrency limits the deliveries in flight across all workers, for a route in each execution separately. Each
+	// worker has its own limit too. The default is no limit, or DefaultConcurrency for a named queue that no application
+	// declares.
 	QueueConcurrency int `json:"queue_concurrency,omitempty"`
-	// GroupConcurrency limits the deliveries in flight of each message group, across all workers. The messages
-	// without a group form one group. The default is no limit. A FIFO group always has one delivery at a time.
+	// GroupConcurrency limits the deliveries in flight of each message group across all workers, for a route in each
+	// execution separately. The messages without a group form one group. The default is no limit. A FIFO group always has
+	// one delivery at a time.
 	GroupConcurrency int `json:"group_concurrency,omitempty"`
-	// RateLimit limits the deliveries that start across all workers, and GroupRateLimit those of each message group.
-	RateLimit      RateLimit `json:"rate_limit,omitempty"`
+	// RateLimit limits the deliveries that start across all workers. Set for a stage or for */ROUTE, it limits all
+	// executions together, which take turns. Set for the route of one execution, it applies in addition to that limit.
+	RateLimit RateLimit `json:"rate_limit,omitempty"`
+	// GroupRateLimit is like RateLimit for each message group. The messages without a group form one group.
 	GroupRateLimit RateLimit `json:"group_rate_limit,omitempty"`
-	// RouteRateLimit limits the deliveries of a route that start in all executions together, whereas RateLimit applies
-	// to each execution. The executions take turns. Only routes can have the option.
-	RouteRateLimit RateLimit `json:"route_rate_limit,omitempty"`
 	// Backpressure pauses a route's deliveries while a route that it feeds has a large backlog in the same execution.
 	// The default is true for the stage of an application, and otherwise false. Only routes can have the option.
 	Backpressure Optional[bool] `json:"backpressure,omitzero"`
@@ -101,7 +102,6 @@ func (o *QueueOptions) fields() []optionField {
 		numberField("group_concurrency", &o.GroupConcurrency, 1, MaxConcurrency),
 		rateField("rate_limit", &o.RateLimit),
 		rateField("group_rate_limit", &o.GroupRateLimit),
-		rateField("route_rate_limit", &o.RouteRateLimit),
 		{"backpressure", &o.Backpressure, "true or false", func() bool { return true }},
 		numberField("max_failed", &o.MaxFailed.Value, 0, math.MaxInt32).storedIn(&o.MaxFailed),
 		numberField("delay_ms", &o.DelayMs.Value, 0, MaxDurationMs).storedIn(&o.DelayMs),
@@ -131,7 +131,6 @@ func (o QueueOptions) Merge(other QueueOptions) QueueOptions {
 	o.GroupConcurrency = cmp.Or(other.GroupConcurrency, o.GroupConcurrency)
 	o.RateLimit = cmp.Or(other.RateLimit, o.RateLimit)
 	o.GroupRateLimit = cmp.Or(other.GroupRateLimit, o.GroupRateLimit)
-	o.RouteRateLimit = cmp.Or(other.RouteRateLimit, o.RouteRateLimit)
 	o.Backpressure = cmp.Or(other.Backpressure, o.Backpressure)
 	o.MaxFailed = cmp.Or(other.MaxFailed, o.MaxFailed)
 	o.DelayMs = cmp.Or(other.DelayMs, o.DelayMs)
@@ -179,8 +178,6 @@ func (o QueueOptions) Validate(kind Kind) error {
 		return Errorf(CodeInvalidArgs, "priority_field does not apply to an observer, because all subscribers of a topic share a message's priority: set the priority when publishing")
 	case kind == KindObserve && o.OnceField != "":
 		return Errorf(CodeInvalidArgs, "once_field does not apply to an observer, because a topic belongs to no execution: publish with a deduplication id instead")
-	case kind == KindObserve && o.RouteRateLimit != "":
-		return Errorf(CodeInvalidArgs, "route_rate_limit does not apply to an observer, because a topic belongs to no execution: use rate_limit")
 	case kind == KindObserve && o.Backpressure.IsSet:
 		return Errorf(CodeInvalidArgs, "backpressure does not apply to an observer, because a topic belongs to no execution: omit it")
 	case kind == KindObserve && o.MaxFailed.IsSet:

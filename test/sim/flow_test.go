@@ -208,7 +208,7 @@ func TestFlow_SlowNetworkConsumesNoAttempt(t *testing.T) {
 		want  totals
 	}{
 		"standard": {client.Concurrency(1), totals{acknowledged: 1}},
-		"fifo":     {client.Serial(), totals{acknowledged: 1, workerLost: 1}},
+		"fifo":     {client.Serial(true), totals{acknowledged: 1, workerLost: 1}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withQueueOnEachBroker(t, func(f *fixture) {

@@ -214,7 +214,7 @@ func (p *plan) request(execution string) client.Start {
 }
 
 func (s *step) options() []client.PublishOption {
-	opts := []client.PublishOption{func(m *client.Message) { m.Delay, m.TTL = s.delay, s.ttl }}
+	opts := []client.PublishOption{client.Delay(s.delay), client.TTL(s.ttl)}
 	if s.group != "" {
 		opts = append(opts, client.MessageGroup(s.group))
 	}

@@ -75,7 +75,7 @@ func TestRegistryOutage_TwoFailoversKeepJobsInOrder(t *testing.T) {
 	for name, reconnects := range map[string]bool{"connected": false, "reconnected": true} {
 		t.Run(name, func(t *testing.T) {
 			withQueue(t, func(f *fixture) {
-				_, err := f.producer.Define(f.Context(), jobQueue, client.Serial(), client.Timeout(time.Hour))
+				_, err := f.producer.Define(f.Context(), jobQueue, client.Serial(true), client.Timeout(time.Hour))
 				f.must(err)
 				started, finish := make(chan string, 4), make(chan struct{})
 				for _, input := range []string{"1", "2"} {

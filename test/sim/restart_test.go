@@ -263,7 +263,7 @@ func TestJob_KeepsItsOptionsWhileDefinitionsAreUnread(t *testing.T) {
 	for name, runsOn := range map[string]time.Duration{"fails before": 0, "fails after": 2 * unread} {
 		t.Run(name, func(t *testing.T) {
 			withQueue(t, func(f *fixture) {
-				_, err := f.producer.Define(f.Context(), jobQueue, client.Serial(), client.Backoff(backoff))
+				_, err := f.producer.Define(f.Context(), jobQueue, client.Serial(true), client.Backoff(backoff))
 				f.must(err)
 				started, results := make(chan string, 3), make(chan error)
 				_, err = f.producer.Handle(f.Context(), protocol.DefaultNamespace, "f", func(_ context.Context, input []byte) ([]byte, error) {

@@ -19,7 +19,7 @@ func TestRouteRate_ExecutionsTakeTurns(t *testing.T) {
 		for range executions {
 			g.start(f.producer, level{Route: ratedRoute, Copies: each})
 		}
-		g.serve(ratedRoute, 4, client.RouteRateLimit(routeRate))
+		g.serve(ratedRoute, 4, client.RateLimit(routeRate))
 		g.wantFinished(f.producer)
 		g.wantRateKept(routeRate)
 		runs := g.runsOf(ratedRoute)
@@ -47,7 +47,7 @@ func TestRouteRate_HoldsAcrossFaults(t *testing.T) {
 	for _, limit := range variants[protocol.RateLimit]("5/1s", "200/30s,burst=50") {
 		t.Run(string(limit), func(t *testing.T) {
 			withTasks(t, func(f *fixture, g *taskLog) {
-				g.serve(ratedRoute, 50, client.RouteRateLimit(limit))
+				g.serve(ratedRoute, 50, client.RateLimit(limit))
 				for range 10 {
 					g.start(f.producer, level{Route: ratedRoute, Copies: 75})
 				}

@@ -133,7 +133,7 @@ func (k *worker) serveTasks(ctx context.Context, step func(func() (any, error)))
 			return k.client.WorkAll(ctx, route, h, option, client.Concurrency(distantConcurrency), client.Timeout(handlerTimeout))
 		})
 	}
-	serve(ratedRoute, client.RouteRateLimit(routeRate))
+	serve(ratedRoute, client.RateLimit(routeRate))
 	for _, route := range pressuredRoutes {
 		serve(route, client.Backpressure(true))
 	}

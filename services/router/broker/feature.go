@@ -76,7 +76,7 @@ func RequiredFeatures(sub *wire.Subscription) []Feature {
 	if sub.MaxRetries != 1 && hasCustomBackoff(sub) {
 		required = append(required, FeatureBackoff)
 	}
-	if sub.RateLimit.IsLimited() || sub.GroupRateLimit.IsLimited() || sub.RouteRateLimit.IsLimited() || sub.GroupConcurrency > 0 {
+	if sub.RateLimit.IsLimited() || sub.GroupRateLimit.IsLimited() || sub.GroupConcurrency > 0 {
 		required = append(required, FeatureRateLimit)
 	}
 	if d, _ := sub.Retention.Duration(); d > 0 || sub.Retention == protocol.RetentionForever {

@@ -100,7 +100,7 @@ func TestDefine_KeepsSerialQueuesBlockedAfterCrash(t *testing.T) {
 	c, kinds := harness.Connect(t, m.URL), queueKinds(t.Context())
 	var isRepaired atomic.Bool
 	for name, k := range kinds {
-		k.define(t, c, client.Serial(), client.OnDeadLetter(protocol.DeadLetterBlock))
+		k.define(t, c, client.Serial(true), client.OnDeadLetter(protocol.DeadLetterBlock))
 		var isFirstHandled atomic.Bool
 		k.start(t, c, func(_ context.Context, d *client.Delivery) error {
 			if d.Group == "b" && !isFirstHandled.Load() {
@@ -134,7 +134,7 @@ func TestDefine_KeepsSerialQueuesBlockedAfterCrash(t *testing.T) {
 func TestDefine_RefusesWhatWouldBreakTheOrder(t *testing.T) {
 	t.Parallel()
 	c, k := harness.Connect(t, harness.Start(t).URL), queueKinds(t.Context())["route"]
-	k.define(t, c, client.GroupField("user"), client.InitialDelay(time.Millisecond))
+	k.define(t, c, client.GroupField("user"), client.Delay(time.Millisecond))
 	groups := make(chan string, 1)
 	handle := func(_ context.Context, d *client.Delivery) error { groups <- d.Group; return nil }
 	if _, err := c.Work(t.Context(), "e", "one", handle, client.FIFO()); protocol.CodeOf(err) != protocol.CodeConflict {

@@ -89,7 +89,7 @@ func (m *message) convert() client.Message {
 		Replace: m.Replace, TTL: m.TTL.duration(),
 	}
 	if m.UniqueKey != nil {
-		client.UniqueKey(*m.UniqueKey)(&converted)
+		client.UniqueKey(*m.UniqueKey).Apply(&converted)
 	}
 	if m.ExpiresAtMs != 0 {
 		converted.ExpiresAt = time.UnixMilli(m.ExpiresAtMs)
@@ -150,7 +150,7 @@ func appendOption[V any, O client.WorkOption](opts []client.WorkOption, value *V
 	return append(opts, option(*value))
 }
 
-func inMilliseconds(option func(time.Duration) client.QueueOption) func(milliseconds) client.WorkOption {
+func inMilliseconds[O client.QueueOption](option func(time.Duration) O) func(milliseconds) client.WorkOption {
 	return func(ms milliseconds) client.WorkOption { return option(ms.duration()) }
 }
 
@@ -171,7 +171,7 @@ func (o *commandOptions) forSubscription() (opts []client.WorkOption) {
 	opts = appendOption(opts, o.BackoffType, client.BackoffType)
 	opts = appendOption(opts, o.BackoffMax, inMilliseconds(client.BackoffMax))
 	opts = appendOption(opts, o.BackoffJitter, client.BackoffJitter)
-	opts = appendOption(opts, o.InitialDelay, inMilliseconds(client.InitialDelay))
+	opts = appendOption(opts, o.InitialDelay, inMilliseconds(client.Delay))
 	opts = appendOption(opts, o.QueueConcurrency, client.QueueConcurrency)
 	opts = appendOption(opts, o.GroupConcurrency, client.GroupConcurrency)
 	opts = appendOption(opts, o.MaxFailed, client.MaxFailed)
@@ -186,7 +186,7 @@ func (o *commandOptions) forSubscription() (opts []client.WorkOption) {
 		return client.Retention(ms.duration())
 	})
 	if o.Serial {
-		opts = append(opts, client.Serial())
+		opts = append(opts, client.Serial(true))
 	}
 	if o.Filter != nil {
 		opts = append(opts, client.Filter(string(o.Filter)))

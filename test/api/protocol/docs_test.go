@@ -249,7 +249,7 @@ func TestDocs_MatchSchemas(t *testing.T) {
 			want := fieldsOf(reflect.TypeOf(example))
 			if name == "QueueDefinition" {
 				want = slices.DeleteFunc(want, func(field string) bool {
-					return slices.Contains([]string{"retention", "once_field", "route_rate_limit", "backpressure", "max_failed"}, field)
+					return slices.Contains([]string{"retention", "once_field", "backpressure", "max_failed"}, field)
 				})
 				for i, field := range want {
 					want[i] = cmp.Or(wire.ConfigNames[field], field)

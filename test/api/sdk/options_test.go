@@ -14,7 +14,7 @@ import (
 
 func TestOptions_ExplicitDefaultsAreSent(t *testing.T) {
 	s := startFakeMesh(t)
-	if _, err := s.connect().Observe(t.Context(), "news", done, client.Concurrent(), client.InitialDelay(0), client.Retention(0)); err != nil {
+	if _, err := s.connect().Observe(t.Context(), "news", done, client.Concurrent(), client.Delay(0), client.Retention(0)); err != nil {
 		t.Fatal(err)
 	}
 	if got := s.awaitSubscription(1); got.Type != protocol.TypeConcurrent || got.Retention != "0s" || got.DelayMs != protocol.Some[int64](0) {

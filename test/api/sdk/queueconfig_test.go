@@ -22,11 +22,11 @@ func TestObserve_RegistersQueueOptions(t *testing.T) {
 	if spec := declare(1, client.Filter(` {} `)); spec.Filters != nil || spec.QueueConfig != nil {
 		t.Errorf("got filters %s and queue config %s, want none", spec.Filters, spec.QueueConfig)
 	}
-	spec := declare(2, client.Filter(`{"input.n": {"$gt": 5}}`), client.Serial())
+	spec := declare(2, client.Filter(`{"input.n": {"$gt": 5}}`), client.Serial(true))
 	if string(spec.Filters) != `{"input.n":{"$gt":5}}` || spec.Type != protocol.TypeFIFO || !spec.Serial.Value {
 		t.Errorf("declared: %+v", spec)
 	}
-	spec = declare(3, client.GroupField("account"), client.BackoffType(protocol.BackoffLinear), client.InitialDelay(1500*time.Millisecond), client.Timeout(2*time.Second))
+	spec = declare(3, client.GroupField("account"), client.BackoffType(protocol.BackoffLinear), client.Delay(1500*time.Millisecond), client.Timeout(2*time.Second))
 	if want := "type fifo, group_field account, delay_ms 1500, timeout_ms 2000, backoff_type linear"; spec.Describe() != want {
 		t.Errorf("declared: %s, %+v", spec.QueueConfig, spec)
 	}
@@ -36,7 +36,7 @@ func TestObserve_RejectsInvalidQueueOptions(t *testing.T) {
 	s := startFakeMesh(t)
 	c := s.connect()
 	for what, opt := range map[string]client.WorkOption{
-		"backoff": client.BackoffType("wild"), "delay": client.InitialDelay(-1), "timeout": client.Timeout(0), "field": client.GroupField(""),
+		"backoff": client.BackoffType("wild"), "delay": client.Delay(-1), "timeout": client.Timeout(0), "field": client.GroupField(""),
 	} {
 		if _, err := c.Observe(t.Context(), "t", done, opt); protocol.CodeOf(err) != protocol.CodeInvalidArgs {
 			t.Errorf("%s: %v", what, err)
@@ -46,7 +46,7 @@ func TestObserve_RejectsInvalidQueueOptions(t *testing.T) {
 		t.Errorf("filter: %v", err)
 	}
 	_, work := c.Work(t.Context(), "e", "r", done, client.Filter(`{"input":{"$eq":1}}`))
-	_, listen := c.Listen(t.Context(), "t", done, client.Serial())
+	_, listen := c.Listen(t.Context(), "t", done, client.Serial(true))
 	for what, err := range map[string]error{"work": work, "listen": listen} {
 		if protocol.CodeOf(err) != protocol.CodeInvalidArgs {
 			t.Errorf("%s: %v", what, err)

@@ -43,7 +43,7 @@ func (q *limitedQueue) handle(c *client.Client, route string) client.Handler {
 	}
 }
 
-// startLimitedRoutes starts one queue with a route_rate_limit on each router shard. The next shard issues its permits.
+// startLimitedRoutes starts one queue with a limit across executions on each router shard. The next shard issues its permits.
 func startLimitedRoutes(t *testing.T, c *client.Client, prefix string, limit protocol.RateLimit) []*limitedQueue {
 	t.Helper()
 	queues := make([]*limitedQueue, harness.RouterShards)
@@ -53,7 +53,7 @@ func startLimitedRoutes(t *testing.T, c *client.Client, prefix string, limit pro
 		for i := 0; shardmap.Index("*/"+route, len(queues)) != (shard+1)%len(queues); i++ {
 			route = prefix + strconv.Itoa(i)
 		}
-		if _, err := c.Define(t.Context(), "*/"+route, client.RouteRateLimit(limit)); err != nil {
+		if _, err := c.Define(t.Context(), "*/"+route, client.RateLimit(limit)); err != nil {
 			t.Fatal(err)
 		}
 		harness.Work(t, c, q.execution, route, q.handle(c, route), client.Concurrency(1), client.MaxRetries(1000))

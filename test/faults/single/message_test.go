@@ -74,10 +74,14 @@ func keepsContent(t *testing.T, m *harness.Mesh) {
 		"X-Text": "ä b", "x-empty": "", "x-correlation-id": "own", "traceparent": "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01",
 		"x-binary": "\x01\x7f\xc3\x28\xff", "X-Tab": "a\tb", "X-CASE": "1", "x-case": "2",
 	}
+	var opts []client.PublishOption
+	for name, value := range headers {
+		opts = append(opts, client.Header(name, value))
+	}
 	for name, data := range map[string][]byte{
 		"empty": {}, "null": []byte("null"), "binary": all256(), "large": bytes.Repeat([]byte("0123456789abcdef"), protocol.DefaultMaxPayload/16),
 	} {
-		id := publish(t, c, "content", "r", data, func(message *client.Message) { message.Headers = headers })
+		id := publish(t, c, "content", "r", data, opts...)
 		want := content{headers, data}
 		for _, when := range []string{"first", "again"} {
 			wantContent(t, name+" "+when, harness.Receive(t, "a delivery", received), want)

@@ -310,21 +310,8 @@ func (a application) tenantsHaveSeparateRates() {
 		stop()
 		check(a.T, <-stopped)
 		check(a.T, program.Close(meshtest.Context(a.T)))
-		a.expectOf(tenant+"-1/rates.s", "route_rate_limit 1/1h declaration", "rate_limit <nil> default")
+		a.expectOf(tenant+"-1/rates.s", "rate_limit 1/1h declaration")
 	}
-	wantWarning := func(got []string, want string) {
-		if !strings.Contains(strings.Join(got, "\n"), want) {
-			a.Errorf("got the warnings %q, want one with %q", got, want)
-		}
-	}
-	for option, want := range map[string]string{"rate_limit": "set route_rate_limit", "route_rate_limit": "share one route_rate_limit"} {
-		override := map[string]any{"queue": a.stage, "options": map[string]string{option: "9/1s"}}
-		wantWarning(request[protocol.DefineReply](a.T, a.admin, clientwire.SubjectDefine, override).Warnings, want)
-	}
-	split := connect(a.T, a.m, a.m.AddUser(a.T, "split", wire.RoleWorker, wire.Restrictions{Executions: []string{"east-*", "west-*"}}))
-	h := a.registration("split", 1, `{"route_rate_limit": "1/1s"}`)
-	delete(h.Application.Queues, a.queue)
-	wantWarning(request[clientwire.RegisterReply](a.T, split, clientwire.SubjectRegister, h).Warnings, "each of the user's 2 patterns")
 }
 
 func (a application) refusalChangesNothing() {

@@ -91,7 +91,12 @@ func (c *publishFlags) options() ([]client.PublishOption, error) {
 	opts := []client.PublishOption{
 		client.Delay(c.Delay), client.DeliverAt(c.At.Time), client.ExpiresAt(c.ExpiresAt.Time),
 		client.MessageGroup(c.Group), client.Priority(c.Priority), client.DedupID(c.DedupID),
-		func(m *client.Message) { m.UniqueKey, m.Replace = c.UniqueKey, c.Replace },
+	}
+	if c.UniqueKey != "" {
+		opts = append(opts, client.UniqueKey(c.UniqueKey))
+	}
+	if c.Replace {
+		opts = append(opts, client.Replace())
 	}
 	if c.TTL != nil {
 		if *c.TTL <= 0 {

@@ -275,8 +275,11 @@ func describeRateLimits(l wire.RateLimits) string {
 	if l.RateLimit.IsLimited() {
 		parts = append(parts, string(l.RateLimit))
 	}
-	if l.RouteRateLimit.IsLimited() {
-		parts = append(parts, string(l.RouteRateLimit)+" across executions")
+	if l.AllExecutions.RateLimit.IsLimited() {
+		parts = append(parts, string(l.AllExecutions.RateLimit)+" across executions")
+	}
+	if l.AllExecutions.GroupRateLimit.IsLimited() {
+		parts = append(parts, string(l.AllExecutions.GroupRateLimit)+" per group across executions")
 	}
 	if l.GroupRateLimit.IsLimited() {
 		parts = append(parts, string(l.GroupRateLimit)+" per group")

@@ -97,7 +97,7 @@ func (in *Publication) message(to client.Destination) (client.Message, error) {
 // withOnceKey returns m with a once key, unless key is empty.
 func withOnceKey(key string, m client.Message) client.Message {
 	if key != "" {
-		client.OnceKey(key)(&m)
+		client.OnceKey(key).Apply(&m)
 	}
 	return m
 }

@@ -226,7 +226,7 @@ func checkWebhook(name string, w *wire.WebhookSpec) error {
 	}
 	kind := kindOf(w)
 	w.Serial = cmp.Or(w.Serial, wire.NormalizeOptions(w.QueueOptions, kind).Serial)
-	return cmp.Or(w.Validate(kind), wire.CheckRouteRate(scope.ScopedName(w.Execution, w.Route), w.QueueOptions))
+	return w.Validate(kind)
 }
 
 // kindOf returns the kind of a webhook's subscription.

@@ -162,7 +162,7 @@ func (m *Manager) Warnings(ctx context.Context, w *wire.Declarer) (warnings []st
 	if err != nil {
 		m.log.Debug("failed to check declared queue options against the brokers", "application", w.Application, "error", err)
 	}
-	return slices.Concat(warnings, splitRateWarnings(w), ignored)
+	return slices.Concat(warnings, ignored)
 }
 
 // Remove removes a named queue with its definition and declaration, or the declaration of a stage. It returns CONFLICT

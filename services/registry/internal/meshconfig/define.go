@@ -131,7 +131,7 @@ func configFields(q protocol.DefineRequest) (config.Document, error) {
 	}
 	// The configuration has no keys for the options of routes, so its own error would give no reason.
 	routeOptions := protocol.QueueOptions{
-		OnceField: requested.OnceField, RouteRateLimit: requested.RouteRateLimit, Backpressure: requested.Backpressure, MaxFailed: requested.MaxFailed,
+		OnceField: requested.OnceField, Backpressure: requested.Backpressure, MaxFailed: requested.MaxFailed,
 	}
 	if err := (wire.QueueDefinition{QueueOptions: routeOptions}).Validate(); err != nil {
 		return nil, err

@@ -267,7 +267,7 @@ func checkOptions(sub *wire.Subscription) error {
 	if err := sub.Validate(sub.Kind); err != nil {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "subscription to %s: %s", sub.Queue, protocol.AsError(err).Message)
 	}
-	return wire.CheckRouteRate(sub.Queue, sub.QueueOptions)
+	return nil
 }
 
 // deliverSubject returns a delivery subject whose final token is last. If the worker accepts frames

@@ -19,8 +19,6 @@ type Applications interface {
 	Apply(ctx context.Context, application string) error
 	// CheckOverride returns CONFLICT if stored messages prevent a change of the options that override a stage's declaration.
 	CheckOverride(ctx context.Context, queue string, before, after protocol.QueueOptions) error
-	// OverrideWarnings describes the rate limits among a route's stored options that do not simply replace a stage's.
-	OverrideWarnings(queue string, stored protocol.QueueOptions) []string
 	// Warnings describes the options of a worker that are not in effect.
 	Warnings(ctx context.Context, w *wire.Declarer) []string
 	// Notify reports that a worker of an application has changed. It must not block.

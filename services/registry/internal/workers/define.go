@@ -61,7 +61,6 @@ func (d *Directory) tryDefine(ctx context.Context, queue string, patch wire.Opti
 		return reply, err
 	}
 	reply = protocol.DefineReply{Queue: queue, Warnings: slices.Concat(wire.OptionWarnings(route.Options.Merge(next)), overrides, unsupported)}
-	reply.Warnings = append(reply.Warnings, d.applications.OverrideWarnings(queue, route.Options.Merge(next))...)
 	if scope.SubscribedTopic(queue) != "" && len(cache.subscribers(queue)) == 0 {
 		reply.Warnings = append(reply.Warnings, "the queue has no subscriber, and defining it does not subscribe it to its topic: run `waybill observe "+queue+"`")
 	}
@@ -92,7 +91,7 @@ func patchOptions(queue string, inherited, stored protocol.QueueOptions, patch w
 	// Inherited FIFO options must not prevent one execution from turning FIFO order off.
 	merged := inherited.Merge(next)
 	merged.Serial, merged.OnDeadLetter = next.Serial, next.OnDeadLetter
-	return wire.NormalizeOptions(next, kind), cmp.Or(err, merged.Validate(kind), wire.CheckRouteRate(queue, next))
+	return wire.NormalizeOptions(next, kind), cmp.Or(err, merged.Validate(kind))
 }
 
 func kindOf(queue string) protocol.Kind {

@@ -27,8 +27,6 @@ func newDirectory(env *registrytest.Env) *Directory {
 
 type noDeclarations struct{ Applications }
 
-func (noDeclarations) OverrideWarnings(string, protocol.QueueOptions) []string { return nil }
-
 func (noDeclarations) CheckOverride(_ context.Context, _ string, _, _ protocol.QueueOptions) error {
 	return nil
 }

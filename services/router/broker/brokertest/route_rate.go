@@ -7,7 +7,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // routeRateSpansExecutions checks that executions share a limit. It measures only a minimum time, which a slow machine
@@ -15,7 +14,7 @@ import (
 func (s *suite) routeRateSpansExecutions() {
 	const executions = 5
 	spec := s.inAllExecutions()
-	spec.RouteRateLimit, spec.Concurrency = "4/1s", new(executions)
+	spec.RateLimit, spec.Concurrency = "4/1s", new(executions)
 	w := s.worker(spec)
 	start := time.Now()
 	for i := range executions {
@@ -40,9 +39,9 @@ func (s *suite) routeRateBurstAndChange() {
 	spec, other, w := s.inAllExecutions(), s.execution+"b", s.unregistered()
 	s.publish(spec.Route, []byte("x"))
 	setLimit := func(limit, reported protocol.RateLimit) {
-		spec.RouteRateLimit = limit
+		spec.RateLimit = limit
 		w.register(spec)
-		s.await(spec.Route, "the limit "+string(limit), func(q wire.QueueInfo) bool { return q.RouteRateLimit == reported })
+		s.await(spec.Route, "the limit "+string(limit), func(q wire.QueueInfo) bool { return q.AllExecutions.RateLimit == reported })
 	}
 	setLimit("4/24h,burst=2", "4/24h,burst=2")
 	w.next().end(protocol.Acknowledged)
@@ -56,17 +55,4 @@ func (s *suite) routeRateBurstAndChange() {
 	setLimit(protocol.RateLimitNone, "")
 	s.awaitEmpty(spec.Route, 0)
 	s.settled(scope.ScopedName(other, spec.Route), 0)
-}
-
-// routeRateRefused checks that only a route in all executions accepts the option.
-func (s *suite) routeRateRefused() {
-	for _, spec := range []clientwire.SubscriptionSpec{s.on("r"), observe(s.topic(), "@g"), listenTo(s.topic())} {
-		spec.RouteRateLimit = "1/1s"
-		if refused := s.unregistered().tryRegister(spec); refused == nil || refused.Code != protocol.CodeInvalidArgs {
-			s.Errorf("%+v: got %v, want INVALID_ARGS", spec, refused)
-		}
-	}
-	if refused := s.tryDefine(s.execution, `{"route_rate_limit": "1/1s"}`); refused == nil || refused.Code != protocol.CodeInvalidArgs {
-		s.Errorf("named queue: got %v, want INVALID_ARGS", refused)
-	}
 }

@@ -138,7 +138,6 @@ var parallelCases = []testCase{
 	{"RateLimit_Refused", (*suite).rateLimitRefused},
 	{"RouteRateLimit_SpansExecutions", (*suite).routeRateSpansExecutions},
 	{"RouteRateLimit_BurstAndChange", (*suite).routeRateBurstAndChange},
-	{"RouteRateLimit_Refused", (*suite).routeRateRefused},
 	{"Order", (*suite).order},
 	{"FIFOHolds", (*suite).fifoHolds},
 	{"FIFOBackoffAdmin", (*suite).fifoBackoffAdmin},

@@ -20,7 +20,7 @@ const expiryMargin = int64(time.Minute)
 // exceeds a rate limit, and no message of a higher priority could pass them.
 func (q *Queue) allowsPrefetch() bool {
 	p := q.Policy
-	hasRateLimit := p.RateLimit.IsLimited() || p.GroupRateLimit.IsLimited() || p.RouteRateLimit.IsLimited()
+	hasRateLimit := p.RateLimit.IsLimited() || p.GroupRateLimit.IsLimited()
 	return !hasRateLimit && q.ready.MaxPriority() == 0 && q.Refusals().Len() == 0 && !q.IsEphemeral()
 }
 

@@ -28,7 +28,7 @@ func (l *Limiter) Limits() wire.RateLimits {
 		return wire.RateLimits{}
 	}
 	return wire.RateLimits{
-		RateLimit: l.pace.Limit, GroupRateLimit: l.groups.pace.Limit, RouteRateLimit: l.routeLimit, GroupConcurrency: l.groups.concurrency,
+		RateLimit: l.pace.Limit, GroupRateLimit: l.groups.pace.Limit, AllExecutions: wire.SharedRates{RateLimit: l.routeLimit}, GroupConcurrency: l.groups.concurrency,
 	}
 }
 
@@ -36,16 +36,14 @@ func (l *Limiter) Limits() wire.RateLimits {
 // theirs. A wait that has begun continues, but for at most one interval of the new limit.
 func (tb *Table) updateLimiter(q *Queue) {
 	p := q.Policy
-	if q.Limiter == nil && p.RateLimit+p.GroupRateLimit+p.RouteRateLimit == "" && p.GroupConcurrency == 0 {
+	if q.Limiter == nil && p.RateLimit+p.GroupRateLimit == "" && p.GroupConcurrency == 0 {
 		return
 	}
 	l := &Limiter{owner: q, pace: pace.New(p.RateLimit, 0), groups: groupLimiter{owner: q, pace: pace.New(p.GroupRateLimit, 0)}}
 	if !p.FIFO { // a FIFO group has one delivery at a time
 		l.groups.concurrency = p.GroupConcurrency
 	}
-	if p.RouteRateLimit.IsLimited() {
-		l.routeLimit = p.RouteRateLimit
-	}
+	l.routeLimit = tb.SharedRates(q.Name).RateLimit
 	if q.Limiter.Limits() != l.Limits() {
 		tb.replaceLimiter(q, l)
 	} else if q.Limiter != nil {

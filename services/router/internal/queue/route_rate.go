@@ -4,8 +4,10 @@ import (
 	"math"
 	"slices"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/queue/pace"
 )
 
 // updateRouteRate connects l to the permits of its route_rate_limit. The queue keeps its place in the line unless the
@@ -24,14 +26,12 @@ func (l *Limiter) updateRouteRate() {
 	}
 }
 
-// routeRateKey returns EXECUTIONS/ROUTE for the scope that has set q's route_rate_limit: the route in all executions, or
-// else the stage's declaration. Users that are restricted to different executions thus have separate limits.
-func routeRateKey(q *Queue) string {
-	pattern, route := scope.AllExecutions, RouteOf(q.Name)
-	if q.table.Routes.options[route].RouteRateLimit == "" {
-		pattern, _ = q.table.Stages.find(q.Name)
-	}
-	return pattern + "/" + route
+func routeRateKey(q *Queue) string { return scope.AllExecutions + "/" + RouteOf(q.Name) }
+
+// SharedRates returns the rate limits that the named queue shares with its route in the other executions.
+func (tb *Table) SharedRates(name string) wire.SharedRates {
+	o := tb.WithRouteOptions(name, &noOptions)
+	return wire.SharedRates{RateLimit: pace.New(o.RateLimit, 0).Limit, GroupRateLimit: pace.New(o.GroupRateLimit, 0).Limit}
 }
 
 // IsIssuerUnavailable reports whether the queue cannot deliver because the shard that issues the permits of its

@@ -25,7 +25,7 @@ func newPermitShard(t *testing.T, concurrency int, o protocol.QueueOptions, patt
 	s := &permitShard{routeShard: newRouteShard(t), demands: map[string]routerate.Demand{}}
 	s.Queues.Permits.Send = func(d routerate.Demand) { s.demands[d.Key] = d }
 	s.Advance(2 * time.Hour) // ends the intervals that a previous owner may have started
-	o.RouteRateLimit = "5/1s"
+	o.RateLimit = "5/1s"
 	stages := wire.Declarations{}
 	for _, pattern := range patterns {
 		stages[pattern+"/r"] = wire.Declaration{Applied: o}
@@ -55,11 +55,11 @@ func TestRouteRate_BelongsToTheScopeThatSetIt(t *testing.T) {
 	shardtest.Equal(t, "without permits", s.tick(), "")
 	shardtest.Equal(t, "with the permits of one tenant", s.grant("a*/r", 6), "a1 a2 a1 a2 a1 a2")
 	shardtest.Equal(t, "with a surplus permit of that tenant", s.grant("a*/r", 1), "")
-	override := wire.StoredOptions{QueueOptions: protocol.QueueOptions{RouteRateLimit: "5/1s"}, UpdatedAt: time.Unix(1, 0)}
+	override := wire.StoredOptions{QueueOptions: protocol.QueueOptions{RateLimit: "5/1s"}, UpdatedAt: time.Unix(1, 0)}
 	s.Queues.SetOptions("/queue/*/r", override)
 	shardtest.Equal(t, "with a permit of the overridden declaration", s.grant("z*/r", 1), "")
 	shardtest.Equal(t, "with a permit of the override", s.grant("*/r", 1), "z1")
-	override.RouteRateLimit, override.UpdatedAt = protocol.RateLimitNone, time.Unix(2, 0)
+	override.RateLimit, override.UpdatedAt = protocol.RateLimitNone, time.Unix(2, 0)
 	s.Queues.SetOptions("/queue/*/r", override)
 	shardtest.Equal(t, "without a limit", s.tick(), "z1 z1") //nolint:dupword // two deliveries
 }

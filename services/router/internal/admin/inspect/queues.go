@@ -157,8 +157,7 @@ func (in *Inspector) describeQueue(at *ledger.Queue) wire.QueueInfo {
 	info.Consumers = in.Queues.Routes.ConsumerCount(at.Name)
 	options := in.Queues.Routes.Options(at.Name) // a queue with options of its own always has state
 	info.RateLimits = wire.RateLimits{
-		RateLimit: options.RateLimit, GroupRateLimit: options.GroupRateLimit, RouteRateLimit: options.RouteRateLimit,
-		GroupConcurrency: options.GroupConcurrency,
+		AllExecutions: in.Queues.SharedRates(at.Name), GroupConcurrency: options.GroupConcurrency,
 	}
 	if options.Type == protocol.TypeFIFO {
 		info.Type = options.Type

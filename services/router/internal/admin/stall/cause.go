@@ -87,7 +87,7 @@ func (e *evidence) explainQueue() (cause wire.StallCause, detail string) {
 	case q.Jobs != nil && q.Jobs.Definition == nil:
 		return wire.StallQueueUndefined, "the named queue has jobs but no definition"
 	case q.Limiter.IsIssuerUnavailable():
-		return wire.StallStorageUnavailable, "the shard that issues the permits of route_rate_limit has no owner or cannot commit"
+		return wire.StallStorageUnavailable, "the shard that issues the permits of the route's rate limit has no owner or cannot commit"
 	case q.Deciding() > 0:
 		return wire.StallRetryUnavailable, "failed deliveries wait for a decision of the retry service"
 	case w.Deliverable > 0 && e.idle.LimitedUser != "":

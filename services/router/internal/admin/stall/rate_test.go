@@ -46,7 +46,7 @@ func TestRouteRateLimit_IsStallOnlyWithoutIssuer(t *testing.T) {
 	const name = "/queue/run/r"
 	f := newFixture(t)
 	f.Subscribe("w", wire.Subscription{Queue: name})
-	f.Queues.Stages.Replace(wire.Declarations{"*/r": {Applied: protocol.QueueOptions{RouteRateLimit: "1/1h"}}})
+	f.Queues.Stages.Replace(wire.Declarations{"*/r": {Applied: protocol.QueueOptions{RateLimit: "1/1h"}}})
 	f.Enqueue(name, 0, "a")
 	f.Dispatch(func(*broker.Entry, *queue.Consumer, *broker.Message) {
 		t.Error("got a delivery, want none without a permit")

@@ -27,7 +27,8 @@ export function queueKind(q) {
 export const queueBadges = (q) => [
   q.paused && badge('Paused', 'warn'),
   q.rate_limit && badge(`Limit ${q.rate_limit}`),
-  q.route_rate_limit && badge(`Limit ${q.route_rate_limit} across executions`),
+  q.all_executions?.rate_limit && badge(`Limit ${q.all_executions.rate_limit} across executions`),
+  q.all_executions?.group_rate_limit && badge(`Limit ${q.all_executions.group_rate_limit} per group across executions`),
   q.group_rate_limit && badge(`Limit ${q.group_rate_limit} per group`),
   q.group_concurrency > 0 && badge(`Limit ${q.group_concurrency} in flight per group`),
   q.stall && h('span', { title: q.stall.detail }, badge(`Stalled: ${q.stall.cause.replaceAll('_', ' ')}`, 'bad')),
