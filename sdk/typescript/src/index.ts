@@ -7,6 +7,8 @@
  * @module
  */
 
+import "./wire/bundle.js";
+
 export { type App, type AppOptions, createApp } from "./application/app.js";
 export type { BoundStage } from "./application/bound-stage.js";
 export type {
@@ -24,9 +26,9 @@ export type {
 } from "./application/declaration.js";
 export { type EndingOptions, RunEnd } from "./application/ending.js";
 export { type HandlerLogger, logFields } from "./application/handler-log.js";
+export type { JobQueue, JobQueueOptions } from "./application/queues.js";
 export type { ResultSource, Results, ResultsOf } from "./application/results.js";
 export {
-  type CloseRunOptions,
   type RerunOptions,
   type Run,
   RunError,
@@ -34,7 +36,7 @@ export {
 } from "./application/run.js";
 export type { Schema } from "./application/schema.js";
 export type { SetupHook, WorkerOptions } from "./application/setup.js";
-export type { StartOptions, StartTxOptions } from "./application/start.js";
+export type { CloseRunOptions, StartOptions, StartTxOptions } from "./application/start.js";
 export { BatchError, type Client, connect } from "./client/client.js";
 export type { Delivery, ExecutionHandler, Handler } from "./client/delivery.js";
 export type {

@@ -1,5 +1,6 @@
 // The entry point @waybill-mq/client/testing.
 
+import "./wire/bundle.js";
 import { type ChildProcess, spawn } from "node:child_process";
 import { randomUUID } from "node:crypto";
 import { mkdtempSync, rmSync } from "node:fs";
@@ -7,11 +8,11 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { App } from "./application/app.js";
 import type { Declaration } from "./application/declaration.js";
-import { handlerScope } from "./application/handler-log.js";
 import { Results } from "./application/results.js";
 import type { Host } from "./application/spec.js";
 import type { Client } from "./client/client.js";
 import { deliveryFields, LazyAbort, ReceivedDelivery } from "./client/delivery.js";
+import { handlerScope } from "./client/handler-scope.js";
 import { limitOf, within } from "./wire/async.js";
 import { encodeWith } from "./wire/codec.js";
 import { errorText, invalidArgs, WaybillError } from "./wire/errors.js";
@@ -124,7 +125,7 @@ export function resultsOf<T>(values: Readonly<Record<string, readonly T[]>>, { s
   });
 }
 
-export interface RunOptions {
+export interface RunHandlerOptions {
   /** The value of {@link resultsOf}. A stage with the option `results` requires it. */
   results?: Results | undefined;
   /** The number of the attempt. The default is 1. */
@@ -166,7 +167,7 @@ export interface HandlerRun<R> {
 export async function runHandler<I, R>(
   declaration: Declaration<I, R>,
   input: I,
-  options: RunOptions = {},
+  options: RunHandlerOptions = {},
 ): Promise<HandlerRun<R>> {
   const rules = { attempt: is.integer(1, 1e6), execution: is.name("execution"), headers: is.record, signal: is.signal };
   is.checkOptions("runHandler", options, { ...rules, results: is.withMethods("entries", "of") });
@@ -200,7 +201,8 @@ export async function runHandler<I, R>(
   try {
     const delivery = new ReceivedDelivery(origin, wire, abort, followUps, report);
     await declaration.setUp();
-    const output = await handlerScope.run(scope, () => declaration.invoke(delivery, results));
+    const invoke = () => handlerScope.run(scope, () => declaration.invoke(delivery, results));
+    const output = await (followUps ? followUps.run(invoke) : invoke());
     const result = codec.decode(output === undefined ? new Uint8Array() : encodeWith(codec, "the result", output));
     return { result: result as R, emitted: emittedInto(undefined, followUps?.end() ?? [], host), progress };
   } finally {

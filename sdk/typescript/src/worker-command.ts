@@ -12,6 +12,7 @@ import { parseArgs } from "node:util";
 import type { App } from "./application/app.js";
 import type { Link } from "./client/client.js";
 import { errorText, invalidArgs, quote, WaybillError } from "./wire/errors.js";
+import { logLine } from "./wire/logger.js";
 import * as is from "./wire/validate.js";
 import { loadApp } from "./worker/load.js";
 import { LocalExecutor } from "./worker/local-executor.js";
@@ -103,7 +104,7 @@ async function serveHealth(address: NonNullable<Flags["health"]>, faultOf: (read
 
 function newLocalExecutor(app: App, handlers: Handlers, concurrency: number, stopping: AbortSignal): LocalExecutor {
   // The handler may never return, and its stack would then not reach the mesh.
-  const onBlocked = (fields: object) => writeSync(2, `waybill: handler timed out ${JSON.stringify(fields)}\n`);
+  const onBlocked = (fields: object) => writeSync(2, `${logLine("handler timed out", fields)}\n`);
   const watchdog = { deadlines: startWatchdog(concurrency), onBlocked };
   return new LocalExecutor(app, handlers, concurrency, { watchdog, exits: new SubprocessExits(), stopping });
 }

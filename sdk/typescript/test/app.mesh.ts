@@ -1,7 +1,10 @@
 // These tests need the program `waybill`. test/api/polyglot provides it.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
+import { type AddressInfo, createConnection, createServer, type Socket } from "node:net";
 import { after, type TestContext, test } from "node:test";
+import { setImmediate } from "node:timers/promises";
 import { deserialize, serialize } from "node:v8";
 import { z } from "zod";
 import { Consumer } from "../src/client/consumer.js";
@@ -58,9 +61,86 @@ test("a message that no worker decodes is dead-lettered after the grace period",
   await assert.rejects(handle.result(limit), /\(incompatible\).*n is missing/);
 });
 
+test("a caller that waits for a job or run is warned of a type mistake", async (t) => {
+  const app = newApp(t, "mistake");
+  app.job("count", { ...kept, schema: z.object({ n: z.number() }) }, () => {});
+  app.stage("item", {}, () => "done");
+  app.stage("sum", { results: z.number() }, (_, { results }) => results.toArray());
+  await startWorker(t, app);
+  const warnings: unknown[] = [];
+  const warn = (_: string, fields: Record<string, unknown>) => warnings.push(fields.reason);
+  const caller = newApp(t, "mistake", { logger: { ...logger, warn } });
+  const handles = [
+    await caller.externalJob("count").enqueue({ n: "1" }),
+    await caller.externalStage("item").start({}, { final: caller.externalStage("sum", { results: true }) }),
+  ];
+  const waits = handles.map((handle) => assert.rejects(handle.result(limit), { code: "CONFLICT" }));
+  await until(() => [/n violates the schema/, /cannot decode a result/].every((cause) => cause.test(warnings.join())));
+  await Promise.all([...handles.map((handle) => handle.cancel()), ...waits]);
+});
+
+test("a handler that waits for another job is advised to use a join", async (t) => {
+  const warnings: string[] = [];
+  const app = newApp(t, "nested", { logger: { ...logger, warn: (message) => warnings.push(message) } });
+  const child = app.job("child", kept, () => {});
+  const parent = app.job("parent", kept, async (_, { signal }) => (await child.enqueue({})).result({ signal }));
+  await startWorker(t, app, 1);
+  const handle = await parent.enqueue({});
+  await until(() => /deadlock.*join/.test(warnings.join()));
+  await handle.cancel();
+});
+
+test("one job's options do not govern another", async (t) => {
+  const app = newApp(t, "separate");
+  const newsletter = app.job(
+    "newsletter",
+    { ...kept, timeoutMs: 1000, maxRetries: 1, rateLimit: "1/1h" },
+    maxRetriesOf,
+  );
+  const reset = app.job("reset", kept, maxRetriesOf);
+  await startWorker(t, app);
+  const jobs = [newsletter, reset, reset, reset, reset, reset];
+  const results = await Promise.all(jobs.map(async (job) => (await job.enqueue({})).result(limit)));
+  assert.deepEqual(results, [1, 3, 3, 3, 3, 3]);
+});
+
+test("a worker's concurrency covers 500 jobs together", async (t) => {
+  const app = newApp(t, "many");
+  const running = { now: 0, most: 0 };
+  const handler = async () => {
+    running.most = Math.max(running.most, ++running.now);
+    await setImmediate();
+    running.now--;
+  };
+  const jobs = Array.from({ length: 500 }, (_, i) => app.job(`j${i}`, kept, handler));
+  await startWorker(t, app, 2);
+  await Promise.all(jobs.map(async (job) => (await job.enqueue({})).result(limit)));
+  assert.ok(running.most <= 2, `got ${running.most} handlers at once, want at most 2`);
+});
+
+test("an enqueue replaces a connection that a proxy has dropped silently, and is stored once", async (t) => {
+  const sockets: Socket[] = [];
+  const proxy = createServer((client) => {
+    const server = createConnection(Number(new URL(mesh.url).port), "127.0.0.1");
+    sockets.push(client.on("error", String), server.on("error", String));
+    client.pipe(server).pipe(client);
+  }).listen(0, "127.0.0.1");
+  await once(proxy, "listening");
+  const app = newApp(t, "thawed", { url: `127.0.0.1:${(proxy.address() as AddressInfo).port}` });
+  t.after(() => {
+    proxy.close();
+    for (const socket of sockets) socket.destroy();
+  });
+  const stage = app.externalStage("item");
+  await stage.enqueue("thawed", {});
+  for (const socket of sockets) socket.unpipe();
+  await stage.enqueue("thawed", {});
+  assert.equal((await app.execution("thawed").status()).published, 2);
+});
+
 test("a worker starts a backlog by priority", async (t) => {
   const app = newApp(t, "priority");
-  const options = { ...kept, maxPriority: 9, queueConcurrency: 1 };
+  const options = { queue: app.queue("all", { ...kept, maxPriority: 9, queueConcurrency: 1 }) };
   const started: number[] = [];
   const handles = await Promise.all(
     [0, 1, 2, 3].map((priority) =>
@@ -80,7 +160,8 @@ test("a saturated worker starts the jobs of different functions by priority", as
     started.push(name);
     return end.promise;
   };
-  const declare = (name: string) => app.job(name, { ...kept, maxPriority: 9 }, handler);
+  const queue = app.queue("all", { ...kept, maxPriority: 9 });
+  const declare = (name: string) => app.job(name, { queue }, handler);
   const [first, low, high] = [declare("first"), declare("low"), declare("high")];
   await startWorker(t, app, 1);
   const handles = [await first.enqueue({})];
@@ -122,7 +203,7 @@ test("a run's status shows the stage for which another waits", async (t) => {
     for (let i = 0; i < 1000; i++) emit(store, {});
   });
   await startWorker(t, app, 1);
-  const run = await app.start(Array.from({ length: 100 }, () => split.with({})));
+  const run = await app.start(Array.from({ length: 100 }, () => split.bind({})));
   await until(async () => (await run.status()).routes["pressure.split"]?.waitsFor.join() === "pressure.store");
   await run.cancel();
 });
@@ -158,12 +239,12 @@ test("applications do not take each other's messages", async (t) => {
 test("a batch, an end job and an unawaited job create their queues", async (t) => {
   const app = newApp(t, "early");
   const ran = Object.entries({ batch: deferred(), end: deferred(), unawaited: deferred() });
-  const [batch, end, unawaited] = ran.map(([queue, run]) => app.job(queue, { queue }, () => run.resolve()));
+  const [batch, end, unawaited] = ran.map(([name, run]) => app.job(name, {}, () => run.resolve()));
   const client = await app.client();
   await client.publishMany([batch!.message({})]);
   await client.work("early", "early.item", () => {});
   await app.externalStage("item").enqueue("early", {});
-  await app.run("early").close({ onEnd: end! });
+  await app.closeExecution("early", { onEnd: end! });
   assert.equal((await client.waitExecution("early", limit)).state, "succeeded");
   await Promise.all([unawaited!.enqueue({}), app.close()]);
   await startWorker(t, app);
@@ -175,14 +256,16 @@ test("a result is restored by its schema, or fails with its field without a seco
   const schema = z.object({ at: z.coerce.date(), data: z.base64().transform((text) => Buffer.from(text, "base64")) });
   const echo = app.job("echo", { ...kept, schema, resultSchema: schema }, (input) => input);
   const handler = t.mock.fn(() => ({ seen: new Set() }));
-  const lossy = app.job("lossy", {}, handler);
+  const lossy = app.job("lossy", kept, handler);
   await startWorker(t, app);
   const input = { at: new Date(), data: Buffer.from("test") };
   const handle = await echo.enqueue(input);
   const result: typeof input = await handle.result(limit);
   assert.deepEqual(result, input);
   const reader = newApp(t, "results").externalJob("echo", { resultSchema: schema.omit({ at: true }) });
-  await assert.rejects(reader.handle(handle.id).result(limit), /INVALID_ARGS.*at is unknown/);
+  assert.deepEqual(await reader.handle(handle.id).result(limit), { data: input.data });
+  const mistaken = newApp(t, "results").externalJob("echo", { resultSchema: z.object({ at: z.number() }) });
+  await assert.rejects(mistaken.handle(handle.id).result(limit), /INVALID_ARGS.*at violates the schema/);
   await assert.rejects((await lossy.enqueue({})).result(limit), /succeeded, but .*seen has the type Set/);
   assert.equal(handler.mock.callCount(), 1);
 });
@@ -202,12 +285,12 @@ test("a worker names its handlers without a schema", async (t) => {
 test("a binary codec applies to jobs", async (t) => {
   const app = newApp(t, "binary", { codec: { encode: serialize, decode: deserialize } });
   const echo = app.job("echo", kept, (input: { set?: Set<bigint> }) => input);
-  const grouped = app.job("grouped", { queue: "grouped", groupField: "x" }, (_: { x: number }) => {});
+  const grouped = app.job("grouped", { groupField: "x" }, (_: { x: number }) => {});
   await startWorker(t, app);
   const input = { set: new Set([1n]) };
   assert.deepEqual(deserialize(Buffer.from(JSON.parse(String(echo.encode(input))), "base64")), input);
   assert.deepEqual(await (await echo.enqueue(input)).result(limit), input);
-  const { handle } = await (await app.client()).enqueue("binary.default", "binary.echo", null);
+  const { handle } = await (await app.client()).enqueue("binary.echo", "binary.echo", null);
   assert.deepEqual(await echo.handle(handle.id).result(limit), {});
   await assert.rejects(grouped.enqueue({ x: 1 }), /groupField needs a codec/);
 });

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { existsSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
 import { join } from "node:path";
@@ -64,16 +64,52 @@ test("a missing blob is handed back, and a corrupt or forged one is rejected", a
   assert.throws(() => reader.encode(JSON.parse(String(data))), /INVALID_ARGS.*reserved/);
 });
 
-test("a directory that has disappeared snoozes reads and writes", async (t) => {
+test("a symbolic link is neither read nor written through", async (t) => {
+  const [directory, secret] = [temporaryPath(t), temporaryPath(t)];
+  const { reader, emitter } = stagesOf(directory);
+  mkdirSync(directory);
+  writeFileSync(secret, json);
+  symlinkSync(secret, join(directory, sha256(json)));
+  assert.match((await deliver(reader, { data })).text, /is missing/);
+  writeFileSync(secret, "unchanged");
+  await deliver(emitter);
+  assert.equal(readFileSync(secret, "utf8"), "unchanged");
+});
+
+test("a failed upload is repeated without the handler", async (t) => {
+  const directory = temporaryPath(t);
+  for (const name of ["emitter", "returner"] as const) {
+    rmSync(directory, { recursive: true, force: true });
+    writeFileSync(directory, "not a directory");
+    const stages = stagesOf(directory);
+    stages.warn.mock.mockImplementation(() => {
+      rmSync(directory);
+      mkdirSync(directory);
+    });
+    assert.equal((await deliver(stages[name])).outcome, "acknowledged");
+    assert.deepEqual([stages.warn.mock.callCount(), readdirSync(directory)], [1, [sha256(json)]]);
+  }
+});
+
+test("a failed upload of a handler's own publish consumes an attempt", async (t) => {
+  const blobs = temporaryPath(t);
+  writeFileSync(blobs, "not a directory");
+  const app = createApp("blobs", { blobs });
+  const tx = { query: async () => {} };
+  const starter = app.stage("starter", {}, () => app.externalStage("next").startTx(tx, { text }));
+  assert.equal((await deliver(starter)).outcome, "failed");
+});
+
+test("a directory that has disappeared snoozes reads, and fails writes at the timeout", async (t) => {
   const directory = temporaryPath(t);
   const { reader, emitter } = stagesOf(directory);
   await deliver(emitter);
   rmSync(directory, { recursive: true });
-  assert.equal((await deliver(emitter)).outcome, "snoozed");
+  assert.equal((await deliver(emitter, { timeoutMs: 100 })).outcome, "failed");
   assert.equal((await deliver(reader, { data })).outcome, "snoozed");
 });
 
-test("a store that hangs snoozes reads and writes, with one warning", async (t) => {
+test("a store that hangs snoozes reads and fails writes, with one warning", async (t) => {
   const server = createServer().listen(0, "127.0.0.1");
   t.after(() => server.close().closeAllConnections());
   await once(server, "listening");
@@ -86,9 +122,8 @@ test("a store that hangs snoozes reads and writes, with one warning", async (t) 
     deliver(emitter, { timeoutMs }),
     deliver(returner, { timeoutMs }),
   ];
-  for (const { outcome, followUps } of await Promise.all(attempts)) {
-    assert.deepEqual([outcome, followUps], ["snoozed", undefined]);
-  }
+  const ends = (await Promise.all(attempts)).map(({ outcome, followUps }) => followUps ?? outcome);
+  assert.deepEqual(ends, ["snoozed", "failed", "failed"]);
   assert.equal(warn.mock.callCount(), 1);
 });
 

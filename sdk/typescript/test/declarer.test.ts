@@ -21,18 +21,18 @@ function setUp(name: string) {
 }
 
 test("an existing job queue is not declared", async () => {
-  const { fake, publish } = setUp("shop.default");
+  const { fake, publish } = setUp("shop.charge");
   await publish(1);
   assert.deepEqual(await fake.take(), []);
 });
 
 test("jobs keep their order while their queue is created", async () => {
-  const { fake, mesh, publish } = setUp("shop.default");
+  const { fake, mesh, publish } = setUp("shop.charge");
   mesh.hasQueue = false;
   const early = [publish(1).then(() => publish(4)), publish(2)];
   const requests = await fake.take();
   const bodies = requests.map(({ data }) => JSON.parse(data));
-  assert.deepEqual(bodies, [{ queue: "shop.default", application: "shop", options: { max_retries: 5 } }]);
+  assert.deepEqual(bodies, [{ queue: "shop.charge", application: "shop", options: { max_retries: 5 } }]);
   mesh.hasQueue = true;
   const late = publish(3);
   fake.reply(requests[0]!, {});
@@ -40,18 +40,12 @@ test("jobs keep their order while their queue is created", async () => {
   assert.deepEqual(mesh.stored, [1, 2, 3, 4]);
 });
 
-test("a stage is declared once, even if that is forbidden", async () => {
-  const { fake, mesh, publish } = setUp("*/shop.parse");
-  const published = publish(1).then(() => publish(2));
-  fake.reply((await fake.take())[0]!, { error: {}, code: "FORBIDDEN" });
-  await published;
-  assert.deepEqual([mesh.stored, await fake.take()], [[1, 2], []]);
-});
-
 test("a timeout of the declaration reports the messages as not stored", async () => {
-  const { fake, mesh, publish } = setUp("*/shop.parse");
+  const { fake, mesh, publish } = setUp("shop.charge");
+  mesh.hasQueue = false;
   const published = [publish(1, 20), publish(2, 1)];
   await Promise.all(published.map((result) => assert.rejects(result, /UNAVAILABLE: the message was not stored/)));
+  mesh.hasQueue = true;
   fake.reply((await fake.take())[0]!, {});
   await publish(3);
   assert.deepEqual(mesh.stored, [3]);

@@ -35,7 +35,7 @@ export const embed = app.stage("embed", withModel, async (_: object, { setup: mo
   return { pid: model.pid, users };
 });
 
-export const rank = app.job("rank", { ...withModel, queue: "rank" }, (_: object, { setup }) => setup.pid);
+export const rank = app.job("rank", withModel, (_: object, { setup }) => setup.pid);
 
 export const plain = app.stage("plain", options, async (_: object, { log }) => {
   await setTimeout(1);

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { AsyncResource } from "node:async_hooks";
 import { test } from "node:test";
 import { setImmediate } from "node:timers/promises";
 import { z } from "zod";
@@ -70,6 +71,33 @@ test("an unawaited join fails the attempt instead of running early", async () =>
   assert.match(settlement.text, /await it/);
 });
 
+test("an emit after a success is logged once, even if its error is caught", async (t) => {
+  const error = t.mock.fn();
+  const logged = createApp("joins", { logger: { debug() {}, info() {}, warn() {}, error } });
+  let late = () => {};
+  const stage = logged.stage("late", {}, ({ fails }: { fails: boolean }, { emit }) => {
+    late = () => emit(item, { n: 1 });
+    return fails && new Error("the retry emits again");
+  });
+  for (const fails of [true, false]) {
+    await deliver(stage, { data: Buffer.from(JSON.stringify({ fails })) });
+    for (let i = 0; i < 2; i++) assert.throws(late, /message for joins.item was not emitted/);
+    assert.equal(error.mock.callCount(), fails ? 0 : 1);
+  }
+});
+
+test("a callback that has lost its context fails the attempt only if it may belong to a join", async () => {
+  const fromPool = AsyncResource.bind((callback: () => void) => callback());
+  const lost = stageOf(({ after, emit }) => after(sum, { n: 1 }, () => fromPool(() => emit(item, { n: 2 }))));
+  await assert.rejects(runHandler(lost, {}), /its join is unknown.*AsyncResource.bind/);
+  assert.equal((await deliver(lost)).outcome, "failed");
+  const plain = stageOf(({ after, emit }) => {
+    fromPool(() => after(sum, { n: 1 }, () => emit(item, { n: 2 })));
+    fromPool(() => emit(item, { n: 3 }));
+  });
+  assert.deepEqual((await runHandler(plain, {})).emitted.map(treeOf), [[1, 2], 3]);
+});
+
 test("a stage that reads results never runs without a join", async () => {
   const emitter = stageOf(({ emit }) => emit(sum, { n: 1 }));
   await assert.rejects(runHandler(emitter, {}), /INVALID_ARGS.*after\(\)/);
@@ -111,8 +139,8 @@ test("a wait for a signal is validated when it is emitted", async () => {
       assert.throws(() => emitOn("a", next, {}), /cannot read the value of a signal/);
   });
   assert.deepEqual((await runHandler(stage, {})).emitted, []);
-  await assert.rejects(app.run("E").signal("a", { n: Number.NaN }), /INVALID_ARGS.*n is not a finite number/);
-  await assert.rejects(app.run("E").signal("a", { $waybill_blob: {} }), /INVALID_ARGS.*is reserved/);
+  await assert.rejects(app.execution("E").signal("a", { n: Number.NaN }), /INVALID_ARGS.*n is not a finite number/);
+  await assert.rejects(app.execution("E").signal("a", { $waybill_blob: {} }), /INVALID_ARGS.*is reserved/);
 });
 
 test("an empty join needs no connection", async () => {
@@ -142,12 +170,12 @@ test("a once key is visible text or its hash, and only an item has one", async (
   assert.equal(onceKeyOf("~".repeat(256)), "~".repeat(256));
   assert.equal(onceKeyOf(""), "sha256:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855");
   for (const text of ["a b", "ä", "a\n", "sha256:a", "a".repeat(257)]) assert.match(onceKeyOf(text), /^sha256:\w{64}$/);
-  const visit = app.externalStage("visit", { once: "id" });
+  const visit = app.externalStage("visit", { onceField: "id" });
   const { followUps } = await deliver(stageOf(({ emit }) => emit(visit, { id: 2n ** 60n })));
   assert.match(followUps!, /Waybill-Once-Key.1152921504606846976/);
   await assert.rejects(visit.start({ id: 1.5 }), /must be a string or an integer/);
-  await assert.rejects(app.start([], { final: visit.with({ id: 1 }) }), /has the option once/);
-  assert.throws(() => app.job("job", { once: "id" } as never, () => {}), /no option "once"/);
+  await assert.rejects(app.start([], { final: visit.bind({ id: 1 }) }), /has the option onceField/);
+  assert.throws(() => app.job("job", { onceField: "id" } as never, () => {}), /no option "onceField"/);
 });
 
 test("only undefined and null are no result, whatever the codec", async () => {

@@ -25,7 +25,7 @@ export const tree = app.stage("tree", { schema }, ({ n }, { after, emit }) => {
   });
 });
 
-export const ring = app.stage("ring", { schema, once: "n" }, ({ n }, { emit }) => {
+export const ring = app.stage("ring", { schema, onceField: "n" }, ({ n }, { emit }) => {
   emit(ring, { n: (n + 1) % 3 });
   return n;
 });

@@ -27,10 +27,11 @@ test("runs in handler processes", async (t) => {
     const options = { final: report, execution: "tree" };
     const run: Run<{ values: string[] }> = await tree.start({ n: 3 }, options);
     const want = { values: ["sum 8"], skipped: 0 };
-    assert.deepEqual(await app.run(run.id, report).result(limit), want);
+    assert.deepEqual(await report.execution(run.id).result(limit), want);
     assert.equal((await (await tree.start({ n: 3 }, options)).status()).routes["runs.leaf"]?.published, 8);
     await assert.rejects(tree.start({ n: 2 }, options), { code: "CONFLICT" });
-    const { input, final } = await run.status({ input: true });
+    const { application, input, final } = await run.status({ input: true });
+    assert.equal(application, "runs");
     assert.deepEqual([input[0]?.route, String(input[0]?.data), final?.route], ["runs.tree", '{"n":3}', "runs.report"]);
     const again = await run.rerun();
     assert.deepEqual([await again.result(limit), (await again.status()).rerunOf], [want, "tree"]);
@@ -42,7 +43,7 @@ test("runs in handler processes", async (t) => {
   });
 
   await t.test("results span pages, and can be read twice", async () => {
-    const inputs = [leaf.with({ n: 1 }), ...Array.from({ length: 20 }, () => text.with({ n: 200_000 }))];
+    const inputs = [leaf.bind({ n: 1 }), ...Array.from({ length: 20 }, () => text.bind({ n: 200_000 }))];
     assert.deepEqual(await (await app.start(inputs, { final: length })).result(limit), [4_000_000, 21]);
   });
 
@@ -55,14 +56,14 @@ test("runs in handler processes", async (t) => {
   });
 
   await t.test("a stage's budget skips its failed items only if it has had a success", async () => {
-    const run = await app.start([leaf.with({ n: 5 }), leaf.with({ n: -1 })], { final: report });
+    const run = await app.start([leaf.bind({ n: 5 }), leaf.bind({ n: -1 })], { final: report });
     assert.deepEqual(await run.result(limit), { values: ["leaf 5"], skipped: 1 });
     const { status } = await errorOf(await leaf.start({ n: -1 }, { final: report }));
     assert.deepEqual([status.skipped, status.failed], [0, 1]);
   });
 
   await t.test("failed items beyond the budget are skipped only on request", async () => {
-    const inputs = [5, -1, -2, -3].map((n) => leaf.with({ n }));
+    const inputs = [5, -1, -2, -3].map((n) => leaf.bind({ n }));
     const run = await app.start(inputs, { final: report, resumableMs: 3600_000 });
     const { code, reason, cause, status } = await errorOf(run);
     assert.deepEqual(
@@ -80,10 +81,10 @@ test("runs in handler processes", async (t) => {
 
   await t.test("a close names the final stage of a run that gets its input over time", async () => {
     for (const n of [1, 2]) await leaf.enqueue("gradual", { n });
-    const run: Run<number> = await app.run("gradual").close({ final: sum });
+    const run: Run<number> = await app.closeExecution("gradual", { final: sum });
     assert.equal(await run.result(limit), 3);
-    await run.close({ final: sum });
-    await assert.rejects(run.close({ final: report }), { code: "CONFLICT" });
+    await app.closeExecution(run.id, { final: sum });
+    await assert.rejects(app.closeExecution(run.id, { final: report }), { code: "CONFLICT" });
   });
 
   await t.test("the final stage of a close fails if a plain route has kept no results", async () => {
@@ -92,7 +93,7 @@ test("runs in handler processes", async (t) => {
     await client.scoped("plain").publish("item", "");
     await client.waitExecution("plain", limit);
     await worker.stop();
-    assert.match((await errorOf(await app.run("plain").close({ final: sum }))).message, /sum reads results/);
+    assert.match((await errorOf(await app.closeExecution("plain", { final: sum }))).message, /sum reads results/);
   });
 
   await t.test("a signal releases a held message with its value", async () => {
@@ -101,6 +102,7 @@ test("runs in handler processes", async (t) => {
     const { state, signals, waitsFor } = await run.status();
     assert.deepEqual(signals, [{ name: "approval", route: "runs.report", deadline: undefined }]);
     assert.deepEqual([state, waitsFor], ["running", ["signal"]]);
+    await assert.rejects(run.result({ timeoutMs: 100 }), /TIMEOUT.*waits for: signal "approval"/);
     await assert.rejects(run.signal("approval", null), { code: "INVALID_ARGS" });
     await assert.rejects(run.signal("approval", "x".repeat(16 << 10)), { code: "PAYLOAD_TOO_LARGE" });
     await run.signal("approval", 2n ** 60n);
@@ -113,7 +115,7 @@ test("runs in handler processes", async (t) => {
     await leaf.enqueue("early", { n: 1 });
     await (await app.client()).signalExecution("early", "approval");
     await review.enqueue("early", { n: 0 });
-    const run = await app.run("early").close({ final: first });
+    const run = await app.closeExecution("early", { final: first });
     assert.deepEqual(await run.result(limit), { values: ["report true"], skipped: 0 });
   });
 
@@ -138,8 +140,8 @@ test("runs in handler processes", async (t) => {
   });
 
   await t.test("an unknown run is not found", async () => {
-    await assert.rejects(app.run("unknown").result(limit), { code: "NOT_FOUND" });
-    await assert.rejects(app.run("unknown").signal("approval"), { code: "NOT_FOUND" });
+    await assert.rejects(app.execution("unknown").result(limit), { code: "NOT_FOUND" });
+    await assert.rejects(app.execution("unknown").signal("approval"), { code: "NOT_FOUND" });
     await assert.rejects((await app.client()).closeExecution("unknown"), { code: "NOT_FOUND" });
   });
 });
@@ -159,11 +161,11 @@ test("an end job receives each outcome of a run", async (t) => {
   const { cause, ...failure } = await endAfter("A", () => broken.start({}, { execution: "A", onEnd }));
   assert.deepEqual(failure, { id: "A", outcome: "failed", reason: "failed_items", sequence: 1 });
   assert.match(cause!, /broken/);
-  const success = await endAfter("A", () => ending.run("A").skip("all"));
+  const success = await endAfter("A", () => ending.execution("A").skip("all"));
   assert.deepEqual(success, { id: "A", outcome: "succeeded", sequence: 2 });
 
   await unserved.enqueue("B", {});
-  const run = await ending.run("B").close({ onEnd });
+  const run = await ending.closeExecution("B", { onEnd });
   assert.equal((await endAfter("B", () => run.cancel())).outcome, "cancelled");
 });
 
@@ -189,7 +191,7 @@ test("runs on the event loop", async (t) => {
   const input = (letter: string, size = 2 << 20) => ({ text: letter.repeat(size) });
 
   await t.test("a result of another version is handed back, even if the handler catches the error", async () => {
-    const run = await echo.start({ text: "a" }, { final: numbers.with({ text: "" }) });
+    const run = await echo.start({ text: "a" }, { final: numbers.bind({ text: "" }) });
     const { messageId } = (await errorOf(run)).status.failures[0]!;
     const handle = numbers.handle(`queue.${run.id}.large.numbers.${messageId}`);
     await assert.rejects(handle.result(limit), /\(incompatible\).*cannot decode a result of echo/);
@@ -200,12 +202,12 @@ test("runs on the event loop", async (t) => {
     t.after(() => rmSync(blobs));
     await assert.rejects(echo.start(input("a"), { execution: "none" }), { code: "UNAVAILABLE" });
     await assert.rejects(echo.enqueue("none", input("a")), { code: "UNAVAILABLE" });
-    await assert.rejects(large.run("none").status(), { code: "NOT_FOUND" });
+    await assert.rejects(large.execution("none").status(), { code: "NOT_FOUND" });
   });
 
   await t.test("every path carries large values", async () => {
     assert.equal((await (await job.enqueue(input("a"))).result(limit)).length, 2 << 20);
-    const run = await echo.start(input("b"), { final: concat.with(input("c", 40_000)) });
+    const run = await echo.start(input("b"), { final: concat.bind(input("c", 40_000)) });
     assert.equal((await run.result(limit)).length, (2 << 20) + 40_000);
     const client = await large.client();
     await client.publishMany([echo.message("E", input("d"))]);
@@ -215,8 +217,8 @@ test("runs on the event loop", async (t) => {
   });
 
   await t.test("medium values are stored once half of a start is used", async () => {
-    const inputs = Array(20).fill(echo.with(input("f", 60_000)));
-    const run = await large.start(inputs, { final: concat.with({ text: "" }) });
+    const inputs = Array(20).fill(echo.bind(input("f", 60_000)));
+    const run = await large.start(inputs, { final: concat.bind({ text: "" }) });
     assert.equal((await run.result(limit)).length, 20 * 60_000);
     assert.equal((await run.status({ input: true })).input.filter(({ data }) => data.length > 60_000).length, 5);
   });
@@ -224,7 +226,7 @@ test("runs on the event loop", async (t) => {
   await t.test("results can be selected by a stage of another app", async (t) => {
     const subscription = await (await large.client()).workAll("foreign.echo", () => '"theirs"');
     t.after(() => subscription.stop());
-    const run = await large.start([foreign.with({}), echo.with({ text: "ours" })], { final: select });
+    const run = await large.start([foreign.bind({}), echo.bind({ text: "ours" })], { final: select });
     assert.equal(await run.result(limit), "theirs");
   });
 });

@@ -21,11 +21,22 @@ test("startTx inserts the start request, without a connection", async () => {
   assert.deepEqual(JSON.parse(String(rows[0]?.[1])), {
     input: [{ route: "shop.split", data: btoa('{"text":""}'), headers: {} }],
     final: { route: "shop.total", data: btoa("{}"), headers: {} },
-    on_end: { queue: "shop.default", namespace: "default", function: "shop.finished", headers: {} },
+    on_end: { queue: "shop.finished", namespace: "shop", function: "shop.finished", headers: {} },
     deadline_ms: 1,
     resumable_ms: 1000,
     retention_ms: 3,
   });
+});
+
+test("a generated id has the whole name of the app, or none of it", async () => {
+  const idOf = async (name: string) =>
+    (
+      await createApp(name)
+        .externalStage("s")
+        .startTx({ query: async () => {} }, {})
+    ).id;
+  assert.match(await idOf("a".repeat(27)), /^a{27}-[\da-f-]{36}$/);
+  assert.match(await idOf("x".repeat(28)), /^[\da-f-]{36}$/);
 });
 
 test("an invalid startTx leaves the transaction unchanged", async () => {
@@ -33,7 +44,7 @@ test("an invalid startTx leaves the transaction unchanged", async () => {
   await assert.rejects(split.startTx(unusedTx, input, { execution: "a.b" }), { code: "INVALID_NAME" });
   // @ts-expect-error A transaction sends no request.
   await assert.rejects(split.startTx(unusedTx, input, { timeoutMs: 1 }), /no option "timeoutMs"/);
-  await assert.rejects(app.startTx(unusedTx, Array(4000).fill(split.with(input))), { code: "PAYLOAD_TOO_LARGE" });
+  await assert.rejects(app.startTx(unusedTx, Array(4000).fill(split.bind(input))), { code: "PAYLOAD_TOO_LARGE" });
 });
 
 test("an end job must be able to receive a RunEnd", async () => {
@@ -45,7 +56,7 @@ test("an end job must be able to receive a RunEnd", async () => {
   const other = app.job("other", { schema: z.object({ text: z.string() }) }, () => {});
   await assert.rejects(split.start(input, { onEnd: encoded }), /INVALID_ARGS.*codec is not JSON/);
   // @ts-expect-error The job has an argument of its own.
-  await assert.rejects(app.run("E").close({ onEnd: other }), /INVALID_ARGS.*text is missing.*schema: RunEnd/);
+  await assert.rejects(app.closeExecution("E", { onEnd: other }), /INVALID_ARGS.*text is missing.*schema: RunEnd/);
   // @ts-expect-error A stage is not a job.
   await assert.rejects(split.start(input, { onEnd: split }), /must be a job/);
 });

@@ -84,6 +84,28 @@ test("a schema restores bytes, timestamps and integers from the shared forms", (
   assert.deepEqual(inputs(zod).decode(Buffer.from(foreign)), value);
 });
 
+test("a Date truncates a more precise time", () => {
+  for (const time of ["00:00:00.123999Z", "00:00:00.123999999Z", "01:00:00.1239+01:00"]) {
+    const data = Buffer.from(`{"at":"1970-01-01T${time}"}`);
+    assert.deepEqual(inputs(z.object({ at: z.coerce.date() })).decode(data), { at: new Date(123) });
+  }
+});
+
+test("an omitted field stays omitted, and only a generated default is sent", () => {
+  let id = 0;
+  const item = z.object({ id: z.number().default(() => ++id), size: z.number().default(1) });
+  const at = z.coerce.date().default(() => new Date(0));
+  const codec = inputs(
+    z.object({ name: z.string().optional(), email: z.string().nullish(), at, items: z.array(item) }),
+  );
+  const value = { name: "Ann", items: [{ id: 0 }, {}] };
+  const data = codec.encode(value);
+  assert.match(String(data), /^{"name":"Ann","items":\[{"id":0},{"id":\d+}\],"at":"1970[^,]*}$/);
+  assert.deepEqual(codec.decode(data), codec.decode(data));
+  assert.deepEqual(Object.keys(codec.decode(data) as object), ["name", "at", "items"]);
+  assert.deepEqual(value, { name: "Ann", items: [{ id: 0 }, {}] });
+});
+
 test("the sender names the field that JSON would change", () => {
   const circular: unknown[] = [];
   circular.push(circular, circular);
@@ -146,7 +168,6 @@ test("the receiver refuses a value that it would change", () => {
     [z.coerce.number(), "9007199254740993"],
     [z.coerce.boolean(), '"false"'],
     [z.coerce.date(), "null"],
-    [z.coerce.date(), '"2026-01-01T00:00:00.000001Z"'],
     [z.coerce.date(), '"2026-01-01T00:00:00"'],
     [z.coerce.date(), '"2026-02-30T00:00:00Z"'],
     [z.string().transform((base64) => Buffer.from(base64, "base64")), '"-_8="'],

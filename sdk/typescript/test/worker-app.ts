@@ -2,7 +2,9 @@
 
 import { spawn } from "node:child_process";
 import { existsSync, writeSync } from "node:fs";
+import { readFile } from "node:fs/promises";
 import { setTimeout } from "node:timers/promises";
+import { Worker } from "node:worker_threads";
 import { trace } from "@opentelemetry/api";
 import { z } from "zod";
 import { activeContext, createApp } from "../src/index.js";
@@ -20,7 +22,7 @@ if (fault === "throws") throw new Error("broken on purpose");
 if (fault === "hangs") block(600_000);
 
 const schema = z.object({ action: z.string(), ms: z.number().default(0) });
-export const act = app.job("act", { queue: "act", schema, ...options }, async ({ action, ms }, context) => {
+export const act = app.job("act", { schema, ...options }, async ({ action, ms }, context) => {
   const { signal, setProgress } = context;
   writeSync(1, `started ${action}\n`);
   setProgress(action);
@@ -46,20 +48,33 @@ function leftover(): never {
   throw new Error("left over");
 }
 
-export const hasty = app.job("hasty", { queue: "hasty", timeoutMs: 2000, ...options }, ({ ms }: { ms: number }) => {
+const queue = app.queue("hasty", { timeoutMs: 2000, ...options });
+
+export const hasty = app.job("hasty", { queue }, ({ ms }: { ms: number }) => {
   writeSync(1, `started hasty ${process.pid}\n`);
   if (ms > 0) startSubprocess();
   block(ms);
 });
 
-export const pauseWorker = app.job("pause", { queue: "hasty" }, async () => {
+export const pauseWorker = app.job("pause", { queue }, async () => {
   await setTimeout(100); // lets the worker start the timeout
   process.kill(process.ppid, "SIGSTOP");
 });
 
-export const hang = app.job(fault === "renames" ? "renamed" : "hang", { queue: "hasty" }, () => new Promise(() => {}));
+export const hang = app.job(fault === "renames" ? "renamed" : "hang", { queue }, () => new Promise(() => {}));
 
 export const square = app.stage("square", options, ({ n }: { n: number }) => n * n);
 export const split = app.stage("split", {}, ({ count }: { count: number }, { emit }) => {
   for (let n = 0; n < count; n++) emit(square, { n });
+});
+
+/** Returns before it emits. */
+export const careless = app.stage("careless", options, ({ from }: { from: string }, { emit }) => {
+  const late = () => emit(square, { n: 1 });
+  if (from === "timer") globalThis.setTimeout(late, 20);
+  if (from === "promise") void setTimeout(20).then(late);
+  if (from === "caught promise") void readFile(process.argv[1]!).then(late).catch(String);
+  if (from === "thread")
+    new Worker('require("worker_threads").parentPort.postMessage(1)', { eval: true }).on("message", late);
+  if (from === "nowhere") globalThis.setTimeout(() => {}, 600_000);
 });

@@ -8,7 +8,7 @@ import { setTimeout } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { defaultLogger } from "../src/wire/logger.js";
 import { ProcessPool } from "../src/worker/pool.js";
-import { act, app, hang, hasty, pauseWorker, split, square } from "./worker-app.js";
+import { act, app, careless, hang, hasty, pauseWorker, split, square } from "./worker-app.js";
 import { command, temporaryPath, until, workerStarter } from "./worker-process.js";
 
 const module = fileURLToPath(new URL("worker-app.js", import.meta.url));
@@ -35,9 +35,17 @@ for (const flags of ["--concurrency 2", "--in-process"]) {
     const { state, acknowledged } = await client.waitExecution("E");
     assert.deepEqual({ state, acknowledged }, { state: "succeeded", acknowledged: 22 });
     assert.equal(await (await square.enqueue("F", { n: 3 })).result(), 9);
-    await assert.rejects(client.call("default", "test.act", {}), { code: "UNSUPPORTED" });
+    await assert.rejects(client.call("test", "test.act", {}), { code: "UNSUPPORTED" });
   });
 }
+
+test("a run fails if a stage emits after it has returned, but not because of an idle timer", async (t) => {
+  await (await setUp(t))("--concurrency 1");
+  for (const from of ["timer", "promise", "caught promise", "thread"]) {
+    await assert.rejects((await careless.start({ from })).result(), /has failed.*the handler has ended/, from);
+  }
+  await (await careless.start({ from: "nowhere" })).result();
+});
 
 test("a handler that blocks for 20 s runs once, and its worker stays ready", async (t) => {
   const startWorker = await setUp(t);

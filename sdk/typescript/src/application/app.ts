@@ -1,14 +1,14 @@
 import { type Client, type Link, open } from "../client/client.js";
 import type { Executor } from "../client/consumer.js";
 import { type Control, type Invocation, invoke } from "../client/invoke.js";
-import { type ConnectOptions, encodeQueueOptions, type QueueOptions, rules } from "../client/options.js";
+import { type ConnectOptions, encodeQueueOptions, rules } from "../client/options.js";
 import type { Transaction } from "../client/transaction.js";
 import { authFromEnv } from "../wire/auth.js";
 import { type Codec, jsonCodec } from "../wire/codec.js";
 import { invalidArgs, quote, WaybillError } from "../wire/errors.js";
 import type { Settlement } from "../wire/frames.js";
 import { defaultLogger, type Logger } from "../wire/logger.js";
-import { checkName, type NameKind, queuePrefix } from "../wire/names.js";
+import { checkName, queuePrefix } from "../wire/names.js";
 import { brand } from "../wire/shared.js";
 import { flushSpans, Tracing } from "../wire/tracing.js";
 import * as is from "../wire/validate.js";
@@ -29,14 +29,22 @@ import {
   type StageOptions,
 } from "./declaration.js";
 import { ExactCodec } from "./exact-codec.js";
-import type { ResultSource, ResultsOf } from "./results.js";
+import { JobQueue, type JobQueueOptions, JobQueues } from "./queues.js";
+import type { ResultsOf } from "./results.js";
 import { Run } from "./run.js";
 import type { Schema } from "./schema.js";
 import type { Host, Spec } from "./spec.js";
-import { type StartOptions, type StartTxOptions, startRun, startRunTx } from "./start.js";
+import {
+  type CloseRunOptions,
+  closeRun,
+  type StartOptions,
+  type StartTxOptions,
+  startRun,
+  startRunTx,
+} from "./start.js";
 
-/** The options of {@link createApp}. `namespace` is also that of the app's jobs. */
-export interface AppOptions extends Omit<ConnectOptions, "signal" | "auth" | "codec"> {
+/** The options of {@link createApp}. */
+export interface AppOptions extends Omit<ConnectOptions, "signal" | "auth" | "codec" | "namespace"> {
   /** The address of the mesh. The default is `WAYBILL_NATS`, `NATS_URL` or `nats://127.0.0.1:4222`. */
   url?: string | readonly string[] | undefined;
   /** The login and TLS options. The default is `authFromEnv()`. */
@@ -47,13 +55,14 @@ export interface AppOptions extends Omit<ConnectOptions, "signal" | "auth" | "co
    * The store for inputs and results above 64 KiB: `s3://BUCKET/PREFIX`, or a directory that all hosts share. S3 needs
    * the package `@aws-sdk/client-s3`, and reads the `AWS_*` variables. By default, all values travel in their messages.
    *
-   * While the store is unreachable, producers get UNAVAILABLE and send nothing, and workers snooze their messages. A
-   * `timeoutMs` applies to the upload and to the request separately. Waybill never deletes a blob.
+   * While the store is unreachable, producers get UNAVAILABLE and send nothing. Workers snooze the messages that they
+   * cannot read, and retry an upload until the attempt's timeout. A producer's `timeoutMs` applies to the upload and to
+   * the request separately. Waybill never deletes a blob.
    */
   blobs?: string | undefined;
 }
 
-const { signal: _, ...connectRules } = rules.connect;
+const { signal: _, namespace: _namespace, ...connectRules } = rules.connect;
 const appRules: is.Rules<AppOptions> = {
   ...connectRules,
   blobs: is.text,
@@ -61,11 +70,11 @@ const appRules: is.Rules<AppOptions> = {
 };
 const schemaRule = is.rule("a Standard Schema", (v) => typeof (v as Schema)?.["~standard"]?.validate === "function");
 const valueRules = { codec: rules.connect.codec, schema: schemaRule, resultSchema: schemaRule };
-const { onceField: once, backpressure, maxFailed, routeRateLimit: _routeRateLimit, ...queueRules } = rules.queue;
+const { onceField, backpressure, maxFailed, retentionMs: _retention, ...queueRules } = rules.queue;
 const handlerRules = { ...queueRules, ...valueRules, setup: is.handler, concurrency: is.integer(1, 65_536) };
 const resultsRule: is.Rule = (value, option) => value === true || schemaRule(value, option);
-const stageRules = { ...handlerRules, once, backpressure, maxFailed, results: resultsRule };
-const jobRules = { ...handlerRules, queue: is.name("queue") };
+const stageRules = { ...handlerRules, onceField, backpressure, maxFailed, results: resultsRule };
+const jobRules = { ...handlerRules, queue: is.rule("the result of app.queue()", (v) => v instanceof JobQueue) };
 
 type ResultsOption = Schema | true | undefined;
 type AnyOptions = JobOptions & StageOptions & ExternalOptions<unknown, unknown, unknown> & { results?: ResultsOption };
@@ -75,7 +84,8 @@ type AnyOptions = JobOptions & StageOptions & ExternalOptions<unknown, unknown, 
  * first use.
  *
  * The name has 1 to 64 letters, digits, `_` or `-`. It prefixes all routes, functions and queues: the stage `parse` of
- * the app `shop` is the route `shop.parse`. Programs with the same name, in any language, are one application.
+ * the app `shop` is the route `shop.parse`. It is also the namespace of the app's jobs. Programs with the same name, in
+ * any language, are one application.
  *
  * @throws INVALID_ARGS or INVALID_NAME for an invalid name or option.
  */
@@ -100,7 +110,7 @@ export class App {
   readonly #options: AppOptions;
   readonly #host: Host;
   readonly #middleware: Middleware[] = [];
-  readonly #queues = new Map<string, Spec["queue"]>();
+  readonly #queues: JobQueues;
   readonly #specs = new Map<string, Spec>(); // by source, including the external ones
   #link: Promise<Link> | undefined;
 
@@ -108,8 +118,8 @@ export class App {
   constructor(name: string, options: AppOptions) {
     this.name = name;
     this.#options = options;
+    this.#queues = new JobQueues(name);
     this.#host = {
-      namespace: options.namespace ?? "default",
       name,
       blobs: new Blobs(options.blobs),
       tracing: new Tracing(options.tracerProvider),
@@ -121,15 +131,26 @@ export class App {
   }
 
   /**
-   * Declares a job. The handler receives one object of named arguments, and returns the result or an `Outcome`. It
-   * fails as a `Handler` does.
+   * Declares the named queue `APP.NAME`, which jobs share if they pass it as their option `queue`. Its options, such as
+   * priorities, order and limits, then apply to those jobs together.
+   *
+   * @throws INVALID_ARGS or INVALID_NAME for an invalid option, or the name of another queue, including a job's own.
+   */
+  queue(name: string, options: JobQueueOptions = {}): JobQueue {
+    is.checkOptions("queue", options, queueRules);
+    return new JobQueue(name, this.#queues.declare(name, options));
+  }
+
+  /**
+   * Declares a job, which has the queue `APP.NAME` to itself unless it has the option `queue`. The handler receives one
+   * object of named arguments, and returns the result or an `Outcome`. It fails as a `Handler` does.
    *
    * A worker hands back an input that `schema` refuses or would change, so that another version can handle it. Without
    * a schema, it cannot detect such an input. `resultSchema` validates the result, and restores its dates, bytes and
    * bigints.
    *
-   * @throws INVALID_ARGS or INVALID_NAME for an invalid option, a repeated name, or queue options that contradict
-   * another job's.
+   * @throws INVALID_ARGS or INVALID_NAME for an invalid option, a repeated name, or a queue option together with
+   * `queue`.
    */
   job<I, V, R, RS extends Schema | undefined = undefined, S = undefined>(
     name: string,
@@ -180,8 +201,8 @@ export class App {
   }
 
   /**
-   * Returns a job that another program of this application handles. This program can enqueue it, but neither serves it
-   * nor declares its queue options.
+   * Returns a job that another program of this application handles. This program can enqueue it, but does not serve
+   * it. If the job shares a queue, pass a queue of that name.
    *
    * @throws INVALID_ARGS or INVALID_NAME for an invalid option or a repeated name.
    */
@@ -196,9 +217,9 @@ export class App {
   /** Like `externalJob`, for a stage. Handlers can also emit to it. */
   externalStage<I = object, R = unknown, V = I>(
     name: string,
-    options: ExternalOptions<I, V, R> & Pick<StageOptions, "once"> & { results?: true } = {},
+    options: ExternalOptions<I, V, R> & Pick<StageOptions, "onceField"> & { results?: true } = {},
   ): Stage<InputOf<I, V>, R> {
-    is.checkOptions("externalStage", options, { ...valueRules, once, results: resultsRule });
+    is.checkOptions("externalStage", options, { ...valueRules, onceField, results: resultsRule });
     return new Stage(this.#declare("route", name, options, true), refuseExternal);
   }
 
@@ -229,12 +250,20 @@ export class App {
   }
 
   /**
-   * Returns the handle of a run that any process has started. Pass its final stage to get a typed result.
+   * Declares that a run has all of its input, after `Stage.enqueue` has sent it. Resolves with a handle for the result of
+   * the final stage. It throws as `Client.closeExecution` does.
+   */
+  closeExecution<R = unknown>(id: string, options: CloseRunOptions<R> = {}): Promise<Run<R>> {
+    return closeRun(this.#host, id, options);
+  }
+
+  /**
+   * Returns the handle of a run that any process has started. For a typed result, use `execution` of its final stage.
    *
    * @throws INVALID_NAME
    */
-  run<R = unknown>(id: string, final?: ResultSource<R>): Run<R> {
-    return new Run(this.#host, id, final?.spec.result);
+  execution(id: string): Run {
+    return new Run(this.#host, id);
   }
 
   /** Adds middleware to all handlers, including those declared earlier. The first middleware is the outermost. */
@@ -282,7 +311,7 @@ export class App {
   async open(executor?: Executor, signal?: AbortSignal, drainTimeoutMs = this.#options.drainTimeoutMs): Promise<Link> {
     const { env } = process;
     await this.#host.blobs.load();
-    const { url, blobs: _, ...options } = { ...this.#options, codec: jsonCodec, drainTimeoutMs };
+    const { url, blobs: _, ...options } = { ...this.#options, namespace: this.name, codec: jsonCodec, drainTimeoutMs };
     if (this.testUrl) return open(this.testUrl, { ...options, auth: {}, user: undefined }, executor);
     const address = url ?? (env.WAYBILL_NATS || env.NATS_URL || "nats://127.0.0.1:4222");
     const login = { auth: options.auth ?? authFromEnv(), user: options.user ?? (env.WAYBILL_USER || undefined) };
@@ -314,32 +343,35 @@ export class App {
         const { fullName } = declaration.spec;
         const concurrency = Math.min(declaration.spec.concurrency ?? Infinity, workerConcurrency);
         const refuse = () => new WaybillError("UNSUPPORTED", `${fullName} is a job: enqueue it instead of calling it`);
-        if (declaration instanceof Job) return client.handle(this.#host.namespace, fullName, refuse, { concurrency });
+        if (declaration instanceof Job) return client.handle(this.name, fullName, refuse, { concurrency });
         return client.workAll(fullName, refuse, { concurrency });
       }),
     );
   }
 
   #declare(kind: "function" | "route", name: string, options: AnyOptions, isExternal = false): Spec {
-    const { codec = this.#options.codec ?? jsonCodec, schema, resultSchema, queue = "default", ...rest } = options;
-    const { setup, concurrency, once, results, rateLimit, ...declared } = rest;
-    if (once && results) throw invalidArgs(`${quote(name)} has both once and results: a join cannot have a once key`);
-    const rate = kind === "route" ? { routeRateLimit: rateLimit } : { rateLimit };
-    const queueOptions = isExternal ? {} : { ...declared, ...rate, onceField: once };
-    const fullName = this.#qualify(kind, name);
-    const queueName = kind === "route" ? `*/${fullName}` : this.#qualify("queue", queue);
-    const source = kind === "route" ? queuePrefix + queueName : fullName;
+    const { codec = this.#options.codec ?? jsonCodec, schema, resultSchema, queue: shared, ...rest } = options;
+    const { setup, concurrency, results, ...queueOptions } = rest;
+    if (queueOptions.onceField && results) {
+      throw invalidArgs(`${quote(name)} has both onceField and results: a join cannot have a once key`);
+    }
+    encodeQueueOptions(queueOptions); // rejects a contradictory order
+    const fullName = checkName(kind, `${this.name}.${checkName(kind, name)}`);
+    const source = kind === "route" ? `${queuePrefix}*/${fullName}` : fullName;
     if (this.#specs.has(source)) throw invalidArgs(`${quote(name)} is already declared: use another name`);
+    const queue =
+      kind === "route"
+        ? { application: this.name, name: `*/${fullName}`, options: queueOptions }
+        : this.#queues.forJob(name, queueOptions, shared);
     const spec = {
       host: this.#host,
       name,
       fullName,
       source,
-      queue: this.#declareQueue(queueName, name, queueOptions),
+      queue,
       input: new ExactCodec("input", codec, schema),
       result: new ExactCodec("result", codec, resultSchema),
       isExternal,
-      once,
       results,
       setup,
       concurrency,
@@ -351,27 +383,6 @@ export class App {
   #register<D extends Declaration<unknown, unknown>>(declaration: D): D {
     this.declarations.set(declaration.spec.source, declaration);
     return declaration;
-  }
-
-  #qualify(kind: NameKind, name: string): string {
-    return checkName(kind, `${this.name}.${checkName(kind, name)}`);
-  }
-
-  /** Adds the options of one job or stage to those of its queue. */
-  #declareQueue(name: string, declarer: string, options: QueueOptions): Spec["queue"] {
-    const queue = this.#queues.get(name) ?? { application: this.name, name, options: {} };
-    const merged: Record<string, unknown> = { ...queue.options };
-    for (const [option, value] of Object.entries(options)) {
-      if (value === undefined) continue;
-      merged[option] ??= value;
-      if (merged[option] === value) continue;
-      const other = `another job of the queue ${name} has ${quote(merged[option])}`;
-      throw invalidArgs(`job ${quote(declarer)} has the ${option} ${quote(value)}, but ${other}: use separate queues`);
-    }
-    encodeQueueOptions(merged); // rejects a contradictory order
-    Object.assign(queue.options, merged);
-    this.#queues.set(name, queue);
-    return queue;
   }
 
   #connect(): Promise<Link> {

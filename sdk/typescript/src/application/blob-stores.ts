@@ -1,12 +1,12 @@
 import { randomUUID } from "node:crypto";
-import { mkdir, open, rename, rm, stat } from "node:fs/promises";
+import { constants, mkdir, open, rename, rm, stat } from "node:fs/promises";
 import { join, resolve } from "node:path";
 import type { Readable } from "node:stream";
 import { fileURLToPath } from "node:url";
 import { errorText, invalidArgs, quote, WaybillError } from "../wire/errors.js";
 
-// Bundlers do not resolve a variable, so they do not require the optional package.
-const s3Package = "@aws-sdk/client-s3";
+// Without O_NONBLOCK, opening a named pipe would block a thread until the pipe has a writer.
+const readFlags = constants.O_RDONLY | constants.O_NOFOLLOW | constants.O_NONBLOCK;
 
 /** Holds objects below one prefix. Any error means that the store is unavailable. */
 export interface BlobStore {
@@ -68,12 +68,14 @@ class DirectoryStore implements BlobStore {
     await directory.sync().finally(() => directory.close());
   }
 
+  /** A symbolic link counts as a missing object, because it could lead to another tenant's files. */
   async get(name: string): Promise<Readable | undefined> {
     await this.#checkMounted();
     try {
-      return (await open(join(this.directory, name))).createReadStream();
+      return (await open(join(this.directory, name), readFlags)).createReadStream();
     } catch (error) {
-      if ((error as NodeJS.ErrnoException).code === "ENOENT") return undefined;
+      const { code } = error as NodeJS.ErrnoException;
+      if (code === "ENOENT" || code === "ELOOP") return undefined;
       throw error;
     }
   }
@@ -112,10 +114,11 @@ class S3Store implements BlobStore {
 async function newS3Client() {
   let library: typeof import("@aws-sdk/client-s3");
   try {
-    library = await import(/* webpackIgnore: true */ s3Package);
+    // Bundlers and file tracers include a package that is named literally, and treat it as optional inside try.
+    library = await import(/* turbopackOptional: true */ "@aws-sdk/client-s3");
   } catch (cause) {
     const fault = `failed to load the library for an s3:// blob store (${errorText(cause)})`;
-    throw new WaybillError("UNSUPPORTED", `${fault}: run \`npm install ${s3Package}\``, { cause });
+    throw new WaybillError("UNSUPPORTED", `${fault}: run \`npm install @aws-sdk/client-s3\``, { cause });
   }
   const { env } = process;
   const hasEndpoint = Boolean(env.AWS_ENDPOINT_URL_S3 || env.AWS_ENDPOINT_URL);

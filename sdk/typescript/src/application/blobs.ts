@@ -4,8 +4,8 @@ import { addAbortSignal } from "node:stream";
 import { IncompatibleError } from "../client/delivery.js";
 import { type Limit, within } from "../wire/async.js";
 import { isObject, jsonCodec } from "../wire/codec.js";
-import { errorText, RejectError } from "../wire/errors.js";
-import { BlobStoreError, type Packed, sha256 } from "../wire/packed.js";
+import { errorText, RejectError, WaybillError } from "../wire/errors.js";
+import { BlobReadError, type Packed, sha256 } from "../wire/packed.js";
 import { maxTimerMs } from "../wire/validate.js";
 import { type BlobStore, storeAt } from "./blob-stores.js";
 
@@ -54,7 +54,7 @@ export class Blobs {
   }
 
   /**
-   * Returns the verified value of a reference. It throws a BlobStoreError during an outage, an IncompatibleError if
+   * Returns the verified value of a reference. It throws a BlobReadError during an outage, an IncompatibleError if
    * another program may be able to read the value, and a RejectError if none can.
    */
   async read(reference: Uint8Array, limit: Limit): Promise<Uint8Array> {
@@ -73,7 +73,12 @@ export class Blobs {
     return data;
   }
 
-  async #transfer<T>(verb: string, size: number, limit: Limit, run: (signal: AbortSignal) => Promise<T>): Promise<T> {
+  async #transfer<T>(
+    verb: "read from" | "write to",
+    size: number,
+    limit: Limit,
+    run: (signal: AbortSignal) => Promise<T>,
+  ): Promise<T> {
     await this.load();
     const timeoutMs = Math.min(baseTimeoutMs + size / minBytesPerMs, maxTimerMs);
     const deadline = Math.min(limit.deadline, performance.now() + timeoutMs);
@@ -84,9 +89,10 @@ export class Blobs {
       transfer.abort();
       limit.signal?.throwIfAborted();
       const remedy = "check the store and its credentials";
-      throw new BlobStoreError(`failed to ${verb} the blob store ${this.location} (${errorText(cause)}): ${remedy}`, {
-        cause,
-      });
+      const detail = `failed to ${verb} the blob store ${this.location} (${errorText(cause)}): ${remedy}`;
+      throw verb === "read from"
+        ? new BlobReadError(detail, { cause })
+        : new WaybillError("UNAVAILABLE", detail, { cause });
     }
   }
 }

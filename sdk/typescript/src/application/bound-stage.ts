@@ -3,7 +3,7 @@ import { packInput } from "./payloads.js";
 import type { ResultSource } from "./results.js";
 import type { Spec } from "./spec.js";
 
-/** A stage with its input. Create one with `Stage.with`. */
+/** A stage with its input. Create one with `Stage.bind`. */
 export class BoundStage<R = unknown> {
   readonly stage: ResultSource<R>;
   /** @internal */
@@ -19,7 +19,6 @@ export class BoundStage<R = unknown> {
 /** @internal Returns the destination of a stage in an execution. */
 export function stageDestination(spec: Spec, execution: string): Destination {
   const to = queue(execution, spec.fullName);
-  if (Object.keys(spec.queue.options).length > 0) to.declaredQueue = spec.queue;
   to.pack = (data, role) => packInput(spec, data, role);
   return to;
 }

@@ -21,8 +21,9 @@ import { isReference } from "./blobs.js";
 import { BoundStage, stageDestination } from "./bound-stage.js";
 import { type HandlerLogger, handlerLogger } from "./handler-log.js";
 import { checkReadsSignals, packInput, readResult, withResults } from "./payloads.js";
+import type { JobQueue, JobQueueOptions } from "./queues.js";
 import type { Results } from "./results.js";
-import type { Run } from "./run.js";
+import { Run } from "./run.js";
 import type { Schema } from "./schema.js";
 import { setupValue, type WorkerOptions } from "./setup.js";
 import type { Spec } from "./spec.js";
@@ -40,28 +41,24 @@ const lazySignal = {
   },
 };
 
-/** The options of a stage. Its queue options apply to the route in every execution. */
-export interface StageOptions<S = unknown>
-  extends Omit<QueueOptions, "onceField" | "routeRateLimit">,
-    WorkerOptions<S> {
-  /**
-   * The most attempts that start in any period, such as `100/1m` or `100/1m,burst=20`, across all workers. All runs
-   * share the limit of a stage, and take turns. The default is no limit.
-   */
-  rateLimit?: string | undefined;
+/**
+ * The options of a stage. `rateLimit` and `groupRateLimit` apply to all runs together. Order, `queueConcurrency`,
+ * `groupConcurrency` and `maxFailed` apply to each run.
+ */
+export interface StageOptions<S = unknown> extends Omit<QueueOptions, "retentionMs">, WorkerOptions<S> {
   /** Replaces the app's codec. */
   codec?: Codec | undefined;
   /**
    * Names a field of the input that is a string or an integer. Of this stage's messages with the same value, a run
    * stores only the first. Such a stage cannot wait for other messages.
    */
-  once?: string | undefined;
+  onceField?: string | undefined;
 }
 
-/** The options of a job. Its queue options apply to all jobs of its queue. */
-export interface JobOptions<S = unknown> extends Omit<StageOptions<S>, "once" | "backpressure" | "maxFailed"> {
-  /** The named queue, without the app's name. The default is `default`. */
-  queue?: string | undefined;
+/** The options of a job. Its queue options apply only to this job, across all workers. */
+export interface JobOptions<S = unknown> extends JobQueueOptions, WorkerOptions<S>, Pick<StageOptions, "codec"> {
+  /** A queue that this job shares with others, and which has the queue options. By default, the job has its own. */
+  queue?: JobQueue | undefined;
 }
 
 /** The options of a job or stage that another program handles. They must match that program's. */
@@ -93,7 +90,10 @@ export interface JobContext<S = unknown> {
 /** Describes one attempt of a stage. */
 export interface StageContext<S = unknown, T = Results | undefined> extends JobContext<S> {
   readonly execution: string;
-  /** Passes an input to a stage, if this attempt succeeds. It throws as `encode` and `Delivery.emit` do. */
+  /**
+   * Passes an input to a stage, if this attempt succeeds. It throws as `encode` and `Delivery.emit` do. The handler must
+   * await the promises, timers and threads that call it.
+   */
   readonly emit: <I>(stage: Stage<I, unknown>, input: NoInference<I>, options?: MessageOptions) => void;
   /**
    * Emits a join: a message that runs when the messages that `emitMembers` emits, and their descendants, have finished.
@@ -101,7 +101,7 @@ export interface StageContext<S = unknown, T = Results | undefined> extends JobC
    *
    * It calls `emitMembers` and returns its value, which you must await if it is a promise. If the callback fails, the
    * join and its members are dropped. Membership follows the asynchronous context, so concurrent calls do not mix. An
-   * event listener needs `AsyncResource.bind`, and `enqueue` adds no member.
+   * event listener or the callback of a pool needs `AsyncResource.bind`, and `enqueue` adds no member.
    */
   readonly after: <I, V>(
     stage: Stage<I, unknown>,
@@ -308,7 +308,7 @@ export class Job<I, R> extends Declaration<I, R> {
 
   #destination(): Destination {
     const { fullName, host, queue: declaredQueue } = this.spec;
-    const to = job(declaredQueue.name, host.namespace, fullName);
+    const to = job(declaredQueue.name, host.name, fullName);
     to.declaredQueue = declaredQueue;
     to.pack = (data, role) => packInput(this.spec, data, role);
     return to;
@@ -320,7 +320,7 @@ export class Stage<I, R> extends Declaration<I, R> {
   /**
    * Stores a message for this stage in an execution, and resolves with its handle. A handler uses `emit` instead.
    *
-   * @throws INVALID_ARGS if the input is invalid, and the errors of `connect`, `Client.define` and `Client.publish`.
+   * @throws INVALID_ARGS if the input is invalid, and the errors of `connect` and `Client.publish`.
    */
   async enqueue(execution: string, input: I, options: PublishOptions = {}): Promise<MessageHandle<R>> {
     return this.publish(stageDestination(this.spec, execution), input, options);
@@ -333,17 +333,26 @@ export class Stage<I, R> extends Declaration<I, R> {
 
   /** Starts a run with one message for this stage; see `App.start`. */
   async start<F = R>(input: I, options: StartOptions<F> = {}): Promise<Run<NoInference<F>>> {
-    return startRun(this.spec.host, [this.with(input)], options);
+    return startRun(this.spec.host, [this.bind(input)], options);
   }
 
   /** Starts a run with one message for this stage, if a transaction commits; see `App.startTx`. */
   async startTx<F = R>(tx: Transaction, input: I, options: StartTxOptions<F> = {}): Promise<Run<NoInference<F>>> {
-    return startRunTx(this.spec.host, tx, [this.with(input)], options);
+    return startRunTx(this.spec.host, tx, [this.bind(input)], options);
+  }
+
+  /**
+   * Returns the handle of a run whose result is that of this stage, which is its final stage or its only input.
+   *
+   * @throws INVALID_NAME
+   */
+  execution(id: string): Run<R> {
+    return new Run(this.spec.host, id, this.spec.result);
   }
 
   /** Binds an input to this stage, for `App.start` or the option `final`. It throws as `encode` does. */
-  with(input: I, options: MessageOptions = {}): BoundStage<R> {
-    checkOptions("with", options, messageRules);
+  bind(input: I, options: MessageOptions = {}): BoundStage<R> {
+    checkOptions("bind", options, messageRules);
     return new BoundStage<R>(this, Buffer.from(this.encode(input)), options);
   }
 

@@ -50,22 +50,22 @@ export const RunEnd: Schema<RunEnd> = {
 export interface EndingOptions<R = unknown> {
   /**
    * The stage that runs when all other messages have finished, and reads their results. Its result is that of the run.
-   * If it needs an input, pass `stage.with(input)`.
+   * If it needs an input, pass `stage.bind(input)`.
    */
-  final?: BoundStage<R> | { with: (input: Record<string, never>) => BoundStage<R> } | undefined;
+  final?: BoundStage<R> | { start: unknown; bind: (input: Record<string, never>) => BoundStage<R> } | undefined;
   /** A job with the schema `RunEnd`. The mesh stores it each time the run succeeds, fails or is cancelled. */
   onEnd?: { message: (input: RunEnd) => Message } | undefined;
 }
 
 /** @internal */
 export const endingRules: is.Rules<EndingOptions> = {
-  final: is.rule("a stage, or the result of stage.with()", (v) => v instanceof BoundStage || "start" in Object(v)),
+  final: is.rule("a stage, or the result of stage.bind()", (v) => v instanceof BoundStage || "start" in Object(v)),
   onEnd: is.rule("a job of an app", (v) => "enqueue" in Object(v) && !("start" in Object(v))),
 };
 
 /** @internal Converts validated options to those of `Client.closeExecution`, and returns the final stage's spec. */
 export function endingOf(execution: string, { final, onEnd }: EndingOptions) {
-  const bound = (final instanceof BoundStage ? final : final?.with({}))?.message;
+  const bound = (final instanceof BoundStage ? final : final?.bind({}))?.message;
   const ending = {
     final: bound && { ...bound.options, to: stageDestination(bound.spec, execution), data: bound.data },
     onEnd: onEnd && { to: endDestination(onEnd) },

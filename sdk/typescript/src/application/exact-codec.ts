@@ -1,10 +1,11 @@
 import { isUtf8 } from "node:buffer";
+import { isDeepStrictEqual, types } from "node:util";
 import { type Codec, isObject, jsonCodec } from "../wire/codec.js";
 import { errorText, RejectError } from "../wire/errors.js";
 import { encodePayload } from "../wire/message.js";
 import { isReference, referenceField } from "./blobs.js";
 import { applySchema, type Schema } from "./schema.js";
-import { checkJson, checkPreserved, ValueError, writeJson } from "./values.js";
+import { checkJson, checkPreserved, memberAt, type Path, ValueError, withMember, writeJson } from "./values.js";
 
 /**
  * Combines a codec and a schema, so that a value arrives equal to what was sent or is refused with a ValueError. A
@@ -35,37 +36,51 @@ export class ExactCodec implements Codec {
     }
   }
 
-  /** Encodes a value, and verifies that decode would return it. */
+  /** Encodes a value with its generated defaults, and verifies that decode would return it. */
   encode(value: unknown): Uint8Array {
-    const data = this.#encode(value);
+    const added: Path[] = [];
+    let data = this.#encode(value, added);
+    const completed = added.length > 0 ? this.#withGeneratedDefaults(value, data, added) : value;
+    if (completed !== value) data = this.#encode(completed, []);
     if (isReference(data)) throw new ValueError([referenceField], "is reserved for references to blobs: rename it");
     return data;
   }
 
-  #encode(value: unknown): Uint8Array {
+  /** Appends the paths of the schema's defaults to added. */
+  #encode(value: unknown, added: Path[]): Uint8Array {
     const { schema } = this;
+    const how = { agent: schema ? "schema" : "codec", added } as const;
     if (this.kind === "input" && !isObject(value)) throw new ValueError([], "is not an object of named arguments");
     if (this.isJson && checkJson(value)) {
       const json = JSON.stringify(value);
-      if (schema) checkPreserved(value, applySchema(schema, JSON.parse(json)), "schema");
+      if (schema) checkPreserved(value, applySchema(schema, JSON.parse(json)), how);
       return Buffer.from(json);
     }
     const data = this.isJson ? Buffer.from(writeJson(value)) : this.#encodeCustom(value);
-    checkPreserved(value, this.#decode(data, this.isJson ? value : undefined), schema ? "schema" : "codec");
+    checkPreserved(value, this.#decode(data, this.isJson ? value : undefined, false), how);
     return data;
   }
 
-  /** Decodes and validates a payload. An empty one has no arguments, or no result. */
-  decode(data: Uint8Array): unknown {
-    return this.#decode(data, undefined);
+  /** Standard Schema does not expose defaults, so two outputs show which of them are generated. */
+  #withGeneratedDefaults(value: unknown, data: Uint8Array, added: readonly Path[]): unknown {
+    const outputs = [0, 1].map(() => applySchema(this.schema as Schema, this.#parse(data)));
+    return added.reduce((completed, path) => {
+      const [first, second] = outputs.map((output) => memberAt(output, path));
+      return types.isDate(first) || !isDeepStrictEqual(first, second) ? withMember(completed, path, first) : completed;
+    }, value);
   }
 
-  #decode(data: Uint8Array, original: unknown): unknown {
+  /** Decodes and validates a payload. An empty one has no arguments, or no result. */
+  decode(data: Uint8Array, { ignoresUnknown = false } = {}): unknown {
+    return this.#decode(data, undefined, ignoresUnknown);
+  }
+
+  #decode(data: Uint8Array, original: unknown, ignoresUnknown: boolean): unknown {
     const value = this.#parse(data);
     if (this.isJson && value !== undefined) checkJson(value);
     if (!this.schema) return value;
     const output = applySchema(this.schema, this.#parse(data), original); // a copy, which the schema can modify
-    checkPreserved(value, output, "schema");
+    checkPreserved(value, output, { agent: "schema", ignoresUnknown });
     return output;
   }
 

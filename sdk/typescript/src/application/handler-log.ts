@@ -1,17 +1,8 @@
+import { handlerScope, runningHandlerFields } from "../client/handler-scope.js";
 import { defaultLogger, type Logger } from "../wire/logger.js";
-import { sharedStorage } from "../wire/shared.js";
 
 /** A logger that adds the {@link logFields} of one attempt to each record. */
 export type HandlerLogger = Record<keyof Logger, (message: string, fields?: Record<string, unknown>) => void>;
-
-/** @internal One run of a handler. */
-export interface HandlerScope {
-  readonly hasEnded: boolean;
-  logFields(): Record<string, string | number>;
-}
-
-/** @internal Holds the run that has started the current callback. */
-export const handlerScope = sharedStorage<HandlerScope>("handler");
 
 /**
  * Returns a new object with the `message_id`, `attempt`, `job` or `stage` and `execution`, and any `trace_id` of the
@@ -23,9 +14,7 @@ export const handlerScope = sharedStorage<HandlerScope>("handler");
  * ```
  */
 export function logFields(): Record<string, string | number> {
-  const scope = handlerScope.getStore();
-  // A connection or timer that a handler has created keeps that handler's scope.
-  return scope && !scope.hasEnded ? scope.logFields() : {};
+  return runningHandlerFields() ?? {};
 }
 
 /** @internal Returns the logger for the running handler. */

@@ -12,19 +12,20 @@ import type { Host, Spec } from "./spec.js";
 import { explain } from "./values.js";
 
 const maxInlineFinalBytes = 16 << 10;
-const joinRemedy = "pass it to after() or emitOn(), or as the option final of start() or close()";
+const joinRemedy = "pass it to after() or emitOn(), or as the option final of start() or closeExecution()";
 
 /** @internal Adds the once key, and replaces a large input. It throws INVALID_ARGS if the stage cannot have the role. */
 export function packInput(spec: Spec, data: Uint8Array, role: Role, maxInline = maxInlineBytes): Packed {
-  const { name, once, results, host, queue } = spec;
+  const { name, results, host, queue } = spec;
+  const { onceField: once, groupField, priorityField } = queue.options;
   if (results && role !== "join" && role !== "final") {
     throw invalidArgs(`${name} reads the results of a join: ${joinRemedy}; nothing was stored`);
   }
   if (once && role !== "item") {
-    throw invalidArgs(`${name} has the option once, so it cannot wait for other messages: use another stage`);
+    throw invalidArgs(`${name} has the option onceField, so it cannot wait for other messages: use another stage`);
   }
   const maxBytes = role === "final" ? maxInlineFinalBytes : maxInline;
-  const packed = host.blobs.pack(data, maxBytes, [once, queue.options.groupField, queue.options.priorityField]);
+  const packed = host.blobs.pack(data, maxBytes, [once, groupField, priorityField]);
   if (!once) return packed;
   const key = (spec.input.decode(data) as Record<string, unknown>)[once];
   if (typeof key !== "string" && typeof key !== "bigint" && !Number.isSafeInteger(key)) {
@@ -44,11 +45,14 @@ export function checkReadsSignals({ name, results, result, isExternal }: Spec): 
   throw invalidArgs(`${name} cannot read the value of a signal: ${remedy}`);
 }
 
-/** @internal Decodes the result that a handle has received. owner names the job, stage or run in errors. */
+/**
+ * @internal Decodes the result that a handle has received. owner names the job, stage or run in errors. Unknown fields
+ * are ignored, because a caller cannot hand the result to a newer version, as a worker can.
+ */
 export async function readResult(host: Host, owner: string, codec: ExactCodec, data: Uint8Array, limit: Limit) {
   try {
     if (data.length === 0) return codec.decode(codec.emptyResult());
-    return codec.decode(isReference(data) ? await host.blobs.read(data, limit) : data);
+    return codec.decode(isReference(data) ? await host.blobs.read(data, limit) : data, { ignoresUnknown: true });
   } catch (error) {
     if (error instanceof WaybillError || limit.signal?.aborted) throw error;
     throw invalidArgs(`${owner} has succeeded, but this program cannot decode its result: ${explain(error)}`);

@@ -7,7 +7,6 @@ import { brand } from "../wire/shared.js";
 import { uuidV7 } from "../wire/uuid.js";
 import * as is from "../wire/validate.js";
 import { isReference, referenceField } from "./blobs.js";
-import { type EndingOptions, endingOf, endingRules } from "./ending.js";
 import type { ExactCodec } from "./exact-codec.js";
 import { readResult } from "./payloads.js";
 import type { Host } from "./spec.js";
@@ -25,14 +24,11 @@ export interface RunStatusOptions extends RequestOptions {
   input?: boolean | undefined;
 }
 
-/** The options of `Run.close`, for a run whose result has the type R. The default timeout is 25 s. */
-export interface CloseRunOptions<R = unknown> extends EndingOptions<R>, RequestOptions {}
-
 /** The options of `Run.rerun`. The default timeout is 25 s. */
 export interface RerunOptions extends RequestOptions {
   /**
-   * The id of the new run. The default is the app's name and a new UUID. Repeating a call with the same id and
-   * arguments returns the same run.
+   * The id of the new run. The default is `APP-UUID`, or only the UUID if the app's name has more than 27 characters.
+   * Repeating a call with the same id and arguments returns the same run.
    */
   execution?: string | undefined;
 }
@@ -42,8 +38,9 @@ export const rerunRules: is.Rules<RerunOptions> = { ...rules.request, execution:
 
 /** @internal */
 export function newRunId({ name }: Host): string {
-  const suffix = `-${uuidV7()}`;
-  return name.slice(0, maxExecutionLength - suffix.length) + suffix;
+  // A shortened name could be that of another application, which reserves the ids that start with it.
+  const uuid = uuidV7();
+  return name.length + 1 + uuid.length <= maxExecutionLength ? `${name}-${uuid}` : uuid;
 }
 
 function encodeSignal(name: string, value: unknown): string {
@@ -77,8 +74,8 @@ export class RunError extends WaybillError {
 }
 
 /**
- * Follows one run of a pipeline, whose result has the type R. `Stage.start`, `App.start` and `App.run` return one. Every
- * method rejects with NOT_FOUND if the run does not exist or its retention has ended.
+ * Follows one run of a pipeline, whose result has the type R. `Stage.start`, `App.start` and `App.execution` return one.
+ * Every method rejects with NOT_FOUND if the run does not exist or its retention has ended.
  */
 export class Run<R = unknown> {
   /** The id of the execution. */
@@ -98,7 +95,8 @@ export class Run<R = unknown> {
    * outlasts outages of the mesh, and has no default timeout.
    *
    * @throws a {@link RunError} if the run has failed or was cancelled, TIMEOUT if it has not ended, UNAVAILABLE if the
-   * blob store is unreachable, and INVALID_ARGS for a result that this program cannot decode exactly.
+   * blob store is unreachable, and INVALID_ARGS for a result that this program cannot decode. Fields that the
+   * `resultSchema` strips are ignored.
    */
   async result(options: RequestOptions = {}): Promise<R> {
     is.checkOptions("result", options, rules.request);
@@ -106,7 +104,10 @@ export class Run<R = unknown> {
     const { connection } = await this.#host.link();
     const status = await awaitFinished(connection, this.id, limit, { result: true });
     if (status.state === "open") {
-      throw new WaybillError("CONFLICT", `execution ${this.id} is open, so it has no result: call close() first`);
+      throw new WaybillError(
+        "CONFLICT",
+        `execution ${this.id} is open, so it has no result: call closeExecution() first`,
+      );
     }
     if (status.state !== "succeeded") throw new RunError(status);
     const data = status.result ?? new Uint8Array();
@@ -123,18 +124,6 @@ export class Run<R = unknown> {
   /** Resolves when the run has ended, even if it has failed; see `Client.waitExecution`. */
   async wait(options?: RequestOptions): Promise<ExecutionStatus> {
     return (await this.#host.link()).client.waitExecution(this.id, options);
-  }
-
-  /**
-   * Declares that a run has all of its input, after `Stage.enqueue` has sent it. Resolves with a handle for the result of
-   * the final stage. It throws as `Client.closeExecution` does.
-   */
-  async close<F = R>(options: CloseRunOptions<F> = {}): Promise<Run<F>> {
-    is.checkOptions("close", options, { ...rules.request, ...endingRules });
-    const { ending, finalSpec } = endingOf(this.id, options);
-    const { client } = await this.#host.link();
-    await client.closeExecution(this.id, { ...ending, timeoutMs: options.timeoutMs, signal: options.signal });
-    return new Run(this.#host, this.id, finalSpec?.result ?? this.#codec);
   }
 
   /**

@@ -1,11 +1,14 @@
 import { types } from "node:util";
 import { errorText } from "../wire/errors.js";
-import { type Path, ValueError } from "./values.js";
+import { memberAt, ValueError } from "./values.js";
 
 /**
  * A synchronous validator that implements Standard Schema, such as one of Zod, Valibot or ArkType. It may add defaults,
  * and restore a Date, a Uint8Array or a bigint from its JSON form. A value is refused if the schema would drop or change
  * any other part of it, for example by stripping an unknown field or trimming a string.
+ *
+ * The receiver applies the defaults. Only a default that is a Date or differs between calls, such as a random id, is
+ * sent, so that all attempts get the same value.
  */
 export interface Schema<Input = unknown, Output = Input> {
   readonly "~standard": {
@@ -54,8 +57,4 @@ function describeJsonForm(value: unknown): string {
   if (types.isDate(value)) return "; a Date is sent as a string, which z.coerce.date() restores";
   if (typeof value === "bigint") return "; a bigint is sent as a number, which z.coerce.bigint() restores";
   return types.isUint8Array(value) ? "; bytes are sent as a Base64 string, which the schema must transform" : "";
-}
-
-function memberAt(value: unknown, path: Path): unknown {
-  return path.reduce((parent, key) => (parent as Record<PropertyKey, unknown> | undefined)?.[key], value);
 }

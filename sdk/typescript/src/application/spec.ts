@@ -13,7 +13,6 @@ import type { WorkerOptions } from "./setup.js";
 /** @internal The parts of an app that its declarations and runs use. */
 export interface Host {
   readonly name: string;
-  readonly namespace: string;
   readonly log: Logger;
   readonly blobs: Blobs;
   readonly tracing: Tracing;
@@ -36,6 +35,5 @@ export interface Spec extends WorkerOptions {
   readonly result: ExactCodec;
   /** Whether another program has the handler. */
   readonly isExternal: boolean;
-  readonly once: string | undefined;
   readonly results: Schema | true | undefined;
 }

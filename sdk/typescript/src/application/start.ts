@@ -1,5 +1,5 @@
 import { packEnding, requestExecution } from "../client/execution.js";
-import { explicitLimit, type RequestOptions } from "../client/options.js";
+import { explicitLimit, type RequestOptions, rules } from "../client/options.js";
 import type { Transaction } from "../client/transaction.js";
 import { limitOf } from "../wire/async.js";
 import { invalidArgs, WaybillError } from "../wire/errors.js";
@@ -31,6 +31,9 @@ export interface StartTxOptions<R = unknown> extends EndingOptions<R>, Pick<Reru
 /** The options of a new run, whose result has the type R. `timeoutMs` limits only the request. */
 export interface StartOptions<R = unknown> extends StartTxOptions<R>, RequestOptions {}
 
+/** The options of `App.closeExecution`, for a run whose result has the type R. The default timeout is 25 s. */
+export interface CloseRunOptions<R = unknown> extends EndingOptions<R>, RequestOptions {}
+
 const startTxRules: is.Rules<StartTxOptions> = {
   ...endingRules,
   execution: rerunRules.execution,
@@ -48,8 +51,7 @@ export async function startRun<R>(host: Host, inputs: readonly BoundStage[], opt
   try {
     const { request, messages } = withContext(ctx, encode);
     const { client, connection } = await host.link();
-    const limit = explicitLimit(options);
-    await withContext(ctx, () => uploadBlobs(messages, () => limit));
+    await withContext(ctx, () => uploadBlobs(messages, explicitLimit(options)));
     await client.declareQueues(messages, options);
     await requestExecution(connection, "start", run.id, request, options);
   } catch (error) {
@@ -78,15 +80,25 @@ export async function startRunTx<R>(
     const fault = `the inputs of ${size} bytes exceed the limit of ${maxInputBytes} and were not stored`;
     throw new WaybillError("PAYLOAD_TOO_LARGE", `${fault}: ${sizeRemedy}`);
   }
-  await uploadBlobs(messages, () => limitOf(Infinity));
+  await uploadBlobs(messages, limitOf(Infinity));
   await tx.query(insert, [`/start/${run.id}`, Buffer.from(JSON.stringify(request))]);
+  return run;
+}
+
+/** @internal Implements `App.closeExecution`. */
+export async function closeRun<R>(host: Host, id: string, options: CloseRunOptions): Promise<Run<R>> {
+  is.checkOptions("closeExecution", options, { ...rules.request, ...endingRules });
+  const { ending, finalSpec } = endingOf(id, options);
+  const run = new Run<R>(host, id, finalSpec?.result);
+  const { client } = await host.link();
+  await client.closeExecution(id, { ...ending, timeoutMs: options.timeoutMs, signal: options.signal });
   return run;
 }
 
 /** Returns the handle of a new run and its first route. encode returns the request, with the current trace context. */
 function planStart<R>(host: Host, inputs: readonly BoundStage[], options: StartTxOptions) {
   if (!Array.isArray(inputs) || !inputs.every((input) => input instanceof BoundStage)) {
-    throw invalidArgs("invalid inputs for start: pass an array of the results of stage.with()");
+    throw invalidArgs("invalid inputs for start: pass an array of the results of stage.bind()");
   }
   const { execution = newRunId(host) } = options;
   const { ending, finalSpec } = endingOf(execution, options);

@@ -9,7 +9,7 @@ type Fields = Record<string, unknown>;
 
 const maxDepth = 200;
 const maxPathBytes = 200;
-const rfc3339 = /^(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.\d{1,3}0*)?(?:Z|[+-]\d\d:\d\d)$/; // in whole milliseconds
+const rfc3339 = /^(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.\d+)?(?:Z|[+-]\d\d:\d\d)$/;
 
 /** Explains why a value cannot be transferred exactly. Its message names the field, and never quotes a value. */
 export class ValueError extends Error {
@@ -92,45 +92,69 @@ export function writeJson(value: unknown): string {
   return `{${fields.map(([key, member]) => `${JSON.stringify(key)}:${writeJson(member)}`).join(",")}}`;
 }
 
+/** Describes how a value is compared with the output of a codec or schema. */
+export interface Comparison {
+  readonly agent: "codec" | "schema";
+  /** Whether the agent may drop fields. */
+  readonly ignoresUnknown?: boolean;
+  /** Receives the path of each field that a schema has added. */
+  readonly added?: Path[];
+}
+
 /**
  * Throws a ValueError unless a codec or schema has preserved a value. A schema may also add fields, and restore a Date,
  * bytes or an integer from its JSON form.
  */
-export function checkPreserved(before: unknown, after: unknown, agent: "codec" | "schema", path: Path = []): void {
+export function checkPreserved(before: unknown, after: unknown, how: Comparison, path: Path = []): void {
   if (Object.is(before, after)) return;
   if (isList(before) && isList(after) && before.length === after.length) {
     checkContainer(before, path);
     for (let i = 0; i < before.length; i++) {
       path.push(i);
-      checkPreserved(before[i], after[i], agent, path);
+      checkPreserved(before[i], after[i], how, path);
       path.pop();
     }
   } else if (isRecord(before) && isObject(after)) {
-    checkFieldsPreserved(before, after as Fields, agent, path);
-  } else if (!isEqual(before, after) && !(agent === "schema" && isRestored(before, after))) {
-    throw new ValueError(path, describeChange(before, after, agent));
+    checkFieldsPreserved(before, after as Fields, how, path);
+  } else if (!isEqual(before, after) && !(how.agent === "schema" && isRestored(before, after))) {
+    throw new ValueError(path, describeChange(before, after, how.agent));
   }
 }
 
-function checkFieldsPreserved(before: Fields, after: Fields, agent: "codec" | "schema", path: Path): void {
+function checkFieldsPreserved(before: Fields, after: Fields, how: Comparison, path: Path): void {
   checkContainer(before, path);
   for (const key of Object.keys(before)) {
     if (before[key] === undefined) continue;
     path.push(key);
-    if (!Object.hasOwn(after, key)) throw new ValueError(path, `is unknown to the ${agent}`);
-    checkPreserved(before[key], after[key], agent, path);
+    if (Object.hasOwn(after, key)) checkPreserved(before[key], after[key], how, path);
+    else if (!how.ignoresUnknown) throw new ValueError(path, `is unknown to the ${how.agent}`);
     path.pop();
   }
-  if (agent === "schema") return;
-  const added = Object.keys(after).find((key) => before[key] === undefined && after[key] !== undefined);
-  if (added !== undefined) throw new ValueError([...path, added], "would be added by the codec");
+  if (how.agent === "schema" && !how.added) return;
+  for (const key of Object.keys(after)) {
+    if (before[key] !== undefined || after[key] === undefined) continue;
+    if (how.agent === "codec") throw new ValueError([...path, key], "would be added by the codec");
+    how.added?.push([...path, key]);
+  }
+}
+
+/** Returns the member of a value at a path, or undefined. */
+export function memberAt(value: unknown, path: Path): unknown {
+  return path.reduce((parent, key) => (parent as Record<PropertyKey, unknown> | undefined)?.[key], value);
+}
+
+/** Returns a copy of a value in which the member at a path is set. */
+export function withMember(value: unknown, [key, ...rest]: Path, member: unknown): unknown {
+  if (key === undefined) return member;
+  const child = withMember(memberAt(value, [key]), rest, member);
+  return Array.isArray(value) ? value.with(key as number, child) : { ...(value as Fields), [key]: child };
 }
 
 function isEqual(a: unknown, b: unknown): boolean {
   return types.isUint8Array(a) && types.isUint8Array(b) ? Buffer.compare(a, b) === 0 : isDeepStrictEqual(a, b);
 }
 
-/** Reports whether value is exactly what a JSON value represents. */
+/** Reports whether value is what a JSON value represents. A Date truncates a time to milliseconds. */
 function isRestored(json: unknown, value: unknown): boolean {
   if (typeof json === "bigint" && Number.isSafeInteger(value)) return false; // JSON has lost the sender's type
   if (isInteger(json) && isInteger(value)) return typeof json !== typeof value && BigInt(json) === BigInt(value);
@@ -144,7 +168,7 @@ function isRestored(json: unknown, value: unknown): boolean {
 function describeChange(before: unknown, after: unknown, agent: string): string {
   const [from, to] = [typeOf(before), typeOf(after)];
   if (agent === "schema" && from === "string") {
-    if (types.isDate(after)) return "is not an RFC 3339 timestamp in whole milliseconds, which a Date requires";
+    if (types.isDate(after)) return "is not an RFC 3339 timestamp, which a Date requires";
     if (types.isUint8Array(after)) return "is not the standard, padded Base64 form of the schema's bytes";
   }
   if (from === to) return `would be changed by the ${agent}`;

@@ -237,8 +237,7 @@ export class Client {
       return this.#publish(entry.message.to, entry, entry.message, options, batch);
     };
     const destinations = [...new Set(valid.map(({ message }) => message.to.name))];
-    const limit = explicitLimit(options);
-    const upload = uploadBlobs(valid, () => limit);
+    const upload = uploadBlobs(valid, explicitLimit(options));
     const results = await this.#uploads.send(destinations, upload, () => Promise.allSettled(prepared.map(send)));
     return results.map((result) => {
       if (result.status === "fulfilled") return result.value;
@@ -312,8 +311,7 @@ export class Client {
   async closeExecution(execution: string, options: CloseExecutionOptions = {}): Promise<ExecutionStatus> {
     checkOptions("closeExecution", options, rules.closeExecution);
     const { wire, messages } = packEnding(checkName("execution", execution), options);
-    const limit = explicitLimit(options);
-    await uploadBlobs(messages, () => limit);
+    await uploadBlobs(messages, explicitLimit(options));
     await this.declareQueues(messages, options);
     return requestExecution(this.#connection, "close", execution, wire, options);
   }

@@ -8,7 +8,7 @@ import { encodeQueueOptions } from "./options.js";
 
 type Send = (timeoutMs: number) => Promise<Receipt>;
 
-/** @internal Gives the queues of an application their first declaration. It never changes an existing queue. */
+/** @internal Creates the missing named queues of an application. It never changes an existing queue. */
 export class Declarer {
   // The keys of these three collections are queue names.
   readonly #declared = new Set<string>();
@@ -45,9 +45,7 @@ export class Declarer {
     try {
       await within(this.#requests.get(queue.name) ?? this.#request(queue, limit), limit, () => unconfirmed(queue));
     } catch (error) {
-      if (hasCode(error, "TIMEOUT")) throw unconfirmed(queue);
-      // A user who is restricted to some executions can publish to a stage, but cannot declare it for all of them.
-      if (!(isStage(queue) && hasCode(error, "FORBIDDEN"))) throw error;
+      throw hasCode(error, "TIMEOUT") ? unconfirmed(queue) : error;
     }
     this.#declared.add(queue.name);
   }
@@ -64,13 +62,12 @@ export class Declarer {
   }
 
   async #send(queue: DeclaredQueue, limit: Limit, send: Send): Promise<Receipt> {
-    if (isStage(queue) && !this.#declared.has(queue.name)) await this.declare(queue, limit);
     try {
       const receipt = await send(remainingMs(limit));
       this.#declared.add(queue.name);
       return receipt;
     } catch (error) {
-      if (isStage(queue) || !hasCode(error, "NOT_FOUND")) throw error;
+      if (!hasCode(error, "NOT_FOUND")) throw error;
     }
     this.forget(queue);
     await this.declare(queue, limit);
@@ -103,10 +100,6 @@ function waitForTurn(waiting: Deferred<void>[], queue: DeclaredQueue, limit: Lim
 
 function remainingMs({ deadline }: Limit): number {
   return Math.max(Math.ceil(deadline - performance.now()), 1);
-}
-
-function isStage({ name }: DeclaredQueue): boolean {
-  return name.startsWith("*/");
 }
 
 function hasCode(error: unknown, code: ErrorCode): boolean {

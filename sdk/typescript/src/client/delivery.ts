@@ -64,7 +64,7 @@ export interface Delivery {
    * the data and buffers the message until the handler returns. An error does not affect earlier follow-ups.
    *
    * @throws PAYLOAD_TOO_LARGE if the follow-ups would exceed the limit for one handler, UNSUPPORTED for a job or topic
-   * message, and INVALID_ARGS after the handler has ended.
+   * message, and INVALID_ARGS after the handler has ended, which is also logged as an error.
    */
   emit(route: string, data: Payload, options?: MessageOptions): void;
   /**
@@ -218,7 +218,7 @@ export class ReceivedDelivery implements Delivery {
   }
 
   /**
-   * Limits the transfer of a blob. It ends before the attempt times out, so that a hung store consumes no attempt. The
+   * Limits the transfer of a blob. It ends before the attempt times out, so that the outcome names the store. The
    * minimum lets a handler that has used up its own time fail, instead of being snoozed forever.
    */
   transferLimit(): Limit {

@@ -93,6 +93,8 @@ export interface StageMessage {
 /** The progress of an execution, or its summary once it has ended. */
 export interface ExecutionStatus extends ExecutionCounts {
   readonly execution: string;
+  /** The application that owns the execution: the text before the first dot of its first route, if there is one. */
+  readonly application: string | undefined;
   readonly state: ExecutionState;
   /** Whether the execution has ended, or is open and idle. Counts of zero do not imply it. */
   readonly finished: boolean;
@@ -171,6 +173,7 @@ interface WireMessage {
 type WireItem<T> = Partial<T> & { route: string; message_id?: string };
 
 interface WireStatus extends WireCounts, Pick<ExecutionStatus, "execution" | "state" | "finished"> {
+  application?: string;
   paused?: boolean;
   abandoned?: boolean;
   deletion_pending?: boolean;
@@ -252,6 +255,7 @@ function decodeFailure(wire: WireItem<FailedItem> & Pick<FailedItem, "kind">): F
 export function decodeStatus(wire: WireStatus): ExecutionStatus {
   return {
     execution: wire.execution,
+    application: wire.application,
     state: wire.state,
     finished: wire.finished,
     paused: wire.paused ?? false,

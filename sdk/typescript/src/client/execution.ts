@@ -1,12 +1,13 @@
 import { type Limit, limitOf, sleep } from "../wire/async.js";
 import type { Connection } from "../wire/connection.js";
-import { invalidArgs, isTransient, WaybillError } from "../wire/errors.js";
+import { invalidArgs, isTransient, quote, WaybillError } from "../wire/errors.js";
 import { destinationRule, headerRecord, heldRules, packPayload } from "../wire/message.js";
 import { queuePrefix } from "../wire/names.js";
 import { decodeReply, exchange, requestService } from "../wire/request.js";
 import { checkOptions, signalName } from "../wire/validate.js";
 import { decodeStatus, type ExecutionStatus } from "./execution-status.js";
 import type { CloseExecutionOptions, RequestOptions } from "./options.js";
+import { WaitLog } from "./wait-log.js";
 
 const requestTimeoutMs = 25_000;
 const maxHoldMs = 5000; // how long a router holds back a status; a lost request is noticed only after that
@@ -89,8 +90,8 @@ export async function awaitFinished(
   const remainingMs = () => Math.max(Math.ceil(deadline - performance.now()), 0);
   let counts = "its status is unknown";
   let warnings: readonly string[] = [];
+  const waitLog = new WaitLog(connection.log, "execution", execution);
   for (;;) {
-    const reported = warnings;
     try {
       const body = { ...wanted, wait_ms: Math.min(maxHoldMs, remainingMs()) };
       const timeoutMs = Math.min(requestTimeoutMs, remainingMs() + replyMarginMs);
@@ -98,7 +99,9 @@ export async function awaitFinished(
       if (status.finished) return status;
       const { ready, inFlight, delayed, inHandover } = status;
       counts = `${ready} ready, ${inFlight} in flight, ${delayed} delayed, ${inHandover} in handover`;
-      if (status.waitsFor.length > 0) counts += ` (waits for: ${status.waitsFor.join(", ")})`;
+      const signals = [...new Set(status.signals.map(({ name }) => quote(name)))].join(", ");
+      const causes = status.waitsFor.map((cause) => (cause === "signal" ? `signal ${signals}` : cause));
+      if (causes.length > 0) counts += ` (waits for: ${causes.join(", ")})`;
       warnings = status.warnings;
     } catch (error) {
       if (connection.endError || !isTransient(error)) throw error;
@@ -109,8 +112,6 @@ export async function awaitFinished(
     if (remainingMs() === 0) {
       throw new WaybillError("TIMEOUT", [`execution ${execution} has not finished: ${counts}`, ...warnings].join("; "));
     }
-    for (const reason of warnings.filter((warning) => !reported.includes(warning))) {
-      connection.log.warn("the execution cannot finish yet", { execution, reason });
-    }
+    waitLog.report(warnings);
   }
 }

@@ -7,6 +7,7 @@ import { requestService } from "../wire/request.js";
 import { brand } from "../wire/shared.js";
 import { checkOptions } from "../wire/validate.js";
 import { explicitLimit, type RequestOptions, rules } from "./options.js";
+import { WaitLog } from "./wait-log.js";
 
 const requestTimeoutMs = 25_000;
 const maxHoldMs = 5000; // how long a router holds back a status; a lost request is noticed only after that
@@ -80,11 +81,17 @@ export interface MessageStatus {
   /** The error of the last attempt of a delayed or dead message. */
   readonly error: string | undefined;
   readonly stack: string | undefined;
+  /** The conditions that keep the message from finishing, such as workers that cannot decode it. */
+  readonly warnings: readonly string[];
 }
 
 type WireStatus = Pick<MessageStatus, "handle" | "queue" | "state" | "finished" | "progress"> &
   Partial<Record<"due" | "started_at" | "finished_at" | "kept_until" | "result" | "result_error", string>> &
-  Partial<Record<"reason" | "error" | "stack" | "payload", string>> & { message_id: string; attempt?: number };
+  Partial<Record<"reason" | "error" | "stack" | "payload", string>> & {
+    message_id: string;
+    attempt?: number;
+    warnings?: string[];
+  };
 
 /**
  * The error of a wait that ended without a result. Its code is FUNCTION_FAILED for a dead message, CONFLICT for a
@@ -142,7 +149,7 @@ export class MessageHandle<R = Uint8Array> {
 
   /**
    * Resolves when the message has finished. Check `state`: a dead or cancelled message does not reject. It outlasts
-   * outages, and has no default timeout.
+   * outages, logs the `warnings` of the status, and has no default timeout.
    *
    * @throws a {@link ResultError} with the code TIMEOUT, and INVALID_ARGS if the queue keeps no results.
    */
@@ -151,6 +158,7 @@ export class MessageHandle<R = Uint8Array> {
     const { deadline, signal } = explicitLimit(options);
     const remainingMs = () => Math.max(Math.ceil(deadline - performance.now()), 0);
     const { connection } = await this.#link();
+    const waitLog = new WaitLog(connection.log, "message", this.id);
     let latest: MessageStatus | undefined;
     for (;;) {
       let cause: string;
@@ -159,15 +167,17 @@ export class MessageHandle<R = Uint8Array> {
         const timeoutMs = Math.min(requestTimeoutMs, remainingMs() + replyMarginMs);
         latest = await this.#request("status", body, { timeoutMs, signal });
         if (latest.finished) return latest;
-        cause = `its state is ${latest.state}`;
+        cause = [`its state is ${latest.state}`, ...latest.warnings].join("; ");
       } catch (error) {
         if (connection.endError || !isTransient(error)) throw error;
         cause = (latest ? `its last known state is ${latest.state}; ` : "") + (error as WaybillError).detail;
       }
       await sleep(Math.min(pauseMs, remainingMs()), signal);
       signal?.throwIfAborted();
-      if (remainingMs() > 0) continue;
-      throw new ResultError("TIMEOUT", `timed out waiting for message ${this.id}: ${cause}`, latest);
+      if (remainingMs() === 0) {
+        throw new ResultError("TIMEOUT", `timed out waiting for message ${this.id}: ${cause}`, latest);
+      }
+      waitLog.report(latest?.warnings ?? []);
     }
   }
 
@@ -175,7 +185,7 @@ export class MessageHandle<R = Uint8Array> {
    * Like `wait`, but resolves with the output of the handler.
    *
    * @throws a {@link ResultError} if there is none, and the errors of `wait`. The handle of a job or stage throws
-   * INVALID_ARGS for a result that it cannot decode exactly.
+   * INVALID_ARGS for a result that it cannot decode, and ignores the fields that its `resultSchema` strips.
    */
   async result(options: RequestOptions = {}): Promise<R> {
     checkOptions("result", options, rules.request);
@@ -239,5 +249,6 @@ function decodeStatus(wire: WireStatus): MessageStatus {
     payload: wire.payload === undefined ? undefined : Buffer.from(wire.payload, "base64"),
     result: Buffer.from(wire.result ?? "", "base64"),
     resultError: wire.result_error,
+    warnings: wire.warnings ?? [],
   };
 }

@@ -7,7 +7,7 @@ import { encodeFollowUps, FollowUps, maxAttachedBytes } from "../wire/follow-ups
 import type { Settlement, WireDelivery } from "../wire/frames.js";
 import type { Logger } from "../wire/logger.js";
 import { encodePayload, type Payload } from "../wire/message.js";
-import { BlobStoreError, maxInlineBytes, type Packed, uploadBlobs } from "../wire/packed.js";
+import { BlobReadError, maxInlineBytes, type Packed, uploadBlobs } from "../wire/packed.js";
 import { activeContext } from "../wire/tracing.js";
 import type { LazyAbort, Origin } from "./delivery.js";
 import { acknowledged, deliveryFields, ReceivedDelivery, settlementOf, sourceField } from "./delivery.js";
@@ -47,6 +47,8 @@ export interface Control {
   reportProgress(json: string): void;
   /** Records where the handler was when it timed out. */
   reportStack(stack: string): void;
+  /** An executor can set it. It is called if a handler emits after it has succeeded. */
+  onLateEmit?: (error: unknown) => void;
   /** An executor can set it. It must call abort, and resolve once the stack is reported or cannot be obtained. */
   onTimeout?: (abort: () => void) => Promise<void>;
 }
@@ -75,13 +77,18 @@ export function invoke(target: Target, invocation: Invocation, control: Control,
   const emitted = route && execution ? new FollowUps(execution, wire.token, maxPayload, wire.payloadLimit) : undefined;
   const delivery = new ReceivedDelivery(origin, wire, control.abort, emitted, control.reportProgress);
   const { handler } = target;
-  const fail = (error: unknown) => {
+  const fail = (error: unknown): Settlement => {
     emitted?.discard();
-    if (error instanceof BlobStoreError && !control.abort.reason) return snoozeForOutage(error, invocation, log);
-    return settlementOf(error, control.abort);
+    if (!(error instanceof BlobReadError) || control.abort.reason) return settlementOf(error, control.abort);
+    warnOfOutage("the blob store is unavailable; snoozing messages", error, invocation, log);
+    return { outcome: "snoozed", text: errorText(error), retryAfterMs: outageSnoozeMs };
+  };
+  const onLateEmit = (error: unknown) => {
+    log.error("a handler emitted a message after it had returned", failureFields(invocation, error));
+    control.onLateEmit?.(error);
   };
   const acknowledge = (output: unknown) => {
-    const messages = emitted?.end() ?? [];
+    const messages = emitted?.end(onLateEmit) ?? [];
     if (messages.length === 0 && output === undefined) return acknowledged;
     const followUps = messages.length > 0 ? encodeFollowUps(messages) : "";
     const room = maxAttachedBytes(maxPayload) - followUps.length;
@@ -96,8 +103,12 @@ export function invoke(target: Target, invocation: Invocation, control: Control,
       if (target.encodeResult) settlement = unencodableResult(error, room);
     }
     if (followUps) settlement = { ...settlement, followUps };
-    const upload = uploadBlobs(result?.blob ? [...messages, result] : messages, () => delivery.transferLimit());
-    return upload ? upload.then(() => settlement, fail) : settlement;
+    const large = (result ? [...messages, result] : messages).filter(({ blob }) => blob);
+    if (large.length === 0) return settlement;
+    // Only the upload is repeated, because another attempt would repeat the handler's effects.
+    const onRetry = (error: unknown) =>
+      warnOfOutage("the blob store is unavailable; retrying uploads", error, invocation, log);
+    return (uploadBlobs(large, delivery.transferLimit(), onRetry) as Promise<void>).then(() => settlement, fail);
   };
   const succeed = (output: unknown) => {
     try {
@@ -121,12 +132,10 @@ function failureFields(invocation: Invocation, error: unknown): Record<string, u
   };
 }
 
-function snoozeForOutage(error: BlobStoreError, invocation: Invocation, log: Logger): Settlement {
-  if (performance.now() >= (nextOutageWarning.get(log) ?? 0)) {
-    nextOutageWarning.set(log, performance.now() + outageWarningIntervalMs);
-    log.warn("the blob store is unavailable; snoozing messages", failureFields(invocation, error));
-  }
-  return { outcome: "snoozed", text: errorText(error), retryAfterMs: outageSnoozeMs };
+function warnOfOutage(message: string, error: unknown, invocation: Invocation, log: Logger): void {
+  if (performance.now() < (nextOutageWarning.get(log) ?? 0)) return;
+  nextOutageWarning.set(log, performance.now() + outageWarningIntervalMs);
+  log.warn(message, failureFields(invocation, error));
 }
 
 function unencodableResult(error: unknown, room: number): Settlement {

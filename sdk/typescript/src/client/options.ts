@@ -90,7 +90,10 @@ export type OnDeadLetter = "continue" | "block" | "divert";
  * queue has stored. In an app, it has its default instead. See docs/reference/queue-options.md.
  */
 export interface QueueOptions {
-  /** `fifo` delivers each group's messages in order, one at a time. The default is `concurrent`. */
+  /**
+   * `fifo` delivers each group's messages in order, one at a time, for a route in each execution. The default is
+   * `concurrent`.
+   */
   type?: "concurrent" | "fifo" | undefined;
   /**
    * Takes each message's group from this field of its JSON payload. Groups take turns. It enables FIFO order unless
@@ -110,22 +113,21 @@ export interface QueueOptions {
   priorityField?: string | undefined;
   /** Of a route's messages with the same string or integer in this payload field, an execution stores only the first. */
   onceField?: string | undefined;
-  /** Limits the deliveries in flight across all workers. The default is 10 for a named queue, and otherwise none. */
+  /**
+   * Limits the deliveries in flight across all workers, for a route in each execution. The default is no limit, or 10
+   * for a named queue that no app declares.
+   */
   queueConcurrency?: number | undefined;
-  /** Limits the deliveries in flight of each message group, across all workers. The default is no limit. */
+  /** Like `queueConcurrency`, for each message group. The default is no limit. */
   groupConcurrency?: number | undefined;
   /**
-   * The most deliveries, including retries, that start in any period, such as `100/1m`. With `100/1m,burst=20`, 20 of
-   * them can start at once. `none` removes the limit.
+   * The most deliveries, including retries, that start in any period across all workers, such as `100/1m`. With
+   * `100/1m,burst=20`, 20 of them can start at once. On a stage, and on a route in all executions, it limits all
+   * executions together. The default is `none`.
    */
   rateLimit?: string | undefined;
-  /** Like `rateLimit`, for each message group. */
+  /** Like `rateLimit`, for each message group. On a stage, a group's limit spans all runs. */
   groupRateLimit?: string | undefined;
-  /**
-   * Like `rateLimit`, but for a route in all executions together, which take turns. `rateLimit` applies to each
-   * execution. Set it with `workAll`, or define it for the route in all executions.
-   */
-  routeRateLimit?: string | undefined;
   /**
    * Pauses a route while a route that it feeds has a large backlog in the same execution. The default is true for a
    * stage of an app, and otherwise false. Only routes can have this option.
@@ -242,7 +244,6 @@ const queue: is.Rules<QueueOptions> = {
   groupConcurrency: is.integer(1, maxConcurrency),
   rateLimit: is.rateLimit,
   groupRateLimit: is.rateLimit,
-  routeRateLimit: is.rateLimit,
   backpressure: is.flag,
   maxFailed: is.integer(0, 2 ** 31 - 1),
   delayMs: is.integer(0, is.maxScheduleMs),

@@ -20,7 +20,7 @@ const insert =
 /**
  * Inserts a message into the table `waybill_outbox`. `waybill relay` publishes it if the transaction commits. No
  * connection to the mesh is needed. The message continues the current trace, and its `delayMs` and `ttlMs` count from
- * the insert. Resolves with the message's handle, which is empty for a topic, for a stage with `once`, with
+ * the insert. Resolves with the message's handle, which is empty for a topic, for a stage with `onceField`, with
  * `dedupId`, and with `uniqueKey` unless it replaces. A large input of an app is uploaded before the insert.
  *
  * The driver's errors pass through. Errors that only the mesh can detect are later stored in the row.

@@ -251,9 +251,10 @@ export class Connection {
     if (nc.info?.cluster) this.#membership.observe(nc.info.connect_urls ?? []);
   }
 
-  /** Calls leave if the server hangs or is cut off from its cluster. */
+  /** Calls leave if the server hangs or is cut off from its cluster, or if only this connection has stopped working. */
   #watch(nc: NatsConnection, leave: (reason: string) => Promise<void>): NodeJS.Timeout {
     const silence = new Silence();
+    let login: "none" | "pending" | "accepted" = "none"; // of a second connection, while this one is silent
     return setInterval(() => {
       const { inMsgs, outMsgs } = nc.stats();
       const { started, completed } = this.#roundTrips;
@@ -261,10 +262,24 @@ export class Connection {
       if (silence.isHung(this.isClustered)) {
         return this.#tasks.add(leave("the NATS server stopped responding"));
       }
+      // A proxy or NAT can drop a connection without closing it, typically while this process is frozen.
+      if (login === "accepted" && silence.isOverdue) return this.#tasks.add(leave("the connection was dropped"));
+      if (login === "accepted") login = "none";
+      if (login === "none" && silence.isOverdue && !this.isClustered) {
+        login = "pending";
+        this.#tasks.add(this.#acceptsLogin().then((isAccepted) => (login = isAccepted ? "accepted" : "none")));
+      }
       if (this.isClustered && this.#membership.check()) {
         return this.#tasks.add(leave("the NATS node is cut off from the majority of its cluster"));
       }
     }, checkIntervalMs);
+  }
+
+  #acceptsLogin(): Promise<boolean> {
+    return this.dialer.dial(this.#address, this.#ending.signal, probeTimeoutMs.reconnect).then(
+      (nc) => nc.close().then(() => true),
+      () => false,
+    );
   }
 
   /** Connects to the first server that accepts the login. If none does, it throws the most specific error. */

@@ -81,6 +81,9 @@ export class FollowUps {
   #accepted: FollowUp[] = [];
   #size = 0;
   #hasEnded = false;
+  #runningBlocks = 0;
+  #strayRoute: string | undefined; // of a follow-up whose join is unknown
+  #onLateAdd: ((error: unknown) => void) | undefined;
 
   constructor(
     private readonly execution: string,
@@ -118,11 +121,14 @@ export class FollowUps {
   after<T>(name: string, payload: Packed, options: HeldOptions, emitMembers: () => T): T {
     checkHeldOptions(options);
     const held = this.add(name, payload, options, "running");
+    this.#runningBlocks++;
     const keep = <V>(value: V) => {
+      this.#runningBlocks--;
       held.block = "returned";
       return value;
     };
     const drop = (error: unknown) => {
+      this.#runningBlocks--;
       held.block = "failed";
       this.#accepted = this.#accepted.filter((followUp) => !isDropped(followUp));
       this.#size = this.#accepted.reduce((sum, { size }) => sum + size, 0);
@@ -153,7 +159,11 @@ export class FollowUps {
     signal?: SignalWait,
   ): FollowUp {
     if (this.#hasEnded) {
-      throw invalidArgs("the handler has ended, so the message was not emitted: emit before the handler returns");
+      const remedy = "await every promise, timer and thread that emits, before the handler returns";
+      const error = invalidArgs(`the handler has ended, so the message for ${name} was not emitted: ${remedy}`);
+      this.#onLateAdd?.(error);
+      this.#onLateAdd = undefined;
+      throw error;
     }
     checkOptions("emit", options, messageRules);
     const to = queue(this.execution, name);
@@ -170,6 +180,8 @@ export class FollowUps {
     if (signal?.timeoutMs) headers.push(["Waybill-Signal-Timeout-Ms", String(signal.timeoutMs)]);
     const enclosing = currentBlock.getStore();
     const join = enclosing?.owner === this ? enclosing.held : undefined;
+    // An error thrown here would reach an event emitter instead of the handler, so end throws it.
+    if (!join && this.#runningBlocks > 0 && current.getStore() !== this) this.#strayRoute ??= route;
     let size = sizeOf(this.execution, route, data, headers);
     if (join) size += maxJoinHeaderBytes;
     if (block) size += maxJoinHeaderBytes;
@@ -188,10 +200,18 @@ export class FollowUps {
     return followUp;
   }
 
-  /** Refuses further follow-ups, and returns the accepted ones. It throws INVALID_ARGS if a join may lack members. */
-  end(): readonly FollowUp[] {
+  /**
+   * Refuses further follow-ups, and returns the accepted ones. onLateAdd receives the error of the first refusal. It
+   * throws INVALID_ARGS if a join may lack members.
+   */
+  end(onLateAdd?: (error: unknown) => void): readonly FollowUp[] {
     const accepted = this.#accepted;
     this.discard();
+    this.#onLateAdd = onLateAdd;
+    if (this.#strayRoute) {
+      const fault = `a callback outside the handler's asynchronous context emitted to ${this.#strayRoute} during after()`;
+      throw invalidArgs(`${fault}, so its join is unknown: emit after an await, or wrap it with AsyncResource.bind`);
+    }
     const held = accepted.find(({ block }) => block === "running");
     if (!held) return accepted;
     throw invalidArgs(`the handler returned while the callback of after() for ${held.route} was running: await it`);

@@ -6,8 +6,15 @@ export interface Logger {
   error(message: string, fields: Record<string, unknown>): void;
 }
 
+/** Returns a record as one line. It escapes control characters, with which a payload could forge lines or drive a terminal. */
+export function logLine(message: string, fields: object): string {
+  const json = JSON.stringify(fields, (_, value: unknown) => (typeof value === "bigint" ? String(value) : value));
+  const escaped = (char: string) => `\\u${char.charCodeAt(0).toString(16).padStart(4, "0")}`;
+  return `waybill: ${message} ${json}`.replace(/[\p{Cc}\p{Zl}\p{Zp}\p{Bidi_Control}]/gu, escaped);
+}
+
 function write(message: string, fields: Record<string, unknown>): void {
-  console.error(`waybill: ${message}`, JSON.stringify(fields));
+  console.error(logLine(message, fields));
 }
 
 export const defaultLogger: Logger = { debug() {}, info() {}, warn: write, error: write };

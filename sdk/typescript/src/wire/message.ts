@@ -6,7 +6,7 @@ import { brand } from "./shared.js";
 import { activeContext, inject } from "./tracing.js";
 import * as is from "./validate.js";
 
-/** @internal A queue of an application, which a producer declares if no worker has done so. */
+/** @internal A queue of an application. A producer creates a missing named queue, and only workers declare stages. */
 export interface DeclaredQueue {
   readonly application: string;
   /** The name in the form that `Client.define` takes. */

@@ -1,10 +1,11 @@
 // The form in which the inputs and results of an app are sent.
 
 import { createHash } from "node:crypto";
-import type { Limit } from "./async.js";
-import { WaybillError } from "./errors.js";
+import { type Limit, sleep } from "./async.js";
+import { isTransient, WaybillError } from "./errors.js";
 
 const parallelUploads = 8;
+const [minUploadBackoffMs, maxUploadBackoffMs] = [250, 5000];
 const maxInlineNearLimit = 2 << 10;
 
 export const maxInlineBytes = 64 << 10;
@@ -30,8 +31,8 @@ export interface Packed {
 /** The purpose of a message. All but an item are held until other messages have finished. */
 export type Role = "item" | "join" | "final";
 
-/** A blob store is unreachable or refuses the credentials. A handler that fails with it is snoozed. */
-export class BlobStoreError extends WaybillError {
+/** A read from a blob store has failed because of an outage or the credentials. A handler that throws it is snoozed. */
+export class BlobReadError extends WaybillError {
   constructor(detail: string, options?: ErrorOptions) {
     super("UNAVAILABLE", detail, options);
   }
@@ -48,19 +49,36 @@ export function onceKeyOf(text: string): string {
   return /^[!-~]{1,256}$/.test(text) && !text.startsWith("sha256:") ? text : `sha256:${sha256(text)}`;
 }
 
-/** Stores the blobs of the payloads, a few at a time, and calls limit for each. It returns undefined if there are none. */
-export function uploadBlobs(payloads: readonly Packed[], limit: () => Limit): Promise<void> | undefined {
+/**
+ * Stores the blobs of the payloads, a few at a time. It returns undefined if there are none. If onRetry is set, a failed
+ * upload is repeated until the limit.
+ */
+export function uploadBlobs(payloads: readonly Packed[], limit: Limit, onRetry?: OnRetry): Promise<void> | undefined {
   const blobs = payloads.flatMap(({ blob }) => blob ?? []);
-  return blobs.length > 0 ? uploadAll(blobs, limit) : undefined;
+  return blobs.length > 0 ? uploadAll(blobs, limit, onRetry) : undefined;
 }
 
-async function uploadAll(blobs: PendingBlob[], limit: () => Limit): Promise<void> {
+type OnRetry = (error: unknown) => void;
+
+async function uploadAll(blobs: PendingBlob[], limit: Limit, onRetry: OnRetry | undefined): Promise<void> {
   const errors: unknown[] = [];
   const drain = async () => {
     for (let blob = blobs.pop(); blob && errors.length === 0; blob = blobs.pop()) {
-      await blob.upload(limit()).catch((error: unknown) => errors.push(error));
+      await upload(blob, limit, onRetry).catch((error: unknown) => errors.push(error));
     }
   };
   await Promise.all(Array.from({ length: parallelUploads }, drain));
   if (errors.length > 0) throw errors[0];
+}
+
+async function upload(blob: PendingBlob, limit: Limit, onRetry: OnRetry | undefined): Promise<void> {
+  for (let backoffMs = minUploadBackoffMs; ; backoffMs = Math.min(2 * backoffMs, maxUploadBackoffMs)) {
+    try {
+      return await blob.upload(limit);
+    } catch (error) {
+      if (!onRetry || !isTransient(error) || performance.now() + backoffMs >= limit.deadline) throw error;
+      onRetry(error);
+    }
+    await sleep(backoffMs, limit.signal);
+  }
 }

@@ -1,4 +1,5 @@
 const maxUnansweredChecks = 3; // after a ping, on a cluster
+const maxPatientChecks = 2; // after a ping, before a second connection tests a single server
 const maxSilentChecks = 15; // on a single server, where the client has no alternative
 const maxIdleChecks = 6; // exceeds the interval of a worker's heartbeat, which therefore is its only round trip
 const minBusyChecks = 2; // consecutive checks with input, after which more input is expected
@@ -31,6 +32,11 @@ export class Silence {
     if (this.#pingedAt > 0 || !(expectsInput || this.#silentChecks >= maxIdleChecks)) return false;
     this.#pingedAt = this.#silentChecks;
     return true;
+  }
+
+  /** Whether the reply to a ping is late, so that either the server hangs or the connection was dropped silently. */
+  get isOverdue(): boolean {
+    return this.#pingedAt > 0 && this.#silentChecks - this.#pingedAt >= maxPatientChecks;
   }
 
   isHung(isClustered: boolean): boolean {

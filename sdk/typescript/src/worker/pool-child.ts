@@ -9,6 +9,7 @@ import { failureText, splitStack } from "../wire/failure.js";
 import type { Settlement } from "../wire/frames.js";
 import { extract, flushSpans, withContext } from "../wire/tracing.js";
 import type { ChildMessage, ParentMessage, ProcessOptions, RunRequest } from "./handler-process.js";
+import { Leftovers } from "./leftovers.js";
 import { loadApp } from "./load.js";
 import { runSetupHooks } from "./placement.js";
 import { currentRun, Runner } from "./runner.js";
@@ -41,6 +42,7 @@ function send(message: ChildMessage): void {
 class TaskServer {
   readonly #runner: Runner;
   readonly #exits = new SubprocessExits();
+  readonly #leftovers = new Leftovers();
   #current: Control | undefined;
   #startedAt = 0;
   #timeoutMs = 0;
@@ -64,14 +66,23 @@ class TaskServer {
       abort: new LazyAbort(),
       reportProgress: (json) => this.#current === control && send({ waybill: "progress", json }),
       reportStack: (stack) => this.#current === control && send({ waybill: "stack", stack }),
+      onLateEmit: (error) => {
+        this.#hasUncaughtException = true; // the handler's other tasks may still be running
+        void this.#end(control, settlementOf(error, control.abort));
+      },
     };
     this.#current = control;
     if (this.#flushed) await this.#flushed; // this handler may get the process killed
     this.#startedAt = performance.now();
     this.#timeoutMs = invocation.wire.timeoutMs;
     send({ waybill: "started" });
-    const ended = withContext(extract(trace ?? {}), () => this.#runner.runHandler(invocation, control));
-    void this.#end(control, await ended);
+    const { source, origin } = invocation;
+    if (origin.route) this.#leftovers.begin();
+    const settlement = await withContext(extract(trace ?? {}), () => this.#runner.runHandler(invocation, control));
+    if (origin.route && settlement.outcome === "acknowledged") {
+      await this.#leftovers.wait(source, (this.#startedAt + (this.#timeoutMs || Infinity) - performance.now()) / 2);
+    }
+    void this.#end(control, settlement);
   }
 
   abort(kind: HandlerAbortError["kind"], message: string): void {

@@ -1,14 +1,13 @@
 // Runs handlers on this event loop, and records where they are when they time out.
 
-import { promiseHooks } from "node:v8";
 import type { App } from "../application/app.js";
-import { type HandlerScope, handlerScope } from "../application/handler-log.js";
 import { deliveryFields } from "../client/delivery.js";
+import { type HandlerScope, handlerScope } from "../client/handler-scope.js";
 import type { Control, Invocation } from "../client/invoke.js";
 import type { Settlement } from "../wire/frames.js";
 import { activeContext } from "../wire/tracing.js";
 import { type Deadlines, interruptKey } from "./deadlines.js";
-import { Awaits, framesBelow } from "./stacks.js";
+import { Awaits, framesBelow, trackAwaits } from "./stacks.js";
 
 const lateLoopMs = 1000;
 
@@ -43,10 +42,7 @@ export interface Watchdog {
 
 export class Runner {
   readonly #bySlot = new Map<number, Run>();
-  readonly #removeHooks = promiseHooks.createHook({
-    init: (promise, parent) => parent && currentRun()?.awaits?.add(promise, parent),
-    settled: (promise) => currentRun()?.awaits?.delete(promise),
-  });
+  readonly #removeHooks = trackAwaits(() => currentRun()?.awaits);
 
   constructor(
     private readonly app: App,

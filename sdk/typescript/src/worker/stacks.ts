@@ -1,5 +1,7 @@
 // Reads the stacks of running handlers. This is the only module that depends on how V8 builds stack traces.
 
+import v8 from "node:v8";
+
 const maxFrames = 50;
 const maxAwaits = 4096;
 const maxInspected = 256;
@@ -34,6 +36,15 @@ function framesAwaiting(promise: Promise<unknown>): Promise<string[]> {
     Object.defineProperty(probe, "constructor", { value: { [Symbol.species]: Species } });
     void probe.then(ignore, () => resolve([]));
   });
+}
+
+/** Notes each await in the current Awaits, and returns a function that stops it. Bun and Deno report no awaits. */
+export function trackAwaits(current: () => Awaits | undefined): () => void {
+  if (process.versions.bun || process.versions.deno) return () => {};
+  return v8.promiseHooks.createHook({
+    init: (promise, parent) => parent && current()?.add(promise, parent),
+    settled: (promise) => current()?.delete(promise),
+  }) as () => void;
 }
 
 /** The promises for which one handler waits. Tracking them is much cheaper than capturing a stack at each await. */

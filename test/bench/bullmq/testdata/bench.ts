@@ -19,7 +19,7 @@ const producers = 64; // each awaits one enqueue at a time
 const timeoutMs = 600_000;
 
 export const app = createApp("bench");
-const job = app.job("job", { queueConcurrency: 65_536 }, (_: Input) => {});
+const job = app.job("job", {}, (_: Input) => {});
 const third = app.stage("third", {}, (_: Input) => {});
 const second = app.stage("second", {}, (item: Input, { emit }) => emit(third, item));
 const first = app.stage("first", {}, (item: Input, { emit }) => emit(second, item));

@@ -9,8 +9,8 @@ export const app = createApp("mixed", { blobs: process.env.BLOBS });
 const tenant = "typescript";
 const [nextSplit, nextEcho] = [app.externalStage("split_go"), app.externalStage("echo_go")];
 const nextJoin = app.externalStage("join_go", { results: true, resultSchema: z.string() });
-const page = app.externalStage("page", { once: "url" });
-const row = app.externalStage("row", { once: "id", schema: z.object({ id: z.coerce.bigint() }) });
+const page = app.externalStage("page", { onceField: "url" });
+const row = app.externalStage("row", { onceField: "id", schema: z.object({ id: z.coerce.bigint() }) });
 
 const Split = z.object({ text: z.string(), depth: z.number() });
 app.stage("split_typescript", { schema: Split }, ({ text, depth }, { after, emit }) => {

@@ -30,12 +30,12 @@ const finished = app.job("finished", { schema: RunEnd }, (end) => {
 
 async function run(command: string, execution: string, numbers: number[]): Promise<unknown> {
   const ending = { final: total, onEnd: finished };
-  if (command === "signal") return app.run(execution).signal("amount", numbers[0]);
+  if (command === "signal") return app.execution(execution).signal("amount", numbers[0]);
   if (command === "close") {
     for (const n of numbers) await item.enqueue(execution, { n });
-    return app.run(execution).close(ending);
+    return app.closeExecution(execution, ending);
   }
-  const inputs = numbers.map((n) => (command === "start" ? item.with({ n }) : review.with({ n })));
+  const inputs = numbers.map((n) => (command === "start" ? item.bind({ n }) : review.bind({ n })));
   return app.start(inputs, { execution, resumableMs: 3600_000, ...ending });
 }
 

@@ -4,7 +4,7 @@ import { type Client, createApp, queue, RejectError } from "@waybill-mq/client";
 
 export const app = createApp("hosts");
 
-export const next = app.job("next", { queue: "ids", resultTtlMs: 60_000 }, ({ id }: { id: bigint }) => {
+export const next = app.job("next", { resultTtlMs: 60_000 }, ({ id }: { id: bigint }) => {
   if (id < 0) throw new RejectError("negative");
   return id + BigInt(1);
 });
