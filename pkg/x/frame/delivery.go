@@ -36,6 +36,8 @@ type Delivery struct {
 	// Prefetched means that the delivery exceeds the subscription's concurrency. The router counts a declined delivery
 	// until its outcome arrives, so a delivery that was sent in the meantime has this flag.
 	Prefetched bool
+	// JoinRoute is set if only a join needs the result. It is the route of that join's message.
+	JoinRoute string
 }
 
 // Bits of the optional flags that follow the body.
@@ -49,6 +51,7 @@ const (
 	flagConcurrency  // the concurrency follows the fields of the lower flags
 	flagReportStart
 	flagPrefetched
+	flagJoinRoute // the route follows the fields of the lower flags
 )
 
 // BeginDeliveries appends the header of a delivery frame to b. All deliveries in the frame belong
@@ -94,6 +97,9 @@ func AppendDelivery(b []byte, d *Delivery) []byte {
 	if d.Concurrency != 0 {
 		w.number(uint64(d.Concurrency))
 	}
+	if d.JoinRoute != "" {
+		w.text(d.JoinRoute)
+	}
 	w.endItem(start)
 	return w
 }
@@ -127,13 +133,16 @@ func (d *Delivery) flags() uint64 {
 	if d.Prefetched {
 		flags |= flagPrefetched
 	}
+	if d.JoinRoute != "" {
+		flags |= flagJoinRoute
+	}
 	return flags
 }
 
 // Size returns an upper bound on the encoded size of d, in bytes.
 func (d *Delivery) Size() int {
-	const fixed = 72 // upper bound for the numeric fields and length prefixes
-	n := fixed + len(d.Subscription) + len(d.Token) + len(d.ID) + len(d.Group) + len(d.Body) + len(d.Execution)
+	const fixed = 74 // upper bound for the numeric fields and length prefixes
+	n := fixed + len(d.Subscription) + len(d.Token) + len(d.ID) + len(d.Group) + len(d.Body) + len(d.Execution) + len(d.JoinRoute)
 	for name, values := range d.Headers {
 		n += len(name) + 10
 		for _, v := range values {
@@ -209,6 +218,9 @@ func (d *Delivery) read(r *reader) error {
 		}
 		if flags&flagConcurrency != 0 {
 			d.Concurrency = r.uint32()
+		}
+		if flags&flagJoinRoute != 0 {
+			d.JoinRoute = string(r.bytes())
 		}
 	}
 	if r.malformed {

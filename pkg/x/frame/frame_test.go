@@ -25,7 +25,7 @@ var deliveries = []frame.Delivery{
 		Priority: 9, Group: "g", Headers: map[string][]string{"x": {"a", ""}}, Body: []byte{},
 	},
 	{Subscription: "s2", Token: []byte("t3"), ID: protocol.MessageID{5}, Attempt: 1, Body: bytes.Repeat([]byte("b"), 300), Unsampled: true},
-	{Subscription: "s2", Token: []byte("t4"), Body: []byte{}, Execution: "e", PayloadLimit: 1000, Concurrency: 300, ReportStart: true},
+	{Subscription: "s2", Token: []byte("t4"), Body: []byte{}, Execution: "e", PayloadLimit: 1000, Concurrency: 300, ReportStart: true, JoinRoute: "sum"},
 	{Subscription: "s2", Token: []byte("t5"), Body: []byte{}, Prefetched: true},
 	{Subscription: "s2", Token: []byte("t5"), Body: []byte{}},
 }

@@ -178,6 +178,26 @@ test("a once key is visible text or its hash, and only an item has one", async (
   assert.throws(() => app.job("job", { onceField: "id" } as never, () => {}), /no option "onceField"/);
 });
 
+test("an unusable result is omitted only if its join is known to read no results", async () => {
+  app.externalStage("elsewhere");
+  for (const value of [new Response(), { createdAt: new Date() }, "x".repeat(300_000)]) {
+    const stage = stageOf(() => value);
+    assert.deepEqual(await deliver(stage, { joinRoute: "joins.item" }), { outcome: "acknowledged", text: "" });
+    for (const joinRoute of ["joins.sum", "joins.elsewhere", "joins.unknown", undefined]) {
+      assert.ok((await deliver(stage, { joinRoute })).resultSize, joinRoute);
+    }
+  }
+  assert.equal(
+    (
+      await deliver(
+        stageOf(() => 7),
+        { joinRoute: "joins.item" },
+      )
+    ).result,
+    "7",
+  );
+});
+
 test("only undefined and null are no result, whatever the codec", async () => {
   for (const value of [0, "", [], false]) {
     assert.equal((await deliver(stageOf(() => value))).result, JSON.stringify(value));

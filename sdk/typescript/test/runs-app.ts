@@ -54,3 +54,11 @@ export const first = app.stage("first", { schema: z.object({}), results: true },
   for await (const value of results.of(report)) return value;
   return undefined;
 });
+
+export const done = app.stage("done", { schema: z.object({}) }, () => "done");
+
+/** Returns a value that JSON lacks. If n is not 0, so does the member of its own join. */
+export const save = app.stage("save", { schema }, ({ n }, { after, emit }) => {
+  if (n) after(done, {}, () => emit(save, { n: 0 }));
+  return new Response();
+});

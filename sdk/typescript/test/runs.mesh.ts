@@ -8,7 +8,7 @@ import { fileURLToPath } from "node:url";
 import { z } from "zod";
 import { createApp, RejectError, type Run, RunEnd, RunError } from "../src/index.js";
 import { startMesh } from "../src/testing.js";
-import { app, first, leaf, length, report, review, ring, sum, text, tree } from "./runs-app.js";
+import { app, done, first, leaf, length, report, review, ring, save, sum, text, tree } from "./runs-app.js";
 import { temporaryPath, until, workerStarter } from "./worker-process.js";
 
 const limit = { timeoutMs: 60_000 };
@@ -127,6 +127,11 @@ test("runs in handler processes", async (t) => {
 
   await t.test("an oversized result fails its item with the remedy", async () => {
     assert.match((await errorOf(await text.start({ n: 300_000 }))).message, /blob store/);
+  });
+
+  await t.test("a result that cannot be encoded fails its item only if its join reads results", async () => {
+    assert.equal(await (await save.start({ n: 1 }, { final: done })).result(limit), "done");
+    assert.match((await errorOf(await save.start({ n: 0 }, { final: report }))).message, /type Response/);
   });
 
   await t.test("a deadline or a client cancels a run", async () => {

@@ -160,6 +160,10 @@ export abstract class Declaration<I, R> {
       handler: (delivery) =>
         spec.results ? withResults(spec, delivery, (results) => this.invoke(delivery, results)) : this.invoke(delivery),
       encodeResult: (value, maxInline) => spec.host.blobs.pack(this.encodeResult(value), maxInline),
+      ignoresResults: (route) => {
+        const stage = spec.host.stage(route);
+        return stage !== undefined && !stage.isExternal && !stage.results;
+      },
     };
   }
 

@@ -76,13 +76,11 @@ export interface MessageStatus {
   readonly result: Uint8Array;
   /** Why the output of a handler that succeeded was not kept. */
   readonly resultError: string | undefined;
-  /** The dead-letter reason of a dead message, or `expired`. */
+  /** The dead-letter reason of a dead message, `expired`, or `incompatible` while workers hand the message back. */
   readonly reason: string | undefined;
-  /** The error of the last attempt of a delayed or dead message. */
+  /** The error of the last attempt of a delayed or dead message, or why workers hand it back. */
   readonly error: string | undefined;
   readonly stack: string | undefined;
-  /** The conditions that keep the message from finishing, such as workers that cannot decode it. */
-  readonly warnings: readonly string[];
 }
 
 type WireStatus = Pick<MessageStatus, "handle" | "queue" | "state" | "finished" | "progress"> &
@@ -149,7 +147,7 @@ export class MessageHandle<R = Uint8Array> {
 
   /**
    * Resolves when the message has finished. Check `state`: a dead or cancelled message does not reject. It outlasts
-   * outages, logs the `warnings` of the status, and has no default timeout.
+   * outages, logs a warning if workers cannot decode the message, and has no default timeout.
    *
    * @throws a {@link ResultError} with the code TIMEOUT, and INVALID_ARGS if the queue keeps no results.
    */
@@ -167,7 +165,7 @@ export class MessageHandle<R = Uint8Array> {
         const timeoutMs = Math.min(requestTimeoutMs, remainingMs() + replyMarginMs);
         latest = await this.#request("status", body, { timeoutMs, signal });
         if (latest.finished) return latest;
-        cause = [`its state is ${latest.state}`, ...latest.warnings].join("; ");
+        cause = [`its state is ${latest.state}`, ...warningsOf(latest)].join("; ");
       } catch (error) {
         if (connection.endError || !isTransient(error)) throw error;
         cause = (latest ? `its last known state is ${latest.state}; ` : "") + (error as WaybillError).detail;
@@ -177,7 +175,7 @@ export class MessageHandle<R = Uint8Array> {
       if (remainingMs() === 0) {
         throw new ResultError("TIMEOUT", `timed out waiting for message ${this.id}: ${cause}`, latest);
       }
-      waitLog.report(latest?.warnings ?? []);
+      waitLog.report(warningsOf(latest));
     }
   }
 
@@ -237,6 +235,10 @@ export function checkHandle(handle: unknown): string {
   );
 }
 
+function warningsOf(unfinished: MessageStatus | undefined): string[] {
+  return unfinished?.reason === "incompatible" ? [`a worker cannot decode it: ${unfinished.error}`] : [];
+}
+
 function decodeStatus(wire: WireStatus): MessageStatus {
   const { handle, queue, state, finished, attempt = 0, progress, reason, error, stack } = wire;
   const date = (text: string | undefined) => (text ? new Date(text) : undefined);
@@ -249,6 +251,5 @@ function decodeStatus(wire: WireStatus): MessageStatus {
     payload: wire.payload === undefined ? undefined : Buffer.from(wire.payload, "base64"),
     result: Buffer.from(wire.result ?? "", "base64"),
     resultError: wire.result_error,
-    warnings: wire.warnings ?? [],
   };
 }

@@ -59,6 +59,8 @@ export interface Target {
   readonly codec?: Codec | undefined;
   /** Replaces codec, also for a Uint8Array. The message of its error is stored in place of the result. */
   readonly encodeResult?: (output: unknown, maxInline: number) => Packed;
+  /** Reports whether the handler of a route is known not to read the results of its join. */
+  readonly ignoresResults?: (route: string) => boolean;
 }
 
 const maxResultBytes = 256 << 10;
@@ -94,14 +96,17 @@ export function invoke(target: Target, invocation: Invocation, control: Control,
     const room = maxAttachedBytes(maxPayload) - followUps.length;
     let result: Packed | undefined;
     let settlement = output === undefined ? acknowledged : resultOmitted;
+    // A usable result is always sent, because a newer version of the join's handler may read it.
+    const isUnread = wire.joinRoute !== undefined && target.ignoresResults?.(wire.joinRoute);
     try {
       result = encodeOutput(output, target, wire, Math.min(room, emitted?.maxInlineBytes ?? maxInlineBytes));
       if (result) settlement = acknowledgmentOf(result.data, wire, room);
     } catch (error) {
       // The handler has succeeded, so it must not run again.
-      log.warn("failed to encode the result; not keeping it", failureFields(invocation, error));
+      if (!isUnread) log.warn("failed to encode the result; not keeping it", failureFields(invocation, error));
       if (target.encodeResult) settlement = unencodableResult(error, room);
     }
+    if (isUnread && settlement.result?.length !== settlement.resultSize) settlement = acknowledged;
     if (followUps) settlement = { ...settlement, followUps };
     const large = (result ? [...messages, result] : messages).filter(({ blob }) => blob);
     if (large.length === 0) return settlement;

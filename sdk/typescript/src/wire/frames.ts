@@ -13,6 +13,7 @@ const flags = {
   concurrency: 64,
   reportStart: 128,
   prefetched: 256,
+  joinRoute: 512,
 };
 const noHeaders = Object.freeze({});
 
@@ -43,6 +44,8 @@ export interface WireDelivery {
   readonly reportsStart?: boolean;
   /** The router has sent the delivery beyond the concurrency. */
   readonly isPrefetched?: boolean;
+  /** Set if only a join needs the result: the route of that join's message. */
+  readonly joinRoute?: string | undefined;
 }
 
 type Outcome =
@@ -162,6 +165,7 @@ class Reader {
       execution: bits & flags.execution ? this.text() : undefined,
       payloadLimit: bits & flags.payloadLimit ? this.number() : undefined,
       concurrency: bits & flags.concurrency ? this.number() : undefined,
+      joinRoute: bits & flags.joinRoute ? this.text() : undefined,
       reportsStart: (bits & flags.reportStart) !== 0,
       isPrefetched: (bits & flags.prefetched) !== 0,
     };

@@ -9,7 +9,7 @@ export function encodeTask({ source, origin, wire, maxPayload }: Invocation) {
   return [
     [source, origin.route ?? "", wire.execution ?? ""],
     [wire.id, wire.group, wire.priority, wire.headers, wire.data.toString("base64")],
-    [wire.token, wire.attempt, wire.generation, wire.keepsResult === true],
+    [wire.token, wire.attempt, wire.generation, wire.keepsResult === true, wire.joinRoute ?? ""],
     [wire.maxRetries, wire.timeoutMs, wire.payloadLimit ?? 0, maxPayload],
   ] as const;
 }
@@ -18,7 +18,7 @@ export function encodeTask({ source, origin, wire, maxPayload }: Invocation) {
 export function decodeTask([queue, message, delivery, limits]: Task): Invocation {
   const [source, route, execution] = queue;
   const [id, group, priority, headers, data] = message;
-  const [token, attempt, generation, keepsResult] = delivery;
+  const [token, attempt, generation, keepsResult, joinRoute] = delivery;
   const [maxRetries, timeoutMs, payloadLimit, maxPayload] = limits;
   const wire = {
     subscription: "",
@@ -36,6 +36,7 @@ export function decodeTask([queue, message, delivery, limits]: Task): Invocation
     isFifo: false,
     isTraced: false,
     keepsResult,
+    joinRoute: joinRoute || undefined,
     execution: execution || undefined,
     payloadLimit: payloadLimit || undefined,
   };

@@ -38,6 +38,8 @@ type Sender struct {
 	Tracker       *Tracker
 	Quarantine    *Quarantine
 	Conn          shardenv.Conn
+	// JoinRoute is join.Table.RouteOf.
+	JoinRoute func(memberQueue string, number uint64) string
 	// PayloadLimit and BuiltinPayloadLimit are the maximum payload sizes in bytes, on any broker and on builtin.
 	PayloadLimit, BuiltinPayloadLimit uint32
 

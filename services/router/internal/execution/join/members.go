@@ -21,6 +21,14 @@ func (t *Table) SetParent(m *message.Message, parent *ledger.Entry) {
 	}
 }
 
+// RouteOf returns the route of the message of a member's join, or "" for a final stage that is not named yet.
+func (t *Table) RouteOf(memberQueue string, number uint64) string {
+	if j := t.lookup(scope.ExecutionOf(memberQueue), number); j != nil && j.isCreated {
+		return scope.Template(j.queue)
+	}
+	return ""
+}
+
 // releasePadding stands for the headers that a release adds.
 var releasePadding = make([]byte, releaseOverhead)
 
