@@ -713,9 +713,8 @@ components:
         on_dead_letter: {type: string, description: "continue, block or divert. Omitted keeps the queue's value."}
         retention: {type: string, description: "How long an offline observer keeps receiving its topic: forever, or a duration such as 24h."}
         max_priority: {type: integer, minimum: 0, maximum: 255}
-        rate_limit: {type: string, description: "Maximum deliveries per period across all workers, such as 100/1m or 100/1m,burst=20, or none. Omitted keeps the queue's value."}
+        rate_limit: {type: string, description: "Maximum deliveries per period across all workers, such as 100/1m or 100/1m,burst=20, or none. With all_executions, it limits them together. Omitted keeps the queue's value."}
         group_rate_limit: {type: string, description: "Like rate_limit, for each message group."}
-        route_rate_limit: {type: string, description: "Like rate_limit, for all executions together. Only for a route in all executions."}
         group_concurrency: {type: integer, minimum: 0, maximum: 65536, description: "Maximum deliveries in flight of each message group."}
         group_field: {type: string, description: "The payload field that holds the message group."}
         serial: {type: boolean, description: "FIFO queues only. Whether all messages form one group. The default is true for observers."}

@@ -16,7 +16,7 @@ def split(tenant: str, upload: str) -> None:
             enrich.emit(tenant, rows)
 
 
-@app.stage(max_failed=10, group_field="tenant", group_rate_limit="9/1s")  # the rate applies to each run
+@app.stage(max_failed=10, group_field="tenant", group_rate_limit="9/1s")  # the rate spans a tenant's runs
 def enrich(tenant: str, rows: list[Row]) -> int:
     return insert(call_api(rows))
 

@@ -169,7 +169,7 @@ func queueKeys() []Key {
 		{Name: "message_group_field", Check: checkFieldName, Doc: "Payload field that holds a job's message group. Groups take turns. Required for fifo queues, unless serial is set."},
 		{Name: "serial", Kind: Flag, Doc: "Replaces message_group_field. If true, a fifo queue runs all jobs one at a time. If false, it uses the publishers' groups."},
 		{Name: "delay_ms", Kind: Number, Max: maxMillis, Doc: "Minimum time between enqueueing a job and its first attempt, in milliseconds."},
-		{Name: "concurrency", Kind: Number, Default: int64(d.QueueConcurrency), Min: 1, Max: protocol.MaxConcurrency, Doc: "Maximum number of jobs that run concurrently across the mesh."},
+		{Name: "concurrency", Kind: Number, Default: int64(d.QueueConcurrency), Min: 1, Max: protocol.MaxConcurrency, Doc: "Maximum number of jobs that run concurrently across the mesh. A queue that an application declares has no limit by default."},
 		{Name: "group_concurrency", Kind: Number, Min: 1, Max: protocol.MaxConcurrency, Doc: "Maximum number of jobs of one message group that run concurrently. If unset, there is no limit."},
 		{Name: "max_retries", Kind: Number, Default: int64(d.MaxRetries), Min: 1, Max: protocol.MaxMaxRetries, Doc: "Number of failed attempts after which a job is dead-lettered."},
 		{Name: "backoff_ms", Kind: Number, Default: d.BackoffMs, Min: 1, Max: maxMillis, Doc: "Delay before the second attempt, in milliseconds."},

@@ -13,13 +13,22 @@ import (
 
 const routeRate protocol.RateLimit = "10/1s"
 
-func TestRouteRate_ExecutionsTakeTurns(t *testing.T) {
+// rateOption is client.RateLimit or client.GroupRateLimit. They have the same effect on tasks, which form one group.
+type rateOption func(protocol.RateLimit) client.QueueOption
+
+func TestRouteRate_ExecutionsTakeTurns(t *testing.T) { checkTurns(t, client.RateLimit) }
+func TestGroupRate_ExecutionsTakeTurns(t *testing.T) { checkTurns(t, client.GroupRateLimit) }
+func TestRouteRate_HoldsAcrossFaults(t *testing.T)   { checkRateAcrossFaults(t, client.RateLimit) }
+func TestGroupRate_HoldsAcrossFaults(t *testing.T)   { checkRateAcrossFaults(t, client.GroupRateLimit) }
+
+func checkTurns(t *testing.T, option rateOption) {
+	t.Helper()
 	const executions, each, round = 10, 20, time.Second
 	withTasks(t, func(f *fixture, g *taskLog) {
 		for range executions {
 			g.start(f.producer, level{Route: ratedRoute, Copies: each})
 		}
-		g.serve(ratedRoute, 4, client.RateLimit(routeRate))
+		g.serve(ratedRoute, 4, option(routeRate))
 		g.wantFinished(f.producer)
 		g.wantRateKept(routeRate)
 		runs := g.runsOf(ratedRoute)
@@ -35,8 +44,9 @@ func TestRouteRate_ExecutionsTakeTurns(t *testing.T) {
 	})
 }
 
-// Each router fails in turn, so the faults reach both the owner of the limit and the holders of its permits.
-func TestRouteRate_HoldsAcrossFaults(t *testing.T) {
+// checkRateAcrossFaults fails each router in turn, so the faults reach both the issuer and the holders of its permits.
+func checkRateAcrossFaults(t *testing.T, option rateOption) {
+	t.Helper()
 	const downtime = 8 * time.Second // exceeds the lease
 	faults := []func(*instance){
 		(*instance).crash,
@@ -47,7 +57,7 @@ func TestRouteRate_HoldsAcrossFaults(t *testing.T) {
 	for _, limit := range variants[protocol.RateLimit]("5/1s", "200/30s,burst=50") {
 		t.Run(string(limit), func(t *testing.T) {
 			withTasks(t, func(f *fixture, g *taskLog) {
-				g.serve(ratedRoute, 50, client.RateLimit(limit))
+				g.serve(ratedRoute, 50, option(limit))
 				for range 10 {
 					g.start(f.producer, level{Route: ratedRoute, Copies: 75})
 				}

@@ -13,9 +13,9 @@ var defaultLimits = wire.Limits{
 	wire.LimitConnections:   500,
 	wire.LimitWorkers:       1000,
 	wire.LimitSubscriptions: 10000,
-	wire.LimitFunctions:     10000,
+	wire.LimitFunctions:     50000,
 	wire.LimitObservers:     1000,
-	wire.LimitQueues:        200,
+	wire.LimitQueues:        2000,
 	wire.LimitRoutes:        10000,
 	wire.LimitInFlightMiB:   32,
 }

@@ -38,6 +38,10 @@ func TestRateLimit_IsSetRemovedAndValidated(t *testing.T) {
 			set()
 			awaitLimits(queue, wire.RateLimits{RateLimit: "1000000/24h", GroupRateLimit: "5/1s"})
 		}
+		d.must("define", object{"queue": "*/" + l.name, "options": object{"rate_limit": "7/1s", "group_rate_limit": "3/1s"}})
+		awaitLimits(scope.ScopedName("E1", l.name), wire.RateLimits{
+			RateLimit: "1000000/24h", GroupRateLimit: "5/1s", AllExecutions: wire.SharedRates{RateLimit: "7/1s", GroupRateLimit: "3/1s"},
+		})
 		d.must("define", object{"queue": l.name, "options": object{"rate_limit": "none"}})
 		awaitLimits(scope.JobsQueue(l.name), wire.RateLimits{GroupRateLimit: "5/1s"})
 		d.must("define", object{"queue": l.name, "options": object{"type": "concurrent", "group_field": "tenant", "group_concurrency": 2, "rate_limit": "9/1h,burst=4"}})

@@ -44,16 +44,20 @@ func (q *limitedQueue) handle(c *client.Client, route string) client.Handler {
 }
 
 // startLimitedRoutes starts one queue with a limit across executions on each router shard. The next shard issues its permits.
-func startLimitedRoutes(t *testing.T, c *client.Client, prefix string, limit protocol.RateLimit) []*limitedQueue {
+func startLimitedRoutes(t *testing.T, c *client.Client, prefix string, limit protocol.RateLimit, perGroup bool) []*limitedQueue {
 	t.Helper()
+	keyPrefix, option := "*/", client.RateLimit(limit)
+	if perGroup {
+		keyPrefix, option = "groups/", client.GroupRateLimit(limit)
+	}
 	queues := make([]*limitedQueue, harness.RouterShards)
 	for shard := range queues {
 		q, route := &limitedQueue{execution: harness.ExecutionInShard(prefix, shard), limit: limit}, prefix
 		queues[shard] = q
-		for i := 0; shardmap.Index("*/"+route, len(queues)) != (shard+1)%len(queues); i++ {
+		for i := 0; shardmap.Index(keyPrefix+route, len(queues)) != (shard+1)%len(queues); i++ {
 			route = prefix + strconv.Itoa(i)
 		}
-		if _, err := c.Define(t.Context(), "*/"+route, client.RateLimit(limit)); err != nil {
+		if _, err := c.Define(t.Context(), "*/"+route, option); err != nil {
 			t.Fatal(err)
 		}
 		harness.Work(t, c, q.execution, route, q.handle(c, route), client.Concurrency(1), client.MaxRetries(1000))
@@ -89,10 +93,11 @@ func startRateLimits(t *testing.T, c *client.Client) (check func()) {
 	hourly := slices.Concat(
 		startLimitedQueues(t, c, "hourly", "1/1h", client.RateLimit("1/1h")),
 		startLimitedQueues(t, c, "hourly-groups", "1/1h", client.FIFO(), client.GroupRateLimit("1/1h")),
-		startLimitedRoutes(t, c, "hourly-routes", "1/1h"),
+		startLimitedRoutes(t, c, "hourly-routes", "1/1h", false),
+		startLimitedRoutes(t, c, "hourly-tenants", "1/1h", true),
 	)
 	flowing := startLimitedQueues(t, c, "flowing", "2/1s", client.RateLimit("2/1s"))
-	flowing = append(flowing, startLimitedRoutes(t, c, "flowing-routes", "2/1s")...)
+	flowing = slices.Concat(flowing, startLimitedRoutes(t, c, "flowing-routes", "2/1s", false), startLimitedRoutes(t, c, "flowing-tenants", "2/1s", true))
 	awaitDeliveries := func(n int) {
 		t.Helper()
 		after := time.Now()

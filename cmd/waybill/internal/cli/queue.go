@@ -76,7 +76,7 @@ func (c *queueLsCmd) list(a *app) error {
 func describeQueueType(q *wire.QueueInfo) string {
 	kind := describeOrder(q)
 	if limits := describeRateLimits(q.RateLimits); limits != "" {
-		kind = strings.TrimPrefix(kind+", limit "+limits, ", ")
+		kind = strings.TrimPrefix(kind+", "+limits, ", ")
 	}
 	if len(q.WaitsFor) > 0 {
 		kind = strings.TrimSuffix("waits for "+abbreviateList(q.WaitsFor)+", "+kind, ", ")
@@ -213,7 +213,7 @@ func (c *subscriptionLsCmd) list(a *app) error {
 		return cmp.Or(strings.Compare(x.Queue, y.Queue), strings.Compare(x.ID, y.ID))
 	})
 	return a.show(subscriptions, func() {
-		g := newGrid("NAME", "QUEUE", "WORKER", "CONCURRENCY", "MAX ATTEMPTS", "BACKOFF", "TIMEOUT", "SINCE", "ID")
+		g := newGrid("NAME", "QUEUE", "WORKER", "CONCURRENCY", "MAX RETRIES", "BACKOFF", "TIMEOUT", "SINCE", "ID")
 		for _, s := range subscriptions {
 			var attempts, delay any = unknown, unknown // only a router knows the broker's defaults
 			if s.Effective != nil {
@@ -272,20 +272,17 @@ func concurrency(s *wire.Subscription) any {
 // describeRateLimits returns a queue's rate limits on one line, or "" if it has none.
 func describeRateLimits(l wire.RateLimits) string {
 	var parts []string
-	if l.RateLimit.IsLimited() {
-		parts = append(parts, string(l.RateLimit))
+	add := func(name string, limit protocol.RateLimit, extent string) {
+		if limit.IsLimited() {
+			parts = append(parts, name+" "+string(limit)+extent)
+		}
 	}
-	if l.AllExecutions.RateLimit.IsLimited() {
-		parts = append(parts, string(l.AllExecutions.RateLimit)+" across executions")
-	}
-	if l.AllExecutions.GroupRateLimit.IsLimited() {
-		parts = append(parts, string(l.AllExecutions.GroupRateLimit)+" per group across executions")
-	}
-	if l.GroupRateLimit.IsLimited() {
-		parts = append(parts, string(l.GroupRateLimit)+" per group")
-	}
+	add("rate limit", l.RateLimit, "")
+	add("rate limit", l.AllExecutions.RateLimit, " across executions")
+	add("group rate limit", l.GroupRateLimit, "")
+	add("group rate limit", l.AllExecutions.GroupRateLimit, " across executions")
 	if l.GroupConcurrency > 0 {
-		parts = append(parts, fmt.Sprintf("%d in flight per group", l.GroupConcurrency))
+		parts = append(parts, fmt.Sprintf("group concurrency %d", l.GroupConcurrency))
 	}
-	return strings.Join(parts, " and ")
+	return strings.Join(parts, ", ")
 }

@@ -67,7 +67,9 @@ func (c *State) Resolve(queue string, declared protocol.QueueOptions) protocol.Q
 			_ = declared.Set(name, null)
 		}
 	}
-	o := wire.OverrideDeclared(wire.DefaultQueueDefinition().Merge(declared), defined)
+	defaults := wire.DefaultQueueDefinition()
+	defaults.QueueConcurrency = 0 // only the workers limit a declared queue
+	o := wire.OverrideDeclared(defaults.Merge(declared), defined)
 	if o.Type == protocol.TypeConcurrent {
 		o.Type = protocol.TypeStandard
 	}
@@ -167,16 +169,13 @@ func encodedSize(v any) int64 {
 	return int64(len(encoded))
 }
 
-// checkStageEmpty ignores the executions that have a more specific declaration than key.
+// checkStageEmpty checks the queues of */ROUTE, or the one of EXECUTION/ROUTE.
 func (m *Manager) checkStageEmpty(ctx context.Context, key, remedy string) error {
-	_, route, _ := strings.Cut(key, "/")
-	now := m.Current()
+	execution, route, _ := strings.Cut(key, "/")
 	queues, err := admin.RouteQueues(ctx, m.nc, route)
 	for _, q := range queues {
-		covering := wire.CoveringKeys(wire.DeclarationKey(q.Queue))
-		i := slices.Index(covering, key)
 		switch n := q.Ready + q.InFlight + q.Delayed + q.InHandover; {
-		case i < 0 || slices.ContainsFunc(covering[:i], now.isDeclared):
+		case execution != scope.AllExecutions && execution != scope.ExecutionOf(q.Queue):
 		case n > 0:
 			return protocol.Errorf(protocol.CodeConflict, "queue %s still holds messages (%d): %s", q.Queue, n, remedy)
 		case q.PartialReason != "":

@@ -61,6 +61,9 @@ func (d *Directory) tryDefine(ctx context.Context, queue string, patch wire.Opti
 		return reply, err
 	}
 	reply = protocol.DefineReply{Queue: queue, Warnings: slices.Concat(wire.OptionWarnings(route.Options.Merge(next)), overrides, unsupported)}
+	if _, isShared := scope.RouteOfAllExecutions(queue); !isShared && scope.ExecutionOf(queue) != "" && next.RateLimit+next.GroupRateLimit != "" {
+		reply.Warnings = append(reply.Warnings, "a rate limit of one execution does not replace that of its stage or of */"+scope.Template(queue)+", which also applies")
+	}
 	if scope.SubscribedTopic(queue) != "" && len(cache.subscribers(queue)) == 0 {
 		reply.Warnings = append(reply.Warnings, "the queue has no subscriber, and defining it does not subscribe it to its topic: run `waybill observe "+queue+"`")
 	}

@@ -7,6 +7,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // routeRateSpansExecutions checks that executions share a limit. It measures only a minimum time, which a slow machine
@@ -55,4 +56,68 @@ func (s *suite) routeRateBurstAndChange() {
 	setLimit(protocol.RateLimitNone, "")
 	s.awaitEmpty(spec.Route, 0)
 	s.settled(scope.ScopedName(other, spec.Route), 0)
+}
+
+// publishInRuns publishes one message of a group, whose name is also the payload, in each of n executions.
+func (s *suite) publishInRuns(n int, route, group string) {
+	s.Helper()
+	for i := range n {
+		s.publishTo(s.execution+strconv.Itoa(i), route, []byte(group), protocol.HeaderGroup, group)
+	}
+}
+
+// startTenantAtLimit publishes a message of the group "a" in four executions, of which only one may deliver it.
+func (s *suite) startTenantAtLimit() (*worker, clientwire.SubscriptionSpec) {
+	spec := s.inAllExecutions()
+	spec.GroupRateLimit, spec.Concurrency = "1/24h", new(10)
+	w := s.worker(spec)
+	s.publishInRuns(4, spec.Route, "a")
+	w.expectInOrder("a")
+	return w, spec
+}
+
+// finishTenantAtLimit raises the limit of startTenantAtLimit, and checks the pace of the remaining messages. It measures
+// only a minimum time, which a slow machine cannot shorten.
+func (s *suite) finishTenantAtLimit(w *worker, spec clientwire.SubscriptionSpec) {
+	s.consistently("the other executions wait", func() bool { return len(w.deliveries) == 0 })
+	start := time.Now()
+	spec.GroupRateLimit = "2/1s"
+	w.register(spec)
+	w.expectInOrder("a", "a", "a")
+	if got := time.Since(start); got < time.Second {
+		s.Errorf("got 3 deliveries within %v, want at most 2 per second", got)
+	}
+	for i := range 4 {
+		s.settled(scope.ScopedName(s.execution+strconv.Itoa(i), spec.Route), 0)
+	}
+}
+
+// groupRateSpansExecutions checks that four executions share the limit of a group, and that another group passes it.
+func (s *suite) groupRateSpansExecutions() {
+	w, spec := s.startTenantAtLimit()
+	for i := range 4 {
+		group := "other" + strconv.Itoa(i)
+		s.publishTo(s.execution+strconv.Itoa(i), spec.Route, []byte(group), protocol.HeaderGroup, group)
+		w.expectInOrder(group)
+	}
+	s.finishTenantAtLimit(w, spec)
+}
+
+// groupRateOverRestart checks that the next owner of the issuing shard continues the wait of a group.
+func (s *suite) groupRateOverRestart() {
+	w, spec := s.startTenantAtLimit()
+	awaitWaiting := func() {
+		s.eventually("three waiting messages", func() bool {
+			var ready, inFlight int64
+			for i := range 4 {
+				q := s.queueNamed(scope.ScopedName(s.execution+strconv.Itoa(i), spec.Route))
+				ready, inFlight = ready+q.Ready*int64(q.Consumers), inFlight+q.InFlight
+			}
+			return ready == 3 && inFlight == 0
+		})
+	}
+	awaitWaiting()
+	s.Restart(s.T)
+	awaitWaiting()
+	s.finishTenantAtLimit(w, spec)
 }

@@ -44,7 +44,7 @@ var unrestrictedCases = []string{
 	"Isolation", "ExecutionSimilarIDs", "OnEnd_InEachShard", "Result_PerNamespace", "Start_Rerun",
 	// These set the options of a route in all executions.
 	"Once_CoversFirstMessageOfQueue",
-	"RouteRateLimit_SpansExecutions", "RouteRateLimit_BurstAndChange",
+	"RateLimit_SpansExecutions", "RateLimit_SharedBurstAndChange", "RateLimit_GroupSpansExecutions", "RateLimit_GroupOverRestart",
 }
 
 // logIn creates and connects the users of the named case.

@@ -19,9 +19,7 @@ const expiryMargin = int64(time.Minute)
 // allowsPrefetch reports whether the messages of q may wait in a worker. Waiting deliveries could start in a burst that
 // exceeds a rate limit, and no message of a higher priority could pass them.
 func (q *Queue) allowsPrefetch() bool {
-	p := q.Policy
-	hasRateLimit := p.RateLimit.IsLimited() || p.GroupRateLimit.IsLimited()
-	return !hasRateLimit && q.ready.MaxPriority() == 0 && q.Refusals().Len() == 0 && !q.IsEphemeral()
+	return !q.Limiter.limitsRate() && q.ready.MaxPriority() == 0 && q.Refusals().Len() == 0 && !q.IsEphemeral()
 }
 
 // maxDepth returns the largest depth at which e may be delivered. A message with a unique key stays in the shard, where
@@ -62,38 +60,26 @@ func (q *Queue) readAhead() (n int) {
 	return min(n, allowance.Max)
 }
 
-// poolOf returns the usage that the functions of w share in the job queue q, or nil if w has no total concurrency.
-func (q *Queue) poolOf(w *workers.Worker) *allowance.Usage {
-	if w.Concurrency.Load() == 0 {
-		return nil
-	}
+// claimOn returns the claim of the named queue q on the job slots of w, or nil if it has none.
+func (q *Queue) claimOn(w *workers.Worker) *slotClaim {
 	for _, c := range q.Consumers {
-		if c.Worker == w && c.pool != nil {
-			return c.pool
+		if c.Worker == w && c.claim != nil {
+			return c.claim
 		}
 	}
-	return new(allowance.Usage)
-}
-
-// fillsPoolOf reports whether the jobs of q use up the total concurrency of w.
-func (q *Queue) fillsPoolOf(w *workers.Worker) bool {
-	pool := q.poolOf(w)
-	return pool != nil && pool.InFlight >= w.Capacity()
+	return nil
 }
 
 func (c *Consumer) currentAllowance(now int64) int {
-	switch {
-	case c.shared != nil:
-		return c.shared.Slots.LastAllowance()
-	case c.isLimitedByPool():
-		return c.pool.Allowance(now)
+	if c.isLimitedBySlots() {
+		return c.claim.account.Slots().LastAllowance()
 	}
 	return c.Allowance(now)
 }
 
-// isLimitedByPool reports whether c's function may use the whole concurrency of its worker.
-func (c *Consumer) isLimitedByPool() bool {
-	return c.pool != nil && c.Concurrency >= c.Worker.Capacity()
+// isLimitedBySlots reports whether c may use all slots of its claim. A function may have a lower limit of its own.
+func (c *Consumer) isLimitedBySlots() bool {
+	return c.shared != nil || c.claim != nil && c.Concurrency >= c.Worker.Capacity()
 }
 
 // DefaultConcurrency returns the concurrency that the worker must enforce if it has set none, or else 0. The registry
@@ -108,8 +94,8 @@ func (c *Consumer) DefaultConcurrency() uint32 {
 // hasCapacity reports whether the consumer can accept another delivery now, without prefetch.
 func (c *Consumer) hasCapacity(now int64) bool { return c.accepts(0, now) }
 
-// accepts reports whether the consumer can accept a delivery of at most maxDepth now. A subscription to all executions
-// also needs a slot; see reserveSlot.
+// accepts reports whether the consumer can accept a delivery of at most maxDepth now. A consumer with a claim also
+// needs a slot; see reserve.
 func (c *Consumer) accepts(maxDepth int, now int64) bool {
 	if c.Draining || c.invalidFilter || now < c.backoffUntil || !c.hasRoom(maxDepth, now) {
 		return false
@@ -121,15 +107,12 @@ func (c *Consumer) hasRoom(maxDepth int, now int64) bool {
 	if c.shared != nil {
 		return c.Concurrency > 0 && c.InFlight < c.Concurrency+min(maxDepth, c.shared.Slots.LastAllowance())
 	}
-	return c.HasRoom(c.Concurrency, maxDepth, now) && (c.pool == nil || c.pool.HasRoom(c.Worker.Capacity(), maxDepth, now))
+	return c.HasRoom(c.Concurrency, maxDepth, now) && !c.claim.isWaiting()
 }
 
 // hasFreeSlot reports whether a delivery would start at once, as far as this router knows.
 func (c *Consumer) hasFreeSlot(now int64) bool {
-	if c.shared != nil && c.shared.Slots.IsFull() && (!c.hasSlot || c.slotDepth > 0) {
-		return false
-	}
-	return c.hasRoom(0, now) && !c.Worker.IsFull()
+	return !c.claim.lacksFreeSlot() && c.hasRoom(0, now) && !c.Worker.IsFull()
 }
 
 // reserve reports whether c can receive a delivery of at most maxDepth now, and reserves a slot if c needs one.
@@ -138,14 +121,11 @@ func (c *Consumer) reserve(maxDepth int, now int64) bool {
 		maxDepth = 0 // the rest is for the user's idle workers
 	}
 	if c.accepts(maxDepth, now) {
-		return c.shared == nil || c.reserveSlot(maxDepth)
+		return c.claim == nil || c.claim.reserve(maxDepth)
 	}
 	// The messages of other functions or filters could otherwise keep the worker too full for this one.
 	if c.Allowance(now) > maxDepth {
 		c.Restrict(maxDepth, now)
-	}
-	if c.pool != nil && c.pool.Allowance(now) > maxDepth {
-		c.pool.Restrict(maxDepth, now)
 	}
 	return false
 }
@@ -154,14 +134,14 @@ func (c *Consumer) reserve(maxDepth int, now int64) bool {
 // delivery exceeds the concurrency.
 func (c *Consumer) Occupy(e *broker.Entry) (isPrefetched bool) {
 	c.InFlight++
-	if c.pool != nil {
-		c.pool.InFlight++
-	}
 	if c.window != nil {
 		c.window.bytes += int64(e.Size) + deliveryOverhead
 	}
 	if c.shared != nil {
-		return c.occupySlot() > 0
+		return c.claim.occupy() > 0
+	}
+	if c.claim != nil {
+		c.claim.occupy()
 	}
 	return c.Concurrency > 0 && c.InFlight > c.Concurrency
 }
@@ -169,28 +149,23 @@ func (c *Consumer) Occupy(e *broker.Entry) (isPrefetched bool) {
 // Release reverses Occupy, and schedules the queues that wait for the user's window. Unless sample is nil, it also
 // adjusts the prefetch allowance.
 func (c *Consumer) Release(e *broker.Entry, sample *allowance.Sample) {
-	if c.shared != nil {
-		c.shared.account.Release(sample)
+	if c.claim != nil {
+		c.claim.inFlight--
+		c.claim.account.Release(sample)
 	}
 	if tb := c.Source.table; sample != nil && tb != nil {
 		c.observe(e, *sample, tb)
 	}
 	c.InFlight--
-	if c.pool != nil {
-		c.pool.InFlight--
-	}
 	if c.window != nil {
 		c.window.release(int64(e.Size) + deliveryOverhead)
 	}
 }
 
-// observe adjusts the allowances that belong to this shard, and starts the read-ahead once c has an allowance.
+// observe adjusts the consumer's own allowance, and starts the read-ahead once c has an allowance.
 func (c *Consumer) observe(e *broker.Entry, sample allowance.Sample, tb *Table) {
 	if c.shared == nil {
 		c.Observe(sample, c.Concurrency, tb.Clock.Now)
-	}
-	if c.pool != nil {
-		c.pool.Observe(sample, c.Worker.Capacity(), tb.Clock.Now)
 	}
 	if c.readAhead > 0 || c.Removed || 2*c.InFlight < c.Concurrency || c.currentAllowance(tb.Clock.Now) == 0 {
 		return
@@ -200,24 +175,19 @@ func (c *Consumer) observe(e *broker.Entry, sample allowance.Sample, tb *Table) 
 
 // HoldSlot keeps the slot of one of c's deliveries occupied after its outcome, because the worker is busy.
 func (c *Consumer) HoldSlot(now int64) {
-	if c.shared != nil {
-		c.shared.account.Hold()
-		return
+	if c.shared == nil {
+		c.Hold(c.Concurrency, now)
 	}
-	c.Hold(c.Concurrency, now)
-	if c.isLimitedByPool() { // otherwise the worker may have room for other functions
-		c.pool.Hold(c.Worker.Capacity(), now)
+	if c.isLimitedBySlots() { // otherwise the worker may have room for other functions
+		c.claim.account.Hold()
 	}
 }
 
 // ReleaseHeldSlot reverses HoldSlot.
 func (c *Consumer) ReleaseHeldSlot() {
 	c.ReleaseHold()
-	if c.pool != nil {
-		c.pool.ReleaseHold()
-	}
-	if c.shared != nil {
-		c.shared.account.ReleaseHold() // schedules the next queue that waits for a slot
+	if c.claim != nil {
+		c.claim.account.ReleaseHold() // schedules the next queue that waits for a slot
 	}
 	if tb := c.Source.table; tb != nil { // nil if the queue was removed
 		tb.MarkDispatchable(c.Source)

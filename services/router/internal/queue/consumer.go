@@ -31,14 +31,10 @@ type Consumer struct {
 	window       *window // of the worker's user
 	awaitsWindow bool    // listed in window.waiting
 
-	// shared is set if the subscription serves all executions. A delivery then needs one of its slots.
-	shared              *routeSubscription
-	hasSlot, awaitsSlot bool
-	readAhead           int16           // see Queue.readAhead
-	slotDepth           int32           // valid if hasSlot; any shard may write it while awaitsSlot is set
-	onGranted           func(depth int) // created on first use
-
-	pool *allowance.Usage // see Queue.poolOf
+	shared *routeSubscription // set if the subscription serves all executions
+	// claim is set if shared is, and for the jobs of a worker with a total concurrency. A delivery then needs a slot.
+	claim     *slotClaim
+	readAhead int16 // see Queue.readAhead
 
 	filter        *filter.Filter
 	filterIndex   int  // index into filterState.filters
@@ -137,8 +133,19 @@ func (r *consumerRing) pickConsumer(e *broker.Entry, now int64) *Consumer {
 }
 
 // pickMatchingConsumer is like pickConsumer, but skips the consumers for which match, unless it is nil, returns false.
-// It prefers an idle consumer to one at which e would wait.
 func (r *consumerRing) pickMatchingConsumer(e *broker.Entry, now int64, match func(*Consumer) bool) *Consumer {
+	next := r.nextConsumer
+	c := r.reserveConsumer(e, now, match)
+	if c != nil && c.Source.Limiter.lacksGroupPermit(e) {
+		r.nextConsumer = next // the consumer keeps its turn for the delivery
+		return nil
+	}
+	return c
+}
+
+// reserveConsumer is like pickMatchingConsumer, but needs no permit. It prefers an idle consumer to one at which e would
+// wait.
+func (r *consumerRing) reserveConsumer(e *broker.Entry, now int64, match func(*Consumer) bool) *Consumer {
 	if len(r.Consumers) == 0 {
 		return nil
 	}

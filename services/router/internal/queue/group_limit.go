@@ -3,15 +3,17 @@ package queue
 import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/queue/pace"
+	"github.com/waybill-mq/waybill/services/router/internal/queue/routerate"
 )
 
 // groupLimiter enforces group_concurrency and group_rate_limit in concurrent and FIFO queues. It holds the entries of
 // a group that has reached a limit in their lists, so that other groups pass them.
 type groupLimiter struct {
 	owner       *Queue
-	pace        pace.Pace
-	concurrency int   // 0 if unlimited
-	floor       int64 // the paidUntil that a previous owner of the shard may have left for any group, or 0
+	pace        pace.Pace         // of the queue's own limit
+	permits     *routerate.Member // of the limit that all executions share, or nil
+	concurrency int               // 0 if unlimited
+	floor       int64             // the paidUntil that a previous owner of the shard may have left for any group, or 0
 	byID        map[uint64]*groupUsage
 }
 
@@ -26,7 +28,9 @@ type groupUsage struct {
 	isHeld    bool
 }
 
-func (gl *groupLimiter) isLimited() bool { return gl.pace.Interval > 0 || gl.concurrency > 0 }
+func (gl *groupLimiter) isLimited() bool { return gl.limitsRate() || gl.concurrency > 0 }
+
+func (gl *groupLimiter) limitsRate() bool { return gl.pace.Interval > 0 || gl.permits != nil }
 
 // open continues the waits that began under the previous limits, and counts the deliveries in flight.
 func (gl *groupLimiter) open(previous map[uint64]*groupUsage) {
@@ -88,6 +92,7 @@ func (gl *groupLimiter) addRunning(e *broker.Entry, n int32) {
 
 // charge counts a delivery of e toward the rate limit of its group.
 func (gl *groupLimiter) charge(e *broker.Entry) {
+	gl.permits.Spend(gl.owner.GroupID(e))
 	if gl.pace.Interval > 0 {
 		g, now := gl.usage(gl.owner.GroupID(e)), gl.owner.table.Clock.Now
 		g.paidUntil, g.chargedAt = gl.pace.Charge(g.paidUntil, now), now
@@ -97,6 +102,7 @@ func (gl *groupLimiter) charge(e *broker.Entry) {
 
 // refund reverses charge for a delivery that began at the given time, unless its group has had a later one.
 func (gl *groupLimiter) refund(e *broker.Entry, started int64) {
+	gl.permits.Refund(gl.owner.GroupID(e), started)
 	if g := gl.byID[gl.owner.GroupID(e)]; g != nil && g.paidUntil != 0 && g.chargedAt == started {
 		g.paidUntil -= gl.pace.Interval
 		gl.update(g)
@@ -107,7 +113,7 @@ func (gl *groupLimiter) refund(e *broker.Entry, started int64) {
 func (gl *groupLimiter) update(g *groupUsage) {
 	tb := gl.owner.table
 	now, wakeAt := tb.Clock.Now, g.paidUntil-gl.pace.Lead
-	if isHeld := now < wakeAt || gl.concurrency > 0 && int(g.running) >= gl.concurrency; isHeld != g.isHeld {
+	if isHeld := now < wakeAt || gl.permits.IsWaiting(g.id) || gl.concurrency > 0 && int(g.running) >= gl.concurrency; isHeld != g.isHeld {
 		g.isHeld = isHeld
 		if gl.setHeld(g.id, isHeld) && !isHeld {
 			g.keepUntil = now + gl.pace.Slack
@@ -118,7 +124,7 @@ func (gl *groupLimiter) update(g *groupUsage) {
 		wakeAt = max(g.paidUntil, g.keepUntil)
 	}
 	switch {
-	case now >= wakeAt && g.running == 0:
+	case now >= wakeAt && g.running == 0 && !g.isHeld:
 		g.wakeAt = 0
 		delete(gl.byID, g.id)
 	case now < wakeAt && (g.wakeAt == 0 || wakeAt < g.wakeAt):
@@ -127,12 +133,18 @@ func (gl *groupLimiter) update(g *groupUsage) {
 	}
 }
 
+// listedGroup returns the group under which q lists the next entry with the given GroupID. They differ in a serial queue.
+func (q *Queue) listedGroup(id uint64) uint64 {
+	if g := q.groups[id]; g != nil && g.next != nil {
+		return g.next.Group
+	}
+	return id
+}
+
 // setHeld holds or releases the ready and deferred entries of a group, and reports whether it has any.
 func (gl *groupLimiter) setHeld(id uint64, isHeld bool) bool {
 	q := gl.owner
-	if g := q.groups[id]; g != nil && g.next != nil {
-		id = g.next.Group // differs in a serial queue
-	}
+	id = q.listedGroup(id)
 	hasEntries := q.ready.SetHeld(id, isHeld)
 	for _, list := range q.filtering.Get().deferred {
 		hasEntries = list.SetHeld(id, isHeld) || hasEntries

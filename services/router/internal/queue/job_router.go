@@ -27,6 +27,7 @@ type JobRouter struct {
 
 	jobWorkers        map[*workers.Worker]workers.JobWorker
 	workersByFunction map[clientwire.FunctionSpec]map[*workers.Worker]*clientwire.ServedFunction
+	accounts          map[*workers.Worker]*workers.SlotAccount // for Worker.JobSlots
 	unserved          unservedJobs
 }
 
@@ -34,6 +35,14 @@ type JobRouter struct {
 func (jr *JobRouter) Open() {
 	jr.jobWorkers = make(map[*workers.Worker]workers.JobWorker)
 	jr.workersByFunction = make(map[clientwire.FunctionSpec]map[*workers.Worker]*clientwire.ServedFunction)
+	jr.accounts = make(map[*workers.Worker]*workers.SlotAccount)
+}
+
+// Close frees the slots of a shard that has closed. Its next owner accounts for the running jobs.
+func (jr *JobRouter) Close() {
+	for _, account := range jr.accounts {
+		account.Close()
+	}
 }
 
 // ApplyDefinition applies a named queue's definition: its concurrency, retry and ordering options.
@@ -53,6 +62,7 @@ func (jr *JobRouter) ApplyDefinition(name string, config *protocol.QueueOptions)
 	for _, c := range q.Consumers {
 		c.update(q.Jobs.subscription(c.Worker, c.Subscription.ID, c.Deliver, c.requestedConcurrency))
 	}
+	q.Jobs.countCapacity(q.Consumers)
 	q.setPolicy(ResolvePolicy(*config, builtin.Defaults))
 	jr.Queues.Remote.UpdateDemand(q)
 	jr.Queues.MarkDispatchable(q)
@@ -76,16 +86,23 @@ func (jr *JobRouter) EnsureDefined(q *Queue) error {
 // named queues for dispatch.
 func (jr *JobRouter) SyncWorker(current workers.JobWorker) {
 	w, previous := current.Worker, jr.jobWorkers[current.Worker]
+	kept := make(map[clientwire.FunctionSpec]bool, len(current.Functions))
+	for _, f := range current.Functions {
+		kept[f.FunctionSpec] = previous.SameQueues(&current)
+	}
 	for _, f := range previous.Functions {
-		kept := previous.SameQueues(&current) && slices.ContainsFunc(current.Functions, func(x clientwire.ServedFunction) bool { return x.FunctionSpec == f.FunctionSpec })
-		if !kept && jr.Namespace.Accepts(&previous, f.FunctionSpec) {
+		if !kept[f.FunctionSpec] && jr.Namespace.Accepts(&previous, f.FunctionSpec) {
 			jr.removeWorker(w, jr.Namespace.Key(f.FunctionSpec))
 		}
 	}
 	jr.jobWorkers[w] = current
 	if !current.MayRunJobs() {
 		delete(jr.jobWorkers, w)
+		maps.DeleteFunc(jr.accounts, func(other *workers.Worker, account *workers.SlotAccount) bool {
+			return jr.jobWorkers[other].Worker == nil && account.IsEmpty()
+		})
 	}
+	w.JobSlots.SetLimit(w.Capacity())
 	for i := range current.Functions {
 		f := &current.Functions[i]
 		if !jr.Namespace.Accepts(&current, f.FunctionSpec) {
@@ -96,14 +113,15 @@ func (jr *JobRouter) SyncWorker(current workers.JobWorker) {
 			jr.workersByFunction[key] = make(map[*workers.Worker]*clientwire.ServedFunction)
 		}
 		jr.workersByFunction[key][w] = f
-		for _, q := range jr.Queues.namedQueues {
-			if fq := q.Jobs.byFunction[key]; fq != nil {
-				jr.addWorker(q, fq, w, f)
-			}
-		}
 	}
 	jr.unserved.workersChanged = true
 	for _, q := range jr.Queues.namedQueues {
+		for key, fq := range q.Jobs.byFunction {
+			if f := jr.workersByFunction[key][w]; f != nil {
+				jr.addWorker(q, fq, w, f)
+			}
+		}
+		q.Jobs.countCapacity(q.Consumers)
 		q.Jobs.hasWorkers = jr.hasWorkers(q)
 		jr.Queues.Remote.UpdateDemand(q)
 		jr.Queues.MarkDispatchable(q)
@@ -133,17 +151,15 @@ func (jr *JobRouter) HasIdleWorker(q *Queue) bool {
 	case q.Jobs.Definition == nil:
 		return false
 	}
-	for f, serving := range jr.workersByFunction {
-		if fq := q.Jobs.byFunction[f]; fq != nil {
-			if slices.ContainsFunc(fq.Consumers, hasCapacity) {
-				return true
-			}
-			continue
+	if slices.ContainsFunc(q.Consumers, func(c *Consumer) bool { return hasCapacity(c) && !c.claim.fills(c.Worker) }) {
+		return true
+	}
+	for w, jw := range jr.jobWorkers {
+		isUnseen := func(f clientwire.ServedFunction) bool {
+			return jr.Namespace.Accepts(&jw, f.FunctionSpec) && q.Jobs.byFunction[jr.Namespace.Key(f.FunctionSpec)] == nil
 		}
-		for w := range serving {
-			if jw := jr.jobWorkers[w]; jw.Permits(q.Jobs.Name) && !q.fillsPoolOf(w) {
-				return true
-			}
+		if jw.Permits(q.Jobs.Name) && !q.claimOn(w).fills(w) && slices.ContainsFunc(jw.Functions, isUnseen) {
+			return true
 		}
 	}
 	return false
@@ -188,7 +204,12 @@ func (jr *JobRouter) addWorker(q *Queue, fq *functionQueue, w *workers.Worker, f
 	}
 	fq.countLookup()
 	c := newConsumer(q, w, sub)
-	c.pool = q.poolOf(w)
+	if c.claim = q.claimOn(w); c.claim == nil && w.Concurrency.Load() > 0 {
+		if jr.accounts[w] == nil {
+			jr.accounts[w] = w.JobSlots.Open(jr.Clock)
+		}
+		c.claim = &slotClaim{queue: q, account: jr.accounts[w]}
+	}
 	user, _ := clientwire.SplitWorker(w.ID)
 	c.FunctionLatencies = jr.Queues.Latencies.Function(f.ID, message.PublisherHash(user))
 	c.FrameSubject, c.requestedConcurrency = jw.FrameSubject, f.Concurrency
@@ -209,6 +230,8 @@ func (jr *JobRouter) functionQueueFor(q *Queue, f clientwire.FunctionSpec) *func
 		for w, served := range jr.workersByFunction[f] {
 			jr.addWorker(q, fq, w, served)
 		}
+		q.Jobs.countCapacity(q.Consumers)
+		jr.Queues.Remote.UpdateDemand(q)
 	}
 	return fq
 }

@@ -23,6 +23,19 @@ type JobState struct {
 	byFunction map[clientwire.FunctionSpec]*functionQueue
 	active     []*functionQueue // the function queues that have both available jobs and consumers
 	hasWorkers bool             // some worker may receive jobs from this queue; valid while Definition is set
+	capacity   int              // see countCapacity
+}
+
+// countCapacity records how many jobs the queue's consumers can run at once.
+func (j *JobState) countCapacity(consumers []*Consumer) {
+	byWorker := make(map[*workers.Worker]int)
+	for _, c := range consumers {
+		byWorker[c.Worker] += c.Concurrency
+	}
+	j.capacity = 0
+	for w, n := range byWorker {
+		j.capacity += min(n, w.Capacity())
+	}
 }
 
 // functionQueue holds a named queue's deferred jobs and consumers for one function.
@@ -72,11 +85,11 @@ func (j *JobState) removeIdleFunctions(q *Queue) {
 }
 
 // subscription builds the subscription through which w receives the queue's jobs for one function. If
-// concurrency is not positive, the queue's concurrency applies.
+// concurrency is not positive, the queue's concurrency applies, or else the worker's.
 func (j *JobState) subscription(w *workers.Worker, id, deliver string, concurrency int) wire.Subscription {
 	d := cmp.Or(j.Definition, &placeholderDefinition)
 	if concurrency <= 0 {
-		concurrency = d.QueueConcurrency
+		concurrency = cmp.Or(d.QueueConcurrency, int(w.Concurrency.Load()), protocol.DefaultConcurrency)
 	}
 	return wire.Subscription{
 		ID: id, Worker: w.ID, Queue: scope.JobsQueue(j.Name), Deliver: deliver,

@@ -11,6 +11,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/telemetry/latency"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/filter"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker"
@@ -150,7 +151,8 @@ func (q *Queue) TotalConcurrency() int {
 	n := 0
 	if q.Jobs != nil {
 		if d := q.Jobs.Definition; d != nil && q.Jobs.hasWorkers {
-			n = d.QueueConcurrency
+			// A queue has consumers only for the functions of the jobs that it has received.
+			n = cmp.Or(d.QueueConcurrency, min(max(q.Jobs.capacity, protocol.DefaultConcurrency), protocol.MaxConcurrency))
 		}
 		return n
 	}

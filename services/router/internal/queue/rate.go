@@ -2,7 +2,6 @@ package queue
 
 import (
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/queue/pace"
 	"github.com/waybill-mq/waybill/services/router/internal/queue/routerate"
@@ -13,13 +12,12 @@ import (
 // the exported methods may be called. All times are clock.Clock values.
 type Limiter struct {
 	owner     *Queue
-	pace      pace.Pace
-	paidUntil int64 // see pace.Pace
+	pace      pace.Pace // of the queue's own limit
+	paidUntil int64     // see pace.Pace
 	hasTimer  bool
+	permits   *routerate.Member // of the limit that all executions share, or nil
 	groups    groupLimiter
-
-	routeLimit protocol.RateLimit // empty unless the route is limited
-	route      *routerate.Member  // nil if routeLimit is empty
+	shared    wire.SharedRates
 }
 
 // Limits returns the limits that l enforces.
@@ -28,26 +26,28 @@ func (l *Limiter) Limits() wire.RateLimits {
 		return wire.RateLimits{}
 	}
 	return wire.RateLimits{
-		RateLimit: l.pace.Limit, GroupRateLimit: l.groups.pace.Limit, AllExecutions: wire.SharedRates{RateLimit: l.routeLimit}, GroupConcurrency: l.groups.concurrency,
+		RateLimit: l.pace.Limit, GroupRateLimit: l.groups.pace.Limit, AllExecutions: l.shared, GroupConcurrency: l.groups.concurrency,
 	}
 }
 
 // updateLimiter replaces q.Limiter if the limits of q.Policy have changed, and holds the groups that have reached
 // theirs. A wait that has begun continues, but for at most one interval of the new limit.
 func (tb *Table) updateLimiter(q *Queue) {
-	p := q.Policy
+	p := *q.Policy
 	if q.Limiter == nil && p.RateLimit+p.GroupRateLimit == "" && p.GroupConcurrency == 0 {
 		return
 	}
-	l := &Limiter{owner: q, pace: pace.New(p.RateLimit, 0), groups: groupLimiter{owner: q, pace: pace.New(p.GroupRateLimit, 0)}}
+	var shared wire.SharedRates
+	if RouteOf(q.Name) != "" {
+		own := q.OwnOptions()
+		p.RateLimit, p.GroupRateLimit, shared = own.RateLimit, own.GroupRateLimit, tb.SharedRates(q.Name)
+	}
+	l := &Limiter{owner: q, pace: pace.New(p.RateLimit, 0), groups: groupLimiter{owner: q, pace: pace.New(p.GroupRateLimit, 0)}, shared: shared}
 	if !p.FIFO { // a FIFO group has one delivery at a time
 		l.groups.concurrency = p.GroupConcurrency
 	}
-	l.routeLimit = tb.SharedRates(q.Name).RateLimit
 	if q.Limiter.Limits() != l.Limits() {
 		tb.replaceLimiter(q, l)
-	} else if q.Limiter != nil {
-		q.Limiter.updateRouteRate()
 	}
 	if q.Limiter.limitsGroups() {
 		q.ready.SetHolds(q.Limiter.groups.holds)
@@ -65,10 +65,11 @@ func (tb *Table) replaceLimiter(q *Queue, l *Limiter) {
 	var previous map[uint64]*groupUsage
 	if q.Limiter != nil {
 		l.paidUntil, previous = max(l.paidUntil, min(q.Limiter.paidUntil, l.pace.Exhausted(tb.Clock.Now))), q.Limiter.groups.byID
-		l.route = q.Limiter.route
+		l.permits, l.groups.permits = q.Limiter.permits, q.Limiter.groups.permits
 		tb.removeRateTimers(q)
 	}
-	l.updateRouteRate()
+	l.permits = tb.joinPermits(l.permits, routeRateKeyPrefix+RouteOf(q.Name), l.shared.RateLimit, permitQueue{q})
+	l.groups.permits = tb.joinPermits(l.groups.permits, groupRateKeyPrefix+RouteOf(q.Name), l.shared.GroupRateLimit, groupPermitQueue{q})
 	l.groups.open(previous)
 	if q.Limiter = l; l.Limits() == (wire.RateLimits{}) {
 		q.Limiter = nil
@@ -79,9 +80,12 @@ func (tb *Table) replaceLimiter(q *Queue, l *Limiter) {
 func (l *Limiter) charge(e *broker.Entry) {
 	l.paidUntil = l.pace.Charge(l.paidUntil, l.owner.table.Clock.Now)
 	l.groups.charge(e)
-	if l.route != nil {
-		l.route.Spend()
-	}
+	l.permits.Spend(0)
+}
+
+// limitsRate reports whether l enforces any rate limit.
+func (l *Limiter) limitsRate() bool {
+	return l != nil && (l.pace.Interval > 0 || l.permits != nil || l.groups.limitsRate())
 }
 
 // Refund stops counting the delivery of e that began at the given time, because it was declined or certainly
@@ -94,17 +98,15 @@ func (l *Limiter) Refund(e *broker.Entry, started int64) {
 		l.paidUntil, l.hasTimer = l.paidUntil-l.pace.Interval, false
 	}
 	l.groups.refund(e, started)
-	if l.route != nil {
-		l.route.Refund(started)
-	}
+	l.permits.Refund(0, started)
 }
 
 // IsThrottled reports whether the rate limit of the whole queue, or of its route, prevents a delivery now.
 func (l *Limiter) IsThrottled() bool {
-	return l.exceedsPace() || l.limitsRoute() && l.route.IsWaiting() && !l.route.IsIssuerUnavailable()
+	return l.exceedsPace() || l != nil && l.permits.IsWaiting(0) && !l.permits.IsIssuerUnavailable()
 }
 
-// exceedsPace reports whether the option rate_limit prevents a delivery now.
+// exceedsPace reports whether the queue's own rate_limit prevents a delivery now.
 func (l *Limiter) exceedsPace() bool {
 	return l != nil && l.owner.table.Clock.Now < l.paidUntil-l.pace.Lead
 }

@@ -7,8 +7,10 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/internal/queue/routerate"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/shardtest"
+	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
 // permitShard is a shard for which the test issues the permits.
@@ -17,21 +19,19 @@ type permitShard struct {
 
 	demands map[string]routerate.Demand // the latest of each key
 	grants  uint64
+	worker  *workers.Worker
 }
 
-// newPermitShard returns a shard with one worker, and with a declaration of the route "r" for each pattern.
-func newPermitShard(t *testing.T, concurrency int, o protocol.QueueOptions, patterns ...string) *permitShard {
+// newPermitShard returns a shard with one worker, and with a declaration of the route "r".
+func newPermitShard(t *testing.T, concurrency int) *permitShard {
 	t.Helper()
 	s := &permitShard{routeShard: newRouteShard(t), demands: map[string]routerate.Demand{}}
 	s.Queues.Permits.Send = func(d routerate.Demand) { s.demands[d.Key] = d }
 	s.Advance(2 * time.Hour) // ends the intervals that a previous owner may have started
-	o.RateLimit = "5/1s"
-	stages := wire.Declarations{}
-	for _, pattern := range patterns {
-		stages[pattern+"/r"] = wire.Declaration{Applied: o}
-	}
-	s.Queues.Stages.Replace(stages)
-	s.Queues.Routes.SyncWorker(allExecutions(concurrency, wire.StoredOptions{}))
+	s.Queues.Stages.Replace(wire.Declarations{"*/r": {Applied: protocol.QueueOptions{RateLimit: "5/1s"}}})
+	w := allExecutions(concurrency, wire.StoredOptions{})
+	s.worker = w.Worker
+	s.Queues.Routes.SyncWorker(w)
 	return s
 }
 
@@ -47,29 +47,33 @@ func (s *permitShard) grant(key string, permits int) string {
 	return strings.TrimSpace(s.tick() + " " + s.tick()) // Flush can request a second dispatch
 }
 
-func TestRouteRate_BelongsToTheScopeThatSetIt(t *testing.T) {
-	s := newPermitShard(t, 100, protocol.QueueOptions{}, "a*", "z*")
-	for _, execution := range []string{"a1", "a2", "z1"} {
-		s.enqueue(execution, 3)
-	}
+// define sets the options of a queue, or of the route in all executions.
+func (s *routeShard) define(execution string, o protocol.QueueOptions) {
+	s.Advance(time.Millisecond)
+	s.Queues.SetOptions(scope.ScopedName(execution, "r"), wire.StoredOptions{QueueOptions: o, UpdatedAt: time.Unix(0, s.Clock.Wall)})
+}
+
+func TestRouteRate_OnlyAllExecutionsCanLiftIt(t *testing.T) {
+	s := newPermitShard(t, 100)
+	s.define("a", protocol.QueueOptions{RateLimit: protocol.RateLimitNone})
+	s.define("b", protocol.QueueOptions{RateLimit: "1000/1s,burst=100"})
+	s.enqueue("a", 3)
+	s.enqueue("b", 2)
 	shardtest.Equal(t, "without permits", s.tick(), "")
-	shardtest.Equal(t, "with the permits of one tenant", s.grant("a*/r", 6), "a1 a2 a1 a2 a1 a2")
-	shardtest.Equal(t, "with a surplus permit of that tenant", s.grant("a*/r", 1), "")
-	override := wire.StoredOptions{QueueOptions: protocol.QueueOptions{RateLimit: "5/1s"}, UpdatedAt: time.Unix(1, 0)}
-	s.Queues.SetOptions("/queue/*/r", override)
-	shardtest.Equal(t, "with a permit of the overridden declaration", s.grant("z*/r", 1), "")
-	shardtest.Equal(t, "with a permit of the override", s.grant("*/r", 1), "z1")
-	override.RateLimit, override.UpdatedAt = protocol.RateLimitNone, time.Unix(2, 0)
-	s.Queues.SetOptions("/queue/*/r", override)
-	shardtest.Equal(t, "without a limit", s.tick(), "z1 z1") //nolint:dupword // two deliveries
+	shardtest.Equal(t, "with permits", s.grant("*/r", 4), "a b a b")
+	s.define("*", protocol.QueueOptions{RateLimit: protocol.RateLimitNone})
+	shardtest.Equal(t, "without a limit", s.tick(), "a")
 }
 
 func TestRouteRate_OtherLimitsApplyAndEndTheDemand(t *testing.T) {
-	for name, s := range map[string]*permitShard{
-		"rate_limit":       newPermitShard(t, 10, protocol.QueueOptions{RateLimit: "1/1h"}, "*"),
-		"group_rate_limit": newPermitShard(t, 10, protocol.QueueOptions{GroupRateLimit: "1/1h"}, "*"),
-		"busy worker":      newPermitShard(t, 1, protocol.QueueOptions{}, "*"),
+	for name, own := range map[string]protocol.QueueOptions{
+		"rate_limit": {RateLimit: "1/1h"}, "group_rate_limit": {GroupRateLimit: "1/1h"}, "busy worker": {},
 	} {
+		s := newPermitShard(t, 10)
+		if own == (protocol.QueueOptions{}) {
+			s = newPermitShard(t, 1)
+		}
+		s.define("a", own)
 		s.enqueue("a", 5)
 		shardtest.Equal(t, name, s.grant("*/r", 3), "a")
 		s.Advance(time.Second)
@@ -80,9 +84,14 @@ func TestRouteRate_OtherLimitsApplyAndEndTheDemand(t *testing.T) {
 }
 
 func TestRouteRate_KeepsSlotOnlyForRoundTrip(t *testing.T) {
-	s := newPermitShard(t, 1, protocol.QueueOptions{}, "limited")
+	s := newPermitShard(t, 1)
+	slots := allExecutions(1, wire.StoredOptions{})
+	other := slots.Subscriptions["all"]
+	other.ID, other.Route = "other", "other"
+	slots.Subscriptions["other"], slots.Worker = other, s.worker
+	s.Queues.Routes.SyncWorker(slots)
 	s.enqueue("limited", 1)
-	s.enqueue("free", 1)
+	s.Enqueue("/queue/free/other", 0, "free")
 	shardtest.Equal(t, "while the permit may be in transit", s.tick()+s.tick(), "")
 	shardtest.Equal(t, "wait", time.Duration(s.Queues.Permits.NextDeadline()-s.Clock.Now), 50*time.Millisecond)
 	s.Advance(50 * time.Millisecond)
@@ -90,7 +99,7 @@ func TestRouteRate_KeepsSlotOnlyForRoundTrip(t *testing.T) {
 }
 
 func TestRouteRate_SlotMeetsPermit(t *testing.T) {
-	s := newPermitShard(t, 1, protocol.QueueOptions{}, "*")
+	s := newPermitShard(t, 1)
 	executions := strings.Fields("a b c d e f")
 	for _, execution := range executions {
 		s.enqueue(execution, 1)
@@ -111,7 +120,7 @@ func TestRouteRate_SlotMeetsPermit(t *testing.T) {
 }
 
 func TestRouteRate_ServedQueueDoesNotPassOthersToBusyWorker(t *testing.T) {
-	s := newPermitShard(t, 2, protocol.QueueOptions{}, "*")
+	s := newPermitShard(t, 2)
 	for execution := range strings.FieldsSeq("a b c") {
 		s.enqueue(execution, 2)
 		s.tick()

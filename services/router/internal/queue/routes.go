@@ -22,7 +22,7 @@ type Routes struct {
 	byRoute    map[string]map[*routeSubscription]struct{}        // without empty sets
 	byWorker   map[*workers.Worker]map[string]*routeSubscription // by subscription id
 	created    []*Queue                                          // new queues that ServeNewQueues has not seen
-	reserved   []*Consumer                                       // consumers that have taken a slot since ReleaseUnusedSlots
+	reserved   []*slotClaim                                      // the claims that have taken a slot since ReleaseUnusedSlots
 	awake      map[*Queue]struct{}                               // the queues that TrimIdle has to check
 	nextTrim   int64                                             // when it does so next
 	nextSweep  int64                                             // when ExpireOptions runs next, as a clock.Clock value
@@ -61,9 +61,9 @@ func RouteOf(name string) string {
 	return route
 }
 
-// serves reports whether s receives the messages of an execution.
-func (s *routeSubscription) serves(execution string) bool {
-	return !s.removed && access.Permits(s.restrictions, access.Execution, execution)
+// serves reports whether s receives the messages of the named queue, which has its route.
+func (s *routeSubscription) serves(name string) bool {
+	return !s.removed && (s.restrictions.IsZero() || access.PermitsQueue(s.restrictions, name))
 }
 
 // SyncWorker replaces a worker's subscriptions to all executions.
@@ -140,7 +140,8 @@ func (rs *Routes) ServeNewQueues() {
 // isKnown reports whether a route has options, a stage or a subscription to all executions.
 func (rs *Routes) isKnown(route string) bool {
 	_, hasOptions := rs.options[route]
-	return hasOptions || rs.byRoute[route] != nil || rs.table.Stages.byRoute[route] != nil
+	_, isStage := rs.table.Stages.byRoute[route]
+	return hasOptions || isStage || rs.byRoute[route] != nil
 }
 
 // WillBeFIFO reports whether q is FIFO, or becomes so when ServeNewQueues gives it the options of its route.
@@ -156,7 +157,7 @@ func (rs *Routes) apply(q *Queue, execution string, subscriptions []*routeSubscr
 	hadConsumers := len(q.Consumers) > 0
 	for _, s := range subscriptions {
 		i := slices.IndexFunc(q.Consumers, func(c *Consumer) bool { return c.shared == s })
-		if !s.serves(execution) {
+		if !s.serves(q.Name) {
 			if i >= 0 {
 				q.detach(q.Consumers[i])
 			}
@@ -169,6 +170,7 @@ func (rs *Routes) apply(q *Queue, execution string, subscriptions []*routeSubscr
 		sub.Queue, sub.Execution = q.Name, execution
 		if i < 0 {
 			i, q.Consumers = len(q.Consumers), append(q.Consumers, newConsumer(q, s.worker, sub))
+			q.Consumers[i].claim = &slotClaim{queue: q, account: s.account}
 		}
 		c := q.Consumers[i]
 		c.shared, c.FrameSubject = s, s.frameSubject
@@ -190,9 +192,8 @@ func (rs *Routes) apply(q *Queue, execution string, subscriptions []*routeSubscr
 // ConsumerCount returns the number of subscriptions to all executions that serve the named queue, even if
 // the shard has no state for it.
 func (rs *Routes) ConsumerCount(name string) (n int) {
-	execution, route := splitRouteQueue(name)
-	for s := range rs.byRoute[route] {
-		if s.serves(execution) {
+	for s := range rs.byRoute[RouteOf(name)] {
+		if s.serves(name) {
 			n++
 		}
 	}
@@ -207,68 +208,6 @@ func (rs *Routes) Options(name string) protocol.QueueOptions {
 // ServesAllExecutions reports whether c belongs to a subscription to all executions. Its deliveries must
 // then name their execution.
 func (c *Consumer) ServesAllExecutions() bool { return c.shared != nil }
-
-// reserveSlot reports whether c holds one of its subscription's slots, of at most maxDepth, for its next delivery. If
-// not, c's queue is dispatched again when it is c's turn. It must only be called if c.shared is set.
-func (c *Consumer) reserveSlot(maxDepth int) bool {
-	if c.hasSlot && int(c.slotDepth) > maxDepth { // it was reserved for another message
-		c.hasSlot = false
-		c.shared.account.Release(nil)
-	}
-	if c.hasSlot || c.awaitsSlot {
-		return c.hasSlot
-	}
-	rs := &c.Source.table.Routes
-	if c.onGranted == nil {
-		resume := func() {
-			rs.holdSlot(c)
-			if !c.Removed {
-				rs.table.MarkDispatchable(c.Source)
-			}
-		}
-		c.onGranted = func(depth int) {
-			c.slotDepth = int32(depth)
-			rs.table.Stores.Post(resume) // if the shard has closed, Routes.Close frees the slot
-		}
-	}
-	depth, ok := c.shared.account.Acquire(maxDepth, c.onGranted)
-	if c.awaitsSlot = !ok; ok {
-		c.slotDepth = int32(depth)
-		rs.holdSlot(c)
-	}
-	return ok
-}
-
-func (rs *Routes) holdSlot(c *Consumer) {
-	c.hasSlot, c.awaitsSlot = true, false
-	rs.reserved = append(rs.reserved, c)
-}
-
-// occupySlot uses c's reserved slot for a delivery, and returns its depth. A delivery that is resumed after a failover
-// has no reserved slot.
-func (c *Consumer) occupySlot() (depth int) {
-	if !c.hasSlot {
-		return c.shared.account.Force()
-	}
-	c.hasSlot = false
-	return int(c.slotDepth)
-}
-
-// ReleaseUnusedSlots frees the slots that a dispatch has reserved but not used, for example because the
-// queue was paused or a body was not loaded. If the dispatch continues immediately, the queues that it has
-// not reached keep theirs. So does a queue that is about to receive a permit.
-func (rs *Routes) ReleaseUnusedSlots(dispatchContinues bool) {
-	rs.reserved = slices.DeleteFunc(rs.reserved, func(c *Consumer) bool {
-		if c.hasSlot && (dispatchContinues && c.Source.inRound || c.Source.Limiter.expectsPermit()) {
-			return false
-		}
-		if c.hasSlot {
-			c.hasSlot = false
-			c.shared.account.Release(nil)
-		}
-		return true
-	})
-}
 
 // Close frees the slots of a shard that has closed. Its next owner accounts for the running deliveries.
 func (rs *Routes) Close() {

@@ -62,7 +62,7 @@ type Table struct {
 	Delayed DelayedSizes
 	// Rates holds the state of the rate limits under previous owners of the shard.
 	Rates RateHistory
-	// Permits obtains the permits of the queues that have a route_rate_limit.
+	// Permits obtains the permits of the rate limits that routes share among all executions.
 	Permits routerate.Requester
 
 	// Draining is set when the router is shutting down. No queue is then published to or consumed.
@@ -193,10 +193,9 @@ func (tb *Table) Remove(q *Queue) {
 	delete(tb.Routes.ownOptions, q)
 	delete(tb.Routes.awake, q)
 	delete(tb.Rates.previous.Queues, q.Name)
-	if q.Limiter.limitsRoute() {
-		q.Limiter.route.Leave()
-	}
 	if q.Limiter != nil {
+		q.Limiter.permits.Leave()
+		q.Limiter.groups.permits.Leave()
 		tb.removeRateTimers(q)
 		q.Limiter = nil
 	}

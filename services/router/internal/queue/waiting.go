@@ -48,7 +48,7 @@ func (q *Queue) IdleConsumers() (idle IdleConsumers) {
 }
 
 func (c *Consumer) isIdle() bool {
-	return !c.Draining && c.hasRoom(0, c.Source.table.Clock.Now) && !c.awaitsSlot
+	return !c.Draining && c.hasRoom(0, c.Source.table.Clock.Now) && !c.claim.isWaiting()
 }
 
 // Waiting counts a queue's ready messages by the reason that they are not in flight. It omits those that
@@ -66,7 +66,7 @@ type Waiting struct {
 // Waiting classifies the queue's ready messages. Its cost is proportional to the number of FIFO groups,
 // functions and filters. isOverdue reports whether an entry's handler may still run after its timeout.
 func (q *Queue) Waiting(isOverdue func(*broker.Entry) bool) Waiting {
-	w := Waiting{Busy: len(q.table.suspects[q]) + int(q.awaitingKey) + q.Limiter.heldCount(), Unreadable: int(q.unreadable)}
+	w := Waiting{Busy: len(q.table.suspects[q]) + int(q.awaitingKey), Unreadable: int(q.unreadable)}
 	add := func(n int, hasIdleConsumer bool) {
 		if hasIdleConsumer {
 			w.Deliverable += n
@@ -74,6 +74,7 @@ func (q *Queue) Waiting(isOverdue func(*broker.Entry) bool) Waiting {
 			w.Busy += n
 		}
 	}
+	add(q.Limiter.heldCount(), q.Limiter.IsIssuerUnavailable())
 	for _, list := range q.filtering.Get().deferred {
 		add(list.Available(), !list.isRefused() && slices.ContainsFunc(q.Consumers, func(c *Consumer) bool { return c.isIdle() && list.matches.has(c) }))
 	}

@@ -99,6 +99,7 @@ func (sh *shard) Closed(_ error, tags []any) {
 	sh.receipts.Flush()
 	sh.tracker.Close()
 	sh.queues.Routes.Close()
+	sh.jobs.Close()
 	sh.queues.Permits.Close()
 	sh.admission.Close()
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/queue/routerate"
 )
 
-// wireRouteRates connects both sides of route_rate_limit to NATS. A message that cannot be sent counts as lost, and the
+// wireRouteRates connects both sides of the shared rates to NATS. A message that cannot be sent counts as lost, and the
 // requester repeats its demand.
 func (sh *shard) wireRouteRates() {
 	sh.issuer = routerate.Issuer{
@@ -24,7 +24,7 @@ func (sh *shard) wireRouteRates() {
 	}
 }
 
-// HandleDemand passes a request for the permits of a route_rate_limit to the shard.
+// HandleDemand passes a request for the permits of a shared rate limit to the shard.
 func (o *Handle) HandleDemand(m *nats.Msg) {
 	var d routerate.Demand
 	if err := json.Unmarshal(m.Data, &d); err != nil || !d.IsValid() {

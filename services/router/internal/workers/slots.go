@@ -9,9 +9,9 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/workers/allowance"
 )
 
-// Slots is the concurrency limit and the prefetch allowance of one subscription to all executions. Its queues are
-// spread over the shards, so all shards of the router share it. Each delivery occupies one slot. Queues that find no
-// free slot wait in one line, which makes the executions take turns. It is safe for concurrent use.
+// Slots is the concurrency limit and the prefetch allowance of one subscription to all executions, or of all jobs of one
+// worker. Their queues are spread over the shards, so all shards of the router share it. Each delivery occupies one slot.
+// Queues that find no free slot wait in one line, which makes them take turns. It is safe for concurrent use.
 //
 // The depth of a slot is its distance beyond the concurrency. It is positive only for a prefetched delivery.
 type Slots struct {
@@ -69,6 +69,15 @@ func (s *Slots) grantAndUnlock() {
 	s.allowance.Store(int32(s.usage.Allowance(s.now)))
 }
 
+// Slots returns the slots of which the account holds a part.
+func (a *SlotAccount) Slots() *Slots { return a.slots }
+
+// IsEmpty reports whether the account holds no slot.
+func (a *SlotAccount) IsEmpty() bool {
+	defer a.lock().mu.Unlock()
+	return a.taken == 0 && a.holds == 0
+}
+
 func (a *SlotAccount) lock() *Slots {
 	a.slots.mu.Lock()
 	a.slots.now = max(a.slots.now, a.clock.Now)
@@ -119,12 +128,14 @@ func (a *SlotAccount) Hold() {
 	s.usage.Hold(s.limit, s.now)
 }
 
-// ReleaseHold reverses Hold.
+// ReleaseHold reverses Hold. It does nothing if the account has no hold.
 func (a *SlotAccount) ReleaseHold() {
 	s := a.lock()
 	defer s.grantAndUnlock()
-	a.holds--
-	s.usage.ReleaseHold()
+	if a.holds > 0 {
+		a.holds--
+		s.usage.ReleaseHold()
+	}
 }
 
 // Close leaves the line and frees all slots of the account, which must not be used afterwards.

@@ -33,8 +33,13 @@ type Worker struct {
 	TimeoutGrace atomic.Int64
 	// Concurrency is the number of handlers that the worker runs at once in total, or 0 if it has declared none.
 	Concurrency atomic.Int32
+	// JobSlots divides Concurrency among the named queues of all shards.
+	JobSlots Slots
 	// ReportsStarts is set once the worker is known to send protocol.SignalStarted on request.
 	ReportsStarts atomic.Bool
+
+	// User holds the name and restrictions of the worker's user. It is nil if that is unrestricted.
+	User atomic.Pointer[wire.User]
 
 	reconnects atomic.Uint64 // as of the last keepalive
 	isOverdue  atomic.Bool   // as of the last check by Presence
@@ -86,7 +91,8 @@ func (w *JobWorker) Permits(queue string) bool {
 
 // SameQueues reports whether w and other may receive jobs from the same named queues.
 func (w *JobWorker) SameQueues(other *JobWorker) bool {
-	return w.Restrictions.IsZero() == other.Restrictions.IsZero() && slices.Equal(w.Restrictions.Queues, other.Restrictions.Queues)
+	return w.Restrictions.IsZero() == other.Restrictions.IsZero() && slices.Equal(w.Restrictions.Queues, other.Restrictions.Queues) &&
+		slices.Equal(w.Restrictions.Applications, other.Restrictions.Applications)
 }
 
 // jobFunctions returns the functions for which w accepts jobs.

@@ -42,17 +42,19 @@ func TestRateLimit_IsNoStall(t *testing.T) {
 	}
 }
 
-func TestRouteRateLimit_IsStallOnlyWithoutIssuer(t *testing.T) {
+func TestSharedRate_IsStallOnlyWithoutIssuer(t *testing.T) {
 	const name = "/queue/run/r"
-	f := newFixture(t)
-	f.Subscribe("w", wire.Subscription{Queue: name})
-	f.Queues.Stages.Replace(wire.Declarations{"*/r": {Applied: protocol.QueueOptions{RateLimit: "1/1h"}}})
-	f.Enqueue(name, 0, "a")
-	f.Dispatch(func(*broker.Entry, *queue.Consumer, *broker.Message) {
-		t.Error("got a delivery, want none without a permit")
-	})
-	f.Advance(time.Minute)
-	shardtest.Equal(t, "cause without a reply", f.cause(), wire.StallStorageUnavailable)
-	f.Queues.Permits.Handle(&routerate.Grant{ID: routerate.GrantID{Epoch: 1}, Key: "*/r", Sequence: 1})
-	shardtest.Equal(t, "cause after a reply without permits", f.cause(), "")
+	for key, o := range map[string]protocol.QueueOptions{"*/r": {RateLimit: "1/1h"}, "groups/r": {GroupRateLimit: "1/1h"}} {
+		f := newFixture(t)
+		f.Subscribe("w", wire.Subscription{Queue: name})
+		f.Queues.Stages.Replace(wire.Declarations{"*/r": {Applied: o}})
+		f.Enqueue(name, 0, "a")
+		f.Dispatch(func(*broker.Entry, *queue.Consumer, *broker.Message) {
+			t.Error("got a delivery, want none without a permit")
+		})
+		f.Advance(time.Minute)
+		shardtest.Equal(t, key+": cause without a reply", f.cause(), wire.StallStorageUnavailable)
+		f.Queues.Permits.Handle(&routerate.Grant{ID: routerate.GrantID{Epoch: 1}, Key: key, Sequence: 1})
+		shardtest.Equal(t, key+": cause after a reply without permits", f.cause(), "")
+	}
 }

@@ -87,6 +87,28 @@ func (pq *PriorityQueue) RestoreTurn(e *broker.Entry) {
 	}
 }
 
+// RestoreGroupTurn is like RestoreTurn for all priorities of a group.
+func (pq *PriorityQueue) RestoreGroupTurn(group uint64) {
+	for _, lv := range pq.levels() {
+		if gl := lv.listOf(group); gl != nil && !gl.isHeld() {
+			lv.restoreTurn(gl)
+		}
+	}
+}
+
+// GroupLen returns the number of a group's entries, even if it is held.
+func (pq *PriorityQueue) GroupLen(group uint64) (n int) {
+	for _, lv := range pq.levels() {
+		if gl := lv.listOf(group); gl != nil {
+			n += gl.size
+		}
+	}
+	if group == 0 {
+		n += pq.plain.size
+	}
+	return n
+}
+
 // Peek returns the next entry, or nil.
 func (pq *PriorityQueue) Peek() *broker.Entry {
 	for _, lv := range pq.levels() {

@@ -5,16 +5,16 @@ import (
 	"slices"
 	"time"
 
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/internal/queue/pace"
 )
 
 // lifetimeHold is how long a bucket keeps a lifetime that no shard needs, because each reduction postpones permits.
 const lifetimeHold = int64(time.Second)
 
-// bucket divides the permits of one key among the shards that demand them.
+// bucket divides the permits of one group among the shards that demand them.
 type bucket struct {
-	key    string
+	limit  *issuedLimit
+	group  uint64
 	meter  meter
 	claims []*claim
 	// round is the number of turns that each waiting execution has had; see claim.round.
@@ -22,8 +22,6 @@ type bucket struct {
 
 	lifetimeNeededAt int64
 	nextBatchAt      int64
-	storedLimit      protocol.RateLimit // of the latest record that was staged
-	uncommitted      int                // records that are staged
 }
 
 // claim is the issuer's state for one requester of a bucket.
@@ -35,9 +33,10 @@ type claim struct {
 	confirmAt  int64   // a Demand that arrives from then on gets a reply even without permits
 	inTransit  []Grant // grants with permits that the requester has not confirmed
 
-	wanted    int // permits that are not allotted yet
-	allotted  int // permits for the next Grant
-	throttled bool
+	wanted         int  // permits that are not allotted yet
+	allotted       int  // permits for the next Grant
+	throttled      bool // for the next Grant
+	knowsThrottled bool // the latest Grant had Throttled
 	// round advances by 1 when the shard has received one permit for each of its waiting executions.
 	round float64
 }
@@ -113,16 +112,25 @@ func (b *bucket) nextClaim() (next *claim) {
 
 func (c *claim) nextRound() float64 { return c.round + 1/float64(max(1, c.demand.Queues)) }
 
+// needsReply reports whether the requester must receive a Grant now. It delivers other groups once it knows that this one
+// is throttled.
+func (c *claim) needsReply() bool {
+	return c.allotted > 0 || c.wanted > 0 && !c.knowsThrottled || c.demand.Wanted > 0 && c.receivedAt >= c.confirmAt
+}
+
 // grant charges the permits that are allotted to c, and returns their Grant.
 func (b *bucket) grant(c *claim, id GrantID, now int64) Grant {
 	g := Grant{
-		ID: id, Key: b.key, Permits: c.allotted, Sequence: c.demand.Sequence, Throttled: c.throttled,
+		ID: id, Key: b.limit.key, Group: b.group, Permits: c.allotted, Sequence: c.demand.Sequence, Throttled: c.throttled,
 		IssuedAfter: c.demand.SentAt + now - c.receivedAt, Lifetime: b.meter.lifetime,
 	}
 	if g.Permits > 0 {
 		b.meter.take(id, g.Permits, now)
 		c.inTransit = append(c.inTransit, g)
 	}
-	c.allotted, c.throttled, c.confirmAt = 0, c.wanted > 0, now+resendInterval/2
+	if c.wanted > 0 {
+		g.Wait = max(0, b.meter.nextPermitAt()-now)
+	}
+	c.allotted, c.throttled, c.knowsThrottled, c.confirmAt = 0, c.wanted > 0, g.Throttled, now+resendInterval/2
 	return g
 }

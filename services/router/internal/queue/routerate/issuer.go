@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/shardenv"
@@ -14,11 +13,11 @@ import (
 )
 
 const (
-	// recordKeyPrefix, followed by the key of a bucket, is the ledger key of its record.
+	// recordKeyPrefix, followed by the key of a limit, is the ledger key of its record.
 	recordKeyPrefix = "route-rate/"
 	// batchInterval spaces the grants of a high rate. It is below the slack of every pace, so it costs no throughput.
 	batchInterval = int64(4 * time.Millisecond)
-	// idleRetention is how long a bucket is kept after its intervals have ended. It must exceed maxLifetime.
+	// idleRetention is how long a limit without buckets keeps its record, so that occasional deliveries need no commit.
 	idleRetention = int64(time.Minute)
 	// leaseRetryInterval is how often a shard that cannot renew its lease checks whether it may grant again.
 	leaseRetryInterval = int64(100 * time.Millisecond)
@@ -31,17 +30,7 @@ type Ledger interface {
 	WorkerEpoch() uint64
 }
 
-// record is the stored form of a bucket. It is committed before the first permit of a limit, so a new owner of the shard
-// delays only the buckets that were in use.
-type record struct {
-	Limit protocol.RateLimit `json:"limit"`
-	// StoppedEpoch is the epoch of the owner that has set the remaining fields in a clean stop, or 0.
-	StoppedEpoch uint64 `json:"stopped_epoch,omitempty"`
-	Lifetime     int64  `json:"lifetime,omitempty"`
-	Unfinished   int64  `json:"unfinished,omitempty"` // the time from the stop to meter.paidUntil
-}
-
-// Issuer holds the buckets of the keys that hash to its shard.
+// Issuer holds the limits whose keys hash to its shard.
 type Issuer struct {
 	Clock  *clock.Tick
 	Log    *slog.Logger
@@ -50,15 +39,16 @@ type Issuer struct {
 	// Send sends a Grant without waiting.
 	Send func(replyTo string, g Grant)
 
-	buckets    map[string]*bucket
+	limits     map[string]*issuedLimit
 	alarms     clock.Alarms[*bucket]
+	expiries   clock.Alarms[*issuedLimit] // each limit without buckets has one
 	lastNumber uint64
 	isStopped  bool
 }
 
-// Open restores the buckets of the shard's previous owners.
+// Open restores the limits of the shard's previous owners.
 func (is *Issuer) Open() {
-	is.buckets = make(map[string]*bucket)
+	is.limits = make(map[string]*issuedLimit)
 	now := is.Clock.Now
 	for key, value := range stores.WithPrefix(is.Ledger, recordKeyPrefix) {
 		var r record
@@ -66,13 +56,17 @@ func (is *Issuer) Open() {
 			is.Log.Error("failed to read rate limit state", "route", key, "error", err)
 			continue
 		}
-		m := newMeter(r.Limit, r.Lifetime, now+r.Unfinished)
-		if r.StoppedEpoch == 0 || r.StoppedEpoch+1 != is.Ledger.Epoch() { // the previous owner may just have granted a burst
-			m.paidUntil = m.pace.Exhausted(now) + maxLifetime
+		l := r.restore(key, is.Ledger.Epoch(), now)
+		is.limits[key] = l
+		is.setExpiry(l)
+		for _, b := range l.buckets {
+			is.alarms.Set(b, now)
 		}
-		is.buckets[key] = &bucket{key: key, meter: m, storedLimit: r.Limit}
-		is.alarms.Set(is.buckets[key], now)
 	}
+}
+
+func (is *Issuer) setExpiry(l *issuedLimit) {
+	is.expiries.Set(l, max(is.Clock.Now, l.floor.expiresAt())+idleRetention)
 }
 
 // IsValid reports whether an Issuer can handle d.
@@ -83,33 +77,52 @@ func (d *Demand) IsValid() bool {
 
 // Handle records a valid Demand for the next Tick. replyTo must be unique to its Requester.
 func (is *Issuer) Handle(d *Demand, replyTo string) {
-	b, now := is.buckets[d.Key], is.Clock.Now
-	if is.isStopped || b == nil && d.Wanted == 0 {
+	l, now := is.limits[d.Key], is.Clock.Now
+	if is.isStopped || d.Wanted == 0 && (l == nil || l.buckets[d.Group] == nil) {
 		return
 	}
+	if l == nil {
+		l = newIssuedLimit(d.Key, newMeter(d.Limit, d.Lifetime, now-peerTimeout))
+		is.limits[d.Key] = l
+	}
+	b := l.bucketFor(d, now)
 	if b == nil {
-		b = &bucket{key: d.Key, meter: newMeter(d.Limit, d.Lifetime, now)}
-		is.buckets[d.Key] = b
+		is.Send(replyTo, Grant{
+			ID: is.nextID(), Key: d.Key, Group: d.Group, Sequence: d.Sequence, IssuedAfter: d.SentAt, Throttled: true, Wait: idleRetention,
+		})
+		return
 	}
 	b.accept(d, replyTo, now)
 	is.alarms.Set(b, max(now, b.nextBatchAt))
 }
 
-// Tick grants the permits that are due, and deletes idle buckets.
+func (is *Issuer) nextID() GrantID {
+	is.lastNumber++
+	return GrantID{is.Ledger.WorkerEpoch(), is.lastNumber}
+}
+
+// Tick grants the permits that are due, and deletes idle buckets and limits.
 func (is *Issuer) Tick() {
 	now := is.Clock.Now
-	for is.NextDeadline() <= now {
+	for !is.isStopped && is.alarms.Next() <= now {
 		b, _ := is.alarms.TakeDue(now)
 		b.claims = slices.DeleteFunc(b.claims, func(c *claim) bool { return now >= c.receivedAt+peerTimeout })
-		switch expiresAt := b.meter.paidUntil + idleRetention; {
+		switch {
 		case len(b.claims) > 0:
 			is.alarms.Set(b, is.serve(b))
-		case now < expiresAt:
-			b.meter.charges = nil
-			is.alarms.Set(b, expiresAt)
+		case now < b.meter.expiresAt():
+			b.claims, b.meter.charges = nil, nil
+			is.alarms.Set(b, b.meter.expiresAt())
 		default:
-			delete(is.buckets, b.key)
-			is.store(b, nil)
+			delete(b.limit.buckets, b.group)
+			delete(b.limit.waiting, b)
+			is.setExpiry(b.limit)
+		}
+	}
+	for !is.isStopped && is.expiries.Next() <= now {
+		if l, _ := is.expiries.TakeDue(now); len(l.buckets) == 0 {
+			delete(is.limits, l.key)
+			is.store(l, nil, func() {})
 		}
 	}
 }
@@ -119,7 +132,7 @@ func (is *Issuer) NextDeadline() int64 {
 	if is.isStopped {
 		return clock.Never
 	}
-	return is.alarms.Next()
+	return min(is.alarms.Next(), is.expiries.Next())
 }
 
 // serve replies to the claims of b, and returns when it must run again.
@@ -129,18 +142,15 @@ func (is *Issuer) serve(b *bucket) int64 {
 		return now + leaseRetryInterval
 	}
 	b.adjustMeter(now)
-	if limit := b.meter.pace.Limit; b.storedLimit != limit && is.store(b, &record{Limit: limit}) {
-		b.storedLimit = limit
-	}
-	if b.uncommitted > 0 || b.storedLimit != b.meter.pace.Limit {
+	if b.limit.recorded != b.meter.pace.Limit {
+		is.awaitRecord(b)
 		return now + peerTimeout
 	}
 	b.allot(now)
 	for _, c := range b.claims {
 		c.throttled = c.throttled || c.wanted > 0
-		if c.allotted > 0 || c.demand.Wanted > 0 && c.receivedAt >= c.confirmAt {
-			is.lastNumber++
-			is.Send(c.replyTo, b.grant(c, GrantID{is.Ledger.WorkerEpoch(), is.lastNumber}, now))
+		if c.needsReply() {
+			is.Send(c.replyTo, b.grant(c, is.nextID(), now))
 		}
 	}
 	if b.nextClaim() == nil {
@@ -150,27 +160,38 @@ func (is *Issuer) serve(b *bucket) int64 {
 	return max(b.nextBatchAt, min(b.meter.nextPermitAt(), now+peerTimeout))
 }
 
-// store stages the record of b, or its deletion if r is nil. It reports whether that succeeded.
-func (is *Issuer) store(b *bucket, r *record) bool {
-	err := stores.PutJSON(is.Ledger, recordKeyPrefix+b.key, r, broker.OnCommit(func() {
-		b.uncommitted--
-		if is.buckets[b.key] == b {
-			is.alarms.Set(b, is.Clock.Now)
+// awaitRecord serves b again after the next commit of its limit's record, which it stages if necessary.
+func (is *Issuer) awaitRecord(b *bucket) {
+	l, rate := b.limit, b.meter.pace.Limit
+	resume := func() {
+		for waiter := range l.waiting {
+			is.alarms.Set(waiter, is.Clock.Now)
 		}
-	}))
-	if err != nil {
-		is.Log.Error("failed to persist rate limit state", "route", b.key, "error", err)
-		return false
+		l.recorded, l.waiting = rate, nil
 	}
-	b.uncommitted++
-	return true
+	switch {
+	case l.waiting != nil:
+		l.waiting[b] = struct{}{}
+	case is.store(l, &record{Limit: rate}, resume):
+		l.waiting = map[*bucket]struct{}{b: {}}
+	}
+}
+
+// store stages the record of l, or its deletion if r is nil. It reports whether that succeeded.
+func (is *Issuer) store(l *issuedLimit, r *record, onCommit func()) bool {
+	err := stores.PutJSON(is.Ledger, recordKeyPrefix+l.key, r, broker.OnCommit(onCommit))
+	if err != nil {
+		is.Log.Error("failed to persist rate limit state", "route", l.key, "error", err)
+	}
+	return err == nil
 }
 
 // Stop stages the unfinished intervals for the shard's next owner. The issuer grants no permit afterwards.
 func (is *Issuer) Stop() {
 	is.isStopped = true
-	for _, b := range is.buckets {
-		m := &b.meter
-		is.store(b, &record{Limit: m.pace.Limit, StoppedEpoch: is.Ledger.Epoch(), Lifetime: m.lifetime, Unfinished: m.paidUntil - is.Clock.Now})
+	for _, l := range is.limits {
+		if l.recorded != "" { // otherwise it has granted no permit
+			is.store(l, l.stop(is.Ledger.Epoch(), is.Clock.Now), func() {})
+		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
@@ -32,7 +33,9 @@ type mesh struct {
 	// delays returns the delay of each copy of a message that arrives.
 	delays   func() []time.Duration
 	messages int
-	starts   []int64 // of the handlers
+	starts   []int64            // of the handlers
+	byGroup  map[uint64][]int64 // the same starts
+	writes   int                // of records
 
 	records map[string][]byte // committed
 	owners  []*owner          // all of them receive the demands, and the last one has the lease
@@ -52,7 +55,7 @@ func (e event) Before(other event) bool {
 // newMesh returns a mesh with a round trip of 20 ms.
 func newMesh(t *testing.T, limit protocol.RateLimit) *mesh {
 	t.Helper()
-	m := &mesh{t: t, random: rand.New(rand.NewPCG(1, 2)), limit: limit, records: map[string][]byte{}}
+	m := &mesh{t: t, random: rand.New(rand.NewPCG(1, 2)), limit: limit, records: map[string][]byte{}, byGroup: map[uint64][]int64{}}
 	m.setRoundTrip(20 * time.Millisecond)
 	m.failOver(false)
 	return m
@@ -97,9 +100,11 @@ func (m *mesh) wantBetween(what string, got, low, high int) {
 func (m *mesh) checkLimit() {
 	m.t.Helper()
 	count, period, _ := m.limit.Parse()
-	for i := count; i < len(m.starts); i++ {
-		if span := time.Duration(m.starts[i] - m.starts[i-count]); span < period {
-			m.t.Fatalf("%s: got %d starts within %v at %v, want at least %v", m.limit, count+1, span, time.Duration(m.starts[i]), period)
+	for _, starts := range m.byGroup {
+		for i := count; i < len(starts); i++ {
+			if span := time.Duration(starts[i] - starts[i-count]); span < period {
+				m.t.Fatalf("%s: got %d starts within %v at %v, want at least %v", m.limit, count+1, span, time.Duration(starts[i]), period)
+			}
 		}
 	}
 }
@@ -160,6 +165,10 @@ func (o *owner) HoldsLease() bool                       { return o == o.mesh.own
 const commitTime = 5 * time.Millisecond
 
 func (o *owner) PutMetadata(key string, value []byte, tag any) error {
+	if len(value) > ledger.MaxMetadataSize {
+		o.mesh.t.Errorf("got a record of %d bytes, want at most %d", len(value), ledger.MaxMetadataSize)
+	}
+	o.mesh.writes++
 	o.mesh.after(commitTime, func() {
 		if !o.HoldsLease() {
 			return
@@ -227,9 +236,9 @@ func (s *shard) dispatch() int64 {
 		for len(s.round) > 0 {
 			r := s.round[0]
 			s.round = s.round[1:]
-			if r.HasWork() && r.member.Admit() && r.HasFreeWorker() {
+			if r.HasWork(r.group) && r.member.Admit(r.group) && r.HasFreeWorker() {
 				r.deliver()
-				r.Schedule()
+				r.Schedule(r.group)
 			}
 		}
 	}
@@ -240,14 +249,17 @@ func (s *shard) dispatch() int64 {
 type run struct {
 	shard            *shard
 	member           *Member
+	group            uint64 // of all its messages
 	backlog, started int
 	isPaused, isBusy bool
 	handlerTime      time.Duration // unless it is 0, the run has one handler
 	declines         int           // of the next deliveries
 }
 
-func (s *shard) addRun(backlog int) *run {
-	r := &run{shard: s, backlog: backlog}
+func (s *shard) addRun(backlog int) *run { return s.addGroup(0, backlog) }
+
+func (s *shard) addGroup(group uint64, backlog int) *run {
+	r := &run{shard: s, group: group, backlog: backlog}
 	s.runs = append(s.runs, r)
 	r.change(func() { r.member = s.requester.Join(testKey, s.mesh.limit, r) })
 	return r
@@ -256,16 +268,16 @@ func (s *shard) addRun(backlog int) *run {
 func (r *run) change(f func()) {
 	r.shard.handle(func() {
 		f()
-		r.Schedule()
+		r.Schedule(r.group)
 	})
 }
 
-func (r *run) HasWork() bool       { return r.backlog > 0 && !r.isPaused }
+func (r *run) HasWork(uint64) bool { return r.backlog > 0 && !r.isPaused }
 func (r *run) HasFreeWorker() bool { return !r.isBusy }
-func (r *run) Backlog() int        { return r.backlog }
+func (r *run) Backlog(uint64) int  { return r.backlog }
 func (r *run) IsScheduled() bool   { return slices.Contains(r.shard.round, r) }
 
-func (r *run) Schedule() {
+func (r *run) Schedule(uint64) {
 	if r.backlog > 0 && !r.IsScheduled() {
 		r.shard.round = append(r.shard.round, r)
 	}
@@ -273,15 +285,15 @@ func (r *run) Schedule() {
 
 func (r *run) deliver() {
 	m, now := r.shard.mesh, r.shard.clock.Now
-	r.member.Spend()
+	r.member.Spend(r.group)
 	if r.declines > 0 {
 		r.declines--
-		m.after(100*time.Millisecond, func() { r.change(func() { r.member.Refund(now) }) })
+		m.after(100*time.Millisecond, func() { r.change(func() { r.member.Refund(r.group, now) }) })
 		return
 	}
 	r.backlog--
 	r.started++
-	m.starts = append(m.starts, m.now)
+	m.starts, m.byGroup[r.group] = append(m.starts, m.now), append(m.byGroup[r.group], m.now)
 	if r.isBusy = r.handlerTime > 0; r.isBusy {
 		m.after(r.handlerTime, func() { r.change(func() { r.isBusy = false }) })
 	}

@@ -1,7 +1,8 @@
-// Package routerate enforces route_rate_limit, which limits a route in all executions, shards and routers together.
+// Package routerate enforces the rate limits that a route shares among all executions, shards and routers.
 //
-// Each limit has a key, EXECUTIONS/ROUTE, and a token bucket in the Issuer of one shard. The Requester of each shard
-// whose queues wait sends a Demand there, and receives short-lived permits in Grants. A delivery spends one permit.
+// Each limit has a key, and a token bucket per message group in the Issuer of one shard. A limit of a whole route uses only
+// group 0. The Requester of each shard whose queues wait sends a Demand to the issuer, and receives short-lived permits in
+// Grants. A delivery spends one permit.
 // Messages may be lost, duplicated, delayed or reordered. See docs/decisions/0071-route-rate-limits.md.
 //
 // Both types run on their shard's goroutine. Times are clock.Clock values, and durations are in nanoseconds.
@@ -25,9 +26,10 @@ const (
 	maxWanted = 4096
 )
 
-// Demand is a shard's current need for the permits of one key. It replaces the shard's previous Demand.
+// Demand is a shard's current need for the permits of one group of a limit. It replaces the shard's previous Demand.
 type Demand struct {
 	Key   string             `json:"key"`
+	Group uint64             `json:"group,omitempty"`
 	Limit protocol.RateLimit `json:"limit"`
 	// Sequence increases with each Demand of a Requester.
 	Sequence uint64 `json:"sequence"`
@@ -53,6 +55,7 @@ type Return struct {
 type Grant struct {
 	ID      GrantID `json:"id"`
 	Key     string  `json:"key"`
+	Group   uint64  `json:"group,omitempty"`
 	Permits int     `json:"permits"`
 	// Sequence is that of the Demand.
 	Sequence uint64 `json:"sequence"`
@@ -62,6 +65,8 @@ type Grant struct {
 	Lifetime    int64 `json:"lifetime"`
 	// Throttled reports that the limit has delayed the shard's permits.
 	Throttled bool `json:"throttled,omitempty"`
+	// Wait is the time until the next permit, if the Demand is still unmet.
+	Wait int64 `json:"wait,omitempty"`
 }
 
 // GrantID identifies a Grant, and orders the grants of all owners of the issuing shard.

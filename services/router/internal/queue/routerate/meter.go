@@ -32,6 +32,9 @@ func newMeter(limit protocol.RateLimit, lifetime, paidUntil int64) meter {
 // nextPermitAt returns the earliest time of the next permit.
 func (m *meter) nextPermitAt() int64 { return m.paidUntil - m.pace.Lead }
 
+// expiresAt returns when the meter no longer affects any permit. peerTimeout exceeds the lifetime of the last one.
+func (m *meter) expiresAt() int64 { return m.paidUntil + peerTimeout }
+
 // available returns the number of permits that can be granted now.
 func (m *meter) available(now int64) int {
 	if now < m.nextPermitAt() {

@@ -143,9 +143,9 @@ func TestState_EndsWhenIdle(t *testing.T) {
 	m.advance(5 * time.Minute)
 	m.wantBetween("messages", m.messages, 0, 0)
 	m.wantBetween("timers", len(m.events), 0, 0)
-	m.wantBetween("records and buckets", len(m.records)+len(m.owner().issuer.buckets), 0, 0)
+	m.wantBetween("records and buckets", len(m.records)+len(m.owner().issuer.limits), 0, 0)
 	s.handle(r.member.Leave)
-	m.wantBetween("routes", len(s.requester.routes), 0, 0)
+	m.wantBetween("limits", len(s.requester.limits), 0, 0)
 }
 
 func TestMember_DetectsUnavailableIssuer(t *testing.T) {
@@ -168,6 +168,9 @@ func TestLimit_HoldsUnderRandomFaults(t *testing.T) {
 				m.random = rand.New(rand.NewPCG(seed, 1))
 				count, period, _ := limit.Parse()
 				runs := []*run{m.addShard().addRun(0), m.addShard().addRun(0), m.addShard().addRun(0)}
+				if seed%2 == 1 {
+					runs = append(runs, m.addShard().addGroup(7, 0), m.addShard().addGroup(7, 0))
+				}
 				for range 300 {
 					i := m.random.IntN(len(runs))
 					runs[i] = m.disturb(runs[i], count)
@@ -177,7 +180,9 @@ func TestLimit_HoldsUnderRandomFaults(t *testing.T) {
 				m.setRoundTrip(20 * time.Millisecond)
 				m.addShard().addRun(endless)
 				m.advance(30 * time.Second)
-				m.wantBetween("starts after the faults", m.advance(4*period), 2*count, 4*count)
+				before := len(m.byGroup[0])
+				m.advance(4 * period)
+				m.wantBetween("starts after the faults", len(m.byGroup[0])-before, 2*count, 4*count)
 				m.checkLimit()
 			})
 		}
@@ -191,7 +196,7 @@ func (m *mesh) disturb(r *run, count int) *run {
 		m.failOver(n > 1)
 	case n < 7:
 		r.shard.isDead = n > 4 // otherwise the deposed shard keeps delivering
-		return m.addShard().addRun(r.backlog)
+		return m.addShard().addGroup(r.group, r.backlog)
 	case n < 12:
 		r.shard.handle(r.member.Leave)
 		r.change(func() { r.member = r.shard.requester.Join(testKey, m.limit, r) })

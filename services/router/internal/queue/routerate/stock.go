@@ -7,7 +7,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
 )
 
-// stock holds the permits that a shard has received for one key.
+// stock holds the permits that a shard has received for one group of a limit.
 type stock struct {
 	permits []permit      // in the order of their use
 	spent   []spentPermit // those of the last maxLifetime, oldest first

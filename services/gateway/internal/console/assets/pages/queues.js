@@ -26,11 +26,11 @@ export function queueKind(q) {
 /** Returns badges for the conditions that keep a queue's messages from being delivered or counted. */
 export const queueBadges = (q) => [
   q.paused && badge('Paused', 'warn'),
-  q.rate_limit && badge(`Limit ${q.rate_limit}`),
-  q.all_executions?.rate_limit && badge(`Limit ${q.all_executions.rate_limit} across executions`),
-  q.all_executions?.group_rate_limit && badge(`Limit ${q.all_executions.group_rate_limit} per group across executions`),
-  q.group_rate_limit && badge(`Limit ${q.group_rate_limit} per group`),
-  q.group_concurrency > 0 && badge(`Limit ${q.group_concurrency} in flight per group`),
+  q.rate_limit && badge(`Rate limit ${q.rate_limit}`),
+  q.all_executions?.rate_limit && badge(`Rate limit ${q.all_executions.rate_limit} across executions`),
+  q.group_rate_limit && badge(`Group rate limit ${q.group_rate_limit}`),
+  q.all_executions?.group_rate_limit && badge(`Group rate limit ${q.all_executions.group_rate_limit} across executions`),
+  q.group_concurrency > 0 && badge(`Group concurrency ${q.group_concurrency}`),
   q.stall && h('span', { title: q.stall.detail }, badge(`Stalled: ${q.stall.cause.replaceAll('_', ' ')}`, 'bad')),
   q.incompatible && h('span', { title: q.incompatible.error }, badge('Incompatible messages', 'warn')),
   !q.paused && q.ready > 0 && q.consumers === 0 && badge('No consumers', 'warn'),

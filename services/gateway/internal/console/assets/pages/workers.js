@@ -28,13 +28,13 @@ const usage = ({ running, concurrency }) => h('span.muted', running === undefine
   ? concurrency > 0 && `concurrency ${concurrency}`
   : `${number(running)}${concurrency > 0 ? ` of ${number(concurrency)}` : ''} running`);
 
-function busy({ subscriptions, functions, running }) {
+function busy({ subscriptions, functions, running, concurrency }) {
   const all = [...subscriptions, ...functions];
   if (running === undefined || all.length === 0) return h('span.muted', '–');
   const isLimited = subscriptions.every((s) => !s.concurrency_default) && functions.every((f) => f.concurrency > 0);
   if (!isLimited) return number(running);
-  const capacity = sum(all, (one) => one.concurrency);
-  const isFull = all.some((one) => one.concurrency > 0 && one.running >= one.concurrency);
+  const capacity = Math.min(sum(all, (one) => one.concurrency), concurrency || Infinity);
+  const isFull = running >= capacity || all.some((one) => one.concurrency > 0 && one.running >= one.concurrency);
   return h('div.load', h('span', h('strong', number(running)), ` of ${number(capacity)}`), bar(running / capacity, isFull ? 'warn' : 'good'));
 }
 
