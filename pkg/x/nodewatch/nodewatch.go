@@ -7,6 +7,7 @@
 package nodewatch
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"math"
@@ -22,6 +23,7 @@ import (
 var (
 	ErrHung     = errors.New("the NATS node stopped responding")
 	ErrIsolated = errors.New("the NATS node is cut off from the majority of its cluster")
+	ErrDropped  = errors.New("the connection was dropped, although the NATS server accepts new ones")
 )
 
 // Watcher watches the network connections of one nats.Conn. It does nothing unless the server belongs
@@ -30,7 +32,8 @@ var (
 type Watcher struct {
 	// PingsOnDemand replaces the periodic pings of nats.go, on any network connection. The watcher then pings only if
 	// expected input is missing, and closes the connection after more than MaxPingsOut intervals without input. It
-	// must be set before Option is called.
+	// closes it sooner if the server greets a second connection meanwhile, because a proxy or NAT has then dropped the
+	// first. PingsOnDemand must be set before Option is called.
 	PingsOnDemand bool
 
 	interval          time.Duration // between checks
@@ -90,7 +93,7 @@ func (w *Watcher) Dial(_, address string) (net.Conn, error) {
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	c := &conn{Conn: raw, watcher: w}
+	c := &conn{Conn: raw, watcher: w, address: w.address}
 	interval := w.interval
 	if interval <= 0 { // without pings, silence means nothing
 		interval = math.MaxInt64
@@ -110,8 +113,11 @@ type conn struct {
 	net.Conn
 
 	watcher *Watcher
+	address string // as dialed
 	silence silence
-	cause   atomic.Pointer[error] // why the watcher closed the connection
+	// isServerUp reports that the server has greeted a second connection since the last check.
+	isServerUp atomic.Bool
+	cause      atomic.Pointer[error] // why the watcher closed the connection
 
 	// The following fields are guarded by watcher.mu.
 	timer     *time.Timer
@@ -175,8 +181,11 @@ func (c *conn) check() {
 	needsPing := c.silence.check(!w.PingsOnDemand)
 	w.mu.Lock()
 	hung, leave := c.clustered && c.silence.isHung(), c.clustered && w.cluster.tick()
+	isSuspect := w.PingsOnDemand && !c.clustered && c.silence.isOverdue()
 	w.mu.Unlock()
-	switch {
+	switch isServerUp := c.isServerUp.Swap(false); {
+	case isSuspect && isServerUp:
+		c.abandon(ErrDropped)
 	case hung:
 		c.abandon(ErrHung)
 	case leave:
@@ -185,9 +194,23 @@ func (c *conn) check() {
 		c.abandon(nats.ErrStaleConnection)
 	default:
 		// The next check is scheduled first, because a ping to a hung node can block until a check closes the connection.
-		if nc := c.scheduleCheck(); needsPing && nc != nil {
+		switch nc := c.scheduleCheck(); {
+		case nc == nil:
+		case needsPing:
 			_ = nc.FlushTimeout(w.interval) // the next checks detect a missing reply
+		case isSuspect:
+			c.probeServer()
 		}
+	}
+}
+
+// probeServer sets isServerUp if the server greets a second connection within one interval.
+func (c *conn) probeServer() {
+	ctx, cancel := context.WithTimeout(context.Background(), c.watcher.interval)
+	defer cancel()
+	if second, err := c.watcher.searcher.awaitGreeting(ctx, c.address, 1); err == nil {
+		c.isServerUp.Store(true)
+		_ = second.Close() // nothing was written
 	}
 }
 

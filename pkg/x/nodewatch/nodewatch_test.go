@@ -379,6 +379,21 @@ func TestWatcher_DetectsHangWithPingsOnDemand(t *testing.T) {
 	}
 }
 
+func TestWatcher_LeavesDroppedConnectionOfSingleServer(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := newFakeCluster("")
+		f.pingsOnDemand = true
+		nc, _ := f.connect(t, nodeA)
+		f.expect(t, 2*time.Second+time.Millisecond)
+		f.locked(func() { f.hung[nodeA] = true })
+		nc.Publish("s", nil)
+		f.expect(t, time.Millisecond)
+		f.locked(func() { f.hung[nodeA] = false }) // the first connection stays silent
+		f.expect(t, 3*time.Second)
+		f.expect(t, time.Second, nodewatch.ErrDropped)
+	})
+}
+
 func TestBackoff_DoublesWithJitter(t *testing.T) {
 	for attempt, limit := range map[int]time.Duration{1: time.Second, 2: 2 * time.Second, 5: 16 * time.Second, 1000: 16 * time.Second} {
 		delays := make([]time.Duration, 100)

@@ -5,6 +5,8 @@ import "sync/atomic"
 const (
 	// maxUnansweredChecks is the number of checks after a ping without any input at which a node counts as hung.
 	maxUnansweredChecks = 3
+	// maxPatientChecks is the number of such checks at which a second connection tests a single server.
+	maxPatientChecks = 2
 	// maxIdleChecks is the number of checks without input at which an idle connection needs a ping. It exceeds the
 	// interval of a worker's heartbeat, which therefore is that worker's only round trip.
 	maxIdleChecks = 6
@@ -37,6 +39,11 @@ func (s *silence) check(isPeriodic bool) bool {
 	}
 	s.pingedAt = s.silentChecks
 	return !isPeriodic
+}
+
+// isOverdue reports whether the server has ignored a ping for maxPatientChecks.
+func (s *silence) isOverdue() bool {
+	return s.pingedAt > 0 && s.silentChecks-s.pingedAt >= maxPatientChecks
 }
 
 // isHung reports whether the server has ignored a ping for maxUnansweredChecks.
