@@ -92,7 +92,7 @@ func newDelivery(w *Worker, f *frame.Delivery, j *deliveryRecord) *Delivery {
 		record:     j,
 		limit:      time.Duration(f.TimeoutMs) * time.Millisecond,
 		emitted:    followUpBuffer{payloadLimit: f.PayloadLimit},
-		report:     handlerReport{keepsResult: f.KeepsResult},
+		report:     handlerReport{keepsResult: f.KeepsResult, joinRoute: f.JoinRoute},
 
 		intake:          w.intake,
 		meshConcurrency: f.Concurrency,

@@ -16,8 +16,7 @@
 // name of a queue within that execution).
 //
 // Package app builds applications with typed jobs and stages on this client.
-// Package typed adds payload types, Use adds middleware, and package waybilltest (in the module
-// github.com/waybill-mq/waybill/cmd/waybill) runs a mesh inside a test.
+// Use adds middleware, and package waybilltest starts a mesh for a test.
 //
 // To log in to a mesh with authentication, pass the Auth option to Connect.
 //

@@ -128,12 +128,13 @@ func (c *Client) requestStatus(ctx context.Context, q statusRequest, status any)
 //
 // WaitExecution logs a warning if the execution cannot finish, for example because a queue is paused, and
 // keeps waiting. If the deadline of ctx passes, it returns the latest status and a TIMEOUT error with those
-// warnings. It returns the errors of ExecutionStatus, but outlasts any outage after the first reply.
+// warnings and the awaited signals. It returns the errors of ExecutionStatus, but outlasts any outage after the first reply.
 func (c *Client) WaitExecution(ctx context.Context, execution string) (ExecutionStatus, error) {
 	return c.waitExecution(ctx, execution, clientwire.ExecutionStatusRequest{})
 }
 
 func (c *Client) waitExecution(ctx context.Context, execution string, q clientwire.ExecutionStatusRequest) (ExecutionStatus, error) {
+	defer watchHandlerWait(ctx, "execution "+execution)()
 	return awaitExecution(ctx,
 		func(wait time.Duration) (ExecutionStatus, error) {
 			q.WaitMs = wait.Milliseconds()
@@ -176,5 +177,11 @@ func awaitExecution(ctx context.Context, fetch func(wait time.Duration) (Executi
 	}
 	counts := fmt.Sprintf("execution %s has not finished: %d ready, %d in flight, %d delayed, %d in handover",
 		latest.Execution, latest.Ready, latest.InFlight, latest.Delayed, latest.InHandover)
-	return latest, contextError(ctx, strings.Join(append([]string{counts}, latest.Warnings...), "; "))
+	causes := append([]string{counts}, latest.Warnings...)
+	for _, signal := range latest.Signals {
+		if cause := fmt.Sprintf("it waits for the signal %q", signal.Name); !slices.Contains(causes, cause) {
+			causes = append(causes, cause)
+		}
+	}
+	return latest, contextError(ctx, strings.Join(causes, "; "))
 }

@@ -38,9 +38,10 @@ func TestAwaitExecution_ExplainsTimeout(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		got, err := awaitExecution(ctx, func(time.Duration) (ExecutionStatus, error) {
-			return ExecutionStatus{Execution: "e", ExecutionCounts: protocol.ExecutionCounts{Ready: 2}, Warnings: []string{"paused"}}, nil
+			signals := []protocol.AwaitedSignal{{Name: "approval"}, {Name: "approval"}}
+			return ExecutionStatus{Execution: "e", ExecutionCounts: protocol.ExecutionCounts{Ready: 2}, Warnings: []string{"paused"}, Signals: signals}, nil
 		}, func(string) {})
-		if protocol.CodeOf(err) != protocol.CodeTimeout || !strings.HasSuffix(err.Error(), "2 ready, 0 in flight, 0 delayed, 0 in handover; paused") || got.Ready != 2 {
+		if protocol.CodeOf(err) != protocol.CodeTimeout || !strings.HasSuffix(err.Error(), `2 ready, 0 in flight, 0 delayed, 0 in handover; paused; it waits for the signal "approval"`) || got.Ready != 2 {
 			t.Errorf("got %+v and %v, want the latest status and a TIMEOUT that describes it", got, err)
 		}
 	})

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -32,34 +33,51 @@ func (d *Delivery) Emit(route string, data []byte, opts ...PublishOption) error 
 	return d.emit(membership{}, route, data, opts)
 }
 
-// EmittedBytes returns the size of the follow-ups so far, and the limit that they share with the result. Both are 0 if
-// the delivery did not come from a client.
+// EmittedBytes returns the size of the follow-ups so far, and the limit that they share with the result.
 func (d *Delivery) EmittedBytes() (used, limit int) {
-	if d.assignment.worker == nil {
-		return 0, 0
-	}
-	limit = frame.MaxFollowUpsSize(d.assignment.worker.c.nc.MaxPayload())
 	d.emitted.mu.Lock()
 	defer d.emitted.mu.Unlock()
-	return d.emitted.size, limit
+	return d.emitted.size, d.followUpLimit()
+}
+
+// FollowUps returns the messages that the running handler has emitted, including those of joins. It is meant for unit
+// tests, which can pass a Delivery with an Execution and a Route to a Handler. Such a delivery sends nothing.
+func (d *Delivery) FollowUps() (all []protocol.StageMessage) {
+	d.emitted.mu.Lock()
+	defer d.emitted.mu.Unlock()
+	for f := range frame.FollowUps(d.emitted.frame) { // the buffer has encoded the frame, so it is valid
+		all = append(all, newStageMessage(f))
+	}
+	for _, p := range d.emitted.pending {
+		all = append(all, newStageMessage(p.followUp))
+	}
+	return all
+}
+
+func (d *Delivery) followUpLimit() int {
+	if d.assignment.worker == nil {
+		return frame.MaxFollowUpsSize(math.MaxInt64)
+	}
+	return frame.MaxFollowUpsSize(d.assignment.worker.c.nc.MaxPayload())
 }
 
 func (d *Delivery) emit(joins membership, route string, data []byte, opts []PublishOption) error {
-	if d.handlerCtx.Context == nil {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "cannot emit to %.200q: the delivery did not come from a client", route)
+	ctx := context.Background()
+	if d.handlerCtx.Context != nil { // otherwise a test has created the delivery
+		ctx = &d.handlerCtx
 	}
 	if d.Route == "" {
 		return protocol.Errorf(protocol.CodeUnsupported, "cannot emit to %.200q: only the handler of an execution's route can emit; publish the message instead", route)
 	}
 	m := newMessage(Queue(d.Execution, route), data, opts)
-	f, err := m.encodeIn(&d.handlerCtx, d.Execution)
+	f, err := m.encodeIn(ctx, d.Execution)
 	if err == nil && joins.heldBy != nil {
 		err = m.checkHoldable(route)
 	}
 	if err != nil {
 		return err
 	}
-	return d.emitted.add(&f, joins, d.Execution, frame.MaxFollowUpsSize(d.assignment.worker.c.nc.MaxPayload()))
+	return d.emitted.add(&f, joins, d.Execution, d.followUpLimit())
 }
 
 // encodeIn is like encode for a message that must go to a route of the execution.

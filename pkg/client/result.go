@@ -59,14 +59,24 @@ func (c *Client) requestMessage(ctx context.Context, handle string, q statusRequ
 // WaitMessage returns when the message with the given Receipt.Handle has finished. A dead or cancelled message is not an
 // error: check the State. WaitMessage outlasts outages. If the deadline of ctx passes, it returns the latest status and
 // TIMEOUT. It returns INVALID_ARGS if the queue keeps no results, and the other errors of MessageStatus.
+//
+// WaitMessage logs a warning if no worker can decode the message, or if a handler waits for more than 3 s.
 func (c *Client) WaitMessage(ctx context.Context, handle string) (MessageStatus, error) {
+	defer watchHandlerWait(ctx, "message "+handle)()
 	var latest MessageStatus
-	cause := "there was no reply"
-	for wait := time.Millisecond; ctx.Err() == nil; wait = maxWait { // the first reply provides a status for the timeout
+	cause, refusal := "there was no reply", ""
+	// The first reply provides a status for the timeout.
+	for wait := time.Millisecond; ctx.Err() == nil; wait = min(max(2*wait, firstWait), maxWait) {
 		next := time.Now().Add(min(wait, repeatDelay))
 		switch status, err := c.fetchMessage(ctx, clientwire.MessageStatusRequest{Handle: handle, WaitMs: wait.Milliseconds()}); {
 		case err == nil && status.Finished:
 			return status, nil
+		case err == nil && status.Reason == protocol.ReasonIncompatible:
+			latest, cause = status, "a worker cannot decode it: "+status.Error
+			if refusal != cause {
+				refusal = cause
+				c.log.WarnContext(ctx, "the message cannot finish yet", "handle", handle, "reason", cause)
+			}
 		case err == nil:
 			latest, cause = status, "its state is "+string(status.State)
 		case ctx.Err() != nil:
@@ -78,6 +88,23 @@ func (c *Client) WaitMessage(ctx context.Context, handle string) (MessageStatus,
 		waitFor(ctx, nil, time.Until(next))
 	}
 	return latest, contextError(ctx, fmt.Sprintf("timed out waiting for message %s: %s", handle, cause))
+}
+
+// handlerWaitLimit is how long a handler can wait for a message or an execution without a warning.
+const handlerWaitLimit = 3 * time.Second
+
+// watchHandlerWait logs a warning if ctx belongs to a handler, unless stop is called within handlerWaitLimit. The handler
+// keeps its slot, so the worker deadlocks once all of its handlers wait for messages that need those slots.
+func watchHandlerWait(ctx context.Context, awaited string) (stop func() bool) {
+	d, ok := ctx.Value(deliveryKey{}).(*Delivery)
+	if !ok {
+		return func() bool { return false }
+	}
+	return time.AfterFunc(handlerWaitLimit, func() {
+		d.assignment.worker.c.failureLog.WarnContext(ctx,
+			"a handler keeps its slot while it waits for a result, which can deadlock the worker; use a join (After) instead",
+			append(d.LogFields(ctx), "awaited", awaited)...)
+	}).Stop
 }
 
 // WaitResult is like WaitMessage, but returns the output of the handler. If there is none, it returns the error of
@@ -106,19 +133,25 @@ const progressInterval = 100 * time.Millisecond
 
 // handlerReport collects the result and the progress of one running handler.
 type handlerReport struct {
-	keepsResult bool // see frame.Delivery
+	keepsResult bool   // see frame.Delivery
+	joinRoute   string // see frame.Delivery
 
 	mu         sync.Mutex
 	isSealed   bool
 	result     []byte
 	resultSize int
-	progress   []byte      // a report that waits for throttle
+	progress   []byte      // the latest report
+	isUnsent   bool        // progress waits for throttle
 	throttle   *time.Timer // runs for progressInterval after each report
 }
 
 // KeepsResult reports whether the handler's result is stored: for a join, as the result of a run, or because the queue
 // has a ResultTTL.
 func (d *Delivery) KeepsResult() bool { return d.report.keepsResult }
+
+// JoinRoute returns the route of the join or final stage that receives the result, if nothing else needs that result.
+// Otherwise it returns "". A handler can omit its result if it knows that this route does not read results.
+func (d *Delivery) JoinRoute() string { return d.report.joinRoute }
 
 // SetResult sets the result of the delivery, which is stored with its acknowledgment if KeepsResult is true. The
 // result of a job is the output of its function. SetResult copies data, and has no effect after the handler has returned.
@@ -148,22 +181,29 @@ func (d *Delivery) SetProgress(v any) error {
 	r := &d.report
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.progress = value; r.throttle == nil && d.handlerCtx.Context != nil {
+	if r.progress, r.isUnsent = value, true; r.throttle == nil && d.handlerCtx.Context != nil {
 		d.sendProgressLocked()
 	}
 	return nil
 }
 
+// Progress returns the JSON encoding of the latest value of SetProgress, or nil.
+func (d *Delivery) Progress() json.RawMessage {
+	d.report.mu.Lock()
+	defer d.report.mu.Unlock()
+	return d.report.progress
+}
+
 // sendProgressLocked sends the latest progress, unless that was already done.
 func (d *Delivery) sendProgressLocked() {
 	r := &d.report
-	if r.throttle = nil; r.progress == nil || r.isSealed {
+	if r.throttle = nil; !r.isUnsent || r.isSealed {
 		return
 	}
 	body, _ := json.Marshal(clientwire.Progress{Token: lastToken(d.record.key), Value: r.progress}) //nolint:errchkjson // the value is valid JSON
 	// Progress is advisory, so a report that is lost with the connection is not repeated.
 	_ = d.assignment.worker.c.nc.Publish(clientwire.SubjectOutcome+d.record.shard+"."+clientwire.OutcomeProgress, body)
-	r.progress, r.throttle = nil, time.AfterFunc(progressInterval, func() {
+	r.isUnsent, r.throttle = false, time.AfterFunc(progressInterval, func() {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		d.sendProgressLocked()
