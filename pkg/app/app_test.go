@@ -13,7 +13,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// The tests that need a mesh are in cmd/waybill/waybilltest, because this module cannot depend on the server.
+// The tests that need a mesh are in test/api/app, because this module cannot depend on the server.
 
 func ignore(context.Context, Invoice) error { return nil }
 
@@ -26,8 +26,11 @@ func wantError(t *testing.T, err error, code protocol.Code, text string) {
 
 func TestDeclaration_ErrorFailsRunAndEnqueue(t *testing.T) {
 	for want, declare := range map[string]func(*app.App){
-		"the name is taken":     func(a *app.App) { app.NewJob[Invoice](a.Queue("other"), "send") },
-		"both the options":      func(a *app.App) { a.Queue("mail", client.MaxRetries(6)) },
+		"the name is taken": func(a *app.App) { app.NewJob[Invoice](a, "send") },
+		"both the options":  func(a *app.App) { a.Queue("mail", client.MaxRetries(5)); a.Queue("mail", client.MaxRetries(6)) },
+		"shares the queue":  func(a *app.App) { app.NewJob[Invoice](a.Queue("mail"), "remind", client.MaxRetries(6)) },
+		"queue shop.send: INVALID_ARGS: a shared queue has the name": func(a *app.App) { a.Queue("send") },
+		"job shop.mail: INVALID_ARGS: a shared queue has the name":   func(a *app.App) { a.Queue("mail"); app.NewJob[Invoice](a, "mail") },
 		"invalid max_retries":   func(a *app.App) { app.NewStage[Invoice](a, "parse", client.MaxRetries(0)) },
 		"retention applies":     func(a *app.App) { a.Queue("other", client.RetainForever()) },
 		"use a struct":          func(a *app.App) { app.NewStage[string](a, "parse") },
@@ -39,7 +42,7 @@ func TestDeclaration_ErrorFailsRunAndEnqueue(t *testing.T) {
 		},
 	} {
 		a := app.New("shop")
-		job := app.NewJob[Invoice](a.Queue("mail", client.MaxRetries(5)), "send")
+		job := app.NewJob[Invoice](a, "send", client.MaxRetries(5))
 		declare(a)
 		_, err := job.Enqueue(t.Context(), Invoice{Order: 1})
 		wantError(t, err, protocol.CodeInvalidArgs, want)
@@ -54,6 +57,7 @@ func TestRun_RefusesInvalidSettings(t *testing.T) {
 	wantError(t, a.Run(t.Context()), protocol.CodeInvalidArgs, "no handlers")
 	app.NewStage[Invoice](a, "parse").Work(ignore)
 	wantError(t, a.Run(t.Context(), app.Only("parse", "external")), protocol.CodeInvalidArgs, "shop.external")
+	wantError(t, a.Run(t.Context(), app.Concurrency(0)), protocol.CodeInvalidArgs, "invalid concurrency 0")
 	wantError(t, a.Run(t.Context(), app.Health("8080")), protocol.CodeInvalidArgs, "HOST:PORT")
 	t.Setenv("NATS_NKEY", "missing.nk")
 	wantError(t, a.Run(t.Context()), protocol.CodeInvalidArgs, "missing.nk")
@@ -79,7 +83,7 @@ func TestEnqueueTx_InsertsQualifiedRow(t *testing.T) {
 		return 1, nil
 	})
 	handle, err := send.EnqueueTx(t.Context(), tx, Invoice{Order: 7}, client.MessageGroup("acme"))
-	if want := `[/jobs/shop.mail default shop.send {"order":7} acme]`; err != nil || row != want || !strings.HasPrefix(handle.ID, "job.shop.mail.") {
+	if want := `[/jobs/shop.send shop shop.send {"order":7} acme]`; err != nil || row != want || !strings.HasPrefix(handle.ID, "job.shop.send.") {
 		t.Errorf("got the row %s, %+v and %v; want %s and a handle", row, handle, err, want)
 	}
 	_, err = crawl.EnqueueTx(t.Context(), tx, "run", Page{URL: "a"})
@@ -90,7 +94,7 @@ func TestEnqueueTx_InsertsQualifiedRow(t *testing.T) {
 
 func TestOnEnd_RefusesInvalidJobWithoutConnecting(t *testing.T) {
 	a := app.New("shop")
-	onEnd := app.OnEnd(app.NewJob[app.RunEnd](a.Queue("default"), "finished"))
+	onEnd := app.OnEnd(app.NewJob[app.RunEnd](a, "finished"))
 	wantError(t, a.CloseExecution(t.Context(), "run", onEnd, onEnd), protocol.CodeInvalidArgs, "pass the option once") //nolint:gocritic // the repetition is the subject
 	wantError(t, a.CloseExecution(t.Context(), "run", app.OnEnd(nil)), protocol.CodeInvalidArgs, "with a job")
 	_, err := app.New("other").Start(t.Context(), nil, onEnd)
@@ -104,10 +108,10 @@ func TestStartTx_InsertsStartRequest(t *testing.T) {
 		return 1, nil
 	})
 	a := app.New("shop")
-	report, finished := app.NewJoinStage[struct{}, int, int](a, "report"), app.NewJob[app.RunEnd](a.Queue("events"), "finished")
+	report, finished := app.NewJoinStage[struct{}, int, int](a, "report"), app.NewJob[app.RunEnd](a, "finished")
 	inputs := []app.Input{app.NewStage[struct{}](a, "split").Input(struct{}{})}
 	run, err := report.StartAfterTx(t.Context(), tx, struct{}{}, inputs, app.ExecutionID("run"), app.OnEnd(finished), app.Resumable(time.Minute))
-	const want = `[/start/run {"final":{"route":"shop.report","data":"e30="},"on_end":{"queue":"shop.events","function":"shop.finished","namespace":"default"},` +
+	const want = `[/start/run {"final":{"route":"shop.report","data":"e30="},"on_end":{"queue":"shop.finished","function":"shop.finished","namespace":"shop"},` +
 		`"input":[{"route":"shop.split","data":"e30="}],"resumable_ms":60000}]`
 	if err != nil || row != want || run.ID != "run" {
 		t.Errorf("got the row %s, %+v and %v; want %s and a handle", row, run, err, want)

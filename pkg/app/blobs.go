@@ -16,10 +16,13 @@ import (
 )
 
 const (
-	// outageSnooze is how long a message waits after the blob store has failed.
+	// outageSnooze is how long a message waits after a failed read from the blob store.
 	outageSnooze = 5 * time.Second
 	// maxUploads limits the concurrent uploads of one handler or start.
 	maxUploads = 8
+	// minUploadDelay and maxUploadDelay bound the pause before a worker repeats a failed upload.
+	minUploadDelay = 100 * time.Millisecond
+	maxUploadDelay = 5 * time.Second
 )
 
 // uploads collects the blobs that must be stored before an acknowledgment or a start.
@@ -39,15 +42,15 @@ type upload struct {
 	senders []*followUp
 }
 
-// add adds a blob of t, unless object is nil. sender is nil unless the blob belongs to a follow-up.
+// add adds a blob of t, unless object is nil. sender is nil unless the blob belongs to a follow-up. add fails after flush.
 func (u *uploads) add(t *target, object *blobref.Object, sender *followUp) error {
-	if object == nil {
-		return nil
-	}
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if u.isFlushed {
 		return invalidf("cannot emit to %v: the handler has returned; wait for its goroutines before returning", t)
+	}
+	if object == nil {
+		return nil
 	}
 	if u.objects == nil {
 		u.objects = map[uploadKey]*upload{}
@@ -60,8 +63,15 @@ func (u *uploads) add(t *target, object *blobref.Object, sender *followUp) error
 	return nil
 }
 
-// flush stores the blobs, except those of dropped follow-ups, and stops at the first error.
-func (u *uploads) flush(ctx context.Context) error {
+// isClosed reports whether flush was called.
+func (u *uploads) isClosed() bool {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	return u.isFlushed
+}
+
+// flush stores the blobs with put, except those of dropped follow-ups, and stops at the first error.
+func (u *uploads) flush(ctx context.Context, put func(context.Context, *blobref.Object) error) error {
 	u.mu.Lock()
 	u.isFlushed = true
 	u.mu.Unlock()
@@ -81,7 +91,7 @@ func (u *uploads) flush(ctx context.Context) error {
 			break
 		}
 		running.Go(func() {
-			if err := pending.object.Put(ctx); err != nil {
+			if err := put(ctx, pending.object); err != nil {
 				fail(err)
 			}
 			<-slots
@@ -91,26 +101,41 @@ func (u *uploads) flush(ctx context.Context) error {
 	return context.Cause(ctx)
 }
 
-// resolveForHandler returns the value to which a payload refers. Its error settles the handler's message.
-func (a *App) resolveForHandler(ctx context.Context, payload []byte) ([]byte, error) {
-	data, err := blobref.Resolve(ctx, a.Blobs, payload)
+// resolve returns the value to which a payload refers. Its error settles the handler's message. An outage consumes no
+// attempt, because the handler cannot finish without the value.
+func (at *attempt) resolve(ctx context.Context, payload []byte) ([]byte, error) {
+	data, err := blobref.Resolve(ctx, at.app.Blobs, payload)
 	switch {
 	case errors.Is(err, blobref.ErrMissing): // another worker may have the right store
 		return nil, client.Incompatible(err)
 	case errors.Is(err, blobref.ErrCorrupt):
 		return nil, client.Reject(err)
+	case errors.Is(err, blobref.ErrUnavailable):
+		at.app.throttledLog.Load().WarnContext(ctx, "the blob store is unavailable; snoozing the message", append(at.delivery.LogFields(ctx), "error", err)...)
+		return nil, fmt.Errorf("%w: %w", client.Snooze(outageSnooze), err)
 	default:
 		return data, err
 	}
 }
 
-// snoozeOnOutage keeps an outage of the blob store from consuming an attempt. It returns other errors unchanged.
-func (a *App) snoozeOnOutage(ctx context.Context, d *client.Delivery, err error) error {
-	if !errors.Is(err, blobref.ErrUnavailable) {
-		return err
-	}
-	a.outageLog.Load().WarnContext(ctx, "the blob store is unavailable; snoozing the message", append(d.LogFields(ctx), "error", err)...)
-	return fmt.Errorf("%w: %w", client.Snooze(outageSnooze), err)
+// storeBlobs stores the blobs of a handler that has succeeded. It retries during an outage, so that the handler does not
+// run again. It stops shortly before the timeout, so that the attempt fails with the store's error.
+func (at *attempt) storeBlobs(ctx context.Context) error {
+	return at.uploads.flush(ctx, func(ctx context.Context, object *blobref.Object) error {
+		for delay := minUploadDelay; ; delay = min(2*delay, maxUploadDelay) {
+			err := object.Put(ctx)
+			deadline, hasDeadline := ctx.Deadline()
+			if !errors.Is(err, blobref.ErrUnavailable) || hasDeadline && time.Until(deadline) < delay+minUploadDelay {
+				return err
+			}
+			at.app.throttledLog.Load().WarnContext(ctx, "the blob store is unavailable; retrying the upload", append(at.delivery.LogFields(ctx), "error", err)...)
+			select {
+			case <-time.After(delay):
+			case <-ctx.Done():
+				return err
+			}
+		}
+	})
 }
 
 // withSizeRemedy names the blob store in a size error, if the application has none.
@@ -133,7 +158,7 @@ func decodeResult[R any](ctx context.Context, a *App, subject string, payload []
 	if len(data) == 0 {
 		data = []byte("null")
 	}
-	if result, err = exactjson.Unmarshal[R](data); err != nil {
+	if result, err = exactjson.UnmarshalKnown[R](data); err != nil {
 		return result, invalidf("%s has succeeded, but its result cannot be decoded: %v", subject, err)
 	}
 	return result, nil

@@ -16,6 +16,7 @@ type catalog struct {
 
 	mu         sync.Mutex
 	queues     map[string]protocol.QueueOptions // by target.queue
+	isShared   map[string]bool                  // has an entry for each queue; true if App.Queue declares it
 	targets    []*target
 	middleware []Middleware
 	workers    int // calls of Run that have not returned
@@ -35,18 +36,25 @@ func (c *catalog) err() error {
 	return nil
 }
 
-func (c *catalog) addQueue(name string, opts []client.QueueOption) error {
+func (c *catalog) addQueue(name string, isShared bool, opts []client.QueueOption) error {
 	options, err := client.ResolveOptions(opts...)
-	if err != nil || len(opts) == 0 {
+	if err != nil {
 		return err
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if c.queues == nil {
+		c.queues, c.isShared = map[string]protocol.QueueOptions{}, map[string]bool{}
+	}
+	if wasShared, ok := c.isShared[name]; ok && wasShared != isShared {
+		return invalidf("a shared queue has the name of a job with its own queue: rename one, or pass the Queue to the job")
+	}
+	c.isShared[name] = isShared
+	if len(opts) == 0 {
+		return nil
+	}
 	if known, ok := c.queues[name]; ok && known != options {
 		return invalidf("it has both the options (%s) and (%s): declare them once", known.Describe(), options.Describe())
-	}
-	if c.queues == nil {
-		c.queues = map[string]protocol.QueueOptions{}
 	}
 	c.queues[name] = options
 	return nil
@@ -66,6 +74,15 @@ func (c *catalog) addTarget(t *target) error {
 	}
 	c.targets = append(c.targets, t)
 	return nil
+}
+
+// ignoresResults reports whether this program has a handler for the stage with this route that reads no results.
+func (c *catalog) ignoresResults(route string) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.ContainsFunc(c.targets, func(t *target) bool {
+		return t.kind == kindStage && t.name == route && t.handler != nil && !t.handler.readsResults
+	})
 }
 
 // change applies a change to the handlers or middleware, which a running worker would ignore.

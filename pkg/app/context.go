@@ -12,8 +12,9 @@ import (
 
 // attempt is one run of a handler, and the value of attemptKey in its context.
 type attempt struct {
-	app        *App
+	app        *App             // nil if there is a recording
 	delivery   *client.Delivery // nil in the direct call of a function
+	recording  *Recording       // nil in a worker
 	uploads    uploads
 	resultsErr atomic.Pointer[error] // the first error of an iteration over Results
 }
@@ -42,7 +43,7 @@ func Delivery(ctx context.Context) *client.Delivery {
 // if there is one, execution and trace_id. It returns slog.Default() for any other context.
 func Logger(ctx context.Context) *slog.Logger {
 	switch at, ok := ctx.Value(attemptKey{}).(*attempt); {
-	case !ok:
+	case !ok, at.recording != nil:
 		return slog.Default()
 	case at.delivery == nil:
 		return at.app.logger()

@@ -6,10 +6,10 @@
 //
 //	var (
 //		shop = app.New("shop")
-//		send = app.NewJob[Invoice](shop.Queue("mail", client.MaxRetries(5)), "send")
+//		send = app.NewJob[Invoice](shop, "send", client.MaxRetries(5))
 //	)
 //
-// A producer needs only these declarations:
+// Each job has its own queue, unless it is declared on a [Queue]. A producer needs only these declarations:
 //
 //	handle, err := send.Enqueue(ctx, Invoice{Order: 7})
 //
@@ -29,8 +29,8 @@
 //
 // # Topics and functions
 //
-// A [Topic] sends each payload to all of its subscribers, and a [Function] replies to direct calls. Applications share
-// both, so their names have no prefix, and their values differ from the arguments below. A value can have any type, and
+// A [Topic] sends each payload to all of its subscribers, and a [Function] replies to direct calls. Other applications
+// use both, so their names have no prefix, and their values differ from the arguments below. A value can have any type, and
 // is not stored in [App.Blobs]. The receiver decodes it with encoding/json, which ignores unknown fields. If that or
 // [Validator] fails, the message is dead-lettered, or the call returns INVALID_ARGS.
 //
@@ -38,7 +38,7 @@
 //
 // Arguments are a struct or map, and travel as one JSON object with the tags and marshalers of encoding/json. An argument
 // or result arrives equal to what was sent, or is refused with the path of the field. A nil slice or map equals an empty
-// one, and a time keeps its instant and offset.
+// one, and a time keeps its instant and offset. The receiver truncates a time to its own precision.
 //
 // The sender returns INVALID_ARGS for:
 //
@@ -52,10 +52,15 @@
 //
 //   - an unknown field at any depth; names are case-sensitive
 //   - a value of another type, or null for anything but a pointer or interface
-//   - a number, array or time that its field cannot hold exactly
+//   - a number or array that its field cannot hold exactly
 //
-// A payload that is not a JSON object is dead-lettered immediately.
+// A payload that is not a JSON object is dead-lettered immediately. A handle ignores the unknown fields of a result.
 //
 // A missing field has its zero value. To require it, implement [Validator]. Tag a new field with omitzero, so that the
-// previous version can still handle the messages that do not use it.
+// previous version can still handle the messages that do not use it. In a partial update, tag each optional field
+// with omitzero too, because a nil pointer is otherwise sent as null.
+//
+// # Tests
+//
+// [Record] returns a context in which a unit test can call a handler. Package waybilltest starts a temporary mesh.
 package app

@@ -5,6 +5,7 @@ import (
 	"context"
 
 	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/internal/blobref"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
@@ -50,7 +51,7 @@ func (a *App) closeExecution(ctx context.Context, execution string, final *outgo
 	if err := s.complete(a, final); err != nil {
 		return err
 	}
-	if err := s.prepare(ctx, a); err != nil {
+	if err := s.storeBlobs(ctx); err != nil {
 		return err
 	}
 	return s.send(ctx, a, func(c *client.Client) (client.ExecutionStatus, error) {
@@ -79,21 +80,7 @@ func (s *settings) complete(a *App, final *outgoing) error {
 	return cmp.Or(a.catalog.err(), s.err, scope.CheckExecution(s.id))
 }
 
-// prepare declares the stages of the messages and stores their blobs.
-func (s *settings) prepare(ctx context.Context, a *App) error {
-	p, err := a.openProducer(ctx)
-	if err != nil {
-		return err
-	}
-	for _, m := range s.messages {
-		if err := p.ensureStage(ctx, m.target); err != nil {
-			return err
-		}
-	}
-	return s.storeBlobs(ctx)
-}
-
-// send calls request, and declares the queue of the OnEnd job if no worker has done so.
+// send calls request, and creates the queue of the OnEnd job if no worker has done so.
 func (s *settings) send(ctx context.Context, a *App, request func(*client.Client) (client.ExecutionStatus, error)) (err error) {
 	if s.onEnd == nil {
 		_, err = withClient(ctx, a, request)
@@ -110,5 +97,5 @@ func (s *settings) storeBlobs(ctx context.Context) error {
 			return err
 		}
 	}
-	return blobs.flush(ctx)
+	return blobs.flush(ctx, func(ctx context.Context, object *blobref.Object) error { return object.Put(ctx) })
 }

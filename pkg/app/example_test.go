@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"errors"
+	"fmt"
 	"log"
 	"log/slog"
 	"os"
@@ -33,13 +34,13 @@ type Page struct {
 
 var (
 	shop  = app.New("shop")
-	send  = app.NewJob[Invoice](shop.Queue("mail", client.MaxRetries(5)), "send")
+	send  = app.NewJob[Invoice](shop, "send", client.MaxRetries(5))
 	crawl = app.NewStage[Page](shop, "crawl", client.Timeout(time.Minute), client.MaxFailed(10))
 )
 
 func ExampleApp_Run() {
 	shop := app.New("shop")
-	send := app.NewJob[Invoice](shop.Queue("mail", client.MaxRetries(5)), "send")
+	send := app.NewJob[Invoice](shop, "send", client.MaxRetries(5))
 	send.Work(func(ctx context.Context, in Invoice) error {
 		app.Logger(ctx).Info("sending an invoice", "order", in.Order)
 		return nil
@@ -52,7 +53,7 @@ func ExampleApp_Run() {
 // This program has no handler for the job, so its worker can be written in any language.
 func ExampleNewResultJob() {
 	ctx := context.Background()
-	render := app.NewResultJob[Invoice, []byte](shop.Queue("pdf", client.ResultTTL(time.Hour)), "render")
+	render := app.NewResultJob[Invoice, []byte](shop, "render", client.ResultTTL(time.Hour))
 	handle, err := render.Enqueue(ctx, Invoice{Order: 7}, client.UniqueKey("invoice-7"))
 	if err != nil {
 		log.Fatal(err)
@@ -121,7 +122,7 @@ func ExampleJoinStage_CloseAfter() {
 }
 
 func ExampleOnEnd() {
-	finished := app.NewJob[app.RunEnd](shop.Queue("default"), "finished")
+	finished := app.NewJob[app.RunEnd](shop, "finished")
 	finished.Work(func(ctx context.Context, end app.RunEnd) error {
 		app.Logger(ctx).Info("a run has ended", "id", end.ID, "outcome", end.Outcome, "cause", end.Cause)
 		return nil
@@ -148,6 +149,28 @@ func ExampleJoinStage_EmitOn() {
 	if err := shop.Execution("run-1").Signal(context.Background(), "approval", true); err != nil {
 		log.Fatal(err)
 	}
+}
+
+// A unit test calls the handler directly, without a mesh.
+func ExampleRecord() {
+	followLink := func(ctx context.Context, page Page) error {
+		return crawl.Emit(ctx, Page{URL: page.URL + "/next", Depth: page.Depth + 1})
+	}
+	ctx, recording := app.Record(context.Background())
+	if err := followLink(ctx, Page{URL: "https://example.com"}); err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println(recording.Emitted[0].Name, recording.Emitted[0].Args)
+	// Output: shop.crawl {https://example.com/next 1}
+}
+
+// At most four of these jobs run at once, in all workers together.
+func ExampleApp_Queue() {
+	printer := shop.Queue("printer", client.QueueConcurrency(4))
+	label, letter := app.NewJob[Invoice](printer, "label"), app.NewJob[Invoice](printer, "letter")
+	write := func(_ context.Context, in Invoice) error { return log.Output(1, in.Locale) }
+	label.Work(write)
+	letter.Work(write)
 }
 
 func ExampleSetup() {

@@ -22,7 +22,8 @@ func (a *App) Execution(id string) *Execution[NoResult] { return &Execution[NoRe
 
 // Result waits until the execution has ended, and returns the result of its final stage or, if there is none, of its only
 // input. If it has failed or was cancelled, the error is a [*client.ExecutionError] with the reason, the cause and the
-// failed items. Result also returns the errors of Wait, and INVALID_ARGS if R cannot hold the result.
+// failed items. Result also returns the errors of Wait, and INVALID_ARGS if R cannot hold the result. It ignores unknown
+// fields.
 func (e *Execution[R]) Result(ctx context.Context) (result R, _ error) {
 	data, err := withClient(ctx, e.app, func(c *client.Client) ([]byte, error) { return c.WaitExecutionResult(ctx, e.ID) })
 	if err != nil {
@@ -32,7 +33,8 @@ func (e *Execution[R]) Result(ctx context.Context) (result R, _ error) {
 }
 
 // Wait returns when the execution has ended. A failed or cancelled execution is not an error, so check its State. If the
-// deadline of ctx passes, Wait returns TIMEOUT and the execution continues. See [client.Client.WaitExecution].
+// deadline of ctx passes, Wait returns TIMEOUT and the execution continues. A handler should use a join instead, because it
+// keeps its slot while it waits. See [client.Client.WaitExecution].
 func (e *Execution[R]) Wait(ctx context.Context) (client.ExecutionStatus, error) {
 	return withClient(ctx, e.app, func(c *client.Client) (client.ExecutionStatus, error) { return c.WaitExecution(ctx, e.ID) })
 }
@@ -57,6 +59,10 @@ func (e *Execution[R]) Signal(ctx context.Context, name string, value any) error
 	data, err := exactjson.MarshalAny(value)
 	if err = cmp.Or(err, blobref.CheckValue(data)); err != nil {
 		return invalidf("invalid value for the signal %.200q; nothing was sent: %v", name, err)
+	}
+	if r := recordingOf(ctx); r != nil {
+		r.add(&r.Signals, Recorded{Name: name, Args: value, Execution: e.ID})
+		return nil
 	}
 	c, err := e.app.Client(ctx)
 	if err == nil {

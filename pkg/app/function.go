@@ -13,8 +13,8 @@ import (
 // represent. Unlike a job, a call is neither stored nor retried.
 type Function[A, R any] struct{ target *target }
 
-// NewFunction declares a function in App.Namespace. Its id has no application prefix, because applications call each
-// other's functions.
+// NewFunction declares a function in the application's namespace, so its id has no prefix. To call the function of
+// another application, declare it on an App with that name.
 func NewFunction[A, R any](a *App, id string) *Function[A, R] {
 	t := &target{app: a, kind: kindFunction, name: id}
 	a.catalog.report(t.String(), cmp.Or(scope.CheckFunction(id), a.catalog.addTarget(t)))
@@ -40,7 +40,7 @@ func (f *Function[A, R]) Call(ctx context.Context, input A) (output R, _ error) 
 	if err != nil {
 		return output, err
 	}
-	if data, err = c.Call(ctx, c.Namespace(), t.name, data); err != nil || len(data) == 0 {
+	if data, err = c.Call(ctx, t.app.name, t.name, data); err != nil || len(data) == 0 {
 		return output, err
 	}
 	if err := json.Unmarshal(data, &output); err != nil {

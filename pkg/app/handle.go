@@ -23,7 +23,9 @@ type Handle[R any] struct {
 
 // Result waits until the message has finished, and returns its result. It returns the errors of client.WaitResult, such
 // as FUNCTION_FAILED for a dead letter. If the worker could not encode the result or R cannot hold it, the error names
-// the field, and the handler does not run again.
+// the field, and the handler does not run again. Unknown fields are ignored.
+//
+// A handler should use a join instead, because it keeps its slot while it waits.
 func (h *Handle[R]) Result(ctx context.Context) (result R, _ error) {
 	c, err := h.target.app.Client(ctx)
 	if err != nil {

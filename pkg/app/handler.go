@@ -7,6 +7,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/internal/blobref"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // handler is the untyped form of the function that Work sets.
@@ -19,32 +20,52 @@ type handler struct {
 }
 
 // WorkOption configures the handler of a job, stage, function or subscriber.
-type WorkOption func(*handler) error
+type WorkOption interface {
+	configureHandler(h *handler) error
+}
 
-// Concurrency limits how many runs of the handler one worker has at once, from 1 to 65,536. The default is the
-// worker's [Capacity], or else 10. A job queue also limits all workers together to its client.QueueConcurrency,
-// by default 10.
-func Concurrency(n int) WorkOption {
-	return func(h *handler) error {
-		if n < 1 || n > protocol.MaxConcurrency {
-			return invalidf("invalid concurrency %d: must be 1 to %d", n, protocol.MaxConcurrency)
-		}
-		h.concurrency = n
-		return nil
+type workFunc func(*handler) error
+
+func (f workFunc) configureHandler(h *handler) error { return f(h) }
+
+// ConcurrencyOption is the result of Concurrency. It is both a RunOption and a WorkOption.
+type ConcurrencyOption int
+
+// Concurrency limits how many handlers one worker runs at once, from 1 to 65,536.
+//
+// Passed to App.Run, it covers all jobs and stages together. The default is 10, or the largest limit of a served handler
+// if that is higher. Passed to Work, it limits that handler, which by default can use all of the worker's concurrency.
+// For a limit across workers, use client.QueueConcurrency.
+func Concurrency(n int) ConcurrencyOption { return ConcurrencyOption(n) }
+
+func (n ConcurrencyOption) configureHandler(h *handler) error {
+	h.concurrency = int(n)
+	return n.check()
+}
+
+func (n ConcurrencyOption) configureWorker(w *worker) error {
+	w.concurrency = int(n)
+	return n.check()
+}
+
+func (n ConcurrencyOption) check() error {
+	if n < 1 || n > protocol.MaxConcurrency {
+		return invalidf("invalid concurrency %d: must be 1 to %d", n, protocol.MaxConcurrency)
 	}
+	return nil
 }
 
 // Setup makes App.Run call f once before it receives any message, and so outside any timeout, for example to load a
 // model. f runs only in a worker that serves the handler. If several handlers share the option's value, f still runs
 // once. Its error ends Run. Its context is canceled if the worker is stopped during the set-up, and when Run returns.
 func Setup(f func(context.Context) error) WorkOption {
-	return func(h *handler) error {
+	return workFunc(func(h *handler) error {
 		if f == nil {
 			return invalidf("the set-up function is nil: omit Setup")
 		}
 		h.setups = append(h.setups, &f)
 		return nil
-	}
+	})
 }
 
 // Invocation is one run of a handler, as middleware sees it.
@@ -91,7 +112,7 @@ func setHandler[A, R any](t *target, f attemptFunc[A, R], opts []WorkOption) {
 	}
 	h := &handler{}
 	for _, opt := range opts {
-		catalog.report(t.String(), opt(h))
+		catalog.report(t.String(), opt.configureHandler(h))
 	}
 	h.call = func(ctx context.Context, at *attempt, payload []byte) (func() ([]byte, error), error) {
 		args, err := decodeArgs[A](t, payload)
@@ -126,41 +147,46 @@ func (t *target) serveDelivery(ctx context.Context, d *client.Delivery) error {
 		return client.Reject(invalidf("%v reads results, but the message has none: send it with After or EmitOn, or as a final stage; "+
 			"the final stage of a close has results only if all other routes are stages of applications", t))
 	}
-	return t.app.snoozeOnOutage(ctx, d, t.runAttempt(ctx, &attempt{app: t.app, delivery: d}))
-}
-
-func (t *target) runAttempt(ctx context.Context, at *attempt) error {
+	at := &attempt{app: t.app, delivery: d}
 	if t.app.Blobs != nil {
 		ctx = blobref.ForAttempt(ctx)
 	}
-	payload, err := t.app.resolveForHandler(ctx, at.delivery.Data)
+	payload, err := at.resolve(ctx, d.Data)
 	if err != nil {
 		return err
 	}
 	encodeResult, err := t.handler.call(ctx, at, payload)
-	if encodeResult != nil && at.delivery.KeepsResult() {
+	if encodeResult != nil && d.KeepsResult() {
 		err = at.uploads.add(t, at.setResult(encodeResult), nil)
 	}
 	if err != nil {
 		return err
 	}
-	return at.uploads.flush(ctx)
+	return at.storeBlobs(ctx)
 }
 
-// setResult sets the delivery's result, and returns its blob or nil. If the result cannot be encoded, the mesh decides
-// whether the message succeeds without it.
+// setResult sets the delivery's result, and returns its blob or nil. If the result cannot be encoded or is too large, it
+// is omitted if its join does not read it. Otherwise the mesh decides whether the message succeeds without it.
+//
+// A usable result is always sent, because a newer version of the join's handler may read it.
 func (at *attempt) setResult(encodeResult func() ([]byte, error)) *blobref.Object {
+	d := at.delivery
+	used, limit := d.EmittedBytes()
 	data, err := encodeResult()
-	if err != nil {
-		at.delivery.SetResultError(err)
-		return nil
-	}
-	object := blobref.New(at.app.Blobs, data, blobref.MaxInlineAfter(at.delivery.EmittedBytes()))
+	object := blobref.New(at.app.Blobs, data, blobref.MaxInlineAfter(used, limit))
 	if object != nil {
 		data = object.Reference()
 	}
-	at.delivery.SetResult(data)
-	return object
+	switch isUsable := err == nil && len(data) <= min(clientwire.MaxResultBytes, limit-used); {
+	case !isUsable && at.app.catalog.ignoresResults(d.JoinRoute()):
+		return nil
+	case err != nil:
+		d.SetResultError(err)
+		return nil
+	default:
+		d.SetResult(data)
+		return object
+	}
 }
 
 // serveFunction is a client.FunctionHandler, which refuses direct calls of a job because they would bypass the queue's

@@ -8,29 +8,50 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// Queue is a job queue of an application. Its jobs share its options.
+// Queue is a queue that several jobs of an application share, with its options.
 type Queue struct {
 	app  *App
 	name string
 }
 
-// Queue declares the job queue with this name, which is APPLICATION.NAME in the mesh. Python and TypeScript jobs are in
-// the queue "default" unless they name another. A further call with the name must have the same options or none.
-//
-// The options of the worker that started last apply, unless an operator has overridden them. An omitted option has its
-// default. A producer's options apply only if the queue does not exist yet.
+// Queue declares a shared queue, which is APPLICATION.NAME in the mesh. Its options, such as the timeout and the limits,
+// cover all of its jobs. A further call with the name must have the same options or none. A job with its own queue
+// cannot have the name.
 func (a *App) Queue(name string, opts ...client.QueueOption) *Queue {
 	q := &Queue{app: a, name: a.qualify(name)}
-	a.catalog.report("the queue "+q.name, cmp.Or(scope.CheckQueue(q.name), a.catalog.addQueue(q.name, opts)))
+	a.catalog.report("the queue "+q.name, cmp.Or(scope.CheckQueue(q.name), a.catalog.addQueue(q.name, true, opts)))
 	return q
+}
+
+// JobOwner is an *App, which gives each job its own queue, or a *Queue, which its jobs share.
+type JobOwner interface {
+	// newJob returns a job with its queue, and the result of checking that queue.
+	newJob(name string, opts []client.QueueOption) (*target, error)
+}
+
+func (a *App) newJob(name string, opts []client.QueueOption) (*target, error) {
+	t := &target{app: a, kind: kindJob, name: a.qualify(name), queue: a.qualify(name)}
+	return t, cmp.Or(scope.CheckQueue(t.queue), a.catalog.addQueue(t.queue, false, opts))
+}
+
+func (q *Queue) newJob(name string, opts []client.QueueOption) (*target, error) {
+	t := &target{app: q.app, kind: kindJob, name: q.app.qualify(name), queue: q.name}
+	if len(opts) > 0 {
+		return t, invalidf("it has queue options, but shares the queue %s: pass the options to App.Queue, or pass the App for a queue of its own", q.name)
+	}
+	return t, nil
 }
 
 // Job is a background call with arguments of type A. It has the methods of ResultJob, but its handler has no result.
 type Job[A any] struct{ *ResultJob[A, NoResult] }
 
-// NewJob declares a job in a queue. Its function id in the mesh is APPLICATION.NAME. A must be a struct or map.
-func NewJob[A any](q *Queue, name string) *Job[A] {
-	return &Job[A]{NewResultJob[A, NoResult](q, name)}
+// NewJob declares a job, whose function id in the mesh is APPLICATION.NAME. A must be a struct or map. If owner is an
+// App, the job has its own queue with that name and with opts. If owner is a Queue, opts must be empty.
+//
+// The options of the worker that started last apply, unless an operator has overridden them. An omitted option has its
+// default. A producer's options apply only if the queue does not exist yet.
+func NewJob[A any](owner JobOwner, name string, opts ...client.QueueOption) *Job[A] {
+	return &Job[A]{NewResultJob[A, NoResult](owner, name, opts...)}
 }
 
 // Work sets the handler with which App.Run serves the job, and replaces any previous one. It panics during Run.
@@ -42,9 +63,9 @@ func (j *Job[A]) Work(f func(context.Context, A) error, opts ...WorkOption) {
 type ResultJob[A, R any] struct{ target *target }
 
 // NewResultJob is like NewJob for a job with a result. The queue needs a client.ResultTTL to keep the result.
-func NewResultJob[A, R any](q *Queue, name string) *ResultJob[A, R] {
-	t := &target{app: q.app, kind: kindJob, name: q.app.qualify(name), queue: q.name}
-	declare[A](t, scope.CheckFunction(t.name))
+func NewResultJob[A, R any](owner JobOwner, name string, opts ...client.QueueOption) *ResultJob[A, R] {
+	t, err := owner.newJob(name, opts)
+	declare[A](t, cmp.Or(scope.CheckFunction(t.name), err))
 	return &ResultJob[A, R]{t}
 }
 

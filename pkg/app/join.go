@@ -27,11 +27,16 @@ func (s *JoinStage[A, T, R]) Work(f func(context.Context, A, Results[T]) (R, err
 			return f(ctx, args, resultsOfAttempt[T](at))
 		}
 	}
-	readsResults := func(h *handler) error {
+	readsResults := workFunc(func(h *handler) error {
 		h.readsResults = true
 		return nil
-	}
+	})
 	setHandler(s.stage.target, call, append([]WorkOption{readsResults}, opts...))
+}
+
+// Emit is like After without members, so the handler runs immediately and has no results.
+func (s *JoinStage[A, T, R]) Emit(ctx context.Context, args A, opts ...client.PublishOption) error {
+	return s.After(ctx, args, func(context.Context) error { return nil }, opts...)
 }
 
 // After is like [ResultStage.After]. The handler reads the results of the join's members.
@@ -77,6 +82,10 @@ type followUp struct {
 	outer     *followUp    // the message of the enclosing join, or nil
 	join      *client.Join // set for the message of a join
 	isDropped atomic.Bool
+
+	// Only a Recording uses these fields.
+	signal  client.Signal
+	members []Recorded
 }
 
 // isKept reports whether neither f, which may be nil, nor an enclosing join was dropped.
@@ -100,10 +109,16 @@ func emit[A any](ctx context.Context, t *target, as role, args A, opts []client.
 	if f.outer, ok = ctx.Value(joinKey{}).(*followUp); ok {
 		to = f.outer.join
 	}
-	if err := at.uploads.add(t, m.object, f); err != nil {
-		return err
+	if err = at.uploads.add(t, m.object, f); err == nil {
+		err = send(to, m, f)
 	}
-	err = send(to, m, f)
 	f.isDropped.Store(err != nil)
+	if err == nil && at.recording != nil {
+		at.recording.addFollowUp(m, f)
+	}
+	if err != nil && at.uploads.isClosed() { // the caller can no longer fail the message with this error
+		at.app.throttledLog.Load().ErrorContext(ctx, "a message was not emitted, because its handler had already returned",
+			append(at.delivery.LogFields(ctx), "error", err)...)
+	}
 	return t.app.withSizeRemedy(err)
 }

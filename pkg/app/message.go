@@ -17,6 +17,7 @@ import (
 // outgoing is an encoded message for a job or stage.
 type outgoing struct {
 	target *target
+	args   any // before encoding
 	data   []byte
 	opts   []client.PublishOption
 	object *blobref.Object // nil unless data is a reference
@@ -57,7 +58,7 @@ func encode[A any](t *target, as role, args A, opts []client.PublishOption) (*ou
 	if as == roleFinal {
 		limit = blobref.MaxInlineFinal
 	}
-	return (&outgoing{target: t, data: data, opts: opts}).offload(limit), nil
+	return (&outgoing{target: t, args: args, data: data, opts: opts}).offload(limit), nil
 }
 
 // offload returns m, or a copy with a reference if the arguments exceed limit bytes.
@@ -72,14 +73,14 @@ func (m *outgoing) offload(limit int) *outgoing {
 	}
 	options := t.app.catalog.options(t.queue)
 	data := object.ReferenceWithCopies(options.OnceField, options.GroupField, options.PriorityField)
-	return &outgoing{target: t, data: data, opts: m.opts, object: object}
+	return &outgoing{target: t, args: m.args, data: data, opts: m.opts, object: object}
 }
 
 // prepare encodes a message that is sent immediately, and stores its blob.
 func prepare[A any](ctx context.Context, t *target, args A, opts []client.PublishOption) (*outgoing, error) {
 	m, err := encode(t, roleItem, args, opts)
-	if err != nil {
-		return nil, err
+	if err != nil || recordingOf(ctx) != nil {
+		return m, err
 	}
 	return m, m.object.Put(ctx)
 }

@@ -2,62 +2,38 @@ package app
 
 import (
 	"context"
-	"sync"
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// producer is the connection through which an application enqueues.
-type producer struct {
-	client *client.Client
-	stages sync.Map // has each *target whose options were sent
-}
-
-// withQueue calls send, which stores a message for t. It declares the queue of t if no worker has done so.
+// withQueue calls send, which stores a message for t. It creates the queue of a job if no worker has done so.
 func withQueue[T any](ctx context.Context, t *target, send func(*client.Client) (T, error)) (reply T, _ error) {
-	p, err := t.app.openProducer(ctx)
-	if err == nil && t.kind == kindStage {
-		err = p.ensureStage(ctx, t)
-	}
+	c, err := t.app.Client(ctx)
 	if err != nil {
 		return reply, err
 	}
-	if reply, err = send(p.client); t.kind != kindJob || protocol.CodeOf(err) != protocol.CodeNotFound {
+	if reply, err = send(c); t.kind != kindJob || protocol.CodeOf(err) != protocol.CodeNotFound {
 		return reply, err
 	}
-	if err := p.ensureQueue(ctx, t); err != nil {
+	switch err := c.EnsureQueue(ctx, t.app.name, t.queue, client.Options(t.app.catalog.options(t.queue))); {
+	case protocol.CodeOf(err) == protocol.CodeTimeout: // that code would mean that the message may have been stored
+		return reply, protocol.Errorf(protocol.CodeUnavailable, "the message was not stored, because the mesh did not confirm the queue %s (check `waybill cluster status`)", t.queue)
+	case err != nil:
 		return reply, err
+	default:
+		return send(c)
 	}
-	return send(p.client)
-}
-
-func (p *producer) ensureStage(ctx context.Context, t *target) error {
-	if _, isSent := p.stages.Load(t); isSent {
-		return nil
-	}
-	if t.app.catalog.options(t.queue) != (protocol.QueueOptions{}) {
-		// A restricted user may publish to a route without permission to declare it.
-		if err := p.ensureQueue(ctx, t); err != nil && protocol.CodeOf(err) != protocol.CodeForbidden {
-			return err
-		}
-	}
-	p.stages.Store(t, true)
-	return nil
-}
-
-func (p *producer) ensureQueue(ctx context.Context, t *target) error {
-	err := p.client.EnsureQueue(ctx, t.app.name, t.queue, client.Options(t.app.catalog.options(t.queue)))
-	if protocol.CodeOf(err) == protocol.CodeTimeout { // that code would mean that the message may have been stored
-		return protocol.Errorf(protocol.CodeUnavailable, "the message was not stored, because the mesh did not confirm the queue %s (check `waybill cluster status`)", t.queue)
-	}
-	return err
 }
 
 func enqueue[R, A any](ctx context.Context, t *target, execution string, args A, opts []client.PublishOption) (*Handle[R], error) {
 	m, err := prepare(ctx, t, args, opts)
 	if err != nil {
 		return nil, err
+	}
+	if r := recordingOf(ctx); r != nil {
+		r.add(&r.Enqueued, m.describe(execution))
+		return &Handle[R]{target: t}, nil
 	}
 	receipt, err := withQueue(ctx, t, func(c *client.Client) (*client.Receipt, error) {
 		return c.Publish(ctx, t.destination(execution), m.data, m.opts...)

@@ -121,7 +121,7 @@ func (r Results[T]) decode(ctx context.Context, encoded client.StageResult) (ite
 	item.Stage = encoded.Route
 	if at := r.attempt; at != nil {
 		item.Stage = strings.TrimPrefix(encoded.Route, at.app.qualify(""))
-		if encoded.Data, err = at.app.resolveForHandler(ctx, encoded.Data); err != nil {
+		if encoded.Data, err = at.resolve(ctx, encoded.Data); err != nil {
 			return item, err
 		}
 	}

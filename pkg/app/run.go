@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/signal"
 	"slices"
+	"sync"
 	"syscall"
 	"time"
 
@@ -17,54 +18,54 @@ import (
 )
 
 // RunOption configures App.Run.
-type RunOption func(*worker)
+type RunOption interface {
+	configureWorker(w *worker) error
+}
+
+type runFunc func(*worker)
+
+func (f runFunc) configureWorker(w *worker) error {
+	f(w)
+	return nil
+}
 
 // Only limits the worker to the jobs, stages, functions and subscribers with these names, which lack the application's
 // prefix. Without names, it serves all that have a handler.
 func Only(names ...string) RunOption {
-	return func(w *worker) {
+	return runFunc(func(w *worker) {
 		for _, name := range names {
 			w.only = append(w.only, w.app.qualify(name))
 		}
-	}
+	})
 }
 
 // Health serves two probes over HTTP at an address such as ":8080". /healthz fails if the worker needs a restart (see
 // [client.Client.CheckLive]). /readyz also fails while the worker starts, drains or is disconnected. The worker logs the
 // address. The default is "", which serves nothing.
 func Health(address string) RunOption {
-	return func(w *worker) { w.healthAddress = address }
+	return runFunc(func(w *worker) { w.healthAddress = address })
 }
 
 // DrainTimeout sets how long a stopping worker waits for its handlers before it cancels them. The default is 25 s.
 func DrainTimeout(d time.Duration) RunOption {
-	return func(w *worker) { w.options = append(w.options, client.DrainTimeout(d)) }
-}
-
-// Capacity limits the handlers that the worker runs at once, for all jobs and stages together, from 1 to 65,536. A
-// handler without a [Concurrency] can use all of it. By default, there is no common limit.
-func Capacity(n int) RunOption {
-	return func(w *worker) {
-		w.capacity = n
-		w.options = append(w.options, client.Capacity(n))
-	}
+	return runFunc(func(w *worker) { w.options = append(w.options, client.DrainTimeout(d)) })
 }
 
 // OnReady makes Run call f once all handlers are set up and registered. f must not block.
 func OnReady(f func()) RunOption {
-	return func(w *worker) { w.onReady = append(w.onReady, f) }
+	return runFunc(func(w *worker) { w.onReady = append(w.onReady, f) })
 }
 
 // WithoutSignals leaves SIGINT and SIGTERM to the caller, which stops the worker by canceling its context.
 func WithoutSignals() RunOption {
-	return func(w *worker) { w.ignoresSignals = true }
+	return runFunc(func(w *worker) { w.ignoresSignals = true })
 }
 
 // worker is the state of one call of Run.
 type worker struct {
 	app            *App
 	only           []string
-	capacity       int // 0 if there is none
+	concurrency    int // 0 for the default
 	healthAddress  string
 	options        []client.Option
 	onReady        []func()
@@ -85,13 +86,15 @@ type worker struct {
 func (a *App) Run(ctx context.Context, opts ...RunOption) (err error) {
 	w := &worker{app: a}
 	for _, opt := range opts {
-		opt(w)
+		if err := opt.configureWorker(w); err != nil {
+			return err
+		}
 	}
 	if w.plan, err = a.catalog.acquire(w.only); err != nil {
 		return err
 	}
 	defer a.catalog.release()
-	a.outageLog.Store(logthrottle.New(a.logger()))
+	a.throttledLog.Store(logthrottle.New(a.logger()))
 	if !w.ignoresSignals {
 		var stop context.CancelFunc
 		ctx, stop = signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
@@ -110,12 +113,15 @@ func (a *App) Run(ctx context.Context, opts ...RunOption) (err error) {
 
 func (w *worker) run(ctx context.Context) error {
 	var jobs []string
+	largest := protocol.DefaultConcurrency
 	for _, t := range w.plan.targets {
+		largest = max(largest, t.handler.concurrency)
 		if t.kind == kindJob {
 			jobs = append(jobs, t.name)
 		}
 	}
-	c, err := w.app.connect(ctx, append(w.options, client.Application(w.app.name, w.plan.queues, jobs...))...)
+	w.concurrency = cmp.Or(w.concurrency, largest)
+	c, err := w.app.connect(ctx, append(w.options, client.WorkerConcurrency(w.concurrency), client.Application(w.app.name, w.plan.queues, jobs...))...)
 	if err != nil && ctx.Err() != nil {
 		return nil // a stop during the start is not a failure
 	}
@@ -152,23 +158,41 @@ func (w *worker) setUp(ctx context.Context) error {
 	return nil
 }
 
-// serve subscribes the handlers, and returns when the worker must stop.
-func (w *worker) serve(ctx context.Context, c *client.Client) (err error) {
+// subscribeAll subscribes the handlers concurrently, so that the client registers hundreds of them in a few requests.
+func (w *worker) subscribeAll(ctx context.Context, c *client.Client) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	var pending sync.WaitGroup
 	for _, t := range w.plan.targets {
-		limit := client.Concurrency(cmp.Or(t.handler.concurrency, w.capacity, protocol.DefaultConcurrency))
-		switch t.kind {
-		case kindJob, kindFunction:
-			_, err = c.Handle(ctx, c.Namespace(), t.name, t.serveFunction, limit)
-		case kindObserver:
-			_, err = c.Observe(ctx, t.topic, t.serveDelivery, append(slices.Clip(t.subscription), limit)...)
-		case kindListener:
-			_, err = c.Listen(ctx, t.topic, t.serveDelivery, append(slices.Clip(t.subscription), limit)...)
-		default:
-			_, err = c.WorkAll(ctx, t.name, t.serveDelivery, limit)
-		}
-		if err != nil {
-			return fmt.Errorf("failed to serve %v: %w", t, err)
-		}
+		pending.Go(func() {
+			if err := w.subscribe(ctx, c, t); err != nil {
+				cancel(fmt.Errorf("failed to serve %v: %w", t, err))
+			}
+		})
+	}
+	pending.Wait()
+	return context.Cause(ctx)
+}
+
+func (w *worker) subscribe(ctx context.Context, c *client.Client, t *target) (err error) {
+	limit := client.Concurrency(cmp.Or(t.handler.concurrency, w.concurrency))
+	switch t.kind {
+	case kindJob, kindFunction:
+		_, err = c.Handle(ctx, w.app.name, t.name, t.serveFunction, limit)
+	case kindObserver:
+		_, err = c.Observe(ctx, t.topic, t.serveDelivery, append(slices.Clip(t.subscription), limit)...)
+	case kindListener:
+		_, err = c.Listen(ctx, t.topic, t.serveDelivery, append(slices.Clip(t.subscription), limit)...)
+	default:
+		_, err = c.WorkAll(ctx, t.name, t.serveDelivery, limit)
+	}
+	return err
+}
+
+// serve subscribes the handlers, and returns when the worker must stop.
+func (w *worker) serve(ctx context.Context, c *client.Client) error {
+	if err := w.subscribeAll(ctx, c); err != nil {
+		return err
 	}
 	w.health.client.Store(c)
 	w.app.logger().InfoContext(ctx, "worker is ready", "application", w.app.name, "handlers", len(w.plan.targets))

@@ -13,7 +13,8 @@ import (
 type Stage[A any] struct{ *ResultStage[A, NoResult] }
 
 // NewStage declares a stage, which is the route APPLICATION.NAME in every execution (run of the pipeline). A must be a
-// struct or map. The options apply to each execution's queue separately, with the precedence that App.Queue describes.
+// struct or map. The options apply to each execution's queue separately, with the precedence that NewJob describes.
+// Only a worker that has a handler for the stage declares them.
 //
 // The exceptions are client.RateLimit and client.GroupRateLimit, which limit all executions together.
 //
@@ -33,10 +34,13 @@ type ResultStage[A, R any] struct{ target *target }
 
 // NewResultStage is like NewStage for a stage with a result. The result goes to the message's nearest join, or
 // becomes that of the execution. Handle.Result needs a client.ResultTTL.
+//
+// A result that cannot be encoded or is too large fails its message if the execution needs it. It is not needed by a join
+// whose handler is in the same program and reads no results.
 func NewResultStage[A, R any](a *App, name string, opts ...client.QueueOption) *ResultStage[A, R] {
 	route := a.qualify(name)
 	t := &target{app: a, kind: kindStage, name: route, queue: scope.AllExecutions + "/" + route}
-	declare[A](t, cmp.Or(scope.CheckRoute(route), a.catalog.addQueue(t.queue, opts)))
+	declare[A](t, cmp.Or(scope.CheckRoute(route), a.catalog.addQueue(t.queue, false, opts)))
 	return &ResultStage[A, R]{t}
 }
 
@@ -47,7 +51,8 @@ func (s *ResultStage[A, R]) Work(f func(context.Context, A) (R, error), opts ...
 
 // Emit sends a message to this stage from the running stage whose context is ctx, in the same execution. The message is
 // stored if and only if that handler succeeds. Emit does not block. It returns UNSUPPORTED outside a stage's handler,
-// INVALID_ARGS as Enqueue does, and the errors of [client.Delivery.Emit].
+// INVALID_ARGS as Enqueue does, and the errors of [client.Delivery.Emit]. A call after the handler has succeeded returns
+// INVALID_ARGS and logs an error.
 func (s *ResultStage[A, R]) Emit(ctx context.Context, args A, opts ...client.PublishOption) error {
 	return emit(ctx, s.target, roleItem, args, opts, func(to emitter, m *outgoing, _ *followUp) error {
 		return to.Emit(s.target.name, m.data, m.opts...)
@@ -72,7 +77,8 @@ func (s *ResultStage[A, R]) After(ctx context.Context, args A, members func(cont
 // EmitOn is like Emit, but the message is held until the execution has received the signal (see Execution.Signal), or
 // until the timeout. To read the signal's value, use a JoinStage. See [client.Delivery.EmitOn].
 func (s *ResultStage[A, R]) EmitOn(ctx context.Context, signal client.Signal, args A, opts ...client.PublishOption) error {
-	return emit(ctx, s.target, roleHeld, args, opts, func(to emitter, m *outgoing, _ *followUp) error {
+	return emit(ctx, s.target, roleHeld, args, opts, func(to emitter, m *outgoing, held *followUp) error {
+		held.signal = signal
 		return to.EmitOn(signal, s.target.name, m.data, m.opts...)
 	})
 }
@@ -143,8 +149,7 @@ func (s *ResultStage[A, R]) EnqueueTx(ctx context.Context, tx Transaction, execu
 	return enqueueTx[R](ctx, tx, s.target, execution, args, opts)
 }
 
-// Message returns a message for [client.Client.PublishMany], which does not declare the stage's options. It stores
-// large arguments in App.Blobs.
+// Message returns a message for [client.Client.PublishMany]. It stores large arguments in App.Blobs.
 func (s *ResultStage[A, R]) Message(ctx context.Context, execution string, args A, opts ...client.PublishOption) (client.Message, error) {
 	return newMessage(ctx, s.target, execution, args, opts)
 }

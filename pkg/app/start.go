@@ -31,7 +31,7 @@ type startFunc func(*settings)
 func (f startFunc) apply(s *settings) { f(s) }
 
 // ExecutionID sets the id of the execution, so that any process can repeat the start without starting a second one. The
-// default is the application's name and a UUID.
+// default is APPLICATION-UUID, or only the UUID if that would exceed 64 characters.
 func ExecutionID(id string) StartOption {
 	return startFunc(func(s *settings) { s.id = id })
 }
@@ -72,10 +72,14 @@ func (a *App) StartTx(ctx context.Context, tx Transaction, inputs []Input, opts 
 // start starts an execution. final may be nil.
 func start[R any](ctx context.Context, a *App, inputs []Input, final *outgoing, opts []StartOption) (*Execution[R], error) {
 	s, err := a.planStart(inputs, final, opts)
-	if err == nil {
-		err = s.prepare(ctx, a)
-	}
 	if err != nil {
+		return nil, err
+	}
+	if r := recordingOf(ctx); r != nil {
+		r.addStart(s, final)
+		return &Execution[R]{ID: s.id, app: a}, nil
+	}
+	if err := s.storeBlobs(ctx); err != nil {
 		return nil, err
 	}
 	err = s.send(ctx, a, func(c *client.Client) (client.ExecutionStatus, error) { return c.StartExecution(ctx, s.id, s.Start) })
@@ -119,8 +123,11 @@ func (a *App) planStart(inputs []Input, final *outgoing, opts []StartOption) (*s
 }
 
 func (a *App) newExecutionID() string {
-	suffix := "-" + uuid.Must(uuid.NewV7()).String() // crypto/rand does not fail
-	return a.name[:min(len(a.name), scope.MaxToken-len(suffix))] + suffix
+	random := uuid.Must(uuid.NewV7()).String() // crypto/rand does not fail
+	if id := a.name + "-" + random; len(id) <= scope.MaxToken {
+		return id
+	}
+	return random // a shortened name could be that of another application
 }
 
 // handleUnlessRefused returns the error of a start request, and the handle if the execution may have started.

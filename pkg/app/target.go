@@ -59,7 +59,7 @@ func (t *target) isSelectedBy(name string) bool {
 // destination returns where the messages go. A job ignores the execution.
 func (t *target) destination(execution string) client.Destination {
 	if t.kind == kindJob {
-		return client.Job(t.queue, t.app.namespace(), t.name)
+		return client.Job(t.queue, t.app.name, t.name)
 	}
 	return client.Queue(execution, t.name)
 }

@@ -27,6 +27,10 @@ func (t *Topic[T]) Publish(ctx context.Context, payload T, opts ...client.Publis
 	if err != nil {
 		return nil, err
 	}
+	if r := recordingOf(ctx); r != nil {
+		r.add(&r.Published, Recorded{Name: t.name, Args: payload, Options: describeOptions(opts)})
+		return new(client.Receipt), nil
+	}
 	c, err := t.app.Client(ctx)
 	if err != nil {
 		return nil, err

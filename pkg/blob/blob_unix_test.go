@@ -41,3 +41,20 @@ func TestDirectory_HungFileEndsWithContext(t *testing.T) {
 		t.Errorf("got %v from Read, want the context's error", err)
 	}
 }
+
+func TestDirectory_FollowsNoLinkToOutside(t *testing.T) {
+	dir, secret := t.TempDir(), filepath.Join(t.TempDir(), "secret")
+	store, err := OpenDir(dir)
+	if err := errors.Join(err, os.WriteFile(secret, []byte("secret"), 0o600), os.Symlink(secret, filepath.Join(dir, "link"))); err != nil {
+		t.Fatal(err)
+	}
+	if body, err := store.Get(t.Context(), "link"); err == nil {
+		t.Errorf("got the file outside the directory (close: %v), want an error", body.Close())
+	}
+	if err := store.Put(t.Context(), "link", []byte("new")); err != nil {
+		t.Fatal(err)
+	}
+	if got, err := os.ReadFile(secret); err != nil || string(got) != "secret" {
+		t.Errorf("got %q and %v outside the directory, want the unchanged file", got, err)
+	}
+}

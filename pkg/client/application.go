@@ -31,13 +31,13 @@ func Application(name string, queues map[string]protocol.QueueOptions, functions
 	})
 }
 
-// Capacity limits the handlers that an application's worker runs at once, for all of its subscriptions and jobs
-// together, from 1 to 65,536. Deliveries start in order of arrival. By default, only the Concurrency of each handler
+// WorkerConcurrency limits the handlers that an application's worker runs at once, for all of its subscriptions and
+// jobs together, from 1 to 65,536. Deliveries start in order of arrival. By default, only the Concurrency of each handler
 // applies. Connect returns INVALID_ARGS if n is out of range or the option Application is missing.
-func Capacity(n int) Option {
+func WorkerConcurrency(n int) Option {
 	return connectFunc(func(o *options) error {
 		if n < 1 || n > protocol.MaxConcurrency {
-			return protocol.Errorf(protocol.CodeInvalidArgs, "invalid capacity %d: must be 1 to %d", n, protocol.MaxConcurrency)
+			return protocol.Errorf(protocol.CodeInvalidArgs, "invalid worker concurrency %d: must be 1 to %d", n, protocol.MaxConcurrency)
 		}
 		o.capacity = n
 		return nil
@@ -50,8 +50,8 @@ func ResolveOptions(opts ...QueueOption) (protocol.QueueOptions, error) {
 	return subscriptionOptions(protocol.KindWork, opts)
 }
 
-// EnsureQueue stores opts as an application's first declaration of a named queue, which it creates, or of */ROUTE.
-// Unlike Define, it never changes a queue that exists or has a declaration, and it needs only the role producer.
+// EnsureQueue stores opts as an application's first declaration of a named queue, which it creates. Unlike Define, it
+// never changes a queue that exists, and it needs only the role producer. It returns INVALID_ARGS for a stage.
 func (c *Client) EnsureQueue(ctx context.Context, application, queue string, opts ...QueueOption) error {
 	if err := scope.CheckApplication(application); err != nil {
 		return err

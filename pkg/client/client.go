@@ -60,7 +60,7 @@ type Client struct {
 	liveness         time.Duration // 0 unless LivenessTimeout is set
 	middleware       []Middleware
 	application      *application // nil unless the Application option is set
-	capacity         int          // 0 unless Capacity is set
+	capacity         int          // 0 unless WorkerConcurrency is set
 	sharedLine       *line        // enforces capacity; nil if each subscription has its own line
 	online           *gate        // open while connected
 	session          *session
@@ -95,7 +95,7 @@ func Connect(ctx context.Context, address string, opts ...Option) (*Client, erro
 		}
 	}
 	if o.capacity > 0 && o.application == nil {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "Capacity applies only to an application's worker: add the option Application, or use Concurrency")
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "WorkerConcurrency applies only to an application's worker: add the option Application, or use Concurrency")
 	}
 	if err := o.resolveLogin(); err != nil {
 		return nil, err
@@ -189,6 +189,7 @@ func (c *Client) natsOptions(ctx context.Context, o *options) []nats.Option {
 		nats.MaxReconnects(-1),
 		nats.IgnoreAuthErrorAbort(), // loginMonitor decides whether a refusal is permanent
 		nats.PermissionErrOnSubscribe(true),
+		nats.SyncQueueLen(1024), // each concurrent call of deniesSubscription would otherwise allocate 512 KiB
 		// Disable buffering, so that a failed send is never transmitted later. Publishes wait for
 		// the connection instead, and delivery outcomes are resent after a reconnect.
 		nats.ReconnectBufSize(-1),

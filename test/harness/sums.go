@@ -205,7 +205,7 @@ func (f *SumFleet) StartRuns(n int) {
 			Input: []client.Message{{To: client.Queue(id, "split"), Data: encodeJSON(whole)}},
 			Final: &client.Message{To: client.Queue(id, "add"), Data: encodeJSON(span{Run: run})},
 		}
-		whole.onceKey()(&start.Input[0])
+		whole.onceKey().Apply(&start.Input[0])
 		starts.Go(func() {
 			if _, err := f.client.StartExecution(f.t.Context(), id, start); err != nil {
 				f.t.Errorf("starting %s: %v", id, err)

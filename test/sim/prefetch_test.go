@@ -77,7 +77,7 @@ func TestPrefetch_StagesShareCapacity(t *testing.T) {
 					g.start(f.producer, level{Route: splitRoute, Copies: 200, Duration: 5 * time.Millisecond})
 					g.start(f.producer, level{Route: sinkRoute, Copies: 100, Duration: slow})
 				}
-				c := f.connect(f.newDistantHost("worker"), client.Application("shop", nil), client.Capacity(capacity))
+				c := f.connect(f.newDistantHost("worker"), client.Application("shop", nil), client.WorkerConcurrency(capacity))
 				h := f.limited(capacity, g.handle)
 				for _, route := range []string{splitRoute, sinkRoute} {
 					_, err := c.WorkAll(f.Context(), route, h, client.Concurrency(capacity))

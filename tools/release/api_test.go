@@ -15,7 +15,7 @@ import (
 )
 
 // publicPackages are the packages whose API is stable, except those in a directory named internal or x.
-var publicPackages = []string{"./pkg/...", "./cmd/waybill/up", "./cmd/waybill/waybilltest"}
+var publicPackages = []string{"./pkg/...", "./cmd/waybill/up"}
 
 func TestAPI_IsCompatibleWithBaseline(t *testing.T) {
 	t.Parallel()

@@ -9,9 +9,10 @@ import (
 	"path/filepath"
 	"testing"
 	"testing/fstest"
+	"time"
 
 	"github.com/waybill-mq/waybill/cmd/waybill/demo"
-	"github.com/waybill-mq/waybill/cmd/waybill/waybilltest"
+	"github.com/waybill-mq/waybill/cmd/waybill/up"
 )
 
 func TestDemo_AddsUpWorkersWithSeparateDirectories(t *testing.T) {
@@ -22,7 +23,12 @@ func TestDemo_AddsUpWorkersWithSeparateDirectories(t *testing.T) {
 	if err := os.CopyFS(tree, files); err != nil {
 		t.Fatal(err)
 	}
-	run, err := demo.Start(t.Context(), demo.Options{NATS: waybilltest.Start(t).NATS, Trees: []string{tree}, Store: store, Logger: slog.Default()})
+	mesh, err := up.Start(t.Context(), up.Options{Data: t.TempDir(), Listen: "127.0.0.1:0", HTTP: "127.0.0.1:0", Shards: 2, Sync: up.Sync(time.Hour), Logger: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer mesh.Stop(context.Background())
+	run, err := demo.Start(t.Context(), demo.Options{NATS: mesh.NATS(), Trees: []string{tree}, Store: store, Logger: slog.Default()})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
-	"regexp"
 	"slices"
 )
 
@@ -27,7 +26,7 @@ func encodeCustom(v reflect.Value, depth int) ([]byte, error) {
 		return data, err
 	}
 	restored := reflect.New(v.Type()).Elem()
-	if err := decodeCustom(data, restored, depth); err != nil {
+	if err := new(decoder).decodeCustom(data, restored, depth); err != nil {
 		return nil, err
 	}
 	if !equal(v, restored, depth) {
@@ -55,26 +54,21 @@ func marshalCustom(v reflect.Value, depth int) ([]byte, error) {
 // invalidValue replaces the error of a marshaling method, which often quotes the value.
 func invalidValue(t reflect.Type) error { return fmt.Errorf("the value is not a valid %v", t) }
 
-var subNanosecond = regexp.MustCompile(`[.,]\d{9}0*[1-9]`)
-
-func decodeCustom(data []byte, v reflect.Value, depth int) error {
+func (d decoder) decodeCustom(data []byte, v reflect.Value, depth int) error {
 	pointer := v.Addr().Interface()
 	switch pointer.(type) {
 	case json.Unmarshaler, encoding.TextUnmarshaler:
 	default:
-		return decodeKind(data, v, depth)
+		return d.decodeKind(data, v, depth)
 	}
 	if json.Unmarshal(data, pointer) != nil {
 		return invalidValue(v.Type())
-	}
-	if v.Type() == timeType && subNanosecond.Match(data) {
-		return errors.New("time.Time cannot hold fractions of a nanosecond")
 	}
 	kept, err := marshalCustom(v, depth)
 	if err != nil {
 		return err
 	}
-	return checkKept(data, kept, depth)
+	return d.checkKept(data, kept, depth)
 }
 
 // emptyValues are the values that the tag option omitempty leaves out.
@@ -82,7 +76,7 @@ var emptyValues = []string{null, "false", "0", `""`, "[]", "{}"}
 
 // checkKept returns an error if a custom unmarshaler has dropped a part of data. kept is the encoding of its result.
 // The unmarshaler may add defaults, normalize strings and accept several forms.
-func checkKept(data, kept []byte, depth int) error {
+func (d decoder) checkKept(data, kept []byte, depth int) error {
 	switch kind := kindOf(data); {
 	case depth > maxDepth:
 		return errTooDeep
@@ -98,15 +92,15 @@ func checkKept(data, kept []byte, depth int) error {
 	case kind == kindNumber && significantDigits(string(data)) != significantDigits(string(kept)):
 		return errors.New("the number would be rounded")
 	case kind == kindArray:
-		return checkElementsKept(split(data), split(kept), depth)
+		return d.checkElementsKept(split(data), split(kept), depth)
 	case kind == kindObject:
-		return checkMembersKept(data, kept, depth)
+		return d.checkMembersKept(data, kept, depth)
 	default:
 		return nil
 	}
 }
 
-func checkElementsKept(elements, kept [][]byte, depth int) error {
+func (d decoder) checkElementsKept(elements, kept [][]byte, depth int) error {
 	if len(elements) != len(kept) {
 		return fmt.Errorf("got %d elements, want %d", len(elements), len(kept))
 	}
@@ -118,14 +112,14 @@ func checkElementsKept(elements, kept [][]byte, depth int) error {
 		if isKept[string(element)] {
 			continue
 		}
-		if err := checkKept(element, kept[i], depth+1); err != nil {
+		if err := d.checkKept(element, kept[i], depth+1); err != nil {
 			return inElement(i, err)
 		}
 	}
 	return nil
 }
 
-func checkMembersKept(data, kept []byte, depth int) error {
+func (d decoder) checkMembersKept(data, kept []byte, depth int) error {
 	var members map[string]json.RawMessage
 	if err := json.Unmarshal(kept, &members); err != nil {
 		return err
@@ -133,8 +127,8 @@ func checkMembersKept(data, kept []byte, depth int) error {
 	return eachMember(data, func(name string, value []byte) error {
 		switch {
 		case members[name] != nil:
-			return checkKept(value, members[name], depth+1)
-		case slices.Contains(emptyValues, string(value)):
+			return d.checkKept(value, members[name], depth+1)
+		case d.ignoresUnknown, slices.Contains(emptyValues, string(value)):
 			return nil
 		default:
 			return errUnknown

@@ -8,35 +8,40 @@ import (
 	"reflect"
 )
 
+// decoder holds the settings of one conversion from JSON.
+type decoder struct {
+	ignoresUnknown bool // a member without a field is not an error
+}
+
 // decode stores valid JSON in v, which must be settable and zero.
-func decode(data []byte, v reflect.Value, depth int) error {
+func (d decoder) decode(data []byte, v reflect.Value, depth int) error {
 	switch data = bytes.TrimSpace(data); {
 	case depth > maxDepth:
 		return errTooDeep
 	case isCustom(v.Type()):
-		return decodeCustom(data, v, depth)
+		return d.decodeCustom(data, v, depth)
 	default:
-		return decodeKind(data, v, depth)
+		return d.decodeKind(data, v, depth)
 	}
 }
 
 // decodeKind is like decode, but ignores the methods of v.
-func decodeKind(data []byte, v reflect.Value, depth int) error {
+func (d decoder) decodeKind(data []byte, v reflect.Value, depth int) error {
 	switch v.Kind() {
 	case reflect.Pointer:
 		if kindOf(data) == kindNull {
 			return nil
 		}
 		v.Set(reflect.New(v.Type().Elem()))
-		return decode(data, v.Elem(), depth+1)
+		return d.decode(data, v.Elem(), depth+1)
 	case reflect.Interface:
-		return decodeInterface(data, v, depth)
+		return d.decodeInterface(data, v, depth)
 	case reflect.Struct:
-		return decodeStruct(data, v, depth)
+		return d.decodeStruct(data, v, depth)
 	case reflect.Map:
-		return decodeMap(data, v, depth)
+		return d.decodeMap(data, v, depth)
 	case reflect.Slice, reflect.Array:
-		return decodeList(data, v, depth)
+		return d.decodeList(data, v, depth)
 	default:
 		return decodeScalar(data, v)
 	}
@@ -51,7 +56,7 @@ var dynamicTypes = map[kind]reflect.Type{
 	kindObject:  reflect.TypeFor[map[string]any](),
 }
 
-func decodeInterface(data []byte, v reflect.Value, depth int) error {
+func (d decoder) decodeInterface(data []byte, v reflect.Value, depth int) error {
 	if kindOf(data) == kindNull {
 		return nil
 	}
@@ -59,12 +64,12 @@ func decodeInterface(data []byte, v reflect.Value, depth int) error {
 		return unsupported(v.Type())
 	}
 	value := reflect.New(dynamicTypes[kindOf(data)]).Elem()
-	err := decode(data, value, depth)
+	err := d.decode(data, value, depth)
 	v.Set(value)
 	return err
 }
 
-func decodeStruct(data []byte, v reflect.Value, depth int) error {
+func (d decoder) decodeStruct(data []byte, v reflect.Value, depth int) error {
 	fields, err := fieldsOf(v.Type())
 	if err != nil {
 		return err
@@ -72,6 +77,8 @@ func decodeStruct(data []byte, v reflect.Value, depth int) error {
 	return eachMember(data, func(name string, value []byte) error {
 		f := findField(fields, name)
 		switch {
+		case f == nil && d.ignoresUnknown:
+			return nil
 		case f == nil:
 			return errUnknown
 		case f.isQuoted && kindOf(value) != kindNull:
@@ -79,41 +86,41 @@ func decodeStruct(data []byte, v reflect.Value, depth int) error {
 			if err != nil {
 				return err
 			}
-			return decodeUnquoted(text, v.FieldByIndex(f.index), depth+1)
+			return d.decodeUnquoted(text, v.FieldByIndex(f.index), depth+1)
 		default:
-			return decode(value, v.FieldByIndex(f.index), depth+1)
+			return d.decode(value, v.FieldByIndex(f.index), depth+1)
 		}
 	})
 }
 
 // decodeUnquoted decodes the JSON that was inside a string.
-func decodeUnquoted(text string, v reflect.Value, depth int) error {
+func (d decoder) decodeUnquoted(text string, v reflect.Value, depth int) error {
 	if !isValid([]byte(text)) {
 		return fmt.Errorf("the string is not a valid %v", v.Type())
 	}
-	return decode([]byte(text), v, depth)
+	return d.decode([]byte(text), v, depth)
 }
 
-func decodeMap(data []byte, v reflect.Value, depth int) error {
+func (d decoder) decodeMap(data []byte, v reflect.Value, depth int) error {
 	v.Set(reflect.MakeMap(v.Type()))
 	return eachMember(data, func(name string, value []byte) error {
 		key, element := reflect.New(v.Type().Key()).Elem(), reflect.New(v.Type().Elem()).Elem()
 		if !isIntegerKey(key) {
 			name = string(appendString(nil, name))
 		}
-		if err := decodeUnquoted(name, key, depth+1); err != nil {
+		if err := d.decodeUnquoted(name, key, depth+1); err != nil {
 			return fmt.Errorf("invalid map key: %w", err)
 		}
 		if v.MapIndex(key).IsValid() {
 			return errDuplicate
 		}
-		err := decode(value, element, depth+1)
+		err := d.decode(value, element, depth+1)
 		v.SetMapIndex(key, element)
 		return err
 	})
 }
 
-func decodeList(data []byte, v reflect.Value, depth int) error {
+func (d decoder) decodeList(data []byte, v reflect.Value, depth int) error {
 	if isBytes(v.Type()) {
 		return decodeBytes(data, v)
 	}
@@ -128,7 +135,7 @@ func decodeList(data []byte, v reflect.Value, depth int) error {
 		return fmt.Errorf("got %d elements, want %d", len(elements), v.Len())
 	}
 	for i, element := range elements {
-		if err := decode(element, v.Index(i), depth+1); err != nil {
+		if err := d.decode(element, v.Index(i), depth+1); err != nil {
 			return inElement(i, err)
 		}
 	}

@@ -47,13 +47,21 @@ func MarshalAny(value any) ([]byte, error) {
 	return encode(nil, addressable, 0)
 }
 
-// Unmarshal returns the value in data, unless T cannot hold all of it. A missing field has its zero value.
-func Unmarshal[T any](data []byte) (T, error) {
+// Unmarshal returns the value in data, unless T cannot hold all of it. A missing field has its zero value, and a time is
+// truncated to nanoseconds.
+func Unmarshal[T any](data []byte) (T, error) { return unmarshal[T](decoder{}, data) }
+
+// UnmarshalKnown is like Unmarshal, but ignores unknown fields at any depth.
+func UnmarshalKnown[T any](data []byte) (T, error) {
+	return unmarshal[T](decoder{ignoresUnknown: true}, data)
+}
+
+func unmarshal[T any](d decoder, data []byte) (T, error) {
 	var value, zero T
 	if !isValid(data) {
 		return zero, ErrMalformed
 	}
-	if err := decode(data, reflect.ValueOf(&value).Elem(), 0); err != nil {
+	if err := d.decode(data, reflect.ValueOf(&value).Elem(), 0); err != nil {
 		return zero, err
 	}
 	return value, nil

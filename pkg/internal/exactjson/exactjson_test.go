@@ -194,6 +194,27 @@ func TestMarshal_UsesSharedForms(t *testing.T) {
 	}
 }
 
+func TestUnmarshal_TruncatesTime(t *testing.T) {
+	got, err := exactjson.Unmarshal[time.Time]([]byte(`"2027-01-01T00:00:00.1234567899Z"`))
+	if err != nil || got.Nanosecond() != 123456789 {
+		t.Errorf("got %v, %v; want 123456789 ns", got, err)
+	}
+}
+
+func TestUnmarshalKnown_IgnoresOnlyUnknownFields(t *testing.T) {
+	type result struct {
+		Items  map[string][]*item
+		Custom defaulted
+	}
+	got, err := exactjson.UnmarshalKnown[result]([]byte(`{"new":{},"Items":{"a":[{"new":1,"name":"pen"}]},"Custom":{"new":1}}`))
+	if err != nil || got.Items["a"][0].Name != "pen" {
+		t.Errorf("got %+v, %v; want the known fields", got, err)
+	}
+	if _, err := exactjson.UnmarshalKnown[item]([]byte(`{"name":1}`)); err == nil {
+		t.Error("got no error for a field of another type")
+	}
+}
+
 func TestRefusal_NamesPathWithoutValue(t *testing.T) {
 	cycle := &node{}
 	cycle.Next = cycle
@@ -237,7 +258,6 @@ func TestRefusal_NamesPathWithoutValue(t *testing.T) {
 		{receive[[]byte](`"-_8="`), "v: the string is not standard padded base64"},
 		{receive[string](`"secret\ud800"`), "v: the string is not valid Unicode"},
 		{receive[time.Time](`"secret"`), "v: the value is not a valid time.Time"},
-		{receive[time.Time](`"2027-01-01T00:00:00.0000000001Z"`), "v: time.Time cannot hold"},
 		{receive[map[int]int](`{"1":1,"1.0":2}`), "v.1.0: the key appears twice"},
 		{receive[string]("\"\xff\""), exactjson.ErrMalformed.Error()},
 	} {

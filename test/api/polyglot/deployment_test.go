@@ -44,7 +44,7 @@ func TestApp_DeploysAndRollsBack(t *testing.T) {
 			// The new producer precedes the new workers, which is the worse order.
 			d.producers = []*orderProducer{oldProducer, newProducer}
 			d.loadUntil("a status that reports the new messages", func() bool {
-				return d.mesh.QueueNamed("/jobs/shop.default").Incompatible != nil && d.mesh.Queue("run-1", "shop.pack").Incompatible != nil
+				return d.mesh.QueueNamed("/jobs/shop.charge").Incompatible != nil && d.mesh.Queue("run-1", "shop.pack").Incompatible != nil
 			})
 			d.checkOptions(optionsV1)
 			first = d.replaceWorker(first, 2)
@@ -63,7 +63,7 @@ func TestApp_DeploysAndRollsBack(t *testing.T) {
 			canary := d.startWorker(2)
 			d.checkOptions(optionsV2)
 			stopProgram(t, canary)
-			d.loadUntil("the options of version 1", func() bool { return d.options("shop.default") == optionsV1 })
+			d.loadUntil("the options of version 1", func() bool { return d.options("shop.charge") == optionsV1 })
 
 			harness.Await(t, "the last message", func() bool { return d.hasHandled(d.rounds) })
 			stopProgram(t, first)
@@ -103,7 +103,7 @@ func newDeployment(t *testing.T, language string) *deployment {
 	nodes.AwaitReplicated()
 	d.mesh = nodes.Mesh
 	for _, role := range []string{"worker", "producer"} {
-		d.administer("user", "add", role, "--role", role, "--queue", "shop.>", "--execution", "run-*", "--dir", d.dir)
+		d.administer("user", "add", role, "--role", role, "--application", "shop", "--dir", d.dir)
 	}
 	return d
 }
@@ -234,7 +234,7 @@ func (d *deployment) options(queue string) string {
 
 func (d *deployment) checkOptions(want string) {
 	d.t.Helper()
-	for _, queue := range []string{"shop.default", "run-1/shop.pack"} {
+	for _, queue := range []string{"shop.charge", "run-1/shop.pack"} {
 		if got := d.options(queue); got != want {
 			d.t.Errorf("%s: got %s, want %s", queue, got, want)
 		}

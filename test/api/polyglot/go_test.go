@@ -35,7 +35,7 @@ func goGuideBlocks(t *testing.T, heading string, want int) (blocks []string) {
 // The test follows the guide's quick start, and then adds the guide's test, which uses waybilltest.
 func TestGo_QuickStartRunsInNewModule(t *testing.T) {
 	t.Parallel()
-	quickStart, handlerTest := goGuideBlocks(t, "Quick start", 3), goGuideBlocks(t, "Test handlers", 2)
+	quickStart, handlerTest := goGuideBlocks(t, "Quick start", 3), goGuideBlocks(t, "Test with a mesh", 1)
 	clone := repo.Root()
 	project := t.TempDir()
 	shell := func(script string) *exec.Cmd {
@@ -57,12 +57,13 @@ func TestGo_QuickStartRunsInNewModule(t *testing.T) {
 	p := harness.Program(t, "quickstart", cmd)
 	p.AwaitOutput(regexp.MustCompile("shipped order 7 on attempt 1 of 5"))
 	p.AwaitOutput(regexp.MustCompile("shipped order 8 on attempt 2 of 5"))
-	harness.Await(t, "the empty order's dead letter", func() bool { return len(m.DeadLetters("/jobs/shop.default")) == 1 })
+	harness.Await(t, "the empty order's dead letter", func() bool { return len(m.DeadLetters("/jobs/shop.ship")) == 1 })
 	stopProgram(t, p)
 	if n := m.Stats()["registry"].Gauges["workers"]; n != 0 {
 		t.Errorf("got %v registered workers after the exit, want 0", n)
 	}
 
 	harness.WriteFiles(t, project, map[string][]byte{"main_test.go": []byte(handlerTest[0])})
-	runToEnd(t, shell(handlerTest[1]))
+	// Without a program on PATH, waybilltest builds one from the clone.
+	runToEnd(t, shell("cp go.mod go.mod.before && go mod tidy && diff go.mod.before go.mod && WAYBILL_PROGRAM= go test"))
 }

@@ -34,7 +34,7 @@ func newGoRuns() *goRuns {
 	a := app.New("runs")
 	g := &goRuns{
 		app: a, item: app.NewResultStage[numberArgs, int](a, "item", client.MaxFailed(1)), review: app.NewStage[numberArgs](a, "review"),
-		total: app.NewJoinStage[struct{}, int, int](a, "total"), finished: app.NewJob[app.RunEnd](a.Queue("default"), "finished"),
+		total: app.NewJoinStage[struct{}, int, int](a, "total"), finished: app.NewJob[app.RunEnd](a, "finished"),
 	}
 	g.item.Work(func(_ context.Context, in numberArgs) (int, error) {
 		if in.N < 0 {

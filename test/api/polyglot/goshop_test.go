@@ -68,7 +68,7 @@ func goShopMain() int {
 
 func runGoShop[A any](ctx context.Context, parse func(string) (A, error), options ...client.QueueOption) error {
 	shop := app.New("shop")
-	charge := app.NewJob[A](shop.Queue("default", options...), "charge")
+	charge := app.NewJob[A](shop, "charge", options...)
 	pack := app.NewStage[A](shop, "pack", options...)
 	charge.Work(recordOrder)
 	pack.Work(recordOrder)

@@ -72,7 +72,7 @@ func TestValues_AreRefusedByFieldInEveryLanguage(t *testing.T) {
 	m, jobs := startEchoWorkers(t)
 	c, handles := m.Connect(), map[[3]string]string{}
 	for _, change := range [][2]string{
-		{"at", `"2027-01-02T03:04:05.1234567891Z"`},
+		{"at", `"2027-01-02T03:04:65Z"`},
 		{"real", "9007199254740993"},
 		{"real", "1e999"},
 		{"integer", "1.5"},
@@ -88,7 +88,7 @@ func TestValues_AreRefusedByFieldInEveryLanguage(t *testing.T) {
 			t.Fatal(err)
 		}
 		for language := range jobs {
-			receipt := harness.Publish(t, c, client.Job("values.default", "default", "values."+language), string(data))
+			receipt := harness.Publish(t, c, client.Job("values."+language, "values", "values."+language), string(data))
 			handles[[3]string{language, change[0], change[1]}] = receipt.Handle
 		}
 	}
@@ -104,11 +104,11 @@ func startEchoWorkers(t *testing.T) (*harness.Mesh, map[string]*app.ResultJob[ec
 	t.Helper()
 	m, values := harness.Start(t), app.New("values")
 	values.Address = m.URL
-	q := values.Queue("default", client.ResultTTL(10*time.Minute), client.IncompatibleGrace(time.Millisecond))
-	jobs := map[string]*app.ResultJob[echoArgs, echoResult]{"go": app.NewResultJob[echoArgs, echoResult](q, "go")}
+	options := []client.QueueOption{client.ResultTTL(10 * time.Minute), client.IncompatibleGrace(time.Millisecond)}
+	jobs := map[string]*app.ResultJob[echoArgs, echoResult]{"go": app.NewResultJob[echoArgs, echoResult](values, "go", options...)}
 	jobs["go"].Work(func(_ context.Context, args echoArgs) (echoResult, error) { return echoOf(args.Sample), nil })
 	for _, language := range []string{"python", "typescript"} {
-		jobs[language] = app.NewResultJob[echoArgs, echoResult](q, language)
+		jobs[language] = app.NewResultJob[echoArgs, echoResult](values, language, options...)
 		cmd := appWorker(t, language, "values")
 		cmd.Env = append(cmd.Environ(), "WAYBILL_NATS="+m.URL)
 		harness.Program(t, language, cmd).AwaitOutput(workerIsReady)

@@ -28,7 +28,7 @@ type upload struct {
 func TestSDKs_StartOnlyOnCommit(t *testing.T) {
 	s, shop, ends := newSite(t), app.New("shop"), make(chan app.RunEnd, 10)
 	split, report := app.NewResultStage[upload, string](shop, "split"), app.NewJoinStage[struct{}, string, string](shop, "report")
-	finished := app.NewJob[app.RunEnd](shop.Queue("default"), "finished")
+	finished := app.NewJob[app.RunEnd](shop, "finished")
 	split.Work(func(_ context.Context, u upload) (string, error) { return u.Name, nil })
 	report.Work(func(ctx context.Context, _ struct{}, names app.Results[string]) (string, error) {
 		var all strings.Builder

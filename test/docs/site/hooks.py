@@ -26,7 +26,7 @@ GO_PACKAGES = [
     "pkg/filter",
     "pkg/natsauth",
     "pkg/scope",
-    "cmd/waybill/waybilltest",
+    "pkg/waybilltest",
 ]
 PYTHON_MODULES = ["waybill", "waybill.testing", "waybill.django"]
 TYPESCRIPT_MODULES = {"index": "@waybill-mq/client", "testing": "@waybill-mq/client/testing"}

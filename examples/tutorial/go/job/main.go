@@ -18,8 +18,7 @@ type input struct {
 
 var (
 	texts      = app.New("texts")
-	queue      = texts.Queue("default", client.ResultTTL(time.Hour))
-	countWords = app.NewResultJob[input, int](queue, "count_words")
+	countWords = app.NewResultJob[input, int](texts, "count_words", client.ResultTTL(time.Hour))
 )
 
 func main() {

@@ -1,19 +1,25 @@
-package waybilltest_test
+package app_test
 
 import (
 	"context"
 	"fmt"
+	"os"
 	"testing"
 
-	"go.uber.org/goleak"
-
-	"github.com/waybill-mq/waybill/cmd/waybill/waybilltest"
 	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/waybilltest"
+	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// The SDK's module cannot depend on the server, so its middleware is tested here.
+func TestMain(m *testing.M) { harness.Main(m) }
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func startMesh(t *testing.T) *waybilltest.Mesh {
+	t.Helper()
+	if err := os.Setenv("WAYBILL_PROGRAM", harness.Binary(t)); err != nil { //nolint:usetesting // parallel tests set the same value
+		t.Fatal(err)
+	}
+	return waybilltest.Start(t)
+}
 
 type order struct {
 	ID int `json:"id"`
@@ -38,7 +44,7 @@ func TestMiddleware_WrapsDeliveriesAndJobsInOrder(t *testing.T) {
 			}
 		}
 	}
-	mesh := waybilltest.Start(t)
+	mesh := startMesh(t)
 	c, ctx, ok := mesh.Connect(client.Use(annotate("a"), annotate("b")), client.Use(annotate("c"))), t.Context(), succeeds(t)
 	ok(c.Work(ctx, "run", "orders", func(context.Context, *client.Delivery) error { return context.Canceled }))
 	ok(c.Handle(ctx, c.Namespace(), "price", func(context.Context, []byte) ([]byte, error) { return nil, context.Canceled }))

@@ -1,4 +1,4 @@
-package waybilltest_test
+package app_test
 
 import (
 	"context"
@@ -8,11 +8,11 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/cmd/waybill/waybilltest"
 	"github.com/waybill-mq/waybill/pkg/app"
 	"github.com/waybill-mq/waybill/pkg/blob"
 	"github.com/waybill-mq/waybill/pkg/client"
@@ -41,7 +41,7 @@ func scaleSum(ctx context.Context, o order, results app.Results[int]) (sum int, 
 
 func TestAfter_NestsConcurrentJoins(t *testing.T) {
 	t.Parallel()
-	mesh, ctx, shop := waybilltest.Start(t), testContext(t), app.New(strings.Repeat("a", 64))
+	mesh, ctx, shop := startMesh(t), testContext(t), app.New(strings.Repeat("a", 64))
 	split, leaf, scale := app.NewStage[order](shop, "split"), app.NewResultStage[order, int](shop, "leaf"), app.NewJoinStage[order, int, int](shop, "scale")
 	emitOne := func(ctx context.Context) error { return leaf.Emit(ctx, order{ID: 1}) }
 	nest := func(ctx context.Context) error {
@@ -66,9 +66,46 @@ func TestAfter_NestsConcurrentJoins(t *testing.T) {
 	wantResult(t, must(leaf.Start(ctx, order{ID: 5})), 5)
 }
 
+func TestEmit_GivesJoinStageNoResults(t *testing.T) {
+	t.Parallel()
+	mesh, ctx, shop := startMesh(t), testContext(t), app.New("shop")
+	split, count := app.NewStage[order](shop, "split"), app.NewJoinStage[order, int, int](shop, "count")
+	split.Work(func(ctx context.Context, o order) error { return count.Emit(ctx, o) })
+	count.Work(func(ctx context.Context, o order, results app.Results[int]) (int, error) {
+		sum, err := scaleSum(ctx, order{ID: 1}, results)
+		return o.ID + 10*results.Count + sum, err
+	})
+	mesh.Serve(shop)
+	wantResult(t, must(count.StartAfter(ctx, order{}, []app.Input{split.Input(order{ID: 3})})), 13)
+}
+
+func TestEmit_FromGoroutineIsStoredOrReported(t *testing.T) {
+	t.Parallel()
+	mesh, ctx, shop, ended := startMesh(t), testContext(t), app.New("shop"), make(chan context.Context, 1)
+	log, split, leaf, scale := recordLog(shop), app.NewStage[order](shop, "split"), app.NewResultStage[order, int](shop, "leaf"), app.NewJoinStage[order, int, int](shop, "scale")
+	split.Work(func(ctx context.Context, _ order) error {
+		var emitting sync.WaitGroup
+		for range 10 {
+			emitting.Go(func() { leaf.Emit(ctx, order{ID: 1}) })
+		}
+		emitting.Wait()
+		ended <- ctx
+		return nil
+	})
+	leaf.Work(echoID)
+	scale.Work(scaleSum)
+	mesh.Serve(shop)
+	wantResult(t, must(scale.StartAfter(ctx, order{ID: 1}, []app.Input{split.Input(order{})})), 10)
+	late := <-ended
+	for _, err := range []error{leaf.Emit(late, order{}), scale.Emit(late, order{}), scale.EmitOn(late, client.Signal{Name: "a"}, order{})} {
+		wantText(t, err, "INVALID_ARGS", "the handler has returned")
+		wantText(t, log.await(t, "was not emitted"), "level=ERROR", "stage=shop.split")
+	}
+}
+
 func TestExecution_ReportsCauseAndResumesAfterSkip(t *testing.T) {
 	t.Parallel()
-	mesh, ctx, shop := waybilltest.Start(t), testContext(t), app.New("shop")
+	mesh, ctx, shop := startMesh(t), testContext(t), app.New("shop")
 	leaf, report := app.NewResultStage[order, int](shop, "leaf"), app.NewJoinStage[order, int, string](shop, "report")
 	leaf.Work(echoID)
 	report.Work(func(ctx context.Context, _ order, results app.Results[int]) (text string, _ error) {
@@ -99,7 +136,7 @@ func TestExecution_ReportsCauseAndResumesAfterSkip(t *testing.T) {
 
 func TestResults_NeverSucceedOnPartialData(t *testing.T) {
 	t.Parallel()
-	mesh, ctx, shop := waybilltest.Start(t), testContext(t), app.New("shop")
+	mesh, ctx, shop := startMesh(t), testContext(t), app.New("shop")
 	title := app.NewResultStage[order, string](shop, "title")
 	scale := app.NewJoinStage[order, int, int](shop, "scale", client.IncompatibleGrace(time.Millisecond))
 	title.Work(func(_ context.Context, o order) (string, error) { return strings.Repeat("x", o.ID), nil })
@@ -117,11 +154,34 @@ func TestResults_NeverSucceedOnPartialData(t *testing.T) {
 	}
 }
 
+func TestResult_FailsRunOnlyIfItIsRead(t *testing.T) {
+	t.Parallel()
+	mesh, ctx, shop := startMesh(t), testContext(t), app.New("shop")
+	save, split := app.NewResultStage[order, any](shop, "save"), app.NewStage[order](shop, "split")
+	notify, count := app.NewResultStage[order, int](shop, "notify"), app.NewJoinStage[order, any, int](shop, "count")
+	unusable := []any{make(chan int), strings.Repeat("x", 300<<10)}
+	save.Work(func(_ context.Context, o order) (any, error) { return unusable[o.ID], nil })
+	split.Work(func(ctx context.Context, o order) error {
+		return notify.After(ctx, o, func(ctx context.Context) error { return save.Emit(ctx, o) })
+	})
+	notify.Work(echoID)
+	count.Work(func(_ context.Context, _ order, results app.Results[any]) (int, error) { return results.Count, nil })
+	mesh.Serve(shop)
+	for id := range unusable {
+		inputs := []app.Input{save.Input(order{ID: id})}
+		wantResult(t, must(notify.StartAfter(ctx, order{ID: 7}, inputs)), 7)
+		wantResult(t, must(count.StartAfter(ctx, order{}, []app.Input{split.Input(order{ID: id})})), 1)
+		_, joinErr := must(count.StartAfter(ctx, order{}, inputs)).Result(ctx)
+		_, runErr := must(save.Start(ctx, order{ID: id})).Result(ctx)
+		wantText(t, fmt.Sprint(protocol.CodeOf(joinErr), ",", protocol.CodeOf(runErr)), "FUNCTION_FAILED,FUNCTION_FAILED")
+	}
+}
+
 // The pages form a ring. Most results stay inline and fill several pages of results.
 func TestBlobs_CarryCrawlWithOnceKeys(t *testing.T) {
 	t.Parallel()
 	const pages, inline = 80, 60000
-	mesh, ctx, shop, large := waybilltest.Start(t), testContext(t), app.New("shop"), strings.Repeat("x", 3<<20)
+	mesh, ctx, shop, large := startMesh(t), testContext(t), app.New("shop"), strings.Repeat("x", 3<<20)
 	shop.Blobs = must(blob.OpenDir(t.TempDir()))
 	fetch := app.NewResultStage[page, string](shop, "fetch", client.OnceField("url"), client.GroupField("url"))
 	concat := app.NewJoinStage[page, string, string](shop, "concat")
@@ -175,11 +235,11 @@ func (s *flakyStore) Get(ctx context.Context, name string) (io.ReadCloser, error
 
 func TestBlobs_OutageConsumesNoAttempt(t *testing.T) {
 	t.Parallel()
-	mesh, ctx, want := waybilltest.Start(t), testContext(t), page{Text: strings.Repeat("x", 70000)}
+	mesh, ctx, want := startMesh(t), testContext(t), page{Text: strings.Repeat("x", 70000)}
 	enqueue := func(failingCall int64) (*app.Handle[page], error) {
 		shop := app.New(fmt.Sprint("shop", failingCall))
 		shop.Blobs = &flakyStore{Store: must(blob.OpenDir(t.TempDir())), n: failingCall}
-		echo := app.NewResultJob[page, page](shop.Queue("default", keepResults, client.MaxRetries(1)), "echo")
+		echo := app.NewResultJob[page, page](shop, "echo", keepResults, client.MaxRetries(1))
 		echo.Work(func(_ context.Context, p page) (page, error) { return p, nil })
 		mesh.Serve(shop)
 		return echo.Enqueue(ctx, want)
@@ -191,9 +251,64 @@ func TestBlobs_OutageConsumesNoAttempt(t *testing.T) {
 	wantResult(t, failedWrite, want)
 }
 
+// readOnlyStore fails its first refusals writes.
+type readOnlyStore struct {
+	blob.Store
+
+	refusals atomic.Int64
+}
+
+func (s *readOnlyStore) Put(ctx context.Context, name string, data []byte) error {
+	if s.refusals.Add(-1) >= 0 {
+		return os.ErrPermission
+	}
+	return s.Store.Put(ctx, name, data)
+}
+
+func TestBlobs_FailedUploadDoesNotRepeatHandler(t *testing.T) {
+	t.Parallel()
+	mesh, ctx, large := startMesh(t), testContext(t), page{Text: strings.Repeat("x", 100000)}
+	const (
+		returns = iota
+		emits
+		enqueues
+	)
+	for i, c := range []struct {
+		action, refusals int
+		want             protocol.Code
+	}{
+		{returns, 2, ""}, {emits, 2, ""},
+		{returns, 1000, protocol.CodeFunctionFailed}, {emits, 1000, protocol.CodeFunctionFailed}, {enqueues, 1000, protocol.CodeFunctionFailed},
+	} {
+		shop, store, runs := app.New(fmt.Sprint("shop", i)), &readOnlyStore{Store: must(blob.OpenDir(t.TempDir()))}, new(atomic.Int64)
+		shop.Blobs = store
+		store.refusals.Store(int64(c.refusals))
+		timeout := map[bool]time.Duration{true: time.Minute, false: 700 * time.Millisecond}[c.want == ""]
+		next, first := app.NewStage[page](shop, "next"), app.NewResultStage[order, page](shop, "first", client.MaxRetries(1), client.Timeout(timeout))
+		next.Work(func(context.Context, page) error { return nil })
+		first.Work(func(ctx context.Context, _ order) (_ page, err error) {
+			runs.Add(1)
+			switch c.action {
+			case returns:
+				return large, nil
+			case emits:
+				err = next.Emit(ctx, large)
+			default:
+				_, err = next.Enqueue(ctx, "other", large)
+			}
+			return page{}, err
+		})
+		mesh.Serve(shop)
+		_, err := must(first.Start(ctx, order{})).Result(ctx)
+		if protocol.CodeOf(err) != c.want || runs.Load() != 1 || err != nil && !strings.Contains(err.Error(), "blob store") {
+			t.Errorf("%+v: got %v after %d runs, want one run", c, err, runs.Load())
+		}
+	}
+}
+
 func TestBlobs_CarryManyMediumValues(t *testing.T) {
 	t.Parallel()
-	mesh, ctx, shop, medium := waybilltest.Start(t), testContext(t), app.New("shop"), page{Text: strings.Repeat("x", 60000)}
+	mesh, ctx, shop, medium := startMesh(t), testContext(t), app.New("shop"), page{Text: strings.Repeat("x", 60000)}
 	dir := t.TempDir()
 	shop.Blobs = must(blob.OpenDir(dir))
 	split, size, scale := app.NewStage[order](shop, "split"), app.NewResultStage[page, int](shop, "size"), app.NewJoinStage[order, int, int](shop, "scale")
@@ -218,7 +333,7 @@ func TestBlobs_CarryManyMediumValues(t *testing.T) {
 
 func TestAfter_FailsHandlerThatReturnsEarly(t *testing.T) {
 	t.Parallel()
-	mesh, ctx, shop := waybilltest.Start(t), testContext(t), app.New("shop")
+	mesh, ctx, shop := startMesh(t), testContext(t), app.New("shop")
 	split := app.NewStage[order](shop, "split", client.MaxRetries(1))
 	split.Work(func(ctx context.Context, o order) error {
 		began := make(chan error)

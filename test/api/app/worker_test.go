@@ -1,4 +1,4 @@
-package waybilltest_test
+package app_test
 
 import (
 	"context"
@@ -13,8 +13,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+	"unicode"
 
-	"github.com/waybill-mq/waybill/cmd/waybill/waybilltest"
 	"github.com/waybill-mq/waybill/pkg/app"
 	"github.com/waybill-mq/waybill/pkg/client"
 )
@@ -62,7 +62,7 @@ func (l logLines) prober(t *testing.T) func(path string) string {
 
 func TestRun_SetsUpServesAndDrains(t *testing.T) {
 	t.Parallel()
-	shop, ctx := newApp(t, waybilltest.Start(t)), testContext(t)
+	shop, ctx := newApp(t, startMesh(t)), testContext(t)
 	log, proceed, setups := recordLog(shop), make(chan struct{}), make(chan context.Context, 3)
 	load := app.Setup(func(ctx context.Context) error {
 		setups <- ctx
@@ -114,10 +114,10 @@ func awaitRelease(release <-chan struct{}) { <-release }
 
 func TestRun_TimeoutRecordsStack(t *testing.T) {
 	t.Parallel()
-	mesh, ctx, shop := waybilltest.Start(t), testContext(t), app.New("shop")
+	mesh, ctx, shop := startMesh(t), testContext(t), app.New("shop")
 	log, release := recordLog(shop), make(chan struct{})
 	defer close(release)
-	queue := shop.Queue("default", keepResults, client.Timeout(500*time.Millisecond), client.MaxRetries(1))
+	queue := shop.Queue("shared", keepResults, client.Timeout(500*time.Millisecond), client.MaxRetries(1))
 	polite, hung := app.NewJob[order](queue, "polite"), app.NewJob[order](queue, "hung")
 	polite.Work(awaitCancellation)
 	hung.Work(func(context.Context, order) error { awaitRelease(release); return nil }, app.Concurrency(1))
@@ -139,7 +139,7 @@ func TestRun_TimeoutRecordsStack(t *testing.T) {
 func TestRun_LogsDeliveryFields(t *testing.T) {
 	t.Parallel()
 	const traceID = "0af7651916cd43dd8448eb211c80319c"
-	mesh, shop := waybilltest.Start(t), app.New("shop")
+	mesh, shop := startMesh(t), app.New("shop")
 	log, parse := recordLog(shop), app.NewStage[order](shop, "parse")
 	parse.Work(func(ctx context.Context, _ order) error {
 		app.Logger(ctx).Info("plain")
@@ -160,10 +160,24 @@ func TestRun_LogsDeliveryFields(t *testing.T) {
 	}
 }
 
+func TestRun_LogsNoControlCharacters(t *testing.T) {
+	t.Parallel()
+	mesh, shop := startMesh(t), app.New("shop")
+	log := recordLog(shop)
+	app.NewStage[order](shop, "parse").Work(func(context.Context, order) error { return errors.New("\x1b[2J\u009b") })
+	mesh.Serve(shop)
+	for payload, text := range map[string]string{`{}`: "handler failed", `{"\u001b[2J\u009b":1}`: "handing it back"} {
+		must(mesh.Connect().Publish(t.Context(), client.Queue("run", "shop.parse"), []byte(payload)))
+		if line := log.await(t, text); strings.ContainsFunc(line, unicode.IsControl) || !strings.Contains(line, "[2J") {
+			t.Errorf("got %q, want the error without control characters", line)
+		}
+	}
+}
+
 func TestRun_LogsFieldsOfCancelledDelivery(t *testing.T) {
 	t.Parallel()
 	const traceID = "0af7651916cd43dd8448eb211c80319c"
-	mesh, shop := waybilltest.Start(t), app.New("shop")
+	mesh, shop := startMesh(t), app.New("shop")
 	log, parse := recordLog(shop), app.NewStage[order](shop, "parse")
 	parse.Work(func(ctx context.Context, _ order) error {
 		app.Logger(ctx).Info("parsing")
@@ -181,9 +195,9 @@ func TestRun_LogsFieldsOfCancelledDelivery(t *testing.T) {
 
 // The test signals its own process, so it cannot run in parallel. The subprocess dies before the worker's signal arrives.
 func TestRun_RequeuesHandlerWhoseSubprocessGotTheSignal(t *testing.T) {
-	mesh, ctx := waybilltest.Start(t), testContext(t)
+	mesh, ctx := startMesh(t), testContext(t)
 	shop := newApp(t, mesh)
-	convert := app.NewResultJob[order, int](shop.Queue("default", keepResults, client.MaxRetries(1)), "convert")
+	convert := app.NewResultJob[order, int](shop, "convert", keepResults, client.MaxRetries(1))
 	signaled := make(chan struct{}, 1)
 	convert.Work(func(context.Context, order) (int, error) {
 		err := exec.Command("sh", "-c", "kill -TERM $$").Run()

@@ -1,18 +1,17 @@
-package waybilltest_test
+package app_test
 
 import (
 	"context"
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/cmd/waybill/waybilltest"
 	"github.com/waybill-mq/waybill/pkg/app"
 	"github.com/waybill-mq/waybill/pkg/client"
 )
 
 func TestCloseAfter_FailsWithoutResultsOfPlainRoute(t *testing.T) {
 	t.Parallel()
-	mesh, ctx, shop := waybilltest.Start(t), testContext(t), app.New("shop")
+	mesh, ctx, shop := startMesh(t), testContext(t), app.New("shop")
 	scale := app.NewJoinStage[order, int, int](shop, "scale")
 	scale.Work(scaleSum)
 	mesh.Serve(shop)
@@ -26,7 +25,7 @@ func TestCloseAfter_FailsWithoutResultsOfPlainRoute(t *testing.T) {
 
 func TestEmitOn_DelaysEnclosingJoin(t *testing.T) {
 	t.Parallel()
-	mesh, ctx, shop := waybilltest.Start(t), testContext(t), app.New("shop")
+	mesh, ctx, shop := startMesh(t), testContext(t), app.New("shop")
 	split, scale := app.NewStage[order](shop, "split"), app.NewJoinStage[order, int, int](shop, "scale")
 	split.Work(func(ctx context.Context, _ order) error {
 		return scale.After(ctx, order{ID: 10}, func(ctx context.Context) error {
@@ -45,7 +44,7 @@ func TestEmitOn_DelaysEnclosingJoin(t *testing.T) {
 
 func TestResumable_AppearsInStatusOfFailedRun(t *testing.T) {
 	t.Parallel()
-	mesh, ctx, shop := waybilltest.Start(t), testContext(t), app.New("shop")
+	mesh, ctx, shop := startMesh(t), testContext(t), app.New("shop")
 	leaf := app.NewResultStage[order, int](shop, "leaf")
 	leaf.Work(echoID)
 	mesh.Serve(shop)
@@ -57,10 +56,10 @@ func TestResumable_AppearsInStatusOfFailedRun(t *testing.T) {
 
 func TestRunEnd_AcceptsUnknownFields(t *testing.T) {
 	t.Parallel()
-	mesh, ctx, shop := waybilltest.Start(t), testContext(t), app.New("shop")
-	finished := app.NewResultJob[app.RunEnd, string](shop.Queue("default", keepResults), "finished")
+	mesh, ctx, shop := startMesh(t), testContext(t), app.New("shop")
+	finished := app.NewResultJob[app.RunEnd, string](shop, "finished", keepResults)
 	finished.Work(func(_ context.Context, end app.RunEnd) (string, error) { return end.ID, nil })
 	mesh.Serve(shop)
-	receipt := must(mesh.Connect().Enqueue(ctx, "shop.default", "shop.finished", []byte(`{"id": "run", "added": 1}`)))
+	receipt := must(mesh.Connect(client.Namespace("shop")).Enqueue(ctx, "shop.finished", "shop.finished", []byte(`{"id": "run", "added": 1}`)))
 	wantResult(t, finished.Handle(receipt.Handle), "run")
 }

@@ -1,4 +1,4 @@
-package waybilltest_test
+package app_test
 
 import (
 	"context"
@@ -8,10 +8,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/cmd/waybill/waybilltest"
 	"github.com/waybill-mq/waybill/pkg/app"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/waybilltest"
 )
 
 var keepResults = client.ResultTTL(time.Hour)
@@ -62,7 +62,7 @@ func maxRetries(ctx context.Context, _ order) (int, error) { return app.Delivery
 
 func TestApp_RunsCyclicPipelineWithFinalStage(t *testing.T) {
 	t.Parallel()
-	mesh, ctx := waybilltest.Start(t), testContext(t)
+	mesh, ctx := startMesh(t), testContext(t)
 	shop, calls := app.New("shop"), make(chan string, 20)
 	countdown, report := app.NewStage[order](shop, "countdown"), app.NewStage[order](shop, "report")
 	countdown.Work(func(ctx context.Context, o order) error {
@@ -88,10 +88,10 @@ func TestApp_RunsCyclicPipelineWithFinalStage(t *testing.T) {
 
 func TestApp_OptionsComeFromLatestWorker(t *testing.T) {
 	t.Parallel()
-	mesh, ctx := waybilltest.Start(t), testContext(t)
+	mesh, ctx := startMesh(t), testContext(t)
 	version := func(opts ...client.QueueOption) (*app.App, *app.ResultJob[order, int], *app.ResultStage[order, int]) {
 		shop := newApp(t, mesh)
-		job, stage := app.NewResultJob[order, int](shop.Queue("default", opts...), "send"), app.NewResultStage[order, int](shop, "parse", opts...)
+		job, stage := app.NewResultJob[order, int](shop, "send", opts...), app.NewResultStage[order, int](shop, "parse", opts...)
 		job.Work(maxRetries)
 		stage.Work(maxRetries)
 		return shop, job, stage
@@ -109,12 +109,11 @@ func TestApp_OptionsComeFromLatestWorker(t *testing.T) {
 }
 
 func TestApp_ProducerNeedsNoWorker(t *testing.T) {
-	mesh, ctx := waybilltest.Start(t), testContext(t)
+	mesh, ctx := startMesh(t), testContext(t)
 	t.Setenv("WAYBILL_NATS", mesh.NATS)
 	shop := app.New("shop")
-	shop.Namespace = "eu"
-	send := app.NewResultJob[order, int](shop.Queue("mail", keepResults, client.MaxRetries(4)), "send")
-	notify := app.NewJob[app.RunEnd](shop.Queue("events"), "notify")
+	send := app.NewResultJob[order, int](shop, "send", keepResults, client.MaxRetries(4))
+	notify := app.NewJob[app.RunEnd](shop, "notify")
 	first, second := must(send.Enqueue(ctx, order{}, client.UniqueKey("a"))), must(send.Enqueue(ctx, order{}, client.UniqueKey("a")))
 	if first.Duplicate || !second.Duplicate || first.ID != second.ID {
 		t.Errorf("got %+v and %+v, want a message and its duplicate", first, second)
@@ -123,7 +122,8 @@ func TestApp_ProducerNeedsNoWorker(t *testing.T) {
 	if err := errors.Join(cancelled.Cancel(ctx), shop.CloseExecution(ctx, "run", app.OnEnd(notify))); err != nil {
 		t.Fatal(err)
 	}
-	wantText(t, must(cancelled.Status(ctx)).State, "cancelled")
+	_, err := cancelled.Status(ctx)
+	wantText(t, err, "NOT_FOUND") // the producer has not declared the stage's ResultTTL
 
 	notified := make(chan app.RunEnd, 1)
 	notify.Work(func(_ context.Context, end app.RunEnd) error { notified <- end; return nil })
@@ -131,15 +131,15 @@ func TestApp_ProducerNeedsNoWorker(t *testing.T) {
 	mesh.Serve(shop)
 	wantResult(t, send.Handle(first.ID), 4)
 	wantText(t, <-notified, "{run failed failed_items")
-	_, err := must(shop.Client(ctx)).Call(ctx, "eu", "shop.send", nil)
+	_, err = must(shop.Client(ctx)).Call(ctx, "shop", "shop.send", nil)
 	wantText(t, err, "UNSUPPORTED", "shop.send is a job")
 }
 
 func TestApp_StartsBacklogByPriority(t *testing.T) {
 	t.Parallel()
-	mesh, ctx := waybilltest.Start(t), testContext(t)
+	mesh, ctx := startMesh(t), testContext(t)
 	shop, started := newApp(t, mesh), make(chan string, 4)
-	queue := shop.Queue("default", client.MaxPriority(9), client.QueueConcurrency(1))
+	queue := shop.Queue("shared", client.MaxPriority(9), client.QueueConcurrency(1))
 	for priority, name := range []string{"a", "b", "c", "d"} {
 		job := app.NewJob[order](queue, name)
 		job.Work(func(context.Context, order) error { started <- name; return nil })
@@ -151,13 +151,12 @@ func TestApp_StartsBacklogByPriority(t *testing.T) {
 
 func TestApp_FailedSetupDeclaresNothing(t *testing.T) {
 	t.Parallel()
-	mesh, ctx := waybilltest.Start(t), testContext(t)
+	mesh, ctx := startMesh(t), testContext(t)
 	shop := newApp(t, mesh)
-	queue := shop.Queue("default")
-	app.NewResultJob[order, int](queue, "a").Work(maxRetries)
-	app.NewResultJob[order, int](queue, "b").Work(maxRetries, app.Setup(func(context.Context) error { return errors.New("no weights") }))
+	app.NewResultJob[order, int](shop, "a").Work(maxRetries)
+	app.NewResultJob[order, int](shop, "b").Work(maxRetries, app.Setup(func(context.Context) error { return errors.New("no weights") }))
 	wantText(t, shop.Run(ctx, app.WithoutSignals()), "no weights")
-	_, err := must(shop.Client(ctx)).Enqueue(ctx, "shop.default", "shop.a", []byte("{}"))
+	_, err := must(shop.Client(ctx)).Enqueue(ctx, "shop.a", "shop.a", []byte("{}"))
 	wantText(t, err, "NOT_FOUND")
 }
 
@@ -167,11 +166,11 @@ func TestApp_HandsBackArgumentsOfAnotherVersion(t *testing.T) {
 		ID     int    `json:"id"`
 		Locale string `json:"locale,omitzero"`
 	}
-	mesh, ctx := waybilltest.Start(t), testContext(t)
+	mesh, ctx := startMesh(t), testContext(t)
 	v1, v2 := newApp(t, mesh), newApp(t, mesh)
 	log := recordLog(v1)
-	app.NewResultJob[order, string](v1.Queue("default", keepResults), "send").Work(func(context.Context, order) (string, error) { return "v1", nil })
-	send := app.NewResultJob[localized, string](v2.Queue("default", keepResults), "send")
+	app.NewResultJob[order, string](v1, "send", keepResults).Work(func(context.Context, order) (string, error) { return "v1", nil })
+	send := app.NewResultJob[localized, string](v2, "send", keepResults)
 	send.Work(func(ctx context.Context, in localized) (string, error) {
 		return fmt.Sprint(in.Locale, " on attempt ", app.Delivery(ctx).Attempt), nil
 	})
@@ -194,7 +193,7 @@ func (o requiredOrder) Validate() error {
 
 func TestApp_SeparatesMalformedFromIncompatible(t *testing.T) {
 	t.Parallel()
-	mesh, shop := waybilltest.Start(t), app.New("shop")
+	mesh, shop := startMesh(t), app.New("shop")
 	app.NewStage[requiredOrder](shop, "parse", client.IncompatibleGrace(time.Millisecond)).Work(func(context.Context, requiredOrder) error { return nil })
 	shop.Use(func(context.Context, app.Invocation, func(context.Context) error) error { panic("the middleware ran") })
 	mesh.Serve(shop)
@@ -217,11 +216,11 @@ func TestApp_SeparatesMalformedFromIncompatible(t *testing.T) {
 func TestApp_InexactResultFailsOnlyTheReader(t *testing.T) {
 	t.Parallel()
 	type inverse struct{ Ratio float64 }
-	mesh, ctx, shop := waybilltest.Start(t), testContext(t), app.New("shop")
-	invert := app.NewResultJob[order, inverse](shop.Queue("default", keepResults), "invert")
+	mesh, ctx, shop := startMesh(t), testContext(t), app.New("shop")
+	invert := app.NewResultJob[order, inverse](shop, "invert", keepResults)
 	invert.Work(func(_ context.Context, o order) (inverse, error) { return inverse{1 / float64(o.ID)}, nil })
 	mesh.Serve(shop)
-	narrow := app.NewResultJob[order, struct{ Ratio float32 }](newApp(t, mesh).Queue("default"), "invert")
+	narrow := app.NewResultJob[order, struct{ Ratio float32 }](newApp(t, mesh), "invert")
 	for id, want := range map[int]string{0: "Ratio: JSON has no NaN or infinity", 3: "Ratio: float32 cannot hold"} {
 		handle := must(narrow.Enqueue(ctx, order{ID: id}))
 		_, err := handle.Result(ctx)

@@ -1,11 +1,10 @@
-package waybilltest_test
+package app_test
 
 import (
 	"context"
 	"fmt"
 	"testing"
 
-	"github.com/waybill-mq/waybill/cmd/waybill/waybilltest"
 	"github.com/waybill-mq/waybill/pkg/app"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -13,7 +12,7 @@ import (
 
 func TestTopic_ReachesObserverAndListenerOfAnotherApplication(t *testing.T) {
 	t.Parallel()
-	mesh, ctx, received := waybilltest.Start(t), testContext(t), make(chan string, 3)
+	mesh, ctx, received := startMesh(t), testContext(t), make(chan string, 3)
 	billing := app.New("billing")
 	shipped, archive := app.NewTopic[order](billing, "shipped"), app.NewStage[order](billing, "archive")
 	shipped.Observer("invoice", client.MaxRetries(7)).Work(func(ctx context.Context, o order) error {
@@ -36,7 +35,7 @@ func TestTopic_ReachesObserverAndListenerOfAnotherApplication(t *testing.T) {
 
 func TestTopic_DeadLettersUndecodablePayload(t *testing.T) {
 	t.Parallel()
-	mesh, shop := waybilltest.Start(t), app.New("shop")
+	mesh, shop := startMesh(t), app.New("shop")
 	app.NewTopic[order](shop, "shipped").Observer("invoice").Work(func(context.Context, order) error { return nil })
 	mesh.Serve(shop)
 	must(app.NewTopic[string](shop, "shipped").Publish(testContext(t), "seven"))
@@ -49,7 +48,7 @@ func TestTopic_DeadLettersUndecodablePayload(t *testing.T) {
 
 func TestFunction_ReturnsOutputOrCodedError(t *testing.T) {
 	t.Parallel()
-	mesh, ctx, calculator := waybilltest.Start(t), testContext(t), app.New("calculator")
+	mesh, ctx, calculator := startMesh(t), testContext(t), app.New("calculator")
 	stage := app.NewStage[order](calculator, "archive")
 	app.NewFunction[float64, float64](calculator, "invert").Work(func(ctx context.Context, x float64) (float64, error) {
 		app.Logger(ctx).DebugContext(ctx, "inverting")
@@ -60,7 +59,12 @@ func TestFunction_ReturnsOutputOrCodedError(t *testing.T) {
 	})
 	mesh.Serve(calculator, app.Only("invert"))
 
-	invert := app.NewFunction[float64, float64](newApp(t, mesh), "invert")
+	caller := func() *app.App {
+		a := app.New("calculator")
+		mesh.Attach(a)
+		return a
+	}
+	invert := app.NewFunction[float64, float64](caller(), "invert")
 	if got, err := invert.Call(ctx, 4); got != 0.25 || err != nil {
 		t.Errorf("got %v, %v; want 0.25", got, err)
 	}
@@ -68,10 +72,11 @@ func TestFunction_ReturnsOutputOrCodedError(t *testing.T) {
 	for name, c := range map[string]struct{ got, want protocol.Code }{
 		"handler's error":     {code(invert.Call(ctx, -1)), protocol.CodeUnsupported},
 		"infinite output":     {code(invert.Call(ctx, 0)), protocol.CodeFunctionFailed},
-		"wrong input":         {code(app.NewFunction[string, float64](newApp(t, mesh), "invert").Call(ctx, "x")), protocol.CodeInvalidArgs},
-		"wrong output":        {code(app.NewFunction[float64, string](newApp(t, mesh), "invert").Call(ctx, 1)), protocol.CodeFunctionFailed},
-		"unencodable input":   {code(app.NewFunction[func(), string](newApp(t, mesh), "invert").Call(ctx, func() {})), protocol.CodeInvalidArgs},
-		"no worker serves it": {code(app.NewFunction[int, int](newApp(t, mesh), "other").Call(ctx, 1)), protocol.CodeFunctionNotFound},
+		"wrong input":         {code(app.NewFunction[string, float64](caller(), "invert").Call(ctx, "x")), protocol.CodeInvalidArgs},
+		"wrong output":        {code(app.NewFunction[float64, string](caller(), "invert").Call(ctx, 1)), protocol.CodeFunctionFailed},
+		"unencodable input":   {code(app.NewFunction[func(), string](caller(), "invert").Call(ctx, func() {})), protocol.CodeInvalidArgs},
+		"another application": {code(app.NewFunction[int, int](newApp(t, mesh), "invert").Call(ctx, 1)), protocol.CodeFunctionNotFound},
+		"no worker serves it": {code(app.NewFunction[int, int](caller(), "other").Call(ctx, 1)), protocol.CodeFunctionNotFound},
 	} {
 		if c.got != c.want {
 			t.Errorf("%s: got %q, want %q", name, c.got, c.want)
@@ -81,10 +86,10 @@ func TestFunction_ReturnsOutputOrCodedError(t *testing.T) {
 
 func TestFunction_JobKeepsResult(t *testing.T) {
 	t.Parallel()
-	mesh, ctx, calculator := waybilltest.Start(t), testContext(t), app.New("calculator")
+	mesh, ctx, calculator := startMesh(t), testContext(t), app.New("calculator")
 	app.NewFunction[float64, float64](calculator, "invert").Work(func(_ context.Context, x float64) (float64, error) { return 1 / x, nil })
 	mesh.Serve(calculator)
-	c := mesh.Connect()
+	c := mesh.Connect(client.Namespace("calculator"))
 	must(c.Define(ctx, "math", keepResults))
 	for input, want := range map[string]string{"4": "0.25", "0": ""} { // JSON has no infinity
 		got, err := c.WaitMessage(ctx, must(c.Enqueue(ctx, "math", "invert", []byte(input))).Handle)

@@ -1,0 +1,7 @@
+//go:build !linux
+
+package waybilltest
+
+import "syscall"
+
+func processAttributes() *syscall.SysProcAttr { return nil }
