@@ -57,14 +57,16 @@ func (c *State) isDeclared(queue string) bool {
 // Resolve returns the effective options that a named queue has under the given declaration.
 func (c *State) Resolve(queue string, declared protocol.QueueOptions) protocol.QueueOptions {
 	defined, null := c.Config().QueueConfigs[queue].QueueOptions, json.RawMessage("null")
-	for name := range defined.All() {
-		if !c.Defines(queue, name) { // a default must not override the declaration
-			_ = defined.Set(name, null) // the name is valid
+	if defined != (protocol.QueueOptions{}) { // most declared queues have no definition
+		for name := range defined.All() {
+			if !c.Defines(queue, name) { // a default must not override the declaration
+				_ = defined.Set(name, null) // the name is valid
+			}
 		}
-	}
-	for name := range declared.All() {
-		if c.Defines(queue, name) { // even as 0, which Merge treats as unset
-			_ = declared.Set(name, null)
+		for name := range declared.All() {
+			if c.Defines(queue, name) { // even as 0, which Merge treats as unset
+				_ = declared.Set(name, null)
+			}
 		}
 	}
 	defaults := wire.DefaultQueueDefinition()

@@ -5,12 +5,14 @@ package meshconfig
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"log/slog"
 	"sync"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/security/users"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -68,12 +70,19 @@ func (m *Manager) Settings() wire.Settings { return m.Current().settings() }
 
 // Load reads the configuration from the bucket, bypassing the cache.
 func (m *Manager) Load(ctx context.Context) (*State, error) {
-	doc, err := m.readNewest(ctx)
+	entry, err := m.bucket.KV.Get(ctx, configKey)
+	if errors.Is(err, jetstream.ErrKeyNotFound) {
+		return newState(&configDoc{set: config.Document{}}), nil
+	}
+	if err != nil {
+		return nil, m.bucket.Unavailable(err)
+	}
+	if known := m.Current(); known.doc.revision == entry.Revision() { // decoding takes long with many declarations
+		return known, nil
+	}
+	doc, err := decodeEntry(entry)
 	if err != nil {
 		return nil, err
-	}
-	if known := m.Current(); known.doc.revision == doc.revision {
-		return known, nil
 	}
 	now := newState(doc)
 	m.cache(now)
@@ -114,7 +123,7 @@ func (m *Manager) Watch(ctx context.Context) {
 	m.bucket.Watch(ctx, mesh.Watcher{
 		Keys: configKey,
 		OnEntry: func(_ context.Context, entry jetstream.KeyValueEntry, _ bool) {
-			if entry.Operation() != jetstream.KeyValuePut {
+			if entry.Operation() != jetstream.KeyValuePut || entry.Revision() <= m.Current().Revision() {
 				return
 			}
 			doc, err := decodeEntry(entry)
