@@ -11,7 +11,7 @@ import waybill
 app = waybill.App("ingest", blobs=os.environ["INGEST_BLOBS"])
 
 
-@app.stage(once="url", rate_limit="20/1s", max_failed=10)  # each URL once per run
+@app.stage(once_field="url", rate_limit="20/1s", max_failed=10)  # each URL once per run
 def fetch(url: str) -> None:
     parse.emit(url, download(url))  # a large page goes to the blob store
 

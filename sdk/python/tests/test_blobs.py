@@ -4,6 +4,7 @@ import base64
 import contextlib
 import hashlib
 import json
+import os
 import tempfile
 import threading
 import unittest
@@ -66,10 +67,13 @@ class BlobsTest(unittest.TestCase):
         self.repeat = waybill.App("a").stage()(self.repeat.__wrapped__)
         self.assertRaisesRegex(Incompatible, "`blobs`", self.deliver, blob.reference())
 
-    def test_unavailable_store_snoozes_handler_and_fails_producer(self):
+    def test_unavailable_store_snoozes_reader_and_fails_writer(self):
         self.store.touch()
         self.assertRaises(waybill.Snooze, self.deliver, Blob.of(b"{}").reference())
-        self.assertRaises(waybill.Snooze, self.deliver, b'{"text":"x","times":70000}')
+        with self.assertRaisesRegex(waybill.WaybillError, "UNAVAILABLE.*blob store"):  # it consumes the attempt
+            self.deliver(b'{"text":"x","times":70000}', timeout=0.1)
+        producer = self.app.stage("producer")(lambda: self.repeat.start(LARGE))
+        self.assertRaisesRegex(waybill.WaybillError, "UNAVAILABLE.*blob store", producer._run, waybill.Delivery(b""))
         self.assertRaisesRegex(waybill.WaybillError, "UNAVAILABLE.*blob store", self.repeat.enqueue, "E", LARGE)
         self.assertRaisesRegex(waybill.WaybillError, "UNAVAILABLE.*blob store", self.repeat.start, LARGE)
 
@@ -77,10 +81,32 @@ class BlobsTest(unittest.TestCase):
         large = b'{"text":"x","times":70000}'
         reference = self.deliver(large)
         moved = self.store.rename(self.store.with_name("moved"))
-        self.assertRaises(waybill.Snooze, self.deliver, large)
+        self.assertRaisesRegex(waybill.WaybillError, "UNAVAILABLE", self.deliver, large, timeout=0.1)
         self.assertRaises(waybill.Snooze, self.deliver, reference)
         moved.rename(self.store)
         self.assertEqual(self.deliver(large), reference)
+
+    @mock.patch("waybill._application._scope._MAX_PAUSE", 0.001)
+    def test_failed_upload_is_retried_without_the_handler(self):
+        handler = mock.Mock(return_value=LARGE)
+        for declare in self.app.job, self.app.stage:
+            handler.reset_mock()
+            delivery = waybill.Delivery(b"")
+            delivery._keeps_result = True
+            with mock.patch.object(Directory, "write", side_effect=[OSError, OSError, None]) as write:
+                self.assertIn(b"$waybill_blob", declare(name="f")(lambda: str(handler()))._run(delivery))
+            self.assertEqual((handler.call_count, write.call_count), (1, 3))
+
+    def test_reader_follows_no_link_and_opens_no_pipe(self):
+        blob, outside = Blob.of(b'{"text":"a"}'), self.store.with_name("secret")
+        outside.write_bytes(blob.data)
+        self.store.mkdir()
+        for create in os.mkfifo, lambda path: path.symlink_to(outside):
+            (self.store / blob.sha256).unlink(missing_ok=True)
+            create(self.store / blob.sha256)
+            self.assertRaisesRegex(Incompatible, "is not in", self.deliver, blob.reference())
+        Directory(self.store).write(blob.sha256, b"other")
+        self.assertEqual(outside.read_bytes(), blob.data)
 
     def test_hung_store_snoozes_handler(self):
         self.addCleanup((released := threading.Event()).set)

@@ -6,7 +6,6 @@ from unittest import mock
 import pydantic
 
 import waybill
-import waybill.testing
 from waybill._worker._child import load
 
 
@@ -27,7 +26,7 @@ class LoadTest(unittest.TestCase):
         with mock.patch("pydantic.TypeAdapter", wraps=pydantic.TypeAdapter) as build:
             handler = self.load(double)
             build.reset_mock()
-            self.assertEqual(waybill.testing.call(handler, 2).result, [2, 2])
+            self.assertEqual(handler._run(waybill.Delivery(b'{"number":2}')), b"[2,2]")
         build.assert_not_called()
 
     def test_unsupported_result_type_does_not_prevent_start(self):

@@ -14,7 +14,8 @@ from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from pathlib import Path
 from typing import Annotated, Any, Generic, Literal, NamedTuple, TypeVar
-from uuid import UUID
+from unittest import mock
+from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
 
 import hypothesis
@@ -25,6 +26,7 @@ from typing_extensions import TypedDict
 
 import waybill
 from waybill import testing
+from waybill._application import _pydantic
 from waybill._wire._errors import Incompatible
 
 NOON = datetime(2030, 1, 2, 12, tzinfo=timezone.utc)
@@ -118,6 +120,18 @@ class Cat(Scan):
 
 class Dog(Scan):
     kind: Literal["dog"] = "dog"
+
+
+class Patch(BaseModel):
+    name: str | None = None
+    email: str | None = Field(None, alias="eMail")
+    age: int = 18
+    tags: list[str] = Field(default_factory=list)
+
+
+class Event(BaseModel):
+    id: UUID = Field(default_factory=uuid4)
+    patch: Patch = Patch()
 
 
 class Level(enum.IntEnum):
@@ -276,10 +290,8 @@ class ReceiverTest(unittest.TestCase):
             (bytes, '"s3cret"', "v"),
             (bytes, '"-_8="', "v"),
             (list[str], r'["s3cret\ud800"]', "v.0"),
-            (datetime, '"2030-01-02T12:00:00.123456789Z"', "v"),
             (datetime, "1700000000", "v"),
             (date, '"2030-01-02T00:00:00+01:00"', "v"),
-            (timedelta, '"PT0.0000001S"', "v"),
             (set[int], "[1, 1]", "v"),
             (dict[int, int], '{"1": 1, "01": 2}', "v"),
             (ZoneInfo, '"s3cret"', "v"),
@@ -296,6 +308,9 @@ class ReceiverTest(unittest.TestCase):
             (float, "1", 1.0),
             (float, "1152921504606847000", 2.0**60),
             (datetime, '"2030-01-02T12:00:00.120000000+00:00"', "2030-01-02T12:00:00.120000Z"),
+            (datetime, '"2030-01-02T12:00:00.123456789Z"', "2030-01-02T12:00:00.123456Z"),
+            (time, '"23:59:59.9999999"', "23:59:59.999999"),
+            (timedelta, '"PT1.0000019S"', "PT1.000001S"),
         ]:
             self.assertEqual(json.loads(receive(annotation, f'{{"v": {text}}}')), value)
 
@@ -304,6 +319,52 @@ class ReceiverTest(unittest.TestCase):
             self.assertRaisesRegex(waybill.Reject, "not a JSON object", receive, Any, payload)
         for payload in "", "null", "{}":
             self.assertRaisesRegex(Incompatible, "v: Field required", receive, Any, payload)
+
+
+class UnsetFieldsTest(unittest.TestCase):
+    def test_unset_field_stays_unset(self):
+        ann, form, changed, event = Patch(name="Ann"), {"name": "Ann"}, Patch(), Event(patch=Patch(name="Ann"))
+        changed.tags.append("a")
+        for annotation, value, want in [
+            (Patch, ann, form),
+            (Patch, Patch(eMail=None, age=18), {"eMail": None, "age": 18}),
+            (Patch, changed, {"tags": ["a"]}),
+            (dict[int, list[Patch | None]], {1: [None, ann]}, {"1": [None, form]}),
+            (pydantic.RootModel[list[Patch]], pydantic.RootModel[list[Patch]]([ann]), [form]),
+            (Event, event, {"id": str(event.id), "patch": form}),
+            (Cat, Cat(data=b""), {"data": "", "kind": "cat"}),
+        ]:
+            with self.subTest(annotation=annotation, value=value):
+                echo = declare_echo(annotation)
+                self.assertEqual(json.loads(echo.message("E", value).data), {"v": want})
+                self.assertEqual(testing.call(echo, value).result, value)
+        self.assertEqual(testing.call(declare_echo(Patch), ann).result.model_dump(exclude_unset=True), form)
+
+
+class HandleTest(unittest.TestCase):
+    def test_unknown_fields_of_result_are_ignored(self):
+        for cls in Scan, HexScan, SizedScan, Page, CheckedPage, Sheet:
+            with self.subTest(cls=cls):
+                self.assertEqual(declare_echo(list[cls])._decode_result(b'[{"data":"","new":1}]'), [cls(data=b"")])
+        self.assertEqual(declare_echo(OpenScan)._decode_result(b'{"data":"","new":1}').new, 1)
+        self.assertRaisesRegex(waybill.WaybillError, "data: ", declare_echo(Scan)._decode_result, b'{"new":1}')
+
+
+class PydanticVersionTest(unittest.TestCase):
+    def test_installed_version_is_exact(self):
+        self.assertTrue(_pydantic._supports_exact())
+
+    def test_changed_internals_select_the_public_api(self):
+        self.addCleanup(_pydantic._supports_exact.cache_clear)
+        for change in {"side_effect": TypeError}, {"side_effect": lambda schema, *_: schema}:
+            _pydantic._supports_exact.cache_clear()
+            with mock.patch("waybill._application._core_schema._rewrite", **change), self.assertLogs("waybill"):
+                for annotation, value in (Event, Event(patch=Patch(name="Ann"))), (list[datetime], [NOON]):
+                    self.assertEqual(testing.call(declare_echo(annotation), value).result, value)
+                self.assertRaisesRegex(Incompatible, "v.new: Unknown", receive, Patch, '{"v": {"new": 1}}')
+                self.assertRaisesRegex(Incompatible, "v.age: ", receive, Patch, '{"v": {"age": "1"}}')
+                self.assertEqual(declare_echo(Patch)._decode_result(b'{"new": 1}'), Patch())
+                self.assertRaisesRegex(waybill.WaybillError, "bytes are not", declare_echo(Scan).bind, Scan(data=b""))
 
 
 class ModuleCodec:

@@ -1,11 +1,14 @@
 import asyncio
 import unittest
+from unittest import mock
 
 import waybill
 from waybill._wire._auth import Login
+from waybill._wire._concurrency import Tasks
 from waybill._wire._connection import Connection
 from waybill._wire._dialer import Dialer
 from waybill._wire._nats import parse_urls
+from waybill._wire._silence import Silence
 
 
 class ConnectionTest(unittest.IsolatedAsyncioTestCase):
@@ -39,3 +42,17 @@ class ConnectionTest(unittest.IsolatedAsyncioTestCase):
             finally:
                 await connection.close()
         self.assertEqual(reply, {"ok": True})
+
+    async def test_silent_link_is_left_early_only_if_its_server_accepts_a_login(self):
+        for is_accepted, want in (True, 4), (False, 15):
+            seconds = []
+
+            async def pass_second(_, seconds=seconds):
+                seconds.append(await asyncio.sleep(0))
+
+            link = mock.Mock(silence=Silence(), is_clustered=False, announced=[], **{"lost.wait": pass_second})
+            link.silence.has_written = True
+            dialer = mock.Mock(accepts=mock.AsyncMock(return_value=is_accepted))
+            await Connection(dialer, self.fail)._watch(link, tasks := Tasks())
+            await tasks.close()
+            self.assertEqual(len(seconds), want)

@@ -30,7 +30,7 @@ def answer(n: int, approval: Results[bool]) -> bool:
     return any(approval)
 
 
-@app.job(queue="ends")
+@app.job(queue=app.queue("ends"))
 def finished(end: RunEnd) -> str:
     return f"{end.id}/{end.outcome}/{end.sequence}/{end.cause}"
 
@@ -72,7 +72,7 @@ class EndingsTest(unittest.TestCase):
         starter = ask.using(execution="E", then=answer.bind(1), on_end=finished.using(priority=2), resumable=60)
         job = {
             "queue": "a.ends",
-            "namespace": "default",
+            "namespace": "a",
             "function": "a.finished",
             "headers": {"Waybill-Priority": "2"},
         }

@@ -74,6 +74,17 @@ class AfterTest(unittest.TestCase):
         held = [follow_up("total", n, after=n) for n in (1, 2)]
         self.assert_frame(handler, *held, *(follow_up("item", n, join=n) for n in (1, 2)))
 
+    def test_unusable_result_is_omitted_only_if_its_join_takes_no_results(self):
+        own = waybill.App("own")
+        save = own.stage("save")(lambda size: "x" * size if size else object())
+        own.stage("blind")(lambda: None), own.stage("foreign", external=True)(lambda: None)
+        own.stage("total")(total.__wrapped__)
+        for size in 0, 1, 300_000:
+            for route in "own.blind", "own.total", "own.foreign", "other.blind", "":
+                delivery = waybill.Delivery(b'{"size":%d}' % size)
+                delivery._join_route = route
+                self.assertEqual(save._run(delivery) == b"", route == "own.blind" and size != 1, (size, route))
+
     def test_after_without_block_is_rejected(self):
         self.assertRaisesRegex(waybill.Reject, "with statement", testing.call, stage(lambda: total.after() and None))
 
@@ -94,8 +105,8 @@ class AfterTest(unittest.TestCase):
             ("from 1 to one year", lambda: app.start([], retention=366 * 86_400)),
             ("max_failures", lambda: item.using(max_failures=1)),
             ("skip_all", app.execution("E").skip),
-            ("name a parameter", lambda: stage(lambda url: None, once="uri")),
-            ("string or an integer", lambda: stage(lambda url: None, once="url").bind(True)),
+            ("name a parameter", lambda: stage(lambda url: None, once_field="uri")),
+            ("string or an integer", lambda: stage(lambda url: None, once_field="url").bind(True)),
         ):
             self.assertRaisesRegex(WaybillError, f"INVALID_ARGS.*{text}", call)
 
@@ -103,7 +114,7 @@ class AfterTest(unittest.TestCase):
         def key(annotation, *args):
             def visit(value: annotation = "/"): ...
 
-            return stage(visit, once="value", external=True).message("E", *args)._headers["Waybill-Once-Key"]
+            return stage(visit, once_field="value", external=True).message("E", *args)._headers["Waybill-Once-Key"]
 
         id = uuid.uuid4()
         self.assertEqual([key(str), key(int, -7), key(uuid.UUID, id)], ["/", "-7", str(id)])

@@ -42,7 +42,7 @@ class LayersTest(unittest.TestCase):
 
     def test_one_module_uses_the_internals_of_a_library(self):
         for library, owner in [
-            (("pydantic",), "waybill._application._pydantic"),
+            (("pydantic_core",), "waybill._application._core_schema"),
             (("nats.protocol", "nats.aio.subscription"), "waybill._wire._nats"),
         ]:
             users = {module for module in MODULES for name in imports_of(module) if name.startswith(library)}

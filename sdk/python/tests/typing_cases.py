@@ -16,7 +16,7 @@ def blocking_methods_keep_their_signatures(client: waybill.SyncClient) -> None:
 
 
 async def jobs_and_stages_keep_their_signatures(app: waybill.App) -> None:
-    @app.job(queue="q", max_retries=2)
+    @app.job(queue=app.queue("q", max_retries=2))
     def add(a: int, b: int = 1) -> int:
         return a + b
 
@@ -66,7 +66,7 @@ async def options_and_handlers_are_typed(client: waybill.Client) -> None:
 
 
 async def runs_and_joins_are_typed(app: waybill.App) -> None:
-    @app.stage(once="url")
+    @app.stage(once_field="url")
     def fetch(url: str) -> int:
         return 1
 
@@ -120,4 +120,5 @@ async def endings_and_signals_are_typed(app: waybill.App, cursor: Any) -> None:
     assert_type(await app.execution("E").signal_async("approval"), waybill.ExecutionStatus)
     publish.on("approval").emit(1)  # type: ignore[call-overload]
     fetch.using(on_end=other)  # type: ignore[arg-type]
+    app.job(queue="q")  # type: ignore[call-overload]
     app.job(max_failed=1)  # type: ignore[call-overload]

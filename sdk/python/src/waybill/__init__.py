@@ -8,6 +8,7 @@ from waybill._application._app import App
 from waybill._application._codec import Codec, JSONCodec
 from waybill._application._declared import Invocation, Middleware
 from waybill._application._job import JobHandler
+from waybill._application._queues import JobQueue
 from waybill._application._results import Results, ResultView
 from waybill._application._scope import current_delivery
 from waybill._application._stage import BoundStage, StageHandler, Starter, StartOptions, WaitingStage
@@ -44,6 +45,7 @@ from waybill._wire._options import (
     AppOptions,
     ConnectOptions,
     HandlerOptions,
+    JobQueueOptions,
     ListenOptions,
     ObserveOptions,
     QueueOptions,
@@ -79,6 +81,8 @@ __all__ = [
     "JSONCodec",
     "Job",
     "JobHandler",
+    "JobQueue",
+    "JobQueueOptions",
     "JoinStatus",
     "ListenOptions",
     "Message",

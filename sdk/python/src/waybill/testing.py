@@ -90,7 +90,7 @@ class Mesh:
         It first runs their set-up hooks, and raises UNAVAILABLE if one fails.
         """
         _logging.add_fields()
-        client = self._stack.enter_context(connect_sync(self.url, namespace=app._namespace, drain_timeout=1))
+        client = self._stack.enter_context(connect_sync(self.url, namespace=app.name, drain_timeout=1))
         handlers = _groups.select(app)
         _groups.serve(app, client, [_groups.Local(handlers, _groups.default_local_size(handlers))])
 

@@ -3,11 +3,13 @@
 import asyncio
 import ctypes
 import importlib
+import multiprocessing
 import os
 import signal
 import subprocess
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from opentelemetry import trace
@@ -16,6 +18,7 @@ import waybill
 
 app = waybill.App("jobs")
 once = {"result_ttl": 600, "max_retries": 1}
+hasty = app.queue("hasty", timeout=3, **once)
 leaked = []
 
 is_broken = Path(os.environ.get("BROKEN_IF", "/nonexistent")).exists()
@@ -34,52 +37,52 @@ def pid(leak_mib: int = 0) -> int:
     return os.getpid()
 
 
-@app.job(queue="hasty", timeout=3, **once)
+@app.job(queue=hasty)
 def compute(seconds: float) -> None:
     ctypes.PyDLL(None).usleep(int(seconds * 1e6))  # keeps the GIL
 
 
-@app.job(queue="hasty")
+@app.job(queue=hasty)
 def pause_worker() -> None:
     os.kill(os.getppid(), signal.SIGSTOP)
 
 
-@app.job()
+@app.job(**once)
 def block(seconds: int, runs: Path) -> None:
     with runs.open("a") as file:
         file.write("run\n")
     ctypes.PyDLL(None).sleep(seconds)
 
 
-@app.job(queue="hasty")
+@app.job(queue=hasty)
 def hang(child: Path) -> None:
     child.write_text(str(subprocess.Popen(["sleep", "600"]).pid))
     time.sleep(600)
 
 
-@app.job()
+@app.job(**once)
 def hang_with_gil(pids: Path) -> None:
     pids.write_text(f"{os.getpid()} {subprocess.Popen(['sleep', '600']).pid}")
     ctypes.PyDLL(None).sleep(600)
 
 
-@app.job()
+@app.job(**once)
 def measure(text: str) -> str:
     return f"{len(text)} {text[:200_000]}"
 
 
-@app.job()
+@app.job(**once)
 def crash(code: int, hard: bool) -> None:
     (os._exit if hard else sys.exit)(code)
 
 
-@app.job()
+@app.job(**once)
 def fail(kind: str) -> object:
     outcomes = {"error": ValueError("no luck"), "reject": waybill.Outcome.REJECTED, "snooze": waybill.Snooze(600)}
     return outcomes.get(kind, object())
 
 
-@app.job()
+@app.job(**once)
 async def hold(release: Path) -> int:
     waybill.current_delivery().set_progress(os.getpid())
     while not release.exists():
@@ -96,6 +99,29 @@ def relay(hops: int) -> str:
     return f"{trace.get_current_span().get_span_context().trace_id:032x}"
 
 
-@app.job()
+@app.stage(max_retries=1)
+def scatter(method: str) -> None:
+    if method == "threads":
+        ThreadPoolExecutor(2).map(emit_part, range(10))
+        return
+    with multiprocessing.get_context(method).Pool(2) as pool:
+        pool.map_async(emit_part, range(10)).wait()
+
+
+def emit_part(n: int) -> None:
+    part.emit(n)
+
+
+@app.stage()
+def part(n: int) -> int:
+    return n
+
+
+@app.stage()
+def count(parts: waybill.Results[int]) -> int:
+    return len(parts)
+
+
+@app.job(**once)
 def signal_own_thread() -> None:
     signal.raise_signal(signal.SIGTERM)

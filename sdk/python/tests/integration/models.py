@@ -15,6 +15,7 @@ import waybill
 app = waybill.App("models")
 state = Path(os.environ.get("STATE", "/nonexistent"))
 once = {"result_ttl": 600, "max_retries": 1}
+hasty = app.queue("hasty", timeout=0.5, **once)
 
 if os.environ.get("OWN_PROVIDER"):
     from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
@@ -52,13 +53,13 @@ def rank(model: int) -> int:
     return model
 
 
-@app.job(setup=connect, concurrency=1)
+@app.job(setup=connect, concurrency=1, **once)
 async def query(loop: asyncio.AbstractEventLoop) -> bool:
     logging.getLogger("models").info("querying")
     return loop is asyncio.get_running_loop()
 
 
-@app.job()
+@app.job(**once)
 def plain() -> int:
     tracer = trace.get_tracer("models")
     link = trace.Link(trace.get_current_span().get_span_context(), {"kind": "parent"})
@@ -67,7 +68,7 @@ def plain() -> int:
     return os.getpid()
 
 
-@app.job(queue="hasty", timeout=0.5, **once)
+@app.job(queue=hasty)
 def sleeps() -> None:
     time.sleep(600)
 
@@ -76,22 +77,22 @@ async def nested() -> None:
     await asyncio.sleep(600)
 
 
-@app.job(queue="hasty")
+@app.job(queue=hasty)
 async def awaits() -> None:
     await nested()
 
 
-@app.job(queue="hasty")
+@app.job(queue=hasty)
 async def blocks_loop() -> None:
     waybill.current_delivery().wait_cancelled()
 
 
-@app.job(queue="hasty")
+@app.job(queue=hasty)
 def holds_gil() -> None:
     re.match(r"(a+)+b", "a" * 100)
 
 
-@app.job()
+@app.job(**once)
 def convert(script: str) -> int:
     subprocess.run(["sh", "-c", script], check=True, cwd=state)
     return waybill.current_delivery().attempt

@@ -22,7 +22,7 @@ async def add(values: waybill.Results[int]) -> int:
     return sum([value async for value in values])
 
 
-@app.stage(once="page")
+@app.stage(once_field="page")
 def visit(page: int, padding: str) -> int:
     visit.emit((page + 1) % 3, padding)
     return 1

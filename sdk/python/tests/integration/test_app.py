@@ -60,17 +60,14 @@ def declare_version(name="shop", **options):
 def test_timeout_of_declaration_reports_job_as_not_stored():
     connection = mock.AsyncMock(**{"request.side_effect": waybill.WaybillError(waybill.Code.TIMEOUT, "no reply")})
     with pytest.raises(waybill.WaybillError, match="UNAVAILABLE: the message was not stored"):
-        asyncio.run(Declarer(connection).declare(Declaration("shop", "shop.default", {})))
+        asyncio.run(Declarer(connection).declare(Declaration("shop", "shop.f", {})))
 
 
 def test_latest_worker_declares_options_and_producer_changes_none(waybill_mesh):
-    queues = "shop.default", "*/shop.f"
+    queues = "shop.f", "*/shop.f"
     old, job, stage = declare_version(timeout=1, rate_limit="1/1s")
     waybill_mesh.serve(old)
-    assert [declared_options(waybill_mesh, q) for q in queues] == [
-        {"timeout_ms": 1000, "rate_limit": "1/1s"},
-        {"timeout_ms": 1000, "route_rate_limit": "1/1s"},
-    ]
+    assert [declared_options(waybill_mesh, q) for q in queues] == [{"timeout_ms": 1000, "rate_limit": "1/1s"}] * 2
     waybill_mesh.serve(declare_version(timeout=60)[0])
     job.enqueue()
     old.client.publish_many([job.message(), stage.message("E")])
@@ -92,8 +89,9 @@ def test_worker_starts_backlog_by_priority(app, waybill_mesh):
     def record(priority: int):
         started.append(priority)
 
+    queue = app.queue("shared", max_priority=9, queue_concurrency=1)
     for priority in range(4):
-        job = app.job(name=f"f{priority}", max_priority=9, queue_concurrency=1)(record)
+        job = app.job(name=f"f{priority}", queue=queue)(record)
         job.using(priority=priority).enqueue(priority)
     waybill_mesh.serve(app)
     until(lambda: len(started) == 4)
@@ -107,7 +105,8 @@ def test_saturated_worker_respects_priorities_across_functions(app, waybill_mesh
         started.append(priority)
         permits.acquire(timeout=TIMEOUT)
 
-    low, high = (app.job(name=name, max_priority=9)(record) for name in ("low", "high"))
+    queue = app.queue("shared", max_priority=9)
+    low, high = (app.job(name=name, queue=queue)(record) for name in ("low", "high"))
     with waybill.connect_sync(waybill_mesh.url, drain_timeout=0) as client:
         _groups.serve(app, client, [_groups.Local(_groups.select(app), 1)])
         high.using(priority=9).enqueue(9)
@@ -119,9 +118,61 @@ def test_saturated_worker_respects_priorities_across_functions(app, waybill_mesh
     assert started == [9, 5, 4, 3, 2, 1, 0]
 
 
-def test_rate_limit_of_stage_applies_to_all_runs_together(app, waybill_mesh):
+def test_options_of_job_govern_no_other_job(app, waybill_mesh):
+    app.job(name="newsletter", timeout=1, max_retries=1, rate_limit="1/1h")(lambda: None)
+    reset_password = app.job(name="reset_password", result_ttl=60)(lambda: time.sleep(1.5))
+    waybill_mesh.serve(app)
+    assert [handle.result(TIMEOUT) for handle in [reset_password.enqueue() for _ in range(5)]] == [None] * 5
+
+
+def test_worker_with_500_jobs_starts_and_shares_its_capacity(app, waybill_mesh):
+    slots = threading.Semaphore(10)
+
+    def occupy() -> bool:
+        has_slot = slots.acquire(blocking=False)
+        time.sleep(0.01)
+        slots.release()
+        return has_slot
+
+    jobs = [app.job(name=f"f{n}", result_ttl=60)(occupy) for n in range(500)]
+    waybill_mesh.serve(app)
+    receipts = app.client.publish_many(job.message() for job in jobs)
+    assert [receipt.handle.result(TIMEOUT) for receipt in receipts] == [b"true"] * 500
+
+
+def test_result_that_final_stage_does_not_take_cannot_fail_the_run(app, waybill_mesh):
+    save, done = app.stage("save")(lambda: mock.sentinel.response), app.stage("done")(lambda: "done")
+    waybill_mesh.serve(app)
+    assert save.using(then=done).start().result(TIMEOUT) == "done"
+
+
+def test_waiting_caller_is_warned_of_its_cause(app, waybill_mesh, caplog):
+    @app.stage()
+    def total(counts: waybill.Results[int]) -> int:
+        return sum(counts)
+
+    count, ask = app.stage("count")(lambda: "done"), app.stage("ask")(lambda: total.on("approval").emit())
+    app.job(name="old", result_ttl=60)(lambda: None)
+    new = waybill.App("shop").job(name="old", external=True)(lambda locale: None)
+    waybill_mesh.serve(app)
+    for handle, cause in (count.using(then=total).start(), "valid integer"), (new.enqueue("de"), "Unknown field"):
+        pytest.raises(waybill.WaybillError, handle.result, 7).match(f"TIMEOUT.*{cause}")
+        assert any(cause in line for line in caplog.messages if "cannot finish yet" in line)
+    pytest.raises(waybill.WaybillError, ask.start().result, 3).match("TIMEOUT.*the signal 'approval'")
+
+
+def test_handler_that_waits_for_a_result_is_told_to_use_a_join(app, waybill_mesh, caplog):
+    child = app.job(name="child", result_ttl=60)(lambda: None)
+    parent = app.job(name="parent")(lambda: child.using(delay=600).enqueue().result(6))
+    waybill_mesh.serve(app)
+    parent.enqueue()
+    until(lambda: any("cannot finish yet" in line and "use a join" in line for line in caplog.messages))
+
+
+@pytest.mark.parametrize("option", ["rate_limit", "group_rate_limit"])
+def test_rate_limit_of_stage_applies_to_all_runs_together(app, waybill_mesh, option):
     started = []
-    stage = app.stage("f", rate_limit="5/1s")(lambda: started.append(time.monotonic()))
+    stage = app.stage("f", **{option: "5/1s"})(lambda: started.append(time.monotonic()))
     waybill_mesh.serve(app)
     began_at = time.monotonic()
     for run in [app.start([stage.bind()] * 3) for _ in range(4)]:
@@ -151,10 +202,10 @@ def test_only_stages_have_backpressure_and_one_spelling_of_their_rate(app):
     pytest.raises(waybill.WaybillError, app.stage("f", backpressure=0), lambda: 0).match("True or False")
     app.stage("default")(lambda: 0)
     app.stage("off", backpressure=False)(lambda: 0)
-    assert app._queues.for_worker(())["queues"] == {"*/shop.default": {}, "*/shop.off": {"backpressure": False}}
+    assert app._queues.for_worker(()) == {"*/shop.default": {}, "*/shop.off": {"backpressure": False}}
 
 
-def test_every_way_to_enqueue_creates_the_queue(waybill_mesh):
+def test_every_way_to_enqueue_creates_only_the_queue_of_its_job(waybill_mesh):
     ways = {
         "enqueue": lambda client, handler, *run: handler.enqueue(*run),
         "batch": lambda client, handler, *run: client.publish_many([handler.message(*run)]),
@@ -163,11 +214,11 @@ def test_every_way_to_enqueue_creates_the_queue(waybill_mesh):
         app, job, stage = declare_version(name, max_priority=5)
         send(app.client, job)
         send(app.client, stage, name)
-        for queue in f"{name}.default", f"*/{name}.f":
-            assert declared_options(waybill_mesh, queue) == {"max_priority": 5}
+        assert declared_options(waybill_mesh, f"{name}.f") == {"max_priority": 5}
+        assert declared_options(waybill_mesh, f"*/{name}.f") == {}
 
 
-def test_start_and_close_declare_their_stages_and_job(waybill_mesh):
+def test_start_and_close_create_only_the_queue_of_their_job(waybill_mesh):
     def finished(end: waybill.RunEnd): ...
 
     for name in "started", "closed":
@@ -179,8 +230,8 @@ def test_start_and_close_declare_their_stages_and_job(waybill_mesh):
         else:
             first.enqueue("E")
             app.close_execution("E", **ending)
-        for queue in f"*/{name}.first", f"*/{name}.final", f"{name}.default":
-            assert declared_options(waybill_mesh, queue) == {"max_priority": 5}
+        queues = f"*/{name}.first", f"*/{name}.final", f"{name}.finished"
+        assert [declared_options(waybill_mesh, queue) for queue in queues] == [{}, {}, {"max_priority": 5}]
 
 
 def test_applications_keep_their_own_messages(waybill_mesh):
@@ -216,7 +267,7 @@ def test_inexact_result_fails_the_reader_but_not_the_job(app, waybill_mesh):
 
 
 def test_job_is_enqueued_before_any_worker_and_keeps_types(app, waybill_mesh):
-    @app.job(queue="orders", result_ttl=60)
+    @app.job(queue=app.queue("orders", result_ttl=60))
     async def repeat(order: Order, times: int = 2) -> list[Order]:
         return [order] * times
 
@@ -236,9 +287,9 @@ def test_wire_format_is_json_and_invalid_arguments_are_dead_lettered(app, waybil
     for arguments in (1,), (1, "2"), (1, object()):
         pytest.raises(waybill.WaybillError, add.enqueue, *arguments).match("INVALID_ARGS.*nothing was sent")
     waybill_mesh.serve(app)
-    assert app.client.enqueue("shop.default", "shop.add", '{"a": 1, "b": 2}').handle.result(TIMEOUT) == b'{"sum":3}'
+    assert app.client.enqueue("shop.add", "shop.add", '{"a": 1, "b": 2}').handle.result(TIMEOUT) == b'{"sum":3}'
     for data in '{"a": 1}', '{"a": 1, "b": "secret"}', '{"a": 1, "b": 2, "c": 3}', "[1, 2]":
-        handle = app.client.enqueue("shop.default", "shop.add", data).handle
+        handle = app.client.enqueue("shop.add", "shop.add", data).handle
         status = pytest.raises(waybill.MessageDead, handle.result, TIMEOUT).value.status
         assert status.reason == ("rejected" if data == "[1, 2]" else "incompatible")
         assert (status.attempt, "secret" in status.error + status.stack + caplog.text) == (1, False)
@@ -254,8 +305,8 @@ def test_client_connects_again_after_failure(app):
 
 def test_job_is_inserted_in_transaction(app):
     job, cursor = app.job(name="add")(lambda a: None), mock.Mock()
-    assert job.enqueue_tx(cursor, 1).id.startswith("job.shop.default.")
-    assert cursor.execute.call_args.args[1][:4] == ("/jobs/shop.default", "default", "shop.add", b'{"a":1}')
+    assert job.enqueue_tx(cursor, 1).id.startswith("job.shop.add.")
+    assert cursor.execute.call_args.args[1][:4] == ("/jobs/shop.add", "shop", "shop.add", b'{"a":1}')
     assert asyncio.run(job.using(unique_key="k").enqueue_tx_async(cursor, 1)) is None
 
 
@@ -263,7 +314,6 @@ def test_contradictory_declarations_are_refused(app):
     app.job(name="a", max_retries=2)(lambda: None)
     for options, function, error in [
         ({"name": "a"}, lambda: None, "declared twice"),
-        ({"name": "b", "max_retries": 3}, lambda: None, "use one value"),
         ({"name": "b", "retries": 3}, lambda: None, "not an option"),
         ({"name": "b", "external": True, "timeout": 1}, lambda: None, "set timeout in the program that handles it"),
         ({"name": "b"}, lambda *args: None, "only named parameters"),
@@ -324,13 +374,13 @@ class Pickle:
 def test_binary_codec_applies_to_jobs_and_stages(waybill_mesh):
     app, value = waybill.App("shop", codec=Pickle()), {1j, b"\xff"}
     job, stage = app.job(name="echo", result_ttl=60)(lambda x=0: x), app.stage("echo", result_ttl=60)(lambda x: x)
-    grouped = app.job(name="grouped", queue="grouped", group_field="x")(lambda x: x)
+    grouped = app.job(name="grouped", group_field="x")(lambda x: x)
     assert pickle.loads(base64.b64decode(json.loads(job.message(value).data))) == {"x": value}
     assert pickle.loads(stage.message("E", value).data) == {"x": value}
     pytest.raises(waybill.WaybillError, grouped.enqueue, 1).match("group_field needs a codec")
     waybill_mesh.serve(app)
     assert [job.enqueue(value).result(TIMEOUT), stage.enqueue("E", value).result(TIMEOUT)] == [value] * 2
-    assert job.handle(app.client.enqueue("shop.default", "shop.echo", "").handle.id).result(TIMEOUT) == 0
+    assert job.handle(app.client.enqueue("shop.echo", "shop.echo", "").handle.id).result(TIMEOUT) == 0
 
 
 def test_json_object_of_another_codec_stays_readable():

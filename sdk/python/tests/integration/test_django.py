@@ -191,7 +191,7 @@ def test_worker_hands_back_arguments_of_other_versions(waybill_mesh):
     waybill_mesh.serve(app)
 
     def run(task, payload):
-        to = waybill.Job("site.slow", "default", f"site.{task.module_path}")
+        to = waybill.Job("site.slow", "site", f"site.{task.module_path}")
         return json.loads(app.client.publish(to, json.dumps(payload)).handle.result(TIMEOUT))["return_value"]
 
     assert run(add, {"a": "x", "b": "y"}) == run(add, {"a": "x", "b": "y", "*": {"positional": ["b", "a"]}}) == "xy"

@@ -61,7 +61,7 @@ def ends(p):
     """A job for on_end, and a queue of its arguments."""
     received = queue.Queue()
 
-    @p.app.job(queue="ends")
+    @p.app.job(queue=p.app.queue("ends"))
     def finished(end: waybill.RunEnd) -> None:
         received.put(end)
 
@@ -183,7 +183,7 @@ def test_size_errors_name_blob_store(p, waybill_mesh):
 def test_custom_codec_does_not_make_none_a_result(waybill_mesh):
     codec = SimpleNamespace(encode=lambda value, _: pickle.dumps(value), decode=lambda data, _: pickle.loads(data))
     app = waybill.App("pickles", codec=codec)
-    invert = app.stage("invert", once="n")(lambda n: 1 / n if n else None)
+    invert = app.stage("invert", once_field="n")(lambda n: 1 / n if n else None)
 
     @app.stage()
     def collect(values: waybill.Results[float]):

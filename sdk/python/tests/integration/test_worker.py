@@ -79,7 +79,7 @@ def test_failure_affects_only_its_own_message(worker):
     until(lambda: snoozed.status().state == "delayed")
     pytest.raises(waybill.ResultNotKept, jobs.fail.enqueue("object").result, TIMEOUT)
     with pytest.raises(waybill.WaybillError, match=r"UNSUPPORTED: jobs\.compute is a job"):
-        jobs.app.client.call("default", "jobs.compute", '{"seconds": 0}', timeout=TIMEOUT)
+        jobs.app.client.call("jobs", "jobs.compute", '{"seconds": 0}', timeout=TIMEOUT)
     for _ in range(3):  # as if the kernel had run out of memory
         os.kill(jobs.pid.enqueue().result(TIMEOUT), signal.SIGKILL)
 
@@ -137,6 +137,15 @@ def test_shutdown_finishes_one_handler_and_requeues_other(worker, tmp_path, flag
     (tmp_path / "slow").touch()
     worker("jobs", "--concurrency=1")
     assert slow.result(TIMEOUT) == 1
+
+
+@pytest.mark.parametrize("flags", [(), ("--in-process",)])
+def test_run_has_all_items_of_threads_and_fails_for_those_of_processes(worker, flags):
+    worker("jobs", "--concurrency=1", *flags)
+    starter = jobs.scatter.using(then=jobs.count)
+    for method in "fork", "spawn":
+        pytest.raises(waybill.RunFailed, starter.start(method).result, TIMEOUT).match("was not emitted")
+    assert starter.start("threads").result(TIMEOUT) == 10
 
 
 def test_signal_that_another_thread_receives_stops_worker(worker):

@@ -9,7 +9,7 @@ WORKER = ["waybill", "worker", "bench_waybill:app"]
 MAX_FAN_OUT = 1000
 
 
-@app.job(queue_concurrency=1000)
+@app.job()
 def job(payload: str) -> None:
     start()
     finish()

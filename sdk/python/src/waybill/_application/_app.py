@@ -6,16 +6,16 @@ import functools
 import os
 import weakref
 from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping
-from typing import Any, TypeVar, cast, overload
+from typing import Any, cast, overload
 
-from typing_extensions import Unpack
+from typing_extensions import TypeVar, Unpack
 
 from waybill._application import _setup
 from waybill._application._blobs import Blobs
 from waybill._application._codec import Codec, JSONCodec
-from waybill._application._declared import D, Declared, Middleware, R, S
+from waybill._application._declared import D, Declared, Middleware, S
 from waybill._application._job import JobDecorator, JobHandler, JobSetupDecorator
-from waybill._application._queues import Queues
+from waybill._application._queues import JobQueue, Queues
 from waybill._application._stage import (
     BoundStage,
     StageDecorator,
@@ -34,9 +34,10 @@ from waybill._wire._auth import Auth
 from waybill._wire._concurrency import run_inline
 from waybill._wire._errors import invalid
 from waybill._wire._message import Job
-from waybill._wire._options import AppOptions, ConnectOptions, HandlerOptions, StageOptions
+from waybill._wire._options import AppOptions, ConnectOptions, HandlerOptions, JobQueueOptions, StageOptions
 
 M = TypeVar("M", bound=Middleware)
+R = TypeVar("R", default=Any)  # the result of a final stage, if there is one
 
 APPS: weakref.WeakSet[App] = weakref.WeakSet()
 TEST_URLS: list[str] = []
@@ -47,17 +48,19 @@ class App:
     """The jobs and stages of an application. Producers enqueue through it, and `waybill-worker` runs its handlers.
 
     `name` has 1 to 64 letters, digits, `_` or `-`. It prefixes names in the mesh: the stage `parse` of `App("shop")`
-    is the route `shop.parse`. Programs with the same name are one application, whatever their language.
+    is the route `shop.parse`. It is also the namespace of the jobs and of `client`. Programs with the same name are one
+    application, whatever their language.
 
     It connects at its first use in each process, so create it at import time. `url` defaults to the variable
     WAYBILL_NATS or else to nats://127.0.0.1:4222, and `auth` defaults to `Auth.from_env()`. `user` defaults to
     WAYBILL_USER. `codec` converts arguments and results, and defaults to `JSONCodec()`. `worker_name` is the `name` of
-    `ConnectOptions`, whose other options apply too. WebSocket is not supported.
+    `ConnectOptions`. WebSocket is not supported.
 
     `blobs` is `s3://BUCKET/PREFIX`, or a directory that all producers and workers share. Encoded arguments and results
     over 64 KiB are then stored there, and travel as references. S3 needs `pip install 'waybill[s3]'`, and uses the
-    standard AWS_* variables, including AWS_ENDPOINT_URL. While the store is unavailable, producers raise UNAVAILABLE
-    and workers snooze their messages. Waybill deletes no blob.
+    standard AWS_* variables, including AWS_ENDPOINT_URL. While the store is unavailable, producers raise UNAVAILABLE.
+    Workers snooze the messages that they cannot read, and retry uploads until the handler's timeout. Waybill deletes no
+    blob.
     """
 
     def __init__(
@@ -74,11 +77,11 @@ class App:
         self.name = _names.APPLICATION.check(name)
         """The application's name."""
         self._url = url
-        self._options = cast(ConnectOptions, options)
+        self._options = cast(ConnectOptions, {**options, "namespace": name})
         if worker_name is not None:
             self._options["name"] = worker_name
-        self._namespace = _names.NAMESPACE.check(options.get("namespace", "default"))
         self._codec = codec or JSONCodec()
+        self._result_codec = self._codec._for_handles() if isinstance(self._codec, JSONCodec) else self._codec
         self._blobs = Blobs(blobs)
         self._has_default_codec = type(self._codec) is JSONCodec
         self._handlers: dict[str, Declared[..., Any, Any]] = {}
@@ -90,33 +93,56 @@ class App:
         """The application's connection, for executions, topics and anything else. `client.aio` is awaitable."""
         APPS.add(self)
 
+    def queue(self, name: str, **options: Unpack[JobQueueOptions]) -> JobQueue:
+        """Declare the queue `APP.NAME` for jobs that share their options, order, priorities and limits. See `job`.
+
+        Raises INVALID_ARGS for an invalid option, and if another queue or a job with its own queue has this name.
+        """
+        _options.check_known("a queue", options, JobQueueOptions.__optional_keys__)
+        queue = JobQueue(self._qualify(name, _names.QUEUE), self._queues)
+        self._queues.declare(queue.name, options)
+        return queue
+
     @overload
     def job(
-        self, *, queue: str = ..., name: str | None = ..., external: bool = ..., **options: Unpack[HandlerOptions]
+        self,
+        *,
+        queue: JobQueue | None = ...,
+        name: str | None = ...,
+        external: bool = ...,
+        **options: Unpack[HandlerOptions],
     ) -> JobDecorator: ...
     @overload
     def job(
         self,
         *,
-        queue: str = ...,
+        queue: JobQueue | None = ...,
         name: str | None = ...,
         setup: Callable[[], Coroutine[Any, Any, S]],
         **options: Unpack[HandlerOptions],
     ) -> JobSetupDecorator[S]: ...
     @overload
     def job(
-        self, *, queue: str = ..., name: str | None = ..., setup: Callable[[], S], **options: Unpack[HandlerOptions]
+        self,
+        *,
+        queue: JobQueue | None = ...,
+        name: str | None = ...,
+        setup: Callable[[], S],
+        **options: Unpack[HandlerOptions],
     ) -> JobSetupDecorator[S]: ...
     def job(
         self,
         *,
-        queue: str = "default",
+        queue: JobQueue | None = None,
         name: str | None = None,
         external: bool = False,
         setup: _setup.Hook | None = None,
         **options: Unpack[HandlerOptions],
     ) -> Any:
-        """Declare a function as the job `APP.NAME` of the queue `APP.QUEUE`. `name` defaults to the function's name.
+        """Declare a function as the job `APP.NAME`. `name` defaults to the function's name.
+
+        The job has its own queue `APP.NAME`, with these options. With a `queue` from `App.queue`, it shares that queue
+        and its options instead, and can set only `concurrency`.
 
         The arguments travel as one object with their names, so other languages can enqueue the job. A worker whose
         annotations do not match them hands the job back without consuming an attempt, until `incompatible_grace` ends.
@@ -133,26 +159,36 @@ class App:
         With `external`, another program of the application handles the job and declares its options. The function then
         provides only the signature.
 
-        Raises INVALID_ARGS if the name is taken, or another job has set a different value for a queue option.
+        Raises INVALID_ARGS for an invalid option, and if another job or a queue has this name.
         """
-        queue = self._qualify(queue, _names.QUEUE)
+        if queue is not None and getattr(queue, "_owner", None) is not self._queues:
+            raise invalid(f"invalid queue {queue!r:.80}: pass the result of this application's `queue`, or omit it")
 
         def declare(function: Callable[..., Any]) -> Any:
             job = name or function.__name__
-            return self._add(JobHandler(self, function, job, queue, options, setup), external, options)
+            queue_name = queue.name if queue else self._qualify(job, _names.QUEUE)
+            handler: JobHandler[..., Any, Any] = JobHandler(self, function, job, queue_name, options, setup)
+            if queue and (option := min(handler._queue_options, default="")):
+                raise invalid(f"the job {job} shares the queue {queue.name}: set {option} in App.queue, or omit queue")
+            return self._add(handler, external, options, has_own_queue=not queue)
 
         return declare
 
     @overload
     def stage(
-        self, name: str | None = ..., *, once: str | None = ..., external: bool = ..., **options: Unpack[StageOptions]
+        self,
+        name: str | None = ...,
+        *,
+        once_field: str | None = ...,
+        external: bool = ...,
+        **options: Unpack[StageOptions],
     ) -> StageDecorator: ...
     @overload
     def stage(
         self,
         name: str | None = ...,
         *,
-        once: str | None = ...,
+        once_field: str | None = ...,
         setup: Callable[[], Coroutine[Any, Any, S]],
         **options: Unpack[StageOptions],
     ) -> StageSetupDecorator[S]: ...
@@ -161,7 +197,7 @@ class App:
         self,
         name: str | None = ...,
         *,
-        once: str | None = ...,
+        once_field: str | None = ...,
         setup: Callable[[], S],
         **options: Unpack[StageOptions],
     ) -> StageSetupDecorator[S]: ...
@@ -169,7 +205,7 @@ class App:
         self,
         name: str | None = None,
         *,
-        once: str | None = None,
+        once_field: str | None = None,
         external: bool = False,
         setup: _setup.Hook | None = None,
         **options: Unpack[StageOptions],
@@ -178,14 +214,16 @@ class App:
 
         `name` defaults to the function's name. The other parameters and the errors are those of `job`.
 
-        `once` names a parameter whose JSON form is a string or an integer. Each run stores only the first message with
-        each value. The stage's return value goes to its nearest join; see `StageHandler.after` and `Results`. If a join
-        or run needs a result that is too large or cannot be encoded, the message is dead-lettered.
+        `once_field` names a parameter whose JSON form is a string or an integer. Each run stores only the first message
+        with each value. The return value goes to the nearest join; see `StageHandler.after` and `Results`. If a join
+        or run needs a result that is too large or cannot be encoded, the message is dead-lettered. A join does not
+        need it if this program handles the join's stage, and that stage takes no `Results`.
 
         `max_failed` is the number of this stage's failed items that each run may skip; see `StageOptions`.
 
-        `rate_limit` applies to all runs together, which take turns. Unless `backpressure` is False, the stage waits
-        while a stage that it feeds has a large backlog in the same run.
+        `rate_limit` and `group_rate_limit` apply to all runs together, which take turns. Order, `queue_concurrency` and
+        `group_concurrency` apply to each run. Unless `backpressure` is False, the stage waits while a stage that it
+        feeds has a large backlog in the same run. Only a worker declares a stage's options.
         """
         if callable(name):
             raise invalid("the decorator has no parentheses: write @app.stage()")
@@ -194,25 +232,19 @@ class App:
             stage = name or function.__name__
             queue = f"*/{self._qualify(stage, _names.ROUTE)}"
             handler: StageHandler[..., Any, Any] = StageHandler(self, function, stage, queue, options, setup)
-            if once is not None:
-                handler._set_once(once)
+            if once_field is not None:
+                handler._set_once(once_field)
             return self._add(handler, external, options)
 
         return declare
 
-    @overload
     def start(
         self,
         inputs: Iterable[BoundStage[object]],
         *,
-        then: StageHandler[..., Any, R] | BoundStage[R],
+        then: StageHandler[..., Any, R] | BoundStage[R] | None = None,
         **options: Unpack[RunOptions],
-    ) -> Run[R]: ...
-    @overload
-    def start(self, inputs: Iterable[BoundStage[object]], **options: Unpack[RunOptions]) -> Run[Any]: ...
-    def start(
-        self, inputs: Iterable[BoundStage[object]], *, then: object = None, **options: Unpack[RunOptions]
-    ) -> Run[Any]:
+    ) -> Run[R]:
         """Start a run with any number of inputs from `stage.bind(...)`, in one commit, and return its handle.
 
         `then` is the final stage. It runs after all other messages, can take their `Results`, and returns the run's
@@ -223,43 +255,24 @@ class App:
         """
         return run_inline(prepare_start(self, inputs, then, options).send(BlockingWaiter()))
 
-    @overload
     async def start_async(
         self,
         inputs: Iterable[BoundStage[object]],
         *,
-        then: StageHandler[..., Any, R] | BoundStage[R],
+        then: StageHandler[..., Any, R] | BoundStage[R] | None = None,
         **options: Unpack[RunOptions],
-    ) -> Run[R]: ...
-    @overload
-    async def start_async(self, inputs: Iterable[BoundStage[object]], **options: Unpack[RunOptions]) -> Run[Any]: ...
-    async def start_async(
-        self, inputs: Iterable[BoundStage[object]], *, then: object = None, **options: Unpack[RunOptions]
-    ) -> Run[Any]:
+    ) -> Run[R]:
         """The awaitable form of `start`."""
         return await prepare_start(self, inputs, then, options).send(Waiter())
 
-    @overload
     def start_tx(
         self,
         cursor: Executor,
         inputs: Iterable[BoundStage[object]],
         *,
-        then: StageHandler[..., Any, R] | BoundStage[R],
+        then: StageHandler[..., Any, R] | BoundStage[R] | None = None,
         **options: Unpack[RunOptions],
-    ) -> Run[R]: ...
-    @overload
-    def start_tx(
-        self, cursor: Executor, inputs: Iterable[BoundStage[object]], **options: Unpack[RunOptions]
-    ) -> Run[Any]: ...
-    def start_tx(
-        self,
-        cursor: Executor,
-        inputs: Iterable[BoundStage[object]],
-        *,
-        then: object = None,
-        **options: Unpack[RunOptions],
-    ) -> Run[Any]:
+    ) -> Run[R]:
         """Insert a start into the table `waybill_outbox`. `waybill relay` starts the run if the transaction commits.
 
         It needs no mesh. `cursor` is as in `publish_tx`. The handle raises NOT_FOUND until the relay has started the
@@ -267,52 +280,37 @@ class App:
         """
         return run_inline(prepare_start(self, inputs, then, options).insert(cursor, BlockingWaiter()))
 
-    @overload
     async def start_tx_async(
         self,
         cursor: Executor,
         inputs: Iterable[BoundStage[object]],
         *,
-        then: StageHandler[..., Any, R] | BoundStage[R],
+        then: StageHandler[..., Any, R] | BoundStage[R] | None = None,
         **options: Unpack[RunOptions],
-    ) -> Run[R]: ...
-    @overload
-    async def start_tx_async(
-        self, cursor: Executor, inputs: Iterable[BoundStage[object]], **options: Unpack[RunOptions]
-    ) -> Run[Any]: ...
-    async def start_tx_async(
-        self,
-        cursor: Executor,
-        inputs: Iterable[BoundStage[object]],
-        *,
-        then: object = None,
-        **options: Unpack[RunOptions],
-    ) -> Run[Any]:
+    ) -> Run[R]:
         """Like `start_tx`, for the cursors of `publish_tx_async`."""
         return await prepare_start(self, inputs, then, options).insert(cursor, Waiter())
 
-    @overload
     def close_execution(
-        self, id: str, *, then: StageHandler[..., Any, R] | BoundStage[R], on_end: EndHandler | None = None
-    ) -> Run[R]: ...
-    @overload
-    def close_execution(self, id: str, *, on_end: EndHandler | None = None) -> Run[Any]: ...
-    def close_execution(self, id: str, *, then: object = None, on_end: EndHandler | None = None) -> Run[Any]:
+        self,
+        id: str,
+        *,
+        then: StageHandler[..., Any, R] | BoundStage[R] | None = None,
+        on_end: EndHandler | None = None,
+    ) -> Run[R]:
         """Declare that an execution has all of its input from `StageHandler.enqueue`, and return its handle.
 
         `then` and `on_end` are as in `start`. The errors are those of `Client.close_execution`.
         """
         return run_inline(close_run(self, BlockingWaiter(), id, then, on_end))
 
-    @overload
     async def close_execution_async(
-        self, id: str, *, then: StageHandler[..., Any, R] | BoundStage[R], on_end: EndHandler | None = None
-    ) -> Run[R]: ...
-    @overload
-    async def close_execution_async(self, id: str, *, on_end: EndHandler | None = None) -> Run[Any]: ...
-    async def close_execution_async(
-        self, id: str, *, then: object = None, on_end: EndHandler | None = None
-    ) -> Run[Any]:
+        self,
+        id: str,
+        *,
+        then: StageHandler[..., Any, R] | BoundStage[R] | None = None,
+        on_end: EndHandler | None = None,
+    ) -> Run[R]:
         """The awaitable form of `close_execution`."""
         return await close_run(self, Waiter(), id, then, on_end)
 
@@ -334,31 +332,32 @@ class App:
         return grammar.check(f"{self.name}.{grammar.check(name)}")
 
     def _add(
-        self, handler: Declared[..., Any, Any], is_external: bool, options: Mapping[str, object]
+        self,
+        handler: Declared[..., Any, Any],
+        is_external: bool,
+        options: Mapping[str, object],
+        has_own_queue: bool = True,
     ) -> Declared[..., Any, Any]:
         if handler._key in self._handlers or handler._key in self._external:
             raise invalid(f"the {handler._key} is declared twice: give one of them another name")
-        if not is_external:
-            self._queues.declare(handler._queue, handler._queue_options)
-            self._handlers[handler._key] = handler
-        elif handler._hook is not None:
+        if is_external and handler._hook is not None:
             raise invalid(f"the {handler._key} is external: omit setup and the parameter that receives its result")
-        elif options:
+        if is_external and options:
             raise invalid(f"the {handler._key} is external: set {min(options)} in the program that handles it")
-        else:
-            self._external[handler._key] = handler
+        if has_own_queue:
+            self._queues.declare(handler._queue, handler._queue_options)
+        (self._external if is_external else self._handlers)[handler._key] = handler
         return handler
 
-    def _declare_worker(self, client: SyncClient, served: Collection[Declared[..., Any, Any]], capacity: int) -> None:
-        """Make a client a worker of this application. Call it before the first subscription."""
-        unserved = {handler._queue for handler in self._handlers.values()} - {handler._queue for handler in served}
-        core = run_inline(client._wrapped._connector.open(BlockingWaiter()))
-        core.session.application = {**self._queues.for_worker(unserved), "concurrency": capacity}
-        core.session.expected_functions = sum(isinstance(handler, JobHandler) for handler in served)
+    def _declaration(self, served: Collection[Declared[..., Any, Any]], capacity: int) -> dict[str, Any]:
+        """Return the `application` of a worker's registration. It omits the queues that only other workers serve."""
+        unserved = [*self._external.values(), *(h for h in self._handlers.values() if isinstance(h, JobHandler))]
+        omitted = {handler._queue for handler in unserved} - {handler._queue for handler in served}
+        return {"name": self.name, "queues": self._queues.for_worker(omitted), "concurrency": capacity}
 
     def _settings(self) -> tuple[str, ConnectOptions]:
         if TEST_URLS:
-            return TEST_URLS[-1], {"namespace": self._namespace}
+            return TEST_URLS[-1], {"namespace": self.name}
         url = self._url or os.environ.get("WAYBILL_NATS") or os.environ.get("NATS_URL") or DEFAULT_URL
         options: ConnectOptions = {**self._options, "auth": self._options.get("auth") or Auth.from_env()}
         if user := os.environ.get("WAYBILL_USER"):
@@ -367,10 +366,10 @@ class App:
 
     def _job_destination(self, queue: str, function: str) -> Job:
         """Return a destination that creates its queue if necessary. Both names include the application's name."""
-        return self._attach(Job(queue, self._namespace, function), queue)
+        return self._attach(Job(queue, self.name, function), queue)
 
     def _attach(self, to: D, queue: str) -> D:
-        """Make a destination declare its queue, and use the blob store."""
+        """Make a destination create the queue of its job, and use the blob store."""
         to._declaration = self._queues.for_producer(queue)
         if self._blobs.has_store:
             to._offload = functools.partial(self._blobs.offload, self._queues.options.get(queue, {}))

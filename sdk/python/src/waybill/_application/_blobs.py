@@ -30,7 +30,7 @@ _MIN_BYTES_PER_SECOND = 100_000
 
 
 class StoreUnavailable(WaybillError):
-    """The blob store cannot be reached, or refuses the credentials."""
+    """A read has failed, because the blob store cannot be reached or refuses the credentials."""
 
 
 class BlobMissing(WaybillError):
@@ -117,7 +117,7 @@ class Blobs:
         return blob.reference(queue_options)
 
     async def write(self, blobs: Iterable[Blob], waiter: Waiter, timeout: float = math.inf) -> None:
-        """Store blobs concurrently, even if they exist, which renews their age. Raises `StoreUnavailable`."""
+        """Store blobs concurrently, even if they exist, which renews their age. Raises UNAVAILABLE."""
         store = self._store
         assert store
         try:
@@ -126,7 +126,7 @@ class Blobs:
                 await waiter.result(write)
         except Exception as error:
             text = f"failed to write to the blob store {store}; nothing was sent: {error_text(error)}"
-            raise StoreUnavailable(Code.UNAVAILABLE, text) from error
+            raise WaybillError(Code.UNAVAILABLE, text) from error
 
     async def resolve(self, data: bytes, waiter: Waiter, timeout: float = math.inf) -> bytes:
         """Return the verified content for a reference, and any other payload unchanged."""

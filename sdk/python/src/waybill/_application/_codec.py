@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import copy
 import inspect
 import json
 import types
@@ -10,7 +11,7 @@ import typing
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Protocol
 
-from typing_extensions import NotRequired, TypedDict
+from typing_extensions import NotRequired, Self, TypedDict
 
 from waybill._application._blobs import refuse_reference
 from waybill._application._values import check_equal
@@ -43,9 +44,15 @@ class JSONCodec:
 
     `bytes` are standard base64, and a `datetime` is RFC 3339: it keeps its UTC offset, but not the name of its zone.
     Decoding refuses NaN, `"1"` for a number, digits that the type would lose, and unknown fields at any depth, except
-    in a model with `extra="allow"`. A value without an annotation must consist of JSON's own types. The
-    application's validators run in the receiver too, and can normalize what a sender without them has sent.
+    in a model with `extra="allow"` and in the result that a handle reads. It truncates times to microseconds. A value
+    without an annotation must consist of JSON's own types. The application's validators run in the receiver too, and
+    can normalize what a sender without them has sent.
+
+    A model's unset field stays unset, because it is not sent. The exceptions are a `Literal` with one value, and a
+    value that the receiver's default would not reproduce, such as one from a `default_factory`.
     """
+
+    _ignores_unknown = False
 
     def __init__(self) -> None:
         self._converters: dict[int, tuple[object, Converter]] = {}  # by identity; not all annotations have a hash
@@ -58,11 +65,17 @@ class JSONCodec:
         """Return the value in a JSON text. Raises ValueError with the paths of the fields that do not fit."""
         return self._converter(annotation).decode(data)
 
+    def _for_handles(self) -> Self:
+        """Return a copy that ignores unknown fields. Unlike a worker, a caller cannot hand a value back."""
+        other = copy.copy(self)
+        other._converters, other._ignores_unknown = {}, True
+        return other
+
     def _converter(self, annotation: Any) -> Converter:
         if id(annotation) not in self._converters:
             from waybill._application._pydantic import Converter  # slow to import, and only applications need it
 
-            self._converters[id(annotation)] = annotation, Converter(annotation)
+            self._converters[id(annotation)] = annotation, Converter(annotation, self._ignores_unknown)
         return self._converters[id(annotation)][1]
 
 

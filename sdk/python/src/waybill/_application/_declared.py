@@ -20,7 +20,7 @@ from waybill._application._results import Reader, Results
 from waybill._application._scope import Scope
 from waybill._application._types import Types, resolve
 from waybill._client._client import Client, SyncClient
-from waybill._client._consumer import Unencodable
+from waybill._client._consumer import MAX_RESULT_BYTES, Unencodable
 from waybill._client._core import BlockingWaiter, Connector, Waiter
 from waybill._client._handle import Handle
 from waybill._wire import _options
@@ -60,8 +60,8 @@ class Owner(Protocol):
     """The parts of an `App` that its jobs and stages use."""
 
     name: str
-    _namespace: str
     _codec: Codec
+    _result_codec: Codec
     _blobs: Blobs
     _has_default_codec: bool
     _connector: Connector
@@ -79,7 +79,7 @@ def decode_result(app: Owner, data: bytes, annotation: Any, source: str) -> Any:
     """Decode the result of a job, stage or run. Raises INVALID_ARGS."""
     data = data or b"null" if app._has_default_codec else data
     try:
-        return app._codec.decode(data, annotation)
+        return app._result_codec.decode(data, annotation)
     except Exception as error:
         if not data:  # a stage sends None as no bytes, whatever its codec
             return None
@@ -101,7 +101,7 @@ class Declared(Generic[P, C, R]):
         options: HandlerOptions,
         hook: _setup.Hook | None = None,
     ) -> None:
-        _options.check_known(f"a {self._kind}", options, self._known_options - {"retention", "once_field"})
+        _options.check_known(f"a {self._kind}", options, self._known_options)
         functools.update_wrapper(self, function, updated=())
         self.name = name
         """The name of the job or stage, without the application's name."""
@@ -119,6 +119,9 @@ class Declared(Generic[P, C, R]):
         if self._concurrency is not None:
             _options.integer("concurrency", self._concurrency, 1, _options.MAX_CONCURRENCY)
         self._publish_options: PublishOptions = {}
+        self._package: str | None = None  # of a stage, which waits for the threads that this package starts
+        if self._kind == "stage":
+            self._package = (getattr(function, "__module__", None) or "").partition(".")[0]
         self._is_async = inspect.iscoroutinefunction(function)
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> C:
@@ -202,7 +205,7 @@ class Declared(Generic[P, C, R]):
     ) -> bytes | Unencodable:
         """Run a `def` handler. A test can replace the application's blobs and the mesh's results."""
         function: Callable[..., object] = self._function
-        with Scope(argument, blobs or self._app._blobs) as scope:
+        with Scope(argument, blobs or self._app._blobs, self._package) as scope:
             data = run_inline(scope.resolve(scope.delivery.data, _BLOCKING))
             with self._invoke(scope, data, results) as invocation:
                 result = function(*_setup.arguments(self._hook), **invocation.arguments)
@@ -211,18 +214,32 @@ class Declared(Generic[P, C, R]):
                     remedy = "declare it, or its decorator, with async def"
                     raise Reject(f"the {self._key} has returned a coroutine: {remedy}")
                 invocation.result = check_returned(result)
-            return run_inline(scope.finish(self._encode_result(invocation.result), _BLOCKING))
+            output = run_inline(scope.finish(self._encode_result(invocation.result), _BLOCKING))
+            return self._omit_unread(output, scope.delivery)
 
     async def _run_async(
         self, argument: Delivery | Call, blobs: Blobs | None = None, results: Results[Any] | None = None
     ) -> bytes | Unencodable:
         function: Callable[..., Any] = self._function
-        with Scope(argument, blobs or self._app._blobs) as scope:
+        with Scope(argument, blobs or self._app._blobs, self._package) as scope:
             data = await scope.resolve(scope.delivery.data, _AWAITING)
             with self._invoke(scope, data, results) as invocation:
                 result = await function(*_setup.arguments(self._hook), **invocation.arguments)
                 invocation.result = check_returned(result)
-            return await scope.finish(self._encode_result(invocation.result), _AWAITING)
+            output = await scope.finish(self._encode_result(invocation.result), _AWAITING)
+            return self._omit_unread(output, scope.delivery)
+
+    def _omit_unread(self, output: bytes | Unencodable, delivery: Delivery) -> bytes | Unencodable:
+        """Omit a result that would fail its message, if it is only for a stage of this program without `Results`.
+
+        Any other result is sent, because a newer version of that stage may read it.
+        """
+        used, limit = delivery._follow_ups.usage() if delivery._follow_ups else (0, MAX_RESULT_BYTES)
+        if isinstance(output, bytes) and len(output) <= min(limit - used, MAX_RESULT_BYTES):
+            return output
+        application, _, name = delivery._join_route.partition(".")
+        reader = self._app._handlers.get(f"stage {name}") if application == self._app.name else None
+        return b"" if reader and not reader._types().results_parameter else output
 
     def _encode_result(self, result: object) -> bytes | Unencodable:
         if result is None and self._app._has_default_codec and self._annotations()[1] in (type(None), Any):

@@ -83,7 +83,7 @@ class JobHandler(Declared[P, C, R]):
         return super()._decode(data if self._app._has_default_codec else _codec.from_job_payload(data))
 
     def _subscribe(self, client: SyncClient, handler: Callable[[Any], Any], concurrency: int) -> None:
-        client.handle(self._app._namespace, self._full_name, handler, concurrency=concurrency)
+        client.handle(self._app.name, self._full_name, handler, concurrency=concurrency)
 
 
 class JobDecorator(Protocol):

@@ -1,57 +1,29 @@
-"""Exact JSON for Pydantic's types. This is the only module that relies on the internals of Pydantic.
+"""JSON for Pydantic's types, through its public API.
 
-A nested model has its own configuration, which by default drops unknown fields and writes bytes as text. This module
-therefore compiles a modified copy of the whole core schema. The application's classes stay unchanged.
-
-Containers are validated in lax mode, because strict mode refuses JSON once a "before" validator has converted it to
-Python objects. Each scalar is strict instead.
+`_core_schema` makes that JSON exact, if it passes a test with the installed version. Otherwise this module uses
+Pydantic's strict mode, and refuses `bytes`, which Pydantic would not exchange as base64.
 """
 
 from __future__ import annotations
 
-import base64
+import contextlib
+import dataclasses
 import functools
-import math
-import re
-from collections.abc import Callable, Mapping
-from decimal import Decimal
-from typing import Any
+import json
+import typing
+from collections.abc import Callable, Collection, Mapping
+from datetime import date
+from typing import Any, Literal
 
 import pydantic
-from pydantic_core import (
-    ErrorDetails,
-    PydanticCustomError,
-    PydanticOmit,
-    PydanticUseDefault,
-    SchemaSerializer,
-    SchemaValidator,
-    core_schema,
-)
+from pydantic.fields import FieldInfo
 
-from waybill._application._values import FieldError, parts_of
-from waybill._wire._errors import Reject
+from waybill._application._values import FieldError, check_equal, is_flat, parts_of
+from waybill._wire._concurrency import log
 
 _MAX_FAULTS = 5
 _MAX_PATH_STEPS = 16
-_CONFIG: core_schema.CoreConfig = {
-    "strict": False,
-    "ser_json_bytes": "utf8",  # only for the output of serializers such as that of Base64Bytes
-    "val_json_bytes": "utf8",
-    "ser_json_temporal": "iso8601",
-    "ser_json_inf_nan": "constants",  # decoding then refuses them with their path
-    "validate_by_alias": True,
-    "validate_by_name": True,
-}
-
-_DATE = r"\d{4}-\d\d-\d\d"
-_FRACTION = r"(\.\d{1,6}0*)?"
-_TIME = rf"\d\d:\d\d:\d\d{_FRACTION}(Z|[+-]\d\d:\d\d)?"
-_TEXT_FORMS = {
-    "date": (_DATE, "an RFC 3339 date"),
-    "time": (_TIME, "an RFC 3339 time in whole microseconds"),
-    "datetime": (f"{_DATE}T{_TIME}", "an RFC 3339 timestamp in whole microseconds"),
-    "timedelta": (rf"[+-]?P[\dYMWDTH]*{_FRACTION}S?", "an ISO 8601 duration in whole microseconds"),
-}
+_EMPTY_FACTORIES = list, dict, set, frozenset, tuple, str
 
 # The errors whose own text can quote the payload, or does not name the cause.
 _REASONS = {
@@ -66,25 +38,35 @@ _REASONS = {
 class Converter:
     """Encodes and decodes the values of one annotation. Its errors are ValueErrors that name the field."""
 
-    def __init__(self, annotation: Any) -> None:
+    def __init__(self, annotation: Any, ignores_unknown: bool = False) -> None:
         adapter = pydantic.TypeAdapter(annotation)
         adapter.rebuild()  # a model can defer its schema
-        schema = _rewrite(adapter.core_schema)
-        self._validator = SchemaValidator(schema, _CONFIG, _use_prebuilt=False)
-        serializer = SchemaSerializer(schema, _CONFIG, _use_prebuilt=False)
-        self._dump = functools.partial(serializer.to_json, by_alias=True, round_trip=True, warnings=False)
+        # Ignoring unknown fields at once would select the wrong member of a union.
+        modes = ["forbid", "ignore"] if ignores_unknown else ["forbid"]
+        validators, dump = (_compile_exact if _supports_exact() else _compile_public)(adapter, modes)
+        self._validators = validators
+        self._dump = functools.partial(dump, by_alias=True, round_trip=True, warnings=False)
 
     def encode(self, value: Any) -> bytes:
         try:
-            return self._dump(value)
+            data = self._dump(value)
         except ValueError as error:
             raise self._locate_unencodable(value) from error
+        if not (unset := _unset_fields(value, only_none=False)):
+            return data
+        with contextlib.suppress(ValueError):
+            check_equal(value, self.decode(data := self._dump(value, exclude=unset)))
+            return data
+        # A union can need a default to identify its member.
+        return self._dump(value, exclude=_unset_fields(value, only_none=True))
 
     def decode(self, data: bytes) -> Any:
-        try:
-            return self._validator.validate_json(data)
-        except pydantic.ValidationError as error:
-            raise ValueError("; ".join(map(_describe, error.errors()[:_MAX_FAULTS]))) from None
+        for validate in self._validators:
+            try:
+                return validate(data)
+            except pydantic.ValidationError as error:
+                faults = error.errors()[:_MAX_FAULTS]
+        raise ValueError("; ".join(map(_describe, faults)))
 
     def _locate_unencodable(self, root: Any) -> FieldError:
         """Return the error for a value that `encode` refuses. Pydantic reports no path, so this bisects the value."""
@@ -110,163 +92,74 @@ class Converter:
         return True
 
 
-def _describe(error: ErrorDetails) -> str:
+def _describe(error: Mapping[str, Any]) -> str:
     path = [step for step in error["loc"] if not str(step).endswith("]")]  # those describe the choices of a union
     path += error.get("ctx", {}).get("subpath", ())
     is_foreign = "url" not in error and error["type"] != "inexact"  # its text can be anything
     return str(FieldError(_REASONS.get("value_error" if is_foreign else error["type"], error["msg"]), path))
 
 
-def _rewrite(node: Any, is_key: bool = False) -> Any:
-    """Return the exact form of a core schema, or of a list of them. `is_key` marks the keys of a dict."""
-    if isinstance(node, (list, tuple)):
-        return type(node)(_rewrite(item, is_key) for item in node)
-    if not isinstance(node, Mapping) or _has_own_bytes_form(node):
-        return node
-    schema = {key: value for key, value in node.items() if key not in ("ref", "strict")}
-    for key, child in schema.items():
-        if key in ("fields", "choices") and isinstance(child, dict):
-            schema[key] = {name: _rewrite(item, is_key) for name, item in child.items()}
-        elif key.endswith("schema") or key in ("fields", "choices", "steps", "definitions", "serialization"):
-            is_serializer_output = key == "return_schema" or (key == "serialization" and child["type"] == "any")
-            schema[key] = child if is_serializer_output else _rewrite(child, is_key or key == "keys_schema")
-    exact = _make_exact(schema, is_key)
-    return {**exact, "ref": node["ref"]} if "ref" in node else exact
+def _unset_fields(value: Any, *, only_none: bool) -> dict[Any, Any]:
+    """Return the `exclude` argument for the unset fields of all models in a value, which the receiver would fill."""
+    if is_flat(value):
+        return {}
+    if isinstance(value, pydantic.RootModel):
+        return _unset_fields(value.root, only_none=only_none)
+    parts = parts_of(value) or {}
+    unset: dict[Any, Any] = {
+        key: inner for key, part in parts.items() if (inner := _unset_fields(part, only_none=only_none))
+    }
+    if isinstance(value, pydantic.BaseModel):
+        fields = type(value).model_fields
+        for name in fields.keys() - value.model_fields_set:
+            if _is_default(parts[name], fields[name]) and (parts[name] is None or not only_none):
+                unset[name] = True
+    return unset
 
 
-def _has_own_bytes_form(node: Mapping[str, Any]) -> bool:
-    """Report whether a schema converts between bytes and text itself, as that of Base64Bytes does."""
-    return node.get("type") == "function-after" and "serialization" in node and node["schema"]["type"] == "bytes"
+def _is_default(value: object, field: FieldInfo) -> bool:
+    if typing.get_origin(field.annotation) is Literal and len(typing.get_args(field.annotation)) == 1:
+        return False  # a tag, which a receiver with other types needs
+    if field.default_factory:
+        return field.default_factory in _EMPTY_FACTORIES and not value
+    return bool(value == field.default)
 
 
-def _make_exact(schema: Any, is_key: bool) -> Any:
-    """Modify or wrap one schema, whose children are already exact."""
-    before = core_schema.no_info_before_validator_function
-    match schema.get("type"):
-        case "model" | "dataclass" | "typed-dict":
-            return _make_class_exact(schema)
-        case "int" | "bool" | "str":
-            return {**schema, "strict": not is_key}  # a JSON key is always a string
-        case "float":
-            return before(_check_float, {**schema, "strict": not is_key, "allow_inf_nan": False})
-        case "decimal":
-            return before(_check_decimal, {**schema, "allow_inf_nan": False})
-        case "bytes":
-            serialization = core_schema.plain_serializer_function_ser_schema(_encode_bytes, when_used="json")
-            return before(_decode_bytes, {"serialization": serialization, **schema})
-        case "enum" if not is_key:
-            return before(_enum_checker(schema["members"]), schema)
-        case kind if kind in _TEXT_FORMS:
-            return before(_text_checker(*_TEXT_FORMS[kind]), schema)
-        case "set" | "frozenset" | "dict" if schema.get("keys_schema", {}).get("type") != "str":
-            return core_schema.no_info_wrap_validator_function(_check_distinct, schema)
-        case "generator":  # it would be validated lazily, inside the handler
-            return {**schema, "type": "list"}
-        case "any":
-            return core_schema.no_info_after_validator_function(_check_finite, schema)
-        case _ if isinstance(validator := schema.get("function"), dict):
-            return {**schema, "function": {**validator, "function": _guarded(validator["function"])}}
-    return schema
+_Compiled = tuple[list[Callable[[bytes], Any]], Callable[..., bytes]]
 
 
-def _make_class_exact(schema: Any) -> Any:
-    config = schema.get("config", {})
-    allows_extra = "allow" in (config.get("extra_fields_behavior"), schema.get("extra_behavior"))
-    extra = "allow" if allows_extra and schema["type"] != "dataclass" else "forbid"
-    schema["config"] = {**config, **_CONFIG, "extra_fields_behavior": extra}
-    schema.pop("extra_behavior", None)
-    if schema.pop("custom_init", False):  # `__init__` would pass the JSON to the class's own validator
-        schema = core_schema.no_info_after_validator_function(_guarded(_call_init), schema)
-    return core_schema.no_info_after_validator_function(_check_finite, schema) if allows_extra else schema
+def _compile_exact(adapter: pydantic.TypeAdapter[Any], modes: Collection[str]) -> _Compiled:
+    from waybill._application import _core_schema
+
+    return [_core_schema.validator(adapter, mode) for mode in modes], _core_schema.serializer(adapter)
 
 
-def _call_init(model: pydantic.BaseModel) -> pydantic.BaseModel:
-    aliases = {name: field.alias for name, field in type(model).model_fields.items()}
-    return type(model)(**{aliases.get(name) or name: getattr(model, name) for name in model.model_fields_set})
+def _compile_public(adapter: pydantic.TypeAdapter[Any], modes: Collection[Any]) -> _Compiled:
+    schema = json.dumps(adapter.json_schema(), default=str)
+    if '"format": "binary"' in schema or '"format": "base64url"' in schema:
+        raise ValueError(
+            f"bytes are not supported with Pydantic {pydantic.VERSION}: use Base64Bytes, or upgrade waybill"
+        )
+    validate = functools.partial(adapter.validate_json, strict=True, by_alias=True, by_name=True)
+    return [functools.partial(validate, extra=mode) for mode in modes], adapter.dump_json
 
 
-def _expected(form: str) -> PydanticCustomError:
-    return PydanticCustomError("inexact", "Input should be {form}", {"form": form})
-
-
-def _check_float(value: object) -> object:
-    if type(value) is int:
-        nearest = float(Decimal(value))
-        # Go and JavaScript write a large float as its shortest digits followed by zeros.
-        if value not in (nearest, Decimal(repr(nearest))):
-            raise _expected("a number that a float represents exactly")
-    return value
-
-
-def _check_decimal(value: object) -> object:
-    if type(value) is float:  # the parser may have rounded it
-        raise _expected("a decimal number in a string")
-    return value
-
-
-def _encode_bytes(value: bytes) -> str:
-    return base64.b64encode(value).decode()
-
-
-def _decode_bytes(value: object) -> object:
+@functools.cache
+def _supports_exact() -> bool:
+    """Report whether `_core_schema` has its effects on the types in a nested model."""
+    model = pydantic.create_model("Model", data=(bytes, b""), n=(int, 0), at=(date, date.min))
+    record = dataclasses.make_dataclass("Record", [("m", model)])
     try:
-        # A bytearray is only a lax match, so a union never takes a `str` for `bytes`.
-        return bytearray(base64.b64decode(value, validate=True)) if isinstance(value, str) else value
-    except ValueError:
-        raise _expected("standard base64 with padding") from None
-
-
-def _enum_checker(members: list[Any]) -> Callable[[object], object]:
-    foreign_types = {str, bool} - {type(member.value) for member in members}
-
-    def check_enum(value: object) -> object:
-        if type(value) in foreign_types:
-            raise _expected("a value of the enumeration")
-        return value
-
-    return check_enum
-
-
-def _text_checker(pattern: str, form: str) -> Callable[[object], object]:
-    matches = re.compile(pattern, re.ASCII | re.IGNORECASE).fullmatch
-
-    def check_text(value: object) -> object:
-        if isinstance(value, (int, float)) or (isinstance(value, str) and not matches(value)):
-            raise _expected(form)
-        return value
-
-    return check_text
-
-
-def _check_distinct(value: Any, validate: Callable[[Any], Any]) -> Any:
-    if len(result := validate(value)) != len(value):
-        raise _expected("free of duplicates")
-    return result
-
-
-def _check_finite(value: object, path: tuple[object, ...] = ()) -> object:
-    """Check the parts of a value that have no annotation."""
-    if isinstance(value, (list, dict)):
-        for key, item in value.items() if isinstance(value, dict) else enumerate(value):
-            if type(item) not in (str, int):
-                _check_finite(item, (*path, key))
-    elif isinstance(value, float):
-        if not math.isfinite(value):
-            raise PydanticCustomError("inexact", "Input should be a finite number", {"subpath": path})
-    elif extra := getattr(value, "model_extra", None):
-        _check_finite(extra, path)
-    return value
-
-
-def _guarded(validator: Callable[..., object]) -> Callable[..., object]:
-    """Make any exception of an application's validator a validation error, which has a path."""
-
-    def validate(*arguments: object) -> object:
-        try:
-            return validator(*arguments)
-        except (ValueError, PydanticOmit, PydanticUseDefault, Reject):
-            raise
-        except Exception as error:
-            raise ValueError from error
-
-    return validate
+        (validate,), dump = _compile_exact(pydantic.TypeAdapter(record), ["forbid"])
+        text = b'{"m":{"data":"+/8=","n":1,"at":"2030-01-02"}}'
+        if (value := validate(text)).m.data != b"\xfb\xff" or dump(value) != text:
+            raise ValueError("bytes are not base64")
+        for text in b'{"m":{},"new":1}', b'{"m":{"new":1}}', b'{"m":{"n":"1"}}', b'{"m":{"at":0}}':
+            with contextlib.suppress(pydantic.ValidationError):
+                validate(text)
+                raise AssertionError("an inexact value was accepted")
+    except Exception as error:
+        message = "this version of Pydantic needs a newer waybill; using its strict mode: version=%s error=%s"
+        log.warning(message, pydantic.VERSION, error)
+        return False
+    return True

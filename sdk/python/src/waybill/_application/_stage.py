@@ -12,7 +12,7 @@ from waybill._application._blobs import fields_of
 from waybill._application._declared import C, Declared, Owner, P, R, S, decode_result
 from waybill._application._job import JobHandler
 from waybill._application._results import Results
-from waybill._application._scope import Scope, current_scope
+from waybill._application._scope import Scope, emitting
 from waybill._client._client import Client, SyncClient
 from waybill._client._consumer import Unencodable
 from waybill._client._core import BlockingWaiter, Waiter
@@ -91,9 +91,13 @@ class StageHandler(Declared[P, C, R]):
         return Run(id, self._app.name, self._app._connector, self._read_result)
 
     def emit(self, /, *args: P.args, **kwargs: P.kwargs) -> None:
-        """Send a message to this stage from a running stage, if and only if that succeeds. See `Delivery.emit`."""
-        scope = current_scope()
-        self._bind_unheld(args, kwargs)._emit(scope)
+        """Send a message to this stage from a running stage, if and only if that succeeds. See `Delivery.emit`.
+
+        The running stage's threads and tasks can call it too, and the stage ends only when they have. A call from
+        another process, or from a thread that no running stage has started, raises UNSUPPORTED and fails the stage.
+        """
+        with emitting() as scope:
+            self._bind_unheld(args, kwargs)._emit(scope)
 
     @overload
     def on(
@@ -149,17 +153,18 @@ class StageHandler(Declared[P, C, R]):
         """Emit a message that runs once the messages emitted in a `with` block, and their descendants, have finished.
 
         Omit the stage's `Results` parameter, which receives their results. Blocks can be nested, and an empty one runs
-        its message at once. A block includes the tasks that it starts, and threads that copy its context. An exception
+        its message at once. A block includes the threads and tasks that it starts. An exception
         that leaves the block drops the message and all that the block has emitted.
 
         If more than two parameters precede `Results`, type checkers accept only keyword arguments.
 
         Raises the errors of `emit`, and INVALID_ARGS if the message has a delay, an expiry, a `dedup_id` or a key.
         """
-        scope, bound = current_scope(), self._bind_message(args, kwargs)
-        bound._check_held()
-        data = scope.offload(bound._data, self._app._blobs, self._queue_options)
-        return scope.require(self.name, scope.delivery._join(self._full_name, data, bound._options))
+        with emitting() as scope:
+            bound = self._bind_message(args, kwargs)
+            bound._check_held()
+            data = scope.offload(bound._data, self._app._blobs, self._queue_options)
+            return scope.require(self.name, scope.delivery._join(self._full_name, data, bound._options))
 
     @overload
     def bind(
@@ -187,7 +192,7 @@ class StageHandler(Declared[P, C, R]):
         return self._bind_message(args, kwargs)
 
     def enqueue(self, execution: str, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
-        """Store a message for this stage of an execution, and return its handle. See `JobHandler.enqueue`."""
+        """Store a message for this stage of an execution, and return its handle. Errors are as for a job."""
         bound = self._bind_unheld(args, kwargs)
         return run_inline(self._enqueue(BlockingWaiter(), self._to(execution), bound._data, bound._options))
 
@@ -204,8 +209,8 @@ class StageHandler(Declared[P, C, R]):
         return self._app._attach(Queue(execution, self._full_name), self._queue)
 
     def _set_once(self, parameter: str) -> None:
-        if _options.text("once", parameter) not in self._signature.parameters:
-            raise invalid(f"invalid once {parameter!r:.80}: name a parameter of the {self._key}")
+        if _options.text("once_field", parameter) not in self._signature.parameters:
+            raise invalid(f"invalid once_field {parameter!r:.80}: name a parameter of the {self._key}")
         self._queue_options["once_field"] = parameter
 
     def _bind(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> dict[str, Any]:
@@ -220,7 +225,7 @@ class StageHandler(Declared[P, C, R]):
             fields = fields_of(data)  # the mesh and other SDKs see the JSON form of a value such as a UUID
             key = fields[once] if once in fields else self._bind(args, kwargs)[once]
             if type(key) not in (str, int):
-                raise invalid(f"invalid once argument {once} of the {self._key}: pass a string or an integer")
+                raise invalid(f"invalid once_field argument {once} of the {self._key}: pass a string or an integer")
             options = {**options, "once_key": str(key)}
         return BoundStage(self, data, options)
 
@@ -295,9 +300,10 @@ class WaitingStage(Generic[P]):
     def emit(self, /, **kwargs: object) -> None: ...
     def emit(self, /, *args: Any, **kwargs: Any) -> None:
         """Emit the held message. Omit the stage's `Results` parameter. The errors are those of `StageHandler.after`."""
-        scope, bound = current_scope(), self._stage._bind_message(args, kwargs)
-        bound._check_held()
-        bound._emit(scope, self._signal)
+        with emitting() as scope:
+            bound = self._stage._bind_message(args, kwargs)
+            bound._check_held()
+            bound._emit(scope, self._signal)
 
 
 class Starter(Generic[P, R]):

@@ -7,6 +7,7 @@ import importlib
 import importlib.util
 import os
 import re
+import stat
 import uuid
 from pathlib import Path
 from typing import Any, Protocol
@@ -15,6 +16,8 @@ from waybill._wire._errors import Code, WaybillError, invalid
 
 _S3_URL = re.compile(r"s3://(?P<bucket>[\w.-]+)(/(?P<prefix>[^?#]*))?", re.ASCII)
 _FILE_URL = re.compile(r"file://(localhost)?(?P<path>/[^?#]*)")
+# The file can be replaced with a symbolic link or a named pipe after its check.
+_READ_FLAGS = getattr(os, "O_NOFOLLOW", 0) | getattr(os, "O_NONBLOCK", 0)
 
 
 class Store(Protocol):
@@ -89,7 +92,9 @@ class Directory:
     def read(self, name: str, limit: int) -> bytes | None:
         self._check_mounted()
         try:
-            with (self._path / name).open("rb") as file:
+            if not stat.S_ISREG((self._path / name).lstat().st_mode):  # a link could lead to another tenant's files
+                return None
+            with open(self._path / name, "rb", opener=lambda path, flags: os.open(path, flags | _READ_FLAGS)) as file:
                 return file.read(min(limit, os.fstat(file.fileno()).st_size))  # `read` allocates its limit
         except FileNotFoundError:
             return None

@@ -42,6 +42,14 @@ def parts_of(value: Any) -> Mapping[Any, Any] | None:
     return None
 
 
+def is_flat(value: Any) -> bool:
+    """Report whether a value is a scalar, or a built-in container of scalars."""
+    kind = type(value)
+    if kind in (dict, list, tuple, set):
+        return _SCALARS.issuperset(map(type, value.values() if kind is dict else value))
+    return kind in _SCALARS
+
+
 def check_equal(sent: Any, received: Any) -> None:
     """Raise `FieldError` unless two values are equal, including the fields that their own `==` ignores."""
     if sent is received or _is_flat_and_equal(sent, received):
@@ -74,11 +82,9 @@ def _check_parts(sent: Mapping[Any, Any], received: Mapping[Any, Any]) -> None:
 
 def _is_flat_and_equal(sent: Any, received: Any) -> bool:
     """Report whether a value consists only of scalars, and is equal to another. This is the fast path."""
-    kind = type(sent)
-    if kind in _SCALARS:
+    if is_flat(sent):
         return bool(sent == received)
-    if kind in (dict, list, tuple, set):
-        return _SCALARS.issuperset(map(type, sent.values() if kind is dict else sent)) and sent == received
+    kind = type(sent)
     is_record = hasattr(kind, "__dataclass_fields__") or hasattr(kind, "model_extra")
     if is_record and kind is type(received) and (fields := getattr(sent, "__dict__", None)):
         return _is_flat_and_equal(fields, vars(received)) and sent == received

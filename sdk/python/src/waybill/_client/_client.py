@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import math
 import threading
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Mapping
 from typing import Any, Concatenate, ParamSpec, TypeVar
@@ -19,10 +18,11 @@ from waybill._client._handle import Handle, read_bytes
 from waybill._client._offload import MAX_INLINE_FINAL_BYTES, offload
 from waybill._client._publisher import Batch, Outgoing
 from waybill._client._receipt import BatchError, Receipt
+from waybill._client._wait import Wait
 from waybill._wire import _names, _options
 from waybill._wire._concurrency import log, run_inline
 from waybill._wire._delivery import FunctionHandler, Handler
-from waybill._wire._errors import Code, WaybillError, check_seconds, invalid, milliseconds
+from waybill._wire._errors import Code, WaybillError, check_seconds, invalid
 from waybill._wire._message import Destination, Job, Message, PublishOptions, Queue, Topic, payload
 from waybill._wire._options import ConnectOptions, ListenOptions, ObserveOptions, QueueOptions, WorkOptions
 
@@ -93,8 +93,6 @@ class Client:
         """
         message = Message(to, data, **options)
         item = Outgoing(await offload(message, self._waiter) if to._offload else message)
-        if to._declaration and not to._function:  # a stage's queue would be created without its options
-            await self._declare(to)
         await self._publish([item], timeout)
         if to._declaration and _is_not_found(item):
             await self._declare(to)
@@ -137,7 +135,7 @@ class Client:
         return receipt
 
     async def _declare(self, to: Destination, *, again: bool = False) -> None:
-        """Create the queue of an application's job or stage, by default only once."""
+        """Create the queue of an application's job, by default only once."""
         core, declaration = await self._open(), to._declaration
         if declaration and (again or declaration.queue not in core.declarer.declared):
             await self._waiter.result(core.submit(lambda: core.declarer.declare(declaration)))
@@ -309,7 +307,6 @@ class Client:
         _execution.check_ending(_names.EXECUTION.check(execution), then, job)
         if then:
             then = await offload(then, self._waiter, MAX_INLINE_FINAL_BYTES)
-            await self._declare(then.to)
         body = _execution.encode_ending(then, job, _tracing.propagate({}))
         return await self._request_with_job("close", execution, body, job)
 
@@ -348,9 +345,10 @@ class Client:
         After `timeout` seconds (default: no limit), it raises TIMEOUT with those warnings. It raises the errors of
         `execution_status`, but outlasts any outage.
         """
-        execution, core = _names.EXECUTION.check(execution), await self._open()
-        limit = math.inf if timeout is None else milliseconds("timeout", timeout) / 1000
-        return await self._waiter.result(core.submit(lambda: _execution.wait(core.connection, execution, limit)))
+        if timeout is not None:
+            check_seconds("timeout", timeout)
+        wait, core = Wait("execution", _names.EXECUTION.check(execution), timeout), await self._open()
+        return await self._waiter.result(core.submit(lambda: _execution.wait(core.connection, wait)))
 
     def scoped(self, execution: str) -> Scoped:
         """Return a view of this client that is confined to the queues of one execution. Raises INVALID_NAME."""

@@ -2,27 +2,21 @@
 
 from __future__ import annotations
 
-import asyncio
 import base64
 import dataclasses
 import json
-import math
 import re
 from collections.abc import Mapping
 from datetime import datetime
-from time import monotonic
 from typing import Any, Literal
 
+from waybill._client._wait import Wait
 from waybill._wire import _names
-from waybill._wire._concurrency import log
 from waybill._wire._connection import Connection
-from waybill._wire._errors import Code, WaybillError, invalid, is_transient
+from waybill._wire._errors import Code, WaybillError, invalid
 from waybill._wire._message import Job, Message, Queue
 
 _REQUEST_TIMEOUT = 25
-_HOLD = 5  # how long a router holds back a status; a request that a failover has lost is noticed only after that
-_REPLY_MARGIN = 1  # lets the status that is due at the deadline arrive
-_PAUSE = 0.05
 _MAX_SIGNAL_BYTES = 16 << 10
 
 ExecutionState = Literal["open", "running", "succeeded", "failed", "cancelled"]
@@ -172,6 +166,8 @@ class ExecutionStatus(ExecutionCounts):
     """The estimated part of the memory quota that the execution holds."""
     storage_bytes: int = 0
     """The estimated part of the storage quota that the execution holds."""
+    application: str = ""
+    """The application that owns the execution: the text before the first dot of its first route."""
     user: str = ""
     """The user whose share holds the execution. It is empty on a mesh without authentication."""
     can_rerun: bool = False
@@ -307,31 +303,22 @@ async def skip(connection: Connection, execution: str, actor: str, selection: di
     return _decode(await connection.request(f"execution.skip.{execution}", body, action, _REQUEST_TIMEOUT, hold))
 
 
-async def wait(connection: Connection, execution: str, timeout: float, **fields: bool) -> ExecutionStatus:
-    """Renew a long status request until the execution has finished. The timeout may be infinite."""
-    deadline, remaining, counts = monotonic() + timeout, timeout, "its status is unknown"
-    reported: tuple[str, ...] = ()
-    while True:
-        hold, limit = min(_HOLD, remaining), min(_REQUEST_TIMEOUT, remaining + _REPLY_MARGIN)
-        try:
-            body = {"wait_ms": math.ceil(hold * 1000), **fields}
-            status = await request(connection, "status", execution, body, limit, hold)
-            if status.finished:
-                return status
-            counts = (
-                f"{status.ready} ready, {status.in_flight} in flight, "
-                f"{status.delayed} delayed, {status.in_handover} in handover"
-            )
-            warnings = status.warnings
-        except WaybillError as error:
-            if connection.failure or not is_transient(error):
-                raise
-            warnings = (error.message,)
-        await asyncio.sleep(min(_PAUSE, deadline - monotonic()))
-        if (remaining := deadline - monotonic()) <= 0:
-            summary = f"execution {execution} has not finished: {counts}"
-            raise WaybillError(Code.TIMEOUT, "; ".join((summary, *warnings)))
-        for warning in warnings:
-            if warning not in reported:
-                log.warning("the execution cannot finish yet: execution=%s reason=%s", execution, warning)
-        reported = warnings
+async def wait(connection: Connection, wait: Wait, **fields: bool) -> ExecutionStatus:
+    """Return the status of an execution once it has finished, or raise TIMEOUT."""
+    status = await wait.run(
+        connection,
+        _REQUEST_TIMEOUT,
+        lambda wait_ms, timeout, hold: request(
+            connection, "status", wait.id, {"wait_ms": wait_ms, **fields}, timeout, hold
+        ),
+    )
+    if status and status.finished:
+        return status
+    causes = ["its status is unknown"]
+    if status:
+        counts = f"{status.ready} ready, {status.in_flight} in flight"
+        causes = [
+            f"{counts}, {status.delayed} delayed, {status.in_handover} in handover",
+            *dict.fromkeys(f"it waits for the signal {signal.name!r}" for signal in status.signals),
+        ]
+    raise WaybillError(Code.TIMEOUT, f"execution {wait.id} has not finished: {'; '.join([*causes, *wait.warnings])}")

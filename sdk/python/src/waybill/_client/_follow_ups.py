@@ -5,10 +5,11 @@ from __future__ import annotations
 import contextlib
 import contextvars
 import dataclasses
+import os
 import threading
 from collections.abc import Iterator
 
-from waybill._client import _tracing
+from waybill._client import _strays, _tracing
 from waybill._client._publisher import Outgoing
 from waybill._wire._errors import Code, WaybillError, invalid
 from waybill._wire._frames import ACKNOWLEDGED, VERSION, Outcome, encode_follow_up
@@ -21,6 +22,16 @@ _JOIN_HEADER_BYTES = _HEADER_OVERHEAD + len("Waybill-After") + 5  # a frame has 
 _CURRENT: contextvars.ContextVar[FollowUps] = contextvars.ContextVar("waybill.follow_ups")
 _JOIN: contextvars.ContextVar[tuple[FollowUps, _FollowUp]] = contextvars.ContextVar("waybill.join")
 _LOCK = threading.RLock()  # a handler can emit from several threads, and the garbage collector can call `end`
+_pid = os.getpid()
+
+
+def _after_fork() -> None:
+    global _pid  # noqa: PLW0603 - saves a system call for each delivery
+    _pid = os.getpid()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_after_fork)
 
 
 def acknowledgment_limit(max_payload: int) -> int:
@@ -60,12 +71,13 @@ def _encode(items: list[_FollowUp]) -> bytes:
 class FollowUps:
     """Buffers the follow-ups of one attempt. Create and end it in the handler's own context."""
 
-    __slots__ = ("_adopted", "_entered", "_execution", "_items", "_max_payload", "_size", "_token")
+    __slots__ = ("_adopted", "_entered", "_execution", "_items", "_max_payload", "_pid", "_size", "_token")
 
     def __init__(self, execution: str, token: bytes, max_payload: int) -> None:
         self._execution = execution
         self._token = token
         self._max_payload = max_payload
+        self._pid = _pid
         self._size = 0
         self._adopted = b""
         self._items: list[_FollowUp] | None = []  # None once the handler has ended
@@ -127,6 +139,8 @@ class FollowUps:
             self._size = sum(item.size for item in self._items)
 
     def _add(self, message: Message, payload_limit: int, *, is_held: bool) -> _FollowUp:
+        if self._pid != _pid:
+            raise _strays.report("the handler runs in another process")
         if len(message.data) > payload_limit:
             raise WaybillError(
                 Code.PAYLOAD_TOO_LARGE,

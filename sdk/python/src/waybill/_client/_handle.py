@@ -2,21 +2,19 @@
 
 from __future__ import annotations
 
-import asyncio
 import base64
 import dataclasses
-import math
 import re
 from collections.abc import Awaitable, Callable, Coroutine
 from datetime import datetime
-from time import monotonic
 from typing import Any, Generic, Literal, TypeVar
 
 from waybill._client._core import BlockingWaiter, Connector, Core, Waiter
 from waybill._client._execution import parse_time
+from waybill._client._wait import Wait
 from waybill._wire._concurrency import run_inline
 from waybill._wire._connection import Connection
-from waybill._wire._errors import Code, WaybillError, check_seconds, invalid, is_transient
+from waybill._wire._errors import Code, WaybillError, invalid
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
@@ -24,10 +22,7 @@ T_co = TypeVar("T_co", covariant=True)
 _HANDLE = re.compile(
     r"(job|queue\.[\w-]+)(\.[\w-]+)+\.[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.ASCII | re.IGNORECASE
 )
-_HOLD = 5  # how long a router holds back a status; a request that a failover has lost is noticed only after that
-_REPLY_MARGIN = 1  # lets the status that is due at the deadline arrive
 _CANCEL_HOLD = 5
-_PAUSE = 0.05
 
 MessageState = Literal["ready", "delayed", "running", "pending", "unknown", "succeeded", "dead", "cancelled"]
 """The state of a message. The last three are those of a finished message."""
@@ -56,13 +51,19 @@ class MessageStatus:
     result_error: str = ""
     """Why the output of a handler that succeeded was not kept."""
     reason: str = ""
-    """The dead-letter reason, or `expired`."""
+    """The dead-letter reason, `expired`, or `incompatible` while workers hand the message back."""
     error: str = ""
     """The error of the last attempt of a delayed or dead message."""
     stack: str = ""
     payload: bytes | None = None
     """The data of the message, if it was requested. It is None if it exceeds 256 KiB, if the message is waiting inside
     a remote broker, and once the message has succeeded or was deleted."""
+
+    @property
+    def warnings(self) -> tuple[str, ...]:
+        """The conditions that keep the message from finishing."""
+        is_handed_back = self.reason == "incompatible" and not self.finished
+        return (f"a worker cannot decode it: {self.error}",) if is_handed_back else ()
 
 
 class ResultError(WaybillError):
@@ -124,7 +125,8 @@ class Handle(Generic[T_co]):
         """Wait until the message has finished, and return its handler's output. It outlasts outages.
 
         Raises `MessageDead`, `MessageCancelled` or `ResultNotKept` if there is no output, `ResultTimeout` after
-        `timeout` seconds (default: no limit), and INVALID_ARGS if the queue keeps no results.
+        `timeout` seconds (default: no limit), and INVALID_ARGS if the queue keeps no results. It logs the `warnings`
+        of the status, and warns if a handler waits for 5 s. An application's result can have unknown fields.
         """
         return run_inline(self._result(BlockingWaiter(), timeout))
 
@@ -153,8 +155,8 @@ class Handle(Generic[T_co]):
         )
 
     async def _result(self, waiter: Waiter, timeout: float | None) -> T_co:
-        limit = math.inf if timeout is None else check_seconds("timeout", timeout, minimum=0)
-        status = await self._run(waiter, lambda core: _wait(core.connection, self.id, limit))
+        wait = Wait("message", self.id, timeout)
+        status = await self._run(waiter, lambda core: _wait(core.connection, wait))
         return await self._read(_output(status), waiter)
 
     async def _run(self, waiter: Waiter, start: Callable[[Core], Coroutine[Any, Any, T]]) -> T:
@@ -180,25 +182,17 @@ async def request(
     return MessageStatus(**fields)
 
 
-async def _wait(connection: Connection, id: str, timeout: float) -> MessageStatus:
-    """Renew a long status request until the message has finished. The timeout may be infinite."""
-    deadline, remaining, status = monotonic() + timeout, timeout, None
-    while True:
-        hold = max(0.001, min(_HOLD, remaining))
-        limit = min(connection.default_timeout, remaining + _REPLY_MARGIN)
-        try:
-            status = await request(connection, "status", id, {"wait_ms": math.ceil(hold * 1000)}, limit, hold)
-            if status.finished:
-                return status
-            outage = ""
-        except WaybillError as error:
-            if connection.failure or not is_transient(error):
-                raise
-            outage = f"; {error.message}"
-        await asyncio.sleep(min(_PAUSE, deadline - monotonic()))
-        if (remaining := deadline - monotonic()) <= 0:
-            text = f"message {id} has not finished: its last state was {status.state if status else 'unknown'}{outage}"
-            raise ResultTimeout(Code.TIMEOUT, text, status)
+async def _wait(connection: Connection, wait: Wait) -> MessageStatus:
+    """Return the status of a message once it has finished, or raise `ResultTimeout`."""
+    status = await wait.run(
+        connection,
+        connection.default_timeout,
+        lambda wait_ms, timeout, hold: request(connection, "status", wait.id, {"wait_ms": wait_ms}, timeout, hold),
+    )
+    if status and status.finished:
+        return status
+    summary = f"message {wait.id} has not finished: its last state was {status.state if status else 'unknown'}"
+    raise ResultTimeout(Code.TIMEOUT, "; ".join([summary, *wait.warnings]), status)
 
 
 def _output(status: MessageStatus) -> bytes:

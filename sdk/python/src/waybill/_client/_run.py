@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import dataclasses
-import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Generic, Protocol, TypedDict, TypeVar
 
@@ -14,14 +13,15 @@ from waybill._client._execution import ExecutionStatus, RunEnd
 from waybill._client._offload import MAX_INLINE_FINAL_BYTES, MAX_INPUT_BYTES, offload, offload_inputs
 from waybill._client._publisher import Outgoing
 from waybill._client._transaction import Executor, insert_start, new_message_id
+from waybill._client._wait import Wait
 from waybill._wire import _names, _options
 from waybill._wire._concurrency import run_inline
-from waybill._wire._errors import Code, WaybillError, check_seconds, invalid
+from waybill._wire._errors import Code, WaybillError, invalid
 from waybill._wire._message import Message
 
 T_co = TypeVar("T_co", covariant=True)
 
-_MAX_ID_PREFIX = 27  # leaves room for a dash and a UUID
+_MAX_ID_PREFIX = 27  # leaves room for a dash and a UUID in 64 characters
 _MAX_FINAL_BYTES = 32 << 10
 
 
@@ -35,8 +35,8 @@ class RunOptions(TypedDict, total=False):
     """The options of a run. None has the same effect as omitting an option."""
 
     execution: str | None
-    """The run's id. The default is the application's name and a UUID. Repeating an equal start with the same id returns
-    the same run, and a different start raises CONFLICT."""
+    """The run's id. The default is `APP-UUID`, or only the UUID if the name has over 27 characters. Repeating an equal
+    start with the same id returns the same run, and a different start raises CONFLICT."""
     deadline: float | None
     """The seconds after which the run is cancelled if it is still running. The default is no limit."""
     on_end: EndHandler | None
@@ -70,7 +70,10 @@ class RunCancelled(RunError):
 
 def new_id(application: str, chosen: str | None) -> str:
     """Return the id of a new run."""
-    return f"{application[:_MAX_ID_PREFIX]}-{new_message_id()}" if chosen is None else chosen
+    if chosen is not None:
+        return chosen
+    # A shortened name could be that of another application.
+    return new_message_id() if len(application) > _MAX_ID_PREFIX else f"{application}-{new_message_id()}"
 
 
 def _encode_options(options: RunOptions) -> dict[str, object]:
@@ -108,7 +111,8 @@ class Run(Generic[T_co]):
         """Wait for the end, and return the result of the final stage or, without one, of the only input.
 
         It outlasts outages of the mesh. Raises `RunFailed`, `RunCancelled`, or TIMEOUT after `timeout` seconds
-        (default: no limit), which leaves the run running. Raises UNAVAILABLE if the result's blob store is.
+        (default: no limit), which leaves the run running. Raises UNAVAILABLE if the result's blob store is. It logs
+        a warning while the run cannot finish, and ignores unknown fields of the result.
         """
         return run_inline(self._result(BlockingWaiter(), timeout))
 
@@ -192,9 +196,8 @@ class Run(Generic[T_co]):
         return await Client(self._connector, waiter)._request_execution(verb, self.id, body)
 
     async def _wait(self, waiter: Waiter, timeout: float | None, **fields: bool) -> ExecutionStatus:
-        limit = math.inf if timeout is None else check_seconds("timeout", timeout, minimum=0)
-        core = await self._connector.open(waiter)
-        return await waiter.result(core.submit(lambda: _execution.wait(core.connection, self.id, limit, **fields)))
+        wait, core = Wait("execution", self.id, timeout), await self._connector.open(waiter)
+        return await waiter.result(core.submit(lambda: _execution.wait(core.connection, wait, **fields)))
 
     async def _result(self, waiter: Waiter, timeout: float | None) -> T_co:
         status = await self._wait(waiter, timeout, result=True)
@@ -223,8 +226,6 @@ class Start(Generic[T_co]):
         body, client = _encode_options(self.options), Client(self.run._connector, waiter)
         await self._offload(waiter)
         messages = [*self.inputs, self.final] if self.final else self.inputs
-        for message in messages:
-            await client._declare(message.to)
         span, trace = None, _tracing.propagate({})
         if messages:  # one span puts all messages into the same trace
             first = Outgoing(Message(messages[0].to, messages[0].data))

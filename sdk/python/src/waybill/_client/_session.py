@@ -40,9 +40,9 @@ class Session:
         self._id = secrets.token_hex(11)
         self._identity = {"worker_id": self._id, "name": name, "namespace": namespace, "sdk": "python"}
         self.application: dict[str, Any] | None = None
-        """The name and queues of the application that this worker serves. Set it before adding a consumer."""
-        self.expected_functions = 0
-        """Jobs wait until this many functions are added, or those of the first would overtake higher priorities."""
+        """The name and queues of the application that this worker serves. Set it before adding a consumer. `add` then
+        leaves the registration to `register_application`."""
+        self._accepts_jobs = True
         self._started_at = monotonic()
         self._liveness_ms = liveness_ms
         self._learned_liveness_ms = 0
@@ -96,17 +96,33 @@ class Session:
             self._start()
             self._consumers[consumer] = str(next(self._refs))
             consumer.start()
+            if self.application:
+                return
             try:
-                await self._register()
-                if consumer.refusal:
-                    raise consumer.refusal
-                await self._connection.flush(self._connection.default_timeout)
-                if self._is_closed:
-                    raise closed()
+                await self._confirm([consumer])
             except BaseException:
                 self._consumers.pop(consumer, None)
                 self._begin_stop(consumer)  # the registry may have accepted the request anyway
                 raise
+
+    async def register_application(self) -> None:
+        """Register all consumers in one request. Raises the first refusal, after which the client must be closed."""
+        async with self._registering:
+            if self._is_closed:
+                raise self._connection.failure or closed()
+            self._accepts_jobs = False  # a job that preceded its subscription id would be overtaken by later ones
+            await self._confirm(list(self._consumers))
+            self._accepts_jobs = True
+            await self._confirm([])
+
+    async def _confirm(self, consumers: list[Consumer]) -> None:
+        await self._register()
+        for consumer in consumers:
+            if consumer.refusal:
+                raise consumer.refusal
+        await self._connection.flush(self._connection.default_timeout)
+        if self._is_closed:
+            raise closed()
 
     async def stop(self, consumer: Consumer) -> None:
         if error := await asyncio.shield(self._begin_stop(consumer)):
@@ -186,7 +202,7 @@ class Session:
             "revision": self._revision,
             "liveness_timeout_ms": self._liveness_ms or self._learned_liveness_ms,
             "frames": True,
-            "jobs": not self.expected_functions,
+            "jobs": self._accepts_jobs,
             "enforces_timeouts": True,
             "outcomes": ["acknowledged", "failed", "rejected", "cancelled", "declined", "timeout"],
             "subscriptions": [{**c.spec, "ref": ref, "draining": bool(c.stopping)} for ref, c in subscriptions.items()],
@@ -208,9 +224,6 @@ class Session:
             if consumer.id:  # no caller is waiting for this error
                 log.warning("registry refused a subscription; retrying: error=%s", consumer.refusal)
         self._apply_settings(reply)
-        if 0 < self.expected_functions <= len(functions):
-            self.expected_functions = 0
-            await self._register()  # accepts jobs, now that no delivery can precede its subscription id
 
     def _bind(self, consumer: Consumer, id: str) -> None:
         if consumer in self._consumers:

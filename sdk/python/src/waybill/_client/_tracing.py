@@ -13,6 +13,7 @@ from opentelemetry.trace import Span, SpanKind
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
 from waybill._client._publisher import Outgoing
+from waybill._client._wait import IS_IN_HANDLER
 from waybill._wire._delivery import Delivery
 from waybill._wire._errors import WaybillError
 from waybill._wire._failure import without_stack
@@ -33,6 +34,7 @@ _UNSAMPLED = trace.NonRecordingSpan(trace.SpanContext(UNSAMPLED_TRACE, (1 << 64)
 def handler_context(*, unsampled: bool) -> contextvars.Context:
     """Return a copy of the caller's context variables without the caller's trace, as a template for handlers."""
     variables = contextvars.copy_context()
+    variables.run(IS_IN_HANDLER.set, True)
     variables.run(context.attach, trace.set_span_in_context(_UNSAMPLED, Context()) if unsampled else Context())
     return variables
 

@@ -13,9 +13,12 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Iterator
 from typing import Any, TypeVar
 
+from waybill._wire._log import escape_record
+
 T = TypeVar("T")
 
 log = logging.getLogger("waybill")
+log.addFilter(escape_record)
 
 
 def run_inline(coroutine: Coroutine[Any, Any, T]) -> T:

@@ -289,12 +289,12 @@ class Connection:
 
     async def _stay_connected(self, link: Link) -> None:
         while True:
-            pinging = Tasks()
-            pinging.spawn(self._ping(link))
+            tasks = Tasks()
+            tasks.spawn(self._ping(link))
             try:
-                await self._watch(link)
+                await self._watch(link, tasks)
             finally:
-                await pinging.close()
+                await tasks.close()
             log.warning("connection to the mesh lost; reconnecting: server=%s", link.address)
             self._detach()
             await link.abort()
@@ -327,15 +327,20 @@ class Connection:
                     reported = error.message
                     log.warning("failed to reconnect; retrying: error=%s", error)
 
-    async def _watch(self, link: Link) -> None:
-        """Return when the link is lost, or its node hangs or is cut off from its cluster."""
+    async def _watch(self, link: Link, tasks: Tasks) -> None:
+        """Return when the link is lost or was dropped silently, or its node hangs or is cut off from its cluster."""
+        login: asyncio.Task[bool] | None = None  # of a second connection, while this one is silent
         while not await link.lost.wait(1) and link.is_usable:
+            is_accepted = login is not None and login.done() and login.result()
             if link.silence.check():
                 self._ping_now.set()
-            if link.silence.is_hung(link.is_clustered):
+            if link.silence.is_hung(link.is_clustered) or self._membership.check(link.announced):
                 break
-            if self._membership.check(link.announced):
+            if is_accepted and link.silence.is_overdue:  # a proxy or NAT can drop an idle connection
                 break
+            if login is None or login.done():
+                is_suspect = link.silence.is_overdue and not link.is_clustered
+                login = tasks.spawn(self._dialer.accepts(link.address)) if is_suspect else None
 
     async def _ping(self, link: Link) -> None:
         """Make one round trip at once, and further ones on demand."""

@@ -92,6 +92,7 @@ class Delivery(Input):
         "_follow_ups",
         "_function",
         "_id",
+        "_join_route",
         "_keeps_result",
         "_on_progress",
         "_payload_limit",
@@ -146,6 +147,7 @@ class Delivery(Input):
         self._follow_ups: FollowUpBuffer | None = None
         self._payload_limit = DEFAULT_PAYLOAD_LIMIT
         self._keeps_result = False
+        self._join_route = ""  # set if only the message of a join needs the result
         self._timeout = 0.0
         self._on_progress: Callable[[str], None] | None = None
 

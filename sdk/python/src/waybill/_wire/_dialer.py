@@ -55,7 +55,8 @@ class Dialer:
             self._login.requires_tls = True
         return link
 
-    async def _accepts(self, address: str, **extra: str) -> bool:
+    async def accepts(self, address: str, **extra: str) -> bool:
+        """Report whether a server accepts a login."""
         try:
             link = await self._dial(address, lambda _: None, **extra)
         except WaybillError:
@@ -68,9 +69,9 @@ class Dialer:
         if not self._login.has_nkey:
             return refusal
         for status in ("revoked", "expired", "connection-limit"):
-            if not await self._accepts(address, token=f"waybill-status:{status}"):
+            if not await self.accepts(address, token=f"waybill-status:{status}"):
                 continue
-            if await self._accepts(address):  # an external server ignores the token
+            if await self.accepts(address):  # an external server ignores the token
                 return WaybillError(Code.UNAVAILABLE, f"the mesh at {address} refused the login temporarily: try again")
             if status == "connection-limit":
                 return WaybillError(

@@ -17,6 +17,7 @@ FLAG_PAYLOAD_LIMIT = 32
 FLAG_CONCURRENCY = 64
 FLAG_REPORT_START = 128
 FLAG_PREFETCHED = 256
+FLAG_JOIN_ROUTE = 512
 
 
 class Outcome(NamedTuple):
@@ -85,7 +86,7 @@ def _decode_items(data: bytes, at: int) -> list[Item]:
     items = []
     # Consecutive items mostly repeat the bytes before the token, the numbers and the suffix, which are decoded once.
     prefix = numbers = suffix = subscription = b""
-    flags, execution, payload_limit, concurrency = _decode_suffix(suffix)
+    flags, execution, payload_limit, concurrency, join_route = _decode_suffix(suffix)
     item_size = token_size = attempt = generation = max_retries = timeout_ms = priority = 0
     length = len(data)
     while at < length:
@@ -117,27 +118,29 @@ def _decode_items(data: bytes, at: int) -> list[Item]:
             raise IndexError
         if data[at:end] != suffix:
             suffix = data[at:end]
-            flags, execution, payload_limit, concurrency = _decode_suffix(suffix)
+            flags, execution, payload_limit, concurrency, join_route = _decode_suffix(suffix)
         delivery = Delivery(body, message_id, attempt, max_retries, generation, group, priority, headers)
-        delivery.execution, delivery._payload_limit = execution, payload_limit
+        delivery.execution, delivery._payload_limit, delivery._join_route = execution, payload_limit, join_route
         items.append((subscription, token, timeout_ms, flags, delivery, concurrency))
         at = end
     return items
 
 
-def _decode_suffix(data: bytes) -> tuple[int, str, int, int]:
-    """Return the optional fields that follow the body: the flags, execution, payload limit and default concurrency."""
+def _decode_suffix(data: bytes) -> tuple[int, str, int, int, str]:
+    """Return the fields that can follow the body: flags, execution, payload limit, concurrency and join route."""
     flags, at = _number(data, 0) if data else (0, 0)
-    execution, payload_limit, concurrency = b"", DEFAULT_PAYLOAD_LIMIT, 0
+    execution, payload_limit, concurrency, join_route = b"", DEFAULT_PAYLOAD_LIMIT, 0, b""
     if flags & FLAG_EXECUTION:
         execution, at = _bytes(data, at)
     if flags & FLAG_PAYLOAD_LIMIT:
         payload_limit, at = _number(data, at)
     if flags & FLAG_CONCURRENCY:
         concurrency, at = _number(data, at)
+    if flags & FLAG_JOIN_ROUTE:
+        join_route, at = _bytes(data, at)
     if at > len(data):
         raise IndexError
-    return flags, execution.decode(errors="replace"), payload_limit, concurrency
+    return flags, execution.decode(errors="replace"), payload_limit, concurrency, join_route.decode(errors="replace")
 
 
 def _decode_group_and_headers(data: bytes, at: int) -> tuple[str, dict[str, str], int]:

@@ -24,8 +24,6 @@ OnDeadLetter = Literal["continue", "block", "divert"]
 class AppOptions(TypedDict, total=False):
     """The connection options that `App` and `connect` have in common."""
 
-    namespace: str
-    """Qualifies `name`, and is the namespace of the functions in `enqueue`. The default is `default`."""
     drain_timeout: float
     """Seconds for which `close` and `stop` wait for running handlers before they cancel them. The default is 25."""
     liveness_timeout: float
@@ -44,6 +42,8 @@ class AppOptions(TypedDict, total=False):
 class ConnectOptions(AppOptions, total=False):
     """The options of `connect` and `connect_sync`."""
 
+    namespace: str
+    """Qualifies `name`, and is the namespace of the functions in `enqueue`. The default is `default`."""
     name: str
     """The worker name. The default is `<host>/<program>`. A worker reclaims the observer ids of an earlier worker with
     the same name and namespace, so set a stable name in a container. Message histories show it as the publisher."""
@@ -51,7 +51,8 @@ class ConnectOptions(AppOptions, total=False):
 
 class _DeliveryOptions(TypedDict, total=False):
     type: Literal["concurrent", "fifo"]
-    """`fifo` delivers each message group in order, one at a time. The default is `concurrent`."""
+    """`fifo` delivers each message group in order, one at a time, and for a stage or route within each run. The
+    default is `concurrent`."""
     on_dead_letter: OnDeadLetter
     """What happens to the rest of a FIFO group after a dead letter. The default is `continue`."""
     max_priority: int
@@ -61,7 +62,9 @@ class _DeliveryOptions(TypedDict, total=False):
     only to its own deliveries."""
 
 
-class _CommonOptions(_DeliveryOptions, total=False):
+class JobQueueOptions(_DeliveryOptions, total=False):
+    """The options of `App.queue`, which every other kind of queue has too."""
+
     group_field: str
     """Takes each message's group from this field of its JSON payload. Groups take turns. It enables FIFO order unless
     `type` is `concurrent`."""
@@ -70,19 +73,17 @@ class _CommonOptions(_DeliveryOptions, total=False):
     the publishers' groups."""
     priority_field: str
     """Takes each message's priority from this field of its JSON payload. Observers cannot have it."""
-    once_field: str
-    """Takes each message's `once_key` from this field of its JSON payload. Only routes can have it, and a stage sets it
-    with `once`."""
     queue_concurrency: int
-    """The most deliveries in flight across all workers. The default is 10 for a named queue, and otherwise no limit."""
+    """The most deliveries in flight across all workers, for a stage or route in each run. The default is no limit, or
+    10 for a named queue that no application declares."""
     group_concurrency: int
-    """The most deliveries in flight of each message group, across all workers. The default is no limit."""
+    """Like `queue_concurrency`, for each message group, and so for a stage in each run. The default is no limit."""
     rate_limit: str
     """The most deliveries, including retries, that start in any period across all workers, such as `100/1m`. With
-    `100/1m,burst=20`, 20 of them can start at once. `none` removes the limit. On a route it applies to each execution,
-    and on the stage of an `App` to all runs together."""
+    `100/1m,burst=20`, 20 of them can start at once. `none` removes the limit. On a stage or `*/ROUTE` it applies to
+    all runs together, which take turns."""
     group_rate_limit: str
-    """Like `rate_limit`, for each message group."""
+    """Like `rate_limit`, for each message group. On a stage or `*/ROUTE`, a group's limit spans all runs."""
     delay: float
     """The seconds between a publish and its first delivery. The default is 0."""
     max_retries: int
@@ -98,9 +99,6 @@ class _CommonOptions(_DeliveryOptions, total=False):
     incompatible_grace: float
     """The seconds for which a message waits for a worker that can decode its arguments, from the first time that one
     hands it back. It is then dead-lettered. The default is 3,600."""
-    retention: float | Literal["forever"]
-    """The seconds for which an observer's queue keeps receiving its topic without a subscriber. The default depends on
-    the broker, and is 30 on builtin."""
     result_ttl: float
     """The seconds for which the result or error of a finished message is kept, which `Handle.result` requires. By
     default, none is kept. Observers cannot have it."""
@@ -118,14 +116,17 @@ class _RouteOptions(TypedDict, total=False):
     Otherwise the run fails and skips nothing. The default is 0. Only routes can have it."""
 
 
-class QueueOptions(_CommonOptions, _RouteOptions, total=False):
+class QueueOptions(JobQueueOptions, _RouteOptions, total=False):
     """The options of any kind of queue, for `define`, `work` and `observe`. See docs/reference/queue-options.md.
 
     An omitted option keeps the value that the queue has stored.
     """
 
-    route_rate_limit: str
-    """Like `rate_limit`, for a route in all executions together, which take turns. Only routes can have it."""
+    once_field: str
+    """Takes each message's `once_key` from this field of its JSON payload. Only routes can have it."""
+    retention: float | Literal["forever"]
+    """The seconds for which an observer's queue keeps receiving its topic without a subscriber. The default depends on
+    the broker, and is 30 on builtin."""
 
 
 class _SubscriptionOptions(TypedDict, total=False):
@@ -146,7 +147,7 @@ class WorkOptions(_SubscriptionOptions, QueueOptions, total=False):
     """The options of `work`."""
 
 
-class HandlerOptions(_CommonOptions, total=False):
+class HandlerOptions(JobQueueOptions, total=False):
     """The options of `App.job` and `App.stage`. An omitted queue option has its default."""
 
     concurrency: int
@@ -264,7 +265,7 @@ def _encode(options: Mapping[str, object]) -> dict[str, Any]:  # noqa: C901, PLR
                 fields[f"{option}_ms"] = milliseconds(option, value)
             case "on_dead_letter":
                 fields[option] = _choice(option, value, "continue", "block", "divert")
-            case "rate_limit" | "group_rate_limit" | "route_rate_limit":
+            case "rate_limit" | "group_rate_limit":
                 fields[option] = _rate_limit(option, value)
             case "execution":
                 fields[option] = _names.EXECUTION.check(value)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 _MAX_UNANSWERED_CHECKS = 3  # after a ping, on a cluster
+_MAX_PATIENT_CHECKS = 2  # after a ping, until a second connection tests a single server
 _MAX_SILENT_CHECKS = 15  # on a single server, where the client has no alternative
 _MAX_IDLE_CHECKS = 6  # exceeds the interval of a worker's heartbeat, which therefore is its only round trip
 _MIN_BUSY_CHECKS = 2  # consecutive checks with input, after which more input is expected
@@ -33,6 +34,11 @@ class Silence:
             return False
         self._pinged_at = self._silent_checks
         return True
+
+    @property
+    def is_overdue(self) -> bool:
+        """Whether the reply to a ping is late, so that the server hangs or the connection was dropped silently."""
+        return self._pinged_at > 0 and self._silent_checks - self._pinged_at >= _MAX_PATIENT_CHECKS
 
     def is_hung(self, is_clustered: bool) -> bool:
         if not is_clustered:

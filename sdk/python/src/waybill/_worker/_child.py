@@ -18,14 +18,16 @@ from multiprocessing.connection import Connection
 from time import monotonic
 from typing import Any, BinaryIO, NamedTuple
 
-from waybill._application import _setup
+from waybill._application import _background, _setup
 from waybill._application._app import App
 from waybill._application._declared import Declared
 from waybill._client import _signals, _stacks, _tracing
 from waybill._client._consumer import Unencodable
 from waybill._client._interruption import Detector
+from waybill._client._wait import IS_IN_HANDLER
+from waybill._wire._concurrency import log
 from waybill._wire._delivery import CancelReason, Delivery
-from waybill._wire._errors import invalid
+from waybill._wire._errors import Code, WaybillError, error_text, invalid
 from waybill._wire._failure import Failure
 from waybill._worker import _logging, _messages, _stack_probe, _telemetry
 
@@ -33,6 +35,9 @@ _EXIT_TIMEOUT = 5
 
 NUMBER, STARTED_AT, ENDED_AT, PID = range(4)
 """The indexes of the shared array that describes the latest run. `monotonic` is the same in all processes."""
+
+READY = "ready"
+"""The control message of a process that has loaded the application."""
 
 SEND_STACK = "stack"
 """The control message that requests the stack of the running handler."""
@@ -54,6 +59,7 @@ class Target(NamedTuple):
 def load(target: str) -> App:
     """Import `MODULE:NAME`, and prepare its handlers. Logs go to stderr unless it configures them."""
     _logging.add_fields()
+    _background.install()
     module, _, name = target.partition(":")
     try:
         app = getattr(importlib.import_module(module), name or "app", None)
@@ -104,7 +110,7 @@ class _Child:
         elif target.forwards_spans and not provider:
             from waybill._worker import _spans  # needs the OpenTelemetry SDK
 
-            _spans.forward(self._send)
+            _spans.forward(self.send)
 
     def watch(self) -> None:
         """Send stacks and apply cancellations. Exit on request, or when the worker has died."""
@@ -130,14 +136,15 @@ class _Child:
                 task.get_loop().call_soon_threadsafe(task.cancel)
 
     def _send_progress(self, value: str) -> None:
-        self._send((self._latest[NUMBER], value))
+        self.send((self._latest[NUMBER], value))
 
-    def _send(self, message: object) -> None:
+    def send(self, message: object) -> None:
         with self._sending:
             self._control.send(message)
 
     def serve(self) -> None:
         """Run handlers until the process is killed."""
+        IS_IN_HANDLER.set(True)
         with self._runs.makefile("rb") as requests:
             while True:
                 reply = contextvars.copy_context().run(self._run_next, requests)
@@ -181,9 +188,6 @@ def _peak_bytes() -> int:
     return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
 
 
-_child: _Child
-
-
 def _die_with_worker(lifeline: Connection) -> None:
     """Make Linux kill this process group when the worker's end of a pipe closes. Unlike `watch`, it needs no GIL."""
     if sys.platform == "linux":
@@ -196,10 +200,10 @@ def _die_with_worker(lifeline: Connection) -> None:
     lifeline.close()
 
 
-def initialize(
-    runs: socket.socket, control: Connection, stacks: socket.socket, lifeline: Connection, latest: Any
+def main(
+    target: Target, runs: socket.socket, control: Connection, stacks: socket.socket, lifeline: Connection, latest: Any
 ) -> None:
-    global _child  # noqa: PLW0603 - the pool library calls only module-level functions
+    """Load the application and its set-up hook, send `READY` or the error, and run handlers."""
     os.setpgid(0, 0)  # a kill then includes the handler's subprocesses
     latest[PID] = os.getpid()
     _die_with_worker(lifeline)
@@ -212,16 +216,17 @@ def initialize(
     os.register_at_fork(after_in_child=lambda: os.close(runs.detach()) if runs.fileno() >= 0 else None)
     signal.signal(signal.SIGINT, signal.default_int_handler)
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
-    _child = _Child(runs, control, stacks, latest)
+    child = _Child(runs, control, stacks, latest)
     # A service manager signals every process, but the worker decides when to stop.
-    _signals.install(_child.interruptions.record_signal)
-    threading.Thread(target=_child.watch, name="waybill-control", daemon=True).start()
-
-
-def prepare(target: Target) -> None:
-    """Load the application, and run the set-up hook of the target's handlers."""
-    _child.prepare(target)
-
-
-def serve() -> None:
-    _child.serve()
+    _signals.install(child.interruptions.record_signal)
+    threading.Thread(target=child.watch, name="waybill-control", daemon=True).start()
+    try:
+        child.prepare(target)
+    except WaybillError as error:
+        child.send(WaybillError(error.code, error.message))
+    except BaseException as error:  # the application may call sys.exit during its import
+        log.exception("failed to load the application")
+        child.send(WaybillError(Code.UNAVAILABLE, f"failed to load the application: {error_text(error)}"))
+    else:
+        child.send(READY)
+        child.serve()

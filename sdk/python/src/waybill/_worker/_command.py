@@ -160,7 +160,7 @@ def _run(flags: argparse.Namespace) -> None:
         if flags.in_process:
             health.groups = [_groups.Local(handlers, concurrency, lambda: _telemetry.export(app))]
         else:
-            from waybill._worker._pool import Limits, Pool  # imports the pool library
+            from waybill._worker._pool import Limits, Pool  # needs a POSIX system
 
             kill_after = _DEFAULT_KILL_AFTER if flags.kill_after is None else flags.kill_after
             limits = Limits(kill_after, flags.max_runs or 0, (flags.max_memory or 0) << 20)
@@ -175,7 +175,7 @@ def _run(flags: argparse.Namespace) -> None:
         # Handlers publish through the application's own client, which must outlast this one.
         client = stack.enter_context(connect_sync(url, **options))
         core = run_inline(client._wrapped._connector.open(client._wrapped._waiter))
-        with core.closing_on_signal():  # a handler can start before the last one is subscribed
+        with core.closing_on_signal():  # a handler can start before the registration is confirmed
             try:
                 _groups.serve(app, client, health.groups)
             except WaybillError:

@@ -39,7 +39,7 @@ class Group(Protocol):
         """Begin to load. The group is ready once all futures have succeeded."""
 
     def subscribe(self, client: SyncClient) -> None:
-        """Begin to receive messages."""
+        """Add the handlers to the client, which registers all groups together."""
 
     def fault(self, *, readiness: bool) -> str:
         """Return why the group is not alive or, with `readiness`, not ready. Otherwise return an empty string."""
@@ -139,7 +139,7 @@ def partition(handlers: Handlers, concurrency: int) -> Iterator[tuple[Handlers, 
 def serve(app: App, client: SyncClient, groups: Sequence[Group]) -> None:
     """Load all groups, and then subscribe them. Raises if one fails to load, or if the client closes meanwhile.
 
-    The first subscription declares the application's options, which a worker that fails to start must not change.
+    The registration declares the application's options, which a worker that fails to start must not change.
     """
     core = run_inline(client._wrapped._connector.open(client._wrapped._waiter))
     loading: set[Future[Any]] = {future for group in groups for future in group.start(core.runtime)}
@@ -150,6 +150,7 @@ def serve(app: App, client: SyncClient, groups: Sequence[Group]) -> None:
         done.result()
         loading.remove(done)
     capacity = sum(group.size for group in groups)
-    app._declare_worker(client, [handler for group in groups for handler in group.handlers], capacity)
+    core.session.application = app._declaration([handler for group in groups for handler in group.handlers], capacity)
     for group in groups:
         group.subscribe(client)
+    run_inline(client._wrapped._waiter.result(core.submit(core.session.register_application)))

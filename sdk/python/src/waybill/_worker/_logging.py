@@ -7,7 +7,7 @@ import logging
 from typing import Any
 
 from waybill._application._scope import SCOPE
-from waybill._wire import _log_fields
+from waybill._wire import _log, _log_fields
 
 _NO_DELIVERY = dict.fromkeys(_log_fields.NAMES, "")
 
@@ -20,7 +20,7 @@ def add_fields() -> None:
 
     def make_record_with_fields(*args: Any, **kwargs: Any) -> logging.LogRecord:
         record, scope = make_record(*args, **kwargs), SCOPE.get(None)
-        for name, value in (_log_fields.of(scope.delivery) if scope else _NO_DELIVERY).items():
+        for name, value in (_log_fields.of(scope.delivery) if scope and not scope.has_ended else _NO_DELIVERY).items():
             vars(record).setdefault(name, value)
         return record
 
@@ -29,9 +29,12 @@ def add_fields() -> None:
 
 class _Formatter(logging.Formatter):
     def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802 - the base class names it
-        line = super().formatMessage(record)
+        line = _log.escape(super().formatMessage(record))
         fields = [f" {name}={value}" for name in _log_fields.NAMES if (value := getattr(record, name, ""))]
         return line + "".join(field for field in fields if f"{field} " not in f"{line} ")
+
+    def formatException(self, ei: Any) -> str:  # noqa: N802
+        return _log.format_exception(ei)
 
 
 def configure_default() -> None:

@@ -15,9 +15,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from time import monotonic
-from typing import Any, NamedTuple
-
-import pebble
+from typing import NamedTuple
 
 from waybill._client import _tracing
 from waybill._client._executor import Run
@@ -37,8 +35,9 @@ _READ_BYTES = 64 << 10
 _START_TIMEOUT = 10  # after which a process that has not started its handler uses up the timeout
 _MIN_LOAD_TIMEOUT = 30  # for a replacement process to load the application
 _MIN_HOOK_TIMEOUT = 600  # replaces it, because a hook may have to download what the first process found in a cache
-_REAP_TIMEOUT = 2  # for the pool library to notice that a process has exited
+_REAP_TIMEOUT = 2  # for a killed process to exit
 _EXIT_TIMEOUT = 6  # a process gives its exit handlers 5 s
+_REAPING = threading.Lock()  # starting a process can reap another, whose exit code is unknown until the start returns
 
 
 class Limits(NamedTuple):
@@ -59,7 +58,7 @@ class _Current(NamedTuple):
 
 
 class Process:
-    """One handler process. It has a pool of its own, because a dying process can leave a pool's channel locked.
+    """One handler process, with channels of its own.
 
     A thread of the `Pool` starts and discards it. The I/O thread passes its runs, which saves two thread switches each.
     """
@@ -83,21 +82,36 @@ class Process:
         self._stacks, stacks = socket.socketpair()
         self._stacks.setblocking(False)
         lifeline, self._lifeline = context.Pipe(duplex=False)
-        channels = runs, control, stacks, lifeline, self._latest
-        self._pool: Any = pebble.ProcessPool(1, 0, _child.initialize, channels, context)
-        with runs, control, stacks, lifeline:  # once they are closed, the pool cannot start a replacement by itself
-            self._future: Future[Any] = self._pool.schedule(_child.prepare, [target])
+        # It is no daemon, because a daemon cannot have a pool of processes.
+        self._process = context.Process(
+            target=_child.main, args=(target, runs, control, stacks, lifeline, self._latest)
+        )
+        with runs, control, stacks, lifeline, _REAPING:
+            self._process.start()
+        self._exit_code: Future[int] = Future()
+        threading.Thread(target=self._reap, name="waybill-reaper", daemon=True).start()
+
+    def _reap(self) -> None:
+        self._process.join()
+        with _REAPING:
+            self._exit_code.set_result(self._process.exitcode or 0)
+        self._kill()  # a subprocess could keep the channels open
 
     def wait_ready(self, timeout: float | None) -> None:
         """Wait until the application is loaded, and then report the process as idle. Raises the error of a failure."""
-        if not concurrent.futures.wait([self._future], timeout).done:
-            raise TimeoutError(f"the application has not loaded within {timeout:.0f} s")
-        try:
-            self._future.result()
-        except pebble.ProcessExpired as error:
-            text = f"a handler process exited with code {error.exitcode} in the application's import or set-up hook"
-            raise WaybillError(Code.UNAVAILABLE, text) from None
-        self._future = self._pool.schedule(_child.serve)
+        message = None
+        while message != _child.READY:  # a span can precede it
+            if not self._control.poll(timeout):
+                raise TimeoutError(f"the application has not loaded within {timeout:.0f} s")
+            try:
+                message = self._control.recv()
+            except (EOFError, OSError):
+                self._kill()
+                code = self._exit_code.result()
+                text = f"a handler process exited with code {code} in the application's import or set-up hook"
+                raise WaybillError(Code.UNAVAILABLE, text) from None
+            if isinstance(message, WaybillError):
+                raise message
         self._io.post(Process._attach, self)
 
     def _attach(self) -> None:
@@ -200,10 +214,10 @@ class Process:
             self._end(Failure("cancelled", "the handler's process exited before the handler started"))
         else:
             self._latest[_child.ENDED_AT] = monotonic()  # the wait for the exit code is not part of the timeout
-            self._future.add_done_callback(lambda _: self._io.post(self._report_crash, current))
+            self._exit_code.add_done_callback(lambda _: self._io.post(self._report_crash, current))
 
     def _report_crash(self, current: _Current) -> None:
-        code = getattr(self._future.exception(), "exitcode", 0)
+        code = self._exit_code.result()
         failure = Failure("failed", f"the handler's process exited with code {code}")
         failure.signal_grace = grace_after_exit(code)
         id, fields = current.delivery.id, current.run.log_fields()
@@ -240,18 +254,13 @@ class Process:
                             report(value)
 
     def discard(self) -> None:
-        """End the process and its subprocesses, and release the pool."""
+        """End the process and its subprocesses."""
         self._kill()
         self._latest[_child.PID] = 0
         with self._sending:
-            self._control.close()  # ends a process that has not reported its id
+            self._control.close()
             self._lifeline.close()
-            self._pool.close()
-        concurrent.futures.wait([self._future], _REAP_TIMEOUT)
-        self._pool.stop()
-        self._pool.join()
-        with contextlib.suppress(concurrent.futures.InvalidStateError):
-            self._future.set_exception(EOFError())
+        concurrent.futures.wait([self._exit_code], _REAP_TIMEOUT)
 
     def _send(self, message: object) -> None:
         with self._sending, contextlib.suppress(OSError):
@@ -262,6 +271,8 @@ class Process:
         if pid := int(self._latest[_child.PID]):
             with contextlib.suppress(OSError):
                 os.killpg(pid, signal.SIGKILL)
+        else:  # it has no process group yet
+            self._process.kill()
 
 
 class Pool:
@@ -346,7 +357,7 @@ class Pool:
                     self._failing.discard(started)
                     process.relay(self._on_span)
                 backoff = _MIN_BACKOFF
-            except BaseException as error:  # the application may call sys.exit during its import
+            except Exception as error:
                 if not started.done():
                     started.set_exception(error)
                     return

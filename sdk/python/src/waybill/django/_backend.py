@@ -45,12 +45,14 @@ class _InvalidArguments(WaybillError, TypeError):
 class Backend(BaseTaskBackend):
     """Stores each task as the job `APPLICATION.MODULE_PATH` in the queue `APPLICATION.QUEUE`.
 
+    Every task names its queue, which is `default` unless it sets `queue_name`. The tasks of a queue share its options.
+
     `OPTIONS` takes these keys and the options of `waybill.App` except `codec`. Others raise `ImproperlyConfigured`.
 
     - `application`: the application's name. The default is the package of the settings module or else of the URLconf,
       followed by `-ALIAS` unless the alias is `default`.
-    - `queue_options`: the `waybill.QueueOptions` of each queue. `result_ttl` defaults to one day, and `max_priority` to
-      200 unless the queue is FIFO. None removes such a default. The task priority 0 is half of `max_priority`.
+    - `queue_options`: the `waybill.JobQueueOptions` of each queue. `result_ttl` defaults to one day, and `max_priority`
+      to 200 unless the queue is FIFO. None removes such a default. The task priority 0 is half of `max_priority`.
     - `outbox`: the alias of a PostgreSQL database. `enqueue` then inserts the task in the current transaction. The
       site needs `INSERT`, `SELECT` and, for `cancel`, `UPDATE` on the table `waybill_outbox`.
     - `imports`: modules that declare tasks, besides each app's `tasks` module and those that the URLconf imports.

@@ -53,7 +53,7 @@ class Project:
     def options_of(self, queue: str) -> dict[str, Any]:
         """Return the options of a queue with the backend's defaults, which the value None removes."""
         own = self._queue_options.get(queue, {})
-        if of_routes := own.keys() & {"backpressure", "route_rate_limit"}:
+        if of_routes := own.keys() & {"backpressure", "max_failed", "once_field"}:
             raise invalid(f"the queue {queue!r} has {min(of_routes)}, which applies only to pipelines: remove it")
         if "priority_field" in own:
             raise invalid(f"the queue {queue!r} has a priority_field: use task.using(priority=...) instead")
