@@ -4,6 +4,7 @@ import { join, resolve } from "node:path";
 import type { Readable } from "node:stream";
 import { fileURLToPath } from "node:url";
 import { errorText, invalidArgs, quote, WaybillError } from "../wire/errors.js";
+import requireS3 from "./s3-library.cjs";
 
 // Without O_NONBLOCK, opening a named pipe would block a thread until the pipe has a writer.
 const readFlags = constants.O_RDONLY | constants.O_NOFOLLOW | constants.O_NONBLOCK;
@@ -112,13 +113,10 @@ class S3Store implements BlobStore {
 }
 
 async function newS3Client() {
-  let library: typeof import("@aws-sdk/client-s3");
-  try {
-    // Bundlers and file tracers include a package that is named literally, and treat it as optional inside try.
-    library = await import(/* turbopackOptional: true */ "@aws-sdk/client-s3");
-  } catch (cause) {
-    const fault = `failed to load the library for an s3:// blob store (${errorText(cause)})`;
-    throw new WaybillError("UNSUPPORTED", `${fault}: run \`npm install @aws-sdk/client-s3\``, { cause });
+  const library = requireS3();
+  if (!("S3" in library)) {
+    const fault = `failed to load the library for an s3:// blob store (${errorText(library)})`;
+    throw new WaybillError("UNSUPPORTED", `${fault}: run \`npm install @aws-sdk/client-s3\``, { cause: library });
   }
   const { env } = process;
   const hasEndpoint = Boolean(env.AWS_ENDPOINT_URL_S3 || env.AWS_ENDPOINT_URL);

@@ -9,6 +9,7 @@ import { errorText, type HandlerAbortError } from "../wire/errors.js";
 import type { Settlement } from "../wire/frames.js";
 import type { Logger } from "../wire/logger.js";
 import { activeContext, inject } from "../wire/tracing.js";
+import { hasStacks } from "./stacks.js";
 import { killSubprocesses, markVariable } from "./subprocesses.js";
 import { encodeTask, type Task } from "./task.js";
 import type { SpanData } from "./telemetry.js";
@@ -183,7 +184,8 @@ export class HandlerProcess {
         // A native call cannot be interrupted, but execSync returns once its subprocess has ended.
         killSubprocesses(this.#pid, this.#mark, false);
         const hasStack = await completes(stackReported, stackTimeoutMs);
-        if (!hasStack) control.reportStack("the handler was blocked in native code, which has no JavaScript stack");
+        const place = hasStacks ? " in native code, which has no JavaScript stack" : "";
+        if (!hasStack) control.reportStack(`the handler was blocked${place}`);
       }
       this.kill();
     };

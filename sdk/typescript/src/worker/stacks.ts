@@ -1,12 +1,15 @@
 // Reads the stacks of running handlers. This is the only module that depends on how V8 builds stack traces.
 
-import v8 from "node:v8";
+import * as v8 from "node:v8";
 
 const maxFrames = 50;
 const maxAwaits = 4096;
 const maxInspected = 256;
 const maxStacks = 3;
 const microtaskRunner = "node:internal/process/task_queues";
+
+/** Whether the runtime has the promise hooks and the inspector that reveal a handler's stack. */
+export const hasStacks = !process.versions.bun && !process.versions.deno;
 
 /** Returns the frames below the latest call of top, innermost first. */
 export function framesBelow(top: () => unknown): string[] {
@@ -38,9 +41,9 @@ function framesAwaiting(promise: Promise<unknown>): Promise<string[]> {
   });
 }
 
-/** Notes each await in the current Awaits, and returns a function that stops it. Bun and Deno report no awaits. */
+/** Notes each await in the current Awaits, and returns a function that stops it. */
 export function trackAwaits(current: () => Awaits | undefined): () => void {
-  if (process.versions.bun || process.versions.deno) return () => {};
+  if (!hasStacks) return () => {};
   return v8.promiseHooks.createHook({
     init: (promise, parent) => parent && current()?.add(promise, parent),
     settled: (promise) => current()?.delete(promise),

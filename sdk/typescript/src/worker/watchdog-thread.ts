@@ -3,6 +3,7 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import { parentPort, workerData } from "node:worker_threads";
 import { Deadlines, interruptKey } from "./deadlines.js";
+import { hasStacks } from "./stacks.js";
 import { killSubprocesses } from "./subprocesses.js";
 import type { WatchdogData } from "./watchdog.js";
 
@@ -23,7 +24,7 @@ parentPort?.ref(); // neither Atomics.waitAsync nor the inspector keeps a thread
 if (parent) setInterval(() => process.ppid === parent.pid || killSubprocesses(process.pid, parent.mark, true), 1000);
 
 const deadlines = new Deadlines(memory);
-while (process.features.inspector) {
+while (hasStacks && process.features.inspector) {
   await deadlines.untilUsed();
   await sleep(checkIntervalMs);
   // An event loop that is not blocked deletes a deadline within the margin.

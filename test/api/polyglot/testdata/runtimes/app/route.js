@@ -1,0 +1,5 @@
+import { produce } from "../jobs.mjs";
+
+export async function POST() {
+  return new Response(await produce());
+}

@@ -1,0 +1,3 @@
+import { produce } from "./jobs.mjs";
+
+console.log(await produce());
