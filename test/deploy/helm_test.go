@@ -171,11 +171,11 @@ func TestHelm_RefusesInvalidValues(t *testing.T) {
 		"services.router.replicas=2":              "services.router requires mode=separate",
 		"nodes.replicas=1,secrets.nodeTLS=other":  "secrets.nodeTLS requires",
 		"nodes.podTemplate.nodeSelector.pool=a":   "nodeSelector",
-		"users.admin=secret":                      "admin",
+		"users.parser=secret":                     "users",
 
 		"nodes.podTemplate.spec.containers[0].image=a":             "needs a name",
 		externalNATS + ",nodes.replicas=5":                         "nodes.replicas has no effect",
-		externalNATS + ",users.parser=secret":                      "users has no effect",
+		externalNATS + ",secrets.users=other":                      "secrets.users has no effect",
 		externalNATS + ",serviceOverrides.nats.spec.type=NodePort": "serviceOverrides.nats has no effect",
 	} {
 		if got, err := helm(t, "", values, "template", "waybill").CombinedOutput(); err == nil || !strings.Contains(string(got), want) {

@@ -58,7 +58,7 @@ func keys(o *Options, dir string) []config.Key {
 	}
 	data := path("data", "Data directory.", &o.Data)
 	data.Default = DefaultData
-	usersFile := path("users_file", "JSON file with the initial users, as written by waybill init, or a directory of such *.json files. Setting it requires every client to log in. "+
+	usersFile := path("users_file", "JSON file with the initial users, as written by waybill init. Setting it requires every client to log in. "+
 		"An entry applies once, at the first start with its key: it adds the user or replaces the user's credentials.", &o.UsersFile)
 	usersFile.Required = true // an empty auth section would not enable authentication
 	return checked(o, []config.Key{

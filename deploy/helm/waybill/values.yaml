@@ -21,11 +21,6 @@ secrets:
   nodeTLS: waybill-node-tls # tls.crt, tls.key and ca.crt, for connections between nodes
   users: waybill-users # users.json and service.nk
 
-# The existing Secret of each further user, such as {parser: parser-v1}. The nodes mount only its key NAME.json, which
-# `waybill user add NAME --offline` writes, and read it when they start. To replace a user's credentials, role or
-# restrictions, run that command again and name a new Secret. Only `waybill user rm` removes a user.
-users: {}
-
 # Additional environment variables of all containers, in the format of a pod specification.
 env: []
 

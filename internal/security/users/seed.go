@@ -2,15 +2,14 @@ package users
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
 	"maps"
 	"os"
-	"path/filepath"
 	"reflect"
 	"slices"
 
@@ -28,37 +27,19 @@ type File struct {
 	Users []wire.UserAddRequest `json:"users"`
 }
 
-// ReadFile reads and validates a file of initial users. If path is a directory, it combines the
-// directory's *.json files, of which there must be at least one. Its errors are INVALID_ARGS.
+// ReadFile reads and validates a file of initial users. Its errors are INVALID_ARGS.
 func ReadFile(path string) (*File, error) {
-	names, _ := fs.Glob(os.DirFS(path), "*.json") // only an invalid pattern is an error
-	if len(names) == 0 {
-		names = []string{""} // path itself
-	}
 	f := &File{}
-	for _, name := range names {
-		file := filepath.Join(path, name)
-		if err := f.addFile(file); err != nil {
-			return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid users file %s: %s", file, protocol.AsError(err).Message)
-		}
+	data, err := os.ReadFile(path)
+	if err == nil {
+		d := json.NewDecoder(bytes.NewReader(data))
+		d.DisallowUnknownFields()
+		err = cmp.Or(d.Decode(f), f.validate())
+	}
+	if err != nil {
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid users file %s: %s", path, protocol.AsError(err).Message)
 	}
 	return f, nil
-}
-
-// addFile appends the users of one file, and validates the result.
-func (f *File) addFile(path string) error {
-	data, err := os.ReadFile(path)
-	if err != nil {
-		return err
-	}
-	var added File
-	d := json.NewDecoder(bytes.NewReader(data))
-	d.DisallowUnknownFields()
-	if err := d.Decode(&added); err != nil {
-		return err
-	}
-	f.Users = append(f.Users, added.Users...)
-	return f.validate()
 }
 
 // Encode returns the contents of the file.

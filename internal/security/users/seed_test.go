@@ -6,7 +6,6 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -120,25 +119,12 @@ func TestReadFile_RejectsInvalidUsers(t *testing.T) {
 	}
 }
 
-func TestReadFile_CombinesDirectory(t *testing.T) {
+// A directory would let whoever can add a file to it become an admin.
+func TestReadFile_RefusesDirectory(t *testing.T) {
 	dir := t.TempDir()
-	write := func(file, user string) {
-		entry := seedEntry(t, wire.RoleWorker)
-		entry.Name = user
-		data, _ := (&users.File{Users: []wire.UserAddRequest{entry}}).Encode()
-		os.WriteFile(filepath.Join(dir, file), data, 0o600)
-	}
-	write("a.json.old", "ann")
+	data, _ := (&users.File{Users: []wire.UserAddRequest{seedEntry(t, wire.RoleAdmin)}}).Encode()
+	os.WriteFile(filepath.Join(dir, "a.json"), data, 0o600)
 	if _, err := users.ReadFile(dir); protocol.CodeOf(err) != protocol.CodeInvalidArgs {
-		t.Errorf("without JSON files: got %v, want INVALID_ARGS", err)
-	}
-	write("a.json", "ann")
-	write("b.json", "bob")
-	if f, err := users.ReadFile(dir); err != nil || len(f.Users) != 2 {
-		t.Errorf("got %+v, %v; want two users", f, err)
-	}
-	write("c.json", "ann")
-	if _, err := users.ReadFile(dir); err == nil || !strings.Contains(err.Error(), "c.json: user ann") {
-		t.Errorf("with a repeated name: got %v, want an error that names c.json and ann", err)
+		t.Errorf("got %v, want INVALID_ARGS", err)
 	}
 }

@@ -24,7 +24,7 @@ func TestChart_SurvivesDisruptions(t *testing.T) {
 	for _, mode := range []struct{ name, values string }{{"combined", ""}, {"separate", forEachService(label)}} {
 		t.Run(mode.name, func(t *testing.T) {
 			n := newNamespace(t)
-			install(t, n, "waybill", "users.load=load,mode="+mode.name+",nodes"+label+mode.values)
+			install(t, n, "waybill", "mode="+mode.name+",nodes"+label+mode.values)
 			awaitHealthy(t, n)
 			n.step(t, "Upgrade", testUpgrade)
 			n.step(t, "Drain", testDrain)
@@ -37,7 +37,7 @@ func TestChart_SurvivesDisruptions(t *testing.T) {
 // One release provides only NATS, and a second one runs the services on it.
 func TestChart_UsesExternalNATS(t *testing.T) {
 	n := newNamespace(t)
-	install(t, n, "waybill", "users.load=load,mode=separate,nodes.replicas=1"+forEachService(".replicas=0")+
+	install(t, n, "waybill", "mode=separate,nodes.replicas=1"+forEachService(".replicas=0")+
 		`,serviceOverrides.http.spec.selector.app\.kubernetes\.io/instance=services`)
 	n.run(t, `kubectl create secret generic login --from-file=mesh/service.nk --from-file=mesh/ca.pem`)
 	install(t, n, "services", "mode=separate,externalNATS.url=tls://waybill.$NAMESPACE.svc:4222,externalNATS.secret=login,"+
@@ -46,12 +46,16 @@ func TestChart_UsesExternalNATS(t *testing.T) {
 	n.startLoad(t, "")()
 }
 
-func TestGuide_DeclaresUserForExample(t *testing.T) {
+func TestGuide_AddsUserForExample(t *testing.T) {
 	n := newNamespace(t)
 	install(t, n, "waybill", "nodes.replicas=1")
-	n.runGuide(t, "Connect an application")
+	n.runGuide(t, "Connect an application", `kubectl exec waybill-0 -- waybill mesh ready --wait 5m
+		kubectl port-forward service/waybill :4222 >forward.log 2>&1 &
+		trap "kill $!" EXIT
+		until grep -q 127.0.0.1: forward.log; do kill -0 $!; sleep 1; done
+		export NATS_URL=tls://$(grep -o '127.0.0.1:[0-9]*' forward.log) NATS_CA=mesh/ca.pem NATS_NKEY=mesh/admin.nk`)
 	n.run(t, `tar -cf - -C wordcount wordcount.nk | kubectl exec -i load -- tar -xf - -C /tmp
-		kubectl exec load -- waybill --nats tls://waybill.$NAMESPACE.svc:4222 --tlsca /tmp/ca.pem --nkey /tmp/wordcount.nk pub queue run-1/count hello`)
+		kubectl exec load -- waybill --nats tls://waybill.$NAMESPACE.svc:4222 --tlsca /tmp/ca.pem --nkey /tmp/wordcount.nk pub queue run-1/wordcount.count hello`)
 	n.run(t, `kubectl apply --dry-run=server --warnings-as-errors -f "$ROOT/examples/autoscale/workers.yaml"`)
 }
 

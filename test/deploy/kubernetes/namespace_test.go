@@ -69,7 +69,7 @@ func newNamespace(t *testing.T) *namespace {
 	}
 	n.run(t, `kubectl config set-context --current --namespace $NAMESPACE`)
 	t.Cleanup(func() { n.run(t, `kubectl delete namespace $NAMESPACE --ignore-not-found`) })
-	n.runGuide(t, "Create the Secrets")
+	n.runGuide(t, "Create the Secrets", "")
 	n.createLoadPod(t)
 	n.run(t, `kubectl label namespace $NAMESPACE pod-security.kubernetes.io/enforce=restricted`)
 	return n
@@ -103,8 +103,8 @@ func (n *namespace) run(t *testing.T, script string) string {
 	return stdout
 }
 
-// runGuide runs the first code block under a heading of the guide.
-func (n *namespace) runGuide(t *testing.T, heading string) {
+// runGuide runs the first code block under a heading of the guide, after the commands in setup.
+func (n *namespace) runGuide(t *testing.T, heading, setup string) {
 	t.Helper()
 	guide, err := os.ReadFile(repo.Path("docs/how-to/deploy-on-kubernetes.md"))
 	must(t, err)
@@ -113,7 +113,7 @@ func (n *namespace) runGuide(t *testing.T, heading string) {
 		t.Fatalf("the guide has no commands under %q", heading)
 	}
 	script := regexp.MustCompile(`\bmq\b`).ReplaceAllString(block[1], n.name)
-	n.run(t, strings.ReplaceAll(script, "deploy/helm/waybill", `"$CHART"`))
+	n.run(t, setup+"\n"+strings.ReplaceAll(script, "deploy/helm/waybill", `"$CHART"`))
 }
 
 // createLoadPod copies the load program into a pod, from which it reaches the Services as an application does.
@@ -122,14 +122,12 @@ func (n *namespace) createLoadPod(t *testing.T) {
 	// Without a CPU request, the pod would stall for seconds while other pods start.
 	const overrides = `{"spec": {"terminationGracePeriodSeconds": 1, "containers": [{"name": "load", "resources": {"requests": {"cpu": "300m"}}}]}}`
 	n.run(t, `
-		waybill user add load --role worker --offline
-		kubectl create secret generic load --from-file=load.json
 		kubectl wait --for=create serviceaccount/default
 		kubectl run load --image "$KUBE_REGISTRY/waybill:$KUBE_TAG" --override-type strategic --overrides '`+overrides+`' --command -- sleep 7200
 		kubectl wait --for=condition=Ready pod/load --timeout 5m`)
 	architecture := n.run(t, `kubectl get node -o jsonpath={.status.nodeInfo.architecture} `+n.nodeOf(t, "load"))
 	n.run(t, `CGO_ENABLED=0 GOOS=linux GOARCH=`+architecture+` go build -C "$ROOT" -o "$PWD/load" ./test/deploy/kubernetes/load
-		tar -cf - load load.nk load.token -C mesh ca.pem | kubectl exec -i load -- tar -xf - -C /tmp`)
+		tar -cf - load -C mesh ca.pem admin.nk | kubectl exec -i load -- tar -xf - -C /tmp`)
 }
 
 // nodeOf returns the Kubernetes node of a pod.
@@ -141,6 +139,8 @@ func (n *namespace) nodeOf(t *testing.T, pod string) string {
 // startLoad starts the load program. The returned function stops it, and fails the test unless it succeeded.
 func (n *namespace) startLoad(t *testing.T, flags string) (verify func()) {
 	t.Helper()
+	n.run(t, `kubectl exec load -- sh -c "cd /tmp && test -f load.token ||
+		waybill --nats tls://waybill.$NAMESPACE.svc:4222 --tlsca ca.pem --nkey admin.nk user add load --role worker"`)
 	cmd := n.command(t.Context(), `exec kubectl exec -i load -- sh -c "cd /tmp &&
 		./load -nats tls://waybill.$NAMESPACE.svc:4222 -http https://waybill-http.$NAMESPACE.svc:8000 `+flags+`"`)
 	cmd.Stderr = t.Output()

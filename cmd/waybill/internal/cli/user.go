@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -13,7 +12,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/security/access"
-	"github.com/waybill-mq/waybill/internal/security/users"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -58,8 +56,7 @@ type userAddCmd struct {
 	credentialFlags
 
 	Limit    []string `name:"user-limit" sep:"none" help:"Set a limit to a value other than its default, such as workers=5000; see 'waybill user limits --help'. Repeatable." placeholder:"LIMIT=N"`
-	External bool     `xor:"login" help:"Create no NATS key, because an external NATS server authenticates the user."`
-	Offline  bool     `xor:"login" help:"Write the user to NAME.json instead of connecting to the mesh. A node adds the user when it starts with that file in the directory auth.users_file."`
+	External bool     `help:"Create no NATS key, because an external NATS server authenticates the user."`
 }
 
 func (c *userAddCmd) Run(a *app) error {
@@ -70,9 +67,6 @@ func (c *userAddCmd) Run(a *app) error {
 	q := wire.UserAddRequest{Name: c.Name, Role: c.Role, Restrictions: c.restrictions(), Limits: limits}
 	if err := access.Validate(&wire.User{Name: q.Name, Role: q.Role, Restrictions: q.Restrictions, Limits: limits}); err != nil {
 		return err
-	}
-	if c.Offline {
-		return c.writeUsersFile(a, q)
 	}
 	nc, err := a.connect()
 	if err != nil {
@@ -94,23 +88,6 @@ func (c *userAddCmd) Run(a *app) error {
 		a.hintf("this mesh does not authenticate clients: the credentials have no effect, and the embedded NATS server removes the user once the mesh is secured (see `waybill help init`)")
 	}
 	return a.showCredentials("added", &u, files)
-}
-
-// writeUsersFile writes new credential files for q, and a users file with their public part.
-func (c *userAddCmd) writeUsersFile(a *app, q wire.UserAddRequest) error {
-	files, path := newCredentialFiles(c.Dir, c.Name, true), filepath.Join(c.Dir, c.Name+".json")
-	u, err := files.issue(c.Expires, func(credential wire.Credential) (wire.User, error) {
-		q.Credential = credential
-		data, err := (&users.File{Users: []wire.UserAddRequest{q}}).Encode()
-		if err == nil {
-			err = createSecretFile(path, data)
-		}
-		return wire.User{Name: q.Name, Role: q.Role, Restrictions: q.Restrictions, Limits: q.Limits, Credentials: []wire.Credential{credential}}, err
-	})
-	if err != nil {
-		return err
-	}
-	return a.showCredentials("wrote "+path+", which declares", &u, files)
 }
 
 // credentialError describes the failure of a request that carried a new credential, so that

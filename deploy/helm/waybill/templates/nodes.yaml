@@ -72,7 +72,7 @@ spec:
         - {name: WAYBILL_LISTEN, value: "0.0.0.0:4222"}
         - {name: WAYBILL_TLS_CERT_FILE, value: /etc/waybill/tls/tls.crt}
         - {name: WAYBILL_TLS_KEY_FILE, value: /etc/waybill/tls/tls.key}
-        - {name: WAYBILL_AUTH_USERS_FILE, value: /etc/waybill/users}
+        - {name: WAYBILL_AUTH_USERS_FILE, value: /etc/waybill/users/users.json}
         {{- if $combined }}
         - {name: WAYBILL_HTTP, value: "0.0.0.0:8000"}
         {{- end }}
@@ -110,14 +110,9 @@ spec:
   volumes:
     - {name: tls, secret: {secretName: {{ .Values.secrets.tls }}}}
     - name: users
-      projected:
-        sources:
-          - secret:
-              name: {{ .Values.secrets.users }}
-              items: [{key: users.json, path: users.json}, {key: service.nk, path: service.nk}]
-          {{- range $user, $secret := .Values.users }}
-          - secret: {name: {{ quote $secret }}, items: [{key: {{ $user }}.json, path: user-{{ $user }}.json}]}
-          {{- end }}
+      secret:
+        secretName: {{ .Values.secrets.users }}
+        items: [{key: users.json, path: users.json}, {key: service.nk, path: service.nk}]
     {{- if $clustered }}
     - {name: node-tls, secret: {secretName: {{ .Values.secrets.nodeTLS }}}}
     {{- end }}

@@ -15,7 +15,7 @@
   {{- fail "secrets.nodeTLS requires a cluster of the chart's own nodes; remove the value" }}
 {{- end }}
 {{- if $external.url }}
-  {{- $isSet := dict "users" .Values.users "secrets.users" (ne .Values.secrets.users "waybill-users") }}
+  {{- $isSet := dict "secrets.users" (ne .Values.secrets.users "waybill-users") }}
   {{- range list "nats" "nodes" }}
     {{- $_ := set $isSet (print "serviceOverrides." .) (get $.Values.serviceOverrides .) }}
   {{- end }}
