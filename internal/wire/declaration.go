@@ -21,7 +21,8 @@ type Declarer struct {
 // Declaration holds the options that an application has declared for a named queue or a stage.
 type Declaration struct {
 	Application string `json:"application"`
-	// Worker names the worker that first declared these options. It is empty if a producer did.
+	// Worker names the worker that first declared these options. It is empty if a producer has created the named
+	// queue, or if the stage held messages before its first worker.
 	Worker string `json:"worker,omitempty"`
 	// Declared differs from Applied while stored messages prevent a change.
 	Declared  protocol.QueueOptions `json:"declared"`
@@ -35,43 +36,25 @@ type Declaration struct {
 // IsPending reports whether a part of the declaration waits for the queue to be empty.
 func (d Declaration) IsPending() bool { return d.Declared != d.Applied }
 
-// Declarations maps the name of a named queue, or EXECUTIONS/ROUTE for a stage, to its declaration. EXECUTIONS is a
-// pattern as in Restrictions.Executions: an execution id, a prefix followed by "*", or "*".
+// Declarations maps the name of a named queue, or StagePrefix and the route of a stage, to its declaration.
 type Declarations map[string]Declaration
+
+// StagePrefix precedes the route in a key of Declarations, because a stage has one declaration for all executions.
+const StagePrefix = scope.AllExecutions + "/"
 
 // IsStage reports whether a key of Declarations identifies a stage.
 func IsStage(key string) bool { return strings.Contains(key, "/") }
 
-// DeclarationKey converts the full name of a named queue or a route to the form of a key of Declarations.
+// DeclarationKey returns the key of Declarations that applies to a named queue or a route, given its full name. It returns
+// any other name unchanged.
 func DeclarationKey(queue string) string {
 	if name, isNamed := scope.NamedQueue(queue); isNamed {
 		return name
 	}
-	return strings.TrimPrefix(queue, scope.QueuePrefix)
-}
-
-// CoveringKeys returns the keys of Declarations that apply to all queues of key, the most specific first.
-func CoveringKeys(key string) []string {
-	executions, route, isStage := strings.Cut(key, "/")
-	prefix, isPrefix := strings.CutSuffix(executions, "*")
-	var keys []string
-	if !isPrefix {
-		keys = append(keys, key)
+	if scope.ExecutionOf(queue) != "" {
+		return StagePrefix + scope.Template(queue)
 	}
-	for n := len(prefix); isStage && n >= 0; n-- {
-		keys = append(keys, prefix[:n]+"*/"+route)
-	}
-	return keys
-}
-
-// Find returns the most specific declaration that applies to all queues of key.
-func (ds Declarations) Find(key string) (Declaration, bool) {
-	for _, covering := range CoveringKeys(key) {
-		if d, found := ds[covering]; found {
-			return d, true
-		}
-	}
-	return Declaration{}, false
+	return queue
 }
 
 // OverrideDeclared returns the declared options with those that overrides sets. If two options are invalid together,
@@ -111,7 +94,7 @@ const (
 
 // OptionsRequest reads the options of a queue with their sources.
 type OptionsRequest struct {
-	Queue string `json:"queue"` // as in a DefineRequest, or PREFIX*/ROUTE
+	Queue string `json:"queue"` // as in a DefineRequest
 }
 
 // OptionsReport is the reply to OptionsRequest.

@@ -19,6 +19,10 @@ type ExecutionsRequest struct {
 	// After is the SortKey of the last execution on the previous page.
 	After string `json:"after,omitempty"`
 	Limit int    `json:"limit,omitempty"` // the default and the maximum are 1,000
+	// Applications selects the executions of these applications.
+	Applications Applications `json:"applications,omitempty"`
+	// Prefix selects the executions whose ids start with it.
+	Prefix string `json:"prefix,omitempty"`
 }
 
 // SortKey returns the position of an execution in the listing that q requests.
@@ -79,6 +83,8 @@ type ExecutionRequest struct {
 	Start *clientwire.ExecutionStartRequest `json:"start,omitempty"`
 	// User is the authenticated sender, who owns an execution that the request creates.
 	User string `json:"user,omitempty"`
+	// Sender is the record of User. The shard looks it up.
+	Sender *User `json:"-"`
 	// Input and Result are those of clientwire.ExecutionStatusRequest.
 	Input  bool `json:"input,omitempty"`
 	Result bool `json:"result,omitempty"`

@@ -68,6 +68,8 @@ type DefinitionsPage struct {
 type DefinedQueue struct {
 	Queue   string                `json:"queue"`
 	Options protocol.QueueOptions `json:"options"`
+	// Declared reports that an application has declared the queue. A job that names no namespace then gets the application's.
+	Declared bool `json:"declared,omitempty"`
 	// Effective is set if it was requested and a router provided it.
 	Effective *EffectivePolicy `json:"effective,omitempty"`
 }

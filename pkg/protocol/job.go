@@ -37,8 +37,8 @@ type DefineRequest struct {
 	Options map[string]json.RawMessage `json:"options,omitempty"`
 	// Config can replace Options for a named queue. It has the keys of an entry of queue_configs in the configuration.
 	Config json.RawMessage `json:"config,omitempty"`
-	// Application is set by a producer of that application. Options then become the first declaration of the queue,
-	// and the request changes no queue that already exists or has a declaration.
+	// Application is set by a producer of that application. Options then become the first declaration of a named
+	// queue, and the request changes no queue that already exists. A stage is refused with INVALID_ARGS.
 	Application string `json:"application,omitempty"`
 }
 

@@ -90,7 +90,7 @@ func ExecutionOf(queue string) string {
 // "shop" for shop.parse, /queue/run-1/shop.parse and /jobs/shop.mails. It returns "" for a name without a dot, and for the
 // full name of a topic or of its queues. It does not validate the name.
 func ApplicationOf(name string) string {
-	if strings.HasPrefix(name, TopicPrefix) {
+	if strings.HasPrefix(name, TopicPrefix) || strings.Contains(name, memberSeparator) {
 		return ""
 	}
 	application, _, found := strings.Cut(name[strings.LastIndexByte(name, '/')+1:], ".")

@@ -12,7 +12,6 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/nats/cluster"
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
-	"github.com/waybill-mq/waybill/internal/security/access"
 	"github.com/waybill-mq/waybill/internal/security/users"
 	"github.com/waybill-mq/waybill/internal/shard/lease"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
@@ -57,8 +56,8 @@ func (s *Service) watchUsers(ctx context.Context) error {
 	return nil
 }
 
-func (s *Service) checkExecution(user, id string) error {
-	return s.users.CheckName(context.Background(), user, access.Execution, id)
+func (s *Service) user(name string) (*wire.User, error) {
+	return s.users.Get(context.Background(), name)
 }
 
 // wire creates the router's components and connects them to each other. It starts none of them.
@@ -93,10 +92,10 @@ func (s *Service) wire(context.Context) error {
 	env.Workers, env.Presence, env.Settings, env.Definitions = h.view.Workers, h.view.Presence, h.view.Settings, h.view.Definitions
 	h.ingress = ingress.New(ingress.Options{
 		Conn: s.conn, Replier: env.Replier, Log: s.log, Tracer: env.Tracer, MaxPayload: s.maxPayload,
-		CheckExecution: s.checkExecution, ProbeInbox: env.Inbox + "." + replyKindOwner + ".", Definitions: env.Definitions,
+		User: s.user, ProbeInbox: env.Inbox + "." + replyKindOwner + ".", Definitions: env.Definitions,
 		Leases: env.Leases,
 	})
-	env.Parser, env.SummaryBytes = h.ingress, execution.SummaryBytes(o.MemoryLimit)
+	env.Parser, env.Users, env.SummaryBytes = h.ingress, s.users, execution.SummaryBytes(o.MemoryLimit)
 	h.reports = &admin.Reports{
 		Instance: o.Instance, Version: o.Version, Log: s.log, Clock: env.Clock, Pool: env.Brokers, Depths: env.Depths,
 		Limits: env.Limits, StallThreshold: o.StallThreshold, Host: h,
@@ -151,7 +150,7 @@ func (s *Service) loadHandoverTargets(ctx context.Context) error {
 // acquireShards opens this router's share of the shards. They start dispatching once their workers
 // are loaded from the registry.
 func (s *Service) acquireShards(ctx context.Context) (err error) {
-	s.mesh, err = mesh.NewService(s.conn, mesh.ServiceOptions{Name: serviceName, Instance: s.opts.Instance, Version: s.opts.Version, Logger: s.log})
+	s.mesh, err = mesh.NewService(s.conn, mesh.ServiceOptions{Name: serviceName, Instance: s.opts.Instance, Version: s.opts.Version, Logger: s.log, User: s.users.Get})
 	if err != nil {
 		return err
 	}
@@ -225,10 +224,10 @@ func (s *Service) serve(ctx context.Context) error {
 		mesh.Handle(s.mesh, wire.OpPrepare, reports.Prepare),
 		mesh.Handle(s.mesh, wire.OpBrokers, reports.ListBrokers),
 		mesh.Handle(s.mesh, wire.OpQueues, reports.ListQueues),
-		(&execution.API{Conn: s.conn, Leases: s.host.env.Leases, Users: s.users, Local: s.host.executions}).Serve(s.mesh),
+		(&execution.API{Conn: s.conn, Leases: s.host.env.Leases, Local: s.host.executions}).Serve(s.mesh),
 		mesh.Endpoint(s.mesh, "history", wire.HistorySubject(serviceName), shardhost.NewHistorySearcher(s.conn, serviceName, s.host.ShardCount()).Find),
 		mesh.Handle(s.mesh, wire.OpStats, reports.Stats),
-		(&join.API{Conn: s.conn, Leases: s.host.env.Leases, Users: s.users, Local: s.host.joins}).Serve(s.mesh),
+		(&join.API{Conn: s.conn, Leases: s.host.env.Leases, Local: s.host.joins}).Serve(s.mesh),
 		mesh.BroadcastEndpoint(s.mesh, "latencies", wire.SubjectLatencies, func(context.Context, protocol.Empty) (latency.Report, error) {
 			report := s.host.env.Latencies.Report()
 			report.ShardCoverage = s.host.env.Leases.Coverage()

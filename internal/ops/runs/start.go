@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"context"
 	"regexp"
-	"strings"
 
 	"github.com/nats-io/nats.go"
 
@@ -66,30 +65,23 @@ func (p *Plan) Request(ctx context.Context) (q clientwire.ExecutionStartRequest,
 }
 
 // generatedSuffix matches the end of an id that NewID or an SDK has generated.
-var generatedSuffix = regexp.MustCompile(`-[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$`)
+var generatedSuffix = regexp.MustCompile(`(^|-)[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$`)
 
-// NewID returns an unused execution id for q: a prefix of at most 27 characters, and a UUID. Users and their workers can
-// be restricted by prefix, so it is the original's id for a rerun, and otherwise the first route's application, or "run".
+// NewID returns an unused execution id for q, which is a prefix and a UUID. Ids are reserved by prefix, so that is the
+// first route's application, or "run" if it has none, or up to 27 characters of the original's id for a rerun. The id is
+// the bare UUID if the application's name is longer.
 func NewID(q *clientwire.ExecutionStartRequest) string {
-	prefix := "run"
-	switch {
-	case q.RerunOf != "":
+	id := meshtime.NewID(meshtime.Now()).String()
+	room := scope.MaxToken - len("-"+id)
+	prefix := cmp.Or(scope.ApplicationOf(q.FirstRoute()), "run")
+	if q.RerunOf != "" {
 		prefix = generatedSuffix.ReplaceAllString(q.RerunOf, "")
-	case len(q.Input) > 0:
-		prefix = cmp.Or(applicationOf(q.Input[0].Route), prefix)
-	case q.Final != nil:
-		prefix = cmp.Or(applicationOf(q.Final.Route), prefix)
+		prefix = prefix[:min(len(prefix), room)]
 	}
-	suffix := "-" + meshtime.NewID(meshtime.Now()).String()
-	return prefix[:min(len(prefix), scope.MaxToken-len(suffix))] + suffix
-}
-
-// applicationOf returns "shop" for the route "shop.parse", and "" for a route without an application.
-func applicationOf(route string) string {
-	if name, _, found := strings.Cut(route, "."); found && scope.CheckApplication(name) == nil {
-		return name
+	if len(prefix) > room || scope.CheckToken(prefix) != nil {
+		return id
 	}
-	return ""
+	return prefix + "-" + id
 }
 
 // Start starts or reruns an execution. If the outcome is unknown, the error contains id, which the user may not have chosen.

@@ -25,3 +25,11 @@ func TestNewID_KeepsPrefixOfTenant(t *testing.T) {
 		}
 	}
 }
+
+func TestNewID_OmitsApplicationThatDoesNotFit(t *testing.T) {
+	for _, q := range []clientwire.ExecutionStartRequest{{Input: []protocol.StageMessage{{Route: "shop-" + strings.Repeat("a", 23) + ".parse"}}}, {RerunOf: uuid.NewString()}} {
+		if got := NewID(&q); uuid.Validate(got) != nil {
+			t.Errorf("got %q, want a UUID", got)
+		}
+	}
+}

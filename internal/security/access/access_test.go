@@ -22,6 +22,11 @@ func TestValidate_RejectsInvalidUsers(t *testing.T) {
 		"reserved name":           {wire.User{Name: protocol.LocalUser, Role: worker}, protocol.CodeInvalidName},
 		"unknown role":            {wire.User{Name: "a", Role: "root"}, protocol.CodeInvalidArgs},
 		"restricted viewer":       {wire.User{Name: "a", Role: viewer, Restrictions: r{Topics: []string{"a"}}}, protocol.CodeInvalidArgs},
+		"operator of application": {wire.User{Name: "a", Role: operator, Restrictions: r{Applications: []string{"a"}}}, ""},
+		"operator with topic":     {wire.User{Name: "a", Role: operator, Restrictions: r{Applications: []string{"a"}, Topics: []string{"a"}}}, protocol.CodeInvalidArgs},
+		"admin of application":    {wire.User{Name: "a", Role: admin, Restrictions: r{Applications: []string{"a"}}}, protocol.CodeInvalidArgs},
+		"all applications":        {wire.User{Name: "a", Role: worker, Restrictions: r{Applications: []string{"*"}}}, protocol.CodeInvalidName},
+		"application default":     {wire.User{Name: "a", Role: worker, Restrictions: r{Applications: []string{"default"}}}, protocol.CodeInvalidName},
 		"queue without namespace": {wire.User{Name: "a", Role: worker, Restrictions: r{Queues: []string{"a"}}}, protocol.CodeInvalidArgs},
 		"empty execution":         {wire.User{Name: "a", Role: worker, Restrictions: r{Executions: []string{""}}}, protocol.CodeInvalidName},
 		"wildcard execution":      {wire.User{Name: "a", Role: worker, Restrictions: r{Executions: []string{">"}}}, protocol.CodeInvalidName},
@@ -72,7 +77,7 @@ func TestPermissionsOf_FollowRules(t *testing.T) {
 	for _, role := range []wire.Role{producer, worker, viewer, operator, admin} {
 		p := PermissionsOf(&wire.User{Name: "a", Role: role})
 		for _, rule := range Rules() {
-			if got, want := p.Publish.Allows(clientwire.UserSubject("a", rule.Subject)), rule.Admits(role); got != want {
+			if got, want := p.Publish.Allows(clientwire.UserSubject("a", rule.Subject)), rule.Check(&wire.User{Role: role}) == nil; got != want {
 				t.Errorf("%s publishes to %s: got %t, want %t", role, rule.Subject, got, want)
 			}
 			if p.Publish.Allows(rule.Subject) || p.Publish.Allows(clientwire.UserSubject("b", rule.Subject)) {

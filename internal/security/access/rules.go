@@ -22,14 +22,19 @@ type Rule struct {
 	Viewers bool
 	// Action names the operation in the audit log. It is empty if requests are not recorded.
 	Action string
+	// PerApplication gives restricted operators access, although Role is more than worker. The endpoint confines them.
+	PerApplication bool
 	// confine returns the parts of Subject that a restricted user may use. If it is nil, such a user
 	// may use all of Subject, and the endpoint must check any name in the request's body.
 	confine func(subject string, r wire.Restrictions) []string
 }
 
-// Admits reports whether users with the given role have access.
-func (r Rule) Admits(role wire.Role) bool {
-	return Includes(role, r.Role) || r.Viewers && role == viewer
+// Check returns FORBIDDEN unless the user has access.
+func (r Rule) Check(u *wire.User) error {
+	if r.Viewers && u.Role == viewer || r.PerApplication && Includes(u.Role, r.Role) {
+		return nil
+	}
+	return CheckRole(u, r.Role)
 }
 
 // Rules returns all rules.
@@ -59,7 +64,7 @@ var rules = append(operationRules(), patternRules...)
 func operationRules() (all []Rule) {
 	for _, op := range wire.Operations() {
 		if op.Role != wire.RoleService {
-			all = append(all, Rule{Subject: op.Subject, Role: op.Role, Viewers: op.Viewers, Action: op.Action})
+			all = append(all, Rule{Subject: op.Subject, Role: op.Role, Viewers: op.Viewers, PerApplication: op.PerApplication, Action: op.Action})
 		}
 	}
 	return all
@@ -73,7 +78,7 @@ var patternRules = []Rule{
 	{Subject: clientwire.SubjectShard + "*.topic.>", Role: producer, confine: toTopics},
 	{Subject: clientwire.SubjectShard + "*.job.>", Role: producer, confine: toJobs},
 	{Subject: clientwire.SubjectExecutionStatus + "*", Role: producer, Viewers: true, confine: toExecutionIDs},
-	{Subject: clientwire.SubjectExecutionSkip + "*", Role: operator, Action: "execution.skip"},
+	{Subject: clientwire.SubjectExecutionSkip + "*", Role: operator, PerApplication: true, Action: "execution.skip"},
 	{Subject: clientwire.SubjectExecutionClose + "*", Role: producer, confine: toExecutionIDs},
 	{Subject: clientwire.SubjectExecutionCancel + "*", Role: producer, Action: "execution.cancel", confine: toExecutionIDs},
 	{Subject: clientwire.SubjectExecutionSignal + "*", Role: producer, Action: "execution.signal", confine: toExecutionIDs},
@@ -128,7 +133,8 @@ func toExecutionIDs(subject string, r wire.Restrictions) []string {
 }
 
 // executionTokens returns the subject tokens that cover the permitted executions. NATS cannot match a part of a
-// token, and does not know an execution's owner. A prefix or an application takes a wildcard, and only the router enforces it.
+// token, and does not know an execution's owner. A prefix or an application therefore takes a wildcard, and only the
+// router enforces it.
 func executionTokens(r wire.Restrictions) []string {
 	if len(r.Applications) > 0 || slices.ContainsFunc(r.Executions, func(pattern string) bool { return strings.HasSuffix(pattern, "*") }) {
 		return []string{"*"}
@@ -145,6 +151,9 @@ func toJobs(subject string, r wire.Restrictions) []string {
 	subjects := make([]string, 0, len(queues)*len(namespaces))
 	for _, queue := range queues {
 		subjects = append(subjects, expand(subject, namespaces, "."+queue)...)
+	}
+	for _, application := range r.Applications { // the router replaces the default namespace, and checks the result
+		subjects = append(subjects, expand(subject, []string{protocol.DefaultNamespace}, "."+application+".>")...)
 	}
 	return subjects
 }

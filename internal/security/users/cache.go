@@ -29,8 +29,9 @@ type Cache struct {
 	log   *slog.Logger
 	stale chan struct{} // holds a token if the records must be read again
 
-	mu    sync.RWMutex
-	users map[string]*cachedUser // nil for a user that has not been read yet
+	mu       sync.RWMutex
+	users    map[string]*cachedUser // nil for a user that has not been read yet
+	reserved reservations
 }
 
 // cachedUser is a user's record, or the error with which the user is refused.
@@ -41,15 +42,39 @@ type cachedUser struct {
 
 // NewCache returns a cache that is usable at once. It follows changes only during Run.
 func NewCache(store *Store, log *slog.Logger) *Cache {
-	return &Cache{store: store, log: logthrottle.New(log), stale: make(chan struct{}, 1), users: map[string]*cachedUser{}}
+	return &Cache{store: store, log: logthrottle.New(log), stale: make(chan struct{}, 1), users: map[string]*cachedUser{}, reserved: newReservations()}
 }
 
-// CheckName returns FORBIDDEN unless the user exists and may use a name of the given kind, and UNAVAILABLE if its
-// record could never be read. A request that names no user passes. Only the first check of a user can wait for the
-// store, and later ones do not allocate if they succeed.
+// DelegatedPrefix precedes a user's name in the publisher name of a service that publishes on behalf of that user. Routers
+// then apply the user's restrictions.
+const DelegatedPrefix = "user="
+
+// localUser is the sender of a request that names no user.
+var localUser = &wire.User{Name: protocol.LocalUser, Role: wire.RoleService}
+
+// CheckName returns an error of Get, or FORBIDDEN unless the user may use a name of the given kind.
 func (c *Cache) CheckName(ctx context.Context, user string, kind access.Kind, name string) error {
+	u, err := c.Get(ctx, user)
+	if err != nil {
+		return err
+	}
+	return access.CheckName(u, kind, name)
+}
+
+// Reservation reports whether the restrictions of some user reserve an execution id. It returns the longest application
+// APP for which id starts with "APP-", or "" if only an entry of Restrictions.Executions other than "*" matches it.
+func (c *Cache) Reservation(id string) (application string, isReserved bool) {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	return c.reserved.find(id)
+}
+
+// Get returns a user's record, which the caller must not modify, or an unrestricted user if the name is empty. It returns
+// FORBIDDEN unless the user exists, and UNAVAILABLE if its record could never be read. Only the first call for a user can
+// wait for the store, and later ones do not allocate.
+func (c *Cache) Get(ctx context.Context, user string) (*wire.User, error) {
 	if user == "" || user == protocol.LocalUser {
-		return nil
+		return localUser, nil
 	}
 	c.mu.RLock()
 	u := c.users[user]
@@ -59,10 +84,7 @@ func (c *Cache) CheckName(ctx context.Context, user string, kind access.Kind, na
 		c.addIfUnread(user, u)
 		c.invalidate() // the read may have failed, used a lagging replica or preceded a change
 	}
-	if u.err != nil {
-		return u.err
-	}
-	return access.CheckName(u.user, kind, name)
+	return u.user, u.err
 }
 
 // Run loads all users and follows their changes until ctx ends.
@@ -96,7 +118,16 @@ func (c *Cache) addIfUnread(name string, u *cachedUser) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.users[name] == nil {
-		c.users[name] = u
+		c.setLocked(name, u)
+	}
+}
+
+func (c *Cache) setLocked(name string, u *cachedUser) {
+	if previous := c.users[name]; previous != nil {
+		c.reserved.add(previous.user, -1)
+	}
+	if c.users[name] = u; u != nil {
+		c.reserved.add(u.user, 1)
 	}
 }
 
@@ -112,7 +143,7 @@ func (c *Cache) refresh(ctx context.Context) (failure error) {
 			continue
 		}
 		c.mu.Lock()
-		c.users[name] = u
+		c.setLocked(name, u)
 		c.mu.Unlock()
 	}
 	return failure
@@ -122,9 +153,6 @@ func (c *Cache) refresh(ctx context.Context) (failure error) {
 func (c *Cache) read(ctx context.Context, name string) *cachedUser {
 	ctx, cancel := context.WithTimeout(ctx, cacheReadTimeout)
 	defer cancel()
-	u, err := c.store.Get(ctx, name)
-	if code := protocol.CodeOf(err); code == protocol.CodeNotFound || code == protocol.CodeInvalidName {
-		err = unknownSender(name, wire.RoleProducer)
-	}
+	u, err := c.store.User(ctx, name)
 	return &cachedUser{user: u, err: err}
 }

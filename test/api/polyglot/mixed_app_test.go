@@ -64,7 +64,7 @@ func startMixedApp(t *testing.T) *mixedApp {
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
-	restrictions := wire.Restrictions{Executions: []string{"mixed-*"}}
+	restrictions := wire.Restrictions{Applications: []string{"mixed"}}
 	worker := a.mesh.AddUser(t, "worker", wire.RoleWorker, restrictions)
 	a.producer = a.mesh.AddUser(t, "producer", wire.RoleProducer, restrictions)
 	for _, language := range mixedLanguages {

@@ -16,7 +16,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/wire"
-	"github.com/waybill-mq/waybill/pkg/app"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -79,10 +78,13 @@ func (a application) send(c conn, subject string, q any, want protocol.Code) {
 	}
 }
 
-// define sends a define request for the named queue and for the stage.
+// define sends a define request for the named queue and for the stage, which only a worker can declare.
 func (a application) define(c conn, as, options string, want protocol.Code) {
 	a.Helper()
 	for _, queue := range []string{a.queue, a.stage} {
+		if as != "" && queue == a.stage {
+			want = protocol.CodeInvalidArgs
+		}
 		a.send(c, clientwire.SubjectDefine, map[string]any{"queue": queue, "application": as, "options": json.RawMessage(options)}, want)
 	}
 }
@@ -143,10 +145,9 @@ func TestDeclarations_WithThreeRegistries(t *testing.T) {
 		"newest": application.newestLiveWorkerApplies, "concurrent": application.concurrentWorkersConverge,
 		"deliveries": application.deliveriesUseDeclaration, "definition": application.definitionOverrides,
 		"pending": application.regroupingWaitsUntilEmpty, "producer": application.producerOnlyCreates,
-		"tenants": application.tenantsAreSeparate, "refusal": application.refusalChangesNothing,
-		"rates":   application.tenantsHaveSeparateRates,
+		"refusal": application.refusalChangesNothing,
 		"removal": application.operatorRemoves, "interrupted": application.interruptedRegistrationApplies,
-		"default": application.earlierDefaultOverrides, "override": application.overrideNeedsEmptyQueue,
+		"earlier": application.earlierDefaultOverrides, "override": application.overrideNeedsEmptyQueue,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -248,7 +249,7 @@ func (a application) earlierDefaultOverrides() {
 
 func (a application) overrideNeedsEmptyQueue() {
 	ctx, producer := meshtest.Context(a.T), connectSDK(a.T, a.m, a.m.Admin)
-	a.define(a.admin, a.name, `{"type": "fifo", "group_field": "a"}`, "")
+	a.register("v1", 1, `{"type": "fifo", "group_field": "a"}`)
 	a.expect("group_field a declaration")
 	check(a.T, errorOf(producer.Publish(ctx, client.Job(a.queue, "default", "f"), []byte(`{"a": 1}`))))
 	check(a.T, errorOf(producer.Publish(ctx, client.Queue("run", a.name+".s"), []byte(`{"a": 1}`))))
@@ -268,50 +269,12 @@ func (a application) producerOnlyCreates() {
 		producers.Go(func() { a.define(web, a.name, `{"timeout_ms": 1000, "max_retries": 1}`, "") })
 	}
 	producers.Wait()
-	a.expect("timeout_ms 1000 declaration")
+	a.expectOf(a.queue, "timeout_ms 1000 declaration")
+	a.expectOf(a.stage, "max_retries 3 default")
 	a.register("v1", 1, `{"timeout_ms": 60000}`)
 	a.deregister("v1")
 	a.define(web, a.name, `{"timeout_ms": 1000}`, "")
 	a.expect("timeout_ms 60000 declaration", "max_retries 3 default")
-}
-
-func (a application) tenantsAreSeparate() {
-	a.register("shared", 3, `{"max_retries": 4}`)
-	for tenant, options := range map[string]string{"acme": `{"max_retries": 5}`, "zeta": `{"rate_limit": "1/1s"}`} {
-		c := connect(a.T, a.m, a.m.AddUser(a.T, tenant, wire.RoleWorker, wire.Restrictions{Executions: []string{tenant + "-*"}}))
-		h := a.registration(tenant, 2, options)
-		a.send(c, clientwire.SubjectRegister, h, protocol.CodeForbidden)
-		delete(h.Application.Queues, a.queue)
-		a.send(c, clientwire.SubjectRegister, h, "")
-	}
-	a.expect("max_retries 4 declaration", "rate_limit <nil> default")
-	a.expectOf("acme-1/tenants.s", "max_retries 5 declaration", "rate_limit <nil> default")
-	a.expectOf("zeta-*/tenants.s", "max_retries 3 default", "rate_limit 1/1s declaration")
-	a.register("newest", 1, `{"max_retries": 6}`) // this worker serves the tenants' executions too
-	a.expectOf("acme-1/tenants.s", "max_retries 6 declaration")
-}
-
-func (a application) tenantsHaveSeparateRates() {
-	for _, tenant := range []string{"north", "south"} {
-		user := a.m.AddUser(a.T, tenant, wire.RoleWorker, wire.Restrictions{Executions: []string{tenant + "-*"}})
-		program, started := app.New(a.name), make(chan struct{}, 1)
-		program.Address, program.Auth = a.m.NATS(), &user.Auth
-		stage := app.NewStage[struct{}](program, "s", client.RateLimit("1/1h"))
-		stage.Work(func(context.Context, struct{}) error {
-			started <- struct{}{}
-			return nil
-		})
-		ctx, stop := context.WithCancel(meshtest.Context(a.T))
-		stopped := make(chan error, 1)
-		go func() { stopped <- program.Run(ctx) }()
-		_, err := stage.Enqueue(ctx, tenant+"-1", struct{}{})
-		check(a.T, err)
-		meshtest.Eventually(a.T, "the first message of "+tenant, func() bool { return len(started) == 1 })
-		stop()
-		check(a.T, <-stopped)
-		check(a.T, program.Close(meshtest.Context(a.T)))
-		a.expectOf(tenant+"-1/rates.s", "rate_limit 1/1h declaration")
-	}
 }
 
 func (a application) refusalChangesNothing() {
@@ -325,7 +288,9 @@ func (a application) refusalChangesNothing() {
 		h := a.registration("v2", 1, `{"max_retries": 6}`)
 		h.Application.Queues[queue] = protocol.QueueOptions{}
 		a.send(c, clientwire.SubjectRegister, h, code)
-		a.send(c, clientwire.SubjectDefine, protocol.DefineRequest{Queue: queue, Application: a.name}, code)
+		if !wire.IsStage(queue) {
+			a.send(c, clientwire.SubjectDefine, protocol.DefineRequest{Queue: queue, Application: a.name}, code)
+		}
 	}
 	a.send(c, clientwire.SubjectRegister, a.registration("v2", 1, `{"on_dead_letter": "block"}`), protocol.CodeInvalidArgs)
 	a.send(c, clientwire.SubjectRegister, a.registration("v2", -1, `{}`), protocol.CodeInvalidArgs)

@@ -9,7 +9,7 @@ type enqueueCmd struct {
 	Queue     string   `arg:"" help:"Name of the job queue, such as default or /jobs/default."`
 	Function  string   `arg:"" help:"Id under which a worker serves the function, such as text::upper."`
 	Data      string   `arg:"" optional:"" default:"null" help:"Function input as JSON; - reads it from stdin. Default null."`
-	Namespace string   `default:"default" help:"Namespace that qualifies the function id." placeholder:"NAMESPACE"`
+	Namespace string   `default:"default" help:"Namespace that qualifies the function id. In an application's queue, default selects that of the application." placeholder:"NAMESPACE"`
 	Receipt   string   `help:"Caller-defined job identifier, delivered with the job." placeholder:"RECEIPT"`
 	Header    []string `short:"H" sep:"none" help:"Add a header. May be repeated." placeholder:"NAME=VALUE"`
 	DedupID   string   `name:"dedup-id" help:"Deduplication id. Another job with the same id within two minutes is ignored." placeholder:"ID"`

@@ -17,7 +17,7 @@ type endingFlags struct {
 	ThenPayload    string `help:"Payload of the final stage, at most 32 KiB. Default empty." placeholder:"PAYLOAD"`
 	OnEnd          string `help:"Enqueue a job for this function each time the execution succeeds, fails or is cancelled. Needs --on-end-queue." placeholder:"FUNCTION"`
 	OnEndQueue     string `help:"Job queue of --on-end, such as default or shop.default." placeholder:"QUEUE"`
-	OnEndNamespace string `help:"Namespace of --on-end. Default: the namespace named default." placeholder:"NAMESPACE"`
+	OnEndNamespace string `help:"Namespace of --on-end. Default: that of the queue's application, or else default." placeholder:"NAMESPACE"`
 }
 
 // ending returns the messages that the flags name, in the trace of ctx.

@@ -8,6 +8,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
 type queueDefineCmd struct {
@@ -131,8 +132,7 @@ type queueRmCmd struct {
 }
 
 func (c *queueRmCmd) Run(a *app) error {
-	key := wire.DeclarationKey(c.Queue)
-	if _, route, _ := strings.Cut(key, "/"); strings.Contains(route, ".") { // a stage has its application's prefix
+	if key := strings.TrimPrefix(c.Queue, scope.QueuePrefix); strings.HasPrefix(key, wire.StagePrefix) && scope.ApplicationOf(key) != "" {
 		return c.removeStage(a, key)
 	}
 	name, err := parseNamedQueue(c.Queue)

@@ -27,7 +27,6 @@ func (c *queueOptionsCmd) Run(a *app) error {
 			a.printField("application", report.Application)
 			a.printField("declared by", describeDeclarer(report.Worker))
 		}
-		a.printField("see also", findOtherStages(a, wire.DeclarationKey(report.Queue)))
 		a.printField("pending", report.Pending)
 		a.printf("")
 		g := newGrid("OPTION", "VALUE", "SOURCE", "DECLARED")
@@ -41,27 +40,6 @@ func (c *queueOptionsCmd) Run(a *app) error {
 		}
 		g.write(a.stdout)
 	})
-}
-
-// findOtherStages returns the result of otherStages for the mesh. It is only a hint, so a failed request returns "".
-func findOtherStages(a *app, key string) string {
-	if !strings.Contains(key, "*/") {
-		return ""
-	}
-	page, err := call(a, wire.OpDefinitions, wire.DefinitionsRequest{Limit: 1})
-	if err != nil {
-		return ""
-	}
-	return otherStages(page.Stages, key)
-}
-
-// otherStages lists the declarations of key's route for other executions, such as those of a restricted worker.
-func otherStages(stages wire.Declarations, key string) string {
-	_, route, _ := strings.Cut(key, "/")
-	others := slices.DeleteFunc(slices.Sorted(maps.Keys(stages)), func(other string) bool {
-		return other == key || !strings.HasSuffix(other, "/"+route)
-	})
-	return strings.Join(others, ", ")
 }
 
 func describeDeclarer(worker string) string { return cmp.Or(worker, "a producer") }
@@ -110,11 +88,7 @@ func (c *queueRmCmd) removeStage(a *app, key string) error {
 		return err
 	}
 	if !removed.Removed {
-		others := findOtherStages(a, key)
-		if others != "" {
-			others = ", only " + others
-		}
-		return protocol.Errorf(protocol.CodeNotFound, "no stage %s is declared%s\n  next: %s", key, others, a.command("queue stages"))
+		return protocol.Errorf(protocol.CodeNotFound, "no stage %s is declared\n  next: %s", key, a.command("queue stages"))
 	}
 	return a.show(removed, func() { a.printf("removed the declaration of %s", key) })
 }

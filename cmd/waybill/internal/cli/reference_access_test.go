@@ -54,11 +54,12 @@ func (p *page) roles() {
 
 func (p *page) restrictions() {
 	p.heading(2, "Restrictions")
-	p.text("Only producers and workers can be restricted. A user without restrictions can use every name. " +
+	p.text("Producers and workers can have any restriction, and operators only `--application`. A user without restrictions can use every name. " +
 		"A user with any restriction can use only the listed names, so a kind that is not listed is denied entirely. " +
-		"The name `*` permits all names of its kind. Each list holds at most 64 names.")
+		"The name `*` permits all names of its kind, except applications. Each list holds at most 64 names.")
 	p.table([][]string{
-		{"`--execution`", "Publishing to and consuming the execution's queues, and closing, signalling, cancelling and waiting for it", "A prefix, such as `acme-*`"},
+		{"`--application`", "The [application's](#applications) routes, named queues, namespace, executions and declarations", "No"},
+		{"`--execution`", "Publishing to and consuming the execution's routes without a dot, and closing, signalling, cancelling and waiting for it, unless an application owns it", "A prefix, such as `acme-*`"},
 		{"`--topic`", "Publishing to, observing and listening to the topic", "Yes"},
 		{"`--queue`", "Enqueuing to, receiving jobs from and defining the named queue", "Yes"},
 		{"`--namespace`", "Calling, serving and enqueuing jobs for the namespace's functions. With `--queue`, the default is `default`", "No"},
@@ -66,23 +67,45 @@ func (p *page) restrictions() {
 	p.text("In a pattern of topics or queues, `*` matches one dot-separated token, and a final `>` matches one or more, as in `orders.>`. " +
 		"A job needs both its named queue and its namespace, even as the `on_end` job of an execution or of its rerun. " +
 		"A restricted user cannot call the built-in functions that publish or enqueue, because NATS cannot check a destination in the body.")
+	p.heading(3, "Applications")
+	p.text("The application `APP` owns the routes and named queues `APP.*`, the namespace `APP`, and each execution whose first route is one of its own. " +
+		"A restricted user needs the application for any of those routes, even as a follow-up or a final stage. " +
+		"To let another team enqueue its jobs, grant `--queue APP.NAME --namespace APP`. That team can then call all of its functions.")
+	p.text("An unused execution id that starts with `APP-` is reserved for the longest such application that a user has. " +
+		"Any other id that matches an `--execution`, except `*`, is reserved for the users with that restriction. " +
+		"Other restricted users get `FORBIDDEN`.")
 }
 
 func (p *page) requestSubjects() {
 	var rows [][]string
 	for _, rule := range access.Rules() {
-		row := roleRow(strings.TrimPrefix(rule.Subject, clientwire.Prefix), rule.Admits)
+		row := roleRow(strings.TrimPrefix(rule.Subject, clientwire.Prefix), func(role wire.Role) bool { return rule.Check(&wire.User{Role: role}) == nil })
+		confined := "–"
+		if rule.PerApplication {
+			confined = "Own"
+		} else if access.Includes(wire.RoleWorker, rule.Role) {
+			confined = "As worker"
+		}
 		action := ""
 		if rule.Action != "" {
 			action = quote(rule.Action)
 		}
-		rows = append(rows, append(row, action))
+		rows = append(rows, append(row, confined, action))
 	}
+	p.heading(2, "Operators of applications")
+	p.text("An operator with `--application` has the access of a worker with these applications, and the requests that are marked *Own* below. " +
+		"Everything else is `FORBIDDEN`, including message histories, workers, schedules, webhooks, metrics and the audit log.")
+	p.table([][]string{
+		{"Executions", "Those of its applications"},
+		{"Queue listings and dead letters", "Those of its stages and named queues. `--all` selects only these"},
+		{"Pausing, resuming, purging, showing options, and ready, running or delayed messages", "One of its queues, which the request must name"},
+		{"Tasks", "Those that are limited to its applications. An application can have 8 active tasks"},
+	}, "Subject", "Scope")
 	p.heading(2, "Requests to the mesh")
 	p.text("A user publishes these subjects with the prefix " + quote(clientwire.UserSubject(exampleUser, clientwire.Prefix)) +
 		", where `USER` is its name. The last column gives the action in the [audit log](audit-log.md). " +
 		"[Authenticated clients](protocol.md#authenticated-clients) describes the protocol.")
-	p.table(rows, append(roleHeader(), "Audit action")...)
+	p.table(rows, append(roleHeader(), "operator with `--application`", "Audit action")...)
 }
 
 // otherSubjects adds the permissions that no rule grants. The role admin has all of them.
@@ -115,7 +138,7 @@ func (p *page) restrictedSubjects() {
 	}})
 	p.heading(2, "Subjects of a restricted worker")
 	p.text("A worker with one restriction of each kind can publish to these subjects. " +
-		"With a prefix, `EXECUTION` is `*`, and the router checks the id. " +
+		"With a prefix or an application, `EXECUTION` is `*`, and the router checks the id. " +
 		"The registry checks the names in its registrations and queue definitions. `waybill user permissions NAME` prints the subjects of any user.")
 	p.code("text", strings.Join(allowed.Publish.Allow, "\n"))
 	p.text("It can subscribe to these subjects:")

@@ -22,9 +22,9 @@ type scheduleAddCmd struct {
 	Payload   string   `arg:"" optional:"" help:"Message payload; - reads it from stdin. Default empty, or null for a job."`
 	Queue     string   `help:"Publish to this queue: EXECUTION/ROUTE, or a named queue with --function." placeholder:"QUEUE" xor:"destination"`
 	Topic     string   `help:"Publish to this topic." placeholder:"TOPIC" xor:"destination"`
-	Start     string   `help:"Start a new execution NAME-TIME at each tick, with the payload as input for this route." placeholder:"ROUTE" xor:"destination"`
+	Start     string   `help:"Start a new execution at each tick, with the payload as input for this route. Its id is APPLICATION-NAME-TIME, or NAME-TIME if the route has no dot or the id would exceed 64 characters." placeholder:"ROUTE" xor:"destination"`
 	Function  string   `help:"With a named queue: id of the function that runs the jobs." placeholder:"FUNCTION"`
-	Namespace string   `help:"With --function: namespace of the function. Default: the namespace named default." placeholder:"NAMESPACE"`
+	Namespace string   `help:"With --function: namespace of the function. Default: that of the queue's application, or else default." placeholder:"NAMESPACE"`
 	TimeZone  string   `help:"IANA time zone of the expression, such as Europe/Berlin. Default UTC." placeholder:"ZONE"`
 	Header    []string `short:"H" sep:"none" help:"Add a header. May be repeated." placeholder:"NAME=VALUE"`
 	Replace   bool     `help:"Replace an existing schedule of this name that has a different definition."`

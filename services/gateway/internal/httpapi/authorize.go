@@ -10,6 +10,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/security/access"
+	"github.com/waybill-mq/waybill/internal/security/users"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -30,6 +31,8 @@ const (
 const (
 	// roleExtension is the OpenAPI extension that holds the least role with access to an operation.
 	roleExtension = "x-required-role"
+	// applicationExtension is the OpenAPI extension that marks the operations for restricted operators.
+	applicationExtension = "x-per-application"
 	// bearerScheme is the name of the OpenAPI security scheme.
 	bearerScheme = "bearer"
 )
@@ -74,6 +77,17 @@ func roleOf(op *huma.Operation) wire.Role {
 	return role
 }
 
+// perApplication returns the metadata that opens an operation to restricted operators. Its handler must use no data
+// except the replies of operations with wire.OperationInfo.PerApplication, which the services confine.
+func perApplication() map[string]any { return map[string]any{applicationExtension: true} }
+
+// metadataOf returns the metadata of an operation that only requests call.
+func metadataOf(call wire.OperationInfo) map[string]any {
+	return map[string]any{applicationExtension: call.PerApplication}
+}
+
+func isPerApplication(op *huma.Operation) bool { return op.Metadata[applicationExtension] == true }
+
 // authorize returns an error unless the request has a user that may perform its operation.
 func authorize(ctx huma.Context) error {
 	user, role := callerOf(ctx.Context()), roleOf(ctx.Operation())
@@ -85,7 +99,7 @@ func authorize(ctx huma.Context) error {
 	case role == perFunction:
 		return checkCall(user, clientwire.FunctionSpec{Namespace: ctx.Param("namespace"), ID: ctx.Param("function")})
 	default:
-		return access.CheckRole(user, role)
+		return access.Rule{Role: role, PerApplication: isPerApplication(ctx.Operation())}.Check(user)
 	}
 }
 
@@ -139,6 +153,21 @@ func checkName(ctx context.Context, kind access.Kind, name string) error {
 		}
 	}
 	return access.CheckName(user, kind, name)
+}
+
+// checkQueue returns FORBIDDEN unless the request's user may use a queue, given its full name.
+func checkQueue(ctx context.Context, queue string) error {
+	kind, name := access.RestrictionOf(queue)
+	return checkName(ctx, kind, name)
+}
+
+// publisherOf returns the publisher name with which the routers attribute a publish to the request's user, and apply its
+// restrictions. Only an execution's shard knows its owner.
+func publisherOf(ctx context.Context) string {
+	if user := callerOf(ctx); user != nil && !user.Restrictions.IsZero() {
+		return users.DelegatedPrefix + user.Name
+	}
+	return mesh.UserOf(ctx)
 }
 
 // checkDefineInput returns FORBIDDEN if the input of clientwire.FunctionDefine names a queue that the

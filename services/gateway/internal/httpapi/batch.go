@@ -7,10 +7,10 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
-	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/security/access"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
 // Envelope is the JSON form of a message in a batch publish, with its destination and options.
@@ -76,7 +76,7 @@ func (s *publishAPI) publishBatch(ctx context.Context, in *batchInput) (*respons
 		}
 		messages, indexes = append(messages, m), append(indexes, i)
 	}
-	results, _ := s.client.PublishManyAs(ctx, mesh.UserOf(ctx), messages) // errors are reported per message
+	results, _ := s.client.PublishManyAs(ctx, publisherOf(ctx), messages) // errors are reported per message
 	for i, r := range results {
 		out.Results[indexes[i]] = batchResult{Ack: r.Receipt, Error: protocol.AsError(r.Err)}
 	}
@@ -88,12 +88,13 @@ func (s *publishAPI) publishBatch(ctx context.Context, in *batchInput) (*respons
 	return respond(out, nil)
 }
 
-// checkDestination returns an error if the request's user is restricted to other destinations.
+// checkDestination returns an error if the request's user is restricted to other destinations. Only the router checks
+// an execution's owner.
 func (e *Envelope) checkDestination(ctx context.Context) error {
 	if e.Topic != "" {
 		return checkName(ctx, access.Topic, e.Topic)
 	}
-	return checkName(ctx, access.Execution, e.Execution)
+	return checkQueue(ctx, scope.ScopedName(e.Execution, e.Route))
 }
 
 func (e *Envelope) message() (client.Message, error) {

@@ -68,17 +68,16 @@ func (s startAPI) start(ctx context.Context, in *startInput) (*response[runs.Exe
 }
 
 func (s startAPI) rerun(ctx context.Context, in *rerunInput) (*response[runs.ExecutionReport], error) {
-	if err := checkName(ctx, access.Execution, in.Execution); err != nil {
-		return nil, err
-	}
 	body := cmp.Or(in.Body, &NewExecution{})
 	return s.send(ctx, body.Execution, clientwire.ExecutionStartRequest{RerunOf: in.Execution}, in.WaitMs)
 }
 
 func (s startAPI) send(ctx context.Context, id string, q clientwire.ExecutionStartRequest, waitMs int64) (*response[runs.ExecutionReport], error) {
 	id = cmp.Or(id, runs.NewID(&q))
-	if e := protocol.AsError(checkName(ctx, access.Execution, id)); e != nil {
-		return nil, protocol.Errorf(e.Code, "%s; set the field execution to a permitted id", e.Message)
+	if user := callerOf(ctx); user != nil && len(user.Restrictions.Applications) == 0 { // it may lack access to the generated id
+		if e := protocol.AsError(checkName(ctx, access.Execution, id)); e != nil {
+			return nil, protocol.Errorf(e.Code, "%s; set the field execution to a permitted id", e.Message)
+		}
 	}
 	status, err := runs.Start(ctx, s.executions.nc, id, q)
 	if err != nil {

@@ -10,9 +10,9 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/ops/runs"
-	"github.com/waybill-mq/waybill/internal/security/access"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -33,10 +33,12 @@ type ExecutionID struct {
 }
 
 type executionsInput struct {
-	State  string `query:"state" enum:"open,running,succeeded,failed,cancelled" doc:"Filter by state."`
-	Newest bool   `query:"newest" doc:"Order by start time, newest first, instead of by id."`
-	After  string `query:"after" maxLength:"600" doc:"The field next of the previous page. Omit it for the first page."`
-	Limit  int    `query:"limit" minimum:"1" maximum:"1000" default:"1000" doc:"Maximum number of results."`
+	State        string   `query:"state" enum:"open,running,succeeded,failed,cancelled" doc:"Filter by state."`
+	Applications []string `query:"application" maxItems:"64" doc:"Filter by application. Separate several with commas."`
+	Prefix       string   `query:"prefix" maxLength:"64" doc:"Select the executions whose ids start with this text."`
+	Newest       bool     `query:"newest" doc:"Order by start time, newest first, instead of by id."`
+	After        string   `query:"after" maxLength:"600" doc:"The field next of the previous page. Omit it for the first page."`
+	Limit        int      `query:"limit" minimum:"1" maximum:"1000" default:"1000" doc:"Maximum number of results."`
 }
 
 type statusInput struct {
@@ -79,7 +81,7 @@ type signalInput struct {
 func (s executionAPI) register(api huma.API) {
 	tags := []string{"executions"}
 	addOperation(api, viewer, huma.Operation{
-		OperationID: "list-executions", Method: http.MethodGet, Path: "/executions", Tags: tags,
+		OperationID: "list-executions", Metadata: perApplication(), Method: http.MethodGet, Path: "/executions", Tags: tags,
 		Summary: "List running and recently ended executions with their message counts",
 	}, s.list)
 	addOperation(api, anyRole, huma.Operation{
@@ -102,21 +104,18 @@ func (s executionAPI) register(api huma.API) {
 		Description: "The request is idempotent. An execution that has succeeded returns CONFLICT.",
 	}, s.cancel)
 	addOperation(api, operator, huma.Operation{
-		OperationID: "skip-failed-items", Method: http.MethodPost, Path: "/executions/{execution}/skip", Tags: tags,
+		OperationID: "skip-failed-items", Metadata: perApplication(), Method: http.MethodPost, Path: "/executions/{execution}/skip", Tags: tags,
 		Summary:     "Let an execution continue without failed items",
 		Description: "A skip is final. It returns CONFLICT, and skips nothing, if a listed message is the final stage or has not failed.",
 	}, s.skip)
 }
 
 func (s executionAPI) list(ctx context.Context, in *executionsInput) (*response[admin.ExecutionPage], error) {
-	q := wire.ExecutionsRequest{State: protocol.ExecutionState(in.State), Newest: in.Newest, After: in.After, Limit: in.Limit}
+	q := wire.ExecutionsRequest{State: protocol.ExecutionState(in.State), Applications: in.Applications, Prefix: in.Prefix, Newest: in.Newest, After: in.After, Limit: in.Limit}
 	return respond(admin.Executions(ctx, s.nc, q))
 }
 
 func (s executionAPI) show(ctx context.Context, in *statusInput) (*response[runs.ExecutionReport], error) {
-	if err := checkName(ctx, access.Execution, in.Execution); err != nil {
-		return nil, err
-	}
 	q, convert := clientwire.ExecutionStatusRequest{WaitMs: in.WaitMs}, runs.Readable
 	switch in.Include {
 	case "result":
@@ -139,51 +138,49 @@ func (s executionAPI) await(ctx context.Context, id string, q clientwire.Executi
 	})
 }
 
-// longPoll calls fetch until it returns a finished status, waitMs has passed or the server shuts down.
+// longPoll calls fetch until it returns a finished status, waitMs has passed or the server shuts down. The request is
+// parked during each wait.
 func longPoll[S any](ctx context.Context, onShutdown func(func()) func() bool, waitMs int64, fetch func(ctx context.Context, waitMs int64) (_ S, isFinished bool, _ error)) (S, error) {
 	end := time.Now().Add(time.Duration(waitMs) * time.Millisecond)
-	// The first request does not wait, so that there is a status to return if the wait is interrupted.
-	status, isFinished, err := fetch(ctx, 0)
-	if err != nil {
-		return status, err
+	var isFinished bool
+	fetchWithin := func(wait time.Duration) func(context.Context) (S, error) {
+		return func(ctx context.Context) (status S, err error) {
+			status, isFinished, err = fetch(ctx, wait.Milliseconds())
+			return status, err
+		}
 	}
+	// The first request does not wait, so that there is a status to return if the wait is interrupted.
+	status, err := fetchWithin(0)(ctx)
 	ctx, cancel := context.WithDeadline(ctx, end.Add(statusGrace))
 	defer cancel()
 	defer onShutdown(cancel)()
-	for left := time.Until(end); !isFinished && left >= time.Millisecond; left = time.Until(end) {
-		var next S
-		if next, isFinished, err = fetch(ctx, min(left, clientwire.MaxExecutionWait).Milliseconds()); err != nil {
-			break // a lasting error is returned by the caller's next request
+	for left := time.Until(end); err == nil && !isFinished && left >= time.Millisecond; left = time.Until(end) {
+		var last *S
+		if encoded, err := json.Marshal(status); err == nil && len(encoded) <= mesh.MaxParkedReply {
+			last = new(status)
 		}
-		status = next
+		status, err = mesh.ParkDuring(ctx, fetchWithin(min(left, clientwire.MaxExecutionWait)), fetchWithin(0))
+		if err != nil && last != nil {
+			return *last, nil // a lasting error is returned by the caller's next request
+		}
 	}
-	return status, nil
+	return status, err
 }
 
 func (s executionAPI) close(ctx context.Context, in *closeInput) (*response[protocol.ExecutionStatus], error) {
-	if err := checkName(ctx, access.Execution, in.Execution); err != nil {
-		return nil, err
-	}
 	ending, err := cmp.Or(in.Body, &runs.Ending{}).Encode(ctx)
 	if err != nil {
 		return nil, err
 	}
-	// The router checks that the request's user may use the queue and namespace of the on_end job.
 	return respond(admin.CloseExecution(ctx, s.nc, in.Execution, clientwire.ExecutionCloseRequest{Ending: ending}))
 }
 
 func (s executionAPI) signal(ctx context.Context, in *signalInput) (*response[protocol.ExecutionStatus], error) {
-	if err := checkName(ctx, access.Execution, in.Execution); err != nil {
-		return nil, err
-	}
 	q := clientwire.ExecutionSignalRequest{Name: in.Body.Name, Value: in.Body.Value, Actor: actorHTTP}
 	return respond(admin.SendSignal(ctx, s.nc, in.Execution, q))
 }
 
 func (s executionAPI) cancel(ctx context.Context, in *ExecutionID) (*response[protocol.ExecutionStatus], error) {
-	if err := checkName(ctx, access.Execution, in.Execution); err != nil {
-		return nil, err
-	}
 	return respond(admin.CancelExecution(ctx, s.nc, in.Execution, clientwire.ExecutionCancelRequest{Actor: actorHTTP}))
 }
 

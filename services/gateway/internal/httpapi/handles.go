@@ -9,7 +9,6 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/ops/admin"
-	"github.com/waybill-mq/waybill/internal/security/access"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -33,8 +32,7 @@ func (h *MessageHandle) check(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	kind, name := access.RestrictionOf(queue)
-	return checkName(ctx, kind, name)
+	return checkQueue(ctx, queue)
 }
 
 type handleStatusInput struct {

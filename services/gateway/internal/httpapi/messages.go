@@ -10,11 +10,11 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"github.com/waybill-mq/waybill/internal/meshtime"
-	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/security/access"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/gateway/internal/webhook"
 )
 
@@ -140,7 +140,7 @@ func (s *publishAPI) registerMessages(api huma.API) {
 		OperationID: "publish-to-queue", Method: http.MethodPost, Path: "/queues/{execution}/{route}/messages", Tags: tags,
 		Summary: "Publish to a route of an execution", Description: publishDescription, MaxBodyBytes: limit,
 	}, func(ctx context.Context, in *publishQueueInput) (*response[protocol.PublishAck], error) {
-		if err := checkName(ctx, access.Execution, in.Execution); err != nil {
+		if err := checkQueue(ctx, scope.ScopedName(in.Execution, in.Route)); err != nil {
 			return nil, err
 		}
 		return s.publish(ctx, client.Queue(in.Execution, in.Route), &in.Publication, "")
@@ -166,7 +166,7 @@ func (s *publishAPI) publish(ctx context.Context, to client.Destination, in *Pub
 	}
 	m.JobReceipt = jobReceipt
 	s.stripTraceHeaders(ctx, &m)
-	receipt, err := s.client.PublishAs(ctx, mesh.UserOf(ctx), m)
+	receipt, err := s.client.PublishAs(ctx, publisherOf(ctx), m)
 	if err != nil {
 		return nil, err
 	}
@@ -177,7 +177,7 @@ type enqueueInput struct {
 	JobQueue
 
 	Function  string `query:"function" required:"true" doc:"The id of the function."`
-	Namespace string `query:"namespace" default:"default" doc:"The function's namespace."`
+	Namespace string `query:"namespace" default:"default" doc:"The function's namespace. In an application's queue, default selects that of the application."`
 	Receipt   string `query:"receipt" maxLength:"256" doc:"A caller-defined label that is delivered with the job."`
 	Publication
 }
@@ -192,7 +192,11 @@ func (s *publishAPI) registerEnqueue(api huma.API) {
 }
 
 func (s *publishAPI) enqueueJob(ctx context.Context, in *enqueueInput) (*response[protocol.PublishAck], error) {
-	if err := cmp.Or(checkName(ctx, access.Queue, in.Queue), checkName(ctx, access.Namespace, in.Namespace)); err != nil {
+	err := checkName(ctx, access.Queue, in.Queue)
+	if in.Namespace != protocol.DefaultNamespace || scope.ApplicationOf(in.Queue) == "" { // otherwise the router resolves and checks it
+		err = cmp.Or(err, checkName(ctx, access.Namespace, in.Namespace))
+	}
+	if err != nil {
 		return nil, err
 	}
 	return s.publish(ctx, client.Job(in.Queue, in.Namespace, in.Function), &in.Publication, in.Receipt)

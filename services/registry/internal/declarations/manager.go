@@ -174,13 +174,12 @@ func applicable(now *meshconfig.State, key string, declared protocol.QueueOption
 	if !wire.IsStage(key) && !exists(now, key) { // a stage accepts messages before it is declared
 		return declared
 	}
-	current, _ := now.Declarations().Find(key)
-	return applicableWithBacklog(key, current, declared, func(o protocol.QueueOptions) protocol.QueueOptions { return now.Resolve(key, o) })
+	return applicableWithBacklog(key, now.Declarations()[key], declared, func(o protocol.QueueOptions) protocol.QueueOptions { return now.Resolve(key, o) })
 }
 
-// exists reports whether key is a named queue that exists, or a stage to which a declaration applies.
+// exists reports whether key is a named queue that exists, or a declared stage.
 func exists(now *meshconfig.State, key string) bool {
-	_, isDeclared := now.Declarations().Find(key)
+	_, isDeclared := now.Declarations()[key]
 	return isDeclared || now.Definition(key) != nil
 }
 

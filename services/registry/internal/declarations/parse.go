@@ -18,9 +18,17 @@ const (
 	maxUptimeMs = 100 * protocol.MaxDurationMs
 )
 
-// Parse validates a declaration and limits its stages to the executions that user may use. It returns INVALID_NAME,
-// INVALID_ARGS, FORBIDDEN or LIMIT_EXCEEDED. The caller sets StartedAt.
+// Parse validates a worker's declaration. It returns INVALID_NAME, INVALID_ARGS or LIMIT_EXCEEDED, and FORBIDDEN unless
+// user has the application. The caller sets StartedAt.
 func (m *Manager) Parse(a *clientwire.Application, worker string, user *wire.User) (*wire.Declarer, error) {
+	w, err := parse(a, worker)
+	if err != nil {
+		return nil, err
+	}
+	return w, access.CheckName(user, access.Application, a.Name)
+}
+
+func parse(a *clientwire.Application, worker string) (*wire.Declarer, error) {
 	if err := scope.CheckApplication(a.Name); err != nil {
 		return nil, err
 	}
@@ -32,15 +40,12 @@ func (m *Manager) Parse(a *clientwire.Application, worker string, user *wire.Use
 	}
 	w := &wire.Declarer{Application: a.Name, Worker: worker, Queues: map[string]protocol.QueueOptions{}}
 	for _, queue := range slices.Sorted(maps.Keys(a.Queues)) {
-		keys, nameErr := keysOf(a.Name, queue, user)
 		options, optionsErr := normalize(queue, a.Queues[queue])
-		if err := cmp.Or(nameErr, optionsErr); err != nil {
+		if err := cmp.Or(checkKey(a.Name, queue), optionsErr); err != nil {
 			e := protocol.AsError(err)
 			return nil, protocol.Errorf(e.Code, "application %s cannot declare %.200q: %s", a.Name, queue, e.Message)
 		}
-		for _, key := range keys {
-			w.Queues[key] = options
-		}
+		w.Queues[queue] = options
 		if len(w.Queues) > maxQueues {
 			return nil, protocol.Errorf(protocol.CodeLimitExceeded, "application %s declares more than %d queues and stages: split it", a.Name, maxQueues)
 		}
@@ -48,23 +53,17 @@ func (m *Manager) Parse(a *clientwire.Application, worker string, user *wire.Use
 	return w, nil
 }
 
-// keysOf returns the keys of wire.Declarations that user declares with the name NAME or */ROUTE.
-func keysOf(application, queue string, user *wire.User) ([]string, error) {
-	name, isStage := strings.CutPrefix(queue, scope.AllExecutions+"/")
-	if !strings.HasPrefix(name, application+".") {
-		return nil, protocol.Errorf(protocol.CodeInvalidName, "the name must have the form %s.NAME or, for a stage, */%[1]s.NAME", application)
+// checkKey returns INVALID_NAME unless key is APP.NAME or */APP.NAME.
+func checkKey(application, key string) error {
+	name, isStage := strings.CutPrefix(key, wire.StagePrefix)
+	switch {
+	case !strings.HasPrefix(name, application+"."):
+		return protocol.Errorf(protocol.CodeInvalidName, "the name must have the form %s.NAME or, for a stage, */%[1]s.NAME", application)
+	case isStage:
+		return scope.CheckRoute(name)
+	default:
+		return cmp.Or(scope.CheckQueue(name), scope.CheckReserved(name))
 	}
-	if !isStage {
-		return []string{name}, cmp.Or(scope.CheckQueue(name), scope.CheckReserved(name), access.CheckName(user, access.Queue, name))
-	}
-	if len(user.Restrictions.Executions) == 0 {
-		return []string{queue}, cmp.Or(scope.CheckRoute(name), access.CheckName(user, access.Execution, scope.AllExecutions))
-	}
-	var keys []string
-	for _, pattern := range user.Restrictions.Executions {
-		keys = append(keys, pattern+"/"+name)
-	}
-	return keys, scope.CheckRoute(name)
 }
 
 // normalize validates the options of a queue and returns their stored form.

@@ -3,40 +3,32 @@ package declarations
 import (
 	"cmp"
 	"fmt"
-	"slices"
 
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// election finds the worker whose declaration applies to a queue.
-type election struct {
-	workers []*wire.Declarer // in the order in which they started
-	newest  map[string]int   // by key, the index of the last worker that declares it
-}
+// election holds, for each key of wire.Declarations, the worker whose declaration applies: the one that started last.
+type election map[string]*wire.Declarer
 
-// newElection sorts workers. Their given order breaks ties, and must be the same on all registries.
+// newElection breaks ties by the order of workers, which must be the same on all registries.
 func newElection(workers []*wire.Declarer) election {
-	slices.SortStableFunc(workers, func(a, b *wire.Declarer) int { return a.StartedAt.Compare(b.StartedAt) })
-	e := election{workers: workers, newest: map[string]int{}}
-	for i, w := range workers {
+	e := election{}
+	for _, w := range workers {
 		for key := range w.Queues {
-			e.newest[key] = i
+			if e[key] == nil || !w.StartedAt.Before(e[key].StartedAt) {
+				e[key] = w
+			}
 		}
 	}
 	return e
 }
 
-// winner returns the declaration of the worker that started last among those that declare all queues of key.
 func (e election) winner(key string) (d wire.Declaration, found bool) {
-	last := -1
-	for _, covering := range wire.CoveringKeys(key) {
-		if i, isDeclared := e.newest[covering]; isDeclared && i > last {
-			w := e.workers[i]
-			d, last = wire.Declaration{Application: w.Application, Worker: w.Worker, Declared: w.Queues[covering]}, i
-		}
+	if w := e[key]; w != nil {
+		return wire.Declaration{Application: w.Application, Worker: w.Worker, Declared: w.Queues[key]}, true
 	}
-	return d, last >= 0
+	return d, false
 }
 
 // outstanding returns the declarations that should apply but are missing from stored or not fully applied. The caller
@@ -50,7 +42,7 @@ func (e election) outstanding(stored wire.Declarations) wire.Declarations {
 			all[key] = d
 		}
 	}
-	for key := range e.newest {
+	for key := range e {
 		if _, found := stored[key]; !found {
 			all[key], _ = e.winner(key)
 		}

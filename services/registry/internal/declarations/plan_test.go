@@ -24,10 +24,10 @@ func TestElection_OutstandingHasOnlyChanges(t *testing.T) {
 		return &wire.Declarer{Worker: name, StartedAt: time.Unix(started, 0), Queues: map[string]options{key: {MaxRetries: retries}}}
 	}
 	one := wire.Declaration{Worker: "gone", Declared: options{MaxRetries: 1}, Applied: options{MaxRetries: 1}}
-	e := newElection([]*wire.Declarer{worker("tenant", 3, "t*/a.s", 3), worker("replica", 2, "*/a.s", 1), worker("old", 1, "*/a.s", 2)})
-	got := e.outstanding(wire.Declarations{"*/a.s": one, "t1/a.s": one, "u*/a.s": one, "a.idle": one})
-	tenant := wire.Declaration{Worker: "tenant", Declared: options{MaxRetries: 3}}
-	registrytest.Equal(t, "outstanding", got, wire.Declarations{"t*/a.s": tenant, "t1/a.s": tenant})
+	e := newElection([]*wire.Declarer{worker("newest", 3, "*/a.t", 3), worker("replica", 2, "*/a.s", 1), worker("old", 1, "*/a.s", 2)})
+	got := e.outstanding(wire.Declarations{"*/a.s": one, "*/a.t": one, "a.idle": one})
+	newest := wire.Declaration{Worker: "newest", Declared: options{MaxRetries: 3}}
+	registrytest.Equal(t, "outstanding", got, wire.Declarations{"*/a.t": newest})
 }
 
 func TestApplicableWithBacklog_KeepsOrderOfStoredMessages(t *testing.T) {

@@ -19,7 +19,7 @@ import (
 // Report returns each option of a queue with its value and source. It returns NOT_FOUND for a named queue that does not
 // exist, and UNAVAILABLE if the queue's router shard does not respond.
 func (m *Manager) Report(ctx context.Context, q wire.OptionsRequest) (report wire.OptionsReport, err error) {
-	if report.Queue, err = fullName(q.Queue); err != nil {
+	if report.Queue, err = admin.DefinableName(q.Queue); err != nil {
 		return report, err
 	}
 	now, err := m.Config.Load(ctx)
@@ -31,7 +31,7 @@ func (m *Manager) Report(ctx context.Context, q wire.OptionsRequest) (report wir
 		return report, err
 	}
 	key := wire.DeclarationKey(report.Queue)
-	d, _ := now.Declarations().Find(key)
+	d := now.Declarations()[key]
 	report.Application, report.Worker = d.Application, d.Worker
 	if newest, found := newElection(workers).winner(key); found && newest.Declared == d.Declared {
 		report.Worker = newest.Worker
@@ -53,16 +53,7 @@ func (m *Manager) Report(ctx context.Context, q wire.OptionsRequest) (report wir
 	return report, nil
 }
 
-// fullName is like admin.DefinableName, but also accepts PREFIX*/ROUTE.
-func fullName(queue string) (string, error) {
-	prefix, route, isPattern := strings.Cut(strings.TrimPrefix(queue, scope.QueuePrefix), "*/")
-	if !isPattern || prefix == "" {
-		return admin.DefinableName(queue)
-	}
-	return scope.ScopedName(prefix+"*", route), cmp.Or(scope.CheckExecution(prefix), scope.CheckRoute(route))
-}
-
-// addOverrides adds the options that definitions and subscribers have set. If the name selects several executions, it
+// addOverrides adds the options that definitions and subscribers have set. If the name selects all executions, it
 // returns the options of the route, which a shard does not find under such a name.
 func (m *Manager) addOverrides(ctx context.Context, now *meshconfig.State, queue string, sources optionSources) (route wire.StoredOptions, err error) {
 	if name, isNamed := scope.NamedQueue(queue); isNamed {
@@ -75,7 +66,7 @@ func (m *Manager) addOverrides(ctx context.Context, now *meshconfig.State, queue
 	}
 	if key, isRoute := strings.CutPrefix(queue, scope.QueuePrefix); isRoute {
 		executions, name, _ := strings.Cut(key, "/")
-		if route, err = add(scope.ScopedName(scope.AllExecutions, name)); err != nil || strings.HasSuffix(executions, "*") {
+		if route, err = add(scope.ScopedName(scope.AllExecutions, name)); err != nil || executions == scope.AllExecutions {
 			return route, err
 		}
 	}

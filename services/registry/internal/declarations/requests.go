@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/waybill-mq/waybill/internal/security/access"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -27,7 +28,7 @@ func (m *Manager) Admit(ctx context.Context, w *wire.Declarer, user *wire.User) 
 			}
 			d := wire.Declaration{Application: w.Application, Worker: w.Worker, Declared: o, Applied: applicable(now, key, o)}
 			if exists(now, key) { // Apply decides whether this worker changes the options
-				current, _ := now.Declarations().Find(key)
+				current := now.Declarations()[key]
 				d.Worker, d.Declared, d.Applied = current.Worker, current.Applied, current.Applied
 			}
 			next[key] = d
@@ -38,7 +39,7 @@ func (m *Manager) Admit(ctx context.Context, w *wire.Declarer, user *wire.User) 
 }
 
 // Define handles the request of an application's producer. It stores the options as the first declaration of a named
-// queue that does not exist or of a stage that has none, and otherwise changes nothing.
+// queue that does not exist, which requires that user has the application. Otherwise it changes nothing.
 func (m *Manager) Define(ctx context.Context, q protocol.DefineRequest, user *wire.User) (protocol.DefineReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -46,44 +47,39 @@ func (m *Manager) Define(ctx context.Context, q protocol.DefineRequest, user *wi
 	if q.Config != nil {
 		return reply, protocol.Errorf(protocol.CodeInvalidArgs, "the request has both application and config: use options")
 	}
+	key := wire.DeclarationKey(q.Queue)
+	if wire.IsStage(key) {
+		return reply, protocol.Errorf(protocol.CodeInvalidArgs, "cannot declare %.200q: a producer declares only named queues, and a stage gets its options from its workers", q.Queue)
+	}
 	options, err := wire.OptionPatch(q.Options).Apply(protocol.QueueOptions{})
 	if err != nil {
 		return reply, err
 	}
-	producer, err := m.Parse(&clientwire.Application{Name: q.Application, Queues: map[string]protocol.QueueOptions{wire.DeclarationKey(q.Queue): options}}, "", user)
-	if err != nil {
+	producer, err := parse(&clientwire.Application{Name: q.Application, Queues: map[string]protocol.QueueOptions{key: options}}, "")
+	if err = cmp.Or(err, access.CheckName(user, access.Queue, key)); err != nil {
 		return reply, err
 	}
 	now, err := m.update(ctx, user, func(now *meshconfig.State, next wire.Declarations) error {
-		for key, o := range producer.Queues {
-			if !exists(now, key) {
-				next[key] = wire.Declaration{Application: q.Application, Declared: o, Applied: applicable(now, key, o)}
-			}
-		}
-		if len(next) == len(now.Declarations()) {
+		if exists(now, key) {
 			return nil
 		}
+		if err := access.CheckName(user, access.Application, q.Application); err != nil {
+			return err
+		}
+		next[key] = wire.Declaration{Application: q.Application, Declared: producer.Queues[key], Applied: producer.Queues[key]}
 		reply.Changed = true
 		return cmp.Or(m.Config.CheckRoom(now, producer, user), m.checkBrokers(ctx, producer))
 	})
-	if err == nil && awaitsFirstGroups(now, producer) { // the producer's own messages must not postpone them
-		now, err = m.reconcile(ctx, q.Application)
-	}
 	if err != nil {
 		return reply, err
 	}
-	reply.Revision = now.Revision()
-	return reply, m.confirm(ctx, now, q.Application)
-}
-
-// awaitsFirstGroups reports whether a queue of w is serial until its declared groups apply.
-func awaitsFirstGroups(now *meshconfig.State, w *wire.Declarer) bool {
-	for key := range w.Queues {
-		if d, _ := now.Declarations().Find(key); d.IsPending() && d.Applied.Serial.Value {
-			return true
+	if d := now.Declarations()[key]; d.IsPending() && d.Applied.Serial.Value { // the producer's jobs must not postpone the first groups
+		if now, err = m.reconcile(ctx, q.Application); err != nil {
+			return reply, err
 		}
 	}
-	return false
+	reply.Revision = now.Revision()
+	return reply, m.confirm(ctx, now, q.Application)
 }
 
 // CheckOverride returns CONFLICT if changing the stored options of a route from before to after would put the messages
@@ -93,28 +89,12 @@ func (m *Manager) CheckOverride(ctx context.Context, queue string, before, after
 	if err != nil {
 		return err
 	}
-	for key, d := range affectedStages(now.Declarations(), queue) {
-		next := wire.OverrideDeclared(d.Applied, after)
-		if next.Type != protocol.TypeFIFO || !regroups(wire.OverrideDeclared(d.Applied, before), next) {
-			continue
-		}
-		if err := m.Config.CheckEmpty(ctx, key, "they keep their groups, so wait until they finish before changing type, group_field or serial"); err != nil {
-			return err
-		}
+	d, isDeclared := now.Declarations()[wire.DeclarationKey(queue)]
+	next := wire.OverrideDeclared(d.Applied, after)
+	if !isDeclared || next.Type != protocol.TypeFIFO || !regroups(wire.OverrideDeclared(d.Applied, before), next) {
+		return nil
 	}
-	return nil
-}
-
-// affectedStages returns the declarations that the stored options of a route override.
-func affectedStages(all wire.Declarations, queue string) wire.Declarations {
-	affected := maps.Clone(all)
-	maps.DeleteFunc(affected, func(key string, _ wire.Declaration) bool { return queueOf(key) != queue })
-	if key, isRoute := strings.CutPrefix(queue, scope.QueuePrefix); isRoute {
-		if d, found := all.Find(key); found {
-			affected[key] = d
-		}
-	}
-	return affected
+	return m.Config.CheckEmpty(ctx, strings.TrimPrefix(queue, scope.QueuePrefix), "they keep their groups, so wait until they finish before changing type, group_field or serial")
 }
 
 // checkBrokers returns an error if the broker of a queue does not support its name or its declared options.

@@ -40,8 +40,9 @@ func (c *Client) Validate(ctx context.Context, subs []wire.Subscription) ([]stri
 // routeCheckTimeout limits how long an unresponsive shard delays CheckRoutes.
 const routeCheckTimeout = 250 * time.Millisecond
 
-// CheckRoutes returns LIMIT_EXCEEDED if the subscriptions would give an execution too many routes. Unlike Validate, it
-// skips the shards that do not reply, because workers can register while no router runs.
+// CheckRoutes returns LIMIT_EXCEEDED if the subscriptions would give an execution too many routes, and FORBIDDEN if
+// the request's user may not use the execution. Unlike Validate, it skips the shards that do not reply, because
+// workers can register while no router runs.
 func (c *Client) CheckRoutes(ctx context.Context, subs []wire.Subscription) error {
 	byShard := make(map[string][]wire.Subscription)
 	for i := range subs {
@@ -60,7 +61,7 @@ func (c *Client) CheckRoutes(ctx context.Context, subs []wire.Subscription) erro
 	defer cancel()
 	_, err := mesh.FanOut(slices.Sorted(maps.Keys(byShard)), func(shard string) (wire.ValidateReply, error) {
 		reply, err := mesh.Request[wire.ValidateReply](ctx, c.nc, wire.OwnerSubject(shard, wire.VerbValidate), wire.ValidateRequest{Subscriptions: byShard[shard]})
-		if protocol.CodeOf(err) == protocol.CodeLimitExceeded {
+		if code := protocol.CodeOf(err); code == protocol.CodeLimitExceeded || code == protocol.CodeForbidden {
 			return reply, err
 		}
 		return reply, nil

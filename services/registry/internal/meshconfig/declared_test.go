@@ -65,6 +65,6 @@ func TestCheckRoom_LimitsEachUserAndTotal(t *testing.T) {
 
 func TestDeclaredRoutes_UseMetricLabels(t *testing.T) {
 	m := newManager(t, registrytest.New(t), Options{})
-	registrytest.NoError(t, m.Declare(t.Context(), m.Current(), wire.Declarations{"*/a.s": {}, "x-*/a.s": {}, "a.q": {}}, nil))
+	registrytest.NoError(t, m.Declare(t.Context(), m.Current(), wire.Declarations{"*/a.s": {}, "a.q": {}}, nil))
 	registrytest.Equal(t, "routes", m.Current().DeclaredRoutes(), map[string]wire.RouteDepth{"a.s": {}, "/jobs/a.q": {}})
 }

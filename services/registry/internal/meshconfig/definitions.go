@@ -49,14 +49,14 @@ func (m *Manager) ListDefinitions(ctx context.Context, q wire.DefinitionsRequest
 	page.Revision = now.doc.revision
 	if q.Queue != "" {
 		if d, known := queues[q.Queue]; known {
-			page.Queues = append(page.Queues, wire.DefinedQueue{Queue: q.Queue, Options: d.QueueOptions})
+			page.Queues = append(page.Queues, wire.DefinedQueue{Queue: q.Queue, Options: d.QueueOptions, Declared: now.isDeclared(q.Queue)})
 		}
 	} else {
 		names := slices.Sorted(maps.Keys(queues))
 		from := sort.Search(len(names), func(i int) bool { return names[i] > q.After })
 		to := min(from+min(limit, kv.MaxPageItems), len(names))
 		for _, name := range names[from:to] {
-			page.Queues = append(page.Queues, wire.DefinedQueue{Queue: name, Options: queues[name].QueueOptions})
+			page.Queues = append(page.Queues, wire.DefinedQueue{Queue: name, Options: queues[name].QueueOptions, Declared: now.isDeclared(name)})
 		}
 		page.More = to < len(names)
 	}

@@ -26,7 +26,7 @@ func resolveAllExecutions(spec *clientwire.SubscriptionSpec, sub *wire.Subscript
 // ServesSomeExecutions reports whether sub requests all executions although r permits only some. Such a
 // subscription must not change the options of its route, which apply to the other executions too.
 func ServesSomeExecutions(sub *wire.Subscription, r wire.Restrictions) bool {
-	return sub.Execution == scope.AllExecutions && !access.Permits(r, access.Execution, scope.AllExecutions)
+	return sub.Execution == scope.AllExecutions && !access.PermitsQueue(r, sub.Queue)
 }
 
 // restrictAllExecutions returns FORBIDDEN if u may not register sub, a subscription to all executions.
@@ -35,8 +35,8 @@ func restrictAllExecutions(sub *wire.Subscription, u *wire.User) error {
 	if !ServesSomeExecutions(sub, u.Restrictions) {
 		return nil
 	}
-	if len(u.Restrictions.Executions) == 0 {
-		return access.CheckName(u, access.Execution, sub.Execution)
+	if len(u.Restrictions.Executions) == 0 || scope.ApplicationOf(sub.Route) != "" {
+		return access.CheckQueue(u, sub.Queue)
 	}
 	// Retry options also work without being stored, because a delivery uses those of its subscription.
 	retries := protocol.QueueOptions{

@@ -34,7 +34,7 @@ func qualifyObserver(user, id string) (string, error) {
 }
 
 // Restrict copies the user's restrictions to a record from BuildWorker. It returns FORBIDDEN if the
-// worker uses an execution, topic or function namespace that they do not permit.
+// worker uses a route, execution, topic or function namespace that they do not permit.
 func Restrict(w *wire.Worker, u *wire.User) (err error) {
 	w.Restrictions = u.Restrictions
 	check := func(kind access.Kind, name string) {
@@ -48,7 +48,11 @@ func Restrict(w *wire.Worker, u *wire.User) (err error) {
 			err = cmp.Or(err, restrictAllExecutions(sub, u))
 			continue
 		}
-		check(access.Execution, sub.Execution)
+		if sub.Route != "" {
+			check(access.RestrictionOf(sub.Queue))
+		} else {
+			check(access.Execution, sub.Execution)
+		}
 		check(access.Topic, sub.Topic)
 		if sub.Target != nil {
 			check(access.Namespace, sub.Target.Namespace)

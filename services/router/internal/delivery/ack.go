@@ -3,8 +3,11 @@ package delivery
 import (
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/security/access"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/frame"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
@@ -59,6 +62,25 @@ func (oc *Outcomes) acknowledge(e *broker.Entry, result deliveryResult) {
 	d.stage, d.Outcome = stageRecording, protocol.Acknowledged
 	oc.Tracker.unrecorded.Add(1)
 	oc.Emitter.Emit(a, result.followUps)
+}
+
+// CheckFollowUp returns FORBIDDEN unless the worker's user may use the queue of a follow-up. The delivery itself proves that
+// for the application of its own route.
+func (a *Ack) CheckFollowUp(queueName string) error {
+	if a.Worker == nil || a.Worker.User.Load() == nil || scope.ApplicationOf(queueName) == scope.ApplicationOf(a.Queue.Name) {
+		return nil
+	}
+	return access.CheckQueue(a.Worker.User.Load(), queueName)
+}
+
+// leavesApplication reports whether a frame of follow-ups has a route of another application than that of e's queue.
+func leavesApplication(e *broker.Entry, followUps []byte) bool {
+	for f, err := range frame.FollowUps(followUps) {
+		if err == nil && scope.ApplicationOf(f.Route) != scope.ApplicationOf(e.Queue.Name) {
+			return true
+		}
+	}
+	return false
 }
 
 // IsValid reports whether the message can still be settled. If not, its broker delivers it again, and the caller must

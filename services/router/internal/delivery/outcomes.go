@@ -48,6 +48,8 @@ type Outcomes struct {
 	Tracker    *Tracker
 	Emitter    Emitter
 	Results    Results
+	// RequiresLogin is set if workers are authenticated, so that their restrictions must hold.
+	RequiresLogin bool
 	// OnAcknowledged receives the duration of each acknowledged attempt, which is 0 if it is unknown.
 	OnAcknowledged func(q *queue.Queue, duration time.Duration)
 
@@ -149,6 +151,9 @@ func (oc *Outcomes) applyResult(t Token, result deliveryResult) {
 		oc.countSuperseded(e)
 		oc.Tracker.finishOverdue(d)
 	case queue.StateOf(e) == queue.StateSettled, inFlight && d.stage != stageRunning:
+		oc.countSuperseded(e)
+	case oc.RequiresLogin && (!inFlight || t != d.token) && leavesApplication(e, result.followUps):
+		// The sender's restrictions are unknown. A registered worker is asked to resend it; see Auditor.awaitResend.
 		oc.countSuperseded(e)
 	case result.outcome == protocol.Acknowledged && (isCurrent(t, e) || oc.acceptsLateAck(e)):
 		oc.acknowledge(e, result)

@@ -11,8 +11,6 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
-	"github.com/waybill-mq/waybill/internal/security/access"
-	"github.com/waybill-mq/waybill/internal/security/users"
 	"github.com/waybill-mq/waybill/internal/shard/lease"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
@@ -35,7 +33,6 @@ const (
 type API struct {
 	Conn   *nats.Conn
 	Leases *lease.Manager
-	Users  *users.Cache
 	// Local returns the table of the shard with the given index, or nil if that is not open on this router.
 	Local func(index int) *Table
 }
@@ -61,7 +58,7 @@ func (a *API) status(ctx context.Context, id string, q clientwire.ExecutionStatu
 }
 
 func (a *API) start(ctx context.Context, id string, q clientwire.ExecutionStartRequest) (protocol.ExecutionStatus, error) {
-	if err := cmp.Or(a.authorize(ctx, id), a.authorizeJob(ctx, q.OnEnd), checkStart(&q)); err != nil {
+	if err := cmp.Or(checkID(id), checkStart(&q)); err != nil {
 		return protocol.ExecutionStatus{}, err
 	}
 	if q.RerunOf != "" {
@@ -78,37 +75,25 @@ func (a *API) cancel(ctx context.Context, id string, q clientwire.ExecutionCance
 }
 
 func (a *API) close(ctx context.Context, id string, q clientwire.ExecutionCloseRequest) (protocol.ExecutionStatus, error) {
-	if err := a.authorizeJob(ctx, q.OnEnd); err != nil {
-		return protocol.ExecutionStatus{}, err
-	}
 	return a.send(ctx, wire.ExecutionRequest{Execution: id, Close: &q.Ending, WaitMs: q.WaitMs})
 }
 
-// authorizeJob returns an error unless job is nil, or the request's user may enqueue it.
-func (a *API) authorizeJob(ctx context.Context, job *protocol.EndJob) error {
-	if job == nil {
-		return nil
+func checkID(id string) error { return cmp.Or(scope.CheckExecution(id), scope.CheckReserved(id)) }
+
+// senderOf returns the value of wire.ExecutionRequest.User.
+func senderOf(ctx context.Context) string {
+	if user := mesh.UserOf(ctx); user != protocol.LocalUser {
+		return user
 	}
-	user, namespace := mesh.UserOf(ctx), cmp.Or(job.Namespace, protocol.DefaultNamespace)
-	return cmp.Or(a.Users.CheckName(ctx, user, access.Queue, job.Queue), a.Users.CheckName(ctx, user, access.Namespace, namespace))
+	return ""
 }
 
-// authorize returns an error unless id is valid and the request's user may use it.
-func (a *API) authorize(ctx context.Context, id string) error {
-	if err := cmp.Or(scope.CheckExecution(id), scope.CheckReserved(id)); err != nil {
-		return err
-	}
-	return a.Users.CheckName(ctx, mesh.UserOf(ctx), access.Execution, id)
-}
-
-// send passes q to the owner of its execution.
+// send passes q to the shard of its execution, which checks the user's restrictions.
 func (a *API) send(ctx context.Context, q wire.ExecutionRequest) (protocol.ExecutionStatus, error) {
-	if err := cmp.Or(a.authorize(ctx, q.Execution), wire.CheckWait(q.WaitMs)); err != nil {
+	if err := cmp.Or(checkID(q.Execution), wire.CheckWait(q.WaitMs)); err != nil {
 		return protocol.ExecutionStatus{}, err
 	}
-	if user := mesh.UserOf(ctx); user != protocol.LocalUser {
-		q.User = user
-	}
+	q.User = senderOf(ctx)
 	return callOwner(ctx, a, wire.VerbExecution, (*Table).Handle, q)
 }
 
@@ -122,13 +107,14 @@ func callOwner[R any](ctx context.Context, a *API, verb string, serve func(*Tabl
 			return reply, err
 		}
 	}
-	ctx, done := mesh.Park(ctx)
-	defer done()
-	ctx, cancel := context.WithTimeout(ctx, time.Duration(q.WaitMs)*time.Millisecond+replyTimeout)
-	defer cancel()
-	return mesh.AwaitOwner(ctx, shard, mesh.IsUnavailable, func() (R, error) {
-		return mesh.Query[R](ctx, a.Conn, wire.OwnerSubject(shard, verb), q)
-	})
+	send := func(q wire.ExecutionRequest) func(context.Context) (R, error) {
+		return func(ctx context.Context) (R, error) {
+			ctx, cancel := context.WithTimeout(ctx, time.Duration(q.WaitMs)*time.Millisecond+replyTimeout)
+			defer cancel()
+			return mesh.QueryOwner[R](ctx, a.Conn, shard, verb, q)
+		}
+	}
+	return mesh.ParkDuring(ctx, send(q), send(wire.ExecutionRequest{Execution: q.Execution, User: q.User, Input: q.Input, Result: q.Result}))
 }
 
 // row is one execution of a listing.
@@ -142,6 +128,9 @@ type row struct {
 // list returns a page of the executions in this router's shards.
 func (a *API) list(ctx context.Context, q wire.ExecutionsRequest) (wire.ExecutionsPage, error) {
 	page := wire.ExecutionsPage{ShardCoverage: wire.ShardCoverage{Total: a.Leases.Total()}}
+	if err := q.Applications.Check(); err != nil {
+		return page, err
+	}
 	var tables []*Table
 	for i := range page.Total {
 		if t := a.Local(i); t != nil {
@@ -162,7 +151,8 @@ func (a *API) list(ctx context.Context, q wire.ExecutionsRequest) (wire.Executio
 		return err
 	})
 	for _, r := range rows {
-		if r.status != nil {
+		// The id may have expired and been taken by another application since it was selected.
+		if r.status != nil && q.Applications.Covers(wire.Applications{r.status.Application}) {
 			page.Executions = append(page.Executions, *r.status)
 		}
 	}
@@ -177,9 +167,9 @@ func (a *API) list(ctx context.Context, q wire.ExecutionsRequest) (wire.Executio
 // selectRows returns the executions that match q, in order.
 func selectRows(ctx context.Context, tables []*Table, q *wire.ExecutionsRequest) (rows []*row) {
 	for _, t := range tables {
-		all, _ := t.list(ctx) // fails only if the shard has closed or ctx has ended
+		all, _ := t.list(ctx, q.Applications) // fails only if the shard has closed or ctx has ended
 		for _, e := range all {
-			if q.State != "" && q.State != e.State {
+			if q.State != "" && q.State != e.State || !strings.HasPrefix(e.Execution, q.Prefix) {
 				continue
 			}
 			if key := q.SortKey(e.Execution, timeOf(e.started)); key > q.After {

@@ -10,6 +10,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/waybill-mq/waybill/internal/meshtime"
+	"github.com/waybill-mq/waybill/internal/security/access"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -27,6 +28,7 @@ type ending struct {
 	publish.Ending
 
 	user   string
+	sender *wire.User
 	digest string // identifies the whole request, apart from its trace context
 	// refusal applies only if the request is no repetition, because an expiry can pass between two attempts.
 	refusal error
@@ -36,6 +38,10 @@ type ending struct {
 func (t *Table) parseEnding(q *wire.ExecutionRequest, e clientwire.Ending, stored []byte) ending {
 	sum := sha256.Sum256(stored)
 	parsed, err := t.Parser.ParseEnding(q.Execution, e)
+	if e.OnEnd != nil { // first, so that the error does not reveal whether another user's queue exists
+		err = cmp.Or(access.CheckName(q.Sender, access.Queue, e.OnEnd.Queue), err)
+	}
+	err = cmp.Or(err, checkDestinations(q.Sender, parsed.Final, parsed.OnEnd))
 	if parsed.Final != nil {
 		m := &parsed.Final.Message
 		m.Publisher, m.Membership = q.User, message.Membership{Consumes: message.OutermostJoin, IsOutput: true}
@@ -43,7 +49,7 @@ func (t *Table) parseEnding(q *wire.ExecutionRequest, e clientwire.Ending, store
 	if parsed.OnEnd != nil {
 		parsed.OnEnd.Message.Publisher = q.User
 	}
-	return ending{Ending: parsed, user: q.User, digest: hex.EncodeToString(sum[:16]), refusal: err}
+	return ending{Ending: parsed, user: q.User, sender: q.Sender, digest: hex.EncodeToString(sum[:16]), refusal: err}
 }
 
 // parseClose prepares q.Close. The digest of an empty ending is empty.

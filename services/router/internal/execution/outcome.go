@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -14,21 +15,21 @@ import (
 const maxWarnings = 10
 
 // cancel applies a user's request to cancel r.
-func (t *Table) cancel(r *run, user, actor string) error {
+func (t *Table) cancel(r *run, q *wire.ExecutionRequest) error {
 	switch r.State {
 	case protocol.ExecutionCancelled:
 		return nil
 	case protocol.ExecutionSucceeded:
 		return protocol.Errorf(protocol.CodeConflict, "execution %s has succeeded and has no messages, so there is nothing to cancel", r.id)
 	case "":
-		if !t.hasRoomForSummary(user) && !isDiagnostic(r.id) {
+		if !t.hasRoomForSummary(q.User) && !isDiagnostic(r.id) {
 			return protocol.Errorf(protocol.CodeLimitExceeded, "too many executions have ended recently, and execution %s, which has no messages, was not created: try again in %v", r.id, minRetention)
 		}
-		t.open(r, "")
-		r.User = user
+		t.open(r, t.ownerOf(r, q.Sender))
+		r.User = q.User
 	default:
 	}
-	t.stageCancel(r, actor, protocol.EndRequested, cmp.Or(actor, "a client")+" requested the cancellation")
+	t.stageCancel(r, q.CancelledBy, protocol.EndRequested, cmp.Or(q.CancelledBy, "a client")+" requested the cancellation")
 	return nil
 }
 
@@ -57,7 +58,7 @@ func (t *Table) conclude(r *run, c *snapshot) {
 	switch {
 	case r.State == "":
 		if total.Pending()+total.Dead > 0 { // only a broker knows of them
-			t.open(r, c.usedRoutes()[0])
+			t.open(r, scope.ApplicationOf(c.usedRoutes()[0]))
 			t.put(r)
 		}
 	case r.State == protocol.ExecutionFailed && !r.isOutOfQuota() && c.hasNewWork():

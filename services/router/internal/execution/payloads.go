@@ -1,6 +1,7 @@
 package execution
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"strings"
@@ -16,7 +17,10 @@ import (
 // StoredStart returns the request that has started q's execution. It returns NOT_FOUND if that is not kept anymore, and
 // CONFLICT if a publish has created the execution.
 func (t *Table) StoredStart(ctx context.Context, q wire.ExecutionRequest) (stored clientwire.ExecutionStartRequest, _ error) {
-	body, err := t.readPayload(ctx, q.Execution, ledger.RecordInput)
+	if err := t.identify(ctx, &q); err != nil {
+		return stored, err
+	}
+	body, err := t.readPayload(ctx, &q, ledger.RecordInput)
 	if err != nil {
 		return stored, err
 	}
@@ -36,13 +40,14 @@ func (t *Table) addPayloads(ctx context.Context, s *protocol.ExecutionStatus, q 
 		stored, err = t.StoredStart(ctx, *q)
 		s.Input, s.Final = stored.Input, stored.Final
 	case q.Result && s.State == protocol.ExecutionSucceeded:
-		s.Result, err = t.readPayload(ctx, q.Execution, ledger.RecordOutput)
+		s.Result, err = t.readPayload(ctx, q, ledger.RecordOutput)
 	}
 	return err
 }
 
 // readPayload returns the body of one of the retainedRecords, or nil if the execution has never had it.
-func (t *Table) readPayload(ctx context.Context, id string, kind ledger.RecordKind) ([]byte, error) {
+func (t *Table) readPayload(ctx context.Context, q *wire.ExecutionRequest, kind ledger.RecordKind) ([]byte, error) {
+	id := q.Execution
 	var body []byte
 	var refusal error
 	err := t.Shard.Call(ctx, func(done func()) {
@@ -53,7 +58,7 @@ func (t *Table) readPayload(ctx context.Context, id string, kind ledger.RecordKi
 			} else if kind == ledger.RecordOutput && r.Cause == causeDoubtfulResult {
 				refusal = protocol.Errorf(protocol.CodeNotFound, "execution %s has succeeded, but %s: rerun it", id, r.Cause)
 			}
-			if refusal != nil {
+			if refusal = cmp.Or(t.checkOwner(r, q.Sender), refusal); refusal != nil {
 				done()
 				return
 			}
@@ -97,18 +102,15 @@ func payloadsExpired(id string) error {
 
 // rerun starts the execution id with the stored request of original, which can be in another shard.
 func (a *API) rerun(ctx context.Context, id, original string) (protocol.ExecutionStatus, error) {
-	if err := a.authorize(ctx, original); err != nil {
+	if err := checkID(original); err != nil {
 		return protocol.ExecutionStatus{}, err
 	}
 	// A repeated request must not depend on the original, which may have expired since the first.
 	if status, err := a.send(ctx, wire.ExecutionRequest{Execution: id}); status.RerunOf == original || err != nil && protocol.CodeOf(err) != protocol.CodeNotFound {
 		return status, err
 	}
-	q, err := callOwner(ctx, a, wire.VerbStoredStart, (*Table).StoredStart, wire.ExecutionRequest{Execution: original})
+	q, err := callOwner(ctx, a, wire.VerbStoredStart, (*Table).StoredStart, wire.ExecutionRequest{Execution: original, User: senderOf(ctx)})
 	if err != nil {
-		return protocol.ExecutionStatus{}, err
-	}
-	if err := a.authorizeJob(ctx, q.OnEnd); err != nil {
 		return protocol.ExecutionStatus{}, err
 	}
 	q.RerunOf = original

@@ -27,6 +27,9 @@ func (t *Table) Handle(ctx context.Context, q wire.ExecutionRequest) (protocol.E
 	if err := scope.CheckExecution(q.Execution); err != nil {
 		return protocol.ExecutionStatus{}, err
 	}
+	if err := t.identify(ctx, &q); err != nil {
+		return protocol.ExecutionStatus{}, err
+	}
 	if q.Start != nil {
 		s := t.parseStart(&q)
 		err := t.commitStart(ctx, q.Execution, s)
@@ -55,29 +58,31 @@ func (t *Table) Handle(ctx context.Context, q wire.ExecutionRequest) (protocol.E
 func (t *Table) await(ctx context.Context, q wire.ExecutionRequest) (protocol.ExecutionStatus, error) {
 	deadline := time.Now().Add(time.Duration(q.WaitMs) * time.Millisecond)
 	v, err := t.observe(ctx, &q, t.changeOf(&q), time.Now())
-	if err != nil || v.changed == nil {
-		return v.status, err
-	}
-	parked, done := mesh.Park(ctx)
-	defer done()
-	parked, cancel := context.WithDeadline(parked, deadline)
-	defer cancel()
-	for last := v.status; ; last = v.status {
-		select {
-		case <-v.changed:
-		case <-parked.Done():
-			q.WaitMs = 0
-		case <-t.checks.ctx.Done():
-			return last, publish.ErrShardMoving
+	for err == nil && v.changed != nil {
+		ended := protocol.ExecutionStatus{Execution: v.status.Execution, State: v.status.State, Finished: true, StartedAt: v.status.StartedAt}
+		changed := v.changed
+		v = view{} // a parked request must not keep a status, which can be large
+		err = mesh.Park(ctx, func(parked context.Context) {
+			parked, cancel := context.WithDeadline(parked, deadline)
+			defer cancel()
+			select {
+			case <-changed:
+			case <-parked.Done():
+				q.WaitMs = 0
+			case <-t.checks.ctx.Done():
+			}
+		})
+		if t.checks.ctx.Err() != nil {
+			return v.status, publish.ErrShardMoving
 		}
-		v, err = t.observe(ctx, &q, nil, time.Now())
+		if err == nil {
+			v, err = t.observe(ctx, &q, nil, time.Now())
+		}
 		if q.Cancel && protocol.CodeOf(err) == protocol.CodeNotFound { // a diagnostic execution leaves no summary
-			return protocol.ExecutionStatus{Execution: last.Execution, State: last.State, Finished: true, StartedAt: last.StartedAt}, nil
-		}
-		if err != nil || v.changed == nil {
-			return v.status, err
+			return ended, nil
 		}
 	}
+	return v.status, err
 }
 
 // observe takes a snapshot and returns the resulting status. It first calls change, unless that is nil.
@@ -90,6 +95,10 @@ func (t *Table) observe(ctx context.Context, q *wire.ExecutionRequest, change fu
 	)
 	err := t.Shard.Call(ctx, func(done func()) {
 		r := t.lookup(q.Execution)
+		if refusal = t.checkOwner(r, q.Sender); refusal != nil {
+			done()
+			return
+		}
 		if change != nil {
 			refusal = change(r)
 		}
@@ -130,7 +139,7 @@ func (t *Table) awaitCommit(r *run, done func()) {
 func (t *Table) changeOf(q *wire.ExecutionRequest) func(*run) error {
 	switch {
 	case q.Cancel:
-		return func(r *run) error { return t.cancel(r, q.User, q.CancelledBy) }
+		return func(r *run) error { return t.cancel(r, q) }
 	case q.Close != nil:
 		e := t.parseClose(q)
 		return func(r *run) error { return t.close(r, e) }
@@ -143,6 +152,9 @@ func (t *Table) changeOf(q *wire.ExecutionRequest) func(*run) error {
 
 func (t *Table) view(r *run, c *snapshot, q *wire.ExecutionRequest) (view, error) {
 	t.conclude(r, c)
+	if err := t.checkOwner(r, q.Sender); err != nil { // r may have started since observe has checked it
+		return view{}, err
+	}
 	switch {
 	case r.State != "":
 	case c.doubt != "":
@@ -183,8 +195,8 @@ func (t *Table) addDetails(s *protocol.ExecutionStatus, r *run) {
 	}
 }
 
-// list returns the executions that have started.
-func (t *Table) list(ctx context.Context) ([]listing, error) {
+// list returns the started executions of the given applications, or all if there are none.
+func (t *Table) list(ctx context.Context, applications wire.Applications) ([]listing, error) {
 	all := func(yield func(listing) bool) {
 		for _, r := range t.active {
 			if (r.Summary == nil || !isDiagnostic(r.id)) && !yield(r.listed()) {
@@ -194,6 +206,15 @@ func (t *Table) list(ctx context.Context) ([]listing, error) {
 		for _, s := range t.summaries.byID { // they come last, because an execution can end during the scan
 			if !yield(s.listing) {
 				return
+			}
+		}
+	}
+	if len(applications) > 0 {
+		all = func(yield func(listing) bool) {
+			for id := range t.byApplication.of(applications) {
+				if !yield(t.listingOf(id)) {
+					return
+				}
 			}
 		}
 	}
@@ -208,6 +229,17 @@ func (t *Table) list(ctx context.Context) ([]listing, error) {
 		return nil, err
 	}
 	return slices.Collect(maps.Values(byID)), nil
+}
+
+// listingOf returns the listing of an execution, which is zero if it is unknown.
+func (t *Table) listingOf(id string) listing {
+	if s := t.summaries.byID[id]; s != nil {
+		return s.listing
+	}
+	if r := t.active[id]; r != nil {
+		return r.listed()
+	}
+	return listing{}
 }
 
 // exec is the shard's shardhost.Executor.

@@ -1,9 +1,11 @@
 package execution
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -11,8 +13,9 @@ import (
 // Much of the work for an execution visits each of its routes, so Table.MaxRoutes bounds the time for which one
 // execution can occupy its shard. The routes that an execution already has stay usable whatever their number.
 
-// CheckRoutes returns LIMIT_EXCEEDED if the given queues would take one of their executions above MaxRoutes.
-func (t *Table) CheckRoutes(queueNames []string) error {
+// CheckRoutes returns LIMIT_EXCEEDED if the given queues would take one of their executions above MaxRoutes, and
+// FORBIDDEN unless u may use those executions.
+func (t *Table) CheckRoutes(u *wire.User, queueNames []string) error {
 	byExecution := make(map[string][]string)
 	for _, name := range queueNames {
 		if _, isInAll := scope.RouteOfAllExecutions(name); !isInAll && scope.ExecutionOf(name) != "" {
@@ -22,7 +25,7 @@ func (t *Table) CheckRoutes(queueNames []string) error {
 	}
 	for id, names := range byExecution {
 		slices.Sort(names)
-		if err := t.checkRoutes(t.lookup(id), slices.Compact(names)...); err != nil {
+		if err := cmp.Or(t.CheckOwner(id, u), t.checkRoutes(t.lookup(id), slices.Compact(names)...)); err != nil {
 			return err
 		}
 	}

@@ -51,6 +51,10 @@ func (t *Table) skip(ctx context.Context, q *wire.ExecutionRequest) error {
 		start := func() {
 			s := &skipper{table: t, run: t.lookup(q.Execution), request: q, done: done}
 			var first []*ledger.Entry
+			if refusal = t.checkOwner(s.run, q.Sender); refusal != nil {
+				done()
+				return
+			}
 			first, refusal = s.selectFirst()
 			s.run.skips++
 			s.step(first)

@@ -93,6 +93,9 @@ func (t *Table) parseStart(q *wire.ExecutionRequest) *start {
 	s := &start{ending: t.parseEnding(q, q.Start.Ending, stored), request: q.Start, stored: stored}
 	var err error
 	s.input, err = t.Parser.ParseStart(q.Execution, q.Start)
+	for i := range s.input {
+		err = cmp.Or(err, checkDestinations(q.Sender, &s.input[i]))
+	}
 	s.refusal = cmp.Or(encodeErr, err, s.refusal)
 	membership := message.Membership{IsOutput: len(s.input) == 1}
 	if s.Final != nil {
@@ -192,6 +195,9 @@ func (t *Table) commitStart(ctx context.Context, id string, s *start) error {
 
 // create stages a running execution with its input in one commit, unless s has already created it.
 func (t *Table) create(r *run, s *start) error {
+	if err := t.checkOwner(r, s.sender); err != nil {
+		return err
+	}
 	switch {
 	case r.StartDigest == s.digest, r.RerunOf != "" && r.RerunOf == s.request.RerunOf:
 		return nil
@@ -205,7 +211,7 @@ func (t *Table) create(r *run, s *start) error {
 	if err := t.checkRoutes(r, s.queues()...); err != nil {
 		return err
 	}
-	if err := t.Room.CheckStart(s.user, scope.ApplicationOf(s.request.FirstRoute())); err != nil {
+	if err := t.Room.CheckStart(s.user, t.applicationOf(r, s)); err != nil {
 		return err
 	}
 	t.touch(t.activate(r)) // the check deletes the queues of a refused request
@@ -226,12 +232,20 @@ func (t *Table) create(r *run, s *start) error {
 	return err
 }
 
+// applicationOf returns the application that r gets if s creates it.
+func (t *Table) applicationOf(r *run, s *start) string {
+	if route := s.request.FirstRoute(); route != "" {
+		return scope.ApplicationOf(route)
+	}
+	return t.ownerOf(r, s.sender)
+}
+
 func (t *Table) stageStart(r *run, s *start, input []*staging.Publication) error {
 	err := t.storeInput(r, s.user, s.stored)
 	if err != nil {
 		return err
 	}
-	t.open(r, s.request.FirstRoute())
+	t.open(r, t.applicationOf(r, s))
 	s.fill(&r.ExecutionRecord)
 	if err = t.setOnEnd(r, s.OnEnd); s.Final != nil {
 		t.ReserveRoute(s.Final.Route.Queue)

@@ -54,15 +54,17 @@ type Table struct {
 	Reader   *shardhost.Reader
 	Parser   publish.Parser
 	Quota    shardenv.Quota
+	Users    shardenv.Users
 	// MaxRoutes limits the routes of each execution.
 	MaxRoutes int
 	// SummaryBytes limits the memory of the summaries.
 	SummaryBytes int64
 
 	// active holds the executions that have queues or have not ended. Any other exists only as a record in the ledger.
-	active    map[string]*run
-	summaries summaries
-	checks    checks
+	active        map[string]*run
+	summaries     summaries
+	byApplication applicationIndex
+	checks        checks
 
 	deadlines, timingSaves clock.Alarms[string] // by execution
 	quietAt                int64                // see timingQuietDelay
@@ -157,6 +159,7 @@ func (t *Table) Open() {
 }
 
 func (t *Table) restore(r *run, size int) {
+	t.byApplication.add(r)
 	if r.State == protocol.ExecutionFailed && r.Summary == nil && t.Items.Failed(r.id) < r.FailedItems {
 		t.resume(r) // a crash has separated a redrive from the change of the record
 	}
@@ -278,7 +281,7 @@ func (t *Table) Start(queueName string) {
 	switch {
 	case r == nil:
 	case r.State == "":
-		t.open(r, queueName)
+		t.open(r, scope.ApplicationOf(queueName))
 		t.put(r)
 	case r.State == protocol.ExecutionFailed && r.Summary == nil && !r.isOutOfQuota():
 		t.resume(r)
@@ -294,10 +297,9 @@ func (t *Table) Published(queueName, user string, m *message.Message) {
 	t.preparePipeline(queueName)
 }
 
-// open starts r unless it has started. first is the route or queue that determines its application.
-func (t *Table) open(r *run, first string) {
+func (t *Table) open(r *run, application string) {
 	if r.State == "" {
-		r.State, r.Started, r.Application = protocol.ExecutionOpen, t.nowMs(), scope.ApplicationOf(first)
+		r.State, r.Started, r.Application = protocol.ExecutionOpen, t.nowMs(), application
 	}
 }
 
@@ -372,7 +374,7 @@ func (t *Table) EdgesOf(id string) [][2]string { return t.lookup(id).Edges }
 // Abandon stages that a queue's execution cannot succeed, because messages are about to be removed unhandled.
 func (t *Table) Abandon(queueName string) {
 	if r := t.of(queueName); r != nil && !r.isSealed() && !r.Abandoned {
-		t.open(r, queueName)
+		t.open(r, scope.ApplicationOf(queueName))
 		r.Abandoned = true
 		t.put(r)
 	}
@@ -382,6 +384,7 @@ func (t *Table) Abandon(queueName string) {
 func (t *Table) put(r *run) int {
 	var value []byte
 	if r.State != "" {
+		t.byApplication.add(r)
 		value, _ = json.Marshal(&r.ExecutionRecord) //nolint:errchkjson // a record has only strings and integers
 	}
 	r.version++

@@ -6,7 +6,10 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/security/access"
+	"github.com/waybill-mq/waybill/internal/security/users"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/filter"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -116,10 +119,9 @@ func (h *handler) admit(m *nats.Msg, r *route, fill func(*request, PayloadLimit)
 	if r.err != nil {
 		return r.err
 	}
-	if user := clientwire.UserOfInbox(m.Reply); user != "" && r.execution != "" { // NATS cannot enforce a prefix
-		if err := h.opts.CheckExecution(user, r.execution); err != nil {
-			return err
-		}
+	sender, err := h.identify(m, r)
+	if err != nil {
+		return err
 	}
 	if h.Draining() {
 		return publish.ErrDraining
@@ -131,10 +133,39 @@ func (h *handler) admit(m *nats.Msg, r *route, fill func(*request, PayloadLimit)
 	p := &h.request
 	defer p.reset()
 	p.Route, p.Reply, p.IsCall = &r.Route, m.Reply, h.servesCalls()
+	if p.queueNamespace, err = h.namespaceOf(r); err != nil {
+		return err
+	}
 	if err := fill(p, h.opts.MaxPayload); err != nil {
 		return err
 	}
+	if r.execution != "" {
+		p.Sender = sender
+	} else if sender != nil {
+		if err := access.CheckName(sender, access.Namespace, p.resolvedNamespace()); err != nil {
+			return err
+		}
+	}
 	return h.submit(r.target, *shard, p)
+}
+
+// identify returns the user who has sent m, after checking that it may use r's queue. It returns no user if none is named,
+// or if NATS or the gateway has made all checks. Those know neither an execution's owner nor an unnamed namespace.
+func (h *handler) identify(m *nats.Msg, r *route) (user *wire.User, err error) {
+	if r.execution == "" && !r.mayHaveQueueNamespace() {
+		return user, nil
+	}
+	name := clientwire.UserOfInbox(m.Reply)
+	if name == "" {
+		var isDelegated bool
+		if name, isDelegated = strings.CutPrefix(clientwire.PublisherOf(m.Reply), users.DelegatedPrefix); !isDelegated {
+			return user, nil
+		}
+	}
+	if user, err = h.opts.User(name); err != nil {
+		return nil, err
+	}
+	return user, access.CheckQueue(user, r.Queue)
 }
 
 // submit completes the validation of p and submits it to its shard.

@@ -49,21 +49,28 @@ type Leases interface {
 	LeaseState(shard string) lease.State
 }
 
+// Definitions holds the definitions of the named queues. *workers.Definitions implements it.
+type Definitions interface {
+	shardenv.Definitions
+	// NamespaceOf returns the namespace of a job that names none.
+	NamespaceOf(name string) (string, error)
+}
+
 // Options configures an Ingress. All fields except Tracer are required.
 type Options struct {
 	Conn        Conn
 	Replier     *publish.Replier
 	Log         *slog.Logger
 	Tracer      *tracing.Tracer
-	Definitions shardenv.Definitions
+	Definitions Definitions
 	Leases      Leases
 	// MaxPayload limits the payload size.
 	MaxPayload PayloadLimit
 	// ProbeInbox, followed by a shard name, is the reply subject of a probe, which checks that the
 	// shard has an owner. The caller must pass the replies to HandleProbeReply.
 	ProbeInbox string
-	// CheckExecution returns an error unless a user may publish to an execution. It is called for each message.
-	CheckExecution func(user, execution string) error
+	// User returns the record of a user. It is called for each message whose destination NATS permissions cannot check.
+	User func(name string) (*wire.User, error)
 }
 
 // Ingress routes publishes to shards. It is safe for concurrent use.

@@ -15,6 +15,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/shard/lease"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -41,17 +42,19 @@ type fixture struct {
 	sent []*nats.Msg
 }
 
+func (*fixture) NamespaceOf(string) (string, error) { return protocol.DefaultNamespace, nil }
+
 func newFixture(t *testing.T) *fixture {
 	t.Helper()
 	f, log := &fixture{t: t, lease: lease.Held}, slog.New(slog.DiscardHandler)
 	f.Ingress = New(Options{
 		Conn: f, Replier: publish.NewReplier(f, log), Log: log,
 		MaxPayload: PayloadLimit{Any: testMaxPayload, Builtin: testMaxPayload}, ProbeInbox: "probes.", Definitions: f, Leases: f,
-		CheckExecution: func(user, _ string) error {
-			if user == "eve" {
-				return protocol.Errorf(protocol.CodeForbidden, "not permitted")
+		User: func(name string) (*wire.User, error) {
+			if name == "eve" {
+				return &wire.User{Name: name, Restrictions: wire.Restrictions{Applications: []string{"other"}}}, nil
 			}
-			return nil
+			return &wire.User{Name: name}, nil
 		},
 	})
 	f.SetShards([]string{"router-00"})

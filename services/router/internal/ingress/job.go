@@ -1,6 +1,7 @@
 package ingress
 
 import (
+	"cmp"
 	"strings"
 
 	"github.com/nats-io/nats.go"
@@ -27,6 +28,32 @@ func (p *request) extractJobHeaders(h nats.Header, namespace []string) error {
 	}
 	p.jobHeaders = &jobHeaders{function: popHeader(h, protocol.HeaderFunction), namespace: namespace, receipt: popHeader(h, protocol.HeaderReceipt)}
 	return p.validate()
+}
+
+// mayHaveQueueNamespace reports whether r is a named queue that an application can declare, and names no namespace.
+func (r *route) mayHaveQueueNamespace() bool {
+	return r.namespace == nil && scope.ApplicationOf(r.NamedQueue) != ""
+}
+
+// namespaceOf returns the application that has declared r's named queue, or "" if r needs none. Its namespace replaces
+// the default one, so that no caller has to name it.
+func (in *Ingress) namespaceOf(r *route) (string, error) {
+	if !r.mayHaveQueueNamespace() {
+		return "", nil
+	}
+	namespace, err := in.opts.Definitions.NamespaceOf(r.NamedQueue)
+	if namespace == protocol.DefaultNamespace {
+		return "", nil
+	}
+	return namespace, err
+}
+
+// resolvedNamespace returns the namespace in which p's job runs.
+func (p *request) resolvedNamespace() string {
+	if len(p.namespace) > 0 && p.namespace[0] != protocol.DefaultNamespace {
+		return p.namespace[0]
+	}
+	return cmp.Or(p.queueNamespace, protocol.DefaultNamespace)
 }
 
 func popHeader(h nats.Header, name string) []string {

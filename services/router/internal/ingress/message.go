@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/meshtime"
+	"github.com/waybill-mq/waybill/internal/security/users"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -22,8 +23,8 @@ import (
 type request struct {
 	publish.Request
 
-	*jobHeaders // nil unless the publish is a job
-
+	*jobHeaders           // nil unless the publish is a job
+	queueNamespace string // replaces a job's default namespace, unless it is empty
 }
 
 // PayloadLimit holds the maximum payload sizes in bytes.
@@ -49,6 +50,9 @@ func (p *request) buildMessage(m *nats.Msg, maxPayload PayloadLimit) error {
 	if len(m.Data) > maxPayload.Any {
 		return maxPayload.exceededBy(len(m.Data))
 	}
+	if p.queueNamespace != "" {
+		p.namespace = []string{p.resolvedNamespace()}
+	}
 	now := meshtime.Now()
 	if len(m.Header) > 0 {
 		if err := p.parseHeaders(m.Header, now); err != nil {
@@ -67,7 +71,7 @@ func (p *request) buildMessage(m *nats.Msg, maxPayload PayloadLimit) error {
 		p.Dedup = "\n" + namespace[0] + "\n" + p.Dedup
 	}
 	p.Message.ID, p.Message.Body, p.Message.PublishedAt = id, m.Data, now.UnixNano()
-	p.Message.Publisher = clientwire.PublisherOf(m.Reply)
+	p.Message.Publisher = strings.TrimPrefix(clientwire.PublisherOf(m.Reply), users.DelegatedPrefix)
 	return nil
 }
 

@@ -63,7 +63,7 @@ func (in *Ingress) ParseEnding(execution string, e clientwire.Ending) (parsed pu
 }
 
 // fillEndJob validates a job with the only part of a protocol.RunEnd that is known in advance, so that a queue can group by it.
-func (in *Ingress) fillEndJob(p *request, execution string, job *protocol.EndJob) error {
+func (in *Ingress) fillEndJob(p *request, execution string, job *protocol.EndJob) (err error) {
 	if job.Queue == "" || job.Function == "" {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "it needs a named queue and a function: set both")
 	}
@@ -73,7 +73,11 @@ func (in *Ingress) fillEndJob(p *request, execution string, job *protocol.EndJob
 	}
 	data, _ := json.Marshal(map[string]string{"id": execution}) //nolint:errchkjson // it has only strings
 	m := &nats.Msg{Header: headerOf(job.Headers), Data: data}
-	if err := cmp.Or(p.validate(), p.fill(in.resolveNamedQueue(job.Queue), m, in.opts.MaxPayload), p.checkDeferrable()); err != nil {
+	r := in.resolveNamedQueue(job.Queue)
+	if p.queueNamespace, err = in.namespaceOf(r); err != nil {
+		return err
+	}
+	if err := cmp.Or(p.validate(), p.fill(r, m, in.opts.MaxPayload), p.checkDeferrable()); err != nil {
 		return err
 	}
 	definition, err := in.opts.Definitions.Get(job.Queue)

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/waybill-mq/waybill/internal/security/access"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -59,7 +58,7 @@ func (fs *Fences) CheckIdle() error {
 	isStoring := func(q *Queue) bool { return q != nil && q.staged > 0 && fs.Blocks(q.Name) }
 	for _, key := range fs.stored.Keys {
 		queues := []*Queue{fs.table.Lookup(scope.JobsQueue(key))}
-		if _, route, isStage := strings.Cut(key, "/"); isStage {
+		if route, isStage := strings.CutPrefix(key, wire.StagePrefix); isStage {
 			queues = slices.Collect(maps.Keys(fs.table.byRoute[route]))
 		}
 		if slices.ContainsFunc(queues, isStoring) {
@@ -79,10 +78,8 @@ func (fs *Fences) Blocks(name string) bool {
 
 // covers reports whether a key of wire.Declarations includes the named queue.
 func covers(key, name string) bool {
-	pattern, route, isStage := strings.Cut(key, "/")
-	if !isStage {
-		return name == scope.JobsQueue(key)
+	if route, isStage := strings.CutPrefix(key, wire.StagePrefix); isStage {
+		return RouteOf(name) == route
 	}
-	execution, own := splitRouteQueue(name)
-	return own == route && access.Permits(wire.Restrictions{Executions: []string{pattern}}, access.Execution, execution)
+	return name == scope.JobsQueue(key)
 }

@@ -2,7 +2,6 @@ package queue
 
 import (
 	"slices"
-	"strings"
 
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -18,19 +17,18 @@ const (
 // those are the stages of its application. For a plain route with a subscription to all executions, they are all such
 // routes.
 func (tb *Table) PipelineOf(first string) (names []string) {
-	execution, firstRoute := splitRouteQueue(first)
+	execution, _ := splitRouteQueue(first)
 	switch {
 	case execution == "":
-	case tb.Stages.has(first):
-		application, _, _ := strings.Cut(firstRoute, ".")
+	case tb.Stages.Declares(first):
 		for route := range tb.Stages.byRoute {
-			if strings.HasPrefix(route, application+".") && tb.Stages.has(scope.ScopedName(execution, route)) {
+			if scope.ApplicationOf(route) == scope.ApplicationOf(first) {
 				names = append(names, scope.ScopedName(execution, route))
 			}
 		}
 	case tb.Routes.ConsumerCount(first) > 0:
 		for route := range tb.Routes.byRoute {
-			if name := scope.ScopedName(execution, route); !tb.Stages.has(name) && tb.Routes.ConsumerCount(name) > 0 {
+			if name := scope.ScopedName(execution, route); !tb.Stages.Declares(name) && tb.Routes.ConsumerCount(name) > 0 {
 				names = append(names, name)
 			}
 			if len(names) > maxPipelineRoutes {
@@ -40,10 +38,4 @@ func (tb *Table) PipelineOf(first string) (names []string) {
 	}
 	slices.Sort(names)
 	return names[:min(len(names), maxPipelineStages)]
-}
-
-// has reports whether an application has declared the named queue.
-func (s *Stages) has(name string) bool {
-	executions, _ := s.find(name)
-	return executions != ""
 }

@@ -20,7 +20,7 @@ func TestPipelineOf_SelectsRelatedRoutesWithinLimits(t *testing.T) {
 			f.Queues.Routes.SyncWorker(w)
 		}
 	}
-	stages := wire.Declarations{"*/a.one": {}, "e*/a.two": {}, "other/a.three": {}, "*/ab.one": {}}
+	stages := wire.Declarations{"*/a.one": {}, "*/a.two": {}, "*/ab.one": {}}
 	f.Queues.Stages.Replace(stages)
 	serve("a.one", "x", "y")
 	for first, want := range map[string]string{"a.one": "/queue/e/a.one /queue/e/a.two", "y": "/queue/e/x /queue/e/y", "unserved": ""} {

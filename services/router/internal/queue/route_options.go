@@ -107,7 +107,7 @@ func (tb *Table) WithRouteOptions(name string, own *wire.StoredOptions) *wire.St
 			o = &wire.StoredOptions{QueueOptions: stored.Merge(own.QueueOptions), Defined: stored.Defined || own.Defined}
 		}
 	}
-	if _, declared := tb.Stages.find(name); declared != noOptions.QueueOptions {
+	if declared, _ := tb.Stages.find(name); declared != noOptions.QueueOptions {
 		o = &wire.StoredOptions{QueueOptions: wire.OverrideDeclared(declared, o.QueueOptions), Defined: true}
 	}
 	return o

@@ -8,15 +8,15 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/shard/shardtest"
 )
 
-func TestStages_MostSpecificAppliesAndIsPersisted(t *testing.T) {
+func TestStages_ArePersisted(t *testing.T) {
 	f := shardtest.New(t)
 	retries := func(n int) wire.Declaration { return wire.Declaration{Applied: protocol.QueueOptions{MaxRetries: n}} }
 	f.Queues.Stages.Replace(wire.Declarations{"*/a.retired": retries(9)})
-	f.Queues.Stages.Replace(wire.Declarations{"*/a.r": retries(4), "t*/a.r": retries(5), "t1*/a.r": retries(6), "t1/a.r": retries(7)})
+	f.Queues.Stages.Replace(wire.Declarations{"*/a.r": retries(4)})
 	next := shardtest.New(t)
 	next.Queues.Ledger = f.Queues.Ledger
 	next.Queues.RestoreOptions()
-	for name, want := range map[string]int{"x/a.r": 4, "t2/a.r": 5, "t12/a.r": 6, "t1/a.r": 7, "x/a.retired": 0} {
+	for name, want := range map[string]int{"x/a.r": 4, "t1/a.r": 4, "x/a.retired": 0} {
 		shardtest.Equal(t, name, next.Queues.Routes.Options("/queue/"+name).MaxRetries, want)
 	}
 }
@@ -29,9 +29,9 @@ func TestFences_SurviveFailover(t *testing.T) {
 		f.Queues.Ledger = previous
 		f.Queues.Fences.Restore(loaded)
 	}
-	f.Queues.Fences.Replace([]string{"a.q", "t*/a.r"}, 3)
+	f.Queues.Fences.Replace([]string{"a.q", "*/a.r"}, 3)
 	failOver(3)
-	for queue, want := range map[string]bool{"/queue/t1/a.r": true, "/jobs/a.q": true, "/queue/x/a.r": false, "/queue/t1/a.s": false, "/jobs/a.r": false} {
+	for queue, want := range map[string]bool{"/queue/t1/a.r": true, "/jobs/a.q": true, "/queue/x/a.r": true, "/queue/t1/a.s": false, "/jobs/a.r": false} {
 		shardtest.Equal(t, "blocks "+queue, f.Queues.Fences.Blocks(queue), want)
 	}
 	f.Queues.GetOrCreate("/queue/t1/a.r").AddStaged(1, 1)

@@ -35,6 +35,7 @@ type Env struct {
 	Replier     *publish.Replier
 	Latencies   *latency.Recorder
 	Parser      publish.Parser
+	Users       shardenv.Users
 
 	Leases          *lease.Manager
 	Builtin         *builtin.Broker

@@ -52,7 +52,7 @@ func (sh *shard) wireExecutions() {
 		Joins: &sh.joins, Items: &sh.items, Signals: &sh.signals, Room: &sh.room, Stager: &sh.stager, Reader: &sh.reader,
 		MaxRoutes: int(cmp.Or(sh.env.Limits.Limits.ExecutionRoutes, limits.DefaultExecutionRoutes)),
 		Services:  execution.Services{Conn: sh.env.Conn, DepthSlots: sh.env.DepthSlots, ShardName: sh.handle.name, Targets: sh.env.HandoverTargets},
-		Parser:    sh.env.Parser, Quota: sh.env,
+		Parser:    sh.env.Parser, Quota: sh.env, Users: sh.env.Users,
 	}
 	sh.signals = signal.Table{Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Reader: &sh.reader, Quotas: &sh.admission, Executions: &sh.executions}
 	sh.onceKeys = staging.OnceKeys{Ledger: sh.ledger, Reader: &sh.reader}
@@ -81,6 +81,9 @@ func (sh *shard) OnConsumerDetached(q *queue.Queue) {
 
 // CheckOpen returns an error unless the execution of r accepts it. It also records the parent of a handler's publish.
 func (sh *shard) CheckOpen(r *publish.Request) error {
+	if err := sh.executions.CheckOwner(scope.ExecutionOf(r.Route.Queue), r.Sender); err != nil {
+		return err
+	}
 	var from string
 	if parent := sh.auditor.Running(r.Parent); parent != nil {
 		from = parent.Queue.Name

@@ -68,11 +68,19 @@ func (f *fixture) must(err error) {
 	}
 }
 
+type unrestrictedUsers struct{}
+
+func (unrestrictedUsers) Get(_ context.Context, name string) (*wire.User, error) {
+	return &wire.User{Name: name}, nil
+}
+
+func (unrestrictedUsers) Reservation(string) (string, bool) { return "", false }
+
 // newEnv returns the dependencies of a shard, except for the lease manager.
 func (f *fixture) newEnv() *Env {
 	log := slog.New(slog.DiscardHandler)
 	env := &Env{
-		StallThreshold: time.Minute, SummaryBytes: 1 << 20, DepthSlots: make(chan struct{}, 1), Parser: fakeParser{}, Loads: ledger.NewLoadReporter(),
+		StallThreshold: time.Minute, SummaryBytes: 1 << 20, DepthSlots: make(chan struct{}, 1), Parser: fakeParser{}, Users: unrestrictedUsers{}, Loads: ledger.NewLoadReporter(),
 		Instance: "test", Inbox: nats.NewInbox(), WorkerInbox: workers.Inbox(nats.NewInbox()), Log: log, Conn: f.conn, Clock: clock.New(), Tracer: f.tracer,
 		Replier: publish.NewReplier(f.conn, log), Depths: new(brokerpool.DepthCache), HandoverTargets: new(Targets),
 		Limits:     limits.NewEnforcer(limits.Limits{}, 0),

@@ -438,9 +438,13 @@ func (o *Handle) Configure(ctx context.Context, settings wire.Settings) (protoco
 }
 
 // Validate checks that the broker of each subscription's queue supports the requested
-// options and permits its consumption, and that its execution has room for the route.
+// options and permits its consumption, and that its execution has room for the route and is the user's.
 // If q.Effective is set, it returns the effective policies instead.
 func (o *Handle) Validate(ctx context.Context, q wire.ValidateRequest) (wire.ValidateReply, error) {
+	user, err := o.env.Users.Get(ctx, mesh.UserOf(ctx))
+	if err != nil {
+		return wire.ValidateReply{}, err
+	}
 	brokers := make(map[string]*brokerpool.Broker) // by queue
 	reply, err := callShard(ctx, o, func(sh *shard, done func(wire.ValidateReply, error)) {
 		var names []string
@@ -451,7 +455,7 @@ func (o *Handle) Validate(ctx context.Context, q wire.ValidateRequest) (wire.Val
 			}
 		}
 		reply, err := sh.inspector.Validate(q)
-		done(reply, cmp.Or(err, sh.executions.CheckRoutes(names)))
+		done(reply, cmp.Or(err, sh.executions.CheckRoutes(user, names)))
 	})
 	if err != nil {
 		return reply, err

@@ -3,6 +3,7 @@ package shard
 import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/services/router/internal/execution/join"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 )
@@ -11,7 +12,7 @@ import (
 func (o *Handle) Joins() *join.Table { return &o.shard.joins }
 
 func (sh *shard) wireJoins() {
-	sh.joins = join.Table{Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Reader: &sh.reader, Stores: &sh.stores, Shard: joinShard{executionShard{sh}}}
+	sh.joins = join.Table{Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Reader: &sh.reader, Users: sh.env.Users, Stores: &sh.stores, Shard: joinShard{executionShard{sh}}}
 }
 
 // recordCommitted passes the commit of a ledger.Record, or of its deletion, to the components that index records.
@@ -29,6 +30,8 @@ func (sh *shard) recordCommitted(c *ledger.Commit) {
 
 // joinShard implements join.Shard.
 type joinShard struct{ executionShard }
+
+func (sh joinShard) CheckOwner(id string, u *wire.User) error { return sh.executions.CheckOwner(id, u) }
 
 func (sh joinShard) IsDiscarding(id string) bool { return sh.executions.IsDiscarding(id) }
 

@@ -75,13 +75,13 @@ func (sh *shard) wireDelivery() {
 		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Tracer: sh.env.Tracer, Ledger: sh.ledger,
 		OutcomePrefix: sh.handle.outcomePrefix, Stores: &sh.stores, Queues: &sh.queues, Tracker: &sh.tracker,
 		Quarantine: &sh.quarantine, PayloadLimit: uint32(sh.env.PayloadLimit),
-		BuiltinPayloadLimit: uint32(sh.ledger.MaxPayload()), Conn: sh.env.Conn,
+		BuiltinPayloadLimit: uint32(sh.ledger.MaxPayload()), Conn: sh.env.Conn, JoinRoute: sh.joins.RouteOf,
 	}
 	sh.outcomes = delivery.Outcomes{
 		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger,
 		OutcomePrefix: sh.handle.outcomePrefix, Superseded: sh.env.Superseded, Stores: &sh.stores, Queues: &sh.queues,
 		Backlog: &sh.backlog, Consumers: &sh.consumers, Tracker: &sh.tracker, OnAcknowledged: sh.onAcknowledged,
-		Emitter: &sh.emitter, Results: &sh.results,
+		Emitter: &sh.emitter, Results: &sh.results, RequiresLogin: sh.env.Limits.PerUser,
 	}
 	sh.auditor = delivery.Auditor{
 		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues,

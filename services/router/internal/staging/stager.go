@@ -57,7 +57,7 @@ type Ledger interface { //nolint:interfacebloat // admission, keys and receipts 
 type Shard interface {
 	// LeaseState returns the state of this router's lease on the shard.
 	LeaseState() lease.State
-	// CheckOpen returns an error if the execution of a publish is closed to it.
+	// CheckOpen returns an error if the execution of a publish is closed to it, or FORBIDDEN if its sender may not use it.
 	CheckOpen(r *publish.Request) error
 	// OnStaged is called after a publish to a queue was passed to its store.
 	OnStaged(r *publish.Request)
@@ -196,7 +196,9 @@ func (st *Stager) stage(p *Publication) error {
 	if st.Queues.Lookup(p.Route.Queue) == nil && st.isInSlot(p) {
 		return st.repeatReceipt(p)
 	}
-	if err := st.Shard.CheckOpen(&p.Request); err != nil {
+	if err := st.Shard.CheckOpen(&p.Request); protocol.CodeOf(err) == protocol.CodeForbidden {
+		return err
+	} else if err != nil {
 		return st.stageRepeat(p, err)
 	}
 	if st.Queues.Fences.Blocks(p.Route.Queue) {

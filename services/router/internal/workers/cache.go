@@ -231,6 +231,9 @@ func (c *Cache) applyLocked(w wire.Worker) {
 		c.workers[w.ID] = r
 	}
 	r.worker.liveness.Store(int64(w.LivenessTimeout()))
+	if !w.Restrictions.IsZero() {
+		r.worker.User.Store(&wire.User{Name: w.User, Restrictions: w.Restrictions})
+	}
 	r.worker.Concurrency.Store(int32(w.Concurrency))
 	if w.HasApplication {
 		r.worker.ReportsStarts.Store(true)

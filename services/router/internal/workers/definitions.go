@@ -26,6 +26,7 @@ type Definitions struct {
 
 	mu       sync.Mutex
 	queues   map[string]definition // by queue name
+	declared map[string]bool       // wire.DefinedQueue.Declared of each queue in the last full refresh
 	shards   map[int]Shard         // by index; the shards that receive updates
 	revision uint64                // highest configuration revision known to exist
 	lastRead uint64                // revision of the last full refresh
@@ -57,6 +58,23 @@ func (d *Definitions) Get(name string) (*protocol.QueueOptions, error) {
 		return nil, errDefinitionsNotLoaded
 	}
 	return nil, queueNotDefinedError(name)
+}
+
+// NamespaceOf returns the namespace of a job that names none: that of the application that has declared the named queue,
+// or else the default one. Its errors are those of Get.
+func (d *Definitions) NamespaceOf(name string) (string, error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	switch {
+	case !d.Loaded():
+		return "", errDefinitionsNotLoaded
+	case d.queues[name].config == nil:
+		return "", queueNotDefinedError(name)
+	case d.declared[name]:
+		return scope.ApplicationOf(name), nil
+	default:
+		return protocol.DefaultNamespace, nil
+	}
 }
 
 func queueNotDefinedError(name string) error {
@@ -152,14 +170,14 @@ func (d *Definitions) applyAll(all *wire.DefinitionsPage) error {
 	if !slices.ContainsFunc(all.Queues, func(q wire.DefinedQueue) bool { return q.Queue == protocol.DefaultQueue }) {
 		all.Queues = append(all.Queues, wire.DefinedQueue{Queue: protocol.DefaultQueue, Options: wire.DefaultQueueDefinition().QueueOptions})
 	}
-	listed := make(map[string]bool, len(all.Queues))
+	d.declared = make(map[string]bool, len(all.Queues))
 	for i := range all.Queues {
 		q := &all.Queues[i]
-		listed[q.Queue] = true
+		d.declared[q.Queue] = q.Declared
 		d.applyLocked(q.Queue, definition{config: &q.Options, revision: all.Revision})
 	}
 	for name := range d.queues {
-		if !listed[name] {
+		if _, isListed := d.declared[name]; !isListed {
 			d.applyLocked(name, definition{revision: all.Revision})
 		}
 	}

@@ -168,6 +168,9 @@ func (em *Emitter) newBatch(a delivery.Ack, frame []byte) (*batch, error) {
 		p := &staging.Publication{Request: requests[i]}
 		p.Message.Publisher, p.Message.Owner = publisher, owner
 		em.Joins.SetParent(&p.Message, a.Entry)
+		if err == nil {
+			err = a.CheckFollowUp(p.Route.Queue)
+		}
 		if err == nil && !isHeld(p) {
 			err = em.Stager.ApplyOnceField(p)
 		}

@@ -11,8 +11,6 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
-	"github.com/waybill-mq/waybill/internal/security/access"
-	"github.com/waybill-mq/waybill/internal/security/users"
 	"github.com/waybill-mq/waybill/internal/shard/lease"
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
@@ -39,7 +37,6 @@ const (
 type API struct {
 	Conn   *nats.Conn
 	Leases *lease.Manager
-	Users  *users.Cache
 	// Local returns the table of the shard with the given index, or nil if that is not open on this router.
 	Local func(index int) *Table
 }
@@ -50,7 +47,7 @@ func (a *API) Serve(s *mesh.Service) error {
 }
 
 func (a *API) page(ctx context.Context, id string, q clientwire.ResultsRequest) (clientwire.ResultsPage, error) {
-	if err := cmp.Or(scope.CheckExecution(id), a.Users.CheckName(ctx, mesh.UserOf(ctx), access.Execution, id)); err != nil {
+	if err := scope.CheckExecution(id); err != nil {
 		return clientwire.ResultsPage{}, err
 	}
 	q.Join = id + "/" + q.Join
@@ -61,13 +58,9 @@ func (a *API) page(ctx context.Context, id string, q clientwire.ResultsRequest) 
 			return page, err
 		}
 	}
-	ctx, done := mesh.Park(ctx)
-	defer done()
-	ctx, cancel := context.WithTimeout(ctx, pageTimeout)
+	ctx, cancel := context.WithTimeout(ctx, pageTimeout) // it does not park, because most pages are large
 	defer cancel()
-	return mesh.AwaitOwner(ctx, shard, mesh.IsUnavailable, func() (clientwire.ResultsPage, error) {
-		return mesh.Query[clientwire.ResultsPage](ctx, a.Conn, wire.OwnerSubject(shard, VerbResults), q)
-	})
+	return mesh.QueryOwner[clientwire.ResultsPage](ctx, a.Conn, shard, VerbResults, q)
 }
 
 // handle returns the value of clientwire.HeaderResults.
@@ -79,9 +72,13 @@ func (t *Table) Page(ctx context.Context, q clientwire.ResultsRequest) (clientwi
 		page    clientwire.ResultsPage
 		refusal error
 	)
-	err := t.Shard.Call(ctx, func(done func()) {
+	user, err := t.Users.Get(ctx, mesh.UserOf(ctx))
+	if err != nil {
+		return page, err
+	}
+	err = t.Shard.Call(ctx, func(done func()) {
 		var entries []*ledger.Entry
-		entries, page.Next, refusal = t.selectPage(q)
+		entries, page.Next, refusal = t.selectPage(q, user)
 		page.Results = make([]protocol.StageResult, len(entries))
 		t.Reader.Load(t.Ledger, entries, func(i int, e *ledger.Entry, m *message.Message, _ message.Meta, err error) {
 			if m == nil {
@@ -101,8 +98,11 @@ var errNoResults = protocol.Errorf(protocol.CodeNotFound,
 	"the results of the join are not available, because its message has finished or is still held, or the execution is cancelled: read them while handling that message")
 
 // selectPage returns the results that q requests, and the cursor of the next page.
-func (t *Table) selectPage(q clientwire.ResultsRequest) (_ []*ledger.Entry, next string, _ error) {
+func (t *Table) selectPage(q clientwire.ResultsRequest, user *wire.User) (_ []*ledger.Entry, next string, _ error) {
 	execution, handle, _ := strings.Cut(q.Join, "/")
+	if err := t.Shard.CheckOwner(execution, user); err != nil {
+		return nil, "", err
+	}
 	number, err := strconv.ParseUint(handle, 16, 64)
 	if err != nil {
 		return nil, "", protocol.Errorf(protocol.CodeInvalidArgs, "invalid join %.64q: send the value of the header %s", handle, clientwire.HeaderResults)

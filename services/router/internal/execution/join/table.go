@@ -17,6 +17,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/shard/shardenv"
 )
 
 // The first small results of a join stay in the body cache, so that a small join needs no read from the log.
@@ -34,6 +35,7 @@ type Table struct {
 	Reader *shardhost.Reader
 	Stores Stores
 	Shard  Shard
+	Users  shardenv.Users
 
 	groups   map[string]*group // by execution
 	schedule schedule
@@ -48,6 +50,8 @@ type Stores interface {
 type Shard interface {
 	// Call runs f on the shard's goroutine and waits until done is called.
 	Call(ctx context.Context, f func(done func())) error
+	// CheckOwner returns FORBIDDEN unless a user may use an execution.
+	CheckOwner(execution string, u *wire.User) error
 	// IsDiscarding reports whether an execution has ended for good or cannot succeed.
 	IsDiscarding(execution string) bool
 	// OmitsResults reports whether results for an execution's final stage were not kept.
@@ -61,7 +65,7 @@ type group struct {
 	execution string
 	joins     map[uint64]*join
 	failing   map[*join]struct{} // those with failed members
-	skipping  map[*join]struct{} // those with skipped items
+	recounted map[*join]struct{} // those whose count of skipped items has not reached their outer joins; see sumSkips
 	held      queueCounts
 	ready     int // the number of joins for which isReady is true
 }
@@ -81,6 +85,10 @@ type join struct {
 	waits   int         // awaited signals
 	failed  int64
 	skipped int64 // includes the inner joins that were released
+
+	outer *join // waits for the held message; nil unless held is set
+	// innerSkipped is the sum of reportedSkipped over the waiting inner joins. See sumSkips.
+	innerSkipped, reportedSkipped int64
 
 	records     int             // results and skip counts
 	resultCount int             // includes uncommitted results
@@ -174,6 +182,7 @@ func (t *Table) count(e entry, sign int) {
 		j.consumers += sign
 		if e.kind == ledger.RecordHeld {
 			j.isWaiting, j.held = sign > 0, nil
+			j.setOuter(nil)
 			j.group.held.add(e.queue, int64(sign))
 		}
 		t.review(j)
@@ -188,10 +197,10 @@ func (j *join) countMember(e entry, sign int) {
 	case ledger.RecordSkipCount:
 		j.records += sign
 		j.skipped += int64(sign) * e.value
-		j.group.skipping[j] = struct{}{}
+		j.group.recounted[j] = struct{}{}
 	case ledger.RecordSkip:
 		j.skipped++
-		j.group.skipping[j] = struct{}{}
+		j.group.recounted[j] = struct{}{}
 	case ledger.RecordWait:
 		j.waits += sign
 	case ledger.RecordFailure:
@@ -229,6 +238,7 @@ func (t *Table) index(e *ledger.Entry) (shouldCache bool) {
 	case ledger.RecordHeld:
 		j = t.getOrCreate(e.Queue.Name, m.Consumes)
 		j.held, shouldCache = e, true
+		j.setOuter(j.group.joins[m.Join])
 	case ledger.RecordResult:
 		j = t.getOrCreate(e.Queue.Name, m.Join)
 		j.results = append(j.results, e)
@@ -256,7 +266,7 @@ func (t *Table) getOrCreate(queueName string, number uint64) *join {
 	id := scope.ExecutionOf(queueName)
 	g := t.groups[id]
 	if g == nil {
-		g = &group{execution: id, joins: make(map[uint64]*join), failing: make(map[*join]struct{}), skipping: make(map[*join]struct{})}
+		g = &group{execution: id, joins: make(map[uint64]*join), failing: make(map[*join]struct{}), recounted: make(map[*join]struct{})}
 		t.groups[id] = g
 	}
 	j := g.joins[number]

@@ -12,6 +12,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/telemetry/latency"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -39,6 +40,9 @@ type Request struct {
 	Size    int64      // bytes of headers and body
 	Wait    *Wait      // nil unless the message of a join waits for a signal
 	Span    trace.Span // nil if the publisher supplied a span or tracing is off
+
+	// Sender is the user who publishes to an execution. It is nil for any other message, and if no user is named.
+	Sender *wire.User
 
 	// Definition is the definition of the named queue that decided a job's group. It is nil for other messages.
 	Definition *protocol.QueueOptions

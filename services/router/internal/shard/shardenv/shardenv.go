@@ -82,6 +82,14 @@ type Definitions interface {
 	Get(name string) (*protocol.QueueOptions, error)
 }
 
+// Users holds the records of the users. *users.Cache implements it.
+type Users interface {
+	// Get returns the record of a user, or an unrestricted user if the name is empty.
+	Get(ctx context.Context, name string) (*wire.User, error)
+	// Reservation reports whether an execution id is reserved, and for which application if any. It does not block.
+	Reservation(id string) (application string, isReserved bool)
+}
+
 // Executions holds the shard's executions. *execution.Table implements it.
 type Executions interface {
 	// IsPurged reports whether the messages of a queue must be discarded because its execution has ended.
