@@ -13,6 +13,8 @@ type DLQListRequest struct {
 	Limit     int    `json:"limit,omitempty"`  // default 50, at most 1,000
 	// Payloads includes payloads in the reply.
 	Payloads bool `json:"payloads,omitempty"`
+	// Applications narrows the selection.
+	Applications Applications `json:"applications,omitempty"`
 }
 
 // DLQPage is the reply to DLQListRequest. It omits headers, and omits payloads unless they were
@@ -30,6 +32,8 @@ type DLQPage struct {
 // DLQShowRequest reads one dead letter with its headers and payload.
 type DLQShowRequest struct {
 	MessageID string `json:"message_id"`
+	// Applications narrows the selection.
+	Applications Applications `json:"applications,omitempty"`
 }
 
 // DLQExistsRequest checks which of the given dead letters a DLQ shard holds. It is sent to
@@ -62,6 +66,8 @@ type DLQOpRequest struct {
 	// Actor identifies the requester in the history of redriven messages. It is limited to 128
 	// bytes.
 	Actor string `json:"actor,omitempty"`
+	// Applications narrows the selection, and does not count as a selector.
+	Applications Applications `json:"applications,omitempty" audit:"applications"`
 }
 
 // DLQOpReply gives the number of dead letters that were redriven or discarded. A count of 0 is not

@@ -26,6 +26,8 @@ type DLQEditRequest struct {
 	Redrive bool `json:"redrive,omitempty"`
 	// Actor identifies the requester in the message's history. It is limited to 128 bytes.
 	Actor string `json:"actor,omitempty"`
+	// Applications narrows the selection.
+	Applications Applications `json:"applications,omitempty"`
 }
 
 // DLQRetention limits the dead letters of each queue. A value of 0 means no limit.

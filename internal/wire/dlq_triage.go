@@ -31,6 +31,9 @@ type DLQSelector struct {
 	// "metadata.headers" has the first value of each header under its lowercase name. Other paths are
 	// rejected with INVALID_ARGS.
 	Filter json.RawMessage `json:"filter,omitempty"`
+	// Applications selects the dead letters of these applications' stages and named queues. A task that has no other
+	// condition still needs TaskStartRequest.All.
+	Applications Applications `json:"applications,omitempty"`
 }
 
 // DLQSearchRequest reads one page of the dead letters that match a selector.

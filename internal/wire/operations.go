@@ -25,6 +25,9 @@ type OperationInfo struct {
 	Idempotent bool
 	// Broadcast makes every instance of the service reply, instead of one.
 	Broadcast bool
+	// PerApplication allows operators that are restricted to applications to send the request, which is Confinable.
+	// They may send no other request that needs more than the role worker.
+	PerApplication bool
 }
 
 var operations []OperationInfo
@@ -57,6 +60,16 @@ func command[Q, R any](subject string, role Role) Operation[Q, R] {
 	return change[Q, R](subject, role, "")
 }
 
+// perApplication sets PerApplication of the operation that was just declared.
+func perApplication[Q, R any, _ interface {
+	*Q
+	Confinable
+}](op Operation[Q, R]) Operation[Q, R] {
+	op.PerApplication = true
+	operations[len(operations)-1] = op.OperationInfo
+	return op
+}
+
 // Operations that every service serves.
 var (
 	OpReady   = broadcast[protocol.Empty, Ready](clientwire.Prefix+"ready", RoleViewer)
@@ -64,7 +77,7 @@ var (
 	OpStorage = broadcast[StorageRequest, Storage](clientwire.Prefix+"storage", RoleViewer)
 )
 
-// Operations of the registry. A schedule may have any destination, so its role must be one that cannot be restricted.
+// Operations of the registry. A schedule may have any destination, so restricted users cannot add one.
 var (
 	OpClusterRemove   = change[NodeRemoveRequest, protocol.Empty](clientwire.Prefix+"cluster.remove", RoleAdmin, "cluster.remove")
 	OpClusterStatus   = broadcast[protocol.Empty, ClusterStatus](clientwire.Prefix+"cluster.status", RoleViewer)
@@ -74,14 +87,14 @@ var (
 	OpConfigEdit      = change[ConfigEdit, ConfigEditReply](clientwire.Prefix+"registry.config.change", RoleAdmin, "config.change")
 	OpConfigHistory   = query[ConfigHistoryRequest, ConfigHistory](clientwire.Prefix+"registry.config.history", RoleViewer)
 	OpDefine          = change[protocol.DefineRequest, protocol.DefineReply](clientwire.SubjectDefine, RoleProducer, "queue.define")
-	OpDefinitions     = query[DefinitionsRequest, DefinitionsPage](clientwire.Prefix+"registry.definitions", RoleViewer)
+	OpDefinitions     = perApplication(query[DefinitionsRequest, DefinitionsPage](clientwire.Prefix+"registry.definitions", RoleViewer))
 	OpDeregister      = command[clientwire.DeregisterRequest, protocol.Empty](clientwire.SubjectDeregister, RoleWorker)
 	OpForgetOptions   = command[ForgetOptionsRequest, protocol.Empty](clientwire.Prefix+"registry.options.forget", RoleService)
 	OpFunctions       = query[FunctionsRequest, FunctionsPage](clientwire.Prefix+"registry.functions", RoleViewer)
 	OpObserverRemove  = change[ObserverRemoveRequest, ObserverRemoveReply](clientwire.Prefix+"registry.observer.remove", RoleOperator, "observer.remove")
 	OpObservers       = query[ObserversRequest, ObserversPage](clientwire.Prefix+"registry.observers", RoleViewer)
-	OpPolicy          = query[PolicyRequest, protocol.QueueOptions](clientwire.Prefix+"registry.policy", RoleViewer)
-	OpQueueOptions    = query[OptionsRequest, OptionsReport](clientwire.Prefix+"registry.queue.options", RoleViewer)
+	OpPolicy          = perApplication(query[PolicyRequest, protocol.QueueOptions](clientwire.Prefix+"registry.policy", RoleViewer))
+	OpQueueOptions    = perApplication(query[OptionsRequest, OptionsReport](clientwire.Prefix+"registry.queue.options", RoleViewer))
 	OpQueueRemove     = change[QueueRemoveRequest, QueueRemoveReply](clientwire.Prefix+"registry.queue.remove", RoleOperator, "queue.remove")
 	OpRegister        = command[clientwire.RegisterRequest, clientwire.RegisterReply](clientwire.SubjectRegister, RoleWorker)
 	OpScheduleAdd     = change[ScheduleAddRequest, ScheduleAddReply](clientwire.Prefix+"registry.schedule.add", RoleOperator, "schedule.add")
@@ -101,15 +114,15 @@ var (
 // Operations of the router.
 var (
 	OpBrokers     = broadcast[BrokersRequest, BrokersPage](clientwire.Prefix+"router.brokers", RoleViewer)
-	OpCancel      = change[CancelRequest, CancelReply](clientwire.Prefix+"router.cancel", RoleOperator, "message.cancel")
-	OpExecutions  = broadcast[ExecutionsRequest, ExecutionsPage](clientwire.Prefix+"router.executions", RoleViewer)
-	OpMessages    = query[MessagesRequest, MessagesPage](clientwire.Prefix+"router.messages", RoleViewer)
+	OpCancel      = perApplication(change[CancelRequest, CancelReply](clientwire.Prefix+"router.cancel", RoleOperator, "message.cancel"))
+	OpExecutions  = perApplication(broadcast[ExecutionsRequest, ExecutionsPage](clientwire.Prefix+"router.executions", RoleViewer))
+	OpMessages    = perApplication(query[MessagesRequest, MessagesPage](clientwire.Prefix+"router.messages", RoleViewer))
 	OpPrepare     = broadcast[Placement, PrepareReply](clientwire.Prefix+"router.prepare", RoleService)
-	OpQueuePause  = change[QueuePauseRequest, QueuePauseReply](clientwire.Prefix+"router.queue.pause", RoleOperator, "queue.pause")
-	OpQueuePeek   = query[PeekRequest, PeekPage](clientwire.Prefix+"router.queue.peek", RoleViewer)
-	OpQueuePurge  = change[QueuePurgeRequest, QueuePurgeReply](clientwire.Prefix+"router.queue.purge", RoleOperator, "queue.purge")
-	OpQueueResume = change[QueuePauseRequest, QueuePauseReply](clientwire.Prefix+"router.queue.resume", RoleOperator, "queue.resume")
-	OpQueues      = broadcast[QueuesRequest, QueuesPage](clientwire.Prefix+"router.queues", RoleViewer)
+	OpQueuePause  = perApplication(change[QueuePauseRequest, QueuePauseReply](clientwire.Prefix+"router.queue.pause", RoleOperator, "queue.pause"))
+	OpQueuePeek   = perApplication(query[PeekRequest, PeekPage](clientwire.Prefix+"router.queue.peek", RoleViewer))
+	OpQueuePurge  = perApplication(change[QueuePurgeRequest, QueuePurgeReply](clientwire.Prefix+"router.queue.purge", RoleOperator, "queue.purge"))
+	OpQueueResume = perApplication(change[QueuePauseRequest, QueuePauseReply](clientwire.Prefix+"router.queue.resume", RoleOperator, "queue.resume"))
+	OpQueues      = perApplication(broadcast[QueuesRequest, QueuesPage](clientwire.Prefix+"router.queues", RoleViewer))
 	OpShardInfo   = broadcast[protocol.Empty, clientwire.ShardInfo](clientwire.SubjectShardInfo, RoleProducer)
 )
 
@@ -123,30 +136,30 @@ var (
 
 // Operations of the retry service.
 var (
-	OpDelayedCancel  = change[DelayedOpRequest, DelayedOpReply](clientwire.Prefix+"retry.cancel", RoleOperator, "delayed.cancel")
+	OpDelayedCancel  = perApplication(change[DelayedOpRequest, DelayedOpReply](clientwire.Prefix+"retry.cancel", RoleOperator, "delayed.cancel"))
 	OpDecide         = query[DecideRequest, DecideReply](clientwire.Prefix+"retry.decide", RoleService)
-	OpDelayedList    = query[DelayedListRequest, DelayedPage](clientwire.Prefix+"retry.list", RoleViewer)
-	OpDelayedQueues  = broadcast[QueuesRequest, QueuesPage](clientwire.Prefix+"retry.queues", RoleViewer)
-	OpDelayedRelease = change[DelayedOpRequest, DelayedOpReply](clientwire.Prefix+"retry.release", RoleOperator, "delayed.release")
+	OpDelayedList    = perApplication(query[DelayedListRequest, DelayedPage](clientwire.Prefix+"retry.list", RoleViewer))
+	OpDelayedQueues  = perApplication(broadcast[QueuesRequest, QueuesPage](clientwire.Prefix+"retry.queues", RoleViewer))
+	OpDelayedRelease = perApplication(change[DelayedOpRequest, DelayedOpReply](clientwire.Prefix+"retry.release", RoleOperator, "delayed.release"))
 )
 
 // Operations of the dlq service.
 var (
-	OpDLQCauses   = query[DLQCausesRequest, DLQCausesReply](clientwire.Prefix+"dlq.causes", RoleViewer)
-	OpDLQDiscard  = change[DLQOpRequest, DLQOpReply](clientwire.Prefix+"dlq.discard", RoleOperator, "dlq.discard")
-	OpDLQEdit     = change[DLQEditRequest, protocol.DeadLetter](clientwire.Prefix+"dlq.edit", RoleOperator, "dlq.edit")
-	OpDLQList     = query[DLQListRequest, DLQPage](clientwire.Prefix+"dlq.list", RoleViewer)
-	OpDLQQueues   = broadcast[QueuesRequest, QueuesPage](clientwire.Prefix+"dlq.queues", RoleViewer)
-	OpDLQRedrive  = change[DLQOpRequest, DLQOpReply](clientwire.Prefix+"dlq.redrive", RoleOperator, "dlq.redrive")
-	OpDLQSearch   = query[DLQSearchRequest, DLQSearchPage](clientwire.Prefix+"dlq.search", RoleViewer)
-	OpDLQShow     = query[DLQShowRequest, protocol.DeadLetter](clientwire.Prefix+"dlq.show", RoleViewer)
-	OpTaskCancel  = change[TaskRequest, Task](clientwire.Prefix+"task.cancel", RoleOperator, "task.cancel")
-	OpTasks       = query[TasksRequest, TasksPage](clientwire.Prefix+"task.list", RoleViewer)
-	OpTaskPause   = change[TaskRequest, Task](clientwire.Prefix+"task.pause", RoleOperator, "task.pause")
-	OpTaskResume  = change[TaskResumeRequest, Task](clientwire.Prefix+"task.resume", RoleOperator, "task.resume")
-	OpTaskShow    = query[TaskRequest, Task](clientwire.Prefix+"task.show", RoleViewer)
-	OpTaskDiscard = change[TaskStartRequest, Task](clientwire.Prefix+"task.start.discard", RoleOperator, "dlq.discard")
-	OpTaskRedrive = change[TaskStartRequest, Task](clientwire.Prefix+"task.start.redrive", RoleOperator, "dlq.redrive")
+	OpDLQCauses   = perApplication(query[DLQCausesRequest, DLQCausesReply](clientwire.Prefix+"dlq.causes", RoleViewer))
+	OpDLQDiscard  = perApplication(change[DLQOpRequest, DLQOpReply](clientwire.Prefix+"dlq.discard", RoleOperator, "dlq.discard"))
+	OpDLQEdit     = perApplication(change[DLQEditRequest, protocol.DeadLetter](clientwire.Prefix+"dlq.edit", RoleOperator, "dlq.edit"))
+	OpDLQList     = perApplication(query[DLQListRequest, DLQPage](clientwire.Prefix+"dlq.list", RoleViewer))
+	OpDLQQueues   = perApplication(broadcast[QueuesRequest, QueuesPage](clientwire.Prefix+"dlq.queues", RoleViewer))
+	OpDLQRedrive  = perApplication(change[DLQOpRequest, DLQOpReply](clientwire.Prefix+"dlq.redrive", RoleOperator, "dlq.redrive"))
+	OpDLQSearch   = perApplication(query[DLQSearchRequest, DLQSearchPage](clientwire.Prefix+"dlq.search", RoleViewer))
+	OpDLQShow     = perApplication(query[DLQShowRequest, protocol.DeadLetter](clientwire.Prefix+"dlq.show", RoleViewer))
+	OpTaskCancel  = perApplication(change[TaskRequest, Task](clientwire.Prefix+"task.cancel", RoleOperator, "task.cancel"))
+	OpTasks       = perApplication(query[TasksRequest, TasksPage](clientwire.Prefix+"task.list", RoleViewer))
+	OpTaskPause   = perApplication(change[TaskRequest, Task](clientwire.Prefix+"task.pause", RoleOperator, "task.pause"))
+	OpTaskResume  = perApplication(change[TaskResumeRequest, Task](clientwire.Prefix+"task.resume", RoleOperator, "task.resume"))
+	OpTaskShow    = perApplication(query[TaskRequest, Task](clientwire.Prefix+"task.show", RoleViewer))
+	OpTaskDiscard = perApplication(change[TaskStartRequest, Task](clientwire.Prefix+"task.start.discard", RoleOperator, "dlq.discard"))
+	OpTaskRedrive = perApplication(change[TaskStartRequest, Task](clientwire.Prefix+"task.start.redrive", RoleOperator, "dlq.redrive"))
 )
 
 // Operations of the gateway.

@@ -24,6 +24,8 @@ type QueuesRequest struct {
 	Stalled bool `json:"stalled,omitempty"`
 	// Route selects the queues of this route in all executions.
 	Route string `json:"route,omitempty"`
+	// Applications narrows the selection.
+	Applications Applications `json:"applications,omitempty"`
 }
 
 // QueuesPage is one instance's reply to QueuesRequest.

@@ -83,6 +83,8 @@ type TaskStartRequest struct {
 type TaskRequest struct {
 	ID    string `json:"id" audit:"task"`
 	Actor string `json:"actor,omitempty"`
+	// Applications hides the tasks whose selectors are not limited to these applications.
+	Applications Applications `json:"applications,omitempty"`
 }
 
 // TaskResumeRequest resumes a paused task, or changes the settings of a running one. A setting of 0
@@ -92,12 +94,16 @@ type TaskResumeRequest struct {
 	Rate             float64 `json:"rate,omitempty" audit:"rate"`
 	MaxFailedPercent int     `json:"max_failed_percent,omitempty" audit:"max_failed_percent"`
 	Actor            string  `json:"actor,omitempty"`
+	// Applications hides the tasks whose selectors are not limited to these applications.
+	Applications Applications `json:"applications,omitempty"`
 }
 
 // TasksRequest lists tasks, newest first.
 type TasksRequest struct {
 	// Before lists only the tasks that were created before this time.
 	Before time.Time `json:"before,omitzero"`
+	// Applications hides the tasks whose selectors are not limited to these applications.
+	Applications Applications `json:"applications,omitempty"`
 }
 
 // TasksPage is the reply to TasksRequest.

@@ -86,7 +86,7 @@ func (s *Service) findEditTarget(ctx context.Context, q *wire.DLQEditRequest) (s
 	if err != nil || id == uuid.Nil {
 		return "", notFoundError(q.MessageID)
 	}
-	selector := wire.DLQSelector{MessageIDs: []string{q.MessageID}, Queue: q.Queue}
+	selector := wire.DLQSelector{MessageIDs: []string{q.MessageID}, Queue: q.Queue, Applications: q.Applications}
 	found, remoteErr := find(ctx, s.routerSources(selector), selector, false)
 	shards, err := s.locate(ctx, id)
 	if err != nil {
@@ -96,7 +96,7 @@ func (s *Service) findEditTarget(ctx context.Context, q *wire.DLQEditRequest) (s
 	for i := range found {
 		names = append(names, found[i].Queue)
 	}
-	names = slices.DeleteFunc(names, func(queue string) bool { return q.Queue != "" && queue != q.Queue })
+	names = slices.DeleteFunc(names, func(queue string) bool { return q.Queue != "" && queue != q.Queue || !q.Applications.HasQueue(queue) })
 	slices.Sort(names)
 	names = slices.Compact(names)
 	switch total := len(names); {

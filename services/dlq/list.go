@@ -19,7 +19,7 @@ func (s *Service) list(ctx context.Context, q wire.DLQListRequest) (list wire.DL
 			"invalid offset %d or limit %d: neither may be negative, and limit must be at most %d", q.Offset, q.Limit, triage.MaxPage)
 	}
 	list.DeadLetters, list.Next = []protocol.DeadLetter{}, q.After
-	search := wire.DLQSearchRequest{Selector: wire.DLQSelector{Queue: q.Queue, Topic: q.Topic, Execution: q.Execution}, Direct: true}
+	search := wire.DLQSearchRequest{Selector: wire.DLQSelector{Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, Applications: q.Applications}, Direct: true}
 	for skip, more := q.Offset, true; more; more = list.Next != "" && len(list.DeadLetters) == 0 {
 		search.After, search.Limit, search.Full = list.Next, cmp.Or(min(skip, triage.MaxPage), q.Limit), q.Payloads && skip == 0
 		page, err := s.searchDeadLetters(ctx, search)
@@ -73,7 +73,7 @@ func (s *Service) show(ctx context.Context, q wire.DLQShowRequest) (protocol.Dea
 	if id, err := uuid.Parse(q.MessageID); err != nil || id == uuid.Nil {
 		return protocol.DeadLetter{}, notFoundError(q.MessageID)
 	}
-	selector := wire.DLQSelector{MessageIDs: []string{q.MessageID}}
+	selector := wire.DLQSelector{MessageIDs: []string{q.MessageID}, Applications: q.Applications}
 	found, err := find(ctx, s.sources(selector), selector, true)
 	if len(found) == 0 {
 		return protocol.DeadLetter{}, cmp.Or(err, notFoundError(q.MessageID))

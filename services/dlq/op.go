@@ -133,7 +133,7 @@ func (s *Service) applyOp(ctx context.Context, op string, q wire.DLQOpRequest) (
 		return wire.DLQOpReply{}, err
 	}
 	var done wire.DLQOpReply
-	batch := wire.DLQApplyRequest{Action: op, Selector: wire.DLQSelector{Queue: q.Queue, Topic: q.Topic, Execution: q.Execution}, Limit: maxApplyBatch, Actor: q.Actor}
+	batch := wire.DLQApplyRequest{Action: op, Selector: wire.DLQSelector{Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, Applications: q.Applications}, Limit: maxApplyBatch, Actor: q.Actor}
 	ctx, span := s.tracer.StartAdmin(ctx, op)
 	if q.MessageID == "" {
 		err = s.applyToExisting(ctx, batch, &done)
@@ -178,7 +178,7 @@ func (s *Service) applyToMessage(ctx context.Context, q wire.DLQApplyRequest, do
 		queues[found[i].Queue] = true
 	}
 	for queue := range queues {
-		q.Direct, q.Selector = true, wire.DLQSelector{MessageIDs: q.Selector.MessageIDs, Queue: queue}
+		q.Direct, q.Selector = true, wire.DLQSelector{MessageIDs: q.Selector.MessageIDs, Queue: queue, Applications: q.Selector.Applications}
 		before := done.Count + done.Refused
 		if err := s.applyAll(ctx, q, done); err != nil && done.Count+done.Refused == before {
 			return err

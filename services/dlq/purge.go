@@ -7,7 +7,9 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 )
 
-var holdingsRPC = shardhost.HoldingsRequest((*dlqShard).purge, countLeftovers, func(d *dlqShard, execution string) bool { return d.redrives.covers(execution) })
+var holdingsRPC = shardhost.HoldingsRequest((*dlqShard).purge, countLeftovers, func(d *dlqShard, execution string) bool {
+	return d.redrives.covers(execution, d.ledger.QueuesOf(execution))
+})
 
 // purge drops a batch of an execution's dead letters, except those of earlier runs with its id.
 func (d *dlqShard) purge(execution string, run int64) (hasMore bool) {

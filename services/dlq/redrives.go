@@ -3,8 +3,10 @@ package dlq
 import (
 	"cmp"
 	"maps"
+	"slices"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -12,9 +14,9 @@ import (
 // redriveGap is the longest pause between two batches of a redrive that counts as in progress.
 const redriveGap = 3 * time.Second
 
-// redrives holds when each unfinished redrive of a shard had its latest batch, by the execution that it selects. The key is ""
-// for one that can select any. The zero value is empty.
-type redrives struct{ latest map[string]time.Time }
+// redrives holds when each unfinished redrive of a shard had its latest batch, by the execution and the application that it
+// selects. Either is "" if the redrive can select any. The zero value is empty.
+type redrives struct{ latest map[parent]time.Time }
 
 // note records a batch that is not the last of its redrive.
 func (rs *redrives) note(s wire.DLQSelector) {
@@ -25,13 +27,17 @@ func (rs *redrives) note(s wire.DLQSelector) {
 		return
 	}
 	if rs.latest == nil {
-		rs.latest = make(map[string]time.Time)
+		rs.latest = make(map[parent]time.Time)
 	}
-	maps.DeleteFunc(rs.latest, func(_ string, at time.Time) bool { return time.Since(at) > redriveGap })
-	rs.latest[execution] = time.Now()
+	maps.DeleteFunc(rs.latest, func(_ parent, at time.Time) bool { return time.Since(at) > redriveGap })
+	rs.latest[parent{execution: execution, application: cmp.Or(s.Applications...)}] = time.Now()
 }
 
-// covers reports whether a redrive in progress may select dead letters of an execution.
-func (rs *redrives) covers(execution string) bool {
-	return time.Since(rs.latest[execution]) <= redriveGap || time.Since(rs.latest[""]) <= redriveGap
+// covers reports whether a redrive in progress may select dead letters of an execution, which has the given queues.
+func (rs *redrives) covers(execution string, queues []*ledger.Queue) bool {
+	isActive := func(application string) bool {
+		return time.Since(rs.latest[parent{execution: execution, application: application}]) <= redriveGap ||
+			time.Since(rs.latest[parent{application: application}]) <= redriveGap
+	}
+	return isActive("") || slices.ContainsFunc(queues, func(q *ledger.Queue) bool { return isActive(scope.ApplicationOf(q.Name)) })
 }

@@ -232,7 +232,7 @@ func (s *scan) remaining(d *dlqShard, c *scanCursor) []*deadLetter {
 func (s *scan) scopeIndex(d *dlqShard) *scopeIndex {
 	ids := s.selector.MessageIDs()
 	if ids == nil {
-		if idx := d.findIndex(s.scope.Queue, s.scope.Topic, s.scope.Execution); idx != nil {
+		if idx := d.findIndex(&s.scope); idx != nil {
 			return idx
 		}
 		return &scopeIndex{}
@@ -255,7 +255,7 @@ func handleBounds(ctx context.Context, shard *shardhost.Shard[*dlqShard], q wire
 		// A last key of 0 would mean that the bounds are not set. No dead letter has the key 1 and the
 		// lowest failure time.
 		c := scanCursor{after: sortKey{FailedAt: math.MinInt64}, lastFailure: math.MinInt64, lastKey: 1}
-		if idx := d.findIndex(q.Queue, q.Topic, q.Execution); idx != nil && idx.total() > 0 {
+		if idx := d.findIndex(&q); idx != nil && idx.total() > 0 {
 			c.lastFailure, c.lastKey = idx.items[len(idx.items)-1].failedAt, d.newest
 		}
 		return c.String()

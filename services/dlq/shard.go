@@ -56,8 +56,21 @@ func newDLQShard(shards *shardhost.RouterShards, admit admitFunc, tracer *tracin
 	}
 }
 
-// parent is the topic or execution that a queue belongs to. It is zero for a named queue.
-type parent struct{ topic, execution string }
+// parent is a set of queues that has an index: those of a topic, an execution, an application, or an application within an
+// execution.
+type parent struct{ topic, execution, application string }
+
+// parents returns the parents of a queue whose narrowest parent is p.
+func (p parent) parents() []parent {
+	switch {
+	case p == parent{}:
+		return nil
+	case p.execution != "" && p.application != "":
+		return []parent{p, {execution: p.execution}, {application: p.application}}
+	default:
+		return []parent{p}
+	}
+}
 
 // queueState is the shard's state for one queue. It is stored in ledger.Queue.OwnerState.
 type queueState struct {
@@ -71,7 +84,7 @@ func stateOf(q *ledger.Queue) *queueState {
 	if slot, ok := q.OwnerState.(*queueState); ok {
 		return slot
 	}
-	slot := &queueState{parent: parent{scope.SubscribedTopic(q.Name), scope.ExecutionOf(q.Name)}}
+	slot := &queueState{parent: parent{scope.SubscribedTopic(q.Name), scope.ExecutionOf(q.Name), scope.ApplicationOf(q.Name)}}
 	q.OwnerState = slot
 	return slot
 }
@@ -193,16 +206,17 @@ func (d *dlqShard) insert(l *deadLetter) {
 	}
 }
 
-// indexesOf returns the indexes that l belongs to, creating its parent's index if necessary.
+// indexesOf returns the indexes that l belongs to, creating those of its parents if necessary.
 func (d *dlqShard) indexesOf(l *deadLetter) []*scopeIndex {
 	slot := stateOf(l.entry.Queue)
-	if slot.parent == (parent{}) {
-		return []*scopeIndex{&d.all, &slot.index}
+	indexes := []*scopeIndex{&d.all, &slot.index}
+	for _, p := range slot.parent.parents() {
+		if d.parents[p] == nil {
+			d.parents[p] = &scopeIndex{}
+		}
+		indexes = append(indexes, d.parents[p])
 	}
-	if d.parents[slot.parent] == nil {
-		d.parents[slot.parent] = &scopeIndex{}
-	}
-	return []*scopeIndex{&d.all, &slot.index, d.parents[slot.parent]}
+	return indexes
 }
 
 // exists reports which of the given dead letters are in the ledger, including those whose redrive
@@ -242,8 +256,10 @@ func (d *dlqShard) remove(l *deadLetter) {
 	for _, idx := range d.indexesOf(l) {
 		idx.remove(l)
 	}
-	if p := stateOf(l.entry.Queue).parent; d.parents[p] != nil && d.parents[p].total() == 0 {
-		delete(d.parents, p)
+	for _, p := range stateOf(l.entry.Queue).parent.parents() {
+		if d.parents[p].total() == 0 {
+			delete(d.parents, p)
+		}
 	}
 	first := d.byID[l.id]
 	if first != l {
@@ -260,18 +276,17 @@ func (d *dlqShard) remove(l *deadLetter) {
 	d.byID[l.id] = l.next
 }
 
-// findIndex returns the index of a queue, of a topic's subscribers or of an execution, or the
-// global index if all arguments are empty. It returns nil if there is no such index.
-func (d *dlqShard) findIndex(queue, topic, execution string) *scopeIndex {
-	switch {
-	case topic != "" || execution != "":
-		return d.parents[parent{topic, execution}]
-	case queue == "":
-		return &d.all
-	}
-	q := d.ledger.Queue(queue)
-	if q == nil {
+// findIndex returns the index of the queues that s selects, or nil if there is none. s has at most one application; see
+// Service.shardSources.
+func (d *dlqShard) findIndex(s *wire.DLQSelector) *scopeIndex {
+	if s.Queue != "" {
+		if q := d.ledger.Queue(s.Queue); q != nil && s.Applications.HasQueue(s.Queue) {
+			return &stateOf(q).index
+		}
 		return nil
 	}
-	return &stateOf(q).index
+	if p := (parent{s.Topic, s.Execution, cmp.Or(s.Applications...)}); p != (parent{}) {
+		return d.parents[p]
+	}
+	return &d.all
 }

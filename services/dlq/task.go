@@ -81,15 +81,15 @@ func checkTaskStart(kind string, q *wire.TaskStartRequest) error {
 // firstCursor returns a cursor that covers only the dead letters that the DLQ shards hold now. It does
 // not depend on clocks, because a shard's keys increase in the order of arrival.
 func (k deadLetterTasks) firstCursor(ctx context.Context, selector wire.DLQSelector) (string, error) {
-	shards, err := shardhost.Broadcast(ctx, k.s.host, boundsRPC, selector)
-	if err != nil {
+	if err := selector.Applications.Check(); err != nil {
 		return "", err
 	}
-	cursors := map[string]string{}
-	for i, cursor := range shards {
-		cursors[k.s.host.Name(i)] = cursor
-	}
-	return k.s.sources(selector).Cursor(cursors), nil
+	return k.s.sources(selector).Cursor(func(source triage.Source) (string, error) {
+		if shard, ok := source.(shardSource); ok {
+			return shard.bounds(ctx, selector)
+		}
+		return "", nil
+	})
 }
 
 // count returns the totals of the dead letters that q selects, or UNAVAILABLE if a shard or broker
@@ -118,7 +118,7 @@ func (k deadLetterTasks) Step(ctx context.Context, t *wire.Task, cursor string, 
 // Check counts the dead letters that t has redriven and that have failed again.
 func (k deadLetterTasks) Check(ctx context.Context, t *wire.Task) (int64, error) {
 	s := &t.Selector
-	failed := wire.DLQSelector{MessageIDs: s.MessageIDs, Queue: s.Queue, Topic: s.Topic, Execution: s.Execution, Since: t.CreatedAt, Task: t.ID}
+	failed := wire.DLQSelector{MessageIDs: s.MessageIDs, Queue: s.Queue, Topic: s.Topic, Execution: s.Execution, Applications: s.Applications, Since: t.CreatedAt, Task: t.ID}
 	reply, err := k.count(ctx, wire.DLQCausesRequest{Selector: failed})
 	return reply.Total, err
 }

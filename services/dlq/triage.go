@@ -13,15 +13,20 @@ import (
 // sources returns every store that may hold dead letters that match selector.
 func (s *Service) sources(selector wire.DLQSelector) triage.Sources {
 	sources := s.routerSources(selector)
-	maps.Copy(sources, s.shardSources())
+	maps.Copy(sources, s.shardSources(selector))
 	return sources
 }
 
-// shardSources returns the DLQ shards.
-func (s *Service) shardSources() triage.Sources {
+// shardSources returns the DLQ shards. Each selected application is a separate source, because it has its own index.
+func (s *Service) shardSources(selector wire.DLQSelector) triage.Sources {
 	sources := triage.Sources{}
 	for _, name := range s.host.Names() {
-		sources[name] = shardSource{s.host, name}
+		if len(selector.Applications) == 0 {
+			sources[name] = shardSource{s.host, name, nil}
+		}
+		for _, application := range selector.Applications {
+			sources[name+"/"+application] = shardSource{s.host, name, wire.Applications{application}}
+		}
 	}
 	return sources
 }
@@ -38,7 +43,7 @@ func (s *Service) checkOrder(ctx context.Context, action string, selector wire.D
 				return err
 			}
 			for _, queue := range page.Queues {
-				if err := queue.CheckOrder(ctx, selector, s.shardSources(), triage.Sources{name: router}); err != nil {
+				if err := queue.CheckOrder(ctx, selector, s.shardSources(selector), triage.Sources{name: router}); err != nil {
 					return err
 				}
 			}
@@ -73,18 +78,28 @@ var errNoRouter = protocol.Errorf(protocol.CodeUnavailable, "cannot redrive: no 
 
 // shardSource implements triage.Source with requests to the owner of a DLQ shard.
 type shardSource struct {
-	host *shardhost.Host[*dlqShard]
-	name string
+	host         *shardhost.Host[*dlqShard]
+	name         string
+	applications wire.Applications // replace those of each selector
+}
+
+// bounds returns a cursor that covers only the dead letters that the shard holds now.
+func (s shardSource) bounds(ctx context.Context, selector wire.DLQSelector) (string, error) {
+	selector.Applications = s.applications
+	return shardhost.SendRequest(ctx, s.host, s.name, boundsRPC, selector)
 }
 
 func (s shardSource) Search(ctx context.Context, q wire.DLQSearchRequest) (triage.Page, error) {
+	q.Selector.Applications = s.applications
 	return shardhost.SendRequest(ctx, s.host, s.name, searchRPC, q)
 }
 
 func (s shardSource) Causes(ctx context.Context, q wire.DLQCausesRequest) (wire.DLQCausesReply, error) {
+	q.Selector.Applications = s.applications
 	return shardhost.SendRequest(ctx, s.host, s.name, causesRPC, q)
 }
 
 func (s shardSource) Apply(ctx context.Context, q wire.DLQApplyRequest) (wire.DLQApplyReply, error) {
+	q.Selector.Applications = s.applications
 	return shardhost.SendRequest(ctx, s.host, s.name, applyRPC, q)
 }

@@ -147,6 +147,7 @@ func (s *Service) start(ctx context.Context) error {
 	}
 	service, err := mesh.NewService(nc, mesh.ServiceOptions{
 		Name: serviceName, Instance: s.o.Instance, Version: s.o.Version, Logger: s.log, CheckSender: s.accounts.Store.CheckNotRemoved,
+		User: s.accounts.Store.User,
 	})
 	if err != nil {
 		return err

@@ -2,21 +2,50 @@ package mesh
 
 import (
 	"context"
+	"fmt"
 	"strings"
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/security/access"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // Handle serves an operation, like Endpoint or BroadcastEndpoint.
 func Handle[Q, R any](s *Service, op wire.Operation[Q, R], h func(ctx context.Context, q Q) (R, error)) error {
 	name := strings.ReplaceAll(strings.TrimPrefix(strings.TrimPrefix(op.Subject, clientwire.Prefix), s.o.Name+"."), ".", "-")
+	if op.PerApplication {
+		h = confined(s, h)
+	}
 	if op.Broadcast {
 		return BroadcastEndpoint(s, name, op.Subject, h)
 	}
 	return Endpoint(s, name, op.Subject, h)
+}
+
+// confined returns a handler that limits each request, which must be a wire.Confinable, to its sender's applications.
+// That includes the requests that the gateway or another service sends on a user's behalf.
+func confined[Q, R any](s *Service, h func(context.Context, Q) (R, error)) func(context.Context, Q) (R, error) {
+	return func(ctx context.Context, q Q) (none R, _ error) {
+		name := UserOf(ctx)
+		if name == "" || name == protocol.LocalUser {
+			return h(ctx, q)
+		}
+		request, isConfinable := any(&q).(wire.Confinable)
+		if !isConfinable || s.o.User == nil {
+			return none, fmt.Errorf("cannot confine a %T to the applications of user %s", q, name)
+		}
+		user, err := s.o.User(ctx, name)
+		if err == nil && len(access.ConfinementOf(user)) > 0 {
+			err = request.Confine(access.ConfinementOf(user))
+		}
+		if err != nil {
+			return none, err
+		}
+		return h(ctx, q)
+	}
 }
 
 // Call requests an operation and returns the first reply, like Query if it is idempotent and otherwise like Request.

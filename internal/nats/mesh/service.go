@@ -16,6 +16,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/security/access"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 	"github.com/waybill-mq/waybill/pkg/x/subjectguard"
 )
@@ -35,6 +36,7 @@ type Service struct {
 	ctx      context.Context // passed to handlers; canceled by Stop
 	cancel   context.CancelFunc
 	requests sync.WaitGroup // handler goroutines
+	budgets  *budgets
 
 	pauses  pauseGuard
 	monitor sync.WaitGroup // the goroutine that calls pauses.run
@@ -60,6 +62,9 @@ type ServiceOptions struct {
 	// CheckSender, if not nil, is called before an endpoint handles an administrative change (a
 	// request that the audit log records). Its error refuses the request.
 	CheckSender func(ctx context.Context) error
+	// User returns the record of a request's sender, or FORBIDDEN if it has none. Without it, the operations with
+	// wire.OperationInfo.PerApplication refuse all users.
+	User func(ctx context.Context, name string) (*wire.User, error)
 }
 
 // NewService returns a service that is discoverable with NATS micro tools. Add endpoints with
@@ -68,7 +73,7 @@ func NewService(nc *nats.Conn, o ServiceOptions) (*Service, error) {
 	o.Instance = cmp.Or(o.Instance, nuid.Next())
 	o.Version = semanticVersion(o.Version)
 	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
-	s := &Service{nc: nc, o: o, id: nuid.Next(), started: meshtime.Now()}
+	s := &Service{nc: nc, o: o, id: nuid.Next(), started: meshtime.Now(), budgets: newBudgets()}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.pauses.started = time.Now()
 	s.stop.Add("pause guard", func(context.Context) error {
@@ -158,8 +163,7 @@ type Subscription struct {
 	ended   chan struct{}        // closed after the last handler returned
 	counts  endpointStats
 
-	parked      atomic.Int64    // see Park
-	serving     context.Context //nolint:containedctx // ends when draining begins
+	serving     context.Context //nolint:containedctx // ends when draining begins; see Park
 	stopServing context.CancelFunc
 }
 

@@ -57,7 +57,7 @@ func (s Source) isUnknown(ctx context.Context, nc *nats.Conn) bool {
 		return false
 	case s.Queue == "" && s.Topic == "":
 		known, err := ExecutionExists(ctx, nc, s.Execution)
-		return err == nil && !known
+		return err == nil && !known || protocol.CodeOf(err) == protocol.CodeForbidden // the caller sees none of its queues
 	}
 	page, err := Queues(ctx, nc, wire.QueuesRequest{Queue: s.Queue, Topic: s.Topic, Limit: 1})
 	return err == nil && len(page.Missing) == 0 && len(page.Queues) == 0

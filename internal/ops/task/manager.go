@@ -22,6 +22,8 @@ const (
 	MaxActive = 64
 	// MaxFinished is the number of ended tasks that are kept. Those that ended first are deleted.
 	MaxFinished = 100
+	// applicationShare is the divisor of MaxActive and MaxFinished for the tasks that are limited to the same application.
+	applicationShare = 8
 	// maxNewRecordBytes leaves room for the cursor and the reason in a ledger's metadata entry.
 	maxNewRecordBytes = 48 << 10
 	maxReasonBytes    = 1 << 10
@@ -123,25 +125,42 @@ func (m *Manager) Add(ctx context.Context, r Record) (wire.Task, error) {
 		if e := m.tasks[r.Task.ID]; e != nil {
 			return e, nil
 		}
-		active := 0
+		active, related := 0, 0
 		r.Task.State, r.Task.CreatedAt = wire.TaskRunning, meshtime.Now()
 		for _, other := range m.tasks {
 			if !other.Task.State.IsFinal() {
 				active++
+				if shareApplication(&r.Task, &other.Task) {
+					related++
+				}
 			}
 			if !r.Task.CreatedAt.After(other.Task.CreatedAt) { // List pages by this time, so it must be unique
 				r.Task.CreatedAt = other.Task.CreatedAt.Add(time.Nanosecond)
 			}
 		}
-		if active >= MaxActive {
+		if active >= MaxActive || related >= MaxActive/applicationShare {
 			return nil, protocol.Errorf(protocol.CodeLimitExceeded,
-				"%d tasks are already running or paused, and no further task was started: wait for one to end, or cancel one (waybill task ls, waybill task cancel)", active)
+				"too many tasks are already running or paused (at most %d, and %d for one application), and no further task was started: "+
+					"wait for one to end, or cancel one (waybill task ls, waybill task cancel)", MaxActive, MaxActive/applicationShare)
 		}
 		e := &entry{Record: r}
 		m.tasks[r.Task.ID] = e
 		m.launch(e)
 		return e, nil
 	})
+}
+
+// shareApplication reports whether an application is in the selectors of both tasks.
+func shareApplication(a, b *wire.Task) bool {
+	return slices.ContainsFunc(a.Selector.Applications, func(name string) bool { return slices.Contains(b.Selector.Applications, name) })
+}
+
+// find returns a task, or NOT_FOUND unless it exists and is limited to the given applications.
+func (m *Manager) find(id string, applications wire.Applications) (*entry, error) {
+	if e := m.tasks[id]; e != nil && applications.Covers(e.Task.Selector.Applications) {
+		return e, nil
+	}
+	return nil, protocol.Errorf(protocol.CodeNotFound, "unknown task %.64q: run `waybill task ls` to list the tasks; at most the last %d that ended are kept", id, MaxFinished)
 }
 
 // Get returns a task, or NOT_FOUND.
@@ -151,9 +170,9 @@ func (m *Manager) Get(_ context.Context, q wire.TaskRequest) (wire.Task, error) 
 	if m.stopping.Err() != nil {
 		return wire.Task{}, errStopped
 	}
-	e := m.tasks[q.ID]
-	if e == nil {
-		return wire.Task{}, notFound(q.ID)
+	e, err := m.find(q.ID, q.Applications)
+	if err != nil {
+		return wire.Task{}, err
 	}
 	return e.Task, nil
 }
@@ -167,7 +186,7 @@ func (m *Manager) List(_ context.Context, q wire.TasksRequest) (wire.TasksPage, 
 	}
 	page, size := wire.TasksPage{Tasks: []wire.Task{}}, 0
 	for _, e := range slices.SortedFunc(maps.Values(m.tasks), func(a, b *entry) int { return b.Task.CreatedAt.Compare(a.Task.CreatedAt) }) {
-		if !q.Before.IsZero() && !e.Task.CreatedAt.Before(q.Before) {
+		if !q.Before.IsZero() && !e.Task.CreatedAt.Before(q.Before) || !q.Applications.Covers(e.Task.Selector.Applications) {
 			continue
 		}
 		value, err := json.Marshal(&e.Task)
@@ -198,7 +217,7 @@ func (m *Manager) halt(ctx context.Context, q wire.TaskRequest, state wire.TaskS
 	var halted *entry
 	var stopped chan struct{}
 	t, err := m.change(ctx, func() (_ *entry, err error) {
-		if halted, err = m.findFor(q.ID, state); err != nil {
+		if halted, err = m.findFor(q.ID, q.Applications, state); err != nil {
 			return nil, err
 		}
 		if halted.Task.State != state {
@@ -229,7 +248,7 @@ func (m *Manager) Resume(ctx context.Context, q wire.TaskResumeRequest) (wire.Ta
 		return wire.Task{}, err
 	}
 	return m.change(ctx, func() (*entry, error) {
-		e, err := m.findFor(q.ID, wire.TaskRunning)
+		e, err := m.findFor(q.ID, q.Applications, wire.TaskRunning)
 		if err != nil {
 			return nil, err
 		}
@@ -252,11 +271,11 @@ func (m *Manager) Resume(ctx context.Context, q wire.TaskResumeRequest) (wire.Ta
 }
 
 // findFor returns the task with the given ID if it may change to the state next.
-func (m *Manager) findFor(id string, next wire.TaskState) (*entry, error) {
-	e := m.tasks[id]
+func (m *Manager) findFor(id string, applications wire.Applications, next wire.TaskState) (*entry, error) {
+	e, err := m.find(id, applications)
 	switch {
-	case e == nil:
-		return nil, notFound(id)
+	case err != nil:
+		return nil, err
 	case e.Task.State.IsFinal() && e.Task.State != next:
 		return nil, protocol.Errorf(protocol.CodeConflict, "task %s has already ended as %s: start a new task for any remaining messages", id, e.Task.State)
 	default:
@@ -296,6 +315,11 @@ func (m *Manager) store(e *entry) (wait func(context.Context) error) {
 	if e.Task.State.IsFinal() {
 		older := slices.DeleteFunc(slices.Collect(maps.Values(m.tasks)), func(o *entry) bool { return o == e || !o.Task.State.IsFinal() })
 		slices.SortFunc(older, func(a, b *entry) int { return a.Task.UpdatedAt.Compare(b.Task.UpdatedAt) })
+		// An application that has used its share replaces its own tasks, so that it cannot displace all others.
+		related := slices.DeleteFunc(slices.Clone(older), func(o *entry) bool { return !shareApplication(&e.Task, &o.Task) })
+		if len(older) >= MaxFinished && len(related) >= MaxFinished/applicationShare {
+			older = append(related[:1], slices.DeleteFunc(older, func(o *entry) bool { return o == related[0] })...)
+		}
 		for _, o := range older[:max(len(older)+1-MaxFinished, 0)] {
 			delete(m.tasks, o.Task.ID)
 			m.o.Store.Put(o.Task.ID, nil)
@@ -325,7 +349,3 @@ func (m *Manager) launch(e *entry) {
 }
 
 var errStopped = protocol.Errorf(protocol.CodeUnavailable, "the tasks are moving to another instance; try again")
-
-func notFound(id string) error {
-	return protocol.Errorf(protocol.CodeNotFound, "unknown task %.64q: run `waybill task ls` to list the tasks; only the last %d that ended are kept", id, MaxFinished)
-}

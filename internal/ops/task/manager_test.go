@@ -413,6 +413,36 @@ func TestAdd_IsIdempotentAndBounded(t *testing.T) {
 	})
 }
 
+func TestApplications_SeeOnlyTheirTasksAndHaveAShare(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, 1000)
+		shop := wire.DLQSelector{Applications: wire.Applications{"shop"}}
+		ofAll := w.add(wire.Task{Limit: 1})
+		ofBoth := w.add(wire.Task{Limit: 1, Selector: wire.DLQSelector{Applications: wire.Applications{"shop", "till"}}})
+		for _, q := range []wire.TaskRequest{ofAll, ofBoth} {
+			q.Applications = shop.Applications
+			if _, err := w.m.Cancel(t.Context(), q); protocol.CodeOf(err) != protocol.CodeNotFound {
+				t.Errorf("got %v for a task that selects more, want NOT_FOUND", err)
+			}
+		}
+		for range 2 * task.MaxFinished {
+			<-time.After(time.Second)
+			w.add(wire.Task{Limit: 1, Selector: shop})
+		}
+		w.after(time.Second, ofAll, wire.TaskCompleted) // it was not displaced
+		if page, _ := w.m.List(t.Context(), wire.TasksRequest{Applications: shop.Applications}); len(page.Tasks) != task.MaxFinished-1 {
+			t.Errorf("got %d tasks, want %d", len(page.Tasks), task.MaxFinished-1)
+		}
+		for range 8 {
+			w.add(wire.Task{Rate: 0.001, Selector: shop})
+		}
+		if _, err := w.m.Add(t.Context(), task.Record{Task: wire.Task{ID: "extra", Kind: "test", Selector: shop}}); protocol.CodeOf(err) != protocol.CodeLimitExceeded {
+			t.Errorf("got %v for a ninth active task, want LIMIT_EXCEEDED", err)
+		}
+		w.add(wire.Task{Selector: wire.DLQSelector{Applications: wire.Applications{"till"}}})
+	})
+}
+
 func TestFixtures_StayCompatible(t *testing.T) {
 	wiretest.Check(t, "internal/ops/task", map[string]any{"record": task.Record{}})
 }

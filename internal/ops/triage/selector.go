@@ -2,6 +2,7 @@ package triage
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"iter"
 	"maps"
@@ -29,6 +30,7 @@ const (
 // MatchMetadata, MatchHistory and MatchContent. A Selector is safe for concurrent use.
 type Selector struct {
 	queue, topic, execution string
+	applications            wire.Applications
 	ids                     map[protocol.MessageID]struct{} // nil selects every message
 	cause                   CauseID                         // 0 selects every cause
 	since, until            int64                           // Unix nanoseconds
@@ -56,7 +58,7 @@ func Compile(q wire.DLQSelector) (*Selector, error) {
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "the time range is empty: since (%s) must be before until (%s)", q.Since.Format(time.RFC3339), q.Until.Format(time.RFC3339))
 	}
 	s := &Selector{
-		queue: q.Queue, topic: q.Topic, execution: q.Execution, errorText: strings.ToLower(q.Error), search: q.Search,
+		queue: q.Queue, topic: q.Topic, execution: q.Execution, applications: q.Applications, errorText: strings.ToLower(q.Error), search: q.Search,
 		since: nanoseconds(q.Since), until: math.MaxInt64,
 	}
 	if !q.Until.IsZero() {
@@ -73,7 +75,7 @@ func Compile(q wire.DLQSelector) (*Selector, error) {
 	if s.ids, err = parseIDs(q.MessageIDs); err == nil && q.Execution != "" {
 		err = scope.CheckExecution(q.Execution)
 	}
-	if err == nil && q.Cause != "" {
+	if err = cmp.Or(err, q.Applications.Check()); err == nil && q.Cause != "" {
 		s.cause, err = parseCauseID(q.Cause)
 	}
 	if err == nil && len(q.Filter) > 0 {
@@ -120,7 +122,7 @@ func parseIDs(texts []string) (map[protocol.MessageID]struct{}, error) {
 // nanoseconds is like t.UnixNano, but saturates instead of overflowing.
 func nanoseconds(t time.Time) int64 { return int64(t.Sub(time.Unix(0, 0))) }
 
-// MatchesAll reports whether s selects every dead letter.
+// MatchesAll reports whether s selects every dead letter, or every one of its applications.
 func (s *Selector) MatchesAll() bool {
 	return s.queue+s.topic+s.execution == "" && s.MatchesWholeQueues()
 }
@@ -155,6 +157,8 @@ func (s *Selector) TimeRange() (since, until int64) { return s.since, s.until }
 // MatchQueue reports whether s may select dead letters of the queue with the given full name.
 func (s *Selector) MatchQueue(name string) bool {
 	switch {
+	case !s.applications.HasQueue(name):
+		return false
 	case s.queue != "":
 		return name == s.queue
 	case s.topic != "":

@@ -222,14 +222,18 @@ func (s Sources) Apply(ctx context.Context, q wire.DLQApplyRequest) (wire.DLQApp
 	return reply, nil
 }
 
-// Cursor returns a cursor that starts each source at the source's own cursor in positions, or at its
-// beginning if it has none there.
-func (s Sources) Cursor(positions map[string]string) string {
-	at := cursor{}
-	for name := range s {
-		at[name] = positions[name]
+// Cursor returns a cursor that starts each source at the source's own cursor, which position returns. That is "" for the
+// source's beginning. Calls of position are concurrent.
+func (s Sources) Cursor(position func(Source) (string, error)) (string, error) {
+	at, names := cursor{}, slices.Collect(maps.Keys(s))
+	positions, err := mesh.FanOut(names, func(name string) (string, error) { return position(s[name]) })
+	if err != nil {
+		return "", err
 	}
-	return at.String()
+	for i, name := range names {
+		at[name] = positions[i]
+	}
+	return at.String(), nil
 }
 
 // begin validates a request's selector and decodes its cursor.

@@ -68,7 +68,7 @@ func PermissionsOf(u *wire.User) Permissions {
 func endpointSubjects(u *wire.User) []string {
 	var subjects []string
 	for _, rule := range rules {
-		if !rule.Admits(u.Role) {
+		if rule.Check(u) != nil {
 			continue
 		}
 		plain := []string{rule.Subject}

@@ -115,12 +115,26 @@ func CheckName(u *wire.User, kind Kind, name string) error {
 		u.Name, kind, name, cmp.Or(strings.Join(kind.permitted(u.Restrictions), ", "), "none"))
 }
 
-// CheckRole returns FORBIDDEN unless the user's role includes required.
+// CheckRole returns FORBIDDEN unless the user's role includes required. A restricted operator counts as a worker,
+// because only the operations with Rule.PerApplication confine it.
 func CheckRole(u *wire.User, required wire.Role) error {
-	if Includes(u.Role, required) {
+	switch {
+	case !Includes(u.Role, required):
+		return protocol.Errorf(protocol.CodeForbidden, "user %s has the role %s, but this operation requires %s", u.Name, u.Role, required)
+	case !u.Restrictions.IsZero() && !Includes(worker, required):
+		return protocol.Errorf(protocol.CodeForbidden, "user %s is restricted to the applications %s, but this operation is not limited to applications: use an unrestricted user with the role %s",
+			u.Name, strings.Join(u.Restrictions.Applications, ", "), required)
+	}
+	return nil
+}
+
+// ConfinementOf returns the applications to which a user's administrative requests are limited, or nil. It is nil for
+// producers and workers, because only services send such requests on their behalf.
+func ConfinementOf(u *wire.User) wire.Applications {
+	if u.Role != operator {
 		return nil
 	}
-	return protocol.Errorf(protocol.CodeForbidden, "user %s has the role %s, but this operation requires %s", u.Name, u.Role, required)
+	return u.Restrictions.Applications
 }
 
 // WorkerID returns the qualified id of a worker from the id that a client sent. The user is empty if

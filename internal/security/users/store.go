@@ -116,6 +116,15 @@ func (s *Store) Sender(ctx context.Context, required wire.Role) (*wire.User, err
 	return u, access.CheckRole(u, required)
 }
 
+// User is like Get for the sender of a request. It returns FORBIDDEN if the user does not exist.
+func (s *Store) User(ctx context.Context, name string) (*wire.User, error) {
+	u, err := s.Get(ctx, name)
+	if code := protocol.CodeOf(err); code == protocol.CodeNotFound || code == protocol.CodeInvalidName {
+		err = unknownSender(name, wire.RoleProducer)
+	}
+	return u, err
+}
+
 func unknownSender(name string, required wire.Role) error {
 	return protocol.Errorf(protocol.CodeForbidden,
 		"user %s does not exist in this mesh: an admin can create it with `waybill user add %s --role %s` (add --external if an external NATS server authenticates it)", name, name, required)

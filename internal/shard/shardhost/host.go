@@ -14,6 +14,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/ops/upgrade"
+	"github.com/waybill-mq/waybill/internal/security/users"
 	"github.com/waybill-mq/waybill/internal/shard/lease"
 	"github.com/waybill-mq/waybill/internal/shard/quota"
 	"github.com/waybill-mq/waybill/internal/storage/jslog"
@@ -171,8 +172,14 @@ func (h *Host[O]) start(ctx context.Context, endpoints func() error) (err error)
 		return err
 	}
 	h.stop.Add("format level", member.Stop)
+	store, err := users.Open(ctx, js, h.o.Logger)
+	if err != nil {
+		return err
+	}
+	senders := users.NewCache(store, h.o.Logger)
+	h.stop.Go("users", senders.Run)
 	h.Mesh, err = mesh.NewService(h.Conn, mesh.ServiceOptions{
-		Name: h.o.Service, Instance: h.o.Instance, Version: h.o.Version, Logger: h.o.Logger,
+		Name: h.o.Service, Instance: h.o.Instance, Version: h.o.Version, Logger: h.o.Logger, User: senders.Get,
 	})
 	if err != nil {
 		return err

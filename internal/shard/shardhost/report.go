@@ -67,6 +67,9 @@ type QueueSelection struct {
 // Wants reports whether the queue matches the request and can still be among the first. It does not apply the
 // request's Paused and Stalled.
 func (s *QueueSelection) Wants(queue string) bool {
+	if !s.Request.Applications.HasQueue(queue) {
+		return false
+	}
 	if s.Request.Queue != "" {
 		return queue == s.Request.Queue
 	}

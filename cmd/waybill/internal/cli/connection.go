@@ -18,6 +18,7 @@ import (
 	"github.com/waybill-mq/waybill/cmd/waybill/up"
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/security/access"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -135,7 +136,12 @@ func deniedError(user, subject string) error {
 	}
 	if rest, ok := strings.CutPrefix(subject, clientwire.SubjectUser+user+"."); ok {
 		if rule, ok := access.RuleFor(clientwire.Prefix + rest); ok {
-			return protocol.Errorf(protocol.CodeForbidden, "user %s may not use %s, which requires the role %s or one that includes it: an admin can check the user's role and restrictions with waybill user ls", user, rest, rule.Role)
+			var condition string
+			if !rule.PerApplication && !access.Includes(wire.RoleWorker, rule.Role) {
+				condition = ", and no restriction to applications"
+			}
+			return protocol.Errorf(protocol.CodeForbidden, "user %s may not use %s, which requires the role %s or one that includes it%s: "+
+				"an admin can check the user's role and restrictions with waybill user ls", user, rest, rule.Role, condition)
 		}
 	}
 	if strings.HasPrefix(subject, "$JS.") {

@@ -55,7 +55,9 @@ func requestExecution[Q, R any](a *app, send func(context.Context, *nats.Conn, s
 }
 
 type executionLsCmd struct {
-	State protocol.ExecutionState `help:"List only the executions in this state: open, running, succeeded, failed or cancelled." placeholder:"STATE"`
+	State       protocol.ExecutionState `help:"List only the executions in this state: open, running, succeeded, failed or cancelled." placeholder:"STATE"`
+	Application []string                `help:"List only the executions of this application. Repeatable. Default: all that the user may see." placeholder:"NAME"`
+	Prefix      string                  `help:"List only the executions whose ids start with this text." placeholder:"TEXT"`
 
 	watchFlags
 }
@@ -63,7 +65,7 @@ type executionLsCmd struct {
 func (c *executionLsCmd) Run(a *app) error { return c.watchFlags.run(a, c.list) }
 
 func (c *executionLsCmd) list(a *app) error {
-	page, err := longRequest(a, admin.AllExecutions, wire.ExecutionsRequest{State: c.State})
+	page, err := longRequest(a, admin.AllExecutions, wire.ExecutionsRequest{State: c.State, Applications: c.Application, Prefix: c.Prefix})
 	if err != nil {
 		return err
 	}
@@ -72,6 +74,8 @@ func (c *executionLsCmd) list(a *app) error {
 	empty := "no executions yet; create one with " + a.command("pub queue EXECUTION/ROUTE PAYLOAD")
 	if len(page.Missing) > 0 {
 		empty = "no executions on the shards that responded"
+	} else if c.Prefix != "" || len(c.Application) > 0 {
+		empty = "no matching executions"
 	} else if c.State != "" {
 		empty = "no " + string(c.State) + " executions"
 	}

@@ -173,7 +173,11 @@ func describeSelector(s *wire.DLQSelector) string {
 		add("--until", s.Until.Format(time.RFC3339))
 	}
 	words = append(words, s.MessageIDs...)
-	return cmp.Or(strings.Join(words, " "), "--all")
+	text := cmp.Or(strings.Join(words, " "), "--all")
+	if len(s.Applications) > 0 {
+		text += " (only " + strings.Join(s.Applications, ", ") + ")"
+	}
+	return text
 }
 
 // followTask updates t until the task stops running or the command is interrupted. It shows the

@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"cmp"
 	"context"
 	"net/http"
 	"path"
@@ -73,7 +74,7 @@ func addAPI(mux *http.ServeMux, o Options, g *guard) {
 	config.Components.Schemas.RegisterTypeAlias(reflect.TypeFor[protocol.Optional[int64]](), reflect.TypeFor[int64]())
 	api := humago.New(mux, config)
 	requireRoles(api, o.Users != nil)
-	api.UseMiddleware(requireNATS(api, g.isConnected), limitBodies(quota.BodyBudget(quota.MemoryLimit())))
+	api.UseMiddleware(requireNATS(api, g.isConnected), limitBodies(quota.BodyBudget(quota.MemoryLimit())), admitRequests(api))
 
 	nc := o.Conn
 	publish := &publishAPI{nc: o.Conn, client: o.Client, maxPayload: o.Conn.MaxPayload(), tracing: o.Tracing}
@@ -171,6 +172,9 @@ func requireNATS(api huma.API, isConnected connectionCheck) func(huma.Context, f
 func addOperation[I, O any](api huma.API, role wire.Role, op huma.Operation, do func(context.Context, *I) (*O, error)) {
 	op.Path = apiPrefix + op.Path
 	op.Extensions = map[string]any{roleExtension: role}
+	if isPerApplication(&op) {
+		op.Extensions[applicationExtension] = true
+	}
 	if op.Responses == nil {
 		op.Responses = map[string]*huma.Response{}
 	}
@@ -178,11 +182,18 @@ func addOperation[I, O any](api huma.API, role wire.Role, op huma.Operation, do 
 		Description: "An error, identified by its code.",
 		Content:     map[string]*huma.MediaType{problemJSON: {Schema: api.OpenAPI().Components.Schemas.Schema(reflect.TypeFor[Problem](), true, "")}},
 	}
-	huma.Register(api, op, func(ctx context.Context, in *I) (*O, error) {
+	if op.Metadata == nil {
+		op.Metadata = map[string]any{}
+	}
+	op.Metadata[inputMetadata] = reflect.TypeFor[I]()
+	huma.Register(payloadSkippingAPI{api, reflect.TypeFor[I]()}, op, func(ctx context.Context, in *I) (*O, error) {
 		ctx, cancel := context.WithTimeout(mesh.WithResponderWait(ctx, failoverWait), operationTimeout)
 		defer cancel()
+		if err := revocationOf(ctx); err != nil { // reading the body can take long
+			return nil, problemOf(err)
+		}
 		out, err := do(ctx, in)
-		if err != nil {
+		if err = cmp.Or(revocationOf(ctx), err); err != nil {
 			return nil, problemOf(err)
 		}
 		return out, nil
@@ -191,6 +202,7 @@ func addOperation[I, O any](api huma.API, role wire.Role, op huma.Operation, do 
 
 // addCall registers an operation that sends one request to a service, and requires the role of that request.
 func addCall[I, Q, R any](api huma.API, nc *nats.Conn, call wire.Operation[Q, R], op huma.Operation, request func(*I) Q) {
+	op.Metadata = metadataOf(call.OperationInfo)
 	addOperation(api, call.Role, op, func(ctx context.Context, in *I) (*response[R], error) {
 		return respond(mesh.Call(ctx, nc, call, request(in)))
 	})

@@ -38,7 +38,7 @@ type editInput struct {
 
 func (s editAPI) register(api huma.API) {
 	addOperation(api, operator, huma.Operation{
-		OperationID: "edit-dead-letter", Method: http.MethodPost, Path: "/dead-letters/{id}/edit", Tags: []string{"dead letters"}, MaxBodyBytes: s.maxBody,
+		OperationID: "edit-dead-letter", Metadata: perApplication(), Method: http.MethodPost, Path: "/dead-letters/{id}/edit", Tags: []string{"dead letters"}, MaxBodyBytes: s.maxBody,
 		Summary:     "Change the payload of a dead letter",
 		Description: "Set either `payload` or `patch`. The message keeps its id, headers, history and original payload. The response is the edited dead letter.",
 	}, s.edit)

@@ -75,7 +75,7 @@ type selectionInput struct{ Body Selection }
 func (s *queueAPI) registerDeadLetters(api huma.API) {
 	tags := []string{"dead letters"}
 	addOperation(api, viewer, huma.Operation{
-		OperationID: "list-dead-letters", Method: http.MethodGet, Path: "/dead-letters", Tags: tags,
+		OperationID: "list-dead-letters", Metadata: perApplication(), Method: http.MethodGet, Path: "/dead-letters", Tags: tags,
 		Summary: "List dead letters, oldest first, without payloads and headers",
 	}, s.listDeadLetters)
 	addCall(api, s.nc, wire.OpDLQShow, huma.Operation{
@@ -85,7 +85,7 @@ func (s *queueAPI) registerDeadLetters(api huma.API) {
 		return wire.DLQShowRequest{MessageID: in.ID}
 	})
 	s.registerTriage(api, tags)
-	addBulkOperations(s, api, "/dead-letters/", tags, func(r wire.DLQOpReply) int64 { return r.Count }, []bulkRoute[wire.DLQOpReply]{
+	addBulkOperations(s, api, "/dead-letters/", wire.OpDLQRedrive.OperationInfo, tags, func(r wire.DLQOpReply) int64 { return r.Count }, []bulkRoute[wire.DLQOpReply]{
 		{"redrive-dead-letters", "redrive", "Redrive dead letters to their queues and reset their attempts", admin.Redrive},
 		{"discard-dead-letters", "discard", "Permanently delete dead letters", admin.Discard},
 	})
@@ -97,12 +97,12 @@ type bulkRoute[R any] struct {
 	apply             func(context.Context, *nats.Conn, admin.Selection) (R, error)
 }
 
-// addBulkOperations registers one POST operation under path for each route. count returns the number
-// of affected messages in a reply.
-func addBulkOperations[R any](s *queueAPI, api huma.API, path string, tags []string, count func(R) int64, routes []bulkRoute[R]) {
+// addBulkOperations registers one POST operation under path for each route. They have the access of the operation like. count returns
+// the number of affected messages in a reply.
+func addBulkOperations[R any](s *queueAPI, api huma.API, path string, like wire.OperationInfo, tags []string, count func(R) int64, routes []bulkRoute[R]) {
 	for _, route := range routes {
-		addOperation(api, operator, huma.Operation{
-			OperationID: route.id, Method: http.MethodPost, Path: path + route.verb, Tags: tags,
+		addOperation(api, like.Role, huma.Operation{
+			OperationID: route.id, Metadata: metadataOf(like), Method: http.MethodPost, Path: path + route.verb, Tags: tags,
 			Summary: route.summary, Description: "Set exactly one field. Messages that arrive after the request are not affected, and a count of 0 is not an error. An unknown queue, topic or execution returns NOT_FOUND.",
 		}, func(ctx context.Context, in *selectionInput) (*response[R], error) {
 			source, err := in.Body.source()

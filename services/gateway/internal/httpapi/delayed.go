@@ -21,10 +21,10 @@ type delayedInput struct {
 func (s *queueAPI) registerDelayed(api huma.API) {
 	tags := []string{"delayed messages"}
 	addOperation(api, viewer, huma.Operation{
-		OperationID: "list-delayed", Method: http.MethodGet, Path: "/delayed", Tags: tags,
+		OperationID: "list-delayed", Metadata: perApplication(), Method: http.MethodGet, Path: "/delayed", Tags: tags,
 		Summary: "List delayed messages with their due times and reasons, earliest first",
 	}, s.listDelayed)
-	addBulkOperations(s, api, "/delayed/", tags, func(r wire.DelayedOpReply) int64 { return r.Count }, []bulkRoute[wire.DelayedOpReply]{
+	addBulkOperations(s, api, "/delayed/", wire.OpDelayedRelease.OperationInfo, tags, func(r wire.DelayedOpReply) int64 { return r.Count }, []bulkRoute[wire.DelayedOpReply]{
 		{"release-delayed", "release", "Release delayed messages immediately without consuming an attempt", admin.ReleaseDelayed},
 		{"cancel-delayed", "cancel", "Permanently delete delayed messages and count them as discarded", admin.CancelDelayed},
 	})

@@ -54,7 +54,7 @@ func (s *queueAPI) registerJobs(api huma.API) {
 		return wire.DefinitionsRequest{After: in.After, Limit: in.Limit, Effective: true}
 	})
 	addOperation(api, viewer, huma.Operation{
-		OperationID: "show-job-queue", Method: http.MethodGet, Path: base + "/{queue}", Tags: tags,
+		OperationID: "show-job-queue", Metadata: perApplication(), Method: http.MethodGet, Path: base + "/{queue}", Tags: tags,
 		Summary: "Show the definition and message counts of a named queue",
 	}, s.showJobQueue)
 	addOperation(api, wire.RoleWorker, huma.Operation{

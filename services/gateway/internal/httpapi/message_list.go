@@ -40,7 +40,7 @@ type QueueLatency struct {
 func (s *queueAPI) registerMessageList(api huma.API) {
 	tags := []string{queuesTag}
 	addOperation(api, viewer, huma.Operation{
-		OperationID: "list-messages", Method: http.MethodGet, Path: "/messages", Tags: tags,
+		OperationID: "list-messages", Metadata: perApplication(), Method: http.MethodGet, Path: "/messages", Tags: tags,
 		Summary:     "List the ready, running, delayed or dead messages",
 		Description: "A page may be short or empty although more messages match. The list ends when next is absent.",
 	}, s.listMessages)

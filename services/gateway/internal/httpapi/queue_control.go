@@ -54,23 +54,23 @@ func (s *queueAPI) registerQueueControls(api huma.API) {
 	tags := []string{queuesTag}
 	const selection = "Set exactly one of queue, topic and execution. If no queue matches, the response is NOT_FOUND."
 	addOperation(api, operator, huma.Operation{
-		OperationID: "pause-queues", Method: http.MethodPost, Path: "/queues/pause", Tags: tags,
+		OperationID: "pause-queues", Metadata: perApplication(), Method: http.MethodPost, Path: "/queues/pause", Tags: tags,
 		Summary: "Stop delivering from queues until they are resumed", Description: "Publishes are still accepted, and running handlers finish. " + selection,
 	}, pauseWith(s.nc, admin.PauseQueues))
 	addOperation(api, operator, huma.Operation{
-		OperationID: "resume-queues", Method: http.MethodPost, Path: "/queues/resume", Tags: tags,
+		OperationID: "resume-queues", Metadata: perApplication(), Method: http.MethodPost, Path: "/queues/resume", Tags: tags,
 		Summary: "Resume paused queues", Description: selection,
 	}, pauseWith(s.nc, admin.ResumeQueues))
 	addOperation(api, operator, huma.Operation{
-		OperationID: "purge-queues", Method: http.MethodPost, Path: "/queues/purge", Tags: tags,
+		OperationID: "purge-queues", Metadata: perApplication(), Method: http.MethodPost, Path: "/queues/purge", Tags: tags,
 		Summary: "Permanently delete the ready messages of queues and count them as discarded", Description: selection,
 	}, s.purge)
 	addOperation(api, viewer, huma.Operation{
-		OperationID: "peek-queue", Method: http.MethodGet, Path: "/queues/peek", Tags: tags,
+		OperationID: "peek-queue", Metadata: perApplication(), Method: http.MethodGet, Path: "/queues/peek", Tags: tags,
 		Summary: "Show a queue's ready messages in delivery order, without consuming them",
 	}, s.peek)
 	addOperation(api, operator, huma.Operation{
-		OperationID: "cancel-message", Method: http.MethodPost, Path: "/messages/{id}/cancel", Tags: tags,
+		OperationID: "cancel-message", Metadata: perApplication(), Method: http.MethodPost, Path: "/messages/{id}/cancel", Tags: tags,
 		Summary: "Permanently delete a ready, delayed or running message, and stop its handler",
 	}, s.cancel)
 }

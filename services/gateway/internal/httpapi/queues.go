@@ -29,7 +29,7 @@ type queuesInput struct {
 
 func (s *queueAPI) registerQueues(api huma.API) {
 	addOperation(api, viewer, huma.Operation{
-		OperationID: "list-queues", Method: http.MethodGet, Path: "/queues", Tags: []string{queuesTag},
+		OperationID: "list-queues", Metadata: perApplication(), Method: http.MethodGet, Path: "/queues", Tags: []string{queuesTag},
 		Summary: "List queues with their message counts, ordered by name",
 	}, s.listQueues)
 	s.registerMessageList(api)

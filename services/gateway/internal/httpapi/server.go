@@ -33,10 +33,10 @@ const (
 // Options holds the components that the handlers use. All are required, except Users and Hosts.
 type Options struct {
 	Version    string
-	Tracing    bool           // the client records a span for each publish
-	Conn       *nats.Conn     // carries operator requests
-	Client     *client.Client // publishes messages and calls functions
-	Users      *users.Store   // verifies bearer tokens; nil disables authentication
+	Tracing    bool               // the client records a span for each publish
+	Conn       *nats.Conn         // carries operator requests
+	Client     *client.Client     // publishes messages and calls functions
+	Users      *users.Revocations // verifies bearer tokens; nil disables authentication
 	Hosts      Hosts
 	Monitor    *diagnose.Monitor
 	Reconciler *metrics.Reconciler

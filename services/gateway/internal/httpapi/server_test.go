@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"net/url"
+	"reflect"
 	"regexp"
 	"slices"
 	"strings"
@@ -60,11 +61,11 @@ func (a *testAPI) expect(request, body string, status int, fragment string, head
 	return w
 }
 
-func wantRequest[Q comparable](t *testing.T, requests <-chan Q, want Q) {
+func wantRequest[Q any](t *testing.T, requests <-chan Q, want Q) {
 	t.Helper()
 	select {
 	case got := <-requests:
-		if got != want {
+		if !reflect.DeepEqual(got, want) {
 			t.Errorf("got request %+v, want %+v", got, want)
 		}
 	default:

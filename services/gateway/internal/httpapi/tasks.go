@@ -46,12 +46,12 @@ type resumeTaskInput struct {
 func registerTasks(api huma.API, nc *nats.Conn) {
 	s, tags := &taskAPI{nc}, []string{"tasks"}
 	addOperation(api, operator, huma.Operation{
-		OperationID: "start-task", Method: http.MethodPost, Path: "/tasks", Tags: tags,
+		OperationID: "start-task", Metadata: perApplication(), Method: http.MethodPost, Path: "/tasks", Tags: tags,
 		Summary:     "Start a task that redrives or discards dead letters",
 		Description: "The task runs in the mesh and survives restarts. It affects only dead letters that exist when it starts.",
 	}, s.start)
 	addOperation(api, viewer, huma.Operation{
-		OperationID: "list-tasks", Method: http.MethodGet, Path: "/tasks", Tags: tags,
+		OperationID: "list-tasks", Metadata: perApplication(), Method: http.MethodGet, Path: "/tasks", Tags: tags,
 		Summary: "List the active tasks and the last 100 that ended, newest first",
 	}, func(ctx context.Context, _ *struct{}) (*response[wire.TasksPage], error) {
 		all, err := admin.AllTasks(ctx, s.nc, wire.TasksRequest{})
@@ -66,7 +66,7 @@ func registerTasks(api huma.API, nc *nats.Conn) {
 		Summary: "Pause a task", Description: "A task that has ended returns CONFLICT.",
 	}, byTaskID)
 	addOperation(api, operator, huma.Operation{
-		OperationID: "resume-task", Method: http.MethodPost, Path: "/tasks/{id}/resume", Tags: tags,
+		OperationID: "resume-task", Metadata: perApplication(), Method: http.MethodPost, Path: "/tasks/{id}/resume", Tags: tags,
 		Summary: "Resume a paused task, or change a task's settings", Description: "A task that has ended returns CONFLICT.",
 	}, s.resume)
 	addCall(api, nc, wire.OpTaskCancel, huma.Operation{

@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"cmp"
 	"context"
 	"net/http"
 	"time"
@@ -30,16 +31,16 @@ type searchInput struct {
 
 func (s *queueAPI) registerTriage(api huma.API, tags []string) {
 	addOperation(api, viewer, huma.Operation{
-		OperationID: "list-dead-letter-causes", Method: http.MethodGet, Path: "/dead-letters/causes", Tags: tags,
+		OperationID: "list-dead-letter-causes", Metadata: perApplication(), Method: http.MethodGet, Path: "/dead-letters/causes", Tags: tags,
 		Summary: "Group dead letters by cause, most frequent first",
 	}, s.listCauses)
 	addOperation(api, viewer, huma.Operation{
-		OperationID: "search-dead-letters", Method: http.MethodGet, Path: "/dead-letters/search", Tags: tags,
+		OperationID: "search-dead-letters", Metadata: perApplication(), Method: http.MethodGet, Path: "/dead-letters/search", Tags: tags,
 		Summary:     "Search dead letters, oldest first, without payloads and headers",
 		Description: "A page may be short or empty although more dead letters match. The search is complete when next is absent.",
 	}, s.searchDeadLetters)
 	addOperation(api, viewer, huma.Operation{
-		OperationID: "export-dead-letters", Method: http.MethodGet, Path: "/dead-letters/export", Tags: tags,
+		OperationID: "export-dead-letters", Metadata: perApplication(), Method: http.MethodGet, Path: "/dead-letters/export", Tags: tags,
 		Summary:     "Export dead letters with their payloads and headers",
 		Description: "If the export fails after it has begun, the gateway aborts the connection, so that the client reports an incomplete response.",
 		Responses: map[string]*huma.Response{"200": {
@@ -81,7 +82,7 @@ func (s *queueAPI) exportDeadLetters(_ context.Context, in *SelectorQuery) (*hum
 		case stream.begun:
 			panic(http.ErrAbortHandler) // the only way to report an error after the status
 		default:
-			WriteError(w, err)
+			WriteError(w, cmp.Or(revocationOf(ctx.Context()), err))
 		}
 	}}, nil
 }

@@ -305,6 +305,28 @@ func (s *suite) closedOverRestart() {
 	s.awaitState(protocol.ExecutionSucceeded, 0)
 }
 
+// deadLettersByApplication checks that a selector's applications hide the dead letters of all others, even in the same
+// execution or when the selector names them.
+func (s *suite) deadLettersByApplication() {
+	own := wire.Applications{s.execution}
+	var other string
+	for _, route := range []string{s.execution + ".r", "other.r"} {
+		other = s.publish(route, []byte(route)).MessageID
+		s.worker(s.on(route)).next().end(protocol.Rejected)
+		s.awaitDeadLetters(route, 1)
+	}
+	for _, execution := range []string{"", s.execution} {
+		selector := wire.DLQSelector{Execution: execution, Applications: own}
+		equal(s, "listed", s.listDeadLetters(wire.DLQListRequest{Execution: execution, Applications: own}).Total, 1)
+		equal(s, "found", len(s.search(wire.DLQSearchRequest{Selector: selector})), 1)
+		equal(s, "grouped", s.causes(selector).Total, 1)
+	}
+	equal(s, "shown", protocol.CodeOf(expectError[protocol.DeadLetter](s, wire.OpDLQShow.Subject, wire.DLQShowRequest{MessageID: other, Applications: own})), protocol.CodeNotFound)
+	equal(s, "discarded by id", s.deadLetterOp(wire.OpDLQDiscard.Subject, wire.DLQOpRequest{MessageID: other, Applications: own}), 0)
+	equal(s, "discarded", s.deadLetterOp(wire.OpDLQDiscard.Subject, wire.DLQOpRequest{All: true, Applications: own}), 1)
+	equal(s, "left", s.deadLetterOp(wire.OpDLQDiscard.Subject, wire.DLQOpRequest{Execution: s.execution}), 1)
+}
+
 // deadLettersByExecution checks that listing or discarding dead letters by execution ID covers all
 // routes of that execution and no other execution.
 func (s *suite) deadLettersByExecution() {

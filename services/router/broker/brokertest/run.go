@@ -88,6 +88,7 @@ var parallelCases = []testCase{
 	{"FirstOutcomeCounts", (*suite).firstOutcome},
 	{"DeadLetter", (*suite).deadLetter},
 	{"DeadLettersByExecution", (*suite).deadLettersByExecution},
+	{"DeadLettersByApplication", (*suite).deadLettersByApplication},
 	{"DeadLetterSelectors", forEachQueueKind((*incident).selectors)},
 	{"DeadLetterExport", (*suite).exportPages},
 	{"DeadLetterTasks", forEachQueueKind((*incident).selectiveTasks)},

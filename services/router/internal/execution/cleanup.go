@@ -206,6 +206,7 @@ func (t *Table) forgetOptions(r *run, queues []*queue.Queue) {
 // forget deletes r's summary, which frees its id.
 func (t *Table) forget(r *run) {
 	t.Ledger.DeleteRecords(r.id, retainedRecords...)
+	t.byApplication.remove(r)
 	r.ExecutionRecord, r.purging, r.reserved = wire.ExecutionRecord{}, false, nil
 	r.isPrepared = false
 	t.put(r)

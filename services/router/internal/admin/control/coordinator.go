@@ -195,13 +195,13 @@ func unknownQueues(r wire.QueuesRequest) error {
 }
 
 func checkSelector(r wire.QueuesRequest) error {
-	switch r {
-	case wire.QueuesRequest{}:
-	case wire.QueuesRequest{Queue: r.Queue}:
+	switch r.Queue + r.Topic + r.Execution {
+	case "":
+	case r.Queue:
 		return checkQueue(r.Queue)
-	case wire.QueuesRequest{Topic: r.Topic}:
+	case r.Topic:
 		return scope.CheckTopic(r.Topic)
-	case wire.QueuesRequest{Execution: r.Execution}:
+	case r.Execution:
 		return scope.CheckExecution(r.Execution)
 	}
 	return protocol.Errorf(protocol.CodeInvalidArgs, "invalid selection of queues: set exactly one of queue, topic and execution")

@@ -63,7 +63,7 @@ func (c *Coordinator) checkList(r *wire.MessagesRequest) (err error) {
 	case r.Function != "":
 		err = scope.CheckFunction(r.Function)
 	}
-	if err == nil && selectorOf(r) != (wire.QueuesRequest{}) {
+	if err == nil && r.Queue+r.Topic+r.Execution != "" {
 		err = checkSelector(selectorOf(r))
 	}
 	return err

@@ -8,6 +8,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
@@ -34,7 +35,7 @@ type DeadLetterWrites struct {
 // It returns the brokers that could not be queried.
 func (w *DeadLetterWrites) eachQueue(ctx context.Context, f func(rq *brokerpool.Queue) error) (unavailable []string, err error) {
 	unreachable := pendingBrokers(w.Messages.Brokers.Current())
-	queues, err := w.Messages.deadLetterQueues(ctx, "", "", "")
+	queues, err := w.Messages.deadLetterQueues(ctx, wire.DLQSelector{})
 	if err != nil {
 		return nil, err
 	}

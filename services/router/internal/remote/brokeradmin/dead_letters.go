@@ -41,7 +41,7 @@ func (a *Messages) searchDirect(ctx context.Context, q wire.DLQSearchRequest) (p
 	if skip >= maxDirect {
 		return page, protocol.Errorf(protocol.CodeLimitExceeded, "a list that includes dead letters on a remote broker is limited to %d entries: search or export them instead", maxDirect)
 	}
-	queues, err := a.deadLetterQueues(ctx, q.Selector.Queue, q.Selector.Topic, q.Selector.Execution)
+	queues, err := a.deadLetterQueues(ctx, q.Selector)
 	if protocol.CodeOf(err) == protocol.CodeUnsupported {
 		page.Unsupported, err = protocol.AsError(err), nil
 	}
@@ -116,12 +116,14 @@ func onlyID(s wire.DLQSelector) (id protocol.MessageID) {
 // deadLetterQueues returns the matching remote queues that can have dead letters. It returns an
 // error if the named queue or topic is on a broker without a DLQ and was never on a remote broker
 // with one.
-func (a *Messages) deadLetterQueues(ctx context.Context, queue, topic, execution string) ([]brokerpool.Queue, error) {
-	noDLQ, err := a.Shard.BrokerWithoutDLQ(ctx, queue, topic)
+func (a *Messages) deadLetterQueues(ctx context.Context, s wire.DLQSelector) ([]brokerpool.Queue, error) {
+	noDLQ, err := a.Shard.BrokerWithoutDLQ(ctx, s.Queue, s.Topic)
 	if err != nil {
 		return nil, err
 	}
-	queues, err := a.Shard.RemoteQueues(ctx, func(name string) bool { return shardhost.MatchesScope(name, queue, topic, execution) })
+	queues, err := a.Shard.RemoteQueues(ctx, func(name string) bool {
+		return shardhost.MatchesScope(name, s.Queue, s.Topic, s.Execution) && s.Applications.HasQueue(name)
+	})
 	if err != nil {
 		return nil, err
 	}
