@@ -202,12 +202,14 @@ func (s *Service) start(ctx context.Context) error {
 	}
 	s.stop.Add("client", sdk.Close)
 	options := mesh.ServiceOptions{Name: serviceName, Instance: s.o.Instance, Version: s.o.Version, Logger: s.log}
-	var accounts *users.Store
+	var accounts *users.Revocations
 	if s.o.Auth {
-		if accounts, err = s.openUsers(ctx, nc); err != nil {
+		store, err := s.openUsers(ctx, nc)
+		if err != nil {
 			return err
 		}
-		options.CheckSender = accounts.CheckNotRemoved
+		options.CheckSender, accounts = store.CheckNotRemoved, users.NewRevocations(store, s.log)
+		s.stop.Go("revocations", accounts.Run)
 	}
 	endpoints, err := mesh.NewService(nc, options)
 	if err != nil {

@@ -94,7 +94,7 @@ func TestRefusals_PrecedeBodyAndFailClosed(t *testing.T) {
 	if _, err := store.Add(t.Context(), wire.UserAddRequest{Name: "v", Role: viewer, Credential: wire.Credential{TokenHash: users.HashToken(token)}}); err != nil {
 		t.Fatal(err)
 	}
-	handler := NewServer(Options{Conn: a.nc, Users: store, Metrics: http.NotFoundHandler(), Logger: slog.New(slog.DiscardHandler)}).Handler
+	handler := NewServer(Options{Conn: a.nc, Users: users.NewRevocations(store, slog.New(slog.DiscardHandler)), Metrics: http.NotFoundHandler(), Logger: slog.New(slog.DiscardHandler)}).Handler
 	expect := func(token string, want int) {
 		t.Helper()
 		r := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "http://localhost/api/v1/topics/t/messages", unreadBody{t})

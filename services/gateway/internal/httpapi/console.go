@@ -15,13 +15,14 @@ const sessionPath = console.Prefix + "session"
 // sessionInfo describes the gateway and the caller to the console.
 type sessionInfo struct {
 	// LoginRequired is true if the caller must log in first. All other fields are then empty.
-	LoginRequired bool      `json:"login_required,omitempty"`
-	User          string    `json:"user,omitempty"` // empty if the gateway does not authenticate
-	Role          wire.Role `json:"role,omitempty"`
-	CanModify     bool      `json:"can_modify,omitempty"`
-	Version       string    `json:"version,omitempty"`
-	TraceURL      string    `json:"trace_url,omitempty"`
-	Key           string    `json:"key,omitempty"` // only in the response to a login
+	LoginRequired bool              `json:"login_required,omitempty"`
+	User          string            `json:"user,omitempty"` // empty if the gateway does not authenticate
+	Role          wire.Role         `json:"role,omitempty"`
+	CanModify     bool              `json:"can_modify,omitempty"`
+	Applications  wire.Applications `json:"applications,omitempty"` // set for a restricted operator
+	Version       string            `json:"version,omitempty"`
+	TraceURL      string            `json:"trace_url,omitempty"`
+	Key           string            `json:"key,omitempty"` // only in the response to a login
 }
 
 // sessionAPI handles the console's requests to sessionPath. The guard does not authenticate them.
@@ -80,10 +81,12 @@ func (s *sessionAPI) login(w http.ResponseWriter, r *http.Request) {
 // the mesh.
 func (s *sessionAPI) describeCaller(r *http.Request) (sessionInfo, error) {
 	info := sessionInfo{CanModify: true, Version: s.version, TraceURL: s.traceURL}
-	user, err := s.guard.admit(r)
-	if err != nil || user == nil {
+	grant, err := s.guard.admit(r)
+	if err != nil || grant == nil {
 		return info, err
 	}
+	user := grant.User
 	info.User, info.Role, info.CanModify = user.Name, user.Role, access.Includes(user.Role, operator)
-	return info, access.CheckRole(user, viewer)
+	info.Applications = access.ConfinementOf(user)
+	return info, access.Rule{Role: viewer, PerApplication: true}.Check(user)
 }

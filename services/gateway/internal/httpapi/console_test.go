@@ -53,7 +53,7 @@ func securedAPIs(t *testing.T) (first, second *testAPI, store *users.Store, toke
 		}
 	}
 	instance := func() *testAPI {
-		return &testAPI{t, nc, NewServer(Options{Version: "v-test", Conn: nc, Users: store, Metrics: http.NotFoundHandler(), Logger: slog.New(slog.DiscardHandler)}).Handler}
+		return &testAPI{t, nc, NewServer(Options{Version: "v-test", Conn: nc, Users: users.NewRevocations(store, slog.New(slog.DiscardHandler)), Metrics: http.NotFoundHandler(), Logger: slog.New(slog.DiscardHandler)}).Handler}
 	}
 	return instance(), instance(), store, tokens
 }

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"net/http"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
@@ -22,7 +23,7 @@ const lookupTimeout = 5 * time.Second
 // guard checks the Host header and the bearer token of each request before its body is read.
 type guard struct {
 	hosts       Hosts
-	users       *users.Store // nil if the gateway does not authenticate
+	users       *users.Revocations // nil if the gateway does not authenticate
 	isConnected connectionCheck
 	log         *slog.Logger
 }
@@ -41,7 +42,7 @@ func (g *guard) protect(next http.Handler) http.Handler {
 		w.Header().Set("X-Content-Type-Options", "nosniff")
 		w.Header().Set("X-Frame-Options", "DENY")
 		w.Header().Set("Cache-Control", "no-store")
-		var user *wire.User
+		var grant *users.Grant
 		var err error
 		switch path := r.URL.Path; {
 		case path == "/healthz", path == "/readyz":
@@ -49,17 +50,43 @@ func (g *guard) protect(next http.Handler) http.Handler {
 			path == "/", strings.HasPrefix(path, console.Prefix):
 			err = g.hosts.check(r.Host)
 		default:
-			user, err = g.admit(r)
+			grant, err = g.admit(r)
 		}
 		if err != nil {
 			refuse(w, r, err)
 			return
 		}
-		if user != nil {
-			r = r.WithContext(mesh.WithUser(context.WithValue(r.Context(), callerKey{}, user), user.Name))
+		if grant != nil {
+			ctx, done := whileGranted(r.Context(), grant)
+			defer done()
+			r = r.WithContext(ctx)
 		}
 		next.ServeHTTP(w, r)
 	})
+}
+
+// whileGranted returns a context for a request of the grant's user. It ends when the token is revoked or expires, so that
+// waiting and streaming requests do not outlast it. The caller must call done.
+func whileGranted(ctx context.Context, grant *users.Grant) (_ context.Context, done func()) {
+	ctx, cancel := context.WithCancelCause(mesh.WithUser(context.WithValue(ctx, callerKey{}, grant.User), grant.User.Name))
+	var watching sync.WaitGroup
+	watching.Go(func() {
+		if err := grant.AwaitEnd(ctx); err != nil {
+			cancel(protocol.Errorf(protocol.CodeUnauthenticated, "the request was interrupted, and may have taken effect: %v", err))
+		}
+	})
+	return ctx, func() {
+		cancel(nil)
+		watching.Wait()
+	}
+}
+
+// revocationOf returns UNAUTHENTICATED if whileGranted has ended ctx.
+func revocationOf(ctx context.Context) error {
+	if cause := context.Cause(ctx); protocol.CodeOf(cause) == protocol.CodeUnauthenticated {
+		return cause
+	}
+	return nil
 }
 
 // refuse responds to a request that was not admitted.
@@ -77,9 +104,9 @@ func refuse(w http.ResponseWriter, r *http.Request, err error) {
 	WriteError(w, err)
 }
 
-// admit checks the request's Host header and returns the user that its token or console session
-// belongs to. The user is nil if the gateway does not authenticate.
-func (g *guard) admit(r *http.Request) (*wire.User, error) {
+// admit checks the request's Host header and returns the grant of its token or console session.
+// The grant is nil if the gateway does not authenticate.
+func (g *guard) admit(r *http.Request) (*users.Grant, error) {
 	if err := g.hosts.check(r.Host); err != nil {
 		return nil, err
 	}
@@ -101,9 +128,9 @@ func (g *guard) admit(r *http.Request) (*wire.User, error) {
 	return nil, nil //nolint:nilnil // without authentication there is no user
 }
 
-// authenticate returns the user that a token belongs to. It returns UNAUTHENTICATED if the token is
+// authenticate returns the grant of a token. It returns UNAUTHENTICATED if the token is
 // not valid, and UNAVAILABLE if the user records cannot be read.
-func (g *guard) authenticate(ctx context.Context, token string) (*wire.User, error) {
+func (g *guard) authenticate(ctx context.Context, token string) (*users.Grant, error) {
 	if token == "" {
 		return nil, protocol.Errorf(protocol.CodeUnauthenticated, "the request has no bearer token: send the header `Authorization: Bearer TOKEN` with the contents of the user's .token file")
 	}
@@ -112,10 +139,10 @@ func (g *guard) authenticate(ctx context.Context, token string) (*wire.User, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
-	user, _, err := g.users.Authenticate(ctx, users.HashToken(token))
+	grant, err := g.users.Authenticate(ctx, users.HashToken(token))
 	switch {
 	case err == nil:
-		return user, nil
+		return grant, nil
 	case errors.Is(err, users.ErrUnknown):
 		return nil, protocol.Errorf(protocol.CodeUnauthenticated, "the bearer token is not known to this mesh: check the token and the gateway's address")
 	case errors.Is(err, users.ErrExpired):
@@ -131,8 +158,8 @@ func (g *guard) authenticate(ctx context.Context, token string) (*wire.User, err
 // isViewer reports whether a request to a health probe, which protect does not check, may read the
 // state of the mesh.
 func (g *guard) isViewer(r *http.Request) bool {
-	user, err := g.admit(r)
-	return err == nil && (user == nil || access.Includes(user.Role, wire.RoleViewer))
+	grant, err := g.admit(r)
+	return err == nil && (grant == nil || access.CheckRole(grant.User, wire.RoleViewer) == nil)
 }
 
 // bearerToken returns the token in the request's Authorization header, or "" if there is none.
