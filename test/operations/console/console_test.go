@@ -106,6 +106,20 @@ func TestLogin_GrantsOnlyTheUsersRole(t *testing.T) {
 	browse(t, "login.mjs", m.HTTP(), "VIEWER_TOKEN="+viewer.Token, "OPERATOR_TOKEN="+operator.Token)
 }
 
+func TestRestrictedOperator_SeesOnlyItsApplication(t *testing.T) {
+	m := secured.Start(t, func(o *up.Options) { o.Shards = 2 })
+	team := m.AddUser(t, "shop-ops", wire.RoleOperator, wire.Restrictions{Applications: []string{"shop"}})
+	c := harness.Connect(t, m.NATS(), client.Auth(m.Admin.Auth))
+	for run, route := range map[string]string{"shop-daily": "shop.parse", "shop-weekly": "shop.parse", "billing-daily": "billing.parse"} {
+		_, err := c.Work(t.Context(), run, route, func(context.Context, *client.Delivery) error { return client.Reject(errors.New("failure in " + route)) })
+		must(t, err)
+		_, err = c.StartExecution(t.Context(), run, client.Start{Input: []client.Message{{To: client.Queue(run, route), Data: []byte("{}")}}})
+		must(t, err)
+		_, _ = c.WaitExecution(t.Context(), run) // it fails
+	}
+	browse(t, "team.mjs", m.HTTP(), "TEAM_TOKEN="+team.Token, "ADMIN_TOKEN="+m.Admin.Token)
+}
+
 func TestQueuePage_FindsAndCancelsHungJob(t *testing.T) {
 	m := startMesh(t)
 	c := harness.Connect(t, m.NATS(), client.Name("billing-1"))

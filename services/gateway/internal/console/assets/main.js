@@ -2,7 +2,7 @@
 
 import { loadSession, logOut, session } from './lib/api.js';
 import { h } from './lib/dom.js';
-import { currentRoute } from './lib/route.js';
+import { currentRoute, href } from './lib/route.js';
 import { sampleStats } from './lib/stats.js';
 import { button, errorNotice, notice, pageHeader } from './lib/ui.js';
 import { auditPage } from './pages/audit.js';
@@ -25,15 +25,16 @@ import { shell } from './shell.js';
 
 // A page is a function of {id, query, signal} that returns nodes. The signal aborts when the user leaves.
 // `list` serves #/PATH and `item` serves #/PATH/ID. Pressing g and then `key` opens the list.
+// An operator that is restricted to applications can use only the pages with `perApplication`.
 const routes = [
   { path: '', title: 'Overview', symbol: 'overview', key: 'o', list: overviewPage },
-  { path: 'queues', title: 'Queues', symbol: 'queues', key: 'q', group: 'Messages', list: queuesPage, item: queuePage },
+  { path: 'queues', title: 'Queues', symbol: 'queues', key: 'q', group: 'Messages', list: queuesPage, item: queuePage, perApplication: true },
   { path: 'topics', title: 'Topics', symbol: 'topics', key: 't', list: topicsPage },
-  { path: 'executions', title: 'Executions', symbol: 'executions', key: 'e', list: executionsPage, item: executionPage },
+  { path: 'executions', title: 'Executions', symbol: 'executions', key: 'e', list: executionsPage, item: executionPage, perApplication: true },
   { path: 'delayed', title: 'Delayed', symbol: 'clock', key: 'l', list: delayedPage },
   { path: 'schedules', title: 'Schedules', symbol: 'calendar', key: 's', list: schedulesPage },
-  { path: 'dead-letters', title: 'Dead letters', symbol: 'warning', key: 'd', group: 'Recovery', list: deadLettersPage, item: deadLetterPage },
-  { path: 'tasks', title: 'Tasks', symbol: 'tasks', key: 'r', list: tasksPage, item: taskPage },
+  { path: 'dead-letters', title: 'Dead letters', symbol: 'warning', key: 'd', group: 'Recovery', list: deadLettersPage, item: deadLetterPage, perApplication: true },
+  { path: 'tasks', title: 'Tasks', symbol: 'tasks', key: 'r', list: tasksPage, item: taskPage, perApplication: true },
   { path: 'workers', title: 'Workers', symbol: 'workers', key: 'w', group: 'System', list: workersPage },
   { path: 'cluster', title: 'Brokers and cluster', symbol: 'cluster', key: 'c', list: clusterPage },
   { path: 'audit', title: 'Audit log', symbol: 'audit', key: 'a', list: auditPage, needsOperator: true },
@@ -41,6 +42,13 @@ const routes = [
 ];
 
 const notFoundPage = () => [pageHeader({ title: 'Page not found' }), notice('info', 'The console has no page at this address', 'Choose a page from the navigation.')];
+
+const restrictedPage = () => [
+  pageHeader({ title: 'Page not available' }),
+  notice('info', `This user is restricted to ${session.applications.join(', ')}`, 'The page covers all applications. Choose a page from the navigation.'),
+];
+
+const isPermitted = (route) => !session.applications || route.perApplication;
 
 /** Shows the current page in main, and again after each navigation, until signal aborts. */
 function showPages(main, signal) {
@@ -50,8 +58,12 @@ function showPages(main, signal) {
     leave = new AbortController();
     document.querySelector('dialog')?.close();
     const { page, id, query } = currentRoute();
+    if (page === '' && session.applications) {
+      location.replace(href('executions'));
+      return;
+    }
     const route = routes.find((r) => r.path === page);
-    const render = route?.[id ? 'item' : 'list'] ?? notFoundPage;
+    const render = route && !isPermitted(route) ? restrictedPage : route?.[id ? 'item' : 'list'] ?? notFoundPage;
     const focused = document.activeElement?.id;
     document.title = [id, route?.title, 'Waybill'].filter(Boolean).join(' · ');
     main.replaceChildren(h('div.stack', render({ id, query, signal: AbortSignal.any([signal, leave.signal]) })));
@@ -87,7 +99,7 @@ async function start() {
     return;
   }
   const main = h('main', { tabindex: -1 });
-  const links = routes.filter((r) => r.list && (session.can_modify || !r.needsOperator));
+  const links = routes.filter((r) => r.list && isPermitted(r) && (session.can_modify || !r.needsOperator));
   const onLogOut = async () => {
     running.abort();
     await logOut();
@@ -95,7 +107,7 @@ async function start() {
   };
   document.body.replaceChildren(shell({ links, main, signal, onLogOut }));
   addEventListener('session-ended', start, { signal });
-  sampleStats(signal);
+  if (!session.applications) sampleStats(signal);
   showPages(main, signal);
 }
 

@@ -44,7 +44,7 @@ function findForm() {
     const text = input.value.trim();
     input.value = '';
     const id = text.split('.').at(-1); // a handle ends with the message ID
-    if (/^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$/i.test(id)) navigate('messages', {}, id);
+    if (/^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$/i.test(id)) navigate(session.applications ? 'dead-letters' : 'messages', {}, id);
     else navigate('queues', { q: text });
   };
   return h('form.search', { role: 'search', 'aria-label': 'Mesh', onsubmit }, icon('search'), input);
@@ -60,7 +60,7 @@ function account(links, onLogOut) {
   }, { symbol: 'theme', style: 'quiet', title: themeName(), 'aria-label': themeName() });
   const tool = (name, symbol, onclick) => button('', onclick, { symbol, style: 'quiet', title: name, 'aria-label': name });
   return h('div.account',
-    h('div', h('strong', session.user ?? 'No login'), h('span.muted', { title: session.version }, session.role ? label(session.role) : 'Full access')),
+    h('div', h('strong', session.user ?? 'No login'), h('span.muted', { title: session.version }, session.role ? label(session.role) : 'Full access', session.applications && ` of ${session.applications.join(', ')}`)),
     theme,
     tool('Keyboard shortcuts', 'keyboard', () => showShortcuts(links)),
     session.user && tool('Log out', 'logout', onLogOut));

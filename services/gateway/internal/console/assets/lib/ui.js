@@ -52,7 +52,7 @@ export const executionLink = (id) => h('a', { href: href('executions', {}, id) }
 export const queueLink = (queue) => h('a', { href: href('queues', {}, queue) }, queueName(queue));
 
 /** Returns a link with the end of a message's ID. The start is a timestamp, which many messages share. */
-export const messageLink = (id, url = href('messages', {}, id)) => h('a.mono', { href: url, title: id }, `…${id.slice(-12)}`);
+export const messageLink = (id, url = !session.applications && href('messages', {}, id)) => h(url ? 'a.mono' : 'span.mono', { href: url, title: id }, `…${id.slice(-12)}`);
 
 export const deadLetterCount = (n, query) => (n ? h('a.count.bad', { href: href('dead-letters', query) }, number(n)) : count(0));
 
@@ -103,7 +103,7 @@ export function errorNotice(error, ...details) {
   if (!error.code) console.error(error); // not an APIError, so a bug in the console
   const unsupported = error.code === 'UNSUPPORTED';
   const showsCause = unsupported || error.code === 'UNAVAILABLE';
-  const link = showsCause && currentRoute().page !== 'cluster' && h('a', { href: href('cluster') }, 'Check the brokers, the cluster and pending upgrades');
+  const link = showsCause && !session.applications && currentRoute().page !== 'cluster' && h('a', { href: href('cluster') }, 'Check the brokers, the cluster and pending upgrades');
   return h('div', { role: 'alert' }, notice(unsupported ? 'info' : 'bad', errorTitles[error.code] ?? 'The request failed', error.message, link, ...details));
 }
 

@@ -10,10 +10,10 @@ import { navigate } from '../lib/route.js';
 import { errorNotice, facts, field, notice } from '../lib/ui.js';
 
 /** Returns a selector as [name, value] pairs. */
-export function describeSelector({ message_ids: ids, queue, topic, execution, cause, error, search, since, until, filter } = {}) {
+export function describeSelector({ message_ids: ids, queue, topic, execution, cause, error, search, since, until, filter, applications } = {}) {
   const pairs = [
     ['Messages', ids && (ids.length === 1 ? ids[0] : `${ids.length} selected`)],
-    ['Cause', cause && causeName(cause)], ['Queue', queue && queueName(queue)], ['Topic', topic], ['Execution', execution],
+    ['Cause', cause && causeName(cause)], ['Queue', queue && queueName(queue)], ['Topic', topic], ['Execution', execution], ['Applications', applications?.join(', ')],
     ['Error contains', error], ['Payload contains', search], ['Failed since', since], ['Failed before', until],
     ['Filter', filter && (typeof filter === 'string' ? filter : JSON.stringify(filter))],
   ].filter(([, value]) => value);

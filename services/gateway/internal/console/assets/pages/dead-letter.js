@@ -1,4 +1,4 @@
-import { APIError, get, post, request } from '../lib/api.js';
+import { APIError, get, post, request, session } from '../lib/api.js';
 import { openDialog } from '../lib/dialog.js';
 import { diffView } from '../lib/diff.js';
 import { h, update } from '../lib/dom.js';
@@ -15,7 +15,7 @@ export function deadLetterPage({ id, query, signal }) {
   const showHeader = (letter) => update(header, pageHeader({
     title: ['Dead letter ', h('span.mono', id)],
     parent: { title: 'Dead letters', href: href('dead-letters') },
-    actions: [h('a.button.secondary', { href: href('messages', {}, id) }, 'Timeline'), letter && letterActions(letter)],
+    actions: [!session.applications && h('a.button.secondary', { href: href('messages', {}, id) }, 'Timeline'), letter && letterActions(letter)],
   }));
   showHeader();
   return [header, live(signal, {

@@ -69,7 +69,7 @@ function skip(e, id) {
 
 function itemLink({ message_id: id, kind }) {
   if (!id) return h('span.muted', 'Unknown');
-  return messageLink(id, href(kind === 'dead' ? 'dead-letters' : 'messages', {}, id));
+  return messageLink(id, kind === 'dead' ? href('dead-letters', {}, id) : undefined);
 }
 
 export function failuresCard(e) {

@@ -1,4 +1,4 @@
-import { get, post } from '../lib/api.js';
+import { get, post, session } from '../lib/api.js';
 import { addSample, rate } from '../lib/chart.js';
 import { openDialog, perform } from '../lib/dialog.js';
 import { h, update } from '../lib/dom.js';
@@ -99,7 +99,8 @@ function executionActions(e) {
   const cancel = end('cancel', 'Cancelled', 'destructive', 'This ends the execution and permanently deletes its messages, including dead letters.');
   return (isRunning(e) || e.resumable_until) && [
     action('Signal', () => signalDialog(e), { 'data-key': 'signal' }),
-    e.paused ? action('Resume', change('resume', 'Resumed'), { symbol: 'play', style: 'primary' }) : action('Pause', change('pause', 'Paused'), { symbol: 'pause' }),
+    !session.applications // such a user can pause only single queues
+      && (e.paused ? action('Resume', change('resume', 'Resumed'), { symbol: 'play', style: 'primary' }) : action('Pause', change('pause', 'Paused'), { symbol: 'pause' })),
     e.state === 'open' && action('Close', close, { symbol: 'check', 'data-key': 'close' }),
     action('Cancel', cancel, { symbol: 'trash', style: 'danger' }),
   ];

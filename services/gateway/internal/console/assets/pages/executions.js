@@ -5,7 +5,7 @@ import { icon } from '../lib/icons.js';
 import { live } from '../lib/live.js';
 import { href, navigate } from '../lib/route.js';
 import { table } from '../lib/table.js';
-import { badge, bar, count, deadLetterCount, emptyState, executionLink, incompleteNotice, pageHeader, pager, time } from '../lib/ui.js';
+import { badge, bar, count, deadLetterCount, emptyState, executionLink, filterForm, incompleteNotice, pageHeader, pager, time } from '../lib/ui.js';
 
 const pageSize = 50;
 const tones = { open: 'info', running: 'info', succeeded: 'good', failed: 'bad', cancelled: 'neutral' };
@@ -36,6 +36,7 @@ export const executionBadges = (e) => [
 
 const columns = [
   { name: 'Execution', style: 'name', cell: (e) => h('span.badges', executionLink(e.execution), executionBadges(e)) },
+  { name: 'Application', style: 'minor', cell: (e) => e.application && h('a', { href: href('executions', { application: e.application }) }, e.application) },
   { name: 'Acknowledged', cell: (e) => h('div.task-progress', `${number(e.acknowledged)} of ${number(total(e))}`, bar(e.acknowledged / total(e), executionTone(e))) },
   { name: 'Pending', style: 'number', cell: (e) => count(pending(e)) },
   { name: 'Dead', style: 'number', cell: (e) => deadLetterCount(e.dead, { execution: e.execution }) },
@@ -53,17 +54,20 @@ function openByID() {
   return h('form.search', { onsubmit }, icon('search'), input);
 }
 
-export function executionsPage({ query: { state = '', after }, signal }) {
-  const tab = (s) => h('a', { id: `state-${s}`, href: href('executions', { state: s }), 'aria-current': s === state && 'true' }, label(s || 'all'));
+export function executionsPage({ query: { state = '', application, prefix, after }, signal }) {
+  const tab = (s) => h('a', { id: `state-${s}`, href: href('executions', { state: s, application, prefix }), 'aria-current': s === state && 'true' }, label(s || 'all'));
+  const input = (name, value, placeholder) => h('input', { id: `filter-${name}`, name, value, placeholder, 'aria-label': placeholder, autocomplete: 'off' });
+  const none = application || prefix ? 'No matching executions' : state ? `No ${state} executions` : 'No executions yet';
   return [
     pageHeader({ title: 'Executions', description: 'An execution is one run of a pipeline. The newest runs come first.' }),
     h('div.filters', h('div.segments', { role: 'group', 'aria-label': 'State' }, ['', ...Object.keys(tones)].map(tab)), openByID()),
+    filterForm(input('application', application, 'Application'), input('prefix', prefix, 'ID prefix')),
     live(signal, {
-      load: () => get('/executions', { state, after, newest: true, limit: pageSize }, signal),
+      load: () => get('/executions', { state, application, prefix, after, newest: true, limit: pageSize }, signal),
       render: (page) => [incompleteNotice(page), h('section.card', table({
         rows: page.executions,
         key: (e) => e.execution,
-        empty: emptyState(state ? `No ${state} executions` : 'No executions yet', 'An execution is listed from its first message until its summary expires.', 'executions'),
+        empty: emptyState(none, 'An execution is listed from its first message until its summary expires.', 'executions'),
         columns,
       }), pager(page.next))],
     }),

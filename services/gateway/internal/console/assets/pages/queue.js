@@ -1,4 +1,4 @@
-import { APIError, get, post } from '../lib/api.js';
+import { APIError, get, post, session } from '../lib/api.js';
 import { addSample, latencyCharts, trafficCharts } from '../lib/chart.js';
 import { openDialog, perform } from '../lib/dialog.js';
 import { h, update } from '../lib/dom.js';
@@ -33,7 +33,7 @@ export function queuePage({ id: queue, signal }) {
   const render = ({ q, page }) => {
     showHeader(q);
     charts.show(samples);
-    if (!details.hasChildNodes()) details.append(charts, liveLatencies(queue, signal), messagesCard(queue, signal), optionsCard(queue, signal));
+    if (!details.hasChildNodes()) details.append(charts, session.applications ? '' : liveLatencies(queue, signal), messagesCard(queue, signal), optionsCard(queue, signal));
     return [incompleteNotice(page), queueNotices(q), queueTiles(q)];
   };
   showHeader();
