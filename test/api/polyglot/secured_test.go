@@ -25,9 +25,9 @@ func TestApp_ProducerEnqueuesBeforeAnyWorker(t *testing.T) {
 	sdk := filepath.Join(filepath.Dir(harness.TypeScript(t, typescriptDriverSource)), "..", "src", "index.js")
 	for queue, cmd := range map[string]*exec.Cmd{
 		"python": harness.PythonSDK(t, "-c", `import waybill
-waybill.App("shop").job(name="f", queue="python", group_field="id", max_priority=5)(lambda id: None).enqueue(1)`),
+waybill.App("shop").job(name="python", group_field="id", max_priority=5)(lambda id: None).enqueue(1)`),
 		"typescript": exec.Command("node", "--input-type=module", "-e", `const app = (await import(process.argv[1])).createApp("shop");
-await app.job("f", { queue: "typescript", groupField: "id", maxPriority: 5 }, () => {}).enqueue({ id: 1 });
+await app.job("typescript", { groupField: "id", maxPriority: 5 }, () => {}).enqueue({ id: 1 });
 await app.close();`, sdk),
 	} {
 		cmd.Env = append(cmd.Environ(), "WAYBILL_NATS="+m.NATS(), "NATS_NKEY="+producer.NKey, "NATS_CA="+producer.CA)

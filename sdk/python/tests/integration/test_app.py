@@ -7,6 +7,7 @@ import dataclasses
 import json
 import os
 import pickle
+import socket
 import subprocess
 import sys
 import threading
@@ -301,6 +302,32 @@ def test_client_connects_again_after_failure(app):
     pytest.raises(waybill.WaybillError, job.enqueue).match("UNAVAILABLE")
     with testing.Mesh():
         assert job.enqueue().status().state == "ready"
+
+
+def test_enqueue_replaces_silently_dropped_connection(waybill_mesh, monkeypatch):
+    mesh_address, dropped, relayed = ("127.0.0.1", int(waybill_mesh.url.rpartition(":")[2])), set(), []
+
+    def relay(source, sink):
+        with contextlib.suppress(OSError), source:
+            while data := source.recv(65536):
+                if source not in dropped:
+                    sink.sendall(data)
+
+    def accept(proxy):
+        with contextlib.suppress(OSError):
+            while True:
+                relayed.extend(pair := (proxy.accept()[0], socket.create_connection(mesh_address)))
+                for ends in pair, pair[::-1]:
+                    threading.Thread(target=relay, args=ends, daemon=True).start()
+
+    with socket.create_server(("127.0.0.1", 0)) as proxy, monkeypatch.context() as patch:
+        threading.Thread(target=accept, args=[proxy], daemon=True).start()
+        patch.setattr("waybill._application._app.TEST_URLS", [f"nats://127.0.0.1:{proxy.getsockname()[1]}"])
+        _, job, _ = declare_version()
+        job.enqueue()
+        dropped.update(relayed)
+        job.enqueue()
+    assert [queue["ready"] for queue in run_cli(waybill_mesh, "queue", "ls")] == [2]
 
 
 def test_job_is_inserted_in_transaction(app):

@@ -110,12 +110,13 @@ def test_close_takes_final_stage_and_end_job(p, ends, waybill_mesh):
 
 
 def test_start_is_idempotent_and_traced(p, ends):
+    p.app.client.define("*/pipeline.fill", max_failed=2)  # no worker declares the stage
     starter = p.fill.using(execution="E", then=p.concatenate.bind(""), retention=600, on_end=ends.job, deadline=600)
     with TracerProvider().get_tracer("test").start_as_current_span("request") as span:
         starter.start(1)
     status = starter.start(1).status(input=True)
     assert (status.published, status.held, status.state, status.can_rerun) == (1, 1, "running", True)
-    assert status.routes["pipeline.fill"].max_failed == 2
+    assert (status.routes["pipeline.fill"].max_failed, status.application) == (2, "pipeline")
     assert (status.input[0].data, status.final.route) == (b'{"size":1}', "pipeline.concatenate")
     assert [(join.final, join.pending) for join in status.joins] == [(True, {"pipeline.fill": 1})]
     assert status.trace_id == f"{span.get_span_context().trace_id:032x}"
