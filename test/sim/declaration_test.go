@@ -48,7 +48,7 @@ func (s *shop) deploy(field string) *client.Client {
 	c := s.connect(s.newHost("worker"), client.Application("shop", map[string]protocol.QueueOptions{shopQueue: o, shopStage: o}))
 	_, err := c.WorkAll(s.Context(), "shop.s", s.handler(shopStage))
 	s.must(err)
-	_, err = c.Handle(s.Context(), "default", "f", func(ctx context.Context, _ []byte) ([]byte, error) {
+	_, err = c.Handle(s.Context(), "shop", "f", func(ctx context.Context, _ []byte) ([]byte, error) {
 		return []byte("null"), s.handler(shopQueue)(ctx, client.JobFromContext(ctx))
 	})
 	s.must(err)

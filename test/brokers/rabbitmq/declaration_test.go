@@ -20,7 +20,7 @@ func TestDeclarations_RaisedMaxPriorityWarnsAndDelivers(t *testing.T) {
 	m := startMesh(t, live.SharedRabbitMQ(t).VirtualHost(t))
 	handled := make(chan string, 1)
 	c := m.Connect(client.Application("shop", map[string]protocol.QueueOptions{"shop.q": {}}))
-	if _, err := c.Handle(t.Context(), "default", "f", func(_ context.Context, input []byte) ([]byte, error) {
+	if _, err := c.Handle(t.Context(), "shop", "f", func(_ context.Context, input []byte) ([]byte, error) {
 		handled <- string(input)
 		return input, nil
 	}); err != nil {
