@@ -108,8 +108,8 @@ func (m *message) convert() client.Message {
 	return converted
 }
 
-// apply is a publish option that sets all fields of m except its destination.
-func (m *message) apply(target *client.Message) {
+// Apply makes m a publish option that sets all fields of m except its destination.
+func (m *message) Apply(target *client.Message) {
 	converted := m.convert()
 	converted.To = target.To
 	*target = converted
@@ -327,13 +327,13 @@ func receiptReply(receipt *client.Receipt, err error) (event, error) {
 func (r *commandRunner) publish(ctx context.Context, m *message) (*client.Receipt, error) {
 	converted := m.convert()
 	if m.To.Name == nil {
-		return r.client().Publish(ctx, converted.To, converted.Data, m.apply)
+		return r.client().Publish(ctx, converted.To, converted.Data, m)
 	}
 	scoped, err := scope.Scoped(r.client(), m.To.Execution)
 	if err != nil {
 		return nil, err
 	}
-	return scoped.Publish(ctx, *m.To.Name, converted.Data, m.apply)
+	return scoped.Publish(ctx, *m.To.Name, converted.Data, m)
 }
 
 func (r *commandRunner) publishMany(ctx context.Context, messages []message) []event {
@@ -489,7 +489,7 @@ func emitFollowUps(d *client.Delivery, list json.RawMessage) error {
 	for _, f := range followUps {
 		f.Data = strings.Repeat(f.Data, max(f.Repeat, 1))
 		for range max(f.Copies, 1) {
-			if err := d.Emit(f.Route, []byte(f.Data), f.apply); err != nil {
+			if err := d.Emit(f.Route, []byte(f.Data), &f.message); err != nil {
 				return err
 			}
 		}

@@ -113,13 +113,16 @@ func startEchoWorkers(t *testing.T) (*harness.Mesh, map[string]*app.ResultJob[ec
 		cmd.Env = append(cmd.Environ(), "WAYBILL_NATS="+m.URL)
 		harness.Program(t, language, cmd).AwaitOutput(workerIsReady)
 	}
-	stopped := make(chan error)
-	go func() { stopped <- values.Run(t.Context(), app.WithoutSignals()) }()
+	ready, stopped := make(chan bool, 1), make(chan error)
+	go func() {
+		stopped <- values.Run(t.Context(), app.WithoutSignals(), app.OnReady(func() { ready <- true }))
+	}()
 	t.Cleanup(func() {
 		if err := errors.Join(<-stopped, values.Close(context.Background())); err != nil {
 			t.Error(err)
 		}
 	})
+	harness.Receive(t, "the Go worker", ready)
 	return m, jobs
 }
 

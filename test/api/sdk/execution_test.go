@@ -60,7 +60,7 @@ func TestEmit_DroppedOnFailureAndRefusedAfterReturn(t *testing.T) {
 	wantCode(t, d.Emit("next", nil), protocol.CodeInvalidArgs)
 	wantCode(t, d.Emit("/queue/another/next", nil), protocol.CodeInvalidName)
 	wantCode(t, d.Emit("next", nil, client.Header("Waybill-X", "y")), protocol.CodeReservedHeader)
-	wantCode(t, new(client.Delivery).Emit("next", nil), protocol.CodeInvalidArgs)
+	wantCode(t, new(client.Delivery).Emit("next", nil), protocol.CodeUnsupported) // it has no route
 }
 
 func TestPublish_NamesParentOnlyInOwnExecution(t *testing.T) {
