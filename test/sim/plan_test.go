@@ -195,8 +195,8 @@ func (p planner) newSiblings(prefix string, depth int) (all []*step) {
 func (p *plan) request(execution string) client.Start {
 	message := func(s *step) client.Message {
 		m := client.Message{To: client.Queue(execution, s.route), Data: []byte(s.name)}
-		for _, apply := range s.options() {
-			apply(&m)
+		for _, option := range s.options() {
+			option.Apply(&m)
 		}
 		return m
 	}

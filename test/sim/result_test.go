@@ -115,12 +115,12 @@ func TestResult_ReportsEachCause(t *testing.T) {
 			return harness.Publish(f, f.producer, client.Queue("e", "r"), data, opts...).Handle
 		}
 		want := map[string]string{
-			publish("", client.TTL(time.Second)):        "cancelled expired  ",
-			publish("", client.UniqueKey("k")):          "cancelled   ",
-			publish("fail"):                             "delayed  failure ",
-			publish("large"):                            "succeeded   its result exceeds the limit of 262144 bytes: configure a blob store, or return a reference",
-			publish("", client.Delay(24*time.Hour)):     "delayed   ",
-			publish("", client.UniqueKey("k"), replace): "succeeded   ",
+			publish("", client.TTL(time.Second)):                 "cancelled expired  ",
+			publish("", client.UniqueKey("k")):                   "cancelled   ",
+			publish("fail"):                                      "delayed  failure ",
+			publish("large"):                                     "succeeded   its result exceeds the limit of 262144 bytes: configure a blob store, or return a reference",
+			publish("", client.Delay(24*time.Hour)):              "delayed   ",
+			publish("", client.UniqueKey("k"), client.Replace()): "succeeded   ",
 		}
 		time.Sleep(2 * time.Second)
 		harness.Work(f, f.producer, "e", "r", func(_ context.Context, d *client.Delivery) error {
@@ -140,8 +140,6 @@ func TestResult_ReportsEachCause(t *testing.T) {
 		}
 	})
 }
-
-func replace(m *client.Message) { m.Replace = true }
 
 // The jobs keep moving between the router and the retry service.
 func TestResult_CancelsSnoozingJobs(t *testing.T) {

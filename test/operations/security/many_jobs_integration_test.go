@@ -103,3 +103,20 @@ func TestApplication_500JobsFitTheDefaultLimitsAndShareOneConcurrency(t *testing
 	newLargeApplication(t, m, &producer.Auth, manyJobs/2, options...).enqueueEach(t)
 	wantStarted(2 * manyJobs)
 }
+
+func TestApplication_MoreWorkersRunMoreJobsOfOneQueue(t *testing.T) {
+	m := secured.Start(t)
+	var started atomic.Int64
+	job := newLargeApplication(t, m, &m.Admin.Auth, 0).jobs[0]
+	for range 50 {
+		_, err := job.Enqueue(t.Context(), struct{}{})
+		check(t, err)
+	}
+	for workers := range int64(4) {
+		newLargeApplication(t, m, &m.Admin.Auth, 0).work(t, func() {
+			started.Add(1)
+			<-t.Context().Done()
+		})
+		meshtest.Eventually(t, "ten handlers per worker", func() bool { return started.Load() == 10*(workers+1) })
+	}
+}

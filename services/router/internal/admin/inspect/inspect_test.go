@@ -58,7 +58,7 @@ func TestDescribeQueue_ReportsRouteOptionsWithoutQueueState(t *testing.T) {
 	}
 	f.Queues.RestoreOptions()
 	info := newInspector(f).describeQueue(&ledger.Queue{Name: "/queue/e/r"})
-	shardtest.Equal(t, "rate limit", info.RateLimit, "2/1s")
+	shardtest.Equal(t, "rate limit", info.RateLimits, wire.RateLimits{AllExecutions: wire.SharedRates{RateLimit: "2/1s"}})
 	shardtest.Equal(t, "type", info.Type, protocol.TypeFIFO)
 }
 
