@@ -199,7 +199,7 @@ func (t *Table) delete(j *join) {
 		return
 	}
 	delete(j.group.joins, j.number)
-	delete(j.group.skipping, j)
+	delete(j.group.recounted, j)
 	if len(j.group.joins) == 0 {
 		delete(t.groups, j.group.execution)
 	}

@@ -55,11 +55,11 @@ func (t *Table) Describe(execution string) []protocol.JoinStatus {
 		return nil
 	}
 	var all []protocol.JoinStatus
-	inner := t.innerSkips(g)
+	g.sumSkips()
 	for _, j := range t.selectWaiting(g) {
 		all = append(all, protocol.JoinStatus{
 			Route: scope.Template(j.queue), MessageID: j.held.ID.String(), Final: j.number == message.OutermostJoin,
-			Pending: j.pending.byRoute(), Failed: j.failed, Skipped: j.skipped + inner[j], Results: int64(j.resultCount),
+			Pending: j.pending.byRoute(), Failed: j.failed, Skipped: j.skipped + j.innerSkipped, Results: int64(j.resultCount),
 		})
 	}
 	return all
@@ -88,34 +88,4 @@ func (t *Table) selectWaiting(g *group) (selected []*join) {
 		return cmp.Or(cmp.Compare(b.failed, a.failed), cmp.Compare(a.held.Key, b.held.Key))
 	})
 	return selected
-}
-
-// innerSkips returns, for each join, the items that were skipped in its waiting inner joins at any depth.
-func (t *Table) innerSkips(g *group) map[*join]int64 {
-	sums := make(map[*join]int64)
-	var affected []*join
-	for j := range g.skipping {
-		for ; j != nil; j = t.outerOf(j) {
-			if _, isListed := sums[j]; isListed {
-				break
-			}
-			if sums[j] = 0; j.held != nil {
-				affected = append(affected, j)
-			}
-		}
-	}
-	// An inner join is always newer than its outer join.
-	slices.SortFunc(affected, func(a, b *join) int { return cmp.Compare(b.held.Key, a.held.Key) })
-	for _, j := range affected {
-		sums[t.outerOf(j)] += j.skipped + sums[j]
-	}
-	return sums
-}
-
-// outerOf returns the join that waits for j's held message, or nil.
-func (t *Table) outerOf(j *join) *join {
-	if j.held == nil {
-		return nil
-	}
-	return j.group.joins[t.Ledger.Membership(j.held).Join]
 }
