@@ -78,12 +78,15 @@ func gcPercent(live uint64) int {
 	return int(min(max(live, minGarbage), limit) * 100 / live)
 }
 
-// liveHeap returns the size of the live heap at the last collection, in bytes.
-func liveHeap() uint64 {
-	sample := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
-	metrics.Read(sample)
-	if sample[0].Value.Kind() != metrics.KindUint64 {
-		return 0
+// liveHeap returns the size of the live heap and the stacks at the last collection, in bytes. The runtime applies the
+// GC percentage to their sum, and thousands of waiting requests have more stack than heap.
+func liveHeap() (size uint64) {
+	samples := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/gc/scan/stack:bytes"}}
+	metrics.Read(samples)
+	for _, sample := range samples {
+		if sample.Value.Kind() == metrics.KindUint64 {
+			size += sample.Value.Uint64()
+		}
 	}
-	return sample[0].Value.Uint64()
+	return size
 }

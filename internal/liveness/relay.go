@@ -2,7 +2,6 @@ package liveness
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"strconv"
@@ -14,6 +13,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/security/access"
+	"github.com/waybill-mq/waybill/internal/security/admission"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
@@ -76,7 +76,7 @@ func (r *Relay) Run(ctx context.Context) {
 func (r *Relay) receive(m *nats.Msg) {
 	id, err := access.WorkerID(clientwire.UserOfInbox(m.Reply), strings.TrimPrefix(m.Subject, clientwire.SubjectKeepalive))
 	k := Keepalive{Worker: id, Request: m}
-	if err != nil || json.Unmarshal(m.Data, &k.Keepalive) != nil {
+	if err != nil || admission.Unmarshal(m.Data, &k.Keepalive) != nil {
 		return
 	}
 	r.handle(k)

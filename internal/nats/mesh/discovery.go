@@ -32,7 +32,7 @@ func (s *Service) serveDiscovery() error {
 				return err
 			}
 			e := &Subscription{name: verb.String(), subject: subject}
-			if err := s.subscribe(e, &s.discoverySubs, func(m *nats.Msg) { s.respondJSON(m, reply()) }); err != nil {
+			if err := s.subscribe(e, &s.discoverySubs, func(m *nats.Msg) { s.respondJSON(m, reply(), nil) }); err != nil {
 				return err
 			}
 		}
@@ -110,9 +110,16 @@ func (e *Subscription) countCalls(h nats.MsgHandler) nats.MsgHandler {
 }
 
 // respondJSON replies to m, or sends PAYLOAD_TOO_LARGE if the reply exceeds the NATS limit. Other
-// send failures are only logged; the requester then times out.
-func (s *Service) respondJSON(m *nats.Msg, reply any) {
+// send failures are only logged; the requester then times out. r is nil for a discovery request.
+func (s *Service) respondJSON(m *nats.Msg, reply any, r *admitted) {
 	body, err := encodeReply(reply)
+	if r != nil {
+		r.ticket.Replying(len(body))
+		if r.isCallerParked && len(body) > MaxParkedReply {
+			s.respondError(m, errLargeReply)
+			return
+		}
+	}
 	if err == nil {
 		err = m.Respond(body)
 	}

@@ -6,25 +6,22 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"reflect"
 	"runtime/debug"
 	"strconv"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/security/access"
+	"github.com/waybill-mq/waybill/internal/security/admission"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
 // QueueGroup is the queue group that the instances of a service share.
 const QueueGroup = "q"
-
-// maxConcurrent limits the concurrent requests of one endpoint. Further requests stay in the
-// connection's buffer.
-const maxConcurrent = 256
 
 // Endpoint serves JSON requests on subject, load-balanced across the service's instances.
 //
@@ -33,7 +30,7 @@ const maxConcurrent = 256
 // field yields UNSUPPORTED if users may send the request, and is ignored if only services do. If the
 // subject's access.Rule has an Action, each request is recorded in the audit log before the reply is sent.
 //
-// Each request runs in its own goroutine, at most 256 at a time and 32 for one user. Stop waits for
+// Each request runs in its own goroutine, once the service's admission.Budget admits it. Stop waits for
 // these goroutines and cancels their context when its own context ends.
 func Endpoint[Q, R any](s *Service, name, subject string, h func(ctx context.Context, q Q) (R, error)) error {
 	_, err := endpoint(s, &Subscription{name: name, subject: subject, queue: QueueGroup}, handler[Q, R]{decoderFor(subject), h})
@@ -75,28 +72,34 @@ func FunctionEndpoint[Q, R any](s *Service, name, namespace, id string, h func(c
 }
 
 func endpoint[Q, R any](s *Service, e *Subscription, h handler[Q, R]) (*Subscription, error) {
-	rule, _ := access.RuleFor(e.subject)
+	rule, isPublic := access.RuleFor(e.subject)
 	if check := s.o.CheckSender; check != nil && rule.Action != "" {
 		h = h.after(check)
 	}
-	slots := make(chan struct{}, maxConcurrent)
-	serve := func(ctx context.Context, m *nats.Msg, releaseUser func()) { // the caller has taken a slot
-		release := sync.OnceFunc(func() {
-			<-slots
-			releaseUser()
-		})
-		defer release()
-		ctx = context.WithValue(ctx, parkingKey{}, parking{e, release})
-		start := time.Now()
-		reply, err := handleAndRecord(ctx, s, rule.Action, m, h)
+	admit := func(r *admitted, m *nats.Msg) (err error) {
+		var structure int64
+		if isPublic {
+			if structure, err = admission.Measure(m.Data, reflect.TypeFor[Q]()); err != nil {
+				return err
+			}
+		}
+		return r.ticket.Run(s.ctx, structure)
+	}
+	serve := func(ctx context.Context, r *admitted, m *nats.Msg, err error) {
+		defer r.ticket.Leave()
+		var reply R
+		if err == nil {
+			start := time.Now()
+			reply, err = handleAndRecord(context.WithValue(ctx, admittedKey{}, r), s, rule.Action, m, h)
+			e.counts.processingTime.Add(int64(time.Since(start)))
+		}
 		e.counts.requests.Add(1)
-		e.counts.processingTime.Add(int64(time.Since(start)))
 		if err != nil {
 			e.counts.recordError(err)
 			s.respondError(m, err)
 			return
 		}
-		s.respondJSON(m, reply)
+		s.respondJSON(m, reply, r)
 	}
 	pool := goroutinePool{&s.requests, make(chan func())}
 	spawn := func(f func()) {
@@ -106,28 +109,20 @@ func endpoint[Q, R any](s *Service, e *Subscription, h handler[Q, R]) (*Subscrip
 			f()
 		})
 	}
-	users := &userSlots{queues: map[string]*userQueue{}}
 	err := s.subscribe(e, &s.subs, func(m *nats.Msg) {
 		ctx := withSender(extractTrace(s.ctx, m), m)
 		if e.named {
 			ctx = context.WithValue(ctx, subjectKey{}, m.Subject)
 		}
-		if UserOf(ctx) == "" {
-			slots <- struct{}{}
-			spawn(func() { serve(ctx, m, func() {}) })
-			return
-		}
-		run, err := users.enqueue(UserOf(ctx), m.Size())
-		if err != nil {
+		switch r, err := s.budgets.enter(e, isPublic, UserOf(ctx), m); {
+		case err != nil:
 			s.respondError(m, err)
-			return
+		case UserOf(ctx) == "": // it is never refused, so further requests must stay in the connection's buffer
+			err := admit(r, m)
+			spawn(func() { serve(ctx, r, m, err) })
+		default:
+			spawn(func() { serve(ctx, r, m, admit(r, m)) })
 		}
-		spawn(func() {
-			run(func(release func()) {
-				slots <- struct{}{}
-				serve(ctx, m, release)
-			})
-		})
 	})
 	if err != nil {
 		return nil, err
@@ -225,6 +220,9 @@ func ErrorReply(err error) *nats.Msg {
 	e := protocol.AsError(err)
 	if protocol.CodeOf(err) == "" {
 		e = protocol.Errorf(protocol.CodeInternal, "internal error while handling the request; see the service's log")
+	}
+	if len(e.Message) > admission.MaxErrorBytes {
+		e = protocol.Errorf(e.Code, "%s", admission.Shorten(e.Message, admission.MaxErrorBytes))
 	}
 	oneLine := strings.NewReplacer("\r", " ", "\n", " ").Replace(e.Error())
 	return &nats.Msg{

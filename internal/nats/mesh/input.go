@@ -5,8 +5,10 @@ import (
 	"encoding/json"
 	"errors"
 	"io"
+	"reflect"
 	"strings"
 
+	"github.com/waybill-mq/waybill/internal/security/admission"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -15,10 +17,13 @@ const unknownFieldPrefix = "json: unknown field "
 
 // ReadInput decodes input, the arguments of a call to the function named id, and stores the result
 // in into. The input must be a JSON object without unknown fields; empty input counts as an empty
-// object. Invalid input yields INVALID_ARGS.
+// object. Invalid input yields INVALID_ARGS, or the error of admission.Measure.
 func ReadInput(id string, input []byte, into any) error {
 	if len(input) == 0 {
 		return nil
+	}
+	if _, err := admission.Measure(input, reflect.TypeOf(into)); err != nil {
+		return err
 	}
 	d := json.NewDecoder(bytes.NewReader(input))
 	d.DisallowUnknownFields()

@@ -25,6 +25,11 @@ func RequestOwner[R any](ctx context.Context, nc *nats.Conn, shard, verb string,
 	return AwaitOwner(ctx, shard, IsUndelivered, func() (R, error) { return Request[R](ctx, nc, wire.OwnerSubject(shard, verb), q) })
 }
 
+// QueryOwner is like RequestOwner for an idempotent request, which it also sends again after UNAVAILABLE.
+func QueryOwner[R any](ctx context.Context, nc *nats.Conn, shard, verb string, q any) (R, error) {
+	return AwaitOwner(ctx, shard, IsUnavailable, func() (R, error) { return Query[R](ctx, nc, wire.OwnerSubject(shard, verb), q) })
+}
+
 // AwaitOwner calls send, a request to a shard, again while its error is retryable. It returns the last error when ctx
 // ends or after 15 s.
 func AwaitOwner[R any](ctx context.Context, shard string, retryable func(error) bool, send func() (R, error)) (R, error) {

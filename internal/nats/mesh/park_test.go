@@ -2,6 +2,8 @@ package mesh_test
 
 import (
 	"context"
+	"errors"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -15,11 +17,10 @@ func TestPark_FreesSlotsAndEndsOnDrain(t *testing.T) {
 	nc := meshtest.Connect(t, meshtest.Server(t))
 	var parked atomic.Int64
 	served, err := mesh.Serve(mustService(t, nc, "router"), "wait", "wb.test.wait", func(ctx context.Context, _ testRequest) (testReply, error) {
-		waiting, done := mesh.Park(ctx)
-		defer done()
-		parked.Add(1)
-		<-waiting.Done()
-		return testReply{}, ctx.Err()
+		return testReply{}, mesh.Park(ctx, func(ctx context.Context) {
+			parked.Add(1)
+			<-ctx.Done()
+		})
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -43,10 +44,10 @@ func TestQuery_RepeatsRequestThatStoppingInstanceWasForwarding(t *testing.T) {
 	nc := meshtest.Connect(t, meshtest.Server(t))
 	parked := make(chan struct{})
 	stopping, err := mesh.Serve(mustService(t, nc, "router"), "forward", "wb.test.forward", func(ctx context.Context, q testRequest) (string, error) {
-		ctx, done := mesh.Park(ctx)
-		defer done()
-		close(parked)
-		return mesh.RequestOwner[string](ctx, nc, "router-00", "unowned", q)
+		return mesh.ParkDuring(ctx, func(ctx context.Context) (string, error) {
+			close(parked)
+			return mesh.RequestOwner[string](ctx, nc, "router-00", "unowned", q)
+		}, nil)
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -62,5 +63,34 @@ func TestQuery_RepeatsRequestThatStoppingInstanceWasForwarding(t *testing.T) {
 	meshtest.Reply(t, nc, "wb.test.forward", "successor")
 	if err := stopping.Drain(meshtest.Context(t)); err != nil {
 		t.Error(err)
+	}
+}
+
+func TestParkDuring_ReadsLargeReplyOnlyAfterItWakes(t *testing.T) {
+	nc, ctx := meshtest.Connect(t, meshtest.Server(t)), meshtest.Context(t)
+	s := mustService(t, nc, "router")
+	var reads atomic.Int64
+	forward := func(to string) func(context.Context, int) (string, error) {
+		return func(ctx context.Context, size int) (string, error) {
+			send := func(ctx context.Context) (string, error) { return mesh.Request[string](ctx, nc, to, size) }
+			return mesh.ParkDuring(ctx, send, func(ctx context.Context) (string, error) {
+				reads.Add(1)
+				return send(ctx)
+			})
+		}
+	}
+	err := errors.Join(
+		mesh.Endpoint(s, "first", "wb.test.first", forward("wb.test.second")),
+		mesh.Endpoint(s, "second", "wb.test.second", forward("wb.test.owner")),
+		mesh.Endpoint(s, "owner", "wb.test.owner", func(_ context.Context, size int) (string, error) { return strings.Repeat("x", size), nil }),
+	)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for size, want := range map[int]int64{100: 0, mesh.MaxParkedReply: 2} {
+		reads.Store(0)
+		if got, err := mesh.Request[string](ctx, nc, "wb.test.first", size); len(got) != size || reads.Load() != want {
+			t.Errorf("got %d bytes after %d reads and the error %v, want %d after %d", len(got), reads.Load(), err, size, want)
+		}
 	}
 }

@@ -20,6 +20,7 @@ func newRequest(ctx context.Context, nc *nats.Conn, subject string, body []byte)
 	if ctx.Value(auditedKey{}) != nil {
 		msg.Header.Set(headerAudited, "1")
 	}
+	setAdmissionHeaders(ctx, msg.Header)
 	return msg
 }
 

@@ -304,7 +304,7 @@ func (s *Server) create(o Options) (err error) {
 		if s.login, err = natslogin.New(o.Logger); err != nil {
 			return err
 		}
-		s.login.RealAddress = s.relayed.realAddress
+		s.login.RealAddress, s.login.CloseRelay = s.relayed.realAddress, s.relayed.close
 		s.login.Configure(options)
 	}
 	if o.Cluster != nil {

@@ -82,7 +82,7 @@ func (l *tlsListener) serve(ctx context.Context, client net.Conn, backend string
 	disconnect := func() { _, _ = client.Close(), server.Close() } // either may already be closed
 	defer disconnect()
 	defer context.AfterFunc(ctx, disconnect)()
-	defer l.clients.add(server.LocalAddr(), client.RemoteAddr())()
+	defer l.clients.add(server.LocalAddr(), client)()
 
 	deadline := time.Now().Add(loginTimeout)
 	if err := errors.Join(client.SetDeadline(deadline), server.SetDeadline(deadline)); err != nil {
@@ -138,14 +138,22 @@ func (w timedWriter) Write(p []byte) (int, error) {
 	return w.conn.Write(p)
 }
 
-// relayedClients maps the server's view of each relayed connection to the client's real address. The
+// relayedClients maps the server's view of each relayed connection to the client's connection. The
 // PROXY protocol would do the same, but it also makes nats-server write its buffers one by one.
 type relayedClients struct{ byRelay sync.Map }
 
 // add records a relayed connection until remove is called.
-func (r *relayedClients) add(relayAddress, clientAddress net.Addr) (remove func()) {
-	r.byRelay.Store(relayAddress.String(), clientAddress)
-	return func() { r.byRelay.CompareAndDelete(relayAddress.String(), clientAddress) }
+func (r *relayedClients) add(relayAddress net.Addr, client net.Conn) (remove func()) {
+	r.byRelay.Store(relayAddress.String(), client)
+	return func() { r.byRelay.CompareAndDelete(relayAddress.String(), client) }
+}
+
+// close ends the relay of the client that the server sees at seen, if it has one.
+func (r *relayedClients) close(seen string) {
+	value, _ := r.byRelay.Load(seen)
+	if client, ok := value.(net.Conn); ok {
+		_ = client.Close() // fails only if it is already closed
+	}
 }
 
 // realAddress returns the address of the client that the server sees at seen.
@@ -154,8 +162,8 @@ func (r *relayedClients) realAddress(seen net.Addr) net.Addr {
 		return nil
 	}
 	value, _ := r.byRelay.Load(seen.String())
-	if address, ok := value.(net.Addr); ok {
-		return address
+	if client, ok := value.(net.Conn); ok {
+		return client.RemoteAddr()
 	}
 	return seen
 }

@@ -49,6 +49,8 @@ type Authenticator struct {
 	// RealAddress converts the address at which the server sees a client to the one to log. By
 	// default it returns its argument. Replace it before the server starts if clients are relayed.
 	RealAddress func(seen net.Addr) net.Addr
+	// CloseRelay ends the relay, if any, of the client that the server sees at an address. Set it before the server starts.
+	CloseRelay func(seen string)
 
 	log      *slog.Logger
 	refusals *slog.Logger // rate-limited
@@ -86,7 +88,7 @@ func New(log *slog.Logger) (*Authenticator, error) {
 	a := &Authenticator{log: log, refusals: logthrottle.New(log), ownKey: key, ownPublic: public, started: make(chan struct{})}
 	a.connections.byUser = map[string]map[uint64]struct{}{}
 	a.connections.isOpen = func(id uint64) bool { return a.server.GetClient(id) != nil }
-	a.RealAddress = func(seen net.Addr) net.Addr { return seen }
+	a.RealAddress, a.CloseRelay = func(seen net.Addr) net.Addr { return seen }, func(string) {}
 	a.running, a.stop = context.WithCancel(context.Background())
 	return a, nil
 }
@@ -121,6 +123,7 @@ func (a *Authenticator) Start(store Store) {
 	close(a.started)
 	changed := make(chan struct{}, 1)
 	a.workers.Go(func() { a.runSweeps(changed) })
+	a.workers.Go(a.runUnreadChecks)
 	a.workers.Go(func() {
 		store.Watch(a.running, func() {
 			select {

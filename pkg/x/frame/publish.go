@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"iter"
 	"strings"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // A publish frame goes to a shard subject. Its reply subject is <producer>.frame-<id>, where id is of
@@ -84,7 +86,11 @@ func (r *reader) publish() Publish {
 }
 
 func (r *reader) headers() (headers map[string][]string) {
-	for n := r.number(); n > 0 && !r.malformed; n-- {
+	n := r.number()
+	if n > protocol.MaxHeaderBytes { // no valid message has so many, and their map would be twenty times their size
+		r.malformed = true
+	}
+	for ; n > 0 && !r.malformed; n-- {
 		name, value := string(r.bytes()), string(r.bytes())
 		if headers == nil {
 			headers = make(map[string][]string)

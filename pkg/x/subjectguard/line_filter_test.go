@@ -1,6 +1,8 @@
 package subjectguard
 
 import (
+	"bytes"
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -40,5 +42,23 @@ func TestLineFilter_IgnoresWebSocket(t *testing.T) {
 	got := []byte(want)
 	if got = got[:new(lineFilter).apply(got)]; string(got) != want {
 		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestLineFilter_JoinsOnlyOversizedHeaders(t *testing.T) {
+	for _, lines := range []int{maxHeaderBlock/4 - 3, maxHeaderBlock} {
+		headers := "NATS/1.0\r\n" + strings.Repeat("a:\r\n", lines) + "\r\n"
+		input := fmt.Sprintf("INFO {}\r\nHMSG a 1 b %d %d\r\n%s\n\n\r\nMSG a 1 2\r\n\n\n\r\n", len(headers), len(headers)+2, headers)
+		want := strings.Count(input, "\n") - max(0, lines-maxHeaderBlock/4+2)
+		for _, size := range []int{1, 7, len(input)} {
+			var f lineFilter
+			var output []byte
+			for part := range slices.Chunk([]byte(input), size) {
+				output = append(output, part[:f.apply(part)]...)
+			}
+			if got := bytes.Count(output, []byte("\n")); got != want || !bytes.Contains(output, []byte("a:\r\n\r\n\n\n\r\nMSG")) {
+				t.Errorf("%d headers in reads of %d bytes: got %d lines that end with %q, want %d and an intact end", lines, size, got, output[len(output)-30:], want)
+			}
+		}
 	}
 }

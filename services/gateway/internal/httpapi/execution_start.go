@@ -87,8 +87,8 @@ func (s startAPI) send(ctx context.Context, id string, q clientwire.ExecutionSta
 		// A failed wait must not hide the id of the execution. The caller continues to wait while Finished is false.
 		status.Finished = false
 		if latest, err := s.executions.await(ctx, id, clientwire.ExecutionStatusRequest{WaitMs: waitMs, Result: true}); err == nil {
-			status = latest
+			return reportExecution(latest, runs.Readable), nil
 		}
 	}
-	return respond(runs.ReportOf(&status, runs.Readable), nil)
+	return reportExecution(&status, runs.Readable), nil
 }

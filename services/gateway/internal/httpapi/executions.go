@@ -12,6 +12,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/ops/admin"
+	"github.com/waybill-mq/waybill/internal/ops/emit"
 	"github.com/waybill-mq/waybill/internal/ops/runs"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -126,25 +127,33 @@ func (s executionAPI) show(ctx context.Context, in *statusInput) (*response[runs
 		q.Input, convert = true, runs.Exact
 	}
 	status, err := s.await(ctx, in.Execution, q)
-	return respond(runs.ReportOf(&status, convert), err)
+	if err != nil {
+		return nil, err
+	}
+	return reportExecution(status, convert), nil
+}
+
+// reportExecution keeps the copies of a status out of the stack frames of the handlers that wait.
+func reportExecution(status *protocol.ExecutionStatus, convert func(protocol.StageMessage) emit.Message) *response[runs.ExecutionReport] {
+	return &response[runs.ExecutionReport]{runs.ReportOf(status, convert)}
 }
 
 // await returns the status of an execution. q.WaitMs may exceed clientwire.MaxExecutionWait.
-func (s executionAPI) await(ctx context.Context, id string, q clientwire.ExecutionStatusRequest) (protocol.ExecutionStatus, error) {
-	return longPoll(ctx, s.onShutdown, q.WaitMs, func(ctx context.Context, waitMs int64) (protocol.ExecutionStatus, bool, error) {
+func (s executionAPI) await(ctx context.Context, id string, q clientwire.ExecutionStatusRequest) (*protocol.ExecutionStatus, error) {
+	return longPoll(ctx, s.onShutdown, q.WaitMs, func(ctx context.Context, waitMs int64) (*protocol.ExecutionStatus, bool, error) {
 		q.WaitMs = waitMs
 		status, err := admin.ExecutionStatus(ctx, s.nc, id, q)
-		return status, status.Finished, err
+		return &status, status.Finished, err
 	})
 }
 
 // longPoll calls fetch until it returns a finished status, waitMs has passed or the server shuts down. The request is
-// parked during each wait.
-func longPoll[S any](ctx context.Context, onShutdown func(func()) func() bool, waitMs int64, fetch func(ctx context.Context, waitMs int64) (_ S, isFinished bool, _ error)) (S, error) {
+// parked during each wait. A status is passed by pointer, because its copies would double the stack of each wait.
+func longPoll[S any](ctx context.Context, onShutdown func(func()) func() bool, waitMs int64, fetch func(ctx context.Context, waitMs int64) (_ *S, isFinished bool, _ error)) (*S, error) {
 	end := time.Now().Add(time.Duration(waitMs) * time.Millisecond)
 	var isFinished bool
-	fetchWithin := func(wait time.Duration) func(context.Context) (S, error) {
-		return func(ctx context.Context) (status S, err error) {
+	fetchWithin := func(wait time.Duration) func(context.Context) (*S, error) {
+		return func(ctx context.Context) (status *S, err error) {
 			status, isFinished, err = fetch(ctx, wait.Milliseconds())
 			return status, err
 		}
@@ -157,11 +166,11 @@ func longPoll[S any](ctx context.Context, onShutdown func(func()) func() bool, w
 	for left := time.Until(end); err == nil && !isFinished && left >= time.Millisecond; left = time.Until(end) {
 		var last *S
 		if encoded, err := json.Marshal(status); err == nil && len(encoded) <= mesh.MaxParkedReply {
-			last = new(status)
+			last = status
 		}
 		status, err = mesh.ParkDuring(ctx, fetchWithin(min(left, clientwire.MaxExecutionWait)), fetchWithin(0))
 		if err != nil && last != nil {
-			return *last, nil // a lasting error is returned by the caller's next request
+			return last, nil // a lasting error is returned by the caller's next request
 		}
 	}
 	return status, err

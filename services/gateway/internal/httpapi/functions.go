@@ -8,6 +8,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
@@ -51,9 +52,14 @@ func (s *publishAPI) registerCall(api huma.API) {
 const octets = "application/octet-stream"
 
 func (s *publishAPI) callFunction(ctx context.Context, in *functionInput) (*functionOutput, error) {
+	ticket := mesh.TicketOf(ctx)
+	ticket.Retire(0) // a function may be slow, or may itself send requests
 	output, err := s.call(ctx, clientwire.FunctionSpec{Namespace: in.Namespace, ID: in.Function}, in.RawBody)
 	if err != nil {
 		return nil, err
+	}
+	if len(output) > maxUnchargedOutput && !ticket.Retire(len(output)) {
+		return nil, protocol.Errorf(protocol.CodeUnavailable, "the function has run, but the gateway has no memory for its output of %d bytes: read earlier responses before sending more calls", len(output))
 	}
 	return &functionOutput{octets, output}, nil
 }

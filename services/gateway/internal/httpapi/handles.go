@@ -60,11 +60,14 @@ func (s handleAPI) show(ctx context.Context, in *handleStatusInput) (*response[a
 		return nil, err
 	}
 	// The first request of a wait has a wait_ms too, so that a queue without results refuses it.
-	status, err := longPoll(ctx, s.onShutdown, in.WaitMs, func(ctx context.Context, waitMs int64) (protocol.MessageStatus, bool, error) {
+	status, err := longPoll(ctx, s.onShutdown, in.WaitMs, func(ctx context.Context, waitMs int64) (*protocol.MessageStatus, bool, error) {
 		status, err := mesh.Call(ctx, s.nc, wire.OpMessageStatus, clientwire.MessageStatusRequest{Handle: in.Handle, WaitMs: max(waitMs, min(in.WaitMs, 1)), Payload: in.Payload})
-		return status, status.Finished, err
+		return &status, status.Finished, err
 	})
-	return respond(admin.ReportOf(&status), err)
+	if err != nil {
+		return nil, err
+	}
+	return respond(admin.ReportOf(status), nil)
 }
 
 func (s handleAPI) cancel(ctx context.Context, in *MessageHandle) (*response[protocol.MessageStatus], error) {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
+	"github.com/waybill-mq/waybill/internal/security/admission"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/redact"
 )
@@ -18,7 +19,7 @@ type Problem struct { //nolint:errname // the name follows RFC 9457
 	Status int                 `json:"status" doc:"The HTTP status."`
 	Code   protocol.Code       `json:"code" doc:"The Waybill error code. See docs/reference/errors.md for remedies."`
 	Detail string              `json:"detail" doc:"The cause of the error and its remedy."`
-	Errors []*huma.ErrorDetail `json:"errors,omitempty" doc:"Validation errors with their locations in the request."`
+	Errors []*huma.ErrorDetail `json:"errors,omitempty" doc:"The first 20 validation errors, with their locations in the request."`
 }
 
 // Error returns the detail message.
@@ -33,6 +34,9 @@ func (p *Problem) ContentType(string) string { return problemJSON }
 const (
 	plainJSON   = "application/json"
 	problemJSON = "application/problem+json"
+
+	maxValidationErrors = 20
+	maxValidationText   = 512 // bytes
 )
 
 // problemOf converts err to a Problem. It returns nil if err is nil.
@@ -42,7 +46,7 @@ func problemOf(err error) *Problem {
 		return nil
 	}
 	status := e.Code.Status()
-	return &Problem{Title: http.StatusText(status), Status: status, Code: e.Code, Detail: e.Message}
+	return &Problem{Title: http.StatusText(status), Status: status, Code: e.Code, Detail: admission.Shorten(e.Message, admission.MaxErrorBytes)}
 }
 
 // newProblem returns the Problem for a request that huma rejected before it reached its operation.
@@ -57,14 +61,18 @@ func newProblem(status int, message string, errs ...error) huma.StatusError {
 		case huma.ErrorDetailer:
 			p.Errors = append(p.Errors, redactDetail(e.ErrorDetail()))
 		default:
-			p.Errors = append(p.Errors, &huma.ErrorDetail{Message: err.Error()})
+			p.Errors = append(p.Errors, redactDetail(&huma.ErrorDetail{Message: err.Error()}))
+		}
+		if len(p.Errors) == maxValidationErrors {
+			break
 		}
 	}
 	return p
 }
 
-// redactDetail keeps a validation error from echoing secrets in the request body.
+// redactDetail keeps a validation error from echoing secrets or long texts in the request body.
 func redactDetail(detail *huma.ErrorDetail) *huma.ErrorDetail {
+	detail.Message, detail.Location = admission.Shorten(detail.Message, maxValidationText), admission.Shorten(detail.Location, maxValidationText)
 	if strings.HasPrefix(detail.Location, "body") {
 		detail.Value = nil // after a syntax error, it is the whole body
 	} else if text, isText := detail.Value.(string); isText {

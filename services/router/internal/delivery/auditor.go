@@ -1,12 +1,12 @@
 package delivery
 
 import (
-	"encoding/json"
 	"log/slog"
 	"time"
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/security/admission"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -179,7 +179,7 @@ func (au *Auditor) requestReport(w *workers.Worker) {
 // returns the worker, or nil if the report is invalid or the worker is unknown.
 func (au *Auditor) applyReport(id string, requested int64, m *nats.Msg) *workers.Worker {
 	var inFlight clientwire.InFlightReport
-	if m.Header.Get(protocol.HeaderStatus) != "" || json.Unmarshal(m.Data, &inFlight) != nil {
+	if m.Header.Get(protocol.HeaderStatus) != "" || admission.Unmarshal(m.Data, &inFlight) != nil {
 		return nil
 	}
 	w := au.Workers.Worker(id)

@@ -100,11 +100,14 @@ func (a *API) send(ctx context.Context, q Request) (protocol.MessageStatus, erro
 			return status, err
 		}
 	}
-	ctx, done := mesh.Park(ctx)
-	defer done()
-	ctx, cancel := context.WithTimeout(ctx, time.Duration(q.WaitMs)*time.Millisecond+replyTimeout)
-	defer cancel()
-	return mesh.AwaitOwner(ctx, shard, mesh.IsUnavailable, func() (protocol.MessageStatus, error) {
-		return mesh.Query[protocol.MessageStatus](ctx, a.Conn, wire.OwnerSubject(shard, VerbStatus), q)
-	})
+	send := func(q Request) func(context.Context) (protocol.MessageStatus, error) {
+		return func(ctx context.Context) (protocol.MessageStatus, error) {
+			ctx, cancel := context.WithTimeout(ctx, time.Duration(q.WaitMs)*time.Millisecond+replyTimeout)
+			defer cancel()
+			return mesh.QueryOwner[protocol.MessageStatus](ctx, a.Conn, shard, VerbStatus, q)
+		}
+	}
+	read := q
+	read.WaitMs = 0
+	return mesh.ParkDuring(ctx, send(q), send(read))
 }

@@ -1,6 +1,7 @@
 package result
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -81,24 +82,30 @@ type lookup struct {
 func (f *Finder) Status(ctx context.Context, q Request) (protocol.MessageStatus, error) {
 	l := &lookup{Finder: f, Request: q, changed: make(chan struct{}, 1)}
 	defer f.Handle.Post(func() { f.Table.unwatch(q.MessageID, l.changed) })
-	s, err := l.resolve(ctx)
-	if err != nil || s.Finished || q.WaitMs == 0 {
-		return s, err
-	}
-	parked, done := mesh.Park(ctx)
-	defer done()
-	parked, cancel := context.WithTimeout(parked, time.Duration(q.WaitMs)*time.Millisecond)
-	defer cancel()
-	for err == nil && !s.Finished && parked.Err() == nil {
-		select {
-		case <-l.changed:
-		case <-parked.Done():
-		case <-f.Handle.Done():
-			return s, publish.ErrShardMoving
+	deadline := time.Now().Add(time.Duration(q.WaitMs) * time.Millisecond)
+	mayWait := q.WaitMs > 0
+	for {
+		s, err := l.resolve(ctx)
+		if err != nil || s.Finished || !mayWait {
+			return s, err
 		}
-		s, err = l.resolve(ctx)
+		l.loaded, l.payload = nil, nil // a parked request must not keep them
+		var refusal error
+		err = mesh.Park(ctx, func(parked context.Context) {
+			parked, cancel := context.WithDeadline(parked, deadline)
+			defer cancel()
+			select {
+			case <-l.changed:
+			case <-parked.Done():
+				mayWait = false
+			case <-f.Handle.Done():
+				refusal = publish.ErrShardMoving
+			}
+		})
+		if err := cmp.Or(refusal, err); err != nil {
+			return protocol.MessageStatus{}, err
+		}
 	}
-	return s, err
 }
 
 // resolve returns the current status.
