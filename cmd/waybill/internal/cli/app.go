@@ -3,7 +3,6 @@ package cli
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
 	"io"
 	"log/slog"
@@ -14,7 +13,6 @@ import (
 
 	"github.com/lmittmann/tint"
 	"github.com/nats-io/nats.go"
-	"golang.org/x/term"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -44,7 +42,7 @@ type app struct {
 // log returns a logger that writes to stderr.
 func (a *app) log(level slog.Level) *slog.Logger {
 	if isTerminal(a.stderr) {
-		return slog.New(tint.NewTextHandler(a.stderr, &tint.Options{Level: level, TimeFormat: time.TimeOnly}))
+		return slog.New(tint.NewTextHandler(unfiltered(a.stderr), &tint.Options{Level: level, TimeFormat: time.TimeOnly, ReplaceAttr: printableAttr}))
 	}
 	return slog.New(slog.NewTextHandler(a.stderr, &slog.HandlerOptions{Level: level}))
 }
@@ -78,8 +76,7 @@ func (a *app) show(value any, printText func()) error {
 
 // printJSON writes value to stdout as indented JSON.
 func (a *app) printJSON(value any) error {
-	e := json.NewEncoder(a.stdout)
-	e.SetEscapeHTML(false)
+	e := newJSONEncoder(a.stdout)
 	e.SetIndent("", "  ")
 	return e.Encode(value)
 }
@@ -136,12 +133,6 @@ func withAdmin[R any](a *app, timeout time.Duration, do func(context.Context, *n
 	defer cancel()
 	reply, err := do(ctx, nc)
 	return reply, a.withServiceHint(err)
-}
-
-// isTerminal reports whether w is a terminal.
-func isTerminal(w any) bool {
-	f, ok := w.(*os.File)
-	return ok && term.IsTerminal(int(f.Fd()))
 }
 
 // actorName returns user@host, which identifies the operator in message and configuration

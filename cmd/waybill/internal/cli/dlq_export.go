@@ -47,11 +47,7 @@ func (c *dlqExportCmd) Run(a *app) error {
 			a.printf("exported %s to %s", plural(exported, "dead letter", "dead letters"), c.Output)
 		})
 	}
-	w := a.stdout
-	if isTerminal(w) {
-		w = printableWriter{w}
-	}
-	err = export(w)
+	err = export(a.stdout)
 	switch {
 	case err == nil:
 		a.hintf("exported %s", plural(exported, "dead letter", "dead letters"))
@@ -95,15 +91,4 @@ func (c *dlqExportCmd) checkOutput() error {
 		return protocol.Errorf(protocol.CodeConflict, "%s already exists: choose another name, or replace it with --overwrite", c.Output)
 	}
 	return nil
-}
-
-// printableWriter replaces the control characters that JSON does not escape. Each write must consist
-// of complete characters.
-type printableWriter struct{ w io.Writer }
-
-func (p printableWriter) Write(b []byte) (int, error) {
-	if _, err := io.WriteString(p.w, printable(string(b))); err != nil {
-		return 0, err
-	}
-	return len(b), nil
 }

@@ -3,7 +3,6 @@ package cli
 import (
 	"bytes"
 	"cmp"
-	"encoding/json"
 	"slices"
 
 	"github.com/waybill-mq/waybill/internal/ops/admin"
@@ -149,8 +148,7 @@ func (c *executionInputCmd) Run(a *app) error {
 	if a.flags.JSON {
 		return a.printJSON(report)
 	}
-	lines := json.NewEncoder(a.stdout)
-	lines.SetEscapeHTML(false)
+	lines := newJSONEncoder(a.stdout)
 	for _, m := range report.Input {
 		if err := lines.Encode(m); err != nil {
 			return err

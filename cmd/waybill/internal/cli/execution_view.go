@@ -125,8 +125,9 @@ func describeNext(r *protocol.RouteStatus) string {
 
 // liveView redraws the progress of executions on stderr. It draws nothing with --json or without a terminal.
 type liveView struct {
-	tty *os.File // nil if the view is disabled
-	app app      // its stderr prints above the view
+	tty    *os.File  // nil if the view is disabled
+	stderr io.Writer // tty with its filter
+	app    app       // its stderr prints above the view
 
 	mu    sync.Mutex
 	lines int // on the screen
@@ -134,8 +135,8 @@ type liveView struct {
 
 func newLiveView(a *app) *liveView {
 	v := &liveView{app: *a}
-	if tty, ok := a.stderr.(*os.File); ok && isTerminal(tty) && !a.flags.JSON {
-		v.tty, v.app.stderr = tty, v
+	if tty, ok := unfiltered(a.stderr).(*os.File); ok && isTerminal(tty) && !a.flags.JSON {
+		v.tty, v.stderr, v.app.stderr = tty, a.stderr, v
 	}
 	return v
 }
@@ -193,6 +194,6 @@ func (v *liveView) suspend(f func()) {
 
 // Write prints p in place of the view, which the next refresh draws below it.
 func (v *liveView) Write(p []byte) (n int, err error) {
-	v.suspend(func() { n, err = v.tty.Write(p) })
+	v.suspend(func() { n, err = v.stderr.Write(p) })
 	return n, err
 }

@@ -90,7 +90,7 @@ func (p *progressLine) draw(prefix string, t *wire.Task) {
 
 func (p *progressLine) clear() {
 	if p.drawn {
-		_, _ = fmt.Fprint(p.a.stderr, "\r\x1b[K")
+		_, _ = fmt.Fprint(unfiltered(p.a.stderr), "\r\x1b[K")
 	}
 	p.drawn = false
 }

@@ -110,6 +110,7 @@ func newParser(c *commands, version string, options ...kong.Option) (*kong.Kong,
 // Run executes the command line and returns the exit code. Canceling ctx starts a graceful
 // shutdown.
 func Run(ctx context.Context, args []string, version string, stdin io.Reader, stdout, stderr io.Writer) (code int) {
+	stdout, stderr = filtered(stdout), filtered(stderr)
 	var c commands
 	parser, err := newParser(&c, version, kong.Writers(stdout, stderr),
 		kong.Exit(func(code int) { panic(exit(code)) }), // --help and --version exit through this hook

@@ -58,7 +58,7 @@ func (w *watchFlags) once(a *app, list func(a *app) error) error {
 	quiet := *a
 	quiet.stdout, quiet.stderr = &out, &hints // hints are discarded, because they would repeat on every refresh
 	err := list(&quiet)
-	text := out.Bytes()
+	text, stdout := out.Bytes(), a.stdout
 	if !a.flags.JSON {
 		head := "every " + w.Interval.String() + ", at " + time.Now().Format(time.TimeOnly)
 		if err != nil {
@@ -66,7 +66,7 @@ func (w *watchFlags) once(a *app, list func(a *app) error) error {
 		}
 		text = append([]byte(head+"\n\n"), text...)
 		if isTerminal(a.stdout) {
-			text = append([]byte(clearScreen), text...)
+			text, stdout = []byte(clearScreen+printable(string(text))), unfiltered(stdout)
 		} else {
 			text = append(text, '\n')
 		}
@@ -74,7 +74,7 @@ func (w *watchFlags) once(a *app, list func(a *app) error) error {
 	if err != nil && a.flags.JSON {
 		return err
 	}
-	if _, writeErr := a.stdout.Write(text); writeErr != nil {
+	if _, writeErr := stdout.Write(text); writeErr != nil {
 		return fmt.Errorf("failed to write the output: %w", writeErr)
 	}
 	return err

@@ -3,7 +3,6 @@ package cli
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -195,7 +194,7 @@ func (p *printer) handle(_ context.Context, d *client.Delivery) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.a.flags.JSON {
-		return json.NewEncoder(p.a.stdout).Encode(newDeliveryJSON(d, nil))
+		return newJSONEncoder(p.a.stdout).Encode(newDeliveryJSON(d, nil))
 	}
 	headers := d.Headers()
 	var b strings.Builder
@@ -217,7 +216,7 @@ func (p *printer) handle(_ context.Context, d *client.Delivery) error {
 func (p *printer) printResult(d *client.Delivery, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if writeErr := json.NewEncoder(p.a.stdout).Encode(newDeliveryJSON(d, err)); writeErr != nil {
+	if writeErr := newJSONEncoder(p.a.stdout).Encode(newDeliveryJSON(d, err)); writeErr != nil {
 		p.a.hintf("message %s was handled, but printing it failed: %v", d.ID, writeErr)
 	}
 }
