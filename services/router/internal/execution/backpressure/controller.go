@@ -64,9 +64,7 @@ func (c *Controller) Blocks(q *queue.Queue) bool {
 		c.Tick() // the stored edges may lead to a backlog
 	}
 	if r.IsWaiting() {
-		if r.isAwaited() {
-			r.wakeBy(c.Clock.Now + deadlockPatience)
-		}
+		r.wakeBy(c.Clock.Now + recheckInterval)
 		return true
 	}
 	return r.isWindowFull()

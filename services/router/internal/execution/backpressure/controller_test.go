@@ -109,10 +109,20 @@ func TestController_ResumesAtHalfOfTheThreshold(t *testing.T) {
 	f.fill("b", 1)
 	f.wantWait("a", "b")
 	f.remove(backlog[:maxBudgetMessages/2])
-	shardtest.Equal(t, "deadline while waiting", f.c.NextDeadline(), clock.Never)
+	shardtest.Equal(t, "deadline while waiting", f.c.NextDeadline(), f.Clock.Now+recheckInterval)
 	f.wantWait("a", "b")
 	f.remove(backlog[maxBudgetMessages-1:])
 	shardtest.Equal(t, "deadline after the drain", f.c.NextDeadline(), f.Clock.Now)
+	f.wantResumed()
+}
+
+func TestController_ResumesWhenThresholdRises(t *testing.T) {
+	f := newFixture(t)
+	f.Fake.Admission.UsedShare = 1
+	f.emit("a", "b", maxBudgetMessages/4)
+	f.wantWait("a", "b")
+	f.Fake.Admission.UsedShare = 0
+	f.Clock.Now += recheckInterval
 	f.wantResumed()
 }
 

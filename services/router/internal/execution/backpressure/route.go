@@ -19,6 +19,9 @@ const (
 	maxRefillBudgets = 8
 	// deadlockPatience is how long a route with workers may deliver nothing while it delays an awaited message.
 	deadlockPatience = int64(time.Second)
+	// recheckInterval is how often a waiting route is dispatched. A wait can end while no backlog changes, because thresholds
+	// depend on the free quota, and deadlockPatience on the time.
+	recheckInterval = int64(time.Second)
 )
 
 // route is a node of a graph. It implements queue.Pressure.
