@@ -111,6 +111,9 @@ type HoldingsRequest struct {
 	Expires time.Time `json:"expires,omitzero"`
 }
 
+// RedriveGap is the longest pause between two batches of a redrive that counts as in progress.
+const RedriveGap = 3 * time.Second
+
 // HoldingsReply is the reply to HoldingsRequest.
 type HoldingsReply struct {
 	// Bytes is the size of the headers and payloads of all messages.

@@ -11,9 +11,6 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// redriveGap is the longest pause between two batches of a redrive that counts as in progress.
-const redriveGap = 3 * time.Second
-
 // redrives holds when each unfinished redrive of a shard had its latest batch, by the execution and the application that it
 // selects. Either is "" if the redrive can select any. The zero value is empty.
 type redrives struct{ latest map[parent]time.Time }
@@ -29,15 +26,15 @@ func (rs *redrives) note(s wire.DLQSelector) {
 	if rs.latest == nil {
 		rs.latest = make(map[parent]time.Time)
 	}
-	maps.DeleteFunc(rs.latest, func(_ parent, at time.Time) bool { return time.Since(at) > redriveGap })
+	maps.DeleteFunc(rs.latest, func(_ parent, at time.Time) bool { return time.Since(at) > wire.RedriveGap })
 	rs.latest[parent{execution: execution, application: cmp.Or(s.Applications...)}] = time.Now()
 }
 
 // covers reports whether a redrive in progress may select dead letters of an execution, which has the given queues.
 func (rs *redrives) covers(execution string, queues []*ledger.Queue) bool {
 	isActive := func(application string) bool {
-		return time.Since(rs.latest[parent{execution: execution, application: application}]) <= redriveGap ||
-			time.Since(rs.latest[parent{application: application}]) <= redriveGap
+		return time.Since(rs.latest[parent{execution: execution, application: application}]) <= wire.RedriveGap ||
+			time.Since(rs.latest[parent{application: application}]) <= wire.RedriveGap
 	}
 	return isActive("") || slices.ContainsFunc(queues, func(q *ledger.Queue) bool { return isActive(scope.ApplicationOf(q.Name)) })
 }

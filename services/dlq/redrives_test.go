@@ -30,7 +30,7 @@ func TestRedrives_CoverSelectedExecutionsBetweenBatches(t *testing.T) {
 			if rs.covers("e", queues) != tc.want {
 				t.Errorf("%s: got %v, want %v", name, !tc.want, tc.want)
 			}
-			time.Sleep(2 * redriveGap) //nolint:forbidigo // advances the fake clock of synctest
+			time.Sleep(2 * wire.RedriveGap) //nolint:forbidigo // advances the fake clock of synctest
 			if rs.covers("e", queues) {
 				t.Errorf("%s: got a redrive after its last batch, want none", name)
 			}

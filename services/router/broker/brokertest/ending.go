@@ -2,6 +2,7 @@ package brokertest
 
 import (
 	"encoding/json"
+	"slices"
 	"strings"
 
 	"github.com/nats-io/nuid"
@@ -190,4 +191,16 @@ func (s *suite) finalCannotBeForged() {
 	s.applyToDeadLetter(wire.OpDLQRedrive.Subject)
 	final.expect(finalPayload).wantJoined("r:1").emit(followUp("r", "", clientwire.HeaderResults, "1"))
 	equal(s, "published after a forged follow-up", s.awaitState(protocol.ExecutionFailed, 1).Published, 2)
+}
+
+// endJobNotDuringRedrive checks that an execution does not fail again between the batches of a slow redrive.
+func (s *suite) endJobNotDuringRedrive() {
+	ending, jobs := s.endingWithJob()
+	repair := s.serveWithOutage(s.on("r"))
+	s.sendStart(startRequest{Ending: ending, Input: slices.Repeat(inputOf("bad"), 3)})
+	s.awaitFailure(3)
+	jobs.next().end(protocol.Acknowledged)
+	repair()
+	s.awaitTask(mustRequest[wire.Task](s, wire.OpTaskRedrive.Subject, wire.TaskStartRequest{Selector: wire.DLQSelector{Execution: s.execution}, Rate: 1}))
+	jobs.expectEnd(2, protocol.ExecutionSucceeded, "", "").end(protocol.Acknowledged)
 }

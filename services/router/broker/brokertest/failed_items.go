@@ -11,6 +11,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
+	"github.com/waybill-mq/waybill/pkg/x/frame"
 )
 
 // skipItems skips the given failed items, or all if there are none, and checks the code of the reply.
@@ -209,4 +210,27 @@ func (s *suite) failedRunExpires() {
 	s.awaitDeleted(s.execution)
 	s.awaitState(protocol.ExecutionFailed, 0)
 	s.wantEndJobs(1)
+}
+
+// expiryFreesWaitingMessages checks that the waiting messages of an expired execution also leave a queue that keeps a dead letter.
+func (s *suite) expiryFreesWaitingMessages() {
+	spec := s.on("first")
+	spec.Backpressure, spec.Concurrency = protocol.Some(true), new(1)
+	w := s.worker(spec)
+	s.serveWithOutage(s.on("r"))
+	input := slices.Repeat(inputOf("work"), 100)
+	for i := range input {
+		input[i].Route = "first"
+	}
+	s.sendStart(startRequest{Input: input, ResumableMs: 1000})
+	w.next().end(protocol.Rejected)
+	w.next().emit(slices.Repeat([]frame.FollowUp{{Route: "r", Body: []byte("bad")}}, largeBacklog)...)
+	w.each(func(delivery) protocol.Outcome { return protocol.Rejected })
+	s.eventually("the execution to expire", func() bool {
+		got := s.status()
+		return got.State == protocol.ExecutionFailed && got.ResumableUntil.IsZero()
+	})
+	s.await("first", "only dead letters", func(q wire.QueueInfo) bool { return q.Dead > 0 && q.Ready+q.InFlight+q.InHandover == 0 })
+	s.cancelExecution(s.execution)
+	s.awaitDeleted(s.execution)
 }

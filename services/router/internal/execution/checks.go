@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/shardenv"
@@ -45,11 +46,13 @@ type checkState struct {
 	isDue              bool  // listed in checks.due or checks.overdue, or touched while it is querying
 	isQuerying         bool  // or listed in checks.deferred
 	hasLeftovers       bool  // see Table.OnEmptied
+	isDrained          bool  // the remote queues that it keeps after its expiry have only dead letters
 	checkedDeadLetters int64 // see run.hasUncheckedDeadLetters
 	busyQueue          int   // the index in run.queues at which Table.isBusy has last found a message
 	interval           time.Duration
 	quietSince         int64 // its last event or query, as a clock.Clock value
 	checkAt            int64 // of its current timer, or 0
+	redrivingUntil     int64 // see Table.OnRemoteRedrive
 }
 
 type checkTimer struct {
@@ -64,6 +67,15 @@ func (c checkTimer) Before(other checkTimer) bool { return c.at < other.at }
 func (t *Table) Touch(queueName string) {
 	if r := t.of(queueName); r != nil {
 		t.touch(r)
+	}
+}
+
+// OnRemoteRedrive records that a broker has redriven a batch of a queue's dead letters. The queue's execution does not fail again
+// while further batches may follow. The DLQ shard reports the same for its own dead letters.
+func (t *Table) OnRemoteRedrive(queueName string) {
+	t.Start(queueName)
+	if r := t.of(queueName); r != nil {
+		r.redrivingUntil = t.Clock.Now + int64(wire.RedriveGap)
 	}
 }
 

@@ -9,18 +9,24 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/shardenv"
 )
 
-// deleteRemoteQueues deletes the queues of r, which accepts no more messages, from the remote brokers.
+// deleteRemoteQueues deletes the queues of r, which accepts no more messages, from the remote brokers. A queue that must stay for
+// its dead letters is consumed instead, if its other messages must be discarded.
 func (t *Table) deleteRemoteQueues(r *run) {
 	for _, name := range r.queues {
 		switch {
 		case !t.Stores.IsOnRemote(name):
+		case t.keepsDeadLetters(r, name) && r.discardsMessages() && !r.isDrained:
+			d := t.Queues.GetOrCreate(name).Demand()
+			d.Window = queue.RemotePrefetch
+			t.Stores.SetDemand(name, d)
 		case t.keepsDeadLetters(r, name):
-			t.Stores.StopConsuming(name)
+			t.Stores.SetDemand(name, broker.Demand{})
 		case t.Queues.GetOrCreate(name).Staged() == 0: // an unconfirmed publish could declare the queue again
 			t.Queues.Remote.DeleteQueue(name)
 		}
@@ -38,8 +44,8 @@ func (t *Table) keepsDeadLetters(r *run, name string) bool {
 func (t *Table) deleteEmptied(r *run) {
 	type keptQueue struct {
 		queue.RemoteQueue
-		name string
-		dead int64
+		name  string
+		depth driver.Depth
 	}
 	var kept []*keptQueue
 	for _, name := range r.queues {
@@ -49,9 +55,8 @@ func (t *Table) deleteEmptied(r *run) {
 	}
 	var err error
 	t.query(r, func(ctx context.Context) {
-		err = shardenv.QueryEach(kept, func(k *keptQueue) error {
-			depth, err := k.AdjustedDepth(ctx)
-			k.dead = depth.Dead
+		err = shardenv.QueryEach(kept, func(k *keptQueue) (err error) {
+			k.depth, err = k.AdjustedDepth(ctx)
 			return err
 		})
 	}, func() {
@@ -61,9 +66,13 @@ func (t *Table) deleteEmptied(r *run) {
 		}
 		dead := make(map[string]int64)
 		for _, k := range kept {
-			dead[k.name] += k.dead
+			dead[k.name] += k.depth.Dead
 		}
 		limit, isCounted := failedInterval, t.nowMs()-r.Ended >= driver.MaxDepthLag.Milliseconds() // a broker can omit a new dead letter
+		if r.discardsMessages() && !r.isDrained {
+			r.isDrained = isCounted && !slices.ContainsFunc(kept, func(k *keptQueue) bool { return k.depth.Ready+k.depth.Delayed+k.depth.Unacked > 0 })
+			limit = pollInterval
+		}
 		for name, n := range dead {
 			if n > 0 {
 				continue
@@ -208,6 +217,6 @@ func (t *Table) forget(r *run) {
 	t.Ledger.DeleteRecords(r.id, retainedRecords...)
 	t.byApplication.remove(r)
 	r.ExecutionRecord, r.purging, r.reserved = wire.ExecutionRecord{}, false, nil
-	r.isPrepared = false
+	r.isPrepared, r.isDrained = false, false
 	t.put(r)
 }

@@ -267,6 +267,7 @@ func (t *Table) revalidate(r *run, c *snapshot) {
 		now.absent != c.absent || now.waits != c.waits || now.onBrokers != c.onBrokers || now.total().Skipped != c.total().Skipped
 	c.isStale = c.isStale || !t.Lease.HoldsLease() // a message may have arrived at the shard's next owner
 	c.doubt = cmp.Or(c.doubt, now.doubt)
+	c.isRedriving = c.isRedriving || t.Clock.Now < r.redrivingUntil
 	if c.isRedriving = c.isRedriving && r.isResumed && c.total().Failed > 0; c.isRedriving {
 		c.isStale = true // it would otherwise fail again between any two batches
 	}

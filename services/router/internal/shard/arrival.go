@@ -49,6 +49,8 @@ func (sh *shard) arrive(q *queue.Queue, e *broker.Entry, a arrival) {
 	switch {
 	case a.origin != fromReplay && sh.executions.IsPurged(q.Name): // the executions are restored after the entries
 		sh.tracker.Discard(e)
+	case a.origin == fromBroker && sh.executions.DiscardsMessages(q.Name):
+		sh.tracker.Discard(e)
 	case sh.bindings.IsDefunct(q) && !sh.IsInFlight(e):
 		if a.origin == fromSpill {
 			sh.backlog.Unlink(e)

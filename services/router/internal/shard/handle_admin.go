@@ -75,7 +75,7 @@ func (o *Handle) BeginAdminOp(queue string) (end func(counter ledger.Counter, n 
 				sh.executions.Touch(queue)
 			}
 			if n > 0 && counter == ledger.Redriven {
-				sh.executions.Start(queue)
+				sh.executions.OnRemoteRedrive(queue)
 			}
 		}))
 	}

@@ -120,10 +120,12 @@ func (ss *Set) IsOnRemote(name string) bool {
 	return slices.ContainsFunc(ss.Remotes, func(r *Remote) bool { return r.Store.HasQueue(name) })
 }
 
-// StopConsuming sets a queue's demand on all remote brokers to zero.
-func (ss *Set) StopConsuming(name string) {
+// SetDemand sets a queue's demand on the remote brokers that have it.
+func (ss *Set) SetDemand(name string, d broker.Demand) {
 	for _, r := range ss.Remotes {
-		r.Store.Demand(name, broker.Demand{})
+		if r.Store.HasQueue(name) {
+			r.Store.Demand(name, d)
+		}
 	}
 }
 
