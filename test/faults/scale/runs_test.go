@@ -63,7 +63,7 @@ func newWorkloads(t *testing.T) *workloads {
 	w.app.Address, w.app.Logger = w.mesh.URL, slog.New(slog.DiscardHandler)
 	w.split, w.scan = app.NewStage[fan](w.app, "split"), app.NewStage[fan](w.app, "scan")
 	w.work, w.count = app.NewResultStage[fan, string](w.app, "work"), app.NewJoinStage[indexed, string, int](w.app, "count")
-	w.ended = app.NewJob[app.RunEnd](w.app.Queue("ends"), "ended")
+	w.ended = app.NewJob[app.RunEnd](w.app, "ended")
 	w.split.Work(w.emitItems, app.Concurrency(4))
 	w.scan.Work(func(ctx context.Context, f fan) error {
 		if f.Pages--; f.Pages <= 0 {
@@ -98,7 +98,7 @@ func (w *workloads) serve() {
 	ctx, cancel := context.WithCancel(w.ctx)
 	ready, stopped, c := make(chan struct{}), make(chan error, 2), w.mesh.Connect()
 	harness.Work(w, c, "bystander", "job", func(context.Context, *client.Delivery) error { return nil })
-	go func() { stopped <- w.app.Run(ctx, app.WithoutSignals(), app.OnReady(func() { close(ready) })) }()
+	go func() { stopped <- w.app.Run(ctx, app.Concurrency(300), app.WithoutSignals(), app.OnReady(func() { close(ready) })) }()
 	go func() { stopped <- publishSteadily(ctx, c) }()
 	w.Cleanup(func() {
 		cancel()
