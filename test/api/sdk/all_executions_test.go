@@ -10,7 +10,7 @@ import (
 )
 
 func (m *securedMesh) workAllServesPermittedExecutions(t *testing.T) {
-	const first, last = "all.first", "all.second"
+	const first, last = "all-first", "all-second"
 	ctx, restricted := testContext(t), m.client(t, m.alice)
 	unrestricted := m.client(t, m.AddUser(t, "stages", wire.RoleWorker, wire.Restrictions{}))
 	received := make(chan string, 4)

@@ -275,10 +275,12 @@ func (m *applicationMesh) attackFollowUps(t *testing.T) {
 	emit(w.hold(t), "shop-admin.s", nats.Header{clientwire.HeaderAfter: {"1"}})
 	await("one follow-up is stored and three messages are rejected", 5, 3)
 
-	// A late acknowledgment must not borrow the access of the worker that has the message now.
+	// A late acknowledgment must not escape its restrictions, whether no worker or an unrestricted one has the message now.
 	late := w.hold(t)
 	check(t, u.PublishMsg(&nats.Msg{Subject: late.Reply, Header: nats.Header{protocol.HeaderOutcome: {string(protocol.Cancelled)}}}))
 	request[protocol.Empty](t, u.conn, clientwire.SubjectDeregister, clientwire.DeregisterRequest{WorkerID: "emitter", Revision: 1})
+	emit(late, "shop-admin.s", nil)
+	u.flush(t)
 	unrestricted := startWorker(t, connect(t, m.Mesh, m.Admin), "emitter", spec)
 	d := unrestricted.next(t)
 	emit(late, "shop-admin.s", nil)
