@@ -14,10 +14,14 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/test/harness"
 	"github.com/waybill-mq/waybill/test/harness/secured"
 )
 
-func TestMain(m *testing.M) { meshtest.Main(m) }
+func TestMain(m *testing.M) {
+	harness.WithoutRace() // the race detector multiplies the memory that the tests of cost measure
+	harness.Main(m)
+}
 
 // conn is a user's plain NATS connection. Its methods must not be called concurrently.
 type conn struct {
