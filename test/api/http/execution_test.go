@@ -39,10 +39,10 @@ func TestExecution_ProducerClosesAndCancelsOnlyItsOwn(t *testing.T) {
 	const post = "POST " + api + "/executions/"
 	g.expect("producer-a", post+"B/close", "", http.StatusForbidden, "may not use")
 	g.expect("producer-a", post+"B/cancel", "", http.StatusForbidden, "may not use")
+	g.expect("worker-a", "PUT "+api+"/job-queues/a", `{}`, http.StatusOK, "")
 	for _, job := range []string{`"queue": "b", "namespace": "a"`, `"queue": "a", "namespace": "b"`, `"queue": "a"`} {
 		g.expect("producer-a", post+"A/close", `{"on_end": {"function": "f", `+job+`}}`, http.StatusForbidden, "may not use")
 	}
-	g.expect("worker-a", "PUT "+api+"/job-queues/a", `{}`, http.StatusOK, "")
 	g.expect("producer-a", "POST "+api+"/queues/A/r/messages", "x", http.StatusOK, "")
 	for range 2 {
 		const body = `{"on_end": {"queue": "a", "namespace": "a", "function": "f"}}`

@@ -64,6 +64,8 @@ func (t *Table) parseClose(q *wire.ExecutionRequest) ending {
 // close stages that r has all of its input.
 func (t *Table) close(r *run, e ending) (err error) {
 	switch {
+	case r.State == "" && e.refusal != nil:
+		return e.refusal
 	case r.State == "":
 		return protocol.Errorf(protocol.CodeNotFound, "cannot close execution %s, which has never had a message or whose summary has expired: "+
 			"check the id, close it only after its first publish is confirmed, or start it without input (`waybill execution start`)", r.id)
