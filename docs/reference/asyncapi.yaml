@@ -1103,6 +1103,7 @@ components:
         memory_bytes: {type: integer, description: "An estimate of what the execution holds of the memory quota."}
         storage_bytes: {type: integer, description: "An estimate of what the execution holds of the storage quota."}
         user: {type: string, description: "The user whose share holds the execution."}
+        application: {type: string, description: "The application that owns the execution."}
         can_rerun: {type: boolean}
         rerun_of: {type: string}
         trace_id: {type: string}

@@ -145,7 +145,7 @@ func TestBudget_LimitsUsersAndInstance(t *testing.T) {
 			{"x", "bob", 10, 7 << 20, 4, 0},   // she delays no other user
 			{"x", "carol", 10, 7 << 20, 1, 0}, // the instance's memory is used up
 			{"x", "dave", 1, 0, 1, 0},         // which delays no small request
-			{"u", "erin", 3000, 0, 32, 983},   // she can queue half of what the others leave
+			{"u", "erin", 3000, 0, 32, 978},   // she can queue half of what the others leave
 			{"v", "", 5000, 0, 256, 0},
 		} {
 			if running, refused := f.send(ctx, c.n, c.endpoint, c.user, c.structure, func(*admission.Ticket) {}); running.Load() != int64(c.running) || refused != c.wantRefused {

@@ -84,8 +84,8 @@ func TestDelivery_HasNoSettleMethods(t *testing.T) {
 		methods = append(methods, method.Name)
 	}
 	want := []string{
-		"After", "Emit", "EmitOn", "EmittedBytes", "ExpiresAt", "HasResults", "Header", "Headers", "KeepsResult", "LogFields", "Publish",
-		"ResultCount", "Results", "SetProgress", "SetResult", "SetResultError", "Skipped",
+		"After", "Emit", "EmitOn", "EmittedBytes", "ExpiresAt", "FollowUps", "HasResults", "Header", "Headers", "JoinRoute", "KeepsResult",
+		"LogFields", "Progress", "Publish", "ResultCount", "Results", "SetProgress", "SetResult", "SetResultError", "Skipped",
 	}
 	if !slices.Equal(methods, want) {
 		t.Errorf("a delivery has the methods %v, want %v", methods, want)

@@ -98,7 +98,9 @@ func (w *workloads) serve() {
 	ctx, cancel := context.WithCancel(w.ctx)
 	ready, stopped, c := make(chan struct{}), make(chan error, 2), w.mesh.Connect()
 	harness.Work(w, c, "bystander", "job", func(context.Context, *client.Delivery) error { return nil })
-	go func() { stopped <- w.app.Run(ctx, app.Concurrency(300), app.WithoutSignals(), app.OnReady(func() { close(ready) })) }()
+	go func() {
+		stopped <- w.app.Run(ctx, app.Concurrency(300), app.WithoutSignals(), app.OnReady(func() { close(ready) }))
+	}()
 	go func() { stopped <- publishSteadily(ctx, c) }()
 	w.Cleanup(func() {
 		cancel()
