@@ -17,7 +17,7 @@ import (
 
 func wantRecorded(t *testing.T, got []app.Recorded, want ...app.Recorded) {
 	t.Helper()
-	if !reflect.DeepEqual(got, want) {
+	if !reflect.DeepEqual(got, want) { //nolint:govet // no compared value has an error
 		t.Errorf("got %+v, want %+v", got, want)
 	}
 }

@@ -45,7 +45,7 @@ func (d *Delivery) EmittedBytes() (used, limit int) {
 func (d *Delivery) FollowUps() (all []protocol.StageMessage) {
 	d.emitted.mu.Lock()
 	defer d.emitted.mu.Unlock()
-	for f := range frame.FollowUps(d.emitted.frame) { // the buffer has encoded the frame, so it is valid
+	for f := range frame.FollowUps(d.emitted.frame) { //nolint:errcheck // the buffer has encoded the frame, so it is valid
 		all = append(all, newStageMessage(f))
 	}
 	for _, p := range d.emitted.pending {

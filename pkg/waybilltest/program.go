@@ -64,7 +64,7 @@ func exists(path string) bool {
 
 func runGo(ctx context.Context, dir string, env []string, args ...string) ([]byte, error) {
 	var stderr bytes.Buffer
-	cmd := exec.CommandContext(ctx, "go", args...)
+	cmd := exec.CommandContext(ctx, "go", args...) //nolint:gosec // the arguments are constants and the module's version
 	cmd.Dir, cmd.Stderr = dir, &stderr
 	cmd.Env = append(cmd.Environ(), env...)
 	output, err := cmd.Output()

@@ -209,8 +209,9 @@ func (d *dlqShard) insert(l *deadLetter) {
 // indexesOf returns the indexes that l belongs to, creating those of its parents if necessary.
 func (d *dlqShard) indexesOf(l *deadLetter) []*scopeIndex {
 	slot := stateOf(l.entry.Queue)
-	indexes := []*scopeIndex{&d.all, &slot.index}
-	for _, p := range slot.parent.parents() {
+	parents := slot.parent.parents()
+	indexes := append(make([]*scopeIndex, 0, 2+len(parents)), &d.all, &slot.index)
+	for _, p := range parents {
 		if d.parents[p] == nil {
 			d.parents[p] = &scopeIndex{}
 		}

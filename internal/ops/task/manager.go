@@ -318,7 +318,7 @@ func (m *Manager) store(e *entry) (wait func(context.Context) error) {
 		// An application that has used its share replaces its own tasks, so that it cannot displace all others.
 		related := slices.DeleteFunc(slices.Clone(older), func(o *entry) bool { return !shareApplication(&e.Task, &o.Task) })
 		if len(older) >= MaxFinished && len(related) >= MaxFinished/applicationShare {
-			older = append(related[:1], slices.DeleteFunc(older, func(o *entry) bool { return o == related[0] })...)
+			older = slices.Concat(related[:1], slices.DeleteFunc(older, func(o *entry) bool { return o == related[0] }))
 		}
 		for _, o := range older[:max(len(older)+1-MaxFinished, 0)] {
 			delete(m.tasks, o.Task.ID)

@@ -206,7 +206,8 @@ func (t *Ticket) Leave() {
 func (t *Ticket) leaveLocked() {
 	t.release()
 	t.setKeptLocked(0)
-	if t.lane.requests--; t.lane.requests == 0 {
+	t.lane.requests--
+	if t.lane.requests == 0 {
 		delete(t.account.lanes, t.endpoint)
 	}
 	if len(t.account.lanes) == 0 {

@@ -102,7 +102,7 @@ func Unmarshal(data []byte, into any) error {
 // WithoutPayloads returns a copy of data in which each payload that is an object or a list is 0, for a validator that
 // decodes every value. Measure must have accepted data.
 func WithoutPayloads(data []byte, t reflect.Type) []byte {
-	var kept []byte
+	var kept []byte //nolint:prealloc // usually far smaller than data
 	from := 0
 	_, _ = scan(data, t, MaxStructure, func(start, end int) {
 		kept, from = append(append(kept, data[from:start]...), '0'), end
@@ -176,7 +176,8 @@ func containerEnd(data []byte, start int) int {
 		case '{', '[':
 			depth++
 		case '}', ']':
-			if depth--; depth == 0 {
+			depth--
+			if depth == 0 {
 				return i + 1
 			}
 		}

@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/app"
 	"github.com/waybill-mq/waybill/pkg/client"
@@ -66,7 +67,8 @@ func newWorkloads(t *testing.T) *workloads {
 	w.ended = app.NewJob[app.RunEnd](w.app, "ended")
 	w.split.Work(w.emitItems, app.Concurrency(4))
 	w.scan.Work(func(ctx context.Context, f fan) error {
-		if f.Pages--; f.Pages <= 0 {
+		f.Pages--
+		if f.Pages <= 0 {
 			return w.emitItems(ctx, f)
 		}
 		return errors.Join(w.emitItems(ctx, f), w.scan.Emit(ctx, f))
@@ -112,15 +114,12 @@ func (w *workloads) serve() {
 }
 
 func publishSteadily(ctx context.Context, c *client.Client) error {
-	for ticks := time.Tick(100 * time.Millisecond); ; <-ticks {
-		_, err := c.Publish(ctx, client.Queue("bystander", "job"), nil)
-		if ctx.Err() != nil {
-			return nil
-		}
-		if err != nil {
+	for mesh.Sleep(ctx, 100*time.Millisecond) {
+		if _, err := c.Publish(context.WithoutCancel(ctx), client.Queue("bystander", "job"), nil); err != nil {
 			return fmt.Errorf("the bystander's publish: %w", err)
 		}
 	}
+	return nil
 }
 
 func (w *workloads) splits(n int, f fan) []app.Input {

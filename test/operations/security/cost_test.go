@@ -112,7 +112,7 @@ func (c conn) reply(t *testing.T, subject string, body []byte) []byte {
 	return reply.Data
 }
 
-func TestCost_IsCheckedBeforeDecoding(t *testing.T) {
+func TestCost_IsCheckedBeforeDecoding(t *testing.T) { //nolint:tparallel // the subtests share one user's budget
 	t.Parallel()
 	m := secured.Start(t)
 	admin, web := connect(t, m, m.Admin), gateway{m.HTTPClient(t), m.HTTP(), m.Admin.Token}

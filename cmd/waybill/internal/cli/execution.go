@@ -72,11 +72,12 @@ func (c *executionLsCmd) list(a *app) error {
 	all := page.Executions
 	defer printMissing(a, page.Missing)
 	empty := "no executions yet; create one with " + a.command("pub queue EXECUTION/ROUTE PAYLOAD")
-	if len(page.Missing) > 0 {
+	switch {
+	case len(page.Missing) > 0:
 		empty = "no executions on the shards that responded"
-	} else if c.Prefix != "" || len(c.Application) > 0 {
+	case c.Prefix != "" || len(c.Application) > 0:
 		empty = "no matching executions"
-	} else if c.State != "" {
+	case c.State != "":
 		empty = "no " + string(c.State) + " executions"
 	}
 	return a.show(all, func() {

@@ -25,7 +25,7 @@ func TestTerminalFilter_ReplacesControlCharactersAcrossWrites(t *testing.T) {
 }
 
 func TestJSON_EscapesControlCharactersWithoutLoss(t *testing.T) {
-	raw, _ := json.Marshal(hostileText) //nolint:errchkjson // a string
+	raw, _ := json.Marshal(hostileText)
 	var out strings.Builder
 	var got []string
 	err := errors.Join(newJSONEncoder(&out).Encode([]any{hostileText, json.RawMessage(raw)}), json.Unmarshal([]byte(out.String()), &got))

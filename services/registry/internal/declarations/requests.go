@@ -56,7 +56,7 @@ func (m *Manager) Define(ctx context.Context, q protocol.DefineRequest, user *wi
 		return reply, err
 	}
 	producer, err := parse(&clientwire.Application{Name: q.Application, Queues: map[string]protocol.QueueOptions{key: options}}, "")
-	if err = cmp.Or(err, access.CheckName(user, access.Queue, key)); err != nil {
+	if err := cmp.Or(err, access.CheckName(user, access.Queue, key)); err != nil {
 		return reply, err
 	}
 	now, err := m.update(ctx, user, func(now *meshconfig.State, next wire.Declarations) error {
