@@ -42,5 +42,5 @@ def report(pages: waybill.Results[Page]) -> Report:
 
 
 if __name__ == "__main__":
-    run = fetch.using(then=report, deadline=3600).start(sys.argv[1])
+    run = fetch.using(final=report, deadline=3600).start(sys.argv[1])
     print(run.result().model_dump_json())

@@ -24,5 +24,5 @@ def total(counts: waybill.Results[int]) -> str:  # runs after all other messages
 
 if __name__ == "__main__":
     name, *files = sys.argv[1:]
-    run = split.using(then=total, execution=name).start([Path(file).read_bytes() for file in files])
+    run = split.using(final=total, execution=name).start([Path(file).read_bytes() for file in files])
     print(run.result())

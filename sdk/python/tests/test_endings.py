@@ -69,7 +69,7 @@ class EndingsTest(unittest.TestCase):
             self.assertEqual(testing.call(job, end=RunEnd("E", "succeeded", 1)).result, "E/succeeded/1/")
 
     def test_start_is_inserted_in_transaction(self):
-        starter = ask.using(execution="E", then=answer.bind(1), on_end=finished.using(priority=2), resumable=60)
+        starter = ask.using(execution="E", final=answer.bind(1), on_end=finished.using(priority=2), resumable=60)
         job = {
             "queue": "a.ends",
             "namespace": "a",
@@ -104,8 +104,8 @@ class EndingsTest(unittest.TestCase):
             ("one waybill.RunEnd", lambda: finished.enqueue("E")),
             ("empty payload", lambda: close("E", on_end=waybill.Message(job, b"{}"))),
             ("empty payload", lambda: close("E", on_end=waybill.Queue("E", "r"))),
-            ("a route of E", lambda: close("E", then=ask.message("F", ""))),
-            ("App.close_execution", lambda: close("E", then=ask)),
+            ("a route of E", lambda: close("E", final=ask.message("F", ""))),
+            ("App.close_execution", lambda: close("E", final=ask)),
             ("from 1 to one year", lambda: app.start([], resumable=0.5)),
             ("not an option", lambda: ask.using(max_failed=1)),
             ("not an option", lambda: other.job(max_failed=1)(extra)),
@@ -119,7 +119,7 @@ class EndingsTest(unittest.TestCase):
             ("JSON's own types", lambda: run.signal("a", {1})),
             ("PAYLOAD_TOO_LARGE", lambda: run.signal("a", "x" * 16_383)),
             ("PAYLOAD_TOO_LARGE", lambda: ask.start_tx(cursor, "x" * 600_000)),
-            ("PAYLOAD_TOO_LARGE", lambda: app.start_tx(cursor, [], then=ask.bind("x" * 40_000))),
+            ("PAYLOAD_TOO_LARGE", lambda: app.start_tx(cursor, [], final=ask.bind("x" * 40_000))),
             ("asynchronous", lambda: ask.start_tx(mock.AsyncMock(), "")),
         ):
             self.assertRaisesRegex(WaybillError, text, call)

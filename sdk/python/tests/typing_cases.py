@@ -87,12 +87,12 @@ async def runs_and_joins_are_typed(app: waybill.App) -> None:
     report.bind(1)  # type: ignore[call-overload]
     assert_type(fetch.start("u"), waybill.Run[int])
     assert_type(fetch.using(deadline=1).start("u").rerun().result(), int)
-    assert_type(fetch.using(then=report, resumable=1, priority=1).start("u"), waybill.Run[bytes])
-    assert_type(await fetch.using(then=summarize.bind("u")).start_async("u"), waybill.Run[str])
-    assert_type(app.start([fetch.bind("u")], then=report), waybill.Run[bytes])
+    assert_type(fetch.using(final=report, resumable=1, priority=1).start("u"), waybill.Run[bytes])
+    assert_type(await fetch.using(final=summarize.bind("u")).start_async("u"), waybill.Run[str])
+    assert_type(app.start([fetch.bind("u")], final=report), waybill.Run[bytes])
     assert_type(report.execution("id").result(), bytes)
     assert_type(waybill.testing.call(summarize, "u", waybill.Results({"fetch": [1]})).result, str)
-    fetch.using(then=report).start(1)  # type: ignore[arg-type]
+    fetch.using(final=report).start(1)  # type: ignore[arg-type]
     fetch.using(deadline=1).emit("u")  # type: ignore[attr-defined]
 
 
@@ -115,8 +115,8 @@ async def endings_and_signals_are_typed(app: waybill.App, cursor: Any) -> None:
     publish.on("approval").emit(url="u")
     fetch.on("approval").emit("u")
     assert_type(fetch.using(on_end=finished).start_tx(cursor, "u"), waybill.Run[int])
-    assert_type(await app.start_tx_async(cursor, [], then=fetch.bind("u"), on_end=finished), waybill.Run[int])
-    assert_type(app.close_execution("E", then=publish.bind("u"), on_end=finished), waybill.Run[str])
+    assert_type(await app.start_tx_async(cursor, [], final=fetch.bind("u"), on_end=finished), waybill.Run[int])
+    assert_type(app.close_execution("E", final=publish.bind("u"), on_end=finished), waybill.Run[str])
     assert_type(await app.execution("E").signal_async("approval"), waybill.ExecutionStatus)
     publish.on("approval").emit(1)  # type: ignore[call-overload]
     fetch.using(on_end=other)  # type: ignore[arg-type]

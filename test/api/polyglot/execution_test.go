@@ -41,7 +41,7 @@ func checkEmitAndFinalStage(t *testing.T, d *driver, id string) {
 	root := instruction{Do: "fail", Name: "root", Times: 1, Emit: encode([]object{followUp})}
 	d.must("publish", object{"to": queue(id, "a"), "data": root.String(), "traceparent": "00-" + traceID + "-00f067aa0ba902b7-01"})
 
-	closing := with(execution, object{"then": object{"to": queue(id, "done"), "data": ok("done")}})
+	closing := with(execution, object{"final": object{"to": queue(id, "done"), "data": ok("done")}})
 	for range 2 {
 		checkStatus(t, d.must("close", closing), protocol.ExecutionRunning, routeCounts{"a": {1, 0, 0}, "done": {0, 0, 0}})
 	}

@@ -57,7 +57,7 @@ type command struct {
 	LivenessTimeout                           *milliseconds `json:"liveness_timeout_ms"`
 	DrainTimeout                              *milliseconds `json:"drain_timeout_ms"`
 	Timeout                                   milliseconds  `json:"timeout_ms"`
-	Then                                      *message
+	Final                                     *message
 	OnEnd                                     *message `json:"on_end"`
 }
 
@@ -397,8 +397,8 @@ func (r *commandRunner) requestExecution(ctx context.Context, c *command) (proto
 		return r.client().CancelExecution(ctx, c.Execution)
 	}
 	var ending client.Ending
-	if c.Then != nil {
-		ending.Final = new(c.Then.convert())
+	if c.Final != nil {
+		ending.Final = new(c.Final.convert())
 	}
 	if c.OnEnd != nil {
 		ending.OnEnd = new(c.OnEnd.convert())

@@ -13,20 +13,20 @@ import (
 
 // endingFlags name the final stage and the on_end job of an execution.
 type endingFlags struct {
-	Then           string `help:"Route of the final stage, which runs after all other messages and returns the result." placeholder:"ROUTE"`
-	ThenPayload    string `help:"Payload of the final stage, at most 32 KiB. Default empty." placeholder:"PAYLOAD"`
+	Final          string `help:"Route of the final stage, which runs after all other messages and returns the result." placeholder:"ROUTE"`
+	FinalPayload   string `help:"Payload of the final stage, at most 32 KiB. Default empty." placeholder:"PAYLOAD"`
 	OnEnd          string `help:"Enqueue a job for this function each time the execution succeeds, fails or is cancelled. Needs --on-end-queue." placeholder:"FUNCTION"`
-	OnEndQueue     string `help:"Job queue of --on-end, such as default or shop.default." placeholder:"QUEUE"`
+	OnEndQueue     string `help:"Job queue of --on-end. The queue of an application's job has the name of the job, such as shop.finished, unless it is shared." placeholder:"QUEUE"`
 	OnEndNamespace string `help:"Namespace of --on-end. Default: that of the queue's application, or else default." placeholder:"NAMESPACE"`
 }
 
 // ending returns the messages that the flags name, in the trace of ctx.
 func (f *endingFlags) ending(ctx context.Context) (clientwire.Ending, error) {
 	var e runs.Ending
-	if f.Then != "" {
-		e.Final = &emit.Message{Route: f.Then, Text: &f.ThenPayload}
-	} else if f.ThenPayload != "" {
-		return clientwire.Ending{}, protocol.Errorf(protocol.CodeInvalidArgs, "--then-payload has no final stage, and nothing was changed: add --then")
+	if f.Final != "" {
+		e.Final = &emit.Message{Route: f.Final, Text: &f.FinalPayload}
+	} else if f.FinalPayload != "" {
+		return clientwire.Ending{}, protocol.Errorf(protocol.CodeInvalidArgs, "--final-payload has no final stage, and nothing was changed: add --final")
 	}
 	if f.OnEnd+f.OnEndQueue+f.OnEndNamespace == "" {
 		return e.Encode(ctx)

@@ -109,7 +109,7 @@ var examples = map[string]string{
 	"queue ls":             "waybill queue ls\nwaybill queue ls --execution run-1 --watch",
 	"queue define":         "waybill queue define mails --queue-concurrency 4 --max-retries 5\nwaybill queue define turns --group-field session_id\nwaybill queue define turns --options turns.json\nwaybill queue define '*/parse' --timeout 5m --backoff 500ms\nwaybill queue define orders.created::@mailers --reset rate-limit",
 	"queue show":           "waybill queue show turns\nwaybill queue show run-1/parse",
-	"queue options":        "waybill queue options shop.default\nwaybill queue options '*/shop.parse' --json",
+	"queue options":        "waybill queue options shop.send\nwaybill queue options '*/shop.parse' --json",
 	"queue stages":         "waybill queue stages",
 	"queue rm":             "waybill queue rm mails\nwaybill queue rm mails --purge\nwaybill queue rm '*/shop.parse'",
 	"worker ls":            "waybill worker ls\nwaybill worker ls --watch",
@@ -129,7 +129,7 @@ var examples = map[string]string{
 	"task resume": "waybill task resume k7c2mq4xne\nwaybill task resume k7c2mq4xne --rate 500 --max-failed 100",
 	"task cancel": "waybill task cancel k7c2mq4xne",
 
-	"execution start":  "waybill execution start parse a.txt b.txt --then report --result\nwaybill execution start rag.fetch '{\"url\": \"https://example.com/\"}' --then rag.report --deadline 1h\nwaybill execution start --input files.jsonl --id nightly-0412",
+	"execution start":  "waybill execution start parse a.txt b.txt --final report --result\nwaybill execution start rag.fetch '{\"url\": \"https://example.com/\"}' --final rag.report --deadline 1h\nwaybill execution start --input files.jsonl --id nightly-0412",
 	"execution result": "waybill execution result run-1 --max-wait 10m",
 	"execution input":  "waybill execution input run-1 > input.jsonl",
 	"execution skip":   "waybill execution skip run-1 01a22903-c22f-72ef-812a-e20f3ee053c3\nwaybill execution skip run-1 --all",
@@ -138,7 +138,7 @@ var examples = map[string]string{
 	"execution ls":     "waybill execution ls --watch\nwaybill execution ls --state failed\nwaybill execution ls --application shop --prefix shop-import-",
 	"execution show":   "waybill execution show run-1",
 	"execution wait":   "waybill execution wait run-1 --max-wait 10m",
-	"execution close":  "waybill execution close run-1\nwaybill execution close run-1 --then report\nwaybill execution close run-1 --on-end runs::notify --on-end-queue default",
+	"execution close":  "waybill execution close run-1\nwaybill execution close run-1 --final report\nwaybill execution close run-1 --on-end runs::notify --on-end-queue default",
 	"execution cancel": "waybill execution cancel run-1",
 
 	"queue pause":             "waybill queue pause run-1/parse\nwaybill queue pause --execution run-1",

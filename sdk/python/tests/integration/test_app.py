@@ -144,7 +144,7 @@ def test_worker_with_500_jobs_starts_and_shares_its_capacity(app, waybill_mesh):
 def test_result_that_final_stage_does_not_take_cannot_fail_the_run(app, waybill_mesh):
     save, done = app.stage("save")(lambda: mock.sentinel.response), app.stage("done")(lambda: "done")
     waybill_mesh.serve(app)
-    assert save.using(then=done).start().result(TIMEOUT) == "done"
+    assert save.using(final=done).start().result(TIMEOUT) == "done"
 
 
 def test_waiting_caller_is_warned_of_its_cause(app, waybill_mesh, caplog):
@@ -156,7 +156,7 @@ def test_waiting_caller_is_warned_of_its_cause(app, waybill_mesh, caplog):
     app.job(name="old", result_ttl=60)(lambda: None)
     new = waybill.App("shop").job(name="old", external=True)(lambda locale: None)
     waybill_mesh.serve(app)
-    for handle, cause in (count.using(then=total).start(), "valid integer"), (new.enqueue("de"), "Unknown field"):
+    for handle, cause in (count.using(final=total).start(), "valid integer"), (new.enqueue("de"), "Unknown field"):
         pytest.raises(waybill.WaybillError, handle.result, 7).match(f"TIMEOUT.*{cause}")
         assert any(cause in line for line in caplog.messages if "cannot finish yet" in line)
     pytest.raises(waybill.WaybillError, ask.start().result, 3).match("TIMEOUT.*the signal 'approval'")
@@ -225,7 +225,7 @@ def test_start_and_close_create_only_the_queue_of_their_job(waybill_mesh):
     for name in "started", "closed":
         app = waybill.App(name)
         first, final = (app.stage(stage, max_priority=5)(lambda: None) for stage in ("first", "final"))
-        ending = {"then": final, "on_end": app.job(max_priority=5)(finished)}
+        ending = {"final": final, "on_end": app.job(max_priority=5)(finished)}
         if name == "started":
             first.using(**ending).start()
         else:

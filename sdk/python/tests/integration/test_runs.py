@@ -27,15 +27,15 @@ def p(waybill_mesh, tmp_path, monkeypatch):
 
 @pytest.mark.parametrize("flag", ["--concurrency=2", "--in-process"])
 def test_run_returns_exact_result(p, worker, flag):
-    tree = p.branch.using(then=p.add).start(3)
+    tree = p.branch.using(final=p.add).start(3)
     worker("pipeline:app", flag)
     assert tree.result(TIMEOUT) == p.app.execution(tree.id).result(0) == tree.rerun().result(TIMEOUT) == 27
-    assert p.app.start([], then=p.add).result(TIMEOUT) == 0
+    assert p.app.start([], final=p.add).result(TIMEOUT) == 0
     assert p.app.start([]).result(TIMEOUT) is None
-    assert p.visit.using(then=p.add).start(0, LARGE).result(TIMEOUT) == 3
+    assert p.visit.using(final=p.add).start(0, LARGE).result(TIMEOUT) == 3
 
     sizes = [60_000] * 150 + [2_000_000]  # several pages, and a blob
-    run = p.app.start(map(p.fill.bind, sizes), then=p.concatenate.bind("x" * 40_000))
+    run = p.app.start(map(p.fill.bind, sizes), final=p.concatenate.bind("x" * 40_000))
     text, skipped = p.concatenate.execution(run.id).result(TIMEOUT)
     assert (len(text), skipped) == (11_040_000, 0)
 
@@ -44,7 +44,7 @@ def test_run_returns_exact_result(p, worker, flag):
 
     assert len(asyncio.run(fill())) == 300_000
 
-    run = p.ask.using(then=p.add).start(600, LARGE)
+    run = p.ask.using(final=p.add).start(600, LARGE)
     [signal] = until(lambda: run.status().signals)
     assert (signal.name, signal.route, signal.deadline > run.status().started_at) == (
         "approval",
@@ -69,7 +69,7 @@ def ends(p):
 
 
 def test_signal_is_kept_if_early_and_refused_after_timeout(p, waybill_mesh):
-    early, late = (p.ask.using(then=p.add).start(timeout) for timeout in (None, 0.05))
+    early, late = (p.ask.using(final=p.add).start(timeout) for timeout in (None, 0.05))
     early.signal("approval", 3)
     p.app.client.signal_execution(early.id, "approval", 3)
     pytest.raises(waybill.WaybillError, early.signal, "approval", 4).match("CONFLICT")
@@ -81,7 +81,7 @@ def test_signal_is_kept_if_early_and_refused_after_timeout(p, waybill_mesh):
 
 def test_end_job_receives_each_outcome(p, ends, waybill_mesh):
     waybill_mesh.serve(p.app)
-    run = p.fill.using(then=p.concatenate.bind(""), on_end=ends.job, resumable=600).start(-1)
+    run = p.fill.using(final=p.concatenate.bind(""), on_end=ends.job, resumable=600).start(-1)
     end, status = ends.next(), run.status()  # the stage has had no success, so its budget does not apply
     assert end == waybill.RunEnd(run.id, "failed", 1, "failed_items", status.cause)
     assert round((status.resumable_until - status.ended_at).total_seconds()) == 600
@@ -95,23 +95,23 @@ def test_close_takes_final_stage_and_end_job(p, ends, waybill_mesh):
     waybill_mesh.serve(p.app)
     p.fill.enqueue("E", 2)
     pytest.raises(waybill.RunError, p.app.execution("E").result, TIMEOUT).match("is open")
-    ending = {"then": p.concatenate.bind("a"), "on_end": ends.job}
+    ending = {"final": p.concatenate.bind("a"), "on_end": ends.job}
     assert p.app.close_execution("E", **ending).result(TIMEOUT) == ("axx", 0)
     assert asyncio.run(p.app.close_execution_async("E", **ending)).result(0) == ("axx", 0)
     assert ends.next() == waybill.RunEnd("E", "succeeded", 1)
-    pytest.raises(waybill.WaybillError, p.app.close_execution, "E", then=p.add).match("CONFLICT")
+    pytest.raises(waybill.WaybillError, p.app.close_execution, "E", final=p.add).match("CONFLICT")
 
     with waybill.connect_sync(waybill_mesh.url) as client:
         client.work("F", "plain", lambda delivery: b"1")
         client.publish(waybill.Queue("F", "plain"), b"")
         client.wait_execution("F", timeout=TIMEOUT)
-    run = p.app.close_execution("F", then=p.add)
+    run = p.app.close_execution("F", final=p.add)
     pytest.raises(waybill.RunFailed, run.result, TIMEOUT).match("takes Results, but the message has none")
 
 
 def test_start_is_idempotent_and_traced(p, ends):
     p.app.client.define("*/pipeline.fill", max_failed=2)  # no worker declares the stage
-    starter = p.fill.using(execution="E", then=p.concatenate.bind(""), retention=600, on_end=ends.job, deadline=600)
+    starter = p.fill.using(execution="E", final=p.concatenate.bind(""), retention=600, on_end=ends.job, deadline=600)
     with TracerProvider().get_tracer("test").start_as_current_span("request") as span:
         starter.start(1)
     status = starter.start(1).status(input=True)
@@ -142,9 +142,9 @@ def test_cancelled_run_raises_with_reason(p):
 def test_failed_items_are_skipped_by_budget_or_on_request(p, waybill_mesh):
     waybill_mesh.serve(p.app)
     inputs, final = [p.fill.bind(size) for size in (2, -1, -2)], p.concatenate.bind("")
-    assert p.app.start(inputs, then=final).result(TIMEOUT) == ("xx", 2)
+    assert p.app.start(inputs, final=final).result(TIMEOUT) == ("xx", 2)
 
-    run = p.app.start([*inputs, p.fill.bind(-3)], then=final)
+    run = p.app.start([*inputs, p.fill.bind(-3)], final=final)
     error = pickle.loads(pickle.dumps(pytest.raises(waybill.RunFailed, run.result, TIMEOUT).value))
     assert (error.code, error.reason, error.status.failed) == ("FUNCTION_FAILED", "failed_items", 3)
     assert "negative size" in error.cause
@@ -162,7 +162,7 @@ def test_every_send_path_uses_blobs(p, waybill_mesh):
         text, group = handle.result(TIMEOUT)
         assert (len(text), group) == (len(LARGE), "t")
     p.visit.enqueue("E", 0, LARGE)
-    assert p.app.close_execution("E", then=p.answer.bind("z" * 40_000)).result(TIMEOUT) == 40_003
+    assert p.app.close_execution("E", final=p.answer.bind("z" * 40_000)).result(TIMEOUT) == 40_003
 
 
 def test_size_errors_name_blob_store(p, waybill_mesh):
@@ -174,7 +174,7 @@ def test_size_errors_name_blob_store(p, waybill_mesh):
         lambda: visit.enqueue("E", 0, LARGE),
         lambda: visit.enqueue("E", 0, LARGE * 3),
         lambda: visit.start(0, LARGE[:600_000]),
-        lambda: app.start([], then=visit.bind(0, LARGE[:40_000])),
+        lambda: app.start([], final=visit.bind(0, LARGE[:40_000])),
         lambda: fill.start(300_000).result(TIMEOUT),
         lambda: job.enqueue(300_000).result(TIMEOUT),
     ):
@@ -191,7 +191,7 @@ def test_custom_codec_does_not_make_none_a_result(waybill_mesh):
         return list(values)
 
     waybill_mesh.serve(app)
-    assert app.start(map(invert.bind, (0, 2, 2)), then=collect).result(TIMEOUT) == [0.5]
+    assert app.start(map(invert.bind, (0, 2, 2)), final=collect).result(TIMEOUT) == [0.5]
     assert invert.start(0).result(TIMEOUT) is None
 
 

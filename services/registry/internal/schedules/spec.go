@@ -65,7 +65,7 @@ func normalizeStart(s *wire.ScheduleSpec) (err error) {
 func normalizeEnding(e *clientwire.Ending) (err error) {
 	if final := e.Final; final != nil {
 		final.Route, err = scope.BareRoute(final.Route)
-		err = inFlag("--then", cmp.Or(err, checkHeaders(final.Headers)))
+		err = inFlag("--final", cmp.Or(err, checkHeaders(final.Headers)))
 	}
 	if job := e.OnEnd; job != nil {
 		job.Namespace = cmp.Or(job.Namespace, protocol.DefaultNamespace)
@@ -87,7 +87,7 @@ func normalizeDestination(s *wire.ScheduleSpec) (err error) {
 	case s.Start != "":
 		return normalizeStart(s)
 	case s.RunSettings != wire.RunSettings{}:
-		return protocol.Errorf(protocol.CodeInvalidArgs, "the settings of an execution (--then, --on-end, --deadline, --resumable, --retention) need a start route: set one (--start), or remove them")
+		return protocol.Errorf(protocol.CodeInvalidArgs, "the settings of an execution (--final, --on-end, --deadline, --resumable, --retention) need a start route: set one (--start), or remove them")
 	case (s.Queue == "") == (s.Topic == ""):
 		return protocol.Errorf(protocol.CodeInvalidArgs, "a schedule needs exactly one destination: set a queue (--queue), a topic (--topic) or a start route (--start)")
 	case s.Topic != "" && s.SkipIfPending:

@@ -46,7 +46,7 @@ func TestAdd_RefusesInvalidDefinitions(t *testing.T) {
 func TestAdd_ErrorNamesFlag(t *testing.T) {
 	for spec, flag := range map[string]string{
 		`{}`: "--queue", `{"queue": "a b/c"}`: "--queue", `{"topic": "a b"}`: "--topic", `{"queue": "jobs"}`: "--function", `{"start": "a b"}`: "--start",
-		`{"queue": "jobs", "function": "f", "namespace": "a b"}`: "--namespace", `{"start": "r", "final": {"route": "a b"}}`: "--then",
+		`{"queue": "jobs", "function": "f", "namespace": "a b"}`: "--namespace", `{"start": "r", "final": {"route": "a b"}}`: "--final",
 		`{"start": "r", "on_end": {"queue": "q", "function": "a b"}}`: "--on-end",
 		`{"topic": "t", "time_zone": "Mars"}`:                         "--time-zone", `{"topic": "t", "headers": {"Status": "1"}}`: "--header",
 	} {

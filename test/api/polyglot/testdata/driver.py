@@ -183,7 +183,7 @@ async def wait(command):
 
 
 async def close(command):
-    options = {name: message_of(fields) for name, fields in pick(command, "then", "on_end").items()}
+    options = {name: message_of(fields) for name, fields in pick(command, "final", "on_end").items()}
     return await status_reply(client.close_execution(command["execution"], **options))
 
 

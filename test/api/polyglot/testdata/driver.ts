@@ -231,7 +231,7 @@ async function execute(c: Fields): Promise<Fields> {
     case "status":
       return statusReply(await client.executionStatus(c.execution));
     case "close": {
-      const [final, onEnd] = [c.then, c.on_end].map((m) => m && messageOf(m));
+      const [final, onEnd] = [c.final, c.on_end].map((m) => m && messageOf(m));
       return statusReply(await client.closeExecution(c.execution, { final, onEnd }));
     }
     case "cancel":

@@ -20,4 +20,4 @@ def finished(end: waybill.RunEnd) -> None: ...
 with psycopg.connect(sys.argv[1]) as connection, connection.cursor() as cursor:
     split.using(execution="rolled-back").start_tx(cursor, "")
     connection.rollback()
-    print(split.using(then=report, on_end=finished).start_tx(cursor, "python").id)
+    print(split.using(final=report, on_end=finished).start_tx(cursor, "python").id)

@@ -30,4 +30,4 @@ def total(squares: waybill.Results[int]) -> int:
 @contextlib.contextmanager
 def connect(_workflow):
     """Yield a function that starts a run and returns its sum."""
-    yield lambda items: split.using(then=total).start(items).result()
+    yield lambda items: split.using(final=total).start(items).result()

@@ -242,35 +242,35 @@ class App:
         self,
         inputs: Iterable[BoundStage[object]],
         *,
-        then: StageHandler[..., Any, R] | BoundStage[R] | None = None,
+        final: StageHandler[..., Any, R] | BoundStage[R] | None = None,
         **options: Unpack[RunOptions],
     ) -> Run[R]:
         """Start a run with any number of inputs from `stage.bind(...)`, in one commit, and return its handle.
 
-        `then` is the final stage. It runs after all other messages, can take their `Results`, and returns the run's
+        `final` is the final stage. It runs after all other messages, can take their `Results`, and returns the run's
         result. The inputs are limited to 512 KiB in total, so emit a larger fan-out from a first stage.
 
         Raises UNAVAILABLE if nothing was started. After TIMEOUT the run may have started, and repeating the call is
         safe if it sets `execution`.
         """
-        return run_inline(prepare_start(self, inputs, then, options).send(BlockingWaiter()))
+        return run_inline(prepare_start(self, inputs, final, options).send(BlockingWaiter()))
 
     async def start_async(
         self,
         inputs: Iterable[BoundStage[object]],
         *,
-        then: StageHandler[..., Any, R] | BoundStage[R] | None = None,
+        final: StageHandler[..., Any, R] | BoundStage[R] | None = None,
         **options: Unpack[RunOptions],
     ) -> Run[R]:
         """The awaitable form of `start`."""
-        return await prepare_start(self, inputs, then, options).send(Waiter())
+        return await prepare_start(self, inputs, final, options).send(Waiter())
 
     def start_tx(
         self,
         cursor: Executor,
         inputs: Iterable[BoundStage[object]],
         *,
-        then: StageHandler[..., Any, R] | BoundStage[R] | None = None,
+        final: StageHandler[..., Any, R] | BoundStage[R] | None = None,
         **options: Unpack[RunOptions],
     ) -> Run[R]:
         """Insert a start into the table `waybill_outbox`. `waybill relay` starts the run if the transaction commits.
@@ -278,41 +278,41 @@ class App:
         It needs no mesh. `cursor` is as in `publish_tx`. The handle raises NOT_FOUND until the relay has started the
         run, and `deadline` counts from then. The row waits until a worker has declared the queue of the `on_end` job.
         """
-        return run_inline(prepare_start(self, inputs, then, options).insert(cursor, BlockingWaiter()))
+        return run_inline(prepare_start(self, inputs, final, options).insert(cursor, BlockingWaiter()))
 
     async def start_tx_async(
         self,
         cursor: Executor,
         inputs: Iterable[BoundStage[object]],
         *,
-        then: StageHandler[..., Any, R] | BoundStage[R] | None = None,
+        final: StageHandler[..., Any, R] | BoundStage[R] | None = None,
         **options: Unpack[RunOptions],
     ) -> Run[R]:
         """Like `start_tx`, for the cursors of `publish_tx_async`."""
-        return await prepare_start(self, inputs, then, options).insert(cursor, Waiter())
+        return await prepare_start(self, inputs, final, options).insert(cursor, Waiter())
 
     def close_execution(
         self,
         id: str,
         *,
-        then: StageHandler[..., Any, R] | BoundStage[R] | None = None,
+        final: StageHandler[..., Any, R] | BoundStage[R] | None = None,
         on_end: EndHandler | None = None,
     ) -> Run[R]:
         """Declare that an execution has all of its input from `StageHandler.enqueue`, and return its handle.
 
-        `then` and `on_end` are as in `start`. The errors are those of `Client.close_execution`.
+        `final` and `on_end` are as in `start`. The errors are those of `Client.close_execution`.
         """
-        return run_inline(close_run(self, BlockingWaiter(), id, then, on_end))
+        return run_inline(close_run(self, BlockingWaiter(), id, final, on_end))
 
     async def close_execution_async(
         self,
         id: str,
         *,
-        then: StageHandler[..., Any, R] | BoundStage[R] | None = None,
+        final: StageHandler[..., Any, R] | BoundStage[R] | None = None,
         on_end: EndHandler | None = None,
     ) -> Run[R]:
         """The awaitable form of `close_execution`."""
-        return await close_run(self, Waiter(), id, then, on_end)
+        return await close_run(self, Waiter(), id, final, on_end)
 
     def execution(self, id: str) -> Run[Any]:
         """Return the handle of a run, without a request. For a typed result, use `execution` of the final stage."""

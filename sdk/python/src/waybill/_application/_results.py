@@ -59,7 +59,7 @@ class Results(ResultView[T_co]):
     """The results of a join's members, in no particular order. None is no result.
 
     A stage receives them in a parameter with the annotation `Results[T]`, which senders omit. Such a stage runs only
-    through `after`, `on` or `then`. Iterate with `for`, or with `async for` in an `async def` handler, before the
+    through `after`, `on` or `final`. Iterate with `for`, or with `async for` in an `async def` handler, before the
     handler returns. Each iteration reads one page at a time, and outlasts outages. `len` needs no request.
 
     A result that is not a `T` hands the message back, as incompatible arguments do. After any error of an iteration the
@@ -109,7 +109,7 @@ class Reader:
             self._skipped = int(headers.get("Waybill-Skipped", 0))
         except (KeyError, ValueError):
             text = (
-                "the stage takes Results, but the message has none: send it with after, on or then; after a close, "
+                "the stage takes Results, but the message has none: send it with after, on or final; after a close, "
                 "all other routes of the execution must also be stages of an application"
             )
             raise Reject(text) from None

@@ -30,7 +30,7 @@ F = TypeVar("F")  # the result of a final stage
 Q = ParamSpec("Q")
 T_co = TypeVar("T_co", covariant=True)
 
-_START_OPTIONS = RunOptions.__optional_keys__ | {"then"}
+_START_OPTIONS = RunOptions.__optional_keys__ | {"final"}
 _NOT_FOR_HELD_MESSAGES = "delay", "deliver_at", "ttl", "expires_at", "dedup_id", "unique_key", "once_key"
 
 
@@ -55,36 +55,36 @@ class StageHandler(Declared[P, C, R]):
     def using(self, **options: Unpack[PublishOptions]) -> Self: ...
     @overload
     def using(
-        self, *, then: StageHandler[..., Any, F] | BoundStage[F], **options: Unpack[StartOptions]
+        self, *, final: StageHandler[..., Any, F] | BoundStage[F], **options: Unpack[StartOptions]
     ) -> Starter[P, F]: ...
     @overload
-    def using(self, *, then: None = None, **options: Unpack[StartOptions]) -> Starter[P, R]: ...
+    def using(self, *, final: None = None, **options: Unpack[StartOptions]) -> Starter[P, R]: ...
     def using(self, **options: Any) -> Any:
         """Return a copy whose messages have these `PublishOptions`, such as `delay` or `unique_key`.
 
-        With `then` or one of the `RunOptions`, it returns a `Starter` instead. `then` is the final stage, which runs
+        With `final` or one of the `RunOptions`, it returns a `Starter` instead. `final` is the final stage, which runs
         after all other messages of the run. If it has other parameters than `Results`, pass `stage.bind(...)`.
         """
-        _options.check_known("using", options, StartOptions.__optional_keys__ | {"then"})
+        _options.check_known("using", options, StartOptions.__optional_keys__ | {"final"})
         of_start = {name: options.pop(name) for name in _START_OPTIONS & options.keys()}
         stage = super().using(**options)
-        return Starter(stage, of_start.pop("then", None), cast(RunOptions, of_start)) if of_start else stage
+        return Starter(stage, of_start.pop("final", None), cast(RunOptions, of_start)) if of_start else stage
 
     def start(self, /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
         """Start a run with one message for this stage, whose result is that of the run. See `using` and `App.start`."""
-        return self.using(then=None).start(*args, **kwargs)
+        return self.using(final=None).start(*args, **kwargs)
 
     async def start_async(self, /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
         """The awaitable form of `start`."""
-        return await self.using(then=None).start_async(*args, **kwargs)
+        return await self.using(final=None).start_async(*args, **kwargs)
 
     def start_tx(self, cursor: Executor, /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
         """Like `start`, in a database transaction. See `App.start_tx`."""
-        return self.using(then=None).start_tx(cursor, *args, **kwargs)
+        return self.using(final=None).start_tx(cursor, *args, **kwargs)
 
     async def start_tx_async(self, cursor: Executor, /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
         """Like `start_tx`, for the cursors of `publish_tx_async`."""
-        return await self.using(then=None).start_tx_async(cursor, *args, **kwargs)
+        return await self.using(final=None).start_tx_async(cursor, *args, **kwargs)
 
     def execution(self, id: str) -> Run[R]:
         """Return the handle of the run with this `id`, whose result is one of this stage. It sends no request."""
@@ -188,7 +188,7 @@ class StageHandler(Declared[P, C, R]):
     @overload
     def bind(self, /, **kwargs: object) -> BoundStage[R]: ...
     def bind(self, /, *args: Any, **kwargs: Any) -> BoundStage[R]:
-        """Return this stage with its arguments except `Results`, for `then` or `App.start`. Raises INVALID_ARGS."""
+        """Return this stage with its arguments except `Results`, for `final` or `App.start`. Raises INVALID_ARGS."""
         return self._bind_message(args, kwargs)
 
     def enqueue(self, execution: str, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
@@ -235,7 +235,7 @@ class StageHandler(Declared[P, C, R]):
 
     def _refuse_results(self) -> None:
         if self._types().results_parameter:
-            remedy = f"use {self.name}.after or {self.name}.on, or start the run with then={self.name}"
+            remedy = f"use {self.name}.after or {self.name}.on, or start the run with final={self.name}"
             raise invalid(f"the {self._key} takes Results, which only a join has; nothing was sent: {remedy}")
 
     def _decode(self, data: bytes) -> Any:
@@ -309,10 +309,10 @@ class WaitingStage(Generic[P]):
 class Starter(Generic[P, R]):
     """A first stage with the options of its runs, from `StageHandler.using`. It can start any number of runs."""
 
-    def __init__(self, stage: StageHandler[P, Any, Any], then: object, options: RunOptions) -> None:
+    def __init__(self, stage: StageHandler[P, Any, Any], final: object, options: RunOptions) -> None:
         _end_message(options.get("on_end"))  # refuses an unsuitable job where it is named
         self._stage = stage
-        self._then = then
+        self._final = final
         self._options = options
 
     def start(self, /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
@@ -332,7 +332,7 @@ class Starter(Generic[P, R]):
         return await self._prepare(args, kwargs).insert(cursor, Waiter())
 
     def _prepare(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> Start[R]:
-        return prepare_start(self._stage._app, [self._stage._bind_unheld(args, kwargs)], self._then, self._options)
+        return prepare_start(self._stage._app, [self._stage._bind_unheld(args, kwargs)], self._final, self._options)
 
 
 def untyped_run(app: Owner, id: str) -> Run[Any]:
@@ -344,38 +344,38 @@ def untyped_run(app: Owner, id: str) -> Run[Any]:
     return Run(id, app.name, app._connector, read)
 
 
-def prepare_start(app: Owner, inputs: Iterable[BoundStage[object]], then: object, options: RunOptions) -> Start[Any]:
+def prepare_start(app: Owner, inputs: Iterable[BoundStage[object]], final: object, options: RunOptions) -> Start[Any]:
     """Validate a start, and give its run an id."""
     if not isinstance(inputs, Iterable):
         raise invalid(f"invalid inputs of type {type(inputs).__name__}: pass a list of stage.bind(...)")
     stages = [_check_bound("input", bound) for bound in inputs]
     for bound in stages:
         bound._stage._refuse_results()
-    final = _final_stage(then)
+    last = _final_stage(final)
     run = untyped_run(app, new_id(app.name, options.get("execution")))
-    if final or len(stages) == 1:
-        run._read = (final or stages[0])._stage._read_result
+    if last or len(stages) == 1:
+        run._read = (last or stages[0])._stage._read_result
     messages = [bound._message(run.id) for bound in stages]
-    return Start(run, messages, final._message(run.id) if final else None, _end_message(options.get("on_end")), options)
+    return Start(run, messages, last._message(run.id) if last else None, _end_message(options.get("on_end")), options)
 
 
-async def close_run(app: Owner, waiter: Waiter, execution: str, then: object, on_end: object) -> Run[Any]:
+async def close_run(app: Owner, waiter: Waiter, execution: str, final: object, on_end: object) -> Run[Any]:
     """Close an open execution, and return its handle."""
-    final = _final_stage(then)
-    message = final._message(execution) if final else None
-    await Client(app._connector, waiter).close_execution(execution, then=message, on_end=_end_message(on_end))
+    last = _final_stage(final)
+    message = last._message(execution) if last else None
+    await Client(app._connector, waiter).close_execution(execution, final=message, on_end=_end_message(on_end))
     run = untyped_run(app, execution)
-    if final:
-        run._read = final._stage._read_result
+    if last:
+        run._read = last._stage._read_result
     return run
 
 
-def _final_stage(then: object) -> BoundStage[Any] | None:
-    if then is None:
+def _final_stage(final: object) -> BoundStage[Any] | None:
+    if final is None:
         return None
-    final = _check_bound("then", then._bind_message((), {}) if isinstance(then, StageHandler) else then)
-    final._check_held()
-    return final
+    bound = _check_bound("final", final._bind_message((), {}) if isinstance(final, StageHandler) else final)
+    bound._check_held()
+    return bound
 
 
 def _end_message(job: object) -> Message | None:

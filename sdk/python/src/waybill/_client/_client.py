@@ -292,11 +292,11 @@ class Client:
         return await self._request_execution("status", execution, {})
 
     async def close_execution(
-        self, execution: str, *, then: Message | None = None, on_end: Job | Message | None = None
+        self, execution: str, *, final: Message | None = None, on_end: Job | Message | None = None
     ) -> ExecutionStatus:
         """Make an execution refuse publishes from outside its handlers, so that it ends after its remaining messages.
 
-        `then` is the final stage: a message to a route of the execution, which runs after all other messages have
+        `final` is the final stage: a message to a route of the execution, which runs after all other messages have
         succeeded or were skipped. `on_end` is a job that is stored for each outcome, with the JSON of a `RunEnd` as its
         payload. To give it options, pass a `Message` with an empty payload. See also `App.close_execution`.
 
@@ -304,10 +304,10 @@ class Client:
         NOT_FOUND if it has never had a message, its summary has expired, or the job's queue is not defined.
         """
         job = Message(on_end, b"") if isinstance(on_end, Job) else on_end
-        _execution.check_ending(_names.EXECUTION.check(execution), then, job)
-        if then:
-            then = await offload(then, self._waiter, MAX_INLINE_FINAL_BYTES)
-        body = _execution.encode_ending(then, job, _tracing.propagate({}))
+        _execution.check_ending(_names.EXECUTION.check(execution), final, job)
+        if final:
+            final = await offload(final, self._waiter, MAX_INLINE_FINAL_BYTES)
+        body = _execution.encode_ending(final, job, _tracing.propagate({}))
         return await self._request_with_job("close", execution, body, job)
 
     async def signal_execution(self, execution: str, name: str, value: object = True) -> ExecutionStatus:

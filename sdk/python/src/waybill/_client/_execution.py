@@ -237,15 +237,15 @@ def decode_end(data: bytes) -> RunEnd:
     return RunEnd(**_fields(RunEnd, json.loads(data)))
 
 
-def check_ending(execution: str, then: object, on_end: object) -> None:
+def check_ending(execution: str, final: object, on_end: object) -> None:
     """Validate the final stage and the `on_end` job that a caller of the plain client has passed."""
-    if then is not None:
-        if not isinstance(then, Message):
+    if final is not None:
+        if not isinstance(final, Message):
             raise invalid(
-                f"invalid then of type {type(then).__name__}: pass a waybill.Message, or use App.close_execution"
+                f"invalid final of type {type(final).__name__}: pass a waybill.Message, or use App.close_execution"
             )
-        if not isinstance(then.to, Queue) or then.to._shard_key != execution:
-            raise invalid(f"invalid destination {then.to.name} of the final stage: use a route of {execution}")
+        if not isinstance(final.to, Queue) or final.to._shard_key != execution:
+            raise invalid(f"invalid destination {final.to.name} of the final stage: use a route of {execution}")
     if on_end is not None and not (isinstance(on_end, Message) and isinstance(on_end.to, Job) and not on_end.data):
         raise invalid(
             "invalid on_end: pass a waybill.Job, or a Message to one with an empty payload; it receives a RunEnd"

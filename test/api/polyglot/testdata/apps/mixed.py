@@ -53,5 +53,5 @@ def links_python(urls: list[str], ids: list[int]) -> None:
 
 
 if __name__ == "__main__":
-    run = split_typescript.using(then=join_typescript).start(sys.stdin.buffer.read().decode(), 3)
+    run = split_typescript.using(final=join_typescript).start(sys.stdin.buffer.read().decode(), 3)
     sys.stdout.buffer.write(run.result().encode())

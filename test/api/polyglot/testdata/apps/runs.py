@@ -38,10 +38,10 @@ def run(command: str, id: str, numbers: list[int]) -> None:
     elif command == "close":
         for n in numbers:
             item.enqueue(id, n)
-        app.close_execution(id, then=total, on_end=finished)
+        app.close_execution(id, final=total, on_end=finished)
     else:
         stage = item if command == "start" else review
-        app.start([stage.bind(n) for n in numbers], execution=id, then=total, on_end=finished, resumable=3600)
+        app.start([stage.bind(n) for n in numbers], execution=id, final=total, on_end=finished, resumable=3600)
 
 
 if __name__ == "__main__":
