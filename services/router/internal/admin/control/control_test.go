@@ -151,3 +151,17 @@ func TestCancel_RepeatsSearchThatMessageHasOvertaken(t *testing.T) {
 		t.Errorf("got %+v and %v, want one delayed copy", got, err)
 	}
 }
+
+func TestPeek_LimitsPageBelowMaxPayload(t *testing.T) {
+	for _, c := range []struct{ payloadBytes, want int }{{200 << 10, 2}, {1 << 20, 1}} {
+		m := wire.ReadyMessage{Payload: make([]byte, c.payloadBytes)}
+		page := wire.PeekPage{Messages: []wire.ReadyMessage{m, m, m, m}}
+		if err := trimToReply(&page, 8<<20); err != nil {
+			t.Fatal(err)
+		}
+		if len(page.Messages) != c.want || !page.More || page.Messages[0].Truncated {
+			t.Errorf("payloads of %d bytes: got %d messages (more %t, truncated %t), want %d whole ones and more",
+				c.payloadBytes, len(page.Messages), page.More, page.Messages[0].Truncated, c.want)
+		}
+	}
+}

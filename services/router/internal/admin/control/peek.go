@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/ops/triage"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -144,7 +145,7 @@ func (pk *Peeker) begin(p *peek, q *queue.Queue) {
 	var size int64
 	for n, one := range p.first {
 		size += int64(one.entry.Size)
-		if p.page.More = n == p.Limit || n > 0 && !p.Brief && size > pk.Conn.MaxPayload(); p.page.More {
+		if p.page.More = n == p.Limit || n > 0 && !p.Brief && size > triage.MaxPageBytes; p.page.More {
 			break
 		}
 		if p.last = one.at; pk.Stores.Entry(one.entry.Key) == one.entry && pk.isReady(one.entry) { // it may have left since its step
@@ -228,21 +229,23 @@ const replyOverhead = 8 << 10
 // listedOverhead exceeds the bytes that a wire.ListedMessage adds to a ready message, apart from the queue's name.
 const listedOverhead = 32
 
-// trimToReply drops the messages that do not fit into a reply of maxBytes. If even the first one is too
-// large, it truncates that message's payload.
+// trimToReply drops the messages that do not fit into triage.MaxPageBytes or into a reply of maxBytes. It always keeps
+// the first one, and truncates that message's payload if it exceeds maxBytes.
+//
+// Pages must be small, because admission.Budget runs many requests at once before it knows the size of their replies.
 func trimToReply(page *wire.PeekPage, maxBytes int) error {
-	remaining := maxBytes - replyOverhead
+	size := replyOverhead
 	for i := range page.Messages {
 		m := &page.Messages[i]
 		encoded, err := json.Marshal(m)
 		if err != nil {
 			return err
 		}
-		if remaining -= len(encoded) + len(page.Queue) + listedOverhead; remaining >= 0 {
+		if size += len(encoded) + len(page.Queue) + listedOverhead; size <= min(maxBytes, triage.MaxPageBytes) {
 			continue
 		}
-		if i == 0 { // base64 uses more than one byte for each payload byte
-			m.Payload, m.Truncated = m.Payload[:max(0, len(m.Payload)+remaining)], true
+		if excess := size - maxBytes; i == 0 && excess > 0 { // base64 uses more than one byte for each payload byte
+			m.Payload, m.Truncated = m.Payload[:max(0, len(m.Payload)-excess)], true
 		}
 		n := max(i, 1)
 		page.Messages, page.More = page.Messages[:n], page.More || n < len(page.Messages)
