@@ -126,7 +126,7 @@ func (s *scan) run(ctx context.Context, limit int, visit func(*scanItem) bool) (
 		s.cursor.lastFailure, s.cursor.lastKey, s.total = step.end.lastFailure, step.end.lastKey, step.total
 		for i := range step.items {
 			item := &step.items[i]
-			matches, err := s.matches(item)
+			matches, err := s.matches(ctx, item)
 			if err != nil {
 				return "", err
 			}
@@ -149,17 +149,23 @@ func (s *scan) run(ctx context.Context, limit int, visit func(*scanItem) bool) (
 
 // matches tests the conditions that the indexes do not cover. It returns an error if that needs an
 // unreadable dead letter.
-func (s *scan) matches(item *scanItem) (bool, error) {
+func (s *scan) matches(ctx context.Context, item *scanItem) (bool, error) {
 	switch {
 	case !s.needsLog():
 		return true, nil
 	case item.err != nil:
 		return false, item.readError()
-	default:
-		summary, _ := message.SplitError(item.meta.Error)
-		return s.selector.MatchError(summary) && s.selector.MatchHistory(item.message, &item.meta) &&
-			s.selector.MatchContent(item.message.Headers, item.message.Body), nil
 	}
+	summary, _ := message.SplitError(item.meta.Error)
+	if !s.selector.MatchError(summary) || !s.selector.MatchHistory(item.message, &item.meta) {
+		return false, nil
+	}
+	if len(s.scope.Filter) == 0 {
+		return s.selector.MatchContent(item.message.Headers, item.message.Body), nil
+	}
+	var isMatch bool
+	err := runningFilters.run(ctx, s.scope.Applications, func() { isMatch = s.selector.MatchContent(item.message.Headers, item.message.Body) })
+	return isMatch, err
 }
 
 func (item *scanItem) readError() error {
