@@ -48,6 +48,7 @@ class QueuesTest(unittest.TestCase):
             ("not an option", lambda: app.queue("q", concurrency=1)),
             ("not an option", lambda: app.queue("q", max_failed=1)),
             ("not an option", lambda: waybill.App("shop", namespace="n")),
+            ("INVALID_NAME.*reserved", lambda: waybill.App("default")),
         ):
             self.assertRaisesRegex(waybill.WaybillError, text, call)
 

@@ -49,7 +49,7 @@ test("an invalid declaration, input or handle is refused without a connection", 
   assert.throws(() => app.externalJob("a"), /already declared/);
   assert.throws(() => app.externalJob("b", { maxRetries: 1 } as never), /no option "maxRetries"/);
   assert.throws(() => app.stage("dlq", {}, () => {}), { code: "INVALID_NAME" });
-  for (const name of [undefined, {}, "", "a.b", "a".repeat(65)]) {
+  for (const name of [undefined, {}, "", "a.b", "a".repeat(65), "default"]) {
     assert.throws(() => createApp(name as string), /INVALID_NAME: application name/);
   }
   assert.throws(() => createApp("shop", { namespace: "shop" } as never), /no option "namespace"/);

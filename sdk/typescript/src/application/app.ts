@@ -83,14 +83,18 @@ type AnyOptions = JobOptions & StageOptions & ExternalOptions<unknown, unknown, 
  * Creates an application, which declares jobs and stages for both its producers and `waybill-worker`. It connects on
  * first use.
  *
- * The name has 1 to 64 letters, digits, `_` or `-`. It prefixes all routes, functions and queues: the stage `parse` of
- * the app `shop` is the route `shop.parse`. It is also the namespace of the app's jobs. Programs with the same name, in
- * any language, are one application.
+ * The name has 1 to 64 letters, digits, `_` or `-`, and is not `default`. It prefixes all routes, functions and queues:
+ * the stage `parse` of the app `shop` is the route `shop.parse`. It is also the namespace of the app's jobs. Programs
+ * with the same name, in any language, are one application.
  *
  * @throws INVALID_ARGS or INVALID_NAME for an invalid name or option.
  */
 export function createApp(name: string, options: AppOptions = {}): App {
   checkName("application", name);
+  if (name === "default") {
+    const text = 'application name "default" is reserved for the default namespace: choose another name';
+    throw new WaybillError("INVALID_NAME", text);
+  }
   is.checkOptions("createApp", options, appRules);
   return new App(name, { ...options });
 }

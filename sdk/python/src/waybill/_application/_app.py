@@ -32,7 +32,7 @@ from waybill._client._transaction import Executor
 from waybill._wire import _names, _options
 from waybill._wire._auth import Auth
 from waybill._wire._concurrency import run_inline
-from waybill._wire._errors import invalid
+from waybill._wire._errors import Code, WaybillError, invalid
 from waybill._wire._message import Job
 from waybill._wire._options import AppOptions, ConnectOptions, HandlerOptions, JobQueueOptions, StageOptions
 
@@ -47,9 +47,9 @@ TEST_URLS: list[str] = []
 class App:
     """The jobs and stages of an application. Producers enqueue through it, and `waybill-worker` runs its handlers.
 
-    `name` has 1 to 64 letters, digits, `_` or `-`. It prefixes names in the mesh: the stage `parse` of `App("shop")`
-    is the route `shop.parse`. It is also the namespace of the jobs and of `client`. Programs with the same name are one
-    application, whatever their language.
+    `name` has 1 to 64 letters, digits, `_` or `-`, and is not `default`. It prefixes names in the mesh: the stage
+    `parse` of `App("shop")` is the route `shop.parse`. It is also the namespace of the jobs and of `client`. Programs
+    with the same name are one application, whatever their language.
 
     It connects at its first use in each process, so create it at import time. `url` defaults to the variable
     WAYBILL_NATS or else to nats://127.0.0.1:4222, and `auth` defaults to `Auth.from_env()`. `user` defaults to
@@ -74,6 +74,9 @@ class App:
         **options: Unpack[AppOptions],
     ) -> None:
         _options.check_known("an App", options, AppOptions.__optional_keys__)
+        if name == "default":
+            text = "application name 'default' is reserved for the default namespace: choose another name"
+            raise WaybillError(Code.INVALID_NAME, text)
         self.name = _names.APPLICATION.check(name)
         """The application's name."""
         self._url = url
