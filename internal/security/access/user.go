@@ -111,8 +111,11 @@ func CheckName(u *wire.User, kind Kind, name string) error {
 	if Permits(u.Restrictions, kind, name) {
 		return nil
 	}
-	return protocol.Errorf(protocol.CodeForbidden, "user %s may not use %s %.200q; permitted: %s",
-		u.Name, kind, name, cmp.Or(strings.Join(kind.permitted(u.Restrictions), ", "), "none"))
+	permitted := cmp.Or(strings.Join(kind.permitted(u.Restrictions), ", "), "none")
+	if kind == Application && len(u.Restrictions.Applications) == 0 {
+		permitted += " (a route that starts with an application's name and a dot needs a user with --application)"
+	}
+	return protocol.Errorf(protocol.CodeForbidden, "user %s may not use %s %.200q; permitted: %s", u.Name, kind, name, permitted)
 }
 
 // CheckRole returns FORBIDDEN unless the user's role includes required. A restricted operator counts as a worker,

@@ -42,6 +42,8 @@ var unrestrictedCases = []string{
 	"JobRuns", "JobRefused", "JobNamespaces",
 	// These make up further names.
 	"Isolation", "ExecutionSimilarIDs", "OnEnd_InEachShard", "Result_PerNamespace", "Start_Rerun",
+	// These use routes with a dot, which belong to applications.
+	"Names", "TopicNames", "RouteForms", "DeadLettersByApplication",
 	// These set the options of a route in all executions.
 	"Once_CoversFirstMessageOfQueue",
 	"RateLimit_SpansExecutions", "RateLimit_SharedBurstAndChange", "RateLimit_GroupSpansExecutions", "RateLimit_GroupOverRestart",
