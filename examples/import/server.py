@@ -23,7 +23,7 @@ def index(tenant: str) -> str:
 
 @app.post("/<tenant>/imports")
 def create(tenant: str) -> ResponseReturnValue:
-    id, content = f"import-{uuid.uuid4()}", request.files["file"].read()
+    id, content = f"imports-{uuid.uuid4()}", request.files["file"].read()
     with connect() as database:  # the run starts if and only if the row is stored
         database.execute("INSERT INTO imports (id, tenant, content) VALUES (%s, %s, %s)", [id, tenant, content])
         imports.split.using(execution=id, on_end=imports.finished).start_tx(database, tenant, id)
