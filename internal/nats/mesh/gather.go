@@ -112,10 +112,10 @@ func collect[R any](ctx context.Context, sub *nats.Subscription, first *nats.Msg
 	)
 	for msg := first; msg != nil && !isNoRespondersStatus(msg); {
 		var r R
-		if err := decodeReply(msg, &r); err != nil {
-			errs = append(errs, err)
-		} else {
+		if err := decodeReply(msg, &r); err == nil {
 			replies = append(replies, r)
+		} else if !slices.ContainsFunc(errs, func(other error) bool { return other.Error() == err.Error() }) {
+			errs = append(errs, err)
 		}
 		idleTimeout := members.Timeout
 		if len(members.Missing(replies)) == 0 {
