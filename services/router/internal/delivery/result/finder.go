@@ -250,7 +250,7 @@ func (l *lookup) inspect(done func(protocol.MessageStatus, error)) {
 		if l.WaitMs > 0 {
 			l.Pressure.Await(e, time.Duration(l.WaitMs)*time.Millisecond)
 		}
-		l.describe(e, func(s protocol.MessageStatus) { done(s, nil) })
+		l.describe(e, done)
 	}
 }
 
@@ -298,7 +298,7 @@ func statusOf(m *message.Message, meta *message.Meta) protocol.MessageStatus {
 }
 
 // describe calls done with the status of an entry of the shard.
-func (l *lookup) describe(e *broker.Entry, done func(protocol.MessageStatus)) {
+func (l *lookup) describe(e *broker.Entry, done func(protocol.MessageStatus, error)) {
 	s, now := protocol.MessageStatus{State: protocol.MessageReady, Attempt: e.Attempt}, l.Table.Clock
 	switch d, isInFlight := delivery.DeliveryOf(e); {
 	case isInFlight:
@@ -310,7 +310,11 @@ func (l *lookup) describe(e *broker.Entry, done func(protocol.MessageStatus)) {
 		s.State = protocol.MessagePending
 	case e.Due > now.Wall:
 		l.Stores.Read(e, func(m *message.Message, meta *message.Meta) {
-			done(shardhost.StatusOf(protocol.MessageDelayed, e, m, meta))
+			if m == nil && l.Stores.Entry(e.Key) != e { // it has left during the read, usually for the retry service
+				l.inspect(done)
+				return
+			}
+			done(shardhost.StatusOf(protocol.MessageDelayed, e, m, meta), nil)
 		})
 		return
 	case isLeaving(e), queue.StateOf(e) == queue.StateRecovering:
@@ -321,5 +325,5 @@ func (l *lookup) describe(e *broker.Entry, done func(protocol.MessageStatus)) {
 	if isLeaving(e) {
 		l.Ledger.Flush()
 	}
-	done(s)
+	done(s, nil)
 }
