@@ -128,7 +128,7 @@ func (at *attempt) storeBlobs(ctx context.Context) error {
 			if !errors.Is(err, blobref.ErrUnavailable) || hasDeadline && time.Until(deadline) < delay+minUploadDelay {
 				return err
 			}
-			at.app.throttledLog.Load().WarnContext(ctx, "the blob store is unavailable; retrying the upload", append(at.delivery.LogFields(ctx), "error", err)...)
+			at.app.throttledLog.Load().WarnContext(ctx, "the blob store is unavailable; retrying uploads", append(at.delivery.LogFields(ctx), "error", err)...)
 			select {
 			case <-time.After(delay):
 			case <-ctx.Done():

@@ -180,19 +180,23 @@ func (a *mixedApp) checkOutage(t *testing.T) {
 	defer a.store.Proxy.Heal()
 	var runs []string
 	for _, language := range mixedLanguages {
-		runs = append(runs,
-			a.start(t, map[string][][]byte{"grow_" + language: {blobReference(blobName(args), len(args))}}),
-			a.start(t, map[string][][]byte{"grow_" + language: {encode(object{"size": largeSize, "emits": false})}}),
-			a.start(t, map[string][][]byte{"grow_" + language: {encode(object{"size": largeSize, "emits": true})}}))
+		runs = append(runs, a.start(t, map[string][][]byte{"grow_" + language: {blobReference(blobName(args), len(args))}}))
 	}
-	unsnoozed := slices.Clone(runs)
-	harness.Await(t, "a snooze in every run", func() bool {
-		unsnoozed = slices.DeleteFunc(unsnoozed, func(id string) bool {
-			status, err := a.client.ExecutionStatus(t.Context(), id)
-			return err == nil && status.Delayed == 1 && status.Acknowledged == 0
-		})
-		return len(unsnoozed) == 0
-	})
+	awaitEach := func(what string, ids []string, holds func(protocol.ExecutionStatus) bool) {
+		for _, id := range ids {
+			harness.Await(t, what, func() bool {
+				status, err := a.client.ExecutionStatus(t.Context(), id)
+				return err == nil && status.Acknowledged == 0 && holds(status)
+			})
+		}
+	}
+	awaitEach("a snooze after a failed read", runs, func(s protocol.ExecutionStatus) bool { return s.Delayed == 1 })
+	for _, language := range mixedLanguages {
+		for _, emits := range []bool{false, true} {
+			runs = append(runs, a.start(t, map[string][][]byte{"grow_" + language: {encode(object{"size": largeSize, "emits": emits})}}))
+		}
+	}
+	awaitEach("an upload in progress", runs[len(mixedLanguages):], func(s protocol.ExecutionStatus) bool { return s.InFlight == 1 })
 	for _, worker := range a.workers {
 		worker.AwaitOutput(regexp.MustCompile("blob store is unavailable"))
 	}
