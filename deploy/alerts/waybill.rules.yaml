@@ -40,7 +40,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'Node {{ $labels.node }} has the fault "{{ $labels.kind }}".'
-          description: 'The node is much slower than the others, or its clock is wrong. It is on standby unless the quorum needs it. `waybill cluster status` shows the measurement.'
+          description: 'The node is much slower than the others, or its clock is wrong. A slow node is on standby unless the quorum needs it. `waybill cluster status` shows the measurement.'
           runbook: docs/how-to/runbooks.md#waybillnodeimpaired
       - alert: WaybillDataDamaged
         expr: 'max by (node) (waybill_cluster_node_fault{kind="damage"}) == 1'

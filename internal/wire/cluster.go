@@ -105,6 +105,10 @@ type NodeFault struct {
 	Detail string `json:"detail"`
 }
 
+// Impairs reports whether the fault affects the node's work. A nil fault does not, and neither does a wrong clock,
+// because the node uses the mesh time.
+func (f *NodeFault) Impairs() bool { return f != nil && f.Kind != FaultClock }
+
 // ClusterStore is one JetStream stream of the mesh. A KV bucket is a stream too.
 type ClusterStore struct {
 	Name string `json:"name"`

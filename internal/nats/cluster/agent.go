@@ -175,11 +175,12 @@ func (a *Agent) handleReport(m *nats.Msg) {
 	r := report{Membership: a.server.Membership(), Node: a.node, NeedsQuorum: a.needsQuorum.Load(), Peers: view.direct}
 	r.Node.State, r.Capacity = a.State(), a.server.Capacity()
 	r.Node.Fault, r.Node.Certificates = a.server.Condition()
-	for _, mismatch := range a.mismatches.Range {
-		fault, _ := mismatch.(*wire.NodeFault)
-		r.Node.Fault = cmp.Or(r.Node.Fault, fault)
+	if !r.Node.Fault.Impairs() {
+		r.Node.Fault = cmp.Or(view.brokenLink, r.Node.Fault)
+		for _, mismatch := range a.mismatches.Range {
+			r.Node.Fault, _ = mismatch.(*wire.NodeFault)
+		}
 	}
-	r.Node.Fault = cmp.Or(r.Node.Fault, view.brokenLink)
 	if q := (reportRequest{}); json.Unmarshal(m.Data, &q) == nil && q.Replicas {
 		r.Replicas = a.server.Replicas()
 	}

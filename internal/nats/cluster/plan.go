@@ -56,7 +56,7 @@ func eligibleNodes(s *wire.ClusterStatus) (names []string) {
 		}
 	}
 	for _, n := range s.Nodes {
-		if n.State == wire.NodeOnline && n.Fault == nil && !behind[n.Name] {
+		if n.State == wire.NodeOnline && !n.Fault.Impairs() && !behind[n.Name] {
 			names = append(names, n.Name)
 		}
 	}

@@ -85,20 +85,18 @@ func relayedNodes(reports []report) []wire.ClusterNode {
 
 func compareNodes(a, b wire.ClusterNode) int { return cmp.Compare(a.Name, b.Name) }
 
-// CanSpare reports whether the cluster works without this node: all other members are running, and none has a fault
-// of its own storage.
-func (v *View) CanSpare() bool { return v.canSpare(wire.FaultLink) }
-
 // CanSpareSlow is like CanSpare for a slow node on standby with the given number of connected peers. Replies that it
-// misses do not show that it is needed, and a node with a wrong clock does less harm than it would.
+// misses do not show that it is needed.
 func (v *View) CanSpareSlow(connected int) bool {
-	return len(v.direct) < max(connected, 1) || v.canSpare(wire.FaultLink, wire.FaultClock)
+	return len(v.direct) < max(connected, 1) || v.CanSpare()
 }
 
-func (v *View) canSpare(tolerated ...wire.FaultKind) bool {
+// CanSpare reports whether the cluster works without this node: all other members are running, and none has a fault
+// of its own storage.
+func (v *View) CanSpare() bool {
 	isUsable := map[string]bool{v.self.Name: true}
 	for _, n := range slices.Concat(v.direct, v.relayed) {
-		isUsable[n.Name] = (n.State == wire.NodeOnline || n.State == wire.NodeStarting) && (n.Fault == nil || slices.Contains(tolerated, n.Fault.Kind))
+		isUsable[n.Name] = (n.State == wire.NodeOnline || n.State == wire.NodeStarting) && (!n.Fault.Impairs() || n.Fault.Kind == wire.FaultLink)
 	}
 	return len(isUsable) > 2 && !slices.ContainsFunc(v.members, func(name string) bool { return !isUsable[name] })
 }
@@ -120,7 +118,7 @@ func (a *Agent) HaveLeaders(ctx context.Context) bool {
 func (v *View) LinkFault() *wire.NodeFault {
 	// Among more than three nodes, other links can be broken too. Their ends need a few polls to report that.
 	const polls = 3
-	hasFault := func(n wire.ClusterNode) bool { return n.Fault != nil }
+	hasFault := func(n wire.ClusterNode) bool { return n.Fault.Impairs() }
 	if v.brokenLink == nil || len(v.direct) > 1 && v.reported < polls || slices.ContainsFunc(v.direct, hasFault) {
 		return nil
 	}

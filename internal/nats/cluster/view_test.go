@@ -43,6 +43,16 @@ func TestLinkFault_IgnoresOtherFailures(t *testing.T) {
 	}
 }
 
+func TestCanSpare_CountsNodeWithWrongClock(t *testing.T) {
+	v := View{self: wire.ClusterNode{Name: "n1"}, members: []string{"n1", "n2", "n3"}, direct: []wire.ClusterNode{
+		{Name: "n2", State: wire.NodeOnline},
+		{Name: "n3", State: wire.NodeOnline, Fault: &wire.NodeFault{Kind: wire.FaultClock}},
+	}}
+	if !v.CanSpare() {
+		t.Error("got a node that must stay because of a peer's clock, want it to be free to leave")
+	}
+}
+
 func TestCanSpareSlow_RecallsNodeOnlyForQuorum(t *testing.T) {
 	healthy := wire.ClusterNode{Name: "n2", State: wire.NodeOnline}
 	wrongClock := wire.ClusterNode{Name: "n3", State: wire.NodeOnline, Fault: &wire.NodeFault{Kind: wire.FaultClock}}

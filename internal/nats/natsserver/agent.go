@@ -81,7 +81,7 @@ func (m member) Condition() (*wire.NodeFault, map[string]time.Time) {
 			expiry["node"] = cert.Leaf.NotAfter
 		}
 	}
-	return cmp.Or(m.fault.Load(), spaceFault(m.dir, 0), m.clockFault(), m.slowFault()), expiry
+	return cmp.Or(m.fault.Load(), spaceFault(m.dir, 0), m.slowFault(), m.clockFault()), expiry
 }
 
 func (m member) Replicas() map[string]cluster.Replica {

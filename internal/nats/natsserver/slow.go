@@ -100,7 +100,7 @@ func (m member) CanReplace(peer string) (members int, ok bool) {
 	if meta == nil || m.agent.State() == wire.NodeStopping || !m.isReplicated() {
 		return 0, false
 	}
-	if fault, _ := m.Condition(); fault != nil && fault.Kind != wire.FaultClock { // it runs on its peers' time
+	if fault, _ := m.Condition(); fault.Impairs() {
 		return 0, false
 	}
 	others := m.ReceivedBytes()

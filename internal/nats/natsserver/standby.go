@@ -57,9 +57,6 @@ func (s *Server) monitorPeers(ctx context.Context, o Options) {
 		} else if time.Since(hadSpace) >= spaceDelay && s.agent.State() == wire.NodeOnline && s.agent.CheckOthers(ctx) == nil {
 			fault = full
 		}
-		if fault == nil && s.clock.IsOutvoted() && s.agent.CheckOthers(ctx) == nil {
-			fault = s.clockFault()
-		}
 		if fault != nil && view.CanSpare() && s.isReplicated() && s.speed.Withdraw() {
 			s.enterStandby(o, fault)
 			return

@@ -121,12 +121,6 @@ func (sy *Synchronizer) Problem() string {
 	return fmt.Sprintf("its clock is %v %s the mesh time", s.offset.Abs().Round(time.Second), direction)
 }
 
-// IsOutvoted reports whether most voters have disagreed with the system clock for 10 s.
-func (sy *Synchronizer) IsOutvoted() bool {
-	since := sy.state.Load().outvotedSince
-	return !since.IsZero() && time.Since(since) >= standbyDelay
-}
-
 // ServiceProblems describes the wrong clocks of the services that run as separate processes. linger is how long it
 // waits for each further reply.
 func ServiceProblems(ctx context.Context, nc *nats.Conn, linger time.Duration) (problems []string) {

@@ -1,7 +1,6 @@
 package timesync
 
 import (
-	"cmp"
 	"slices"
 	"time"
 
@@ -13,9 +12,6 @@ const (
 	tolerance = 5 * time.Second
 	// accuracy exceeds the error of a reading. A smaller difference from the agreed time is not corrected.
 	accuracy = replyTimeout
-	// standbyDelay is how long a clock must be outvoted before its node gives up its work. The clocks of a cluster
-	// never step at exactly the same time.
-	standbyDelay = 10 * time.Second
 )
 
 // reading is a process's reply to a request for its clocks.
@@ -67,10 +63,9 @@ func median(times []time.Time) time.Time {
 
 // state is what a process has concluded from the rounds so far.
 type state struct {
-	anchor        *meshtime.Anchor // nil until a round had enough replies
-	offset        time.Duration    // by which the system clock is ahead of the mesh time
-	isWrong       bool
-	outvotedSince time.Time // zero unless a majority disagrees with the system clock
+	anchor  *meshtime.Anchor // nil until a round had enough replies
+	offset  time.Duration    // by which the system clock is ahead of the mesh time
+	isWrong bool
 }
 
 // next returns the state after a round.
@@ -96,8 +91,5 @@ func (s state) next(r *round) state {
 	}
 	next := state{anchor: &meshtime.Anchor{Local: r.local, Mesh: agreed}, offset: r.system.Sub(agreed)}
 	next.isWrong = next.offset.Abs() > tolerance || s.isWrong && next.offset.Abs() > tolerance/2
-	if next.isWrong && !majority.IsZero() {
-		next.outvotedSince = cmp.Or(s.outvotedSince, r.local)
-	}
 	return next
 }

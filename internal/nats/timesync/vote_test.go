@@ -14,25 +14,25 @@ func TestVote_AdoptsOnlyTimeOfMajority(t *testing.T) {
 	running := state{anchor: &meshtime.Anchor{Local: now, Mesh: now}}
 	wrong := state{anchor: running.anchor, isWrong: true}
 	for name, c := range map[string]struct {
-		before              state
-		systems, meshes     offsets // the first system clock is that of the process
-		want                time.Duration
-		isWrong, isOutvoted bool
+		before          state
+		systems, meshes offsets // the first system clock is that of the process
+		want            time.Duration
+		isWrong         bool
 	}{
-		"own clock ahead":       {running, offsets{hour, 0, 0}, nil, 0, true, true},
-		"own clock behind":      {running, offsets{-hour, 0, 0}, nil, 0, true, true},
-		"other clock ahead":     {running, offsets{0, hour, 0}, nil, 0, false, false},
-		"all clocks step":       {running, offsets{hour, hour, hour}, nil, hour, false, false},
-		"the other clocks step": {running, offsets{0, hour, hour}, nil, hour, true, true},
-		"all clocks differ":     {running, offsets{hour, 2 * hour, 0}, nil, 0, true, false},
-		"one node offline":      {running, offsets{hour, 0}, nil, 0, true, false},
-		"isolated":              {running, offsets{hour}, nil, 0, true, false},
-		"small skew":            {running, offsets{4 * second, 0, 0}, nil, 0, false, false},
-		"nearly corrected":      {wrong, offsets{4 * second, 0, 0}, nil, 0, true, true},
-		"corrected":             {wrong, offsets{0, 0, 0}, nil, 0, false, false},
-		"wrong at start":        {state{}, offsets{hour, 0, 0}, nil, 0, true, true},
-		"joins one node":        {state{}, offsets{-hour, 0}, offsets{0}, 0, true, false},
-		"two nodes start":       {state{}, offsets{hour, 0}, nil, 0, true, false},
+		"own clock ahead":       {running, offsets{hour, 0, 0}, nil, 0, true},
+		"own clock behind":      {running, offsets{-hour, 0, 0}, nil, 0, true},
+		"other clock ahead":     {running, offsets{0, hour, 0}, nil, 0, false},
+		"all clocks step":       {running, offsets{hour, hour, hour}, nil, hour, false},
+		"the other clocks step": {running, offsets{0, hour, hour}, nil, hour, true},
+		"all clocks differ":     {running, offsets{hour, 2 * hour, 0}, nil, 0, true},
+		"one node offline":      {running, offsets{hour, 0}, nil, 0, true},
+		"isolated":              {running, offsets{hour}, nil, 0, true},
+		"small skew":            {running, offsets{4 * second, 0, 0}, nil, 0, false},
+		"nearly corrected":      {wrong, offsets{4 * second, 0, 0}, nil, 0, true},
+		"corrected":             {wrong, offsets{0, 0, 0}, nil, 0, false},
+		"wrong at start":        {state{}, offsets{hour, 0, 0}, nil, 0, true},
+		"joins one node":        {state{}, offsets{-hour, 0}, offsets{0}, 0, true},
+		"two nodes start":       {state{}, offsets{hour, 0}, nil, 0, true},
 	} {
 		r := &round{local: now, system: now.Add(c.systems[0]), members: 3}
 		for _, offset := range c.systems {
@@ -42,8 +42,8 @@ func TestVote_AdoptsOnlyTimeOfMajority(t *testing.T) {
 			r.meshes = append(r.meshes, now.Add(offset))
 		}
 		s := c.before.next(r)
-		if got := s.anchor.Mesh.Sub(now); got != c.want || s.isWrong != c.isWrong || s.outvotedSince.IsZero() == c.isOutvoted {
-			t.Errorf("%s: got the time %v and %+v, want %v, wrong %v and outvoted %v", name, got, s, c.want, c.isWrong, c.isOutvoted)
+		if got := s.anchor.Mesh.Sub(now); got != c.want || s.isWrong != c.isWrong {
+			t.Errorf("%s: got the time %v and %+v, want %v and wrong %v", name, got, s, c.want, c.isWrong)
 		}
 	}
 }

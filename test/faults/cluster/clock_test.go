@@ -5,7 +5,6 @@ package cluster_test
 import (
 	"context"
 	"strconv"
-	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -130,9 +129,8 @@ func TestSoakClock_WrongNodeDoesNoHarm(t *testing.T) {
 	w.wantDuplicates(12)
 
 	clocks[0].Set(time.Hour)
-	awaitNamed("node n1 is on standby: its clock is 1h0m0s ahead")
+	awaitNamed("node n1: its clock is 1h0m0s ahead")
 	nodes.All[1].Kill()
-	awaitNamed("node n1: its clock is 1h0m0s ahead") // the quorum needs it
 	w.awaitTick(0)
 	clocks[0].Set(0)
 	nodes.All[1].Start()
@@ -151,7 +149,7 @@ func TestSoakClock_WrongNodeDoesNoHarm(t *testing.T) {
 	w.wantDuplicates(0)
 }
 
-func TestSoakClock_CommonStepCausesNoStandby(t *testing.T) {
+func TestSoakClock_CommonStepIsFollowed(t *testing.T) {
 	nodes, clocks := startWithClocks(t)
 	w := startTimedWork(t, nodes.Mesh)
 	for _, offset := range []time.Duration{time.Hour, 0, -time.Hour} {
@@ -159,16 +157,9 @@ func TestSoakClock_CommonStepCausesNoStandby(t *testing.T) {
 			clock.Set(offset)
 			w.publish()
 		}
-		for range 3 { // outlasts the delay before standby
-			w.awaitTick(offset)
-			w.publish()
-		}
+		w.awaitTick(offset)
+		w.publish()
 		awaitCommand(t, nodes.Mesh, harness.ExitOK, "healthy", "cluster", "status")
-	}
-	for _, n := range nodes.All {
-		if strings.Contains(n.Output(), "on standby") {
-			t.Errorf("got node %s on standby, want none", n.Name)
-		}
 	}
 }
 
