@@ -215,6 +215,7 @@ func (s *Service) startBackground(ctx context.Context) error {
 	s.stop.Go("watches", s.config.Watch, s.cluster.Prepare, s.config.RetireReplaced)
 	if !s.o.Offline {
 		s.stop.Go("schedules", s.cron.Run)
+		s.stop.Go("audit log", s.expireAuditLog)
 	}
 	select {
 	case <-read:
@@ -224,6 +225,15 @@ func (s *Service) startBackground(ctx context.Context) error {
 		return nil
 	case <-ctx.Done():
 		return protocol.Errorf(protocol.CodeUnavailable, "timed out reading the worker records: check that JetStream is available")
+	}
+}
+
+// expireAuditLog applies the audit log's retention until ctx ends.
+func (s *Service) expireAuditLog(ctx context.Context) {
+	for wait := time.Duration(0); mesh.Sleep(ctx, wait); wait = auditlog.ExpiryInterval {
+		if err := s.auditLog.Expire(ctx); err != nil && ctx.Err() == nil {
+			s.log.Warn("failed to delete old audit log entries; retrying", "error", err)
+		}
 	}
 }
 

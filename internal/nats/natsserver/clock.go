@@ -8,7 +8,7 @@ import (
 )
 
 // maxUncheckedDowntime is the apparent downtime from which a node compares its clock before it starts JetStream.
-// JetStream deletes old audit log entries as soon as it starts, and by the system clock.
+// JetStream applies the max_age of every stream as soon as it starts, and by the system clock.
 const maxUncheckedDowntime = 24 * time.Hour
 
 // startClock starts comparing the system clock of a cluster node with those of its peers.

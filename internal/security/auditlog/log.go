@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/nats/jswait"
 	"github.com/waybill-mq/waybill/internal/security/access"
 	"github.com/waybill-mq/waybill/internal/storage/layout"
@@ -22,13 +24,18 @@ import (
 // StreamName is the JetStream stream that stores the audit log.
 const StreamName = layout.AuditStream
 
+// ExpiryInterval is the time between two calls of Log.Expire.
+const ExpiryInterval = time.Minute
+
 const (
+	// expiryBatch limits the entries that one call of Expire reads, so that it finishes in time.
+	expiryBatch  = 5000
 	minRetention = time.Hour
 	defaultPage  = 50
 	listTimeout  = 10 * time.Second
 )
 
-// Log reads the audit log. It is safe for concurrent use.
+// Log reads the audit log and deletes its old entries. It is safe for concurrent use.
 type Log struct{ js jetstream.JetStream }
 
 // CheckRetention returns INVALID_ARGS unless retention is 0 or at least one hour.
@@ -47,16 +54,56 @@ func Open(ctx context.Context, js jetstream.JetStream, retention time.Duration, 
 		return nil, err
 	}
 	return jswait.Ensure(ctx, log, func(ctx context.Context) (*Log, error) {
-		info, err := jswait.LeaderInfo(ctx, js, StreamName)
-		if err == nil && retention != 0 && retention != info.Config.MaxAge {
-			info.Config.MaxAge = retention
-			_, err = js.UpdateStream(ctx, info.Config)
-		}
-		if err != nil {
+		l := &Log{js: js}
+		if _, err := l.storeRetention(ctx, retention); err != nil {
 			return nil, fmt.Errorf("failed to open the audit log: %w", err)
 		}
-		return &Log{js: js}, nil
+		return l, nil
 	})
+}
+
+// storeRetention sets the stream's max_age for a retention, or for the stored one if it is 0, and returns that retention.
+func (l *Log) storeRetention(ctx context.Context, retention time.Duration) (time.Duration, error) {
+	info, err := jswait.LeaderInfo(ctx, l.js, StreamName)
+	if err != nil {
+		return 0, err
+	}
+	retention = cmp.Or(retention, layout.AuditRetention(info.Config.MaxAge))
+	if maxAge := layout.AuditMaxAge(retention); maxAge != info.Config.MaxAge {
+		info.Config.MaxAge = maxAge
+		_, err = l.js.UpdateStream(ctx, info.Config)
+	}
+	return retention, err
+}
+
+// Expire deletes the entries that are older than the retention by the mesh time. It stops at the first newer entry.
+// Call it every ExpiryInterval. Several processes may do so.
+func (l *Log) Expire(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, ExpiryInterval)
+	defer cancel()
+	retention, err := l.storeRetention(ctx, 0)
+	if err != nil || retention == 0 {
+		return err
+	}
+	stream, err := l.js.Stream(ctx, StreamName)
+	if err != nil {
+		return err
+	}
+	var expired uint64 // the sequence of the last expired entry
+	for range expiryBatch {
+		m, err := stream.GetMsg(ctx, expired+1, jetstream.WithGetMsgSubject(subjectPrefix+"*"))
+		if err != nil && !errors.Is(err, jetstream.ErrMsgNotFound) {
+			return err
+		}
+		if err != nil || meshtime.Since(decodeEntry(m.Data, m.Sequence, m.Time).At) < retention {
+			break
+		}
+		expired = m.Sequence
+	}
+	if expired == 0 {
+		return nil
+	}
+	return stream.Purge(ctx, jetstream.WithPurgeSequence(expired+1))
 }
 
 // List returns one page of entries, newest first. It returns INVALID_ARGS or INVALID_NAME for an
@@ -134,34 +181,33 @@ func (l *Log) scan(ctx context.Context, q *wire.AuditLogRequest, visit func(*wir
 		return err
 	}
 	defer messages.Stop()
-	for {
-		e, isLast, err := nextEntry(ctx, messages)
-		if err != nil || q.Before != 0 && e.Sequence >= q.Before {
+	for seen := map[string]bool{}; ; {
+		m, err := messages.Next(jetstream.NextContext(ctx))
+		if err != nil {
 			return err
 		}
-		if !e.At.Before(q.Since) { // NATS would compare the system time of the stream's leader
+		meta, err := m.Metadata()
+		if err != nil || q.Before != 0 && meta.Sequence.Stream >= q.Before {
+			return err
+		}
+		// NATS would use the system time of the stream's leader, both for q.Since and to discard a repeated copy.
+		e, id := decodeEntry(m.Data(), meta.Sequence.Stream, meta.Timestamp), m.Headers().Get(jetstream.MsgIDHeader)
+		if !e.At.Before(q.Since) && !seen[id] {
 			visit(&e)
 		}
-		if isLast {
+		seen[id] = id != ""
+		if meta.NumPending == 0 {
 			return nil
 		}
 	}
 }
 
-// nextEntry returns the next entry, and reports whether it is the newest. A stored message that is
-// not valid JSON yields an entry that says so, because an error would hide all other entries.
-func nextEntry(ctx context.Context, messages jetstream.MessagesContext) (e wire.AuditLogEntry, isLast bool, err error) {
-	m, err := messages.Next(jetstream.NextContext(ctx))
-	if err != nil {
-		return e, false, err
-	}
-	meta, err := m.Metadata()
-	if err != nil {
-		return e, false, err
-	}
-	if json.Unmarshal(m.Data(), &e) != nil {
+// decodeEntry returns the entry in a stored message. A message that is not valid JSON yields an entry that says so,
+// because an error would hide all other entries.
+func decodeEntry(data []byte, sequence uint64, storedAt time.Time) (e wire.AuditLogEntry) {
+	if json.Unmarshal(data, &e) != nil {
 		e = wire.AuditLogEntry{Result: string(protocol.CodeInternal), Detail: "the stored entry is not valid JSON"}
 	}
-	e.Sequence, e.At = meta.Sequence.Stream, cmp.Or(e.At, meta.Timestamp.UTC()) // an invalid entry has no time
-	return e, meta.NumPending == 0, nil
+	e.Sequence, e.At = sequence, cmp.Or(e.At, storedAt.UTC()) // an invalid entry has no time
+	return e
 }

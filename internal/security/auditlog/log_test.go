@@ -3,6 +3,7 @@ package auditlog_test
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"log/slog"
 	"slices"
 	"strings"
@@ -18,6 +19,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/nats/natsserver"
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/security/auditlog"
+	"github.com/waybill-mq/waybill/internal/storage/layout"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
@@ -171,12 +173,70 @@ func TestOpen_StoresRetention(t *testing.T) {
 	f := newFixture(t)
 	for _, step := range []struct{ set, want time.Duration }{{0, 90 * 24 * time.Hour}, {time.Hour, time.Hour}, {0, time.Hour}} {
 		must(auditlog.Open(meshtest.Context(t), f.js, step.set, nil))
-		if got := f.config().MaxAge; got != step.want {
+		if got := layout.AuditRetention(f.config().MaxAge); got != step.want {
 			t.Errorf("after setting %s: got %s, want %s", step.set, got, step.want)
 		}
 	}
 	if err := auditlog.CheckRetention(time.Minute); protocol.CodeOf(err) != protocol.CodeInvalidArgs {
 		t.Errorf("got %v, want INVALID_ARGS", err)
+	}
+}
+
+// NATS compares max_age with its system clock, and with that of the leader that stored the entry.
+func TestOpen_KeepsNATSFromExpiringEntries(t *testing.T) {
+	t.Parallel()
+	const century = 100 * 365 * 24 * time.Hour
+	f := newFixture(t)
+	config := f.config()
+	if config.MaxAge < century {
+		t.Errorf("new stream: got max_age %v, want more than any error of a clock", config.MaxAge)
+	}
+	config.MaxAge = 2 * time.Hour // as the previous version sets it
+	must(f.js.UpdateStream(meshtest.Context(t), config))
+	must(auditlog.Open(meshtest.Context(t), f.js, 0, nil))
+	if got := f.config().MaxAge; got < century || layout.AuditRetention(got) != config.MaxAge {
+		t.Errorf("existing stream: got max_age %v, want more than any error of a clock, and a retention of %v", got, config.MaxAge)
+	}
+}
+
+func TestExpire_DeletesOnlyEntriesOlderThanRetention(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		ages []time.Duration // in minutes
+		want []uint64
+	}{
+		"empty":          {nil, nil},
+		"none expired":   {[]time.Duration{59, 0}, []uint64{2, 1}},
+		"some expired":   {[]time.Duration{90, 61, 59}, []uint64{3}},
+		"all expired":    {[]time.Duration{90, 61}, nil},
+		"time went back": {[]time.Duration{61, 0, 90}, []uint64{3, 2}},
+	} {
+		f, ctx := newFixture(t), meshtest.Context(t)
+		must(auditlog.Open(ctx, f.js, time.Hour, nil)) // another registry changes the retention
+		for _, age := range c.ages {
+			must(f.js.Publish(ctx, "wb.audit.alice", must(json.Marshal(wire.AuditLogEntry{At: time.Now().Add(-age * time.Minute)}))))
+		}
+		if err := f.log.Expire(ctx); err != nil {
+			t.Fatal(err)
+		}
+		if got := sequences(f.list(wire.AuditLogRequest{}).Entries); !slices.Equal(got, c.want) {
+			t.Errorf("%s: got the entries %v, want %v", name, got, c.want)
+		}
+	}
+}
+
+// A step of the leader's clock ends the duplicate window early, as the short window does here.
+func TestList_OmitsCopyStoredAfterDuplicateWindow(t *testing.T) {
+	t.Parallel()
+	f, ctx := newFixture(t), meshtest.Context(t)
+	config := f.config()
+	config.Duplicates = 100 * time.Millisecond
+	must(f.js.UpdateStream(ctx, config))
+	meshtest.Eventually(t, "a second copy to be stored", func() bool {
+		return must(f.js.Publish(ctx, "wb.audit.alice", []byte("{}"), jetstream.WithMsgID("id"))).Sequence > 1
+	})
+	if got := sequences(f.list(wire.AuditLogRequest{}).Entries); !slices.Equal(got, []uint64{1}) {
+		t.Errorf("got the entries %v, want [1]", got)
 	}
 }
 

@@ -229,7 +229,7 @@ func (r *restorer) describe(name string) (store layout.Store, last uint64) {
 	}
 	for _, s := range r.manifest.Streams {
 		if s.Name == name {
-			store.Config.MaxAge, last = s.MaxAge, s.Last
+			store.Config.MaxAge, last = layout.AuditMaxAge(layout.AuditRetention(s.MaxAge)), s.Last
 		}
 	}
 	return store, last

@@ -43,7 +43,7 @@ type Stream struct {
 	Last uint64 `json:"last"`
 	// Bytes is the stream's approximate size.
 	Bytes int64 `json:"bytes"`
-	// MaxAge is the stream's retention, or 0 if it has none.
+	// MaxAge is the stream's max_age. Only the audit log has one; see layout.AuditMaxAge.
 	MaxAge time.Duration `json:"max_age_ns,omitempty"`
 }
 

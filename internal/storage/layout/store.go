@@ -40,13 +40,37 @@ const (
 	MaxAuditEntryBytes = 1536
 )
 
-// NATS deletes the oldest audit log entries beyond these limits. The total size is limited by count
+// The oldest audit log entries are deleted beyond these limits. The total size is limited by count
 // and not by bytes, because NATS would reserve that many bytes of the store.
 const (
 	auditRetention    = 90 * 24 * time.Hour
 	auditActorEntries = 5000
 	auditEntries      = 50000
 )
+
+// The max_age of AuditStream is its retention plus auditAgeMargin, so that no wrong clock of a NATS server can expire
+// an entry. The registry deletes entries by the mesh time instead. maxAuditRetention prevents an overflow.
+const (
+	auditAgeMargin    = 150 * 365 * 24 * time.Hour
+	maxAuditRetention = 100 * 365 * 24 * time.Hour
+)
+
+// AuditMaxAge returns the max_age of AuditStream for a retention. It returns 0, which means no limit, for 0.
+func AuditMaxAge(retention time.Duration) time.Duration {
+	if retention == 0 {
+		return 0
+	}
+	return auditAgeMargin + min(retention, maxAuditRetention)
+}
+
+// AuditRetention is the inverse of AuditMaxAge. A max_age without the margin, as another program may set it, is itself
+// the retention.
+func AuditRetention(maxAge time.Duration) time.Duration {
+	if maxAge > auditAgeMargin {
+		return maxAge - auditAgeMargin
+	}
+	return maxAge
+}
 
 // Metadata of a ledger stream.
 const (
@@ -133,7 +157,7 @@ func (r *Record) sharedStores() []Store {
 		r.bucket(KindKV, WebhooksBucket, "webhooks"),
 		{Name: AuditStream, Kind: KindAudit, share: auditShare, Config: jetstream.StreamConfig{
 			Name: AuditStream, Description: "Waybill: audit log", Subjects: []string{AuditSubjectPrefix + "*"}, Replicas: r.Replicas,
-			MaxAge: auditRetention, MaxMsgs: auditEntries, MaxMsgsPerSubject: auditActorEntries, MaxMsgSize: MaxAuditEntryBytes,
+			MaxAge: AuditMaxAge(auditRetention), MaxMsgs: auditEntries, MaxMsgsPerSubject: auditActorEntries, MaxMsgSize: MaxAuditEntryBytes,
 		}},
 	}
 }
