@@ -13,10 +13,6 @@ const (
 	MaxExtension = 30 * time.Second
 	// MaxLag is the longest delay in receiving messages at which a service does not count as overloaded.
 	MaxLag = time.Second
-
-	// The mesh is the likely cause if minMassSilence workers, and one in massSilenceRatio, are overdue together.
-	minMassSilence   = 10
-	massSilenceRatio = 10
 )
 
 // Patience keeps the mesh's own outages and overload from counting against workers. The zero value is ready to use,
@@ -41,22 +37,12 @@ func (p *Patience) Extend() {
 	p.extendedAt = time.Now()
 }
 
-// ObserveFleet calls Extend if so many of all workers are overdue that they are unlikely to have failed.
-func (p *Patience) ObserveFleet(overdue, all int) {
-	if overdue >= max(minMassSilence, all/massSilenceRatio) {
-		p.Extend()
-	}
-}
-
 // RestartedAt returns the time of the last Restart.
 func (p *Patience) RestartedAt() time.Time {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.restartedAt
 }
-
-// IsStableFor reports whether d has passed since the last Restart or Extend.
-func (p *Patience) IsStableFor(d time.Duration) bool { return p.HasTimedOut(d, d) }
 
 // HasTimedOut reports whether a worker that has been silent for the given time has exceeded its timeout.
 func (p *Patience) HasTimedOut(silence, timeout time.Duration) bool {

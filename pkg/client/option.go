@@ -125,7 +125,8 @@ func DrainTimeout(d time.Duration) Option {
 
 // LivenessTimeout sets how long the process may be unresponsive or disconnected before the mesh redelivers its
 // messages. Use the longest expected pause plus 10 s. After a crash, the worker's messages and observer ids are
-// unavailable for this long. By default a worker is lost after 15 s, or when its connection closes.
+// unavailable for this long. By default a worker is lost after 15 s, and a successor with the same name can reclaim its
+// observer ids at once.
 //
 // The minimum is 15 s. Subscribing returns INVALID_ARGS if d exceeds the mesh's max_liveness_timeout_ms.
 func LivenessTimeout(d time.Duration) Option {

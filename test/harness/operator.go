@@ -331,3 +331,14 @@ func (m *Mesh) Stats() map[string]wire.Stats {
 	}
 	return stats
 }
+
+// ExpireWorkers deregisters the killed workers with the given name, so that a test that kills many workers in turn need
+// not wait for each liveness timeout.
+func (m *Mesh) ExpireWorkers(name string) {
+	m.t.Helper()
+	for _, w := range mustRequest(m, admin.AllWorkers, wire.WorkersRequest{}) {
+		if w.Name == name {
+			mustRequest(m, mesh.Sender(wire.OpDeregister), clientwire.DeregisterRequest{WorkerID: w.ID})
+		}
+	}
+}

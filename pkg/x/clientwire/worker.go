@@ -20,8 +20,8 @@ type RegisterRequest struct {
 	Outcomes      []protocol.Outcome `json:"outcomes,omitempty"`
 	Subscriptions []SubscriptionSpec `json:"subscriptions,omitempty"`
 	Functions     []DeclaredFunction `json:"functions,omitempty"`
-	// LivenessTimeoutMs replaces KeepaliveTimeout for this worker, and a closed connection then does not make it lost.
-	// The range is from KeepaliveTimeout to the mesh's max_liveness_timeout_ms. 0 means unset.
+	// LivenessTimeoutMs replaces KeepaliveTimeout for this worker. The range is from KeepaliveTimeout to the mesh's
+	// max_liveness_timeout_ms. 0 means unset.
 	LivenessTimeoutMs int64 `json:"liveness_timeout_ms,omitempty"`
 	// Frames reports that the worker accepts batched deliveries (see package frame) and subscribes
 	// to RegisterReply.Deliver.

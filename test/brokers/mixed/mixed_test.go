@@ -249,14 +249,14 @@ func testPoisonMessage(t *testing.T, m *harness.Mesh) {
 	for _, k := range kinds {
 		poison[publish(t, c, client.Queue(k.execution(), spec.Route), harness.Hold).MessageID] = k
 	}
-	startWorkers := func() (workers []*harness.Worker) { // one per broker, because a worker receives only one suspected poison message at a time
+	startWorkers := func(round int) (workers []*harness.Worker) { // one per broker, because a worker receives only one suspected poison message at a time
 		for _, k := range kinds {
-			spec.Execution = k.execution()
+			spec.Execution, spec.Name = k.execution(), fmt.Sprint("deadly-", round)
 			workers = append(workers, harness.StartWorker(t, spec))
 		}
 		return workers
 	}
-	next := startWorkers()
+	next := startWorkers(0)
 	for n := range wire.MaxRedeliveries {
 		workers := next
 		for _, w := range workers {
@@ -272,10 +272,11 @@ func testPoisonMessage(t *testing.T, m *harness.Mesh) {
 				return m.Queue(k.execution(), spec.Route).Counters[wire.CountAcknowledged] == uint64(n+1)
 			})
 		}
-		next = startWorkers()
+		next = startWorkers(n + 1)
 		for _, w := range workers {
 			w.Kill()
 		}
+		m.ExpireWorkers(fmt.Sprint("deadly-", n))
 	}
 	for id, k := range poison {
 		if deadLetter := deadLetter(t, m, scope.ScopedName(k.execution(), spec.Route), id); deadLetter.Reason != protocol.ReasonWorkerLost || deadLetter.Attempts != 1 {

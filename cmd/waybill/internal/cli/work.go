@@ -26,7 +26,7 @@ type handlerFlags struct {
 	Count        int64         `help:"Exit after this many messages. Default: run until Ctrl-C." placeholder:"N"`
 	DrainTimeout time.Duration `default:"25s" help:"Time allowed for running handlers to finish at shutdown. Unfinished messages are requeued without consuming an attempt. Default 25s."`
 
-	LivenessTimeout *time.Duration `help:"Time for which this process may be unresponsive or disconnected before its messages are redelivered, from 15s to the mesh's max_liveness_timeout_ms. Default: 15s, or until its connection closes." placeholder:"DURATION"`
+	LivenessTimeout *time.Duration `help:"Time for which this process may be unresponsive or disconnected before its messages are redelivered, from 15s to the mesh's max_liveness_timeout_ms. Default: 15s." placeholder:"DURATION"`
 
 	Namespace string      `default:"default" help:"Namespace that qualifies the worker name (--name) and its function id. After a crash, an observer needs the same name and namespace to reclaim its --id." placeholder:"NAMESPACE"`
 	Options   optionFlags `embed:"" group:"options"`

@@ -58,8 +58,8 @@ export interface ConnectOptions extends AbortOptions {
   /**
    * How long the event loop may be blocked, or the client disconnected, before the mesh redelivers its messages, in
    * milliseconds: from 15,000 to the mesh's `max_liveness_timeout_ms`. Use the longest block plus 10 s. After a crash,
-   * the messages wait this long. By default a worker is lost after 15 s, or when its connection closes. It then
-   * raises its own timeout once it has been blocked for 10 s, so that a repeated run can finish.
+   * the messages wait this long. By default a worker is lost after 15 s. It then raises its own timeout once
+   * it has been blocked for 10 s, so that a repeated run can finish.
    */
   livenessTimeoutMs?: number | undefined;
   /** Limits the publishes that await their acknowledgement. Further ones wait in memory. The default is 4,096. */

@@ -152,7 +152,7 @@ func (c *workerCache) all() []*workerDoc {
 }
 
 // filter returns the workers that match, in no order, and the number of all workers.
-func (c *workerCache) filter(matches func(*workerDoc) bool) (found []*workerDoc, total int) {
+func (c *workerCache) filter(matches func(*workerDoc) bool) (found []*workerDoc) {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
 	for _, doc := range c.workers {
@@ -160,7 +160,7 @@ func (c *workerCache) filter(matches func(*workerDoc) bool) (found []*workerDoc,
 			found = append(found, doc)
 		}
 	}
-	return found, len(c.workers)
+	return found
 }
 
 // isServed reports whether any worker serves a function with the given id, in any namespace

@@ -84,11 +84,10 @@ func (d *Directory) expire(ctx context.Context) {
 // checkWorkers removes the workers whose silence the mesh cannot have caused.
 func (d *Directory) checkWorkers(ctx context.Context) {
 	now := time.Now()
-	overdue, total := d.cache.filter(func(doc *workerDoc) bool {
+	overdue := d.cache.filter(func(doc *workerDoc) bool {
 		return liveness.IsOverdue(d.presence.silence(doc.ID, now), d.timeoutOf(doc))
 	})
 	if len(overdue) > 0 {
-		d.presence.ObserveFleet(len(overdue), total)
 		d.checkStorage(ctx, overdue[0])
 		d.presence.CatchUp(ctx, d.nc)
 	}
@@ -98,6 +97,7 @@ func (d *Directory) checkWorkers(ctx context.Context) {
 	for _, doc := range expired {
 		if d.isExpired(doc, now) {
 			d.expireOne(ctx, doc)
+			d.presence.checkConnection(ctx, d.nc) // or the removal of a large fleet would look like a stall
 		}
 	}
 }

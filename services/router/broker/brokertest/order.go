@@ -234,7 +234,7 @@ func (s *suite) fifoWorkerLost() {
 	s.publish("r", []byte("A"))
 	s.publish("r", []byte("B"))
 	w.next()
-	w.kill()
+	w.crash()
 	successor := s.worker(s.fifo("r"))
 	for _, name := range []string{"A", "B"} {
 		d := successor.next()

@@ -314,7 +314,7 @@ func (s *suite) workerLost() {
 	w := s.worker(s.on("r"))
 	s.publish("r", []byte("x"))
 	w.next()
-	w.kill()
+	w.crash()
 	other := s.worker(s.on("r"))
 	d := other.next()
 	equal(s, "attempt", d.attempt(), 1)

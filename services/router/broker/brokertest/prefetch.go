@@ -58,8 +58,7 @@ func (s *suite) prefetch() {
 		}
 		<-pace.C
 	}
-	w.deregister()
-	w.kill()
+	w.crash()
 	s.worker(s.on("r")).each(func(delivery) protocol.Outcome { return protocol.Acknowledged })
 	counters := s.awaitEmpty("r", 0).Counters
 	equal(s, "acknowledged", counters[wire.CountAcknowledged], messages)

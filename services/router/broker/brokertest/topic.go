@@ -307,7 +307,7 @@ func (s *suite) groupMemberKilled() {
 		held[victim.next().id()] = true
 	}
 	other.register(observe(topic, "@g"))
-	victim.kill()
+	victim.crash()
 	for range 10 {
 		d := other.next()
 		equal(s, "attempt", d.attempt(), 1)

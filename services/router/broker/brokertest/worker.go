@@ -297,6 +297,13 @@ func (w *worker) kill() {
 	w.nc.Close()
 }
 
+// crash is like kill, but first deregisters the worker, so that the test need not wait for its liveness timeout.
+func (w *worker) crash() {
+	w.s.Helper()
+	w.deregister()
+	w.kill()
+}
+
 // deregister withdraws the worker's registration.
 func (w *worker) deregister() {
 	w.s.Helper()

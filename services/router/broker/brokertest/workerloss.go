@@ -47,13 +47,11 @@ func (s *suite) crashQueues() []*crashQueue {
 	})
 }
 
-// crash replaces the worker without settling its deliveries. Deregistering makes
-// the router notice the loss sooner than probing does.
+// crash replaces the worker without settling its deliveries.
 func (q *crashQueue) crash() {
 	lost := q.worker
 	q.worker = q.start()
-	lost.deregister()
-	lost.kill()
+	lost.crash()
 }
 
 func numberedPayload(n int) string { return `{"n":` + strconv.Itoa(n) + `}` }

@@ -293,7 +293,7 @@ func (o *Handle) WorkerReconnected(w *workers.Worker) {
 	o.send(funcEvent(func(sh *shard) { sh.auditor.AuditAfterReconnect(w) }))
 }
 
-// WorkerLost fails the in-flight deliveries of a worker that has disconnected.
+// WorkerLost fails the in-flight deliveries of a worker that has deregistered or timed out.
 func (o *Handle) WorkerLost(w *workers.Worker) {
 	o.send(funcEvent(func(sh *shard) { sh.tracker.HandleWorkerLost(w) }))
 }

@@ -1,10 +1,7 @@
 package workers
 
 import (
-	"cmp"
 	"context"
-	"maps"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -21,22 +18,12 @@ const Timeout = int64(clientwire.KeepaliveTimeout)
 
 const (
 	probeInterval          = time.Second
-	maxProbeMisses         = 3           // consecutive "no responders" replies
 	presenceStallThreshold = Timeout / 3 // a longer gap between checks means this process was stalled
-	// maxRoutineProbes limits the probes per check of workers whose keepalives are on time.
-	maxRoutineProbes = 16
-	// maxSilenceBeforeMiss separates a crashed worker from one whose NATS node hangs. The latter is silent for 3 s
-	// before the other nodes drop its subscriptions, and can need 10 s to move to another node.
-	maxSilenceBeforeMiss = int64(2 * time.Second)
-	// If minCrowd workers are disconnected, or have reconnected within crowdWindow, a node or a load balancer has
-	// probably closed their connections.
-	minCrowd    = 3
-	crowdWindow = int64(5 * time.Second)
 )
 
 // Presence detects workers that are lost while they have deliveries in flight. Keepalives, outcomes and probe replies
-// show that a worker is alive. A worker is lost after its liveness timeout, which liveness.Patience extends. It is lost
-// sooner if probes find it disconnected while the mesh and the other workers are stable.
+// show that a worker is alive. A worker is lost when it deregisters, or after its liveness timeout, which
+// liveness.Patience extends. Neither a closed connection nor the state of another worker changes that time.
 type Presence struct {
 	opts      *Options
 	conn      probeConn
@@ -45,14 +32,11 @@ type Presence struct {
 	lastReset atomic.Int64
 
 	// Only checkWorkers uses the following fields.
-	lastCheck      int64
-	peers          int
-	peersChangedAt int64
+	lastCheck int64
+	probed    map[*Worker]bool // by the previous check
 
 	mu           sync.Mutex
-	probes       map[string]*probeState // by worker id; includes deregistered workers
-	reconnected  map[*Worker]int64      // time of a reconnect within crowdWindow
-	deregistered map[*Worker]int64      // time of deregistration
+	deregistered map[*Worker]int64 // time of deregistration
 }
 
 // probeConn is the part of nats.Conn that Presence uses.
@@ -62,18 +46,8 @@ type probeConn interface {
 	PublishRequest(subject, reply string, data []byte) error
 }
 
-// probeState describes the probes of a worker since its last keepalive or probe reply.
-type probeState struct {
-	worker       *Worker
-	sent, misses int
-	isExcused    bool // the mesh may have caused the misses
-}
-
 func newPresence(o *Options, cache *Cache) *Presence {
-	return &Presence{
-		opts: o, conn: o.Conn, cache: cache,
-		probes: make(map[string]*probeState), reconnected: make(map[*Worker]int64), deregistered: make(map[*Worker]int64),
-	}
+	return &Presence{opts: o, conn: o.Conn, cache: cache, deregistered: make(map[*Worker]int64)}
 }
 
 // run checks the workers periodically until ctx ends.
@@ -100,23 +74,27 @@ func (p *Presence) resetTimeouts() {
 // LastReset returns when the router last started or resumed listening to workers.
 func (p *Presence) LastReset() int64 { return p.lastReset.Load() }
 
-// checkWorkers probes silent workers that have in-flight deliveries, and reports lost workers to the shards.
+// checkWorkers probes the overdue workers that have in-flight deliveries, and reports lost workers to the shards.
 func (p *Presence) checkWorkers(ctx context.Context) {
 	p.observeMesh()
 	if !p.conn.IsConnected() {
 		return
 	}
-	registered := p.cache.All()
-	doubtful, routine := p.selectWorkers(registered)
-	for _, w := range slices.Concat(doubtful, routine, p.sampleIdle(registered, doubtful)) {
-		p.probe(w)
-	}
-	if len(doubtful) == 0 {
+	previous, lost := p.probed, p.findDeregistered()
+	p.probed = p.probeOverdue()
+	if len(p.probed)+len(lost) == 0 {
 		return
 	}
-	p.patience.CatchUp(ctx, p.conn) // also receives the "no responders" replies to these probes
+	p.patience.CatchUp(ctx, p.conn)
 	p.observeMesh()
-	for _, w := range p.takeLost(doubtful) {
+	for w := range p.probed {
+		// One check is not enough: the deliveries may have just been sent, and NATS may be about to return them.
+		if previous[w] && p.patience.HasTimedOut(p.silenceOf(w), time.Duration(w.LivenessTimeout())) {
+			delete(p.probed, w)
+			lost = append(lost, w)
+		}
+	}
+	for _, w := range lost {
 		for _, shard := range p.cache.attached() {
 			shard.WorkerLost(w)
 		}
@@ -136,138 +114,51 @@ func (p *Presence) observeMesh() {
 		p.patience.Extend()
 	}
 	p.lastCheck = now
-	if peers := p.opts.Mesh.Peers(); peers != p.peers {
-		p.peers, p.peersChangedAt = peers, now
-	}
 }
 
-// selectWorkers returns the workers with in-flight deliveries that may be lost, and up to maxRoutineProbes others that
-// have been silent longest.
-func (p *Presence) selectWorkers(registered []*Worker) (doubtful, routine []*Worker) {
+func (p *Presence) silenceOf(w *Worker) time.Duration {
+	return time.Duration(p.opts.Clock.Now() - w.LastSeen.Load())
+}
+
+// findDeregistered returns the workers that have left the registry and still have deliveries in flight.
+func (p *Presence) findDeregistered() (lost []*Worker) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	now, overdue := p.opts.Clock.Now(), 0
-	maps.DeleteFunc(p.probes, func(_ string, s *probeState) bool { return s.worker.InFlight.Load() == 0 })
-	maps.DeleteFunc(p.reconnected, func(_ *Worker, at int64) bool { return now-at > crowdWindow })
 	for w, at := range p.deregistered {
-		if w.InFlight.Load() > 0 {
-			doubtful = append(doubtful, w)
-		} else if now-at > Timeout {
-			delete(p.deregistered, w)
-		}
-	}
-	for _, w := range registered {
-		silence := time.Duration(now - w.LastSeen.Load())
-		isOverdue := liveness.IsOverdue(silence, time.Duration(w.LivenessTimeout()))
-		w.isOverdue.Store(isOverdue)
-		if isOverdue {
-			overdue++
-		}
-		switch state := p.probes[w.ID]; {
-		case w.InFlight.Load() == 0:
-			w.idleAt = now
-		case isOverdue, state != nil && state.misses > 0:
-			doubtful = append(doubtful, w)
-		case silence >= probeInterval/2:
-			routine = append(routine, w)
-		}
-	}
-	p.patience.ObserveFleet(overdue, len(registered))
-	slices.SortFunc(routine, func(a, b *Worker) int { return cmp.Compare(a.LastSeen.Load(), b.LastSeen.Load()) })
-	return doubtful, routine[:min(len(routine), maxRoutineProbes)]
-}
-
-// sampleIdle returns some idle workers if a doubtful one is disconnected. Their probes show whether it is part of a crowd.
-func (p *Presence) sampleIdle(registered, doubtful []*Worker) (idle []*Worker) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if !slices.ContainsFunc(doubtful, func(w *Worker) bool { s := p.probes[w.ID]; return s != nil && s.misses > 0 && !s.isExcused }) {
-		return nil
-	}
-	for _, w := range registered {
-		hasFailedEarlier := w.isOverdue.Load() || w.lostAt > w.LastSeen.Load()
-		if len(idle) < maxRoutineProbes && w.InFlight.Load() == 0 && !hasFailedEarlier {
-			idle = append(idle, w)
-		}
-	}
-	return idle
-}
-
-// takeLost returns the lost workers among doubtful, and deletes their probe state.
-func (p *Presence) takeLost(doubtful []*Worker) (lost []*Worker) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.excuseCrowdLocked()
-	for _, w := range doubtful {
-		if p.isLostLocked(w) {
-			delete(p.probes, w.ID)
-			w.lostAt = p.opts.Clock.Now()
+		switch age := p.opts.Clock.Now() - at; {
+		case age < int64(probeInterval): // its last outcomes may arrive after the deregistration
+		case w.InFlight.Load() > 0:
 			lost = append(lost, w)
+		case age > Timeout:
+			delete(p.deregistered, w)
 		}
 	}
 	return lost
 }
 
-// excuseCrowdLocked gives the disconnected workers their full timeout if they are part of a crowd.
-func (p *Presence) excuseCrowdLocked() {
-	var missing []*probeState
-	for _, state := range p.probes {
-		if state.misses > 0 {
-			missing = append(missing, state)
-			delete(p.reconnected, state.worker) // counts each worker once
+// probeOverdue probes and returns the overdue workers that have deliveries in flight. The instances that relay their
+// keepalives may hang.
+func (p *Presence) probeOverdue() map[*Worker]bool {
+	probed := make(map[*Worker]bool)
+	for _, w := range p.cache.All() {
+		isOverdue := liveness.IsOverdue(p.silenceOf(w), time.Duration(w.LivenessTimeout()))
+		w.isOverdue.Store(isOverdue)
+		if !isOverdue || w.InFlight.Load() == 0 {
+			continue
+		}
+		probed[w] = true
+		subject := clientwire.WorkerSubject(w.ID, clientwire.VerbProbe)
+		if err := p.conn.PublishRequest(subject, p.opts.Inbox.Subject(Reply{Worker: w.ID}), nil); err != nil {
+			p.opts.Log.Debug("failed to probe worker", "worker", w.ID, "error", err)
 		}
 	}
-	if len(missing)+len(p.reconnected) >= minCrowd {
-		for _, state := range missing {
-			state.isExcused = true
-		}
-	}
+	return probed
 }
 
-func (p *Presence) isLostLocked(w *Worker) bool {
-	now, state := p.opts.Clock.Now(), p.probes[w.ID]
-	if at, ok := p.deregistered[w]; ok {
-		return now-at >= int64(probeInterval) // its last outcomes may arrive after the deregistration
-	}
-	switch {
-	case state == nil || state.sent < 2:
-		return false // its deliveries may have just been sent, and NATS may be about to return them
-	case p.patience.HasTimedOut(time.Duration(now-w.LastSeen.Load()), time.Duration(w.LivenessTimeout())):
-		return true
-	case w.liveness.Load() != 0:
-		return false // NATS disconnects a blocked process, so misses prove nothing
-	}
-	return state.misses >= maxProbeMisses && !state.isExcused &&
-		now-p.peersChangedAt >= Timeout && p.patience.IsStableFor(clientwire.KeepaliveTimeout)
-}
-
-func (p *Presence) probe(w *Worker) {
-	p.mu.Lock()
-	if state := p.probes[w.ID]; state == nil || state.worker != w {
-		p.probes[w.ID] = &probeState{worker: w}
-	}
-	p.probes[w.ID].sent++
-	p.mu.Unlock()
-	subject := clientwire.WorkerSubject(w.ID, clientwire.VerbProbe)
-	if err := p.conn.PublishRequest(subject, p.opts.Inbox.Subject(Reply{Worker: w.ID}), nil); err != nil {
-		p.opts.Log.Debug("failed to probe worker", "worker", w.ID, "error", err)
-	}
-}
-
-// HandleProbeReply records a worker's reply to a probe, or a miss.
+// HandleProbeReply records a worker's reply to a probe. It ignores the "no responders" reply of NATS.
 func (p *Presence) HandleProbeReply(id string, m *nats.Msg) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	switch state := p.probes[id]; {
-	case state == nil:
-	case m.Header.Get(protocol.HeaderStatus) != "":
-		state.misses++
-		if w := state.worker; state.misses == 1 {
-			state.isExcused = p.opts.Clock.Now()-max(w.LastSeen.Load(), w.idleAt) > maxSilenceBeforeMiss
-		}
-	default:
-		state.worker.LastSeen.Store(p.opts.Clock.Now())
-		delete(p.probes, id)
+	if w := p.cache.Worker(id); w != nil && m.Header.Get(protocol.HeaderStatus) == "" {
+		w.LastSeen.Store(p.opts.Clock.Now())
 	}
 }
 
@@ -279,12 +170,8 @@ func (p *Presence) handleKeepalive(k liveness.Keepalive) {
 	}
 	w.LastSeen.Store(now)
 	p.mu.Lock()
-	delete(p.probes, w.ID)
-	hasReconnected := k.Reconnects > w.reconnects.Load() // a relayed keepalive can arrive after a newer one
-	if hasReconnected {
-		w.reconnects.Store(k.Reconnects)
-		p.reconnected[w] = now
-	}
+	hasReconnected := k.Reconnects > w.reconnects // a relayed keepalive can arrive after a newer one
+	w.reconnects = max(w.reconnects, k.Reconnects)
 	p.mu.Unlock()
 	if hasReconnected {
 		p.reportReconnect(w)

@@ -22,6 +22,7 @@ const (
 	healthy workerState = iota
 	frozen
 	disconnected
+	unrelayed // replies to probes, but its keepalives do not arrive
 )
 
 // fakeFleet is the connection, the mesh and the workers of a Presence. A worker's id is its index in states.
@@ -33,7 +34,6 @@ type fakeFleet struct {
 	probes  int
 
 	hasOutage, isDisrupted, hasBacklog bool
-	peers                              int
 }
 
 // newFakeFleet returns n workers with one delivery each, which have just sent a keepalive to a stable mesh.
@@ -53,7 +53,6 @@ func (f *fakeFleet) worker(i int) *Worker { return f.view.Workers.Worker(strconv
 
 func (f *fakeFleet) HasOutage(time.Duration) bool { return f.hasOutage }
 func (f *fakeFleet) Disrupted() bool              { return f.isDisrupted }
-func (f *fakeFleet) Peers() int                   { return f.peers }
 func (*fakeFleet) IsConnected() bool              { return true }
 
 func (*fakeFleet) FlushWithContext(context.Context) error { return nil }
@@ -69,7 +68,7 @@ func (f *fakeFleet) PublishRequest(_, inbox string, _ []byte) error {
 	f.probes++
 	reply, _ := f.view.opts.Inbox.Parse(inbox)
 	switch i, _ := strconv.Atoi(reply.Worker); f.states[i] {
-	case healthy:
+	case healthy, unrelayed:
 		f.view.Presence.HandleProbeReply(reply.Worker, &nats.Msg{})
 	case disconnected:
 		f.view.Presence.HandleProbeReply(reply.Worker, &nats.Msg{Header: nats.Header{protocol.HeaderStatus: {"503"}}})
@@ -121,12 +120,8 @@ func TestPresence_DetectsLostWorkers(t *testing.T) {
 		"frozen with a new delivery": {frozen, func(f *fakeFleet) { f.worker(0).LastSeen.Add(-Timeout) }, 2},
 		"stalled router":             {frozen, func(*fakeFleet) { <-time.After(time.Minute) }, 16},
 		"unread messages":            {frozen, func(f *fakeFleet) { f.hasBacklog = true }, 45},
-		"disconnected":               {disconnected, func(*fakeFleet) {}, 3},
-		"two disconnected":           {disconnected, func(f *fakeFleet) { f.fail(2, disconnected) }, 3},
-		"three disconnected":         {disconnected, func(f *fakeFleet) { f.fail(3, disconnected) }, 15},
-		"ten disconnected":           {disconnected, func(f *fakeFleet) { f.fail(10, disconnected) }, 45},
+		"disconnected":               {disconnected, func(*fakeFleet) {}, 15},
 		"others have reconnected":    {disconnected, func(f *fakeFleet) { f.keepalive(1, 1); f.keepalive(2, 1) }, 15},
-		"node restart":               {disconnected, func(f *fakeFleet) { f.peers++ }, 15},
 		"lasting disruption":         {disconnected, func(f *fakeFleet) { f.isDisrupted = true }, 45},
 		"outage":                     {disconnected, func(f *fakeFleet) { f.hasOutage = true }, never},
 		"own liveness timeout":       {disconnected, func(f *fakeFleet) { f.worker(0).liveness.Store(int64(time.Minute)) }, 60},
@@ -143,60 +138,29 @@ func TestPresence_DetectsLostWorkers(t *testing.T) {
 	}
 }
 
-func TestPresence_CrowdIncludesIdleWorkersUnlessLostEarlier(t *testing.T) {
-	for checksBetween, want := range map[int]int{0: 15, maxProbeMisses: maxProbeMisses} {
-		synctest.Test(t, func(t *testing.T) {
-			f := newFakeFleet(t.Context(), 3)
-			f.states[1], f.states[2] = disconnected, disconnected
-			f.runUntilLost(t.Context(), checksBetween)
-			f.worker(1).InFlight.Store(0)
-			f.worker(2).InFlight.Store(0)
-			f.fail(1, disconnected)
-			if got := f.runUntilLost(t.Context(), 100); got != want {
-				t.Errorf("%d s after the others: got a loss after %d s, want %d s", checksBetween, got, want)
-			}
-		})
+func TestPresence_OtherWorkersDoNotChangeTimeout(t *testing.T) {
+	for _, size := range []struct{ all, failed int }{{1, 1}, {2, 2}, {3, 3}, {12, 1}, {13, 12}, {1000, 1}, {1000, 1000}} {
+		for _, state := range []workerState{frozen, disconnected} {
+			synctest.Test(t, func(t *testing.T) {
+				f := newFakeFleet(t.Context(), size.all)
+				f.fail(size.failed, state)
+				if got := f.runUntilLost(t.Context(), 100); got != 15 {
+					t.Errorf("%d of %d workers in state %d: got a loss after %d s, want 15 s", size.failed, size.all, state, got)
+				}
+			})
+		}
 	}
 }
 
-func TestPresence_KeepaliveClearsMisses(t *testing.T) {
+func TestPresence_ProbesOnlyOverdueWorkers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newFakeFleet(t.Context(), 1)
-		f.fail(1, disconnected)
-		f.runUntilLost(t.Context(), maxProbeMisses-1)
-		f.keepalive(0, 1)
-		if got := f.runUntilLost(t.Context(), 100); got != maxProbeMisses {
-			t.Errorf("got a loss after %d s, want %d s", got, maxProbeMisses)
+		f := newFakeFleet(t.Context(), 2)
+		if f.probes > 0 {
+			t.Errorf("got %d probes of healthy workers, want none", f.probes)
 		}
-	})
-}
-
-// The other nodes drop the subscriptions of a hung node after 3 s.
-func TestPresence_WaitsForBusyWorkerOfHungNode(t *testing.T) {
-	for inFlight, want := range map[int64]int{1: 13, 0: maxProbeMisses} { // during the silence
-		synctest.Test(t, func(t *testing.T) {
-			f := newFakeFleet(t.Context(), 1)
-			f.worker(0).InFlight.Store(inFlight)
-			f.fail(1, frozen)
-			f.runUntilLost(t.Context(), 2)
-			f.worker(0).InFlight.Store(1)
-			f.fail(1, disconnected)
-			if got := f.runUntilLost(t.Context(), 100); got != want {
-				t.Errorf("%d in flight: got a loss after %d s, want %d s", inFlight, got, want)
-			}
-		})
-	}
-}
-
-func TestPresence_LimitsProbesOfLargeFleet(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		f := newFakeFleet(t.Context(), 1000)
-		if limit := f.seconds * maxRoutineProbes; f.probes > limit {
-			t.Errorf("got %d probes, want at most %d", f.probes, limit)
-		}
-		f.fail(1, disconnected)
-		if got := f.runUntilLost(t.Context(), 100); got < 3 || got > 15 {
-			t.Errorf("got a loss after %d s, want 3 to 15 s", got)
+		f.fail(1, unrelayed)
+		if got := f.runUntilLost(t.Context(), 100); got != 0 {
+			t.Errorf("got the loss of a worker that replies to probes after %d s, want none", got)
 		}
 	})
 }

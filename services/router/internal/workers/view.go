@@ -69,8 +69,6 @@ type Mesh interface {
 	HasOutage(limit time.Duration) bool
 	// Disrupted reports whether a part of the mesh has just become unreachable.
 	Disrupted() bool
-	// Peers returns the number of other routers, which changes when a node stops or starts.
-	Peers() int
 }
 
 // View is a router's view of the registry. It is safe for concurrent use.

@@ -41,11 +41,9 @@ type Worker struct {
 	// User holds the name and restrictions of the worker's user. It is nil if that is unrestricted.
 	User atomic.Pointer[wire.User]
 
-	reconnects atomic.Uint64 // as of the last keepalive
-	isOverdue  atomic.Bool   // as of the last check by Presence
-	idleAt     int64         // the last check that found no deliveries in flight; guarded by Presence.mu
-	lostAt     int64         // the last check that found the worker lost; guarded by Presence.mu
-	liveness   atomic.Int64  // the liveness timeout that the worker has set, or 0
+	reconnects uint64       // as of the last keepalive; guarded by Presence.mu
+	isOverdue  atomic.Bool  // as of the last check by Presence
+	liveness   atomic.Int64 // the liveness timeout that the worker has set, or 0
 }
 
 // timeoutGrace returns 0 unless w enforces timeouts itself. The router's timeout is then only a backstop. A delivery

@@ -29,8 +29,8 @@ class AppOptions(TypedDict, total=False):
     liveness_timeout: float
     """Seconds for which the process may be blocked or disconnected before the mesh redelivers its messages, from 15 to
     the mesh's `max_liveness_timeout_ms`. If a handler holds the GIL, use its longest run plus 10 s. After a crash, the
-    messages wait this long. By default a worker is lost after 15 s, or when its connection closes. It then
-    raises its own timeout once it has been blocked for 10 s, so that a repeated run can finish."""
+    messages wait this long. By default a worker is lost after 15 s. It then raises its own timeout once
+    it has been blocked for 10 s, so that a repeated run can finish."""
     auth: Auth
     """The credentials and TLS settings. The default is no credentials."""
     user: str
