@@ -659,6 +659,22 @@ tests:
               summary: 'Node n2 has the fault "clock".'
               description: 'The node is much slower than the others, or its clock is wrong. A slow node is on standby unless the quorum needs it. `waybill cluster status` shows the measurement.'
               runbook: docs/how-to/runbooks.md#waybillnodeimpaired
+  - name: WaybillClockWrong fires for a clock that stays wrong
+    interval: 1m
+    input_series:
+      - {series: 'waybill_cluster_wrong_clocks', values: '1 0 2x5'}
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: WaybillClockWrong
+        exp_alerts: []
+      - eval_time: 5m
+        alertname: WaybillClockWrong
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: 'A service instance or an external NATS server has a wrong clock.'
+              description: 'The mesh ignores that clock. `waybill cluster status` names it. Repair the time synchronization of its host.'
+              runbook: docs/how-to/runbooks.md#waybillclockwrong
   - name: WaybillDataDamaged fires only for the affected series
     interval: 1m
     input_series:

@@ -42,6 +42,14 @@ groups:
           summary: 'Node {{ $labels.node }} has the fault "{{ $labels.kind }}".'
           description: 'The node is much slower than the others, or its clock is wrong. A slow node is on standby unless the quorum needs it. `waybill cluster status` shows the measurement.'
           runbook: docs/how-to/runbooks.md#waybillnodeimpaired
+      - alert: WaybillClockWrong
+        expr: 'max(waybill_cluster_wrong_clocks) > 0'
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: 'A service instance or an external NATS server has a wrong clock.'
+          description: 'The mesh ignores that clock. `waybill cluster status` names it. Repair the time synchronization of its host.'
+          runbook: docs/how-to/runbooks.md#waybillclockwrong
       - alert: WaybillDataDamaged
         expr: 'max by (node) (waybill_cluster_node_fault{kind="damage"}) == 1'
         for: 2m

@@ -19,17 +19,18 @@ const preflightRetryDelay = 200 * time.Millisecond
 
 // preflight checks, before a service starts, that NATS has the required features and that no other
 // instance uses this instance's name. It also creates the mesh's record, or compares the flags with it.
-func preflight(ctx context.Context, service string, f *Flags, log *slog.Logger) error {
+// It returns the replica count of the mesh.
+func preflight(ctx context.Context, service string, f *Flags, log *slog.Logger) (replicas int, err error) {
 	o := f.ConnectOptions()
 	o.Name, o.Logger = "waybill-"+service+"-start", log
 	nc, err := mesh.Connect(ctx, o)
 	if err != nil {
-		return err
+		return 0, err
 	}
 	defer nc.Close()
 	info, err := probe(ctx, nc, f.Wait, log)
 	if err != nil {
-		return err
+		return 0, err
 	}
 	log.Info("connected to NATS", "nats", info)
 	if info.HasSmallMaxPayload() {
@@ -37,15 +38,16 @@ func preflight(ctx context.Context, service string, f *Flags, log *slog.Logger) 
 	}
 	js, err := jetstream.New(nc)
 	if err != nil {
-		return err
+		return 0, err
 	}
-	if _, err := layout.Open(ctx, js, layout.Options{Replicas: f.Replicas, AcceptLoss: f.AcceptLoss, Logger: log}); err != nil {
-		return err
+	record, err := layout.Open(ctx, js, layout.Options{Replicas: f.Replicas, AcceptLoss: f.AcceptLoss, Logger: log})
+	if err != nil {
+		return 0, err
 	}
 	if f.Name == "" {
-		return nil
+		return record.Replicas, nil
 	}
-	return awaitName(ctx, nc, service, f, log)
+	return record.Replicas, awaitName(ctx, nc, service, f, log)
 }
 
 // probe calls mesh.Probe. It waits until ctx ends for a cluster to elect a JetStream leader, and up

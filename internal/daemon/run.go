@@ -75,10 +75,11 @@ func run(ctx context.Context, service, version string, f *Flags, log *slog.Logge
 	if err != nil {
 		return err
 	}
-	if err := preflight(ctx, service, f, log); err != nil {
+	replicas, err := preflight(ctx, service, f, log)
+	if err != nil {
 		return err
 	}
-	stopClock, err := followMeshTime(ctx, service, f, log)
+	stopClock, err := followMeshTime(ctx, service, replicas, f, log)
 	if err != nil {
 		return err
 	}

@@ -47,6 +47,8 @@ type ClusterStatus struct {
 	Health Health `json:"health"`
 	// Problems lists the reasons why Health is not HealthOK, most serious first.
 	Problems []string `json:"problems,omitempty"`
+	// WrongClocks holds those Problems that name the clock of a separate service or of an external NATS server.
+	WrongClocks []string `json:"wrong_clocks,omitempty"`
 	// External is true if Waybill does not run the NATS servers. Nodes then lists only the servers
 	// that hold a replica, and MetaLeader is unknown.
 	External bool `json:"external,omitempty"`

@@ -86,7 +86,7 @@ type observation struct {
 	// streams has one element per store. It is nil if the stream did not respond.
 	streams   []*streamInfo
 	instances []wire.Ready
-	// wrongClocks describes the separate services whose clocks disagree with the mesh time.
+	// wrongClocks describes the separate services and external NATS servers whose clocks disagree with the mesh time.
 	wrongClocks []string
 	// hasMetaLeader is true if JetStream served a request that only the meta leader handles.
 	hasMetaLeader bool
@@ -165,7 +165,7 @@ func (i *Inspector) observe(ctx context.Context, complete bool) *observation {
 		})
 	}
 	if complete {
-		requests.Go(func() { o.wrongClocks = timesync.ServiceProblems(ctx, i.nc, idleTimeout) })
+		requests.Go(func() { o.wrongClocks = timesync.Problems(ctx, i.nc, idleTimeout) })
 		requests.Go(func() { o.hasMetaLeader = callJetStream(ctx, i.nc, "INFO", nil, new(struct{})) == nil })
 		requests.Go(func() { o.instances = i.gatherInstances(ctx, o.stores) })
 	}

@@ -171,6 +171,7 @@ func (o *observation) assessHealth(s *wire.ClusterStatus) {
 	}
 	unwritable, impaired := storeProblems(s.Stores)
 	outages = append(outages, unwritable...)
+	s.WrongClocks = o.wrongClocks
 	s.Problems = slices.Concat(outages, nodeProblems(s.Nodes), impaired, unownedShards(s.Stores, o.instances), o.wrongClocks)
 	for _, service := range o.unstarted {
 		s.Problems = append(s.Problems, "the "+service+" service has not started yet")

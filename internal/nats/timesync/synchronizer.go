@@ -1,6 +1,5 @@
-// Package timesync sets the mesh time of a process to the time on which most system clocks agree, and detects a wrong
-// system clock. The nodes of a cluster that Waybill runs are the voters. On any other NATS, the processes of the
-// services are. See docs/decisions/0075-clocks-and-storage-limits.md.
+// Package timesync sets the mesh time of a process to the time on which the system clocks of most NATS servers agree, and
+// detects wrong clocks. See docs/decisions/0087-mesh-time.md.
 package timesync
 
 import (
@@ -9,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -27,15 +27,13 @@ const (
 	// subjectNodes and subjectServices request a reading from every cluster node, or every process of a service.
 	subjectNodes    = clientwire.Prefix + "clock.nodes"
 	subjectServices = clientwire.Prefix + "clock.services"
-	// subjectStepped announces that a process has adopted another time, so that the others follow at once.
-	subjectStepped = clientwire.Prefix + "clock.stepped"
+	// subjectServers requests statistics from every NATS server. Any account may use it, and each reply has the time.
+	subjectServers = "$SYS.REQ.ACCOUNT.PING.STATZ"
 
 	replyTimeout = time.Second
-	// checkInterval is the time between two local comparisons of the system clock with the monotonic clock.
-	checkInterval = time.Second
-	// driftInterval is the longest time between two rounds. Drift affects both local clocks, so only a round shows it.
-	driftInterval = 30 * time.Second
-	// syncRounds limits Sync, so that silent nodes cannot block the start of a process.
+	// roundInterval is the pause between two rounds.
+	roundInterval = time.Second
+	// syncRounds limits Sync, so that silent servers cannot block the start of a process.
 	syncRounds = 3
 )
 
@@ -47,8 +45,10 @@ type Group struct {
 
 // Options configures Start.
 type Options struct {
-	// Name identifies the process in ServiceProblems.
+	// Name identifies the process in Problems.
 	Name string
+	// Servers is the lowest number of NATS servers that the mesh of a service can have: its replica count.
+	Servers int
 	// Group is required for a cluster node, and nil for a service.
 	Group  func() Group
 	Logger *slog.Logger
@@ -59,36 +59,32 @@ type Synchronizer struct {
 	nc      *nats.Conn
 	o       Options
 	state   atomic.Pointer[state]
-	stepped chan struct{}
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 
-	polling  sync.Mutex
-	services int // the number of services that replied in the last round
+	polling sync.Mutex
+	servers int // the highest number of NATS servers that are known to have existed
 }
 
 // Start starts a Synchronizer, which replies to other processes until nc is closed. Call Sync before the first use of the
 // mesh time, and Stop after the last.
 func Start(nc *nats.Conn, o Options) (*Synchronizer, error) {
-	sy := &Synchronizer{nc: nc, o: o, stepped: make(chan struct{}, 1)}
+	sy := &Synchronizer{nc: nc, o: o, servers: o.Servers}
 	sy.state.Store(new(state))
 	subject := subjectServices
 	if o.Group != nil {
 		subject = subjectNodes
 	}
-	_, errRead := nc.Subscribe(subject, subjectguard.Requests(o.Logger, sy.handleRead))
-	_, errStepped := nc.Subscribe(subjectStepped, func(*nats.Msg) {
-		select {
-		case sy.stepped <- struct{}{}:
-		default:
-		}
-	})
-	if err := errors.Join(errRead, errStepped); err != nil {
+	if _, err := nc.Subscribe(subject, subjectguard.Requests(o.Logger, sy.handleRead)); err != nil {
 		return nil, fmt.Errorf("failed to subscribe to clock requests: %w", err)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	sy.cancel = cancel
-	sy.running.Go(func() { sy.run(ctx) })
+	sy.running.Go(func() {
+		for mesh.Sleep(ctx, roundInterval) {
+			sy.poll(ctx)
+		}
+	})
 	return sy, nil
 }
 
@@ -99,45 +95,55 @@ func (sy *Synchronizer) Stop() {
 	meshtime.Set(nil)
 }
 
-// Sync sets the mesh time unless it is already set. If too few voters reply within a few seconds, the process uses the
-// system time until they do.
-func (sy *Synchronizer) Sync(ctx context.Context) {
+// Sync sets the mesh time unless it is already set, and reports whether it is. If too few servers reply within a few
+// seconds, the process uses the system time until they do.
+func (sy *Synchronizer) Sync(ctx context.Context) bool {
 	for range syncRounds {
 		if sy.state.Load().anchor == nil {
 			sy.poll(ctx)
 		}
 	}
+	return sy.state.Load().anchor != nil
 }
 
 // Problem describes the error of the system clock, or returns "" if it agrees with the mesh time.
 func (sy *Synchronizer) Problem() string {
-	s, direction := sy.state.Load(), "ahead of"
-	if !s.isWrong {
-		return ""
+	if s := sy.state.Load(); s.isWrong {
+		return describe(s.offset)
 	}
-	if s.offset < 0 {
-		direction = "behind"
-	}
-	return fmt.Sprintf("its clock is %v %s the mesh time", s.offset.Abs().Round(time.Second), direction)
+	return ""
 }
 
-// ServiceProblems describes the wrong clocks of the services that run as separate processes. linger is how long it
-// waits for each further reply.
-func ServiceProblems(ctx context.Context, nc *nats.Conn, linger time.Duration) (problems []string) {
+func describe(offset time.Duration) string {
+	direction := "ahead of"
+	if offset < 0 {
+		direction = "behind"
+	}
+	return fmt.Sprintf("its clock is %v %s the mesh time", offset.Abs().Round(time.Second), direction)
+}
+
+// Problems describes the wrong clocks of separate services and of NATS servers that Waybill does not run. linger is how
+// long it waits for each further reply.
+func Problems(ctx context.Context, nc *nats.Conn, linger time.Duration) (problems []string) {
 	members := mesh.AtLeast[reading](0, linger)
 	members.Linger = linger
 	readings, _, _ := mesh.Gather(ctx, nc, subjectServices, protocol.Empty{}, members) // a silent service has no known problem
+	servers := map[string]time.Duration{}
 	for _, r := range readings {
 		if r.Problem != "" {
 			problems = append(problems, r.Problem)
 		}
+		maps.Copy(servers, r.WrongServers)
+	}
+	for name, offset := range servers {
+		problems = append(problems, "NATS server "+name+": "+describe(offset))
 	}
 	slices.Sort(problems)
 	return problems
 }
 
 func (sy *Synchronizer) handleRead(m *nats.Msg) {
-	var r reading
+	r := reading{WrongServers: sy.state.Load().wrongServers}
 	if sy.o.Group != nil {
 		r.Group = sy.o.Group()
 	}
@@ -153,46 +159,23 @@ func (sy *Synchronizer) handleRead(m *nats.Msg) {
 	}
 }
 
-func (sy *Synchronizer) run(ctx context.Context) {
-	checks := time.NewTicker(checkInterval)
-	defer checks.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-sy.stepped:
-			sy.poll(ctx)
-		case <-checks.C:
-			if sy.needsRound() {
-				sy.poll(ctx)
-			}
-		}
-	}
-}
-
-func (sy *Synchronizer) needsRound() bool {
-	s, now := sy.state.Load(), time.Now()
-	hasStepped := (now.Sub(s.anchor.At(now)) - s.offset).Abs() > meshtime.Precision
-	return s.anchor == nil || s.isWrong || hasStepped || now.Sub(s.anchor.Local) >= driftInterval
-}
-
 // poll runs one round and applies its result.
 func (sy *Synchronizer) poll(ctx context.Context) {
 	sy.polling.Lock()
 	defer sy.polling.Unlock()
-	r, err := sy.collect(ctx, subjectNodes)
-	if errors.Is(err, nats.ErrNoResponders) {
-		r, _ = sy.collect(ctx, subjectServices) // any error ends the replies
-		// Services have no list of members. One round with lost replies must not make this process the majority.
-		r.members, sy.services = max(sy.services, len(r.systems)), len(r.systems)
-	}
 	old := sy.state.Load()
+	r := sy.readServers(ctx)
+	if old.anchor == nil && len(r.systems) > 0 && r.majority() == nil {
+		_ = gather(ctx, sy.nc, subjectServices, r, func(reply *reading, at func(time.Time) time.Time) time.Duration { // any error ends the replies
+			r.addMesh(reply, at)
+			return replyTimeout
+		})
+	}
 	next := old.next(r)
 	meshtime.Set(next.anchor)
 	sy.state.Store(&next)
-	if step := next.anchor.At(r.local).Sub(old.anchor.At(r.local)); old.anchor != nil && step.Abs() > accuracy {
-		sy.o.Logger.Warn("mesh time has changed, because most system clocks have", "step", step.Round(time.Second))
-		_ = sy.nc.Publish(subjectStepped, nil) // the others also notice it within driftInterval
+	if step := next.anchor.At(r.local).Sub(old.anchor.At(r.local)); old.anchor != nil && step.Abs() > tolerance {
+		sy.o.Logger.Warn("mesh time has changed, because the clocks of most NATS servers have", "step", step.Round(time.Second))
 	}
 	if next.isWrong && !old.isWrong {
 		sy.o.Logger.Warn("system clock disagrees with the mesh time and is ignored", "offset", next.offset.Round(time.Second))
@@ -201,34 +184,68 @@ func (sy *Synchronizer) poll(ctx context.Context) {
 	}
 }
 
-// collect requests readings. It returns those that have arrived in time, even with an error.
-func (sy *Synchronizer) collect(ctx context.Context, subject string) (*round, error) {
+// readServers reads the clocks of the NATS servers. The nodes of a cluster that Waybill runs also report its size.
+func (sy *Synchronizer) readServers(ctx context.Context) *round {
 	began := time.Now()
-	r := &round{local: began, system: began.UTC()}
-	replies, err := sy.nc.SubscribeSync(sy.nc.NewInbox())
+	r, connected := &round{local: began, system: began.UTC(), servers: map[string]time.Time{}}, 0
+	err := gather(ctx, sy.nc, subjectNodes, r, func(reply *reading, at func(time.Time) time.Time) time.Duration {
+		r.systems, r.members = append(r.systems, at(reply.System)), max(r.members, reply.Members, reply.Connected)
+		r.addMesh(reply, at)
+		if connected = max(connected, reply.Connected); len(r.systems) >= connected {
+			return 0
+		}
+		return replyTimeout
+	})
+	if !errors.Is(err, nats.ErrNoResponders) {
+		return r
+	}
+	_ = gather(ctx, sy.nc, subjectServers, r, func(reply *serverReply, at func(time.Time) time.Time) time.Duration { // any error ends the replies
+		if !reply.Server.Time.IsZero() {
+			r.servers[reply.Server.Name] = at(reply.Server.Time)
+		}
+		if len(r.servers) >= sy.servers {
+			return mesh.Linger
+		}
+		return replyTimeout
+	})
+	// One round with lost replies must not make a single server the majority.
+	sy.servers = max(sy.servers, len(r.servers))
+	r.systems, r.members = slices.Collect(maps.Values(r.servers)), sy.servers
+	return r
+}
+
+// serverReply is the part of a reply on subjectServers that this package uses.
+type serverReply struct {
+	Server struct {
+		Name string    `json:"name"`
+		Time time.Time `json:"time"`
+	} `json:"server"`
+}
+
+// gather passes the replies that arrive within replyTimeout to add, with a function that converts their times to the
+// instant r.local. add returns how long to wait for the next reply.
+func gather[R any](ctx context.Context, nc *nats.Conn, subject string, r *round, add func(*R, func(time.Time) time.Time) time.Duration) error {
+	replies, err := nc.SubscribeSync(nc.NewInbox())
 	if err != nil {
-		return r, err
+		return err
 	}
 	defer replies.Unsubscribe() //nolint:errcheck // fails only if the connection is closed
-	if err := sy.nc.PublishRequest(subject, replies.Subject, []byte("{}")); err != nil {
-		return r, err
+	sent := time.Now()
+	// Without include_unused, a NATS server that has no client of the account does not reply.
+	if err := nc.PublishRequest(subject, replies.Subject, []byte(`{"include_unused":true}`)); err != nil {
+		return err
 	}
-	timeout := replyTimeout
-	if subject == subjectServices && sy.services == 0 { // do not delay every start
-		timeout = mesh.Linger
-	}
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	for connected := 0; connected == 0 || len(r.systems) < connected; {
-		m, err := replies.NextMsgWithContext(ctx)
+	for wait := replyTimeout; wait > 0; {
+		bounded, cancel := context.WithTimeout(ctx, min(wait, replyTimeout-time.Since(sent)))
+		m, err := replies.NextMsgWithContext(bounded)
+		cancel()
 		if err != nil {
-			return r, err
+			return err
 		}
-		var reply reading
-		if elapsed := time.Since(began); elapsed <= replyTimeout && json.Unmarshal(m.Data, &reply) == nil {
-			r.add(&reply, elapsed/2)
-			connected = max(connected, reply.Connected)
+		if reply, elapsed := new(R), time.Since(sent); elapsed <= replyTimeout && json.Unmarshal(m.Data, reply) == nil {
+			r.uncertainty = max(r.uncertainty, elapsed/2)
+			wait = add(reply, func(t time.Time) time.Time { return t.Add(r.local.Sub(sent) - elapsed/2) })
 		}
 	}
-	return r, nil
+	return nil
 }

@@ -1,18 +1,15 @@
 package timesync
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/meshtime"
 )
 
-const (
-	// tolerance is the largest difference between two system clocks that agree.
-	tolerance = 5 * time.Second
-	// accuracy exceeds the error of a reading. A smaller difference from the agreed time is not corrected.
-	accuracy = replyTimeout
-)
+// tolerance is the largest difference between two system clocks that agree.
+const tolerance = 5 * time.Second
 
 // reading is a process's reply to a request for its clocks.
 type reading struct {
@@ -23,37 +20,38 @@ type reading struct {
 	Mesh time.Time `json:"mesh,omitzero"`
 	// Problem names the process and describes its wrong clock. It is otherwise empty.
 	Problem string `json:"problem,omitempty"`
+	// WrongServers holds the errors of the wrong clocks of NATS servers that Waybill does not run, by server name.
+	WrongServers map[string]time.Duration `json:"wrong_servers_ns,omitempty"`
 }
 
 // round holds the replies to one request. Their times are converted to the instant local.
 type round struct {
-	local   time.Time // with a monotonic reading
-	system  time.Time // of this process
-	members int
-	systems []time.Time
-	meshes  []time.Time
+	local       time.Time            // with a monotonic reading
+	system      time.Time            // of this process
+	uncertainty time.Duration        // the largest error of a converted time: half the longest round trip
+	members     int                  // the number of NATS servers, including silent ones
+	systems     []time.Time          // of the NATS servers
+	servers     map[string]time.Time // the same by name, unless Waybill runs the servers
+	meshes      []time.Time          // of running processes
 }
 
-// add adds a reading that was taken delay after r.local.
-func (r *round) add(reply *reading, delay time.Duration) {
-	r.members = max(r.members, reply.Members, reply.Connected)
-	r.systems = append(r.systems, reply.System.Add(-delay))
+func (r *round) addMesh(reply *reading, at func(time.Time) time.Time) {
 	if !reply.Mesh.IsZero() {
-		r.meshes = append(r.meshes, reply.Mesh.Add(-delay))
+		r.meshes = append(r.meshes, at(reply.Mesh))
 	}
 }
 
-// majority returns the time of the system clocks of most members, or the zero time if they do not agree.
-func (r *round) majority() time.Time {
+// majority returns the sorted times of the largest group of servers that agree, or nil unless it has most members.
+func (r *round) majority() []time.Time {
 	sorted := slices.SortedFunc(slices.Values(r.systems), time.Time.Compare)
 	for size := len(sorted); size > r.members/2; size-- {
 		for i := range len(sorted) - size + 1 {
 			if group := sorted[i : i+size]; group[size-1].Sub(group[0]) <= tolerance {
-				return median(group)
+				return group
 			}
 		}
 	}
-	return time.Time{}
+	return nil
 }
 
 // median prefers the earlier of two times, because a clock that is ahead expires messages.
@@ -63,20 +61,25 @@ func median(times []time.Time) time.Time {
 
 // state is what a process has concluded from the rounds so far.
 type state struct {
-	anchor  *meshtime.Anchor // nil until a round had enough replies
-	offset  time.Duration    // by which the system clock is ahead of the mesh time
-	isWrong bool
+	anchor       *meshtime.Anchor // nil until a round had enough replies
+	offset       time.Duration    // by which the system clock is ahead of the mesh time
+	isWrong      bool
+	wrongServers map[string]time.Duration
 }
 
 // next returns the state after a round.
 func (s state) next(r *round) state {
-	majority, current := r.majority(), s.anchor.At(r.local)
-	var agreed time.Time
-	switch {
-	case !majority.IsZero():
-		agreed = majority
+	current := s.anchor.At(r.local)
+	agreed := current
+	switch group := r.majority(); {
+	case group != nil:
+		// Either of two middle clocks may be the wrong one, so any time between them is kept.
+		if early, late := group[(len(group)-1)/2], group[len(group)/2]; s.anchor == nil || current.Before(early) {
+			agreed = early
+		} else if current.After(late) {
+			agreed = late
+		}
 	case s.anchor != nil:
-		agreed = current
 	case len(r.meshes) > 0:
 		agreed = median(r.meshes)
 	case len(r.systems) > r.members/2: // waiting for more members would cost the quorum
@@ -84,12 +87,16 @@ func (s state) next(r *round) state {
 	default:
 		return s
 	}
-	if r.system.Sub(agreed).Abs() <= accuracy {
-		agreed = r.system
-	} else if s.anchor != nil && current.Sub(agreed).Abs() <= accuracy {
-		agreed = current
+	anchor := &meshtime.Anchor{Local: r.local, Mesh: agreed}
+	if current.Sub(agreed).Abs() <= r.uncertainty+meshtime.Precision {
+		anchor = cmp.Or(s.anchor, &meshtime.Anchor{Local: r.local, Mesh: current})
 	}
-	next := state{anchor: &meshtime.Anchor{Local: r.local, Mesh: agreed}, offset: r.system.Sub(agreed)}
+	next := state{anchor: anchor, offset: r.system.Sub(agreed), wrongServers: map[string]time.Duration{}}
 	next.isWrong = next.offset.Abs() > tolerance || s.isWrong && next.offset.Abs() > tolerance/2
+	for name, at := range r.servers {
+		if offset := at.Sub(agreed); offset.Abs() > tolerance {
+			next.wrongServers[name] = offset
+		}
+	}
 	return next
 }

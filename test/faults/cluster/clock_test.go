@@ -4,11 +4,15 @@ package cluster_test
 
 import (
 	"context"
+	"net"
 	"strconv"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats-server/v2/server"
+
+	"github.com/waybill-mq/waybill/internal/testkit/porttest"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -94,10 +98,10 @@ func (w *timedWork) wantNoHarm() {
 	}
 }
 
-func startWithClocks(t *testing.T) (nodes *harness.Nodes, clocks []*harness.Clock) {
+func startWithClocks(t *testing.T, args ...string) (nodes *harness.Nodes, clocks []*harness.Clock) {
 	t.Helper()
 	build := harness.WithSettableClock(t)
-	nodes = harness.StartNodes(t, harness.NodeOptions{Configure: func(n *harness.Node) {
+	nodes = harness.StartNodes(t, harness.NodeOptions{Args: args, Configure: func(n *harness.Node) {
 		clock := harness.NewClock(t)
 		n.Build, n.Env, clocks = build, append(n.Env, harness.ClockVariable+"="+clock.File), append(clocks, clock)
 	}})
@@ -161,6 +165,60 @@ func TestSoakClock_CommonStepIsFollowed(t *testing.T) {
 		w.publish()
 		awaitCommand(t, nodes.Mesh, harness.ExitOK, "healthy", "cluster", "status")
 	}
+}
+
+// JetStream applies a stream's max_age when it starts. The error is too small for the clock check at startup.
+func TestSoakClock_WrongNodeKeepsAuditLog(t *testing.T) {
+	nodes, clocks := startWithClocks(t, "--audit-retention", "1h")
+	awaitCommand(t, nodes.Mesh, harness.ExitOK, "next run", "schedule", "add", "yearly", "0 0 0 1 1 *", "--queue", "cron/tick")
+	awaitCommand(t, nodes.Mesh, harness.ExitOK, "yearly", "mesh", "audit")
+	for i, n := range nodes.All {
+		n.Stop()
+		clocks[i].Set(2 * time.Hour)
+		n.Start()
+		n.AwaitReady()
+		awaitCommand(t, nodes.Mesh, exitDegraded, "node "+n.Name+": its clock is 2h0m0s ahead", "cluster", "status")
+		clocks[i].Set(0)
+		awaitCommand(t, nodes.Mesh, harness.ExitOK, "healthy", "cluster", "status")
+	}
+	wantOutput(t, runOK(t, nodes.Mesh, "mesh", "audit"), "yearly")
+	awaitCommand(t, nodes.Mesh, harness.ExitOK, "verified", "cluster", "verify")
+}
+
+// The three NATS servers run in the test process, and have the right time. All services share one wrong clock.
+func TestSoakClock_ServicesFollowExternalServers(t *testing.T) {
+	routes := []string{porttest.Address(t), porttest.Address(t), porttest.Address(t)}
+	var url string
+	for i := range routes {
+		o := documentedServer(t, i, routes)
+		s, err := server.NewServer(o)
+		if err != nil {
+			t.Fatal(err)
+		}
+		s.Start()
+		t.Cleanup(func() { s.Shutdown(); s.WaitForShutdown() })
+		url = "nats://" + net.JoinHostPort(o.Host, strconv.Itoa(o.Port))
+	}
+	m := harness.StartExternal(t, url, nil)
+	w := startTimedWork(t, m.Mesh)
+	build, clock := harness.WithSettableClock(t), harness.NewClock(t)
+	t.Setenv(harness.ClockVariable, clock.File)
+	clock.Set(-time.Hour)
+	for _, i := range m.Instances() {
+		i.End()
+		i.Build = build
+		i.Start()
+		m.AwaitReady()
+	}
+	for offset, problem := range map[time.Duration]string{-time.Hour: "behind", time.Hour: "ahead"} {
+		clock.Set(offset)
+		w.publish()
+		awaitCommand(t, m.Mesh, exitDegraded, "router-1: its clock is 1h0m0s "+problem, "cluster", "status")
+		w.awaitTick(0)
+	}
+	clock.Set(0)
+	awaitCommand(t, m.Mesh, harness.ExitOK, "healthy", "cluster", "status")
+	w.wantNoHarm()
 }
 
 func TestSoakClock_WrongServiceDoesNoHarm(t *testing.T) {

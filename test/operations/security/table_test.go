@@ -162,7 +162,7 @@ var directSubjects = []grant{
 
 // closedSubjects are denied to all users, to publish and to subscribe, in every form.
 var closedSubjects = []string{
-	"wb.v1.clock.nodes", "wb.v1.clock.services", "wb.v1.clock.stepped",
+	"wb.v1.clock.nodes", "wb.v1.clock.services", "$SYS.REQ.ACCOUNT.PING.STATZ",
 	"wb.v1.cluster.node.speed", "wb.v1.cluster.node.speed.n1",
 	"$JS.API.INFO", "$JS.API.STREAM.NAMES", "$JS.API.STREAM.DELETE.none", "$JS.API.STREAM.MSG.GET.none",
 	"$JS.API.DIRECT.GET.none", "$JS.API.CONSUMER.CREATE.none", "$JS.ACK.none.c.1.1.1.1.1", "$JS.FC.none.c.x",

@@ -13,6 +13,7 @@ import (
 
 var (
 	clusterHealthy = clusterDesc("healthy", "Whether all nodes are online, all replicas are complete, no damage is known and all shards have an owner.")
+	wrongClocks    = clusterDesc("wrong_clocks", "Separate service instances and external NATS servers whose clocks are more than 5 s from the mesh time.")
 	nodeOnline     = clusterDesc("node_online", "Whether the NATS server is running and is neither starting nor stopping.", "node")
 	nodeFault      = clusterDesc("node_fault", "Whether the node has a fault of this kind: damage, space, link, slow or clock.", "node", "kind")
 	nodeRepaired   = clusterDesc("node_repaired_timestamp_seconds", "Unix time at which the node last set damaged data aside.", "node")
@@ -56,6 +57,7 @@ func (c *Collector) collectCluster(out chan<- prometheus.Metric) {
 		out <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, value, labels...)
 	}
 	emitBool(clusterHealthy, s.Health == wire.HealthOK)
+	out <- prometheus.MustNewConstMetric(wrongClocks, prometheus.GaugeValue, float64(len(s.WrongClocks)))
 	shards := map[string]int{}
 	for i := range s.Stores {
 		store := &s.Stores[i]
