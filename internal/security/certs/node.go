@@ -8,6 +8,7 @@ import (
 	"os"
 	"slices"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -41,7 +42,7 @@ func LoadNode(certFile, keyFile, caFile string, log *slog.Logger) (*tls.Config, 
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "other nodes would reject the certificate %s: %v; issue one with `waybill init --renew-certificate`", certFile, err)
 	}
 	config := r.ServerConfig()
-	config.MinVersion = tls.VersionTLS13
+	config.MinVersion, config.Time = tls.VersionTLS13, meshtime.Now
 	config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return r.Certificate(), nil }
 	config.RootCAs, config.ServerName = authorities, NodeName
 	config.ClientCAs, config.ClientAuth = authorities, tls.RequireAndVerifyClientCert

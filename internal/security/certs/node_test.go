@@ -8,7 +8,9 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"time"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/security/certs"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -68,4 +70,17 @@ func TestLoadNode_AcceptsOnlyNodeCertificatesOfItsCA(t *testing.T) {
 	must(t, err)
 	write(t, dir, renewed)
 	must(t, errors.Join(connectNodes(t, peer, member), connectNodes(t, member, peer)))
+}
+
+func TestLoadNode_ChecksValidityByMeshTime(t *testing.T) {
+	ca, _ := issue(t, "h1")
+	node, err := certs.IssueNode(ca)
+	must(t, err)
+	config, err := loadNode(t, t.TempDir(), ca, node)
+	must(t, err)
+	meshtime.Set(&meshtime.Anchor{Local: time.Now(), Mesh: time.Now().AddDate(20, 0, 0)})
+	defer meshtime.Set(nil)
+	if connectNodes(t, config, config) == nil {
+		t.Error("got a connection, want a refusal of a certificate that only the system clock finds valid")
+	}
 }

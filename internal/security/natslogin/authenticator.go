@@ -15,6 +15,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nkeys"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/security/access"
 	"github.com/waybill-mq/waybill/internal/security/users"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -193,9 +194,12 @@ func (a *Authenticator) admit(c server.ClientAuthentication) bool {
 	if err != nil {
 		return a.refuse(c, key, err)
 	}
-	p := access.PermissionsOf(user)
+	p, deadline := access.PermissionsOf(user), credential.Expires
+	if !deadline.IsZero() {
+		deadline = time.Now().Add(meshtime.Until(deadline)) // NATS compares it with the system clock
+	}
 	c.RegisterUser(&server.User{
-		Username: user.Name, ConnectionDeadline: credential.Expires,
+		Username: user.Name, ConnectionDeadline: deadline,
 		Permissions: &server.Permissions{
 			Publish:   &server.SubjectPermission{Allow: p.Publish.Allow, Deny: p.Publish.Deny},
 			Subscribe: &server.SubjectPermission{Allow: p.Subscribe.Allow, Deny: p.Subscribe.Deny},

@@ -14,6 +14,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nkeys"
 
+	"github.com/waybill-mq/waybill/internal/meshtime"
 	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/security/natslogin"
 	"github.com/waybill-mq/waybill/internal/security/users"
@@ -321,5 +322,18 @@ func TestLogin_EndsWhenCredentialExpires(t *testing.T) {
 	nc, err := f.connect(f.add(entry{expires: time.Now().Add(100 * time.Millisecond)}).login())
 	if err == nil { // on a busy machine, the login itself may take longer
 		meshtest.Eventually(t, "the connection is closed", nc.IsClosed)
+	}
+}
+
+func TestLogin_DoesNotEndEarlyIfSystemClockIsAhead(t *testing.T) {
+	f := start(t)
+	meshtime.Set(&meshtime.Anchor{Local: time.Now(), Mesh: time.Now().Add(-time.Hour)})
+	defer meshtime.Set(nil)
+	expires := meshtime.Now().Add(300 * time.Millisecond)
+	if nc, err := f.connect(f.add(entry{expires: expires}).login()); err == nil {
+		meshtest.Eventually(t, "the connection is closed", nc.IsClosed)
+	}
+	if early := meshtime.Until(expires); early > 0 {
+		t.Errorf("the connection was closed %v before the credential expired", early)
 	}
 }
