@@ -192,9 +192,15 @@ func (c *Nodes) ConcentrateLeaders() *Node {
 	var leader string
 	Await(c.t, "one node leads the meta group and the buckets", func() bool {
 		leader = c.metaLeader()
-		return leader != "" && c.moveLeader("KV_WAYBILL_LEASES", leader) && c.moveLeader("KV_WAYBILL_REGISTRY", leader)
+		return leader != "" && c.tryMoveLeader("KV_WAYBILL_LEASES", leader) && c.tryMoveLeader("KV_WAYBILL_REGISTRY", leader)
 	})
 	return c.Node(leader)
+}
+
+// MoveLeader waits until the named node leads a stream.
+func (c *Nodes) MoveLeader(stream, node string) {
+	c.t.Helper()
+	Await(c.t, node+" leads "+stream, func() bool { return c.tryMoveLeader(stream, node) })
 }
 
 // metaLeader returns the name of the meta group's leader, or "". Only that node replies to the deletion
@@ -221,8 +227,8 @@ func (c *Nodes) metaLeader() string {
 	return ""
 }
 
-// moveLeader reports whether node leads a stream, and requests that otherwise.
-func (c *Nodes) moveLeader(stream, node string) bool {
+// tryMoveLeader reports whether node leads a stream, and requests that otherwise.
+func (c *Nodes) tryMoveLeader(stream, node string) bool {
 	var info struct {
 		Cluster struct {
 			Leader string `json:"leader"`

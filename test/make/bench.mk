@@ -75,7 +75,7 @@ bench-results: ## Measure only the cost of keeping and looking up results
 bench-recovery: ## Measure only the recovery times, a cluster's longest stalls and the cost of scrubbing
 	@$(GOTEST) -tags integration -bench 'Recovery/$(or $(BROKER),builtin)' -benchtime $(if $(filter --quick,$(BENCH)),1x,3x) ./test/bench/recovery
 	@$(if $(BROKER),,$(GOTEST) -tags integration -bench 'Stall|Scrub' -benchtime 1x ./test/bench/recovery)
-	@$(if $(BROKER),,$(GOTEST) -tags integration -run '^$$' -bench 'SlowNode$(if $(filter --quick,$(BENCH)),/disk/leader)' -benchtime 1x ./test/faults/cluster)
+	@$(if $(BROKER),,$(GOTEST) -tags integration -run '^$$' -bench 'Faults$(if $(filter --quick,$(BENCH)),/slow-disk/leader/after)' -benchtime 1x ./test/faults/cluster)
 
 bench-sdks: ## Compare only the Python and TypeScript SDKs with raw JetStream clients (SDK_MESSAGES=100000)
 	@$(GOTEST) -tags integration -bench SDKs -benchtime $(if $(filter --quick,$(BENCH)),1x,5x) ./test/bench/sdks -messages $(SDK_MESSAGES)

@@ -50,9 +50,10 @@ soak-cluster:
 	$(SOAKTEST) ./test/faults/cluster -run TestRandomFaults
 	$(SOAKTEST) ./test/faults/cluster -run 'TestSeparateServices|TestPlannedStop_IsInvisible|TestSchedules|TestBackup_UnderLoad'
 
+# The first command mounts file systems, which needs root.
 soak-degraded:
-	$(SOAKTEST) ./test/faults/cluster -run TestSoakSlow
-	$(SOAKTEST) ./test/faults/cluster -run TestSoakClock
+	$(SOAKTEST) ./test/faults/cluster -run TestSoakFaults
+	$(SOAKTEST) ./test/faults/cluster -run 'TestSoakSlow|TestSoakClock'
 
 soak-overload: override SOAK = $(SOAK_OVERLOAD)
 soak-overload:

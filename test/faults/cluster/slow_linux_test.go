@@ -5,10 +5,8 @@ package cluster_test
 import (
 	"context"
 	"crypto/rand"
-	"errors"
 	"fmt"
 	"regexp"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -17,58 +15,11 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
-	"github.com/waybill-mq/waybill/test/harness/cpulimit"
-	"github.com/waybill-mq/waybill/test/harness/slowdisk"
 )
 
-// slowCluster is a cluster whose nodes can be slowed down.
-type slowCluster struct {
-	*harness.Nodes
-
-	t     testing.TB
-	disks map[*harness.Node]*slowdisk.Disk
-}
-
-func startSlowCluster(t testing.TB) *slowCluster {
-	t.Helper()
-	c := &slowCluster{harness.StartNodes(t, harness.NodeOptions{Proxied: true, Manual: true}), t, map[*harness.Node]*slowdisk.Disk{}}
-	for _, n := range c.All {
-		c.disks[n] = slowdisk.Start(t, n.Start)
-	}
-	c.AwaitReady()
-	awaitClusterStatus(t, c.URL, "a balanced cluster", isBalanced)
-	return c
-}
-
-var slowResources = []string{"disk", "link", "CPU"}
-
-// slowDown gives a node fsyncs of 2 s, links of 1 Mbit/s or 0.03 cores.
-func (c *slowCluster) slowDown(n *harness.Node, resource string) (repair func()) {
-	switch resource {
-	case "disk":
-		c.disks[n].SetDelay(2 * time.Second)
-		return func() { c.disks[n].SetDelay(0) }
-	case "link":
-		n.Throttle(1_000_000 / 8)
-		return c.Heal
-	default:
-		return limitCPU(c.t, n, 0.03)
-	}
-}
-
-// victim returns the leader of the lease bucket, or a follower.
-func (c *slowCluster) victim(role string) *harness.Node {
-	leader := c.ConcentrateLeaders()
-	if role == "leader" {
-		return leader
-	}
-	return leader.Others()[0]
-}
-
 // awaitStandby waits until the status names the slow resource of n, and the other nodes serve all shards.
-func (c *slowCluster) awaitStandby(n *harness.Node, resource string) {
+func (c *faultyCluster) awaitStandby(n *host, resource string) {
 	c.t.Helper()
 	want := fmt.Sprintf("node %s is on standby: its %s is slow", n.Name, resource)
 	awaitClusterStatus(c.t, n.Others()[0].URL, want, func(s *wire.ClusterStatus) bool {
@@ -76,142 +27,35 @@ func (c *slowCluster) awaitStandby(n *harness.Node, resource string) {
 	})
 }
 
-func limitCPU(t testing.TB, n *harness.Node, cores float64) (lift func()) {
-	t.Helper()
-	lift, err := cpulimit.Start(t.Context(), n.PID(), cores)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(lift)
-	return lift
-}
-
-const runsPerSecond = 4
-
-// runLoad starts runs of five messages at a fixed rate, whether or not the earlier ones have completed.
-type runLoad struct {
-	mu        sync.Mutex
-	completed []completedRun
-}
-
-type completedRun struct{ began, ended time.Time }
-
-func startRuns(t testing.TB, nodes *harness.Nodes) *runLoad {
-	t.Helper()
-	ctx, c, load := t.Context(), nodes.Connect(), new(runLoad)
-	_, errSplit := c.WorkAll(ctx, "split", func(_ context.Context, d *client.Delivery) (err error) {
-		for range 4 {
-			err = errors.Join(err, d.Emit("leaf", d.Data))
-		}
-		return err
-	}, client.Concurrency(64))
-	_, errLeaf := c.WorkAll(ctx, "leaf", func(context.Context, *client.Delivery) error { return nil }, client.Concurrency(256))
-	if err := errors.Join(errSplit, errLeaf); err != nil {
-		t.Fatal(err)
-	}
-	var runs sync.WaitGroup
-	t.Cleanup(runs.Wait)
-	runs.Go(func() {
-		for tick := time.Tick(time.Second / runsPerSecond); ctx.Err() == nil; <-tick {
-			runs.Go(func() { load.run(ctx, c) })
-		}
-	})
-	load.awaitProgress(t)
-	return load
-}
-
-// run records a run only if all of its requests succeed.
-func (l *runLoad) run(ctx context.Context, c *client.Client) {
-	began, execution := time.Now(), rand.Text()
-	if _, err := c.Publish(ctx, client.Queue(execution, "split"), make([]byte, 32<<10)); err != nil {
-		return
-	}
-	if _, err := c.CloseExecution(ctx, execution); err != nil {
-		return
-	}
-	if status, err := c.WaitExecution(ctx, execution); err == nil && status.State == protocol.ExecutionSucceeded {
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		l.completed = append(l.completed, completedRun{began, time.Now()})
-	}
-}
-
-// count returns the number of runs that began in a period and completed within limit.
-func (l *runLoad) count(from time.Time, period, limit time.Duration) int {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return len(slices.DeleteFunc(slices.Clone(l.completed), func(r completedRun) bool {
-		return r.began.Before(from) || r.began.Sub(from) >= period || r.ended.Sub(r.began) > limit
-	}))
-}
-
-func (l *runLoad) awaitProgress(t testing.TB) {
-	t.Helper()
-	from := time.Now()
-	harness.Await(t, "20 new runs complete", func() bool { return l.count(from, harness.Timeout, harness.Timeout) >= 20 })
-}
-
-// BenchmarkSlowNode measures the time after a fault from which 90% of the offered runs complete within 2 s each.
-func BenchmarkSlowNode(b *testing.B) {
-	const target, observed, window, limit = 30 * time.Second, 40 * time.Second, 10 * time.Second, 2 * time.Second
-	for _, resource := range slowResources {
-		for _, role := range []string{"leader", "follower"} {
-			b.Run(resource+"/"+role, func(b *testing.B) {
-				c := startSlowCluster(b)
-				load := startRuns(b, c.Nodes)
-				c.slowDown(c.victim(role), resource)
-				began := time.Now()
-				harness.Wait(b, observed+window+limit)
-				percent := func(after time.Duration) float64 {
-					return 100 * float64(load.count(began.Add(after), window, limit)) / (runsPerSecond * window.Seconds())
-				}
-				recovery := observed
-				for recovery > 0 && percent(recovery-time.Second) >= 90 {
-					recovery -= time.Second
-				}
-				b.ReportMetric(0, "ns/op")
-				b.ReportMetric(recovery.Seconds(), "s-recovery")
-				b.ReportMetric(target.Seconds(), "s-target")
-				b.ReportMetric(percent(target), "%-at-target")
-				if recovery > target {
-					b.Logf("target missed: the recovery took at least %v, want at most %v", recovery, target)
-				}
-			})
-		}
-	}
-}
-
 func TestSlowNode_GoesOnStandbyAndReturnsForQuorum(t *testing.T) {
-	c := startSlowCluster(t)
+	c := startFaultyCluster(t)
 	load, victim := startRuns(t, c.Nodes), c.victim("leader")
-	repair := c.slowDown(victim, "disk")
+	repair := slowDisk.inject(victim)
 	c.awaitStandby(victim, "disk")
-	load.awaitProgress(t)
+	load.awaitProgress()
 	victim.Others()[0].Kill()
 	victim.AwaitOutput(regexp.MustCompile("leaving standby"))
 	repair()
-	load.awaitProgress(t)
+	load.awaitProgress()
 }
 
 func TestSoakSlowNode_StaysOnStandbyUntilRepaired(t *testing.T) {
-	for _, resource := range slowResources {
-		for _, role := range []string{"leader", "follower"} {
-			t.Run(resource+"/"+role, func(t *testing.T) {
-				c := startSlowCluster(t)
-				load, victim := startRuns(t, c.Nodes), c.victim(role)
-				repair := c.slowDown(victim, resource)
-				c.awaitStandby(victim, resource)
-				load.awaitProgress(t)
-				if got := victim.AwaitOutput(regexp.MustCompile("still too slow|leaving standby"))[0]; got != "still too slow" {
-					t.Fatalf("got %q before the repair, want a failed load test", got)
-				}
-				repair()
-				awaitClusterStatus(t, c.URL, "the node has returned", isHealthy)
-				if got := strings.Count(c.All[0].Output()+c.All[1].Output()+c.All[2].Output(), "going on standby"); got != 1 {
-					t.Errorf("got %d departures, want 1", got)
-				}
-			})
-		}
+	for resource, fault := range map[string]nodeFault{"disk": slowDisk, "link": slowLink, "CPU": slowCPU} {
+		t.Run(resource, func(t *testing.T) {
+			c := startFaultyCluster(t)
+			startRuns(t, c.Nodes)
+			victim := c.victim(roles[harness.Random(t).IntN(len(roles))])
+			repair := fault.inject(victim)
+			c.awaitStandby(victim, resource)
+			if got := victim.AwaitOutput(regexp.MustCompile("still too slow|leaving standby"))[0]; got != "still too slow" {
+				t.Fatalf("got %q before the repair, want a failed load test", got)
+			}
+			repair()
+			awaitClusterStatus(t, c.URL, "the node has returned", isHealthy)
+			if got := strings.Count(c.All[0].Output()+c.All[1].Output()+c.All[2].Output(), "going on standby"); got != 1 {
+				t.Errorf("got %d departures, want 1", got)
+			}
+		})
 	}
 }
 
@@ -234,11 +78,11 @@ func forbidFailovers(t *testing.T, nodes *harness.Nodes) (check func()) {
 }
 
 func TestSoakSlowDisks_CauseNoFailover(t *testing.T) {
-	c := startSlowCluster(t)
+	c := startFaultyCluster(t)
 	load := startBacklog(t, c.Nodes, 1<<10)
 	defer forbidFailovers(t, c.Nodes)()
-	for _, n := range c.All {
-		c.slowDown(n, "disk")
+	for _, h := range c.hosts {
+		slowDisk.inject(h)
 	}
 	load.checkProgress(t)
 }

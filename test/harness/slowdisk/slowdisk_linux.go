@@ -1,5 +1,5 @@
-// Package slowdisk delays the fsync calls of child processes. It uses seccomp notifications, so it needs Linux 5.19 but
-// no privileges, and it slows down no other system call.
+// Package slowdisk delays or fails the fsync calls of child processes. It uses seccomp notifications, so it needs
+// Linux 5.19 but no privileges, and it slows down no other system call.
 package slowdisk
 
 import (
@@ -14,24 +14,30 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Disk controls the fsync calls of some processes, also after they have executed another program.
-type Disk struct{ delay atomic.Int64 }
+// Disk controls the fsync calls of some processes, also after they have executed another program. The zero value
+// passes them on unchanged.
+type Disk struct {
+	delay atomic.Int64
+	errno atomic.Int32
+}
 
 // SetDelay adds delay to each later fsync.
 func (d *Disk) SetDelay(delay time.Duration) { d.delay.Store(int64(delay)) }
 
-// Start calls start in another goroutine, and returns the Disk of the processes that it has started.
-func Start(t testing.TB, start func()) *Disk {
+// SetError makes each later fsync fail with errno, unless that is 0.
+func (d *Disk) SetError(errno unix.Errno) { d.errno.Store(int32(errno)) }
+
+// Start calls start in another goroutine, and adds the processes that it starts to d.
+func (d *Disk) Start(t testing.TB, start func()) {
 	t.Helper()
-	d, started := new(Disk), make(chan struct{})
+	started := make(chan bool, 1)
 	ctx, cancel := context.WithCancel(context.WithoutCancel(t.Context())) // the processes' own cleanups come first
 	var tasks sync.WaitGroup
 	t.Cleanup(tasks.Wait)
 	t.Cleanup(cancel)
 	tasks.Go(func() {
 		runtime.LockOSThread() // the filter belongs to this thread, which ends with the goroutine
-		finish := sync.OnceFunc(func() { close(started) })
-		defer finish()
+		defer close(started)
 		listener, err := installFilter()
 		if err != nil {
 			t.Errorf("failed to intercept fsync, which needs seccomp on Linux 5.19: %v", err)
@@ -39,14 +45,12 @@ func Start(t testing.TB, start func()) *Disk {
 		}
 		tasks.Go(func() { d.serve(ctx, listener) })
 		start()
-		finish()
+		started <- true
 		<-ctx.Done() // a child process is killed when the thread that started it ends
 	})
-	<-started
-	if t.Failed() {
+	if !<-started {
 		t.FailNow()
 	}
-	return d
 }
 
 // installFilter returns a descriptor that receives the fsync calls of this thread and its future children.
@@ -77,12 +81,13 @@ type (
 	}
 	response struct {
 		id    uint64
-		_     [12]byte
+		_     int64
+		error int32
 		flags uint32
 	}
 )
 
-// serve lets each call continue after the delay, until ctx ends.
+// serve lets each call continue or fail after the delay, until ctx ends.
 func (d *Disk) serve(ctx context.Context, listener uintptr) {
 	const pollMilliseconds = 100
 	defer unix.Close(int(listener))
@@ -99,7 +104,10 @@ func (d *Disk) serve(ctx context.Context, listener uintptr) {
 		}
 		calls.Go(func() {
 			<-time.After(time.Duration(d.delay.Load()))
-			reply := response{id: call.id, flags: unix.SECCOMP_USER_NOTIF_FLAG_CONTINUE}
+			reply := response{id: call.id, error: -d.errno.Load()}
+			if reply.error == 0 {
+				reply.flags = unix.SECCOMP_USER_NOTIF_FLAG_CONTINUE
+			}
 			for ioctl(listener, unix.SECCOMP_IOCTL_NOTIF_SEND, unsafe.Pointer(&reply)) == unix.EINTR {
 				continue
 			}

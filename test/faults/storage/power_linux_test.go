@@ -6,8 +6,6 @@ import (
 	"context"
 	"errors"
 	"os"
-	"os/exec"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
@@ -21,49 +19,26 @@ import (
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
+	"github.com/waybill-mq/waybill/test/harness/loopdisk"
 )
-
-// disk is an ext4 file system on a loop device. Its image receives only the writes that the kernel has flushed.
-type disk struct {
-	t          *testing.T
-	image, dir string
-}
-
-func newDisk(t *testing.T) *disk {
-	t.Helper()
-	d := &disk{t, filepath.Join(t.TempDir(), "image"), t.TempDir()}
-	d.run("mkfs.ext4", "-q", "-m", "0", d.image, "2G")
-	d.mount()
-	t.Cleanup(func() { d.run("umount", "--lazy", d.dir) })
-	return d
-}
-
-func (d *disk) run(args ...string) {
-	d.t.Helper()
-	if output, err := exec.Command(args[0], args[1:]...).CombinedOutput(); err != nil {
-		d.t.Fatalf("%q: %v: %s (this test needs Linux, root, loop devices and e2fsprogs)", args, err, output)
-	}
-}
-
-func (d *disk) mount() { d.run("mount", "-o", "loop,commit=600,noauto_da_alloc", d.image, d.dir) }
 
 // cutPower freezes the processes, shuts their file systems down without flushing the data or the journal, and mounts
 // them again.
-func cutPower(t *testing.T, processes []*harness.Process, disks []*disk) {
+func cutPower(t *testing.T, processes []*harness.Process, disks []*loopdisk.Disk) {
 	t.Helper()
 	const ext4Shutdown, noLogFlush = 0x8004587d, 2
 	for _, p := range processes {
 		p.Pause()
 	}
 	for _, d := range disks {
-		dir, err := os.Open(d.dir)
+		dir, err := os.Open(d.Dir)
 		must(t, err)
 		must(t, errors.Join(unix.IoctlSetPointerInt(int(dir.Fd()), ext4Shutdown, noLogFlush), dir.Close()))
 	}
 	for i, d := range disks {
 		processes[i].Kill()
-		d.run("umount", d.dir)
-		d.mount()
+		loopdisk.Run(t, "umount", d.Dir)
+		d.Mount()
 	}
 }
 
@@ -111,16 +86,16 @@ func checkPowerFailures(t *testing.T, m *harness.Mesh, cut, restart func()) {
 }
 
 func TestSoakPower_SingleNodeKeepsMessages(t *testing.T) {
-	d := newDisk(t)
-	m := harness.StartOn(t, d.dir)
-	checkPowerFailures(t, m, func() { cutPower(t, []*harness.Process{m.Process()}, []*disk{d}) }, m.Restart)
+	d := loopdisk.New(t)
+	m := harness.StartOn(t, d.Dir)
+	checkPowerFailures(t, m, func() { cutPower(t, []*harness.Process{m.Process()}, []*loopdisk.Disk{d}) }, m.Restart)
 }
 
-func startOnDisks(t *testing.T, args ...string) (c *harness.Nodes, disks []*disk) {
+func startOnDisks(t *testing.T, args ...string) (c *harness.Nodes, disks []*loopdisk.Disk) {
 	t.Helper()
 	c = harness.StartNodes(t, harness.NodeOptions{Args: args, Configure: func(n *harness.Node) {
-		d := newDisk(t)
-		n.Data, disks = d.dir, append(disks, d)
+		d := loopdisk.New(t)
+		n.Data, disks = d.Dir, append(disks, d)
 	}})
 	return c, disks
 }
@@ -142,15 +117,15 @@ func TestSoakPower_ClusterKeepsMessages(t *testing.T) {
 
 // This control shows that cutPower loses unsynced writes. The workers survive, and remember their outcomes.
 func TestSoakPower_IntervalSyncLosesOnlyEarlierMessages(t *testing.T) {
-	d := newDisk(t)
-	m := harness.StartOn(t, d.dir, "--sync", "2m")
+	d := loopdisk.New(t)
+	m := harness.StartOn(t, d.Dir, "--sync", "2m")
 	h := newHistory(t, m)
 	for _, route := range servedRoutes {
 		h.work(route)
 	}
 	var restarted time.Time
 	for _, size := range payloadSizes {
-		h.underLoad(size, 3*time.Second, func() { cutPower(t, []*harness.Process{m.Process()}, []*disk{d}) })
+		h.underLoad(size, 3*time.Second, func() { cutPower(t, []*harness.Process{m.Process()}, []*loopdisk.Disk{d}) })
 		m.Restart()
 		restarted = time.Now()
 		for i := range 900 {
@@ -172,9 +147,9 @@ func TestSoakPower_DivergedReplicaRepairsItself(t *testing.T) {
 	c, disks := startOnDisks(t, "--sync", "2m")
 	earlier := newHistory(t, c.Mesh)
 	awaitVerified(t, c.Mesh)
-	disks[0].run("sync", "--file-system", disks[0].dir, disks[1].dir)
+	loopdisk.Run(t, "sync", "--file-system", disks[0].Dir, disks[1].Dir)
 	earlier.store(100, 5000)
-	disks[2].run("sync", "--file-system", disks[2].dir)
+	loopdisk.Run(t, "sync", "--file-system", disks[2].Dir)
 	cutPower(t, []*harness.Process{c.All[0].Process, c.All[1].Process, c.All[2].Process}, disks)
 	c.All[0].Start()
 	c.All[1].Restart()
@@ -189,13 +164,7 @@ func TestSoakPower_DivergedReplicaRepairsItself(t *testing.T) {
 func TestSoakFullDisk_PutsNodeOnStandby(t *testing.T) {
 	c, disks := startOnDisks(t)
 	h, n := newHistory(t, c.Mesh), c.All[0]
-	filler := filepath.Join(n.Data, "filler")
-	fill := func() {
-		var stat unix.Statfs_t
-		must(t, unix.Statfs(n.Data, &stat))
-		disks[0].run("fallocate", "-l", strconv.FormatUint(stat.Bavail*uint64(stat.Bsize)-100<<20, 10), filler)
-	}
-	fill()
+	free := disks[0].Fill(100 << 20)
 	awaitCommand(t, c.URL, "status", 9, `degraded: node n1 is on standby: its disk has \d+ MiB free[^;]*\n`)
 	if n.Ready() {
 		t.Error("the node is ready")
@@ -204,15 +173,15 @@ func TestSoakFullDisk_PutsNodeOnStandby(t *testing.T) {
 		harness.Publish(t, h.client, client.Queue(harness.ExecutionInShard("spread", i), strconv.Itoa(i)), "x")
 	}
 	h.store(10, 1000)
-	must(t, os.Remove(filler))
+	free()
 	awaitVerified(t, c.Mesh)
 
 	n.Stop()
-	fill()
+	free = disks[0].Fill(100 << 20)
 	damage(t, n.Data, stream+"meta.inf", flipBit)
 	n.Start()
 	awaitCommand(t, c.URL, "status", 9, `n1 is on standby.*cannot copy the data again because its disk`)
-	must(t, os.Remove(filler))
+	free()
 	awaitVerified(t, c.Mesh)
 	h.finish()
 }
@@ -220,10 +189,10 @@ func TestSoakFullDisk_PutsNodeOnStandby(t *testing.T) {
 // mountMemory returns the directory of a new tmpfs.
 func mountMemory(t *testing.T, size string) string {
 	t.Helper()
-	d := &disk{t: t, dir: t.TempDir()}
-	d.run("mount", "-t", "tmpfs", "-o", "size="+size, "tmpfs", d.dir)
-	t.Cleanup(func() { d.run("umount", "--lazy", d.dir) })
-	return d.dir
+	dir := t.TempDir()
+	loopdisk.Run(t, "mount", "-t", "tmpfs", "-o", "size="+size, "tmpfs", dir)
+	t.Cleanup(func() { loopdisk.Run(t, "umount", "--lazy", dir) })
+	return dir
 }
 
 // fillQuota publishes 256 KiB to one shard after the other, and returns the MiB stored before the first refusal.
