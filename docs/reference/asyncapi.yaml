@@ -875,6 +875,7 @@ components:
         revision: {type: integer, minimum: 0, description: "The latest registration revision."}
         in_flight: {type: integer, minimum: 0}
         reconnects: {type: integer, minimum: 0, description: "The number of reconnects. A change makes the routers request in-flight reports."}
+        slow: {type: boolean, description: "The last two round trips to NATS each took 3.5 s or more. The routers then prefer other workers."}
 
     KeepaliveReply:
       type: object
@@ -1132,6 +1133,7 @@ components:
       properties:
         worker_id: {type: string}
         tokens: {type: array, items: {type: string}}
+        unstarted: {type: array, items: {type: string}, description: Those of the tokens whose handlers have not started.}
 
     RevalidateReply:
       type: object

@@ -19,8 +19,10 @@ import (
 )
 
 const (
-	// subjectBatch carries one line, "<qualified worker id> <reconnects>", for each relayed keepalive.
+	// subjectBatch carries one line, "<qualified worker id> <reconnects>", for each relayed keepalive. For a slow
+	// worker, it has a second line with slowMark in place of the number.
 	subjectBatch = wire.SubjectEvent + "mesh.keepalives"
+	slowMark     = "slow"
 	// batchInterval is the minimum time between a relay's batches, unless one reaches maxBatchBytes.
 	batchInterval = 500 * time.Millisecond
 	maxBatchBytes = 32 << 10
@@ -31,7 +33,7 @@ type Keepalive struct {
 	clientwire.Keepalive
 
 	Worker string // qualified id
-	// Request is the worker's message. It is nil in a relayed keepalive, which has only Worker and Reconnects.
+	// Request is the worker's message. It is nil in a relayed keepalive, which has only Worker, and Reconnects or Slow.
 	Request *nats.Msg
 }
 
@@ -82,6 +84,9 @@ func (r *Relay) receive(m *nats.Msg) {
 	r.handle(k)
 	r.mu.Lock()
 	r.batch = fmt.Appendf(r.batch, "%s %d\n", id, k.Reconnects)
+	if k.Slow {
+		r.batch = fmt.Appendf(r.batch, "%s %s\n", id, slowMark)
+	}
 	isFull := len(r.batch) >= maxBatchBytes
 	r.mu.Unlock()
 	if isFull {
@@ -106,8 +111,8 @@ func (r *Relay) forward() {
 func (r *Relay) receiveBatch(m *nats.Msg) {
 	for line := range strings.SplitSeq(string(m.Data), "\n") {
 		id, number, _ := strings.Cut(line, " ")
-		if reconnects, err := strconv.ParseUint(number, 10, 64); err == nil {
-			r.handle(Keepalive{Worker: id, Keepalive: clientwire.Keepalive{Reconnects: reconnects}})
+		if reconnects, err := strconv.ParseUint(number, 10, 64); err == nil || number == slowMark {
+			r.handle(Keepalive{Worker: id, Keepalive: clientwire.Keepalive{Reconnects: reconnects, Slow: number == slowMark}})
 		}
 	}
 }

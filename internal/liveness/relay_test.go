@@ -28,6 +28,18 @@ func TestRelay_KeepaliveCountsOnlyForOwnUser(t *testing.T) {
 	}
 }
 
+func TestRelay_ForwardsSlowLink(t *testing.T) {
+	var got Keepalive
+	sender := NewRelay(nil, func(Keepalive) {})
+	sender.receive(&nats.Msg{Subject: clientwire.SubjectKeepalive + "w", Reply: "_INBOX.x", Data: []byte(`{"reconnects":7,"slow":true}`)})
+	NewRelay(nil, func(k Keepalive) {
+		got.Worker, got.Reconnects, got.Slow = k.Worker, max(got.Reconnects, k.Reconnects), got.Slow || k.Slow
+	}).receiveBatch(&nats.Msg{Data: sender.batch})
+	if got.Worker != "w" || got.Reconnects != 7 || !got.Slow {
+		t.Errorf("got %+v, want the slow worker w with 7 reconnects", got)
+	}
+}
+
 func TestRelay_ReachesEveryInstanceInFewMessages(t *testing.T) {
 	const workers, instances = 1000, 3
 	nc := meshtest.Connect(t, meshtest.Server(t))

@@ -35,6 +35,8 @@ type Worker struct {
 	// it runs at once in total, or 0 if only the limits of its subscriptions and functions apply.
 	HasApplication bool `json:"has_application,omitempty"`
 	Concurrency    int  `json:"concurrency,omitempty"`
+	// Slow reports a recent clientwire.Keepalive with that field. It is set only in a WorkersPage.
+	Slow bool `json:"slow,omitempty"`
 	// Frames is the subject for delivery frames. It is empty if the worker does not accept frames.
 	Frames     string `json:"frames,omitempty"`
 	Removed    bool   `json:"removed,omitempty"` // only in WorkerChanged: the worker deregistered or expired

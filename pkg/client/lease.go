@@ -12,14 +12,17 @@ const (
 	leaseTTL = 7 * time.Second
 	// leaseRetryInterval is the time between heartbeats after a failed renewal.
 	leaseRetryInterval = time.Second
+	// slowRoundTrip is the duration from which the lease expires between two consecutive renewals.
+	slowRoundTrip = leaseTTL / 2
 )
 
 // lease tracks whether the client has been in continuous contact with NATS. Each
 // uninterrupted period is a term. A delivery received in an earlier term may have
 // waited in a buffer while it was reassigned.
 type lease struct {
-	state  atomic.Pointer[leaseState]
-	wakeup chan struct{}
+	state        atomic.Pointer[leaseState]
+	wakeup       chan struct{}
+	slowRenewals atomic.Int32 // consecutive round trips of at least slowRoundTrip on the current connection
 }
 
 type leaseState struct {
@@ -54,8 +57,12 @@ func (l *lease) covers(term uint64) bool {
 	return s.term == term && s.isFresh()
 }
 
-// expire ends the current term.
+// isSlow reports whether the link is too slow to keep the lease. One slow round trip can be a pause of either side.
+func (l *lease) isSlow() bool { return l.slowRenewals.Load() >= 2 }
+
+// expire ends the current term after a disconnect.
 func (l *lease) expire() {
+	l.slowRenewals.Store(0)
 	for {
 		if s := l.state.Load(); l.state.CompareAndSwap(s, &leaseState{term: s.term}) {
 			return
@@ -88,7 +95,13 @@ func (l *lease) renew(ctx context.Context, nc leaseConn) bool {
 	defer cancel()
 	previous := l.state.Load()
 	next := &leaseState{term: previous.term, renewed: time.Now()}
-	if nc.FlushWithContext(ctx) != nil {
+	err := nc.FlushWithContext(ctx)
+	if time.Since(next.renewed) >= slowRoundTrip {
+		l.slowRenewals.Add(1)
+	} else {
+		l.slowRenewals.Store(0)
+	}
+	if err != nil {
 		return false
 	}
 	if !previous.isFresh() {

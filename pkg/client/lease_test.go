@@ -63,3 +63,20 @@ func TestLease_InterruptionEndsTerm(t *testing.T) {
 		})
 	}
 }
+
+func TestLease_IsSlowAfterTwoSlowRoundTrips(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newLease()
+		slow := func() { l.renew(t.Context(), fakeLeaseConn{onFlush: func() { <-time.After(slowRoundTrip) }}) }
+		fast := func() { l.renew(t.Context(), fakeLeaseConn{}) }
+		for i, step := range []struct {
+			do   func()
+			want bool
+		}{{slow, false}, {fast, false}, {slow, false}, {slow, true}, {fast, false}, {slow, false}, {slow, true}, {l.expire, false}} {
+			step.do()
+			if got := l.isSlow(); got != step.want {
+				t.Errorf("step %d: isSlow() = %v, want %v", i, got, step.want)
+			}
+		}
+	})
+}

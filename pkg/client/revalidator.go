@@ -80,6 +80,17 @@ func (r *revalidator) abandon(w *Worker) {
 	}
 }
 
+// discardDeferred releases the deferred deliveries to other workers. On a slow link, no confirmation arrives in time.
+func (r *revalidator) discardDeferred() {
+	r.mu.Lock()
+	deferred := r.deferred
+	r.deferred = make(map[*Delivery]struct{})
+	r.mu.Unlock()
+	for d := range deferred {
+		r.discard(d)
+	}
+}
+
 // run checks the due deliveries periodically and after each lease renewal, until ctx ends.
 func (r *revalidator) run(ctx context.Context) {
 	tick := time.NewTicker(revalidatePoll)
@@ -90,6 +101,9 @@ func (r *revalidator) run(ctx context.Context) {
 			return
 		case <-r.wakeup:
 		case <-tick.C:
+		}
+		if r.lease.isSlow() {
+			r.discardDeferred()
 		}
 		term := r.lease.term()
 		if !r.lease.covers(term) {
@@ -133,33 +147,38 @@ func (r *revalidator) due(term uint64) map[string][]*Delivery {
 // the confirmed ones that were deferred and revokes those that were reassigned. Deliveries that the
 // reply omits are checked again later.
 func (r *revalidator) check(ctx context.Context, shard string, term uint64, deliveries []*Delivery) {
-	tokens := make([]string, len(deliveries))
+	request := clientwire.RevalidateRequest{WorkerID: r.p.id, Tokens: make([]string, len(deliveries))}
+	r.mu.Lock()
 	for i, d := range deliveries {
-		tokens[i] = lastToken(d.record.key)
+		request.Tokens[i] = lastToken(d.record.key)
+		if _, isDeferred := r.deferred[d]; isDeferred {
+			request.Unstarted = append(request.Unstarted, request.Tokens[i])
+		}
 	}
-	reply, err := r.request(ctx, shard, tokens)
+	r.mu.Unlock()
+	reply, err := r.request(ctx, shard, request)
 	if err != nil {
 		r.p.c.log.Debug("failed to check whether deliveries are still assigned to this worker", "shard", shard, "error", err)
 		return
 	}
 	for i, d := range deliveries {
 		switch {
-		case slices.Contains(reply.Valid, tokens[i]):
+		case slices.Contains(reply.Valid, request.Tokens[i]):
 			d.assignment.term, d.assignment.checkAt = term, time.Now().Add(revalidateInterval)
 			if r.takeDeferred(d) {
 				d.assignment.worker.line.submit(d)
 			}
-		case slices.Contains(reply.Revoked, tokens[i]):
+		case slices.Contains(reply.Revoked, request.Tokens[i]):
 			r.revoke(d)
 		}
 	}
 }
 
-func (r *revalidator) request(ctx context.Context, shard string, tokens []string) (clientwire.RevalidateReply, error) {
+func (r *revalidator) request(ctx context.Context, shard string, request clientwire.RevalidateRequest) (clientwire.RevalidateReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, revalidateTimeout)
 	defer cancel()
 	var reply clientwire.RevalidateReply
-	body, err := json.Marshal(clientwire.RevalidateRequest{WorkerID: r.p.id, Tokens: tokens})
+	body, err := json.Marshal(request)
 	if err != nil {
 		return reply, err
 	}

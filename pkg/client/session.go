@@ -364,7 +364,9 @@ func (p *session) keepaliveInterval() time.Duration {
 // publishKeepalive publishes the pending outcomes and a keepalive, and reports whether it succeeded.
 func (p *session) publishKeepalive(connection uint64) bool {
 	p.mu.Lock()
-	body, err := json.Marshal(clientwire.Keepalive{Revision: p.revision, InFlight: p.tracker.inFlight(), Reconnects: connection})
+	body, err := json.Marshal(clientwire.Keepalive{
+		Revision: p.revision, InFlight: p.tracker.inFlight(), Reconnects: connection, Slow: p.revalidator.lease.isSlow(),
+	})
 	p.mu.Unlock()
 	if err != nil || !p.c.online.isOpen.Load() {
 		return false

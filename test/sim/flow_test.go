@@ -203,16 +203,10 @@ func TestFlow_UnreadDeliveryKeepsItsTimeout(t *testing.T) {
 
 // The worker's keepalives arrive, but it starts no handler while a round trip takes longer than its lease.
 func TestFlow_SlowNetworkConsumesNoAttempt(t *testing.T) {
-	for name, tc := range map[string]struct {
-		order client.WorkOption
-		want  totals
-	}{
-		"standard": {client.Concurrency(1), totals{acknowledged: 1}},
-		"fifo":     {client.Serial(true), totals{acknowledged: 1, workerLost: 1}},
-	} {
+	for name, order := range map[string]client.WorkOption{"standard": client.Concurrency(1), "fifo": client.Serial(true)} {
 		t.Run(name, func(t *testing.T) {
 			withQueueOnEachBroker(t, func(f *fixture) {
-				k := f.work(tc.order, client.Timeout(time.Second), client.MaxRetries(1))
+				k := f.work(order, client.Timeout(time.Second), client.MaxRetries(1))
 				f.net.locked(func() { k.delay = 4 * time.Second })
 				time.Sleep(10 * time.Second)
 				id := f.publish()
@@ -220,7 +214,7 @@ func TestFlow_SlowNetworkConsumesNoAttempt(t *testing.T) {
 				k.wantNone()
 				f.net.locked(func() { k.delay = 0 })
 				k.next(id, 1) <- nil
-				f.wantTotals(tc.want)
+				f.wantTotals(totals{acknowledged: 1})
 			})
 		})
 	}

@@ -2,10 +2,13 @@ package clientwire
 
 // RevalidateRequest checks whether deliveries of one shard are still assigned to a worker. Each
 // delivery is identified by the last token of its reply subject. The request is sent to
-// SubjectRevalidate. It postpones the backstop timeout of each valid delivery, so it must not list an overdue one.
+// SubjectRevalidate. It postpones the backstop timeout of each valid delivery whose handler has started, so it must not
+// list an overdue one.
 type RevalidateRequest struct {
 	WorkerID string   `json:"worker_id"`
 	Tokens   []string `json:"tokens"`
+	// Unstarted lists those of Tokens whose handlers have not started.
+	Unstarted []string `json:"unstarted,omitempty"`
 }
 
 // RevalidateReply classifies the tokens of a RevalidateRequest. A token in

@@ -154,6 +154,9 @@ type Keepalive struct {
 	// Reconnects counts the worker's reconnects to NATS. When it changes, the routers look for
 	// deliveries that were lost with the previous connection.
 	Reconnects uint64 `json:"reconnects,omitempty"`
+	// Slow reports that the worker's last two round trips to NATS each took 3.5 s or more. Routers then prefer other
+	// workers for KeepaliveTimeout.
+	Slow bool `json:"slow,omitempty"`
 }
 
 // KeepaliveReply is the reply to a Keepalive with an unknown worker or revision.

@@ -35,5 +35,13 @@ func (*workerLsCmd) list(a *app) error {
 		g.row(abbreviate(w.Name, 40), w.User, cmp.Or(w.Namespace, protocol.DefaultNamespace), orDash(abbreviateList(queues)),
 			orDash(abbreviateList(functions)), orDash(abbreviate(w.SDK, 40)), ago(w.Since), w.ID)
 	}
-	return a.showGrid(workers, g, "no workers; start one with "+a.command("work EXECUTION/ROUTE"))
+	return a.show(workers, func() {
+		a.printGrid(g, "no workers; start one with "+a.command("work EXECUTION/ROUTE"))
+		for i := range workers {
+			if w := &workers[i]; w.Slow {
+				a.printf("worker %s (%s) is slow: its round trips to NATS take over 3.5 s, so routers prefer other workers; check its network",
+					abbreviate(w.Name, 40), w.ID)
+			}
+		}
+	})
 }

@@ -42,7 +42,9 @@ func (d *Directory) ListWorkers(ctx context.Context, q wire.WorkersRequest) (wir
 			page.More = true
 			break
 		}
-		page.Workers = append(page.Workers, doc.Worker)
+		w := doc.Worker
+		w.Slow = d.presence.isSlow(w.ID)
+		page.Workers = append(page.Workers, w)
 	}
 	return page, nil
 }

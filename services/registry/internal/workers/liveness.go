@@ -28,6 +28,9 @@ func (d *Directory) SubscribeKeepalives(service *mesh.Service) error {
 func (d *Directory) handleKeepalive(k liveness.Keepalive) {
 	if doc := d.cache.worker(k.Worker); doc != nil {
 		d.presence.touch(doc.ID)
+		if k.Slow {
+			d.presence.markSlow(doc.ID)
+		}
 		if k.Revision <= doc.Revision {
 			return
 		}

@@ -23,14 +23,18 @@ type presence struct {
 
 	mu          sync.Mutex
 	lastSeen    map[string]time.Time
-	lastCheck   time.Time       // last call of checkConnection
-	reconnects  uint64          // NATS reconnect count at lastCheck
-	lookups     map[string]bool // workers whose record is being read
-	userLookups map[string]int  // number of lookups, by user
+	slowAt      map[string]time.Time // the last keepalive that reported a slow link
+	lastCheck   time.Time            // last call of checkConnection
+	reconnects  uint64               // NATS reconnect count at lastCheck
+	lookups     map[string]bool      // workers whose record is being read
+	userLookups map[string]int       // number of lookups, by user
 }
 
 func newPresence(timeout time.Duration) *presence {
-	return &presence{timeout: timeout, lastSeen: map[string]time.Time{}, lookups: map[string]bool{}, userLookups: map[string]int{}}
+	return &presence{
+		timeout: timeout, lastSeen: map[string]time.Time{}, slowAt: map[string]time.Time{},
+		lookups: map[string]bool{}, userLookups: map[string]int{},
+	}
 }
 
 // interval returns the interval at which workers send keepalives.
@@ -46,6 +50,19 @@ func (p *presence) remove(id string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	delete(p.lastSeen, id)
+	delete(p.slowAt, id)
+}
+
+func (p *presence) markSlow(id string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.slowAt[id] = time.Now()
+}
+
+func (p *presence) isSlow(id string) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return time.Since(p.slowAt[id]) < p.timeout
 }
 
 // checkConnection restarts all timeouts if NATS does not respond, the connection was replaced, or this process stalled.

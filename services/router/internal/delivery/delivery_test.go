@@ -461,7 +461,7 @@ func TestRevalidator_KeepsDeliveryFromErasedMemoryStore(t *testing.T) {
 	} {
 		f := newFixture(t, wire.Subscription{})
 		rv := Revalidator{Stores: &f.Stores, Tracker: &f.tracker, Builtin: &shardtest.Builtin{Level: durability}}
-		shardtest.Equal(t, durability, rv.assignmentOf(nil, old), want)
+		shardtest.Equal(t, durability, rv.assignmentOf(nil, old, true), want)
 	}
 }
 
@@ -470,9 +470,9 @@ func TestRevalidator_ConfirmsOnlyTheAssignedWorker(t *testing.T) {
 	running, waiting := f.Enqueue("q", 0, "running"), f.Enqueue("q", 0, "waiting")
 	f.dispatch()
 	rv := Revalidator{Clock: &f.Clock, Stores: &f.Stores, Tracker: &f.tracker}
-	shardtest.Equal(t, "own delivery", rv.assignmentOf(f.worker, f.tokenOf(running)), assignmentValid)
-	shardtest.Equal(t, "another worker's delivery", rv.assignmentOf(new(workers.Worker), f.tokenOf(running)), assignmentRevoked)
-	shardtest.Equal(t, "entry that is not in flight", rv.assignmentOf(f.worker, f.tokenOf(waiting)), assignmentUndecided)
+	shardtest.Equal(t, "own delivery", rv.assignmentOf(f.worker, f.tokenOf(running), true), assignmentValid)
+	shardtest.Equal(t, "another worker's delivery", rv.assignmentOf(new(workers.Worker), f.tokenOf(running), true), assignmentRevoked)
+	shardtest.Equal(t, "entry that is not in flight", rv.assignmentOf(f.worker, f.tokenOf(waiting), true), assignmentUndecided)
 }
 
 // A redrive resets the attempt number, so only the generation (the redrive count) distinguishes the

@@ -117,7 +117,7 @@ func TestTimeout_RevalidationPostponesBackstop(t *testing.T) {
 		f.Advance(65 * time.Second)
 		for i := range 4 {
 			if i < 3 {
-				rv.assignmentOf(f.worker, token)
+				rv.assignmentOf(f.worker, token, true)
 			}
 			f.Advance(16 * time.Second)
 			f.tracker.Expire()

@@ -17,6 +17,7 @@ type Revalidator struct {
 	Queues    *queue.Table
 	Consumers *queue.Consumers
 	Tracker   *Tracker
+	Auditor   *Auditor
 	Lease     shardenv.Lease
 	Workers   Workers
 	Builtin   shardenv.Builtin
@@ -32,8 +33,12 @@ func (rv *Revalidator) Revalidate(r clientwire.RevalidateRequest) clientwire.Rev
 	if w != nil {
 		w.LastSeen.Store(rv.Clock.Now) // do not declare the worker lost just after confirming its deliveries
 	}
+	unstarted := make(map[string]bool, len(r.Unstarted))
+	for _, text := range r.Unstarted {
+		unstarted[text] = true
+	}
 	for _, text := range r.Tokens {
-		switch rv.assignmentOf(w, text) {
+		switch rv.assignmentOf(w, text, !unstarted[text]) {
 		case assignmentValid:
 			reply.Valid = append(reply.Valid, text)
 		case assignmentRevoked:
@@ -54,7 +59,7 @@ const (
 )
 
 // assignmentOf revalidates one token for w, which is nil if the worker is not registered.
-func (rv *Revalidator) assignmentOf(w *workers.Worker, text string) assignment {
+func (rv *Revalidator) assignmentOf(w *workers.Worker, text string, hasStarted bool) assignment {
 	t, ok := rv.Tracker.signer.Verify(text)
 	if !ok {
 		// A NATS restart erases an in-memory store, including the signing key. Unless a remote
@@ -75,12 +80,17 @@ func (rv *Revalidator) assignmentOf(w *workers.Worker, text string) assignment {
 	case !inFlight:
 		// After a failover the same token may still be assigned to w.
 		return assignmentUndecided
-	case d.stage == stageRunning && d.Consumer.Worker == w:
+	case d.stage != stageRunning || d.Consumer.Worker != w:
+		return assignmentRevoked
+	case hasStarted:
 		d.graceUntil = rv.Clock.Now + w.TimeoutGrace.Load()
-		return assignmentValid
-	default:
+	case w.TimeoutGrace.Load() > 0 && rv.Clock.Now > d.Started+w.TimeoutGrace.Load():
+		// The handler could outlast the backstop. Only a report requeues d, because the worker may have sent this
+		// request twice and started the handler after the first reply.
+		rv.Auditor.scheduleReport(w, reconnectMargin)
 		return assignmentRevoked
 	}
+	return assignmentValid
 }
 
 // isOnlyCopy reports whether a previous shard owner may have delivered t from a

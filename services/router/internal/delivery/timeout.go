@@ -34,8 +34,9 @@ func (tr *Tracker) handleDeadline(d *Delivery) {
 	switch grace := w.TimeoutGrace.Load(); {
 	case grace == 0:
 		tr.timeOut(d, "")
-	case tr.Clock.Now < d.graceUntil, w.DefersTimeouts():
-		// The worker still revalidates d, so d may have waited behind blocking handlers. Or the mesh may have cut it off.
+	case tr.Clock.Now < d.graceUntil, w.DefersTimeouts(), d.Queue.IsFIFO() && w.IsSlow(tr.Clock.Now):
+		// The handler may have started late, or the mesh may have cut its worker off. A FIFO group must wait for the
+		// worker's report anyway, and would otherwise count a lost worker for each delivery that a slow one discards.
 		// The extra nanosecond keeps d out of the list of another subscription, which must stay in start order.
 		next := d.deadlines.timeout + grace + 1
 		tr.cancelDeadline(d)

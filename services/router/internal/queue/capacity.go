@@ -1,6 +1,8 @@
 package queue
 
 import (
+	"bytes"
+	"slices"
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -100,7 +102,27 @@ func (c *Consumer) accepts(maxDepth int, now int64) bool {
 	if c.Draining || c.invalidFilter || now < c.backoffUntil || !c.hasRoom(maxDepth, now) {
 		return false
 	}
+	if c.isPassedOver(now) {
+		// No event reports that the link has recovered.
+		c.backoffUntil = now + int64(maxConsumerBackoff)
+		c.Source.table.wakeupTimers.Add(wakeupTimer{c.backoffUntil, c.Source})
+		return false
+	}
 	return (now >= c.probationUntil || c.InFlight == 0) && c.window.admits(c)
+}
+
+// isPassedOver reports whether c's worker is slow, and another worker that is not slow serves the same messages.
+func (c *Consumer) isPassedOver(now int64) bool {
+	if !c.Worker.IsSlow(now) {
+		return false
+	}
+	others := c.Source.Consumers
+	if c.function != nil {
+		others = c.function.Consumers
+	}
+	return slices.ContainsFunc(others, func(o *Consumer) bool {
+		return !o.Worker.IsSlow(now) && !o.Draining && o.Concurrency > 0 && (len(o.Filters) == 0 || bytes.Equal(o.Filters, c.Filters))
+	})
 }
 
 func (c *Consumer) hasRoom(maxDepth int, now int64) bool {

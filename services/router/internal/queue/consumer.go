@@ -25,8 +25,9 @@ type Consumer struct {
 	// FunctionLatencies holds the histograms of the function that a job worker serves. It is nil for a subscription.
 	FunctionLatencies *latency.Route
 
-	servedAt int64    // time of its latest delivery
-	refuser  *refuser // nil until the consumer refuses a message
+	function *functionQueue // nil unless the consumer receives jobs
+	servedAt int64          // time of its latest delivery
+	refuser  *refuser       // nil until the consumer refuses a message
 
 	window       *window // of the worker's user
 	awaitsWindow bool    // listed in window.waiting

@@ -121,10 +121,10 @@ func (cs *Consumers) BackOff(c *Consumer) {
 
 // Tick retries delivery on the queues of consumers that are backing off, and stops tracking the
 // consumers whose backoff and probation have ended. It also frees the parts of users' windows that
-// Consumer.Waste has occupied, and resumes the offers of refused messages.
+// Consumer.Waste has occupied, and dispatches the queues whose wakeupTimer is due.
 func (cs *Consumers) Tick() {
 	cs.Queues.releaseWaste()
-	for timers := &cs.Queues.refusalTimers; len(*timers) > 0 && (*timers)[0].at <= cs.Clock.Now; {
+	for timers := &cs.Queues.wakeupTimers; len(*timers) > 0 && (*timers)[0].at <= cs.Clock.Now; {
 		cs.Queues.MarkDispatchable(timers.RemoveFirst().queue)
 	}
 	cs.backingOff = slices.DeleteFunc(cs.backingOff, func(c *Consumer) bool {
@@ -141,7 +141,7 @@ func (cs *Consumers) NextDeadline() int64 {
 	if len(cs.Queues.wasting) > 0 {
 		next = cs.Queues.wasting[0].wastedUntil
 	}
-	if timers := cs.Queues.refusalTimers; len(timers) > 0 {
+	if timers := cs.Queues.wakeupTimers; len(timers) > 0 {
 		next = min(next, timers[0].at)
 	}
 	for _, c := range cs.backingOff {

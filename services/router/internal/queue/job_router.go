@@ -204,6 +204,7 @@ func (jr *JobRouter) addWorker(q *Queue, fq *functionQueue, w *workers.Worker, f
 	}
 	fq.countLookup()
 	c := newConsumer(q, w, sub)
+	c.function = fq
 	if c.claim = q.claimOn(w); c.claim == nil && w.Concurrency.Load() > 0 {
 		if jr.accounts[w] == nil {
 			jr.accounts[w] = w.JobSlots.Open(jr.Clock)

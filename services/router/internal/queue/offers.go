@@ -222,15 +222,15 @@ func (o offers) wakeBy(at int64) {
 	o.wakeups = slices.DeleteFunc(o.wakeups, func(t int64) bool { return t <= o.Clock.Now })
 	if at != clock.Never && (len(o.wakeups) == 0 || at < slices.Min(o.wakeups)) {
 		o.wakeups = append(o.wakeups, at)
-		o.Queues.refusalTimers.Add(refusalTimer{at, o.owner})
+		o.Queues.wakeupTimers.Add(wakeupTimer{at, o.owner})
 	}
 }
 
-// refusalTimer is a time at which a queue may be able to offer a refused message.
-type refusalTimer struct {
+// wakeupTimer is a time at which a queue may be able to offer a refused message, or to use a slow worker.
+type wakeupTimer struct {
 	at    int64
 	queue *Queue
 }
 
 // Before orders timers by time.
-func (t refusalTimer) Before(other refusalTimer) bool { return t.at < other.at }
+func (t wakeupTimer) Before(other wakeupTimer) bool { return t.at < other.at }

@@ -40,7 +40,7 @@ type Refusals struct {
 
 	nextProbe int64   // before this time, a probe must not precede other messages
 	recheckAt int64   // when the messages without a candidate are sorted again, or clock.Never
-	wakeups   []int64 // times of the queue's refusalTimers
+	wakeups   []int64 // times of the queue's wakeupTimers
 	hadTurn   bool    // a refused message was delivered last
 }
 

@@ -83,7 +83,7 @@ type Table struct {
 	wasting       []*window                      // windows with wasted bytes, in the order of their release
 	transfers     map[*Queue]*transfer           // the queues with HoldTransfer
 	rateTimers    clock.Timers[rateTimer]
-	refusalTimers clock.Timers[refusalTimer]
+	wakeupTimers  clock.Timers[wakeupTimer]
 	openedAt      int64  // when this router became the shard's owner, as a clock.Clock value
 	roundFirst    *Queue // first queue of the dispatch round
 	roundLast     *Queue
@@ -200,7 +200,7 @@ func (tb *Table) Remove(q *Queue) {
 		q.Limiter = nil
 	}
 	if q.Refusals() != nil {
-		tb.refusalTimers.RemoveFunc(func(t refusalTimer) bool { return t.queue == q })
+		tb.wakeupTimers.RemoveFunc(func(t wakeupTimer) bool { return t.queue == q })
 	}
 	clear(q.groups) // a group may still wait for the handler of a canceled message
 	q.table = nil

@@ -48,7 +48,8 @@ func (q *Queue) IdleConsumers() (idle IdleConsumers) {
 }
 
 func (c *Consumer) isIdle() bool {
-	return !c.Draining && c.hasRoom(0, c.Source.table.Clock.Now) && !c.claim.isWaiting()
+	now := c.Source.table.Clock.Now
+	return !c.Draining && c.hasRoom(0, now) && !c.claim.isWaiting() && !c.isPassedOver(now)
 }
 
 // Waiting counts a queue's ready messages by the reason that they are not in flight. It omits those that

@@ -99,7 +99,7 @@ func (sh *shard) wireDelivery() {
 	}
 	sh.revalidator = delivery.Revalidator{
 		Clock: &sh.clock, Stores: &sh.stores, Queues: &sh.queues, Consumers: &sh.consumers, Tracker: &sh.tracker, Lease: sh.handle,
-		Workers: sh.env.Workers, Builtin: sh.env.Builtin,
+		Auditor: &sh.auditor, Workers: sh.env.Workers, Builtin: sh.env.Builtin,
 	}
 }
 

@@ -169,6 +169,9 @@ func (p *Presence) handleKeepalive(k liveness.Keepalive) {
 		return
 	}
 	w.LastSeen.Store(now)
+	if k.Slow {
+		w.slowUntil.Store(now + Timeout)
+	}
 	p.mu.Lock()
 	hasReconnected := k.Reconnects > w.reconnects // a relayed keepalive can arrive after a newer one
 	w.reconnects = max(w.reconnects, k.Reconnects)

@@ -43,6 +43,7 @@ type Worker struct {
 
 	reconnects uint64       // as of the last keepalive; guarded by Presence.mu
 	isOverdue  atomic.Bool  // as of the last check by Presence
+	slowUntil  atomic.Int64 // see IsSlow
 	liveness   atomic.Int64 // the liveness timeout that the worker has set, or 0
 }
 
@@ -62,6 +63,9 @@ func (w *Worker) LivenessTimeout() int64 { return max(Timeout, w.liveness.Load()
 // DefersTimeouts reports whether w enforces timeouts itself and has missed a keepalive. It will either return or be
 // lost, which can take longer than TimeoutGrace and must consume no attempt.
 func (w *Worker) DefersTimeouts() bool { return w.TimeoutGrace.Load() > 0 && w.isOverdue.Load() }
+
+// IsSlow reports whether w has recently reported a link that is too slow to start handlers reliably.
+func (w *Worker) IsSlow(now int64) bool { return now < w.slowUntil.Load() }
 
 // Capacity returns w.Concurrency, or a number that is never reached if w has declared none.
 func (w *Worker) Capacity() int { return int(cmp.Or(w.Concurrency.Load(), math.MaxInt32)) }
