@@ -410,7 +410,11 @@ func (m *Manager) LeaseState(name string) State {
 	}
 }
 
-func (m *Manager) currentLocked() bool { return time.Since(m.lastRenewal) < m.o.Lease+m.extension }
+func (m *Manager) currentLocked() bool {
+	now := time.Now()
+	age := now.Sub(m.lastRenewal)
+	return age < m.o.Lease || m.extension > 0 && age < m.o.Lease+m.peers.usableExtension(now, m.extension)
+}
 
 // Disrupted reports whether this instance has missed two renewals, or another instance two beacons. That
 // is the first sign of a failed NATS node.

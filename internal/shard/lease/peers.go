@@ -18,6 +18,10 @@ import (
 // writes follow the heartbeat that is in the lease table.
 const maxAnnounced = 16
 
+// maxSilentStretch limits the lease of an instance that sends no beacons, as a multiple of Options.Lease. A longer lease
+// only protects an instance that is running but waits for slow storage.
+const maxSilentStretch = 3
+
 // peerView decides which instances have failed. It is safe for concurrent use, and all its times are on
 // this process's monotonic clock.
 //
@@ -108,9 +112,12 @@ func (v *peerView) expired(now time.Time, instances map[string]holder, ownExtens
 		if v.beacons[id].hasAnnouncedAfter(now.Add(-v.lease / 2)) {
 			extension += (burstStretch - 1) * v.lease
 		}
-		// A node announces standby just before its instances stop, so a last beacon can follow.
-		if log := v.beacons[id]; silent && log.standbyAt.After(log.last.Add(-v.lease/2)) && !log.standbyAt.IsZero() {
-			extension = 0
+		switch log, limit := v.beacons[id], maxSilentStretch*v.lease; {
+		case !silent:
+		case log.standbyAt.After(log.last.Add(-v.lease/2)) && !log.standbyAt.IsZero():
+			extension = 0 // a node announces standby just before its instances stop, so a last beacon can follow
+		case !log.last.IsZero() && min(now.Sub(log.last), now.Sub(v.listeningSince)) >= limit:
+			extension = min(extension, limit-v.lease) // the instance has applied the same limit; see usableExtension
 		}
 		if id != v.self && now.Sub(s.at) >= v.lease+extension && (silent || now.Sub(v.readingSince) >= v.lease) {
 			failed[id] = true
@@ -122,6 +129,21 @@ func (v *peerView) expired(now time.Time, instances map[string]holder, ownExtens
 		return !listed && now.Sub(log.last) >= v.lease
 	})
 	return failed
+}
+
+// usableExtension returns the part of this instance's extension on which it may rely. A peer whose beacons are missing
+// probably misses those of this instance too, and then limits the lease. NATS closes a connection that works in only one
+// direction within 4 s, for which this instance applies the limit one lease earlier than the peer.
+func (v *peerView) usableExtension(now time.Time, extension time.Duration) time.Duration {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	limit := (maxSilentStretch - 1) * v.lease
+	for _, log := range v.beacons {
+		if !log.last.IsZero() && now.Sub(log.last) >= limit {
+			return min(extension, limit)
+		}
+	}
+	return extension
 }
 
 // announcedAt returns when heartbeat was announced, or otherwise if the announcement was lost.

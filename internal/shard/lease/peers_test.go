@@ -56,14 +56,45 @@ func TestPeerView_Expiry(t *testing.T) {
 		"live peer may renew after election":   {timeline{ownBeacons: true, peerBeacons: true, unreadableUntil: 19}, 24},
 		"beacons do not replace heartbeats":    {timeline{ownBeacons: true, peerBeacons: true}, 15},
 		"own pause does not expire the peer":   {timeline{unreadableUntil: 30}, 35},
-		"extended lease is respected":          {timeline{ownBeacons: true, extension: 20 * time.Second}, 35},
+		"extended lease is respected":          {timeline{ownBeacons: true, peerBeacons: true, extension: 20 * time.Second}, 35},
+		"silence limits an extension":          {timeline{ownBeacons: true, extension: 85 * time.Second}, 25},
+		"silence respects a short extension":   {timeline{ownBeacons: true, extension: 3 * time.Second}, 18},
+		"own pause is no silence of the peer":  {timeline{extension: 85 * time.Second, unreadableUntil: 30}, 45},
 		"standby ends an extension":            {timeline{ownBeacons: true, extension: 20 * time.Second, standbyAt: 12}, 15},
-		"earlier standby is forgotten":         {timeline{ownBeacons: true, extension: 20 * time.Second, standbyAt: 5}, 35},
+		"earlier standby is forgotten":         {timeline{ownBeacons: true, extension: 20 * time.Second, standbyAt: 5}, 25},
 		"live peer gets the own extension":     {timeline{ownBeacons: true, peerBeacons: true, ownExtension: 20 * time.Second}, 35},
-		"so does a silent peer":                {timeline{ownBeacons: true, ownExtension: 20 * time.Second}, 35},
+		"silent peer gets a part of it":        {timeline{ownBeacons: true, ownExtension: 20 * time.Second}, 25},
 	} {
 		if got := c.timeline.expiry(); got != c.want {
 			t.Errorf("%s: got expiry at second %d, want %d", name, got, c.want)
+		}
+	}
+}
+
+// The holder's beacons stop arriving at second 20. Those of its peer arrive for up to 4 s longer.
+func TestPeerView_HolderStopsBeforeSilentLeaseIsTaken(t *testing.T) {
+	const partition, extension = 20, 85 * time.Second
+	for renewed := int64(1); renewed <= partition; renewed++ {
+		for oneWay := range int64(5) {
+			own, other := newPeerView("holder", DefaultTTL), newPeerView("other", DefaultTTL)
+			table := map[string]holder{"holder": {1, extension.Milliseconds()}}
+			for second, isTaken := renewed, false; !isTaken; second++ {
+				now := time.Unix(second, 0)
+				own.observeBeacon(now, "holder", 0)
+				other.observeBeacon(now, "other", 0)
+				if second <= partition {
+					other.observeBeacon(now, "holder", 0)
+				}
+				if second <= partition+oneWay {
+					own.observeBeacon(now, "other", 0)
+				}
+				isTaken = other.expired(now, table, 0)["holder"]
+				isHeld := time.Duration(second-renewed)*time.Second < DefaultTTL+own.usableExtension(now, extension)
+				if isTaken && isHeld || second <= partition && !isHeld || isTaken != (second == partition+15) {
+					t.Fatalf("renewed at %d, %d s one way: got held %t and taken %t at second %d, want a takeover at 35 after the holder has stopped",
+						renewed, oneWay, isHeld, isTaken, second)
+				}
+			}
 		}
 	}
 }
