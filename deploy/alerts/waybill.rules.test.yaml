@@ -652,12 +652,12 @@ tests:
           - exp_labels: {severity: warning, node: n1, kind: slow}
             exp_annotations:
               summary: 'Node n1 has the fault "slow".'
-              description: 'The node is much slower than the others, or its clock is wrong. A slow node is on standby unless the quorum needs it. `waybill cluster status` shows the measurement.'
+              description: 'The node is much slower than the others, its disk fails, or its clock is wrong. A slow node is on standby unless the quorum needs it. `waybill cluster status` shows the measurement.'
               runbook: docs/how-to/runbooks.md#waybillnodeimpaired
           - exp_labels: {severity: warning, node: n2, kind: clock}
             exp_annotations:
               summary: 'Node n2 has the fault "clock".'
-              description: 'The node is much slower than the others, or its clock is wrong. A slow node is on standby unless the quorum needs it. `waybill cluster status` shows the measurement.'
+              description: 'The node is much slower than the others, its disk fails, or its clock is wrong. A slow node is on standby unless the quorum needs it. `waybill cluster status` shows the measurement.'
               runbook: docs/how-to/runbooks.md#waybillnodeimpaired
   - name: WaybillClockWrong fires for a clock that stays wrong
     interval: 1m

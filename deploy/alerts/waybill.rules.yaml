@@ -35,12 +35,12 @@ groups:
           description: 'Another node failure could stop the mesh. `waybill cluster status` shows the affected stores. Restart or replace the node, or check its disk and network.'
           runbook: docs/how-to/runbooks.md#waybillreplicaunhealthy
       - alert: WaybillNodeImpaired
-        expr: 'max by (node, kind) (max_over_time(waybill_cluster_node_fault{kind=~"slow|clock"}[5m])) == 1'
+        expr: 'max by (node, kind) (max_over_time(waybill_cluster_node_fault{kind=~"slow|disk|clock"}[5m])) == 1'
         for: 2m
         labels: {severity: warning}
         annotations:
           summary: 'Node {{ $labels.node }} has the fault "{{ $labels.kind }}".'
-          description: 'The node is much slower than the others, or its clock is wrong. A slow node is on standby unless the quorum needs it. `waybill cluster status` shows the measurement.'
+          description: 'The node is much slower than the others, its disk fails, or its clock is wrong. A slow node is on standby unless the quorum needs it. `waybill cluster status` shows the measurement.'
           runbook: docs/how-to/runbooks.md#waybillnodeimpaired
       - alert: WaybillClockWrong
         expr: 'max(waybill_cluster_wrong_clocks) > 0'

@@ -95,6 +95,7 @@ type FaultKind string
 const (
 	FaultDamage FaultKind = "damage" // stored data is corrupt, missing or different from the other replicas
 	FaultSpace  FaultKind = "space"  // the disk is nearly full
+	FaultDisk   FaultKind = "disk"   // a write has failed or does not complete
 	FaultLink   FaultKind = "link"   // the node cannot reach another running node
 	FaultSlow   FaultKind = "slow"   // its disk, CPU or link is much slower than those of the other nodes
 	FaultClock  FaultKind = "clock"  // its clock disagrees with those of the other nodes

@@ -104,8 +104,9 @@ type Options struct {
 	// ScrubRate is the rate, in bytes per second, at which stored data is read again to detect damage. The default
 	// is 4 MiB/s, and a negative value disables scrubbing.
 	ScrubRate int64
-	// Restart replaces the process with a new one that has the same options, and returns only if it fails. A cluster
-	// node with a fault calls it to go on standby. Without it, the mesh fails, and its next start is on standby.
+	// Restart replaces the process with a new one that has the same options and the current environment, or ends the
+	// process if it is shutting down. It returns only if it fails. A cluster node with a fault calls it to go on standby.
+	// Without it, the mesh fails, and its next start is on standby.
 	Restart func() error
 	// AwaitRestore, if not nil, delays the services until NATS holds a mesh, which waybill restore must
 	// supply. It is called with the NATS URL if Start has to wait.

@@ -32,3 +32,12 @@ func (s *Server) LogWarning(text string) { s.nats.Warnf("%s", text) }
 
 // Fault returns the damage that the node has found, or nil.
 func (s *Server) Fault() *wire.NodeFault { return s.fault.Load() }
+
+// WriteError describes the error that has disabled a part of the store, or returns "".
+func (s *Server) WriteError() string { return s.writeError() }
+
+// LogError logs an error as the embedded server does.
+func (s *Server) LogError(format string, v ...any) { s.nats.Errorf(format, v...) }
+
+// DiscardLog hides the embedded server's log from this package.
+func (s *Server) DiscardLog() { s.nats.SetLogger(nil, false, false) }

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"sync"
 	"syscall"
@@ -47,20 +48,27 @@ func unlock(f *os.File) error {
 }
 
 func writeHolder(f *os.File) error {
+	pid := strconv.Itoa(os.Getpid())
+	if readHolder(f) == pid {
+		return nil // a node that restarts on standby keeps its PID, and may be unable to write
+	}
 	if err := f.Truncate(0); err != nil {
 		return err
 	}
-	_, err := fmt.Fprintf(f, "%d\n", os.Getpid())
+	_, err := fmt.Fprintln(f, pid)
 	return err
+}
+
+func readHolder(f *os.File) string {
+	holder := make([]byte, 32)
+	n, _ := f.ReadAt(holder, 0)
+	return cmp.Or(strings.TrimSpace(string(holder[:n])), "unknown")
 }
 
 func lockError(dir string, f *os.File, err error) error {
 	if !errors.Is(err, syscall.EWOULDBLOCK) {
 		return fmt.Errorf("failed to lock data directory %s: %w", dir, err)
 	}
-	holder := make([]byte, 32)
-	n, _ := f.ReadAt(holder, 0)
-	pid := cmp.Or(strings.TrimSpace(string(holder[:n])), "unknown")
 	return protocol.Errorf(protocol.CodeConflict,
-		"data directory %s is in use by another process (pid %s); stop that process or choose another directory with --data", dir, pid)
+		"data directory %s is in use by another process (pid %s); stop that process or choose another directory with --data", dir, readHolder(f))
 }

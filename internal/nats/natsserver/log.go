@@ -23,14 +23,13 @@ type logger struct {
 	onProblem func(text string) // receives the other warnings and errors, whatever the log level
 
 	firstFatal atomic.Pointer[string] // nil until a fatal message is logged
+	writeError atomic.Pointer[string] // nil until a stream or Raft group can no longer be written
 
-	unwritable    atomic.Bool // a stream can no longer be written
 	duplicateName atomic.Bool // a cluster node with this server's name has connected
 }
 
-// writeErrorMarker appears in the message that the server logs when it cannot write a stream's
-// file, for example on a full disk. The server keeps running, but the stream rejects writes until a
-// restart.
+// writeErrorMarker appears, in either case, in the message that the server logs when it cannot write a file of a stream
+// or Raft group. The server keeps running, but that stream or group rejects writes until a restart.
 const writeErrorMarker = "critical write error"
 
 // duplicateNameFormat is the message that the server logs when a node with its own name connects.
@@ -43,6 +42,9 @@ const routeErrorFormat = "Error trying to connect to route"
 // newReplicaFormat begins the warning that the server logs when it copies a stream to a new replica,
 // as it does after every restore and node replacement.
 const newReplicaFormat = "Catchup for stream '%s > %s' resetting first sequence"
+
+// healthCheckMarker appears, in either case, in the warnings about a lagging replica that a health check causes.
+const healthCheckMarker = "health check"
 
 // clientMarker appears in every message about one client, which can cause such messages at will.
 // The server even includes the client's name and input in the format string.
@@ -76,8 +78,8 @@ func (l *logger) Errorf(format string, v ...any) {
 		l.log.Log(context.Background(), level, "peer is unreachable", "attempts", v[0], "error", v[1])
 		return
 	}
-	if strings.Contains(format, writeErrorMarker) && !strings.Contains(format, clientMarker) {
-		l.unwritable.Store(true)
+	if strings.Contains(strings.ToLower(format), writeErrorMarker) && !strings.Contains(format, clientMarker) {
+		l.writeError.CompareAndSwap(nil, new(fmt.Sprintf(format, v...)))
 	}
 	if strings.Contains(format, duplicateNameFormat) && !strings.Contains(format, clientMarker) {
 		l.duplicateName.Store(true)
@@ -96,7 +98,8 @@ func (l *logger) logf(level slog.Level, format string, v []any) {
 		return
 	}
 	log, text := l.log, fmt.Sprintf(format, v...)
-	if strings.HasPrefix(format, newReplicaFormat) || slices.ContainsFunc(routineWarnings, func(prefix string) bool { return strings.HasPrefix(text, prefix) }) {
+	if strings.HasPrefix(format, newReplicaFormat) || strings.Contains(strings.ToLower(text), healthCheckMarker) ||
+		slices.ContainsFunc(routineWarnings, func(prefix string) bool { return strings.HasPrefix(text, prefix) }) {
 		level = slog.LevelDebug
 	}
 	if level >= slog.LevelWarn && strings.Contains(text, clientMarker) {

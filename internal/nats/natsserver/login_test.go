@@ -32,8 +32,8 @@ func TestServer_ClientInputCannotReportWriteError(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, _ = io.Copy(io.Discard, conn) // ends when the server has logged the error and closed the connection
-	if !s.IsWritable() {
-		t.Error("IsWritable: got false, want true")
+	if got := s.WriteError(); got != "" {
+		t.Errorf("got the write error %q, want none", got)
 	}
 }
 

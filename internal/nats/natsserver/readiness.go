@@ -10,27 +10,31 @@ import (
 
 	"github.com/nats-io/nats-server/v2/server"
 
-	"github.com/waybill-mq/waybill/internal/nats/filestore"
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 )
 
 const (
 	// catchUpInterval is the time between two checks of a node that is not ready.
 	catchUpInterval = 250 * time.Millisecond
-	// copyGrace is how long a ready node may copy one replica from its leader. Short copies are normal under load.
-	copyGrace = 10 * time.Second
+	// unhealthyGrace is how long one replica of a ready node may be unhealthy. Short copies are normal under load.
+	unhealthyGrace = 10 * time.Second
 
 	reasonCatchingUp = "the node's replicas are catching up"
+	reasonDisk       = "the node cannot write to its disk"
 	reasonIsolated   = "the node cannot reach a majority of the cluster"
 )
 
-// UnreadyReason returns "" if the server's replicas count toward the quorum, so that another node may be stopped.
-// Otherwise it returns a fixed phrase. It never blocks. A single node is always ready.
+// UnreadyReason returns "" if the server can store data, and if the replicas of a cluster node count toward the quorum,
+// so that another node may be stopped. Otherwise it returns a fixed phrase. It never blocks.
 func (s *Server) UnreadyReason() string {
-	if !s.IsClustered() {
+	switch {
+	case s.health.hasFailed.Load(), s.isDiskHung():
+		return reasonDisk
+	case s.IsClustered():
+		return s.readiness.unreadyReason()
+	default:
 		return ""
 	}
-	return s.readiness.unreadyReason()
 }
 
 // replicaSource provides the observations on which a node's readiness depends.
@@ -39,8 +43,8 @@ type replicaSource interface {
 	reachesMajority() bool
 	// checkCurrent returns nil if the node holds a current copy of every replica that it should have.
 	checkCurrent(ctx context.Context) error
-	// copyingGroups returns the Raft groups in which the node is copying missed data from a leader.
-	copyingGroups() []string
+	// healthProblems returns the problems that the server's health check reports, by stream.
+	healthProblems() map[string]string
 	// areOthersCurrent reports whether the other nodes hold a current majority of every stream.
 	areOthersCurrent(ctx context.Context) bool
 }
@@ -49,7 +53,7 @@ type replicaSource interface {
 // ready does not, because an election or an overload affects all nodes at once.
 type readiness struct {
 	isCurrent, isIsolated atomic.Bool
-	copyingSince          map[string]time.Time // by Raft group
+	unhealthySince        map[string]time.Time // by stream
 }
 
 func (r *readiness) unreadyReason() string {
@@ -73,7 +77,7 @@ func (r *readiness) monitor(ctx context.Context, node replicaSource, log *slog.L
 			interval = checkInterval
 			continue
 		}
-		interval, r.copyingSince = catchUpInterval, nil
+		interval, r.unhealthySince = catchUpInterval, nil
 		if time.Now().After(nextLog) && ctx.Err() == nil {
 			log.Warn("node is not ready", "reason", err)
 			nextLog = time.Now().Add(waitLogInterval)
@@ -88,22 +92,22 @@ func (r *readiness) check(ctx context.Context, node replicaSource) error {
 		return errors.New(reasonIsolated)
 	case !r.isCurrent.Load():
 		return node.checkCurrent(ctx)
-	case r.trackCopies(node.copyingGroups()) >= copyGrace && node.areOthersCurrent(ctx):
+	case r.trackProblems(node.healthProblems()) >= unhealthyGrace && node.areOthersCurrent(ctx):
 		return errors.New(reasonCatchingUp)
 	}
 	return nil
 }
 
-// trackCopies records the groups that are being copied, and returns the duration of the oldest copy.
-func (r *readiness) trackCopies(groups []string) (longest time.Duration) {
-	previous := r.copyingSince
-	r.copyingSince = map[string]time.Time{}
-	for _, group := range groups {
-		since, isKnown := previous[group]
+// trackProblems records the unhealthy streams, and returns the duration of the oldest problem.
+func (r *readiness) trackProblems(problems map[string]string) (longest time.Duration) {
+	previous := r.unhealthySince
+	r.unhealthySince = map[string]time.Time{}
+	for stream := range problems {
+		since, isKnown := previous[stream]
 		if !isKnown {
 			since = time.Now()
 		}
-		r.copyingSince[group] = since
+		r.unhealthySince[stream] = since
 		longest = max(longest, time.Since(since))
 	}
 	return longest
@@ -122,22 +126,10 @@ func (o ownReplicas) checkCurrent(ctx context.Context) error {
 		return err
 	}
 	// Only the server knows the replicas that are assigned to it but not created yet, and its leaders' positions.
-	for _, problem := range o.nats.Healthz(&server.HealthzOptions{Details: true}).Errors {
-		if problem.Type != server.HealthzErrorConsumer && (problem.Stream == "" || filestore.IsMeshStream(problem.Stream)) {
-			return errors.New(problem.Error)
-		}
+	for _, problem := range o.healthProblems() {
+		return errors.New(problem)
 	}
 	return nil
-}
-
-func (o ownReplicas) copyingGroups() (names []string) {
-	groups := o.raftGroups()
-	for name := range groups {
-		if g := groups[name]; g.Leader != "" && (g.Paused || g.CatchingUp) {
-			names = append(names, name)
-		}
-	}
-	return names
 }
 
 func (o ownReplicas) areOthersCurrent(ctx context.Context) bool {

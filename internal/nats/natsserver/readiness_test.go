@@ -12,13 +12,13 @@ import (
 
 type replicaState struct {
 	isIsolated, isLeaderless, areOthersBehind bool
-	copying                                   []string
+	copying                                   map[string]string
 }
 
 type fakeReplicas struct{ atomic.Pointer[replicaState] }
 
 func (f *fakeReplicas) reachesMajority() bool                 { return !f.Load().isIsolated }
-func (f *fakeReplicas) copyingGroups() []string               { return f.Load().copying }
+func (f *fakeReplicas) healthProblems() map[string]string     { return f.Load().copying }
 func (f *fakeReplicas) areOthersCurrent(context.Context) bool { return !f.Load().areOthersBehind }
 
 func (f *fakeReplicas) checkCurrent(context.Context) error {
@@ -34,8 +34,8 @@ func TestReadiness_DependsOnlyOnOwnReplicas(t *testing.T) {
 		var node fakeReplicas
 		node.Store(&replicaState{isLeaderless: true})
 		go r.monitor(t.Context(), &node, slog.New(slog.DiscardHandler))
-		const short = copyGrace - 2*time.Second
-		a, b := []string{"a"}, []string{"b"}
+		const short = unhealthyGrace - 2*time.Second
+		a, b := map[string]string{"a": "catching up"}, map[string]string{"b": "catching up"}
 		for _, step := range []struct {
 			name  string
 			state replicaState

@@ -83,8 +83,9 @@ type Options struct {
 	// ScrubRate is the rate, in bytes per second, at which stored data is read again to detect damage. The
 	// default is DefaultScrubRate, and a negative value disables scrubbing.
 	ScrubRate int64
-	// Restart replaces the process with a new one that has the same options, and returns only if it fails. A cluster
-	// node calls it to go on standby. Without it, such a node stops, and Watch returns an error.
+	// Restart replaces the process with a new one that has the same options and the current environment, or ends the
+	// process if it is shutting down. It returns only if it fails. A cluster node calls it to go on standby. Without it,
+	// such a node stops, and Watch returns an error.
 	Restart func() error
 	// RunsServices states that the service instances called Name run in this process, and so stop on standby.
 	RunsServices bool
@@ -129,6 +130,8 @@ type Server struct {
 	capacity        atomic.Pointer[cluster.Capacity] // nil unless the server is a cluster node
 	hasReplicas     atomic.Bool                      // the result of isReplicated at the last check of the store
 	standbyOnce     sync.Once
+	backoff         speed.Backoff // of the last standby of this process
+	health          health
 
 	readiness readiness
 	isolation isolationMonitor
@@ -186,12 +189,18 @@ func Start(ctx context.Context, o Options) (*Server, error) {
 	if err == nil {
 		err = s.followLevel(o, level)
 	}
+	if err == nil {
+		s.runUntilStop(ctx, func(ctx context.Context) { s.monitorStore(ctx, o) })
+		s.runUntilStop(ctx, func(ctx context.Context) { s.monitorHealth(ctx, o) })
+	}
 	switch {
 	case err != nil:
 	case o.Cluster != nil:
 		s.runUntilStop(ctx, func(ctx context.Context) { s.monitorPeers(ctx, o) })
 		s.runUntilStop(ctx, func(ctx context.Context) { s.isolation.run(ctx, member{s}, o.Logger) })
-		s.runUntilStop(ctx, func(ctx context.Context) { s.monitorSpeed(ctx, o) })
+		s.runUntilStop(ctx, func(ctx context.Context) {
+			s.speed.Run(ctx, func(fault *wire.NodeFault) { s.enterStandby(o, fault) })
+		})
 		err = s.join(ctx, o)
 	case s.login != nil:
 		err = s.admitUsers(ctx, o)
@@ -243,7 +252,6 @@ func start(ctx context.Context, o Options) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.runUntilStop(ctx, func(ctx context.Context) { s.monitorStore(ctx, o) })
 	return s, nil
 }
 

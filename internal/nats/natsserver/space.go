@@ -66,10 +66,6 @@ func (s *Server) announceSync(o Options) error {
 	return errors.Join(err, s.system.FlushTimeout(time.Minute))
 }
 
-// IsWritable reports whether the server can still store messages. After a disk write fails, the
-// server keeps running with JetStream or one stream disabled until it is restarted.
-func (s *Server) IsWritable() bool { return s.nats.JetStreamEnabled() && !s.log.unwritable.Load() }
-
 // minProbeSpace is the free disk space, in bytes, below which ProbeStore fails.
 const minProbeSpace = 1 << 20
 
@@ -77,19 +73,28 @@ const minProbeSpace = 1 << 20
 // server syncs every write, ProbeStore syncs the unchanged lock file, which waits for the disk as a
 // write would. It returns false when ctx ends.
 func (s *Server) ProbeStore(ctx context.Context) bool {
-	result := make(chan bool, 1)
-	go func() { // a hung disk blocks system calls indefinitely
+	return awaitDisk(ctx, func() error {
 		space, err := s.Space()
 		if err == nil && space.Sync == protocol.DurabilityFsync {
 			err = filestore.SyncPaths(filepath.Join(s.dir, "lock"))
 		}
-		result <- err == nil && space.Free >= minProbeSpace && s.IsWritable()
-	}()
+		if space.Free < minProbeSpace || s.health.hasFailed.Load() {
+			return ErrStore
+		}
+		return err
+	}) == nil
+}
+
+// awaitDisk returns the result of f, or ctx's error if ctx ends first. It then abandons f, because a system call on a
+// hung disk cannot be interrupted.
+func awaitDisk(ctx context.Context, f func() error) error {
+	result := make(chan error, 1)
+	go func() { result <- f() }()
 	select {
-	case ok := <-result:
-		return ok
+	case err := <-result:
+		return err
 	case <-ctx.Done():
-		return false
+		return ctx.Err()
 	}
 }
 
@@ -116,37 +121,4 @@ func (s *Server) serveSpace() (err error) {
 		_ = m.Respond(reply) // the requester retries
 	}))
 	return errors.Join(err, s.conn.FlushTimeout(time.Minute))
-}
-
-// ErrStore is the error with which a program exits after its server has disabled the store.
-var ErrStore = protocol.Errorf(protocol.CodeUnavailable, "NATS disabled its store after a write error; free disk space if the disk is full, then restart (no acknowledged data was lost)")
-
-// storeCheckInterval is how often Watch checks the store.
-const storeCheckInterval = 500 * time.Millisecond
-
-// Watch blocks until the server disables its store, which is permanent, and then returns ErrStore.
-// It returns UNSUPPORTED if the mesh's format level is raised beyond this version's, and nil when
-// stopping is closed.
-func (s *Server) Watch(stopping <-chan struct{}) error {
-	t := time.NewTicker(storeCheckInterval)
-	defer t.Stop()
-	for s.IsWritable() {
-		select {
-		case <-t.C:
-		case err := <-s.failed:
-			return err
-		case <-stopping:
-			return nil
-		}
-	}
-	s.fail(ErrStore)
-	return <-s.failed
-}
-
-// fail makes Watch return err, unless an earlier failure is pending.
-func (s *Server) fail(err error) {
-	select {
-	case s.failed <- err:
-	default:
-	}
 }

@@ -22,6 +22,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/nats/cluster"
 	"github.com/waybill-mq/waybill/internal/nats/filestore"
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/nats/speed"
 	"github.com/waybill-mq/waybill/internal/storage/jslog"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -34,6 +35,10 @@ import (
 const (
 	// standbyFile, in the store directory, holds the wire.NodeFault of a node that must start on standby.
 	standbyFile = "standby.json"
+	// standbyEnv is the environment variable in which a process passes a standbyNote to the one that replaces it.
+	standbyEnv = "WAYBILL_STANDBY"
+	// noticeDelay is the time that a node has to announce and record its fault before it restarts.
+	noticeDelay = 200 * time.Millisecond
 	// A node with intact data leaves standby if another node has been unusable for spareTimeout, or the others have
 	// lacked a leader for electionTimeout. A damaged node then verifies its files again.
 	spareTimeout    = 3 * time.Second
@@ -84,31 +89,57 @@ func spaceFault(dir string, extra int64) *wire.NodeFault {
 	return &wire.NodeFault{Kind: wire.FaultSpace, Detail: fmt.Sprintf("its disk has %d MiB free and needs more than %d MiB", free>>20, (free-headroom)>>20)}
 }
 
-// enterStandby records the fault and restarts the process. If that is not possible, it shuts the server down, and
-// Watch returns an error.
+// standbyNote is what a node remembers across its restart without using its disk.
+type standbyNote struct {
+	Fault   *wire.NodeFault `json:"fault"`
+	Backoff speed.Backoff   `json:"backoff"`
+}
+
+// takeStandbyNote returns the note of the process that this one has replaced, or the zero value.
+func takeStandbyNote() (note standbyNote) {
+	_ = json.Unmarshal([]byte(os.Getenv(standbyEnv)), &note) // fails if the variable is not set
+	_ = os.Unsetenv(standbyEnv)                              // fails only for an invalid name
+	return note
+}
+
+// needsLoadTest reports whether only a load test shows the end of a fault.
+func needsLoadTest(fault *wire.NodeFault) bool {
+	return fault.Kind == wire.FaultSlow || fault.Kind == wire.FaultDisk
+}
+
+// enterStandby restarts the process on standby, without waiting for the disk or for the server, whose locks a hung write
+// can hold. If that is not possible, it shuts the server down, and Watch returns an error.
 func (s *Server) enterStandby(o Options, fault *wire.NodeFault) {
 	s.standbyOnce.Do(func() {
 		o.Logger.Error("node is going on standby", "reason", fault.Detail)
-		err := recordFault(s.dir, fault)
+		var notices sync.WaitGroup
+		defer notices.Wait()
+		notices.Go(func() { _ = recordFault(s.dir, fault) }) // without the file, a later process detects the fault again
+		notices.Go(func() { s.announceStandby(o) })
+		mesh.Sleep(context.Background(), noticeDelay)
+		note := standbyNote{fault, s.backoff}
+		if needsLoadTest(fault) {
+			note.Backoff = note.Backoff.Next(time.Now())
+		}
+		data, err := json.Marshal(note)
 		if err == nil && o.Restart != nil {
-			err = o.Restart()
+			err = errors.Join(os.Setenv(standbyEnv, string(data)), o.Restart(), os.Unsetenv(standbyEnv))
 		}
 		s.fail(errors.Join(protocol.Errorf(protocol.CodeUnavailable, "this node stopped because %s: start it again, and it recovers by itself", fault.Detail), err))
 		s.nats.Shutdown()
 	})
 }
 
-// recordFault writes standbyFile. Only damage must be remembered after a power failure, so other faults do not wait
-// for a disk that may be slow.
+// recordFault writes standbyFile.
 func recordFault(dir string, fault *wire.NodeFault) error {
 	data, err := json.Marshal(fault)
 	if err != nil {
 		return err
 	}
-	if fault.Kind == wire.FaultDamage {
-		return filestore.ReplaceFile(dir, standbyFile, data)
+	if err := os.WriteFile(filepath.Join(dir, standbyFile), data, 0o600); err != nil {
+		return err
 	}
-	return os.WriteFile(filepath.Join(dir, standbyFile), data, 0o600)
+	return filestore.SyncPaths(filepath.Join(dir, standbyFile), dir)
 }
 
 // prepareNode checks the peers and the store of a cluster node, and stores its identity. If the node has a fault, it
@@ -125,7 +156,8 @@ func (s *Server) prepareNode(ctx context.Context, o Options, id *identity) error
 	if data, err := os.ReadFile(file); err == nil {
 		_ = json.Unmarshal(data, &fault) // the node detects a fault again if the file is corrupt
 	}
-	if fault != nil {
+	note := takeStandbyNote()
+	if fault, s.backoff = cmp.Or(note.Fault, fault), note.Backoff; fault != nil {
 		if err := s.standBy(ctx, o, fault); err != nil {
 			return err
 		}
@@ -174,12 +206,14 @@ func (s *Server) standBy(ctx context.Context, o Options, fault *wire.NodeFault) 
 	defer loadTests.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	if fault.Kind == wire.FaultSlow {
+	if needsLoadTest(fault) {
 		monitor, err := sb.newSpeedMonitor(o)
 		if err != nil {
 			return err
 		}
-		loadTests.Go(func() { sb.awaitSpeed(ctx, monitor) })
+		loadTests.Go(func() {
+			sb.isFast.Store(awaitDisk(ctx, func() error { return monitor.AwaitRecovery(ctx, s.backoff) }) == nil)
+		})
 	}
 	return Await(ctx, o.Logger, o.OnWait, func() error {
 		sb.announceStandby(o)
@@ -200,7 +234,7 @@ type standby struct {
 // tryLeave returns nil if the node may join the cluster, and UNAVAILABLE with the reason while it must wait.
 func (sb *standby) tryLeave(ctx context.Context) error {
 	view := sb.agent.Poll(ctx)
-	if view.CanSpare() || sb.cause.Kind == wire.FaultSlow && view.CanSpareSlow(sb.nats.NumRemotes()) {
+	if view.CanSpare() || needsLoadTest(sb.cause) && view.CanSpareSlow(sb.nats.NumRemotes()) {
 		sb.spared = time.Now()
 	}
 	if sb.cause.Kind != wire.FaultDamage && sb.agent.HaveLeaders(ctx) {
@@ -219,18 +253,32 @@ func (sb *standby) tryLeave(ctx context.Context) error {
 			sb.clock.Sync(ctx)
 			fault = sb.clockFault()
 		}
-	case fault.Kind == wire.FaultSlow:
+	case needsLoadTest(fault):
 		if sb.isFast.Load() {
 			fault = nil
 		}
 	case view.LinksWork():
 		fault = nil
 	}
-	if fault == nil {
-		sb.log.log.Warn("node is leaving standby")
-		return nil
+	if fault != nil {
+		return sb.wait(fault.Detail)
 	}
-	return sb.wait(fault.Detail)
+	if err := awaitDisk(ctx, sb.checkDisk); err != nil {
+		return sb.wait(fmt.Sprintf("%s, and it cannot return because %v", sb.cause.Detail, err))
+	}
+	sb.log.log.Warn("node is leaving standby")
+	return nil
+}
+
+// checkDisk returns an error if JetStream would fail on the disk, which would end the process.
+func (sb *standby) checkDisk() error {
+	if free, _, err := diskSpace(sb.dir); err == nil && free < minProbeSpace {
+		return errors.New("its disk is full")
+	}
+	if err := speed.WriteProbe(filepath.Join(sb.dir, speedProbeFile), 1, true); err != nil {
+		return fmt.Errorf("a write failed: %w", err)
+	}
+	return nil
 }
 
 // minRejoinSpace is the room for publishes, in bytes, that a node needs to leave standby.

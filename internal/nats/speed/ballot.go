@@ -23,7 +23,7 @@ type vote struct {
 // The zero value is ready to use.
 type ballot struct {
 	votes        map[string]receivedVote // by voter
-	promisedAt   time.Time
+	promises     map[string]promise      // by receiver
 	hasWithdrawn bool
 }
 
@@ -32,13 +32,33 @@ type receivedVote struct {
 	requestedAt time.Time
 }
 
-// cast returns v as this node may send it, and records its promise.
-func (b *ballot) cast(now time.Time, v vote) vote {
+// promise is what this node owes to one run of a peer's Monitor.
+type promise struct {
+	run int64
+	at  time.Time // zero if this node has promised nothing
+}
+
+// observeRun records the sender of a ping, and reports whether it has restarted. That ends the promises between the two
+// nodes, because a Monitor ignores the replies to an earlier one.
+func (b *ballot) observeRun(peer string, run int64) (hasRestarted bool) {
+	if b.promises == nil {
+		b.promises = map[string]promise{}
+	}
+	p, isKnown := b.promises[peer]
+	if p.run != run {
+		b.promises[peer] = promise{run: run}
+		delete(b.votes, peer)
+	}
+	return isKnown && p.run != run
+}
+
+// cast returns v as this node may send it to peer, and records its promise. It must follow observeRun.
+func (b *ballot) cast(now time.Time, peer string, v vote) vote {
 	if b.hasWithdrawn {
 		v.Members = 0
 	}
 	if v.Members > 0 {
-		b.promisedAt = now
+		b.promises[peer] = promise{b.promises[peer].run, now}
 	}
 	return v
 }
@@ -70,6 +90,11 @@ func (b *ballot) count(now time.Time) (reason string, isSpare bool) {
 
 // withdraw reports whether this node is free to leave. If so, it makes no further promises.
 func (b *ballot) withdraw(now time.Time) bool {
-	b.hasWithdrawn = now.Sub(b.promisedAt) >= voteLifetime
-	return b.hasWithdrawn
+	for _, p := range b.promises {
+		if now.Sub(p.at) < voteLifetime {
+			return false
+		}
+	}
+	b.hasWithdrawn = true
+	return true
 }

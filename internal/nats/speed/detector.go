@@ -49,7 +49,7 @@ type comparison struct {
 	// link is the round trip time to the peer, and otherLinks the longest one to any third node, or 0 without one.
 	link, otherLinks time.Duration
 	fromPeer         float64 // bytes per second
-	// isLoaded is set if own.Capacity and the round trips come from a current load test.
+	// isLoaded is set if own.Capacity and the round trips come from a load test in progress.
 	isLoaded bool
 }
 
@@ -70,6 +70,9 @@ func (c comparison) isCongested() bool {
 	return c.otherLinks > 0 && isExcessive(c.link, linkFloor, c.otherLinks) &&
 		c.peer.Received+c.fromPeer < busyRate && !c.peer.hasLocalDelay() && !c.own.hasLocalDelay()
 }
+
+// isSuspect reports whether the peer needs a load test.
+func (c comparison) isSuspect() bool { return c.isStarved() || c.isCongested() }
 
 // detector decides whether one peer is slow. The zero value is ready to use.
 type detector struct{ disk, cpu, link history }
@@ -111,26 +114,4 @@ func (h *history) add(isSlow bool) bool {
 		h.rounds++
 	}
 	return isSlow
-}
-
-const (
-	// After maxLoadRounds of load tests in close succession, a node pauses them for loadPauseRounds.
-	maxLoadRounds   = 20
-	loadPauseRounds = 60
-)
-
-// loadBudget limits the load tests that a permanently busy peer causes. The zero value is ready to use.
-type loadBudget struct{ spent, pause int }
-
-// allow adds a round, and reports whether it includes a load test.
-func (b *loadBudget) allow(isWanted bool) bool {
-	if b.spent == maxLoadRounds {
-		b.pause = loadPauseRounds
-	}
-	if isWanted && b.pause == 0 {
-		b.spent++
-		return true
-	}
-	b.spent, b.pause = max(b.spent-1, 0), max(b.pause-1, 0)
-	return false
 }

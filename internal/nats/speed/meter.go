@@ -2,6 +2,7 @@ package speed
 
 import (
 	"context"
+	"errors"
 	"math/rand/v2"
 	"os"
 	"runtime"
@@ -15,6 +16,8 @@ const (
 	roundInterval = time.Second
 	// spinTime is how long a load test keeps a core busy. It exceeds the period of a container's CPU quota.
 	spinTime = 200 * time.Millisecond
+	// spinInterval is the time between two of those while a peer is suspected, which a busy peer can be permanently.
+	spinInterval = 4 * time.Second
 )
 
 // stopwatch measures a repeated operation. An operation that has not finished counts with its duration so far.
@@ -29,11 +32,14 @@ func (s *stopwatch) start(now time.Time) {
 	}
 }
 
-func (s *stopwatch) read(now time.Time) time.Duration {
+func (s *stopwatch) read(now time.Time) time.Duration { return max(s.last, s.elapsed(now)) }
+
+// elapsed returns the duration of the operation in progress, or 0.
+func (s *stopwatch) elapsed(now time.Time) time.Duration {
 	if s.since.IsZero() {
-		return s.last
+		return 0
 	}
-	return max(s.last, now.Sub(s.since))
+	return now.Sub(s.since)
 }
 
 // rate derives a smoothed rate per second from a counter that may restart at 0.
@@ -74,14 +80,14 @@ func measureCapacity() float64 {
 	return (after - before).Seconds() / time.Since(began).Seconds()
 }
 
-// writeProbe overwrites the start of a file. It ignores errors, because other checks report a full or failing disk.
-func writeProbe(file string, size int, isSynced bool) {
+// WriteProbe overwrites the first size bytes of a file, and flushes it if isSynced is set.
+func WriteProbe(file string, size int, isSynced bool) error {
 	f, err := os.OpenFile(file, os.O_WRONLY|os.O_CREATE, 0o600)
 	if err != nil {
-		return
+		return err
 	}
-	if _, err := f.Write(make([]byte, size)); err == nil && isSynced {
-		_ = f.Sync()
+	if _, err = f.Write(make([]byte, size)); err == nil && isSynced {
+		err = f.Sync()
 	}
-	_ = f.Close()
+	return errors.Join(err, f.Close())
 }

@@ -25,6 +25,8 @@ const (
 	// maxSilence is how long a peer is evaluated after its last reply. It is shorter than slowRounds, so that a node that
 	// hangs once is not slow.
 	maxSilence = 4 * time.Second
+	// HangTimeout is how long a write may be in progress before the disk counts as hung.
+	HangTimeout = 5 * time.Second
 )
 
 // channel is a kind of ping. NATS has separate connections between nodes for messages and for Raft, and either can be
@@ -63,6 +65,8 @@ type Node interface {
 	ReceivedBytes() map[string]int64
 	// CanReplace returns the size of the cluster, and whether this node could be part of a quorum without peer.
 	CanReplace(peer string) (members int, ok bool)
+	// IsStopping reports whether a planned shutdown has begun.
+	IsStopping() bool
 }
 
 // Options configures a Monitor.
@@ -82,6 +86,7 @@ type Options struct {
 type Monitor struct {
 	o       Options
 	started time.Time
+	spunAt  time.Time // when own.Capacity was measured; used only by the goroutine that runs the rounds
 
 	mu             sync.Mutex
 	own            sample
@@ -128,26 +133,56 @@ func NewMonitor(o Options) (*Monitor, error) {
 	return m, err
 }
 
-// Run measures and votes until ctx ends. It calls leave if this node is slow and all others have promised to stay.
+// Run measures and votes until ctx ends. It calls leave if this node must go on standby or, if it is stopping, must not
+// wait for its disk.
 func (m *Monitor) Run(ctx context.Context, leave func(*wire.NodeFault)) {
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
 	tasks.Go(func() { m.measureDisk(ctx) })
-	var budget loadBudget
 	for ctx.Err() == nil {
-		m.runRound(ctx, budget.allow(m.hasSuspect()))
+		m.runRound(ctx, m.hasSuspect())
 		m.mu.Lock()
-		reason, isSpare := m.ballot.count(time.Now())
 		isDiskSlow := m.own.Disk > diskFloor
 		m.mu.Unlock()
+		if fault := m.departure(time.Now(), m.o.Node.IsStopping()); fault != nil && ctx.Err() == nil {
+			leave(fault)
+			return
+		}
 		if isDiskSlow {
 			_ = m.o.Conn.Publish(mesh.SubjectSlowDisk, nil) // repeated in the next round
 		}
-		if isSpare && ctx.Err() == nil && m.Withdraw() {
-			leave(&wire.NodeFault{Kind: wire.FaultSlow, Detail: reason})
-			return
+	}
+}
+
+// departure returns the fault for which this node must leave now, or nil. A node with a hung disk needs no promises,
+// because it is already missing from every quorum, and neither does a node that is stopping.
+func (m *Monitor) departure(now time.Time, isStopping bool) *wire.NodeFault {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.disk.elapsed(now) >= HangTimeout && (isStopping || m.hasFasterPeer(now)) {
+		return &wire.NodeFault{Kind: wire.FaultDisk, Detail: "its disk has not completed a write for " + HangTimeout.String()}
+	}
+	if reason, isSpare := m.ballot.count(now); reason != "" && (isStopping || isSpare && m.ballot.withdraw(now)) {
+		return &wire.NodeFault{Kind: wire.FaultSlow, Detail: reason}
+	}
+	return nil
+}
+
+// hasFasterPeer reports whether a peer has just reported a much faster disk. It requires m.mu.
+func (m *Monitor) hasFasterPeer(now time.Time) bool {
+	for _, p := range m.peers {
+		if now.Sub(p.repliedAt) < 2*roundInterval && (comparison{own: p.latest.Sample, peer: m.own}).hasSlowDisk() {
+			return true
 		}
 	}
+	return false
+}
+
+// IsDiskHung reports whether a write has been in progress for HangTimeout.
+func (m *Monitor) IsDiskHung() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.disk.elapsed(time.Now()) >= HangTimeout
 }
 
 // Fault returns a fault if all responding nodes find this one slow, and otherwise nil.
@@ -177,14 +212,19 @@ func (m *Monitor) Withdraw() bool {
 
 func (m *Monitor) measureDisk(ctx context.Context) {
 	for mesh.Sleep(ctx, roundInterval) {
-		m.mu.Lock()
-		m.disk.start(time.Now())
-		m.mu.Unlock()
-		writeProbe(m.o.File, 1, m.o.IsSynced)
-		m.mu.Lock()
-		m.disk = stopwatch{last: time.Since(m.disk.since)}
-		m.mu.Unlock()
+		_ = m.timeWrite(1) // the server reports the errors of its own writes
 	}
+}
+
+func (m *Monitor) timeWrite(size int) error {
+	m.mu.Lock()
+	m.disk.start(time.Now())
+	m.mu.Unlock()
+	err := WriteProbe(m.o.File, size, m.o.IsSynced)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.disk = stopwatch{last: time.Since(m.disk.since)}
+	return err
 }
 
 // hasSuspect reports whether any node suspects one of this node's peers.
@@ -201,11 +241,8 @@ func (m *Monitor) hasSuspect() bool {
 
 func (m *Monitor) runRound(ctx context.Context, isLoaded bool) {
 	remaining := roundInterval
-	if isLoaded {
-		capacity := measureCapacity()
-		m.mu.Lock()
-		m.own.Capacity = capacity
-		m.mu.Unlock()
+	if isLoaded && time.Since(m.spunAt) >= spinInterval {
+		m.updateCapacity()
 		remaining -= spinTime
 	}
 	m.sendPing(m.o.Conn, channelMessages, 0)
@@ -220,12 +257,21 @@ func (m *Monitor) runRound(ctx context.Context, isLoaded bool) {
 			v.Members = members
 		}
 		m.mu.Lock()
-		if m.peers[name].vote.Reason == "" {
-			m.o.Logger.Warn("another node is slow", "node", name, "reason", reason)
+		if p := m.peers[name]; p != nil { // otherwise the peer has just restarted
+			if p.vote.Reason == "" {
+				m.o.Logger.Warn("another node is slow", "node", name, "reason", reason)
+			}
+			p.vote = v
 		}
-		m.peers[name].vote = v
 		m.mu.Unlock()
 	}
+}
+
+func (m *Monitor) updateCapacity() {
+	capacity := measureCapacity()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.own.Capacity, m.spunAt = capacity, time.Now()
 }
 
 func (m *Monitor) updateSample(scheduling time.Duration) {
@@ -251,7 +297,7 @@ func (m *Monitor) evaluatePeers(now time.Time, isLoaded bool) map[string]string 
 	m.suspect, m.isLoaded = "", isLoaded
 	for name, p := range m.peers {
 		if now.Sub(p.repliedAt) < maxSilence { // the history survives the reconnect of a congested route
-			if c := m.compare(now, p, false); c.isStarved() || c.isCongested() {
+			if m.compare(now, p, false).isSuspect() {
 				m.suspect = name
 			}
 			p.detector.observe(m.compare(now, p, isLoaded))
@@ -300,10 +346,13 @@ func (m *Monitor) handlePing(nc *nats.Conn, msg *nats.Msg) {
 		return
 	}
 	m.mu.Lock()
+	if m.ballot.observeRun(reply.Ping.From, reply.Ping.Run) {
+		delete(m.peers, reply.Ping.From) // its measurements describe a process that has ended
+	}
 	now, sender := time.Now(), m.peers[reply.Ping.From]
 	reply.Sample, reply.Suspect, reply.Link = m.own, m.suspect, m.longestRoundTrip(now, sender, m.isLoaded)
 	if sender != nil {
-		reply.Vote = m.ballot.cast(now, sender.vote)
+		reply.Vote = m.ballot.cast(now, reply.Ping.From, sender.vote)
 	}
 	m.mu.Unlock()
 	publish(nc, subjectPing+"."+reply.Ping.From, reply)

@@ -3,8 +3,6 @@ package speed
 import (
 	"context"
 	"time"
-
-	"github.com/waybill-mq/waybill/internal/nats/mesh"
 )
 
 const (
@@ -12,6 +10,8 @@ const (
 	// would congest a slow link until NATS closes it.
 	minTestSize = 16 << 10
 	maxTestSize = 256 << 10
+	// retestDelay is how long the rounds stay small after a failure, unless a peer is slow.
+	retestDelay = 10 * time.Second
 
 	// A slow node stays on standby for minBackoff. That time doubles, up to maxBackoff, whenever the node is slow again within
 	// relapseWindow of its last departure.
@@ -20,7 +20,7 @@ const (
 	relapseWindow = time.Hour
 )
 
-// Backoff is the minimum time on standby of a slow node. It limits the harm of a fault that a load test does not
+// Backoff is the time on standby of a slow node while the other nodes are healthy. It limits the harm of a fault that a load test does not
 // reveal. The zero value belongs to a node that has never been slow.
 type Backoff struct {
 	Since time.Time     `json:"since"`
@@ -40,35 +40,48 @@ func (b Backoff) Remaining(now time.Time) time.Duration {
 	return b.Delay - min(max(now.Sub(b.Since), 0), b.Delay)
 }
 
-// HasRecovered runs a load test on a node on standby, and reports whether the node keeps up with its peers. An idle
-// node looks healthy on a slow link or with a small CPU quota. The test takes about 6 s, and ends at the first failure.
-func (m *Monitor) HasRecovered(ctx context.Context) bool {
-	m.mu.Lock()
-	clear(m.peers)
-	m.mu.Unlock()
-	for size := minTestSize; size <= maxTestSize; size *= 2 {
-		began := time.Now()
-		writeProbe(m.o.File, size, m.o.IsSynced)
-		own := sample{Disk: time.Since(began), Capacity: measureCapacity()}
+// AwaitRecovery blocks until a node on standby has passed a load test, and either its backoff has ended or a peer is
+// slow. It fails only if ctx ends first. An idle node looks healthy on a slow link or with a small CPU quota, so the
+// test has five rounds of growing size. Small rounds follow until the node returns, and any failure restarts the test.
+func (m *Monitor) AwaitRecovery(ctx context.Context, backoff Backoff) error {
+	var retestAt time.Time
+	for size := minTestSize; ctx.Err() == nil; {
+		roundSize := size
+		if size > maxTestSize {
+			roundSize = loadPadding
+		}
+		err := m.timeWrite(roundSize)
+		m.updateCapacity()
 		m.sendPing(m.o.Conn, channelMessages, 0)
-		m.sendPing(m.o.Conn, channelPadded, size)
-		if !mesh.Sleep(ctx, roundInterval) || !m.keepsUpWithAny(own) {
-			return false
+		m.sendPing(m.o.Conn, channelPadded, roundSize)
+		m.updateSample(measureScheduling(ctx, roundInterval))
+		isFast, isNeeded := m.compareOnStandby(time.Now())
+		switch isDue := time.Now().After(retestAt); {
+		case !isFast || err != nil:
+			if size = minTestSize; isDue && ctx.Err() == nil {
+				m.o.Logger.Warn("node is still too slow to leave standby", "can_write", err == nil)
+				retestAt = time.Now().Add(retestDelay)
+			}
+		case size >= maxTestSize && (isNeeded || backoff.Remaining(time.Now()) == 0):
+			return nil
+		case size <= maxTestSize && (isNeeded || isDue):
+			size *= 2
 		}
 	}
-	return true
+	return ctx.Err()
 }
 
-func (m *Monitor) keepsUpWithAny(own sample) bool {
+// compareOnStandby reports whether this node keeps up with any peer, and whether any peer may be slow. One round
+// suffices for the latter, because a mistake only shortens the backoff.
+func (m *Monitor) compareOnStandby(now time.Time) (isFast, isNeeded bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	now := time.Now()
 	for _, p := range m.peers {
-		if keepsUp(own, p.trips[channelMessages].read(now), p.trips[channelPadded].read(now), p.latest) {
-			return true
-		}
+		c := m.compare(now, p, true)
+		isFast = isFast || keepsUp(m.own, p.trips[channelMessages].read(now), p.trips[channelPadded].read(now), p.latest)
+		isNeeded = isNeeded || c.hasSlowDisk() || c.isSuspect()
 	}
-	return false
+	return isFast, isNeeded || now.Sub(m.congestedAt) < maxSilence
 }
 
 // keepsUp reports whether the results of a load test are comparable to a peer's measurements. plain and padded are

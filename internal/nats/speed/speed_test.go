@@ -1,12 +1,15 @@
 package speed
 
 import (
+	"cmp"
 	"encoding/json"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/wire"
 )
 
 const ms = time.Millisecond
@@ -92,16 +95,64 @@ func TestMonitor_DetectsCongestionElsewhere(t *testing.T) {
 	}
 }
 
-func TestLoadBudget_LimitsTestsForBusyPeer(t *testing.T) {
-	var b loadBudget
-	got := 0
-	for range 800 {
-		if b.allow(true) {
-			got++
+func TestMonitor_LeavesWithoutPromisesOnlyIfHungOrStopping(t *testing.T) {
+	const hung, slow = wire.FaultDisk, wire.FaultSlow
+	for name, c := range map[string]struct {
+		writing, peerDisk, peerSilence time.Duration
+		isNamed, isStopping            bool
+		want                           wire.FaultKind
+	}{
+		"hung":                  {writing: HangTimeout, want: hung},
+		"short stall":           {writing: HangTimeout - ms},
+		"all disks stall":       {writing: HangTimeout, peerDisk: 3 * time.Second},
+		"no recent reply":       {writing: HangTimeout, peerSilence: 3 * time.Second},
+		"hung while stopping":   {writing: HangTimeout, peerDisk: HangTimeout, isStopping: true, want: hung},
+		"slow without promises": {isNamed: true},
+		"slow while stopping":   {isNamed: true, isStopping: true, want: slow},
+		"healthy and stopping":  {isStopping: true},
+	} {
+		m := Monitor{own: sample{Disk: c.writing}, disk: stopwatch{since: epoch.Add(-c.writing)}}
+		m.peers = map[string]*peer{"other": {repliedAt: epoch.Add(-c.peerSilence), latest: pong{Sample: sample{Disk: c.peerDisk}}}}
+		if c.isNamed {
+			m.ballot.receive("other", vote{Reason: "slow"}, epoch)
+		}
+		if got := cmp.Or(m.departure(epoch, c.isStopping), new(wire.NodeFault)).Kind; got != c.want {
+			t.Errorf("%s: got the fault %q, want %q", name, got, c.want)
 		}
 	}
-	if got != 200 {
-		t.Errorf("got load tests in %d of 800 rounds, want 200", got)
+}
+
+func TestMonitor_ForgetsPeerThatHasRestarted(t *testing.T) {
+	for run, wantForgotten := range map[int64]bool{1: false, 2: true} {
+		m := Monitor{o: Options{Name: "self"}, peers: map[string]*peer{"slow": {vote: vote{"slow", 3}}}}
+		for _, run := range []int64{1, run} {
+			data, _ := json.Marshal(ping{From: "slow", Run: run})
+			m.handlePing(nil, &nats.Msg{Data: data})
+		}
+		if isFree, isKnown := m.Withdraw(), m.peers["slow"] != nil; isFree != wantForgotten || isKnown == wantForgotten {
+			t.Errorf("run %d: got free to leave %t and measurements kept %t, want the peer forgotten: %t", run, isFree, isKnown, wantForgotten)
+		}
+	}
+}
+
+func TestCompareOnStandby_EndsBackoffForAnySlowPeer(t *testing.T) {
+	for name, c := range map[string]struct {
+		sample sample
+		trip   time.Duration
+		want   bool
+	}{
+		"healthy":   {healthy, ms, false},
+		"slow disk": {sample{Disk: time.Second}, ms, true},
+		"slow CPU":  {sample{CPU: 80 * ms}, ms, true},
+		"slow link": {healthy, time.Second, true},
+	} {
+		m := Monitor{own: healthy, peers: map[string]*peer{
+			"healthy": {latest: pong{Sample: healthy}, trips: [channelCount]stopwatch{channelPadded: {last: ms}}},
+			"other":   {latest: pong{Sample: c.sample}, trips: [channelCount]stopwatch{channelPadded: {last: c.trip}}},
+		}}
+		if isFast, isNeeded := m.compareOnStandby(epoch); !isFast || isNeeded != c.want {
+			t.Errorf("%s: got fast %t and needed %t, want true and %t", name, isFast, isNeeded, c.want)
+		}
 	}
 }
 
@@ -141,7 +192,8 @@ func TestBallot_TwoNodesNeverLeaveTogether(t *testing.T) {
 		for rest := sequence; rest > 0; rest /= kinds {
 			switch step, self := rest%kinds, rest%kinds%2; step {
 			case 0, 1:
-				nodes[self].receive("rival", nodes[1-self].cast(now, vote{"slow", 3}), now)
+				nodes[1-self].observeRun("rival", 1)
+				nodes[self].receive("rival", nodes[1-self].cast(now, "rival", vote{"slow", 3}), now)
 				nodes[self].receive("third", vote{"slow", 3}, now)
 			case 2, 3:
 				if _, isSpare := nodes[self].count(now); isSpare && nodes[self].withdraw(now) {

@@ -85,11 +85,16 @@ func checkNotSecured(o *up.Options) error {
 	return nil
 }
 
-// restart executes the program again in this process, unless it is shutting down.
+// restart executes the program again in this process, or exits if it is shutting down. Neither waits for the disk.
 func (a *app) restart() error {
 	program, err := os.Executable()
-	if err := cmp.Or(err, a.ctx.Err()); err != nil {
+	if err != nil {
 		return err
+	}
+	shutDownSockets()
+	if a.ctx.Err() != nil {
+		a.hintf("stopped without a handover because of this node's fault; no confirmed message is lost")
+		os.Exit(0) //nolint:revive // a normal return would wait for the store
 	}
 	return syscall.Exec(program, os.Args, os.Environ()) //nolint:gosec // the program's own arguments
 }

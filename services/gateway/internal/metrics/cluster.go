@@ -15,7 +15,7 @@ var (
 	clusterHealthy = clusterDesc("healthy", "Whether all nodes are online, all replicas are complete, no damage is known and all shards have an owner.")
 	wrongClocks    = clusterDesc("wrong_clocks", "Separate service instances and external NATS servers whose clocks are more than 5 s from the mesh time.")
 	nodeOnline     = clusterDesc("node_online", "Whether the NATS server is running and is neither starting nor stopping.", "node")
-	nodeFault      = clusterDesc("node_fault", "Whether the node has a fault of this kind: damage, space, link, slow or clock.", "node", "kind")
+	nodeFault      = clusterDesc("node_fault", "Whether the node has a fault of this kind: damage, space, disk, link, slow or clock.", "node", "kind")
 	nodeRepaired   = clusterDesc("node_repaired_timestamp_seconds", "Unix time at which the node last set damaged data aside.", "node")
 	nodeShards     = clusterDesc("node_leader_shards", "Shards whose stream the node leads, and whose writes it therefore receives.", "node")
 	storeHasLeader = clusterDesc("store_has_leader", "Whether the JetStream stream has a leader that responds.", "store")
@@ -71,7 +71,7 @@ func (c *Collector) collectCluster(out chan<- prometheus.Metric) {
 	for _, n := range s.Nodes {
 		emitBool(nodeOnline, n.State == wire.NodeOnline, n.Name)
 		out <- prometheus.MustNewConstMetric(nodeShards, prometheus.GaugeValue, float64(shards[n.Name]), n.Name)
-		for _, kind := range []wire.FaultKind{wire.FaultDamage, wire.FaultSpace, wire.FaultLink, wire.FaultSlow, wire.FaultClock} {
+		for _, kind := range []wire.FaultKind{wire.FaultDamage, wire.FaultSpace, wire.FaultDisk, wire.FaultLink, wire.FaultSlow, wire.FaultClock} {
 			emitBool(nodeFault, n.Fault != nil && n.Fault.Kind == kind, n.Name, string(kind))
 		}
 		if !n.RepairedAt.IsZero() {

@@ -1,0 +1,4 @@
+package cli
+
+// shutDownSockets is never called, because nodes run only on Unix.
+func shutDownSockets() {}
