@@ -58,9 +58,9 @@ func connectWithoutClock(t *testing.T) *nats.Conn {
 // The offsets are relative to the system clock of the test, which is that of the process.
 func TestSynchronizer_FollowsOnlyNATSServers(t *testing.T) {
 	const (
-		hour   = time.Hour
-		ahead  = "router r1: its clock is 1h0m0s ahead of the mesh time"
-		server = "NATS server n1: its clock is 1h0m0s "
+		hour  = time.Hour
+		ahead = "router r1: its clock is 1h0m0s ahead of the mesh time"
+		n1    = "NATS server n1: its clock is 1h0m0s "
 	)
 	for name, c := range map[string]struct {
 		nodes, external, meshes offsets
@@ -69,9 +69,9 @@ func TestSynchronizer_FollowsOnlyNATSServers(t *testing.T) {
 	}{
 		"own clock wrong, nodes":    {nodes: offsets{-hour, -hour}, want: -hour, problems: []string{ahead}},
 		"own clock wrong, external": {external: offsets{-hour, -hour, -hour}, want: -hour, problems: []string{ahead}},
-		"server behind":             {external: offsets{-hour, 0, 0}, problems: []string{server + "behind the mesh time"}},
-		"own and server's clock":    {external: offsets{0, -hour, -hour}, want: -hour, problems: []string{server + "ahead of the mesh time", ahead}},
-		"two servers disagree":      {external: offsets{-hour, 0}, meshes: offsets{0}, problems: []string{server + "behind the mesh time"}},
+		"server behind":             {external: offsets{-hour, 0, 0}, problems: []string{n1 + "behind the mesh time"}},
+		"own and server's clock":    {external: offsets{0, -hour, -hour}, want: -hour, problems: []string{n1 + "ahead of the mesh time", ahead}},
+		"two servers disagree":      {external: offsets{-hour, 0}, meshes: offsets{0}, problems: []string{n1 + "behind the mesh time"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			nc := connectWithoutClock(t)

@@ -202,19 +202,19 @@ func TestOpen_KeepsNATSFromExpiringEntries(t *testing.T) {
 func TestExpire_DeletesOnlyEntriesOlderThanRetention(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
-		ages []time.Duration // in minutes
+		ages []int // in minutes
 		want []uint64
 	}{
 		"empty":          {nil, nil},
-		"none expired":   {[]time.Duration{59, 0}, []uint64{2, 1}},
-		"some expired":   {[]time.Duration{90, 61, 59}, []uint64{3}},
-		"all expired":    {[]time.Duration{90, 61}, nil},
-		"time went back": {[]time.Duration{61, 0, 90}, []uint64{3, 2}},
+		"none expired":   {[]int{59, 0}, []uint64{2, 1}},
+		"some expired":   {[]int{90, 61, 59}, []uint64{3}},
+		"all expired":    {[]int{90, 61}, nil},
+		"time went back": {[]int{61, 0, 90}, []uint64{3, 2}},
 	} {
 		f, ctx := newFixture(t), meshtest.Context(t)
 		must(auditlog.Open(ctx, f.js, time.Hour, nil)) // another registry changes the retention
 		for _, age := range c.ages {
-			must(f.js.Publish(ctx, "wb.audit.alice", must(json.Marshal(wire.AuditLogEntry{At: time.Now().Add(-age * time.Minute)}))))
+			must(f.js.Publish(ctx, "wb.audit.alice", must(json.Marshal(wire.AuditLogEntry{At: time.Now().Add(-time.Duration(age) * time.Minute)}))))
 		}
 		if err := f.log.Expire(ctx); err != nil {
 			t.Fatal(err)
