@@ -39,6 +39,8 @@ const (
 	HealthDegraded Health = "degraded"
 	// HealthUnavailable means that the cluster or one of its stores has no leader or no quorum.
 	HealthUnavailable Health = "unavailable"
+	// HealthUnknown means that no registry responded, and that the caller may not query the nodes itself.
+	HealthUnknown Health = "unknown"
 )
 
 // ClusterStatus describes the NATS servers (nodes) of a mesh and the data on them. A mesh on a single
@@ -69,7 +71,9 @@ const (
 	NodeOnline   NodeState = "online"
 	NodeStopping NodeState = "stopping" // it is passing its work to other nodes
 	NodeStandby  NodeState = "standby"  // it has a NodeFault, and neither votes, leads nor serves clients
-	NodeOffline  NodeState = "offline"  // it is stopped, hung or unreachable
+	NodeOffline  NodeState = "offline"  // it is stopped, or no node has a connection to it
+	// NodeUnresponsive is a node that did not report in time, and is not known to be offline.
+	NodeUnresponsive NodeState = "unresponsive"
 )
 
 // ClusterNode is one NATS server. The address and versions are empty if they are unknown.

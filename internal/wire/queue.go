@@ -57,11 +57,12 @@ type QueueInfo struct {
 	// due or was redriven. It is an estimate for messages that are still on a remote broker, and 0 if
 	// no message is ready. To combine replies, use the maximum.
 	OldestReadyMs int64 `json:"oldest_ready_ms,omitempty"`
-	// PartialReason is set if a broker that holds messages of the queue is unavailable. Ready,
-	// Delayed and Dead then count only the messages stored in the mesh.
+	// PartialReason is set if a broker or service that may hold messages of the queue is unavailable.
 	PartialReason string `json:"partial_reason,omitempty"`
-	Bytes         int64  `json:"bytes"`
-	Consumers     int    `json:"consumers"`
+	// Unknown is set if a service is unavailable. It lists the JSON names of the counts that are only lower bounds.
+	Unknown   []string `json:"unknown,omitempty"`
+	Bytes     int64    `json:"bytes"`
+	Consumers int      `json:"consumers"`
 	// PrefetchAllowance is the number of deliveries that the queue's busy consumers may receive beyond their concurrency.
 	// A subscription to all executions shares its allowance among its queues.
 	PrefetchAllowance int `json:"prefetch_allowance,omitempty"`
@@ -97,6 +98,14 @@ type QueueInfo struct {
 	Unserved []UnservedFunction `json:"unserved,omitempty"`
 	// Counters holds the queue's totals since it was first used.
 	Counters map[string]uint64 `json:"counters,omitempty"`
+}
+
+// UnknownCounts returns the JSON names of the counts that are only lower bounds.
+func (q *QueueInfo) UnknownCounts() []string {
+	if q.PartialReason != "" && len(q.Unknown) == 0 { // only a broker is unavailable
+		return []string{"ready", "delayed", "dead"}
+	}
+	return q.Unknown
 }
 
 // Counter names, as used in Stats, QueueInfo and /metrics (waybill_<name>_total).

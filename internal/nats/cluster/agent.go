@@ -36,8 +36,10 @@ type Membership struct {
 	// NodeName.
 	Members []string `json:"members"`
 	// Connected is the number of other servers to which this one has a connection.
-	Connected    int  `json:"connected"`
-	IsMetaLeader bool `json:"is_meta_leader"`
+	Connected int `json:"connected"`
+	// ConnectedTo holds the names of those servers.
+	ConnectedTo  []string `json:"connected_to,omitempty"`
+	IsMetaLeader bool     `json:"is_meta_leader"`
 }
 
 // Replica is a node's own view of its copy of a stream.
@@ -110,7 +112,7 @@ func gatherReports(ctx context.Context, nc *nats.Conn, q reportRequest) []report
 	defer cancel()
 	reports, _, _ := mesh.Gather(ctx, nc, subjectReport, q, mesh.Members[report]{Timeout: replyTimeout, Missing: func(reports []report) mesh.Missing {
 		if isReportMissing(reports) {
-			return mesh.Missing{"a connected node"} // callers treat a node without a report as offline
+			return mesh.Missing{"a connected node"} // it has no report
 		}
 		return nil
 	}})

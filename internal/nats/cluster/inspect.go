@@ -36,7 +36,12 @@ const (
 	idleTimeout = 100 * time.Millisecond
 	// layoutInterval limits a read of the layout, and is the time between such reads.
 	layoutInterval = time.Second
+	// registryTimeout allows for a busy machine. A registry reports the status within about 2 s.
+	registryTimeout = 8 * time.Second
 )
+
+// Name is the NATS cluster name of the nodes that Waybill runs.
+const Name = "waybill"
 
 // Inspector determines the status of a cluster. It is safe for concurrent use.
 type Inspector struct {
@@ -78,9 +83,13 @@ type observation struct {
 	// stores has the fields that the mesh's layout determines.
 	stores    []wire.ClusterStore
 	unstarted []string // services that have no stores yet
+	// lacksLayout is true if the layout could not be read. Only the stores that every mesh has are then known.
+	lacksLayout bool
 	// connected is the server that the Inspector uses.
 	connected wire.ClusterNode
 	agents    []report
+	// hasAgentTimeout is true if the wait for the agents of a cluster that Waybill runs timed out.
+	hasAgentTimeout bool
 	// latest holds agents and the reports that were requested later; see awaitFollowers.
 	latest []report
 	// streams has one element per store. It is nil if the stream did not respond.
@@ -133,6 +142,35 @@ func (i *Inspector) Status(ctx context.Context, _ protocol.Empty) (wire.ClusterS
 	return i.observe(ctx, true).status(), ctx.Err()
 }
 
+// RequestStatus returns the status from a registry. If none responds, it queries the nodes and services itself. That
+// requires the role service: unless isService is set, the result has wire.HealthUnknown and only the instances.
+func RequestStatus(ctx context.Context, nc *nats.Conn, isService bool) (wire.ClusterStatus, error) {
+	call, cancel := context.WithTimeout(ctx, registryTimeout)
+	defer cancel()
+	s, err := mesh.Call(call, nc, wire.OpClusterStatus, protocol.Empty{})
+	if !nc.IsConnected() || !mesh.IsNoResponders(err) && protocol.CodeOf(err) != protocol.CodeTimeout {
+		return s, err
+	}
+	js, err := jetstream.New(nc)
+	if err != nil {
+		return s, err
+	}
+	if i := NewInspector(js); isService {
+		s = i.observe(ctx, true).status()
+	} else {
+		call, cancel := context.WithTimeout(ctx, replyTimeout)
+		defer cancel()
+		s = wire.ClusterStatus{
+			Health: wire.HealthUnknown, Nodes: []wire.ClusterNode{}, Stores: []wire.ClusterStore{}, Instances: listInstances(i.gatherInstances(call, nil)),
+			Problems: []string{"the nodes and stores are unknown, because only a registry or a login with the role service can query them"},
+		}
+	}
+	if s.Problems = append(s.Problems, "no registry responded"); s.Health == wire.HealthOK {
+		s.Health = wire.HealthDegraded
+	}
+	return s, ctx.Err()
+}
+
 // observe sends all requests concurrently. Unless complete is set, it omits the requests for the
 // meta leader and the service instances, which only the health assessment needs.
 func (i *Inspector) observe(ctx context.Context, complete bool) *observation {
@@ -140,7 +178,7 @@ func (i *Inspector) observe(ctx context.Context, complete bool) *observation {
 	ctx, cancel := context.WithTimeout(ctx, replyTimeout)
 	defer cancel()
 	o := &observation{
-		unstarted: unstartedServices(record),
+		unstarted: unstartedServices(record), lacksLayout: i.record.Load() == nil,
 		connected: wire.ClusterNode{
 			Name: i.nc.ConnectedServerName(), State: wire.NodeOnline,
 			Address: i.nc.ConnectedUrlRedacted(), NATSVersion: i.nc.ConnectedServerVersion(),
@@ -155,6 +193,7 @@ func (i *Inspector) observe(ctx context.Context, complete bool) *observation {
 	var requests sync.WaitGroup
 	requests.Go(func() {
 		o.agents = gatherReports(ctx, i.nc, reportRequest{Replicas: true})
+		o.hasAgentTimeout = ctx.Err() != nil && i.nc.ConnectedClusterName() == Name
 		o.latest = i.awaitFollowers(ctx, o.agents)
 	})
 	for n, store := range o.stores {

@@ -32,8 +32,7 @@ func (i *Inspector) Remove(ctx context.Context, q wire.NodeRemoveRequest) (proto
 	return mesh.Request[protocol.Empty](ctx, i.nc, subjectEvict, q)
 }
 
-// checkReports returns UNAVAILABLE if a connected node has not reported. The status lists such a node
-// as offline, but it may only be slow.
+// checkReports returns UNAVAILABLE if a connected node has not reported, because its replicas are unknown.
 func checkReports(reports []report, name string) error {
 	if !isReportMissing(reports) {
 		return nil

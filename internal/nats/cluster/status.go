@@ -28,7 +28,7 @@ func quorum(n int) int { return n/2 + 1 }
 
 // status derives the status from the replies.
 func (o *observation) status() wire.ClusterStatus {
-	s := wire.ClusterStatus{External: len(o.agents) == 0, Instances: []wire.ClusterInstance{}}
+	s := wire.ClusterStatus{External: len(o.agents) == 0 && !o.hasAgentTimeout, Instances: listInstances(o.instances)}
 	var nodes map[string]wire.ClusterNode
 	if s.External {
 		nodes = o.nodesFromStreams()
@@ -46,14 +46,20 @@ func (o *observation) status() wire.ClusterStatus {
 		}
 		s.Stores = append(s.Stores, store)
 	}
-	for _, r := range o.instances {
-		s.Instances = append(s.Instances, wire.ClusterInstance{Service: r.Service, Instance: r.Instance, Version: r.Version, Ready: r.Ready, Shards: r.Shards})
-	}
-	slices.SortFunc(s.Instances, func(a, b wire.ClusterInstance) int {
-		return cmp.Or(cmp.Compare(a.Service, b.Service), cmp.Compare(a.Instance, b.Instance))
-	})
 	o.assessHealth(&s)
 	return s
+}
+
+// listInstances returns the instances ordered by service and name.
+func listInstances(replies []wire.Ready) []wire.ClusterInstance {
+	all := make([]wire.ClusterInstance, len(replies))
+	for n, r := range replies {
+		all[n] = wire.ClusterInstance{Service: r.Service, Instance: r.Instance, Version: r.Version, Ready: r.Ready, Shards: r.Shards}
+	}
+	slices.SortFunc(all, func(a, b wire.ClusterInstance) int {
+		return cmp.Or(cmp.Compare(a.Service, b.Service), cmp.Compare(a.Instance, b.Instance))
+	})
+	return all
 }
 
 // applyReports replaces the leader's view of each running replica with that of the replica's node. A leader knows only
@@ -89,9 +95,12 @@ func (o *observation) nodesFromAgents() (nodes map[string]wire.ClusterNode, meta
 		}
 		members = append(members, r.Members...)
 	}
+	if len(o.agents) == 0 {
+		members = slices.Collect(maps.Keys(o.nodesFromStreams()))
+	}
 	nodes = map[string]wire.ClusterNode{}
 	for _, name := range members {
-		nodes[name] = wire.ClusterNode{Name: name, State: wire.NodeOffline}
+		nodes[name] = wire.ClusterNode{Name: name, State: o.stateWithoutReport(name)}
 	}
 	for _, n := range relayedNodes(o.agents) {
 		if n.Fault != nil { // otherwise it may have failed a moment ago
@@ -107,7 +116,16 @@ func (o *observation) nodesFromAgents() (nodes map[string]wire.ClusterNode, meta
 	return nodes, metaLeader
 }
 
-// nodesFromStreams returns the servers of an external cluster that hold a replica. A server is online
+// stateWithoutReport returns the state of a node that has not reported. It is offline only if other nodes have reported,
+// and none of them has a connection to it.
+func (o *observation) stateWithoutReport(name string) wire.NodeState {
+	if len(o.agents) == 0 || slices.ContainsFunc(o.agents, func(r report) bool { return slices.Contains(r.ConnectedTo, name) }) {
+		return wire.NodeUnresponsive
+	}
+	return wire.NodeOffline
+}
+
+// nodesFromStreams returns the servers that hold a replica. A server is online
 // if it leads a stream or has recently responded to a leader.
 func (o *observation) nodesFromStreams() map[string]wire.ClusterNode {
 	nodes := map[string]wire.ClusterNode{}
@@ -163,18 +181,29 @@ func replicasOf(info *streamInfo, leader string, nodes map[string]wire.ClusterNo
 func (o *observation) assessHealth(s *wire.ClusterStatus) {
 	var outages []string
 	// A leader needs up to 20 s to notice that it has lost its quorum, so count the nodes as well.
-	if running := countRunning(s.Nodes); !s.External && running < quorum(len(s.Nodes)) {
+	switch running, needed := countRunning(s.Nodes), quorum(len(s.Nodes)); {
+	case !s.External && running < needed:
 		s.MetaLeader = ""
-		outages = append(outages, fmt.Sprintf("no quorum: %d of %d nodes are running and %d are needed", running, len(s.Nodes), quorum(len(s.Nodes))))
-	} else if !o.hasMetaLeader {
-		outages = append(outages, "JetStream has no meta leader (an election is in progress, or most nodes are offline)")
+		outages = append(outages, fmt.Sprintf("no quorum: %d of %d nodes can vote and %d are needed", running, len(s.Nodes), needed))
+	case !s.External && running-o.countSilent(s.Nodes) < needed:
+		outages = append(outages, "the quorum is unknown, because it depends on an unresponsive node")
+	case !o.hasMetaLeader:
+		outages = append(outages, "no JetStream meta leader responded (it is slow or being elected, or most nodes are offline)")
 	}
 	unwritable, impaired := storeProblems(s.Stores)
 	outages = append(outages, unwritable...)
 	s.WrongClocks = o.wrongClocks
-	s.Problems = slices.Concat(outages, nodeProblems(s.Nodes), impaired, unownedShards(s.Stores, o.instances), o.wrongClocks)
-	for _, service := range o.unstarted {
-		s.Problems = append(s.Problems, "the "+service+" service has not started yet")
+	faulty := nodeProblems(s.Nodes)
+	if len(o.agents) == 0 && !s.External {
+		faulty = []string{fmt.Sprintf("no node reported within %v, so it is unknown which are running", replyTimeout)}
+	}
+	s.Problems = slices.Concat(outages, faulty, impaired, unownedShards(s.Stores, o.instances), o.wrongClocks)
+	if o.lacksLayout {
+		s.Problems = append(s.Problems, "the shards and their stores are unknown, because the mesh record cannot be read")
+	} else {
+		for _, service := range o.unstarted {
+			s.Problems = append(s.Problems, "the "+service+" service has not started yet")
+		}
 	}
 	for _, i := range s.Instances {
 		if !i.Ready {
@@ -189,6 +218,17 @@ func (o *observation) assessHealth(s *wire.ClusterStatus) {
 	default:
 		s.Health = wire.HealthOK
 	}
+}
+
+// countSilent returns the number of unresponsive nodes that take no visible part in replication either.
+func (o *observation) countSilent(nodes []wire.ClusterNode) (n int) {
+	replicating := o.nodesFromStreams()
+	for _, node := range nodes {
+		if node.State == wire.NodeUnresponsive && replicating[node.Name].State != wire.NodeOnline {
+			n++
+		}
+	}
+	return n
 }
 
 func isVoting(s wire.NodeState) bool {
@@ -211,6 +251,8 @@ func nodeProblems(nodes []wire.ClusterNode) (problems []string) {
 			problems = append(problems, fmt.Sprintf("node %s is on standby: %s", n.Name, n.Fault.Detail))
 		case n.Fault != nil:
 			problems = append(problems, fmt.Sprintf("node %s: %s", n.Name, n.Fault.Detail))
+		case n.State == wire.NodeUnresponsive:
+			problems = append(problems, fmt.Sprintf("node %s is running but did not report within %v: check its disk, CPU and link", n.Name, replyTimeout))
 		case n.State != wire.NodeOnline:
 			problems = append(problems, fmt.Sprintf("node %s is %s", n.Name, n.State))
 		}
@@ -229,7 +271,7 @@ func storeProblems(stores []wire.ClusterStore) (unwritable, impaired []string) {
 			leaderless++
 			continue
 		}
-		if s.Moving || len(s.Replicas) != s.WantReplicas {
+		if s.Moving || s.WantReplicas > 0 && len(s.Replicas) != s.WantReplicas {
 			incomplete++
 		}
 		for _, r := range s.Replicas {
@@ -239,7 +281,7 @@ func storeProblems(stores []wire.ClusterStore) (unwritable, impaired []string) {
 		}
 	}
 	if leaderless > 0 {
-		unwritable = append(unwritable, fmt.Sprintf("no leader or no quorum for %d of %d stores", leaderless, len(stores)))
+		unwritable = append(unwritable, fmt.Sprintf("%d of %d stores lack a responding leader or a majority of replicas", leaderless, len(stores)))
 	}
 	for _, node := range slices.Sorted(maps.Keys(lagging)) {
 		impaired = append(impaired, fmt.Sprintf("node %s is lagging in %d of %d stores", node, lagging[node], len(stores)))

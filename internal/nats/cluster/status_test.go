@@ -45,18 +45,20 @@ func TestStatus_AssessesHealth(t *testing.T) {
 		"hung node":             {func(o *observation, _ *peerInfo) { o.agents = o.agents[:2] }, degraded, "node n3 is offline"},
 		"stopping node":         {func(o *observation, _ *peerInfo) { o.agents[2].Node.State = wire.NodeStopping }, degraded, "node n3 is stopping"},
 		"not a member yet":      {func(o *observation, _ *peerInfo) { o.agents[0].Members = []string{"n1", "n2"} }, degraded, "node n3 is starting"},
-		"stale leader":          {func(o *observation, _ *peerInfo) { o.agents = o.agents[:1] }, unavailable, "no quorum: 1 of 3 nodes are running and 2 are needed"},
-		"silent stream":         {func(o *observation, _ *peerInfo) { o.streams[0] = nil }, unavailable, "no leader or no quorum for 1 of 1 stores"},
+		"stale leader":          {func(o *observation, _ *peerInfo) { o.agents = o.agents[:1] }, unavailable, "no quorum: 1 of 3 nodes can vote and 2 are needed"},
+		"silent stream":         {func(o *observation, _ *peerInfo) { o.streams[0] = nil }, unavailable, "1 of 1 stores lack a responding leader"},
 		"missing replica":       {func(o *observation, _ *peerInfo) { o.stores[0].WantReplicas = 5 }, degraded, "replicas are missing or being moved in 1 of 1 stores"},
 		"unowned shard":         {func(o *observation, _ *peerInfo) { o.stores[0].Shards = 3 }, degraded, "no owner for 1 of 3 router shards"},
 		"unready instance":      {func(o *observation, _ *peerInfo) { o.instances[0].Ready = false }, degraded, "router instance n1 is not ready"},
 		"service never started": {func(o *observation, _ *peerInfo) { o.unstarted = []string{"dlq"} }, degraded, "the dlq service has not started yet"},
+		"no report in time":     {func(o *observation, _ *peerInfo) { o.agents, o.hasAgentTimeout = nil, true }, degraded, "no node reported within 2s"},
+		"unreadable layout":     {func(o *observation, _ *peerInfo) { o.unstarted, o.lacksLayout = []string{"dlq"}, true }, degraded, "the shards and their stores are unknown"},
 		"external":              {func(o *observation, _ *peerInfo) { o.agents = nil }, healthy, ""},
 		"external, hung":        {func(o *observation, p *peerInfo) { o.agents, p.Silence = nil, maxSilence }, degraded, "node n3 is offline"},
 		"external, unknown name": {func(o *observation, p *peerInfo) {
 			o.agents, *p = nil, peerInfo{Name: "Server name unknown at this time (peerID: x1)", ID: "x1", Offline: true}
 		}, degraded, "node x1 is offline"},
-		"external, no meta leader": {func(o *observation, _ *peerInfo) { o.agents, o.hasMetaLeader = nil, false }, unavailable, "JetStream has no meta leader"},
+		"external, no meta leader": {func(o *observation, _ *peerInfo) { o.agents, o.hasMetaLeader = nil, false }, unavailable, "no JetStream meta leader responded"},
 		"external, single server": {func(o *observation, _ *peerInfo) {
 			o.agents, o.streams[0], o.stores[0].WantReplicas = nil, new(streamInfo), 1
 		}, healthy, ""},
@@ -65,6 +67,55 @@ func TestStatus_AssessesHealth(t *testing.T) {
 		tc.change(o, &o.streams[0].Cluster.Replicas[1])
 		if got := o.status(); got.Health != tc.health || !strings.HasPrefix(strings.Join(got.Problems, "; "), tc.problem) {
 			t.Errorf("%s: got %s %q, want %s %q", name, got.Health, got.Problems, tc.health, tc.problem)
+		}
+	}
+}
+
+// The status must name each impaired node with its own condition, and claim a lost quorum only if that is certain.
+func TestStatus_ReportsEveryPairOfNodeConditions(t *testing.T) {
+	type condition struct {
+		state         wire.NodeState
+		problem       string
+		isReplicating bool
+	}
+	conditions := map[string]condition{
+		"healthy": {wire.NodeOnline, "", true},
+		"slow":    {wire.NodeUnresponsive, "is running but did not report", true},
+		"hung":    {wire.NodeUnresponsive, "is running but did not report", false},
+		"standby": {wire.NodeStandby, "is on standby: slow disk", false},
+		"dead":    {wire.NodeOffline, "is offline", false},
+	}
+	for second, n2 := range conditions {
+		for third, n3 := range conditions {
+			o, pair := newObservation(), []condition{n2, n3}
+			others := o.agents[1:]
+			o.agents = slices.Clone(o.agents[:1])
+			for i, c := range pair {
+				r := others[i]
+				if c.state == wire.NodeStandby {
+					r.Node.State, r.Node.Fault = c.state, &wire.NodeFault{Kind: wire.FaultSlow, Detail: "slow disk"}
+				}
+				if c.state == r.Node.State {
+					o.agents = append(o.agents, r)
+				}
+				if c.state != wire.NodeOffline {
+					o.agents[0].ConnectedTo = append(o.agents[0].ConnectedTo, r.Node.Name)
+				}
+				if !c.isReplicating {
+					o.streams[0].Cluster.Replicas[i].Silence = maxSilence
+				}
+			}
+			s := o.status()
+			problems := strings.Join(s.Problems, "; ")
+			for i, c := range pair {
+				if n := s.Nodes[i+1]; n.State != c.state || c.problem != "" && !strings.Contains(problems, "node "+n.Name+" "+c.problem) {
+					t.Errorf("%s and %s: got %s %s and %q, want %s and %q", second, third, n.Name, n.State, problems, c.state, c.problem)
+				}
+			}
+			isLost, isUnavailable := !isVoting(n2.state) && !isVoting(n3.state), !n2.isReplicating && !n3.isReplicating
+			if strings.Contains(problems, "no quorum") != isLost || (s.Health == wire.HealthUnavailable) != isUnavailable {
+				t.Errorf("%s and %s: got %s %q, want no quorum: %t, unavailable: %t", second, third, s.Health, problems, isLost, isUnavailable)
+			}
 		}
 	}
 }

@@ -56,6 +56,12 @@ type member struct{ *Server }
 
 func (m member) Membership() cluster.Membership {
 	view := cluster.Membership{Members: []string{m.name}, Connected: m.nats.NumRemotes()}
+	if routes, err := m.nats.Routez(nil); err == nil {
+		for _, r := range routes.Routes {
+			view.ConnectedTo = append(view.ConnectedTo, r.RemoteName)
+		}
+		view.ConnectedTo = slices.Compact(slices.Sorted(slices.Values(view.ConnectedTo))) // each peer has several routes
+	}
 	if meta := m.meta(); meta != nil {
 		view.IsMetaLeader = m.nats.JetStreamIsLeader()
 		if meta.Leader != "" {

@@ -16,6 +16,7 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/nats/cluster"
 	"github.com/waybill-mq/waybill/internal/security/bind"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -151,7 +152,7 @@ func checkDialable(setting, address string) error {
 func (o Options) configureCluster(so *server.Options, clientPort int) {
 	c := o.Cluster
 	so.Cluster = server.ClusterOpts{
-		Name: "waybill", Advertise: c.Advertise, TLSConfig: c.TLS, TLSTimeout: routeTimeout.Seconds(),
+		Name: cluster.Name, Advertise: c.Advertise, TLSConfig: c.TLS, TLSTimeout: routeTimeout.Seconds(),
 		PingInterval: routePingInterval, MaxPingsOut: routeMaxPings, WriteDeadline: routeTimeout,
 		PoolSize:    1, // a mesh has one account, and the system account has a route of its own
 		Compression: server.CompressionOpts{Mode: server.CompressionOff},

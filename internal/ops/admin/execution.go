@@ -26,9 +26,9 @@ func Executions(ctx context.Context, nc *nats.Conn, q wire.ExecutionsRequest) (E
 		return ExecutionPage{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid execution state %.64q: must be open, running, succeeded, failed or cancelled", s)
 	}
 	q.Limit = pageLimit(q.Limit)
-	parts, missing, err := gatherSource(nc, routerService, wire.OpExecutions.Subject, q, func(p wire.ExecutionsPage) part[protocol.ExecutionStatus] {
+	parts, missing, err := gatherParts(ctx, nc, routerService, wire.OpExecutions.Subject, q, func(p wire.ExecutionsPage) part[protocol.ExecutionStatus] {
 		return part[protocol.ExecutionStatus]{p.Executions, p.More}
-	})(ctx)
+	})
 	page := ExecutionPage{Missing: missing}
 	key := func(e *protocol.ExecutionStatus) string { return q.SortKey(e.Execution, e.StartedAt) }
 	page.Executions, page.More = mergeParts(parts, key, func(_, _ *protocol.ExecutionStatus) {}, q.Limit) // a shard that moves can be reported twice

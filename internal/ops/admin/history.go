@@ -53,8 +53,11 @@ type QueueHistory struct {
 // logServices lists the services that store messages, each in its own append-only logs (ledgers).
 var logServices = []string{routerService, retryService, dlqService}
 
+// logSearchTimeout limits the wait for one service, like serviceTimeout. It is longer, because a search reads the logs.
+const logSearchTimeout = 20 * time.Second
+
 // History searches all logs and brokers for a message. It returns NOT_FOUND if there is no record
-// of the message, UNAVAILABLE if there is none but a broker could not be searched, UNSUPPORTED if it may be
+// of the message, UNAVAILABLE if there is none but a log or broker could not be searched, UNSUPPORTED if it may be
 // inside a remote broker, and INVALID_ARGS if id is not a message ID.
 func History(ctx context.Context, nc *nats.Conn, id string) (MessageHistory, error) {
 	parsed, err := uuid.Parse(id)
@@ -112,6 +115,9 @@ func (s *MessageHistory) addFiltered(replies []wire.HistoryReply, reached map[st
 // searchBrokers searches the remote brokers for the message and adds the results to best, which
 // holds the most recent history for each queue.
 func (s *MessageHistory) searchBrokers(ctx context.Context, nc *nats.Conn, best map[string]wire.History) error {
+	if slices.Contains(s.Unchecked, routerService) {
+		return nil
+	}
 	storage, err := mesh.Call(ctx, nc, wire.OpStorage, wire.StorageRequest{})
 	if err != nil {
 		return err
@@ -136,6 +142,10 @@ func (s *MessageHistory) searchBrokers(ctx context.Context, nc *nats.Conn, best 
 
 // notFoundError returns the error for a message that was found nowhere.
 func (s *MessageHistory) notFoundError(id uuid.UUID, since time.Time) error {
+	if len(s.Unchecked) > 0 {
+		return protocol.Errorf(protocol.CodeUnavailable, "message %s was not found, but the logs of %s could not be searched: "+
+			"run `waybill mesh stats` to see which services are running", id, strings.Join(s.Unchecked, ", "))
+	}
 	if len(s.UnavailableBrokers) > 0 {
 		return protocol.Errorf(protocol.CodeUnavailable, "message %s was not found in Waybill's own storage, and some brokers are unavailable: %s", id, strings.Join(s.UnavailableBrokers, "; "))
 	}
@@ -159,6 +169,8 @@ func unknownMessage(id uuid.UUID, since time.Time) error {
 }
 
 func searchLogs(ctx context.Context, nc *nats.Conn, id string, unchecked *[]string) ([]wire.HistoryReply, error) {
+	ctx, cancel := context.WithTimeout(ctx, logSearchTimeout)
+	defer cancel()
 	replies, errs := make([]wire.HistoryReply, len(logServices)), make([]error, len(logServices))
 	var wg sync.WaitGroup
 	for i, service := range logServices {
@@ -170,7 +182,7 @@ func searchLogs(ctx context.Context, nc *nats.Conn, id string, unchecked *[]stri
 	for i, err := range errs {
 		switch {
 		case err == nil:
-		case protocol.CodeOf(err) == protocol.CodeUnavailable:
+		case isOutage(err):
 			*unchecked = append(*unchecked, logServices[i])
 		default:
 			return nil, err

@@ -9,6 +9,16 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
+func TestHistory_ExplainsUnknownMessage(t *testing.T) {
+	ctx, c := newClient(t)
+	meshtest.Reply(t, c, wire.OpStorage.Subject, wire.Storage{})
+	for _, service := range logServices {
+		meshtest.Reply(t, c, wire.HistorySubject(service), wire.HistoryReply{Since: time.Now()})
+	}
+	_, err := History(ctx, c, "0198c5f2-7f5e-7c3a-9b1d-3f2a6c4e8d10")
+	wantError(t, err, protocol.CodeNotFound, "the logs only go back to")
+}
+
 func TestHistory_PrefersNewestRecord(t *testing.T) {
 	ctx, c := newClient(t)
 	const id = "0198c5f2-7f5e-7c3a-9b1d-3f2a6c4e8d10"
@@ -20,7 +30,7 @@ func TestHistory_PrefersNewestRecord(t *testing.T) {
 	meshtest.Reply(t, c, wire.OpStorage.Subject, wire.Storage{})
 	meshtest.Reply(t, c, wire.HistorySubject("dlq"), wire.HistoryReply{Since: time.Now()})
 	_, err = History(ctx, c, id)
-	wantError(t, err, protocol.CodeNotFound, "the logs only go back to")
+	wantError(t, err, protocol.CodeUnavailable, "the logs of router, retry could not be searched")
 
 	meshtest.Reply(t, c, wire.HistorySubject("router"), wire.HistoryReply{
 		Histories: []wire.History{{Queue: "a", Ledger: "router-00", Attempt: 2, Dest: "retry-00"}, {Queue: "b", Ledger: "router-00", Attempt: 1, Generation: 1}},

@@ -5,13 +5,13 @@ import (
 	"context"
 	"maps"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // MaxPage is the maximum and default number of items per page.
@@ -19,6 +19,14 @@ const MaxPage = 1000
 
 // pageTimeout bounds the request for one page. A whole listing has no time limit.
 const pageTimeout = 30 * time.Second
+
+// serviceTimeout limits the wait for one service, so that a hung service leaves time to report the others.
+const serviceTimeout = 10 * time.Second
+
+// isOutage reports whether err means that a service is stopped or hung.
+func isOutage(err error) bool {
+	return mesh.IsUnavailable(err) || protocol.CodeOf(err) == protocol.CodeTimeout
+}
 
 // requestPage requests one page of a listing.
 func requestPage[Q, P any](ctx context.Context, nc *nats.Conn, op wire.Operation[Q, P], q Q) (P, error) {
@@ -33,45 +41,34 @@ type part[T any] struct {
 	more  bool
 }
 
-// source fetches the parts of a page from all instances of a service.
-type source[T any] func(ctx context.Context) ([]part[T], mesh.Missing, error)
-
-// gatherSource returns a source that sends q to all instances of a service and converts each reply with partOf. The
-// source returns UNAVAILABLE if no instance replies.
-func gatherSource[P wire.ShardReply, T any](nc *nats.Conn, service, subject string, q any, partOf func(P) part[T]) source[T] {
-	return func(ctx context.Context) (parts []part[T], _ mesh.Missing, _ error) {
-		pages, missing, err := gatherPages[P](ctx, nc, service, subject, q)
-		for _, page := range pages {
-			parts = append(parts, partOf(page))
-		}
-		if len(pages) == 0 {
-			err = cmp.Or(err, missing.Err())
-		}
-		return parts, missing, err
+// gatherParts sends q to all instances of a service and converts each reply with partOf. It returns UNAVAILABLE,
+// together with the missing service, if no instance replies.
+func gatherParts[P wire.ShardReply, T any](ctx context.Context, nc *nats.Conn, service, subject string, q any, partOf func(P) part[T]) (parts []part[T], _ mesh.Missing, _ error) {
+	pages, missing, err := gatherPages[P](ctx, nc, service, subject, q)
+	for _, page := range pages {
+		parts = append(parts, partOf(page))
 	}
+	if len(pages) == 0 {
+		err = cmp.Or(err, missing.Err())
+	}
+	return parts, missing, err
 }
 
 // gatherPages repeats its request while shards are missing, because no instance replies for a shard that is being handed
 // over. The last attempt waits long enough for a busy instance.
 func gatherPages[P wire.ShardReply](ctx context.Context, nc *nats.Conn, service, subject string, q any) (pages []P, missing mesh.Missing, err error) {
 	for _, timeout := range []time.Duration{time.Second / 2, time.Second, slowReplyTimeout} {
-		pages, missing, err = mesh.Gather(ctx, nc, subject, q, mesh.AllShards[P](service, timeout))
+		attempt, cancel := context.WithTimeout(ctx, serviceTimeout)
+		pages, missing, err = mesh.Gather(attempt, nc, subject, q, mesh.AllShards[P](service, timeout))
+		cancel()
 		if err != nil || ctx.Err() != nil || len(missing) == 0 || len(pages) == 0 {
 			break
 		}
 	}
-	return pages, missing, err
-}
-
-// fetchAll queries the sources concurrently, because each waits for multiple replies.
-func fetchAll[T any](ctx context.Context, sources []source[T]) ([]part[T], mesh.Missing, error) {
-	parts, missing, errs := make([][]part[T], len(sources)), make([]mesh.Missing, len(sources)), make([]error, len(sources))
-	var wg sync.WaitGroup
-	for i, fetch := range sources {
-		wg.Go(func() { parts[i], missing[i], errs[i] = fetch(ctx) })
+	if isOutage(err) && len(missing) > 0 && ctx.Err() == nil {
+		err = nil
 	}
-	wg.Wait()
-	return slices.Concat(parts...), slices.Concat(missing...), cmp.Or(errs...)
+	return pages, missing, err
 }
 
 // mergeParts sums the items of all parts by name and returns at most limit of them in order. It

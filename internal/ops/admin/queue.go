@@ -15,27 +15,78 @@ import (
 type QueuePage struct {
 	Queues []wire.QueueInfo `json:"queues"`
 	More   bool             `json:"more,omitempty"`
-	// Missing describes the shards that did not reply in time. Their contents are neither listed
+	// Missing describes the services and shards that did not reply in time. Their contents are neither listed
 	// nor counted.
 	Missing mesh.Missing `json:"missing,omitempty"`
+	// LacksRouters is set if Missing includes router shards, which hold the state of each queue.
+	LacksRouters bool `json:"-"`
 }
 
-// Queues returns the page of queues after q.After, with counts summed over the router, retry and
-// dlq services. It returns UNAVAILABLE if a service does not reply.
-func Queues(ctx context.Context, nc *nats.Conn, q wire.QueuesRequest) (QueuePage, error) {
+// queueService is a service that stores messages, and the counts of wire.QueueInfo to which it contributes.
+type queueService struct {
+	name, subject string
+	counts        []string
+}
+
+// queueServices starts with the router, which also counts the delayed and dead messages on remote brokers.
+var queueServices = []queueService{
+	{routerService, wire.OpQueues.Subject, []string{"ready", "in_flight", "delayed", "dead", "consumers", "in_handover", "bytes"}},
+	{retryService, wire.OpDelayedQueues.Subject, []string{"delayed", "in_handover", "bytes"}},
+	{dlqService, wire.OpDLQQueues.Subject, []string{"dead", "in_handover", "bytes"}},
+}
+
+// queueReplies holds the replies of one queueService.
+type queueReplies struct {
+	queueService
+
+	parts   []part[wire.QueueInfo]
+	missing mesh.Missing
+}
+
+// Queues returns the page of queues after q.After, with counts summed over the router, retry and dlq services. Counts
+// that depend on a missing service or shard are marked as unknown. It returns UNAVAILABLE if no service replies.
+func Queues(ctx context.Context, nc *nats.Conn, q wire.QueuesRequest) (page QueuePage, _ error) {
 	q.Limit = pageLimit(q.Limit)
-	parts, missing, err := fetchAll(ctx, []source[wire.QueueInfo]{
-		gatherSource(nc, routerService, wire.OpQueues.Subject, q, queuesOf),
-		gatherSource(nc, retryService, wire.OpDelayedQueues.Subject, q, queuesOf),
-		gatherSource(nc, dlqService, wire.OpDLQQueues.Subject, q, queuesOf),
+	all, err := mesh.FanOut(queueServices, func(s queueService) (queueReplies, error) {
+		parts, missing, err := gatherParts(ctx, nc, s.name, s.subject, q, queuesOf)
+		if isOutage(err) && len(missing) > 0 {
+			err = nil
+		}
+		return queueReplies{s, parts, missing}, err
 	})
-	if err != nil {
-		return QueuePage{}, err
+	var parts []part[wire.QueueInfo]
+	for _, r := range all {
+		parts, page.Missing = append(parts, r.parts...), append(page.Missing, r.missing...)
 	}
-	page := QueuePage{Missing: missing}
+	if err != nil || len(parts) == 0 {
+		return QueuePage{}, cmp.Or(err, page.Missing.Err())
+	}
 	page.Queues, page.More = mergeParts(parts, func(q *wire.QueueInfo) string { return q.Queue }, (*wire.QueueInfo).Add, q.Limit)
+	page.LacksRouters = len(all[0].missing) > 0
+	for i := range all {
+		all[i].markUnknown(page.Queues)
+	}
 	addRemedies(page.Queues)
 	return page, nil
+}
+
+// markUnknown marks the service's counts in the queues that a missing shard may hold. Only one shard of a service
+// holds a queue, so the counts of a reported queue are complete.
+func (r *queueReplies) markUnknown(queues []wire.QueueInfo) {
+	if len(r.missing) == 0 {
+		return
+	}
+	isReported := map[string]bool{}
+	for _, p := range r.parts {
+		for i := range p.items {
+			isReported[p.items[i].Queue] = true
+		}
+	}
+	for i := range queues {
+		if q := &queues[i]; !isReported[q.Queue] {
+			q.Unknown, q.PartialReason = appendUnique(q.UnknownCounts(), r.counts), cmp.Or(q.PartialReason, r.missing[0])
+		}
+	}
 }
 
 func queuesOf(p wire.QueuesPage) part[wire.QueueInfo] {
@@ -46,15 +97,14 @@ func queuesOf(p wire.QueuesPage) part[wire.QueueInfo] {
 // every queue.
 func AllQueues(ctx context.Context, nc *nats.Conn, sources []Source) (QueuePage, error) {
 	all := QueuePage{Queues: []wire.QueueInfo{}}
-	for _, s := range orAll(sources) {
-		page, err := allPages(ctx, nc, wire.QueuesRequest{Queue: s.Queue, Topic: s.Topic, Execution: s.Execution}, nil)
-		if err != nil {
-			return all, err
-		}
+	pages, err := mesh.FanOut(orAll(sources), func(s Source) (QueuePage, error) {
+		return allPages(ctx, nc, wire.QueuesRequest{Queue: s.Queue, Topic: s.Topic, Execution: s.Execution}, nil)
+	})
+	for _, page := range pages {
 		all.Queues, all.Missing = append(all.Queues, page.Queues...), appendUnique(all.Missing, page.Missing)
 	}
 	slices.SortFunc(all.Queues, func(a, b wire.QueueInfo) int { return cmp.Compare(a.Queue, b.Queue) })
-	return all, nil
+	return all, err
 }
 
 // SubscriberQueues returns the queues of all topic subscribers. It returns UNAVAILABLE if any shard is

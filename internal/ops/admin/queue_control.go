@@ -47,7 +47,7 @@ func withSuggestions(ctx context.Context, nc *nats.Conn, err error, s Source) er
 
 // PausedQueues returns the names of up to MaxPage paused queues, sorted.
 func PausedQueues(ctx context.Context, nc *nats.Conn) (names []string, err error) {
-	parts, missing, err := gatherSource(nc, routerService, wire.OpQueues.Subject, wire.QueuesRequest{Paused: true}, queuesOf)(ctx)
+	parts, missing, err := gatherParts(ctx, nc, routerService, wire.OpQueues.Subject, wire.QueuesRequest{Paused: true}, queuesOf)
 	queues, _ := mergeParts(parts, func(q *wire.QueueInfo) string { return q.Queue }, (*wire.QueueInfo).Add, MaxPage)
 	for i := range queues {
 		names = append(names, queues[i].Queue)

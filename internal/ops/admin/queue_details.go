@@ -18,6 +18,8 @@ type QueueDetails struct {
 	wire.DefinedQueue
 
 	Counts wire.QueueInfo `json:"counts"`
+	// Missing describes the services and shards that did not reply in time.
+	Missing mesh.Missing `json:"missing,omitempty"`
 }
 
 // ShowNamedQueue returns a named queue, or NOT_FOUND if it is not defined.
@@ -34,10 +36,12 @@ func ShowNamedQueue(ctx context.Context, nc *nats.Conn, name string) (*QueueDeta
 	}
 	q := &QueueDetails{DefinedQueue: defined.Queues[0], Counts: wire.QueueInfo{Queue: scope.JobsQueue(name), Named: name}}
 	page, err := Queues(ctx, nc, wire.QueuesRequest{Queue: q.Counts.Queue})
-	if err == nil && len(page.Queues) > 0 {
+	if q.Missing = page.Missing; len(page.Queues) > 0 {
 		q.Counts = page.Queues[0]
+	} else if len(q.Missing) > 0 {
+		q.Counts.Unknown, q.Counts.PartialReason = queueServices[0].counts, q.Missing[0]
 	}
-	return q, cmp.Or(err, page.Missing.Err())
+	return q, err
 }
 
 // ShowQueue returns the queue with a name that DefinableName accepts, or NOT_FOUND. A route in all executions has
@@ -53,14 +57,14 @@ func ShowQueue(ctx context.Context, nc *nats.Conn, name string) (*QueueDetails, 
 	q := &QueueDetails{DefinedQueue: wire.DefinedQueue{Queue: queue}}
 	if !strings.HasPrefix(queue, scope.QueuePrefix+scope.AllExecutions) {
 		page, err := Queues(ctx, nc, wire.QueuesRequest{Queue: queue})
-		if err := cmp.Or(err, page.Missing.Err()); err != nil {
-			return nil, err
-		}
 		if len(page.Queues) == 0 {
+			if err := cmp.Or(err, page.Missing.Err()); err != nil {
+				return nil, err
+			}
 			kind, name := Source{Queue: queue}.describe()
 			return nil, unknownName(ctx, nc, kind, name)
 		}
-		q.Counts, q.Effective = page.Queues[0], page.Queues[0].Effective
+		q.Counts, q.Effective, q.Missing = page.Queues[0], page.Queues[0].Effective, page.Missing
 	}
 	if q.Effective != nil {
 		q.Options = q.Effective.QueueOptions

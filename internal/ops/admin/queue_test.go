@@ -98,17 +98,26 @@ func TestAllQueues_SumServicesAcrossPages(t *testing.T) {
 
 func TestQueues_ReportMissingServicesAndShards(t *testing.T) {
 	ctx, c := newClient(t)
-	serveQueues(t, c, wire.OpQueues.Subject, bothShards)
-	serveQueues(t, c, wire.OpDLQQueues.Subject, bothShards)
 	_, err := Queues(ctx, c, wire.QueuesRequest{})
-	wantError(t, err, protocol.CodeUnavailable, "the retry service is unavailable")
+	wantError(t, err, protocol.CodeUnavailable, "the router service is unavailable; the retry service is unavailable")
 
-	serveQueues(t, c, wire.OpDelayedQueues.Subject, firstShard)
+	serveQueues(t, c, wire.OpQueues.Subject, bothShards, wire.QueueInfo{Queue: "a", Ready: 1}, wire.QueueInfo{Queue: "b", PartialReason: "broker"})
+	serveQueues(t, c, wire.OpDLQQueues.Subject, bothShards)
+	page, err := Queues(ctx, c, wire.QueuesRequest{})
+	noError(t, err)
+	const reason = "the retry service is unavailable"
+	equal(t, "page", page, QueuePage{Missing: mesh.Missing{reason}, Queues: []wire.QueueInfo{
+		{Queue: "a", Ready: 1, PartialReason: reason, Unknown: []string{"delayed", "in_handover", "bytes"}},
+		{Queue: "b", PartialReason: "broker", Unknown: []string{"ready", "delayed", "dead", "in_handover", "bytes"}},
+	}})
+
+	serveQueues(t, c, wire.OpDelayedQueues.Subject, firstShard, wire.QueueInfo{Queue: "a", Delayed: 2})
 	var wg sync.WaitGroup // each call waits for slowReplyTimeout
 	wg.Go(func() {
 		page, err := Queues(ctx, c, wire.QueuesRequest{})
 		wantError(t, err, "", "")
 		equal(t, "missing", page.Missing, mesh.Missing{"the retry service did not respond for 1 of its 2 shards"})
+		equal(t, "queue on the shard that responded", page.Queues[0], wire.QueueInfo{Queue: "a", Ready: 1, Delayed: 2})
 	})
 	wg.Go(func() {
 		_, err := TopicStats(ctx, c, []Source{{Topic: "t"}})

@@ -9,6 +9,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -30,8 +31,7 @@ func Resolve(ctx context.Context, nc *nats.Conn, name string) ([]Source, error) 
 	if err != nil || len(sources) == 1 {
 		return sources, err
 	}
-	sources = slices.DeleteFunc(sources, func(s Source) bool { return s.isUnknown(ctx, nc) })
-	if len(sources) == 0 {
+	if sources = withoutUnknown(ctx, nc, sources); len(sources) == 0 {
 		return nil, unknownName(ctx, nc, kind, name)
 	}
 	return sources, nil
@@ -40,7 +40,7 @@ func Resolve(ctx context.Context, nc *nats.Conn, name string) ([]Source, error) 
 // CheckExists returns NOT_FOUND with suggestions if it is certain that none of the sources
 // exists. Call it after an empty result, to distinguish an empty queue from a mistyped name.
 func CheckExists(ctx context.Context, nc *nats.Conn, sources ...Source) error {
-	if len(sources) == 0 || slices.ContainsFunc(sources, func(s Source) bool { return !s.isUnknown(ctx, nc) }) {
+	if len(sources) == 0 || len(withoutUnknown(ctx, nc, sources)) > 0 {
 		return nil
 	}
 	kind, name := sources[0].describe()
@@ -50,12 +50,26 @@ func CheckExists(ctx context.Context, nc *nats.Conn, sources ...Source) error {
 	return unknownName(ctx, nc, kind, name)
 }
 
+// withoutUnknown returns the sources that may exist. It checks them concurrently, because each check waits for a hung
+// service.
+func withoutUnknown(ctx context.Context, nc *nats.Conn, sources []Source) (kept []Source) {
+	isUnknown, _ := mesh.FanOut(sources, func(s Source) (bool, error) { return s.isUnknown(ctx, nc), nil })
+	for i, s := range sources {
+		if !isUnknown[i] {
+			kept = append(kept, s)
+		}
+	}
+	return kept
+}
+
 // isUnknown reports whether all shards replied and none knows s.
 func (s Source) isUnknown(ctx context.Context, nc *nats.Conn) bool {
 	switch {
 	case s == Source{}, s.Queue == scope.JobsQueue(protocol.DefaultQueue):
 		return false
 	case s.Queue == "" && s.Topic == "":
+		ctx, cancel := context.WithTimeout(ctx, serviceTimeout)
+		defer cancel()
 		known, err := ExecutionExists(ctx, nc, s.Execution)
 		return err == nil && !known || protocol.CodeOf(err) == protocol.CodeForbidden // the caller sees none of its queues
 	}

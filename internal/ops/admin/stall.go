@@ -18,7 +18,7 @@ type StalledQueue struct {
 
 // StalledQueues returns up to MaxPage stalled queues, sorted by name.
 func StalledQueues(ctx context.Context, nc *nats.Conn) (all []StalledQueue, err error) {
-	parts, missing, err := gatherSource(nc, routerService, wire.OpQueues.Subject, wire.QueuesRequest{Stalled: true}, queuesOf)(ctx)
+	parts, missing, err := gatherParts(ctx, nc, routerService, wire.OpQueues.Subject, wire.QueuesRequest{Stalled: true}, queuesOf)
 	queues, _ := mergeParts(parts, func(q *wire.QueueInfo) string { return q.Queue }, (*wire.QueueInfo).Add, MaxPage)
 	addRemedies(queues)
 	for i := range queues {

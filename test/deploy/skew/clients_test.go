@@ -36,8 +36,11 @@ func checkCLI(t *testing.T, b *harness.Build, url string) {
 	expect(t, b, url, "observer", "observer", "ls", "--json")
 	expect(t, b, url, webhookName, "webhook", "ls", "--json")
 	expect(t, b, url, "builtin", "broker", "ls", "--json")
-	// The command omits a service that replies 250 ms after the others, as the loaded router may.
-	harness.Await(t, "stats lists the router", func() bool { return strings.Contains(run(t, b, url, "mesh", "stats", "--json"), "router") })
+	// The command omits a service that replies late, as the loaded router may.
+	harness.Await(t, "stats lists the router", func() bool {
+		r := b.Run(t, url, "mesh", "stats", "--json")
+		return r.Code == 0 && strings.Contains(r.Stdout, "router")
+	})
 	for _, command := range []string{"mesh ready --wait 1m", "worker ls", "dlq ls", "dlq redrive --all", "mesh upgrade status"} {
 		run(t, b, url, strings.Fields(command)...)
 	}

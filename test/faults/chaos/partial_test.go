@@ -71,8 +71,8 @@ func queryAll(t *testing.T, m *harness.Separate) map[string]string {
 	for _, command := range []string{"queue ls", "execution ls", "mesh stats"} {
 		query(command, func() string {
 			r := m.Run(strings.Fields(command)...)
-			if r.Code != 0 {
-				t.Errorf("%s exited with code %d: %s", command, r.Code, r.Stderr)
+			if want := map[bool]int{true: harness.ExitUnreachable}[strings.Contains(r.Stdout, "missing: ")]; r.Code != want {
+				t.Errorf("%s: got exit code %d, want %d: %s%s", command, r.Code, want, r.Stdout, r.Stderr)
 			}
 			return r.Stdout
 		})

@@ -224,7 +224,7 @@ func TestClusterStatus_ReportsHungNodeAndLostQuorum(t *testing.T) {
 	awaitCommand(t, c.Mesh, 9, `node n3 is offline`, "--nats", n1.URL, "cluster", "status")
 	n3.Kill()
 	n2.Kill()
-	r := awaitCommand(t, c.Mesh, 9, "no quorum: 1 of 3 nodes are running", "--nats", n1.URL, "cluster", "status", "--json")
+	r := awaitCommand(t, c.Mesh, 9, "no quorum: 1 of 3 nodes can vote", "--nats", n1.URL, "cluster", "status", "--json")
 	var s wire.ClusterStatus
 	if err := json.Unmarshal([]byte(r.Stdout), &s); err != nil || s.Health != wire.HealthUnavailable || s.MetaLeader != "" || len(s.Nodes) != 3 {
 		t.Errorf("got %+v, %v; want three nodes, unavailable and no meta leader", s, err)

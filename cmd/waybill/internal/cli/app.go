@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -72,6 +73,21 @@ func (a *app) show(value any, printText func()) error {
 		return nil
 	}
 	return a.printJSON(value)
+}
+
+// errPartial makes a command exit with ExitUnreachable. Its partial result has already been printed.
+var errPartial = errors.New("the result is incomplete")
+
+// showPartial is like show for a result that combines several services. If any is missing, it also prints which, and
+// returns errPartial.
+func (a *app) showPartial(value any, missing mesh.Missing, printText func()) error {
+	if err := a.show(value, printText); err != nil || len(missing) == 0 {
+		return err
+	}
+	for _, text := range missing {
+		a.printf("missing: %s", text)
+	}
+	return errPartial
 }
 
 // printJSON writes value to stdout as indented JSON.

@@ -2,22 +2,17 @@ package cli
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/nats-io/nats.go"
-
+	"github.com/waybill-mq/waybill/internal/nats/cluster"
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
-
-// clusterStatusTimeout allows for a busy machine. A registry replies within about 2 s.
-const clusterStatusTimeout = 8 * time.Second
 
 // errUnhealthy makes cluster status exit with ExitUnhealthy. The status has already been printed.
 var errUnhealthy = errors.New("the cluster is not healthy")
@@ -31,25 +26,21 @@ type clusterCmd struct {
 type clusterStatusCmd struct{}
 
 func (*clusterStatusCmd) Run(a *app) error {
-	s, err := clusterStatus(a)
+	user, err := a.flags.Login.user()
 	if err != nil {
 		return err
+	}
+	s, err := request(a, cluster.RequestStatus, user == "")
+	if err != nil {
+		return err
+	}
+	if s.Health == wire.HealthUnknown {
+		return a.showPartial(s, s.Problems, func() { printInstances(a, &s) })
 	}
 	if err := a.show(s, func() { printCluster(a, &s) }); err != nil || s.Health == wire.HealthOK {
 		return err
 	}
 	return errUnhealthy
-}
-
-func clusterStatus(a *app) (wire.ClusterStatus, error) {
-	return withAdmin(a, clusterStatusTimeout, func(ctx context.Context, nc *nats.Conn) (wire.ClusterStatus, error) {
-		s, err := mesh.Call(ctx, nc, wire.OpClusterStatus, protocol.Empty{})
-		if mesh.IsNoResponders(err) || protocol.CodeOf(err) == protocol.CodeTimeout && nc.IsConnected() {
-			err = protocol.Errorf(protocol.CodeUnavailable, "NATS is running, but no registry responded\n"+
-				"  next: services do not start without a quorum, so start a majority of the nodes, or all nodes of a new cluster; the log of a waiting node or service gives the reason")
-		}
-		return s, err
-	})
 }
 
 func printCluster(a *app, s *wire.ClusterStatus) {
@@ -68,10 +59,19 @@ func printCluster(a *app, s *wire.ClusterStatus) {
 				replicas[j] += " (" + string(r.State) + ")"
 			}
 		}
-		stores.row(store.Name, shards, cmp.Or(store.Leader, "none"), lag, cmp.Or(strings.Join(replicas, ", "), unknown))
+		if len(replicas) == 0 { // the store did not respond
+			stores.row(store.Name, shards, unknown, unknown, unknown)
+		} else {
+			stores.row(store.Name, shards, cmp.Or(store.Leader, "none"), lag, strings.Join(replicas, ", "))
+		}
 	}
 	stores.write(a.stdout)
 	a.printf("")
+	printInstances(a, s)
+	a.printf("\n%s", healthSummary(s))
+}
+
+func printInstances(a *app, s *wire.ClusterStatus) {
 	owners := newGrid("SERVICE", "INSTANCE", "VERSION", "READY", "SHARDS")
 	for _, i := range s.Instances {
 		ready := "no"
@@ -81,7 +81,6 @@ func printCluster(a *app, s *wire.ClusterStatus) {
 		owners.row(i.Service, i.Instance, i.Version, ready, cmp.Or(strings.ReplaceAll(strings.Join(i.Shards, " "), i.Service+"-", ""), "-"))
 	}
 	owners.write(a.stdout)
-	a.printf("\n%s", healthSummary(s))
 }
 
 func printNodes(a *app, s *wire.ClusterStatus) {
@@ -138,15 +137,15 @@ func (*clusterVerifyCmd) Run(a *app) error {
 		a.hintf("read %d%% of %s (%.1f MiB)", part.Percent, part.Store, float64(part.Bytes)/(1<<20))
 		q, v.Problems = part.Next, append(v.Problems, slices.DeleteFunc(part.Problems, func(p string) bool { return slices.Contains(v.Problems, p) })...)
 	}
-	s, err := clusterStatus(a)
+	s, err := call(a, wire.OpClusterStatus, protocol.Empty{})
 	if err != nil && len(v.Problems) == 0 {
 		return err
 	}
 	for _, n := range s.Nodes {
 		if n.Fault != nil && !slices.Contains(v.Problems, n.Fault.Detail) {
 			v.Problems = append(v.Problems, "node "+n.Name+": "+n.Fault.Detail)
-		} else if n.State == wire.NodeOffline {
-			v.Problems = append(v.Problems, "node "+n.Name+" is offline")
+		} else if n.State == wire.NodeOffline || n.State == wire.NodeUnresponsive {
+			v.Problems = append(v.Problems, "node "+n.Name+" is "+string(n.State))
 		}
 	}
 	if err := a.show(v, func() { v.print(a) }); err != nil || len(v.Problems) == 0 {

@@ -46,7 +46,7 @@ func (c *demoCmd) runOnCluster(a *app, trees []string, dir string) error {
 func showNodes(ctx context.Context, a *app, want wire.Health) (wire.ClusterStatus, error) {
 	const pollInterval = 200 * time.Millisecond
 	for {
-		s, err := clusterStatus(a)
+		s, err := call(a, wire.OpClusterStatus, protocol.Empty{})
 		if err == nil && s.Health == want {
 			a.printf("")
 			if !a.flags.JSON {

@@ -70,7 +70,6 @@ func (c *executionLsCmd) list(a *app) error {
 		return err
 	}
 	all := page.Executions
-	defer printMissing(a, page.Missing)
 	empty := "no executions yet; create one with " + a.command("pub queue EXECUTION/ROUTE PAYLOAD")
 	switch {
 	case len(page.Missing) > 0:
@@ -80,7 +79,7 @@ func (c *executionLsCmd) list(a *app) error {
 	case c.State != "":
 		empty = "no " + string(c.State) + " executions"
 	}
-	return a.show(all, func() {
+	return a.showPartial(all, page.Missing, func() {
 		g := newGrid("EXECUTION", "STATE", "DONE", "READY", "IN FLIGHT", "DELAYED", "DEAD", "STARTED", "MEMORY", "STORAGE", "USER")
 		for i := range all {
 			e := &all[i]

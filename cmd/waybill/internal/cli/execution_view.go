@@ -98,7 +98,8 @@ func describeDone(n *protocol.ExecutionCounts) string {
 
 // executionCounts is like counts, for s or one of its routes.
 func executionCounts(s *protocol.ExecutionStatus, n *protocol.ExecutionCounts) (ready, delayed, dead any) {
-	return counts(&wire.QueueInfo{Ready: n.Ready, Delayed: n.Delayed, Dead: n.Dead, PartialReason: s.PartialReason})
+	cells := counts(&wire.QueueInfo{Ready: n.Ready, Delayed: n.Delayed, Dead: n.Dead, PartialReason: s.PartialReason})
+	return cells.ready, cells.delayed, cells.dead
 }
 
 // writeRoutes writes a table of the routes of s, if it has any.

@@ -44,7 +44,7 @@ Exit codes:
   1  failure (observer match: no match; config diff: differences found)
   2  invalid usage, name or configuration
   3  rejected by the mesh
-  4  mesh or service unavailable
+  4  mesh or service unavailable; any output is partial
   5  timed out; the operation may have taken effect
   6  not found
   7  the demo's totals differ
@@ -192,7 +192,7 @@ var details = map[string]string{
 	"cluster remove":          "Stop the node first. Its replicas are then copied to other nodes, so at least as many nodes as replicas must remain. To replace a node or its disk under the same name, run cluster verify and then start it with an empty data directory instead.",
 	"mesh upgrade status":     "LEVEL is the format level at which an instance writes, and SUPPORTS lists those at which it can run. The last line is the next step. See docs/how-to/upgrade.md.",
 	"mesh upgrade finalize":   "Changes nothing if all features are enabled. Fails if an instance runs an older version or does not reply. Take a backup first, because older versions then refuse to start. See docs/how-to/upgrade.md.",
-	"cluster status":          "The last line is the result: healthy, degraded or unavailable. Exits with 9 unless it is healthy. Stop a node for maintenance only while the cluster is healthy.",
+	"cluster status":          "The last line is the result: healthy, degraded or unavailable. Exits with 9 unless it is healthy. If no registry responds, only a login with the role service can query the nodes; other users get the running services and exit code 4. Stop a node for maintenance only while the cluster is healthy.",
 	"config apply":            "Keys that the file omits keep their values, unless --replace is set.",
 	"config check":            "Does not need a running mesh.",
 	"config diff":             "Exits with 1 if there are differences.",

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -38,20 +39,31 @@ func (c *observerLsCmd) list(a *app) error {
 	if err != nil {
 		return err
 	}
-	return a.show(observers, func() {
+	missing := missingServices(observers)
+	return a.showPartial(observers, missing, func() {
 		g := newGrid("QUEUE", "STATE", "READY", "IN FLIGHT", "DELAYED", "DEAD", "MISSED", "RETENTION", "MEMBERS", "OFFLINE SINCE", "LAST WORKER")
 		for i := range observers {
 			o := &observers[i]
-			ready, delayed, dead := counts(&o.QueueInfo)
-			g.row(o.Queue, o.State, ready, o.InFlight, delayed, dead, o.Counters[wire.CountMissed], cmp.Or(o.Retention, "-"),
+			n := counts(&o.QueueInfo)
+			g.row(o.Queue, o.State, n.ready, n.inFlight, n.delayed, n.dead, o.Counters[wire.CountMissed], cmp.Or(o.Retention, "-"),
 				len(o.Members), ago(o.DetachedAt), lastWorker(o))
 		}
 		a.printGrid(g, "no observers; create one with "+a.command("observe TOPIC --id ID"))
-		printPartialReasons(a, observers, func(o *wire.ObserverInfo) string { return o.PartialReason })
+		printPartialReasons(a, observers, func(o *wire.ObserverInfo) string { return o.PartialReason }, missing...)
 		for i := range observers {
 			printUnsupported(a, observers[i].Members)
 		}
 	})
+}
+
+// missingServices returns the distinct reasons of the observers whose counts depend on an unavailable service.
+func missingServices(observers []wire.ObserverInfo) (missing []string) {
+	for i := range observers {
+		if o := &observers[i]; len(o.Unknown) > 0 && !slices.Contains(missing, o.PartialReason) {
+			missing = append(missing, o.PartialReason)
+		}
+	}
+	return missing
 }
 
 func lastWorker(o *wire.ObserverInfo) string {
@@ -78,7 +90,7 @@ func (c *observerShowCmd) Run(a *app) error {
 		return protocol.Errorf(protocol.CodeNotFound, "no observer or consumer group has the queue %s\n  next: list observers with %s", c.Queue, a.command("observer ls"))
 	}
 	o := &found[0]
-	return a.show(o, func() { reportObserver(a, o) })
+	return a.showPartial(o, missingServices(found), func() { reportObserver(a, o) })
 }
 
 func reportObserver(a *app, o *wire.ObserverInfo) {

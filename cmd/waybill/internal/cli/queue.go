@@ -7,7 +7,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -51,21 +50,20 @@ func (c *queueLsCmd) list(a *app) error {
 			return err
 		}
 	}
-	defer printMissing(a, page.Missing)
 	empty := "no queues yet; create one with " + a.command("pub queue EXECUTION/ROUTE PAYLOAD")
 	if len(page.Missing) > 0 {
 		empty = "no queues on the shards that responded"
 	} else if c.Queue != "" {
 		empty = fmt.Sprintf("no queues to list for %q", c.Queue)
 	}
-	return a.show(queues, func() {
+	return a.showPartial(queues, page.Missing, func() {
 		g := newGrid("QUEUE", "READY", "IN FLIGHT", "DELAYED", "DEAD", "IN HANDOVER", "CONSUMERS", "TYPE")
 		for _, q := range queues {
-			ready, delayed, dead := counts(&q)
-			g.row(q.Queue, ready, q.InFlight, delayed, dead, q.InHandover, q.Consumers, describeQueueType(&q))
+			n := counts(&q)
+			g.row(q.Queue, n.ready, n.inFlight, n.delayed, n.dead, n.inHandover, n.consumers, describeQueueType(&q))
 		}
 		a.printGrid(g, empty)
-		printPartialReasons(a, queues, func(q *wire.QueueInfo) string { return q.PartialReason })
+		printPartialReasons(a, queues, func(q *wire.QueueInfo) string { return q.PartialReason }, page.Missing...)
 		printStalls(a, queues)
 		printIncompatible(a, queues)
 		printUnserved(a, queues)
@@ -141,40 +139,44 @@ func describeStall(s *wire.QueueStall) string {
 	return fmt.Sprintf("%s for %s: %s", s.Cause, approximateDuration(time.Since(s.Since)), printable(s.Detail))
 }
 
-// counts returns the table cells for a queue's message counts. They are unknown if the queue's
-// broker could not be queried.
-func counts(q *wire.QueueInfo) (ready, delayed, dead any) {
-	if q.PartialReason != "" {
-		return unknown, unknown, unknown
+// countCells holds the table cells for a queue's counts.
+type countCells struct{ ready, inFlight, delayed, dead, inHandover, consumers any }
+
+func counts(q *wire.QueueInfo) countCells {
+	cell := func(name string, n int64) any {
+		isPartial := slices.Contains(q.UnknownCounts(), name)
+		if isPartial && len(q.Unknown) == 0 { // an unavailable broker holds most of the queue's messages
+			return unknown
+		}
+		return countCell(n, isPartial)
 	}
-	return count(q.Ready), count(q.Delayed), count(q.Dead)
+	return countCells{
+		cell("ready", q.Ready), cell("in_flight", q.InFlight), cell("delayed", q.Delayed), cell("dead", q.Dead),
+		cell("in_handover", q.InHandover), cell("consumers", int64(q.Consumers)),
+	}
 }
 
-// describeCounts returns a queue's message counts on one line.
-func describeCounts(q *wire.QueueInfo) string {
-	ready, delayed, dead := counts(q)
-	return fmt.Sprintf("%v ready, %v in flight, %v delayed, %v dead", ready, count(q.InFlight), delayed, dead)
+// countCell returns the table cell for n. A partial count is a lower bound, such as 3+, and is never shown as zero.
+func countCell(n int64, isPartial bool) any {
+	switch {
+	case !isPartial:
+		return count(n)
+	case n > 0:
+		return count(n).String() + "+"
+	}
+	return unknown
 }
 
 const unknown = "unknown"
 
-// printPartialReasons prints why some counts in a table are "unknown", once per distinct reason.
+// printPartialReasons prints why some counts in a table are "unknown", once per distinct reason that is not in seen.
 // The function of returns a row's reason, or "" if its counts are complete.
-func printPartialReasons[T any](a *app, all []T, of func(*T) string) {
-	var seen []string
+func printPartialReasons[T any](a *app, all []T, of func(*T) string, seen ...string) {
 	for i := range all {
 		if reason := of(&all[i]); reason != "" && !slices.Contains(seen, reason) {
 			a.printf("%s: %s", unknown, printable(reason))
 			seen = append(seen, reason)
 		}
-	}
-}
-
-// printMissing prints the services and shards that did not reply and are therefore missing from a
-// listing.
-func printMissing(a *app, parts mesh.Missing) {
-	for _, text := range parts {
-		a.printf("missing: %s", text)
 	}
 }
 
@@ -215,12 +217,12 @@ func (c *subscriptionLsCmd) list(a *app) error {
 	return a.show(subscriptions, func() {
 		g := newGrid("NAME", "QUEUE", "WORKER", "CONCURRENCY", "MAX RETRIES", "BACKOFF", "TIMEOUT", "SINCE", "ID")
 		for _, s := range subscriptions {
-			var attempts, delay any = unknown, unknown // only a router knows the broker's defaults
+			var attempts, delay, timeout any = unknown, unknown, unknown // only a router knows the broker's defaults
 			if s.Effective != nil {
-				attempts, delay = s.Effective.MaxRetries, backoff(s.Effective)
+				attempts, delay, timeout = s.Effective.MaxRetries, backoff(s.Effective), milliseconds(s.TimeoutMs)
 			}
 			g.row(s.Name, s.Queue, abbreviate(s.WorkerName, 40), concurrency(&s.Subscription), attempts,
-				delay, milliseconds(s.TimeoutMs), ago(s.Since), s.ID)
+				delay, timeout, ago(s.Since), s.ID)
 		}
 		a.printGrid(g, "no subscriptions; start a worker with "+a.command("work EXECUTION/ROUTE"))
 		printUnsupported(a, subscriptions)

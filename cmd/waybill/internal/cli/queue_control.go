@@ -112,7 +112,7 @@ func (c *queuePurgeCmd) Run(a *app) error {
 // count returns the number of messages that the purge would delete.
 func (c *queuePurgeCmd) count(a *app, s admin.Source) (n int64, err error) {
 	page, err := request(a, admin.Queues, wire.QueuesRequest{Queue: s.Queue, Topic: s.Topic, Execution: s.Execution})
-	if page.More {
+	if page.More || len(page.Missing) > 0 {
 		return 0, err // a partial count would understate the deletion
 	}
 	for i := range page.Queues {

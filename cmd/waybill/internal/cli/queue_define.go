@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"encoding/json"
+	"fmt"
 	"strings"
 
 	"github.com/waybill-mq/waybill/internal/ops/admin"
@@ -77,7 +78,7 @@ func (c *queueShowCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	return a.show(q, func() {
+	return a.showPartial(q, q.Missing, func() {
 		a.printField("queue", q.Queue)
 		if q.Counts.Queue != "" { // a route in all executions has only options
 			printQueueState(a, &q.Counts)
@@ -95,8 +96,9 @@ func (c *queueShowCmd) Run(a *app) error {
 }
 
 func printQueueState(a *app, q *wire.QueueInfo) {
-	a.printField("messages", describeCounts(q))
-	a.printField("consumers", count(q.Consumers).String())
+	n := counts(q)
+	a.printField("messages", fmt.Sprintf("%v ready, %v in flight, %v delayed, %v dead", n.ready, n.inFlight, n.delayed, n.dead))
+	a.printField("consumers", fmt.Sprint(n.consumers))
 	if q.PrefetchAllowance > 0 {
 		a.printField("prefetch", count(q.PrefetchAllowance).String())
 	}

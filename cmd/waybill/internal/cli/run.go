@@ -133,7 +133,7 @@ func Run(ctx context.Context, args []string, version string, stdin io.Reader, st
 		err = a.traced(command.Command(), func() error { return a.withStoppedMesh(c.Config.Data, func() error { return command.Run(a) }) })
 		err = cmp.Or(a.denial(), err)
 	}
-	if err != nil && !errors.Is(err, errNoMatch) && !errors.Is(err, errUnhealthy) {
+	if err != nil && !errors.Is(err, errNoMatch) && !errors.Is(err, errUnhealthy) && !errors.Is(err, errPartial) {
 		_, _ = fmt.Fprintf(redact.Writer(stderr), "waybill: %s\n", printable(err.Error()))
 		if next := a.nextStep(command.Selected().Path(), err); next != "" && !strings.Contains(err.Error(), "next: ") {
 			_, _ = fmt.Fprintf(stderr, "  next: %s\n", next)
@@ -165,9 +165,6 @@ func (a *app) nextStep(path string, err error) string {
 	case protocol.CodeFunctionNotFound:
 		return there("mesh stats", "shows how many functions are served")
 	case protocol.CodeTimeout:
-		if strings.HasSuffix(path, " ls") {
-			return "list less at a time (see waybill help " + path + "); " + there("mesh stats", "shows which services are running")
-		}
 		return there("mesh stats", "shows which services are running")
 	default:
 		return ""
@@ -207,6 +204,9 @@ func exitCode(err error) int {
 	}
 	if errors.Is(err, errUnhealthy) {
 		return ExitUnhealthy
+	}
+	if errors.Is(err, errPartial) {
+		return ExitUnreachable
 	}
 	switch protocol.CodeOf(err) {
 	case "", protocol.CodeInternal:

@@ -34,26 +34,19 @@ func (c *statsCmd) Run(a *app) error {
 		if err != nil {
 			return err
 		}
-		defer printMissing(a, missing)
+		value, printTotals := any(all), func(a *app) { printStats(a, all) }
 		if c.Watch {
-			before = sampleOf(all, before)
-			return a.show(before, func() { c.report(a, all, before) })
+			before = sampleOf(all, missing, before)
+			value, printTotals = before, before.report
 		}
-		return a.show(all, func() { c.report(a, all, nil) })
+		return a.showPartial(value, missing, func() {
+			printTotals(a)
+			if c.Routes {
+				a.printf("")
+				tabulateRoutes(a, all, len(missing) > 0)
+			}
+		})
 	})
-}
-
-// report prints the statistics as tables. If s is not nil, they include rates.
-func (c *statsCmd) report(a *app, all []wire.Stats, s *sample) {
-	if s != nil {
-		s.report(a)
-	} else {
-		printStats(a, all)
-	}
-	if c.Routes {
-		a.printf("")
-		tabulateRoutes(a, all)
-	}
 }
 
 func gatherStats(a *app, nc *nats.Conn) ([]wire.Stats, mesh.Missing, error) {
@@ -75,14 +68,15 @@ type sample struct {
 	Counters map[string]uint64  `json:"counters"` // summed over all services
 	Rates    map[string]float64 `json:"rates"`    // per second, since the previous sample
 	Gauges   map[string]float64 `json:"gauges"`
+	Missing  mesh.Missing       `json:"missing,omitempty"` // the sums are lower bounds unless it is empty
 }
 
 // ledgerCounters count internal events: transfers of messages between services, and shard
 // failovers. They do not describe message traffic, so stats --watch leaves them out of its totals.
 var ledgerCounters = []string{wire.CountHandoversReceived, wire.CountHandoversSent, wire.CountMoved, wire.CountFailovers}
 
-func sampleOf(all []wire.Stats, before *sample) *sample {
-	s := &sample{At: time.Now().UTC(), Counters: map[string]uint64{}, Rates: map[string]float64{}, Gauges: map[string]float64{}}
+func sampleOf(all []wire.Stats, missing mesh.Missing, before *sample) *sample {
+	s := &sample{At: time.Now().UTC(), Counters: map[string]uint64{}, Rates: map[string]float64{}, Gauges: map[string]float64{}, Missing: missing}
 	for _, one := range all {
 		for name, n := range one.Counters {
 			if !slices.Contains(ledgerCounters, name) {
@@ -107,19 +101,19 @@ func sampleOf(all []wire.Stats, before *sample) *sample {
 func (s *sample) report(a *app) {
 	g := newGrid("COUNTER", "TOTAL", "PER SECOND")
 	for _, name := range slices.Sorted(maps.Keys(s.Counters)) {
-		g.row(name, s.Counters[name], fmt.Sprintf("%.1f", s.Rates[name]))
+		g.row(name, countCell(int64(s.Counters[name]), len(s.Missing) > 0), fmt.Sprintf("%.1f", s.Rates[name]))
 	}
 	g.write(a.stdout)
 	a.printf("")
 	now := newGrid("GAUGE", "MESSAGES")
 	for _, name := range slices.Sorted(maps.Keys(s.Gauges)) {
-		now.row(name, count(s.Gauges[name]))
+		now.row(name, countCell(int64(s.Gauges[name]), len(s.Missing) > 0))
 	}
 	now.write(a.stdout)
 }
 
 // tabulateRoutes prints a table with one row per route.
-func tabulateRoutes(a *app, all []wire.Stats) {
+func tabulateRoutes(a *app, all []wire.Stats, isPartial bool) {
 	columns := []string{
 		wire.CountPublished, wire.CountAcknowledged, wire.CountFailed, wire.CountRejected, wire.CountRetried,
 		wire.CountDeadLettered, wire.CountRedriven, wire.CountDiscarded, wire.CountFiltered,
@@ -139,7 +133,7 @@ func tabulateRoutes(a *app, all []wire.Stats) {
 	for _, route := range slices.Sorted(maps.Keys(routes)) {
 		row := append(make([]any, 0, 1+len(columns)), route)
 		for _, name := range columns {
-			row = append(row, sums[name][route])
+			row = append(row, countCell(int64(sums[name][route]), isPartial))
 		}
 		g.row(row...)
 	}

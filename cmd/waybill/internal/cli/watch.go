@@ -2,6 +2,7 @@ package cli
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"time"
 
@@ -58,6 +59,9 @@ func (w *watchFlags) once(a *app, list func(a *app) error) error {
 	quiet := *a
 	quiet.stdout, quiet.stderr = &out, &hints // hints are discarded, because they would repeat on every refresh
 	err := list(&quiet)
+	if errors.Is(err, errPartial) {
+		err = nil
+	}
 	text, stdout := out.Bytes(), a.stdout
 	if !a.flags.JSON {
 		head := "every " + w.Interval.String() + ", at " + time.Now().Format(time.TimeOnly)

@@ -47,7 +47,7 @@ func (m *Manager) Report(ctx context.Context, q wire.OptionsRequest) (report wir
 	}
 	policies, err := m.shards.EffectivePolicies(ctx, []wire.Subscription{{Queue: report.Queue, Stored: stored}})
 	if err != nil || policies[0] == nil {
-		return report, protocol.Errorf(protocol.CodeUnavailable, "the router shard of %s did not report its options: check `waybill stats` and try again", report.Queue)
+		return report, protocol.Errorf(protocol.CodeUnavailable, "the router shard of %s did not report its options: check `waybill mesh stats` and try again", report.Queue)
 	}
 	report.Options = sources.report(withDefaults(policies[0].QueueOptions), d)
 	return report, nil

@@ -98,6 +98,9 @@ func (c *Client) EffectivePolicies(ctx context.Context, subs []wire.Subscription
 	return all, nil
 }
 
+// effectiveTimeout allows for a busy router, because the request is not repeated.
+const effectiveTimeout = 5 * time.Second
+
 // queryEffective requests from one shard the policies of the subscriptions at the given indexes and
 // stores them in all.
 func (c *Client) queryEffective(ctx context.Context, shard string, subs []wire.Subscription, indexes []int, all []*wire.EffectivePolicy) {
@@ -108,7 +111,7 @@ func (c *Client) queryEffective(ctx context.Context, shard string, subs []wire.S
 			Queue: sub.Queue, Concurrency: sub.Concurrency, ConcurrencyDefault: sub.ConcurrencyDefault, QueueOptions: sub.QueueOptions, Stored: sub.Stored,
 		})
 	}
-	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
+	ctx, cancel := context.WithTimeout(ctx, effectiveTimeout)
 	defer cancel()
 	reply, err := mesh.Request[wire.ValidateReply](ctx, c.nc, wire.OwnerSubject(shard, wire.VerbValidate), q)
 	if err != nil || len(reply.Effective) != len(indexes) {

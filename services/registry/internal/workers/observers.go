@@ -33,8 +33,8 @@ func (d *Directory) ListObservers(ctx context.Context, q wire.ObserversRequest) 
 	queues, err := admin.Queues(ctx, d.nc, wire.QueuesRequest{
 		Queue: q.Queue, Topic: q.Topic, Subscribers: true, After: q.After, Limit: min(limit, maxObserversPage),
 	})
-	if err := cmp.Or(err, queues.Missing.Err()); err != nil {
-		return page, err
+	if err != nil || queues.LacksRouters { // without its router, an observer would appear to be an orphan
+		return page, cmp.Or(err, queues.Missing.Err())
 	}
 	if queues.More && len(queues.Queues) > 0 {
 		page.Next = queues.Queues[len(queues.Queues)-1].Queue
@@ -101,7 +101,7 @@ func (d *Directory) observer(queue *wire.QueueInfo) (info wire.ObserverInfo, ok 
 	info.State = stateOf(&info)
 	held := queue.Ready + queue.InFlight + queue.Delayed + queue.InHandover
 	hasConsumers := len(info.Members) > 0 || queue.Consumers > 0
-	return info, hasConsumers || queue.Receiving || !queue.DetachedAt.IsZero() || held > 0 || queue.PartialReason != ""
+	return info, hasConsumers || queue.Receiving || !queue.DetachedAt.IsZero() || held > 0 || slices.Contains(queue.UnknownCounts(), "ready")
 }
 
 func stateOf(info *wire.ObserverInfo) wire.ObserverState {

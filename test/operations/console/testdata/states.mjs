@@ -58,6 +58,18 @@ await run(async (page) => {
   await see(page.getByRole('dialog'), '2031-06-1');
   await page.keyboard.press('Escape');
 
+  const missing = ['the dlq service is unavailable'];
+  const uncounted = { ...stalled, stall: undefined, partial_reason: missing[0], unknown: ['dead', 'in_handover', 'bytes'] };
+  await page.route(/\/api\/v1\/queues(\?|$)/, (route) => route.fulfill({ json: { queues: [uncounted], missing } }));
+  await open(page, 'queues');
+  await see(page, 'The dlq service is unavailable');
+  await see(page.locator('td[data-label="Ready"]'), '1,280');
+  await see(page.locator('td[data-label="Dead"]'), 'Unknown');
+  await inspect(page, 'state-service-missing-list');
+  await open(page, `queues/${encodeURIComponent(stalled.queue)}`);
+  await see(page.getByRole('link', { name: 'Dead letters Unknown' }), 'Unknown');
+  await inspect(page, 'state-service-missing-queue');
+
   const counts = { published: 1200, acknowledged: 1200, failed_attempts: 0, discarded: 0, ready: 0, in_flight: 0, delayed: 0, in_handover: 0, dead: 0, consumers: 1 };
   let acknowledged = 300;
   const pipeline = () => ({

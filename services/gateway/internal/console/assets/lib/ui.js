@@ -24,7 +24,7 @@ export const badge = (text, tone = 'neutral') => h(`span.badge.${tone}`, text);
 const stateTones = {
   good: ['active', 'online', 'healthy', 'current', 'completed', 'acknowledged', 'open', 'ok'],
   info: ['running', 'ready', 'in_flight', 'starting'],
-  warn: ['paused', 'delayed', 'draining', 'degraded', 'lagging', 'stopping', 'retained', 'orphan', 'not_active'],
+  warn: ['paused', 'delayed', 'draining', 'degraded', 'lagging', 'stopping', 'unresponsive', 'retained', 'orphan', 'not_active'],
   bad: ['failed', 'dead', 'offline', 'standby', 'unavailable', 'unreadable'],
 };
 
@@ -79,10 +79,10 @@ export const notice = (tone, title, ...details) =>
 
 export const emptyState = (title, explanation, symbol = 'check') => h('div.empty', icon(symbol), h('strong', title), h('p', explanation));
 
-/** Returns a warning if a response lacks the data of some shards or brokers. */
+/** Returns a warning if a response lacks the data of some services, shards or brokers. */
 export function incompleteNotice({ missing, unavailable_brokers: brokers }) {
   return h('div.notices',
-    missing?.length > 0 && notice('warn', 'Some shards did not respond, so this view is incomplete', missing.map(label)),
+    missing?.length > 0 && notice('warn', 'Part of the mesh did not respond, so this view is incomplete', missing.map(label)),
     brokers?.length > 0 && notice('warn', 'A broker is unavailable, so its messages are not shown', brokers));
 }
 

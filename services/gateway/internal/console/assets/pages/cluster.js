@@ -73,7 +73,7 @@ const cluster = (status) => [
     key: (s) => s.name,
     columns: [
       { name: 'Store', style: 'name', cell: (s) => h('span.badges', h('code', s.name), s.moving && badge('Moving', 'info')) },
-      { name: 'Leader', cell: (s) => s.leader ?? badge('None', 'bad') },
+      { name: 'Leader', cell: (s) => s.leader ?? badge(s.replicas?.length ? 'None' : 'Unknown', 'bad') },
       { name: 'Replicas', cell: (s) => h('span.badges.nowrap', s.replicas?.map(replica)) },
     ],
   })),

@@ -7,10 +7,10 @@ import { live } from '../lib/live.js';
 import { href } from '../lib/route.js';
 import { isCurrent, samples } from '../lib/stats.js';
 import { table } from '../lib/table.js';
-import { badge, card, count, deadLetterCount, errorNotice, incompleteNotice, notice, pageHeader, queueLink, tiles } from '../lib/ui.js';
+import { badge, card, deadLetterCount, errorNotice, incompleteNotice, notice, pageHeader, queueLink, tiles } from '../lib/ui.js';
 import { brokerWarnings } from './cluster.js';
 import { noDeadLetters } from './dead-letters.js';
-import { loadQueues, noQueues, queueBadges } from './queues.js';
+import { depth, loadQueues, noQueues, queueBadges } from './queues.js';
 import { isActive, taskTable } from './tasks.js';
 
 const topRows = 6;
@@ -87,12 +87,12 @@ function largestQueues(queues) {
   return [incompleteNotice(queues), table({
     rows: queues.items.toSorted((a, b) => backlog(b) - backlog(a)).slice(0, topRows),
     key: (q) => q.queue,
-    empty: noQueues(),
+    empty: noQueues(queues),
     columns: [
       { name: 'Queue', style: 'main', cell: (q) => h('span.badges', queueLink(q.queue), queueBadges(q)) },
-      { name: 'Ready', style: 'number', cell: (q) => count(q.ready) },
-      { name: 'Delayed', style: 'number', cell: (q) => count(q.delayed) },
-      { name: 'Dead', style: 'number', cell: (q) => deadLetterCount(q.dead, { queue: q.queue }) },
+      { name: 'Ready', style: 'number', cell: (q) => depth(q, 'ready') },
+      { name: 'Delayed', style: 'number', cell: (q) => depth(q, 'delayed') },
+      { name: 'Dead', style: 'number', cell: (q) => depth(q, 'dead', (n) => deadLetterCount(n, { queue: q.queue })) },
     ],
   })];
 }

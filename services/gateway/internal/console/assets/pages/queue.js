@@ -8,7 +8,7 @@ import { href } from '../lib/route.js';
 import { action, incompleteNotice, notice, pageHeader, tiles } from '../lib/ui.js';
 import { messagesCard } from './queue-messages.js';
 import { optionsCard } from './queue-options.js';
-import { queueBadges, queueKind } from './queues.js';
+import { depth, queueBadges, queueKind } from './queues.js';
 
 export function queuePage({ id: queue, signal }) {
   const header = h('div');
@@ -18,7 +18,7 @@ export function queuePage({ id: queue, signal }) {
   const showHeader = (q) => update(header, pageHeader({
     title: queueName(queue),
     parent: { title: 'Queues', href: href('queues') },
-    description: q && h('span.badges', [queueKind(q), q.type, plural(q.consumers, 'consumer'), bytes(q.bytes), backoff(q.effective ?? policy)].filter(Boolean).join(' · '), queueBadges(q)),
+    description: q && h('span.badges', [queueKind(q), q.type, !q.unknown?.includes('consumers') && plural(q.consumers, 'consumer'), !q.unknown && bytes(q.bytes), backoff(q.effective ?? policy)].filter(Boolean).join(' · '), queueBadges(q)),
     actions: q && queueActions(q),
   }));
   let samples = [];
@@ -61,26 +61,29 @@ const queueNotices = (q) => [
     `Latest error, from ${q.incompatible.worker || 'a worker'}: ${q.incompatible.error || 'unknown'}`, q.incompatible.remedy),
   q.waits_for && notice('info', `This queue waits for ${q.waits_for.join(', ')}`, 'Backpressure pauses its deliveries until the backlog there has shrunk.'),
   q.paused && notice('warn', `This queue is paused${q.paused_by ? ` by ${q.paused_by}` : ''}`, 'It accepts messages but delivers none. Its workers stay connected.'),
-  q.partial_reason && notice('warn', 'A broker is unavailable, so the counts are too low', q.partial_reason),
+  q.partial_reason && !q.unknown && notice('warn', 'A broker is unavailable, so the counts are too low', q.partial_reason),
   q.counters?.expired_unstarted > 0 && notice('info', `${plural(q.counters.expired_unstarted, 'message')} expired in total`, 'They were discarded because their first attempt did not start in time.'),
   q.unserved && notice('warn', 'No worker serves some of the functions that have jobs here', q.unserved.slice(0, 5).map((f) => `${f.namespace}/${f.id}`)),
 ];
 
+const total = (q, counter) => !q.unknown && `${number(q.counters?.[counter])} ${counter} in total`;
+
 const queueTiles = (q) => tiles([
-  { name: 'Ready', series: 'ready', value: number(q.ready), note: q.oldest_ready_ms ? `Oldest has waited ${duration(q.oldest_ready_ms)}` : `${number(q.counters?.published)} published in total` },
-  { name: 'In flight', series: 'in_flight', value: number(q.in_flight), note: `${number(q.counters?.acknowledged)} acknowledged in total` },
-  { name: 'Delayed', series: 'delayed', value: number(q.delayed), note: `${number(q.counters?.retried)} retried in total` },
-  { name: 'Dead letters', series: 'dead', value: number(q.dead), note: 'Show by cause →', url: href('dead-letters', { queue: q.queue }) },
+  { name: 'Ready', series: 'ready', value: depth(q, 'ready', number), note: q.oldest_ready_ms ? `Oldest has waited ${duration(q.oldest_ready_ms)}` : total(q, 'published') },
+  { name: 'In flight', series: 'in_flight', value: depth(q, 'in_flight', number), note: total(q, 'acknowledged') },
+  { name: 'Delayed', series: 'delayed', value: depth(q, 'delayed', number), note: total(q, 'retried') },
+  { name: 'Dead letters', series: 'dead', value: depth(q, 'dead', number), note: 'Show by cause →', url: href('dead-letters', { queue: q.queue }) },
 ]);
 
-function queueActions({ queue, paused, ready, delayed }) {
+function queueActions(q) {
+  const { queue, paused } = q;
   const name = queueName(queue);
   const change = (verb, done) => () => perform(() => post(`/queues/${verb}`, { queue }).then(() => `${done} ${name}`));
   const purge = () => openDialog({
     title: `Purge ${name}?`,
     content: [
-      h('p', `This permanently deletes the queue's ready messages, currently ${number(ready)}. Messages in flight and dead letters are kept.`),
-      h('label.checkbox', h('input', { type: 'checkbox', name: 'delayed' }), `Also delete the delayed messages, currently ${number(delayed)}`),
+      h('p', "This permanently deletes the queue's ready messages, currently ", depth(q, 'ready', number), '. Messages in flight and dead letters are kept.'),
+      h('label.checkbox', h('input', { type: 'checkbox', name: 'delayed' }), h('span', 'Also delete the delayed messages, currently ', depth(q, 'delayed', number))),
     ],
     confirm: 'Purge queue',
     style: 'destructive',

@@ -8,7 +8,7 @@ import { badge, count, deadLetterCount, emptyState, incompleteNotice, notice, pa
 
 export const loadQueues = (query, signal) => list('/queues', 'queues', 'queue', query, signal);
 
-export const noQueues = () => emptyState('No queues yet', 'A queue appears when a message is published to it or a worker subscribes to it.', 'queues');
+export const noQueues = ({ missing }) => missing.length === 0 && emptyState('No queues yet', 'A queue appears when a message is published to it or a worker subscribes to it.', 'queues');
 
 export const noMatches = () => emptyState('Nothing matches the filter', 'Check the spelling, or clear the filter.', 'search');
 
@@ -35,16 +35,23 @@ export const queueBadges = (q) => [
   q.incompatible && h('span', { title: q.incompatible.error }, badge('Incompatible messages', 'warn')),
   !q.paused && q.ready > 0 && q.consumers === 0 && badge('No consumers', 'warn'),
   q.blocked_groups > 0 && q.stall?.cause !== 'group_blocked' && badge('Blocked groups', 'bad'),
-  q.partial_reason && q.stall?.cause !== 'broker_unavailable' && h('span', { title: q.partial_reason }, badge('Broker unavailable', 'bad')),
+  q.partial_reason && !q.unknown && q.stall?.cause !== 'broker_unavailable' && h('span', { title: q.partial_reason }, badge('Broker unavailable', 'bad')),
 ];
+
+/** Returns known(count) for a count of a queue, or a lower bound if a service or broker that contributes to it is unavailable. */
+export function depth(q, name, known = count) {
+  const unknown = q.unknown ?? (q.partial_reason ? ['ready', 'delayed', 'dead'] : []);
+  if (!unknown.includes(name)) return known(q[name]);
+  return h('span.muted', { title: q.partial_reason }, q[name] ? `${number(q[name])}+` : 'Unknown');
+}
 
 /** Returns the columns with the message counts of a queue. */
 export const depthColumns = (deadLetterQuery) => [
-  numberColumn('Ready', (q) => q.ready, (q) => count(q.ready)),
-  numberColumn('In flight', (q) => q.in_flight, (q) => count(q.in_flight)),
-  numberColumn('Delayed', (q) => q.delayed, (q) => count(q.delayed)),
-  numberColumn('Dead', (q) => q.dead, (q) => deadLetterCount(q.dead, deadLetterQuery(q))),
-  numberColumn('Consumers', (q) => q.consumers, (q) => count(q.consumers)),
+  numberColumn('Ready', (q) => q.ready, (q) => depth(q, 'ready')),
+  numberColumn('In flight', (q) => q.in_flight, (q) => depth(q, 'in_flight')),
+  numberColumn('Delayed', (q) => q.delayed, (q) => depth(q, 'delayed')),
+  numberColumn('Dead', (q) => q.dead, (q) => depth(q, 'dead', (n) => deadLetterCount(n, deadLetterQuery(q)))),
+  numberColumn('Consumers', (q) => q.consumers, (q) => depth(q, 'consumers')),
 ];
 
 export const oldestColumn = () => numberColumn('Oldest ready', (q) => q.oldest_ready_ms, (q) => q.oldest_ready_ms > 0 && duration(q.oldest_ready_ms));
@@ -62,13 +69,13 @@ export function queuesPage({ query, signal }) {
     render: (queues) => [listNotices(queues), stallNotice(queues.items), h('section.card', table({
       rows: queues.items.filter((q) => matchesFilter(q.queue)).toSorted((a, b) => queueName(a.queue).localeCompare(queueName(b.queue))),
       key: (q) => q.queue,
-      empty: queues.items.length ? noMatches() : noQueues(),
+      empty: queues.items.length ? noMatches() : noQueues(queues),
       columns: [
         { name: 'Queue', style: 'name', sort: (q) => queueName(q.queue), cell: (q) => h('span.badges', queueLink(q.queue), queueBadges(q)) },
         { name: 'Kind', style: 'minor', sort: queueKind, cell: (q) => h('span.muted', queueKind(q), q.type && `, ${q.type}`) },
         ...depthColumns((q) => ({ queue: q.queue })),
         oldestColumn(),
-        numberColumn('Size', (q) => q.bytes, (q) => h('span.muted', bytes(q.bytes))),
+        numberColumn('Size', (q) => q.bytes, (q) => h('span.muted', q.unknown ? 'Unknown' : bytes(q.bytes))),
       ],
     }))],
   });

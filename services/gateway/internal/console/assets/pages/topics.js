@@ -24,7 +24,7 @@ function render(queues) {
     listNotices(queues),
     topics.slice(0, maxTopics).map(topicCard),
     topics.length > maxTopics && h('p.muted', `Showing ${maxTopics} of ${plural(topics.length, 'topic')}. Filter to see others.`),
-    topics.length === 0 && h('section.card', subscribers.length ? noMatches() : emptyState('No topics yet', 'A topic appears when a worker subscribes to it.', 'topics')),
+    topics.length === 0 && queues.missing.length === 0 && h('section.card', subscribers.length ? noMatches() : emptyState('No topics yet', 'A topic appears when a worker subscribes to it.', 'topics')),
   ];
 }
 
