@@ -130,10 +130,27 @@ test("after a pause, only the deliveries that the router confirms start", async 
   await setImmediate();
   lease.isFresh = true;
   revalidator.checkDue();
-  fake.reply((await fake.take())[0]!, { valid: ["valid"], revoked: ["revoked"] });
+  const request = (await fake.take())[0]!;
+  assert.deepEqual(JSON.parse(request.data).unstarted, ["valid", "revoked", "unknown"]);
+  fake.reply(request, { valid: ["valid"], revoked: ["revoked"] });
   await setImmediate();
   assert.deepEqual(started, ["valid"]);
   assert.deepEqual(tracker.report("s0", 1e6).running, ["unknown"]);
+  revalidator.discardDeferred();
+  assert.deepEqual(tracker.report("s0", 1e6).running, []);
+});
+
+test("a link is slow after two slow round trips, unless they overlap or the process was blocked", () => {
+  const { lease } = new FakeConnection();
+  const takeSlowly = (...renewals: (() => void)[]) => {
+    now += 4000;
+    for (const renew of renewals) renew();
+    return lease.isSlow;
+  };
+  assert.equal(takeSlowly(lease.beginRenewal(), lease.beginRenewal()), false);
+  assert.equal(takeSlowly(lease.beginRenewal()), true);
+  lease.forgetRoundTrips();
+  assert.equal(takeSlowly(lease.beginRenewal()), false);
 });
 
 test("a duplicate delivery runs again only if it was requeued", () => {

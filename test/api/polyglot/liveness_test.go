@@ -63,6 +63,35 @@ func TestLivenessTimeout_IsRaisedAfterBlock(t *testing.T) {
 	}
 }
 
+// At 5.75 s, a worker is in contact for a part of the time. At 8 s, it never is.
+func TestSlowWorker_LosesMessagesToHealthyWorker(t *testing.T) {
+	t.Parallel()
+	m := harness.Start(t)
+	forEachLanguage(t, func(t *testing.T, l *language) {
+		m, roundTrips := m.For(t), map[string]time.Duration{l.name + "-6s": 5750 * time.Millisecond, l.name + "-8s": 8 * time.Second}
+		healthy, options := l.start(t, m.URL, nil), object{"timeout_ms": time.Hour.Milliseconds(), "max_retries": 1}
+		for name, roundTrip := range roundTrips {
+			proxy := harness.NewProxy(t, m.URL)
+			l.start(t, proxy.URL(), object{"name": name}).work(name, "jobs", options)
+			healthy.work(name, "jobs", options)
+			proxy.Delay(roundTrip / 2)
+		}
+		const count = 20
+		c := m.Connect()
+		for range count {
+			for name := range roundTrips {
+				publish(t, c, client.Queue(name, "jobs"), instruction{Do: "ok", Name: "job"})
+			}
+			harness.Wait(t, time.Second)
+		}
+		for name := range roundTrips {
+			awaitCounters(t, m, name, "jobs", map[string]uint64{"acknowledged": count, "failed": 0, "worker_lost": 0})
+			note := regexp.MustCompile("(?m)^worker " + name + " .* is slow")
+			harness.Await(t, "worker ls to name "+name, func() bool { return note.MatchString(m.Run("worker", "ls").Stdout) })
+		}
+	})
+}
+
 func TestLivenessTimeout_OutOfRangeIsRefused(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)

@@ -26,6 +26,11 @@ export class Revalidator {
     this.#deferred.set(attempt, start);
   }
 
+  /** Releases the deferred deliveries to other workers. On a slow link, no confirmation arrives in time. */
+  discardDeferred(): void {
+    for (const attempt of this.#deferred.keys()) this.#revoke(attempt);
+  }
+
   /** Checks the deliveries that are due. Call it every second while the lease is valid. */
   checkDue(): void {
     const now = performance.now();
@@ -50,7 +55,11 @@ export class Revalidator {
   async #check(shard: string, term: number, attempts: Attempt[]): Promise<void> {
     const { connection } = this;
     const subject = `${connection.prefix}revalidate.${shard}`;
-    const data = JSON.stringify({ worker_id: this.workerId, tokens: attempts.map(({ wire }) => wire.token) });
+    const data = JSON.stringify({
+      worker_id: this.workerId,
+      tokens: attempts.map(({ wire }) => wire.token),
+      unstarted: attempts.filter(({ isRunning }) => !isRunning).map(({ wire }) => wire.token),
+    });
     const request = {
       subject,
       data,

@@ -20,6 +20,7 @@ const minRegisterBackoffMs = 250;
 const maxRegisterBackoffMs = 5000;
 const renewalTimeoutMs = { min: 2000, max: 10_000 };
 const stallMs = 10_000; // after which NATS can disconnect a blocked process
+const pauseMs = 3000; // a stall from which a slow round trip is not evidence of a slow link
 const maxLivenessMs = 600_000; // the mesh's default limit
 const registerAction = "register as a worker";
 
@@ -202,6 +203,7 @@ export class Session implements Runtime {
     this.#checkTimer = setInterval(() => {
       this.#checkStall(performance.now() - checkedAt);
       checkedAt = performance.now();
+      if (connection.lease.isSlow) this.revalidator.discardDeferred();
       if (!connection.lease.isExpired) this.revalidator.checkDue();
       else if (this.#deliveries) this.#tasks.add(this.#sendKeepalive());
     }, 1000).unref();
@@ -211,6 +213,7 @@ export class Session implements Runtime {
 
   /** Raises an unset liveness timeout after a stall, or a handler that blocks the event loop would never finish. */
   #checkStall(blockedMs: number): void {
+    if (blockedMs > pauseMs) this.connection.lease.forgetRoundTrips();
     const configured = this.identity.liveness_timeout_ms;
     if (blockedMs < Math.max(stallMs, (configured ?? this.#learnedLivenessMs ?? 0) - stallMs)) return;
     if (!configured) {
@@ -379,6 +382,7 @@ export class Session implements Runtime {
       revision: this.#revision,
       in_flight: tracker.held.size,
       reconnects: connection.reconnects,
+      slow: connection.lease.isSlow || undefined,
     });
     const wasSent = connection.publish(`${connection.prefix}keepalive.${this.#id}`, body, this.#inbox);
     if (!wasSent || !(await connection.flush())) return;

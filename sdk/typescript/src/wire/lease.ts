@@ -9,6 +9,13 @@ export class Lease {
   term = 0;
   #renewedAt = -Infinity;
   #renewedAtWall = -Infinity; // the monotonic clock stops while the machine is suspended
+  #slowRoundTrips = 0; // consecutive ones that do not overlap
+  #countedAt = -Infinity;
+
+  /** Whether the link is too slow to keep the lease. One slow round trip can be a pause of either side. */
+  get isSlow(): boolean {
+    return this.#slowRoundTrips >= 2;
+  }
 
   get isExpired(): boolean {
     return !this.covers(this.term);
@@ -22,12 +29,25 @@ export class Lease {
 
   expire(): void {
     this.#renewedAt = -Infinity;
+    this.forgetRoundTrips();
+  }
+
+  /** Discards the measurements of the link, including those in progress. */
+  forgetRoundTrips(): void {
+    this.#slowRoundTrips = 0;
+    this.#countedAt = performance.now();
   }
 
   /** Call this before a round trip, and call its result once the round trip has succeeded. */
   beginRenewal(): () => void {
     const [startedAt, startedAtWall] = [performance.now(), Date.now()];
     return () => {
+      if (performance.now() - startedAt < leaseMs / 2) {
+        this.#slowRoundTrips = 0;
+      } else if (startedAt >= this.#countedAt) {
+        this.#slowRoundTrips++;
+        this.#countedAt = performance.now();
+      }
       if (this.isExpired) this.term++;
       this.#renewedAt = startedAt;
       this.#renewedAtWall = startedAtWall;

@@ -42,12 +42,16 @@ async def revalidate_forever(runtime: Runtime, worker_id: str) -> None:
 async def _revalidate(runtime: Runtime, worker_id: str, shard: Shard[Attempt], attempts: list[Attempt]) -> None:
     connection, sent_at = runtime.connection, monotonic()
     term = connection.term if sent_at < connection.contact_until else -1
-    body = {"worker_id": worker_id, "tokens": [attempt.token.decode() for attempt in attempts]}
+    body = {
+        "worker_id": worker_id,
+        "tokens": [attempt.token.decode() for attempt in attempts],
+        "unstarted": [attempt.token.decode() for attempt in attempts if not attempt.has_begun],
+    }
     try:
         reply = await connection.request(f"revalidate.{shard.name}", body, "revalidate deliveries", CONTACT_SECONDS)
     except WaybillError as error:
         log.debug("failed to revalidate deliveries: shard=%s error=%s", shard.name, error)
-        return
+        reply = {}
     valid, revoked = set(reply.get("valid") or ()), set(reply.get("revoked") or ())
     for attempt in attempts:
         if shard.running.get(attempt.token) is not attempt:
@@ -66,6 +70,8 @@ async def _revalidate(runtime: Runtime, worker_id: str, shard: Shard[Attempt], a
             if attempt.is_parked:
                 attempt.is_parked = False
                 attempt.consumer.limiter.submit(attempt)
+        elif attempt.is_parked and connection.is_slow:  # no confirmation arrives in time, so another worker must run it
+            stop(attempt, "revoked")
 
 
 def stop(attempt: Attempt, reason: CancelReason) -> None:

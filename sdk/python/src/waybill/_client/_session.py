@@ -25,6 +25,7 @@ from waybill._wire._errors import Code, WaybillError, closed, decode_reply
 _BEST_EFFORT_TIMEOUT = 5  # for requests at shutdown; the registry detects a departed worker without them
 _MIN_BACKOFF, _MAX_BACKOFF = 0.25, 5
 _MIN_RENEWAL_TIMEOUT, _MAX_RENEWAL_TIMEOUT = 2, 10
+_BLOCKED_SECONDS = 3  # a stall from which a slow round trip is not evidence of a slow link
 _MAX_KEEPALIVE_SECONDS = 5.0  # below CONTACT_SECONDS, because each keepalive renews the contact
 _BLOCKED_LOOP_SECONDS = 5
 _STALL_SECONDS = 10  # after which NATS can disconnect a process
@@ -299,6 +300,8 @@ class Session:
         if self._deliver_subject:
             in_flight = sum(len(shard.running) for shard in self._runtime.tracker.shards.values())
             body = {"revision": self._revision, "in_flight": in_flight, "reconnects": self._connection.reconnects}
+            if self._connection.is_slow:
+                body["slow"] = True
             subject = f"{self._connection.prefix}keepalive.{self._id}"
             self._connection.send(subject, json.dumps(body).encode(), self._keepalive_inbox)
             self._connection.renew_contact()
@@ -334,6 +337,8 @@ class Session:
 
     def _check_stall(self, seconds: float) -> None:
         """Raise an unset liveness timeout after a stall, or a handler that holds the GIL would never finish."""
+        if seconds > _BLOCKED_SECONDS:
+            self._connection.slow_round_trips = 0
         if seconds < max(_STALL_SECONDS, (self._liveness_ms or self._learned_liveness_ms) / 1000 - _STALL_SECONDS):
             return
         if not self._liveness_ms:

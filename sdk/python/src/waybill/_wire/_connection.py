@@ -78,6 +78,8 @@ class Connection:
         """The end of the current period of uninterrupted contact with NATS."""
         self.term = 0
         """Identifies that period."""
+        self.slow_round_trips = 0
+        """The number of consecutive round trips that were too slow to keep the contact."""
         self.flushed_at = 0.0
         """NATS has received all messages that were sent on the current link before this time."""
         self.on_reconnect: list[Callable[[], None]] = []
@@ -160,6 +162,11 @@ class Connection:
             await self.flush(timeout)
             if link.is_connected:
                 link.stop_listening(subscription)
+
+    @property
+    def is_slow(self) -> bool:
+        """Whether the link is too slow to keep the contact. One slow round trip can be a pause of either side."""
+        return self.slow_round_trips >= 2
 
     def renew_contact(self) -> None:
         """Start a round trip, which advances `contact_until` and `flushed_at`."""
@@ -275,7 +282,7 @@ class Connection:
 
     def _detach(self) -> Link | None:
         link, self._link = self._link, None
-        self.contact_until = 0.0
+        self.contact_until, self.slow_round_trips = 0.0, 0
         self._subscriptions.clear()
         if not self.failure:
             self._settled.clear()
@@ -350,6 +357,7 @@ class Connection:
             await link.ping()
             if not link.is_usable:
                 return
+            self.slow_round_trips = self.slow_round_trips + 1 if monotonic() - started >= CONTACT_SECONDS / 2 else 0
             if monotonic() >= self.contact_until:
                 self.term += 1  # Handler threads read contact_until first, so term must change first.
             self.contact_until, self.flushed_at = started + CONTACT_SECONDS, started
