@@ -73,6 +73,7 @@ jobs:
           WAYBILL_SEED: ${{ inputs.seed }}
           # Each job has its own machine, so these loads can exceed the defaults that fit into four hours.
           SOAK_KILLS: 50
+          SOAK_FAULTS: 15m
           SOAK_OVERLOAD: 20m
           SOAK_PIPELINES: 25m
 

@@ -12,6 +12,8 @@ SOAK ?= 1m
 SOAK_KILLS ?= 25
 # The duration of the random search in soak-sim.
 SOAK_SEARCH ?= 10m
+# The time after which soak-degraded begins no further generated case. A case takes one to three minutes.
+SOAK_FAULTS ?= 8m
 # The duration of the overload in soak-overload.
 SOAK_OVERLOAD ?= 10m
 # The duration of the pipeline load in soak-scale. It needs about ten minutes for a result.
@@ -52,8 +54,8 @@ soak-cluster:
 
 # The first command mounts file systems, which needs root.
 soak-degraded:
-	$(SOAKTEST) ./test/faults/cluster -run TestSoakFaults
-	$(SOAKTEST) ./test/faults/cluster -run 'TestSoakSlow|TestSoakClock'
+	$(subst WAYBILL_SOAK=$(SOAK),WAYBILL_SOAK=$(SOAK_FAULTS),$(SOAKTEST)) ./test/faults/cluster -run TestSoakFaults
+	$(SOAKTEST) ./test/faults/cluster -run 'TestSoakSlow|TestSoakHungDisk|TestSoakClock'
 
 soak-overload: override SOAK = $(SOAK_OVERLOAD)
 soak-overload:

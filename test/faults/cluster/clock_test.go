@@ -109,46 +109,27 @@ func startWithClocks(t *testing.T, args ...string) (nodes *harness.Nodes, clocks
 	return nodes, clocks
 }
 
+// The generated faults cover neither schedules, deduplication IDs nor a start with a wrong clock.
 func TestSoakClock_WrongNodeDoesNoHarm(t *testing.T) {
 	nodes, clocks := startWithClocks(t)
 	w := startTimedWork(t, nodes.Mesh)
-	awaitNamed := func(problem string) {
-		t.Helper()
-		awaitCommand(t, nodes.Mesh, exitDegraded, problem, "cluster", "status")
-		w.publish()
-	}
-	correct := func(clock *harness.Clock) {
-		t.Helper()
-		clock.Set(0)
-		awaitCommand(t, nodes.Mesh, harness.ExitOK, "healthy", "cluster", "status")
-	}
 	w.wantDuplicates(0)
 	expiry := time.Now().Add(protocol.DedupWindow + 11*time.Second)
-	for i, offset := range []time.Duration{time.Hour, -time.Hour, time.Hour} {
+	for i, offset := range []time.Duration{365 * 24 * time.Hour, -48 * time.Hour} {
 		clocks[i].Set(offset)
 		w.publish()
-		awaitNamed("node " + nodes.All[i].Name + ".*: its clock is 1h0m0s")
-		correct(clocks[i])
-	}
-	w.wantDuplicates(12)
-
-	clocks[0].Set(time.Hour)
-	awaitNamed("node n1: its clock is 1h0m0s ahead")
-	nodes.All[1].Kill()
-	w.awaitTick(0)
-	clocks[0].Set(0)
-	nodes.All[1].Start()
-	correct(clocks[0])
-
-	for _, offset := range []time.Duration{-time.Hour, 365 * 24 * time.Hour} {
-		nodes.All[2].Stop()
-		clocks[2].Set(offset)
-		nodes.All[2].Start()
-		awaitNamed(`node n3 is on standby: its clock is \d+h0m0s`)
-		correct(clocks[2])
+		w.awaitTick(0)
+		w.wantDuplicates(12)
+		nodes.All[i].Stop()
+		nodes.All[i].Start()
+		awaitCommand(t, nodes.Mesh, exitDegraded, "node "+nodes.All[i].Name+` is on standby: its clock is \d+h0m0s`, "cluster", "status")
+		w.publish()
+		clocks[i].Set(0)
+		awaitCommand(t, nodes.Mesh, harness.ExitOK, "healthy", "cluster", "status")
 	}
 	awaitCommand(t, nodes.Mesh, harness.ExitOK, "verified", "cluster", "verify")
 	w.wantNoHarm()
+	t.Parallel() // the other tests run while the window passes
 	harness.Wait(t, time.Until(expiry))
 	w.wantDuplicates(0)
 }

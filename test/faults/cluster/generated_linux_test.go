@@ -4,6 +4,7 @@ package cluster_test
 
 import (
 	"context"
+	"fmt"
 	"math/rand/v2"
 	"os"
 	"slices"
@@ -90,8 +91,8 @@ func parseCase(t testing.TB, name string) *faultCase {
 	return nil
 }
 
-// The cases follow one another on one cluster, without waiting for a node to return. A run begins one case with each
-// degradation, unless WAYBILL_FAULTS lists the cases.
+// The cases follow one another on one cluster, without waiting for a node to return. The degradations take turns as
+// the first fault, once each or for as long as WAYBILL_SOAK, unless WAYBILL_FAULTS lists the cases.
 func TestSoakFaults_LoseNothingAndRecover(t *testing.T) {
 	var cases []*faultCase
 	for name := range strings.FieldsSeq(os.Getenv("WAYBILL_FAULTS")) {
@@ -113,7 +114,7 @@ func TestSoakFaults_LoseNothingAndRecover(t *testing.T) {
 	}
 	if cases == nil {
 		order := random.Perm(len(degradations))
-		for round := range harness.Rounds(t, len(order), len(order)) {
+		for round := range harness.Rounds(t, len(order), 1) {
 			play(drawCase(random, degradations[order[round%len(order)]]))
 		}
 	}
@@ -255,9 +256,12 @@ func (s *scenario) problems() string {
 	return strings.Join(status.Problems, "; ")
 }
 
+// logf adds the machine's load average, because nodes that are starved of CPU miss the target without any fault.
 func (s *scenario) logf(format string, args ...any) {
 	s.t.Helper()
-	s.t.Logf(time.Now().Format(time.TimeOnly)+" "+format, args...)
+	averages, _ := os.ReadFile("/proc/loadavg") // the line is useful without it
+	load, _, _ := strings.Cut(string(averages), " ")
+	s.t.Logf("%s (load %s) %s", time.Now().Format(time.TimeOnly), load, fmt.Sprintf(format, args...))
 }
 
 // recordAuditEntry adds an entry to the audit log. The request is recorded although it matches no queue.
@@ -283,7 +287,7 @@ func (s *scenario) missingAuditEntries() []string {
 
 // finish checks that nothing was lost, and that every node has returned or only waits out its backoff for slowness.
 func (s *scenario) finish() {
-	s.load.finish()
+	s.load.finish(func() { s.supervise(time.Second) })
 	status := awaitClusterStatus(s.t, s.URL, "every node has recovered", func(status *wire.ClusterStatus) bool {
 		s.supervise(time.Second)
 		return isHealthy(status) || len(status.Problems) == 1 && slices.ContainsFunc(status.Nodes, func(n wire.ClusterNode) bool {

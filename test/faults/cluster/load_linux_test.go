@@ -195,8 +195,9 @@ func (l *runLoad) awaitProgress() {
 	})
 }
 
-// finish stops the load, and fails the test unless every run completes and every timed message is delivered.
-func (l *runLoad) finish() {
+// finish stops the load, and fails the test unless every run completes and every timed message is delivered. It
+// calls wait before each check.
+func (l *runLoad) finish(wait func()) {
 	l.t.Helper()
 	l.stop()
 	l.work("expiring")
@@ -205,6 +206,7 @@ func (l *runLoad) finish() {
 		l.t.Logf("%d runs and timed messages are missing: %q", len(missing), missing[:min(len(missing), 10)])
 	}()
 	harness.Await(l.t, "every run and timed message has arrived", func() bool {
+		wait()
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		missing = slices.Sorted(maps.Keys(l.pending))

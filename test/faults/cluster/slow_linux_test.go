@@ -39,12 +39,17 @@ func TestSlowNode_GoesOnStandbyAndReturnsForQuorum(t *testing.T) {
 	load.awaitProgress()
 }
 
+// A soak run draws one of the resources, or more if its duration allows.
 func TestSoakSlowNode_StaysOnStandbyUntilRepaired(t *testing.T) {
-	for resource, fault := range map[string]nodeFault{"disk": slowDisk, "link": slowLink, "CPU": slowCPU} {
+	faults, resources := []nodeFault{slowDisk, slowLink, slowCPU}, []string{"disk", "link", "CPU"}
+	random := harness.Random(t)
+	first := random.IntN(len(faults))
+	for round := range harness.Rounds(t, len(faults), 1) {
+		fault, resource := faults[(first+round)%len(faults)], resources[(first+round)%len(faults)]
 		t.Run(resource, func(t *testing.T) {
 			c := startFaultyCluster(t)
 			startRuns(t, c.Nodes)
-			victim := c.victim(roles[harness.Random(t).IntN(len(roles))])
+			victim := c.victim(roles[random.IntN(len(roles))])
 			repair := fault.inject(victim)
 			c.awaitStandby(victim, resource)
 			if got := victim.AwaitOutput(regexp.MustCompile("still too slow|leaving standby"))[0]; got != "still too slow" {
