@@ -36,8 +36,8 @@ func (s *Server) Fault() *wire.NodeFault { return s.fault.Load() }
 // WriteError describes the error that has disabled a part of the store, or returns "".
 func (s *Server) WriteError() string { return s.writeError() }
 
-// LogError logs an error as the embedded server does.
-func (s *Server) LogError(format string, v ...any) { s.nats.Errorf(format, v...) }
+// LogErrorf logs an error as the embedded server does.
+func (s *Server) LogErrorf(format string, v ...any) { s.nats.Errorf(format, v...) }
 
 // DiscardLog hides the embedded server's log from this package.
 func (s *Server) DiscardLog() { s.nats.SetLogger(nil, false, false) }

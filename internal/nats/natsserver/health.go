@@ -10,7 +10,6 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 
 	"github.com/waybill-mq/waybill/internal/nats/filestore"
-	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/nats/speed"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -28,7 +27,13 @@ type health struct {
 // monitorHealth waits until ctx ends or a write has failed. The server then keeps running, but JetStream, a stream or a
 // Raft group stays disabled until a restart. A cluster node therefore goes on standby, and a single node fails.
 func (s *Server) monitorHealth(ctx context.Context, o Options) {
-	for mesh.Sleep(ctx, checkInterval) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(checkInterval):
+		case <-s.log.writeFailed: // after further errors, the server may delete a Raft log
+		}
 		s.health.checkingSince.Store(new(time.Now()))
 		cause := s.writeError()
 		s.health.checkingSince.Store(nil)

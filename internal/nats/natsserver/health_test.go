@@ -17,12 +17,11 @@ import (
 func TestWatch_FailsAfterWriteError(t *testing.T) {
 	for name, fail := range map[string]func(t *testing.T, s *natsserver.Server){
 		"logged by Raft": func(_ *testing.T, s *natsserver.Server) {
-			s.LogError("RAFT [a - b] Critical write error: %v", os.ErrClosed)
+			s.LogErrorf("RAFT [a - b] Critical write error: %v", os.ErrClosed)
 		},
 		"not logged": failWriteSilently,
 	} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
 			s, err := natsserver.Start(t.Context(), natsserver.Options{DataDir: t.TempDir(), InProcessOnly: true})
 			if err != nil {
 				t.Fatal(err)
@@ -49,7 +48,7 @@ func failWriteSilently(t *testing.T, s *natsserver.Server) {
 	defer nc.Close()
 	js, _ := jetstream.New(nc)
 	_, err = js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "WAYBILL_TEST", Subjects: []string{"test"}})
-	if err := errors.Join(err, os.Mkdir(filepath.Join(s.JetStream().StoreDir, "$G/streams/WAYBILL_TEST/msgs/2.blk"), 0o700)); err != nil {
+	if err := errors.Join(err, os.Mkdir(filepath.Join(s.JetStream().StoreDir, "$G", "streams", "WAYBILL_TEST", "msgs", "2.blk"), 0o700)); err != nil {
 		t.Fatal(err)
 	}
 	for range 3 { // the server does not reply to a write that fails

@@ -22,8 +22,9 @@ type logger struct {
 	clients   *slog.Logger      // rate-limited, for warnings and errors about one client
 	onProblem func(text string) // receives the other warnings and errors, whatever the log level
 
-	firstFatal atomic.Pointer[string] // nil until a fatal message is logged
-	writeError atomic.Pointer[string] // nil until a stream or Raft group can no longer be written
+	firstFatal  atomic.Pointer[string] // nil until a fatal message is logged
+	writeError  atomic.Pointer[string] // nil until a stream or Raft group can no longer be written
+	writeFailed chan struct{}          // closed when writeError is set
 
 	duplicateName atomic.Bool // a cluster node with this server's name has connected
 }
@@ -60,7 +61,7 @@ var routineWarnings = []string{
 
 func newLogger(log *slog.Logger, onProblem func(text string)) *logger {
 	log = cmp.Or(log, slog.New(slog.DiscardHandler))
-	return &logger{log: log, clients: logthrottle.New(log), onProblem: onProblem}
+	return &logger{log: log, clients: logthrottle.New(log), onProblem: onProblem, writeFailed: make(chan struct{})}
 }
 
 func (l *logger) Noticef(format string, v ...any) { l.logf(slog.LevelDebug, format, v) }
@@ -78,8 +79,9 @@ func (l *logger) Errorf(format string, v ...any) {
 		l.log.Log(context.Background(), level, "peer is unreachable", "attempts", v[0], "error", v[1])
 		return
 	}
-	if strings.Contains(strings.ToLower(format), writeErrorMarker) && !strings.Contains(format, clientMarker) {
-		l.writeError.CompareAndSwap(nil, new(fmt.Sprintf(format, v...)))
+	if strings.Contains(strings.ToLower(format), writeErrorMarker) && !strings.Contains(format, clientMarker) &&
+		l.writeError.CompareAndSwap(nil, new(fmt.Sprintf(format, v...))) {
+		close(l.writeFailed)
 	}
 	if strings.Contains(format, duplicateNameFormat) && !strings.Contains(format, clientMarker) {
 		l.duplicateName.Store(true)

@@ -33,7 +33,7 @@ var (
 		{name: "sluggish-disk", inject: func(h *host) func() { return h.delayFsync(300 * time.Millisecond) }},
 		{name: "hung-disk", inject: func(h *host) func() { return h.disk.Freeze() }, needsMount: true},
 		{name: "failing-disk", inject: (*host).failFsync},
-		{name: "full-disk", inject: func(h *host) func() { return h.disk.Fill(0) }, needsMount: true},
+		{name: "full-disk", inject: (*host).fillDisk, needsMount: true},
 		slowCPU,
 		slowLink,
 		// A year exceeds the audit log's retention.
@@ -135,6 +135,11 @@ func (h *host) failFsync() (repair func()) {
 	harness.InjectsDamage = true
 	h.fsync.SetError(syscall.EIO)
 	return func() { h.fsync.SetError(0) }
+}
+
+func (h *host) fillDisk() (repair func()) {
+	harness.InjectsDamage = true // NATS can delete the Raft log of a stream that it failed to write
+	return h.disk.Fill(0)
 }
 
 func (h *host) stepClock(offset time.Duration) (repair func()) {

@@ -94,7 +94,7 @@ func (a *app) restart() error {
 	shutDownSockets()
 	if a.ctx.Err() != nil {
 		a.hintf("stopped without a handover because of this node's fault; no confirmed message is lost")
-		os.Exit(0) //nolint:revive // a normal return would wait for the store
+		os.Exit(0) // a normal return would wait for the store
 	}
 	return syscall.Exec(program, os.Args, os.Environ()) //nolint:gosec // the program's own arguments
 }
