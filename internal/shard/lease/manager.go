@@ -432,9 +432,6 @@ func (m *Manager) HasOutage(limit time.Duration) bool {
 	return !m.currentLocked() || time.Since(m.lastRenewal) > limit
 }
 
-// Peers returns the number of other instances of the service that are known to be alive.
-func (m *Manager) Peers() int { return m.peers.countAlive() }
-
 // Outage describes why this instance cannot renew its leases, for the error of a publish. It returns ""
 // while the leases are current.
 func (m *Manager) Outage() string {
