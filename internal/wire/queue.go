@@ -100,8 +100,8 @@ type QueueInfo struct {
 	Counters map[string]uint64 `json:"counters,omitempty"`
 }
 
-// UnknownCounts returns the JSON names of the counts that are only lower bounds.
-func (q *QueueInfo) UnknownCounts() []string {
+// UnknownCounts returns the JSON names of the counts of q that are only lower bounds.
+func UnknownCounts(q *QueueInfo) []string {
 	if q.PartialReason != "" && len(q.Unknown) == 0 { // only a broker is unavailable
 		return []string{"ready", "delayed", "dead"}
 	}

@@ -84,7 +84,7 @@ func (r *queueReplies) markUnknown(queues []wire.QueueInfo) {
 	}
 	for i := range queues {
 		if q := &queues[i]; !isReported[q.Queue] {
-			q.Unknown, q.PartialReason = appendUnique(q.UnknownCounts(), r.counts), cmp.Or(q.PartialReason, r.missing[0])
+			q.Unknown, q.PartialReason = appendUnique(wire.UnknownCounts(q), r.counts), cmp.Or(q.PartialReason, r.missing[0])
 		}
 	}
 }

@@ -144,7 +144,7 @@ type countCells struct{ ready, inFlight, delayed, dead, inHandover, consumers an
 
 func counts(q *wire.QueueInfo) countCells {
 	cell := func(name string, n int64) any {
-		isPartial := slices.Contains(q.UnknownCounts(), name)
+		isPartial := slices.Contains(wire.UnknownCounts(q), name)
 		if isPartial && len(q.Unknown) == 0 { // an unavailable broker holds most of the queue's messages
 			return unknown
 		}

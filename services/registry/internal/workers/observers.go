@@ -101,7 +101,7 @@ func (d *Directory) observer(queue *wire.QueueInfo) (info wire.ObserverInfo, ok 
 	info.State = stateOf(&info)
 	held := queue.Ready + queue.InFlight + queue.Delayed + queue.InHandover
 	hasConsumers := len(info.Members) > 0 || queue.Consumers > 0
-	return info, hasConsumers || queue.Receiving || !queue.DetachedAt.IsZero() || held > 0 || slices.Contains(queue.UnknownCounts(), "ready")
+	return info, hasConsumers || queue.Receiving || !queue.DetachedAt.IsZero() || held > 0 || slices.Contains(wire.UnknownCounts(queue), "ready")
 }
 
 func stateOf(info *wire.ObserverInfo) wire.ObserverState {
