@@ -62,7 +62,7 @@ func Start(t testing.TB, flags ...string) *Mesh {
 	}
 	args := append([]string{"up", "--data=" + t.TempDir(), "--listen=127.0.0.1:0", "--http=127.0.0.1:0", "--sync=2m"}, flags...)
 	ctx, kill := context.WithCancel(context.Background()) // t.Context ends before the cleanups, which need the mesh
-	cmd := exec.CommandContext(ctx, program, args...) //nolint:gosec // the test chooses the program
+	cmd := exec.CommandContext(ctx, program, args...)     //nolint:gosec // the test chooses the program
 	cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "WAYBILL_") || strings.HasPrefix(v, "NATS_") })
 	cmd.Stderr, cmd.SysProcAttr = t.Output(), processAttributes()
 

@@ -44,7 +44,8 @@ func (f *filterSlots) run(ctx context.Context, applications wire.Applications, e
 	defer func() {
 		f.mu.Lock()
 		defer f.mu.Unlock()
-		if slots.users--; slots.users == 0 {
+		slots.users--
+		if slots.users == 0 {
 			delete(f.byApplication, key)
 		}
 	}()

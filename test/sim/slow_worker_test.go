@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strconv"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -32,7 +33,7 @@ func routeKind(options ...client.WorkOption) queueKind {
 		f.must(err)
 	}
 	return queueKind{serve, func(f *fixture) {
-		harness.Publish(f, f.producer, client.Queue("e", "r"), "x", client.MessageGroup(fmt.Sprint(f.random.IntN(5))))
+		harness.Publish(f, f.producer, client.Queue("e", "r"), "x", client.MessageGroup(strconv.Itoa(f.random.IntN(5))))
 	}}
 }
 
