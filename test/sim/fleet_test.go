@@ -121,12 +121,12 @@ func TestKilledWorker_IsLostAfterLivenessTimeout(t *testing.T) {
 			withQueue(t, func(f *fixture) {
 				killed, id := f.work(client.Timeout(time.Hour)), f.publish()
 				killed.next(id, 1)
-				other, strangers := f.work(), f.newHost("strangers")
+				other, silentHost := f.work(), f.newHost("silent")
 				for i := range silent {
-					f.wantObserve(f.connect(strangers), fmt.Sprint("o", i), "")
+					f.wantObserve(f.connect(silentHost), fmt.Sprint("o", i), "")
 				}
 				time.Sleep(longestFault)
-				strangers.stall(both, forever)
+				silentHost.stall(both, forever)
 				killed.cut(forever)
 				began := time.Now()
 				other.next(id, 1) <- nil

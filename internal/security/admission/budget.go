@@ -42,11 +42,11 @@ type Budget struct {
 type account struct {
 	memory *semaphore.Weighted
 	kept   int64
-	lanes  map[string]*lane // by endpoint
+	usage  map[string]*endpointUsage // by endpoint
 }
 
-// lane holds one user's unfinished requests to one endpoint.
-type lane struct {
+// endpointUsage holds one user's unfinished requests to one endpoint.
+type endpointUsage struct {
 	slots    *semaphore.Weighted
 	requests int
 	// largestReply predicts the size of the next reply, which is unknown until it has been built.
@@ -64,7 +64,7 @@ type Ticket struct {
 	endpoint, user string
 	slots          *semaphore.Weighted // of the endpoint
 	account        *account
-	lane           *lane
+	usage          *endpointUsage
 
 	cost int64 // of the request, without its reply
 	kept int64 // the part of Budget.kept that it holds
@@ -93,17 +93,17 @@ func (b *Budget) Enter(endpoint, user string, size int) (*Ticket, error) {
 	}
 	a := b.accounts[user]
 	if a == nil {
-		a = &account{memory: semaphore.NewWeighted(memory), lanes: map[string]*lane{}}
+		a = &account{memory: semaphore.NewWeighted(memory), usage: map[string]*endpointUsage{}}
 		b.accounts[user] = a
 	}
-	if a.lanes[endpoint] == nil {
-		a.lanes[endpoint] = &lane{slots: semaphore.NewWeighted(slots)}
+	if a.usage[endpoint] == nil {
+		a.usage[endpoint] = &endpointUsage{slots: semaphore.NewWeighted(slots)}
 	}
-	t := &Ticket{budget: b, endpoint: endpoint, user: user, slots: b.endpoints[endpoint], account: a, lane: a.lanes[endpoint], cost: copies * int64(size)}
-	t.lane.requests++
+	t := &Ticket{budget: b, endpoint: endpoint, user: user, slots: b.endpoints[endpoint], account: a, usage: a.usage[endpoint], cost: copies * int64(size)}
+	t.usage.requests++
 	switch kept := max(int64(size), minKeptBytes); {
 	case user == "":
-	case t.cost <= smallBytes && t.lane.requests <= maxRunningPerUser: // a flood of one endpoint must not block the others
+	case t.cost <= smallBytes && t.usage.requests <= maxRunningPerUser: // a flood of one endpoint must not block the others
 		t.setKeptLocked(kept)
 	case !t.tryKeepLocked(kept):
 		t.leaveLocked()
@@ -134,11 +134,11 @@ func (t *Ticket) setKeptLocked(n int64) {
 // Run waits until the request may run, or returns the error of ctx. structure is the result of Measure.
 func (t *Ticket) Run(ctx context.Context, structure int64) error {
 	t.cost += structure
-	if err := t.acquire(ctx, claim{t.lane.slots, 1}); err != nil {
+	if err := t.acquire(ctx, claim{t.usage.slots, 1}); err != nil {
 		return err
 	}
 	t.budget.mu.Lock()
-	cost := min(t.cost+copies*t.lane.largestReply, userBytes)
+	cost := min(t.cost+copies*t.usage.largestReply, userBytes)
 	t.budget.mu.Unlock()
 	if cost > smallBytes {
 		if err := t.acquire(ctx, claim{t.account.memory, cost}, claim{t.budget.memory, cost}); err != nil {
@@ -193,7 +193,7 @@ func (t *Ticket) Retire(size int) bool {
 func (t *Ticket) Replying(size int) {
 	t.budget.mu.Lock()
 	defer t.budget.mu.Unlock()
-	t.lane.largestReply = max(t.lane.largestReply, int64(size))
+	t.usage.largestReply = max(t.usage.largestReply, int64(size))
 }
 
 // Leave ends the request. It must be called after the reply was sent.
@@ -206,11 +206,11 @@ func (t *Ticket) Leave() {
 func (t *Ticket) leaveLocked() {
 	t.release()
 	t.setKeptLocked(0)
-	t.lane.requests--
-	if t.lane.requests == 0 {
-		delete(t.account.lanes, t.endpoint)
+	t.usage.requests--
+	if t.usage.requests == 0 {
+		delete(t.account.usage, t.endpoint)
 	}
-	if len(t.account.lanes) == 0 {
+	if len(t.account.usage) == 0 {
 		delete(t.budget.accounts, t.user)
 	}
 }
