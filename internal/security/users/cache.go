@@ -81,6 +81,9 @@ func (c *Cache) Get(ctx context.Context, user string) (*wire.User, error) {
 	c.mu.RUnlock()
 	if u == nil {
 		u = c.read(jswait.AllowStale(ctx), user)
+		if protocol.CodeOf(u.err) == protocol.CodeForbidden { // a lagging replica lacks a user that was just added
+			u = c.read(ctx, user)
+		}
 		c.addIfUnread(user, u)
 		c.invalidate() // the read may have failed, used a lagging replica or preceded a change
 	}
@@ -93,11 +96,14 @@ func (c *Cache) Run(ctx context.Context) {
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	watching.Go(func() { c.store.watch(ctx, func(name string) { c.addIfUnread(name, nil) }, c.invalidate, warn) })
+	var confirm <-chan time.Time
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-c.stale:
+			confirm = time.After(cacheRetryDelay) // a follower can report a change before the leader has applied it
+		case <-confirm:
 		}
 		if err := c.refresh(ctx); err != nil && mesh.Sleep(ctx, cacheRetryDelay) {
 			warn(err)
@@ -143,7 +149,9 @@ func (c *Cache) refresh(ctx context.Context) (failure error) {
 			continue
 		}
 		c.mu.Lock()
-		c.setLocked(name, u)
+		if u.err == nil || c.users[name] != nil { // an unread user may be so new that the leader has not applied its record
+			c.setLocked(name, u)
+		}
 		c.mu.Unlock()
 	}
 	return failure

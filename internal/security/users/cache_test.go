@@ -44,3 +44,12 @@ func TestCache_FailedReadRefusesOnlyUnreadUsers(t *testing.T) {
 		wantCode(t, "user "+user, c.CheckName(ctx, user, access.Execution, "e"), want)
 	}
 }
+
+func TestCache_AcceptsUserWhoseChangePrecedesItsRecord(t *testing.T) {
+	ctx, s := meshtest.Context(t), newStore(t)
+	c := users.NewCache(s, slog.New(slog.DiscardHandler))
+	wantCode(t, "refresh", c.RefreshAfterChange(ctx, "bob"), "")
+	_, err := s.Add(ctx, producer("bob", credentialOf("second")))
+	wantCode(t, "add", err, "")
+	wantCode(t, "first check", c.CheckName(ctx, "bob", access.Execution, "e"), "")
+}
