@@ -79,18 +79,19 @@ func TestHostileMessages_DisplayHarmlessly(t *testing.T) {
 		return client.Reject(errors.New(markup + "\u202e\x1b[2J"))
 	})
 	must(t, err)
-	payloads := map[string]string{
-		"MARKUP": markup,
-		"LARGE":  `{"blob":"` + strings.Repeat("x", protocol.DefaultMaxPayload-len(`{"blob":""}`)) + `"}`,
-		"BINARY": "\xff\xfe\x00caf\xc3",
-		"NESTED": strings.Repeat("[", 3000) + strings.Repeat("]", 3000),
+	// The order matters: the large message has a page of ready messages to itself.
+	payloads := []struct{ name, data string }{
+		{"MARKUP", markup},
+		{"LARGE", `{"blob":"` + strings.Repeat("x", protocol.DefaultMaxPayload-len(`{"blob":""}`)) + `"}`},
+		{"BINARY", "\xff\xfe\x00caf\xc3"},
+		{"NESTED", strings.Repeat("[", 3000) + strings.Repeat("]", 3000)},
 	}
 	var env []string
-	for name, payload := range payloads {
-		receipt, err := c.Publish(t.Context(), client.Queue("hostile", "dead"), []byte(payload), client.Header("x-markup", markup), client.Header("x-binary", "caf\xc3"))
+	for _, p := range payloads {
+		receipt, err := c.Publish(t.Context(), client.Queue("hostile", "dead"), []byte(p.data), client.Header("x-markup", markup), client.Header("x-binary", "caf\xc3"))
 		must(t, err)
-		env = append(env, name+"_ID="+receipt.MessageID)
-		_, err = c.Publish(t.Context(), client.Queue("hostile", "ready"), []byte(payload))
+		env = append(env, p.name+"_ID="+receipt.MessageID)
+		_, err = c.Publish(t.Context(), client.Queue("hostile", "ready"), []byte(p.data))
 		must(t, err)
 	}
 	awaitDeadLetters(t, m.NATS(), len(payloads))

@@ -11,8 +11,15 @@ await run(async (page) => {
   const payload = main.getByRole('group', { name: 'Payload', exact: true });
   const editor = page.getByRole('textbox', { name: 'Payload' });
   const stored = async (id) => Buffer.from((await api(`/dead-letters/${id}`)).payload, 'base64');
+  const readyQueue = `queues/${encodeURIComponent('/queue/hostile/ready')}`;
 
-  for (const route of ['', 'dead-letters', `messages/${MARKUP_ID}`, `queues/${encodeURIComponent('/queue/hostile/ready')}`, `dead-letters/${MARKUP_ID}`]) {
+  await open(page, readyQueue);
+  for (const text of ['{"blob"', '[[[[']) {
+    await click(main, 'Next page');
+    await see(main, text);
+  }
+
+  for (const route of ['', 'dead-letters', `messages/${MARKUP_ID}`, readyQueue, `dead-letters/${MARKUP_ID}`]) {
     await open(page, route);
     await see(main, '<script>window.pwned');
     assert.equal(await main.locator('script, img').count(), 0);
