@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"time"
 
@@ -17,6 +18,9 @@ const (
 	// ownerWait is how long a request waits for a shard to get a new owner, which takes a few seconds.
 	ownerWait          = 15 * time.Second
 	ownerRetryInterval = 50 * time.Millisecond
+	// During a long request, a shard's owner must claim the shard at every claimInterval, within claimTimeout.
+	claimInterval = time.Second
+	claimTimeout  = 4 * time.Second
 )
 
 // RequestOwner sends a request to the owner of a shard, and waits while the shard has none. It never sends a request
@@ -43,6 +47,44 @@ func AwaitOwner[R any](ctx context.Context, shard string, retryable func(error) 
 	}
 	if IsUndelivered(err) {
 		err = protocol.Errorf(protocol.CodeUnavailable, "no instance owns shard %s: check the services with `waybill mesh stats`", shard)
+	}
+	return reply, err
+}
+
+// SilentShards returns those of shards that no instance claims, because they have no owner or their owner hangs. It
+// takes 7.5 s unless the result is empty.
+func SilentShards(ctx context.Context, nc *nats.Conn, shards ...string) []string {
+	// Early attempts find a shard that was being handed over, and late ones a busy owner.
+	for timeout := claimInterval / 2; len(shards) > 0 && timeout <= claimTimeout; timeout *= 2 {
+		attempt, cancel := context.WithTimeout(ctx, timeout)
+		_, shards, _ = Gather(attempt, nc, wire.OpReady.Subject, protocol.Empty{}, Members[wire.Ready]{Timeout: timeout, Missing: func(replies []wire.Ready) Missing {
+			return slices.DeleteFunc(slices.Clone(shards), func(shard string) bool {
+				return slices.ContainsFunc(replies, func(r wire.Ready) bool { return slices.Contains(r.Shards, shard) })
+			})
+		}})
+		if len(shards) > 0 {
+			<-attempt.Done()
+		}
+		cancel()
+	}
+	return shards
+}
+
+// WhileOwned calls send, a request to a shard that changes nothing but may take any time. If the shard becomes silent
+// (see SilentShards), WhileOwned cancels the request and returns the error of a request without responders.
+func WhileOwned[R any](ctx context.Context, nc *nats.Conn, shard string, send func(context.Context) (R, error)) (R, error) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	var probes sync.WaitGroup
+	defer probes.Wait()
+	defer cancel(nil)
+	probes.Go(func() {
+		for Sleep(ctx, claimInterval) && len(SilentShards(ctx, nc, shard)) == 0 {
+		}
+		cancel(noRespondersError{protocol.Errorf(protocol.CodeUnavailable, "the owner of shard %s does not respond", shard), true})
+	})
+	reply, err := send(ctx)
+	if cause := context.Cause(ctx); err != nil && IsUndelivered(cause) {
+		err = cause
 	}
 	return reply, err
 }

@@ -154,16 +154,23 @@ func audit(ctx context.Context, nc *nats.Conn, ledgers []string, seen map[string
 	replies := make([]*wire.LedgerAudit, len(ledgers))
 	until := time.Now().Add(ownerTimeout)
 	retryable := func(err error) bool { return mesh.IsUnavailable(err) && time.Now().Before(until) }
+	var silent []string // found together, because each would otherwise hold up the other audits
+	if seen == nil {
+		for silent = ledgers; len(silent) > 0 && time.Now().Before(until) && ctx.Err() == nil; {
+			silent = mesh.SilentShards(ctx, nc, silent...)
+		}
+	}
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(maxAudits)
 	for i, l := range ledgers {
-		if seen != nil && seen[l] == nil {
+		if seen != nil && seen[l] == nil || slices.Contains(silent, l) {
 			continue
 		}
+		query := func(ctx context.Context) (wire.LedgerAudit, error) {
+			return mesh.Query[wire.LedgerAudit](ctx, nc, wire.OwnerSubject(l, wire.VerbAudit), protocol.Empty{})
+		}
 		group.Go(func() error {
-			a, err := mesh.AwaitOwner(ctx, l, retryable, func() (wire.LedgerAudit, error) {
-				return mesh.Query[wire.LedgerAudit](ctx, nc, wire.OwnerSubject(l, wire.VerbAudit), protocol.Empty{})
-			})
+			a, err := mesh.AwaitOwner(ctx, l, retryable, func() (wire.LedgerAudit, error) { return mesh.WhileOwned(ctx, nc, l, query) })
 			if mesh.IsUnavailable(err) && ctx.Err() == nil { // reported as unchecked
 				return nil
 			}

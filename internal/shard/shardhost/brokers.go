@@ -25,14 +25,18 @@ var ErrShardMoving = protocol.Errorf(protocol.CodeUnavailable, "the queue's shar
 var readVerbs = []string{VerbDLQSearch, VerbDLQCauses, VerbDLQFIFOQueues, VerbPausedList, wire.VerbDelayedCount, wire.VerbBrokerHistory}
 
 // requestRouterShard sends a request to the owner of a router shard. It repeats a read while that owner is closing the
-// shard. Any other request may have been applied in part, so its requester must decide.
+// shard, and abandons it if the owner hangs. Any other request may have been applied in part, so its requester must decide.
 func requestRouterShard[R any](ctx context.Context, conn *nats.Conn, shard, verb string, q any) (R, error) {
-	isRetryable := func(err error) bool {
-		return slices.Contains(readVerbs, verb) && protocol.AsError(err).Message == ErrShardMoving.Message
+	send := func(ctx context.Context) (R, error) {
+		return mesh.Request[R](ctx, conn, wire.OwnerSubject(shard, verb), q)
 	}
+	if !slices.Contains(readVerbs, verb) {
+		return send(ctx)
+	}
+	isRetryable := func(err error) bool { return protocol.AsError(err).Message == ErrShardMoving.Message }
 	var last error // AwaitOwner replaces the error of a shard without an owner, which callers must recognize
 	reply, _ := mesh.AwaitOwner(ctx, shard, isRetryable, func() (reply R, _ error) {
-		reply, last = mesh.Request[R](ctx, conn, wire.OwnerSubject(shard, verb), q)
+		reply, last = mesh.WhileOwned(ctx, conn, shard, send)
 		return reply, last
 	})
 	return reply, last
