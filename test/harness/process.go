@@ -58,7 +58,7 @@ func (p *Process) cleanUp() {
 		p.t.Errorf("%s: %s", p.name, fault)
 	}
 	for _, report := range damageReport.FindAllString(text, -1) {
-		if !InjectsDamage && !strings.Contains(report, syscall.ENOSPC.Error()) { // a check cannot save its result on a full disk
+		if !InjectsDamage && !writeFailure.MatchString(report) {
 			p.t.Errorf("%s: %s", p.name, report)
 		}
 	}
@@ -74,6 +74,9 @@ var faults = regexp.MustCompile(`(?m)^(panic: .*|fatal error: .*|WARNING: DATA R
 var InjectsDamage bool
 
 var damageReport = regexp.MustCompile(`store check failed.*|its data is damaged.*`)
+
+// writeFailure matches the report of a check that could not save its result on a full or failing disk.
+var writeFailure = regexp.MustCompile(`^store check failed.*(no space left on device|sync .*input/output error)`)
 
 // PID returns the process ID.
 func (p *Process) PID() int { return p.cmd.Process.Pid }

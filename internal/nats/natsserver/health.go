@@ -32,7 +32,7 @@ func (s *Server) monitorHealth(ctx context.Context, o Options) {
 		case <-ctx.Done():
 			return
 		case <-time.After(checkInterval):
-		case <-s.log.writeFailed: // after further errors, the server may delete a Raft log
+		case <-s.log.writeFailed:
 		}
 		s.health.checkingSince.Store(new(time.Now()))
 		cause := s.writeError()

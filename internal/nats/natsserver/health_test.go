@@ -5,6 +5,8 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -34,6 +36,28 @@ func TestWatch_FailsAfterWriteError(t *testing.T) {
 				t.Errorf("got %v and the unready reason %q, want ErrStore and a reason", err, s.UnreadyReason())
 			}
 		})
+	}
+}
+
+func TestLogger_StopsReplicaOnlyAfterWriteError(t *testing.T) {
+	s, err := natsserver.Start(t.Context(), natsserver.Options{DataDir: t.TempDir(), InProcessOnly: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Stop(t.Context())
+	continuesAfterApplyError := func() (continues bool) {
+		var replica sync.WaitGroup
+		replica.Go(func() {
+			s.LogErrorf("Error applying stream entries to '%s > %s': %v", "$G", "WAYBILL_TEST", syscall.ENOSPC)
+			continues = true
+		})
+		replica.Wait()
+		return continues
+	}
+	before := continuesAfterApplyError()
+	s.LogErrorf("Filestore [WAYBILL_TEST] Critical write error: %v", syscall.ENOSPC)
+	if after := continuesAfterApplyError(); !before || after {
+		t.Errorf("the replica continued before the write error: %t, and after it: %t; want true and false", before, after)
 	}
 }
 

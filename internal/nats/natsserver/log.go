@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"runtime"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -32,6 +33,10 @@ type logger struct {
 // writeErrorMarker appears, in either case, in the message that the server logs when it cannot write a file of a stream
 // or Raft group. The server keeps running, but that stream or group rejects writes until a restart.
 const writeErrorMarker = "critical write error"
+
+// applyErrorFormat begins the message that the server logs, on the goroutine of a replica, when it cannot apply an entry
+// of the Raft log.
+const applyErrorFormat = "Error applying stream entries"
 
 // duplicateNameFormat is the message that the server logs when a node with its own name connects.
 const duplicateNameFormat = "Remote server has a duplicate name"
@@ -87,6 +92,11 @@ func (l *logger) Errorf(format string, v ...any) {
 		l.duplicateName.Store(true)
 	}
 	l.logf(slog.LevelError, format, v)
+	if strings.HasPrefix(format, applyErrorFormat) && l.writeError.Load() != nil && !strings.Contains(format, clientMarker) {
+		// On a full disk, the server would skip the entry, find the gap at the next one and delete the Raft log. Ending the
+		// goroutine stops the replica with its files intact, as the server does after any other write error.
+		runtime.Goexit()
+	}
 }
 
 func (l *logger) Fatalf(format string, v ...any) {

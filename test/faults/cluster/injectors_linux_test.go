@@ -33,7 +33,7 @@ var (
 		{name: "sluggish-disk", inject: func(h *host) func() { return h.delayFsync(300 * time.Millisecond) }},
 		{name: "hung-disk", inject: func(h *host) func() { return h.disk.Freeze() }, needsMount: true},
 		{name: "failing-disk", inject: (*host).failFsync},
-		{name: "full-disk", inject: (*host).fillDisk, needsMount: true},
+		{name: "full-disk", inject: func(h *host) func() { return h.disk.Fill(0) }, needsMount: true},
 		slowCPU,
 		slowLink,
 		// A year exceeds the audit log's retention.
@@ -74,7 +74,6 @@ func startFaultyCluster(t testing.TB, faults ...nodeFault) *faultyCluster {
 		build = harness.WithSettableClock(t)
 	}
 	build.Binary(t) // the compiler's fsyncs must not be intercepted
-	t.Cleanup(func() { harness.InjectsDamage = false })
 	c.Nodes = harness.StartNodes(t, harness.NodeOptions{Proxied: true, Manual: true})
 	for _, n := range c.All {
 		h := &host{Node: n, cluster: c, clock: harness.NewClock(t)}
@@ -132,14 +131,8 @@ func (h *host) delayFsync(delay time.Duration) (repair func()) {
 }
 
 func (h *host) failFsync() (repair func()) {
-	harness.InjectsDamage = true
 	h.fsync.SetError(syscall.EIO)
 	return func() { h.fsync.SetError(0) }
-}
-
-func (h *host) fillDisk() (repair func()) {
-	harness.InjectsDamage = true // NATS can delete the Raft log of a stream that it failed to write
-	return h.disk.Fill(0)
 }
 
 func (h *host) stepClock(offset time.Duration) (repair func()) {
