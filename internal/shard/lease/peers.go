@@ -116,6 +116,9 @@ func (v *peerView) expired(now time.Time, instances map[string]holder, ownExtens
 		case !silent:
 		case log.standbyAt.After(log.last.Add(-v.lease/2)) && !log.standbyAt.IsZero():
 			extension = 0 // a node announces standby just before its instances stop, so a last beacon can follow
+			if now.Sub(log.standbyAt) < v.lease {
+				s.at = log.last // the node is still on standby, so a heartbeat that only seems new preceded its last beacon
+			}
 		case !log.last.IsZero() && min(now.Sub(log.last), now.Sub(v.listeningSince)) >= limit:
 			extension = min(extension, limit-v.lease) // the instance has applied the same limit; see usableExtension
 		}

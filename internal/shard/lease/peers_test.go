@@ -61,6 +61,8 @@ func TestPeerView_Expiry(t *testing.T) {
 		"silence respects a short extension":   {timeline{ownBeacons: true, extension: 3 * time.Second}, 18},
 		"own pause is no silence of the peer":  {timeline{extension: 85 * time.Second, unreadableUntil: 30}, 45},
 		"standby ends an extension":            {timeline{ownBeacons: true, extension: 20 * time.Second, standbyAt: 12}, 15},
+		"standby dates a heartbeat":            {timeline{ownBeacons: true, unannounced: true, unreadableUntil: 19, standbyAt: 18}, 19},
+		"node may have left standby":           {timeline{ownBeacons: true, unannounced: true, unreadableUntil: 19, standbyAt: 12}, 24},
 		"earlier standby is forgotten":         {timeline{ownBeacons: true, extension: 20 * time.Second, standbyAt: 5}, 25},
 		"live peer gets the own extension":     {timeline{ownBeacons: true, peerBeacons: true, ownExtension: 20 * time.Second}, 35},
 		"silent peer gets a part of it":        {timeline{ownBeacons: true, ownExtension: 20 * time.Second}, 25},
