@@ -118,8 +118,9 @@ func (a *Agent) HaveLeaders(ctx context.Context) bool {
 func (v *View) LinkFault() *wire.NodeFault {
 	// Among more than three nodes, other links can be broken too. Their ends need a few polls to report that.
 	const polls = 3
-	hasFault := func(n wire.ClusterNode) bool { return n.Fault.Impairs() }
-	if v.brokenLink == nil || len(v.direct) > 1 && v.reported < polls || slices.ContainsFunc(v.direct, hasFault) {
+	// A congested link also breaks, and a node that has just started cannot report the congestion yet.
+	isUnfit := func(n wire.ClusterNode) bool { return n.Fault.Impairs() || n.State != wire.NodeOnline }
+	if v.brokenLink == nil || len(v.direct) > 1 && v.reported < polls || slices.ContainsFunc(v.direct, isUnfit) {
 		return nil
 	}
 	other := v.relayed[0]

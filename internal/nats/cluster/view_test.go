@@ -31,7 +31,11 @@ func TestLinkFault_SelectsExactlyOneEnd(t *testing.T) {
 func TestLinkFault_IgnoresOtherFailures(t *testing.T) {
 	a, b := wire.ClusterNode{Name: "n1", State: wire.NodeOnline}, wire.ClusterNode{Name: "n2", State: wire.NodeOnline}
 	onStandby := viewAcrossBrokenLink(b, wire.ClusterNode{Name: "n1", State: wire.NodeStandby}, 1, linkDelay)
+	unwitnessed := viewAcrossBrokenLink(b, a, 1, linkDelay)
+	unwitnessed.direct[0].State = wire.NodeStarting
 	for name, v := range map[string]*View{
+		"third node is starting": unwitnessed,
+
 		"recent failure": viewAcrossBrokenLink(b, a, 1, linkDelay/2), "slow peer": viewAcrossBrokenLink(b, a, 2, linkDelay), "peer on standby": onStandby,
 	} {
 		if got := v.LinkFault(); got != nil {

@@ -47,8 +47,8 @@ func (m member) ReceivedBytes() map[string]int64 {
 	return received
 }
 
-// CanReplace does not require ready services, leaders, or a current Raft log where peer leads, because a slow peer can
-// prevent them.
+// CanReplace does not require ready services, leaders, or a current replica where peer leads, because a slow peer can
+// prevent them. The vote of an empty replica does not count.
 func (m member) CanReplace(peer string) (members int, ok bool) {
 	meta := m.meta()
 	if meta == nil || m.IsStopping() || !m.isReplicated() {
@@ -64,7 +64,7 @@ func (m member) CanReplace(peer string) (members int, ok bool) {
 	}
 	groups := (*m.nats.Raftz(&server.RaftzOptions{AccountFilter: server.DEFAULT_GLOBAL_ACCOUNT}))[server.DEFAULT_GLOBAL_ACCOUNT]
 	for name := range groups {
-		if g := groups[name]; lacksSnapshot(&g) || g.CatchingUp && g.Peers[g.Leader].Name != peer {
+		if g := groups[name]; g.PIndex == 0 || (g.CatchingUp || lacksSnapshot(&g)) && g.Leader != "" && g.Peers[g.Leader].Name != peer {
 			return 0, false
 		}
 	}

@@ -13,7 +13,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
@@ -204,23 +203,34 @@ func (s *Server) standBy(ctx context.Context, o Options, fault *wire.NodeFault) 
 	}
 	var loadTests sync.WaitGroup
 	defer loadTests.Wait()
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
 	if needsLoadTest(fault) {
 		monitor, err := sb.newSpeedMonitor(o)
 		if err != nil {
 			return err
 		}
 		loadTests.Go(func() {
-			sb.isFast.Store(awaitDisk(ctx, func() error { return monitor.AwaitRecovery(ctx, s.backoff) }) == nil)
+			for ctx.Err() == nil {
+				if awaitDisk(ctx, func() error { return cmp.Or(monitor.AwaitRecovery(ctx, s.backoff), sb.checkDisk()) }) == nil {
+					cancel(errRecovered) // a poll can wait for seconds if a peer is slow
+				}
+			}
 		})
 	}
-	return Await(ctx, o.Logger, o.OnWait, func() error {
+	err = Await(ctx, o.Logger, o.OnWait, func() error {
 		sb.announceStandby(o)
 		mesh.Sleep(ctx, checkInterval)
 		return sb.tryLeave(ctx)
 	})
+	if err != nil && !errors.Is(context.Cause(ctx), errRecovered) {
+		return err
+	}
+	s.log.log.Warn("node is leaving standby")
+	return nil
 }
+
+var errRecovered = errors.New("the node has passed its load test")
 
 // standby is the state of a node on standby.
 type standby struct {
@@ -228,7 +238,6 @@ type standby struct {
 	cause       *wire.NodeFault
 	spared, led time.Time    // when the other nodes were last usable, and last had leaders
 	reopen      func() error // verifies the files again
-	isFast      atomic.Bool  // a slow node has passed its load test
 }
 
 // tryLeave returns nil if the node may join the cluster, and UNAVAILABLE with the reason while it must wait.
@@ -253,11 +262,7 @@ func (sb *standby) tryLeave(ctx context.Context) error {
 			sb.clock.Sync(ctx)
 			fault = sb.clockFault()
 		}
-	case needsLoadTest(fault):
-		if sb.isFast.Load() {
-			fault = nil
-		}
-	case view.LinksWork():
+	case view.LinksWork() && !needsLoadTest(fault):
 		fault = nil
 	}
 	if fault != nil {
@@ -266,7 +271,6 @@ func (sb *standby) tryLeave(ctx context.Context) error {
 	if err := awaitDisk(ctx, sb.checkDisk); err != nil {
 		return sb.wait(fmt.Sprintf("%s, and it cannot return because %v", sb.cause.Detail, err))
 	}
-	sb.log.log.Warn("node is leaving standby")
 	return nil
 }
 

@@ -42,7 +42,8 @@ func (b Backoff) Remaining(now time.Time) time.Duration {
 
 // AwaitRecovery blocks until a node on standby has passed a load test, and either its backoff has ended or a peer is
 // slow. It fails only if ctx ends first. An idle node looks healthy on a slow link or with a small CPU quota, so the
-// test has five rounds of growing size. Small rounds follow until the node returns, and any failure restarts the test.
+// test has five rounds of growing size, or three if a peer is slow. Small rounds follow until the node returns, and any
+// failure restarts the test.
 func (m *Monitor) AwaitRecovery(ctx context.Context, backoff Backoff) error {
 	var retestAt time.Time
 	for size := minTestSize; ctx.Err() == nil; {
@@ -64,7 +65,9 @@ func (m *Monitor) AwaitRecovery(ctx context.Context, backoff Backoff) error {
 			}
 		case size >= maxTestSize && (isNeeded || backoff.Remaining(time.Now()) == 0):
 			return nil
-		case size <= maxTestSize && (isNeeded || isDue):
+		case size <= maxTestSize && isNeeded:
+			size = min(4*size, maxTestSize)
+		case size <= maxTestSize && isDue:
 			size *= 2
 		}
 	}

@@ -23,8 +23,9 @@ import (
 
 const (
 	runsPerSecond = 4
-	runTerms      = 4        // the messages in the join of a run
-	termPadding   = 32 << 10 // in bytes, so that the load exceeds a slow link
+	runTerms      = 4         // the messages in the join of a run
+	termPadding   = 32 << 10  // in bytes, so that the load exceeds a slow link
+	timedPadding  = 256 << 10 // in bytes, so that a returning node has a backlog to copy
 	rateWindow    = 10 * time.Second
 	timedDelay    = 30 * time.Second
 	timedTTL      = 30 * 24 * time.Hour
@@ -117,7 +118,7 @@ func (l *runLoad) offer(tasks *sync.WaitGroup) {
 		l.pending[route+" "+payload] = true
 		tasks.Go(func() {
 			retry(l.t.Context(), func() bool {
-				_, err := l.client.Publish(l.t.Context(), to, []byte(payload), option)
+				_, err := l.client.Publish(l.t.Context(), to, []byte(payload+strings.Repeat(" ", timedPadding)), option)
 				return err == nil
 			})
 		})
@@ -155,13 +156,14 @@ func (l *runLoad) run(ctx context.Context, n int, id string) {
 // work handles the timed messages of a route. The mesh time may differ from a correct clock by a second.
 func (l *runLoad) work(route string) {
 	_, err := l.client.WorkAll(l.t.Context(), route, func(_ context.Context, d *client.Delivery) error {
-		published, err := time.Parse(time.RFC3339Nano, string(d.Data))
+		payload := strings.TrimSpace(string(d.Data))
+		published, err := time.Parse(time.RFC3339Nano, payload)
 		if got := time.Since(published); route == "delayed" && got < timedDelay-time.Second {
 			l.t.Errorf("got a delayed message after %v, want %v", got, timedDelay)
 		}
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		delete(l.pending, route+" "+string(d.Data))
+		delete(l.pending, route+" "+payload)
 		return err
 	}, client.Concurrency(16))
 	if err != nil {
