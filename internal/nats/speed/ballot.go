@@ -18,9 +18,9 @@ type vote struct {
 	Members int `json:"members,omitempty"`
 }
 
-// ballot holds a node's promises and the votes about it. A node needs a promise from every other member to leave, and
-// does not leave while its own promise is valid. Two nodes therefore never leave together, however late votes arrive.
-// The zero value is ready to use.
+// ballot holds a node's promises and the votes about it. A slow node needs a promise from every other member to leave,
+// and each node has one valid promise at most. Two slow nodes therefore never leave together, however late votes
+// arrive. The zero value is ready to use.
 type ballot struct {
 	votes        map[string]receivedVote // by voter
 	promises     map[string]promise      // by receiver
@@ -54,7 +54,7 @@ func (b *ballot) observeRun(peer string, run int64) (hasRestarted bool) {
 
 // cast returns v as this node may send it to peer, and records its promise. It must follow observeRun.
 func (b *ballot) cast(now time.Time, peer string, v vote) vote {
-	if b.hasWithdrawn {
+	if b.hasWithdrawn || b.hasPromised(now, peer) {
 		v.Members = 0
 	}
 	if v.Members > 0 {
@@ -88,13 +88,18 @@ func (b *ballot) count(now time.Time) (reason string, isSpare bool) {
 	return reason, isSpare
 }
 
-// withdraw reports whether this node is free to leave. If so, it makes no further promises.
-func (b *ballot) withdraw(now time.Time) bool {
-	for _, p := range b.promises {
-		if now.Sub(p.at) < voteLifetime {
-			return false
+// hasPromised reports whether any peer but except holds a valid promise of this node.
+func (b *ballot) hasPromised(now time.Time, except string) bool {
+	for peer, p := range b.promises {
+		if peer != except && now.Sub(p.at) < voteLifetime {
+			return true
 		}
 	}
-	b.hasWithdrawn = true
-	return true
+	return false
+}
+
+// withdraw reports whether this node may leave for a fault other than slowness. If so, it makes no further promises.
+func (b *ballot) withdraw(now time.Time) bool {
+	b.hasWithdrawn = b.hasWithdrawn || !b.hasPromised(now, "")
+	return b.hasWithdrawn
 }

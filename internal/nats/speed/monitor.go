@@ -162,7 +162,7 @@ func (m *Monitor) departure(now time.Time, isStopping bool) *wire.NodeFault {
 	if m.disk.elapsed(now) >= HangTimeout && (isStopping || m.hasFasterPeer(now)) {
 		return &wire.NodeFault{Kind: wire.FaultDisk, Detail: "its disk has not completed a write for " + HangTimeout.String()}
 	}
-	if reason, isSpare := m.ballot.count(now); reason != "" && (isStopping || isSpare && m.ballot.withdraw(now)) {
+	if reason, isSpare := m.ballot.count(now); reason != "" && (isStopping || isSpare) {
 		return &wire.NodeFault{Kind: wire.FaultSlow, Detail: reason}
 	}
 	return nil

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"strings"
+	"strconv"
 	"testing"
 	"time"
 
@@ -188,15 +189,20 @@ func TestBallot_TwoNodesNeverLeaveTogether(t *testing.T) {
 	departures := map[int]int{}
 	for sequence := range sequences {
 		var nodes [2]ballot
+		var third ballot
 		now, left := epoch, map[int]bool{}
 		for rest := sequence; rest > 0; rest /= kinds {
 			switch step, self := rest%kinds, rest%kinds%2; step {
 			case 0, 1:
+				if left[1-self] {
+					continue // without it, neither voter makes a promise
+				}
 				nodes[1-self].observeRun("rival", 1)
 				nodes[self].receive("rival", nodes[1-self].cast(now, "rival", vote{"slow", 3}), now)
-				nodes[self].receive("third", vote{"slow", 3}, now)
+				third.observeRun(strconv.Itoa(self), 1)
+				nodes[self].receive("third", third.cast(now, strconv.Itoa(self), vote{"slow", 3}), now)
 			case 2, 3:
-				if _, isSpare := nodes[self].count(now); isSpare && nodes[self].withdraw(now) {
+				if _, isSpare := nodes[self].count(now); isSpare {
 					left[self] = true
 				}
 			default:
@@ -207,6 +213,19 @@ func TestBallot_TwoNodesNeverLeaveTogether(t *testing.T) {
 	}
 	if departures[2] > 0 || departures[1] == 0 {
 		t.Errorf("got sequences by number of departures %v, want some with one and none with two", departures)
+	}
+}
+
+// Both links of a congested node are slow, so it can mistake one peer for the cause.
+func TestMonitor_SlowNodeLeavesDespiteItsOwnPromise(t *testing.T) {
+	var m Monitor
+	m.ballot.observeRun("a", 1)
+	m.ballot.cast(epoch, "a", vote{"slow", 3})
+	for _, voter := range []string{"a", "b"} {
+		m.ballot.receive(voter, vote{"slow", 3}, epoch)
+	}
+	if m.departure(epoch, false) == nil || m.ballot.withdraw(epoch) {
+		t.Error("got a node that stays although it is slow, or that may leave for another fault; want neither")
 	}
 }
 
