@@ -127,6 +127,18 @@ func TestSlowWorker_KeepsRunningHandler(t *testing.T) {
 	})
 }
 
+func TestSlowWorker_ReceivesMessageThatOthersCannotDecode(t *testing.T) {
+	withQueue(t, func(f *fixture) {
+		_, err := f.connect(f.newHost("old")).Work(f.Context(), "e", "r", func(context.Context, *client.Delivery) error { return errUnknownField })
+		f.must(err)
+		slow := f.work()
+		f.net.locked(func() { slow.delay = 2250 * time.Millisecond })
+		time.Sleep(30 * time.Second)
+		slow.next(f.publish(), 1) <- nil
+		f.wantTotals(totals{acknowledged: 1})
+	})
+}
+
 // The queue has no event at the repair of the link.
 func TestSlowWorker_ReceivesBacklogOfBusyWorkerAfterRepair(t *testing.T) {
 	withQueue(t, func(f *fixture) {

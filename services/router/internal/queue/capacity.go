@@ -121,7 +121,8 @@ func (c *Consumer) isPassedOver(now int64) bool {
 		others = c.function.Consumers
 	}
 	return slices.ContainsFunc(others, func(o *Consumer) bool {
-		return !o.Worker.IsSlow(now) && !o.Draining && o.Concurrency > 0 && (len(o.Filters) == 0 || bytes.Equal(o.Filters, c.Filters))
+		servesAll := (len(o.Filters) == 0 || bytes.Equal(o.Filters, c.Filters)) && (o.refuser == nil || c.Source.Refusals().Len() == 0)
+		return servesAll && !o.Worker.IsSlow(now) && !o.Draining && o.Concurrency > 0
 	})
 }
 
