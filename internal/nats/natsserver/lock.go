@@ -26,7 +26,7 @@ func lock(dir string) (release func() error, err error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("failed to create data directory: %w", err)
 	}
-	f, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_RDWR|os.O_CREATE, 0o600)
+	f, err := openLock(filepath.Join(dir, "lock"))
 	if err != nil {
 		return nil, fmt.Errorf("failed to lock data directory: %w", err)
 	}
@@ -41,6 +41,15 @@ func lock(dir string) (release func() error, err error) {
 	return sync.OnceValue(func() error { return unlock(f) }), nil
 }
 
+// openLock opens a lock file for writing, unless it names this process. A node that restarts on standby keeps its PID, and
+// its disk may have become read-only.
+func openLock(name string) (*os.File, error) {
+	if holder, _ := os.ReadFile(name); strings.TrimSpace(string(holder)) == strconv.Itoa(os.Getpid()) { // an error leaves it empty
+		return os.Open(name)
+	}
+	return os.OpenFile(name, os.O_RDWR|os.O_CREATE, 0o600)
+}
+
 // unlock releases the lock and closes f. Closing alone is not enough: a child process that has been
 // forked but has not yet executed its program shares the descriptor, and would keep the lock.
 func unlock(f *os.File) error {
@@ -50,7 +59,7 @@ func unlock(f *os.File) error {
 func writeHolder(f *os.File) error {
 	pid := strconv.Itoa(os.Getpid())
 	if readHolder(f) == pid {
-		return nil // a node that restarts on standby keeps its PID, and may be unable to write
+		return nil // see openLock
 	}
 	if err := f.Truncate(0); err != nil {
 		return err

@@ -28,3 +28,24 @@ func TestUnlock_ReleasesLockThatChildInherited(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func TestLock_NeedsNoWritableDiskAfterRestart(t *testing.T) {
+	dir := t.TempDir()
+	for range 2 {
+		release, err := lock(dir)
+		if err != nil {
+			t.Fatal(err)
+		}
+		// The mode of the file has no effect on root.
+		f, err := openLock(filepath.Join(dir, "lock"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := f.WriteString("1"); err == nil {
+			t.Error("got a lock file that is open for writing, want it read-only")
+		}
+		if err := errors.Join(f.Close(), release()); err != nil {
+			t.Fatal(err)
+		}
+	}
+}

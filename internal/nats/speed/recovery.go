@@ -60,7 +60,7 @@ func (m *Monitor) AwaitRecovery(ctx context.Context, backoff Backoff) error {
 		switch isDue := time.Now().After(retestAt); {
 		case !isFast || err != nil:
 			if size = minTestSize; isDue && ctx.Err() == nil {
-				m.o.Logger.Warn("node is still too slow to leave standby", "can_write", err == nil)
+				m.o.Logger.Warn("node failed its load test and stays on standby", "can_write", err == nil)
 				retestAt = time.Now().Add(retestDelay)
 			}
 		case size >= maxTestSize && (isNeeded || backoff.Remaining(time.Now()) == 0):

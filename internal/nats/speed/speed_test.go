@@ -3,8 +3,8 @@ package speed
 import (
 	"cmp"
 	"encoding/json"
-	"strings"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 

@@ -52,7 +52,7 @@ func TestSoakSlowNode_StaysOnStandbyUntilRepaired(t *testing.T) {
 			victim := c.victim(roles[random.IntN(len(roles))])
 			repair := fault.inject(victim)
 			c.awaitStandby(victim, resource)
-			if got := victim.AwaitOutput(regexp.MustCompile("still too slow|leaving standby"))[0]; got != "still too slow" {
+			if got := victim.AwaitOutput(regexp.MustCompile("failed its load test|leaving standby"))[0]; got != "failed its load test" {
 				t.Fatalf("got %q before the repair, want a failed load test", got)
 			}
 			repair()
