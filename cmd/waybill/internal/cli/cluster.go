@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/waybill-mq/waybill/cmd/waybill/setup"
 	"github.com/waybill-mq/waybill/internal/nats/cluster"
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -30,7 +31,7 @@ func (*clusterStatusCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	s, err := request(a, cluster.RequestStatus, user == "")
+	s, err := request(a, cluster.RequestStatus, user == "" || user == setup.ServiceUser)
 	if err != nil {
 		return err
 	}

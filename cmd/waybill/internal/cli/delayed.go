@@ -8,6 +8,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -74,15 +75,10 @@ func (c *delayedLsCmd) report(a *app, page *wire.DelayedPage) {
 		}
 		return
 	}
-	suffixes := map[string]string{}
+	suffixes := maxAttemptsSuffixes(a, page.Messages)
 	g := newGrid("ID", "QUEUE", "ATTEMPT", "DUE", "REASON")
 	for _, w := range page.Messages {
-		of, known := suffixes[w.Queue]
-		if !known {
-			of = maxAttemptsSuffix(a, w.Queue)
-			suffixes[w.Queue] = of
-		}
-		g.row(w.MessageID, w.Queue, strconv.FormatUint(uint64(w.Attempt), 10)+of, until(w.Due), delayReason(&w))
+		g.row(w.MessageID, w.Queue, strconv.FormatUint(uint64(w.Attempt), 10)+suffixes[w.Queue], until(w.Due), delayReason(&w))
 	}
 	g.write(a.stdout)
 	if shown := int64(len(page.Messages)); shown < page.Total-page.Unlisted {
@@ -91,14 +87,25 @@ func (c *delayedLsCmd) report(a *app, page *wire.DelayedPage) {
 	a.hintf("release: %s; cancel: %s", a.command("message delayed release ID"), a.command("message delayed cancel ID"))
 }
 
-// maxAttemptsSuffix returns the queue's attempt limit in the form " of 3", or "" if the limit is
-// unknown.
-func maxAttemptsSuffix(a *app, queue string) string {
-	policy, err := call(a, wire.OpPolicy, wire.PolicyRequest{Queue: queue})
-	if err != nil || policy.MaxRetries == 0 {
-		return ""
+// maxAttemptsSuffixes returns the attempt limits of the messages' queues in the form " of 3". It omits those that are
+// unknown, and does not wait long for a hung registry.
+func maxAttemptsSuffixes(a *app, messages []wire.DelayedMessage) map[string]string {
+	const timeout = 5 * time.Second
+	suffixes := map[string]string{}
+	for i := range messages {
+		queue := messages[i].Queue
+		if _, isKnown := suffixes[queue]; isKnown {
+			continue
+		}
+		policy, err := requestWithin(a, timeout, mesh.Sender(wire.OpPolicy), wire.PolicyRequest{Queue: queue})
+		if protocol.CodeOf(err) == protocol.CodeTimeout {
+			break
+		}
+		if suffixes[queue] = ""; policy.MaxRetries > 0 {
+			suffixes[queue] = fmt.Sprintf(" of %d", policy.MaxRetries)
+		}
 	}
-	return fmt.Sprintf(" of %d", policy.MaxRetries)
+	return suffixes
 }
 
 func until(due time.Time) string {
