@@ -28,7 +28,7 @@ var smokeSettings = settings{
 	FloodWindow: 2, Backlog: 200, RestartMiB: 1, Idle: 20 * time.Millisecond, Executions: 50,
 	Burst: 50, Period: 10 * time.Millisecond, StopBacklog: 200, ShortestJob: 10 * time.Millisecond, TenantBacklog: 400,
 	JoinMembers: 1000, FanOutItems: 1000, LargeRunItems: 10_000, NeighborBacklog: 200,
-	Workers: 20, FleetPeriod: 300 * time.Millisecond,
+	Workers: 20, FleetPeriod: 300 * time.Millisecond, AgedRuns: 100,
 }
 
 // variants lists scenarios that run the same code as another one with different sizes.

@@ -19,6 +19,7 @@ type runCommand struct {
 	Workloads []string      `help:"Measure only what these workloads need (all, or ${workloads})." placeholder:"NAME" xor:"selection"`
 	Only      []string      `help:"Run only these scenarios (${scenarios})."                            placeholder:"NAME" xor:"selection"`
 	Peers     string        `help:"Also measure the job queues of this program, which make bench-peers builds." placeholder:"FILE" type:"existingfile"`
+	Against   string        `help:"Also measure the server of this build of bench, such as an earlier commit's, as the system mesh-other." placeholder:"FILE" type:"existingfile"`
 	Systems   []string      `help:"Measure only these systems (${systems})."                                placeholder:"NAME"`
 	Rounds    int           `help:"Number of rounds (default 5, or 1 with --quick and for slow scenarios)."`
 	For       time.Duration `help:"Publish duration of the throughput scenarios (default 2s, or 500ms with --quick), and each of the ten periods of sustained (default 1m). Longer runs give better profiles."`
@@ -91,6 +92,9 @@ func (c *runCommand) selectSystems(ctx context.Context, chosen []scenario) (avai
 			return nil, err
 		}
 		available = c.baseline.systems
+	}
+	if c.Against != "" {
+		available = append(slices.Clone(available), otherMesh(c.Against))
 	}
 	var peers []system
 	if c.Peers != "" {

@@ -71,6 +71,7 @@ type settings struct {
 	JoinMembers   int `json:"join_members"`    // results in the join scenario; a multiple of 1,000
 	FanOutItems   int `json:"fan_out_items"`   // items in the fan-out scenarios; a multiple of 1,000
 	LargeRunItems int `json:"large_run_items"` // a multiple of 10,000
+	AgedRuns      int `json:"aged_runs"`       // ended runs on the aged node of the short-runs-aged scenario
 
 	NeighborBacklog int `json:"neighbor_backlog"` // messages of the large run in the isolation scenario
 
@@ -88,7 +89,7 @@ var (
 		Executions: 100_000, Settle: protocol.DedupWindow + 15*time.Second,
 		Burst: 100_000, Period: time.Minute, StopBacklog: 1_000_000, ShortestJob: 100 * time.Millisecond, TenantBacklog: 100_000,
 		JoinMembers: 1_000_000, FanOutItems: 20_000, LargeRunItems: 5_000_000, NeighborBacklog: 500_000,
-		Workers: 1_000, FleetPeriod: time.Minute,
+		Workers: 1_000, FleetPeriod: time.Minute, AgedRuns: 300_000,
 	}
 	quick = settings{
 		Rounds: 1, Warmup: 200 * time.Millisecond, Compile: 2 * time.Second, Publish: 500 * time.Millisecond, Pace: time.Second,
@@ -97,7 +98,7 @@ var (
 		Executions: 10_000,
 		Burst:      5_000, Period: 500 * time.Millisecond, StopBacklog: 20_000, ShortestJob: 10 * time.Millisecond, TenantBacklog: 10_000,
 		JoinMembers: 50_000, FanOutItems: 3_000, LargeRunItems: 200_000, NeighborBacklog: 50_000,
-		Workers: 200, FleetPeriod: 10 * time.Second,
+		Workers: 200, FleetPeriod: 10 * time.Second, AgedRuns: 10_000,
 	}
 )
 
@@ -142,6 +143,11 @@ func scenarios(s settings) []scenario {
 		{name: "fan-out", title: "fan-out into three stages, 100 executions", rows: perSecond, systems: meshOnly, run: onMesh(fanOut(false))},
 		{name: "fan-out-joins", title: "fan-out into three stages, a join per ten items", rows: perSecond, systems: meshOnly, run: onMesh(fanOut(true))},
 		{name: "join", title: fmt.Sprintf("join of %s results:", thousands(s.JoinMembers)), rows: joinRows, systems: meshOnly, once: true, run: onMesh(largeJoin)},
+		{name: shortRunsScenario, title: "runs of five messages with a join", rows: shortRunRows, systems: meshOnly, run: shortRuns},
+		{
+			name: agedRunsScenario, title: fmt.Sprintf("after %s such runs:", thousands(s.AgedRuns)), rows: agedRunRows,
+			systems: meshOnly, once: true, extraTime: 2 * s.Timeout, run: agedRuns,
+		},
 		{name: "bursts", title: "200/s between bursts:", rows: burstRows, systems: meshOnly, run: bursts},
 		{
 			name: sustainedScenario, title: fmt.Sprintf("64 blocking publishes for %v:", sustainedPeriods*s.Period), rows: sustainedRows,
@@ -218,8 +224,11 @@ func (s *scenario) runsOn(sys system) bool {
 	if sys.peerProgram != "" {
 		return s.name == peerScenario || slices.Contains(s.systems, sys.name)
 	}
+	if sys.name == meshOther {
+		sys.name = meshAlways
+	}
 	if slices.Contains(brokerSystems, sys.name) {
-		return slices.Contains(brokerScenarios, s.name)
+		return slices.Contains(brokerScenarios, s.name) || sys.serve != nil && slices.Contains(meshBrokerScenarios, s.name)
 	}
 	if len(s.systems) == 0 {
 		return slices.Contains(defaultSystems, sys.name)
@@ -241,6 +250,9 @@ var brokerSystems = []string{rawRabbit, meshRabbit, rawArtemis, meshArtemis, raw
 
 // brokerScenarios lists the scenarios that run on remote brokers.
 var brokerScenarios = []string{pipelineScenario, "pipeline-1", firstResultScenario, "jobs", "jobs-1k", "queues-10", "latency"}
+
+// meshBrokerScenarios lists the scenarios that run on remote brokers only through the mesh.
+var meshBrokerScenarios = []string{shortRunsScenario}
 
 // meshSystems lists the single-node mesh with and without an fsync per commit.
 var meshSystems = []string{mesh2m, meshAlways}

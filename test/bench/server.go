@@ -65,7 +65,7 @@ func (s *server) start(ctx context.Context, sys system) error {
 		return err
 	}
 	for _, args := range arguments {
-		p, err := startProcess(ctx, slices.Concat(sys.serve, args), sys.env)
+		p, err := startProcess(ctx, sys.program, slices.Concat(sys.serve, args), sys.env)
 		if err != nil {
 			return err
 		}
@@ -105,12 +105,13 @@ func (s *server) arguments(ctx context.Context, sys system) ([][]string, error) 
 	return all, nil
 }
 
-func startProcess(ctx context.Context, args, env []string) (*process, error) {
-	program, err := os.Executable()
+// startProcess starts a build of this program. An empty program selects the running one.
+func startProcess(ctx context.Context, program string, args, env []string) (*process, error) {
+	self, err := os.Executable()
 	if err != nil {
 		return nil, err
 	}
-	p := &process{cmd: exec.CommandContext(ctx, program, args...)}
+	p := &process{cmd: exec.CommandContext(ctx, cmp.Or(program, self), args...)}
 	p.cmd.Stderr, p.cmd.Env = os.Stderr, append(os.Environ(), env...)
 	if p.stdin, err = p.cmd.StdinPipe(); err != nil {
 		return nil, err

@@ -13,6 +13,7 @@ type system struct {
 	// durability describes the state of a message when its publish is confirmed.
 	durability string
 	serve      []string // arguments that start its server; nil if it needs none
+	program    string   // the build of this program that runs its server; empty for the running one
 	env        []string // additional environment variables of its server
 	// connect receives the server's address, or the data directory if the system has no server.
 	connect func(ctx context.Context, url string) (broker, error)
@@ -35,6 +36,7 @@ const (
 	rawAlways   = "raw-always"
 	mesh2m      = "mesh-2m"
 	meshAlways  = "mesh-always"
+	meshOther   = "mesh-other"
 	meshSecured = "mesh-secured"
 	rawEach     = "raw-each"
 	rawAsync    = "raw-async"
@@ -73,6 +75,11 @@ var systems = []system{
 	{name: meshCluster, title: "mesh, 3 replicas, sync always", durability: "fsynced by 2 of 3 nodes", serve: []string{"serve-mesh", "--sync=always"}, clustered: true, connect: connectMeshCluster},
 	{name: fileLog, title: "group-commit file", durability: fsynced, connect: openFile},
 	{name: inProcess, title: "a Go channel", durability: "in memory only", connect: func(context.Context, string) (broker, error) { return newInProcess(), nil }},
+}
+
+// otherMesh returns the system meshAlways with the server of another build of this program.
+func otherMesh(program string) system {
+	return system{name: meshOther, title: "mesh of " + program, durability: fsynced, serve: []string{"serve-mesh", "--sync=always"}, program: program, connect: connectMesh}
 }
 
 // broker is the client interface to a system. Queues are identified by number.

@@ -41,8 +41,8 @@ bench-comparisons: ## Measure every comparison with another system (about 75 min
 bin/bench-peers:
 	@cd $(PEERS) && GOWORK=off $(GO) build -o '$(CURDIR)/$@' .
 
-bench-brokers: ## Compare only the pipeline on RabbitMQ, Artemis and Pulsar with each broker's own client
-	@for broker in rabbitmq artemis pulsar; do $(MAKE) bench BROKER=$$broker BENCH='--workloads=pipeline-broker,first-result $(BENCH)' || exit; done
+bench-brokers: ## Measure only the pipeline and short runs on RabbitMQ, Artemis and Pulsar
+	@for broker in rabbitmq artemis pulsar; do $(MAKE) bench BROKER=$$broker BENCH='--workloads=pipeline-broker,first-result,short-runs $(BENCH)' || exit; done
 
 bench-peers: ## Compare with Asynq on Redis and River on PostgreSQL (needs both servers)
 	@$(MAKE) bench BENCH='--peers=bin/bench-peers --only=publish-64 $(if $(filter --quick,$(BENCH)),,--for=5s) $(BENCH)'
