@@ -250,6 +250,9 @@ type Shard interface { //nolint:interfacebloat // one callback for each result t
 	// by a program other than Waybill: the broker has requeued it, and its redelivery will be
 	// treated as a new message.
 	HandoverAborted(e *Entry)
+	// FirstWrite reports that a message is about to create an execution's queue on a remote broker. The shard calls
+	// Store.Demand before it returns, because the queue is declared with the options of that call.
+	FirstWrite(queue string)
 	// Items returns the shard's account of the executions' messages on remote brokers.
 	Items() Items
 
@@ -354,6 +357,13 @@ type RemoteStore interface { //nolint:interfacebloat // the shard needs all of t
 	// DeleteQueue deletes the queue from the broker, including its delayed messages and dead
 	// letters.
 	DeleteQueue(queue string)
+	// Trim stops consuming a queue that has no deliverable or delayed message, and deletes it from the broker. HasQueue
+	// stays true, and the next write or demand creates the queue again. failed is called on the shard's goroutine if the
+	// queue may still exist.
+	Trim(queue string, keepsDeadLetters bool, failed func())
+	// Declare calls done on the shard's goroutine once the queue exists, after any earlier Trim has finished. It does
+	// not create a queue for which HasQueue is false.
+	Declare(queue string, done func(err error))
 	// Activity returns the queue's recent traffic, from which the caller judges whether the
 	// broker's message counts are reliable.
 	Activity(queue string) Activity

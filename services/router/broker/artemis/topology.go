@@ -256,11 +256,16 @@ func (s *queueHandle) Unbind(ctx context.Context, _ string) error {
 // Remove deletes the queue, its dead-letter queue and its divert, and clears the driver's state for
 // them.
 func (s *queueHandle) Remove(ctx context.Context, _ []int64) error {
-	return s.b.DeadLetters.Exclude(ctx, s.fullName, func() error { return s.remove(ctx) })
+	return s.b.DeadLetters.Exclude(ctx, s.fullName, func() error { return s.remove(ctx, s.address, s.deadletter) })
 }
 
-func (s *queueHandle) remove(ctx context.Context) error {
-	for _, queue := range []string{s.address, s.deadletter} {
+// Trim deletes the queue and keeps its dead-letter queue.
+func (s *queueHandle) Trim(ctx context.Context, _ []int64) error { return s.remove(ctx, s.address) }
+
+// remove deletes the queue's divert and the given queues.
+func (s *queueHandle) remove(ctx context.Context, queues ...string) error {
+	requests := []request{{resource: onBroker, operation: "destroyDivert", arguments: []any{s.divert()}}}
+	for _, queue := range queues {
 		s.b.used.Delete(queue)
 		s.b.manual.Delete(queue)
 		s.b.reportUnreadable(queue, nil)
@@ -268,14 +273,10 @@ func (s *queueHandle) remove(ctx context.Context) error {
 		s.b.SetWarnings(s.b.Log, queue)
 		s.b.SetWarnings(s.b.Log, strandedSourcePrefix+queue)
 		s.b.SetWarnings(s.b.Log, isolatedSourcePrefix+queue)
+		s.b.uncounted.deleteQueue(queue)
+		requests = append(requests, destroyQueue(queue))
 	}
-	s.b.uncounted.deleteQueue(s.address)
-	s.b.uncounted.deleteQueue(s.deadletter)
-	return s.destroy(ctx,
-		request{resource: onBroker, operation: "destroyDivert", arguments: []any{s.divert()}},
-		destroyQueue(s.address),
-		destroyQueue(s.deadletter),
-	)
+	return s.destroy(ctx, requests...)
 }
 
 // destroy runs deletion requests, ignoring resources that do not exist.

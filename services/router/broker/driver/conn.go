@@ -69,6 +69,14 @@ type Queue interface {
 	DedupDeadLetters(ctx context.Context) error
 }
 
+// Trimmer is a Queue that can be deleted without its dead letters. With any other Queue, a failed execution keeps the
+// empty queues that have dead letters.
+type Trimmer interface {
+	// Trim is like Queue.Remove for a queue without a topic, but keeps the dead-letter queue. It must not wait for
+	// a visit of the dead letters.
+	Trim(ctx context.Context, delays []int64) error
+}
+
 // QueueSpec holds the properties that a queue is declared with.
 type QueueSpec struct {
 	Known       bool  `json:"known,omitempty"`

@@ -87,8 +87,8 @@ type Info struct {
 	SetupConcurrency int
 	// ImmutableQueues means that a queue keeps the QueueSpec that it was first declared with.
 	ImmutableQueues bool
-	// DelaysNewQueues means that publishes to a new queue wait for a fixed time. The router then declares the queues of
-	// an execution together.
+	// DelaysNewQueues means that publishes to a new queue wait for a fixed time. The router then declares the queues that
+	// recent executions have reached together with an execution's first one.
 	DelaysNewQueues bool
 	// SeparateTopicStorage means that a subscriber's queue stores the messages of its topic apart from those
 	// that are written to the queue itself, so that the two have no common order.

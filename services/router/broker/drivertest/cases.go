@@ -167,6 +167,23 @@ func (s *suite) remove() {
 	q.wantDepth(0, 0, 0)
 }
 
+// trim checks that the dead letters survive a Trim, and that a redrive creates the queue again.
+func (s *suite) trim() {
+	q := s.newQueue()
+	trimmer, canTrim := q.Queue.(driver.Trimmer)
+	if !canTrim {
+		s.Skip("the driver does not implement driver.Trimmer")
+	}
+	dead := q.writeDeadLetters(1)
+	s.write(q.publish("deleted with the queue"))
+	for range 2 {
+		s.must("Trim", trimmer.Trim(s.ctx, nil))
+	}
+	q.wantDepth(0, 0, 1)
+	q.wantVisit(driver.Visit{}, driver.Redrive, false, dead...)
+	q.consume(1).receive("0")
+}
+
 func (s *suite) unroutable() {
 	q := s.newQueue()
 	s.must("Remove", q.Remove(s.ctx, nil))

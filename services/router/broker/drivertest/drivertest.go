@@ -65,6 +65,7 @@ func Run(t *testing.T, o Options) {
 			{"Stop", queues, (*suite).stop},
 			{"Topic", queues, (*suite).topic},
 			{"Remove", queues, (*suite).remove},
+			{"Trim", caps.DeadLetters, (*suite).trim},
 			{"Unroutable", o.ReportsUnroutable, (*suite).unroutable},
 			{"Retry", delays, (*suite).retry},
 			{"DelayedDepth", delays, (*suite).delayedDepth},

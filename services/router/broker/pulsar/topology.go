@@ -154,17 +154,20 @@ func (s *queueHandle) lastBound(ctx context.Context) (position, error) {
 // Remove deletes the queue's own topic, its dead-letter topic and its subscription on the shared
 // topic.
 func (s *queueHandle) Remove(ctx context.Context, _ []int64) error {
-	return s.b.DeadLetters.Exclude(ctx, s.fullName, func() error { return s.remove(ctx) })
+	return s.b.DeadLetters.Exclude(ctx, s.fullName, func() error { return s.remove(ctx, s.topic, s.dead) })
 }
 
-func (s *queueHandle) remove(ctx context.Context) error {
+// Trim deletes the queue's own topic and keeps its dead-letter topic.
+func (s *queueHandle) Trim(ctx context.Context, _ []int64) error { return s.remove(ctx, s.topic) }
+
+func (s *queueHandle) remove(ctx context.Context, topics ...string) error {
 	if s.from.isSet() {
 		s.b.SetWarnings(s.b.Log, unreadableSource(s.from.String()))
 		if err := s.b.admin.unsubscribe(ctx, s.from.topic, s.from.subscription); err != nil {
 			return s.b.Wrap("failed to delete subscription "+s.from.subscription+" of "+s.from.topic, err)
 		}
 	}
-	for _, topic := range []string{s.topic, s.dead} {
+	for _, topic := range topics {
 		s.b.writers.stop(topic) // the producer would recreate the topic
 		s.b.delayed.deleteTopic(topic)
 		s.b.knownTopics.Delete(topic)

@@ -70,21 +70,27 @@ func (s *queueHandle) Unbind(ctx context.Context, topic string) error {
 	return s.b.topology.unbind(ctx, s.names, topic)
 }
 
-// Remove deletes the queue, its dead-letter queue and the holding queues for delays. It deletes the
-// holding queues first, because they would return messages to the main queue.
+// Remove deletes the queue, its dead-letter queue and the holding queues for delays.
 func (s *queueHandle) Remove(ctx context.Context, delays []int64) error {
+	return s.b.DeadLetters.Exclude(ctx, s.ledger, func() error {
+		return errors.Join(s.Trim(ctx, delays), s.b.topology.remove(ctx, s.dead))
+	})
+}
+
+// Trim deletes the queue and the holding queues for delays. It deletes the holding queues first, because they would
+// return messages to the main queue.
+func (s *queueHandle) Trim(ctx context.Context, delays []int64) error {
 	holdings := make([]string, 0, len(delays))
 	for _, ms := range delays {
 		if holding, err := s.b.layout.holdingName(s.names, ms); err == nil {
 			holdings = append(holdings, holding)
 		}
 	}
-	holdingErr := s.b.topology.remove(ctx, holdings...)
-	err := s.b.DeadLetters.Exclude(ctx, s.ledger, func() error { return s.b.topology.remove(ctx, s.queue, s.dead) })
+	err := s.b.topology.remove(ctx, append(holdings, s.queue)...)
 	if err == nil {
 		s.b.topology.traits.Delete(s.ledger)
 	}
-	return errors.Join(holdingErr, err)
+	return err
 }
 
 // HoldingDelay returns the delay, in milliseconds, of the holding queue in which the message must

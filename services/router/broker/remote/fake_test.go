@@ -346,6 +346,7 @@ func (s *fakeSession) Settle(_ string, done func(bool)) {
 func (l *fakeLedger) CountWith(q *ledger.Queue, c ledger.Counter) { l.Count(q.Name, c, 1) }
 func (l *fakeLedger) AfterCommit(done func())                     { l.staged = append(l.staged, broker.OnCommit(done)) }
 
+func (s *fakeShard) FirstWrite(string)   {}
 func (s *fakeShard) Items() broker.Items { return &s.items }
 
 // fakeItems gives the same decisions for all messages.

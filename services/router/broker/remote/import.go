@@ -12,7 +12,7 @@ func (s *queueStore) Import(i broker.Import) error {
 	if err := pub.conn.Unavailable(); err != nil {
 		return err
 	}
-	q, err := s.useQueue(i.Meta.Queue)
+	q, err := s.useForWrite(i.Meta.Queue)
 	if err != nil {
 		return err
 	}

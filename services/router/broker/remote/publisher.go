@@ -136,7 +136,7 @@ func (s *publisher) prepare(p broker.Publish) (*pendingPublish, error) {
 
 func (s *publisher) destinationQueues(p *broker.Publish) ([]*queueState, error) {
 	if p.Topic == "" {
-		q, err := s.topology.useQueue(p.Queue)
+		q, err := s.topology.useForWrite(p.Queue)
 		return []*queueState{q}, err
 	}
 	all := make([]*queueState, 0, len(p.To))

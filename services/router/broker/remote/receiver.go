@@ -45,7 +45,7 @@ func (s *receiver) Demand(queue string, d broker.Demand) {
 			s.consumeAfterRemoval(p)
 			return
 		}
-		p.consumer = s.conn.Consume(s.ctx, p.handle, sink{s, p})
+		p.consumer, p.trimmed = s.conn.Consume(s.ctx, p.handle, sink{s, p}), notTrimmed
 		p.consumer.SetTopic(p.topic)
 	}
 	p.consumerSpec = s.topology.resolveSpec(p)
@@ -55,9 +55,10 @@ func (s *receiver) Demand(queue string, d broker.Demand) {
 // consumeAfterRemoval starts a queue's consumer once the earlier queue of the same name is deleted. The
 // consumer would otherwise receive the messages of the deleted queue.
 func (s *receiver) consumeAfterRemoval(p *queueState) {
+	trimmed := p.trimmed
 	s.setup.Do(p.queue, func(context.Context) {
 		s.post(func() {
-			if p.followsRemoval = false; s.topology.queues[p.queue] == p {
+			if p.followsRemoval = p.trimmed > trimmed; s.topology.queues[p.queue] == p { // a later Trim may be running
 				s.Demand(p.queue, p.demand)
 			}
 		})

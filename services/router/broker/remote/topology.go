@@ -60,6 +60,7 @@ type queueState struct {
 	followsRemoval bool
 	// deleted means that DeleteQueue was called, and the shard has counted the remaining messages as discarded.
 	deleted bool
+	trimmed trimming
 
 	prefetch        prefetch.Window
 	isWindowWatched bool // see watchWindow
@@ -157,6 +158,16 @@ func (s *topology) useQueue(queue string) (*queueState, error) {
 	return p, err
 }
 
+// useForWrite is like useQueue for a queue that is about to receive a message.
+func (s *topology) useForWrite(queue string) (*queueState, error) {
+	isNew := s.queues[queue] == nil
+	p, err := s.useQueue(queue)
+	if err == nil && isNew && p.inExecution {
+		s.shard.FirstWrite(queue)
+	}
+	return p, err
+}
+
 func (s *topology) saveQueue(p *queueState) {
 	s.saveQueueRecord(p, queueRecord{Spec: p.spec, Holding: p.delays(), StaleTopic: p.staleTopic})
 }
@@ -238,7 +249,7 @@ func (s *topology) proceed(p *queueState) {
 		}
 		return
 	}
-	p.declaring = true
+	p.declaring, p.trimmed = true, notTrimmed
 	spec, topic := s.resolveSpec(p), p.topic
 	s.setup.Do(p.queue, func(ctx context.Context) {
 		err := p.handle.Declare(ctx, spec, topic)

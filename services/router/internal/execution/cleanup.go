@@ -64,17 +64,21 @@ func (t *Table) deleteEmptied(r *run) {
 			t.checkLater(r, hintInterval)
 			return
 		}
-		dead := make(map[string]int64)
+		dead, others := make(map[string]int64), make(map[string]int64)
 		for _, k := range kept {
 			dead[k.name] += k.depth.Dead
+			others[k.name] += k.depth.Ready + k.depth.Delayed + k.depth.Unacked
 		}
 		limit, isCounted := failedInterval, t.nowMs()-r.Ended >= driver.MaxDepthLag.Milliseconds() // a broker can omit a new dead letter
 		if r.discardsMessages() && !r.isDrained {
-			r.isDrained = isCounted && !slices.ContainsFunc(kept, func(k *keptQueue) bool { return k.depth.Ready+k.depth.Delayed+k.depth.Unacked > 0 })
+			r.isDrained = isCounted && !slices.ContainsFunc(kept, func(k *keptQueue) bool { return others[k.name] > 0 })
 			limit = pollInterval
 		}
 		for name, n := range dead {
 			if n > 0 {
+				if isCounted && others[name] == 0 && (r.isDrained || !r.discardsMessages()) {
+					t.trim(r, name, true)
+				}
 				continue
 			}
 			if limit = pollInterval; isCounted || t.Queues.Remote.ExpectedOnBrokers(name) <= 0 {
@@ -217,6 +221,6 @@ func (t *Table) forget(r *run) {
 	t.Ledger.DeleteRecords(r.id, retainedRecords...)
 	t.byApplication.remove(r)
 	r.ExecutionRecord, r.purging, r.reserved = wire.ExecutionRecord{}, false, nil
-	r.isPrepared, r.isDrained = false, false
+	r.pipeline, r.isDrained = nil, false
 	t.put(r)
 }

@@ -86,6 +86,7 @@ func (t *Table) end(r *run, c *snapshot, outcome protocol.ExecutionState) {
 		switch {
 		case r.State != outcome:
 			r.State, r.Ended, r.isResumed = outcome, t.nowMs(), false
+			t.postponeTrim(r)
 			var s protocol.ExecutionStatus
 			if outcome == protocol.ExecutionFailed {
 				r.FailedItems = c.total().Failed
@@ -114,6 +115,9 @@ func (t *Table) summarize(r *run, c *snapshot) {
 	r.Summary = map[string][4]int64{"": totals(c.total())}
 	for _, name := range c.usedRoutes() {
 		r.Summary[name] = totals(c.routes[name].ExecutionCounts)
+	}
+	if r.pipeline != nil {
+		t.History.end(*r.pipeline, c.usedRoutes())
 	}
 	r.summarizeItems(c)
 	r.KeepsDeadLetters = c.isTracked && c.hasRedrivable()

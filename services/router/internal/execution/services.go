@@ -106,7 +106,7 @@ func (r *routeSnapshot) addDepths(ctx context.Context) error {
 			return err
 		}
 		r.Ready, r.Delayed, r.Dead = r.Ready+d.Ready, r.Delayed+d.Delayed, r.Dead+d.Dead
-		r.reported += d.Ready
+		r.reported, r.deadOnBrokers = r.reported+d.Ready, r.deadOnBrokers+d.Dead
 		seen, unacked = seen+d.Ready+d.Delayed+d.Dead, unacked+d.Unacked
 	}
 	// A broker omits a message from its depth while sending it to the shard or moving it between its own queues.

@@ -49,15 +49,16 @@ type snapshot struct {
 // routeSnapshot counts the messages of one queue.
 type routeSnapshot struct {
 	protocol.ExecutionCounts
-	name       string // of the queue; set with brokers
-	brokers    []queue.RemoteQueue
-	expected   queue.Expectation // unset if the shard itself holds messages of the queue
-	isMissing  bool              // its brokers have lost messages
-	isHeldBack bool              // see Table.isHeldBack
-	onBrokers  int64             // its pending items; like expected, 0 if the shard holds any
-	deadItems  int64             // the part of Failed that was dead-lettered
-	blocked    int64             // the part of Ready that waits for failed items
-	reported   int64             // the part of Ready that comes from the brokers' depths
+	name          string // of the queue; set with brokers
+	brokers       []queue.RemoteQueue
+	expected      queue.Expectation // unset if the shard itself holds messages of the queue
+	isMissing     bool              // its brokers have lost messages
+	isHeldBack    bool              // see Table.isHeldBack
+	onBrokers     int64             // its pending items; like expected, 0 if the shard holds any
+	deadItems     int64             // the part of Failed that was dead-lettered
+	blocked       int64             // the part of Ready that waits for failed items
+	reported      int64             // the part of Ready that comes from the brokers' depths
+	deadOnBrokers int64             // the part of Dead that comes from the brokers' depths
 	// maybeBlocked counts the pending items of a failed execution that may wait on a broker behind a dead letter. The
 	// shard finds out only when a consumer receives them.
 	maybeBlocked int64

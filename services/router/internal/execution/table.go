@@ -55,6 +55,7 @@ type Table struct {
 	Parser   publish.Parser
 	Quota    shardenv.Quota
 	Users    shardenv.Users
+	History  *RouteHistory
 	// MaxRoutes limits the routes of each execution.
 	MaxRoutes int
 	// SummaryBytes limits the memory of the summaries.
@@ -124,7 +125,8 @@ type run struct {
 	unpurged    []purgeCursor // see Table.purge
 	skips       int           // requests in progress
 
-	isPrepared        bool // see Table.preparePipeline
+	pipeline *pipeline // set by Table.preparePipeline
+
 	hasUnsavedTimings bool
 	hasAllTimings     bool // the record can hold no timing of another route
 }
@@ -152,6 +154,7 @@ func (t *Table) Open() {
 		if r.State == "" && len(t.Ledger.RecordsOf(r.id, ledger.RecordOutbox)) > 0 {
 			t.Start(r.queues[0])
 		}
+		t.restoreTrimmed(r)
 	}
 	t.auditItems()
 	t.abandonDamagedJoins()
@@ -228,6 +231,9 @@ func (t *Table) updateQueue(r *run, name string) {
 		q.SetMayGetFinal(!r.isClosed() || r.Final != nil)
 		q.SetHalt(r.halt())
 		t.Shard.SetEnded(q, r.isSealed())
+		if r.State != protocol.ExecutionFailed {
+			t.untrim(q)
+		}
 	}
 }
 

@@ -32,9 +32,10 @@ type Queue struct {
 	// retry service, so the shard reports them as delayed.
 	Delayed int32
 
-	hasRemoteState bool // see MarkRemoteState
-	mayGetFinal    bool // see SetMayGetFinal
-	halt           Halt
+	hasRemoteState  bool // see MarkRemoteState
+	expectsMessages bool // see ExpectMessages
+	mayGetFinal     bool // see SetMayGetFinal
+	halt            Halt
 	// AwaitsRoom is set while the queue delivers nothing, because its execution has no room to grow.
 	AwaitsRoom bool
 
@@ -185,7 +186,7 @@ func (q *Queue) Demand() broker.Demand {
 		d.Window = 2 * RemotePrefetch
 	case q.hold == HoldPurge:
 		d.Window += RemotePrefetch
-	case d.Window == 0, q.paused:
+	case d.Window == 0, q.paused, q.trimmed && !q.HasOwnConsumer():
 		d.Window = 0
 	case q.Policy.Serial.Value, q.Policy.FIFO: // constant, because changing the prefetch can reorder messages
 		d.Window = q.FifoPrefetch()

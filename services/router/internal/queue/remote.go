@@ -148,6 +148,15 @@ type OutboxPublisher interface {
 // the builtin broker. The mark lasts until q is deleted.
 func (q *Queue) MarkRemoteState() { q.hasRemoteState = true }
 
+// IsCreatedByWrite reports whether only a message creates q on a remote broker. That applies to the queue of an execution,
+// unless a worker has subscribed to it in particular or ExpectMessages was called.
+func (q *Queue) IsCreatedByWrite() bool {
+	return !q.expectsMessages && !q.HasOwnConsumer() && RouteOf(q.Name) != ""
+}
+
+// ExpectMessages lets the subscriptions to all executions create q on its remote broker before its first message.
+func (q *Queue) ExpectMessages() { q.expectsMessages = true }
+
 // RemoteFor returns the Remote for a publish to q, which may be nil. It is NoRemote unless q is on a remote broker or
 // marked by MarkRemoteState, so that the brokers of other queues add no work to the publish.
 func (tb *Table) RemoteFor(q *Queue) Remote {

@@ -14,10 +14,18 @@ const (
 // suspension holds the independent reasons for which a queue delivers nothing. A caller that removes
 // one must schedule the queue with Table.MarkDispatchable.
 type suspension struct {
-	paused bool
-	hold   Hold
-	ended  bool
+	paused  bool
+	hold    Hold
+	ended   bool
+	trimmed bool
 }
+
+// IsTrimmed reports whether the queue's execution has failed and expects no message from the queue's remote brokers.
+// A subscription to all executions then does not consume the queue, which would create it there again.
+func (s *suspension) IsTrimmed() bool { return s.trimmed }
+
+// SetTrimmed sets the result of IsTrimmed.
+func (s *suspension) SetTrimmed(trimmed bool) { s.trimmed = trimmed }
 
 // HasEnded reports whether the queue's execution accepts no more messages. Its consumers then use no remote broker.
 func (s *suspension) HasEnded() bool { return s.ended }

@@ -15,6 +15,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
+	"github.com/waybill-mq/waybill/services/router/internal/execution"
 	"github.com/waybill-mq/waybill/services/router/internal/ingress/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
@@ -47,7 +48,8 @@ type Env struct {
 	StallThreshold  time.Duration // see stall.Detector
 	SummaryBytes    int64         // for the summaries of the executions in all shards
 	DepthSlots      chan struct{} // see execution.Services
-	PayloadLimit    int           // of a publish, in bytes
+	RouteHistory    execution.RouteHistory
+	PayloadLimit    int // of a publish, in bytes
 
 	Workers      *workers.Cache
 	Presence     *workers.Presence

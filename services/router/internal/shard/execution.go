@@ -52,7 +52,7 @@ func (sh *shard) wireExecutions() {
 		Joins: &sh.joins, Items: &sh.items, Signals: &sh.signals, Room: &sh.room, Stager: &sh.stager, Reader: &sh.reader,
 		MaxRoutes: int(cmp.Or(sh.env.Limits.Limits.ExecutionRoutes, limits.DefaultExecutionRoutes)),
 		Services:  execution.Services{Conn: sh.env.Conn, DepthSlots: sh.env.DepthSlots, ShardName: sh.handle.name, Targets: sh.env.HandoverTargets},
-		Parser:    sh.env.Parser, Quota: sh.env, Users: sh.env.Users,
+		Parser:    sh.env.Parser, Quota: sh.env, Users: sh.env.Users, History: &sh.env.RouteHistory,
 	}
 	sh.signals = signal.Table{Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Reader: &sh.reader, Quotas: &sh.admission, Executions: &sh.executions}
 	sh.onceKeys = staging.OnceKeys{Ledger: sh.ledger, Reader: &sh.reader}
@@ -65,6 +65,15 @@ func (sh *shard) wireExecutions() {
 func (sh *shard) OnQueueCreated(name string) {
 	sh.executions.Track(name)
 	sh.controls.Pauses.Inherit(name)
+}
+
+// FirstWrite implements broker.Shard.
+func (sh *shard) FirstWrite(name string) {
+	q := sh.queues.Lookup(name)
+	if q != nil && (len(q.Consumers) > 0 || q.Options.Defined) {
+		sh.queues.Remote.UpdateDemand(q)
+		sh.executions.OnFirstWrite(q)
+	}
 }
 
 func (sh *shard) OnBound(q *queue.Queue) { sh.remote.Migrator.ScheduleUnbinds(q) }

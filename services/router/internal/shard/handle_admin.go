@@ -33,6 +33,20 @@ func (o *Handle) AdmitRedrive(ctx context.Context, queue string) error {
 	return o.Commit(ctx, func() error { return o.shard.admission.CheckRedrive(queue) })
 }
 
+// Untrim returns once the queue of an execution exists on a broker and is consumed, so that it can receive redriven
+// dead letters.
+func (o *Handle) Untrim(ctx context.Context, queue, brokerID string) error {
+	_, err := callShard(ctx, o, func(sh *shard, done func(struct{}, error)) {
+		sh.executions.Untrim(queue)
+		if r := sh.stores.Active(brokerID); r != nil {
+			r.Store.Declare(queue, func(err error) { done(struct{}{}, err) })
+		} else {
+			done(struct{}{}, nil)
+		}
+	})
+	return err
+}
+
 // HeldKeys returns those of keys that a pending message of the queue holds.
 func (o *Handle) HeldKeys(ctx context.Context, queue string, keys []message.UniqueKey) (shardhost.KeyStates, error) {
 	return queryShard(ctx, o, func(sh *shard) (held shardhost.KeyStates) {
@@ -73,6 +87,9 @@ func (o *Handle) BeginAdminOp(queue string) (end func(counter ledger.Counter, n 
 			if n > 0 || uncertain {
 				sh.executions.Track(queue)
 				sh.executions.Touch(queue)
+			}
+			if counter == ledger.Redriven {
+				sh.executions.Untrim(queue) // a failed batch may have written copies too
 			}
 			if n > 0 && counter == ledger.Redriven {
 				sh.executions.OnRemoteRedrive(queue)

@@ -82,6 +82,22 @@ func (b *Broker) SetCopy(name string, n int) {
 	})
 }
 
+// Objects returns the sorted names of the existing queues, and of those with dead letters followed by ".dlq".
+func (b *Broker) Objects() (names []string) {
+	b.locked(func() {
+		for name, q := range b.queues {
+			if q.exists {
+				names = append(names, name)
+			}
+			if q.count((*record).isDead) > 0 {
+				names = append(names, name+".dlq")
+			}
+		}
+	})
+	slices.Sort(names)
+	return names
+}
+
 func (b *Broker) locked(f func()) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

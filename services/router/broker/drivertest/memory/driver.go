@@ -183,6 +183,12 @@ func (h handle) Remove(ctx context.Context, _ []int64) error {
 	})
 }
 
+func (h handle) Trim(ctx context.Context, _ []int64) error {
+	return h.d.call(ctx, h.name, func(q *queue) {
+		q.exists, q.records = false, slices.DeleteFunc(q.records, func(m *record) bool { return !m.dead })
+	})
+}
+
 // session implements driver.Session. It sends its requests only on the connection of its subscription.
 type session struct {
 	*subscription
@@ -293,7 +299,7 @@ func (r *reader) Write(ctx context.Context, all []*driver.Outgoing) error {
 	for _, w := range all {
 		m, err := encode(w)
 		if err == nil {
-			err = r.call(ctx, func(q *queue) { q.add(m) })
+			err = r.call(ctx, func(q *queue) { q.exists = true; q.add(m) })
 		}
 		if err != nil {
 			return err

@@ -212,6 +212,8 @@ func (a *Messages) prepareRemoval(ctx context.Context, rq *brokerpool.Queue, act
 		return a.Shard.Abandon(ctx, rq.QueueName)
 	case redrivesThroughLedger(rq):
 		return a.Shard.AdmitRedrive(ctx, rq.QueueName)
+	case scope.ExecutionOf(rq.QueueName) != "":
+		return a.Shard.Untrim(ctx, rq.QueueName, rq.ID)
 	default:
 		return nil
 	}

@@ -57,6 +57,8 @@ type RemovalShard interface {
 	Abandon(ctx context.Context, queue string) error
 	// AdmitRedrive returns QUOTA_EXCEEDED if the ledger has no room for a redriven message of the queue.
 	AdmitRedrive(ctx context.Context, queue string) error
+	// Untrim returns once the queue of an execution exists on a broker and is consumed.
+	Untrim(ctx context.Context, queue, brokerID string) error
 	// IsBlocker reports whether the dead letter id blocks a FIFO group of the queue.
 	IsBlocker(ctx context.Context, queue string, id protocol.MessageID) (bool, error)
 	// Redriven reports the IDs and generations of redriven dead letters. If isPartial is set, some may still be dead.

@@ -104,6 +104,7 @@ func (s *fakeShard) IsBlocker(_ context.Context, _ string, id protocol.MessageID
 
 func (s *fakeShard) Abandon(context.Context, string) error              { return s.abandonErr }
 func (s *fakeShard) AdmitRedrive(context.Context, string) error         { return s.admitErr }
+func (*fakeShard) Untrim(context.Context, string, string) error         { return nil }
 func (*fakeShard) Redriven(string, map[protocol.MessageID]uint32, bool) {}
 func (*fakeShard) RecheckBlocks(string, bool, ...protocol.MessageID)    {}
 func (*fakeShard) Name() string                                         { return "router-00" }

@@ -26,6 +26,7 @@ func (dm *Demand) Update(q *queue.Queue) {
 	dm.Segments.watchIfMigrating(q)
 	for _, r := range dm.Stores.Remotes {
 		switch {
+		case !r.Store.HasQueue(q.Name) && q.IsCreatedByWrite():
 		case r.Detaching, dm.Segments.holdsOnlyLaterSegments(q, r), r.PausedQueues[q.Name]:
 			r.Store.Demand(q.Name, broker.Demand{FIFO: d.FIFO, MaxPriority: d.MaxPriority})
 		case r.Store == q.Store() || r.Store.HasQueue(q.Name):

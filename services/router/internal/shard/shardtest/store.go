@@ -189,6 +189,9 @@ func (s *Store) HasQueue(name string) bool { return s.Declared[name] }
 // DeleteQueue removes the queue from s.Declared.
 func (s *Store) DeleteQueue(name string) { delete(s.Declared, name) }
 
+// Trim records "trim".
+func (s *Store) Trim(string, bool, func()) { s.ops = append(s.ops, "trim") }
+
 // Bind declares the queue and appends done to s.Binds.
 func (s *Store) Bind(name, _ string, done func()) {
 	s.Declared[name], s.Binds = true, append(s.Binds, done)

@@ -1,0 +1,75 @@
+package remote
+
+import (
+	"context"
+
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+)
+
+// trimming is the part of a queue that Trim has deleted, or is deleting.
+type trimming uint8
+
+const (
+	notTrimmed trimming = iota
+	trimmedToDeadLetters
+	trimmedEntirely
+)
+
+// Trim implements broker.RemoteStore. It does not repeat a failed deletion, because the queue may be in use by then.
+func (s *topology) Trim(queue string, keepsDeadLetters bool, failed func()) {
+	p := s.queues[queue]
+	if p == nil {
+		return
+	}
+	wanted, remove := trimmedEntirely, p.handle.Remove
+	if keepsDeadLetters {
+		trimmer, canTrim := p.handle.(driver.Trimmer)
+		if !canTrim {
+			return
+		}
+		wanted, remove = trimmedToDeadLetters, trimmer.Trim
+	}
+	if p.trimmed >= wanted {
+		return
+	}
+	if p.declaring {
+		failed()
+		return
+	}
+	consumer, delays := p.consumer, p.delays()
+	if consumer != nil {
+		consumer.Stop()
+	}
+	p.prefetch.Reset()
+	p.consumer, p.demand = nil, broker.Demand{FIFO: p.demand.FIFO, MaxPriority: p.demand.MaxPriority}
+	p.trimmed, p.declared, p.followsRemoval = wanted, false, true
+	s.setup.Do(queue, func(ctx context.Context) {
+		if consumer != nil {
+			consumer.Wait()
+		}
+		clear(p.declaredAt)
+		if err := remove(ctx, delays); err != nil {
+			s.post(func() {
+				s.log.Warn("failed to delete an empty queue from broker; retrying", "queue", queue, "error", err)
+				p.trimmed = notTrimmed
+				failed()
+			})
+		}
+	})
+}
+
+// Declare implements broker.RemoteStore.
+func (s *topology) Declare(queue string, done func(err error)) {
+	if p := s.queues[queue]; p != nil {
+		s.ensureReady(p, done)
+		return
+	}
+	done(nil)
+}
+
+// Trim does nothing: the broker has no queues.
+func (*pubSubStore) Trim(string, bool, func()) {}
+
+// Declare calls done: the broker has no queues.
+func (*pubSubStore) Declare(_ string, done func(err error)) { done(nil) }
