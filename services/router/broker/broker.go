@@ -267,11 +267,8 @@ type Shard interface { //nolint:interfacebloat // one callback for each result t
 	// The message arrives again as a new entry. A handler result that arrives later for the old
 	// entry is ignored and counted as superseded.
 	Lost(e *Entry)
-	// HandlerFinished reports whether the entry's handler has finished and its outcome is not yet
-	// recorded. After a lost connection, the Store keeps such an entry if it can recognize the
-	// redelivery, and applies the outcome to that redelivery.
-	HandlerFinished(e *Entry) bool
-	// IsInFlight reports whether the entry was sent to a worker and its outcome is not yet recorded.
+	// IsInFlight reports whether the entry was sent to a worker and its outcome is not yet recorded. After a lost
+	// connection, the Store keeps such an entry if it can recognize the redelivery, and applies the outcome to that redelivery.
 	IsInFlight(e *Entry) bool
 	// CopyRefused reports that the broker has no space for the copy that Retry or DeadLetter writes
 	// with meta. The shard calls RemoteStore.Transfer to store the message in the mesh instead. If it

@@ -13,19 +13,19 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// Every message must be redelivered after each cut (in order on FIFO queues), and none may reappear after it
-// was handled, even after a broker restart. With STOMP 1.2, some cuts leave a message assigned to a closed
+// The broker must redeliver every message after each cut. Each is handled once (in order on FIFO queues), and none may
+// reappear, even after a broker restart. With STOMP 1.2, some cuts leave a message assigned to a closed
 // consumer.
 func TestConnectionCut_RepeatedCutsRedeliverWithoutDuplicates(t *testing.T) {
 	t.Parallel()
 	const queues, messages = 24, 3
 	server := live.StartArtemis(t)
-	link := harness.NewProxy(t, server.Address())
-	p := newFixture(t, server, "stomp://waybill:waybill@"+link.Address())
+	tap := newTap(t, server)
+	p := newFixture(t, server, tap.url())
 	all := make([]*cutQueue, queues)
 	for n := range all {
 		q := &cutQueue{T: t, name: "cut-" + strconv.Itoa(n), batchSize: messages}
-		opts := []client.WorkOption{client.Concurrency(1000)} // interrupted handlers keep running
+		opts := []client.WorkOption{client.Concurrency(1000)} // a repeated handler would start
 		if n%2 == 0 {
 			q.batchSize, opts = 1, append(opts, client.FIFO())
 		}
@@ -35,11 +35,12 @@ func TestConnectionCut_RepeatedCutsRedeliverWithoutDuplicates(t *testing.T) {
 			p.publish(client.Queue(q.name, "tasks"), strconv.Itoa(m))
 		}
 	}
-	for range harness.Rounds(t, 10, 40) {
+	for round := range harness.Rounds(t, 10, 40) {
 		for _, q := range all {
-			q.receiveBatch(0)
+			tap.awaitDeliveries(t, q.name+"/tasks", (round+1)*messages)
 		}
-		link.Cut()
+		tap.Cut()
+		tap.Restore()
 	}
 	for _, q := range all {
 		for first := 0; first < messages; first += q.batchSize {

@@ -4,6 +4,7 @@ package artemis_test
 
 import (
 	"context"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -158,34 +159,30 @@ func (p *fixture) publishUnconfirmed(tap *wiretap) {
 }
 
 // testConnectionCut checks that deliveries from a closed connection are never acknowledged, even
-// under load, and that each cut causes only one reconnect.
+// under load, that their handlers run once, and that each cut causes only one reconnect.
 func testConnectionCut(t *testing.T, server *live.Artemis) {
-	const inFlight, cuts = 100, 3
+	const inFlight, cuts = 100, 4
 	tap := newTap(t, server)
 	p := newFixture(t, server, tap.url())
 	deliveries, _ := p.work("cut", "tasks", client.Concurrency(inFlight))
 	for range inFlight {
 		p.publish(client.Queue("cut", "tasks"), "x")
 	}
-	connections := 0
-	for range cuts {
-		running := p.take(deliveries, inFlight)
+	connections, left := 0, inFlight
+	for ending := range slices.Chunk(p.take(deliveries, inFlight), inFlight/cuts) {
 		connections = max(connections, tap.ConnCount())
-		before := p.mesh.Counter(wire.CountSuperseded)
 		tap.Cut()
 		harness.Await(t, "the broker to be unavailable", func() bool { return !p.mesh.Ready() })
-		for _, d := range running {
+		for _, d := range ending {
 			d.End <- nil
 		}
-		harness.Await(t, "the outcomes to be superseded", func() bool { return p.mesh.Counter(wire.CountSuperseded) >= before+inFlight })
 		tap.Restore()
+		left -= len(ending)
+		harness.Await(t, "the redeliveries to be settled", func() bool { return int(server.Depth(t, "cut/tasks")) == left && p.mesh.Ready() })
 	}
-	harness.AwaitWithin(t, 2*harness.Timeout, "all messages to be handled", func() bool {
-		for len(deliveries) > 0 {
-			(<-deliveries).End <- nil
-		}
-		return p.mesh.Queue("cut", "tasks").Counters[wire.CountAcknowledged] == inFlight
-	})
+	if n := p.mesh.Queue("cut", "tasks").Counters; len(deliveries) > 0 || n[wire.CountAcknowledged] != inFlight {
+		t.Errorf("got %d repeated handlers and the counters %v, want none and %d acknowledged", len(deliveries), n, inFlight)
+	}
 	p.awaitSettled("cut", "tasks", 0)
 	if again := tap.ConnCount(); again > 2*connections {
 		t.Errorf("opened %d connections in total, %d before the last of %d cuts", again, connections, cuts)

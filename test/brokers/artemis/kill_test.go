@@ -206,10 +206,10 @@ func testRedeliveryLimit(t *testing.T, server *live.Artemis) {
 	const rounds = defaultMaxDeliveries + 2
 	tap := newTap(t, server)
 	p := newFixture(t, server, tap.url())
-	deliveries, _ := p.work("bound", "tasks", client.Concurrency(2*rounds)) // interrupted handlers keep running
+	deliveries, _ := p.work("bound", "tasks", client.Concurrency(2))
 	p.publish(client.Queue("bound", "tasks"), "x")
-	for range rounds {
-		harness.Receive(t, "the message", deliveries)
+	for round := range rounds {
+		tap.awaitDeliveries(t, "bound/tasks", round+1)
 		tap.forceClose(t)
 	}
 	if n := tap.interruptedConns(); n <= defaultMaxDeliveries {

@@ -19,25 +19,22 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// redeliveredOnSameConnection checks that a redelivery by the broker replaces the first delivery,
+// redeliveredOnSameConnection checks that the running handler's outcome settles a redelivery by the broker,
 // and that the copy that the mesh publishes to retry a failed message is not mistaken for a
 // redelivery.
 func (p *fixture) redeliveredOnSameConnection(tap *wiretap) {
 	deliveries, _ := p.work("reissued", "tasks", client.Concurrency(2), client.Backoff(50*time.Millisecond))
 	p.publish(client.Queue("reissued", "tasks"), "x")
 	first := harness.Receive(p, "the message", deliveries)
-	before := p.mesh.Counter(wire.CountSuperseded)
 	tap.forceRedelivery(p.T, "/queue/reissued/tasks")
-	second := harness.Receive(p, "the message again", deliveries)
-	if second.ID != first.ID || second.Attempt != 1 {
-		p.Errorf("got redelivery %s at attempt %d, want %s at attempt 1", second.ID, second.Attempt, first.ID)
+	tap.awaitDeliveries(p.T, "reissued/tasks", 2)
+	later := p.publish(client.Queue("reissued", "tasks"), "behind the redelivery")
+	second := harness.Receive(p, "the later message", deliveries)
+	if second.ID != later.MessageID {
+		p.Errorf("got message %s, want %s", second.ID, later.MessageID)
 	}
-	first.End <- nil
-	harness.Await(p, "the first delivery and its outcome to be superseded", func() bool { return p.mesh.Counter(wire.CountSuperseded) == before+2 })
-	if q := p.server.Queues(p)["reissued/tasks"]; q.Delivering != 1 {
-		p.Errorf("superseded outcome settled the message: %+v", q)
-	}
-	second.End <- errFails
+	second.End <- nil
+	first.End <- errFails
 	third := harness.Receive(p, "the copy", deliveries)
 	if third.Attempt != 2 {
 		p.Errorf("got a retry copy at attempt %d, want 2", third.Attempt)
@@ -45,7 +42,7 @@ func (p *fixture) redeliveredOnSameConnection(tap *wiretap) {
 	third.End <- nil
 	p.awaitSettled("reissued", "tasks", 0)
 	q := p.mesh.Queue("reissued", "tasks")
-	if q.Counters[wire.CountSuperseded] != 1 || q.Counters[wire.CountAcknowledged] != 1 || q.Counters[wire.CountRetried] != 1 {
+	if q.Counters[wire.CountSuperseded] != 0 || q.Counters[wire.CountAcknowledged] != 2 || q.Counters[wire.CountRetried] != 1 {
 		p.Errorf("unexpected counters %v", q.Counters)
 	}
 	harness.Await(p, "the queue to be empty", func() bool { return p.server.Depth(p, "reissued/tasks") == 0 })

@@ -3,10 +3,12 @@
 package artemis_test
 
 import (
+	"fmt"
 	"io"
 	"maps"
 	"net/url"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/go-stomp/stomp/v3/frame"
@@ -208,6 +210,13 @@ func (p *wiretap) frames(commands ...string) (found []*frame.Frame) {
 		}
 	})
 	return found
+}
+
+// awaitDeliveries waits until the broker has sent n messages of a queue in total, including redeliveries.
+func (p *wiretap) awaitDeliveries(t *testing.T, queue string, n int) {
+	t.Helper()
+	isOther := func(f *frame.Frame) bool { return !strings.HasSuffix(f.Header.Get(frame.Destination), queue) }
+	harness.Await(t, fmt.Sprint(n, " deliveries of ", queue), func() bool { return len(slices.DeleteFunc(p.frames(frame.MESSAGE), isOther)) >= n })
 }
 
 // interruptedConns returns the number of connections that the broker ended with an ERROR frame while

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -211,6 +212,25 @@ func (p *wiretap) consumer(topic string) (at *harness.TappedConn[*wireFrame, *ta
 		}
 	})
 	return at, number
+}
+
+// awaitUnacknowledged waits until the consumers of a topic have n unacknowledged deliveries.
+func (p *wiretap) awaitUnacknowledged(t *testing.T, topic string, n int) {
+	t.Helper()
+	harness.Await(t, fmt.Sprint(n, " unacknowledged deliveries of ", topic), func() bool {
+		got := 0
+		p.WithConns(func(all []*harness.TappedConn[*wireFrame, *tappedConn]) {
+			for _, c := range all {
+				for id := range c.Hook.open {
+					consumer, _, _ := strings.Cut(id, ":")
+					if number, err := strconv.ParseUint(consumer, 10, 64); err == nil && !c.Ended && c.Hook.topics[number] == topic {
+						got++
+					}
+				}
+			}
+		})
+		return got == n
+	})
 }
 
 // hold withholds the frames that match the predicate. A nil predicate withholds none.

@@ -72,71 +72,61 @@ func (p *fixture) copyUnconfirmed(tap *wiretap) {
 	harness.Await(p, "the queue to be empty", func() bool { return p.backlog("queue:unconfirmed:tasks", "waybill") == 0 })
 }
 
-// redeliveredOnSameConnection checks that a redelivery by the broker replaces the first delivery,
+// redeliveredOnSameConnection checks that the running handler's outcome settles a redelivery by the broker,
 // and that the mesh's own retry copy is not mistaken for a redelivery.
 func (p *fixture) redeliveredOnSameConnection(tap *wiretap) {
 	const topic = "queue:reissued:tasks"
 	deliveries, _ := p.work("reissued", "tasks", client.Concurrency(2))
 	p.publish(client.Queue("reissued", "tasks"), "x")
 	first := harness.Receive(p, "the message", deliveries)
-	before := p.mesh.Counter(wire.CountSuperseded)
 	tap.forceRedelivery(p.T, p.topic(topic))
-	second := harness.Receive(p, "the message again", deliveries)
-	if second.ID != first.ID || second.Attempt != 1 {
-		p.Errorf("got redelivery %s at attempt %d, want %s at attempt 1", second.ID, second.Attempt, first.ID)
+	tap.awaitUnacknowledged(p.T, p.topic(topic), 1)
+	later := p.publish(client.Queue("reissued", "tasks"), "behind the redelivery")
+	second := harness.Receive(p, "the later message", deliveries)
+	if second.ID != later.MessageID {
+		p.Errorf("got message %s, want %s", second.ID, later.MessageID)
 	}
-	first.End <- nil
-	harness.Await(p, "the first outcome to be superseded", func() bool { return p.mesh.Counter(wire.CountSuperseded) > before })
-	if n := p.backlog(topic, "waybill"); n != 1 {
-		p.Errorf("superseded outcome settled the message: backlog %d, want 1", n)
-	}
-	second.End <- errFails
+	second.End <- nil
+	first.End <- errFails
 	third := harness.Receive(p, "the copy", deliveries)
 	if third.Attempt != 2 {
 		p.Errorf("got a retry copy at attempt %d, want 2", third.Attempt)
 	}
 	third.End <- nil
 	p.awaitSettled("reissued", "tasks", 0)
-	if n := p.mesh.Queue("reissued", "tasks").Counters; n[wire.CountAcknowledged] != 1 || n[wire.CountRetried] != 1 {
+	if n := p.mesh.Queue("reissued", "tasks").Counters; n[wire.CountAcknowledged] != 2 || n[wire.CountRetried] != 1 {
 		p.Errorf("unexpected counters %v", n)
 	}
 	harness.Await(p, "the queue to be empty", func() bool { return p.backlog(topic, "waybill") == 0 })
 }
 
 // connectionCut checks that deliveries from a closed connection are never acknowledged, even under
-// load, and that each cut causes only one reconnect.
+// load, that their handlers run once, and that each cut causes only one reconnect.
 func (p *fixture) connectionCut(tap *wiretap) {
-	const inFlight, cuts = 100, 3
+	const inFlight, cuts, topic = 100, 4, "queue:cut:tasks"
 	deliveries, _ := p.work("cut", "tasks", client.Concurrency(inFlight))
 	for range inFlight {
 		p.publish(client.Queue("cut", "tasks"), "x")
 	}
-	connections := 0
-	for range cuts {
-		var running []harness.ManualDelivery
-		for range inFlight {
-			d := harness.Receive(p, "a handler to run", deliveries)
-			if d.Attempt != 1 {
-				p.Errorf("got attempt %d without a failure, want 1", d.Attempt)
-			}
-			running = append(running, d)
-		}
+	running := make([]harness.ManualDelivery, inFlight)
+	for i := range running {
+		running[i] = harness.Receive(p, "a handler to run", deliveries)
+	}
+	connections, left := 0, inFlight
+	for ending := range slices.Chunk(running, inFlight/cuts) {
 		connections = max(connections, tap.ConnCount())
-		before := p.mesh.Counter(wire.CountSuperseded)
 		tap.Cut()
-		harness.Await(p, "the mesh to drop its in-flight deliveries", func() bool { return p.mesh.Queue("cut", "tasks").InFlight == 0 })
-		for _, d := range running {
+		for _, d := range ending {
 			d.End <- nil
 		}
-		harness.Await(p, "the outcomes to be superseded", func() bool { return p.mesh.Counter(wire.CountSuperseded) >= before+inFlight })
 		tap.Restore()
+		left -= len(ending)
+		harness.Await(p, "the redeliveries to be settled", func() bool { return int(p.backlog(topic, "waybill")) == left })
+		tap.awaitUnacknowledged(p.T, p.topic(topic), left)
 	}
-	harness.AwaitWithin(p, 2*harness.Timeout, "all messages to be handled", func() bool {
-		for len(deliveries) > 0 {
-			(<-deliveries).End <- nil
-		}
-		return p.mesh.Queue("cut", "tasks").Counters[wire.CountAcknowledged] == inFlight
-	})
+	if n := p.mesh.Queue("cut", "tasks").Counters; len(deliveries) > 0 || n[wire.CountAcknowledged] != inFlight {
+		p.Errorf("got %d repeated handlers and the counters %v, want none and %d acknowledged", len(deliveries), n, inFlight)
+	}
 	p.awaitSettled("cut", "tasks", 0)
 	if again := tap.ConnCount(); again > 2*connections {
 		p.Errorf("opened %d connections in total, %d before the last of %d cuts", again, connections, cuts)

@@ -263,9 +263,9 @@ func TestLeaderlessQueue_DoesNotBlockShard(t *testing.T) {
 	})
 }
 
-// When a handler exceeds RabbitMQ's consumer_timeout, the message is redelivered and the log names
+// When a handler exceeds RabbitMQ's consumer_timeout repeatedly, it still runs once, and the log names
 // the setting. Other queues are unaffected.
-func TestConsumerTimeout_RedeliversWithoutConsumingAttempt(t *testing.T) {
+func TestConsumerTimeout_SlowHandlerRunsOnce(t *testing.T) {
 	r := live.SharedRabbitMQ(t)
 	set := func(ms int) {
 		r.Control(t, "eval", "application:set_env(rabbit, consumer_timeout, "+strconv.Itoa(ms)+").")
@@ -286,10 +286,9 @@ func TestConsumerTimeout_RedeliversWithoutConsumingAttempt(t *testing.T) {
 		return nil
 	})
 	harness.Publish(t, c, client.Queue("long", "r"), "x")
-	for range 2 {
-		if attempt := harness.Receive(t, "the message", running); attempt != 1 {
-			t.Errorf("got attempt %d, want 1", attempt)
-		}
+	harness.Receive(t, "the message", running)
+	for n := range 2 {
+		harness.Await(t, "a timeout", func() bool { return strings.Count(m.Process().Output(), "exceeded RabbitMQ's consumer_timeout") > n })
 		if r := harness.Publish(t, c, client.Queue("long", "quick"), "x"); harness.Receive(t, "a message of another queue", quick) != r.MessageID {
 			t.Error("got a different message than the one published")
 		}
@@ -299,8 +298,8 @@ func TestConsumerTimeout_RedeliversWithoutConsumingAttempt(t *testing.T) {
 		q := m.Queue("long", "r")
 		return q.Counters[wire.CountAcknowledged] == 1 && q.Ready+q.InFlight+q.Delayed+q.Dead == 0
 	})
-	if m.Counter(wire.CountSuperseded) == 0 {
-		t.Error("first outcome was not superseded although its consumer was replaced")
+	if n := m.Counter(wire.CountSuperseded); n > 0 || len(running) > 0 {
+		t.Errorf("got %d superseded outcomes and %d repeated handlers, want none", n, len(running))
 	}
 	if n := m.Queue("long", "quick").Counters[wire.CountAcknowledged]; n != 2 {
 		t.Errorf("%d messages of the other queue were handled, want 2", n)

@@ -9,9 +9,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -278,47 +276,6 @@ func consumeExistingBacklog(t *testing.T, c *client.Client) {
 	}
 	if seen[`"left"`] != 2 || seen[`"fresh"`] != 2 || seen[`"job"`] != 1 {
 		t.Errorf("unexpected deliveries %v", seen)
-	}
-}
-
-// The outcome of the handler that was running during the cut is ignored, and the redelivery does
-// not consume an attempt.
-func TestConnectionCut_RedeliversInFlightMessage(t *testing.T) {
-	address := live.SharedRabbitMQ(t).VirtualHost(t)
-	at, err := amqp.ParseURI(address)
-	if err != nil {
-		t.Fatal(err)
-	}
-	link := harness.NewLink(t, net.JoinHostPort(at.Host, strconv.Itoa(at.Port)))
-	m := startMesh(t, "amqp://guest:guest@"+link.Address()+"/"+at.Vhost)
-	c := m.Connect()
-	running, release := make(chan int, 4), make(chan struct{})
-	harness.Work(t, c, "e1", "tasks", func(ctx context.Context, d *client.Delivery) error {
-		running <- d.Attempt
-		select {
-		case <-release:
-		case <-ctx.Done():
-		}
-		return nil
-	})
-	harness.Publish(t, c, client.Queue("e1", "tasks"), "x")
-	harness.Receive(t, "the handler to run", running)
-	link.Cut()
-	harness.Await(t, "the broker to be unavailable", func() bool {
-		_, err := c.Publish(t.Context(), client.Queue("e1", "other"), nil)
-		return protocol.CodeOf(err) == protocol.CodeUnavailable
-	})
-	link.Restore()
-	if attempt := harness.Receive(t, "the message again", running); attempt != 1 {
-		t.Errorf("got attempt %d after a lost connection, want 1", attempt)
-	}
-	close(release)
-	harness.Await(t, "the message to be settled", func() bool {
-		q := m.Queue("e1", "tasks")
-		return q.Counters[wire.CountAcknowledged] == 1 && q.Ready+q.InFlight+q.Delayed+q.Dead == 0
-	})
-	if m.Counter(wire.CountSuperseded) == 0 {
-		t.Error("first outcome was not superseded")
 	}
 }
 

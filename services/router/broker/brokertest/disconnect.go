@@ -6,7 +6,6 @@ import (
 	"strconv"
 	"sync"
 	"sync/atomic"
-	"testing"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -138,34 +137,63 @@ func (p *backgroundPublisher) end() []string {
 	return p.ids
 }
 
-// disconnectInFlight checks that a lost broker connection neither loses an in-flight message nor
-// consumes an attempt.
+// disconnectInFlight checks that running handlers survive a lost broker connection. Each outcome takes effect once,
+// whether it is sent at once or after the router has reconnected, and no handler starts again.
 func (s *suite) disconnectInFlight() {
-	if !s.Capabilities.SurvivesFailover {
-		s.checkRedeliveredAfter(s.Disconnect)
-		return
+	spec := s.on("r")
+	spec.Concurrency = new(10)
+	w := s.worker(spec, s.fifo("f"))
+	bodies := []string{"parent"}
+	outcomes := []protocol.Outcome{protocol.Acknowledged, protocol.Failed, protocol.Rejected}
+	for _, o := range outcomes {
+		bodies = append(bodies, "early "+string(o), "late "+string(o))
 	}
-	w := s.worker(s.on("r"))
-	s.publish("r", []byte("x"))
-	d := w.next()
+	for _, body := range bodies {
+		s.publish("r", []byte(body))
+	}
+	s.publish("f", []byte("first"))
+	s.publish("f", []byte("second"))
+	running := map[string]delivery{}
+	for range len(bodies) + 1 {
+		d := w.next()
+		running[string(d.Data)] = d
+	}
+	// finish ends three handlers. It expects the retry of the failed one and the first attempt of the message next.
+	finish := func(prefix, next string) {
+		s.Helper()
+		for _, o := range outcomes {
+			running[prefix+string(o)].end(o)
+		}
+		attempts := map[string]int{prefix + string(protocol.Failed): 2, next: 1}
+		for range len(attempts) {
+			d := w.next()
+			equal(s, "attempt of "+string(d.Data), d.attempt(), attempts[string(d.Data)])
+			delete(attempts, string(d.Data))
+			d.end(protocol.Acknowledged)
+		}
+	}
 	s.Disconnect(s.T)
-	s.await("r", "the router to recover", func(q wire.QueueInfo) bool { return q.InFlight == 1 })
-	d.end(protocol.Acknowledged)
-	q := s.await("r", "the outcome to count", func(q wire.QueueInfo) bool { return q.Counters[wire.CountAcknowledged] == 1 })
-	equal(s, "delivered", q.Counters[wire.CountDelivered], 1)
-	s.publish("r", []byte("y"))
-	w.next().end(protocol.Acknowledged)
+	s.await("r", "the running messages", func(q wire.QueueInfo) bool { return q.InFlight == int64(len(bodies)) })
+	running["parent"].emit(followUp("r", "child"))
+	finish("early ", "child")
+	running["first"].end(protocol.Acknowledged)
+	finish("late ", "second")
+	q := s.awaitEmpty("r", 2)
+	equal(s, "delivered", q.Counters[wire.CountDelivered], uint64(len(bodies))+3)
+	equal(s, "superseded", q.Counters[wire.CountSuperseded], 0)
+	equal(s, "delivered in order", s.awaitEmpty("f", 0).Counters[wire.CountDelivered], 2)
+	equal(s, "further deliveries", len(w.deliveries), 0)
 }
 
-// checkRedeliveredAfter checks a broker that loses its in-flight deliveries when fault runs. The
+// checkRedeliveredAfterRestart checks a broker that loses its in-flight deliveries when the mesh restarts. The
 // message must be redelivered without consuming an attempt, and the first delivery's outcome must
 // be ignored and counted as superseded.
-func (s *suite) checkRedeliveredAfter(fault func(t *testing.T)) {
+func (s *suite) checkRedeliveredAfterRestart() {
 	s.Helper()
 	w := s.worker(s.on("r"))
 	ack := s.publish("r", []byte("x"))
 	first := w.next()
-	fault(s.T)
+	s.Restart(s.T)
 	again := w.next()
 	equal(s, "message", again.id(), ack.MessageID)
 	equal(s, "attempt", again.attempt(), 1)

@@ -290,7 +290,7 @@ func (s *suite) acknowledgedOverRestart() {
 // must be redelivered instead.
 func (s *suite) longHandlerOverRestart() {
 	if !s.Capabilities.SurvivesFailover {
-		s.checkRedeliveredAfter(s.Restart)
+		s.checkRedeliveredAfterRestart()
 		return
 	}
 	const idle = 5

@@ -155,20 +155,11 @@ type Sink interface {
 type Session interface {
 	// Closed reports whether the session can no longer settle deliveries.
 	Closed() bool
-	// Settle acknowledges a delivery. If done is not nil, it is called once, from any goroutine,
-	// and reports whether the acknowledgment was written.
+	// Settle acknowledges a delivery, unless the session is closed. If done is not nil, it is called once, from any
+	// goroutine, and reports whether the acknowledgment was written.
 	Settle(tag string, done func(confirmed bool))
 	// Requeue returns a delivery to its queue.
 	Requeue(tag string)
-}
-
-// ExpiringSession is a Session that the broker ends when one of its deliveries stays unsettled for too
-// long. That delivery may only have been prefetched, so the store lets running handlers finish and
-// applies their outcomes to the redeliveries.
-type ExpiringSession interface {
-	Session
-	// Expired reports whether the session ended for that reason. It is called after Sink.Lost.
-	Expired() bool
 }
 
 // Delivery is a message received from a broker.

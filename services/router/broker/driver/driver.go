@@ -90,6 +90,8 @@ type Info struct {
 	// DelaysNewQueues means that publishes to a new queue wait for a fixed time. The router then declares the queues that
 	// recent executions have reached together with an execution's first one.
 	DelaysNewQueues bool
+	// HasConsumerTimeout means that the broker ends a Session when one of its deliveries stays unsettled for too long.
+	HasConsumerTimeout bool
 	// SeparateTopicStorage means that a subscriber's queue stores the messages of its topic apart from those
 	// that are written to the queue itself, so that the two have no common order.
 	SeparateTopicStorage bool

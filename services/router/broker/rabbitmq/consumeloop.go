@@ -73,7 +73,7 @@ func (c *consumeLoop) logChannelClose(err error) {
 	switch {
 	case errors.Is(err, errOtherConsumer): // checkSoleConsumer logs it
 	case isConsumerTimeout(err):
-		log.Warn("a prefetched or running message exceeded RabbitMQ's consumer_timeout; set it above the longest handler duration, or slow handlers are repeated", "code", protocol.CodeTimeout, "queue", queue, "error", err)
+		log.Warn("a prefetched or running message exceeded RabbitMQ's consumer_timeout; set it above the longest handler duration, or the broker keeps redelivering the messages of the queue", "code", protocol.CodeTimeout, "queue", queue, "error", err)
 	case c.b.links.control.unreachable() != nil, ok && !e.Recover, protocol.CodeOf(err) == protocol.CodeConflict: // already logged elsewhere
 		log.Debug("consumer channel closed; reopening", "queue", queue, "error", err)
 	default:
@@ -155,7 +155,7 @@ func (c *consumeLoop) runSession(ctx context.Context) error {
 	x := newSession(c, ch, fifo)
 	err = x.run(ctx)
 	c.hasLeader.Store(false)
-	x.expired, c.hasStopped = isConsumerTimeout(err), isNotRunning(err, c.handle.queue)
+	c.hasStopped = isNotRunning(err, c.handle.queue)
 	x.close()
 	c.requeuePending = c.requeuePending || x.unsettled() > 0 || x.rejected
 	c.sink.Lost(x)

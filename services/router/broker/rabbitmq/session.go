@@ -42,7 +42,6 @@ type session struct {
 	lowest            uint64              // all tags up to this one are settled
 	canceledUpTo      uint64              // all tags up to this one belong to canceled consumers
 	canceledUnsettled int                 // number of unsettled deliveries of canceled consumers
-	expired           bool                // the broker closed the channel because of its consumer_timeout
 	rejected          bool                // a message was requeued since the last round trip to the broker
 
 	// For a FIFO queue: the unsettled deliveries, and the tags of those waiting to be requeued.
@@ -55,7 +54,7 @@ type session struct {
 	wake        chan struct{}
 }
 
-var _ driver.ExpiringSession = (*session)(nil)
+var _ driver.Session = (*session)(nil)
 
 // consumer is an AMQP consumer with a fixed prefetch count.
 type consumer struct {
@@ -85,9 +84,6 @@ func (x *session) Closed() bool {
 	defer x.mu.Unlock()
 	return x.closed
 }
-
-// Expired reports whether the session ended because a delivery exceeded the broker's consumer_timeout.
-func (x *session) Expired() bool { return x.expired }
 
 // Settle queues the acknowledgment of a delivery. If done is not nil, it is called once and reports
 // whether the acknowledgment was written to the channel.

@@ -74,7 +74,6 @@ type liveMessage struct {
 	leaving     bool // the message is being rewritten for a retry, as a dead letter or to another store
 	lost        bool // the broker has requeued it
 	redelivered bool // the broker has delivered it before
-	expired     bool // a session has expired during its current attempt
 }
 
 // syncEntry copies the delivery state from meta to the entry.

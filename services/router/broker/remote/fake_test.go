@@ -115,12 +115,6 @@ func (f *fixture) lose(session *fakeSession) {
 	f.advance(0)
 }
 
-// expire ends a session of queue "q" because a delivery has timed out.
-func (f *fixture) expire(session *fakeSession) {
-	session.expired = true
-	f.lose(session)
-}
-
 // wantEvents checks the shard's callbacks since the previous check.
 func (f *fixture) wantEvents(want ...string) {
 	f.t.Helper()
@@ -185,7 +179,6 @@ type fakeShard struct {
 	key      ledger.Key
 	entry    *broker.Entry // the last entry that arrived
 	receipt  broker.Receipt
-	finished bool // the result of HandlerFinished
 	items    fakeItems
 	inFlight *broker.Entry
 	transfer func(e *broker.Entry) bool // implements CopyRefused
@@ -197,7 +190,6 @@ func (s *fakeShard) record(event string) { s.events = append(s.events, event) }
 
 func (s *fakeShard) Post(f func()) bool                           { s.posted <- f; return true }
 func (s *fakeShard) NextKey() ledger.Key                          { s.key++; return broker.RemoteKey | s.key }
-func (s *fakeShard) HandlerFinished(*broker.Entry) bool           { return s.finished }
 func (s *fakeShard) IsInFlight(e *broker.Entry) bool              { return e == s.inFlight }
 func (s *fakeShard) Received(e *broker.Entry, _ *message.Message) { s.entry = e; s.record("arrived") }
 func (s *fakeShard) Stored(_ any, r broker.Receipt)               { s.receipt = r; s.record("stored") }
@@ -331,13 +323,12 @@ func (q *fakeQueue) DeclareHolding(_ context.Context, delay int64) error {
 }
 
 type fakeSession struct {
-	closed, expired        bool
+	closed                 bool
 	acknowledged, requeued int
 	confirm                func(written bool) // the callback of the last acknowledgment
 }
 
 func (s *fakeSession) Closed() bool   { return s.closed }
-func (s *fakeSession) Expired() bool  { return s.expired }
 func (s *fakeSession) Requeue(string) { s.requeued++ }
 func (s *fakeSession) Settle(_ string, done func(bool)) {
 	s.acknowledged, s.confirm = s.acknowledged+1, done

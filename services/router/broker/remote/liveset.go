@@ -17,20 +17,14 @@ type liveSet struct {
 	settled     settledCache
 }
 
-// handleDuplicate reports whether v duplicates a known message, and handles it if so. A delivery
-// that was already settled or written twice is acknowledged. If onSessionLost has kept the message,
-// its handler's outcome is applied to this delivery. If the broker redelivers any other message whose
-// handler is still running, the delivery counts as new, and the earlier one can no longer be settled.
+// handleDuplicate reports whether v duplicates a known message, and handles it if so. The redelivery of a live message
+// takes the place of its earlier delivery, so that the handler's outcome applies to it. A delivery that was already
+// settled or written twice is acknowledged.
 func (s *liveSet) handleDuplicate(v *liveMessage) bool {
-	existing := s.byCopyID[v.copyID]
-	reissued := existing != nil && existing.brokerID != "" && existing.brokerID == v.brokerID
-	switch {
-	case existing != nil && (existing.lost || reissued && s.isFinishing(existing)):
-		existing.session, existing.tag, existing.lost, existing.redelivered = v.session, v.tag, false, true
-	case reissued:
-		s.untrack(existing)
-		s.shard.Lost(&existing.entry)
-		return false
+	switch existing := s.byCopyID[v.copyID]; {
+	case existing != nil && (existing.lost || existing.brokerID != "" && existing.brokerID == v.brokerID):
+		existing.session, existing.tag, existing.brokerID = v.session, v.tag, v.brokerID
+		existing.lost, existing.redelivered = false, true
 	case existing != nil || s.settled.Has(v.copyID):
 		s.settled.Redelivered(v.copyID)
 		s.sendAck(v, nil)
@@ -40,35 +34,24 @@ func (s *liveSet) handleDuplicate(v *liveMessage) bool {
 	return true
 }
 
-// onSessionLost marks the deliveries of a closed session as lost.
+// onSessionLost marks the deliveries of a closed session as lost. A message whose handler has started stays live if its
+// redelivery can be recognized, so that the handler does not run again.
 func (s *liveSet) onSessionLost(session driver.Session) {
-	x, canExpire := session.(driver.ExpiringSession)
-	expired := canExpire && x.Expired()
 	for _, v := range s.byKey {
 		if v.session != session || v.lost {
 			continue
 		}
 		v.lost = true
-		switch {
-		case s.isFinishing(v):
-		case expired && v.own && !v.expired && s.shard.IsInFlight(&v.entry):
-			// The handler continues. If it outlasts the next session too, it has itself exceeded the
-			// broker's timeout.
-			v.expired = true
-		default:
-			if s.shard.IsInFlight(&v.entry) {
-				s.MarkStarted(&v.entry)
-			}
-			s.untrackRequeued(v)
-			s.shard.Lost(&v.entry)
+		isInFlight := s.shard.IsInFlight(&v.entry)
+		if v.leaving || isInFlight && v.own && !v.queue.deleted {
+			continue
 		}
+		if isInFlight {
+			s.MarkStarted(&v.entry)
+		}
+		s.untrackRequeued(v)
+		s.shard.Lost(&v.entry)
 	}
-}
-
-// isFinishing reports whether the message's handler has finished. Such a message stays live when
-// the broker requeues it, so that it is not handled again.
-func (s *liveSet) isFinishing(v *liveMessage) bool {
-	return v.leaving || v.own && s.shard.HandlerFinished(&v.entry)
 }
 
 // untrackRequeued stops tracking a message that has returned to the broker. A message that was
@@ -254,7 +237,7 @@ func (r *returnTag) Committed() {
 		r.s.shard.Lost(&v.entry)
 		return
 	}
-	v.meta, v.expired = r.meta, false
+	v.meta = r.meta
 	v.syncEntry()
 	r.s.updateKept(v, true)
 	r.s.shard.Returned(&v.entry)

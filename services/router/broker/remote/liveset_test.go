@@ -2,11 +2,13 @@ package remote
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
+	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
@@ -60,14 +62,16 @@ func TestArrive_AcknowledgesMessageWrittenTwice(t *testing.T) {
 	})
 }
 
-func TestArrive_RedeliveryReplacesRunningDelivery(t *testing.T) {
+func TestArrive_RedeliveryInOpenSessionGetsOutcome(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.addQueue("q")
 		d := own(1)
 		d.BrokerID = "7"
-		f.deliver(d)
-		want(f, "acknowledgments", f.deliver(d).acknowledged, 0)
-		f.wantEvents("arrived", "lost", "arrived")
+		first, second := f.start(d), f.deliver(d)
+		f.wantEvents("arrived")
+		want(f, "acknowledgments before the outcome", second.acknowledged, 0)
+		f.Settle(f.shard.inFlight, ledger.Acknowledged)
+		want(f, "acknowledgments of both deliveries", [2]int{first.acknowledged, second.acknowledged}, [2]int{0, 1})
 	})
 }
 
@@ -92,7 +96,7 @@ func TestArrive_RequeuesWhilePaused(t *testing.T) {
 	})
 }
 
-func TestSessionLost_DropsRunningDeliveryOnly(t *testing.T) {
+func TestSessionLost_DropsOnlyItsPrefetchedDeliveries(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.addQueue("q")
 		f.deliver(own(1))
@@ -107,40 +111,75 @@ func TestSessionLost_DropsRunningDeliveryOnly(t *testing.T) {
 	})
 }
 
-func TestSessionLost_AppliesFinishedOutcomeToRedelivery(t *testing.T) {
-	run(t, func(f *fixture) {
-		f.addQueue("q")
-		f.shard.finished = true
-		f.lose(f.deliver(own(1)))
-		second := f.deliver(own(1))
-		f.wantEvents("arrived")
-		want(f, "acknowledgments before the outcome", second.acknowledged, 0)
-		f.Settle(f.shard.entry, ledger.Acknowledged)
-		want(f, "acknowledgments", second.acknowledged, 1)
-	})
+// start delivers a batch and marks its last message as in flight.
+func (f *fixture) start(batch ...driver.Delivery) *fakeSession {
+	session := f.deliver(batch...)
+	f.shard.inFlight = f.shard.entry
+	return session
 }
 
-func TestSessionExpired_AppliesRunningOutcomeToRedelivery(t *testing.T) {
+func TestSessionLost_AppliesOutcomeToRedelivery(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		end    func(f *fixture, e *broker.Entry)
+		copies int
+	}{
+		"acknowledged": {end: func(f *fixture, e *broker.Entry) { f.Settle(e, ledger.Acknowledged) }},
+		"in order":     {end: func(f *fixture, e *broker.Entry) { f.SettleSync(e, ledger.Acknowledged) }},
+		"retried":      {end: func(f *fixture, e *broker.Entry) { f.Retry(e, message.Meta{Attempt: 2}) }, copies: 1},
+		"dead":         {end: func(f *fixture, e *broker.Entry) { f.DeadLetter(e, message.Meta{Attempt: 1}) }, copies: 1},
+	} {
+		// The steps are a redelivery, a loss of the latest session, and the end of the handler.
+		for _, steps := range []string{"LER", "LRE", "LRLER", "LRLRLRE"} {
+			for _, inExecution := range []bool{false, true} {
+				t.Run(fmt.Sprint(name, " ", steps, " ", inExecution), func(t *testing.T) {
+					run(t, func(f *fixture) {
+						f.addQueue("q")
+						session := f.start(own(1))
+						f.RemoteStore.(*queueStore).queues["q"].inExecution = inExecution
+						f.wantEvents("arrived")
+						for _, step := range steps {
+							want(f, "acknowledgments in an open session before the last step", !session.closed && session.acknowledged > 0, false)
+							switch step {
+							case 'L':
+								f.lose(session)
+							case 'R':
+								session = f.deliver(own(1))
+							case 'E':
+								c.end(f, f.shard.inFlight)
+								f.advance(0)
+							}
+						}
+						want(f, "copies", len(f.conn.written), c.copies)
+						for i := range c.copies {
+							f.finish(i, nil)
+						}
+						want(f, "delivered again", slices.Contains(f.shard.events, "arrived"), false)
+						want(f, "acknowledgments", session.acknowledged, 1)
+						want(f, "superseded", f.ledger.counts[ledger.Superseded], 0)
+						want(f, "live", f.LiveCount("q"), 0)
+					})
+				})
+			}
+		}
+	}
+}
+
+func TestSessionLost_RedeliversPrefetchedBehindRunning(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.addQueue("q")
-		first := f.deliver(own(1), own(2))
-		f.shard.inFlight = f.shard.entry
-		f.expire(first)
+		f.lose(f.start(own(1), own(2)))
 		f.wantEvents("arrived", "arrived", "lost")
-		second := f.deliver(own(1), own(2))
+		f.deliver(own(1), own(2))
 		f.wantEvents("arrived")
-		want(f, "acknowledgments before the outcome", second.acknowledged, 0)
-		f.Settle(f.shard.inFlight, ledger.Acknowledged)
-		want(f, "acknowledgments", second.acknowledged, 1)
+		want(f, "live", f.LiveCount("q"), 2)
 	})
 }
 
-func TestSessionExpired_AcknowledgesLateRedelivery(t *testing.T) {
+func TestSessionLost_AcknowledgesLateRedelivery(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.addQueue("q")
-		first := f.deliver(own(1))
-		f.shard.inFlight = f.shard.entry
-		f.expire(first)
+		f.lose(f.start(own(1)))
 		f.Settle(f.shard.inFlight, ledger.Acknowledged)
 		for id := range byte(2) { // other traffic expires the recently settled messages
 			f.advance(settledTTL)
@@ -154,24 +193,32 @@ func TestSessionExpired_AcknowledgesLateRedelivery(t *testing.T) {
 	})
 }
 
-func TestSessionExpired_DropsHandlerThatOutlastsNextSession(t *testing.T) {
+func TestSessionLost_RedeliveryHasAttemptOfFailureInPlace(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.addQueue("q")
-		first := f.deliver(own(1))
-		f.shard.inFlight = f.shard.entry
-		f.expire(first)
-		f.wantEvents("arrived")
-		f.expire(f.deliver(own(1)))
-		f.wantEvents("lost")
+		f.lose(f.start(own(1)))
+		f.Return(f.shard.inFlight, message.Meta{Attempt: 2})
+		f.advance(0)
+		f.deliver(own(1))
+		f.wantEvents("arrived", "lost", "arrived")
+		want(f, "attempt", f.shard.entry.Attempt, 2)
 	})
 }
 
-func TestSessionExpired_DropsExternalMessage(t *testing.T) {
+func TestSessionLost_DropsExternalMessage(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.addQueue("q")
-		session := f.deliver(driver.Delivery{Message: &message.Message{}})
-		f.shard.inFlight = f.shard.entry
-		f.expire(session)
+		f.lose(f.start(driver.Delivery{Message: &message.Message{}}))
+		f.wantEvents("arrived", "lost")
+	})
+}
+
+func TestSessionLost_DropsMessageOfDeletedQueue(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.addQueue("q")
+		session := f.start(own(1))
+		f.DeleteQueue("q")
+		f.lose(session)
 		f.wantEvents("arrived", "lost")
 	})
 }

@@ -69,13 +69,12 @@ func (s *liveSet) watchWindow(p *queueState) {
 
 // requeueSurplus returns the newest waiting messages beyond the queue's window, if the broker has a consumer timeout.
 func (s *liveSet) requeueSurplus(p *queueState) {
-	if p.hasFixedWindow() {
+	if p.hasFixedWindow() || !s.owner.info.HasConsumerTimeout {
 		return
 	}
 	entries := s.EntriesOf(p.queue)
 	for _, e := range entries[min(len(entries), p.window()):] {
-		v := s.byKey[e.Key]
-		if _, canExpire := v.session.(driver.ExpiringSession); canExpire && !v.leaving && !v.hasRetryState && !s.shard.IsInFlight(e) {
+		if v := s.byKey[e.Key]; !v.leaving && !v.hasRetryState && !s.shard.IsInFlight(e) {
 			s.Requeue(e)
 			s.shard.Lost(e)
 		}

@@ -5,6 +5,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/broker/remote/prefetch"
 )
 
@@ -29,7 +30,7 @@ func TestWindow_StalledQueueReturnsExtraMessages(t *testing.T) {
 		want(f, "unsettled messages", f.LiveCount("q"), 10)
 		f.advance(surplusTimeout)
 		want(f, "unsettled messages after the timeout", f.LiveCount("q"), 1)
-	})
+	}, func(info *driver.Info) { info.HasConsumerTimeout = true })
 }
 
 func TestWindow_ConstantForFIFO(t *testing.T) {

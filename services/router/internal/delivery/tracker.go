@@ -275,7 +275,8 @@ func (tr *Tracker) Discard(e *broker.Entry) (discarded bool) {
 	return true
 }
 
-// Drop forgets an entry that can no longer be settled on its broker.
+// Drop forgets an entry that can no longer be settled on its broker. The outcome of a running handler counts as
+// superseded when it arrives.
 func (tr *Tracker) Drop(e *broker.Entry) {
 	tr.ForgetKey(e)
 	d, ok := DeliveryOf(e)
@@ -285,7 +286,6 @@ func (tr *Tracker) Drop(e *broker.Entry) {
 		tr.Queues.Of(e).MarkFinished(e)
 	case d.stage == stageRunning:
 		tr.releaseCapacity(d)
-		tr.Queues.Count(d.Queue, ledger.Superseded)
 		q := d.Queue
 		tr.Free(e)
 		q.MarkFinished(e)

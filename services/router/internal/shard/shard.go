@@ -338,10 +338,6 @@ func (sh *shard) CopyRefused(e *broker.Entry, meta broker.Meta) bool {
 // Lost drops an entry that can no longer be settled on its broker.
 func (sh *shard) Lost(e *broker.Entry) { sh.tracker.Drop(e) }
 
-// HandlerFinished reports whether e's delivery has failed and its retry action is not committed
-// yet.
-func (sh *shard) HandlerFinished(e *broker.Entry) bool { return delivery.HandlerFinished(e) }
-
 // IsInFlight reports whether e was sent to a worker and its outcome is not committed yet.
 func (sh *shard) IsInFlight(e *broker.Entry) bool { return queue.StateOf(e) == queue.StateInFlight }
 
