@@ -19,6 +19,23 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
+func TestMigration_KeepsListener(t *testing.T) {
+	t.Parallel()
+	m := harness.Start(t)
+	c, received := m.Connect(), make(chan string, 1)
+	if _, err := c.Listen(t.Context(), "news", func(_ context.Context, d *client.Delivery) error {
+		received <- d.ID
+		return nil
+	}); err != nil {
+		t.Fatal(err)
+	}
+	m.Apply(fmt.Sprintf("adapter: {name: rabbitmq, config: {amqp_url: %q}}", live.SharedRabbitMQ(t).VirtualHost(t)))
+	want := harness.Publish(t, c, client.Topic("news"), "x").MessageID
+	if got := harness.Receive(t, "the message", received); got != want {
+		t.Errorf("got message %s, want %s", got, want)
+	}
+}
+
 // Queues migrate to one broker, to a second and back under load, without loss, duplicates or
 // reordering. A configuration with an unreachable broker is rejected.
 func TestMigration_MovesQueuesUnderLoad(t *testing.T) {

@@ -42,6 +42,23 @@ func TestValidate_ReportsObserverBackoffThatBrokerCannotApply(t *testing.T) {
 	}
 }
 
+func TestCheckNames_CoversOnlyQueuesThatMove(t *testing.T) {
+	for name, c := range map[string]struct {
+		queue      string
+		topicsOnly bool
+		want       protocol.Code
+	}{
+		"observer":            {queue: "news::observer:a", want: protocol.CodeInvalidName},
+		"listener":            {queue: "news::listen:a"},
+		"listener on pub/sub": {queue: "news::listen:a", topicsOnly: true, want: protocol.CodeInvalidName},
+	} {
+		f, b := shardtest.New(t), shardtest.NewBroker("remote")
+		b.Config.Capabilities.TopicsOnly, b.NameErr = c.topicsOnly, protocol.Errorf(protocol.CodeInvalidName, "refused")
+		f.Subscribe("w", wire.Subscription{Queue: c.queue})
+		shardtest.Equal(t, name, protocol.CodeOf(newInspector(f).CheckNames(f.Placement("remote", b))), c.want)
+	}
+}
+
 func TestValidate_WarnsOfExistingQueuesInAllExecutions(t *testing.T) {
 	for name, c := range map[string]struct {
 		route   string

@@ -248,6 +248,8 @@ type Broker struct {
 	Others int64
 	// State is the value that Health returns.
 	State driver.Health
+	// NameErr is the value that ValidateName returns.
+	NameErr error
 
 	pooled *brokerpool.Broker
 }
@@ -284,8 +286,8 @@ func (*Broker) Durability(string) string { return protocol.DurabilityInterval }
 // CheckAccess permits every queue.
 func (*Broker) CheckAccess(context.Context, string) error { return nil }
 
-// ValidateName accepts every name.
-func (*Broker) ValidateName(string) error { return nil }
+// ValidateName returns NameErr.
+func (b *Broker) ValidateName(string) error { return b.NameErr }
 
 // Delays returns nil.
 func (s *Store) Delays(string) []int64 { return nil }
