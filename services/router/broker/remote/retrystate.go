@@ -51,8 +51,10 @@ type retryState struct {
 	LastFailure  int64  `json:"last_failure,omitempty"`
 	Error        string `json:"error,omitempty"`
 	Source       string `json:"source,omitempty"`
-	Spans        string `json:"spans,omitempty"`
+	SpanRefs     []byte `json:"span_refs,omitempty"` // Meta.Spans
 	History      []byte `json:"history,omitempty"`
+	// Spans is never set, and is ignored because JSON does not preserve the bytes of a string.
+	Spans string `json:"spans,omitempty"`
 
 	IncompatibleSince int64 `json:"incompatible_since,omitempty"` // Unix nanoseconds
 }
@@ -60,7 +62,7 @@ type retryState struct {
 func newRetryState(meta *message.Meta) retryState {
 	return retryState{
 		meta.Generation, meta.Attempt, meta.WorkerLost, meta.Incomplete, meta.Snoozes, meta.Due, meta.FirstFailure, meta.LastFailure,
-		meta.Error, meta.Source, meta.Spans, meta.History, meta.IncompatibleSince,
+		meta.Error, meta.Source, []byte(meta.Spans), meta.History, "", meta.IncompatibleSince,
 	}
 }
 
@@ -102,7 +104,7 @@ func (s *retryStates) loadRetryState(v *liveMessage) {
 	}
 	m := &v.meta
 	m.Attempt, m.WorkerLost, m.Incomplete, m.Snoozes, m.Due = k.Attempt, k.WorkerLost, k.Incomplete, k.Snoozes, k.Due
-	m.FirstFailure, m.LastFailure, m.Error, m.Source, m.Spans, m.History = k.FirstFailure, k.LastFailure, k.Error, k.Source, k.Spans, k.History
+	m.FirstFailure, m.LastFailure, m.Error, m.Source, m.Spans, m.History = k.FirstFailure, k.LastFailure, k.Error, k.Source, string(k.SpanRefs), k.History
 	m.IncompatibleSince = k.IncompatibleSince
 }
 
