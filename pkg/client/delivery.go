@@ -47,16 +47,17 @@ type Delivery struct {
 	Priority   uint8
 	Data       []byte
 
-	header     nats.Header
-	unsampled  bool // the router marked the message as not sampled for tracing
-	traced     bool // the traceparent header names the router's span for this delivery
-	record     *deliveryRecord
-	arrivedAt  time.Time // when it joined the line
-	startedAt  time.Time // when its handler started
-	deadline   time.Time // zero if there is no timeout
-	limit      time.Duration
-	isReported bool       // its handler has ended, or its timeout was signaled; accessed only by the line
-	watch      watchEntry // state for enforcing the timeout; accessed only by the watchdog
+	header      nats.Header
+	unsampled   bool // the router marked the message as not sampled for tracing
+	traced      bool // the traceparent header names the router's span for this delivery
+	startsTrace bool // see frame.Delivery
+	record      *deliveryRecord
+	arrivedAt   time.Time // when it joined the line
+	startedAt   time.Time // when its handler started
+	deadline    time.Time // zero if there is no timeout
+	limit       time.Duration
+	isReported  bool       // its handler has ended, or its timeout was signaled; accessed only by the line
+	watch       watchEntry // state for enforcing the timeout; accessed only by the watchdog
 
 	intake          *intake
 	position        uint64 // in the line's order of arrival
@@ -96,6 +97,7 @@ func newDelivery(w *Worker, f *frame.Delivery, j *deliveryRecord) *Delivery {
 
 		intake:          w.intake,
 		meshConcurrency: f.Concurrency,
+		startsTrace:     f.StartsTrace,
 		reportsStart:    f.ReportStart,
 		isPrefetched:    f.Prefetched,
 	}

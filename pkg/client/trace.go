@@ -124,9 +124,11 @@ func (w *Worker) traceHandler(parent *handlerParent, d *Delivery) (context.Conte
 	if w.spec.AllExecutions {
 		destination = w.c.spanDestination(Queue(d.Execution, d.Route))
 	}
-	return w.c.tracer.Process(ctx, d.traced, destination, tracing.Message{
-		ID: d.ID, Size: len(d.Data), Attempt: uint32(d.Attempt), Generation: uint32(d.Generation),
-	})
+	m := tracing.Message{ID: d.ID, Size: len(d.Data), Attempt: uint32(d.Attempt), Generation: uint32(d.Generation)}
+	if d.startsTrace {
+		return w.c.tracer.ProcessInNewTrace(ctx, destination, m)
+	}
+	return w.c.tracer.Process(ctx, d.traced, destination, m)
 }
 
 // endHandler ends a handler's span, which may be nil.

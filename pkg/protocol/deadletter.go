@@ -44,6 +44,10 @@ type DeadLetter struct {
 	// ParentID and ParentRoute identify the message whose handler emitted or published this one in its execution.
 	ParentID    string `json:"parent_id,omitempty"`
 	ParentRoute string `json:"parent_route,omitempty"`
+	// TraceID and SpanID identify the span of the last attempt or, if the mesh records no spans, of the publish. They are
+	// hexadecimal, and empty if that span was not sampled. In a large execution, the trace can differ from that in Headers.
+	TraceID string `json:"trace_id,omitempty"`
+	SpanID  string `json:"span_id,omitempty"`
 	// Skipped reports that the execution has continued without this message, which cannot be redriven.
 	Skipped bool `json:"skipped,omitempty"`
 }

@@ -73,7 +73,7 @@ const (
 	// HeaderTraceparent, HeaderTracestate and HeaderBaggage carry the publisher's W3C Trace Context
 	// and W3C Baggage. They are stored unchanged, except that SanitizeTrace removes malformed or
 	// oversized parts. If the mesh records a span for a delivery, the delivered traceparent names
-	// that span as the parent.
+	// that span as the parent. In a large execution, the span can belong to a linked trace.
 	HeaderTraceparent = "traceparent"
 	HeaderTracestate  = "tracestate"
 	HeaderBaggage     = "baggage"

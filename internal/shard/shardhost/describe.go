@@ -12,6 +12,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/x/tracing"
 )
 
 // Operations on delayed messages.
@@ -40,6 +41,9 @@ func DescribeDeadLetter(m *message.Message, meta *message.Meta, cause triage.Cau
 	l.Execution, l.Route, _ = scope.ParseScoped(meta.Queue) // empty for a queue outside an execution
 	if m.ParentRoute != "" {
 		l.ParentID, l.ParentRoute = m.ParentID.String(), m.ParentRoute
+	}
+	if span := tracing.LastSpan(m.Headers, meta.Spans); span.IsSampled() {
+		l.TraceID, l.SpanID = span.TraceID().String(), span.SpanID().String()
 	}
 	if full {
 		l.Headers, l.HeadersBase64, l.Payload, l.Stack = m.Headers, binaryHeaders(m.Headers), m.Body, stack

@@ -22,6 +22,7 @@ type Delivery struct {
 	Body         []byte
 	Traced       bool // the traceparent header names the mesh's span for this delivery
 	Unsampled    bool // the message has no traceparent and must not be sampled
+	StartsTrace  bool // the message's trace is full, so the handler's span should be the root of a linked one
 	FIFO         bool // the queue is FIFO, whether or not this subscriber requested it
 	KeepsResult  bool // the queue keeps results, so the acknowledgment should include the handler's output
 	// Execution is set only for a subscription to all executions.
@@ -52,6 +53,7 @@ const (
 	flagReportStart
 	flagPrefetched
 	flagJoinRoute // the route follows the fields of the lower flags
+	flagStartsTrace
 )
 
 // BeginDeliveries appends the header of a delivery frame to b. All deliveries in the frame belong
@@ -114,6 +116,9 @@ func (d *Delivery) flags() uint64 {
 	}
 	if d.Traced {
 		flags |= flagTraced
+	}
+	if d.StartsTrace {
+		flags |= flagStartsTrace
 	}
 	if d.KeepsResult {
 		flags |= flagKeepsResult
@@ -208,6 +213,7 @@ func (d *Delivery) read(r *reader) error {
 		flags := r.number()
 		d.Unsampled, d.FIFO, d.Traced = flags&flagUnsampled != 0, flags&flagFIFO != 0, flags&flagTraced != 0
 		d.KeepsResult = flags&flagKeepsResult != 0
+		d.StartsTrace = flags&flagStartsTrace != 0
 		d.ReportStart = flags&flagReportStart != 0
 		d.Prefetched = flags&flagPrefetched != 0
 		if flags&flagExecution != 0 {

@@ -53,8 +53,14 @@ func MarkUnsampled(ctx context.Context) context.Context {
 
 // IsUnsampled reports whether ctx derives from MarkUnsampled and has not joined a trace since.
 func IsUnsampled(ctx context.Context) bool {
-	return trace.SpanContextFromContext(ctx).TraceID() == unsampled.TraceID()
+	return IsPlaceholder(trace.SpanContextFromContext(ctx))
 }
+
+// IsPlaceholder reports whether sc has the trace id of UnsampledParent.
+func IsPlaceholder(sc trace.SpanContext) bool { return sc.TraceID() == unsampled.TraceID() }
+
+// Unrecorded returns a span that stands for an attempt whose trace is unknown.
+func Unrecorded() trace.Span { return trace.SpanFromContext(remoteContext(unsampled)) }
 
 // Inject adds the trace context and baggage of ctx to h. It does nothing if ctx has no trace or h
 // already has one.
@@ -141,6 +147,9 @@ func Sampled(headers map[string][]string) bool {
 // Parent returns the span context in headers, or the zero value if there is none.
 func Parent(headers map[string][]string) trace.SpanContext {
 	h := Headers(headers)
+	if h.Get(protocol.HeaderTraceparent) == "" {
+		return trace.SpanContext{}
+	}
 	if h.Get(protocol.HeaderTracestate) == "" {
 		if sc, ok := parse(h.Get(protocol.HeaderTraceparent)); ok {
 			return sc
@@ -184,34 +193,72 @@ func traceparent(sc trace.SpanContext) string {
 	return string(b[:])
 }
 
-// WithParent returns a copy of headers whose traceparent names span as the parent. The trace flags
-// and all other headers are unchanged. headers must carry a sampled trace; see Sampled.
-func WithParent(headers map[string][]string, span trace.SpanID) map[string][]string {
-	value := []byte(Headers(headers).Get(protocol.HeaderTraceparent)[:sampledIndex+1])
-	copy(value, "00") // the fields of later versions were cut off
-	hex.Encode(value[36:52], span[:])
-	headers = maps.Clone(headers)
-	headers[protocol.HeaderTraceparent] = []string{string(value)}
-	return headers
+// WithParent returns a copy of headers, which may be nil, whose traceparent names sc. Within the same trace, the
+// trace flags and all other headers are unchanged. For another trace, tracestate is removed.
+func WithParent(headers map[string][]string, sc trace.SpanContext) map[string][]string {
+	value, stored := traceparent(sc), Headers(headers).Get(protocol.HeaderTraceparent)
+	copied := make(map[string][]string, len(headers)+1)
+	maps.Copy(copied, headers)
+	if len(stored) > sampledIndex && stored[3:35] == value[3:35] {
+		value = value[:53] + stored[53:sampledIndex+1] // the fields of later versions are cut off
+	} else {
+		delete(copied, protocol.HeaderTracestate)
+	}
+	copied[protocol.HeaderTraceparent] = []string{value}
+	return copied
+}
+
+// LastSpan returns the latest known span of a message: its last attempt in spans (see Refs), or else its publish.
+func LastSpan(headers map[string][]string, spans string) trace.SpanContext {
+	if len(spans) >= refBytes {
+		return firstRef(spans)
+	}
+	return Parent(headers)
+}
+
+// ParentOfAttempt returns the parent of a message's next attempt, which is its publish. If the last attempt in spans
+// has moved to another trace, it returns that attempt instead.
+func ParentOfAttempt(headers map[string][]string, spans string) (_ trace.SpanContext, hasMoved bool) {
+	published := Parent(headers)
+	if last := firstRef(spans); last.IsValid() && last.TraceID() != published.TraceID() {
+		return last, true
+	}
+	return published, false
 }
 
 // refBytes is the size of a span reference encoded by Ref.
 const refBytes = 24
 
-// Ref encodes the trace id and span id of sc, so that they can be stored with a message.
+// Ref encodes the trace id and span id of sc, so that they can be stored with a message. It omits the
+// span id if sc is not sampled.
 func Ref(sc trace.SpanContext) string {
 	id, span := sc.TraceID(), sc.SpanID()
+	if !sc.IsSampled() {
+		span = trace.SpanID{}
+	}
 	return string(append(id[:], span[:]...))
 }
 
-// Refs decodes concatenated results of Ref. All returned contexts are marked as sampled.
+// Refs decodes concatenated results of Ref.
 func Refs(spans string) []trace.SpanContext {
 	var all []trace.SpanContext
 	for ; len(spans) >= refBytes; spans = spans[refBytes:] {
-		all = append(all, trace.NewSpanContext(trace.SpanContextConfig{
-			TraceID: trace.TraceID([]byte(spans[:16])), SpanID: trace.SpanID([]byte(spans[16:refBytes])),
-			TraceFlags: trace.FlagsSampled, Remote: true,
-		}))
+		all = append(all, firstRef(spans))
 	}
 	return all
+}
+
+// firstRef decodes the first result of Ref in spans, and returns the zero value if there is none.
+func firstRef(spans string) trace.SpanContext {
+	if len(spans) < refBytes {
+		return trace.SpanContext{}
+	}
+	c := trace.SpanContextConfig{
+		TraceID: trace.TraceID([]byte(spans[:16])), SpanID: trace.SpanID([]byte(spans[16:refBytes])),
+		TraceFlags: trace.FlagsSampled, Remote: true,
+	}
+	if !c.SpanID.IsValid() {
+		c.SpanID, c.TraceFlags = unsampled.SpanID(), 0
+	}
+	return trace.NewSpanContext(c)
 }

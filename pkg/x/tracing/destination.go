@@ -12,6 +12,7 @@ import (
 type Destination struct {
 	names      []string // low-cardinality span names, indexed like operations
 	attributes []attribute.KeyValue
+	execution  string // empty unless it is a route of an execution
 }
 
 func newDestination(name string, attributes ...attribute.KeyValue) *Destination {
@@ -22,19 +23,21 @@ func newDestination(name string, attributes ...attribute.KeyValue) *Destination 
 	return p
 }
 
-// executionTemplate replaces the execution id in span names.
+// executionTemplate replaces the execution id in the attribute messaging.destination.template.
 const executionTemplate = "{execution}"
 
 // NewDestination returns the Destination for a full queue name, such as /queue/<execution>/<route>,
-// or for /topic/<topic>.
+// or for /topic/<topic>. The spans of an execution are named after the route alone.
 func NewDestination(queue string) *Destination {
 	if n, ok := scope.ParseSubscriber(queue); ok {
 		return NewSubscriberDestination(n)
 	}
 	destination := semconv.MessagingDestinationName(queue)
-	if _, route, err := scope.ParseScoped(queue); err == nil {
-		template := scope.ScopedName(executionTemplate, route)
-		return newDestination(template, destination, semconv.MessagingDestinationTemplate(template))
+	if execution, route, err := scope.ParseScoped(queue); err == nil {
+		template := semconv.MessagingDestinationTemplate(scope.ScopedName(executionTemplate, route))
+		d := newDestination(route, destination, template, keyExecution.String(execution))
+		d.execution = execution
+		return d
 	}
 	return newDestination(queue, destination)
 }

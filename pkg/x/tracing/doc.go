@@ -12,5 +12,6 @@
 // A function call has a client span and a server span, which follow the RPC conventions.
 //
 // A message's traceparent is never modified. The publisher makes the sampling decision, and
-// unsampled messages get no spans.
+// unsampled messages get no spans. Once a trace has MaxAttempts attempts of an execution, each further
+// attempt is the root of a linked trace, which is sampled separately.
 package tracing

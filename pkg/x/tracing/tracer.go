@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"go.opentelemetry.io/otel/attribute"
@@ -17,7 +18,19 @@ import (
 
 // Tracer creates spans for messages. A nil Tracer means that tracing is disabled. Methods that
 // start a span return a nil span if it is not sampled.
-type Tracer struct{ tracer trace.Tracer }
+type Tracer struct {
+	tracer trace.Tracer
+
+	mu    sync.Mutex
+	spans Counts // by operation
+}
+
+// MaxAttempts is the number of an execution's attempts in one trace. An attempt has two or three spans.
+const MaxAttempts = 500
+
+// maxPublishes is the number of publish spans that a Tracer adds to one trace for one execution. It is low because
+// several workers can publish in the same trace.
+const maxPublishes = 100
 
 // New returns a Tracer for the named instrumentation library. It returns nil if p creates no spans,
 // as is the case for OpenTelemetry's global provider without an SDK.
@@ -40,6 +53,7 @@ func makesSpans(t trace.Tracer) bool {
 // operation describes one kind of span.
 type operation struct {
 	nameIndex  int // index into Destination.names
+	limit      int // of a Tracer's spans in one trace for one execution, or 0 if the router limits them
 	kind       []trace.SpanStartOption
 	attributes []attribute.KeyValue
 }
@@ -47,21 +61,21 @@ type operation struct {
 // operations lists the operation names in the order of Destination.names.
 var operations = []string{"publish", "deliver", "process", "delay", "dead_letter", "redrive", "discard"}
 
-func newOperation(name string, kind trace.SpanKind, what ...attribute.KeyValue) *operation {
+func newOperation(name string, limit int, kind trace.SpanKind, what ...attribute.KeyValue) *operation {
 	return &operation{
-		nameIndex: slices.Index(operations, name),
-		kind:      []trace.SpanStartOption{trace.WithSpanKind(kind)}, attributes: append(what, semconv.MessagingOperationName(name)),
+		nameIndex: slices.Index(operations, name), limit: limit,
+		kind: []trace.SpanStartOption{trace.WithSpanKind(kind)}, attributes: append(what, semconv.MessagingOperationName(name)),
 	}
 }
 
 var (
-	publish         = newOperation("publish", trace.SpanKindProducer, semconv.MessagingOperationTypeSend)
-	deliver         = newOperation("deliver", trace.SpanKindConsumer, semconv.MessagingOperationTypeProcess)
-	process         = newOperation("process", trace.SpanKindConsumer, semconv.MessagingOperationTypeProcess)
-	wait            = newOperation("delay", trace.SpanKindInternal)
-	dead            = newOperation("dead_letter", trace.SpanKindInternal)
-	redrive         = newOperation("redrive", trace.SpanKindProducer, semconv.MessagingOperationTypeSend)
-	discard         = newOperation("discard", trace.SpanKindInternal, semconv.MessagingOperationTypeSettle)
+	publish         = newOperation("publish", maxPublishes, trace.SpanKindProducer, semconv.MessagingOperationTypeSend)
+	deliver         = newOperation("deliver", 0, trace.SpanKindConsumer, semconv.MessagingOperationTypeProcess)
+	process         = newOperation("process", 0, trace.SpanKindConsumer, semconv.MessagingOperationTypeProcess)
+	wait            = newOperation("delay", MaxAttempts, trace.SpanKindInternal)
+	dead            = newOperation("dead_letter", MaxAttempts, trace.SpanKindInternal)
+	redrive         = newOperation("redrive", MaxAttempts, trace.SpanKindProducer, semconv.MessagingOperationTypeSend)
+	discard         = newOperation("discard", MaxAttempts, trace.SpanKindInternal, semconv.MessagingOperationTypeSettle)
 	adminOperations = map[string]*operation{"redrive": redrive, "discard": discard}
 )
 
@@ -75,6 +89,7 @@ type Message struct {
 
 // Waybill-specific attribute keys.
 const (
+	keyExecution  = attribute.Key("waybill.execution")
 	keyAttempt    = attribute.Key("waybill.message.attempt")
 	keyGeneration = attribute.Key("waybill.message.generation")
 	keyOutcome    = attribute.Key("waybill.outcome")
@@ -99,6 +114,9 @@ func (m *Message) append(to []attribute.KeyValue) []attribute.KeyValue {
 // start starts a span and returns nil if it is not recorded. It builds the attributes only after
 // the sampling decision, because most spans are usually dropped.
 func (t *Tracer) start(ctx context.Context, o *operation, at *Destination, m *Message, links []trace.Link, opts ...trace.SpanStartOption) (context.Context, trace.Span) {
+	if o.limit > 0 && at.execution != "" && !t.admit(trace.SpanContextFromContext(ctx), o, at.execution) {
+		return ctx, nil
+	}
 	if len(links) > 0 {
 		opts = append(opts, trace.WithLinks(links...))
 	}
@@ -114,6 +132,19 @@ func (t *Tracer) start(ctx context.Context, o *operation, at *Destination, m *Me
 	buffered := newBufferedSpan(span)
 	*buffered.attributes = m.append(append(append(*buffered.attributes, at.attributes...), o.attributes...))
 	return ctx, buffered
+}
+
+// admit counts a span in the trace of parent, and reports whether it is within the limit of o.
+func (t *Tracer) admit(parent trace.SpanContext, o *operation, execution string) bool {
+	if !parent.IsValid() {
+		return true
+	}
+	key := Key{Execution: execution, Trace: parent.TraceID(), Variant: int64(o.nameIndex)}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	n, _ := t.spans.Get(key)
+	t.spans.Set(key, n+1)
+	return n < o.limit
 }
 
 // remoteContext returns a context whose parent is the given remote span.
@@ -158,19 +189,34 @@ func EndPublish(span trace.Span, id string, err error) {
 	EndCall(span, err)
 }
 
-// Deliver starts the span of an attempt. headers must carry a sampled trace. The span links to the
-// publish and to the earlier spans in spans, a concatenation of Ref results that is stored with the
-// message.
-func (t *Tracer) Deliver(headers map[string][]string, spans string, at *Destination, m Message) trace.Span {
-	parent := Parent(headers)
-	links := []trace.Link{{SpanContext: parent}}
+// Deliver starts the span of an attempt below parent or, if that is the zero value, in a new trace. The span links to
+// the publish in headers and to the earlier spans in spans, a concatenation of Ref results that is stored with the
+// message. The result is never nil: an unsampled span does not record, but identifies its trace.
+func (t *Tracer) Deliver(parent trace.SpanContext, headers map[string][]string, spans string, at *Destination, m Message) trace.Span {
+	published := Parent(headers)
+	links := linksTo(published)
 	for _, sc := range Refs(spans) {
-		if sc.SpanID() != parent.SpanID() {
-			links = append(links, trace.Link{SpanContext: sc})
+		if sc.SpanID() != published.SpanID() {
+			links = append(links, linksTo(sc)...)
 		}
 	}
-	_, span := t.start(remoteContext(parent), deliver, at, &m, links)
+	ctx := remoteContext(parent)
+	if parent.IsValid() && !parent.IsSampled() {
+		return trace.SpanFromContext(ctx)
+	}
+	ctx, span := t.start(ctx, deliver, at, &m, links)
+	if span == nil {
+		return trace.SpanFromContext(ctx)
+	}
 	return span
+}
+
+// linksTo returns a link to sc, or none if that span was not exported.
+func linksTo(sc trace.SpanContext) []trace.Link {
+	if !sc.IsSampled() {
+		return nil
+	}
+	return []trace.Link{{SpanContext: sc}}
 }
 
 // EndDelivery ends the span of an attempt or handler with its outcome and error text. All outcomes
@@ -202,6 +248,11 @@ func (t *Tracer) Process(ctx context.Context, parentIsDelivery bool, at *Destina
 	}
 }
 
+// ProcessInNewTrace is like Process for a delivery whose trace is full. The span is the root of a linked trace.
+func (t *Tracer) ProcessInNewTrace(ctx context.Context, at *Destination, m Message) (context.Context, trace.Span) {
+	return t.start(ctx, process, at, &m, linksTo(trace.SpanContextFromContext(ctx)), trace.WithNewRoot())
+}
+
 // RecordDelay records a span for the time that a message was delayed, from since until now. Its
 // parent is the failed attempt, the first reference in spans.
 func (t *Tracer) RecordDelay(spans string, at *Destination, m Message, since time.Time) {
@@ -210,10 +261,10 @@ func (t *Tracer) RecordDelay(spans string, at *Destination, m Message, since tim
 
 // RecordPastDelay is like RecordDelay for a delay that has already ended at until.
 func (t *Tracer) RecordPastDelay(spans string, at *Destination, m Message, since, until time.Time) {
-	if t == nil || len(spans) < refBytes {
+	if t == nil || !firstRef(spans).IsSampled() {
 		return
 	}
-	if _, span := t.start(remoteContext(Refs(spans)[0]), wait, at, &m, nil, trace.WithTimestamp(since)); span != nil {
+	if _, span := t.start(remoteContext(firstRef(spans)), wait, at, &m, nil, trace.WithTimestamp(since)); span != nil {
 		span.End(trace.WithTimestamp(until))
 	}
 }
@@ -221,10 +272,10 @@ func (t *Tracer) RecordPastDelay(spans string, at *Destination, m Message, since
 // RecordDeadLetter records a span for dead-lettering a message, from since until now. Its parent is
 // the first reference in spans.
 func (t *Tracer) RecordDeadLetter(spans string, at *Destination, m Message, since time.Time, reason protocol.Reason) {
-	if t == nil || len(spans) < refBytes {
+	if t == nil || !firstRef(spans).IsSampled() {
 		return
 	}
-	if _, span := t.start(remoteContext(Refs(spans)[0]), dead, at, &m, nil, trace.WithTimestamp(since)); span != nil {
+	if _, span := t.start(remoteContext(firstRef(spans)), dead, at, &m, nil, trace.WithTimestamp(since)); span != nil {
 		fail(span, string(reason), "")
 		span.SetAttributes(keyReason.String(string(reason)))
 		span.End()
@@ -256,11 +307,10 @@ func EndAdmin(span trace.Span, count int64, err error) {
 // references to store with the message, so that later spans link to both the failure and this
 // operation.
 func (t *Tracer) RecordAdmin(action trace.SpanContext, name, spans string, at *Destination, m Message) string {
-	o := adminOperations[name]
-	if t == nil || o == nil || !action.IsSampled() || len(spans) < refBytes {
+	o, failure := adminOperations[name], firstRef(spans)
+	if t == nil || o == nil || !action.IsSampled() || !failure.IsSampled() {
 		return spans
 	}
-	failure := Refs(spans)[0]
 	_, span := t.start(remoteContext(action), o, at, &m, []trace.Link{{SpanContext: failure}})
 	if span == nil {
 		return spans

@@ -52,7 +52,7 @@ func TestWithParent_ReplacesParentInACopy(t *testing.T) {
 		"01-" + traceID + "-" + spanID + "-01-future": delivery + "01",
 	} {
 		h := tracing.Headers{protocol.HeaderTraceparent: {stored}, protocol.HeaderBaggage: {"a=1"}}
-		delivered := tracing.Headers(tracing.WithParent(h, trace.SpanID{0x00, 0xf0, 0x67, 0xaa, 0x0b, 0xa9, 0x02, 0xb7}))
+		delivered := tracing.Headers(tracing.WithParent(h, tracing.Parent(h).WithSpanID(trace.SpanID{0x00, 0xf0, 0x67, 0xaa, 0x0b, 0xa9, 0x02, 0xb7})))
 		if got := delivered.Get(protocol.HeaderTraceparent); got != want || h.Get(protocol.HeaderTraceparent) != stored {
 			t.Errorf("got %s and stored headers %v, want %s and the stored %s", got, h, want, stored)
 		}

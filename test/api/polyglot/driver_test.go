@@ -125,11 +125,12 @@ type event struct {
 	Header     string `json:"header,omitempty"`
 	Result     *event `json:"result,omitempty"`
 
-	Kind       string `json:"kind,omitempty"`
-	SpanID     string `json:"span_id,omitempty"`
-	ParentID   string `json:"parent_id,omitempty"`
-	Failed     bool   `json:"failed,omitempty"`
-	Attributes object `json:"attributes,omitempty"`
+	Kind       string   `json:"kind,omitempty"`
+	SpanID     string   `json:"span_id,omitempty"`
+	ParentID   string   `json:"parent_id,omitempty"`
+	Links      []string `json:"links,omitempty"`
+	Failed     bool     `json:"failed,omitempty"`
+	Attributes object   `json:"attributes,omitempty"`
 }
 
 func (e event) String() string { return string(encode(e)) }

@@ -124,7 +124,7 @@ func (e *example) run(t *testing.T, broker string, meshArgs ...string) {
 	}
 	checkConventions(t, spans)
 	trace := spans[0].Trace
-	redrive, attempts := collector.Spans(trace, "redrive /")[0], collector.Spans(trace, "deliver /queue/{execution}/orders.ship")
+	redrive, attempts := collector.Spans(trace, "redrive orders.")[0], collector.Spans(trace, "deliver orders.ship")
 	if got := attempts[1].Linked; !slices.Contains(got, attempts[0].ID) || !slices.Contains(got, redrive.ID) {
 		t.Errorf("got the links %v after the redrive, want the failed attempt %s and the redrive %s", got, attempts[0].ID, redrive.ID)
 	}
@@ -203,7 +203,7 @@ func checkConventions(t *testing.T, spans []*harness.Span) {
 	}
 	messageIDs := map[string]string{} // by destination; each queue has one message
 	for _, s := range spans {
-		operation, template, ok := strings.Cut(s.GetName(), " ")
+		operation, route, ok := strings.Cut(s.GetName(), " ")
 		if !ok {
 			continue // the redrive request
 		}
@@ -211,13 +211,14 @@ func checkConventions(t *testing.T, spans []*harness.Span) {
 		if got, want := s.GetKind(), operations[operation].kind; got != want {
 			t.Errorf("%s: got the kind %v, want %v", what, got, want)
 		}
-		if messageIDs[template] == "" {
-			messageIDs[template], _ = s.Attribute("messaging.message.id").(string)
+		if messageIDs[route] == "" {
+			messageIDs[route], _ = s.Attribute("messaging.message.id").(string)
 		}
 		want := object{
-			"messaging.system": "waybill", "messaging.message.id": messageIDs[template],
+			"messaging.system": "waybill", "messaging.message.id": messageIDs[route],
 			"messaging.operation.name": operation, "messaging.operation.type": operations[operation].operationType,
-			"messaging.destination.name": strings.Replace(template, "{execution}", "shop", 1), "messaging.destination.template": template,
+			"messaging.destination.name": "/queue/shop/" + route, "messaging.destination.template": "/queue/{execution}/" + route,
+			"waybill.execution": "shop",
 		}
 		if outcome := s.Attribute("waybill.outcome"); outcome != nil {
 			failed := outcome != "acknowledged"

@@ -542,8 +542,12 @@ func (spanPrinter) ExportSpans(_ context.Context, spans []sdktrace.ReadOnlySpan)
 		for _, a := range s.Attributes() {
 			attributes[string(a.Key)] = a.Value.AsInterface()
 		}
+		var links []string
+		for _, link := range s.Links() {
+			links = append(links, link.SpanContext.SpanID().String())
+		}
 		emit(event{
-			Event: "span", Name: s.Name(), Kind: s.SpanKind().String(), Failed: s.Status().Code == codes.Error, Attributes: attributes,
+			Event: "span", Links: links, Name: s.Name(), Kind: s.SpanKind().String(), Failed: s.Status().Code == codes.Error, Attributes: attributes,
 			TraceID: s.SpanContext().TraceID().String(), SpanID: s.SpanContext().SpanID().String(), ParentID: s.Parent().SpanID().String(),
 		})
 	}

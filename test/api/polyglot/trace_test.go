@@ -3,8 +3,11 @@
 package polyglot_test
 
 import (
+	"slices"
+	"strings"
 	"testing"
 
+	"github.com/waybill-mq/waybill/pkg/x/tracing"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -78,11 +81,12 @@ func TestTrace_SpansFormOneTree(t *testing.T) {
 			common := object{
 				"messaging.system": "waybill", "messaging.destination.name": "/queue/" + l.name + "/" + route,
 				"messaging.destination.template": template, "messaging.message.id": d.awaitEnd(route, 1).ID,
+				"waybill.execution": l.name,
 			}
 			producer := d.awaitChild(parent, "producer")
-			checkSpan(t, producer, "publish "+template, with(common, object{"messaging.operation.type": "send", "messaging.operation.name": "publish"}))
+			checkSpan(t, producer, "publish "+route, with(common, object{"messaging.operation.type": "send", "messaging.operation.name": "publish"}))
 			consumer := d.awaitChild(producer.SpanID, "consumer")
-			checkSpan(t, consumer, "process "+template, with(common, object{
+			checkSpan(t, consumer, "process "+route, with(common, object{
 				"messaging.operation.type": "process", "messaging.operation.name": "process",
 				"waybill.message.attempt": 1.0, "waybill.outcome": "acknowledged",
 			}))
@@ -97,7 +101,69 @@ func TestTrace_SpansFormOneTree(t *testing.T) {
 
 		d.must("publish", object{"to": queue(l.name, "first"), "data": instruction{Do: "reject", Name: "bad"}.String()})
 		failed := d.await("a failed span", func(e event) bool { return e.Event == "span" && e.Failed })
-		checkSpan(t, failed, "process /queue/{execution}/first", object{"waybill.outcome": "rejected", "error.type": "rejected"})
+		checkSpan(t, failed, "process first", object{"waybill.outcome": "rejected", "error.type": "rejected"})
+	})
+}
+
+// awaitSpans waits until n spans with the given name have ended, and returns them.
+func (d *driver) awaitSpans(name string, n int) (spans []event) {
+	d.t.Helper()
+	d.await("the spans "+name, func(e event) bool {
+		if e.Event == "span" && e.Name == name {
+			spans = append(spans, e)
+		}
+		return len(spans) == n
+	})
+	return spans
+}
+
+// The mesh records no spans here, so the workers start the linked traces.
+func TestTrace_LargeRunContinuesInLinkedTraces(t *testing.T) {
+	t.Parallel()
+	const beyond = 20
+	m := harness.Start(t)
+	forEachLanguage(t, func(t *testing.T, l *language) {
+		d := l.start(t, m.URL, object{"tracing": true})
+		d.work(l.name, "split", nil)
+		d.work(l.name, "item", nil)
+		item := instruction{Do: "ok", Name: "item", Emit: encode([]object{{"route": "leaf", "data": ok("leaf")}})}
+		split := instruction{Do: "ok", Name: "split", Emit: encode([]object{{"route": "item", "data": item.String(), "copies": tracing.MaxAttempts - 1 + beyond}})}
+		d.must("publish", object{"to": queue(l.name, "split"), "data": split.String(), "traceparent": rootParent})
+		emitter, roots := d.awaitSpans("process split", 1)[0], map[string]string{}
+		for _, s := range d.awaitSpans("process item", tracing.MaxAttempts-1+beyond) {
+			if s.TraceID != rootTrace {
+				roots[s.TraceID] = s.SpanID
+				if strings.Trim(s.ParentID, "0") != "" || !slices.Equal(s.Links, []string{emitter.SpanID}) {
+					t.Errorf("got the parent %q and the links %v, want only a link to %s", s.ParentID, s.Links, emitter.SpanID)
+				}
+			}
+		}
+		d.work(l.name, "leaf", nil)
+		leaves := d.awaitSpans("process leaf", tracing.MaxAttempts-1+beyond)
+		continued := slices.DeleteFunc(leaves, func(s event) bool { return roots[s.TraceID] == "" || s.ParentID != roots[s.TraceID] })
+		if len(roots) != beyond || len(continued) != beyond {
+			t.Errorf("got %d linked traces and %d follow-ups in them, want %d of each", len(roots), len(continued), beyond)
+		}
+	})
+}
+
+func TestTrace_LimitsPublishSpansOfExecution(t *testing.T) {
+	t.Parallel()
+	const limit = 100
+	m := harness.Start(t)
+	forEachLanguage(t, func(t *testing.T, l *language) {
+		d := l.start(t, m.URL, object{"tracing": true})
+		for range limit + 5 {
+			d.must("publish", object{"to": queue(l.name, "item"), "data": ok("item"), "traceparent": rootParent})
+		}
+		d.work(l.name, "item", nil)
+		below := map[bool]int{}
+		for _, s := range d.awaitSpans("process item", limit+5) {
+			below[s.ParentID == rootSpan]++
+		}
+		if below[false] != limit {
+			t.Errorf("got %d handlers below a publish span and %d below the application's, want %d and 5", below[false], below[true], limit)
+		}
 	})
 }
 

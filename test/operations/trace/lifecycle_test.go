@@ -101,7 +101,7 @@ func (p *messageTrace) check(t *testing.T, id string) {
 		}
 		for key, want := range map[string]any{
 			"messaging.system": "waybill", "messaging.message.id": id, "messaging.destination.name": "/queue/run/step",
-			"messaging.destination.template": place, "messaging.operation.name": strings.TrimSuffix(s.GetName(), " "+place),
+			"messaging.destination.template": place, "messaging.operation.name": strings.TrimSuffix(s.GetName(), " step"),
 		} {
 			if got := s.Attribute(key); got != want {
 				t.Errorf("%s has %s %v, want %v", what, key, got, want)

@@ -176,6 +176,7 @@ func printDeadLetter(a *app, l *protocol.DeadLetter) {
 	a.printField("last failure", l.LastFailure.Format(time.RFC3339Nano))
 	a.printField("size", byteSize(int64(l.SizeBytes)))
 	a.printField("cause", l.Cause)
+	a.printField("trace", l.TraceID)
 	if blob, ok := blobref.Parse(l.Payload); ok {
 		a.printField("blob", describeBlob(blob))
 	}

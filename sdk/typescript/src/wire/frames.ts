@@ -14,6 +14,7 @@ const flags = {
   reportStart: 128,
   prefetched: 256,
   joinRoute: 512,
+  startsTrace: 1024,
 };
 const noHeaders = Object.freeze({});
 
@@ -33,6 +34,8 @@ export interface WireDelivery {
   readonly isFifo: boolean;
   /** The traceparent header names the router's span for this delivery. */
   readonly isTraced: boolean;
+  /** The message's trace is full, so the handler's span is the root of a linked one. */
+  readonly startsTrace?: boolean;
   readonly keepsResult?: boolean;
   /** Set only for a subscription to all executions. */
   readonly execution?: string | undefined;
@@ -161,6 +164,7 @@ class Reader {
       isUnsampled: (bits & flags.unsampled) !== 0,
       isFifo: (bits & flags.fifo) !== 0,
       isTraced: (bits & flags.traced) !== 0,
+      startsTrace: (bits & flags.startsTrace) !== 0,
       keepsResult: (bits & flags.keepsResult) !== 0,
       execution: bits & flags.execution ? this.text() : undefined,
       payloadLimit: bits & flags.payloadLimit ? this.number() : undefined,

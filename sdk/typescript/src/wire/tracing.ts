@@ -87,25 +87,45 @@ export interface Subscriber {
 const untraced: Traced = { ctx: ROOT_CONTEXT, span: undefined };
 const unsampled: Traced = { ctx: unsampledContext, span: undefined };
 
+const maxPublishes = 100; // spans that a client adds to one trace for one execution
+const rememberedTraces = 1024;
+
 export class Tracing {
   readonly #tracer: Tracer;
+  readonly #publishes = new Map<string, number>(); // by trace and execution, least recently used first
 
   constructor(provider: TracerProvider = trace.getTracerProvider()) {
     this.#tracer = provider.getTracer("@waybill-mq/client");
   }
 
   startPublish(destination: string, size: number): Traced {
-    const traced = this.#start(activeContext(), `publish ${templateOf(destination)}`, SpanKind.PRODUCER);
+    const ctx = activeContext();
+    if (!this.#admitPublish(parentOf(ctx), destination)) return { ctx, span: undefined };
+    const traced = this.#start(ctx, `publish ${spanSuffix(destination)}`, SpanKind.PRODUCER);
     traced.span?.setAttributes(messagingAttributes("publish", "send", destination, size));
     return traced;
+  }
+
+  /** Counts a publish span in the trace of parent, and reports whether it is within the limit. */
+  #admitPublish(parent: SpanContext | undefined, destination: string): boolean {
+    if (!isSampled(parent) || !destination.startsWith(queuePrefix)) return true;
+    const key = parent?.traceId + executionOf(destination);
+    const count = this.#publishes.get(key) ?? 0;
+    this.#publishes.delete(key);
+    this.#publishes.set(key, count + 1);
+    if (this.#publishes.size > rememberedTraces) this.#publishes.delete(this.#publishes.keys().next().value as string);
+    return count < maxPublishes;
   }
 
   startProcess(source: string, subscriber: Subscriber, delivery: WireDelivery): Traced {
     if (delivery.isUnsampled) return unsampled;
     const ctx = extract(delivery.headers);
     // The router's span for the attempt already links to the publish.
-    const link = delivery.isTraced ? undefined : parentOf(ctx);
-    const traced = this.#start(ctx, `process ${templateOf(source)}`, SpanKind.CONSUMER, link);
+    const link = delivery.isTraced || !isSampled(parentOf(ctx)) ? undefined : parentOf(ctx);
+    const name = `process ${spanSuffix(source)}`;
+    const traced = delivery.startsTrace
+      ? this.#startTrace(ctx, name, link)
+      : this.#start(ctx, name, SpanKind.CONSUMER, link);
     traced.span?.setAttributes({
       ...messagingAttributes("process", "process", source, delivery.data.length),
       ...subscriberAttributes(subscriber),
@@ -125,9 +145,17 @@ export class Tracing {
     return traced;
   }
 
+  /** Starts a handler's span as a root. Follow-ups also continue an unsampled trace, so that the mesh can count them. */
+  #startTrace(ctx: Context, name: string, link?: SpanContext): Traced {
+    const links = link ? [{ context: link }] : [];
+    const span = this.#tracer.startSpan(name, { kind: SpanKind.CONSUMER, links }, trace.deleteSpan(ctx));
+    if (!isSpanContextValid(span.spanContext())) return { ctx, span: undefined }; // there is no SDK
+    return { ctx: trace.setSpan(ctx, span), span: span.isRecording() ? span : undefined };
+  }
+
   #start(ctx: Context, name: string, kind: SpanKind, link?: SpanContext): Traced {
     const parent = parentOf(ctx);
-    if (parent && !(parent.traceFlags & TraceFlags.SAMPLED)) return { ctx, span: undefined };
+    if (parent && !isSampled(parent)) return { ctx, span: undefined };
     const span = this.#tracer.startSpan(name, link ? { kind, links: [{ context: link }] } : { kind }, ctx);
     if (span.isRecording()) return { ctx: trace.setSpan(ctx, span), span };
     // Without an SDK, a span has no id of its own. With one, the sampler has decided against a new trace.
@@ -155,9 +183,13 @@ function setError(span: Span, type: string, text: string): void {
   span.setAttribute("error.type", type).setStatus({ code: SpanStatusCode.ERROR, message: text.slice(0, 256) });
 }
 
-/** Replaces the execution id, so that span names have a low cardinality. */
-function templateOf(name: string): string {
-  return name.startsWith(queuePrefix) ? `${queuePrefix}{execution}${name.slice(name.lastIndexOf("/"))}` : name;
+/** Returns the route of an execution's queue, and any other name unchanged. */
+function spanSuffix(name: string): string {
+  return name.startsWith(queuePrefix) ? name.slice(name.lastIndexOf("/") + 1) : name;
+}
+
+function executionOf(queue: string): string {
+  return queue.slice(queuePrefix.length, queue.lastIndexOf("/"));
 }
 
 function messagingAttributes(operation: string, type: string, destination: string, size: number): Attributes {
@@ -166,7 +198,10 @@ function messagingAttributes(operation: string, type: string, destination: strin
     "messaging.operation.name": operation,
     "messaging.operation.type": type,
     "messaging.destination.name": destination,
-    ...(destination.startsWith(queuePrefix) && { "messaging.destination.template": templateOf(destination) }),
+    ...(destination.startsWith(queuePrefix) && {
+      "messaging.destination.template": `${queuePrefix}{execution}/${spanSuffix(destination)}`,
+      "waybill.execution": executionOf(destination),
+    }),
     "messaging.message.body.size": size,
   };
 }
@@ -174,6 +209,10 @@ function messagingAttributes(operation: string, type: string, destination: strin
 function subscriberAttributes({ group, observer_id }: Subscriber): Attributes {
   if (group) return { "messaging.consumer.group.name": group };
   return observer_id ? { "messaging.destination.subscription.name": observer_id } : {};
+}
+
+function isSampled(span: SpanContext | undefined): boolean {
+  return span !== undefined && (span.traceFlags & TraceFlags.SAMPLED) !== 0;
 }
 
 function parentOf(ctx: Context): SpanContext | undefined {

@@ -62,8 +62,11 @@ type Delivery struct {
 	isPlaceholder  bool // see Tracker.addPlaceholder
 	isRival        bool // the placeholder counts as in flight; see Auditor.trackRival
 	isFinalRefusal bool // see queue.RefusalFinal
+	startsTrace    bool // see frame.Delivery.StartsTrace
 
-	span trace.Span // nil if the message is not traced
+	// span is nil if the message is not traced. It is unsampled if the attempt has left its publisher's trace for one
+	// that the router does not record.
+	span trace.Span
 
 	queueTime   *latency.Histogram // nil unless waited has yet to be recorded
 	waited      time.Duration
@@ -143,8 +146,8 @@ func (d *Delivery) HistoryEvent(v wire.Decision) message.Event {
 	if d.Consumer != nil {
 		e.Worker, e.WorkerID, e.Subscription = d.Consumer.Worker.Name, d.Consumer.Worker.ID, d.Consumer.ID
 	}
-	if d.span != nil {
-		e.Trace = []byte(tracing.Ref(d.span.SpanContext()))
+	if sc := d.SpanContext(); sc.IsValid() {
+		e.Trace = []byte(tracing.Ref(sc))
 	}
 	return e
 }
@@ -278,9 +281,9 @@ func (d *Delivery) LinkSpan(meta *broker.Meta) {
 	}
 }
 
-// SpanContext returns the context of the delivery's span, which is invalid if there is none.
+// SpanContext returns the context of the delivery's span, which is invalid if there is no sampled one.
 func (d *Delivery) SpanContext() trace.SpanContext {
-	if d.span == nil {
+	if d.span == nil || !d.span.SpanContext().IsSampled() {
 		return trace.SpanContext{}
 	}
 	return d.span.SpanContext()

@@ -37,15 +37,15 @@ type openFrame struct {
 func (sn *Sender) addToFrame(d *Delivery, m *broker.Message) {
 	e, c := d.Entry, d.Consumer
 	sn.frames.token = sn.Tracker.signer.Append(sn.frames.token[:0], d.token)
-	headers := sn.startSpan(d, m)
+	headers := sn.Traces.start(d, m)
 	d.requestsStart = sn.Tracker.losses.needsStartReport(d)
 	membership := d.Queue.Membership(e)
 	item := frame.Delivery{
 		Subscription: c.ID, Token: sn.frames.token, ID: e.ID, Attempt: e.Attempt, Generation: e.Generation,
 		MaxRetries: c.MaxAttempts, TimeoutMs: c.Timeout / int64(time.Millisecond),
-		Priority: m.Priority, Group: m.Group, Headers: headers, Body: m.Body, Unsampled: sn.isUnsampled(m),
-		FIFO: d.Queue.IsFIFO(), Traced: d.span != nil, KeepsResult: d.Queue.KeepsResults() || membership.NeedsResult(),
-		Concurrency: c.DefaultConcurrency(), ReportStart: d.requestsStart, Prefetched: d.isPrefetched,
+		Priority: m.Priority, Group: m.Group, Headers: headers, Body: m.Body, Unsampled: sn.isUnsampled(headers),
+		FIFO: d.Queue.IsFIFO(), Traced: d.SpanContext().IsValid(), KeepsResult: d.Queue.KeepsResults() || membership.NeedsResult(),
+		Concurrency: c.DefaultConcurrency(), ReportStart: d.requestsStart, Prefetched: d.isPrefetched, StartsTrace: d.startsTrace,
 	}
 	if membership.Join != 0 && !d.Queue.KeepsResults() {
 		item.JoinRoute = sn.JoinRoute(d.Queue.Name, membership.Join)

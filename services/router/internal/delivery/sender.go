@@ -28,9 +28,8 @@ type Sender struct {
 	ShardName string
 	Clock     *clock.Tick
 	Log       *slog.Logger
-	// Tracer is nil if tracing is disabled.
-	Tracer *tracing.Tracer
-	Ledger Ledger
+	Traces    Traces
+	Ledger    Ledger
 	// OutcomePrefix starts the reply subject of each delivery.
 	OutcomePrefix string
 	Stores        *stores.Set
@@ -76,7 +75,7 @@ func (sn *Sender) Deliver(e *broker.Entry, c *queue.Consumer, m *broker.Message)
 func (sn *Sender) sendUnframed(d *Delivery, m *broker.Message) {
 	o, e, c := &sn.buffer, d.Entry, d.Consumer
 	clear(o.header)
-	maps.Copy(o.header, sn.startSpan(d, m))
+	maps.Copy(o.header, sn.Traces.start(d, m))
 	o.setHeader(slotAttempt, protocol.HeaderAttempt, strconv.FormatUint(uint64(e.Attempt), 10))
 	o.setHeader(slotMessageID, protocol.HeaderMessageID, e.ID.String())
 	o.setHeader(slotTimeout, protocol.HeaderTimeout, c.TimeoutText)
@@ -94,7 +93,7 @@ func (sn *Sender) sendUnframed(d *Delivery, m *broker.Message) {
 	if m.Priority > 0 {
 		o.setHeader(slotPriority, protocol.HeaderPriority, strconv.Itoa(int(m.Priority)))
 	}
-	if sn.isUnsampled(m) {
+	if sn.isUnsampled(o.header) {
 		o.setHeader(slotTraceparent, protocol.HeaderTraceparent, tracing.UnsampledParent)
 	}
 	o.reply = sn.Tracker.signer.Append(append(o.reply[:0], sn.OutcomePrefix...), d.token)
@@ -141,28 +140,10 @@ func (sn *Sender) NextDeadline() int64 {
 	return clock.Never
 }
 
-// startSpan starts the span of a delivery if the message is sampled, and returns the headers to
-// deliver, whose traceparent then names that span. m keeps the publisher's traceparent, which is the
-// parent of later attempts.
-func (sn *Sender) startSpan(d *Delivery, m *broker.Message) map[string][]string {
-	if sn.Tracer == nil || !tracing.Sampled(m.Headers) {
-		return m.Headers
-	}
-	e := d.Entry
-	spans, _ := sn.Stores.Of(e).TraceState(e)
-	d.span = sn.Tracer.Deliver(m.Headers, spans, d.Queue.Destination(), tracing.Message{
-		ID: e.ID.String(), Size: len(m.Body), Attempt: e.Attempt, Generation: e.Generation,
-	})
-	if d.span == nil {
-		return m.Headers
-	}
-	return tracing.WithParent(m.Headers, d.span.SpanContext().SpanID())
-}
-
-// isUnsampled reports whether tracing is enabled and m has no traceparent header, which means that
-// m was not sampled when it was published.
-func (sn *Sender) isUnsampled(m *broker.Message) bool {
-	return sn.Tracer != nil && len(m.Headers[protocol.HeaderTraceparent]) == 0
+// isUnsampled reports whether tracing is enabled and a delivery has no traceparent header, which means that
+// its message was not sampled when it was published.
+func (sn *Sender) isUnsampled(headers map[string][]string) bool {
+	return sn.Traces.Tracer != nil && len(headers[protocol.HeaderTraceparent]) == 0
 }
 
 // deliveryBuffer holds reusable memory for sending deliveries. The NATS connection copies the data

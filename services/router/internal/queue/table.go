@@ -280,7 +280,7 @@ func (tb *Table) EntryLogger(e *broker.Entry) *slog.Logger {
 	} else if spans, _ := tb.Stores.Of(e).TraceState(e); spans != "" {
 		sc = tracing.Refs(spans)[0]
 	}
-	if !sc.IsValid() {
+	if !sc.IsSampled() {
 		return log
 	}
 	return log.With("trace_id", sc.TraceID().String(), "span_id", sc.SpanID().String())

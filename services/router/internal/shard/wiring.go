@@ -72,7 +72,8 @@ func (sh *shard) wireDelivery() {
 		Quarantine: &sh.quarantine, OnFailed: sh.decider.Add,
 	}
 	sh.sender = delivery.Sender{
-		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Tracer: sh.env.Tracer, Ledger: sh.ledger,
+		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger,
+		Traces:        delivery.Traces{Tracer: sh.env.Tracer, Stores: &sh.stores, Executions: &sh.executions},
 		OutcomePrefix: sh.handle.outcomePrefix, Stores: &sh.stores, Queues: &sh.queues, Tracker: &sh.tracker,
 		Quarantine: &sh.quarantine, PayloadLimit: uint32(sh.env.PayloadLimit),
 		BuiltinPayloadLimit: uint32(sh.ledger.MaxPayload()), Conn: sh.env.Conn, JoinRoute: sh.joins.RouteOf,

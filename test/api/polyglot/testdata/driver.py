@@ -97,6 +97,7 @@ def print_spans():
                 trace_id=f"{span.context.trace_id:032x}",
                 span_id=f"{span.context.span_id:016x}",
                 parent_id=f"{span.parent.span_id:016x}" if span.parent else "",
+                links=[f"{link.context.span_id:016x}" for link in span.links],
                 failed=not span.status.is_ok,
                 attributes=dict(span.attributes),
             )

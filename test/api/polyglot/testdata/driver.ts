@@ -109,6 +109,7 @@ async function installTracing(): Promise<void> {
             trace_id: span.spanContext().traceId,
             span_id: span.spanContext().spanId,
             parent_id: span.parentSpanContext?.spanId,
+            links: span.links.map((link) => link.context.spanId),
             failed: span.status.code === SpanStatusCode.ERROR,
             attributes: span.attributes,
           }),

@@ -33,7 +33,6 @@ from waybill._wire._frames import (
     FLAG_KEEPS_RESULTS,
     FLAG_PREFETCHED,
     FLAG_REPORT_START,
-    FLAG_TRACED,
     FLAG_UNSAMPLED,
     OVERDUE,
     REVOKED,
@@ -216,11 +215,10 @@ class Attempt(DeliveryRun):
             self._follow_ups = self.delivery._follow_ups = FollowUps(self.delivery.execution, self.token, max_payload)
         may_start_trace = consumer.runtime.creates_spans and not self._flags & FLAG_UNSAMPLED
         if may_start_trace or "traceparent" in self.delivery.headers:
-            traced = bool(self._flags & FLAG_TRACED)
             destination = consumer.destination
             if self._flags & FLAG_EXECUTION:
                 destination = _tracing.describe(f"/queue/{self.delivery.execution}/{self.delivery.route}")
-            self._span = consumer.runtime.tracing.start_process(self.delivery, destination, traced)
+            self._span = consumer.runtime.tracing.start_process(self.delivery, destination, self._flags)
         return True
 
     def end(self, result: object, error: BaseException | None) -> None:

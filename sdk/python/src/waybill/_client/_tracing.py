@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import contextvars
+import functools
+import itertools
 from collections.abc import Iterator, Mapping
 
 from opentelemetry import baggage, context, trace
@@ -17,7 +19,7 @@ from waybill._client._wait import IS_IN_HANDLER
 from waybill._wire._delivery import Delivery
 from waybill._wire._errors import WaybillError
 from waybill._wire._failure import without_stack
-from waybill._wire._frames import Outcome
+from waybill._wire._frames import FLAG_STARTS_TRACE, FLAG_TRACED, Outcome
 from waybill._wire._log_fields import UNSAMPLED_TRACE
 from waybill._wire._message import Confirmation
 
@@ -26,6 +28,7 @@ Attributes = dict[str, str | int]
 _TRACE_CONTEXT = TraceContextTextMapPropagator()
 _BAGGAGE = W3CBaggagePropagator()
 _MAX_STATUS = 256
+_MAX_PUBLISHES = 100  # spans that this process adds to one trace for one execution
 
 # The placeholder parent of a message that has no trace and must not get one.
 _UNSAMPLED = trace.NonRecordingSpan(trace.SpanContext(UNSAMPLED_TRACE, (1 << 64) - 1, is_remote=True))
@@ -40,12 +43,25 @@ def handler_context(*, unsampled: bool) -> contextvars.Context:
 
 
 def describe(destination: str) -> tuple[str, Attributes]:
-    """Return the span name suffix and the attributes of a queue or topic. The suffix has no execution id."""
+    """Return the span name suffix and the attributes of a queue or topic. For a route, the suffix is its name."""
     attributes: Attributes = {"messaging.system": "waybill", "messaging.destination.name": destination}
     if destination.startswith("/queue/"):
-        destination = "/queue/{execution}/" + destination.rpartition("/")[2]
-        attributes["messaging.destination.template"] = destination
+        execution, _, destination = destination.removeprefix("/queue/").partition("/")
+        attributes["messaging.destination.template"] = "/queue/{execution}/" + destination
+        attributes["waybill.execution"] = execution
     return destination, attributes
+
+
+@functools.lru_cache(maxsize=1024)
+def _publish_counter(_key: tuple[int, str]) -> Iterator[int]:
+    return itertools.count()
+
+
+def _admit_publish(parent: trace.SpanContext, destination: str) -> bool:
+    """Count a publish span in the trace of `parent`, and report whether it is within the limit."""
+    if not parent.is_valid or not destination.startswith("/queue/"):
+        return True
+    return next(_publish_counter((parent.trace_id, destination.rpartition("/")[0]))) < _MAX_PUBLISHES
 
 
 class Tracing:
@@ -74,7 +90,7 @@ class Tracing:
             return None
         parent = trace.get_current_span().get_span_context()
         span = None
-        if tracer := self._tracer_below(parent):
+        if (tracer := self._tracer_below(parent)) and _admit_publish(parent, item.message.to.name):
             name, attributes = describe(item.message.to.name)
             attributes["messaging.operation.name"], attributes["messaging.operation.type"] = "publish", "send"
             attributes["messaging.message.body.size"] = len(item.message.data)
@@ -87,12 +103,11 @@ class Tracing:
         item.headers = {**_inject(span), **item.headers}
         return span
 
-    def start_process(
-        self, delivery: Delivery, destination: tuple[str, Attributes], parent_is_delivery: bool
-    ) -> Span | None:
+    def start_process(self, delivery: Delivery, destination: tuple[str, Attributes], flags: int) -> Span | None:
         """Make the delivery's trace current and start the handler's span. Call it in the handler's own context."""
         parent = extract(delivery.headers)
-        if not (tracer := self._tracer_below(parent)):
+        starts_trace = flags & FLAG_STARTS_TRACE
+        if not (tracer := self._tracer_below(trace.INVALID_SPAN_CONTEXT if starts_trace else parent)):
             return None
         name = destination[0]
         attributes: Attributes = {
@@ -106,8 +121,9 @@ class Tracing:
         if delivery.generation:
             attributes["waybill.message.generation"] = delivery.generation
         # The router's span for the delivery already links to the publish.
-        links = [trace.Link(parent)] if parent.is_valid and not parent_is_delivery else []
-        span = tracer.start_span(f"process {name}", kind=SpanKind.CONSUMER, attributes=attributes, links=links)
+        links = [trace.Link(parent)] if parent.trace_flags.sampled and not flags & FLAG_TRACED else []
+        within = trace.set_span_in_context(trace.INVALID_SPAN) if starts_trace else None
+        span = tracer.start_span(f"process {name}", within, SpanKind.CONSUMER, attributes, links)
         context.attach(trace.set_span_in_context(span))
         return span
 
