@@ -1066,6 +1066,7 @@ components:
         last_finished_at: {type: string, format: date-time}
         handler_ms: {type: integer, description: "The total duration of the acknowledged attempts."}
         next: {type: array, items: {type: string}, description: "The routes to which this route's handlers have sent messages."}
+        members: {type: array, items: {type: string}, description: "The routes of the members of the joins whose message has this route."}
         waits_for: {type: array, items: {type: string}, description: "The routes whose backlog pauses this route's deliveries."}
         max_failed: {type: integer, description: "The route's failure budget. A summary omits it."}
 
@@ -1108,6 +1109,7 @@ components:
         can_rerun: {type: boolean}
         rerun_of: {type: string}
         trace_id: {type: string}
+        final_route: {type: string}
         input: {type: array, items: {$ref: "#/components/schemas/StageMessage"}}
         final: {$ref: "#/components/schemas/StageMessage"}
         result: {type: string, contentEncoding: base64}

@@ -179,6 +179,8 @@ type ExecutionRecord struct {
 	Failures   []protocol.FailedItem `json:"failures,omitempty"`
 	// Edges holds the pairs of routes of which the first has emitted messages to the second.
 	Edges [][2]string `json:"edges,omitempty"`
+	// Members holds the pairs of routes of which the first has had the message of a join, and the second a member of it.
+	Members [][2]string `json:"members,omitempty"`
 	// Summary is set once no message remains or can arrive. It holds the published, acknowledged, failed and
 	// discarded counts by route, and their totals under "".
 	Summary map[string][4]int64 `json:"summary,omitempty"`
@@ -195,11 +197,12 @@ type ExecutionRecord struct {
 	// Timings holds the durations of the acknowledged attempts, by route.
 	Timings map[string]*RouteTiming `json:"timings,omitempty"`
 	// These fields are those of protocol.ExecutionStatus.
-	Deadline int64              `json:"deadline,omitempty"`
-	RerunOf  string             `json:"rerun_of,omitempty"`
-	TraceID  string             `json:"trace_id,omitempty"`
-	Reason   protocol.EndReason `json:"reason,omitempty"`
-	Cause    string             `json:"cause,omitempty"`
+	FinalRoute string             `json:"final_route,omitempty"`
+	Deadline   int64              `json:"deadline,omitempty"`
+	RerunOf    string             `json:"rerun_of,omitempty"`
+	TraceID    string             `json:"trace_id,omitempty"`
+	Reason     protocol.EndReason `json:"reason,omitempty"`
+	Cause      string             `json:"cause,omitempty"`
 }
 
 // RouteTiming summarizes the acknowledged attempts of one route of an execution.

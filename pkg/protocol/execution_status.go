@@ -126,8 +126,11 @@ type ExecutionStatus struct {
 	CanRerun bool `json:"can_rerun,omitempty"`
 	// RerunOf is the execution from whose input this one was started.
 	RerunOf string `json:"rerun_of,omitempty"`
-	// TraceID identifies the trace of the start request, or else of the first message, if that was sampled.
+	// TraceID identifies the trace of the start request, or else of the first message, if that was sampled. After
+	// 500 attempts, the execution continues in linked traces, whose spans have its id in the attribute waybill.execution.
 	TraceID string `json:"trace_id,omitempty"`
+	// FinalRoute is the route of the final stage, if the start or the close has named one.
+	FinalRoute string `json:"final_route,omitempty"`
 	// Input and Final are the messages of the start request. They are set only on request.
 	Input []StageMessage `json:"input,omitempty"`
 	Final *StageMessage  `json:"final,omitempty"`
@@ -159,6 +162,9 @@ type RouteStatus struct {
 	ExecutionCounts
 	// Next lists the routes to which this route's handlers have emitted or published messages.
 	Next []string `json:"next,omitempty"`
+	// Members lists the routes to which handlers have emitted the members of a join whose message has this route. The
+	// join also waits for their follow-ups.
+	Members []string `json:"members,omitempty"`
 	// WaitsFor lists the routes whose backlog pauses this route's deliveries; see QueueOptions.Backpressure.
 	WaitsFor []string `json:"waits_for,omitempty"`
 	// MaxFailed is the route's failure budget; see QueueOptions.MaxFailed. A summary omits it.

@@ -39,6 +39,8 @@ func TestRunPage_RedrivesSkipsAndReruns(t *testing.T) {
 		_, err := c.Work(t.Context(), "handbook", route, handler)
 		must(t, err)
 	}
+	_, err := c.Work(t.Context(), "unsampled", "reject", func(context.Context, *client.Delivery) error { return client.Reject(errors.New("corrupt")) })
+	must(t, err)
 	browse(t, "run.mjs", m.HTTP())
 }
 

@@ -82,7 +82,9 @@ func (s *suite) joinNested() {
 	equal(s, "code for consumed results", protocol.CodeOf(err), protocol.CodeNotFound)
 	outer.end(protocol.Acknowledged)
 	want := protocol.ExecutionCounts{Published: 7, Acknowledged: 7, FailedAttempts: 2}
-	equal(s, "totals", s.awaitState(protocol.ExecutionSucceeded, 0).ExecutionCounts, want)
+	status := s.awaitState(protocol.ExecutionSucceeded, 0)
+	equal(s, "totals", status.ExecutionCounts, want)
+	equal(s, "members of the joins", strings.Join(status.Routes[len(status.Routes)-1].Members, " "), "sum r")
 }
 
 // joinOversizedResult checks that a join waits for the redrive of a member whose result was too large.

@@ -84,7 +84,7 @@ func (t *Table) close(r *run, e ending) (err error) {
 	r.State, r.Closed, r.User, r.CloseDigest = protocol.ExecutionRunning, t.nowMs(), user, e.digest
 	t.Ledger.Atomically(outcomeSize, func() {
 		if err = t.setOnEnd(r, e.OnEnd); e.Final != nil {
-			r.Final, r.HasFinal = encodeEnding(e.Final), true
+			r.Final, r.HasFinal, r.FinalRoute = encodeEnding(e.Final), true, scope.Template(e.Final.Route.Queue)
 			t.ReserveRoute(r.Final.Queue)
 			err = cmp.Or(err, t.storeInput(r, user, nil))
 		}

@@ -157,11 +157,8 @@ func (t *Table) status(r *run, c *snapshot) protocol.ExecutionStatus {
 		s.ResumableUntil = timeOf(r.resumableUntil())
 	}
 	for i := range s.Routes {
-		for _, edge := range r.Edges {
-			if edge[0] == s.Routes[i].Route {
-				s.Routes[i].Next = append(s.Routes[i].Next, edge[1])
-			}
-		}
+		route := &s.Routes[i]
+		route.Next, route.Members = pairedWith(r.Edges, route.Route), pairedWith(r.Members, route.Route)
 	}
 	if r.State == protocol.ExecutionCancelled {
 		s.Finished, s.DeletionPending = true, r.Summary == nil || !t.isClean(r)

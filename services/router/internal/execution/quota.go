@@ -19,7 +19,7 @@ func (t *Table) UserOf(id string) string {
 // to the second. It also returns true if the record has no room for all edges.
 func (t *Table) Feeds(from, to string) bool {
 	r := t.of(from)
-	if r == nil || r.edgeBytes() >= maxEdgeBytes {
+	if r == nil || pairBytes(r.Edges) >= maxEdgeBytes {
 		return true
 	}
 	reached := []string{scope.Template(from)}

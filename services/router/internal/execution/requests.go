@@ -182,7 +182,7 @@ func (t *Table) view(r *run, c *snapshot, q *wire.ExecutionRequest) (view, error
 // addDetails adds r's settings, trace and timings to its status.
 func (t *Table) addDetails(s *protocol.ExecutionStatus, r *run) {
 	t.describeRetention(s, r)
-	s.Deadline, s.RerunOf, s.TraceID = timeOf(r.Deadline), r.RerunOf, r.TraceID
+	s.Deadline, s.RerunOf, s.TraceID, s.FinalRoute = timeOf(r.Deadline), r.RerunOf, r.TraceID, r.FinalRoute
 	if r.State == protocol.ExecutionCancelled {
 		s.Reason, s.Cause = cmp.Or(r.Reason, protocol.EndRequested), r.Cause
 	}

@@ -163,6 +163,9 @@ func (s *start) fill(r *wire.ExecutionRecord) {
 	r.State, r.Closed = protocol.ExecutionRunning, r.Started
 	r.StartDigest, r.User, r.RerunOf = s.digest, s.user, s.request.RerunOf
 	r.ResumableMs, r.RetentionMs, r.HasFinal = s.request.ResumableMs, s.request.RetentionMs, s.Final != nil
+	if s.Final != nil {
+		r.FinalRoute = scope.Template(s.Final.Route.Queue)
+	}
 	if s.request.DeadlineMs > 0 {
 		r.Deadline = r.Started + s.request.DeadlineMs
 	}

@@ -358,7 +358,7 @@ func (t *Table) Link(from string, to ...string) {
 	known := len(r.Edges)
 	for _, name := range to {
 		edge := [2]string{scope.Template(from), scope.Template(name)}
-		if r.id == scope.ExecutionOf(name) && !slices.Contains(r.Edges, edge) && r.edgeBytes() < maxEdgeBytes {
+		if r.id == scope.ExecutionOf(name) && !slices.Contains(r.Edges, edge) && pairBytes(r.Edges) < maxEdgeBytes {
 			r.Edges = append(r.Edges, edge)
 		}
 	}
@@ -367,8 +367,9 @@ func (t *Table) Link(from string, to ...string) {
 	}
 }
 
-func (r *run) edgeBytes() (size int) {
-	for _, e := range r.Edges {
+// pairBytes returns the encoded size of pairs of routes.
+func pairBytes(pairs [][2]string) (size int) {
+	for _, e := range pairs {
 		size += len(e[0]) + len(e[1]) + len(`["",""],`)
 	}
 	return size

@@ -6,6 +6,29 @@ import { api, click, confirm, inspect, open, run, see } from './browser.mjs';
 const trace = '0af7651916cd43dd8448eb211c80319c';
 const input = (data, fault) => ({ route: 'parse', data, headers: { 'x-fault': fault, traceparent: `00-${trace}-b7ad6b7169203331-01` } });
 
+/** Checks the arrows of the stage graph. `a>b` means that a emits to b, and `j<m` that the join j has a member m. */
+async function checkStageOrder(page) {
+  for (const [shape, want] of Object.entries({
+    'a>m a>j j<m m>n': 'a>m j>final m>n n>j', // a member's follow-up
+    'a>m a>n a>j j<m j<n a>b': 'a>b a>m a>n b>final j>final m>j n>j',
+    'a>m a>outer outer<m m>n m>inner inner<n': 'a>m inner>outer m>n n>inner outer>final',
+    'a>m a>inner a>outer outer<inner inner<m': 'a>m inner>outer m>inner outer>final',
+    'a>a a>leaf a>j j<a j<leaf': 'a>a a>leaf j>final leaf>j', // recursion
+    'a>m a>j j<m b>j': 'a>m b>j j>final m>j',
+    'a>a final>b': 'a>a a>final final>b',
+  })) {
+    const pairs = shape.split(' ').map((pair) => pair.split(/([<>])/));
+    const paired = (route, sign) => pairs.filter((p) => p[0] === route && p[1] === sign).map((p) => p[2]);
+    const routes = [...new Set([...pairs.flatMap((p) => [p[0], p[2]]), 'final'])]
+      .map((route) => ({ route, next: paired(route, '>'), members: paired(route, '<').length > 0 ? paired(route, '<') : undefined }));
+    const got = await page.evaluate(async (status) => {
+      const { stageOrder } = await import('/console/lib/stages.js');
+      return [...stageOrder(status)].flatMap(([from, all]) => [...all].map((to) => `${from}>${to}`)).sort().join(' ');
+    }, { routes, final_route: 'final' });
+    assert.equal(got, want, shape);
+  }
+}
+
 await run(async (page) => {
   const main = page.getByRole('main');
   const card = (name) => main.locator('section.card', { has: page.getByRole('heading', { name, exact: true }) });
@@ -30,7 +53,9 @@ await run(async (page) => {
   await see(card('Input'), /Blob 9f86d081.*3 MiB/);
   await see(card('Stages'), 'in handlers');
   assert.equal(await main.locator('a.trace').getAttribute('href'), `https://traces.example/trace/${trace}`);
-  assert.equal(await page.locator('.stage strong').last().textContent(), 'report');
+  const columns = await page.locator('foreignObject').evaluateAll((all) => Map.groupBy(all, (node) => node.getAttribute('x')).values().map((nodes) => nodes.map((node) => node.dataset.key).join()).toArray());
+  assert.deepEqual(columns, ['parse', 'embed', 'summarize', 'report']);
+  await checkStageOrder(page);
   await inspect(page, 'run-failed');
 
   await click(item('HTTP 503'), 'Redrive');
@@ -42,6 +67,7 @@ await run(async (page) => {
   await item('invalid UTF-8').getByRole('link').click();
   await see(card('Details').locator('dl > div', { hasText: 'Parent' }), 'parse');
   await see(main, 'Blob reference');
+  assert.equal(await main.locator('a.trace').getAttribute('href'), `https://traces.example/trace/${trace}`);
   await click(main, 'Discard');
   await see(page.getByRole('dialog'), 'Discarding does not skip an item');
   await inspect(page, 'run-discard-dialog');
@@ -74,4 +100,15 @@ await run(async (page) => {
   await see(main, 'Rerun of handbook');
   assert.match(page.url(), /\/handbook-rerun-\w+/); // workers may be restricted to the prefix
   await see(card('Waiting joins'), '2 in parse');
+
+  const unsampled = `00-${'f'.repeat(32)}-${'f'.repeat(16)}-00`;
+  await api('/executions?wait_ms=25000', { execution: 'unsampled', input: [{ route: 'reject', headers: { traceparent: unsampled } }] });
+  await open(page, 'executions/unsampled');
+  for (const [heading, link] of [['Failed items', card('Failed items').getByRole('row', { name: 'corrupt' }).getByRole('link')], ['Details', main.getByRole('link', { name: 'Timeline' })]]) {
+    await card(heading).waitFor();
+    assert.equal(await main.locator('a.trace').count(), 0, `trace links beside ${heading}`);
+    await link.click();
+  }
+  await see(main, 'In the dead-letter queue');
+  assert.equal(await main.locator('a.trace').count(), 0, 'trace links in the timeline');
 });

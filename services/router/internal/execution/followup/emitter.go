@@ -282,6 +282,7 @@ func (em *Emitter) store(b *batch) (isDone bool, err error) {
 
 // link records the edges from b's queue to the queues of its follow-ups.
 func (em *Emitter) link(b *batch) {
+	em.addMembers(b)
 	targets := make([]string, 0, len(b.Targets))
 	for name := range b.Targets { // slices.Sorted would allocate an iterator for each acknowledgment
 		targets = append(targets, name)
@@ -291,6 +292,22 @@ func (em *Emitter) link(b *batch) {
 	for _, name := range targets {
 		n := b.Targets[name]
 		em.Pressure.Sent(b.Queue, name, n, b.Bytes*n/b.Count)
+	}
+}
+
+// addMembers records the queues of the members of the joins that b creates. A join's message precedes its members.
+func (em *Emitter) addMembers(b *batch) {
+	if !slices.ContainsFunc(b.messages, isHeld) {
+		return
+	}
+	queues := make(map[uint64]string) // by join
+	for _, p := range b.messages {
+		if joinQueue, ok := queues[p.Message.Membership.Join]; ok {
+			em.Executions.AddMember(joinQueue, p.Route.Queue)
+		}
+		if isHeld(p) {
+			queues[p.Message.Membership.Consumes] = p.Route.Queue
+		}
 	}
 }
 

@@ -71,7 +71,7 @@ const render = (l) => h('div.columns.with-aside', { 'data-key': l.edits ?? 0 },
       ['Published', timestamp(l.published_at)],
       ['First failure', timestamp(l.first_failure)],
       ['Last failure', timestamp(l.last_failure)],
-      ['Trace', traceLink(...(l.headers?.traceparent?.[0].split('-').slice(1, 3) ?? []))],
+      ['Trace', traceLink(l.trace_id, l.span_id)],
     ])),
     headersCard(l)));
 

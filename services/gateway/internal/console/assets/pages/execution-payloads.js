@@ -12,19 +12,19 @@ const maxInputs = 10;
 
 /**
  * Returns an `element`, and a function `load` that fills it for a status. The payloads can be large, so they are
- * requested again only when the execution succeeds, or after an error. `load` returns the route of the final stage.
+ * requested again only when the execution succeeds, or after an error.
  */
 export function payloadsView(signal) {
   const element = h('div.columns.payloads');
-  let shownVersion, start;
+  let shownVersion;
   const load = async (e) => {
     const hasSucceeded = e.state === 'succeeded';
     const version = `${e.started_at} ${hasSucceeded}`;
-    if (version === shownVersion) return start?.final?.route;
+    if (version === shownVersion) return;
     const read = (include) => get(`/executions/${encodeURIComponent(e.execution)}/status`, { include }, signal);
     const cards = [];
     try {
-      start = e.can_rerun ? await read('input_base64') : undefined;
+      const start = e.can_rerun ? await read('input_base64') : undefined;
       if (start) cards.push(inputCard(start));
       if (start && hasSucceeded) cards.push(resultCard(await read('result')));
       shownVersion = version;
@@ -33,7 +33,6 @@ export function payloadsView(signal) {
       cards.push(errorNotice(error, 'The input or the result could not be loaded.'));
     }
     element.replaceChildren(...cards);
-    return start?.final?.route;
   };
   return { element, load };
 }

@@ -6,6 +6,7 @@ import { bytes, compact, duration, label, number, plural } from '../lib/format.j
 import { graph } from '../lib/graph.js';
 import { live } from '../lib/live.js';
 import { href, navigate } from '../lib/route.js';
+import { stageOrder } from '../lib/stages.js';
 import { numberColumn, table } from '../lib/table.js';
 import { action, bar, card, count, emptyState, executionLink, field, notice, pageHeader, tiles, time, timestamp } from '../lib/ui.js';
 import { failuresCard, joinsCard, signalDialog, signalsCard } from './execution-items.js';
@@ -15,6 +16,7 @@ import { traceLink } from './message.js';
 import { depthColumns } from './queues.js';
 
 const maxRoutes = 64; // protocol.MaxStatusRoutes
+const attemptsPerTrace = 500; // tracing.MaxAttempts
 
 const waitNames = {
   worker: 'a worker', broker: 'a broker', pause: 'the end of a pause', rate: 'a rate limit', signal: 'a signal', room: 'space that other executions hold',
@@ -37,7 +39,8 @@ export function executionPage({ id, signal }) {
     const e = { routes: [], ...await get(`/executions/${encodeURIComponent(id)}/status`, {}, signal) };
     const counters = Object.fromEntries([['', e.acknowledged], ...e.routes.map((r) => [r.route, r.acknowledged])]);
     samples = addSample(samples, { at: Date.now(), counters });
-    return { ...e, finalRoute: await payloads.load(e) };
+    await payloads.load(e);
+    return e;
   };
   const render = (e) => {
     const speed = (route) => {
@@ -68,6 +71,7 @@ const executionFacts = (e) => [
   ['User', e.user],
   ['Rerun of', e.rerun_of && executionLink(e.rerun_of)],
   ['Trace', traceLink(e.trace_id)],
+  ['Linked traces', (e.trace_id || session.trace_url) && e.acknowledged + e.failed_attempts > attemptsPerTrace && h('span.mono', { title: 'Search for this attribute in your tracing UI' }, `waybill.execution=${e.execution}`)],
 ].map(([name, value]) => value && h('span.fact', `${name} `, value));
 
 function rerun({ execution }) {
@@ -158,8 +162,7 @@ function stage(e, r, speed) {
 /** Returns the milliseconds from the start of a route's first acknowledged attempt to the end of its last. */
 const stageDuration = (r) => (r.last_finished_at ? new Date(r.last_finished_at) - new Date(r.first_started_at) : 0);
 
-/** Returns the routes that follow r in the graph. The final stage follows each route that has sent nothing. */
-const successors = (e, r) => r.next ?? (e.finalRoute && e.finalRoute !== r.route ? [e.finalRoute] : []);
+const joinNote = (r) => r.members && h('small', `Joins ${r.members.join(', ')}`);
 
 const backpressureNote = (r) => r.waits_for && h('small', `Backpressure: waits for ${r.waits_for.join(', ')}`);
 
@@ -167,14 +170,15 @@ const budgetNote = (r) => r.max_failed > 0 && h('small', `Failure budget: ${numb
 
 function stagesCard(e, speed, room) {
   if (e.routes.length === 0) return h('section.card', emptyState('No stages', 'This execution has had no messages.', 'executions'));
-  const note = e.routes.length < maxRoutes ? `Arrows show where handlers have sent messages${e.finalRoute ? ', and end at the final stage' : ''}.` : `Only the first ${maxRoutes} routes, by name, are shown.`;
+  const note = e.routes.length < maxRoutes ? 'Arrows show where handlers have sent messages. A join follows the stages that it waits for.' : `Only the first ${maxRoutes} routes, by name, are shown.`;
+  const order = stageOrder(e);
   return card({ title: 'Stages', note, actions: isRunning(e) && h('a', { href: href('queues', { execution: e.execution }) }, 'Show the queues') },
-    graph('Graph of the stages', e.routes.map((r) => ({ id: r.route, next: successors(e, r), content: stage(e, r, speed(r.route)) })), room),
+    graph('Graph of the stages', e.routes.map((r) => ({ id: r.route, next: [...order.get(r.route)], content: stage(e, r, speed(r.route)) })), room),
     table({
       rows: e.routes,
       key: (r) => r.route,
       columns: [
-        { name: 'Route', style: 'name', sort: (r) => r.route, cell: (r) => [routeName(e, r), r.next && h('small', `Sends to ${r.next.join(', ')}`), backpressureNote(r), budgetNote(r)] },
+        { name: 'Route', style: 'name', sort: (r) => r.route, cell: (r) => [routeName(e, r), r.next && h('small', `Sends to ${r.next.join(', ')}`), joinNote(r), backpressureNote(r), budgetNote(r)] },
         ...['published', 'acknowledged', 'failed_attempts'].map((name) => numberColumn(label(name), (r) => r[name], (r) => count(r[name]))),
         numberColumn('Duration', stageDuration, (r) => r.last_finished_at && [duration(stageDuration(r)), h('small', `${duration(r.handler_ms ?? 0)} in handlers`)]),
         ...depthColumns((r) => ({ queue: queueOf(e, r) })),

@@ -62,13 +62,16 @@ function entry({ tone, title, at, error, details = [], trace }) {
 
 const by = (actor) => (actor ? ` by ${actor}` : '');
 
+/** Matches a traceparent whose sampled flag is set, and captures its trace and span IDs. */
+const sampledParent = /^..-(\w+)-(\w+)-.[13579bdf]/;
+
 const published = (q) => ({
   tone: 'info',
   title: `Published${by(q.publisher)}`,
   at: q.published_at,
   details: [bytes(q.size_bytes), q.group && `group ${q.group}`, q.priority && `priority ${q.priority}`, q.unique_key && `unique key ${q.unique_key}`,
     q.expires_at && `must start by ${localTime(q.expires_at)}`],
-  trace: traceLink(...(q.traceparent?.split('-').slice(1, 3) ?? [])),
+  trace: traceLink(...(sampledParent.exec(q.traceparent)?.slice(1) ?? [])),
 });
 
 const omitted = (q) => q.omitted_events && { tone: 'neutral', title: `${plural(q.omitted_events, 'earlier event')} no longer stored` };
