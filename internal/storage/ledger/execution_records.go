@@ -84,24 +84,35 @@ func (k RecordKind) EstimateUsage(bytes int64) wire.Usage {
 // executionRecords holds the records of a ledger.
 type executionRecords struct {
 	entries entryIndex
-	sets    map[recordSetID]*recordSet
+	sets    map[string]recordSets // by execution
 	queues  map[string]*Queue
 	memory  int64
 }
 
 func newExecutionRecords() executionRecords {
-	return executionRecords{entries: newEntryIndex(), sets: map[recordSetID]*recordSet{}, queues: map[string]*Queue{}}
-}
-
-type recordSetID struct {
-	execution string
-	kind      RecordKind
+	return executionRecords{entries: newEntryIndex(), sets: map[string]recordSets{}, queues: map[string]*Queue{}}
 }
 
 // recordSet holds an execution's records of one kind. The Attempt of each entry is its index.
 type recordSet struct {
+	kind    RecordKind
 	entries []*Entry
 	usage   wire.Usage
+}
+
+// recordSets holds the records of one execution. No set is empty.
+type recordSets []recordSet
+
+// index returns the position of the set of a kind, or -1.
+func (sets recordSets) index(kind RecordKind) int {
+	return slices.IndexFunc(sets, func(set recordSet) bool { return set.kind == kind })
+}
+
+func (sets recordSets) entries(kind RecordKind) []*Entry {
+	if i := sets.index(kind); i >= 0 {
+		return sets[i].entries
+	}
+	return nil
 }
 
 // StoreRecord stages a record with the content m, which must not be modified afterwards. The commit may be deferred like
@@ -123,9 +134,9 @@ func (l *Ledger) DeleteRecord(e *Entry) { l.DeleteResult(e) }
 // DeleteRecords stages the removal of a bounded number of an execution's committed records, and reports whether it has
 // any of the given kinds. To delete all, call it again after each commit.
 func (l *Ledger) DeleteRecords(execution string, kinds ...RecordKind) (hadAny bool) {
-	room := maxRecordDeletions
+	room, sets := maxRecordDeletions, l.records.sets[execution]
 	for _, kind := range kinds {
-		all := l.RecordsOf(execution, kind)
+		all := sets.entries(kind)
 		for _, e := range all[max(0, len(all)-room):] {
 			l.DeleteRecord(e)
 			room--
@@ -143,16 +154,13 @@ func (l *Ledger) Record(k Key) *Entry { return l.records.entries.get(k) }
 // RecordsOf returns an execution's committed records of one kind, in no particular order. The slice is valid until the
 // next commit and must not be modified.
 func (l *Ledger) RecordsOf(execution string, kind RecordKind) []*Entry {
-	if set := l.records.sets[recordSetID{execution, kind}]; set != nil {
-		return set.entries
-	}
-	return nil
+	return l.records.sets[execution].entries(kind)
 }
 
 // RecordUsage returns the usage of an execution's committed records of the given kinds.
 func (l *Ledger) RecordUsage(execution string, kinds ...RecordKind) (sum wire.Usage) {
-	for _, kind := range kinds {
-		if set := l.records.sets[recordSetID{execution, kind}]; set != nil {
+	for _, set := range l.records.sets[execution] {
+		if slices.Contains(kinds, set.kind) {
 			sum = sum.Add(set.usage)
 		}
 	}
@@ -166,6 +174,9 @@ func (e *Entry) SharesCommit(other *Entry) bool { return e.at == other.at }
 func (l *Ledger) CacheRecord(e *Entry, m *message.Message) {
 	l.bodies.attach(m, e.Size, publishOverhead, []*Entry{e})
 }
+
+// UncacheRecord reverses CacheRecord. It does nothing if e is not cached.
+func (l *Ledger) UncacheRecord(e *Entry) { l.bodies.detach(e) }
 
 // IsRecord reports whether e is a Record and not a message.
 func (e *Entry) IsRecord() bool { return e.flags.has(flagRecord) }
@@ -185,12 +196,13 @@ func (s *state) addRecord(e *Entry, meta *message.Meta) {
 	}
 	e.flags, e.OwnerTag = flagRecord|flagMetaInMemory, meta.RecordKind
 	e.Due, e.Generation, e.publisher = meta.Due, meta.Generation, cmp.Or(meta.Owner, e.publisher)
-	id := recordSetID{scope.ExecutionOf(e.Queue.Name), e.RecordKind()}
-	set := s.records.sets[id]
-	if set == nil {
-		set = new(recordSet)
-		s.records.sets[id] = set
+	id := scope.ExecutionOf(e.Queue.Name)
+	sets := s.records.sets[id]
+	if sets.index(e.RecordKind()) < 0 {
+		sets = append(sets, recordSet{kind: e.RecordKind()})
+		s.records.sets[id] = sets
 	}
+	set := &sets[sets.index(e.RecordKind())]
 	e.Attempt = uint32(len(set.entries))
 	set.entries = append(set.entries, e)
 	s.records.entries.put(e)
@@ -200,19 +212,24 @@ func (s *state) addRecord(e *Entry, meta *message.Meta) {
 }
 
 func (s *state) removeRecord(e *Entry) {
-	id := recordSetID{scope.ExecutionOf(e.Queue.Name), e.RecordKind()}
-	set := s.records.sets[id]
+	id := scope.ExecutionOf(e.Queue.Name)
+	sets := s.records.sets[id]
+	i := sets.index(e.RecordKind())
+	set := &sets[i]
+	s.chargeRecord(e, set, -1)
 	n := len(set.entries) - 1
 	last := set.entries[n]
 	set.entries[e.Attempt], last.Attempt = last, e.Attempt
 	set.entries = slices.Delete(set.entries, n, n+1)
-	if n == 0 {
+	switch {
+	case n == 0 && len(sets) == 1:
 		delete(s.records.sets, id)
-	} else if n < cap(set.entries)/4 {
+	case n == 0:
+		s.records.sets[id] = slices.Delete(sets, i, i+1)
+	case n < cap(set.entries)/4:
 		set.entries = slices.Clone(set.entries)
 	}
 	s.records.entries.remove(e.Key)
-	s.chargeRecord(e, set, -1)
 	if e.Queue.Live == 0 {
 		delete(s.records.queues, e.Queue.Name)
 	}
