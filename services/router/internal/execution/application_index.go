@@ -2,8 +2,8 @@ package execution
 
 import "iter"
 
-// applicationIndex holds the ids of the started executions by application, so that listing one application's executions
-// does not visit the others. The zero value is empty.
+// applicationIndex holds the ids of the started, active executions by application, so that listing one application's
+// executions does not visit the others. It may omit those that summaries lists. The zero value is empty.
 type applicationIndex struct {
 	ids map[string]map[string]struct{} // none is empty
 }

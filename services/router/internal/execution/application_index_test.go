@@ -8,6 +8,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
 )
 
 // stepCounter is a Shard that counts the calls on its goroutine.
@@ -31,12 +32,20 @@ func TestList_VisitsOnlyTheSelectedApplications(t *testing.T) {
 		table.byApplication.add(r)
 		return r
 	}
+	addEnded := func(id, application string) {
+		table.summaries.add(&run{id: id, ExecutionRecord: wire.ExecutionRecord{State: protocol.ExecutionSucceeded, Application: application}}, wire.Usage{}, new(clock.Tick))
+	}
 	for i := range 3 * shardhost.StepSize {
 		add(strconv.Itoa(i), "shop-admin")
+		addEnded("ended-"+strconv.Itoa(i), "shop-admin")
 	}
 	own := add("own", "shop")
-	if got, err := table.list(t.Context(), wire.Applications{"shop"}); err != nil || len(got) != 1 || shard.steps != 1 {
-		t.Errorf("got %d executions in %d steps and %v, want 1 in 1 step", len(got), shard.steps, err)
+	addEnded("ended", "shop")
+	if got, err := table.list(t.Context(), wire.Applications{"shop"}); err != nil || len(got) != 2 || shard.steps != 1 {
+		t.Errorf("got %d executions in %d steps and %v, want 2 in 1 step", len(got), shard.steps, err)
+	}
+	if got, err := table.list(t.Context(), nil); err != nil || len(got) != 6*shardhost.StepSize+2 {
+		t.Errorf("got %d executions of all applications and %v, want %d", len(got), err, 6*shardhost.StepSize+2)
 	}
 	table.byApplication.remove(own)
 	if got := len(table.byApplication.ids); got != 1 {

@@ -36,7 +36,7 @@ func (t *Table) deleteRemoteQueues(r *run) {
 // keepsDeadLetters reports whether a queue of r must stay on its broker for its dead letters. Skipped ones stay for r's
 // retention, and others until they are discarded.
 func (t *Table) keepsDeadLetters(r *run, name string) bool {
-	hasSkips := r.ItemCounts[scope.Template(name)][1] > 0 && t.summaries.keepsSkips(r.id)
+	hasSkips := r.ItemCounts[scope.Template(name)][1] > 0 && t.summaries.keepsSkips(r)
 	return !r.purging && (hasSkips || r.KeepsDeadLetters) && t.Stores.IsOnRemote(name)
 }
 
@@ -136,11 +136,15 @@ func (t *Table) cleanUp(r *run) {
 // release frees the memory of r, which is clean.
 func (t *Table) release(r *run) {
 	r.notify()
+	for _, e := range t.Ledger.RecordsOf(r.id, ledger.RecordOutput) {
+		t.Ledger.UncacheRecord(e)
+	}
 	switch {
 	case len(r.queues) > 0:
 	case isDiagnostic(r.id): // its id is never reused
 		t.forget(r)
 	default:
+		t.byApplication.remove(r)
 		delete(t.active, r.id)
 	}
 }
@@ -154,11 +158,11 @@ func (t *Table) isClean(r *run) bool {
 }
 
 // hasHoldings reports whether the retry or DLQ shard may have state of r that is due for deletion.
-func (t *Table) hasHoldings(r *run) bool { return r.Elsewhere || t.summaries.hasExpiredSkips(r.id) }
+func (t *Table) hasHoldings(r *run) bool { return r.Elsewhere || t.summaries.hasExpiredSkips(r) }
 
 // forgetHoldings deletes r's queues from the retry and DLQ shards.
 func (t *Table) forgetHoldings(r *run) {
-	purgesSkips := t.summaries.hasExpiredSkips(r.id)
+	purgesSkips := t.summaries.hasExpiredSkips(r)
 	q := wire.HoldingsRequest{Execution: r.id, Purge: r.purging || purgesSkips, Forget: true, Expires: time.Unix(0, t.Clock.Wall).Add(requestValidity)}
 	if q.Purge {
 		q.Run = r.Started
@@ -173,7 +177,7 @@ func (t *Table) forgetHoldings(r *run) {
 			return
 		}
 		if purgesSkips {
-			t.summaries.clearSkips(r.id, t.Clock.Now)
+			t.summaries.clearSkips(r, t.Clock.Now)
 			r.SkippedUsage = wire.Usage{}
 		}
 		r.Elsewhere = false

@@ -4,7 +4,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -38,10 +37,31 @@ func TestSummaries_EvictOldestOfFullShare(t *testing.T) {
 			if strings.Join(got, " ") != c.want {
 				t.Errorf("%s, with room %+v: got the evictions %v, want %q", name, room, got, c.want)
 			}
-			if next := time.Duration(ss.alarms.Next()); next < minRetention {
-				t.Errorf("%s: got a free id after %v, want at least %v", name, next, minRetention)
+			if s := ss.takeFreeable(int64(minRetention) - 1); s != nil {
+				t.Errorf("%s: got the free id %s, want none before %v", name, s.Execution, minRetention)
 			}
 		}
+	}
+}
+
+func TestSummaries_FreeIDOnceAfterItsLastUse(t *testing.T) {
+	var ss summaries
+	r := &run{id: "a", ExecutionRecord: wire.ExecutionRecord{Application: "shop"}}
+	ss.add(r, wire.Usage{}, new(clock.Tick))
+	s := ss.find(r)
+	ss.evict(s)
+	ss.clearSkips(r, 1)
+	for i, c := range []struct {
+		now  int64
+		want *summary
+	}{{int64(minRetention), nil}, {int64(minRetention) + 1, s}, {int64(defaultRetention), nil}} {
+		if got := ss.takeFreeable(c.now); got != c.want {
+			t.Errorf("call %d: got %v, want %v", i, got, c.want)
+		}
+	}
+	ss.remove(s)
+	if len(ss.byApplication) > 0 || ss.evictions.Next() != clock.Never {
+		t.Errorf("got %+v after the last summary, want no application and no eviction", ss)
 	}
 }
 

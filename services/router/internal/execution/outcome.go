@@ -177,6 +177,7 @@ func (t *Table) status(r *run, c *snapshot) protocol.ExecutionStatus {
 
 func (r *run) addSummary(s *protocol.ExecutionStatus) {
 	s.Finished, s.Failures = true, r.Failures
+	s.Routes = slices.Grow(s.Routes, max(0, len(r.Summary)-1)) // one key is that of the totals
 	for _, name := range slices.Sorted(maps.Keys(r.Summary)) {
 		n := r.Summary[name]
 		counts := protocol.ExecutionCounts{Published: n[0], Acknowledged: n[1], FailedAttempts: n[2], Discarded: n[3]}
@@ -196,12 +197,14 @@ func (t *Table) addSnapshot(s *protocol.ExecutionStatus, c *snapshot) {
 	c.dropDoubleCounts()
 	s.ExecutionCounts = c.total()
 	s.Joins = t.Joins.Describe(c.id)
-	for _, name := range c.usedRoutes() {
-		route := protocol.RouteStatus{Route: name, ExecutionCounts: c.routes[name].ExecutionCounts}
-		if q := t.Queues.Lookup(scope.ScopedName(c.id, name)); q != nil {
+	used := c.usedRoutes()
+	s.Routes = slices.Grow(s.Routes, len(used))
+	for _, name := range used {
+		queueName := scope.ScopedName(c.id, name)
+		route := protocol.RouteStatus{Route: name, ExecutionCounts: c.routes[name].ExecutionCounts, MaxFailed: t.Queues.MaxFailed(queueName)}
+		if q := t.Queues.Lookup(queueName); q != nil {
 			route.WaitsFor = q.WaitsFor()
 		}
-		route.MaxFailed = t.Queues.MaxFailed(scope.ScopedName(c.id, name))
 		s.Routes = append(s.Routes, route)
 	}
 	for _, route := range slices.Sorted(maps.Keys(c.routes)) {

@@ -31,6 +31,33 @@ func (t *Table) StoredStart(ctx context.Context, q wire.ExecutionRequest) (store
 	return stored, err
 }
 
+// maxCachedOutputBytes limits the results that RecordCommitted caches.
+const maxCachedOutputBytes = 4 << 10
+
+// RecordCommitted must be called for each commit that concerns a record. It caches a small result until its execution is
+// released, so that a waiting request needs no read from the log, which would fetch the whole commit.
+func (t *Table) RecordCommitted(c *ledger.Commit) {
+	e := c.Entries[0]
+	r := t.of(e.Queue.Name)
+	if r == nil {
+		return
+	}
+	if c.Kind == ledger.KindAccept && e.RecordKind() == ledger.RecordOutput && e.Size <= maxCachedOutputBytes {
+		t.Ledger.CacheRecord(e, c.Message)
+	}
+	t.touch(r)
+}
+
+// cachedOutput returns the result of r if it is cached, or else nil.
+func (t *Table) cachedOutput(r *run) []byte {
+	for _, e := range t.Ledger.RecordsOf(r.id, ledger.RecordOutput) {
+		if m := t.Ledger.Message(e); m != nil {
+			return m.Body
+		}
+	}
+	return nil
+}
+
 // addPayloads adds the input or the result to s, if q requests it. An expired result is an error, so that no client
 // mistakes it for an empty one.
 func (t *Table) addPayloads(ctx context.Context, s *protocol.ExecutionStatus, q *wire.ExecutionRequest) (err error) {
@@ -39,7 +66,7 @@ func (t *Table) addPayloads(ctx context.Context, s *protocol.ExecutionStatus, q 
 		var stored clientwire.ExecutionStartRequest
 		stored, err = t.StoredStart(ctx, *q)
 		s.Input, s.Final = stored.Input, stored.Final
-	case q.Result && s.State == protocol.ExecutionSucceeded:
+	case q.Result && s.State == protocol.ExecutionSucceeded && s.Result == nil:
 		s.Result, err = t.readPayload(ctx, q, ledger.RecordOutput)
 	}
 	return err

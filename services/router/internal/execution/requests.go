@@ -102,6 +102,11 @@ func (t *Table) observe(ctx context.Context, q *wire.ExecutionRequest, change fu
 		if change != nil {
 			refusal = change(r)
 		}
+		if refusal == nil && q.WaitMs > 0 && r.State == protocol.ExecutionRunning && t.isBusy(r) {
+			v.changed = t.watch(r, q) // the request is going to wait, so it needs no status yet
+			t.awaitCommit(r, done)
+			return
+		}
 		if c = t.count(r); c.isPartial && q.WaitMs > 0 && !c.mayBeIdle() && !r.State.HasEnded() && r.State != "" {
 			c.isPartial, c.isStale = false, true // the request is going to wait, so it needs no counts yet
 		}
@@ -110,7 +115,7 @@ func (t *Table) observe(ctx context.Context, q *wire.ExecutionRequest, change fu
 		}
 		t.awaitCommit(r, done)
 	})
-	if err == nil && refusal == nil && c.isPartial {
+	if err == nil && refusal == nil && c != nil && c.isPartial {
 		querying, cancel := context.WithDeadline(ctx, began.Add(shardenv.QueryTimeout))
 		defer cancel()
 		t.Services.complete(querying, c)
@@ -169,14 +174,22 @@ func (t *Table) view(r *run, c *snapshot, q *wire.ExecutionRequest) (view, error
 		t.flush(r)
 	}
 	if q.WaitMs > 0 && (!v.status.Finished || q.Cancel && v.status.DeletionPending) {
-		if r.changed == nil {
-			r.changed = make(chan struct{})
-		}
-		v.changed = r.changed
-		r.waitedUntil = max(r.waitedUntil, t.Clock.Now+q.WaitMs*int64(time.Millisecond))
-		t.checkLater(r, minCheckInterval)
+		v.changed = t.watch(r, q)
+	}
+	if q.Result && r.State == protocol.ExecutionSucceeded {
+		v.status.Result = t.cachedOutput(r)
 	}
 	return v, nil
+}
+
+// watch returns the channel that is closed when q, a waiting request, should observe r again.
+func (t *Table) watch(r *run, q *wire.ExecutionRequest) <-chan struct{} {
+	if r.changed == nil {
+		r.changed = make(chan struct{})
+	}
+	r.waitedUntil = max(r.waitedUntil, t.Clock.Now+q.WaitMs*int64(time.Millisecond))
+	t.checkLater(r, minCheckInterval)
+	return r.changed
 }
 
 // addDetails adds r's settings, trace and timings to its status.
@@ -198,23 +211,18 @@ func (t *Table) addDetails(s *protocol.ExecutionStatus, r *run) {
 // list returns the started executions of the given applications, or all if there are none.
 func (t *Table) list(ctx context.Context, applications wire.Applications) ([]listing, error) {
 	all := func(yield func(listing) bool) {
-		for _, r := range t.active {
-			if (r.Summary == nil || !isDiagnostic(r.id)) && !yield(r.listed()) {
+		active := maps.Keys(t.active)
+		if len(applications) > 0 {
+			active = t.byApplication.of(applications)
+		}
+		for id := range active {
+			if r := t.active[id]; r != nil && (r.Summary == nil || !isDiagnostic(r.id)) && !yield(r.listed()) {
 				return
 			}
 		}
-		for _, s := range t.summaries.byID { // they come last, because an execution can end during the scan
+		for s := range t.summaries.of(applications) { // they come last, because an execution can end during the scan
 			if !yield(s.listing) {
 				return
-			}
-		}
-	}
-	if len(applications) > 0 {
-		all = func(yield func(listing) bool) {
-			for id := range t.byApplication.of(applications) {
-				if !yield(t.listingOf(id)) {
-					return
-				}
 			}
 		}
 	}
@@ -229,17 +237,6 @@ func (t *Table) list(ctx context.Context, applications wire.Applications) ([]lis
 		return nil, err
 	}
 	return slices.Collect(maps.Values(byID)), nil
-}
-
-// listingOf returns the listing of an execution, which is zero if it is unknown.
-func (t *Table) listingOf(id string) listing {
-	if s := t.summaries.byID[id]; s != nil {
-		return s.listing
-	}
-	if r := t.active[id]; r != nil {
-		return r.listed()
-	}
-	return listing{}
 }
 
 // exec is the shard's shardhost.Executor.

@@ -61,13 +61,12 @@ func (t *Table) expireSummaries() {
 		t.evict(s)
 	}
 	for range maxExpiriesPerTick {
-		switch s, ok := ss.alarms.TakeDue(t.Clock.Now); {
-		case !ok:
-			return
-		case s.share != nil:
+		if s, ok := ss.evictions.TakeDue(t.Clock.Now); ok {
 			t.evict(s)
-		default:
+		} else if s := ss.takeFreeable(t.Clock.Now); s != nil {
 			t.expire(s)
+		} else {
+			return
 		}
 	}
 }
@@ -93,7 +92,7 @@ func (t *Table) warnOfEviction(s *summary) {
 func (t *Table) expire(s *summary) {
 	r := t.lookup(s.Execution)
 	if t.Ledger.DeleteRecords(r.id, retainedRecords...) || !t.isClean(r) || r.isQuerying {
-		t.summaries.alarms.Set(s, t.Clock.Now+int64(minRetention))
+		t.summaries.evicted.Add(expiry{t.Clock.Now + int64(minRetention), s})
 		t.touch(t.activate(r))
 		return
 	}
@@ -107,7 +106,7 @@ func (t *Table) describeRetention(status *protocol.ExecutionStatus, r *run) {
 		status.CanRerun = r.StartDigest != ""
 		return
 	}
-	s := t.summaries.byID[r.id] // nil until the summary is committed
+	s := t.summaries.find(r) // nil until the summary is committed
 	if s != nil && (s.share == nil || r.StartDigest != "" && len(t.Ledger.RecordsOf(r.id, ledger.RecordInput)) == 0) {
 		return
 	}

@@ -3,9 +3,11 @@ package execution
 import (
 	"cmp"
 	"container/list"
+	"iter"
 	"maps"
 	"slices"
 	"time"
+	"unique"
 
 	"github.com/waybill-mq/waybill/internal/shard/quota"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -52,13 +54,17 @@ func (r *run) keptSince() int64 { return max(r.Ended, r.Expired) }
 // until it is evicted, because its retention has passed or the share is full. It then loses its input, result and
 // skipped dead letters, and its id as soon as minRetention allows. A full share loses all skipped dead letters first.
 // Times are clock.Clock values.
+//
+// A busy shard has hundreds of thousands of evicted summaries, and every garbage collection follows each pointer to or
+// from them. Each is therefore in only one map and one heap.
 type summaries struct {
-	byID     map[string]*summary
-	shares   map[string]*share // by user; none is empty
-	alarms   clock.Alarms[*summary]
-	usage    wire.Usage // of all shares
-	bytes    int64      // the memory of all summaries, including the evicted ones
-	isPruned bool       // no share has grown since all were found to fit
+	byApplication map[string]map[string]*summary // by application and id; none is empty
+	shares        map[string]*share              // by user; none is empty
+	evictions     clock.Alarms[*summary]         // the end of the retention of those in a share
+	evicted       clock.Timers[expiry]           // one for each of the others
+	usage         wire.Usage                     // of all shares
+	bytes         int64                          // the memory of all summaries, including the evicted ones
+	isPruned      bool                           // no share has grown since all were found to fit
 }
 
 // share holds one user's summaries, oldest first.
@@ -84,27 +90,59 @@ type summary struct {
 	hasSkips   bool          // the DLQ shard may still hold the dead letters of skipped items
 }
 
+// expiry is the time at which the id of an evicted summary is next considered for reuse.
+type expiry struct {
+	at      int64
+	summary *summary
+}
+
+// Before orders expiries by their time.
+func (e expiry) Before(other expiry) bool { return e.at < other.at }
+
+// find returns r's summary, or nil.
+func (ss *summaries) find(r *run) *summary { return ss.byApplication[r.Application][r.id] }
+
+// of iterates over the summaries of the given applications, or all if there are none. They may change meanwhile.
+func (ss *summaries) of(applications []string) iter.Seq[*summary] {
+	if len(applications) == 0 {
+		applications = slices.Collect(maps.Keys(ss.byApplication))
+	}
+	return func(yield func(*summary) bool) {
+		for _, application := range applications {
+			for _, s := range ss.byApplication[application] {
+				if !yield(s) {
+					return
+				}
+			}
+		}
+	}
+}
+
 // add adds r as its user's newest summary.
 func (ss *summaries) add(r *run, usage wire.Usage, now *clock.Tick) {
-	if ss.byID == nil {
-		ss.byID, ss.shares = make(map[string]*summary), make(map[string]*share)
+	if ss.byApplication == nil {
+		ss.byApplication, ss.shares = make(map[string]map[string]*summary), make(map[string]*share)
+	}
+	if ss.byApplication[r.Application] == nil {
+		ss.byApplication[r.Application] = make(map[string]*summary)
 	}
 	if ss.shares[r.User] == nil {
 		ss.shares[r.User] = &share{user: r.User}
 	}
 	s := &summary{listing: r.listed(), ended: r.keptSince(), usage: usage, freeableAt: now.Now + int64(minRetention), share: ss.shares[r.User]}
+	s.Application = unique.Make(r.Application).Value()
 	s.position, s.share.usage = s.share.order.PushBack(s), s.share.usage.Add(usage)
 	if s.hasSkips = r.ItemCounts[""][1] > 0 && !r.KeepsDeadLetters; s.hasSkips {
 		s.skips, s.skipUsage = s.share.withSkips.PushBack(s), r.SkippedUsage
 	}
-	ss.byID[r.id], ss.isPruned = s, false
+	ss.byApplication[r.Application][r.id], ss.isPruned = s, false
 	ss.usage, ss.bytes = ss.usage.Add(usage), ss.bytes+usage.Memory
 	ss.update(r, now)
 }
 
 // sort orders the shares after their summaries were restored.
 func (ss *summaries) sort() {
-	for _, s := range slices.SortedFunc(maps.Values(ss.byID), func(a, b *summary) int { return cmp.Compare(a.ended, b.ended) }) {
+	for _, s := range slices.SortedFunc(ss.of(nil), func(a, b *summary) int { return cmp.Compare(a.ended, b.ended) }) {
 		s.share.order.MoveToBack(s.position)
 		if s.skips != nil {
 			s.share.withSkips.MoveToBack(s.skips)
@@ -114,13 +152,13 @@ func (ss *summaries) sort() {
 
 // update applies a change of r's state or end time.
 func (ss *summaries) update(r *run, now *clock.Tick) {
-	s := ss.byID[r.id]
+	s := ss.find(r)
 	if s == nil {
 		return
 	}
-	if s.listing = r.listed(); s.share != nil {
+	if s.State = r.State; s.share != nil {
 		age := now.Wall - r.keptSince()*int64(time.Millisecond)
-		ss.alarms.Set(s, now.Now+int64(r.retention())-age)
+		ss.evictions.Set(s, now.Now+int64(r.retention())-age)
 	}
 }
 
@@ -170,7 +208,7 @@ func (ss *summaries) evictSkips(s *summary) bool {
 	return true
 }
 
-// evict removes s from its share, and sets its alarm to when its id may be freed.
+// evict removes s from its share. takeFreeable returns it once its id may be freed.
 func (ss *summaries) evict(s *summary) {
 	ss.evictSkips(s)
 	s.memory = s.usage.Memory
@@ -180,33 +218,45 @@ func (ss *summaries) evict(s *summary) {
 		delete(ss.shares, s.share.user)
 	}
 	s.share, s.position = nil, nil
-	ss.alarms.Set(s, s.freeableAt)
+	ss.evictions.Remove(s)
+	ss.evicted.Add(expiry{s.freeableAt, s})
+}
+
+// takeFreeable returns an evicted summary whose id may be freed, or nil. The caller must remove it, or add a new expiry.
+func (ss *summaries) takeFreeable(now int64) *summary {
+	for len(ss.evicted) > 0 && ss.evicted[0].at <= now {
+		s := ss.evicted.RemoveFirst().summary
+		if s.freeableAt <= now {
+			return s
+		}
+		ss.evicted.Add(expiry{s.freeableAt, s}) // clearSkips has postponed it
+	}
+	return nil
 }
 
 // keepsSkips reports whether an execution has a summary whose skipped dead letters are not evicted.
-func (ss *summaries) keepsSkips(id string) bool {
-	return ss.byID[id] != nil && ss.byID[id].skips != nil
+func (ss *summaries) keepsSkips(r *run) bool {
+	s := ss.find(r)
+	return s != nil && s.skips != nil
 }
 
 // hasExpiredSkips reports whether an execution's skipped dead letters are evicted, and have yet to be deleted.
-func (ss *summaries) hasExpiredSkips(id string) bool {
-	s := ss.byID[id]
+func (ss *summaries) hasExpiredSkips(r *run) bool {
+	s := ss.find(r)
 	return s != nil && s.skips == nil && s.hasSkips
 }
 
 // clearSkips records that deletion. The id stays in use until a delayed copy of the request has expired.
-func (ss *summaries) clearSkips(id string, now int64) {
-	s := ss.byID[id]
-	if s.hasSkips, s.freeableAt = false, now+int64(minRetention); s.share == nil {
-		ss.alarms.Set(s, s.freeableAt)
-	}
+func (ss *summaries) clearSkips(r *run, now int64) {
+	s := ss.find(r)
+	s.hasSkips, s.freeableAt = false, now+int64(minRetention)
 }
 
-// remove deletes an evicted summary whose alarm was taken.
+// remove deletes an evicted summary that takeFreeable has returned.
 func (ss *summaries) remove(s *summary) {
 	ss.bytes -= s.memory
-	delete(ss.byID, s.Execution)
-	if len(ss.byID) == 0 {
-		*ss = summaries{}
+	delete(ss.byApplication[s.Application], s.Execution)
+	if len(ss.byApplication[s.Application]) == 0 {
+		delete(ss.byApplication, s.Application)
 	}
 }

@@ -162,7 +162,6 @@ func (t *Table) Open() {
 }
 
 func (t *Table) restore(r *run, size int) {
-	t.byApplication.add(r)
 	if r.State == protocol.ExecutionFailed && r.Summary == nil && t.Items.Failed(r.id) < r.FailedItems {
 		t.resume(r) // a crash has separated a redrive from the change of the record
 	}
@@ -173,6 +172,7 @@ func (t *Table) restore(r *run, size int) {
 	}
 	if r.Summary == nil || r.Elsewhere || len(r.queues) > 0 || t.hasWorkingRecords(r) || isDiagnostic(r.id) {
 		t.touch(t.activate(r))
+		t.byApplication.add(r)
 		t.restoreReservations(r)
 		t.restoreSchedule(r)
 	}

@@ -39,6 +39,11 @@ func (tb *Table) FlushCounts() {
 // Counters returns a queue's counters. It includes increments that are not committed yet, because
 // an operation on a message of a remote broker completes without waiting for a ledger commit.
 func (tb *Table) Counters(name string) *[ledger.NumCounters]uint64 {
+	sum := tb.sumCounters(name) // Counters is then inlined, which keeps sum on the caller's stack
+	return &sum
+}
+
+func (tb *Table) sumCounters(name string) [ledger.NumCounters]uint64 {
 	sum := tb.Ledger.Uncommitted(name)
 	if at := tb.Ledger.Queue(name); at != nil {
 		for i, n := range at.Counters.All() {
@@ -50,5 +55,5 @@ func (tb *Table) Counters(name string) *[ledger.NumCounters]uint64 {
 			sum[i] += n
 		}
 	}
-	return &sum
+	return sum
 }

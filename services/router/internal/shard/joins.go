@@ -25,7 +25,7 @@ func (sh *shard) recordCommitted(c *ledger.Commit) {
 	if c.Entries[0].RecordKind() == ledger.RecordOutbox {
 		sh.remote.Outbox.Committed(c)
 	}
-	sh.executions.Touch(c.Entries[0].Queue.Name)
+	sh.executions.RecordCommitted(c)
 }
 
 // joinShard implements join.Shard.

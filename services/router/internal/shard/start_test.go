@@ -18,6 +18,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/ingress/publish"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/shardtest"
 	"github.com/waybill-mq/waybill/services/router/internal/staging"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
 // ParseStart uses the payload of each message as its once key.
@@ -112,6 +113,30 @@ func TestRetention_DeletesResultBeforeID(t *testing.T) {
 	f.wantCode(wire.ExecutionRequest{Execution: runID, Close: new(clientwire.Ending)}, protocol.CodeNotFound)
 	f.wantState(start, protocol.ExecutionRunning)
 	shardtest.Equal(t, "input with the old once key", string(f.receive(deliveries).Data), "order")
+}
+
+func TestResult_IsCachedUntilRunIsReleased(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t, nil)
+	isCached := func(sh *shard) bool {
+		return slices.ContainsFunc(sh.ledger.RecordsOf(runID, ledger.RecordOutput), func(e *ledger.Entry) bool { return sh.ledger.Message(e) != nil })
+	}
+	deliveries, atCommit := f.subscribe(orders), make(chan bool, 1)
+	f.wantState(startOrder(clientwire.ExecutionStartRequest{}), protocol.ExecutionRunning)
+	ack := &nats.Msg{Subject: f.receive(deliveries).Reply, Data: []byte("42")}
+	f.run(func(sh *shard) {
+		sh.outcomes.Handle(ack)
+		_ = stores.AfterCommit(sh.ledger, func() { atCommit <- isCached(sh) }) // it writes no value that could be too large
+	})
+	getResult := awaitEnd
+	getResult.Result = true
+	shardtest.Equal(t, "result", string(f.wantState(getResult, protocol.ExecutionSucceeded).Result), "42")
+	shardtest.Equal(t, "cached at its commit", <-atCommit, true)
+	meshtest.Eventually(t, "the result leaves the cache", func() (ok bool) {
+		f.run(func(sh *shard) { ok = !isCached(sh) })
+		return ok
+	})
+	shardtest.Equal(t, "result from the log", string(f.wantState(getResult, protocol.ExecutionSucceeded).Result), "42")
 }
 
 func TestRetention_EvictsOnlyOwnOldest(t *testing.T) {
