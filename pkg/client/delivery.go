@@ -68,6 +68,7 @@ type Delivery struct {
 	assignment assignment
 
 	handlerCtx deliveryContext // set when the handler starts
+	goroutine  *goroutine      // runs the handler
 	stack      *stackContext   // set when the handler of an application starts
 	emitted    followUpBuffer
 	report     handlerReport

@@ -45,7 +45,7 @@ func (p *limiter[J]) wake() {
 }
 
 // work runs jobs until none can start.
-func (p *limiter[J]) work() {
+func (p *limiter[J]) work(*goroutine) {
 	defer p.leave()
 	p.markAwake()
 	for {

@@ -96,12 +96,12 @@ func TestLimiter_StartsJobsInOrder(t *testing.T) {
 func TestWorkerPool_ReusesGoroutinesAndCloses(t *testing.T) {
 	var c workerPool
 	for range 100 {
-		c.run(func() {})
+		c.run(func(*goroutine) {})
 		c.awaitIdle(t, 1) // the same goroutine is reused
 	}
 	c.close()
 	late := make(chan struct{})
-	c.run(func() { close(late) }) // a handler that outlived Close
+	c.run(func(*goroutine) { close(late) }) // a handler that outlived Close
 	<-late
 }
 

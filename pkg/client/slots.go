@@ -101,19 +101,20 @@ func (s *slots) wake() {
 }
 
 // work runs deliveries until none can start.
-func (s *slots) work() {
+func (s *slots) work(g *goroutine) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	defer s.wake() // replaces this goroutine if a handler calls runtime.Goexit
 	s.isWaking = false
 	for n := s.startable(); n != nil; n = s.startable() {
-		s.runFirst(n)
+		s.runFirst(n, g)
 	}
 }
 
 // runFirst gives a slot to the first delivery of n. It unlocks s.mu while the delivery runs.
-func (s *slots) runFirst(n *intake) {
+func (s *slots) runFirst(n *intake, g *goroutine) {
 	d := n.waiting.pop()
+	d.goroutine = g
 	s.busy++
 	n.busy++
 	n.active++

@@ -21,10 +21,16 @@ type stackSampler struct {
 	expiry  *time.Timer
 }
 
-// currentGoroutine returns the start of the calling goroutine's entry in a dump, such as "goroutine 7 ".
-func currentGoroutine() string {
-	header := make([]byte, 64)
-	return "goroutine " + string(bytes.Fields(header[:runtime.Stack(header, false)])[1]) + " "
+// goroutine identifies a goroutine of a workerPool. Only that goroutine may use it.
+type goroutine struct{ header string }
+
+// dumpHeader returns the start of g's entry in a dump, such as "goroutine 7 ". Only the first call pays for a stack trace.
+func (g *goroutine) dumpHeader() string {
+	if g.header == "" {
+		trace := make([]byte, 64)
+		g.header = "goroutine " + string(bytes.Fields(trace[:runtime.Stack(trace, false)])[1]) + " "
+	}
+	return g.header
 }
 
 // stackOf returns a recent stack of a goroutine, from after the given time.
@@ -74,9 +80,9 @@ type stackContext struct {
 	stack string
 }
 
-// watch returns the context for a handler that runs on the calling goroutine. Call its finish method afterwards.
-func (s *stackSampler) watch(ctx context.Context) *stackContext {
-	c := &stackContext{Context: ctx, done: make(chan struct{}), sampler: s, goroutine: currentGoroutine(), startedAt: time.Now()}
+// watch returns the context for a handler that runs on g, the calling goroutine. Call its finish method afterwards.
+func (s *stackSampler) watch(ctx context.Context, g *goroutine) *stackContext {
+	c := &stackContext{Context: ctx, done: make(chan struct{}), sampler: s, goroutine: g.dumpHeader(), startedAt: time.Now()}
 	c.stop = context.AfterFunc(ctx, func() {
 		if errors.Is(ctx.Err(), context.DeadlineExceeded) {
 			c.capture()

@@ -210,7 +210,7 @@ func (w *Worker) run(d *Delivery) {
 	defer cancel()
 	d.assignment.cancel, d.handlerCtx = cancel, deliveryContext{ctx, d}
 	if a := w.c.application; a != nil {
-		d.stack = a.stacks.watch(ctx)
+		d.stack = a.stacks.watch(ctx, d.goroutine)
 		d.handlerCtx = deliveryContext{d.stack, d}
 	}
 	parent.delivery.Store(d)

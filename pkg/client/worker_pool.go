@@ -10,7 +10,7 @@ const maxIdleGoroutines = 256
 // short tasks run on few goroutines with warm CPU caches.
 type workerPool struct {
 	mu        sync.Mutex
-	tasks     queue[func()]
+	tasks     queue[func(*goroutine)]
 	idle      []chan struct{}
 	waking    bool // a goroutine was woken and has not started yet
 	closed    bool
@@ -18,7 +18,7 @@ type workerPool struct {
 }
 
 // run schedules f on a goroutine of the pool.
-func (c *workerPool) run(f func()) {
+func (c *workerPool) run(f func(*goroutine)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.tasks.push(f)
@@ -42,11 +42,11 @@ func (c *workerPool) wakeOne() {
 
 // work is the main loop of a pool goroutine.
 func (c *workerPool) work() {
-	wakeup := make(chan struct{}, 1)
+	wakeup, self := make(chan struct{}, 1), new(goroutine)
 	for woken := true; woken; woken = c.park(wakeup) {
 		c.markAwake()
 		for f := c.next(); f != nil; f = c.next() {
-			f()
+			f(self)
 		}
 	}
 }
@@ -58,7 +58,7 @@ func (c *workerPool) markAwake() {
 }
 
 // next returns the next task, or nil if there is none.
-func (c *workerPool) next() func() {
+func (c *workerPool) next() func(*goroutine) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.tasks.size() == 0 {
