@@ -3,6 +3,7 @@ package app
 import (
 	"cmp"
 	"context"
+	"time"
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/internal/blobref"
@@ -15,7 +16,13 @@ type Execution[R any] struct {
 	ID string
 
 	app *App
+
+	started   *client.ExecutionStatus // the reply to the start, or nil
+	startedAt time.Time
 }
+
+// maxStartAge is how long the reply to a start can replace the first status request of Result. A TIMEOUT may quote it.
+const maxStartAge = 50 * time.Millisecond
 
 // Execution returns the handle of the execution with this id. To read its result, use Execution of its final stage.
 func (a *App) Execution(id string) *Execution[NoResult] { return &Execution[NoResult]{ID: id, app: a} }
@@ -25,7 +32,11 @@ func (a *App) Execution(id string) *Execution[NoResult] { return &Execution[NoRe
 // failed items. Result also returns the errors of Wait, and INVALID_ARGS if R cannot hold the result. It ignores unknown
 // fields.
 func (e *Execution[R]) Result(ctx context.Context) (result R, _ error) {
-	data, err := withClient(ctx, e.app, func(c *client.Client) ([]byte, error) { return c.WaitExecutionResult(ctx, e.ID) })
+	var known *client.ExecutionStatus
+	if time.Since(e.startedAt) < maxStartAge {
+		known = e.started
+	}
+	data, err := withClient(ctx, e.app, func(c *client.Client) ([]byte, error) { return c.WaitExecutionResultFrom(ctx, e.ID, known) })
 	if err != nil {
 		return result, err
 	}

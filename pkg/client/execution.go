@@ -130,12 +130,12 @@ func (c *Client) requestStatus(ctx context.Context, q statusRequest, status any)
 // keeps waiting. If the deadline of ctx passes, it returns the latest status and a TIMEOUT error with those
 // warnings and the awaited signals. It returns the errors of ExecutionStatus, but outlasts any outage after the first reply.
 func (c *Client) WaitExecution(ctx context.Context, execution string) (ExecutionStatus, error) {
-	return c.waitExecution(ctx, execution, clientwire.ExecutionStatusRequest{})
+	return c.waitExecution(ctx, execution, nil, clientwire.ExecutionStatusRequest{})
 }
 
-func (c *Client) waitExecution(ctx context.Context, execution string, q clientwire.ExecutionStatusRequest) (ExecutionStatus, error) {
+func (c *Client) waitExecution(ctx context.Context, execution string, known *ExecutionStatus, q clientwire.ExecutionStatusRequest) (ExecutionStatus, error) {
 	defer watchHandlerWait(ctx, "execution "+execution)()
-	return awaitExecution(ctx,
+	return awaitExecution(ctx, known,
 		func(wait time.Duration) (ExecutionStatus, error) {
 			q.WaitMs = wait.Milliseconds()
 			return c.fetchStatus(ctx, execution, q)
@@ -146,10 +146,11 @@ func (c *Client) waitExecution(ctx context.Context, execution string, q clientwi
 }
 
 // awaitExecution calls fetch until the execution has finished. It passes each new warning to warn, except for
-// those of the first reply, when workers may still be starting.
-func awaitExecution(ctx context.Context, fetch func(wait time.Duration) (ExecutionStatus, error), warn func(string)) (ExecutionStatus, error) {
-	latest, err := fetch(0)
-	if err != nil || latest.Finished {
+// those of the first reply, when workers may still be starting. known, unless it is nil, takes the place of that reply.
+func awaitExecution(ctx context.Context, known *ExecutionStatus, fetch func(wait time.Duration) (ExecutionStatus, error), warn func(string)) (latest ExecutionStatus, err error) {
+	if known != nil && !known.Finished { // a finished one may lack the result
+		latest = *known
+	} else if latest, err = fetch(0); err != nil || latest.Finished {
 		return latest, err
 	}
 	var reported []string

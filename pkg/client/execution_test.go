@@ -15,7 +15,7 @@ func TestAwaitExecution_OutlastsOutageAndWarnsOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var warnings []string
 		start := time.Now()
-		got, err := awaitExecution(t.Context(), func(wait time.Duration) (ExecutionStatus, error) {
+		got, err := awaitExecution(t.Context(), nil, func(wait time.Duration) (ExecutionStatus, error) {
 			waitFor(t.Context(), nil, wait)
 			switch elapsed := time.Since(start); {
 			case elapsed < time.Second:
@@ -37,7 +37,7 @@ func TestAwaitExecution_ExplainsTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		got, err := awaitExecution(ctx, func(time.Duration) (ExecutionStatus, error) {
+		got, err := awaitExecution(ctx, nil, func(time.Duration) (ExecutionStatus, error) {
 			signals := []protocol.AwaitedSignal{{Name: "approval"}, {Name: "approval"}}
 			return ExecutionStatus{Execution: "e", ExecutionCounts: protocol.ExecutionCounts{Ready: 2}, Warnings: []string{"paused"}, Signals: signals}, nil
 		}, func(string) {})
@@ -48,10 +48,23 @@ func TestAwaitExecution_ExplainsTimeout(t *testing.T) {
 }
 
 func TestAwaitExecution_FailsIfFirstRequestFails(t *testing.T) {
-	_, err := awaitExecution(t.Context(), func(time.Duration) (ExecutionStatus, error) {
+	_, err := awaitExecution(t.Context(), nil, func(time.Duration) (ExecutionStatus, error) {
 		return ExecutionStatus{}, protocol.Errorf(protocol.CodeUnavailable, "no responders")
 	}, nil)
 	if protocol.CodeOf(err) != protocol.CodeUnavailable {
 		t.Errorf("got %v, want UNAVAILABLE", err)
+	}
+}
+
+func TestAwaitExecution_ContinuesFromKnownStatus(t *testing.T) {
+	for isFinished, want := range map[bool][]time.Duration{false: {firstWait}, true: {0}} {
+		var waits []time.Duration
+		got, err := awaitExecution(t.Context(), &ExecutionStatus{Finished: isFinished}, func(wait time.Duration) (ExecutionStatus, error) {
+			waits = append(waits, wait)
+			return ExecutionStatus{Finished: true, Result: []byte("6")}, nil
+		}, nil)
+		if err != nil || string(got.Result) != "6" || !slices.Equal(waits, want) {
+			t.Errorf("finished %t: got the result %q, %v and the waits %v, want 6 and %v", isFinished, got.Result, err, waits, want)
+		}
 	}
 }

@@ -143,7 +143,13 @@ func (c *Client) ExecutionStatusWithResult(ctx context.Context, execution string
 // WaitExecutionResult is like WaitExecution, but returns the output of the final stage or, if there is none, of the only
 // input message. It returns an *ExecutionError unless the execution has succeeded.
 func (c *Client) WaitExecutionResult(ctx context.Context, execution string) ([]byte, error) {
-	status, err := c.waitExecution(ctx, execution, clientwire.ExecutionStatusRequest{Result: true})
+	return c.WaitExecutionResultFrom(ctx, execution, nil)
+}
+
+// WaitExecutionResultFrom is like WaitExecutionResult, but continues from a status that the caller has just received, such
+// as that of StartExecution. That status counts as the first reply, which saves a request. It may be nil.
+func (c *Client) WaitExecutionResultFrom(ctx context.Context, execution string, known *ExecutionStatus) ([]byte, error) {
+	status, err := c.waitExecution(ctx, execution, known, clientwire.ExecutionStatusRequest{Result: true})
 	if err == nil && status.State != protocol.ExecutionSucceeded {
 		err = &ExecutionError{Status: status}
 	}
