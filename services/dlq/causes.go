@@ -19,7 +19,7 @@ const maxQueuesExamined = 64
 // causeSummary is what the indexes know about a cause. Its texts must be read from the newest dead
 // letter.
 type causeSummary struct {
-	group          *causeGroup // valid only in the shard's goroutine
+	id             triage.CauseID
 	count          int
 	oldest, newest *deadLetter
 	queues         []string
@@ -67,52 +67,51 @@ func handleCauses(ctx context.Context, shard *shardhost.Shard[*dlqShard], q wire
 	}
 }
 
-// summarizeCauses returns the most frequent causes in idx, at most limit of them. Its cost depends on
-// the number of causes, not on the number of dead letters.
+// summarizeCauses returns the most frequent causes in idx, at most limit of them. While idx is grouped, its cost
+// depends on the number of causes, not on the number of dead letters.
 func summarizeCauses(idx *scopeIndex, selector *triage.Selector, limit int) causeSummaries {
-	groups := idx.groups()
-	if id := selector.Cause(); id != 0 {
-		if groups[id] == nil {
-			return causeSummaries{}
-		}
-		groups = causeGroups{id: groups[id]}
-	}
 	var top causeSummaries
 	keepMostFrequent := func() {
 		slices.SortFunc(top.causes, func(a, b causeSummary) int {
-			return cmp.Or(cmp.Compare(b.count, a.count), cmp.Compare(a.newest.cause, b.newest.cause))
+			return cmp.Or(cmp.Compare(b.count, a.count), cmp.Compare(a.id, b.id))
 		})
 		top.omitted += int64(max(len(top.causes)-limit, 0))
 		top.causes = top.causes[:min(len(top.causes), limit)]
 	}
 	since, until := selector.TimeRange()
-	for _, g := range groups {
-		one := causeSummary{group: g}
-		if one.count, one.oldest, one.newest = g.summarize(since, until); one.count == 0 {
+	for id, count := range idx.countCauses(selector.Cause(), since, until) {
+		if count == 0 {
 			continue
 		}
-		top.total += int64(one.count)
-		if top.causes = append(top.causes, one); len(top.causes) > 4*limit {
+		top.total += int64(count)
+		if top.causes = append(top.causes, causeSummary{id: id, count: count}); len(top.causes) > 4*limit {
 			keepMostFrequent()
 		}
 	}
 	keepMostFrequent()
+	ids := map[triage.CauseID]bool{}
 	for i := range top.causes {
-		top.causes[i].queues = top.causes[i].findQueues(since, until)
+		ids[top.causes[i].id] = true
+	}
+	groups := idx.groupsOf(ids, since, until)
+	for i := range top.causes {
+		c := &top.causes[i]
+		_, c.oldest, c.newest = groups[c.id].summarize(since, until)
+		c.queues = c.findQueues(groups[c.id], since, until)
 	}
 	return top
 }
 
-// findQueues returns some of the queues in which the cause occurred in the range [since, until).
-func (c *causeSummary) findQueues(since, until int64) []string {
+// findQueues returns some of the queues in which the cause, whose group is g, occurred in the range [since, until).
+func (c *causeSummary) findQueues(g *causeGroup, since, until int64) []string {
 	names := []string{c.oldest.entry.Queue.Name, c.newest.entry.Queue.Name}
 	examined := 0
-	for q := range c.group.queues {
+	for q := range g.queues {
 		examined++
 		if examined > maxQueuesExamined {
 			break
 		}
-		if c.count == c.group.total() || hasCause(q, c.newest.cause, since, until) {
+		if c.count == g.total() || c.occursIn(q, g, since, until) {
 			names = append(names, q.Name)
 		}
 	}
@@ -121,9 +120,13 @@ func (c *causeSummary) findQueues(since, until int64) []string {
 	return names[:min(len(names), triage.MaxCauseQueues)]
 }
 
-func hasCause(q *ledger.Queue, cause triage.CauseID, since, until int64) bool {
-	n, _, _ := stateOf(q).index.groups()[cause].summarize(since, until)
-	return n > 0
+// occursIn reports whether q has a dead letter of the cause, whose group is g, in the range [since, until).
+func (c *causeSummary) occursIn(q *ledger.Queue, g *causeGroup, since, until int64) bool {
+	items := stateOf(q).index.candidates(c.id).between(since, until)
+	if ofCause := g.between(since, until); len(ofCause) < len(items) {
+		items = ofCause
+	}
+	return slices.ContainsFunc(items, func(l *deadLetter) bool { return l.hasCause(c.id) && l.entry.Queue == q })
 }
 
 // describe reads a sample of each cause from the log. complete is false if the sample of a cause with
@@ -133,7 +136,7 @@ func (s *causeSummaries) describe(ctx context.Context, shard *shardhost.Shard[*d
 	for i := range s.causes {
 		summary := &s.causes[i]
 		sample, err := shardhost.Await(ctx, shard, func(d *dlqShard, respond func(*protocol.DeadLetter)) {
-			if summary.newest.removed {
+			if summary.newest.isRemoved() {
 				respond(nil)
 				return
 			}

@@ -268,7 +268,7 @@ func (d *dlqShard) snapshot(q *editRequest, respond func(editSnapshot, error)) {
 // replace stores the edited message in place of old, and redrives it if q requests that. No other
 // write may be in progress.
 func (d *dlqShard) replace(old editSnapshot, edited *message.Message, q *editRequest, by trace.SpanContext, respond func(error)) {
-	if old.letter.removed {
+	if old.letter.isRemoved() {
 		respond(errEditRace)
 		return
 	}
@@ -307,7 +307,7 @@ func (d *dlqShard) replace(old editSnapshot, edited *message.Message, q *editReq
 	// The events move to the message, as in a handover, because a redrive replaces a dead letter's Meta.
 	edited.History, meta.History = message.JoinHistories(edited.History, meta.History), nil
 	err := d.ledger.Replace(e, edited, meta, onCommit(func() {
-		d.finishRemoval(e)
+		d.byID.remove(old.letter)
 		finish()
 		d.writes.finish()
 	}))
@@ -316,7 +316,6 @@ func (d *dlqShard) replace(old editSnapshot, edited *message.Message, q *editReq
 		return
 	}
 	d.remove(old.letter)
-	d.pendingRemoval[e.ID]++ // keeps the dead letter's FIFO group blocked until the commit
 	d.writes.busy = true
 }
 

@@ -8,26 +8,37 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/ops/triage"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// deadLetter is an index item. It copies its sort key because the ledger may reuse the entry after
-// the dead letter is removed.
+// deadLetter is an index item. Its size is part of the memory of each dead letter. The entry's ID and key never change,
+// so any goroutine may read them.
 type deadLetter struct {
 	entry    *ledger.Entry
-	failedAt int64 // time of the last failure, in Unix nanoseconds
-	id       protocol.MessageID
-	key      ledger.Key
+	failedAt int64 // time of the last failure, in Unix nanoseconds; a redrive resets the entry's copy
 	cause    triage.CauseID
-	next     *deadLetter // next dead letter with the same message id, such as one in another queue
-	removed  bool        // redriven or discarded
+	next     *deadLetter // see idTable
+}
+
+// tagRemoved is the OwnerTag of an entry that was redriven, discarded or replaced by an edit.
+const tagRemoved = 1
+
+func (l *deadLetter) isRemoved() bool { return l.entry.OwnerTag == tagRemoved }
+
+// hasCause reports whether l is not removed and has the given cause. The cause 0 stands for any.
+func (l *deadLetter) hasCause(cause triage.CauseID) bool {
+	return (cause == 0 || l.cause == cause) && !l.isRemoved()
 }
 
 func compareDeadLetters(a, b *deadLetter) int {
-	return cmp.Or(cmp.Compare(a.failedAt, b.failedAt), bytes.Compare(a.id[:], b.id[:]), cmp.Compare(a.key, b.key))
+	if a.failedAt != b.failedAt {
+		return cmp.Compare(a.failedAt, b.failedAt)
+	}
+	return cmp.Or(bytes.Compare(a.entry.ID[:], b.entry.ID[:]), cmp.Compare(a.entry.Key, b.entry.Key))
 }
 
-func (l *deadLetter) sortKey() sortKey { return sortKey{Key: l.key, FailedAt: l.failedAt, ID: l.id} }
+func (l *deadLetter) sortKey() sortKey {
+	return sortKey{Key: l.entry.Key, FailedAt: l.failedAt, ID: l.entry.ID}
+}
 
 // index is a list of dead letters sorted by failure time. Removed items stay in the slice until
 // they exceed half of it or a caller needs exact positions. The first and last items are never
@@ -51,11 +62,11 @@ func (o *index) add(l *deadLetter) {
 // markRemoved records that one item was removed, and compacts the index if necessary.
 func (o *index) markRemoved() {
 	o.removed++
-	for len(o.items) > 0 && o.items[0].removed {
+	for len(o.items) > 0 && o.items[0].isRemoved() {
 		o.items[0] = nil
 		o.items, o.removed = o.items[1:], o.removed-1
 	}
-	for last := len(o.items) - 1; last >= 0 && o.items[last].removed; last-- {
+	for last := len(o.items) - 1; last >= 0 && o.items[last].isRemoved(); last-- {
 		o.items[last] = nil
 		o.items, o.removed = o.items[:last], o.removed-1
 	}
@@ -72,7 +83,7 @@ func (o *index) compact() {
 	if o.removed == 0 {
 		return
 	}
-	o.items = slices.DeleteFunc(o.items, func(l *deadLetter) bool { return l.removed })
+	o.items = slices.DeleteFunc(o.items, (*deadLetter).isRemoved)
 	o.removed = 0
 	if cap(o.items) > 4*len(o.items)+1024 {
 		o.items = slices.Clone(o.items)

@@ -64,7 +64,7 @@ type redriveCheck struct {
 
 // isSkipped reports whether l is known to be skipped. It must run on the shard's goroutine.
 func (c *redriveCheck) isSkipped(l *deadLetter) bool {
-	return c.skips.skipped[location{l.id, l.entry.Queue.Name}]
+	return c.skips.skipped[location{l.entry.ID, l.entry.Queue.Name}]
 }
 
 func (c *redriveCheck) needsQuery() bool { return len(c.unchecked)+len(c.skips.unchecked) > 0 }
@@ -84,10 +84,10 @@ func (c *redriveCheck) collect(d *dlqShard, letters []*deadLetter) bool {
 		*c = redriveCheck{held: map[queueKey]bool{}, blockers: map[protocol.MessageID]bool{}, unchecked: map[string][]message.UniqueKey{}, admit: d.admit}
 	}
 	for _, l := range letters {
-		if l.removed {
+		if l.isRemoved() {
 			continue
 		}
-		c.skips.add(location{l.id, l.entry.Queue.Name}, d.runOf(l.entry))
+		c.skips.add(location{l.entry.ID, l.entry.Queue.Name}, d.runOf(l.entry))
 		k := d.keyOf(l.entry)
 		if _, isKnown := c.held[k]; !isKnown && k != (queueKey{}) {
 			c.held[k], c.unchecked[k.queue] = d.inTransit.keys[k], append(c.unchecked[k.queue], k.key)

@@ -33,9 +33,8 @@ func (d *dlqShard) stageOp(l *deadLetter, q *wire.DLQApplyRequest, by trace.Span
 	d.remove(l)
 	spans := d.traceOp(by, q.Action, e)
 	if q.Action == discard {
-		return d.discard(e, b)
+		return d.ledger.Settle(e, ledger.Discarded, b)
 	}
-	d.pendingRemoval[e.ID]++
 	meta := redriveMeta(e, spans)
 	meta.AddEvent(message.Event{Kind: message.EventRedriven, At: meshtime.Now().UnixNano(), Generation: meta.Generation, Attempt: 1, Actor: q.Actor, Trace: redriveSpanRef(spans)})
 	staged := d.ledger.Decide(e, d.shards.ForQueue(e.Queue.Name), meta, b)
@@ -100,10 +99,10 @@ func handleApply(ctx context.Context, shard *shardhost.Shard[*dlqShard], q wire.
 // followEdits replaces the dead letters that were edited since their selection with their new versions.
 func (d *dlqShard) followEdits(letters []*deadLetter) {
 	for i, l := range letters {
-		if !l.removed {
+		if !l.isRemoved() {
 			continue
 		}
-		if edited := d.find(location{l.id, l.entry.Queue.Name}); edited != nil && edited.entry.Generation == l.entry.Generation {
+		if edited := d.find(location{l.entry.ID, l.entry.Queue.Name}); edited != nil && edited.entry.Generation == l.entry.Generation {
 			letters[i] = edited
 		}
 	}
@@ -118,7 +117,7 @@ func (d *dlqShard) applyTo(letters []*deadLetter, q *wire.DLQApplyRequest, keys 
 	}
 	b := &shardhost.BatchTracker{Reply: respond}
 	for _, l := range letters {
-		if !l.removed && !d.refuses(q.Action, l, keys, &b.Result) {
+		if !l.isRemoved() && !d.refuses(q.Action, l, keys, &b.Result) {
 			b.Stage(d.stageOp(l, q, by, b))
 		}
 	}

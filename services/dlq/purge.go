@@ -18,21 +18,11 @@ func (d *dlqShard) purge(execution string, run int64) (hasMore bool) {
 		if room == 0 {
 			return true
 		}
-		if l, isIndexed := e.OwnerState().(*deadLetter); isIndexed && !l.removed && cmp.Or(d.runOf(e), run) == run {
+		if l := letterOf(e); !l.isRemoved() && cmp.Or(d.runOf(e), run) == run {
 			d.remove(l)
-			d.discard(e, nil)
+			d.ledger.Settle(e, ledger.Discarded, nil)
 			room--
 		}
 	}
 	return false
-}
-
-// discard adds the permanent deletion of a dead letter to the next ledger commit and reports
-// whether it was added.
-func (d *dlqShard) discard(e *ledger.Entry, tag any) bool {
-	if !d.ledger.Settle(e, ledger.Discarded, tag) {
-		return false
-	}
-	d.pendingRemoval[e.ID]++
-	return true
 }

@@ -26,7 +26,7 @@ func (item *scanItem) listEntry() *protocol.DeadLetter {
 		return nil
 	}
 	if err != nil {
-		m = &message.Message{ID: l.id}
+		m = &message.Message{ID: l.entry.ID}
 		meta.Error = "failed to read dead letter from the log: " + err.Error()
 	}
 	return new(shardhost.DescribeDeadLetter(m, &meta, l.cause, false))

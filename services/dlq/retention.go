@@ -110,7 +110,7 @@ func handleExpire(ctx context.Context, shard *shardhost.Shard[*dlqShard], q shar
 		b := &shardhost.BatchTracker{Reply: func(shardhost.AdminBatchResult) { respond(reply) }}
 		for _, l := range letters {
 			d.remove(l)
-			if d.discard(l.entry, b) {
+			if d.ledger.Settle(l.entry, ledger.Discarded, b) {
 				b.Stage(true)
 				d.ledger.CountWith(l.entry.Queue, ledger.Expired)
 				reply.Expired[l.entry.Queue.Name]++
@@ -131,7 +131,7 @@ func appendExpired(letters []*deadLetter, queue *ledger.Queue, q shardhost.DLQEx
 	if q.MaxBytes > 0 && queue.Bytes > q.MaxBytes { // Bytes also includes dead letters that are being removed
 		room := q.MaxBytes
 		for i, l := range slices.Backward(items) {
-			if !l.removed {
+			if !l.isRemoved() {
 				room -= int64(l.entry.Size)
 			}
 			if room < 0 {
@@ -144,7 +144,7 @@ func appendExpired(letters []*deadLetter, queue *ledger.Queue, q shardhost.DLQEx
 		if len(letters) == expireBatchSize || i >= excess && l.failedAt >= q.Before {
 			break
 		}
-		if !l.removed {
+		if !l.isRemoved() {
 			letters = append(letters, l)
 		}
 	}

@@ -169,7 +169,7 @@ func (s *scan) matches(ctx context.Context, item *scanItem) (bool, error) {
 }
 
 func (item *scanItem) readError() error {
-	return protocol.Errorf(protocol.CodeInternal, "failed to read dead letter %s from the log: %v (try again, or discard that dead letter)", item.letter.id, item.err)
+	return protocol.Errorf(protocol.CodeInternal, "failed to read dead letter %s from the log: %v (try again, or discard that dead letter)", item.letter.entry.ID, item.err)
 }
 
 // step selects the next candidates, at most size of them, and reads them if necessary.
@@ -183,7 +183,7 @@ func (s *scan) step(d *dlqShard, size int, respond func(scanStep)) {
 			break
 		}
 		result.end.after = l.sortKey()
-		if !l.removed && l.key <= result.end.lastKey && (l.entry.Generation > 0 || !s.selector.NeedsHistory()) {
+		if l.hasCause(s.selector.Cause()) && l.entry.Key <= result.end.lastKey && (l.entry.Generation > 0 || !s.selector.NeedsHistory()) {
 			letters, bytes = append(letters, l), bytes+int(l.entry.Size)
 		}
 	}
@@ -210,26 +210,17 @@ func (s *scan) step(d *dlqShard, size int, respond func(scanStep)) {
 	respond(result)
 }
 
-// remaining returns the index items that follow c, including removed ones. In the first step, it sets
+// remaining returns the index items that follow c, including removed ones and those of other causes. In the first step, it sets
 // the bounds of c.
 func (s *scan) remaining(d *dlqShard, c *scanCursor) []*deadLetter {
-	scope := s.scopeIndex(d)
-	idx := &scope.index
-	if cause := s.selector.Cause(); cause != 0 {
-		g := scope.groups()[cause]
-		if g == nil {
-			return nil
-		}
-		idx = &g.index
-	}
-	items := idx.between(s.selector.TimeRange())
+	items := s.scopeIndex(d).candidates(s.selector.Cause()).between(s.selector.TimeRange())
 	if len(items) > 0 && c.lastKey == 0 {
 		c.lastFailure, c.lastKey = items[len(items)-1].failedAt, math.MaxUint64
 		if s.existingOnly {
 			c.lastKey = d.newest
 		}
 	}
-	after := &deadLetter{failedAt: c.after.FailedAt, id: c.after.ID, key: c.after.Key}
+	after := &deadLetter{failedAt: c.after.FailedAt, entry: &ledger.Entry{ID: c.after.ID, Key: c.after.Key}}
 	items = items[:sort.Search(len(items), func(i int) bool { return items[i].failedAt > c.lastFailure })]
 	return items[sort.Search(len(items), func(i int) bool { return compareDeadLetters(items[i], after) > 0 }):]
 }
@@ -245,8 +236,8 @@ func (s *scan) scopeIndex(d *dlqShard) *scopeIndex {
 	}
 	var letters []*deadLetter
 	for id := range ids {
-		for l := d.byID[id]; l != nil; l = l.next {
-			if s.selector.MatchQueue(l.entry.Queue.Name) {
+		for l := range d.byID.all(id) {
+			if !l.isRemoved() && s.selector.MatchQueue(l.entry.Queue.Name) {
 				letters = append(letters, l)
 			}
 		}
@@ -287,7 +278,7 @@ func handleSearch(ctx context.Context, shard *shardhost.Shard[*dlqShard], q wire
 		if remaining -= triage.EncodedSize(letter); remaining < 0 && len(page.DeadLetters) > 0 {
 			return false
 		}
-		skips.add(location{item.letter.id, letter.Queue}, item.meta.Run())
+		skips.add(location{item.letter.entry.ID, letter.Queue}, item.meta.Run())
 		cursor := s.cursor
 		cursor.after = item.letter.sortKey()
 		page.DeadLetters, page.Cursors = append(page.DeadLetters, *letter), append(page.Cursors, cursor.String())

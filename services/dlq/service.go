@@ -81,7 +81,8 @@ func (s *Service) Start(ctx context.Context) error {
 // requests returns the requests that the owner of a shard serves. Those of tasks are sent only to the first shard.
 func (s *Service) requests() []shardhost.Endpoint[*dlqShard] {
 	return []shardhost.Endpoint[*dlqShard]{
-		boundsRPC, searchRPC, causesRPC, applyRPC, existsRPC, shardhost.FindEndpoint[*dlqShard](protocol.MessageDead),
+		boundsRPC, searchRPC, causesRPC, applyRPC, existsRPC,
+		shardhost.FindEndpoint(protocol.MessageDead, func(d *dlqShard) shardhost.Finder { return &d.byID }),
 		locateRPC, editRPC, expireRPC,
 		holdingsRPC,
 		s.tasks.add, s.tasks.list, s.tasks.show, s.tasks.pause, s.tasks.resume, s.tasks.cancel,

@@ -26,33 +26,29 @@ const hintInterval = 20 * time.Second
 type dlqShard struct {
 	shardhost.Reader
 
-	shards  *shardhost.RouterShards
-	tracer  *tracing.Tracer // nil if tracing is disabled
-	ledger  *ledger.Ledger
-	newest  ledger.Key
-	all     scopeIndex
-	parents map[parent]*scopeIndex // only parents that have dead letters
-	byID    map[protocol.MessageID]*deadLetter
-	// pendingRemoval counts, by message, the dead letters that have left the index but are still in
-	// the ledger.
-	pendingRemoval map[protocol.MessageID]int
-	writes         writeQueue
-	inTransit      keysInTransit
-	redrives       redrives
-	admit          admitFunc
-	discarded      map[string][]protocol.MessageID // by queue, for wire.VerbDiscarded
-	hintedAt       time.Time
+	shards    *shardhost.RouterShards
+	tracer    *tracing.Tracer // nil if tracing is disabled
+	ledger    *ledger.Ledger
+	newest    ledger.Key
+	all       scopeIndex
+	parents   map[parent]*scopeIndex // only parents that have dead letters
+	byID      idTable
+	writes    writeQueue
+	inTransit keysInTransit
+	redrives  redrives
+	admit     admitFunc
+	discarded map[string][]protocol.MessageID // by queue, for wire.VerbDiscarded
+	hintedAt  time.Time
 }
 
 func newDLQShard(shards *shardhost.RouterShards, admit admitFunc, tracer *tracing.Tracer) *dlqShard {
 	return &dlqShard{
-		admit:          admit,
-		discarded:      map[string][]protocol.MessageID{},
-		shards:         shards,
-		tracer:         tracer,
-		parents:        map[parent]*scopeIndex{},
-		byID:           map[protocol.MessageID]*deadLetter{},
-		pendingRemoval: map[protocol.MessageID]int{},
+		admit:     admit,
+		discarded: map[string][]protocol.MessageID{},
+		shards:    shards,
+		tracer:    tracer,
+		parents:   map[parent]*scopeIndex{},
+		byID:      newIDTable(),
 	}
 }
 
@@ -102,13 +98,14 @@ func (d *dlqShard) Opened(l *ledger.Ledger) {
 	var letters []*deadLetter
 	for e := range l.Entries() {
 		d.newest = max(d.newest, e.Key)
+		l := d.track(e)
 		if e.Decided {
 			stateOf(e.Queue).inHandover++
-			d.pendingRemoval[e.ID]++
+			e.OwnerTag = tagRemoved
 			d.inTransit.add(e, d.keyOf(e))
 			continue
 		}
-		letters = append(letters, newDeadLetter(e))
+		letters = append(letters, l)
 	}
 	slices.SortFunc(letters, compareDeadLetters) // sorted input lets each index insertion append instead of shifting items
 	for _, one := range letters {
@@ -138,15 +135,15 @@ func (d *dlqShard) Committed(c *ledger.Commit) {
 		switch c.Kind {
 		case ledger.KindAccept:
 			d.newest = max(d.newest, e.Key)
-			d.insert(newDeadLetter(e))
+			d.insert(d.track(e))
 		case ledger.KindDecide:
 			stateOf(e.Queue).inHandover++
 		case ledger.KindDone:
 			stateOf(e.Queue).inHandover--
 			d.inTransit.remove(e)
-			d.finishRemoval(e)
+			d.byID.remove(letterOf(e))
 		case ledger.KindSettle:
-			d.finishRemoval(e)
+			d.byID.remove(letterOf(e))
 			if q := e.Queue; stateOf(q).parent.execution != "" && ledger.TotalIn(q.Counters.All()) > wire.MaxNamedItems {
 				d.discarded[q.Name] = append(d.discarded[q.Name], e.ID)
 			}
@@ -159,14 +156,6 @@ func (d *dlqShard) Committed(c *ledger.Commit) {
 		tag.Committed()
 	case onCommit:
 		tag()
-	}
-}
-
-// finishRemoval records that a removed dead letter has left the ledger.
-func (d *dlqShard) finishRemoval(e *ledger.Entry) {
-	d.pendingRemoval[e.ID]--
-	if d.pendingRemoval[e.ID] <= 0 {
-		delete(d.pendingRemoval, e.ID)
 	}
 }
 
@@ -191,16 +180,24 @@ func (*dlqShard) Classify(meta *message.Meta, function string) any {
 	return triage.CauseOf(meta.Reason, meta.Error, function)
 }
 
-func newDeadLetter(e *ledger.Entry) *deadLetter {
+// track returns the dead letter of a new entry, which it adds to byID.
+func (d *dlqShard) track(e *ledger.Entry) *deadLetter {
 	cause, _ := e.OwnerState().(triage.CauseID) // set by Classify
-	return &deadLetter{entry: e, failedAt: e.Due, id: e.ID, key: e.Key, cause: cause}
+	l := &deadLetter{entry: e, failedAt: e.Due, cause: cause}
+	e.SetOwnerState(l)
+	d.byID.add(l)
+	return l
 }
 
+// letterOf returns the result of track for e.
+func letterOf(e *ledger.Entry) *deadLetter {
+	l, _ := e.OwnerState().(*deadLetter)
+	return l
+}
+
+// insert adds a dead letter to the indexes of its scopes.
 func (d *dlqShard) insert(l *deadLetter) {
-	l.entry.SetOwnerState(l)
 	d.countRun(l.entry, 1)
-	l.next = d.byID[l.id]
-	d.byID[l.id] = l
 	for _, idx := range d.indexesOf(l) {
 		idx.add(l)
 	}
@@ -221,8 +218,7 @@ func (d *dlqShard) indexesOf(l *deadLetter) []*scopeIndex {
 }
 
 // exists reports which of the given dead letters are in the ledger, including those whose redrive
-// or discard is still pending. Pending removals are tracked by message id only, so such a dead
-// letter is reported as present whichever queue the request names.
+// or discard is still pending.
 func (d *dlqShard) exists(q wire.DLQExistsRequest) wire.DLQExistsReply {
 	reply := wire.DLQExistsReply{Exists: make([]bool, len(q.DeadLetters))}
 	for i, name := range q.DeadLetters {
@@ -230,7 +226,7 @@ func (d *dlqShard) exists(q wire.DLQExistsRequest) wire.DLQExistsReply {
 		if err != nil {
 			continue
 		}
-		reply.Exists[i] = d.pendingRemoval[id] > 0 || d.find(location{id, name.Queue}) != nil
+		reply.Exists[i] = len(d.byID.Find(name.Queue, id)) > 0
 	}
 	return reply
 }
@@ -250,9 +246,9 @@ func handleExists(ctx context.Context, shard *shardhost.Shard[*dlqShard], q wire
 	})
 }
 
-// remove deletes a dead letter from all indexes.
+// remove reverses insert. The dead letter stays in byID until it leaves the ledger.
 func (d *dlqShard) remove(l *deadLetter) {
-	l.removed = true
+	l.entry.OwnerTag = tagRemoved
 	d.countRun(l.entry, -1)
 	for _, idx := range d.indexesOf(l) {
 		idx.remove(l)
@@ -262,19 +258,6 @@ func (d *dlqShard) remove(l *deadLetter) {
 			delete(d.parents, p)
 		}
 	}
-	first := d.byID[l.id]
-	if first != l {
-		for first.next != l {
-			first = first.next
-		}
-		first.next = l.next
-		return
-	}
-	if l.next == nil {
-		delete(d.byID, l.id)
-		return
-	}
-	d.byID[l.id] = l.next
 }
 
 // findIndex returns the index of the queues that s selects, or nil if there is none. s has at most one application; see

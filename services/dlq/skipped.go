@@ -78,9 +78,9 @@ func (s *scan) countSkipped(ctx context.Context) (reply wire.DLQCausesReply, err
 	reply.Next, err = s.run(ctx, triage.MaxPage, func(item *scanItem) bool {
 		reply.Total++
 		if item.message != nil {
-			skips.add(location{item.letter.id, item.listEntry().Queue}, item.meta.Run())
+			skips.add(location{item.letter.entry.ID, item.listEntry().Queue}, item.meta.Run())
 		} else {
-			skips.add(location{item.letter.id, item.queue}, item.run)
+			skips.add(location{item.letter.entry.ID, item.queue}, item.run)
 		}
 		return true
 	})

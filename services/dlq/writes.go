@@ -2,6 +2,7 @@ package dlq
 
 import (
 	"context"
+	"slices"
 
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -53,21 +54,24 @@ func (w *writeQueue) finish() {
 	}
 }
 
-// find returns the dead letter of a message in a queue, or nil.
+// find returns the newest dead letter of a message in a queue, or nil.
 func (d *dlqShard) find(at location) *deadLetter {
-	l := d.byID[at.ID]
-	for l != nil && l.entry.Queue.Name != at.Queue {
-		l = l.next
+	for _, e := range slices.Backward(d.byID.Find(at.Queue, at.ID)) {
+		if l := letterOf(e); !l.isRemoved() {
+			return l
+		}
 	}
-	return l
+	return nil
 }
 
 func handleLocate(ctx context.Context, shard *shardhost.Shard[*dlqShard], q locateRequest) (locateReply, error) {
 	return shardhost.Await(ctx, shard, func(d *dlqShard, respond func(locateReply)) {
 		d.writes.whenIdle(func() {
 			var reply locateReply
-			for l := d.byID[q.ID]; l != nil; l = l.next {
-				reply.Queues = append(reply.Queues, l.entry.Queue.Name)
+			for l := range d.byID.all(q.ID) {
+				if !l.isRemoved() {
+					reply.Queues = append(reply.Queues, l.entry.Queue.Name)
+				}
 			}
 			respond(reply)
 		})

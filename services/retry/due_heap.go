@@ -15,6 +15,9 @@ const (
 	tagSoon
 )
 
+// spareItems is the capacity that a dueHeap may keep in addition to four times its length.
+const spareItems = 256
+
 // dueHeap is a min-heap of delayed messages, ordered by due time and then by arrival. A removed message keeps its item
 // until that is first or such items are half of all, so that a removal needs no search. It must not be added again.
 type dueHeap struct {
@@ -69,6 +72,9 @@ func (d *dueHeap) remove(e *ledger.Entry) bool {
 	if d.startsWithRemoved() || len(d.items) > 2*d.size {
 		d.items = slices.DeleteFunc(d.items, d.isRemoved)
 		heap.Init(&d.items)
+	}
+	if cap(d.items) > 4*len(d.items)+spareItems {
+		d.items = append(dueItems(nil), d.items...)
 	}
 	return true
 }

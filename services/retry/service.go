@@ -66,7 +66,8 @@ func (s *Service) Start(ctx context.Context) error {
 }
 
 func (*Service) requests() []shardhost.Endpoint[*delayQueue] {
-	return []shardhost.Endpoint[*delayQueue]{listRPC, opRPC, holdingsRPC, countRPC, shardhost.FindEndpoint[*delayQueue](protocol.MessageDelayed)}
+	findRPC := shardhost.FindEndpoint(protocol.MessageDelayed, func(s *delayQueue) shardhost.Finder { return s.ledger })
+	return []shardhost.Endpoint[*delayQueue]{listRPC, opRPC, holdingsRPC, countRPC, findRPC}
 }
 
 // Stop finishes pending requests, commits outstanding writes and releases the shards to other

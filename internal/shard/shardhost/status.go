@@ -33,17 +33,23 @@ func (r *Reader) LoadOne(l Loader, e *ledger.Entry, done func(m *message.Message
 	}, func() {})
 }
 
+// Finder finds the entries of a message. Its methods are those of ledger.Ledger.
+type Finder interface {
+	PrepareFind(queue string) (isReady bool)
+	Find(queue string, id protocol.MessageID) []*ledger.Entry
+}
+
 // FindEndpoint returns the VerbFind endpoint of a service whose messages have the given state.
-func FindEndpoint[O LoadingOwner[O]](state protocol.MessageState) Endpoint[O] {
+func FindEndpoint[O LoadingOwner[O]](state protocol.MessageState, finderOf func(O) Finder) Endpoint[O] {
 	find := func(ctx context.Context, shard *Shard[O], q FindRequest) (protocol.MessageStatus, error) {
 		for isIndexed := false; !isIndexed; {
 			var err error
-			if isIndexed, err = Query(ctx, shard, func(owner O) bool { return owner.Ledger().PrepareFind(q.Queue) }); err != nil {
+			if isIndexed, err = Query(ctx, shard, func(owner O) bool { return finderOf(owner).PrepareFind(q.Queue) }); err != nil {
 				return protocol.MessageStatus{}, err
 			}
 		}
 		return Await(ctx, shard, func(owner O, reply func(protocol.MessageStatus)) {
-			all := owner.Ledger().Find(q.Queue, q.MessageID)
+			all := finderOf(owner).Find(q.Queue, q.MessageID)
 			if len(all) == 0 {
 				reply(protocol.MessageStatus{})
 				return

@@ -34,10 +34,10 @@ func (a accounts) add(owner uint32, change wire.Usage) {
 // addEntry charges the full size of a message even if it shares its body, because a retry or a dead letter stores a copy.
 func (a accounts) addEntry(e *Entry) {
 	a.claimQueue(e.Queue, e.publisher)
-	a.add(e.publisher, EstimateUsage(1, int64(e.Size)))
+	a.add(e.publisher, e.usage(1))
 }
 
-func (a accounts) removeEntry(e *Entry) { a.add(e.publisher, EstimateUsage(-1, -int64(e.Size))) }
+func (a accounts) removeEntry(e *Entry) { a.add(e.publisher, e.usage(-1)) }
 
 // claimQueue sets the owner of a queue that has none.
 func (a accounts) claimQueue(q *Queue, owner uint32) {

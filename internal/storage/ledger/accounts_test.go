@@ -17,7 +17,7 @@ func TestAccounts_ChargeEachCopyAndQueueUntilRemoved(t *testing.T) {
 	}{
 		{
 			record{kind: KindAccept, Summary: m.Summarize(), to: []recipient{{meta: message.Meta{Queue: "a"}}, {meta: message.Meta{Queue: "b"}}}},
-			EstimateUsage(2, 200).Add(wire.Usage{Memory: 2 * MemoryPerQueue}),
+			usageOf(2, 2, 200).Add(wire.Usage{Memory: 2 * MemoryPerQueue}),
 		},
 		{record{kind: KindSettle, keys: []Key{1, 2}}, wire.Usage{Memory: 2 * MemoryPerQueue}},
 		{record{kind: kindDeleteQueue, name: "a"}, wire.Usage{Memory: MemoryPerQueue}},

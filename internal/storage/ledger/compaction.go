@@ -139,7 +139,7 @@ func (c *compaction) onlyTables(at *frame) bool {
 			n++
 		}
 	}
-	return n == at.pins
+	return n == int(at.pins)
 }
 
 func (c *compaction) readOldest(list []*frame, requests []readRequest) {

@@ -82,6 +82,7 @@ func (l *Ledger) MaxPayload() int { return maxMessageInBatch(l.stage.maxBatch) -
 func newLedger(o *Options, s *state, st store, e env, owner Hooks) *Ledger {
 	s.indexQueues()
 	s.clock.advance(e.now())
+	s.histories.onEvicted = func(k Key) { o.BodyCache.detach(s.entries.get(k)) } // the next delivery must load the entry
 	reads := &fetcher{store: st, ledger: o.Name, bodies: o.BodyCache}
 	staged := newStage(e, maxBatchSize(st.MaxFrame()))
 	l := &Ledger{state: s, name: o.Name, env: e, store: st, owner: owner, log: o.Logger, gate: o.Gate, kinds: &kinds, bodies: o.BodyCache, stage: staged}
@@ -205,7 +206,7 @@ func (l *Ledger) Scan() iter.Seq[*Entry] {
 	return func(yield func(*Entry) bool) {
 		var page []*Entry
 		for _, p := range l.entries.pages {
-			page = append(page[:0], p.entries...)
+			page = append(page[:0], p.values...)
 			for _, e := range page {
 				if !e.flags.has(flagRemoved) && !yield(e) {
 					return
@@ -261,23 +262,20 @@ func (l *Ledger) AllMetadata() iter.Seq2[string, []byte] {
 }
 
 // Meta returns the in-memory part of an entry's delivery state. It omits Reason, Error, Source and
-// LastFailure, which Load must read from the log.
+// LastFailure, which Load must read from the log. History may lack its events until the entry is loaded; see historyCache.
 func (l *Ledger) Meta(e *Entry) message.Meta { return l.metaOf(e) }
 
 // TraceState returns an entry's tracing context (Meta.Spans) and the time of the last failure that
 // was recorded with it. It returns zero values if the entry is not traced.
 func (l *Ledger) TraceState(e *Entry) (spans string, lastFailure int64) {
-	if len(l.traced) == 0 {
-		return "", 0
-	}
-	t := l.traced[e.Key]
+	t := l.traced.get(e.Key)
 	return t.spans, t.lastFailure
 }
 
 // ReturnedAt returns when another ledger transferred the entry to this one for immediate delivery, in
 // Unix nanoseconds. It returns 0 for any other entry. The time is that of the commit, so it is also 0
 // after a replay that starts behind that commit because of compaction.
-func (l *Ledger) ReturnedAt(e *Entry) int64 { return l.returned[e.Key] }
+func (l *Ledger) ReturnedAt(e *Entry) int64 { return l.returned.get(e.Key) }
 
 // Message returns the entry's message if it is cached, and nil otherwise. Use Load to read an
 // uncached message.

@@ -74,12 +74,12 @@ func TestPublishSlot_StateDoesNotGrowAndExpires(t *testing.T) {
 			index.put(dedupEntry{key: slotKey("", i, uint64(now))}, dedupGroup{bucket: bucketOf(now)}, at)
 		}
 	}
-	got := []int{len(index.seen), int(index.size(end)), index.slotsOf(0, end), at.pins, len(index.buckets[0].names)}
+	got := []int{len(index.seen), int(index.size(end)), index.slotsOf(0, end), int(at.pins), len(index.buckets[0].names)}
 	if want := slices.Repeat([]int{slots}, len(got)); !slices.Equal(got, want) {
 		t.Errorf("got sizes %v, want %v", got, want)
 	}
 	index.expire(end + dedupWindow)
-	if len(index.seen)+len(index.buckets)+at.pins != 0 {
+	if len(index.seen)+len(index.buckets)+int(at.pins) != 0 {
 		t.Errorf("got %d keys, %d buckets and %d pins after the window, want 0", len(index.seen), len(index.buckets), at.pins)
 	}
 }

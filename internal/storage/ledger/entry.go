@@ -136,6 +136,7 @@ const (
 	flagRecord                          // see Record
 	flagAsPublished                     // see Entry.IsAsPublished
 	flagSettling                        // the message was passed to Ledger.Settle
+	flagPlain                           // see isPlain
 	flagOutput                          // This and the following flags hold a message.Membership.
 	flagOutermost
 	flagJoinNumbers

@@ -13,7 +13,7 @@ func TestEntryIndex_MatchesMap(t *testing.T) {
 	byKey := func(a, b *Entry) int { return cmp.Compare(a.Key, b.Key) }
 	rapid.Check(t, func(t *rapid.T) {
 		const keys = 4 * pageKeys
-		index, model := newEntryIndex(), map[Key]*Entry{}
+		index, model := new(entryIndex), map[Key]*Entry{}
 		forRange := func(change func(Key)) func(*rapid.T) {
 			return func(t *rapid.T) {
 				first := rapid.IntRange(0, keys-1).Draw(t, "first")
@@ -32,6 +32,9 @@ func TestEntryIndex_MatchesMap(t *testing.T) {
 				index.remove(k)
 			}),
 			"": func(t *rapid.T) {
+				if index.size != len(model) {
+					t.Fatalf("size = %d, want %d", index.size, len(model))
+				}
 				for k := range Key(keys) {
 					if got := index.get(k); got != model[k] {
 						t.Fatalf("get(%d) = %p, want %p", k, got, model[k])
@@ -51,7 +54,7 @@ func TestEntryIndex_MatchesMap(t *testing.T) {
 
 func TestEntryIndex_ShrinksAroundSurvivors(t *testing.T) {
 	const keys, survivors = 10_000, 10
-	index := newEntryIndex()
+	index := new(entryIndex)
 	for k := range Key(keys) {
 		index.put(&Entry{Key: k})
 	}
@@ -62,7 +65,7 @@ func TestEntryIndex_ShrinksAroundSurvivors(t *testing.T) {
 	}
 	slots := 0
 	for _, p := range index.pages {
-		slots += cap(p.entries)
+		slots += cap(p.values)
 	}
 	if len(index.pages) != survivors || slots != survivors {
 		t.Errorf("got %d pages with %d slots, want %d of each", len(index.pages), slots, survivors)

@@ -90,7 +90,7 @@ type executionRecords struct {
 }
 
 func newExecutionRecords() executionRecords {
-	return executionRecords{entries: newEntryIndex(), sets: map[string]recordSets{}, queues: map[string]*Queue{}}
+	return executionRecords{sets: map[string]recordSets{}, queues: map[string]*Queue{}}
 }
 
 // recordSet holds an execution's records of one kind. The Attempt of each entry is its index.

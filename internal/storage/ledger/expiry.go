@@ -7,10 +7,10 @@ import "github.com/waybill-mq/waybill/internal/storage/message"
 var ExpiryWorker = &Worker{ID: "expiry"}
 
 // Expiry returns the message.Message.Expiry of e's message without reading the message.
-func (l *Ledger) Expiry(e *Entry) int64 { return l.expiries[e.Key] }
+func (l *Ledger) Expiry(e *Entry) int64 { return l.expiries.get(e.Key) }
 
 func (s *state) setExpiry(e *Entry, m *message.Summary) {
 	if m.Expiry != 0 {
-		s.expiries[e.Key] = m.Expiry
+		s.expiries.set(e.Key, m.Expiry)
 	}
 }

@@ -8,8 +8,8 @@ import "sort"
 type frame struct {
 	seq    uint64 // stream sequence
 	first  uint64 // This is the ordinal (running number) of the first record.
-	pins   int
-	tables int // the part of pins that tables hold
+	pins   int32
+	tables int32 // the part of pins that tables hold
 	// bodies counts, by record index, the queues that still hold the message of a record that was
 	// addressed to several queues.
 	bodies map[uint32]int

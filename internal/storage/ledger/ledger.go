@@ -28,6 +28,7 @@ type Queue struct {
 
 	// owner is charged for the queue's memory. It is the owner of its execution, or else of its first message.
 	owner      uint32
+	plain      int32  // entries with flagPlain
 	countersAt *frame // oldest frame needed to restore Counters
 	deltaBatch uint64 // This is the serial number of the last commit batch that increments the queue's counters.
 	deltaIndex int    // This is the index of the queue's increments in that batch.

@@ -101,6 +101,7 @@ func (l *loader) onLoaded(list []*loadRequest) {
 		case x.err != nil:
 			l.owner.Loaded(e, nil, message.Meta{}, x.err)
 		default:
+			l.state.histories.restore(e.Key, x.meta.History)
 			if e.body() == nil && e.IsMessage() {
 				l.bodies.attach(x.message, e.Size, messageOverhead, []*Entry{e})
 			}

@@ -10,7 +10,7 @@ func (l *Ledger) Membership(e *Entry) message.Membership {
 	m := message.Membership{IsOutput: e.flags.has(flagOutput)}
 	switch {
 	case e.flags.has(flagJoinNumbers):
-		n := l.joins[e.Key]
+		n := l.joins.get(e.Key)
 		m.Join, m.Consumes = n.join, n.consumes
 	case e.flags.has(flagOutermost):
 		m.Join = message.OutermostJoin
@@ -31,20 +31,7 @@ func (s *state) setMembership(e *Entry, m message.Membership) {
 	case m.Consumes == 0 && m.Join == message.OutermostJoin:
 		e.flags |= flagOutermost
 	case m.Consumes != 0 || m.Join != 0:
-		if s.joins == nil {
-			s.joins = map[Key]joinNumbers{}
-		}
 		e.flags |= flagJoinNumbers
-		s.joins[e.Key] = joinNumbers{m.Join, m.Consumes}
-	}
-}
-
-func (s *state) dropMembership(e *Entry) {
-	if !e.flags.has(flagJoinNumbers) {
-		return
-	}
-	delete(s.joins, e.Key)
-	if len(s.joins) == 0 {
-		s.joins = nil // a map never shrinks
+		s.joins.set(e.Key, joinNumbers{m.Join, m.Consumes})
 	}
 }

@@ -129,10 +129,10 @@ func (e *Entry) isMutable() bool {
 // error text and keeps the entry's FIFO message group.
 func (l *Ledger) completeMeta(e *Entry, meta message.Meta) *message.Meta {
 	if meta.Extra == nil {
-		meta.Extra = l.extras[e.Key]
+		meta.Extra = l.extras.get(e.Key)
 	}
 	if meta.History == nil {
-		meta.History = l.histories[e.Key]
+		meta.History = l.histories.get(e.Key)
 	}
 	meta.Error, meta.Group = message.Truncate(meta.Error, protocol.MaxErrorText), e.ownGroup()
 	return &meta

@@ -20,6 +20,9 @@ func (s *state) indexQueues() {
 func (s *state) enterQueue(e *Entry) {
 	q := e.Queue
 	q.Live++
+	if e.flags.has(flagPlain) {
+		q.plain++
+	}
 	q.Bytes += int64(e.Size)
 	if e.flags.has(flagSettling) {
 		q.settling++
@@ -34,6 +37,9 @@ func (s *state) enterQueue(e *Entry) {
 func (s *state) leaveQueue(e *Entry) {
 	q := e.Queue
 	q.Live--
+	if e.flags.has(flagPlain) {
+		q.plain--
+	}
 	q.Bytes -= int64(e.Size)
 	if e.flags.has(flagSettling) {
 		q.settling--

@@ -173,7 +173,7 @@ func TestAccounts_CoverAllStateAfterCompaction(t *testing.T) {
 	}
 	l.publish(1, "other")
 	check := func(led *ledger.Ledger) {
-		others := ledger.EstimateUsage(led.Queue("other").Live, 0).Memory + ledger.MemoryPerQueue
+		others := led.Queue("other").Usage().Memory + ledger.MemoryPerQueue
 		for _, now := range []int64{time.Now().UnixNano(), time.Now().Add(time.Hour).UnixNano()} { // the id expires without a commit
 			if got, want := led.LargestAccounts(now), led.Usage(now).Memory-others; len(got) != 1 || got[owner].Memory != want {
 				t.Errorf("got the accounts %v, want one with %d bytes of memory", got, want)

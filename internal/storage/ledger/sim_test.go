@@ -647,7 +647,7 @@ func (w *world) checkPins(p *proc) {
 	pins[s.secret.at]++
 	delete(pins, nil)
 	for f, n := range pins {
-		if f.pins != n || f.seq < s.frames.lowWatermark().seq {
+		if int(f.pins) != n || f.seq < s.frames.lowWatermark().seq {
 			panic(fmt.Sprintf("%s: frame %d has %d pins, want %d (low watermark %d)", p.ledger, f.seq, f.pins, n, s.frames.lowWatermark().seq))
 		}
 	}
@@ -660,7 +660,7 @@ func (w *world) checkPins(p *proc) {
 	for e := range s.entries.all() {
 		weight += weightEntry
 		details += int64(e.detailSize)
-		if t, ok := s.traced[e.Key]; ok {
+		if t := s.traced.get(e.Key); t.spans != "" {
 			weight += weightTraced + int64(len(t.spans))
 		}
 		if at := (bodyAt{e.at.seq, e.index}); !counted[at] {

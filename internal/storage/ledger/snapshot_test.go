@@ -17,7 +17,7 @@ func snapshot(s *state) string {
 		if e.Decided {
 			fmt.Fprintf(&b, " to %s %d", e.handover().dest, e.handover().number)
 		}
-		fmt.Fprintf(&b, " extra %x history %x spans %v\n", s.extras[e.Key], s.histories[e.Key], s.traced[e.Key])
+		fmt.Fprintf(&b, " extra %x history %x spans %v\n", s.extras.get(e.Key), s.histories.get(e.Key), s.traced.get(e.Key))
 	}
 	for _, name := range slices.Sorted(maps.Keys(s.queues)) {
 		q := s.queues[name]

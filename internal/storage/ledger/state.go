@@ -31,13 +31,13 @@ type state struct {
 	entries     entryIndex
 	results     results
 	records     executionRecords
-	joins       map[Key]joinNumbers // see Ledger.Membership
-	extras      map[Key][]byte      // Meta.Extra of entries that have it
-	histories   map[Key][]byte      // Meta.History of undecided entries
-	refused     map[Key]int64       // Meta.IncompatibleSince of entries that have it
-	traced      map[Key]traceState  // entries that have Meta.Spans
-	returned    map[Key]int64       // see Ledger.ReturnedAt
-	expiries    map[Key]int64       // see Ledger.Expiry
+	joins       keyMap[joinNumbers] // see Ledger.Membership
+	extras      keyMap[[]byte]      // Meta.Extra of entries that have it
+	histories   historyCache
+	refused     keyMap[int64]      // Meta.IncompatibleSince of entries that have it
+	traced      keyMap[traceState] // entries that have Meta.Spans
+	returned    keyMap[int64]      // see Ledger.ReturnedAt
+	expiries    keyMap[int64]      // see Ledger.Expiry
 	queues      map[string]*Queue
 	byExecution map[string][]*Queue
 	accounts    accounts
@@ -49,6 +49,7 @@ type state struct {
 	frames      frames
 	tables      map[*frame][]table // the parts of the state (see table) stored in each frame
 	messages    int64
+	plain       int64      // the part of messages that has flagPlain
 	bytes       int64      // size of all live messages
 	weight      int64      // approximate size of the live state that counts toward quotas
 	details     int64      // sum of the entries' detailSize
@@ -83,15 +84,8 @@ const (
 
 func newState() *state {
 	return &state{
-		entries:     newEntryIndex(),
-		results:     results{entries: newEntryIndex(), queues: map[string]*Queue{}},
+		results:     results{queues: map[string]*Queue{}},
 		records:     newExecutionRecords(),
-		extras:      map[Key][]byte{},
-		histories:   map[Key][]byte{},
-		refused:     map[Key]int64{},
-		traced:      map[Key]traceState{},
-		returned:    map[Key]int64{},
-		expiries:    map[Key]int64{},
 		queues:      map[string]*Queue{},
 		byExecution: map[string][]*Queue{},
 		accounts:    accounts{},
@@ -194,7 +188,7 @@ func (s *state) accept(r *record) {
 		} else {
 			e.Queue.Counters.Add(HandoversReceived, 1)
 			if e.Due == 0 && (e.Generation > 0 || !r.origin.isAdopted()) { // adoption does not reset a message's age
-				s.returned[e.Key] = s.time - s.clock.lead
+				s.returned.set(e.Key, s.time-s.clock.lead)
 			}
 		}
 		s.pinCounters(e.Queue)
@@ -232,6 +226,10 @@ func (s *state) add(e *Entry, meta *message.Meta, r *record) {
 	s.setMembership(e, r.Membership)
 	s.entries.put(e)
 	s.messages++
+	if isPlain(&r.Summary, meta) {
+		e.flags |= flagPlain
+		s.plain++
+	}
 	s.weight += weightEntry
 	s.setMeta(e, meta)
 	e.setFunction(r.Function)
@@ -342,7 +340,7 @@ func (s *state) decide(r *record) {
 func (s *state) markDecided(e *Entry, dest string, number uint64) {
 	sender := s.recordHandover(dest, number)
 	e.Decided = true
-	delete(s.histories, e.Key) // This ledger adds no history events after the handover starts.
+	s.histories.remove(e.Key) // This ledger adds no history events after the handover starts.
 	e.editExtension(func(x *entryExtension) { x.handover = &handover{dest: sender.dest, number: number} })
 }
 
@@ -392,7 +390,7 @@ func (s *state) remove(e *Entry) {
 	default:
 		s.removeMessage(e)
 	}
-	s.dropMembership(e)
+	s.joins.remove(e.Key)
 	e.at.unpin()
 	e.at = nil
 	e.flags |= flagRemoved
@@ -407,13 +405,16 @@ func (s *state) removeMessage(e *Entry) {
 	s.leaveQueue(e)
 	s.entries.remove(e.Key)
 	s.unchargeKey(e)
-	delete(s.extras, e.Key)
-	delete(s.returned, e.Key)
-	delete(s.expiries, e.Key)
-	delete(s.refused, e.Key)
-	delete(s.histories, e.Key)
+	s.extras.remove(e.Key)
+	s.returned.remove(e.Key)
+	s.expiries.remove(e.Key)
+	s.refused.remove(e.Key)
+	s.histories.remove(e.Key)
 	s.untrace(e)
 	s.messages--
+	if e.flags.has(flagPlain) {
+		s.plain--
+	}
 	s.weight -= weightEntry
 }
 
@@ -521,30 +522,24 @@ func (s *state) setMeta(e *Entry, m *message.Meta) {
 		e.flags |= flagGroupOverride
 	}
 	s.unchargeKey(e)
-	setOptional(s.extras, e.Key, m.Extra)
-	if m.IncompatibleSince != 0 {
-		s.refused[e.Key] = m.IncompatibleSince
+	if len(m.Extra) > 0 {
+		s.extras.set(e.Key, bytes.Clone(m.Extra))
 	} else {
-		delete(s.refused, e.Key)
+		s.extras.remove(e.Key)
+	}
+	if m.IncompatibleSince != 0 {
+		s.refused.set(e.Key, m.IncompatibleSince)
+	} else {
+		s.refused.remove(e.Key)
 	}
 	s.markUnique(e, m)
 	if !e.Decided {
-		setOptional(s.histories, e.Key, m.History)
+		s.histories.set(e.Key, m.History)
 	}
 	s.untrace(e)
 	if m.Spans != "" {
-		s.traced[e.Key] = traceState{spans: m.Spans, lastFailure: m.LastFailure}
+		s.traced.set(e.Key, traceState{spans: m.Spans, lastFailure: m.LastFailure})
 		s.chargeTrace(e, m.Spans, 1)
-	}
-}
-
-// setOptional stores a copy of value in a sparse per-entry map, or deletes the key if value is
-// empty.
-func setOptional(of map[Key][]byte, k Key, value []byte) {
-	if len(value) > 0 {
-		of[k] = bytes.Clone(value)
-	} else if len(of) > 0 {
-		delete(of, k)
 	}
 }
 
@@ -555,9 +550,9 @@ type traceState struct {
 }
 
 func (s *state) untrace(e *Entry) {
-	if t, ok := s.traced[e.Key]; ok {
+	if t := s.traced.get(e.Key); t.spans != "" {
 		s.chargeTrace(e, t.spans, -1)
-		delete(s.traced, e.Key)
+		s.traced.remove(e.Key)
 	}
 }
 
@@ -590,7 +585,7 @@ func (s *state) unpinTable(at **frame) {
 	switch {
 	case f.tables == 0:
 		delete(s.tables, f)
-	case 4*f.tables <= 3*len(s.tables[f]):
+	case 4*int(f.tables) <= 3*len(s.tables[f]):
 		s.tables[f] = slices.Clone(slices.DeleteFunc(s.tables[f], func(t table) bool { return t.pinned() != f }))
 	}
 }
@@ -633,7 +628,7 @@ func (s *state) metaOf(e *Entry) message.Meta {
 	return message.Meta{
 		Queue: e.Queue.Name, Generation: e.Generation, Attempt: e.Attempt,
 		WorkerLost: uint32(failures.WorkerLost), Incomplete: uint32(failures.Incomplete), Snoozes: failures.Snoozes, FirstFailure: failures.FirstFailure,
-		Due: e.Due, Group: e.ownGroup(), Spans: s.traced[e.Key].spans, History: s.histories[e.Key], Extra: s.extras[e.Key],
-		IncompatibleSince: s.refused[e.Key],
+		Due: e.Due, Group: e.ownGroup(), Spans: s.traced.get(e.Key).spans, History: s.histories.get(e.Key), Extra: s.extras.get(e.Key),
+		IncompatibleSince: s.refused.get(e.Key),
 	}
 }

@@ -26,7 +26,7 @@ func (s *state) unchargeKey(e *Entry) {
 }
 
 func (s *state) chargeKey(e *Entry, sign int64) {
-	memory := sign * (memoryPerUniqueKey + 2*int64(len(s.extras[e.Key])))
+	memory := sign * (memoryPerUniqueKey + 2*int64(len(s.extras.get(e.Key))))
 	s.uniqueMemory += memory
 	s.accounts.add(e.publisher, wire.Usage{Memory: memory})
 }

@@ -8,15 +8,20 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
+	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
 // These constants estimate the bytes of memory per object, including the indexes of the service
 // that owns the ledger. A message is charged for its most expensive state, because no quota is
-// checked when it changes state. memoryPerMessage is therefore an upper bound: a message that waits
-// for its first delivery uses about 115 bytes.
+// checked when it changes state. The TestMemory tests of the ledger and its owners compare each state with its charge.
 const (
 	memoryPerMessage = 512
+	// MemoryPerPlainMessage applies instead to a message without a group, an expiry, a unique key or an execution.
+	// Its most expensive state is a dead letter.
+	MemoryPerPlainMessage = 320
+
 	memoryPerDedupID = 128
 	memoryPerTrace   = 128
 	// MemoryPerQueue includes the counters.
@@ -34,9 +39,35 @@ const (
 	minReportInterval = 20 * time.Millisecond
 )
 
-// EstimateUsage estimates the usage of messages whose headers and bodies total bytes.
-func EstimateUsage(messages, bytes int64) wire.Usage {
-	return wire.Usage{Memory: messages * memoryPerMessage, Storage: bytes + messages*weightEntry}
+// isPlain reports whether a new entry has no group, expiry, unique key or execution, each of which needs
+// additional indexes. The result is the same in each ledger through which the message passes.
+func isPlain(m *message.Summary, meta *message.Meta) bool {
+	return m.Group == 0 && meta.Group == 0 && m.Expiry == 0 && len(meta.Extra) == 0 && scope.ExecutionOf(meta.Queue) == ""
+}
+
+// EstimateUsage estimates the usage of messages whose headers and bodies total bytes. It assumes that none is plain,
+// so the messages of jobs and topics can count less once they are committed.
+func EstimateUsage(messages, bytes int64) wire.Usage { return usageOf(messages, 0, bytes) }
+
+// usageOf is like EstimateUsage if plain of the messages are plain.
+func usageOf(messages, plain, bytes int64) wire.Usage {
+	return wire.Usage{Memory: (messages-plain)*memoryPerMessage + plain*MemoryPerPlainMessage, Storage: bytes + messages*weightEntry}
+}
+
+// usage returns the usage of the message e, multiplied by sign.
+func (e *Entry) usage(sign int64) wire.Usage {
+	if e.flags.has(flagPlain) {
+		return usageOf(sign, sign, sign*int64(e.Size))
+	}
+	return EstimateUsage(sign, sign*int64(e.Size))
+}
+
+// Usage estimates the usage of the queue's committed messages. It returns zero if q is nil.
+func (q *Queue) Usage() wire.Usage {
+	if q == nil {
+		return wire.Usage{}
+	}
+	return usageOf(q.Live, int64(q.plain), q.Bytes)
 }
 
 // Usage estimates the memory and storage of the ledger's live state at time now,
@@ -46,8 +77,8 @@ func (l *Ledger) Usage(now int64) wire.Usage {
 	// quota, they could block the publish that would cause that commit.
 	ids := l.dedup.size(now + l.clock.lead)
 	return wire.Usage{
-		Memory: l.messages*memoryPerMessage + l.results.count*memoryPerResult + l.records.memory + ids*memoryPerDedupID +
-			int64(len(l.queues))*MemoryPerQueue + int64(len(l.traced))*memoryPerTrace + l.uniqueMemory +
+		Memory: usageOf(l.messages, l.plain, 0).Memory + l.results.count*memoryPerResult + l.records.memory + ids*memoryPerDedupID +
+			int64(len(l.queues))*MemoryPerQueue + int64(l.traced.size)*memoryPerTrace + l.uniqueMemory +
 			int64(len(l.metadata))*MemoryPerMetadata + l.metadataBytes,
 		Storage: l.weight + ids*dedupEntryBytes,
 	}
@@ -65,7 +96,7 @@ func (l *Ledger) LargestQueues() map[string]wire.Usage {
 	largest := map[string]wire.Usage{}
 	for name, q := range l.queues {
 		if q.Live*largeQueueDivisor > l.messages || q.Bytes*largeQueueDivisor > l.state.bytes {
-			largest[name] = EstimateUsage(q.Live, q.Bytes)
+			largest[name] = q.Usage()
 		}
 	}
 	return largest

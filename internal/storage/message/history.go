@@ -123,6 +123,22 @@ func JoinHistories(first, then []byte) []byte {
 	return truncateHistory(append(append(make([]byte, 0, len(first)+len(then)), first...), then...))
 }
 
+// CountEvents returns the number of events in an encoded history, including the dropped ones.
+func CountEvents(history []byte) (n uint64) {
+	for f := pbwire.NewReader(history); f.Next(); {
+		switch f.Num {
+		case 1:
+			n++
+		case 2:
+			n += f.Uint()
+		}
+	}
+	return n
+}
+
+// OmittedHistory returns an encoded history whose n events were all dropped.
+func OmittedHistory(n uint64) []byte { return pbwire.AppendUint(nil, 2, n) }
+
 // truncateHistory drops the oldest events of a history that has more than MaxEvents.
 func truncateHistory(history []byte) []byte {
 	events := 0

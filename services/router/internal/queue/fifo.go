@@ -20,24 +20,27 @@ type fifoGroup struct {
 	backlog     int32           // the part of pending that Queue.Backlog counts
 	blocked     int32           // the part that Queue.BlockedCount counts
 	recovering  int32           // number of its entries that are held back after a failover
-	// blockedBy is the id of the dead letter that blocks the group, or zero; see failure.Blocks.
-	// redriven holds that message's entries after a redrive. A duplicated dead letter has several.
-	blockedBy protocol.MessageID
-	redriven  []*broker.Entry
+	blocker     *blocker        // nil unless the group is blocked
 	// unchangedSince is when Queue.BlockedEntries first examined the group after its latest advance, or 0.
 	unchangedSince int64
 }
 
+// blocker is the dead letter that blocks a group; see failure.Blocks.
+type blocker struct {
+	id       protocol.MessageID
+	redriven []*broker.Entry // its entries after a redrive; a duplicated dead letter has several
+}
+
 // push adds e to the group.
 func (g *fifoGroup) push(e *broker.Entry) {
-	if g.isBlocked() && e.ID == g.blockedBy {
-		g.redriven = append(g.redriven, e)
+	if g.isBlocked() && e.ID == g.blocker.id {
+		g.blocker.redriven = append(g.blocker.redriven, e)
 		return
 	}
 	g.pending.Push(e)
 }
 
-func (g *fifoGroup) isBlocked() bool { return g.blockedBy != protocol.MessageID{} }
+func (g *fifoGroup) isBlocked() bool { return g.blocker != nil }
 
 // isDelayed reports whether the group waits for the retry or snooze of its first entry.
 func (g *fifoGroup) isDelayed() bool {
@@ -45,20 +48,23 @@ func (g *fifoGroup) isDelayed() bool {
 }
 
 func (g *fifoGroup) unblock() {
-	for _, e := range g.redriven {
+	if !g.isBlocked() {
+		return
+	}
+	for _, e := range g.blocker.redriven {
 		g.pending.Push(e)
 	}
-	g.blockedBy, g.redriven = protocol.MessageID{}, nil
+	g.blocker = nil
 }
 
 // popNext removes and returns the entry to deliver next, or nil.
 func (g *fifoGroup) popNext() *broker.Entry {
 	if g.isBlocked() {
-		if len(g.redriven) == 0 {
+		if len(g.blocker.redriven) == 0 {
 			return nil
 		}
-		e := g.redriven[0]
-		g.redriven = g.redriven[1:]
+		e := g.blocker.redriven[0]
+		g.blocker.redriven = g.blocker.redriven[1:]
 		return e
 	}
 	e := g.pending.Peek()
@@ -172,7 +178,10 @@ func (q *Queue) NextOfGroup(group uint64) (next *broker.Entry, isEmpty bool) {
 // operator redrives it.
 func (q *Queue) Block(group uint64, id protocol.MessageID) {
 	g := q.groups.getOrCreate(group)
-	g.blockedBy = id
+	if !g.isBlocked() {
+		g.blocker = new(blocker)
+	}
+	g.blocker.id = id
 	q.recount(g)
 }
 
@@ -229,8 +238,8 @@ func (q *Queue) Remove(e *broker.Entry) {
 	switch {
 	case removed:
 		g.next = nil
-	case slices.Contains(g.redriven, e):
-		g.redriven = slices.DeleteFunc(g.redriven, func(other *broker.Entry) bool { return other == e })
+	case g.isBlocked() && slices.Contains(g.blocker.redriven, e):
+		g.blocker.redriven = slices.DeleteFunc(g.blocker.redriven, func(other *broker.Entry) bool { return other == e })
 	case g.pending.Remove(e):
 		q.recount(g)
 	default:
@@ -300,7 +309,7 @@ func (q *Queue) Repark() {
 // blocksGroup reports whether e is the redriven dead letter for which its FIFO group is waiting.
 func (q *Queue) blocksGroup(e *broker.Entry) bool {
 	g := q.groups[q.GroupID(e)]
-	return g != nil && g.isBlocked() && g.blockedBy == e.ID
+	return g != nil && g.isBlocked() && g.blocker.id == e.ID
 }
 
 // IsInBlockedGroup reports whether a dead letter blocks e's FIFO group.
@@ -329,7 +338,7 @@ func (q *Queue) HasOnlyBlockedGroups() bool {
 // isBlocker is true, and 0 otherwise.
 func (q *Queue) CountIfAllBlocked(isBlocker func(protocol.MessageID) bool) (n int64) {
 	for _, g := range q.groups {
-		if !g.isBlocked() || !g.isIdle() || !isBlocker(g.blockedBy) {
+		if !g.isBlocked() || !g.isIdle() || !isBlocker(g.blocker.id) {
 			return 0
 		}
 		n += int64(g.pending.Len())

@@ -1,5 +1,10 @@
 package queue
 
+import (
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
+	"github.com/waybill-mq/waybill/internal/wire"
+)
+
 // transit counts the messages that are entering or leaving a queue.
 type transit struct {
 	stagedBytes        int64
@@ -18,6 +23,11 @@ func (q *Queue) AddStaged(messages, bytes int64) {
 	q.staged += int32(messages)
 	q.stagedBytes += bytes
 	q.backlogChanged()
+}
+
+// StoredUsage estimates the usage of the messages that StoredSize counts.
+func (q *Queue) StoredUsage() wire.Usage {
+	return q.Stored.Usage().Add(ledger.EstimateUsage(q.Staged(), q.stagedBytes))
 }
 
 // InFlight returns the number of unsettled deliveries at workers.

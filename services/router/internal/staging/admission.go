@@ -78,7 +78,7 @@ func (ad *Admission) checkQuotas(p *Publication, to []*queue.Queue) error {
 		stored = stored.Add(ad.Limits.Tracker.Reported(q.Name))
 		if publishStore(ad.Stores, q, p.Due) == ad.Stores.Builtin {
 			copies++
-			stored, cost = stored.Add(ledger.EstimateUsage(q.StoredSize())), ledger.EstimateUsage(copies, p.Size)
+			stored, cost = stored.Add(q.StoredUsage()), ledger.EstimateUsage(copies, p.Size)
 		}
 	}
 	isTracked := copies == 0 && scope.ExecutionOf(p.Route.Queue) != ""

@@ -25,13 +25,13 @@ func (in *Inspector) Totals() shardhost.Totals {
 		delayed, delayedBytes := in.Queues.Delayed.Of(at.Name)
 		t.MessagesRatio = max(t.MessagesRatio, limits.Ratio(at.Live+delayed, in.Limits.Limits.QueueMessages))
 		t.BytesRatio = max(t.BytesRatio, limits.Ratio(at.Bytes+delayedBytes, in.Limits.Limits.QueueBytes))
-		t.AddBacklog(ledger.EstimateUsage(at.Live, at.Bytes).Add(in.Limits.Tracker.Reported(at.Name)))
+		t.AddBacklog(at.Usage().Add(in.Limits.Tracker.Reported(at.Name)))
 		in.addQueueTotals(&t, in.Queues.Lookup(at.Name), at.Live)
 	}
 	for topic := range in.Bindings.Topics() {
 		var held wire.Usage
 		for _, q := range topic.Queues {
-			held = held.Add(ledger.EstimateUsage(q.StoredSize())).Add(in.Limits.Tracker.Reported(q.Name))
+			held = held.Add(q.StoredUsage()).Add(in.Limits.Tracker.Reported(q.Name))
 		}
 		t.AddBacklog(held)
 	}

@@ -7,6 +7,9 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
+// maxIdleHeap is the capacity above which an empty heap releases its memory.
+const maxIdleHeap = 64
+
 // Heap is a min-heap of entries, by key or by due time.
 type Heap struct {
 	entries []*broker.Entry
@@ -68,6 +71,9 @@ func (h *Heap) Pop() any {
 	h.entries[last] = nil
 	h.entries = h.entries[:last]
 	delete(h.positions, e)
+	if last == 0 && cap(h.entries) > maxIdleHeap {
+		h.entries, h.positions = nil, nil
+	}
 	return e
 }
 
