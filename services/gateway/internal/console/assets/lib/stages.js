@@ -24,8 +24,8 @@ export function stageOrder({ routes, final_route: final }) {
       if (isLast) next.get(member)?.add(route);
       else next.get(member).delete(route);
     }
-    for (const [sender, targets] of next) {
-      if (sender !== route && !awaited.has(sender) && [...targets].some((target) => awaited.has(target))) targets.delete(route);
+    for (const r of routes) {
+      if (r.route !== route && !awaited.has(r.route) && r.next?.some((target) => awaited.has(target))) next.get(r.route).delete(route);
     }
   }
   return next;
