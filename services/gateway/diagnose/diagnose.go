@@ -1,4 +1,4 @@
-// Package diagnose checks message delivery end to end. For every named queue and every subscribed
+// Package diagnose checks message delivery end to end. For every named queue, stage, and subscribed
 // route and topic, it publishes and consumes a probe message on the same shards and brokers. Probes
 // use temporary executions and topics, so no user handler is called, and they are removed
 // afterwards.
@@ -92,7 +92,7 @@ type Line struct {
 // ms converts d to milliseconds with microsecond precision.
 func ms(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
 
-// Run probes every named queue and every subscribed route and topic, or a default route if there
+// Run probes every named queue, stage, and subscribed route and topic, or a default route if there
 // are none. Failed probes are part of the report. Run returns an error (UNAVAILABLE or TIMEOUT)
 // only if it cannot list the subscriptions.
 func Run(ctx context.Context, o Options) (*Report, error) {

@@ -30,10 +30,17 @@ const testShards = 4
 // no routers.
 func fakeMesh(t *testing.T, document string, subscriptions ...wire.Subscription) *nats.Conn {
 	t.Helper()
+	return fakeMeshWith(t, document, wire.DefinitionsPage{}, subscriptions...)
+}
+
+// fakeMeshWith is like fakeMesh for a mesh in which applications have declared queues.
+func fakeMeshWith(t *testing.T, document string, declared wire.DefinitionsPage, subscriptions ...wire.Subscription) *nats.Conn {
+	t.Helper()
 	t.Parallel()
 	nc := meshtest.Connect(t, meshtest.Server(t))
 	meshtest.Reply(t, nc, wire.OpStorage.Subject, wire.Storage{Shards: map[string]int{"router": testShards}})
 	meshtest.Reply(t, nc, wire.OpConfig.Subject, wire.StoredConfig{Set: json.RawMessage(document), Placement: wire.Placement{Adapter: protocol.BrokerBuiltin}})
+	meshtest.Reply(t, nc, wire.OpDefinitions.Subject, declared)
 	var page wire.SubscriptionsPage
 	for _, s := range subscriptions {
 		page.Subscriptions = append(page.Subscriptions, wire.SubscriptionInfo{Subscription: s})
@@ -63,6 +70,23 @@ func TestRun_ReportsEverySubjectWhenProbesFail(t *testing.T) {
 	want := []string{"parse 2 false UNAVAILABLE: down", "/jobs/mail 1 false UNAVAILABLE: down", "/topic/orders 1 false UNAVAILABLE: down"}
 	if report.OK || !slices.Equal(got, want) {
 		t.Errorf("got OK %t and %q, want false and %q", report.OK, got, want)
+	}
+}
+
+func TestListTargets_CoversDeclarationsWithoutWorker(t *testing.T) {
+	report, err := listTargets(t.Context(), fakeMeshWith(t, `{}`, wire.DefinitionsPage{
+		Stages: wire.Declarations{"*/shop.idle": {}, "*/shop.served": {}},
+		Queues: []wire.DefinedQueue{{Queue: protocol.DefaultQueue}, {Queue: "shop.mail", Declared: true}},
+	}, wire.Subscription{Queue: "/queue/*/shop.served", Route: "shop.served"}))
+	if err != nil {
+		t.Fatal(err)
+	}
+	var got []string
+	for _, l := range report.Lines {
+		got = append(got, fmt.Sprint(l.name(), " ", l.Queues))
+	}
+	if want := []string{"shop.idle 1", "shop.served 1", "/jobs/shop.mail 1"}; !slices.Equal(got, want) {
+		t.Errorf("got the lines %q, want %q", got, want)
 	}
 }
 

@@ -82,6 +82,9 @@ func findSubjects(ctx context.Context, nc *nats.Conn) ([]*subject, error) {
 	for i := range subscriptions {
 		found.add(&subscriptions[i])
 	}
+	if err := found.addDeclared(ctx, nc); err != nil {
+		return nil, err
+	}
 	return found.list(), nil
 }
 
@@ -122,12 +125,37 @@ func (f *finder) addNamedQueues(document json.RawMessage) error {
 	}
 	definitions, _ := set["queue_configs"].(map[string]any)
 	for name := range definitions {
-		queue := scope.JobsQueue(name)
-		if at := f.brokerByID(f.routing.BrokerForQueue(queue)); !at.topicsOnly {
-			f.subjects[[3]string{2: name}] = &subject{namedQueue: name, queues: 1, shardCount: f.total, targets: []probeTarget{{shardmap.Index(queue, f.total), at}}}
-		}
+		f.addNamedQueue(name)
 	}
 	return nil
+}
+
+func (f *finder) addNamedQueue(name string) {
+	queue := scope.JobsQueue(name)
+	if at := f.brokerByID(f.routing.BrokerForQueue(queue)); !at.topicsOnly {
+		f.subjects[[3]string{2: name}] = &subject{namedQueue: name, queues: 1, shardCount: f.total, targets: []probeTarget{{shardmap.Index(queue, f.total), at}}}
+	}
+}
+
+// addDeclared adds the named queues and stages that applications have declared, which may have no worker.
+func (f *finder) addDeclared(ctx context.Context, nc *nats.Conn) error {
+	for request := (wire.DefinitionsRequest{}); ; {
+		page, err := mesh.Call(ctx, nc, wire.OpDefinitions, request)
+		if err != nil {
+			return err
+		}
+		for key := range page.Stages {
+			f.add(&wire.SubscriptionInfo{Subscription: wire.Subscription{Queue: scope.QueuePrefix + key, Route: strings.TrimPrefix(key, wire.StagePrefix)}})
+		}
+		for i := range page.Queues {
+			if request.After = page.Queues[i].Queue; page.Queues[i].Declared {
+				f.addNamedQueue(page.Queues[i].Queue)
+			}
+		}
+		if !page.More {
+			return nil
+		}
+	}
 }
 
 // maxUnsupported limits the length of Line.Unsupported.

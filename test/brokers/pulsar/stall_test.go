@@ -3,6 +3,7 @@
 package pulsar_test
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/apache/pulsar-client-go/pulsar"
@@ -33,4 +34,21 @@ func TestStall_ReportsExclusiveExternalConsumer(t *testing.T) {
 	external.Close()
 	harness.Receive(t, "the message that the external consumer withheld", deliveries).End <- nil
 	m.AwaitStallEnd(queue, cause)
+}
+
+// The admin API has its own port, and keeps responding.
+func TestDiagnostic_FailsWithoutBinaryPort(t *testing.T) {
+	t.Parallel()
+	server := live.SharedPulsar(t)
+	link := harness.NewLink(t, server.Address())
+	p := newFixtureVia(t, "pulsar://"+link.Address(), server, loadDelayMs)
+	for _, fault := range []func(){link.Cut, link.HalfOpen} {
+		fault()
+		harness.Await(t, "the broker to be unavailable", func() bool { return !p.mesh.Ready() })
+		if out := p.mesh.Run("mesh", "diagnose"); out.Code != 1 || !strings.Contains(out.Stdout, "FAILED  broker pulsar") {
+			t.Errorf("got %+v, want exit code 1 and a failed broker", out)
+		}
+		link.Restore()
+		harness.Await(t, "the broker to be available", p.mesh.Ready)
+	}
 }

@@ -207,7 +207,7 @@ var details = map[string]string{
 	"message delayed release": "This does not consume an attempt.",
 	"dlq causes":              "A cause is a reason and an error without its ids, timestamps, addresses and numbers. Status codes such as 429 and 503 stay distinct. Pass a cause's id to --cause of the other dlq commands.",
 	"dlq export":              "Exports all dead letters unless you select some, and removes none. Payloads are in base64. Fails if any selected dead letter cannot be read in full.",
-	"mesh diagnose":           "Tests every named queue that you have defined, and every subscribed route and topic. Exits with 1 if a test message is not delivered.",
+	"mesh diagnose":           "Tests every defined or declared named queue and stage, and every subscribed route and topic. Exits with 1 if a test message is not delivered.",
 	"dlq edit":                "The message keeps its id, headers, history and original payload. Only the dead letter of one queue changes, so other subscribers of a topic are not affected.",
 	"dlq redrive":             "A redriven message starts again at attempt 1. A bulk redrive runs in the mesh as a task, which survives restarts and affects only the dead letters that exist at its start. The command shows the task's progress, and exits with 1 if the task is paused, is cancelled or fails. Ctrl-C leaves the task running.",
 	"dlq discard":             "A bulk discard runs in the mesh as a task, in the same way as a bulk redrive. An execution whose dead letter is discarded cannot succeed until you skip that item with execution skip.",

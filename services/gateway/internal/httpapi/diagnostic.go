@@ -31,7 +31,7 @@ type diagnosticOutput struct {
 
 func (s *meshAPI) registerDiagnostic(api huma.API) {
 	report := &huma.Response{
-		Description: "One line for each named queue and each subscribed route and topic.",
+		Description: "One line for each named queue, stage, and subscribed route and topic.",
 		Content: map[string]*huma.MediaType{
 			"text/plain":       {Schema: &huma.Schema{Type: huma.TypeString}},
 			"application/json": {Schema: api.OpenAPI().Components.Schemas.Schema(reflect.TypeFor[diagnose.Report](), true, "")},

@@ -18,14 +18,12 @@ import (
 // producer and consumer.
 type addressClient struct {
 	main  pulsar.Client
-	probe pulsar.Client // has short timeouts; nil if the URL has a single address
+	probe pulsar.Client // has short timeouts
 }
 
 func (c addressClient) close() {
 	c.main.Close()
-	if c.probe != nil {
-		c.probe.Close()
-	}
+	c.probe.Close()
 }
 
 // client returns the client for the address in use. Producers and consumers do not reconnect, so
@@ -37,17 +35,19 @@ func (b *Broker) client() pulsar.Client { return b.clients[b.Endpoints.Current()
 func (b *Broker) openClients(o pulsar.ClientOptions) (err error) {
 	scheme, addresses := b.Endpoints.URL().Scheme, b.Endpoints.Addresses()
 	b.clients = make(map[string]addressClient, len(addresses))
+	timeout := dialTimeout
+	if len(addresses) > 1 { // giving up costs only a switch of the address
+		timeout = handshakeTimeout
+	}
 	for _, address := range addresses {
 		var c addressClient
 		o.URL = scheme + "://" + address
 		if c.main, err = pulsar.NewClient(o); err != nil {
 			return err
 		}
-		if len(addresses) > 1 {
-			if c.probe, err = pulsar.NewClient(probeOptions(o, o.URL, handshakeTimeout)); err != nil {
-				c.main.Close()
-				return err
-			}
+		if c.probe, err = pulsar.NewClient(probeOptions(o, o.URL, timeout)); err != nil {
+			c.main.Close()
+			return err
 		}
 		b.clients[address] = c
 	}
@@ -74,12 +74,15 @@ func (b *Broker) probe(client pulsar.Client) error {
 	return err
 }
 
-// monitorAddress switches to another address whenever the one in use fails a lookup.
+// probeAddresses returns an error unless an address answers a lookup. It switches to another address if the one in use fails.
+func (b *Broker) probeAddresses(ctx context.Context) error {
+	return b.Endpoints.Try(ctx, func(_ context.Context, at *url.URL) error { return b.probe(b.clients[at.Host].probe) })
+}
+
+// monitorAddress replaces a failed address without waiting for the admin API, which can hang on the same host.
 func (b *Broker) monitorAddress(ctx context.Context) {
 	for driverutil.Sleep(ctx, healthCheckInterval) {
-		if err := b.Endpoints.Try(ctx, func(_ context.Context, at *url.URL) error {
-			return b.probe(b.clients[at.Host].probe)
-		}); err != nil {
+		if err := b.probeAddresses(ctx); err != nil {
 			b.Log.Debug("no broker address responds to lookups", "error", err)
 		}
 	}

@@ -74,11 +74,14 @@ func (b *Broker) monitorHealth(ctx context.Context) {
 	}
 }
 
-// ping sends a request that needs both the broker and its metadata store.
+// ping checks the admin API, with a request that needs the metadata store, and then the binary protocol. Each has its own port.
 func (b *Broker) ping(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, dialTimeout*time.Duration(len(b.admin.endpoints.Addresses())))
+	querying, cancel := context.WithTimeout(ctx, dialTimeout*time.Duration(len(b.admin.endpoints.Addresses())))
 	defer cancel()
-	return b.admin.do(ctx, http.MethodGet, "namespaces/"+b.admin.namespace+"/messageTTL", nil, nil)
+	if err := b.admin.do(querying, http.MethodGet, "namespaces/"+b.admin.namespace+"/messageTTL", nil, nil); err != nil {
+		return err
+	}
+	return b.probeAddresses(ctx)
 }
 
 // checkPolicies updates the warnings about the namespace's policies.

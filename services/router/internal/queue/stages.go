@@ -49,9 +49,10 @@ func (s *Stages) Declares(name string) bool {
 	return found
 }
 
-// find returns the declared options of the named queue, and reports whether it is that of a stage.
+// find returns the declared options of the named queue, and reports whether it is that of a stage. A diagnostic's
+// queue is not, because an option such as delay_ms would fail its probe.
 func (s *Stages) find(name string) (o protocol.QueueOptions, found bool) {
-	if len(s.byRoute) > 0 && strings.HasPrefix(name, scope.QueuePrefix) {
+	if len(s.byRoute) > 0 && strings.HasPrefix(name, scope.QueuePrefix) && !scope.IsDiagnostic(name) {
 		o, found = s.byRoute[scope.Template(name)]
 	}
 	return o, found

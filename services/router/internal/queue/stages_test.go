@@ -5,6 +5,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/shardtest"
 )
 
@@ -42,4 +43,13 @@ func TestFences_SurviveFailover(t *testing.T) {
 	shardtest.Equal(t, "blocks jobs under an old definition", f.Queues.Fences.Blocks("/jobs/a.q"), true)
 	f.Queues.Fences.Replace(nil, 4)
 	shardtest.Equal(t, "blocks jobs under the new definition", f.Queues.Fences.Blocks("/jobs/a.q"), false)
+}
+
+func TestStages_DoNotApplyToDiagnostics(t *testing.T) {
+	t.Parallel()
+	f := shardtest.New(t)
+	f.Queues.Stages.Replace(wire.Declarations{"*/r": {Applied: protocol.QueueOptions{MaxRetries: 9}}})
+	for execution, want := range map[string]int{"run": 9, scope.DiagnosisPrefix + "1": 0} {
+		shardtest.Equal(t, execution, f.Queues.Routes.Options(scope.ScopedName(execution, "r")).MaxRetries, want)
+	}
 }
