@@ -23,7 +23,7 @@ func pulsarKeys() []Key {
 		{Name: "namespace", Default: scope.DefaultPulsarNamespace, Check: scope.CheckToken, Doc: "Pulsar namespace for the topics. It must already exist."},
 		{
 			Name: "negative_ack_redelivery_delay_ms", Kind: Number, Default: int64(DefaultPulsarDelayMs), Min: 1, Max: maxMillis,
-			Doc: "Delay before every retry, in milliseconds. Applies when delay is native.",
+			Doc: "Delay before a retry if the queue sets no backoff_ms, in milliseconds. Applies when delay is native.",
 		},
 		delayKey(),
 		externalConsumersKey(),

@@ -42,7 +42,7 @@ func (s *Service) checkRemote(ctx context.Context, op string, q wire.DelayedOpRe
 		return protocol.Errorf(protocol.CodeUnsupported, "cannot release the %d delayed messages inside remote brokers, and nothing was released: "+
 			"release the others by id, or set `delay: mesh` on the broker to store later retries in the mesh", remote.Count)
 	case remote.Unpurgeable > 0:
-		return protocol.Errorf(protocol.CodeUnsupported, "cannot cancel the %d delayed messages inside a broker with a fixed delay, and nothing was cancelled: "+
+		return protocol.Errorf(protocol.CodeUnsupported, "cannot cancel the %d delayed messages inside a broker that cannot remove them, and nothing was cancelled: "+
 			"use `waybill queue purge --delayed`, or cancel the execution", remote.Unpurgeable)
 	}
 	return err

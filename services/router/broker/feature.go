@@ -85,7 +85,7 @@ func RequiredFeatures(sub *wire.Subscription) []Feature {
 	return required
 }
 
-// hasCustomBackoff reports whether sub sets a backoff that a broker with one fixed delay cannot provide.
+// hasCustomBackoff reports whether sub sets a backoff that a broker without delays cannot provide.
 // The queue_config of an observer accepts any backoff type, so that option only causes a warning; see
 // IgnoresBackoffType.
 func hasCustomBackoff(sub *wire.Subscription) bool {
@@ -96,8 +96,7 @@ func hasCustomBackoff(sub *wire.Subscription) bool {
 
 // IgnoresBackoffType reports whether sub is an observer whose backoff type a broker accepts but cannot apply.
 func IgnoresBackoffType(c driver.Capabilities, sub *wire.Subscription) bool {
-	applies := c.Delay.IsArbitrary() || c.Delay == driver.DelayFixed && sub.BackoffType == protocol.BackoffFixed
-	return !applies && sub.BackoffType != "" && sub.MaxRetries != 1 && scope.SubscribedTopic(sub.Queue) != ""
+	return !c.Delay.IsArbitrary() && sub.BackoffType != "" && sub.MaxRetries != 1 && scope.SubscribedTopic(sub.Queue) != ""
 }
 
 // RequiredFeatures returns the features that a broker needs for p.

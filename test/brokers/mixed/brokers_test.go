@@ -11,7 +11,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/nats-io/nuid"
 
@@ -42,9 +41,6 @@ type kind struct {
 	name string
 	// start provisions a broker for the test and returns its configuration as YAML.
 	start func(t *testing.T) string
-	// fixedDelay is set if the broker supports only the retry delay in its configuration, so that a
-	// subscriber cannot choose its own backoff.
-	fixedDelay bool
 }
 
 // redis supports only topics and delivers only to connected subscribers.
@@ -61,7 +57,7 @@ var kinds = []kind{
 	{name: "artemis", start: func(t *testing.T) string {
 		return fmt.Sprintf("{name: artemis, config: {url: %q}}", sharedArtemis(t).URL())
 	}},
-	{name: "pulsar", fixedDelay: true, start: func(t *testing.T) string {
+	{name: "pulsar", start: func(t *testing.T) string {
 		return pulsarConfig(t, live.SharedPulsar(t))
 	}},
 }
@@ -83,14 +79,6 @@ func (k kind) startForProxy(t *testing.T) (address string, via func(relay string
 	return address, func(relay string) []string {
 		return []string{"--config", harness.WriteConfig(t, "adapter: "+strings.Replace(entry, address, relay, 1))}
 	}
-}
-
-// backoffOptions returns the options for a backoff of d, or nil if the broker has a fixed delay.
-func (k kind) backoffOptions(d time.Duration) []client.WorkOption {
-	if k.fixedDelay {
-		return nil
-	}
-	return []client.WorkOption{client.Backoff(d)}
 }
 
 // broker returns the name of this broker in a mesh with all brokers. The builtin broker cannot be

@@ -20,12 +20,11 @@ func TestRouting_WarnsOfUnsupportedFeatures(t *testing.T) {
 	m := harness.Start(t, "--config", harness.WriteConfig(t, brokers))
 	c := m.Connect()
 	handle := func(context.Context, *client.Delivery) error { return nil }
-	harness.Work(t, c, "led", "tasks", handle, client.Backoff(3*backoff), client.MaxRetries(7))
+	harness.Work(t, c, "led", "tasks", handle, client.MaxRetries(7))
 	observe(t, c, "prices", handle, client.ObserverID("audit"), client.MaxRetries(5))
 	m.Run("queue", "define", "mail", "--backoff", "70s", "--max-priority", "9")
 	led := m.Apply(brokers + "routes:\n  - {pattern: /queue/led/**, broker: far}\n  - {pattern: /jobs/mail, broker: far}\n  - {pattern: /topic/prices, broker: live}\n")
 	const (
-		slower  = "/queue/led/tasks: broker %s does not support custom retry delays"
 		urgent  = "max_priority 9 on /jobs/mail has no effect: broker "
 		retries = "prices::observer:audit: broker %s does not support retries"
 	)
@@ -42,13 +41,13 @@ func TestRouting_WarnsOfUnsupportedFeatures(t *testing.T) {
 		output string
 		want   []string
 	}{
-		"the change":                  {led.Stderr, []string{on(slower, "far"), on(retries, "live"), urgent + "far", "/jobs/mail: broker far does not support custom retry delays"}},
-		"the log":                     {m.Process().Output(), []string{on(slower, "far")}},
-		"a list of subscribers":       {run("worker", "subscriptions"), []string{on(slower, "far"), on(retries, "live"), backoff.String() + " fixed"}},
+		"the change":                  {led.Stderr, []string{on(retries, "live"), urgent + "far"}},
+		"the log":                     {m.Process().Output(), []string{on(retries, "live")}},
+		"a list of subscribers":       {run("worker", "subscriptions"), []string{on(retries, "live"), backoff.String() + " fixed"}},
 		"a list of observers":         {run("observer", "ls"), []string{on(retries, "live")}},
 		"an observer":                 {run("observer", "show", "prices::observer:audit"), []string{on(retries, "live")}},
-		"a named queue":               {run("queue", "show", "mail"), []string{backoff.String() + "\nbackoff type      fixed", urgent + "far", "broker            far"}},
-		"the diagnosis":               {run("mesh", "diagnose"), []string{on(slower, "far"), on(retries, "live")}},
+		"a named queue":               {run("queue", "show", "mail"), []string{"1m10s", urgent + "far", "broker            far"}},
+		"the diagnosis":               {run("mesh", "diagnose"), []string{on(retries, "live")}},
 		"a definition on that broker": {m.Run("queue", "define", "mail", "--options", `{"backoff_ms": null}`, "--max-priority", "9").Stderr, []string{urgent + "far"}},
 	} {
 		for _, want := range c.want {

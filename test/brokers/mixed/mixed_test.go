@@ -83,12 +83,12 @@ func (j *lifecycle) handle(_ context.Context, d *client.Delivery) error {
 }
 
 func (j *lifecycle) toQueue(k kind) {
-	harness.Work(j, j.client, k.execution(), "tasks", j.handle, k.backoffOptions(backoff)...)
+	harness.Work(j, j.client, k.execution(), "tasks", j.handle, client.Backoff(backoff))
 	j.run(k, client.Queue(k.execution(), "tasks"), scope.ScopedName(k.execution(), "tasks"))
 }
 
 func (j *lifecycle) toTopic(k kind) {
-	observe(j, j.client, k.topic(), j.handle, append(k.backoffOptions(backoff), client.ObserverID("audit"))...)
+	observe(j, j.client, k.topic(), j.handle, client.Backoff(backoff), client.ObserverID("audit"))
 	others := make(chan string, 10)
 	observe(j, j.client, k.topic(), func(_ context.Context, d *client.Delivery) error {
 		others <- string(d.Data)
@@ -102,12 +102,8 @@ func (j *lifecycle) toTopic(k kind) {
 }
 
 func (j *lifecycle) toJobs(k kind) {
-	config := client.Backoff(backoff)
-	if k.fixedDelay {
-		config = client.Reset("backoff_ms")
-	}
 	retryTransient(j, "the definition", func() error {
-		_, err := j.client.Define(j.Context(), k.queue(), config)
+		_, err := j.client.Define(j.Context(), k.queue(), client.Backoff(backoff))
 		return err
 	})
 	function := "do::" + k.name
@@ -317,7 +313,7 @@ func testTraceAcrossBrokers(t *testing.T, m *harness.Mesh, traces *harness.Colle
 				return client.Reject(errFails)
 			}
 			return next(ctx, n+1)
-		}, k.backoffOptions(backoff)...)
+		}, client.Backoff(backoff))
 	}
 	ended := make(chan string, len(kinds))
 	observe(t, c, redis.topic()+".trace", func(_ context.Context, d *client.Delivery) error {

@@ -69,7 +69,7 @@ func fill(t *testing.T, m *harness.Mesh, k kind) []string {
 	t.Helper()
 	c, offline, e := m.Connect(), m.Connect(), k.execution()
 	fail := func(context.Context, *client.Delivery) error { return errFails }
-	harness.Work(t, c, e, "delayed", fail, k.backoffOptions(time.Hour)...)
+	harness.Work(t, c, e, "delayed", fail, client.Backoff(time.Hour))
 	harness.Work(t, c, e, "dead", fail, client.MaxRetries(1))
 	observe(t, offline, k.topic(), fail, client.ObserverID("offline"))
 	if err := offline.Close(t.Context()); err != nil {

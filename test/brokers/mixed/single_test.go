@@ -82,7 +82,7 @@ func (p *pipeline) checkOutcomes() {
 			return errFails
 		}
 		return client.Reject(errFails)
-	}, append(p.backoffOptions(backoff/4), client.MaxRetries(3))...)
+	}, client.Backoff(backoff/4), client.MaxRetries(3))
 	for _, data := range []string{"a", "f", "r"} {
 		publish(p, p.client, client.Queue("outcomes", "tasks"), data)
 	}

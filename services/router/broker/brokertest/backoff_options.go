@@ -10,8 +10,8 @@ import (
 
 // backoffOptions checks the cap and the jitter of retry delays on each kind of queue.
 func (s *suite) backoffOptions() {
-	if !s.Capabilities.Delay.IsArbitrary() {
-		return // the capabilities test checks that this broker rejects a custom backoff
+	if !s.Capabilities.DelayedAdmin && !s.Capabilities.CanPurgeDelayed() {
+		return // the broker cannot remove the retries
 	}
 	const messages, longest = 12, 8 * time.Hour // all messages draw the same jitter step once in 8^11 runs
 	const config = `{"backoff_ms": 28800000, "backoff_type": "fixed", "backoff_jitter": "full"}`

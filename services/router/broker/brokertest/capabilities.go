@@ -50,8 +50,8 @@ func (s *suite) delayedAdmin() {
 	queue := scope.ScopedName(s.execution, "r")
 	spec := s.on("r")
 	spec.MaxRetries, spec.BackoffMs = 3, 3_600_000
-	if !s.Capabilities.Delay.IsArbitrary() {
-		return // the capabilities test checks that this broker rejects a custom backoff
+	if !s.Capabilities.DelayedAdmin && !s.Capabilities.CanPurgeDelayed() {
+		return // the broker cannot remove the retries
 	}
 	w := s.worker(spec)
 	first := s.publish("r", []byte("1"), "x-own", "kept").MessageID

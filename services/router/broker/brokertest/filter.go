@@ -390,9 +390,6 @@ func (s *suite) delayedOrder() {
 
 // backoffTypes checks that no attempt arrives early with fixed, linear or exponential backoff.
 func (s *suite) backoffTypes() {
-	if s.hasFixedDelay() {
-		return // the capabilities test checks that this broker rejects a custom backoff
-	}
 	for kind, delays := range map[string][]int{
 		"fixed": {200, 200, 200}, "linear": {200, 400, 600}, "exponential": {200, 400, 800},
 	} {

@@ -21,11 +21,7 @@ import (
 // define defines the test's named queue or fails the test.
 func (s *suite) define(config string) protocol.DefineReply {
 	s.Helper()
-	whole := json.RawMessage(config)
-	if s.hasFixedDelay() {
-		whole = withoutDelay(whole)
-	}
-	return registryRequest[protocol.DefineReply](s, clientwire.SubjectDefine, protocol.DefineRequest{Queue: s.execution, Config: whole})
+	return registryRequest[protocol.DefineReply](s, clientwire.SubjectDefine, protocol.DefineRequest{Queue: s.execution, Config: json.RawMessage(config)})
 }
 
 // tryDefine defines a queue and returns the error, if any.

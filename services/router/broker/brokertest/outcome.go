@@ -110,9 +110,6 @@ func (s *suite) retryLimit() {
 
 // backoff checks that the delay doubles and that no retry is early.
 func (s *suite) backoff() {
-	if s.hasFixedDelay() {
-		return // the capabilities test checks that this broker rejects a custom backoff
-	}
 	const base = 100 * time.Millisecond
 	spec := s.on("r")
 	spec.MaxRetries, spec.BackoffMs = 4, base.Milliseconds()

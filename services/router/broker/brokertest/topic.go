@@ -74,7 +74,7 @@ func (w *worker) rejectedSubscriptions(specs ...clientwire.SubscriptionSpec) []c
 	w.s.Helper()
 	w.mu.Lock()
 	w.revision++
-	req := clientwire.RegisterRequest{WorkerID: w.id, Name: w.name, Revision: w.revision, Subscriptions: w.s.dropFastBackoff(specs)}
+	req := clientwire.RegisterRequest{WorkerID: w.id, Name: w.name, Revision: w.revision, Subscriptions: specs}
 	w.mu.Unlock()
 	return registryRequest[clientwire.RegisterReply](w.s, clientwire.SubjectRegister, req).Refused
 }

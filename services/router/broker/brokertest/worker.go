@@ -2,8 +2,6 @@ package brokertest
 
 import (
 	"encoding/json"
-	"regexp"
-	"slices"
 	"strconv"
 	"sync"
 	"time"
@@ -27,18 +25,17 @@ type worker struct {
 
 	deliveries chan delivery
 
-	mu           sync.Mutex
-	revision     uint64
-	subs         map[string]bool // deliver subjects
-	specs        []clientwire.SubscriptionSpec
-	functions    []clientwire.DeclaredFunction // the functions whose jobs it runs
-	running      map[string]bool               // by delivery token
-	finished     map[string]*nats.Msg          // the first reply, by delivery token
-	ids          map[string]string
-	warnings     []string
-	retryAfterMs int64 // the retry delay requested with each failure, unless 0
-	stopped      chan struct{}
-	stop         func()
+	mu        sync.Mutex
+	revision  uint64
+	subs      map[string]bool // deliver subjects
+	specs     []clientwire.SubscriptionSpec
+	functions []clientwire.DeclaredFunction // the functions whose jobs it runs
+	running   map[string]bool               // by delivery token
+	finished  map[string]*nats.Msg          // the first reply, by delivery token
+	ids       map[string]string
+	warnings  []string
+	stopped   chan struct{}
+	stop      func()
 
 	acceptsFrames bool // see suite.timedWorker
 }
@@ -57,10 +54,9 @@ func (s *suite) worker(specs ...clientwire.SubscriptionSpec) *worker {
 	return w
 }
 
-// on returns a subscription to a route of the test's execution, with a 1 ms backoff where the
-// broker supports it.
+// on returns a subscription to a route of the test's execution, with a 1 ms backoff.
 func (s *suite) on(route string) clientwire.SubscriptionSpec {
-	return s.dropFastBackoff([]clientwire.SubscriptionSpec{{Ref: route, Execution: s.execution, Route: route, QueueOptions: protocol.QueueOptions{BackoffMs: 1}}})[0]
+	return clientwire.SubscriptionSpec{Ref: route, Execution: s.execution, Route: route, QueueOptions: protocol.QueueOptions{BackoffMs: 1}}
 }
 
 // unregistered returns a connected worker that has not registered yet.
@@ -107,7 +103,7 @@ func (w *worker) respond(m *nats.Msg, response []byte) {
 func (w *worker) register(specs ...clientwire.SubscriptionSpec) {
 	w.s.Helper()
 	w.mu.Lock()
-	w.specs = w.adaptBackoff(specs)
+	w.specs = specs
 	w.revision++
 	req := w.registration()
 	w.mu.Unlock()
@@ -124,44 +120,8 @@ func (w *worker) register(specs ...clientwire.SubscriptionSpec) {
 	}
 }
 
-// adaptBackoff removes backoff settings from specs if the broker supports only a fixed delay. The
-// worker then requests the delay with each failure. The caller must hold w.mu.
-func (w *worker) adaptBackoff(specs []clientwire.SubscriptionSpec) []clientwire.SubscriptionSpec {
-	if !w.s.hasFixedDelay() {
-		return specs
-	}
-	all := w.s.dropFastBackoff(specs)
-	for i := range all {
-		spec := &all[i]
-		if spec.BackoffMs > 1 {
-			w.retryAfterMs, spec.BackoffMs = spec.BackoffMs, 0
-		}
-		if spec.QueueConfig != nil {
-			spec.QueueConfig = withoutDelay(spec.QueueConfig)
-		}
-	}
-	return all
-}
-
-// dropFastBackoff returns a copy of specs, without the 1 ms backoff if the broker supports only a
-// fixed delay.
-func (s *suite) dropFastBackoff(specs []clientwire.SubscriptionSpec) []clientwire.SubscriptionSpec {
-	all := slices.Clone(specs)
-	for i := range all {
-		if s.hasFixedDelay() && all[i].BackoffMs == 1 {
-			all[i].BackoffMs = 0
-		}
-	}
-	return all
-}
-
-// hasFixedDelay reports whether the broker uses one retry delay for all messages.
+// hasFixedDelay reports whether the broker's default backoff is its own constant delay.
 func (s *suite) hasFixedDelay() bool { return s.Capabilities.Delay == driver.DelayFixed }
-
-var ownDelay = regexp.MustCompile(`, ?"(backoffDelayMs|backoff_ms)": ?\d+`)
-
-// withoutDelay removes the backoff setting from a JSON queue configuration.
-func withoutDelay(config []byte) []byte { return ownDelay.ReplaceAll(config, nil) }
 
 // registration returns the worker's registration request. The caller must hold w.mu.
 func (w *worker) registration() clientwire.RegisterRequest {
@@ -174,7 +134,7 @@ func (w *worker) registration() clientwire.RegisterRequest {
 // tryRegister sends a registration and returns its error. It retries UNAVAILABLE.
 func (w *worker) tryRegister(specs ...clientwire.SubscriptionSpec) (refused *protocol.Error) {
 	w.s.Helper()
-	req := clientwire.RegisterRequest{WorkerID: w.id, Name: w.name, Revision: 1, Subscriptions: w.s.dropFastBackoff(specs)}
+	req := clientwire.RegisterRequest{WorkerID: w.id, Name: w.name, Revision: 1, Subscriptions: specs}
 	w.s.eventually("a reply to the registration", func() bool {
 		_, err := request[clientwire.RegisterReply](w.s, clientwire.SubjectRegister, req)
 		refused = protocol.AsError(err)
@@ -359,11 +319,6 @@ func (d delivery) end(o protocol.Outcome) { d.endWith(o, "") }
 func (d delivery) endWith(o protocol.Outcome, text string) {
 	m := &nats.Msg{Subject: d.Reply, Data: []byte(text), Header: nats.Header{}}
 	m.Header.Set(protocol.HeaderOutcome, string(o))
-	d.w.mu.Lock()
-	if d.w.retryAfterMs > 0 && o == protocol.Failed {
-		m.Header.Set(protocol.HeaderRetryAfter, strconv.FormatInt(d.w.retryAfterMs, 10))
-	}
-	d.w.mu.Unlock()
 	d.reply(m)
 }
 

@@ -12,12 +12,12 @@ type Delay string
 const (
 	DelayExact Delay = "exact" // any delay, with millisecond resolution
 	DelayMesh  Delay = "mesh"  // like DelayExact, but Waybill holds the message instead of the broker
-	DelayFixed Delay = "fixed" // one delay for all messages
+	DelayFixed Delay = "fixed" // like DelayExact, but Defaults.RetryDelay is the default, and retries cannot be purged
 	DelayNone  Delay = "none"
 )
 
 // IsArbitrary reports whether each message can have its own delay.
-func (d Delay) IsArbitrary() bool { return d == DelayExact || d == DelayMesh }
+func (d Delay) IsArbitrary() bool { return d == DelayExact || d == DelayMesh || d == DelayFixed }
 
 // Capabilities describes the features of a broker. The router rejects requests for a missing
 // feature that would change the outcome of a message.
@@ -102,7 +102,7 @@ func (c Capabilities) List() []Capability {
 var delayDescriptions = map[Delay]string{
 	DelayExact: "each retry has its own delay, with millisecond resolution",
 	DelayMesh:  "retries are held in the mesh, each with its own delay, with millisecond resolution",
-	DelayFixed: "all retries of a queue have the same delay",
+	DelayFixed: "all retries of a queue have the same delay, unless it sets backoff options",
 	DelayNone:  "messages cannot be delayed",
 }
 

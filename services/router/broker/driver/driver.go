@@ -125,6 +125,6 @@ type Defaults struct {
 	// PriorityField names the payload field that supplies the priority when the queue has
 	// priorities and the publisher sets none. Empty disables it.
 	PriorityField string
-	// RetryDelay is the delay of every retry when Capabilities.Delay is DelayFixed.
+	// RetryDelay replaces the default backoff when Capabilities.Delay is DelayFixed.
 	RetryDelay time.Duration
 }

@@ -66,7 +66,7 @@ var (
 type options struct {
 	Tenant    string `json:"tenant"`
 	Namespace string `json:"namespace"`
-	// RetryDelayMs is the delay before every retry, in milliseconds.
+	// RetryDelayMs is the default delay before a retry, in milliseconds.
 	RetryDelayMs int64 `json:"negative_ack_redelivery_delay_ms"`
 }
 

@@ -19,6 +19,8 @@ import (
 type Policy struct {
 	protocol.QueueOptions
 	FIFO bool
+
+	hasBackoffMs bool // BackoffMs is not a default
 }
 
 // defaultPolicy is the policy of a queue without subscriptions. Policies are shared, so they are
@@ -31,19 +33,24 @@ func ResolvePolicy(o protocol.QueueOptions, d driver.Defaults) Policy {
 	if o.Type == "" && d.FIFO {
 		o.Type, o.Serial = protocol.TypeFIFO, protocol.Some(o.GroupField == "")
 	}
+	hasBackoffMs := o.BackoffMs != 0
 	o.MaxRetries, o.BackoffMs = cmp.Or(o.MaxRetries, d.MaxRetries), cmp.Or(o.BackoffMs, protocol.DefaultBackoffMs)
-	return Policy{QueueOptions: o, FIFO: o.Type == protocol.TypeFIFO}
+	return Policy{QueueOptions: o, FIFO: o.Type == protocol.TypeFIFO, hasBackoffMs: hasBackoffMs}
 }
 
 // LimitsConcurrency reports whether the option queue_concurrency or group_concurrency is set.
 func (p Policy) LimitsConcurrency() bool { return p.QueueConcurrency > 0 || p.GroupConcurrency > 0 }
 
-// AdjustedForBroker returns p with the broker's retry delay if q's broker supports only a fixed
-// delay.
+// AdjustedForBroker returns p with the default backoff of q's broker, if that is a fixed delay. The delay replaces an
+// unset backoff_ms, and stays constant unless another backoff option is set.
 func (p Policy) AdjustedForBroker(q *Queue) Policy {
-	if q.Capabilities().Delay == driver.DelayFixed {
-		p.BackoffMs, p.BackoffType = q.Defaults().RetryDelay.Milliseconds(), protocol.BackoffFixed
-		p.BackoffMaxMs, p.BackoffJitter = 0, ""
+	isSet := p.hasBackoffMs && (q.Jobs == nil || p.BackoffMs != protocol.DefaultBackoffMs) // a definition stores its defaults
+	if isSet || q.Capabilities().Delay != driver.DelayFixed {
+		return p
+	}
+	p.BackoffMs = q.Defaults().RetryDelay.Milliseconds()
+	if p.BackoffType == "" && p.BackoffMaxMs == 0 && cmp.Or(p.BackoffJitter, protocol.JitterNone) == protocol.JitterNone {
+		p.BackoffType = protocol.BackoffFixed
 	}
 	return p
 }

@@ -70,6 +70,7 @@ type purge struct {
 	delayed bool
 	deleted int64
 	remote  []brokerpool.Queue
+	backoff time.Duration // the queue's delay before a second attempt
 }
 
 func (p *purge) run(ctx context.Context, q *queue.Queue) error {
@@ -94,6 +95,7 @@ func (p *purge) run(ctx context.Context, q *queue.Queue) error {
 	var received, outstanding, kept int64
 	err = p.Exec(ctx, func() {
 		p.remote = p.storingQueues(p.Stores.RemoteQueuesNamed(q.Name))
+		p.backoff = time.Duration(q.Policy.BackoffMs) * time.Millisecond
 		received, outstanding = int64(p.Stores.LiveCount(q.Name)), p.Accounts.Outstanding(q.Name)
 		for _, e := range p.Stores.RemoteEntriesOf(q.Name) {
 			switch ready := p.isReady(e); {
@@ -203,8 +205,8 @@ func (p *purge) countOnBrokers(ctx context.Context) (purgeable, other int64, err
 			return 0, 0, err
 		}
 		if p.delayed && depth.Delayed > 0 && !rq.Capabilities().CanPurgeDelayed() {
-			if delay := rq.Info().Defaults.RetryDelay; delay > stallTimeout-quietPeriod {
-				return 0, 0, protocol.Errorf(protocol.CodeUnsupported, "broker %s cannot remove delayed messages before they are due, which takes up to %v: pause the queue, and purge it after that time", rq.Name(), delay)
+			if delay := max(rq.Info().Defaults.RetryDelay, p.backoff); delay > stallTimeout-quietPeriod {
+				return 0, 0, protocol.Errorf(protocol.CodeUnsupported, "broker %s cannot remove delayed messages before they are due, which can take %v or more: pause the queue, and purge it when they are due", rq.Name(), delay)
 			}
 			depth.Ready, depth.Delayed = depth.Ready+depth.Delayed, 0
 		}

@@ -9,7 +9,6 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/remote/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
@@ -157,7 +156,7 @@ func (in *Inspector) effectivePolicy(sub *wire.Subscription) wire.EffectivePolic
 	if q.Jobs != nil && q.Jobs.Definition != nil {
 		own.QueueOptions = *q.Jobs.Definition
 	}
-	p := queue.ResolvePolicy(in.Queues.WithRouteOptions(q.Name, &own).Merge(sub.QueueOptions), q.Defaults())
+	p := queue.ResolvePolicy(in.Queues.WithRouteOptions(q.Name, &own).Merge(sub.QueueOptions), q.Defaults()).AdjustedForBroker(q)
 	e := wire.EffectivePolicy{Concurrency: sub.Concurrency, QueueOptions: p.QueueOptions}
 	e.TimeoutMs, e.Backpressure = q.TimeoutMs(p), q.Backpressure(p.QueueOptions)
 	if sub.ConcurrencyDefault {
@@ -180,14 +179,7 @@ func (in *Inspector) effectivePolicy(sub *wire.Subscription) wire.EffectivePolic
 		e.MaxRetries = 1
 	}
 	if !r.Caps.Delay.IsArbitrary() {
-		e.BackoffMaxMs, e.BackoffJitter = 0, ""
-	}
-	switch r.Caps.Delay {
-	case driver.DelayFixed:
-		e.BackoffMs, e.BackoffType = q.Defaults().RetryDelay.Milliseconds(), protocol.BackoffFixed
-	case driver.DelayNone:
-		e.BackoffMs, e.BackoffType = 0, ""
-	case driver.DelayExact, driver.DelayMesh: // the requested backoff applies
+		e.BackoffMs, e.BackoffType, e.BackoffMaxMs, e.BackoffJitter = 0, "", 0, ""
 	}
 	return e
 }

@@ -3,6 +3,7 @@ package inspect
 import (
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -26,10 +27,9 @@ func TestValidate_ReportsObserverBackoffThatBrokerCannotApply(t *testing.T) {
 		code   protocol.Code
 	}{
 		"unset":         {delay: driver.DelayFixed},
-		"fixed":         {delay: driver.DelayFixed, tuning: protocol.QueueOptions{BackoffType: protocol.BackoffFixed}},
-		"linear":        {delay: driver.DelayFixed, tuning: protocol.QueueOptions{BackoffType: protocol.BackoffLinear}, warns: true},
-		"cap":           {delay: driver.DelayFixed, tuning: protocol.QueueOptions{BackoffMaxMs: 5000}, code: protocol.CodeUnsupported},
-		"jitter":        {delay: driver.DelayFixed, tuning: protocol.QueueOptions{BackoffJitter: protocol.JitterFull}, code: protocol.CodeUnsupported},
+		"linear":        {delay: driver.DelayFixed, tuning: protocol.QueueOptions{BackoffType: protocol.BackoffLinear}},
+		"cap":           {delay: driver.DelayNone, tuning: protocol.QueueOptions{BackoffMaxMs: 5000}, code: protocol.CodeUnsupported},
+		"jitter":        {delay: driver.DelayNone, tuning: protocol.QueueOptions{BackoffJitter: protocol.JitterFull}, code: protocol.CodeUnsupported},
 		"without delay": {delay: driver.DelayNone, tuning: protocol.QueueOptions{BackoffType: protocol.BackoffFixed}, warns: true},
 		"in the mesh":   {delay: driver.DelayMesh, tuning: protocol.QueueOptions{BackoffType: protocol.BackoffLinear}},
 	} {
@@ -56,6 +56,34 @@ func TestCheckNames_CoversOnlyQueuesThatMove(t *testing.T) {
 		b.Config.Capabilities.TopicsOnly, b.NameErr = c.topicsOnly, protocol.Errorf(protocol.CodeInvalidName, "refused")
 		f.Subscribe("w", wire.Subscription{Queue: c.queue})
 		shardtest.Equal(t, name, protocol.CodeOf(newInspector(f).CheckNames(f.Placement("remote", b))), c.want)
+	}
+}
+
+func TestValidate_BackoffOptionsReplaceFixedDelay(t *testing.T) {
+	type options = protocol.QueueOptions
+	const brokerMs = 7000
+	for _, name := range []string{"/queue/e/r", "/queue/*/r", "orders::observer:a", "/jobs/mail"} {
+		explicitDefault := options{BackoffMs: protocol.DefaultBackoffMs}
+		if name == "/jobs/mail" {
+			explicitDefault = options{BackoffMs: brokerMs, BackoffType: protocol.BackoffFixed}
+		}
+		for set, want := range map[options]options{
+			{}:                                     {BackoffMs: brokerMs, BackoffType: protocol.BackoffFixed},
+			{BackoffMs: 500}:                       {BackoffMs: 500},
+			{BackoffMs: protocol.DefaultBackoffMs}: explicitDefault,
+			{BackoffType: protocol.BackoffLinear}:  {BackoffMs: brokerMs, BackoffType: protocol.BackoffLinear},
+			{BackoffMaxMs: 60_000}:                 {BackoffMs: brokerMs, BackoffMaxMs: 60_000},
+			{BackoffJitter: protocol.JitterFull}:   {BackoffMs: brokerMs, BackoffJitter: protocol.JitterFull},
+		} {
+			f, b := shardtest.New(t), shardtest.NewBroker("remote")
+			b.Config.Capabilities.Delay, b.Config.Defaults.RetryDelay = driver.DelayFixed, brokerMs*time.Millisecond
+			f.UseBroker(b)
+			sub, what := wire.Subscription{Queue: name, QueueOptions: set}, name+" with "+set.Describe()
+			warnings, code := validate(f, sub)
+			shardtest.Equal(t, what+": warnings and code", warnings+string(code), "")
+			e := newInspector(f).effectivePolicy(&sub)
+			shardtest.Equal(t, what, options{BackoffMs: e.BackoffMs, BackoffType: e.BackoffType, BackoffMaxMs: e.BackoffMaxMs, BackoffJitter: e.BackoffJitter}, want)
+		}
 	}
 }
 
