@@ -67,6 +67,9 @@ type Delivery struct {
 	// span is nil if the message is not traced. It is unsampled if the attempt has left its publisher's trace for one
 	// that the router does not record.
 	span trace.Span
+	// countedBy is nil unless it has counted the delivery as an attempt in countedTrace.
+	countedBy    *Traces
+	countedTrace trace.TraceID
 
 	queueTime   *latency.Histogram // nil unless waited has yet to be recorded
 	waited      time.Duration
@@ -271,8 +274,13 @@ func (d *Delivery) endSpan(outcome protocol.Outcome, text string) {
 }
 
 // dropSpan discards the span of a delivery that reached no worker. A span that is never ended is
-// not exported.
-func (d *Delivery) dropSpan() { d.span = nil }
+// not exported, so it takes no room in its trace.
+func (d *Delivery) dropSpan() {
+	if d.countedBy != nil {
+		d.countedBy.refund(d)
+	}
+	d.span, d.countedBy = nil, nil
+}
 
 // LinkSpan stores a reference to the delivery's span in meta, for later spans to link to.
 func (d *Delivery) LinkSpan(meta *broker.Meta) {

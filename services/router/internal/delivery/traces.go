@@ -91,9 +91,19 @@ func (tr *Traces) admit(d *Delivery, execution string, parent trace.SpanContext,
 	fits := n < tracing.MaxAttempts || n < tracing.MaxAttempts+finalAttempts && d.Queue.Membership(d.Entry).IsOutput
 	if fits {
 		n++
+		d.countedBy, d.countedTrace = tr, key.Trace
 	}
 	tr.attempts.Set(key, n)
 	return fits
+}
+
+// refund undoes admit for a delivery whose handler has not started.
+func (tr *Traces) refund(d *Delivery) {
+	execution := scope.ExecutionOf(d.Queue.Name)
+	key := keyOf(execution, tr.Executions.ActiveRecord(execution), trace.SpanContext{}.WithTraceID(d.countedTrace))
+	if n, _ := tr.attempts.Get(key); n > 0 {
+		tr.attempts.Set(key, n-1)
+	}
 }
 
 // keyOf returns the key under which the attempts in a trace are counted. An execution's messages without a trace share one.

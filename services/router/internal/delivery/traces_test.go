@@ -153,6 +153,15 @@ func TestTraces_UnrecordedAttemptHidesPublishersTrace(t *testing.T) {
 	}
 }
 
+func TestTraces_DeclinedDeliveriesTakeNoRoom(t *testing.T) {
+	r, first := newTracedRun(t, 1), sampledHeaders(1)
+	for range 2 * tracing.MaxAttempts {
+		d, headers := r.deliver(first, "split")
+		shardtest.Equal(t, "trace", tracing.Parent(headers).TraceID(), tracing.Parent(first).TraceID())
+		d.dropSpan()
+	}
+}
+
 func TestTraces_UntracedDeliveryUsesNoState(t *testing.T) {
 	var traces Traces
 	d, m := new(Delivery), new(broker.Message)
