@@ -16,6 +16,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/test/sim/model"
 )
 
@@ -66,7 +67,7 @@ func (w *world) inspectLedgers() *inventory {
 
 // inventory is a ledger.Owner that describes the contents of ledgers.
 type inventory struct {
-	retained []string // the summaries, inputs, results and signals of executions
+	retained []string // the summaries, inputs, results and signals of executions, and the records of their deleted queues
 	working  []string // everything else
 }
 
@@ -81,9 +82,10 @@ func (i *inventory) Opened(l *ledger.Ledger) {
 	for q := range l.Queues() {
 		add("the queue "+q.Name, false)
 	}
-	for key := range l.AllMetadata() {
+	for key, value := range l.AllMetadata() {
+		_, isQueue := broker.ParseQueueMetadataKey(key)
 		if !strings.HasPrefix(key, "cancelled/") { // a shard keeps a fixed number of these histories, in place of a log
-			add("the metadata "+key, strings.HasPrefix(key, wire.ExecutionKeyPrefix))
+			add("the metadata "+key, strings.HasPrefix(key, wire.ExecutionKeyPrefix) || isQueue && !broker.RecordsQueue(value))
 		}
 	}
 	for e := range l.Records() {

@@ -15,6 +15,7 @@
 package broker
 
 import (
+	"encoding/json"
 	"iter"
 	"strings"
 	"time"
@@ -218,6 +219,15 @@ func QueueMetadataKey(id, queue string) string { return "queue/" + id + "\n" + q
 func ParseQueueMetadataKey(key string) (string, bool) {
 	prefix, queue, ok := strings.Cut(key, "\n")
 	return queue, ok && strings.HasPrefix(prefix, "queue/")
+}
+
+// RecordsQueue reports whether the value of a QueueMetadataKey, which may be nil, records a queue whose deletion the broker
+// has not confirmed. The entry of an execution's queue outlives that confirmation for a while.
+func RecordsQueue(value []byte) bool {
+	var record struct {
+		Confirmed bool `json:"confirmed"`
+	}
+	return value != nil && (json.Unmarshal(value, &record) != nil || !record.Confirmed)
 }
 
 // RetryStateKey returns the key of the ledger metadata entry that holds the retry state of a

@@ -128,6 +128,10 @@ func (s *copier) beginCopy(c *pendingCopy) {
 // prepare writes c once its holding queue or dead-letter queue exists.
 func (s *copier) prepare(c *pendingCopy) {
 	p, w := c.original.queue, &c.out
+	if p.deleted { // the declaration would follow the removal
+		w.Done(driver.ErrNotWritten)
+		return
+	}
 	s.setup.Do(p.queue, func(ctx context.Context) {
 		if err := p.prepare(ctx, w); err != nil {
 			w.Done(err)
@@ -177,7 +181,7 @@ func (s *copier) onCopyResult(c *pendingCopy, err error) {
 	c.writing = false
 	s.recordWrite(&c.out, err)
 	v := c.original
-	v.queue.copyErr = err
+	v.queue.copyErr, v.queue.isDoubtful = err, v.queue.isDoubtful || err != nil
 	switch {
 	case err == nil:
 		s.finishCopy(c)

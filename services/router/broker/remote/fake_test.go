@@ -214,6 +214,12 @@ func (d *fakeDriver) Health() driver.Health               { return driver.Health
 func (d *fakeDriver) Connect(context.Context) driver.Conn { return d.conn }
 func (d *fakeDriver) Close(context.Context) error         { return nil }
 
+func (d *fakeDriver) Depth(_ context.Context, queue string, _ []int64) (driver.Depth, error) {
+	q := d.conn.queues[queue]
+	q.counted++
+	return q.depth, q.err
+}
+
 type fakeConn struct {
 	epoch      uint64
 	err        error // the result of Unavailable
@@ -262,6 +268,8 @@ type fakeQueue struct {
 	topic      string
 	verified   int
 	deduped    int
+	counted    int
+	depth      driver.Depth
 	removeTime time.Duration // the duration of Unbind and Remove
 	err        error         // the result of Verify, Unbind and Remove
 

@@ -220,10 +220,9 @@ func (s *publisher) onWriteResult(x *pendingPublish, err error) {
 	}
 	x.writing = false
 	s.recordWrite(&x.out, err)
-	if err == nil {
-		now := time.Now()
-		for _, q := range x.queues {
-			q.lastWrite = now
+	for _, q := range x.queues {
+		if q.isDoubtful = q.isDoubtful || err != nil; err == nil {
+			q.lastWrite = time.Now()
 		}
 	}
 	switch {

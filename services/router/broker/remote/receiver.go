@@ -41,6 +41,10 @@ func (s *receiver) Demand(queue string, d broker.Demand) {
 		if d.Window == 0 {
 			return
 		}
+		if p.inExecution && !p.persisted { // after a crash, nothing would delete the queue that the consumer has created
+			s.topology.metadata.after(func() { s.repeatDemand(p) })
+			return
+		}
 		if p.followsRemoval {
 			s.consumeAfterRemoval(p)
 			return
@@ -58,11 +62,17 @@ func (s *receiver) consumeAfterRemoval(p *queueState) {
 	trimmed := p.trimmed
 	s.setup.Do(p.queue, func(context.Context) {
 		s.post(func() {
-			if p.followsRemoval = p.trimmed > trimmed; s.topology.queues[p.queue] == p { // a later Trim may be running
-				s.Demand(p.queue, p.demand)
-			}
+			p.followsRemoval = p.trimmed > trimmed // a later Trim may be running
+			s.repeatDemand(p)
 		})
 	})
+}
+
+// repeatDemand applies the demand of a queue whose consumer had to wait, unless the queue was deleted meanwhile.
+func (s *receiver) repeatDemand(p *queueState) {
+	if s.topology.queues[p.queue] == p {
+		s.Demand(p.queue, p.demand)
+	}
 }
 
 // pauseTimeout limits the wait for a consumer to become idle.

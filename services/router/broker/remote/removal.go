@@ -32,11 +32,18 @@ func (s *topology) DeleteQueue(queue string) {
 	p.deleted = true
 	p.prefetch.Reset()
 	s.owner.inTransit.deleteQueue(queue)
-	if p.consumer != nil {
-		p.consumer.Stop()
-	}
+	p.isDoubtful = p.isDoubtful || p.live > 0 // their copies may be on the way
+	p.stopConsumer()
 	s.saveQueueRecord(p, queueRecord{Holding: p.delays(), Removed: true}) // lets the next shard owner finish the removal
 	s.remove(p)
+}
+
+// stopConsumer stops the queue's consumer, if it has one. One that is not receiving may be creating the queue.
+func (p *queueState) stopConsumer() {
+	if p.consumer != nil {
+		p.isDoubtful = p.isDoubtful || p.arrivals == 0 || p.consumer.Err() != nil
+		p.consumer.Stop()
+	}
 }
 
 // remove deletes a queue from the broker, retrying until it succeeds or the queue is used again.
@@ -68,6 +75,7 @@ func (r *removal) do(ctx context.Context) error {
 
 func (s *topology) onRemoveResult(r *removal, err error) {
 	if err != nil {
+		r.isDoubtful = true
 		s.log.Warn("failed to delete queue from broker; retrying", "queue", r.queue, "error", err)
 		s.after(r.retry.NextBackOff(), func() { s.tryRemoval(r) })
 		return
@@ -80,7 +88,15 @@ func (s *topology) onRemoveResult(r *removal, err error) {
 		return
 	}
 	delete(s.removals, r.queue)
-	if err := s.ledger.PutMetadata(s.queueKey(r.queue), nil, nil); err != nil {
-		s.log.Error("failed to delete queue metadata", "queue", r.queue, "code", protocol.CodeOf(err), "error", err)
+	if r.inExecution {
+		s.sweeper.add(r.queueState)
+	} else {
+		s.deleteQueueRecord(r.queue)
+	}
+}
+
+func (s *shardEnv) deleteQueueRecord(queue string) {
+	if err := s.ledger.PutMetadata(s.queueKey(queue), nil, nil); err != nil {
+		s.log.Error("failed to delete queue metadata", "queue", queue, "code", protocol.CodeOf(err), "error", err)
 	}
 }

@@ -150,6 +150,7 @@ func newQueueStore(env *shardEnv) *queueStore {
 	s.topology = &topology{
 		shardEnv: env, retryStates: s.retryStates, queues: queues, removals: make(map[string]*removal), unbinding: make(map[string]*pendingUnbind),
 	}
+	s.sweeper = &sweeper{shardEnv: env, byQueue: make(map[string]*deletedQueue)}
 	s.liveSet = &liveSet{entryTable: newEntryTable(env), retryStates: s.retryStates, byCopyID: make(map[driver.CopyID]*liveMessage)}
 	s.liveSet.settled.requeueTimeout = env.owner.info.RequeueTimeout
 	s.publisher = &publisher{shardEnv: env, topology: s.topology, blocked: make(map[destination][]*pendingPublish)}

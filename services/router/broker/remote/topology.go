@@ -23,6 +23,7 @@ type topology struct {
 	*shardEnv
 
 	retryStates *retryStates
+	sweeper     *sweeper
 
 	queues    map[string]*queueState
 	removals  map[string]*removal       // by queue
@@ -61,6 +62,10 @@ type queueState struct {
 	// deleted means that DeleteQueue was called, and the shard has counted the remaining messages as discarded.
 	deleted bool
 	trimmed trimming
+	// firstEpoch is the connection's epoch at the queue's first use. isDoubtful means that a request for the queue has
+	// ended without a known result. The sweeper needs both.
+	firstEpoch uint64
+	isDoubtful bool
 
 	prefetch        prefetch.Window
 	isWindowWatched bool // see watchWindow
@@ -90,10 +95,11 @@ type queueRecord struct {
 	Spec       driver.QueueSpec `json:"spec,omitzero"`
 	Holding    []int64          `json:"holding,omitempty"`     // retry delays in milliseconds
 	Removed    bool             `json:"removed,omitempty"`     // the queue and its messages must be deleted
+	Confirmed  bool             `json:"confirmed,omitempty"`   // the broker has confirmed that deletion; see sweeper
 	StaleTopic string           `json:"stale_topic,omitempty"` // a topic the queue must be unbound from
 }
 
-func (s *topology) queueKey(queue string) string {
+func (s *shardEnv) queueKey(queue string) string {
 	return broker.QueueMetadataKey(s.owner.identity.ID, queue)
 }
 
@@ -113,11 +119,14 @@ func (s *topology) loadQueues() {
 		if err := json.Unmarshal(value, &n); err != nil {
 			s.log.Warn("failed to decode queue metadata", "queue", queue, "error", err)
 		}
-		p.spec, p.persisted, p.inheritedDelays = n.Spec, true, len(n.Holding) > 0
+		p.spec, p.persisted, p.inheritedDelays, p.isDoubtful = n.Spec, true, len(n.Holding) > 0, true
 		for _, ms := range n.Holding {
 			p.holding[ms] = struct{}{}
 		}
 		switch {
+		case n.Confirmed:
+			delete(s.queues, queue)
+			s.sweeper.watch(p)
 		case n.Removed:
 			s.remove(p)
 		case n.StaleTopic != "":
@@ -136,7 +145,8 @@ func (s *topology) newQueueState(queue string) (*queueState, error) {
 	p.inExecution = scope.ExecutionOf(queue) != ""
 	p.prefetch.Budget = prefetchBudget
 	s.queues[queue] = p
-	p.followsRemoval = s.removals[queue] != nil
+	p.firstEpoch, p.followsRemoval = s.conn.Epoch(), s.removals[queue] != nil
+	s.sweeper.handOver(p)
 	delete(s.removals, queue)
 	s.owner.inTransit.deleteQueue(queue)
 	return p, nil
@@ -286,6 +296,7 @@ func (s *topology) onDeclared(p *queueState, spec driver.QueueSpec, topic string
 	p.declaring = false
 	p.declared, p.declareErr, p.retryAt = err == nil && p.topic == topic && p.spec.FIFO == spec.FIFO, err, time.Now().Add(retryDelayFor(err))
 	if err != nil {
+		p.isDoubtful = true
 		s.notifyWaiters(p, err)
 		return
 	}

@@ -38,9 +38,7 @@ func (s *topology) Trim(queue string, keepsDeadLetters bool, failed func()) {
 		return
 	}
 	consumer, delays := p.consumer, p.delays()
-	if consumer != nil {
-		consumer.Stop()
-	}
+	p.stopConsumer()
 	p.prefetch.Reset()
 	p.consumer, p.demand = nil, broker.Demand{FIFO: p.demand.FIFO, MaxPriority: p.demand.MaxPriority}
 	p.trimmed, p.declared, p.followsRemoval = wanted, false, true

@@ -277,7 +277,7 @@ func (t *Table) revalidate(r *run, c *snapshot) {
 // brokerOf returns the name of a remote broker that has the queue or has not confirmed its deletion, or "".
 func (t *Table) brokerOf(name string) string {
 	for _, r := range t.Stores.Remotes {
-		if r.Store.HasQueue(name) || t.Ledger.Metadata(broker.QueueMetadataKey(r.ID, name)) != nil {
+		if r.Store.HasQueue(name) || broker.RecordsQueue(t.Ledger.Metadata(broker.QueueMetadataKey(r.ID, name))) {
 			return r.ID
 		}
 	}

@@ -143,7 +143,7 @@ func (t *Table) Open() {
 		}
 	}
 	for key, value := range t.Ledger.AllMetadata() {
-		if name, ok := broker.ParseQueueMetadataKey(key); ok {
+		if name, ok := broker.ParseQueueMetadataKey(key); ok && broker.RecordsQueue(value) {
 			t.Track(name)
 		}
 		if id, ok := strings.CutPrefix(key, wire.ExecutionKeyPrefix); ok {

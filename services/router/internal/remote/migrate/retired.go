@@ -36,11 +36,11 @@ func (mg *Migrator) cleanUpRetiredBrokers() {
 // the broker count as discarded.
 func (mg *Migrator) deleteBrokerMetadata(id string) {
 	var keys, queues []string
-	for key := range mg.Ledger.AllMetadata() {
+	for key, value := range mg.Ledger.AllMetadata() {
 		if strings.HasPrefix(key, broker.QueueMetadataKey(id, "")) || strings.HasPrefix(key, broker.RetryStateKey(id, "")) {
 			keys = append(keys, key)
 		}
-		if queue, ok := strings.CutPrefix(key, broker.QueueMetadataKey(id, "")); ok {
+		if queue, ok := strings.CutPrefix(key, broker.QueueMetadataKey(id, "")); ok && broker.RecordsQueue(value) {
 			queues = append(queues, queue)
 		}
 	}

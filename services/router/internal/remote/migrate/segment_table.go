@@ -218,7 +218,7 @@ func (sg *Segments) brokerMayHold(q *queue.Queue, id string) bool {
 // therefore unknown.
 func (sg *Segments) isOnPendingBroker(q *queue.Queue, id string) bool {
 	matches := func(b brokerpool.PendingBroker) bool { return b.ID == id }
-	return slices.ContainsFunc(sg.Stores.Placement.Pending, matches) && sg.Ledger.Metadata(broker.QueueMetadataKey(id, q.Name)) != nil
+	return slices.ContainsFunc(sg.Stores.Placement.Pending, matches) && broker.RecordsQueue(sg.Ledger.Metadata(broker.QueueMetadataKey(id, q.Name)))
 }
 
 // Refresh updates q's segments from the current broker state and releases the messages that no

@@ -83,7 +83,7 @@ func (as *Accounts) Open() {
 	as.byQueue = make(map[string]*account)
 	clean := string(as.Ledger.Metadata(cleanStopKey)) == strconv.FormatUint(as.Ledger.Epoch()-1, 10)
 	for key, value := range as.Ledger.AllMetadata() {
-		if queueName, ok := broker.ParseQueueMetadataKey(key); ok && !clean {
+		if queueName, ok := broker.ParseQueueMetadataKey(key); ok && !clean && broker.RecordsQueue(value) {
 			as.accountFor(queueName).MarkUncertain()
 			as.accountFor(queueName).recoveredAt = time.Now()
 		}
@@ -144,7 +144,7 @@ func (as *Accounts) tracks(queueName string) bool {
 // PendingBrokerOf returns the name of a broker that has the queue and is not connected yet, or "".
 func (as *Accounts) PendingBrokerOf(queueName string) string {
 	for _, b := range as.Stores.Placement.Pending {
-		if as.Ledger.Metadata(broker.QueueMetadataKey(b.ID, queueName)) != nil {
+		if broker.RecordsQueue(as.Ledger.Metadata(broker.QueueMetadataKey(b.ID, queueName))) {
 			return b.Name
 		}
 	}
