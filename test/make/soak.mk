@@ -25,6 +25,7 @@ SOAK_PARTS := soak-sim soak-builtin soak-cluster soak-degraded soak-overload soa
 SOAKTEST   = $(SEED_ENV) WAYBILL_SOAK=$(SOAK) $(GOTEST) $(REQUIRE_TESTS) -tags integration,uncached -p 1 -v
 KILLTEST   = WAYBILL_KILLS=$(SOAK_KILLS) $(SOAKTEST)
 SOAK_JOINS = WAYBILL_KILLS=50 $(SOAKTEST) ./test/brokers/mixed -run TestJoins_GiveExactSumsAcrossKills
+SOAK_RUNS  = WAYBILL_KILLS=20 $(SOAKTEST) ./test/brokers/mixed -run TestShortRuns_LeaveNothingOnBrokerAcrossKills
 # The package of each durable external broker has these tests.
 SOAK_BROKER_TESTS := TestDriver|TestConformance_MeshDelay|TestLargeHeadOfLine|TestRedriveTask
 
@@ -79,6 +80,7 @@ soak-rabbitmq:
 	$(SOAKTEST) ./test/brokers/rabbitmq -run '^TestSoak|$(SOAK_BROKER_TESTS)'
 	$(KILLTEST) ./test/faults/chaos -run 'TestRabbitMQ_BrokerKill|TestRabbitMQMeshDelay'
 	$(SOAK_JOINS)/rabbitmq
+	$(SOAK_RUNS)/rabbitmq
 
 soak-rabbitmq-setups: RACE =
 soak-rabbitmq-setups:
@@ -90,8 +92,10 @@ soak-artemis:
 	$(SOAKTEST) ./test/brokers/artemis -run '^TestSoak|$(SOAK_BROKER_TESTS)|TestHardened|TestConnectionCut_Repeated'
 	$(KILLTEST) ./test/brokers/artemis -run TestBrokerKill
 	$(SOAK_JOINS)/artemis
+	$(SOAK_RUNS)/artemis
 
 soak-pulsar:
 	$(SOAKTEST) ./test/brokers/pulsar -run '$(SOAK_BROKER_TESTS)|TestHardened|TestBackpressure|TestMeshKill|TestServiceKill'
 	$(KILLTEST) ./test/brokers/pulsar -run TestBrokerKill
 	$(SOAK_JOINS)/pulsar
+	$(SOAK_RUNS)/pulsar

@@ -25,6 +25,7 @@ const (
 	argumentLimit    = "x-delivery-limit"
 	argumentDLX      = "x-dead-letter-exchange"
 	argumentDLKey    = "x-dead-letter-routing-key"
+	argumentStrategy = "x-dead-letter-strategy"
 	argumentSingle   = "x-single-active-consumer"
 	// argumentAge is valid only for streams. It makes the creation of any other queue fail and is
 	// ignored when an existing one is redeclared.
@@ -33,6 +34,8 @@ const (
 	propertyDurable, propertyAutoDelete, propertyExclusive = "durable", "auto_delete", "exclusive"
 
 	typeQuorum, typeClassic, typeStream = "quorum", "classic", "stream"
+
+	atLeastOnce = "at-least-once"
 )
 
 // ConflictError reports a queue that exists on the broker with different arguments than it is

@@ -49,7 +49,7 @@ func (l *layout) holdingArgs(n names, ms int64) amqp.Table {
 	args := amqp.Table{
 		argumentType: typeQuorum, argumentTTL: ms,
 		argumentDLX: "", argumentDLKey: n.queue,
-		argumentOverflow: "reject-publish", "x-dead-letter-strategy": "at-least-once",
+		argumentOverflow: "reject-publish", argumentStrategy: atLeastOnce,
 	}
 	l.disableDeliveryLimit(args)
 	return args

@@ -60,7 +60,11 @@ func (l *layout) queueArgs(n names, d driver.QueueSpec) amqp.Table {
 		args[argumentType], args[argumentPriority] = typeClassic, int64(d.MaxPriority)
 		return args
 	}
-	args[argumentType], args["x-dead-letter-strategy"] = typeQuorum, "at-least-once"
+	args[argumentType] = typeQuorum
+	// A crash during the deletion of a queue with this strategy can disable RabbitMQ. See docs/decisions/0090.
+	if scope.ExecutionOf(n.ledger) == "" {
+		args[argumentStrategy] = atLeastOnce
+	}
 	l.disableDeliveryLimit(args)
 	if d.FIFO {
 		args[argumentSingle] = true

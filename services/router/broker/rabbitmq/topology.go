@@ -53,7 +53,9 @@ func (t *topology) ensureQueue(ctx context.Context, n names, name string, args a
 		return err
 	}
 	err = t.checkExisting(ctx, n, args, c)
-	t.reportConflict(c)
+	if _, isWanted := args[argumentStrategy]; isWanted || c.Argument != argumentStrategy { // earlier releases always set it
+		t.reportConflict(c)
+	}
 	return err
 }
 
@@ -123,7 +125,7 @@ func (t *topology) sendDeclaration(ctx context.Context, name string, args amqp.T
 		return &ConflictError{Queue: name, Argument: d.argument, Text: declareErr.Error()}
 	}
 	if isCode(err, amqp.InternalError) && strings.Contains(err.Error(), "cluster_not_formed") {
-		err = fmt.Errorf("%w; if this persists after a crash of RabbitMQ, restart its node again", err)
+		err = fmt.Errorf("%w; if this persists after a crash of RabbitMQ, restart its node again, and set `delay: mesh` to prevent it", err)
 	}
 	return t.Wrap("failed to declare queue "+name, err)
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
@@ -25,4 +26,13 @@ func TestPassive_TimesOutDuringHungDeclaration(t *testing.T) {
 		unlock()
 		b.declaring.Lock("q")() // the abandoned wait must not hold the lock
 	})
+}
+
+func TestQueueArgs_ExecutionsOmitDeadLetterStrategy(t *testing.T) {
+	var l layout
+	for queue, want := range map[string]any{"/queue/e/r": nil, "/jobs/mail": atLeastOnce} {
+		if got := l.queueArgs(names{ledger: queue}, driver.QueueSpec{})[argumentStrategy]; got != want {
+			t.Errorf("%s: got %v, want %v", queue, got, want)
+		}
+	}
 }

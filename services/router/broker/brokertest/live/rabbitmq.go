@@ -43,31 +43,6 @@ func StartRabbitMQ(t testing.TB, config ...string) *RabbitMQ {
 	return &RabbitMQ{rabbitMQ.start(t, config...)}
 }
 
-// restartOnLostSupervisor is an Erlang expression that restarts RabbitMQ in place whenever the supervisor of its
-// dead-letter workers is absent. Each partly deleted queue can cause one restart.
-const restartOnLostSupervisor = `spawn(fun Watch() ->
-	group_leader(whereis(user), self()),
-	Monitor = monitor(process, rabbit_fifo_dlx_sup),
-	receive {'DOWN', Monitor, _, _, _} -> ok end,
-	rabbit:is_running() andalso begin
-		logger:warning("restarting because rabbit_fifo_dlx_sup has exited"),
-		rabbit:stop(),
-		rabbit:start(),
-		Watch()
-	end
-end).`
-
-// Start starts the broker after Kill, and waits until it is ready.
-//
-// If RabbitMQ 4.2 was killed while it deleted a queue, it can lose the supervisor of its dead-letter workers in the
-// first seconds after its start. It then runs no queue with at-least-once dead-lettering, whichever client uses it.
-// Start arranges for the only remedy, another restart (docs/how-to/brokers/rabbitmq.md#queues-that-do-not-start).
-func (r *RabbitMQ) Start(t testing.TB) {
-	t.Helper()
-	r.server.Start(t)
-	r.Control(t, "eval", restartOnLostSupervisor)
-}
-
 // VirtualHost creates an empty virtual host and returns its AMQP URL. The virtual host is deleted
 // when the test ends.
 func (r *RabbitMQ) VirtualHost(t testing.TB) string {
