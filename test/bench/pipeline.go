@@ -60,13 +60,14 @@ func pipeline(executions uint64) func(ctx context.Context, m *measurement) ([]fl
 	})
 }
 
-// firstResultRuns is the number of executions that firstResult starts, one after another.
+// firstResultRuns is the number of executions that firstResult measures, one after another. One more precedes them,
+// from which the router learns the stages.
 const firstResultRuns = 3
 
 // firstResult measures the median milliseconds from the first publish of a new execution until the item reaches the last
 // stage. The workers are already running. A direct client creates no queues, because its executions share them.
 func firstResult(ctx context.Context, m *measurement, p *pipelineBroker) ([]float64, error) {
-	calls := make(chan struct{}, firstResultRuns*pipelineStages)
+	calls := make(chan struct{}, (1+firstResultRuns)*pipelineStages)
 	err := p.work(ctx, work{handle: func([]byte) outcome {
 		calls <- struct{}{}
 		return done
@@ -74,7 +75,7 @@ func firstResult(ctx context.Context, m *measurement, p *pipelineBroker) ([]floa
 	if err != nil {
 		return nil, err
 	}
-	times := make([]float64, firstResultRuns)
+	times := make([]float64, 1+firstResultRuns)
 	_, err = m.timed(ctx, func() (int, error) {
 		for i := range times {
 			start := time.Now()
@@ -90,9 +91,9 @@ func firstResult(ctx context.Context, m *measurement, p *pipelineBroker) ([]floa
 			}
 			times[i] = float64(time.Since(start)) / float64(time.Millisecond)
 		}
-		return firstResultRuns, nil
+		return len(times), nil
 	})
-	return []float64{median(times)}, err
+	return []float64{median(times[1:])}, err
 }
 
 // onPipeline returns a scenario that calls run with the pipeline of the measured system.

@@ -144,6 +144,7 @@ func scenarios(s settings) []scenario {
 		{name: "fan-out-joins", title: "fan-out into three stages, a join per ten items", rows: perSecond, systems: meshOnly, run: onMesh(fanOut(true))},
 		{name: "join", title: fmt.Sprintf("join of %s results:", thousands(s.JoinMembers)), rows: joinRows, systems: meshOnly, once: true, run: onMesh(largeJoin)},
 		{name: shortRunsScenario, title: "runs of five messages with a join", rows: shortRunRows, systems: meshOnly, run: shortRuns},
+		{name: unusedStagesScenario, title: "such runs with five unused stages", rows: shortRunRows, systems: meshOnly, run: shortRunsWithUnusedStages},
 		{
 			name: agedRunsScenario, title: fmt.Sprintf("after %s such runs:", thousands(s.AgedRuns)), rows: agedRunRows,
 			systems: meshOnly, once: true, extraTime: 2 * s.Timeout, run: agedRuns,
@@ -252,7 +253,7 @@ var brokerSystems = []string{rawRabbit, meshRabbit, rawArtemis, meshArtemis, raw
 var brokerScenarios = []string{pipelineScenario, "pipeline-1", firstResultScenario, "jobs", "jobs-1k", "queues-10", "latency"}
 
 // meshBrokerScenarios lists the scenarios that run on remote brokers only through the mesh.
-var meshBrokerScenarios = []string{shortRunsScenario}
+var meshBrokerScenarios = []string{shortRunsScenario, unusedStagesScenario}
 
 // meshSystems lists the single-node mesh with and without an fsync per commit.
 var meshSystems = []string{mesh2m, meshAlways}

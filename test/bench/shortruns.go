@@ -17,10 +17,13 @@ import (
 )
 
 const (
-	shortRunsScenario = "short-runs"
-	agedRunsScenario  = "short-runs-aged"
+	shortRunsScenario    = "short-runs"
+	unusedStagesScenario = "short-runs-unused"
+	agedRunsScenario     = "short-runs-aged"
 	// shortRunItems is the number of items that a run joins. With its input and its final stage, it has five messages.
 	shortRunItems = 3
+	// unusedStages is the number of stages that no run reaches in unusedStagesScenario.
+	unusedStages = 5
 	// agedTurns is how often the aged node and a fresh one each take the load.
 	agedTurns = 7
 
@@ -36,8 +39,21 @@ var (
 
 // shortRuns measures the runs per second of smallWindow callers, which each start a run and wait for its result.
 // The costs in the report are those of a whole run.
-func shortRuns(ctx context.Context, m *measurement) (values []float64, err error) {
-	err = newRequestFlow(m.server.url).serve(ctx, func(ctx context.Context, f *requestFlow) error {
+func shortRuns(ctx context.Context, m *measurement) ([]float64, error) {
+	return newRequestFlow(m.server.url).measure(ctx, m)
+}
+
+// shortRunsWithUnusedStages is like shortRuns for an application that also has stages that no run reaches.
+func shortRunsWithUnusedStages(ctx context.Context, m *measurement) ([]float64, error) {
+	f := newRequestFlow(m.server.url)
+	for i := range unusedStages {
+		app.NewStage[number](f.app, fmt.Sprint("unused", i)).Work(func(context.Context, number) error { return nil })
+	}
+	return f.measure(ctx, m)
+}
+
+func (f *requestFlow) measure(ctx context.Context, m *measurement) (values []float64, err error) {
+	err = f.serve(ctx, func(ctx context.Context, f *requestFlow) error {
 		if _, err := f.runFor(ctx, m.settings.Warmup); err != nil {
 			return err
 		}

@@ -57,6 +57,7 @@ var indicators = []indicator{
 	{workload: "join", title: "one large join: growth of the reader's heap", of: cell{"join", meshAlways, readerHeapRow}, unit: " MiB"},
 	{workload: shortRunsScenario, title: "short runs", of: on(shortRunsScenario, meshAlways), unit: "/s"},
 	{workload: shortRunsScenario, title: "short runs on RabbitMQ", of: on(shortRunsScenario, meshRabbit), unit: "/s"},
+	{workload: shortRunsScenario, title: "short runs on RabbitMQ, five unused stages: ratio to none", of: on(unusedStagesScenario, meshRabbit), per: on(shortRunsScenario, meshRabbit)},
 	{workload: shortRunsScenario, title: "short runs on Artemis", of: on(shortRunsScenario, meshArtemis), unit: "/s"},
 	{workload: shortRunsScenario, title: "short runs on Pulsar", of: on(shortRunsScenario, meshPulsar), unit: "/s"},
 	{workload: agedRunsScenario, title: "short runs on a node that retains many: ratio to a fresh node", of: cell{agedRunsScenario, meshAlways, agedRatioRow}},
