@@ -30,7 +30,7 @@ func TestReadme_PipelineCountsWords(t *testing.T) {
 			t.Parallel()
 			m := harness.Start(t, "--config", harness.WriteConfig(t, "adapter: "+k.start(t)))
 			python := func(args ...string) *exec.Cmd {
-				cmd := harness.PythonSDKWith(t, nil, args...)
+				cmd := harness.PythonSDK(t, args...)
 				cmd.Dir, cmd.Env = repo.Path("examples/tutorial/python"), append(cmd.Env, "WAYBILL_NATS="+m.URL)
 				return cmd
 			}
