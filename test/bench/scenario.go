@@ -115,9 +115,11 @@ const (
 )
 
 // scenarios returns all scenarios in report order.
-func scenarios(s settings) []scenario {
-	withVariants := slices.Concat(defaultSystems, []string{meshSecured}, clusterSystems)
-	withFile, meshOnly := []string{raw, mesh2m, meshAlways, fileLog}, []string{meshAlways}
+func scenarios(s settings) []scenario { return append(runScenarios(s), queueScenarios(s)...) }
+
+// runScenarios returns the scenarios that measure pipelines and joins.
+func runScenarios(s settings) []scenario {
+	meshOnly := []string{meshAlways}
 	return []scenario{
 		{name: pipelineScenario, title: "three-stage pipeline, 100 executions", rows: perSecond, systems: []string{raw, rawAsync, meshAlways, asynqAlways}, run: pipeline(100)},
 		{
@@ -149,6 +151,14 @@ func scenarios(s settings) []scenario {
 			name: agedRunsScenario, title: fmt.Sprintf("after %s such runs:", thousands(s.AgedRuns)), rows: agedRunRows,
 			systems: meshOnly, once: true, extraTime: 2 * s.Timeout, run: agedRuns,
 		},
+	}
+}
+
+// queueScenarios returns the other scenarios.
+func queueScenarios(s settings) []scenario {
+	withVariants := slices.Concat(defaultSystems, []string{meshSecured}, clusterSystems)
+	withFile, meshOnly := []string{raw, mesh2m, meshAlways, fileLog}, []string{meshAlways}
+	return []scenario{
 		{name: "bursts", title: "200/s between bursts:", rows: burstRows, systems: meshOnly, run: bursts},
 		{
 			name: sustainedScenario, title: fmt.Sprintf("64 blocking publishes for %v:", sustainedPeriods*s.Period), rows: sustainedRows,

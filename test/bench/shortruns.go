@@ -37,6 +37,15 @@ var (
 	agedRunRows  = []row{{agedNodeRow, "runs/s"}, {freshNodeRow, "runs/s"}, {agedRatioRow, ""}, {peakRow, "MiB"}}
 )
 
+type number struct{ N int }
+
+// requestFlow is an application whose run splits its input into items and sums their results.
+type requestFlow struct {
+	app   *app.App
+	split *app.Stage[number]
+	total *app.JoinStage[struct{}, int, int]
+}
+
 // shortRuns measures the runs per second of smallWindow callers, which each start a run and wait for its result.
 // The costs in the report are those of a whole run.
 func shortRuns(ctx context.Context, m *measurement) ([]float64, error) {
@@ -104,15 +113,6 @@ func shortRunsOnFreshNode(ctx context.Context, m *measurement) (float64, error) 
 		return 0, err
 	}
 	return values[0], nil
-}
-
-type number struct{ N int }
-
-// requestFlow is an application whose run splits its input into items and sums their results.
-type requestFlow struct {
-	app   *app.App
-	split *app.Stage[number]
-	total *app.JoinStage[struct{}, int, int]
 }
 
 func newRequestFlow(url string) *requestFlow {
