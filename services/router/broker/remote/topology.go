@@ -60,8 +60,9 @@ type queueState struct {
 	// followsRemoval means that the broker may still be deleting an earlier queue of the same name.
 	followsRemoval bool
 	// deleted means that DeleteQueue was called, and the shard has counted the remaining messages as discarded.
-	deleted bool
-	trimmed trimming
+	deleted      bool
+	trimmed      trimming
+	trimFailedAt time.Time
 	// firstEpoch is the connection's epoch at the queue's first use. isDoubtful means that a request for the queue has
 	// ended without a known result. The sweeper needs both.
 	firstEpoch uint64

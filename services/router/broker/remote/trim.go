@@ -2,7 +2,9 @@ package remote
 
 import (
 	"context"
+	"time"
 
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
@@ -50,20 +52,27 @@ func (s *topology) Trim(queue string, keepsDeadLetters bool, failed func()) {
 		if err := remove(ctx, delays); err != nil {
 			s.post(func() {
 				s.log.Warn("failed to delete an empty queue from broker; retrying", "queue", queue, "error", err)
-				p.trimmed = notTrimmed
+				p.trimmed, p.trimFailedAt = notTrimmed, time.Now()
 				failed()
 			})
 		}
 	})
 }
 
-// Declare implements broker.RemoteStore.
+// Declare implements broker.RemoteStore. It returns UNAVAILABLE for sweepDelay after a Trim has failed, because the broker
+// may still execute that deletion.
 func (s *topology) Declare(queue string, done func(err error)) {
-	if p := s.queues[queue]; p != nil {
-		s.ensureReady(p, done)
+	p := s.queues[queue]
+	if p == nil {
+		done(nil)
 		return
 	}
-	done(nil)
+	s.ensureReady(p, func(err error) {
+		if err == nil && time.Since(p.trimFailedAt) < sweepDelay {
+			err = protocol.Errorf(protocol.CodeUnavailable, "the broker has not confirmed a deletion of the empty queue %s: try again in %v", queue, sweepDelay)
+		}
+		done(err)
+	})
 }
 
 // Trim does nothing: the broker has no queues.

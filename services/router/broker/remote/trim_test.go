@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
@@ -21,6 +22,22 @@ func TestTrim_DelaysLaterUseOfQueue(t *testing.T) {
 		f.advance(q.removeTime)
 		want(f, "declared and consumed afterwards", isDeclared && q.exists && q.sink != nil, true)
 	}, func(info *driver.Info) { info.SetupConcurrency = 2 })
+}
+
+func TestTrim_RefusesUseWhileDeletionIsUnconfirmed(t *testing.T) {
+	run(t, func(f *fixture) {
+		q := f.addQueue("q")
+		q.err = driver.ErrUnconfirmed
+		f.Trim("q", false, func() {})
+		f.advance(0)
+		q.err = nil
+		for _, wantCode := range []protocol.Code{protocol.CodeUnavailable, ""} {
+			code := protocol.CodeInternal
+			f.Declare("q", func(err error) { code = protocol.CodeOf(err) })
+			f.advance(sweepDelay)
+			want(f, "code", code, wantCode)
+		}
+	})
 }
 
 func TestTrim_LeavesRetryToCaller(t *testing.T) {
