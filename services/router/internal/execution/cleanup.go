@@ -75,18 +75,24 @@ func (t *Table) deleteEmptied(r *run) {
 			limit = pollInterval
 		}
 		for name, n := range dead {
-			if n > 0 {
-				if isCounted && others[name] == 0 && (r.isDrained || !r.discardsMessages()) {
-					t.trim(r, name, true)
-				}
-				continue
+			if n == 0 {
+				limit = pollInterval
 			}
-			if limit = pollInterval; isCounted || t.Queues.Remote.ExpectedOnBrokers(name) <= 0 {
-				t.Queues.Remote.DeleteQueue(name)
-			}
+			t.shrinkQueue(r, name, n, others[name], isCounted)
 		}
 		t.checkLater(r, limit)
 	})
+}
+
+// shrinkQueue deletes the parts of a kept queue that are empty. isCounted means that the broker's counts of dead and other
+// messages are complete.
+func (t *Table) shrinkQueue(r *run, name string, dead, others int64, isCounted bool) {
+	switch {
+	case dead == 0 && (isCounted || t.Queues.Remote.ExpectedOnBrokers(name) <= 0):
+		t.Queues.Remote.DeleteQueue(name)
+	case dead > 0 && isCounted && others == 0 && (r.isDrained || !r.discardsMessages()):
+		t.trim(r, name, true)
+	}
 }
 
 // cleanUp deletes all state of r except its summary. The queue of a worker that is still subscribed stays in memory.
