@@ -264,7 +264,8 @@ func (s *queueHandle) Trim(ctx context.Context, _ []int64) error { return s.remo
 
 // remove deletes the queue's divert and the given queues.
 func (s *queueHandle) remove(ctx context.Context, queues ...string) error {
-	requests := []request{{resource: onBroker, operation: "destroyDivert", arguments: []any{s.divert()}}}
+	requests := make([]request, 0, 1+len(queues))
+	requests = append(requests, request{resource: onBroker, operation: "destroyDivert", arguments: []any{s.divert()}})
 	for _, queue := range queues {
 		s.b.used.Delete(queue)
 		s.b.manual.Delete(queue)
