@@ -16,6 +16,8 @@ type vote struct {
 	Reason string `json:"reason,omitempty"`
 	// Members is the size of the cluster if the voter promises to stay for voteLifetime, and otherwise 0.
 	Members int `json:"members,omitempty"`
+	// IsSeconded is set if all other members have made their promises through the voter; see pong.Seconds.
+	IsSeconded bool `json:"is_seconded,omitempty"`
 }
 
 // ballot holds a node's promises and the votes about it. A slow node needs a promise from every other member to leave,
@@ -52,9 +54,9 @@ func (b *ballot) observeRun(peer string, run int64) (hasRestarted bool) {
 	return isKnown && p.run != run
 }
 
-// cast returns v as this node may send it to peer, and records its promise. It must follow observeRun.
+// cast returns v as this node may send it to peer, and records its promise. It promises nothing before observeRun.
 func (b *ballot) cast(now time.Time, peer string, v vote) vote {
-	if b.hasWithdrawn || b.hasPromised(now, peer) {
+	if _, isKnown := b.promises[peer]; !isKnown || b.hasWithdrawn || b.hasPromised(now, peer) {
 		v.Members = 0
 	}
 	if v.Members > 0 {
@@ -77,6 +79,11 @@ func (b *ballot) receive(voter string, v vote, requestedAt time.Time) {
 // members have also promised to stay.
 func (b *ballot) count(now time.Time) (reason string, isSpare bool) {
 	maps.DeleteFunc(b.votes, func(_ string, v receivedVote) bool { return now.Sub(v.requestedAt) >= voteLifetime })
+	for _, v := range b.votes {
+		if v.IsSeconded {
+			return v.Reason, true
+		}
+	}
 	isSpare = len(b.votes) > 1
 	for _, voter := range slices.Sorted(maps.Keys(b.votes)) {
 		v := b.votes[voter]

@@ -55,6 +55,9 @@ type pong struct {
 	Vote   vote   `json:"vote"`
 	// Suspect names a node that may be slow. All other nodes then run a load test.
 	Suspect string `json:"suspect,omitempty"`
+	// Seconds names a suspect of another node that is also slow to reply to the sender, and to which the sender promises to
+	// stay. The busiest link of a slow node can be too congested for measurements and votes, so that node relays the promise.
+	Seconds string `json:"seconds,omitempty"`
 	// Link is the sender's longest round trip time to a third node.
 	Link time.Duration `json:"link_ns"`
 }
@@ -94,6 +97,8 @@ type Monitor struct {
 	cores, written rate
 	peers          map[string]*peer
 	suspect        string
+	seconded       string // see pong.Seconds
+	secondedAt     time.Time
 	isLoaded       bool      // the last round included a load test
 	congestedAt    time.Time // when a peer last reported a slow link to a third node
 	ballot         ballot
@@ -251,6 +256,7 @@ func (m *Monitor) runRound(ctx context.Context, isLoaded bool) {
 		m.sendPing(m.o.Conn, channelPadded, loadPadding)
 	}
 	m.updateSample(measureScheduling(ctx, remaining))
+	m.secondSuspicion(time.Now())
 	for name, reason := range m.evaluatePeers(time.Now(), isLoaded) {
 		v := vote{Reason: reason}
 		if members, ok := m.o.Node.CanReplace(name); ok {
@@ -265,6 +271,48 @@ func (m *Monitor) runRound(ctx context.Context, isLoaded bool) {
 		}
 		m.mu.Unlock()
 	}
+}
+
+// secondSuspicion makes the promise of pong.Seconds, if this node can.
+func (m *Monitor) secondSuspicion(now time.Time) {
+	name := m.sharedSuspect(now)
+	if name == "" {
+		return
+	}
+	members, ok := m.o.Node.CanReplace(name)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if ok && m.ballot.cast(now, name, vote{Members: members}).Members > 0 {
+		m.seconded, m.secondedAt = name, now
+	}
+}
+
+// sharedSuspect returns a peer's suspect that replies to this node much later than that peer does, or not at all.
+func (m *Monitor) sharedSuspect(now time.Time) string {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, p := range m.peers {
+		name, reference := p.latest.Suspect, p.roundTrip(now, false)
+		if name == "" || name == m.o.Name || reference >= maxSilence {
+			continue
+		}
+		if suspect := m.peers[name]; suspect == nil || isExcessive(suspect.roundTrip(now, m.isLoaded), linkFloor, reference) {
+			return name
+		}
+	}
+	return ""
+}
+
+// voteFor returns the vote for a reply to a peer, and requires m.mu.
+func (m *Monitor) voteFor(now time.Time, name string) vote {
+	v, seconds := m.ballot.cast(now, name, m.peers[name].vote), 0
+	for _, p := range m.peers {
+		if p.latest.Seconds == name && now.Sub(p.repliedAt) < maxSilence {
+			seconds++
+		}
+	}
+	v.IsSeconded = seconds > 0 && seconds+2 == v.Members
+	return v
 }
 
 func (m *Monitor) updateCapacity() {
@@ -352,7 +400,10 @@ func (m *Monitor) handlePing(nc *nats.Conn, msg *nats.Msg) {
 	now, sender := time.Now(), m.peers[reply.Ping.From]
 	reply.Sample, reply.Suspect, reply.Link = m.own, m.suspect, m.longestRoundTrip(now, sender, m.isLoaded)
 	if sender != nil {
-		reply.Vote = m.ballot.cast(now, reply.Ping.From, sender.vote)
+		reply.Vote = m.voteFor(now, reply.Ping.From)
+	}
+	if now.Sub(m.secondedAt) < maxSilence {
+		reply.Seconds = m.seconded
 	}
 	m.mu.Unlock()
 	publish(nc, subjectPing+"."+reply.Ping.From, reply)

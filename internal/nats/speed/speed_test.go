@@ -125,7 +125,7 @@ func TestMonitor_LeavesWithoutPromisesOnlyIfHungOrStopping(t *testing.T) {
 
 func TestMonitor_ForgetsPeerThatHasRestarted(t *testing.T) {
 	for run, wantForgotten := range map[int64]bool{1: false, 2: true} {
-		m := Monitor{o: Options{Name: "self"}, peers: map[string]*peer{"slow": {vote: vote{"slow", 3}}}}
+		m := Monitor{o: Options{Name: "self"}, peers: map[string]*peer{"slow": {vote: vote{Reason: "slow", Members: 3}}}}
 		for _, run := range []int64{1, run} {
 			data, _ := json.Marshal(ping{From: "slow", Run: run})
 			m.handlePing(nil, &nats.Msg{Data: data})
@@ -158,7 +158,7 @@ func TestCompareOnStandby_EndsBackoffForAnySlowPeer(t *testing.T) {
 }
 
 func TestBallot_NeedsPromiseOfEveryMember(t *testing.T) {
-	promise := vote{"slow", 3}
+	promise := vote{Reason: "slow", Members: 3}
 	for name, c := range map[string]struct {
 		votes            map[string]vote
 		age              time.Duration
@@ -168,8 +168,8 @@ func TestBallot_NeedsPromiseOfEveryMember(t *testing.T) {
 		"one disagrees":       {map[string]vote{"a": promise, "b": {}}, 0, false, false},
 		"one is catching up":  {map[string]vote{"a": promise, "b": {Reason: "slow"}}, 0, true, false},
 		"one is offline":      {map[string]vote{"a": promise}, 0, true, false},
-		"two of five offline": {map[string]vote{"a": {"slow", 5}, "b": {"slow", 5}}, 0, true, false},
-		"two members":         {map[string]vote{"a": {"slow", 2}}, 0, true, false},
+		"two of five offline": {map[string]vote{"a": {Reason: "slow", Members: 5}, "b": {Reason: "slow", Members: 5}}, 0, true, false},
+		"two members":         {map[string]vote{"a": {Reason: "slow", Members: 2}}, 0, true, false},
 		"expired":             {map[string]vote{"a": promise, "b": promise}, voteLifetime, false, false},
 	} {
 		var b ballot
@@ -198,9 +198,9 @@ func TestBallot_TwoNodesNeverLeaveTogether(t *testing.T) {
 					continue // without it, neither voter makes a promise
 				}
 				nodes[1-self].observeRun("rival", 1)
-				nodes[self].receive("rival", nodes[1-self].cast(now, "rival", vote{"slow", 3}), now)
+				nodes[self].receive("rival", nodes[1-self].cast(now, "rival", vote{Reason: "slow", Members: 3}), now)
 				third.observeRun(strconv.Itoa(self), 1)
-				nodes[self].receive("third", third.cast(now, strconv.Itoa(self), vote{"slow", 3}), now)
+				nodes[self].receive("third", third.cast(now, strconv.Itoa(self), vote{Reason: "slow", Members: 3}), now)
 			case 2, 3:
 				if _, isSpare := nodes[self].count(now); isSpare {
 					left[self] = true
@@ -220,12 +220,36 @@ func TestBallot_TwoNodesNeverLeaveTogether(t *testing.T) {
 func TestMonitor_SlowNodeLeavesDespiteItsOwnPromise(t *testing.T) {
 	var m Monitor
 	m.ballot.observeRun("a", 1)
-	m.ballot.cast(epoch, "a", vote{"slow", 3})
+	m.ballot.cast(epoch, "a", vote{Reason: "slow", Members: 3})
 	for _, voter := range []string{"a", "b"} {
-		m.ballot.receive(voter, vote{"slow", 3}, epoch)
+		m.ballot.receive(voter, vote{Reason: "slow", Members: 3}, epoch)
 	}
 	if m.departure(epoch, false) == nil || m.ballot.withdraw(epoch) {
 		t.Error("got a node that stays although it is slow, or that may leave for another fault; want neither")
+	}
+}
+
+type spareNode struct{ Node }
+
+func (spareNode) CanReplace(string) (int, bool) { return 3, true }
+
+// Node a finds b slow, and c receives no reply from b or a timely one.
+func TestMonitor_RelaysPromiseAcrossCongestedLink(t *testing.T) {
+	for name, ofB := range map[string]*peer{"silent": nil, "timely": {repliedAt: epoch}} {
+		c := Monitor{o: Options{Name: "c", Node: spareNode{}}, peers: map[string]*peer{"a": {repliedAt: epoch, latest: pong{Suspect: "b"}}}}
+		if ofB != nil {
+			c.peers["b"] = ofB
+		}
+		c.ballot.observeRun("b", 1)
+		c.secondSuspicion(epoch)
+		a := Monitor{peers: map[string]*peer{"b": {vote: vote{Reason: "slow", Members: 3}}, "c": {repliedAt: epoch, latest: pong{Seconds: c.seconded}}}}
+		a.ballot.observeRun("b", 1)
+		var b Monitor
+		b.ballot.receive("c", vote{}, epoch)
+		b.ballot.receive("a", a.voteFor(epoch, "b"), epoch)
+		if leaves, mayCLeave := b.departure(epoch, false) != nil, c.ballot.withdraw(epoch); leaves != (ofB == nil) || mayCLeave == leaves {
+			t.Errorf("%s: b leaves: %t, and c may leave: %t; want %t and the opposite", name, leaves, mayCLeave, ofB == nil)
+		}
 	}
 }
 
