@@ -14,11 +14,15 @@ import (
 const (
 	// The garbage allowed between collections equals the live heap, as with Go's default, within
 	// two bounds. The lower bound, minGarbage, keeps a small heap from being collected many times a
-	// second. The upper bound is maxGarbage or largeHeapPercent of the live heap, whichever is
-	// larger.
-	minGarbage       = 64 << 20
-	maxGarbage       = 96 << 20
-	largeHeapPercent = 25
+	// second. The upper bound is the largest of maxGarbage, largeHeapPercent of the live heap, and
+	// what the process allocates in sustainedInterval, on average over about rateWindow. A burst that
+	// fills a backlog thus needs little extra memory, while a sustained load is not slowed down by
+	// marking a large heap twice a second.
+	minGarbage        = 64 << 20
+	maxGarbage        = 96 << 20
+	largeHeapPercent  = 25
+	sustainedInterval = 3 * time.Second
+	rateWindow        = 2 * time.Minute
 
 	defaultGCPercent = 100 // the default GOGC
 	// The runtime does not collect a heap that is smaller than GOGC percent of runtimeMinHeap.
@@ -42,7 +46,7 @@ func TuneGC() (stop func()) {
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
-	wg.Go(func() { runGCTuner(ctx, liveHeap) })
+	wg.Go(func() { runGCTuner(ctx, readHeap) })
 	return func() {
 		cancel()
 		wg.Wait()
@@ -52,11 +56,16 @@ func TuneGC() (stop func()) {
 // runGCTuner keeps the GC percentage in line with the live heap until ctx ends. The percentage for
 // a small heap is in the thousands, so it must not stay in effect once the heap has grown. The
 // tuner polls, because a cleanup or finalizer can miss a collection when all cores are busy.
-func runGCTuner(ctx context.Context, live func() uint64) {
+func runGCTuner(ctx context.Context, read func() (live, allocated uint64)) {
 	defer debug.SetGCPercent(defaultGCPercent)
 	tick := time.Tick(gcTuneInterval)
+	var rate float64 // bytes per second, as an exponential moving average
+	_, previous := read()
 	for percent := defaultGCPercent; ; {
-		if next := gcPercent(live()); next*10 < percent*9 || next*10 > percent*11 {
+		live, allocated := read()
+		rate += (float64(allocated-previous) - rate*gcTuneInterval.Seconds()) / rateWindow.Seconds()
+		previous = allocated
+		if next := gcPercent(live, rate); next*10 < percent*9 || next*10 > percent*11 {
 			debug.SetGCPercent(next)
 			percent = next
 		}
@@ -68,25 +77,20 @@ func runGCTuner(ctx context.Context, live func() uint64) {
 	}
 }
 
-// gcPercent returns the GOGC value for a live heap of the given size in bytes.
-func gcPercent(live uint64) int {
+// gcPercent returns the GOGC value for the bytes of a live heap and the bytes allocated per second.
+func gcPercent(live uint64, rate float64) int {
 	if live == 0 {
 		return defaultGCPercent // no collection has run yet
 	}
 	live = max(live, runtimeMinHeap)
-	limit := max(maxGarbage, live/100*largeHeapPercent)
+	limit := max(maxGarbage, live/100*largeHeapPercent, uint64(rate*sustainedInterval.Seconds()))
 	return int(min(max(live, minGarbage), limit) * 100 / live)
 }
 
-// liveHeap returns the size of the live heap and the stacks at the last collection, in bytes. The runtime applies the
-// GC percentage to their sum, and thousands of waiting requests have more stack than heap.
-func liveHeap() (size uint64) {
-	samples := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/gc/scan/stack:bytes"}}
+// readHeap returns the bytes of the live heap and the stacks at the last collection, and all bytes allocated so far. The
+// runtime applies the GC percentage to the former, and thousands of waiting requests have more stack than heap.
+func readHeap() (live, allocated uint64) {
+	samples := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/gc/scan/stack:bytes"}, {Name: "/gc/heap/allocs:bytes"}}
 	metrics.Read(samples)
-	for _, sample := range samples {
-		if sample.Value.Kind() == metrics.KindUint64 {
-			size += sample.Value.Uint64()
-		}
-	}
-	return size
+	return samples[0].Value.Uint64() + samples[1].Value.Uint64(), samples[2].Value.Uint64()
 }
