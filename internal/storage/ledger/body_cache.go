@@ -43,11 +43,12 @@ type body struct {
 }
 
 // These constants approximate memory overhead in bytes, excluding headers and body. messageOverhead
-// applies to a message read from the log or received from another ledger. publishOverhead applies
-// to a published message and includes its NATS buffers and the request that contains it. metaOverhead
-// applies to the delivery state (message.Meta) of a message that is being transferred to another ledger.
+// applies to a message read from the log or received from another ledger, and includes the map of its
+// headers. publishOverhead applies to a published message and includes its NATS buffers and the request
+// that contains it. metaOverhead applies to the delivery state (message.Meta) of a message that is being
+// transferred to another ledger.
 const (
-	messageOverhead = 256
+	messageOverhead = 768
 	publishOverhead = 1024
 	metaOverhead    = 256
 )
