@@ -175,7 +175,7 @@ linters:
             - { pkg: github.com/waybill-mq/waybill/services/gateway, desc: only httpapi combines the components }
         storage-leaves:
           list-mode: lax
-          files: ["${base-path}/internal/{wire,wire/format,storage/jslog,nats/jswait,storage/layout,storage/message,storage/pbwire,shard/shardmap}/*.go", "!$test"]
+          files: ["${base-path}/internal/{wire,wire/format,storage/jslog,nats/jswait,storage/layout,storage/message,storage/packed,storage/pbwire,shard/shardmap}/*.go", "!$test"]
           allow:
             - github.com/waybill-mq/waybill/internal/wire/format$
             - github.com/waybill-mq/waybill/internal/wire$
@@ -198,6 +198,7 @@ linters:
             - github.com/waybill-mq/waybill/internal/nats/jswait$
             - github.com/waybill-mq/waybill/internal/nats/mesh$
             - github.com/waybill-mq/waybill/internal/storage/message$
+            - github.com/waybill-mq/waybill/internal/storage/packed$
             - github.com/waybill-mq/waybill/internal/storage/pbwire$
             - github.com/waybill-mq/waybill/internal/shard/shardmap$
           deny:

@@ -88,6 +88,8 @@ type ExecutionRequest struct {
 	// Input and Result are those of clientwire.ExecutionStatusRequest.
 	Input  bool `json:"input,omitempty"`
 	Result bool `json:"result,omitempty"`
+	// Minimal allows the short status that clientwire.HeaderPrefer describes.
+	Minimal bool `json:"minimal,omitempty"`
 }
 
 // EndingMessage is a validated message of a clientwire.Ending.

@@ -3,7 +3,6 @@ package app
 import (
 	"cmp"
 	"context"
-	"time"
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/internal/blobref"
@@ -15,14 +14,9 @@ type Execution[R any] struct {
 	// ID identifies the execution. Another process passes it to the method Execution of the final stage or the App.
 	ID string
 
-	app *App
-
-	started   *client.ExecutionStatus // the reply to the start, or nil
-	startedAt time.Time
+	app       *App
+	isStarted bool // the mesh has confirmed the start to this process
 }
-
-// maxStartAge is how long the reply to a start can replace the first status request of Result. A TIMEOUT may quote it.
-const maxStartAge = 50 * time.Millisecond
 
 // Execution returns the handle of the execution with this id. To read its result, use Execution of its final stage.
 func (a *App) Execution(id string) *Execution[NoResult] { return &Execution[NoResult]{ID: id, app: a} }
@@ -33,8 +27,8 @@ func (a *App) Execution(id string) *Execution[NoResult] { return &Execution[NoRe
 // fields.
 func (e *Execution[R]) Result(ctx context.Context) (result R, _ error) {
 	var known *client.ExecutionStatus
-	if time.Since(e.startedAt) < maxStartAge {
-		known = e.started
+	if e.isStarted {
+		known = &client.ExecutionStatus{Execution: e.ID}
 	}
 	data, err := withClient(ctx, e.app, func(c *client.Client) ([]byte, error) { return c.WaitExecutionResultFrom(ctx, e.ID, known) })
 	if err != nil {

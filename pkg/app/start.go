@@ -82,16 +82,12 @@ func start[R any](ctx context.Context, a *App, inputs []Input, final *outgoing, 
 	if err := s.storeBlobs(ctx); err != nil {
 		return nil, err
 	}
-	var status client.ExecutionStatus
-	err = s.send(ctx, a, func(c *client.Client) (_ client.ExecutionStatus, err error) {
-		status, err = c.StartExecution(ctx, s.id, s.Start)
-		return status, err
-	})
+	s.MinimalStatus = true
+	err = s.send(ctx, a, func(c *client.Client) (client.ExecutionStatus, error) { return c.StartExecution(ctx, s.id, s.Start) })
 	if err != nil {
 		return handleUnlessRefused[R](a, s.id, err)
 	}
-	status.Routes, status.Joins = nil, nil // a caller can keep many handles
-	return &Execution[R]{ID: s.id, app: a, started: &status, startedAt: time.Now()}, nil
+	return &Execution[R]{ID: s.id, app: a, isStarted: true}, nil
 }
 
 // startTx inserts the start of an execution in a transaction. final may be nil.

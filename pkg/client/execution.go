@@ -42,7 +42,7 @@ func (c *Client) fetchStatus(ctx context.Context, execution string, q clientwire
 	defer cancel()
 	return c.requestExecution(ctx, execution, statusRequest{
 		action: "read the status of", subject: clientwire.SubjectExecutionStatus, body: q,
-		wait: time.Duration(q.WaitMs) * time.Millisecond, failsFast: !c.clustered,
+		wait: time.Duration(q.WaitMs) * time.Millisecond, failsFast: !c.clustered, isMinimal: q.Result && q.WaitMs > 0,
 	})
 }
 
@@ -86,6 +86,7 @@ type statusRequest struct {
 	body      any
 	wait      time.Duration // how long the router may hold its reply
 	failsFast bool          // UNAVAILABLE and TIMEOUT are not retried
+	isMinimal bool          // see clientwire.HeaderPrefer
 }
 
 func (c *Client) requestExecution(ctx context.Context, execution string, q statusRequest) (status ExecutionStatus, _ error) {
@@ -110,7 +111,11 @@ func (c *Client) requestStatus(ctx context.Context, q statusRequest, status any)
 	defer cancel()
 	retries := func(err error) bool { return !q.failsFast && isTransient(err) }
 	reply, err := repeatRequest(ctx, q.wait+repeatInterval, retries, func(ctx context.Context) (*nats.Msg, error) {
-		return c.requestOnce(ctx, q.action, &nats.Msg{Subject: q.subject, Data: body})
+		msg := &nats.Msg{Subject: q.subject, Data: body}
+		if q.isMinimal {
+			msg.Header = nats.Header{clientwire.HeaderPrefer: {clientwire.PreferMinimal}}
+		}
+		return c.requestOnce(ctx, q.action, msg)
 	})
 	if err != nil {
 		return c.withOutageCause(err)
@@ -148,13 +153,17 @@ func (c *Client) waitExecution(ctx context.Context, execution string, known *Exe
 // awaitExecution calls fetch until the execution has finished. It passes each new warning to warn, except for
 // those of the first reply, when workers may still be starting. known, unless it is nil, takes the place of that reply.
 func awaitExecution(ctx context.Context, known *ExecutionStatus, fetch func(wait time.Duration) (ExecutionStatus, error), warn func(string)) (latest ExecutionStatus, err error) {
+	wait := firstWait
 	if known != nil && !known.Finished { // a finished one may lack the result
 		latest = *known
+		if deadline, ok := ctx.Deadline(); ok { // a TIMEOUT should quote a current status
+			wait = max(time.Millisecond, min(wait, time.Until(deadline)/2))
+		}
 	} else if latest, err = fetch(0); err != nil || latest.Finished {
 		return latest, err
 	}
 	var reported []string
-	for wait := firstWait; ctx.Err() == nil; wait = min(2*wait, maxWait) {
+	for ; ctx.Err() == nil; wait = min(2*wait, maxWait) {
 		next := time.Now().Add(repeatDelay)
 		switch status, err := fetch(wait); {
 		case err == nil && status.Finished:
@@ -176,13 +185,20 @@ func awaitExecution(ctx context.Context, known *ExecutionStatus, fetch func(wait
 		reported = latest.Warnings
 		waitFor(ctx, nil, time.Until(next))
 	}
-	counts := fmt.Sprintf("execution %s has not finished: %d ready, %d in flight, %d delayed, %d in handover",
-		latest.Execution, latest.Ready, latest.InFlight, latest.Delayed, latest.InHandover)
-	causes := append([]string{counts}, latest.Warnings...)
+	return latest, contextError(ctx, explainWait(&latest))
+}
+
+// explainWait describes why an execution has not finished.
+func explainWait(latest *ExecutionStatus) string {
+	summary := fmt.Sprintf("execution %s has not finished", latest.Execution)
+	if latest.ExecutionCounts != (protocol.ExecutionCounts{}) { // a minimal status has no counts
+		summary += fmt.Sprintf(": %d ready, %d in flight, %d delayed, %d in handover", latest.Ready, latest.InFlight, latest.Delayed, latest.InHandover)
+	}
+	causes := append([]string{summary}, latest.Warnings...)
 	for _, signal := range latest.Signals {
 		if cause := fmt.Sprintf("it waits for the signal %q", signal.Name); !slices.Contains(causes, cause) {
 			causes = append(causes, cause)
 		}
 	}
-	return latest, contextError(ctx, strings.Join(causes, "; "))
+	return strings.Join(causes, "; ")
 }

@@ -68,3 +68,17 @@ func TestAwaitExecution_ContinuesFromKnownStatus(t *testing.T) {
 		}
 	}
 }
+
+func TestAwaitExecution_ExplainsEarlyTimeoutAfterMinimalStatus(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), firstWait/10)
+		defer cancel()
+		_, err := awaitExecution(ctx, &ExecutionStatus{Execution: "e"}, func(wait time.Duration) (ExecutionStatus, error) {
+			waitFor(ctx, nil, wait)
+			return ExecutionStatus{Execution: "e", ExecutionCounts: protocol.ExecutionCounts{Ready: 2}, Warnings: []string{"no consumer"}}, ctx.Err()
+		}, func(string) {})
+		if protocol.CodeOf(err) != protocol.CodeTimeout || !strings.Contains(err.Error(), "2 ready") || !strings.Contains(err.Error(), "no consumer") {
+			t.Errorf("got %v, want TIMEOUT with the counts and the warning", err)
+		}
+	})
+}

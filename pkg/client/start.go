@@ -29,6 +29,8 @@ type Start struct {
 	// Retention is how long the id, input and result are kept after the end, from one second to one year. The
 	// default is 24 hours.
 	Retention time.Duration
+	// MinimalStatus lets StartExecution return only the Execution, State and StartedAt of the status, which is faster.
+	MinimalStatus bool
 }
 
 // StartExecution creates a running execution with all of its input in one commit, and returns without waiting for the
@@ -46,7 +48,7 @@ func (c *Client) StartExecution(ctx context.Context, execution string, start Sta
 	if err != nil {
 		return status, err
 	}
-	return c.requestExecution(ctx, execution, statusRequest{action: "start", subject: clientwire.SubjectExecutionStart, body: q})
+	return c.requestExecution(ctx, execution, statusRequest{action: "start", subject: clientwire.SubjectExecutionStart, body: q, isMinimal: start.MinimalStatus})
 }
 
 func (s *Start) encode(ctx context.Context, execution string) (*clientwire.ExecutionStartRequest, error) {

@@ -41,15 +41,21 @@ func Endpoint[Q, R any](s *Service, name, subject string, h func(ctx context.Con
 // token to h as target, which h must validate.
 func NamedEndpoint[Q, R any](s *Service, name, prefix string, h func(ctx context.Context, target string, q Q) (R, error)) error {
 	serve := func(ctx context.Context, q Q) (R, error) {
-		subject, _ := ctx.Value(subjectKey{}).(string)
-		return h(ctx, strings.TrimPrefix(subject, prefix), q)
+		m, _ := ctx.Value(requestKey{}).(*nats.Msg)
+		return h(ctx, strings.TrimPrefix(m.Subject, prefix), q)
 	}
 	_, err := endpoint(s, &Subscription{name: name, subject: prefix + "*", queue: QueueGroup, named: true}, handler[Q, R]{decoderFor(prefix + "*"), serve})
 	return err
 }
 
-// subjectKey is the context key of the plain subject of a request to a NamedEndpoint.
-type subjectKey struct{}
+// requestKey is the context key of a request to a NamedEndpoint, which has the plain subject.
+type requestKey struct{}
+
+// PrefersMinimal reports whether the request to a NamedEndpoint has the header clientwire.HeaderPrefer.
+func PrefersMinimal(ctx context.Context) bool {
+	m, _ := ctx.Value(requestKey{}).(*nats.Msg)
+	return m != nil && m.Header.Get(clientwire.HeaderPrefer) == clientwire.PreferMinimal
+}
 
 // BroadcastEndpoint is like Endpoint, but every instance receives and replies to each request.
 func BroadcastEndpoint[Q, R any](s *Service, name, subject string, h func(ctx context.Context, q Q) (R, error)) error {
@@ -112,7 +118,7 @@ func endpoint[Q, R any](s *Service, e *Subscription, h handler[Q, R]) (*Subscrip
 	err := s.subscribe(e, &s.subs, func(m *nats.Msg) {
 		ctx := withSender(extractTrace(s.ctx, m), m)
 		if e.named {
-			ctx = context.WithValue(ctx, subjectKey{}, m.Subject)
+			ctx = context.WithValue(ctx, requestKey{}, m)
 		}
 		switch r, err := s.budgets.enter(e, isPublic, UserOf(ctx), m); {
 		case err != nil:

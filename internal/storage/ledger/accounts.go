@@ -65,12 +65,15 @@ func (s *state) chargeDetails(e *Entry, sign int64) {
 	}
 }
 
-// chargeMetadata adds (sign 1) or removes (sign -1) the size of n.
-func (s *state) chargeMetadata(n *metadataEntry, sign int64) {
-	size := sign * int64(len(n.key)+len(n.value))
+// chargeMetadata adds (sign 1) or removes (sign -1) the size of an entry, unless its value is nil.
+func (s *state) chargeMetadata(key string, value []byte, owner uint32, sign int64) {
+	if value == nil {
+		return
+	}
+	size := sign * int64(len(key)+len(value))
 	s.weight += size
 	s.metadataBytes += size
-	s.accounts.add(n.owner, wire.Usage{Memory: size + sign*MemoryPerMetadata, Storage: size})
+	s.accounts.add(owner, wire.Usage{Memory: size + sign*MemoryPerMetadata, Storage: size})
 }
 
 // chargeTrace adds (sign 1) or removes (sign -1) the span references of e.
@@ -82,10 +85,8 @@ func (s *state) chargeTrace(e *Entry, spans string, sign int64) {
 
 // ownerOfExecution returns the owner of an execution's committed record, or 0.
 func (s *state) ownerOfExecution(id string) uint32 {
-	if n := s.metadata[wire.ExecutionKeyPrefix+id]; n != nil {
-		return n.owner
-	}
-	return 0
+	_, owner := s.metadata.get(wire.ExecutionKeyPrefix + id)
+	return owner
 }
 
 // ownerOfKey returns the owner of the execution whose queue a metadata key names, or 0.

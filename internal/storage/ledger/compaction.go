@@ -130,10 +130,10 @@ func (c *compaction) oldestPinnedFrames(target uint64) (list []*frame, requests 
 	return list, requests
 }
 
-// onlyTables reports whether only tables pin the frame. A table is a part of the state, such as a
+// onlyTables reports whether only tables and metadata pin the frame. A table is a part of the state, such as a
 // queue's counters, that is rewritten from memory, so such a frame need not be read.
 func (c *compaction) onlyTables(at *frame) bool {
-	n := 0
+	n := len(c.state.metadata.storedIn(at))
 	for _, t := range c.state.tables[at] {
 		if t.pinned() == at {
 			n++
@@ -345,12 +345,24 @@ func (w *headWriter) writeTables(at *frame) {
 			continue
 		}
 		done[t] = true
-		r := t.record()
-		if !w.fits(rewriteOverhead + len(r.name) + len(r.value) + keyBytes*(len(r.keys)+int(NumCounters))) {
+		if !w.addTable(t.record()) {
 			return
 		}
+	}
+	for _, id := range w.state.metadata.storedIn(at) {
+		if !w.addTable(w.state.metadata.record(id)) {
+			return
+		}
+	}
+}
+
+// addTable adds the record of a table or a metadata entry if it fits, and reports whether it did.
+func (w *headWriter) addTable(r record) bool {
+	fits := w.fits(rewriteOverhead + len(r.name) + len(r.value) + keyBytes*(len(r.keys)+int(NumCounters)))
+	if fits {
 		w.add(r)
 	}
+	return fits
 }
 
 // writeDedup writes deduplication entries, one record per time bucket and owner.

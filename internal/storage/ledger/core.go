@@ -244,17 +244,15 @@ func isCounterOnly(name string) bool { return name == "" || scope.IsAggregate(na
 // Metadata returns the value of a metadata entry, or nil if there is none. The caller must not
 // modify the value.
 func (l *Ledger) Metadata(key string) []byte {
-	if n := l.metadata[key]; n != nil {
-		return n.value
-	}
-	return nil
+	value, _ := l.metadata.get(key)
+	return value
 }
 
 // AllMetadata iterates over the metadata entries in no particular order.
 func (l *Ledger) AllMetadata() iter.Seq2[string, []byte] {
 	return func(yield func(string, []byte) bool) {
-		for key, n := range maps.All(l.metadata) {
-			if !yield(key, n.value) {
+		for r := range l.metadata.all() {
+			if !yield(r.name, r.value) {
 				return
 			}
 		}

@@ -132,8 +132,8 @@ func (r *Resharder) Move(ctx context.Context, name string, isForeign func(queue 
 }
 
 func (r *Resharder) collectOwners(old *state) {
-	for key, n := range old.metadata {
-		r.owners[key] = cmp.Or(n.owner, r.owners[key])
+	for n := range old.metadata.all() {
+		r.owners[n.name] = cmp.Or(n.owner, r.owners[n.name])
 	}
 	for name, q := range old.queues {
 		r.owners[name] = cmp.Or(q.owner, r.owners[name])

@@ -632,7 +632,7 @@ func (w *world) checkPins(p *proc) {
 	for _, q := range s.queues {
 		pins[q.countersAt]++
 	}
-	for _, n := range s.metadata {
+	for _, n := range s.metadata.entries.All() {
 		pins[n.at]++
 	}
 	for _, t := range s.senders {
@@ -676,8 +676,8 @@ func (w *world) checkPins(p *proc) {
 			weight += weightQueue + int64(len(q.Name))
 		}
 	}
-	for _, n := range s.metadata {
-		weight += int64(len(n.key) + len(n.value))
+	for n := range s.metadata.all() {
+		weight += int64(len(n.name) + len(n.value))
 	}
 	if weight != s.weight || details != s.details {
 		panic(fmt.Sprintf("%s has weight %d + %d, want %d + %d", p.ledger, s.weight, s.details, weight, details))

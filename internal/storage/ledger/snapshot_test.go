@@ -25,8 +25,9 @@ func snapshot(s *state) string {
 			fmt.Fprintf(&b, "queue %s %d %d %v\n", name, q.Live, q.Bytes, *q.Counters.All())
 		}
 	}
-	for _, key := range slices.Sorted(maps.Keys(s.metadata)) {
-		fmt.Fprintf(&b, "note %s %x\n", key, s.metadata[key].value)
+	metadata := maps.Collect((&Ledger{state: s}).AllMetadata())
+	for _, key := range slices.Sorted(maps.Keys(metadata)) {
+		fmt.Fprintf(&b, "note %s %x\n", key, metadata[key])
 	}
 	for _, dest := range slices.Sorted(maps.Keys(s.senders)) {
 		fmt.Fprintf(&b, "sender %s %d\n", dest, s.senders[dest].last)

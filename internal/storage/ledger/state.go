@@ -41,7 +41,7 @@ type state struct {
 	queues      map[string]*Queue
 	byExecution map[string][]*Queue
 	accounts    accounts
-	metadata    map[string]*metadataEntry
+	metadata    metadataTable
 	senders     map[string]*sender
 	receivers   map[string]*receiver
 	secret      secret
@@ -89,7 +89,6 @@ func newState() *state {
 		queues:      map[string]*Queue{},
 		byExecution: map[string][]*Queue{},
 		accounts:    accounts{},
-		metadata:    map[string]*metadataEntry{},
 		senders:     map[string]*sender{},
 		receivers:   map[string]*receiver{},
 		tables:      map[*frame][]table{},
@@ -419,23 +418,13 @@ func (s *state) removeMessage(e *Entry) {
 }
 
 func (s *state) putMetadata(r *record) {
-	var previousOwner uint32
-	if n := s.metadata[r.name]; n != nil {
-		previousOwner = n.owner
-		s.chargeMetadata(n, -1)
-		s.unpinTable(&n.at)
-		delete(s.metadata, r.name)
-	}
-	if r.value == nil {
-		return
-	}
-	n := &metadataEntry{key: r.name, value: r.value, owner: r.owner}
-	s.chargeMetadata(n, 1)
-	s.metadata[n.key] = n
-	s.pinTable(&n.at, n)
-	if id, ok := strings.CutPrefix(n.key, wire.ExecutionKeyPrefix); ok && n.owner != previousOwner {
+	previous, previousOwner := s.metadata.get(r.name)
+	s.chargeMetadata(r.name, previous, previousOwner, -1)
+	s.metadata.put(r, s.frame)
+	s.chargeMetadata(r.name, r.value, r.owner, 1)
+	if id, ok := strings.CutPrefix(r.name, wire.ExecutionKeyPrefix); ok && r.value != nil && r.owner != previousOwner {
 		for _, q := range s.byExecution[id] {
-			s.accounts.assignQueue(q, n.owner)
+			s.accounts.assignQueue(q, r.owner)
 		}
 	}
 }

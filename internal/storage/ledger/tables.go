@@ -67,20 +67,6 @@ func (w *receiver) add(number, watermark uint64) {
 	}
 }
 
-// metadataEntry is a key-value pair that the service that owns the ledger stores in it.
-type metadataEntry struct {
-	key   string
-	value []byte
-	owner uint32
-	at    *frame
-}
-
-func (n *metadataEntry) pinned() *frame { return n.at }
-
-func (n *metadataEntry) record() record {
-	return record{kind: KindMetadata, name: n.key, value: n.value, owner: n.owner}
-}
-
 func (q *Queue) pinned() *frame { return q.countersAt }
 
 func (q *Queue) record() record {

@@ -138,7 +138,7 @@ func (l *Ledger) writeHead(space int) *headWriter {
 	l.stage.deleteQueues = append(l.stage.deleteQueues, l.aggregates.sweep(l.state, l.stage.deleteQueues)...)
 	slices.Sort(l.stage.deleteQueues)
 	names := slices.Compact(l.stage.deleteQueues) // a second record would add the counters again
-	l.stage.deleteQueues = nil
+	l.stage.deleteQueues, w.records = nil, slices.Grow(w.records, len(names))
 	for _, name := range names {
 		q := l.queues[name]
 		switch {

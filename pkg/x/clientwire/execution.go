@@ -29,6 +29,14 @@ const (
 // MaxExecutionWait is the longest time for which a router holds back a status.
 const MaxExecutionWait = 10 * time.Second
 
+// HeaderPrefer with the value PreferMinimal (RFC 7240) lets a router shorten the status of a running execution after a
+// start request, and that of a succeeded one after a request for its result. Such a status has only Execution, State,
+// Finished, StartedAt and Result. It is a header because older routers refuse unknown fields.
+const (
+	HeaderPrefer  = "Prefer"
+	PreferMinimal = "return=minimal"
+)
+
 // ExecutionStatusRequest requests the status of an execution.
 type ExecutionStatusRequest struct {
 	// WaitMs delays the reply until the status is Finished, for at most this long. It must not exceed

@@ -2,11 +2,13 @@ package app_test
 
 import (
 	"context"
+	"errors"
 	"testing"
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/app"
 	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 func TestCloseAfter_FailsWithoutResultsOfPlainRoute(t *testing.T) {
@@ -62,4 +64,25 @@ func TestRunEnd_AcceptsUnknownFields(t *testing.T) {
 	mesh.Serve(shop)
 	receipt := must(mesh.Connect(client.Namespace("shop")).Enqueue(ctx, "shop.finished", "shop.finished", []byte(`{"id": "run", "added": 1}`)))
 	wantResult(t, finished.Handle(receipt.Handle), "run")
+}
+
+func TestMinimalStatus_OmitsOnlyWhatTheCallerDoesNotNeed(t *testing.T) {
+	t.Parallel()
+	mesh, ctx, shop := startMesh(t), testContext(t), app.New("shop")
+	leaf := app.NewResultStage[order, int](shop, "leaf")
+	leaf.Work(echoID)
+	c := mesh.Connect()
+	start := client.Start{Input: []client.Message{{To: client.Queue("run", "shop.leaf"), Data: []byte(`{"id":7}`)}}, MinimalStatus: true}
+	if got := must(c.StartExecution(ctx, "run", start)); got.State != protocol.ExecutionRunning || got.StartedAt.IsZero() || got.Finished || got.Routes != nil {
+		t.Errorf("got %+v, want a running execution without routes", got)
+	}
+	mesh.Serve(shop)
+	wantResult(t, leaf.Execution("run"), 7)
+	if got := must(c.StartExecution(ctx, "run", start)); !got.Finished || got.Acknowledged != 1 {
+		t.Errorf("got %+v for the repeated start, want the whole status of the ended execution", got)
+	}
+	_, err := must(leaf.Start(ctx, order{ID: -1})).Result(ctx)
+	if failure, ok := errors.AsType[*client.ExecutionError](err); !ok || len(failure.Status.Failures) != 1 {
+		t.Errorf("got %v, want an error with the failed item", err)
+	}
 }

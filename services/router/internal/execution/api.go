@@ -54,7 +54,7 @@ func (a *API) status(ctx context.Context, id string, q clientwire.ExecutionStatu
 	if q.Input && q.Result {
 		return protocol.ExecutionStatus{}, protocol.Errorf(protocol.CodeInvalidArgs, "input and result may not fit into one reply: request them separately")
 	}
-	return a.send(ctx, wire.ExecutionRequest{Execution: id, WaitMs: q.WaitMs, Input: q.Input, Result: q.Result})
+	return a.send(ctx, wire.ExecutionRequest{Execution: id, WaitMs: q.WaitMs, Input: q.Input, Result: q.Result, Minimal: mesh.PrefersMinimal(ctx)})
 }
 
 func (a *API) start(ctx context.Context, id string, q clientwire.ExecutionStartRequest) (protocol.ExecutionStatus, error) {
@@ -64,7 +64,7 @@ func (a *API) start(ctx context.Context, id string, q clientwire.ExecutionStartR
 	if q.RerunOf != "" {
 		return a.rerun(ctx, id, q.RerunOf)
 	}
-	return a.send(ctx, wire.ExecutionRequest{Execution: id, Start: &q})
+	return a.send(ctx, wire.ExecutionRequest{Execution: id, Start: &q, Minimal: mesh.PrefersMinimal(ctx)})
 }
 
 func (a *API) cancel(ctx context.Context, id string, q clientwire.ExecutionCancelRequest) (protocol.ExecutionStatus, error) {

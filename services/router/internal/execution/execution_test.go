@@ -28,17 +28,16 @@ func TestSummaries_EvictOldestOfFullShare(t *testing.T) {
 				r := &run{id: id, ExecutionRecord: wire.ExecutionRecord{User: id[:len(id)-1], Ended: int64(i)}}
 				ss.add(r, wire.Usage{Memory: 10, Storage: 10}, new(clock.Tick))
 			}
-			ss.sort()
 			var got []string
 			for s := ss.firstExcess(room, 0); s != nil; s = ss.firstExcess(room, 0) {
 				ss.evict(s)
-				got = append(got, s.Execution)
+				got = append(got, s.execution())
 			}
 			if strings.Join(got, " ") != c.want {
 				t.Errorf("%s, with room %+v: got the evictions %v, want %q", name, room, got, c.want)
 			}
 			if s := ss.takeFreeable(int64(minRetention) - 1); s != nil {
-				t.Errorf("%s: got the free id %s, want none before %v", name, s.Execution, minRetention)
+				t.Errorf("%s: got the free id %s, want none before %v", name, s.execution(), minRetention)
 			}
 		}
 	}

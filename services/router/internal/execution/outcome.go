@@ -175,6 +175,11 @@ func (t *Table) status(r *run, c *snapshot) protocol.ExecutionStatus {
 	return s
 }
 
+// minimalStatus describes r, which is running or has succeeded, for a wire.ExecutionRequest with Minimal.
+func (r *run) minimalStatus() protocol.ExecutionStatus {
+	return protocol.ExecutionStatus{Execution: r.id, State: r.State, Finished: r.State.HasEnded(), StartedAt: timeOf(r.Started)}
+}
+
 func (r *run) addSummary(s *protocol.ExecutionStatus) {
 	s.Finished, s.Failures = true, r.Failures
 	s.Routes = slices.Grow(s.Routes, max(0, len(r.Summary)-1)) // one key is that of the totals

@@ -32,10 +32,10 @@ func (t *Table) Handle(ctx context.Context, q wire.ExecutionRequest) (protocol.E
 	}
 	if q.Start != nil {
 		s := t.parseStart(&q)
-		err := t.commitStart(ctx, q.Execution, s)
+		status, err := t.commitStart(ctx, q.Execution, s)
 		s.endSpan(err)
-		if err != nil {
-			return protocol.ExecutionStatus{}, err
+		if err != nil || q.Minimal && status.State == protocol.ExecutionRunning {
+			return status, err
 		}
 	}
 	if err := t.skip(ctx, &q); err != nil {
@@ -161,6 +161,10 @@ func (t *Table) view(r *run, c *snapshot, q *wire.ExecutionRequest) (view, error
 		return view{}, err
 	}
 	switch {
+	case q.Minimal && q.Result && r.State == protocol.ExecutionSucceeded:
+		v := view{status: r.minimalStatus()}
+		v.status.Result = t.cachedOutput(r)
+		return v, nil
 	case r.State != "":
 	case c.doubt != "":
 		return view{}, protocol.Errorf(protocol.CodeUnavailable, "execution %s has no known message, but %s", r.id, c.doubt)
@@ -220,11 +224,7 @@ func (t *Table) list(ctx context.Context, applications wire.Applications) ([]lis
 				return
 			}
 		}
-		for s := range t.summaries.of(applications) { // they come last, because an execution can end during the scan
-			if !yield(s.listing) {
-				return
-			}
-		}
+		t.summaries.of(applications)(yield) // they come last, because an execution can end during the scan
 	}
 	byID := make(map[string]listing)
 	err := shardhost.Scan(ctx, t.exec, all, func(l listing) bool {

@@ -54,15 +54,15 @@ func (t *Table) expireSummaries() {
 			break
 		}
 		if ss.evictSkips(s) {
-			t.touch(t.activate(t.lookup(s.Execution)))
+			t.touch(t.activate(t.lookup(s.execution())))
 			continue
 		}
 		t.warnOfEviction(s)
 		t.evict(s)
 	}
 	for range maxExpiriesPerTick {
-		if s, ok := ss.evictions.TakeDue(t.Clock.Now); ok {
-			t.evict(s)
+		if key, ok := ss.evictions.TakeDue(t.Clock.Now); ok {
+			t.evict(key.get())
 		} else if s := ss.takeFreeable(t.Clock.Now); s != nil {
 			t.expire(s)
 		} else {
@@ -73,9 +73,9 @@ func (t *Table) expireSummaries() {
 
 func (t *Table) evict(s *summary) {
 	t.summaries.evict(s)
-	t.Ledger.DeleteRecords(s.Execution, retainedRecords...)
+	t.Ledger.DeleteRecords(s.execution(), retainedRecords...)
 	if s.hasSkips {
-		t.touch(t.activate(t.lookup(s.Execution)))
+		t.touch(t.activate(t.lookup(s.execution())))
 	}
 }
 
@@ -85,15 +85,19 @@ func (t *Table) warnOfEviction(s *summary) {
 	}
 	s.share.nextWarning = t.Clock.Now + int64(evictionWarningInterval)
 	t.Log.Warn("ended executions fill their user's share; deleting the oldest early (lower their retention, or add memory or storage)",
-		"shard", t.Name(), "user", s.share.user, "execution", s.Execution)
+		"shard", t.Name(), "user", s.share.user, "execution", s.execution())
 }
 
 // expire frees the id of an evicted execution, or tries again later if some of its state remains.
 func (t *Table) expire(s *summary) {
-	r := t.lookup(s.Execution)
-	if t.Ledger.DeleteRecords(r.id, retainedRecords...) || !t.isClean(r) || r.isQuerying {
-		t.summaries.evicted.Add(expiry{t.Clock.Now + int64(minRetention), s})
-		t.touch(t.activate(r))
+	id := s.execution()
+	r := t.active[id]
+	if r == nil { // it was released, so its record has nothing that isClean needs, and decoding that is slow
+		r = &run{id: id, ExecutionRecord: wire.ExecutionRecord{Application: s.key.group.application}}
+	}
+	if t.Ledger.DeleteRecords(id, retainedRecords...) || !t.isClean(r) || r.isQuerying {
+		t.summaries.evicted.Add(expiry{t.Clock.Now + int64(minRetention), s.key})
+		t.touch(t.activate(t.lookup(id)))
 		return
 	}
 	t.summaries.remove(s)

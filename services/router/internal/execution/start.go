@@ -182,18 +182,21 @@ func traceOf(m *message.Message) string {
 	return tracing.Parent(m.Headers).TraceID().String()
 }
 
-// commitStart applies s and waits for the commit, after which a status counts the input.
-func (t *Table) commitStart(ctx context.Context, id string, s *start) error {
+// commitStart applies s and waits for the commit, after which a status counts the input. It returns a minimal status.
+func (t *Table) commitStart(ctx context.Context, id string, s *start) (protocol.ExecutionStatus, error) {
+	var status protocol.ExecutionStatus
 	var refusal error
 	err := t.Shard.Call(ctx, func(done func()) {
 		r := t.lookup(id)
-		refusal = t.create(r, s)
+		if refusal = t.create(r, s); refusal == nil {
+			status = r.minimalStatus()
+		}
 		t.awaitCommit(r, done)
 	})
 	if err != nil {
-		return err
+		return protocol.ExecutionStatus{}, err
 	}
-	return refusal
+	return status, refusal
 }
 
 // create stages a running execution with its input in one commit, unless s has already created it.

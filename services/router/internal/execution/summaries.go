@@ -2,7 +2,6 @@ package execution
 
 import (
 	"cmp"
-	"container/list"
 	"iter"
 	"maps"
 	"slices"
@@ -10,6 +9,7 @@ import (
 	"unique"
 
 	"github.com/waybill-mq/waybill/internal/shard/quota"
+	"github.com/waybill-mq/waybill/internal/storage/packed"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/internal/shard/clock"
@@ -55,62 +55,86 @@ func (r *run) keptSince() int64 { return max(r.Ended, r.Expired) }
 // skipped dead letters, and its id as soon as minRetention allows. A full share loses all skipped dead letters first.
 // Times are clock.Clock values.
 //
-// A busy shard has hundreds of thousands of evicted summaries, and every garbage collection follows each pointer to or
-// from them. Each is therefore in only one map and one heap.
+// A busy shard has hundreds of thousands of summaries, so none is an object that the garbage collector must visit.
 type summaries struct {
-	byApplication map[string]map[string]*summary // by application and id; none is empty
-	shares        map[string]*share              // by user; none is empty
-	evictions     clock.Alarms[*summary]         // the end of the retention of those in a share
-	evicted       clock.Timers[expiry]           // one for each of the others
-	usage         wire.Usage                     // of all shares
-	bytes         int64                          // the memory of all summaries, including the evicted ones
-	isPruned      bool                           // no share has grown since all were found to fit
+	byApplication map[string]*summaryGroup // none is empty
+	shares        map[string]*share        // by user; none is empty
+	evictions     clock.Alarms[summaryKey] // the end of the retention of those in a share
+	evicted       clock.Timers[expiry]     // one for each of the others
+	usage         wire.Usage               // of all shares
+	bytes         int64                    // the memory of all summaries, including the evicted ones
+	added         int64                    // orders the summaries that have ended in the same millisecond
+	isPruned      bool                     // no share has grown since all were found to fit
 }
 
-// share holds one user's summaries, oldest first.
+// summaryGroup holds the summaries of one application, by execution.
+type summaryGroup struct {
+	application string
+	members     packed.Map[summary]
+}
+
+type summaryKey struct {
+	group *summaryGroup
+	id    packed.ID
+}
+
+func (k summaryKey) get() *summary { return k.group.members.Get(k.id) }
+
+// share holds one user's summaries, ordered by their end.
 type share struct {
 	user        string
-	order       list.List
-	withSkips   list.List // those whose skipped dead letters are kept
-	nextWarning int64     // the earliest time for the next warning about an eviction
+	order       clock.Alarms[summaryKey]
+	withSkips   clock.Alarms[summaryKey] // those whose skipped dead letters are kept
+	nextWarning int64                    // the earliest time for the next warning about an eviction
 	usage       wire.Usage
 }
 
+// A pointer to a summary is valid until another one is added or removed.
 type summary struct {
-	listing
+	key     summaryKey
+	state   unique.Handle[protocol.ExecutionState]
+	started int64 // Unix milliseconds
 
-	ended      int64 // Unix milliseconds
 	usage      wire.Usage
-	memory     int64  // its part of summaries.bytes once it is evicted
-	freeableAt int64  // when the id may be used again
-	share      *share // nil once it is evicted
-	position   *list.Element
-	skips      *list.Element // in share.withSkips, or nil
-	skipUsage  wire.Usage    // the part of usage that the skipped dead letters take
-	hasSkips   bool          // the DLQ shard may still hold the dead letters of skipped items
+	memory     int64      // its part of summaries.bytes once it is evicted
+	freeableAt int64      // when the id may be used again
+	share      *share     // nil once it is evicted
+	skipUsage  wire.Usage // the part of usage that the skipped dead letters take
+	keepsSkips bool       // it is in share.withSkips
+	hasSkips   bool       // the DLQ shard may still hold the dead letters of skipped items
+}
+
+func (s *summary) execution() string {
+	id, _ := s.key.group.members.Content(s.key.id)
+	return string(id)
 }
 
 // expiry is the time at which the id of an evicted summary is next considered for reuse.
 type expiry struct {
-	at      int64
-	summary *summary
+	at  int64
+	key summaryKey
 }
 
 // Before orders expiries by their time.
 func (e expiry) Before(other expiry) bool { return e.at < other.at }
 
 // find returns r's summary, or nil.
-func (ss *summaries) find(r *run) *summary { return ss.byApplication[r.Application][r.id] }
+func (ss *summaries) find(r *run) *summary {
+	if g := ss.byApplication[r.Application]; g != nil {
+		return g.members.Get(packed.IDOf(r.id))
+	}
+	return nil
+}
 
 // of iterates over the summaries of the given applications, or all if there are none. They may change meanwhile.
-func (ss *summaries) of(applications []string) iter.Seq[*summary] {
+func (ss *summaries) of(applications []string) iter.Seq[listing] {
 	if len(applications) == 0 {
 		applications = slices.Collect(maps.Keys(ss.byApplication))
 	}
-	return func(yield func(*summary) bool) {
+	return func(yield func(listing) bool) {
 		for _, application := range applications {
-			for _, s := range ss.byApplication[application] {
-				if !yield(s) {
+			for _, s := range cmp.Or(ss.byApplication[application], &summaryGroup{}).members.All() {
+				if !yield(listing{s.execution(), application, s.state.Value(), s.started}) {
 					return
 				}
 			}
@@ -118,36 +142,29 @@ func (ss *summaries) of(applications []string) iter.Seq[*summary] {
 	}
 }
 
-// add adds r as its user's newest summary.
+// add adds r to its user's share.
 func (ss *summaries) add(r *run, usage wire.Usage, now *clock.Tick) {
 	if ss.byApplication == nil {
-		ss.byApplication, ss.shares = make(map[string]map[string]*summary), make(map[string]*share)
+		ss.byApplication, ss.shares = make(map[string]*summaryGroup), make(map[string]*share)
 	}
 	if ss.byApplication[r.Application] == nil {
-		ss.byApplication[r.Application] = make(map[string]*summary)
+		ss.byApplication[r.Application] = &summaryGroup{application: r.Application}
 	}
 	if ss.shares[r.User] == nil {
 		ss.shares[r.User] = &share{user: r.User}
 	}
-	s := &summary{listing: r.listed(), ended: r.keptSince(), usage: usage, freeableAt: now.Now + int64(minRetention), share: ss.shares[r.User]}
-	s.Application = unique.Make(r.Application).Value()
-	s.position, s.share.usage = s.share.order.PushBack(s), s.share.usage.Add(usage)
+	key, sh := summaryKey{ss.byApplication[r.Application], packed.IDOf(r.id)}, ss.shares[r.User]
+	s := summary{key: key, started: r.Started, usage: usage, freeableAt: now.Now + int64(minRetention), share: sh}
+	ss.added++
+	position := r.keptSince()*int64(time.Millisecond) + ss.added%int64(time.Millisecond)
+	sh.order.Set(key, position)
 	if s.hasSkips = r.ItemCounts[""][1] > 0 && !r.KeepsDeadLetters; s.hasSkips {
-		s.skips, s.skipUsage = s.share.withSkips.PushBack(s), r.SkippedUsage
+		s.keepsSkips, s.skipUsage = true, r.SkippedUsage
+		sh.withSkips.Set(key, position)
 	}
-	ss.byApplication[r.Application][r.id], ss.isPruned = s, false
-	ss.usage, ss.bytes = ss.usage.Add(usage), ss.bytes+usage.Memory
+	key.group.members.Put(r.id, nil, s)
+	sh.usage, ss.usage, ss.bytes, ss.isPruned = sh.usage.Add(usage), ss.usage.Add(usage), ss.bytes+usage.Memory, false
 	ss.update(r, now)
-}
-
-// sort orders the shares after their summaries were restored.
-func (ss *summaries) sort() {
-	for _, s := range slices.SortedFunc(ss.of(nil), func(a, b *summary) int { return cmp.Compare(a.ended, b.ended) }) {
-		s.share.order.MoveToBack(s.position)
-		if s.skips != nil {
-			s.share.withSkips.MoveToBack(s.skips)
-		}
-	}
 }
 
 // update applies a change of r's state or end time.
@@ -156,9 +173,9 @@ func (ss *summaries) update(r *run, now *clock.Tick) {
 	if s == nil {
 		return
 	}
-	if s.State = r.State; s.share != nil {
+	if s.state = unique.Make(r.State); s.share != nil {
 		age := now.Wall - r.keptSince()*int64(time.Millisecond)
-		ss.evictions.Set(s, now.Now+int64(r.retention())-age)
+		ss.evictions.Set(s.key, now.Now+int64(r.retention())-age)
 	}
 }
 
@@ -173,7 +190,7 @@ func (ss *summaries) firstExcess(room wire.Usage, now int64) *summary {
 	var total wire.Usage
 	for _, sh := range ss.shares {
 		// The newest result stays long enough to be read, however large it is, and displaces no other.
-		if sh.order.Len() > 1 || sh.withSkips.Len() > 0 || sh.oldest().freeableAt <= now {
+		if sh.order.Len() > 1 || sh.withSkips.Len() > 0 || sh.order.First().get().freeableAt <= now {
 			evictable, total = append(evictable, sh), total.Add(sh.usage)
 		}
 	}
@@ -182,13 +199,16 @@ func (ss *summaries) firstExcess(room wire.Usage, now int64) *summary {
 		return nil
 	}
 	return slices.MaxFunc(evictable, func(a, b *share) int {
-		return cmp.Or(cmp.Compare(size(a.usage), size(b.usage)), cmp.Compare(b.oldest().ended, a.oldest().ended))
-	}).oldest()
+		return cmp.Or(cmp.Compare(size(a.usage), size(b.usage)), cmp.Compare(b.candidates().Next(), a.candidates().Next()))
+	}).candidates().First().get()
 }
 
-func (sh *share) oldest() *summary {
-	s, _ := cmp.Or(sh.withSkips.Front(), sh.order.Front()).Value.(*summary)
-	return s
+// candidates returns the summaries that lose something first if the share is full.
+func (sh *share) candidates() *clock.Alarms[summaryKey] {
+	if sh.withSkips.Len() > 0 {
+		return &sh.withSkips
+	}
+	return &sh.order
 }
 
 // free subtracts a part of s's usage.
@@ -199,11 +219,11 @@ func (ss *summaries) free(s *summary, usage wire.Usage) {
 
 // evictSkips ends the retention of s's skipped dead letters, and reports whether it had any.
 func (ss *summaries) evictSkips(s *summary) bool {
-	if s.skips == nil {
+	if !s.keepsSkips {
 		return false
 	}
-	s.share.withSkips.Remove(s.skips)
-	s.skips, ss.bytes = nil, ss.bytes-s.skipUsage.Memory
+	s.share.withSkips.Remove(s.key)
+	s.keepsSkips, ss.bytes = false, ss.bytes-s.skipUsage.Memory
 	ss.free(s, s.skipUsage)
 	return true
 }
@@ -213,23 +233,23 @@ func (ss *summaries) evict(s *summary) {
 	ss.evictSkips(s)
 	s.memory = s.usage.Memory
 	ss.free(s, s.usage)
-	s.share.order.Remove(s.position)
+	s.share.order.Remove(s.key)
 	if s.share.order.Len() == 0 {
 		delete(ss.shares, s.share.user)
 	}
-	s.share, s.position = nil, nil
-	ss.evictions.Remove(s)
-	ss.evicted.Add(expiry{s.freeableAt, s})
+	s.share = nil
+	ss.evictions.Remove(s.key)
+	ss.evicted.Add(expiry{s.freeableAt, s.key})
 }
 
 // takeFreeable returns an evicted summary whose id may be freed, or nil. The caller must remove it, or add a new expiry.
 func (ss *summaries) takeFreeable(now int64) *summary {
 	for len(ss.evicted) > 0 && ss.evicted[0].at <= now {
-		s := ss.evicted.RemoveFirst().summary
+		s := ss.evicted.RemoveFirst().key.get()
 		if s.freeableAt <= now {
 			return s
 		}
-		ss.evicted.Add(expiry{s.freeableAt, s}) // clearSkips has postponed it
+		ss.evicted.Add(expiry{s.freeableAt, s.key}) // clearSkips has postponed it
 	}
 	return nil
 }
@@ -237,13 +257,13 @@ func (ss *summaries) takeFreeable(now int64) *summary {
 // keepsSkips reports whether an execution has a summary whose skipped dead letters are not evicted.
 func (ss *summaries) keepsSkips(r *run) bool {
 	s := ss.find(r)
-	return s != nil && s.skips != nil
+	return s != nil && s.keepsSkips
 }
 
 // hasExpiredSkips reports whether an execution's skipped dead letters are evicted, and have yet to be deleted.
 func (ss *summaries) hasExpiredSkips(r *run) bool {
 	s := ss.find(r)
-	return s != nil && s.skips == nil && s.hasSkips
+	return s != nil && !s.keepsSkips && s.hasSkips
 }
 
 // clearSkips records that deletion. The id stays in use until a delayed copy of the request has expired.
@@ -255,8 +275,9 @@ func (ss *summaries) clearSkips(r *run, now int64) {
 // remove deletes an evicted summary that takeFreeable has returned.
 func (ss *summaries) remove(s *summary) {
 	ss.bytes -= s.memory
-	delete(ss.byApplication[s.Application], s.Execution)
-	if len(ss.byApplication[s.Application]) == 0 {
-		delete(ss.byApplication, s.Application)
+	g := s.key.group
+	g.members.Delete(s.key.id)
+	if g.members.Len() == 0 {
+		delete(ss.byApplication, g.application)
 	}
 }

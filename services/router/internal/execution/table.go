@@ -158,7 +158,6 @@ func (t *Table) Open() {
 	}
 	t.auditItems()
 	t.abandonDamagedJoins()
-	t.summaries.sort()
 }
 
 func (t *Table) restore(r *run, size int) {

@@ -40,6 +40,12 @@ func (a *Alarms[K]) Next() int64 {
 	return a.timers[0].at
 }
 
+// Len returns the number of alarms.
+func (a *Alarms[K]) Len() int { return len(a.times) }
+
+// First returns the key of the earliest alarm, which must exist.
+func (a *Alarms[K]) First() K { return a.timers[0].key }
+
 // TakeDue removes the earliest alarm and returns its key, unless its time is after now.
 func (a *Alarms[K]) TakeDue(now int64) (key K, ok bool) {
 	if a.Next() > now {
