@@ -15,7 +15,7 @@ import (
 
 // After a partition heals, the previous owner of a shard still receives requests. If it reported a dead
 // letter as missing, the router would unblock the dead letter's FIFO group.
-func TestExists_PreviousOwnerReportsNothingAsMissing(t *testing.T) {
+func TestExists_PreviousOwnerReportsNoMessageAsMissing(t *testing.T) {
 	ctx, conn := meshtest.Context(t), meshtest.Connect(t, meshtest.Server(t))
 	js, err := jetstream.New(conn)
 	if err != nil {

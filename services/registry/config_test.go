@@ -153,7 +153,7 @@ func TestConfig_PreservesUnknownKeys(t *testing.T) {
 	}
 }
 
-func TestConfigEdit_InvalidEditChangesNothing(t *testing.T) {
+func TestConfigEdit_InvalidEditKeepsStoredConfig(t *testing.T) {
 	server := meshtest.Server(t)
 	mustStart(t, server, registry.Options{})
 	l := startFakeRouter(t, server)

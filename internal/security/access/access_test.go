@@ -55,7 +55,7 @@ func TestMatches_CoversWholeSubject(t *testing.T) {
 	}
 }
 
-func TestPermits_EmptyListPermitsNothing(t *testing.T) {
+func TestPermits_EmptyListDeniesEveryName(t *testing.T) {
 	r := wire.Restrictions{Topics: []string{"a.>"}, Queues: []string{"*"}, Namespaces: []string{"n"}}
 	for _, c := range []struct {
 		kind Kind

@@ -67,7 +67,7 @@ func (n *localNode) awaitWrites(reason string) {
 	n.until("heartbeats are written "+reason, func() bool { return n.writes() >= before+2 })
 }
 
-func TestManager_RenewsWithoutWritingWhileAlone(t *testing.T) {
+func TestManager_SoleInstanceRenewsWithoutWriting(t *testing.T) {
 	n := startLocalNode(t)
 	before := n.writes()
 	n.until("the lease has been renewed for longer than it lasts", func() bool { return n.probes.Load() > 6 && n.manager.Holds("router-00") })
@@ -94,7 +94,7 @@ func TestManager_SharesWithSeparateInstanceAfterSkippingWrites(t *testing.T) {
 	})
 }
 
-func TestManager_DetectsDiskFaultsWhileAlone(t *testing.T) {
+func TestManager_SoleInstanceDetectsDiskFaults(t *testing.T) {
 	n := startLocalNode(t)
 	n.full.Store(true)
 	n.awaitWrites("after a failed probe")
@@ -102,7 +102,7 @@ func TestManager_DetectsDiskFaultsWhileAlone(t *testing.T) {
 	n.until("the lease expires on a hung disk", func() bool { return n.manager.LeaseState("router-00") == lease.Expired })
 }
 
-func TestManager_RecordsTailsWhileAlone(t *testing.T) {
+func TestManager_SoleInstanceRecordsTails(t *testing.T) {
 	n := startLocalNode(t)
 	before := n.writes()
 	if _, err := n.js.Publish(t.Context(), "wb.log.router.router-01", []byte("x")); err != nil {

@@ -25,7 +25,7 @@ func fill(t *testing.T, s *Shard, queue string, cost wire.Usage) int {
 	return 0
 }
 
-func TestTracker_FullQueueLeavesCapacityForOthers(t *testing.T) {
+func TestTracker_FullQueueLeavesCapacityForOtherQueues(t *testing.T) {
 	t.Parallel()
 	for _, cost := range []wire.Usage{{Memory: 30}, {Storage: 20}} { // 640 of either fit
 		tracker := NewTracker(38_400)

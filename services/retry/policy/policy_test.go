@@ -90,7 +90,7 @@ func TestDecide_AppliesDefaults(t *testing.T) {
 	}
 }
 
-func TestDecide_SnoozeConsumesNothing(t *testing.T) {
+func TestDecide_SnoozeConsumesNoAttempt(t *testing.T) {
 	for ms, delay := range map[int64]time.Duration{-1: 100 * time.Millisecond, 250: 250 * time.Millisecond, 7_200_000: 2 * time.Hour, 1 << 62: 365 * 24 * time.Hour} {
 		for fifo, action := range map[bool]wire.RetryAction{false: wire.ActionRetryAt, true: wire.ActionHold} {
 			item := wire.DecideItem{Outcome: protocol.Snoozed, At: at, Attempt: 3, MaxRetries: 3, Incomplete: 19, BackoffMs: 9000, FIFO: fifo, RetryAfterMs: ms}

@@ -127,7 +127,7 @@ func TestRestrictedOperator_ReachesOnlyItsApplications(t *testing.T) {
 	before := other.state(t, root)
 	walkOperations(t, c, other)
 	walkHTTP(t, web{t, m, m.HTTPClient(t), user.Token}, other)
-	operateOwn(t, c, newAppData(t, m, "shop"), newAppData(t, m, "till"))
+	administerOwnApplication(t, c, newAppData(t, m, "shop"), newAppData(t, m, "till"))
 	if after := other.state(t, root); after != before {
 		t.Errorf("the other application: got %s, want %s", after, before)
 	}
@@ -253,7 +253,7 @@ func (w web) attack(method, path string, hasBody bool, other *appData) {
 	}
 }
 
-func operateOwn(t *testing.T, c conn, shop, till *appData) {
+func administerOwnApplication(t *testing.T, c conn, shop, till *appData) {
 	t.Helper()
 	ctx := meshtest.Context(t)
 	want := func(what string, got, want any) {

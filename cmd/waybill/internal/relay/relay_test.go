@@ -214,7 +214,7 @@ func TestRelay_TakesNoLockWhileDisconnected(t *testing.T) {
 	})
 }
 
-func TestRelay_HungDestinationsLeaveRoomForOthers(t *testing.T) {
+func TestRelay_HungDestinationsDoNotBlockHealthyOnes(t *testing.T) {
 	inBubble(t, func(t *testing.T, f *fake) {
 		f.latency["hung"] = time.Hour
 		for i := range 3 * maxClaims {

@@ -58,7 +58,7 @@ func TestEndpoints_StartsWithAddressThatWorkedLast(t *testing.T) {
 	}
 }
 
-func TestEndpoints_HungAddressesLeaveTimeForOthers(t *testing.T) {
+func TestEndpoints_HungAddressesLeaveTimeForLaterAddresses(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		e, start := newEndpoints(t, driver.Config{Options: urlOption("x://a,b,c")}), time.Now()

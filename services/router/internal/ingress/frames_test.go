@@ -43,7 +43,7 @@ func TestFrame_HandlesEachPublishSeparately(t *testing.T) {
 	}
 }
 
-func TestFrame_InvalidFrameStoresNothing(t *testing.T) {
+func TestFrame_InvalidFrameStoresNoMessage(t *testing.T) {
 	t.Parallel()
 	for name, second := range map[string]struct{ reply, body string }{
 		"unsafe reply":      {reply: "2-1-99.b c"},

@@ -64,15 +64,15 @@ func (ss *Set) ForQueue(name string, kind scope.Kind) broker.Store {
 		return ss.Builtin
 	}
 	r := ss.Active(ss.Routing.BrokerForQueue(name))
-	if r == nil || StaysInMesh(kind, &r.Caps) {
+	if r == nil || RequiresBuiltin(kind, &r.Caps) {
 		return ss.Builtin
 	}
 	return r.Store
 }
 
-// StaysInMesh reports whether a queue of the given kind uses the builtin broker, although it is routed to a remote broker
+// RequiresBuiltin reports whether a queue of the given kind uses the builtin broker, although it is routed to a remote broker
 // with the capabilities c. A listener's queue is not durable, so only a broker that stores nothing serves it.
-func StaysInMesh(kind scope.Kind, c *driver.Capabilities) bool {
+func RequiresBuiltin(kind scope.Kind, c *driver.Capabilities) bool {
 	return kind == scope.KindListener && !c.TopicsOnly
 }
 

@@ -193,7 +193,7 @@ func (in *Inspector) CheckNames(p *brokerpool.Placement) error {
 			continue
 		}
 		i := slices.IndexFunc(p.Connected, func(r *brokerpool.Broker) bool { return r.ID == id })
-		if i < 0 || stores.StaysInMesh(q.Kind(), new(p.Connected[i].Info().Capabilities)) {
+		if i < 0 || stores.RequiresBuiltin(q.Kind(), new(p.Connected[i].Info().Capabilities)) {
 			continue
 		}
 		if err := p.Connected[i].ValidateName(name); err != nil {

@@ -60,7 +60,7 @@ func (b slowQueues) Depth(ctx context.Context, queue string, delays []int64) (dr
 	return driver.Depth{Ready: b.queries.Add(1)}, nil
 }
 
-func TestDepthCache_SlowQueuesDoNotStopOthers(t *testing.T) {
+func TestDepthCache_SlowQueuesDoNotStarveHealthyQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const slow = 3 * shardenv.MaxConcurrentQueries
 		var cache DepthCache
