@@ -10,7 +10,7 @@ import (
 
 const (
 	requirementsPage = "docs/development/requirements.md"
-	threatModelPage  = "docs/concepts/threat-model.md"
+	threatsPage      = "docs/development/threats.md"
 	conformanceDir   = "services/router/broker/brokertest"
 )
 
@@ -65,10 +65,10 @@ func TestRequirements_NameExistingTests(t *testing.T) {
 
 // Every threat must name at least one test, in the notation of the requirements page.
 func TestThreatModel_NamesExistingTests(t *testing.T) {
-	_, text, _ := strings.Cut(readFile(t, threatModelPage), "\n## Threats\n")
+	text := readFile(t, threatsPage)
 	rows := threatRow.FindAllStringSubmatch(text, -1)
 	if want := strings.Count(text, "\n| "); len(rows) != want || want == 0 {
-		t.Fatalf("parsed %d rows of %s, want %d", len(rows), threatModelPage, want)
+		t.Fatalf("parsed %d rows of %s, want %d", len(rows), threatsPage, want)
 	}
 	for _, row := range rows {
 		threat, cell := row[1], row[2]

@@ -27,8 +27,9 @@ config --data DIR and restore --data DIR.
 
 Terms:
   mesh          one deployment of Waybill's services, connected through NATS
+  application   a named set of jobs and stages, which an SDK declares
   execution     one run of a pipeline, with its own isolated queues
-  route         the name of a queue within an execution
+  route         a queue of an execution; that of a stage is APPLICATION.STAGE
   named queue   a mesh-wide queue of jobs, which are messages for a function
   observer      a topic subscriber with its own durable queue
   builtin       the default broker, which stores messages in NATS
@@ -216,7 +217,7 @@ var details = map[string]string{
 	"execution result":        "Writes the output of the final stage to stdout or, without a final stage, that of the only input message. Prints a warning on stderr if items were skipped. Exits with 10 and the cause if the execution has failed, 11 if it was cancelled or missed its deadline, 5 after the timeout, and 6 if it is unknown or was created by a publish instead of a start.",
 	"execution input":         "Prints one message per line, in the form that execution start --input reads, and the final stage on stderr.",
 	"execution skip":          "A failed item is a message that was dead-lettered, has expired, was cancelled or is lost. Its joins continue without its result. A skip is final: the dead letter stays readable for the execution's retention, but cannot be redriven. The final stage cannot be skipped.",
-	"execution rerun":         "Uses the stored input, final stage, deadline, failure budget and retention, and prints the new id. Every stage runs again. The original execution does not change.",
+	"execution rerun":         "Uses the stored input, final stage, deadline and retention, and prints the new id. Every stage runs again. The original execution does not change.",
 	"execution ls":            "DONE counts the acknowledged and the published messages. An execution that has ended stays listed until its summary expires, normally after 24 hours.",
 	"execution show":          "DONE counts the acknowledged and the published messages, and FAILURES the failed attempts. NEXT lists the routes to which a route's handlers have sent messages. DURATION spans a route's acknowledged attempts, and HANDLER TIME is their sum. Up to 20 waiting joins and 20 failed items follow.",
 	"execution close":         "Refuses further publishes, except those of the execution's running handlers. Follow-ups, retries and redrives continue. The execution then succeeds, or fails if it has failed items. Closing cannot be undone, and the id cannot be reused until its summary expires, normally after 24 hours.",

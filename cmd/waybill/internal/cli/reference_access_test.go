@@ -22,15 +22,14 @@ func TestReference_AccessIsCurrent(t *testing.T) {
 		"The same roles and restrictions apply to the [HTTP API](http.md#roles).")
 	p.roles()
 	p.restrictions()
-	p.requestSubjects()
+	p.requestSubjects(t)
 	p.otherSubjects()
-	p.restrictedSubjects()
 	p.compare(t, "access.md")
 }
 
 func (p *page) roles() {
 	purposes := map[wire.Role]string{
-		wire.RoleProducer: "Publish messages, create an application's queues, enqueue jobs, call functions, follow and cancel messages by their handles, and close, cancel and wait for executions",
+		wire.RoleProducer: "Publish messages, create an application's queues, enqueue jobs, call functions, follow and cancel messages by their handles, and start, signal, close, cancel and wait for executions",
 		wire.RoleWorker:   "Handle messages, serve functions and change named queues",
 		wire.RoleViewer:   "Read queues, dead letters with their payloads, histories, metrics and the masked configuration",
 		wire.RoleOperator: "Redrive, discard and delete messages, manage webhooks and read the audit log",
@@ -65,8 +64,7 @@ func (p *page) restrictions() {
 		{"`--namespace`", "Calling, serving and enqueuing jobs for the namespace's functions. With `--queue`, the default is `default`", "No"},
 	}, "Flag of `waybill user add`", "Permits", "Patterns")
 	p.text("In a pattern of topics or queues, `*` matches one dot-separated token, and a final `>` matches one or more, as in `orders.>`. " +
-		"A job needs both its named queue and its namespace, even as the `on_end` job of an execution or of its rerun. " +
-		"A restricted user cannot call the built-in functions that publish or enqueue, because NATS cannot check a destination in the body.")
+		"A job needs both its named queue and its namespace, even as the `on_end` job of an execution or of its rerun.")
 	p.heading(3, "Applications")
 	p.text("The application `APP` owns the routes and named queues `APP.*`, the namespace `APP`, and each execution whose first route is one of its own. " +
 		"A restricted user needs the application for any of those routes, even as a follow-up or a final stage. " +
@@ -76,21 +74,24 @@ func (p *page) restrictions() {
 		"Other restricted users get `FORBIDDEN`.")
 }
 
-func (p *page) requestSubjects() {
+func (p *page) requestSubjects(t *testing.T) {
+	t.Helper()
 	var rows [][]string
 	for _, rule := range access.Rules() {
-		row := roleRow(strings.TrimPrefix(rule.Subject, clientwire.Prefix), func(role wire.Role) bool { return rule.Check(&wire.User{Role: role}) == nil })
-		confined := "–"
+		subject := strings.TrimPrefix(rule.Subject, clientwire.Prefix)
+		roles := leastRoles(func(role wire.Role) bool { return rule.Check(&wire.User{Role: role}) == nil })
+		if strings.HasPrefix(subject, "fn.") {
+			requireInAliases(t, "| "+quote(subject[strings.LastIndex(subject, ".")+1:])+" | "+roles+" |")
+			continue
+		}
 		if rule.PerApplication {
-			confined = "Own"
-		} else if access.Includes(wire.RoleWorker, rule.Role) {
-			confined = "As worker"
+			roles += "; *Own*"
 		}
 		action := ""
 		if rule.Action != "" {
 			action = quote(rule.Action)
 		}
-		rows = append(rows, append(row, confined, action))
+		rows = append(rows, []string{quote(subject), roles, action})
 	}
 	p.heading(2, "Operators of applications")
 	p.text("An operator with `--application` has the access of a worker with these applications, and the requests that are marked *Own* below. " +
@@ -104,8 +105,9 @@ func (p *page) requestSubjects() {
 	p.heading(2, "Requests to the mesh")
 	p.text("A user publishes these subjects with the prefix " + quote(clientwire.UserSubject(exampleUser, clientwire.Prefix)) +
 		", where `USER` is its name. The last column gives the action in the [audit log](audit-log.md). " +
-		"[Authenticated clients](protocol.md#authenticated-clients) describes the protocol.")
-	p.table(rows, append(roleHeader(), "operator with `--application`", "Audit action")...)
+		"[Authenticated clients](protocol.md#authenticated-clients) describes the protocol, and " +
+		"`waybill user permissions NAME` prints the subjects of any user. [Compatibility functions](aliases.md#built-in-functions) have their own tables.")
+	p.table(rows, "Subject", "Least role", "Audit action")
 }
 
 // otherSubjects adds the permissions that no rule grants. The role admin has all of them.
@@ -125,43 +127,24 @@ func (p *page) otherSubjects() {
 	}
 	p.heading(2, "Other subjects")
 	p.text("A user can also publish to these subjects, for function calls, outcomes and replies:")
-	p.table(publish, roleHeader()...)
+	p.table(publish, "Subject", "Least role")
 	p.text("A user can subscribe only to these subjects:")
-	p.table(subscribe, roleHeader()...)
-	p.text("The plain subjects of the [built-in functions](functions.md) are denied for publishing and subscribing:")
-	p.code("text", strings.Join(all.Publish.Deny, "\n"))
+	p.table(subscribe, "Subject", "Least role")
 }
 
-func (p *page) restrictedSubjects() {
-	allowed := access.PermissionsOf(&wire.User{Name: exampleUser, Role: wire.RoleWorker, Restrictions: wire.Restrictions{
-		Executions: []string{"EXECUTION"}, Topics: []string{"TOPIC"}, Queues: []string{"QUEUE"}, Namespaces: []string{"NAMESPACE"},
-	}})
-	p.heading(2, "Subjects of a restricted worker")
-	p.text("A worker with one restriction of each kind can publish to these subjects. " +
-		"With a prefix or an application, `EXECUTION` is `*`, and the router checks the id. " +
-		"The registry checks the names in its registrations and queue definitions. `waybill user permissions NAME` prints the subjects of any user.")
-	p.code("text", strings.Join(allowed.Publish.Allow, "\n"))
-	p.text("It can subscribe to these subjects:")
-	p.code("text", strings.Join(allowed.Subscribe.Allow, "\n"))
-}
-
-func roleHeader() []string {
-	header := []string{"Subject"}
-	for _, role := range userRoles {
-		header = append(header, string(role))
-	}
-	return header
-}
-
-// roleRow returns a table row with the subject and a mark for each role that may use it.
+// roleRow returns a table row with the subject and the least roles that may use it.
 func roleRow(subject string, permits func(wire.Role) bool) []string {
-	row := []string{quote(subject)}
+	return []string{quote(subject), leastRoles(permits)}
+}
+
+// leastRoles lists the permitted roles that include no other permitted role.
+func leastRoles(permits func(wire.Role) bool) string {
+	var least []string
 	for _, role := range userRoles {
-		mark := "–"
-		if permits(role) {
-			mark = "Yes"
+		includes := func(other wire.Role) bool { return other != role && permits(other) && access.Includes(role, other) }
+		if permits(role) && !slices.ContainsFunc(userRoles, includes) {
+			least = append(least, string(role))
 		}
-		row = append(row, mark)
 	}
-	return row
+	return strings.Join(least, " or ")
 }

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"math"
 	"os"
+	"reflect"
 	"regexp"
 	"slices"
 	"strings"
@@ -25,7 +26,8 @@ const regenerate = "go test ./cmd/waybill/internal/cli -run TestReference -updat
 func TestReference_CLIIsCurrent(t *testing.T) {
 	root := mustParser(t).Model.Node
 	p := newPage("CLI reference")
-	p.text("This page lists every command of `waybill`. `waybill help COMMAND` prints the same text.")
+	p.text("This page lists every command of `waybill`. `waybill help COMMAND` prints the same text. " +
+		"[Shared flags](#shared-flags) are listed once, at the end.")
 	var index [][]string
 	for _, c := range root.Children {
 		index = append(index, []string{strings.TrimSuffix(c.Group.Title, ":"), fmt.Sprintf("[%#q](#waybill-%[1]s)", c.Name), escape(c.Help)})
@@ -38,7 +40,48 @@ func TestReference_CLIIsCurrent(t *testing.T) {
 	for _, c := range root.Children {
 		p.command(2, c)
 	}
+	p.heading(2, "Shared flags")
+	for _, set := range flagSets {
+		if p.shared[set.title] == nil {
+			t.Errorf("got no command with the %s, want one", set.title)
+		}
+		p.heading(3, set.title)
+		p.flagTable(p.shared[set.title])
+	}
 	p.compare(t, "cli.md")
+}
+
+// flagSet names a struct of flags that several commands embed.
+type flagSet struct {
+	title  string
+	fields reflect.Type
+}
+
+var flagSets = []flagSet{
+	{"Node flags", reflect.TypeFor[nodeFlags]()},
+	{"Delivery flags", reflect.TypeFor[deliveryFlags]()},
+	{"Handler flags", reflect.TypeFor[handlerFlags]()},
+	{"Queue option flags", reflect.TypeFor[optionFlags]()},
+	{"Run flags", reflect.TypeFor[runFlags]()},
+	{"Selector flags", reflect.TypeFor[dlqSelector]()},
+	{"Restriction flags", reflect.TypeFor[restrictionFlags]()},
+	{"Watch flags", reflect.TypeFor[watchFlags]()},
+}
+
+// find returns the members of the set among flags, or nil unless flags has all of them.
+func (s flagSet) find(flags []*kong.Flag) (members []*kong.Flag) {
+	for _, field := range reflect.VisibleFields(s.fields) {
+		help := field.Tag.Get("help")
+		if _, isArgument := field.Tag.Lookup("arg"); isArgument || help == "" {
+			continue
+		}
+		i := slices.IndexFunc(flags, func(f *kong.Flag) bool { return f.OrigHelp == help })
+		if i < 0 {
+			return nil
+		}
+		members = append(members, flags[i])
+	}
+	return members
 }
 
 func TestReference_ConfigurationIsCurrent(t *testing.T) {
@@ -46,7 +89,8 @@ func TestReference_ConfigurationIsCurrent(t *testing.T) {
 	p := newPage("Configuration reference")
 	p.variables = config.EnvVars(process)
 	p.text("A configuration file is a YAML mapping, or a list with exactly one mapping. A dot in a key below means nesting. " +
-		"`waybill config check FILE` validates a file, and `waybill config schema` prints its JSON Schema.")
+		"`waybill config check FILE` validates a file, and `waybill config schema` prints its JSON Schema. " +
+		"[Aliases and ignored keys](aliases.md#configuration) are listed separately.")
 	p.heading(2, "Process keys")
 	p.text("`waybill up` reads these keys at every start, from the `--config` file, the environment and its flags, " +
 		"in increasing order of precedence. They are not stored in the mesh. In the file, a relative path is relative to the file. " +
@@ -60,21 +104,65 @@ func TestReference_ConfigurationIsCurrent(t *testing.T) {
 	p.heading(2, "Adapter keys")
 	p.text("These keys go under `adapter.config` or `brokers.NAME.config`. Environment variables set only `adapter.config`.")
 	adapter := keys[slices.IndexFunc(keys, func(k config.Key) bool { return k.Name == "adapter" })]
-	for _, name := range slices.Sorted(maps.Keys(adapter.Choices)) {
-		p.heading(3, name)
-		p.keys("adapter.config.", adapter.Choices[name])
+	p.adapters(adapter.Choices)
+	for _, name := range slices.Concat(p.ignored, slices.Collect(maps.Keys(adapter.Aliases))) {
+		requireInAliases(t, quote(name))
 	}
 	p.compare(t, "configuration.md")
+}
+
+// adapters adds a section for each adapter, and one for the keys that several adapters define in the same way.
+func (p *page) adapters(choices map[string][]config.Key) {
+	uses := map[string]int{}
+	for _, keys := range choices {
+		for i := range keys {
+			uses[keys[i].Name+keys[i].Doc]++
+		}
+	}
+	var common []config.Key
+	for _, name := range slices.Sorted(maps.Keys(choices)) {
+		var own []config.Key
+		var names []string
+		for i := range choices[name] {
+			k := &choices[name][i]
+			if uses[k.Name+k.Doc] == 1 {
+				own = append(own, *k)
+				continue
+			}
+			names = append(names, quote(k.Name))
+			if !slices.ContainsFunc(common, func(c config.Key) bool { return c.Name == k.Name }) {
+				common = append(common, *k)
+			}
+		}
+		p.heading(3, name)
+		p.keys("adapter.config.", own)
+		if names != nil {
+			p.text("[Shared keys](#shared-keys): " + strings.Join(names, ", ") + ".")
+		}
+	}
+	p.heading(3, "Shared keys")
+	p.keys("adapter.config.", common)
+}
+
+// requireInAliases checks that the page of compatibility functions and aliases has text, which a generated page omits.
+func requireInAliases(t *testing.T, text string) {
+	t.Helper()
+	aliases, err := os.ReadFile("../../../../docs/reference/aliases.md")
+	if !strings.Contains(string(aliases), text) {
+		t.Errorf("docs/reference/aliases.md lacks %q (%v)", text, err)
+	}
 }
 
 // page builds a Markdown page.
 type page struct {
 	blocks    []string
-	variables []string // the supported environment variables
+	variables []string                // the supported environment variables
+	shared    map[string][]*kong.Flag // the members of each flag set that a command has used, by title
+	ignored   []string                // the omitted configuration keys, which have no effect
 }
 
 func newPage(title string) *page {
-	p := new(page)
+	p := &page{shared: map[string][]*kong.Flag{}}
 	p.heading(1, title)
 	p.blocks = append(p.blocks, "<!-- Generated; do not edit. Run: "+regenerate+" -->")
 	return p
@@ -158,7 +246,7 @@ func (p *page) command(level int, c *kong.Node) {
 	}
 	p.table(arguments, "Argument", "Description")
 	p.flags(c)
-	if text := examples[path]; text != "" {
+	if text := examples[path]; text != "" && text != "waybill "+path {
 		p.text("Examples:")
 		p.code("sh", text)
 	}
@@ -167,9 +255,27 @@ func (p *page) command(level int, c *kong.Node) {
 	}
 }
 
+// flags adds a table of a command's own flags, and links to its shared ones.
 func (p *page) flags(c *kong.Node) {
+	own := slices.Clone(c.Flags)
+	var links []string
+	for _, set := range flagSets {
+		if members := set.find(own); members != nil {
+			p.shared[set.title] = members
+			own = slices.DeleteFunc(own, func(f *kong.Flag) bool { return slices.Contains(members, f) })
+			title := strings.ToLower(set.title)
+			links = append(links, fmt.Sprintf("[%s](#%s)", title, strings.ReplaceAll(title, " ", "-")))
+		}
+	}
+	p.flagTable(own)
+	if links != nil {
+		p.blocks = append(p.blocks, "Takes the "+strings.Join(links, " and the ")+".")
+	}
+}
+
+func (p *page) flagTable(flags []*kong.Flag) {
 	var rows [][]string
-	for _, f := range c.Flags {
+	for _, f := range flags {
 		name := f.String()
 		if f.Tag.Negatable != "" {
 			name += ", --no-" + f.Name
@@ -186,6 +292,10 @@ func (p *page) keys(parent string, keys []config.Key) {
 	add = func(prefix string, keys []config.Key) {
 		for i := range keys {
 			k, variable := &keys[i], ""
+			if strings.HasPrefix(k.Doc, "Accepted for compatibility and ignored") {
+				p.ignored = append(p.ignored, k.Name)
+				continue
+			}
 			if name := config.EnvVar(parent + prefix + k.Name); slices.Contains(p.variables, name) {
 				variable = quote(name)
 			}
@@ -203,13 +313,9 @@ func nestedKeys(k *config.Key) []config.Key {
 	if k.Choices == nil {
 		return k.Keys
 	}
-	var doc strings.Builder
-	doc.WriteString("Kind of broker.")
-	for _, alias := range slices.Sorted(maps.Keys(k.Aliases)) {
-		fmt.Fprintf(&doc, " %#q is an alias of %#q.", alias, k.Aliases[alias])
-	}
+
 	return append([]config.Key{
-		{Name: "name", Allowed: slices.Sorted(maps.Keys(k.Choices)), Default: k.Default, Required: k.Default == nil, Doc: doc.String()},
+		{Name: "name", Allowed: slices.Sorted(maps.Keys(k.Choices)), Default: k.Default, Required: k.Default == nil, Doc: "Kind of broker."},
 		{Name: "config", Kind: config.Section, Doc: "Settings for that kind of broker; see [Adapter keys](#adapter-keys)."},
 	}, k.Keys...)
 }

@@ -27,6 +27,7 @@ The gateway serves these metrics at /metrics in the Prometheus format, along wit
 metrics. Every gateway reports the whole mesh, so do not add up the values of several gateways. The number of webhook
 calls is local to each gateway. Histograms cover the whole mesh, but each gateway counts from its own start.
 
+- If a row has two names, the second is the same metric with the label "route" instead of "service".
 - A metric appears once a service reports it. Some counters are absent until their first increment.
 - Values are summed over the instances of a service. Service gauges in seconds and ratios use the maximum.
 - The first routes that a gateway sees get their own series: 500, unless --metrics-routes sets another number. All others
@@ -87,12 +88,24 @@ func renderReference(t *testing.T) string {
 	}
 	var page strings.Builder
 	fmt.Fprintf(&page, referenceIntro, wire.OtherRoutes)
+	help := map[string]string{}
 	for _, f := range families {
+		help[f.GetName()] = f.GetHelp()
+	}
+	const meshPrefix, routePrefix = "waybill_", "waybill_route_"
+	for _, f := range families {
+		name := f.GetName()
+		if rest, ok := strings.CutPrefix(name, routePrefix); ok && help[meshPrefix+rest] == f.GetHelp() {
+			continue // it is in the row of the mesh's metric
+		}
+		if variant := routePrefix + strings.TrimPrefix(name, meshPrefix); help[variant] == f.GetHelp() {
+			name += "`, `" + variant
+		}
 		var labels []string
 		for _, l := range f.GetMetric()[0].GetLabel() {
 			labels = append(labels, "`"+l.GetName()+"`")
 		}
-		fmt.Fprintf(&page, "| `%s` | %s | %s | %s |\n", f.GetName(), strings.ToLower(f.GetType().String()), strings.Join(labels, ", "), f.GetHelp())
+		fmt.Fprintf(&page, "| `%s` | %s | %s | %s |\n", name, strings.ToLower(f.GetType().String()), strings.Join(labels, ", "), f.GetHelp())
 	}
 	return page.String()
 }

@@ -105,7 +105,7 @@ type event any
 type funcEvent func(sh *shard)
 
 // Handle applies events in order. The methods below it follow the path of a message, which
-// docs/concepts/architecture.md traces from its publish to its join.
+// docs/development/code-map.md traces from its publish to its join.
 func (sh *shard) Handle(events []event) {
 	sh.setTime(time.Now())
 	for _, e := range events {
