@@ -33,6 +33,11 @@ func acceptsToken(token string) *server.Options {
 // startStock starts a NATS server with the given options and returns its port.
 func startStock(t *testing.T, o *server.Options) int {
 	t.Helper()
+	return startStockServer(t, o).Addr().(*net.TCPAddr).Port
+}
+
+func startStockServer(t *testing.T, o *server.Options) *server.Server {
+	t.Helper()
 	o = o.Clone()
 	o.Host, o.Port, o.NoSigs, o.NoLog = "127.0.0.1", -1, true, true
 	o.TLSTimeout, o.AuthTimeout = meshtest.Timeout.Seconds(), meshtest.Timeout.Seconds()
@@ -46,7 +51,7 @@ func startStock(t *testing.T, o *server.Options) int {
 	if !s.ReadyForConnections(meshtest.Timeout) {
 		t.Fatal("the NATS server did not start")
 	}
-	return s.Addr().(*net.TCPAddr).Port
+	return s
 }
 
 func noLoginError(t *testing.T, err error) {

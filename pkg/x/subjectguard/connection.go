@@ -1,12 +1,15 @@
 package subjectguard
 
 import (
+	"bytes"
 	"cmp"
 	"crypto/tls"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"net"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -15,6 +18,8 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/x/tlsbatch"
 )
+
+var webSocketURL = regexp.MustCompile(`^(?i)wss?://`)
 
 // Connection is a nats.Option that neutralizes carriage returns in the subjects and reply subjects
 // of received messages. It must come after any option that sets a dialer or an in-process server.
@@ -27,8 +32,12 @@ import (
 //
 // The option performs the TLS handshake in place of nats.go, because it must see the decrypted
 // input. nats.Conn.TLSConnectionState therefore fails on such a connection. If the connections of an
-// earlier dialer have a method ObserveInfo(body []byte), it receives the JSON of each INFO message.
+// earlier dialer have a method ObserveInfo(body []byte), it receives the JSON of each INFO message, except an
+// unencrypted greeting that precedes the TLS handshake, which an attacker could have changed.
 func Connection(o *nats.Options) error {
+	if len(o.Servers) > 0 && webSocketURL.MatchString(o.Servers[0]) { // nats.go refuses a mix of transports
+		return nil
+	}
 	d := &dialer{options: o, custom: o.CustomDialer, inProcess: o.InProcessServer}
 	o.CustomDialer, o.SkipHostLookup = d, true // TLS needs the host name
 	if d.inProcess != nil {
@@ -43,8 +52,7 @@ type dialer struct {
 	custom    nats.CustomDialer
 	inProcess nats.InProcessConnProvider
 
-	current    *filteredConn
-	serverName string // to verify in the certificate of current
+	serverName string // to verify in the certificate of the latest connection
 }
 
 // Dial implements nats.CustomDialer.
@@ -72,32 +80,12 @@ func (d *dialer) filter(conn net.Conn, err error) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	d.current = &filteredConn{Conn: conn}
-	if observer, ok := conn.(interface{ ObserveInfo(body []byte) }); ok {
-		d.current.lines.onInfo = observer.ObserveInfo
-	}
-	return d.current, nil
+	return &filteredConn{Conn: conn, dialer: d}, nil
 }
 
-// SkipTLSHandshake starts TLS beneath the filter. nats.go calls it at the point where it would
-// otherwise start TLS itself. After a failure, every read and write returns the error.
-func (d *dialer) SkipTLSHandshake() bool {
-	if custom, ok := d.custom.(interface{ SkipTLSHandshake() bool }); ok && custom.SkipTLSHandshake() {
-		return true
-	}
-	c := d.current
-	config, err := d.tlsConfig()
-	if err != nil {
-		c.failure = err
-		return true
-	}
-	secure := tlsbatch.Client(c.Conn, config)
-	c.Conn, c.unconfirmed = secure, true
-	if err := secure.Handshake(); err != nil { //nolint:noctx // nats.go has set a deadline
-		c.failure = fmt.Errorf("%w: %w", nats.ErrTLS, err)
-	}
-	return true
-}
+// SkipTLSHandshake returns true, because filteredConn starts TLS beneath the filter. It must have no side effect:
+// nats.go also calls it for connections without TLS, and more than once.
+func (*dialer) SkipTLSHandshake() bool { return true }
 
 // tlsConfig returns the configuration that nats.go would use.
 func (d *dialer) tlsConfig() (config *tls.Config, err error) {
@@ -121,19 +109,28 @@ func (d *dialer) tlsConfig() (config *tls.Config, err error) {
 type filteredConn struct {
 	net.Conn
 
-	lines   lineFilter
-	failure error // of the TLS setup
-	// unconfirmed is set from the TLS handshake until the first input, which nats.go awaits before it
-	// uses the connection concurrently.
-	unconfirmed bool
+	dialer *dialer
+	lines  lineFilter
+
+	// The following fields change only during the login, before nats.go uses the connection concurrently.
+	greeting    []byte // the input before start
+	isStarted   bool
+	failure     error // of start
+	unconfirmed bool  // set from the TLS handshake until the first input
 }
 
 func (c *filteredConn) Read(p []byte) (int, error) {
+	if !c.isStarted && c.dialer.options.TLSHandshakeFirst {
+		c.failure = c.start(true)
+	}
 	if c.failure != nil {
 		return 0, c.failure
 	}
 	for {
 		received, err := c.Conn.Read(p)
+		if !c.isStarted {
+			c.greeting = append(c.greeting, p[:received]...)
+		}
 		if c.unconfirmed && received > 0 {
 			c.unconfirmed = false
 		}
@@ -143,12 +140,54 @@ func (c *filteredConn) Read(p []byte) (int, error) {
 	}
 }
 
+// Write starts TLS before the first output, the CONNECT line, if that line or the greeting requires it. The CONNECT line
+// reflects every option and URL with which the caller can request TLS.
 func (c *filteredConn) Write(p []byte) (int, error) {
+	if !c.isStarted {
+		c.failure = c.start(requiresTLS(p) || requiresTLS(c.greeting))
+	}
 	if c.failure != nil {
 		return 0, c.failure
 	}
 	n, err := c.Conn.Write(p)
 	return n, c.explain(err)
+}
+
+// requiresTLS reports whether the INFO or CONNECT line at the start of text requires TLS. A line that cannot be parsed
+// does, so that a change in nats.go cannot expose credentials.
+func requiresTLS(text []byte) bool {
+	var line struct {
+		TLSRequired bool `json:"tls_required"`
+	}
+	_, body, _ := bytes.Cut(text, []byte(" "))
+	return json.NewDecoder(bytes.NewReader(body)).Decode(&line) != nil || line.TLSRequired
+}
+
+// start connects the observer of INFO messages, and performs the TLS handshake if useTLS is set and no earlier dialer
+// has done so.
+func (c *filteredConn) start(useTLS bool) error {
+	greeting, excess, _ := bytes.Cut(c.greeting, []byte("\n"))
+	c.isStarted, c.greeting, c.lines.onInfo = true, nil, func([]byte) {}
+	if observer, ok := c.Conn.(interface{ ObserveInfo(body []byte) }); ok {
+		c.lines.onInfo = observer.ObserveInfo
+	}
+	if custom, ok := c.dialer.custom.(interface{ SkipTLSHandshake() bool }); !useTLS || ok && custom.SkipTLSHandshake() {
+		c.lines.onInfo(bytes.TrimPrefix(greeting, []byte("INFO")))
+		return nil
+	}
+	if len(excess) > 0 { // nats.go has buffered it, and would treat it as authenticated
+		return fmt.Errorf("%w: %w", nats.ErrTLS, tls.RecordHeaderError{Msg: "unencrypted data follows the server's greeting"})
+	}
+	config, err := c.dialer.tlsConfig()
+	if err != nil {
+		return err
+	}
+	secure := tlsbatch.Client(c.Conn, config)
+	c.Conn, c.unconfirmed = secure, true
+	if err := secure.Handshake(); err != nil { //nolint:noctx // nats.go has set a deadline
+		return fmt.Errorf("%w: %w", nats.ErrTLS, err)
+	}
+	return nil
 }
 
 // explain reports, in the words of nats.go, that the server closed the connection directly after the

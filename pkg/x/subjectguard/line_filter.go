@@ -15,11 +15,10 @@ const maxHeaderBlock = 4 * protocol.MaxHeaderBytes
 // It also joins the lines of a header block beyond maxHeaderBlock. nats.go would decode 8 MB of short headers into a map
 // of over 100 MB, before any receiver could refuse the message for their size.
 type lineFilter struct {
-	protocol byte // first byte of the input: 'I' for the INFO greeting, or 'H' for WebSocket's HTTP
-	op       byte // first byte of the current line; 0 between lines
-	size     int  // value of the current line's last field so far
-	payload  int  // remaining bytes of the current message, including its final CRLF
-	header   int  // value of the field before the last one in an HMSG line, which is the size of the header block
+	op      byte // first byte of the current line; 0 between lines
+	size    int  // value of the current line's last field so far
+	payload int  // remaining bytes of the current message, including its final CRLF
+	header  int  // value of the field before the last one in an HMSG line, which is the size of the header block
 
 	onInfo func(body []byte) // if set, receives the JSON body of each INFO line
 	info   []byte            // the current INFO line so far
@@ -28,10 +27,7 @@ type lineFilter struct {
 // apply filters the next part of the input in place and returns its new length.
 func (f *lineFilter) apply(input []byte) int {
 	n := len(input)
-	if f.protocol == 0 && n > 0 {
-		f.protocol = input[0]
-	}
-	for f.protocol != 'H' {
+	for {
 		skip := min(f.payload, len(input))
 		if f.header > maxHeaderBlock && skip > 0 {
 			f.joinHeaders(input[:skip])

@@ -37,14 +37,6 @@ func isInMessageLine(input string, index int) bool {
 	return strings.HasPrefix(line, "MSG a\r7") || strings.HasPrefix(line, "HMSG b") || strings.HasPrefix(line, "MSG e")
 }
 
-func TestLineFilter_IgnoresWebSocket(t *testing.T) {
-	const want = "HTTP/1.1 101\r\n\r\nMSG a\rb\r"
-	got := []byte(want)
-	if got = got[:new(lineFilter).apply(got)]; string(got) != want {
-		t.Errorf("got %q, want %q", got, want)
-	}
-}
-
 func TestLineFilter_JoinsOnlyOversizedHeaders(t *testing.T) {
 	for _, lines := range []int{maxHeaderBlock/4 - 3, maxHeaderBlock} {
 		headers := "NATS/1.0\r\n" + strings.Repeat("a:\r\n", lines) + "\r\n"
