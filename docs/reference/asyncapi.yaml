@@ -61,7 +61,7 @@ channels:
     address: wb.v1.shard.{shard}.{destination}
     description: >-
       Publishes directly to a shard's owner, which keeps pipelined publishes in order. The reply subject is
-      <producer>.<sequence>-<previous>-<expires>.<request id>; see "Pipelined publishing" in protocol.md.
+      <producer>.<sequence>-<previous>-<expires>.<request id>; see "Pipelined publishing" in sdk-protocol.md.
       A request id that starts with =<session>-<index>-<number>- names a publish slot, which makes resending safe.
     parameters:
       shard: {description: "The destination's shard, in decimal without padding."}

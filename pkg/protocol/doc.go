@@ -1,5 +1,5 @@
 // Package protocol defines the parts of Waybill's wire protocol that applications use: error codes, queue
-// options, headers, outcomes and limits. docs/reference/protocol.md specifies the whole protocol.
+// options, headers, outcomes and limits. docs/reference/protocol.md specifies the protocol.
 //
 // In this documentation, "A → B" means that a request of type A receives a reply of type B, or an
 // error body that [ParseErrorBody] decodes. Fields whose names end in Ms are in milliseconds.

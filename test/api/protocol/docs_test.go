@@ -32,6 +32,12 @@ func TestMain(m *testing.M) { harness.Main(m) }
 
 var docs = repo.Path("docs/reference") + "/"
 
+// specification returns protocol.md and the page of its extensions.
+func specification(t *testing.T) string {
+	t.Helper()
+	return read(t, docs+"protocol.md") + read(t, repo.Path("docs/development/sdk-protocol.md"))
+}
+
 // internalSubjects lists the subjects used only between services.
 var internalSubjects = map[string]bool{
 	"SubjectDecide": true, "SubjectRouterShard": true, "SubjectHandover": true, "SubjectDLQShard": true, "SubjectRetryShard": true,
@@ -139,7 +145,7 @@ func stringValue(e ast.Expr, known map[string]string) (string, bool) {
 // subjects exactly.
 func TestDocs_MatchSubjects(t *testing.T) {
 	known := constants(t, "Subject")
-	page := read(t, docs+"protocol.md")
+	page := specification(t)
 	for name, subject := range known {
 		if !internalSubjects[name] && !mentionsSubject(page, subject) {
 			t.Errorf("protocol.md does not mention %s (%s): document it or add it to internalSubjects", subject, name)
@@ -177,7 +183,7 @@ func mentionsSubject(page, subject string) bool {
 }
 
 func TestDocs_MatchHeaders(t *testing.T) {
-	page := read(t, docs+"protocol.md")
+	page := specification(t)
 	schemas := object(t, asyncAPI(t), "components", "schemas")
 	listed := map[string]bool{}
 	for name := range schemas {
@@ -214,7 +220,7 @@ func TestDocs_MatchCodesAndOutcomes(t *testing.T) {
 	if !slices.Equal(codes, want) {
 		t.Errorf("asyncapi.yaml has the codes %v, want %v", codes, want)
 	}
-	page := read(t, docs+"protocol.md")
+	page := specification(t)
 	outcomes := object(t, schemas, "Outcome")["examples"].([]any)
 	for _, outcome := range []protocol.Outcome{
 		protocol.Acknowledged, protocol.Failed, protocol.Rejected, protocol.Cancelled, protocol.Pending, protocol.Delivered, protocol.Expired,
@@ -312,7 +318,7 @@ func validateFixtures(t *testing.T, schema *jsonschema.Schema, fixtures []wirete
 
 // Every JSON example in protocol.md must decode into a wire type without unknown fields.
 func TestDocs_JSONExamplesDecode(t *testing.T) {
-	blocks := regexp.MustCompile("(?s)```json\n(.*?)```").FindAllStringSubmatch(read(t, docs+"protocol.md"), -1)
+	blocks := regexp.MustCompile("(?s)```json\n(.*?)```").FindAllStringSubmatch(specification(t), -1)
 	if len(blocks) < 5 {
 		t.Fatalf("found only %d examples", len(blocks))
 	}

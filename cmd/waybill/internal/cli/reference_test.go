@@ -159,10 +159,11 @@ type page struct {
 	variables []string                // the supported environment variables
 	shared    map[string][]*kong.Flag // the members of each flag set that a command has used, by title
 	ignored   []string                // the omitted configuration keys, which have no effect
+	described map[string]string       // the first command with each help text of an argument
 }
 
 func newPage(title string) *page {
-	p := &page{shared: map[string][]*kong.Flag{}}
+	p := &page{shared: map[string][]*kong.Flag{}, described: map[string]string{}}
 	p.heading(1, title)
 	p.blocks = append(p.blocks, "<!-- Generated; do not edit. Run: "+regenerate+" -->")
 	return p
@@ -242,7 +243,7 @@ func (p *page) command(level int, c *kong.Node) {
 	}
 	var arguments [][]string
 	for _, a := range c.Positional {
-		arguments = append(arguments, []string{quote(a.ShortSummary()), escape(a.Help)})
+		arguments = append(arguments, []string{quote(a.ShortSummary()), p.describeOnce(path, a.Help)})
 	}
 	p.table(arguments, "Argument", "Description")
 	p.flags(c)
@@ -253,6 +254,16 @@ func (p *page) command(level int, c *kong.Node) {
 	for _, child := range c.Children {
 		p.command(level+1, child)
 	}
+}
+
+// describeOnce returns the help of a command's argument. If it is long and an earlier command had it, it returns a link.
+func (p *page) describeOnce(path, help string) string {
+	const longHelp = 100 // bytes
+	if first, ok := p.described[help]; ok && len(help) > longHelp {
+		return fmt.Sprintf("As for [%#q](#waybill-%s).", first, strings.ReplaceAll(first, " ", "-"))
+	}
+	p.described[help] = path
+	return escape(help)
 }
 
 // flags adds a table of a command's own flags, and links to its shared ones.

@@ -1,4 +1,4 @@
-// The publisher implements "Pipelined publishing" of docs/reference/protocol.md.
+// The publisher implements "Pipelined publishing" of docs/development/sdk-protocol.md.
 //
 // The pending publishes of one producer to one destination form a pipeline. Each names its predecessor, so a router
 // refuses those that follow a lost one, and each is deduplicated. A pipeline stalls if a publish is refused or

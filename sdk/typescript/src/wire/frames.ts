@@ -1,4 +1,4 @@
-// Frames batch many deliveries or outcomes into one NATS message. See "Frames" in docs/reference/protocol.md.
+// Frames batch deliveries or outcomes into one NATS message. See "Frames" in docs/development/sdk-protocol.md.
 
 import { splitStack } from "./failure.js";
 

@@ -1,4 +1,4 @@
-"""The holds of a line. See "Flow control" in docs/reference/protocol.md. It runs on the I/O thread."""
+"""The holds of a line. See "Flow control" in docs/development/sdk-protocol.md. It runs on the I/O thread."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Pipelined publishing with safe resends. It runs on the I/O thread. See docs/reference/protocol.md."""
+"""Pipelined publishing with safe resends. It runs on the I/O thread. See docs/development/sdk-protocol.md."""
 
 from __future__ import annotations
 

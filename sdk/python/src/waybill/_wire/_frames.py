@@ -1,4 +1,4 @@
-"""Frames, which carry many deliveries or outcomes in one NATS message. See docs/reference/protocol.md."""
+"""Frames, which carry many deliveries or outcomes in one NATS message. See docs/development/sdk-protocol.md."""
 
 from __future__ import annotations
 
