@@ -3,6 +3,7 @@
 package pulsar
 
 import (
+	"cmp"
 	"context"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -40,7 +41,9 @@ func (c *consumer) runSession(ctx context.Context) error {
 	if c.receives(topic) {
 		defer c.b.receiving.Lock(c.handle.topic)()
 	}
-	if err := c.updateWarning(c.handle.Declare(ctx, created, topic)); err != nil {
+	// Stop does not cancel the declaration. Pulsar would still execute it, during the deletion that follows, and then keep a
+	// topic that it fails to delete.
+	if err := cmp.Or(c.updateWarning(c.handle.Declare(c.b.Ctx, created, topic)), ctx.Err()); err != nil {
 		return err
 	}
 	x := newSession(c, c.receives(topic))

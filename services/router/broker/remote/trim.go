@@ -44,6 +44,7 @@ func (s *topology) Trim(queue string, keepsDeadLetters bool, failed func()) {
 	p.prefetch.Reset()
 	p.consumer, p.demand = nil, broker.Demand{FIFO: p.demand.FIFO, MaxPriority: p.demand.MaxPriority}
 	p.trimmed, p.declared, p.followsRemoval = wanted, false, true
+	p.isDoubtful = true // after a redrive, the next consumer may still be creating the queue when it is deleted
 	s.setup.Do(queue, func(ctx context.Context) {
 		if consumer != nil {
 			consumer.Wait()
