@@ -15,6 +15,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/uuid"
+
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
@@ -105,7 +107,11 @@ func checkShortRuns(t *testing.T, server killableBroker, args []string, list fun
 	awaitObjects("no object to remain", func(string) bool { return false })
 }
 
-func shortRunID(n int) string { return fmt.Sprint(shortRunPrefix, n) }
+// shortRunID returns an id that is as varied as those that the SDKs generate. After a crash, RabbitMQ can forget queues whose
+// names differ only in a counter; see docs/decisions/0017-broker-confirmations.md.
+func shortRunID(n int) string {
+	return fmt.Sprint(shortRunPrefix, uuid.NewSHA1(uuid.Nil, fmt.Append(nil, n)))
+}
 
 func serveShortRuns(t *testing.T, c *client.Client, isRepaired *atomic.Bool) {
 	t.Helper()

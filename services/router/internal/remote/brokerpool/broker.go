@@ -112,7 +112,7 @@ func (b *Broker) Depth(ctx context.Context, queue string, delays []int64) (drive
 		}
 	case <-ctx.Done():
 	}
-	return driver.Depth{}, b.recordTimeout(ctx, began)
+	return driver.Depth{}, b.recordTimeout(ctx, queue, began)
 }
 
 func (b *Broker) queryDepth(ctx context.Context, queue string, delays []int64) (driver.Depth, error) {
@@ -137,14 +137,18 @@ func (b *Broker) probe(ctx context.Context, began time.Time) {
 
 // recordTimeout returns the error for a query whose context has ended. After a timeout, it opens
 // the breaker unless another query has succeeded since began.
-func (b *Broker) recordTimeout(ctx context.Context, began time.Time) error {
+func (b *Broker) recordTimeout(ctx context.Context, queue string, began time.Time) error {
 	if !errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		return ctx.Err()
 	}
 	if unavailable := b.Health().QueryErr; unavailable != nil {
 		return unavailable
 	}
-	if b.breaker.lastSuccess.Load() < meshtime.At(began).UnixNano() && time.Since(began) >= breakerMinWait {
+	if b.breaker.lastSuccess.Load() >= meshtime.At(began).UnixNano() {
+		return protocol.Errorf(protocol.CodeUnavailable, "broker %s at %s is not responding for queue %s: if this persists, check that the queue and its dead-letter queue have a leader there",
+			b.displayName, b.address, queue)
+	}
+	if time.Since(began) >= breakerMinWait {
 		b.breaker.openUntil.Store(meshtime.Now().Add(breakerOpenDuration).UnixNano())
 	}
 	return b.notRespondingError()

@@ -60,6 +60,21 @@ func (b slowQueues) Depth(ctx context.Context, queue string, delays []int64) (dr
 	return driver.Depth{Ready: b.queries.Add(1)}, nil
 }
 
+func TestDepth_NamesSlowQueueOfResponsiveBroker(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := &Broker{Remote: slowQueues{queries: new(atomic.Int64)}}
+		ctx, cancel := context.WithTimeout(t.Context(), shardenv.QueryTimeout)
+		defer cancel()
+		if _, err := b.Depth(ctx, "healthy", nil); err != nil {
+			t.Fatal(err)
+		}
+		<-time.After(time.Millisecond)
+		if _, err := b.Depth(ctx, "slow", nil); err == nil || !strings.Contains(err.Error(), "for queue slow") {
+			t.Errorf("got %v, want an error that names the queue", err)
+		}
+	})
+}
+
 func TestDepthCache_SlowQueuesDoNotStarveHealthyQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const slow = 3 * shardenv.MaxConcurrentQueries
