@@ -19,13 +19,12 @@ SOAK_OVERLOAD ?= 10m
 # The duration of the pipeline load in soak-scale. It needs about ten minutes for a result.
 SOAK_PIPELINES ?= 14m
 
-SOAK_PARTS := soak-sim soak-builtin soak-cluster soak-degraded soak-overload soak-storage soak-scale soak-skew \
+SOAK_PARTS := soak-sim soak-builtin soak-cluster soak-degraded soak-overload soak-storage soak-scale soak-leftovers \
 	soak-rabbitmq soak-rabbitmq-setups soak-artemis soak-pulsar
 
 SOAKTEST   = $(SEED_ENV) WAYBILL_SOAK=$(SOAK) $(GOTEST) $(REQUIRE_TESTS) -tags integration,uncached -p 1 -v
 KILLTEST   = WAYBILL_KILLS=$(SOAK_KILLS) $(SOAKTEST)
 SOAK_JOINS = WAYBILL_KILLS=50 $(SOAKTEST) ./test/brokers/mixed -run TestJoins_GiveExactSumsAcrossKills
-SOAK_RUNS  = WAYBILL_KILLS=20 $(SOAKTEST) ./test/brokers/mixed -run TestShortRuns_LeaveNothingOnBrokerAcrossKills
 # The package of each durable external broker has these tests.
 SOAK_BROKER_TESTS := TestDriver|TestConformance_MeshDelay|TestLargeHeadOfLine|TestRedriveTask
 
@@ -48,6 +47,7 @@ soak-builtin:
 	$(SOAK_JOINS)/builtin
 	$(SOAKTEST) ./test/faults/single -run TestIdleMesh
 	$(SOAKTEST) ./test/api/http -run TestOpenAPIFuzz
+	$(SOAKTEST) ./test/deploy/skew -run ^TestSoak
 
 soak-cluster:
 	$(SOAKTEST) ./test/faults/cluster -run TestRandomFaults
@@ -67,20 +67,20 @@ soak-overload:
 soak-storage:
 	$(SOAKTEST) ./test/faults/storage -parallel 4 -run TestSoakDamageMatrix
 	$(SOAKTEST) ./test/faults/storage -run 'TestSoakPower|TestSoakFullDisk'
+	$(SOAKTEST) ./test/faults/scale -run TestFullBacklog
 
 soak-scale:
-	$(SOAKTEST) ./test/faults/scale
+	$(SOAKTEST) ./test/faults/scale -skip TestFullBacklog
 	$(GO) build -ldflags '$(LDFLAGS)' -o bin/bench ./test/bench
 	bin/bench soak --for=$(SOAK_PIPELINES)
 
-soak-skew:
-	$(SOAKTEST) ./test/deploy/skew -run ^TestSoak
+soak-leftovers:
+	WAYBILL_KILLS=20 $(SOAKTEST) ./test/brokers/mixed -run TestShortRuns_LeaveNothingOnBrokerAcrossKills
 
 soak-rabbitmq:
 	$(SOAKTEST) ./test/brokers/rabbitmq -run '^TestSoak|$(SOAK_BROKER_TESTS)'
 	$(KILLTEST) ./test/faults/chaos -run 'TestRabbitMQ_BrokerKill|TestRabbitMQMeshDelay'
 	$(SOAK_JOINS)/rabbitmq
-	$(SOAK_RUNS)/rabbitmq
 
 soak-rabbitmq-setups: RACE =
 soak-rabbitmq-setups:
@@ -92,10 +92,8 @@ soak-artemis:
 	$(SOAKTEST) ./test/brokers/artemis -run '^TestSoak|$(SOAK_BROKER_TESTS)|TestHardened|TestConnectionCut_Repeated'
 	$(KILLTEST) ./test/brokers/artemis -run TestBrokerKill
 	$(SOAK_JOINS)/artemis
-	$(SOAK_RUNS)/artemis
 
 soak-pulsar:
 	$(SOAKTEST) ./test/brokers/pulsar -run '$(SOAK_BROKER_TESTS)|TestHardened|TestBackpressure|TestMeshKill|TestServiceKill'
 	$(KILLTEST) ./test/brokers/pulsar -run TestBrokerKill
 	$(SOAK_JOINS)/pulsar
-	$(SOAK_RUNS)/pulsar

@@ -60,7 +60,7 @@ func buildUnderTest(t *testing.T) *harness.Build {
 	return harness.Patched(t, name, mutants[name].edits...)
 }
 
-// Only soak-skew compiles the patched builds. This test finds an outdated patch sooner.
+// Only soak-builtin compiles the patched builds. This test finds an outdated patch sooner.
 func TestPatches_StillApply(t *testing.T) {
 	for name, m := range mutants {
 		harness.Patched(t, name, m.edits...)
