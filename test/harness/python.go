@@ -9,7 +9,7 @@ import (
 )
 
 // PythonSDKDependencies are the versions of the Python SDK's dependencies that the tests use.
-var PythonSDKDependencies = []string{"nats-py==2.16.0", "nkeys==0.2.1", "opentelemetry-api==1.46.2", "pydantic==2.14.4"}
+var PythonSDKDependencies = []string{"nats-py==2.17.0", "nkeys==0.2.1", "opentelemetry-api==1.46.2", "pydantic==2.14.4"}
 
 // PythonSDK returns a command that runs Python with the given arguments. The interpreter can import the
 // working tree's SDK, the OpenTelemetry SDK with its exporter, mypy, Hypothesis and Ruff. It keeps its caches
@@ -17,7 +17,7 @@ var PythonSDKDependencies = []string{"nats-py==2.16.0", "nkeys==0.2.1", "opentel
 func PythonSDK(t testing.TB, args ...string) *exec.Cmd {
 	t.Helper()
 	return PythonSDKWith(t, []string{
-		"opentelemetry-sdk==1.46.2", "opentelemetry-exporter-otlp-proto-http==1.46.1", "mypy==2.5.0", "hypothesis==6.179.0", "ruff==0.17.8",
+		"opentelemetry-sdk==1.46.2", "opentelemetry-exporter-otlp-proto-http==1.46.2", "mypy==2.5.0", "hypothesis==6.179.0", "ruff==0.17.8",
 	}, args...)
 }
 

@@ -15,6 +15,23 @@ class LinkTest(unittest.IsolatedAsyncioTestCase):
             own, inherited = (inspect.signature(getattr(cls, name)) for cls in (Link, nats.aio.client.Client))
             self.assertEqual(list(own.parameters), list(inherited.parameters), name)
 
+    async def test_open_awaits_addresses_that_follow_the_login(self):
+        async def serve(reader, writer):
+            writer.write(b'INFO {"cluster": "c"}\r\n')
+            await reader.readuntil(b"PING\r\n")
+            writer.write(b"PONG\r\n")
+            await reader.readline()
+            writer.write(b'INFO {"cluster": "c", "connect_urls": ["other:1"]}\r\nPONG\r\n')
+            await reader.read()
+            writer.close()
+
+        async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+            link = Link(f"127.0.0.1:{server.sockets[0].getsockname()[1]}", print)
+            await link.open({})
+            announced = link.announced
+            await link.abort()
+        self.assertEqual(announced, ["other:1"])
+
     async def test_link_sends_and_receives(self):
         events = asyncio.Queue()
 

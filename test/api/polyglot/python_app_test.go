@@ -19,7 +19,7 @@ import (
 var pythonHosts = []string{
 	"django==6.1.4", "django-stubs==6.1.4", "psycopg[binary]==3.3.11", "gunicorn==27.0.1", "gevent==26.9.0", "uvicorn==0.58.0",
 	"httpx==0.29.0", "pytest-django==4.14.0", "pytest==9.2.0", "mypy==2.5.0", "flit_core==3.12.0", "watchfiles==1.3.0",
-	"opentelemetry-sdk==1.46.2", "opentelemetry-exporter-otlp-proto-http==1.46.1", "flask==3.1.3",
+	"opentelemetry-sdk==1.46.2", "opentelemetry-exporter-otlp-proto-http==1.46.2", "flask==3.1.3",
 }
 
 // crawlerPackages are those of examples/ingest and its test.

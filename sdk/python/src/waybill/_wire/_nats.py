@@ -143,6 +143,9 @@ class Link(nats.aio.client.Client):
             await asyncio.wait_for(connecting, _DIAL_TIMEOUT)
             if not self.is_connected:
                 raise ConnectionError("the server closed the connection")
+            if self.is_clustered and not self.announced:
+                # The library discards the addresses that precede the TLS handshake. The server repeats them now.
+                await asyncio.wait_for(self.ping(), _DIAL_TIMEOUT)
         except BaseException as error:
             await self.abort()
             if isinstance(error, Exception):
