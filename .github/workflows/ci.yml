@@ -18,7 +18,7 @@ jobs:
       image: golang:1.26-bookworm
       options: --init
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # the compatibility tests build the commit that BASELINE names
           persist-credentials: false

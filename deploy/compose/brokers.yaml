@@ -81,7 +81,7 @@ services:
 
   redis:
     <<: *broker
-    image: redis:7.4.1-alpine
+    image: redis:7.4.11-alpine
     profiles: [redis]
     user: redis
     entrypoint: [sh, -ec]

@@ -6,15 +6,15 @@ runs:
   steps:
     - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       shell: bash
-    - uses: actions/setup-node@v5
+    - uses: actions/setup-node@v7
       with:
         node-version: 20
-    - uses: mamba-org/setup-micromamba@v2
+    - uses: mamba-org/setup-micromamba@v3
       with:
         init-shell: none
     # Brokers are not cached, because they depend on system packages that a new container lacks. The key includes the
     # job, so that a part that compiles little does not become the gate's cache.
-    - uses: actions/cache@v4
+    - uses: actions/cache@v6
       with:
         path: |
           /go/pkg/mod
