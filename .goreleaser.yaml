@@ -17,6 +17,13 @@ builds:
     goarch: [amd64, arm64]
     flags: [-trimpath]
     ldflags: ["-s -w -X main.version={{ .Version }}"]
+    hooks:
+      post:
+        - cmd: >-
+            sh deploy/notices.sh
+            {{ if ne .Name "waybill" }}services/{{ trimprefix .Name "waybill-" }}/{{ end }}cmd/{{ .Name }}
+            "{{ dir .Path }}/THIRD_PARTY_NOTICES.txt"
+          env: [CGO_ENABLED=0, "GOOS={{ .Os }}", "GOARCH={{ .Arch }}"]
   - <<: *build
     id: waybill-router
     binary: waybill-router
@@ -55,7 +62,9 @@ archives:
     ids: [waybill]
     name_template: "{{ .Binary }}_{{ .Version }}_{{ .Os }}_{{ .Arch }}"
     builds_info: &info {owner: root, group: root}
-    files: [{src: LICENSE, info: *info}]
+    files:
+      - {src: LICENSE, info: *info}
+      - {src: "{{ dir .ArtifactPath }}/THIRD_PARTY_NOTICES.txt", strip_parent: true, info: *info}
   - {<<: *archive, id: waybill-router, ids: [waybill-router]}
   - {<<: *archive, id: waybill-retry, ids: [waybill-retry]}
   - {<<: *archive, id: waybill-dlq, ids: [waybill-dlq]}

@@ -38,15 +38,21 @@ SIM_CASES = $(SIMTEST) -exec '"$(CURDIR)/test/make/process-per-test.sh"' -timeou
 SEED_ENV := WAYBILL_SEED=$(or $(WAYBILL_SEED),$(strip $(shell od -An -N4 -tu4 /dev/urandom)))
 
 # The linter takes minutes to compile, so all checkouts share it.
+# renovate: github.com/golangci/golangci-lint/v2
 LINT_VERSION := v2.15.0
 LINT_DIR     := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/waybill-tests/golangci-lint-$(LINT_VERSION)
 LINT         := $(LINT_DIR)/golangci-lint
+
+# renovate: golang.org/x/vuln
+VULNCHECK_VERSION := v1.11.0
+# The URL of the vulnerability database. It can be a local copy (file:///path).
+VULNDB            ?= https://vuln.go.dev
 
 # Suites never run side by side, even with -j: a broker that is starved of CPU misses its heartbeats.
 .NOTPARALLEL:
 MAKEFLAGS += --no-print-directory
 
-.PHONY: help build install release run run-cluster test baseline lint vet fmt fmt-check tidy tidy-check clean
+.PHONY: help build install release run run-cluster test baseline lint vulncheck vet fmt fmt-check tidy tidy-check clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-15s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -91,6 +97,12 @@ baseline: ## Make a commit the release that later changes must stay compatible w
 lint: fmt-check tidy-check $(LINT) ## Check formatting, module files and the rules in .golangci.yaml
 	@$(LINT) run --allow-parallel-runners $(PATTERNS)
 	@cd $(PEERS) && GOWORK=off $(LINT) run --allow-parallel-runners
+
+# Each module is checked as it is released: without the workspace, which can select newer versions.
+vulncheck: ## Fail if released Go code calls a function with a known vulnerability (needs the network)
+	@status=0; for module in $(filter-out test tools examples internal,$(MODULES)); do echo "$$module:"; \
+	GOWORK=off CGO_ENABLED=0 $(GO) run -C $$module golang.org/x/vuln/cmd/govulncheck@$(VULNCHECK_VERSION) -db '$(VULNDB)' ./... || status=1; \
+	done; exit $$status
 
 vet: ## Run go vet (lint includes its checks)
 	@$(GO) vet -tags integration,sim $(PATTERNS)

@@ -10,7 +10,7 @@ shift 2
 cd "$(dirname "$0")/.."
 
 for program; do
-	flags=(--file deploy/Dockerfile --build-arg "VERSION=$tag" --tag "$registry/$program:$tag")
+	flags=(--pull --file deploy/Dockerfile --build-arg "VERSION=$tag" --tag "$registry/$program:$tag")
 	if [[ $program != waybill ]]; then
 		flags+=(--target service --build-arg "PROGRAM=./services/${program#waybill-}/cmd/$program")
 	fi

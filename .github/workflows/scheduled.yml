@@ -1,5 +1,6 @@
 # Runs each part of `make test-all` or `make soak` on its own machine, with a fresh seed, and each soak part four
-# times. The parts are listed in test/make. Every run also tests the Helm chart in a kind cluster.
+# times. The parts are listed in test/make. Every run also tests the Helm chart in a kind cluster, and checks the Go
+# code for known vulnerabilities.
 name: Scheduled tests
 
 on:
@@ -34,7 +35,7 @@ jobs:
       parts: ${{ steps.list.outputs.parts }}
       repetitions: ${{ steps.list.outputs.repetitions }}
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - id: list
@@ -62,7 +63,7 @@ jobs:
       image: golang:1.26-bookworm
       options: --init ${{ matrix.part == 'soak-storage' && '--privileged -v /dev:/dev' || '' }} # for loop devices
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # the compatibility tests build the commit that BASELINE names
           persist-credentials: false
@@ -77,6 +78,20 @@ jobs:
           SOAK_OVERLOAD: 20m
           SOAK_PIPELINES: 25m
 
+  vulncheck:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v7
+        with:
+          go-version: "1.26"
+          check-latest: true # the standard library of a release
+          cache: false
+      - run: make vulncheck
+
   kubernetes:
     runs-on: ubuntu-24.04 # includes Docker, kind, kubectl and Helm
     timeout-minutes: 90
@@ -88,10 +103,10 @@ jobs:
       KUBE_DISCONNECT: docker pause
       KUBE_RECONNECT: docker unpause
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/setup-go@v6
+      - uses: actions/setup-go@v7
         with:
           go-version: "1.26"
           cache: false

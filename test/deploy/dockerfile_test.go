@@ -44,7 +44,7 @@ func entrypoint(t *testing.T, stage string) (argv []string) {
 
 // The build's flags share no cache entry with other builds, so compiling would take minutes. With
 // -n, go resolves every package, file and flag in the build context, but compiles nothing.
-func TestDockerfile_BuildCommandResolvesPrograms(t *testing.T) {
+func TestDockerfile_BuildCommandResolvesProgramsAndWritesNotices(t *testing.T) {
 	t.Parallel()
 	script := regexp.MustCompile(`--mount=\S+`).ReplaceAllString(instruction(t, "build", "RUN"), "")
 	dir := copyBuildContext(t)
@@ -55,7 +55,17 @@ func TestDockerfile_BuildCommandResolvesPrograms(t *testing.T) {
 		cmd.Dir, cmd.Env = dir, append(os.Environ(), "GOFLAGS=-n", "VERSION=v1.2.3", "PROGRAM="+program)
 		plan, err := cmd.CombinedOutput()
 		if err != nil || !strings.Contains(string(plan), "-X main.version=v1.2.3") || strings.Contains(string(plan), "runtime/cgo=") {
-			t.Errorf("%s: got %v, want a static program with a version; the output ends with:\n%s", program, err, plan[max(0, len(plan)-2000):])
+			t.Fatalf("%s: got %v, want a static program with a version; the output ends with:\n%s", program, err, plan[max(0, len(plan)-2000):])
+		}
+		notices := read(t, filepath.Join(dir, "THIRD_PARTY_NOTICES.txt"))
+		hasGateway := program == programs[0]
+		if !strings.Contains(notices, "The Apache Software Foundation") || strings.Contains(notices, "SmartBear") != hasGateway {
+			t.Errorf("%s: got %d bytes of notices, want Pulsar's, and Swagger UI's only with the gateway", program, len(notices))
+		}
+	}
+	for _, stage := range []string{"waybill", "service"} {
+		if got, want := instruction(t, stage, "COPY"), "/src/LICENSE /src/THIRD_PARTY_NOTICES.txt"; !strings.Contains(got, want) {
+			t.Errorf("stage %s: got COPY %s, want it to copy %s", stage, got, want)
 		}
 	}
 }
@@ -81,10 +91,10 @@ func copyBuildContext(t *testing.T) string {
 }
 
 func TestDockerfile_UsesRequiredGoAndNonRootUser(t *testing.T) {
-	got := regexp.MustCompile(`^golang:(\d+\.\d+\.\d+)|$`).FindStringSubmatch(instruction(t, "build", "FROM"))[1]
+	got := regexp.MustCompile(`^golang:(\d+\.\d+)-|$`).FindStringSubmatch(instruction(t, "build", "FROM"))[1]
 	want := regexp.MustCompile(`(?m)^go (\S+)`).FindStringSubmatch(read(t, root+"/go.work"))[1]
-	if version.Compare("go"+got, "go"+want) < 0 {
-		t.Errorf("got Go %q, want %s or later", got, want)
+	if "go"+got != version.Lang("go"+want) {
+		t.Errorf("got Go %q, want the latest patch of the version that the tests use (%s)", got, want)
 	}
 	for _, stage := range []string{"waybill", "service"} {
 		if got := instruction(t, stage, "USER"); got != "10001:10001" {

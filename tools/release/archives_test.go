@@ -87,9 +87,10 @@ func checkProgram(t *testing.T, archive, name, platform, version string) *debug.
 	t.Helper()
 	dir := t.TempDir()
 	defer os.RemoveAll(dir) // all programs together are large
-	run(t, dir, nil, "tar", "-xzf", archive, "LICENSE", name)
+	run(t, dir, nil, "tar", "-xzf", archive, "LICENSE", noticesFile, name)
 	info, err := buildinfo.ReadFile(filepath.Join(dir, name))
 	must(t, err)
+	checkNotices(t, filepath.Join(dir, noticesFile), info)
 	settings := map[string]string{}
 	for _, s := range info.Settings {
 		settings[s.Key] = s.Value
