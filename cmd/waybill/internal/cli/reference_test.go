@@ -111,39 +111,6 @@ func TestReference_ConfigurationIsCurrent(t *testing.T) {
 	p.compare(t, "configuration.md")
 }
 
-// adapters adds a section for each adapter, and one for the keys that several adapters define in the same way.
-func (p *page) adapters(choices map[string][]config.Key) {
-	uses := map[string]int{}
-	for _, keys := range choices {
-		for i := range keys {
-			uses[keys[i].Name+keys[i].Doc]++
-		}
-	}
-	var common []config.Key
-	for _, name := range slices.Sorted(maps.Keys(choices)) {
-		var own []config.Key
-		var names []string
-		for i := range choices[name] {
-			k := &choices[name][i]
-			if uses[k.Name+k.Doc] == 1 {
-				own = append(own, *k)
-				continue
-			}
-			names = append(names, quote(k.Name))
-			if !slices.ContainsFunc(common, func(c config.Key) bool { return c.Name == k.Name }) {
-				common = append(common, *k)
-			}
-		}
-		p.heading(3, name)
-		p.keys("adapter.config.", own)
-		if names != nil {
-			p.text("[Shared keys](#shared-keys): " + strings.Join(names, ", ") + ".")
-		}
-	}
-	p.heading(3, "Shared keys")
-	p.keys("adapter.config.", common)
-}
-
 // requireInAliases checks that the page of compatibility functions and aliases has text, which a generated page omits.
 func requireInAliases(t *testing.T, text string) {
 	t.Helper()
@@ -294,6 +261,39 @@ func (p *page) flagTable(flags []*kong.Flag) {
 		rows = append(rows, []string{quote(name), escape(kong.DefaultHelpValueFormatter(f.Value))})
 	}
 	p.table(rows, "Flag", "Description")
+}
+
+// adapters adds a section for each adapter, and one for the keys that several adapters define in the same way.
+func (p *page) adapters(choices map[string][]config.Key) {
+	uses := map[string]int{}
+	for _, keys := range choices {
+		for i := range keys {
+			uses[keys[i].Name+keys[i].Doc]++
+		}
+	}
+	var common []config.Key
+	for _, name := range slices.Sorted(maps.Keys(choices)) {
+		var own []config.Key
+		var names []string
+		for i := range choices[name] {
+			k := &choices[name][i]
+			if uses[k.Name+k.Doc] == 1 {
+				own = append(own, *k)
+				continue
+			}
+			names = append(names, quote(k.Name))
+			if !slices.ContainsFunc(common, func(c config.Key) bool { return c.Name == k.Name }) {
+				common = append(common, *k)
+			}
+		}
+		p.heading(3, name)
+		p.keys("adapter.config.", own)
+		if names != nil {
+			p.text("[Shared keys](#shared-keys): " + strings.Join(names, ", ") + ".")
+		}
+	}
+	p.heading(3, "Shared keys")
+	p.keys("adapter.config.", common)
 }
 
 // keys adds a table of configuration keys. parent is the path above them, which the table omits.
