@@ -55,8 +55,8 @@ func (f *waitFlags) printResult(a *app, id string) error {
 		return err
 	case err != nil:
 		return cmp.Or(a.show(s, func() {}), err)
-	case !s.CanRerun:
-		return protocol.Errorf(protocol.CodeNotFound, "execution %s has no stored result: it has expired, or a publish created the execution; use `waybill execution start` with a sufficient --retention", id)
+	case !s.CanRerun && s.FinalRoute == "":
+		return protocol.Errorf(protocol.CodeNotFound, "execution %s has no stored result: it has expired, or a publish created the execution and its close named no final stage; use `waybill execution start` with a sufficient --retention", id)
 	}
 	if s, err = requestExecution(a, admin.ExecutionStatus, id, clientwire.ExecutionStatusRequest{Result: true}); err != nil {
 		return err
