@@ -12,6 +12,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/storage/layout"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry"
@@ -131,7 +132,7 @@ func TestConfig_PreservesUnknownKeys(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	kv, err := js.KeyValue(meshtest.Context(t), registry.Bucket)
+	kv, err := js.KeyValue(meshtest.Context(t), layout.RegistryBucket)
 	if err != nil {
 		t.Fatal(err)
 	}

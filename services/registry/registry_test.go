@@ -317,7 +317,7 @@ func bucketMessageCount(t *testing.T, nc *nats.Conn) uint64 {
 	if err != nil {
 		t.Fatal(err)
 	}
-	stream, err := js.Stream(t.Context(), "KV_"+registry.Bucket)
+	stream, err := js.Stream(t.Context(), "KV_"+layout.RegistryBucket)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -544,7 +544,7 @@ func TestWorkerRecord_PreservesUnknownFields(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	kv, err := js.KeyValue(t.Context(), registry.Bucket)
+	kv, err := js.KeyValue(t.Context(), layout.RegistryBucket)
 	if err != nil {
 		t.Fatal(err)
 	}

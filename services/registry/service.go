@@ -43,9 +43,6 @@ import (
 
 const serviceName = "registry"
 
-// Bucket is the name of the KV bucket that stores the registry's records.
-const Bucket = kv.BucketName
-
 // Options configures a Service.
 type Options struct {
 	Mesh mesh.ConnectOptions
@@ -99,9 +96,7 @@ func New(o Options) (*Service, error) {
 	o.KeepaliveTimeout = cmp.Or(o.KeepaliveTimeout, clientwire.KeepaliveTimeout)
 	o.Mesh.Name = cmp.Or(o.Mesh.Name, "waybill-"+serviceName)
 	o.Config.By = cmp.Or(o.Config.By, serviceName)
-	if o.Logger == nil {
-		o.Logger = slog.New(slog.DiscardHandler)
-	}
+	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	if err := cmp.Or(scope.CheckToken(o.Instance), auditlog.CheckRetention(o.AuditRetention)); err != nil {
 		return nil, err
 	}

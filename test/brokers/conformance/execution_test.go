@@ -17,13 +17,13 @@ import (
 	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
+	"github.com/waybill-mq/waybill/internal/storage/layout"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/internal/storage/message"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
-	"github.com/waybill-mq/waybill/services/registry"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -73,7 +73,7 @@ func (m *Mesh) recordsAfter(t *testing.T, n int) map[string]uint64 {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s, err := js.Stream(t.Context(), "KV_"+registry.Bucket)
+	s, err := js.Stream(t.Context(), "KV_"+layout.RegistryBucket)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/waybill-mq/waybill/cmd/waybill/up"
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/storage/layout"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -318,7 +319,7 @@ func (a application) interruptedRegistrationApplies() {
 		"application": wire.Declarer{Application: a.name, Worker: "v2", StartedAt: time.Now(), Queues: a.queues(`{"max_retries": 8}`)},
 	})
 	check(a.T, err)
-	check(a.T, errorOf(js.Publish(meshtest.Context(a.T), "$KV."+registry.Bucket+".worker.interrupted", record)))
+	check(a.T, errorOf(js.Publish(meshtest.Context(a.T), "$KV."+layout.RegistryBucket+".worker.interrupted", record)))
 	a.await("max_retries 8 declaration")
 }
 

@@ -28,9 +28,10 @@ func All() []driver.Adapter {
 	}
 }
 
-// WithSecrets returns a function like New that first resolves the secret references in the broker's
-// URLs, and lets the driver resolve them again for each login. dir is the directory of secret
-// files, or empty if there is none.
+// WithSecrets returns a function that creates a broker without connecting to it, or returns
+// UNSUPPORTED if this build does not have its adapter. The function resolves the secret references
+// in the broker's URLs, and lets the driver resolve them again for each login. dir is the directory
+// of secret files, or empty if there is none.
 func WithSecrets(dir string) func(wire.PlacedBroker, *slog.Logger) (broker.Remote, error) {
 	return func(b wire.PlacedBroker, log *slog.Logger) (broker.Remote, error) {
 		resolve := func() (json.RawMessage, error) { return config.ResolveSecrets(b.Adapter, secretref.ForBrokers(dir)) }
@@ -44,12 +45,6 @@ func WithSecrets(dir string) func(wire.PlacedBroker, *slog.Logger) (broker.Remot
 		}
 		return newBroker(config.DriverName(b.Adapter), c)
 	}
-}
-
-// New creates the broker for b's adapter without connecting to it. It returns UNSUPPORTED if this
-// build does not have that adapter.
-func New(b wire.PlacedBroker, log *slog.Logger) (broker.Remote, error) {
-	return newBroker(config.DriverName(b.Adapter), driver.Config{ID: b.ID, Name: b.Name, Options: b.Adapter.Config, Logger: log})
 }
 
 func newBroker(name string, c driver.Config) (broker.Remote, error) {

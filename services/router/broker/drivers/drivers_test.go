@@ -23,7 +23,7 @@ func adapterOf(t *testing.T, text string) wire.Adapter {
 	return config.Check(file.Document).Config.Adapter
 }
 
-func TestNew_AppliesOptions(t *testing.T) {
+func TestWithSecrets_AppliesOptions(t *testing.T) {
 	t.Parallel()
 	type result struct {
 		delay      driver.Delay
@@ -40,7 +40,7 @@ func TestNew_AppliesOptions(t *testing.T) {
 		"{name: pulsar, config: {negative_ack_redelivery_delay_ms: 5}}":   {delay: driver.DelayFixed, retryDelay: 5 * time.Millisecond},
 		"{name: redis}": {delay: driver.DelayNone},
 	} {
-		b, err := drivers.New(wire.PlacedBroker{ID: "id", Name: "name", Adapter: adapterOf(t, text)}, slog.New(slog.DiscardHandler))
+		b, err := drivers.WithSecrets("")(wire.PlacedBroker{ID: "id", Name: "name", Adapter: adapterOf(t, text)}, slog.New(slog.DiscardHandler))
 		if err != nil {
 			t.Fatalf("%s: %v", text, err)
 		}
@@ -54,13 +54,13 @@ func TestNew_AppliesOptions(t *testing.T) {
 	}
 }
 
-func TestNew_SelectsCustomDriverByName(t *testing.T) {
+func TestWithSecrets_SelectsCustomDriverByName(t *testing.T) {
 	t.Parallel()
 	adapter := adapterOf(t, `{name: custom, config: {driver: other, url: "other://user:secret@host:1/path?a=b"}}`)
 	if got, err := config.BrokerLocation(adapter); got != "other://host:1/path (other)" {
 		t.Errorf("got location %q, %v, want the URL without credentials and query", got, err)
 	}
-	_, err := drivers.New(wire.PlacedBroker{Adapter: adapter}, nil)
+	_, err := drivers.WithSecrets("")(wire.PlacedBroker{Adapter: adapter}, nil)
 	if protocol.CodeOf(err) != protocol.CodeUnsupported || !strings.Contains(err.Error(), `adapter "other"`) {
 		t.Errorf("got %v, want UNSUPPORTED for the driver other", err)
 	}

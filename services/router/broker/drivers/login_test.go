@@ -13,7 +13,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/drivers"
 )
 
-func TestNew_RefusesLoginOptionsThatHaveNoEffect(t *testing.T) {
+func TestWithSecrets_RefusesLoginOptionsThatHaveNoEffect(t *testing.T) {
 	t.Parallel()
 	certFile, keyFile := certstest.NewAuthority(t).Issue(t, time.Hour)
 	pair := fmt.Sprintf("cert_file: %q, key_file: %q", certFile, keyFile)
@@ -42,7 +42,7 @@ func TestNew_RefusesLoginOptionsThatHaveNoEffect(t *testing.T) {
 		{"redis", "redis_url: 'redis://h?password=S3cret'", "parameter password"},
 		{"redis", "redis_url: 'redis://h?pool_size=S3cret'", "invalid redis_url"},
 	} {
-		b, err := drivers.New(wire.PlacedBroker{ID: "id", Adapter: adapterOf(t, "{name: "+c.kind+", config: {"+c.options+"}}")}, slog.New(slog.DiscardHandler))
+		b, err := drivers.WithSecrets("")(wire.PlacedBroker{ID: "id", Adapter: adapterOf(t, "{name: "+c.kind+", config: {"+c.options+"}}")}, slog.New(slog.DiscardHandler))
 		if err == nil {
 			b.Close(t.Context())
 		}

@@ -112,7 +112,7 @@ func TestQueue_StaysSmall(t *testing.T) {
 
 func TestResolvePolicy_UsesBrokerDefaultsOnlyWhenUnset(t *testing.T) {
 	adapter := wire.Adapter{Name: "rabbitmq", Config: []byte(`{"queue_mode": "fifo", "max_attempts": 5}`)}
-	remote, err := drivers.New(wire.PlacedBroker{ID: "b", Name: "named", Adapter: adapter}, slog.New(slog.DiscardHandler))
+	remote, err := drivers.WithSecrets("")(wire.PlacedBroker{ID: "b", Name: "named", Adapter: adapter}, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
