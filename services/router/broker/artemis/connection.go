@@ -160,9 +160,7 @@ func frameError(f *frame.Frame) error {
 		return err
 	}
 	result, _, _ := strings.Cut(f.Header.Get(frame.Message), "CoreMessage[")
-	if result == "" {
-		result = string(f.Body)
-	}
+	result = cmp.Or(result, string(f.Body))
 	const limit = 200
 	if len(result) > limit {
 		result = result[:limit] + "…"

@@ -58,26 +58,20 @@ func (s settings) limitsSet(names ...string) (all []string) {
 }
 
 // addressLimits holds the last known limit of each address that has one.
-type addressLimits struct {
-	mu        sync.RWMutex
-	byAddress map[string]addressLimit
-}
+type addressLimits struct{ byAddress sync.Map }
 
 func (a *addressLimits) set(address string, l addressLimit) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.byAddress == nil {
-		a.byAddress = make(map[string]addressLimit)
-	}
-	if a.byAddress[address] = l; l.policy == "" {
-		delete(a.byAddress, address)
+	if l.policy == "" {
+		a.byAddress.Delete(address)
+	} else {
+		a.byAddress.Store(address, l)
 	}
 }
 
 func (a *addressLimits) get(address string) addressLimit {
-	a.mu.RLock()
-	defer a.mu.RUnlock()
-	return a.byAddress[address]
+	stored, _ := a.byAddress.Load(address)
+	l, _ := stored.(addressLimit)
+	return l
 }
 
 // addressesOf returns the addresses that store w. For a topic, these are its subscribers' queues.

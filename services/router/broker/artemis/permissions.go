@@ -4,7 +4,6 @@ package artemis
 
 import (
 	"context"
-	"encoding/json"
 	"regexp"
 	"slices"
 	"strings"
@@ -71,19 +70,13 @@ func (b *Broker) checkReplies(all []request, replies []response) error {
 func (b *Broker) checkPermissions(ctx context.Context, conn *connection) error {
 	name := b.management.replyQueue
 	divert := name + ".divert"
-	update, err := json.Marshal(map[string]any{nameAttribute: name, exclusiveAttribute: false})
-	if err != nil {
-		return err
-	}
-	create, err := json.Marshal(map[string]any{nameAttribute: divert, "routing-name": divert, addressAttribute: name, "forwarding-address": name, "filter-string": matchNothing})
-	if err != nil {
-		return err
-	}
+	update := properties{nameAttribute: name, exclusiveAttribute: false}
+	create := properties{nameAttribute: divert, "routing-name": divert, addressAttribute: name, "forwarding-address": name, "filter-string": matchNothing}
 	destroy := request{resource: onBroker, operation: "destroyDivert", arguments: []any{divert}}
 	first := []request{
 		destroy, destroyQueue(divert), settingsOf(name), bindingsOf(name), flushRequest(name), barrierRequest(name),
 		{resource: "address." + name, attribute: "paging"},
-		{resource: onBroker, operation: "updateQueue", arguments: []any{string(update)}},
+		{resource: onBroker, operation: "updateQueue", arguments: []any{update}},
 		{resource: onBroker, operation: "createAddress", arguments: []any{name, anycast}},
 	}
 	for _, attribute := range []string{
@@ -93,7 +86,7 @@ func (b *Broker) checkPermissions(ctx context.Context, conn *connection) error {
 		first = append(first, request{resource: onQueue(name), attribute: attribute})
 	}
 	// The divert is created only if it can be destroyed, because it would outlive a broker restart.
-	second := []request{{resource: onBroker, operation: "createDivert", arguments: []any{string(create)}}, {resource: onDivert(divert), attribute: addressAttribute}, destroy}
+	second := []request{{resource: onBroker, operation: "createDivert", arguments: []any{create}}, {resource: onDivert(divert), attribute: addressAttribute}, destroy}
 	for _, all := range [][]request{first, second} {
 		replies, err := b.management.callOn(ctx, conn, all...)
 		if err == nil {

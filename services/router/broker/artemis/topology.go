@@ -83,23 +83,24 @@ func (b *Broker) topicOf(topic string) (destination, address string, err error) 
 	return destination, address, err
 }
 
-// queueConfig is the argument of createQueue. It sets every property that an address setting could
-// otherwise override.
-type queueConfig map[string]any
+// properties configures a queue or a divert in a management operation.
+type properties map[string]any
 
-// MarshalText encodes the configuration as JSON, which createQueue expects as a string.
-func (q queueConfig) MarshalText() ([]byte, error) { return json.Marshal(map[string]any(q)) }
+// MarshalText encodes the properties as JSON, which the operations expect as a string.
+func (p properties) MarshalText() ([]byte, error) { return json.Marshal(map[string]any(p)) }
 
 // durableQueue returns the configuration of a queue that outlives its consumers and broker
 // restarts.
-func durableQueue(name string, exclusive bool) queueConfig {
+func durableQueue(name string, exclusive bool) properties {
 	q := temporaryQueue(name, anycast)
 	q["durable"], q["auto-delete"], q[exclusiveAttribute] = true, false, exclusive
 	return q
 }
 
-func temporaryQueue(name, routing string) queueConfig {
-	return queueConfig{
+// temporaryQueue returns the argument of createQueue. It sets every property that an address setting
+// could otherwise override.
+func temporaryQueue(name, routing string) properties {
+	return properties{
 		nameAttribute: name, addressAttribute: name, "routing-type": routing, "durable": false, "auto-delete": true, "max-consumers": -1, "ring-size": -1,
 		"last-value": false, "non-destructive": false, "purge-on-no-consumers": false, "consumers-before-dispatch": 0, "group-buckets": -1,
 		"auto-create-address": true,
@@ -185,11 +186,8 @@ func (s *queueHandle) create(ctx context.Context, name string, exclusive bool) e
 // makeExclusive restricts a queue to one consumer at a time. It is needed for a queue created
 // before it was known to be FIFO.
 func (s *queueHandle) makeExclusive(ctx context.Context, name string) error {
-	changed, err := json.Marshal(map[string]any{nameAttribute: name, exclusiveAttribute: true})
-	if err != nil {
-		return err
-	}
-	replies, err := s.b.call(ctx, request{resource: onBroker, operation: "updateQueue", arguments: []any{string(changed)}})
+	changed := properties{nameAttribute: name, exclusiveAttribute: true}
+	replies, err := s.b.call(ctx, request{resource: onBroker, operation: "updateQueue", arguments: []any{changed}})
 	if err == nil {
 		err = replies[0].err
 	}
@@ -207,13 +205,10 @@ func (s *queueHandle) bind(ctx context.Context, topic string) error {
 		return err
 	}
 	defer s.b.binding.Lock(address)() // keep concurrent binds from recreating each other's resources
-	divert, err := json.Marshal(map[string]any{
+	divert := properties{
 		nameAttribute: s.divert(), "routing-name": s.divert(), addressAttribute: address, "forwarding-address": s.address, exclusiveAttribute: false, "routing-type": anycast,
-	})
-	if err != nil {
-		return err
 	}
-	create := request{resource: onBroker, operation: "createDivert", arguments: []any{string(divert)}}
+	create := request{resource: onBroker, operation: "createDivert", arguments: []any{divert}}
 	replies, err := s.b.call(ctx,
 		request{resource: onBroker, operation: "createAddress", arguments: []any{address, multicast}},
 		create,

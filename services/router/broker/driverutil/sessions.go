@@ -4,33 +4,17 @@ import "sync"
 
 // Sessions holds the current consumer session of each queue. Drivers combine a session's state with
 // the broker's counts to compute a queue's depth.
-type Sessions[S comparable] struct {
-	mu  sync.Mutex
-	all map[string]S
-}
+type Sessions[S comparable] struct{ byQueue sync.Map }
 
 // Begin makes x the queue's current session.
-func (s *Sessions[S]) Begin(queue string, x S) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.all == nil {
-		s.all = make(map[string]S)
-	}
-	s.all[queue] = x
-}
+func (s *Sessions[S]) Begin(queue string, x S) { s.byQueue.Store(queue, x) }
 
 // End removes x, unless another session has replaced it.
-func (s *Sessions[S]) End(queue string, x S) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.all[queue] == x {
-		delete(s.all, queue)
-	}
-}
+func (s *Sessions[S]) End(queue string, x S) { s.byQueue.CompareAndDelete(queue, x) }
 
 // Get returns the queue's current session, or the zero value.
 func (s *Sessions[S]) Get(queue string) S {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.all[queue]
+	stored, _ := s.byQueue.Load(queue)
+	x, _ := stored.(S)
+	return x
 }

@@ -4,23 +4,19 @@ package pulsar
 
 import (
 	"strings"
-	"sync"
+	"sync/atomic"
 
 	"github.com/apache/pulsar-client-go/pulsar/log"
 )
 
 // handshakeError captures the broker's reason for rejecting a connection, which the client library
 // only logs.
-type handshakeError struct {
-	mu     sync.Mutex
-	reason string
-}
+type handshakeError struct{ reason atomic.Value }
 
 // text returns the broker's reason, or "" if it has not rejected the connection.
 func (g *handshakeError) text() string {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	return g.reason
+	reason, _ := g.reason.Load().(string)
+	return reason
 }
 
 // handshakeFailedPrefix starts the client's log message for a rejected connection.
@@ -28,13 +24,9 @@ const handshakeFailedPrefix = "Failed to establish connection with broker: "
 
 // observe extracts the reason from a client log message.
 func (g *handshakeError) observe(text string, _ log.Fields) {
-	reason, ok := strings.CutPrefix(text, handshakeFailedPrefix)
-	if !ok {
-		return
+	if reason, ok := strings.CutPrefix(text, handshakeFailedPrefix); ok {
+		g.reason.Store(strings.Trim(reason, "'"))
 	}
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.reason = strings.Trim(reason, "'")
 }
 
 // authErrorText returns the text of an authentication or authorization error, and "" for any other
