@@ -25,6 +25,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/security/bind"
 	"github.com/waybill-mq/waybill/internal/security/certs"
 	"github.com/waybill-mq/waybill/internal/shard/lease"
+	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/storage/backup"
 	"github.com/waybill-mq/waybill/internal/storage/layout"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -330,19 +331,17 @@ func (m *Mesh) registry() (daemon.Service, error) {
 	})
 }
 
-func (m *Mesh) retry() (daemon.Service, error) {
-	return retry.New(retry.Options{
+// shardOptions returns the options of the retry and dlq services.
+func (m *Mesh) shardOptions() shardhost.Options {
+	return shardhost.Options{
 		Mesh: m.tcpConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, AcceptLoss: m.o.AcceptLoss,
 		Local: m.localServer(), Slack: m.slack(), InMemory: m.inMemory,
-	})
+	}
 }
 
-func (m *Mesh) dlq() (daemon.Service, error) {
-	return dlq.New(dlq.Options{
-		Mesh: m.tcpConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, AcceptLoss: m.o.AcceptLoss,
-		Local: m.localServer(), Slack: m.slack(), InMemory: m.inMemory,
-	})
-}
+func (m *Mesh) retry() (daemon.Service, error) { return retry.New(m.shardOptions()) }
+
+func (m *Mesh) dlq() (daemon.Service, error) { return dlq.New(m.shardOptions()) }
 
 func (m *Mesh) router() (daemon.Service, error) {
 	shards := layout.NodeShards

@@ -169,3 +169,17 @@ func actorName() string {
 func call[Q, R any](a *app, op wire.Operation[Q, R], q Q) (R, error) {
 	return request(a, mesh.Sender(op), q)
 }
+
+// requestAndShow sends a request like requestWithin and shows the reply like app.show.
+func requestAndShow[Q, R any](a *app, timeout time.Duration, send func(context.Context, *nats.Conn, Q) (R, error), q Q, printText func(*app, *R)) error {
+	reply, err := requestWithin(a, timeout, send, q)
+	if err != nil {
+		return err
+	}
+	return a.show(reply, func() { printText(a, &reply) })
+}
+
+// callAndShow is like requestAndShow, for an operation with the default timeout.
+func callAndShow[Q, R any](a *app, op wire.Operation[Q, R], q Q, printText func(*app, *R)) error {
+	return requestAndShow(a, requestTimeout, mesh.Sender(op), q, printText)
+}

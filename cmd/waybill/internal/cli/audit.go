@@ -21,11 +21,7 @@ func (c *auditCmd) Run(a *app) error {
 	if err := cmp.Or(err, checkLimit(c.Limit)); err != nil {
 		return err
 	}
-	page, err := longRequest(a, admin.AuditLogEntries, wire.AuditLogRequest{User: c.Actor, Action: c.Action, Since: since, Limit: c.Limit})
-	if err != nil {
-		return err
-	}
-	return a.show(page, func() { reportAuditLog(a, &page) })
+	return requestAndShow(a, longTimeout, admin.AuditLogEntries, wire.AuditLogRequest{User: c.Actor, Action: c.Action, Since: since, Limit: c.Limit}, reportAuditLog)
 }
 
 // parseTimeFlag returns the time that a flag such as --since selects, or the zero time if text is empty.

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"strings"
 
 	"github.com/waybill-mq/waybill/internal/ops/admin"
@@ -23,15 +24,8 @@ func (c *dlqCausesCmd) list(a *app) error {
 	if err != nil {
 		return err
 	}
-	q := wire.DLQCausesRequest{Selector: selector, Limit: c.Limit}
-	if q.Limit == 0 { // other listings take 0 to mean all
-		q.Limit = triage.MaxCauses
-	}
-	reply, err := longRequest(a, admin.DeadLetterCauses, q)
-	if err != nil {
-		return err
-	}
-	return a.show(reply, func() { c.report(a, &reply) })
+	q := wire.DLQCausesRequest{Selector: selector, Limit: cmp.Or(c.Limit, triage.MaxCauses)} // other listings take 0 to mean all
+	return requestAndShow(a, longTimeout, admin.DeadLetterCauses, q, c.report)
 }
 
 func (c *dlqCausesCmd) report(a *app, reply *wire.DLQCausesReply) {

@@ -16,11 +16,7 @@ type historyCmd struct {
 }
 
 func (c *historyCmd) Run(a *app) error {
-	history, err := requestWithin(a, c.MaxWait, admin.History, c.ID)
-	if err != nil {
-		return err
-	}
-	return a.show(history, func() { printHistory(a, &history) })
+	return requestAndShow(a, c.MaxWait, admin.History, c.ID, printHistory)
 }
 
 // printHistory prints a message's events in chronological order for each queue.

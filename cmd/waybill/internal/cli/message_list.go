@@ -37,11 +37,7 @@ func (c *messageLsCmd) list(a *app) error {
 	case len(sources) == 1:
 		q.Queue, q.Topic, q.Execution = sources[0].Queue, sources[0].Topic, sources[0].Execution
 	}
-	page, err := longRequest(a, admin.Messages, q)
-	if err != nil {
-		return err
-	}
-	return a.show(page, func() { c.report(a, &page) })
+	return requestAndShow(a, longTimeout, admin.Messages, q, c.report)
 }
 
 func (c *messageLsCmd) report(a *app, page *wire.MessagesPage) {

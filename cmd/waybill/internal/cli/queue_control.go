@@ -136,11 +136,7 @@ func (c *queuePeekCmd) Run(a *app) error {
 	if c.Limit < 1 || c.Limit > wire.MaxPeekLimit {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid --limit %d: must be between 1 and %d", c.Limit, wire.MaxPeekLimit)
 	}
-	page, err := request(a, admin.Peek, wire.PeekRequest{Queue: name.full, Limit: c.Limit})
-	if err != nil {
-		return err
-	}
-	return a.show(page, func() { c.report(a, &page) })
+	return requestAndShow(a, requestTimeout, admin.Peek, wire.PeekRequest{Queue: name.full, Limit: c.Limit}, c.report)
 }
 
 func (c *queuePeekCmd) report(a *app, page *wire.PeekPage) {

@@ -187,25 +187,20 @@ func catchExit(code *int) {
 var errDiffers = errors.New("the demo pipeline's totals differ from the expected ones")
 
 func exitCode(err error) int {
-	if err == nil {
+	switch {
+	case err == nil:
 		return ExitOK
-	}
-	if errors.Is(err, errDiffers) {
+	case errors.Is(err, errDiffers):
 		return ExitDiffers
-	}
-	if errors.Is(err, admin.ErrInconclusive) {
+	case errors.Is(err, admin.ErrInconclusive):
 		return ExitInconclusive
-	}
-	if errors.Is(err, errExecutionFailed) || errors.Is(err, errMessageDead) {
+	case errors.Is(err, errExecutionFailed), errors.Is(err, errMessageDead):
 		return ExitFailed
-	}
-	if errors.Is(err, errExecutionCancelled) || errors.Is(err, errMessageCancelled) {
+	case errors.Is(err, errExecutionCancelled), errors.Is(err, errMessageCancelled):
 		return ExitCancelled
-	}
-	if errors.Is(err, errUnhealthy) {
+	case errors.Is(err, errUnhealthy):
 		return ExitUnhealthy
-	}
-	if errors.Is(err, errPartial) {
+	case errors.Is(err, errPartial):
 		return ExitUnreachable
 	}
 	switch protocol.CodeOf(err) {

@@ -43,11 +43,7 @@ type taskID struct {
 
 // apply sends a request about the task and prints the task.
 func (c *taskID) apply(a *app, op wire.Operation[wire.TaskRequest, wire.Task]) error {
-	t, err := call(a, op, wire.TaskRequest{ID: c.ID, Actor: actorName()})
-	if err != nil {
-		return err
-	}
-	return a.show(t, func() { printTask(a, &t) })
+	return callAndShow(a, op, wire.TaskRequest{ID: c.ID, Actor: actorName()}, printTask)
 }
 
 type taskShowCmd struct {
@@ -94,11 +90,7 @@ func (c *taskResumeCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	t, err := call(a, wire.OpTaskResume, wire.TaskResumeRequest{ID: c.ID, Actor: actorName(), Rate: rate, MaxFailedPercent: percent})
-	if err != nil {
-		return err
-	}
-	return a.show(t, func() { printTask(a, &t) })
+	return callAndShow(a, wire.OpTaskResume, wire.TaskResumeRequest{ID: c.ID, Actor: actorName(), Rate: rate, MaxFailedPercent: percent}, printTask)
 }
 
 // taskRate returns the value of --rate, or 0 if the flag is not set. It rejects an explicit 0, which

@@ -17,11 +17,7 @@ type upgradeCmd struct {
 type upgradeStatusCmd struct{}
 
 func (*upgradeStatusCmd) Run(a *app) error {
-	s, err := call(a, wire.OpUpgradeStatus, protocol.Empty{})
-	if err != nil {
-		return err
-	}
-	return a.show(s, func() { printUpgrade(a, &s) })
+	return callAndShow(a, wire.OpUpgradeStatus, protocol.Empty{}, printUpgrade)
 }
 
 func printUpgrade(a *app, s *wire.UpgradeStatus) {
