@@ -89,8 +89,7 @@ func addAPI(mux *http.ServeMux, o Options, g *guard) {
 		startAPI{executionAPI{nc, o.onShutdown}}.register,
 		handleAPI{nc, o.onShutdown}.register,
 		workers.registerWorkers, workers.registerObservers, workers.registerFunctions,
-		system.registerCluster,
-		system.registerBrokers, system.registerHealth, system.registerDiagnostic, system.registerReconcile, system.registerAuditLog,
+		system.register,
 	} {
 		register(api)
 	}
