@@ -281,7 +281,7 @@ func (d *dlqShard) replace(old editSnapshot, edited *message.Message, q *editReq
 			respond(nil)
 			return
 		}
-		batch := &wire.DLQApplyRequest{Action: redrive, Actor: q.Actor}
+		batch := &wire.DLQApplyRequest{Action: triage.Redrive, Actor: q.Actor}
 		var letters []*deadLetter
 		if l := d.find(location{old.ID, q.Queue}); l != nil {
 			letters = append(letters, l)

@@ -19,7 +19,7 @@ import (
 // refuses reports whether action is not allowed on l, and counts the refusal in result. A dead letter cannot be
 // redriven if it is skipped, or while its unique key is held.
 func (d *dlqShard) refuses(action string, l *deadLetter, keys *redriveCheck, result *shardhost.AdminBatchResult) bool {
-	if action != redrive || !keys.isSkipped(l) && !keys.isHeld(d, l) {
+	if action != triage.Redrive || !keys.isSkipped(l) && !keys.isHeld(d, l) {
 		return false
 	}
 	result.Refused++
@@ -32,7 +32,7 @@ func (d *dlqShard) stageOp(l *deadLetter, q *wire.DLQApplyRequest, by trace.Span
 	e := l.entry
 	d.remove(l)
 	spans := d.traceOp(by, q.Action, e)
-	if q.Action == discard {
+	if q.Action == triage.Discard {
 		return d.ledger.Settle(e, ledger.Discarded, b)
 	}
 	meta := redriveMeta(e, spans)
@@ -77,12 +77,12 @@ func handleApply(ctx context.Context, shard *shardhost.Shard[*dlqShard], q wire.
 	var refusal error
 	var keys redriveCheck
 	done, err := keys.run(ctx, shard, func(d *dlqShard, respond func(shardhost.AdminBatchResult)) {
-		if q.Action == redrive && !d.shards.Known() {
+		if q.Action == triage.Redrive && !d.shards.Known() {
 			refusal = errNoRouter
 			respond(shardhost.AdminBatchResult{})
 			return
 		}
-		if q.Action == redrive && next != "" {
+		if q.Action == triage.Redrive && next != "" {
 			d.redrives.note(q.Selector)
 		}
 		d.writes.whenIdle(func() {
@@ -111,7 +111,7 @@ func (d *dlqShard) followEdits(letters []*deadLetter) {
 // applyTo redrives or discards those of the dead letters that no other operation has removed since
 // they were selected. It changes nothing if their unique keys must be checked first; see redriveCheck.run.
 func (d *dlqShard) applyTo(letters []*deadLetter, q *wire.DLQApplyRequest, keys *redriveCheck, by trace.SpanContext, respond func(shardhost.AdminBatchResult)) {
-	if q.Action == redrive && keys.collect(d, letters) {
+	if q.Action == triage.Redrive && keys.collect(d, letters) {
 		respond(shardhost.AdminBatchResult{})
 		return
 	}

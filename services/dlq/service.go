@@ -11,6 +11,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/ops/task"
+	"github.com/waybill-mq/waybill/internal/ops/triage"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -68,10 +69,10 @@ func (s *Service) Start(ctx context.Context) error {
 			mesh.Handle(m, wire.OpDLQSearch, s.searchDeadLetters),
 			mesh.Handle(m, wire.OpDLQCauses, s.causes),
 			mesh.Handle(m, wire.OpDLQRedrive, func(ctx context.Context, q wire.DLQOpRequest) (wire.DLQOpReply, error) {
-				return s.applyOp(ctx, redrive, q)
+				return s.applyOp(ctx, triage.Redrive, q)
 			}),
 			mesh.Handle(m, wire.OpDLQDiscard, func(ctx context.Context, q wire.DLQOpRequest) (wire.DLQOpReply, error) {
-				return s.applyOp(ctx, discard, q)
+				return s.applyOp(ctx, triage.Discard, q)
 			}),
 			mesh.Handle(m, wire.OpDLQEdit, s.edit),
 		)

@@ -33,7 +33,7 @@ func (s *Service) shardSources(selector wire.DLQSelector) triage.Sources {
 
 // checkOrder returns CONFLICT if applying action to the selected dead letters would reorder a FIFO group.
 func (s *Service) checkOrder(ctx context.Context, action string, selector wire.DLQSelector) error {
-	if action != redrive || len(selector.MessageIDs) == 1 {
+	if action != triage.Redrive || len(selector.MessageIDs) == 1 {
 		return nil
 	}
 	for name, router := range s.routerSources(selector) {
@@ -68,7 +68,7 @@ func (s *Service) causes(ctx context.Context, q wire.DLQCausesRequest) (wire.DLQ
 // the dead letters that reach a DLQ shard later; see deadLetterTasks.firstCursor. On remote brokers,
 // which have no order of arrival, apply excludes those that failed at or after q.FailedBefore.
 func (s *Service) apply(ctx context.Context, q wire.DLQApplyRequest) (wire.DLQApplyReply, error) {
-	if q.Action == redrive && !s.host.Routers.Known() {
+	if q.Action == triage.Redrive && !s.host.Routers.Known() {
 		return wire.DLQApplyReply{}, errNoRouter
 	}
 	return s.sources(q.Selector).Apply(ctx, q)

@@ -26,9 +26,3 @@ type sortKey struct {
 	FailedAt int64              `json:"failed_at"` // Unix nanoseconds
 	ID       protocol.MessageID `json:"id"`
 }
-
-// Operations on dead letters.
-const (
-	redrive = "redrive"
-	discard = "discard"
-)

@@ -138,9 +138,7 @@ func New(o Options) (*Service, error) {
 	o.MetricsRoutes = cmp.Or(o.MetricsRoutes, DefaultMetricsRoutes)
 	o.Drain = cmp.Or(o.Drain, client.DefaultDrainTimeout)
 	o.Mesh.Name = cmp.Or(o.Mesh.Name, "waybill-"+serviceName)
-	if o.Logger == nil {
-		o.Logger = slog.New(slog.DiscardHandler)
-	}
+	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	log := o.Logger.With("service", serviceName)
 	o.Mesh.Logger = cmp.Or(o.Mesh.Logger, log)
 	if err := cmp.Or(scope.CheckToken(o.Instance), daemon.CheckShutdownDelay(o.ShutdownDelay)); err != nil {

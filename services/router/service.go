@@ -132,9 +132,7 @@ func New(o Options) (*Service, error) {
 	o.BodyCacheBytes = cmp.Or(o.BodyCacheBytes, quota.CacheSize(o.MemoryLimit))
 	o.DrainTimeout = cmp.Or(o.DrainTimeout, 10*time.Second)
 	o.StallThreshold = cmp.Or(o.StallThreshold, DefaultStallThreshold)
-	if o.Logger == nil {
-		o.Logger = slog.New(slog.DiscardHandler)
-	}
+	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	if o.MaxPayload < 1 || o.DrainTimeout < 0 || o.Limits.ExecutionRoutes < 0 {
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid router options: MaxPayload, DrainTimeout and Limits.ExecutionRoutes must not be negative")
 	}

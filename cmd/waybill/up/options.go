@@ -126,9 +126,7 @@ func (o Options) withDefaults() Options {
 	}
 	o.Drain = cmp.Or(o.Drain, DefaultDrain)
 	o.Version = daemon.Version(o.Version)
-	if o.Logger == nil {
-		o.Logger = slog.New(slog.DiscardHandler)
-	}
+	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	return o
 }
 

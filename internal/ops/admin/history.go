@@ -15,6 +15,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/shard/shardhost"
+	"github.com/waybill-mq/waybill/internal/shard/shardmap"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -218,7 +219,7 @@ func lastChange(t wire.History) time.Time {
 
 func newQueueHistory(ctx context.Context, nc *nats.Conn, id string, t wire.History) QueueHistory {
 	l := QueueHistory{History: t}
-	switch service := serviceOf(t.Ledger); {
+	switch service := shardmap.ServiceOf(t.Ledger); {
 	case t.State != "":
 		l.State = t.State
 	case !t.EndedAt.IsZero():

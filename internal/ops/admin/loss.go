@@ -82,7 +82,7 @@ func (r *Reconciliation) checkLogs(oldest map[string]uint64, audits map[string]*
 		if a := audits[name]; oldest[name] == 0 || oldest[name] > a.LowWatermark {
 			r.addGap(Gap{
 				Location: name, Equation: "JetStream stores every log record that the shard still needs", Left: int64(oldest[name]), Right: int64(a.LowWatermark),
-				Hint: fmt.Sprintf("the stream with the subject %s, which was purged or deleted: up to %d messages are missing from storage", shardmap.Subject(serviceOf(name), name), a.Entries),
+				Hint: fmt.Sprintf("the stream with the subject %s, which was purged or deleted: up to %d messages are missing from storage", shardmap.Subject(shardmap.ServiceOf(name), name), a.Entries),
 			})
 		}
 	}
@@ -106,7 +106,7 @@ func AcceptLoss(ctx context.Context, nc *nats.Conn, q wire.AcceptLossRequest) (w
 		return sum, err
 	}
 	for _, l := range ledgers {
-		if serviceOf(l) != routerService {
+		if shardmap.ServiceOf(l) != routerService {
 			continue
 		}
 		reply, err := mesh.Request[wire.AcceptLossReply](ctx, nc, wire.SubjectRouterShard+l+"."+wire.VerbAcceptLoss, q)

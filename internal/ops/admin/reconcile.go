@@ -212,7 +212,7 @@ func (r *Reconciliation) checkShards(audits map[string]*wire.LedgerAudit) {
 		for _, g := range a.Gaps {
 			r.addGap(Gap{
 				Location: name, Queue: g.Queue, Equation: g.Equation, Left: g.Left, Right: g.Right, Counters: g.Counters,
-				Hint: fmt.Sprintf("the records of %s up to sequence %d (subject %s)", name, a.Seq, shardmap.Subject(serviceOf(name), name)),
+				Hint: fmt.Sprintf("the records of %s up to sequence %d (subject %s)", name, a.Seq, shardmap.Subject(shardmap.ServiceOf(name), name)),
 			})
 		}
 	}
@@ -401,7 +401,7 @@ func byRoute(audits map[string]*wire.LedgerAudit) map[string]sums {
 			if all[route] == nil {
 				all[route] = sums{}
 			}
-			all[route].add(serviceOf(name), part)
+			all[route].add(shardmap.ServiceOf(name), part)
 		}
 	}
 	return all
@@ -470,11 +470,6 @@ func (r *Reconciliation) checkBrokers(audits map[string]*wire.LedgerAudit) {
 	slices.SortFunc(r.Brokers, func(a, b BrokerBalance) int {
 		return cmp.Or(strings.Compare(a.Queue, b.Queue), strings.Compare(a.Broker, b.Broker))
 	})
-}
-
-// serviceOf returns the service part of a ledger name.
-func serviceOf(name string) string {
-	return name[:max(strings.LastIndexByte(name, '-'), 0)]
 }
 
 // ErrGap indicates that a reconciliation found an accounting equation that does not hold.

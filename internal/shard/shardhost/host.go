@@ -109,10 +109,7 @@ type Host[O Owner[O]] struct {
 // options are invalid.
 func NewHost[O Owner[O]](o HostOptions[O]) (*Host[O], error) {
 	o.Instance = cmp.Or(o.Instance, nuid.Next())
-	if err := scope.CheckToken(o.Instance); err != nil {
-		return nil, err
-	}
-	if err := layout.CheckShards(o.Ledgers); err != nil {
+	if err := cmp.Or(scope.CheckToken(o.Instance), layout.CheckShards(o.Ledgers)); err != nil {
 		return nil, err
 	}
 	if o.BodyCacheSize < 0 {
@@ -120,9 +117,7 @@ func NewHost[O Owner[O]](o HostOptions[O]) (*Host[O], error) {
 	}
 	o.BodyCacheSize = cmp.Or(o.BodyCacheSize, quota.CacheSize(quota.MemoryLimit()))
 	o.Mesh.Name = cmp.Or(o.Mesh.Name, "waybill-"+o.Service)
-	if o.Logger == nil {
-		o.Logger = slog.New(slog.DiscardHandler)
-	}
+	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	o.Mesh.Logger = cmp.Or(o.Mesh.Logger, o.Logger)
 	return &Host[O]{o: o, gate: format.NewGate(format.Current()), bodies: ledger.NewBodyCache(o.BodyCacheSize), loads: ledger.NewLoadReporter()}, nil
 }

@@ -73,10 +73,8 @@ func Subject(service, ledger string) string {
 
 // ServiceOf returns the service part of a ledger name.
 func ServiceOf(ledger string) string {
-	for i := len(ledger) - 1; i > 0; i-- {
-		if ledger[i] == '-' {
-			return ledger[:i]
-		}
+	if i := strings.LastIndexByte(ledger, '-'); i > 0 {
+		return ledger[:i]
 	}
 	return ledger
 }

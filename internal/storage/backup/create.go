@@ -14,6 +14,7 @@ import (
 	"github.com/cenkalti/backoff/v5"
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/nats/filestore"
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/storage/jslog"
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
@@ -107,15 +108,7 @@ func (o CreateOptions) createOnce(ctx context.Context, nc *nats.Conn, name strin
 	if runtime.GOOS == "windows" { // Windows cannot sync a directory
 		return m, nil
 	}
-	return m, syncPath(dir)
-}
-
-func syncPath(path string) error {
-	f, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	return errors.Join(f.Sync(), f.Close())
+	return m, filestore.SyncPaths(dir)
 }
 
 func (o CreateOptions) write(ctx context.Context, nc *nats.Conn, out io.Writer) (*Manifest, error) {

@@ -5,6 +5,7 @@
 package diagnose
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"slices"
@@ -96,9 +97,7 @@ func ms(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
 // are none. Failed probes are part of the report. Run returns an error (UNAVAILABLE or TIMEOUT)
 // only if it cannot list the subscriptions.
 func Run(ctx context.Context, o Options) (*Report, error) {
-	if o.Logger == nil {
-		o.Logger = slog.New(slog.DiscardHandler)
-	}
+	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	if o.Timeout <= 0 {
 		o.Timeout = DefaultTimeout
 	}
@@ -190,9 +189,7 @@ func summarize(subjects []*subject, probes []*probe) []Line {
 	for _, p := range probes {
 		l := &byNumber[p.subject.index]
 		l.addLocation(p.shard, p.target)
-		if p.broker != "" {
-			l.Broker = p.broker
-		}
+		l.Broker = cmp.Or(p.broker, l.Broker)
 		l.PublishMs, l.ConsumeMs = max(l.PublishMs, ms(p.published)), max(l.ConsumeMs, ms(p.consumed))
 		if p.err != nil && l.Error == nil {
 			l.OK, l.Error = false, p.err

@@ -1,6 +1,7 @@
 package relay
 
 import (
+	"cmp"
 	"context"
 	_ "embed" // for Schema
 	"errors"
@@ -69,9 +70,7 @@ func OpenTable(ctx context.Context, address string, secrets secretref.Resolver) 
 	config.MaxConns = maxClaims + 1 // one more for polling
 	// A prepared statement would keep the plan for an empty table, and some connection poolers lack them.
 	config.ConnConfig.DefaultQueryExecMode = pgx.QueryExecModeCacheDescribe
-	if config.ConnConfig.ConnectTimeout == 0 {
-		config.ConnConfig.ConnectTimeout = publishTimeout
-	}
+	config.ConnConfig.ConnectTimeout = cmp.Or(config.ConnConfig.ConnectTimeout, publishTimeout)
 	if config.ConnConfig.RuntimeParams["application_name"] == "" {
 		config.ConnConfig.RuntimeParams["application_name"] = "waybill relay"
 	}

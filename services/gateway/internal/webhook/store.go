@@ -209,10 +209,7 @@ func (s *Store) List(ctx context.Context, q wire.WebhooksRequest) (wire.Webhooks
 
 // checkWebhook validates a webhook and converts its route or topic to canonical form.
 func checkWebhook(name string, w *wire.WebhookSpec) error {
-	if err := scope.CheckToken(name); err != nil {
-		return err
-	}
-	if err := checkURL(w.URL); err != nil {
+	if err := cmp.Or(scope.CheckToken(name), checkURL(w.URL)); err != nil {
 		return err
 	}
 	if err := checkSource(w); err != nil {

@@ -177,10 +177,7 @@ func checkQueueName(name string) error {
 	if strings.TrimSpace(name) != name || name == "" {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid queue name %.64q: must not be blank or have leading or trailing whitespace", name)
 	}
-	if err := scope.CheckQueue(name); err != nil {
-		return err
-	}
-	return scope.CheckReserved(name)
+	return cmp.Or(scope.CheckQueue(name), scope.CheckReserved(name))
 }
 
 func sameDefinition(a, b *protocol.QueueOptions) bool {

@@ -191,7 +191,7 @@ func (s *Store) define(ctx context.Context, r *record, q *wire.ScheduleAddReques
 			return false, err
 		}
 		r.Salt = rand.Text()
-	case r.exists() && haveSameDefinition(&r.ScheduleSpec, &q.ScheduleSpec):
+	case haveSameDefinition(&r.ScheduleSpec, &q.ScheduleSpec):
 		return false, nil
 	case !q.Replace:
 		return false, protocol.Errorf(protocol.CodeConflict, "schedule %s exists with a different definition: replace it (--replace), or choose another name", q.Name)

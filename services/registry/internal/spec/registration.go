@@ -130,10 +130,7 @@ func checkFunction(f clientwire.FunctionSpec) error {
 	if f.IsReserved() {
 		return protocol.Errorf(protocol.CodeForbidden, "function %s in namespace %s is reserved by the mesh: choose another name", f.ID, f.Namespace)
 	}
-	if err := scope.CheckNamespace(f.Namespace); err != nil {
-		return err
-	}
-	return scope.CheckFunction(f.ID)
+	return cmp.Or(scope.CheckNamespace(f.Namespace), scope.CheckFunction(f.ID))
 }
 
 // checkText rejects text that is too long or cannot be printed in a listing.

@@ -1,6 +1,7 @@
 package failure
 
 import (
+	"cmp"
 	"encoding/binary"
 	"fmt"
 	"log/slog"
@@ -158,9 +159,7 @@ func (dv *Diversions) DeadLetterSuccessors(entries []*broker.Entry, reason strin
 		queue.MarkSettled(e)
 		meta := dv.Stores.Of(e).Meta(e)
 		meta.Reason, meta.Error, meta.LastFailure, meta.Due = protocol.ReasonDiverted, reason, dv.Clock.Wall, 0
-		if meta.FirstFailure == 0 {
-			meta.FirstFailure = dv.Clock.Wall
-		}
+		meta.FirstFailure = cmp.Or(meta.FirstFailure, dv.Clock.Wall)
 		meta.AddEvent(message.Event{Kind: message.EventDiverted, At: dv.Clock.Wall, Generation: e.Generation, Attempt: e.Attempt, Error: reason})
 		if !dv.Mover.DeadLetter(e, meta) {
 			dv.Queues.EntryLogger(e).Error("failed to dead-letter a message that follows a dead letter in its FIFO group")

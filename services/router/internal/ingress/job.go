@@ -124,9 +124,7 @@ func (p *request) setJobOrdering(d *protocol.QueueOptions, document *filter.Docu
 		return err
 	}
 	p.Definition = d
-	if group != "" {
-		p.Message.Group = group
-	}
+	p.Message.Group = cmp.Or(group, p.Message.Group)
 	if d.PriorityField != "" && document.Member(d.PriorityField) != "" {
 		p.Message.Priority = publish.ParsePriority(document.Member(d.PriorityField))
 	}

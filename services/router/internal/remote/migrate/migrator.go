@@ -5,6 +5,7 @@ package migrate
 import (
 	"iter"
 	"log/slog"
+	"maps"
 	"slices"
 	"time"
 
@@ -159,11 +160,7 @@ func (mg *Migrator) Tick() {
 	}
 	mg.nextCheck = mg.Clock.Now + drainCheckInterval
 	mg.Drains.checkAll()
-	for u, at := range mg.pendingUnbinds {
-		if mg.tryUnbind(u, at) {
-			delete(mg.pendingUnbinds, u)
-		}
-	}
+	maps.DeleteFunc(mg.pendingUnbinds, mg.tryUnbind)
 	if mg.detaching {
 		mg.detachIdleRemotes()
 	}
