@@ -9,6 +9,8 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/nats/filestore"
+	"github.com/waybill-mq/waybill/internal/shard/quota"
+	"github.com/waybill-mq/waybill/internal/storage/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -83,4 +85,21 @@ func (m *Mesh) recordStoreDir(dir string) error {
 		return fmt.Errorf("failed to create the data directory: %w", err)
 	}
 	return os.WriteFile(filepath.Join(m.o.Data, storeFile), []byte(path+"\n"), 0o600)
+}
+
+// slack returns how many bytes of obsolete records an in-memory stream may hold, beyond twice its
+// live size, before it is compacted. For streams on disk it returns 0, which makes each service
+// derive that allowance from the size of the disk.
+func (m *Mesh) slack() int64 {
+	if !m.inMemory {
+		return 0
+	}
+	return ledger.SlackForCapacity(quota.MemoryStoreSize(quota.MemoryLimit()))
+}
+
+// watchStore marks the mesh as failed if NATS disables its JetStream store.
+func (m *Mesh) watchStore() {
+	if err := m.nats.Watch(m.stopping); err != nil {
+		m.fail(err)
+	}
 }

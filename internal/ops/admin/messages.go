@@ -2,10 +2,12 @@ package admin
 
 import (
 	"context"
+	"encoding/json"
 
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/wire"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // MessagePage returns one page of a message list. It returns NOT_FOUND if the selected queue, topic or execution does
@@ -30,4 +32,21 @@ func Messages(ctx context.Context, nc *nats.Conn, q wire.MessagesRequest) (wire.
 			return all, err
 		}
 	}
+}
+
+// MessageReport is the form of a message's status in the HTTP API and the CLI.
+type MessageReport struct {
+	protocol.MessageStatus
+
+	// ResultJSON repeats Result, without base64, if that is valid JSON.
+	ResultJSON json.RawMessage `json:"result_json,omitempty"`
+}
+
+// ReportOf returns the report for s.
+func ReportOf(s *protocol.MessageStatus) MessageReport {
+	r := MessageReport{MessageStatus: *s}
+	if json.Valid(s.Result) {
+		r.ResultJSON = s.Result
+	}
+	return r
 }
