@@ -14,7 +14,7 @@ import (
 
 const noticesFile = "THIRD_PARTY_NOTICES.txt"
 
-var noticeHeading = regexp.MustCompile(`(?m)^======== (\S+@[^/ ]+)/`)
+var noticeHeading = regexp.MustCompile(`(?m)^={8} (\S+@[^/ ]+)/`)
 
 // writeNotices runs deploy/notices.sh on a program that imports the package a/b of a module with the given files.
 func writeNotices(t *testing.T, module string, files map[string]string) (string, error) {
