@@ -73,16 +73,17 @@ func (b *Broker) checkPermissions(ctx context.Context, conn *connection) error {
 	update := properties{nameAttribute: name, exclusiveAttribute: false}
 	create := properties{nameAttribute: divert, "routing-name": divert, addressAttribute: name, "forwarding-address": name, "filter-string": matchNothing}
 	destroy := request{resource: onBroker, operation: "destroyDivert", arguments: []any{divert}}
-	first := []request{
+	attributes := []string{
+		addressAttribute, exclusiveAttribute, messageCount, scheduledCount, deliveringCount, consumerCount,
+		"messagesAdded", "messagesAcknowledged", "messagesExpired", "messagesKilled",
+	}
+	first := slices.Grow([]request{
 		destroy, destroyQueue(divert), settingsOf(name), bindingsOf(name), flushRequest(name), barrierRequest(name),
 		{resource: "address." + name, attribute: "paging"},
 		{resource: onBroker, operation: "updateQueue", arguments: []any{update}},
 		{resource: onBroker, operation: "createAddress", arguments: []any{name, anycast}},
-	}
-	for _, attribute := range []string{
-		addressAttribute, exclusiveAttribute, messageCount, scheduledCount, deliveringCount, consumerCount,
-		"messagesAdded", "messagesAcknowledged", "messagesExpired", "messagesKilled",
-	} {
+	}, len(attributes))
+	for _, attribute := range attributes {
 		first = append(first, request{resource: onQueue(name), attribute: attribute})
 	}
 	// The divert is created only if it can be destroyed, because it would outlive a broker restart.
