@@ -26,7 +26,7 @@ export function payloadsView(signal) {
     try {
       const start = e.can_rerun ? await read('input_base64') : undefined;
       if (start) cards.push(inputCard(start));
-      if (start && hasSucceeded) cards.push(resultCard(await read('result')));
+      if (hasSucceeded && (start || (e.final_route && e.kept_until))) cards.push(resultCard(await read('result')));
       shownVersion = version;
     } catch (error) {
       if (signal.aborted) throw error;
