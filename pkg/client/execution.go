@@ -185,11 +185,11 @@ func awaitExecution(ctx context.Context, known *ExecutionStatus, fetch func(wait
 		reported = latest.Warnings
 		waitFor(ctx, nil, time.Until(next))
 	}
-	return latest, contextError(ctx, explainWait(&latest))
+	return latest, contextError(ctx, explainWait(latest))
 }
 
 // explainWait describes why an execution has not finished.
-func explainWait(latest *ExecutionStatus) string {
+func explainWait(latest ExecutionStatus) string {
 	summary := fmt.Sprintf("execution %s has not finished", latest.Execution)
 	if latest.ExecutionCounts != (protocol.ExecutionCounts{}) { // a minimal status has no counts
 		summary += fmt.Sprintf(": %d ready, %d in flight, %d delayed, %d in handover", latest.Ready, latest.InFlight, latest.Delayed, latest.InHandover)
