@@ -163,13 +163,14 @@ func awaitExecution(ctx context.Context, known *ExecutionStatus, fetch func(wait
 		return latest, err
 	}
 	var reported []string
+	hasReply := known == nil || known.Finished
 	for ; ctx.Err() == nil; wait = min(2*wait, maxWait) {
 		next := time.Now().Add(repeatDelay)
 		switch status, err := fetch(wait); {
 		case err == nil && status.Finished:
 			return status, nil
 		case err == nil:
-			latest = status
+			latest, hasReply = status, true
 		case ctx.Err() != nil:
 			continue
 		case !isTransient(err), errors.Is(err, errClosed()):
@@ -185,16 +186,18 @@ func awaitExecution(ctx context.Context, known *ExecutionStatus, fetch func(wait
 		reported = latest.Warnings
 		waitFor(ctx, nil, time.Until(next))
 	}
+	if !hasReply {
+		unknown := "no status of execution " + latest.Execution + " has arrived (check `waybill cluster status`)"
+		return latest, contextError(ctx, strings.Join(append([]string{unknown}, latest.Warnings...), "; "))
+	}
 	return latest, contextError(ctx, explainWait(latest))
 }
 
 // explainWait describes why an execution has not finished.
 func explainWait(latest ExecutionStatus) string {
-	summary := fmt.Sprintf("execution %s has not finished", latest.Execution)
-	if latest.ExecutionCounts != (protocol.ExecutionCounts{}) { // a minimal status has no counts
-		summary += fmt.Sprintf(": %d ready, %d in flight, %d delayed, %d in handover", latest.Ready, latest.InFlight, latest.Delayed, latest.InHandover)
-	}
-	causes := append([]string{summary}, latest.Warnings...)
+	counts := fmt.Sprintf("execution %s has not finished: %d ready, %d in flight, %d delayed, %d in handover",
+		latest.Execution, latest.Ready, latest.InFlight, latest.Delayed, latest.InHandover)
+	causes := append([]string{counts}, latest.Warnings...)
 	for _, signal := range latest.Signals {
 		if cause := fmt.Sprintf("it waits for the signal %q", signal.Name); !slices.Contains(causes, cause) {
 			causes = append(causes, cause)

@@ -82,3 +82,17 @@ func TestAwaitExecution_ExplainsEarlyTimeoutAfterMinimalStatus(t *testing.T) {
 		}
 	})
 }
+
+func TestAwaitExecution_ReportsOutageAfterStart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		_, err := awaitExecution(ctx, &ExecutionStatus{Execution: "e"}, func(time.Duration) (ExecutionStatus, error) {
+			<-ctx.Done()
+			return ExecutionStatus{}, ctx.Err()
+		}, nil)
+		if protocol.CodeOf(err) != protocol.CodeTimeout || !strings.Contains(err.Error(), "no status of execution e has arrived") {
+			t.Errorf("got %v, want a TIMEOUT that reports the missing reply", err)
+		}
+	})
+}
