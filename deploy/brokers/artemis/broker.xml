@@ -71,6 +71,11 @@
         <address-full-policy>PAGE</address-full-policy>
         <max-size-bytes>-1</max-size-bytes>
       </address-setting>
+      <!-- Each connection of a router has an address for management replies. -->
+      <address-setting match="activemq.management-waybill.#">
+        <auto-delete-addresses>true</auto-delete-addresses>
+        <auto-delete-addresses-skip-usage-check>true</auto-delete-addresses-skip-usage-check>
+      </address-setting>
     </address-settings>
 
     <addresses>
