@@ -508,10 +508,12 @@ components:
     executionStatus:
       payload: {$ref: "#/components/schemas/ExecutionStatus"}
     executionStatusRequest:
+      headers: {$ref: "#/components/schemas/ExecutionRequestHeaders"}
       payload: {$ref: "#/components/schemas/ExecutionStatusRequest"}
     executionCloseRequest:
       payload: {$ref: "#/components/schemas/ExecutionCloseRequest"}
     executionStartRequest:
+      headers: {$ref: "#/components/schemas/ExecutionRequestHeaders"}
       payload: {$ref: "#/components/schemas/ExecutionStartRequest"}
     executionSkipRequest:
       payload: {$ref: "#/components/schemas/ExecutionSkipRequest"}
@@ -889,6 +891,11 @@ components:
         wait_ms: {type: integer, minimum: 0, description: "Delays the reply until the status is finished, for at most this long. The limit is 10000."}
         input: {type: boolean, description: "Requests `input` and `final`."}
         result: {type: boolean, description: "Requests `result`. It cannot be combined with `input`."}
+
+    ExecutionRequestHeaders:
+      type: object
+      properties:
+        Prefer: {type: string, examples: [return=minimal], description: "Allows zero counts and no optional fields in the status of a started execution, and in one with a result."}
 
     ExecutionStartRequest:
       type: object
