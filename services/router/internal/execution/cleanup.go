@@ -173,12 +173,12 @@ func (t *Table) forgetHoldings(r *run) {
 	if q.Purge {
 		q.Run = r.Started
 	}
-	var isDeleted bool
+	state, isDeleted := r.State, false
 	t.query(r, func(ctx context.Context) {
 		delayed, dead, err := t.Services.holdings(ctx, q)
 		isDeleted = err == nil && len(delayed.Routes)+len(dead.Routes) == 0
 	}, func() {
-		if !isDeleted {
+		if !isDeleted || r.State != state { // a cancellation since the request must still purge the dead letters
 			t.checkLater(r, hintInterval)
 			return
 		}
