@@ -162,7 +162,8 @@ func (m *Mesh) DelayedInMesh(queue string) (n int64) {
 }
 
 // AwaitIdle waits until the mesh reports that the execution has only dead letters left. The
-// services are polled in turn, so it requires two consecutive polls with equal counters.
+// services are polled in turn, and one poll can miss a message that moves between two of them without
+// changing a counter. AwaitIdle therefore requires two consecutive idle polls with equal counters.
 //
 // The result is the mesh's own claim and is no evidence that messages were handled. Tests judge
 // loss, duplicates and order from what their clients recorded; see Audit.
@@ -171,7 +172,7 @@ func (m *Mesh) AwaitIdle(execution string, within time.Duration) map[string]wire
 	var before, now map[string]wire.QueueInfo
 	if !poll(within, func() bool {
 		before, now = now, m.Queues(execution)
-		return isIdle(now) && maps.EqualFunc(before, now, sameCounters)
+		return isIdle(before) && isIdle(now) && maps.EqualFunc(before, now, sameCounters)
 	}) {
 		m.t.Fatalf("not idle after %v: %+v", within, now)
 	}

@@ -266,13 +266,16 @@ func (s *suite) awaitEmpty(route string, dead int64) wire.QueueInfo {
 
 // settled waits until a queue has the given number of dead letters and no other messages. The
 // services are polled in turn and could miss a message that is moving from one to another, so two
-// consecutive polls must have equal counters.
+// consecutive polls must find no other message and have equal counters.
 func (s *suite) settled(queue string, dead int64) wire.QueueInfo {
 	s.Helper()
+	isEmpty := func(q wire.QueueInfo) bool {
+		return q.Ready+q.InFlight+q.Delayed+q.InHandover == 0 && q.PartialReason == "" && q.Dead == dead
+	}
 	var before, now wire.QueueInfo
 	s.eventually(fmt.Sprintf("%s to be empty except for %d dead letters", queue, dead), func() bool {
 		before, now = now, s.queueNamed(queue)
-		return now.Ready+now.InFlight+now.Delayed+now.InHandover == 0 && now.PartialReason == "" && now.Dead == dead && maps.Equal(before.Counters, now.Counters)
+		return isEmpty(before) && isEmpty(now) && maps.Equal(before.Counters, now.Counters)
 	})
 	return now
 }
