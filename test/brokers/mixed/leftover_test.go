@@ -33,8 +33,7 @@ func TestShortRuns_LeaveNothingOnBrokerAcrossKills(t *testing.T) {
 	t.Run("rabbitmq", func(t *testing.T) {
 		server := live.StartRabbitMQ(t)
 		url := server.VirtualHost(t)
-		// A kill during the deletion of a holding queue can disable RabbitMQ 4.2.
-		checkShortRuns(t, server, harness.OnRabbitMQ(t, url, "delay: mesh"), func() (names []string) {
+		checkShortRuns(t, server, harness.OnRabbitMQ(t, url), func() (names []string) {
 			for _, kind := range []string{"queues", "exchanges"} {
 				var all []struct{ Name string }
 				server.Admin(t, http.MethodGet, "/api/"+kind+"/"+path.Base(url)+"?disable_stats=true", nil, &all)

@@ -90,6 +90,9 @@ type Info struct {
 	// DelaysNewQueues means that publishes to a new queue wait for a fixed time. The router then declares the queues that
 	// recent executions have reached together with an execution's first one.
 	DelaysNewQueues bool
+	// HasHoldingQueues means that each delay of a queue needs another queue. The router then delays the messages of closed
+	// executions itself, instead of creating and deleting such queues for each of them.
+	HasHoldingQueues bool
 	// HasConsumerTimeout means that the broker ends a Session when one of its deliveries stays unsettled for too long.
 	HasConsumerTimeout bool
 	// SeparateTopicStorage means that a subscriber's queue stores the messages of its topic apart from those

@@ -106,7 +106,7 @@ func (b *Broker) Info() driver.Info {
 	o := &b.layout.o
 	info.Defaults = driver.Defaults{MaxRetries: o.MaxAttempts, Concurrency: o.PrefetchCount, FIFO: o.QueueMode == protocol.TypeFIFO, PriorityField: o.PriorityField}
 	info.SetupConcurrency, info.ImmutableQueues, info.MaxTransit = managementPoolSize, true, maxTransit
-	info.DelaysNewQueues = true
+	info.DelaysNewQueues, info.HasHoldingQueues = true, true
 	info.HasConsumerTimeout = true
 	info.RequeueTimeout = 3*b.heartbeat + time.Second
 	return info

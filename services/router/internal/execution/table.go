@@ -332,6 +332,12 @@ func (t *Table) CheckOpen(queueName, parent string) error {
 	}
 }
 
+// IsClosed reports whether a queue's execution has all of its input.
+func (t *Table) IsClosed(queueName string) bool {
+	r := t.of(queueName)
+	return r != nil && r.isClosed()
+}
+
 // IsPurged reports whether a queue's execution is cancelled, so that its messages must be discarded.
 func (t *Table) IsPurged(queueName string) bool {
 	r := t.of(queueName)

@@ -21,11 +21,12 @@ import (
 // Until that service has started once, its shards are unknown, and the messages wait in the
 // router's shard.
 type Mover struct {
-	Clock   *clock.Tick
-	Stores  *stores.Set
-	Queues  *queue.Table
-	Backlog *queue.Backlog
-	Targets shardenv.Targets
+	Clock      *clock.Tick
+	Stores     *stores.Set
+	Queues     *queue.Table
+	Backlog    *queue.Backlog
+	Targets    shardenv.Targets
+	Executions shardenv.Executions
 	// Tracer is nil if tracing is disabled.
 	Tracer *tracing.Tracer
 	// OnDeadLettered, unless nil, is called once a store has accepted a dead letter. remote is its message if it comes
@@ -120,8 +121,8 @@ func (mv *Mover) countIf(staged bool, e *broker.Entry, c ledger.Counter) bool {
 	return staged
 }
 
-// delay delays e until meta.Due, either on its broker or in the retry service, as the broker is
-// configured. If e is too large for the configured location, the other one is used, and if it fits
+// delay delays e until meta.Due, either on its broker or in the retry service; see prefersRetryService.
+// If e is too large for the preferred location, the other one is used, and if it fits
 // neither, it waits in this shard. delay returns false if the shard no longer holds e or e cannot
 // be stored. An entry with a unique key always waits in this shard, because it holds its key here.
 func (mv *Mover) delay(e *broker.Entry, meta broker.Meta) bool {
@@ -129,10 +130,17 @@ func (mv *Mover) delay(e *broker.Entry, meta broker.Meta) bool {
 	if e.Unique {
 		return store.Return(e, meta)
 	}
-	if mv.Stores.Capabilities(store).Delay == driver.DelayMesh {
+	if mv.prefersRetryService(e) {
 		return mv.Queues.Remote.HandOver(e, meta) || store.Retry(e, meta) || store.Return(e, meta)
 	}
 	return store.Retry(e, meta) || mv.Queues.Remote.HandOver(e, meta) || store.Return(e, meta)
+}
+
+// prefersRetryService reports whether e is a remote entry that should leave its broker to be delayed. The queues of a closed
+// execution are deleted soon, and a crash during the deletion of a holding queue can disable RabbitMQ.
+func (mv *Mover) prefersRetryService(e *broker.Entry) bool {
+	r := mv.Stores.RemoteOf(e)
+	return r != nil && (r.Caps.Delay == driver.DelayMesh || r.Info().HasHoldingQueues && mv.Executions.IsClosed(e.Queue.Name))
 }
 
 // DeferUntilDue hands e over to the retry service or pauses it in the shard.

@@ -115,7 +115,7 @@ func (sh *shard) wireFailure() {
 	}
 	sh.mover = failure.Mover{
 		Clock: &sh.clock, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog, Tracer: sh.env.Tracer,
-		OnDeadLettered: sh.results.DeadLettered, Targets: sh.env.HandoverTargets,
+		OnDeadLettered: sh.results.DeadLettered, Targets: sh.env.HandoverTargets, Executions: &sh.executions,
 	}
 	sh.blocks = failure.Blocks{
 		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues,

@@ -1,6 +1,7 @@
 package spill
 
 import (
+	"fmt"
 	"testing"
 
 	"github.com/waybill-mq/waybill/internal/storage/ledger"
@@ -24,7 +25,9 @@ func (r handoverRemote) HandOver(e *broker.Entry, meta broker.Meta) bool {
 func newHandovers(f *shardtest.Fixture) (*Handovers, *failure.Mover) {
 	h := &Handovers{Ledger: handoverLedger{f.Ledger}, Stores: &f.Stores, Queues: &f.Queues, Backlog: &f.Backlog}
 	f.Queues.Remote = handoverRemote{f.Queues.Remote, h}
-	return h, &failure.Mover{Clock: &f.Clock, Stores: &f.Stores, Queues: &f.Queues, Backlog: &f.Backlog, Targets: &f.Fake.Targets}
+	return h, &failure.Mover{
+		Clock: &f.Clock, Stores: &f.Stores, Queues: &f.Queues, Backlog: &f.Backlog, Targets: &f.Fake.Targets, Executions: &f.Fake.Executions,
+	}
 }
 
 type handoverLedger struct{ *shardtest.Ledger }
@@ -41,6 +44,21 @@ func TestHandovers_RecognizesRedeliveryAfterRefusedCopy(t *testing.T) {
 	f.NewEntry(f.Builtin, "q", 0, "m").Queue.Counters.Add(ledger.HandoversReceived, 1) // as the commit does
 	shardtest.Equal(t, "redelivery is recognized", h.SettleIfTransferred(e), true)
 	shardtest.Equal(t, "another message is recognized", h.SettleIfTransferred(other), false)
+}
+
+func TestMover_CreatesNoHoldingQueueForClosedExecution(t *testing.T) {
+	for _, c := range []struct {
+		hasHoldingQueues bool
+		queue            string
+		wantTransfers    int
+	}{{true, "closed", 1}, {true, "open", 0}, {false, "closed", 0}} {
+		f, b := shardtest.New(t), shardtest.NewBroker("b")
+		_, mover := newHandovers(f)
+		b.Config.Capabilities.Delay, b.Config.HasHoldingQueues, f.Fake.Executions.Closed = driver.DelayExact, c.hasHoldingQueues, "closed"
+		f.UseBroker(b)
+		mover.DeferUntilDue(f.NewEntry(b.Store, c.queue, 0, "m"))
+		shardtest.Equal(t, fmt.Sprintf("transfers of %+v", c), len(f.Ledger.Adopted), c.wantTransfers)
+	}
 }
 
 func TestHandovers_SettlesTransferredMessageOnlyAfterCommit(t *testing.T) {

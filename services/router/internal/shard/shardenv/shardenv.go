@@ -94,6 +94,8 @@ type Users interface {
 type Executions interface {
 	// IsPurged reports whether the messages of a queue must be discarded because its execution has ended.
 	IsPurged(queue string) bool
+	// IsClosed reports whether a queue belongs to an execution that has all of its input.
+	IsClosed(queue string) bool
 	// QueuesOf returns the names of an execution's queues.
 	QueuesOf(execution string) []string
 	// EdgesOf returns the stored pairs of an execution's routes in which the first has published to the second.

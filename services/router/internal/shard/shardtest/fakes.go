@@ -135,12 +135,15 @@ func (b *Builtin) Durability(string) string { return cmp.Or(b.Level, protocol.Du
 
 // Executions is a fake shardenv.Executions.
 type Executions struct {
-	Purged string
-	Edges  [][2]string
+	Purged, Closed string
+	Edges          [][2]string
 }
 
 // IsPurged reports whether name equals Purged.
 func (x *Executions) IsPurged(name string) bool { return name == x.Purged }
+
+// IsClosed reports whether name equals Closed.
+func (x *Executions) IsClosed(name string) bool { return name == x.Closed }
 
 // QueuesOf returns nil.
 func (*Executions) QueuesOf(string) []string { return nil }
