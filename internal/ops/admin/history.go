@@ -117,6 +117,7 @@ func (s *MessageHistory) addFiltered(replies []wire.HistoryReply, reached map[st
 // holds the most recent history for each queue.
 func (s *MessageHistory) searchBrokers(ctx context.Context, nc *nats.Conn, best map[string]wire.History) error {
 	if slices.Contains(s.Unchecked, routerService) {
+		s.UnavailableBrokers = shardhost.BrokersWithoutRouter(ctx, nc)
 		return nil
 	}
 	storage, err := mesh.Call(ctx, nc, wire.OpStorage, wire.StorageRequest{})
@@ -144,8 +145,9 @@ func (s *MessageHistory) searchBrokers(ctx context.Context, nc *nats.Conn, best 
 // notFoundError returns the error for a message that was found nowhere.
 func (s *MessageHistory) notFoundError(id uuid.UUID, since time.Time) error {
 	if len(s.Unchecked) > 0 {
-		return protocol.Errorf(protocol.CodeUnavailable, "message %s was not found, but the logs of %s could not be searched: "+
-			"run `waybill mesh stats` to see which services are running", id, strings.Join(s.Unchecked, ", "))
+		details := append([]string{"run `waybill mesh stats` to see which services are running"}, s.UnavailableBrokers...)
+		return protocol.Errorf(protocol.CodeUnavailable, "message %s was not found, but the logs of %s could not be searched: %s",
+			id, strings.Join(s.Unchecked, ", "), strings.Join(details, "; "))
 	}
 	if len(s.UnavailableBrokers) > 0 {
 		return protocol.Errorf(protocol.CodeUnavailable, "message %s was not found in Waybill's own storage, and some brokers are unavailable: %s", id, strings.Join(s.UnavailableBrokers, "; "))

@@ -58,10 +58,18 @@ func QueryRouterShards[R any](ctx context.Context, conn *nats.Conn, in *RouterSh
 		return reply, err
 	})
 	if unowned.Load() {
-		brokers, _ := placedBrokers(ctx, conn) // they only add detail
-		missing = append(unownedReasons(brokers), "some router shards have no owner, so their messages and those on remote brokers cannot be reached")
+		missing = append(BrokersWithoutRouter(ctx, conn), "some router shards have no owner, so their messages and those on remote brokers cannot be reached")
 	}
 	return replies, missing, err
+}
+
+// BrokersWithoutRouter explains, for each remote broker, that it cannot be queried without a router. The result only adds
+// detail to an error, so it is empty if the configuration cannot be read.
+func BrokersWithoutRouter(ctx context.Context, conn *nats.Conn) []string {
+	ctx, cancel := context.WithTimeout(ctx, BrokerRequestTimeout)
+	defer cancel()
+	brokers, _ := placedBrokers(ctx, conn)
+	return unownedReasons(brokers)
 }
 
 // BrokersUnavailableError returns an UNAVAILABLE error that joins the given reasons, or nil if
