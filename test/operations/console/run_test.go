@@ -39,6 +39,10 @@ func TestRunPage_RedrivesSkipsAndReruns(t *testing.T) {
 		_, err := c.Work(t.Context(), "handbook", route, handler)
 		must(t, err)
 	}
+	for _, route := range []string{"summarize", "report"} {
+		_, err := c.Work(t.Context(), "closed", route, countResults)
+		must(t, err)
+	}
 	_, err := c.Work(t.Context(), "unsampled", "reject", func(context.Context, *client.Delivery) error { return client.Reject(errors.New("corrupt")) })
 	must(t, err)
 	browse(t, "run.mjs", m.HTTP())

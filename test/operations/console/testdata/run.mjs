@@ -111,4 +111,11 @@ await run(async (page) => {
   }
   await see(main, 'In the dead-letter queue');
   assert.equal(await main.locator('a.trace').count(), 0, 'trace links in the timeline');
+
+  // A run that a publish has created has a result, but no stored input.
+  await api('/queues/closed/summarize/messages', {});
+  await api('/executions/closed/close', { final: { route: 'report' } });
+  await open(page, 'executions/closed');
+  await see(card('Result'), '9007199254740993');
+  await inspect(page, 'run-closed');
 });
