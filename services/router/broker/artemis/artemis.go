@@ -26,10 +26,10 @@ type Broker struct {
 	requeuing  driverutil.KeyedMutex // keeps Depth from counting dead letters while they are requeued
 	uncounted  uncounted
 	limits     addressLimits
-	sessions   driverutil.Sessions[*session]
-	used       sync.Map     // declared queues; the value is true for an exclusive one
-	manual     sync.Map     // set of the queues without auto-create-queues
-	lastLoss   atomic.Int64 // time of the last lost connection, in Unix nanoseconds
+	sessions   driverutil.Map[*session] // the current session of each queue, whose state is part of its depth
+	used       sync.Map                 // declared queues; the value is true for an exclusive one
+	manual     sync.Map                 // set of the queues without auto-create-queues
+	lastLoss   atomic.Int64             // time of the last lost connection, in Unix nanoseconds
 
 	node string // the broker's node ID
 

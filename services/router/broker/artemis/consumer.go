@@ -60,7 +60,7 @@ func (c *consumer) consume(ctx context.Context, conn *connection, spec driver.Qu
 		x.initialBatch = c.availableCount(ctx)
 	}
 	x.expect(c.unsettled)
-	c.shard.b.sessions.Begin(c.handle.address, x)
+	c.shard.b.sessions.Store(c.handle.address, x)
 	c.Attach(x)
 	waitCtx, stopWaiting := context.WithCancel(ctx)
 	x.background.Go(func() { x.awaitRedeliveries(waitCtx) })
@@ -68,7 +68,7 @@ func (c *consumer) consume(ctx context.Context, conn *connection, spec driver.Qu
 	err := x.run(ctx)
 	stopWaiting()
 	c.Detach()
-	c.shard.b.sessions.End(c.handle.address, x)
+	c.shard.b.sessions.CompareAndDelete(c.handle.address, x)
 	x.close()
 	x.background.Wait()
 	c.isolated = c.isolated || x.endedConnection()

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"strings"
-	"sync"
 
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
@@ -58,20 +57,14 @@ func (s settings) limitsSet(names ...string) (all []string) {
 }
 
 // addressLimits holds the last known limit of each address that has one.
-type addressLimits struct{ byAddress sync.Map }
+type addressLimits struct{ driverutil.Map[addressLimit] }
 
 func (a *addressLimits) set(address string, l addressLimit) {
 	if l.policy == "" {
-		a.byAddress.Delete(address)
+		a.Delete(address)
 	} else {
-		a.byAddress.Store(address, l)
+		a.Store(address, l)
 	}
-}
-
-func (a *addressLimits) get(address string) addressLimit {
-	stored, _ := a.byAddress.Load(address)
-	l, _ := stored.(addressLimit)
-	return l
 }
 
 // addressesOf returns the addresses that store w. For a topic, these are its subscribers' queues.
@@ -92,7 +85,7 @@ func addressesOf(w *driver.Outgoing) []string {
 // driver.ErrFull if one drops them instead, because a receipt would then not mean that a message is stored.
 func (b *Broker) checkLimits(addresses ...string) (mayRefuse bool, err error) {
 	for _, address := range addresses {
-		l := b.limits.get(address)
+		l := b.limits.Get(address)
 		if l.policy == policyDrop {
 			return false, b.FullError("would confirm and drop messages once address %s is full, so nothing is written to it; set its %s to FAIL instead of DROP, and retry", address, l.setting)
 		}
@@ -128,7 +121,7 @@ func (b *Broker) describeRejection(cause error, addresses []string, isFull []boo
 	var full error
 	var hint string
 	for i, address := range addresses {
-		switch l := b.limits.get(address); {
+		switch l := b.limits.Get(address); {
 		case l.policy != policyFail:
 		case isFull[i]:
 			full = b.FullError("refuses writes to address %s, which has reached %s (%s is FAIL); drain or purge it, or raise the limit, and retry", address, l.limits, l.setting)

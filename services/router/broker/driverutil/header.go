@@ -3,6 +3,7 @@ package driverutil
 import (
 	"crypto/sha256"
 	"hash/crc32"
+	"math"
 	"strconv"
 	"strings"
 	"time"
@@ -124,14 +125,10 @@ func ParseSegment(text string) uint64 {
 
 // ParseCount parses a non-negative counter. It returns 0 for invalid input.
 func ParseCount(text string) uint32 {
-	if text == "" {
-		return 0
+	if n := ParseSegment(text); n <= math.MaxInt32 {
+		return uint32(n)
 	}
-	n, err := strconv.ParseUint(text, 10, 31)
-	if err != nil {
-		return 0
-	}
-	return uint32(n)
+	return 0
 }
 
 // ItemHeaders returns the values of HeaderNumber and HeaderEmittedBy for m. An empty value means no header.

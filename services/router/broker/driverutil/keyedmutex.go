@@ -18,19 +18,12 @@ type keyLock struct {
 
 // Lock locks name and returns the unlock function.
 func (s *KeyedMutex) Lock(name string) func() {
-	return s.lock(name, nil)
+	unlock, _ := s.LockContext(context.Background(), name) // the context never ends
+	return unlock
 }
 
 // LockContext locks name and returns the unlock function, or ctx's error if ctx ends first.
 func (s *KeyedMutex) LockContext(ctx context.Context, name string) (func(), error) {
-	if unlock := s.lock(name, ctx.Done()); unlock != nil {
-		return unlock, nil
-	}
-	return nil, ctx.Err()
-}
-
-// lock returns nil if cancel is closed before the lock is acquired.
-func (s *KeyedMutex) lock(name string, cancel <-chan struct{}) func() {
 	s.mu.Lock()
 	if s.inUse == nil {
 		s.inUse = make(map[string]*keyLock)
@@ -55,9 +48,9 @@ func (s *KeyedMutex) lock(name string, cancel <-chan struct{}) func() {
 		return func() {
 			<-entry.held
 			release()
-		}
-	case <-cancel:
+		}, nil
+	case <-ctx.Done():
 		release()
-		return nil
+		return nil, ctx.Err()
 	}
 }

@@ -3,7 +3,6 @@ package driverutil
 import (
 	"context"
 	"errors"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -56,7 +55,7 @@ type DeadLetters struct {
 
 	base   *Base
 	locks  KeyedMutex
-	scans  sync.Map     // the open *scan of each queue; changed only with the queue locked
+	scans  Map[*scan]   // the open scan of each queue; changed only with the queue locked
 	open   atomic.Int64 // number of scans
 	cached atomic.Int64 // bytes in the caches of all scans
 }
@@ -165,8 +164,7 @@ func (d *DeadLetters) lock(ctx context.Context, queue string) (s *scan, unlock f
 	if unlock, err = d.locks.LockContext(ctx, queue); err != nil {
 		return nil, nil, d.base.Wrap("failed to wait for another operation on the dead letters of "+queue, err)
 	}
-	open, _ := d.scans.Load(queue)
-	if s, _ = open.(*scan); s == nil {
+	if s = d.scans.Get(queue); s == nil {
 		return nil, unlock, nil
 	}
 	s.unread, err = s.reader.Unread(ctx)

@@ -58,11 +58,11 @@ func (c *consumer) runSession(ctx context.Context) error {
 		return err
 	}
 	c.Attach(x)
-	c.b.sessions.Begin(c.handle.topic, x)
+	c.b.sessions.Store(c.handle.topic, x)
 	err = x.run(ctx)
 	c.Detach()
 	x.close()
-	c.b.sessions.End(c.handle.topic, x)
+	c.b.sessions.CompareAndDelete(c.handle.topic, x)
 	c.sink.Lost(x)
 	return err
 }

@@ -10,7 +10,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -24,32 +23,16 @@ const healthCheckInterval = time.Second
 // policyCheckInterval is how often the namespace's policies are checked again.
 const policyCheckInterval = 10 * time.Second
 
-// healthCheck holds the result of the last ping.
-type healthCheck struct {
-	mu  sync.Mutex
-	err error
-}
-
-// set records a result and reports whether the broker's availability changed.
-func (w *healthCheck) set(err error) (isNew bool) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	isNew = (w.err == nil) != (err == nil)
-	w.err = err
-	return isNew
-}
-
 // Unavailable returns the reason the broker cannot accept publishes now, or nil if it can.
 func (b *Broker) Unavailable() error {
-	b.health.mu.Lock()
-	defer b.health.mu.Unlock()
-	if b.health.err == nil {
+	err := *b.lastPing.Load()
+	if err == nil {
 		return nil
 	}
-	if f, ok := errors.AsType[forbiddenError](b.health.err); ok {
+	if f, ok := errors.AsType[forbiddenError](err); ok {
 		return b.Errorf(protocol.CodeUnavailable, "no longer grants access (%s); set a valid, unexpired token in url, or renew the client certificate", f.reason)
 	}
-	return b.UnavailableError(b.health.err)
+	return b.UnavailableError(err)
 }
 
 func (b *Broker) monitorHealth(ctx context.Context) {
@@ -65,10 +48,10 @@ func (b *Broker) monitorHealth(ctx context.Context) {
 			b.checkPolicies(ctx)
 			unchecked = b.checkTopics(ctx, unchecked)
 		}
-		switch isNew := b.health.set(err); {
-		case isNew && err != nil:
+		switch previous := *b.lastPing.Swap(&err); {
+		case previous == nil && err != nil:
 			b.Log.Warn("broker is unavailable", "address", b.Address, "error", err)
-		case isNew:
+		case previous != nil && err == nil:
 			b.Log.Info("broker is available again", "address", b.Address)
 		}
 	}

@@ -39,14 +39,14 @@ type Broker struct {
 	clients        map[string]addressClient // by address
 	maxMessageSize int                      // in bytes
 	admin          *adminClient
-	health         healthCheck
+	lastPing       atomic.Pointer[error] // the result of the last ping; the pointer is never nil
 	writers        writers
-	sessions       driverutil.Sessions[*session]
+	sessions       driverutil.Map[*session] // the current session of each queue, whose state is part of its depth
 	delayed        delayedTracker
-	declaring      driverutil.KeyedMutex // serializes the creation of a topic and its subscription
-	knownTopics    sync.Map              // set of topics known to exist
-	reporters      sync.Map              // by consumer name, the func(error) that reports a message that the client cannot decode
-	receiving      driverutil.KeyedMutex // serializes consumers of a queue's topic subscription
+	declaring      driverutil.KeyedMutex       // serializes the creation of a topic and its subscription
+	knownTopics    sync.Map                    // set of topics known to exist
+	reporters      driverutil.Map[func(error)] // by consumer name; reports a message that the client cannot decode
+	receiving      driverutil.KeyedMutex       // serializes consumers of a queue's topic subscription
 
 	epoch      atomic.Uint64 // counts disconnected producers; deleting a topic disconnects its producer
 	replicated atomic.Bool   // the namespace's ack quorum is above 1
@@ -88,7 +88,7 @@ func New(c driver.Config) (driver.Driver, error) {
 		return nil, err
 	}
 	b.DeadLetters.Open = b.openDeadLetters
-	b.health.err = errors.New("not connected yet")
+	b.lastPing.Store(new(errors.New("not connected yet")))
 	return b, nil
 }
 
@@ -132,7 +132,7 @@ func (b *Broker) Open(ctx context.Context) error {
 		return b.ConnectError(err)
 	}
 	b.maxMessageSize = b.admin.maxMessageSize(ctx)
-	b.health.set(nil)
+	b.lastPing.Store(new(error))
 	b.Running.Go(func() { b.monitorHealth(b.Ctx) })
 	return nil
 }

@@ -90,8 +90,7 @@ func (b *Broker) preventDiscard(text string, fields log.Fields) {
 	if err := json.Unmarshal(fmt.Appendf(nil, `{"ledgerId": %d, "entryId": %[1]d}`, first), id); err != nil { // the ID's type is internal
 		b.Log.Error("failed to keep a message that the Pulsar client discards", "error", err, "topic", fields["topic"])
 	}
-	reporter, _ := b.reporters.Load(fields["name"])
-	if keep, ok := reporter.(func(error)); ok {
+	if keep := b.reporters.Get(fields["name"]); keep != nil {
 		keep(report)
 	}
 }

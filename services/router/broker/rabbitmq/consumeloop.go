@@ -51,7 +51,7 @@ func (c *consumeLoop) SetPrefetch(window int, spec, wanted driver.QueueSpec) {
 
 // hasUnguardedOrder reports whether the loop may be consuming a FIFO queue that has no single active consumer.
 func (c *consumeLoop) hasUnguardedOrder() bool {
-	return (c.Window() > 0 || c.hasLeader.Load()) && c.wanted.Load().FIFO && !c.b.topology.traitsOf(c.handle.ledger).singleConsumer
+	return (c.Window() > 0 || c.hasLeader.Load()) && c.wanted.Load().FIFO && !c.b.topology.traits.Get(c.handle.ledger).singleConsumer
 }
 
 // Buffered returns the number of requeued messages that the consumer holds until it can return them
@@ -96,7 +96,7 @@ const warnAfterAttempts = 4
 // consumer has a consumer. After a lost connection or a hung node, the broker keeps the previous consumer
 // and its deliveries for a while, so a new one would receive later messages first.
 func (c *consumeLoop) checkSoleConsumer(ctx context.Context) error {
-	if c.b.topology.traitsOf(c.handle.ledger).singleConsumer {
+	if c.b.topology.traits.Get(c.handle.ledger).singleConsumer {
 		return nil
 	}
 	q, _, slow, err := c.b.prober.timedPassive(ctx, c.handle.queue)

@@ -319,12 +319,7 @@ func (r *deadLetterReader) Settle(ctx context.Context, all []*driver.Delivery) e
 // awaitConsumers waits briefly until at most n consumers remain. The broker counts the dead letters that
 // a closed window received last only after it has removed that window's consumer.
 func (r *deadLetterReader) awaitConsumers(ctx context.Context, n int) {
-	for range maxDLQRequeuePolls {
-		q, _, err := r.b.prober.passive(ctx, r.n.dead)
-		if err != nil || q.Consumers <= n || !driverutil.Sleep(ctx, requeuePollInterval) {
-			return
-		}
-	}
+	_, _ = r.b.prober.await(ctx, r.n.dead, maxDLQRequeuePolls, func(q amqp.Queue) bool { return q.Consumers <= n })
 }
 
 // Close requeues the unsettled dead letters in their order and closes the connection.

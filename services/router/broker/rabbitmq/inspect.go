@@ -5,7 +5,6 @@ package rabbitmq
 import (
 	"context"
 	"errors"
-	"sync"
 	"time"
 
 	amqp "github.com/rabbitmq/amqp091-go"
@@ -18,10 +17,10 @@ import (
 type prober struct {
 	*driverutil.Base
 	links      *links
-	newQueues  *newQueues             // owned by topology
-	declaring  *driverutil.KeyedMutex // owned by topology
-	nackProbes singleflight.Group     // by queue name; see probeBacklog
-	consumers  sync.Map               // *consumeLoop by the queue's name on the broker
+	newQueues  *newQueues                   // owned by topology
+	declaring  *driverutil.KeyedMutex       // owned by topology
+	nackProbes singleflight.Group           // by queue name; see probeBacklog
+	consumers  driverutil.Map[*consumeLoop] // by the queue's name on the broker
 	running    runningQueues
 
 	onUnresponsive func(queue string) // must not block
@@ -64,8 +63,7 @@ const (
 )
 
 func (p *prober) probeDepthOnce(ctx context.Context, queue string) (int64, error) {
-	value, _ := p.consumers.Load(queue)
-	if c, ok := value.(*consumeLoop); ok && c.hasUnguardedOrder() {
+	if c := p.consumers.Get(queue); c != nil && c.hasUnguardedOrder() {
 		hasLeader := c.hasLeader.Load()
 		q, exists, slow, err := p.timedPassive(ctx, queue)
 		if err == nil && (slow || exists && q.Messages+q.Consumers == 0 && !hasLeader) {

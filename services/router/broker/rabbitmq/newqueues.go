@@ -7,7 +7,6 @@ import (
 	"errors"
 	"math"
 	"strings"
-	"sync"
 	"time"
 
 	amqp "github.com/rabbitmq/amqp091-go"
@@ -38,7 +37,7 @@ func isNotRunning(err error, queue string) bool {
 // newQueues tracks the quorum queues that a router has created and that are not yet known
 // to be durable. The router writes no messages to them. It is safe for concurrent use.
 type newQueues struct {
-	byName sync.Map // string to *newQueue
+	byName driverutil.Map[*newQueue]
 }
 
 // newQueue tracks one newly created queue. A queue that is deleted and created again gets another
@@ -64,8 +63,7 @@ func (n *newQueues) remove(name string, q *newQueue) {
 // find returns the first of the named queues that is tracked, or nil.
 func (n *newQueues) find(names ...string) *newQueue {
 	for _, name := range names {
-		if value, ok := n.byName.Load(name); ok {
-			q, _ := value.(*newQueue)
+		if q := n.byName.Get(name); q != nil {
 			return q
 		}
 	}

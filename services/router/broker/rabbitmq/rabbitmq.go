@@ -88,7 +88,7 @@ func (b *Broker) onControlConnect(conn *connection) {
 // Durability returns fsync for a quorum queue and interval for a classic queue, whose
 // messages RabbitMQ may confirm before it syncs them.
 func (b *Broker) Durability(queue string) string {
-	if b.topology.traitsOf(queue).classic {
+	if b.topology.traits.Get(queue).classic {
 		return protocol.DurabilityInterval
 	}
 	return protocol.DurabilityFsync

@@ -246,7 +246,7 @@ func (x *session) setWindow(window int) error {
 
 // canExtendTo reports whether an additional consumer can provide the window, so that deliveries need not stop.
 func (x *session) canExtendTo(window int) bool {
-	return window > x.window && len(x.consumers) < maxConsumers && !x.c.b.topology.traitsOf(x.c.handle.ledger).singleConsumer
+	return window > x.window && len(x.consumers) < maxConsumers && !x.c.b.topology.traits.Get(x.c.handle.ledger).singleConsumer
 }
 
 // shouldAddConsumer reports whether the capacity for more messages justifies starting another

@@ -25,9 +25,9 @@ type topology struct {
 	prober *prober
 
 	newQueues newQueues
-	declaring driverutil.KeyedMutex // serializes declaring, counting and deleting a queue
-	conflicts sync.Map              // the conflicting argument that was logged last, by the queue's name on the broker
-	traits    sync.Map              // queueTraits by broker-independent queue name
+	declaring driverutil.KeyedMutex       // serializes declaring, counting and deleting a queue
+	conflicts sync.Map                    // the conflicting argument that was logged last, by the queue's name on the broker
+	traits    driverutil.Map[queueTraits] // by broker-independent queue name; zero until the queue is declared
 }
 
 // Is makes a ConflictError match driver.ErrHoldingConflict.
@@ -197,11 +197,4 @@ func (t *topology) recordArgs(n names, name string, args amqp.Table) {
 	}
 	single, _ := args[argumentSingle].(bool)
 	t.traits.Store(n.ledger, queueTraits{classic: args[argumentType] != typeQuorum, singleConsumer: single})
-}
-
-// traitsOf returns the traits of a queue, given its broker-independent name. They are zero until it is declared.
-func (t *topology) traitsOf(queue string) queueTraits {
-	value, _ := t.traits.Load(queue)
-	traits, _ := value.(queueTraits)
-	return traits
 }
