@@ -19,11 +19,6 @@ type mailbox struct {
 	calls []func()
 }
 
-// newMailbox returns a mailbox for a store that owns its shard until ctx ends.
-func newMailbox(ctx context.Context, shard broker.Shard, running *sync.WaitGroup) *mailbox {
-	return &mailbox{ctx: ctx, shard: shard, running: running}
-}
-
 // Post schedules f on the shard's goroutine, batched with other pending functions.
 func (p *mailbox) Post(f func()) {
 	p.mu.Lock()

@@ -37,8 +37,9 @@ type Broker struct {
 func New(d driver.Driver, log *slog.Logger) *Broker {
 	info := d.Info()
 	b := &Broker{
-		Driver: d, info: info, log: log.With("broker", info.Name), inTransit: newInTransitRetries(info.MaxTransit),
-		identity: driverutil.Identity{ID: info.ID, DisplayName: info.Name, Address: info.Address},
+		Driver: d, info: info, log: log.With("broker", info.Name),
+		inTransit: &inTransitRetries{maxTransit: info.MaxTransit, queues: make(map[string]*queueTransit)},
+		identity:  driverutil.Identity{ID: info.ID, DisplayName: info.Name, Address: info.Address},
 	}
 	b.ctx, b.cancel = context.WithCancel(context.Background())
 	b.drops.owner = b
@@ -85,7 +86,7 @@ func (b *Broker) Attach(l *ledger.Ledger, shard broker.Shard) broker.RemoteStore
 func (b *Broker) attach(l shardLedger, shard broker.Shard) broker.RemoteStore {
 	env := &shardEnv{owner: b, log: b.log, ledger: l, shard: shard}
 	env.ctx, env.cancel = context.WithCancel(b.ctx)
-	env.mailbox = newMailbox(env.ctx, shard, &b.running)
+	env.mailbox = &mailbox{ctx: env.ctx, shard: shard, running: &b.running}
 	env.conn = b.Connect(env.ctx)
 	if b.info.Capabilities.TopicsOnly {
 		return newPubSubStore(env)

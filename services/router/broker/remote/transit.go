@@ -11,18 +11,9 @@ import (
 // has not yet returned to their queues, as far as the current shard owner knows. It is needed for
 // brokers that delay a message in a separate queue and do not count it while moving it back.
 type inTransitRetries struct {
-	maxTransit time.Duration
+	maxTransit time.Duration // the longest that the broker takes to move a copy back; if 0, nothing is tracked
 	mu         sync.Mutex
 	queues     map[string]*queueTransit
-}
-
-// newInTransitRetries returns a tracker for a broker that takes at most maxTransit to move a
-// message back. If maxTransit is 0, it returns nil, which is a valid tracker that tracks nothing.
-func newInTransitRetries(maxTransit time.Duration) *inTransitRetries {
-	if maxTransit == 0 {
-		return nil
-	}
-	return &inTransitRetries{maxTransit: maxTransit, queues: make(map[string]*queueTransit)}
 }
 
 // queueTransit holds the outstanding retry copies of one queue.
@@ -37,7 +28,7 @@ const maxInTransit = 1 << 16
 
 // add records a copy that returns after delay.
 func (a *inTransitRetries) add(i driver.CopyID, delay time.Duration) {
-	if a == nil {
+	if a.maxTransit == 0 {
 		return
 	}
 	a.mu.Lock()
@@ -57,7 +48,7 @@ func (a *inTransitRetries) add(i driver.CopyID, delay time.Duration) {
 
 // remove stops tracking a copy that has returned or was deleted while delayed.
 func (a *inTransitRetries) remove(i driver.CopyID) {
-	if a == nil {
+	if a.maxTransit == 0 {
 		return
 	}
 	a.mu.Lock()
@@ -73,9 +64,6 @@ func (a *inTransitRetries) remove(i driver.CopyID) {
 }
 
 func (a *inTransitRetries) count(queue string) int {
-	if a == nil {
-		return 0
-	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	q := a.queues[queue]
@@ -90,9 +78,6 @@ func (a *inTransitRetries) count(queue string) int {
 
 // deleteQueue stops tracking a queue that was deleted or has changed owner.
 func (a *inTransitRetries) deleteQueue(queue string) {
-	if a == nil {
-		return
-	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	delete(a.queues, queue)
@@ -101,9 +86,6 @@ func (a *inTransitRetries) deleteQueue(queue string) {
 // transit returns how long the broker may take to move a due copy back to the queue, or 0
 // if no copy is due. The due times of copies inherited from a previous owner are unknown.
 func (a *inTransitRetries) transit(queue string, inherited bool) time.Duration {
-	if a == nil {
-		return 0
-	}
 	if inherited {
 		return a.maxTransit
 	}
