@@ -424,22 +424,18 @@ func (c *checker) scalar(k *Key, at string, value any) any {
 }
 
 func (k *Key) checkScalar(value any) error {
-	if value == nil {
+	n, isNumber := value.(int64)
+	_, isFlag := value.(bool)
+	switch {
+	case value == nil:
 		return errors.New("missing value (omit the key to use the default)")
-	}
-	switch k.Kind {
-	case Number:
-		if n, is := value.(int64); !is || n < k.Min || n > k.Max {
-			return fmt.Errorf("invalid value %s: must be %s", formatValue(value), k.describeType())
-		}
-	case Flag:
-		if _, is := value.(bool); !is {
-			return fmt.Errorf("invalid value %s: must be %s", formatValue(value), k.describeType())
-		}
-	default:
+	case k.Kind == Text:
 		return k.checkText(value)
+	case k.Kind == Flag && isFlag, k.Kind == Number && isNumber && k.Min <= n && n <= k.Max:
+		return nil
+	default:
+		return fmt.Errorf("invalid value %s: must be %s", formatValue(value), k.describeType())
 	}
-	return nil
 }
 
 func (k *Key) checkText(value any) error {

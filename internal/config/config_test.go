@@ -320,9 +320,19 @@ var exampleKey = map[string]string{
 	config.AdapterRabbitMQ: "amqp_url", config.AdapterArtemis: "url", config.AdapterPulsar: "tenant", config.AdapterRedis: "redis_url",
 }
 
-func TestEnvVars_ListsSortedNames(t *testing.T) {
-	got := config.EnvVars([]config.Key{{Name: "extra", Kind: config.Flag}})
+func TestReadEnv_LooksUpVariableOfEachKey(t *testing.T) {
+	got := envVars([]config.Key{{Name: "extra", Kind: config.Flag}})
 	if !slices.IsSorted(got) || !slices.Contains(got, "WAYBILL_EXTRA") || !slices.Contains(got, "WAYBILL_ADAPTER_NAME") {
 		t.Errorf("got %v, want sorted names that include WAYBILL_EXTRA and WAYBILL_ADAPTER_NAME", got)
 	}
+}
+
+// envVars returns the sorted names of the variables that config.ReadEnv reads.
+func envVars(extraKeys []config.Key) (names []string) {
+	_, _ = config.ReadEnv(func(name string) (string, bool) { // fails only for a variable that is set
+		names = append(names, name)
+		return "", false
+	}, extraKeys)
+	slices.Sort(names)
+	return slices.Compact(names)
 }

@@ -2,6 +2,7 @@ package config
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -13,15 +14,10 @@ import (
 // the router service knows which drivers exist, so it checks the name when the configuration is
 // applied.
 func customKeys() []Key {
-	return []Key{
+	return slices.Concat([]Key{
 		{Name: "driver", Required: true, Check: checkDriverName, Doc: "Name of a driver that is compiled into the routers, as listed by waybill broker capabilities."},
 		{Name: "url", Required: true, Secret: true, Check: urlValidator("scheme://host:1234"), Doc: "URL of the broker. Driver-specific options go in the query string."},
-		caKey(),
-		clientCertKey(),
-		privateKeyKey(),
-		delayKey(),
-		externalConsumersKey(),
-	}
+	}, tlsKeys(), durableKeys())
 }
 
 func checkDriverName(name string) error {

@@ -113,13 +113,3 @@ func (e *envReader) scalar(k *Key, at string) any {
 	}
 	return nil
 }
-
-// EnvVars returns the sorted names of all supported environment variables.
-func EnvVars(extraKeys []Key) []string {
-	var all []string
-	record := func(name string) (string, bool) { all = append(all, name); return "", false }
-	e := &envReader{lookup: record, variables: map[string]string{}}
-	e.section(append(Keys(), extraKeys...), "")
-	slices.Sort(all)
-	return slices.Compact(all)
-}

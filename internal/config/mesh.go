@@ -105,11 +105,8 @@ func builtinKeys() []Key {
 }
 
 func rabbitKeys() []Key {
-	return []Key{
-		brokerURLKey("amqp_url", DefaultAMQPURL, "amqp", "amqps", "RabbitMQ URL. Use amqps:// for TLS."),
-		caKey(),
-		clientCertKey(),
-		privateKeyKey(),
+	address := brokerURLKey("amqp_url", DefaultAMQPURL, "amqp", "amqps", "RabbitMQ URL. Use amqps:// for TLS.")
+	return slices.Concat([]Key{address}, tlsKeys(), []Key{
 		{Name: "prefix", Default: scope.DefaultAMQPPrefix, Check: scope.CheckAMQPPrefix, Doc: "Name prefix of exchanges and of the queues of durable topic subscribers, consumer groups and jobs."},
 		{
 			Name: "max_attempts", Kind: Number, Default: int64(protocol.DefaultMaxRetries), Min: 1, Max: protocol.MaxMaxRetries,
@@ -131,9 +128,7 @@ func rabbitKeys() []Key {
 			Name: "delivery_limit_policy", Kind: Flag,
 			Doc: "Declares that a RabbitMQ policy sets delivery-limit to -1 on Waybill's queues. RabbitMQ 4 needs it for queues that were created on RabbitMQ 3. Default false.",
 		},
-		delayKey(),
-		externalConsumersKey(),
-	}
+	}, durableKeys())
 }
 
 // DefaultAMQPURL is the default RabbitMQ URL.

@@ -1,6 +1,8 @@
 package config
 
 import (
+	"slices"
+
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -13,21 +15,17 @@ const (
 )
 
 func pulsarKeys() []Key {
-	return []Key{
+	return slices.Concat([]Key{
 		brokerURLKey("url", DefaultPulsarURL, "pulsar", "pulsar+ssl", "Pulsar service URL. Use pulsar://token:TOKEN@… for token authentication and pulsar+ssl:// for TLS."),
 		brokerURLKey("admin_url", DefaultPulsarAdminURL, "http", "https", "URL of the Pulsar admin API. Requests use the token from url."),
-		caKey(),
-		clientCertKey(),
-		privateKeyKey(),
+	}, tlsKeys(), []Key{
 		{Name: "tenant", Default: scope.DefaultPulsarTenant, Check: scope.CheckToken, Doc: "Pulsar tenant that owns the namespace."},
 		{Name: "namespace", Default: scope.DefaultPulsarNamespace, Check: scope.CheckToken, Doc: "Pulsar namespace for the topics. It must already exist."},
 		{
 			Name: "negative_ack_redelivery_delay_ms", Kind: Number, Default: int64(DefaultPulsarDelayMs), Min: 1, Max: maxMillis,
 			Doc: "Delay before a retry if the queue sets no backoff_ms, in milliseconds. Applies when delay is native.",
 		},
-		delayKey(),
-		externalConsumersKey(),
-	}
+	}, durableKeys())
 }
 
 // pulsarLocation identifies a Pulsar broker by its server, tenant and namespace.

@@ -3,6 +3,7 @@ package config
 import (
 	"errors"
 	"regexp"
+	"slices"
 
 	"github.com/waybill-mq/waybill/internal/wire"
 )
@@ -11,13 +12,10 @@ import (
 const DefaultRedisURL = "redis://localhost:6379"
 
 func redisKeys() []Key {
-	return []Key{
+	return slices.Concat([]Key{
 		brokerURLKey("redis_url", DefaultRedisURL, "redis", "rediss", "Redis URL, with user and password if required. Use rediss:// for TLS."),
 		{Name: "channel_prefix", Check: checkChannelPrefix, Doc: "Text before each channel name, such as staging:. Meshes that share a Redis server need different prefixes, even in different databases."},
-		caKey(),
-		clientCertKey(),
-		privateKeyKey(),
-	}
+	}, tlsKeys())
 }
 
 // redisLocation identifies a Redis broker by its server and channel prefix, because all databases share the same

@@ -87,7 +87,7 @@ func (s flagSet) find(flags []*kong.Flag) (members []*kong.Flag) {
 func TestReference_ConfigurationIsCurrent(t *testing.T) {
 	process := up.Keys(new(up.Options))
 	p := newPage("Configuration reference")
-	p.variables = config.EnvVars(process)
+	p.variables = envVars(process)
 	p.text("A configuration file is a YAML mapping, or a list with exactly one mapping. A dot in a key below means nesting. " +
 		"`waybill config check FILE` validates a file, and `waybill config schema` prints its JSON Schema. " +
 		"[Aliases and ignored keys](aliases.md#configuration) are listed separately.")
@@ -361,4 +361,14 @@ func keyDefault(k *config.Key) string {
 	default:
 		return quote(k.Default)
 	}
+}
+
+// envVars returns the sorted names of the variables that config.ReadEnv reads.
+func envVars(extraKeys []config.Key) (names []string) {
+	_, _ = config.ReadEnv(func(name string) (string, bool) { // fails only for a variable that is set
+		names = append(names, name)
+		return "", false
+	}, extraKeys)
+	slices.Sort(names)
+	return slices.Compact(names)
 }
