@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -95,10 +96,7 @@ func (r *Reconciliation) checkLogs(oldest map[string]uint64, audits map[string]*
 func AcceptLoss(ctx context.Context, nc *nats.Conn, q wire.AcceptLossRequest) (wire.AcceptLossReply, error) {
 	var sum wire.AcceptLossReply
 	r, err := Reconcile(ctx, nc)
-	if err != nil {
-		return sum, err
-	}
-	if err := r.incomplete(); err != nil {
+	if err := cmp.Or(err, r.incomplete()); err != nil {
 		return sum, err
 	}
 	ledgers, err := allLedgers(ctx, nc)

@@ -302,13 +302,13 @@ type flow struct {
 }
 
 // sums holds the totals of one route, keyed by service.
-type sums map[string]*wire.AuditRoute
+type sums map[string]wire.AuditRoute
 
-func (s sums) of(service, counter string) int64 {
-	if s[service] == nil {
-		return 0
-	}
-	return int64(s[service].Counters[counter])
+func (s sums) of(service, counter string) int64 { return int64(s[service].Counters[counter]) }
+
+// total returns the sum of a counter over all services.
+func (s sums) total(counter string) int64 {
+	return s.of(routerService, counter) + s.of(retryService, counter) + s.of(dlqService, counter)
 }
 
 // ofRouter returns one of the router's handover counters without the transfers among its ledgers and
@@ -329,9 +329,7 @@ func (s sums) onBroker() bool {
 
 func (s sums) inHandover(services ...string) (n int64) {
 	for _, service := range services {
-		if s[service] != nil {
-			n += s[service].InHandover
-		}
+		n += s[service].InHandover
 	}
 	return n
 }
@@ -363,13 +361,10 @@ func (r *Reconciliation) checkRoutes(first, second map[string]*wire.LedgerAudit)
 	one, two := byRoute(first), byRoute(second)
 	for _, route := range slices.Sorted(maps.Keys(one)) {
 		a, b := one[route], two[route]
-		if b == nil || b.of(routerService, wire.CountWrittenOff)+b.of(retryService, wire.CountWrittenOff)+b.of(dlqService, wire.CountWrittenOff) > 0 {
+		if b == nil || a.onBroker() || b.onBroker() || b.total(wire.CountWrittenOff) > 0 {
 			continue
 		}
 		for _, f := range flows {
-			if a.onBroker() || b.onBroker() {
-				continue
-			}
 			minSent := f.sent(a) - a.inHandover(f.from...)
 			if f.from[0] != routerService { // a transfer between router shards counts as moved before it is received
 				minSent -= a.inHandover(routerService) + b.of(routerService, wire.CountMoved) - a.of(routerService, wire.CountMoved)
@@ -409,9 +404,8 @@ func byRoute(audits map[string]*wire.LedgerAudit) map[string]sums {
 
 func (s sums) add(service string, part wire.AuditRoute) {
 	sum := s[service]
-	if sum == nil {
-		sum = &wire.AuditRoute{Counters: map[string]uint64{}}
-		s[service] = sum
+	if sum.Counters == nil {
+		sum.Counters = map[string]uint64{}
 	}
 	for name, n := range part.Counters {
 		sum.Counters[name] += n
@@ -419,6 +413,7 @@ func (s sums) add(service string, part wire.AuditRoute) {
 	sum.Owned += part.Owned
 	sum.InHandover += part.InHandover
 	sum.OnBroker = sum.OnBroker || part.OnBroker
+	s[service] = sum
 }
 
 // balances returns the outcome counts of each route. A message in handover counts as live exactly
@@ -427,21 +422,15 @@ func balances(audits map[string]*wire.LedgerAudit) []RouteBalance {
 	routes := byRoute(audits)
 	all := make([]RouteBalance, 0, len(routes))
 	for _, name := range slices.Sorted(maps.Keys(routes)) {
-		b := RouteBalance{Route: name}
-		sent, received := int64(0), int64(0)
-		for service, sum := range routes[name] {
-			of := func(counter string) int64 { return routes[name].of(service, counter) }
-			b.Published += of(wire.CountPublished)
-			b.Acknowledged += of(wire.CountAcknowledged)
-			b.Filtered += of(wire.CountFiltered)
-			b.Discarded += of(wire.CountDiscarded)
-			b.WrittenOff += of(wire.CountWrittenOff)
-			b.Surplus += of(wire.CountSurplus)
-			b.Unverified += of(wire.CountUnverified)
-			sent, received = sent+of(wire.CountHandoversSent), received+of(wire.CountHandoversReceived)
+		total := routes[name].total
+		b := RouteBalance{
+			Route: name, Published: total(wire.CountPublished), Acknowledged: total(wire.CountAcknowledged), Filtered: total(wire.CountFiltered),
+			Discarded: total(wire.CountDiscarded), WrittenOff: total(wire.CountWrittenOff), Surplus: total(wire.CountSurplus), Unverified: total(wire.CountUnverified),
+			Live: total(wire.CountHandoversSent) - total(wire.CountHandoversReceived),
+		}
+		for _, sum := range routes[name] {
 			b.Live += sum.Owned
 		}
-		b.Live += sent - received
 		all = append(all, b)
 	}
 	return all
