@@ -93,21 +93,17 @@ func (s *delayQueue) Incoming(*message.Message, *message.Meta) error { return ni
 // Committed updates the heap and counts after a ledger commit. If the commit is part of a bulk
 // release or cancel, Committed also notifies that operation's BatchTracker.
 func (s *delayQueue) Committed(c *ledger.Commit) {
-	switch c.Kind {
-	case ledger.KindAccept:
-		for _, e := range c.Entries {
+	for _, e := range c.Entries {
+		switch c.Kind {
+		case ledger.KindAccept:
 			s.newest = max(s.newest, e.Key)
 			s.later.push(e)
-		}
-	case ledger.KindDecide:
-		for _, e := range c.Entries {
+		case ledger.KindDecide:
 			stateOf(e.Queue).inHandover++
-		}
-	case ledger.KindDone:
-		for _, e := range c.Entries {
+		case ledger.KindDone:
 			stateOf(e.Queue).inHandover--
+		default:
 		}
-	default:
 	}
 	s.shards.NotifyIfEmptied(c)
 	if b, ok := c.Tag.(*shardhost.BatchTracker); ok {
@@ -182,18 +178,18 @@ func (s *delayQueue) nextWakeup(local time.Time) time.Time {
 		return time.Time{}
 	}
 	now := meshtime.At(local)
-	next := now.Add(maxSleep)
+	wait := maxSleep
 	if nextSoon != nil {
-		next = earlier(next, time.Unix(0, nextSoon.Due))
+		wait = min(wait, time.Unix(0, nextSoon.Due).Sub(now))
 	}
 	if nextLater != nil {
 		due := time.Unix(0, nextLater.Due)
 		if s.canReadAhead() {
 			due = due.Add(-readAhead)
 		}
-		next = earlier(next, due)
+		wait = min(wait, due.Sub(now))
 	}
-	return local.Add(next.Sub(now))
+	return local.Add(wait)
 }
 
 // overdue returns how far the earliest message is past its due time.
@@ -205,13 +201,6 @@ func (s *delayQueue) overdue() time.Duration {
 		}
 	}
 	return meshtime.Since(time.Unix(0, due)).Truncate(time.Millisecond)
-}
-
-func earlier(a, b time.Time) time.Time {
-	if a.Before(b) {
-		return a
-	}
-	return b
 }
 
 // Closed is called when the ledger closes. It does nothing, because the shard's next owner recovers

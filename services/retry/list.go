@@ -132,12 +132,17 @@ func (sc *listScan) collect(e *ledger.Entry) bool {
 func (sc *listScan) read(s *delayQueue, respond func(listReply)) {
 	reply := listReply{Total: sc.total, More: len(sc.first) > sc.Limit}
 	var first []*ledger.Entry
+	size := 0
 	for _, one := range sc.first[:min(len(sc.first), sc.Limit)] {
-		if !one.entry.IsLeaving() {
-			first = append(first, one.entry)
+		if one.entry.IsLeaving() {
+			continue
 		}
+		if size += int(one.entry.Size); size > maxReadBytes && len(first) > 0 {
+			reply.More = true
+			break
+		}
+		first = append(first, one.entry)
 	}
-	first, reply.More = limitReadSize(first, reply.More)
 	items := make([]listItem, len(first))
 	for i, e := range first {
 		items[i].Cursor = cursorOf(e) // a release during the read changes e
@@ -152,19 +157,6 @@ func (sc *listScan) read(s *delayQueue, respond func(listReply)) {
 		reply.More = reply.More || len(reply.Messages) < len(items)
 		respond(reply)
 	})
-}
-
-// limitReadSize truncates row so that its messages total at most maxReadBytes, keeping at least
-// one. The boolean reports whether more messages follow: it is true if row was truncated or more is
-// set.
-func limitReadSize(row []*ledger.Entry, more bool) ([]*ledger.Entry, bool) {
-	size := 0
-	for i, e := range row {
-		if size += int(e.Size); size > maxReadBytes && i > 0 {
-			return row[:i], true
-		}
-	}
-	return row, more
 }
 
 // describe returns a message as it appears in a list. An unreadable message is listed with the read
