@@ -16,19 +16,9 @@ import (
 // are no responders or no connection, TIMEOUT if ctx's deadline passes, and ctx's error if ctx is
 // canceled. An error reply is returned as a *protocol.Error.
 func Request[R any](ctx context.Context, nc *nats.Conn, subject string, q any) (R, error) {
-	var r R
-	body, err := json.Marshal(q)
-	if err != nil {
-		return r, fmt.Errorf("failed to encode request to %s: %w", subject, err)
-	}
-	msg, err := awaitResponders(ctx, nc, func() (*nats.Msg, error) {
-		return nc.RequestMsgWithContext(ctx, newRequest(ctx, nc, subject, body))
+	return exchange[R](ctx, nc, subject, q, func(request *nats.Msg) (*nats.Msg, error) {
+		return awaitResponders(ctx, nc, func() (*nats.Msg, error) { return nc.RequestMsgWithContext(ctx, request) })
 	})
-	if err != nil {
-		return r, requestError(subject, err)
-	}
-	err = decodeReply(msg, &r)
-	return r, err
 }
 
 // Query is like Request, for a request that changes nothing. On a cluster, the request or its reply can
@@ -43,19 +33,24 @@ func query[R any](ctx context.Context, nc *nats.Conn, subject string, q any) (R,
 	if nc.ConnectedClusterName() == "" && nc.IsConnected() {
 		return Request[R](ctx, nc, subject, q)
 	}
-	var r R
+	return exchange[R](ctx, nc, subject, q, func(request *nats.Msg) (*nats.Msg, error) {
+		request.Reply = nc.NewInbox()
+		sub, err := nc.SubscribeSync(request.Reply)
+		if err != nil {
+			return nil, err
+		}
+		defer sub.Unsubscribe() //nolint:errcheck // fails only if the connection is closed, which also ends the subscription
+		return resendUntilReply(ctx, nc, sub, func() error { return nc.PublishMsg(request) })
+	})
+}
+
+// exchange encodes q, passes the request to send, and decodes the reply that send returns.
+func exchange[R any](ctx context.Context, nc *nats.Conn, subject string, q any, send func(*nats.Msg) (*nats.Msg, error)) (r R, _ error) {
 	body, err := json.Marshal(q)
 	if err != nil {
 		return r, fmt.Errorf("failed to encode request to %s: %w", subject, err)
 	}
-	request := newRequest(ctx, nc, subject, body)
-	request.Reply = nc.NewInbox()
-	sub, err := nc.SubscribeSync(request.Reply)
-	if err != nil {
-		return r, requestError(subject, err)
-	}
-	defer sub.Unsubscribe() //nolint:errcheck // fails only if the connection is closed, which also ends the subscription
-	msg, err := resendUntilReply(ctx, nc, sub, func() error { return nc.PublishMsg(request) })
+	msg, err := send(newRequest(ctx, nc, subject, body))
 	if err != nil {
 		return r, requestError(subject, err)
 	}
