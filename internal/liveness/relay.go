@@ -92,10 +92,7 @@ func (r *Relay) receive(m *nats.Msg) {
 	if isFull {
 		r.forward()
 	}
-	select {
-	case r.pending <- struct{}{}:
-	default:
-	}
+	mesh.Notify(r.pending)
 }
 
 func (r *Relay) forward() {

@@ -161,3 +161,12 @@ func Sleep(ctx context.Context, d time.Duration) bool {
 		return false
 	}
 }
+
+// Notify sends a token to c unless its buffer is full. It never blocks. With a capacity of 1, the calls that precede
+// the next receive wake the receiver once.
+func Notify(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}

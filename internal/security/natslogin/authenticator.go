@@ -16,6 +16,7 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"github.com/waybill-mq/waybill/internal/meshtime"
+	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/security/access"
 	"github.com/waybill-mq/waybill/internal/security/users"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -126,12 +127,7 @@ func (a *Authenticator) Start(store Store) {
 	a.workers.Go(func() { a.runSweeps(changed) })
 	a.workers.Go(a.runUnreadChecks)
 	a.workers.Go(func() {
-		store.Watch(a.running, func() {
-			select {
-			case changed <- struct{}{}:
-			default: // a sweep is already due
-			}
-		}, func(err error) { a.log.Warn("failed to watch the users; revocations may be delayed", "error", err) })
+		store.Watch(a.running, func() { mesh.Notify(changed) }, func(err error) { a.log.Warn("failed to watch the users; revocations may be delayed", "error", err) })
 	})
 }
 

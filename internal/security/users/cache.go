@@ -112,12 +112,7 @@ func (c *Cache) Run(ctx context.Context) {
 	}
 }
 
-func (c *Cache) invalidate() {
-	select {
-	case c.stale <- struct{}{}:
-	default:
-	}
-}
+func (c *Cache) invalidate() { mesh.Notify(c.stale) }
 
 // addIfUnread never replaces a record, so that a slow read cannot undo a refresh.
 func (c *Cache) addIfUnread(name string, u *cachedUser) {

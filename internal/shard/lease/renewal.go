@@ -169,12 +169,7 @@ func (m *Manager) wrapWriteError(err error) error {
 }
 
 // wakeUp triggers an immediate lease renewal.
-func (m *Manager) wakeUp() {
-	select {
-	case m.wake <- struct{}{}:
-	default:
-	}
-}
+func (m *Manager) wakeUp() { mesh.Notify(m.wake) }
 
 // updateLeases applies change to the lease table with compare-and-set. It retries after conflicts
 // and leader changes until ctx ends.

@@ -112,12 +112,7 @@ type LoadReporter struct{ changed chan struct{} }
 func NewLoadReporter() *LoadReporter { return &LoadReporter{changed: make(chan struct{}, 1)} }
 
 // Trigger requests an early report.
-func (r *LoadReporter) Trigger() {
-	select {
-	case r.changed <- struct{}{}:
-	default:
-	}
-}
+func (r *LoadReporter) Trigger() { mesh.Notify(r.changed) }
 
 // observe triggers a report if a ledger's live bytes differ enough from *reported.
 func (r *LoadReporter) observe(live int64, reported *int64) {
