@@ -2,7 +2,6 @@ package users
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"time"
 
@@ -37,15 +36,11 @@ func (s *Store) latest(ctx context.Context, key string, timeout time.Duration) (
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	var reply struct {
-		Message leaderEntry         `json:"message"`
-		Error   *jetstream.APIError `json:"error"`
+		Message leaderEntry `json:"message"`
 	}
-	body, err := jswait.RequestLeader(ctx, s.nc, "STREAM.MSG.GET.KV_"+Bucket, fmt.Appendf(nil, `{"last_by_subj":"$KV.%s.%s"}`, Bucket, key))
-	if err == nil {
-		err = json.Unmarshal(body, &reply)
-	}
-	if reply.Error != nil && reply.Error.ErrorCode != jetstream.JSErrCodeMessageNotFound {
-		err = reply.Error
+	err := jswait.CallLeader(ctx, s.nc, "STREAM.MSG.GET.KV_"+Bucket, fmt.Appendf(nil, `{"last_by_subj":"$KV.%s.%s"}`, Bucket, key), &reply)
+	if jswait.HasCode(err, jetstream.JSErrCodeMessageNotFound) {
+		err = nil
 	}
 	return reply.Message, unavailable(err)
 }
