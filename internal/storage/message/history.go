@@ -220,30 +220,23 @@ func decodeEvent(b []byte) (e Event, err error) {
 			e.Outcome = protocol.Outcome(f.Slice())
 		case 6:
 			e.Duration = int64(f.Uint())
-		default:
-			e.decodeRest(&f)
+		case 7:
+			e.Worker = string(f.Slice())
+		case 8:
+			e.WorkerID = string(f.Slice())
+		case 9:
+			e.Subscription = string(f.Slice())
+		case 10:
+			e.Error = string(f.Slice())
+		case 11:
+			e.Due = int64(f.Uint())
+		case 12:
+			e.Actor = string(f.Slice())
+		case 13:
+			e.Trace = append([]byte(nil), f.Slice()...)
+		case 14:
+			e.Reason = protocol.Reason(f.Slice())
 		}
 	}
 	return e, f.Err
-}
-
-func (e *Event) decodeRest(f *pbwire.Reader) {
-	switch f.Num {
-	case 7:
-		e.Worker = string(f.Slice())
-	case 8:
-		e.WorkerID = string(f.Slice())
-	case 9:
-		e.Subscription = string(f.Slice())
-	case 10:
-		e.Error = string(f.Slice())
-	case 11:
-		e.Due = int64(f.Uint())
-	case 12:
-		e.Actor = string(f.Slice())
-	case 13:
-		e.Trace = append([]byte(nil), f.Slice()...)
-	case 14:
-		e.Reason = protocol.Reason(f.Slice())
-	}
 }
