@@ -198,21 +198,17 @@ func (h *Host[O]) totalsOf(owner O) totals {
 // reportLoad adds the backlog of the open shards to load and publishes it, so that routers can
 // enforce quotas.
 func reportLoad[O Owner[O]](ctx context.Context, b *Set[O], nc *nats.Conn, load wire.Load) error {
-	type shard struct {
-		name string
-		load wire.ShardLoad
-	}
-	shards, _, err := queryAll(ctx, b.All(), func(owner O) shard {
+	loads, names, err := queryAll(ctx, b.All(), func(owner O) wire.ShardLoad {
 		l := owner.Ledger()
 		now := meshtime.Now().UnixNano()
-		return shard{l.Name(), wire.ShardLoad{Usage: l.Usage(now), Queues: l.LargestQueues(), Publishers: l.LargestAccounts(now)}}
+		return wire.ShardLoad{Usage: l.Usage(now), Queues: l.LargestQueues(), Publishers: l.LargestAccounts(now)}
 	})
 	if err != nil {
 		return err
 	}
-	load.Shards = make(map[string]wire.ShardLoad, len(shards))
-	for _, s := range shards {
-		load.Shards[s.name] = s.load
+	load.Shards = make(map[string]wire.ShardLoad, len(loads))
+	for i, name := range names {
+		load.Shards[name] = loads[i]
 	}
 	body, err := json.Marshal(load)
 	if err != nil {
