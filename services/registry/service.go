@@ -171,7 +171,7 @@ func (s *Service) createComponents(ctx context.Context, nc *nats.Conn) error {
 	if s.auditLog, err = auditlog.Open(ctx, js, s.o.AuditRetention, s.log); err != nil {
 		return err
 	}
-	s.cluster = cluster.NewInspector(js)
+	s.cluster = cluster.NewInspector(nc)
 	s.upgrades = upgrade.NewCoordinator(js, format.Newest, lease.Instances)
 	shards := fanout.New(js)
 	s.declared = declarations.New(shards, s.log)

@@ -194,7 +194,7 @@ func (s *Service) startBackground(ctx context.Context) error {
 	h.storage.Prime(ctx)
 	s.lifecycle.Go("monitors", h.view.Run, h.storage.Run, h.ingress.Run, h.env.Brokers.Run, h.reports.RunDepthRefresh, h.reports.RunChecks)
 	s.lifecycle.Go("balancer", func(ctx context.Context) { // the lease on the first shard selects one router to balance the cluster
-		cluster.NewInspector(js).Balance(ctx, func() bool { return h.env.Leases.Holds(shardmap.Name(serviceName, 0)) }, s.log)
+		cluster.NewInspector(s.conn).Balance(ctx, func() bool { return h.env.Leases.Holds(shardmap.Name(serviceName, 0)) }, s.log)
 	})
 	s.lifecycle.Go("load reports", func(ctx context.Context) { h.loads.Run(ctx, s.conn, s.log, h.publishLoad) })
 	s.lifecycle.Go("discovery", func(ctx context.Context) {

@@ -42,11 +42,7 @@ func connectMeshCluster(ctx context.Context, urls string) (broker, error) {
 		return nil, err
 	}
 	defer nc.Close()
-	js, err := jetstream.New(nc)
-	if err != nil {
-		return nil, err
-	}
-	inspector := cluster.NewInspector(js)
+	inspector := cluster.NewInspector(nc)
 	var status wire.ClusterStatus
 	err = poll(ctx, clusterPollInterval, func() (_ bool, err error) {
 		status, err = inspector.Status(ctx, protocol.Empty{})

@@ -51,7 +51,7 @@ func (w *world) inspectLedgers() *inventory {
 	}
 	js, err := jetstream.New(w.admin)
 	w.must(err)
-	record, err := layout.Read(w.Context(), js)
+	record, err := layout.Read(w.Context(), js.Conn())
 	w.must(err)
 	contents := &inventory{}
 	for service, s := range record.Services {

@@ -45,14 +45,13 @@ const Name = "waybill"
 
 // Inspector determines the status of a cluster. It is safe for concurrent use.
 type Inspector struct {
-	js jetstream.JetStream
 	nc *nats.Conn
 	// record is the mesh's layout, or nil. It is cached because it cannot be read without a quorum.
 	record atomic.Pointer[layout.Record]
 }
 
-// NewInspector returns an Inspector for the mesh in the account of js.
-func NewInspector(js jetstream.JetStream) *Inspector { return &Inspector{js: js, nc: js.Conn()} }
+// NewInspector returns an Inspector for the mesh in the account of nc.
+func NewInspector(nc *nats.Conn) *Inspector { return &Inspector{nc: nc} }
 
 // Prepare reads the mesh's layout, so that Status can list all stores after a loss of quorum. It
 // returns when every service has created its stores or ctx ends.
@@ -68,7 +67,7 @@ func (i *Inspector) layout(ctx context.Context) *layout.Record {
 	}
 	ctx, cancel := context.WithTimeout(ctx, layoutInterval)
 	defer cancel()
-	if r, err := layout.Read(ctx, i.js); err == nil {
+	if r, err := layout.Read(ctx, i.nc); err == nil {
 		i.record.Store(r)
 	}
 	return cmp.Or(i.record.Load(), new(layout.Record))
@@ -151,11 +150,7 @@ func RequestStatus(ctx context.Context, nc *nats.Conn, isService bool) (wire.Clu
 	if !nc.IsConnected() || !mesh.IsNoResponders(err) && protocol.CodeOf(err) != protocol.CodeTimeout {
 		return s, err
 	}
-	js, err := jetstream.New(nc)
-	if err != nil {
-		return s, err
-	}
-	if i := NewInspector(js); isService {
+	if i := NewInspector(nc); isService {
 		s = i.observe(ctx, true).status()
 	} else {
 		call, cancel := context.WithTimeout(ctx, replyTimeout)

@@ -122,11 +122,11 @@ func isFromLeader(body []byte) bool {
 
 // LeaderInfo returns a stream's configuration and state according to its leader. It waits for an
 // election until ctx ends, or for 5 s if ctx has no deadline, and then returns an error that Ensure retries.
-func LeaderInfo(ctx context.Context, js jetstream.JetStream, name string) (*jetstream.StreamInfo, error) {
+func LeaderInfo(ctx context.Context, nc *nats.Conn, name string) (*jetstream.StreamInfo, error) {
 	ctx, cancel := withDefaultTimeout(ctx)
 	defer cancel()
 	var info jetstream.StreamInfo
-	if err := CallLeader(ctx, js.Conn(), "STREAM.INFO."+name, nil, &info); err != nil {
+	if err := CallLeader(ctx, nc, "STREAM.INFO."+name, nil, &info); err != nil {
 		return nil, fmt.Errorf("failed to read stream %s: %w", name, err)
 	}
 	return &info, nil

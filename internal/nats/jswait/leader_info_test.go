@@ -5,7 +5,6 @@ import (
 
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
-	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/nats/jswait"
 	"github.com/waybill-mq/waybill/internal/nats/mesh/meshtest"
@@ -25,8 +24,7 @@ func TestLeaderInfo_IgnoresReplicaThatNamesLeader(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	js, _ := jetstream.New(nc)
-	if info, err := jswait.LeaderInfo(meshtest.Context(t), js, "S"); err != nil || info.State.LastSeq != 7 {
+	if info, err := jswait.LeaderInfo(meshtest.Context(t), nc, "S"); err != nil || info.State.LastSeq != 7 {
 		t.Errorf("got %+v, %v; want the last sequence 7", info, err)
 	}
 }

@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
-	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/nats/filestore"
 	"github.com/waybill-mq/waybill/internal/storage/layout"
@@ -70,11 +69,7 @@ func Restore(ctx context.Context, dir string, secured bool, log *slog.Logger, fi
 
 // recordRestoredLevel copies the format level of the restored mesh, if there is one, to dir.
 func recordRestoredLevel(ctx context.Context, nc *nats.Conn, dir string) error {
-	js, err := jetstream.New(nc)
-	if err != nil {
-		return err
-	}
-	r, err := layout.Read(ctx, js)
+	r, err := layout.Read(ctx, nc)
 	if protocol.CodeOf(err) == protocol.CodeNotFound {
 		return nil
 	}

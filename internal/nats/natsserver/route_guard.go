@@ -10,7 +10,7 @@ import (
 
 	"github.com/cenkalti/backoff/v5"
 	"github.com/nats-io/nats-server/v2/server"
-	"github.com/nats-io/nats.go/jetstream"
+	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/storage/layout"
 )
@@ -54,8 +54,8 @@ func (g *routeGuard) Check(c server.ClientAuthentication) bool {
 
 // learn waits until the cluster holds a mesh or ctx ends, and then stores the mesh's storage id in
 // the identity file in dir.
-func (g *routeGuard) learn(ctx context.Context, js jetstream.JetStream, dir string, log *slog.Logger) {
-	read := func() (*layout.Record, error) { return layout.Read(ctx, js) }
+func (g *routeGuard) learn(ctx context.Context, nc *nats.Conn, dir string, log *slog.Logger) {
+	read := func() (*layout.Record, error) { return layout.Read(ctx, nc) }
 	record, err := backoff.Retry(ctx, read, backoff.WithBackOff(backoff.NewConstantBackOff(storageIDInterval)), backoff.WithMaxElapsedTime(0))
 	if err != nil {
 		return

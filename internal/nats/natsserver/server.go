@@ -18,7 +18,6 @@ import (
 
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
-	"github.com/nats-io/nats.go/jetstream"
 	"github.com/nats-io/nuid"
 
 	"github.com/waybill-mq/waybill/internal/nats/cluster"
@@ -208,7 +207,8 @@ func Start(ctx context.Context, o Options) (*Server, error) {
 	if err == nil && s.guard != nil {
 		s.runUntilStop(ctx, s.compareAfterCrash)
 		s.runUntilStop(ctx, func(ctx context.Context) { s.readiness.monitor(ctx, ownReplicas{s}, o.Logger) })
-		err = s.learnStorageID(ctx)
+		// The services may create the mesh much later.
+		s.runUntilStop(ctx, func(ctx context.Context) { s.guard.learn(ctx, s.conn, s.dir, s.log.log) })
 	}
 	if err != nil {
 		return nil, errors.Join(err, s.Stop(context.WithoutCancel(ctx)))
@@ -260,15 +260,6 @@ func (s *Server) runUntilStop(ctx context.Context, task func(context.Context)) {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	s.stopTasks = append(s.stopTasks, cancel)
 	s.tasks.Go(func() { task(ctx) })
-}
-
-// learnStorageID starts routeGuard.learn. The services may create the mesh much later.
-func (s *Server) learnStorageID(ctx context.Context) error {
-	js, err := jetstream.New(s.conn)
-	if err == nil {
-		s.runUntilStop(ctx, func(ctx context.Context) { s.guard.learn(ctx, js, s.dir, s.log.log) })
-	}
-	return err
 }
 
 // serve starts the NATS server and, if o requires one, the TLS listener in front of it.

@@ -95,7 +95,7 @@ func (c *Coordinator) Finalize(ctx context.Context, _ wire.FinalizeRequest) (wir
 
 // survey reads the mesh record and then collects the reports.
 func (c *Coordinator) survey(ctx context.Context) (*layout.Record, wire.UpgradeStatus, error) {
-	r, err := layout.Read(ctx, c.js)
+	r, err := layout.Read(ctx, c.js.Conn())
 	if err != nil {
 		return nil, wire.UpgradeStatus{}, unavailable(err)
 	}

@@ -160,7 +160,7 @@ func (m *Member) poll(ctx context.Context) time.Duration {
 // before this one started. Only one of the two conditional writes can succeed.
 func (m *Member) read(ctx context.Context) error {
 	for {
-		r, err := layout.Read(ctx, m.js)
+		r, err := layout.Read(ctx, m.js.Conn())
 		if err == nil {
 			err = m.apply(r)
 		}

@@ -96,7 +96,7 @@ func (f *fixture) join(name string, b format.Build, peers ...string) *instance {
 
 func (f *fixture) record() *layout.Record {
 	f.Helper()
-	r, err := layout.Read(meshtest.Context(f), f.js)
+	r, err := layout.Read(meshtest.Context(f), f.js.Conn())
 	f.must(err)
 	return r
 }

@@ -64,7 +64,7 @@ func Open(ctx context.Context, js jetstream.JetStream, retention time.Duration, 
 
 // storeRetention sets the stream's max_age for a retention, or for the stored one if it is 0, and returns that retention.
 func (l *Log) storeRetention(ctx context.Context, retention time.Duration) (time.Duration, error) {
-	info, err := jswait.LeaderInfo(ctx, l.js, StreamName)
+	info, err := jswait.LeaderInfo(ctx, l.js.Conn(), StreamName)
 	if err != nil {
 		return 0, err
 	}

@@ -56,7 +56,7 @@ func compareLedgers(ctx context.Context, o Options) error {
 	}
 	var existing []string
 	record, err := jswait.Ensure(ctx, o.Logger, func(ctx context.Context) (r *layout.Record, err error) {
-		if r, err = layout.Read(ctx, js); err == nil {
+		if r, err = layout.Read(ctx, o.Conn); err == nil {
 			existing, err = r.ExistingStreams(ctx, js)
 		}
 		return r, err

@@ -186,7 +186,7 @@ func TestManager_FirstInstanceOwnsAll(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := layout.ShardCount(t.Context(), js, "router"); protocol.CodeOf(err) != protocol.CodeNotFound {
+	if _, err := layout.ShardCount(t.Context(), js.Conn(), "router"); protocol.CodeOf(err) != protocol.CodeNotFound {
 		t.Errorf("Count before the first start: got %v, want NOT_FOUND", err)
 	}
 	m := f.mustStart(nc, "a")
@@ -196,7 +196,7 @@ func TestManager_FirstInstanceOwnsAll(t *testing.T) {
 	if ok, reasons := m.Ready(); !ok || !m.Holds("router-00") {
 		t.Errorf("not ready: %v", reasons)
 	}
-	if n, err := layout.ShardCount(t.Context(), js, "router"); err != nil || n != 8 {
+	if n, err := layout.ShardCount(t.Context(), js.Conn(), "router"); err != nil || n != 8 {
 		t.Errorf("Count = %d, %v; want 8", n, err)
 	}
 	again := lease.NewManager(lease.Options{Conn: nc, Service: "router", Ledgers: 4, Instance: "a", Lease: longLease, Open: newFakes(t).Open})

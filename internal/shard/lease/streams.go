@@ -109,7 +109,7 @@ func (set *streamSet) poll(ctx context.Context, s *stream) (jetstream.StreamStat
 	s.mu.Lock()
 	expected := s.recorded
 	s.mu.Unlock()
-	info, err := jswait.LeaderInfo(ctx, set.js, s.name)
+	info, err := jswait.LeaderInfo(ctx, set.js.Conn(), s.name)
 	if err != nil {
 		return jetstream.StreamState{}, err
 	}

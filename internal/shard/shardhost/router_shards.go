@@ -48,7 +48,7 @@ func (l *RouterShards) Discover(ctx context.Context, js jetstream.JetStream) err
 
 // lookup reads the number of router shards once.
 func (l *RouterShards) lookup(ctx context.Context, js jetstream.JetStream) error {
-	n, err := layout.ShardCount(ctx, js, "router")
+	n, err := layout.ShardCount(ctx, js.Conn(), "router")
 	if err == nil {
 		l.total.Store(int64(n))
 	}

@@ -101,7 +101,7 @@ func (r *restorer) claimTarget(ctx context.Context) (err error) {
 	}
 	if !r.record.Restoring {
 		// A secured NATS server creates the shared stores at its start, to hold its initial users.
-		registry, err := jswait.LeaderInfo(ctx, r.js, "KV_"+layout.RegistryBucket)
+		registry, err := jswait.LeaderInfo(ctx, r.js.Conn(), "KV_"+layout.RegistryBucket)
 		if err != nil {
 			return err
 		}
@@ -293,7 +293,7 @@ func (r *restorer) completeStore(ctx context.Context, s *layout.Store) error {
 				return nil, err
 			}
 		}
-		info, err := jswait.LeaderInfo(ctx, r.js, s.Name)
+		info, err := jswait.LeaderInfo(ctx, r.js.Conn(), s.Name)
 		if err != nil {
 			return nil, err
 		}
@@ -312,7 +312,7 @@ const awaitInterval = 250 * time.Millisecond
 // Await returns once a restore into the JetStream account has finished, or with ctx's error.
 func Await(ctx context.Context, js jetstream.JetStream) error {
 	for mesh.Sleep(ctx, awaitInterval) {
-		if r, err := layout.Read(ctx, js); err == nil && r.IsPopulated() {
+		if r, err := layout.Read(ctx, js.Conn()); err == nil && r.IsPopulated() {
 			return nil
 		}
 	}

@@ -321,7 +321,7 @@ func TestRestore_KeepsLevelOfBackup(t *testing.T) {
 	want := format.Newest + 1 // differs from the level of a new mesh
 	f.Manifest.Mesh.Level = want
 	must(t, restore(meshtest.Context(t), f, target, ignoreProgress))
-	r, err := layout.Read(meshtest.Context(t), target)
+	r, err := layout.Read(meshtest.Context(t), target.Conn())
 	must(t, err)
 	if r.Level != want {
 		t.Errorf("got level %d, want %d", r.Level, want)

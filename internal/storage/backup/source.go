@@ -108,7 +108,7 @@ func isCopied(s *layout.Store) bool { return s.Kind != layout.KindLeases && s.Ki
 func (s source) begin(ctx context.Context, _ wire.BackupRequest) (plan, error) {
 	nc := s.js.Conn()
 	p := plan{Manifest: Manifest{Format: formatVersion, Version: s.version, Began: meshtime.Now(), Secured: natsauth.HasLogin(nc), MaxPayload: nc.MaxPayload()}}
-	record, err := layout.Read(ctx, s.js)
+	record, err := layout.Read(ctx, nc)
 	if err != nil {
 		return p, err
 	}
@@ -128,18 +128,18 @@ func (s source) begin(ctx context.Context, _ wire.BackupRequest) (plan, error) {
 		if store.Kind == layout.KindLedger {
 			ledgers = append(ledgers, store.Name)
 		}
-		info, err := jswait.LeaderInfo(ctx, s.js, store.Name)
+		info, err := jswait.LeaderInfo(ctx, nc, store.Name)
 		if err != nil {
 			return p, err
 		}
 		p.Manifest.Streams = append(p.Manifest.Streams, Stream{Name: store.Name, Bytes: int64(info.State.Bytes), MaxAge: info.Config.MaxAge})
 	}
-	p.Ranges, err = ledger.ReadRanges(ctx, s.js, ledgers)
+	p.Ranges, err = ledger.ReadRanges(ctx, nc, ledgers)
 	return p, err
 }
 
 func (s source) read(ctx context.Context, q readRequest) (mesh.Bytes, error) {
-	record, err := layout.Read(ctx, s.js)
+	record, err := layout.Read(ctx, s.js.Conn())
 	if err != nil {
 		return nil, err
 	}

@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
-	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/shard/shardmap"
@@ -32,11 +31,7 @@ func ServeStorage(service *mesh.Service) error {
 
 func readStorage(ctx context.Context, conn *nats.Conn, q wire.StorageRequest) (wire.Storage, error) {
 	storage := wire.Storage{Shards: map[string]int{}, Oldest: map[string]uint64{}}
-	js, err := jetstream.New(conn)
-	if err != nil {
-		return storage, err
-	}
-	record, err := layout.Read(ctx, js)
+	record, err := layout.Read(ctx, conn)
 	if protocol.CodeOf(err) == protocol.CodeNotFound {
 		return storage, nil
 	}

@@ -95,7 +95,7 @@ func TestOpen_ConcurrentInstancesCreateOneMesh(t *testing.T) {
 		})
 	}
 	instances.Wait()
-	r, err := layout.Read(meshtest.Context(t), f.js)
+	r, err := layout.Read(meshtest.Context(t), f.js.Conn())
 	f.must(err)
 	if got := slices.Compact(ids); !slices.Equal(got, []string{r.ID}) || r.Replicas != 1 {
 		t.Errorf("got mesh ids %v and %d replicas, want only %s and 1", got, r.Replicas, r.ID)
@@ -118,12 +118,12 @@ func TestOpen_FixesShardCountAtFirstStartOfService(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	f.open(layout.Options{Service: "dlq"})
-	if _, err := layout.ShardCount(meshtest.Context(t), f.js, "router"); protocol.CodeOf(err) != protocol.CodeNotFound {
+	if _, err := layout.ShardCount(meshtest.Context(t), f.js.Conn(), "router"); protocol.CodeOf(err) != protocol.CodeNotFound {
 		t.Errorf("before the first router: got %v, want NOT_FOUND", err)
 	}
 	for _, shards := range []int{5, 0, 5} {
 		f.open(layout.Options{Service: "router", Shards: shards})
-		if got, err := layout.ShardCount(meshtest.Context(t), f.js, "router"); got != 5 || err != nil {
+		if got, err := layout.ShardCount(meshtest.Context(t), f.js.Conn(), "router"); got != 5 || err != nil {
 			t.Errorf("after a start with %d: got %d shards, %v, want 5", shards, got, err)
 		}
 	}
@@ -255,7 +255,7 @@ func TestRead_IgnoresReplicaWithoutBucket(t *testing.T) {
 	}
 	js, err := jetstream.New(nc)
 	f.must(err)
-	if r, err := layout.Read(meshtest.Context(t), js); err != nil || r.ID != "mesh" {
+	if r, err := layout.Read(meshtest.Context(t), js.Conn()); err != nil || r.ID != "mesh" {
 		t.Errorf("got %+v, %v; want the leader's record", r, err)
 	}
 }

@@ -83,7 +83,7 @@ type opener struct {
 // open makes one attempt. It records a setting before it creates the stores that depend on it, and
 // records a store as created afterward, so any instance can complete an interrupted attempt.
 func (o *opener) open(ctx context.Context) (*Record, error) {
-	r, err := Read(ctx, o.js)
+	r, err := Read(ctx, o.js.Conn())
 	if protocol.CodeOf(err) == protocol.CodeNotFound {
 		r, err = o.createRecord(ctx)
 	}
@@ -136,7 +136,7 @@ func (o *opener) createRecord(ctx context.Context) (*Record, error) {
 		return nil, err
 	}
 	// Stores are created after the record. If it is still missing now, the listed ones have lost it.
-	if r, err := Read(ctx, o.js); protocol.CodeOf(err) != protocol.CodeNotFound {
+	if r, err := Read(ctx, o.js.Conn()); protocol.CodeOf(err) != protocol.CodeNotFound {
 		return r, err
 	}
 	r, err := New(o.js.Conn(), o.Replicas)
@@ -268,7 +268,7 @@ func (o *opener) openStore(ctx context.Context, s *Store, exists bool) (*jetstre
 			return nil, fmt.Errorf("failed to create stream %s with %d replicas: %w", s.Name, s.Config.Replicas, err)
 		}
 	}
-	return jswait.LeaderInfo(ctx, o.js, s.Name)
+	return jswait.LeaderInfo(ctx, o.js.Conn(), s.Name)
 }
 
 // ExistingStreams returns the names of the account's streams. A stream that is in r.Created but not in
@@ -285,7 +285,7 @@ func (r *Record) ExistingStreams(ctx context.Context, js jetstream.JetStream) ([
 		if slices.Contains(names, name) {
 			continue
 		}
-		if _, err := jswait.LeaderInfo(ctx, js, name); err == nil {
+		if _, err := jswait.LeaderInfo(ctx, js.Conn(), name); err == nil {
 			names = append(names, name)
 		} else if !errors.Is(err, jetstream.ErrStreamNotFound) {
 			return nil, err

@@ -126,8 +126,8 @@ func clusterName(nc *nats.Conn) (string, error) {
 
 // Read returns the stored record. It returns NOT_FOUND if no mesh has been created. It waits for
 // an election until ctx ends, or for 5 s if ctx has no deadline.
-func Read(ctx context.Context, js jetstream.JetStream) (*Record, error) {
-	entry, err := jswait.GetFromLeader(ctx, js.Conn(), MeshBucket, recordKey)
+func Read(ctx context.Context, nc *nats.Conn) (*Record, error) {
+	entry, err := jswait.GetFromLeader(ctx, nc, MeshBucket, recordKey)
 	if errors.Is(err, jetstream.ErrStreamNotFound) || errors.Is(err, jetstream.ErrKeyNotFound) {
 		return nil, protocol.Errorf(protocol.CodeNotFound, "no mesh has been started on this NATS server: the bucket %s has no mesh record", MeshBucket)
 	}
@@ -165,8 +165,8 @@ func Write(ctx context.Context, js jetstream.JetStream, r *Record) error {
 
 // ShardCount returns the number of a service's shards. It returns NOT_FOUND until the service has
 // created its streams at its first start.
-func ShardCount(ctx context.Context, js jetstream.JetStream, service string) (int, error) {
-	r, err := Read(ctx, js)
+func ShardCount(ctx context.Context, nc *nats.Conn, service string) (int, error) {
+	r, err := Read(ctx, nc)
 	if err != nil {
 		return 0, err
 	}

@@ -7,7 +7,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/nats-io/nats.go/jetstream"
+	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/nats/jswait"
 	"github.com/waybill-mq/waybill/internal/storage/jslog"
@@ -27,11 +27,11 @@ type Range struct {
 
 // ReadRanges returns the ranges of the named ledger streams. It reads the end of every stream, and
 // then reads them all again.
-func ReadRanges(ctx context.Context, js jetstream.JetStream, streams []string) ([]Range, error) {
+func ReadRanges(ctx context.Context, nc *nats.Conn, streams []string) ([]Range, error) {
 	ranges := make([]Range, len(streams))
 	for pass := range 2 {
 		for i, name := range streams {
-			info, err := jswait.LeaderInfo(ctx, js, name)
+			info, err := jswait.LeaderInfo(ctx, nc, name)
 			if err != nil {
 				return nil, err
 			}

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
-	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/nats/jswait"
 	"github.com/waybill-mq/waybill/internal/storage/jslog"
@@ -89,15 +88,11 @@ type HandoverCheck struct {
 // Run reads every stream once and returns a *CorruptionError if two ledgers disagree. The ledgers may
 // be in use. Run leaves damage within a single log to Open, which reports its exact location.
 func (h HandoverCheck) Run(ctx context.Context) error {
-	js, err := jetstream.New(h.Conn)
-	if err != nil {
-		return err
-	}
 	streams := slices.Compact(slices.Sorted(maps.Values(h.Streams)))
 	scans := 0
 	cut, complete, err := scanStreams(func() ([]Range, error) {
 		scans++
-		return jswait.Ensure(ctx, h.Logger, func(ctx context.Context) ([]Range, error) { return ReadRanges(ctx, js, streams) })
+		return jswait.Ensure(ctx, h.Logger, func(ctx context.Context) ([]Range, error) { return ReadRanges(ctx, h.Conn, streams) })
 	}, func(stream string, from uint64) ([]jslog.Message, error) {
 		if scans > 1 {
 			_ = HoldCompaction(h.Conn) // if it fails, so does the read

@@ -151,7 +151,7 @@ func awaitTwoShardsPerRouter(t *testing.T, c *harness.Nodes) {
 func wantThreeReplicas(t *testing.T, m *harness.Mesh) {
 	t.Helper()
 	js, _ := jetstream.New(jslogtest.Connect(t, m.URL))
-	record, err := layout.Read(meshtest.Context(t), js)
+	record, err := layout.Read(meshtest.Context(t), js.Conn())
 	if err != nil || record.Replicas != 3 { // the services refuse a stream that differs from the record
 		t.Fatalf("got mesh record %+v, %v; want 3 replicas", record, err)
 	}

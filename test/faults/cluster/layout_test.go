@@ -118,7 +118,7 @@ func TestLayout_ServicesWaitForQuorumAndReplicateEveryStore(t *testing.T) {
 	names, err := layout.StreamNames(t.Context(), js) // ListStreams omits a stream whose leader the router is moving
 	c.must(err)
 	for _, name := range names {
-		info, err := jswait.LeaderInfo(meshtest.Context(t), js, name)
+		info, err := jswait.LeaderInfo(meshtest.Context(t), js.Conn(), name)
 		c.must(err)
 		if info.Config.Replicas != 3 || !stores[info.Config.Name] {
 			t.Errorf("%s: got %d replicas and listed in the layout %t, want 3 and true", info.Config.Name, info.Config.Replicas, stores[info.Config.Name])

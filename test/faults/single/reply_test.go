@@ -118,7 +118,7 @@ func blockShards(ctx context.Context, t *testing.T, nc *nats.Conn, service strin
 // streamsOf returns all streams of a service.
 func streamsOf(t *testing.T, js jetstream.JetStream, service string) (streams []jetstream.Stream) {
 	t.Helper()
-	shards, err := layout.ShardCount(t.Context(), js, service)
+	shards, err := layout.ShardCount(t.Context(), js.Conn(), service)
 	requireNoError(t, err)
 	for _, name := range shardmap.Streams(service, shards) {
 		stream, err := js.Stream(t.Context(), name)

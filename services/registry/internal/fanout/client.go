@@ -66,7 +66,7 @@ func (c *Client) shardCount(ctx context.Context) (int, error) {
 	if n := c.routerShards.Load(); n > 0 {
 		return int(n), nil
 	}
-	n, err := layout.ShardCount(ctx, c.js, "router")
+	n, err := layout.ShardCount(ctx, c.js.Conn(), "router")
 	if protocol.CodeOf(err) == protocol.CodeNotFound {
 		return 0, nil
 	}

@@ -30,7 +30,7 @@ func (t *Targets) Known() bool { return t.retry.Load() > 0 && t.dlq.Load() > 0 }
 
 // Load reads the shard counts. They stay unknown unless both services have started once.
 func (t *Targets) Load(ctx context.Context, js jetstream.JetStream) error {
-	record, err := layout.Read(ctx, js)
+	record, err := layout.Read(ctx, js.Conn())
 	if protocol.CodeOf(err) == protocol.CodeNotFound {
 		return nil
 	}
