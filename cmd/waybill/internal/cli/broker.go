@@ -127,11 +127,7 @@ func changeBroker(a *app, name string, state wire.BrokerState, abandon *confirmF
 		}
 		edit.Abandon = []string{name}
 	}
-	edited, err := editConfig(a, edit)
-	if err != nil {
-		return err
-	}
-	return a.show(edited, func() {
+	return callAndShow(a, wire.OpConfigEdit, edit, func(a *app, edited *wire.ConfigEditReply) {
 		for _, text := range edited.Warnings {
 			a.hintf("%s", text)
 		}

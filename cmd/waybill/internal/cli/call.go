@@ -28,7 +28,9 @@ func (c *callCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	return a.show(c.result(output), func() {
+	result := callResult{Namespace: c.Namespace, Function: c.Function}
+	result.Output, result.Base64 = textOrBytes(output)
+	return a.show(result, func() {
 		_, _ = a.stdout.Write(output)
 		if isTerminal(a.stdout) {
 			a.printf("")
@@ -43,10 +45,4 @@ type callResult struct {
 	Function  string  `json:"function"`
 	Output    *string `json:"output,omitempty"`
 	Base64    []byte  `json:"output_base64,omitempty"`
-}
-
-func (c *callCmd) result(output []byte) callResult {
-	r := callResult{Namespace: c.Namespace, Function: c.Function}
-	r.Output, r.Base64 = textOrBytes(output)
-	return r
 }

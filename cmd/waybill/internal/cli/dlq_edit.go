@@ -26,14 +26,10 @@ func (c *dlqEditCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	edited, err := call(a, wire.OpDLQEdit, q)
-	if err != nil {
-		return err
-	}
-	return a.show(edited, func() {
+	return callAndShow(a, wire.OpDLQEdit, q, func(a *app, edited *protocol.DeadLetter) {
 		switch {
 		case c.DryRun:
-			printDeadLetter(a, &edited)
+			printDeadLetter(a, edited)
 			a.hintf("dry run: nothing was changed")
 		case c.Redrive:
 			a.printf("edited and redrove %s in %s", edited.MessageID, printable(edited.Queue))

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"os/exec"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -199,19 +200,12 @@ func environment(d *client.Delivery) []string {
 	return env
 }
 
+var notAlphanumeric = regexp.MustCompile(`[^A-Za-z0-9]`)
+
 // envName converts a header name to upper case and replaces everything except letters and digits
 // with underscores.
 func envName(name string) string {
-	return strings.Map(func(r rune) rune {
-		switch {
-		case r >= 'a' && r <= 'z':
-			return r - 'a' + 'A'
-		case r >= 'A' && r <= 'Z', r >= '0' && r <= '9':
-			return r
-		default:
-			return '_'
-		}
-	}, name)
+	return strings.ToUpper(notAlphanumeric.ReplaceAllString(name, "_"))
 }
 
 // lockedWriter serializes the writes of concurrent commands to one stream.

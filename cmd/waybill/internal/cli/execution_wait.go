@@ -42,9 +42,17 @@ type executionResultCmd struct {
 
 func (c *executionResultCmd) Run(a *app) error { return c.printResult(a, c.Execution) }
 
-// waitFlags are the flags of the commands that wait for an execution.
+// waitFlags are the flags of the commands that wait for an execution or a message.
 type waitFlags struct {
 	MaxWait time.Duration `help:"Maximum time to wait. Default: no limit." placeholder:"TIME"`
+}
+
+// withMaxWait returns a child of ctx that ends after --max-wait, if that flag is set.
+func (f *waitFlags) withMaxWait(ctx context.Context) (context.Context, context.CancelFunc) {
+	if f.MaxWait > 0 {
+		return context.WithTimeout(ctx, f.MaxWait)
+	}
+	return context.WithCancel(ctx)
 }
 
 // printResult waits for an execution and writes only its result to stdout.
@@ -95,12 +103,8 @@ func (f *waitFlags) await(a *app, id string) (none protocol.ExecutionStatus, _ e
 		return none, err
 	}
 	defer conn.Close(context.WithoutCancel(a.ctx)) //nolint:errcheck // the client has published nothing
-	ctx := a.ctx
-	if f.MaxWait > 0 {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, f.MaxWait)
-		defer cancel()
-	}
+	ctx, cancel := f.withMaxWait(a.ctx)
+	defer cancel()
 	stop := view.follow(ctx, conn.ExecutionStatus, id)
 	status, err := conn.WaitExecution(ctx, id)
 	stop()

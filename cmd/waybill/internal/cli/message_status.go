@@ -69,7 +69,7 @@ func (a *app) printTime(label string, t time.Time) {
 type messageWaitCmd struct {
 	handleArg
 
-	MaxWait time.Duration `help:"Maximum time to wait. Default: no limit." placeholder:"TIME"`
+	waitFlags
 }
 
 func (c *messageWaitCmd) Run(a *app) error {
@@ -78,12 +78,8 @@ func (c *messageWaitCmd) Run(a *app) error {
 		return err
 	}
 	defer conn.Close(context.WithoutCancel(a.ctx)) //nolint:errcheck // the client has published nothing
-	ctx := a.ctx
-	if c.MaxWait > 0 {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, c.MaxWait)
-		defer cancel()
-	}
+	ctx, cancel := c.withMaxWait(a.ctx)
+	defer cancel()
 	s, err := conn.WaitMessage(ctx, c.Handle)
 	switch {
 	case errors.Is(err, context.Canceled):

@@ -34,18 +34,14 @@ type publishFlags struct {
 
 // deliveryFlags holds the flags that control when and whether a message or job is delivered.
 type deliveryFlags struct {
-	Group    string `help:"Message group. A FIFO queue delivers each group's messages in order, one at a time." placeholder:"GROUP"`
-	Priority uint8  `help:"Priority from 0 to 255. A priority queue delivers higher values first." placeholder:"N"`
-	pubSchedule
-	UniqueKey string `help:"Store nothing while a message with this key is ready, delayed or running. Not for topics." placeholder:"KEY"`
-	Replace   bool   `help:"Replace the pending message that has the same --unique-key. With --delay, this debounces publishes."`
-	pubExpiry
-}
-
-// pubSchedule holds the flags that delay delivery.
-type pubSchedule struct {
-	Delay time.Duration `help:"Delay delivery by this duration, such as 5s or 2h." xor:"schedule" placeholder:"TIME"`
-	At    timeFlag      `help:"Deliver at this RFC 3339 time, such as 2026-03-04T05:06:07+01:00." xor:"schedule" placeholder:"TIME"`
+	Group     string         `help:"Message group. A FIFO queue delivers each group's messages in order, one at a time." placeholder:"GROUP"`
+	Priority  uint8          `help:"Priority from 0 to 255. A priority queue delivers higher values first." placeholder:"N"`
+	Delay     time.Duration  `help:"Delay delivery by this duration, such as 5s or 2h." xor:"schedule" placeholder:"TIME"`
+	At        timeFlag       `help:"Deliver at this RFC 3339 time, such as 2026-03-04T05:06:07+01:00." xor:"schedule" placeholder:"TIME"`
+	UniqueKey string         `help:"Store nothing while a message with this key is ready, delayed or running. Not for topics." placeholder:"KEY"`
+	Replace   bool           `help:"Replace the pending message that has the same --unique-key. With --delay, this debounces publishes."`
+	TTL       *time.Duration `name:"ttl" help:"Discard the message unless its first attempt starts within this time after it is due, such as 10m. Default: no expiry." xor:"expiry" placeholder:"TIME"`
+	ExpiresAt timeFlag       `help:"Discard the message unless its first attempt starts by this RFC 3339 time." xor:"expiry" placeholder:"TIME"`
 }
 
 // timeFlag is an RFC 3339 time. Unlike that of time.Time, its parse error gives an example.
@@ -60,9 +56,9 @@ func (t *timeFlag) UnmarshalText(text []byte) error {
 }
 
 // reportDelay prints the due time of a delayed message, and the command that lists it.
-func (s *pubSchedule) reportDelay(a *app, listing string) {
+func (f *deliveryFlags) reportDelay(a *app, listing string) {
 	now := time.Now()
-	if due := cmp.Or(s.At.Time, now.Add(s.Delay)); due.After(now) {
+	if due := cmp.Or(f.At.Time, now.Add(f.Delay)); due.After(now) {
 		a.hintf("delayed until %s; see %s", due.Format(time.RFC3339), a.command(listing))
 	}
 }
@@ -194,21 +190,15 @@ func payload(a *app, arg string) ([]byte, error) {
 	return b.Bytes(), nil
 }
 
-// pubExpiry holds the flags that expire a message.
-type pubExpiry struct {
-	TTL       *time.Duration `name:"ttl" help:"Discard the message unless its first attempt starts within this time after it is due, such as 10m. Default: no expiry." xor:"expiry" placeholder:"TIME"`
-	ExpiresAt timeFlag       `help:"Discard the message unless its first attempt starts by this RFC 3339 time." xor:"expiry" placeholder:"TIME"`
-}
-
 // warnIfExpired prints a warning if --expires-at or one of the NAME=VALUE headers sets an expiry in the past.
-func (e *pubExpiry) warnIfExpired(a *app, headers []string) {
+func (f *deliveryFlags) warnIfExpired(a *app, headers []string) {
 	values := map[string][]string{}
 	for _, header := range headers {
 		name, value, _ := strings.Cut(header, "=")
 		values[name] = []string{value}
 	}
-	if !e.ExpiresAt.IsZero() {
-		values[protocol.HeaderExpiresAt] = []string{e.ExpiresAt.Format(time.RFC3339Nano)}
+	if !f.ExpiresAt.IsZero() {
+		values[protocol.HeaderExpiresAt] = []string{f.ExpiresAt.Format(time.RFC3339Nano)}
 	}
 	now := time.Now()
 	if at, err := wire.ExtractExpiry(values, now, time.Time{}); err == nil && !at.IsZero() && at.Before(now) {

@@ -46,11 +46,8 @@ func (t *queueTarget) setPaused(a *app, op func(context.Context, *nats.Conn, wir
 	if err != nil {
 		return err
 	}
-	reply, err := request(a, op, wire.QueuePauseRequest{Queue: s.Queue, Topic: s.Topic, Execution: s.Execution, Actor: actorName()})
-	if err != nil {
-		return err
-	}
-	return a.show(reply, func() {
+	q := wire.QueuePauseRequest{Queue: s.Queue, Topic: s.Topic, Execution: s.Execution, Actor: actorName()}
+	return requestAndShow(a, requestTimeout, op, q, func(a *app, reply *wire.QueuePauseReply) {
 		text := done + " " + plural(int64(reply.Changed), "queue", "queues")
 		if n := int64(reply.Queues - reply.Changed); n > 0 {
 			text += "; " + plural(n, "queue was ", "queues were ") + state
@@ -98,13 +95,8 @@ func (c *queuePurgeCmd) Run(a *app) error {
 	if err := c.confirm(a, of.deletion(a, action, func(context.Context) (int64, error) { return c.count(a, s) })); err != nil {
 		return err
 	}
-	reply, err := longRequest(a, admin.PurgeQueues, wire.QueuePurgeRequest{
-		Queue: s.Queue, Topic: s.Topic, Execution: s.Execution, Delayed: c.Delayed, Actor: actorName(),
-	})
-	if err != nil {
-		return err
-	}
-	return a.show(reply, func() {
+	q := wire.QueuePurgeRequest{Queue: s.Queue, Topic: s.Topic, Execution: s.Execution, Delayed: c.Delayed, Actor: actorName()}
+	return requestAndShow(a, longTimeout, admin.PurgeQueues, q, func(a *app, reply *wire.QueuePurgeReply) {
 		a.printf("purged %s from %s", plural(reply.Ready+reply.Delayed, "message", "messages"), plural(int64(reply.Queues), "queue", "queues"))
 	})
 }
@@ -198,11 +190,7 @@ func (c *cancelCmd) Run(a *app) error {
 		return err
 	}
 	q := wire.CancelRequest{MessageID: c.ID, Queue: queue, Actor: actorName()}
-	reply, err := call(a, wire.OpCancel, q)
-	if err != nil {
-		return err
-	}
-	return a.show(reply, func() {
+	return callAndShow(a, wire.OpCancel, q, func(a *app, reply *wire.CancelReply) {
 		a.printf("cancelled %s (%d ready, %d delayed, %d running)", c.ID, reply.Ready, reply.Delayed, reply.Running)
 		for _, reason := range reply.Unchecked {
 			a.hintf("a copy for another topic subscriber may remain: %s", printable(reason))

@@ -17,29 +17,27 @@ type queueOptionsCmd struct {
 }
 
 func (c *queueOptionsCmd) Run(a *app) error {
-	report, err := call(a, wire.OpQueueOptions, wire.OptionsRequest{Queue: c.Queue})
-	if err != nil {
-		return err
+	return callAndShow(a, wire.OpQueueOptions, wire.OptionsRequest{Queue: c.Queue}, printOptionsReport)
+}
+
+func printOptionsReport(a *app, report *wire.OptionsReport) {
+	a.printField("queue", report.Queue)
+	if report.Application != "" {
+		a.printField("application", report.Application)
+		a.printField("declared by", describeDeclarer(report.Worker))
 	}
-	return a.show(report, func() {
-		a.printField("queue", report.Queue)
-		if report.Application != "" {
-			a.printField("application", report.Application)
-			a.printField("declared by", describeDeclarer(report.Worker))
+	a.printField("pending", report.Pending)
+	a.printf("")
+	g := newGrid("OPTION", "VALUE", "SOURCE", "DECLARED")
+	for _, name := range slices.Sorted(maps.Keys(report.Options)) {
+		o := report.Options[name]
+		declared := formatOption(name, o.Declared)
+		if o.Pending {
+			declared += " (pending)"
 		}
-		a.printField("pending", report.Pending)
-		a.printf("")
-		g := newGrid("OPTION", "VALUE", "SOURCE", "DECLARED")
-		for _, name := range slices.Sorted(maps.Keys(report.Options)) {
-			o := report.Options[name]
-			declared := formatOption(name, o.Declared)
-			if o.Pending {
-				declared += " (pending)"
-			}
-			g.row(strings.ReplaceAll(strings.TrimSuffix(name, "_ms"), "_", "-"), formatOption(name, o.Value), string(o.Source), declared)
-		}
-		g.write(a.stdout)
-	})
+		g.row(strings.ReplaceAll(strings.TrimSuffix(name, "_ms"), "_", "-"), formatOption(name, o.Value), string(o.Source), declared)
+	}
+	g.write(a.stdout)
 }
 
 func describeDeclarer(worker string) string { return cmp.Or(worker, "a producer") }

@@ -28,11 +28,8 @@ func (c *reconcileCmd) Run(a *app) error {
 		return err
 	}
 	if c.AcceptLoss {
-		accepted, err := requestWithin(a, c.MaxWait, admin.AcceptLoss, wire.AcceptLossRequest{Queue: queue, Actor: actorName()})
-		if err != nil {
-			return err
-		}
-		return a.show(accepted, func() {
+		q := wire.AcceptLossRequest{Queue: queue, Actor: actorName()}
+		return requestAndShow(a, c.MaxWait, admin.AcceptLoss, q, func(a *app, accepted *wire.AcceptLossReply) {
 			a.printf("accepted %v missing and %v unverified messages", count(accepted.Missing), count(accepted.Unverified))
 		})
 	}

@@ -48,11 +48,7 @@ func printUpgrade(a *app, s *wire.UpgradeStatus) {
 type upgradeFinalizeCmd struct{}
 
 func (*upgradeFinalizeCmd) Run(a *app) error {
-	r, err := call(a, wire.OpUpgradeFinalize, wire.FinalizeRequest{Actor: actorName()})
-	if err != nil {
-		return err
-	}
-	return a.show(r, func() {
+	return callAndShow(a, wire.OpUpgradeFinalize, wire.FinalizeRequest{Actor: actorName()}, func(a *app, r *wire.FinalizeReply) {
 		if r.Level == r.PreviousLevel {
 			a.printf("nothing to finalize: the mesh is at format level %d, and no running instance supports a higher one", r.Level)
 		} else {

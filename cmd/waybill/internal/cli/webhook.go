@@ -122,24 +122,22 @@ type webhookNamed struct {
 type webhookShowCmd struct{ webhookNamed }
 
 func (c *webhookShowCmd) Run(a *app) error {
-	w, err := call(a, wire.OpWebhookShow, wire.WebhookRequest{Name: c.Name})
-	if err != nil {
-		return err
+	return callAndShow(a, wire.OpWebhookShow, wire.WebhookRequest{Name: c.Name}, printWebhook)
+}
+
+func printWebhook(a *app, w *wire.Webhook) {
+	a.printField("name", w.Name)
+	a.printField("source", webhookSource(w))
+	a.printField("url", w.URL)
+	if w.Concurrency > 0 {
+		a.printField("concurrency", strconv.Itoa(w.Concurrency))
 	}
-	return a.show(w, func() {
-		a.printField("name", w.Name)
-		a.printField("source", webhookSource(&w))
-		a.printField("url", w.URL)
-		if w.Concurrency > 0 {
-			a.printField("concurrency", strconv.Itoa(w.Concurrency))
-		}
-		w.TimeoutMs = cmp.Or(w.TimeoutMs, wire.DefaultWebhookTimeoutMs)
-		a.printOptions(w.QueueOptions)
-		a.printField("secret", secretLocation(&w))
-		a.printField("created", ago(w.CreatedAt))
-		a.printField("changed", ago(w.UpdatedAt))
-		a.printField("revision", strconv.FormatUint(w.Revision, 10))
-	})
+	w.TimeoutMs = cmp.Or(w.TimeoutMs, wire.DefaultWebhookTimeoutMs)
+	a.printOptions(w.QueueOptions)
+	a.printField("secret", secretLocation(w))
+	a.printField("created", ago(w.CreatedAt))
+	a.printField("changed", ago(w.UpdatedAt))
+	a.printField("revision", strconv.FormatUint(w.Revision, 10))
 }
 
 // secretLocation describes where a webhook's secret is stored.
