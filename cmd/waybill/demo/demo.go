@@ -10,8 +10,8 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
-	"strings"
 	"sync/atomic"
 
 	"github.com/waybill-mq/waybill/pkg/client"
@@ -109,14 +109,11 @@ func (r *Run) countParse() {
 	}
 }
 
+var invalidInID = regexp.MustCompile(`[^A-Za-z0-9_-]`)
+
 // executionID derives a valid, unique execution id from the tree's name and index.
 func executionID(tree string, i int) string {
-	name := strings.Map(func(r rune) rune {
-		if r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || r == '-' || r == '_' {
-			return r
-		}
-		return '-'
-	}, filepath.Base(tree))
+	name := invalidInID.ReplaceAllString(filepath.Base(tree), "-")
 	return fmt.Sprintf("%.40s-%d", name, i+1)
 }
 
