@@ -188,7 +188,7 @@ func (m *Mesh) verifyPlacement(ctx context.Context, p wire.Placement) error {
 
 // withConn calls f with an in-process NATS connection and closes it afterwards.
 func (m *Mesh) withConn(ctx context.Context, f func(nc *nats.Conn) error) error {
-	o := m.inProcessConn()
+	o := m.InProcess()
 	o.Name = "waybill-up"
 	nc, err := mesh.Connect(ctx, o)
 	if err != nil {
@@ -297,13 +297,13 @@ func (m *Mesh) openLayout(ctx context.Context) error {
 	})
 }
 
-// inProcessConn returns options for connecting to NATS without a socket, which has lower latency.
-// The options from tcpConn suit bulk traffic better, and those from dualConn allow both kinds of
-// connection.
-func (m *Mesh) inProcessConn() mesh.ConnectOptions {
+// InProcess returns the options for a connection with full access that needs no socket.
+func (m *Mesh) InProcess() mesh.ConnectOptions {
 	return mesh.ConnectOptions{InProcess: m.nats.InProcess(), Options: m.nats.OwnOptions()}
 }
 
+// tcpConn returns options that suit bulk traffic better than those of InProcess, which have lower latency.
+// The options from dualConn allow both kinds of connection.
 func (m *Mesh) tcpConn() mesh.ConnectOptions {
 	return mesh.ConnectOptions{URL: m.nats.OwnURL(), Options: m.nats.OwnOptions()}
 }
@@ -325,7 +325,7 @@ func (m *Mesh) localServer() lease.LocalServer {
 
 func (m *Mesh) registry() (daemon.Service, error) {
 	return registry.New(registry.Options{
-		Mesh: m.inProcessConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger,
+		Mesh: m.InProcess(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger,
 		Config: registry.ConfigOptions{Seed: m.o.Seed, Change: m.o.Change, By: "waybill up", Verify: m.verifyPlacement}, Offline: m.registryOnly,
 		AuditRetention: m.o.AuditRetention,
 	})
@@ -361,7 +361,7 @@ func (m *Mesh) router() (daemon.Service, error) {
 
 func (m *Mesh) http() (daemon.Service, error) {
 	o := gateway.Options{
-		Mesh: m.inProcessConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, Drain: m.o.Drain / 4,
+		Mesh: m.InProcess(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, Drain: m.o.Drain / 4,
 		Listen: m.o.HTTP, Auth: m.RequiresLogin(), Insecure: m.o.Insecure, AllowedHosts: m.o.AllowedHosts, TraceURL: m.o.TraceURL,
 		WebhookSecrets: m.o.WebhookSecrets, WebhookAllow: m.o.WebhookAllow, WebhookDeny: m.o.WebhookDeny,
 		ShutdownDelay: m.o.ShutdownDelay, MetricsRoutes: m.o.MetricsRoutes,
@@ -445,9 +445,6 @@ func (m *Mesh) HTTP() string {
 	host, port, _ := net.SplitHostPort(m.gateway.Address()) // the address of a listener is valid
 	return scheme + net.JoinHostPort(bind.URLHost(m.o.publicHost(host), cert), port)
 }
-
-// InProcess returns the options for a connection with full access that needs no socket.
-func (m *Mesh) InProcess() mesh.ConnectOptions { return m.inProcessConn() }
 
 // RequiresLogin reports whether clients of NATS and the gateway must authenticate.
 func (m *Mesh) RequiresLogin() bool { return m.o.UsersFile != "" }
