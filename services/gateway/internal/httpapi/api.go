@@ -78,15 +78,13 @@ func addAPI(mux *http.ServeMux, o Options, g *guard) {
 
 	nc := o.Conn
 	publish := &publishAPI{nc: o.Conn, client: o.Client, maxPayload: o.Conn.MaxPayload(), tracing: o.Tracing}
-	queues, workers := &queueAPI{nc}, &workerAPI{nc}
+	queues, workers, executions := &queueAPI{nc}, &workerAPI{nc}, executionAPI{nc, o.onShutdown}
 	system := &meshAPI{nc: o.Conn, monitor: o.Monitor, reconciler: o.Reconciler}
 	for _, register := range []func(huma.API){
 		publish.registerMessages, publish.registerBatch, publish.registerEnqueue, publish.registerCall,
 		queues.registerQueues, queues.registerQueueControls, queues.registerJobs,
-		queues.registerDeadLetters, queues.registerDelayed, queues.registerHistory,
-		editAPI{nc, o.Conn.MaxPayload()}.register,
-		executionAPI{nc, o.onShutdown}.register,
-		startAPI{executionAPI{nc, o.onShutdown}}.register,
+		queues.registerDeadLetters, queues.registerDelayed, queues.registerHistory, queues.registerEdit,
+		executions.register, executions.registerStarts,
 		handleAPI{nc, o.onShutdown}.register,
 		workers.registerWorkers, workers.registerObservers, workers.registerFunctions,
 		system.register,
@@ -197,6 +195,9 @@ func addOperation[I, O any](api huma.API, role wire.Role, op huma.Operation, do 
 		}
 		return out, nil
 	})
+	if _, isRaw := reflect.TypeFor[I]().FieldByName("RawBody"); isRaw {
+		api.OpenAPI().Paths[op.Path].Post.RequestBody.Required = false // a payload or a function's input may be empty
+	}
 }
 
 // addCall registers an operation that sends one request to a service, and requires the role of that request.

@@ -7,19 +7,12 @@ import (
 	"net/http"
 
 	"github.com/danielgtaylor/huma/v2"
-	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
-
-// editAPI handles the operation that edits a dead letter.
-type editAPI struct {
-	nc      *nats.Conn
-	maxBody int64
-}
 
 // DeadLetterEdit is the body of an edit.
 type DeadLetterEdit struct {
@@ -36,15 +29,15 @@ type editInput struct {
 	Body DeadLetterEdit
 }
 
-func (s editAPI) register(api huma.API) {
+func (s *queueAPI) registerEdit(api huma.API) {
 	addOperation(api, operator, huma.Operation{
-		OperationID: "edit-dead-letter", Metadata: perApplication(), Method: http.MethodPost, Path: "/dead-letters/{id}/edit", Tags: []string{"dead letters"}, MaxBodyBytes: s.maxBody,
+		OperationID: "edit-dead-letter", Metadata: perApplication(), Method: http.MethodPost, Path: "/dead-letters/{id}/edit", Tags: []string{"dead letters"}, MaxBodyBytes: s.nc.MaxPayload(),
 		Summary:     "Change the payload of a dead letter",
 		Description: "Set either `payload` or `patch`. The message keeps its id, headers, history and original payload. The response is the edited dead letter.",
 	}, s.edit)
 }
 
-func (s editAPI) edit(ctx context.Context, in *editInput) (_ *response[protocol.DeadLetter], err error) {
+func (s *queueAPI) edit(ctx context.Context, in *editInput) (_ *response[protocol.DeadLetter], err error) {
 	b := &in.Body
 	q := wire.DLQEditRequest{MessageID: in.ID, Patch: b.Patch, IfEdits: b.IfEdits, DryRun: b.DryRun, Redrive: b.Redrive, Actor: actorHTTP}
 	if b.Payload != nil {

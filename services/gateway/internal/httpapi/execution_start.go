@@ -13,9 +13,6 @@ import (
 	"github.com/waybill-mq/waybill/pkg/x/clientwire"
 )
 
-// startAPI handles the operations that create an execution with all of its input.
-type startAPI struct{ executions executionAPI }
-
 // NewExecution names the execution that a request creates.
 type NewExecution struct {
 	Execution string `json:"execution,omitempty" minLength:"1" doc:"The id of the new execution, which makes the request idempotent. The default is a generated id."`
@@ -45,10 +42,10 @@ type rerunInput struct {
 	Body *NewExecution
 }
 
-func (s startAPI) register(api huma.API) {
+func (s executionAPI) registerStarts(api huma.API) {
 	tags := []string{"executions"}
 	addOperation(api, producer, huma.Operation{
-		OperationID: "start-execution", Method: http.MethodPost, Path: "/executions", Tags: tags, MaxBodyBytes: s.executions.nc.MaxPayload(),
+		OperationID: "start-execution", Method: http.MethodPost, Path: "/executions", Tags: tags, MaxBodyBytes: s.nc.MaxPayload(),
 		Summary:     "Start an execution with its input, final stage, on_end job and deadline",
 		Description: "The start is atomic. It returns CONFLICT if a different request has used the id.",
 	}, s.start)
@@ -59,7 +56,7 @@ func (s startAPI) register(api huma.API) {
 	}, s.rerun)
 }
 
-func (s startAPI) start(ctx context.Context, in *startInput) (*response[runs.ExecutionReport], error) {
+func (s executionAPI) start(ctx context.Context, in *startInput) (*response[runs.ExecutionReport], error) {
 	q, err := in.Body.Request(ctx)
 	if err != nil {
 		return nil, err
@@ -67,26 +64,26 @@ func (s startAPI) start(ctx context.Context, in *startInput) (*response[runs.Exe
 	return s.send(ctx, in.Body.Execution, q, in.WaitMs)
 }
 
-func (s startAPI) rerun(ctx context.Context, in *rerunInput) (*response[runs.ExecutionReport], error) {
+func (s executionAPI) rerun(ctx context.Context, in *rerunInput) (*response[runs.ExecutionReport], error) {
 	body := cmp.Or(in.Body, &NewExecution{})
 	return s.send(ctx, body.Execution, clientwire.ExecutionStartRequest{RerunOf: in.Execution}, in.WaitMs)
 }
 
-func (s startAPI) send(ctx context.Context, id string, q clientwire.ExecutionStartRequest, waitMs int64) (*response[runs.ExecutionReport], error) {
+func (s executionAPI) send(ctx context.Context, id string, q clientwire.ExecutionStartRequest, waitMs int64) (*response[runs.ExecutionReport], error) {
 	id = cmp.Or(id, runs.NewID(&q))
 	if user := callerOf(ctx); user != nil && len(user.Restrictions.Applications) == 0 { // it may lack access to the generated id
 		if e := protocol.AsError(checkName(ctx, access.Execution, id)); e != nil {
 			return nil, protocol.Errorf(e.Code, "%s; set the field execution to a permitted id", e.Message)
 		}
 	}
-	status, err := runs.Start(ctx, s.executions.nc, id, q)
+	status, err := runs.Start(ctx, s.nc, id, q)
 	if err != nil {
 		return nil, err
 	}
 	if waitMs > 0 {
 		// A failed wait must not hide the id of the execution. The caller continues to wait while Finished is false.
 		status.Finished = false
-		if latest, err := s.executions.await(ctx, id, clientwire.ExecutionStatusRequest{WaitMs: waitMs, Result: true}); err == nil {
+		if latest, err := s.await(ctx, id, clientwire.ExecutionStatusRequest{WaitMs: waitMs, Result: true}); err == nil {
 			return reportExecution(latest, runs.Readable), nil
 		}
 	}

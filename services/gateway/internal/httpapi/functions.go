@@ -38,15 +38,13 @@ func (s *workerAPI) registerFunctions(api huma.API) {
 }
 
 func (s *publishAPI) registerCall(api huma.API) {
-	const path = "/functions/{namespace}/{function}"
 	bytes := map[string]*huma.MediaType{octets: {Schema: &huma.Schema{Type: huma.TypeString, Format: "binary"}}}
 	addOperation(api, perFunction, huma.Operation{
-		OperationID: "call-function", Method: http.MethodPost, Path: path, Tags: []string{"functions"}, MaxBodyBytes: s.maxPayload,
+		OperationID: "call-function", Method: http.MethodPost, Path: "/functions/{namespace}/{function}", Tags: []string{"functions"}, MaxBodyBytes: s.maxPayload,
 		Summary: "Call a function", Description: "The request body is the function's input and the response body is its output. Both are passed unchanged. " +
 			"A worker's function requires the role producer, and a built-in function the role of the equivalent operation.",
 		Responses: map[string]*huma.Response{"200": {Description: "The function's output.", Content: bytes}},
 	}, s.callFunction)
-	api.OpenAPI().Paths[apiPrefix+path].Post.RequestBody.Required = false // the input may be empty
 }
 
 const octets = "application/octet-stream"

@@ -154,9 +154,6 @@ func (s *publishAPI) registerMessages(api huma.API) {
 		}
 		return s.publish(ctx, client.Topic(in.Topic), &in.Publication, "")
 	})
-	for _, path := range []string{"/queues/{execution}/{route}/messages", "/topics/{topic}/messages"} {
-		api.OpenAPI().Paths[apiPrefix+path].Post.RequestBody.Required = false // the payload may be empty
-	}
 }
 
 func (s *publishAPI) publish(ctx context.Context, to client.Destination, in *Publication, jobReceipt string) (*response[protocol.PublishAck], error) {
@@ -183,12 +180,10 @@ type enqueueInput struct {
 }
 
 func (s *publishAPI) registerEnqueue(api huma.API) {
-	const path = "/job-queues/{queue}/jobs"
 	addOperation(api, producer, huma.Operation{
-		OperationID: "enqueue-job", Method: http.MethodPost, Path: path, Tags: []string{"jobs"}, MaxBodyBytes: s.maxPayload,
+		OperationID: "enqueue-job", Method: http.MethodPost, Path: "/job-queues/{queue}/jobs", Tags: []string{"jobs"}, MaxBodyBytes: s.maxPayload,
 		Summary: "Enqueue a job for a function in a named queue", Description: "The request body is the function's input. " + publishDescription,
 	}, s.enqueueJob)
-	api.OpenAPI().Paths[apiPrefix+path].Post.RequestBody.Required = false // the input may be empty
 }
 
 func (s *publishAPI) enqueueJob(ctx context.Context, in *enqueueInput) (*response[protocol.PublishAck], error) {

@@ -1,13 +1,13 @@
 package httpapi
 
 import (
+	"cmp"
 	"context"
 	"net/http"
 
 	"github.com/danielgtaylor/huma/v2"
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/nats/mesh"
 	"github.com/waybill-mq/waybill/internal/ops/admin"
 	"github.com/waybill-mq/waybill/internal/wire"
 )
@@ -65,10 +65,13 @@ func registerTasks(api huma.API, nc *nats.Conn) {
 		OperationID: "pause-task", Method: http.MethodPost, Path: "/tasks/{id}/pause", Tags: tags,
 		Summary: "Pause a task", Description: "A task that has ended returns CONFLICT.",
 	}, byTaskID)
-	addOperation(api, operator, huma.Operation{
-		OperationID: "resume-task", Metadata: perApplication(), Method: http.MethodPost, Path: "/tasks/{id}/resume", Tags: tags,
+	addCall(api, nc, wire.OpTaskResume, huma.Operation{
+		OperationID: "resume-task", Method: http.MethodPost, Path: "/tasks/{id}/resume", Tags: tags,
 		Summary: "Resume a paused task, or change a task's settings", Description: "A task that has ended returns CONFLICT.",
-	}, s.resume)
+	}, func(in *resumeTaskInput) wire.TaskResumeRequest {
+		settings := cmp.Or(in.Body, &TaskSettings{})
+		return wire.TaskResumeRequest{ID: in.ID, Actor: actorHTTP, Rate: settings.Rate, MaxFailedPercent: settings.MaxFailedPercent}
+	})
 	addCall(api, nc, wire.OpTaskCancel, huma.Operation{
 		OperationID: "cancel-task", Method: http.MethodPost, Path: "/tasks/{id}/cancel", Tags: tags,
 		Summary: "End a task without processing its remaining messages", Description: "A task that has completed or failed returns CONFLICT.",
@@ -88,12 +91,4 @@ func (s *taskAPI) start(ctx context.Context, in *startTaskInput) (*response[wire
 	return respond(admin.StartTask(ctx, s.nc, b.Kind, wire.TaskStartRequest{
 		Selector: selector, All: b.All, Limit: b.Limit, Rate: b.Rate, MaxFailedPercent: b.MaxFailedPercent, DryRun: b.DryRun, Actor: actorHTTP,
 	}))
-}
-
-func (s *taskAPI) resume(ctx context.Context, in *resumeTaskInput) (*response[wire.Task], error) {
-	q := wire.TaskResumeRequest{ID: in.ID, Actor: actorHTTP}
-	if in.Body != nil {
-		q.Rate, q.MaxFailedPercent = in.Body.Rate, in.Body.MaxFailedPercent
-	}
-	return respond(mesh.Call(ctx, s.nc, wire.OpTaskResume, q))
 }

@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"cmp"
 	"context"
 	"net/http"
 
@@ -74,14 +75,10 @@ func registerWebhooks(api huma.API, nc *nats.Conn) {
 		_, err := mesh.Call(ctx, nc, wire.OpWebhookRemove, wire.WebhookRequest{Name: in.Name})
 		return nil, err
 	})
-	addOperation(api, wire.OpWebhookRotate.Role, huma.Operation{
+	addCall(api, nc, wire.OpWebhookRotate, huma.Operation{
 		OperationID: "rotate-webhook-secret", Method: http.MethodPost, Path: "/webhooks/{name}/rotate", Tags: tags,
 		Summary: "Rotate a webhook's secret; both secrets sign calls for one day",
-	}, func(ctx context.Context, in *webhookRotateInput) (*response[wire.Webhook], error) {
-		q := wire.WebhookRotateRequest{Name: in.Name}
-		if in.Body != nil {
-			q.Secret = in.Body.Secret
-		}
-		return respond(mesh.Call(ctx, nc, wire.OpWebhookRotate, q))
+	}, func(in *webhookRotateInput) wire.WebhookRotateRequest {
+		return wire.WebhookRotateRequest{Name: in.Name, Secret: cmp.Or(in.Body, &NewSecret{}).Secret}
 	})
 }
