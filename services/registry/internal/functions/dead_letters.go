@@ -117,16 +117,14 @@ func deadMessage(letter *protocol.DeadLetter) wire.DLQMessage {
 // payloadJSON returns b unchanged if it is JSON, as a string if it is UTF-8, and as base64
 // otherwise.
 func payloadJSON(b []byte) json.RawMessage {
-	var text []byte
-	var err error
-	switch {
-	case json.Valid(b):
+	if json.Valid(b) {
 		return b
-	case utf8.Valid(b):
-		text, err = json.Marshal(string(b))
-	default:
-		text, err = json.Marshal(b)
 	}
+	var value any = b
+	if utf8.Valid(b) {
+		value = string(b)
+	}
+	text, err := json.Marshal(value)
 	if err != nil {
 		return json.RawMessage("null")
 	}

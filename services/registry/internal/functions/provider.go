@@ -40,28 +40,26 @@ func New(nc *nats.Conn, c Config, workers func(context.Context) ([]wire.Worker, 
 // Serve serves the built-in functions, except those that the routers serve.
 func (p *Provider) Serve(service *mesh.Service) error {
 	return errors.Join(
-		serveInAllNamespaces(service, clientwire.FunctionDefine, p.defineQueue),
-		serveInAllNamespaces(service, clientwire.FunctionRedrive, p.redriveTarget),
-		serveInAllNamespaces(service, clientwire.FunctionRedriveMessage, p.redriveMessage),
-		serveInAllNamespaces(service, clientwire.FunctionDiscardMessage, p.discardMessage),
-		serveInDefaultNamespace(service, clientwire.FunctionListTopics, p.listTopics),
-		serveInDefaultNamespace(service, clientwire.FunctionTopicStats, p.topicStats),
-		serveInDefaultNamespace(service, clientwire.FunctionDLQTopics, p.deadTopics),
-		serveInDefaultNamespace(service, clientwire.FunctionDLQMessages, p.deadMessages),
-		serveInDefaultNamespace(service, clientwire.FunctionFunctionsInfo, p.functionInfo),
-		serveInDefaultNamespace(service, clientwire.FunctionWorkersList, p.workersList),
+		respond(service, allNamespaces, clientwire.FunctionDefine, p.defineQueue),
+		respond(service, allNamespaces, clientwire.FunctionRedrive, p.redriveTarget),
+		respond(service, allNamespaces, clientwire.FunctionRedriveMessage, p.redriveMessage),
+		respond(service, allNamespaces, clientwire.FunctionDiscardMessage, p.discardMessage),
+		respond(service, protocol.DefaultNamespace, clientwire.FunctionListTopics, p.listTopics),
+		respond(service, protocol.DefaultNamespace, clientwire.FunctionTopicStats, p.topicStats),
+		respond(service, protocol.DefaultNamespace, clientwire.FunctionDLQTopics, p.deadTopics),
+		respond(service, protocol.DefaultNamespace, clientwire.FunctionDLQMessages, p.deadMessages),
+		respond(service, protocol.DefaultNamespace, clientwire.FunctionFunctionsInfo, p.functionInfo),
+		respond(service, protocol.DefaultNamespace, clientwire.FunctionWorkersList, p.workersList),
 		p.refusePrivate(service),
 	)
 }
 
-// serveInAllNamespaces serves a function in every namespace.
-func serveInAllNamespaces[Q, R any](service *mesh.Service, id string, h func(context.Context, Q) (R, error)) error {
-	return mesh.FunctionEndpoint(service, endpointName(id), "*", id, h)
-}
+// allNamespaces is the subject token that matches every namespace.
+const allNamespaces = "*"
 
-// serveInDefaultNamespace serves a function in the default namespace only.
-func serveInDefaultNamespace[Q, R any](service *mesh.Service, id string, h func(context.Context, Q) (R, error)) error {
-	return mesh.FunctionEndpoint(service, endpointName(id), protocol.DefaultNamespace, id, h)
+// respond serves a function in one namespace or in allNamespaces.
+func respond[Q, R any](service *mesh.Service, namespace, id string, h func(context.Context, Q) (R, error)) error {
+	return mesh.FunctionEndpoint(service, endpointName(id), namespace, id, h)
 }
 
 // endpointName converts a function id to a valid NATS micro endpoint name.
@@ -80,7 +78,7 @@ func (p *Provider) refusePrivate(service *mesh.Service) error {
 	errs := make([]error, 0, len(privateFunctions))
 	for id, instead := range privateFunctions {
 		refusal := mesh.ErrorReply(protocol.Errorf(protocol.CodeForbidden, "%s is private to the mesh: %s", id, instead))
-		_, err := service.Raw(endpointName(id), clientwire.FunctionSubject("*", id), mesh.QueueGroup, func(m *nats.Msg) {
+		_, err := service.Raw(endpointName(id), clientwire.FunctionSubject(allNamespaces, id), mesh.QueueGroup, func(m *nats.Msg) {
 			if err := m.RespondMsg(refusal); err != nil {
 				p.log.Debug("failed to send error reply", "function", id, "error", err)
 			}

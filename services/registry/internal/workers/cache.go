@@ -151,7 +151,7 @@ func (c *workerCache) all() []*workerDoc {
 	return slices.SortedFunc(maps.Values(c.workers), func(a, b *workerDoc) int { return strings.Compare(a.ID, b.ID) })
 }
 
-// filter returns the workers that match, in no order, and the number of all workers.
+// filter returns the workers that match, in no order.
 func (c *workerCache) filter(matches func(*workerDoc) bool) (found []*workerDoc) {
 	c.mu.RLock()
 	defer c.mu.RUnlock()

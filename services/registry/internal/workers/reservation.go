@@ -81,7 +81,7 @@ func (o *observerIDs) reserveIDs(ctx context.Context, before *workerDoc, w *wire
 func refuseConflicts(ctx context.Context, w *wire.Worker, code protocol.Code, do func(context.Context, *wire.Subscription) error) (refused []clientwire.RefusedSubscription, err error) {
 	conflicts := make(map[string]error)
 	var mu sync.Mutex
-	err = forEachSubscription(ctx, w.Subscriptions, func(ctx context.Context, sub *wire.Subscription) error {
+	err = forEach(ctx, w.Subscriptions, func(ctx context.Context, sub *wire.Subscription) error {
 		err := do(ctx, sub)
 		if protocol.CodeOf(err) != code {
 			return err
@@ -104,13 +104,12 @@ func refuseConflicts(ctx context.Context, w *wire.Worker, code protocol.Code, do
 // maxConcurrentLookups limits the parallel bucket operations of one request.
 const maxConcurrentLookups = 32
 
-// forEachSubscription calls do concurrently for every subscription. The first error cancels the
-// other calls.
-func forEachSubscription(ctx context.Context, subs []wire.Subscription, do func(context.Context, *wire.Subscription) error) error {
+// forEach calls do concurrently for every item. The first error cancels the other calls.
+func forEach[T any](ctx context.Context, items []T, do func(context.Context, *T) error) error {
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(maxConcurrentLookups)
-	for i := range subs {
-		group.Go(func() error { return do(ctx, &subs[i]) })
+	for i := range items {
+		group.Go(func() error { return do(ctx, &items[i]) })
 	}
 	return group.Wait()
 }
@@ -229,7 +228,7 @@ func (o *observerIDs) releaseIDs(ctx context.Context, before, now *workerDoc) {
 	if before == nil {
 		return
 	}
-	_ = forEachSubscription(ctx, before.Subscriptions, func(ctx context.Context, sub *wire.Subscription) error {
+	_ = forEach(ctx, before.Subscriptions, func(ctx context.Context, sub *wire.Subscription) error {
 		if !spec.IsExclusive(sub) || observes(now, sub.Queue) {
 			return nil
 		}
@@ -255,22 +254,16 @@ func (o *observerIDs) releaseID(ctx context.Context, worker, queue string, relea
 
 // addOwners sets the owner of each observer's id.
 func (o *observerIDs) addOwners(ctx context.Context, observers []wire.ObserverInfo) error {
-	group, ctx := errgroup.WithContext(ctx)
-	group.SetLimit(maxConcurrentLookups)
-	for i := range observers {
-		info := &observers[i]
+	return forEach(ctx, observers, func(ctx context.Context, info *wire.ObserverInfo) error {
 		if info.Group != "" {
-			continue
+			return nil
 		}
-		group.Go(func() error {
-			doc, revision, err := o.store.reservation(ctx, info.Queue)
-			if err == nil && revision > 0 {
-				info.Owner = o.ownerOf(&doc)
-			}
-			return err
-		})
-	}
-	return group.Wait()
+		doc, revision, err := o.store.reservation(ctx, info.Queue)
+		if err == nil && revision > 0 {
+			info.Owner = o.ownerOf(&doc)
+		}
+		return err
+	})
 }
 
 func (o *observerIDs) ownerOf(doc *idReservation) *wire.ObserverOwner {

@@ -9,8 +9,6 @@ import (
 	"sync"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/waybill-mq/waybill/internal/security/access"
 	"github.com/waybill-mq/waybill/internal/storage/kvdoc"
 	"github.com/waybill-mq/waybill/internal/wire"
@@ -68,7 +66,7 @@ func (c *routeClaims) claim(ctx context.Context, u *wire.User, w *wire.Worker, c
 		return err
 	}
 	defer claimed.end(wanted)
-	return forEachKey(ctx, slices.Collect(maps.Keys(wanted)), c.put)
+	return forEach(ctx, slices.Collect(maps.Keys(wanted)), func(ctx context.Context, key *string) error { return c.put(ctx, *key) })
 }
 
 func (c *routeClaims) of(user string) *claimedRoutes {
@@ -99,22 +97,13 @@ func (c *routeClaims) release(ctx context.Context, execution string) error {
 	if err != nil {
 		return err
 	}
-	return forEachKey(ctx, keys, func(ctx context.Context, key string) error {
-		_, options, _ := strings.Cut(strings.TrimPrefix(key, routeClaimKey), ".")
+	return forEach(ctx, keys, func(ctx context.Context, key *string) error {
+		_, options, _ := strings.Cut(strings.TrimPrefix(*key, routeClaimKey), ".")
 		if revision, err := c.bucket.Get(ctx, options, &policyDoc{}); err != nil || revision > 0 {
 			return err
 		}
-		return c.bucket.Purge(ctx, key)
+		return c.bucket.Purge(ctx, *key)
 	})
-}
-
-func forEachKey(ctx context.Context, keys []string, do func(ctx context.Context, key string) error) error {
-	group, ctx := errgroup.WithContext(ctx)
-	group.SetLimit(maxConcurrentLookups)
-	for _, key := range keys {
-		group.Go(func() error { return do(ctx, key) })
-	}
-	return group.Wait()
 }
 
 // begin counts the wanted claims as being stored, or returns LIMIT_EXCEEDED. list returns the user's stored claims.
