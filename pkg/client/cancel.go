@@ -2,7 +2,6 @@ package client
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"sync"
@@ -91,12 +90,7 @@ func (ps *handlerParents) cancel(j *deliveryRecord, cause error) {
 }
 
 // onCancelSignal cancels the handler of a delivery whose message an operator has canceled.
-func (p *session) onCancelSignal(msg *nats.Msg) {
-	var signal clientwire.CancelSignal
-	if err := json.Unmarshal(msg.Data, &signal); err != nil {
-		p.c.log.Warn("ignoring malformed request", "subject", msg.Subject, "error", err)
-		return
-	}
+func (p *session) onCancelSignal(_ *nats.Msg, signal clientwire.CancelSignal) {
 	if w, j := p.tracker.findOrRevoke(clientwire.SubjectOutcome+signal.Shard+"."+signal.Token, signal.Shard); w != nil {
 		log := p.c.log.With("message_id", signal.MessageID)
 		if d := w.parents.running(j); d != nil {

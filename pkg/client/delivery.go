@@ -141,42 +141,36 @@ func (d *Delivery) isOverdue(now time.Time) bool {
 
 // Reject marks err as permanent. When a Handler returns the result, the message is dead-lettered
 // immediately with err's text.
-func Reject(err error) error { return &rejectError{err} }
+func Reject(err error) error { return &rejectError{markedError{err, "rejected"}} }
 
-type rejectError struct{ err error }
+type rejectError struct{ markedError }
 
-func (r *rejectError) Error() string {
-	if r.err == nil {
-		return "rejected"
+// markedError is embedded in the errors whose type selects the outcome for a handler's error.
+type markedError struct {
+	err      error
+	fallback string // the text if err is nil
+}
+
+func (m *markedError) Error() string {
+	if m.err == nil {
+		return m.fallback
 	}
-	return r.err.Error()
+	return m.err.Error()
 }
 
-func (r *rejectError) Unwrap() error { return r.err }
-
-func isReject(err error) bool {
-	_, ok := errors.AsType[*rejectError](err)
-	return ok
-}
+func (m *markedError) Unwrap() error { return m.err }
 
 // RetryAfter wraps err with a minimum retry delay. When a Handler returns the result, the attempt
 // fails and the message is retried after d or the subscription's backoff, whichever is longer. The
 // delay is capped at one hour, or at Backoff or BackoffMax if one of them is longer.
-func RetryAfter(err error, d time.Duration) error { return &retryAfterError{err, d} }
+func RetryAfter(err error, d time.Duration) error {
+	return &retryAfterError{markedError{err, "retry requested"}, d}
+}
 
 type retryAfterError struct {
-	err   error
+	markedError
 	after time.Duration
 }
-
-func (p *retryAfterError) Error() string {
-	if p.err == nil {
-		return "retry requested"
-	}
-	return p.err.Error()
-}
-
-func (p *retryAfterError) Unwrap() error { return p.err }
 
 // settlement is the result of a delivery.
 type settlement struct {
@@ -191,11 +185,6 @@ type settlement struct {
 }
 
 func requeued(text string) settlement { return settlement{outcome: protocol.Cancelled, text: text} }
-
-func isInactive(err error) bool {
-	_, ok := errors.AsType[inactiveError](err)
-	return ok
-}
 
 // errShutdown is the cause of a handler's cancellation at shutdown.
 var errShutdown = errors.New("the worker is shutting down")
@@ -216,13 +205,13 @@ func outcomeOf(ctx context.Context, err error) settlement {
 		return settlement{outcome: protocol.Acknowledged}
 	case errors.Is(cause, ErrMessageCancelled):
 		return settlement{outcome: protocol.Revoked}
-	case isInactive(err):
+	case wraps[inactiveError](err):
 		return requeued(errorText(err.Error()))
-	case isReject(err):
+	case wraps[*rejectError](err):
 		return settlement{outcome: protocol.Rejected, text: withStack(err.Error(), err)}
-	case isSnooze(err):
+	case wraps[snoozeError](err):
 		return snoozed(err)
-	case isIncompatible(err):
+	case wraps[*incompatibleError](err):
 		return settlement{outcome: protocol.Incompatible, text: errorText(err.Error())}
 	case errors.Is(cause, errShutdown): // some libraries do not wrap the context's error
 		return requeued(errorText(err.Error()))
@@ -234,4 +223,10 @@ func outcomeOf(ctx context.Context, err error) settlement {
 		end.after = p.after
 	}
 	return end
+}
+
+// wraps reports whether err is or wraps an error of type E.
+func wraps[E error](err error) bool {
+	_, ok := errors.AsType[E](err)
+	return ok
 }

@@ -25,7 +25,7 @@ func (p *session) settle(j *deliveryRecord, end settlement) {
 func (p *session) sendOutcome(j *deliveryRecord) {
 	token := j.key[len(clientwire.SubjectOutcome)+len(j.shard)+1:]
 	p.outbox.put(j.shard, &frame.Outcome{
-		Token: token, Outcome: j.outcome, Text: j.text, RetryAfterMs: j.afterMs(),
+		Token: token, Outcome: j.outcome, Text: j.text, RetryAfterMs: ceilMilliseconds(j.after),
 		FollowUps: j.followUps, Result: j.result, ResultSize: j.resultSize, Waited: j.waited, Ran: j.ran,
 	})
 }
@@ -51,12 +51,7 @@ func (p *session) signalOverdue(j *deliveryRecord, text string) {
 	p.outbox.put(j.shard, &frame.Outcome{Token: lastToken(j.key), Outcome: protocol.SignalOverdue, Text: text})
 }
 
-func (p *session) onInFlightRequest(msg *nats.Msg) {
-	var q clientwire.InFlightRequest
-	if err := json.Unmarshal(msg.Data, &q); err != nil {
-		p.c.log.Warn("ignoring malformed request", "subject", msg.Subject, "error", err)
-		return
-	}
+func (p *session) onInFlightRequest(msg *nats.Msg, q clientwire.InFlightRequest) {
 	p.tracker.observeOwner(q.Shard, q.Epoch)
 	claims, err := json.Marshal(p.tracker.inFlightReport(q.Shard, int(p.c.nc.MaxPayload()/2)))
 	if err != nil {
@@ -67,12 +62,7 @@ func (p *session) onInFlightRequest(msg *nats.Msg) {
 }
 
 // onResendRequest repeats the acknowledgments whose follow-ups a router has not received.
-func (p *session) onResendRequest(msg *nats.Msg) {
-	var q clientwire.ResendRequest
-	if err := json.Unmarshal(msg.Data, &q); err != nil {
-		p.c.log.Warn("ignoring malformed request", "subject", msg.Subject, "error", err)
-		return
-	}
+func (p *session) onResendRequest(_ *nats.Msg, q clientwire.ResendRequest) {
 	for _, token := range q.Tokens {
 		if j := p.tracker.finished(clientwire.SubjectOutcome + q.Shard + "." + token); j != nil {
 			p.sendOutcome(j)

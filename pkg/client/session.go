@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"encoding/json"
 	"errors"
+	"log/slog"
 	"slices"
 	"strconv"
 	"sync"
@@ -290,9 +291,9 @@ func (p *session) start() error {
 	for subject, handler := range map[string]nats.MsgHandler{
 		p.inbox:                            p.onKeepaliveReply,
 		p.subject(clientwire.VerbProbe):    func(m *nats.Msg) { p.respond(m, nil) },
-		p.subject(clientwire.VerbInFlight): p.onInFlightRequest,
-		p.subject(clientwire.VerbCancel):   p.onCancelSignal,
-		p.subject(clientwire.VerbResend):   p.onResendRequest,
+		p.subject(clientwire.VerbInFlight): decodeRequests(p.c.log, p.onInFlightRequest),
+		p.subject(clientwire.VerbCancel):   decodeRequests(p.c.log, p.onCancelSignal),
+		p.subject(clientwire.VerbResend):   decodeRequests(p.c.log, p.onResendRequest),
 		p.subject(clientwire.VerbWarn):     func(m *nats.Msg) { p.c.log.Warn("router warning", "warning", string(m.Data)) },
 	} {
 		if _, err := p.c.nc.Subscribe(subject, subjectguard.Requests(p.c.log, handler)); err != nil {
@@ -307,6 +308,18 @@ func (p *session) start() error {
 	p.goroutines.Go(func() { p.revalidator.run(ctx) })
 	p.started = true
 	return nil
+}
+
+// decodeRequests returns a NATS handler that passes each JSON request to handle, and logs the malformed ones.
+func decodeRequests[Q any](log *slog.Logger, handle func(*nats.Msg, Q)) nats.MsgHandler {
+	return func(msg *nats.Msg) {
+		var q Q
+		if err := json.Unmarshal(msg.Data, &q); err != nil {
+			log.Warn("ignoring malformed request", "subject", msg.Subject, "error", err)
+			return
+		}
+		handle(msg, q)
+	}
 }
 
 // requestRegistration schedules a new registration in the background, for example after a reconnect

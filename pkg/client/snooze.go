@@ -16,11 +16,6 @@ type snoozeError struct{ delay time.Duration }
 
 func (e snoozeError) Error() string { return "snoozed for " + e.delay.String() }
 
-func isSnooze(err error) bool {
-	_, ok := errors.AsType[snoozeError](err)
-	return ok
-}
-
 // snoozed returns the settlement for an error that wraps a snoozeError.
 func snoozed(err error) settlement {
 	e, _ := errors.AsType[snoozeError](err)

@@ -50,15 +50,6 @@ func (j *deliveryRecord) size() int {
 	return len(j.key) + len(j.text) + len(j.followUps) + len(j.result)
 }
 
-// afterMs returns the minimum retry delay, rounded up to milliseconds.
-func (j *deliveryRecord) afterMs() int64 {
-	ms := j.after.Milliseconds()
-	if j.after%time.Millisecond > 0 {
-		ms++
-	}
-	return ms
-}
-
 func newDeliveryTracker() *deliveryTracker {
 	return &deliveryTracker{records: make(map[string]*deliveryRecord), epochs: make(map[string]uint64)}
 }
@@ -225,7 +216,7 @@ func (m *deliveryTracker) inFlightReport(shard string, limit int) clientwire.InF
 		token := j.key[len(prefix):]
 		text, _, _ := strings.Cut(j.text, clientwire.StackSeparator) // stacks would displace other outcomes
 		c.Completed = append(c.Completed, clientwire.CompletedDelivery{
-			Token: token, Outcome: j.outcome, Error: text, RetryAfterMs: j.afterMs(), FollowUps: len(j.followUps)+j.resultSize > 0,
+			Token: token, Outcome: j.outcome, Error: text, RetryAfterMs: ceilMilliseconds(j.after), FollowUps: len(j.followUps)+j.resultSize > 0,
 		})
 		limit -= len(token) + 2*len(text) + 64
 	}
