@@ -27,11 +27,7 @@ type Handle[R any] struct {
 //
 // A handler should use a join instead, because it keeps its slot while it waits.
 func (h *Handle[R]) Result(ctx context.Context) (result R, _ error) {
-	c, err := h.target.app.Client(ctx)
-	if err != nil {
-		return result, err
-	}
-	data, err := c.WaitResult(ctx, h.ID)
+	data, err := withClient(ctx, h.target.app, func(c *client.Client) ([]byte, error) { return c.WaitResult(ctx, h.ID) })
 	if err != nil {
 		return result, err
 	}
@@ -40,11 +36,7 @@ func (h *Handle[R]) Result(ctx context.Context) (result R, _ error) {
 
 // Status returns the state and progress of the message without waiting. See [client.Client.MessageStatus].
 func (h *Handle[R]) Status(ctx context.Context) (client.MessageStatus, error) {
-	c, err := h.target.app.Client(ctx)
-	if err != nil {
-		return client.MessageStatus{}, err
-	}
-	return c.MessageStatus(ctx, h.ID)
+	return withClient(ctx, h.target.app, func(c *client.Client) (client.MessageStatus, error) { return c.MessageStatus(ctx, h.ID) })
 }
 
 // Cancel deletes the message, and cancels the context of its running handler. See [client.Client.CancelMessage].

@@ -1,6 +1,10 @@
 package filter
 
-import "unicode/utf8"
+import (
+	"encoding/binary"
+	"encoding/hex"
+	"unicode/utf8"
+)
 
 // kind is the type of a JSON value.
 type kind uint8
@@ -217,21 +221,9 @@ func hex4(b []byte) (rune, bool) {
 	if len(b) < 4 {
 		return 0, false
 	}
-	var r rune
-	for _, c := range b[:4] {
-		r <<= 4
-		switch {
-		case '0' <= c && c <= '9':
-			r |= rune(c - '0')
-		case 'a' <= c && c <= 'f':
-			r |= rune(c - 'a' + 10)
-		case 'A' <= c && c <= 'F':
-			r |= rune(c - 'A' + 10)
-		default:
-			return 0, false
-		}
-	}
-	return r, true
+	var unit [2]byte
+	_, err := hex.Decode(unit[:], b[:4])
+	return rune(binary.BigEndian.Uint16(unit[:])), err == nil
 }
 
 func (t *tape) number() bool {

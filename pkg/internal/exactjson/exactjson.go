@@ -42,9 +42,7 @@ func MarshalAny(value any) ([]byte, error) {
 	if value == nil {
 		return []byte(null), nil
 	}
-	addressable := reflect.New(reflect.TypeOf(value)).Elem()
-	addressable.Set(reflect.ValueOf(value))
-	return encode(nil, addressable, 0)
+	return encode(nil, addressable(reflect.ValueOf(value)), 0)
 }
 
 // Unmarshal returns the value in data, unless T cannot hold all of it. A missing field has its zero value, and a time is

@@ -172,10 +172,8 @@ func Deliveries(b []byte) (epoch uint64, all iter.Seq2[*Delivery, error]) {
 			return
 		}
 		var d Delivery
-		for it, err := range r.items() {
-			if err == nil {
-				err = d.read(it)
-			}
+		for len(r.rest) > 0 {
+			err := d.read(&reader{rest: r.bytes()}) // a truncated item is empty, and so malformed
 			if !yield(&d, err) || err != nil {
 				return
 			}

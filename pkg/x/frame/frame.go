@@ -103,22 +103,6 @@ func (r *reader) microseconds() time.Duration {
 	return time.Duration(min(r.number(), uint64(protocol.MaxDurationMs)*1000)) * time.Microsecond
 }
 
-// items yields a reader for each remaining item. It ends with ErrMalformed if an item is truncated.
-func (r *reader) items() iter.Seq2[*reader, error] {
-	return func(yield func(*reader, error) bool) {
-		for len(r.rest) > 0 {
-			it := reader{rest: r.bytes()}
-			if r.malformed {
-				yield(nil, ErrMalformed)
-				return
-			}
-			if !yield(&it, nil) {
-				return
-			}
-		}
-	}
-}
-
 func begin(b []byte) (*reader, error) {
 	if len(b) == 0 || b[0] != version {
 		return nil, ErrMalformed
