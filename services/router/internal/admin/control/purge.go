@@ -82,13 +82,7 @@ func (p *purge) run(ctx context.Context, q *queue.Queue) error {
 	if err := cmp.Or(p.awaitHandovers(ctx, q), p.emptyOutbox(ctx, q)); err != nil {
 		return err
 	}
-	var keys []ledger.Key
-	err := shardhost.Scan(ctx, p.Exec, p.Stores.Ledger.EntriesOf(q.Name, 0), func(e *broker.Entry) bool {
-		if p.isReady(e) {
-			keys = append(keys, e.Key)
-		}
-		return true
-	})
+	keys, err := p.ledgerKeys(ctx, q, p.isReady)
 	if err != nil {
 		return err
 	}
@@ -122,6 +116,17 @@ func (p *purge) run(ctx context.Context, q *queue.Queue) error {
 	return p.consume(ctx, q, max(received+purgeable, outstanding-other)-kept)
 }
 
+// ledgerKeys returns the keys of q's entries in the ledger that match.
+func (p *purge) ledgerKeys(ctx context.Context, q *queue.Queue, match func(e *broker.Entry) bool) (keys []ledger.Key, err error) {
+	err = shardhost.Scan(ctx, p.Exec, p.Stores.Ledger.EntriesOf(q.Name, 0), func(e *broker.Entry) bool {
+		if match(e) {
+			keys = append(keys, e.Key)
+		}
+		return true
+	})
+	return keys, err
+}
+
 // emptyOutbox discards the committed messages that wait for the queue's broker, and waits for those that are being written.
 func (p *purge) emptyOutbox(ctx context.Context, q *queue.Queue) error {
 	var until ledger.Key
@@ -151,13 +156,7 @@ func (p *purge) awaitHandovers(ctx context.Context, q *queue.Queue) error {
 	isLeaving := func(e *broker.Entry) bool {
 		return e != nil && (e.Decided || queue.StateOf(e) == queue.StateSettled && e.Due > p.Clock.Wall)
 	}
-	var leaving []ledger.Key
-	err := shardhost.Scan(ctx, p.Exec, p.Stores.Ledger.EntriesOf(q.Name, 0), func(e *broker.Entry) bool {
-		if isLeaving(e) {
-			leaving = append(leaving, e.Key)
-		}
-		return true
-	})
+	leaving, err := p.ledgerKeys(ctx, q, isLeaving)
 	for batch := range slices.Chunk(leaving, shardhost.StepSize) {
 		if err != nil {
 			break

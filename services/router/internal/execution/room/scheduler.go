@@ -210,7 +210,7 @@ func (s *Scheduler) shareOf(user string) *share {
 		if s.shares == nil {
 			s.shares = make(map[string]*share)
 		}
-		sh = &share{user: user, loads: s.survey.byUser[user]}
+		sh = &share{loads: s.survey.byUser[user]}
 		sh.total = totalOf(sh.loads)
 		sh.size, sh.limit = s.Quotas.RoomForRuns(user, sh.total)
 		s.shares[user] = sh

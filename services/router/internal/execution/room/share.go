@@ -12,7 +12,6 @@ const mib = 1 << 20
 
 // share describes the runs of one user in the whole mesh, as of the latest survey and the shard's changes since.
 type share struct {
-	user   string
 	loads  []*wire.RunLoad
 	size   wire.Usage // the part of the quotas that the user's runs can use; 0 means unknown
 	limit  wire.Usage // the same if the mesh held nothing else

@@ -20,6 +20,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/wire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 const (
@@ -262,12 +263,8 @@ func (pl *Pool) connectBrokerLocked(ctx context.Context, b wire.PlacedBroker) (*
 
 // SyncSoon triggers an immediate Sync if the current placement is older than the wanted one.
 func (pl *Pool) SyncSoon() {
-	if pl.opts.WantedRevision() <= pl.Current().Revision {
-		return
-	}
-	select {
-	case pl.changed <- struct{}{}:
-	default:
+	if pl.opts.WantedRevision() > pl.Current().Revision {
+		driverutil.Signal(pl.changed)
 	}
 }
 

@@ -47,7 +47,6 @@ func (dm *Demand) requeueToBrokers(q *queue.Queue, match func(r *stores.Remote) 
 			continue
 		}
 		requeued := slices.DeleteFunc(r.Store.EntriesOf(q.Name), func(e *broker.Entry) bool { return queue.StateOf(e) != queue.StateReady })
-		slices.SortFunc(requeued, func(a, b *broker.Entry) int { return int(a.Key) - int(b.Key) })
 		for _, e := range requeued {
 			q.Remove(e)
 			q.MarkFinished(e)
