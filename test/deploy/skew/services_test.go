@@ -29,6 +29,30 @@ func TestServices_WorkInEveryMix(t *testing.T) {
 	d.workload.Finish()
 }
 
+// Each replacement begins while executions have running handlers, ready messages and retries.
+func TestServices_UpgradeAndRollBackUnderPipelines(t *testing.T) {
+	t.Parallel()
+	old, next := harness.Baseline(t), buildUnderTest(t)
+	next.ServiceBinary(t, "router") // compile before the load starts
+	m := old.StartSeparate(t, t.TempDir(), nil)
+	serving := m.Instances()
+	var steps []func()
+	for _, build := range []*harness.Build{next, old} {
+		for i := range serving {
+			steps = append(steps, func() {
+				replaced := serving[i]
+				m.Build = build
+				serving[i] = m.Add(replaced.Service, replaced.Service+"-"+strconv.Itoa(len(m.Instances())))
+				m.AwaitReady()
+				replaced.End()
+				m.RequireVersions()
+			})
+		}
+	}
+	harness.RunPipeline(t, m.Mesh, steps...)
+	m.Balanced()
+}
+
 // mix assigns a build to each service.
 type mix map[string]*harness.Build
 
