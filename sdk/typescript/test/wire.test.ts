@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { ROOT_CONTEXT } from "@opentelemetry/api";
+import { certificateName } from "../src/wire/dialer.js";
 import { decodeDeliveries } from "../src/wire/frames.js";
 import { Membership } from "../src/wire/membership.js";
 import { shardOf } from "../src/wire/shards.js";
@@ -59,6 +60,16 @@ test("trace context and baggage survive a round trip", () => {
   };
   assert.deepEqual(inject(extract(headers)), headers);
   assert.equal(extract({ traceparent: `00-${"0".repeat(32)}-${"b".repeat(16)}-01` }), ROOT_CONTEXT);
+});
+
+test("an announced host needs the configured name unless its CA is private or the greeting is encrypted", () => {
+  assert.equal(certificateName("other.example", "mesh.example", {}), "mesh.example");
+  assert.equal(certificateName("192.0.2.2", "192.0.2.1", {}), "192.0.2.1");
+  for (const auth of [{ caFile: "ca.pem" }, { tlsFirst: true }]) {
+    assert.equal(certificateName("other.example", "mesh.example", auth), "other.example");
+    assert.equal(certificateName("192.0.2.2", "192.0.2.1", auth), "192.0.2.2");
+    assert.equal(certificateName("192.0.2.2", "mesh.example", auth), "mesh.example");
+  }
 });
 
 test("the client leaves a node only if that node is in a minority", () => {

@@ -18,7 +18,10 @@ export interface AuthOptions {
   passwordFile?: string | undefined;
   /** A file with a NATS token. */
   tokenFile?: string | undefined;
-  /** Requires TLS, and verifies the server with these PEM certificates instead of Node's. */
+  /**
+   * Requires TLS, and verifies the server with these PEM certificates instead of Node's. Without it or `tlsFirst`, a
+   * node that the address does not list needs a certificate that is valid for the first listed host.
+   */
   caFile?: string | undefined;
   /** Requires TLS, and presents this PEM client certificate. It requires `keyFile`. */
   certFile?: string | undefined;

@@ -89,8 +89,7 @@ export class Dialer {
     const url = this.#urls.find(({ host }) => host === address) ?? (this.#urls[0] as URL);
     const [user, pass] = [decodeURIComponent(url.username), decodeURIComponent(url.password)];
     const tls = tlsOptions(this.auth) ?? (this.#requiresTls ? {} : undefined);
-    const host = hostOf(parseUrl(address));
-    const tlsName = isIP(host) && !isIP(hostOf(url)) ? hostOf(url) : host;
+    const tlsName = certificateName(hostOf(parseUrl(address)), hostOf(url), this.auth);
     // Without the option `host`, Node would verify the certificate of an IP address against "localhost".
     const identity: object = isIP(tlsName) ? { host: tlsName } : { servername: tlsName };
     return {
@@ -155,6 +154,17 @@ export class Dialer {
       : "requires credentials: set the option auth, for example to authFromEnv()";
     return new WaybillError("FORBIDDEN", `NATS at ${address} ${detail}`);
   }
+}
+
+/**
+ * Returns the name for which the certificate of host must be valid, given the configured host that it stands for.
+ *
+ * nats.js trusts the addresses in the greeting that precedes TLS. An attacker could add a host with a certificate from
+ * a public CA there, and would then receive the credentials.
+ */
+export function certificateName(host: string, configured: string, auth: AuthOptions): string {
+  const mayBeForged = !auth.caFile && !auth.tlsFirst;
+  return mayBeForged || (isIP(host) && !isIP(configured)) ? configured : host;
 }
 
 function parseUrl(address: string): URL {
