@@ -51,20 +51,26 @@ func newProbedQueue(t *testing.T, p *fixture, hooks map[string]func()) *probedQu
 			}
 		}
 	}).Address()
-	q := &probedQueue{fixture: p}
-	if q.driver, err = rabbitmq.New(driver.Config{ID: rabbitmq.Name, Options: fmt.Appendf(nil, `{"amqp_url":%q,"prefix":"iii"}`, at)}); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { q.driver.Close(context.WithoutCancel(t.Context())) })
-	if err := q.driver.Open(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	q := &probedQueue{fixture: p, driver: openDriver(t, at.String())}
 	q.conn = q.driver.Connect(t.Context())
 	if q.handle, err = q.conn.Queue("/queue/e/r"); err != nil {
 		t.Fatal(err)
 	}
 	harness.Await(t, "the declaration", func() bool { return q.handle.Declare(t.Context(), driver.QueueSpec{Known: true}, "") == nil })
 	return q
+}
+
+func openDriver(t *testing.T, amqpURL string) driver.Driver {
+	t.Helper()
+	d, err := rabbitmq.New(driver.Config{ID: rabbitmq.Name, Options: fmt.Appendf(nil, `{"amqp_url":%q,"prefix":"iii"}`, amqpURL)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { d.Close(context.WithoutCancel(t.Context())) })
+	if err := d.Open(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	return d
 }
 
 // queryUntil queries the depth of the queue at least once, and until done returns true.

@@ -17,6 +17,7 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -111,6 +112,33 @@ func TestNewQueue_IsReplacedIfItDoesNotStart(t *testing.T) {
 	if d.ID != id {
 		t.Errorf("got message %s, want %s", d.ID, id)
 	}
+}
+
+// A crash during a deletion can leave a queue that is still listed, but never runs again.
+func TestInterruptedDeletion_IsCompleted(t *testing.T) {
+	t.Parallel()
+	const queue, deleteMethod = "queue:e:r", "\x00\x32\x00\x28\x00\x00\x09"
+	server := live.SharedRabbitMQ(t)
+	at, err := url.Parse(server.VirtualHost(t))
+	if err != nil {
+		t.Fatal(err)
+	}
+	var trigger atomic.Pointer[string]
+	at.Host = harness.NewWiretap(t, at.Host, resetOn(&trigger), func() noHook { return noHook{} }).Address()
+	p := &fixture{T: t, server: server, amqp: at.String()}
+	q := newProbedQueue(t, p, nil)
+	harness.Await(t, "the queue to be durable", func() bool {
+		return p.channel().ExchangeDeclarePassive(queue+".new", "fanout", true, false, true, false, nil) != nil
+	})
+
+	trigger.Store(new(deleteMethod + queue))
+	if err := q.handle.(driver.Trimmer).Trim(t.Context(), nil); err == nil { //nolint:forcetypeassert // a panic fails the test
+		t.Fatal("the deletion was not interrupted")
+	}
+	p.callRa("stop_server", queue)
+
+	next := &probedQueue{fixture: p, driver: openDriver(t, p.amqp)} // as after a crash of the router too
+	next.queryUntil("the queue to be deleted", func() bool { return len(p.queues()) == 1 }) // the dead-letter queue stays
 }
 
 func TestStoppedQueue_IsKeptAndDoesNotInterruptOthers(t *testing.T) {

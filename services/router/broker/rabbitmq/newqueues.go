@@ -112,8 +112,9 @@ func (t *topology) isAbsent(ctx context.Context, name string) (bool, error) {
 	return false, err
 }
 
-// markerSuffix completes the name of the exchange that marks a new queue. It exists from before the queue's creation until
-// before its first write, so that the next owner of the queue can continue watchNewQueue.
+// markerSuffix completes the name of the exchange that marks a queue as holding nothing of value. It exists from before the
+// queue's creation until before its first write, and during its deletion. Any router can therefore replace a marked
+// queue that a crash has broken; see watchNewQueue.
 const markerSuffix = ".new"
 
 func createMarker(ch *amqp.Channel, marker string) error {
@@ -222,7 +223,7 @@ func (t *topology) deleteIfLeaderless(owner context.Context, name string, q *new
 			return err
 		}
 	}
-	t.Log.Warn("deleting a new, empty queue that has no leader after a broker crash", "queue", name)
+	t.Log.Warn("deleting an empty queue that has no leader after a broker crash", "queue", name)
 	defer t.links.out.Epoch.Add(1) // the queue's bindings are deleted with it
 	return t.remove(owner, name)
 }

@@ -91,11 +91,11 @@ func (t *topology) declareQueue(ctx context.Context, name string, args amqp.Tabl
 	epoch := t.links.control.Epoch.Load()
 	absent, err := t.isAbsent(ctx, name)
 	switch {
-	case err != nil, args[argumentType] != typeQuorum:
-	case absent:
-		_, err = t.onMarker(ctx, name, createMarker)
-	default:
+	case err != nil:
+	case !absent:
 		err = t.adoptNewQueue(ctx, name)
+	case args[argumentType] == typeQuorum:
+		_, err = t.onMarker(ctx, name, createMarker)
 	}
 	if err != nil {
 		return t.Wrap("failed to declare queue "+name, err)
@@ -161,15 +161,19 @@ func (t *topology) unbind(ctx context.Context, n names, topic string) error {
 	})
 }
 
-// remove deletes queues, ignoring those that do not exist.
+// remove deletes queues, ignoring those that do not exist. A crash of the broker can leave a queue half deleted and without
+// a leader, so remove marks each queue first.
 func (t *topology) remove(ctx context.Context, queues ...string) error {
 	errs := make([]error, 0, len(queues))
 	for _, name := range queues {
 		unlock := t.declaring.Lock(name)
-		err := t.links.manage(ctx, func(ch *amqp.Channel) error {
-			_, err := ch.QueueDelete(name, false, false, false)
-			return err
-		})
+		_, err := t.onMarker(ctx, name, createMarker)
+		if err == nil {
+			err = t.links.manage(ctx, func(ch *amqp.Channel) error {
+				_, err := ch.QueueDelete(name, false, false, false)
+				return err
+			})
+		}
 		if err == nil {
 			_, err = t.onMarker(ctx, name, deleteMarker)
 		}
