@@ -76,7 +76,7 @@ for (const [mode, flags] of [
     worker.signal("SIGTERM");
     assert.deepEqual(await worker.exited, [0, null]);
     const exported = requests.map(({ body }) => body).join();
-    for (const want of [/my-service/, /inner work/, /process \S+real.plain/]) assert.match(exported, want);
+    for (const want of [/my-service/, /inner work/, /process real\.plain/]) assert.match(exported, want);
   });
 
   for (const blocks of [true, false]) {
