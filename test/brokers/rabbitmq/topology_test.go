@@ -132,12 +132,13 @@ func TestInterruptedDeletion_IsCompleted(t *testing.T) {
 	})
 
 	trigger.Store(new(deleteMethod + queue))
-	if err := q.handle.(driver.Trimmer).Trim(t.Context(), nil); err == nil { //nolint:forcetypeassert // a panic fails the test
+	if err := q.handle.(driver.Trimmer).Trim(t.Context(), nil); err == nil {
 		t.Fatal("the deletion was not interrupted")
 	}
 	p.callRa("stop_server", queue)
 
-	next := &probedQueue{fixture: p, driver: openDriver(t, p.amqp)} // as after a crash of the router too
+	// A new driver knows nothing of the deletion, as after a crash of the router.
+	next := &probedQueue{fixture: p, driver: openDriver(t, p.amqp)}
 	next.queryUntil("the queue to be deleted", func() bool { return len(p.queues()) == 1 }) // the dead-letter queue stays
 }
 
