@@ -30,7 +30,7 @@ bench: ## Measure throughput, latency and recovery (BROKER=rabbitmq|artemis|puls
 
 # The page of benchmarks publishes the output of this target, from one commit.
 .PHONY: bench-comparisons
-bench-comparisons: ## Measure every comparison with another system (about 75 minutes; needs Redis and PostgreSQL)
+bench-comparisons: ## Measure every comparison with another system (45 to 75 minutes; needs Redis and PostgreSQL)
 	@$(MAKE) bench BENCH='--peers=bin/bench-peers --only=$(COMPARED_SCENARIOS) --systems=$(COMPARED_SYSTEMS) --rounds=5'
 	@$(MAKE) bench BENCH='--only=jobs --systems=raw-always,mesh-always'
 	@for broker in rabbitmq artemis pulsar; do \
