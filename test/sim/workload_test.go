@@ -28,6 +28,7 @@ const (
 	maxAttempts    = 3
 	backoff        = 500 * time.Millisecond
 	handlerTimeout = 30 * time.Minute
+	longestRun     = 30 * time.Second // of a random script, which then runs at most twice
 	requestTimeout = 30 * time.Second
 	tenantLimit    = 2 // the group_concurrency of tenantQueue
 	// aftermath is how long a failed request or an ended fault may still take effect.
@@ -112,7 +113,7 @@ var errScripted = errors.New("scripted failure")
 func randomScript(r *rand.Rand, d destination) script {
 	s := script{Failures: pick(r, 0, 0, 0, 0, 1, 1, 2, maxAttempts), Reject: r.IntN(10) == 0, Duration: upTo(r, 20*time.Millisecond)}
 	if r.IntN(12) == 0 {
-		s.Duration, s.Failures = upTo(r, 30*time.Second), min(s.Failures, 1)
+		s.Duration, s.Failures = upTo(r, longestRun), min(s.Failures, 1)
 	}
 	if d.queues[0] == tenantQueue.queues[0] {
 		s.Tenant, s.Duration = pick(r, "a", "a", "b"), s.Duration+upTo(r, 2*time.Second)
@@ -313,7 +314,7 @@ func (l *workload) finish() (violations []model.Violation) {
 	for _, queue := range paused { // a pause that timed out can take effect after the resume
 		l.must(l.resume(queue))
 	}
-	if err := poll(l.checkDrained); err != nil {
+	if err := l.awaitDrained(); err != nil {
 		violations = append(violations, model.Violation{Rule: notDrained, Detail: err.Error()})
 	}
 	if err := poll(l.checkBalanced); err != nil {
@@ -326,6 +327,21 @@ func (l *workload) finish() (violations []model.Violation) {
 		violations = l.checkPipelinesDeleted()
 	}
 	return violations
+}
+
+// awaitDrained polls checkDrained. The scripts of one FIFO group can take longer than a poll, so it polls again
+// if the backlog is still advancing. Only a message's first run counts, so endless redeliveries still fail.
+func (l *workload) awaitDrained() error {
+	const longestScript = 2 * (longestRun + backoff)
+	startedRecently := func(m *model.Message) bool { return len(m.Runs) > 0 && time.Since(m.Runs[0].Start) < longestScript }
+	for {
+		err := poll(l.checkDrained)
+		var advancing bool
+		l.locked(func() { advancing = slices.ContainsFunc(l.history.Messages, startedRecently) })
+		if err == nil || !advancing {
+			return err
+		}
+	}
 }
 
 // checkDrained returns an error unless the queues are empty for longer than the remote broker can hide messages.
