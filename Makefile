@@ -39,7 +39,7 @@ SEED_ENV := WAYBILL_SEED=$(or $(WAYBILL_SEED),$(strip $(shell od -An -N4 -tu4 /d
 
 # The linter takes minutes to compile, so all checkouts share it.
 # renovate: github.com/golangci/golangci-lint/v2
-LINT_VERSION := v2.15.0
+LINT_VERSION := v2.16.0
 LINT_DIR     := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/waybill-tests/golangci-lint-$(LINT_VERSION)
 LINT         := $(LINT_DIR)/golangci-lint
 

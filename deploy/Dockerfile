@@ -2,7 +2,7 @@
 #   docker build -f deploy/Dockerfile --build-arg VERSION=$(git describe --tags --always) -t waybill .
 #   docker build -f deploy/Dockerfile --target service --build-arg PROGRAM=./services/router/cmd/waybill-router -t waybill-router .
 # The tags name no patch version, so that a build with --pull has the latest security fixes.
-FROM golang:1.26-alpine3.24 AS build
+FROM golang:1.27-alpine3.24 AS build
 ARG VERSION=dev
 ARG PROGRAM=./cmd/waybill
 WORKDIR /src

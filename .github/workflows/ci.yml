@@ -15,7 +15,7 @@ jobs:
     timeout-minutes: 60 # the gate takes less than 25 minutes once the caches are warm
     # The suites install brokers from Debian's packages, which requires root.
     container:
-      image: golang:1.26-bookworm
+      image: golang:1.27-bookworm
       options: --init
     steps:
       - uses: actions/checkout@v7

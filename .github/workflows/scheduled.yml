@@ -60,7 +60,7 @@ jobs:
     timeout-minutes: 75 # up to 45 minutes for a part with the sizes below, plus installation and compilation
     # The suites install brokers from Debian's packages, which requires root.
     container:
-      image: golang:1.26-bookworm
+      image: golang:1.27-bookworm
       options: --init ${{ matrix.part == 'soak-storage' && '--privileged -v /dev:/dev' || '' }} # for loop devices
     steps:
       - uses: actions/checkout@v7
@@ -87,7 +87,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v7
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           check-latest: true # the standard library of a release
           cache: false
       - run: make vulncheck
@@ -108,7 +108,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v7
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           cache: false
       - run: kind create cluster --name waybill --config test/deploy/kubernetes/kind.yaml --wait 5m
       - name: Build and load the images

@@ -34,7 +34,7 @@ func TestAPI_CheckDetectsBreakingChanges(t *testing.T) {
 	t.Parallel()
 	load := func(packages map[string]string) map[string]*types.Package {
 		dir := t.TempDir()
-		writeFile(t, filepath.Join(dir, "go.mod"), "module example.com/m\ngo 1.26\n")
+		writeFile(t, filepath.Join(dir, "go.mod"), "module example.com/m\ngo 1.27\n")
 		for name, source := range packages {
 			writeFile(t, filepath.Join(dir, name, "p.go"), "package p\n"+source)
 		}

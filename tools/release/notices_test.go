@@ -20,7 +20,7 @@ var noticeHeading = regexp.MustCompile(`(?m)^={8} (\S+@[^/ ]+)/`)
 func writeNotices(t *testing.T, module string, files map[string]string) (string, error) {
 	t.Helper()
 	dir := filepath.Join(t.TempDir(), "with space")
-	writeFile(t, filepath.Join(dir, "go.mod"), "module example.com/app\ngo 1.26\nrequire "+module+" v1.0.0\nreplace "+module+" => ./library\n")
+	writeFile(t, filepath.Join(dir, "go.mod"), "module example.com/app\ngo 1.27\nrequire "+module+" v1.0.0\nreplace "+module+" => ./library\n")
 	writeFile(t, filepath.Join(dir, "main.go"), "package main\nimport _ \""+module+"/a/b\"\n")
 	writeFile(t, filepath.Join(dir, "library", "go.mod"), "module "+module)
 	writeFile(t, filepath.Join(dir, "library", "a", "b", "notice.go"), "package b // omitted")

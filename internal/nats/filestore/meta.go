@@ -11,10 +11,13 @@ import (
 	"path/filepath"
 )
 
-// The server replaces metaFile and then metaSumFile, so they do not match in between, or after a crash at that point.
+// The server writes stagedMetaFile, replaces metaSumFile, and then renames stagedMetaFile to metaFile. Before
+// nats-server 2.15.4, it replaced metaFile first, and a power failure can reorder unsynced writes in the same way. In
+// both orders, metaFile does not match metaSumFile in between, or after a crash at that point.
 const (
-	metaFile    = "meta.inf"
-	metaSumFile = "meta.sum"
+	metaFile       = "meta.inf"
+	stagedMetaFile = "meta.inf.new"
+	metaSumFile    = "meta.sum"
 	// verifiedMetaFile is a hard link to the last metaFile that matched its checksum. Corruption changes the content of
 	// both names, whereas a write by the server changes only that of metaFile.
 	verifiedMetaFile = "meta.verified"
@@ -31,24 +34,29 @@ func (l *blockLog) metaSum(data []byte) string {
 // readMeta reads the metadata of l and verifies its checksum. It accepts an unfinished write of the two files, and then
 // leaves l.sum empty.
 func (s *Store) readMeta(l *blockLog) error {
-	data, err := l.readFile(metaFile)
-	if err != nil {
-		return err
-	}
-	switch sum, err := l.readFile(metaSumFile); {
-	case err != nil && !errors.Is(err, os.ErrNotExist):
+	sum, errSum := l.readFile(metaSumFile)
+	staged, errStaged := l.readFile(stagedMetaFile)
+	switch data, err := l.readFile(metaFile); {
+	case errSum != nil && !errors.Is(errSum, os.ErrNotExist):
+		return errSum
+	case errStaged == nil && l.metaSum(staged) == string(sum):
+		return l.setMeta(staged, "")
+	case err != nil:
 		return err
 	case l.metaSum(data) != string(sum):
 		if !s.isNewMeta(l, data) {
-			return cmp.Or(err, damagef(filepath.Join(l.dir, metaFile), "the metadata does not match the checksum in meta.sum"))
+			return cmp.Or(errSum, damagef(filepath.Join(l.dir, metaFile), "the metadata does not match the checksum in meta.sum"))
 		}
-		l.sum = ""
+		return l.setMeta(data, "")
 	case string(sum) == l.sum:
 		return nil
 	default:
-		l.sum = string(sum)
+		return l.setMeta(data, string(sum))
 	}
-	l.meta = metadata{}
+}
+
+func (l *blockLog) setMeta(data []byte, sum string) error {
+	l.meta, l.sum = metadata{}, sum
 	return json.Unmarshal(data, &l.meta)
 }
 
@@ -65,15 +73,21 @@ func (s *Store) isNewMeta(l *blockLog, data []byte) bool {
 	return !isMarked && (l.isRaft || IsMeshStream(l.name()) || !l.hasData()) // other streams never have a mark
 }
 
-// repairMeta ends an interrupted write of the metadata, because the server would ignore the stream. It restores the
-// previous metadata if that matches the checksum, and otherwise writes the new checksum. The server must be stopped.
+// repairMeta ends an interrupted write of the metadata, because the server would ignore the stream. It installs the
+// staged or the previous metadata if that matches the checksum, and otherwise writes the new checksum. The server must be
+// stopped.
 func (l *blockLog) repairMeta() error {
 	if l.sum != "" {
 		return nil
 	}
 	sum, _ := l.readFile(metaSumFile) // a missing checksum matches nothing
-	if verified, err := l.readFile(verifiedMetaFile); err == nil && l.metaSum(verified) == string(sum) {
-		return ReplaceFile(l.dir, metaFile, verified)
+	for _, name := range []string{stagedMetaFile, verifiedMetaFile} {
+		if data, err := l.readFile(name); err == nil && l.metaSum(data) == string(sum) {
+			if err := ReplaceFile(l.dir, metaFile, data); err != nil {
+				return err
+			}
+			return os.RemoveAll(filepath.Join(l.dir, stagedMetaFile))
+		}
 	}
 	data, err := l.readFile(metaFile)
 	if err != nil {

@@ -25,7 +25,7 @@ import (
 
 // The server's files are private, so any release can change their format or the order of its writes.
 func TestServerVersion_IsReviewed(t *testing.T) {
-	if reviewed := "2.15.3"; server.VERSION != reviewed {
+	if reviewed := "2.15.4"; server.VERSION != reviewed {
 		t.Fatalf("got nats-server %s, want %s: check the assumptions in docs/decisions/0042-storage-damage.md and 0086-failing-disks.md, "+
 			"run `make test-storage soak-storage`, and then update this test", server.VERSION, reviewed)
 	}
@@ -213,6 +213,7 @@ func TestReplica(t *testing.T) {
 		}
 	})
 	t.Run("RepairsInterruptedMetadata", r.checkInterruptedMetadata)
+	t.Run("CompletesStagedMetadata", r.checkStagedMetadata)
 	t.Run("TrimsUnsyncedWrites", func(t *testing.T) {
 		wantEnd(t, r.crash(map[string]mutation{streamGlob + "msgs/4.blk": zeroEnd, streamGlob + "msgs/5.blk": empty}), 11)
 		wantEnd(t, r.crash(map[string]mutation{streamGlob + "msgs/4.blk": empty}), 9)
@@ -255,6 +256,29 @@ func (r *replica) checkInterruptedMetadata(t *testing.T) {
 			}
 		}
 		wantDamage(t, "valid JSON written in place", r.crash(map[string]mutation{dir + metaFile: update, dir + verifiedMetaFile: update}).Open(t.Context()))
+	}
+}
+
+// The server has replaced the checksum, but has not yet renamed the staged metadata.
+func (r *replica) checkStagedMetadata(t *testing.T) {
+	for _, name := range []string{testStream, r.state()[testStream].Group} {
+		for _, isCreation := range []bool{false, true} {
+			s := r.crash(nil)
+			l := s.log(name, isGroup(name))
+			old, err := l.readFile(metaFile)
+			must(t, err)
+			staged := append([]byte(`{"description":"new",`), old[1:]...)
+			must(t, cmp.Or(ReplaceFile(l.dir, stagedMetaFile, staged), ReplaceFile(l.dir, metaSumFile, []byte(l.metaSum(staged)))))
+			if isCreation {
+				must(t, os.Remove(filepath.Join(l.dir, metaFile)))
+			}
+			must(t, s.readMarks())
+			must(t, s.Check(t.Context(), r.state)) // a slow disk delays the rename
+			wantEnd(t, s, 15)
+			if got, err := l.readFile(metaFile); !bytes.Equal(got, staged) || l.sum == "" {
+				t.Errorf("%s: got the metadata %s (error %v) with the checksum %q, want the staged metadata", name, got, err, l.sum)
+			}
+		}
 	}
 }
 

@@ -31,8 +31,6 @@ type RestoreOptions struct {
 	Insecure bool
 	Progress Progress     // required
 	Logger   *slog.Logger // required
-
-	deleteTimeout time.Duration // replaces defaultDeleteTimeout in tests
 }
 
 // Restore restores the backup into the JetStream account of nc, which needs full access, and returns
@@ -64,12 +62,13 @@ func (f *File) Restore(ctx context.Context, nc *nats.Conn, o RestoreOptions) (*l
 	return r.record, nil
 }
 
-// checkServer returns UNSUPPORTED if a NATS server cannot read the uploaded snapshots, or if the
-// restored mesh could not move its largest messages between shards there.
+// checkServer returns UNSUPPORTED if a NATS server is too old, or if the restored mesh could not move its
+// largest messages between shards there. Before 2.15, a server cannot read the uploaded snapshots. Before 2.15.4, a
+// stream that is deleted twice in quick succession can keep its messages, as in a repeated restore.
 func (m *Manifest) checkServer(version string, maxPayload int64) error {
-	var major, minor int
-	if _, err := fmt.Sscanf(version, "%d.%d", &major, &minor); err == nil && slices.Compare([]int{major, minor}, []int{2, 15}) < 0 {
-		return protocol.Errorf(protocol.CodeUnsupported, "a restore requires NATS 2.15 or later, but the server runs %s, and nothing was changed: upgrade NATS, or restore into `waybill nats` or `waybill up`", version)
+	var major, minor, patch int
+	if _, err := fmt.Sscanf(version, "%d.%d.%d", &major, &minor, &patch); err == nil && slices.Compare([]int{major, minor, patch}, []int{2, 15, 4}) < 0 {
+		return protocol.Errorf(protocol.CodeUnsupported, "a restore requires NATS 2.15.4 or later, but the server runs %s, and nothing was changed: upgrade NATS, or restore into `waybill nats` or `waybill up`", version)
 	}
 	if jslog.MaxFrameSize(maxPayload) < jslog.MaxFrameSize(m.MaxPayload) {
 		return protocol.Errorf(protocol.CodeUnsupported, "the NATS server's max_payload is %d bytes, which may be too small for the messages in the backup, and nothing was changed: raise it to %d, as in the original mesh", maxPayload, m.MaxPayload)
@@ -83,7 +82,6 @@ type restorer struct {
 
 	js       jetstream.JetStream
 	secured  bool // the target requires authentication
-	repeated bool // the target holds the streams of an interrupted restore
 	manifest *Manifest
 	record   *layout.Record
 	users    map[string][]byte // the entries of the users bucket, by key
@@ -110,7 +108,7 @@ func (r *restorer) claimTarget(ctx context.Context) (err error) {
 				"restore into an empty data directory, or into NATS servers on which no Waybill service has run")
 		}
 	}
-	r.repeated, r.record.Restoring = r.record.Restoring, true
+	r.record.Restoring = true
 	return layout.Write(ctx, r.js, r.record)
 }
 
@@ -174,7 +172,7 @@ func (r *restorer) replaceRecord(ctx context.Context) error {
 		if !isReplaced(&store) {
 			continue
 		}
-		if err := r.deleteStore(ctx, &store); err != nil {
+		if err := r.js.DeleteStream(ctx, store.Name); err != nil && !errors.Is(err, jetstream.ErrStreamNotFound) {
 			return fmt.Errorf("failed to delete stream %s: %w", store.Name, err)
 		}
 	}
@@ -185,40 +183,6 @@ func (r *restorer) replaceRecord(ctx context.Context) error {
 	}
 	return layout.Write(ctx, r.js, r.record)
 }
-
-// deleteStore deletes a store's stream, if it exists.
-//
-// Before 2.15.4, nats-server keeps the files of a deleted stream if it is still removing those of an earlier
-// stream with the same name. The next stream with that name then starts with the old messages. A repeated
-// restore therefore recreates and deletes the stream until it is empty.
-func (r *restorer) deleteStore(ctx context.Context, s *layout.Store) error {
-	deadline := time.Now().Add(cmp.Or(r.deleteTimeout, defaultDeleteTimeout))
-	for mayHaveMessages := r.repeated; ; {
-		if err := r.js.DeleteStream(ctx, s.Name); err != nil && !errors.Is(err, jetstream.ErrStreamNotFound) {
-			return err
-		}
-		if !mayHaveMessages {
-			return nil
-		}
-		stream, err := jswait.Ensure(ctx, r.Logger, func(ctx context.Context) (jetstream.Stream, error) { return s.Create(ctx, r.js) })
-		if err != nil {
-			return err
-		}
-		mayHaveMessages = stream.CachedInfo().State.LastSeq > 0
-		if mayHaveMessages && time.Now().After(deadline) {
-			return protocol.Errorf(protocol.CodeUnavailable, "NATS keeps the messages of the deleted stream: restart NATS, or restore into an empty data directory")
-		}
-		if mayHaveMessages && !mesh.Sleep(ctx, deleteInterval) {
-			return ctx.Err()
-		}
-	}
-}
-
-// deleteStore repeats a deletion at this interval, until the timeout has passed.
-const (
-	deleteInterval       = 100 * time.Millisecond
-	defaultDeleteTimeout = 30 * time.Second
-)
 
 // describe returns the target's store with the given name, and its last sequence in the backup.
 func (r *restorer) describe(name string) (store layout.Store, last uint64) {

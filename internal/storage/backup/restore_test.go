@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"reflect"
 	"testing"
-	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
@@ -48,16 +47,10 @@ func wantCode(t *testing.T, err error, want protocol.Code) {
 
 func startJetStream(t *testing.T) jetstream.JetStream {
 	t.Helper()
-	_, js := startServer(t, t.TempDir())
-	return js
-}
-
-func startServer(t *testing.T, dir string) (*server.Server, jetstream.JetStream) {
-	t.Helper()
-	s := jslogtest.RunServer(t, dir, func(o *server.Options) { o.MaxPayload, o.SyncAlways = maxPayload, false })
+	s := jslogtest.RunServer(t, t.TempDir(), func(o *server.Options) { o.MaxPayload, o.SyncAlways = maxPayload, false })
 	js, err := jetstream.New(jslogtest.Connect(t, s.ClientURL()))
 	must(t, err)
-	return s, js
+	return js
 }
 
 func publish(t *testing.T, js jetstream.JetStream, subject string, data []byte) {
@@ -175,7 +168,7 @@ func TestRestore_InterruptedIsNotServedAndCanBeRepeated(t *testing.T) {
 }
 
 // The backup has messages for the registry's stream, and none for the second shard's.
-func TestRestore_RepeatedDropsMessagesThatSurviveStreamDeletion(t *testing.T) {
+func TestRestore_RepeatedDropsMessagesOfInterruptedRestore(t *testing.T) {
 	t.Parallel()
 	for stream, subject := range map[string]string{
 		registryStream:     "$KV." + layout.RegistryBucket + ".stale",
@@ -183,44 +176,16 @@ func TestRestore_RepeatedDropsMessagesThatSurviveStreamDeletion(t *testing.T) {
 	} {
 		t.Run(stream, func(t *testing.T) {
 			t.Parallel()
-			source := startSource(t)
-			_, target, leftover := startInterruptedTarget(t, t.TempDir(), stream, subject)
-			// NATS appears to finish the earlier deletion when the stream is next created.
-			_, err := target.Conn().Subscribe(server.JSAdvisoryStreamCreatedPre+"."+stream, func(*nats.Msg) { os.RemoveAll(leftover) })
+			source, target := startSource(t), startJetStream(t)
+			record, err := layout.Open(meshtest.Context(t), target, layout.Options{Service: "router", Shards: 2})
 			must(t, err)
+			record.Restoring = true
+			must(t, layout.Write(meshtest.Context(t), target, record))
+			publish(t, target, subject, []byte("from the interrupted restore"))
 			must(t, restore(meshtest.Context(t), createFile(t, source.Conn(), ignoreProgress), target, ignoreProgress))
 			wantSameContent(t, target, source)
 		})
 	}
-}
-
-func TestRestore_FailsUntilRestartIfStreamCannotBeDeleted(t *testing.T) {
-	t.Parallel()
-	ctx, source, dir := meshtest.Context(t), startSource(t), t.TempDir()
-	s, target, _ := startInterruptedTarget(t, dir, ledgerStream, ledgerSubject)
-	f := createFile(t, source.Conn(), ignoreProgress)
-	_, err := f.Restore(ctx, target.Conn(), RestoreOptions{Progress: ignoreProgress, Logger: slog.New(slog.DiscardHandler), deleteTimeout: time.Millisecond})
-	wantCode(t, err, protocol.CodeUnavailable)
-
-	jslogtest.StopServer(s)
-	_, target = startServer(t, dir)
-	must(t, restore(ctx, f, target, ignoreProgress))
-	wantSameContent(t, target, source)
-}
-
-// startInterruptedTarget starts a server on which an interrupted restore has left a message in the stream.
-// The directory leftover, which stands for an unfinished earlier deletion, keeps NATS from deleting that message.
-func startInterruptedTarget(t *testing.T, dir, stream, subject string) (s *server.Server, js jetstream.JetStream, leftover string) {
-	t.Helper()
-	s, js = startServer(t, dir)
-	record, err := layout.Open(meshtest.Context(t), js, layout.Options{Service: "router", Shards: 2})
-	must(t, err)
-	record.Restoring = true
-	must(t, layout.Write(meshtest.Context(t), js, record))
-	publish(t, js, subject, []byte("from the interrupted restore"))
-	leftover = filepath.Join(s.StoreDir(), server.DEFAULT_GLOBAL_ACCOUNT, "streams", "."+stream)
-	must(t, os.MkdirAll(filepath.Join(leftover, "msgs"), 0o700))
-	return s, js, leftover
 }
 
 func TestRestore_KeepsSecuredMeshOffOpenServer(t *testing.T) {
@@ -237,7 +202,7 @@ func TestRestore_RefusesUnsuitableServerWithoutChangingIt(t *testing.T) {
 	if names, err := layout.StreamNames(meshtest.Context(t), target); err != nil || len(names) > 0 {
 		t.Errorf("got streams %v, %v; want none", names, err)
 	}
-	for version, want := range map[string]protocol.Code{"2.9.1": protocol.CodeUnsupported, "2.14.7": protocol.CodeUnsupported, "2.15.0-RC.1": "", "3.0.0": ""} {
+	for version, want := range map[string]protocol.Code{"2.9.1": protocol.CodeUnsupported, "2.14.7": protocol.CodeUnsupported, "2.15.3": protocol.CodeUnsupported, "2.15.4": "", "2.16.0-RC.1": "", "3.0.0": ""} {
 		wantCode(t, (&Manifest{MaxPayload: 64 << 20}).checkServer(version, 8<<20), want)
 	}
 }

@@ -31,7 +31,7 @@ func TestPulsar_Scenarios(t *testing.T) {
 	for name, test := range map[string]func(*fixture){
 		"MessageLifecycle": (*fixture).messageLifecycle, "ExternalMessages": (*fixture).externalMessages, "Topic": (*fixture).topics, "OfflineObserver": (*fixture).offlineObserver,
 		"ManyDeadLetters": (*fixture).manyDeadLetters, "FIFO": (*fixture).fifo, "PurgedExecution": (*fixture).purgedExecution, "Partitioned": (*fixture).partitioned, "Large": (*fixture).largeMessages,
-		"LargeFIFO": (*fixture).largeFIFO, "RedeliveriesOfOtherConsumer": (*fixture).redeliveriesOfOtherConsumer,
+		"LargeFIFO": (*fixture).largeFIFO, "RedeliveriesOfOtherConsumer": (*fixture).redeliveriesOfOtherConsumer, "EmptyPayload": (*fixture).emptyPayload,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -83,6 +83,18 @@ func (p *fixture) messageLifecycle() {
 		if got := m.Properties()[name]; got != want {
 			p.Errorf("dead letter property %s = %q, want %q", name, got, want)
 		}
+	}
+}
+
+// emptyPayload checks that other consumers receive an empty payload, and not Pulsar's null value.
+func (p *fixture) emptyPayload() {
+	p.publish(client.Queue("empty", "tasks"), "")
+	m, err := p.first("queue:empty:tasks")
+	if err != nil {
+		p.Fatal(err)
+	}
+	if m.IsNullValue() || len(m.Payload()) > 0 {
+		p.Errorf("got the payload %q (null: %v), want an empty one", m.Payload(), m.IsNullValue())
 	}
 }
 

@@ -78,6 +78,9 @@ type producer struct {
 
 // write queues a message for a topic, starting the topic's writer if necessary.
 func (b *Broker) write(topic string, o *outgoing) {
+	if o.message.Payload == nil { // the client would publish a null value, which Java consumers receive as null
+		o.message.Payload = []byte{}
+	}
 	b.writers.mu.Lock()
 	defer b.writers.mu.Unlock()
 	if b.writers.all == nil {
